@@ -21,7 +21,7 @@ const (
 	backupsDir     = "backups"
 	backupPartial  = ".partial" // the one that is being made
 	backupRemoved  = ".removed" // the one that is being deleted
-	backupNameMax  = 128
+	maxBackupName  = 128
 	backupNameSign = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_."
 )
 
@@ -120,12 +120,12 @@ func (b *backups) Create(name string) (admin.Backup, error) {
 func standAlone(dir string, log *slog.Logger) error {
 	db, boot, err := storage.Open(storage.Options{
 		Dir: dir, Replicated: true, Logger: log,
-		Profile: storage.Profile{MemTableBytes: 4 << 20, MemTablesMax: 2, CacheBytes: 8 << 20},
+		Profile: storage.Profile{MemTableBytes: 4 << 20, MaxMemTables: 2, CacheBytes: 8 << 20},
 	})
 	if err != nil {
 		return err
 	}
-	return errors.Join(db.StandAlone(boot.Term), db.Close())
+	return errors.Join(db.MakeStandalone(boot.Term), db.Close())
 }
 
 // List implements admin.Backups.
@@ -193,8 +193,8 @@ func (b *backups) show(name string) (admin.Backup, error) {
 
 // checkBackupName refuses what could be more than the name of a folder.
 func checkBackupName(name string) error {
-	if name == "" || len(name) > backupNameMax || name[0] == '.' || strings.Trim(name, backupNameSign) != "" {
-		return fmt.Errorf("%w: the name %q of a backup is not 1 to %d letters, digits, dots, - and _, the first no dot", core.ErrInvalidArgument, name, backupNameMax)
+	if name == "" || len(name) > maxBackupName || name[0] == '.' || strings.Trim(name, backupNameSign) != "" {
+		return fmt.Errorf("%w: the name %q of a backup is not 1 to %d letters, digits, dots, - and _, the first no dot", core.ErrInvalidArgument, name, maxBackupName)
 	}
 	return nil
 }

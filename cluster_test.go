@@ -73,7 +73,7 @@ func (c *clusterOf) start(i int) {
 			s.Cluster.Node, s.Cluster.Witness = name, i == 2
 			s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = c.log[i], c.gossip[i], c.gossip
 			s.Cluster.NATS, s.Cluster.NATSUserFile, s.Cluster.NATSSystemUserFile = c.nats, c.natsUser, c.natsSystem
-			s.Cluster.LogSize, s.Cluster.TrimAfter = configs.LogSizeMin, configs.TrimAfterMin
+			s.Cluster.LogSize, s.Cluster.TrimAfter = configs.MinLogSize, configs.MinTrimAfter
 		}))
 	if err != nil {
 		c.t.Fatal(err)
@@ -446,7 +446,7 @@ func TestAReseedGoesOnAfterACrash(t *testing.T) {
 	c.stop(1 - first)
 	c.stop(first)
 	db, _, err := storage.Open(storage.Options{
-		Dir: filepath.Join(c.dir, string(rune('a'+first)), "store"), Replicated: true, Profile: storage.ProfileDefault(), Logger: slog.New(slog.DiscardHandler),
+		Dir: filepath.Join(c.dir, string(rune('a'+first)), "store"), Replicated: true, Profile: storage.DefaultProfile(), Logger: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -466,7 +466,7 @@ func TestAReseedGoesOnAfterACrash(t *testing.T) {
 
 // TestLogIsToFitTheDisk has a node warn of a log that is larger than any disk here.
 func TestLogIsToFitTheDisk(t *testing.T) {
-	for size, want := range map[int64]bool{configs.LogSizeMin: false, configs.LogSizeMax: true} {
+	for size, want := range map[int64]bool{configs.MinLogSize: false, configs.MaxLogSize: true} {
 		var told bytes.Buffer
 		addr := clustertest.FreeAddresses(t, 2)
 		node, err := broker.Run(t.Context(), broker.Data(t.TempDir()), broker.WithLogger(slog.New(slog.NewTextHandler(&told, nil))),

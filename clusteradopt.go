@@ -39,7 +39,7 @@ func Adopt(from, to string, log *slog.Logger) error {
 
 // adoptInto makes the store of a node of a cluster of that of one that stood alone.
 func adoptInto(to, from string, log *slog.Logger) error {
-	o := storage.Options{Dir: from, Profile: storage.ProfileDefault(), Logger: log}
+	o := storage.Options{Dir: from, Profile: storage.DefaultProfile(), Logger: log}
 	db, _, err := storage.Open(o)
 	if err != nil {
 		return err

@@ -13,8 +13,8 @@ import (
 // How a node gets a copy of another one's state.
 const (
 	copySuffix   = ".new" // of the folder, beside that of the store
-	copyRetryMin = time.Second
-	copyRetryMax = 30 * time.Second
+	minCopyRetry = time.Second
+	maxCopyRetry = 30 * time.Second
 	copyTell     = 5 * time.Second // between two lines of progress in the log
 )
 
@@ -28,7 +28,7 @@ func (m *clusterNode) copyState(ctx context.Context) error {
 		}
 	}
 	defer m.setCopying("")
-	for wait := copyRetryMin; ; wait = min(2*wait, copyRetryMax) {
+	for wait := minCopyRetry; ; wait = min(2*wait, maxCopyRetry) {
 		m.setCopying("copies the state of another node")
 		err := m.tryCopy(ctx)
 		if err == nil || ctx.Err() != nil {

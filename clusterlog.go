@@ -267,7 +267,7 @@ func (m *clusterNode) learnRoutes(members []gossip.Member) {
 // retire has the primary move the leader of the log, if that is this node, which stops:
 // the primary would miss it for a lease else, and lose that.
 func (m *clusterNode) retire(replica *jetstream.Log) {
-	ctx, cancel := context.WithTimeout(context.Background(), retireMax)
+	ctx, cancel := context.WithTimeout(context.Background(), maxRetire)
 	defer cancel()
 	for asked := false; ; asked = true {
 		leader, err := replica.Leader(ctx)

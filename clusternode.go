@@ -29,16 +29,16 @@ import (
 // logMembersCount is how many nodes keep the log.
 const logMembersCount = 3
 
-// gatherMax is how long a record of the log may wait for more to go with it. Each takes
+// maxGather is how long a record of the log may wait for more to go with it. Each takes
 // three fsyncs, and wakes some twenty threads on three nodes.
-const gatherMax = 3 * time.Millisecond
+const maxGather = 3 * time.Millisecond
 
 // reconnectWait is between two tries to reach what is not there yet.
 const reconnectWait = 250 * time.Millisecond
 
-// retireMax is how long a node that leads the log waits, before it stops, for another to
+// maxRetire is how long a node that leads the log waits, before it stops, for another to
 // lead it.
-const retireMax = time.Second
+const maxRetire = time.Second
 
 // clusterNode is a node as one of a cluster: a broker, which is the primary or a
 // standby, or a witness.
@@ -284,12 +284,12 @@ func (m *clusterNode) keepState(ctx context.Context) error {
 	member, err := cluster.New(cluster.Options{
 		Node: m.config.Node, Rank: m.rank(), Log: m.replica, Store: m.node.db.Load(), Lead: m.lead,
 		Lease: m.config.Lease, OnEpoch: m.heardEpoch, Logger: m.log, Sync: m.sync(),
-		Forget: m.config.TrimAfter, Tell: m.peers.Tell, Held: m.answers.Held, OnFull: m.node.disk.reportLog, Hindered: m.node.disk.isFull,
+		Forget: m.config.TrimAfter, Broadcast: m.peers.Broadcast, Held: m.answers.Held, OnFull: m.node.disk.reportLog, Degraded: m.node.disk.isFull,
 	})
 	if err != nil {
 		return err
 	}
-	deaf, err := m.peers.Hear(member.Hear)
+	deaf, err := m.peers.SubscribeReports(member.HandleReport)
 	if err != nil {
 		return err
 	}
@@ -391,7 +391,7 @@ func (m *clusterNode) serveTerm(ctx context.Context, lease *cluster.Lease) error
 	if err != nil {
 		return err
 	}
-	t, err := n.openTerm(ctx, core.Options{Committer: lease, Boot: lease.Boot(), Covers: lease.Covers, Early: m.config.Sync == syncAsync, Gather: gatherMax})
+	t, err := n.openTerm(ctx, core.Options{Committer: lease, Boot: lease.Boot(), LeaseValid: lease.Valid, AsyncCommit: m.config.Sync == syncAsync, CommitDelay: maxGather})
 	if err != nil {
 		return unlessEnded(ctx, err)
 	}
@@ -423,7 +423,7 @@ func (m *clusterNode) serveTerm(ctx context.Context, lease *cluster.Lease) error
 	if n.stopping() {
 		n.draining.Store(true)
 	}
-	t.drain(!lease.Covers())
+	t.drain(!lease.Valid())
 	return because(reason, t.close())
 }
 

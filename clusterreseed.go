@@ -15,13 +15,13 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// generationsEvery is how often a node that has stopped, or a witness, looks for
+// generationsInterval is how often a node that has stopped, or a witness, looks for
 // another generation of the log.
-const generationsEvery = 2 * time.Second
+const generationsInterval = 2 * time.Second
 
-// standingEvery is how often a node that has stopped tells the others where it stands:
+// standingInterval is how often a node that has stopped tells the others where it stands:
 // several times before one of them that has just started may lead.
-const standingEvery = 200 * time.Millisecond
+const standingInterval = 200 * time.Millisecond
 
 // reseed is a generation of the log that is asked for.
 type reseed struct {
@@ -40,7 +40,7 @@ func (a clusterAdmin) Reseed(ctx context.Context, confirm string) error {
 	case m.reseeds <- r:
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-time.After(generationsEvery):
+	case <-time.After(generationsInterval):
 		if waits := m.waitsForLog(); waits != "" {
 			return fmt.Errorf("%w: this node %s", admin.ErrClusterState, waits)
 		}
@@ -59,7 +59,7 @@ func (a clusterAdmin) Reseed(ctx context.Context, confirm string) error {
 func (m *clusterNode) awaitReseed(ctx context.Context, reason error) error {
 	m.setCopying(reason.Error())
 	defer m.setCopying("")
-	look, tell := time.NewTicker(generationsEvery), time.NewTicker(standingEvery)
+	look, tell := time.NewTicker(generationsInterval), time.NewTicker(standingInterval)
 	defer look.Stop()
 	defer tell.Stop()
 	for {
@@ -92,7 +92,7 @@ func (m *clusterNode) tellStanding() {
 		durable, at := db.Durable().Seq, db.Applied()
 		r.Generation, r.Epoch, r.Applied, r.Durable = at.Generation, at.Epoch, at.Seq, durable
 	}
-	m.peers.Tell(r)
+	m.peers.Broadcast(r)
 }
 
 // awaitBeginning keeps a node without a state from beginning the log anew beside one
@@ -184,7 +184,7 @@ func (m *clusterNode) mayBegin(ctx context.Context) (who string, err error) {
 
 // newerGeneration tells whether there is a generation after that of this node.
 func (m *clusterNode) newerGeneration(ctx context.Context) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, generationsEvery)
+	ctx, cancel := context.WithTimeout(ctx, generationsInterval)
 	defer cancel()
 	found, err := jetstream.Generations(ctx, m.conn, m.config.Name)
 	return len(found) > 0 && found[len(found)-1] > m.generation(), err
@@ -196,7 +196,7 @@ func (m *clusterNode) watchGenerations(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(generationsEvery):
+		case <-time.After(generationsInterval):
 		}
 		if newer, err := m.newerGeneration(ctx); err == nil && newer {
 			if err := m.openLog(ctx); err != nil {

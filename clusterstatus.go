@@ -61,7 +61,7 @@ func (m *clusterNode) role() peers.Role {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch {
-	case m.leads.Load() != 0 && m.member != nil && m.member.LeaseCovers():
+	case m.leads.Load() != 0 && m.member != nil && m.member.LeaseValid():
 		return peers.RolePrimary
 	case m.config.Witness && m.replica != nil:
 		return peers.RoleWitness

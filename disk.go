@@ -59,7 +59,7 @@ func (g *diskGuard) guard(engine *core.Engine) {
 
 func (g *diskGuard) applyLocked() {
 	if g.engine != nil {
-		g.engine.HoldProducers(g.reasonLocked())
+		g.engine.BlockProducers(g.reasonLocked())
 	}
 }
 

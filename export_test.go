@@ -15,5 +15,5 @@ func (n *Node) FillLog(reason error) { n.disk.reportLog(reason) }
 
 // HearReports has f called with what the nodes of the cluster say of themselves.
 func (n *Node) HearReports(f func(cluster.Report)) (stop func() error, err error) {
-	return n.cluster.peers.Hear(f)
+	return n.cluster.peers.SubscribeReports(f)
 }

@@ -62,7 +62,7 @@ type Host struct {
 	// Authenticate tells whether a user has this password; nil: there are no users.
 	Authenticate func(name, password string) bool
 	// Arrivals bounds the memory of large messages that are arriving.
-	Arrivals *frontends.Arrivals
+	Arrivals *frontends.ReceiveBudget
 	// Collect adds to /metrics.
 	Collect func(prometheus.Collector)
 }

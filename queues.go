@@ -20,9 +20,9 @@ import (
 // fifoSuffix ends the name of every FIFO queue.
 const fifoSuffix = ".fifo"
 
-// createsMax is how many queues, or bindings, are being created at a time: they
+// maxCreates is how many queues, or bindings, are being created at a time: they
 // share fsyncs.
-const createsMax = 64
+const maxCreates = 64
 
 // createQueues creates the queues of the configuration. One that is there stays
 // as it is; how it differs is logged.
@@ -40,7 +40,7 @@ func (n *Node) createBindings(ctx context.Context, client *core.Client) error {
 // together calls f with 0 to n-1, many at a time.
 func together(n int, f func(i int) error) error {
 	errs := make([]error, n)
-	slots := make(chan struct{}, createsMax)
+	slots := make(chan struct{}, maxCreates)
 	var running sync.WaitGroup
 	for i := range n {
 		slots <- struct{}{}

@@ -73,7 +73,7 @@ func Run(ctx context.Context, options ...Option) (*Node, error) {
 	n.ended, n.stop = run, stop
 	context.AfterFunc(run, func() {
 		if db := n.db.Load(); db != nil {
-			db.EndSoon()
+			db.BeginShutdown()
 		}
 	})
 	err = n.open(ctx)
@@ -264,7 +264,7 @@ func (n *Node) openStorage(dir string, replicated bool) (core.Boot, error) {
 		Dir:          dir,
 		Memory:       c.Node.Memory,
 		SyncInterval: c.Storage.SyncInterval,
-		Profile:      storage.ProfileDefault(),
+		Profile:      storage.DefaultProfile(),
 		Logger:       n.settings.log,
 		OnDisk:       n.disk.report,
 		OnSync:       func(took time.Duration) { n.fsync.Observe(took.Seconds()) },
@@ -285,7 +285,7 @@ func (n *Node) openStorage(dir string, replicated bool) (core.Boot, error) {
 		o.Sync = storage.SyncNever
 	}
 	if c.Storage.Profile == "large" {
-		o.Profile = storage.ProfileLarge()
+		o.Profile = storage.LargeProfile()
 	}
 	if n.settings.store != nil {
 		n.settings.store(&o)
@@ -296,7 +296,7 @@ func (n *Node) openStorage(dir string, replicated bool) (core.Boot, error) {
 	}
 	n.db.Store(db)
 	if n.stopping() {
-		db.EndSoon()
+		db.BeginShutdown()
 	}
 	return boot, nil
 }
@@ -313,8 +313,8 @@ func (n *Node) listening() (string, error) {
 	return strings.Join(all, ", "), nil
 }
 
-// commitWaitMax is how long a commit may take on a node that is ready.
-const commitWaitMax = 5 * time.Second
+// maxCommitWait is how long a commit may take on a node that is ready.
+const maxCommitWait = 5 * time.Second
 
 // committing is a check of readiness.
 func (n *Node) committing() (string, error) {
@@ -322,7 +322,7 @@ func (n *Node) committing() (string, error) {
 	if db == nil {
 		return "none at the moment", nil
 	}
-	if waits := db.Stalled(); waits > commitWaitMax {
+	if waits := db.Stalled(); waits > maxCommitWait {
 		return "", fmt.Errorf("a commit has been waiting for %v: is there space on the disk?", waits.Round(time.Second))
 	}
 	return "commits go on", nil

@@ -284,8 +284,8 @@ func TestDrainEndsWithItsTimeout(t *testing.T) {
 }
 
 func TestDrainBoundIsThatOfFrontends(t *testing.T) {
-	if configs.DrainTimeoutMax != frontends.DrainMax {
-		t.Errorf("a setting allows a drain of %v, frontends take %v", configs.DrainTimeoutMax, frontends.DrainMax)
+	if configs.MaxDrainTimeout != frontends.MaxDrain {
+		t.Errorf("a setting allows a drain of %v, frontends take %v", configs.MaxDrainTimeout, frontends.MaxDrain)
 	}
 }
 
@@ -407,7 +407,7 @@ func TestAFullDiskRefusesProducersOnly(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	full := broker.WithStore(func(o *storage.Options) { o.FreeBytesMin, o.FreeFractionMin = 1<<62, 0.999999 })
+	full := broker.WithStore(func(o *storage.Options) { o.MinFreeBytes, o.MinFreeFraction = 1<<62, 0.999999 })
 	node := run(t, broker.Data(dir), full)
 	for told := false; !told; { // storage looks at the disk in its own time
 		status, body := get(t, "http://"+node.Addr("admin")+"/readyz?verbose")

@@ -66,7 +66,7 @@ func (t *term) open(ctx context.Context, c configs.Config) error {
 		Config:   c,
 		Logger:   n.settings.log,
 		Version:  n.settings.version,
-		Arrivals: frontends.NewArrivals(c.Node.ReceiveBuffers),
+		Arrivals: frontends.NewReceiveBudget(c.Node.ReceiveBuffers),
 		Collect:  func(c prometheus.Collector) { t.collectors = append(t.collectors, c) },
 	}
 	if n.users != nil {

@@ -22,10 +22,10 @@ const module = "github.com/leasemq/broker"
 
 // The limits of the house.
 const (
-	fileLinesMax        = 600
-	testFileLinesMax    = 1000
-	functionLinesMax    = 80
-	interfaceMethodsMax = 8
+	maxFileLines        = 600
+	maxTestFileLines    = 1000
+	maxFunctionLines    = 80
+	maxInterfaceMethods = 8
 )
 
 // room says what the packages below a folder may import of this module. Each
@@ -116,10 +116,10 @@ func TestHouseRulesCanFail(t *testing.T) {
 		"a test imports across":         {"frontends/sqs/a_test.go", imports("/frontends/stomp"), "frontends/sqs/a_test.go: imports frontends/stomp"},
 		"no package comment":            {"core/selector/a.go", "package selector\n", "core/selector: no package comment"},
 		"a comment that names no one":   {"core/selector/a.go", "// This is.\npackage selector\n", "core/selector: no package comment"},
-		"a long file":                   {"core/a.go", doc + lines(fileLinesMax, ""), "core/a.go: 602 lines"},
-		"a long test":                   {"core/a_test.go", doc + lines(testFileLinesMax, ""), "core/a_test.go: 1002 lines"},
-		"a long function":               {"core/a.go", doc + "func f() {\n" + lines(functionLinesMax, "") + "}\n", "core/a.go: function f has 82 lines"},
-		"a long method":                 {"core/a.go", doc + "type T int\nfunc (T) f() {\n" + lines(functionLinesMax, "") + "}\n", "core/a.go: function f has 82 lines"},
+		"a long file":                   {"core/a.go", doc + lines(maxFileLines, ""), "core/a.go: 602 lines"},
+		"a long test":                   {"core/a_test.go", doc + lines(maxTestFileLines, ""), "core/a_test.go: 1002 lines"},
+		"a long function":               {"core/a.go", doc + "func f() {\n" + lines(maxFunctionLines, "") + "}\n", "core/a.go: function f has 82 lines"},
+		"a long method":                 {"core/a.go", doc + "type T int\nfunc (T) f() {\n" + lines(maxFunctionLines, "") + "}\n", "core/a.go: function f has 82 lines"},
 		"a wide interface":              {"core/a.go", doc + "type I interface { A(); B(); C(); D(); E(); F(); G(); H(); J() }\n", "core/a.go: an interface has 9 methods"},
 		"a wide interface in a literal": {"core/a.go", doc + "func f(interface { A(); B(); C(); D(); E(); F(); G(); H(); J() }) {}\n", "core/a.go: an interface has 9 methods"},
 		"init":                          {"core/a.go", doc + "func init() {}\n", "core/a.go: func init"},
@@ -240,9 +240,9 @@ func (in *inspector) file(p string, source []byte) {
 	if ast.IsGenerated(f) {
 		return
 	}
-	most := fileLinesMax
+	most := maxFileLines
 	if test {
-		most = testFileLinesMax
+		most = maxTestFileLines
 	}
 	if n := bytes.Count(source, []byte("\n")); n > most {
 		in.find("%s: %d lines, over %d", p, n, most)
@@ -319,12 +319,12 @@ func (in *inspector) sizes(p string, f *ast.File, tokens *token.FileSet) {
 	ast.Inspect(f, func(n ast.Node) bool {
 		switch n := n.(type) {
 		case *ast.FuncDecl:
-			if lines := tokens.Position(n.End()).Line - tokens.Position(n.Pos()).Line + 1; lines > functionLinesMax {
-				in.find("%s: function %s has %d lines, over %d", p, n.Name.Name, lines, functionLinesMax)
+			if lines := tokens.Position(n.End()).Line - tokens.Position(n.Pos()).Line + 1; lines > maxFunctionLines {
+				in.find("%s: function %s has %d lines, over %d", p, n.Name.Name, lines, maxFunctionLines)
 			}
 		case *ast.InterfaceType:
-			if methods := n.Methods.NumFields(); methods > interfaceMethodsMax {
-				in.find("%s: an interface has %d methods, over %d", p, methods, interfaceMethodsMax)
+			if methods := n.Methods.NumFields(); methods > maxInterfaceMethods {
+				in.find("%s: an interface has %d methods, over %d", p, methods, maxInterfaceMethods)
 			}
 		}
 		return true

@@ -15,8 +15,8 @@ import (
 	"github.com/leasemq/broker/configs"
 )
 
-// certificateCheckEvery is how long a changed certificate may go unseen.
-const certificateCheckEvery = 5 * time.Second
+// certificateCheckInterval is how long a changed certificate may go unseen.
+const certificateCheckInterval = 5 * time.Second
 
 // certificates are what the TLS listeners of a node show, and by what they know
 // their clients. They are read again when a file has changed: a connection that
@@ -43,7 +43,7 @@ type fileState struct {
 
 // openCertificates reads the files that c names.
 func openCertificates(c configs.TLS, log *slog.Logger) (*certificates, error) {
-	cs := &certificates{files: c, log: log, every: certificateCheckEvery}
+	cs := &certificates{files: c, log: log, every: certificateCheckInterval}
 	if err := cs.reload(); err != nil {
 		return nil, err
 	}

@@ -8,8 +8,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// batchBytesMax bounds a batch of several parts.
-const batchBytesMax = core.ChangeBytesMax
+// maxBatchBytes bounds a batch of several parts.
+const maxBatchBytes = core.MaxChangeBytes
 
 // ErrDiverged says that the log does not go on from what this node has applied:
 // the log has lost or changed records that were acknowledged, or this node has
@@ -138,8 +138,8 @@ func (c *Chain) part(body []byte) ([]byte, error) {
 	if first && last {
 		return body, nil
 	}
-	if len(c.parts)+len(body) > batchBytesMax {
-		return nil, fmt.Errorf("batch of more than %d bytes: %w", batchBytesMax, ErrMalformed)
+	if len(c.parts)+len(body) > maxBatchBytes {
+		return nil, fmt.Errorf("batch of more than %d bytes: %w", maxBatchBytes, ErrMalformed)
 	}
 	if free := cap(c.parts) - len(c.parts); free < len(body) {
 		c.parts = slices.Grow(c.parts, max(len(c.parts), 2*len(body))) // not by a quarter, as append does

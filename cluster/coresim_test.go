@@ -88,7 +88,7 @@ type coreFront struct {
 
 // answer tells whether an answer reaches its client.
 func (f *coreFront) answer(err error) bool {
-	return err == nil && f.gate.Pass() == nil && f.lease.Covers()
+	return err == nil && f.gate.Pass() == nil && f.lease.Valid()
 }
 
 // gatedDB is a disk that stands still with its process.
@@ -142,7 +142,7 @@ func (n *coreNode) start() {
 	}
 	o := cluster.Options{
 		Node: fmt.Sprint("n", n.id), Rank: n.id, Log: n.conn, Store: &gatedDB{n.db, n.gate}, Lead: n.lead(n.gate, n.db),
-		Lease: coreLease, Logger: quiet, Tell: n.tell(n.gate),
+		Lease: coreLease, Logger: quiet, Broadcast: n.tell(n.gate),
 	}
 	binary.BigEndian.PutUint64(o.Instance[8:], uint64(n.w.intN(1<<30))<<2|uint64(n.id)|1<<40)
 	cluster.SmallParts(&o, 2000)
@@ -166,7 +166,7 @@ func (n *coreNode) tell(gate *clustertest.Gate) func(cluster.Report) {
 		for _, other := range n.w.nodes {
 			time.AfterFunc(time.Millisecond, func() {
 				if m := other.member.Load(); m != nil {
-					m.Hear(r)
+					m.HandleReport(r)
 				}
 			})
 		}
@@ -176,7 +176,7 @@ func (n *coreNode) tell(gate *clustertest.Gate) func(cluster.Report) {
 // lead is what the front door of a node does when it is the primary.
 func (n *coreNode) lead(gate *clustertest.Gate, db *storage.DB) func(context.Context, *cluster.Lease) error {
 	return func(ctx context.Context, l *cluster.Lease) error {
-		engine, err := core.Open(core.Options{Store: db, Committer: l, Boot: l.Boot(), Covers: l.Covers, Early: n.w.early, Logger: slog.New(slog.DiscardHandler)})
+		engine, err := core.Open(core.Options{Store: db, Committer: l, Boot: l.Boot(), LeaseValid: l.Valid, AsyncCommit: n.w.early, Logger: slog.New(slog.DiscardHandler)})
 		if errors.Is(err, core.ErrStopped) {
 			return nil // the lease was lost meanwhile
 		}
@@ -387,7 +387,7 @@ func dump(t *testing.T, db *storage.DB) string {
 		state, stateErr := db.QueueState(q)
 		fmt.Fprintf(&b, "queue %v %x\n", q, state)
 		err = errors.Join(err, stateErr,
-			db.Messages(q, core.Place{}, 0, core.SeqMax, func(s core.Seq, v []byte) bool { fmt.Fprintf(&b, "%v %x\n", s, v); return true }),
+			db.Messages(q, core.Place{}, 0, core.MaxSeq, func(s core.Seq, v []byte) bool { fmt.Fprintf(&b, "%v %x\n", s, v); return true }),
 			db.States(core.Ref{QID: q}, func(r core.Ref, s core.MessageState) bool { fmt.Fprintf(&b, "%v %+v\n", r, s); return true }),
 		)
 	}

@@ -51,7 +51,7 @@
 // chain and all writes to the store. The tail of the log calls back on it. Lead
 // runs in a goroutine of its own; the store is its to read until it returns. A
 // Lease takes Submit from one goroutine at a time, and calls back on that of Run.
-// [Lease.Covers] and [Member.LeaseCovers] may be asked from anywhere; they are
+// [Lease.Covers] and [Member.LeaseValid] may be asked from anywhere; they are
 // asked right before each answer is written. [Member.Hear] takes what other brokers
 // say, from anywhere. While a node leads, a goroutine trims the log, and its Changes go
 // the way of the core's.

@@ -49,7 +49,7 @@ func (m *Member) follow(ctx context.Context) error {
 		case int64(m.clock()) < m.ringAt.Load():
 			// A record came just when the silence ended. Who sent it may answer for a
 			// while yet.
-		case yielded != at && m.hindered():
+		case yielded != at && m.degraded():
 			yielded = at
 			m.quietFor(hinderedLeases * m.o.Lease)
 		default:
@@ -140,7 +140,7 @@ func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 			return s, fmt.Errorf("record %d: %w", e.Seq, err)
 		}
 	case s.Epoch != nil:
-	case !m.chain.Whole() || e.Seq-m.stored.Load() < positionRecordsMax:
+	case !m.chain.Whole() || e.Seq-m.stored.Load() < maxPositionRecords:
 		return s, nil
 	}
 	if err := m.o.Store.Apply(m.chain.At(), changes); err != nil {

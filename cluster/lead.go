@@ -10,8 +10,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// moveLeaderEvery is how often the log is asked to keep its leader elsewhere.
-const moveLeaderEvery = 10 * time.Second
+// moveLeaderInterval is how often the log is asked to keep its leader elsewhere.
+const moveLeaderInterval = 10 * time.Second
 
 // lead keeps the lease until it is lost or handed over, and returns when Lead
 // has. The error is one that ends the member.
@@ -256,7 +256,7 @@ func (m *Member) resign(l *Lease, h handover, ledErr error) error {
 
 // vacate commits what is still under way, and then the record of a vacant epoch.
 func (m *Member) vacate(l *Lease, body Epoch) error {
-	if l.epoch >= epochMax {
+	if l.epoch >= maxEpoch {
 		return errors.New("all epochs are used up")
 	}
 	t := time.NewTimer(m.coverage())
@@ -296,11 +296,11 @@ func (m *Member) vacate(l *Lease, body Epoch) error {
 // not. It returns when ctx ends.
 func (m *Member) giveWay(ctx context.Context) {
 	for m.pause(ctx, m.o.Lease); ctx.Err() == nil; m.pause(ctx, m.o.Lease) {
-		if !m.hindered() {
+		if !m.degraded() {
 			continue
 		}
 		for name, h := range m.others() {
-			if !h.keeps || h.Hindered || m.clock()-h.at > m.o.Lease {
+			if !h.keeps || h.Degraded || m.clock()-h.at > m.o.Lease {
 				continue
 			}
 			m.log.Warn("this node is hindered, as by a full disk, and hands over", "to", name)
@@ -319,7 +319,7 @@ func (m *Member) keepLeaderAway(ctx context.Context, l *Lease) {
 	if !ok {
 		return
 	}
-	look := time.NewTicker(moveLeaderEvery)
+	look := time.NewTicker(moveLeaderInterval)
 	defer look.Stop()
 	for {
 		at, err := mover.Leader(ctx)

@@ -32,10 +32,10 @@ type Lease struct {
 	queue   []*pending // oldest first
 	flying  int        // records in queue
 	sentAt  time.Duration
-	err     error // why nothing more is sent
-	leaving bool  // but for the record that ends the lease
-	closed  bool  // nobody answers what is submitted any more
-	log     room  // in the log
+	err     error    // why nothing more is sent
+	leaving bool     // but for the record that ends the lease
+	closed  bool     // nobody answers what is submitted any more
+	log     logUsage // in the log
 
 	waiting   []*pending    // committed, not yet applied by all: SyncAll; of the member's goroutine
 	committed atomic.Uint64 // the newest sequence that is
@@ -97,9 +97,9 @@ func (l *Lease) Epoch() uint32 { return l.epoch }
 // Boot is what the core is opened with.
 func (l *Lease) Boot() core.Boot { return l.boot }
 
-// Covers tells whether an answer may be given now: every answer and push, of
+// Valid tells whether an answer may be given now: every answer and push, of
 // reads too, is checked immediately before it is written.
-func (l *Lease) Covers() bool { return int64(l.member.clock()) < l.covered.Load() }
+func (l *Lease) Valid() bool { return int64(l.member.clock()) < l.covered.Load() }
 
 // cover extends what is covered by a record that is acknowledged.
 func (l *Lease) cover(sent time.Duration) {
@@ -123,7 +123,7 @@ func (l *Lease) Submit(c *core.Change, done func(core.Pos, error)) {
 
 func (l *Lease) submit(p *pending) {
 	body, err := appendBatch(newBody(0), p.change)
-	if err == nil && len(body) > batchBytesMax {
+	if err == nil && len(body) > maxBatchBytes {
 		err = fmt.Errorf("change of %d bytes: %w", len(body), core.ErrTooLarge)
 	}
 	if err != nil {

@@ -28,12 +28,12 @@ const (
 
 // Defaults and bounds of Options.
 const (
-	LeaseDefault  = 2 * time.Second
-	ForgetDefault = 10 * time.Minute
-	DepthDefault  = 8
-	depthMax      = 8
-	leaseMin      = 10 * time.Millisecond
-	rankMax       = 64
+	DefaultLease  = 2 * time.Second
+	DefaultForget = 10 * time.Minute
+	DefaultDepth  = 8
+	maxDepth      = 8
+	minLease      = 10 * time.Millisecond
+	maxRank       = 64
 )
 
 // Fractions of the lease.
@@ -47,9 +47,9 @@ const (
 	hinderedLeases  = 2    // so many leases later than others a hindered node takes over
 )
 
-// positionRecordsMax is how many records without Changes are passed before the
+// maxPositionRecords is how many records without Changes are passed before the
 // position is stored: a restart looks at them again.
-const positionRecordsMax = 64
+const maxPositionRecords = 64
 
 // Options says what a Member stands on.
 type Options struct {
@@ -66,23 +66,23 @@ type Options struct {
 	// OnEpoch is told of each epoch that begins, and by whom, on the goroutine of
 	// Run, which it must not hold up; nil: nobody is.
 	OnEpoch func(epoch uint32, e Epoch)
-	Lease   time.Duration // 0: LeaseDefault; the same on each node
-	Depth   int           // records in flight, 1 to 8; 0: DepthDefault
+	Lease   time.Duration // 0: DefaultLease; the same on each node
+	Depth   int           // records in flight, 1 to 8; 0: DefaultDepth
 	Sync    Sync          // what an answer waits for; the same on each node
-	// Forget is how long the log is kept for a broker that is silent; 0: ForgetDefault.
+	// Forget is how long the log is kept for a broker that is silent; 0: DefaultForget.
 	Forget time.Duration
-	// Tell passes a report on to all other brokers, whose Hear it is for. It must not
+	// Broadcast passes a report on to all other brokers, whose Hear it is for. It must not
 	// block; nil: there are no others.
-	Tell func(Report)
+	Broadcast func(Report)
 	// Held is Report.Held of this node; nil: it never gives out copies.
 	Held func() *uint64
 	// OnFull is told why producers are to be refused while this node leads, and nil
 	// when there is room in the log again. It must not block; nil: nobody is.
 	OnFull func(reason error)
-	// Hindered tells whether this node could not serve as others can, such as for want
+	// Degraded tells whether this node could not serve as others can, such as for want
 	// of space on its disk: then it takes over only if nobody else does, and a primary
 	// hands over to a node that is not. nil: it never is.
-	Hindered func() bool
+	Degraded func() bool
 	// Instance tells this process from those before it; zero: random.
 	Instance [16]byte
 	// Clock is a clock that also runs while the machine is suspended; nil: the
@@ -139,19 +139,19 @@ type handover struct {
 // New checks o and makes a member that stands where its store does. The error wraps
 // ErrGeneration if that has nothing to do with the log.
 func New(o Options) (*Member, error) {
-	o.Lease, o.Depth, o.partBytes = cmp.Or(o.Lease, LeaseDefault), cmp.Or(o.Depth, DepthDefault), cmp.Or(o.partBytes, partBytesMax)
-	o.Forget = cmp.Or(o.Forget, ForgetDefault)
+	o.Lease, o.Depth, o.partBytes = cmp.Or(o.Lease, DefaultLease), cmp.Or(o.Depth, DefaultDepth), cmp.Or(o.partBytes, maxPartBytes)
+	o.Forget = cmp.Or(o.Forget, DefaultForget)
 	o.silencePerMille, o.coverPerMille = cmp.Or(o.silencePerMille, silencePerMille), cmp.Or(o.coverPerMille, coverPerMille)
 	switch {
-	case o.Node == "" || len(o.Node) > nodeNameBytesMax:
-		return nil, fmt.Errorf("name of the node has %d bytes, want 1 to %d", len(o.Node), nodeNameBytesMax)
-	case o.Rank < 0 || o.Rank > rankMax:
-		return nil, fmt.Errorf("rank %d is not in 0 to %d", o.Rank, rankMax)
-	case o.Depth < 1 || o.Depth > depthMax:
-		// A take-over pads for depthMax records of the primary before.
-		return nil, fmt.Errorf("depth %d is not in 1 to %d", o.Depth, depthMax)
-	case o.Lease < leaseMin:
-		return nil, fmt.Errorf("lease of %v is shorter than %v", o.Lease, leaseMin)
+	case o.Node == "" || len(o.Node) > maxNodeNameBytes:
+		return nil, fmt.Errorf("name of the node has %d bytes, want 1 to %d", len(o.Node), maxNodeNameBytes)
+	case o.Rank < 0 || o.Rank > maxRank:
+		return nil, fmt.Errorf("rank %d is not in 0 to %d", o.Rank, maxRank)
+	case o.Depth < 1 || o.Depth > maxDepth:
+		// A take-over pads for maxDepth records of the primary before.
+		return nil, fmt.Errorf("depth %d is not in 1 to %d", o.Depth, maxDepth)
+	case o.Lease < minLease:
+		return nil, fmt.Errorf("lease of %v is shorter than %v", o.Lease, minLease)
 	case o.Log == nil || o.Store == nil || o.Lead == nil:
 		return nil, errors.New("member needs Log, Store and Lead")
 	}
@@ -163,7 +163,7 @@ func New(o Options) (*Member, error) {
 	m := &Member{
 		o: o, log: o.Logger, clock: o.Clock,
 		handover: make(chan handover), moved: make(chan struct{}, 1), unsynced: make(chan struct{}, 1), ending: make(chan struct{}, 1),
-		looseMax: unsyncedMax, reports: map[string]heard{},
+		looseMax: maxUnsynced, reports: map[string]heard{},
 		rand: mathrand.New(mathrand.NewPCG(binary.BigEndian.Uint64(o.Instance[:]), binary.BigEndian.Uint64(o.Instance[8:]))),
 	}
 	if m.log == nil {
@@ -185,11 +185,11 @@ func New(o Options) (*Member, error) {
 	return m, nil
 }
 
-// LeaseCovers tells whether this node may answer now: it is the primary, and
+// LeaseValid tells whether this node may answer now: it is the primary, and
 // nobody else can be yet. It is asked right before each answer.
-func (m *Member) LeaseCovers() bool {
+func (m *Member) LeaseValid() bool {
 	l := m.lease.Load()
-	return l != nil && l.Covers()
+	return l != nil && l.Valid()
 }
 
 // Silence tells how long no valid record has come: after more than the lease there is no
@@ -204,7 +204,7 @@ func (m *Member) Run(ctx context.Context) error {
 	m.silent = m.afterSilence()
 	m.quietFor(m.silent)
 	if info, err := m.o.Log.Info(ctx); err == nil {
-		m.looseMax = max(unsyncedMax, int(info.MaxBytes/marksMax))
+		m.looseMax = max(maxUnsynced, int(info.MaxBytes/maxMarks))
 		if info.Last == 0 && m.chain.At().Seq == 0 {
 			m.quietFor(m.jitter()) // nobody can lead yet
 		}
@@ -252,7 +252,7 @@ func (m *Member) run(ctx context.Context) error {
 // was submitted commits, and then the node called to takes over without waiting;
 // "" lets any. It returns core.ErrNotPrimary if there is nothing to hand over.
 func (m *Member) Handover(ctx context.Context, to string) error {
-	if len(to) > nodeNameBytesMax {
+	if len(to) > maxNodeNameBytes {
 		return fmt.Errorf("name of a node has %d bytes: %w", len(to), core.ErrInvalidArgument)
 	}
 	l := m.lease.Load()

@@ -43,8 +43,8 @@ type trioNode struct {
 	stop   context.CancelFunc
 	exited chan error
 	held   atomic.Pointer[uint64] // a copy of its state
-	// hindered has it take over only if nobody else does.
-	hindered atomic.Bool
+	// degraded has it take over only if nobody else does.
+	degraded atomic.Bool
 }
 
 func newTrio(t *testing.T, nodes int) *trio {
@@ -83,7 +83,7 @@ func (w *trio) tell(n *trioNode) func(cluster.Report) {
 		for other, member := range w.members {
 			time.AfterFunc(time.Millisecond, func() {
 				if other.gate.Pass() == nil {
-					member.Hear(r)
+					member.HandleReport(r)
 				}
 			})
 		}
@@ -104,7 +104,7 @@ func (w *trio) start(n *trioNode, rank int, lead func(ctx context.Context, l *cl
 	n.member, err = cluster.New(cluster.Options{
 		Node: n.name, Rank: rank, Log: n.conn, Store: n.store, Lead: lead, Lease: testLease,
 		Instance: [16]byte{byte(rank + 1)}, Logger: slog.New(slog.DiscardHandler),
-		Tell: w.tell(n), Held: n.held.Load, Hindered: n.hindered.Load, Sync: w.sync, Forget: 10 * testLease,
+		Broadcast: w.tell(n), Held: n.held.Load, Degraded: n.degraded.Load, Sync: w.sync, Forget: 10 * testLease,
 		OnFull: func(reason error) { w.full.Store(reason != nil) },
 	})
 	if err != nil {
@@ -125,7 +125,7 @@ func (w *trio) next() (*cluster.Lease, *trioNode) {
 	select {
 	case l := <-w.began:
 		for _, n := range w.nodes {
-			if n.member.LeaseCovers() {
+			if n.member.LeaseValid() {
 				return l, n
 			}
 		}
@@ -187,11 +187,11 @@ func TestSilenceOfALeaseIsTakenOver(t *testing.T) {
 		silent := time.Now()
 		n.conn.Cut(3 * testLease)
 		time.Sleep(testLease * 7 / 10)
-		if !l.Covers() {
+		if !l.Valid() {
 			t.Error("not covered after 0.7 of a lease")
 		}
 		time.Sleep(testLease * 2 / 10)
-		if l.Covers() || n.member.LeaseCovers() {
+		if l.Valid() || n.member.LeaseValid() {
 			t.Error("covered after 0.9 of a lease")
 		}
 		if _, err := submit(l, putRecord("k", "w")); !errors.Is(err, core.ErrNotPrimary) {
@@ -372,7 +372,7 @@ func TestLeaderOfTheLogIsMovedWhenNothingIsUnderWay(t *testing.T) {
 				Lead: func(_ context.Context, l *cluster.Lease) error {
 					for i := range 200 {
 						if i == 100 {
-							m.Hear(cluster.Report{Node: "m", Ends: true})
+							m.HandleReport(cluster.Report{Node: "m", Ends: true})
 						}
 						if _, err := submit(l, putRecord("k", "v")); err != nil {
 							return err
@@ -432,23 +432,23 @@ func TestOptionsAreChecked(t *testing.T) {
 func TestHinderedNodeTakesOverLast(t *testing.T) {
 	bubble(t, 3, func(t *testing.T, w *trio) {
 		_, first := w.next()
-		var hindered *trioNode
+		var degraded *trioNode
 		for _, n := range w.nodes {
-			if n != first && hindered == nil {
-				hindered = n // and the one of the others that is the next in turn
+			if n != first && degraded == nil {
+				degraded = n // and the one of the others that is the next in turn
 			}
 		}
 		time.Sleep(testLease)
-		hindered.hindered.Store(true)
+		degraded.degraded.Store(true)
 		first.gate.Pause()
 		_, second := w.next()
-		if second == hindered {
+		if second == degraded {
 			t.Errorf("%s takes over, which is hindered", second.name)
 		}
 		time.Sleep(3 * testLease)
 		second.gate.Pause()
-		if _, third := w.next(); third != hindered {
-			t.Errorf("%s takes over, and all but %s have stopped", third.name, hindered.name)
+		if _, third := w.next(); third != degraded {
+			t.Errorf("%s takes over, and all but %s have stopped", third.name, degraded.name)
 		}
 		first.gate.Resume()
 		second.gate.Resume()
@@ -460,17 +460,17 @@ func TestHinderedPrimaryHandsOver(t *testing.T) {
 	bubble(t, 3, func(t *testing.T, w *trio) {
 		_, first := w.next()
 		time.Sleep(testLease)
-		first.hindered.Store(true)
+		first.degraded.Store(true)
 		began := time.Now()
 		l, second := w.next()
 		if d := time.Since(began); second == first || d > 3*testLease/2 {
 			t.Errorf("%s leads %v after %s is hindered", second.name, d, first.name)
 		}
 		for _, n := range w.nodes {
-			n.hindered.Store(true)
+			n.degraded.Store(true)
 		}
 		time.Sleep(5 * testLease)
-		if !l.Covers() {
+		if !l.Valid() {
 			t.Error("a primary hands over to nodes that are hindered like itself")
 		}
 	})
@@ -488,7 +488,7 @@ func TestSteppedClocksDoNotMoveTheLease(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(2 * testLease)
-		if !l.Covers() {
+		if !l.Valid() {
 			t.Error("a step of the clock ends the lease")
 		}
 		began := time.Now()

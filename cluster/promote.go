@@ -75,8 +75,8 @@ func (m *Member) checkEnd(ctx context.Context) error {
 // not end there, last says where it does.
 func (m *Member) claim(ctx context.Context) (l *Lease, last uint64, err error) {
 	at := m.chain.At()
-	if at.Epoch >= epochMax {
-		return nil, 0, stop(fmt.Errorf("all %d epochs are used up", epochMax))
+	if at.Epoch >= maxEpoch {
+		return nil, 0, stop(fmt.Errorf("all %d epochs are used up", maxEpoch))
 	}
 	vacated := m.epoch
 	body := Epoch{Node: m.o.Node, Instance: m.o.Instance}
@@ -117,12 +117,12 @@ func (m *Member) epochRecords(body Epoch, pads int) [][]byte {
 }
 
 // pads is how many a take-over needs: what the primary before may have under
-// way asks for at most depthMax sequences behind its last one that is stored.
+// way asks for at most maxDepth sequences behind its last one that is stored.
 func (m *Member) pads() int {
 	if m.o.padless {
 		return 0
 	}
-	return depthMax
+	return maxDepth
 }
 
 // logTime is the time of a record that comes next: it never goes back.

@@ -62,10 +62,10 @@ const (
 	recordVersion     = 2
 	recordHeaderBytes = 1 + 1 + 4 + 8 + len(Hash{})
 	recordSumBytes    = 4
-	partBytesMax      = 256 << 10 // of Changes in one record
-	nodeNameBytesMax  = 255
-	// epochMax is the last epoch that fits the term of a core.Seq.
-	epochMax = 1<<24 - 1
+	maxPartBytes      = 256 << 10 // of Changes in one record
+	maxNodeNameBytes  = 255
+	// maxEpoch is the last epoch that fits the term of a core.Seq.
+	maxEpoch = 1<<24 - 1
 )
 
 // What a record cannot be read for. Both end the member.
@@ -122,7 +122,7 @@ func DecodeRecord(b []byte) (Record, error) {
 	default:
 		return Record{}, fmt.Errorf("%s: %w", r.Kind, ErrMalformed)
 	}
-	if r.Epoch == 0 || r.Epoch > epochMax || r.Time < 0 {
+	if r.Epoch == 0 || r.Epoch > maxEpoch || r.Time < 0 {
 		return Record{}, fmt.Errorf("epoch %d, time %d: %w", r.Epoch, r.Time, ErrMalformed)
 	}
 	return r, nil
@@ -164,7 +164,7 @@ func decodeEpoch(b []byte) (*Epoch, error) {
 	}
 	e := &Epoch{Vacant: b[0]&epochVacant != 0, Clean: b[0]&epochClean != 0}
 	name := b[1+copy(e.Instance[:], b[1:]):]
-	if len(name) > nodeNameBytesMax || !utf8.Valid(name) {
+	if len(name) > maxNodeNameBytes || !utf8.Valid(name) {
 		return nil, fmt.Errorf("name of a node: %w", ErrMalformed)
 	}
 	e.Node = string(name)

@@ -42,7 +42,7 @@ func TestRecordIsRefused(t *testing.T) {
 	none := record(KindPad, nil)
 	none.Epoch = 0
 	last := record(KindPad, nil)
-	last.Epoch = epochMax + 1
+	last.Epoch = maxEpoch + 1
 	for name, c := range map[string]struct {
 		data []byte
 		want error

@@ -21,7 +21,7 @@ type Report struct {
 	// which another node may start; nil: none.
 	Held     *uint64
 	Ends     bool // it stops, and says no more
-	Hindered bool // it could not serve as others can: see Options.Hindered
+	Degraded bool // it could not serve as others can: see Options.Hindered
 }
 
 // heard is a report, and when it came.
@@ -35,13 +35,13 @@ type heard struct {
 
 const (
 	reportsLease = 4       // a broker reports so many times in a lease
-	nodesMax     = 64      // more are not heard
-	unsyncedMax  = 1 << 20 // bytes that are applied before they are made durable
+	maxNodes     = 64      // more are not heard
+	maxUnsynced  = 1 << 20 // bytes that are applied before they are made durable
 )
 
-// Hear takes the report of another node. It may be called from any goroutine.
-func (m *Member) Hear(r Report) {
-	if r.Node == m.o.Node || r.Node == "" || len(r.Node) > nodeNameBytesMax || r.Durable > r.Applied {
+// HandleReport takes the report of another node. It may be called from any goroutine.
+func (m *Member) HandleReport(r Report) {
+	if r.Node == m.o.Node || r.Node == "" || len(r.Node) > maxNodeNameBytes || r.Durable > r.Applied {
 		return
 	}
 	l := m.lease.Load()
@@ -55,7 +55,7 @@ func (m *Member) Hear(r Report) {
 	if known && before.Ends && r.Ends {
 		h.at = before.at // a node that has stopped may say so again, and is silent all the same
 	}
-	if known || len(m.reports) < nodesMax {
+	if known || len(m.reports) < maxNodes {
 		steady := known && h.at-before.at <= m.o.Lease
 		h.keeps = !r.Ends && r.Generation == m.o.Log.Generation() &&
 			(steady && (before.keeps || r.Applied >= before.due) || !steady && l == nil)
@@ -107,7 +107,7 @@ func (m *Member) ahead() (node string, seq uint64) {
 
 // report tells the others how far this node is.
 func (m *Member) report(ends bool) {
-	if m.o.Tell == nil {
+	if m.o.Broadcast == nil {
 		return
 	}
 	r := Report{Node: m.o.Node, Generation: m.o.Log.Generation(), Epoch: m.o.Store.Applied().Epoch, Durable: m.durable.Load(), Ends: ends}
@@ -116,12 +116,12 @@ func (m *Member) report(ends bool) {
 	if m.o.Held != nil {
 		r.Held = m.o.Held()
 	}
-	r.Hindered = m.hindered()
-	m.o.Tell(r)
+	r.Degraded = m.degraded()
+	m.o.Broadcast(r)
 }
 
-// hindered tells whether this node says so of itself.
-func (m *Member) hindered() bool { return m.o.Hindered != nil && m.o.Hindered() }
+// degraded tells whether this node says so of itself.
+func (m *Member) degraded() bool { return m.o.Degraded != nil && m.o.Degraded() }
 
 // keepDurable makes what is applied durable from time to time, so that the log can
 // be trimmed, and tells the others.

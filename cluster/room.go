@@ -23,10 +23,10 @@ const EntryOverhead = 200
 // protocol has words for that.
 var errLogFull = fmt.Errorf("log of the cluster is nearly full: %w", core.ErrDiskFull)
 
-// room is how full the log is, as the primary knows it: what the log said last, and
+// logUsage is how full the log is, as the primary knows it: what the log said last, and
 // what was sent since. It may say too much by what was under way just then, and
 // never too little.
-type room struct {
+type logUsage struct {
 	asked   bool   // the log was: until then batches wait
 	most    uint64 // bytes; 0: there is no bound
 	said    uint64 // bytes that the log had
@@ -41,15 +41,15 @@ type room struct {
 // mark is how much had been sent when a record was.
 type mark struct{ seq, sent uint64 }
 
-// marksMax is how finely the room is known that is behind a record.
-const marksMax = 128
+// maxMarks is how finely the room is known that is behind a record.
+const maxMarks = 128
 
-func (r *room) used() uint64 { return r.said + r.sent - r.from }
+func (r *logUsage) used() uint64 { return r.said + r.sent - r.from }
 
 // add counts a record that is sent.
-func (r *room) add(seq uint64, size int) {
-	if n := len(r.marks); n == 0 || r.sent-r.marks[n-1].sent >= r.most/marksMax {
-		if r.marks = append(r.marks, mark{seq - 1, r.sent}); n >= 2*marksMax {
+func (r *logUsage) add(seq uint64, size int) {
+	if n := len(r.marks); n == 0 || r.sent-r.marks[n-1].sent >= r.most/maxMarks {
+		if r.marks = append(r.marks, mark{seq - 1, r.sent}); n >= 2*maxMarks {
 			r.marks = r.marks[1:]
 		}
 	}
@@ -57,7 +57,7 @@ func (r *room) add(seq uint64, size int) {
 }
 
 // behind returns how many bytes of the log follow a record.
-func (r *room) behind(seq uint64) uint64 {
+func (r *logUsage) behind(seq uint64) uint64 {
 	for i := len(r.marks) - 1; i >= 0; i-- {
 		if r.marks[i].seq <= seq {
 			return min(r.sent-r.marks[i].sent, r.used())
@@ -67,15 +67,15 @@ func (r *room) behind(seq uint64) uint64 {
 }
 
 // over tells whether so many bytes are more than a share of the log.
-func (r *room) over(bytes uint64, percent uint64) bool {
+func (r *logUsage) over(bytes uint64, percent uint64) bool {
 	return r.most > 0 && bytes >= r.most/100*percent
 }
 
 // due tells whether enough was sent for the log to be looked at again.
-func (r *room) due() bool { return r.most > 0 && r.sent-r.looked >= r.most/16 }
+func (r *logUsage) due() bool { return r.most > 0 && r.sent-r.looked >= r.most/16 }
 
 // hold tells whether producers are to be refused from now on.
-func (r *room) hold() bool {
+func (r *logUsage) hold() bool {
 	switch used := r.used(); {
 	case r.over(used, roomRefuse):
 		r.refuses = true

@@ -31,7 +31,7 @@ func DecodeTrimSet(b []byte) ([]string, error) {
 	var set []string
 	for b = b[1:]; len(b) > 0; {
 		n, w := binary.Uvarint(b)
-		if w <= 0 || n == 0 || n > uint64(len(b)-w) || n > nodeNameBytesMax || len(set) >= 2*nodesMax {
+		if w <= 0 || n == 0 || n > uint64(len(b)-w) || n > maxNodeNameBytes || len(set) >= 2*maxNodes {
 			return nil, fmt.Errorf("trim set: %w", ErrMalformed)
 		}
 		set, b = append(set, string(b[w:w+int(n)])), b[w+int(n):]
@@ -108,7 +108,7 @@ func (t *trimmer) round(ctx context.Context) (hurry bool, err error) {
 	if p.to <= t.trimmed || early && !p.hurry {
 		return p.hurry, nil
 	}
-	if !t.l.Covers() {
+	if !t.l.Valid() {
 		return false, core.ErrNotPrimary
 	}
 	if err := t.m.o.Log.Trim(ctx, p.to); err != nil {

@@ -8,8 +8,8 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
-// BindingsMax bounds the bindings of a configuration.
-const BindingsMax = 10_000
+// MaxBindings bounds the bindings of a configuration.
+const MaxBindings = 10_000
 
 // Binding gives a queue, one of Queues, copies of what is published to the topics
 // that a filter matches. It is made at the start of a node.
@@ -84,8 +84,8 @@ func (w fileWalk) binding(key string, n ast.Node) (b Binding) {
 func (k *checker) bindings(c Config) {
 	const key = "topics.bindings"
 	bindings := c.Topics.Bindings
-	if len(bindings) > BindingsMax {
-		k.fail(key, "%d of them, over %d", len(bindings), BindingsMax)
+	if len(bindings) > MaxBindings {
+		k.fail(key, "%d of them, over %d", len(bindings), MaxBindings)
 		return
 	}
 	names := make([]string, len(c.Queues))
@@ -103,7 +103,7 @@ func (k *checker) bindings(c Config) {
 			k.fail(key, "%s is bound to %s twice", b.Queue, b.Filter)
 		case strings.HasPrefix(b.Filter, "$share/") || strings.HasPrefix(b.Filter, "$queue/"):
 			k.fail(key, "%s is for subscriptions of MQTT, not for bindings", b.Filter)
-		case !there[b.Queue] && len(names) <= guessesMax:
+		case !there[b.Queue] && len(names) <= maxGuesses:
 			k.fail(key, "%s is not one of queues%s", b.Queue, didYouMean(b.Queue, names))
 		case !there[b.Queue]:
 			k.fail(key, "%s is not one of queues", b.Queue)

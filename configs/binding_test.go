@@ -86,7 +86,7 @@ func TestCheckOfBindings(t *testing.T) {
 		"two selectors": {[]configs.Binding{{Filter: "a", Queue: "orders", Selector: "x"}, {Filter: "a", Queue: "orders", Selector: "y"}}, "orders is bound to a twice"},
 		"absent queue":  {[]configs.Binding{{Filter: "a", Queue: "order"}}, "order is not one of queues; did you mean orders?"},
 		"shared":        {[]configs.Binding{{Filter: "$share/g/a", Queue: "orders"}}, "is for subscriptions of MQTT"},
-		"too many":      {make([]configs.Binding, configs.BindingsMax+1), "10001 of them"},
+		"too many":      {make([]configs.Binding, configs.MaxBindings+1), "10001 of them"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			checkSays(t, func(cfg *configs.Config) { cfg.Queues, cfg.Topics.Bindings = queues, c.bindings }, c.want)

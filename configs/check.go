@@ -14,40 +14,40 @@ import (
 
 // Bounds of settings.
 const (
-	SyncIntervalMin = time.Millisecond
-	SyncIntervalMax = 10 * time.Second
-	DrainTimeoutMax = 4 * time.Second // frontends take no longer
-	MetricQueuesMax = 10_000
+	MinSyncInterval = time.Millisecond
+	MaxSyncInterval = 10 * time.Second
+	MaxDrainTimeout = 4 * time.Second // frontends take no longer
+	MaxMetricQueues = 10_000
 
-	ReceiveBuffersMin = 64 << 20 // the largest message needs half of it
-	ReceiveBuffersMax = 1 << 40
+	MinReceiveBuffers = 64 << 20 // the largest message needs half of it
+	MaxReceiveBuffers = 1 << 40
 
 	HeartBeatMinMin      = 100 * time.Millisecond
 	HeartBeatMinMax      = time.Hour
-	StompBodyMin         = 1 << 10
-	StompBodyMax         = 16 << 20
-	StompConnectionsMax  = 1_000_000
-	StompPrefetchMax     = 120_000
-	StompPrefetchSizeMax = 1 << 40
-	StompHoldMax         = 30 * 24 * time.Hour
-	StompTopicMax        = 1_000_000 // messages
-	StompTopicSizeMin    = 1 << 10
-	StompTopicSizeMax    = 1 << 30
+	MinSTOMPBody         = 1 << 10
+	MaxSTOMPBody         = 16 << 20
+	MaxSTOMPConnections  = 1_000_000
+	MaxSTOMPPrefetch     = 120_000
+	MaxSTOMPPrefetchSize = 1 << 40
+	MaxSTOMPHold         = 30 * 24 * time.Hour
+	MaxSTOMPTopic        = 1_000_000 // messages
+	MinSTOMPTopicSize    = 1 << 10
+	MaxSTOMPTopicSize    = 1 << 30
 
-	MQTTPacketMin        = 1 << 10
-	MQTTPacketMax        = 16 << 20
+	MinMQTTPacket        = 1 << 10
+	MaxMQTTPacket        = 16 << 20
 	MQTTReceiveMax       = 32767
-	MQTTSessionExpiryMax = 366 * 24 * time.Hour
-	MQTTKeepAliveMax     = 65535 * time.Second
-	MQTTConnectionsMax   = 1_000_000
-	MQTTSessionMin       = 1000
-	MQTTSessionMax       = 1_000_000_000
-	MQTTSessionSizeMin   = 1 << 20
-	MQTTSessionSizeMax   = 1 << 40
+	MaxMQTTSessionExpiry = 366 * 24 * time.Hour
+	MaxMQTTKeepAlive     = 65535 * time.Second
+	MaxMQTTConnections   = 1_000_000
+	MinMQTTSession       = 1000
+	MaxMQTTSession       = 1_000_000_000
+	MinMQTTSessionSize   = 1 << 20
+	MaxMQTTSessionSize   = 1 << 40
 
 	accountDigits    = 12
-	regionBytesMax   = 64
-	hostnameBytesMax = 253
+	maxRegionBytes   = 64
+	maxHostnameBytes = 253
 )
 
 // Check says everything that is wrong with c on a node that has the given kinds
@@ -250,10 +250,10 @@ func (k *checker) sqs(s SQS) {
 		k.fail("sqs.account", "%q is not %d digits", s.Account, accountDigits)
 	}
 	const region = "abcdefghijklmnopqrstuvwxyz0123456789-"
-	if s.Region == "" || len(s.Region) > regionBytesMax || strings.Trim(s.Region, region) != "" {
+	if s.Region == "" || len(s.Region) > maxRegionBytes || strings.Trim(s.Region, region) != "" {
 		k.fail("sqs.region", "%q is not a region such as us-east-1", s.Region)
 	}
-	if len(s.SigningRegion) > regionBytesMax || strings.Trim(s.SigningRegion, region) != "" {
+	if len(s.SigningRegion) > maxRegionBytes || strings.Trim(s.SigningRegion, region) != "" {
 		k.fail("sqs.signing_region", "%q is not a region such as us-east-1", s.SigningRegion)
 	}
 	k.accessKeys(s.AccessKeys)
@@ -268,26 +268,26 @@ func (k *checker) sqs(s SQS) {
 
 func (k *checker) stomp(s STOMP) {
 	between(k, "stomp.heart_beat_min", s.HeartBeatMin, HeartBeatMinMin, HeartBeatMinMax)
-	between(k, "stomp.max_body", s.MaxBody, StompBodyMin, StompBodyMax)
-	between(k, "stomp.max_connections", s.MaxConnections, 1, StompConnectionsMax)
-	between(k, "stomp.prefetch", s.Prefetch, 1, StompPrefetchMax)
-	between(k, "stomp.prefetch_size", s.PrefetchSize, 1, StompPrefetchSizeMax)
-	between(k, "stomp.topic_messages", s.TopicMessages, 1, StompTopicMax)
-	between(k, "stomp.topic_size", s.TopicSize, StompTopicSizeMin, StompTopicSizeMax)
-	between(k, "stomp.hold", s.Hold, 0, StompHoldMax)
+	between(k, "stomp.max_body", s.MaxBody, MinSTOMPBody, MaxSTOMPBody)
+	between(k, "stomp.max_connections", s.MaxConnections, 1, MaxSTOMPConnections)
+	between(k, "stomp.prefetch", s.Prefetch, 1, MaxSTOMPPrefetch)
+	between(k, "stomp.prefetch_size", s.PrefetchSize, 1, MaxSTOMPPrefetchSize)
+	between(k, "stomp.topic_messages", s.TopicMessages, 1, MaxSTOMPTopic)
+	between(k, "stomp.topic_size", s.TopicSize, MinSTOMPTopicSize, MaxSTOMPTopicSize)
+	between(k, "stomp.hold", s.Hold, 0, MaxSTOMPHold)
 	k.hosts("stomp.ws_origins", s.WSOrigins)
 }
 
 func (k *checker) mqtt(m MQTT) {
-	between(k, "mqtt.max_packet", m.MaxPacket, MQTTPacketMin, MQTTPacketMax)
+	between(k, "mqtt.max_packet", m.MaxPacket, MinMQTTPacket, MaxMQTTPacket)
 	between(k, "mqtt.receive_maximum", m.ReceiveMaximum, 1, MQTTReceiveMax)
-	between(k, "mqtt.session_expiry", m.SessionExpiry, time.Second, MQTTSessionExpiryMax)
-	between(k, "mqtt.keep_alive_max", m.KeepAliveMax, 0, MQTTKeepAliveMax)
-	between(k, "mqtt.max_connections", m.MaxConnections, 1, MQTTConnectionsMax)
-	between(k, "mqtt.queue_messages", m.QueueMessages, 1, StompTopicMax)
-	between(k, "mqtt.queue_size", m.QueueSize, StompTopicSizeMin, StompTopicSizeMax)
-	between(k, "mqtt.session_messages", m.SessionMessages, MQTTSessionMin, MQTTSessionMax)
-	between(k, "mqtt.session_size", m.SessionSize, MQTTSessionSizeMin, MQTTSessionSizeMax)
+	between(k, "mqtt.session_expiry", m.SessionExpiry, time.Second, MaxMQTTSessionExpiry)
+	between(k, "mqtt.keep_alive_max", m.KeepAliveMax, 0, MaxMQTTKeepAlive)
+	between(k, "mqtt.max_connections", m.MaxConnections, 1, MaxMQTTConnections)
+	between(k, "mqtt.queue_messages", m.QueueMessages, 1, MaxSTOMPTopic)
+	between(k, "mqtt.queue_size", m.QueueSize, MinSTOMPTopicSize, MaxSTOMPTopicSize)
+	between(k, "mqtt.session_messages", m.SessionMessages, MinMQTTSession, MaxMQTTSession)
+	between(k, "mqtt.session_size", m.SessionSize, MinMQTTSessionSize, MaxMQTTSessionSize)
 	k.hosts("mqtt.ws_origins", m.WSOrigins)
 }
 
@@ -303,10 +303,10 @@ func (k *checker) limits(c Config) {
 	if c.Node.Data == "" && !c.Node.Memory {
 		k.fail("node.data", "no directory; name one, or set node.memory")
 	}
-	between(k, "node.receive_buffers", c.Node.ReceiveBuffers, ReceiveBuffersMin, ReceiveBuffersMax)
-	between(k, "storage.sync_interval", c.Storage.SyncInterval, SyncIntervalMin, SyncIntervalMax)
-	between(k, "drain.timeout", c.Drain.Timeout, 0, DrainTimeoutMax)
-	between(k, "admin.metric_queues", c.Admin.MetricQueues, 0, MetricQueuesMax)
+	between(k, "node.receive_buffers", c.Node.ReceiveBuffers, MinReceiveBuffers, MaxReceiveBuffers)
+	between(k, "storage.sync_interval", c.Storage.SyncInterval, MinSyncInterval, MaxSyncInterval)
+	between(k, "drain.timeout", c.Drain.Timeout, 0, MaxDrainTimeout)
+	between(k, "admin.metric_queues", c.Admin.MetricQueues, 0, MaxMetricQueues)
 	// Values from a source were held against the list when they were read; a
 	// Config made in code was not.
 	for _, f := range Fields() {
@@ -342,7 +342,7 @@ func checkHost(host string) error {
 		return nil
 	}
 	const name = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._"
-	if host == "" || len(host) > hostnameBytesMax || strings.Trim(host, name) != "" {
+	if host == "" || len(host) > maxHostnameBytes || strings.Trim(host, name) != "" {
 		return fmt.Errorf("%q is not a host name or an IP address", host)
 	}
 	return nil

@@ -10,26 +10,26 @@ import (
 
 // Bounds of queues.
 const (
-	QueuesMax         = 10_000
-	queueNameBytesMax = 80
-	visibilityMax     = 12 * time.Hour
-	delayMax          = 15 * time.Minute
-	receiveWaitMax    = 20 * time.Second
-	retentionMin      = time.Minute
-	messageSizeMin    = 1 << 10
-	messageSizeMax    = 1 << 20
+	MaxQueues         = 10_000
+	maxQueueNameBytes = 80
+	maxVisibility     = 12 * time.Hour
+	maxDelay          = 15 * time.Minute
+	maxReceiveWait    = 20 * time.Second
+	minRetention      = time.Minute
+	minMessageSize    = 1 << 10
+	maxMessageSize    = 1 << 20
 	maxReceivesMax    = 1000
-	multiplierMax     = 1000
-	tagsMax           = 50
-	tagKeyMax         = 128 // characters
-	tagValueMax       = 256 // characters
-	guessesMax        = 100 // queues among which to look for what was meant
+	maxMultiplier     = 1000
+	maxTags           = 50
+	maxTagKey         = 128 // characters
+	maxTagValue       = 256 // characters
+	maxGuesses        = 100 // queues among which to look for what was meant
 )
 
 // queues checks the queues and what auto_create_queue says of others.
 func (k *checker) queues(c Config) {
-	if len(c.Queues) > QueuesMax {
-		k.fail("queues", "%d of them, over %d", len(c.Queues), QueuesMax)
+	if len(c.Queues) > MaxQueues {
+		k.fail("queues", "%d of them, over %d", len(c.Queues), MaxQueues)
 		return
 	}
 	k.words = slices.DeleteFunc(QueueFields(), func(f Field) bool { return len(f.OneOf) == 0 })
@@ -67,8 +67,8 @@ func (k *checker) kind(key string, q Queue) {
 	isFIFO := q.IsFIFO()
 	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_"
 	base := strings.TrimSuffix(q.Name, fifoSuffix)
-	if base == "" || len(q.Name) > queueNameBytesMax || strings.Trim(base, letters) != "" {
-		k.fail(key, "the name is not of 1 to %d letters, digits, hyphens and underscores, with %s at its end for FIFO", queueNameBytesMax, fifoSuffix)
+	if base == "" || len(q.Name) > maxQueueNameBytes || strings.Trim(base, letters) != "" {
+		k.fail(key, "the name is not of 1 to %d letters, digits, hyphens and underscores, with %s at its end for FIFO", maxQueueNameBytes, fifoSuffix)
 		return
 	}
 	switch {
@@ -92,18 +92,18 @@ func (k *checker) kind(key string, q Queue) {
 
 // queue checks the bounds of what q has.
 func (k *checker) queue(key string, q Queue) {
-	inside(k, key+".visibility_timeout", q.VisibilityTimeout, 0, visibilityMax)
-	inside(k, key+".delay", q.Delay, 0, delayMax)
-	inside(k, key+".receive_wait", q.ReceiveWait, 0, receiveWaitMax)
-	inside(k, key+".max_message_size", q.MaxMessageSize, messageSizeMin, messageSizeMax)
+	inside(k, key+".visibility_timeout", q.VisibilityTimeout, 0, maxVisibility)
+	inside(k, key+".delay", q.Delay, 0, maxDelay)
+	inside(k, key+".receive_wait", q.ReceiveWait, 0, maxReceiveWait)
+	inside(k, key+".max_message_size", q.MaxMessageSize, minMessageSize, maxMessageSize)
 	inside(k, key+".max_messages", q.MaxMessages, 0, 1<<62)
 	inside(k, key+".max_size", q.MaxSize, 0, 1<<62)
 	inside(k, key+".dead_letter.max_receives", q.DeadLetter.MaxReceives, 1, maxReceivesMax)
-	inside(k, key+".redelivery.delay", q.Redelivery.Delay, 0, visibilityMax)
-	inside(k, key+".redelivery.multiplier", q.Redelivery.Multiplier, 0, multiplierMax)
-	inside(k, key+".redelivery.max_delay", q.Redelivery.MaxDelay, 0, visibilityMax)
-	if r := q.Retention; r != nil && *r != 0 && *r < retentionMin {
-		k.fail(key+".retention", "%s is neither 0s, which is for ever, nor at least %s", DurationText(*r), DurationText(retentionMin))
+	inside(k, key+".redelivery.delay", q.Redelivery.Delay, 0, maxVisibility)
+	inside(k, key+".redelivery.multiplier", q.Redelivery.Multiplier, 0, maxMultiplier)
+	inside(k, key+".redelivery.max_delay", q.Redelivery.MaxDelay, 0, maxVisibility)
+	if r := q.Retention; r != nil && *r != 0 && *r < minRetention {
+		k.fail(key+".retention", "%s is neither 0s, which is for ever, nor at least %s", DurationText(*r), DurationText(minRetention))
 	}
 	for _, f := range k.words {
 		if v, ok := f.TextOf(q); ok {
@@ -112,16 +112,16 @@ func (k *checker) queue(key string, q Queue) {
 			}
 		}
 	}
-	if len(q.Tags) > tagsMax {
-		k.fail(key+".tags", "%d of them, over %d", len(q.Tags), tagsMax)
+	if len(q.Tags) > maxTags {
+		k.fail(key+".tags", "%d of them, over %d", len(q.Tags), maxTags)
 	}
 	for _, name := range slices.Sorted(maps.Keys(q.Tags)) {
 		value := q.Tags[name]
-		if n := utf8.RuneCountInString(name); n == 0 || n > tagKeyMax || !utf8.ValidString(name) {
-			k.fail(key+".tags", "the name %q is not of 1 to %d characters", name, tagKeyMax)
+		if n := utf8.RuneCountInString(name); n == 0 || n > maxTagKey || !utf8.ValidString(name) {
+			k.fail(key+".tags", "the name %q is not of 1 to %d characters", name, maxTagKey)
 		}
-		if utf8.RuneCountInString(value) > tagValueMax || !utf8.ValidString(value) {
-			k.fail(key+".tags", "the value of %s is longer than %d characters", name, tagValueMax)
+		if utf8.RuneCountInString(value) > maxTagValue || !utf8.ValidString(value) {
+			k.fail(key+".tags", "the value of %s is longer than %d characters", name, maxTagValue)
 		}
 	}
 }
@@ -156,7 +156,7 @@ func (k *checker) known(key, name string, byName map[string]Queue) {
 		return
 	}
 	near := ""
-	if len(byName) <= guessesMax {
+	if len(byName) <= maxGuesses {
 		near = didYouMean(name, slices.Sorted(maps.Keys(byName)))
 	}
 	k.fail(key, "%s is not one of queues%s", name, near)

@@ -2,14 +2,14 @@ package configs
 
 import "errors"
 
-// nestingMax bounds how deep YAML may be nested. Settings need no more than six
+// maxNesting bounds how deep YAML may be nested. Settings need no more than six
 // levels, a policy in quotes about twice that; the parser takes time and memory
 // that grow with the square of the depth.
-const nestingMax = 100
+const maxNesting = 100
 
 var errTooDeep = errors.New("nested too deep")
 
-// checkNesting refuses YAML that would be nested deeper than nestingMax. It counts
+// checkNesting refuses YAML that would be nested deeper than maxNesting. It counts
 // brackets wherever they stand, and the lists and keys that one line begins: what
 // is in quotes or comments counts too, which no real file comes near.
 func checkNesting(data []byte) error {
@@ -31,7 +31,7 @@ func checkNesting(data []byte) error {
 			}
 		}
 		atStart = atStart && (c == '-' || c == '?' || c == ':')
-		if open > nestingMax || dashes > nestingMax {
+		if open > maxNesting || dashes > maxNesting {
 			return errTooDeep
 		}
 	}

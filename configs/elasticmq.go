@@ -23,7 +23,7 @@ const (
 // elasticMQ reads the configuration of an ElasticMQ server. What a node cannot
 // do becomes a warning that names the key.
 func (b *builder) elasticMQ(path string, environ []string) {
-	data, err := readFile(path, fileBytesMax)
+	data, err := readFile(path, maxFileBytes)
 	if err != nil {
 		b.fail("import: %w", err)
 		return
@@ -97,7 +97,7 @@ func (m *elasticMQ) include(inc hocon.Include) ([]byte, string, error) {
 	if !filepath.IsAbs(path) {
 		path = filepath.Join(filepath.Dir(inc.Pos.File), path)
 	}
-	data, err := readFile(path, fileBytesMax)
+	data, err := readFile(path, maxFileBytes)
 	if errors.Is(err, os.ErrNotExist) && !inc.Required {
 		m.out.Warnings = append(m.out.Warnings, fmt.Sprintf("%s: include: there is no file %s", inc.Pos, path))
 		return nil, "", nil

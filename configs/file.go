@@ -13,8 +13,8 @@ import (
 	"github.com/goccy/go-yaml/parser"
 )
 
-// fileBytesMax bounds a configuration file.
-const fileBytesMax = 1 << 20
+// maxFileBytes bounds a configuration file.
+const maxFileBytes = 1 << 20
 
 // file reads the YAML file at path. It walks the syntax tree instead of
 // decoding into Config, so that each value knows its line and one bad key does
@@ -23,7 +23,7 @@ func (b *builder) file(path string) {
 	info, err := os.Stat(path)
 	var data []byte
 	if err == nil {
-		data, err = readFile(path, fileBytesMax)
+		data, err = readFile(path, maxFileBytes)
 	}
 	if err != nil {
 		b.fail("configuration: %w", err)

@@ -15,8 +15,8 @@ import (
 
 // Bounds of access keys.
 const (
-	AccessKeysMax     = 1000
-	accessKeyBytesMax = 128 // of an id, and of a secret
+	MaxAccessKeys     = 1000
+	maxAccessKeyBytes = 128 // of an id, and of a secret
 )
 
 // hidden is shown in place of a secret.
@@ -183,7 +183,7 @@ func (b *builder) keySecrets() {
 
 // readSecret returns what the file at path holds, without a final newline.
 func readSecret(path string) (string, error) {
-	data, err := readFile(path, secretBytesMax)
+	data, err := readFile(path, maxSecretBytes)
 	return strings.TrimRight(string(data), "\r\n"), err
 }
 
@@ -210,8 +210,8 @@ func permissions(info fs.FileInfo) fs.FileMode {
 // accessKeys checks the access keys.
 func (k *checker) accessKeys(keys []AccessKey) {
 	const key = "sqs.access_keys"
-	if len(keys) > AccessKeysMax {
-		k.fail(key, "%d access keys, over %d", len(keys), AccessKeysMax)
+	if len(keys) > MaxAccessKeys {
+		k.fail(key, "%d access keys, over %d", len(keys), MaxAccessKeys)
 		return
 	}
 	seen := map[string]bool{}
@@ -219,7 +219,7 @@ func (k *checker) accessKeys(keys []AccessKey) {
 		name := cmp.Or(a.ID, fmt.Sprintf("number %d", i+1))
 		switch {
 		case !validKeyID(a.ID):
-			k.fail(key, "%q: an id has up to %d letters, digits, dots, dashes and underscores", name, accessKeyBytesMax)
+			k.fail(key, "%q: an id has up to %d letters, digits, dots, dashes and underscores", name, maxAccessKeyBytes)
 		case seen[a.ID]:
 			k.fail(key, "%s is there twice", name)
 		}
@@ -230,14 +230,14 @@ func (k *checker) accessKeys(keys []AccessKey) {
 		case string(a.Secret) == hidden:
 			k.fail(key, "%s: %s is shown in place of a secret, and is none", name, hidden)
 		case !validSecret(string(a.Secret)):
-			k.fail(key, "%s: a secret has up to %d printable ASCII characters, without spaces", name, accessKeyBytesMax)
+			k.fail(key, "%s: a secret has up to %d printable ASCII characters, without spaces", name, maxAccessKeyBytes)
 		}
 	}
 }
 
 func validKeyID(id string) bool {
 	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-"
-	return id != "" && len(id) <= accessKeyBytesMax && strings.Trim(id, letters) == ""
+	return id != "" && len(id) <= maxAccessKeyBytes && strings.Trim(id, letters) == ""
 }
 
 func validSecret(s string) bool {
@@ -246,5 +246,5 @@ func validSecret(s string) bool {
 			return false
 		}
 	}
-	return len(s) <= accessKeyBytesMax
+	return len(s) <= maxAccessKeyBytes
 }

@@ -161,7 +161,7 @@ func TestCheckAccessKeys(t *testing.T) {
 		"two lines":    {[]configs.AccessKey{key("a", "x\ny")}, "printable"},
 		"long secret":  {[]configs.AccessKey{key("a", strings.Repeat("x", 129))}, "printable"},
 		"what is told": {[]configs.AccessKey{key("a", "HIDDEN")}, "HIDDEN is shown in place of a secret"},
-		"too many":     {make([]configs.AccessKey, configs.AccessKeysMax+1), "1001 access keys"},
+		"too many":     {make([]configs.AccessKey, configs.MaxAccessKeys+1), "1001 access keys"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			checkSays(t, func(cfg *configs.Config) { cfg.SQS.AccessKeys = c.keys }, c.want)

@@ -190,8 +190,8 @@ func (b *builder) environ(environ []string) {
 	}
 }
 
-// secretBytesMax bounds a file that a *_FILE variable names.
-const secretBytesMax = 64 << 10
+// maxSecretBytes bounds a file that a *_FILE variable names.
+const maxSecretBytes = 64 << 10
 
 // readFile reads the file at path if it is no larger than most.
 func readFile(path string, most int64) ([]byte, error) {

@@ -238,7 +238,7 @@ func TestCheckOfQueues(t *testing.T) {
 		want string
 	}{
 		"named twice":   {func(c *configs.Config) { c.Queues = []configs.Queue{{Name: "a"}, {Name: "a"}} }, "named twice"},
-		"too many":      {func(c *configs.Config) { c.Queues = make([]configs.Queue, configs.QueuesMax+1) }, "10001 of them"},
+		"too many":      {func(c *configs.Config) { c.Queues = make([]configs.Queue, configs.MaxQueues+1) }, "10001 of them"},
 		"a word":        {func(c *configs.Config) { c.Queues = []configs.Queue{{Name: "a", Overflow: "x"}} }, `overflow: "x" is not one of`},
 		"template kind": {func(c *configs.Config) { c.AutoCreateQueue = &configs.Queue{FIFO: new(true)} }, "auto_create_queue: fifo and priority"},
 		"template": {func(c *configs.Config) {

@@ -29,14 +29,14 @@ type ageSpan struct {
 	n                 int64
 }
 
-// ageSpansMax is about how many spans a delay has: one counts as long as its last
+// maxAgeSpans is about how many spans a delay has: one counts as long as its last
 // message, hence late by no more than that part of the delay.
-const ageSpansMax = 1024
+const maxAgeSpans = 1024
 
 // add counts a message, which comes behind the others.
 func (a *ages) add(seq Seq, at, delay int64) {
 	a.n++
-	if k := len(a.spans); k > 0 && at < a.spans[k-1].first+max(1, delay/ageSpansMax) {
+	if k := len(a.spans); k > 0 && at < a.spans[k-1].first+max(1, delay/maxAgeSpans) {
 		s := &a.spans[k-1]
 		s.seqLast, s.last, s.n = seq, max(s.last, at), s.n+1
 		return
@@ -56,7 +56,7 @@ func (a *ages) drop(seq Seq) {
 		a.n--
 		return
 	}
-	if r := a.reading; r != nil && len(r.gone) < delayedCountMax {
+	if r := a.reading; r != nil && len(r.gone) < maxDelayedCount {
 		r.gone[seq] = struct{}{}
 	}
 }
@@ -82,14 +82,14 @@ func (q *queue) young(seq Seq, at int64) {
 	if q.ages.from == 0 {
 		q.ages.from = seq
 	}
-	if len(q.ages.spans) >= 2*ageSpansMax {
+	if len(q.ages.spans) >= 2*maxAgeSpans {
 		q.ages.prune(q.engine.clock.now(), delay)
 	}
 	q.ages.add(seq, at, delay)
 }
 
 // heldByDelay counts the messages of a FIFO queue that its delay holds, those of
-// old up to delayedCountMax. q.mu is held, and given up while storage reads.
+// old up to maxDelayedCount. q.mu is held, and given up while storage reads.
 func (q *queue) heldByDelay() (int64, error) {
 	for {
 		delay, now := q.rec.Config.Delay.Milliseconds(), q.engine.clock.now()
@@ -158,7 +158,7 @@ type agesRead struct {
 	after int64            // enqueue time of those that are not young
 	end   Seq              // what comes from there on is counted already
 	low   Seq              // what comes before is not young: sequences grow with time
-	found []aged           // up to delayedCountMax
+	found []aged           // up to maxDelayedCount
 	gone  map[Seq]struct{} // that have gone meanwhile; guarded by the lock of the queue
 }
 
@@ -169,9 +169,9 @@ type aged struct {
 	at    int64
 }
 
-// agesOldMax is how many messages of a lane that are not young are read, one
+// maxAgesOld is how many messages of a lane that are not young are read, one
 // after another, before the first that is young is looked for.
-const agesOldMax = 64
+const maxAgesOld = 64
 
 // run reads all lanes.
 func (r *agesRead) run() error {
@@ -194,7 +194,7 @@ func (r *agesRead) run() error {
 		if err := r.lane(l.place, l.from); err != nil {
 			return err
 		}
-		if len(r.found) >= delayedCountMax {
+		if len(r.found) >= maxDelayedCount {
 			break
 		}
 	}
@@ -210,14 +210,14 @@ func (r *agesRead) lane(p Place, from Seq) error {
 			at := recordEnqueuedAt(rec)
 			if at > r.after {
 				r.found = append(r.found, aged{p, s, at})
-				return len(r.found) < delayedCountMax
+				return len(r.found) < maxDelayedCount
 			}
 			r.low = max(r.low, s+1)
 			old++
 			return old < most
 		})
 	}
-	if err := read(agesOldMax); err != nil || old < agesOldMax {
+	if err := read(maxAgesOld); err != nil || old < maxAgesOld {
 		return err
 	}
 	if err := r.leap(p); err != nil {
@@ -228,7 +228,7 @@ func (r *agesRead) lane(p Place, from Seq) error {
 
 // leap raises r.low towards the first young message of a lane, by halves.
 func (r *agesRead) leap(p Place) error {
-	for high := r.end; high > r.low && high-r.low > agesOldMax; {
+	for high := r.end; high > r.low && high-r.low > maxAgesOld; {
 		middle := r.low + (high-r.low)/2
 		old := false
 		err := r.store.Messages(r.qid, p, middle, high, func(s Seq, rec []byte) bool {

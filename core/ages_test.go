@@ -16,14 +16,14 @@ func TestAgesAreBounded(t *testing.T) {
 		a.prune(now, delay)
 		a.add(Seq(i)+1, now, delay)
 	}
-	if n := len(a.spans); n > 2*ageSpansMax {
+	if n := len(a.spans); n > 2*maxAgeSpans {
 		t.Errorf("%d spans are kept", n)
 	}
 	now := int64(messages-1) * every
 	for _, passed := range []time.Duration{0, time.Minute, 10 * time.Minute, 15 * time.Minute} {
 		a.prune(now+passed.Milliseconds(), delay)
 		exact := max(0, (delay-passed.Milliseconds())/every)
-		if late := a.n - exact; late < 0 || late > delay/ageSpansMax/every+1 {
+		if late := a.n - exact; late < 0 || late > delay/maxAgeSpans/every+1 {
 			t.Errorf("after %v %d messages are counted, %d are held", passed, a.n, exact)
 		}
 	}

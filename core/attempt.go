@@ -1,8 +1,8 @@
 package core
 
-// attemptsMax bounds the receive attempts that a queue remembers; beyond it the
+// maxAttempts bounds the receive attempts that a queue remembers; beyond it the
 // oldest are forgotten early.
-const attemptsMax = 1000
+const maxAttempts = 1000
 
 // attempt is what a FIFO receive with an attempt id gave, so that a client whose
 // answer was lost gets the same again. It is kept in memory: after a restart a
@@ -101,7 +101,7 @@ func (q *queue) rememberAttempt(id string, given []Delivery) {
 			kept = append(kept, old)
 		}
 	}
-	if len(kept) >= attemptsMax {
+	if len(kept) >= maxAttempts {
 		kept = kept[1:]
 	}
 	q.attempts = append(kept, a)

@@ -16,8 +16,8 @@ import (
 
 // Bounds of bindings.
 const (
-	QueueBindingsMax      = 10_000   // bindings a queue: its deletion drops them in one Change
-	BindingOptionBytesMax = 64 << 10 // bytes of the options of a binding
+	MaxQueueBindings      = 10_000   // bindings a queue: its deletion drops them in one Change
+	MaxBindingOptionBytes = 64 << 10 // bytes of the options of a binding
 )
 
 // Binding sends a copy of what is published to the topics that a filter matches
@@ -290,7 +290,7 @@ func (t *topicTable) forget(g *group, q *queue) {
 
 // newBindings checks what a queue is to be bound to.
 func (e *Engine) newBindings(queue string, bindings []Binding) ([]*binding, error) {
-	if len(bindings) > QueueBindingsMax {
+	if len(bindings) > MaxQueueBindings {
 		return nil, ErrTooManyBindings
 	}
 	fresh := make([]*binding, len(bindings))
@@ -298,7 +298,7 @@ func (e *Engine) newBindings(queue string, bindings []Binding) ([]*binding, erro
 		if match.CheckFilter(b.Filter) != nil {
 			return nil, ErrInvalidTopic
 		}
-		if len(b.Options.NoLocal)+len(b.Options.Data) > BindingOptionBytesMax || b.Options.Accept > AcceptUnreliable {
+		if len(b.Options.NoLocal)+len(b.Options.Data) > MaxBindingOptionBytes || b.Options.Accept > AcceptUnreliable {
 			return nil, ErrInvalidArgument
 		}
 		sel, err := selector.Parse(b.Options.Selector)
@@ -325,7 +325,7 @@ func (g *group) putBinding(b *binding, id QID) {
 func (c *Client) Bind(ctx context.Context, b Binding) error {
 	e := c.engine
 	if err := c.mayBind(b.Filter, b.Queue); err != nil {
-		if c.MayTopic(access.Read, b.Filter) == nil && c.isBound(ctx, b.Filter, b.Queue) {
+		if c.AuthorizeTopic(access.Read, b.Filter) == nil && c.isBound(ctx, b.Filter, b.Queue) {
 			return nil
 		}
 		return err
@@ -349,7 +349,7 @@ func (c *Client) Bind(ctx context.Context, b Binding) error {
 }
 
 func (c *Client) isBound(ctx context.Context, filter, queue string) bool {
-	there, err := c.Bindings(ctx, queue, "", QueueBindingsMax)
+	there, err := c.Bindings(ctx, queue, "", MaxQueueBindings)
 	return err == nil && slices.ContainsFunc(there, func(b Binding) bool { return b.Filter == filter })
 }
 
@@ -371,7 +371,7 @@ func (q *queue) bind(b *binding) (*commit, error) {
 	switch {
 	case old != nil && old.same(&b.Binding):
 		return e.seq.commitOf(old.group), nil
-	case old == nil && n >= QueueBindingsMax:
+	case old == nil && n >= MaxQueueBindings:
 		return nil, ErrTooManyBindings
 	}
 	if q.memory != nil {

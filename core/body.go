@@ -5,19 +5,19 @@ import (
 	"fmt"
 )
 
-// A body of shareBytesMin or more that a publish puts into shareCopiesMin stored
+// A body of minShareBytes or more that a publish puts into minShareCopies stored
 // queues or more is stored once. The records of its copies refer to it: all else
 // of a message is in its record, which is all that selectors, expiry, moves and
 // counts look at. The body is read when somebody is given the message.
 //
 // Bodies lie in epochs, by the order of their publishes, and an epoch has a count of
 // the records that refer to its bodies, exact in each Change. An epoch takes bodies
-// until it has epochBytesMax or the process ends; when the count of one that takes
+// until it has maxEpochBytes or the process ends; when the count of one that takes
 // no more is 0, the reaper removes it whole. A move carries the reference over.
 const (
-	shareBytesMin  = 512
-	shareCopiesMin = 4
-	epochBytesMax  = 4 << 20
+	minShareBytes  = 512
+	minShareCopies = 4
+	maxEpochBytes  = 4 << 20
 
 	bodyVersion  = 1 // of a stored body: version, body
 	epochVersion = 1 // of what is stored of an epoch: version, count (uvarint)
@@ -88,7 +88,7 @@ func shareBodies(parts []part) {
 	}
 	each(func(d *draft) { d.share.copies++ })
 	each(func(d *draft) {
-		if d.share.copies >= shareCopiesMin {
+		if d.share.copies >= minShareCopies {
 			d.rec = d.share.record(d.rec)
 			d.shared = true
 		}

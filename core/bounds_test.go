@@ -14,23 +14,23 @@ func TestConfigurationsAreBounded(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		cfg := core.DefaultQueueConfig(core.KindStandard)
 		cfg.Tags = map[string]string{"t": ""}
-		cfg.Attributes = map[string]string{"a": strings.Repeat("x", core.ConfigBytesMax-2)}
+		cfg.Attributes = map[string]string{"a": strings.Repeat("x", core.MaxConfigBytes-2)}
 		if _, _, err := n.client.Declare(t.Context(), "r", cfg); err != nil {
-			t.Errorf("declare with %d bytes: %v", core.ConfigBytesMax, err)
+			t.Errorf("declare with %d bytes: %v", core.MaxConfigBytes, err)
 		}
 		_, err := n.client.Configure(t.Context(), "r", func(c *core.QueueConfig) error { c.Tags["t"] = "y"; return nil })
 		if !errors.Is(err, core.ErrInvalidConfig) {
-			t.Errorf("configure with %d bytes: %v, want ErrInvalidConfig", core.ConfigBytesMax+1, err)
+			t.Errorf("configure with %d bytes: %v, want ErrInvalidConfig", core.MaxConfigBytes+1, err)
 		}
 		if q, err := n.client.Queue(t.Context(), "r"); err != nil || q.Config.Tags["t"] != "" {
 			t.Errorf("after a refusal the tag is %q, %v", q.Config.Tags["t"], err)
 		}
 		cfg.Tags = map[string]string{"tt": ""}
 		if _, _, err := n.client.Declare(t.Context(), "s", cfg); !errors.Is(err, core.ErrInvalidConfig) {
-			t.Errorf("declare with %d bytes: %v, want ErrInvalidConfig", core.ConfigBytesMax+1, err)
+			t.Errorf("declare with %d bytes: %v, want ErrInvalidConfig", core.MaxConfigBytes+1, err)
 		}
 		cfg = core.DefaultQueueConfig(core.KindStandard)
-		cfg.Redelivery = core.Redelivery{DeadLetterQueue: strings.Repeat("d", core.QueueNameBytesMax+1), MaxReceives: 1}
+		cfg.Redelivery = core.Redelivery{DeadLetterQueue: strings.Repeat("d", core.MaxQueueNameBytes+1), MaxReceives: 1}
 		if _, _, err := n.client.Declare(t.Context(), "s", cfg); !errors.Is(err, core.ErrInvalidConfig) {
 			t.Errorf("declare with a dead-letter queue that no name can have: %v, want ErrInvalidConfig", err)
 		}
@@ -62,7 +62,7 @@ func TestGrantBoundsAReceive(t *testing.T) {
 // TestRecordsAreBounded puts records at the bounds of names and values, and beyond.
 func TestRecordsAreBounded(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
-		long, large := strings.Repeat("n", core.RecordNameBytesMax), make([]byte, core.RecordValueBytesMax)
+		long, large := strings.Repeat("n", core.MaxRecordNameBytes), make([]byte, core.MaxRecordValueBytes)
 		tx := n.client.Begin()
 		for _, bad := range []error{
 			tx.PutRecord("", nil), tx.DropRecord(""), tx.PutRecord(long+"n", nil), tx.DropRecord(long + "n"),
@@ -75,13 +75,13 @@ func TestRecordsAreBounded(t *testing.T) {
 		if err := errors.Join(tx.PutRecord(long, large), tx.PutRecord("empty", nil)); err != nil {
 			t.Fatalf("records at the bounds: %v", err)
 		}
-		for range core.TxOpsMax - 2 {
+		for range core.MaxTxOps - 2 {
 			if err := tx.DropRecord("none"); err != nil {
 				t.Fatal(err)
 			}
 		}
 		if err := tx.DropRecord("none"); !errors.Is(err, core.ErrInvalidArgument) {
-			t.Errorf("operation %d: %v, want ErrInvalidArgument", core.TxOpsMax+1, err)
+			t.Errorf("operation %d: %v, want ErrInvalidArgument", core.MaxTxOps+1, err)
 		}
 		if _, err := tx.Commit(t.Context()); err != nil {
 			t.Fatal(err)

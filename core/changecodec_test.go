@@ -25,7 +25,7 @@ func everyEdit() *core.Change {
 	tail := core.Ref{QID: q, Seq: s}
 	group := core.Ref{QID: q + 5, Place: core.Place{Kind: core.PlaceGroup, N: 0xfedcba9876543210}, Seq: s - 3}
 	delayed := core.Ref{QID: q, Place: core.Place{Kind: core.PlaceDelayed, N: 1_700_000_060_000}, Seq: s + 1}
-	priority := core.Ref{QID: 1, Place: core.Place{Kind: core.PlacePriority, N: 9}, Seq: core.SeqMax}
+	priority := core.Ref{QID: 1, Place: core.Place{Kind: core.PlacePriority, N: 9}, Seq: core.MaxSeq}
 	return &core.Change{Time: 1_700_000_000_000, Edits: []core.Edit{
 		{Kind: core.EditPutMessage, Ref: tail, Value: []byte("record")},
 		{Kind: core.EditPutMessage, Ref: delayed, Value: []byte{1}},
@@ -275,7 +275,7 @@ func TestStorageMakesTheSameOfADecodedChange(t *testing.T) {
 func TestFalseCountsDoNotAllocate(t *testing.T) {
 	// Two bytes an edit would fit; none is there.
 	b := append([]byte{1, 0, 0x80, 0x80, 0x40}, make([]byte, 2<<20)...)
-	const editBytesMax = 200
+	const maxEditBytes = 200
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	if _, err := core.DecodeChange(b); err == nil {
@@ -283,7 +283,7 @@ func TestFalseCountsDoNotAllocate(t *testing.T) {
 	}
 	runtime.ReadMemStats(&after)
 	got := after.TotalAlloc - before.TotalAlloc
-	if most := uint64(len(b)/16*editBytesMax + 1<<16); got > most {
+	if most := uint64(len(b)/16*maxEditBytes + 1<<16); got > most {
 		t.Errorf("a false count of a million edits in %d bytes made it allocate %d, want at most %d", len(b), got, most)
 	}
 }

@@ -11,7 +11,7 @@ type quota struct {
 // receive's selector, if it has one. Those that are to be dead-lettered go to dead.
 // to is its consumer, if that has groups.
 func (q *queue) choose(o *ReceiveOptions, most int, v *view, to *Consumer, dlq *queue, picks []pick) ([]pick, []Seq, found, candidate) {
-	const dropsMax, deadMax = 512, 100
+	const maxDrops, maxDead = 512, 100
 	var dead []Seq
 	now := q.engine.clock.now()
 	size, taken, drops := int64(0), 0, 0
@@ -20,8 +20,8 @@ func (q *queue) choose(o *ReceiveOptions, most int, v *view, to *Consumer, dlq *
 		left.groups = q.groups.share()
 	}
 	var last *lane
-	for taken < o.Max && drops < dropsMax && len(dead) < deadMax {
-		if q.inFlight >= InFlightMax && o.Owner == nil || v != nil && q.leases.len() >= leasesMax {
+	for taken < o.Max && drops < maxDrops && len(dead) < maxDead {
+		if q.inFlight >= MaxInFlight && o.Owner == nil || v != nil && q.leases.len() >= maxLeases {
 			q.limited = q.limited || v != nil
 			break
 		}
@@ -267,8 +267,8 @@ func (q *queue) leaveRing() {
 // of it. A receive takes out those that it comes to; one with a selector, or by a
 // consumer with groups, comes to none of them.
 func (q *queue) sweepRing() {
-	const sweepMin = 64
-	if q.emptied++; q.emptied < sweepMin+max(len(q.ring), q.turns())/2 {
+	const minSweep = 64
+	if q.emptied++; q.emptied < minSweep+max(len(q.ring), q.turns())/2 {
 		return
 	}
 	q.emptied = 0

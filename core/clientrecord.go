@@ -7,8 +7,8 @@ import (
 
 // Bounds of the records that frontends keep.
 const (
-	RecordNameBytesMax  = 1 << 10
-	RecordValueBytesMax = 256 << 10
+	MaxRecordNameBytes  = 1 << 10
+	MaxRecordValueBytes = 256 << 10
 )
 
 // What frontends keep are node-wide records of this prefix; the value has a version
@@ -47,9 +47,9 @@ func (t *Tx) DropRecord(name string) error { return t.addRecord(txRecord{name: n
 
 func (t *Tx) addRecord(r txRecord) error {
 	switch {
-	case r.name == "" || len(r.name) > RecordNameBytesMax || len(r.value) > RecordValueBytesMax:
+	case r.name == "" || len(r.name) > MaxRecordNameBytes || len(r.value) > MaxRecordValueBytes:
 		return ErrInvalidArgument
-	case t.done || t.size+1 > TxOpsMax:
+	case t.done || t.size+1 > MaxTxOps:
 		return ErrInvalidArgument
 	}
 	t.size++

@@ -39,8 +39,8 @@ type box struct {
 
 // Bounds of what is shared, as FORMAT.md and the package say.
 const (
-	sharedBytesMin  = 512
-	sharedCopiesMin = 4
+	minSharedBytes  = 512
+	minSharedCopies = 4
 )
 
 func (l *ledger) box(epoch core.QID) *box {
@@ -205,7 +205,7 @@ func (b *book) checkShared(c *core.Change) error {
 	}
 	for id, sh := range of {
 		want := 0
-		if sh.bytes >= sharedBytesMin && sh.queues >= sharedCopiesMin {
+		if sh.bytes >= minSharedBytes && sh.queues >= minSharedCopies {
 			want = sh.queues
 			b.shared++
 		}
@@ -214,7 +214,7 @@ func (b *book) checkShared(c *core.Change) error {
 		}
 	}
 	for at, n := range puts {
-		if n < sharedCopiesMin {
+		if n < minSharedCopies {
 			return fmt.Errorf("body %d is put for %d copies", at, n)
 		}
 	}

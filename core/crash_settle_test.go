@@ -391,8 +391,8 @@ func (w *world) drainAll() {
 		w.releaseOwner(o, false)
 	}
 	w.declareAll()
-	const roundsMax = 200
-	for range roundsMax {
+	const maxRounds = 200
+	for range maxRounds {
 		time.Sleep(20 * time.Second)
 		w.harvest()
 		for _, y := range w.yards {

@@ -413,7 +413,7 @@ func readShelf(db *storage.DB, qid core.QID, s, known *shelf) (err error) {
 		}
 	}
 	for p := range places {
-		err = errors.Join(err, db.Messages(qid, p, 0, core.SeqMax, func(seq core.Seq, rec []byte) bool {
+		err = errors.Join(err, db.Messages(qid, p, 0, core.MaxSeq, func(seq core.Seq, rec []byte) bool {
 			s.bodies[core.Ref{QID: qid, Place: p, Seq: seq}] = &letter{record: bytes.Clone(rec)}
 			return true
 		}))

@@ -90,7 +90,7 @@ func (w *world) publish(awaited bool) {
 		binary.BigEndian.PutUint64(m.ID[:], w.rng.Uint64())
 		binary.BigEndian.PutUint64(m.ID[8:], uint64(len(w.book.posts)+1)<<32)
 		if !p.Retain || w.chance(80) { // none removes what is kept
-			m.Body = append([]byte(m.ID.String()), make([]byte, pick(w.rng, 0, 100, sharedBytesMin-37, sharedBytesMin-36, sharedBytesMin-36, 1500, 1500))...)
+			m.Body = append([]byte(m.ID.String()), make([]byte, pick(w.rng, 0, 100, minSharedBytes-37, minSharedBytes-36, minSharedBytes-36, 1500, 1500))...)
 		}
 		if w.chance(10) {
 			m.TTL = pick(w.rng, time.Second, 30*time.Second)

@@ -178,7 +178,7 @@ func (q *queue) takeIn(g *group, s *Stored, counted int64, delay time.Duration) 
 		d.lane = Place{Kind: PlaceGroup, N: groupHash(string(s.Group))}
 		s.DedupID = []byte(s.ID.String())
 	case KindPriority:
-		d.lane = Place{Kind: PlacePriority, N: uint64(PriorityMax - min(s.Priority, PriorityMax))}
+		d.lane = Place{Kind: PlacePriority, N: uint64(MaxPriority - min(s.Priority, MaxPriority))}
 	default:
 		if len(s.Group) > 0 {
 			d.lane = Place{Kind: PlaceGroup, N: groupHash(string(s.Group))}

@@ -44,7 +44,7 @@ func TestEarlyAnswersDoNotWaitForTheCommit(t *testing.T) {
 	covered, slow := true, &slowCommitter{}
 	n := &node{t: t, fs: vfs.NewCrashableMem(), tune: func(o *core.Options) {
 		slow.to = o.Committer
-		o.Committer, o.Early, o.Covers = slow, true, func() bool { return covered }
+		o.Committer, o.AsyncCommit, o.LeaseValid = slow, true, func() bool { return covered }
 	}}
 	n.open()
 	defer n.close()

@@ -33,20 +33,20 @@ type Options struct {
 	// Access says who may do what at this moment; nil, or a nil answer: everybody may do
 	// everything. It must be cheap.
 	Access func() *access.Policy
-	// Covers tells whether the node is the primary at this moment; nil: always. It is
+	// LeaseValid tells whether the node is the primary at this moment; nil: always. It is
 	// asked before each answer that no commit stands behind, so that nobody is told
 	// what another primary has changed since. It must be cheap.
-	Covers func() bool
-	// Early answers what clients write when it is decided, and not when it is committed:
+	LeaseValid func() bool
+	// AsyncCommit answers what clients write when it is decided, and not when it is committed:
 	// it may be lost all the same. What they read is always committed.
-	Early bool
-	// Gather is how long a commit may wait for more to share it while many clients are
+	AsyncCommit bool
+	// CommitDelay is how long a commit may wait for more to share it while many clients are
 	// at work. It is worth it where commits cost much, as in a cluster; 0: none waits.
-	Gather time.Duration
+	CommitDelay time.Duration
 }
 
-// windowBytesDefault is Options.WindowBytes when it is not given.
-const windowBytesDefault = 64 << 20
+// defaultWindowBytes is Options.WindowBytes when it is not given.
+const defaultWindowBytes = 64 << 20
 
 // receiptKeyRecord is the name of the record that holds the receipt key.
 const receiptKeyRecord = "receipt-key"
@@ -110,21 +110,21 @@ type Engine struct {
 // first touched.
 func Open(o Options) (*Engine, error) {
 	e := &Engine{
-		store: o.Store, log: o.Logger, boot: o.Boot, windowMax: o.WindowBytes, allowDead: o.AllowDeadLetter, covers: o.Covers, access: o.Access,
+		store: o.Store, log: o.Logger, boot: o.Boot, windowMax: o.WindowBytes, allowDead: o.AllowDeadLetter, covers: o.LeaseValid, access: o.Access,
 		draining: make(chan struct{}), failed: make(chan struct{}), closing: make(chan struct{}),
-		byName: make(map[string]*queue), tableMax: tableMin, trimWake: make(chan struct{}, 1), reapWake: make(chan struct{}, 1),
+		byName: make(map[string]*queue), tableMax: minTable, trimWake: make(chan struct{}, 1), reapWake: make(chan struct{}, 1),
 	}
-	e.returnedMax.Store(returnedMax)
-	e.bodies = bodyTable{byID: make(map[QID]*epoch), most: epochBytesMax}
+	e.returnedMax.Store(maxReturned)
+	e.bodies = bodyTable{byID: make(map[QID]*epoch), most: maxEpochBytes}
 	if e.log == nil {
 		e.log = slog.Default()
 	}
 	if e.windowMax == 0 {
-		e.windowMax = windowBytesDefault
+		e.windowMax = defaultWindowBytes
 	}
 	e.clock = newClock(o.Boot.LastTime, e.log)
 	e.seq = newSequencer(e, MakeSeq(o.Boot.Term)+1)
-	e.seq.early, e.seq.gather = o.Early, o.Gather
+	e.seq.early, e.seq.gather = o.AsyncCommit, o.CommitDelay
 	e.background(func() { e.seq.run(o.Committer) })
 	if err := e.start(); err != nil {
 		return nil, errors.Join(err, e.Close())
@@ -225,9 +225,9 @@ func (e *Engine) Now() int64 { return e.clock.now() }
 // LastSeq returns the newest sequence that a message has.
 func (e *Engine) LastSeq() Seq { return e.seq.lastSeq() }
 
-// HoldProducers makes every publish fail with an error that wraps reason; nil
+// BlockProducers makes every publish fail with an error that wraps reason; nil
 // lets them go on. Consumers are not held.
-func (e *Engine) HoldProducers(reason error) {
+func (e *Engine) BlockProducers(reason error) {
 	if reason == nil {
 		e.hold.Store(nil)
 		return

@@ -6,17 +6,17 @@ import (
 	"time"
 )
 
-// sweepEvery is how often idle queues are looked at: for retention, and to let
+// sweepInterval is how often idle queues are looked at: for retention, and to let
 // their memory go.
-const sweepEvery = time.Minute
+const sweepInterval = time.Minute
 
 // evictAfter is how many sweeps, or trims of the table, a queue is idle before it
 // leaves memory.
 const evictAfter = 2
 
-// tableMin is how many queues are in memory before the table is trimmed; after
+// minTable is how many queues are in memory before the table is trimmed; after
 // that, whenever it has grown by an eighth.
-const tableMin = 16 << 10
+const minTable = 16 << 10
 
 // expirePause is how long a queue is not looked at again for what has expired: one
 // that is nearly full, or has dead letters to give. A look is at the heads of all
@@ -31,7 +31,7 @@ const dropBatch = 512
 
 // sweep runs until the engine closes.
 func (e *Engine) sweep() {
-	t := time.NewTicker(sweepEvery)
+	t := time.NewTicker(sweepInterval)
 	defer t.Stop()
 	heads := make(map[QID]int64)
 	for {
@@ -187,7 +187,7 @@ func (e *Engine) trim() {
 		}
 	}
 	e.tableMu.Lock()
-	e.tableMax = max(tableMin, len(e.byName)+len(e.byName)/8)
+	e.tableMax = max(minTable, len(e.byName)+len(e.byName)/8)
 	e.tableMu.Unlock()
 }
 

@@ -63,7 +63,7 @@ func FuzzDecodeRecord(f *testing.F) {
 			return
 		}
 		attributes := attributesOf(&s)
-		if len(attributes) != s.AttributeCount() || len(attributes) > AttributesMax {
+		if len(attributes) != s.AttributeCount() || len(attributes) > MaxAttributes {
 			t.Fatalf("%d attributes, count %d", len(attributes), s.AttributeCount())
 		}
 		if n := len(s.Group) + len(s.DedupID) + len(s.ContentType) + len(s.TraceParent) + len(s.Body); n > len(rec) {
@@ -102,15 +102,15 @@ func FuzzDecodeRecord(f *testing.F) {
 // FuzzMessageRecord: a message reads as it was sent.
 func FuzzMessageRecord(f *testing.F) {
 	f.Add([]byte("body"), "group", "dedup", "text/plain", "name", "String", []byte("value"), byte(4), int64(1), int64(2))
-	f.Add([]byte{}, "", "", "", "", "", []byte{}, byte(0), int64(0), int64(recordTimeMax))
+	f.Add([]byte{}, "", "", "", "", "", []byte{}, byte(0), int64(0), int64(maxRecordTime))
 	f.Fuzz(func(t *testing.T, body []byte, group, dedup, contentType, name, kind string, value []byte, priority byte, at, expires int64) {
-		priority %= PriorityMax + 1
+		priority %= MaxPriority + 1
 		m := Message{
 			Body: body, Group: group, DedupID: dedup, ContentType: contentType, Priority: priority, TraceParent: name,
 			Attributes: []Attribute{{Name: name, Type: kind, Value: value}, {Kind: AttributeSystem, Name: kind}},
 		}
 		id := NewMessageID()
-		at, expires = min(max(at, 0), recordTimeMax), min(max(expires, 0), recordTimeMax)
+		at, expires = min(max(at, 0), maxRecordTime), min(max(expires, 0), maxRecordTime)
 		rec := appendRecord(nil, &m, id, m.countedBytes(), at, expires)
 		if len(rec) > m.recordBytes(m.countedBytes()) {
 			t.Errorf("record of %d bytes, room was made for %d", len(rec), m.recordBytes(m.countedBytes()))
@@ -138,7 +138,7 @@ func FuzzMessageRecord(f *testing.F) {
 }
 
 func TestRecordWithTooManyAttributesIsRefused(t *testing.T) {
-	m := Message{Attributes: make([]Attribute, AttributesMax+1), Body: []byte("body")}
+	m := Message{Attributes: make([]Attribute, MaxAttributes+1), Body: []byte("body")}
 	var s Stored
 	err := decodeRecord(appendRecord(nil, &m, MessageID{1}, 0, 0, 0), &s)
 	if !errors.Is(err, ErrCorrupt) {
@@ -216,7 +216,7 @@ func FuzzReceipt(f *testing.F) {
 func FuzzStoredValues(f *testing.F) {
 	full := QueueState{
 		Messages: 1, Bytes: 2, Received: 3, Delayed: 4, Cursor: 5 << 40, DueCursor: 1 << 47, DueSeq: 7,
-		OldState: 8, Ordinal: 1<<64 - 1, Watermark: SeqMax, OldestAt: 1_700_000_000_000,
+		OldState: 8, Ordinal: 1<<64 - 1, Watermark: MaxSeq, OldestAt: 1_700_000_000_000,
 	}
 	for _, b := range [][]byte{
 		{},
@@ -278,10 +278,10 @@ func FuzzQueueState(f *testing.F) {
 	f.Add([]byte{queueStateVersion, 0xff, 0xff, 3}, int64(1), int64(1), int64(1), int64(1), uint64(term), uint64(1), uint64(term), uint64(term),
 		uint64(1), uint64(6<<40), int64(1))
 	f.Fuzz(func(t *testing.T, stored []byte, messages, size, received, delayed int64, cursor, dueCursor, dueSeq, oldState, ordinal, watermark uint64, oldest int64) {
-		const seqMax = 1<<63 - 1
+		const maxSeq = 1<<63 - 1
 		s := QueueState{
-			Messages: messages, Bytes: size, Received: received, Delayed: delayed, Cursor: Seq(cursor & seqMax), DueCursor: dueCursor,
-			DueSeq: Seq(dueSeq & seqMax), OldState: Seq(oldState & seqMax), Ordinal: ordinal, Watermark: Seq(watermark & seqMax), OldestAt: oldest,
+			Messages: messages, Bytes: size, Received: received, Delayed: delayed, Cursor: Seq(cursor & maxSeq), DueCursor: dueCursor,
+			DueSeq: Seq(dueSeq & maxSeq), OldState: Seq(oldState & maxSeq), Ordinal: ordinal, Watermark: Seq(watermark & maxSeq), OldestAt: oldest,
 		}
 		if got, err := decodeQueueState(s.append(nil)); got != s || err != nil {
 			t.Fatalf("written and read\n%+v, %v\nand was\n%+v", got, err, s)

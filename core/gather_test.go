@@ -41,7 +41,7 @@ func TestBusyClientsShareCommits(t *testing.T) {
 		toll := &tollCommitter{toll: time.Millisecond}
 		n := &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) {
 			toll.Committer = o.Committer
-			o.Committer, o.Gather = toll, 3*time.Millisecond
+			o.Committer, o.CommitDelay = toll, 3*time.Millisecond
 		}}
 		n.open()
 		defer n.close()

@@ -8,15 +8,15 @@ import (
 
 // Bounds of what a lane keeps in memory.
 const (
-	windowEntriesMax = 4096
-	windowBytesMax   = 1 << 20
-	recentEntriesMax = 1024
-	recentBytesMax   = 256 << 10
+	maxWindowEntries = 4096
+	maxWindowBytes   = 1 << 20
+	maxRecentEntries = 1024
+	maxRecentBytes   = 256 << 10
 	pageEntries      = 512
 	pageBytes        = 1 << 20
 	readAheadLanes   = 10  // lanes that one receive brings into memory
 	prefetchBelow    = 256 // entries left in the window when the next page is fetched
-	returnedMax      = 64 << 10
+	maxReturned      = 64 << 10
 )
 
 // lane is one ordered run of messages of a queue. Messages that were never
@@ -115,7 +115,7 @@ func (w *window) pop() entry {
 	}
 	if w.head == len(w.buf) {
 		w.buf, w.head = w.buf[:0], 0
-		if cap(w.buf) > windowEntriesMax/4 {
+		if cap(w.buf) > maxWindowEntries/4 {
 			w.buf = nil
 		}
 	}
@@ -171,7 +171,7 @@ func (l *lane) send(s Seq, rec []byte, keep bool) {
 	prior := l.newest
 	l.newest = s
 	if l.atTail {
-		if l.unbounded || keep && !l.win.full(windowEntriesMax, windowBytesMax) {
+		if l.unbounded || keep && !l.win.full(maxWindowEntries, maxWindowBytes) {
 			l.win.push(entry{seq: s, rec: rec})
 			return
 		}
@@ -182,7 +182,7 @@ func (l *lane) send(s Seq, rec []byte, keep bool) {
 		l.gapEnd = s
 		return
 	}
-	for l.recent.full(recentEntriesMax, recentBytesMax) && l.recent.len() > 0 {
+	for l.recent.full(maxRecentEntries, maxRecentBytes) && l.recent.len() > 0 {
 		l.gapEnd = l.recent.pop().seq
 	}
 	l.recent.push(entry{seq: s, rec: rec})

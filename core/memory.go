@@ -10,9 +10,9 @@ import (
 
 // Bounds of memory queues.
 const (
-	MemoryMessagesDefault = 10_000    // QueueConfig.MaxMessages of a memory queue when it is 0
-	MemoryBytesDefault    = 16 << 20  // QueueConfig.MaxBytes of a memory queue when it is 0
-	memoryBytesMax        = 256 << 20 // of all memory queues of a node
+	DefaultMemoryMessages = 10_000    // QueueConfig.MaxMessages of a memory queue when it is 0
+	DefaultMemoryBytes    = 16 << 20  // QueueConfig.MaxBytes of a memory queue when it is 0
+	maxMemoryBytes        = 256 << 20 // of all memory queues of a node
 	memoryBytesLeft       = 64 << 10  // that each has room for beyond it, or one message: who is slow does not end the others
 )
 
@@ -33,14 +33,14 @@ type memoryQueue struct {
 // its own. ErrQueueExists says that the name is taken.
 func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed func()) (Queue, error) {
 	e := c.engine
-	if name == "" || len(name) > QueueNameBytesMax || !utf8.ValidString(name) {
+	if name == "" || len(name) > MaxQueueNameBytes || !utf8.ValidString(name) {
 		return Queue{}, ErrInvalidName
 	}
 	if cfg.MaxMessages == 0 {
-		cfg.MaxMessages = MemoryMessagesDefault
+		cfg.MaxMessages = DefaultMemoryMessages
 	}
 	if cfg.MaxBytes == 0 {
-		cfg.MaxBytes = MemoryBytesDefault
+		cfg.MaxBytes = DefaultMemoryBytes
 	}
 	if cfg.Kind != KindMemory {
 		return Queue{}, fmt.Errorf("%w: kind %v is stored", ErrInvalidConfig, cfg.Kind)
@@ -89,7 +89,7 @@ func (q *queue) crowded(n int, size int64) bool {
 	if q.memory.ended || q.over(int64(n), size) {
 		return true
 	}
-	return q.state.Messages > 0 && q.state.Bytes+size > memoryBytesLeft && q.engine.memoryBytes.Load() >= memoryBytesMax
+	return q.state.Messages > 0 && q.state.Bytes+size > memoryBytesLeft && q.engine.memoryBytes.Load() >= maxMemoryBytes
 }
 
 // refuses tells whether a memory queue takes n messages more, which ends it where

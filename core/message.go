@@ -4,18 +4,18 @@ import "time"
 
 // Bounds of a message.
 const (
-	BodyBytesMax      = 16 << 20 // bytes; frontends have lower limits of their own
-	AttributesMax     = 256      // attributes a message
-	AttributeBytesMax = 1 << 20  // bytes of names, types and values, all attributes of a message
-	QueueNameBytesMax = 256      // bytes of UTF-8
-	ConfigBytesMax    = 64 << 10 // bytes of names and values, all attributes and tags of a queue
-	GroupBytesMax     = 256      // bytes of a message group, deduplication id, content type or traceparent
-	PriorityMax       = 9        // 0 lowest, 9 highest, 4 the default of JMS
-	InFlightMax       = 120_000  // leases a queue
-	VisibilityMax     = 12 * time.Hour
-	RetentionDefault  = 4 * 24 * time.Hour
+	MaxBodyBytes      = 16 << 20 // bytes; frontends have lower limits of their own
+	MaxAttributes     = 256      // attributes a message
+	MaxAttributeBytes = 1 << 20  // bytes of names, types and values, all attributes of a message
+	MaxQueueNameBytes = 256      // bytes of UTF-8
+	MaxConfigBytes    = 64 << 10 // bytes of names and values, all attributes and tags of a queue
+	MaxGroupBytes     = 256      // bytes of a message group, deduplication id, content type or traceparent
+	MaxPriority       = 9        // 0 lowest, 9 highest, 4 the default of JMS
+	MaxInFlight       = 120_000  // leases a queue
+	MaxVisibility     = 12 * time.Hour
+	DefaultRetention  = 4 * 24 * time.Hour
 	dedupWindow       = 5 * time.Minute
-	DelayMax          = 365 * 24 * time.Hour
+	MaxDelay          = 365 * 24 * time.Hour
 )
 
 // MessageID identifies a message on every wire. It is kept through redelivery
@@ -61,7 +61,7 @@ type Message struct {
 	Group       string        // FIFO: required; standard: fair queueing
 	DedupID     string        // FIFO
 	ContentType string        //
-	Priority    uint8         // 0 to PriorityMax; used by priority queues
+	Priority    uint8         // 0 to MaxPriority; used by priority queues
 	Delay       time.Duration // negative: the queue's; rounded up to milliseconds
 	TTL         time.Duration // 0: the queue's retention alone
 	Origin      Origin

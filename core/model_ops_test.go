@@ -52,9 +52,9 @@ func (r *rig) config(t *rapid.T, kind core.QueueKind) core.QueueConfig {
 	if rapid.IntRange(0, 3).Draw(t, "delayed") == 0 {
 		cfg.Delay = halves(t, "delay", 4)
 	}
-	cfg.Retention = rapid.SampledFrom([]time.Duration{0, core.RetentionDefault, 20*time.Second + 500*time.Millisecond, 90*time.Second + 500*time.Millisecond}).Draw(t, "retention")
+	cfg.Retention = rapid.SampledFrom([]time.Duration{0, core.DefaultRetention, 20*time.Second + 500*time.Millisecond, 90*time.Second + 500*time.Millisecond}).Draw(t, "retention")
 	if r.p.pad > 0 {
-		cfg.Retention = core.RetentionDefault
+		cfg.Retention = core.DefaultRetention
 	}
 	if rapid.IntRange(0, 5).Draw(t, "bounded") == 0 {
 		cfg.MaxMessages = int64(rapid.IntRange(1, 20).Draw(t, "max messages"))

@@ -201,7 +201,7 @@ func (r *rig) rejected(m *mMessage, now int64) {
 	wait := p.InitialDelay
 	for range int(failures) - 1 {
 		if p.Multiplier > 1 {
-			wait = min(time.Duration(float64(wait)*p.Multiplier), core.VisibilityMax)
+			wait = min(time.Duration(float64(wait)*p.Multiplier), core.MaxVisibility)
 		}
 	}
 	m.back(now + wait.Milliseconds())

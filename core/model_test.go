@@ -60,7 +60,7 @@ type profile struct {
 	pad       int  // bytes that each message is made larger by
 	lookEvery int  // steps from one look at all messages to the next; 0: 1
 	tune      func(o *core.Options)
-	// returnedMax bounds the returned messages of a lane in memory; 0: as it is.
+	// maxReturned bounds the returned messages of a lane in memory; 0: as it is.
 	returnedMax int
 }
 

@@ -21,10 +21,10 @@ type moveTable struct {
 type MoveOptions struct {
 	Source      string
 	Destination string
-	Rate        int // 0 to MoveRateMax
-	// LeaveStrays lets messages stay that have no queue to go back to; else the first of
+	Rate        int // 0 to MaxMoveRate
+	// SkipUnroutable lets messages stay that have no queue to go back to; else the first of
 	// them ends the task. It is for moves without a destination.
-	LeaveStrays bool
+	SkipUnroutable bool
 }
 
 // StartMove starts a task that moves what is ready in a queue now, the oldest
@@ -37,7 +37,7 @@ type MoveOptions struct {
 // ErrMoveTarget for the destination, ErrMoveActive and ErrTooManyMoves.
 func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error) {
 	e := c.engine
-	if o.Rate < 0 || o.Rate > MoveRateMax {
+	if o.Rate < 0 || o.Rate > MaxMoveRate {
 		return MoveTask{}, ErrInvalidArgument
 	}
 	if err := c.mayMove(&o); err != nil {
@@ -111,8 +111,8 @@ func (q *queue) startMove(o MoveOptions) (*moveTask, *commit, error) {
 	t := &moveTask{source: q.id, incarnation: q.qid, stop: make(chan struct{})}
 	t.MoveTask = MoveTask{
 		Source: o.Source, Destination: o.Destination, Rate: o.Rate, StartedAt: e.clock.now(),
-		LeaveStrays: o.LeaveStrays && o.Destination == "",
-		ToMove:      max(q.state.Messages-int64(q.inFlight+q.hidden)-delayed, 0),
+		SkipUnroutable: o.SkipUnroutable && o.Destination == "",
+		ToMove:         max(q.state.Messages-int64(q.inFlight+q.hidden)-delayed, 0),
 	}
 	g, err := e.seq.begin()
 	if err != nil {

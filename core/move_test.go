@@ -77,7 +77,7 @@ func count(t *testing.T, n *node, queue string, seen map[string]int) (messages i
 // the task says, and the next process ends the task.
 func TestMoveSurvivesACrashAfterEachChange(t *testing.T) {
 	const total = 300
-	for _, rate := range []int{0, core.MoveRateMax} {
+	for _, rate := range []int{0, core.MaxMoveRate} {
 		for changes := range 10 {
 			for _, kept := range []int{0, 50, 100} {
 				t.Run(fmt.Sprintf("rate=%d/changes=%d/kept=%d", rate, changes, kept), func(t *testing.T) {
@@ -248,17 +248,17 @@ func TestATaskEndsAfterItsTime(t *testing.T) {
 		publish(t, n, numbered(0, 10)...)
 		startMoveOf(t, n, core.MoveOptions{Source: "q", Destination: "to", Rate: 1})
 		time.Sleep(1500 * time.Millisecond)
-		n.engine.HoldProducers(core.ErrDiskFull) // moves wait for room
-		time.Sleep(core.MoveTimeMax / 2)
+		n.engine.BlockProducers(core.ErrDiskFull) // moves wait for room
+		time.Sleep(core.MaxMoveTime / 2)
 		n.close()
 		n.open()
-		n.engine.HoldProducers(core.ErrDiskFull)
-		time.Sleep(core.MoveTimeMax/2 - 10*time.Second)
+		n.engine.BlockProducers(core.ErrDiskFull)
+		time.Sleep(core.MaxMoveTime/2 - 10*time.Second)
 		if got := newestMove(t, n, "q"); got.State != core.MoveRunning {
 			t.Errorf("before its time is over the task is %+v", got)
 		}
 		time.Sleep(20 * time.Second)
-		n.engine.HoldProducers(nil)
+		n.engine.BlockProducers(nil)
 		time.Sleep(time.Minute)
 		got := newestMove(t, n, "q")
 		if got.State != core.MoveFailed || got.Failure != core.MoveFailureTime {
@@ -285,7 +285,7 @@ func TestActiveMoveTasksAreLimited(t *testing.T) {
 			_, err := n.client.StartMove(t.Context(), core.MoveOptions{Source: name, Destination: "to", Rate: 1})
 			return err
 		}
-		for i := range core.MoveTasksMax {
+		for i := range core.MaxMoveTasks {
 			if err := start(i); err != nil {
 				t.Fatalf("task %d: %v", i, err)
 			}

@@ -11,13 +11,13 @@ import (
 const (
 	moveBatch      = 256     // messages in one Change
 	moveBatchBytes = 1 << 20 // counted bytes in one Change, but for the last message
-	moveTargetsMax = 16      // queues that one Change moves messages to
+	maxMoveTargets = 16      // queues that one Change moves messages to
 	moveTick       = 100 * time.Millisecond
 	moveHeldWait   = time.Second // between two looks whether producers are still held
 	// moveStrayHide is how long a message is hidden that stays, for the task to reach what
 	// is behind it.
 	moveStrayHide = 30 * time.Second
-	moveStraysMax = 10_000 // in such a time, since each takes memory: the next one ends the task
+	maxMoveStrays = 10_000 // in such a time, since each takes memory: the next one ends the task
 )
 
 // moveRun is a move task at work, in a goroutine of its own.
@@ -92,7 +92,7 @@ func (r *moveRun) goesOn() bool {
 		return false
 	default:
 	}
-	if r.engine.clock.now()-r.StartedAt >= MoveTimeMax.Milliseconds() {
+	if r.engine.clock.now()-r.StartedAt >= MaxMoveTime.Milliseconds() {
 		r.finish(MoveFailed, MoveFailureTime)
 		return false
 	}
@@ -258,7 +258,7 @@ func (r *moveRun) addTarget(source *queue, name string) moveStep {
 		return moveEnds(MoveFailed, MoveFailureNoDestination)
 	}
 	if !slices.Contains(r.targets, name) {
-		if len(r.targets) == moveTargetsMax {
+		if len(r.targets) == maxMoveTargets {
 			r.targets = slices.Delete(r.targets, 0, 1)
 		}
 		r.targets = append(r.targets, name)
@@ -396,7 +396,7 @@ func (r *moveRun) takeLocked(q *queue, targets map[string]*moveTarget, keepExpir
 }
 
 // leaves tells whether a message that has no queue to go back to stays.
-func (r *moveRun) leaves() bool { return r.LeaveStrays && r.strays < moveStraysMax }
+func (r *moveRun) leaves() bool { return r.SkipUnroutable && r.strays < maxMoveStrays }
 
 // hideStray has a message that stays be ready again later, at its old place. Until then a
 // FIFO queue holds what is behind it in its group.

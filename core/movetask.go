@@ -31,22 +31,22 @@ const (
 	MoveFailureKind          MoveFailure = 3 // one of source and destination is FIFO, the other is not
 	MoveFailureFull          MoveFailure = 4 // the destination refuses more messages
 	MoveFailureUnreadable    MoveFailure = 5 // storage could not read a message
-	MoveFailureTime          MoveFailure = 6 // it had not ended after MoveTimeMax
+	MoveFailureTime          MoveFailure = 6 // it had not ended after MaxMoveTime
 )
 
 // MoveTask describes a task that moves messages from one queue to others.
 type MoveTask struct {
-	ID          Seq    // rises with each task of a node
-	Source      string // name of the queue that messages leave
-	Destination string // name of the queue that they go to; empty: each to the queue that it was dead-lettered from
-	Rate        int    // messages a second; 0: no limit
-	State       MoveState
-	Failure     MoveFailure
-	StartedAt   int64 // milliseconds since the epoch
-	ToMove      int64 // messages that were ready when it began: no more are taken
-	Moved       int64
-	Expired     int64 // met past their time, and dropped or dead-lettered instead
-	LeaveStrays bool  // messages that have no queue to go back to stay, and do not end it
+	ID             Seq    // rises with each task of a node
+	Source         string // name of the queue that messages leave
+	Destination    string // name of the queue that they go to; empty: each to the queue that it was dead-lettered from
+	Rate           int    // messages a second; 0: no limit
+	State          MoveState
+	Failure        MoveFailure
+	StartedAt      int64 // milliseconds since the epoch
+	ToMove         int64 // messages that were ready when it began: no more are taken
+	Moved          int64
+	Expired        int64 // met past their time, and dropped or dead-lettered instead
+	SkipUnroutable bool  // messages that have no queue to go back to stay, and do not end it
 }
 
 // active tells whether the task still runs, or will after a restart.
@@ -57,10 +57,10 @@ func (t *MoveTask) left() int64 { return t.ToMove - t.Moved - t.Expired }
 
 // Bounds of move tasks.
 const (
-	MoveRateMax    = 500            // messages a second that may be asked for
+	MaxMoveRate    = 500            // messages a second that may be asked for
 	MoveTasksKept  = 10             // tasks of a source that are remembered
-	MoveTasksMax   = 100            // active tasks of a node
-	MoveTimeMax    = 36 * time.Hour // that a task may take, restarts included
+	MaxMoveTasks   = 100            // active tasks of a node
+	MaxMoveTime    = 36 * time.Hour // that a task may take, restarts included
 	moveTaskPrefix = "move/"
 )
 
@@ -89,7 +89,7 @@ const (
 // uvarints, then the names.
 func (t *moveTask) append(b []byte) []byte {
 	version := byte(moveTaskVersion)
-	if t.LeaveStrays {
+	if t.SkipUnroutable {
 		version = moveTaskVersionStrays
 	}
 	b = append(b, version, byte(t.State), byte(t.Failure))
@@ -110,13 +110,13 @@ func decodeMoveTask(b []byte) (*moveTask, error) {
 		return nil, fmt.Errorf("move task of version %d: %w", v, ErrCorrupt)
 	}
 	t := &moveTask{stop: make(chan struct{})}
-	t.LeaveStrays = v == moveTaskVersionStrays
+	t.SkipUnroutable = v == moveTaskVersionStrays
 	t.State, t.Failure = MoveState(r.byte()), MoveFailure(r.byte())
 	t.ID, t.source, t.incarnation = Seq(r.uvarint()), QID(r.uvarint()), QID(r.uvarint())
 	t.Rate, t.StartedAt = int(r.uvarint32()), int64(r.uvarint())
 	t.ToMove, t.Moved, t.Expired = int64(r.uvarint()), int64(r.uvarint()), int64(r.uvarint())
 	t.Source, t.Destination = string(r.bytes()), string(r.bytes())
-	if r.bad || len(r.b) != 0 || t.State > MoveFailed || t.Failure > MoveFailureTime || t.Rate > MoveRateMax {
+	if r.bad || len(r.b) != 0 || t.State > MoveFailed || t.Failure > MoveFailureTime || t.Rate > MaxMoveRate {
 		return nil, fmt.Errorf("move task: %w", ErrCorrupt)
 	}
 	return t, nil
@@ -170,7 +170,7 @@ func (m *moveTable) beginLocked(source QID) error {
 			return ErrMoveActive
 		}
 	}
-	if m.active >= MoveTasksMax {
+	if m.active >= MaxMoveTasks {
 		return ErrTooManyMoves
 	}
 	return nil

@@ -17,7 +17,7 @@ func sampleMoveTask() *moveTask {
 }
 
 func TestMoveTaskIsReadAsItWasWritten(t *testing.T) {
-	for _, want := range []*moveTask{sampleMoveTask(), {}, {MoveTask: MoveTask{ToMove: 1 << 62, Rate: 1, LeaveStrays: true}}} {
+	for _, want := range []*moveTask{sampleMoveTask(), {}, {MoveTask: MoveTask{ToMove: 1 << 62, Rate: 1, SkipUnroutable: true}}} {
 		b := want.append(nil)
 		got, err := decodeMoveTask(b)
 		if err != nil || got.MoveTask != want.MoveTask || got.source != want.source || got.incarnation != want.incarnation {
@@ -34,7 +34,7 @@ func TestMoveTaskIsReadAsItWasWritten(t *testing.T) {
 func TestUnknownMoveTasksAreRefused(t *testing.T) {
 	with := func(edit func(b []byte) []byte) []byte { return edit(sampleMoveTask().append(nil)) }
 	tooFast := sampleMoveTask()
-	tooFast.Rate = MoveRateMax + 1
+	tooFast.Rate = MaxMoveRate + 1
 	for name, b := range map[string][]byte{
 		"a newer version": with(func(b []byte) []byte { b[0] = 3; return b }),
 		"a newer state":   with(func(b []byte) []byte { b[1] = byte(MoveFailed) + 1; return b }),

@@ -35,7 +35,7 @@ func (q *queue) fetch(l *lane) error {
 	if l.spill != 0 {
 		return q.fetchReturned(l)
 	}
-	if l.atTail || l.win.len() > windowEntriesMax/2 {
+	if l.atTail || l.win.len() > maxWindowEntries/2 {
 		return nil
 	}
 	if l.recent.len() > 0 && l.gapEnd < l.next {

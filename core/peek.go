@@ -6,8 +6,8 @@ import (
 	"github.com/leasemq/broker/core/access"
 )
 
-// PeekBytesMax ends a page of Peek: the message that reaches it is the last one.
-const PeekBytesMax = 4 << 20
+// MaxPeekBytes ends a page of Peek: the message that reaches it is the last one.
+const MaxPeekBytes = 4 << 20
 
 // Peek shows up to most messages from a position on, without leasing them: lane
 // by lane, the delayed ones last. It returns where to go on; a position equal to
@@ -25,7 +25,7 @@ func (c *Client) Peek(_ context.Context, name string, after PeekPos, most int) (
 		if out = q.peeked(out, p, s, rec); len(out) > n {
 			bytes += len(out[n].Body)
 		}
-		return len(out) < most && bytes < PeekBytesMax
+		return len(out) < most && bytes < MaxPeekBytes
 	}
 	err := c.engine.with(name, func(q *queue) error {
 		if q.memory != nil {
@@ -49,7 +49,7 @@ func (c *Client) Peek(_ context.Context, name string, after PeekPos, most int) (
 					pos = PeekPos{Place: p, Seq: s + 1}
 					return show(q, p, s, rec)
 				})
-				if err != nil || len(out) >= most || bytes >= PeekBytesMax {
+				if err != nil || len(out) >= most || bytes >= MaxPeekBytes {
 					return err
 				}
 			}

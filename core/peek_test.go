@@ -28,7 +28,7 @@ func TestPeekEndsAPageWithManyBytes(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if len(got) > core.PeekBytesMax/each {
+			if len(got) > core.MaxPeekBytes/each {
 				t.Errorf("a page has %d messages", len(got))
 			}
 			for i := range got {

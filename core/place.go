@@ -9,8 +9,8 @@ type Seq uint64
 // seqCounterBits is the width of the counter below the term.
 const seqCounterBits = 40
 
-// SeqMax is above every sequence that a message can have.
-const SeqMax = Seq(1<<64 - 1)
+// MaxSeq is above every sequence that a message can have.
+const MaxSeq = Seq(1<<64 - 1)
 
 // MakeSeq returns the first sequence of term. Terms run from 1 to 1<<24-1.
 func MakeSeq(term uint32) Seq { return Seq(uint64(term) << seqCounterBits) }

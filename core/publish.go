@@ -195,7 +195,7 @@ func (d *draft) address(m *Message, cfg *QueueConfig) {
 			d.dedup = dedupHash(cfg, m)
 		}
 	case cfg.Kind == KindPriority:
-		d.lane = Place{Kind: PlacePriority, N: uint64(PriorityMax - m.Priority)}
+		d.lane = Place{Kind: PlacePriority, N: uint64(MaxPriority - m.Priority)}
 	case m.Group != "":
 		d.lane = Place{Kind: PlaceGroup, N: groupHash(m.Group)}
 	}
@@ -233,11 +233,11 @@ func checkMessage(m *Message, cfg *QueueConfig) error {
 		size += len(a.Name) + len(a.Type) + len(a.Value)
 	}
 	switch {
-	case len(m.Body) > BodyBytesMax || size > AttributeBytesMax || len(m.Attributes) > AttributesMax:
+	case len(m.Body) > MaxBodyBytes || size > MaxAttributeBytes || len(m.Attributes) > MaxAttributes:
 		return ErrTooLarge
-	case len(m.Group) > GroupBytesMax || len(m.DedupID) > GroupBytesMax || len(m.ContentType) > GroupBytesMax || len(m.TraceParent) > GroupBytesMax:
+	case len(m.Group) > MaxGroupBytes || len(m.DedupID) > MaxGroupBytes || len(m.ContentType) > MaxGroupBytes || len(m.TraceParent) > MaxGroupBytes:
 		return ErrInvalidArgument
-	case m.Priority > PriorityMax || m.Delay > DelayMax || m.TTL < 0:
+	case m.Priority > MaxPriority || m.Delay > MaxDelay || m.TTL < 0:
 		return ErrInvalidArgument
 	case m.Topic != "" && match.CheckTopic(m.Topic) != nil:
 		return ErrInvalidTopic

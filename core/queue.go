@@ -52,7 +52,7 @@ type queue struct {
 	waiters   waiterList
 	calls     calls
 	groups    *groups          // nil: no consumer has groups to itself
-	views     map[string]*view // by the text of their selectors, at most viewsMax
+	views     map[string]*view // by the text of their selectors, at most maxViews
 	matches   map[Seq][]*view  // live messages that selectors are known to select
 	viewIndex *viewIndex       // of views; nil: to be made
 	judging   int              // pages that views are reading
@@ -223,8 +223,8 @@ func (q *queue) giveBack(le *lease) {
 // been taken by selectors, or settled: they go when they are most of it.
 func (q *queue) pushReturned(h *seqHeap, s Seq, n int) {
 	h.push(s)
-	const looseMax = 256
-	if len(*h) < looseMax+2*n {
+	const maxLoose = 256
+	if len(*h) < maxLoose+2*n {
 		return
 	}
 	slices.Sort(*h)

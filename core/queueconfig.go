@@ -49,8 +49,8 @@ const (
 // given again after its expiry, for the consumer to be told.
 type QueueConfig struct {
 	Kind              QueueKind         `json:"kind,omitzero"`
-	VisibilityTimeout time.Duration     `json:"visibility_timeout"` // 0 to VisibilityMax
-	Delay             time.Duration     `json:"delay,omitzero"`     // 0 to DelayMax
+	VisibilityTimeout time.Duration     `json:"visibility_timeout"` // 0 to MaxVisibility
+	Delay             time.Duration     `json:"delay,omitzero"`     // 0 to MaxDelay
 	Retention         time.Duration     `json:"retention"`          // 0: for ever
 	ReceiveWait       time.Duration     `json:"receive_wait,omitzero"`
 	MaxMessageBytes   int64             `json:"max_message_bytes,omitzero"` // for frontends and copies; 0: no limit here
@@ -80,7 +80,7 @@ type Redelivery struct {
 // DefaultQueueConfig returns the configuration of a queue of kind for which
 // nothing was asked: visibility timeout 30 s, retention 4 days.
 func DefaultQueueConfig(kind QueueKind) QueueConfig {
-	c := QueueConfig{Kind: kind, VisibilityTimeout: 30 * time.Second, Retention: RetentionDefault}
+	c := QueueConfig{Kind: kind, VisibilityTimeout: 30 * time.Second, Retention: DefaultRetention}
 	if kind == KindFIFO {
 		c.Marks = MarksSync
 	}

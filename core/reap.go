@@ -6,8 +6,8 @@ import "time"
 // rather than by a range deletion, of which storage bears a few a second.
 const reapFew = 1000
 
-// reapRangeEvery spaces range deletions.
-const reapRangeEvery = 500 * time.Millisecond
+// reapRangeInterval spaces range deletions.
+const reapRangeInterval = 500 * time.Millisecond
 
 // reapRuns is how many runs of epochs go in one Change.
 const reapRuns = 16
@@ -124,7 +124,7 @@ func (e *Engine) reapEpochs() (some bool, err error) {
 
 // pauseReaper spaces range deletions.
 func (e *Engine) pauseReaper() {
-	t := time.NewTimer(reapRangeEvery)
+	t := time.NewTimer(reapRangeInterval)
 	defer t.Stop()
 	select {
 	case <-t.C:
@@ -179,7 +179,7 @@ func (e *Engine) reapSharedOf(q QID) error {
 	}
 	for _, p := range lanes {
 		err := e.reapSharedIn(func(after Ref, visit func(r Ref, rec []byte) bool) error {
-			return e.store.Messages(q, p, after.Seq+1, SeqMax, func(s Seq, rec []byte) bool {
+			return e.store.Messages(q, p, after.Seq+1, MaxSeq, func(s Seq, rec []byte) bool {
 				return visit(Ref{QID: q, Place: p, Seq: s}, rec)
 			})
 		})
@@ -258,7 +258,7 @@ func (e *Engine) keysOf(q QID) ([]Edit, error) {
 		return nil, err
 	}
 	for _, p := range lanes {
-		err := e.store.Messages(q, p, 0, SeqMax, func(s Seq, _ []byte) bool { return drop(EditDropMessage, p, s) })
+		err := e.store.Messages(q, p, 0, MaxSeq, func(s Seq, _ []byte) bool { return drop(EditDropMessage, p, s) })
 		if err != nil {
 			return nil, err
 		}

@@ -45,7 +45,7 @@ type candidate struct {
 // too, with its share of them; after o.Wait it returns none. With Options.Wait it parks without cost until a message is
 // available or ctx is done.
 func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out []Delivery) ([]Delivery, error) {
-	if o.Max < 1 || o.Visibility > VisibilityMax || o.Watch != nil && o.Selector != nil {
+	if o.Max < 1 || o.Visibility > MaxVisibility || o.Watch != nil && o.Selector != nil {
 		return out, ErrInvalidArgument
 	}
 	if err := c.may(access.Read, name); err != nil {
@@ -266,7 +266,7 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 	}
 	if len(picks) == 0 && len(dead) == 0 {
 		defer q.mu.Unlock()
-		if o.Wait == 0 && o.Watch == nil && q.inFlight >= InFlightMax && q.rec.Config.Kind == KindStandard && q.available() {
+		if o.Wait == 0 && o.Watch == nil && q.inFlight >= MaxInFlight && q.rec.Config.Kind == KindStandard && q.available() {
 			return out, false, ErrOverLimit
 		}
 		if list, _ := q.waitersOf(o); w != nil && !w.last {

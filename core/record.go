@@ -240,11 +240,11 @@ func rerecord(s *Stored, counted int) []byte {
 	return append(b, body...)
 }
 
-// recordTimeMax is in the year 10889. What is later is never.
-const recordTimeMax = 1<<(8*recordTimeBytes) - 1
+// maxRecordTime is in the year 10889. What is later is never.
+const maxRecordTime = 1<<(8*recordTimeBytes) - 1
 
 func appendTime(b []byte, ms int64) []byte {
-	ms = min(max(ms, 0), recordTimeMax)
+	ms = min(max(ms, 0), maxRecordTime)
 	return append(b, byte(ms>>40), byte(ms>>32), byte(ms>>24), byte(ms>>16), byte(ms>>8), byte(ms))
 }
 
@@ -327,7 +327,7 @@ func decodeRecord(rec []byte, s *Stored) error {
 	if rec[1]&recordAttributes != 0 {
 		count = r.uvarint()
 	}
-	if count > AttributesMax {
+	if count > MaxAttributes {
 		return fmt.Errorf("message record with %d attributes: %w", count, ErrCorrupt)
 	}
 	s.attributeCount = int(count)

@@ -60,7 +60,7 @@ func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit 
 	if match.CheckFilter(filter) != nil {
 		return ErrInvalidTopic
 	}
-	if err := c.MayTopic(access.Read, filter); err != nil {
+	if err := c.AuthorizeTopic(access.Read, filter); err != nil {
 		return err
 	}
 	if err := e.read(ctx); err != nil {
@@ -156,10 +156,10 @@ func (e *Engine) sweepRetained() {
 	if _, err := e.seq.begin(); err != nil {
 		return
 	}
-	t.expiry.Store(recordTimeMax + 1) // publishes from now on set it lower
+	t.expiry.Store(maxRecordTime + 1) // publishes from now on set it lower
 	e.seq.end()
 	e.seq.settle() // those of before are read below
-	next := int64(recordTimeMax + 1)
+	next := int64(maxRecordTime + 1)
 	durable := e.seq.durableGroup()
 	err := e.walkRetained("", "", func(topic string, rec []byte) (bool, error) {
 		at := recordExpiresAt(rec)

@@ -49,18 +49,18 @@ func (c *Client) rights() *access.Rights {
 	return held.rights
 }
 
-// MayQueue answers ErrForbidden if c may not do all of v with a queue, or, with v 0,
+// AuthorizeQueue answers ErrForbidden if c may not do all of v with a queue, or, with v 0,
 // nothing at all.
-func (c *Client) MayQueue(v access.Verb, name string) error {
+func (c *Client) AuthorizeQueue(v access.Verb, name string) error {
 	if r := c.rights(); r != nil && !r.Queue(v, name) {
 		return fmt.Errorf("%w: user %q, queue %q", ErrForbidden, c.principal.Name, name)
 	}
 	return nil
 }
 
-// MayTopic answers ErrForbidden if c may not do all of v with all topics that a filter
+// AuthorizeTopic answers ErrForbidden if c may not do all of v with all topics that a filter
 // matches. A topic is a filter too.
-func (c *Client) MayTopic(v access.Verb, filter string) error {
+func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
 	reply := v == access.Write && strings.HasPrefix(filter, reservedTopics)
 	if r := c.rights(); r != nil && !reply && !r.Topic(v, filter) {
 		return fmt.Errorf("%w: user %q, topics %q", ErrForbidden, c.principal.Name, filter)
@@ -68,13 +68,13 @@ func (c *Client) MayTopic(v access.Verb, filter string) error {
 	return nil
 }
 
-// may is MayQueue for the operations of c, which leave reserved queues to the
+// may is AuthorizeQueue for the operations of c, which leave reserved queues to the
 // frontends.
 func (c *Client) may(v access.Verb, name string) error {
 	if c.rights() == nil || ReservedQueue(name) {
 		return nil
 	}
-	return c.MayQueue(v, name)
+	return c.AuthorizeQueue(v, name)
 }
 
 // Who has messages go on by themselves could do the same by hand: they read where the
@@ -85,7 +85,7 @@ func (c *Client) mayBind(filter, name string) error {
 	if err := c.may(access.Manage|access.Write, name); err != nil {
 		return err
 	}
-	return c.MayTopic(access.Read, filter)
+	return c.AuthorizeTopic(access.Read, filter)
 }
 
 // mayMove tells whether c may have messages moved. Back to where they came from they
@@ -125,7 +125,7 @@ func (c *Client) mayConfigure(name string, from, to *QueueConfig) error {
 		}
 	}
 	if err == nil && topic != "" {
-		err = c.MayTopic(access.Write, widest(topic))
+		err = c.AuthorizeTopic(access.Write, widest(topic))
 	}
 	return err
 }

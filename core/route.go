@@ -12,9 +12,9 @@ import (
 
 // Bounds of routes.
 const (
-	CopyToMax            = 16   // names of Routes.CopyTo
-	PublishTopicBytesMax = 1024 // of Routes.PublishTopic
-	routeQueuesMax       = 64   // queues that one message is routed through; further ones count as missing
+	MaxCopyTo            = 16   // names of Routes.CopyTo
+	MaxPublishTopicBytes = 1024 // of Routes.PublishTopic
+	maxRouteQueues       = 64   // queues that one message is routed through; further ones count as missing
 )
 
 // Routes say what else a send to a queue does, in the same Change. They are
@@ -149,12 +149,12 @@ func (r *Routes) Check(name string) error {
 	switch {
 	case r.Empty():
 		return nil
-	case len(r.CopyTo) > CopyToMax:
-		return bad("copies go to %d queues, over %d", len(r.CopyTo), CopyToMax)
+	case len(r.CopyTo) > MaxCopyTo:
+		return bad("copies go to %d queues, over %d", len(r.CopyTo), MaxCopyTo)
 	case r.MoveTo != "" && r.PublishTopic != "":
 		return bad("messages are moved to a queue or published to a topic, not both")
-	case len(r.PublishTopic) > PublishTopicBytesMax:
-		return bad("the topic has %d bytes, over %d", len(r.PublishTopic), PublishTopicBytesMax)
+	case len(r.PublishTopic) > MaxPublishTopicBytes:
+		return bad("the topic has %d bytes, over %d", len(r.PublishTopic), MaxPublishTopicBytes)
 	}
 	targets := slices.Clone(r.CopyTo)
 	if r.MoveTo != "" {
@@ -164,7 +164,7 @@ func (r *Routes) Check(name string) error {
 		switch {
 		case to == name:
 			return bad("a route leads back to %.100q itself", name)
-		case to == "" || len(to) > QueueNameBytesMax || !utf8.ValidString(to):
+		case to == "" || len(to) > MaxQueueNameBytes || !utf8.ValidString(to):
 			return bad("a route leads to %.100q, which is no name of a queue", to)
 		case slices.Contains(targets[:i], to):
 			return bad("two routes lead to %.100q", to)
@@ -235,7 +235,7 @@ func (r *routing) next(name string) (*queue, error) {
 		return nil, err
 	case err == nil && slices.Contains(r.passed, q):
 		return nil, nil
-	case err == nil && len(r.passed) < routeQueuesMax:
+	case err == nil && len(r.passed) < maxRouteQueues:
 		q.mu.Lock()
 		gone := q.gone
 		q.mu.Unlock()

@@ -159,7 +159,7 @@ func (q *queue) recordAt(vl *viewLane, p viewPos) []byte {
 func (q *queue) readSelected(c *candidate) error {
 	vl := c.vl
 	switch {
-	case q.fifo() && c.l == nil: // nextHead has looked at headsMax groups
+	case q.fifo() && c.l == nil: // nextHead has looked at maxHeads groups
 		q.mu.Unlock()
 		q.mu.Lock()
 		return nil
@@ -259,14 +259,14 @@ func (q *queue) rotateSelected(vl *viewLane) {
 	}
 }
 
-// headsMax bounds the groups that a selector looks at while others wait for the queue.
-const headsMax = 256
+// maxHeads bounds the groups that a selector looks at while others wait for the queue.
+const maxHeads = 256
 
 // nextHead finds the next message of a FIFO queue: the head of a group. A group
 // whose head does not match waits.
 func (q *queue) nextHead(v *view, now int64) (candidate, found) {
 	for n := 0; len(v.ring)+len(v.heads) > 0; n++ {
-		if n == headsMax {
+		if n == maxHeads {
 			return candidate{vl: v.due}, foundPage // others have their turn, then it goes on
 		}
 		if len(v.ring) == 0 {

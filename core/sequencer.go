@@ -15,15 +15,15 @@ const (
 	groupBytesDouble = 64 << 10 // a second group is sealed only when it is worth an fsync of its own
 
 	gatherStill = 4                      // yields in a row that brought nothing end the gathering
-	gatherMax   = 100 * time.Microsecond // and so does this time
+	maxGather   = 100 * time.Microsecond // and so does this time
 
 	gatherBusy = 32                     // two groups that did less were of few clients: the next one does not wait
 	gatherStep = 200 * time.Microsecond // with Options.Gather: in so long whoever was answered asks again
 )
 
-// ChangeBytesMax bounds a Change in its binary form: a group that is nearly full, and
+// MaxChangeBytes bounds a Change in its binary form: a group that is nearly full, and
 // one more operation, of which copies of messages are the largest.
-const ChangeBytesMax = groupBytesTarget + fanBytesMax + 16<<20
+const MaxChangeBytes = groupBytesTarget + maxFanBytes + 16<<20
 
 // sequencer owns the open Change and gives out sequences. Operations append to
 // it under mu; one goroutine seals it whenever the committer has room, so that a
@@ -310,7 +310,7 @@ func (g *group) empty() bool { return g.work() == 0 }
 // up.
 func (s *sequencer) gatherLocked() {
 	began := time.Now()
-	for still := 0; still < gatherStill && time.Since(began) < gatherMax; {
+	for still := 0; still < gatherStill && time.Since(began) < maxGather; {
 		n := s.open.work()
 		s.mu.Unlock()
 		runtime.Gosched()

@@ -181,7 +181,7 @@ func (q *queue) decide(s *Settlement, dlq *queue) (decision, error) {
 	if err != nil {
 		return none, err
 	}
-	if s.Delay < 0 || s.Delay > VisibilityMax || s.Action > SettleDeadLetter {
+	if s.Delay < 0 || s.Delay > MaxVisibility || s.Action > SettleDeadLetter {
 		return none, ErrInvalidArgument
 	}
 	i, err := q.leaseOf(&r, s.Action)
@@ -253,8 +253,8 @@ func (q *queue) decideLease(s *Settlement, i int32, dlq *queue) (decision, error
 	switch s.Action {
 	case SettleExtend:
 		// A minute of grace: the full 12 hours may be asked for right after the receive.
-		if le.receivedAt != 0 && d.until > le.receivedAt+VisibilityMax.Milliseconds()+minuteMS {
-			return decision{index: -1}, fmt.Errorf("%w: invisible for more than %v in all", ErrInvalidArgument, VisibilityMax)
+		if le.receivedAt != 0 && d.until > le.receivedAt+MaxVisibility.Milliseconds()+minuteMS {
+			return decision{index: -1}, fmt.Errorf("%w: invisible for more than %v in all", ErrInvalidArgument, MaxVisibility)
 		}
 	case SettleReject:
 		failures := le.failures
@@ -296,11 +296,11 @@ func (q *queue) read(le *lease) ([]byte, error) {
 func (r *Redelivery) backoff(n int, other time.Duration) time.Duration {
 	d := r.InitialDelay
 	if d == 0 {
-		return min(other, VisibilityMax)
+		return min(other, MaxVisibility)
 	}
 	most := r.MaxDelay
 	if most == 0 {
-		most = VisibilityMax
+		most = MaxVisibility
 	}
 	for range n - 1 {
 		if r.Multiplier <= 1 || d >= most {

@@ -63,7 +63,7 @@ func (c *workforce) receive(i int, kind string) {
 		o.Consumer, o.Owner = c.n.client.NewConsumer(), c.n.client.NewOwner()
 	case "watch":
 		o.Watch = core.NewWatch(func() { called <- struct{}{} })
-		defer o.Watch.Leave()
+		defer o.Watch.Cancel()
 	default:
 		o.Selector = parse(c.t, kind)
 	}

@@ -6,7 +6,7 @@ import (
 )
 
 // Stats counts the messages of a queue; asking loads it. Counters include what
-// is decided and not yet durable. Delayed is exact up to delayedCountMax due
+// is decided and not yet durable. Delayed is exact up to maxDelayedCount due
 // messages that nobody has received.
 func (c *Client) Stats(_ context.Context, name string) (QueueStats, error) {
 	var st QueueStats
@@ -122,8 +122,8 @@ func (e *Engine) backlog(ctx context.Context, b *Backlog, qid QID) error {
 	return nil
 }
 
-// delayedCountMax bounds what counting due messages may cost.
-const delayedCountMax = 100_000
+// maxDelayedCount bounds what counting due messages may cost.
+const maxDelayedCount = 100_000
 
 // delayedNow counts the messages that are not due yet.
 func (q *queue) delayedNow() (int64, error) {
@@ -139,7 +139,7 @@ func (q *queue) delayedNow() (int64, error) {
 		if !q.known(s) {
 			counted++
 		}
-		return counted < delayedCountMax
+		return counted < maxDelayedCount
 	})
 	return max(n-int64(counted), 0), err
 }

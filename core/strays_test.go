@@ -77,7 +77,7 @@ func TestMoveLeavesStrays(t *testing.T) {
 			t.Run(fmt.Sprintf("kind=%d/crash=%t", kind, crash), func(t *testing.T) {
 				onNode(t, new(node), func(t *testing.T, n *node) {
 					deadLetters(t, n, kind)
-					startMoveOf(t, n, core.MoveOptions{Source: "dead", LeaveStrays: true})
+					startMoveOf(t, n, core.MoveOptions{Source: "dead", SkipUnroutable: true})
 					synctest.Wait()
 					if task := newestMove(t, n, "dead"); task.State != core.MoveCompleted || task.Moved != 2 || task.ToMove != 4 {
 						t.Errorf("the task is %+v", task)
@@ -141,7 +141,7 @@ func TestManyStraysEndAMove(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			startMoveOf(t, n, core.MoveOptions{Source: "dead", Rate: c.rate, LeaveStrays: true})
+			startMoveOf(t, n, core.MoveOptions{Source: "dead", Rate: c.rate, SkipUnroutable: true})
 			time.Sleep(time.Duration(c.letters+60) * time.Second)
 			if task := newestMove(t, n, "dead"); task.State != c.want || task.Moved < int64(c.letters) {
 				t.Errorf("%d strays: the task is %+v", c.strays, task)

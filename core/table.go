@@ -132,7 +132,7 @@ func (c *Client) Declare(ctx context.Context, name string, cfg QueueConfig) (Que
 // Change. The queue of the bindings is name, whatever they say.
 func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig, bindings ...Binding) (Queue, bool, error) {
 	e := c.engine
-	if name == "" || len(name) > QueueNameBytesMax || !utf8.ValidString(name) {
+	if name == "" || len(name) > MaxQueueNameBytes || !utf8.ValidString(name) {
 		return Queue{}, false, ErrInvalidName
 	}
 	if cfg.Kind == KindMemory {
@@ -457,9 +457,9 @@ func (c *QueueConfig) clone() QueueConfig {
 
 // Bounds of a configuration, beside those of a message.
 const (
-	receiveWaitMax = time.Hour
+	maxReceiveWait = time.Hour
 	maxReceivesMax = 1000
-	multiplierMax  = 1000
+	maxMultiplier  = 1000
 )
 
 // check refuses what is out of bounds, or not for a queue of that name.
@@ -472,14 +472,14 @@ func (c *QueueConfig) check(name string) error {
 	switch {
 	case c.Kind > KindMemory:
 		return bad("kind", c.Kind)
-	case c.VisibilityTimeout < 0 || c.VisibilityTimeout > VisibilityMax:
-		return within("visibility timeout", c.VisibilityTimeout, VisibilityMax)
-	case c.Delay < 0 || c.Delay > DelayMax:
-		return within("delay", c.Delay, DelayMax)
+	case c.VisibilityTimeout < 0 || c.VisibilityTimeout > MaxVisibility:
+		return within("visibility timeout", c.VisibilityTimeout, MaxVisibility)
+	case c.Delay < 0 || c.Delay > MaxDelay:
+		return within("delay", c.Delay, MaxDelay)
 	case c.Retention < 0:
 		return bad("retention", c.Retention)
-	case c.ReceiveWait < 0 || c.ReceiveWait > receiveWaitMax:
-		return within("receive wait", c.ReceiveWait, receiveWaitMax)
+	case c.ReceiveWait < 0 || c.ReceiveWait > maxReceiveWait:
+		return within("receive wait", c.ReceiveWait, maxReceiveWait)
 	case c.MaxMessageBytes < 0 || c.MaxMessages < 0 || c.MaxBytes < 0:
 		return bad("maximum", min(c.MaxMessageBytes, c.MaxMessages, c.MaxBytes))
 	case c.Marks > MarksSync || c.DedupScope > DedupGroup || c.Overflow > OverflowClose || c.Overflow == OverflowClose && c.Kind != KindMemory:
@@ -488,14 +488,14 @@ func (c *QueueConfig) check(name string) error {
 		return within("max receives", r.MaxReceives, maxReceivesMax)
 	case r.MaxReceives == 0 && r.DeadLetterQueue != "":
 		return fmt.Errorf("%w: a dead-letter queue needs max receives, from 1 to %d", ErrInvalidConfig, maxReceivesMax)
-	case len(r.DeadLetterQueue) > QueueNameBytesMax || !utf8.ValidString(r.DeadLetterQueue):
+	case len(r.DeadLetterQueue) > MaxQueueNameBytes || !utf8.ValidString(r.DeadLetterQueue):
 		return bad("name of a dead-letter queue, of bytes", len(r.DeadLetterQueue))
-	case !(r.Multiplier >= 0 && r.Multiplier <= multiplierMax): // NaN too
-		return within("redelivery multiplier", r.Multiplier, multiplierMax)
-	case r.InitialDelay < 0 || r.InitialDelay > VisibilityMax:
-		return within("initial redelivery delay", r.InitialDelay, VisibilityMax)
-	case r.MaxDelay < 0 || r.MaxDelay > VisibilityMax:
-		return within("longest redelivery delay", r.MaxDelay, VisibilityMax)
+	case !(r.Multiplier >= 0 && r.Multiplier <= maxMultiplier): // NaN too
+		return within("redelivery multiplier", r.Multiplier, maxMultiplier)
+	case r.InitialDelay < 0 || r.InitialDelay > MaxVisibility:
+		return within("initial redelivery delay", r.InitialDelay, MaxVisibility)
+	case r.MaxDelay < 0 || r.MaxDelay > MaxVisibility:
+		return within("longest redelivery delay", r.MaxDelay, MaxVisibility)
 	}
 	if err := c.Routes.Check(name); err != nil {
 		return err
@@ -507,7 +507,7 @@ func (c *QueueConfig) check(name string) error {
 		c.Marks = MarksSync
 	}
 	// A queue in use keeps its configuration in memory.
-	if n := c.keptBytes(); n > ConfigBytesMax {
+	if n := c.keptBytes(); n > MaxConfigBytes {
 		return bad("bytes of attributes and tags", n)
 	}
 	for _, m := range []map[string]string{c.Attributes, c.Tags} {

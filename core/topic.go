@@ -11,8 +11,8 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// fanBytesMax bounds what is stored of the copies of one publish.
-const fanBytesMax = 64 << 20
+// maxFanBytes bounds what is stored of the copies of one publish.
+const maxFanBytes = 64 << 20
 
 // TopicPublish is a publish to a topic. Each queue with a binding that matches
 // gets a copy of each message, with the same id.
@@ -26,9 +26,9 @@ type TopicPublish struct {
 	From string
 	// Unreliable says that the messages may be lost (QoS 0), for BindingOptions.Accept.
 	Unreliable bool
-	// Whole refuses the publish with ErrQueueFull if it would pass over a queue that is
+	// AllOrNothing refuses the publish with ErrQueueFull if it would pass over a queue that is
 	// full: then no queue gets a copy.
-	Whole bool
+	AllOrNothing bool
 }
 
 // TopicResult tells what became of a message that was published to a topic.
@@ -49,7 +49,7 @@ type TopicResult struct {
 // the topic, and without a deduplication id (and content-based deduplication)
 // each message counts as new.
 func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicResult) ([]TopicResult, error) {
-	if err := c.MayTopic(access.Write, p.Topic); err != nil {
+	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
 		return out, err
 	}
 	results, done, err := c.engine.publishTopic(&p, nil)
@@ -68,7 +68,7 @@ func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicRe
 // order of commits, when the copies are durable or the node has failed. It must
 // not block. When an error is returned, done is not called.
 func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, error)) error {
-	if err := c.MayTopic(access.Write, p.Topic); err != nil {
+	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
 		return err
 	}
 	_, _, err := c.engine.publishTopic(&p, done)
@@ -167,14 +167,14 @@ func (e *Engine) newFan(p *TopicPublish) (*fan, error) {
 	f := e.copies(msgs, p.Topic)
 	f.publish = p
 	for i := range f.base {
-		f.base[i].whole = p.Whole
+		f.base[i].whole = p.AllOrNothing
 	}
 	return f, nil
 }
 
 // copies makes a fan of messages, which have been checked and become its own.
 func (e *Engine) copies(msgs []Message, group string) *fan {
-	f := &fan{engine: e, group: group[:min(len(group), GroupBytesMax)], msgs: msgs, base: make([]draft, len(msgs))}
+	f := &fan{engine: e, group: group[:min(len(group), MaxGroupBytes)], msgs: msgs, base: make([]draft, len(msgs))}
 	now := e.clock.now()
 	total := 0
 	for i := range f.msgs {
@@ -197,7 +197,7 @@ func (e *Engine) copies(msgs []Message, group string) *fan {
 // offerShares has copies share the bodies that are large enough.
 func (f *fan) offerShares() {
 	for i := range f.base {
-		if n := len(f.msgs[i].Body); n >= shareBytesMin {
+		if n := len(f.msgs[i].Body); n >= minShareBytes {
 			if f.shares == nil {
 				f.shares = make([]sharing, len(f.base))
 			}
@@ -231,10 +231,10 @@ func (f *fan) parts() ([]part, error) {
 			parts = append(parts, part{q: q, drafts: drafts[from:len(drafts):len(drafts)]})
 		}
 	}
-	if f.bytes > epochBytesMax {
+	if f.bytes > maxEpochBytes {
 		f.bytes = f.storedBytes(parts)
 	}
-	if f.bytes > fanBytesMax && len(parts) > 1 {
+	if f.bytes > maxFanBytes && len(parts) > 1 {
 		return nil, ErrTooLarge
 	}
 	return parts, nil
@@ -260,7 +260,7 @@ func (f *fan) storedBytes(parts []part) int {
 	}
 	for i, n := range sharing {
 		each := len(f.base[i].rec)
-		if n >= shareCopiesMin {
+		if n >= minShareCopies {
 			body := f.shares[i].length
 			each -= body - bodyRefBytes
 			total += body

@@ -583,9 +583,9 @@ func failCommits(c *call) string {
 
 func refuseProducers(c *call) string {
 	if c.flag("no") {
-		c.s.n.engine.HoldProducers(nil)
+		c.s.n.engine.BlockProducers(nil)
 	} else {
-		c.s.n.engine.HoldProducers(core.ErrDiskFull)
+		c.s.n.engine.BlockProducers(core.ErrDiskFull)
 	}
 	return ""
 }

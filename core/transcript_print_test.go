@@ -139,7 +139,7 @@ func (p *printer) edit(e *core.Edit, now int64) string {
 func lane(p core.Place, now int64) string {
 	switch p.Kind {
 	case core.PlacePriority:
-		return fmt.Sprintf(" priority=%d", core.PriorityMax-p.N)
+		return fmt.Sprintf(" priority=%d", core.MaxPriority-p.N)
 	case core.PlaceGroup:
 		return " grouped"
 	case core.PlaceDelayed:
@@ -294,7 +294,7 @@ func walk(s core.Store, q core.QID, visit func(r core.Ref, rec []byte)) error {
 		return err
 	}
 	for _, p := range places {
-		err := s.Messages(q, p, 0, core.SeqMax, func(s core.Seq, rec []byte) bool {
+		err := s.Messages(q, p, 0, core.MaxSeq, func(s core.Seq, rec []byte) bool {
 			visit(core.Ref{QID: q, Place: p, Seq: s}, rec)
 			return true
 		})

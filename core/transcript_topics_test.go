@@ -82,7 +82,7 @@ func (c *call) publish() core.TopicPublish {
 	p.From, _ = c.take("from")
 	p.Retain = c.flag("retain")
 	p.Unreliable = c.flag("unreliable")
-	p.Whole = c.flag("whole")
+	p.AllOrNothing = c.flag("whole")
 	bodies := slices.Clone(c.args[1:])
 	for i, b := range bodies {
 		if b == "(nothing)" {

@@ -34,7 +34,7 @@ func TestIdleQueuesLeaveMemory(t *testing.T) {
 	}
 	receive := func(name string, w *core.Watch, want int) {
 		t.Helper()
-		got, err := n.client.Receive(ctx, name, core.ReceiveOptions{Max: 10, Visibility: core.VisibilityMax, Watch: w}, nil)
+		got, err := n.client.Receive(ctx, name, core.ReceiveOptions{Max: 10, Visibility: core.MaxVisibility, Watch: w}, nil)
 		if err != nil || len(got) != want {
 			t.Errorf("%s: received %d, %v, want %d", name, len(got), err, want)
 		}

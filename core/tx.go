@@ -7,8 +7,8 @@ import (
 	"github.com/leasemq/broker/core/access"
 )
 
-// TxOpsMax bounds the operations of a transaction.
-const TxOpsMax = 10_000
+// MaxTxOps bounds the operations of a transaction.
+const MaxTxOps = 10_000
 
 // Tx collects sends, publishes to topics, settlements and records that become one
 // Change: all or nothing. It is used by one goroutine, and only once.
@@ -37,7 +37,7 @@ func (c *Client) Begin() *Tx { return &Tx{client: c} }
 
 // add adds an operation that counts as n.
 func (t *Tx) add(op txOp, n int) error {
-	if t.done || t.size+n > TxOpsMax {
+	if t.done || t.size+n > MaxTxOps {
 		return ErrInvalidArgument
 	}
 	t.size += n
@@ -60,7 +60,7 @@ func (t *Tx) Publish(queue string, m Message) error {
 // PublishTopic adds a publish to a topic. Its messages must not change before
 // Commit. Which queues get copies is decided then.
 func (t *Tx) PublishTopic(p TopicPublish) error {
-	if err := t.client.MayTopic(access.Write, p.Topic); err != nil {
+	if err := t.client.AuthorizeTopic(access.Write, p.Topic); err != nil {
 		return err
 	}
 	if err := t.add(txOp{topic: &p}, len(p.Messages)); err != nil {
@@ -191,7 +191,7 @@ func newPartList() partList { return partList{index: make(map[*queue]int)} }
 
 // count adds to the bytes of all messages, of which there is a bound.
 func (l *partList) count(n int) error {
-	if l.bytes += n; l.bytes > fanBytesMax {
+	if l.bytes += n; l.bytes > maxFanBytes {
 		return ErrTooLarge
 	}
 	return nil

@@ -12,10 +12,10 @@ const (
 	viewPageEntries = 256 // records that a lane keeps of a page
 	viewPageBytes   = 64 << 10
 
-	viewsMax     = 1024            // selectors in use; further ones answer ErrOverLimit
-	viewReadyMax = 4096            // matching messages of a lane known ahead
+	maxViews     = 1024            // selectors in use; further ones answer ErrOverLimit
+	maxViewReady = 4096            // matching messages of a lane known ahead
 	viewFresh    = 10 * 1000       // milliseconds for which a view that nobody uses looks at what is sent
-	leasesMax    = 2 * InFlightMax // leases of a queue beyond which a selector takes nothing new
+	maxLeases    = 2 * MaxInFlight // leases of a queue beyond which a selector takes nothing new
 	viewKept     = minuteMS        // milliseconds for which a view that nobody uses is kept
 )
 
@@ -88,7 +88,7 @@ func (p viewPos) compare(o viewPos) int {
 func (q *queue) viewOf(sel *selector.Selector) (*view, error) {
 	v := q.views[sel.Text()]
 	if v == nil {
-		if len(q.views) >= viewsMax && !q.dropOldestView() {
+		if len(q.views) >= maxViews && !q.dropOldestView() {
 			return nil, ErrOverLimit
 		}
 		v = &view{sel: sel, subject: newSubject()}
@@ -286,7 +286,7 @@ func (q *queue) showLane(l *lane, old Seq) (promised int) {
 		vl := v.lanes[l]
 		switch {
 		case vl != nil && vl.behind:
-		case !all, v.waiters.n == 0 && v.usedAt+viewFresh < now, vl != nil && len(vl.ready) > viewReadyMax:
+		case !all, v.waiters.n == 0 && v.usedAt+viewFresh < now, vl != nil && len(vl.ready) > maxViewReady:
 			vl = v.laneOf(l)
 			vl.behind, vl.pos.seq = true, from
 			v.enqueue(vl)

@@ -1,7 +1,7 @@
 package core
 
-// backMax bounds how many receives leave something to others that do not wait yet.
-const backMax = 16
+// maxBack bounds how many receives leave something to others that do not wait yet.
+const maxBack = 16
 
 // calls is what a queue knows of those that it has woken and that have not looked
 // yet, so that each gets its share of what became ready, whoever is faster.
@@ -111,7 +111,7 @@ func (q *queue) call(n int, a, b *waiterList) {
 		return
 	}
 	sharing := waiting + q.calls.waiters
-	q.calls.back = min(sharing, backMax)
+	q.calls.back = min(sharing, maxBack)
 	for ; n > 0; sharing-- {
 		x := a.first
 		if b != nil && b.first != nil && (x == nil || b.first.parkedAt < x.parkedAt) {
@@ -199,7 +199,7 @@ func (q *queue) unpromised() int {
 // readyAtLeast counts what is ready as far as memory knows: messages, or, on FIFO
 // queues, groups.
 func (q *queue) readyAtLeast() int {
-	const lanesMax = 16 // that are looked into
+	const maxLanes = 16 // that are looked into
 	if q.fifo() {
 		return len(q.ring)
 	}
@@ -208,7 +208,7 @@ func (q *queue) readyAtLeast() int {
 		n += pageEntries
 	}
 	for i, l := range q.ring {
-		if i == lanesMax {
+		if i == maxLanes {
 			return n + len(q.ring) - i
 		}
 		if l != q.tail {

@@ -13,9 +13,9 @@ type Watch struct {
 // call the core. It is not called any more once the node drains.
 func NewWatch(ready func()) *Watch { return &Watch{w: waiter{ready: ready}} }
 
-// Leave gives the place in the line up, if there is one. What w was called for is
+// Cancel gives the place in the line up, if there is one. What w was called for is
 // left to the next in line. It is not called during a receive with w.
-func (w *Watch) Leave() {
+func (w *Watch) Cancel() {
 	if q := w.q; q != nil {
 		w.q = nil
 		if q.leave(&w.w) {
@@ -29,7 +29,7 @@ func (w *Watch) Leave() {
 func (q *queue) receiveOrWatch(o *ReceiveOptions, out []Delivery) ([]Delivery, error) {
 	w, n := o.Watch, len(out)
 	if w.q != nil && w.q != q {
-		w.Leave() // it had been called when the queue left memory
+		w.Cancel() // it had been called when the queue left memory
 	}
 	w.q, w.w.want, w.w.options = q, o.Max, o
 	out, err := q.receive(o, &w.w, out)

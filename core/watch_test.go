@@ -26,7 +26,7 @@ func newWatcher(t *testing.T, c *core.Client) *watcher {
 }
 
 func (w *watcher) receive(queue string) ([]core.Delivery, error) {
-	return w.client.Receive(w.t.Context(), queue, core.ReceiveOptions{Max: 1, Visibility: core.VisibilityMax, Watch: w.watch}, nil)
+	return w.client.Receive(w.t.Context(), queue, core.ReceiveOptions{Max: 1, Visibility: core.MaxVisibility, Watch: w.watch}, nil)
 }
 
 func (w *watcher) wants(n int) {
@@ -65,11 +65,11 @@ func TestWatchesStandInLine(t *testing.T) {
 	if len(b.called) != 0 {
 		t.Error("one message has called two watches")
 	}
-	a.watch.Leave()
+	a.watch.Cancel()
 	<-b.called
 	b.wants(1)
 	b.wants(0)
-	b.watch.Leave()
+	b.watch.Cancel()
 	a.wants(0)
 	sendOne(t, n.client)
 	<-a.called
@@ -115,7 +115,7 @@ func TestWatchesLoseNothing(t *testing.T) {
 					return
 				}
 				if rng.IntN(3) == 0 {
-					w.watch.Leave()
+					w.watch.Cancel()
 				}
 			}
 		})

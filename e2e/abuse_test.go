@@ -21,7 +21,7 @@ const (
 	abuseRSSGrowth  = 128 << 20 // bytes: how much of memory abuse may leave behind
 	abuseConns      = 200
 	abuseMutations  = 2000
-	abuseAnswerMax  = 25 * time.Second // over the broker's limit for a header
+	maxAbuseAnswer  = 25 * time.Second // over the broker's limit for a header
 	abuseAnnounced  = 1 << 30
 	abuseHeaderSize = 1 << 20
 	nestingDepth    = 100_000
@@ -71,7 +71,7 @@ func (a *abused) dial() net.Conn {
 		a.t.Fatal(err)
 	}
 	a.t.Cleanup(func() { _ = conn.Close() })
-	if err := conn.SetDeadline(time.Now().Add(abuseAnswerMax)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(maxAbuseAnswer)); err != nil {
 		a.t.Fatal(err)
 	}
 	return conn
@@ -88,12 +88,12 @@ func (a *abused) exchange(wire []byte, halfClose bool) (status int, body string)
 	if halfClose {
 		_ = conn.(*net.TCPConn).CloseWrite()
 	}
-	answer, err := bench.NewConn(conn, abuseAnswerMax).Read()
+	answer, err := bench.NewConn(conn, maxAbuseAnswer).Read()
 	switch {
 	case err == nil:
 		return answer.Status, string(answer.Body)
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		a.t.Errorf("%.60q was neither answered nor closed within %v", wire, abuseAnswerMax)
+		a.t.Errorf("%.60q was neither answered nor closed within %v", wire, maxAbuseAnswer)
 	case !errors.Is(err, io.EOF) && !closedByPeer(err):
 		a.t.Errorf("%.60q: answer %v", wire, err)
 	}
@@ -182,7 +182,7 @@ func TestSlowHeadersHoldNobodyUp(t *testing.T) {
 	a.stillWell()
 	for i, conn := range slow {
 		if _, err := io.Copy(io.Discard, conn); errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Fatalf("slow connection %d was not closed within %v", i, abuseAnswerMax)
+			t.Fatalf("slow connection %d was not closed within %v", i, maxAbuseAnswer)
 		}
 	}
 	a.stillWell()

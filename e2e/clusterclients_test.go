@@ -20,15 +20,15 @@ import (
 	"github.com/eclipse/paho.golang/paho"
 )
 
-// outliveMax is how long clients may take in all when their primary is killed.
-const outliveMax = 90 * time.Second
+// maxOutlive is how long clients may take in all when their primary is killed.
+const maxOutlive = 90 * time.Second
 
 // settled waits until one broker is the primary, the other one follows, and the
 // log's leader is elsewhere, as it is kept, and returns both.
 func (f *fleet) settled() (primary, standby *member) {
 	f.t.Helper()
 	f.awaitBoth()
-	err := eventually(clusterMax, func() (bool, error) {
+	err := eventually(maxCluster, func() (bool, error) {
 		primary, standby = f.awaitPrimary("")
 		if f.logLeader() != primary {
 			return true, nil
@@ -51,7 +51,7 @@ func TestStompJSOutlivesThePrimary(t *testing.T) {
 	needPackage(t, "ws")
 	f := startFleet(t)
 	primary, standby := f.settled()
-	ctx, cancel := context.WithTimeout(t.Context(), outliveMax)
+	ctx, cancel := context.WithTimeout(t.Context(), maxOutlive)
 	defer cancel()
 	ws := func(m *member) string { return "ws://" + m.process.ws + "/ws" }
 	cmd := exec.CommandContext(ctx, node, filepath.Join("testdata", "js", "stompjs_failover.mjs"), ws(standby), ws(primary))
@@ -84,7 +84,7 @@ func TestPahoOutlivesThePrimary(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t)
 	primary, standby := f.settled()
-	ctx, cancel := context.WithTimeout(t.Context(), outliveMax)
+	ctx, cancel := context.WithTimeout(t.Context(), maxOutlive)
 	defer cancel()
 	// Of each two one client begins at the standby, and knows that alone.
 	both, one := []string{primary.process.mqtt, standby.process.mqtt}, []string{standby.process.mqtt}
@@ -137,7 +137,7 @@ func TestAWSSDKOutlivesThePrimary(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t)
 	primary, standby := f.settled()
-	ctx, cancel := context.WithTimeout(t.Context(), outliveMax)
+	ctx, cancel := context.WithTimeout(t.Context(), maxOutlive)
 	defer cancel()
 	first := &retryingSDK{t: t, ctx: ctx, clients: []*sqs.Client{defaultSDK(standby)}}
 	queue, err := first.clients[0].CreateQueue(ctx, &sqs.CreateQueueInput{

@@ -20,8 +20,8 @@ import (
 
 // Bounds of what a test waits for at a demo.
 const (
-	demoStartMax    = 90 * time.Second
-	demoTakeOverMax = time.Minute
+	maxDemoStart    = 90 * time.Second
+	maxDemoTakeOver = time.Minute
 	demoMessages    = 50
 )
 
@@ -53,7 +53,7 @@ func startDemo(t *testing.T, dir string) *demo {
 	go func() { _ = d.cmd.Wait(); close(d.exited) }()
 	t.Cleanup(func() { d.stop() })
 	var nodes []demoNode
-	err := eventually(demoStartMax, func() (bool, error) {
+	err := eventually(maxDemoStart, func() (bool, error) {
 		select {
 		case <-d.exited:
 			return false, errors.New("the demo has ended")
@@ -87,8 +87,8 @@ func (d *demo) stop() int {
 	}
 	select {
 	case <-d.exited:
-	case <-time.After(stopMax):
-		d.t.Errorf("the demo still runs %v after SIGTERM\n%s", stopMax, d.log)
+	case <-time.After(maxStop):
+		d.t.Errorf("the demo still runs %v after SIGTERM\n%s", maxStop, d.log)
 		_ = d.cmd.Process.Kill()
 		<-d.exited
 	}
@@ -98,7 +98,7 @@ func (d *demo) stop() int {
 // awaitGone waits until nobody serves at addr any more.
 func awaitGone(t *testing.T, addr string) {
 	t.Helper()
-	err := eventually(stopMax, func() (bool, error) {
+	err := eventually(maxStop, func() (bool, error) {
 		c, err := net.Dial("tcp", addr)
 		if err == nil {
 			c.Close()
@@ -127,7 +127,7 @@ func drainThrough(t *testing.T, addr, queue string, wanted map[string]bool) {
 	t.Helper()
 	var client *raw
 	var last error
-	err := eventually(demoTakeOverMax, func() (bool, error) {
+	err := eventually(maxDemoTakeOver, func() (bool, error) {
 		if client == nil {
 			if client, last = tryRaw(t, addr); last != nil {
 				client = nil
@@ -191,7 +191,7 @@ func TestADemoOutlivesItsPrimary(t *testing.T) {
 		t.Fatal(err)
 	}
 	drainThrough(t, standby.SQS, queue, wanted)
-	err = eventually(stopMax, func() (bool, error) {
+	err = eventually(maxStop, func() (bool, error) {
 		return strings.Contains(d.log.String(), "node "+primary.Node+" has ended: signal: killed"), nil
 	})
 	if err != nil {

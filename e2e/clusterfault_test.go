@@ -117,7 +117,7 @@ func TestAFrozenStandbyDoesNotFillTheLog(t *testing.T) {
 	primary, standby := f.awaitPrimary("")
 	f.awaitBoth()
 	l := &clusterLoad{t: t, journal: f.journal, addrs: []string{primary.sqs}}
-	c := l.caller(drainCallMax, 1)
+	c := l.caller(maxDrainCall, 1)
 	defer c.close()
 	var q struct{ QueueUrl string }
 	if o, refusal := c.repeat("CreateQueue", map[string]any{"QueueName": "large"}, &q); o != outcomeOK {
@@ -138,7 +138,7 @@ func TestAFrozenStandbyDoesNotFillTheLog(t *testing.T) {
 	}
 	standby.thaw()
 	f.did("thawed " + standby.name)
-	err = eventually(clusterMax, func() (bool, error) {
+	err = eventually(maxCluster, func() (bool, error) {
 		time.Sleep(watchPause)
 		s, err := f.status(primary)
 		if err != nil {
@@ -201,9 +201,9 @@ func TestAStandbyThatIsAloneIsNotReady(t *testing.T) {
 	ready := func(want bool) {
 		t.Helper()
 		var last error
-		err := eventually(clusterMax, func() (bool, error) {
+		err := eventually(maxCluster, func() (bool, error) {
 			time.Sleep(watchPause)
-			last = standby.ask(http.MethodGet, "/readyz", statusMax, nil)
+			last = standby.ask(http.MethodGet, "/readyz", maxStatus, nil)
 			return (last == nil) == want, nil
 		})
 		if err != nil {
@@ -224,7 +224,7 @@ func TestAStandbyThatIsAloneIsNotReady(t *testing.T) {
 // LEASEMQ_KILLS says how often.
 func TestClusterSurvivesFaultsByChance(t *testing.T) {
 	t.Parallel()
-	faults := faultsDefault
+	faults := defaultFaults
 	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
 		var err error
 		if faults, err = strconv.Atoi(s); err != nil {
@@ -245,8 +245,8 @@ func TestClusterSurvivesFaultsByChance(t *testing.T) {
 	f.wantEqual(f.a)
 }
 
-// faultsDefault is how many faults there are by chance if nothing else is said.
-const faultsDefault = 4
+// defaultFaults is how many faults there are by chance if nothing else is said.
+const defaultFaults = 4
 
 // fault does something to m and undoes it after a while.
 func (f *fleet) fault(m *member, r *rand.Rand) {

@@ -27,8 +27,8 @@ const (
 	loadGroupSends = 40  // then another group takes its place
 	loadKeeps      = 3   // of a hundred messages that are received and let be
 	loadAhead      = 500 // messages of a queue that are not deleted yet: more would take long to drain
-	callMax        = 4 * time.Second
-	drainCallMax   = 20 * time.Second
+	maxCall        = 4 * time.Second
+	maxDrainCall   = 20 * time.Second
 	refusedPause   = 50 * time.Millisecond // after an answer that did not come
 )
 
@@ -60,7 +60,7 @@ type loadGroup struct {
 func startLoad(t *testing.T, j *journal, addrs ...string) *clusterLoad {
 	t.Helper()
 	l := &clusterLoad{t: t, journal: j, addrs: addrs, urls: make(map[string]string), waiting: make(map[string]*atomic.Int64)}
-	c := l.caller(callMax, rand.Uint64())
+	c := l.caller(maxCall, rand.Uint64())
 	defer c.close()
 	visibility := strconv.Itoa(int(loadVisibility / time.Second))
 	for name, attributes := range map[string]map[string]string{
@@ -68,7 +68,7 @@ func startLoad(t *testing.T, j *journal, addrs ...string) *clusterLoad {
 		loadFIFO:     {"VisibilityTimeout": visibility, "FifoQueue": "true"},
 	} {
 		var out struct{ QueueUrl string }
-		err := eventually(clusterMax, func() (bool, error) {
+		err := eventually(maxCluster, func() (bool, error) {
 			o, refusal := c.once("CreateQueue", map[string]any{"QueueName": name, "Attributes": attributes}, &out)
 			if refusal != "" {
 				return false, errors.New(refusal)
@@ -93,7 +93,7 @@ func startLoad(t *testing.T, j *journal, addrs ...string) *clusterLoad {
 }
 
 func (l *clusterLoad) start(f func(*caller)) {
-	c := l.caller(callMax, rand.Uint64())
+	c := l.caller(maxCall, rand.Uint64())
 	l.wg.Go(func() {
 		defer c.close()
 		for !l.stopped.Load() {
@@ -113,7 +113,7 @@ func (l *clusterLoad) stop() {
 func (l *clusterLoad) more(n int) {
 	l.t.Helper()
 	sends, deletes := l.journal.count(opSend)+n, l.journal.count(opDelete)+n
-	err := eventually(clusterMax, func() (bool, error) {
+	err := eventually(maxCluster, func() (bool, error) {
 		time.Sleep(watchPause)
 		return l.journal.count(opSend) >= sends && l.journal.count(opDelete) >= deletes, nil
 	})
@@ -133,12 +133,12 @@ func (l *clusterLoad) finish() {
 func (l *clusterLoad) drain() {
 	l.t.Helper()
 	l.stop()
-	c := l.caller(drainCallMax, 0)
+	c := l.caller(maxDrainCall, 0)
 	defer c.close()
 	wait := int(loadVisibility/time.Second) + 1 // outlasts the leases of both queues
 	for _, queue := range []string{loadStandard, loadFIFO} {
 		empty := 0
-		err := eventually(clusterMax, func() (bool, error) {
+		err := eventually(maxCluster, func() (bool, error) {
 			switch n, ok := l.take(c, queue, 1, wait, 0); {
 			case !ok:
 				return false, nil
@@ -328,7 +328,7 @@ func (c *caller) repeat(action string, in, out any) (outcome, string) {
 			return o, refusal
 		}
 		unknown = unknown || o == outcomeUnknown
-		if time.Since(started) > clusterMax {
+		if time.Since(started) > maxCluster {
 			if unknown {
 				return outcomeUnknown, ""
 			}

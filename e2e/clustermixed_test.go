@@ -8,15 +8,15 @@ import (
 	"time"
 )
 
-// takeOversDefault is how many there are if LEASEMQ_KILLS does not say.
-const takeOversDefault = 3
+// defaultTakeOvers is how many there are if LEASEMQ_KILLS does not say.
+const defaultTakeOvers = 3
 
 // TestTakeOversWhileProtocolsShareQueues has clients of all protocols use either broker of
 // a cluster, whose roles change again and again in whatever way. To clients it is as when
 // a single broker is killed.
 func TestTakeOversWhileProtocolsShareQueues(t *testing.T) {
 	t.Parallel()
-	takeOvers := takeOversDefault
+	takeOvers := defaultTakeOvers
 	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
 		var err error
 		if takeOvers, err = strconv.Atoi(s); err != nil {
@@ -30,7 +30,7 @@ func TestTakeOversWhileProtocolsShareQueues(t *testing.T) {
 	m.createQueues(r)
 	for ; m.life < m.kills && m.book.troubles() == 0; m.life++ {
 		m.n = oneOf(r, []*member{f.a, f.b}).process
-		m.live(r, crashRunMin+time.Duration(r.Int64N(int64(crashRunMax))), func() {
+		m.live(r, minCrashRun+time.Duration(r.Int64N(int64(maxCrashRun))), func() {
 			m.killed.Store(true)
 			f.changeRoles(r)
 		})

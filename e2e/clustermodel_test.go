@@ -11,9 +11,9 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// modelMax bounds the search in one partition. Without a verdict by then, the
+// maxModel bounds the search in one partition. Without a verdict by then, the
 // partition counts as wrong. The models leave so little open that it suffices.
-const modelMax = 20 * time.Second
+const maxModel = 20 * time.Second
 
 // step is an op as the models see it.
 type step struct {
@@ -82,7 +82,7 @@ func (s *story) check(model porcupine.Model, partition func(*op) string) (found 
 	}
 	for _, name := range slices.Sorted(maps.Keys(parts)) {
 		steps := s.steps(parts[name])
-		switch porcupine.CheckOperationsTimeout(model, steps, modelMax) {
+		switch porcupine.CheckOperationsTimeout(model, steps, maxModel) {
 		case porcupine.Illegal:
 			found = append(found, fmt.Sprintf("no order explains the ops of %s:\n%s", name, transcript(parts[name])))
 		case porcupine.Unknown:

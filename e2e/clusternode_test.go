@@ -22,8 +22,8 @@ import (
 
 // Bounds of what a test of a cluster waits for, and how often it asks.
 const (
-	clusterMax   = 90 * time.Second // until it serves; it ends a hang
-	statusMax    = 10 * time.Second // one answer of a status: a node asks the others
+	maxCluster   = 90 * time.Second // until it serves; it ends a hang
+	maxStatus    = 10 * time.Second // one answer of a status: a node asks the others
 	watchPause   = 50 * time.Millisecond
 	clusterLease = 2 * time.Second // that of the primary, as it is by default
 )
@@ -110,7 +110,7 @@ type memberNode struct {
 // status asks the node for what it knows of its cluster.
 func (m *member) status() (memberStatus, error) {
 	var s memberStatus
-	return s, m.ask(http.MethodGet, "/api/v1/cluster", statusMax, &s)
+	return s, m.ask(http.MethodGet, "/api/v1/cluster", maxStatus, &s)
 }
 
 // ask makes a request to the admin listener. out may be nil.
@@ -312,7 +312,7 @@ func (f *fleet) did(what string) {
 func (f *fleet) awaitPrimary(not string) (primary, standby *member) {
 	f.t.Helper()
 	var last error
-	err := eventually(clusterMax, func() (bool, error) {
+	err := eventually(maxCluster, func() (bool, error) {
 		for _, m := range []*member{f.a, f.b} {
 			if m.name == not {
 				continue
@@ -342,7 +342,7 @@ func (f *fleet) awaitPrimary(not string) (primary, standby *member) {
 func (f *fleet) awaitBoth() {
 	f.t.Helper()
 	var last memberStatus
-	err := eventually(clusterMax, func() (bool, error) {
+	err := eventually(maxCluster, func() (bool, error) {
 		time.Sleep(watchPause)
 		for _, m := range []*member{f.a, f.b} {
 			s, err := f.status(m)
@@ -368,7 +368,7 @@ func (f *fleet) awaitBoth() {
 func (f *fleet) logLeader() *member {
 	f.t.Helper()
 	var found *member
-	err := eventually(clusterMax, func() (bool, error) {
+	err := eventually(maxCluster, func() (bool, error) {
 		for _, m := range f.members() {
 			s, err := f.status(m)
 			if err != nil {
@@ -404,8 +404,8 @@ func (f *fleet) wantEqual(m *member) {
 	}
 	// A node that starts from a copy just then has no state to compare.
 	var last error
-	err := eventually(clusterMax, func() (bool, error) {
-		if last = m.ask(http.MethodPost, "/api/v1/cluster/verify", clusterMax, &v); last != nil {
+	err := eventually(maxCluster, func() (bool, error) {
+		if last = m.ask(http.MethodPost, "/api/v1/cluster/verify", maxCluster, &v); last != nil {
 			time.Sleep(watchPause)
 		}
 		return last == nil, nil

@@ -138,7 +138,7 @@ func TestTakeOverOfALargeState(t *testing.T) {
 func (m *member) begin() {
 	m.t.Helper()
 	var last []byte
-	err := eventually(clusterMax, func() (bool, error) {
+	err := eventually(maxCluster, func() (bool, error) {
 		cmd := exec.CommandContext(m.t.Context(), os.Getenv(brokerVariable), "cluster", "reseed", "--confirm", m.name, "--admin", "http://"+m.admin)
 		var refused error
 		if last, refused = cmd.CombinedOutput(); refused != nil {

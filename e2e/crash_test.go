@@ -16,15 +16,15 @@ import (
 
 // The shape of the load of the kill test.
 const (
-	killsDefault     = 10
+	defaultKills     = 10
 	unsyncedKills    = 3
 	crashVisibility  = 5 * time.Second
 	crashProducers   = 4  // of each queue; on the FIFO queue each has groups of its own
 	crashConsumers   = 4  // of each queue
 	crashGroups      = 16 // a producer
-	crashBodyMax     = 2000
-	crashRunMin      = 30 * time.Millisecond
-	crashRunMax      = 500 * time.Millisecond
+	maxCrashBody     = 2000
+	minCrashRun      = 30 * time.Millisecond
+	maxCrashRun      = 500 * time.Millisecond
 	crashDrainPolls  = 3 // empty ones in a row end the last drain
 	standardQueue    = "plain"
 	fifoQueue        = "ordered.fifo"
@@ -39,7 +39,7 @@ const (
 func crashMessage(k key) rawSend {
 	r := rand.New(rand.NewPCG(crashMessageSalt, uint64(k.group)<<32|uint64(k.number)))
 	head := k.queue + " " + strconv.Itoa(k.group) + " " + strconv.Itoa(k.number) + " "
-	filling := make([]byte, r.IntN(crashBodyMax))
+	filling := make([]byte, r.IntN(maxCrashBody))
 	for i := range filling {
 		filling[i] = byte('!' + r.IntN(94))
 	}
@@ -253,7 +253,7 @@ func (c *crashLoad) run(n *node, r *rand.Rand) {
 			wg.Go(func() { c.consume(n.sqs, queue, r, &stop) })
 		}
 	}
-	timer := time.NewTimer(crashRunMin + time.Duration(r.Int64N(int64(crashRunMax-crashRunMin))))
+	timer := time.NewTimer(minCrashRun + time.Duration(r.Int64N(int64(maxCrashRun-minCrashRun))))
 	select {
 	case <-timer.C:
 	case <-n.exited:
@@ -293,7 +293,7 @@ func (c *crashLoad) drain(client *raw) {
 // TestKillLosesAndRepeatsNothing kills the broker again and again under load and
 // holds everything that clients were told against what comes after.
 func TestKillLosesAndRepeatsNothing(t *testing.T) {
-	kills := killsDefault
+	kills := defaultKills
 	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
 		var err error
 		if kills, err = strconv.Atoi(s); err != nil {

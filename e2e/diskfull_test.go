@@ -17,7 +17,7 @@ import (
 const (
 	diskSize        = "96m"
 	diskBodyBytes   = 50_000
-	diskSendsMax    = 20_000 // far more than fit
+	maxDiskSends    = 20_000 // far more than fit
 	diskVisibility  = "43200"
 	diskSpaceReturn = 60 * time.Second
 	diskRefusals    = 2000
@@ -66,7 +66,7 @@ func TestFullDiskRefusesProducersOnly(t *testing.T) {
 func fill(t *testing.T, client *raw, queue string, sent map[string]bool) {
 	t.Helper()
 	filling := randomText(newRand(t), diskBodyBytes)
-	for i := range diskSendsMax {
+	for i := range maxDiskSends {
 		at := i % (diskBodyBytes / 2)
 		out, err := client.send(rawSend{QueueUrl: queue, MessageBody: filling[at:] + filling[:at]})
 		if err == nil {
@@ -82,7 +82,7 @@ func fill(t *testing.T, client *raw, queue string, sent map[string]bool) {
 		}
 		return
 	}
-	t.Fatalf("%d sends of %d bytes were accepted on %s", diskSendsMax, diskBodyBytes, diskSize)
+	t.Fatalf("%d sends of %d bytes were accepted on %s", maxDiskSends, diskBodyBytes, diskSize)
 }
 
 // empty receives and deletes everything and wants it to be what was sent.
@@ -157,7 +157,7 @@ func TestStolenSpaceIsSurvived(t *testing.T) {
 	}
 	hog := filepath.Join(data, "hog")
 	takeSpace(t, hog)
-	if err := eventually(startMax, func() (bool, error) { return refused.Load() > 0, nil }); err != nil {
+	if err := eventually(maxStart, func() (bool, error) { return refused.Load() > 0, nil }); err != nil {
 		t.Errorf("no producer was refused on a disk without space: %v", err)
 	}
 	n.alive()
@@ -165,7 +165,7 @@ func TestStolenSpaceIsSurvived(t *testing.T) {
 	consumer := dialRaw(t, n)
 	var consumed []rawMessage
 	load.Go(func() { consumed = consumeSome(t, consumer, queue) })
-	if err := eventually(startMax, func() (bool, error) { return refused.Load() > diskRefusals, nil }); err != nil {
+	if err := eventually(maxStart, func() (bool, error) { return refused.Load() > diskRefusals, nil }); err != nil {
 		t.Errorf("producers are not refused for long: %v", err)
 	}
 	if err := os.Remove(hog); err != nil {

@@ -27,7 +27,7 @@ func TestTermDrains(t *testing.T) {
 		r := rand.New(rand.NewPCG(r.Uint64(), 1))
 		load.Go(func() { c.drainProduce(n.sqs, i, r, &stop) })
 	}
-	if err := eventually(startMax, func() (bool, error) { return c.acknowledged() > 200, nil }); err != nil {
+	if err := eventually(maxStart, func() (bool, error) { return c.acknowledged() > 200, nil }); err != nil {
 		t.Fatalf("the load did not get under way: %v", err)
 	}
 	began := time.Now()

@@ -79,7 +79,7 @@ func parkGhost(t *testing.T, n *node, queue string) net.Conn {
 func awaitWaiters(t *testing.T, n *node, queue string, count int) error {
 	t.Helper()
 	var seen int
-	err := eventually(startMax, func() (bool, error) {
+	err := eventually(maxStart, func() (bool, error) {
 		var err error
 		seen, err = waiters(t, n, queue)
 		return seen >= count, err

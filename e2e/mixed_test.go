@@ -22,7 +22,7 @@ const (
 	mixedTime       = 1500 * time.Millisecond // of a round, before its queues are drained
 	mixedTimeSoak   = 10 * time.Second
 	mixedClients    = 4 // of each protocol
-	mixedDrainMax   = time.Minute
+	maxMixedDrain   = time.Minute
 	mixedSpare      = 40      // goroutines that may be left of those that served the clients: they wait for others
 	mixedTopic      = "mix/+" // all queues are bound to it
 )
@@ -71,7 +71,7 @@ func TestProtocolsShareQueues(t *testing.T) {
 // TestKillWhileProtocolsShareQueues does the same with a broker that is killed again
 // and again.
 func TestKillWhileProtocolsShareQueues(t *testing.T) {
-	kills := killsDefault
+	kills := defaultKills
 	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
 		var err error
 		if kills, err = strconv.Atoi(s); err != nil {
@@ -106,7 +106,7 @@ func (m *mixedTest) run(r *rand.Rand) {
 		m.n = startNode(m.t, m.args...)
 	}
 	for ; m.life < m.kills && m.book.troubles() == 0; m.life++ {
-		m.live(r, crashRunMin+time.Duration(r.Int64N(int64(crashRunMax))), func() {
+		m.live(r, minCrashRun+time.Duration(r.Int64N(int64(maxCrashRun))), func() {
 			m.killed.Store(true)
 			m.n.kill()
 		})
@@ -325,7 +325,7 @@ func (m *mixedTest) stay(queue string, r *rand.Rand) {
 func (m *mixedTest) drain(client *raw) {
 	m.t.Helper()
 	m.book.purging(mixedDoomed) // nobody stays there
-	err := eventually(mixedDrainMax, func() (bool, error) {
+	err := eventually(maxMixedDrain, func() (bool, error) {
 		time.Sleep(10 * time.Millisecond)
 		empty := !slices.ContainsFunc(m.from, func(queue string) bool { return len(m.left(client, queue)) > 0 })
 		return empty || m.book.troubles() > 0, nil
@@ -364,7 +364,7 @@ func (m *mixedTest) wantQuiet(client *raw, before int) {
 		}
 	}
 	now := 0
-	if err := eventually(startMax, func() (bool, error) {
+	if err := eventually(maxStart, func() (bool, error) {
 		now = goroutines(m.t, m.n)
 		return now <= before+mixedSpare, nil
 	}); err != nil {

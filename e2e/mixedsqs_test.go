@@ -25,7 +25,7 @@ type mixedReceipt struct {
 	handle string
 }
 
-const mixedReceiptsMax = 50 // that a client keeps
+const maxMixedReceipts = 50 // that a client keeps
 
 func (s *mixedSQS) open() (err error) {
 	s.client, err = tryRaw(s.t, s.n.sqs)
@@ -72,7 +72,7 @@ func (s *mixedSQS) step(r *rand.Rand) error {
 	}
 	some = some[:1+r.IntN(len(some))]
 	s.got = slices.DeleteFunc(s.got, func(have mixedReceipt) bool { return slices.Contains(some, have) })
-	if n := len(s.got) - mixedReceiptsMax; n > 0 {
+	if n := len(s.got) - maxMixedReceipts; n > 0 {
 		s.got = slices.Delete(s.got, 0, n)
 	}
 	return s.deleteAll(queue, some)

@@ -60,7 +60,7 @@ type mixedTx struct {
 
 // Bounds of a mixedSTOMP.
 const (
-	mixedSubsMax = 3
+	maxMixedSubs = 3
 	// mixedNacks is how often a message may have come that is rejected: those that come
 	// back too often wait longer and longer.
 	mixedNacks = 3
@@ -82,7 +82,7 @@ func (s *mixedSTOMP) step(r *rand.Rand) error {
 		return s.send(r, nil)
 	case n < 35:
 		return s.transact(r)
-	case n < 45 && len(s.subs) < mixedSubsMax:
+	case n < 45 && len(s.subs) < maxMixedSubs:
 		return s.subscribe(r)
 	case n < 50:
 		return s.unsubscribe(r)

@@ -14,7 +14,7 @@ import (
 
 // How often the kill test of MQTT kills.
 const (
-	mqttKillsDefault = 5
+	defaultMQTTKills = 5
 	mqttKillsSoak    = 500
 )
 
@@ -115,7 +115,7 @@ func killMQTT(t *testing.T, kills int, args ...string) []string {
 // TestMQTTKillRightAfterAcks kills the broker right after a PUBACK or PUBREC:
 // nothing acknowledged is lost, and nothing of QoS 2 comes twice.
 func TestMQTTKillRightAfterAcks(t *testing.T) {
-	kills := mqttKillsDefault
+	kills := defaultMQTTKills
 	if os.Getenv("LEASEMQ_SOAK") != "" {
 		kills = mqttKillsSoak
 	}

@@ -29,7 +29,7 @@ func TestMQTTFullDisk(t *testing.T) {
 	publish := func(p *mqttPeer, body string, qos byte) byte { return publishOnDisk(t, p, body, qos) }
 	sent := 0
 	// A flush may give back some of what the log had taken.
-	for refused := 0; sent < diskSendsMax && refused < 5; {
+	for refused := 0; sent < maxDiskSends && refused < 5; {
 		at := sent % mqttDiskBody
 		switch code := publish(publisher, strconv.Itoa(sent)+" "+filling[at:]+filling[:at], byte(1+sent%2)); code {
 		case 0:

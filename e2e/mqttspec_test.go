@@ -24,7 +24,7 @@ const targetVariable = "MQTT_TARGET"
 
 // Bounds of the tests of the specification.
 const (
-	specAnswerMax  = 5 * time.Second        // for what has to come
+	maxSpecAnswer  = 5 * time.Second        // for what has to come
 	specSilence    = 100 * time.Millisecond // in which what must not come would
 	specAtOnceMost = 24                     // tests that run at a time
 )
@@ -218,7 +218,7 @@ func (c *specClient) read(within time.Duration) (mqPacket, error) {
 	if _, err := c.r.Peek(1); err != nil {
 		return mqPacket{}, err
 	}
-	_ = c.conn.SetReadDeadline(time.Now().Add(specAnswerMax))
+	_ = c.conn.SetReadDeadline(time.Now().Add(maxSpecAnswer))
 	head, err := c.r.ReadByte()
 	if err != nil {
 		return mqPacket{}, err
@@ -249,7 +249,7 @@ func (c *specClient) read(within time.Duration) (mqPacket, error) {
 // packet returns the next packet.
 func (c *specClient) packet() mqPacket {
 	c.s.Helper()
-	p, err := c.read(specAnswerMax)
+	p, err := c.read(maxSpecAnswer)
 	if err != nil {
 		c.s.Fatalf("no packet came: %v", err)
 	}
@@ -354,7 +354,7 @@ func (c *specClient) alive() {
 // with one of the reasons, or without it.
 func (c *specClient) closed(reasons ...byte) {
 	c.s.Helper()
-	p, err := c.read(specAnswerMax)
+	p, err := c.read(maxSpecAnswer)
 	if err == nil {
 		if c.s.v < 5 || p.head != mqDISCONNECT<<4 {
 			c.s.Fatalf("packet %#x %x came instead of the end", p.head, p.body)
@@ -367,7 +367,7 @@ func (c *specClient) closed(reasons ...byte) {
 				c.s.Error("DISCONNECT of a server has a session expiry")
 			}
 		}
-		p, err = c.read(specAnswerMax)
+		p, err = c.read(maxSpecAnswer)
 	}
 	switch {
 	case err == nil:

@@ -57,7 +57,7 @@ func (s *spec) firstIsConnect() {
 	} {
 		c := s.dial()
 		c.send(p)
-		if got, err := c.read(specAnswerMax); err == nil {
+		if got, err := c.read(maxSpecAnswer); err == nil {
 			s.Errorf("%q was answered by %#x %x", p, got.head, got.body)
 		}
 	}
@@ -74,7 +74,7 @@ func (s *spec) protocolName() {
 	for _, name := range []string{"MQTX", "mqtt", "", "MQTTT"} {
 		c := s.dial()
 		c.send(mqRaw(mqCONNECT<<4, mqString(name), string([]byte{s.v, 2}), mq16(0), s.block(), mqString(s.id("a"))))
-		if p, err := c.read(specAnswerMax); err == nil && (p.kind() != mqCONNACK || s.v < 5 || p.body[1] != mqBadVersion) {
+		if p, err := c.read(maxSpecAnswer); err == nil && (p.kind() != mqCONNACK || s.v < 5 || p.body[1] != mqBadVersion) {
 			s.Errorf("the protocol name %q was answered by %#x %x", name, p.head, p.body)
 		}
 	}
@@ -89,7 +89,7 @@ func (s *spec) protocolVersion() {
 		if p.kind() != mqCONNACK || len(p.body) < 2 || p.body[0] != 0 || p.body[1] != 1 && p.body[1] != mqBadVersion {
 			s.Errorf("version %d was answered by %#x %x", v, p.head, p.body)
 		}
-		if p, err := c.read(specAnswerMax); err == nil {
+		if p, err := c.read(maxSpecAnswer); err == nil {
 			s.Errorf("packet %#x %x came after the refusal", p.head, p.body)
 		}
 	}
@@ -191,7 +191,7 @@ func (s *spec) maximumPacketSize() {
 }
 
 func (s *spec) aliasesOfServer() {
-	c := s.connect(specConnect{props: []string{mqShort(mqAliasMax, 2)}})
+	c := s.connect(specConnect{props: []string{mqShort(maxMqAlias, 2)}})
 	c.subscribe(s.topic("#"), 0)
 	names := make(map[string]string)
 	for i := range 12 {
@@ -340,7 +340,7 @@ func (s *spec) refusedClientID() {
 	}
 	c := s.dial()
 	c.send(s.connectPacket(specConnect{id: strings.Repeat("x", 65535)}))
-	p, err := c.read(specAnswerMax)
+	p, err := c.read(maxSpecAnswer)
 	if err == nil && (p.kind() != mqCONNACK || len(p.body) < 2) {
 		s.Fatalf("packet %#x %x came", p.head, p.body)
 	}
@@ -385,7 +385,7 @@ func (s *spec) brokenConnect() {
 	}
 	twice := func(p string) string { return s.connectOf(2, 0, s.block(p, p)+id) }
 	s.refusedConnects(
-		twice(mqLong(mqSessionExpiry, 1)), twice(mqShort(mqReceiveMax, 1)), twice(mqLong(mqMaxPacket, 100)), twice(mqShort(mqAliasMax, 1)),
+		twice(mqLong(mqSessionExpiry, 1)), twice(mqShort(mqReceiveMax, 1)), twice(mqLong(mqMaxPacket, 100)), twice(mqShort(maxMqAlias, 1)),
 		twice(mqByte(mqRequestResponse, 1)), twice(mqByte(mqRequestProblem, 1)),
 		s.connectOf(2, 0, s.block(mqShort(mqReceiveMax, 0))+id), s.connectOf(2, 0, s.block(mqLong(mqMaxPacket, 0))+id),
 		s.connectOf(2, 0, s.block(mqByte(mqRequestResponse, 2))+id), s.connectOf(2, 0, s.block(mqByte(mqRequestProblem, 2))+id),

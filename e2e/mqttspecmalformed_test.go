@@ -194,7 +194,7 @@ func (s *spec) aliasZero() {
 
 func (s *spec) aliasTooHigh() {
 	c := s.connect(specConnect{})
-	most := c.props.number(mqAliasMax, 0)
+	most := c.props.number(maxMqAlias, 0)
 	c.send(s.publish(mqMessage{topic: s.topic("x"), props: mqProps{mqShort(mqAlias, uint16(most+1))}}))
 	c.closed(mqBadAlias, mqProtocolError)
 }
@@ -347,7 +347,7 @@ func (s *spec) brokenProperties() {
 // of MQTT 3.1.1 or of a reason of MQTT 5.
 func (s *spec) notConnected(c *specClient, v3 byte, reasons ...byte) {
 	s.Helper()
-	p, err := c.read(specAnswerMax)
+	p, err := c.read(maxSpecAnswer)
 	if err == nil {
 		if p.kind() != mqCONNACK || len(p.body) < 2 || p.body[0] != 0 {
 			s.Fatalf("packet %#x %x came instead of a CONNACK that refuses", p.head, p.body)
@@ -356,7 +356,7 @@ func (s *spec) notConnected(c *specClient, v3 byte, reasons ...byte) {
 		if code := p.body[1]; code == 0 || !strings.Contains(allowed, string([]byte{code})) {
 			s.Errorf("CONNACK has the code %#x, want one of %#x", code, allowed)
 		}
-		p, err = c.read(specAnswerMax)
+		p, err = c.read(maxSpecAnswer)
 	}
 	if err == nil {
 		s.Fatalf("packet %#x %x came after the refusal", p.head, p.body)

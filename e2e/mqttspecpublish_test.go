@@ -168,7 +168,7 @@ func (s *spec) messageExpires() {
 
 func (s *spec) aliasesOfClient() {
 	c := s.connect(specConnect{})
-	most := c.props.number(mqAliasMax, 0)
+	most := c.props.number(maxMqAlias, 0)
 	if most == 0 {
 		s.Skip("the broker takes no topic aliases")
 	}
@@ -309,7 +309,7 @@ func (s *spec) publishThatIsNotAllowed() {
 	watch.subscribe("$SYS/"+s.topic("x"), 0)
 	c := s.connect(specConnect{})
 	c.publish(mqMessage{topic: "$SYS/" + s.topic("x"), qos: 1, pid: 5})
-	p, err := c.read(specAnswerMax)
+	p, err := c.read(maxSpecAnswer)
 	if err == nil && (p.kind() != mqPUBACK || p.pid() != 5) {
 		s.Errorf("packet %#x %x came", p.head, p.body)
 	}

@@ -368,7 +368,7 @@ func (s *spec) webClient() (*websocket.Conn, *specClient) {
 	if err != nil {
 		s.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(s.Context(), 4*specAnswerMax)
+	ctx, cancel := context.WithTimeout(s.Context(), 4*maxSpecAnswer)
 	s.Cleanup(cancel)
 	c := s.over(websocket.NetConn(ctx, ws, websocket.MessageBinary))
 	c.send(s.connectPacket(specConnect{id: s.id("web")}))

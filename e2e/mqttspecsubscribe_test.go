@@ -239,7 +239,7 @@ func (s *spec) badFilter(filters ...string) {
 	for _, f := range filters {
 		c := s.connect(specConnect{})
 		c.send(s.subscribe(1, "", mqFilter(f, 0)))
-		p, err := c.read(specAnswerMax)
+		p, err := c.read(maxSpecAnswer)
 		switch {
 		case err != nil:
 		case p.kind() == mqSUBACK:
@@ -279,7 +279,7 @@ func (s *spec) members(n int, o specConnect, qos byte) []*specClient {
 // first returns the member that a message came to, with the message.
 func (s *spec) first(members []*specClient) (int, mqMessage) {
 	s.Helper()
-	deadline := time.Now().Add(specAnswerMax)
+	deadline := time.Now().Add(maxSpecAnswer)
 	for time.Now().Before(deadline) {
 		for i, c := range members {
 			if p, err := c.read(10 * time.Millisecond); err == nil {
@@ -448,7 +448,7 @@ func (s *spec) longTopics() {
 	c.expect("a")
 	c = s.connect(specConnect{})
 	c.send(s.publish(mqMessage{topic: strings.Repeat("x", 65535), qos: 1, pid: 1}))
-	p, err := c.read(specAnswerMax)
+	p, err := c.read(maxSpecAnswer)
 	if err == nil && p.kind() != mqPUBACK && (s.v < 5 || p.kind() != mqDISCONNECT) {
 		s.Errorf("packet %#x %x came", p.head, p.body)
 	}

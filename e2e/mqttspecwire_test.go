@@ -44,7 +44,7 @@ const (
 	mqResponseInfo    = 0x1a
 	mqReasonString    = 0x1f
 	mqReceiveMax      = 0x21
-	mqAliasMax        = 0x22
+	maxMqAlias        = 0x22
 	mqAlias           = 0x23
 	mqMaximumQoS      = 0x24
 	mqRetainAvailable = 0x25
@@ -301,7 +301,7 @@ func mqPropSize(b string) int {
 	switch b[0] {
 	case mqPayloadFormat, mqRequestProblem, mqRequestResponse, mqMaximumQoS, mqRetainAvailable, 0x28, 0x29, 0x2a:
 		return 2
-	case mqServerKeepAlive, mqReceiveMax, mqAliasMax, mqAlias:
+	case mqServerKeepAlive, mqReceiveMax, maxMqAlias, mqAlias:
 		return 3
 	case mqMessageExpiry, mqSessionExpiry, mqWillDelay, mqMaxPacket:
 		return 5

@@ -17,8 +17,8 @@ const (
 	mqttLiveClients  = 100
 	mqttLiveMessages = 50
 	mqttStuckBytes   = 24 << 20 // more than the buffers of a connection hold
-	mqttLateMax      = 2 * time.Second
-	mqttTakeoverMax  = time.Second // 100 ms on a machine that has nothing else to do
+	maxMQTTLate      = 2 * time.Second
+	maxMQTTTakeover  = time.Second // 100 ms on a machine that has nothing else to do
 )
 
 // TestMQTTStuckClientHoldsUpNobody has one client that does not read any more
@@ -68,14 +68,14 @@ func TestMQTTStuckClientHoldsUpNobody(t *testing.T) {
 	all := slices.Sorted(slices.Values(slices.Concat(late...)))
 	if len(all) == mqttLiveClients*mqttLiveMessages {
 		t.Logf("half of the messages came within %v, 99 %% within %v, all within %v", all[len(all)/2], all[len(all)*99/100], all[len(all)-1])
-		if p99 := all[len(all)*99/100]; p99 > mqttLateMax {
-			t.Errorf("99 %% of the messages took up to %v, over %v", p99, mqttLateMax)
+		if p99 := all[len(all)*99/100]; p99 > maxMQTTLate {
+			t.Errorf("99 %% of the messages took up to %v, over %v", p99, maxMQTTLate)
 		}
 	}
 
 	asked := time.Now()
 	next := dialMQTT(t, n.mqtt, mqttSession{id: "stuck", expiry: 60})
-	if took := time.Since(asked); took > mqttTakeoverMax || !next.present {
+	if took := time.Since(asked); took > maxMQTTTakeover || !next.present {
 		t.Errorf("CONNACK of a takeover came after %v, session present: %v", took, next.present)
 	} else {
 		t.Logf("CONNACK of a takeover came after %v", took)

@@ -25,8 +25,8 @@ const brokerVariable = "LEASEMQ_BROKER"
 
 // Bounds of what a test waits for. They are generous: they end a hang.
 const (
-	startMax = 30 * time.Second
-	stopMax  = 20 * time.Second
+	maxStart = 30 * time.Second
+	maxStop  = 20 * time.Second
 )
 
 func TestMain(m *testing.M) {
@@ -112,7 +112,7 @@ func spawnBy(t *testing.T, prefix []string, args ...string) *node {
 func (n *node) awaitListeners(ports string) {
 	n.t.Helper()
 	var listeners map[string]string
-	err := eventually(startMax, func() (bool, error) {
+	err := eventually(maxStart, func() (bool, error) {
 		select {
 		case <-n.exited:
 			return false, fmt.Errorf("the broker ended: %v\n%s", n.err, n.log)
@@ -159,8 +159,8 @@ func (n *node) stop() int {
 	}
 	select {
 	case <-n.exited:
-	case <-time.After(stopMax):
-		n.t.Fatalf("the broker still runs %v after SIGTERM\n%s", stopMax, n.log)
+	case <-time.After(maxStop):
+		n.t.Fatalf("the broker still runs %v after SIGTERM\n%s", maxStop, n.log)
 	}
 	return n.cmd.ProcessState.ExitCode()
 }

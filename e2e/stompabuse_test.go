@@ -19,10 +19,10 @@ import (
 const (
 	stompIdleConns      = 1000
 	stompIdlePerConn    = 64 << 10 // bytes: how much of memory an idle subscriber may take
-	stompGoroutinesMax  = 3        // a subscriber: one reads, one writes, one receives
+	maxSTOMPGoroutines  = 3        // a subscriber: one reads, one writes, one receives
 	stompSlowConns      = 200
 	stompMutations      = 500
-	stompHandOverMax    = 2 * time.Second
+	maxSTOMPHandOver    = 2 * time.Second
 	stompGhosts         = 50
 	stompHeaderTooLarge = 1 << 20
 )
@@ -47,7 +47,7 @@ func (a *stompAbused) exchange(wire []byte, halfClose bool) string {
 	}
 	answer, err := io.ReadAll(conn)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		a.t.Errorf("%.60q was not closed within %v; answer %.200q", wire, abuseAnswerMax, answer)
+		a.t.Errorf("%.60q was not closed within %v; answer %.200q", wire, maxAbuseAnswer, answer)
 	} else if err != nil && !closedByPeer(err) {
 		a.t.Errorf("%.60q: answer %v", wire, err)
 	}
@@ -62,7 +62,7 @@ func (a *stompAbused) dialSTOMP() *net.TCPConn {
 		a.t.Fatal(err)
 	}
 	a.t.Cleanup(func() { _ = conn.Close() })
-	if err := conn.SetDeadline(time.Now().Add(abuseAnswerMax)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(maxAbuseAnswer)); err != nil {
 		a.t.Fatal(err)
 	}
 	return conn.(*net.TCPConn)
@@ -193,7 +193,7 @@ func TestSTOMPSlowWritersHoldNobodyUp(t *testing.T) {
 	for i, conn := range slow {
 		answer, err := io.ReadAll(conn)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Fatalf("slow connection %d was not closed within %v", i, abuseAnswerMax)
+			t.Fatalf("slow connection %d was not closed within %v", i, maxAbuseAnswer)
 		}
 		if !strings.Contains(string(answer), "ERROR") {
 			t.Errorf("slow connection %d was told %q, %v", i, answer, err)
@@ -231,7 +231,7 @@ func TestSTOMPVanishedConsumersHandOver(t *testing.T) {
 				t.Fatalf("try %d: got %+v, want %d once more", try, m, i)
 			}
 		}
-		if took := time.Since(began); took > stompHandOverMax {
+		if took := time.Since(began); took > maxSTOMPHandOver {
 			t.Errorf("try %d: the next consumer waited for %v", try, took)
 		}
 		_ = sender.conn.Close()
@@ -262,13 +262,13 @@ func TestSTOMPIdleConnectionsAreCheap(t *testing.T) {
 	if mem.RSS > before.RSS+stompIdleConns*stompIdlePerConn {
 		t.Errorf("they take %d MiB", (mem.RSS-before.RSS)>>20)
 	}
-	if held > stompIdleConns*stompGoroutinesMax+50 {
+	if held > stompIdleConns*maxSTOMPGoroutines+50 {
 		t.Errorf("they take %d goroutines", held)
 	}
 	for _, p := range conns {
 		_ = p.conn.Close()
 	}
-	err = eventually(startMax, func() (bool, error) { return goroutinesOf(t, n) < goroutines+50, nil })
+	err = eventually(maxStart, func() (bool, error) { return goroutinesOf(t, n) < goroutines+50, nil })
 	if err != nil {
 		t.Errorf("%d goroutines are left of them: %v", goroutinesOf(t, n)-goroutines, err)
 	}

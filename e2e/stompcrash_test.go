@@ -17,7 +17,7 @@ import (
 
 // The shape of the load of the kill test of STOMP.
 const (
-	stompKillsDefault = 5
+	defaultSTOMPKills = 5
 	stompWindow       = 20 // frames that a producer has under way
 	stompPrefetch     = 50
 	stompMoverWindow  = 10
@@ -179,7 +179,7 @@ func (c *stompLoad) run(r *rand.Rand) {
 		parts.Go(func() { c.part("batcher", c.batch) })
 		parts.Go(func() { c.part("publisher", c.publish) })
 	}
-	timer := time.NewTimer(crashRunMin + time.Duration(r.Int64N(int64(crashRunMax-crashRunMin))))
+	timer := time.NewTimer(minCrashRun + time.Duration(r.Int64N(int64(maxCrashRun-minCrashRun))))
 	select {
 	case <-timer.C:
 	case <-c.n.exited:
@@ -379,7 +379,7 @@ func killSTOMP(t *testing.T, kills int, args ...string) []string {
 // TestSTOMPKillLosesAndRepeatsNothing kills the broker again and again under a load
 // of sends, acknowledgements and transactions of STOMP.
 func TestSTOMPKillLosesAndRepeatsNothing(t *testing.T) {
-	kills := stompKillsDefault
+	kills := defaultSTOMPKills
 	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
 		var err error
 		if kills, err = strconv.Atoi(s); err != nil {

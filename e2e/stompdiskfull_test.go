@@ -75,7 +75,7 @@ func isDiskFull(err error) bool {
 // all were taken. Answers come in order: behind the first ERROR there is none.
 func (d *stompDisk) fills() bool {
 	d.t.Helper()
-	if d.next > diskSendsMax {
+	if d.next > maxDiskSends {
 		d.t.Fatalf("%d sends of %d bytes were accepted on %s", d.next, diskBodyBytes, diskSize)
 	}
 	p := dialSTOMP(d.t, d.n.stomp)

@@ -33,12 +33,12 @@ func wsFrame(first byte, payload string) []byte {
 // upgradeRaw opens a WebSocket connection whose frames are the test's own.
 func upgradeRaw(t *testing.T, addr string) net.Conn {
 	t.Helper()
-	conn, err := net.DialTimeout("tcp", addr, startMax)
+	conn, err := net.DialTimeout("tcp", addr, maxStart)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = conn.Close() })
-	if err := conn.SetDeadline(time.Now().Add(startMax)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(maxStart)); err != nil {
 		t.Fatal(err)
 	}
 	_, err = io.WriteString(conn, "GET /ws HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"+

@@ -12,30 +12,32 @@ import (
 // Bounds of Arrivals.
 const (
 	arrivalSmall   = 64 << 10         // buffers up to this size do not count
-	arrivalWaitMax = 10 * time.Second // for room
+	maxArrivalWait = 10 * time.Second // for room
 )
 
-// ErrArrivals says that too much is arriving at a time for a large message.
-var ErrArrivals = errors.New("too many large messages are arriving: try again")
+// ErrBudgetExhausted says that too much is arriving at a time for a large message.
+var ErrBudgetExhausted = errors.New("too many large messages are arriving: try again")
 
-// Arrivals bounds the memory of large messages that have not arrived whole, of all
+// ReceiveBudget bounds the memory of large messages that have not arrived whole, of all
 // connections together.
-type Arrivals struct{ room *semaphore.Weighted }
+type ReceiveBudget struct{ room *semaphore.Weighted }
 
-// NewArrivals returns one with room for that many bytes.
-func NewArrivals(bytes int64) *Arrivals { return &Arrivals{semaphore.NewWeighted(bytes)} }
+// NewReceiveBudget returns one with room for that many bytes.
+func NewReceiveBudget(bytes int64) *ReceiveBudget {
+	return &ReceiveBudget{semaphore.NewWeighted(bytes)}
+}
 
-// Arrival is what one connection has of the room. One goroutine uses it.
-type Arrival struct {
-	Of  *Arrivals // nil: there is no bound
-	has int64
+// Reservation is what one connection has of the room. One goroutine uses it.
+type Reservation struct {
+	Budget *ReceiveBudget // nil: there is no bound
+	has    int64
 }
 
 // Resize is called before the buffer of the connection changes its size. To grow, it waits a
-// while for others to be done, and returns ErrArrivals if they are not, or the error of ctx.
+// while for others to be done, and returns ErrBudgetExhausted if they are not, or the error of ctx.
 // To shrink always works.
-func (a *Arrival) Resize(ctx context.Context, size int) error {
-	if a.Of == nil {
+func (a *Reservation) Resize(ctx context.Context, size int) error {
+	if a.Budget == nil {
 		return nil
 	}
 	needs := int64(size)
@@ -45,12 +47,12 @@ func (a *Arrival) Resize(ctx context.Context, size int) error {
 	more := needs - a.has
 	switch {
 	case more <= 0:
-		a.Of.room.Release(-more)
-	case !a.Of.room.TryAcquire(more):
-		waiting, cancel := context.WithTimeout(ctx, arrivalWaitMax)
+		a.Budget.room.Release(-more)
+	case !a.Budget.room.TryAcquire(more):
+		waiting, cancel := context.WithTimeout(ctx, maxArrivalWait)
 		defer cancel()
-		if a.Of.room.Acquire(waiting, more) != nil {
-			return cmp.Or(ctx.Err(), ErrArrivals)
+		if a.Budget.room.Acquire(waiting, more) != nil {
+			return cmp.Or(ctx.Err(), ErrBudgetExhausted)
 		}
 	}
 	a.has = needs

@@ -14,8 +14,8 @@ import (
 // of its context.
 func TestArrivalsWaitForEachOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		all := frontends.NewArrivals(1 << 20)
-		resize := func(a *frontends.Arrival, size int) time.Duration {
+		all := frontends.NewReceiveBudget(1 << 20)
+		resize := func(a *frontends.Reservation, size int) time.Duration {
 			t.Helper()
 			began := time.Now()
 			if err := a.Resize(t.Context(), size); err != nil {
@@ -24,13 +24,13 @@ func TestArrivalsWaitForEachOther(t *testing.T) {
 			return time.Since(began)
 		}
 		for range 100 {
-			resize(&frontends.Arrival{Of: all}, 64<<10)
+			resize(&frontends.Reservation{Budget: all}, 64<<10)
 		}
-		first, second := &frontends.Arrival{Of: all}, &frontends.Arrival{Of: all}
+		first, second := &frontends.Reservation{Budget: all}, &frontends.Reservation{Budget: all}
 		resize(first, 64<<10)
 		resize(first, 1<<20)
 		began := time.Now()
-		if err := second.Resize(t.Context(), 1<<19); !errors.Is(err, frontends.ErrArrivals) || time.Since(began) < time.Second {
+		if err := second.Resize(t.Context(), 1<<19); !errors.Is(err, frontends.ErrBudgetExhausted) || time.Since(began) < time.Second {
 			t.Errorf("beyond the bound: %v after %v", err, time.Since(began))
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)

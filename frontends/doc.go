@@ -21,7 +21,7 @@ type Frontend interface {
 	Name() string
 	// Serve accepts connections on ln until ctx is done. Then it drains: it
 	// stops accepting, lets requests in flight have their answers, closes every
-	// connection and returns nil. It takes at most DrainMax for that, closes ln,
+	// connection and returns nil. It takes at most MaxDrain for that, closes ln,
 	// and returns an error only if ln fails while ctx is not done. A frontend
 	// serves several listeners at once by several calls.
 	Serve(ctx context.Context, ln net.Listener) error

@@ -11,15 +11,15 @@ import (
 	"time"
 )
 
-// DrainMax is how long a frontend may take to drain. It leaves the process the
+// MaxDrain is how long a frontend may take to drain. It leaves the process the
 // rest of five seconds to close its store.
-const DrainMax = 4 * time.Second
+const MaxDrain = 4 * time.Second
 
 // Bounds of the pause between two tries after a failed accept, which doubles
 // while accepts keep failing.
 const (
-	acceptPauseMin = 5 * time.Millisecond
-	acceptPauseMax = time.Second
+	minAcceptPause = 5 * time.Millisecond
+	maxAcceptPause = time.Second
 )
 
 // refusalTimeout bounds the write of Limits.Refusal. The send buffer of a fresh
@@ -94,7 +94,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 		if !passing(err) {
 			return nil, err
 		}
-		pause = min(max(2*pause, acceptPauseMin), acceptPauseMax)
+		pause = min(max(2*pause, minAcceptPause), maxAcceptPause)
 		l.log.Warn("accept", "address", l.inner.Addr().String(), "error", err, "retry_in", pause)
 		if !l.pause(pause) {
 			return nil, net.ErrClosed

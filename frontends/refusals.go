@@ -10,15 +10,15 @@ import (
 
 // Bounds of what is logged of refused logins.
 const (
-	refusalsEvery = 10 * time.Second
-	refusalsMax   = 10 // one by one in that time
-	refusedName   = 64 // bytes of a name
+	refusalsInterval = 10 * time.Second
+	maxRefusals      = 10 // one by one in that time
+	refusedName      = 64 // bytes of a name
 )
 
-// Refusals logs what a frontend has refused to its clients: ten of each ten seconds,
+// SampledLogger logs what a frontend has refused to its clients: ten of each ten seconds,
 // and with the next one how many were left out. So whoever guesses is seen, and
-// cannot fill the disk. It is made by NewRefusals.
-type Refusals struct {
+// cannot fill the disk. It is made by NewSampledLogger.
+type SampledLogger struct {
 	log  *slog.Logger
 	wire string
 	what string
@@ -28,23 +28,23 @@ type Refusals struct {
 	n     int // since then
 }
 
-// NewRefusals returns the log of what a frontend of that name refuses, such as "login
+// NewSampledLogger returns the log of what a frontend of that name refuses, such as "login
 // refused".
-func NewRefusals(wire, what string, log *slog.Logger) *Refusals {
-	return &Refusals{log: log, wire: wire, what: what}
+func NewSampledLogger(wire, what string, log *slog.Logger) *SampledLogger {
+	return &SampledLogger{log: log, wire: wire, what: what}
 }
 
-// Note logs a refusal to peer, with who it says it is, under a key such as "user", and
+// Warn logs a refusal to peer, with who it says it is, under a key such as "user", and
 // maybe further attributes. A password is in no log.
-func (r *Refusals) Note(peer net.Addr, key, name string, more ...any) {
+func (r *SampledLogger) Warn(peer net.Addr, key, name string, more ...any) {
 	r.mu.Lock()
 	now, left := time.Now(), 0
-	if now.Sub(r.since) >= refusalsEvery {
-		left = max(r.n-refusalsMax, 0)
+	if now.Sub(r.since) >= refusalsInterval {
+		left = max(r.n-maxRefusals, 0)
 		r.since, r.n = now, 0
 	}
 	r.n++
-	few := r.n <= refusalsMax
+	few := r.n <= maxRefusals
 	r.mu.Unlock()
 	if !few {
 		return

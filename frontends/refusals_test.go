@@ -14,21 +14,21 @@ import (
 func TestRefusalsAreFew(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
-		r := NewRefusals("stomp", "login refused", slog.New(slog.NewTextHandler(&out, nil)))
+		r := NewSampledLogger("stomp", "login refused", slog.New(slog.NewTextHandler(&out, nil)))
 		peer := &net.TCPAddr{IP: net.IPv4(192, 0, 2, 7), Port: 4711}
 		time.Sleep(time.Second)
 		for range 1000 {
-			r.Note(peer, "user", "root\xff"+strings.Repeat("x", 1000))
+			r.Warn(peer, "user", "root\xff"+strings.Repeat("x", 1000))
 		}
-		if n := strings.Count(out.String(), "\n"); n != refusalsMax {
-			t.Errorf("%d lines for 1000 refusals, want %d", n, refusalsMax)
+		if n := strings.Count(out.String(), "\n"); n != maxRefusals {
+			t.Errorf("%d lines for 1000 refusals, want %d", n, maxRefusals)
 		}
 		if line, _, _ := strings.Cut(out.String(), "\n"); !strings.Contains(line, "peer=192.0.2.7:4711") || len(line) > 250 {
 			t.Errorf("logged %q", line)
 		}
 		out.Reset()
-		time.Sleep(refusalsEvery)
-		r.Note(peer, "user", "guest")
+		time.Sleep(refusalsInterval)
+		r.Warn(peer, "user", "guest")
 		if got := out.String(); !strings.Contains(got, "more_before=990") || !strings.Contains(got, "user=guest") {
 			t.Errorf("logged later: %q", got)
 		}

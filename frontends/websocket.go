@@ -18,8 +18,8 @@ import (
 	"github.com/coder/websocket"
 )
 
-// upgradeHeaderMax bounds the header of a request, in bytes.
-const upgradeHeaderMax = 16 << 10
+// maxUpgradeHeader bounds the header of a request, in bytes.
+const maxUpgradeHeader = 16 << 10
 
 // WebSockets says how a wire is spoken over WebSocket.
 type WebSockets struct {
@@ -28,9 +28,9 @@ type WebSockets struct {
 	// Origins lists the hosts whose pages may connect, such as "*.example.org",
 	// besides the broker's own host.
 	Origins []string
-	// Guarded says that clients have to prove who they are. Else a page may connect by a
+	// UsesAuth says that clients have to prove who they are. Else a page may connect by a
 	// name of its own that stands for this machine only if Origins lists it.
-	Guarded bool
+	UsesAuth bool
 	// BinaryOnly ends a connection that sends text. Otherwise answers are text for
 	// a client whose first message was text, and binary where they are not UTF-8.
 	BinaryOnly bool
@@ -49,7 +49,7 @@ func (o *WebSockets) Serve(ctx context.Context, l *Listener) (*sync.WaitGroup, e
 		ReadTimeout:    o.Timeout, // of a whole request: it ends with the upgrade
 		WriteTimeout:   o.Timeout, // the same
 		IdleTimeout:    o.Timeout,
-		MaxHeaderBytes: upgradeHeaderMax,
+		MaxHeaderBytes: maxUpgradeHeader,
 		ConnContext:    func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
 		ErrorLog:       slog.NewLogLogger(o.Logger.Handler(), slog.LevelDebug),
 	}
@@ -153,7 +153,7 @@ func (o *WebSockets) allowsOrigin(r *http.Request) bool {
 	}
 	asked := &url.URL{Host: r.Host}
 	local, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
-	if u.Hostname() != "" && strings.EqualFold(u.Hostname(), asked.Hostname()) && (o.Guarded || IsOwnName(r.Host, local)) {
+	if u.Hostname() != "" && strings.EqualFold(u.Hostname(), asked.Hostname()) && (o.UsesAuth || IsOwnName(r.Host, local)) {
 		return true
 	}
 	for _, pattern := range o.Origins {

@@ -17,10 +17,10 @@ func (d *DB) Stalled() time.Duration {
 	return d.pipe.waiting()
 }
 
-// EndSoon says that the process is about to end. From now on the database fails when a
+// BeginShutdown says that the process is about to end. From now on the database fails when a
 // Change has to wait for closeDrainWait: who waits for it would else keep the process
 // from ending. It may be called at any time.
-func (d *DB) EndSoon() {
+func (d *DB) BeginShutdown() {
 	d.ending.Store(true)
 	go d.endStalls()
 }
@@ -44,7 +44,7 @@ func (d *DB) endStalls() {
 // Close waits for what was submitted, marks the database as cleanly closed and
 // closes it. It is called once, when nobody submits any more. After a failure,
 // or if commits stay stalled for closeDrainWait, it returns the failure; see the
-// package comment for what it then leaves behind. After EndSoon it leaves the same
+// package comment for what it then leaves behind. After BeginShutdown it leaves the same
 // behind, without an error, if only compactions take long.
 func (d *DB) Close() error {
 	close(d.guard.closed)
@@ -107,7 +107,7 @@ func (d *DB) finish() error {
 
 // flushForClose spares the next open a long replay, if it can be done quickly.
 func (d *DB) flushForClose() {
-	if d.opts.Memory || d.watch.isFull() || !d.mayRotate() || d.pebble.Metrics().WAL.Size < flushOnCloseBytesMin {
+	if d.opts.Memory || d.watch.isFull() || !d.mayRotate() || d.pebble.Metrics().WAL.Size < minFlushOnCloseBytes {
 		return
 	}
 	flushed, err := d.pebble.AsyncFlush()

@@ -29,7 +29,7 @@ func TestStallsEndWithTheProcess(t *testing.T) {
 	if d.Err() != nil || d.Stalled() < 5*d.drainWait {
 		t.Errorf("stalled for %v: %v", d.Stalled(), d.Err())
 	}
-	d.EndSoon()
+	d.BeginShutdown()
 	a.all.Wait()
 	if !errors.Is(a.errs[0], core.ErrStopped) {
 		t.Errorf("answer %v", a.errs[0])
@@ -57,7 +57,7 @@ func TestCompactionDoesNotKeepTheProcess(t *testing.T) {
 		for i := core.Seq(1); !held.Load(); i++ {
 			mustCommit(t, d, put(ref(core.QID(i%7), i), make([]byte, 2000)))
 		}
-		d.EndSoon()
+		d.BeginShutdown()
 		began := time.Now()
 		if err := d.Close(); err != nil || time.Since(began) > 5*time.Second {
 			t.Errorf("close took %v: %v", time.Since(began), err)

@@ -77,7 +77,7 @@ func TestSubmitTakesNoHoldOfTheChange(t *testing.T) {
 	}
 	a.all.Wait()
 	var n core.Seq
-	err := d.Messages(1, core.Place{}, 0, core.SeqMax, func(s core.Seq, v []byte) bool {
+	err := d.Messages(1, core.Place{}, 0, core.MaxSeq, func(s core.Seq, v []byte) bool {
 		if string(v) != fmt.Sprintf("%010d", n) {
 			t.Errorf("record %d is %q", s, v)
 		}

@@ -43,7 +43,7 @@ func TestUnreadableTableIsCorrupt(t *testing.T) {
 	defer d.Close()
 	before := d.Metrics().Corruptions
 	walked := 0
-	err = d.Messages(1, core.Place{}, 0, core.SeqMax, func(core.Seq, []byte) bool { walked++; return true })
+	err = d.Messages(1, core.Place{}, 0, core.MaxSeq, func(core.Seq, []byte) bool { walked++; return true })
 	if !errors.Is(err, core.ErrCorrupt) || walked == 0 {
 		t.Errorf("walk of %d: %v, want ErrCorrupt", walked, err)
 	}
@@ -108,7 +108,7 @@ func TestUnreadableRecordsAreCorrupt(t *testing.T) {
 		"Reaps":     d.Reaps(func(core.QID) bool { return true }),
 		"DedupFrom": dedupErr,
 		"Lanes":     d.Lanes(1, core.Place{}, func(core.Place, []byte) bool { return true }),
-		"Delayed":   d.Delayed(1, 0, 0, dueMax, func(uint64, core.Seq, []byte) bool { return true }),
+		"Delayed":   d.Delayed(1, 0, 0, maxDue, func(uint64, core.Seq, []byte) bool { return true }),
 	} {
 		if !errors.Is(err, core.ErrCorrupt) {
 			t.Errorf("%s: %v, want ErrCorrupt", what, err)

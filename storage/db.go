@@ -24,11 +24,11 @@ var (
 	ErrOlderFormat = errors.New("database was written before the first release")
 	ErrForeign     = errors.New("directory holds a database of another program")
 	ErrReplicated  = errors.New("database is fed from a replicated log")
-	ErrAlone       = errors.New("database is not fed from a replicated log")
+	ErrStandalone  = errors.New("database is not fed from a replicated log")
 )
 
-// termMax is the last term that fits the 24 bits of a sequence.
-const termMax = 1<<24 - 1
+// maxTerm is the last term that fits the 24 bits of a sequence.
+const maxTerm = 1<<24 - 1
 
 // DB is the state of one node. It implements core.Store and core.Committer; all
 // methods but Submit, Apply and Close may be called from any goroutine.
@@ -36,7 +36,7 @@ type DB struct {
 	opts      Options
 	log       *slog.Logger
 	pebble    *pebble.DB
-	guard     *guard
+	guard     *guardFS
 	lock      *pebble.Lock
 	openedAt  time.Time
 	drainWait time.Duration // closeDrainWait, but for a test
@@ -46,7 +46,7 @@ type DB struct {
 	watch    *watcher
 	reclaim  reclaimer
 	events   events
-	ending   atomic.Bool  // see EndSoon
+	ending   atomic.Bool  // see BeginShutdown
 	marked   atomic.Bool  // as cleanly closed
 	readers  sync.RWMutex // read-locked during a read; Close locks it for good
 	scans    sync.Pool    // *scan
@@ -57,7 +57,7 @@ type DB struct {
 	batchOptions []pebble.BatchOption
 
 	applied applied // what came from the log
-	unclean bool    // Close does not mark it as cleanly closed: see StandAlone
+	unclean bool    // Close does not mark it as cleanly closed: see MakeStandalone
 
 	// writing is held, by a value in it, over each write to Pebble's log.
 	writing chan struct{}
@@ -79,7 +79,7 @@ var (
 // Open opens the database in o.Dir, or makes one. When it returns, the term of
 // Boot is durable, and until Close the database counts as not cleanly closed.
 // Errors wrap ErrLocked, ErrNewerFormat, ErrOlderFormat, ErrForeign,
-// ErrReplicated, ErrAlone or core.ErrCorrupt where that is the reason.
+// ErrReplicated, ErrStandalone or core.ErrCorrupt where that is the reason.
 func Open(o Options) (*DB, core.Boot, error) {
 	o = o.withDefaults()
 	if err := o.check(); err != nil {
@@ -165,7 +165,7 @@ func newDB(o Options, lock *pebble.Lock) *DB {
 	}
 	d.watch = newWatcher(d)
 	d.reclaim.db = d
-	d.guard = &guard{
+	d.guard = &guardFS{
 		FS: o.FS, dir: o.Dir, log: o.Logger,
 		fail: d.fail, scarce: d.watch.lacking, spare: d.watch.spare, onSync: o.OnSync,
 		zeros:  make([]byte, logAheadBytes),
@@ -225,8 +225,8 @@ func (d *DB) boot() (core.Boot, error) {
 			return core.Boot{}, err
 		}
 	}
-	if term >= termMax {
-		return core.Boot{}, fmt.Errorf("all %d terms are used up: dump the queues into a new database", termMax)
+	if term >= maxTerm {
+		return core.Boot{}, fmt.Errorf("all %d terms are used up: dump the queues into a new database", maxTerm)
 	}
 	if err := d.checkOrigin(last); err != nil {
 		return core.Boot{}, err
@@ -261,12 +261,12 @@ func (d *DB) checkFormat() (fresh bool, err error) {
 		return err
 	})
 	switch {
-	case err != nil || version >= formatVersionMin && version <= FormatVersion:
+	case err != nil || version >= minFormatVersion && version <= FormatVersion:
 		return false, err
 	case version > FormatVersion:
 		return false, fmt.Errorf("%w: its format is %d, this binary knows up to %d", ErrNewerFormat, version, FormatVersion)
 	case version > 0:
-		return false, fmt.Errorf("%w: its format is %d, this binary knows %d and later", ErrOlderFormat, version, formatVersionMin)
+		return false, fmt.Errorf("%w: its format is %d, this binary knows %d and later", ErrOlderFormat, version, minFormatVersion)
 	}
 	it, err := d.pebble.NewIter(nil)
 	if err != nil {

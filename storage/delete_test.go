@@ -92,8 +92,8 @@ func TestReapRemovesOneIncarnationAndNoOther(t *testing.T) {
 	d := openForTest(t, small(onMem()))
 	w := newModel()
 	for _, q := range []core.QID{0, 1, 2, 255, 256, 1<<64 - 2, 1<<64 - 1} {
-		for _, place := range []core.Place{{}, {Kind: core.PlacePriority, N: 9}, {Kind: core.PlaceGroup, N: 1<<64 - 1}, {Kind: core.PlaceDelayed, N: dueMax}} {
-			r := core.Ref{QID: q, Place: place, Seq: core.SeqMax}
+		for _, place := range []core.Place{{}, {Kind: core.PlacePriority, N: 9}, {Kind: core.PlaceGroup, N: 1<<64 - 1}, {Kind: core.PlaceDelayed, N: maxDue}} {
+			r := core.Ref{QID: q, Place: place, Seq: core.MaxSeq}
 			c := change(put(r, body(1)),
 				core.Edit{Kind: core.EditPutState, Ref: r, State: core.MessageState{Receives: 1}},
 				core.Edit{Kind: core.EditPutLane, Ref: core.Ref{QID: q, Place: place}, Value: []byte("lane")})

@@ -19,11 +19,11 @@ import (
 const (
 	digestVersion    = 1         // of what is hashed
 	digestSliceBytes = 256 << 10 // between two pauses
-	digestPauseMax   = 10 * time.Millisecond
-	digestsMax       = 4 // at once: each keeps what is deleted meanwhile from being given free
+	maxDigestPause   = 10 * time.Millisecond
+	maxDigests       = 4 // at once: each keeps what is deleted meanwhile from being given free
 )
 
-var errDigests = fmt.Errorf("%d digests are under way", digestsMax)
+var errDigests = fmt.Errorf("%d digests are under way", maxDigests)
 
 // digests are those under way.
 type digests struct {
@@ -89,7 +89,7 @@ func (d *DB) awaitBatch(seq uint64) (*boundary, error) {
 	d.applied.mu.Lock()
 	defer d.applied.mu.Unlock()
 	w := &d.applied.digests
-	if w.running >= digestsMax {
+	if w.running >= maxDigests {
 		return nil, errDigests
 	}
 	w.running++
@@ -191,7 +191,7 @@ func (d *DB) hashAll(ctx context.Context, from pebble.Reader, h hash.Hash) (err 
 		if left -= len(k) + len(v); left > 0 {
 			continue
 		}
-		if err := d.pauseDigest(ctx, min(time.Since(start), digestPauseMax), nil); err != nil {
+		if err := d.pauseDigest(ctx, min(time.Since(start), maxDigestPause), nil); err != nil {
 			return err
 		}
 		start, left = time.Now(), digestSliceBytes

@@ -146,20 +146,20 @@ func TestDigestEnds(t *testing.T) {
 		t.Errorf("while it waits, without a context: %v", err)
 	}
 	ended := make(chan error)
-	for range digestsMax {
+	for range maxDigests {
 		go func() {
 			_, _, err := d.DigestAt(context.Background(), 100, time.Hour)
 			ended <- err
 		}()
 	}
-	waitFor(t, func() bool { return waiting(d) == digestsMax })
+	waitFor(t, func() bool { return waiting(d) == maxDigests })
 	if _, _, err := d.Digest(context.Background()); !errors.Is(err, errDigests) {
-		t.Errorf("beside %d others: %v", digestsMax, err)
+		t.Errorf("beside %d others: %v", maxDigests, err)
 	}
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
-	for range digestsMax {
+	for range maxDigests {
 		if err := <-ended; !errors.Is(err, core.ErrStopped) {
 			t.Errorf("when the database was closed: %v", err)
 		}

@@ -153,7 +153,7 @@ func TestWatermarkCrossingsAreTold(t *testing.T) {
 		var told []string
 		var mu sync.Mutex
 		free(500 << 20)
-		d, _ := mustOpen(t, Options{FS: fs, FreeBytesMin: 10 << 20, OnDisk: func(full bool, n uint64) {
+		d, _ := mustOpen(t, Options{FS: fs, MinFreeBytes: 10 << 20, OnDisk: func(full bool, n uint64) {
 			mu.Lock()
 			defer mu.Unlock()
 			told = append(told, fmt.Sprint(full, n>>20))
@@ -205,7 +205,7 @@ func TestWatermarkIsTheSmallerOfBytesAndFraction(t *testing.T) {
 func TestLiveLogIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := onMem()
-		o.Profile = Profile{MemTableBytes: 16 << 20, LiveLogBytesMax: 1 << 20}
+		o.Profile = Profile{MemTableBytes: 16 << 20, MaxLiveLogBytes: 1 << 20}
 		d, _ := mustOpen(t, o)
 		most := uint64(0)
 		for i := range core.Seq(400) {
@@ -226,7 +226,7 @@ func TestLiveLogIsBounded(t *testing.T) {
 }
 
 func TestGivenWatermarkIsTaken(t *testing.T) {
-	o := Options{FreeBytesMin: 1 << 20}.withDefaults()
+	o := Options{MinFreeBytes: 1 << 20}.withDefaults()
 	if got := o.watermark(64 << 20); got != 1<<20 {
 		t.Errorf("%d, want 1 MiB", got)
 	}
@@ -271,7 +271,7 @@ func TestCompactionsLeaveSpaceForLogAndFlushes(t *testing.T) {
 		free := func(n uint64) { fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: n, TotalBytes: 1 << 30}) }
 		var mu sync.Mutex
 		outputs := 0
-		d, _ := mustOpen(t, small(Options{FreeBytesMin: 100 << 20, FreeFractionMin: 0.5, FS: &countingFS{FS: fs, create: func(category vfs.DiskWriteCategory) {
+		d, _ := mustOpen(t, small(Options{MinFreeBytes: 100 << 20, MinFreeFraction: 0.5, FS: &countingFS{FS: fs, create: func(category vfs.DiskWriteCategory) {
 			mu.Lock()
 			defer mu.Unlock()
 			if category == "pebble-compaction" {
@@ -384,7 +384,7 @@ func emptyOnFullDisk(t *testing.T, put, drop func(i int) core.Edit) {
 	const messages = 30
 	fs := vfs.NewMem()
 	fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 1 << 30, TotalBytes: 1 << 30})
-	d, _ := mustOpen(t, Options{FS: fs, FreeBytesMin: 100 << 20, FreeFractionMin: 0.5})
+	d, _ := mustOpen(t, Options{FS: fs, MinFreeBytes: 100 << 20, MinFreeFraction: 0.5})
 	for i := range messages {
 		mustCommit(t, d, put(i))
 	}
@@ -409,13 +409,13 @@ func emptyOnFullDisk(t *testing.T, put, drop func(i int) core.Edit) {
 
 // TestSpansOfManyQueuesAreFew has neighbours share a span when there are too many.
 func TestSpansOfManyQueuesAreFew(t *testing.T) {
-	const queues = 5 * reclaimSpansMax
+	const queues = 5 * maxReclaimSpans
 	var s keySpans
 	key := func(q int) []byte { return appendMessageKey(nil, ref(core.QID(q), 1)) }
 	for q := range queues {
 		s.add(uint64(q), keySpan{key(q), key(q)})
 	}
-	if n := len(s.of); n > reclaimSpansMax || n < reclaimSpansMax/4 {
+	if n := len(s.of); n > maxReclaimSpans || n < maxReclaimSpans/4 {
 		t.Errorf("%d spans", n)
 	}
 	for q := range queues {

@@ -31,7 +31,7 @@
 // something to answer. The watcher looks at the disk and at the size of the
 // live log when writes or Pebble's events ask it to, and twice a second while
 // the disk is full, which it also is for a while after a write found no space.
-// EndSoon starts one that looks for stalled commits until the failure, or Close.
+// BeginShutdown starts one that looks for stalled commits until the failure, or Close.
 //
 // # Failures
 //
@@ -46,7 +46,7 @@
 // while the disk is full: Pebble would wait for more to be written. But nobody asks
 // for a flush while another one is pending: see rotate.go. So what memtables and log
 // have room for is left to deletes on a disk without any space. A process that is
-// to end does not wait for space: [DB.EndSoon].
+// to end does not wait for space: [DB.BeginShutdown].
 // A database that stopped in this way keeps its directory locked until the
 // process ends.
 //

@@ -13,7 +13,7 @@ import (
 // pebbleLogger is Pebble's logger.
 type pebbleLogger struct {
 	log   *slog.Logger
-	guard *guard
+	guard *guardFS
 }
 
 // Infof implements pebble.Logger. What Pebble finds worth telling is detail to

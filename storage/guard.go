@@ -13,10 +13,10 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// guard stands between Pebble and the file system and decides what becomes of
+// guardFS stands between Pebble and the file system and decides what becomes of
 // an error before Pebble, which would panic or exit, sees it. See Failures in
 // the package comment.
-type guard struct {
+type guardFS struct {
 	vfs.FS
 	dir    string
 	log    *slog.Logger
@@ -60,7 +60,7 @@ func (k fileKind) vital() bool { return k == fileLog || k == fileManifest || k =
 // isTable tells whether k is what Pebble makes again when it fails.
 func (k fileKind) isTable() bool { return k == fileFlush || k == fileCompaction }
 
-func (g *guard) kind(name string, category vfs.DiskWriteCategory) fileKind {
+func (g *guardFS) kind(name string, category vfs.DiskWriteCategory) fileKind {
 	if g.PathDir(name) != g.dir {
 		return fileOther
 	}
@@ -90,7 +90,7 @@ func isScarcity(err error) bool {
 
 // retry waits a while for space if err is worth it, and tells whether to try
 // again.
-func (g *guard) retry(kind fileKind, name string, err error) bool {
+func (g *guardFS) retry(kind fileKind, name string, err error) bool {
 	if !kind.vital() || !isScarcity(err) || !g.armed.Load() {
 		return false
 	}
@@ -102,7 +102,7 @@ func (g *guard) retry(kind fileKind, name string, err error) bool {
 }
 
 // pause waits, and tells whether the database is still open.
-func (g *guard) pause(delay time.Duration) bool {
+func (g *guardFS) pause(delay time.Duration) bool {
 	t := time.NewTimer(delay)
 	defer t.Stop()
 	select {
@@ -115,7 +115,7 @@ func (g *guard) pause(delay time.Duration) bool {
 
 // pauseUntilFlush waits before the next compaction: one that lacked space would
 // write all it can and fail again, until deletes have been flushed that it can use.
-func (g *guard) pauseUntilFlush(most time.Duration) {
+func (g *guardFS) pauseUntilFlush(most time.Duration) {
 	t := time.NewTimer(most)
 	defer t.Stop()
 	select {
@@ -126,7 +126,7 @@ func (g *guard) pauseUntilFlush(most time.Duration) {
 }
 
 // flushed says that there was a flush. It never blocks.
-func (g *guard) flushed() {
+func (g *guardFS) flushed() {
 	select {
 	case g.fresh <- struct{}{}:
 	default:
@@ -134,7 +134,7 @@ func (g *guard) flushed() {
 }
 
 // failed decides about an error for good and returns what Pebble gets to see.
-func (g *guard) failed(kind fileKind, op, name string, err error) error {
+func (g *guardFS) failed(kind fileKind, op, name string, err error) error {
 	switch {
 	case kind == fileOther:
 		return err
@@ -148,19 +148,19 @@ func (g *guard) failed(kind fileKind, op, name string, err error) error {
 }
 
 // wedge marks the database failed and never returns.
-func (g *guard) wedge(err error) {
+func (g *guardFS) wedge(err error) {
 	g.abandon(err)
 	select {}
 }
 
 // abandon marks the database failed, with a goroutine that may never return.
-func (g *guard) abandon(err error) {
+func (g *guardFS) abandon(err error) {
 	g.once.Do(func() { close(g.wedged) })
 	g.fail(err)
 }
 
 // Create implements vfs.FS.
-func (g *guard) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+func (g *guardFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	kind := g.kind(name, category)
 	switch {
 	case kind == fileFlush && g.pauseFlush.CompareAndSwap(true, false):
@@ -186,7 +186,7 @@ func (g *guard) Create(name string, category vfs.DiskWriteCategory) (vfs.File, e
 }
 
 // ReuseForWrite implements vfs.FS.
-func (g *guard) ReuseForWrite(oldname, newname string, category vfs.DiskWriteCategory) (vfs.File, error) {
+func (g *guardFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	kind := g.kind(newname, category)
 	f, err := g.FS.ReuseForWrite(oldname, newname, category)
 	if err == nil {
@@ -203,7 +203,7 @@ func (g *guard) ReuseForWrite(oldname, newname string, category vfs.DiskWriteCat
 }
 
 // OpenDir implements vfs.FS.
-func (g *guard) OpenDir(name string) (vfs.File, error) {
+func (g *guardFS) OpenDir(name string) (vfs.File, error) {
 	f, err := g.FS.OpenDir(name)
 	if err != nil || name != g.dir {
 		return f, err
@@ -212,9 +212,9 @@ func (g *guard) OpenDir(name string) (vfs.File, error) {
 }
 
 // Unwrap implements vfs.FS.
-func (g *guard) Unwrap() vfs.FS { return g.FS }
+func (g *guardFS) Unwrap() vfs.FS { return g.FS }
 
-func (g *guard) wrap(f vfs.File, kind fileKind, name string) vfs.File {
+func (g *guardFS) wrap(f vfs.File, kind fileKind, name string) vfs.File {
 	if kind == fileOther {
 		return f
 	}
@@ -224,7 +224,7 @@ func (g *guard) wrap(f vfs.File, kind fileKind, name string) vfs.File {
 // guardedFile is a file that is being written.
 type guardedFile struct {
 	vfs.File
-	guard *guard
+	guard *guardFS
 	kind  fileKind
 	name  string
 

@@ -97,7 +97,7 @@ func mustCommit(t tb, d *DB, edits ...core.Edit) core.Pos {
 func seqs(t tb, d *DB, q core.QID) []core.Seq {
 	t.Helper()
 	var out []core.Seq
-	err := d.Messages(q, core.Place{}, 0, core.SeqMax, func(s core.Seq, _ []byte) bool {
+	err := d.Messages(q, core.Place{}, 0, core.MaxSeq, func(s core.Seq, _ []byte) bool {
 		out = append(out, s)
 		return true
 	})

@@ -37,10 +37,10 @@ const (
 const (
 	queueStateMark = 0xff // in the place of the kind of a place
 	dueBytes       = 6
-	dueMax         = 1<<(8*dueBytes) - 1
+	maxDue         = 1<<(8*dueBytes) - 1
 	dedupHashBytes = 16
-	// keyBytesMax bounds the keys without a name: a state record of a group lane.
-	keyBytesMax = 1 + numberBytesMax + 1 + 8 + numberBytesMax
+	// maxKeyBytes bounds the keys without a name: a state record of a group lane.
+	maxKeyBytes = 1 + maxNumberBytes + 1 + 8 + maxNumberBytes
 )
 
 var errKey = errors.New("malformed key")
@@ -69,9 +69,9 @@ func checkPlace(p core.Place) error {
 	return nil
 }
 
-// numberBytesMax bounds a number of a term and a counter, as appendNumberKey
+// maxNumberBytes bounds a number of a term and a counter, as appendNumberKey
 // appends it. Nearly all take 2 to 6 bytes.
-const numberBytesMax = 4 + 6
+const maxNumberBytes = 4 + 6
 
 // appendNumberKey appends what a QID and a Seq are: a term and a counter in it.
 // They stand in each key, and most are small.
@@ -88,7 +88,7 @@ func takeNumber(b []byte) (n uint64, rest []byte, err error) {
 	}
 	counter, b, err := takeOrdered(b)
 	end := uint64(core.MakeSeq(1)) // of a counter
-	if err != nil || term > termMax || counter >= end {
+	if err != nil || term > maxTerm || counter >= end {
 		return 0, nil, errKey
 	}
 	return term*end + counter, b, nil

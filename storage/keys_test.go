@@ -20,7 +20,7 @@ func drawPlace(t *rapid.T, label string) core.Place {
 	case core.PlaceGroup:
 		most = 1<<64 - 1
 	case core.PlaceDelayed:
-		most = dueMax
+		most = maxDue
 	}
 	n := rapid.OneOf(rapid.SampledFrom([]uint64{0, most}), rapid.Uint64Range(0, most)).Draw(t, label+" number")
 	return core.Place{Kind: kind, N: n}
@@ -88,7 +88,7 @@ func TestKeysRoundTrip(t *testing.T) {
 		if q, p, err := parseLane(appendLaneKey(nil, r.QID, r.Place)); q != r.QID || p != r.Place || err != nil {
 			t.Errorf("lane key of %v reads as %v %v, %v", r, q, p, err)
 		}
-		if len(appendStateKey(nil, r)) > keyBytesMax {
+		if len(appendStateKey(nil, r)) > maxKeyBytes {
 			t.Errorf("state key of %v is longer than keyBytesMax", r)
 		}
 		minute := rapid.Uint32().Draw(t, "minute")

@@ -399,7 +399,7 @@ func (f *filler) queue(q core.QID) {
 		lanes = append(lanes, core.Place{Kind: core.PlacePriority, N: n}, core.Place{Kind: core.PlaceGroup, N: n << 60})
 	}
 	for _, lane := range lanes {
-		f.must(f.d.Messages(q, lane, 0, core.SeqMax, func(s core.Seq, v []byte) bool {
+		f.must(f.d.Messages(q, lane, 0, core.MaxSeq, func(s core.Seq, v []byte) bool {
 			f.shown.messages[core.Ref{QID: q, Place: lane, Seq: s}] = string(v)
 			return true
 		}))

@@ -108,7 +108,7 @@ func TestOpenNeverHidesAFailure(t *testing.T) {
 func TestTermsEndWithTheirBits(t *testing.T) {
 	fs := vfs.NewMem()
 	d, _ := mustOpen(t, Options{FS: fs})
-	if err := d.pebble.Set([]byte(keyTerm), appendNumber(nil, termVersion, termMax), pebble.Sync); err != nil {
+	if err := d.pebble.Set([]byte(keyTerm), appendNumber(nil, termVersion, maxTerm), pebble.Sync); err != nil {
 		t.Fatal(err)
 	}
 	if err := d.Close(); err != nil {
@@ -185,7 +185,7 @@ func TestUnknownFormatIsRefusedAndLeftAlone(t *testing.T) {
 		says   string
 	}{
 		{FormatVersion + 1, ErrNewerFormat, "its format is 6, this binary knows up to 5"},
-		{formatVersionMin - 1, ErrOlderFormat, "its format is 4, this binary knows 5 and later"},
+		{minFormatVersion - 1, ErrOlderFormat, "its format is 4, this binary knows 5 and later"},
 	} {
 		fs := vfs.NewMem()
 		d, _ := mustOpen(t, Options{FS: fs})
@@ -261,8 +261,8 @@ func TestOptionsOutOfRangeAreRefused(t *testing.T) {
 		{},
 		{Dir: "d", Sync: 3},
 		{Dir: "d", SyncInterval: -1},
-		{Dir: "d", Profile: Profile{MemTablesMax: 1}},
-		{Dir: "d", FreeFractionMin: 1},
+		{Dir: "d", Profile: Profile{MaxMemTables: 1}},
+		{Dir: "d", MinFreeFraction: 1},
 	} {
 		o.FS = vfs.NewMem()
 		if d, _, err := Open(o); err == nil {
@@ -277,7 +277,7 @@ func TestMemTablesFitASmallDisk(t *testing.T) {
 		total uint64
 		want  int
 	}{{1 << 40, 40 << 20}, {4 << 30, 40 << 20}, {2 << 30, 32 << 20}, {256 << 20, 4 << 20}, {16 << 20, 1 << 20}} {
-		p := ProfileDefault()
+		p := DefaultProfile()
 		p.fitDisk(c.total)
 		if p.MemTableBytes != c.want {
 			t.Errorf("disk of %d: memtables of %d, want %d", c.total, p.MemTableBytes, c.want)
@@ -315,7 +315,7 @@ func TestCloseWaitsForReadsThatMayReadOn(t *testing.T) {
 	mustCommit(t, d, put(ref(1, 1), body(1)), put(ref(1, 2), body(2)))
 	closed := make(chan error, 1)
 	var n int
-	err := d.Messages(1, core.Place{}, 0, core.SeqMax, func(s core.Seq, record []byte) bool {
+	err := d.Messages(1, core.Place{}, 0, core.MaxSeq, func(s core.Seq, record []byte) bool {
 		if n++; n == 1 {
 			go func() { closed <- d.Close() }()
 			// Reads are refused only once Close has come as far as to wait for this one.

@@ -30,7 +30,7 @@ const (
 
 // Defaults of Options.
 const (
-	SyncIntervalDefault    = 10 * time.Millisecond
+	DefaultSyncInterval    = 10 * time.Millisecond
 	SyncIntervalReplicated = time.Second
 	FreeBytesMinDefault    = 5 << 30
 	FreeFractionMinDefault = 0.05
@@ -43,8 +43,8 @@ const (
 	formatMajorVersion     = pebble.FormatValueSeparation
 	blockBytes             = 32 << 10
 	bloomBitsPerKey        = 10
-	baseLevelBytesMax      = 256 << 20
-	compactionsMax         = 4
+	maxBaseLevelBytes      = 256 << 20
+	maxCompactions         = 4
 	compactionL0StopWrites = 1000
 	// Level 0 is compacted at eight layers (Pebble counts twice what it has). Each
 	// compaction writes again what lives just then, and drops what has died since
@@ -62,12 +62,12 @@ const (
 	// that holds little else is worth a compaction of its own. With Pebble's
 	// defaults each flush is, and total write amplification beside 2 million
 	// messages at rest 4.9 instead of 3.1.
-	tombstoneTablesMin     = 0.5
+	minTombstoneTables     = 0.5
 	tombstonesPerBlock     = 1000
 	rangeDeleteFlushDelay  = 10 * time.Second
 	deletionBytesPerSecond = 128 << 20
 	backgroundSyncBytes    = 1 << 20
-	openFilesMax           = 4096
+	maxOpenFiles           = 4096
 )
 
 // Bounds of the commit pipeline.
@@ -80,10 +80,10 @@ const (
 
 // Bounds of what is done about a disk that fills up, and of a close.
 const (
-	memTableBytesMin        = 1 << 20
+	minMemTableBytes        = 1 << 20
 	memTablesPerDisk        = 64       // a memtable is at most this fraction of the disk
-	watchBytesMin           = 64 << 10 // written between two looks at the disk
-	watchBytesMax           = 16 << 20
+	minWatchBytes           = 64 << 10 // written between two looks at the disk
+	maxWatchBytes           = 16 << 20
 	watchDelay              = time.Second // between two looks while there are writes
 	fullCheckDelay          = 500 * time.Millisecond
 	fullClearFactor         = 1.25            // free space must exceed the watermark by this to end "full"
@@ -91,11 +91,11 @@ const (
 	smallDiskReserve        = 64 << 20        // of the watermark, at least, with two memtables, but at most a quarter
 	sparedDiskShare         = 4               // no compaction when less than this fraction of the watermark is free
 	sparedTryDelay          = 5 * time.Second // but for one
-	fullLiveLogBytesMin     = 1 << 20
+	minFullLiveLogBytes     = 1 << 20
 	fullFlushDelay          = 5 * time.Second // while full whatever is in the live log is flushed after so long
 	reclaimDelay            = 5 * time.Second // while full, between compactions of what has been deleted
-	reclaimSpansMax         = 1000            // spans of keys that these are of
-	liveLogDiskShareMax     = 4               // while full the live log is flushed at this fraction of what is free
+	maxReclaimSpans         = 1000            // spans of keys that these are of
+	maxLiveLogDiskShare     = 4               // while full the live log is flushed at this fraction of what is free
 	rotateLogShare          = 4               // this fraction of the live log must be free for a flush that is asked for
 	rotateWait              = 3 * time.Second
 	rotatePollDelay         = 20 * time.Millisecond
@@ -105,28 +105,28 @@ const (
 	closeDrainWait          = 3 * time.Second
 	stallPollDelay          = 100 * time.Millisecond
 	closeEndWait            = 4 * time.Second // of a process that ends, for compactions and flushes
-	flushOnCloseBytesMin    = 1 << 20         // less than this is replayed faster than it is flushed
+	minFlushOnCloseBytes    = 1 << 20         // less than this is replayed faster than it is flushed
 	flushOnCloseWait        = 3 * time.Second // then the rest is left to the replay
 )
 
 // Profile sizes the engine.
 type Profile struct {
 	MemTableBytes   int // of one memtable; they grow up to it from 256 KiB
-	MemTablesMax    int // writes stall at this many full ones
+	MaxMemTables    int // writes stall at this many full ones
 	CacheBytes      int // block cache; memtables are charged to it
-	LiveLogBytesMax int // a flush is forced beyond this, so that a replay takes about a second at most
+	MaxLiveLogBytes int // a flush is forced beyond this, so that a replay takes about a second at most
 }
 
-// ProfileDefault keeps a process that sets GOMEMLIMIT to 250 MiB under 300 MiB
+// DefaultProfile keeps a process that sets GOMEMLIMIT to 250 MiB under 300 MiB
 // (the cache is Go heap: a larger one leaves the collector no room), and a
 // replay at about a second.
-func ProfileDefault() Profile {
-	return Profile{MemTableBytes: 40 << 20, MemTablesMax: 3, CacheBytes: 128 << 20, LiveLogBytesMax: 64 << 20}
+func DefaultProfile() Profile {
+	return Profile{MemTableBytes: 40 << 20, MaxMemTables: 3, CacheBytes: 128 << 20, MaxLiveLogBytes: 64 << 20}
 }
 
-// ProfileLarge trades memory and restart time for less write amplification.
-func ProfileLarge() Profile {
-	return Profile{MemTableBytes: 64 << 20, MemTablesMax: 3, CacheBytes: 384 << 20, LiveLogBytesMax: 128 << 20}
+// LargeProfile trades memory and restart time for less write amplification.
+func LargeProfile() Profile {
+	return Profile{MemTableBytes: 64 << 20, MaxMemTables: 3, CacheBytes: 384 << 20, MaxLiveLogBytes: 128 << 20}
 }
 
 // Options configures Open. The zero value of each field is its default.
@@ -136,9 +136,9 @@ type Options struct {
 	Memory bool   // no log: a Change is committed when applied, and gone when the process ends
 
 	Sync         SyncPolicy
-	SyncInterval time.Duration // SyncInterval only; 0: SyncIntervalDefault
+	SyncInterval time.Duration // SyncInterval only; 0: DefaultSyncInterval
 
-	Profile Profile // zero fields: ProfileDefault's
+	Profile Profile // zero fields: DefaultProfile's
 
 	// Replicated makes the database one that is fed from the replicated log, by
 	// Apply: Submit refuses, and the log of Pebble is fsynced in the background,
@@ -155,8 +155,8 @@ type Options struct {
 	// The watermark is the smaller of the two. 0: FreeBytesMinDefault and
 	// FreeFractionMinDefault, but on a disk of less than 2 GiB or so what flushes
 	// and compactions need.
-	FreeBytesMin    uint64
-	FreeFractionMin float64
+	MinFreeBytes    uint64
+	MinFreeFraction float64
 
 	// OnLock is called when Open has the directory for itself, and before it reads the
 	// log, which may need space; nil: nothing is.
@@ -180,17 +180,17 @@ func (o Options) withDefaults() Options {
 	if o.Replicated {
 		o.Sync, o.SyncInterval = SyncInterval, cmp.Or(o.SyncInterval, SyncIntervalReplicated)
 	}
-	o.SyncInterval = cmp.Or(o.SyncInterval, SyncIntervalDefault)
-	p, d := &o.Profile, ProfileDefault()
+	o.SyncInterval = cmp.Or(o.SyncInterval, DefaultSyncInterval)
+	p, d := &o.Profile, DefaultProfile()
 	p.MemTableBytes = cmp.Or(p.MemTableBytes, d.MemTableBytes)
-	p.MemTablesMax = cmp.Or(p.MemTablesMax, d.MemTablesMax)
+	p.MaxMemTables = cmp.Or(p.MaxMemTables, d.MaxMemTables)
 	p.CacheBytes = cmp.Or(p.CacheBytes, d.CacheBytes)
-	p.LiveLogBytesMax = cmp.Or(p.LiveLogBytesMax, d.LiveLogBytesMax)
+	p.MaxLiveLogBytes = cmp.Or(p.MaxLiveLogBytes, d.MaxLiveLogBytes)
 	if o.Logger == nil {
 		o.Logger = slog.Default()
 	}
-	o.FreeBytesMin = cmp.Or(o.FreeBytesMin, FreeBytesMinDefault)
-	o.FreeFractionMin = cmp.Or(o.FreeFractionMin, FreeFractionMinDefault)
+	o.MinFreeBytes = cmp.Or(o.MinFreeBytes, FreeBytesMinDefault)
+	o.MinFreeFraction = cmp.Or(o.MinFreeFraction, FreeFractionMinDefault)
 	return o
 }
 
@@ -200,8 +200,8 @@ func (o *Options) check() error {
 		return fmt.Errorf("open storage: no directory given")
 	case o.Sync > SyncNever:
 		return fmt.Errorf("open storage: sync policy %d is unknown", o.Sync)
-	case o.SyncInterval < 0, o.Profile.MemTableBytes < 0, o.Profile.MemTablesMax < 2,
-		o.Profile.CacheBytes < 0, o.Profile.LiveLogBytesMax < 0, o.FreeFractionMin < 0, o.FreeFractionMin >= 1:
+	case o.SyncInterval < 0, o.Profile.MemTableBytes < 0, o.Profile.MaxMemTables < 2,
+		o.Profile.CacheBytes < 0, o.Profile.MaxLiveLogBytes < 0, o.MinFreeFraction < 0, o.MinFreeFraction >= 1:
 		return fmt.Errorf("open storage: option out of range: %+v", o.Profile)
 	}
 	return nil
@@ -211,7 +211,7 @@ func (o *Options) check() error {
 // flushes and compactions need room beside what they replace.
 func (p *Profile) fitDisk(total uint64) {
 	if most := total / memTablesPerDisk; uint64(p.MemTableBytes) > most {
-		p.MemTableBytes = int(max(most, min(memTableBytesMin, uint64(p.MemTableBytes))))
+		p.MemTableBytes = int(max(most, min(minMemTableBytes, uint64(p.MemTableBytes))))
 	}
 }
 
@@ -220,19 +220,19 @@ func (o *Options) pebbleOptions() *pebble.Options {
 	p := &pebble.Options{
 		FormatMajorVersion:          formatMajorVersion,
 		MemTableSize:                uint64(o.Profile.MemTableBytes),
-		MemTableStopWritesThreshold: o.Profile.MemTablesMax,
+		MemTableStopWritesThreshold: o.Profile.MaxMemTables,
 		CacheSize:                   int64(o.Profile.CacheBytes),
 		DisableWAL:                  o.Memory,
 		L0CompactionThreshold:       compactionL0Threshold,
 		L0StopWritesThreshold:       compactionL0StopWrites,
 		L0CompactionFileThreshold:   compactionL0Tables,
 		TargetFileSizes:             [7]int64{tableBytesL0, tableBytesLBase},
-		LBaseMaxBytes:               baseLevelBytesMax,
-		MaxOpenFiles:                openFilesMax,
+		LBaseMaxBytes:               maxBaseLevelBytes,
+		MaxOpenFiles:                maxOpenFiles,
 		BytesPerSync:                backgroundSyncBytes,
 		TargetByteDeletionRate:      deletionBytesPerSecond,
 		CompactionConcurrencyRange: func() (int, int) {
-			return 1, min(max(1, runtime.GOMAXPROCS(0)/2), compactionsMax)
+			return 1, min(max(1, runtime.GOMAXPROCS(0)/2), maxCompactions)
 		},
 	}
 	if o.Memory { // else the watcher sees to it, which knows when a flush does harm
@@ -245,7 +245,7 @@ func (o *Options) pebbleOptions() *pebble.Options {
 		p.Levels[i].BlockSize = blockBytes
 		p.Levels[i].FilterPolicy = bloom.FilterPolicy(bloomBitsPerKey)
 	}
-	p.Experimental.TombstoneDenseCompactionThreshold = tombstoneTablesMin
+	p.Experimental.TombstoneDenseCompactionThreshold = minTombstoneTables
 	p.Experimental.NumDeletionsThreshold = tombstonesPerBlock
 	p.Experimental.ReadSamplingMultiplier = -1 // most is read once: no compaction for readers' sake
 	p.Experimental.EnableColumnarBlocks = func() bool { return true }

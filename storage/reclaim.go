@@ -24,7 +24,7 @@ type reclaimer struct {
 	cancel context.CancelFunc
 }
 
-// keySpans are of keys that were deleted, by what they belong to, in reclaimSpansMax
+// keySpans are of keys that were deleted, by what they belong to, in maxReclaimSpans
 // spans at most: where there are more, neighbours share one.
 type keySpans struct {
 	shift uint // numbers that differ in so many of their last bits share a span
@@ -73,7 +73,7 @@ func (s *keySpans) add(number uint64, span keySpan) {
 		s.of = make(map[spanID]keySpan)
 	}
 	s.join(spanID{span.first[0], number >> s.shift}, span)
-	for len(s.of) > reclaimSpansMax {
+	for len(s.of) > maxReclaimSpans {
 		narrow := s.of
 		s.shift, s.of = s.shift+1, make(map[spanID]keySpan)
 		for id, span := range narrow {

@@ -30,7 +30,7 @@ func (d *DB) checkOrigin(last position) error {
 	case last.log != nil && !d.opts.Replicated:
 		return ErrReplicated
 	case last.log == nil && d.opts.Replicated && last.pos > 0:
-		return ErrAlone
+		return ErrStandalone
 	case last.log != nil:
 		d.applied.at, d.applied.durable = *last.log, *last.log
 	}
@@ -44,7 +44,7 @@ func (d *DB) checkOrigin(last position) error {
 // not core.ErrInvalidArgument the database has failed.
 func (d *DB) Apply(at core.LogPosition, changes []*core.Change) error {
 	if !d.opts.Replicated {
-		return fmt.Errorf("apply: %w", ErrAlone)
+		return fmt.Errorf("apply: %w", ErrStandalone)
 	}
 	if err := d.Err(); err != nil {
 		return err
@@ -119,7 +119,7 @@ func (d *DB) Durable() core.LogPosition {
 // memory, where nothing is, it only returns it.
 func (d *DB) SyncApplied() (core.LogPosition, error) {
 	if !d.opts.Replicated {
-		return core.LogPosition{}, fmt.Errorf("sync: %w", ErrAlone)
+		return core.LogPosition{}, fmt.Errorf("sync: %w", ErrStandalone)
 	}
 	if !d.enter() {
 		return core.LogPosition{}, core.ErrStopped
@@ -184,13 +184,13 @@ func (d *DB) Adopt(term uint32) error {
 	return nil
 }
 
-// StandAlone makes a database that was fed from a replicated log one that stands alone
+// MakeStandalone makes a database that was fed from a replicated log one that stands alone
 // from its next open on, which goes on from what is applied. It is durable when
-// StandAlone returns, and nothing may be applied afterwards. The database does not count
+// MakeStandalone returns, and nothing may be applied afterwards. The database does not count
 // as cleanly closed: nobody has ended the core that fed the log.
-func (d *DB) StandAlone(term uint32) error {
+func (d *DB) MakeStandalone(term uint32) error {
 	if !d.opts.Replicated {
-		return fmt.Errorf("stand alone: %w", ErrAlone)
+		return fmt.Errorf("stand alone: %w", ErrStandalone)
 	}
 	at := d.Applied()
 	b := d.pebble.NewBatch()

@@ -73,14 +73,14 @@ func TestDatabaseIsFedOneWay(t *testing.T) {
 	o := onMem()
 	d, _ := mustOpen(t, o)
 	mustCommit(t, d, put(ref(1, 1), body(1)))
-	if err := d.Apply(at(9), nil); !errors.Is(err, ErrAlone) {
+	if err := d.Apply(at(9), nil); !errors.Is(err, ErrStandalone) {
 		t.Errorf("apply to a database of its own: %v", err)
 	}
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
 	o.Dir, o.Logger = "data", quiet()
-	if _, _, err := Open(replicated(o)); !errors.Is(err, ErrAlone) {
+	if _, _, err := Open(replicated(o)); !errors.Is(err, ErrStandalone) {
 		t.Errorf("opened as replicated: %v", err)
 	}
 
@@ -112,7 +112,7 @@ func TestDatabaseOfALogStandsAlone(t *testing.T) {
 	o := onMem()
 	d, boot := mustOpen(t, replicated(o))
 	mustApply(t, d, at(7), change(put(ref(1, 1), body(1))))
-	if err := errors.Join(d.StandAlone(boot.Term), d.Close()); err != nil {
+	if err := errors.Join(d.MakeStandalone(boot.Term), d.Close()); err != nil {
 		t.Fatal(err)
 	}
 	d, boot = mustOpen(t, o)
@@ -124,7 +124,7 @@ func TestDatabaseOfALogStandsAlone(t *testing.T) {
 	if got := seqs(t, d, 1); fmt.Sprint(got) != fmt.Sprint([]core.Seq{1, 2}) {
 		t.Errorf("messages %v", got)
 	}
-	if err := d.StandAlone(boot.Term); !errors.Is(err, ErrAlone) {
+	if err := d.MakeStandalone(boot.Term); !errors.Is(err, ErrStandalone) {
 		t.Errorf("one that stands alone already: %v", err)
 	}
 }

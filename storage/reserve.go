@@ -22,7 +22,7 @@ const (
 
 // reserveBytes is what a replay may need, on a disk of total bytes.
 func (o *Options) reserveBytes(total uint64) uint64 {
-	return min(uint64(o.Profile.MemTablesMax)*uint64(o.Profile.MemTableBytes)+reserveSlack, total/reserveDiskShare)
+	return min(uint64(o.Profile.MaxMemTables)*uint64(o.Profile.MemTableBytes)+reserveSlack, total/reserveDiskShare)
 }
 
 func (o *Options) reservePath() string { return o.FS.PathJoin(o.Dir, reserveName) }

@@ -19,7 +19,7 @@ func stuck(t *testing.T) (d *DB, room func()) {
 	t.Helper()
 	fs := vfs.NewMem()
 	full := fullDisk(syscall.ENOSPC, ".sst")
-	d, _ = mustOpen(t, small(Options{FS: faulty(fs, full), FreeBytesMin: 10 << 20}))
+	d, _ = mustOpen(t, small(Options{FS: faulty(fs, full), MinFreeBytes: 10 << 20}))
 	fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 1 << 20, TotalBytes: 1 << 30})
 	for i := range core.Seq(20) {
 		mustCommit(t, d, put(ref(1, i+1), body(i)))

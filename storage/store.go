@@ -179,13 +179,13 @@ func (d *DB) Messages(q core.QID, lane core.Place, from, to core.Seq, visit func
 
 // Delayed implements core.Store.
 func (d *DB) Delayed(q core.QID, due uint64, seq core.Seq, dueEnd uint64, visit func(due uint64, s core.Seq, record []byte) bool) error {
-	if due >= dueEnd || due > dueMax {
+	if due >= dueEnd || due > maxDue {
 		return nil
 	}
 	s := d.scan()
 	defer s.release()
 	s.lower = appendMessageKey(s.lower, core.Ref{QID: q, Place: core.Place{Kind: core.PlaceDelayed, N: due}, Seq: seq})
-	if dueEnd <= dueMax {
+	if dueEnd <= maxDue {
 		s.upper = appendLanePrefix(s.upper, q, core.Place{Kind: core.PlaceDelayed, N: dueEnd})
 	} else {
 		s.upper = successor(appendQID(s.upper, spaceDelayed, q))

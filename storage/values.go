@@ -8,11 +8,11 @@ import (
 )
 
 // FormatVersion is the version of what FORMAT.md describes. A database with a
-// higher one is refused, and so is one below formatVersionMin, which no release
+// higher one is refused, and so is one below minFormatVersion, which no release
 // has written.
 const (
 	FormatVersion    = 5
-	formatVersionMin = 5
+	minFormatVersion = 5
 )
 
 // Each value opens with a version byte. Those of messages, queues, lanes and
@@ -30,8 +30,8 @@ const (
 	cleanVersion       = 1
 )
 
-// stateBytesMax bounds an encoded state record.
-const stateBytesMax = 1 + 1 + 2*binary.MaxVarintLen64 + 2*binary.MaxVarintLen32 + 4
+// maxStateBytes bounds an encoded state record.
+const maxStateBytes = 1 + 1 + 2*binary.MaxVarintLen64 + 2*binary.MaxVarintLen32 + 4
 
 // appendState appends a state record; 15 bytes for most messages.
 func appendState(b []byte, s *core.MessageState) []byte {

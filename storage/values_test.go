@@ -27,7 +27,7 @@ func TestStateRoundTrips(t *testing.T) {
 		if got, err := decodeState(v); got != want || err != nil {
 			t.Errorf("%+v reads as %+v, %v", want, got, err)
 		}
-		if len(v) > stateBytesMax {
+		if len(v) > maxStateBytes {
 			t.Errorf("%+v takes %d bytes, over stateBytesMax", want, len(v))
 		}
 	})

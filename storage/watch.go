@@ -33,7 +33,7 @@ type watcher struct {
 
 func newWatcher(d *DB) *watcher {
 	w := &watcher{db: d, asked: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{})}
-	w.writtenAt.Store(watchBytesMin)
+	w.writtenAt.Store(minWatchBytes)
 	return w
 }
 
@@ -87,7 +87,7 @@ func (w *watcher) examine() {
 	w.written.Store(0)
 	w.lookedAt.Store(int64(time.Since(w.db.openedAt)))
 	left := w.examineDisk()
-	w.writtenAt.Store(min(max(left/8, watchBytesMin), watchBytesMax, int64(w.db.opts.Profile.LiveLogBytesMax)/4))
+	w.writtenAt.Store(min(max(left/8, minWatchBytes), maxWatchBytes, int64(w.db.opts.Profile.MaxLiveLogBytes)/4))
 	w.examineLog()
 	w.db.reclaim.look()
 }
@@ -120,8 +120,8 @@ func (w *watcher) spare() bool {
 // disk a share of it is less than flushes and compactions need beside what they
 // replace.
 func (o *Options) watermark(total uint64) uint64 {
-	mark := min(o.FreeBytesMin, uint64(float64(total)*o.FreeFractionMin))
-	if o.FreeBytesMin == FreeBytesMinDefault && o.FreeFractionMin == FreeFractionMinDefault {
+	mark := min(o.MinFreeBytes, uint64(float64(total)*o.MinFreeFraction))
+	if o.MinFreeBytes == FreeBytesMinDefault && o.MinFreeFraction == FreeFractionMinDefault {
 		mark = max(mark, min(smallDiskReserve+2*uint64(o.Profile.MemTableBytes), total/4))
 	}
 	return mark
@@ -190,9 +190,9 @@ func (w *watcher) examineLog() {
 			return
 		}
 	}
-	most := uint64(w.db.opts.Profile.LiveLogBytesMax)
+	most := uint64(w.db.opts.Profile.MaxLiveLogBytes)
 	if w.full.Load() {
-		most = min(most, max(w.free.Load()/liveLogDiskShareMax, fullLiveLogBytesMin))
+		most = min(most, max(w.free.Load()/maxLiveLogDiskShare, minFullLiveLogBytes))
 		if time.Since(w.db.openedAt)-w.flushedAt >= fullFlushDelay {
 			most = 0
 		}

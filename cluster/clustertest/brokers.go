@@ -21,7 +21,7 @@ func (w *world) tell(i int, gate *Gate, conn *Conn) func(cluster.Report) {
 			time.AfterFunc(w.between(time.Millisecond/2, 5*time.Millisecond), func() {
 				p := w.processOf(other)
 				if m := other.member.Load(); m != nil && !p.conn.isCut() && p.gate.Pass() == nil {
-					m.Hear(r)
+					m.HandleReport(r)
 				}
 			})
 		}
@@ -58,7 +58,7 @@ func (w *world) copy(ctx context.Context, n *node, p process) bool {
 func (w *world) trims(by *Conn, to uint64) {
 	for _, n := range w.nodes {
 		p := w.processOf(n)
-		if m := n.member.Load(); p.conn != by || m == nil || !m.LeaseCovers() {
+		if m := n.member.Load(); p.conn != by || m == nil || !m.LeaseValid() {
 			continue
 		}
 		w.saw("trims")

@@ -30,7 +30,7 @@ type client struct {
 func (c *client) run(ctx context.Context) error {
 	defer c.pending.Wait()
 	for {
-		if sleep(ctx, c.world.between(opEvery/2, 3*opEvery/2)) != nil || c.gate.Pass() != nil {
+		if sleep(ctx, c.world.between(opInterval/2, 3*opInterval/2)) != nil || c.gate.Pass() != nil {
 			return nil
 		}
 		if c.world.intN(4) == 0 {
@@ -48,7 +48,7 @@ func (c *client) key() string { return "k" + strconv.Itoa(c.world.intN(keys)) }
 // read reads a key, and counts if the lease covers the answer.
 func (c *client) read() {
 	_, _, at := c.store.Read(c.key())
-	if c.lease.Covers() {
+	if c.lease.Valid() {
 		c.world.happened(event{read: true, node: c.node.name, epoch: c.lease.Epoch(), seq: at.Seq, covered: true})
 	}
 }
@@ -78,7 +78,7 @@ func (c *client) submit() {
 		delete(c.busy, key)
 		c.mu.Unlock()
 		if err == nil && c.gate.Pass() == nil {
-			c.world.happened(event{node: c.node.name, epoch: c.lease.Epoch(), seq: uint64(pos), covered: c.lease.Covers(), op: o})
+			c.world.happened(event{node: c.node.name, epoch: c.lease.Epoch(), seq: uint64(pos), covered: c.lease.Valid(), op: o})
 			c.world.everywhere(c.store, uint64(pos))
 		}
 	})

@@ -29,7 +29,7 @@ func (w *world) trouble() {
 func (w *world) victim() int {
 	if w.intN(4) > 0 {
 		for i, n := range w.nodes {
-			if m := n.member.Load(); m != nil && m.LeaseCovers() {
+			if m := n.member.Load(); m != nil && m.LeaseValid() {
 				return i
 			}
 		}

@@ -12,8 +12,8 @@ import (
 // Ports of FreeAddresses lie below those that the system gives to whoever asks for
 // any: so a node that is started again finds its own.
 const (
-	portMin = 10000
-	portMax = 30000
+	minPort = 10000
+	maxPort = 30000
 )
 
 // reserving is an address of loopback on which nobody listens, but to say that a port
@@ -26,7 +26,7 @@ func FreeAddresses(t testing.TB, n int) []string {
 	t.Helper()
 	var found []string
 	for range 100 * n {
-		port := strconv.Itoa(portMin + rand.IntN(portMax-portMin))
+		port := strconv.Itoa(minPort + rand.IntN(maxPort-minPort))
 		reserved, err := net.Listen("tcp", net.JoinHostPort(reserving, port))
 		switch {
 		case errors.Is(err, syscall.EADDRINUSE):

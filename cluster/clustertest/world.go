@@ -42,10 +42,10 @@ type Sim struct {
 }
 
 const (
-	nodes   = 3
-	keys    = 6
-	lease   = time.Second
-	opEvery = lease / 7
+	nodes      = 3
+	keys       = 6
+	lease      = time.Second
+	opInterval = lease / 7
 	// calm is how long it may take from the end of all faults to a primary.
 	calm = 20 * lease
 	// smallBytes is the size of a small log: what is written in some leases.
@@ -236,9 +236,9 @@ func (w *world) start(i int, disk func(g *Gate) *Store) {
 	began := time.Now()
 	o := cluster.Options{
 		Node: n.name, Rank: i, Log: n.conn, Store: n.store, Lease: lease, Depth: 4 + w.intN(5),
-		Clock:  func() time.Duration { return time.Duration(float64(time.Since(began)) * rate) },
-		Logger: w.log.With("node", n.name),
-		Tell:   w.tell(i, n.gate, n.conn), Held: n.held.Load,
+		Clock:     func() time.Duration { return time.Duration(float64(time.Since(began)) * rate) },
+		Logger:    w.log.With("node", n.name),
+		Broadcast: w.tell(i, n.gate, n.conn), Held: n.held.Load,
 		OnFull: func(reason error) {
 			if n.full.Store(reason != nil); reason != nil {
 				w.saw("shortages")

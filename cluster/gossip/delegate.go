@@ -122,7 +122,7 @@ func (g *Gossip) forgetLocked() {
 			oldest = m
 		}
 	}
-	if gone > goneMax {
+	if gone > maxGone {
 		delete(g.members, oldest.ID)
 	}
 }

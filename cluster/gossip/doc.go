@@ -5,7 +5,7 @@
 //
 // [Start] joins the members that its seeds reach, and tries again for as long as the
 // node runs. [Gossip.Members] is what this node believes now; [Gossip.Watch] tells of
-// the next change. A member carries a [Node]: at most [NodeBytesMax] bytes, in which
+// the next change. A member carries a [Node]: at most [MaxNodeBytes] bytes, in which
 // each node alone has a say about itself.
 //
 // # Invariants

@@ -26,8 +26,8 @@ var (
 	ErrClosed   = errors.New("gossip is closed")
 )
 
-// goneMax bounds the members that are known to be gone; the oldest are forgotten.
-const goneMax = 64
+// maxGone bounds the members that are known to be gone; the oldest are forgotten.
+const maxGone = 64
 
 // Gossip is this node among the members.
 type Gossip struct {

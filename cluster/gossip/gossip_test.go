@@ -236,7 +236,7 @@ func TestNewsReachTheOthers(t *testing.T) {
 	}
 	before := all[1].Self().Node
 	for what, edit := range map[string]func(*Node){
-		"too much":   func(n *Node) { n.Version = strings.Repeat("v", NodeBytesMax) },
+		"too much":   func(n *Node) { n.Version = strings.Repeat("v", MaxNodeBytes) },
 		"a bad name": func(n *Node) { n.Name = "b b" },
 	} {
 		if err := all[1].Update(edit); err == nil {
@@ -357,7 +357,7 @@ func TestGarbageDoesNoHarm(t *testing.T) {
 
 func TestWhatIsGoneIsForgottenAtSomeTime(t *testing.T) {
 	a := start(t, options("a"))
-	for i := range 2 * goneMax {
+	for i := range 2 * maxGone {
 		m := Member{ID: fmt.Sprintf("gone-%03d", i), State: Alive, Since: time.Now()}
 		a.keep(m)
 		if _, ok := a.lose(m.ID); !ok {
@@ -365,10 +365,10 @@ func TestWhatIsGoneIsForgottenAtSomeTime(t *testing.T) {
 		}
 	}
 	members := a.Members()
-	if len(members) != goneMax+1 {
-		t.Errorf("%d members are known, want %d gone ones and the node itself", len(members), goneMax)
+	if len(members) != maxGone+1 {
+		t.Errorf("%d members are known, want %d gone ones and the node itself", len(members), maxGone)
 	}
-	if last := fmt.Sprintf("gone-%03d", 2*goneMax-1); member(members, last).State != Dead {
+	if last := fmt.Sprintf("gone-%03d", 2*maxGone-1); member(members, last).State != Dead {
 		t.Errorf("%s, the last one that went, is forgotten", last)
 	}
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// NodeBytesMax bounds what a node says of itself, in its encoded form.
-const NodeBytesMax = memberlist.MetaMaxSize
+// MaxNodeBytes bounds what a node says of itself, in its encoded form.
+const MaxNodeBytes = memberlist.MetaMaxSize
 
 // RoleLog is the role of the nodes that keep the replicated log.
 const RoleLog = "log"
@@ -44,16 +44,16 @@ func (n Node) encode() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(b) > NodeBytesMax {
-		return nil, fmt.Errorf("what node %s says of itself has %d bytes, over %d", n.Name, len(b), NodeBytesMax)
+	if len(b) > MaxNodeBytes {
+		return nil, fmt.Errorf("what node %s says of itself has %d bytes, over %d", n.Name, len(b), MaxNodeBytes)
 	}
 	return b, nil
 }
 
 // decode reads what a peer says. Unknown fields are those of a newer version.
 func decode(b []byte) (Node, error) {
-	if len(b) > NodeBytesMax {
-		return Node{}, fmt.Errorf("%d bytes, over %d", len(b), NodeBytesMax)
+	if len(b) > MaxNodeBytes {
+		return Node{}, fmt.Errorf("%d bytes, over %d", len(b), MaxNodeBytes)
 	}
 	var n Node
 	if err := json.Unmarshal(b, &n); err != nil {

@@ -85,14 +85,14 @@ func TestOptionsAreChecked(t *testing.T) {
 		"a cluster with spaces":        {func(o *Options) { o.Cluster = "a b" }, `name "a b" of the cluster`},
 		"no name":                      {func(o *Options) { o.Node.Name = "" }, `name "" of the node`},
 		"a long name":                  {func(o *Options) { o.Node.Name = strings.Repeat("a", 65) }, "1 to 64 letters"},
-		"much to say":                  {func(o *Options) { o.Node.Version = strings.Repeat("a", NodeBytesMax) }, "over 512"},
+		"much to say":                  {func(o *Options) { o.Node.Version = strings.Repeat("a", MaxNodeBytes) }, "over 512"},
 		"a short key":                  {func(o *Options) { o.Keys = [][]byte{key, key[:5]} }, "key of 5 bytes"},
 		"seeds":                        {func(o *Options) { o.Seeds = []string{"h", "h:1", "::1", "[::1]:7", "10.0.0.1"} }, ""},
 		"a seed with a bad port":       {func(o *Options) { o.Seeds = []string{"h:0"} }, `port "0"`},
 		"a seed with a big port":       {func(o *Options) { o.Seeds = []string{"h:65536"} }, `port "65536"`},
 		"a seed that is a URL":         {func(o *Options) { o.Seeds = []string{"http://h:1"} }, `host "http://h:1"`},
 		"an empty seed":                {func(o *Options) { o.Seeds = []string{""} }, `host ""`},
-		"many seeds":                   {func(o *Options) { o.Seeds = slices.Repeat([]string{"h"}, seedsMax+1) }, "65 seeds"},
+		"many seeds":                   {func(o *Options) { o.Seeds = slices.Repeat([]string{"h"}, maxSeeds+1) }, "65 seeds"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := options("a")
@@ -130,9 +130,9 @@ func TestSplitSeed(t *testing.T) {
 		host string
 		port uint16
 	}{
-		"h.example":    {"h.example", PortDefault},
+		"h.example":    {"h.example", DefaultPort},
 		"h:1":          {"h", 1},
-		"::1":          {"::1", PortDefault},
+		"::1":          {"::1", DefaultPort},
 		"[fe80::1]:70": {"fe80::1", 70},
 		"10.0.0.1:80":  {"10.0.0.1", 80},
 	} {

@@ -15,11 +15,11 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// PortDefault is that of seeds that name none.
-const PortDefault = 7946
+// DefaultPort is that of seeds that name none.
+const DefaultPort = 7946
 
-// seedsMax bounds Options.Seeds.
-const seedsMax = 64
+// maxSeeds bounds Options.Seeds.
+const maxSeeds = 64
 
 // Options says what a Gossip stands on.
 type Options struct {
@@ -31,7 +31,7 @@ type Options struct {
 	// Advertise is where others reach this node. Zero: Bind, which must be one
 	// address then; port 0: that of Bind.
 	Advertise netip.AddrPort
-	// Seeds are hosts, with a port or PortDefault. Names are resolved anew at each
+	// Seeds are hosts, with a port or DefaultPort. Names are resolved anew at each
 	// try. The node's own address may be among them.
 	Seeds []string
 	// Keys have 16, 24 or 32 bytes. The first one encrypts, all decrypt. None is
@@ -79,8 +79,8 @@ func (o Options) check() error {
 		return fmt.Errorf("gossip cannot advertise %v", o.Advertise)
 	case len(o.Keys) == 0 && !o.Bind.Addr().IsLoopback():
 		return fmt.Errorf("gossip on %v needs a key: without one it is for loopback", o.Bind)
-	case len(o.Seeds) > seedsMax:
-		return fmt.Errorf("%d seeds, over %d", len(o.Seeds), seedsMax)
+	case len(o.Seeds) > maxSeeds:
+		return fmt.Errorf("%d seeds, over %d", len(o.Seeds), maxSeeds)
 	}
 	for _, k := range o.Keys {
 		if err := memberlist.ValidateKey(k); err != nil {
@@ -98,11 +98,11 @@ func (o Options) check() error {
 // splitSeed returns host and port of a seed.
 func splitSeed(seed string) (string, uint16, error) {
 	if _, err := netip.ParseAddr(seed); err == nil {
-		return seed, PortDefault, nil
+		return seed, DefaultPort, nil
 	}
 	host, port, err := net.SplitHostPort(seed)
 	if err != nil {
-		host, port = seed, strconv.Itoa(PortDefault)
+		host, port = seed, strconv.Itoa(DefaultPort)
 	}
 	n, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || n == 0 {

@@ -34,8 +34,8 @@ import (
 
 // Bounds of a secret.
 const (
-	SecretBytesMin = 16
-	SecretBytesMax = 4 << 10
+	MinSecretBytes = 16
+	MaxSecretBytes = 4 << 10
 )
 
 // Identity is what one node shows to the others.
@@ -53,7 +53,7 @@ func ReadSecret(path string) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
-	b := make([]byte, SecretBytesMax+1)
+	b := make([]byte, MaxSecretBytes+1)
 	n := 0
 	for n < len(b) {
 		k, err := f.Read(b[n:])
@@ -63,10 +63,10 @@ func ReadSecret(path string) ([]byte, error) {
 		}
 	}
 	switch secret := bytes.TrimSpace(b[:n]); {
-	case n > SecretBytesMax:
-		return nil, fmt.Errorf("%s has more than %d bytes", path, SecretBytesMax)
-	case len(secret) < SecretBytesMin:
-		return nil, fmt.Errorf("%s has %d bytes, want at least %d", path, len(secret), SecretBytesMin)
+	case n > MaxSecretBytes:
+		return nil, fmt.Errorf("%s has more than %d bytes", path, MaxSecretBytes)
+	case len(secret) < MinSecretBytes:
+		return nil, fmt.Errorf("%s has %d bytes, want at least %d", path, len(secret), MinSecretBytes)
 	default:
 		return secret, nil
 	}
@@ -74,8 +74,8 @@ func ReadSecret(path string) ([]byte, error) {
 
 // New makes the identity of a node of a cluster.
 func New(secret []byte, cluster, node string) (*Identity, error) {
-	if len(secret) < SecretBytesMin {
-		return nil, fmt.Errorf("secret has %d bytes, want at least %d", len(secret), SecretBytesMin)
+	if len(secret) < MinSecretBytes {
+		return nil, fmt.Errorf("secret has %d bytes, want at least %d", len(secret), MinSecretBytes)
 	}
 	derive := func(what string, bytes int) ([]byte, error) {
 		return hkdf.Key(sha256.New, secret, []byte("leasemq"), cluster+"\x00"+what, bytes)

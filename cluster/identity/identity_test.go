@@ -111,7 +111,7 @@ func TestSecretFile(t *testing.T) {
 	if got, err := identity.ReadSecret(path); err != nil || string(got) != secret {
 		t.Errorf("secret is %q, %v", got, err)
 	}
-	for _, bad := range []string{"", "short\n", strings.Repeat("x", identity.SecretBytesMax+1)} {
+	for _, bad := range []string{"", "short\n", strings.Repeat("x", identity.MaxSecretBytes+1)} {
 		write(bad)
 		if _, err := identity.ReadSecret(path); err == nil {
 			t.Errorf("%d bytes are taken", len(bad))

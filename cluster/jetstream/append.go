@@ -17,9 +17,9 @@ import (
 // Bounds of records that are sent again.
 const (
 	silentPart  = 8                     // of AckTimeout without an answer, and a record is sent again
-	resendMin   = 50 * time.Millisecond // between two times; longer while nobody answers
-	resendMax   = 200 * time.Millisecond
-	gapTriesMax = 3 // refusals for want of what is acknowledged: the log has lost it
+	minResend   = 50 * time.Millisecond // between two times; longer while nobody answers
+	maxResend   = 200 * time.Millisecond
+	maxGapTries = 3 // refusals for want of what is acknowledged: the log has lost it
 )
 
 // sent is a record that Append has sent, without its answer yet. It may be sent again: it
@@ -136,7 +136,7 @@ func (l *Log) hear(r *sent, a *ack, err error) {
 		if len(l.sent) > 0 && l.sent[0] == r {
 			r.gaps++
 		}
-		lost := r.gaps == gapTriesMax
+		lost := r.gaps == maxGapTries
 		l.mu.Unlock()
 		if lost {
 			l.settle(r, 0, err)
@@ -155,7 +155,7 @@ func (l *Log) keepSending() {
 		case <-l.ended:
 			return
 		}
-		for pause := resendMin; l.sendLost(); pause = min(2*pause, resendMax) {
+		for pause := minResend; l.sendLost(); pause = min(2*pause, maxResend) {
 			select {
 			case <-time.After(pause):
 			case <-l.led:
@@ -164,7 +164,7 @@ func (l *Log) keepSending() {
 			}
 			select {
 			case <-l.resend: // it is answered that nobody leads the log
-				pause = resendMin / 2
+				pause = minResend / 2
 			default:
 			}
 		}

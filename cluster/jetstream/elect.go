@@ -12,15 +12,15 @@ import (
 // Bounds of elections. Left alone, the servers miss a leader after 4 to 9 s, and one that
 // comes back after longer has the others do without theirs for as long.
 const (
-	electEvery = 100 * time.Millisecond // between two looks at who leads
-	electGrace = 100 * time.Millisecond // a leader that is moved has a successor by then
-	electRetry = time.Second            // and up to half as much more
-	electMax   = 5 * time.Second        // then the servers do it in their time
-	stuckPart  = 6                      // of AckTimeout without an answer, and the leader may be gone
-	stuckRest  = 10 * time.Second       // then a log that is slow is left alone
-	stoodStill = time.Second            // between two looks: this node may be behind
-	peersEvery = time.Second            // the server is asked whom it is connected to, also without a change
-	metaGroup  = "_meta_"               // of servers: it places streams
+	electInterval = 100 * time.Millisecond // between two looks at who leads
+	electGrace    = 100 * time.Millisecond // a leader that is moved has a successor by then
+	electRetry    = time.Second            // and up to half as much more
+	maxElect      = 5 * time.Second        // then the servers do it in their time
+	stuckPart     = 6                      // of AckTimeout without an answer, and the leader may be gone
+	stuckRest     = 10 * time.Second       // then a log that is slow is left alone
+	stoodStill    = time.Second            // between two looks: this node may be behind
+	peersInterval = time.Second            // the server is asked whom it is connected to, also without a change
+	metaGroup     = "_meta_"               // of servers: it places streams
 )
 
 // raftNode returns a server's part in a group, or nil. The server has no exported way to it.
@@ -38,7 +38,7 @@ func peerID(name string) string
 // who lacks a record is not elected. It returns when the Log is closed.
 func (l *Log) elect(group string) {
 	groups := map[string]*election{group: {}, metaGroup: {}}
-	look := time.NewTicker(electEvery)
+	look := time.NewTicker(electInterval)
 	defer look.Stop()
 	looked, quiet, rest := time.Now(), time.Time{}, time.Time{}
 	var peers []string // as they were when asked, with so many routes
@@ -51,10 +51,10 @@ func (l *Log) elect(group string) {
 		}
 		now := time.Now()
 		if now.Sub(looked) > stoodStill {
-			quiet = now.Add(electMax) // the others may have elected somebody
+			quiet = now.Add(maxElect) // the others may have elected somebody
 		}
 		looked = now
-		if n := l.o.Server.server.NumRoutes(); n != routes || now.Sub(asked) > peersEvery {
+		if n := l.o.Server.server.NumRoutes(); n != routes || now.Sub(asked) > peersInterval {
 			routes, asked, peers = n, now, l.o.Server.peers()
 		}
 		stuck := now.After(rest) && l.stuck(now)
@@ -137,7 +137,7 @@ func (e *election) look(now time.Time, o outlook) (stand bool) {
 		return false
 	case !e.known:
 		return false
-	case len(o.peers)+1 < o.quorum, e.sought() && now.Sub(e.since) > electMax:
+	case len(o.peers)+1 < o.quorum, e.sought() && now.Sub(e.since) > maxElect:
 		*e = election{}
 		return false
 	case !e.sought():

@@ -29,8 +29,8 @@ func TestWhoStandsForElection(t *testing.T) {
 			now, first := time.Now(), 0
 			var e election
 			e.look(now, c.before)
-			for i := 1; i <= int(electMax/electEvery); i++ {
-				if now = now.Add(electEvery); e.look(now, c.after) && first == 0 {
+			for i := 1; i <= int(maxElect/electInterval); i++ {
+				if now = now.Add(electInterval); e.look(now, c.after) && first == 0 {
 					first = i
 				}
 			}

@@ -46,7 +46,7 @@ func (l *ledger) tell(r cluster.Report) {
 	defer l.telling.Unlock()
 	for node, m := range l.members {
 		if node != r.Node {
-			go m.Hear(r)
+			go m.HandleReport(r)
 		}
 	}
 }
@@ -98,7 +98,7 @@ func (l *ledger) run(t *testing.T, rank int, log cluster.Log, before *broker) *b
 	var err error
 	b.member, err = cluster.New(cluster.Options{
 		Node: b.node, Rank: rank, Log: log, Store: b.store, Lead: l.lead(b.node), Lease: testLease, Logger: quiet(),
-		Tell: l.tell,
+		Broadcast: l.tell,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -227,7 +227,7 @@ func TestMembersOutliveServers(t *testing.T) {
 	}
 	t.Logf("%d acknowledged in epochs %v", led.count(), led.epochs)
 	for _, b := range brokers {
-		if b.member.LeaseCovers() {
+		if b.member.LeaseValid() {
 			_ = b.member.Handover(patient(t), "nobody") // they follow until a lease has passed
 		}
 	}
@@ -245,7 +245,7 @@ func (l *ledger) settled(t *testing.T, brokers []*broker, logs []*Log) (primary,
 	for range 600 {
 		for primary = range brokers {
 			name := leaderOf(patient(t), logs[primary])
-			if !brokers[primary].member.LeaseCovers() || name == "" {
+			if !brokers[primary].member.LeaseValid() || name == "" {
 				continue
 			}
 			if leader = int(name[1] - '0'); leader != primary {
@@ -297,7 +297,7 @@ func TestMembersOnExternalServers(t *testing.T) {
 	at := int(first[1] - '0')
 	logs[at].nc.Close()
 	second := led.leads(t, first)
-	if brokers[at].member.LeaseCovers() {
+	if brokers[at].member.LeaseValid() {
 		t.Errorf("%s is covered without the log", first)
 	}
 	brokers[at].stop()

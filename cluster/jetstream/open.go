@@ -124,8 +124,8 @@ func (l *Log) checkServer() error {
 	if l.nc.ConnectedClusterName() == "" {
 		return fmt.Errorf("%s: %w", l.nc.ConnectedServerName(), ErrAlone)
 	}
-	if most := l.nc.MaxPayload(); most < payloadMin {
-		return fmt.Errorf("%w: max_payload is %d, want at least %d", ErrSettings, most, payloadMin)
+	if most := l.nc.MaxPayload(); most < minPayload {
+		return fmt.Errorf("%w: max_payload is %d, want at least %d", ErrSettings, most, minPayload)
 	}
 	return nil
 }
@@ -260,7 +260,7 @@ func (l *Log) checkConfig(got *jetstream.StreamConfig) error {
 		{"max_msgs", got.MaxMsgs, want.MaxMsgs},
 		{"max_msgs_per_subject", got.MaxMsgsPerSubject, want.MaxMsgsPerSubject},
 		{"max_age", got.MaxAge, want.MaxAge},
-		{"max_msg_size", got.MaxMsgSize <= 0 || got.MaxMsgSize >= payloadMin, true},
+		{"max_msg_size", got.MaxMsgSize <= 0 || got.MaxMsgSize >= minPayload, true},
 		{"duplicate_window", got.Duplicates, want.Duplicates},
 		{"deny_delete", got.DenyDelete, true},
 		{"deny_purge", got.DenyPurge, false},

@@ -28,15 +28,15 @@ const (
 	// The oldest server with what the log needs, and with the repairs of its Raft.
 	versionMajor, versionMinor = 2, 15
 
-	payloadMin        = 1 << 20 // of a message; records have 256 KiB at most
+	minPayload        = 1 << 20 // of a message; records have 256 KiB at most
 	MaxBytesDefault   = 8 << 30
 	maxBytesMin       = 16 << 20
-	AckTimeoutDefault = 2 * time.Second
-	ackTimeoutMin     = 10 * time.Millisecond
+	DefaultAckTimeout = 2 * time.Second
+	minAckTimeout     = 10 * time.Millisecond
 	duplicates        = 100 * time.Millisecond // the least that there is: nothing has a message id
 
-	readRecordsMax = 256     // of one direct get
-	readBytesMax   = 4 << 20 // likewise
+	maxReadRecords = 256     // of one direct get
+	maxReadBytes   = 4 << 20 // likewise
 	readWait       = time.Second
 	readRetry      = 20 * time.Millisecond
 	tailBacklog    = 4096        // republished records that wait; more are read again
@@ -73,14 +73,14 @@ type Options struct {
 	// Prefer is the name of the server that shall have it, such as a witness.
 	Prefer string
 
-	AckTimeout time.Duration // 0: AckTimeoutDefault
+	AckTimeout time.Duration // 0: DefaultAckTimeout
 	Logger     *slog.Logger  // nil: slog.Default
 }
 
 func (o Options) check() (Options, error) {
 	o.Generation = cmp.Or(o.Generation, 1)
 	o.MaxBytes = cmp.Or(o.MaxBytes, MaxBytesDefault)
-	o.AckTimeout = cmp.Or(o.AckTimeout, AckTimeoutDefault)
+	o.AckTimeout = cmp.Or(o.AckTimeout, DefaultAckTimeout)
 	if o.Logger == nil {
 		o.Logger = slog.Default()
 	}
@@ -91,8 +91,8 @@ func (o Options) check() (Options, error) {
 		return o, fmt.Errorf("name %q of the cluster is not 1 to 64 letters, digits, - and _", o.Name)
 	case o.MaxBytes < maxBytesMin:
 		return o, fmt.Errorf("log of %d bytes is below %d", o.MaxBytes, maxBytesMin)
-	case o.AckTimeout < ackTimeoutMin:
-		return o, fmt.Errorf("acknowledgement within %v is below %v", o.AckTimeout, ackTimeoutMin)
+	case o.AckTimeout < minAckTimeout:
+		return o, fmt.Errorf("acknowledgement within %v is below %v", o.AckTimeout, minAckTimeout)
 	}
 	return o, nil
 }
@@ -106,7 +106,7 @@ func Connect(url string, more ...nats.Option) (*nats.Conn, error) {
 		nats.ReconnectJitter(50*time.Millisecond, 50*time.Millisecond),
 		nats.PingInterval(2 * time.Second),
 		nats.MaxPingsOutstanding(2),
-		nats.FlusherTimeout(AckTimeoutDefault),
+		nats.FlusherTimeout(DefaultAckTimeout),
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
 			slog.Debug("connection to the log", "error", err)
 		}),

@@ -46,12 +46,12 @@ func (l *Log) Read(ctx context.Context, from, to uint64, visit func(cluster.Entr
 func (l *Log) get(ctx context.Context, from, to uint64, visit func(cluster.Entry) error) (n uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, readWait)
 	defer cancel()
-	most := min(to-from+1, readRecordsMax)
+	most := min(to-from+1, maxReadRecords)
 	ask, err := json.Marshal(struct {
 		Seq      uint64 `json:"seq"`
 		Batch    uint64 `json:"batch"`
 		MaxBytes int    `json:"max_bytes"`
-	}{from, most, readBytesMax})
+	}{from, most, maxReadBytes})
 	if err != nil {
 		return 0, err
 	}
@@ -147,7 +147,7 @@ func (l *Log) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) e
 func (l *Log) catchUp(ctx context.Context, next *uint64, step func(cluster.Entry) error) error {
 	for {
 		from := *next
-		n, err := l.get(ctx, from, from+readRecordsMax-1, step)
+		n, err := l.get(ctx, from, from+maxReadRecords-1, step)
 		var failed visitError
 		switch {
 		case errors.As(err, &failed):

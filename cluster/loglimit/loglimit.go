@@ -18,8 +18,8 @@ import (
 // Every is the time between two lines of a kind.
 const Every = time.Minute
 
-// kindsMax is how many kinds are told apart. What is more in a minute is one kind.
-const kindsMax = 100
+// maxKinds is how many kinds are told apart. What is more in a minute is one kind.
+const maxKinds = 100
 
 // New returns a logger that logs to l what is not too much.
 func New(l *slog.Logger) *slog.Logger {
@@ -75,9 +75,9 @@ func (l *limit) admit(text string, now time.Time) (dropped int, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	k := l.kinds[name]
-	if k == nil && len(l.kinds) >= kindsMax {
+	if k == nil && len(l.kinds) >= maxKinds {
 		l.forget(now)
-		if len(l.kinds) >= kindsMax {
+		if len(l.kinds) >= maxKinds {
 			name = ""
 			k = l.kinds[name]
 		}

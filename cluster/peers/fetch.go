@@ -116,10 +116,10 @@ func (f *fetch) begin(ctx context.Context) (at core.LogPosition, err error) {
 	if err := json.Unmarshal(data, &a); err != nil {
 		return at, fmt.Errorf("%w: %w", ErrMalformed, err)
 	}
-	if isWord(a.ID, nameBytesMax) {
+	if isWord(a.ID, maxNameBytes) {
 		f.id = a.ID
 	}
-	if f.id == "" || a.Files < 1 || a.Files > filesMax || a.Bytes < 0 {
+	if f.id == "" || a.Files < 1 || a.Files > maxFiles || a.Bytes < 0 {
 		return at, fmt.Errorf("%w: checkpoint %.50q of %d files and %d bytes", ErrMalformed, a.ID, a.Files, a.Bytes)
 	}
 	f.total = a.Bytes
@@ -161,7 +161,7 @@ func (f *fetch) page(ctx context.Context) ([]fileInfo, error) {
 	if err := json.Unmarshal(data, &page); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrMalformed, err)
 	}
-	if len(page) == 0 || len(page) > filesPageMax {
+	if len(page) == 0 || len(page) > maxFilesPage {
 		return nil, fmt.Errorf("%w: page of %d files", ErrMalformed, len(page))
 	}
 	return page, nil
@@ -208,8 +208,8 @@ func (f *fetch) ask(ctx context.Context, asking *sync.WaitGroup, pieces chan<- *
 	}
 	for i := range f.list {
 		file := &f.list[i]
-		for offset := int64(0); offset < file.Bytes; offset += chunkBytesMax {
-			n := int(min(chunkBytesMax, file.Bytes-offset))
+		for offset := int64(0); offset < file.Bytes; offset += maxChunkBytes {
+			n := int(min(maxChunkBytes, file.Bytes-offset))
 			p := &piece{file: file.Name, offset: offset, bytes: n, got: make(chan answer, 1)}
 			if !one(p, &request{Op: opChunk, File: file.Name, Offset: offset, Bytes: n}, f.peers.o.Wait) {
 				return

@@ -240,7 +240,7 @@ func TestCheckpointsAreBounded(t *testing.T) {
 	served := filepath.Join(t.TempDir(), "checkpoints")
 	const idle = 500 * time.Millisecond
 	server := origin.serve(w, 1, Options{Dir: served, IdleMax: idle})
-	for range checkpointsMax {
+	for range maxCheckpoints {
 		if _, err := w.peers.ask(patient(t), "n1", &request{Op: opCheckpoint}, time.Minute); err != nil {
 			t.Fatal(err)
 		}
@@ -312,7 +312,7 @@ func TestCheckpointRequestsAreChecked(t *testing.T) {
 		{Op: opChunk, File: "", Bytes: 10},
 		{Op: opChunk, File: big.Name, Bytes: 0},
 		{Op: opChunk, File: big.Name, Bytes: -1},
-		{Op: opChunk, File: big.Name, Bytes: chunkBytesMax + 1},
+		{Op: opChunk, File: big.Name, Bytes: maxChunkBytes + 1},
 		{Op: opChunk, File: big.Name, Bytes: 10, Offset: -1},
 		{Op: opChunk, File: big.Name, Bytes: 10, Offset: big.Bytes - 9},
 		{Op: opChunk, File: big.Name, Bytes: 10, Offset: 1<<63 - 5},
@@ -438,13 +438,13 @@ func TestFetchDoesNotBelieve(t *testing.T) {
 		"none":      `[]`,
 		"no list":   `{}`,
 		"not JSON":  `x`,
-		"huge page": `[` + strings.Repeat(`{"name":"f","bytes":0},`, filesPageMax) + `{"name":"g","bytes":3}]`,
+		"huge page": `[` + strings.Repeat(`{"name":"f","bytes":0},`, maxFilesPage) + `{"name":"g","bytes":3}]`,
 	} {
 		try("files: "+name, map[string]string{opFiles: files}, ErrMalformed)
 	}
 	try("files: twice", map[string]string{opCheckpoint: checkpoint(2, 6)}, ErrMalformed)
 	for name, c := range map[string]string{
-		"no files": checkpoint(0, 0), "negative": checkpoint(1, -3), "too many": checkpoint(filesMax+1, 3),
+		"no files": checkpoint(0, 0), "negative": checkpoint(1, -3), "too many": checkpoint(maxFiles+1, 3),
 		"no id": strings.Replace(checkpoint(1, 3), "ABC", "", 1), "bad id": strings.Replace(checkpoint(1, 3), "ABC", "../x", 1),
 		"no position": `{"id":"ABC","files":1,"bytes":3}`, "not JSON": "x",
 	} {
@@ -452,7 +452,7 @@ func TestFetchDoesNotBelieve(t *testing.T) {
 	}
 	try("chunk: short", map[string]string{opChunk: "ab"}, ErrMalformed)
 	try("chunk: long", map[string]string{opChunk: "abcd"}, ErrMalformed)
-	try("chunk: huge", map[string]string{opChunk: strings.Repeat("x", answerBytesMax+1)}, ErrMalformed)
+	try("chunk: huge", map[string]string{opChunk: strings.Repeat("x", maxAnswerBytes+1)}, ErrMalformed)
 	try("chunk: other bytes", map[string]string{opChunk: "abd"}, core.ErrCorrupt)
 	try("sum: malformed", map[string]string{opSum: `{"sha256":"12"}`}, ErrMalformed)
 	try("sum: not JSON", map[string]string{opSum: `x`}, ErrMalformed)

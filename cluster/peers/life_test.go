@@ -69,12 +69,12 @@ func (b *broker) start(generation uint32) error {
 	reports := b.w.ask(b.i, AskOptions{})
 	b.member, err = cluster.New(cluster.Options{
 		Node: b.name(), Rank: b.i, Log: b.log, Store: b.db, Lead: b.lead, Lease: lifeLease, Logger: quiet(),
-		Forget: 2 * time.Second, Tell: reports.Tell, Held: func() *uint64 { return b.peers.Held() },
+		Forget: 2 * time.Second, Broadcast: reports.Broadcast, Held: func() *uint64 { return b.peers.Held() },
 	})
 	if err != nil {
 		return errors.Join(err, b.log.Close(), b.db.Close())
 	}
-	if b.deaf, err = reports.Hear(b.member.Hear); err != nil {
+	if b.deaf, err = reports.SubscribeReports(b.member.HandleReport); err != nil {
 		b.t.Fatal(err)
 	}
 	member, db := b.member, b.db
@@ -84,7 +84,7 @@ func (b *broker) start(generation uint32) error {
 			s := Status{Role: RoleStandby, TimeMS: time.Now().UnixMilli()}
 			s.SetApplied(db.Applied())
 			s.Durable = min(db.Durable().Seq, s.Applied)
-			if member.LeaseCovers() {
+			if member.LeaseValid() {
 				s.Role = RolePrimary
 			}
 			return s
@@ -184,7 +184,7 @@ func TestLifeOfAStandby(t *testing.T) {
 	}
 	start(a, 1)
 	late := within(t, 30*time.Second)
-	for !a.member.LeaseCovers() && late.Err() == nil {
+	for !a.member.LeaseValid() && late.Err() == nil {
 		time.Sleep(10 * time.Millisecond)
 	}
 	start(b, 1)

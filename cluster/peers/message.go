@@ -42,10 +42,10 @@ const (
 
 // Bounds of messages. Those that are answers fit any server of the log.
 const (
-	requestBytesMax = 4 << 10
-	answerBytesMax  = 768 << 10
-	errorBytesMax   = 1 << 10
-	waitMax         = 30 * time.Minute // of one request
+	maxRequestBytes = 4 << 10
+	maxAnswerBytes  = 768 << 10
+	maxErrorBytes   = 1 << 10
+	maxWait         = 30 * time.Minute // of one request
 )
 
 // request is what is asked. Unknown fields are of later versions.
@@ -63,7 +63,7 @@ type request struct {
 }
 
 func decodeRequest(b []byte) (*request, error) {
-	if len(b) > requestBytesMax {
+	if len(b) > maxRequestBytes {
 		return nil, fmt.Errorf("%w: it has %d bytes", errRequest, len(b))
 	}
 	r := &request{}
@@ -74,10 +74,10 @@ func decodeRequest(b []byte) (*request, error) {
 }
 
 // wait is how long the request may take.
-func (r *request) wait() time.Duration { return cmp.Or(milliseconds(r.WaitMS), waitDefault) }
+func (r *request) wait() time.Duration { return cmp.Or(milliseconds(r.WaitMS), defaultWait) }
 
 func milliseconds(n int64) time.Duration {
-	return time.Duration(min(max(n, 0), waitMax.Milliseconds())) * time.Millisecond
+	return time.Duration(min(max(n, 0), maxWait.Milliseconds())) * time.Millisecond
 }
 
 // position is a core.LogPosition as it is sent.
@@ -138,7 +138,7 @@ func encodeError(err error) string {
 			break
 		}
 	}
-	return kind + " " + printable(err.Error(), errorBytesMax)
+	return kind + " " + printable(err.Error(), maxErrorBytes)
 }
 
 // printable makes of s what isText takes.
@@ -169,7 +169,7 @@ func decodeAnswer(m *nats.Msg) ([]byte, error) {
 	if m.Header.Get("Status") == "503" && len(m.Data) == 0 {
 		return nil, ErrNoNode
 	}
-	if len(m.Data) > answerBytesMax {
+	if len(m.Data) > maxAnswerBytes {
 		return nil, fmt.Errorf("%w: it has %d bytes", ErrMalformed, len(m.Data))
 	}
 	header := m.Header.Get(headerError)
@@ -183,7 +183,7 @@ func decodeAnswer(m *nats.Msg) ([]byte, error) {
 			kind = k.err
 		}
 	}
-	if !isText(text, errorBytesMax) {
+	if !isText(text, maxErrorBytes) {
 		return nil, fmt.Errorf("%w: text of an error", ErrMalformed)
 	}
 	return nil, &remoteError{text: text, kind: kind}

@@ -19,9 +19,9 @@ import (
 
 // Bounds and defaults of Peers.
 const (
-	nodesMax     = 64                     // answers to All
-	waitDefault  = 2 * time.Second        // for an answer
-	quietDefault = 200 * time.Millisecond // after it nobody else answers
+	maxNodes     = 64                     // answers to All
+	defaultWait  = 2 * time.Second        // for an answer
+	defaultQuiet = 200 * time.Millisecond // after it nobody else answers
 	waitGrace    = time.Second            // for an answer that says that it took too long
 )
 
@@ -45,9 +45,9 @@ type AskOptions struct {
 
 // New makes a Peers. nc stays the caller's.
 func New(nc *nats.Conn, o AskOptions) (*Peers, error) {
-	o.Wait, o.Quiet = cmp.Or(o.Wait, waitDefault), cmp.Or(o.Quiet, quietDefault)
-	if o.Cluster == "" || !isWord(o.Cluster, clusterBytesMax) {
-		return nil, fmt.Errorf("name %q of the cluster is not 1 to %d letters, digits, - and _", o.Cluster, clusterBytesMax)
+	o.Wait, o.Quiet = cmp.Or(o.Wait, defaultWait), cmp.Or(o.Quiet, defaultQuiet)
+	if o.Cluster == "" || !isWord(o.Cluster, maxClusterBytes) {
+		return nil, fmt.Errorf("name %q of the cluster is not 1 to %d letters, digits, - and _", o.Cluster, maxClusterBytes)
 	}
 	if o.Wait <= 0 || o.Quiet <= 0 {
 		return nil, fmt.Errorf("waits of %v and %v are too short", o.Wait, o.Quiet)
@@ -87,7 +87,7 @@ func (p *Peers) All(ctx context.Context) ([]Status, error) {
 	known := len(absent) > 0
 	var got []Status
 	var bad error
-	for n := 0; (!known || len(absent) > 0) && n < nodesMax; n++ {
+	for n := 0; (!known || len(absent) > 0) && n < maxNodes; n++ {
 		s, err := p.nextStatus(ctx, answers, !known && len(got) > 0)
 		if errors.Is(err, errQuiet) || errors.Is(err, ErrNoNode) {
 			break
@@ -152,7 +152,7 @@ func (p *Peers) Status(ctx context.Context, node string) (Status, error) {
 // Handover asks node to hand over to another, "" for any: see
 // cluster.Member.Handover. It takes as long as ctx gives, at most 30 minutes.
 func (p *Peers) Handover(ctx context.Context, node, to string) error {
-	_, err := p.ask(ctx, node, &request{Op: opHandover, To: to}, waitMax)
+	_, err := p.ask(ctx, node, &request{Op: opHandover, To: to}, maxWait)
 	return err
 }
 
@@ -167,7 +167,7 @@ type Digest struct {
 // above a sequence. If that has passed, or has not come within settle, it is of
 // the state as it then is. It takes as long as ctx gives, at most 30 minutes.
 func (p *Peers) Digest(ctx context.Context, node string, at uint64, settle time.Duration) (Digest, error) {
-	data, err := p.ask(ctx, node, &request{Op: opDigest, At: at, SettleMS: settle.Milliseconds()}, waitMax)
+	data, err := p.ask(ctx, node, &request{Op: opDigest, At: at, SettleMS: settle.Milliseconds()}, maxWait)
 	if err != nil {
 		return Digest{}, err
 	}

@@ -305,7 +305,7 @@ func TestBadRequestsAreAnswered(t *testing.T) {
 		{`{"op":7}`, "request"},
 		{`{"op":"reboot"}`, "request"},
 		{`{"op":"status","at":-1}`, "request"},
-		{`{"op":"status","x":"` + strings.Repeat("y", requestBytesMax) + `"}`, "request"},
+		{`{"op":"status","x":"` + strings.Repeat("y", maxRequestBytes) + `"}`, "request"},
 		{`{"op":"digest"}`, "unsupported"},
 		{`{"op":"checkpoint"}`, "unsupported"},
 		{`{"op":"files","checkpoint":"x"}`, "gone"},
@@ -362,7 +362,7 @@ func TestBadAnswersAreRefused(t *testing.T) {
 		`{"node":"n9","role":"standby","durable":5,"applied":4}`, `{"node":"n9","role":"standby","version":"\u001b[31m"}`,
 		`{"node":"n9","role":"standby","clients":{"a b":"c"}}`, `{"node":"n9","role":"standby","relay":"no port"}`,
 		`{"node":"n9","role":"standby","time_ms":-1}`,
-		with(`"x":"` + strings.Repeat("y", statusBytesMax) + `"`), strings.Repeat("[", 20000),
+		with(`"x":"` + strings.Repeat("y", maxStatusBytes) + `"`), strings.Repeat("[", 20000),
 	} {
 		say(data, "")
 		if _, err := w.peers.Status(patient(t), "n9"); !errors.Is(err, ErrMalformed) {
@@ -410,10 +410,10 @@ func TestOwnStatusIsChecked(t *testing.T) {
 		}
 	}
 	text := w.serve(1, Options{Status: func() Status {
-		return Status{Role: RoleStandby, Degraded: "disk\n\xff\x1b[31m" + strings.Repeat("é", degradedBytesMax)}
+		return Status{Role: RoleStandby, Degraded: "disk\n\xff\x1b[31m" + strings.Repeat("é", maxDegradedBytes)}
 	}})
 	got, err := w.peers.Status(patient(t), "n1")
-	if err != nil || !strings.HasPrefix(got.Degraded, "disk ? [31mé") || len(got.Degraded) < degradedBytesMax-4 {
+	if err != nil || !strings.HasPrefix(got.Degraded, "disk ? [31mé") || len(got.Degraded) < maxDegradedBytes-4 {
 		t.Errorf("a text that cannot be printed: %.30q, %v", got.Degraded, err)
 	}
 	if err := text.Close(); err != nil {
@@ -435,7 +435,7 @@ func TestOptionsAreChecked(t *testing.T) {
 		"no node":        {Cluster: "c", Status: status},
 		"wild node":      {Cluster: "c", Node: "n.*", Status: status},
 		"divided node":   {Cluster: "c", Node: "n=m", Status: status},
-		"long node":      {Cluster: "c", Node: strings.Repeat("n", nodeBytesMax+1), Status: status},
+		"long node":      {Cluster: "c", Node: strings.Repeat("n", maxNodeBytes+1), Status: status},
 		"no status":      {Cluster: "c", Node: "n"},
 		"no folder":      {Cluster: "c", Node: "n", Status: status, Checkpoint: func(string) (core.LogPosition, error) { return core.LogPosition{}, nil }},
 		"negative times": {Cluster: "c", Node: "n", Status: status, IdleMax: -1},
@@ -471,7 +471,7 @@ func FuzzMessages(f *testing.F) {
 	f.Add([]byte(`{"node":"n9","role":"standby","clients":{"a":"b"}}`))
 	f.Add([]byte(`{"id":"x","at":{"hash":"00000000000000000000000000000000"},"files":1,"bytes":2}`))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if r, err := decodeRequest(b); err == nil && (r.wait() <= 0 || r.wait() > waitMax) {
+		if r, err := decodeRequest(b); err == nil && (r.wait() <= 0 || r.wait() > maxWait) {
 			t.Errorf("wait of %v", r.wait())
 		}
 		if s, err := decodeStatus(b); err == nil {
@@ -480,7 +480,7 @@ func FuzzMessages(f *testing.F) {
 				t.Fatal(err)
 			}
 			back, err := decodeStatus(again)
-			if err != nil || len(again) <= statusBytesMax && len(back.Clients) != len(s.Clients) {
+			if err != nil || len(again) <= maxStatusBytes && len(back.Clients) != len(s.Clients) {
 				t.Errorf("%s: %v", again, err)
 			}
 		}

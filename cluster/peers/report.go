@@ -20,12 +20,12 @@ type report struct {
 	Durable    uint64  `json:"durable"`
 	Held       *uint64 `json:"held,omitempty"`
 	Ends       bool    `json:"ends,omitempty"`
-	Hindered   bool    `json:"hindered,omitempty"`
+	Degraded   bool    `json:"hindered,omitempty"`
 }
 
 func decodeReport(b []byte) (cluster.Report, error) {
 	var r report
-	if len(b) > requestBytesMax {
+	if len(b) > maxRequestBytes {
 		return cluster.Report{}, fmt.Errorf("report of %d bytes: %w", len(b), ErrMalformed)
 	}
 	if err := json.Unmarshal(b, &r); err != nil {
@@ -37,18 +37,18 @@ func decodeReport(b []byte) (cluster.Report, error) {
 	return cluster.Report(r), nil
 }
 
-// Tell sends a report to all nodes. It is cluster.Options.Tell: there is another one
+// Broadcast sends a report to all nodes. It is cluster.Options.Tell: there is another one
 // soon, so that nobody need know of one that is lost.
-func (p *Peers) Tell(r cluster.Report) {
+func (p *Peers) Broadcast(r cluster.Report) {
 	data, err := json.Marshal(report(r))
 	if err == nil {
 		_ = p.nc.Publish(subjectPrefix+p.o.Cluster+subjectReports, data)
 	}
 }
 
-// Hear calls heard with the reports of all nodes, one at a time, until stop is
+// SubscribeReports calls heard with the reports of all nodes, one at a time, until stop is
 // called. What makes no sense is left out.
-func (p *Peers) Hear(heard func(cluster.Report)) (stop func() error, err error) {
+func (p *Peers) SubscribeReports(heard func(cluster.Report)) (stop func() error, err error) {
 	sub, err := p.nc.Subscribe(subjectPrefix+p.o.Cluster+subjectReports, func(m *nats.Msg) {
 		if r, err := decodeReport(m.Data); err == nil {
 			heard(r)

@@ -10,17 +10,17 @@ import (
 func TestReportsAreHeard(t *testing.T) {
 	w := newWorld(t)
 	got := make(chan cluster.Report, 10)
-	stop, err := w.ask(0, AskOptions{}).Hear(func(r cluster.Report) { got <- r })
+	stop, err := w.ask(0, AskOptions{}).SubscribeReports(func(r cluster.Report) { got <- r })
 	if err != nil {
 		t.Fatal(err)
 	}
 	held := uint64(3)
-	want := cluster.Report{Node: "n1", Generation: 2, Applied: 9, Durable: 7, Held: &held, Hindered: true}
+	want := cluster.Report{Node: "n1", Generation: 2, Applied: 9, Durable: 7, Held: &held, Degraded: true}
 	// A server learns of what another one's clients hear a moment later.
 	other := w.ask(1, AskOptions{})
 	eventually(t, "a report is heard", func() bool {
-		other.Tell(cluster.Report{Node: "n1", Durable: 1}) // more than it has applied
-		other.Tell(want)
+		other.Broadcast(cluster.Report{Node: "n1", Durable: 1}) // more than it has applied
+		other.Broadcast(want)
 		select {
 		case r := <-got:
 			if !reflect.DeepEqual(r, want) {

@@ -19,17 +19,17 @@ import (
 
 // Bounds of a Server.
 const (
-	clusterBytesMax = 64
-	statusesMax     = 16 // requests at once
-	requestsMax     = 16
-	digestsMax      = 1
-	handoversMax    = 1
-	checkpointsMax  = 2 // there at once
-	backlogMax      = 1024
-	backlogBytesMax = 8 << 20
+	maxClusterBytes = 64
+	maxStatuses     = 16 // requests at once
+	maxRequests     = 16
+	maxDigests      = 1
+	maxHandovers    = 1
+	maxCheckpoints  = 2 // there at once
+	maxBacklog      = 1024
+	maxBacklogBytes = 8 << 20
 	IdleMaxDefault  = 2 * time.Minute
 	holdAfterwards  = time.Minute // a position, after its checkpoint was released
-	drainMax        = 300 * time.Millisecond
+	maxDrain        = 300 * time.Millisecond
 	subjectPrefix   = "lease.peer."
 	subjectAll      = ".all"
 )
@@ -63,10 +63,10 @@ func (o Options) check() (Options, error) {
 		o.Logger = slog.Default()
 	}
 	switch {
-	case o.Cluster == "" || !isWord(o.Cluster, clusterBytesMax):
-		return o, fmt.Errorf("name %q of the cluster is not 1 to %d letters, digits, - and _", o.Cluster, clusterBytesMax)
+	case o.Cluster == "" || !isWord(o.Cluster, maxClusterBytes):
+		return o, fmt.Errorf("name %q of the cluster is not 1 to %d letters, digits, - and _", o.Cluster, maxClusterBytes)
 	case !isNode(o.Node):
-		return o, fmt.Errorf("name %q of the node is not 1 to %d letters, digits, dots, - and _", o.Node, nodeBytesMax)
+		return o, fmt.Errorf("name %q of the node is not 1 to %d letters, digits, dots, - and _", o.Node, maxNodeBytes)
 	case o.Status == nil:
 		return o, errors.New("peers need Status")
 	case o.Checkpoint != nil && o.Dir == "":
@@ -80,7 +80,7 @@ func (o Options) check() (Options, error) {
 // Server answers the other nodes.
 type Server struct {
 	o     Options
-	shelf *shelf
+	shelf *checkpointStore
 	ctx   context.Context // of the handlers
 	end   context.CancelFunc
 	subs  []*nats.Subscription
@@ -100,8 +100,8 @@ func Serve(nc *nats.Conn, o Options) (*Server, error) {
 	}
 	s := &Server{
 		o:        o,
-		statuses: make(chan struct{}, statusesMax), requests: make(chan struct{}, requestsMax),
-		digests: make(chan struct{}, digestsMax), handovers: make(chan struct{}, handoversMax),
+		statuses: make(chan struct{}, maxStatuses), requests: make(chan struct{}, maxRequests),
+		digests: make(chan struct{}, maxDigests), handovers: make(chan struct{}, maxHandovers),
 	}
 	if o.Checkpoint != nil {
 		if err := os.RemoveAll(o.Dir); err != nil {
@@ -118,14 +118,14 @@ func Serve(nc *nats.Conn, o Options) (*Server, error) {
 		sub, err := nc.Subscribe(subject, s.take(subject == all))
 		if err == nil {
 			s.subs = append(s.subs, sub)
-			err = sub.SetPendingLimits(backlogMax, backlogBytesMax)
+			err = sub.SetPendingLimits(maxBacklog, maxBacklogBytes)
 		}
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("subscribe: %w", err), s.Close())
 		}
 	}
 	// What is asked when Serve has returned is answered.
-	if err := nc.FlushTimeout(waitDefault); err != nil {
+	if err := nc.FlushTimeout(defaultWait); err != nil {
 		return nil, errors.Join(fmt.Errorf("subscribe: %w", err), s.Close())
 	}
 	return s, nil
@@ -144,7 +144,7 @@ func (s *Server) Close() error {
 
 // drain answers what has come already: who asked would wait for long.
 func (s *Server) drain() {
-	most := time.After(drainMax)
+	most := time.After(maxDrain)
 	var ends []chan struct{}
 	for _, sub := range s.subs {
 		end := make(chan struct{})
@@ -267,12 +267,12 @@ func (s *Server) status() ([]byte, error) {
 	st := s.o.Status()
 	st.Node = s.o.Node
 	// Whatever is wrong with the node, the others must hear that it is.
-	st.Version, st.Degraded = printable(st.Version, versionBytesMax), printable(st.Degraded, degradedBytesMax)
+	st.Version, st.Degraded = printable(st.Version, maxVersionBytes), printable(st.Degraded, maxDegradedBytes)
 	if err := st.check(); err != nil {
 		return nil, fmt.Errorf("status of this node: %w", err)
 	}
 	data, err := json.Marshal(&st)
-	if err == nil && len(data) > statusBytesMax {
+	if err == nil && len(data) > maxStatusBytes {
 		err = fmt.Errorf("status of this node: %w: it has %d bytes", errField, len(data))
 	}
 	return data, err

@@ -20,16 +20,16 @@ import (
 
 // Bounds of a checkpoint that is sent.
 const (
-	chunkBytesMax = 512 << 10
-	filesMax      = 1 << 17
-	filesPageMax  = 1000
-	nameBytesMax  = 255
+	maxChunkBytes = 512 << 10
+	maxFiles      = 1 << 17
+	maxFilesPage  = 1000
+	maxNameBytes  = 255
 	sumSliceBytes = 1 << 20
-	holdsMax      = 64
+	maxHolds      = 64
 )
 
-// shelf has the checkpoints that other nodes read.
-type shelf struct {
+// checkpointStore has the checkpoints that other nodes read.
+type checkpointStore struct {
 	o *Options
 
 	mu      sync.Mutex
@@ -70,12 +70,12 @@ type checkpointAnswer struct {
 	Bytes int64    `json:"bytes"`
 }
 
-func newShelf(o *Options) *shelf {
-	return &shelf{o: o, making: map[*uint64]struct{}{}, kept: map[string]*keptFiles{}}
+func newShelf(o *Options) *checkpointStore {
+	return &checkpointStore{o: o, making: map[*uint64]struct{}{}, kept: map[string]*keptFiles{}}
 }
 
 // close removes all.
-func (s *shelf) close() error {
+func (s *checkpointStore) close() error {
 	s.mu.Lock()
 	s.closed = true
 	kept := s.kept
@@ -90,7 +90,7 @@ func (s *shelf) close() error {
 }
 
 // held is the lowest position that somebody may start from, nil if there is none.
-func (s *shelf) held() *uint64 {
+func (s *checkpointStore) held() *uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var lowest *uint64
@@ -115,7 +115,7 @@ func (s *shelf) held() *uint64 {
 }
 
 // make makes a checkpoint and keeps it.
-func (s *shelf) make() ([]byte, error) {
+func (s *checkpointStore) make() ([]byte, error) {
 	if s.o.Checkpoint == nil {
 		return nil, fmt.Errorf("checkpoint: %w", errors.ErrUnsupported)
 	}
@@ -145,7 +145,7 @@ func (s *shelf) make() ([]byte, error) {
 	return json.Marshal(checkpointAnswer{ID: id, At: newPosition(k.at), Files: len(k.list), Bytes: k.bytes})
 }
 
-func (s *shelf) keep(id string, k *keptFiles) error {
+func (s *checkpointStore) keep(id string, k *keptFiles) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -161,21 +161,21 @@ func (s *shelf) keep(id string, k *keptFiles) error {
 }
 
 // reserve makes room for one more.
-func (s *shelf) reserve(floor *uint64) error {
+func (s *checkpointStore) reserve(floor *uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
 		return core.ErrStopped
 	}
-	if len(s.kept)+len(s.making) >= checkpointsMax { // one may count twice for a moment
-		return fmt.Errorf("checkpoint: %w: %d are being fetched", ErrBusy, checkpointsMax)
+	if len(s.kept)+len(s.making) >= maxCheckpoints { // one may count twice for a moment
+		return fmt.Errorf("checkpoint: %w: %d are being fetched", ErrBusy, maxCheckpoints)
 	}
 	s.making[floor] = struct{}{}
 	return nil
 }
 
 // fill writes the checkpoint, and looks what is in it.
-func (s *shelf) fill(dir string) (*keptFiles, error) {
+func (s *checkpointStore) fill(dir string) (*keptFiles, error) {
 	at, err := s.o.Checkpoint(dir)
 	if err != nil {
 		return nil, err
@@ -197,8 +197,8 @@ func (s *shelf) fill(dir string) (*keptFiles, error) {
 		k.sizes[e.Name()] = info.Size()
 		k.bytes += info.Size()
 	}
-	if len(k.list) < 1 || len(k.list) > filesMax {
-		return nil, fmt.Errorf("%d files are not 1 to %d", len(k.list), filesMax)
+	if len(k.list) < 1 || len(k.list) > maxFiles {
+		return nil, fmt.Errorf("%d files are not 1 to %d", len(k.list), maxFiles)
 	}
 	return k, nil
 }
@@ -206,7 +206,7 @@ func (s *shelf) fill(dir string) (*keptFiles, error) {
 // isFile tells whether name is that of a file, and of nothing else on any system:
 // letters, digits, -, _ and dots that are not in front.
 func isFile(name string) bool {
-	if name == "" || len(name) > nameBytesMax || name[0] == '.' {
+	if name == "" || len(name) > maxNameBytes || name[0] == '.' {
 		return false
 	}
 	for i := range len(name) {
@@ -218,7 +218,7 @@ func isFile(name string) bool {
 }
 
 // find returns a checkpoint, which is not idle then.
-func (s *shelf) find(id string) (*keptFiles, error) {
+func (s *checkpointStore) find(id string) (*keptFiles, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k := s.kept[id]
@@ -230,7 +230,7 @@ func (s *shelf) find(id string) (*keptFiles, error) {
 }
 
 // release removes a checkpoint. Its position is held for a while.
-func (s *shelf) release(id string) error {
+func (s *checkpointStore) release(id string) error {
 	s.mu.Lock()
 	k := s.kept[id]
 	if k == nil {
@@ -247,7 +247,7 @@ func (s *shelf) release(id string) error {
 		}
 	}
 	s.holding = append(holding, hold{k.at.Seq, now.Add(holdAfterwards)})
-	if len(s.holding) > holdsMax {
+	if len(s.holding) > maxHolds {
 		s.holding = s.holding[1:] // the oldest has had time
 	}
 	s.mu.Unlock()
@@ -255,7 +255,7 @@ func (s *shelf) release(id string) error {
 }
 
 // files answers with a page of the list.
-func (s *shelf) files(r *request) ([]byte, error) {
+func (s *checkpointStore) files(r *request) ([]byte, error) {
 	k, err := s.find(r.Checkpoint)
 	if err != nil {
 		return nil, err
@@ -263,11 +263,11 @@ func (s *shelf) files(r *request) ([]byte, error) {
 	if r.From < 0 || r.From >= len(k.list) {
 		return nil, fmt.Errorf("%w: file %d of %d", errRequest, r.From, len(k.list))
 	}
-	return json.Marshal(k.list[r.From:min(r.From+filesPageMax, len(k.list))])
+	return json.Marshal(k.list[r.From:min(r.From+maxFilesPage, len(k.list))])
 }
 
 // open opens a file of a checkpoint, whose name is one of the list.
-func (s *shelf) open(r *request) (*os.File, int64, error) {
+func (s *checkpointStore) open(r *request) (*os.File, int64, error) {
 	k, err := s.find(r.Checkpoint)
 	if err != nil {
 		return nil, 0, err
@@ -284,13 +284,13 @@ func (s *shelf) open(r *request) (*os.File, int64, error) {
 }
 
 // chunk answers with a piece of a file.
-func (s *shelf) chunk(r *request) ([]byte, error) {
+func (s *checkpointStore) chunk(r *request) ([]byte, error) {
 	f, size, err := s.open(r)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	if r.Bytes < 1 || r.Bytes > chunkBytesMax || r.Offset < 0 || r.Offset > size-int64(r.Bytes) {
+	if r.Bytes < 1 || r.Bytes > maxChunkBytes || r.Offset < 0 || r.Offset > size-int64(r.Bytes) {
 		return nil, fmt.Errorf("%w: %d bytes at %d of a file of %d", errRequest, r.Bytes, r.Offset, size)
 	}
 	b := make([]byte, r.Bytes)
@@ -306,7 +306,7 @@ type sumAnswer struct {
 }
 
 // sum answers with the hash of a file.
-func (s *shelf) sum(ctx context.Context, r *request) ([]byte, error) {
+func (s *checkpointStore) sum(ctx context.Context, r *request) ([]byte, error) {
 	f, size, err := s.open(r)
 	if err != nil {
 		return nil, err

@@ -45,14 +45,14 @@ type Status struct {
 
 // Bounds of a Status.
 const (
-	statusBytesMax   = 32 << 10
-	nodeBytesMax     = 128
-	roleBytesMax     = 32
-	versionBytesMax  = 128
-	addressBytesMax  = 255
-	clientsMax       = 32
-	clientBytesMax   = 64
-	degradedBytesMax = 1024
+	maxStatusBytes   = 32 << 10
+	maxNodeBytes     = 128
+	maxRoleBytes     = 32
+	maxVersionBytes  = 128
+	maxAddressBytes  = 255
+	maxClients       = 32
+	maxClientBytes   = 64
+	maxDegradedBytes = 1024
 )
 
 // SetApplied sets what a position says.
@@ -81,25 +81,25 @@ func (s *Status) check() error {
 	switch {
 	case !isNode(s.Node):
 		return fmt.Errorf("node: %w", errField)
-	case s.Role == "" || !isWord(string(s.Role), roleBytesMax):
+	case s.Role == "" || !isWord(string(s.Role), maxRoleBytes):
 		return fmt.Errorf("role: %w", errField)
 	case s.Hash != "" && !isHash(s.Hash, 2*len(core.LogPosition{}.Hash)):
 		return fmt.Errorf("hash: %w", errField)
 	case s.Durable > s.Applied:
 		return fmt.Errorf("durable, above applied: %w", errField)
-	case !isText(s.Version, versionBytesMax):
+	case !isText(s.Version, maxVersionBytes):
 		return fmt.Errorf("version: %w", errField)
 	case s.Relay != "" && !isAddress(s.Relay):
 		return fmt.Errorf("relay: %w", errField)
-	case len(s.Clients) > clientsMax:
+	case len(s.Clients) > maxClients:
 		return fmt.Errorf("clients, of which there are %d: %w", len(s.Clients), errField)
 	case s.HeardMS < 0 || s.TimeMS < 0:
 		return fmt.Errorf("time: %w", errField)
-	case !isText(s.Degraded, degradedBytesMax):
+	case !isText(s.Degraded, maxDegradedBytes):
 		return fmt.Errorf("degraded: %w", errField)
 	}
 	for name, address := range s.Clients {
-		if !isWord(name, clientBytesMax) || !isText(address, addressBytesMax) {
+		if !isWord(name, maxClientBytes) || !isText(address, maxAddressBytes) {
 			return fmt.Errorf("clients: %w", errField)
 		}
 	}
@@ -109,7 +109,7 @@ func (s *Status) check() error {
 // decodeStatus reads what a node has sent. Unknown fields are of later versions.
 func decodeStatus(b []byte) (Status, error) {
 	var s Status
-	if len(b) > statusBytesMax {
+	if len(b) > maxStatusBytes {
 		return s, fmt.Errorf("status of %d bytes: %w", len(b), ErrMalformed)
 	}
 	if err := json.Unmarshal(b, &s); err != nil {
@@ -123,7 +123,7 @@ func decodeStatus(b []byte) (Status, error) {
 
 // isNode tells whether s names a node: letters, digits, dots, - and _.
 func isNode(s string) bool {
-	return s != "" && isWord(strings.ReplaceAll(s, ".", ""), nodeBytesMax) && len(s) <= nodeBytesMax
+	return s != "" && isWord(strings.ReplaceAll(s, ".", ""), maxNodeBytes) && len(s) <= maxNodeBytes
 }
 
 // subjectOf is where a node is asked. A dot would divide the subject.
@@ -165,5 +165,5 @@ func isHash(s string, digits int) bool {
 
 func isAddress(s string) bool {
 	_, port, err := net.SplitHostPort(s)
-	return err == nil && port != "" && isText(s, addressBytesMax)
+	return err == nil && port != "" && isText(s, maxAddressBytes)
 }

@@ -26,8 +26,8 @@ const (
 // if they are not equal, and ErrNeverAt if no such position was met: a node lags
 // too much.
 func (p *Peers) Verify(ctx context.Context, nodes []string) ([]Digest, error) {
-	if len(nodes) < 2 || len(nodes) > nodesMax {
-		return nil, fmt.Errorf("%d nodes cannot be compared, 2 to %d can", len(nodes), nodesMax)
+	if len(nodes) < 2 || len(nodes) > maxNodes {
+		return nil, fmt.Errorf("%d nodes cannot be compared, 2 to %d can", len(nodes), maxNodes)
 	}
 	var digests []Digest
 	for try, ahead := 0, uint64(verifyAhead); try < verifyTries; try, ahead = try+1, ahead*8 {

@@ -83,7 +83,7 @@ func TestVerifyMeetsADifference(t *testing.T) {
 	if _, err := w.peers.Verify(patient(t), []string{"n0", "n2"}); err != nil {
 		t.Errorf("with records that change nothing: %v", err)
 	}
-	for _, nodes := range [][]string{nil, {"n0"}, make([]string, nodesMax+1), {"n0", "n 1"}} {
+	for _, nodes := range [][]string{nil, {"n0"}, make([]string, maxNodes+1), {"n0", "n 1"}} {
 		if _, err := w.peers.Verify(patient(t), nodes); err == nil {
 			t.Errorf("%d nodes are compared", len(nodes))
 		}

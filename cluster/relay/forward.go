@@ -17,16 +17,16 @@ import (
 
 // Defaults of ForwarderOptions and ReceiverOptions.
 const (
-	ConnectionsDefault      = 16384
-	PrimaryWaitDefault      = 10 * time.Second
-	HandshakeTimeoutDefault = 5 * time.Second
-	StallTimeoutDefault     = 2 * time.Minute
+	DefaultConnections      = 16384
+	DefaultPrimaryWait      = 10 * time.Second
+	DefaultHandshakeTimeout = 5 * time.Second
+	DefaultStallTimeout     = 2 * time.Minute
 )
 
 const (
 	bufferBytes = 16 << 10 // of one direction; a record of TLS has as much at most
-	lingerMax   = 10 * time.Second
-	retryMin    = 20 * time.Millisecond
+	maxLinger   = 10 * time.Second
+	minRetry    = 20 * time.Millisecond
 )
 
 // errNoPrimary is why a client is sent away.
@@ -43,11 +43,11 @@ type Primary struct {
 type ForwarderOptions struct {
 	// TLS has the certificate of this node and RootCAs of the cluster.
 	TLS              *tls.Config
-	Connections      int           // open at the same time, over all listeners; 0: ConnectionsDefault
-	PrimaryWait      time.Duration // how long a client waits for a primary that answers; 0: PrimaryWaitDefault
-	HandshakeTimeout time.Duration // of one try to reach the primary; 0: HandshakeTimeoutDefault
+	Connections      int           // open at the same time, over all listeners; 0: DefaultConnections
+	PrimaryWait      time.Duration // how long a client waits for a primary that answers; 0: DefaultPrimaryWait
+	HandshakeTimeout time.Duration // of one try to reach the primary; 0: DefaultHandshakeTimeout
 	// StallTimeout is for a client that takes nothing of what is written to it. 0:
-	// StallTimeoutDefault, longer than that of the frontends.
+	// DefaultStallTimeout, longer than that of the frontends.
 	StallTimeout time.Duration
 	Logger       *slog.Logger // nil: slog.Default
 }
@@ -85,10 +85,10 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 	if err != nil {
 		return nil, err
 	}
-	o.Connections = cmp.Or(o.Connections, ConnectionsDefault)
-	o.PrimaryWait = cmp.Or(o.PrimaryWait, PrimaryWaitDefault)
-	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, HandshakeTimeoutDefault)
-	o.StallTimeout = cmp.Or(o.StallTimeout, StallTimeoutDefault)
+	o.Connections = cmp.Or(o.Connections, DefaultConnections)
+	o.PrimaryWait = cmp.Or(o.PrimaryWait, DefaultPrimaryWait)
+	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, DefaultHandshakeTimeout)
+	o.StallTimeout = cmp.Or(o.StallTimeout, DefaultStallTimeout)
 	if o.Connections < 0 || o.PrimaryWait < 0 || o.HandshakeTimeout < 0 || o.StallTimeout < 0 {
 		return nil, errors.New("bound of a relay is negative")
 	}
@@ -228,7 +228,7 @@ func (f *Forwarder) connect(ctx context.Context, opening []byte) (*tls.Conn, *er
 	ctx, cancel := context.WithTimeout(ctx, f.o.PrimaryWait)
 	defer cancel()
 	reason := errNoPrimary
-	pause := retryMin
+	pause := minRetry
 	for {
 		e := f.current()
 		if e.primary != (Primary{}) {
@@ -244,9 +244,9 @@ func (f *Forwarder) connect(ctx context.Context, opening []byte) (*tls.Conn, *er
 		}
 		select {
 		case <-retry.C:
-			pause = min(2*pause, pauseMax)
+			pause = min(2*pause, maxPause)
 		case <-e.ended.Done():
-			pause = retryMin
+			pause = minRetry
 		case <-ctx.Done():
 			retry.Stop()
 			return nil, nil, reason
@@ -313,7 +313,7 @@ func (f *Forwarder) relay(p *pair) error {
 		err = closeWrite(p.client)
 	}
 	if err == nil {
-		end := time.Now().Add(lingerMax)
+		end := time.Now().Add(maxLinger)
 		err = errors.Join(p.client.SetReadDeadline(end), p.link.NetConn().SetWriteDeadline(end))
 	}
 	if err != nil {

@@ -27,8 +27,8 @@ const (
 
 // Bounds of a header.
 const (
-	headerBytesMax = 512 // after the fixed part
-	nameBytesMax   = 64  // of a listener
+	maxHeaderBytes = 512 // after the fixed part
+	maxNameBytes   = 64  // of a listener
 )
 
 // header says whose connection is relayed.
@@ -76,8 +76,8 @@ func readHeader(r io.Reader) (header, error) {
 		return header{}, fmt.Errorf("%w: no signature", ErrHeader)
 	case rest[0] != versionCommand:
 		return header{}, fmt.Errorf("%w: version and command %#x", ErrHeader, rest[0])
-	case length > headerBytesMax:
-		return header{}, fmt.Errorf("%w: %d bytes, over %d", ErrHeader, length, headerBytesMax)
+	case length > maxHeaderBytes:
+		return header{}, fmt.Errorf("%w: %d bytes, over %d", ErrHeader, length, maxHeaderBytes)
 	}
 	body := make([]byte, length)
 	if _, err := io.ReadFull(r, body); err != nil {
@@ -136,8 +136,8 @@ func addressOf(ip, port []byte) netip.AddrPort {
 
 // checkName checks the name of a listener.
 func checkName(name string) error {
-	if name == "" || len(name) > nameBytesMax {
-		return fmt.Errorf("name of a listener has %d bytes, want 1 to %d", len(name), nameBytesMax)
+	if name == "" || len(name) > maxNameBytes {
+		return fmt.Errorf("name of a listener has %d bytes, want 1 to %d", len(name), maxNameBytes)
 	}
 	for _, c := range []byte(name) {
 		if (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' && c != '_' {

@@ -22,7 +22,7 @@ func TestHeadersComeBack(t *testing.T) {
 	for _, c := range [][3]string{
 		{"192.0.2.7:51000", "198.51.100.1:61613", "stomp"},
 		{"[2001:db8::7]:51000", "[2001:db8::1]:9324", "sqs"},
-		{"192.0.2.7:0", "[2001:db8::1]:65535", strings.Repeat("m", nameBytesMax)},
+		{"192.0.2.7:0", "[2001:db8::1]:65535", strings.Repeat("m", maxNameBytes)},
 	} {
 		h, b := sample(t, c[0], c[1], c[2])
 		r := bytes.NewReader(append(b, "next"...))
@@ -81,7 +81,7 @@ func TestBadHeadersAreRefused(t *testing.T) {
 		"an odd name":     tlv("\xe0\x00\x02A\n"),
 		"a TLV cut off":   tlv("\xe0\x00\x01a\x04\x00"),
 		"a TLV too long":  tlv("\xe0\x00\x05sqs"),
-		"a name too long": tlv("\xe0\x00\x41" + strings.Repeat("a", nameBytesMax+1)),
+		"a name too long": tlv("\xe0\x00\x41" + strings.Repeat("a", maxNameBytes+1)),
 	} {
 		if h, err := readHeader(bytes.NewReader(b)); !errors.Is(err, ErrHeader) {
 			t.Errorf("%s: header %v, %v", name, h, err)

@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// HandshakesDefault bounds the connections of which nothing is known yet.
-const HandshakesDefault = 1024
+// DefaultHandshakes bounds the connections of which nothing is known yet.
+const DefaultHandshakes = 1024
 
 // ReceiverOptions says what a Receiver stands on.
 type ReceiverOptions struct {
@@ -22,9 +22,9 @@ type ReceiverOptions struct {
 	// certificate of theirs may say in whose name it speaks. VerifyConnection can
 	// ask for more. New certificates come by GetCertificate.
 	TLS              *tls.Config
-	Connections      int           // open at the same time, over all listeners; 0: ConnectionsDefault
-	Handshakes       int           // of these those whose header has not come; 0: HandshakesDefault
-	HandshakeTimeout time.Duration // up to the end of the header, and again until a frontend accepts; 0: HandshakeTimeoutDefault
+	Connections      int           // open at the same time, over all listeners; 0: DefaultConnections
+	Handshakes       int           // of these those whose header has not come; 0: DefaultHandshakes
+	HandshakeTimeout time.Duration // up to the end of the header, and again until a frontend accepts; 0: DefaultHandshakeTimeout
 	Logger           *slog.Logger  // nil: slog.Default
 }
 
@@ -49,9 +49,9 @@ func NewReceiver(o ReceiverOptions) (*Receiver, error) {
 	if err != nil {
 		return nil, err
 	}
-	o.Connections = cmp.Or(o.Connections, ConnectionsDefault)
-	o.Handshakes = cmp.Or(o.Handshakes, HandshakesDefault)
-	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, HandshakeTimeoutDefault)
+	o.Connections = cmp.Or(o.Connections, DefaultConnections)
+	o.Handshakes = cmp.Or(o.Handshakes, DefaultHandshakes)
+	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, DefaultHandshakeTimeout)
 	if o.Connections < 0 || o.Handshakes < 0 || o.HandshakeTimeout < 0 {
 		return nil, errors.New("bound of a relay is negative")
 	}

@@ -13,8 +13,8 @@ import (
 
 // Bounds of the pause between two tries after one that failed.
 const (
-	pauseMin = 5 * time.Millisecond
-	pauseMax = time.Second
+	minPause = 5 * time.Millisecond
+	maxPause = time.Second
 )
 
 // serve accepts until ctx is done, or ln fails, and handles each connection on a
@@ -53,7 +53,7 @@ func serve(ctx context.Context, ln net.Listener, log *slog.Logger, handle func(c
 		if !errors.As(err, &t) || !t.Temporary() {
 			return err
 		}
-		pause = min(max(2*pause, pauseMin), pauseMax)
+		pause = min(max(2*pause, minPause), maxPause)
 		log.Warn("accept", "address", ln.Addr().String(), "error", err, "retry_in", pause)
 		if !sleep(ctx, pause) {
 			return nil

@@ -24,8 +24,8 @@ import (
 
 // Bounds of a server that is started for a run.
 const (
-	spawnStartMax = 30 * time.Second
-	spawnStopMax  = 10 * time.Second
+	maxSpawnStart = 30 * time.Second
+	maxSpawnStop  = 10 * time.Second
 	spawnPoll     = time.Millisecond
 )
 
@@ -266,7 +266,7 @@ func spawnServer(ctx context.Context, args, env []string, health string) (*bench
 	exited := make(chan error, 1)
 	go func() { exited <- cmd.Wait() }()
 	s := &benchServer{pid: cmd.Process.Pid, stop: func() error { return stopChild(cmd.Process, exited, &stderr) }}
-	ctx, cancel := context.WithTimeout(ctx, spawnStartMax)
+	ctx, cancel := context.WithTimeout(ctx, maxSpawnStart)
 	defer cancel()
 	if s.address, err = awaitPorts(ctx, ports, exited, &stderr); err != nil {
 		return nil, errors.Join(err, cmd.Process.Kill())
@@ -308,7 +308,7 @@ func awaitPorts(ctx context.Context, file string, exited <-chan error, stderr *b
 
 // askOnce makes one request and wants status 200.
 func askOnce(ctx context.Context, addr, path string) error {
-	conn, err := bench.Dial(ctx, addr, spawnStartMax)
+	conn, err := bench.Dial(ctx, addr, maxSpawnStart)
 	if err != nil {
 		return err
 	}
@@ -335,8 +335,8 @@ func stopChild(p *os.Process, exited <-chan error, stderr *bytes.Buffer) error {
 			return fmt.Errorf("the server ended with %w: %s", err, bytes.TrimSpace(stderr.Bytes()))
 		}
 		return nil
-	case <-time.After(spawnStopMax):
-		return errors.Join(fmt.Errorf("the server did not end within %v of SIGTERM", spawnStopMax), p.Kill())
+	case <-time.After(maxSpawnStop):
+		return errors.Join(fmt.Errorf("the server did not end within %v of SIGTERM", maxSpawnStop), p.Kill())
 	}
 }
 

@@ -19,8 +19,8 @@ import (
 // adminDefault is where a broker with default settings is administered.
 const adminDefault = "http://127.0.0.1:9325"
 
-// answerBytesMax bounds what is read of an answer.
-const answerBytesMax = 64 << 20
+// maxAnswerBytes bounds what is read of an answer.
+const maxAnswerBytes = 64 << 20
 
 // client talks to the admin listener of a running broker.
 type client struct{ base string }
@@ -66,7 +66,7 @@ func (c *client) do(ctx context.Context, method, path string, in, out any) error
 		return c.unreachable(ctx, err)
 	}
 	defer res.Body.Close()
-	b, err := io.ReadAll(io.LimitReader(res.Body, answerBytesMax))
+	b, err := io.ReadAll(io.LimitReader(res.Body, maxAnswerBytes))
 	if err != nil {
 		return c.unreachable(ctx, err)
 	}

@@ -21,7 +21,7 @@ const clusterPath = "/api/v1/cluster"
 
 // Waits for the next primary.
 const (
-	takeOverMax  = 30 * time.Second
+	maxTakeOver  = 30 * time.Second
 	takeOverPoll = 20 * time.Millisecond
 )
 
@@ -145,7 +145,7 @@ func handOver(ctx context.Context, c *client, st admin.ClusterStatus, to string)
 	if err := c.do(ctx, http.MethodPost, clusterPath+"/handover", admin.HandoverRequest{To: to}, nil); err != nil {
 		return none, err
 	}
-	late := time.NewTimer(takeOverMax)
+	late := time.NewTimer(maxTakeOver)
 	defer late.Stop()
 	for {
 		now, err := clusterStatus(ctx, c)
@@ -160,7 +160,7 @@ func handOver(ctx context.Context, c *client, st admin.ClusterStatus, to string)
 		select {
 		case <-time.After(takeOverPoll):
 		case <-late.C:
-			return none, failf(exitTimeout, "%s has handed over, and no node has become primary within %v", st.Primary, takeOverMax)
+			return none, failf(exitTimeout, "%s has handed over, and no node has become primary within %v", st.Primary, maxTakeOver)
 		case <-ctx.Done():
 			return none, ctx.Err()
 		}

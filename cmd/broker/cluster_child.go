@@ -13,8 +13,8 @@ import (
 
 // Of the log of a child that has ended, so much is shown.
 const (
-	lastLinesMax = 10
-	lastBytesMax = 8 << 10
+	maxLastLines = 10
+	maxLastBytes = 8 << 10
 )
 
 // demoChild is a process that was started. A nil one does not run.
@@ -96,11 +96,11 @@ func lastLines(path string) []string {
 	if err != nil {
 		return []string{err.Error()}
 	}
-	from := max(0, size-lastBytesMax)
+	from := max(0, size-maxLastBytes)
 	b := make([]byte, size-from)
 	n, _ := f.ReadAt(b, from)
 	text := strings.Split(string(bytes.TrimSpace(b[:n])), "\n")
-	return text[max(0, len(text)-lastLinesMax):]
+	return text[max(0, len(text)-maxLastLines):]
 }
 
 // shellWords writes a command as a shell reads it.

@@ -23,10 +23,10 @@ import (
 
 // Bounds of what a demo waits for.
 const (
-	demoStartMax = time.Minute
-	demoStopMax  = 10 * time.Second
+	maxDemoStart = time.Minute
+	maxDemoStop  = 10 * time.Second
 	demoPoll     = 50 * time.Millisecond
-	demoAskMax   = 2 * time.Second
+	maxDemoAsk   = 2 * time.Second
 )
 
 // demoLogSize is the size of the log that each node keeps.
@@ -190,7 +190,7 @@ func (d *demo) portsFileOf(n *demoNode) string {
 
 // awaitPrimary returns when all nodes are up, reach each other and have a primary.
 func (d *demo) awaitPrimary(ctx context.Context, ended <-chan *demoNode) (admin.ClusterStatus, error) {
-	late := time.NewTimer(demoStartMax)
+	late := time.NewTimer(maxDemoStart)
 	defer late.Stop()
 	tick := time.NewTicker(demoPoll)
 	defer tick.Stop()
@@ -205,7 +205,7 @@ func (d *demo) awaitPrimary(ctx context.Context, ended <-chan *demoNode) (admin.
 			d.tellEnd(n)
 			return st, fmt.Errorf("node %s did not come up", n.name)
 		case <-late.C:
-			return st, failf(exitTimeout, "the cluster did not come up within %v: %s; the logs are %s", demoStartMax, missing, filepath.Join(d.dir, "*.log"))
+			return st, failf(exitTimeout, "the cluster did not come up within %v: %s; the logs are %s", maxDemoStart, missing, filepath.Join(d.dir, "*.log"))
 		case <-ctx.Done():
 			return st, ctx.Err()
 		}
@@ -226,7 +226,7 @@ func (d *demo) look(ctx context.Context) (admin.ClusterStatus, string) {
 			return admin.ClusterStatus{}, fmt.Sprintf("the ports file of node %s: %v", n.name, err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, demoAskMax)
+	ctx, cancel := context.WithTimeout(ctx, maxDemoAsk)
 	defer cancel()
 	st, err := clusterStatus(ctx, &client{base: "http://" + d.nodes[0].addrs["admin"]})
 	if err != nil {
@@ -324,7 +324,7 @@ func (d *demo) tellEnd(n *demoNode) {
 // stop ends the brokers and then the witness, so that what the brokers have
 // accepted finds a majority.
 func (d *demo) stop() error {
-	ctx, cancel := context.WithTimeout(context.Background(), demoStopMax)
+	ctx, cancel := context.WithTimeout(context.Background(), maxDemoStop)
 	defer cancel()
 	var errs []error
 	for _, witness := range []bool{false, true} {

@@ -27,7 +27,7 @@ func TestDemoPortsStayAsTheyAreWhileTheyAreFree(t *testing.T) {
 			t.Errorf("node %s has %d ports, want %d", node, len(listeners), want)
 		}
 		for name, port := range listeners {
-			if port < demoPortMin || port >= demoPortMax || seen[port] {
+			if port < minDemoPort || port >= maxDemoPort || seen[port] {
 				t.Errorf("port %d of %s of node %s is out of range or given twice", port, name, node)
 			}
 			seen[port] = true
@@ -96,12 +96,12 @@ func TestDemoSecretIsMadeOnce(t *testing.T) {
 
 func TestLastLinesOfALog(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "log")
-	text := strings.Repeat("x", lastBytesMax) + "\n" + strings.Repeat("line\n", lastLinesMax-1) + "last\n\n"
+	text := strings.Repeat("x", maxLastBytes) + "\n" + strings.Repeat("line\n", maxLastLines-1) + "last\n\n"
 	if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	got := lastLines(file)
-	if len(got) != lastLinesMax || got[0] != "line" || got[lastLinesMax-1] != "last" {
+	if len(got) != maxLastLines || got[0] != "line" || got[maxLastLines-1] != "last" {
 		t.Errorf("the last lines are %q", got)
 	}
 	if got := lastLines(filepath.Join(t.TempDir(), "none")); len(got) != 1 || !strings.Contains(got[0], "no such file") {

@@ -25,8 +25,8 @@ const demoWitness = "w"
 // Ports of a demo are taken from here: below those that systems give to outgoing
 // connections, which would else take the port of a node that is down.
 const (
-	demoPortMin   = 20000
-	demoPortMax   = 32000
+	minDemoPort   = 20000
+	maxDemoPort   = 32000
 	demoPortTries = 1000
 )
 
@@ -105,7 +105,7 @@ func freePort(want int, udp bool) (int, []io.Closer, error) {
 	var last error
 	for range demoPortTries {
 		if want == 0 {
-			want = demoPortMin + mathrand.IntN(demoPortMax-demoPortMin)
+			want = minDemoPort + mathrand.IntN(maxDemoPort-minDemoPort)
 		}
 		hold, err := holdPort(want, udp)
 		if err == nil {

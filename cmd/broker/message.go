@@ -22,7 +22,7 @@ const (
 	pubBatchSize = 4 << 20 // bytes of bodies in one request
 	subBatch     = 10
 	subPoll      = 20 * time.Second // one receive; the API allows no longer wait
-	keepMax      = 1000             // messages that sub --keep holds
+	maxKeep      = 1000             // messages that sub --keep holds
 )
 
 // pubFlags are the properties of the messages that one pub sends.
@@ -78,7 +78,7 @@ func addPub(cmd *cobra.Command, std streams, send func(ctx context.Context, to s
 			if isTerminal(std.in) {
 				fmt.Fprintln(std.err, "reading the body from the terminal; end with Ctrl-D")
 			}
-			body, err := io.ReadAll(io.LimitReader(std.in, core.BodyBytesMax+1))
+			body, err := io.ReadAll(io.LimitReader(std.in, core.MaxBodyBytes+1))
 			if err != nil {
 				return err
 			}
@@ -121,7 +121,7 @@ func (p *pubFlags) with(body []byte) admin.NewMessage {
 // sendLines sends the lines of r in batches. Those before a failure are sent.
 func (p *pubFlags) sendLines(r io.Reader, send func([]admin.NewMessage) error) error {
 	scanner := bufio.NewScanner(r)
-	scanner.Buffer(nil, core.BodyBytesMax)
+	scanner.Buffer(nil, core.MaxBodyBytes)
 	var batch []admin.NewMessage
 	size := 0
 	for scanner.Scan() {
@@ -188,8 +188,8 @@ func newSubCommand(std streams) *cobra.Command {
 		if s.count < 0 || s.wait < 0 {
 			return failf(exitUsage, "--count and --wait are not negative")
 		}
-		if s.keep && s.count > keepMax {
-			return failf(exitUsage, "--keep holds at most %d messages", keepMax)
+		if s.keep && s.count > maxKeep {
+			return failf(exitUsage, "--keep holds at most %d messages", maxKeep)
 		}
 		s.queue, s.interrupted = args[0], cmd.Context().Done()
 		return s.run(cmd.Context())
@@ -210,7 +210,7 @@ func (s *subscriber) run(ctx context.Context) (err error) {
 		case s.count > 0:
 			most = min(most, s.count-got)
 		case s.keep:
-			most = min(most, keepMax-got)
+			most = min(most, maxKeep-got)
 		}
 		if most <= 0 {
 			return nil
@@ -250,7 +250,7 @@ func (s *subscriber) receive(ctx context.Context, most int, wait time.Duration) 
 // post asks again while no node is primary. To receive or settle twice does no
 // harm: what became of the first request does not matter.
 func (s *subscriber) post(ctx context.Context, what string, in, out any) error {
-	patience := takeOverMax
+	patience := maxTakeOver
 	if s.wait > 0 {
 		patience = min(patience, s.wait)
 	}

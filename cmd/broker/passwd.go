@@ -14,8 +14,8 @@ import (
 	"github.com/leasemq/broker/core/auth"
 )
 
-// passwordBytesMax bounds what is read of standard input; auth takes less.
-const passwordBytesMax = 1 << 10
+// maxPasswordBytes bounds what is read of standard input; auth takes less.
+const maxPasswordBytes = 1 << 10
 
 func newPasswdCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
@@ -42,7 +42,7 @@ func newPasswdCommand(std streams) *cobra.Command {
 
 func readPassword(ctx context.Context, std streams) (string, error) {
 	if !isTerminal(std.in) {
-		b, err := io.ReadAll(io.LimitReader(std.in, passwordBytesMax))
+		b, err := io.ReadAll(io.LimitReader(std.in, maxPasswordBytes))
 		return strings.TrimRight(string(b), "\r\n"), err
 	}
 	var typed [2]string

@@ -66,7 +66,7 @@ func (s *session) include(inc Include, o *object, path []string, depth int) erro
 	if s.options.Include == nil {
 		return wrong("include is not supported here")
 	}
-	if s.includes++; s.includes > includesMax {
+	if s.includes++; s.includes > maxIncludes {
 		return wrong("too many files are included, or one includes itself")
 	}
 	text, name, err := s.options.Include(inc)

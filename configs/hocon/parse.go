@@ -11,9 +11,9 @@ import (
 
 // Bounds of what is read.
 const (
-	TextBytesMax = 1 << 20 // of a text with all that it includes
-	depthMax     = 64      // of nested values, and segments of a path
-	includesMax  = 32      // files
+	MaxTextBytes = 1 << 20 // of a text with all that it includes
+	maxDepth     = 64      // of nested values, and segments of a path
+	maxIncludes  = 32      // files
 )
 
 // Include is an include statement.
@@ -45,7 +45,7 @@ func Parse(text []byte, o Options) (*Value, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &resolver{root: root, env: o.Env, active: map[*field]int{}, done: map[*field]*Value{}, budget: resolveMax}
+	r := &resolver{root: root, env: o.Env, active: map[*field]int{}, done: map[*field]*Value{}, budget: maxResolve}
 	return r.object(root, Pos{File: o.Name, Line: 1, Column: 1})
 }
 
@@ -59,8 +59,8 @@ type session struct {
 // read parses one text, which is included at base.
 func (s *session) read(text []byte, name string, base []string, depth int) (*object, error) {
 	p := &parser{session: s, text: strings.TrimPrefix(string(text), "\ufeff"), file: name, line: 1, base: base, depth: depth}
-	if s.bytes += len(text); s.bytes > TextBytesMax {
-		return nil, p.fail(p.here(), "more than %d bytes", TextBytesMax)
+	if s.bytes += len(text); s.bytes > MaxTextBytes {
+		return nil, p.fail(p.here(), "more than %d bytes", MaxTextBytes)
 	}
 	if !utf8.ValidString(p.text) {
 		return nil, p.fail(p.here(), "not UTF-8")
@@ -176,8 +176,8 @@ func spaceAt(s string) int {
 // fields reads the fields of an object up to end, which is passed over; 0 is the
 // end of the text. path is where the object stands; nil in a list.
 func (p *parser) fields(end byte, path []string) (*object, error) {
-	if p.depth++; p.depth > depthMax {
-		return nil, p.fail(p.here(), "nested more than %d levels deep", depthMax)
+	if p.depth++; p.depth > maxDepth {
+		return nil, p.fail(p.here(), "nested more than %d levels deep", maxDepth)
 	}
 	defer func() { p.depth-- }()
 	start := p.here()
@@ -268,8 +268,8 @@ func (p *parser) path(end string) ([]string, error) {
 			if !named {
 				return nil, p.unexpected("a key")
 			}
-			if names = append(names, name.String()); len(names) > depthMax {
-				return nil, p.fail(p.here(), "a path of more than %d names", depthMax)
+			if names = append(names, name.String()); len(names) > maxDepth {
+				return nil, p.fail(p.here(), "a path of more than %d names", maxDepth)
 			}
 			if c != '.' {
 				return names, nil
@@ -374,8 +374,8 @@ func (o *object) open() bool {
 // array reads a list; its items are separated by commas or line ends.
 func (p *parser) array() (*node, error) {
 	list := &node{kind: nodeArray, pos: p.here()}
-	if p.depth++; p.depth > depthMax {
-		return nil, p.fail(list.pos, "nested more than %d levels deep", depthMax)
+	if p.depth++; p.depth > maxDepth {
+		return nil, p.fail(list.pos, "nested more than %d levels deep", maxDepth)
 	}
 	defer func() { p.depth-- }()
 	p.next()

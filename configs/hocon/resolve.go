@@ -10,8 +10,8 @@ import (
 
 // Bounds of what substitutions make of a text.
 const (
-	resolveMax      = 4 << 20 // nodes and bytes, those that are visited twice counted twice
-	resolveDepthMax = 2000    // substitutions within substitutions
+	maxResolve      = 4 << 20 // nodes and bytes, those that are visited twice counted twice
+	maxResolveDepth = 2000    // substitutions within substitutions
 )
 
 // resolver turns nodes into values.
@@ -81,7 +81,7 @@ func (r *resolver) valueAt(f *field, i int) (*Value, error) {
 		return nil, nil
 	}
 	n := f.history[i]
-	if r.depth++; r.depth > resolveDepthMax {
+	if r.depth++; r.depth > maxResolveDepth {
 		return nil, &Error{Pos: n.pos, Message: "substitutions within substitutions are too deep"}
 	}
 	outer, nested := r.active[f]

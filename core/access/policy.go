@@ -23,8 +23,8 @@ const (
 
 // Bounds of a policy.
 const (
-	LinesMax     = 1_000_000
-	lineBytesMax = match.BytesMax + 1<<10
+	MaxLines     = 1_000_000
+	maxLineBytes = match.MaxBytes + 1<<10
 )
 
 // anyone is the user whose lines are for everybody.
@@ -74,15 +74,15 @@ func Parse(r io.Reader) (*Policy, error) {
 	p := &Policy{users: make(map[string]*rules)}
 	groups, members := make(map[string]*rules), make(map[string]int) // with a line of each
 	lines := bufio.NewScanner(r)
-	lines.Buffer(nil, lineBytesMax)
+	lines.Buffer(nil, maxLineBytes)
 	user, group, n := "", (*rules)(nil), 1 // whose lines these are: those of a group, if there is one
 	for ; lines.Scan(); n++ {
 		line := strings.TrimSpace(lines.Text())
 		if line == "" || line[0] == '#' {
 			continue
 		}
-		if n > LinesMax {
-			return nil, fmt.Errorf("more than %d lines", LinesMax)
+		if n > MaxLines {
+			return nil, fmt.Errorf("more than %d lines", MaxLines)
 		}
 		kind, rest, _ := strings.Cut(line, " ")
 		rest = strings.TrimSpace(rest)
@@ -119,7 +119,7 @@ func Parse(r io.Reader) (*Policy, error) {
 		to.add(u, kind != "topic" && strings.Contains(u.pattern, "%"))
 	}
 	if err := lines.Err(); errors.Is(err, bufio.ErrTooLong) {
-		return nil, fmt.Errorf("line %d: longer than %d bytes", n, lineBytesMax)
+		return nil, fmt.Errorf("line %d: longer than %d bytes", n, maxLineBytes)
 	} else if err != nil {
 		return nil, err
 	}

@@ -179,7 +179,7 @@ func TestMalformedPoliciesAreRefused(t *testing.T) {
 		"topic denny a":              `line 1: "denny" is nothing that may be done with a topic`,
 		"topic manage a":             "line 1: \"manage\" is nothing",
 		"queue none a":               "line 1: \"none\" is nothing",
-		"topic " + strings.Repeat("a", lineBytesMax): "line 1: longer than",
+		"topic " + strings.Repeat("a", maxLineBytes): "line 1: longer than",
 	} {
 		if _, err := Parse(strings.NewReader(text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%.40q: %v, want %q", text, err, want)

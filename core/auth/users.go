@@ -22,21 +22,21 @@ import (
 
 // Bounds of users.
 const (
-	UsersMax      = 100_000
-	nameBytesMax  = 128
-	lineBytesMax  = 1 << 10
-	passwordMax   = 1 << 10
-	bcryptMax     = 72 // bytes of a password; bcrypt looks at no more
-	bcryptCostMax = 16 // about four seconds
-	verifiersMax  = 2  // passwords that are hashed at the same time, at most
+	MaxUsers      = 100_000
+	maxNameBytes  = 128
+	maxLineBytes  = 1 << 10
+	maxPassword   = 1 << 10
+	maxBcrypt     = 72 // bytes of a password; bcrypt looks at no more
+	maxBcryptCost = 16 // about four seconds
+	maxVerifiers  = 2  // passwords that are hashed at the same time, at most
 
-	argonMemoryMax  = 256 << 10 // KiB
-	argonTimeMax    = 16
-	argonThreadsMax = 16
-	argonKeyMin     = 16
-	argonKeyMax     = 64
+	maxArgonMemory  = 256 << 10 // KiB
+	maxArgonTime    = 16
+	maxArgonThreads = 16
+	minArgonKey     = 16
+	maxArgonKey     = 64
 
-	mosquittoIterationsMax = 1 << 20 // about a second
+	maxMosquittoIterations = 1 << 20 // about a second
 )
 
 // Users tells users apart by their passwords. A password that was right once is
@@ -59,12 +59,12 @@ type hash interface {
 
 // ParseUsers reads users. Errors tell the line, and never quote it.
 func ParseUsers(r io.Reader) (*Users, error) {
-	u := &Users{hashes: make(map[string]hash), right: make(map[string][sha256.Size]byte), slots: make(chan struct{}, verifiersMax)}
+	u := &Users{hashes: make(map[string]hash), right: make(map[string][sha256.Size]byte), slots: make(chan struct{}, maxVerifiers)}
 	if _, err := rand.Read(u.key[:]); err != nil {
 		return nil, err
 	}
 	lines := bufio.NewScanner(r)
-	lines.Buffer(nil, lineBytesMax)
+	lines.Buffer(nil, maxLineBytes)
 	n := 1
 	for ; lines.Scan(); n++ {
 		line := strings.TrimSpace(lines.Text())
@@ -72,14 +72,14 @@ func ParseUsers(r io.Reader) (*Users, error) {
 			continue
 		}
 		name, text, ok := strings.Cut(line, ":")
-		if !ok || name == "" || len(name) > nameBytesMax {
-			return nil, fmt.Errorf("line %d: not a name of up to %d bytes, a colon and a hash", n, nameBytesMax)
+		if !ok || name == "" || len(name) > maxNameBytes {
+			return nil, fmt.Errorf("line %d: not a name of up to %d bytes, a colon and a hash", n, maxNameBytes)
 		}
 		if u.hashes[name] != nil {
 			return nil, fmt.Errorf("line %d: user %q is there twice", n, name)
 		}
-		if len(u.hashes) == UsersMax {
-			return nil, fmt.Errorf("line %d: more than %d users", n, UsersMax)
+		if len(u.hashes) == MaxUsers {
+			return nil, fmt.Errorf("line %d: more than %d users", n, MaxUsers)
 		}
 		h, err := parseHash(text)
 		if err != nil {
@@ -89,7 +89,7 @@ func ParseUsers(r io.Reader) (*Users, error) {
 	}
 	switch err := lines.Err(); {
 	case errors.Is(err, bufio.ErrTooLong):
-		return nil, fmt.Errorf("line %d: longer than %d bytes", n, lineBytesMax)
+		return nil, fmt.Errorf("line %d: longer than %d bytes", n, maxLineBytes)
 	case err != nil:
 		return nil, err
 	case len(u.hashes) == 0:
@@ -101,10 +101,10 @@ func ParseUsers(r io.Reader) (*Users, error) {
 // Line returns the line of a user, with a bcrypt hash of the password.
 func Line(name, password string) (string, error) {
 	switch {
-	case name == "" || len(name) > nameBytesMax || strings.TrimSpace(name) != name || name[0] == '#' || strings.ContainsAny(name, ":\r\n"):
-		return "", fmt.Errorf("a name has up to %d bytes, no colon, no line break, and no space or # before it", nameBytesMax)
-	case password == "" || len(password) > bcryptMax:
-		return "", fmt.Errorf("a password has 1 to %d bytes", bcryptMax)
+	case name == "" || len(name) > maxNameBytes || strings.TrimSpace(name) != name || name[0] == '#' || strings.ContainsAny(name, ":\r\n"):
+		return "", fmt.Errorf("a name has up to %d bytes, no colon, no line break, and no space or # before it", maxNameBytes)
+	case password == "" || len(password) > maxBcrypt:
+		return "", fmt.Errorf("a password has 1 to %d bytes", maxBcrypt)
 	}
 	h, err := bcrypt.GenerateFromPassword([]byte(password), bcrypt.DefaultCost)
 	return name + ":" + string(h), err
@@ -116,7 +116,7 @@ func (u *Users) Len() int { return len(u.hashes) }
 // Verify tells whether password is that of the user called name. It may take as long
 // as the hash is meant to.
 func (u *Users) Verify(name, password string) bool {
-	if len(password) > passwordMax {
+	if len(password) > maxPassword {
 		return false
 	}
 	mark := u.mark(name, password)
@@ -169,14 +169,14 @@ func parseBcrypt(s string) (hash, error) {
 	if err != nil || len(s) != 60 {
 		return nil, errors.New("the bcrypt hash is malformed")
 	}
-	if cost > bcryptCostMax {
-		return nil, fmt.Errorf("the bcrypt hash has cost %d, over %d", cost, bcryptCostMax)
+	if cost > maxBcryptCost {
+		return nil, fmt.Errorf("the bcrypt hash has cost %d, over %d", cost, maxBcryptCost)
 	}
 	return bcryptHash(s), nil
 }
 
 func (h bcryptHash) matches(password string) bool {
-	return len(password) <= bcryptMax && bcrypt.CompareHashAndPassword(h, []byte(password)) == nil
+	return len(password) <= maxBcrypt && bcrypt.CompareHashAndPassword(h, []byte(password)) == nil
 }
 
 type argonHash struct {
@@ -195,14 +195,14 @@ func parseArgon(s string) (hash, error) {
 	if n, err := fmt.Sscanf(parts[3], "m=%d,t=%d,p=%d", &h.memory, &h.time, &h.threads); n != 3 || err != nil {
 		return nil, malformed
 	}
-	if h.memory < 8 || h.memory > argonMemoryMax || h.time < 1 || h.time > argonTimeMax || h.threads < 1 || h.threads > argonThreadsMax {
-		return nil, fmt.Errorf("the argon2id hash asks for more than %d KiB, %d passes and %d threads, or for none", argonMemoryMax, argonTimeMax, argonThreadsMax)
+	if h.memory < 8 || h.memory > maxArgonMemory || h.time < 1 || h.time > maxArgonTime || h.threads < 1 || h.threads > maxArgonThreads {
+		return nil, fmt.Errorf("the argon2id hash asks for more than %d KiB, %d passes and %d threads, or for none", maxArgonMemory, maxArgonTime, maxArgonThreads)
 	}
 	var err error
 	if h.salt, err = base64.RawStdEncoding.DecodeString(parts[4]); err != nil || len(h.salt) < 8 {
 		return nil, malformed
 	}
-	if h.key, err = base64.RawStdEncoding.DecodeString(parts[5]); err != nil || len(h.key) < argonKeyMin || len(h.key) > argonKeyMax {
+	if h.key, err = base64.RawStdEncoding.DecodeString(parts[5]); err != nil || len(h.key) < minArgonKey || len(h.key) > maxArgonKey {
 		return nil, malformed
 	}
 	return h, nil
@@ -230,8 +230,8 @@ func parseMosquitto(s string) (hash, error) {
 		if err != nil || n < 1 {
 			return nil, malformed
 		}
-		if n > mosquittoIterationsMax {
-			return nil, fmt.Errorf("the hash of mosquitto_passwd has %d iterations, over %d", n, mosquittoIterationsMax)
+		if n > maxMosquittoIterations {
+			return nil, fmt.Errorf("the hash of mosquitto_passwd has %d iterations, over %d", n, maxMosquittoIterations)
 		}
 		h.iterations, rest = n, after
 	}

@@ -46,7 +46,7 @@ func TestUsersAreToldApart(t *testing.T) {
 			{"Worker", "w-secret", false},
 			{"", "", false},
 			{"nobody", "w-secret", false},
-			{"worker", strings.Repeat("x", passwordMax+1), false},
+			{"worker", strings.Repeat("x", maxPassword+1), false},
 			{"worke", "rw-secret", false},
 		} {
 			if got := u.Verify(c.name, c.password); got != c.want {
@@ -121,8 +121,8 @@ func TestMalformedUsersAreRefused(t *testing.T) {
 		"a:$7$9999999$c2FsdHNhbHQ=$a2V5":                                           "9999999 iterations, over 1048576",
 		"a:$7$101$c2FsdHNhbHQ=$a2V5":                                               "mosquitto_passwd is malformed",
 		"a:$6$c2FsdHNhbHQ=":                                                        "mosquitto_passwd is malformed",
-		"a:" + strings.Repeat("x", 2*lineBytesMax):                                 "line 1: longer than",
-		strings.Repeat("n", nameBytesMax+1) + ":x":                                 "line 1: not a name",
+		"a:" + strings.Repeat("x", 2*maxLineBytes):                                 "line 1: longer than",
+		strings.Repeat("n", maxNameBytes+1) + ":x":                                 "line 1: not a name",
 	} {
 		_, err := ParseUsers(strings.NewReader(text))
 		if err == nil || !strings.Contains(err.Error(), want) {

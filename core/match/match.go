@@ -21,8 +21,8 @@ import (
 
 // Bounds of a topic and of a filter.
 const (
-	BytesMax  = 65535 // bytes of UTF-8
-	LevelsMax = 128
+	MaxBytes  = 65535 // bytes of UTF-8
+	MaxLevels = 128
 )
 
 // What CheckTopic and CheckFilter say.
@@ -59,7 +59,7 @@ func CheckFilter(filter string) error {
 }
 
 func sound(name string) bool {
-	return name != "" && len(name) <= BytesMax && strings.Count(name, "/") < LevelsMax &&
+	return name != "" && len(name) <= MaxBytes && strings.Count(name, "/") < MaxLevels &&
 		utf8.ValidString(name) && strings.IndexByte(name, 0) < 0
 }
 

@@ -64,7 +64,7 @@ func TestMatches(t *testing.T) {
 }
 
 func TestChecks(t *testing.T) {
-	deep := strings.Repeat("/", match.LevelsMax-1)
+	deep := strings.Repeat("/", match.MaxLevels-1)
 	for _, c := range []struct {
 		name          string
 		topic, filter bool
@@ -87,8 +87,8 @@ func TestChecks(t *testing.T) {
 		{"", false, false},
 		{"a\x00b", false, false},
 		{"a\xff", false, false},
-		{strings.Repeat("a", match.BytesMax), true, true},
-		{strings.Repeat("a", match.BytesMax+1), false, false},
+		{strings.Repeat("a", match.MaxBytes), true, true},
+		{strings.Repeat("a", match.MaxBytes+1), false, false},
 		{deep, true, true},
 		{deep + "/", false, false},
 	} {

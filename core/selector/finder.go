@@ -6,7 +6,7 @@ import (
 )
 
 // finderWords is how many words have a bit for each rune of a pattern.
-const finderWords = patternBytesMax / 64
+const finderWords = maxPatternBytes / 64
 
 // finder finds a piece of a pattern that has signs for any one rune. It compares all
 // places at once: bit i of its state says that the runes up to here fit the first i+1

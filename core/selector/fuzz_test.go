@@ -71,7 +71,7 @@ func FuzzLike(f *testing.F) {
 	f.Add("%"+strings.Repeat("a_", 250)+"b%", strings.Repeat("a", 5000))
 	f.Fuzz(func(t *testing.T, text, s string) {
 		text, s = strings.ToValidUTF8(text, ""), strings.ToValidUTF8(s, "")
-		if len(text) > patternBytesMax {
+		if len(text) > maxPatternBytes {
 			return
 		}
 		p, ok := newPattern(text, '!')

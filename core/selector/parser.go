@@ -142,8 +142,8 @@ func (p *parser) wantNumber(n *node, at int) error {
 
 // deeper counts what stands within each other.
 func (p *parser) deeper() error {
-	if p.depth++; p.depth > depthMax {
-		return syntaxError(p.token.at, "nested deeper than %d", depthMax)
+	if p.depth++; p.depth > maxDepth {
+		return syntaxError(p.token.at, "nested deeper than %d", maxDepth)
 	}
 	return nil
 }
@@ -401,8 +401,8 @@ func (p *parser) likes(n *node, at int) error {
 			return err
 		}
 	}
-	if len(text.text) > patternBytesMax {
-		return syntaxError(text.at, "a pattern of %d bytes, over %d", len(text.text), patternBytesMax)
+	if len(text.text) > maxPatternBytes {
+		return syntaxError(text.at, "a pattern of %d bytes, over %d", len(text.text), maxPatternBytes)
 	}
 	if n.like, ok = newPattern(text.text, escape); !ok {
 		return syntaxError(text.at, "nothing follows the escape")

@@ -8,9 +8,9 @@ import (
 
 // Bounds of a selector.
 const (
-	TextBytesMax    = 8 << 10 // bytes of a selector
-	depthMax        = 64      // parentheses, NOTs and signs within each other
-	patternBytesMax = 512     // bytes of a pattern of LIKE
+	MaxTextBytes    = 8 << 10 // bytes of a selector
+	maxDepth        = 64      // parentheses, NOTs and signs within each other
+	maxPatternBytes = 512     // bytes of a pattern of LIKE
 )
 
 // ErrSyntax is what every error of Parse wraps.
@@ -31,8 +31,8 @@ const (
 // Parse reads a selector. Of a blank one it returns nil, which selects all. Its
 // errors wrap ErrSyntax and tell the position, in bytes from 1.
 func Parse(text string) (*Selector, error) {
-	if len(text) > TextBytesMax {
-		return nil, fmt.Errorf("%w: %d bytes, over %d", ErrSyntax, len(text), TextBytesMax)
+	if len(text) > MaxTextBytes {
+		return nil, fmt.Errorf("%w: %d bytes, over %d", ErrSyntax, len(text), MaxTextBytes)
 	}
 	p := parser{lexer: lexer{text: text}}
 	p.skipPrefixes()

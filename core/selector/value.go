@@ -89,13 +89,13 @@ func (v Value) boolean() (Value, bool) {
 	return Value{}, false
 }
 
-// numberBytesMax bounds what is taken for a number.
-const numberBytesMax = 64
+// maxNumberBytes bounds what is taken for a number.
+const maxNumberBytes = 64
 
 // parseNumber reads a number in decimal. What strconv takes besides, such as
 // "inf" and "0x1p-2", is none.
 func parseNumber(s string) (Value, bool) {
-	if len(s) == 0 || len(s) > numberBytesMax {
+	if len(s) == 0 || len(s) > maxNumberBytes {
 		return Value{}, false
 	}
 	digits, whole := false, true

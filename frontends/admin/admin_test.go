@@ -664,7 +664,7 @@ func TestProfilesOnlyWhenAsked(t *testing.T) {
 func TestProducersAreTurnedAwayWithAHint(t *testing.T) {
 	n := start(t)
 	n.create("q", "")
-	n.engine.HoldProducers(core.ErrDiskFull)
+	n.engine.BlockProducers(core.ErrDiskFull)
 	req, err := http.NewRequest("POST", n.base+admin.QueuePath("q")+"/messages", strings.NewReader(`{"messages":[{"body":"a"}]}`))
 	if err != nil {
 		t.Fatal(err)

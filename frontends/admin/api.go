@@ -19,19 +19,19 @@ import (
 
 // Bounds of the API.
 const (
-	settingsBytesMax = 1 << 20  // body of a request about a queue
-	publishBytesMax  = 24 << 20 // body of a publish: core.BodyBytesMax in base64, and room
-	answerBytesMax   = 16 << 20 // bodies of messages in one answer; at least one is given
-	queuesMax        = 1000     // queues in one answer
-	messagesMax      = 100      // messages in one request or answer
-	largeMax         = 8        // bodies over settingsBytesMax in memory at a time
+	maxSettingsBytes = 1 << 20  // body of a request about a queue
+	maxPublishBytes  = 24 << 20 // body of a publish: core.BodyBytesMax in base64, and room
+	maxAnswerBytes   = 16 << 20 // bodies of messages in one answer; at least one is given
+	maxQueues        = 1000     // queues in one answer
+	maxMessages      = 100      // messages in one request or answer
+	maxLarge         = 8        // bodies over maxSettingsBytes in memory at a time
 
 	largeWait = 10 * time.Second // for others to be done with
 )
 
 // The largest body fits into a publish in base64: the constant would not
 // compile otherwise.
-const _ = uint(publishBytesMax - settingsBytesMax - (core.BodyBytesMax+2)/3*4)
+const _ = uint(maxPublishBytes - maxSettingsBytes - (core.MaxBodyBytes+2)/3*4)
 
 // errNoRoute answers a path or a method that the API does not have.
 var errNoRoute = errors.New("no such resource or method")
@@ -75,7 +75,7 @@ func (s *Server) api(bodyMax int64, h handler) http.Handler {
 // roomFor waits until the body of r may be in memory, beside other large ones. leave gives
 // its place back.
 func (s *Server) roomFor(r *http.Request) (leave func(), err error) {
-	if r.ContentLength >= 0 && r.ContentLength <= settingsBytesMax {
+	if r.ContentLength >= 0 && r.ContentLength <= maxSettingsBytes {
 		return func() {}, nil
 	}
 	late := time.NewTimer(largeWait)

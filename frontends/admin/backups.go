@@ -15,8 +15,8 @@ var (
 // errNoStore answers for a node that has nothing to back up.
 var errNoStore = errors.New("this node stores no messages on disk")
 
-// backupMax is how long a backup may take: a flush, links, and a copy of the log.
-const backupMax = 10 * time.Minute
+// maxBackup is how long a backup may take: a flush, links, and a copy of the log.
+const maxBackup = 10 * time.Minute
 
 // Backups are copies of what this node stores. The methods may be called from any
 // goroutine.
@@ -60,12 +60,12 @@ func (s *Server) createBackup(w http.ResponseWriter, r *http.Request) (int, any,
 		return 0, nil, errNoStore
 	}
 	var req BackupRequest
-	b, err := readBody(r, settingsBytesMax)
+	b, err := readBody(r, maxSettingsBytes)
 	if err == nil {
 		err = decode(b, &req)
 	}
 	if err == nil {
-		err = extendDeadlines(w, backupMax)
+		err = extendDeadlines(w, maxBackup)
 	}
 	if err != nil {
 		return 0, nil, err
@@ -78,7 +78,7 @@ func (s *Server) deleteBackup(w http.ResponseWriter, r *http.Request) (int, any,
 	if s.options.Backups == nil {
 		return 0, nil, errNoStore
 	}
-	if err := extendDeadlines(w, backupMax); err != nil {
+	if err := extendDeadlines(w, maxBackup); err != nil {
 		return 0, nil, err
 	}
 	return http.StatusNoContent, nil, s.options.Backups.Delete(r.PathValue("backup"))

@@ -19,11 +19,11 @@ var errNoCluster = errors.New("this node is not a member of a cluster")
 
 // How long a cluster may take for an answer.
 const (
-	statusMax   = 10 * time.Second
-	handoverMax = time.Minute
-	verifyMax   = 10 * time.Minute // every node reads all that it has
-	reseedMax   = 10 * time.Minute
-	answerMax   = 10 * time.Second // for sending it then
+	maxStatus   = 10 * time.Second
+	maxHandover = time.Minute
+	maxVerify   = 10 * time.Minute // every node reads all that it has
+	maxReseed   = 10 * time.Minute
+	maxAnswer   = 10 * time.Second // for sending it then
 )
 
 // Cluster is a node's view of its cluster. Its methods may be called at any time
@@ -110,7 +110,7 @@ type ReseedRequest struct {
 
 func (s *Server) clusterStatus(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	var st ClusterStatus
-	err := s.ofCluster(w, r, statusMax, nil, func(ctx context.Context, c Cluster) (err error) {
+	err := s.ofCluster(w, r, maxStatus, nil, func(ctx context.Context, c Cluster) (err error) {
 		st, err = c.Status(ctx)
 		return err
 	})
@@ -119,14 +119,14 @@ func (s *Server) clusterStatus(w http.ResponseWriter, r *http.Request) (int, any
 
 func (s *Server) clusterHandover(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	var req HandoverRequest
-	return http.StatusNoContent, nil, s.ofCluster(w, r, handoverMax, &req, func(ctx context.Context, c Cluster) error {
+	return http.StatusNoContent, nil, s.ofCluster(w, r, maxHandover, &req, func(ctx context.Context, c Cluster) error {
 		return c.Handover(ctx, req.To)
 	})
 }
 
 func (s *Server) clusterVerify(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	var v ClusterVerify
-	err := s.ofCluster(w, r, verifyMax, nil, func(ctx context.Context, c Cluster) (err error) {
+	err := s.ofCluster(w, r, maxVerify, nil, func(ctx context.Context, c Cluster) (err error) {
 		v, err = c.Verify(ctx)
 		return err
 	})
@@ -135,7 +135,7 @@ func (s *Server) clusterVerify(w http.ResponseWriter, r *http.Request) (int, any
 
 func (s *Server) clusterReseed(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	var req ReseedRequest
-	return http.StatusNoContent, nil, s.ofCluster(w, r, reseedMax, &req, func(ctx context.Context, c Cluster) error {
+	return http.StatusNoContent, nil, s.ofCluster(w, r, maxReseed, &req, func(ctx context.Context, c Cluster) error {
 		if req.Confirm == "" {
 			return fmt.Errorf("%w: confirm is empty, and not the name of the node", core.ErrInvalidArgument)
 		}
@@ -150,7 +150,7 @@ func (s *Server) ofCluster(w http.ResponseWriter, r *http.Request, most time.Dur
 		return errNoCluster
 	}
 	if req != nil {
-		b, err := readBody(r, settingsBytesMax)
+		b, err := readBody(r, maxSettingsBytes)
 		if err != nil {
 			return err
 		}
@@ -169,7 +169,7 @@ func (s *Server) ofCluster(w http.ResponseWriter, r *http.Request, most time.Dur
 // extendDeadlines lets an answer take that long: the server's own deadlines are for
 // those that come sooner.
 func extendDeadlines(w http.ResponseWriter, most time.Duration) error {
-	control, end := http.NewResponseController(w), time.Now().Add(most+answerMax)
+	control, end := http.NewResponseController(w), time.Now().Add(most+maxAnswer)
 	if err := errors.Join(control.SetReadDeadline(end), control.SetWriteDeadline(end)); err != nil {
 		return fmt.Errorf("extend the deadlines of a request: %w", err)
 	}

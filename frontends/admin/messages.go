@@ -17,8 +17,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// receiveWaitMax bounds the wait of one receive; clients ask again.
-const receiveWaitMax = 20 * time.Second
+// maxReceiveWait bounds the wait of one receive; clients ask again.
+const maxReceiveWait = 20 * time.Second
 
 func (a *access) publish(r *http.Request, b []byte) (int, any, error) {
 	var req PublishRequest
@@ -51,8 +51,8 @@ func (a *access) publish(r *http.Request, b []byte) (int, any, error) {
 
 // messagesOf returns what the core is given for the messages of a request.
 func messagesOf(list []NewMessage) ([]core.Message, error) {
-	if n := len(list); n < 1 || n > messagesMax {
-		return nil, fmt.Errorf("%w: %d messages, not 1 to %d", errBadRequest, n, messagesMax)
+	if n := len(list); n < 1 || n > maxMessages {
+		return nil, fmt.Errorf("%w: %d messages, not 1 to %d", errBadRequest, n, maxMessages)
 	}
 	msgs := make([]core.Message, len(list))
 	for i, m := range list {
@@ -93,8 +93,8 @@ func (m NewMessage) message() (core.Message, error) {
 		out.Body = []byte(m.Body)
 	}
 	if m.Priority != nil {
-		if *m.Priority < 0 || *m.Priority > core.PriorityMax {
-			return out, fmt.Errorf("%w: priority %d is not from 0 to %d", core.ErrInvalidArgument, *m.Priority, core.PriorityMax)
+		if *m.Priority < 0 || *m.Priority > core.MaxPriority {
+			return out, fmt.Errorf("%w: priority %d is not from 0 to %d", core.ErrInvalidArgument, *m.Priority, core.MaxPriority)
 		}
 		out.Priority = uint8(*m.Priority)
 	}
@@ -119,10 +119,10 @@ func (m NewMessage) message() (core.Message, error) {
 
 // Bounds of an attribute, as SQS has them.
 const (
-	attributeNameMax  = 256 // bytes, as of its type
-	numberDigitsMax   = 38
-	numberExponentMin = -128
-	numberExponentMax = 126
+	maxAttributeName  = 256 // bytes, as of its type
+	maxNumberDigits   = 38
+	minNumberExponent = -128
+	maxNumberExponent = 126
 )
 
 // attribute returns what the core is given for a. What SQS refuses of an attribute is
@@ -140,8 +140,8 @@ func (a Attribute) attribute() (core.Attribute, error) {
 	switch {
 	case a.Name == "":
 		return out, fmt.Errorf("%w: an attribute has no name", core.ErrInvalidArgument)
-	case len(a.Name) > attributeNameMax || len(out.Type) > attributeNameMax:
-		return wrong("has a name or a type of more than %d bytes", attributeNameMax)
+	case len(a.Name) > maxAttributeName || len(out.Type) > maxAttributeName:
+		return wrong("has a name or a type of more than %d bytes", maxAttributeName)
 	case strings.ContainsFunc(a.Name, func(r rune) bool {
 		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("._-", r)
 	}):
@@ -183,7 +183,7 @@ func isNumber(s string) bool {
 		return err == nil
 	}
 	exponent += len(digits) - len(parts[2]) - 1 // of the first digit
-	return len(digits) <= numberDigitsMax && numberExponentMin <= exponent && exponent <= numberExponentMax
+	return len(digits) <= maxNumberDigits && minNumberExponent <= exponent && exponent <= maxNumberExponent
 }
 
 func (a *access) receive(r *http.Request, b []byte) (int, any, error) {
@@ -191,15 +191,15 @@ func (a *access) receive(r *http.Request, b []byte) (int, any, error) {
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
-	if req.Max < 1 || req.Max > messagesMax {
-		return 0, nil, fmt.Errorf("%w: max is %d, not 1 to %d", core.ErrInvalidArgument, req.Max, messagesMax)
+	if req.Max < 1 || req.Max > maxMessages {
+		return 0, nil, fmt.Errorf("%w: max is %d, not 1 to %d", core.ErrInvalidArgument, req.Max, maxMessages)
 	}
-	if wait := time.Duration(req.Wait); wait < 0 || wait > receiveWaitMax {
-		return 0, nil, fmt.Errorf("%w: wait is %v, not 0s to %v", core.ErrInvalidArgument, wait, receiveWaitMax)
+	if wait := time.Duration(req.Wait); wait < 0 || wait > maxReceiveWait {
+		return 0, nil, fmt.Errorf("%w: wait is %v, not 0s to %v", core.ErrInvalidArgument, wait, maxReceiveWait)
 	}
 	o := core.ReceiveOptions{
 		Max:        req.Max,
-		MaxBytes:   answerBytesMax,
+		MaxBytes:   maxAnswerBytes,
 		Visibility: -1,
 		Wait:       time.Duration(req.Wait),
 		AttemptID:  req.AttemptID,
@@ -230,8 +230,8 @@ func (a *access) settle(r *http.Request, b []byte) (int, any, error) {
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
-	if n := len(req.Settlements); n < 1 || n > messagesMax {
-		return 0, nil, fmt.Errorf("%w: %d settlements, not 1 to %d", errBadRequest, n, messagesMax)
+	if n := len(req.Settlements); n < 1 || n > maxMessages {
+		return 0, nil, fmt.Errorf("%w: %d settlements, not 1 to %d", errBadRequest, n, maxMessages)
 	}
 	settlements := make([]core.Settlement, len(req.Settlements))
 	for i, x := range req.Settlements {
@@ -264,7 +264,7 @@ func namesOfAction() []string {
 }
 
 func (a *access) peek(r *http.Request) (int, any, error) {
-	limit, err := number(r, "limit", 10, messagesMax)
+	limit, err := number(r, "limit", 10, maxMessages)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -299,7 +299,7 @@ func (a *access) peek(r *http.Request) (int, any, error) {
 		}
 		list.Messages[i] = m
 	}
-	if len(got) == limit || size >= core.PeekBytesMax {
+	if len(got) == limit || size >= core.MaxPeekBytes {
 		list.Next = formatCursor(next)
 	}
 	return http.StatusOK, list, nil
@@ -337,7 +337,7 @@ func isPlace(p core.Place) bool {
 	case core.PlaceTail:
 		return p.N == 0
 	case core.PlacePriority:
-		return p.N <= core.PriorityMax
+		return p.N <= core.MaxPriority
 	case core.PlaceGroup:
 		return true
 	case core.PlaceDelayed:

@@ -12,8 +12,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// scrapesMax bounds the scrapes that are served at once.
-const scrapesMax = 4
+// maxScrapes bounds the scrapes that are served at once.
+const maxScrapes = 4
 
 // scrapeWait bounds the reading of queues for one scrape.
 const scrapeWait = 5 * time.Second
@@ -35,7 +35,7 @@ func (s *Server) metrics() (http.Handler, error) {
 	return promhttp.HandlerFor(registry, promhttp.HandlerOpts{
 		ErrorLog:            slog.NewLogLogger(s.log.Handler(), slog.LevelWarn),
 		ErrorHandling:       promhttp.ContinueOnError,
-		MaxRequestsInFlight: scrapesMax,
+		MaxRequestsInFlight: maxScrapes,
 	}), nil
 }
 

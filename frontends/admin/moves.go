@@ -13,8 +13,8 @@ func (a *access) startMove(r *http.Request, b []byte) (int, any, error) {
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
-	if req.Rate < 0 || req.Rate > core.MoveRateMax {
-		return 0, nil, fmt.Errorf("%w: rate is %d, not 0 to %d", core.ErrInvalidArgument, req.Rate, core.MoveRateMax)
+	if req.Rate < 0 || req.Rate > core.MaxMoveRate {
+		return 0, nil, fmt.Errorf("%w: rate is %d, not 0 to %d", core.ErrInvalidArgument, req.Rate, core.MaxMoveRate)
 	}
 	source := r.PathValue("queue")
 	if req.Destination == "" {
@@ -22,7 +22,7 @@ func (a *access) startMove(r *http.Request, b []byte) (int, any, error) {
 			return 0, nil, err
 		}
 	}
-	t, err := a.client.StartMove(r.Context(), core.MoveOptions{Source: source, Destination: req.Destination, Rate: req.Rate, LeaveStrays: true})
+	t, err := a.client.StartMove(r.Context(), core.MoveOptions{Source: source, Destination: req.Destination, Rate: req.Rate, SkipUnroutable: true})
 	if err != nil {
 		return 0, nil, err
 	}

@@ -52,7 +52,7 @@ func TestMovesThatAreRefused(t *testing.T) {
 		{404, "no_move_target", "POST", moves, `{"destination":"none"}`},
 		{400, "invalid_argument", "POST", moves, `{"destination":"from"}`},
 		{400, "invalid_argument", "POST", moves, `{"destination":"to.fifo"}`},
-		{400, "invalid_argument", "POST", moves, fmt.Sprintf(`{"rate":%d}`, core.MoveRateMax+1)},
+		{400, "invalid_argument", "POST", moves, fmt.Sprintf(`{"rate":%d}`, core.MaxMoveRate+1)},
 		{400, "invalid_argument", "POST", moves, `{"rate":-1}`},
 		{400, "bad_request", "POST", moves, `{"to":"x"}`},
 		{400, "bad_request", "GET", moves + "?limit=11", ""},

@@ -14,10 +14,10 @@ import (
 
 // Bounds of what is told of many queues at once.
 const (
-	largestMax      = 100 // queues that an overview shows one by one
-	deadLettersMax  = 100 // dead-letter queues in one answer
-	deadSourcesMax  = 10  // names of sources of each
-	deadMessagesMax = 100 // messages of each that are looked at for the reasons
+	maxLargest      = 100 // queues that an overview shows one by one
+	maxDeadLetters  = 100 // dead-letter queues in one answer
+	maxDeadSources  = 10  // names of sources of each
+	maxDeadMessages = 100 // messages of each that are looked at for the reasons
 )
 
 // Overview tells what all queues hold. States are counted of the largest queues alone:
@@ -65,7 +65,7 @@ type DeadReason struct {
 }
 
 func (a *access) overview(r *http.Request) (int, any, error) {
-	limit, err := number(r, "limit", 10, largestMax)
+	limit, err := number(r, "limit", 10, maxLargest)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -82,7 +82,7 @@ func (a *access) overview(r *http.Request) (int, any, error) {
 	if out.Largest, err = a.loads(r.Context(), names); err != nil {
 		return 0, nil, err
 	}
-	if names, err = a.client.DeadLetterQueues(r.Context(), "", deadLettersMax); err != nil {
+	if names, err = a.client.DeadLetterQueues(r.Context(), "", maxDeadLetters); err != nil {
 		return 0, nil, err
 	}
 	out.DeadLetters, err = a.loads(r.Context(), names)
@@ -120,7 +120,7 @@ func (a *access) largest(ctx context.Context, most int) (kept []core.Backlog, al
 		return cmp.Or(cmp.Compare(y.Messages, x.Messages), cmp.Compare(y.Arrived, x.Arrived), strings.Compare(x.Name, y.Name))
 	}
 	for after := ""; ; {
-		page, err := a.client.Backlogs(ctx, after, queuesMax)
+		page, err := a.client.Backlogs(ctx, after, maxQueues)
 		if err != nil {
 			return kept, all, err
 		}
@@ -132,7 +132,7 @@ func (a *access) largest(ctx context.Context, most int) (kept []core.Backlog, al
 		kept = append(kept, page...)
 		slices.SortFunc(kept, bySize)
 		kept = kept[:min(len(kept), max(0, most))]
-		if len(page) < queuesMax {
+		if len(page) < maxQueues {
 			return kept, all, nil
 		}
 		after = page[len(page)-1].Name
@@ -140,7 +140,7 @@ func (a *access) largest(ctx context.Context, most int) (kept []core.Backlog, al
 }
 
 func (a *access) deadLetters(r *http.Request) (int, any, error) {
-	limit, err := number(r, "limit", 10, deadLettersMax)
+	limit, err := number(r, "limit", 10, maxDeadLetters)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -149,7 +149,7 @@ func (a *access) deadLetters(r *http.Request) (int, any, error) {
 		return 0, nil, err
 	}
 	list := DeadLetters{Queues: make([]DeadLetterQueue, len(names))}
-	room := answerBytesMax // of the bodies that are read on the way to the reasons
+	room := maxAnswerBytes // of the bodies that are read on the way to the reasons
 	for i, name := range names {
 		if list.Queues[i], err = a.deadLetterQueue(r.Context(), name, &room); err != nil {
 			return 0, nil, err
@@ -163,16 +163,16 @@ func (a *access) deadLetters(r *http.Request) (int, any, error) {
 
 func (a *access) deadLetterQueue(ctx context.Context, name string, room *int) (DeadLetterQueue, error) {
 	out := DeadLetterQueue{Name: name, Reasons: []DeadReason{}}
-	sources, err := a.client.Sources(ctx, name, "", deadSourcesMax+1)
+	sources, err := a.client.Sources(ctx, name, "", maxDeadSources+1)
 	if err != nil {
 		return out, err
 	}
-	out.MoreSources = len(sources) > deadSourcesMax
-	out.Sources = append([]string{}, sources[:min(len(sources), deadSourcesMax)]...)
+	out.MoreSources = len(sources) > maxDeadSources
+	out.Sources = append([]string{}, sources[:min(len(sources), maxDeadSources)]...)
 	st, err := a.client.Stats(ctx, name)
 	var letters []core.Peeked
 	if err == nil && st.Messages > 0 && *room > 0 {
-		letters, _, err = a.client.Peek(ctx, name, core.PeekPos{}, deadMessagesMax)
+		letters, _, err = a.client.Peek(ctx, name, core.PeekPos{}, maxDeadMessages)
 	}
 	if errors.Is(err, core.ErrNoQueue) {
 		out.Missing = true

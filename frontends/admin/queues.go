@@ -23,7 +23,7 @@ type createRequest struct {
 }
 
 func (a *access) listQueues(r *http.Request) (int, any, error) {
-	limit, err := number(r, "limit", messagesMax, queuesMax)
+	limit, err := number(r, "limit", maxMessages, maxQueues)
 	if err != nil {
 		return 0, nil, err
 	}

@@ -21,7 +21,7 @@ const relayedHeader = "Leasemq-Relayed"
 const (
 	relayDialWait   = 3 * time.Second
 	relayAnswerWait = readWait // until the answer begins; a receive waits less
-	relayIdleMax    = 32       // connections kept to the primary
+	maxRelayIdle    = 32       // connections kept to the primary
 )
 
 // primaryKey is the key of the primary's URL in the context of a request.
@@ -70,7 +70,7 @@ func (s *Server) newProxy() http.Handler {
 		TLSHandshakeTimeout:   relayDialWait,
 		ResponseHeaderTimeout: relayAnswerWait,
 		IdleConnTimeout:       idleWait,
-		MaxIdleConnsPerHost:   relayIdleMax,
+		MaxIdleConnsPerHost:   maxRelayIdle,
 		DisableCompression:    true, // the answer passes as it is
 	}
 	return &httputil.ReverseProxy{

@@ -21,12 +21,12 @@ import (
 
 // Bounds of a request.
 const (
-	headerBytesMax   = 64 << 10
+	maxHeaderBytes   = 64 << 10
 	headerWait       = 10 * time.Second
 	readWait         = 60 * time.Second
 	writeWait        = 90 * time.Second
 	idleWait         = 2 * time.Minute
-	connectionsMax   = 256
+	maxConnections   = 256
 	metricQueuesMost = 200 // when Options names none
 )
 
@@ -82,7 +82,7 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 	if o.MetricQueues == 0 {
 		o.MetricQueues = metricQueuesMost
 	}
-	s := &Server{log: o.Logger, options: o, large: make(chan struct{}, largeMax)}
+	s := &Server{log: o.Logger, options: o, large: make(chan struct{}, maxLarge)}
 	s.SetEngine(engine)
 	s.proxy = s.newProxy()
 	metrics, err := s.metrics()
@@ -126,22 +126,22 @@ func (s *Server) apiRoutes(mux *http.ServeMux) {
 	without("GET /api/v1/overview", (*access).overview)
 	without("GET /api/v1/dead-letters", (*access).deadLetters)
 	without("GET /api/v1/queues", (*access).listQueues)
-	with("POST /api/v1/queues", settingsBytesMax, (*access).createQueue)
+	with("POST /api/v1/queues", maxSettingsBytes, (*access).createQueue)
 	without("GET /api/v1/queues/{queue}", (*access).getQueue)
-	with("PATCH /api/v1/queues/{queue}", settingsBytesMax, (*access).patchQueue)
+	with("PATCH /api/v1/queues/{queue}", maxSettingsBytes, (*access).patchQueue)
 	without("DELETE /api/v1/queues/{queue}", (*access).deleteQueue)
 	without("POST /api/v1/queues/{queue}/purge", (*access).purgeQueue)
 	without("GET /api/v1/queues/{queue}/messages", (*access).peek)
-	with("POST /api/v1/queues/{queue}/messages", publishBytesMax, (*access).publish)
-	with("POST /api/v1/queues/{queue}/receive", settingsBytesMax, (*access).receive)
-	with("POST /api/v1/queues/{queue}/settle", settingsBytesMax, (*access).settle)
+	with("POST /api/v1/queues/{queue}/messages", maxPublishBytes, (*access).publish)
+	with("POST /api/v1/queues/{queue}/receive", maxSettingsBytes, (*access).receive)
+	with("POST /api/v1/queues/{queue}/settle", maxSettingsBytes, (*access).settle)
 	without("GET /api/v1/queues/{queue}/moves", (*access).listMoves)
-	with("POST /api/v1/queues/{queue}/moves", settingsBytesMax, (*access).startMove)
+	with("POST /api/v1/queues/{queue}/moves", maxSettingsBytes, (*access).startMove)
 	without("DELETE /api/v1/queues/{queue}/moves/{move}", (*access).cancelMove)
 	without("GET /api/v1/topics/bindings", (*access).listBindings)
-	with("POST /api/v1/topics/bindings", settingsBytesMax, (*access).bind)
+	with("POST /api/v1/topics/bindings", maxSettingsBytes, (*access).bind)
 	without("DELETE /api/v1/topics/bindings", (*access).unbind)
-	with("POST /api/v1/topics/messages", publishBytesMax, (*access).publishTopic)
+	with("POST /api/v1/topics/messages", maxPublishBytes, (*access).publishTopic)
 	without("GET /api/v1/topics/retained", (*access).listRetained)
 
 	mux.Handle("GET /api/v1/node", s.own(s.node))
@@ -171,7 +171,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 		ReadTimeout:       readWait,
 		WriteTimeout:      writeWait,
 		IdleTimeout:       idleWait,
-		MaxHeaderBytes:    headerBytesMax,
+		MaxHeaderBytes:    maxHeaderBytes,
 		ErrorLog:          slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 		BaseContext:       func(net.Listener) context.Context { return requests },
 		ConnState: func(c net.Conn, state http.ConnState) {
@@ -180,7 +180,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 			}
 		},
 	}
-	limited := frontends.NewListener(ln, frontends.Limits{Connections: connectionsMax, Replace: true}, s.log)
+	limited := frontends.NewListener(ln, frontends.Limits{Connections: maxConnections, Replace: true}, s.log)
 	served := make(chan error, 1)
 	go func() { served <- srv.Serve(limited) }()
 
@@ -192,7 +192,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	// Shutdown alone would wait for connections that have not asked yet.
 	_ = limited.Close()
 	limited.CloseIdle()
-	wait, done := context.WithTimeout(context.WithoutCancel(ctx), frontends.DrainMax)
+	wait, done := context.WithTimeout(context.WithoutCancel(ctx), frontends.MaxDrain)
 	defer done()
 	if err := srv.Shutdown(wait); err != nil {
 		cancel()

@@ -9,12 +9,12 @@ import (
 )
 
 const (
-	bindingsMax = 1000 // bindings in one answer
-	retainedMax = 100  // retained values in one answer
+	maxBindings = 1000 // bindings in one answer
+	maxRetained = 100  // retained values in one answer
 )
 
 func (a *access) listBindings(r *http.Request) (int, any, error) {
-	limit, err := number(r, "limit", messagesMax, bindingsMax)
+	limit, err := number(r, "limit", maxMessages, maxBindings)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -78,7 +78,7 @@ func (a *access) publishTopic(r *http.Request, b []byte) (int, any, error) {
 }
 
 func (a *access) listRetained(r *http.Request) (int, any, error) {
-	limit, err := number(r, "limit", 10, retainedMax)
+	limit, err := number(r, "limit", 10, maxRetained)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -90,7 +90,7 @@ func (a *access) listRetained(r *http.Request) (int, any, error) {
 	list := RetainedList{Retained: []Retained{}}
 	size, more := 0, false
 	err = a.client.RetainedAfter(r.Context(), filter, after, func(topic string, m *core.Stored) bool {
-		if n := len(list.Retained); n == limit || n > 0 && size+len(m.Body) > answerBytesMax {
+		if n := len(list.Retained); n == limit || n > 0 && size+len(m.Body) > maxAnswerBytes {
 			more = true
 			return false
 		}

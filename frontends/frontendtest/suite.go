@@ -257,7 +257,7 @@ func drain(t *testing.T, r *rig) {
 	if err := <-r.served; err != nil {
 		t.Errorf("serve: %v", err)
 	}
-	if took := time.Since(started); took > frontends.DrainMax+time.Second {
+	if took := time.Since(started); took > frontends.MaxDrain+time.Second {
 		t.Errorf("draining took %v", took)
 	}
 	if <-done {

@@ -2,8 +2,8 @@ package mqtt
 
 import "github.com/leasemq/broker/frontends/mqtt/wire"
 
-// answersMax bounds the answers that are owed. Beyond it the reader waits.
-const answersMax = 4096
+// maxAnswers bounds the answers that are owed. Beyond it the reader waits.
+const maxAnswers = 4096
 
 // answer is a packet that the client is owed.
 type answer struct {

@@ -17,8 +17,8 @@ import (
 func TestLargePacketsWaitForRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const room = 1 << 20
-		arrivals := frontends.NewArrivals(room)
-		taken := frontends.Arrival{Of: arrivals}
+		arrivals := frontends.NewReceiveBudget(room)
+		taken := frontends.Reservation{Budget: arrivals}
 		w := &world{t: t, fs: vfs.NewCrashableMem(), options: Options{Arrivals: arrivals}}
 		w.open()
 		defer w.shut()

@@ -16,8 +16,8 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
-// loginBytesMax bounds the CONNECT of a client.
-const loginBytesMax = 64 << 10
+// maxLoginBytes bounds the CONNECT of a client.
+const maxLoginBytes = 64 << 10
 
 // heardBytes of a packet that is under way count as a sign of life, as its end does: a
 // large packet may take longer than the keep alive on a slow line.
@@ -51,7 +51,7 @@ type conn struct {
 	owner   *core.Owner
 	socket  net.Conn
 	reader  *wire.Reader
-	arrival frontends.Arrival // the reader\'s buffer
+	arrival frontends.Reservation // the reader\'s buffer
 	ctx     context.Context
 	cancel  context.CancelFunc
 	pumps   sync.WaitGroup
@@ -123,8 +123,8 @@ func (s *Server) newConn(ctx context.Context, socket net.Conn) *conn {
 	c := &conn{server: s, client: s.clientOf(core.Principal{}), socket: socket}
 	c.ctx, c.cancel = context.WithCancel(ctx)
 	c.room.L = &c.mu
-	c.reader = wire.NewReader(c, loginBytesMax)
-	c.arrival.Of = s.options.Arrivals
+	c.reader = wire.NewReader(c, maxLoginBytes)
+	c.arrival.Budget = s.options.Arrivals
 	c.reader.OnResize(func(size int) error { return c.arrival.Resize(c.ctx, size) })
 	c.subs.byFilter = make(map[string]*state.Sub)
 	return c
@@ -273,7 +273,7 @@ func (c *conn) Read(p []byte) (int, error) {
 // on.
 func (c *conn) waitForRoom() bool {
 	return c.wait(func() bool {
-		if c.answers.len() < answersMax && c.out.pending() < 2*outHigh {
+		if c.answers.len() < maxAnswers && c.out.pending() < 2*outHigh {
 			return true
 		}
 		c.heard = -1
@@ -338,7 +338,7 @@ func (c *conn) endBecause(err error, draining context.Context) {
 		c.end(endDrained, wire.ServerShuttingDown, "")
 	case errors.As(err, &fault):
 		c.end(endLost, fault.Reason, fault.Text)
-	case errors.Is(err, frontends.ErrArrivals):
+	case errors.Is(err, frontends.ErrBudgetExhausted):
 		c.end(endLost, wire.ServerBusy, err.Error())
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		c.end(endLost, wire.KeepAliveTimeout, "nothing was heard for too long")
@@ -358,7 +358,7 @@ func (c *conn) noteEnd() {
 	why := c.why
 	c.mu.Unlock()
 	if why != nil {
-		c.server.ends.Note(c.socket.RemoteAddr(), "client", c.id, "reason", why)
+		c.server.ends.Warn(c.socket.RemoteAddr(), "client", c.id, "reason", why)
 	}
 }
 

@@ -13,12 +13,12 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
-// aliasesMax bounds the topic aliases of each direction.
-const aliasesMax = 64
+// maxAliases bounds the topic aliases of each direction.
+const maxAliases = 64
 
-// willUsersMax bounds the user properties of a will: what is left of the attributes
+// maxWillUsers bounds the user properties of a will: what is left of the attributes
 // of a message.
-const willUsersMax = core.AttributesMax - 16
+const maxWillUsers = core.MaxAttributes - 16
 
 // errRefused ends a connection whose CONNECT was refused.
 var errRefused = errors.New("the client was refused")
@@ -50,7 +50,7 @@ func (c *conn) connect(pk *wire.Packet) error {
 	}
 	c.problemInfo, c.bridge = in.ProblemInfo, in.Bridge
 	c.window = min(int(in.ReceiveMax), c.server.options.ReceiveMax)
-	c.aliasMax = min(int(in.AliasMax), aliasesMax)
+	c.aliasMax = min(int(in.AliasMax), maxAliases)
 	entry, err := c.server.registry.claim(c.id, c)
 	if err != nil {
 		var fault *wire.Error
@@ -111,7 +111,7 @@ func (c *conn) refuse(fault *wire.Error) error {
 
 // mostOf returns ack with all that limit may add to it.
 func mostOf(ack wire.Connack) wire.Connack {
-	ack.ReceiveMax, ack.MaxPacket, ack.AliasMax = math.MaxUint16, math.MaxUint32, aliasesMax
+	ack.ReceiveMax, ack.MaxPacket, ack.AliasMax = math.MaxUint16, math.MaxUint32, maxAliases
 	ack.HasExpiry, ack.HasKeepAlive = true, true
 	return ack
 }
@@ -129,7 +129,7 @@ func (c *conn) admit(in *wire.Connect) *wire.Error {
 		case !in.HasUser && certified:
 			c.principal = name
 		default:
-			c.server.refusals.Note(c.socket.RemoteAddr(), "user", in.User)
+			c.server.refusals.Warn(c.socket.RemoteAddr(), "user", in.User)
 			return wire.Fail(wire.BadUserOrPassword, "there is no such user with that password")
 		}
 	} else if certified {
@@ -147,7 +147,7 @@ func checkWill(w *wire.Will) *wire.Error {
 		return wire.Fail(wire.BadTopic, "the topic of the will is reserved")
 	case match.CheckTopic(w.Topic) != nil:
 		return wire.Fail(wire.BadTopic, "the topic of the will has too many levels")
-	case len(w.Users) > willUsersMax, len(w.ContentType) > core.GroupBytesMax:
+	case len(w.Users) > maxWillUsers, len(w.ContentType) > core.MaxGroupBytes:
 		return wire.Fail(wire.QuotaExceeded, "the will has more properties than are kept")
 	}
 	return nil
@@ -167,7 +167,7 @@ func (c *conn) identify(in *wire.Connect, ack *wire.Connack) *wire.Error {
 	c.from = "mqtt:" + c.id
 	c.inName, c.outName = state.In(c.key), state.Out(c.key)
 	c.client = c.server.clientOf(core.Principal{Name: c.principal, ClientID: c.id})
-	if in.Will != nil && c.client.MayTopic(access.Write, in.Will.Topic) != nil {
+	if in.Will != nil && c.client.AuthorizeTopic(access.Write, in.Will.Topic) != nil {
 		return wire.Fail(wire.NotAuthorized, "the user may not publish to the topic of the will")
 	}
 	return nil
@@ -184,7 +184,7 @@ func (c *conn) limit(in *wire.Connect, ack *wire.Connack) {
 	c.silence = alive + alive/2
 	ack.ReceiveMax = uint16(o.ReceiveMax)
 	ack.MaxPacket = uint32(o.PacketBytesMax)
-	ack.AliasMax = aliasesMax
+	ack.AliasMax = maxAliases
 	if c.record.Expiry != in.SessionExpiry {
 		ack.HasExpiry, ack.SessionExpiry = true, c.record.Expiry
 	}

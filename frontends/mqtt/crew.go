@@ -2,8 +2,8 @@ package mqtt
 
 import "sync"
 
-// crewIdleMax is how many goroutines of a crew wait for work at most.
-const crewIdleMax = 64
+// maxCrewIdle is how many goroutines of a crew wait for work at most.
+const maxCrewIdle = 64
 
 // crew are goroutines for what connections have to do now and then, so that an
 // idle connection has none but its reader. One that is done waits for more: the
@@ -59,7 +59,7 @@ func (c *crew) work(t task) {
 func (c *crew) wait() (t task) {
 	c.mu.Lock()
 	stop := c.stop
-	if stop == nil || c.idle == crewIdleMax {
+	if stop == nil || c.idle == maxCrewIdle {
 		c.mu.Unlock()
 		return nil
 	}

@@ -99,7 +99,7 @@ func (c *conn) done(f flight, r wire.Reason) {
 		c.settles = append(c.settles, s)
 	}
 	s.acked = append(s.acked, core.Settlement{Receipt: f.receipt, Action: action})
-	if len(s.acked) >= receiveMax {
+	if len(s.acked) >= maxReceive {
 		c.flush()
 	}
 }

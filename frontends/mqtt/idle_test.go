@@ -13,7 +13,7 @@ import (
 
 // An idle connection with subscriptions has one goroutine: its reader.
 func TestIdleConnectionsHaveOneGoroutine(t *testing.T) {
-	const connections, slack = 200, crewIdleMax + 10
+	const connections, slack = 200, maxCrewIdle + 10
 	address, _ := listenAndServe(t, Options{}, (*Server).Serve)
 	before := runtime.NumGoroutine()
 	subscribed(t, address, connections)
@@ -104,7 +104,7 @@ func largePublish(topic string, payload, users int) []byte {
 // A client that subscribes again and again, and takes nothing of what is retained, has
 // that sent by one goroutine.
 func TestReplaysOfAConnectionTakeTurns(t *testing.T) {
-	const kept, subscriptions, slack = 4 * replayStep, 300, crewIdleMax + 10
+	const kept, subscriptions, slack = 4 * replayStep, 300, maxCrewIdle + 10
 	address, _ := listenAndServe(t, Options{}, (*Server).Serve)
 	p := dialPeer(t, address)
 	if err := p.connect("v=5 clean rm=1"); err != nil {

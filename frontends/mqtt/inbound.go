@@ -217,8 +217,8 @@ func (c *conn) pubrel(id uint16) {
 
 // topicOf returns the topic of p, which may be one that its alias stands for.
 func (c *conn) topicOf(p *wire.Publish) (string, error) {
-	if int(p.Alias) > aliasesMax {
-		return "", wire.Fail(wire.BadAlias, "topic alias %d is over %d", p.Alias, aliasesMax)
+	if int(p.Alias) > maxAliases {
+		return "", wire.Fail(wire.BadAlias, "topic alias %d is over %d", p.Alias, maxAliases)
 	}
 	if len(p.Topic) == 0 {
 		if int(p.Alias) >= len(c.aliases) || c.aliases[p.Alias] == "" {
@@ -241,7 +241,7 @@ func (c *conn) topicOf(p *wire.Publish) (string, error) {
 	}
 	if p.Alias > 0 {
 		if c.aliases == nil {
-			c.aliases = make([]string, aliasesMax+1)
+			c.aliases = make([]string, maxAliases+1)
 		}
 		c.aliases[p.Alias] = topic
 	}

@@ -43,7 +43,7 @@ func (c *conn) message(topic string, p *wire.Publish) core.TopicPublish {
 		m.TTL = max(1, time.Duration(p.Expiry)) * time.Second
 	}
 	c.msgs[0] = m
-	return core.TopicPublish{Topic: topic, Messages: c.msgs[:], Retain: p.Retain, From: c.from, Unreliable: p.QoS == 0, Whole: p.QoS > 0 && c.version != wire.V5}
+	return core.TopicPublish{Topic: topic, Messages: c.msgs[:], Retain: p.Retain, From: c.from, Unreliable: p.QoS == 0, AllOrNothing: p.QoS > 0 && c.version != wire.V5}
 }
 
 // digit returns a QoS in one byte.
@@ -84,7 +84,7 @@ func (s *source) compose(d *core.Delivery, now int64) (qos byte, ok bool) {
 	s.meta = meta{qos: 1, five: c.version == wire.V5, own: d.Origin == core.OriginMQTT, stomp: d.Origin == core.OriginSTOMP}
 	m := &s.meta
 	if m.five {
-		if len(d.ContentType) > 0 && len(d.ContentType) <= wire.StringMax && utf8.Valid(d.ContentType) {
+		if len(d.ContentType) > 0 && len(d.ContentType) <= wire.MaxString && utf8.Valid(d.ContentType) {
 			o.Properties = wire.AppendContentType(o.Properties, d.ContentType)
 		}
 		if d.ExpiresAt > 0 {
@@ -98,7 +98,7 @@ func (s *source) compose(d *core.Delivery, now int64) (qos byte, ok bool) {
 	qos, ok = s.grant(m, o, uint64(d.Seq))
 	if s.kind == sourceFirm && d.EnqueuedAt <= c.since && len(d.Topic) > 0 {
 		// It may have been forbidden since it was queued.
-		ok = ok && c.client.MayTopic(access.Read, string(d.Topic)) == nil
+		ok = ok && c.client.AuthorizeTopic(access.Read, string(d.Topic)) == nil
 	}
 	if _, sent := c.sent[d.Seq]; sent && s.kind == sourceFirm {
 		qos = 2
@@ -208,10 +208,10 @@ func (m *meta) read(a *core.Attribute, b []byte) []byte {
 	if !m.five || !sound(a.Name) {
 		return b
 	}
-	if utf8.Valid(a.Value) && len(a.Value) <= wire.StringMax {
+	if utf8.Valid(a.Value) && len(a.Value) <= wire.MaxString {
 		return wire.AppendUser(b, a.Name, a.Value)
 	}
-	if text := base64.StdEncoding.EncodeToString(a.Value); len(text) <= wire.StringMax {
+	if text := base64.StdEncoding.EncodeToString(a.Value); len(text) <= wire.MaxString {
 		return wire.AppendUser(b, a.Name, text)
 	}
 	return b
@@ -257,7 +257,7 @@ func (m *meta) readHeader(a *core.Attribute, b *[]byte) ([]byte, bool) {
 			return wire.AppendResponseTopic(*b, topic), true
 		}
 	case "correlation-id":
-		if m.five && len(a.Value) <= wire.StringMax {
+		if m.five && len(a.Value) <= wire.MaxString {
 			return wire.AppendCorrelation(*b, a.Value), true
 		}
 	}
@@ -280,12 +280,12 @@ func topicOfReply(destination string) (topic string, ok bool) {
 		levels[i] = decoded
 	}
 	topic = strings.Join(levels, "/")
-	return topic, len(topic) <= wire.StringMax
+	return topic, len(topic) <= wire.MaxString
 }
 
 // sound tells whether s can be a string of MQTT.
 func sound(s string) bool {
-	return len(s) <= wire.StringMax && utf8.ValidString(s) && strings.IndexByte(s, 0) < 0
+	return len(s) <= wire.MaxString && utf8.ValidString(s) && strings.IndexByte(s, 0) < 0
 }
 
 // willOf returns what is stored of a will.

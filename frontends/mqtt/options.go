@@ -50,7 +50,7 @@ type Options struct {
 	Origins []string
 
 	// Arrivals bounds the memory of large messages that are arriving; nil: there is no bound.
-	Arrivals *frontends.Arrivals
+	Arrivals *frontends.ReceiveBudget
 
 	// Authenticate tells whether a user has this password; nil: both are not looked
 	// at.
@@ -62,10 +62,10 @@ type Options struct {
 
 // Defaults and bounds of Options.
 const (
-	defaultPacketBytesMax   = 1<<20 + 64<<10
+	defaultMaxPacketBytes   = 1<<20 + 64<<10
 	defaultReceiveMax       = 1000
 	defaultMaxConnections   = 100_000
-	defaultSessionExpiryMax = 7 * 24 * time.Hour
+	defaultMaxSessionExpiry = 7 * 24 * time.Hour
 	defaultLoginTimeout     = 10 * time.Second
 	defaultStallTimeout     = time.Minute
 	defaultSessionMessages  = 1_000_000
@@ -75,20 +75,20 @@ const (
 
 // withDefaults returns o with its zero fields set, or what is wrong with it.
 func (o Options) withDefaults() (Options, error) {
-	orDefault(&o.PacketBytesMax, defaultPacketBytesMax)
+	orDefault(&o.PacketBytesMax, defaultMaxPacketBytes)
 	orDefault(&o.ReceiveMax, defaultReceiveMax)
 	orDefault(&o.MaxConnections, defaultMaxConnections)
-	orDefault(&o.SessionExpiryMax, defaultSessionExpiryMax)
+	orDefault(&o.SessionExpiryMax, defaultMaxSessionExpiry)
 	orDefault(&o.LoginTimeout, defaultLoginTimeout)
 	orDefault(&o.StallTimeout, defaultStallTimeout)
-	orDefault(&o.LooseMessages, core.MemoryMessagesDefault)
-	orDefault(&o.LooseBytes, core.MemoryBytesDefault)
+	orDefault(&o.LooseMessages, core.DefaultMemoryMessages)
+	orDefault(&o.LooseBytes, core.DefaultMemoryBytes)
 	orDefault(&o.SessionMessages, defaultSessionMessages)
 	orDefault(&o.SessionBytes, defaultSessionBytes)
 	orDefault(&o.Logger, slog.Default())
 	switch {
-	case o.PacketBytesMax < 1024 || o.PacketBytesMax > core.BodyBytesMax:
-		return o, fmt.Errorf("the packet limit of %d bytes is not within 1024 and %d", o.PacketBytesMax, core.BodyBytesMax)
+	case o.PacketBytesMax < 1024 || o.PacketBytesMax > core.MaxBodyBytes:
+		return o, fmt.Errorf("the packet limit of %d bytes is not within 1024 and %d", o.PacketBytesMax, core.MaxBodyBytes)
 	case o.ReceiveMax < 1 || o.ReceiveMax > 32767:
 		return o, fmt.Errorf("the receive maximum of %d is not within 1 and 32767", o.ReceiveMax)
 	case o.SessionExpiryMax < time.Second || o.KeepAliveMax < 0 || o.KeepAliveMax > keepAliveLimit:

@@ -243,7 +243,7 @@ func (w *world) line(line string) error {
 		w.gate.release()
 		return nil
 	case "disk":
-		w.engine.HoldProducers(map[string]error{"full": core.ErrDiskFull}[rest])
+		w.engine.BlockProducers(map[string]error{"full": core.ErrDiskFull}[rest])
 		return nil
 	case "option":
 		return w.option(rest)

@@ -30,8 +30,8 @@ type Server struct {
 	buffers    sync.Pool     // of *[]byte
 	deliveries sync.Pool     // of *[]core.Delivery
 	crew       *crew
-	refusals   *frontends.Refusals // of logins
-	ends       *frontends.Refusals // connections that we have ended
+	refusals   *frontends.SampledLogger // of logins
+	ends       *frontends.SampledLogger // connections that we have ended
 
 	mu      sync.Mutex
 	serving int // listeners
@@ -48,8 +48,8 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 	s := &Server{
 		options: o, client: engine.Client(core.Principal{Broker: true}), clientOf: engine.Client, now: engine.Now, lastSeq: engine.LastSeq, openedAt: engine.Now(),
 		registry: registry{entries: make(map[string]*entry)}, crew: newCrew(),
-		refusals: frontends.NewRefusals("mqtt", "login refused", o.Logger),
-		ends:     frontends.NewRefusals("mqtt", "client disconnected", o.Logger),
+		refusals: frontends.NewSampledLogger("mqtt", "login refused", o.Logger),
+		ends:     frontends.NewSampledLogger("mqtt", "client disconnected", o.Logger),
 	}
 	s.timers.wake, s.timers.earliest = make(chan struct{}, 1), make(map[string]int64)
 	s.groups.members, s.groups.empty = make(map[string]map[string]struct{}), make(map[string]int64)
@@ -101,7 +101,7 @@ func (s *Server) drain(l *frontends.Listener, serving *sync.WaitGroup, failed bo
 	if failed {
 		l.CloseConns()
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), frontends.DrainMax-time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), frontends.MaxDrain-time.Second)
 	defer cancel()
 	if err := l.Wait(ctx); err != nil {
 		open, _, _ := l.Counts()

@@ -119,7 +119,7 @@ func (c *conn) resume(rec *state.Session) error {
 		return err
 	}
 	queue := state.Queue(c.key)
-	bindings, err := c.client.Bindings(c.ctx, queue, "", core.QueueBindingsMax)
+	bindings, err := c.client.Bindings(c.ctx, queue, "", core.MaxQueueBindings)
 	stored := err == nil
 	if err != nil && !errors.Is(err, core.ErrNoQueue) {
 		return err
@@ -267,8 +267,8 @@ func (c *conn) resumeSent(ctx context.Context, rec *state.Session) error {
 	return err
 }
 
-// sentKeptMax bounds what is kept of these, for receive maxima far above the default.
-const sentKeptMax = 8192
+// maxSentKept bounds what is kept of these, for receive maxima far above the default.
+const maxSentKept = 8192
 
 // listSent returns the sequences of what was sent with QoS 2 and not answered, by
 // this connection or one before.
@@ -285,7 +285,7 @@ func (c *conn) listSent() []uint64 {
 		}
 	}
 	slices.Sort(list)
-	return list[:min(len(list), sentKeptMax)]
+	return list[:min(len(list), maxSentKept)]
 }
 
 // keepSent stores what was sent with QoS 2 and not answered, before a subscription
@@ -388,7 +388,7 @@ func (s *Server) closeRecord(key string, rec *state.Session, stored bool) error 
 
 // addWill publishes the will of a session with tx, unless its user may not do so any more.
 func (s *Server) addWill(tx *core.Tx, rec *state.Session) error {
-	err := s.clientOf(core.Principal{Name: rec.Principal, ClientID: rec.ClientID}).MayTopic(access.Write, rec.Will.Topic)
+	err := s.clientOf(core.Principal{Name: rec.Principal, ClientID: rec.ClientID}).AuthorizeTopic(access.Write, rec.Will.Topic)
 	if err != nil {
 		s.options.Logger.Warn("a will is not published", "frontend", "mqtt", "client", rec.ClientID, "reason", err)
 		return nil
@@ -441,7 +441,7 @@ func (s *Server) erase(ctx context.Context, key string, rec *state.Session) erro
 		}
 	}
 	slices.Reverse(names) // the record last
-	for chunk := range slices.Chunk(names, core.TxOpsMax) {
+	for chunk := range slices.Chunk(names, core.MaxTxOps) {
 		tx := s.client.Begin()
 		for _, name := range chunk {
 			if err := tx.DropRecord(name); err != nil {

@@ -18,8 +18,8 @@ const (
 	// groupKept is how long the queue of a group outlives its last member while it
 	// holds messages, and how long it keeps them.
 	groupKept = 24 * time.Hour
-	// groupsMax bounds the shared subscriptions of a session.
-	groupsMax  = 1000
+	// maxGroups bounds the shared subscriptions of a session.
+	maxGroups  = 1000
 	groupSweep = time.Minute
 	groupsPage = 1000
 )
@@ -53,9 +53,9 @@ func shared(filter string) (destination, bool) {
 // valid tells whether there may be such a queue.
 func (d destination) valid() bool {
 	if d.filter != "" {
-		return match.CheckFilter(d.filter) == nil && len(d.queue) <= core.QueueNameBytesMax
+		return match.CheckFilter(d.filter) == nil && len(d.queue) <= core.MaxQueueNameBytes
 	}
-	return d.queue != "" && !core.ReservedQueue(d.queue) && len(d.queue) <= core.QueueNameBytesMax && !strings.ContainsAny(d.queue, "+#")
+	return d.queue != "" && !core.ReservedQueue(d.queue) && len(d.queue) <= core.MaxQueueNameBytes && !strings.ContainsAny(d.queue, "+#")
 }
 
 // groups knows who is in which group, whether connected or not.
@@ -148,9 +148,9 @@ func (s *Server) findGroups(ctx context.Context) error {
 // mayJoin tells whether the client may have what comes to d, which may be there already.
 func (c *conn) mayJoin(d destination) error {
 	if d.filter == "" {
-		return c.client.MayQueue(access.Read, d.queue)
+		return c.client.AuthorizeQueue(access.Read, d.queue)
 	}
-	return c.client.MayTopic(access.Read, d.filter)
+	return c.client.AuthorizeTopic(access.Read, d.filter)
 }
 
 // join makes the session a member of a group, or a consumer of a queue. A session
@@ -168,7 +168,7 @@ func (c *conn) join(d destination, sub state.Sub, resumes bool) error {
 			return nil
 		}
 	}
-	if groups >= groupsMax {
+	if groups >= maxGroups {
 		return core.ErrTooManyBindings
 	}
 	if d.filter == "" {

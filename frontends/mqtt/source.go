@@ -11,8 +11,8 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
-// receiveMax bounds one receive.
-const receiveMax = 64
+// maxReceive bounds one receive.
+const maxReceive = 64
 
 // propsKept is the largest buffer of properties that a connection keeps, in bytes.
 const propsKept = 4 << 10
@@ -108,7 +108,7 @@ func (s *source) stop() {
 // leave gives up the place in the line, and what was received and is not
 // delivered, unless that goes back with the owner.
 func (s *source) leave() {
-	s.watch.Leave()
+	s.watch.Cancel()
 	if s.hasStopped() {
 		s.giveBack(s.held)
 		s.held = nil
@@ -176,7 +176,7 @@ func (s *source) run() {
 			continue
 		case s.kind == sourceShared && !frontends.PeerAlive(c.socket):
 			// What others consume as well is left to them by a client that has gone.
-			s.watch.Leave()
+			s.watch.Cancel()
 			s.pause() // the reader is about to find out
 			continue
 		}
@@ -191,7 +191,7 @@ func (s *source) run() {
 func (s *source) look() (most int, over bool) {
 	for full := false; ; full = true {
 		if full {
-			s.watch.Leave() // what it was called for is for others
+			s.watch.Cancel() // what it was called for is for others
 		}
 		s.conn.mu.Lock()
 		if s.overLocked() {
@@ -205,7 +205,7 @@ func (s *source) look() (most int, over bool) {
 		}
 		s.conn.mu.Unlock()
 		if full || n > 0 {
-			return max(0, min(n, receiveMax)), false
+			return max(0, min(n, maxReceive)), false
 		}
 	}
 }
@@ -267,7 +267,7 @@ func (s *source) roomLocked() int {
 		return 0
 	}
 	if s.kind == sourceLoose {
-		return receiveMax
+		return maxReceive
 	}
 	if len(s.held) > 0 && s.kind == sourceFirm {
 		if _, taken := c.flights[packetID(s.held[0].Seq)]; taken {

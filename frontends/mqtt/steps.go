@@ -8,8 +8,8 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
-// stepsMax bounds the steps of QoS 2 that are put off.
-const stepsMax = 64
+// maxSteps bounds the steps of QoS 2 that are put off.
+const maxSteps = 64
 
 // step is one of QoS 2 that is to be stored. Those of packets that come together
 // share a transaction.
@@ -23,7 +23,7 @@ type step struct {
 // putOff stores a step with the next flush.
 func (c *conn) putOff(s step) {
 	c.steps = append(c.steps, s)
-	if len(c.steps) >= stepsMax {
+	if len(c.steps) >= maxSteps {
 		c.flush()
 	}
 }

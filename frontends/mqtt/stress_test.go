@@ -238,7 +238,7 @@ func TestGroupsOfASessionAreBounded(t *testing.T) {
 	if err := p.connect("v=5 clean"); err != nil {
 		t.Fatal(err)
 	}
-	filters := make([]string, groupsMax+1)
+	filters := make([]string, maxGroups+1)
 	for i := range filters {
 		filters[i] = "$share/g" + strconv.Itoa(i) + "/t:qos=1"
 	}
@@ -246,7 +246,7 @@ func TestGroupsOfASessionAreBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	ack, err := p.await(packets.Suback, patience)
-	if err != nil || len(ack.ReasonCodes) != len(filters) || ack.ReasonCodes[groupsMax-1] != 1 || ack.ReasonCodes[groupsMax] != byte(wire.QuotaExceeded) {
+	if err != nil || len(ack.ReasonCodes) != len(filters) || ack.ReasonCodes[maxGroups-1] != 1 || ack.ReasonCodes[maxGroups] != byte(wire.QuotaExceeded) {
 		t.Errorf("got %d codes, at the end %x, error %v", len(ack.ReasonCodes), ack.ReasonCodes[max(0, len(ack.ReasonCodes)-2):], err)
 	}
 }
@@ -258,7 +258,7 @@ func TestSubscriptionsInARecordAreBounded(t *testing.T) {
 	if err := p.connect("v=5 clean id=a expiry=60"); err != nil {
 		t.Fatal(err)
 	}
-	long := func(s string) string { return strings.Repeat(s, keptBytesMax/2-100) + ":qos=0" }
+	long := func(s string) string { return strings.Repeat(s, maxKeptBytes/2-100) + ":qos=0" }
 	for _, c := range []struct {
 		filters string
 		codes   []byte

@@ -15,13 +15,13 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
-// bindsMax is how many filters of one packet are bound at the same time, so that
+// maxBinds is how many filters of one packet are bound at the same time, so that
 // they share commits.
-const bindsMax = 32
+const maxBinds = 32
 
-// keptBytesMax bounds the subscriptions that stand in the record of a session, which has
+// maxKeptBytes bounds the subscriptions that stand in the record of a session, which has
 // to take a will and what was sent with QoS 2 besides.
-const keptBytesMax = 80 << 10
+const maxKeptBytes = 80 << 10
 
 // wish is one filter of a SUBSCRIBE on its way.
 type wish struct {
@@ -101,7 +101,7 @@ func (c *conn) subscribe(pk *wire.Packet) error {
 // bindAll binds what is asked for, several at the same time.
 func (c *conn) bindAll(wishes []wish) {
 	var wg sync.WaitGroup
-	slots := make(chan struct{}, bindsMax)
+	slots := make(chan struct{}, maxBinds)
 	added := 0 // bytes to the record of the session
 	seen := make(map[string]bool, len(wishes))
 	for i := range wishes {
@@ -171,7 +171,7 @@ func (c *conn) prepare(w *wish, added *int) wire.Reason {
 		if old.QoS > 0 && w.QoS > 0 {
 			w.sub.FirmSince = old.FirmSince
 		}
-	} else if c.subs.len() >= core.QueueBindingsMax {
+	} else if c.subs.len() >= core.MaxQueueBindings {
 		return wire.QuotaExceeded
 	}
 	c.subs.put(w.sub)
@@ -205,7 +205,7 @@ func (c *conn) hasRoomFor(w *wish, added *int) bool {
 		}
 		kept += len(c.record.Subs[i].Filter) + each
 	}
-	if kept > keptBytesMax {
+	if kept > maxKeptBytes {
 		return false
 	}
 	*added += size
@@ -429,7 +429,7 @@ func (c *conn) unbind(filter, queue string) error {
 func (c *conn) unbindFirm(filters []string) error {
 	var wg sync.WaitGroup
 	errs := make([]error, len(filters))
-	slots := make(chan struct{}, bindsMax)
+	slots := make(chan struct{}, maxBinds)
 	for i, filter := range filters {
 		slots <- struct{}{}
 		wg.Go(func() {

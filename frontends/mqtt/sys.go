@@ -13,8 +13,8 @@ import (
 // systemPrefix begins the topics of what the server tells about itself.
 const systemPrefix = "$SYS/"
 
-// systemEvery is how often what is below $SYS is told.
-const systemEvery = 10 * time.Second
+// systemInterval is how often what is below $SYS is told.
+const systemInterval = 10 * time.Second
 
 // counts are what is told below $SYS.
 type counts struct {
@@ -32,7 +32,7 @@ type counts struct {
 
 // tellSystem publishes below $SYS, with the names of Mosquitto.
 func (s *Server) tellSystem(ctx context.Context) {
-	tick := time.NewTicker(systemEvery)
+	tick := time.NewTicker(systemInterval)
 	defer tick.Stop()
 	told := make(map[string]string)
 	for {

@@ -19,7 +19,7 @@ func (c *call) peerAlive() bool {
 // are handed back if it has gone, or if the answer cannot be written, instead of
 // staying invisible.
 func (c *call) giveBackUnsent(queue string) {
-	if len(c.deliveries) == 0 || !c.parked && c.granted <= bufferKeptBytesMax {
+	if len(c.deliveries) == 0 || !c.parked && c.granted <= maxBufferKeptBytes {
 		return
 	}
 	client, queue := c.client, strings.Clone(queue)

@@ -18,8 +18,8 @@ func TestLargeRequestsWaitForRoom(t *testing.T) {
 	startServerDate()
 	synctest.Test(t, func(t *testing.T) {
 		const room = 1 << 20
-		arrivals := frontends.NewArrivals(room)
-		taken := frontends.Arrival{Of: arrivals}
+		arrivals := frontends.NewReceiveBudget(room)
+		taken := frontends.Reservation{Budget: arrivals}
 		w := &world{t: t, engine: frontendtest.NewEngine(t), options: Options{Arrivals: arrivals, AutoCreate: true, Logger: quiet()}}
 		w.start()
 		defer func() {

@@ -12,19 +12,19 @@ import (
 
 // Bounds of a message attribute.
 const (
-	attributeNameMax  = 256
-	attributeTypeMax  = 256
-	traceHeaderMax    = 1024 // bytes; no limit of a message counts it
-	numberDigitsMax   = 38
-	numberExponentMax = 126
-	numberExponentMin = -128
+	maxAttributeName  = 256
+	maxAttributeType  = 256
+	maxTraceHeader    = 1024 // bytes; no limit of a message counts it
+	maxNumberDigits   = 38
+	maxNumberExponent = 126
+	minNumberExponent = -128
 )
 
 // addAttributes checks the message attributes of e, appends them to
 // c.attributes and digests them.
 func (c *call) addAttributes(e *entry) (d digest, err error) {
-	if e.attributeCount > messageAttributesMax {
-		return d, fail(faultInvalidParameter, "Number of message attributes [%d] exceeds the allowed maximum [%d].", e.attributeCount, messageAttributesMax)
+	if e.attributeCount > maxMessageAttributes {
+		return d, fail(faultInvalidParameter, "Number of message attributes [%d] exceeds the allowed maximum [%d].", e.attributeCount, maxMessageAttributes)
 	}
 	c.order = c.order[:0]
 	for i := range e.attributes {
@@ -62,8 +62,8 @@ func (c *call) addSystemAttributes(e *entry) (d digest, err error) {
 			return d, nil // AWS takes the message without it
 		case len(a.str) == 0:
 			return d, fail(faultInvalidParameter, "Message system attribute '%s' must contain a non-empty value of type 'String'.", a.name)
-		case len(a.str) > traceHeaderMax:
-			return d, fail(faultInvalidParameter, "Message system attribute '%s' must be shorter than %d bytes.", a.name, traceHeaderMax)
+		case len(a.str) > maxTraceHeader:
+			return d, fail(faultInvalidParameter, "Message system attribute '%s' must be shorter than %d bytes.", a.name, maxTraceHeader)
 		case !validText(a.str):
 			return d, fail(faultInvalidParameter, textCharacter, wrongCharacter(a.str), "message system attribute '"+traceHeader+"'")
 		}
@@ -75,7 +75,7 @@ func (c *call) addSystemAttributes(e *entry) (d digest, err error) {
 	if len(c.order) > 0 {
 		return c.digestAttributes(c.attributes, c.order), nil
 	}
-	if trace := c.http.Request.Header.Peek("X-Amzn-Trace-Id"); len(trace) > 0 && len(trace) <= traceHeaderMax && validText(trace) {
+	if trace := c.http.Request.Header.Peek("X-Amzn-Trace-Id"); len(trace) > 0 && len(trace) <= maxTraceHeader && validText(trace) {
 		c.attributes = append(c.attributes, core.Attribute{
 			Kind: core.AttributeSystem, Name: traceHeader, Type: "String", Value: trace,
 		})
@@ -90,7 +90,7 @@ func checkAttributeName(name text) error {
 	switch {
 	case len(name) == 0:
 		return fail(faultInvalidParameter, "The request must contain non-empty message (user) attribute names.")
-	case len(name) > attributeNameMax:
+	case len(name) > maxAttributeName:
 		return wrong("must be shorter than 256 bytes.")
 	case name[0] == '.':
 		return wrong("must not begin with character '.'.")
@@ -126,7 +126,7 @@ func (c *call) attributeValue(a *attribute) ([]byte, error) {
 	if base != "String" && base != "Number" && base != "Binary" {
 		return nil, fail(faultInvalidParameter, "The type of message (user) attribute '%s' is invalid. You must use only the following supported type prefixes: Binary, Number, String.", a.name)
 	}
-	if len(a.dataType) > attributeTypeMax || !validText(a.dataType) {
+	if len(a.dataType) > maxAttributeType || !validText(a.dataType) {
 		return nil, fail(faultInvalidParameter, "Message (user) attribute type must be shorter than 256 bytes.")
 	}
 	value, other, field := a.str, a.binary, "String"
@@ -195,5 +195,5 @@ func validNumber(b []byte) bool {
 		return leading > 0
 	}
 	magnitude := exponent + len(whole) - 1 - leading // the power of ten of the first digit
-	return significant <= numberDigitsMax && numberExponentMin <= magnitude && magnitude <= numberExponentMax
+	return significant <= maxNumberDigits && minNumberExponent <= magnitude && magnitude <= maxNumberExponent
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/leasemq/broker/frontends/sqs/sigv4"
 )
 
-// strangerBytesMax bounds the body that is read of a request whose sender is
+// maxStrangerBytes bounds the body that is read of a request whose sender is
 // not known, so that its connection lives on.
-const strangerBytesMax = 64 << 10
+const maxStrangerBytes = 64 << 10
 
 // unauthenticated stands for the action of a request whose sender is not known.
 const unauthenticated = "Unauthenticated"
@@ -119,7 +119,7 @@ func (c *call) isOwnHost(host string) bool {
 // one the connection ends.
 func (c *call) skipBody() {
 	length := c.http.Request.Header.ContentLength() // -1: chunked
-	long := c.http.RequestBodyStream() != nil && (length < 0 || length > strangerBytesMax)
+	long := c.http.RequestBodyStream() != nil && (length < 0 || length > maxStrangerBytes)
 	if long || c.readBody() != nil {
 		closeAfter(c.http)
 	}

@@ -6,8 +6,8 @@ func (c *call) checkBatch(action string) error {
 	switch {
 	case p.entryCount == 0:
 		return fail(faultEmptyBatch, "There should be at least one %sRequestEntry in the request.", action)
-	case p.entryCount > batchEntriesMax:
-		return fail(faultTooManyEntries, "Maximum number of entries per request are %d. You have sent %d.", batchEntriesMax, p.entryCount)
+	case p.entryCount > maxBatchEntries:
+		return fail(faultTooManyEntries, "Maximum number of entries per request are %d. You have sent %d.", maxBatchEntries, p.entryCount)
 	}
 	for i := range p.entries {
 		id := p.entries[i].id

@@ -29,7 +29,7 @@ type call struct {
 	claim     sigv4.Claim
 	requestID [36]byte
 	body      []byte
-	arrival   frontends.Arrival // the buffer of body
+	arrival   frontends.Reservation // the buffer of body
 	arena     arena
 	params    params
 	answer    answer
@@ -56,7 +56,7 @@ type result struct {
 }
 
 func newCall(s *Server) *call {
-	c := &call{server: s, arrival: frontends.Arrival{Of: s.options.Arrivals}}
+	c := &call{server: s, arrival: frontends.Reservation{Budget: s.options.Arrivals}}
 	c.alive, c.grant = c.peerAlive, c.grantBytes
 	return c
 }
@@ -71,14 +71,14 @@ func (c *call) reset() {
 	c.params.reset()
 	c.arena.reset()
 	c.answer = answer{}
-	if cap(c.body) > bufferKeptBytesMax {
+	if cap(c.body) > maxBufferKeptBytes {
 		c.body = nil
 	}
 	_ = c.arrival.Resize(context.Background(), 0) // to shrink always works
-	if cap(c.scratch) > bufferKeptBytesMax {
+	if cap(c.scratch) > maxBufferKeptBytes {
 		c.scratch = nil
 	}
-	const keep = 16 * batchEntriesMax
+	const keep = 16 * maxBatchEntries
 	c.attributes = emptied(c.attributes, keep)
 	c.order = emptied(c.order, keep)
 	c.messages = emptied(c.messages, keep)
@@ -185,7 +185,7 @@ func (c *call) finish() {
 	}
 	// A big answer must not stay with the connection: only what fasthttp does
 	// not own is let go of once it is written.
-	if cap(c.answer.b) > bufferKeptBytesMax {
+	if cap(c.answer.b) > maxBufferKeptBytes {
 		c.http.Response.SetBodyStream(c.largeBody(), len(c.answer.b))
 	} else {
 		c.http.Response.SwapBody(c.answer.b)

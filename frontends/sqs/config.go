@@ -58,7 +58,7 @@ const (
 	scopeGroup      = "messageGroup"
 	perQueue        = "perQueue"
 	perGroup        = "perMessageGroupId"
-	kmsReuseDefault = "300"
+	defaultKMSReuse = "300"
 )
 
 // attribute returns the value of an attribute as GetQueueAttributes shows it,
@@ -145,8 +145,8 @@ func keptAttribute(c *core.QueueConfig, name string) (value string, ok bool) {
 	case name == attrManagedEncryption && !ok:
 		return "true", true
 	case name == attrKMSReuse && hasKey && !ok:
-		return kmsReuseDefault, true
-	case name == attrKMSReuse && !hasKey && value == kmsReuseDefault:
+		return defaultKMSReuse, true
+	case name == attrKMSReuse && !hasKey && value == defaultKMSReuse:
 		return "", false
 	}
 	return value, ok
@@ -222,13 +222,13 @@ func reconcile(cfg *core.QueueConfig, asked encryption) error {
 func (c *call) setAttribute(cfg *core.QueueConfig, name, value string, create bool) error {
 	switch name {
 	case attrDelay:
-		return setSeconds(&cfg.Delay, name, value, 0, delayMax)
+		return setSeconds(&cfg.Delay, name, value, 0, maxDelay)
 	case attrVisibility:
-		return setSeconds(&cfg.VisibilityTimeout, name, value, 0, visibilityMax)
+		return setSeconds(&cfg.VisibilityTimeout, name, value, 0, maxVisibility)
 	case attrRetention:
 		return setSeconds(&cfg.Retention, name, value, 60, 1_209_600)
 	case attrWait:
-		return setSeconds(&cfg.ReceiveWait, name, value, 0, waitSecondsMax)
+		return setSeconds(&cfg.ReceiveWait, name, value, 0, maxWaitSeconds)
 	case attrMaxMessageSize:
 		n, err := strconv.ParseInt(value, 10, 64)
 		if err != nil || n < 1024 || n > int64(c.server.options.MessageBytesMax) {

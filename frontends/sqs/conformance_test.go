@@ -23,7 +23,7 @@ func (wireAdapter) Frontend(t testing.TB, e *core.Engine) frontends.Frontend {
 	return newTestServer(t, e, Options{})
 }
 
-func (wireAdapter) MessageBytesMax() int { return defaultMessageBytesMax }
+func (wireAdapter) MessageBytesMax() int { return defaultMaxMessageBytes }
 
 func (wireAdapter) Dial(t testing.TB, address string) frontendtest.Peer {
 	c, err := net.Dial("tcp", address)
@@ -78,7 +78,7 @@ func (p *peer) Receive(queue string, wait time.Duration) (frontendtest.Message, 
 		}
 	}
 	err := p.do("ReceiveMessage", map[string]any{
-		"QueueUrl": queue, "WaitTimeSeconds": min(int(wait/time.Second), waitSecondsMax),
+		"QueueUrl": queue, "WaitTimeSeconds": min(int(wait/time.Second), maxWaitSeconds),
 		"MessageSystemAttributeNames": []string{"ApproximateReceiveCount"},
 	}, &out)
 	if err != nil || len(out.Messages) == 0 {

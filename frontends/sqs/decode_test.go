@@ -86,13 +86,13 @@ func TestJSONKeepsNoMoreThanItNeeds(t *testing.T) {
 	if err := decodeJSON([]byte(body), new(arena), &p); err != nil {
 		t.Fatal(err)
 	}
-	if len(p.entries) != batchEntriesMax || p.entryCount != 100_000 {
+	if len(p.entries) != maxBatchEntries || p.entryCount != 100_000 {
 		t.Errorf("%d entries kept, %d counted", len(p.entries), p.entryCount)
 	}
-	if len(p.one.attributes) != messageAttributesMax+1 || p.one.attributeCount != 100_000 {
+	if len(p.one.attributes) != maxMessageAttributes+1 || p.one.attributeCount != 100_000 {
 		t.Errorf("%d attributes kept, %d counted", len(p.one.attributes), p.one.attributeCount)
 	}
-	if len(p.tags) != pairsMax || p.tagCount != 100_000 {
+	if len(p.tags) != maxPairs || p.tagCount != 100_000 {
 		t.Errorf("%d tags kept, %d counted", len(p.tags), p.tagCount)
 	}
 	for _, list := range []string{`"AttributeNames":[` + many(`""`) + `]`, `"Attributes":{` + many(`"a":""`) + `}`} {
@@ -135,7 +135,7 @@ func TestQueryParameters(t *testing.T) {
 }
 
 func TestQueryRefusesTooMuch(t *testing.T) {
-	for _, form := range []string{strings.Repeat("a=b&", queryPairsMax+1), strings.Repeat("AttributeName.1=x&", namesMax+1)} {
+	for _, form := range []string{strings.Repeat("a=b&", maxQueryPairs+1), strings.Repeat("AttributeName.1=x&", maxNames+1)} {
 		if _, err := decodeQuery([]byte(form), new(arena), new(params), nil); !errors.Is(err, errQueryPairs) {
 			t.Errorf("%.20s...: got %v", form, err)
 		}
@@ -238,7 +238,7 @@ func FuzzDecodeJSON(f *testing.F) {
 		}
 		same(t, "MessageBody", p.one.body, other.MessageBody)
 		same(t, "QueueUrl", p.queueURL, other.QueueURL)
-		if len(p.entries) > batchEntriesMax || len(p.one.attributes) > messageAttributesMax+1 {
+		if len(p.entries) > maxBatchEntries || len(p.one.attributes) > maxMessageAttributes+1 {
 			t.Fatal("kept too much")
 		}
 		p.reset()
@@ -283,7 +283,7 @@ func FuzzDecodeQuery(f *testing.F) {
 				t.Fatalf("body %q, want %q", p.one.body, v[len(v)-1])
 			}
 		}
-		if len(p.entries) > queryPairsMax || len(p.names) > namesMax {
+		if len(p.entries) > maxQueryPairs || len(p.names) > maxNames {
 			t.Fatal("kept too much")
 		}
 		p.reset()

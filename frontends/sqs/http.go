@@ -26,15 +26,15 @@ func (s *Server) refuseLarge(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
 	return fasthttp.RequestConfig{}
 }
 
-// lingerMax is how long a peer that still sends has to read its last answer.
-const lingerMax = 500 * time.Millisecond
+// maxLinger is how long a peer that still sends has to read its last answer.
+const maxLinger = 500 * time.Millisecond
 
 // closeAfter ends the connection after this answer, with the rest of the request
 // unread.
 func closeAfter(rc *fasthttp.RequestCtx) {
 	rc.SetConnectionClose()
 	if c, ok := rc.Conn().(*frontends.Conn); ok {
-		c.SetLinger(lingerMax)
+		c.SetLinger(maxLinger)
 	}
 }
 

@@ -123,7 +123,7 @@ func (s *scanner) entries(p *params) error {
 	p.entries, p.entryCount = p.entries[:0], 0
 	return s.array(func() error {
 		p.entryCount++
-		if p.entryCount > batchEntriesMax {
+		if p.entryCount > maxBatchEntries {
 			return s.skip()
 		}
 		e := p.addEntry()
@@ -142,7 +142,7 @@ func (s *scanner) entries(p *params) error {
 // may be and counts the rest.
 func (s *scanner) attributes(list *[]attribute, count *int) error {
 	return s.object(func(name text) error {
-		if *count++; *count > messageAttributesMax+1 {
+		if *count++; *count > maxMessageAttributes+1 {
 			return s.skip()
 		}
 		a := attribute{name: name}
@@ -169,7 +169,7 @@ func (s *scanner) attributes(list *[]attribute, count *int) error {
 }
 
 // pairs reads a map of strings. count, if given, counts also those beyond
-// pairsMax, which else are an error.
+// maxPairs, which else are an error.
 func (s *scanner) pairs(list *[]pair, count *int) error {
 	return s.object(func(name text) error {
 		value, err := s.str()
@@ -179,7 +179,7 @@ func (s *scanner) pairs(list *[]pair, count *int) error {
 		if count != nil {
 			*count++
 		}
-		if len(*list) < pairsMax {
+		if len(*list) < maxPairs {
 			*list = append(*list, pair{name: name, value: value})
 		} else if count == nil {
 			return s.fail("there are too many attributes")
@@ -194,7 +194,7 @@ func (s *scanner) texts(list *[]text) error {
 		if err != nil {
 			return err
 		}
-		if len(*list) == namesMax {
+		if len(*list) == maxNames {
 			return s.fail("there are too many names in a list")
 		}
 		if t != nil {

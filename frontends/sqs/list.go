@@ -6,12 +6,12 @@ import (
 	"strings"
 )
 
-// listMax is how many queues one answer lists.
-const listMax = 1000
+// maxList is how many queues one answer lists.
+const maxList = 1000
 
 func listQueues(c *call) error {
 	return c.list("ListQueues", "QueueUrls", func(ctx context.Context, after string) ([]string, error) {
-		return c.client.Queues(ctx, string(c.params.prefix), after, listMax)
+		return c.client.Queues(ctx, string(c.params.prefix), after, maxList)
 	})
 }
 
@@ -21,12 +21,12 @@ func listDeadLetterSourceQueues(c *call) error {
 		return err
 	}
 	return c.list("ListDeadLetterSourceQueues", "queueUrls", func(ctx context.Context, after string) ([]string, error) {
-		return c.client.Sources(ctx, q.Name, after, listMax)
+		return c.client.Sources(ctx, q.Name, after, maxList)
 	})
 }
 
 // list answers an action that lists the URLs of queues, page by page. names
-// returns up to listMax names that sort after the given one.
+// returns up to maxList names that sort after the given one.
 func (c *call) list(action, member string, names func(ctx context.Context, after string) ([]string, error)) error {
 	limit, after, err := c.page()
 	if err != nil {
@@ -63,9 +63,9 @@ func (c *call) list(action, member string, names func(ctx context.Context, after
 // page returns how many names the request wants, and after which one.
 func (c *call) page() (limit int, after string, err error) {
 	p := &c.params
-	limit = listMax
+	limit = maxList
 	if p.maxResults.isSet() {
-		if p.maxResults.n < 1 || p.maxResults.n > listMax {
+		if p.maxResults.n < 1 || p.maxResults.n > maxList {
 			return 0, "", invalidParameter("MaxResults", "MaxResults must be an integer between 1 and 1000.")
 		}
 		limit = int(p.maxResults.n)
@@ -95,7 +95,7 @@ func listNames(after string, limit int, names func(ctx context.Context, after st
 				}
 			}
 		}
-		if len(page) < listMax {
+		if len(page) < maxList {
 			return found, nil
 		}
 		// Other wires keep many queues below a prefix that ends in a slash:

@@ -96,7 +96,7 @@ func startMessageMoveTask(c *call) error {
 	if p.source == nil {
 		return missing("SourceArn")
 	}
-	if p.rate.isSet() && (p.rate.n < 1 || p.rate.n > core.MoveRateMax) {
+	if p.rate.isSet() && (p.rate.n < 1 || p.rate.n > core.MaxMoveRate) {
 		return invalidParameter("MaxNumberOfMessagesPerSecond", "You must enter a number that's between 1 and 500.")
 	}
 	source, err := c.moveQueue(p.source, "SourceArn")
@@ -170,13 +170,13 @@ func parseTaskID(s string) (id core.Seq, ok bool) {
 	return id, true
 }
 
-// moveHandleMax bounds a handle, in bytes: that of the longest name is shorter.
-const moveHandleMax = 1024
+// maxMoveHandle bounds a handle, in bytes: that of the longest name is shorter.
+const maxMoveHandle = 1024
 
 // parseMoveHandle returns the ARN and the task that a handle names.
 func parseMoveHandle(handle text) (source text, id core.Seq, err error) {
 	wrong := fail(faultInvalidParameter, "Value for parameter TaskHandle is invalid.")
-	if len(handle) > moveHandleMax {
+	if len(handle) > maxMoveHandle {
 		return nil, 0, wrong
 	}
 	b, err := base64.StdEncoding.DecodeString(handle.view())
@@ -220,8 +220,8 @@ func cancelMessageMoveTask(c *call) error {
 	return nil
 }
 
-// moveResultsMax is how many tasks one answer lists.
-const moveResultsMax = core.MoveTasksKept
+// maxMoveResults is how many tasks one answer lists.
+const maxMoveResults = core.MoveTasksKept
 
 func listMessageMoveTasks(c *call) error {
 	const action = "ListMessageMoveTasks"
@@ -231,7 +231,7 @@ func listMessageMoveTasks(c *call) error {
 	}
 	limit := 1
 	if p.maxResults.isSet() {
-		if p.maxResults.n < 1 || p.maxResults.n > moveResultsMax {
+		if p.maxResults.n < 1 || p.maxResults.n > maxMoveResults {
 			return invalidParameter("MaxResults", "You must enter a number that's between 1 and 10.")
 		}
 		limit = int(p.maxResults.n)

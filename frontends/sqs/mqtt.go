@@ -42,7 +42,7 @@ func (s *Server) shownBody(d *core.Delivery) (body []byte, encoded bool) {
 // tells of it, its user properties in one attribute, and of them one by one those
 // that can be attributes, until there are as many as a message of SQS may have.
 func (c *call) loadMQTT(d *core.Delivery, encoded bool) {
-	room := messageAttributesMax
+	room := maxMessageAttributes
 	show := func(name, kind string, value []byte) {
 		if len(value) > 0 {
 			c.attributes = append(c.attributes, core.Attribute{Name: name, Type: kind, Value: value})

@@ -76,7 +76,7 @@ func cannedAnswers() map[string]string {
 	md5 := string(sum[:])
 	message := `{"MessageId":"` + id + `","ReceiptHandle":"` + handle + `","MD5OfBody":"` + md5 + `","Body":"` + body + `"}`
 	var messages, sent, settled []string
-	for i := range batchEntriesMax {
+	for i := range maxBatchEntries {
 		n := strconv.Itoa(i)
 		messages = append(messages, message)
 		sent = append(sent, `{"Id":"`+n+`","MD5OfMessageBody":"`+md5+`","MessageId":"`+id+`"}`)

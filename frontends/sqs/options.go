@@ -30,7 +30,7 @@ type Options struct {
 	RefuseSessionTokens bool
 
 	// Arrivals bounds the memory of large requests that are arriving; nil: there is no bound.
-	Arrivals *frontends.Arrivals
+	Arrivals *frontends.ReceiveBudget
 	// BodyBytesMax bounds the HTTP body of a request; 8 MiB. A batch of 1 MiB
 	// grows up to sixfold in JSON, threefold in Query.
 	BodyBytesMax int
@@ -86,8 +86,8 @@ func (k AccessKey) GoString() string { return k.ID }
 const (
 	defaultRegion          = "us-east-1"
 	defaultAccount         = "000000000000"
-	defaultBodyBytesMax    = 8 << 20
-	defaultMessageBytesMax = 1 << 20
+	defaultMaxBodyBytes    = 8 << 20
+	defaultMaxMessageBytes = 1 << 20
 	defaultMaxConnections  = 16_384
 	defaultHeaderTimeout   = 10 * time.Second
 	defaultBodyTimeout     = 30 * time.Second
@@ -99,8 +99,8 @@ const (
 func (o Options) withDefaults() (Options, error) {
 	orDefault(&o.Region, defaultRegion)
 	orDefault(&o.Account, defaultAccount)
-	orDefault(&o.BodyBytesMax, defaultBodyBytesMax)
-	orDefault(&o.MessageBytesMax, defaultMessageBytesMax)
+	orDefault(&o.BodyBytesMax, defaultMaxBodyBytes)
+	orDefault(&o.MessageBytesMax, defaultMaxMessageBytes)
 	orDefault(&o.MaxConnections, defaultMaxConnections)
 	orDefault(&o.HeaderTimeout, defaultHeaderTimeout)
 	orDefault(&o.BodyTimeout, defaultBodyTimeout)
@@ -110,8 +110,8 @@ func (o Options) withDefaults() (Options, error) {
 	if !isAccount(o.Account) {
 		return o, fmt.Errorf("account %q is not of 12 digits", o.Account)
 	}
-	if o.MessageBytesMax < 1024 || o.MessageBytesMax > core.BodyBytesMax {
-		return o, fmt.Errorf("the message limit of %d bytes is not within 1024 and %d", o.MessageBytesMax, core.BodyBytesMax)
+	if o.MessageBytesMax < 1024 || o.MessageBytesMax > core.MaxBodyBytes {
+		return o, fmt.Errorf("the message limit of %d bytes is not within 1024 and %d", o.MessageBytesMax, core.MaxBodyBytes)
 	}
 	if o.URLBase != "" {
 		o.URLBase = strings.TrimRight(o.URLBase, "/")

@@ -3,10 +3,10 @@ package sqs
 // Bounds on what a decoder keeps of a request. What is beyond them is counted
 // where the count is part of an error, and else refused.
 const (
-	batchEntriesMax      = 10
-	messageAttributesMax = 10
-	namesMax             = 1000 // of attributes, in one list of a request
-	pairsMax             = 64   // queue attributes or tags of a request: more than there are to set
+	maxBatchEntries      = 10
+	maxMessageAttributes = 10
+	maxNames             = 1000 // of attributes, in one list of a request
+	maxPairs             = 64   // queue attributes or tags of a request: more than there are to set
 )
 
 // integer is a number of a request. The zero value means absent.
@@ -43,7 +43,7 @@ type entry struct {
 	delay      integer
 	visibility integer
 
-	attributes     []attribute // at most messageAttributesMax+1
+	attributes     []attribute // at most maxMessageAttributes+1
 	attributeCount int
 	system         []attribute
 	systemCount    int
@@ -90,14 +90,14 @@ func (p *params) reset() {
 	for i := range entries {
 		entries[i].reset()
 	}
-	if cap(entries) > 2*batchEntriesMax {
+	if cap(entries) > 2*maxBatchEntries {
 		entries = nil // Query keeps all entries until they are counted
 	}
 	*p = params{
-		attributes:   emptied(p.attributes, pairsMax),
-		tags:         emptied(p.tags, pairsMax),
-		names:        emptied(p.names, pairsMax),
-		messageNames: emptied(p.messageNames, pairsMax),
+		attributes:   emptied(p.attributes, maxPairs),
+		tags:         emptied(p.tags, maxPairs),
+		names:        emptied(p.names, maxPairs),
+		messageNames: emptied(p.messageNames, maxPairs),
 		one:          one,
 		entries:      entries[:0],
 	}
@@ -105,8 +105,8 @@ func (p *params) reset() {
 
 func (e *entry) reset() {
 	*e = entry{
-		attributes: emptied(e.attributes, 2*messageAttributesMax),
-		system:     emptied(e.system, 2*messageAttributesMax),
+		attributes: emptied(e.attributes, 2*maxMessageAttributes),
+		system:     emptied(e.system, 2*maxMessageAttributes),
 	}
 }
 

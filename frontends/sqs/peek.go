@@ -18,9 +18,9 @@ const peekedHandle = "SQS/BACKDOOR/ACCESS"
 
 // Bounds of a peek. Bodies in one answer are bounded like those of a receive.
 const (
-	peekMessagesMax = 1000   // shown
-	peekReadMax     = 10_000 // read, with those that are not shown
-	peekPageMax     = 32     // read at a time, with the queue locked
+	maxPeekMessages = 1000   // shown
+	maxPeekRead     = 10_000 // read, with those that are not shown
+	maxPeekPage     = 32     // read at a time, with the queue locked
 )
 
 func isPeekPath(path []byte) bool {
@@ -53,14 +53,14 @@ func peekMessages(c *call) error {
 	a.open(peekedAction)
 	shown, size := 0, 0
 	var pos core.PeekPos
-	for read := 0; read < peekReadMax; read += peekPageMax {
-		page, next, err := c.client.Peek(contextOfWork(), name, pos, peekPageMax)
+	for read := 0; read < maxPeekRead; read += maxPeekPage {
+		page, next, err := c.client.Peek(contextOfWork(), name, pos, maxPeekPage)
 		if err != nil {
 			return err
 		}
 		for i := range page {
 			p := &page[i]
-			if shown == peekMessagesMax || size > receiveBytesMax || !c.isShown(&q, p) {
+			if shown == maxPeekMessages || size > maxReceiveBytes || !c.isShown(&q, p) {
 				continue
 			}
 			if shown == 0 {
@@ -70,7 +70,7 @@ func peekMessages(c *call) error {
 			c.writeMessage(&d, nameAll, q.Config.Kind == core.KindFIFO)
 			shown, size = shown+1, size+len(p.Body)
 		}
-		if next == pos || shown == peekMessagesMax || size > receiveBytesMax {
+		if next == pos || shown == maxPeekMessages || size > maxReceiveBytes {
 			break
 		}
 		pos = next

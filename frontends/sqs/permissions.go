@@ -13,19 +13,19 @@ import (
 
 // Bounds of a policy, of its statements, and of what AddPermission adds to it.
 const (
-	policyBytesMax      = 8192
-	policyStatementsMax = 20
-	conditionsMax       = 10
-	principalsMax       = 50
-	grantsMax           = 7
-	labelMax            = 80
+	maxPolicyBytes      = 8192
+	maxPolicyStatements = 20
+	maxConditions       = 10
+	maxPrincipals       = 50
+	maxGrants           = 7
+	maxLabel            = 80
 )
 
 const textPolicyBytes = "Submitted policy is over max allowed size."
 
 // checkPolicy checks the form and the size of a policy.
 func checkPolicy(document string) error {
-	if len(document) > policyBytesMax {
+	if len(document) > maxPolicyBytes {
 		return fail(faultOverLimit, textPolicyBytes)
 	}
 	if !isJSONObject(document) {
@@ -35,8 +35,8 @@ func checkPolicy(document string) error {
 	if err != nil {
 		return invalidAttribute(attrPolicy)
 	}
-	if n := len(p.statements); n > policyStatementsMax {
-		return fail(faultOverLimit, "%d statements were found in the submitted policy, max allowed is %d", n, policyStatementsMax)
+	if n := len(p.statements); n > maxPolicyStatements {
+		return fail(faultOverLimit, "%d statements were found in the submitted policy, max allowed is %d", n, maxPolicyStatements)
 	}
 	for _, statement := range p.statements {
 		if err := checkStatement(statement); err != nil {
@@ -68,12 +68,12 @@ func checkStatement(statement jsontext.Value) error {
 	}
 	const tooMany = "%d %s were found in a statement from the submitted policy, max allowed is %d"
 	switch {
-	case len(s.Action) > grantsMax:
-		return fail(faultOverLimit, tooMany, len(s.Action), "actions", grantsMax)
-	case conditions > conditionsMax:
-		return fail(faultOverLimit, tooMany, conditions, "conditions", conditionsMax)
-	case len(principals["AWS"]) > principalsMax: // told in another way than the others
-		return fail(faultInvalidAttributeValue, "Invalid value for the parameter "+tooMany+".", len(principals["AWS"]), "principals", principalsMax)
+	case len(s.Action) > maxGrants:
+		return fail(faultOverLimit, tooMany, len(s.Action), "actions", maxGrants)
+	case conditions > maxConditions:
+		return fail(faultOverLimit, tooMany, conditions, "conditions", maxConditions)
+	case len(principals["AWS"]) > maxPrincipals: // told in another way than the others
+		return fail(faultInvalidAttributeValue, "Invalid value for the parameter "+tooMany+".", len(principals["AWS"]), "principals", maxPrincipals)
 	}
 	return nil
 }
@@ -112,9 +112,9 @@ func addPermission(c *call) error {
 		p.statements = append(p.statements, s)
 		document := p.encode()
 		switch {
-		case len(p.statements) > policyStatementsMax:
-			return fail(faultOverLimit, "%d Statements were found, maximum allowed is %d. ", len(p.statements), policyStatementsMax)
-		case len(document) > policyBytesMax:
+		case len(p.statements) > maxPolicyStatements:
+			return fail(faultOverLimit, "%d Statements were found, maximum allowed is %d. ", len(p.statements), maxPolicyStatements)
+		case len(document) > maxPolicyBytes:
 			return fail(faultOverLimit, textPolicyBytes)
 		}
 		keep(cfg, attrPolicy, document)
@@ -169,12 +169,12 @@ func (c *call) checkPermission() error {
 	switch {
 	case len(p.label) == 0:
 		return missing("Label")
-	case len(p.label) > labelMax || slices.ContainsFunc(p.label, func(b byte) bool { return !isNameByte(b) }):
+	case len(p.label) > maxLabel || slices.ContainsFunc(p.label, func(b byte) bool { return !isNameByte(b) }):
 		return invalid(p.label, "Label", textQueueName+".")
 	case len(p.grants) == 0:
 		return missing("Actions")
-	case len(p.grants) > grantsMax:
-		return fail(faultOverLimit, "%d Actions were found, maximum allowed is %d. ", len(p.grants), grantsMax)
+	case len(p.grants) > maxGrants:
+		return fail(faultOverLimit, "%d Actions were found, maximum allowed is %d. ", len(p.grants), maxGrants)
 	case p.accounts == nil:
 		return missing("AWSAccountIds")
 	case len(p.accounts) == 0:

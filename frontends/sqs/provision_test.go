@@ -109,7 +109,7 @@ func wantEchoed(t *testing.T, got, sent map[string]string) {
 		var a, b any
 		switch {
 		case is == want && (ok || want == ""):
-		case name == attrKMSReuse && want == kmsReuseDefault && !ok:
+		case name == attrKMSReuse && want == defaultKMSReuse && !ok:
 		case json.Unmarshal([]byte(is), &a) == nil && json.Unmarshal([]byte(want), &b) == nil && reflect.DeepEqual(a, b):
 		default:
 			t.Errorf("%s is %q (present: %v), want %q", name, is, ok, want)

@@ -8,9 +8,9 @@ import (
 	"slices"
 )
 
-// queryPairsMax bounds the parameters of a Query request. A full batch with ten
+// maxQueryPairs bounds the parameters of a Query request. A full batch with ten
 // attributes for each message and every optional parameter has under 500.
-const queryPairsMax = 4096
+const maxQueryPairs = 4096
 
 // Errors of the Query decoder.
 var (
@@ -29,7 +29,7 @@ func decodeQuery(form []byte, a *arena, p *params, action text) (text, error) {
 		if len(field) == 0 {
 			continue
 		}
-		if pairs++; pairs > queryPairsMax {
+		if pairs++; pairs > maxQueryPairs {
 			return nil, errQueryPairs
 		}
 		rawKey, rawValue, _ := bytes.Cut(field, []byte{'='})
@@ -233,7 +233,7 @@ func setAttribute(a *attribute, key, value text) {
 }
 
 func addName(list *[]text, value text) error {
-	if len(*list) == namesMax {
+	if len(*list) == maxNames {
 		return errQueryPairs
 	}
 	*list = append(*list, value)

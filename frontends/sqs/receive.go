@@ -14,10 +14,10 @@ import (
 
 // Bounds of a receive.
 const (
-	receiveMax      = 10
-	waitSecondsMax  = 20
-	visibilityMax   = 43_200   // seconds: 12 hours
-	receiveBytesMax = 10 << 20 // of bodies in one answer: ten of the largest that SQS can send
+	maxReceive      = 10
+	maxWaitSeconds  = 20
+	maxVisibility   = 43_200   // seconds: 12 hours
+	maxReceiveBytes = 10 << 20 // of bodies in one answer: ten of the largest that SQS can send
 )
 
 func receiveMessage(c *call) error {
@@ -67,7 +67,7 @@ func (c *call) growAnswer() {
 		size += len(c.deliveries[i].Body)
 	}
 	c.letGo() // what was granted may not have been given
-	if size > bufferKeptBytesMax {
+	if size > maxBufferKeptBytes {
 		c.answer.b = slices.Grow(c.answer.b, size+size/8) // for escapes, attributes and the rest
 		c.hold(int64(cap(c.answer.b)))
 	}
@@ -75,21 +75,21 @@ func (c *call) growAnswer() {
 
 func (c *call) receiveOptions() (core.ReceiveOptions, error) {
 	p := &c.params
-	o := core.ReceiveOptions{Max: 1, MaxBytes: receiveBytesMax, Visibility: -1, Wait: -1, Alive: c.alive, Grant: c.grant}
+	o := core.ReceiveOptions{Max: 1, MaxBytes: maxReceiveBytes, Visibility: -1, Wait: -1, Alive: c.alive, Grant: c.grant}
 	if p.max.isSet() {
-		if p.max.n < 1 || p.max.n > receiveMax {
+		if p.max.n < 1 || p.max.n > maxReceive {
 			return o, invalid(p.max.sent, "MaxNumberOfMessages", "Must be between 1 and 10, if provided.")
 		}
 		o.Max = int(p.max.n)
 	}
 	if p.wait.isSet() {
-		if p.wait.n < 0 || p.wait.n > waitSecondsMax {
+		if p.wait.n < 0 || p.wait.n > maxWaitSeconds {
 			return o, invalid(p.wait.sent, "WaitTimeSeconds", "Must be >= 0 and <= 20, if provided.")
 		}
 		o.Wait = time.Duration(p.wait.n) * time.Second
 	}
 	if v := p.one.visibility; v.isSet() {
-		if v.n < 0 || v.n > visibilityMax {
+		if v.n < 0 || v.n > maxVisibility {
 			return o, invalidVisibility(v)
 		}
 		o.Visibility = time.Duration(v.n) * time.Second

@@ -122,10 +122,10 @@ func allowsDeadLetter(deadLetter *core.QueueConfig, source string) bool {
 
 // The permissions of a RedriveAllowPolicy.
 const (
-	allowEvery      = "allowAll"
+	allowInterval   = "allowAll"
 	allowNone       = "denyAll"
 	allowByQueue    = "byQueue"
-	allowSourcesMax = 10
+	maxAllowSources = 10
 )
 
 // textNoRedriveAllow begins what AWS says of a RedriveAllowPolicy.
@@ -144,7 +144,7 @@ func setRedriveAllow(cfg *core.QueueConfig, value, region string) error {
 		delete(cfg.Attributes, attrRedriveAllow)
 		return nil
 	}
-	if len(value) > policyBytesMax {
+	if len(value) > maxPolicyBytes {
 		return invalidAttribute(attrRedriveAllow)
 	}
 	p, err := parseRedriveAllow(value)
@@ -161,7 +161,7 @@ func setRedriveAllow(cfg *core.QueueConfig, value, region string) error {
 // parseRedriveAllow reads a RedriveAllowPolicy; none at all allows every queue.
 func parseRedriveAllow(value string) (redriveAllow, error) {
 	if value == "" {
-		return redriveAllow{Permission: allowEvery}, nil
+		return redriveAllow{Permission: allowInterval}, nil
 	}
 	wrong := func(reason string) error {
 		return invalid(text(value), attrRedriveAllow, textNoRedriveAllow+". "+reason)
@@ -172,7 +172,7 @@ func parseRedriveAllow(value string) (redriveAllow, error) {
 		return p, unsupported
 	}
 	switch p.Permission {
-	case allowEvery, allowNone:
+	case allowInterval, allowNone:
 		if len(p.Sources) > 0 {
 			return p, wrong("To specify one or more source queue ARNs, you must set redrivePermission to byQueue.")
 		}
@@ -180,7 +180,7 @@ func parseRedriveAllow(value string) (redriveAllow, error) {
 		if len(p.Sources) == 0 {
 			return p, wrong("When you specify the byQueue permission type, you must also specify one or more sourceQueueArns values.")
 		}
-		if len(p.Sources) > allowSourcesMax {
+		if len(p.Sources) > maxAllowSources {
 			return p, wrong("The maximum number of source queue ARNs you can specify is 10.")
 		}
 		if i := slices.IndexFunc(p.Sources, func(arn string) bool { return !isQueueARN(arn) }); i >= 0 {

@@ -10,9 +10,9 @@ import (
 	"unicode/utf8"
 )
 
-// jsonDepthMax bounds the nesting of a request. The deepest member that an
+// maxJSONDepth bounds the nesting of a request. The deepest member that an
 // action has is at 6.
-const jsonDepthMax = 64
+const maxJSONDepth = 64
 
 // scanner reads JSON. Its strings are views of b where they hold no escape,
 // else of the arena.
@@ -81,7 +81,7 @@ func (s *scanner) array(element func() error) error {
 
 // list reads what stands between the bracket at i and end.
 func (s *scanner) list(end byte, item func() error) error {
-	if s.depth == jsonDepthMax {
+	if s.depth == maxJSONDepth {
 		return s.fail("the nesting is too deep")
 	}
 	s.depth++

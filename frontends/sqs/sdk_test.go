@@ -141,7 +141,7 @@ func TestSDKMessages(t *testing.T) {
 	if !errors.As(err, &invalid) {
 		t.Errorf("deleting by garbage: %v", err)
 	}
-	_, err = c.SendMessage(ctx, &sdk.SendMessageInput{QueueUrl: url, MessageBody: aws.String(strings.Repeat("x", defaultMessageBytesMax+1))})
+	_, err = c.SendMessage(ctx, &sdk.SendMessageInput{QueueUrl: url, MessageBody: aws.String(strings.Repeat("x", defaultMaxMessageBytes+1))})
 	var api smithy.APIError
 	if !errors.As(err, &api) || api.ErrorCode() != "InvalidParameterValue" {
 		t.Errorf("sending too much: %v", err)

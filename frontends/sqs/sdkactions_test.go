@@ -73,7 +73,7 @@ func TestPermissionsAreBounded(t *testing.T) {
 	c := newSDK(t, Options{})
 	url := createSDK(t, c, "q", nil)
 	add := &sdk.AddPermissionInput{QueueUrl: url, AWSAccountIds: []string{"111122223333"}, Actions: []string{"SendMessage"}}
-	for i := range policyStatementsMax {
+	for i := range maxPolicyStatements {
 		add.Label = aws.String(fmt.Sprint("l", i))
 		must[*sdk.AddPermissionOutput](t)(c.AddPermission(ctx, add))
 	}

@@ -7,11 +7,11 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// delayMax is the longest DelaySeconds.
-const delayMax = 900
+// maxDelay is the longest DelaySeconds.
+const maxDelay = 900
 
-// groupBytesMax is the length of a group, deduplication or attempt id.
-const groupBytesMax = 128
+// maxGroupBytes is the length of a group, deduplication or attempt id.
+const maxGroupBytes = 128
 
 // traceHeader is the one system attribute that may be sent. The HTTP header of
 // the same meaning sets it too.
@@ -216,7 +216,7 @@ func checkDelay(q *core.Queue, e *entry) (time.Duration, error) {
 	if !e.delay.isSet() {
 		return queueDelay, nil
 	}
-	if e.delay.n < 0 || e.delay.n > delayMax {
+	if e.delay.n < 0 || e.delay.n > maxDelay {
 		return 0, invalid(e.delay.sent, "DelaySeconds", "DelaySeconds must be >= 0 and <= 900.")
 	}
 	if q.Config.Kind != core.KindFIFO {
@@ -250,7 +250,7 @@ func checkGroup(q *core.Queue, e *entry) error {
 // validGroup tells whether id is of 1 to 128 letters, digits and punctuation
 // signs.
 func validGroup(id text) bool {
-	if len(id) == 0 || len(id) > groupBytesMax {
+	if len(id) == 0 || len(id) > maxGroupBytes {
 		return false
 	}
 	for _, b := range id {

@@ -106,7 +106,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 
 // drain lets requests in flight have their answers, then closes what is left.
 func (s *Server) drain(http *fasthttp.Server, l *frontends.Listener) {
-	ctx, cancel := context.WithTimeout(context.Background(), frontends.DrainMax)
+	ctx, cancel := context.WithTimeout(context.Background(), frontends.MaxDrain)
 	defer cancel()
 	// Answers say Connection: close since ctx of Serve has ended. fasthttp spares
 	// new connections for some seconds; they owe nobody an answer.
@@ -163,9 +163,9 @@ func (l httpLog) Printf(format string, args ...any) {
 	}
 }
 
-// recentMax bounds the names that a recent remembers. Beyond it the rule of 60
+// maxRecent bounds the names that a recent remembers. Beyond it the rule of 60
 // seconds is not kept, which harms nobody.
-const recentMax = 10_000
+const maxRecent = 10_000
 
 // recentSpan is the 60 seconds of PurgeQueueInProgress and QueueDeletedRecently.
 const recentSpan = int64(time.Minute / time.Millisecond)
@@ -187,14 +187,14 @@ func (r *recent) mark(name string, now int64) (fresh bool) {
 	if r.at == nil {
 		r.at = make(map[string]int64)
 	}
-	if len(r.at) >= recentMax {
+	if len(r.at) >= maxRecent {
 		for n := range r.at {
 			if !r.withinLocked(n, now) {
 				delete(r.at, n)
 			}
 		}
 	}
-	if len(r.at) < recentMax {
+	if len(r.at) < maxRecent {
 		r.at[name] = now
 	}
 	return true

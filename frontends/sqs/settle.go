@@ -6,8 +6,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// receiptHandleMax is the length of a receipt handle on AWS. Ours are shorter.
-const receiptHandleMax = 1024
+// maxReceiptHandle is the length of a receipt handle on AWS. Ours are shorter.
+const maxReceiptHandle = 1024
 
 func deleteMessage(c *call) error {
 	return c.settleOne("DeleteMessage", core.SettleDelete)
@@ -89,12 +89,12 @@ func settlement(e *entry, do core.SettleAction) (core.Settlement, error) {
 		switch v := e.visibility; {
 		case !v.isSet():
 			return s, missing("VisibilityTimeout")
-		case v.n < 0 || v.n > visibilityMax:
+		case v.n < 0 || v.n > maxVisibility:
 			return s, invalidVisibility(v)
 		}
 		s.Delay = time.Duration(e.visibility.n) * time.Second
 	}
-	if len(e.handle) == 0 || len(e.handle) > receiptHandleMax {
+	if len(e.handle) == 0 || len(e.handle) > maxReceiptHandle {
 		return s, settleFailure(core.ErrBadReceipt, e)
 	}
 	return s, nil

@@ -11,9 +11,9 @@ import (
 
 // Bounds of tags, in characters.
 const (
-	tagsMax     = 50
-	tagKeyMax   = 128
-	tagValueMax = 256
+	maxTags     = 50
+	maxTagKey   = 128
+	maxTagValue = 256
 )
 
 // reservedTag begins the keys that are AWS's own, in any case.
@@ -82,7 +82,7 @@ func listQueueTags(c *call) error {
 // addTags checks the tags of the request and adds them to those in cfg, of the
 // queue called name. One that is there gets the new value.
 func (c *call) addTags(cfg *core.QueueConfig, name string) error {
-	tooMany := c.params.tagCount > tagsMax
+	tooMany := c.params.tagCount > maxTags
 	for _, t := range c.params.tags {
 		if err := checkTag(t); err != nil {
 			return err
@@ -92,7 +92,7 @@ func (c *call) addTags(cfg *core.QueueConfig, name string) error {
 		}
 		cfg.Tags[string(t.name)] = string(t.value)
 	}
-	if tooMany || len(cfg.Tags) > tagsMax {
+	if tooMany || len(cfg.Tags) > maxTags {
 		return fail(faultInvalidParameter, "Too many tags added for queue %s.", name)
 	}
 	return nil
@@ -103,7 +103,7 @@ func checkTag(t pair) error {
 		return err
 	}
 	switch {
-	case utf8.RuneCount(t.value) > tagValueMax:
+	case utf8.RuneCount(t.value) > maxTagValue:
 		return fail(faultInvalidParameter, "Tag values must be between 0 and 256 characters in length.")
 	case !validTagText(t.value):
 		return fail(faultInvalidParameter, "Tag values can only include letters, digits, white space, and the characters _ . : / = + - @.")
@@ -113,7 +113,7 @@ func checkTag(t pair) error {
 
 func checkTagKey(key text) error {
 	switch n := utf8.RuneCount(key); {
-	case n == 0 || n > tagKeyMax:
+	case n == 0 || n > maxTagKey:
 		return fail(faultInvalidParameter, "Tag keys must be between 1 and 128 characters in length.")
 	case !validTagText(key):
 		return fail(faultInvalidParameter, "Tag keys can only include letters, digits, white space, and the characters _ . : / = + - @.")

@@ -23,8 +23,8 @@ type arena struct{ b []byte }
 // one is kept for the next request.
 const (
 	arenaChunkBytes    = 4 << 10
-	arenaKeptBytesMax  = 64 << 10
-	bufferKeptBytesMax = 64 << 10 // of any other buffer of a call
+	maxArenaKeptBytes  = 64 << 10
+	maxBufferKeptBytes = 64 << 10 // of any other buffer of a call
 )
 
 // room returns an empty slice with room for n bytes. commit takes what was
@@ -44,7 +44,7 @@ func (a *arena) commit(b []byte) text {
 }
 
 func (a *arena) reset() {
-	if cap(a.b) > arenaKeptBytesMax {
+	if cap(a.b) > maxArenaKeptBytes {
 		a.b = nil
 	}
 	a.b = a.b[:0]

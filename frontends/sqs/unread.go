@@ -5,10 +5,10 @@ import (
 	"sync/atomic"
 )
 
-// unreadBytesMax is how much the large answers may hold together, until their
+// maxUnreadBytes is how much the large answers may hold together, until their
 // peers have read them: beyond it a receive gives one message. Otherwise peers
 // that ask for ten large messages each, and read none, would fill the memory.
-const unreadBytesMax = 128 << 20
+const maxUnreadBytes = 128 << 20
 
 // unread counts the bytes of the large answers that are being built or written.
 type unread struct{ bytes atomic.Int64 }
@@ -18,11 +18,11 @@ type unread struct{ bytes atomic.Int64 }
 // consumers go on. It asks while it holds the queue: nothing is waited for.
 func (c *call) grantBytes(n int64) bool {
 	size, first := c.granted+n, c.granted == 0
-	if size <= bufferKeptBytesMax {
+	if size <= maxBufferKeptBytes {
 		c.granted = size // small answers are not counted
 		return true
 	}
-	if !first && c.server.unread.bytes.Load()+size-c.held > unreadBytesMax {
+	if !first && c.server.unread.bytes.Load()+size-c.held > maxUnreadBytes {
 		return false
 	}
 	c.granted = size

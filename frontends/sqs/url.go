@@ -11,13 +11,13 @@ import (
 // fifoSuffix ends the name of every FIFO queue, and of no other.
 const fifoSuffix = ".fifo"
 
-// queueNameMax is the length of a queue name, with its suffix.
-const queueNameMax = 80
+// maxQueueName is the length of a queue name, with its suffix.
+const maxQueueName = 80
 
 // validQueueName tells whether SQS can spell name.
 func validQueueName(name string) bool {
 	base := strings.TrimSuffix(name, fifoSuffix)
-	if base == "" || len(name) > queueNameMax {
+	if base == "" || len(name) > maxQueueName {
 		return false
 	}
 	for i := range len(base) {

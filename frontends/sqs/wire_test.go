@@ -288,10 +288,10 @@ func TestLargestBatchFits(t *testing.T) {
 		a, answer := readAnswer(t, bufio.NewReader(c))
 		return a.StatusCode, answer
 	}
-	if status, body := send(defaultMessageBytesMax); status != 200 || strings.Contains(body, "Failed") {
+	if status, body := send(defaultMaxMessageBytes); status != 200 || strings.Contains(body, "Failed") {
 		t.Errorf("a batch of the limit: %d %.300s", status, body)
 	}
-	status, body := send(defaultMessageBytesMax + 1)
+	status, body := send(defaultMaxMessageBytes + 1)
 	if want := "Batch requests cannot be longer than 1048576 bytes. You have sent 1048577 bytes."; status != 400 || !strings.Contains(body, want) {
 		t.Errorf("a batch of one byte more: %d %.300s\nwant %s", status, body, want)
 	}
@@ -716,11 +716,11 @@ func TestPoliciesAreBounded(t *testing.T) {
 			length := len(strings.ReplaceAll(policy, `\`, ""))
 			return fmt.Sprintf(`{"QueueUrl":"q","Attributes":{"%s":"%s%s"}}`, name, policy, strings.Repeat(" ", n-length))
 		}
-		if status, answer := ask("SetQueueAttributes", padded(policyBytesMax)); status != 200 {
-			t.Errorf("%s of %d bytes: %d %s", name, policyBytesMax, status, answer)
+		if status, answer := ask("SetQueueAttributes", padded(maxPolicyBytes)); status != 200 {
+			t.Errorf("%s of %d bytes: %d %s", name, maxPolicyBytes, status, answer)
 		}
-		if status, answer := ask("SetQueueAttributes", padded(policyBytesMax+1)); !strings.Contains(answer, tooLong) {
-			t.Errorf("%s of %d bytes: %d %s, want %s", name, policyBytesMax+1, status, answer, tooLong)
+		if status, answer := ask("SetQueueAttributes", padded(maxPolicyBytes+1)); !strings.Contains(answer, tooLong) {
+			t.Errorf("%s of %d bytes: %d %s, want %s", name, maxPolicyBytes+1, status, answer, tooLong)
 		}
 	}
 }

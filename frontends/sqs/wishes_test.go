@@ -387,13 +387,13 @@ func TestInFlightLimit(t *testing.T) {
 	for i := range msgs {
 		msgs[i] = core.Message{Body: []byte("x"), Delay: -1}
 	}
-	for n := 0; n <= core.InFlightMax; n += batch {
+	for n := 0; n <= core.MaxInFlight; n += batch {
 		if _, err := client.Publish(t.Context(), "q", msgs, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
 	var last core.Receipt
-	for n := 0; n < core.InFlightMax; {
+	for n := 0; n < core.MaxInFlight; {
 		got, err := client.Receive(t.Context(), "q", core.ReceiveOptions{Max: batch, Visibility: time.Hour, Wait: 5 * time.Second}, nil)
 		if err != nil || len(got) == 0 {
 			t.Fatalf("received %d messages after %d, %v", len(got), n, err)

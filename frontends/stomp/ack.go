@@ -236,18 +236,18 @@ func (c *conn) settleFor(n uint64, queue string, batch []core.Settlement, settle
 	}
 }
 
-// settleMax is how many deliveries one Change settles. One ACK may be for 100,000: all
+// maxSettle is how many deliveries one Change settles. One ACK may be for 100,000: all
 // other clients would wait until they are through.
-const settleMax = 1000
+const maxSettle = 1000
 
 // settleParts is core's SettleAsync, but that it waits for all parts before the last one.
 // No lock may be held.
 func (c *conn) settleParts(queue string, batch []core.Settlement, done func([]error, error)) error {
-	for len(batch) > settleMax {
-		if _, err := c.client.Settle(context.WithoutCancel(c.ctx), queue, batch[:settleMax], nil); err != nil {
+	for len(batch) > maxSettle {
+		if _, err := c.client.Settle(context.WithoutCancel(c.ctx), queue, batch[:maxSettle], nil); err != nil {
 			return err
 		}
-		batch = batch[settleMax:]
+		batch = batch[maxSettle:]
 	}
 	return c.client.SettleAsync(queue, batch, done)
 }

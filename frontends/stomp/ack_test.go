@@ -89,7 +89,7 @@ func TestAcknowledgementOfAnEarlierConnection(t *testing.T) {
 // TestAcknowledgementOfMany settles more with one frame than one Change does.
 func TestAcknowledgementOfMany(t *testing.T) {
 	address, client := listenAndServe(t, Options{})
-	const count = 2*settleMax + settleMax/2
+	const count = 2*maxSettle + maxSettle/2
 	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
 		t.Fatal(err)
 	}

@@ -9,8 +9,8 @@ import (
 // Bounds of what a connection has been asked for and has not answered yet. The
 // reader waits beyond them.
 const (
-	answersMax     = 1024
-	answerBytesMax = 8 << 20
+	maxAnswers     = 1024
+	maxAnswerBytes = 8 << 20
 )
 
 // answer is what one frame is owed. Frames that ask for no receipt and cannot
@@ -35,13 +35,13 @@ type answers struct {
 func (a *answers) len() int { return len(a.list) - a.head }
 
 // full tells whether the reader has to wait.
-func (a *answers) full() bool { return a.len() >= answersMax || a.bytes > answerBytesMax }
+func (a *answers) full() bool { return a.len() >= maxAnswers || a.bytes > maxAnswerBytes }
 
 // push adds an answer and returns its number.
 func (a *answers) push(x answer) uint64 {
 	if a.head == len(a.list) {
 		a.list, a.head = a.list[:0], 0
-	} else if a.head > answersMax {
+	} else if a.head > maxAnswers {
 		a.list = append(a.list[:0], a.list[a.head:]...)
 		a.head = 0
 	}

@@ -9,9 +9,9 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// deliveriesMax is how often a message is delivered before it is dead-lettered if a
+// maxDeliveries is how often a message is delivered before it is dead-lettered if a
 // client does not say: RabbitMQ has no bound, and the core needs one.
-const deliveriesMax = 1000
+const maxDeliveries = 1000
 
 // arguments are what a frame says, in the words of RabbitMQ, of a queue that it may
 // create. A queue that is there stays as it is.
@@ -71,7 +71,7 @@ func (a *arguments) set(name, value string) {
 	case "x-dead-letter-routing-key":
 		a.deadLetterKey = value
 	case "x-delivery-limit":
-		a.deliveries = int(min(a.number(name, value)+1, deliveriesMax))
+		a.deliveries = int(min(a.number(name, value)+1, maxDeliveries))
 	case "x-queue-type":
 		if value != "classic" && value != "quorum" {
 			a.refuse(invalidHeader(name, value, "classic or quorum"))
@@ -133,7 +133,7 @@ func (a *arguments) apply(queue string, cfg *core.QueueConfig) error {
 		}
 	}
 	if a.deadLettered {
-		cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives, cfg.ExpiredToDLQ = a.deadLetterKey, deliveriesMax, true
+		cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives, cfg.ExpiredToDLQ = a.deadLetterKey, maxDeliveries, true
 		if a.deliveries > 0 {
 			cfg.Redelivery.MaxReceives = a.deliveries
 		}

@@ -17,8 +17,8 @@ import (
 func TestLargeFramesWaitForRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const room = 1 << 20
-		arrivals := frontends.NewArrivals(room)
-		taken := frontends.Arrival{Of: arrivals}
+		arrivals := frontends.NewReceiveBudget(room)
+		taken := frontends.Reservation{Budget: arrivals}
 		w := &world{t: t, engine: frontendtest.NewEngine(t), options: Options{Arrivals: arrivals}}
 		w.start()
 		defer w.stop()
@@ -65,8 +65,8 @@ func TestLargeFramesWaitForRoom(t *testing.T) {
 func TestWaitingForRoomEndsWithTheServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const room = 1 << 20
-		arrivals := frontends.NewArrivals(room)
-		taken := frontends.Arrival{Of: arrivals}
+		arrivals := frontends.NewReceiveBudget(room)
+		taken := frontends.Reservation{Budget: arrivals}
 		w := &world{t: t, engine: frontendtest.NewEngine(t), options: Options{Arrivals: arrivals}}
 		w.start()
 		if err := taken.Resize(t.Context(), room); err != nil {
@@ -80,7 +80,7 @@ func TestWaitingForRoomEndsWithTheServer(t *testing.T) {
 			_, _ = conn.Write(bytes.Repeat([]byte("x"), 300<<10))
 		}()
 		synctest.Wait()
-		if took := w.stop(); took > frontends.DrainMax {
+		if took := w.stop(); took > frontends.MaxDrain {
 			t.Errorf("the server took %v to stop", took)
 		}
 	})

@@ -46,7 +46,7 @@ func nextLook(most int, page []core.Peeked) int {
 	case size > outHigh:
 		return max(most/4, 1)
 	case size < outHigh/4:
-		return min(most*4, receiveMax)
+		return min(most*4, maxReceive)
 	}
 	return most
 }

@@ -14,8 +14,8 @@ import (
 
 // Bounds of what is read before a client has logged in.
 const (
-	loginBytesMax = 64 << 10
-	loginBodyMax  = 1 << 10 // to tell those who send another frame what is wrong
+	maxLoginBytes = 64 << 10
+	maxLoginBody  = 1 << 10 // to tell those who send another frame what is wrong
 )
 
 // Linger times: how long a connection that we end is read from, so that its peer
@@ -32,8 +32,8 @@ type conn struct {
 	owner   *core.Owner
 	socket  net.Conn
 	reader  *frame.Reader
-	arrival frontends.Arrival // the reader\'s buffer
-	chunk   int               // most bytes of one write
+	arrival frontends.Reservation // the reader\'s buffer
+	chunk   int                   // most bytes of one write
 	ctx     context.Context
 	cancel  context.CancelFunc
 	pumps   sync.WaitGroup
@@ -82,10 +82,10 @@ func (s *Server) newConn(ctx context.Context, socket net.Conn) *conn {
 	c.room.L = &c.mu
 	c.out.wake = make(chan struct{}, 1)
 	c.reader = frame.NewReader(c, frame.Limits{
-		CommandBytes: commandBytesMax, HeaderBytes: min(loginBytesMax, s.options.HeaderBytesMax),
-		Headers: s.options.HeadersMax, BodyBytes: loginBodyMax,
+		CommandBytes: maxCommandBytes, HeaderBytes: min(maxLoginBytes, s.options.HeaderBytesMax),
+		Headers: s.options.HeadersMax, BodyBytes: maxLoginBody,
 	})
-	c.arrival.Of = s.options.Arrivals
+	c.arrival.Budget = s.options.Arrivals
 	c.reader.OnResize(func(size int) error { return c.arrival.Resize(c.ctx, size) })
 	return c
 }

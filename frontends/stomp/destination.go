@@ -37,8 +37,8 @@ type destination struct {
 
 // Bounds of destinations.
 const (
-	placesMax = 64 // that a connection remembers
-	partsMax  = 64 // that one frame may name
+	maxPlaces = 64 // that a connection remembers
+	maxParts  = 64 // that one frame may name
 )
 
 // place reads the destination of a frame.
@@ -56,7 +56,7 @@ func (c *conn) place(text string) (destination, *fault) {
 			d.parts[i].create = false
 		}
 	}
-	if c.places == nil || len(c.places) >= placesMax {
+	if c.places == nil || len(c.places) >= maxPlaces {
 		c.places = make(map[string]destination)
 	}
 	c.places[d.text] = d
@@ -100,8 +100,8 @@ func parseDestination(text string) (destination, *fault) {
 		if bad != nil {
 			return d, bad
 		}
-		if d.parts = append(d.parts, part); len(d.parts) > partsMax {
-			return d, fail("Invalid destination", "A frame names at most %d destinations.", partsMax)
+		if d.parts = append(d.parts, part); len(d.parts) > maxParts {
+			return d, fail("Invalid destination", "A frame names at most %d destinations.", maxParts)
 		}
 	}
 	return d, nil
@@ -146,7 +146,7 @@ func parseKind(text string) (destination, *fault) {
 		}
 	case "dsub":
 		d := destination{text: text, queue: durablePrefix + rest}
-		if !validName(rest) || len(d.queue) > core.QueueNameBytesMax {
+		if !validName(rest) || len(d.queue) > core.MaxQueueNameBytes {
 			return d, invalidDestination(rest, "durable subscription")
 		}
 		return d, nil
@@ -183,7 +183,7 @@ func invalidDestination(name, kind string) *fault {
 
 // validName tells whether name can be that of a queue.
 func validName(name string) bool {
-	return name != "" && len(name) <= core.QueueNameBytesMax && utf8.ValidString(name) && strings.IndexByte(name, 0) < 0
+	return name != "" && len(name) <= core.MaxQueueNameBytes && utf8.ValidString(name) && strings.IndexByte(name, 0) < 0
 }
 
 func queueDestination(text, name string) (destination, *fault) {
@@ -266,7 +266,7 @@ func (c *conn) mayReach(v access.Verb, d destination) error {
 	if d.kind != toQueue || !strings.HasPrefix(d.queue, durablePrefix) {
 		return nil
 	}
-	return c.client.MayQueue(v, d.queue)
+	return c.client.AuthorizeQueue(v, d.queue)
 }
 
 // DefaultNewQueue is the configuration of a queue that is created when it is first

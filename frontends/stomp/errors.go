@@ -96,7 +96,7 @@ func readFault(err error) *fault {
 		return fail("Frame too large", "%s.", reason(err))
 	case errors.Is(err, frame.ErrMalformed):
 		return fail("Malformed frame", "%s.", reason(err))
-	case errors.Is(err, frontends.ErrArrivals):
+	case errors.Is(err, frontends.ErrBudgetExhausted):
 		return fail("Server busy", "Too many large messages are arriving: try again.")
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return fail("Heart-beat missed", "Nothing was heard of the client for too long.")

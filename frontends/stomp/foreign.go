@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// greetingMax is how many bytes tell another protocol from STOMP.
-const greetingMax = 8
+// maxGreeting is how many bytes tell another protocol from STOMP.
+const maxGreeting = 8
 
 // foreign tells which other protocol the first bytes of a connection belong to,
 // nil if to none that is known, or not yet. No command of STOMP begins like one.
@@ -48,7 +48,7 @@ func isHTTP(first []byte) bool {
 
 // greet looks at the first bytes of a connection.
 func (c *conn) greet(p []byte) error {
-	n := min(len(p), greetingMax-len(c.greeting))
+	n := min(len(p), maxGreeting-len(c.greeting))
 	if n <= 0 {
 		return nil
 	}

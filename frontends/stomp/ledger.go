@@ -41,8 +41,8 @@ func (d *delivery) settlement(action core.SettleAction) core.Settlement {
 // handle it must not spin.
 const (
 	nacksAtOnce  = 3
-	nackDelayMin = time.Second
-	nackDelayMax = time.Minute
+	minNackDelay = time.Second
+	maxNackDelay = time.Minute
 )
 
 // nackDelay is how long a message waits that is rejected and had failed that often
@@ -51,7 +51,7 @@ func nackDelay(failed uint32) time.Duration {
 	if failed < nacksAtOnce {
 		return 0
 	}
-	return min(nackDelayMin<<min(failed-nacksAtOnce, 10), nackDelayMax)
+	return min(minNackDelay<<min(failed-nacksAtOnce, 10), maxNackDelay)
 }
 
 // ledger has the deliveries of a subscription that are not settled, by their
@@ -65,7 +65,7 @@ type ledger struct {
 
 // Bounds of what a ledger keeps without need.
 const (
-	compactMin = 64
+	minCompact = 64
 	ledgerKept = 4096
 )
 
@@ -112,7 +112,7 @@ func (l *ledger) tidy() {
 		l.list, l.head = nil, 0
 	case rest == 0:
 		l.list, l.head = l.list[:0], 0
-	case l.head+l.settled >= compactMin && l.head+l.settled > len(l.list)/2:
+	case l.head+l.settled >= minCompact && l.head+l.settled > len(l.list)/2:
 		kept := l.list[:0]
 		for _, d := range l.list[l.head:] {
 			if d.state != deliverySettled {

@@ -39,7 +39,7 @@ func (c *conn) login(f *frame.Frame) error {
 	}
 	if may := c.server.options.Authenticate; may != nil {
 		if !may(get("login"), get("passcode")) {
-			c.server.refusals.Note(c.socket.RemoteAddr(), "user", get("login"))
+			c.server.refusals.Warn(c.socket.RemoteAddr(), "user", get("login"))
 			return fail("Access refused", "There is no such login with that passcode.")
 		}
 		c.user = get("login")
@@ -59,7 +59,7 @@ func (c *conn) login(f *frame.Frame) error {
 	c.reader.SetVersion(version)
 	o := &c.server.options
 	c.reader.SetLimits(frame.Limits{
-		CommandBytes: commandBytesMax, HeaderBytes: o.HeaderBytesMax, Headers: o.HeadersMax, BodyBytes: o.BodyBytesMax,
+		CommandBytes: maxCommandBytes, HeaderBytes: o.HeaderBytesMax, Headers: o.HeadersMax, BodyBytes: o.BodyBytesMax,
 	})
 	if theirs > 0 {
 		c.silence = 2*theirs + time.Second
@@ -105,8 +105,8 @@ func negotiate(f *frame.Frame) (frame.Version, bool) {
 	return best, found
 }
 
-// heartBeatMax is the longest heart-beat that can be asked for.
-const heartBeatMax = 24 * time.Hour
+// maxHeartBeat is the longest heart-beat that can be asked for.
+const maxHeartBeat = 24 * time.Hour
 
 // parseHeartBeat reads what a client can send, and what it wants.
 func parseHeartBeat(s string) (sends, wants time.Duration, err error) {
@@ -116,7 +116,7 @@ func parseHeartBeat(s string) (sends, wants time.Duration, err error) {
 	if !ok || err1 != nil || err2 != nil {
 		return 0, 0, invalidHeader("heart-beat", s, "two numbers of milliseconds, such as 10000,10000")
 	}
-	most := uint64(heartBeatMax.Milliseconds())
+	most := uint64(maxHeartBeat.Milliseconds())
 	return time.Duration(min(a, most)) * time.Millisecond, time.Duration(min(b, most)) * time.Millisecond, nil
 }
 

@@ -58,7 +58,7 @@ func TestSmallHeadersOfATransactionAreCounted(t *testing.T) {
 		t.Fatal(err)
 	}
 	var many []string
-	for i := range partsMax {
+	for i := range maxParts {
 		many = append(many, fmt.Sprintf("/queue/q%d", i))
 	}
 	send := headers("destination", strings.Join(many, ","), "transaction", "t")

@@ -57,7 +57,7 @@ type Options struct {
 	LooseGroups bool
 
 	// Arrivals bounds the memory of large messages that are arriving; nil: there is no bound.
-	Arrivals *frontends.Arrivals
+	Arrivals *frontends.ReceiveBudget
 
 	// Authenticate tells whether a login has this passcode; nil: both are not
 	// looked at.
@@ -68,12 +68,12 @@ type Options struct {
 
 // Defaults and bounds of Options.
 const (
-	defaultBodyBytesMax   = 4 << 20
-	defaultHeaderBytesMax = 64 << 10
-	defaultHeadersMax     = 128
+	defaultMaxBodyBytes   = 4 << 20
+	defaultMaxHeaderBytes = 64 << 10
+	defaultMaxHeaders     = 128
 	defaultMaxConnections = 10_000
 	defaultLoginTimeout   = 10 * time.Second
-	defaultHeartBeatMin   = time.Second
+	defaultMinHeartBeat   = time.Second
 	defaultStallTimeout   = time.Minute
 	defaultHold           = 30 * time.Minute
 	defaultPrefetch       = 1000
@@ -87,30 +87,30 @@ func (o Options) withDefaults() (Options, error) {
 	if o.NewQueue == nil {
 		o.NewQueue = DefaultNewQueue
 	}
-	orDefault(&o.BodyBytesMax, defaultBodyBytesMax)
-	orDefault(&o.HeaderBytesMax, defaultHeaderBytesMax)
-	orDefault(&o.HeadersMax, defaultHeadersMax)
+	orDefault(&o.BodyBytesMax, defaultMaxBodyBytes)
+	orDefault(&o.HeaderBytesMax, defaultMaxHeaderBytes)
+	orDefault(&o.HeadersMax, defaultMaxHeaders)
 	orDefault(&o.MaxConnections, defaultMaxConnections)
 	orDefault(&o.LoginTimeout, defaultLoginTimeout)
-	orDefault(&o.HeartBeatMin, defaultHeartBeatMin)
+	orDefault(&o.HeartBeatMin, defaultMinHeartBeat)
 	orDefault(&o.StallTimeout, defaultStallTimeout)
 	orDefault(&o.Hold, defaultHold)
 	orDefault(&o.Prefetch, defaultPrefetch)
 	orDefault(&o.PrefetchBytes, defaultPrefetchBytes)
-	orDefault(&o.TopicMessages, core.MemoryMessagesDefault)
-	orDefault(&o.TopicBytes, core.MemoryBytesDefault)
+	orDefault(&o.TopicMessages, core.DefaultMemoryMessages)
+	orDefault(&o.TopicBytes, core.DefaultMemoryBytes)
 	orDefault(&o.TransactionBytes, defaultTransactionBytes)
 	orDefault(&o.Logger, slog.Default())
 	switch {
-	case o.BodyBytesMax < 1024 || o.BodyBytesMax > core.BodyBytesMax:
-		return o, fmt.Errorf("the body limit of %d bytes is not within 1024 and %d", o.BodyBytesMax, core.BodyBytesMax)
-	case o.HeaderBytesMax < 1024 || o.HeaderBytesMax > core.AttributeBytesMax:
-		return o, fmt.Errorf("the header limit of %d bytes is not within 1024 and %d", o.HeaderBytesMax, core.AttributeBytesMax)
-	case o.HeadersMax < 16 || o.HeadersMax > core.AttributesMax:
-		return o, fmt.Errorf("the limit of %d headers is not within 16 and %d", o.HeadersMax, core.AttributesMax)
+	case o.BodyBytesMax < 1024 || o.BodyBytesMax > core.MaxBodyBytes:
+		return o, fmt.Errorf("the body limit of %d bytes is not within 1024 and %d", o.BodyBytesMax, core.MaxBodyBytes)
+	case o.HeaderBytesMax < 1024 || o.HeaderBytesMax > core.MaxAttributeBytes:
+		return o, fmt.Errorf("the header limit of %d bytes is not within 1024 and %d", o.HeaderBytesMax, core.MaxAttributeBytes)
+	case o.HeadersMax < 16 || o.HeadersMax > core.MaxAttributes:
+		return o, fmt.Errorf("the limit of %d headers is not within 16 and %d", o.HeadersMax, core.MaxAttributes)
 	case o.TopicMessages < 1 || o.TopicBytes < 1:
 		return o, fmt.Errorf("the bound of %d messages or %d bytes of a subscription to topics is below 1", o.TopicMessages, o.TopicBytes)
-	case o.Prefetch < 1 || o.Prefetch > core.InFlightMax || o.PrefetchBytes < 1:
+	case o.Prefetch < 1 || o.Prefetch > core.MaxInFlight || o.PrefetchBytes < 1:
 		return o, fmt.Errorf("the prefetch of %d messages or %d bytes is out of bounds", o.Prefetch, o.PrefetchBytes)
 	}
 	return o, nil

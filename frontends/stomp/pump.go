@@ -13,7 +13,7 @@ import (
 
 // Bounds of one receive.
 const (
-	receiveMax  = 64
+	maxReceive  = 64
 	receiveWait = time.Hour
 	// receiveUnknown is what a message counts whose size only storage knows.
 	receiveUnknown = outHigh / 16
@@ -112,7 +112,7 @@ func (s *subscription) await() (most int, bytes int64, ok bool) {
 		}
 		if s.mayReceiveLocked() {
 			s.busy.Store(false)
-			return min(s.limit-s.used, receiveMax), min(s.bytes-s.unacked, outHigh-c.out.pending()-c.taking), true
+			return min(s.limit-s.used, maxReceive), min(s.bytes-s.unacked, outHigh-c.out.pending()-c.taking), true
 		}
 		if !s.hasRoomLocked() && !s.busy.Swap(true) {
 			c.mu.Unlock() // those that may go on instead are of other connections

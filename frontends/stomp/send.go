@@ -227,8 +227,8 @@ func (c *conn) property(o *outgoing, h *frame.Header) (headerKind, *fault) {
 
 // setShort takes a value of which the core keeps no more than so many bytes.
 func setShort(to *string, h *frame.Header) *fault {
-	if len(h.Value) > core.GroupBytesMax {
-		return invalidHeader(h.Name, h.Value, fmt.Sprintf("at most %d bytes long", core.GroupBytesMax))
+	if len(h.Value) > core.MaxGroupBytes {
+		return invalidHeader(h.Name, h.Value, fmt.Sprintf("at most %d bytes long", core.MaxGroupBytes))
 	}
 	*to = h.Value
 	return nil
@@ -254,7 +254,7 @@ func setPriority(m *core.Message, h *frame.Header) *fault {
 	if err != nil || n < 0 {
 		return invalidHeader(h.Name, h.Value, "a number from 0 to 9")
 	}
-	m.Priority = uint8(min(n, core.PriorityMax)) // RabbitMQ has some up to 255
+	m.Priority = uint8(min(n, core.MaxPriority)) // RabbitMQ has some up to 255
 	return nil
 }
 
@@ -289,7 +289,7 @@ func (c *conn) setDelay(m *core.Message, h *frame.Header) *fault {
 	if err == nil && h.Name == "AMQ_SCHEDULED_TIME" {
 		ms = max(ms-c.server.now(), 0)
 	}
-	if err != nil || ms < 0 || milliseconds(ms) > core.DelayMax {
+	if err != nil || ms < 0 || milliseconds(ms) > core.MaxDelay {
 		return invalidHeader(h.Name, h.Value, "milliseconds, at most a year from now")
 	}
 	m.Delay = milliseconds(ms)

@@ -16,11 +16,11 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// commandBytesMax bounds the first line of a frame.
-const commandBytesMax = 32
+// maxCommandBytes bounds the first line of a frame.
+const maxCommandBytes = 32
 
-// sweepEvery is how often held messages are looked at.
-const sweepEvery = time.Second
+// sweepInterval is how often held messages are looked at.
+const sweepInterval = time.Second
 
 // Server is the STOMP frontend. It is made by New and serves any number of
 // listeners.
@@ -38,7 +38,7 @@ type Server struct {
 
 	lines    lines
 	counters counters
-	refusals *frontends.Refusals
+	refusals *frontends.SampledLogger
 	inTxs    atomic.Int64 // bytes of messages in open transactions
 }
 
@@ -51,7 +51,7 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 	return &Server{
 		options: o, client: engine.Client(core.Principal{Broker: true}), clientOf: engine.Client, now: engine.Now,
 		conns: make(map[*conn]struct{}), ids: make(map[string]*conn), listeners: make(map[*frontends.Listener]struct{}),
-		refusals: frontends.NewRefusals("stomp", "login refused", o.Logger),
+		refusals: frontends.NewSampledLogger("stomp", "login refused", o.Logger),
 	}, nil
 }
 
@@ -106,7 +106,7 @@ func (s *Server) drain(l *frontends.Listener, serving *sync.WaitGroup, failed bo
 	if failed {
 		l.CloseConns()
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), frontends.DrainMax-time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), frontends.MaxDrain-time.Second)
 	defer cancel()
 	if err := l.Wait(ctx); err != nil {
 		open, _, _ := l.Counts()
@@ -138,7 +138,7 @@ func (s *Server) sweep() (stop func()) {
 	quit, done := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(done)
-		tick := time.NewTicker(sweepEvery)
+		tick := time.NewTicker(sweepInterval)
 		defer tick.Stop()
 		for {
 			select {

@@ -25,7 +25,7 @@ const (
 
 // Bounds of subscriptions.
 const (
-	subscriptionsMax = 1000 // of a connection
+	maxSubscriptions = 1000 // of a connection
 	subscriptionID   = 1024 // bytes
 )
 
@@ -147,7 +147,7 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 		return fail("Access refused", "'%.200s' can only be sent to.", d.text)
 	}
 	s.queue, d.asked = d.queue, s.asked
-	err := c.client.MayQueue(access.Read, d.queue)
+	err := c.client.AuthorizeQueue(access.Read, d.queue)
 	if err == nil {
 		err = c.prepare(d)
 	}
@@ -174,8 +174,8 @@ func (c *conn) mayAdd(s *subscription) *fault {
 	if _, there := c.subs[s.key]; there {
 		return fail("Duplicated subscription identifier", "A subscription identified by '%.200s' already exists.", s.key)
 	}
-	if len(c.subs) >= subscriptionsMax {
-		return fail("Too many subscriptions", "A connection has at most %d.", subscriptionsMax)
+	if len(c.subs) >= maxSubscriptions {
+		return fail("Too many subscriptions", "A connection has at most %d.", maxSubscriptions)
 	}
 	return nil
 }
@@ -230,7 +230,7 @@ func (s *subscription) options(f *frame.Frame) *fault {
 	}
 	if s.mode == ackAuto {
 		// Nothing is ever unacknowledged: other servers deliver all then, too.
-		s.limit, s.bytes = core.InFlightMax, 1<<62
+		s.limit, s.bytes = core.MaxInFlight, 1<<62
 	}
 	return nil
 }
@@ -244,7 +244,7 @@ func (s *subscription) option(name, value string) *fault {
 			return invalidHeader(name, value, "a number of messages")
 		}
 		if n > 0 { // 0 is no limit of its own
-			s.limit = min(n, core.InFlightMax)
+			s.limit = min(n, core.MaxInFlight)
 		}
 	case "consumer-window-size":
 		n, err := strconv.ParseInt(value, 10, 64)
@@ -263,7 +263,7 @@ func (s *subscription) option(name, value string) *fault {
 		if err != nil || n < 1 {
 			return invalidHeader(name, value, "a number of messages, and maybe one of bytes")
 		}
-		s.limit = min(n, core.InFlightMax)
+		s.limit = min(n, core.MaxInFlight)
 		if both {
 			b, err := strconv.ParseInt(strings.TrimSpace(bytes), 10, 64)
 			if err != nil || b < 1 {

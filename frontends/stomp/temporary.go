@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// tempsMax bounds the temporary destinations of a connection.
-const tempsMax = 1000
+// maxTemps bounds the temporary destinations of a connection.
+const maxTemps = 1000
 
 // tokenBytes is the length of the random names of temporary destinations: who
 // knows one may send to it.
@@ -40,8 +40,8 @@ func (c *conn) token(text string) string {
 // it is first named.
 func (c *conn) temporary(text string) (string, *fault) {
 	_, there := c.temps[text]
-	if !there && len(c.temps) >= tempsMax {
-		return "", fail("Too many destinations", "A connection has at most %d temporary ones.", tempsMax)
+	if !there && len(c.temps) >= maxTemps {
+		return "", fail("Too many destinations", "A connection has at most %d temporary ones.", maxTemps)
 	}
 	queue := temporaryPrefix + c.token(text)
 	if there {
@@ -65,8 +65,8 @@ func (c *conn) target(d destination) (destination, *fault) {
 		d.kind, d.queue = toReply, queue
 		return d, bad
 	case toTempTopic:
-		if _, there := c.temps[d.text]; !there && len(c.temps) >= tempsMax {
-			return d, fail("Too many destinations", "A connection has at most %d temporary ones.", tempsMax)
+		if _, there := c.temps[d.text]; !there && len(c.temps) >= maxTemps {
+			return d, fail("Too many destinations", "A connection has at most %d temporary ones.", maxTemps)
 		}
 		d.kind, d.topic = toTopic, temporaryTopic+c.token(d.text)
 	case toMany:
@@ -120,7 +120,7 @@ func (c *conn) awaitReplies(d destination) *fault {
 	c.mu.Unlock()
 	s := &subscription{
 		conn: c, id: d.text, key: d.text, queue: d.queue, kind: ofTemporary, shown: d.text, replies: true,
-		limit: core.InFlightMax, bytes: 1 << 62,
+		limit: core.MaxInFlight, bytes: 1 << 62,
 	}
 	s.ready.L = &c.mu
 	if bad := c.mayAdd(s); bad != nil {

@@ -59,7 +59,7 @@ func escapeName(s string) string {
 // openTopic subscribes to a topic.
 func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	c, name, given := s.conn, subscriptionName(f), f.Get("x-queue-name")
-	if err := c.client.MayTopic(access.Read, d.topic); err != nil {
+	if err := c.client.AuthorizeTopic(access.Read, d.topic); err != nil {
 		return coreFault(err, d.text) // a durable subscription stays what it was
 	}
 	switch {
@@ -74,7 +74,7 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 		if !validName(given) || core.ReservedQueue(given) {
 			return invalidHeader("x-queue-name", given, "a name of a queue")
 		}
-		if err := c.client.MayQueue(access.Read, given); err != nil {
+		if err := c.client.AuthorizeQueue(access.Read, given); err != nil {
 			return coreFault(err, given)
 		}
 		s.kind, s.queue = ofNamed, given
@@ -96,8 +96,8 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 		s.selector = nil // nothing else comes into its queue
 	}
 	s.filter = d.topic
-	if len(s.queue) > core.QueueNameBytesMax {
-		return fail("Invalid destination", "The name of the durable subscription comes to over %d bytes.", core.QueueNameBytesMax)
+	if len(s.queue) > core.MaxQueueNameBytes {
+		return fail("Invalid destination", "The name of the durable subscription comes to over %d bytes.", core.MaxQueueNameBytes)
 	}
 	if err := s.bindDurable(s.kind == ofDurable || !c.server.options.NoAutoCreate); err != nil {
 		return coreFault(err, d.text)
@@ -168,7 +168,7 @@ func (s *subscription) bindDurable(create bool) error {
 			return err
 		}
 	}
-	bindings, err := c.client.Bindings(c.ctx, s.queue, "", core.QueueBindingsMax)
+	bindings, err := c.client.Bindings(c.ctx, s.queue, "", core.MaxQueueBindings)
 	if err != nil {
 		return err
 	}
@@ -200,7 +200,7 @@ const subscriber = "stomp.user"
 // there: that of another user needs the rights to its queue. Anybody can say that a
 // client-id is theirs.
 func (c *conn) mayResume(queue string) error {
-	refused := c.client.MayQueue(access.Read|access.Manage, queue)
+	refused := c.client.AuthorizeQueue(access.Read|access.Manage, queue)
 	if refused == nil {
 		return nil
 	}
@@ -227,9 +227,9 @@ const (
 	createdMark = "created"
 )
 
-// replayMax bounds the retained values that a new subscription gets.
+// maxReplay bounds the retained values that a new subscription gets.
 const (
-	replayMax  = 1000
+	maxReplay  = 1000
 	replayStep = 64
 )
 
@@ -242,7 +242,7 @@ func (s *subscription) replay(by *core.Client) error {
 		if m.Selected(s.sieve) {
 			msgs = append(msgs, again(s.queue, topic, m, now))
 		}
-		return len(msgs) < replayMax
+		return len(msgs) < maxReplay
 	})
 	for chunk := range slices.Chunk(msgs, replayStep) {
 		if err != nil {
@@ -307,7 +307,7 @@ func (s *subscription) close(f *frame.Frame, name string) *fault {
 // subscription has created it, and no other binding is left.
 func (s *subscription) unbind() error {
 	c := s.conn
-	bindings, err := c.client.Bindings(c.ctx, s.queue, "", core.QueueBindingsMax)
+	bindings, err := c.client.Bindings(c.ctx, s.queue, "", core.MaxQueueBindings)
 	if err != nil {
 		return err
 	}

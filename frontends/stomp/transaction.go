@@ -12,9 +12,9 @@ import (
 
 // Bounds of the transactions of a connection.
 const (
-	txsMax     = 64
-	txOpsMax   = core.TxOpsMax // in all
-	txBytesMax = 16 << 20      // of messages, in all
+	maxTxs     = 64
+	maxTxOps   = core.MaxTxOps // in all
+	maxTxBytes = 16 << 20      // of messages, in all
 )
 
 // transaction keeps what is done when it is committed. conn.mu guards it.
@@ -71,7 +71,7 @@ func (c *conn) dropTx(tx *transaction) { c.server.inTxs.Add(-int64(tx.memory)) }
 func (c *conn) begin(f *frame.Frame, name string) *fault {
 	c.mu.Lock()
 	_, there := c.txs[name]
-	full := len(c.txs) >= txsMax
+	full := len(c.txs) >= maxTxs
 	if !there && !full {
 		c.txs[name] = &transaction{queues: make(map[string]destination)}
 	}
@@ -80,7 +80,7 @@ func (c *conn) begin(f *frame.Frame, name string) *fault {
 	case there:
 		return fail("Transaction exists", "The transaction '%.200s' has begun already.", name)
 	case full:
-		return fail("Too many transactions", "A connection has at most %d.", txsMax)
+		return fail("Too many transactions", "A connection has at most %d.", maxTxs)
 	}
 	c.receiptNow(f)
 	return nil
@@ -152,8 +152,8 @@ func (c *conn) txRoomLocked(n, size int) *fault {
 		n += len(t.sends) + len(t.marks)
 		size += t.bytes
 	}
-	if n > txOpsMax || size > txBytesMax {
-		return fail("Transaction too large", "All open transactions of a connection have at most %d operations and %d bytes.", txOpsMax, txBytesMax)
+	if n > maxTxOps || size > maxTxBytes {
+		return fail("Transaction too large", "All open transactions of a connection have at most %d operations and %d bytes.", maxTxOps, maxTxBytes)
 	}
 	return nil
 }

@@ -21,7 +21,7 @@ func (s *Server) ServeWebSocket(ctx context.Context, ln net.Listener) error {
 	stopSweep := s.sweep()
 	defer stopSweep()
 	web := frontends.WebSockets{
-		Paths: []string{"/ws", "/stomp"}, Subprotocols: []string{"v12.stomp", "v11.stomp", "v10.stomp"}, Origins: s.options.Origins, Guarded: s.options.Authenticate != nil,
+		Paths: []string{"/ws", "/stomp"}, Subprotocols: []string{"v12.stomp", "v11.stomp", "v10.stomp"}, Origins: s.options.Origins, UsesAuth: s.options.Authenticate != nil,
 		Timeout: s.options.LoginTimeout, Logger: s.options.Logger, Conn: func(socket *frontends.WebSocket) { s.serveConn(ctx, socket) },
 	}
 	serving, err := web.Serve(ctx, l)

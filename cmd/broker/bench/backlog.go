@@ -15,7 +15,7 @@ import (
 const (
 	backlogSamples   = 10    // of memory, while loading
 	shortQueueLength = 4_000 // messages: fits the window that the core keeps in memory
-	speedWaitMax     = 5 * time.Second
+	maxSpeedWait     = 5 * time.Second
 	holdVisibility   = time.Hour // of messages that are to stay in flight
 )
 
@@ -196,8 +196,8 @@ func (c *coreRun) takeSome(ctx context.Context, i int, name string, n int64, tak
 			}
 			got := len(k.deliveries)
 			if got == 0 {
-				if time.Since(last) > speedWaitMax {
-					return fmt.Errorf("%s gives no message for %v: %w", name, speedWaitMax, errStalled)
+				if time.Since(last) > maxSpeedWait {
+					return fmt.Errorf("%s gives no message for %v: %w", name, maxSpeedWait, errStalled)
 				}
 				continue
 			}

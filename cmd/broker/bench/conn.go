@@ -12,8 +12,8 @@ import (
 
 // Bounds of one answer.
 const (
-	answerHeadBytesMax = 64 << 10 // of status line and headers
-	answerBodyBytesMax = 64 << 20
+	maxAnswerHeadBytes = 64 << 10 // of status line and headers
+	maxAnswerBodyBytes = 64 << 20
 	connBufferBytes    = 16 << 10 // at the start; it grows to the largest answer
 )
 
@@ -115,8 +115,8 @@ func (c *Conn) readHead() (Answer, head, error) {
 			return Answer{Status: h.status, Head: c.buf[:end]}, h, err
 		}
 		scanned = max(0, c.w-3)
-		if c.w > answerHeadBytesMax {
-			return Answer{}, head{}, fmt.Errorf("head over %d bytes: %w", answerHeadBytesMax, ErrBadAnswer)
+		if c.w > maxAnswerHeadBytes {
+			return Answer{}, head{}, fmt.Errorf("head over %d bytes: %w", maxAnswerHeadBytes, ErrBadAnswer)
 		}
 		if err := c.fill(); err != nil {
 			return Answer{}, head{}, fmt.Errorf("read head: %w", err)
@@ -133,7 +133,7 @@ func (c *Conn) readBody(a Answer, h head) (Answer, error) {
 	case h.chunked:
 		return c.readChunked(a)
 	case h.length >= 0:
-		if h.length > answerBodyBytesMax {
+		if h.length > maxAnswerBodyBytes {
 			return Answer{}, fmt.Errorf("body of %d bytes: %w", h.length, ErrBadAnswer)
 		}
 		start := c.r
@@ -149,7 +149,7 @@ func (c *Conn) readBody(a Answer, h head) (Answer, error) {
 		c.closing = true
 		start := c.r
 		for c.fill() == nil {
-			if c.w-start > answerBodyBytesMax {
+			if c.w-start > maxAnswerBodyBytes {
 				return Answer{}, fmt.Errorf("endless body: %w", ErrBadAnswer)
 			}
 		}
@@ -173,7 +173,7 @@ func (c *Conn) readChunked(a Answer) (Answer, error) {
 			line = line[:i] // chunk extensions
 		}
 		n, err := strconv.ParseUint(string(bytes.TrimSpace(line)), 16, 31)
-		if err != nil || len(c.body)+int(n) > answerBodyBytesMax {
+		if err != nil || len(c.body)+int(n) > maxAnswerBodyBytes {
 			return Answer{}, fmt.Errorf("chunk of %q bytes: %w", line, ErrBadAnswer)
 		}
 		if n == 0 {
@@ -207,8 +207,8 @@ func (c *Conn) readLine() ([]byte, error) {
 			c.r += i + 1
 			return bytes.TrimSuffix(line, []byte("\r")), nil
 		}
-		if c.w-c.r > answerHeadBytesMax {
-			return nil, fmt.Errorf("chunk line over %d bytes: %w", answerHeadBytesMax, ErrBadAnswer)
+		if c.w-c.r > maxAnswerHeadBytes {
+			return nil, fmt.Errorf("chunk line over %d bytes: %w", maxAnswerHeadBytes, ErrBadAnswer)
 		}
 		if err := c.fill(); err != nil {
 			return nil, fmt.Errorf("read chunk line: %w", err)

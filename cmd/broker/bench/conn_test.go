@@ -87,7 +87,7 @@ func TestBadAnswersAreErrors(t *testing.T) {
 		"no status":        {"HTTP/1.1 2x0 OK\r\n\r\n", ErrBadAnswer},
 		"bad length":       {"HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n", ErrBadAnswer},
 		"bad chunk":        {"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n", ErrBadAnswer},
-		"header forever":   {"HTTP/1.1 200 OK\r\nX: " + strings.Repeat("x", 2*answerHeadBytesMax), ErrBadAnswer},
+		"header forever":   {"HTTP/1.1 200 OK\r\nX: " + strings.Repeat("x", 2*maxAnswerHeadBytes), ErrBadAnswer},
 		"cut in the head":  {"HTTP/1.1 200 OK\r\nConten", io.EOF},
 		"cut in the body":  {"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc", io.EOF},
 		"cut in a chunk":   {"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\na\r\nabc", io.EOF},

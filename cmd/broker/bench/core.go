@@ -119,8 +119,8 @@ func (o *CoreOptions) check() error {
 	switch {
 	case o.Open == nil:
 		return errors.New("no way to open a node")
-	case o.Producers < 1 || o.Producers > SendersMax:
-		return fmt.Errorf("%d producers: must be 1 to %d", o.Producers, SendersMax)
+	case o.Producers < 1 || o.Producers > MaxSenders:
+		return fmt.Errorf("%d producers: must be 1 to %d", o.Producers, MaxSenders)
 	case o.Queues < 1 || o.Batch < 1 || o.Window < 1:
 		return errors.New("queues, batch and window must be at least 1")
 	case o.Mode == ModeCycle && (o.Producers < o.Queues || o.Consumers < o.Queues):

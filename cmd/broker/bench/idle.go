@@ -15,7 +15,7 @@ import (
 
 // Bounds of a run with idle connections.
 const (
-	idleMax     = 200_000
+	maxIdle     = 200_000
 	idleDialers = 64       // at a time
 	idleWelcome = 16 << 10 // bytes of the answer to a login
 )
@@ -39,8 +39,8 @@ func (o *IdleOptions) check() error {
 		return fmt.Errorf("target %q: must be host:port: %w", o.Target, ErrOptions)
 	}
 	switch {
-	case o.Connections < 1 || o.Connections > idleMax:
-		return fmt.Errorf("%d connections: must be 1 to %d: %w", o.Connections, idleMax, ErrOptions)
+	case o.Connections < 1 || o.Connections > maxIdle:
+		return fmt.Errorf("%d connections: must be 1 to %d: %w", o.Connections, maxIdle, ErrOptions)
 	case o.Beat < time.Second || o.Beat > time.Hour || o.Beat%time.Second != 0:
 		return fmt.Errorf("heart-beats every %v: must be whole seconds, 1s to 1h: %w", o.Beat, ErrOptions)
 	case o.Duration <= 0:

@@ -12,12 +12,12 @@ import (
 // is longer counts as the longest. Two digits keep the histograms small beside
 // the memory that is measured.
 const (
-	latencyMin    = int64(100)
-	latencyMax    = int64(10 * time.Minute)
+	minLatency    = int64(100)
+	maxLatency    = int64(10 * time.Minute)
 	latencyDigits = 2
 )
 
-func newHistogram() *hdr.Histogram { return hdr.New(latencyMin, latencyMax, latencyDigits) }
+func newHistogram() *hdr.Histogram { return hdr.New(minLatency, maxLatency, latencyDigits) }
 
 // Phase is where a run stands. Only what happens while measuring counts.
 type Phase struct{ n atomic.Int32 }
@@ -82,7 +82,7 @@ func (m *Meter) latency(took time.Duration) {
 		m.hist = newHistogram()
 	}
 	// The value is within the bounds, so that the error cannot be.
-	_ = m.hist.RecordValue(min(max(int64(took), latencyMin), latencyMax))
+	_ = m.hist.RecordValue(min(max(int64(took), minLatency), maxLatency))
 }
 
 // Error books an error, by its text. Errors count in every phase.

@@ -67,14 +67,14 @@ func (o *MQTTOptions) check() error {
 	switch {
 	case o.QoS < 0 || o.QoS > 2:
 		return fmt.Errorf("QoS of %d: must be 0, 1 or 2", o.QoS)
-	case o.Publishers < 1 || o.Publishers > SendersMax:
-		return fmt.Errorf("%d publishers: must be 1 to %d", o.Publishers, SendersMax)
+	case o.Publishers < 1 || o.Publishers > MaxSenders:
+		return fmt.Errorf("%d publishers: must be 1 to %d", o.Publishers, MaxSenders)
 	case o.Topics < 1 || o.Publishers%o.Topics != 0 || o.Subscribers < 0 || o.Subscribers%o.Topics != 0:
 		return fmt.Errorf("%d topics: there must be as many publishers and subscribers, or a multiple", o.Topics)
-	case o.Window < 1 || o.Window >= windowMax:
-		return fmt.Errorf("window of %d: must be 1 to %d", o.Window, windowMax-1)
-	case o.ReceiveMax < 1 || o.ReceiveMax >= windowMax:
-		return fmt.Errorf("receive maximum of %d: must be 1 to %d", o.ReceiveMax, windowMax-1)
+	case o.Window < 1 || o.Window >= maxWindow:
+		return fmt.Errorf("window of %d: must be 1 to %d", o.Window, maxWindow-1)
+	case o.ReceiveMax < 1 || o.ReceiveMax >= maxWindow:
+		return fmt.Errorf("receive maximum of %d: must be 1 to %d", o.ReceiveMax, maxWindow-1)
 	case o.Duration <= 0 && o.Count <= 0:
 		return errors.New("neither duration nor count is given")
 	}

@@ -331,7 +331,7 @@ func TestMQTTRefusals(t *testing.T) {
 		"topics":      func(o *MQTTOptions) { o.Topics = 3 },
 		"subscribers": func(o *MQTTOptions) { o.Subscribers = 3 },
 		"QoS":         func(o *MQTTOptions) { o.QoS = 3 },
-		"window":      func(o *MQTTOptions) { o.Window = windowMax },
+		"window":      func(o *MQTTOptions) { o.Window = maxWindow },
 		"receive max": func(o *MQTTOptions) { o.ReceiveMax = 0 },
 		"count":       func(o *MQTTOptions) { o.Count = 0 },
 		"size":        func(o *MQTTOptions) { o.Size = 3 },

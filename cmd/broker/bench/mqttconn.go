@@ -37,7 +37,7 @@ const (
 // Bounds of an MQTT connection.
 const (
 	mqttReadBytes = 64 << 10
-	mqttPacketMax = 16 << 20
+	maxMQTTPacket = 16 << 20
 	// mqttKeepAlive is asked for; a ping goes out more often than that.
 	mqttKeepAlive = 120 * time.Second
 	mqttPing      = 20 * time.Second
@@ -74,7 +74,7 @@ func dialMQTT(ctx context.Context, o *MQTTOptions, id string, clean, kept bool) 
 	if err != nil {
 		return nil, err
 	}
-	c := &mqttConn{conn: nc, r: bufio.NewReaderSize(nc, mqttReadBytes), version: o.version(), receiveMax: windowMax - 1}
+	c := &mqttConn{conn: nc, r: bufio.NewReaderSize(nc, mqttReadBytes), version: o.version(), receiveMax: maxWindow - 1}
 	c.putConnect(o, id, clean, kept)
 	p, err := c.ask(mqttConnack)
 	if err == nil && p.reason != 0 {
@@ -228,13 +228,13 @@ func (c *mqttConn) length() (n int, err error) {
 			return 0, noEOF(err)
 		}
 		if n |= int(b&0x7F) << shift; b < 0x80 {
-			if n > mqttPacketMax {
+			if n > maxMQTTPacket {
 				break
 			}
 			return n, nil
 		}
 	}
-	return 0, fmt.Errorf("a length of over %d bytes: %w", mqttPacketMax, ErrBadPacket)
+	return 0, fmt.Errorf("a length of over %d bytes: %w", maxMQTTPacket, ErrBadPacket)
 }
 
 func (c *mqttConn) rest(size int) (b []byte, err error) {

@@ -62,7 +62,7 @@ func (c *coreRun) probeHere(ctx context.Context, name string) (r *RestartReport,
 	defer func() { err = errors.Join(err, node.Close()) }()
 	r.Open = milliseconds(time.Since(start))
 	client := node.Engine.Client(core.Principal{Broker: true})
-	got, err := client.Receive(ctx, name, core.ReceiveOptions{Max: 1, Visibility: -1, Wait: speedWaitMax}, nil)
+	got, err := client.Receive(ctx, name, core.ReceiveOptions{Max: 1, Visibility: -1, Wait: maxSpeedWait}, nil)
 	if err != nil {
 		return nil, fmt.Errorf("receive from %s: %w", name, err)
 	}

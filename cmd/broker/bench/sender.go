@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// windowMax bounds the sends of a sender that are not answered.
-const windowMax = 1 << 16
+// maxWindow bounds the sends of a sender that are not answered.
+const maxWindow = 1 << 16
 
 // gatheredBytes is how much is gathered before it is written.
 const gatheredBytes = 32 << 10

@@ -17,8 +17,8 @@ const (
 	stallTimeout   = 60 * time.Second
 	drainPoll      = 20 * time.Millisecond
 	redialPause    = 50 * time.Millisecond
-	batchMax       = 10
-	groupsMax      = 1 << 16
+	maxBatch       = 10
+	maxGroups      = 1 << 16
 )
 
 // SQSOptions says what to do to which SQS server.
@@ -57,16 +57,16 @@ func (o *SQSOptions) check() error {
 	switch {
 	case o.Protocol != ProtocolJSON && o.Protocol != ProtocolQuery:
 		return fmt.Errorf("protocol %q: must be json or query", o.Protocol)
-	case o.Senders < 1 || o.Senders > SendersMax:
-		return fmt.Errorf("%d senders: must be 1 to %d", o.Senders, SendersMax)
+	case o.Senders < 1 || o.Senders > MaxSenders:
+		return fmt.Errorf("%d senders: must be 1 to %d", o.Senders, MaxSenders)
 	case o.Queues < 1:
 		return fmt.Errorf("%d queues: must be at least 1", o.Queues)
 	case o.Senders < o.Queues || o.Receivers > 0 && o.Receivers < o.Queues:
 		return fmt.Errorf("%d queues need at least as many senders and receivers", o.Queues)
-	case o.Batch < 1 || o.Batch > batchMax:
-		return fmt.Errorf("batch of %d: must be 1 to %d", o.Batch, batchMax)
-	case o.FIFO && (o.Groups < 1 || o.Groups > groupsMax):
-		return fmt.Errorf("%d groups: must be 1 to %d", o.Groups, groupsMax)
+	case o.Batch < 1 || o.Batch > maxBatch:
+		return fmt.Errorf("batch of %d: must be 1 to %d", o.Batch, maxBatch)
+	case o.FIFO && (o.Groups < 1 || o.Groups > maxGroups):
+		return fmt.Errorf("%d groups: must be 1 to %d", o.Groups, maxGroups)
 	case o.Duration <= 0 && o.Count <= 0:
 		return errors.New("neither duration nor count is given")
 	case o.Backlog && (o.Count <= 0 || o.Receivers == 0 || o.Canned):

@@ -20,8 +20,8 @@ const fillingBytes = 1 << 20
 
 // Bounds of what a stamp can hold.
 const (
-	SendersMax = 1 << 16
-	counterMax = 1<<48 - 1
+	MaxSenders = 1 << 16
+	maxCounter = 1<<48 - 1
 )
 
 // ErrForeignBody is answered for a body that this run did not make, or that

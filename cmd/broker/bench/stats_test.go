@@ -14,7 +14,7 @@ import (
 func TestStampsComeBackAndDamageIsSeen(t *testing.T) {
 	b := newBodies(t, 200)
 	body := make([]byte, b.Size())
-	want := Stamp{Sender: SendersMax - 1, Counter: counterMax, Due: 3 * time.Hour}
+	want := Stamp{Sender: MaxSenders - 1, Counter: maxCounter, Due: 3 * time.Hour}
 	b.Fill(body, want)
 	if got, err := b.Parse(body); err != nil || got != want {
 		t.Fatalf("got %+v, %v; want %+v", got, err, want)

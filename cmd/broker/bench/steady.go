@@ -23,7 +23,7 @@ func (c *coreRun) steady(ctx context.Context) (res *Result, err error) {
 	if c.o.Rate <= 0 || c.o.Live <= 0 {
 		return nil, errors.New("mode steady needs a rate and a life")
 	}
-	if held := c.o.Rate * c.o.Live.Seconds() / float64(c.o.Queues); held > core.InFlightMax*0.8 {
+	if held := c.o.Rate * c.o.Live.Seconds() / float64(c.o.Queues); held > core.MaxInFlight*0.8 {
 		return nil, fmt.Errorf("%.0f messages in flight a queue: use more queues", held)
 	}
 	if err := c.open(ctx, c.o.Queues); err != nil {

@@ -47,16 +47,16 @@ func (o *STOMPOptions) check() error {
 		}
 	}
 	switch {
-	case o.Producers < 1 || o.Producers > SendersMax:
-		return fmt.Errorf("%d producers: must be 1 to %d", o.Producers, SendersMax)
+	case o.Producers < 1 || o.Producers > MaxSenders:
+		return fmt.Errorf("%d producers: must be 1 to %d", o.Producers, MaxSenders)
 	case o.Queues < 1:
 		return fmt.Errorf("%d queues: must be at least 1", o.Queues)
 	case o.Producers < o.Queues || o.Consumers < 0 || o.Consumers > 0 && o.Consumers < o.Queues:
 		return fmt.Errorf("%d queues need at least as many producers and consumers", o.Queues)
 	case o.Topics && o.Consumers%o.Queues != 0:
 		return fmt.Errorf("%d consumers of %d topics: each topic must have as many", o.Consumers, o.Queues)
-	case o.Window < 1 || o.Window > windowMax:
-		return fmt.Errorf("window of %d: must be 1 to %d", o.Window, windowMax)
+	case o.Window < 1 || o.Window > maxWindow:
+		return fmt.Errorf("window of %d: must be 1 to %d", o.Window, maxWindow)
 	case o.Prefetch < 0:
 		return fmt.Errorf("prefetch of %d: must not be negative", o.Prefetch)
 	case o.Duration <= 0 && o.Count <= 0:

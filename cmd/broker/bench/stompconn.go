@@ -15,8 +15,8 @@ import (
 // Bounds of a STOMP connection.
 const (
 	stompReadBytes  = 64 << 10 // of the reader, and so of one header line
-	stompBodyMax    = 16 << 20
-	stompHeadersMax = 256
+	maxSTOMPBody    = 16 << 20
+	maxSTOMPHeaders = 256
 )
 
 // ErrBadFrame is answered for bytes that are no frame of STOMP.
@@ -153,7 +153,7 @@ func (c *stompConn) line() ([]byte, error) {
 // size of the body, -1 if that is not told.
 func (c *stompConn) headers(f *stompFrame) (size int, err error) {
 	size = -1
-	for range stompHeadersMax {
+	for range maxSTOMPHeaders {
 		line, err := c.line()
 		if err != nil {
 			return 0, err
@@ -167,7 +167,7 @@ func (c *stompConn) headers(f *stompFrame) (size int, err error) {
 		}
 		switch string(name) {
 		case "content-length":
-			if size, err = strconv.Atoi(string(value)); err != nil || size < 0 || size > stompBodyMax {
+			if size, err = strconv.Atoi(string(value)); err != nil || size < 0 || size > maxSTOMPBody {
 				return 0, fmt.Errorf("content-length %.40q: %w", value, ErrBadFrame)
 			}
 		case "ack":
@@ -189,7 +189,7 @@ func (c *stompConn) headers(f *stompFrame) (size int, err error) {
 			f.version = string(value)
 		}
 	}
-	return 0, fmt.Errorf("over %d headers: %w", stompHeadersMax, ErrBadFrame)
+	return 0, fmt.Errorf("over %d headers: %w", maxSTOMPHeaders, ErrBadFrame)
 }
 
 func (c *stompConn) readBody(f *stompFrame, size int) error {
@@ -204,8 +204,8 @@ func (c *stompConn) readBody(f *stompFrame, size int) error {
 				return nil
 			case !errors.Is(err, bufio.ErrBufferFull):
 				return err
-			case len(c.body) > stompBodyMax:
-				return fmt.Errorf("a body of over %d bytes: %w", stompBodyMax, ErrBadFrame)
+			case len(c.body) > maxSTOMPBody:
+				return fmt.Errorf("a body of over %d bytes: %w", maxSTOMPBody, ErrBadFrame)
 			}
 		}
 	}

@@ -63,7 +63,7 @@ func (t *Tracker) Unknown(sender int, first, n uint64) {
 
 // Received books one arrival.
 func (t *Tracker) Received(st Stamp) {
-	if st.Sender >= len(t.senders) || st.Counter == 0 || st.Counter > counterMax {
+	if st.Sender >= len(t.senders) || st.Counter == 0 || st.Counter > maxCounter {
 		t.foreign.Add(1)
 		return
 	}

@@ -17,7 +17,7 @@ var ErrCorrupt = errors.New("stored state of an MQTT session is unreadable")
 
 const (
 	version      = 1
-	nameBytesMax = 200 // of a client identifier in a name, after encoding
+	maxNameBytes = 200 // of a client identifier in a name, after encoding
 )
 
 // Prefix begins the names of the records of sessions.
@@ -30,7 +30,7 @@ func Key(clientID string) string {
 	for i := range len(clientID) {
 		plain = plain && verbatim(clientID[i])
 	}
-	if plain && len(clientID) <= nameBytesMax {
+	if plain && len(clientID) <= maxNameBytes {
 		return clientID
 	}
 	var b strings.Builder
@@ -41,7 +41,7 @@ func Key(clientID string) string {
 			fmt.Fprintf(&b, "%%%02X", c)
 		}
 	}
-	if b.Len() <= nameBytesMax {
+	if b.Len() <= maxNameBytes {
 		return b.String()
 	}
 	sum := sha256.Sum256([]byte(clientID))

@@ -95,8 +95,8 @@ func AppendUser[T string | []byte](b []byte, name string, v T) []byte {
 	return appendBytes(appendBytes(append(b, propUser), name), v)
 }
 
-// StringMax is the longest string or binary value, in bytes.
-const StringMax = 65535
+// MaxString is the longest string or binary value, in bytes.
+const MaxString = 65535
 
 // AppendAck appends a PUBACK, PUBREC, PUBREL or PUBCOMP. A reason that is not
 // Success is told in MQTT 5 alone.

@@ -24,7 +24,7 @@ const (
 	propAlias           = 35
 	propUser            = 38
 	propMaxPacket       = 39
-	propertyMax         = 42
+	maxProperty         = 42
 )
 
 // will is where the properties of a will stand: a type of packet that there is not.

@@ -20,8 +20,8 @@ type Subscribe struct {
 	Filters        []Filter
 }
 
-// filtersMax bounds the filters of a packet.
-const filtersMax = 10_000
+// maxFilters bounds the filters of a packet.
+const maxFilters = 10_000
 
 // ParseSubscribe reads a SUBSCRIBE.
 func ParseSubscribe(pk *Packet, v Version) (*Subscribe, error) {
@@ -92,8 +92,8 @@ func checkSubscribe(b []byte, v Version, t Type) error {
 	switch {
 	case n == 0:
 		return Fail(ProtocolError, "a packet that subscribes or unsubscribes has no filter")
-	case n > filtersMax:
-		return Fail(QuotaExceeded, "a packet has over %d filters", filtersMax)
+	case n > maxFilters:
+		return Fail(QuotaExceeded, "a packet has over %d filters", maxFilters)
 	}
 	return nil
 }

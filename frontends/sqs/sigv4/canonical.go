@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// pairsMax bounds the parameters of a query.
-const pairsMax = 4096
+// maxPairs bounds the parameters of a query.
+const maxPairs = 4096
 
 // pair is a parameter of the query.
 type pair struct {
@@ -29,7 +29,7 @@ func (c *Claim) readQuery() error {
 		if field, rest, _ = bytes.Cut(rest, []byte{'&'}); len(field) == 0 {
 			continue
 		}
-		if len(c.query) == pairsMax {
+		if len(c.query) == maxPairs {
 			return refuse(Incomplete, "There are too many query-string parameters.")
 		}
 		name, value, _ := bytes.Cut(field, []byte{'='})

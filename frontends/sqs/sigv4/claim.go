@@ -23,8 +23,8 @@ const (
 
 // Bounds of what a claim keeps.
 const (
-	regionBytesMax     = 64       // of a region: the cache keeps it
-	bufferKeptBytesMax = 64 << 10 // of a buffer, for the next request
+	maxRegionBytes     = 64       // of a region: the cache keeps it
+	maxBufferKeptBytes = 64 << 10 // of a buffer, for the next request
 )
 
 // Claim is the signature that a request carries. The zero value is ready for
@@ -64,7 +64,7 @@ func view(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
 // reset makes c ready for r and keeps its memory, up to a bound.
 func (c *Claim) reset(r Request) {
 	text, buf, query := c.text[:0], c.buf[:0], c.query
-	if cap(text)+cap(buf) > bufferKeptBytesMax {
+	if cap(text)+cap(buf) > maxBufferKeptBytes {
 		text, buf, query = nil, nil, nil
 	}
 	clear(query)
@@ -149,12 +149,12 @@ func (c *Claim) readPresigned() error {
 }
 
 func (c *Claim) setExpires() error {
-	c.expires = expiresDefault
+	c.expires = defaultExpires
 	value, times := c.parameter(parameterExpires)
 	if times == 0 {
 		return nil
 	}
-	const most = int(ExpiresMax / time.Second)
+	const most = int(MaxExpires / time.Second)
 	seconds, err := strconv.Atoi(string(value))
 	if err != nil || seconds < 1 || seconds > most || times > 1 {
 		return refuse(Incomplete, parameterExpires+" must be a number of seconds from 1 to %d.", most)
@@ -173,7 +173,7 @@ func (c *Claim) setCredential(credential []byte) error {
 		c.region, rest, _ = bytes.Cut(rest, slash)
 		c.service, c.terminator, _ = bytes.Cut(rest, slash)
 	}
-	if len(c.id) == 0 || len(c.date) != dateBytes || len(c.region) == 0 || len(c.region) > regionBytesMax {
+	if len(c.id) == 0 || len(c.date) != dateBytes || len(c.region) == 0 || len(c.region) > maxRegionBytes {
 		return refuse(Incomplete, "Credential must have exactly 5 slash-delimited elements, e.g. keyid/date/region/service/term, got '%s'", credential)
 	}
 	return nil

@@ -33,8 +33,8 @@ func (s *signer) sign(dst, text []byte) {
 	s.macs.Put(h)
 }
 
-// signersMax bounds the cache. A key is used for a day in a region.
-const signersMax = 1024
+// maxSigners bounds the cache. A key is used for a day in a region.
+const maxSigners = 1024
 
 // cache keeps signers.
 type cache struct {
@@ -54,7 +54,7 @@ func (k *cache) get(c *Claim) (*signer, bool) {
 func (k *cache) put(c *Claim, s *signer) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.m == nil || len(k.m) >= signersMax {
+	if k.m == nil || len(k.m) >= maxSigners {
 		// Rare, and cheap to make good: most are of days gone by.
 		k.m = make(map[cacheKey]*signer)
 	}

@@ -15,9 +15,9 @@ const Algorithm = "AWS4-HMAC-SHA256"
 
 // Bounds of time.
 const (
-	SkewMax        = 15 * time.Minute   // between the clocks of client and server
-	ExpiresMax     = 7 * 24 * time.Hour // of a presigned URL
-	expiresDefault = 15 * time.Minute   // of a presigned URL that names none
+	MaxSkew        = 15 * time.Minute   // between the clocks of client and server
+	MaxExpires     = 7 * 24 * time.Hour // of a presigned URL
+	defaultExpires = 15 * time.Minute   // of a presigned URL that names none
 )
 
 // Kind says why a request is not accepted.
@@ -181,14 +181,14 @@ func (v *Verifier) checkSigned(c *Claim) error {
 // checkTime looks whether the signature is of this time.
 func (c *Claim) checkTime(now time.Time) error {
 	const form = stampForm
-	if early := c.at.Add(-SkewMax); now.Before(early) {
+	if early := c.at.Add(-MaxSkew); now.Before(early) {
 		return refuse(Mismatch, "Signature not yet current: %s is still later than %s (%s + 15 min.)",
-			c.stamp, now.Add(SkewMax).UTC().Format(form), now.UTC().Format(form))
+			c.stamp, now.Add(MaxSkew).UTC().Format(form), now.UTC().Format(form))
 	}
 	if !c.presigned {
-		if late := c.at.Add(SkewMax); now.After(late) {
+		if late := c.at.Add(MaxSkew); now.After(late) {
 			return refuse(Mismatch, "Signature expired: %s is now earlier than %s (%s - 15 min.)",
-				c.stamp, now.Add(-SkewMax).UTC().Format(form), now.UTC().Format(form))
+				c.stamp, now.Add(-MaxSkew).UTC().Format(form), now.UTC().Format(form))
 		}
 		return nil
 	}

@@ -102,16 +102,16 @@ func TestScopeAndTime(t *testing.T) {
 		"now":                 {service: "sqs", region: "us-east-1"},
 		"any region":          {service: "sqs", region: "mars-north-7"},
 		"yesterday":           {service: "sqs", region: "us-east-1", at: -10 * time.Minute},
-		"15 minutes ago":      {service: "sqs", region: "us-east-1", at: -SkewMax},
-		"in 15 minutes":       {service: "sqs", region: "us-east-1", at: SkewMax},
-		"older":               {service: "sqs", region: "us-east-1", at: -SkewMax - time.Second, want: Mismatch, text: "Signature expired: 20260228T234959Z is now earlier than 20260228T235000Z (20260301T000500Z - 15 min.)"},
-		"later":               {service: "sqs", region: "us-east-1", at: SkewMax + time.Second, want: Mismatch, text: "Signature not yet current: 20260301T002001Z is still later than 20260301T002000Z (20260301T000500Z + 15 min.)"},
+		"15 minutes ago":      {service: "sqs", region: "us-east-1", at: -MaxSkew},
+		"in 15 minutes":       {service: "sqs", region: "us-east-1", at: MaxSkew},
+		"older":               {service: "sqs", region: "us-east-1", at: -MaxSkew - time.Second, want: Mismatch, text: "Signature expired: 20260228T234959Z is now earlier than 20260228T235000Z (20260301T000500Z - 15 min.)"},
+		"later":               {service: "sqs", region: "us-east-1", at: MaxSkew + time.Second, want: Mismatch, text: "Signature not yet current: 20260301T002001Z is still later than 20260301T002000Z (20260301T000500Z + 15 min.)"},
 		"another service":     {service: "s3", region: "us-east-1", want: Mismatch, text: "correct service: 'sqs'"},
 		"the region asked":    {service: "sqs", region: "eu-west-1", edit: func(o *Options) { o.Region = "eu-west-1" }},
 		"not that region":     {service: "sqs", region: "us-east-1", edit: func(o *Options) { o.Region = "eu-west-1" }, want: Mismatch, text: "us-east-1"},
 		"unknown key":         {service: "sqs", region: "us-east-1", edit: func(o *Options) { o.Secrets = map[string]string{"other": suiteSecret} }, want: UnknownKey, text: "security token"},
 		"wrong secret":        {service: "sqs", region: "us-east-1", edit: func(o *Options) { o.Secrets = map[string]string{suiteID: "x"} }, want: Mismatch, text: "does not match"},
-		"a region that is no": {service: "sqs", region: strings.Repeat("r", regionBytesMax+1), want: Incomplete, text: "5 slash-delimited"},
+		"a region that is no": {service: "sqs", region: strings.Repeat("r", maxRegionBytes+1), want: Incomplete, text: "5 slash-delimited"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := sendSDK(t, "{}", tc.service, tc.region, now.Add(tc.at))
@@ -173,7 +173,7 @@ func TestAlteredRequests(t *testing.T) {
 		"streaming":            {set(hash, "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"), Incomplete, "Streaming"},
 		"presigned too":        {func(r *Request) { r.Query = []byte("X-Amz-Signature=1") }, Incomplete, "more than once"},
 		"two signatures":       {func(r *Request) { r.Header.(*fasthttp.RequestHeader).Add("Authorization", "x") }, Incomplete, "more than once"},
-		"many parameters":      {func(r *Request) { r.Query = []byte(strings.Repeat("a&", pairsMax+1)) }, Incomplete, "too many"},
+		"many parameters":      {func(r *Request) { r.Query = []byte(strings.Repeat("a&", maxPairs+1)) }, Incomplete, "too many"},
 		"SigV2":                {set("Authorization", "AWS AKID:c2lnbmF0dXJl"), Incomplete, Algorithm},
 		"SigV4a":               {replace("Authorization", Algorithm, "AWS4-ECDSA-P256-SHA256"), Incomplete, Algorithm},
 		"basic":                {set("Authorization", "Basic c2VjcmV0"), Incomplete, Algorithm},
@@ -221,7 +221,7 @@ func TestPresignedParameters(t *testing.T) {
 		"good":               {want: 0},
 		"at its end":         {after: time.Hour},
 		"after its end":      {after: time.Hour + time.Second, want: Mismatch, text: "Signature expired: 20150830T133600Z is now earlier than 20150830T133601Z"},
-		"before its begin":   {after: -SkewMax - time.Second, want: Mismatch, text: "not yet current"},
+		"before its begin":   {after: -MaxSkew - time.Second, want: Mismatch, text: "not yet current"},
 		"other end":          {from: "Expires=3600", to: "Expires=7200", want: Mismatch, text: "does not match"},
 		"no end":             {from: "X-Amz-Expires=3600&", want: Mismatch, text: "does not match"},
 		"no end, later":      {from: "X-Amz-Expires=3600&", after: 16 * time.Minute, want: Mismatch, text: "expired"},
@@ -322,12 +322,12 @@ func TestSigningKeysAreBounded(t *testing.T) {
 	if n := len(v.signers.m); n != 0 {
 		t.Errorf("%d keys are kept after a wrong signature", n)
 	}
-	for i := range signersMax + 10 {
+	for i := range maxSigners + 10 {
 		if _, err := check(v, sendSDK(t, "{}", "sqs", fmt.Sprint("region-", i), now), "{}", now); err != nil {
 			t.Fatal(err)
 		}
-		if n := len(v.signers.m); n < 1 || n > signersMax {
-			t.Fatalf("%d keys are kept, at most %d may be", n, signersMax)
+		if n := len(v.signers.m); n < 1 || n > maxSigners {
+			t.Fatalf("%d keys are kept, at most %d may be", n, maxSigners)
 		}
 	}
 }

@@ -161,7 +161,7 @@ func TestBufferShrinks(t *testing.T) {
 	if _, err := r.Read(); err != io.EOF {
 		t.Fatal(err)
 	}
-	if len(r.buf) > bufferMin {
+	if len(r.buf) > minBuffer {
 		t.Errorf("the buffer has %d bytes", len(r.buf))
 	}
 }

@@ -10,7 +10,7 @@ import (
 // Bounds of a Reader's buffer, in bytes. It grows beyond the second for a frame
 // that needs it.
 const (
-	bufferMin  = 4 << 10
+	minBuffer  = 4 << 10
 	bufferBusy = 64 << 10
 	// smallReads is how many reads in a row that use little of a large buffer
 	// bring the small one back.
@@ -365,7 +365,7 @@ func (r *Reader) fill() error {
 	if n == 0 && err == nil {
 		return nil
 	}
-	if len(r.buf) > bufferMin {
+	if len(r.buf) > minBuffer {
 		if r.few++; n > len(r.buf)/16 {
 			r.few = 0
 		}
@@ -387,11 +387,11 @@ func (r *Reader) makeRoom() error {
 	size := len(r.buf)
 	switch {
 	case size == 0:
-		size = bufferMin
+		size = minBuffer
 	case used == size, r.end == size && size < bufferBusy:
 		size *= 2
-	case used == 0 && (size > bufferBusy || size > bufferMin && r.few >= smallReads):
-		size = bufferMin
+	case used == 0 && (size > bufferBusy || size > minBuffer && r.few >= smallReads):
+		size = minBuffer
 		r.few = 0
 	}
 	switch {
