@@ -3,11 +3,11 @@
 GO          ?= go
 VERSION     ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo devel)
 REVISION    ?= $(shell git rev-parse HEAD 2>/dev/null)
-LDFLAGS     := -s -w -X main.version=$(VERSION) -X main.revision=$(REVISION)
+LDFLAGS     := -s -w -X github.com/leasemq/broker/cmd/cli.version=$(VERSION) -X github.com/leasemq/broker/cmd/cli.revision=$(REVISION)
 STATICCHECK := honnef.co/go/tools/cmd/staticcheck@v0.8.2
 GOFUMPT     := mvdan.cc/gofumpt@v0.12.0
 # Where Go sources are: what tools that walk folders must see, and no more.
-SOURCES     := $(wildcard *.go) $(wildcard cluster cmd configs core e2e frontends plugins storage)
+SOURCES     := $(wildcard *.go) $(wildcard cluster cmd configs core e2e frontends internal plugins storage)
 BENCH_TIME  ?= 10s
 
 # All is compiled as a release is, static and trimmed, and each dependency once. The

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/cmd/broker/bench"
+	"github.com/leasemq/broker/cmd/cli/bench"
 )
 
 // The shape of the abuse.

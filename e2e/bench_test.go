@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/leasemq/broker/cmd/broker/bench"
+	"github.com/leasemq/broker/cmd/cli/bench"
 )
 
 // runBench runs the binary's bench and returns its result. It wants the run to be

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/cmd/broker/bench"
+	"github.com/leasemq/broker/cmd/cli/bench"
 )
 
 // The shape of the load on a cluster. It is bounded, so that two cores suffice for

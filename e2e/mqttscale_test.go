@@ -11,7 +11,7 @@ import (
 
 	"github.com/eclipse/paho.golang/packets"
 
-	"github.com/leasemq/broker/cmd/broker/bench"
+	"github.com/leasemq/broker/cmd/cli/bench"
 )
 
 // The shape of the tests of many devices: small, and in the long form as large as

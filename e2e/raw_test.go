@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/cmd/broker/bench"
+	"github.com/leasemq/broker/cmd/cli/bench"
 )
 
 // rawTimeout bounds one raw request, over the longest long poll.

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/cmd/broker/bench"
+	"github.com/leasemq/broker/cmd/cli/bench"
 )
 
 // The shape of the abuse of STOMP.

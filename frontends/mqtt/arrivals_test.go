@@ -9,7 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/plugins"
 )
 
 // TestLargePacketsWaitForRoom: beside too many others one is refused, small ones are not, and
@@ -17,8 +17,8 @@ import (
 func TestLargePacketsWaitForRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const room = 1 << 20
-		arrivals := frontends.NewReceiveBudget(room)
-		taken := frontends.Reservation{Budget: arrivals}
+		arrivals := plugins.NewReceiveBudget(room)
+		taken := plugins.Reservation{Budget: arrivals}
 		w := &world{t: t, fs: vfs.NewCrashableMem(), options: Options{Arrivals: arrivals}}
 		w.open()
 		defer w.shut()

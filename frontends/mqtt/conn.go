@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/plugins"
 )
 
 // maxLoginBytes bounds the CONNECT of a client.
@@ -51,7 +52,7 @@ type conn struct {
 	owner   *core.Owner
 	socket  net.Conn
 	reader  *wire.Reader
-	arrival frontends.Reservation // the reader\'s buffer
+	arrival plugins.Reservation // the reader\'s buffer
 	ctx     context.Context
 	cancel  context.CancelFunc
 	pumps   sync.WaitGroup
@@ -338,7 +339,7 @@ func (c *conn) endBecause(err error, draining context.Context) {
 		c.end(endDrained, wire.ServerShuttingDown, "")
 	case errors.As(err, &fault):
 		c.end(endLost, fault.Reason, fault.Text)
-	case errors.Is(err, frontends.ErrBudgetExhausted):
+	case errors.Is(err, plugins.ErrBudgetExhausted):
 		c.end(endLost, wire.ServerBusy, err.Error())
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		c.end(endLost, wire.KeepAliveTimeout, "nothing was heard for too long")

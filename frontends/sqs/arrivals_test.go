@@ -8,8 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/plugins"
 )
 
 // TestLargeRequestsWaitForRoom: beside too many others one is refused, small ones are not,
@@ -18,8 +18,8 @@ func TestLargeRequestsWaitForRoom(t *testing.T) {
 	startServerDate()
 	synctest.Test(t, func(t *testing.T) {
 		const room = 1 << 20
-		arrivals := frontends.NewReceiveBudget(room)
-		taken := frontends.Reservation{Budget: arrivals}
+		arrivals := plugins.NewReceiveBudget(room)
+		taken := plugins.Reservation{Budget: arrivals}
 		w := &world{t: t, engine: frontendtest.NewEngine(t), options: Options{Arrivals: arrivals, AutoCreate: true, Logger: quiet()}}
 		w.start()
 		defer func() {

@@ -12,8 +12,8 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/sqs/sigv4"
+	"github.com/leasemq/broker/plugins"
 )
 
 // call is one request being served, with all the memory that it needs. It is
@@ -29,7 +29,7 @@ type call struct {
 	claim     sigv4.Claim
 	requestID [36]byte
 	body      []byte
-	arrival   frontends.Reservation // the buffer of body
+	arrival   plugins.Reservation // the buffer of body
 	arena     arena
 	params    params
 	answer    answer
@@ -56,7 +56,7 @@ type result struct {
 }
 
 func newCall(s *Server) *call {
-	c := &call{server: s, arrival: frontends.Reservation{Budget: s.options.Arrivals}}
+	c := &call{server: s, arrival: plugins.Reservation{Budget: s.options.Arrivals}}
 	c.alive, c.grant = c.peerAlive, c.grantBytes
 	return c
 }

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/plugins"
 )
 
 // Options configures a Server. The zero value of each field is its default.
@@ -30,7 +30,7 @@ type Options struct {
 	RefuseSessionTokens bool
 
 	// Arrivals bounds the memory of large requests that are arriving; nil: there is no bound.
-	Arrivals *frontends.ReceiveBudget
+	Arrivals *plugins.ReceiveBudget
 	// BodyBytesMax bounds the HTTP body of a request; 8 MiB. A batch of 1 MiB
 	// grows up to sixfold in JSON, threefold in Query.
 	BodyBytesMax int

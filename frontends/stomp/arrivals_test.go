@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/stomp/frame"
+	"github.com/leasemq/broker/plugins"
 )
 
 // TestLargeFramesWaitForRoom: beside too many others one is refused, small ones are not, and
@@ -17,8 +18,8 @@ import (
 func TestLargeFramesWaitForRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const room = 1 << 20
-		arrivals := frontends.NewReceiveBudget(room)
-		taken := frontends.Reservation{Budget: arrivals}
+		arrivals := plugins.NewReceiveBudget(room)
+		taken := plugins.Reservation{Budget: arrivals}
 		w := &world{t: t, engine: frontendtest.NewEngine(t), options: Options{Arrivals: arrivals}}
 		w.start()
 		defer w.stop()
@@ -65,8 +66,8 @@ func TestLargeFramesWaitForRoom(t *testing.T) {
 func TestWaitingForRoomEndsWithTheServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const room = 1 << 20
-		arrivals := frontends.NewReceiveBudget(room)
-		taken := frontends.Reservation{Budget: arrivals}
+		arrivals := plugins.NewReceiveBudget(room)
+		taken := plugins.Reservation{Budget: arrivals}
 		w := &world{t: t, engine: frontendtest.NewEngine(t), options: Options{Arrivals: arrivals}}
 		w.start()
 		if err := taken.Resize(t.Context(), room); err != nil {

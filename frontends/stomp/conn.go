@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/stomp/frame"
+	"github.com/leasemq/broker/plugins"
 )
 
 // Bounds of what is read before a client has logged in.
@@ -32,8 +33,8 @@ type conn struct {
 	owner   *core.Owner
 	socket  net.Conn
 	reader  *frame.Reader
-	arrival frontends.Reservation // the reader\'s buffer
-	chunk   int                   // most bytes of one write
+	arrival plugins.Reservation // the reader\'s buffer
+	chunk   int                 // most bytes of one write
 	ctx     context.Context
 	cancel  context.CancelFunc
 	pumps   sync.WaitGroup

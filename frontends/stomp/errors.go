@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/stomp/frame"
+	"github.com/leasemq/broker/plugins"
 )
 
 // fault is what an ERROR frame tells. Every fault ends its connection.
@@ -96,7 +96,7 @@ func readFault(err error) *fault {
 		return fail("Frame too large", "%s.", reason(err))
 	case errors.Is(err, frame.ErrMalformed):
 		return fail("Malformed frame", "%s.", reason(err))
-	case errors.Is(err, frontends.ErrBudgetExhausted):
+	case errors.Is(err, plugins.ErrBudgetExhausted):
 		return fail("Server busy", "Too many large messages are arriving: try again.")
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return fail("Heart-beat missed", "Nothing was heard of the client for too long.")

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/plugins"
 )
 
 // Options configures a Server. The zero value of each field is its default.
@@ -57,7 +57,7 @@ type Options struct {
 	LooseGroups bool
 
 	// Arrivals bounds the memory of large messages that are arriving; nil: there is no bound.
-	Arrivals *frontends.ReceiveBudget
+	Arrivals *plugins.ReceiveBudget
 
 	// Authenticate tells whether a login has this passcode; nil: both are not
 	// looked at.

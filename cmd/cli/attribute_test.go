@@ -1,0 +1,109 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"encoding/base64"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/go-json-experiment/json"
+
+	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/frontends/sqs"
+)
+
+// TestAttributesOfTheAPIAreThoseOfSQS: the two frontends take the same ones.
+func TestAttributesOfTheAPIAreThoseOfSQS(t *testing.T) {
+	engine := frontendtest.NewEngine(t)
+	log := slog.New(slog.DiscardHandler)
+	api, err := admin.New(engine, admin.Options{Logger: log})
+	if err != nil {
+		t.Fatal(err)
+	}
+	queues, err := sqs.New(engine, sqs.Options{Logger: log, AutoCreate: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	bySQS, byAPI := serveFrontend(t, queues), serveFrontend(t, api)
+	takes := func(url, contentType string, body []byte) bool {
+		res, err := http.Post(url, contentType, bytes.NewReader(body))
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = res.Body.Close()
+		if res.StatusCode != 200 && res.StatusCode != 400 {
+			t.Fatalf("%s answers %s", url, res.Status)
+		}
+		return res.StatusCode == 200
+	}
+	one := func(name, kind, value string) []admin.Attribute {
+		return []admin.Attribute{{Name: name, Type: kind, Value: value}}
+	}
+	cases := [][]admin.Attribute{
+		append(one("a", "String", "x"), one("a", "String", "y")...),
+		append(one("a", "String", "x"), one("A", "Binary", "y")...),
+	}
+	for _, name := range []string{
+		"", "a", "é.٣_-", "a b", "a/b", ".a", "a.", "a..b", "aws.x", "AWS.x", "aws", "awsx", "Amazon.x", "a\n", strings.Repeat("a", 256), strings.Repeat("a", 257),
+	} {
+		cases = append(cases, one(name, "String", "x"))
+	}
+	for _, kind := range []string{"string", "String.x", "Stringx", "Number.int", "Binary.é", "Text", ".", "String.\x01", "String." + strings.Repeat("x", 250)} {
+		cases = append(cases, one("a", kind, "1"))
+	}
+	for _, value := range []string{"", "x\ty\r\n", "\x00", "\x1f", "\uffff", "\ufffe", "\ufffd"} {
+		cases = append(cases, one("a", "String", value), one("a", "Binary", value))
+	}
+	for _, value := range []string{
+		"", "abc", "1", "-1.5", "+.5", "5.", ".", "-", "e5", "1e", "1e5", "1E-5", "0e999", "0x1", "1_0", " 1", "1\n", "1e126", "1e127", "10e126", "1e-128", "1e-129", "0.1e-128",
+		"NaN", "inf", "00", "1e99999999999999999999", strings.Repeat("9", 38), strings.Repeat("9", 39), "0." + strings.Repeat("0", 60) + "1", "000" + strings.Repeat("1", 38),
+	} {
+		cases = append(cases, one("a", "Number", value))
+	}
+	for _, attributes := range cases {
+		form := url.Values{"Action": {"SendMessage"}, "QueueUrl": {"q"}, "MessageBody": {"x"}}
+		for i, a := range attributes {
+			prefix, value, field := "MessageAttribute."+string(rune('1'+i))+".", a.Value, "StringValue"
+			if strings.HasPrefix(a.Type, "Binary") {
+				value, field = base64.StdEncoding.EncodeToString([]byte(value)), "BinaryValue"
+			}
+			form.Set(prefix+"Name", a.Name)
+			form.Set(prefix+"Value.DataType", a.Type)
+			form.Set(prefix+"Value."+field, value)
+		}
+		in, err := json.Marshal(admin.PublishRequest{Messages: []admin.NewMessage{{Body: "x", Attributes: attributes}}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		want := takes(bySQS, "application/x-www-form-urlencoded", []byte(form.Encode()))
+		if got := takes(byAPI+admin.QueuePath("q", "messages"), "application/json", in); got != want {
+			t.Errorf("the API takes %.100q: %v, SQS: %v", attributes, got, want)
+		}
+	}
+}
+
+// serveFrontend serves f on loopback until the test ends, and returns its URL.
+func serveFrontend(t *testing.T, f frontends.Frontend) string {
+	t.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, stop := context.WithCancel(context.Background())
+	served := make(chan error, 1)
+	go func() { served <- f.Serve(ctx, ln) }()
+	t.Cleanup(func() {
+		stop()
+		if err := <-served; err != nil {
+			t.Error(err)
+		}
+	})
+	return "http://" + ln.Addr().String()
+}

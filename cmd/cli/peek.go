@@ -1,0 +1,175 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"maps"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/frontends/admin"
+)
+
+// peekPage is how many messages one request shows.
+const peekPage = 100
+
+// peek asks for the messages of a queue in their order, page by page, behind after if that
+// is set, up to most of them; 0: all. It ends with the first error.
+func peek(ctx context.Context, c *client, queue, after string, most int) iter.Seq2[admin.MessageList, error] {
+	return func(yield func(admin.MessageList, error) bool) {
+		for got := 0; most == 0 || got < most; {
+			limit := peekPage
+			if most > 0 {
+				limit = min(limit, most-got)
+			}
+			query := url.Values{"limit": {strconv.Itoa(limit)}}
+			if after != "" {
+				query.Set("after", after)
+			}
+			var page admin.MessageList
+			err := c.do(ctx, http.MethodGet, admin.QueuePath(queue, "messages")+"?"+query.Encode(), nil, &page)
+			if !yield(page, err) || err != nil || page.Next == "" {
+				return
+			}
+			got, after = got+len(page.Messages), page.Next
+		}
+	}
+}
+
+func newQueuePeekCommand(std streams, c *client) *cobra.Command {
+	var most int
+	var all bool
+	var after string
+	cmd := &cobra.Command{
+		Use:   "peek NAME",
+		Short: "Show messages without receiving them",
+		Long: "With -o json each message is a line, with all that is known of it, and with yaml a document: --all exports\n" +
+			"a queue, such as one of dead letters.",
+		Args: cobra.ExactArgs(1),
+	}
+	out := addOutput(cmd, std.out, "table")
+	cmd.Flags().IntVar(&most, "count", 10, "most messages to show")
+	cmd.Flags().BoolVar(&all, "all", false, "show all messages")
+	cmd.Flags().StringVar(&after, "after", "", "go on where an earlier peek ended")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		if all {
+			most = 0
+		} else if most < 1 {
+			return failf(exitUsage, "--count is %d, and not above 0; --all shows all", most)
+		}
+		t := table{header: []string{"ID", "STATE", "RECEIVES", "AGE", "BODY"}}
+		for page, err := range peek(cmd.Context(), c, args[0], after, most) {
+			if err != nil {
+				return err
+			}
+			after = page.Next
+			for _, m := range page.Messages {
+				if out.form == "table" {
+					t.add(m.ID, m.State, strconv.Itoa(int(m.Receives)), age(m.EnqueuedAt), oneLine(m))
+				} else if err := out.stream(m, m.ID); err != nil {
+					return err
+				}
+			}
+		}
+		if after != "" {
+			say(std.err, "there are more: --all, or --after %s\n", after)
+		}
+		if out.form != "table" {
+			return nil
+		}
+		return t.write(out.w)
+	})
+	return cmd
+}
+
+func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
+	var yes bool
+	cmd := &cobra.Command{
+		Use:   "rm-message NAME ID...",
+		Short: "Delete single messages by the ids that peek shows",
+		Long: "Also those that somebody has received. Of a FIFO queue only these can be deleted: the others have to be\n" +
+			"received first.",
+		Args: cobra.MinimumNArgs(2),
+	}
+	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		queue, ids := args[0], map[string]bool{}
+		for _, id := range args[1:] {
+			ids[id] = true
+		}
+		if !yes {
+			if err := confirm(std, fmt.Sprintf("delete %s from %s", strings.Join(args[1:], ", "), queue)); err != nil {
+				return err
+			}
+		}
+		var found []admin.Message
+		for page, err := range peek(cmd.Context(), c, queue, "", 0) {
+			if err != nil {
+				return err
+			}
+			for _, m := range page.Messages {
+				if ids[m.ID] {
+					delete(ids, m.ID)
+					found = append(found, m)
+				}
+			}
+			if len(ids) == 0 {
+				break
+			}
+		}
+		if len(ids) > 0 {
+			return failf(exitNotFound, "nothing is deleted: %s has no message %s", queue, strings.Join(slices.Sorted(maps.Keys(ids)), ", "))
+		}
+		for batch := range slices.Chunk(found, pubBatch) {
+			if err := deleteMessages(cmd.Context(), c, queue, batch); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return cmd
+}
+
+// deleteMessages deletes up to pubBatch messages that were peeked.
+func deleteMessages(ctx context.Context, c *client, queue string, list []admin.Message) error {
+	var req admin.SettleRequest
+	for _, m := range list {
+		req.Settlements = append(req.Settlements, admin.Settlement{Receipt: m.Receipt, Action: "delete"})
+	}
+	var res admin.SettleResponse
+	if err := c.do(ctx, http.MethodPost, admin.QueuePath(queue, "settle"), req, &res); err != nil {
+		return err
+	}
+	for i, r := range res.Results {
+		switch {
+		case r.Error == nil:
+		case r.Error.Code == "receipt_expired":
+			return failf(exitConflict, "%s is in a FIFO queue, and has to be received before it can be deleted: 'broker sub'", list[i].ID)
+		default:
+			return failf(exitError, "delete %s: %s", list[i].ID, r.Error.Message)
+		}
+	}
+	return nil
+}
+
+// lineWidth is how much of a body a table shows.
+const lineWidth = 60
+
+// oneLine returns the start of the body.
+func oneLine(m admin.Message) string {
+	if m.BodyBase64 != nil {
+		return fmt.Sprintf("(%d bytes)", len(m.BodyBase64))
+	}
+	runes := []rune(m.Body)
+	dots := ""
+	if len(runes) > lineWidth {
+		runes, dots = runes[:lineWidth], "..."
+	}
+	return string(runes) + dots
+}

@@ -1,0 +1,270 @@
+package node_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/admin"
+	broker "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/storage"
+)
+
+// backUp has a node make a backup of that name.
+func backUp(t *testing.T, n *broker.Node, name string) admin.Backup {
+	t.Helper()
+	res, err := http.Post("http://"+n.Addr("admin")+"/api/v1/backups", "application/json", strings.NewReader(`{"name":"`+name+`"}`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	var b admin.Backup
+	if err := json.NewDecoder(res.Body).Decode(&b); err != nil || res.StatusCode != http.StatusCreated {
+		t.Fatalf("backup %s: status %d, %v", name, res.StatusCode, err)
+	}
+	return b
+}
+
+// TestBackupHasWhatWasAcknowledged is taken while clients send, and a node starts on it.
+func TestBackupHasWhatWasAcknowledged(t *testing.T) {
+	t.Parallel()
+	n := run(t, broker.Data(t.TempDir()))
+	if _, _, err := n.Client().Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		t.Fatal(err)
+	}
+	const enough = 500
+	var acknowledged atomic.Int64
+	var sending sync.WaitGroup
+	busy, stop := make(chan struct{}), make(chan struct{})
+	for range 8 {
+		sending.Go(func() {
+			for {
+				select {
+				case <-stop:
+					return
+				default:
+				}
+				if _, err := n.Client().Publish(t.Context(), "q", []core.Message{{Body: make([]byte, 1000)}}, nil); err != nil {
+					t.Error(err)
+					return
+				}
+				if acknowledged.Add(1) == enough {
+					close(busy)
+				}
+			}
+		})
+	}
+	<-busy
+	before := acknowledged.Load()
+	b := backUp(t, n, "loaded")
+	close(stop)
+	sending.Wait()
+	if b.Bytes < before*1000/10 {
+		t.Errorf("the backup has %d bytes, and %d messages", b.Bytes, before)
+	}
+
+	st, err := run(t, broker.Data(b.Path)).Client().Stats(t.Context(), "q")
+	if err != nil || st.Messages < before || st.Messages > acknowledged.Load() {
+		t.Errorf("the copy has %d messages, of %d to %d; %v", st.Messages, before, acknowledged.Load(), err)
+	}
+}
+
+// TestBackupOfAClusterStandsAlone is taken of the primary and of its standby. Receipts
+// hold in it, as after a crash.
+func TestBackupOfAClusterStandsAlone(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t)
+	c.awaitStandby()
+	c.send(0, "one")
+	got, err := c.nodes[c.primary()].Client().Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Visibility: -1}, nil)
+	if err != nil || len(got) != 1 {
+		t.Fatalf("%d messages, %v", len(got), err)
+	}
+	receipt := string(c.nodes[c.primary()].Client().AppendHandle(nil, got[0].Receipt))
+	c.awaitStandby()
+	for i := range 2 {
+		b := backUp(t, c.nodes[i], "copy")
+		alone := run(t, broker.Data(b.Path)).Client()
+		if _, err := alone.Publish(t.Context(), "q", []core.Message{{Body: []byte("two")}}, nil); err != nil {
+			t.Error(err)
+		}
+		errs, err := alone.Settle(t.Context(), "q", []core.Settlement{{Handle: receipt, Action: core.SettleDelete}}, nil)
+		if fmt.Sprint(errs, err) != "[<nil>] <nil>" {
+			t.Errorf("node %d: delete with a receipt of the cluster: %v, %v", i, errs, err)
+		}
+		if st, err := alone.Stats(t.Context(), "q"); err != nil || st.Messages != 1 {
+			t.Errorf("node %d: %d messages are left, %v", i, st.Messages, err)
+		}
+	}
+}
+
+// askAdmin sends a request to the admin listener and returns its status and answer.
+func askAdmin(t *testing.T, n *broker.Node, method, path, body string) (int, string) {
+	t.Helper()
+	req, err := http.NewRequestWithContext(t.Context(), method, "http://"+n.Addr("admin")+path, strings.NewReader(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	req.Header.Set("Content-Type", "application/json")
+	res, err := http.DefaultClient.Do(req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	b, err := io.ReadAll(res.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return res.StatusCode, string(b)
+}
+
+// onDisk has storage use the disk through inject.
+func onDisk(inject func(op errorfs.Op) error) broker.Option {
+	return broker.WithStore(func(o *storage.Options) { o.FS = errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(inject)) })
+}
+
+// TestBackupsAreDeletedWhileOneIsMade: that may be what makes room for it.
+func TestBackupsAreDeletedWhileOneIsMade(t *testing.T) {
+	t.Parallel()
+	var hold atomic.Bool
+	held, release := make(chan struct{}), make(chan struct{})
+	n := run(t, broker.Data(t.TempDir()), onDisk(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpLink && hold.CompareAndSwap(true, false) {
+			close(held)
+			<-release
+		}
+		return nil
+	}))
+	backUp(t, n, "old") // which flushes, so that the next one has a table to link
+	hold.Store(true)
+	made := make(chan struct{})
+	go func() {
+		defer close(made)
+		if status, body := askAdmin(t, n, "POST", "/api/v1/backups", `{"name":"new"}`); status != http.StatusCreated {
+			t.Errorf("create: %d %s", status, body)
+		}
+	}()
+	<-held
+	if status, body := askAdmin(t, n, "DELETE", "/api/v1/backups/old", ""); status != http.StatusNoContent {
+		t.Errorf("delete: %d %s", status, body)
+	}
+	close(release)
+	<-made
+	if _, body := askAdmin(t, n, "GET", "/api/v1/backups", ""); strings.Contains(body, `"old"`) || !strings.Contains(body, `"new"`) {
+		t.Errorf("backups are %s", body)
+	}
+}
+
+// TestUnfinishedBackupIsRemovedAtTheStart, and not by a start that finds the directory
+// in use.
+func TestUnfinishedBackupIsRemovedAtTheStart(t *testing.T) {
+	t.Parallel()
+	data := t.TempDir()
+	left := func(name string) string { return filepath.Join(data, "backups", name) }
+	leave := func() {
+		for _, name := range []string{".partial", ".removed", "whole"} {
+			if err := os.MkdirAll(left(name), 0o700); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	gone := func(name string) bool { _, err := os.Stat(left(name)); return os.IsNotExist(err) }
+	leave()
+	run(t, broker.Data(data))
+	if !gone(".partial") || !gone(".removed") || gone("whole") {
+		t.Errorf("partial, removed and whole are gone: %v, %v, %v", gone(".partial"), gone(".removed"), gone("whole"))
+	}
+	leave()
+	if err := refused(t, broker.Data(data)); gone(".partial") {
+		t.Errorf("the start that was refused (%v) has removed the backup of another process", err)
+	}
+}
+
+// TestStoreBelowTheDataIsTold: cp -r copies a backup into a directory that is there.
+func TestStoreBelowTheDataIsTold(t *testing.T) {
+	t.Parallel()
+	data := t.TempDir()
+	b := backUp(t, run(t, broker.Data(t.TempDir())), "monday")
+	if err := os.CopyFS(filepath.Join(data, "monday"), os.DirFS(b.Path)); err != nil {
+		t.Fatal(err)
+	}
+	for _, dir := range []string{data, filepath.Join(data, "monday")} {
+		var log bytes.Buffer
+		n := run(t, broker.Data(dir), broker.WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+		if err := n.Close(); err != nil {
+			t.Fatal(err)
+		}
+		if told := strings.Contains(log.String(), "folder="+filepath.Join(data, "monday")); told != (dir == data) {
+			t.Errorf("start on %s: told is %v\n%s", dir, told, &log)
+		}
+	}
+}
+
+// TestStalledNodeSaysSoAndEnds: the log finds no space, and somebody waits for a commit.
+func TestStalledNodeSaysSoAndEnds(t *testing.T) {
+	t.Parallel()
+	var full atomic.Bool
+	data := t.TempDir()
+	n, err := broker.Run(t.Context(), broker.Data(data), broker.WithLogger(slog.New(slog.DiscardHandler)), onDisk(func(op errorfs.Op) error {
+		if full.Load() && op.Kind == errorfs.OpFileWrite && strings.HasSuffix(op.Path, ".log") {
+			return syscall.ENOSPC
+		}
+		return nil
+	}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	client := n.Client()
+	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := client.Publish(t.Context(), "q", []core.Message{{Body: []byte("a")}}, nil); err != nil {
+		t.Fatal(err)
+	}
+	full.Store(true)
+	answered := make(chan error, 1)
+	go func() {
+		_, err := client.Publish(t.Context(), "q", []core.Message{{Body: []byte("b")}}, nil)
+		answered <- err
+	}()
+	for began := time.Now(); ; time.Sleep(100 * time.Millisecond) {
+		status, body := askAdmin(t, n, "GET", "/readyz", "")
+		if status == http.StatusServiceUnavailable && strings.Contains(body, "[-] storage: a commit has been waiting") {
+			break
+		}
+		if time.Since(began) > 20*time.Second {
+			t.Fatalf("/readyz answers %d %s", status, body)
+		}
+	}
+	began := time.Now()
+	_ = n.Close() // it says that commits were stalled
+	if took := time.Since(began); took > 6*time.Second {
+		t.Errorf("the node took %v to end", took)
+	}
+	if err := <-answered; err == nil {
+		t.Error("a send was answered that is not stored")
+	}
+	copied := filepath.Join(t.TempDir(), "copy") // the store stays locked until the process ends
+	if err := os.CopyFS(copied, os.DirFS(data)); err != nil {
+		t.Fatal(err)
+	}
+	st, err := run(t, broker.Data(copied)).Client().Stats(t.Context(), "q")
+	if err != nil || st.Messages == 0 {
+		t.Errorf("%d messages after the next start, %v; one was acknowledged", st.Messages, err)
+	}
+}

@@ -1,0 +1,79 @@
+package node_test
+
+import (
+	"log/slog"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/service/sqs"
+
+	"github.com/leasemq/broker/frontends/admin"
+	broker "github.com/leasemq/broker/internal/node"
+)
+
+// TestAClusterGoesOnWithTheDataOfANode that stood alone: with its messages, and with
+// the receipts that it gave.
+func TestAClusterGoesOnWithTheDataOfANode(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	old := filepath.Join(dir, "old")
+	n := run(t, broker.Data(old))
+	client := signingClient(n, "us-east-1", "x", "x", "")
+	q, err := client.CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: aws.String("q")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, body := range []string{"taken", "one", "two"} {
+		if _, err := client.SendMessage(t.Context(), &sqs.SendMessageInput{QueueUrl: q.QueueUrl, MessageBody: &body}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	got, err := client.ReceiveMessage(t.Context(), &sqs.ReceiveMessageInput{QueueUrl: q.QueueUrl, VisibilityTimeout: 3600})
+	if err != nil || len(got.Messages) != 1 {
+		t.Fatalf("%d messages, %v", len(got.Messages), err)
+	}
+	if err := n.Close(); err != nil {
+		t.Fatal(err)
+	}
+	log := slog.New(slog.DiscardHandler)
+	for from, want := range map[string]string{filepath.Join(dir, "none"): "has no messages of a node that stands alone", old: "is not an empty directory"} {
+		if err := broker.Adopt(from, old, log); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("adopt %s: %v, want %q", from, err, want)
+		}
+	}
+	if err := broker.Adopt(old, filepath.Join(dir, "a"), log); err != nil {
+		t.Fatal(err)
+	}
+
+	c := startClusterIn(t, dir)
+	c.await("brokers that wait for the log to begin with the state of a", func(st admin.ClusterStatus) bool {
+		const want = "waits for 'broker cluster reseed --confirm a' on node a"
+		return strings.HasPrefix(st.Nodes[0].Warning, want) && strings.HasPrefix(st.Nodes[1].Warning, want)
+	})
+	if b := backUp(t, c.nodes[0], "waiting"); broker.Adopt(b.Path, filepath.Join(dir, "again"), log) != nil {
+		t.Error("a backup of a node that waits for the log is no data of a broker that stands alone")
+	}
+	for tries := 0; c.reseed(0, "a") != http.StatusNoContent; tries++ { // the other broker may not be up
+		if tries == 60 {
+			t.Fatal("the log does not begin")
+		}
+		time.Sleep(500 * time.Millisecond)
+	}
+	c.awaitStandby()
+	c.stop(0)
+	_, err = c.sqs(1).DeleteMessage(t.Context(), &sqs.DeleteMessageInput{
+		QueueUrl: aws.String("http://" + c.nodes[1].Addr("sqs") + "/000000000000/q"), ReceiptHandle: got.Messages[0].ReceiptHandle,
+	})
+	if err != nil {
+		t.Errorf("delete with a receipt of before: %v", err)
+	}
+	c.receives(1, "one", "two")
+	if _, err := os.Stat(filepath.Join(old, "LOCK")); err != nil {
+		t.Errorf("the data of before: %v", err)
+	}
+}

@@ -1,0 +1,57 @@
+//go:build unix
+
+package node_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/frontends/admin"
+)
+
+// TestNodesMoveWhileTheirLogIsRead starts all nodes at other addresses, which they tell
+// each other while the servers of the log are not up yet.
+func TestNodesMoveWhileTheirLogIsRead(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t)
+	c.send(c.primary(), "one")
+	c.awaitStandby()
+	for i := range c.nodes {
+		c.stop(i)
+	}
+	addr := clustertest.FreeAddresses(t, 6)
+	c.gossip, c.log = addr[:3], addr[3:]
+	disks := make([]*os.File, len(c.nodes))
+	for i := range c.nodes {
+		found, err := filepath.Glob(filepath.Join(c.dir, string(rune('a'+i)), "log", "jetstream", "*", "streams", "*", "msgs", "index.db"))
+		if err != nil || len(found) != 1 {
+			t.Fatalf("indices of the log: %v, %v", found, err)
+		}
+		if err := errors.Join(os.Remove(found[0]), syscall.Mkfifo(found[0], 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		c.start(i)
+		if disks[i], err = os.OpenFile(found[0], os.O_WRONLY, 0); err != nil { // returns when the server reads
+			t.Fatal(err)
+		}
+	}
+	c.await("nodes that know of each other", func(st admin.ClusterStatus) bool {
+		for _, n := range st.Nodes {
+			if n.Warning == "is not reached" {
+				return false
+			}
+		}
+		return len(st.Nodes) == len(c.nodes)
+	})
+	for _, disk := range disks {
+		if err := disk.Close(); err != nil {
+			t.Error(err)
+		}
+	}
+	c.awaitStandby()
+	c.receives(0, "one")
+}

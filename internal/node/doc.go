@@ -1,0 +1,2 @@
+// Package node assembles a broker node from storage, core, cluster, admin and plugins.
+package node
