@@ -1,0 +1,133 @@
+// Package plugins defines the API for extending the broker.
+//
+// A plugin implements [Plugin] and at least one of [Frontend], [Authenticator], [Runner], [QueuePolicy],
+// [core.Interceptor] and [core.Observer]. It may also implement [Reloader], [Enabler], [QueueReserver],
+// [Describer] and [io.Closer]. The built-in protocols use this API and nothing private.
+package plugins
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"net/http"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasemq/broker/core"
+)
+
+// Plugin is implemented by every plugin. A value serves one node.
+type Plugin interface {
+	// Name identifies the plugin and its configuration section. It matches [a-z][a-z0-9_]*.
+	Name() string
+	// Config returns a pointer to the plugin's tagged settings struct, initialized with the defaults, or nil if
+	// there are no settings. It returns the same pointer on every call: the node stores the loaded settings
+	// there before it calls any other method. The struct may have a method Validate() error.
+	Config() any
+	// Init is called once on every broker, standbys included, unless the plugin is disabled.
+	Init(Host) error
+}
+
+// Host holds the services that a node provides to one plugin. No field is nil.
+type Host struct {
+	Logger  *slog.Logger
+	Version string // broker version
+	Dev     bool   // development mode (--dev)
+	// Metrics adds the prefix broker_NAME_ to the metrics registered with it.
+	Metrics prometheus.Registerer
+	// Admin registers a route below /api/v1/plugins/NAME, with an [http.ServeMux] pattern such as "GET /stats".
+	// It may only be called during Init.
+	Admin func(pattern string, h http.Handler)
+	// Auth is the configured [Chain].
+	Auth Authenticator
+	// AuthRequired reports whether an authenticator is configured. If not, Auth admits every client.
+	AuthRequired bool
+	// Track lists a connection at /api/v1/connections until untrack is called.
+	Track func(Conn) (untrack func())
+	// Budget bounds the memory of partially received messages across all frontends.
+	Budget *ReceiveBudget
+	// NewQueue applies the auto_create_queue settings to a queue that is created on first use.
+	NewQueue func(name string, c *core.QueueConfig)
+}
+
+// Broker gives access to the queues for the duration of one primary term.
+type Broker interface {
+	// Client returns a handle whose operations are authorized as the principal.
+	Client(core.Principal) *core.Client
+	// Now returns the broker's clock in milliseconds since the Unix epoch.
+	Now() int64
+}
+
+// A Frontend serves a client protocol.
+type Frontend interface {
+	// Listeners lists the sockets for the node to bind, secure with TLS and relay from standbys. It may be
+	// called before Init.
+	Listeners() []Listener
+	// Serve runs once per primary term; calls never overlap. When ctx is canceled, it sends pending responses,
+	// closes its connections and returns nil. Returning earlier stops the node.
+	Serve(ctx context.Context, b Broker, listeners map[string]net.Listener) error
+}
+
+// Listener describes one TCP socket of a [Frontend]. A listener may bind an address other than loopback only
+// if its clients are authenticated or the node is in development mode.
+type Listener struct {
+	Name     string // unique on the node; the key in Serve's map and in the ports file
+	Address  string // HOST:PORT, or :PORT on the node's default host; empty disables the listener
+	TLS      bool   // the node terminates TLS
+	UsesAuth bool   // clients authenticate through Host.Auth
+	OwnAuth  bool   // the frontend authenticates clients itself
+}
+
+// Conn is a client connection registered with Host.Track. Its methods must be safe for concurrent use.
+type Conn interface {
+	Info() ConnInfo
+	// Close disconnects the client without blocking, reporting the reason if the protocol allows.
+	Close(reason error)
+}
+
+// ConnInfo is a snapshot of a connection's state.
+type ConnInfo struct {
+	User, ClientID, Remote string
+	Subscriptions, Unacked int
+}
+
+// A Runner performs background work on the primary.
+type Runner interface {
+	// Run is called once per primary term and must return when ctx is canceled.
+	Run(ctx context.Context, b Broker) error
+}
+
+// A Reloader applies new settings on SIGHUP.
+type Reloader interface {
+	// Reload receives a new, validated value of the type that Config returns. It runs concurrently with the
+	// plugin's other methods. On error, the previous settings must remain in effect.
+	Reload(config any) error
+}
+
+// An Enabler is a plugin that is inactive until it is configured.
+type Enabler interface {
+	// Enabled is called once, before Init. A disabled plugin is neither initialized nor called.
+	Enabled() bool
+}
+
+// A QueuePolicy interprets protocol-specific queue attributes. It applies even when its frontend is disabled,
+// so it must not depend on Init.
+type QueuePolicy interface {
+	// SetAttributes validates the attributes and applies them to the queue's configuration.
+	SetAttributes(*core.QueueConfig, map[string]string) error
+	// AllowDeadLetter reports whether the queue named source may use dlq as its dead-letter queue.
+	AllowDeadLetter(dlq *core.QueueConfig, source string) bool
+}
+
+// A QueueReserver keeps internal queues, such as those of persistent sessions.
+type QueueReserver interface {
+	// ReservedQueuePrefixes returns name prefixes, each ending in "/", that clients cannot address directly.
+	// They remain reserved when the frontend is disabled.
+	ReservedQueuePrefixes() []string
+}
+
+// A Describer publishes connection details for tools such as the web console.
+type Describer interface {
+	// Describe returns a JSON-encodable value without secrets, shown under the plugin's name at /api/v1/node.
+	Describe() any
+}
