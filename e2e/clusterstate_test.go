@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/mqtt/state"
+	broker "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/storage"
 )
 

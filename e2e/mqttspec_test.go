@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
+	broker "github.com/leasemq/broker/internal/node"
 )
 
 // targetVariable names the address of another broker to run the tests of the

@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/crypto/bcrypt"
 
-	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
+	broker "github.com/leasemq/broker/internal/node"
 )
 
 // specSessions are the tests of session state.

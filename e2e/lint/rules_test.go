@@ -43,19 +43,28 @@ func rooms() []room {
 	return []room{
 		{"core/selector", nil, nil},
 		{"core", []string{"core/..."}, []string{"storage"}},
-		{"storage", []string{"core/...", "storage/..."}, nil},
+		{"storage", []string{"core/change"}, []string{"core/..."}},
 		{"cluster/relay", nil, []string{"frontends"}},
 		{"cluster", []string{"core/...", "cluster/..."}, []string{"storage"}},
 		{"configs/hocon", nil, nil},
 		{"configs", []string{"configs/..."}, nil},
-		{"frontends/frontendtest", []string{"core/...", "frontends", "storage"}, nil},
-		{"frontends/*", []string{"core/...", "frontends"}, []string{"storage", "frontends/frontendtest"}},
-		{"frontends", []string{"core/..."}, []string{"storage"}},
-		{"plugins/*", []string{"core/...", "plugins"}, []string{"storage"}},
+		{"frontends/frontendtest", []string{"core/...", "frontends", "plugins", "plugins/plugintest", "storage"}, nil},
+		{
+			"frontends/*",
+			[]string{"core/...", "configs", "plugins", "frontends", "frontends/push"},
+			[]string{"storage", "frontends/frontendtest", "plugins/plugintest"},
+		},
+		{"frontends", []string{"core/...", "configs", "plugins"}, []string{"storage"}},
+		{"plugins/*", []string{"core/...", "configs", "plugins"}, []string{"storage", "plugins/plugintest"}},
 		{"plugins", []string{"core/..."}, nil},
+		{
+			"internal/node",
+			[]string{"core/...", "storage", "cluster/...", "configs", "plugins", "frontends", "frontends/admin"},
+			anything,
+		},
 		{"cmd", anything, nil},
 		{"e2e", anything, nil},
-		{".", []string{"core/...", "storage/...", "cluster/...", "frontends/...", "plugins/...", "configs"}, []string{"."}},
+		{".", []string{"core", "internal/node", "frontends/...", "plugins/...", "configs"}, nil},
 	}
 }
 
@@ -63,11 +72,11 @@ func rooms() []room {
 // One that excuses nothing is a finding itself.
 func allowed() map[string]string {
 	return map[string]string{
-		"cmd/broker/version.go: package-level var version":         "the linker sets it: -ldflags -X needs a variable",
-		"cmd/broker/version.go: package-level var revision":        "the linker sets it: -ldflags -X needs a variable",
-		"frontends/admin/console/console.go: package-level var":    "go:embed needs a variable",
-		"cmd/broker/serve.go: package-level var spareThreads":      "a process has threads to spare once, however many servers it runs",
-		"cmd/broker/bench/result.go: package-level var processors": "it has to be read before spareThreads changes it",
+		"cmd/cli/version.go: package-level var version":         "the linker sets it: -ldflags -X needs a variable",
+		"cmd/cli/version.go: package-level var revision":        "the linker sets it: -ldflags -X needs a variable",
+		"frontends/admin/console/console.go: package-level var": "go:embed needs a variable",
+		"cmd/cli/serve.go: package-level var spareThreads":      "a process has threads to spare once, however many servers it runs",
+		"cmd/cli/bench/result.go: package-level var processors": "it has to be read before spareThreads changes it",
 	}
 }
 
@@ -105,7 +114,8 @@ func TestHouseRulesCanFail(t *testing.T) {
 		"the relay imports frontends":   {"cluster/relay/a.go", imports("/frontends"), "cluster/relay/a.go: imports frontends"},
 		"a frontend imports another":    {"frontends/sqs/a.go", imports("/frontends/stomp"), "frontends/sqs/a.go: imports frontends/stomp"},
 		"a frontend imports storage":    {"frontends/sqs/a.go", imports("/storage"), "frontends/sqs/a.go: imports storage"},
-		"a frontend imports configs":    {"frontends/sqs/a.go", imports("/configs"), "frontends/sqs/a.go: imports configs"},
+		"the node imports a protocol":   {"internal/node/a.go", imports("/frontends/sqs"), "internal/node/a.go: imports frontends/sqs"},
+		"a frontend imports the node":   {"frontends/sqs/a.go", imports("/internal/node"), "frontends/sqs/a.go: imports internal/node"},
 		"shared imports one":            {"frontends/a.go", imports("/frontends/sqs"), "frontends/a.go: imports frontends/sqs"},
 		"a plugin imports a frontend":   {"plugins/p/a.go", imports("/frontends"), "plugins/p/a.go: imports frontends"},
 		"configs imports core":          {"configs/a.go", imports("/core"), "configs/a.go: imports core"},
@@ -161,7 +171,7 @@ func soundHouse() fstest.MapFS {
 			"// Wide embeds: a name counts as one.\ntype Wide interface { Narrow; A(); B(); C(); D(); E(); F(); G() }\n// Narrow is narrow.\ntype Narrow interface { H(); I() }\n"),
 		"core/match/match.go":              file("// Package match matches.\npackage match\n"),
 		"core/core_test.go":                file("package core_test\nimport _ \"" + module + "/storage\"\nvar seed = 1\nfunc init() {}\n"),
-		"storage/doc.go":                   file("// Package storage stores.\npackage storage\nimport _ \"" + module + "/core\"\n"),
+		"storage/doc.go":                   file("// Package storage stores.\npackage storage\nimport _ \"" + module + "/core/change\"\n"),
 		"frontends/doc.go":                 file("// Package frontends is shared.\npackage frontends\n"),
 		"frontends/sqs/doc.go":             file("// Package sqs speaks SQS.\npackage sqs\nimport (\n\t_ \"" + module + "/core\"\n\t_ \"" + module + "/frontends\"\n\t_ \"" + module + "/frontends/sqs/wire\"\n)\n"),
 		"frontends/sqs/wire/doc.go":        file("// Package wire is below.\npackage wire\n"),
