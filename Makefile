@@ -65,9 +65,12 @@ histories:
 	GOMAXPROCS=1 $(GO) test -count=1 -vet=off -timeout 25m -run '^TestSimulatedHistories$$' ./cluster -sim.seeds 100000
 
 .PHONY: bench
-bench: build ## measure this machine: core alone, then SQS over HTTP
-	./bin/broker bench core --duration $(BENCH_TIME)
-	./bin/broker bench sqs --duration $(BENCH_TIME)
+bench: build ## build bin/broker-bench and benchmark the core, SQS, STOMP and MQTT
+	$(GO) build -o bin/broker-bench ./cmd/broker-bench
+	./bin/broker-bench core --duration $(BENCH_TIME)
+	for protocol in sqs stomp mqtt; do \
+		LEASEMQ_BROKER=bin/broker ./bin/broker-bench $$protocol --spawn --duration $(BENCH_TIME) || exit 1; \
+	done
 
 .PHONY: soak
 soak: deps ## the long tests, some two hours: 200 kills, 300 faults of a cluster, random models, fuzzing (PARTS='core-model fuzz-core': those alone)

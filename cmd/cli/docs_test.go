@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -63,8 +62,7 @@ variable: see [configuration.md](configuration.md).
 	root := newRootCommand(streams{strings.NewReader(""), io.Discard, io.Discard})
 	root.InitDefaultHelpFlag()
 	describe(&b, root)
-	// A default that is made up at each start.
-	return regexp.MustCompile(`"bench-[0-9a-f]+"`).ReplaceAllString(b.String(), `"bench-..."`)
+	return b.String()
 }
 
 func describe(b *strings.Builder, cmd *cobra.Command) {

@@ -38,7 +38,6 @@ func newRootCommand(std streams) *cobra.Command {
 		newConfigCommand(std),
 		newPasswdCommand(std),
 		newVersionCommand(std),
-		newBenchCommand(),
 	)
 	return root
 }

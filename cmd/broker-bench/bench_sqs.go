@@ -1,4 +1,4 @@
-package cli
+package main
 
 import (
 	"cmp"
@@ -12,7 +12,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/cmd/cli/bench"
-	"github.com/leasemq/broker/configs"
 )
 
 // benchRoundPause lets a server settle between two rounds.
@@ -23,7 +22,6 @@ type benchSQSFlags struct {
 	benchFlags
 	options bench.SQSOptions
 	server  benchServerFlags
-	noop    bool
 	rounds  int
 	pid     int
 	keys    bench.Keys
@@ -47,9 +45,6 @@ func newBenchSQSCommand() *cobra.Command {
 		if f.rounds < 1 {
 			return failf(exitUsage, "--rounds is %d, not at least 1", f.rounds)
 		}
-		if f.noop && (f.options.Protocol != bench.ProtocolJSON || f.options.Batch != 1 && f.options.Batch != 10) {
-			return failf(exitUsage, "--noop has canned answers for --protocol json with --batch 1 or 10 only")
-		}
 		if err := f.takeKeys(); err != nil {
 			return err
 		}
@@ -68,7 +63,6 @@ func (f *benchSQSFlags) add(cmd *cobra.Command) {
 	flags, o := cmd.Flags(), &f.options
 	flags.StringVar(&o.Target, "target", "", "`URL` of a running SQS server, such as http://127.0.0.1:9324")
 	flags.IntVar(&f.pid, "pid", 0, "with --target: process whose CPU time and memory are the server's")
-	flags.BoolVar(&f.noop, "noop", false, "measure canned answers of the same HTTP library too, at once and (without --memory) after an fsync, and the ratios to them")
 	flags.IntVar(&f.rounds, "rounds", 1, "repeat, and show the median")
 	flags.StringVar((*string)(&o.Protocol), "protocol", string(bench.ProtocolJSON), "json or query")
 	flags.IntVar(&o.Senders, "senders", 16, "concurrent senders")
@@ -114,7 +108,7 @@ func (f *benchSQSFlags) takeKeys() error {
 	}
 	f.options.Keys = k
 	if f.options.Target == "" {
-		f.server.key = configs.AccessKey{ID: k.ID, Secret: configs.Secret(k.Secret)}
+		f.server.key = *k
 	}
 	return nil
 }
@@ -148,9 +142,6 @@ func (f *benchSQSFlags) run(ctx context.Context) (*bench.Result, error) {
 		rates = append(rates, r.PerSecond)
 	}
 	slices.SortStableFunc(results, func(a, b *bench.Result) int {
-		if f.noop {
-			return cmp.Compare(a.Canned.Ratio, b.Canned.Ratio)
-		}
 		return cmp.Compare(a.PerSecond, b.PerSecond)
 	})
 	median := results[len(results)/2]
@@ -160,51 +151,27 @@ func (f *benchSQSFlags) run(ctx context.Context) (*bench.Result, error) {
 
 // round measures once, with canned answers first if they are asked for.
 func (f *benchSQSFlags) round(ctx context.Context) (*bench.Result, error) {
-	var canned, fsynced *bench.Result
 	var err error
-	if f.noop {
-		if canned, err = f.againstCanned(ctx, false); err != nil {
-			return nil, err
-		}
-		if f.options.Target == "" && !f.server.memory && f.server.sync == syncCommit {
-			if fsynced, err = f.againstCanned(ctx, true); err != nil {
-				return nil, err
-			}
-		}
-	}
 	server := &benchServer{pid: f.pid, stop: func() error { return nil }}
 	if f.options.Target == "" {
 		if server, err = f.server.start(ctx); err != nil {
 			return nil, err
 		}
 	}
-	res, err := f.against(ctx, server, false)
+	res, err := f.against(ctx, server)
 	if err != nil {
 		return nil, err
 	}
 	res.Start = server.start
-	res.Canned, res.Fsynced = res.Beside(canned), res.Beside(fsynced)
 	return res, nil
 }
 
-// againstCanned runs the load against canned answers.
-func (f *benchSQSFlags) againstCanned(ctx context.Context, fsync bool) (*bench.Result, error) {
-	server, err := f.server.startCanned(ctx, fsync)
-	if err != nil {
-		return nil, err
-	}
-	return f.against(ctx, server, true)
-}
-
 // against runs the load against a server and stops it.
-func (f *benchSQSFlags) against(ctx context.Context, server *benchServer, canned bool) (*bench.Result, error) {
+func (f *benchSQSFlags) against(ctx context.Context, server *benchServer) (*bench.Result, error) {
 	o := f.options
-	o.ServerPID, o.Canned = server.pid, canned
+	o.ServerPID = server.pid
 	if server.address != "" {
 		o.Target = "http://" + server.address
-	}
-	if canned {
-		o.Keep, o.Rate = true, 0 // there is no queue to delete
 	}
 	res, err := bench.RunSQS(ctx, o)
 	if err := errors.Join(err, server.stop()); err != nil {

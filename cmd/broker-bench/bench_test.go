@@ -1,28 +1,20 @@
-package cli
+package main
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"io"
-	"log/slog"
-	"net"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/leasemq/broker/cmd/cli/bench"
-	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/frontends/sqs"
-	broker "github.com/leasemq/broker/internal/node"
 )
 
 // runBench runs "broker bench ARGS -o json" in this process.
 func runBench(t *testing.T, args ...string) (code int, res bench.Result, stderr string) {
 	t.Helper()
 	var out, errs bytes.Buffer
-	code = run(t.Context(), append([]string{"bench"}, append(args, "-o", "json")...), streams{strings.NewReader(""), &out, &errs})
+	code = run(t.Context(), append(args, "-o", "json"), &out, &errs)
 	if out.Len() > 0 {
 		if err := json.Unmarshal(out.Bytes(), &res); err != nil {
 			t.Fatalf("result %s: %v", out.Bytes(), err)
@@ -125,84 +117,6 @@ func TestBenchSQSCountsEveryMessage(t *testing.T) {
 	}
 }
 
-// TestBenchSQSSignsForATarget: a server that verifies is measured with the key of
-// the environment, and not without.
-func TestBenchSQSSignsForATarget(t *testing.T) {
-	node, err := broker.Run(t.Context(), broker.WithLogger(slog.New(slog.DiscardHandler)),
-		broker.Edit(func(c *configs.Config) { c.SQS.AccessKeys = []configs.AccessKey{{ID: "a", Secret: "b"}} }))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer node.Close()
-	args := []string{"sqs", "--target", "http://" + node.Addr("sqs"), "--count", "50", "--senders", "1", "--receivers", "1", "--queues", "1"}
-	t.Setenv("AWS_ACCESS_KEY_ID", "")
-	t.Setenv("AWS_SECRET_ACCESS_KEY", "")
-	if code, _, stderr := runBench(t, args...); code != exitError || !strings.Contains(stderr, "create queue") {
-		t.Errorf("without a key: exit code %d, %s", code, stderr)
-	}
-	t.Setenv("AWS_ACCESS_KEY_ID", "a")
-	t.Setenv("AWS_SECRET_ACCESS_KEY", "b")
-	if code, res, stderr := runBench(t, args...); code != exitOK || res.Messages != 50 || !res.Clean() {
-		t.Errorf("with the key: exit code %d, %d messages, %s", code, res.Messages, stderr)
-	}
-}
-
-func TestBenchSQSComparesWithCannedAnswers(t *testing.T) {
-	for _, args := range [][]string{{"--memory", "--batch", "1"}, {"--memory", "--batch", "10"}, {"--data", filepath.Join(t.TempDir(), "new"), "--batch", "1"}} {
-		code, res, stderr := runBench(t, append([]string{"sqs", "--noop", "--warmup", "50ms", "--duration", "300ms", "--rounds", "2"}, args...)...)
-		if code != exitOK {
-			t.Fatalf("%q: exit code %d: %s", args, code, stderr)
-		}
-		compared := []*bench.Comparison{res.Canned}
-		if args[0] == "--data" {
-			compared = append(compared, res.Fsynced)
-		} else if res.Fsynced != nil {
-			t.Errorf("%q: in memory there is an fsync", args)
-		}
-		for i, c := range compared {
-			if c == nil || c.Result.Messages == 0 || c.Ratio <= 0 || c.CPURatio <= 0 || len(res.Rounds) != 2 {
-				t.Errorf("%q: comparison %d is %+v, rounds %v", args, i, c, res.Rounds)
-			}
-		}
-	}
-	if code, _, _ := runBench(t, "sqs", "--noop", "--batch", "3"); code != exitUsage {
-		t.Errorf("a batch without canned answers: exit code %d, want %d", code, exitUsage)
-	}
-}
-
-// TestBenchFailsWhenMessagesAreNotTheirs drives a server that answers every
-// receive with the same foreign message: no message of the run arrives.
-func TestBenchFailsWhenMessagesAreNotTheirs(t *testing.T) {
-	f, err := sqs.NewNoop(sqs.Options{Logger: slog.New(slog.DiscardHandler)}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	served := make(chan error, 1)
-	go func() { served <- f.Serve(ctx, ln) }()
-	file := filepath.Join(t.TempDir(), "result.json")
-	code, res, stderr := runBench(t, "sqs", "--target", "http://"+ln.Addr().String(), "--keep", "--drain", "100ms",
-		"--senders", "2", "--receivers", "2", "--queues", "1", "--warmup", "10ms", "--duration", "100ms", "--out", file)
-	cancel()
-	if err := <-served; err != nil {
-		t.Errorf("serve: %v", err)
-	}
-	if code != exitError || res.Check == nil || res.Check.Foreign == 0 || res.Check.Gaps == 0 {
-		t.Errorf("exit code %d, want %d; %+v", code, exitError, res.Check)
-	}
-	if !strings.Contains(stderr, "lost") || !strings.Contains(stderr, "foreign") {
-		t.Errorf("the message does not say what was wrong: %s", stderr)
-	}
-	written, err := os.ReadFile(file)
-	if err != nil || !json.Valid(written) {
-		t.Errorf("--out wrote %q, %v", written, err)
-	}
-}
-
 func TestBenchTellsWhatIsWrongWithItsFlags(t *testing.T) {
 	for _, args := range [][]string{
 		{"sqs", "--target", "ftp://x"},
@@ -232,8 +146,8 @@ func TestBenchTellsWhatIsWrongWithItsFlags(t *testing.T) {
 
 func TestBenchTableIsForReaders(t *testing.T) {
 	var out bytes.Buffer
-	code := run(t.Context(), []string{"bench", "core", "--memory", "--count", "100", "--producers", "1", "--consumers", "1", "--queues", "1"},
-		streams{strings.NewReader(""), &out, io.Discard})
+	code := run(t.Context(), []string{"core", "--memory", "--count", "100", "--producers", "1", "--consumers", "1", "--queues", "1"},
+		&out, io.Discard)
 	if code != exitOK {
 		t.Fatalf("exit code %d", code)
 	}

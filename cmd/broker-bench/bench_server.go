@@ -1,4 +1,4 @@
-package cli
+package main
 
 import (
 	"bytes"
@@ -7,8 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"log/slog"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,8 +16,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/cmd/cli/bench"
-	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/frontends/sqs"
 )
 
 // Bounds of a server that is started for a run.
@@ -39,7 +35,7 @@ type benchServerFlags struct {
 	data   string
 	memory bool
 	sync   string
-	key    configs.AccessKey // that requests must be signed with; no id: none
+	key    bench.Keys // that requests must be signed with; no id: none
 }
 
 func (f *benchServerFlags) add(cmd *cobra.Command) {
@@ -105,10 +101,7 @@ func (s *benchServer) then(f func() error) *benchServer {
 // start starts the broker that the flags ask for.
 func (f *benchServerFlags) start(ctx context.Context) (*benchServer, error) {
 	return f.startIn(!f.memory, func(dir string) (*benchServer, error) {
-		if f.spawn {
-			return f.startChild(ctx, dir)
-		}
-		return f.startHere(ctx, dir)
+		return f.startChild(ctx, dir)
 	})
 }
 
@@ -127,92 +120,6 @@ func (f *benchServerFlags) startIn(stores bool, start func(dir string) (*benchSe
 		return nil, errors.Join(err, remove())
 	}
 	return s.then(remove), nil
-}
-
-// startHere runs storage, core and the SQS frontend in this process.
-func (f *benchServerFlags) startHere(ctx context.Context, dir string) (*benchServer, error) {
-	open, err := bench.Opener(f.sync, f.memory)
-	if err != nil {
-		return nil, fail(exitUsage, err)
-	}
-	node, err := open(dir)
-	if err != nil {
-		return nil, err
-	}
-	o := sqs.Options{Logger: slog.New(slog.DiscardHandler)}
-	if f.key.ID != "" {
-		o.AccessKeys = []sqs.AccessKey{{ID: f.key.ID, Secret: string(f.key.Secret)}}
-	}
-	frontend, err := sqs.New(node.Engine, o)
-	if err != nil {
-		return nil, errors.Join(err, node.Close())
-	}
-	s, err := serveHere(ctx, frontend, node.Engine.Drain)
-	if err != nil {
-		return nil, errors.Join(err, node.Close())
-	}
-	return s.then(node.Close), nil
-}
-
-// httpFrontend is what both the real frontend and the canned one are.
-type httpFrontend interface {
-	Serve(ctx context.Context, ln net.Listener) error
-}
-
-// serveHere serves f on a free port of loopback, with the threads that "serve" has.
-// drain is called before it ends.
-func serveHere(ctx context.Context, f httpFrontend, drain func()) (*benchServer, error) {
-	spareThreads()
-	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
-	if err != nil {
-		return nil, err
-	}
-	// The run ends the server after its own clean-up, also when it was broken off.
-	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	served := make(chan error, 1)
-	go func() { served <- f.Serve(ctx, ln) }()
-	return &benchServer{
-		address: ln.Addr().String(),
-		stop: func() error {
-			drain()
-			cancel()
-			return <-served
-		},
-	}, nil
-}
-
-// startCanned starts a server of canned answers. With fsync those to sends and deletes
-// wait for one that they share: what the disk leaves to a broker.
-func (f *benchServerFlags) startCanned(ctx context.Context, fsync bool) (*benchServer, error) {
-	return f.startIn(fsync, func(dir string) (*benchServer, error) {
-		if f.spawn {
-			return spawnServer(ctx, []string{"bench", "canned", "--fsync-in", dir}, nil, "")
-		}
-		return serveCanned(ctx, dir)
-	})
-}
-
-// serveCanned serves canned answers in this process. With a directory those to sends
-// and deletes wait for an fsync there.
-func serveCanned(ctx context.Context, dir string) (*benchServer, error) {
-	var written func() error
-	end := func() error { return nil }
-	if dir != "" {
-		group, err := bench.NewGroupFsync(dir)
-		if err != nil {
-			return nil, err
-		}
-		written, end = group.Wait, group.Close
-	}
-	frontend, err := sqs.NewNoop(sqs.Options{Logger: slog.New(slog.DiscardHandler)}, written)
-	if err != nil {
-		return nil, errors.Join(err, end())
-	}
-	s, err := serveHere(ctx, frontend, func() {})
-	if err != nil {
-		return nil, errors.Join(err, end())
-	}
-	return s.then(end), nil
 }
 
 // startChild starts this program as a broker.
@@ -245,7 +152,7 @@ func (f *benchServerFlags) startChild(ctx context.Context, dir string) (*benchSe
 // spawnServer starts this program with args, --ports-file and env besides its
 // own environment, and waits until health, if given, is answered.
 func spawnServer(ctx context.Context, args, env []string, health string) (*benchServer, error) {
-	exe, err := os.Executable()
+	exe, err := exec.LookPath(cmp.Or(os.Getenv("LEASEMQ_BROKER"), "broker"))
 	if err != nil {
 		return nil, err
 	}
@@ -338,37 +245,4 @@ func stopChild(p *os.Process, exited <-chan error, stderr *bytes.Buffer) error {
 	case <-time.After(maxSpawnStop):
 		return errors.Join(fmt.Errorf("the server did not end within %v of SIGTERM", maxSpawnStop), p.Kill())
 	}
-}
-
-// newBenchCannedCommand returns the hidden command that serves canned answers as
-// a process of its own.
-func newBenchCannedCommand() *cobra.Command {
-	var ports, dir string
-	cmd := &cobra.Command{
-		Use:    "canned",
-		Short:  "Serve canned SQS answers",
-		Hidden: true,
-		Args:   cobra.NoArgs,
-	}
-	cmd.Flags().StringVar(&ports, "ports-file", "", "`FILE` to write the address to")
-	cmd.Flags().StringVar(&dir, "fsync-in", "", "`DIR` of an fsync before the answers to sends and deletes; default: none")
-	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
-		s, err := serveCanned(cmd.Context(), dir)
-		if err != nil {
-			return err
-		}
-		text, err := json.Marshal(map[string]string{"sqs": s.address})
-		if err == nil {
-			// Renamed into place: whoever waits for the file sees it whole.
-			if err = os.WriteFile(ports+".new", text, 0o600); err == nil {
-				err = os.Rename(ports+".new", ports)
-			}
-		}
-		if err != nil {
-			return errors.Join(err, s.stop())
-		}
-		<-cmd.Context().Done()
-		return s.stop()
-	})
-	return cmd
 }

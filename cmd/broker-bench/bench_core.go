@@ -1,4 +1,4 @@
-package cli
+package main
 
 import (
 	"context"
@@ -54,7 +54,7 @@ func newBenchCoreCommand() *cobra.Command {
 				defer func() { err = errors.Join(err, remove()) }()
 			}
 			if exe, err := os.Executable(); err == nil {
-				o.Self = []string{exe, "bench", "core"}
+				o.Self = []string{exe, "core"}
 			}
 			progress, done := showProgress(cmd.ErrOrStderr(), o.Mode)
 			defer done()

@@ -1,4 +1,4 @@
-package cli
+package main
 
 import (
 	"context"
@@ -22,14 +22,14 @@ import (
 // newBenchCommand returns the commands that measure.
 func newBenchCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "bench",
+		Use:   "broker-bench",
 		Short: "Measure the core, this broker, or any SQS, STOMP or MQTT server",
 		Long: "Each run checks that every message came through once, whole, and for FIFO in order.\n" +
 			"It ends with exit code 1 if one did not.",
-		Args: onlyCommands,
-		RunE: action(needSubcommand),
+		SilenceErrors: true,
+		SilenceUsage:  true,
 	}
-	cmd.AddCommand(newBenchCoreCommand(), newBenchSQSCommand(), newBenchSTOMPCommand(), newBenchMQTTCommand(), newBenchCannedCommand())
+	cmd.AddCommand(newBenchCoreCommand(), newBenchSQSCommand(), newBenchSTOMPCommand(), newBenchMQTTCommand())
 	return cmd
 }
 

@@ -1,4 +1,4 @@
-package e2e
+package main
 
 import (
 	"encoding/json"
@@ -10,11 +10,11 @@ import (
 	"github.com/leasemq/broker/cmd/cli/bench"
 )
 
-// runBench runs the binary's bench and returns its result. It wants the run to be
+// runBinary runs the binary's bench and returns its result. It wants the run to be
 // clean.
-func runBench(t *testing.T, args ...string) bench.Result {
+func runBinary(t *testing.T, args ...string) bench.Result {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), os.Getenv(brokerVariable), append(append([]string{"bench"}, args...), "-o", "json")...)
+	cmd := exec.CommandContext(t.Context(), "go", append(append([]string{"run", "."}, args...), "-o", "json")...)
 	cmd.Env = append(os.Environ(), "TMPDIR="+t.TempDir())
 	out, err := cmd.Output()
 	if err != nil {
@@ -34,18 +34,18 @@ func runBench(t *testing.T, args ...string) bench.Result {
 // TestBenchOfASpawnedBroker measures the binary as a process of its own: what a
 // start and a message cost stands in the log of the test.
 func TestBenchOfASpawnedBroker(t *testing.T) {
-	res := runBench(t, "sqs", "--spawn", "--noop", "--batch", "10", "--senders", "4", "--receivers", "4", "--queues", "2",
+	res := runBinary(t, "sqs", "--spawn", "--batch", "10", "--senders", "4", "--receivers", "4", "--queues", "2",
 		"--warmup", "200ms", "--duration", "1s")
-	if res.Messages == 0 || res.Check == nil || !res.Clean() || res.Start == nil || res.ServerMemory == nil || res.Canned == nil {
+	if res.Messages == 0 || res.Check == nil || !res.Clean() || res.Start == nil || res.ServerMemory == nil {
 		t.Fatalf("the result lacks something: %+v", res)
 	}
-	t.Logf("start to first answer %.1f ms, idle %d MiB; %.0f messages/s, %.1f us of CPU in the server, %.1f in the generator; %.0f %% of canned answers",
-		res.Start.FirstAnswer, res.Start.Memory.RSS>>20, res.PerSecond, res.Cost.Server, res.Cost.Process, 100*res.Canned.Ratio)
+	t.Logf("start to first answer %.1f ms, idle %d MiB; %.0f messages/s, %.1f us of CPU in the server, %.1f in the generator",
+		res.Start.FirstAnswer, res.Start.Memory.RSS>>20, res.PerSecond, res.Cost.Server, res.Cost.Process)
 }
 
 // TestBenchOfASpawnedSTOMPBroker is the same for STOMP.
 func TestBenchOfASpawnedSTOMPBroker(t *testing.T) {
-	res := runBench(t, "stomp", "--spawn", "--warmup", "200ms", "--duration", "1s")
+	res := runBinary(t, "stomp", "--spawn", "--warmup", "200ms", "--duration", "1s")
 	if res.Messages == 0 || res.Check == nil || !res.Clean() || res.ServerMemory == nil || res.Cost.Server <= 0 {
 		t.Fatalf("the result lacks something: %+v", res)
 	}
@@ -54,7 +54,7 @@ func TestBenchOfASpawnedSTOMPBroker(t *testing.T) {
 
 // TestBenchOfDurableSubscriptions has each message go to several consumers.
 func TestBenchOfDurableSubscriptions(t *testing.T) {
-	res := runBench(t, "stomp", "--spawn", "--topics", "--queues", "2", "--consumers", "10", "--size", "1024", "--warmup", "0s", "--count", "2000")
+	res := runBinary(t, "stomp", "--spawn", "--topics", "--queues", "2", "--consumers", "10", "--size", "1024", "--warmup", "0s", "--count", "2000")
 	if res.Messages != 5*2000 || res.Check == nil || !res.Clean() {
 		t.Fatalf("the result lacks something: %+v", res)
 	}
@@ -63,7 +63,7 @@ func TestBenchOfDurableSubscriptions(t *testing.T) {
 // TestBenchOfASpawnedMQTTBroker is the same for MQTT, with each quality of service.
 func TestBenchOfASpawnedMQTTBroker(t *testing.T) {
 	for _, qos := range []string{"0", "1", "2"} {
-		res := runBench(t, "mqtt", "--spawn", "--qos", qos, "--persistent="+strconv.FormatBool(qos != "0"), "--warmup", "200ms", "--duration", "1s")
+		res := runBinary(t, "mqtt", "--spawn", "--qos", qos, "--persistent="+strconv.FormatBool(qos != "0"), "--warmup", "200ms", "--duration", "1s")
 		if res.Messages == 0 || res.Check == nil || !res.Clean() || res.ServerMemory == nil || res.Cost.Server <= 0 {
 			t.Fatalf("the result lacks something: %+v", res)
 		}
@@ -75,7 +75,7 @@ func TestBenchOfASpawnedMQTTBroker(t *testing.T) {
 // broker.
 func TestBenchOfIdleConnections(t *testing.T) {
 	for _, wire := range []string{"stomp", "mqtt"} {
-		res := runBench(t, wire, "--spawn", "--memory", "--idle", "200", "--heart-beat", "1s", "--subscribed", "--duration", "2s")
+		res := runBinary(t, wire, "--spawn", "--memory", "--idle", "200", "--heart-beat", "1s", "--subscribed", "--duration", "2s")
 		idle := res.Idle
 		if idle == nil || idle.Connections != 200 || idle.Beats < 200 || idle.Memory.RSS <= idle.Before.RSS || !res.Clean() {
 			t.Fatalf("%s: %+v", wire, res)
@@ -87,18 +87,18 @@ func TestBenchOfIdleConnections(t *testing.T) {
 // TestBenchOfRestarts runs the modes of "bench core" that restart in a fresh
 // process, small.
 func TestBenchOfRestarts(t *testing.T) {
-	res := runBench(t, "core", "--mode", "crash", "--duration", "500ms")
+	res := runBinary(t, "core", "--mode", "crash", "--duration", "500ms")
 	if r := res.Restart; r == nil || !r.Fresh || r.Open <= 0 || r.First < r.Open {
 		t.Fatalf("crash: %+v", res.Restart)
 	}
 	t.Logf("restart after kill -9 under load: open %.0f ms, first message %.0f ms", res.Restart.Open, res.Restart.First)
 
-	res = runBench(t, "core", "--mode", "many-queues", "--count", "500")
+	res = runBinary(t, "core", "--mode", "many-queues", "--count", "500")
 	if r := res.Restart; r == nil || !r.Fresh || r.Messages != 1 {
 		t.Fatalf("many queues: %+v", res.Restart)
 	}
 
-	res = runBench(t, "core", "--mode", "backlog", "--count", "50000", "--probe", "1000", "--in-flight", "1500")
+	res = runBinary(t, "core", "--mode", "backlog", "--count", "50000", "--probe", "1000", "--in-flight", "1500")
 	b := res.Backlog
 	if b == nil || len(b.Memory) != 10 || len(b.Speeds) != 6 || len(b.Restarts) != 3 {
 		t.Fatalf("backlog: %+v", b)
