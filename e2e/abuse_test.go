@@ -12,8 +12,6 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	"github.com/leasemq/broker/cmd/cli/bench"
 )
 
 // The shape of the abuse.
@@ -33,14 +31,14 @@ type abused struct {
 	n      *node
 	client *raw
 	queue  string
-	before bench.Memory
+	before memoryUsage
 }
 
 func newAbused(t *testing.T) *abused {
 	n := startNode(t, "--memory")
 	a := &abused{t: t, n: n, client: dialRaw(t, n)}
 	a.queue = a.client.createQueue(t, "q", nil)
-	a.before, _ = bench.ProcessMemory(n.pid())
+	a.before, _ = processMemory(n.pid())
 	return a
 }
 
@@ -55,7 +53,7 @@ func (a *abused) stillWell() {
 	if got, err := client.receive(a.queue, 1, 1); err != nil || len(got) != 1 {
 		a.t.Errorf("receive after the abuse: %d messages, %v", len(got), err)
 	}
-	if mem, err := bench.ProcessMemory(a.n.pid()); err == nil && mem.Peak > a.before.RSS+abuseRSSGrowth {
+	if mem, err := processMemory(a.n.pid()); err == nil && mem.Peak > a.before.RSS+abuseRSSGrowth {
 		a.t.Errorf("the abuse took %d MiB of memory", (mem.Peak-a.before.RSS)>>20)
 	}
 	if log := a.n.log.String(); strings.Contains(log, "panic") || strings.Contains(log, "goroutine ") {
@@ -88,7 +86,7 @@ func (a *abused) exchange(wire []byte, halfClose bool) (status int, body string)
 	if halfClose {
 		_ = conn.(*net.TCPConn).CloseWrite()
 	}
-	answer, err := bench.NewConn(conn, maxAbuseAnswer).Read()
+	answer, err := NewHTTPConn(conn, maxAbuseAnswer).Read()
 	switch {
 	case err == nil:
 		return answer.Status, string(answer.Body)
@@ -106,8 +104,7 @@ func closedByPeer(err error) bool {
 
 // post is a whole JSON request with that body.
 func (a *abused) post(action, body string) []byte {
-	w := bench.Writer{Host: a.n.sqs, Protocol: bench.ProtocolJSON}
-	return w.Request(action, []byte(body))
+	return SQSRequest(a.n.sqs, action, []byte(body))
 }
 
 func TestGarbageIsRefused(t *testing.T) {

@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -10,8 +9,6 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
-
-	"github.com/leasemq/broker/cmd/cli/bench"
 )
 
 // The shape of the load on a cluster. It is bounded, so that two cores suffice for
@@ -289,13 +286,12 @@ func (c *caller) turn() {
 func (c *caller) once(action string, in, out any) (o outcome, refusal string) {
 	c.asked = c.load.addrs[c.at]
 	if c.conn == nil {
-		// Not the test's context: a test that ends still wants its answers.
-		conn, err := bench.Dial(context.Background(), c.asked, c.most)
+		conn, err := NewSQSClient(c.asked, c.most)
 		if err != nil {
 			c.turn()
 			return outcomeFailed, ""
 		}
-		c.conn = &raw{conn: conn, writer: bench.Writer{Host: c.asked, Protocol: bench.ProtocolJSON}}
+		c.conn = conn
 	}
 	err := c.conn.call(action, in, out)
 	var refused *refusedError

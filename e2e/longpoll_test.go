@@ -8,8 +8,6 @@ import (
 	"net/http"
 	"testing"
 	"time"
-
-	"github.com/leasemq/broker/cmd/cli/bench"
 )
 
 // The shape of the tests of long polls.
@@ -67,8 +65,8 @@ func parkGhost(t *testing.T, n *node, queue string) net.Conn {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = conn.Close() })
-	w := bench.Writer{Host: n.sqs, Protocol: bench.ProtocolJSON, QueueURL: queue}
-	if _, err := conn.Write(w.Receive(1, 20)); err != nil {
+	payload := fmt.Appendf(nil, `{"QueueUrl":%q,"WaitTimeSeconds":20}`, queue)
+	if _, err := conn.Write(SQSRequest(n.sqs, "ReceiveMessage", payload)); err != nil {
 		t.Fatal(err)
 	}
 	return conn
@@ -127,17 +125,17 @@ func TestParkedPollsCostNoCPU(t *testing.T) {
 	if err := awaitWaiters(t, n, "q", parkedPolls); err != nil {
 		t.Fatal(err)
 	}
-	before, err := bench.ProcessCPU(n.pid())
+	before, err := processCPU(n.pid())
 	if err != nil {
 		t.Skipf("no CPU times of processes here: %v", err)
 	}
 	timer := time.NewTimer(idleWatch)
 	<-timer.C
-	after, err := bench.ProcessCPU(n.pid())
+	after, err := processCPU(n.pid())
 	if err != nil {
 		t.Fatal(err)
 	}
-	mem, err := bench.ProcessMemory(n.pid())
+	mem, err := processMemory(n.pid())
 	if err != nil {
 		t.Fatal(err)
 	}

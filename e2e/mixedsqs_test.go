@@ -144,9 +144,7 @@ func (s *mixedSQS) receive(queue string, most, wait, visibility int) ([]mixedRec
 
 // vanish sends a long poll and goes, at about the time when it is answered.
 func (s *mixedSQS) vanish(queue string, r *rand.Rand) error {
-	w := s.client.writer
-	w.QueueURL = s.url(queue)
-	if err := s.client.conn.Write(w.Receive(1+r.IntN(10), 1)); err != nil {
+	if err := s.client.Write("ReceiveMessage", receiveInput(s.url(queue), 1+r.IntN(10), 1)); err != nil {
 		return fmt.Errorf("%s: receive from %s: %w", s.name, queue, err)
 	}
 	spin(time.Duration(r.IntN(2000)) * time.Microsecond)

@@ -10,8 +10,6 @@ import (
 	"time"
 
 	"github.com/eclipse/paho.golang/packets"
-
-	"github.com/leasemq/broker/cmd/cli/bench"
 )
 
 // The shape of the tests of many devices: small, and in the long form as large as
@@ -44,7 +42,7 @@ func soakOr(short, long int) int {
 // long form.
 func resident(t *testing.T, n *node, what string, most int64) {
 	t.Helper()
-	mem, err := bench.ProcessMemory(n.pid())
+	mem, err := processMemory(n.pid())
 	if err != nil {
 		return // there is no /proc
 	}

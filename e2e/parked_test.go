@@ -9,8 +9,6 @@ import (
 	"strconv"
 	"testing"
 	"time"
-
-	"github.com/leasemq/broker/cmd/cli/bench"
 )
 
 // The shape of TestAMessageWakesOnePoll.
@@ -42,10 +40,10 @@ func TestAMessageWakesOnePoll(t *testing.T) {
 	for i := range count / wakePollsPerQueue {
 		w.queues = append(w.queues, client.createQueue(t, fmt.Sprint("q", i), nil))
 	}
-	idle, _ := bench.ProcessMemory(n.pid())
+	idle, _ := processMemory(n.pid())
 	w.park()
 	w.awaitParked(wakePollsPerQueue)
-	if mem, err := bench.ProcessMemory(n.pid()); err == nil {
+	if mem, err := processMemory(n.pid()); err == nil {
 		t.Logf("%d parked long polls on %d queues: %d MiB resident, %d before", count, len(w.queues), mem.RSS>>20, idle.RSS>>20)
 		if mem.RSS > wakeRSSBytes {
 			t.Errorf("parked long polls keep %d MiB resident", mem.RSS>>20)

@@ -3,10 +3,9 @@ package e2e
 import (
 	"encoding/json"
 	"fmt"
+	"net"
 	"testing"
 	"time"
-
-	"github.com/leasemq/broker/cmd/cli/bench"
 )
 
 // rawTimeout bounds one raw request, over the longest long poll.
@@ -15,8 +14,8 @@ const rawTimeout = 40 * time.Second
 // raw is an SQS client on one connection that never repeats a request: what was
 // answered and what was not stays exact. It belongs to one goroutine.
 type raw struct {
-	conn   *bench.Conn
-	writer bench.Writer
+	conn *HTTPConn
+	host string
 }
 
 // dialRaw connects to n.
@@ -29,13 +28,31 @@ func dialRaw(t *testing.T, n *node) *raw {
 	return r
 }
 
+// tryRaw is like DialSQS but returns a connection error.
 func tryRaw(t *testing.T, addr string) (*raw, error) {
-	conn, err := bench.Dial(t.Context(), addr, rawTimeout)
+	r, err := NewSQSClient(addr, rawTimeout)
+	if err == nil {
+		t.Cleanup(func() { _ = r.conn.Close() })
+	}
+	return r, err
+}
+
+// NewSQSClient connects to addr with a timeout for each operation. The caller closes the connection.
+func NewSQSClient(addr string, timeout time.Duration) (*raw, error) {
+	conn, err := net.DialTimeout("tcp", addr, timeout)
 	if err != nil {
 		return nil, err
 	}
-	t.Cleanup(func() { _ = conn.Close() })
-	return &raw{conn: conn, writer: bench.Writer{Host: addr, Protocol: bench.ProtocolJSON}}, nil
+	return &raw{conn: NewHTTPConn(conn, timeout), host: addr}, nil
+}
+
+// Write sends a request without waiting for the response.
+func (r *raw) Write(action string, in any) error {
+	payload, err := json.Marshal(in)
+	if err != nil {
+		return err
+	}
+	return r.conn.Write(SQSRequest(r.host, action, payload))
 }
 
 // refusedError is an answer other than 200.
@@ -49,11 +66,10 @@ func (e *refusedError) Error() string { return fmt.Sprintf("status %d: %s", e.st
 // call makes one request. An answer other than 200 is a *refusedError; any
 // other error means that there was no answer.
 func (r *raw) call(action string, in, out any) error {
-	payload, err := json.Marshal(in)
-	if err != nil {
+	if err := r.Write(action, in); err != nil {
 		return err
 	}
-	a, err := r.conn.Do(r.writer.Request(action, payload))
+	a, err := r.conn.Read()
 	if err != nil {
 		return err
 	}
@@ -159,11 +175,7 @@ func (r *raw) attributes(t *testing.T, queue string) map[string]string {
 // post sends a request and does not wait for the answer, which conn.Read reads.
 func (r *raw) post(t *testing.T, action string, in any) {
 	t.Helper()
-	payload, err := json.Marshal(in)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := r.conn.Write(r.writer.Request(action, payload)); err != nil {
+	if err := r.Write(action, in); err != nil {
 		t.Fatalf("%s: %v", action, err)
 	}
 }

@@ -11,8 +11,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/leasemq/broker/cmd/cli/bench"
 )
 
 // The shape of the abuse of STOMP.
@@ -242,7 +240,7 @@ func TestSTOMPVanishedConsumersHandOver(t *testing.T) {
 // TestSTOMPIdleConnectionsAreCheap holds many subscribers with heart-beats.
 func TestSTOMPIdleConnectionsAreCheap(t *testing.T) {
 	n := startNode(t, "--memory")
-	before, err := bench.ProcessMemory(n.pid())
+	before, err := processMemory(n.pid())
 	if err != nil {
 		t.Skip(err)
 	}
@@ -253,7 +251,7 @@ func TestSTOMPIdleConnectionsAreCheap(t *testing.T) {
 		p.subscribe(t, fmt.Sprint("q", i%100), "client")
 		conns = append(conns, p)
 	}
-	mem, err := bench.ProcessMemory(n.pid())
+	mem, err := processMemory(n.pid())
 	if err != nil {
 		t.Fatal(err)
 	}
