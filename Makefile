@@ -52,9 +52,9 @@ test: ## run everything that a change must pass
 # The end-to-end tests drive bin/broker from outside, and wait most of the time.
 .PHONY: ends raced
 ends:
-	LEASEMQ_BROKER=$(CURDIR)/bin/broker .ci/with-clients $(GO) test -count=1 -vet=off -parallel 4 -timeout 15m ./e2e
+	LEASEMQ_BROKER=$(CURDIR)/bin/broker .ci/with-clients $(GO) test -count=1 -vet=off -parallel 4 -timeout 15m ./e2e/...
 raced:
-	LEASEMQ_BROKER=$(CURDIR)/bin/broker $(RACE) -skip '^($(UNRACED))$$' -timeout 15m $$($(GO) list ./... | grep -v /e2e$$)
+	LEASEMQ_BROKER=$(CURDIR)/bin/broker $(RACE) -skip '^($(UNRACED))$$' -timeout 15m $$($(GO) list ./... | grep -v /e2e)
 
 # What is too slow under the race detector, or has fewer runs there. In fake time one
 # thing happens after the other: a second processor costs a quarter more, and gives nothing.
@@ -78,6 +78,6 @@ soak: deps ## the long tests, some two hours: 200 kills, 300 faults of a cluster
 
 .PHONY: conformance
 conformance: deps build ## every SQS, STOMP and MQTT client of the tests, and the suites of stompjs and Paho
-	.ci/with-clients $(GO) test -count=1 -v -timeout 30m ./e2e -run 'Boto3|Celery|SDK|SQSConsumer|CommandLine|STOMPClient|MQTTClient'
+	.ci/with-clients $(GO) test -count=1 -v -timeout 30m ./e2e/clients -run 'Boto3|Celery|SDK|SQSConsumer|CommandLine|STOMPClient|MQTTClient'
 	.ci/stompjs
 	.ci/mqtt

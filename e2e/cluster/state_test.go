@@ -1,0 +1,153 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/frontends/mqtt/state"
+	broker "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/storage"
+)
+
+// The state of TestTakeOverOfALargeState.
+const (
+	stateMessages = 10_000_000
+	stateSessions = 100_000
+	stateQueues   = 10
+	stateBatch    = 100
+)
+
+// fillStore makes the data of a broker that has stood alone: messages, and sessions of
+// MQTT whose clients are away, with a subscription each.
+func fillStore(t *testing.T, dir string) {
+	t.Helper()
+	quiet := slog.New(slog.DiscardHandler)
+	db, boot, err := storage.Open(storage.Options{Dir: dir, Logger: quiet})
+	if err != nil {
+		t.Fatal(err)
+	}
+	e, err := core.Open(core.Options{Store: db, Committer: db, Boot: boot, Logger: quiet})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, ctx := e.Client(core.Principal{Broker: true}), context.Background()
+	cfg := core.DefaultQueueConfig(core.KindStandard)
+	harness.Concurrently(stateSessions, func(i int) {
+		rec := state.Session{ClientID: fmt.Sprint("device-", i), Expiry: 3600, Deadline: time.Now().Add(time.Hour).UnixMilli()}
+		key, sub := state.Key(rec.ClientID), state.Sub{Filter: fmt.Sprintf("devices/%d/#", i), QoS: 1}
+		own := cfg
+		own.Retention, own.InOrder = 0, true
+		_, _, err := c.DeclareBound(ctx, state.Queue(key), own, core.Binding{Filter: sub.Filter, Origin: core.OriginMQTT, Options: core.BindingOptions{
+			Accept: core.AcceptReliable, QoS: sub.QoS, Data: sub.Append(nil),
+		}})
+		tx := c.Begin()
+		if err == nil {
+			err = tx.PutRecord(state.Name(key), rec.Append(nil))
+		}
+		if err == nil {
+			_, err = tx.Commit(ctx)
+		}
+		if err != nil {
+			t.Errorf("session %d: %v", i, err)
+		}
+	})
+	batch := make([]core.Message, stateBatch)
+	for i := range batch {
+		batch[i] = core.Message{Body: make([]byte, 200), Delay: -1}
+	}
+	var sent sync.WaitGroup
+	window := make(chan struct{}, 200)
+	for i := range stateMessages / stateBatch {
+		queue := fmt.Sprint("q", i%stateQueues)
+		if i < stateQueues {
+			if _, _, err := c.Declare(ctx, queue, cfg); err != nil {
+				t.Fatal(err)
+			}
+		}
+		window <- struct{}{}
+		sent.Add(1)
+		err := c.PublishAsync(queue, batch, func(_ []core.Published, err error) {
+			if err != nil {
+				t.Error(err)
+			}
+			<-window
+			sent.Done()
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	sent.Wait()
+	if err := e.Close(); err != nil {
+		t.Error(err)
+	}
+	if err := db.Close(); err != nil {
+		t.Error(err)
+	}
+}
+
+// TestTakeOverOfALargeState has a cluster begin with the data of a broker that has stood
+// alone, and kills its primary: the other goes on with the messages and the sessions.
+func TestTakeOverOfALargeState(t *testing.T) {
+	if os.Getenv("LEASEMQ_SOAK") == "" {
+		t.Skip("a part of LEASEMQ_SOAK=1")
+	}
+	t.Parallel()
+	dir := t.TempDir()
+	fillStore(t, filepath.Join(dir, "alone"))
+	if err := broker.Adopt(filepath.Join(dir, "alone"), filepath.Join(dir, "data"), slog.New(slog.DiscardHandler)); err != nil {
+		t.Fatal(err)
+	}
+	f := startFleetAt(t, func(name string) place {
+		if name == "a" {
+			return place{dir: dir, begins: true}
+		}
+		return place{}
+	})
+	f.awaitBoth()
+	began := time.Now()
+	f.a.kill()
+	primary, _ := f.awaitPrimary("a")
+	ahead := time.Since(began)
+	client := harness.DialSQS(t, primary.process)
+	var got struct{ Messages []struct{ MessageId string } }
+	if err := client.Call("ReceiveMessage", map[string]any{"QueueUrl": "http://" + primary.sqs + "/000000000000/q3"}, &got); err != nil || len(got.Messages) != 1 {
+		t.Fatalf("%d messages, %v", len(got.Messages), err)
+	}
+	received := time.Since(began)
+	p := harness.DialMQTT(t, primary.process.MQTT, harness.MQTTSession{ID: "device-7", Expiry: 3600})
+	if !p.Present {
+		t.Error("a session is not there")
+	}
+	p.Must(t, harness.Publication{Topic: "devices/7/x", Body: "x"})
+	if m := p.Next(t); string(m.Payload) != "x" {
+		t.Errorf("got %v", m)
+	}
+	t.Logf("with %d messages and %d sessions: primary after %v, a message by SQS after %v, by MQTT after %v", stateMessages, stateSessions, ahead, received, time.Since(began))
+}
+
+// begin has a cluster begin with the state of this node.
+func (m *member) begin() {
+	m.t.Helper()
+	var last []byte
+	err := harness.Eventually(maxCluster, func() (bool, error) {
+		cmd := exec.CommandContext(m.t.Context(), os.Getenv(harness.BrokerVariable), "cluster", "reseed", "--confirm", m.name, "--admin", "http://"+m.admin)
+		var refused error
+		if last, refused = cmd.CombinedOutput(); refused != nil {
+			time.Sleep(watchPause)
+		}
+		return refused == nil, nil
+	})
+	if err != nil {
+		m.t.Fatalf("the log does not begin with what %s has: %s", m.name, last)
+	}
+}

@@ -1,0 +1,21 @@
+package durability
+
+import (
+	"syscall"
+	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+// mountDisk mounts a tmpfs of that size at dir for the time of the test.
+func mountDisk(t *testing.T, dir, size string) {
+	t.Helper()
+	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size="+size); err != nil {
+		harness.Unavailable(t, "mounting a small file system needs root: %v", err)
+	}
+	t.Cleanup(func() {
+		if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
+			t.Errorf("unmount %s: %v", dir, err)
+		}
+	})
+}

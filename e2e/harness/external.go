@@ -1,0 +1,101 @@
+package harness
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+// NeedModule wants an interpreter to have a module.
+func NeedModule(t *testing.T, python, module string) {
+	t.Helper()
+	if out, err := exec.CommandContext(t.Context(), python, "-c", "import "+module).CombinedOutput(); err != nil {
+		Missing(t, "%s has no %s: %v\n%s", python, module, err, out)
+	}
+}
+
+// NeedPackage wants an npm package to be installed at the module's root.
+func NeedPackage(t *testing.T, name string) {
+	t.Helper()
+	file := filepath.Join("..", "node_modules", filepath.FromSlash(name), "package.json")
+	if _, err := os.Stat(file); err != nil {
+		Missing(t, "npm package %s is not there: %v", name, err)
+	}
+}
+
+// Program returns the path of a client that tests need.
+func Program(t *testing.T, variable, path string) string {
+	t.Helper()
+	if p := os.Getenv(variable); p != "" {
+		path = p
+	}
+	found, err := exec.LookPath(path)
+	if err == nil {
+		found, err = filepath.Abs(found)
+	}
+	if err != nil {
+		Missing(t, "%s is not there (%v); %s names another one", path, err, variable)
+	}
+	return found
+}
+
+// Missing ends a test whose client is not installed.
+func Missing(t *testing.T, format string, args ...any) {
+	t.Helper()
+	text := fmt.Sprintf(format, args...)
+	if os.Getenv("LEASEMQ_CLIENTS") == "optional" {
+		t.Skip(text)
+	}
+	t.Fatalf("%s\nRun 'make test', which installs what the tests need, or set LEASEMQ_CLIENTS=optional.", text)
+}
+
+// ClientEnv is the environment of a client of n: no settings of the user's, and
+// credentials that stand for any.
+func ClientEnv(n *Node) []string {
+	env := []string{
+		"AWS_ACCESS_KEY_ID=test", "AWS_SECRET_ACCESS_KEY=test", "AWS_REGION=us-east-1", "AWS_DEFAULT_REGION=us-east-1",
+		"AWS_EC2_METADATA_DISABLED=true", "AWS_CONFIG_FILE=/dev/null", "AWS_SHARED_CREDENTIALS_FILE=/dev/null", "AWS_PAGER=",
+		"SQS_ENDPOINT=" + n.URL(), "PYTHONDONTWRITEBYTECODE=1",
+	}
+	for _, e := range os.Environ() {
+		if !strings.HasPrefix(e, "AWS_") {
+			env = append(env, e)
+		}
+	}
+	return env
+}
+
+// RunScript runs a client to its end and wants success. What it prints goes to
+// the test's log.
+func RunScript(t *testing.T, n *Node, name string, args ...string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, name, args...)
+	cmd.Env = ClientEnv(n)
+	cmd.WaitDelay = time.Second
+	var out bytes.Buffer
+	cmd.Stdout, cmd.Stderr = io.Writer(&out), io.Writer(&out)
+	err := cmd.Run()
+	t.Logf("%s %s\n%s", name, strings.Join(args, " "), out.Bytes())
+	if err != nil {
+		t.Errorf("%s: %v\nbroker: %s", name, err, n.Log)
+	}
+	n.RequireAlive()
+}
+
+// Unavailable skips a test that needs root, network namespaces or a browser. With CI=true it fails instead.
+func Unavailable(t *testing.T, format string, args ...any) {
+	t.Helper()
+	if os.Getenv("CI") == "true" {
+		t.Fatalf(format, args...)
+	}
+	t.Skipf(format, args...)
+}

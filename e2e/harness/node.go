@@ -1,0 +1,254 @@
+// Package harness starts broker processes and provides protocol clients for the end-to-end tests.
+package harness
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// BrokerVariable names the binary to test.
+const BrokerVariable = "LEASEMQ_BROKER"
+
+// Bounds of what a test waits for. They are generous: they end a hang.
+const (
+	StartTimeout = 30 * time.Second
+	StopTimeout  = 20 * time.Second
+)
+
+// Main runs a package's tests and returns the exit code. It builds the broker unless LEASEMQ_BROKER names a
+// binary. With -short it runs nothing.
+func Main(m *testing.M) int {
+	flag.Parse()
+	if testing.Short() {
+		fmt.Println("skipping end-to-end tests in short mode")
+		return 0
+	}
+	if os.Getenv(BrokerVariable) != "" {
+		return m.Run()
+	}
+	dir, err := os.MkdirTemp("", "leasemq-e2e-")
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	defer os.RemoveAll(dir)
+	binary := filepath.Join(dir, "broker")
+	build := exec.Command("go", "build", "-o", binary, "github.com/leasemq/broker/cmd/broker")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0")
+	if out, err := build.CombinedOutput(); err != nil {
+		fmt.Fprintf(os.Stderr, "go build: %v\n%s", err, out)
+		return 1
+	}
+	os.Setenv(BrokerVariable, binary)
+	return m.Run()
+}
+
+// Node is one process of the binary.
+type Node struct {
+	T      *testing.T
+	Cmd    *exec.Cmd
+	SQS    string // address of the SQS listener
+	STOMP  string // address of the STOMP listener
+	WS     string // address of the listener for STOMP over WebSocket
+	MQTT   string // address of the MQTT listener
+	MQTTWS string // address of the listener for MQTT over WebSocket
+	Admin  string // address of the admin listener
+	Log    *LogBuffer
+	Exited chan struct{}
+	Err    error // of Wait; valid once exited is closed
+}
+
+// StartNode starts a node and waits until its listeners are up. The node is
+// killed at the end of the test if it still runs then.
+func StartNode(t *testing.T, args ...string) *Node {
+	t.Helper()
+	ports := filepath.Join(t.TempDir(), "ports.json")
+	n := spawn(t, append([]string{
+		"--frontends", "sqs,stomp,mqtt", "--sqs-listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0",
+		"--stomp-listen", "127.0.0.1:0", "--stomp-ws-listen", "127.0.0.1:0", "--mqtt-listen", "127.0.0.1:0", "--mqtt-ws-listen", "127.0.0.1:0",
+		"--log-level", "warn", "--ports-file", ports,
+	}, args...)...)
+	n.AwaitListeners(ports)
+	if n.SQS == "" || n.STOMP == "" || n.WS == "" || n.MQTT == "" || n.MQTTWS == "" || n.Admin == "" {
+		t.Fatalf("the ports file lacks a listener; it has sqs %q, stomp %q, %q, mqtt %q, %q, admin %q", n.SQS, n.STOMP, n.WS, n.MQTT, n.MQTTWS, n.Admin)
+	}
+	return n
+}
+
+// spawn starts a node and does not wait for it.
+func spawn(t *testing.T, args ...string) *Node {
+	t.Helper()
+	return SpawnWithPrefix(t, nil, args...)
+}
+
+// SpawnWithPrefix is spawn by a command that ends as the broker.
+func SpawnWithPrefix(t *testing.T, prefix []string, args ...string) *Node {
+	t.Helper()
+	n := &Node{T: t, Log: new(LogBuffer), Exited: make(chan struct{})}
+	command := slices.Concat(prefix, []string{os.Getenv(BrokerVariable), "serve"}, args)
+	n.Cmd = exec.Command(command[0], command[1:]...)
+	n.Cmd.Stdout, n.Cmd.Stderr = n.Log, n.Log
+	if err := n.Cmd.Start(); err != nil {
+		t.Fatalf("start the broker: %v", err)
+	}
+	go func() { n.Err = n.Cmd.Wait(); close(n.Exited) }()
+	t.Cleanup(n.Kill)
+	return n
+}
+
+// AwaitListeners waits until the listeners of n are up, which its ports file tells.
+func (n *Node) AwaitListeners(ports string) {
+	n.T.Helper()
+	var listeners map[string]string
+	err := Eventually(StartTimeout, func() (bool, error) {
+		select {
+		case <-n.Exited:
+			return false, fmt.Errorf("the broker ended: %v\n%s", n.Err, n.Log)
+		default:
+		}
+		b, err := os.ReadFile(ports)
+		if err != nil {
+			return false, nil
+		}
+		return true, json.Unmarshal(b, &listeners)
+	})
+	if err != nil {
+		n.T.Fatalf("the broker did not come up: %v\n%s", err, n.Log)
+	}
+	n.SQS, n.STOMP, n.WS, n.Admin = listeners["sqs"], listeners["stomp"], listeners["stomp_ws"], listeners["admin"]
+	n.MQTT, n.MQTTWS = listeners["mqtt"], listeners["mqtt_ws"]
+}
+
+func (n *Node) URL() string { return "http://" + n.SQS }
+
+func (n *Node) PID() int { return n.Cmd.Process.Pid }
+
+// RequireAlive fails the test if the process has ended.
+func (n *Node) RequireAlive() {
+	n.T.Helper()
+	select {
+	case <-n.Exited:
+		n.T.Fatalf("the broker has ended: %v\n%s", n.Err, n.Log)
+	default:
+	}
+}
+
+// Kill ends the process with SIGKILL and waits for its end.
+func (n *Node) Kill() {
+	_ = n.Cmd.Process.Kill()
+	<-n.Exited
+}
+
+// Stop asks the process to end and returns its exit code.
+func (n *Node) Stop() int {
+	n.T.Helper()
+	if err := n.Cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
+		n.T.Fatalf("signal the broker: %v", err)
+	}
+	select {
+	case <-n.Exited:
+	case <-time.After(StopTimeout):
+		n.T.Fatalf("the broker still runs %v after SIGTERM\n%s", StopTimeout, n.Log)
+	}
+	return n.Cmd.ProcessState.ExitCode()
+}
+
+// LogBuffer keeps what a process writes.
+type LogBuffer struct {
+	mu sync.Mutex
+	b  bytes.Buffer
+}
+
+func (l *LogBuffer) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.b.Write(p)
+}
+
+func (l *LogBuffer) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.b.String()
+}
+
+// Eventually asks f again and again until it says yes, fails, or most has
+// passed.
+func Eventually(most time.Duration, f func() (bool, error)) error {
+	late := time.NewTimer(most)
+	defer late.Stop()
+	tick := time.NewTicker(2 * time.Millisecond)
+	defer tick.Stop()
+	for {
+		if ok, err := f(); ok || err != nil {
+			return err
+		}
+		select {
+		case <-tick.C:
+		case <-late.C:
+			return fmt.Errorf("not within %v: %w", most, context.DeadlineExceeded)
+		}
+	}
+}
+
+// NewRand returns the source of a random test. Its seed is printed, and taken
+// from LEASEMQ_SEED.
+func NewRand(t *testing.T) *rand.Rand {
+	t.Helper()
+	seed := rand.Uint64()
+	if s := os.Getenv("LEASEMQ_SEED"); s != "" {
+		var err error
+		if seed, err = strconv.ParseUint(s, 10, 64); err != nil {
+			t.Fatalf("LEASEMQ_SEED: %v", err)
+		}
+	}
+	t.Logf("LEASEMQ_SEED=%d", seed)
+	return rand.New(rand.NewPCG(seed, 0))
+}
+
+// RandomText returns n printable bytes that compress badly.
+func RandomText(r *rand.Rand, n int) string {
+	b := make([]byte, n)
+	for i := range b {
+		b[i] = byte('!' + r.IntN(94))
+	}
+	return string(b)
+}
+
+// CLI runs the binary as a client of n and wants success.
+func CLI(t *testing.T, n *Node, args ...string) string {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), os.Getenv(BrokerVariable), append(args, "--admin", "http://"+n.Admin)...)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("broker %q: %v\n%s", args, err, out)
+	}
+	return string(out)
+}
+
+// Waiters asks the admin listener how many receives are parked.
+func Waiters(t *testing.T, n *Node, queue string) (int, error) {
+	var q struct{ Stats struct{ Waiters int } }
+	status, body, err := Get(t, "http://"+n.Admin+"/api/v1/queues/"+queue)
+	if err == nil && status != http.StatusOK {
+		err = fmt.Errorf("status %d: %s", status, body)
+	}
+	if err == nil {
+		err = json.Unmarshal(body, &q)
+	}
+	return q.Stats.Waiters, err
+}

@@ -1,0 +1,193 @@
+package harness
+
+import (
+	"encoding/json"
+	"fmt"
+	"net"
+	"testing"
+	"time"
+)
+
+// rawTimeout bounds one raw request, over the longest long poll.
+const rawTimeout = 40 * time.Second
+
+// SQSClient is an SQS client on one connection that never repeats a request: what was
+// answered and what was not stays exact. It belongs to one goroutine.
+type SQSClient struct {
+	Conn *HTTPConn
+	host string
+}
+
+// DialSQS connects to n.
+func DialSQS(t *testing.T, n *Node) *SQSClient {
+	t.Helper()
+	r, err := TryDialSQS(t, n.SQS)
+	if err != nil {
+		t.Fatalf("connect: %v", err)
+	}
+	return r
+}
+
+// TryDialSQS is like DialSQS but returns a connection error.
+func TryDialSQS(t *testing.T, addr string) (*SQSClient, error) {
+	r, err := NewSQSClient(addr, rawTimeout)
+	if err == nil {
+		t.Cleanup(func() { _ = r.Conn.Close() })
+	}
+	return r, err
+}
+
+// NewSQSClient connects to addr with a timeout for each operation. The caller closes the connection.
+func NewSQSClient(addr string, timeout time.Duration) (*SQSClient, error) {
+	conn, err := net.DialTimeout("tcp", addr, timeout)
+	if err != nil {
+		return nil, err
+	}
+	return &SQSClient{Conn: NewHTTPConn(conn, timeout), host: addr}, nil
+}
+
+// Write sends a request without waiting for the response.
+func (r *SQSClient) Write(action string, in any) error {
+	payload, err := json.Marshal(in)
+	if err != nil {
+		return err
+	}
+	return r.Conn.Write(SQSRequest(r.host, action, payload))
+}
+
+// StatusError is an answer other than 200.
+type StatusError struct {
+	Status int
+	Body   string
+}
+
+func (e *StatusError) Error() string { return fmt.Sprintf("status %d: %s", e.Status, e.Body) }
+
+// Call makes one request. An answer other than 200 is a *refusedError; any
+// other error means that there was no answer.
+func (r *SQSClient) Call(action string, in, out any) error {
+	if err := r.Write(action, in); err != nil {
+		return err
+	}
+	a, err := r.Conn.Read()
+	if err != nil {
+		return err
+	}
+	if a.Status != 200 {
+		return &StatusError{a.Status, string(a.Body)}
+	}
+	if out == nil {
+		return nil
+	}
+	if err := json.Unmarshal(a.Body, out); err != nil {
+		return fmt.Errorf("answer %q to %s: %w", a.Body, action, err)
+	}
+	return nil
+}
+
+// SQSAttribute is a message attribute on the wire.
+type SQSAttribute struct {
+	DataType    string
+	StringValue string `json:",omitempty"`
+	BinaryValue []byte `json:",omitempty"`
+}
+
+// SQSSend is SendMessage, and an entry of its batch form.
+type SQSSend struct {
+	QueueUrl               string `json:",omitempty"`
+	Id                     string `json:",omitempty"`
+	MessageBody            string
+	DelaySeconds           int                     `json:",omitempty"`
+	MessageAttributes      map[string]SQSAttribute `json:",omitempty"`
+	MessageGroupId         string                  `json:",omitempty"`
+	MessageDeduplicationId string                  `json:",omitempty"`
+}
+
+// SQSSent is the answer to SendMessage.
+type SQSSent struct {
+	MessageId        string
+	MD5OfMessageBody string
+	SequenceNumber   string
+}
+
+// SQSMessage is one received message.
+type SQSMessage struct {
+	MessageId         string
+	ReceiptHandle     string
+	Body              string
+	Attributes        map[string]string
+	MessageAttributes map[string]SQSAttribute
+}
+
+// CreateQueue makes a queue and returns its URL.
+func (r *SQSClient) CreateQueue(t *testing.T, name string, attributes map[string]string) string {
+	t.Helper()
+	var out struct{ QueueUrl string }
+	in := map[string]any{"QueueName": name}
+	if attributes != nil {
+		in["Attributes"] = attributes
+	}
+	if err := r.Call("CreateQueue", in, &out); err != nil {
+		t.Fatalf("create queue %s: %v", name, err)
+	}
+	return out.QueueUrl
+}
+
+func (r *SQSClient) Send(in SQSSend) (SQSSent, error) {
+	var out SQSSent
+	err := r.Call("SendMessage", in, &out)
+	return out, err
+}
+
+// Receive asks for up to most messages with all that belongs to them.
+func (r *SQSClient) Receive(queue string, most, wait int) ([]SQSMessage, error) {
+	var out struct{ Messages []SQSMessage }
+	err := r.Call("ReceiveMessage", ReceiveInput(queue, most, wait), &out)
+	return out.Messages, err
+}
+
+func ReceiveInput(queue string, most, wait int) map[string]any {
+	return map[string]any{
+		"QueueUrl": queue, "MaxNumberOfMessages": most, "WaitTimeSeconds": wait,
+		"MessageSystemAttributeNames": []string{"All"}, "MessageAttributeNames": []string{"All"},
+	}
+}
+
+func (r *SQSClient) Delete(queue, handle string) error {
+	return r.Call("DeleteMessage", map[string]any{"QueueUrl": queue, "ReceiptHandle": handle}, nil)
+}
+
+func (r *SQSClient) SetVisibility(queue, handle string, seconds int) error {
+	return r.Call("ChangeMessageVisibility",
+		map[string]any{"QueueUrl": queue, "ReceiptHandle": handle, "VisibilityTimeout": seconds}, nil)
+}
+
+// Attributes returns the queue's attributes.
+func (r *SQSClient) Attributes(t *testing.T, queue string) map[string]string {
+	t.Helper()
+	var out struct{ Attributes map[string]string }
+	if err := r.Call("GetQueueAttributes", map[string]any{"QueueUrl": queue, "AttributeNames": []string{"All"}}, &out); err != nil {
+		t.Fatalf("attributes of %s: %v", queue, err)
+	}
+	return out.Attributes
+}
+
+// post sends a request and does not wait for the answer, which conn.Read reads.
+func (r *SQSClient) post(t *testing.T, action string, in any) {
+	t.Helper()
+	if err := r.Write(action, in); err != nil {
+		t.Fatalf("%s: %v", action, err)
+	}
+}
+
+// ParkPolls sends long polls on connections of their own and leaves them
+// waiting.
+func ParkPolls(t *testing.T, n *Node, queue string, count int) []*SQSClient {
+	t.Helper()
+	polls := make([]*SQSClient, count)
+	for i := range polls {
+		polls[i] = DialSQS(t, n)
+		polls[i].post(t, "ReceiveMessage", ReceiveInput(queue, 1, 20))
+	}
+	return polls
+}

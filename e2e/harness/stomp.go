@@ -1,0 +1,161 @@
+package harness
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/frontends/stomp/frame"
+)
+
+// STOMPTimeout bounds each read of a stompPeer.
+const STOMPTimeout = 20 * time.Second
+
+// STOMPClient is a STOMP 1.2 client on one connection that does no more than it is
+// told: what was answered and what was not stays exact. It belongs to one
+// goroutine.
+type STOMPClient struct {
+	Conn    net.Conn
+	reader  *frame.Reader
+	count   int // of receipts asked for by do
+	Waiting []STOMPFrame
+}
+
+// STOMPFrame is a frame that came.
+type STOMPFrame struct {
+	Command string
+	Headers map[string]string // the first of each name
+	Body    string
+}
+
+// DialSTOMP connects to a broker and logs in.
+func DialSTOMP(t *testing.T, addr string, pairs ...string) *STOMPClient {
+	t.Helper()
+	p, err := TryDialSTOMP(t, addr, pairs...)
+	if err != nil {
+		t.Fatalf("connect: %v", err)
+	}
+	return p
+}
+
+func TryDialSTOMP(t *testing.T, addr string, pairs ...string) (*STOMPClient, error) {
+	conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", addr)
+	if err != nil {
+		return nil, err
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	p := &STOMPClient{Conn: conn}
+	p.reader = frame.NewReader(conn, frame.Limits{CommandBytes: 32, HeaderBytes: 256 << 10, Headers: 1024, BodyBytes: 16 << 20})
+	p.reader.SetVersion(frame.V12)
+	if err := p.Write(EncodeSTOMP("CONNECT", "", append([]string{"accept-version", "1.2", "host", "localhost"}, pairs...)...)); err != nil {
+		return nil, err
+	}
+	got, err := p.Read()
+	if err == nil && got.Command != frame.Connected {
+		err = fmt.Errorf("CONNECT was answered by %+v", got)
+	}
+	return p, err
+}
+
+// EncodeSTOMP makes the wire of a frame with headers in pairs.
+func EncodeSTOMP(command, body string, pairs ...string) []byte {
+	f := &frame.Frame{Command: command, Body: []byte(body)}
+	for i := 0; i < len(pairs); i += 2 {
+		f.Headers = append(f.Headers, frame.Header{Name: pairs[i], Value: pairs[i+1]})
+	}
+	return frame.Append(nil, frame.V12, f)
+}
+
+func (p *STOMPClient) Write(frames ...[]byte) error {
+	var all []byte
+	for _, f := range frames {
+		all = append(all, f...)
+	}
+	_, err := p.Conn.Write(all)
+	return err
+}
+
+// Read reads the next frame. An ERROR is a *stompError.
+func (p *STOMPClient) Read() (STOMPFrame, error) {
+	if err := p.Conn.SetReadDeadline(time.Now().Add(STOMPTimeout)); err != nil {
+		return STOMPFrame{}, err
+	}
+	f, err := p.reader.Read()
+	if err != nil {
+		return STOMPFrame{}, err
+	}
+	got := STOMPFrame{Command: f.Command, Headers: map[string]string{}, Body: string(f.Body)}
+	for _, h := range f.Headers {
+		if _, there := got.Headers[h.Name]; !there {
+			got.Headers[h.Name] = h.Value
+		}
+	}
+	if f.Command == frame.Error {
+		return got, &STOMPError{got.Headers["message"], got.Headers["receipt-id"], got.Body}
+	}
+	return got, nil
+}
+
+// STOMPError is an ERROR frame.
+type STOMPError struct{ Message, receipt, body string }
+
+func (e *STOMPError) Error() string { return fmt.Sprintf("ERROR %s: %s", e.Message, e.body) }
+
+// Do sends a frame and waits for its RECEIPT. Messages that come before it wait
+// for next.
+func (p *STOMPClient) Do(command, body string, pairs ...string) error {
+	p.count++
+	receipt := "r" + strconv.Itoa(p.count)
+	if err := p.Write(EncodeSTOMP(command, body, append([]string{"receipt", receipt}, pairs...)...)); err != nil {
+		return err
+	}
+	for {
+		got, err := p.Read()
+		switch {
+		case err != nil:
+			return err
+		case got.Command == frame.Message:
+			p.Waiting = append(p.Waiting, got)
+		case got.Headers["receipt-id"] != receipt:
+			return fmt.Errorf("%s with receipt %s was answered by %+v", command, receipt, got)
+		default:
+			return nil
+		}
+	}
+}
+
+// Must is do, and ends the test if it fails.
+func (p *STOMPClient) Must(t *testing.T, command, body string, pairs ...string) {
+	t.Helper()
+	if err := p.Do(command, body, pairs...); err != nil {
+		t.Fatalf("%s %q: %v", command, pairs, err)
+	}
+}
+
+// Subscribe subscribes to a queue; its name is the id.
+func (p *STOMPClient) Subscribe(t *testing.T, queue, ack string, pairs ...string) {
+	t.Helper()
+	p.Must(t, "SUBSCRIBE", "", append([]string{"id", queue, "destination", "/queue/" + queue, "ack", ack}, pairs...)...)
+}
+
+// Next returns the next MESSAGE.
+func (p *STOMPClient) Next(t *testing.T) STOMPFrame {
+	t.Helper()
+	if len(p.Waiting) > 0 {
+		m := p.Waiting[0]
+		p.Waiting = p.Waiting[1:]
+		return m
+	}
+	got, err := p.Read()
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Fatalf("no MESSAGE within %v", STOMPTimeout)
+	}
+	if err != nil || got.Command != frame.Message {
+		t.Fatalf("got %+v, error %v; want a MESSAGE", got, err)
+	}
+	return got
+}

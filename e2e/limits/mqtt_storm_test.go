@@ -1,0 +1,85 @@
+package limits
+
+import (
+	"fmt"
+	"net"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+// The shape of a storm of takeovers.
+const (
+	stormClients  = 24
+	stormIDs      = 3
+	stormLogins   = 40 // of each client
+	stormMessages = 500
+)
+
+// TestMQTTTakeoverStorm has many clients fight for few identifiers, hang up without
+// a word, and send half packets and garbage, while messages are published. A session
+// that stands aside gets all in order; those that were fought for go on afterwards.
+func TestMQTTTakeoverStorm(t *testing.T) {
+	n := harness.StartNode(t, "--data", t.TempDir())
+	witness := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "witness", Expiry: 60})
+	witness.Subscribe(t, "storm/#", 1)
+	session := func(i int) harness.MQTTSession {
+		return harness.MQTTSession{ID: fmt.Sprint("storm-", i%stormIDs), Expiry: 60}
+	}
+	var logins atomic.Int64
+	var storm sync.WaitGroup
+	for i := range stormClients {
+		storm.Go(func() {
+			for k := range stormLogins {
+				p, err := harness.TryDialMQTT(t, n.MQTT, session(i))
+				if err != nil {
+					continue // another one came meanwhile
+				}
+				logins.Add(1)
+				switch k % 4 {
+				case 0:
+					_ = p.Conn.(*net.TCPConn).SetLinger(0)
+				case 1:
+					_, _ = p.Conn.Write([]byte{0x82, 20, 0, 1, 0, 0})
+				case 2:
+					_, _ = p.Conn.Write([]byte{0xFF, 0xFF, 0xFF, 0xFF, 0xFF})
+				case 3:
+					_, _ = p.Conn.Write([]byte("\x82\x0d\x00\x01\x00\x00\x07storm/#\x01"))
+					_, _ = p.Read()
+				}
+				_ = p.Conn.Close()
+			}
+		})
+	}
+	publisher := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "publisher"})
+	for i := range stormMessages {
+		publisher.Must(t, harness.Publication{Topic: "storm/x", Body: strconv.Itoa(i)})
+		if m := witness.Next(t); string(m.Payload) != strconv.Itoa(i) {
+			t.Fatalf("the witness got %s, want %d", m.Payload, i)
+		}
+	}
+	storm.Wait()
+	t.Logf("%d of %d logins won", logins.Load(), stormClients*stormLogins)
+	for i := range stormIDs {
+		p := harness.DialMQTT(t, n.MQTT, session(i))
+		topic := fmt.Sprint("after/", i)
+		p.Subscribe(t, topic, 1)
+		publisher.Must(t, harness.Publication{Topic: topic, Body: "after"})
+		last := -1
+		for {
+			m := p.Next(t)
+			if m.Topic == topic {
+				break
+			}
+			got, err := strconv.Atoi(string(m.Payload))
+			if err != nil || got <= last {
+				t.Errorf("session %d got %s after %d", i, m.Payload, last)
+			}
+			last = got
+		}
+	}
+	n.RequireAlive()
+}

@@ -1,0 +1,121 @@
+package mqttspec
+
+import (
+	"maps"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// statementList is the document that lists the statements of the specifications.
+const statementList = "../../docs/mqtt-conformance.md"
+
+// specStatements are the numbers of all normative statements, by section of MQTT 5 and
+// of MQTT 3.1.1: the first, if that is not 1, and the last.
+func specStatements() [2]string {
+	return [2]string{
+		"1.5.4:3 1.5.5:1 1.5.7:1 2.1.3:1 2.2.1:2-6 2.2.2:1 3.1.0:2 3.1.2:30 3.1.3:12 3.1.4:6 3.2.0:2 3.2.2:22 3.3.1:13 3.3.2:20 " +
+			"3.3.4:10 3.4.2:3 3.5.2:3 3.6.1:1 3.6.2:3 3.7.2:3 3.8.1:1 3.8.3:5 3.8.4:8 3.9.2:2 3.9.3:2 3.10.1:1 3.10.3:2 3.10.4:6 " +
+			"3.11.2:2 3.11.3:2 3.12.4:1 3.14.0:1 3.14.1:1 3.14.2:4 3.14.4:3 3.15.1:1 3.15.2:3 4.1.0:2 4.2:1 4.3.1:1 4.3.2:5 4.3.3:13 " +
+			"4.4.0:2 4.5.0:2 4.6.0:6 4.7.0:1 4.7.1:2 4.7.2:1 4.7.3:4 4.8.2:6 4.9.0:3 4.12.0:7 4.12.1:2 4.13.1:1 4.13.2:1 6.0.0:4",
+		"1.5.3:3 2.2.2:2 2.3.1:7 3.1.0:2 3.1.2:24 3.1.3:11 3.1.4:5 3.2.0:1 3.2.2:6 3.3.1:12 3.3.2:3 3.3.4:1 3.3.5:2 3.6.1:1 " +
+			"3.8.1:1 3.8.3:4 3.8.4:6 3.9.3:2 3.10.1:1 3.10.3:2 3.10.4:6 3.12.4:1 3.14.1:1 3.14.4:3 4.1.0:2 4.3.1:1 4.3.2:2 4.3.3:2 " +
+			"4.4.0:1 4.5.0:2 4.6.0:6 4.7.1:3 4.7.2:1 4.7.3:4 4.8.0:2 6.0.0:4 7.0.0:2 7.1.1:2 7.1.2:2",
+	}
+}
+
+// numbersOf writes out what specStatements says.
+func numbersOf(t *testing.T, sections string) (all []string) {
+	t.Helper()
+	for part := range strings.FieldsSeq(sections) {
+		section, last, _ := strings.Cut(part, ":")
+		first := "1"
+		if a, b, ok := strings.Cut(last, "-"); ok {
+			first, last = a, b
+		}
+		from, err1 := strconv.Atoi(first)
+		to, err2 := strconv.Atoi(last)
+		if err1 != nil || err2 != nil {
+			t.Fatalf("%q is no section", part)
+		}
+		for n := from; n <= to; n++ {
+			all = append(all, section+"-"+strconv.Itoa(n))
+		}
+	}
+	return all
+}
+
+// TestMQTTStatementsAreListed: every statement is listed, once; what is listed as tested
+// has a test, and the other way round.
+func TestMQTTStatementsAreListed(t *testing.T) {
+	document, err := os.ReadFile(statementList)
+	if err != nil {
+		t.Fatal(err)
+	}
+	tested, untested, ok := strings.Cut(string(document), "## Not tested")
+	if !ok {
+		t.Fatal("the document has no list of what is not tested")
+	}
+	has := [2]map[string]bool{{}, {}}
+	for _, c := range specCases() {
+		for version, numbers := range []string{c.v5, c.v3} {
+			for _, n := range strings.Fields(numbers) {
+				has[version][n] = true
+			}
+		}
+	}
+	for version, numbers := range specLogins() {
+		for _, n := range strings.Fields(numbers) {
+			has[version][n] = true
+		}
+	}
+	for version, name := range []string{"MQTT 5", "MQTT 3.1.1"} {
+		listed := statements(t, name, tested, version)
+		for n := range has[version] {
+			if !slices.Contains(listed, n) {
+				t.Errorf("%s: %s has a test and is not listed", name, n)
+			}
+		}
+		for _, n := range listed {
+			if !has[version][n] {
+				t.Errorf("%s: %s is listed and has no test", name, n)
+			}
+		}
+		others := statements(t, name, untested, version)
+		for _, n := range others {
+			if has[version][n] {
+				t.Errorf("%s: %s is listed as not tested", name, n)
+			}
+		}
+		all := numbersOf(t, specStatements()[version])
+		for _, n := range all {
+			if !slices.Contains(listed, n) && !slices.Contains(others, n) {
+				t.Errorf("%s: %s is not listed", name, n)
+			}
+		}
+		if len(listed)+len(others) != len(all) {
+			t.Errorf("%s: %d statements are listed, and there are %d", name, len(listed)+len(others), len(all))
+		}
+	}
+}
+
+// statements returns the numbers in a column of the tables of text.
+func statements(t *testing.T, name, text string, column int) []string {
+	t.Helper()
+	seen := map[string]bool{}
+	for line := range strings.Lines(text) {
+		cells := strings.Split(line, "|")
+		if len(cells) != 5 || strings.Contains(cells[1], "MQTT") || strings.Contains(cells[1], "---") {
+			continue
+		}
+		for _, n := range strings.Fields(cells[1+column]) {
+			if seen[n] {
+				t.Errorf("%s: %s stands twice", name, n)
+			}
+			seen[n] = true
+		}
+	}
+	return slices.Collect(maps.Keys(seen))
+}
