@@ -2,26 +2,33 @@ package frontends
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"net"
 )
 
-// PeerName returns the common name of the certificate that the peer of c has
-// proved to own, at whatever depth of wrapping. It is of use when something has
-// been read.
-func PeerName(c net.Conn) (name string, ok bool) {
+// PeerCertificate returns the verified client certificate of c, or nil if there is none. It unwraps c as
+// needed. Call it after the first read, which completes the TLS handshake.
+func PeerCertificate(c net.Conn) *x509.Certificate {
 	for {
-		if t, is := c.(*tls.Conn); is {
+		if t, ok := c.(*tls.Conn); ok {
 			chains := t.ConnectionState().VerifiedChains
 			if len(chains) == 0 || len(chains[0]) == 0 {
-				return "", false
+				return nil
 			}
-			name = chains[0][0].Subject.CommonName
-			return name, name != ""
+			return chains[0][0]
 		}
-		w, is := c.(interface{ NetConn() net.Conn })
-		if !is {
-			return "", false
+		w, ok := c.(interface{ NetConn() net.Conn })
+		if !ok {
+			return nil
 		}
 		c = w.NetConn()
 	}
+}
+
+// PeerName returns the common name in the result of [PeerCertificate].
+func PeerName(c net.Conn) (name string, ok bool) {
+	if cert := PeerCertificate(c); cert != nil {
+		name = cert.Subject.CommonName
+	}
+	return name, name != ""
 }

@@ -25,7 +25,7 @@ func listenAndServe(t testing.TB, o Options, serve func(*Server, context.Context
 	if o.Logger == nil {
 		o.Logger = quiet()
 	}
-	s, err := New(frontendtest.NewEngine(t), o)
+	s, err := NewServer(frontendtest.NewEngine(t), o)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -61,7 +61,7 @@ func (wireAdapter) Frontend(t testing.TB, e *core.Engine) frontends.Frontend {
 			t.Fatal(err)
 		}
 	}
-	s, err := New(e, Options{Logger: quiet(), PacketBytesMax: 1<<20 + 20})
+	s, err := NewServer(e, Options{Logger: quiet(), PacketBytesMax: 1<<20 + 20})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/plugins"
 )
 
 // maxAliases bounds the topic aliases of each direction.
@@ -122,7 +123,17 @@ func (c *conn) admit(in *wire.Connect) *wire.Error {
 		return wire.Fail(wire.BadAuthentication, "the authentication method is not known")
 	}
 	name, certified := frontends.PeerName(c.socket)
-	if may := c.server.options.Authenticate; may != nil {
+	if auth := c.server.options.Auth; auth != nil {
+		p, err := auth.Authenticate(c.ctx, plugins.Credentials{
+			Protocol: "mqtt", User: in.User, Password: in.Password, ClientID: in.ClientID,
+			Cert: frontends.PeerCertificate(c.socket), Remote: c.socket.RemoteAddr(),
+		})
+		if err != nil {
+			c.server.refusals.Warn(c.socket.RemoteAddr(), "user", in.User)
+			return wire.Fail(wire.BadUserOrPassword, "invalid user name or password")
+		}
+		c.principal = p.Name
+	} else if may := c.server.options.Authenticate; may != nil {
 		switch {
 		case in.HasUser && may(in.User, in.Password):
 			c.principal = in.User

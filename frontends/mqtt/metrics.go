@@ -1,5 +1,40 @@
 package mqtt
 
+import (
+	"errors"
+	"strings"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// registerMetrics exports the counts of the current primary term.
+func (p *Plugin) registerMetrics() error {
+	register := func(name, help string, read func(Stats) int64) error {
+		value := func() float64 {
+			if s := p.server.Load(); s != nil {
+				return float64(read(s.Stats()))
+			}
+			return 0
+		}
+		if strings.HasSuffix(name, "_total") {
+			return p.host.Metrics.Register(prometheus.NewCounterFunc(prometheus.CounterOpts{Name: name, Help: help}, value))
+		}
+		return p.host.Metrics.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, value))
+	}
+	return errors.Join(
+		register("connections", "Open MQTT connections.", func(s Stats) int64 { return s.Connections }),
+		register("sessions", "MQTT connections that have logged in.", func(s Stats) int64 { return s.Sessions }),
+		register("connects_total", "Successful MQTT logins.", func(s Stats) int64 { return s.Connects }),
+		register("packets_in_total", "Packets received from MQTT clients.", func(s Stats) int64 { return s.PacketsIn }),
+		register("received_messages_total", "Messages published by MQTT clients.", func(s Stats) int64 { return s.PublishIn }),
+		register("delivered_messages_total", "Messages sent to MQTT clients, including redeliveries.", func(s Stats) int64 { return s.PublishOut }),
+		register("dropped_messages_total", "QoS 0 messages from MQTT clients that could not be accepted.", func(s Stats) int64 { return s.Dropped }),
+		register("too_large_messages_total", "Messages discarded for exceeding the subscriber's maximum packet size.", func(s Stats) int64 { return s.TooLarge }),
+		register("bytes_in_total", "Bytes received from MQTT clients.", func(s Stats) int64 { return s.BytesIn }),
+		register("bytes_out_total", "Bytes sent to MQTT clients.", func(s Stats) int64 { return s.BytesOut }),
+	)
+}
+
 // Stats is what a Server has done since it began, and what it has now.
 type Stats struct {
 	Connections int64 // open

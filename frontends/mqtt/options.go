@@ -55,6 +55,8 @@ type Options struct {
 	// Authenticate tells whether a user has this password; nil: both are not looked
 	// at.
 	Authenticate func(user, password string) bool
+	// Auth takes precedence over Authenticate.
+	Auth plugins.Authenticator
 
 	Version string       // of the broker, for $SYS/broker/version
 	Logger  *slog.Logger // slog.Default

@@ -29,7 +29,7 @@ func (s *pausedSocket) Read(p []byte) (int, error) {
 // What came while the process was paused is read, but a packet that does not end gets
 // no more time for it.
 func TestPacketsOfAPauseAreHeard(t *testing.T) {
-	s, err := New(frontendtest.NewEngine(t), Options{})
+	s, err := NewServer(frontendtest.NewEngine(t), Options{})
 	if err != nil {
 		t.Fatal(err)
 	}

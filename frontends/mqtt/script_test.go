@@ -182,7 +182,7 @@ func (w *world) open() {
 	}
 	w.client = w.engine.Client(core.Principal{Broker: true})
 	w.options.Logger = quiet()
-	if w.server, err = New(w.engine, w.options); err != nil {
+	if w.server, err = NewServer(w.engine, w.options); err != nil {
 		w.t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())

@@ -11,9 +11,10 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/plugins"
 )
 
-// Server is the MQTT frontend. It is made by New and serves any number of
+// Server is the MQTT frontend. It is made by NewServer and serves any number of
 // listeners.
 type Server struct {
 	options    Options
@@ -39,14 +40,14 @@ type Server struct {
 	ended   chan struct{} // closed when the background work has
 }
 
-// New returns the frontend of engine.
-func New(engine *core.Engine, o Options) (*Server, error) {
+// NewServer returns the frontend of engine.
+func NewServer(engine plugins.Broker, o Options) (*Server, error) {
 	o, err := o.withDefaults()
 	if err != nil {
 		return nil, fmt.Errorf("mqtt: %w", err)
 	}
 	s := &Server{
-		options: o, client: engine.Client(core.Principal{Broker: true}), clientOf: engine.Client, now: engine.Now, lastSeq: engine.LastSeq, openedAt: engine.Now(),
+		options: o, client: engine.Client(core.Principal{Broker: true}), clientOf: engine.Client, now: engine.Now, lastSeq: engine.(*core.Engine).LastSeq, openedAt: engine.Now(),
 		registry: registry{entries: make(map[string]*entry)}, crew: newCrew(),
 		refusals: frontends.NewSampledLogger("mqtt", "login refused", o.Logger),
 		ends:     frontends.NewSampledLogger("mqtt", "client disconnected", o.Logger),

@@ -16,7 +16,7 @@ func (s *Server) ServeWebSocket(ctx context.Context, ln net.Listener) error {
 	s.enter()
 	defer s.leave()
 	web := frontends.WebSockets{
-		Paths: []string{"/mqtt", "/"}, Subprotocols: []string{"mqtt", "mqttv3.1"}, Origins: s.options.Origins, UsesAuth: s.options.Authenticate != nil, BinaryOnly: true,
+		Paths: []string{"/mqtt", "/"}, Subprotocols: []string{"mqtt", "mqttv3.1"}, Origins: s.options.Origins, UsesAuth: s.options.Authenticate != nil || s.options.Auth != nil, BinaryOnly: true,
 		Timeout: s.options.LoginTimeout, Logger: s.options.Logger, Conn: func(socket *frontends.WebSocket) { s.serveConn(ctx, socket) },
 	}
 	serving, err := web.Serve(ctx, l)

@@ -196,7 +196,7 @@ func MQTT() Kind {
 
 func openMQTT(h Host) (Frontend, error) {
 	c := h.Config.MQTT
-	server, err := mqtt.New(h.Engine, mqtt.Options{
+	server, err := mqtt.NewServer(h.Engine, mqtt.Options{
 		PacketBytesMax:   int(c.MaxPacket),
 		ReceiveMax:       c.ReceiveMaximum,
 		MaxConnections:   c.MaxConnections,
