@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // maxBatchBytes bounds a batch of several parts.
-const maxBatchBytes = core.MaxChangeBytes
+const maxBatchBytes = change.MaxBytes
 
 // ErrDiverged says that the log does not go on from what this node has applied:
 // the log has lost or changed records that were acknowledged, or this node has
@@ -28,7 +28,7 @@ var ErrDiverged = errors.New("log and state have diverged")
 // sent behind that one do not fit, and are skipped too. All others must fit, or
 // log and state have diverged.
 type Chain struct {
-	at      core.LogPosition
+	at      change.LogPosition
 	parts   []byte // of a batch whose last part is to come
 	open    bool   // there are such parts
 	skipped bool   // a record, since the last valid one
@@ -45,10 +45,10 @@ type Step struct {
 }
 
 // NewChain starts behind at, which is of a whole batch.
-func NewChain(at core.LogPosition) *Chain { return &Chain{at: at} }
+func NewChain(at change.LogPosition) *Chain { return &Chain{at: at} }
 
 // At returns where the chain stands.
-func (c *Chain) At() core.LogPosition { return c.at }
+func (c *Chain) At() change.LogPosition { return c.at }
 
 // Whole tells whether a chain that starts at At judges as this one does: no part
 // of an incomplete batch lies before it, and no record that was skipped.

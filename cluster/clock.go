@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/clock"
 )
 
 // newBootClock returns a clock that goes on while the machine is suspended.
@@ -15,7 +15,7 @@ func newBootClock() func() time.Duration {
 	return bootClock(func() (run, wall time.Duration) {
 		now := time.Now()
 		return now.Sub(start), now.Round(0).Sub(wallStart)
-	}, core.Suspended)
+	}, clock.Suspended)
 }
 
 // bootClock adds up how long the monotonic clock has run and how long the machine has

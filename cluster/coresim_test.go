@@ -19,6 +19,7 @@ import (
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -97,7 +98,7 @@ type gatedDB struct {
 	gate *clustertest.Gate
 }
 
-func (g *gatedDB) Apply(at core.LogPosition, changes []*core.Change) error {
+func (g *gatedDB) Apply(at change.LogPosition, changes []*change.Change) error {
 	if err := g.gate.Pass(); err != nil {
 		return err
 	}
@@ -387,7 +388,7 @@ func dump(t *testing.T, db *storage.DB) string {
 		state, stateErr := db.QueueState(q)
 		fmt.Fprintf(&b, "queue %v %x\n", q, state)
 		err = errors.Join(err, stateErr,
-			db.Messages(q, core.Place{}, 0, core.MaxSeq, func(s core.Seq, v []byte) bool { fmt.Fprintf(&b, "%v %x\n", s, v); return true }),
+			db.Messages(q, core.Place{}, 0, change.MaxSeq, func(s core.Seq, v []byte) bool { fmt.Fprintf(&b, "%v %x\n", s, v); return true }),
 			db.States(core.Ref{QID: q}, func(r core.Ref, s core.MessageState) bool { fmt.Fprintf(&b, "%v %+v\n", r, s); return true }),
 		)
 	}

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // stopError is what ends the member, as opposed to what is tried again.
@@ -131,10 +131,10 @@ func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 			m.o.OnEpoch(m.chain.At().Epoch, *s.Epoch)
 		}
 	}
-	var changes []*core.Change
+	var changes []*change.Change
 	switch {
 	case s.Batch != nil && own != nil:
-		changes = []*core.Change{own.change}
+		changes = []*change.Change{own.change}
 	case s.Batch != nil:
 		if changes, err = decodeBatch(s.Batch); err != nil {
 			return s, fmt.Errorf("record %d: %w", e.Seq, err)

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // moveLeaderInterval is how often the log is asked to keep its leader elsewhere.
@@ -133,13 +133,13 @@ func (l *Lease) front() (*pending, error) {
 // commit applies a record that is acknowledged, as all before it are.
 func (m *Member) commit(l *Lease, p *pending) error {
 	if p.seq == 0 {
-		p.done(0, fmt.Errorf("%w: %w", core.ErrNotPrimary, errHandedOver))
+		p.done(0, fmt.Errorf("%w: %w", change.ErrNotPrimary, errHandedOver))
 		return nil
 	}
 	l.cover(p.sentAt)
 	if _, err := m.apply(Entry{Seq: p.seq, Data: p.data}, p); err != nil {
 		if p.done != nil {
-			p.done(0, fmt.Errorf("%w: %w", core.ErrStopped, err))
+			p.done(0, fmt.Errorf("%w: %w", change.ErrStopped, err))
 		}
 		return err
 	}
@@ -150,7 +150,7 @@ func (m *Member) commit(l *Lease, p *pending) error {
 		p.since = m.clock()
 		l.waiting = append(l.waiting, p)
 	default:
-		p.done(core.Pos(p.seq), nil)
+		p.done(change.Pos(p.seq), nil)
 	}
 	return nil
 }
@@ -181,7 +181,7 @@ func (m *Member) answer(l *Lease) (next time.Duration) {
 	for len(l.waiting) > 0 && l.waiting[0].seq <= everywhere {
 		p := l.waiting[0]
 		l.waiting = l.waiting[1:]
-		p.done(core.Pos(p.seq), nil)
+		p.done(change.Pos(p.seq), nil)
 	}
 	if len(l.waiting) == 0 {
 		return m.o.Lease
@@ -200,7 +200,7 @@ func (m *Member) endLease(l *Lease, returned <-chan error, h handover, err error
 		case <-l.wake:
 		case ledErr := <-returned:
 			l.close()
-			if err == nil && ledErr != nil && !errors.Is(ledErr, core.ErrNotPrimary) {
+			if err == nil && ledErr != nil && !errors.Is(ledErr, change.ErrNotPrimary) {
 				err = fmt.Errorf("lead: %w", ledErr)
 			}
 			return err

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // errHandedOver is why a lease that was not lost takes nothing more.
@@ -17,7 +17,7 @@ var errHandedOver = errors.New("the lease was handed over")
 // core's Committer for that time, and refuses for good when it is over.
 type Lease struct {
 	member *Member
-	boot   core.Boot
+	boot   change.Boot
 	epoch  uint32
 
 	// sending is held over the making and the sending of a record, so that they
@@ -57,11 +57,11 @@ type pending struct {
 	record Record // that data is
 	name   Hash   // of those that others follow
 	sentAt time.Duration
-	since  time.Duration // when it was applied here
-	own    bool          // of the member itself: nobody else is waited for
-	time   int64         // not before this one of the log
-	change *core.Change  // of the record that completes its batch; with done
-	done   func(core.Pos, error)
+	since  time.Duration  // when it was applied here
+	own    bool           // of the member itself: nobody else is waited for
+	time   int64          // not before this one of the log
+	change *change.Change // of the record that completes its batch; with done
+	done   func(change.Pos, error)
 	acked  bool
 	err    error // the answer that ends the lease
 }
@@ -80,7 +80,7 @@ func newLease(m *Member, sent time.Duration, clean bool) (*Lease, error) {
 	at := m.chain.At()
 	l := &Lease{
 		member: m, epoch: at.Epoch,
-		boot: core.Boot{Term: at.Epoch, LastTime: at.Time, Clean: clean},
+		boot: change.Boot{Term: at.Epoch, LastTime: at.Time, Clean: clean},
 		prev: at.Hash, seq: at.Seq, time: at.Time, sentAt: sent,
 		sending: make(lock, 1), wake: make(chan struct{}, 1), filled: make(chan struct{}, 1), ended: make(chan struct{}),
 	}
@@ -95,7 +95,7 @@ func newLease(m *Member, sent time.Duration, clean bool) (*Lease, error) {
 func (l *Lease) Epoch() uint32 { return l.epoch }
 
 // Boot is what the core is opened with.
-func (l *Lease) Boot() core.Boot { return l.boot }
+func (l *Lease) Boot() change.Boot { return l.boot }
 
 // Valid tells whether an answer may be given now: every answer and push, of
 // reads too, is checked immediately before it is written.
@@ -114,17 +114,17 @@ func (l *Lease) cover(sent time.Duration) {
 // else leads within a lease from when it came.
 func (m *Member) coverage() time.Duration { return m.o.Lease * time.Duration(m.o.coverPerMille) / 1000 }
 
-// Submit implements core.Committer. The Change is in the log, on a majority, and
+// Submit implements change.Committer. The Change is in the log, on a majority, and
 // applied here when done is told so. Any error means that its fate is unknown,
 // and that the lease is over.
-func (l *Lease) Submit(c *core.Change, done func(core.Pos, error)) {
+func (l *Lease) Submit(c *change.Change, done func(change.Pos, error)) {
 	l.submit(&pending{change: c, time: c.Time, done: done})
 }
 
 func (l *Lease) submit(p *pending) {
 	body, err := appendBatch(newBody(0), p.change)
 	if err == nil && len(body) > maxBatchBytes {
-		err = fmt.Errorf("change of %d bytes: %w", len(body), core.ErrTooLarge)
+		err = fmt.Errorf("change of %d bytes: %w", len(body), change.ErrTooLarge)
 	}
 	if err != nil {
 		l.fail(fmt.Errorf("encode change: %w", err))
@@ -266,7 +266,7 @@ func (l *Lease) lookAtLog() {
 }
 
 // refuse has done answered in its turn with why the lease is over.
-func (l *Lease) refuse(done func(core.Pos, error)) {
+func (l *Lease) refuse(done func(change.Pos, error)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
@@ -284,7 +284,7 @@ func (l *Lease) fail(err error) {
 	defer l.mu.Unlock()
 	l.covered.Store(0)
 	if l.err == nil {
-		l.err = fmt.Errorf("%w: the outcome is unknown: %w", core.ErrNotPrimary, err)
+		l.err = fmt.Errorf("%w: the outcome is unknown: %w", change.ErrNotPrimary, err)
 	}
 	l.room.Broadcast()
 	l.poke()

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // Entry is a record of the log.
@@ -84,15 +84,15 @@ type Store interface {
 	// Apply applies changes as one batch, whole or not at all, with the position
 	// at, without waiting for an fsync. There may be none: the position moves.
 	// After an error the node stops.
-	Apply(at core.LogPosition, changes []*core.Change) error
+	Apply(at change.LogPosition, changes []*change.Change) error
 	// Applied returns the position of the newest batch.
-	Applied() core.LogPosition
+	Applied() change.LogPosition
 	// SyncApplied makes what is applied durable and returns its position.
-	SyncApplied() (core.LogPosition, error)
+	SyncApplied() (change.LogPosition, error)
 	// Record returns a copy of a node-wide record, nil if there is none.
 	Record(name string) ([]byte, error)
 	// Checkpoint writes a copy of the state into dir, which must not exist, and
 	// returns its position: what another node starts from when the log was trimmed
 	// beyond its own.
-	Checkpoint(dir string) (core.LogPosition, error)
+	Checkpoint(dir string) (change.LogPosition, error)
 }

@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // Sync says what the answer to an operation waits for, besides that this node has
@@ -250,20 +250,20 @@ func (m *Member) run(ctx context.Context) error {
 
 // Handover ends the lease of this node in order: Lead is asked to return, what
 // was submitted commits, and then the node called to takes over without waiting;
-// "" lets any. It returns core.ErrNotPrimary if there is nothing to hand over.
+// "" lets any. It returns change.ErrNotPrimary if there is nothing to hand over.
 func (m *Member) Handover(ctx context.Context, to string) error {
 	if len(to) > maxNodeNameBytes {
-		return fmt.Errorf("name of a node has %d bytes: %w", len(to), core.ErrInvalidArgument)
+		return fmt.Errorf("name of a node has %d bytes: %w", len(to), change.ErrInvalidArgument)
 	}
 	l := m.lease.Load()
 	if l == nil {
-		return core.ErrNotPrimary
+		return change.ErrNotPrimary
 	}
 	h := handover{to: to, ended: make(chan error, 1)}
 	select {
 	case m.handover <- h:
 	case <-l.ended:
-		return core.ErrNotPrimary
+		return change.ErrNotPrimary
 	case <-ctx.Done():
 		return ctx.Err()
 	}

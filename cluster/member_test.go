@@ -16,7 +16,7 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/clustertest"
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 const testLease = time.Second
@@ -67,7 +67,7 @@ func newTrio(t *testing.T, nodes int) *trio {
 func (w *trio) add(i int) {
 	w.t.Helper()
 	n := &trioNode{name: fmt.Sprint("n", i), gate: &clustertest.Gate{}}
-	n.store = clustertest.NewStore(n.gate, func(core.LogPosition, uint64) {})
+	n.store = clustertest.NewStore(n.gate, func(change.LogPosition, uint64) {})
 	w.nodes = append(w.nodes, n)
 	w.start(n, i, nil)
 }
@@ -136,18 +136,18 @@ func (w *trio) next() (*cluster.Lease, *trioNode) {
 	return nil, nil
 }
 
-func putRecord(key, value string) *core.Change {
-	return &core.Change{Time: 1, Edits: []core.Edit{{Kind: core.EditPutRecord, Key: []byte(key), Value: []byte(value)}}}
+func putRecord(key, value string) *change.Change {
+	return &change.Change{Time: 1, Edits: []change.Edit{{Kind: change.EditPutRecord, Key: []byte(key), Value: []byte(value)}}}
 }
 
 // submit submits and waits.
-func submit(l *cluster.Lease, c *core.Change) (core.Pos, error) {
+func submit(l *cluster.Lease, c *change.Change) (change.Pos, error) {
 	type answer struct {
-		pos core.Pos
+		pos change.Pos
 		err error
 	}
 	got := make(chan answer, 1)
-	l.Submit(c, func(pos core.Pos, err error) { got <- answer{pos, err} })
+	l.Submit(c, func(pos change.Pos, err error) { got <- answer{pos, err} })
 	a := <-got
 	return a.pos, a.err
 }
@@ -194,7 +194,7 @@ func TestSilenceOfALeaseIsTakenOver(t *testing.T) {
 		if l.Valid() || n.member.LeaseValid() {
 			t.Error("covered after 0.9 of a lease")
 		}
-		if _, err := submit(l, putRecord("k", "w")); !errors.Is(err, core.ErrNotPrimary) {
+		if _, err := submit(l, putRecord("k", "w")); !errors.Is(err, change.ErrNotPrimary) {
 			t.Errorf("committed without the log: %v", err)
 		}
 		next, other := w.next()
@@ -254,7 +254,7 @@ func TestHandoverNeedsNoLease(t *testing.T) {
 				to = other
 			}
 		}
-		if err := to.member.Handover(t.Context(), ""); !errors.Is(err, core.ErrNotPrimary) {
+		if err := to.member.Handover(t.Context(), ""); !errors.Is(err, change.ErrNotPrimary) {
 			t.Errorf("handover by a standby: %v", err)
 		}
 		began := time.Now()
@@ -282,7 +282,7 @@ func TestOrderlyStopCommitsWhatIsSubmitted(t *testing.T) {
 		w := newTrio(t, 2)
 		w.server.Bound(size)
 		n := &trioNode{name: "last", gate: &clustertest.Gate{}}
-		n.store = clustertest.NewStore(n.gate, func(core.LogPosition, uint64) {})
+		n.store = clustertest.NewStore(n.gate, func(change.LogPosition, uint64) {})
 		_, first := w.next()
 		var errs []error
 		w.start(n, 9, func(ctx context.Context, l *cluster.Lease) error {
@@ -305,7 +305,7 @@ func TestOrderlyStopCommitsWhatIsSubmitted(t *testing.T) {
 		if err := errors.Join(errs...); err != nil || len(errs) != 20 {
 			t.Errorf("%d Changes, %v", len(errs), err)
 		}
-		if _, err := submit(l, putRecord("k", "v")); !errors.Is(err, core.ErrNotPrimary) {
+		if _, err := submit(l, putRecord("k", "v")); !errors.Is(err, change.ErrNotPrimary) {
 			t.Errorf("committed after the handover: %v", err)
 		}
 	})
@@ -315,7 +315,7 @@ func TestLeadThatFailsEndsTheMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTrio(t, 0)
 		n := &trioNode{name: "n", gate: &clustertest.Gate{}}
-		n.store = clustertest.NewStore(n.gate, func(core.LogPosition, uint64) {})
+		n.store = clustertest.NewStore(n.gate, func(change.LogPosition, uint64) {})
 		broken := errors.New("broken")
 		w.start(n, 0, func(context.Context, *cluster.Lease) error { return broken })
 		if err := <-n.exited; !errors.Is(err, broken) {
@@ -367,7 +367,7 @@ func TestLeaderOfTheLogIsMovedWhenNothingIsUnderWay(t *testing.T) {
 			done := errors.New("done")
 			var m *cluster.Member
 			o := cluster.Options{
-				Node: "n", Log: log, Store: clustertest.NewStore(gate, func(core.LogPosition, uint64) {}),
+				Node: "n", Log: log, Store: clustertest.NewStore(gate, func(change.LogPosition, uint64) {}),
 				Lease: testLease, Logger: slog.New(slog.DiscardHandler),
 				Lead: func(_ context.Context, l *cluster.Lease) error {
 					for i := range 200 {
@@ -403,12 +403,12 @@ func (otherGeneration) Generation() uint32 { return 2 }
 func TestOptionsAreChecked(t *testing.T) {
 	gate := &clustertest.Gate{}
 	log := clustertest.NewServer(rand.New(rand.NewPCG(1, 1)), testLease).Connect(gate, clustertest.Faults{})
-	store := clustertest.NewStore(gate, func(core.LogPosition, uint64) {})
+	store := clustertest.NewStore(gate, func(change.LogPosition, uint64) {})
 	good := cluster.Options{Node: "n", Log: log, Store: store, Lead: func(context.Context, *cluster.Lease) error { return nil }}
 	if _, err := cluster.New(good); err != nil {
 		t.Fatal(err)
 	}
-	if err := store.Apply(core.LogPosition{Generation: 1, Seq: 1}, nil); err != nil {
+	if err := store.Apply(change.LogPosition{Generation: 1, Seq: 1}, nil); err != nil {
 		t.Fatal(err)
 	}
 	for name, spoil := range map[string]func(o *cluster.Options){

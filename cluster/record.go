@@ -9,7 +9,7 @@ import (
 
 	"github.com/zeebo/xxh3"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // Kind says what a record is. The numbers are never reused.
@@ -64,13 +64,13 @@ const (
 	recordSumBytes    = 4
 	maxPartBytes      = 256 << 10 // of Changes in one record
 	maxNodeNameBytes  = 255
-	// maxEpoch is the last epoch that fits the term of a core.Seq.
+	// maxEpoch is the last epoch that fits the term of a change.Seq.
 	maxEpoch = 1<<24 - 1
 )
 
 // What a record cannot be read for. Both end the member.
 var (
-	ErrMalformed = fmt.Errorf("record is malformed: %w", core.ErrCorrupt)
+	ErrMalformed = fmt.Errorf("record is malformed: %w", change.ErrCorrupt)
 	ErrNewer     = errors.New("record was written by a newer version")
 )
 
@@ -180,7 +180,7 @@ const (
 
 // appendBatch appends c to a batch: its length and its binary form. The length is a
 // varint that takes four bytes, whatever it is, so that it can be filled in.
-func appendBatch(b []byte, c *core.Change) ([]byte, error) {
+func appendBatch(b []byte, c *change.Change) ([]byte, error) {
 	const most = 1<<28 - 1
 	from := len(b)
 	b, err := c.AppendBinary(append(b, 0, 0, 0, 0))
@@ -189,7 +189,7 @@ func appendBatch(b []byte, c *core.Change) ([]byte, error) {
 	}
 	n := len(b) - from - 4
 	if n > most {
-		return nil, fmt.Errorf("change of %d bytes: %w", n, core.ErrTooLarge)
+		return nil, fmt.Errorf("change of %d bytes: %w", n, change.ErrTooLarge)
 	}
 	for i := range 3 {
 		b[from+i] = byte(n>>(7*i)) | 0x80
@@ -199,14 +199,14 @@ func appendBatch(b []byte, c *core.Change) ([]byte, error) {
 }
 
 // decodeBatch reads the Changes of a whole batch. They are views into b.
-func decodeBatch(b []byte) ([]*core.Change, error) {
-	var changes []*core.Change
+func decodeBatch(b []byte) ([]*change.Change, error) {
+	var changes []*change.Change
 	for len(b) > 0 {
 		n, w := binary.Uvarint(b)
 		if w <= 0 || n > uint64(len(b)-w) {
 			return nil, fmt.Errorf("batch: %w", ErrMalformed)
 		}
-		c, err := core.DecodeChange(b[w : w+int(n)])
+		c, err := change.DecodeChange(b[w : w+int(n)])
 		if err != nil {
 			return nil, err
 		}

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 func record(kind Kind, body []byte) *Record {
@@ -64,7 +64,7 @@ func TestRecordIsRefused(t *testing.T) {
 			t.Errorf("%s: %v, want %v", name, err, c.want)
 		}
 	}
-	if !errors.Is(ErrMalformed, core.ErrCorrupt) {
+	if !errors.Is(ErrMalformed, change.ErrCorrupt) {
 		t.Error("what is malformed is not corrupt")
 	}
 }
@@ -72,7 +72,7 @@ func TestRecordIsRefused(t *testing.T) {
 func TestBatchReadsAsWritten(t *testing.T) {
 	var b []byte
 	for i := range 3 {
-		c := &core.Change{Time: int64(i), Edits: []core.Edit{{Kind: core.EditPutRecord, Key: []byte{'k', byte(i)}, Value: []byte("v")}}}
+		c := &change.Change{Time: int64(i), Edits: []change.Edit{{Kind: change.EditPutRecord, Key: []byte{'k', byte(i)}, Value: []byte("v")}}}
 		var err error
 		if b, err = appendBatch(b, c); err != nil {
 			t.Fatal(err)
@@ -146,7 +146,7 @@ func (w *chainWriter) diverge(name string, data []byte) {
 }
 
 func newChainWriter(t *testing.T) *chainWriter {
-	return &chainWriter{t: t, chain: NewChain(core.LogPosition{Generation: 1})}
+	return &chainWriter{t: t, chain: NewChain(change.LogPosition{Generation: 1})}
 }
 
 const whole = "\x03"
@@ -267,7 +267,7 @@ func FuzzRecord(f *testing.F) {
 func FuzzChain(f *testing.F) {
 	f.Add([]byte{0x10, 0x11, 0x13, 0x23, 0x30, 0x14})
 	f.Fuzz(func(t *testing.T, script []byte) {
-		c := NewChain(core.LogPosition{})
+		c := NewChain(change.LogPosition{})
 		body := Epoch{Node: "n"}
 		for _, b := range script {
 			r := Record{Kind: Kind(b&3) + 1, Epoch: uint32(b>>2&7) + 1, Prev: c.At().Hash}
@@ -303,9 +303,9 @@ func BenchmarkHashOf(b *testing.B) {
 
 // BenchmarkOwnRecord encodes a Change into a record, and judges it, as a primary does.
 func BenchmarkOwnRecord(b *testing.B) {
-	c := &core.Change{Time: 1}
+	c := &change.Change{Time: 1}
 	for i := range 16 {
-		c.Edits = append(c.Edits, core.Edit{Kind: core.EditPutMessage, Ref: core.Ref{QID: 1, Seq: core.Seq(i + 1)}, Value: bytes.Repeat([]byte("m"), 1<<10)})
+		c.Edits = append(c.Edits, change.Edit{Kind: change.EditPutMessage, Ref: change.Ref{QID: 1, Seq: change.Seq(i + 1)}, Value: bytes.Repeat([]byte("m"), 1<<10)})
 	}
 	b.ReportAllocs()
 	for b.Loop() {
@@ -316,7 +316,7 @@ func BenchmarkOwnRecord(b *testing.B) {
 		body[recordHeaderBytes] = partFirst | partLast
 		r := Record{Kind: KindBatch, Epoch: 1}
 		data := r.seal(body)
-		chain := NewChain(core.LogPosition{Epoch: 1})
+		chain := NewChain(change.LogPosition{Epoch: 1})
 		if _, err := chain.own(1, &r, HashOf(data)); err != nil {
 			b.Fatal(err)
 		}

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // Report is what a broker says of itself to all others, again and again. By it the
@@ -147,7 +147,7 @@ func (m *Member) keepDurable(ctx context.Context) error {
 }
 
 // syncApplied makes what is applied durable, and returns how far that is.
-func (m *Member) syncApplied() (core.LogPosition, error) {
+func (m *Member) syncApplied() (change.LogPosition, error) {
 	at, err := m.o.Store.SyncApplied()
 	for err == nil {
 		old := m.durable.Load()

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // ErrGeneration says that the state of a node is of another generation of the log,
@@ -17,25 +17,25 @@ var ErrGeneration = errors.New("state is not of this generation of the log")
 // Standing is where the state of a node stands.
 type Standing struct {
 	Node string
-	At   core.LogPosition
+	At   change.LogPosition
 }
 
 // Newest returns the state that the next generation of the log goes on from, of
 // all that there are: that of the highest generation, epoch and sequence, in this
 // order. Whatever another has that this one has not is lost: so all nodes must have
 // answered, or be given up by somebody. The error wraps ErrDiverged if two that
-// stand there are not of one history, and core.ErrInvalidArgument if no node has a
+// stand there are not of one history, and change.ErrInvalidArgument if no node has a
 // state.
 func Newest(all []Standing) (Standing, error) {
 	var best Standing
 	for _, s := range all {
 		order := compareStandings(s.At, best.At)
-		if s.At != (core.LogPosition{}) && (best.Node == "" || order > 0 || order == 0 && s.Node < best.Node) {
+		if s.At != (change.LogPosition{}) && (best.Node == "" || order > 0 || order == 0 && s.Node < best.Node) {
 			best = s
 		}
 	}
 	if best.Node == "" {
-		return Standing{}, fmt.Errorf("no node has a state: %w", core.ErrInvalidArgument)
+		return Standing{}, fmt.Errorf("no node has a state: %w", change.ErrInvalidArgument)
 	}
 	for _, s := range all {
 		if compareStandings(s.At, best.At) == 0 && s.At.Hash != best.At.Hash {
@@ -46,7 +46,7 @@ func Newest(all []Standing) (Standing, error) {
 	return best, nil
 }
 
-func compareStandings(a, b core.LogPosition) int {
+func compareStandings(a, b change.LogPosition) int {
 	return cmp.Or(cmp.Compare(a.Generation, b.Generation), cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Seq, b.Seq))
 }
 
@@ -57,17 +57,17 @@ func compareStandings(a, b core.LogPosition) int {
 // a node without a state, or one that goes on from another, stops, and has to start
 // from a checkpoint of this one. Nothing else may use store. It may be called again
 // after a crash.
-func Reseed(store Store, generation uint32) (core.LogPosition, error) {
+func Reseed(store Store, generation uint32) (change.LogPosition, error) {
 	at := store.Applied()
 	switch {
-	case at == core.LogPosition{}:
-		return at, fmt.Errorf("reseed: there is no state: %w", core.ErrInvalidArgument)
+	case at == change.LogPosition{}:
+		return at, fmt.Errorf("reseed: there is no state: %w", change.ErrInvalidArgument)
 	case at.Generation == generation && at.Seq == 0:
 		return store.SyncApplied() // it was done before
 	case at.Generation >= generation:
-		return at, fmt.Errorf("reseed: state is of generation %d, which is not before %d: %w", at.Generation, generation, core.ErrInvalidArgument)
+		return at, fmt.Errorf("reseed: state is of generation %d, which is not before %d: %w", at.Generation, generation, change.ErrInvalidArgument)
 	}
-	base := core.LogPosition{Generation: generation, Epoch: at.Epoch, Hash: seedHash(at, generation), Time: at.Time}
+	base := change.LogPosition{Generation: generation, Epoch: at.Epoch, Hash: seedHash(at, generation), Time: at.Time}
 	if err := store.Apply(base, nil); err != nil {
 		return at, fmt.Errorf("reseed: %w", err)
 	}
@@ -75,7 +75,7 @@ func Reseed(store Store, generation uint32) (core.LogPosition, error) {
 }
 
 // seedHash names the beginning of a generation that goes on from a state.
-func seedHash(at core.LogPosition, generation uint32) Hash {
+func seedHash(at change.LogPosition, generation uint32) Hash {
 	b := append([]byte("generation"), at.Hash[:]...)
 	for _, n := range []uint64{uint64(at.Generation), uint64(at.Epoch), at.Seq, uint64(generation)} {
 		b = binary.BigEndian.AppendUint64(b, n)
@@ -85,11 +85,11 @@ func seedHash(at core.LogPosition, generation uint32) Hash {
 
 // checkGeneration tells whether a state can follow a log. One that has none can
 // only follow the first generation: the others go on from a state.
-func checkGeneration(at core.LogPosition, generation uint32) error {
+func checkGeneration(at change.LogPosition, generation uint32) error {
 	switch {
-	case at == core.LogPosition{} && generation > 1:
+	case at == change.LogPosition{} && generation > 1:
 		return fmt.Errorf("there is no state, and the log is at generation %d: %w", generation, ErrGeneration)
-	case at != core.LogPosition{} && at.Generation != generation:
+	case at != change.LogPosition{} && at.Generation != generation:
 		return fmt.Errorf("state is of generation %d of the log, which is now at %d: %w", at.Generation, generation, ErrGeneration)
 	}
 	return nil

@@ -14,13 +14,13 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/clustertest"
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/storage"
 )
 
 func TestNewestStateWins(t *testing.T) {
 	standing := func(node string, generation, epoch uint32, seq uint64, hash byte) cluster.Standing {
-		return cluster.Standing{Node: node, At: core.LogPosition{Generation: generation, Epoch: epoch, Seq: seq, Hash: [16]byte{hash}}}
+		return cluster.Standing{Node: node, At: change.LogPosition{Generation: generation, Epoch: epoch, Seq: seq, Hash: [16]byte{hash}}}
 	}
 	for name, c := range map[string]struct {
 		all  []cluster.Standing
@@ -34,8 +34,8 @@ func TestNewestStateWins(t *testing.T) {
 		"two histories":           {[]cluster.Standing{standing("a", 1, 2, 9, 1), standing("b", 1, 2, 9, 2)}, "", cluster.ErrDiverged},
 		"two histories, and more": {[]cluster.Standing{standing("a", 1, 2, 9, 1), standing("b", 1, 2, 9, 2), standing("c", 1, 2, 10, 3)}, "c", nil},
 		"one without a state":     {[]cluster.Standing{{Node: "a"}, standing("b", 1, 1, 1, 1)}, "b", nil},
-		"no state":                {[]cluster.Standing{{Node: "a"}, {Node: "b"}}, "", core.ErrInvalidArgument},
-		"nobody":                  {nil, "", core.ErrInvalidArgument},
+		"no state":                {[]cluster.Standing{{Node: "a"}, {Node: "b"}}, "", change.ErrInvalidArgument},
+		"nobody":                  {nil, "", change.ErrInvalidArgument},
 	} {
 		for range 10 {
 			rand.Shuffle(len(c.all), func(i, j int) { c.all[i], c.all[j] = c.all[j], c.all[i] })
@@ -97,8 +97,8 @@ func (w *seedWorld) write(db *storage.DB, n int) {
 		for i := range n {
 			done := make(chan error, 1)
 			key := fmt.Sprintf("g%d/%d/%d", w.n, l.Epoch(), i)
-			l.Submit(&core.Change{Time: 1, Edits: []core.Edit{{Kind: core.EditPutRecord, Key: []byte(key), Value: []byte(key)}}},
-				func(_ core.Pos, err error) { done <- err })
+			l.Submit(&change.Change{Time: 1, Edits: []change.Edit{{Kind: change.EditPutRecord, Key: []byte(key), Value: []byte(key)}}},
+				func(_ change.Pos, err error) { done <- err })
 			if err := <-done; err != nil {
 				return err
 			}
@@ -208,14 +208,14 @@ func TestReseedIsRefused(t *testing.T) {
 	w := &seedWorld{t: t}
 	db := w.open(vfs.NewMem(), "data")
 	defer db.Close()
-	if _, err := cluster.Reseed(db, 2); !errors.Is(err, core.ErrInvalidArgument) {
+	if _, err := cluster.Reseed(db, 2); !errors.Is(err, change.ErrInvalidArgument) {
 		t.Errorf("of no state: %v", err)
 	}
-	if err := db.Apply(core.LogPosition{Generation: 3, Epoch: 1, Seq: 7}, nil); err != nil {
+	if err := db.Apply(change.LogPosition{Generation: 3, Epoch: 1, Seq: 7}, nil); err != nil {
 		t.Fatal(err)
 	}
 	for _, to := range []uint32{0, 2, 3} {
-		if at, err := cluster.Reseed(db, to); !errors.Is(err, core.ErrInvalidArgument) || db.Applied() != at {
+		if at, err := cluster.Reseed(db, to); !errors.Is(err, change.ErrInvalidArgument) || db.Applied() != at {
 			t.Errorf("from generation 3 to %d: %+v, %v", to, at, err)
 		}
 	}

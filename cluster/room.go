@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // Shares of the log's bytes, in percent.
@@ -21,7 +21,7 @@ const EntryOverhead = 200
 
 // errLogFull is why producers are refused. It is a full disk to them: each
 // protocol has words for that.
-var errLogFull = fmt.Errorf("log of the cluster is nearly full: %w", core.ErrDiskFull)
+var errLogFull = fmt.Errorf("log of the cluster is nearly full: %w", change.ErrDiskFull)
 
 // logUsage is how full the log is, as the primary knows it: what the log said last, and
 // what was sent since. It may say too much by what was under way just then, and

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // TrimSetRecord is the name of the record of the state that says which brokers the
@@ -75,7 +75,7 @@ func (m *Member) keepTrimmed(ctx context.Context, l *Lease) {
 		case <-l.filled:
 		}
 		hurry, err := t.round(ctx)
-		if err != nil && !failed && ctx.Err() == nil && !errors.Is(err, core.ErrNotPrimary) {
+		if err != nil && !failed && ctx.Err() == nil && !errors.Is(err, change.ErrNotPrimary) {
 			m.log.Warn("log is not trimmed: trying on", "error", err)
 		}
 		failed = err != nil
@@ -109,7 +109,7 @@ func (t *trimmer) round(ctx context.Context) (hurry bool, err error) {
 		return p.hurry, nil
 	}
 	if !t.l.Valid() {
-		return false, core.ErrNotPrimary
+		return false, change.ErrNotPrimary
 	}
 	if err := t.m.o.Log.Trim(ctx, p.to); err != nil {
 		return true, err
@@ -197,11 +197,11 @@ func (t *trimmer) leaves(name string, h *heard, now time.Duration) string {
 
 // commit makes set the trim set.
 func (t *trimmer) commit(ctx context.Context, set []string) error {
-	c := &core.Change{Time: time.Now().UnixMilli(), Edits: []core.Edit{
-		{Kind: core.EditPutRecord, Key: []byte(TrimSetRecord), Value: encodeTrimSet(set)},
+	c := &change.Change{Time: time.Now().UnixMilli(), Edits: []change.Edit{
+		{Kind: change.EditPutRecord, Key: []byte(TrimSetRecord), Value: encodeTrimSet(set)},
 	}}
 	done := make(chan error, 1)
-	t.l.submit(&pending{change: c, time: c.Time, own: true, done: func(_ core.Pos, err error) {
+	t.l.submit(&pending{change: c, time: c.Time, own: true, done: func(_ change.Pos, err error) {
 		if err == nil {
 			t.l.set.Store(&set) // before anything that follows is answered
 		}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/clustertest"
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // trimSet returns the trim set as a node has it.
@@ -70,7 +70,7 @@ func TestLogIsTrimmedBelowTheSlowest(t *testing.T) {
 		}
 		// Who starts from nothing is behind what is left.
 		late := &trioNode{name: "late", gate: &clustertest.Gate{}}
-		late.store = clustertest.NewStore(late.gate, func(core.LogPosition, uint64) {})
+		late.store = clustertest.NewStore(late.gate, func(change.LogPosition, uint64) {})
 		w.start(late, 5, nil)
 		if err := <-late.exited; !errors.Is(err, cluster.ErrTrimmed) {
 			t.Errorf("a node without state: %v", err)

@@ -8,6 +8,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // largestChange notes the size of the largest Change.
@@ -16,7 +17,7 @@ type largestChange struct {
 	bytes int
 }
 
-func (l *largestChange) Submit(c *core.Change, done func(core.Pos, error)) {
+func (l *largestChange) Submit(c *change.Change, done func(change.Pos, error)) {
 	n := 0
 	for i := range c.Edits {
 		n += len(c.Edits[i].Value)

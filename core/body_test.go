@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // large is a body that is shared by many copies.
@@ -77,9 +78,9 @@ func takeBody(t *testing.T, n *node, queue string, want []byte, action core.Sett
 type putsOf struct{ bodies, bytes atomic.Int64 }
 
 func (p *putsOf) watch(n *node) {
-	n.gate.seen = func(c *core.Change) {
+	n.gate.seen = func(c *change.Change) {
 		for i := range c.Edits {
-			if c.Edits[i].Kind == core.EditPutBody {
+			if c.Edits[i].Kind == change.EditPutBody {
 				p.bodies.Add(1)
 			}
 			p.bytes.Add(int64(len(c.Edits[i].Value)))
@@ -336,8 +337,8 @@ type lateAnswers struct {
 }
 
 // Submit implements core.Committer.
-func (l *lateAnswers) Submit(c *core.Change, done func(core.Pos, error)) {
-	l.Committer.Submit(c, func(pos core.Pos, err error) {
+func (l *lateAnswers) Submit(c *change.Change, done func(change.Pos, error)) {
+	l.Committer.Submit(c, func(pos change.Pos, err error) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		if l.held {

@@ -3,6 +3,8 @@ package core
 import (
 	"context"
 	"slices"
+
+	"github.com/leasemq/broker/core/change"
 )
 
 // Bounds of the records that frontends keep.
@@ -59,9 +61,9 @@ func (t *Tx) addRecord(r txRecord) error {
 
 // write appends the edit of the record.
 func (r *txRecord) write(g *group) {
-	e := Edit{Kind: EditDropRecord, Key: []byte(clientRecordPrefix + r.name)}
+	e := change.Edit{Kind: change.EditDropRecord, Key: []byte(clientRecordPrefix + r.name)}
 	if r.value != nil {
-		e.Kind, e.Value = EditPutRecord, slices.Concat([]byte{clientRecordVersion}, r.value)
+		e.Kind, e.Value = change.EditPutRecord, slices.Concat([]byte{clientRecordVersion}, r.value)
 	}
 	g.put(e)
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -63,9 +64,9 @@ func cloneBoxes(of map[core.QID]*box) map[core.QID]*box {
 }
 
 // bodyEdit applies an edit of shared bodies.
-func (l *ledger) bodyEdit(e *core.Edit) (err error) {
+func (l *ledger) bodyEdit(e *change.Edit) (err error) {
 	switch e.Kind {
-	case core.EditPutBody:
+	case change.EditPutBody:
 		b := l.box(e.QID)
 		if b.bodies[e.Seq] != nil {
 			return errors.New("puts a body twice")
@@ -74,11 +75,11 @@ func (l *ledger) bodyEdit(e *core.Edit) (err error) {
 			return fmt.Errorf("puts a body behind the begin of epoch %d", last)
 		}
 		b.bodies[e.Seq] = bytes.Clone(e.Value)
-	case core.EditPutEpoch:
+	case change.EditPutEpoch:
 		b := l.box(e.QID)
 		b.stored = true
 		b.count, err = core.DecodeEpoch(e.Value)
-	case core.EditReapEpochs:
+	case change.EditReapEpochs:
 		if e.QID > core.QID(e.Seq) {
 			return errors.New("reaps no epoch")
 		}
@@ -139,18 +140,18 @@ func (l *ledger) whole(record []byte) ([]byte, error) {
 }
 
 // withBodies returns c with whole records. l has not applied it yet.
-func (l *ledger) withBodies(c *core.Change) (*core.Change, error) {
+func (l *ledger) withBodies(c *change.Change) (*change.Change, error) {
 	var after *ledger
-	shown := &core.Change{Time: c.Time, Edits: slices.Clone(c.Edits)}
+	shown := &change.Change{Time: c.Time, Edits: slices.Clone(c.Edits)}
 	for i := range shown.Edits {
 		e := &shown.Edits[i]
 		switch e.Kind {
-		case core.EditPutBody:
+		case change.EditPutBody:
 			if after == nil {
 				after = &ledger{boxes: cloneBoxes(l.boxes)}
 			}
 			after.box(e.QID).bodies[e.Seq] = e.Value
-		case core.EditPutMessage:
+		case change.EditPutMessage:
 			from := l
 			if after != nil {
 				from = after
@@ -166,7 +167,7 @@ func (l *ledger) withBodies(c *core.Change) (*core.Change, error) {
 
 // checkShared checks that the copies of a publish that c puts share one body if, and
 // only if, it is large and they are many.
-func (b *book) checkShared(c *core.Change) error {
+func (b *book) checkShared(c *change.Change) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	type shares struct {
@@ -179,9 +180,9 @@ func (b *book) checkShared(c *core.Change) error {
 	for i := range c.Edits {
 		e := &c.Edits[i]
 		switch e.Kind {
-		case core.EditPutBody:
+		case change.EditPutBody:
 			puts[e.Seq] = 0
-		case core.EditPutMessage:
+		case change.EditPutMessage:
 			s, err := core.DecodeRecord(bytes.Clone(e.Value))
 			if err != nil {
 				return err

@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // book is what the driver of the crash model has done: it justifies what the
@@ -116,10 +117,10 @@ func (b *book) mayEnd(queue string) {
 
 // justify tells whether each message that c puts was sent, and each that it
 // drops has a reason to go: nothing is ever lost.
-func (b *book) justify(c *core.Change, before *ledger) error {
+func (b *book) justify(c *change.Change, before *ledger) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	moved := map[*parcel]*core.Edit{}
+	moved := map[*parcel]*change.Edit{}
 	tasks, err := movesOf(c)
 	if err != nil {
 		return err
@@ -128,11 +129,11 @@ func (b *book) justify(c *core.Change, before *ledger) error {
 		e := &c.Edits[i]
 		var err error
 		switch e.Kind {
-		case core.EditPutMessage:
+		case change.EditPutMessage:
 			err = b.justifyPut(c, i, before, moved, tasks)
-		case core.EditDropMessage:
+		case change.EditDropMessage:
 			err = b.justifyDrop(c, i, before, moved)
-		case core.EditDropQueue:
+		case change.EditDropQueue:
 			if s := before.shelf(e.QID); s.record != nil && !b.endTried[s.name] {
 				err = errors.New("nobody has asked for it")
 			}
@@ -149,7 +150,7 @@ func (b *book) justify(c *core.Change, before *ledger) error {
 	return nil
 }
 
-func (b *book) justifyPut(c *core.Change, i int, before *ledger, moved map[*parcel]*core.Edit, tasks map[core.QID]*sourceMoves) error {
+func (b *book) justifyPut(c *change.Change, i int, before *ledger, moved map[*parcel]*change.Edit, tasks map[core.QID]*sourceMoves) error {
 	e := &c.Edits[i]
 	s, err := core.DecodeRecord(bytes.Clone(e.Value))
 	if err != nil {
@@ -195,7 +196,7 @@ func (b *book) justifyPut(c *core.Change, i int, before *ledger, moved map[*parc
 	return nil
 }
 
-func (b *book) justifyDrop(c *core.Change, i int, before *ledger, moved map[*parcel]*core.Edit) error {
+func (b *book) justifyDrop(c *change.Change, i int, before *ledger, moved map[*parcel]*change.Edit) error {
 	e := &c.Edits[i]
 	s := before.shelf(e.QID)
 	m := s.bodies[e.Ref]
@@ -206,7 +207,7 @@ func (b *book) justifyDrop(c *core.Change, i int, before *ledger, moved map[*par
 		return b.justifyLoss(m, c, i, s)
 	}
 	for j := i + 1; j < len(c.Edits); j++ {
-		if c.Edits[j].Kind != core.EditPutMessage {
+		if c.Edits[j].Kind != change.EditPutMessage {
 			continue
 		}
 		to, err := core.DecodeRecord(bytes.Clone(c.Edits[j].Value))
@@ -228,12 +229,12 @@ func (b *book) justifyDrop(c *core.Change, i int, before *ledger, moved map[*par
 }
 
 // checkWhole checks that a transaction is in one Change, all of it.
-func (b *book) checkWhole(c *core.Change, after *ledger) error {
+func (b *book) checkWhole(c *change.Change, after *ledger) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	count := map[int]int{}
 	for i := range c.Edits {
-		if c.Edits[i].Kind != core.EditPutMessage {
+		if c.Edits[i].Kind != change.EditPutMessage {
 			continue
 		}
 		s, err := core.DecodeRecord(bytes.Clone(c.Edits[i].Value))

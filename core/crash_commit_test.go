@@ -5,12 +5,15 @@ import (
 	"io"
 	"log/slog"
 	"testing"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/clock"
 )
 
 // failing is a committer that commits nothing.
 type failing struct{ err error }
 
-func (f failing) Submit(_ *Change, done func(Pos, error)) { go done(0, f.err) }
+func (f failing) Submit(_ *change.Change, done func(change.Pos, error)) { go done(0, f.err) }
 
 // TestCommitOfAFailedGroupIsNoSuccess: an operation that waits for what an
 // earlier one has decided, such as a duplicate send, may ask for it only after it
@@ -20,14 +23,14 @@ func TestCommitOfAFailedGroupIsNoSuccess(t *testing.T) {
 		log:    slog.New(slog.NewTextHandler(io.Discard, nil)),
 		failed: make(chan struct{}), closing: make(chan struct{}),
 	}
-	e.clock = newClock(0, e.log)
+	e.clock = clock.New(0, e.log)
 	e.seq = newSequencer(e, MakeSeq(1))
 	e.background(func() { e.seq.run(failing{errors.New("no disk")}) })
 	g, err := e.seq.begin()
 	if err != nil {
 		t.Fatal(err)
 	}
-	g.put(Edit{Kind: EditDropRecord, Key: []byte("a")})
+	g.put(change.Edit{Kind: change.EditDropRecord, Key: []byte("a")})
 	n, done := g.n, g.done
 	e.seq.end()
 	if err := done.wait(); !errors.Is(err, ErrStopped) {

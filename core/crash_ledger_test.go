@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // ledger is the reference of the crash model: what storage must hold after a
@@ -96,7 +97,7 @@ func (l *ledger) shelf(q core.QID) *shelf {
 
 // apply applies one Change of the process that has the given term. An error is
 // an edit that breaks the contract.
-func (l *ledger) apply(c *core.Change, term uint32) error {
+func (l *ledger) apply(c *change.Change, term uint32) error {
 	if c.Time < l.time {
 		return fmt.Errorf("time goes back from %d to %d", l.time, c.Time)
 	}
@@ -110,15 +111,15 @@ func (l *ledger) apply(c *core.Change, term uint32) error {
 	return nil
 }
 
-func (l *ledger) edit(e *core.Edit, term uint32) error {
+func (l *ledger) edit(e *change.Edit, term uint32) error {
 	var s *shelf
-	if e.Kind != core.EditPutBody && e.Kind != core.EditPutEpoch && e.Kind != core.EditReapEpochs {
+	if e.Kind != change.EditPutBody && e.Kind != change.EditPutEpoch && e.Kind != change.EditReapEpochs {
 		s = l.shelf(e.QID)
 	}
 	switch e.Kind {
-	case core.EditPutMessage:
+	case change.EditPutMessage:
 		return l.putMessage(s, e)
-	case core.EditDropMessage:
+	case change.EditDropMessage:
 		m := s.bodies[e.Ref]
 		if m == nil {
 			return errors.New("drops a message that is not there: SINGLEDEL needs exactly one SET")
@@ -128,11 +129,11 @@ func (l *ledger) edit(e *core.Edit, term uint32) error {
 			delete(l.where, m.id)
 		}
 		return l.refer(m, false)
-	case core.EditPutBody, core.EditPutEpoch, core.EditReapEpochs:
+	case change.EditPutBody, change.EditPutEpoch, change.EditReapEpochs:
 		return l.bodyEdit(e)
-	case core.EditPutState:
+	case change.EditPutState:
 		return s.putState(e, term)
-	case core.EditDropState:
+	case change.EditDropState:
 		m, ok := s.states[e.Ref]
 		if !ok && s.record != nil {
 			return errors.New("drops a state record that is not there")
@@ -141,11 +142,11 @@ func (l *ledger) edit(e *core.Edit, term uint32) error {
 			return fmt.Errorf("SINGLEDEL of a state record that has %d SETs, the first of term %d", m.sets, m.term)
 		}
 		delete(s.states, e.Ref)
-	case core.EditPutQueueState:
+	case change.EditPutQueueState:
 		s.state = bytes.Clone(e.Value)
-	case core.EditPutLane:
+	case change.EditPutLane:
 		s.lanes[e.Place] = bytes.Clone(e.Value)
-	case core.EditDropLane:
+	case change.EditDropLane:
 		delete(s.lanes, e.Place)
 	default:
 		return l.catalogEdit(s, e)
@@ -153,7 +154,7 @@ func (l *ledger) edit(e *core.Edit, term uint32) error {
 	return nil
 }
 
-func (l *ledger) putMessage(s *shelf, e *core.Edit) error {
+func (l *ledger) putMessage(s *shelf, e *change.Edit) error {
 	if s.bodies[e.Ref] != nil {
 		return errors.New("puts a message twice")
 	}
@@ -180,7 +181,7 @@ func (l *ledger) putMessage(s *shelf, e *core.Edit) error {
 	return l.refer(m, true)
 }
 
-func (s *shelf) putState(e *core.Edit, term uint32) error {
+func (s *shelf) putState(e *change.Edit, term uint32) error {
 	old, ok := s.states[e.Ref]
 	if !ok {
 		old.term = term
@@ -195,29 +196,29 @@ func (s *shelf) putState(e *core.Edit, term uint32) error {
 	return nil
 }
 
-func (l *ledger) catalogEdit(s *shelf, e *core.Edit) (err error) {
+func (l *ledger) catalogEdit(s *shelf, e *change.Edit) (err error) {
 	switch e.Kind {
-	case core.EditPutQueue:
+	case change.EditPutQueue:
 		s.record = bytes.Clone(e.Value)
 		s.name, s.id, s.cfg, err = core.DecodeStoredQueue(s.record)
-	case core.EditDropQueue:
+	case change.EditDropQueue:
 		s.record, s.state = nil, nil
 		for _, m := range s.bodies {
 			delete(l.where, m.id)
 		}
-	case core.EditPutName:
+	case change.EditPutName:
 		l.names[string(e.Key)] = e.QID
-	case core.EditDropName:
+	case change.EditDropName:
 		delete(l.names, string(e.Key))
-	case core.EditPutDedup:
+	case change.EditPutDedup:
 		l.dedup[dedupRow{e.Minute, e.QID, [16]byte(e.Key)}] = bytes.Clone(e.Value)
-	case core.EditDropDedup:
+	case change.EditDropDedup:
 		maps.DeleteFunc(l.dedup, func(r dedupRow, _ []byte) bool { return r.minute < e.Minute })
-	case core.EditPutReap:
+	case change.EditPutReap:
 		l.reaps[e.QID] = true
-	case core.EditDropReap:
+	case change.EditDropReap:
 		delete(l.reaps, e.QID)
-	case core.EditReapQueue:
+	case change.EditReapQueue:
 		if s.record != nil {
 			return errors.New("reaps a queue that lives")
 		}
@@ -229,9 +230,9 @@ func (l *ledger) catalogEdit(s *shelf, e *core.Edit) (err error) {
 		clear(s.lanes)
 		clear(s.bodies)
 		clear(s.states)
-	case core.EditPutRecord:
+	case change.EditPutRecord:
 		l.records[string(e.Key)] = bytes.Clone(e.Value)
-	case core.EditDropRecord:
+	case change.EditDropRecord:
 		delete(l.records, string(e.Key))
 	default:
 		return errors.New("unknown kind")
@@ -241,7 +242,7 @@ func (l *ledger) catalogEdit(s *shelf, e *core.Edit) (err error) {
 
 // check checks what must be true of each queue that c touches, at the end of
 // any Change: a crash may come right behind it.
-func (l *ledger) check(c *core.Change) error {
+func (l *ledger) check(c *change.Change) error {
 	touched := map[core.QID]bool{}
 	for i := range c.Edits {
 		if l.queues[c.Edits[i].QID] != nil {
@@ -393,14 +394,14 @@ func (s *shelf) leaving(r core.Ref, now int64) bool {
 }
 
 // given returns what c receives from FIFO queues. l has not applied it yet.
-func (l *ledger) given(c *core.Change) map[core.Ref]bool {
+func (l *ledger) given(c *change.Change) map[core.Ref]bool {
 	given := map[core.Ref]bool{}
 	for i := range c.Edits {
 		e := &c.Edits[i]
-		if e.Kind != core.EditPutState || l.shelf(e.QID).cfg.Kind != core.KindFIFO {
+		if e.Kind != change.EditPutState || l.shelf(e.QID).cfg.Kind != core.KindFIFO {
 			continue
 		}
-		if e.State.Flags&core.StateSession == 0 && e.State.Receives > l.shelf(e.QID).states[e.Ref].Receives {
+		if e.State.Flags&change.StateSession == 0 && e.State.Receives > l.shelf(e.QID).states[e.Ref].Receives {
 			given[e.Ref] = true
 		}
 	}

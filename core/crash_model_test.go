@@ -52,9 +52,5 @@ func crashSeeds(t *testing.T) iter.Seq[uint64] {
 		}
 		return slices.Values([]uint64{seed})
 	}
-	n := 400
-	if testing.Short() {
-		n = 20
-	}
-	return amountOf(t, n).seeds()
+	return amountOf(t, 400).seeds()
 }

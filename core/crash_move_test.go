@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // movesPrefix begins the names of the records of move tasks.
@@ -100,12 +101,12 @@ type sourceMoves struct {
 }
 
 // movesOf reads the records of move tasks that c puts, by Queue.ID of the source.
-func movesOf(c *core.Change) (map[core.QID]*sourceMoves, error) {
+func movesOf(c *change.Change) (map[core.QID]*sourceMoves, error) {
 	out := map[core.QID]*sourceMoves{}
 	for i := range c.Edits {
 		e := &c.Edits[i]
 		name, ok := strings.CutPrefix(string(e.Key), movesPrefix)
-		if !ok || e.Kind != core.EditPutRecord {
+		if !ok || e.Kind != change.EditPutRecord {
 			continue
 		}
 		task, err := core.DecodeMoveTask(e.Value)
@@ -159,7 +160,7 @@ func (m *sourceMoves) checkCount(before *ledger) error {
 // justifyMoved tells whether a message under a new id is the one that the same
 // Change takes out of the source of a task, otherwise as it was. The book is
 // locked.
-func (b *book) justifyMoved(p *parcel, s *core.Stored, e, from *core.Edit, before *ledger, moves map[core.QID]*sourceMoves) error {
+func (b *book) justifyMoved(p *parcel, s *core.Stored, e, from *change.Edit, before *ledger, moves map[core.QID]*sourceMoves) error {
 	source, target := before.shelf(from.QID), before.shelf(e.QID)
 	m := moves[source.id]
 	was, err := core.DecodeRecord(bytes.Clone(source.bodies[from.Ref].record))

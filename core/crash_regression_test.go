@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // What the crash model has found, each alone.
@@ -123,11 +124,11 @@ func TestPurgeReapsALaneThatItsOwnChangeHasBegun(t *testing.T) {
 		var mu sync.Mutex
 		var put []core.Ref
 		n.gate.mu.Lock()
-		n.gate.seen = func(c *core.Change) {
+		n.gate.seen = func(c *change.Change) {
 			mu.Lock()
 			defer mu.Unlock()
 			for i := range c.Edits {
-				if c.Edits[i].Kind == core.EditPutMessage {
+				if c.Edits[i].Kind == change.EditPutMessage {
 					put = append(put, c.Edits[i].Ref)
 				}
 			}

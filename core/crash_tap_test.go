@@ -17,6 +17,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -35,23 +36,23 @@ type tap struct {
 	paced atomic.Bool
 
 	mu       sync.Mutex
-	head     *ledger        // with all that was submitted
-	durable  *ledger        // with all that was answered
-	log      []*core.Change // of this process
-	answered int            // of log
-	basePos  core.Pos       // before the first of log, or up to
-	doubt    core.Pos       // so many more
-	reaped   bool           // a range deletion was submitted
+	head     *ledger          // with all that was submitted
+	durable  *ledger          // with all that was answered
+	log      []*change.Change // of this process
+	answered int              // of log
+	basePos  change.Pos       // before the first of log, or up to
+	doubt    change.Pos       // so many more
+	reaped   bool             // a range deletion was submitted
 }
 
 // Submit implements core.Committer. What storage gets has been through the
 // binary form.
-func (t *tap) Submit(c *core.Change, done func(core.Pos, error)) {
+func (t *tap) Submit(c *change.Change, done func(change.Pos, error)) {
 	b, err := c.AppendBinary(nil)
 	if err != nil {
 		t.report(fmt.Errorf("encode change: %w", err))
 	}
-	copied, err := core.DecodeChange(b)
+	copied, err := change.DecodeChange(b)
 	if err != nil {
 		t.report(fmt.Errorf("decode change: %w", err))
 		copied = c
@@ -63,7 +64,7 @@ func (t *tap) Submit(c *core.Change, done func(core.Pos, error)) {
 	t.log = append(t.log, copied)
 	n := len(t.log)
 	t.mu.Unlock()
-	t.db.Submit(copied, func(pos core.Pos, err error) {
+	t.db.Submit(copied, func(pos change.Pos, err error) {
 		if err == nil {
 			t.commit(n, pos)
 		}
@@ -71,7 +72,7 @@ func (t *tap) Submit(c *core.Change, done func(core.Pos, error)) {
 	})
 }
 
-func (t *tap) take(c *core.Change) error {
+func (t *tap) take(c *change.Change) error {
 	shown, err := t.head.withBodies(c)
 	if err != nil {
 		return err
@@ -94,10 +95,10 @@ func (t *tap) take(c *core.Change) error {
 	}
 	for i := range c.Edits {
 		switch c.Edits[i].Kind {
-		case core.EditReapQueue:
+		case change.EditReapQueue:
 			t.reaped = true
 			t.pace.rangeDeletes()
-		case core.EditDropDedup, core.EditReapEpochs:
+		case change.EditDropDedup, change.EditReapEpochs:
 			t.pace.rangeDeletes()
 		}
 	}
@@ -107,14 +108,14 @@ func (t *tap) take(c *core.Change) error {
 	return t.head.check(c)
 }
 
-func (t *tap) commit(n int, pos core.Pos) {
+func (t *tap) commit(n int, pos change.Pos) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.answered == 0 && pos > t.basePos+1 && pos <= t.basePos+1+t.doubt {
 		t.basePos = pos - 1
 	}
-	if n != t.answered+1 || pos != t.basePos+core.Pos(n) {
-		t.report(fmt.Errorf("change %d was answered as the %d-th, at position %d, want %d", n, t.answered+1, pos, t.basePos+core.Pos(n)))
+	if n != t.answered+1 || pos != t.basePos+change.Pos(n) {
+		t.report(fmt.Errorf("change %d was answered as the %d-th, at position %d, want %d", n, t.answered+1, pos, t.basePos+change.Pos(n)))
 	}
 	t.answered++
 	if err := t.durable.apply(t.log[n-1], t.term); err != nil {
@@ -151,7 +152,7 @@ func (t *tap) snapshot() (*ledger, int) {
 }
 
 // since returns the Changes submitted after the n-th.
-func (t *tap) since(n int) []*core.Change {
+func (t *tap) since(n int) []*change.Change {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.log[n:len(t.log):len(t.log)]
@@ -413,7 +414,7 @@ func readShelf(db *storage.DB, qid core.QID, s, known *shelf) (err error) {
 		}
 	}
 	for p := range places {
-		err = errors.Join(err, db.Messages(qid, p, 0, core.MaxSeq, func(seq core.Seq, rec []byte) bool {
+		err = errors.Join(err, db.Messages(qid, p, 0, change.MaxSeq, func(seq core.Seq, rec []byte) bool {
 			s.bodies[core.Ref{QID: qid, Place: p, Seq: seq}] = &letter{record: bytes.Clone(rec)}
 			return true
 		}))

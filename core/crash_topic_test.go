@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/selector"
 )
@@ -333,7 +334,7 @@ func (b *storedBinding) selects(p *post, unreliable bool) bool {
 
 // justifyCopy tells whether a copy is of what was published, and, if it is a dead
 // letter, of what edits drop. The book is locked.
-func (b *book) justifyCopy(s *core.Stored, edits []core.Edit, before *ledger) error {
+func (b *book) justifyCopy(s *core.Stored, edits []change.Edit, before *ledger) error {
 	p := b.posts[s.ID]
 	if p == nil || p.topic != string(s.Topic) || !bytes.Equal(p.msg.Body, s.Body) {
 		return fmt.Errorf("copy %v is not of what was published", s.ID)
@@ -343,7 +344,7 @@ func (b *book) justifyCopy(s *core.Stored, edits []core.Edit, before *ledger) er
 	}
 	for i := range edits {
 		from := before.queues[edits[i].QID]
-		if edits[i].Kind != core.EditDropMessage || from == nil || from.name != s.DeadLetter.Source {
+		if edits[i].Kind != change.EditDropMessage || from == nil || from.name != s.DeadLetter.Source {
 			continue
 		}
 		if m := from.bodies[edits[i].Ref]; m != nil && m.id == s.ID {
@@ -355,13 +356,13 @@ func (b *book) justifyCopy(s *core.Stored, edits []core.Edit, before *ledger) er
 
 // justifyLoss tells whether a copy may go with edit i of c, or be moved to the
 // dead-letter queue. The book is locked.
-func (b *book) justifyLoss(m *letter, c *core.Change, i int, s *shelf) error {
+func (b *book) justifyLoss(m *letter, c *change.Change, i int, s *shelf) error {
 	now, keep := c.Time, s.cfg.Retention.Milliseconds()
 	if b.posts[m.id].dropped[c.Edits[i].Ref] || m.expires != 0 && m.expires <= now || keep > 0 && m.at+keep <= now {
 		return nil
 	}
 	for j := i + 1; j < len(c.Edits) && s.cfg.Redelivery.DeadLetterQueue != ""; j++ {
-		if c.Edits[j].Kind == core.EditPutMessage && sameMessage(m.whole, c.Edits[j].Value) {
+		if c.Edits[j].Kind == change.EditPutMessage && sameMessage(m.whole, c.Edits[j].Value) {
 			return nil
 		}
 	}
@@ -371,7 +372,7 @@ func (b *book) justifyLoss(m *letter, c *core.Change, i int, s *shelf) error {
 // checkFans checks that each publish is in one Change, in all queues that are bound
 // at that moment and in no other, with the value that it keeps. before is the
 // ledger without c, which is the n-th Change of its process.
-func (b *book) checkFans(c *core.Change, before *ledger, n int, term uint32) error {
+func (b *book) checkFans(c *change.Change, before *ledger, n int, term uint32) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	bound, names := before.bindings(), maps.Clone(before.names)
@@ -384,19 +385,19 @@ func (b *book) checkFans(c *core.Change, before *ledger, n int, term uint32) err
 		e := &c.Edits[i]
 		rest, binds := strings.CutPrefix(string(e.Key), bindingsPrefix)
 		switch {
-		case e.Kind == core.EditPutRecord && binds:
+		case e.Kind == change.EditPutRecord && binds:
 			if bound[rest] = decodeBinding(string(e.Key), e.Value); bound[rest] == nil {
 				return fmt.Errorf("binding %q cannot be read", rest)
 			}
-		case e.Kind == core.EditDropRecord && binds:
+		case e.Kind == change.EditDropRecord && binds:
 			delete(bound, rest)
-		case e.Kind == core.EditPutQueue:
+		case e.Kind == change.EditPutQueue:
 			_, id, _, err := core.DecodeStoredQueue(e.Value)
 			if err != nil {
 				return err
 			}
 			ids[id] = e.QID
-		case e.Kind == core.EditPutRecord && strings.HasPrefix(string(e.Key), retainedPrefix):
+		case e.Kind == change.EditPutRecord && strings.HasPrefix(string(e.Key), retainedPrefix):
 			s, err := core.DecodeRecord(bytes.Clone(e.Value))
 			if err != nil {
 				return err
@@ -406,9 +407,9 @@ func (b *book) checkFans(c *core.Change, before *ledger, n int, term uint32) err
 			}
 			kept[s.ID] = true
 			b.posts[s.ID].change, b.posts[s.ID].term = n, term
-		case e.Kind == core.EditDropRecord && strings.HasPrefix(string(e.Key), retainedPrefix):
+		case e.Kind == change.EditDropRecord && strings.HasPrefix(string(e.Key), retainedPrefix):
 			b.unkept(string(e.Key)[len(retainedPrefix):], n, term)
-		case e.Kind == core.EditPutMessage:
+		case e.Kind == change.EditPutMessage:
 			s, err := core.DecodeRecord(bytes.Clone(e.Value))
 			if err != nil {
 				return err

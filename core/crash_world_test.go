@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/storage"
 )
@@ -187,7 +188,7 @@ func (w *world) note(format string, args ...any) {
 }
 
 // open opens the node. Storage must hold base, with all or the first of later.
-func (w *world) open(base *ledger, pos core.Pos, later []*core.Change) error {
+func (w *world) open(base *ledger, pos change.Pos, later []*change.Change) error {
 	term := uint32(w.life) + 1
 	quiet := slog.New(strict{w.report})
 	var db *storage.DB
@@ -207,7 +208,7 @@ func (w *world) open(base *ledger, pos core.Pos, later []*core.Change) error {
 		w.failf("term %d, want %d", boot.Term, term)
 	}
 	found, n, idle := w.recovered(base, later, boot)
-	w.tap = &tap{db: db, term: term, book: w.book, report: w.report, pace: w.pace, head: found.clone(), durable: found, basePos: pos + core.Pos(n), doubt: core.Pos(idle)}
+	w.tap = &tap{db: db, term: term, book: w.book, report: w.report, pace: w.pace, head: found.clone(), durable: found, basePos: pos + change.Pos(n), doubt: change.Pos(idle)}
 	w.tap.paced.Store(true)
 	w.engine, err = core.Open(core.Options{
 		Store: pages{db, w.tap}, Committer: w.tap, Boot: boot, Logger: quiet, WindowBytes: w.window,
@@ -230,7 +231,7 @@ func (w *world) open(base *ledger, pos core.Pos, later []*core.Change) error {
 // be a number of the first ones, each whole.
 // idle counts those behind them that change nothing but the position, and may
 // have survived or not.
-func (w *world) recovered(base *ledger, later []*core.Change, boot core.Boot) (found *ledger, n, idle int) {
+func (w *world) recovered(base *ledger, later []*change.Change, boot core.Boot) (found *ledger, n, idle int) {
 	var first error
 	for ; ; n++ {
 		err := base.difference(w.db)
@@ -293,7 +294,7 @@ func (w *world) restart() {
 	}
 	base, n := w.tap.snapshot()
 	w.life++
-	if err := w.open(base, w.tap.basePos+core.Pos(n), nil); err != nil {
+	if err := w.open(base, w.tap.basePos+change.Pos(n), nil); err != nil {
 		w.report(err)
 		w.db = nil
 		return
@@ -319,7 +320,7 @@ func (w *world) crash() {
 	w.tasks = nil
 	w.fs = clone
 	w.life++
-	if err := w.open(base, w.tap.basePos+core.Pos(n), later); err != nil {
+	if err := w.open(base, w.tap.basePos+change.Pos(n), later); err != nil {
 		w.report(err)
 		w.db = nil
 		return
@@ -417,7 +418,7 @@ func (p *parcel) afterOpen(l *ledger) {
 	}
 	h.pending = false
 	h.deadline = st.VisibleAt
-	if !same || st.Flags&core.StateSession != 0 || h.owner != nil {
+	if !same || st.Flags&change.StateSession != 0 || h.owner != nil {
 		h.over = true
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -17,13 +18,13 @@ import (
 type changeTap struct {
 	core.Committer
 	mu   sync.Mutex
-	seen [][]core.EditKind // the edits of a queue and of records, by Change
+	seen [][]change.EditKind // the edits of a queue and of records, by Change
 }
 
-func (c *changeTap) Submit(ch *core.Change, done func(core.Pos, error)) {
-	var kinds []core.EditKind
+func (c *changeTap) Submit(ch *change.Change, done func(change.Pos, error)) {
+	var kinds []change.EditKind
 	for _, e := range ch.Edits {
-		if e.Kind == core.EditPutQueue || e.Kind == core.EditPutRecord && strings.HasPrefix(string(e.Key), "binding/") {
+		if e.Kind == change.EditPutQueue || e.Kind == change.EditPutRecord && strings.HasPrefix(string(e.Key), "binding/") {
 			kinds = append(kinds, e.Kind)
 		}
 	}
@@ -63,7 +64,7 @@ func TestDeclareBound(t *testing.T) {
 	if _, created, err := c.DeclareBound(t.Context(), "q", cfg, b); !created || err != nil {
 		t.Fatalf("created %v, error %v", created, err)
 	}
-	want := [][]core.EditKind{{core.EditPutQueue, core.EditPutRecord}}
+	want := [][]change.EditKind{{change.EditPutQueue, change.EditPutRecord}}
 	if !slices.EqualFunc(tap.seen, want, slices.Equal) {
 		t.Errorf("changes %v, want %v", tap.seen, want)
 	}

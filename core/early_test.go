@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // slowCommitter takes Changes at once, and commits them when it is released.
@@ -19,7 +20,7 @@ type slowCommitter struct {
 	waiting []func()
 }
 
-func (s *slowCommitter) Submit(c *core.Change, done func(core.Pos, error)) {
+func (s *slowCommitter) Submit(c *change.Change, done func(change.Pos, error)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.held {

@@ -15,6 +15,9 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/message"
 )
 
 // Options says what an Engine stands on.
@@ -60,9 +63,9 @@ type Engine struct {
 	store       Store
 	log         *slog.Logger
 	boot        Boot
-	clock       *clock
+	clock       *clock.Clock
 	seq         *sequencer
-	receipts    receiptKey
+	receipts    message.ReceiptKey
 	windowMax   int64
 	uncleanTerm uint32 // the last term that ended by a crash
 	windowBytes atomic.Int64
@@ -122,7 +125,7 @@ func Open(o Options) (*Engine, error) {
 	if e.windowMax == 0 {
 		e.windowMax = defaultWindowBytes
 	}
-	e.clock = newClock(o.Boot.LastTime, e.log)
+	e.clock = clock.New(o.Boot.LastTime, e.log)
 	e.seq = newSequencer(e, MakeSeq(o.Boot.Term)+1)
 	e.seq.early, e.seq.gather = o.AsyncCommit, o.CommitDelay
 	e.background(func() { e.seq.run(o.Committer) })
@@ -174,7 +177,7 @@ func (e *Engine) loadReceiptKey() error {
 		if err != nil {
 			return err
 		}
-		g.put(Edit{Kind: EditPutRecord, Key: []byte(receiptKeyRecord), Value: b})
+		g.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(receiptKeyRecord), Value: b})
 		done := g.done
 		e.seq.end()
 		if err := done.wait(); err != nil {
@@ -184,7 +187,7 @@ func (e *Engine) loadReceiptKey() error {
 	if len(b) != 17 || b[0] != 1 {
 		return ErrCorrupt
 	}
-	e.receipts = receiptKey{k0: binary.BigEndian.Uint64(b[1:]), k1: binary.BigEndian.Uint64(b[9:])}
+	e.receipts = message.ReceiptKey{K0: binary.BigEndian.Uint64(b[1:]), K1: binary.BigEndian.Uint64(b[9:])}
 	return nil
 }
 
@@ -211,7 +214,7 @@ func (e *Engine) loadUnclean() error {
 		return err
 	}
 	// Nobody waits for it: if it is lost, so is the orderly stop.
-	g.put(Edit{Kind: EditPutRecord, Key: []byte(uncleanRecord), Value: binary.BigEndian.AppendUint32([]byte{1}, e.uncleanTerm)})
+	g.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(uncleanRecord), Value: binary.BigEndian.AppendUint32([]byte{1}, e.uncleanTerm)})
 	e.seq.end()
 	return nil
 }
@@ -220,7 +223,7 @@ func (e *Engine) loadUnclean() error {
 func (e *Engine) Client(p Principal) *Client { return &Client{engine: e, principal: p} }
 
 // Now is the core's clock: milliseconds since the epoch. It never goes back.
-func (e *Engine) Now() int64 { return e.clock.now() }
+func (e *Engine) Now() int64 { return e.clock.Now() }
 
 // LastSeq returns the newest sequence that a message has.
 func (e *Engine) LastSeq() Seq { return e.seq.lastSeq() }
@@ -383,7 +386,7 @@ func (e *Engine) background(f func()) {
 
 // AppendHandle appends the text form of a receipt, ReceiptHandleBytes long.
 func (c *Client) AppendHandle(dst []byte, r Receipt) []byte {
-	return c.engine.receipts.appendHandle(dst, r)
+	return c.engine.receipts.AppendHandle(dst, r)
 }
 
 // answer waits until a client may be told of what it wrote.

@@ -1,13 +1,18 @@
 package core
 
-import "errors"
+import (
+	"errors"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
+)
 
 // What callers decide on. Frontends map each of these once, in errors.go.
 var (
 	ErrNoQueue         = errors.New("queue does not exist")
 	ErrQueueExists     = errors.New("queue exists with other attributes")
 	ErrNoMessage       = errors.New("message does not exist")
-	ErrBadReceipt      = errors.New("receipt is not valid")               // malformed or forged
+	ErrBadReceipt      = message.ErrBadReceipt                            // malformed or forged
 	ErrForeignReceipt  = errors.New("receipt is of another queue")        // or of an earlier one of the name
 	ErrReceiptExpired  = errors.New("receipt has expired")                // FIFO: the lease ended or is superseded
 	ErrNotInFlight     = errors.New("message is not in flight")           // visibility change on one that is not leased
@@ -15,15 +20,15 @@ var (
 	ErrQueueFull       = errors.New("queue is full")                      // overflow policy reject
 	ErrMissingGroup    = errors.New("message group is required")          // FIFO
 	ErrMissingDedupID  = errors.New("deduplication id is required")       // FIFO without content-based deduplication
-	ErrDiskFull        = errors.New("disk is nearly full")                // producers are refused, consumers go on
-	ErrStopped         = errors.New("node has stopped")                   // a commit failed, or the node was closed
+	ErrDiskFull        = change.ErrDiskFull                               // producers are refused, consumers go on
+	ErrStopped         = change.ErrStopped                                // a commit failed, or the node was closed
 	ErrDraining        = errors.New("node is draining")                   // no new work
-	ErrNotPrimary      = errors.New("node is not primary")                //
-	ErrCorrupt         = errors.New("stored data is unreadable")          //
-	ErrTooLarge        = errors.New("message is too large")               //
+	ErrNotPrimary      = change.ErrNotPrimary                             //
+	ErrCorrupt         = change.ErrCorrupt                                //
+	ErrTooLarge        = change.ErrTooLarge                               //
 	ErrInvalidName     = errors.New("queue name is not valid")            // empty, over 256 bytes, or not UTF-8
 	ErrInvalidConfig   = errors.New("queue configuration is not valid")   //
-	ErrInvalidArgument = errors.New("argument is not valid")              //
+	ErrInvalidArgument = change.ErrInvalidArgument                        //
 	ErrMoveActive      = errors.New("a move task of the queue is active") //
 	ErrTooManyMoves    = errors.New("too many move tasks are active")     //
 	ErrNoMove          = errors.New("no such move task is running")       //

@@ -1,5 +1,7 @@
 package core
 
+import "github.com/leasemq/broker/core/message"
+
 // What the tests of package core_test need to see of the inside.
 
 // DecodeQueueState reads what storage keeps as the state of a queue.
@@ -14,12 +16,12 @@ func DecodeLaneState(b []byte) (cursor Seq, count int64, err error) {
 // DecodeRecord reads a message record.
 func DecodeRecord(rec []byte) (Stored, error) {
 	var s Stored
-	err := decodeRecord(rec, &s)
+	err := message.Decode(rec, &s)
 	return s, err
 }
 
 // CountedBytes is what a stored message counts in its queue's bytes.
-func CountedBytes(rec []byte) int64 { return recordCounted(rec) }
+func CountedBytes(rec []byte) int64 { return message.CountedBytes(rec) }
 
 // DecodeMoveTask reads what storage keeps of a move task.
 func DecodeMoveTask(b []byte) (MoveTask, error) {
@@ -32,11 +34,11 @@ func DecodeMoveTask(b []byte) (MoveTask, error) {
 
 // RecordRef returns what a message record refers to, if its body is shared.
 func RecordRef(rec []byte) (epoch QID, body Seq, ok bool) {
-	ref := recordRef(rec)
+	ref := message.RecordRef(rec)
 	if ref == nil {
 		return 0, 0, false
 	}
-	return ref.epoch(), ref.seq(), true
+	return ref.Segment(), ref.Seq(), true
 }
 
 // DecodeEpoch reads what storage keeps of an epoch.

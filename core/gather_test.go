@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // tollCommitter takes its time for each Change, and counts the messages in it.
@@ -18,16 +19,16 @@ type tollCommitter struct {
 	messages []int
 }
 
-func (c *tollCommitter) Submit(change *core.Change, done func(core.Pos, error)) {
+func (c *tollCommitter) Submit(ch *change.Change, done func(change.Pos, error)) {
 	n := 0
-	for i := range change.Edits {
-		if change.Edits[i].Kind == core.EditPutMessage {
+	for i := range ch.Edits {
+		if ch.Edits[i].Kind == change.EditPutMessage {
 			n++
 		}
 	}
 	c.messages = append(c.messages, n)
 	time.Sleep(c.toll)
-	c.Committer.Submit(change, done)
+	c.Committer.Submit(ch, done)
 }
 
 // TestBusyClientsShareCommits has clients that send again soon after each answer: with

@@ -1,73 +1,27 @@
 package core
 
-import "time"
+import (
+	"time"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
+)
 
 // Bounds of a message.
 const (
-	MaxBodyBytes      = 16 << 20 // bytes; frontends have lower limits of their own
-	MaxAttributes     = 256      // attributes a message
-	MaxAttributeBytes = 1 << 20  // bytes of names, types and values, all attributes of a message
-	MaxQueueNameBytes = 256      // bytes of UTF-8
-	MaxConfigBytes    = 64 << 10 // bytes of names and values, all attributes and tags of a queue
-	MaxGroupBytes     = 256      // bytes of a message group, deduplication id, content type or traceparent
-	MaxPriority       = 9        // 0 lowest, 9 highest, 4 the default of JMS
-	MaxInFlight       = 120_000  // leases a queue
+	MaxBodyBytes      = 16 << 20              // bytes; frontends have lower limits of their own
+	MaxAttributes     = message.MaxAttributes // attributes a message
+	MaxAttributeBytes = 1 << 20               // bytes of names, types and values, all attributes of a message
+	MaxQueueNameBytes = 256                   // bytes of UTF-8
+	MaxConfigBytes    = 64 << 10              // bytes of names and values, all attributes and tags of a queue
+	MaxGroupBytes     = 256                   // bytes of a message group, deduplication id, content type or traceparent
+	MaxPriority       = message.MaxPriority   // 0 lowest, 9 highest, 4 the default of JMS
+	MaxInFlight       = 120_000               // leases a queue
 	MaxVisibility     = 12 * time.Hour
 	DefaultRetention  = 4 * 24 * time.Hour
 	dedupWindow       = 5 * time.Minute
 	MaxDelay          = 365 * 24 * time.Hour
 )
-
-// MessageID identifies a message on every wire. It is kept through redelivery
-// and dead-lettering. Its text form is that of a UUID.
-type MessageID [16]byte
-
-// AttributeKind says what a wire calls an attribute.
-type AttributeKind uint8
-
-// The kinds of attribute. The numbers are stored.
-const (
-	AttributeUser     AttributeKind = 0 // SQS message attribute, MQTT user property, STOMP header
-	AttributeSystem   AttributeKind = 1 // SQS message system attribute (AWSTraceHeader), SenderId
-	AttributeProperty AttributeKind = 2 // a property of the wire of origin that has no field of its own
-)
-
-// Attribute is one attribute of a message: kept verbatim and in order, so that
-// SQS attributes, STOMP headers and MQTT properties survive a crossing.
-type Attribute struct {
-	Kind  AttributeKind
-	Name  string
-	Type  string // SQS data type, such as "String" or "Number.int"; empty elsewhere
-	Value []byte
-}
-
-// Origin is the protocol that a message came in by. The numbers are stored.
-type Origin uint8
-
-// The origins.
-const (
-	OriginCore Origin = iota
-	OriginSQS
-	OriginSTOMP
-	OriginMQTT
-	OriginAdmin
-)
-
-// Message is what a producer hands in.
-type Message struct {
-	ID          MessageID // zero: the core gives one
-	Body        []byte    // copied by Publish
-	Attributes  []Attribute
-	Group       string        // FIFO: required; standard: fair queueing
-	DedupID     string        // FIFO
-	ContentType string        //
-	Priority    uint8         // 0 to MaxPriority; used by priority queues
-	Delay       time.Duration // negative: the queue's; rounded up to milliseconds
-	TTL         time.Duration // 0: the queue's retention alone
-	Origin      Origin
-	TraceParent string // W3C
-	Topic       string // that it was published to; PublishTopic sets it
-}
 
 // Published tells what became of a message that was sent.
 type Published struct {
@@ -75,24 +29,6 @@ type Published struct {
 	Seq       Seq
 	Duplicate bool // ID and Seq are those of the first send; nothing was stored
 }
-
-// DeadLetter tells why and from where a message was dead-lettered.
-type DeadLetter struct {
-	Source  string // name of the queue it came from first
-	Reason  DeadLetterReason
-	FirstAt int64 // milliseconds since the epoch: when it was first dead-lettered
-}
-
-// DeadLetterReason is stored as a number.
-type DeadLetterReason uint8
-
-// The reasons.
-const (
-	DeadLetterNone DeadLetterReason = iota
-	DeadLetterMaxReceives
-	DeadLetterExpired
-	DeadLetterRejected
-)
 
 // Delivery is a message under lease. Its byte slices are views of immutable
 // buffers: the receiver may keep them, and never writes to them.
@@ -104,25 +40,55 @@ type Delivery struct {
 	FirstOfGroup bool // the first of its group that the Consumer was given since it has that
 }
 
-// Stored is a message as it is kept.
-type Stored struct {
-	Seq           Seq
-	ID            MessageID
-	EnqueuedAt    int64 // milliseconds since the epoch
-	ExpiresAt     int64 // milliseconds since the epoch; 0: by retention alone
-	Priority      uint8
-	Origin        Origin
-	DeadLetter    DeadLetter
-	PriorReceives uint32 // receives in the queues that it was dead-lettered from
+// Message types, documented in package message.
+type (
+	MessageID        = message.ID
+	Message          = message.Message
+	Stored           = message.Stored
+	Attribute        = message.Attribute
+	AttributeKind    = message.AttributeKind
+	Origin           = message.Origin
+	DeadLetter       = message.DeadLetter
+	DeadLetterReason = message.DeadLetterReason
+	Receipt          = message.Receipt
+)
 
-	Group       []byte
-	DedupID     []byte
-	ContentType []byte
-	TraceParent []byte
-	Topic       []byte // that it was published to; nil: straight to a queue
-	Body        []byte
+// Storage types, documented in package change.
+type (
+	Seq          = change.Seq
+	QID          = change.QID
+	Place        = change.Place
+	PlaceKind    = change.PlaceKind
+	Ref          = change.Ref
+	MessageState = change.MessageState
+	Store        = change.Store
+	Committer    = change.Committer
+	Boot         = change.Boot
+)
 
-	attributes     []byte // encoded; see Attributes
-	attributeCount int
-	ref            *bodyRef // of a shared body; Body is nil until that is read
-}
+// Constants of the aliased types.
+const (
+	AttributeUser         = message.AttributeUser
+	AttributeSystem       = message.AttributeSystem
+	AttributeProperty     = message.AttributeProperty
+	OriginCore            = message.OriginCore
+	OriginSQS             = message.OriginSQS
+	OriginSTOMP           = message.OriginSTOMP
+	OriginMQTT            = message.OriginMQTT
+	OriginAdmin           = message.OriginAdmin
+	DeadLetterNone        = message.DeadLetterNone
+	DeadLetterMaxReceives = message.DeadLetterMaxReceives
+	DeadLetterExpired     = message.DeadLetterExpired
+	DeadLetterRejected    = message.DeadLetterRejected
+	ReceiptHandleBytes    = message.ReceiptHandleBytes
+	PlaceTail             = change.PlaceTail
+	PlacePriority         = change.PlacePriority
+	PlaceGroup            = change.PlaceGroup
+	PlaceDelayed          = change.PlaceDelayed
+)
+
+// NewMessageID returns a random (version 4) UUID.
+func NewMessageID() MessageID { return message.NewID() }
+
+// MakeSeq returns the first sequence number of a term.
+func MakeSeq(term uint32) Seq { return change.MakeSeq(term) }

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // received checks what a receive gave at now against the model, and takes it
@@ -65,7 +66,7 @@ func (r *rig) lease(m *mMessage, o *core.ReceiveOptions, owner *mOwner, d *core.
 		want.FirstReceived = now
 	}
 	if owner != nil {
-		want.VisibleAt, want.Flags = 0, core.StateSession
+		want.VisibleAt, want.Flags = 0, change.StateSession
 	} else {
 		visibility := o.Visibility
 		if visibility < 0 {

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/change"
 )
 
 // moveTable holds the move tasks of a node, those that have ended too. Its lock
@@ -110,7 +111,7 @@ func (q *queue) startMove(o MoveOptions) (*moveTask, *commit, error) {
 	}
 	t := &moveTask{source: q.id, incarnation: q.qid, stop: make(chan struct{})}
 	t.MoveTask = MoveTask{
-		Source: o.Source, Destination: o.Destination, Rate: o.Rate, StartedAt: e.clock.now(),
+		Source: o.Source, Destination: o.Destination, Rate: o.Rate, StartedAt: e.clock.Now(),
 		SkipUnroutable: o.SkipUnroutable && o.Destination == "",
 		ToMove:         max(q.state.Messages-int64(q.inFlight+q.hidden)-delayed, 0),
 	}
@@ -126,7 +127,7 @@ func (q *queue) startMove(o MoveOptions) (*moveTask, *commit, error) {
 	}
 	t.ID = e.seq.takeSeq()
 	e.moves.addLocked(t)
-	g.put(Edit{Kind: EditPutRecord, Key: t.key(), Value: t.append(nil)})
+	g.put(change.Edit{Kind: change.EditPutRecord, Key: t.key(), Value: t.append(nil)})
 	e.moves.trimLocked(g, q.id)
 	return t, g.done, nil
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // declareAll creates standard queues.
@@ -216,18 +217,18 @@ func TestACancellationHoldsThroughACrash(t *testing.T) {
 		if err := n.engine.Close(); err != nil {
 			t.Fatal(err)
 		}
-		change := core.Change{Time: n.engine.Now()}
+		ch := change.Change{Time: n.engine.Now()}
 		err := n.db.Records("move/", "", func(name string, value []byte) bool {
 			value = bytes.Clone(value)
 			value[1] = byte(core.MoveCancelling)
-			change.Edits = append(change.Edits, core.Edit{Kind: core.EditPutRecord, Key: []byte(name), Value: value})
+			ch.Edits = append(ch.Edits, change.Edit{Kind: change.EditPutRecord, Key: []byte(name), Value: value})
 			return true
 		})
-		if err != nil || len(change.Edits) != 1 {
-			t.Fatalf("%d tasks are stored, %v", len(change.Edits), err)
+		if err != nil || len(ch.Edits) != 1 {
+			t.Fatalf("%d tasks are stored, %v", len(ch.Edits), err)
 		}
 		stored := make(chan error, 1)
-		n.db.Submit(&change, func(_ core.Pos, err error) { stored <- err })
+		n.db.Submit(&ch, func(_ change.Pos, err error) { stored <- err })
 		if err := <-stored; err != nil {
 			t.Fatal(err)
 		}
@@ -324,7 +325,7 @@ func TestAnIdleMoveTaskDoesNothing(t *testing.T) {
 		var mu sync.Mutex
 		commits := 0
 		n.gate.mu.Lock()
-		n.gate.seen = func(*core.Change) { mu.Lock(); commits++; mu.Unlock() }
+		n.gate.seen = func(*change.Change) { mu.Lock(); commits++; mu.Unlock() }
 		n.gate.mu.Unlock()
 		time.Sleep(10*time.Second + 500*time.Millisecond)
 		mu.Lock()

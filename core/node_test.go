@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -93,7 +94,7 @@ type gate struct {
 	held    bool
 	allowed int // Changes that go through though it is held
 	err     error
-	seen    func(c *core.Change)
+	seen    func(c *change.Change)
 }
 
 var errNoDisk = errors.New("the disk is gone")
@@ -118,7 +119,7 @@ func (g *gate) through(to core.Committer) {
 }
 
 // Submit implements core.Committer.
-func (g *gate) Submit(c *core.Change, done func(core.Pos, error)) {
+func (g *gate) Submit(c *change.Change, done func(change.Pos, error)) {
 	g.mu.Lock()
 	for g.held && g.allowed == 0 {
 		g.cond.Wait()
@@ -148,7 +149,7 @@ func (g *gate) hold() {
 func (g *gate) slow(by time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.seen = func(*core.Change) { time.Sleep(by) }
+	g.seen = func(*change.Change) { time.Sleep(by) }
 }
 
 // let lets n Changes through.

@@ -116,7 +116,7 @@ func (q *queue) handBack(seqs []Seq, mine func(*lease) bool) error {
 	if err != nil {
 		return err
 	}
-	now := q.engine.clock.now()
+	now := q.engine.clock.Now()
 	g.slotOf(q)
 	n := 0
 	for _, s := range seqs {

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/message"
 )
 
 // MaxPeekBytes ends a page of Peek: the message that reaches it is the last one.
@@ -89,7 +90,7 @@ func (q *queue) peekLanes(p Place, most int) (lanes []Place, err error) {
 func (q *queue) peeked(out []Peeked, p Place, s Seq, rec []byte) []Peeked {
 	v := Peeked{Place: p}
 	v.Seq = s
-	if decodeRecord(append([]byte(nil), rec...), &v.Stored) != nil {
+	if message.Decode(append([]byte(nil), rec...), &v.Stored) != nil {
 		return out
 	}
 	if found, err := q.engine.readBody(&v.Stored); err != nil || !found {

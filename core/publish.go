@@ -9,7 +9,9 @@ import (
 	"github.com/dchest/siphash"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
 )
 
 // draft is a message on its way into a queue, encoded before any lock is taken.
@@ -141,7 +143,7 @@ func (e *Engine) publish(name string, msgs []Message, async func([]Published, er
 // drafts encodes msgs for q. The records of a batch share one allocation.
 func (e *Engine) drafts(q *queue, msgs []Message) ([]draft, error) {
 	cfg := q.config()
-	now := e.clock.now()
+	now := e.clock.Now()
 	drafts := make([]draft, len(msgs))
 	total := 0
 	for i := range msgs {
@@ -149,8 +151,8 @@ func (e *Engine) drafts(q *queue, msgs []Message) ([]draft, error) {
 		if err := checkMessage(m, cfg); err != nil {
 			return nil, err
 		}
-		drafts[i].counted = int64(m.countedBytes())
-		total += m.recordBytes(int(drafts[i].counted))
+		drafts[i].counted = int64(m.CountedBytes())
+		total += m.MaxRecordBytes(int(drafts[i].counted))
 		if cfg.Kind == KindFIFO && m.DedupID == "" && cfg.ContentDedup {
 			total += 2 * sha256.Size
 		}
@@ -212,7 +214,7 @@ func (d *draft) encode(m *Message, mem []byte) []byte {
 		expires = d.at + ceilMS(m.TTL)
 	}
 	from := len(mem)
-	mem = appendRecord(mem, m, d.id, int(d.counted), d.at, expires)
+	mem = message.AppendRecord(mem, m, d.id, int(d.counted), d.at, expires)
 	d.rec = mem[from:len(mem):len(mem)]
 	return mem
 }
@@ -342,10 +344,10 @@ func (q *queue) put(g *group, drafts []draft) {
 		if d.lane.Kind == PlaceDelayed {
 			// It was drafted before the lock was had: the delayed space may have
 			// been read beyond that time.
-			d.lane.N = max(d.lane.N, uint64(q.engine.clock.now()))
+			d.lane.N = max(d.lane.N, uint64(q.engine.clock.Now()))
 		}
 		d.seq = q.engine.seq.takeSeq()
-		q.edit(g, Edit{Kind: EditPutMessage, Ref: Ref{QID: q.qid, Place: d.lane, Seq: d.seq}, Value: q.stored(g, d)})
+		q.edit(g, change.Edit{Kind: change.EditPutMessage, Ref: Ref{QID: q.qid, Place: d.lane, Seq: d.seq}, Value: q.stored(g, d)})
 		q.state.Messages++
 		q.state.Bytes += d.counted
 		q.state.Ordinal++
@@ -366,7 +368,7 @@ func (q *queue) put(g *group, drafts []draft) {
 // stored returns what is stored of d's record, and counts its reference to a shared
 // body.
 func (q *queue) stored(g *group, d *draft) []byte {
-	if d.rec[1]&recordShared == 0 {
+	if message.RecordRef(d.rec) == nil {
 		return d.rec
 	}
 	value := d.rec
@@ -374,7 +376,7 @@ func (q *queue) stored(g *group, d *draft) []byte {
 		value = d.share.place(g, q.engine, d.rec)
 	}
 	q.state.Shared++
-	q.engine.refer(g, recordRef(d.rec).epoch(), 1)
+	q.engine.refer(g, message.RecordRef(d.rec).Segment(), 1)
 	return value
 }
 

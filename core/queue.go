@@ -5,6 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/leasemq/broker/core/change"
 )
 
 // queue is one loaded queue. Everything below mu is guarded by it.
@@ -119,7 +121,7 @@ func (q *queue) loadLocked() error {
 		err = bad
 	}
 	if err == nil && st.Received > 0 {
-		now := q.engine.clock.now()
+		now := q.engine.clock.Now()
 		err = q.engine.store.States(Ref{QID: q.qid, Seq: st.OldState}, func(r Ref, ms MessageState) bool {
 			q.loadState(r, ms, now)
 			return true
@@ -148,7 +150,7 @@ func (q *queue) startEmptyLocked() {
 // loadState takes one state record into memory.
 func (q *queue) loadState(r Ref, ms MessageState, now int64) {
 	l := q.laneOf(r.Place)
-	ready := ms.VisibleAt <= now || ms.Flags&StateSession != 0
+	ready := ms.VisibleAt <= now || ms.Flags&change.StateSession != 0
 	// Beyond the cursor a page would take what is not known for new.
 	if ready && l != nil && r.Seq < l.pos && (l.spill != 0 || int64(l.back) >= q.engine.returnedMax.Load()) {
 		if l.spill == 0 {

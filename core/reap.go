@@ -1,6 +1,11 @@
 package core
 
-import "time"
+import (
+	"time"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
+)
 
 // reapFew is how many messages an incarnation may hold to be removed key by key
 // rather than by a range deletion, of which storage bears a few a second.
@@ -113,7 +118,7 @@ func (e *Engine) reapEpochs() (some bool, err error) {
 		runs = e.bodies.takeDead(reapRuns)
 	}
 	for _, r := range runs {
-		g.put(Edit{Kind: EditReapEpochs, Ref: r})
+		g.put(change.Edit{Kind: change.EditReapEpochs, Ref: r})
 	}
 	e.seq.end()
 	if len(runs) > 0 {
@@ -141,7 +146,7 @@ func (e *Engine) reapOne(r reap) error {
 			return err
 		}
 	}
-	edits, ranged := []Edit{{Kind: EditReapQueue, Ref: Ref{QID: r.qid}}}, true
+	edits, ranged := []change.Edit{{Kind: change.EditReapQueue, Ref: Ref{QID: r.qid}}}, true
 	if r.few {
 		few, err := e.keysOf(r.qid)
 		if err != nil {
@@ -158,7 +163,7 @@ func (e *Engine) reapOne(r reap) error {
 	for _, edit := range edits {
 		g.put(edit)
 	}
-	g.put(Edit{Kind: EditDropReap, Ref: Ref{QID: r.qid}})
+	g.put(change.Edit{Kind: change.EditDropReap, Ref: Ref{QID: r.qid}})
 	e.seq.end()
 	if ranged {
 		e.pauseReaper()
@@ -179,7 +184,7 @@ func (e *Engine) reapSharedOf(q QID) error {
 	}
 	for _, p := range lanes {
 		err := e.reapSharedIn(func(after Ref, visit func(r Ref, rec []byte) bool) error {
-			return e.store.Messages(q, p, after.Seq+1, MaxSeq, func(s Seq, rec []byte) bool {
+			return e.store.Messages(q, p, after.Seq+1, change.MaxSeq, func(s Seq, rec []byte) bool {
 				return visit(Ref{QID: q, Place: p, Seq: s}, rec)
 			})
 		})
@@ -209,9 +214,9 @@ func (e *Engine) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte)
 		more = false
 		err := walk(last, func(r Ref, rec []byte) bool {
 			last = r
-			if checkRecord(rec) == nil {
-				if ref := recordRef(rec); ref != nil {
-					page = append(page, found{r, ref.epoch()})
+			if message.CheckRecord(rec) == nil {
+				if ref := message.RecordRef(rec); ref != nil {
+					page = append(page, found{r, ref.Segment()})
 				}
 			}
 			more = len(page) == reapShared
@@ -229,7 +234,7 @@ func (e *Engine) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte)
 			return err
 		}
 		for i := range page {
-			g.put(Edit{Kind: EditDropMessage, Ref: page[i].r})
+			g.put(change.Edit{Kind: change.EditDropMessage, Ref: page[i].r})
 			e.refer(g, page[i].epoch, -1)
 		}
 		done := g.done
@@ -243,33 +248,33 @@ func (e *Engine) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte)
 
 // keysOf returns the deletion of each key of an incarnation, nil if there are
 // more than is worth it.
-func (e *Engine) keysOf(q QID) ([]Edit, error) {
-	edits := make([]Edit, 0, 16)
-	drop := func(kind EditKind, p Place, s Seq) bool {
-		edits = append(edits, Edit{Kind: kind, Ref: Ref{QID: q, Place: p, Seq: s}})
+func (e *Engine) keysOf(q QID) ([]change.Edit, error) {
+	edits := make([]change.Edit, 0, 16)
+	drop := func(kind change.EditKind, p Place, s Seq) bool {
+		edits = append(edits, change.Edit{Kind: kind, Ref: Ref{QID: q, Place: p, Seq: s}})
 		return len(edits) < 4*reapFew
 	}
 	lanes := []Place{{}}
 	err := e.store.Lanes(q, Place{}, func(p Place, _ []byte) bool {
 		lanes = append(lanes, p)
-		return drop(EditDropLane, p, 0)
+		return drop(change.EditDropLane, p, 0)
 	})
 	if err != nil {
 		return nil, err
 	}
 	for _, p := range lanes {
-		err := e.store.Messages(q, p, 0, MaxSeq, func(s Seq, _ []byte) bool { return drop(EditDropMessage, p, s) })
+		err := e.store.Messages(q, p, 0, change.MaxSeq, func(s Seq, _ []byte) bool { return drop(change.EditDropMessage, p, s) })
 		if err != nil {
 			return nil, err
 		}
 	}
 	err = e.store.Delayed(q, 0, 0, 1<<48-1, func(due uint64, s Seq, _ []byte) bool {
-		return drop(EditDropMessage, Place{Kind: PlaceDelayed, N: due}, s)
+		return drop(change.EditDropMessage, Place{Kind: PlaceDelayed, N: due}, s)
 	})
 	if err != nil {
 		return nil, err
 	}
-	err = e.store.States(Ref{QID: q}, func(r Ref, _ MessageState) bool { return drop(EditDropState, r.Place, r.Seq) })
+	err = e.store.States(Ref{QID: q}, func(r Ref, _ MessageState) bool { return drop(change.EditDropState, r.Place, r.Seq) })
 	if err != nil || len(edits) >= 4*reapFew {
 		return nil, err
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/message"
 )
 
 // pick is a message that a receive has chosen.
@@ -449,7 +450,7 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 		}
 		out = append(out, Delivery{})
 		d := &out[len(out)-1]
-		found, err := true, decodeRecord(p.rec, &d.Stored)
+		found, err := true, message.Decode(p.rec, &d.Stored)
 		if err == nil {
 			found, err = q.engine.readBody(&d.Stored)
 		}
@@ -460,7 +461,7 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 			out = out[:len(out)-1]
 			continue
 		}
-		if returned && !q.config().InOrder && q.expired(p.rec, q.engine.clock.now()) {
+		if returned && !q.config().InOrder && q.expired(p.rec, q.engine.clock.Now()) {
 			old = append(old, p.ref.Seq)
 			out = out[:len(out)-1]
 			continue

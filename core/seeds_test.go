@@ -15,14 +15,18 @@ type amount struct {
 	time time.Duration // 0: runs counts
 }
 
-// amountOf returns n runs, and a two-hundredth of them under the race detector, unless
-// LEASEMQ_SEEDS says otherwise: a number of runs, or a time, such as 1000 or 5m.
+// amountOf returns n runs if LEASEMQ_SOAK=1, and a small fraction of n otherwise. LEASEMQ_SEEDS overrides
+// both with a number of runs or a duration, such as 1000 or 5m.
 func amountOf(t *testing.T, n int) amount {
 	t.Helper()
 	s := os.Getenv("LEASEMQ_SEEDS")
 	if s == "" {
-		if raceEnabled {
+		switch {
+		case os.Getenv("LEASEMQ_SOAK") == "1":
+		case raceEnabled, testing.Short():
 			n /= 200
+		default:
+			n /= 20
 		}
 		return amount{runs: max(n, 1)}
 	}

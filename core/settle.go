@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/message"
 )
 
 // errEvicted makes an operation look its queue up again. It never leaves core.
@@ -207,7 +208,7 @@ func (q *queue) decide(s *Settlement, dlq *queue) (decision, error) {
 	// A receipt with a higher count than recorded is from a receive whose mark
 	// was lost in a crash.
 	newest := r.Receives > le.receives || r.Receives == le.receives && r.Nonce == le.nonce
-	if q.fifo() && (!newest || !le.held(q.engine.clock.now())) {
+	if q.fifo() && (!newest || !le.held(q.engine.clock.Now())) {
 		return none, ErrReceiptExpired
 	}
 	if !newest {
@@ -227,7 +228,7 @@ func (q *queue) receiptOf(s *Settlement) (Receipt, error) {
 	r := s.Receipt
 	if s.Handle != "" {
 		var err error
-		if r, err = q.engine.receipts.parseHandle(s.Handle); err != nil {
+		if r, err = q.engine.receipts.ParseHandle(s.Handle); err != nil {
 			return r, err
 		}
 	}
@@ -240,7 +241,7 @@ func (q *queue) receiptOf(s *Settlement) (Receipt, error) {
 // decideLease decides on a lease that the caller holds. A message that ought to
 // be dead-lettered, but to a queue that is not there, goes back instead.
 func (q *queue) decideLease(s *Settlement, i int32, dlq *queue) (decision, error) {
-	now := q.engine.clock.now()
+	now := q.engine.clock.Now()
 	le := &q.leases.slab[i]
 	d := decision{index: i, action: s.Action, until: now + s.Delay.Milliseconds()}
 	if le.size < 0 && s.Action == SettleDelete || s.Action >= SettleReject {
@@ -283,7 +284,7 @@ func (q *queue) read(le *lease) ([]byte, error) {
 	ref := Ref{QID: q.qid, Place: le.place, Seq: le.seq}
 	rec, err := q.engine.store.Message(ref)
 	if err == nil {
-		err = checkRecord(rec)
+		err = message.CheckRecord(rec)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("message %v: %w", ref, err)
@@ -340,7 +341,7 @@ func (q *queue) leaseOf(r *Receipt, action SettleAction) (int32, error) {
 	}
 	rec, err := q.engine.store.Message(r.Ref)
 	if err == nil && rec != nil {
-		err = checkRecord(rec)
+		err = message.CheckRecord(rec)
 	}
 	if err != nil || rec == nil {
 		return -1, err
@@ -371,7 +372,7 @@ func (q *queue) adopt(r *Receipt, l *lane, rec []byte, st MessageState, marked b
 	} else {
 		// The cursor has not passed it: take it out of what is to be received.
 		le.receives, le.failures, le.nonce = r.Receives, r.Receives, r.Nonce
-		le.firstReceived = q.engine.clock.now()
+		le.firstReceived = q.engine.clock.Now()
 		if l != nil {
 			l.win.punch(viewPos{seq: r.Ref.Seq})
 			l.recent.punch(viewPos{seq: r.Ref.Seq})
@@ -432,7 +433,7 @@ func (q *queue) apply(g *group, d *decision, dlq *queue) {
 
 // applyReturn changes when a lease's message is ready again.
 func (q *queue) applyReturn(g *group, d *decision, le *lease) {
-	now := q.engine.clock.now()
+	now := q.engine.clock.Now()
 	session := le.owner != nil
 	if d.action == SettleReject && session {
 		le.failures++

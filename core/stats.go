@@ -135,7 +135,7 @@ func (q *queue) delayedNow() (int64, error) {
 		return max(n, 0), nil
 	}
 	counted := 0
-	err := q.engine.store.Delayed(q.qid, q.due.due, q.due.seq, q.due.end(q.engine.clock.now()), func(_ uint64, s Seq, _ []byte) bool {
+	err := q.engine.store.Delayed(q.qid, q.due.due, q.due.seq, q.due.end(q.engine.clock.Now()), func(_ uint64, s Seq, _ []byte) bool {
 		if !q.known(s) {
 			counted++
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/selector"
 )
 
@@ -185,7 +186,7 @@ func (s *stress) settle(rng *rand.Rand, d *core.Delivery, kept bool) bool {
 	if errs[0] != nil || x.Action != core.SettleDelete {
 		return false // a session that has ended holds nothing
 	}
-	if owned := d.State.Flags&core.StateSession != 0; owned && s.given(d) {
+	if owned := d.State.Flags&change.StateSession != 0; owned && s.given(d) {
 		return false
 	}
 	if _, ok := s.deleted[body]; ok {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
 )
 
@@ -148,9 +149,9 @@ type fan struct {
 	group   string        // of messages without one, in FIFO queues
 	msgs    []Message
 	base    []draft
-	shares  []sharing  // of bodies that are large enough
-	bytes   int        // that are stored of the copies, or more if that is little
-	shown   []*subject // the messages, for selectors; nil: none has asked
+	shares  []sharing              // of bodies that are large enough
+	bytes   int                    // that are stored of the copies, or more if that is little
+	shown   []*message.SelectorEnv // the messages, for selectors; nil: none has asked
 }
 
 func (e *Engine) newFan(p *TopicPublish) (*fan, error) {
@@ -175,16 +176,16 @@ func (e *Engine) newFan(p *TopicPublish) (*fan, error) {
 // copies makes a fan of messages, which have been checked and become its own.
 func (e *Engine) copies(msgs []Message, group string) *fan {
 	f := &fan{engine: e, group: group[:min(len(group), MaxGroupBytes)], msgs: msgs, base: make([]draft, len(msgs))}
-	now := e.clock.now()
+	now := e.clock.Now()
 	total := 0
 	for i := range f.msgs {
 		m := &f.msgs[i]
 		if m.ID == (MessageID{}) {
 			m.ID = NewMessageID()
 		}
-		counted := m.countedBytes()
-		f.base[i] = draft{id: m.ID, at: now, counted: int64(counted), size: int64(m.sizeBytes()), copy: true, op: int32(i)}
-		total += m.recordBytes(counted)
+		counted := m.CountedBytes()
+		f.base[i] = draft{id: m.ID, at: now, counted: int64(counted), size: int64(m.SizeBytes()), copy: true, op: int32(i)}
+		total += m.MaxRecordBytes(counted)
 	}
 	mem := make([]byte, 0, total)
 	for i := range f.base {
@@ -262,7 +263,7 @@ func (f *fan) storedBytes(parts []part) int {
 		each := len(f.base[i].rec)
 		if n >= minShareCopies {
 			body := f.shares[i].length
-			each -= body - bodyRefBytes
+			each -= body - message.BodyRefBytes
 			total += body
 		}
 		total += n * each
@@ -273,7 +274,7 @@ func (f *fan) storedBytes(parts []part) int {
 // selects tells whether one of several bindings selects message i.
 func (f *fan) selects(bindings []target, i int) bool {
 	for _, b := range bindings {
-		if b.sel == nil || f.subject(i).selected(b.sel) {
+		if b.sel == nil || f.subject(i).Match(b.sel) {
 			return true
 		}
 	}
@@ -281,13 +282,13 @@ func (f *fan) selects(bindings []target, i int) bool {
 }
 
 // subject shows message i to selectors.
-func (f *fan) subject(i int) *subject {
+func (f *fan) subject(i int) *message.SelectorEnv {
 	if f.shown == nil {
-		f.shown = make([]*subject, len(f.base))
+		f.shown = make([]*message.SelectorEnv, len(f.base))
 	}
 	if f.shown[i] == nil {
-		f.shown[i] = newSubject()
-		if err := f.shown[i].show(f.base[i].rec); err != nil {
+		f.shown[i] = message.NewSelectorEnv()
+		if err := f.shown[i].Load(f.base[i].rec); err != nil {
 			panic(fmt.Sprintf("record that was just made: %v", err))
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // printer gives messages and queues the names that the script uses, and prints
@@ -53,11 +54,11 @@ func (p *printer) sent(pub core.Published) string {
 
 // change notes what a Change does. It is called before the commit, by one
 // goroutine at a time.
-func (p *printer) change(c *core.Change) {
+func (p *printer) change(c *change.Change) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for i := range c.Edits {
-		if e := &c.Edits[i]; e.Kind == core.EditPutName {
+		if e := &c.Edits[i]; e.Kind == change.EditPutName {
 			p.times[string(e.Key)]++
 			p.queues[e.QID] = string(e.Key)
 			if n := p.times[string(e.Key)]; n > 1 {
@@ -85,52 +86,52 @@ func (p *printer) message(s core.Seq) string {
 	return fmt.Sprintf("seq %d.%d", s.Term(), s-core.MakeSeq(s.Term()))
 }
 
-func (p *printer) edit(e *core.Edit, now int64) string {
+func (p *printer) edit(e *change.Edit, now int64) string {
 	q := p.queue(e.QID)
 	switch e.Kind {
-	case core.EditPutMessage:
+	case change.EditPutMessage:
 		if s, err := core.DecodeRecord(e.Value); err == nil {
 			p.bySeq[e.Seq] = string(s.Body)
 			p.byID[s.ID] = string(s.Body)
 		}
 		return fmt.Sprintf("put %s %s%s", q, p.message(e.Seq), lane(e.Place, now))
-	case core.EditDropMessage:
+	case change.EditDropMessage:
 		return fmt.Sprintf("drop %s %s", q, p.message(e.Seq))
-	case core.EditPutState:
+	case change.EditPutState:
 		return fmt.Sprintf("put-state %s %s %s", q, p.message(e.Seq), state(e.State, now))
-	case core.EditDropState:
+	case change.EditDropState:
 		how := "delete"
 		if e.Single {
 			how = "singledel"
 		}
 		return fmt.Sprintf("drop-state %s %s by %s", q, p.message(e.Seq), how)
-	case core.EditPutQueueState:
+	case change.EditPutQueueState:
 		st, err := core.DecodeQueueState(e.Value)
 		if err != nil {
 			return err.Error()
 		}
 		return "state " + q + p.queueState(st)
-	case core.EditPutLane:
+	case change.EditPutLane:
 		cursor, count, _ := core.DecodeLaneState(e.Value)
 		return fmt.Sprintf("put-lane %s%s count=%d cursor=%s", q, lane(e.Place, now), count, p.cursor(cursor))
 	}
-	names := map[core.EditKind]string{
-		core.EditPutQueue: "put-queue", core.EditDropQueue: "drop-queue", core.EditPutName: "put-name", core.EditDropName: "drop-name",
-		core.EditDropLane: "drop-lane", core.EditPutDedup: "put-dedup", core.EditDropDedup: "drop-dedup",
-		core.EditPutReap: "put-reap", core.EditDropReap: "drop-reap", core.EditReapQueue: "reap",
-		core.EditPutRecord: "put-record", core.EditDropRecord: "drop-record",
+	names := map[change.EditKind]string{
+		change.EditPutQueue: "put-queue", change.EditDropQueue: "drop-queue", change.EditPutName: "put-name", change.EditDropName: "drop-name",
+		change.EditDropLane: "drop-lane", change.EditPutDedup: "put-dedup", change.EditDropDedup: "drop-dedup",
+		change.EditPutReap: "put-reap", change.EditDropReap: "drop-reap", change.EditReapQueue: "reap",
+		change.EditPutRecord: "put-record", change.EditDropRecord: "drop-record",
 	}
-	if e.Kind == core.EditPutRecord {
+	if e.Kind == change.EditPutRecord {
 		if t, err := core.DecodeMoveTask(e.Value); err == nil {
 			return "put-move " + t.Source + " " + moveTask(&t)
 		}
 	}
 	switch e.Kind {
-	case core.EditPutName, core.EditDropName, core.EditPutRecord, core.EditDropRecord:
+	case change.EditPutName, change.EditDropName, change.EditPutRecord, change.EditDropRecord:
 		return names[e.Kind] + " " + string(e.Key)
-	case core.EditDropLane:
+	case change.EditDropLane:
 		return fmt.Sprintf("drop-lane %s%s", q, lane(e.Place, now))
-	case core.EditDropDedup:
+	case change.EditDropDedup:
 		return "drop-dedup"
 	}
 	return names[e.Kind] + " " + q
@@ -152,7 +153,7 @@ func after(at, now int64) time.Duration { return time.Duration(at-now) * time.Mi
 
 func state(st core.MessageState, now int64) string {
 	out := ""
-	if st.Flags&core.StateSession != 0 {
+	if st.Flags&change.StateSession != 0 {
 		out = "session"
 	} else {
 		out = fmt.Sprintf("visible=%v", after(st.VisibleAt, now))
@@ -294,7 +295,7 @@ func walk(s core.Store, q core.QID, visit func(r core.Ref, rec []byte)) error {
 		return err
 	}
 	for _, p := range places {
-		err := s.Messages(q, p, 0, core.MaxSeq, func(s core.Seq, rec []byte) bool {
+		err := s.Messages(q, p, 0, change.MaxSeq, func(s core.Seq, rec []byte) bool {
 			visit(core.Ref{QID: q, Place: p, Seq: s}, rec)
 			return true
 		})

@@ -171,7 +171,7 @@ func (t *Tx) bytes() (n int) {
 	for i := range t.ops {
 		switch op := &t.ops[i]; {
 		case op.msg != nil:
-			n += op.msg.countedBytes()
+			n += op.msg.CountedBytes()
 		case op.topic != nil:
 			n += bytesOf(op.topic.Messages)
 		}
@@ -215,7 +215,7 @@ func (t *Tx) parts(out []Published) ([]part, []*fan, error) {
 	l := newPartList()
 	byName := make(map[string]*queue)
 	sends, copies := int32(0), int32(0)
-	now := e.clock.now()
+	now := e.clock.Now()
 	for i := range t.ops {
 		op := &t.ops[i]
 		if op.topic != nil {
@@ -262,7 +262,7 @@ func (t *Tx) parts(out []Published) ([]part, []*fan, error) {
 		if err := checkMessage(op.msg, cfg); err != nil {
 			return nil, nil, fmt.Errorf("queue %q: %w", q.name, err)
 		}
-		d := draft{counted: int64(op.msg.countedBytes()), op: sends}
+		d := draft{counted: int64(op.msg.CountedBytes()), op: sends}
 		e.draft(&d, op.msg, cfg, now, nil)
 		if err := l.count(len(d.rec)); err != nil {
 			return nil, nil, fmt.Errorf("queue %q: %w", q.name, err)

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // benchBody is incompressible.
@@ -32,12 +32,12 @@ func BenchmarkEncode(b *testing.B) {
 }
 
 // tenMessages is a Change of ten messages and their queue's state.
-func tenMessages(from core.Seq, body []byte) *core.Change {
-	c := change()
-	for i := range core.Seq(10) {
+func tenMessages(from change.Seq, body []byte) *change.Change {
+	c := changeOf()
+	for i := range change.Seq(10) {
 		c.Edits = append(c.Edits, put(ref(1, from+i), body))
 	}
-	c.Edits = append(c.Edits, core.Edit{Kind: core.EditPutQueueState, Ref: core.Ref{QID: 1}, Value: body[:40]})
+	c.Edits = append(c.Edits, change.Edit{Kind: change.EditPutQueueState, Ref: change.Ref{QID: 1}, Value: body[:40]})
 	return c
 }
 
@@ -57,16 +57,16 @@ func BenchmarkSubmit(b *testing.B) {
 			body := benchBody(200)
 			c := tenMessages(1, body)
 			var all sync.WaitGroup
-			done := func(_ core.Pos, err error) {
+			done := func(_ change.Pos, err error) {
 				if err != nil {
 					b.Error(err)
 				}
 				all.Done()
 			}
-			next := core.Seq(1)
+			next := change.Seq(1)
 			b.ReportAllocs()
 			for b.Loop() {
-				for i := range core.Seq(10) {
+				for i := range change.Seq(10) {
 					c.Edits[i].Seq = next + i
 				}
 				next += 10
@@ -92,12 +92,12 @@ func BenchmarkSubmitAlone(b *testing.B) {
 				o.Dir = b.TempDir()
 			}
 			d := openForTest(b, o)
-			c := change(put(ref(1, 0), benchBody(200)))
+			c := changeOf(put(ref(1, 0), benchBody(200)))
 			answered := make(chan error)
 			b.ReportAllocs()
 			for b.Loop() {
 				c.Edits[0].Seq++
-				d.Submit(c, func(_ core.Pos, err error) { answered <- err })
+				d.Submit(c, func(_ change.Pos, err error) { answered <- err })
 				if err := <-answered; err != nil {
 					b.Fatal(err)
 				}
@@ -107,11 +107,11 @@ func BenchmarkSubmitAlone(b *testing.B) {
 }
 
 // filled returns a database with n messages in tables.
-func filled(b *testing.B, n core.Seq) *DB {
+func filled(b *testing.B, n change.Seq) *DB {
 	b.Helper()
 	d := openForTest(b, Options{Dir: b.TempDir(), Sync: SyncNever})
 	body := benchBody(200)
-	for i := core.Seq(0); i < n; i += 10 {
+	for i := change.Seq(0); i < n; i += 10 {
 		if _, err := commit(d, tenMessages(i, body)); err != nil {
 			b.Fatal(err)
 		}
@@ -128,7 +128,7 @@ func BenchmarkReads(b *testing.B) {
 	b.Run("message", func(b *testing.B) {
 		b.ReportAllocs()
 		for b.Loop() {
-			v, err := d.Message(ref(1, core.Seq(rng.IntN(n))))
+			v, err := d.Message(ref(1, change.Seq(rng.IntN(n))))
 			if len(v) != 200 || err != nil {
 				b.Fatal(len(v), err)
 			}
@@ -137,7 +137,7 @@ func BenchmarkReads(b *testing.B) {
 	b.Run("absent state", func(b *testing.B) {
 		b.ReportAllocs()
 		for b.Loop() {
-			if _, ok, err := d.State(ref(1, core.Seq(rng.IntN(n)))); ok || err != nil {
+			if _, ok, err := d.State(ref(1, change.Seq(rng.IntN(n)))); ok || err != nil {
 				b.Fatal(ok, err)
 			}
 		}
@@ -153,9 +153,9 @@ func BenchmarkReads(b *testing.B) {
 	b.Run("page of 512", func(b *testing.B) {
 		b.ReportAllocs()
 		for b.Loop() {
-			from := core.Seq(rng.IntN(n - 512))
+			from := change.Seq(rng.IntN(n - 512))
 			count := 0
-			err := d.Messages(1, core.Place{}, from, n, func(core.Seq, []byte) bool {
+			err := d.Messages(1, change.Place{}, from, n, func(change.Seq, []byte) bool {
 				count++
 				return count < 512
 			})

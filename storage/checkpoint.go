@@ -8,7 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // Checkpoint writes a copy of the database as it is now into dir, which must not
@@ -16,16 +16,16 @@ import (
 // which the copy goes on from. On the same file system tables are hard links.
 // Commits wait while the links are made and the log is copied. A database opened
 // from the copy counts as not cleanly closed. On a full disk, or one that becomes
-// full meanwhile, the error is core.ErrDiskFull.
-func (d *DB) Checkpoint(dir string) (core.LogPosition, error) {
+// full meanwhile, the error is change.ErrDiskFull.
+func (d *DB) Checkpoint(dir string) (change.LogPosition, error) {
 	if d.opts.Memory {
-		return core.LogPosition{}, fmt.Errorf("checkpoint: %w: a database in memory has none", errors.ErrUnsupported)
+		return change.LogPosition{}, fmt.Errorf("checkpoint: %w: a database in memory has none", errors.ErrUnsupported)
 	}
 	if !d.enter() {
-		return core.LogPosition{}, core.ErrStopped
+		return change.LogPosition{}, change.ErrStopped
 	}
 	type made struct {
-		at  core.LogPosition
+		at  change.LogPosition
 		err error
 	}
 	ended := make(chan made, 1)
@@ -42,27 +42,27 @@ func (d *DB) Checkpoint(dir string) (core.LogPosition, error) {
 		return m.at, m.err
 	case <-d.failed:
 		// Pebble may be held for good by what failed.
-		return core.LogPosition{}, d.failure
+		return change.LogPosition{}, d.failure
 	}
 }
 
-func (d *DB) checkpoint(dir string) (core.LogPosition, error) {
+func (d *DB) checkpoint(dir string) (change.LogPosition, error) {
 	// What is flushed now need not be copied under the pause below.
 	if err := d.flush(); err != nil {
-		return core.LogPosition{}, err
+		return change.LogPosition{}, err
 	}
 	if err := d.pauseWrites(); err != nil {
-		return core.LogPosition{}, err
+		return change.LogPosition{}, err
 	}
 	defer d.resumeWrites()
 	// From here on Pebble waits for space, if it needs some, and commits with it.
 	if d.watch.isFull() {
-		return core.LogPosition{}, core.ErrDiskFull
+		return change.LogPosition{}, change.ErrDiskFull
 	}
 	// A batch may be in although who applied it does not know yet.
 	at, err := d.positionIn(d.pebble)
 	if err != nil {
-		return core.LogPosition{}, err
+		return change.LogPosition{}, err
 	}
 	// Pebble copies the live log to its end, block by block. A block that is
 	// written meanwhile would be in the copy in part, with whole ones behind it,
@@ -70,9 +70,9 @@ func (d *DB) checkpoint(dir string) (core.LogPosition, error) {
 	err = d.pebble.Checkpoint(dir, pebble.WithFlushedWAL())
 	switch {
 	case isNoSpace(err):
-		return core.LogPosition{}, fmt.Errorf("%w: %w", core.ErrDiskFull, err)
+		return change.LogPosition{}, fmt.Errorf("%w: %w", change.ErrDiskFull, err)
 	case err != nil:
-		return core.LogPosition{}, d.readError(err)
+		return change.LogPosition{}, d.readError(err)
 	}
 	return at, nil
 }
@@ -81,7 +81,7 @@ func (d *DB) checkpoint(dir string) (core.LogPosition, error) {
 // that takes long, nor on a full disk.
 func (d *DB) flush() error {
 	if d.watch.isFull() {
-		return core.ErrDiskFull
+		return change.ErrDiskFull
 	}
 	if !d.awaitRotation(context.Background()) {
 		return d.Err()
@@ -99,12 +99,12 @@ func (d *DB) flush() error {
 		case <-flushed:
 			return nil
 		case <-d.guard.closed:
-			return core.ErrStopped
+			return change.ErrStopped
 		case <-d.failed:
 			return d.failure
 		case <-time.After(fullCheckDelay):
 			if d.watch.isFull() {
-				return core.ErrDiskFull
+				return change.ErrDiskFull
 			}
 		}
 	}

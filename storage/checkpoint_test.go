@@ -8,7 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 func TestCheckpointEqualsTheDatabaseOfItsMoment(t *testing.T) {
@@ -54,12 +54,12 @@ func TestCheckpointDuringCommitsHoldsAPrefix(t *testing.T) {
 	stop, stopped := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(stopped)
-		for i := core.Seq(1); ; i++ {
+		for i := change.Seq(1); ; i++ {
 			select {
 			case <-stop:
 				return
 			default:
-				a.submit(d, change(put(ref(1, i), make([]byte, 500))))
+				a.submit(d, changeOf(put(ref(1, i), make([]byte, 500))))
 			}
 		}
 	}()

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // Stalled returns for how long the oldest Change has been waiting to be committed; 0 if
@@ -84,7 +84,7 @@ func (d *DB) Close() error {
 }
 
 func (d *DB) finish() error {
-	d.pipe.stop(core.ErrStopped)
+	d.pipe.stop(change.ErrStopped)
 	d.pipe.running.Wait()
 	d.interval.close()
 	d.watch.close()

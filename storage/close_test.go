@@ -12,7 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // TestStallsEndWithTheProcess: who waits for a commit would keep it from ending.
@@ -24,21 +24,21 @@ func TestStallsEndWithTheProcess(t *testing.T) {
 	mustCommit(t, d, put(ref(1, 1), body(1)))
 	full.set(true)
 	var a answers
-	a.submit(d, change(put(ref(1, 2), body(2))))
+	a.submit(d, changeOf(put(ref(1, 2), body(2))))
 	time.Sleep(5 * d.drainWait)
 	if d.Err() != nil || d.Stalled() < 5*d.drainWait {
 		t.Errorf("stalled for %v: %v", d.Stalled(), d.Err())
 	}
 	d.BeginShutdown()
 	a.all.Wait()
-	if !errors.Is(a.errs[0], core.ErrStopped) {
+	if !errors.Is(a.errs[0], change.ErrStopped) {
 		t.Errorf("answer %v", a.errs[0])
 	}
-	if err := d.Close(); !errors.Is(err, core.ErrStopped) {
+	if err := d.Close(); !errors.Is(err, change.ErrStopped) {
 		t.Errorf("close gives %v", err)
 	}
 	d = openForTest(t, Options{FS: fs.CrashClone(vfs.CrashCloneCfg{})})
-	if got := seqs(t, d, 1); !slices.Equal(got, []core.Seq{1}) {
+	if got := seqs(t, d, 1); !slices.Equal(got, []change.Seq{1}) {
 		t.Errorf("messages %v", got)
 	}
 }
@@ -54,8 +54,8 @@ func TestCompactionDoesNotKeepTheProcess(t *testing.T) {
 				<-release
 			}
 		}}}))
-		for i := core.Seq(1); !held.Load(); i++ {
-			mustCommit(t, d, put(ref(core.QID(i%7), i), make([]byte, 2000)))
+		for i := change.Seq(1); !held.Load(); i++ {
+			mustCommit(t, d, put(ref(change.QID(i%7), i), make([]byte, 2000)))
 		}
 		d.BeginShutdown()
 		began := time.Now()

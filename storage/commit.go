@@ -7,14 +7,14 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
-// Submit implements core.Committer. It takes one caller at a time, blocks while
+// Submit implements change.Committer. It takes one caller at a time, blocks while
 // pipelineDepth Changes are unanswered, and does not use c after it returns.
 // What a Change reads as is visible to the Store before done is called. After a
-// failure, and after Close, done gets an error that wraps core.ErrStopped.
-func (d *DB) Submit(c *core.Change, done func(pos core.Pos, err error)) {
+// failure, and after Close, done gets an error that wraps change.ErrStopped.
+func (d *DB) Submit(c *change.Change, done func(pos change.Pos, err error)) {
 	item := pending{done: done, at: time.Now()}
 	switch {
 	case d.opts.Replicated:
@@ -32,7 +32,7 @@ func (d *DB) Submit(c *core.Change, done func(pos core.Pos, err error)) {
 
 // encode makes the batch of c. The position rises by one a Change; it belongs
 // to the goroutine that submits.
-func (d *DB) encode(c *core.Change) (*pebble.Batch, core.Pos, error) {
+func (d *DB) encode(c *change.Change) (*pebble.Batch, change.Pos, error) {
 	size := batchOverhead
 	for i := range c.Edits {
 		size += batchOverheadPerEdit + len(c.Edits[i].Key) + len(c.Edits[i].Value)
@@ -54,8 +54,8 @@ func (d *DB) encode(c *core.Change) (*pebble.Batch, core.Pos, error) {
 type pending struct {
 	batch  *pebble.Batch
 	ranges bool // are dropped by it
-	pos    core.Pos
-	done   func(core.Pos, error)
+	pos    change.Pos
+	done   func(change.Pos, error)
 	at     time.Time // when it was submitted
 }
 

@@ -14,7 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 func TestAnswersComeInOrderUnderEachPolicy(t *testing.T) {
@@ -31,12 +31,12 @@ func TestAnswersComeInOrderUnderEachPolicy(t *testing.T) {
 			d := openForTest(t, small(o))
 			var a answers
 			const n = 500
-			for i := range core.Seq(n) {
-				a.submit(d, change(put(ref(1, i+1), make([]byte, 1000))))
+			for i := range change.Seq(n) {
+				a.submit(d, changeOf(put(ref(1, i+1), make([]byte, 1000))))
 			}
 			a.all.Wait()
 			for i := range n {
-				if a.pos[i] != core.Pos(i+1) || a.errs[i] != nil {
+				if a.pos[i] != change.Pos(i+1) || a.errs[i] != nil {
 					t.Fatalf("answer %d: position %d, %v", i, a.pos[i], a.errs[i])
 				}
 			}
@@ -53,7 +53,7 @@ func TestAnswersComeInOrderUnderEachPolicy(t *testing.T) {
 func TestCommittedChangeIsVisibleWhenAnswered(t *testing.T) {
 	d := openForTest(t, onMem())
 	seen := make(chan error, 1)
-	d.Submit(change(put(ref(1, 1), body(1))), func(core.Pos, error) {
+	d.Submit(changeOf(put(ref(1, 1), body(1))), func(change.Pos, error) {
 		v, err := d.Message(ref(1, 1))
 		if string(v) != string(body(1)) {
 			err = fmt.Errorf("message reads %q, %v", v, err)
@@ -69,15 +69,15 @@ func TestSubmitTakesNoHoldOfTheChange(t *testing.T) {
 	d := openForTest(t, onMem())
 	var a answers
 	record := make([]byte, 10)
-	c := change()
-	for i := range core.Seq(100) {
+	c := changeOf()
+	for i := range change.Seq(100) {
 		copy(record, fmt.Sprintf("%010d", i))
 		c.Edits = append(c.Edits[:0], put(ref(1, i+1), record))
 		a.submit(d, c)
 	}
 	a.all.Wait()
-	var n core.Seq
-	err := d.Messages(1, core.Place{}, 0, core.MaxSeq, func(s core.Seq, v []byte) bool {
+	var n change.Seq
+	err := d.Messages(1, change.Place{}, 0, change.MaxSeq, func(s change.Seq, v []byte) bool {
 		if string(v) != fmt.Sprintf("%010d", n) {
 			t.Errorf("record %d is %q", s, v)
 		}
@@ -94,7 +94,7 @@ func TestChangeLargerThanAMemTable(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	d, _ := mustOpen(t, small(Options{FS: fs}))
 	big := make([]byte, 1<<20)
-	for i := range core.Seq(5) {
+	for i := range change.Seq(5) {
 		mustCommit(t, d, put(ref(1, 2*i+1), big), put(ref(1, 2*i+2), body(i)))
 	}
 	crashed := fs.CrashClone(vfs.CrashCloneCfg{})
@@ -114,8 +114,8 @@ func TestSubmitBlocksWhenThePipelineIsFull(t *testing.T) {
 		hold, answered := make(chan struct{}), 0
 		submitted := 0
 		go func() {
-			for i := range core.Seq(2 * pipelineDepth) {
-				d.Submit(change(put(ref(1, i+1), nil)), func(core.Pos, error) {
+			for i := range change.Seq(2 * pipelineDepth) {
+				d.Submit(changeOf(put(ref(1, i+1), nil)), func(change.Pos, error) {
 					<-hold
 					answered++
 				})
@@ -176,18 +176,18 @@ func TestIntervalSyncsOnlyWhatWasCommitted(t *testing.T) {
 func TestBrokenChangeStopsTheNode(t *testing.T) {
 	d, _ := mustOpen(t, onMem())
 	mustCommit(t, d, put(ref(1, 1), body(1)))
-	_, err := commit(d, change(core.Edit{Kind: 99}))
-	if !errors.Is(err, core.ErrStopped) || !strings.Contains(err.Error(), "unknown kind") {
+	_, err := commit(d, changeOf(change.Edit{Kind: 99}))
+	if !errors.Is(err, change.ErrStopped) || !strings.Contains(err.Error(), "unknown kind") {
 		t.Errorf("got %v", err)
 	}
 	<-d.Failed()
-	if _, again := commit(d, change(put(ref(1, 2), body(2)))); again != err {
+	if _, again := commit(d, changeOf(put(ref(1, 2), body(2)))); again != err {
 		t.Errorf("later change got %v, want the first error", again)
 	}
-	if got := seqs(t, d, 1); !slices.Equal(got, []core.Seq{1}) {
+	if got := seqs(t, d, 1); !slices.Equal(got, []change.Seq{1}) {
 		t.Errorf("messages %v: reads go on, and show what was committed", got)
 	}
-	if got := d.Close(); !errors.Is(got, core.ErrStopped) {
+	if got := d.Close(); !errors.Is(got, change.ErrStopped) {
 		t.Errorf("close: %v", got)
 	}
 	// Nothing was wedged, so the directory is free again.
@@ -276,16 +276,16 @@ func failsAt(t *testing.T, n, together int) bool {
 	d, _ := mustOpen(t, small(Options{FS: faulty(fs, inject)}))
 	inject.set(true)
 	var a answers
-	for i := range core.Seq(100) {
-		a.submit(d, change(put(ref(1, i+1), make([]byte, 2000))))
+	for i := range change.Seq(100) {
+		a.submit(d, changeOf(put(ref(1, i+1), make([]byte, 2000))))
 		if (int(i)+1)%together == 0 {
 			a.all.Wait()
 		}
 	}
 	a.all.Wait()
 	failed := d.Err() != nil
-	_, err := commit(d, change())
-	if failed && !errors.Is(err, core.ErrStopped) {
+	_, err := commit(d, changeOf())
+	if failed && !errors.Is(err, change.ErrStopped) {
 		t.Errorf("n=%d: failed, and a later commit gives %v", n, err)
 	}
 	good := checkFailedAnswers(t, n, &a)
@@ -322,7 +322,7 @@ func checkSurvivors(t *testing.T, n int, fs vfs.FS, committed int) {
 		t.Errorf("n=%d: %d messages after the crash, %d were committed", n, len(got), committed)
 	}
 	for i, s := range got {
-		if s != core.Seq(i+1) {
+		if s != change.Seq(i+1) {
 			t.Errorf("n=%d: message %d is %d: a hole", n, i, s)
 			return
 		}
@@ -336,13 +336,13 @@ func TestFailedFsyncStopsTheNodeUnderEachPolicy(t *testing.T) {
 		})
 		d, _ := mustOpen(t, small(Options{FS: faulty(vfs.NewMem(), inject), Sync: policy}))
 		inject.set(true)
-		for i := core.Seq(1); ; i++ {
-			if _, err := commit(d, change(put(ref(1, i), make([]byte, 2000)))); err != nil {
+		for i := change.Seq(1); ; i++ {
+			if _, err := commit(d, changeOf(put(ref(1, i), make([]byte, 2000)))); err != nil {
 				break
 			}
 		}
 		<-d.Failed()
-		if err := d.Close(); !errors.Is(err, core.ErrStopped) || !strings.Contains(err.Error(), "fsync") {
+		if err := d.Close(); !errors.Is(err, change.ErrStopped) || !strings.Contains(err.Error(), "fsync") {
 			t.Errorf("policy %d: close gives %v", policy, err)
 		}
 	}
@@ -353,13 +353,13 @@ func TestFailedTableWriteStopsTheNode(t *testing.T) {
 	d, _ := mustOpen(t, small(Options{FS: faulty(vfs.NewMem(), inject)}))
 	inject.set(true)
 	var last error
-	for i := core.Seq(1); last == nil; i++ {
-		_, last = commit(d, change(put(ref(1, i), make([]byte, 2000))))
+	for i := change.Seq(1); last == nil; i++ {
+		_, last = commit(d, changeOf(put(ref(1, i), make([]byte, 2000))))
 	}
-	if !errors.Is(last, core.ErrStopped) || !strings.Contains(last.Error(), ".sst") {
+	if !errors.Is(last, change.ErrStopped) || !strings.Contains(last.Error(), ".sst") {
 		t.Errorf("got %v", last)
 	}
-	if err := d.Close(); !errors.Is(err, core.ErrStopped) {
+	if err := d.Close(); !errors.Is(err, change.ErrStopped) {
 		t.Errorf("close: %v", err)
 	}
 }
@@ -369,7 +369,7 @@ func TestNothingRunsAfterClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		// The bubble fails if a goroutine is left when the test ends.
 		d, _ := mustOpen(t, small(Options{FS: vfs.NewMem(), Sync: SyncInterval}))
-		for i := range core.Seq(200) {
+		for i := range change.Seq(200) {
 			mustCommit(t, d, put(ref(1, i+1), make([]byte, 2000)))
 		}
 		if err := d.Close(); err != nil {

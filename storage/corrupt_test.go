@@ -9,7 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // TestUnreadableTableIsCorrupt flips a bit in the middle of a table: what lies
@@ -19,7 +19,7 @@ func TestUnreadableTableIsCorrupt(t *testing.T) {
 	d, _ := mustOpen(t, Options{Dir: dir, Sync: SyncNever})
 	const n = 500
 	noise := rand.NewChaCha8([32]byte{})
-	for i := range core.Seq(n) {
+	for i := range change.Seq(n) {
 		record := make([]byte, 1000)
 		_, _ = noise.Read(record)
 		mustCommit(t, d, put(ref(1, i+1), record))
@@ -43,16 +43,16 @@ func TestUnreadableTableIsCorrupt(t *testing.T) {
 	defer d.Close()
 	before := d.Metrics().Corruptions
 	walked := 0
-	err = d.Messages(1, core.Place{}, 0, core.MaxSeq, func(core.Seq, []byte) bool { walked++; return true })
-	if !errors.Is(err, core.ErrCorrupt) || walked == 0 {
+	err = d.Messages(1, change.Place{}, 0, change.MaxSeq, func(change.Seq, []byte) bool { walked++; return true })
+	if !errors.Is(err, change.ErrCorrupt) || walked == 0 {
 		t.Errorf("walk of %d: %v, want ErrCorrupt", walked, err)
 	}
 	lost := 0
 	// Not each message: Pebble takes its time to tell what is wrong with a block.
-	for i := core.Seq(1); i <= n; i += 20 {
+	for i := change.Seq(1); i <= n; i += 20 {
 		v, err := d.Message(ref(1, i))
 		switch {
-		case errors.Is(err, core.ErrCorrupt):
+		case errors.Is(err, change.ErrCorrupt):
 			lost++
 		case err != nil || len(v) != 1000:
 			t.Errorf("message %d: %d bytes, %v", i, len(v), err)
@@ -102,15 +102,15 @@ func TestUnreadableRecordsAreCorrupt(t *testing.T) {
 	_, _, dedupErr := d.DedupFrom()
 	for what, err := range map[string]error{
 		"State":     stateErr,
-		"States":    d.States(core.Ref{QID: 1}, func(core.Ref, core.MessageState) bool { return true }),
+		"States":    d.States(change.Ref{QID: 1}, func(change.Ref, change.MessageState) bool { return true }),
 		"QueueID":   nameErr,
-		"Names":     d.Names("", "", func(string, core.QID) bool { return true }),
-		"Reaps":     d.Reaps(func(core.QID) bool { return true }),
+		"Names":     d.Names("", "", func(string, change.QID) bool { return true }),
+		"Reaps":     d.Reaps(func(change.QID) bool { return true }),
 		"DedupFrom": dedupErr,
-		"Lanes":     d.Lanes(1, core.Place{}, func(core.Place, []byte) bool { return true }),
-		"Delayed":   d.Delayed(1, 0, 0, maxDue, func(uint64, core.Seq, []byte) bool { return true }),
+		"Lanes":     d.Lanes(1, change.Place{}, func(change.Place, []byte) bool { return true }),
+		"Delayed":   d.Delayed(1, 0, 0, maxDue, func(uint64, change.Seq, []byte) bool { return true }),
 	} {
-		if !errors.Is(err, core.ErrCorrupt) {
+		if !errors.Is(err, change.ErrCorrupt) {
 			t.Errorf("%s: %v, want ErrCorrupt", what, err)
 		}
 	}
@@ -124,7 +124,7 @@ func TestUnreadableRecordsAreCorrupt(t *testing.T) {
 func TestDamagedLogIsRefused(t *testing.T) {
 	dir := t.TempDir()
 	d, _ := mustOpen(t, Options{Dir: dir})
-	for i := range core.Seq(20) {
+	for i := range change.Seq(20) {
 		mustCommit(t, d, put(ref(1, i+1), make([]byte, 25_000)))
 	}
 	copied := filepath.Join(t.TempDir(), "copy")
@@ -139,7 +139,7 @@ func TestDamagedLogIsRefused(t *testing.T) {
 		t.Fatal(logs, err)
 	}
 	flipByte(t, logs[0], 100_000)
-	if _, _, err := Open(Options{Dir: copied, Logger: quiet()}); !errors.Is(err, core.ErrCorrupt) {
+	if _, _, err := Open(Options{Dir: copied, Logger: quiet()}); !errors.Is(err, change.ErrCorrupt) {
 		t.Errorf("got %v, want ErrCorrupt", err)
 	}
 }

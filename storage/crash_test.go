@@ -10,7 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 var (
@@ -57,7 +57,7 @@ func crashRun(t *testing.T, seed uint64, policy SyncPolicy) error {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	w := newWorkload(func(n int, _ string) int { return rng.IntN(n) })
 	fs := vfs.NewCrashableMem()
-	history := []*core.Change{nil} // by position
+	history := []*change.Change{nil} // by position
 	for range 4 {
 		o := small(Options{FS: fs, Sync: policy})
 		d, boot := mustOpen(t, o)
@@ -86,12 +86,12 @@ type crashNode struct {
 	d       *DB
 	w       *workload
 	fs      *vfs.MemFS
-	history []*core.Change
+	history []*change.Change
 }
 
 // run submits Changes and clones the file system at a random point. It returns
 // the clone, and the position up to which all was committed before.
-func (n *crashNode) run() (*vfs.MemFS, core.Pos) {
+func (n *crashNode) run() (*vfs.MemFS, change.Pos) {
 	var committed atomic.Uint64
 	committed.Store(uint64(len(n.history) - 1))
 	changes := 1 + n.rng.IntN(60)
@@ -99,13 +99,13 @@ func (n *crashNode) run() (*vfs.MemFS, core.Pos) {
 	percent := []int{0, 30, 70, 100}[n.rng.IntN(4)]
 	cloneSeed := n.rng.Uint64()
 	var clone *vfs.MemFS
-	var survivors core.Pos
+	var survivors change.Pos
 	var crashed, pending sync.WaitGroup
 	for i := range changes {
 		if i == crashAt {
 			// Beside the commits that follow.
 			crashed.Go(func() {
-				survivors = core.Pos(committed.Load())
+				survivors = change.Pos(committed.Load())
 				clone = n.fs.CrashClone(vfs.CrashCloneCfg{
 					UnsyncedDataPercent: percent, RNG: rand.New(rand.NewPCG(cloneSeed, 0)),
 				})
@@ -114,7 +114,7 @@ func (n *crashNode) run() (*vfs.MemFS, core.Pos) {
 		c := n.w.change(12)
 		n.history = append(n.history, c)
 		pending.Add(1)
-		n.d.Submit(c, func(pos core.Pos, err error) {
+		n.d.Submit(c, func(pos change.Pos, err error) {
 			if err != nil {
 				n.t.Errorf("commit: %v", err)
 			}
@@ -137,7 +137,7 @@ func (n *crashNode) run() (*vfs.MemFS, core.Pos) {
 
 // recover opens the clone, compares it with the prefix of the history that it
 // says it holds, and makes that prefix the truth.
-func (n *crashNode) recover(o Options, clone *vfs.MemFS, survivors core.Pos) ([]*core.Change, error) {
+func (n *crashNode) recover(o Options, clone *vfs.MemFS, survivors change.Pos) ([]*change.Change, error) {
 	o.FS = clone
 	d, boot := mustOpen(n.t, o)
 	defer func() {

@@ -14,7 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // What callers of Open decide on.
@@ -30,7 +30,7 @@ var (
 // maxTerm is the last term that fits the 24 bits of a sequence.
 const maxTerm = 1<<24 - 1
 
-// DB is the state of one node. It implements core.Store and core.Committer; all
+// DB is the state of one node. It implements change.Store and change.Committer; all
 // methods but Submit, Apply and Close may be called from any goroutine.
 type DB struct {
 	opts      Options
@@ -53,7 +53,7 @@ type DB struct {
 
 	// These belong to the goroutine that submits.
 	encoder      encoder
-	pos          core.Pos
+	pos          change.Pos
 	batchOptions []pebble.BatchOption
 
 	applied applied // what came from the log
@@ -72,22 +72,22 @@ type DB struct {
 }
 
 var (
-	_ core.Store     = (*DB)(nil)
-	_ core.Committer = (*DB)(nil)
+	_ change.Store     = (*DB)(nil)
+	_ change.Committer = (*DB)(nil)
 )
 
 // Open opens the database in o.Dir, or makes one. When it returns, the term of
 // Boot is durable, and until Close the database counts as not cleanly closed.
 // Errors wrap ErrLocked, ErrNewerFormat, ErrOlderFormat, ErrForeign,
-// ErrReplicated, ErrStandalone or core.ErrCorrupt where that is the reason.
-func Open(o Options) (*DB, core.Boot, error) {
+// ErrReplicated, ErrStandalone or change.ErrCorrupt where that is the reason.
+func Open(o Options) (*DB, change.Boot, error) {
 	o = o.withDefaults()
 	if err := o.check(); err != nil {
-		return nil, core.Boot{}, err
+		return nil, change.Boot{}, err
 	}
 	o.Dir = filepath.Clean(o.Dir)
 	if err := makeDir(o.FS, o.Dir); err != nil {
-		return nil, core.Boot{}, fmt.Errorf("make data directory: %w", err)
+		return nil, change.Boot{}, fmt.Errorf("make data directory: %w", err)
 	}
 	if usage, err := o.FS.GetDiskUsage(o.Dir); err == nil {
 		o.Profile.fitDisk(usage.TotalBytes)
@@ -97,14 +97,14 @@ func Open(o Options) (*DB, core.Boot, error) {
 		if isLocked(err) {
 			err = fmt.Errorf("%w: %w", ErrLocked, err)
 		}
-		return nil, core.Boot{}, fmt.Errorf("open storage in %s: %w", o.Dir, err)
+		return nil, change.Boot{}, fmt.Errorf("open storage in %s: %w", o.Dir, err)
 	}
 	if o.OnLock != nil {
 		o.OnLock()
 	}
 	d := newDB(o, lock)
 	type opened struct {
-		boot core.Boot
+		boot change.Boot
 		err  error
 	}
 	ended := make(chan opened, 1)
@@ -123,7 +123,7 @@ func Open(o Options) (*DB, core.Boot, error) {
 		r.err = d.cause
 	}
 	if r.err != nil {
-		return nil, core.Boot{}, fmt.Errorf("open storage in %s: %w", o.Dir, r.err)
+		return nil, change.Boot{}, fmt.Errorf("open storage in %s: %w", o.Dir, r.err)
 	}
 	return d, r.boot, nil
 }
@@ -181,21 +181,21 @@ func newDB(o Options, lock *pebble.Lock) *DB {
 }
 
 // open opens Pebble, begins a term and starts the goroutines.
-func (d *DB) open() (core.Boot, error) {
+func (d *DB) open() (change.Boot, error) {
 	p := d.opts.pebbleOptions()
 	p.FS, p.Lock = d.guard, d.lock
 	p.Logger = pebbleLogger{log: d.log, guard: d.guard}
 	p.EventListener = d.listener()
 	var err error
 	if d.watch.reserved, err = d.opts.freeReserve(); err != nil {
-		return core.Boot{}, err
+		return change.Boot{}, err
 	}
 	if d.pebble, err = pebble.Open(d.opts.Dir, p); err != nil {
-		return core.Boot{}, d.readError(err)
+		return change.Boot{}, d.readError(err)
 	}
 	boot, err := d.boot()
 	if err != nil {
-		return core.Boot{}, errors.Join(err, d.pebble.Close())
+		return change.Boot{}, errors.Join(err, d.pebble.Close())
 	}
 	d.guard.armed.Store(true)
 	d.pipe.start()
@@ -205,12 +205,12 @@ func (d *DB) open() (core.Boot, error) {
 
 // boot checks the format, reads where the last process stopped, and begins a
 // new term.
-func (d *DB) boot() (core.Boot, error) {
+func (d *DB) boot() (change.Boot, error) {
 	fresh, err := d.checkFormat()
 	if err != nil {
-		return core.Boot{}, err
+		return change.Boot{}, err
 	}
-	boot := core.Boot{Clean: fresh}
+	boot := change.Boot{Clean: fresh}
 	var last position
 	var term uint32
 	for _, r := range []struct {
@@ -222,14 +222,14 @@ func (d *DB) boot() (core.Boot, error) {
 		{keyClean, func([]byte) error { boot.Clean = true; return nil }},
 	} {
 		if err := d.readOwn(r.key, r.read); err != nil {
-			return core.Boot{}, err
+			return change.Boot{}, err
 		}
 	}
 	if term >= maxTerm {
-		return core.Boot{}, fmt.Errorf("all %d terms are used up: dump the queues into a new database", maxTerm)
+		return change.Boot{}, fmt.Errorf("all %d terms are used up: dump the queues into a new database", maxTerm)
 	}
 	if err := d.checkOrigin(last); err != nil {
-		return core.Boot{}, err
+		return change.Boot{}, err
 	}
 	d.pos, boot.LastTime, boot.Term = last.pos, last.time, term+1
 
@@ -243,7 +243,7 @@ func (d *DB) boot() (core.Boot, error) {
 		err = d.pebble.Apply(b, d.durably())
 	}
 	if err != nil {
-		return core.Boot{}, fmt.Errorf("begin term %d: %w", boot.Term, err)
+		return change.Boot{}, fmt.Errorf("begin term %d: %w", boot.Term, err)
 	}
 	return boot, b.Close()
 }
@@ -255,7 +255,7 @@ func (d *DB) checkFormat() (fresh bool, err error) {
 	err = d.readOwn(keyFormat, func(v []byte) (err error) {
 		// Only the number: a later version may say more behind it.
 		if len(v) < 5 {
-			return fmt.Errorf("format record of %d bytes: %w", len(v), core.ErrCorrupt)
+			return fmt.Errorf("format record of %d bytes: %w", len(v), change.ErrCorrupt)
 		}
 		version, err = decodeNumber(append([]byte{formatVersion}, v[1:5]...), "format record", formatVersion)
 		return err
@@ -307,7 +307,7 @@ func (d *DB) durably() *pebble.WriteOptions {
 func (d *DB) fail(err error) {
 	d.failOnce.Do(func() {
 		d.cause = err
-		d.failure = fmt.Errorf("storage: %w: %w", core.ErrStopped, err)
+		d.failure = fmt.Errorf("storage: %w: %w", change.ErrStopped, err)
 		if d.guard.armed.Load() { // else Open returns it
 			d.log.Error("storage has failed: nothing is committed any more", "error", err.Error())
 		}

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 func flush(t tb, d *DB) {
@@ -37,18 +37,18 @@ func TestDeletedMessagesStayGone(t *testing.T) {
 		for _, second := range settle {
 			t.Run(first.name+" "+second.name, func(t *testing.T) {
 				d := openForTest(t, small(onMem()))
-				for i := core.Seq(1); i <= 30; i++ {
+				for i := change.Seq(1); i <= 30; i++ {
 					mustCommit(t, d, put(ref(1, i), make([]byte, 1000)),
-						core.Edit{Kind: core.EditPutState, Ref: ref(1, i), State: core.MessageState{Receives: 1}})
+						change.Edit{Kind: change.EditPutState, Ref: ref(1, i), State: change.MessageState{Receives: 1}})
 				}
 				first.do(t, d)
-				for i := core.Seq(1); i <= 30; i++ {
+				for i := change.Seq(1); i <= 30; i++ {
 					if i%3 != 0 {
-						mustCommit(t, d, drop(ref(1, i)), core.Edit{Kind: core.EditDropState, Ref: ref(1, i), Single: true})
+						mustCommit(t, d, drop(ref(1, i)), change.Edit{Kind: change.EditDropState, Ref: ref(1, i), Single: true})
 					}
 				}
-				var want []core.Seq
-				for i := core.Seq(3); i <= 30; i += 3 {
+				var want []change.Seq
+				for i := change.Seq(3); i <= 30; i += 3 {
 					want = append(want, i)
 				}
 				for range 2 {
@@ -75,12 +75,12 @@ func TestDeletedMessagesStayGone(t *testing.T) {
 func TestSingleDeleteOfARewrittenStateIsWrong(t *testing.T) {
 	for _, single := range []bool{false, true} {
 		d := openForTest(t, small(onMem()))
-		state := core.Edit{Kind: core.EditPutState, Ref: ref(1, 1), State: core.MessageState{Receives: 1}}
+		state := change.Edit{Kind: change.EditPutState, Ref: ref(1, 1), State: change.MessageState{Receives: 1}}
 		mustCommit(t, d, state)
 		flush(t, d)
 		state.State.Receives = 2
 		mustCommit(t, d, state)
-		mustCommit(t, d, core.Edit{Kind: core.EditDropState, Ref: ref(1, 1), Single: single})
+		mustCommit(t, d, change.Edit{Kind: change.EditDropState, Ref: ref(1, 1), Single: single})
 		flush(t, d)
 		if _, there, err := d.State(ref(1, 1)); there != single || err != nil {
 			t.Errorf("single=%v: the old record is there: %v, %v", single, there, err)
@@ -91,18 +91,18 @@ func TestSingleDeleteOfARewrittenStateIsWrong(t *testing.T) {
 func TestReapRemovesOneIncarnationAndNoOther(t *testing.T) {
 	d := openForTest(t, small(onMem()))
 	w := newModel()
-	for _, q := range []core.QID{0, 1, 2, 255, 256, 1<<64 - 2, 1<<64 - 1} {
-		for _, place := range []core.Place{{}, {Kind: core.PlacePriority, N: 9}, {Kind: core.PlaceGroup, N: 1<<64 - 1}, {Kind: core.PlaceDelayed, N: maxDue}} {
-			r := core.Ref{QID: q, Place: place, Seq: core.MaxSeq}
-			c := change(put(r, body(1)),
-				core.Edit{Kind: core.EditPutState, Ref: r, State: core.MessageState{Receives: 1}},
-				core.Edit{Kind: core.EditPutLane, Ref: core.Ref{QID: q, Place: place}, Value: []byte("lane")})
+	for _, q := range []change.QID{0, 1, 2, 255, 256, 1<<64 - 2, 1<<64 - 1} {
+		for _, place := range []change.Place{{}, {Kind: change.PlacePriority, N: 9}, {Kind: change.PlaceGroup, N: 1<<64 - 1}, {Kind: change.PlaceDelayed, N: maxDue}} {
+			r := change.Ref{QID: q, Place: place, Seq: change.MaxSeq}
+			c := changeOf(put(r, body(1)),
+				change.Edit{Kind: change.EditPutState, Ref: r, State: change.MessageState{Receives: 1}},
+				change.Edit{Kind: change.EditPutLane, Ref: change.Ref{QID: q, Place: place}, Value: []byte("lane")})
 			w.apply(c)
 			mustCommit(t, d, c.Edits...)
 		}
 	}
-	for _, q := range []core.QID{1, 255, 1<<64 - 1} {
-		c := change(core.Edit{Kind: core.EditReapQueue, Ref: core.Ref{QID: q}})
+	for _, q := range []change.QID{1, 255, 1<<64 - 1} {
+		c := changeOf(change.Edit{Kind: change.EditReapQueue, Ref: change.Ref{QID: q}})
 		w.apply(c)
 		mustCommit(t, d, c.Edits...)
 		flush(t, d)
@@ -120,10 +120,10 @@ func TestReapRemovesOneIncarnationAndNoOther(t *testing.T) {
 func TestDroppedMinutesAreGone(t *testing.T) {
 	d := openForTest(t, onMem())
 	for minute := uint32(1); minute <= 5; minute++ {
-		mustCommit(t, d, core.Edit{Kind: core.EditPutDedup, Ref: core.Ref{QID: 1}, Minute: minute, Key: make([]byte, 16), Value: []byte{byte(minute)}})
+		mustCommit(t, d, change.Edit{Kind: change.EditPutDedup, Ref: change.Ref{QID: 1}, Minute: minute, Key: make([]byte, 16), Value: []byte{byte(minute)}})
 	}
 	for _, below := range []uint32{0, 1, 4, 4, 6} {
-		mustCommit(t, d, core.Edit{Kind: core.EditDropDedup, Minute: below})
+		mustCommit(t, d, change.Edit{Kind: change.EditDropDedup, Minute: below})
 		minute, ok, err := d.DedupFrom()
 		if want := max(below, 1); ok != (below < 6) || ok && minute != want || err != nil {
 			t.Errorf("below %d: oldest minute %d, %v, %v", below, minute, ok, err)

@@ -12,7 +12,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // Bounds of a digest.
@@ -41,24 +41,24 @@ type boundary struct {
 // returns the position of what was applied last. It is equal on two databases
 // that have applied the same records, in whatever batches. It takes as much time
 // for pauses as for work.
-func (d *DB) Digest(ctx context.Context) (core.LogPosition, [sha256.Size]byte, error) {
+func (d *DB) Digest(ctx context.Context) (change.LogPosition, [sha256.Size]byte, error) {
 	return d.DigestAt(ctx, 0, 0)
 }
 
 // DigestAt is Digest of the state right after the first batch at or above seq. If
 // that does not come within wait, or has passed, it is of the state as it is then:
 // the position tells.
-func (d *DB) DigestAt(ctx context.Context, seq uint64, wait time.Duration) (core.LogPosition, [sha256.Size]byte, error) {
+func (d *DB) DigestAt(ctx context.Context, seq uint64, wait time.Duration) (change.LogPosition, [sha256.Size]byte, error) {
 	at, sum, err := d.digest(ctx, seq, wait)
 	if err != nil {
-		return core.LogPosition{}, sum, fmt.Errorf("digest: %w", err)
+		return change.LogPosition{}, sum, fmt.Errorf("digest: %w", err)
 	}
 	return at, sum, nil
 }
 
-func (d *DB) digest(ctx context.Context, seq uint64, wait time.Duration) (at core.LogPosition, sum [sha256.Size]byte, err error) {
+func (d *DB) digest(ctx context.Context, seq uint64, wait time.Duration) (at change.LogPosition, sum [sha256.Size]byte, err error) {
 	if !d.enter() {
-		return at, sum, core.ErrStopped
+		return at, sum, change.ErrStopped
 	}
 	defer d.leave()
 	b, err := d.awaitBatch(seq)
@@ -147,7 +147,7 @@ func (d *DB) pauseDigest(ctx context.Context, wait time.Duration, got chan *pebb
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-d.guard.closed:
-		return core.ErrStopped
+		return change.ErrStopped
 	case <-d.failed:
 		return d.failure
 	}
@@ -200,20 +200,20 @@ func (d *DB) hashAll(ctx context.Context, from pebble.Reader, h hash.Hash) (err 
 }
 
 // positionIn reads what was applied last to what from sees.
-func (d *DB) positionIn(from pebble.Reader) (core.LogPosition, error) {
+func (d *DB) positionIn(from pebble.Reader) (change.LogPosition, error) {
 	v, closer, err := from.Get([]byte(keyPosition))
 	if errors.Is(err, pebble.ErrNotFound) {
-		return core.LogPosition{}, nil
+		return change.LogPosition{}, nil
 	}
 	if err != nil {
-		return core.LogPosition{}, d.readError(err)
+		return change.LogPosition{}, d.readError(err)
 	}
 	p, err := decodePosition(v)
 	if err = errors.Join(err, closer.Close()); err != nil {
-		return core.LogPosition{}, d.readError(err)
+		return change.LogPosition{}, d.readError(err)
 	}
 	if p.log == nil {
-		return core.LogPosition{Seq: uint64(p.pos), Time: p.time}, nil
+		return change.LogPosition{Seq: uint64(p.pos), Time: p.time}, nil
 	}
 	return *p.log, nil
 }

@@ -7,10 +7,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
-func mustDigest(t tb, d *DB) (core.LogPosition, [32]byte) {
+func mustDigest(t tb, d *DB) (change.LogPosition, [32]byte) {
 	t.Helper()
 	p, sum, err := d.Digest(context.Background())
 	if err != nil {
@@ -27,7 +27,7 @@ func TestDigestIsOfTheStateAlone(t *testing.T) {
 	one, many := openForTest(t, replicated(small(onMem()))), openForTest(t, replicated(small(onMem())))
 	o := replicated(small(onMem()))
 	other, _ := mustOpen(t, o)
-	var held []*core.Change
+	var held []*change.Change
 	seen := map[[32]byte]bool{}
 	for seq := uint64(1); seq <= 300; seq++ {
 		c := w.change(10)
@@ -55,7 +55,7 @@ func TestDigestIsOfTheStateAlone(t *testing.T) {
 	if _, b := mustDigest(t, other); a != b || len(seen) < 5 {
 		t.Errorf("digest %x, after restarts %x; %d digests in all", a, b, len(seen))
 	}
-	mustApply(t, other, at(301), change(put(ref(1<<40, 1), body(1))))
+	mustApply(t, other, at(301), changeOf(put(ref(1<<40, 1), body(1))))
 	if _, b := mustDigest(t, other); a == b {
 		t.Error("one message more, and the digest is the same")
 	}
@@ -67,8 +67,8 @@ func TestDigestIsOfTheStateAlone(t *testing.T) {
 
 // TestDigestTellsKeysFromValues moves a byte from a value to its key.
 func TestDigestTellsKeysFromValues(t *testing.T) {
-	record := func(key, value string) *core.Change {
-		return change(core.Edit{Kind: core.EditPutRecord, Key: []byte(key), Value: []byte(value)})
+	record := func(key, value string) *change.Change {
+		return changeOf(change.Edit{Kind: change.EditPutRecord, Key: []byte(key), Value: []byte(value)})
 	}
 	a, b := openForTest(t, replicated(onMem())), openForTest(t, replicated(onMem()))
 	mustApply(t, a, at(1), record("k", "vw"))
@@ -84,7 +84,7 @@ func TestDigestTellsKeysFromValues(t *testing.T) {
 func TestDigestAtABatchUnderLoad(t *testing.T) {
 	a, b := openForTest(t, replicated(small(onMem()))), openForTest(t, replicated(small(onMem())))
 	type digest struct {
-		at  core.LogPosition
+		at  change.LogPosition
 		sum [32]byte
 		err error
 	}
@@ -99,7 +99,7 @@ func TestDigestAtABatchUnderLoad(t *testing.T) {
 	}
 	waitFor(t, func() bool { return waiting(a) == 1 && waiting(b) == 1 })
 	for seq := uint64(5); seq <= last; seq += 5 { // no batch ends at 202
-		c := change(put(ref(1, core.Seq(seq)), make([]byte, 3000)))
+		c := changeOf(put(ref(1, change.Seq(seq)), make([]byte, 3000)))
 		mustApply(t, a, at(seq), c)
 		mustApply(t, b, at(seq), c)
 	}
@@ -135,7 +135,7 @@ func waitFor(t *testing.T, cond func() bool) {
 func TestDigestEnds(t *testing.T) {
 	d, _ := mustOpen(t, replicated(onMem()))
 	for seq := uint64(1); seq <= 20; seq++ {
-		mustApply(t, d, at(seq), change(put(ref(1, core.Seq(seq)), make([]byte, digestSliceBytes))))
+		mustApply(t, d, at(seq), changeOf(put(ref(1, change.Seq(seq)), make([]byte, digestSliceBytes))))
 	}
 	gone, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -160,26 +160,26 @@ func TestDigestEnds(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range maxDigests {
-		if err := <-ended; !errors.Is(err, core.ErrStopped) {
+		if err := <-ended; !errors.Is(err, change.ErrStopped) {
 			t.Errorf("when the database was closed: %v", err)
 		}
 	}
-	if _, _, err := d.Digest(context.Background()); !errors.Is(err, core.ErrStopped) {
+	if _, _, err := d.Digest(context.Background()); !errors.Is(err, change.ErrStopped) {
 		t.Errorf("of a closed database: %v", err)
 	}
 }
 
 func TestDigestMeetsDamage(t *testing.T) {
 	d := openForTest(t, replicated(onMem()))
-	mustApply(t, d, at(1), change(put(ref(1, 1), body(1))))
+	mustApply(t, d, at(1), changeOf(put(ref(1, 1), body(1))))
 	// What no encoder writes.
 	if err := d.pebble.Set([]byte(keyPosition), []byte{99}, nil); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := d.Digest(context.Background()); !errors.Is(err, core.ErrCorrupt) {
+	if _, _, err := d.Digest(context.Background()); !errors.Is(err, change.ErrCorrupt) {
 		t.Errorf("digest: %v", err)
 	}
-	if _, err := d.Checkpoint("copy"); !errors.Is(err, core.ErrCorrupt) {
+	if _, err := d.Checkpoint("copy"); !errors.Is(err, change.ErrCorrupt) {
 		t.Errorf("checkpoint: %v", err)
 	}
 }

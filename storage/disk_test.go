@@ -16,7 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // fullDisk is a disk that lacks space for files that end in suffix while it is
@@ -36,8 +36,8 @@ func TestLogWaitsForSpace(t *testing.T) {
 			mustCommit(t, d, put(ref(1, 1), body(1)))
 			full.set(true)
 			var a answers
-			for i := core.Seq(2); i <= 4; i++ {
-				a.submit(d, change(put(ref(1, i), body(i))))
+			for i := change.Seq(2); i <= 4; i++ {
+				a.submit(d, changeOf(put(ref(1, i), body(i))))
 			}
 			time.Sleep(10 * time.Second)
 			if len(a.pos) != 0 || d.Err() != nil {
@@ -58,7 +58,7 @@ func TestLogWaitsForSpace(t *testing.T) {
 				t.Fatal(err)
 			}
 			d, _ = mustOpen(t, Options{FS: crashed})
-			if got := seqs(t, d, 1); !slices.Equal(got, []core.Seq{1, 2, 3, 4}) {
+			if got := seqs(t, d, 1); !slices.Equal(got, []change.Seq{1, 2, 3, 4}) {
 				t.Errorf("messages %v", got)
 			}
 			if err := d.Close(); err != nil {
@@ -79,8 +79,8 @@ func TestFlushWithoutSpaceStallsAndGoesOn(t *testing.T) {
 			const n = 400
 			var a answers
 			go func() {
-				for i := range core.Seq(n) {
-					a.submit(d, change(put(ref(1, i+1), make([]byte, 2000))))
+				for i := range change.Seq(n) {
+					a.submit(d, changeOf(put(ref(1, i+1), make([]byte, 2000))))
 				}
 			}()
 			time.Sleep(20 * time.Second)
@@ -112,12 +112,12 @@ func TestCloseDoesNotWaitForSpace(t *testing.T) {
 	d, _ := mustOpen(t, small(Options{FS: faulty(vfs.NewMem(), full)}))
 	full.set(true)
 	var a answers
-	a.submit(d, change(put(ref(1, 1), body(1))))
-	if err := d.Close(); !errors.Is(err, core.ErrStopped) || !errors.Is(err, syscall.ENOSPC) {
+	a.submit(d, changeOf(put(ref(1, 1), body(1))))
+	if err := d.Close(); !errors.Is(err, change.ErrStopped) || !errors.Is(err, syscall.ENOSPC) {
 		t.Errorf("close gives %v", err)
 	}
 	a.all.Wait()
-	if !errors.Is(a.errs[0], core.ErrStopped) {
+	if !errors.Is(a.errs[0], change.ErrStopped) {
 		t.Errorf("answer %v", a.errs[0])
 	}
 }
@@ -131,14 +131,14 @@ func TestCloseOfAStalledNodeIsBounded(t *testing.T) {
 	full.set(true)
 	var a answers
 	go func() {
-		for i := core.Seq(1); d.Err() == nil; i++ {
-			a.submit(d, change(put(ref(1, i), make([]byte, 2000))))
+		for i := change.Seq(1); d.Err() == nil; i++ {
+			a.submit(d, changeOf(put(ref(1, i), make([]byte, 2000))))
 		}
 	}()
 	for d.Metrics().WriteStalls == 0 {
 		runtime.Gosched()
 	}
-	if err := d.Close(); !errors.Is(err, core.ErrStopped) || !strings.Contains(err.Error(), "stalled") {
+	if err := d.Close(); !errors.Is(err, change.ErrStopped) || !strings.Contains(err.Error(), "stalled") {
 		t.Errorf("close gives %v", err)
 	}
 }
@@ -208,7 +208,7 @@ func TestLiveLogIsBounded(t *testing.T) {
 		o.Profile = Profile{MemTableBytes: 16 << 20, MaxLiveLogBytes: 1 << 20}
 		d, _ := mustOpen(t, o)
 		most := uint64(0)
-		for i := range core.Seq(400) {
+		for i := range change.Seq(400) {
 			mustCommit(t, d, put(ref(1, i+1), make([]byte, 20_000)))
 			synctest.Wait()
 			most = max(most, d.Metrics().LiveLogBytes)
@@ -242,7 +242,7 @@ func TestDiskIsFullWhileWritesFindNoSpace(t *testing.T) {
 		d, _ := mustOpen(t, small(Options{FS: faulty(fs, full)}))
 		full.set(true)
 		var a answers
-		a.submit(d, change(put(ref(1, 1), body(1))))
+		a.submit(d, changeOf(put(ref(1, 1), body(1))))
 		time.Sleep(10 * time.Second)
 		if !d.Metrics().DiskFull {
 			t.Error("the log waits for space, and the disk is not called full")
@@ -279,8 +279,8 @@ func TestCompactionsLeaveSpaceForLogAndFlushes(t *testing.T) {
 			}
 		}}}))
 		free(10 << 20)
-		for i := range core.Seq(2000) {
-			mustCommit(t, d, put(ref(core.QID(i%7), i+1), make([]byte, 2000)))
+		for i := range change.Seq(2000) {
+			mustCommit(t, d, put(ref(change.QID(i%7), i+1), make([]byte, 2000)))
 		}
 		mu.Lock()
 		if outputs > 2 {
@@ -292,8 +292,8 @@ func TestCompactionsLeaveSpaceForLogAndFlushes(t *testing.T) {
 			t.Errorf("%d flushes: they should go on", d.Metrics().Flushes)
 		}
 		free(1 << 30)
-		for i := range core.Seq(500) { // the one that was let through may have left nothing to do
-			mustCommit(t, d, put(ref(core.QID(i%7), 2001+i), make([]byte, 2000)))
+		for i := range change.Seq(500) { // the one that was let through may have left nothing to do
+			mustCommit(t, d, put(ref(change.QID(i%7), 2001+i), make([]byte, 2000)))
 		}
 		time.Sleep(10 * time.Second)
 		mu.Lock()
@@ -324,7 +324,7 @@ func TestFullDiskFlushesEarly(t *testing.T) {
 		fs := vfs.NewMem()
 		fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 1 << 20, TotalBytes: 1 << 30})
 		d, _ := mustOpen(t, Options{FS: fs})
-		for i := range core.Seq(200) {
+		for i := range change.Seq(200) {
 			mustCommit(t, d, put(ref(1, i+1), make([]byte, 20_000)))
 			synctest.Wait()
 		}
@@ -361,26 +361,26 @@ func TestFullDiskFlushesTheLastDeletes(t *testing.T) {
 // those that are there.
 func TestFullDiskGetsTheSpaceOfWhatIsDeleted(t *testing.T) {
 	record := make([]byte, 100<<10)
-	one := func(i int) core.Ref { return ref(core.QID(1+i%3), core.Seq(i+1)) }
-	delayed := func(i int) core.Ref {
-		return core.Ref{QID: 1, Place: core.Place{Kind: core.PlaceDelayed, N: 7}, Seq: core.Seq(i + 1)}
+	one := func(i int) change.Ref { return ref(change.QID(1+i%3), change.Seq(i+1)) }
+	delayed := func(i int) change.Ref {
+		return change.Ref{QID: 1, Place: change.Place{Kind: change.PlaceDelayed, N: 7}, Seq: change.Seq(i + 1)}
 	}
-	epoch := func(i int) core.Ref { return core.Ref{QID: core.QID(i + 1), Seq: core.Seq(i + 1)} }
-	for name, edits := range map[string]struct{ put, drop func(i int) core.Edit }{
-		"messages":         {func(i int) core.Edit { return put(one(i), record) }, func(i int) core.Edit { return drop(one(i)) }},
-		"delayed messages": {func(i int) core.Edit { return put(delayed(i), record) }, func(i int) core.Edit { return drop(delayed(i)) }},
-		"queues": {func(i int) core.Edit { return put(one(i), record) }, func(i int) core.Edit {
-			return core.Edit{Kind: core.EditReapQueue, Ref: one(i)}
+	epoch := func(i int) change.Ref { return change.Ref{QID: change.QID(i + 1), Seq: change.Seq(i + 1)} }
+	for name, edits := range map[string]struct{ put, drop func(i int) change.Edit }{
+		"messages":         {func(i int) change.Edit { return put(one(i), record) }, func(i int) change.Edit { return drop(one(i)) }},
+		"delayed messages": {func(i int) change.Edit { return put(delayed(i), record) }, func(i int) change.Edit { return drop(delayed(i)) }},
+		"queues": {func(i int) change.Edit { return put(one(i), record) }, func(i int) change.Edit {
+			return change.Edit{Kind: change.EditReapQueue, Ref: one(i)}
 		}},
-		"bodies": {func(i int) core.Edit { return core.Edit{Kind: core.EditPutBody, Ref: epoch(i), Value: record} }, func(i int) core.Edit {
-			return core.Edit{Kind: core.EditReapEpochs, Ref: epoch(i)}
+		"bodies": {func(i int) change.Edit { return change.Edit{Kind: change.EditPutBody, Ref: epoch(i), Value: record} }, func(i int) change.Edit {
+			return change.Edit{Kind: change.EditReapEpochs, Ref: epoch(i)}
 		}},
 	} {
 		t.Run(name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { emptyOnFullDisk(t, edits.put, edits.drop) }) })
 	}
 }
 
-func emptyOnFullDisk(t *testing.T, put, drop func(i int) core.Edit) {
+func emptyOnFullDisk(t *testing.T, put, drop func(i int) change.Edit) {
 	const messages = 30
 	fs := vfs.NewMem()
 	fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 1 << 30, TotalBytes: 1 << 30})
@@ -411,7 +411,7 @@ func emptyOnFullDisk(t *testing.T, put, drop func(i int) core.Edit) {
 func TestSpansOfManyQueuesAreFew(t *testing.T) {
 	const queues = 5 * maxReclaimSpans
 	var s keySpans
-	key := func(q int) []byte { return appendMessageKey(nil, ref(core.QID(q), 1)) }
+	key := func(q int) []byte { return appendMessageKey(nil, ref(change.QID(q), 1)) }
 	for q := range queues {
 		s.add(uint64(q), keySpan{key(q), key(q)})
 	}
@@ -453,7 +453,7 @@ func TestLogGrowsAheadOfItsData(t *testing.T) {
 	if len(before) != 1 || before[0] != logAheadBytes {
 		t.Errorf("log files of %d bytes after a small commit, want one of %d", before, logAheadBytes)
 	}
-	for i := core.Seq(2); i <= 100; i++ {
+	for i := change.Seq(2); i <= 100; i++ {
 		mustCommit(t, d, put(ref(1, i), body(i)))
 	}
 	if after := sizes(); !slices.Equal(after, before) {

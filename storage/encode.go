@@ -5,7 +5,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // Batch is what Encode writes to. A pebble.Batch is one. It copies what it is
@@ -20,7 +20,7 @@ type Batch interface {
 // Encode appends to b what c does to the database. It is a pure function of c:
 // no read, no clock, no random. An error says that c breaks the contract of
 // its edits; b is then of no use.
-func Encode(c *core.Change, b Batch) error {
+func Encode(c *change.Change, b Batch) error {
 	e := encoder{batch: b}
 	return e.change(c)
 }
@@ -35,7 +35,7 @@ type encoder struct {
 // begin has what follows written to b.
 func (e *encoder) begin(b Batch) { e.batch, e.ranges = b, false }
 
-func (e *encoder) change(c *core.Change) error {
+func (e *encoder) change(c *change.Change) error {
 	for i := range c.Edits {
 		edit := &c.Edits[i]
 		if err := e.edit(edit); err != nil {
@@ -46,38 +46,38 @@ func (e *encoder) change(c *core.Change) error {
 }
 
 // edit dispatches: what concerns one message first, since there is most of it.
-func (e *encoder) edit(edit *core.Edit) error {
+func (e *encoder) edit(edit *change.Edit) error {
 	switch edit.Kind {
-	case core.EditPutMessage, core.EditDropMessage, core.EditPutState, core.EditDropState:
+	case change.EditPutMessage, change.EditDropMessage, change.EditPutState, change.EditDropState:
 		return e.messageEdit(edit)
-	case core.EditPutQueue, core.EditDropQueue, core.EditPutName, core.EditDropName,
-		core.EditPutQueueState, core.EditPutLane, core.EditDropLane:
+	case change.EditPutQueue, change.EditDropQueue, change.EditPutName, change.EditDropName,
+		change.EditPutQueueState, change.EditPutLane, change.EditDropLane:
 		return e.queueEdit(edit)
-	case core.EditPutDedup, core.EditDropDedup, core.EditPutReap, core.EditDropReap,
-		core.EditReapQueue, core.EditPutRecord, core.EditDropRecord:
+	case change.EditPutDedup, change.EditDropDedup, change.EditPutReap, change.EditDropReap,
+		change.EditReapQueue, change.EditPutRecord, change.EditDropRecord:
 		return e.nodeEdit(edit)
-	case core.EditPutBody, core.EditPutEpoch, core.EditReapEpochs:
+	case change.EditPutBody, change.EditPutEpoch, change.EditReapEpochs:
 		return e.bodyEdit(edit)
 	}
 	return fmt.Errorf("unknown kind")
 }
 
-func (e *encoder) messageEdit(edit *core.Edit) error {
+func (e *encoder) messageEdit(edit *change.Edit) error {
 	if err := checkPlace(edit.Place); err != nil {
 		return err
 	}
 	switch edit.Kind {
-	case core.EditPutMessage:
+	case change.EditPutMessage:
 		e.key = appendMessageKey(e.key[:0], edit.Ref)
 		return e.batch.Set(e.key, edit.Value, nil)
-	case core.EditDropMessage:
+	case change.EditDropMessage:
 		e.key = appendMessageKey(e.key[:0], edit.Ref)
 		return e.batch.SingleDelete(e.key, nil)
-	case core.EditPutState:
+	case change.EditPutState:
 		e.key = appendStateKey(e.key[:0], edit.Ref)
 		e.value = appendState(e.value[:0], &edit.State)
 		return e.batch.Set(e.key, e.value, nil)
-	default: // core.EditDropState
+	default: // change.EditDropState
 		e.key = appendStateKey(e.key[:0], edit.Ref)
 		if edit.Single {
 			return e.batch.SingleDelete(e.key, nil)
@@ -86,26 +86,26 @@ func (e *encoder) messageEdit(edit *core.Edit) error {
 	}
 }
 
-func (e *encoder) queueEdit(edit *core.Edit) error {
+func (e *encoder) queueEdit(edit *change.Edit) error {
 	switch edit.Kind {
-	case core.EditPutQueue:
+	case change.EditPutQueue:
 		e.key = appendQID(e.key[:0], spaceQueue, edit.QID)
 		return e.batch.Set(e.key, edit.Value, nil)
-	case core.EditDropQueue:
+	case change.EditDropQueue:
 		e.key = appendQID(e.key[:0], spaceQueue, edit.QID)
 		if err := e.batch.Delete(e.key, nil); err != nil {
 			return err
 		}
 		e.key = appendQueueStateKey(e.key[:0], edit.QID)
 		return e.batch.Delete(e.key, nil)
-	case core.EditPutQueueState:
+	case change.EditPutQueueState:
 		e.key = appendQueueStateKey(e.key[:0], edit.QID)
 		return e.batch.Set(e.key, edit.Value, nil)
-	case core.EditPutName:
+	case change.EditPutName:
 		e.key = append(append(e.key[:0], spaceName), edit.Key...)
 		e.value = appendName(e.value[:0], edit.QID)
 		return e.batch.Set(e.key, e.value, nil)
-	case core.EditDropName:
+	case change.EditDropName:
 		e.key = append(append(e.key[:0], spaceName), edit.Key...)
 		return e.batch.Delete(e.key, nil)
 	}
@@ -113,35 +113,35 @@ func (e *encoder) queueEdit(edit *core.Edit) error {
 		return err
 	}
 	e.key = appendLaneKey(e.key[:0], edit.QID, edit.Place)
-	if edit.Kind == core.EditPutLane {
+	if edit.Kind == change.EditPutLane {
 		return e.batch.Set(e.key, edit.Value, nil)
 	}
 	return e.batch.Delete(e.key, nil)
 }
 
-func (e *encoder) nodeEdit(edit *core.Edit) error {
+func (e *encoder) nodeEdit(edit *change.Edit) error {
 	switch edit.Kind {
-	case core.EditPutDedup:
+	case change.EditPutDedup:
 		if len(edit.Key) != dedupHashBytes {
 			return fmt.Errorf("deduplication hash of %d bytes, want %d", len(edit.Key), dedupHashBytes)
 		}
 		e.key = appendDedupKey(e.key[:0], edit.Minute, edit.QID, edit.Key)
 		return e.batch.Set(e.key, edit.Value, nil)
-	case core.EditDropDedup:
+	case change.EditDropDedup:
 		e.key = appendDedupMinute(e.key[:0], 0)
 		e.end = appendDedupMinute(e.end[:0], edit.Minute)
 		return e.dropRange()
-	case core.EditPutReap:
+	case change.EditPutReap:
 		e.key = appendQID(e.key[:0], spaceReap, edit.QID)
 		e.value = append(e.value[:0], reapVersion)
 		return e.batch.Set(e.key, e.value, nil)
-	case core.EditDropReap:
+	case change.EditDropReap:
 		e.key = appendQID(e.key[:0], spaceReap, edit.QID)
 		return e.batch.Delete(e.key, nil)
-	case core.EditPutRecord:
+	case change.EditPutRecord:
 		e.key = append(append(e.key[:0], spaceRecord), edit.Key...)
 		return e.batch.Set(e.key, edit.Value, nil)
-	case core.EditDropRecord:
+	case change.EditDropRecord:
 		e.key = append(append(e.key[:0], spaceRecord), edit.Key...)
 		return e.batch.Delete(e.key, nil)
 	}
@@ -155,18 +155,18 @@ func (e *encoder) nodeEdit(edit *core.Edit) error {
 	return nil
 }
 
-func (e *encoder) bodyEdit(edit *core.Edit) error {
+func (e *encoder) bodyEdit(edit *change.Edit) error {
 	switch edit.Kind {
-	case core.EditPutBody:
+	case change.EditPutBody:
 		e.key = appendSeq(appendQID(e.key[:0], spaceBody, edit.QID), edit.Seq)
 		return e.batch.Set(e.key, edit.Value, nil)
-	case core.EditPutEpoch:
+	case change.EditPutEpoch:
 		e.key = appendQID(e.key[:0], spaceEpoch, edit.QID)
 		return e.batch.Set(e.key, edit.Value, nil)
 	}
 	for _, space := range [...]byte{spaceBody, spaceEpoch} {
 		e.key = appendQID(e.key[:0], space, edit.QID)
-		e.end = successor(appendQID(e.end[:0], space, core.QID(edit.Seq)))
+		e.end = successor(appendQID(e.end[:0], space, change.QID(edit.Seq)))
 		if err := e.dropRange(); err != nil {
 			return err
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // TestEncode prints what each kind of edit does to the database.
@@ -18,7 +18,7 @@ func TestEncode(t *testing.T) {
 		if td.Cmd != "encode" {
 			td.Fatalf(t, "unknown command %s", td.Cmd)
 		}
-		c := &core.Change{}
+		c := &change.Change{}
 		for line := range strings.Lines(td.Input) {
 			c.Edits = append(c.Edits, parseEdit(t, td, line))
 		}
@@ -33,13 +33,13 @@ func TestEncode(t *testing.T) {
 // parseEdit reads a line such as
 //
 //	put-message q=1 place=2.ff seq=1.5 value=body
-func parseEdit(t *testing.T, td *datadriven.TestData, line string) core.Edit {
+func parseEdit(t *testing.T, td *datadriven.TestData, line string) change.Edit {
 	t.Helper()
 	cmd, args, err := datadriven.ParseLine(line)
 	if err != nil {
 		td.Fatalf(t, "%v", err)
 	}
-	e := core.Edit{Kind: editKind(t, td, cmd)}
+	e := change.Edit{Kind: editKind(t, td, cmd)}
 	for _, a := range args {
 		v := ""
 		if len(a.Vals) > 0 {
@@ -48,11 +48,11 @@ func parseEdit(t *testing.T, td *datadriven.TestData, line string) core.Edit {
 		head, tail, _ := strings.Cut(v, ".")
 		switch a.Key {
 		case "q":
-			e.QID = core.QID(number(t, td, v, 10))
+			e.QID = change.QID(number(t, td, v, 10))
 		case "place":
-			e.Place = core.Place{Kind: core.PlaceKind(number(t, td, head, 10)), N: number(t, td, tail, 16)}
+			e.Place = change.Place{Kind: change.PlaceKind(number(t, td, head, 10)), N: number(t, td, tail, 16)}
 		case "seq":
-			e.Seq = core.MakeSeq(uint32(number(t, td, head, 10))) + core.Seq(number(t, td, tail, 10))
+			e.Seq = change.MakeSeq(uint32(number(t, td, head, 10))) + change.Seq(number(t, td, tail, 10))
 		case "minute":
 			e.Minute = uint32(number(t, td, v, 10))
 		case "single":
@@ -72,7 +72,7 @@ func parseEdit(t *testing.T, td *datadriven.TestData, line string) core.Edit {
 		case "nonce":
 			e.State.Nonce = uint32(number(t, td, v, 16))
 		case "session":
-			e.State.Flags |= core.StateSession
+			e.State.Flags |= change.StateSession
 		default:
 			td.Fatalf(t, "unknown argument %s", a.Key)
 		}
@@ -80,19 +80,19 @@ func parseEdit(t *testing.T, td *datadriven.TestData, line string) core.Edit {
 	return e
 }
 
-func editKind(t *testing.T, td *datadriven.TestData, name string) core.EditKind {
+func editKind(t *testing.T, td *datadriven.TestData, name string) change.EditKind {
 	t.Helper()
-	kinds := map[string]core.EditKind{
-		"put-message": core.EditPutMessage, "drop-message": core.EditDropMessage,
-		"put-state": core.EditPutState, "drop-state": core.EditDropState,
-		"put-queue": core.EditPutQueue, "drop-queue": core.EditDropQueue,
-		"put-name": core.EditPutName, "drop-name": core.EditDropName,
-		"put-queue-state": core.EditPutQueueState,
-		"put-lane":        core.EditPutLane, "drop-lane": core.EditDropLane,
-		"put-dedup": core.EditPutDedup, "drop-dedup": core.EditDropDedup,
-		"put-reap": core.EditPutReap, "drop-reap": core.EditDropReap, "reap-queue": core.EditReapQueue,
-		"put-record": core.EditPutRecord, "drop-record": core.EditDropRecord,
-		"put-body": core.EditPutBody, "put-epoch": core.EditPutEpoch, "reap-epochs": core.EditReapEpochs,
+	kinds := map[string]change.EditKind{
+		"put-message": change.EditPutMessage, "drop-message": change.EditDropMessage,
+		"put-state": change.EditPutState, "drop-state": change.EditDropState,
+		"put-queue": change.EditPutQueue, "drop-queue": change.EditDropQueue,
+		"put-name": change.EditPutName, "drop-name": change.EditDropName,
+		"put-queue-state": change.EditPutQueueState,
+		"put-lane":        change.EditPutLane, "drop-lane": change.EditDropLane,
+		"put-dedup": change.EditPutDedup, "drop-dedup": change.EditDropDedup,
+		"put-reap": change.EditPutReap, "drop-reap": change.EditDropReap, "reap-queue": change.EditReapQueue,
+		"put-record": change.EditPutRecord, "drop-record": change.EditDropRecord,
+		"put-body": change.EditPutBody, "put-epoch": change.EditPutEpoch, "reap-epochs": change.EditReapEpochs,
 		"unknown": 200,
 	}
 	k, ok := kinds[name]
@@ -138,8 +138,8 @@ func formatBatch(t *testing.T, b *pebble.Batch) string {
 }
 
 func TestEveryKnownKindOfEditIsEncoded(t *testing.T) {
-	for kind := core.EditPutMessage; kind <= core.EditReapEpochs; kind++ {
-		c := &core.Change{Edits: []core.Edit{{Kind: kind, Minute: 1, Key: make([]byte, 16), Value: []byte{1}}}}
+	for kind := change.EditPutMessage; kind <= change.EditReapEpochs; kind++ {
+		c := &change.Change{Edits: []change.Edit{{Kind: kind, Minute: 1, Key: make([]byte, 16), Value: []byte{1}}}}
 		b := new(pebble.Batch)
 		if err := Encode(c, b); err != nil {
 			t.Errorf("kind %d: %v", kind, err)
@@ -151,10 +151,10 @@ func TestEveryKnownKindOfEditIsEncoded(t *testing.T) {
 }
 
 func TestEncodeIsDeterministicAndLeavesTheChangeAlone(t *testing.T) {
-	c := &core.Change{Time: 5, Edits: []core.Edit{
-		{Kind: core.EditPutMessage, Ref: core.Ref{QID: 1, Seq: 1}, Value: []byte("a")},
-		{Kind: core.EditPutName, Ref: core.Ref{QID: 1}, Key: []byte("orders")},
-		{Kind: core.EditReapQueue, Ref: core.Ref{QID: 1<<64 - 1}},
+	c := &change.Change{Time: 5, Edits: []change.Edit{
+		{Kind: change.EditPutMessage, Ref: change.Ref{QID: 1, Seq: 1}, Value: []byte("a")},
+		{Kind: change.EditPutName, Ref: change.Ref{QID: 1}, Key: []byte("orders")},
+		{Kind: change.EditReapQueue, Ref: change.Ref{QID: 1<<64 - 1}},
 	}}
 	var a, b pebble.Batch
 	for _, batch := range []*pebble.Batch{&a, &b} {

@@ -10,7 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // quiet is the logger of tests that make storage complain.
@@ -24,7 +24,7 @@ type tb interface {
 }
 
 // mustOpen opens a database that the test closes itself.
-func mustOpen(t tb, o Options) (*DB, core.Boot) {
+func mustOpen(t tb, o Options) (*DB, change.Boot) {
 	t.Helper()
 	if o.Logger == nil {
 		o.Logger = quiet()
@@ -60,33 +60,33 @@ func small(o Options) Options {
 	return o
 }
 
-func ref(q core.QID, seq core.Seq) core.Ref { return core.Ref{QID: q, Seq: seq} }
+func ref(q change.QID, seq change.Seq) change.Ref { return change.Ref{QID: q, Seq: seq} }
 
-func body(seq core.Seq) []byte { return fmt.Appendf(nil, "body of %d", seq) }
+func body(seq change.Seq) []byte { return fmt.Appendf(nil, "body of %d", seq) }
 
-func put(r core.Ref, record []byte) core.Edit {
-	return core.Edit{Kind: core.EditPutMessage, Ref: r, Value: record}
+func put(r change.Ref, record []byte) change.Edit {
+	return change.Edit{Kind: change.EditPutMessage, Ref: r, Value: record}
 }
 
-func drop(r core.Ref) core.Edit { return core.Edit{Kind: core.EditDropMessage, Ref: r} }
+func drop(r change.Ref) change.Edit { return change.Edit{Kind: change.EditDropMessage, Ref: r} }
 
-func change(edits ...core.Edit) *core.Change { return &core.Change{Time: 1, Edits: edits} }
+func changeOf(edits ...change.Edit) *change.Change { return &change.Change{Time: 1, Edits: edits} }
 
 // commit submits c and waits for its answer.
-func commit(d *DB, c *core.Change) (core.Pos, error) {
+func commit(d *DB, c *change.Change) (change.Pos, error) {
 	type answer struct {
-		pos core.Pos
+		pos change.Pos
 		err error
 	}
 	got := make(chan answer, 1)
-	d.Submit(c, func(pos core.Pos, err error) { got <- answer{pos, err} })
+	d.Submit(c, func(pos change.Pos, err error) { got <- answer{pos, err} })
 	a := <-got
 	return a.pos, a.err
 }
 
-func mustCommit(t tb, d *DB, edits ...core.Edit) core.Pos {
+func mustCommit(t tb, d *DB, edits ...change.Edit) change.Pos {
 	t.Helper()
-	pos, err := commit(d, change(edits...))
+	pos, err := commit(d, changeOf(edits...))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -94,10 +94,10 @@ func mustCommit(t tb, d *DB, edits ...core.Edit) core.Pos {
 }
 
 // seqs returns the sequences of the messages in the tail lane of q.
-func seqs(t tb, d *DB, q core.QID) []core.Seq {
+func seqs(t tb, d *DB, q change.QID) []change.Seq {
 	t.Helper()
-	var out []core.Seq
-	err := d.Messages(q, core.Place{}, 0, core.MaxSeq, func(s core.Seq, _ []byte) bool {
+	var out []change.Seq
+	err := d.Messages(q, change.Place{}, 0, change.MaxSeq, func(s change.Seq, _ []byte) bool {
 		out = append(out, s)
 		return true
 	})
@@ -110,15 +110,15 @@ func seqs(t tb, d *DB, q core.QID) []core.Seq {
 // answers collects what done was called with.
 type answers struct {
 	mu   sync.Mutex
-	pos  []core.Pos
+	pos  []change.Pos
 	errs []error
 	all  sync.WaitGroup
 }
 
 // submit submits c and counts its answer.
-func (a *answers) submit(d *DB, c *core.Change) {
+func (a *answers) submit(d *DB, c *change.Change) {
 	a.all.Add(1)
-	d.Submit(c, func(pos core.Pos, err error) {
+	d.Submit(c, func(pos change.Pos, err error) {
 		a.mu.Lock()
 		a.pos, a.errs = append(a.pos, pos), append(a.errs, err)
 		a.mu.Unlock()

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"math/bits"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // The first byte of a key is its space. FORMAT.md lists them, with those that
@@ -46,22 +46,22 @@ const (
 var errKey = errors.New("malformed key")
 
 // placeNumberBytes is the width of Place.N by kind, -1 for an unknown kind.
-func placeNumberBytes(k core.PlaceKind) int {
+func placeNumberBytes(k change.PlaceKind) int {
 	switch k {
-	case core.PlaceTail:
+	case change.PlaceTail:
 		return 0
-	case core.PlacePriority:
+	case change.PlacePriority:
 		return 1
-	case core.PlaceGroup:
+	case change.PlaceGroup:
 		return 8
-	case core.PlaceDelayed:
+	case change.PlaceDelayed:
 		return dueBytes
 	}
 	return -1
 }
 
 // checkPlace tells whether p has a key.
-func checkPlace(p core.Place) error {
+func checkPlace(p change.Place) error {
 	n := placeNumberBytes(p.Kind)
 	if n < 0 || n < 8 && p.N>>(8*n) != 0 {
 		return fmt.Errorf("place %d.%x has no key", p.Kind, p.N)
@@ -76,8 +76,8 @@ const maxNumberBytes = 4 + 6
 // appendNumberKey appends what a QID and a Seq are: a term and a counter in it.
 // They stand in each key, and most are small.
 func appendNumberKey(b []byte, n uint64) []byte {
-	term := core.Seq(n).Term()
-	return appendOrdered(appendOrdered(b, uint64(term)), n-uint64(core.MakeSeq(term)))
+	term := change.Seq(n).Term()
+	return appendOrdered(appendOrdered(b, uint64(term)), n-uint64(change.MakeSeq(term)))
 }
 
 // takeNumber takes a number off the front of b.
@@ -87,7 +87,7 @@ func takeNumber(b []byte) (n uint64, rest []byte, err error) {
 		return 0, nil, err
 	}
 	counter, b, err := takeOrdered(b)
-	end := uint64(core.MakeSeq(1)) // of a counter
+	end := uint64(change.MakeSeq(1)) // of a counter
 	if err != nil || term > maxTerm || counter >= end {
 		return 0, nil, errKey
 	}
@@ -126,17 +126,17 @@ func takeOrdered(b []byte) (v uint64, rest []byte, err error) {
 	return v, b[1+more:], nil
 }
 
-func appendQID(b []byte, space byte, q core.QID) []byte {
+func appendQID(b []byte, space byte, q change.QID) []byte {
 	return appendNumberKey(append(b, space), uint64(q))
 }
 
 // appendPlace appends the kind and, in the width of its kind, the number: the
 // order of keys is that of kind and number.
-func appendPlace(b []byte, p core.Place) []byte {
+func appendPlace(b []byte, p change.Place) []byte {
 	return appendPlaceNumber(append(b, byte(p.Kind)), p)
 }
 
-func appendPlaceNumber(b []byte, p core.Place) []byte {
+func appendPlaceNumber(b []byte, p change.Place) []byte {
 	var n [8]byte
 	binary.BigEndian.PutUint64(n[:], p.N)
 	return append(b, n[8-placeNumberBytes(p.Kind):]...)
@@ -144,8 +144,8 @@ func appendPlaceNumber(b []byte, p core.Place) []byte {
 
 // appendLanePrefix appends what the message keys of one place have in common.
 // Delayed messages have a space of their own, without the kind.
-func appendLanePrefix(b []byte, q core.QID, p core.Place) []byte {
-	if p.Kind == core.PlaceDelayed {
+func appendLanePrefix(b []byte, q change.QID, p change.Place) []byte {
+	if p.Kind == change.PlaceDelayed {
 		return appendPlaceNumber(appendQID(b, spaceDelayed, q), p)
 	}
 	return appendPlace(appendQID(b, spaceMessage, q), p)
@@ -153,21 +153,21 @@ func appendLanePrefix(b []byte, q core.QID, p core.Place) []byte {
 
 // appendQueueStateKey appends the key of a queue's state, behind its messages: it is
 // written with the newest one, and found in the memtable next to it without a search.
-func appendQueueStateKey(b []byte, q core.QID) []byte {
+func appendQueueStateKey(b []byte, q change.QID) []byte {
 	return append(appendQID(b, spaceMessage, q), queueStateMark)
 }
 
-func appendSeq(b []byte, s core.Seq) []byte { return appendNumberKey(b, uint64(s)) }
+func appendSeq(b []byte, s change.Seq) []byte { return appendNumberKey(b, uint64(s)) }
 
-func appendMessageKey(b []byte, r core.Ref) []byte {
+func appendMessageKey(b []byte, r change.Ref) []byte {
 	return appendSeq(appendLanePrefix(b, r.QID, r.Place), r.Seq)
 }
 
-func appendStateKey(b []byte, r core.Ref) []byte {
+func appendStateKey(b []byte, r change.Ref) []byte {
 	return appendSeq(appendPlace(appendQID(b, spaceState, r.QID), r.Place), r.Seq)
 }
 
-func appendLaneKey(b []byte, q core.QID, p core.Place) []byte {
+func appendLaneKey(b []byte, q change.QID, p change.Place) []byte {
 	return appendPlace(appendQID(b, spaceLane, q), p)
 }
 
@@ -175,7 +175,7 @@ func appendDedupMinute(b []byte, minute uint32) []byte {
 	return binary.BigEndian.AppendUint32(append(b, spaceDedup), minute)
 }
 
-func appendDedupKey(b []byte, minute uint32, q core.QID, hash []byte) []byte {
+func appendDedupKey(b []byte, minute uint32, q change.QID, hash []byte) []byte {
 	return append(appendNumberKey(appendDedupMinute(b, minute), uint64(q)), hash...)
 }
 
@@ -190,16 +190,16 @@ func successor(prefix []byte) []byte {
 }
 
 // takeQID takes the space and the incarnation off the front of a key.
-func takeQID(key []byte, space byte) (core.QID, []byte, error) {
+func takeQID(key []byte, space byte) (change.QID, []byte, error) {
 	if len(key) == 0 || key[0] != space {
 		return 0, nil, errKey
 	}
 	n, rest, err := takeNumber(key[1:])
-	return core.QID(n), rest, err
+	return change.QID(n), rest, err
 }
 
 // parseQID reads a key that is a space and an incarnation.
-func parseQID(key []byte, space byte) (core.QID, error) {
+func parseQID(key []byte, space byte) (change.QID, error) {
 	q, rest, err := takeQID(key, space)
 	if err != nil || len(rest) != 0 {
 		return 0, errKey
@@ -208,27 +208,27 @@ func parseQID(key []byte, space byte) (core.QID, error) {
 }
 
 // parseSeq reads a sequence that is all of b.
-func parseSeq(b []byte) (core.Seq, error) {
+func parseSeq(b []byte) (change.Seq, error) {
 	n, rest, err := takeNumber(b)
 	if err != nil || len(rest) != 0 {
 		return 0, errKey
 	}
-	return core.Seq(n), nil
+	return change.Seq(n), nil
 }
 
 // parsePlace takes a place off the front of b.
-func parsePlace(b []byte) (p core.Place, rest []byte, err error) {
+func parsePlace(b []byte) (p change.Place, rest []byte, err error) {
 	if len(b) == 0 {
 		return p, nil, errKey
 	}
-	p.Kind = core.PlaceKind(b[0])
+	p.Kind = change.PlaceKind(b[0])
 	return parsePlaceNumber(p, b[1:])
 }
 
-func parsePlaceNumber(p core.Place, b []byte) (core.Place, []byte, error) {
+func parsePlaceNumber(p change.Place, b []byte) (change.Place, []byte, error) {
 	n := placeNumberBytes(p.Kind)
 	if n < 0 || len(b) < n {
-		return core.Place{}, nil, errKey
+		return change.Place{}, nil, errKey
 	}
 	for _, c := range b[:n] {
 		p.N = p.N<<8 | uint64(c)
@@ -237,53 +237,53 @@ func parsePlaceNumber(p core.Place, b []byte) (core.Place, []byte, error) {
 }
 
 // parseRef reads the key of a message or of a state record.
-func parseRef(key []byte) (core.Ref, error) {
+func parseRef(key []byte) (change.Ref, error) {
 	if len(key) == 0 {
-		return core.Ref{}, errKey
+		return change.Ref{}, errKey
 	}
 	space := key[0]
 	q, rest, err := takeQID(key, space)
 	if err != nil {
-		return core.Ref{}, err
+		return change.Ref{}, err
 	}
-	r := core.Ref{QID: q}
+	r := change.Ref{QID: q}
 	switch space {
 	case spaceDelayed:
-		r.Place, rest, err = parsePlaceNumber(core.Place{Kind: core.PlaceDelayed}, rest)
+		r.Place, rest, err = parsePlaceNumber(change.Place{Kind: change.PlaceDelayed}, rest)
 	case spaceMessage:
 		r.Place, rest, err = parsePlace(rest)
-		if r.Place.Kind == core.PlaceDelayed {
-			return core.Ref{}, errKey
+		if r.Place.Kind == change.PlaceDelayed {
+			return change.Ref{}, errKey
 		}
 	case spaceState:
 		r.Place, rest, err = parsePlace(rest)
 	default:
-		return core.Ref{}, errKey
+		return change.Ref{}, errKey
 	}
 	if err == nil {
 		r.Seq, err = parseSeq(rest)
 	}
 	if err != nil {
-		return core.Ref{}, err
+		return change.Ref{}, err
 	}
 	return r, nil
 }
 
 // parseLane reads the key of a lane record.
-func parseLane(key []byte) (core.QID, core.Place, error) {
+func parseLane(key []byte) (change.QID, change.Place, error) {
 	q, rest, err := takeQID(key, spaceLane)
 	if err != nil {
-		return 0, core.Place{}, err
+		return 0, change.Place{}, err
 	}
 	p, rest, err := parsePlace(rest)
 	if err != nil || len(rest) != 0 {
-		return 0, core.Place{}, errKey
+		return 0, change.Place{}, errKey
 	}
 	return q, p, nil
 }
 
 // parseDedup reads the key of a deduplication entry.
-func parseDedup(key []byte) (minute uint32, q core.QID, hash [dedupHashBytes]byte, err error) {
+func parseDedup(key []byte) (minute uint32, q change.QID, hash [dedupHashBytes]byte, err error) {
 	if len(key) < 1+4 || key[0] != spaceDedup {
 		return 0, 0, hash, errKey
 	}
@@ -291,5 +291,5 @@ func parseDedup(key []byte) (minute uint32, q core.QID, hash [dedupHashBytes]byt
 	if err != nil || len(rest) != dedupHashBytes {
 		return 0, 0, hash, errKey
 	}
-	return binary.BigEndian.Uint32(key[1:]), core.QID(n), [dedupHashBytes]byte(rest), nil
+	return binary.BigEndian.Uint32(key[1:]), change.QID(n), [dedupHashBytes]byte(rest), nil
 }

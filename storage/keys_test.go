@@ -7,23 +7,23 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // drawPlace draws a place that has a key, often one at an edge.
-func drawPlace(t *rapid.T, label string) core.Place {
-	kind := core.PlaceKind(rapid.IntRange(0, 3).Draw(t, label+" kind"))
+func drawPlace(t *rapid.T, label string) change.Place {
+	kind := change.PlaceKind(rapid.IntRange(0, 3).Draw(t, label+" kind"))
 	most := uint64(0)
 	switch kind {
-	case core.PlacePriority:
+	case change.PlacePriority:
 		most = 255
-	case core.PlaceGroup:
+	case change.PlaceGroup:
 		most = 1<<64 - 1
-	case core.PlaceDelayed:
+	case change.PlaceDelayed:
 		most = maxDue
 	}
 	n := rapid.OneOf(rapid.SampledFrom([]uint64{0, most}), rapid.Uint64Range(0, most)).Draw(t, label+" number")
-	return core.Place{Kind: kind, N: n}
+	return change.Place{Kind: kind, N: n}
 }
 
 func drawUint64(t *rapid.T, label string) uint64 {
@@ -35,15 +35,15 @@ func drawUint64(t *rapid.T, label string) uint64 {
 	return rapid.OneOf(rapid.SampledFrom([]uint64{0, 1<<64 - 1}), edge, rapid.Uint64()).Draw(t, label)
 }
 
-func drawRef(t *rapid.T, label string) core.Ref {
-	return core.Ref{
-		QID:   core.QID(drawUint64(t, label+" queue")),
+func drawRef(t *rapid.T, label string) change.Ref {
+	return change.Ref{
+		QID:   change.QID(drawUint64(t, label+" queue")),
 		Place: drawPlace(t, label),
-		Seq:   core.Seq(drawUint64(t, label+" seq")),
+		Seq:   change.Seq(drawUint64(t, label+" seq")),
 	}
 }
 
-func compareRefs(a, b core.Ref) int {
+func compareRefs(a, b change.Ref) int {
 	return cmp.Or(cmp.Compare(a.QID, b.QID), cmp.Compare(a.Place.Kind, b.Place.Kind),
 		cmp.Compare(a.Place.N, b.Place.N), cmp.Compare(a.Seq, b.Seq))
 }
@@ -63,13 +63,13 @@ func TestKeyOrderIsTupleOrder(t *testing.T) {
 		}
 		// Delayed messages have a space of their own, so that only messages of
 		// one space have an order.
-		if (a.Place.Kind == core.PlaceDelayed) != (b.Place.Kind == core.PlaceDelayed) {
+		if (a.Place.Kind == change.PlaceDelayed) != (b.Place.Kind == change.PlaceDelayed) {
 			return
 		}
 		if got := bytes.Compare(appendMessageKey(nil, a), appendMessageKey(nil, b)); got != want {
 			t.Errorf("message keys of %v and %v compare %d, want %d", a, b, got, want)
 		}
-		wantLane := compareRefs(core.Ref{QID: a.QID, Place: a.Place}, core.Ref{QID: b.QID, Place: b.Place})
+		wantLane := compareRefs(change.Ref{QID: a.QID, Place: a.Place}, change.Ref{QID: b.QID, Place: b.Place})
 		if got := bytes.Compare(appendLaneKey(nil, a.QID, a.Place), appendLaneKey(nil, b.QID, b.Place)); got != wantLane {
 			t.Errorf("lane keys of %v and %v compare %d, want %d", a, b, got, wantLane)
 		}
@@ -103,7 +103,7 @@ func TestKeysRoundTrip(t *testing.T) {
 // TestStandardMessageKeyIsShort holds for the first hundred million messages of a
 // term: the key stands in the log up to four times a message.
 func TestStandardMessageKeyIsShort(t *testing.T) {
-	r := core.Ref{QID: core.QID(core.MakeSeq(1) + 7), Seq: core.MakeSeq(3) + 100_000_000}
+	r := change.Ref{QID: change.QID(change.MakeSeq(1) + 7), Seq: change.MakeSeq(3) + 100_000_000}
 	if got := len(appendMessageKey(nil, r)); got != 9 {
 		t.Errorf("key of %d bytes, want 9", got)
 	}
@@ -122,10 +122,10 @@ func TestSuccessorIsTheFirstKeyBehindThePrefix(t *testing.T) {
 }
 
 func TestPlacesWithoutAKeyAreRefused(t *testing.T) {
-	for _, p := range []core.Place{
-		{Kind: core.PlaceTail, N: 1},
-		{Kind: core.PlacePriority, N: 256},
-		{Kind: core.PlaceDelayed, N: 1 << 48},
+	for _, p := range []change.Place{
+		{Kind: change.PlaceTail, N: 1},
+		{Kind: change.PlacePriority, N: 256},
+		{Kind: change.PlaceDelayed, N: 1 << 48},
 		{Kind: 4},
 		{Kind: 255, N: 1},
 	} {
@@ -138,13 +138,13 @@ func TestPlacesWithoutAKeyAreRefused(t *testing.T) {
 // FuzzParseKey checks that no key makes the parsers panic, and that each key
 // they take is the one that they would have made.
 func FuzzParseKey(f *testing.F) {
-	r := core.Ref{QID: 1, Seq: core.MakeSeq(1) + 1}
+	r := change.Ref{QID: 1, Seq: change.MakeSeq(1) + 1}
 	f.Add(appendMessageKey(nil, r))
 	f.Add(appendStateKey(nil, r))
-	r.Place = core.Place{Kind: core.PlaceDelayed, N: 1_700_000_000_000}
+	r.Place = change.Place{Kind: change.PlaceDelayed, N: 1_700_000_000_000}
 	f.Add(appendMessageKey(nil, r))
 	f.Add(appendStateKey(nil, r))
-	f.Add(appendLaneKey(nil, 1, core.Place{Kind: core.PlaceGroup, N: 1 << 63}))
+	f.Add(appendLaneKey(nil, 1, change.Place{Kind: change.PlaceGroup, N: 1 << 63}))
 	f.Add(appendDedupKey(nil, 1, 2, make([]byte, 16)))
 	f.Add(appendQID(nil, spaceReap, 3))
 	f.Fuzz(func(t *testing.T, key []byte) {

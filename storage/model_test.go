@@ -11,91 +11,91 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"pgregory.net/rapid"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // model is what a Store should show, as plain maps.
 type model struct {
-	messages map[core.Ref]string
-	states   map[core.Ref]core.MessageState
-	queues   map[core.QID]string
-	counts   map[core.QID]string // queue states
-	names    map[string]core.QID
-	lanes    map[core.Ref]string // Seq is 0
+	messages map[change.Ref]string
+	states   map[change.Ref]change.MessageState
+	queues   map[change.QID]string
+	counts   map[change.QID]string // queue states
+	names    map[string]change.QID
+	lanes    map[change.Ref]string // Seq is 0
 	dedup    map[dedupID]string
-	reaps    map[core.QID]bool
+	reaps    map[change.QID]bool
 	records  map[string]string
-	bodies   map[core.Ref]string // QID is the epoch
-	epochs   map[core.QID]string
+	bodies   map[change.Ref]string // QID is the epoch
+	epochs   map[change.QID]string
 }
 
 type dedupID struct {
 	minute uint32
-	qid    core.QID
+	qid    change.QID
 	hash   [16]byte
 }
 
 func newModel() *model {
 	return &model{
-		messages: map[core.Ref]string{}, states: map[core.Ref]core.MessageState{}, queues: map[core.QID]string{},
-		counts: map[core.QID]string{}, names: map[string]core.QID{}, lanes: map[core.Ref]string{},
-		dedup: map[dedupID]string{}, reaps: map[core.QID]bool{}, records: map[string]string{},
-		bodies: map[core.Ref]string{}, epochs: map[core.QID]string{},
+		messages: map[change.Ref]string{}, states: map[change.Ref]change.MessageState{}, queues: map[change.QID]string{},
+		counts: map[change.QID]string{}, names: map[string]change.QID{}, lanes: map[change.Ref]string{},
+		dedup: map[dedupID]string{}, reaps: map[change.QID]bool{}, records: map[string]string{},
+		bodies: map[change.Ref]string{}, epochs: map[change.QID]string{},
 	}
 }
 
-func (m *model) apply(c *core.Change) {
+func (m *model) apply(c *change.Change) {
 	for _, e := range c.Edits {
-		lane := core.Ref{QID: e.QID, Place: e.Place}
+		lane := change.Ref{QID: e.QID, Place: e.Place}
 		switch e.Kind {
-		case core.EditPutMessage:
+		case change.EditPutMessage:
 			m.messages[e.Ref] = string(e.Value)
-		case core.EditDropMessage:
+		case change.EditDropMessage:
 			delete(m.messages, e.Ref)
-		case core.EditPutState:
+		case change.EditPutState:
 			m.states[e.Ref] = e.State
-		case core.EditDropState:
+		case change.EditDropState:
 			delete(m.states, e.Ref)
-		case core.EditPutQueue:
+		case change.EditPutQueue:
 			m.queues[e.QID] = string(e.Value)
-		case core.EditDropQueue:
+		case change.EditDropQueue:
 			delete(m.queues, e.QID)
 			delete(m.counts, e.QID)
-		case core.EditPutName:
+		case change.EditPutName:
 			m.names[string(e.Key)] = e.QID
-		case core.EditDropName:
+		case change.EditDropName:
 			delete(m.names, string(e.Key))
-		case core.EditPutQueueState:
+		case change.EditPutQueueState:
 			m.counts[e.QID] = string(e.Value)
-		case core.EditPutLane:
+		case change.EditPutLane:
 			m.lanes[lane] = string(e.Value)
-		case core.EditDropLane:
+		case change.EditDropLane:
 			delete(m.lanes, lane)
-		case core.EditPutDedup:
+		case change.EditPutDedup:
 			m.dedup[dedupID{e.Minute, e.QID, [16]byte(e.Key)}] = string(e.Value)
-		case core.EditDropDedup:
+		case change.EditDropDedup:
 			maps.DeleteFunc(m.dedup, func(k dedupID, _ string) bool { return k.minute < e.Minute })
-		case core.EditPutReap:
+		case change.EditPutReap:
 			m.reaps[e.QID] = true
-		case core.EditDropReap:
+		case change.EditDropReap:
 			delete(m.reaps, e.QID)
-		case core.EditReapQueue:
+		case change.EditReapQueue:
 			delete(m.counts, e.QID)
-			maps.DeleteFunc(m.messages, func(r core.Ref, _ string) bool { return r.QID == e.QID })
-			maps.DeleteFunc(m.states, func(r core.Ref, _ core.MessageState) bool { return r.QID == e.QID })
-			maps.DeleteFunc(m.lanes, func(r core.Ref, _ string) bool { return r.QID == e.QID })
-		case core.EditPutRecord:
+			maps.DeleteFunc(m.messages, func(r change.Ref, _ string) bool { return r.QID == e.QID })
+			maps.DeleteFunc(m.states, func(r change.Ref, _ change.MessageState) bool { return r.QID == e.QID })
+			maps.DeleteFunc(m.lanes, func(r change.Ref, _ string) bool { return r.QID == e.QID })
+		case change.EditPutRecord:
 			m.records[string(e.Key)] = string(e.Value)
-		case core.EditDropRecord:
+		case change.EditDropRecord:
 			delete(m.records, string(e.Key))
-		case core.EditPutBody:
+		case change.EditPutBody:
 			m.bodies[e.Ref] = string(e.Value)
-		case core.EditPutEpoch:
+		case change.EditPutEpoch:
 			m.epochs[e.QID] = string(e.Value)
-		case core.EditReapEpochs:
-			in := func(q core.QID) bool { return q >= e.QID && q <= core.QID(e.Seq) }
-			maps.DeleteFunc(m.bodies, func(r core.Ref, _ string) bool { return in(r.QID) })
-			maps.DeleteFunc(m.epochs, func(q core.QID, _ string) bool { return in(q) })
+		case change.EditReapEpochs:
+			in := func(q change.QID) bool { return q >= e.QID && q <= change.QID(e.Seq) }
+			maps.DeleteFunc(m.bodies, func(r change.Ref, _ string) bool { return in(r.QID) })
+			maps.DeleteFunc(m.epochs, func(q change.QID, _ string) bool { return in(q) })
 		}
 	}
 }
@@ -107,8 +107,8 @@ func (m *model) size(own int) int {
 }
 
 // incarnations are those with any record.
-func (m *model) incarnations() map[core.QID]bool {
-	out := map[core.QID]bool{}
+func (m *model) incarnations() map[change.QID]bool {
+	out := map[change.QID]bool{}
 	for r := range m.messages {
 		out[r.QID] = true
 	}
@@ -128,8 +128,8 @@ func (m *model) incarnations() map[core.QID]bool {
 }
 
 // selectRefs returns the references of refs that keep takes, in order.
-func selectRefs[V any](refs map[core.Ref]V, keep func(core.Ref) bool) []core.Ref {
-	var out []core.Ref
+func selectRefs[V any](refs map[change.Ref]V, keep func(change.Ref) bool) []change.Ref {
+	var out []change.Ref
 	for r := range refs {
 		if keep(r) {
 			out = append(out, r)
@@ -144,65 +144,65 @@ func selectRefs[V any](refs map[core.Ref]V, keep func(core.Ref) bool) []core.Ref
 type workload struct {
 	pick  func(n int, what string) int // a number below n
 	model *model                       // after all that was made
-	seq   core.Seq
-	qid   core.QID
-	once  map[core.Ref]bool // states put exactly once by this process
-	epoch core.QID
+	seq   change.Seq
+	qid   change.QID
+	once  map[change.Ref]bool // states put exactly once by this process
+	epoch change.QID
 }
 
 func newWorkload(pick func(n int, what string) int) *workload {
-	return &workload{pick: pick, model: newModel(), qid: 3, once: map[core.Ref]bool{}}
+	return &workload{pick: pick, model: newModel(), qid: 3, once: map[change.Ref]bool{}}
 }
 
 // restart says that the process has restarted and found what m holds.
 func (w *workload) restart(m *model, term uint32) {
-	w.model, w.once, w.epoch = m, map[core.Ref]bool{}, 0
-	w.seq = core.MakeSeq(term)
+	w.model, w.once, w.epoch = m, map[change.Ref]bool{}, 0
+	w.seq = change.MakeSeq(term)
 }
 
-func (w *workload) place() core.Place {
+func (w *workload) place() change.Place {
 	switch w.pick(5, "place") {
 	case 0:
-		return core.Place{Kind: core.PlacePriority, N: uint64(w.pick(3, "priority"))}
+		return change.Place{Kind: change.PlacePriority, N: uint64(w.pick(3, "priority"))}
 	case 1:
-		return core.Place{Kind: core.PlaceGroup, N: uint64(w.pick(3, "group")) << 60}
+		return change.Place{Kind: change.PlaceGroup, N: uint64(w.pick(3, "group")) << 60}
 	case 2:
-		return core.Place{Kind: core.PlaceDelayed, N: 1_700_000_000_000 + uint64(w.pick(5, "due"))}
+		return change.Place{Kind: change.PlaceDelayed, N: 1_700_000_000_000 + uint64(w.pick(5, "due"))}
 	}
-	return core.Place{}
+	return change.Place{}
 }
 
 // queue picks one of the incarnations that are not reaped.
-func (w *workload) queue() core.QID { return w.qid - core.QID(w.pick(3, "queue")) }
+func (w *workload) queue() change.QID { return w.qid - change.QID(w.pick(3, "queue")) }
 
 // one picks one of refs, if there is any.
-func (w *workload) one(refs []core.Ref) (core.Ref, bool) {
+func (w *workload) one(refs []change.Ref) (change.Ref, bool) {
 	if len(refs) == 0 {
-		return core.Ref{}, false
+		return change.Ref{}, false
 	}
 	return refs[w.pick(len(refs), "which")], true
 }
 
-func (w *workload) live(core.Ref) bool { return true }
+func (w *workload) live(change.Ref) bool { return true }
 
 // change makes a Change of up to n operations.
-func (w *workload) change(n int) *core.Change {
-	c := &core.Change{Time: int64(w.seq)}
+func (w *workload) change(n int) *change.Change {
+	c := &change.Change{Time: int64(w.seq)}
 	for range 1 + w.pick(n, "operations") {
 		for _, e := range w.operation() {
 			c.Edits = append(c.Edits, e)
-			w.model.apply(&core.Change{Edits: []core.Edit{e}})
+			w.model.apply(&change.Change{Edits: []change.Edit{e}})
 		}
 	}
 	return c
 }
 
-func (w *workload) operation() []core.Edit {
+func (w *workload) operation() []change.Edit {
 	switch k := w.pick(23, "operation"); {
 	case k < 8:
 		w.seq++
-		r := core.Ref{QID: w.queue(), Place: w.place(), Seq: w.seq}
-		return []core.Edit{put(r, fmt.Appendf(nil, "%v %s", r, strings.Repeat("x", w.pick(600, "body"))))}
+		r := change.Ref{QID: w.queue(), Place: w.place(), Seq: w.seq}
+		return []change.Edit{put(r, fmt.Appendf(nil, "%v %s", r, strings.Repeat("x", w.pick(600, "body"))))}
 	case k < 11:
 		return w.receive()
 	case k < 15:
@@ -214,9 +214,9 @@ func (w *workload) operation() []core.Edit {
 	case k < 19:
 		name := []byte{'r', byte('a' + w.pick(4, "record"))}
 		if w.pick(3, "drop record") == 0 {
-			return []core.Edit{{Kind: core.EditDropRecord, Key: name}}
+			return []change.Edit{{Kind: change.EditDropRecord, Key: name}}
 		}
-		return []core.Edit{{Kind: core.EditPutRecord, Key: name, Value: fmt.Append(nil, w.seq)}}
+		return []change.Edit{{Kind: change.EditPutRecord, Key: name, Value: fmt.Append(nil, w.seq)}}
 	case k < 20:
 		return w.reapOperation()
 	default:
@@ -226,7 +226,7 @@ func (w *workload) operation() []core.Edit {
 
 // bodyOperation puts a body into the newest epoch or into one of its own, or
 // removes some of the oldest epochs.
-func (w *workload) bodyOperation() []core.Edit {
+func (w *workload) bodyOperation() []change.Edit {
 	w.seq++
 	k := w.pick(6, "body operation")
 	if epochs := slices.Sorted(maps.Keys(w.model.epochs)); k == 0 && len(epochs) > 0 {
@@ -235,78 +235,78 @@ func (w *workload) bodyOperation() []core.Edit {
 		if last >= w.epoch {
 			w.epoch = 0
 		}
-		return []core.Edit{{Kind: core.EditReapEpochs, Ref: core.Ref{QID: epochs[from], Seq: core.Seq(last)}}}
+		return []change.Edit{{Kind: change.EditReapEpochs, Ref: change.Ref{QID: epochs[from], Seq: change.Seq(last)}}}
 	}
 	if k <= 2 || w.epoch == 0 {
-		w.epoch = core.QID(w.seq)
+		w.epoch = change.QID(w.seq)
 	}
-	return []core.Edit{
-		{Kind: core.EditPutBody, Ref: core.Ref{QID: w.epoch, Seq: w.seq}, Value: fmt.Appendf(nil, "body %d", w.seq)},
-		{Kind: core.EditPutEpoch, Ref: core.Ref{QID: w.epoch}, Value: fmt.Append(nil, w.seq)},
+	return []change.Edit{
+		{Kind: change.EditPutBody, Ref: change.Ref{QID: w.epoch, Seq: w.seq}, Value: fmt.Appendf(nil, "body %d", w.seq)},
+		{Kind: change.EditPutEpoch, Ref: change.Ref{QID: w.epoch}, Value: fmt.Append(nil, w.seq)},
 	}
 }
 
-func (w *workload) receive() []core.Edit {
+func (w *workload) receive() []change.Edit {
 	r, ok := w.one(selectRefs(w.model.messages, w.live))
 	if !ok {
 		return nil
 	}
 	st := w.model.states[r]
-	w.once[r] = st == core.MessageState{}
+	w.once[r] = st == change.MessageState{}
 	st.VisibleAt, st.FirstReceived = int64(w.seq)+30_000, cmp.Or(st.FirstReceived, int64(w.seq))
 	st.Receives, st.Failures, st.Nonce = st.Receives+1, st.Failures+uint32(w.pick(2, "failure")), uint32(w.seq)*2654435761
-	return []core.Edit{{Kind: core.EditPutState, Ref: r, State: st}}
+	return []change.Edit{{Kind: change.EditPutState, Ref: r, State: st}}
 }
 
-func (w *workload) remove() []core.Edit {
+func (w *workload) remove() []change.Edit {
 	r, ok := w.one(selectRefs(w.model.messages, w.live))
 	if !ok {
 		return nil
 	}
-	edits := []core.Edit{drop(r)}
+	edits := []change.Edit{drop(r)}
 	if _, received := w.model.states[r]; received {
-		edits = append(edits, core.Edit{Kind: core.EditDropState, Ref: r, Single: w.once[r]})
+		edits = append(edits, change.Edit{Kind: change.EditDropState, Ref: r, Single: w.once[r]})
 	}
 	delete(w.once, r)
 	return edits
 }
 
-func (w *workload) queueOperation(lane bool) []core.Edit {
+func (w *workload) queueOperation(lane bool) []change.Edit {
 	q := w.queue()
 	if lane {
-		place := core.Place{Kind: core.PlaceGroup, N: uint64(w.pick(3, "lane")) << 60}
+		place := change.Place{Kind: change.PlaceGroup, N: uint64(w.pick(3, "lane")) << 60}
 		if w.pick(3, "drop lane") == 0 {
-			return []core.Edit{{Kind: core.EditDropLane, Ref: core.Ref{QID: q, Place: place}}}
+			return []change.Edit{{Kind: change.EditDropLane, Ref: change.Ref{QID: q, Place: place}}}
 		}
-		return []core.Edit{{Kind: core.EditPutLane, Ref: core.Ref{QID: q, Place: place}, Value: fmt.Append(nil, w.seq)}}
+		return []change.Edit{{Kind: change.EditPutLane, Ref: change.Ref{QID: q, Place: place}, Value: fmt.Append(nil, w.seq)}}
 	}
 	name := []byte{'q', byte('a' + w.pick(4, "name"))}
 	if w.pick(3, "drop queue") == 0 {
-		return []core.Edit{{Kind: core.EditDropName, Key: name}, {Kind: core.EditDropQueue, Ref: core.Ref{QID: q}}}
+		return []change.Edit{{Kind: change.EditDropName, Key: name}, {Kind: change.EditDropQueue, Ref: change.Ref{QID: q}}}
 	}
-	return []core.Edit{
-		{Kind: core.EditPutName, Ref: core.Ref{QID: q}, Key: name},
-		{Kind: core.EditPutQueue, Ref: core.Ref{QID: q}, Value: fmt.Append(nil, "config ", w.seq)},
-		{Kind: core.EditPutQueueState, Ref: core.Ref{QID: q}, Value: fmt.Append(nil, "counts ", w.seq)},
+	return []change.Edit{
+		{Kind: change.EditPutName, Ref: change.Ref{QID: q}, Key: name},
+		{Kind: change.EditPutQueue, Ref: change.Ref{QID: q}, Value: fmt.Append(nil, "config ", w.seq)},
+		{Kind: change.EditPutQueueState, Ref: change.Ref{QID: q}, Value: fmt.Append(nil, "counts ", w.seq)},
 	}
 }
 
-func (w *workload) dedupOperation() []core.Edit {
+func (w *workload) dedupOperation() []change.Edit {
 	minute := uint32(28_000_000 + w.pick(6, "minute"))
 	if w.pick(4, "drop minutes") == 0 {
-		return []core.Edit{{Kind: core.EditDropDedup, Minute: minute}}
+		return []change.Edit{{Kind: change.EditDropDedup, Minute: minute}}
 	}
 	hash := [16]byte{byte(w.pick(4, "hash"))}
-	return []core.Edit{{Kind: core.EditPutDedup, Ref: core.Ref{QID: w.queue()}, Minute: minute, Key: hash[:], Value: fmt.Append(nil, w.seq)}}
+	return []change.Edit{{Kind: change.EditPutDedup, Ref: change.Ref{QID: w.queue()}, Minute: minute, Key: hash[:], Value: fmt.Append(nil, w.seq)}}
 }
 
 // reapOperation purges the oldest incarnation, or removes one that was purged.
-func (w *workload) reapOperation() []core.Edit {
+func (w *workload) reapOperation() []change.Edit {
 	if reaps := slices.Sorted(maps.Keys(w.model.reaps)); len(reaps) > 0 && w.pick(2, "reap now") == 0 {
-		return []core.Edit{{Kind: core.EditReapQueue, Ref: core.Ref{QID: reaps[0]}}, {Kind: core.EditDropReap, Ref: core.Ref{QID: reaps[0]}}}
+		return []change.Edit{{Kind: change.EditReapQueue, Ref: change.Ref{QID: reaps[0]}}, {Kind: change.EditDropReap, Ref: change.Ref{QID: reaps[0]}}}
 	}
 	w.qid++
-	return []core.Edit{{Kind: core.EditPutReap, Ref: core.Ref{QID: w.qid - 3}}}
+	return []change.Edit{{Kind: change.EditPutReap, Ref: change.Ref{QID: w.qid - 3}}}
 }
 
 // check compares all that d shows with m.
@@ -392,28 +392,28 @@ func (f *filler) must(err error) {
 	}
 }
 
-func (f *filler) queue(q core.QID) {
+func (f *filler) queue(q change.QID) {
 	f.t.Helper()
-	lanes := []core.Place{{}}
+	lanes := []change.Place{{}}
 	for n := range uint64(3) {
-		lanes = append(lanes, core.Place{Kind: core.PlacePriority, N: n}, core.Place{Kind: core.PlaceGroup, N: n << 60})
+		lanes = append(lanes, change.Place{Kind: change.PlacePriority, N: n}, change.Place{Kind: change.PlaceGroup, N: n << 60})
 	}
 	for _, lane := range lanes {
-		f.must(f.d.Messages(q, lane, 0, core.MaxSeq, func(s core.Seq, v []byte) bool {
-			f.shown.messages[core.Ref{QID: q, Place: lane, Seq: s}] = string(v)
+		f.must(f.d.Messages(q, lane, 0, change.MaxSeq, func(s change.Seq, v []byte) bool {
+			f.shown.messages[change.Ref{QID: q, Place: lane, Seq: s}] = string(v)
 			return true
 		}))
 	}
-	f.must(f.d.Delayed(q, 0, 0, 1<<60, func(due uint64, s core.Seq, v []byte) bool {
-		f.shown.messages[core.Ref{QID: q, Place: core.Place{Kind: core.PlaceDelayed, N: due}, Seq: s}] = string(v)
+	f.must(f.d.Delayed(q, 0, 0, 1<<60, func(due uint64, s change.Seq, v []byte) bool {
+		f.shown.messages[change.Ref{QID: q, Place: change.Place{Kind: change.PlaceDelayed, N: due}, Seq: s}] = string(v)
 		return true
 	}))
-	f.must(f.d.States(core.Ref{QID: q}, func(r core.Ref, st core.MessageState) bool {
+	f.must(f.d.States(change.Ref{QID: q}, func(r change.Ref, st change.MessageState) bool {
 		f.shown.states[r] = st
 		return true
 	}))
-	f.must(f.d.Lanes(q, core.Place{}, func(p core.Place, v []byte) bool {
-		f.shown.lanes[core.Ref{QID: q, Place: p}] = string(v)
+	f.must(f.d.Lanes(q, change.Place{}, func(p change.Place, v []byte) bool {
+		f.shown.lanes[change.Ref{QID: q, Place: p}] = string(v)
 		return true
 	}))
 	if v, err := f.d.QueueRecord(q); v != nil || err != nil {
@@ -428,9 +428,9 @@ func (f *filler) queue(q core.QID) {
 
 func (f *filler) node() {
 	f.t.Helper()
-	f.must(f.d.Names("", "", func(name string, q core.QID) bool { f.shown.names[name] = q; return true }))
-	f.must(f.d.Epochs(func(q core.QID, v []byte) bool { f.shown.epochs[q] = string(v); return true }))
-	f.must(f.d.Reaps(func(q core.QID) bool { f.shown.reaps[q] = true; return true }))
+	f.must(f.d.Names("", "", func(name string, q change.QID) bool { f.shown.names[name] = q; return true }))
+	f.must(f.d.Epochs(func(q change.QID, v []byte) bool { f.shown.epochs[q] = string(v); return true }))
+	f.must(f.d.Reaps(func(q change.QID) bool { f.shown.reaps[q] = true; return true }))
 	f.must(f.d.Records("", "", func(name string, v []byte) bool { f.shown.records[name] = string(v); return true }))
 }
 
@@ -468,13 +468,13 @@ func TestStoreShowsWhatTheModelHolds(t *testing.T) {
 func readAround(t *rapid.T, d *DB, w *workload) {
 	limit := rapid.IntRange(1, 20).Draw(t, "limit")
 	q, lane := w.queue(), w.place()
-	from, to := core.Seq(rapid.Uint64Range(0, uint64(w.seq)+2).Draw(t, "from")), core.Seq(rapid.Uint64Range(0, uint64(w.seq)+2).Draw(t, "to"))
-	var got []core.Ref
-	visit := func(r core.Ref) bool {
+	from, to := change.Seq(rapid.Uint64Range(0, uint64(w.seq)+2).Draw(t, "from")), change.Seq(rapid.Uint64Range(0, uint64(w.seq)+2).Draw(t, "to"))
+	var got []change.Ref
+	visit := func(r change.Ref) bool {
 		got = append(got, r)
 		return len(got) < limit
 	}
-	compare := func(what string, err error, want []core.Ref) {
+	compare := func(what string, err error, want []change.Ref) {
 		want = want[:min(len(want), limit)]
 		if err != nil || !slices.Equal(got, want) {
 			t.Errorf("%s: got %v, %v; want %v", what, got, err, want)
@@ -482,44 +482,44 @@ func readAround(t *rapid.T, d *DB, w *workload) {
 		got = nil
 	}
 	m := w.model
-	err := d.Messages(q, lane, from, to, func(s core.Seq, v []byte) bool {
-		r := core.Ref{QID: q, Place: lane, Seq: s}
+	err := d.Messages(q, lane, from, to, func(s change.Seq, v []byte) bool {
+		r := change.Ref{QID: q, Place: lane, Seq: s}
 		if string(v) != m.messages[r] {
 			t.Errorf("message %v is %q", r, v)
 		}
 		return visit(r)
 	})
-	compare("Messages", err, selectRefs(m.messages, func(r core.Ref) bool {
+	compare("Messages", err, selectRefs(m.messages, func(r change.Ref) bool {
 		return r.QID == q && r.Place == lane && r.Seq >= from && r.Seq < to
 	}))
 
 	due := 1_700_000_000_000 + rapid.Uint64Range(0, 5).Draw(t, "due from")
 	dueEnd := 1_700_000_000_000 + rapid.Uint64Range(0, 6).Draw(t, "due to")
-	err = d.Delayed(q, due, from, dueEnd, func(due uint64, s core.Seq, _ []byte) bool {
-		return visit(core.Ref{QID: q, Place: core.Place{Kind: core.PlaceDelayed, N: due}, Seq: s})
+	err = d.Delayed(q, due, from, dueEnd, func(due uint64, s change.Seq, _ []byte) bool {
+		return visit(change.Ref{QID: q, Place: change.Place{Kind: change.PlaceDelayed, N: due}, Seq: s})
 	})
-	start := core.Ref{QID: q, Place: core.Place{Kind: core.PlaceDelayed, N: due}, Seq: from}
-	compare("Delayed", err, selectRefs(m.messages, func(r core.Ref) bool {
-		return r.QID == q && r.Place.Kind == core.PlaceDelayed && compareRefs(r, start) >= 0 && r.Place.N < dueEnd
+	start := change.Ref{QID: q, Place: change.Place{Kind: change.PlaceDelayed, N: due}, Seq: from}
+	compare("Delayed", err, selectRefs(m.messages, func(r change.Ref) bool {
+		return r.QID == q && r.Place.Kind == change.PlaceDelayed && compareRefs(r, start) >= 0 && r.Place.N < dueEnd
 	}))
 
-	start = core.Ref{QID: q, Place: lane, Seq: from}
-	err = d.States(start, func(r core.Ref, st core.MessageState) bool {
+	start = change.Ref{QID: q, Place: lane, Seq: from}
+	err = d.States(start, func(r change.Ref, st change.MessageState) bool {
 		if st != m.states[r] {
 			t.Errorf("state of %v is %+v", r, st)
 		}
 		return visit(r)
 	})
-	compare("States", err, selectRefs(m.states, func(r core.Ref) bool { return r.QID == q && compareRefs(r, start) >= 0 }))
+	compare("States", err, selectRefs(m.states, func(r change.Ref) bool { return r.QID == q && compareRefs(r, start) >= 0 }))
 
-	after := core.Ref{QID: q, Place: core.Place{Kind: core.PlaceGroup, N: rapid.Uint64Range(0, 3).Draw(t, "after") << 60}}
-	err = d.Lanes(q, after.Place, func(p core.Place, _ []byte) bool { return visit(core.Ref{QID: q, Place: p}) })
-	compare("Lanes", err, selectRefs(m.lanes, func(r core.Ref) bool { return r.QID == q && compareRefs(r, after) > 0 }))
+	after := change.Ref{QID: q, Place: change.Place{Kind: change.PlaceGroup, N: rapid.Uint64Range(0, 3).Draw(t, "after") << 60}}
+	err = d.Lanes(q, after.Place, func(p change.Place, _ []byte) bool { return visit(change.Ref{QID: q, Place: p}) })
+	compare("Lanes", err, selectRefs(m.lanes, func(r change.Ref) bool { return r.QID == q && compareRefs(r, after) > 0 }))
 	readPoints(t, d, w)
 }
 
 func readPoints(t *rapid.T, d *DB, w *workload) {
-	r := core.Ref{QID: w.queue(), Place: w.place(), Seq: core.Seq(rapid.Uint64Range(0, uint64(w.seq)+1).Draw(t, "seq"))}
+	r := change.Ref{QID: w.queue(), Place: w.place(), Seq: change.Seq(rapid.Uint64Range(0, uint64(w.seq)+1).Draw(t, "seq"))}
 	v, err := d.Message(r)
 	if want, there := w.model.messages[r]; string(v) != want || (v != nil) != there || err != nil {
 		t.Errorf("message %v is %q, %v; want %q", r, v, err, want)
@@ -531,7 +531,7 @@ func readPoints(t *rapid.T, d *DB, w *workload) {
 	prefix := rapid.SampledFrom([]string{"", "q", "qb", "qz"}).Draw(t, "prefix")
 	after := rapid.SampledFrom([]string{"", "a", "q", "qa", "qb", "qzz"}).Draw(t, "after name")
 	var names []string
-	err = d.Names(prefix, after, func(name string, q core.QID) bool {
+	err = d.Names(prefix, after, func(name string, q change.QID) bool {
 		names = append(names, name)
 		return w.model.names[name] == q
 	})

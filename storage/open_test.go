@@ -12,7 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 func TestOpenMakesTheDirectoryForItsOwnerAlone(t *testing.T) {
@@ -59,7 +59,7 @@ func TestTermIsDurableWhenOpenReturns(t *testing.T) {
 func TestOpenNeverHidesAFailure(t *testing.T) {
 	used := vfs.NewCrashableMem()
 	d, _ := mustOpen(t, small(Options{FS: used}))
-	for i := range core.Seq(50) {
+	for i := range change.Seq(50) {
 		mustCommit(t, d, put(ref(1, i+1), make([]byte, 2000)))
 	}
 	for name, fs := range map[string]*vfs.MemFS{"new": vfs.NewCrashableMem(), "used": used} {
@@ -74,7 +74,7 @@ func TestOpenNeverHidesAFailure(t *testing.T) {
 			crashed := fs.CrashClone(vfs.CrashCloneCfg{})
 			if err != nil {
 				failures++
-			} else if err := d.Close(); err != nil && !errors.Is(err, core.ErrStopped) {
+			} else if err := d.Close(); err != nil && !errors.Is(err, change.ErrStopped) {
 				t.Errorf("%s, n=%d: close: %v", name, n, err)
 			}
 			// A first open that failed may have left half a database.
@@ -159,8 +159,8 @@ func TestPositionAndTimeGoOnAfterAReopen(t *testing.T) {
 	if boot.LastTime != 0 {
 		t.Errorf("last time %d of a new database", boot.LastTime)
 	}
-	for want := core.Pos(1); want <= 3; want++ {
-		pos, err := commit(d, &core.Change{Time: 1_700_000_000_000 + int64(want), Edits: []core.Edit{put(ref(1, core.Seq(want)), body(1))}})
+	for want := change.Pos(1); want <= 3; want++ {
+		pos, err := commit(d, &change.Change{Time: 1_700_000_000_000 + int64(want), Edits: []change.Edit{put(ref(1, change.Seq(want)), body(1))}})
 		if pos != want || err != nil {
 			t.Fatalf("position %d, %v; want %d", pos, err, want)
 		}
@@ -295,16 +295,16 @@ func TestReadsAfterCloseAreRefused(t *testing.T) {
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := d.Message(ref(1, 1)); !errors.Is(err, core.ErrStopped) {
+	if _, err := d.Message(ref(1, 1)); !errors.Is(err, change.ErrStopped) {
 		t.Errorf("Message: %v", err)
 	}
-	if err := d.Names("", "", func(string, core.QID) bool { return true }); !errors.Is(err, core.ErrStopped) {
+	if err := d.Names("", "", func(string, change.QID) bool { return true }); !errors.Is(err, change.ErrStopped) {
 		t.Errorf("Names: %v", err)
 	}
-	if _, err := d.Checkpoint("copy"); !errors.Is(err, core.ErrStopped) {
+	if _, err := d.Checkpoint("copy"); !errors.Is(err, change.ErrStopped) {
 		t.Errorf("Checkpoint: %v", err)
 	}
-	if _, err := commit(d, change(put(ref(1, 1), nil))); !errors.Is(err, core.ErrStopped) {
+	if _, err := commit(d, changeOf(put(ref(1, 1), nil))); !errors.Is(err, change.ErrStopped) {
 		t.Errorf("Submit: %v", err)
 	}
 	_ = d.Metrics()
@@ -315,12 +315,12 @@ func TestCloseWaitsForReadsThatMayReadOn(t *testing.T) {
 	mustCommit(t, d, put(ref(1, 1), body(1)), put(ref(1, 2), body(2)))
 	closed := make(chan error, 1)
 	var n int
-	err := d.Messages(1, core.Place{}, 0, core.MaxSeq, func(s core.Seq, record []byte) bool {
+	err := d.Messages(1, change.Place{}, 0, change.MaxSeq, func(s change.Seq, record []byte) bool {
 		if n++; n == 1 {
 			go func() { closed <- d.Close() }()
 			// Reads are refused only once Close has come as far as to wait for this one.
 			for {
-				if _, err := d.Message(ref(1, 1)); errors.Is(err, core.ErrStopped) {
+				if _, err := d.Message(ref(1, 1)); errors.Is(err, change.ErrStopped) {
 					break
 				}
 			}

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // reclaimer compacts where messages were deleted while the disk is full. Pebble finds
@@ -42,7 +42,7 @@ type spanID struct {
 type keySpan struct{ first, last []byte }
 
 // note remembers what c deletes.
-func (r *reclaimer) note(c *core.Change) {
+func (r *reclaimer) note(c *change.Change) {
 	if !r.db.watch.full.Load() {
 		return
 	}
@@ -50,21 +50,21 @@ func (r *reclaimer) note(c *core.Change) {
 	defer r.mu.Unlock()
 	for i := range c.Edits {
 		switch e := &c.Edits[i]; e.Kind {
-		case core.EditDropMessage:
+		case change.EditDropMessage:
 			key := appendMessageKey(nil, e.Ref)
 			r.dropped.add(uint64(e.QID), keySpan{key, key})
-		case core.EditReapQueue:
+		case change.EditReapQueue:
 			for _, space := range [...]byte{spaceMessage, spaceDelayed} {
 				r.dropped.add(uint64(e.QID), wholeSpan(space, e.QID, e.QID))
 			}
-		case core.EditReapEpochs:
-			r.dropped.add(uint64(e.QID), wholeSpan(spaceBody, e.QID, core.QID(e.Seq)))
+		case change.EditReapEpochs:
+			r.dropped.add(uint64(e.QID), wholeSpan(spaceBody, e.QID, change.QID(e.Seq)))
 		}
 	}
 }
 
 // wholeSpan is of all keys of a space from one number to another.
-func wholeSpan(space byte, from, to core.QID) keySpan {
+func wholeSpan(space byte, from, to change.QID) keySpan {
 	return keySpan{appendQID(nil, space, from), successor(appendQID(nil, space, to))}
 }
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // applied says what came from the log.
@@ -18,8 +18,8 @@ type applied struct {
 	began atomic.Int64 // the Apply that is under way, since the open; 0: none is
 
 	mu      sync.Mutex
-	at      core.LogPosition
-	durable core.LogPosition
+	at      change.LogPosition
+	durable change.LogPosition
 	digests digests
 }
 
@@ -41,8 +41,8 @@ func (d *DB) checkOrigin(last position) error {
 // position at, which is above that of the batch before. It does not wait for an
 // fsync. There may be no changes: the position alone moves. It takes one caller
 // at a time, and does not use changes after it returns. After an error that is
-// not core.ErrInvalidArgument the database has failed.
-func (d *DB) Apply(at core.LogPosition, changes []*core.Change) error {
+// not change.ErrInvalidArgument the database has failed.
+func (d *DB) Apply(at change.LogPosition, changes []*change.Change) error {
 	if !d.opts.Replicated {
 		return fmt.Errorf("apply: %w", ErrStandalone)
 	}
@@ -50,7 +50,7 @@ func (d *DB) Apply(at core.LogPosition, changes []*core.Change) error {
 		return err
 	}
 	if last := d.Applied(); at.Generation < last.Generation || at.Generation == last.Generation && at.Seq <= last.Seq {
-		return fmt.Errorf("apply %d.%d: %d.%d is applied: %w", at.Generation, at.Seq, last.Generation, last.Seq, core.ErrInvalidArgument)
+		return fmt.Errorf("apply %d.%d: %d.%d is applied: %w", at.Generation, at.Seq, last.Generation, last.Seq, change.ErrInvalidArgument)
 	}
 	b, err := d.encodeAt(at, changes)
 	if err != nil {
@@ -83,7 +83,7 @@ func (d *DB) Apply(at core.LogPosition, changes []*core.Change) error {
 	return nil
 }
 
-func (d *DB) encodeAt(at core.LogPosition, changes []*core.Change) (*pebble.Batch, error) {
+func (d *DB) encodeAt(at change.LogPosition, changes []*change.Change) (*pebble.Batch, error) {
 	size := batchOverhead
 	for _, c := range changes {
 		for i := range c.Edits {
@@ -98,18 +98,18 @@ func (d *DB) encodeAt(at core.LogPosition, changes []*core.Change) (*pebble.Batc
 		}
 		d.reclaim.note(c)
 	}
-	return b, d.encoder.position(position{pos: core.Pos(at.Seq), time: at.Time, log: &at})
+	return b, d.encoder.position(position{pos: change.Pos(at.Seq), time: at.Time, log: &at})
 }
 
 // Applied returns the position of the newest batch, which readers see.
-func (d *DB) Applied() core.LogPosition {
+func (d *DB) Applied() change.LogPosition {
 	d.applied.mu.Lock()
 	defer d.applied.mu.Unlock()
 	return d.applied.at
 }
 
 // Durable returns a position up to which a loss of power takes nothing.
-func (d *DB) Durable() core.LogPosition {
+func (d *DB) Durable() change.LogPosition {
 	d.applied.mu.Lock()
 	defer d.applied.mu.Unlock()
 	return d.applied.durable
@@ -117,12 +117,12 @@ func (d *DB) Durable() core.LogPosition {
 
 // SyncApplied makes all that is applied durable, and returns its position. In
 // memory, where nothing is, it only returns it.
-func (d *DB) SyncApplied() (core.LogPosition, error) {
+func (d *DB) SyncApplied() (change.LogPosition, error) {
 	if !d.opts.Replicated {
-		return core.LogPosition{}, fmt.Errorf("sync: %w", ErrStandalone)
+		return change.LogPosition{}, fmt.Errorf("sync: %w", ErrStandalone)
 	}
 	if !d.enter() {
-		return core.LogPosition{}, core.ErrStopped
+		return change.LogPosition{}, change.ErrStopped
 	}
 	defer d.leave()
 	at := d.Applied()
@@ -131,10 +131,10 @@ func (d *DB) SyncApplied() (core.LogPosition, error) {
 	select {
 	case err := <-ended:
 		if err != nil {
-			return core.LogPosition{}, err
+			return change.LogPosition{}, err
 		}
 	case <-d.failed:
-		return core.LogPosition{}, d.failure
+		return change.LogPosition{}, d.failure
 	}
 	d.applied.mu.Lock()
 	defer d.applied.mu.Unlock()
@@ -173,11 +173,11 @@ func (d *DB) Adopt(term uint32) error {
 		return fmt.Errorf("adopt: %w", err)
 	}
 	// Epochs go on from the terms, which stand in the sequences of messages.
-	log := core.LogPosition{Epoch: term, Seq: max(at.Seq, 1), Time: at.Time}
+	log := change.LogPosition{Epoch: term, Seq: max(at.Seq, 1), Time: at.Time}
 	if _, err := rand.Read(log.Hash[:]); err != nil {
 		return fmt.Errorf("adopt: %w", err)
 	}
-	p := position{pos: core.Pos(log.Seq), time: log.Time, log: &log}
+	p := position{pos: change.Pos(log.Seq), time: log.Time, log: &log}
 	if err := d.pebble.Set([]byte(keyPosition), p.append(nil), d.durably()); err != nil {
 		return fmt.Errorf("adopt: %w", err)
 	}
@@ -197,7 +197,7 @@ func (d *DB) MakeStandalone(term uint32) error {
 	err := errors.Join(
 		// Terms go on from the epochs, which stand in the sequences of messages.
 		b.Set([]byte(keyTerm), appendNumber(nil, termVersion, max(term, at.Epoch)), nil),
-		b.Set([]byte(keyPosition), position{pos: core.Pos(max(at.Seq, 1)), time: at.Time}.append(nil), nil),
+		b.Set([]byte(keyPosition), position{pos: change.Pos(max(at.Seq, 1)), time: at.Time}.append(nil), nil),
 	)
 	if err == nil {
 		err = d.pebble.Apply(b, d.durably())

@@ -8,11 +8,11 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
-func at(seq uint64) core.LogPosition {
-	return core.LogPosition{Generation: 1, Epoch: 3, Seq: seq, Hash: [16]byte{byte(seq), 7}, Time: int64(1000 + seq)}
+func at(seq uint64) change.LogPosition {
+	return change.LogPosition{Generation: 1, Epoch: 3, Seq: seq, Hash: [16]byte{byte(seq), 7}, Time: int64(1000 + seq)}
 }
 
 func replicated(o Options) Options {
@@ -20,7 +20,7 @@ func replicated(o Options) Options {
 	return o
 }
 
-func mustApply(t tb, d *DB, p core.LogPosition, changes ...*core.Change) {
+func mustApply(t tb, d *DB, p change.LogPosition, changes ...*change.Change) {
 	t.Helper()
 	if err := d.Apply(p, changes); err != nil {
 		t.Fatal(err)
@@ -30,7 +30,7 @@ func mustApply(t tb, d *DB, p core.LogPosition, changes ...*core.Change) {
 func TestPositionOfTheLogOutlivesARestart(t *testing.T) {
 	o := replicated(onMem())
 	d, _ := mustOpen(t, o)
-	mustApply(t, d, at(2), change(put(ref(1, 1), body(1))), change(put(ref(1, 2), body(2))))
+	mustApply(t, d, at(2), changeOf(put(ref(1, 1), body(1))), changeOf(put(ref(1, 2), body(2))))
 	mustApply(t, d, at(9))
 	if got := d.Applied(); got != at(9) {
 		t.Errorf("applied %+v, want %+v", got, at(9))
@@ -46,18 +46,18 @@ func TestPositionOfTheLogOutlivesARestart(t *testing.T) {
 	if boot.LastTime != at(9).Time {
 		t.Errorf("last time %d, want that of the log, %d", boot.LastTime, at(9).Time)
 	}
-	if got := seqs(t, d, 1); fmt.Sprint(got) != fmt.Sprint([]core.Seq{1, 2}) {
+	if got := seqs(t, d, 1); fmt.Sprint(got) != fmt.Sprint([]change.Seq{1, 2}) {
 		t.Errorf("messages %v", got)
 	}
 }
 
 func TestRecordIsAppliedOnce(t *testing.T) {
 	d := openForTest(t, replicated(onMem()))
-	mustApply(t, d, at(5), change(put(ref(1, 1), body(1))))
+	mustApply(t, d, at(5), changeOf(put(ref(1, 1), body(1))))
 	older := at(6)
 	older.Generation = 0
-	for _, p := range []core.LogPosition{at(5), at(4), older} {
-		if err := d.Apply(p, []*core.Change{change(drop(ref(1, 1)))}); !errors.Is(err, core.ErrInvalidArgument) {
+	for _, p := range []change.LogPosition{at(5), at(4), older} {
+		if err := d.Apply(p, []*change.Change{changeOf(drop(ref(1, 1)))}); !errors.Is(err, change.ErrInvalidArgument) {
 			t.Errorf("applied %+v again: %v", p, err)
 		}
 	}
@@ -87,7 +87,7 @@ func TestDatabaseIsFedOneWay(t *testing.T) {
 	o = onMem()
 	d, _ = mustOpen(t, replicated(o))
 	mustApply(t, d, at(1))
-	if _, err := commit(d, change(put(ref(1, 1), body(1)))); !errors.Is(err, ErrReplicated) {
+	if _, err := commit(d, changeOf(put(ref(1, 1), body(1)))); !errors.Is(err, ErrReplicated) {
 		t.Errorf("submit to a replicated database: %v", err)
 	}
 	if got := seqs(t, d, 1); len(got) != 0 {
@@ -111,7 +111,7 @@ func TestDatabaseIsFedOneWay(t *testing.T) {
 func TestDatabaseOfALogStandsAlone(t *testing.T) {
 	o := onMem()
 	d, boot := mustOpen(t, replicated(o))
-	mustApply(t, d, at(7), change(put(ref(1, 1), body(1))))
+	mustApply(t, d, at(7), changeOf(put(ref(1, 1), body(1))))
 	if err := errors.Join(d.MakeStandalone(boot.Term), d.Close()); err != nil {
 		t.Fatal(err)
 	}
@@ -121,7 +121,7 @@ func TestDatabaseOfALogStandsAlone(t *testing.T) {
 		t.Errorf("it opens with %+v at position %d", boot, d.pos)
 	}
 	mustCommit(t, d, put(ref(1, 2), body(2)))
-	if got := seqs(t, d, 1); fmt.Sprint(got) != fmt.Sprint([]core.Seq{1, 2}) {
+	if got := seqs(t, d, 1); fmt.Sprint(got) != fmt.Sprint([]change.Seq{1, 2}) {
 		t.Errorf("messages %v", got)
 	}
 	if err := d.MakeStandalone(boot.Term); !errors.Is(err, ErrStandalone) {
@@ -138,7 +138,7 @@ func TestCrashLeavesAPrefixOfTheLog(t *testing.T) {
 		d, _ := mustOpen(t, replicated(small(Options{FS: fs})))
 		synced, n := uint64(0), uint64(1+rng.IntN(200))
 		for seq := uint64(1); seq <= n; seq++ {
-			mustApply(t, d, at(seq), change(put(ref(1, core.Seq(seq)), make([]byte, rng.IntN(4000)))))
+			mustApply(t, d, at(seq), changeOf(put(ref(1, change.Seq(seq)), make([]byte, rng.IntN(4000)))))
 			if rng.IntN(20) == 0 {
 				p, err := d.SyncApplied()
 				if err != nil || p != at(seq) || d.Durable() != p {

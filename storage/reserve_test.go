@@ -11,7 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // smallDisk is a file system with room for total bytes.
@@ -148,7 +148,7 @@ func TestFullDiskOpensAgain(t *testing.T) {
 			mustCommit(t, d, drop(ref(1, s)))
 		}
 		full := func() bool { return d.Metrics().DiskFull }
-		for s := core.Seq(1); full() && s < 500; s++ { // deletes give space back once they are flushed
+		for s := change.Seq(1); full() && s < 500; s++ { // deletes give space back once they are flushed
 			mustCommit(t, d, put(ref(2, s), make([]byte, 20_000)))
 			mustCommit(t, d, drop(ref(2, s)))
 			time.Sleep(time.Second)
@@ -176,10 +176,10 @@ func fillAndKill(t *testing.T, disk *smallDisk) (*vfs.MemFS, int) {
 	var stop atomic.Bool
 	random := rand.NewChaCha8([32]byte{}) // tables are compressed
 	producer.Go(func() {
-		for s := core.Seq(1); !stop.Load(); s++ {
+		for s := change.Seq(1); !stop.Load(); s++ {
 			body := make([]byte, 100_000)
 			_, _ = random.Read(body)
-			a.submit(d, change(put(ref(1, s), body)))
+			a.submit(d, changeOf(put(ref(1, s), body)))
 		}
 	})
 	acknowledged := -1

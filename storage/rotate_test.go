@@ -10,7 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // stuck is a database whose disk gets full, with one memtable that cannot be flushed
@@ -21,11 +21,11 @@ func stuck(t *testing.T) (d *DB, room func()) {
 	full := fullDisk(syscall.ENOSPC, ".sst")
 	d, _ = mustOpen(t, small(Options{FS: faulty(fs, full), MinFreeBytes: 10 << 20}))
 	fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 1 << 20, TotalBytes: 1 << 30})
-	for i := range core.Seq(20) {
+	for i := range change.Seq(20) {
 		mustCommit(t, d, put(ref(1, i+1), body(i)))
 	}
 	full.set(true)
-	for i := core.Seq(1); d.pebble.Metrics().MemTable.Count < 2; i++ {
+	for i := change.Seq(1); d.pebble.Metrics().MemTable.Count < 2; i++ {
 		mustCommit(t, d, put(ref(2, i), make([]byte, 2000)))
 	}
 	return d, func() {
@@ -39,9 +39,9 @@ func stuck(t *testing.T) (d *DB, room func()) {
 func TestDeletesHaveTheRoomOfMemtables(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d, room := stuck(t)
-		for i := range core.Seq(20) {
+		for i := range change.Seq(20) {
 			var a answers
-			a.submit(d, change(drop(ref(1, 7*i%20+1)))) // in another order than they lie
+			a.submit(d, changeOf(drop(ref(1, 7*i%20+1)))) // in another order than they lie
 			time.Sleep(3 * time.Second)
 			a.mu.Lock()
 			answered := len(a.errs)
@@ -66,9 +66,9 @@ func TestDeletesHaveTheRoomOfMemtables(t *testing.T) {
 func TestDroppedRangesLeaveRoomForDeletes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d, room := stuck(t)
-		for i := range core.QID(5) {
+		for i := range change.QID(5) {
 			var a answers
-			a.submit(d, change(core.Edit{Kind: core.EditReapQueue, Ref: ref(2+i, 0)}))
+			a.submit(d, changeOf(change.Edit{Kind: change.EditReapQueue, Ref: ref(2+i, 0)}))
 			time.Sleep(2 * rangeDeleteFlushDelay)
 			if n := d.Metrics().WriteStalls; n > 0 {
 				t.Errorf("writes are stalled after %d queues", i+1)
@@ -90,7 +90,7 @@ func TestDroppedRangeIsFlushed(t *testing.T) {
 		for range 2 {
 			before := d.Metrics().Flushes
 			mustCommit(t, d, put(ref(1, 1), body(1)))
-			mustCommit(t, d, core.Edit{Kind: core.EditReapQueue, Ref: ref(1, 0)})
+			mustCommit(t, d, change.Edit{Kind: change.EditReapQueue, Ref: ref(1, 0)})
 			time.Sleep(rangeDeleteFlushDelay + time.Second)
 			if d.Metrics().Flushes == before {
 				t.Error("no flush")
@@ -143,7 +143,7 @@ func TestCheckpointOnAFullDiskEnds(t *testing.T) {
 				time.Sleep(time.Minute) // nobody has looked at the disk since
 				fill(fs, full)
 				began := time.Now()
-				if _, err := d.Checkpoint("copy"); !errors.Is(err, core.ErrDiskFull) || time.Since(began) > 2*time.Second {
+				if _, err := d.Checkpoint("copy"); !errors.Is(err, change.ErrDiskFull) || time.Since(began) > 2*time.Second {
 					t.Errorf("after %v: %v", time.Since(began), err)
 				}
 				mustCommit(t, d, drop(ref(1, 1)))

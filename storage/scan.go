@@ -6,7 +6,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // scan holds the buffers of one read. A point read has its key in lower.
@@ -42,7 +42,7 @@ func (s *scan) walk(what string, visit func(key, value []byte) (more bool, err e
 		return nil
 	}
 	if !d.enter() {
-		return core.ErrStopped
+		return change.ErrStopped
 	}
 	defer d.leave()
 	s.options.LowerBound, s.options.UpperBound = s.lower, s.upper
@@ -56,7 +56,7 @@ func (s *scan) walk(what string, visit func(key, value []byte) (more bool, err e
 	}
 	if err != nil {
 		if errors.Is(err, errKey) {
-			err = fmt.Errorf("%w: %w", core.ErrCorrupt, err)
+			err = fmt.Errorf("%w: %w", change.ErrCorrupt, err)
 		}
 		return fmt.Errorf("read %s: %w", what, d.readError(err))
 	}

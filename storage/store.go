@@ -7,20 +7,20 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
-// readError marks what Pebble calls corruption as core.ErrCorrupt. Pebble's mark
+// readError marks what Pebble calls corruption as change.ErrCorrupt. Pebble's mark
 // is invisible to the standard library's errors.Is.
 func (d *DB) readError(err error) error {
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, core.ErrCorrupt):
+	case errors.Is(err, change.ErrCorrupt):
 		d.events.corruptions.Add(1)
 		return err
 	case pebble.IsCorruptionError(err):
-		return fmt.Errorf("%w: %w", core.ErrCorrupt, err)
+		return fmt.Errorf("%w: %w", change.ErrCorrupt, err)
 	}
 	return err
 }
@@ -29,7 +29,7 @@ func (d *DB) readError(err error) error {
 func (s *scan) get(use func(v []byte) error) (found bool, err error) {
 	d := s.db
 	if !d.enter() {
-		return false, core.ErrStopped
+		return false, change.ErrStopped
 	}
 	defer d.leave()
 	v, closer, err := d.pebble.Get(s.lower)
@@ -55,8 +55,8 @@ func (s *scan) copyOf(what string) ([]byte, error) {
 	return out, nil
 }
 
-// QueueID implements core.Catalog.
-func (d *DB) QueueID(name string) (q core.QID, err error) {
+// QueueID implements change.Catalog.
+func (d *DB) QueueID(name string) (q change.QID, err error) {
 	s := d.scan()
 	defer s.release()
 	s.lower = append(append(s.lower, spaceName), name...)
@@ -70,24 +70,24 @@ func (d *DB) QueueID(name string) (q core.QID, err error) {
 	return q, nil
 }
 
-// QueueRecord implements core.Catalog.
-func (d *DB) QueueRecord(q core.QID) ([]byte, error) {
+// QueueRecord implements change.Catalog.
+func (d *DB) QueueRecord(q change.QID) ([]byte, error) {
 	s := d.scan()
 	defer s.release()
 	s.lower = appendQID(s.lower, spaceQueue, q)
 	return s.copyOf("queue record")
 }
 
-// QueueState implements core.Store.
-func (d *DB) QueueState(q core.QID) ([]byte, error) {
+// QueueState implements change.Store.
+func (d *DB) QueueState(q change.QID) ([]byte, error) {
 	s := d.scan()
 	defer s.release()
 	s.lower = appendQueueStateKey(s.lower, q)
 	return s.copyOf("queue state")
 }
 
-// Message implements core.Bodies.
-func (d *DB) Message(r core.Ref) ([]byte, error) {
+// Message implements change.Bodies.
+func (d *DB) Message(r change.Ref) ([]byte, error) {
 	if err := checkPlace(r.Place); err != nil {
 		return nil, err
 	}
@@ -97,16 +97,16 @@ func (d *DB) Message(r core.Ref) ([]byte, error) {
 	return s.copyOf("message")
 }
 
-// Body implements core.Bodies.
-func (d *DB) Body(epoch core.QID, seq core.Seq) ([]byte, error) {
+// Body implements change.Bodies.
+func (d *DB) Body(epoch change.QID, seq change.Seq) ([]byte, error) {
 	s := d.scan()
 	defer s.release()
 	s.lower = appendSeq(appendQID(s.lower, spaceBody, epoch), seq)
 	return s.copyOf("body")
 }
 
-// Epochs implements core.Bodies.
-func (d *DB) Epochs(visit func(epoch core.QID, value []byte) bool) error {
+// Epochs implements change.Bodies.
+func (d *DB) Epochs(visit func(epoch change.QID, value []byte) bool) error {
 	s := d.scan()
 	defer s.release()
 	s.lower = append(s.lower, spaceEpoch)
@@ -120,8 +120,8 @@ func (d *DB) Epochs(visit func(epoch core.QID, value []byte) bool) error {
 	})
 }
 
-// State implements core.Store.
-func (d *DB) State(r core.Ref) (st core.MessageState, ok bool, err error) {
+// State implements change.Store.
+func (d *DB) State(r change.Ref) (st change.MessageState, ok bool, err error) {
 	if err := checkPlace(r.Place); err != nil {
 		return st, false, err
 	}
@@ -133,20 +133,20 @@ func (d *DB) State(r core.Ref) (st core.MessageState, ok bool, err error) {
 		return err
 	})
 	if err != nil {
-		return core.MessageState{}, false, fmt.Errorf("read state of %s: %w", r, d.readError(err))
+		return change.MessageState{}, false, fmt.Errorf("read state of %s: %w", r, d.readError(err))
 	}
 	return st, ok, nil
 }
 
-// Dedup implements core.Catalog. Nearly always the answer is no.
-func (d *DB) Dedup(minute uint32, q core.QID, hash [16]byte) ([]byte, error) {
+// Dedup implements change.Catalog. Nearly always the answer is no.
+func (d *DB) Dedup(minute uint32, q change.QID, hash [16]byte) ([]byte, error) {
 	s := d.scan()
 	defer s.release()
 	s.lower = appendDedupKey(s.lower, minute, q, hash[:])
 	return s.copyOf("deduplication entry")
 }
 
-// Record implements core.Catalog.
+// Record implements change.Catalog.
 func (d *DB) Record(name string) ([]byte, error) {
 	s := d.scan()
 	defer s.release()
@@ -154,8 +154,8 @@ func (d *DB) Record(name string) ([]byte, error) {
 	return s.copyOf("record " + name)
 }
 
-// Messages implements core.Store.
-func (d *DB) Messages(q core.QID, lane core.Place, from, to core.Seq, visit func(s core.Seq, record []byte) bool) error {
+// Messages implements change.Store.
+func (d *DB) Messages(q change.QID, lane change.Place, from, to change.Seq, visit func(s change.Seq, record []byte) bool) error {
 	if err := checkPlace(lane); err != nil {
 		return err
 	}
@@ -177,16 +177,16 @@ func (d *DB) Messages(q core.QID, lane core.Place, from, to core.Seq, visit func
 	})
 }
 
-// Delayed implements core.Store.
-func (d *DB) Delayed(q core.QID, due uint64, seq core.Seq, dueEnd uint64, visit func(due uint64, s core.Seq, record []byte) bool) error {
+// Delayed implements change.Store.
+func (d *DB) Delayed(q change.QID, due uint64, seq change.Seq, dueEnd uint64, visit func(due uint64, s change.Seq, record []byte) bool) error {
 	if due >= dueEnd || due > maxDue {
 		return nil
 	}
 	s := d.scan()
 	defer s.release()
-	s.lower = appendMessageKey(s.lower, core.Ref{QID: q, Place: core.Place{Kind: core.PlaceDelayed, N: due}, Seq: seq})
+	s.lower = appendMessageKey(s.lower, change.Ref{QID: q, Place: change.Place{Kind: change.PlaceDelayed, N: due}, Seq: seq})
 	if dueEnd <= maxDue {
-		s.upper = appendLanePrefix(s.upper, q, core.Place{Kind: core.PlaceDelayed, N: dueEnd})
+		s.upper = appendLanePrefix(s.upper, q, change.Place{Kind: change.PlaceDelayed, N: dueEnd})
 	} else {
 		s.upper = successor(appendQID(s.upper, spaceDelayed, q))
 	}
@@ -199,8 +199,8 @@ func (d *DB) Delayed(q core.QID, due uint64, seq core.Seq, dueEnd uint64, visit 
 	})
 }
 
-// States implements core.Store.
-func (d *DB) States(from core.Ref, visit func(r core.Ref, st core.MessageState) bool) error {
+// States implements change.Store.
+func (d *DB) States(from change.Ref, visit func(r change.Ref, st change.MessageState) bool) error {
 	if err := checkPlace(from.Place); err != nil {
 		return err
 	}
@@ -221,16 +221,16 @@ func (d *DB) States(from core.Ref, visit func(r core.Ref, st core.MessageState) 
 	})
 }
 
-// Lanes implements core.Store. The zero place starts at the first lane, even if
+// Lanes implements change.Store. The zero place starts at the first lane, even if
 // that is the zero place itself.
-func (d *DB) Lanes(q core.QID, after core.Place, visit func(p core.Place, value []byte) bool) error {
+func (d *DB) Lanes(q change.QID, after change.Place, visit func(p change.Place, value []byte) bool) error {
 	if err := checkPlace(after); err != nil {
 		return err
 	}
 	s := d.scan()
 	defer s.release()
 	s.lower = appendLaneKey(s.lower, q, after)
-	if after != (core.Place{}) {
+	if after != (change.Place{}) {
 		s.lower = append(s.lower, 0) // no lane key goes on behind another one
 	}
 	s.upper = successor(appendQID(s.upper, spaceLane, q))
@@ -243,8 +243,8 @@ func (d *DB) Lanes(q core.QID, after core.Place, visit func(p core.Place, value 
 	})
 }
 
-// Names implements core.Catalog.
-func (d *DB) Names(prefix, after string, visit func(name string, q core.QID) bool) error {
+// Names implements change.Catalog.
+func (d *DB) Names(prefix, after string, visit func(name string, q change.QID) bool) error {
 	s := d.scan()
 	defer s.release()
 	s.within(spaceName, prefix, after)
@@ -257,8 +257,8 @@ func (d *DB) Names(prefix, after string, visit func(name string, q core.QID) boo
 	})
 }
 
-// Reaps implements core.Catalog.
-func (d *DB) Reaps(visit func(q core.QID) bool) error {
+// Reaps implements change.Catalog.
+func (d *DB) Reaps(visit func(q change.QID) bool) error {
 	s := d.scan()
 	defer s.release()
 	s.lower = append(s.lower, spaceReap)
@@ -272,7 +272,7 @@ func (d *DB) Reaps(visit func(q core.QID) bool) error {
 	})
 }
 
-// DedupFrom implements core.Catalog.
+// DedupFrom implements change.Catalog.
 func (d *DB) DedupFrom() (minute uint32, ok bool, err error) {
 	s := d.scan()
 	defer s.release()
@@ -286,7 +286,7 @@ func (d *DB) DedupFrom() (minute uint32, ok bool, err error) {
 	return minute, ok, err
 }
 
-// Records implements core.Catalog.
+// Records implements change.Catalog.
 func (d *DB) Records(prefix, after string, visit func(name string, value []byte) bool) error {
 	s := d.scan()
 	defer s.release()

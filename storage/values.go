@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // FormatVersion is the version of what FORMAT.md describes. A database with a
@@ -34,7 +34,7 @@ const (
 const maxStateBytes = 1 + 1 + 2*binary.MaxVarintLen64 + 2*binary.MaxVarintLen32 + 4
 
 // appendState appends a state record; 15 bytes for most messages.
-func appendState(b []byte, s *core.MessageState) []byte {
+func appendState(b []byte, s *change.MessageState) []byte {
 	version := byte(stateVersion)
 	if s.Receives == 1 && s.Failures == 1 {
 		version = stateVersionOne
@@ -49,10 +49,10 @@ func appendState(b []byte, s *core.MessageState) []byte {
 	return binary.BigEndian.AppendUint32(b, s.Nonce)
 }
 
-func decodeState(v []byte) (core.MessageState, error) {
+func decodeState(v []byte) (change.MessageState, error) {
 	f := fields{b: v}
 	version := f.byte()
-	s := core.MessageState{Flags: core.StateFlags(f.byte())}
+	s := change.MessageState{Flags: change.StateFlags(f.byte())}
 	s.VisibleAt = f.varint()
 	s.FirstReceived = s.VisibleAt - f.varint()
 	if version == stateVersionOne {
@@ -62,29 +62,29 @@ func decodeState(v []byte) (core.MessageState, error) {
 	}
 	s.Nonce = f.uint32()
 	if err := f.end("state record", version, stateVersion); err != nil {
-		return core.MessageState{}, err
+		return change.MessageState{}, err
 	}
 	return s, nil
 }
 
-func appendName(b []byte, q core.QID) []byte {
+func appendName(b []byte, q change.QID) []byte {
 	return binary.BigEndian.AppendUint64(append(b, nameVersion), uint64(q))
 }
 
-func decodeName(v []byte) (core.QID, error) {
+func decodeName(v []byte) (change.QID, error) {
 	f := fields{b: v}
 	version := f.byte()
-	q := core.QID(f.uint64())
+	q := change.QID(f.uint64())
 	return q, f.end("name record", version, nameVersion)
 }
 
 // position is stored with each batch.
 type position struct {
-	pos  core.Pos
+	pos  change.Pos
 	time int64 // of the Change, milliseconds since the epoch
 	// log is set when the batch came from the replicated log; pos and time are
 	// its sequence and time then.
-	log *core.LogPosition
+	log *change.LogPosition
 }
 
 func (p position) append(b []byte) []byte {
@@ -105,11 +105,11 @@ func (p position) append(b []byte) []byte {
 func decodePosition(v []byte) (position, error) {
 	f := fields{b: v}
 	version := f.byte()
-	p := position{pos: core.Pos(f.uint64()), time: int64(f.uint64())}
+	p := position{pos: change.Pos(f.uint64()), time: int64(f.uint64())}
 	if version != positionVersionLog {
 		return p, f.end("position record", version, positionVersion)
 	}
-	p.log = &core.LogPosition{Seq: uint64(p.pos), Time: p.time, Generation: f.uint32(), Epoch: f.uint32()}
+	p.log = &change.LogPosition{Seq: uint64(p.pos), Time: p.time, Generation: f.uint32(), Epoch: f.uint32()}
 	copy(p.log.Hash[:], f.take(len(p.log.Hash)))
 	return p, f.end("position record", version, positionVersionLog)
 }
@@ -136,11 +136,11 @@ type fields struct {
 func (f *fields) end(what string, got, want byte) error {
 	switch {
 	case f.bad:
-		return fmt.Errorf("%s: cut short: %w", what, core.ErrCorrupt)
+		return fmt.Errorf("%s: cut short: %w", what, change.ErrCorrupt)
 	case got != want:
-		return fmt.Errorf("%s: version %d, this binary knows %d: %w", what, got, want, core.ErrCorrupt)
+		return fmt.Errorf("%s: version %d, this binary knows %d: %w", what, got, want, change.ErrCorrupt)
 	case len(f.b) != 0:
-		return fmt.Errorf("%s: %d bytes too many: %w", what, len(f.b), core.ErrCorrupt)
+		return fmt.Errorf("%s: %d bytes too many: %w", what, len(f.b), change.ErrCorrupt)
 	}
 	return nil
 }

@@ -6,17 +6,17 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
-func drawState(t *rapid.T) core.MessageState {
-	return core.MessageState{
+func drawState(t *rapid.T) change.MessageState {
+	return change.MessageState{
 		VisibleAt:     rapid.Int64().Draw(t, "visible at"),
 		FirstReceived: rapid.Int64().Draw(t, "first received"),
 		Receives:      rapid.OneOf(rapid.Just(uint32(1)), rapid.Uint32()).Draw(t, "receives"),
 		Failures:      rapid.OneOf(rapid.Just(uint32(1)), rapid.Uint32()).Draw(t, "failures"),
 		Nonce:         rapid.Uint32().Draw(t, "nonce"),
-		Flags:         core.StateFlags(rapid.Byte().Draw(t, "flags")),
+		Flags:         change.StateFlags(rapid.Byte().Draw(t, "flags")),
 	}
 }
 
@@ -34,9 +34,9 @@ func TestStateRoundTrips(t *testing.T) {
 }
 
 func TestStateOfAReceivedMessageIsSmall(t *testing.T) {
-	s := core.MessageState{
+	s := change.MessageState{
 		VisibleAt: 1_800_000_030_000, FirstReceived: 1_800_000_000_000,
-		Receives: 3, Failures: 3, Nonce: 1<<32 - 1, Flags: core.StateSession,
+		Receives: 3, Failures: 3, Nonce: 1<<32 - 1, Flags: change.StateSession,
 	}
 	if got := len(appendState(nil, &s)); got > 18 {
 		t.Errorf("%d bytes, want at most 18", got)
@@ -48,7 +48,7 @@ func TestStateOfAReceivedMessageIsSmall(t *testing.T) {
 }
 
 func TestValuesOfOtherVersionsAndLengthsAreCorrupt(t *testing.T) {
-	state := appendState(nil, &core.MessageState{VisibleAt: 1, Receives: 1})
+	state := appendState(nil, &change.MessageState{VisibleAt: 1, Receives: 1})
 	decoders := []struct {
 		name   string
 		value  []byte
@@ -65,7 +65,7 @@ func TestValuesOfOtherVersionsAndLengthsAreCorrupt(t *testing.T) {
 		}
 		other := append([]byte{2}, d.value[1:]...)
 		for _, bad := range [][]byte{nil, other, d.value[:len(d.value)-1], append(d.value[:len(d.value):len(d.value)], 0)} {
-			if err := d.decode(bad); !errors.Is(err, core.ErrCorrupt) {
+			if err := d.decode(bad); !errors.Is(err, change.ErrCorrupt) {
 				t.Errorf("%s: %x gives %v, want ErrCorrupt", d.name, bad, err)
 			}
 		}
@@ -73,12 +73,12 @@ func TestValuesOfOtherVersionsAndLengthsAreCorrupt(t *testing.T) {
 }
 
 func FuzzDecodeState(f *testing.F) {
-	f.Add(appendState(nil, &core.MessageState{VisibleAt: 1_800_000_030_000, FirstReceived: 1_800_000_000_000, Receives: 1, Nonce: 7}))
+	f.Add(appendState(nil, &change.MessageState{VisibleAt: 1_800_000_030_000, FirstReceived: 1_800_000_000_000, Receives: 1, Nonce: 7}))
 	f.Add([]byte{1})
 	f.Fuzz(func(t *testing.T, v []byte) {
 		s, err := decodeState(v)
 		if err != nil {
-			if !errors.Is(err, core.ErrCorrupt) {
+			if !errors.Is(err, change.ErrCorrupt) {
 				t.Errorf("%x gives %v, want ErrCorrupt", v, err)
 			}
 			return

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // client is what runs on a primary: it decides against its state, as the core
@@ -72,7 +72,7 @@ func (c *client) submit() {
 	}
 	o := c.world.newOp(key, owner, !owned)
 	c.pending.Add(1)
-	c.lease.Submit(o.change(c.world.began, c.world.padding()), func(pos core.Pos, err error) {
+	c.lease.Submit(o.change(c.world.began, c.world.padding()), func(pos change.Pos, err error) {
 		defer c.pending.Done()
 		c.mu.Lock()
 		delete(c.busy, key)
@@ -110,13 +110,13 @@ func (w *world) happened(e event) {
 
 // change makes the Change of an op: the key, and the op's own record, by which it
 // is found again. Large ones take several records of the log.
-func (o op) change(began time.Time, padding int) *core.Change {
+func (o op) change(began time.Time, padding int) *change.Change {
 	owner := fmt.Sprint("op", o.id) + strings.Repeat(".", padding)
-	c := &core.Change{Time: time.Since(began).Milliseconds()}
+	c := &change.Change{Time: time.Since(began).Milliseconds()}
 	if o.claim {
-		c.Edits = append(c.Edits, core.Edit{Kind: core.EditPutRecord, Key: []byte(o.key), Value: []byte(owner)})
+		c.Edits = append(c.Edits, change.Edit{Kind: change.EditPutRecord, Key: []byte(o.key), Value: []byte(owner)})
 	} else {
-		c.Edits = append(c.Edits, core.Edit{Kind: core.EditDropRecord, Key: []byte(o.key)})
+		c.Edits = append(c.Edits, change.Edit{Kind: change.EditDropRecord, Key: []byte(o.key)})
 	}
 	return c
 }

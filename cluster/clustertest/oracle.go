@@ -6,11 +6,11 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // batchOf is the body of a record with one Change.
-func batchOf(c *core.Change) []byte {
+func batchOf(c *change.Change) []byte {
 	form, err := c.AppendBinary(nil)
 	if err != nil {
 		panic(err)
@@ -33,7 +33,7 @@ type oracle struct {
 
 type verdict struct {
 	epoch  uint32
-	change *core.Change
+	change *change.Change
 }
 
 // consult replays all records.
@@ -83,7 +83,7 @@ func (o *oracle) change(seq uint64, epoch uint32, batch []byte) {
 		o.broken = fmt.Sprint(seq, ": batch of another length")
 		return
 	}
-	c, err := core.DecodeChange(batch[w:])
+	c, err := change.DecodeChange(batch[w:])
 	if err != nil {
 		o.broken = fmt.Sprint(seq, ": ", err)
 		return
@@ -192,7 +192,7 @@ func (w *world) checkAck(o *oracle, e *event) {
 		return
 	case v.epoch != e.epoch:
 		w.report("I7: op %d of epoch %d is in the log in epoch %d", e.op.id, e.epoch, v.epoch)
-	case string(v.change.Edits[0].Key) != e.op.key || (v.change.Edits[0].Kind == core.EditPutRecord) != e.op.claim:
+	case string(v.change.Edits[0].Key) != e.op.key || (v.change.Edits[0].Kind == change.EditPutRecord) != e.op.claim:
 		w.report("I1: op %d was acknowledged at %d, where there is another", e.op.id, e.seq)
 	}
 	if e.op.claim == o.hasOwner[e.seq] || o.ownerAt[e.seq] != e.op.was {

@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // State is what a reference store holds: the node-wide records alone.
@@ -19,7 +19,7 @@ type State struct {
 func newState() State { return State{Records: map[string]string{}} }
 
 // apply applies one Change.
-func (s *State) apply(c *core.Change) {
+func (s *State) apply(c *change.Change) {
 	for i := range c.Edits {
 		e := &c.Edits[i]
 		key := string(e.Key)
@@ -27,7 +27,7 @@ func (s *State) apply(c *core.Change) {
 			s.Sum ^= sumOf(key, old)
 			delete(s.Records, key)
 		}
-		if e.Kind == core.EditPutRecord {
+		if e.Kind == change.EditPutRecord {
 			s.Records[key] = string(e.Value)
 			s.Sum ^= sumOf(key, string(e.Value))
 		}
@@ -45,7 +45,7 @@ func sumOf(key, value string) uint64 {
 // Store is a cluster.Store in memory, whose unsynced end a crash may take.
 type Store struct {
 	gate    *Gate
-	applied func(at core.LogPosition, sum uint64) // sees each batch
+	applied func(at change.LogPosition, sum uint64) // sees each batch
 
 	mu      sync.Mutex
 	state   State
@@ -54,14 +54,14 @@ type Store struct {
 }
 
 type batch struct {
-	at      core.LogPosition
-	changes []*core.Change
+	at      change.LogPosition
+	changes []*change.Change
 }
 
 var _ cluster.Store = (*Store)(nil)
 
 // NewStore makes an empty store of a process; applied is told of each batch.
-func NewStore(g *Gate, applied func(at core.LogPosition, sum uint64)) *Store {
+func NewStore(g *Gate, applied func(at change.LogPosition, sum uint64)) *Store {
 	return &Store{gate: g, applied: applied, state: newState()}
 }
 
@@ -82,7 +82,7 @@ func (s *Store) Crash(g *Gate, keep func(n int) int) *Store {
 }
 
 // Apply implements cluster.Store.
-func (s *Store) Apply(at core.LogPosition, changes []*core.Change) error {
+func (s *Store) Apply(at change.LogPosition, changes []*change.Change) error {
 	if err := s.gate.Pass(); err != nil {
 		return err
 	}
@@ -100,19 +100,19 @@ func (s *Store) Apply(at core.LogPosition, changes []*core.Change) error {
 }
 
 // Applied implements cluster.Store.
-func (s *Store) Applied() core.LogPosition {
+func (s *Store) Applied() change.LogPosition {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if n := len(s.history); n > 0 {
 		return s.history[n-1].at
 	}
-	return core.LogPosition{}
+	return change.LogPosition{}
 }
 
 // SyncApplied implements cluster.Store.
-func (s *Store) SyncApplied() (core.LogPosition, error) {
+func (s *Store) SyncApplied() (change.LogPosition, error) {
 	if err := s.gate.Pass(); err != nil {
-		return core.LogPosition{}, err
+		return change.LogPosition{}, err
 	}
 	at := s.Applied()
 	s.mu.Lock()
@@ -131,18 +131,18 @@ func (s *Store) Record(name string) ([]byte, error) {
 }
 
 // Durable returns the position that no crash takes.
-func (s *Store) Durable() core.LogPosition {
+func (s *Store) Durable() change.LogPosition {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.durable == 0 {
-		return core.LogPosition{}
+		return change.LogPosition{}
 	}
 	return s.history[s.durable-1].at
 }
 
 // Replace makes the state that of another store, as a copy of it does, and returns
 // its position.
-func (s *Store) Replace(from *Store) core.LogPosition {
+func (s *Store) Replace(from *Store) change.LogPosition {
 	from.mu.Lock()
 	history := slices.Clone(from.history)
 	from.mu.Unlock()
@@ -155,19 +155,19 @@ func (s *Store) Replace(from *Store) core.LogPosition {
 		}
 	}
 	if len(history) == 0 {
-		return core.LogPosition{}
+		return change.LogPosition{}
 	}
 	return history[len(history)-1].at
 }
 
 // Checkpoint implements cluster.Store.
-func (s *Store) Checkpoint(string) (core.LogPosition, error) {
-	return core.LogPosition{}, errors.ErrUnsupported
+func (s *Store) Checkpoint(string) (change.LogPosition, error) {
+	return change.LogPosition{}, errors.ErrUnsupported
 }
 
 // Read returns a record, whether there is one, and the position of the state
 // that it is from.
-func (s *Store) Read(key string) (value string, ok bool, at core.LogPosition) {
+func (s *Store) Read(key string) (value string, ok bool, at change.LogPosition) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if n := len(s.history); n > 0 {

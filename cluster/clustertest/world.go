@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // Sim is one history to be simulated.
@@ -311,7 +311,7 @@ func (w *world) exited(n *node, err error) {
 }
 
 // applied compares the states of all nodes at equal positions.
-func (w *world) applied(at core.LogPosition, sum uint64) {
+func (w *world) applied(at change.LogPosition, sum uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if other, ok := w.sums[at.Seq]; ok && other != sum && !w.sim.Regress {

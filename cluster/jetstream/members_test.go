@@ -13,7 +13,7 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/clustertest"
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 const testLease = 1500 * time.Millisecond
@@ -71,9 +71,9 @@ func (l *ledger) lead(node string) func(context.Context, *cluster.Lease) error {
 			l.next++
 			key := fmt.Sprint("k", l.next)
 			l.mu.Unlock()
-			c := &core.Change{Time: 1, Edits: []core.Edit{{Kind: core.EditPutRecord, Key: []byte(key), Value: make([]byte, 2000)}}}
+			c := &change.Change{Time: 1, Edits: []change.Edit{{Kind: change.EditPutRecord, Key: []byte(key), Value: make([]byte, 2000)}}}
 			pending.Add(1)
-			lease.Submit(c, func(_ core.Pos, err error) {
+			lease.Submit(c, func(_ change.Pos, err error) {
 				defer pending.Done()
 				if err == nil {
 					l.mu.Lock()
@@ -92,7 +92,7 @@ func (l *ledger) run(t *testing.T, rank int, log cluster.Log, before *broker) *b
 	t.Helper()
 	b := &broker{node: fmt.Sprint("s", rank), exited: make(chan error, 1)}
 	gate := &clustertest.Gate{}
-	if b.store = clustertest.NewStore(gate, func(core.LogPosition, uint64) {}); before != nil {
+	if b.store = clustertest.NewStore(gate, func(change.LogPosition, uint64) {}); before != nil {
 		b.store = before.store.Crash(gate, func(n int) int { return n / 2 })
 	}
 	var err error

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // Bounds of a fetch.
@@ -33,8 +33,8 @@ const (
 // dir with ".part" behind it, is removed by the next Fetch. progress, which may be
 // nil, is called as bytes come. The error wraps ErrNoNode if node does not answer,
 // ErrBusy if too many fetch from it, and
-// core.ErrDiskFull if there is no room for what comes.
-func (p *Peers) Fetch(ctx context.Context, node, dir string, progress func(done, total int64)) (at core.LogPosition, err error) {
+// change.ErrDiskFull if there is no room for what comes.
+func (p *Peers) Fetch(ctx context.Context, node, dir string, progress func(done, total int64)) (at change.LogPosition, err error) {
 	dir = filepath.Clean(dir)
 	if _, err := os.Lstat(dir); !errors.Is(err, os.ErrNotExist) {
 		return at, errors.Join(err, fmt.Errorf("fetch checkpoint into %s: %w", dir, os.ErrExist))
@@ -54,7 +54,7 @@ func (p *Peers) Fetch(ctx context.Context, node, dir string, progress func(done,
 		err = move(part, dir)
 	}
 	if err != nil {
-		return core.LogPosition{}, errors.Join(fmt.Errorf("fetch checkpoint of node %s: %w", node, err), os.RemoveAll(part), os.RemoveAll(dir))
+		return change.LogPosition{}, errors.Join(fmt.Errorf("fetch checkpoint of node %s: %w", node, err), os.RemoveAll(part), os.RemoveAll(dir))
 	}
 	return at, nil
 }
@@ -84,7 +84,7 @@ type answer struct {
 	err  error
 }
 
-func (f *fetch) run(ctx context.Context) (at core.LogPosition, err error) {
+func (f *fetch) run(ctx context.Context) (at change.LogPosition, err error) {
 	if at, err = f.begin(ctx); f.id != "" {
 		defer f.end()
 	}
@@ -107,7 +107,7 @@ func (f *fetch) run(ctx context.Context) (at core.LogPosition, err error) {
 }
 
 // begin has the checkpoint made, and learns what it consists of.
-func (f *fetch) begin(ctx context.Context) (at core.LogPosition, err error) {
+func (f *fetch) begin(ctx context.Context) (at change.LogPosition, err error) {
 	data, err := f.peers.ask(ctx, f.node, &request{Op: opCheckpoint}, checkpointWait)
 	if err != nil {
 		return at, err
@@ -124,7 +124,7 @@ func (f *fetch) begin(ctx context.Context) (at core.LogPosition, err error) {
 	}
 	f.total = a.Bytes
 	if free, err := f.peers.free(f.dir); err == nil && free < uint64(a.Bytes)+copyReserve {
-		return at, fmt.Errorf("%w: the copy has %d MiB, and there are %d MiB", core.ErrDiskFull, a.Bytes>>20, free>>20)
+		return at, fmt.Errorf("%w: the copy has %d MiB, and there are %d MiB", change.ErrDiskFull, a.Bytes>>20, free>>20)
 	}
 	if at, err = a.At.decode(); err != nil {
 		return at, err
@@ -277,7 +277,7 @@ func checkSum(data, written []byte) error {
 		return err
 	}
 	if !bytes.Equal(sum[:], written) {
-		return fmt.Errorf("copy differs from the file: %w", core.ErrCorrupt)
+		return fmt.Errorf("copy differs from the file: %w", change.ErrCorrupt)
 	}
 	return nil
 }

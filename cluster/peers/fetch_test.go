@@ -16,7 +16,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -49,12 +49,12 @@ func openState(t *testing.T, dir string) *state {
 }
 
 // record is the record of the log at seq: where it stands, and its Change.
-func record(seq uint64) (core.LogPosition, *core.Change) {
+func record(seq uint64) (change.LogPosition, *change.Change) {
 	body := make([]byte, seq%5000)
 	_, _ = rand.NewChaCha8([32]byte{byte(seq), byte(seq >> 8), byte(seq >> 16)}).Read(body) // tables are compressed
-	return core.LogPosition{Generation: 1, Epoch: 3, Seq: seq, Hash: [16]byte{byte(seq), byte(seq >> 8)}, Time: int64(seq)},
-		&core.Change{Time: int64(seq), Edits: []core.Edit{{
-			Kind: core.EditPutMessage, Ref: core.Ref{QID: 1, Seq: core.Seq(seq)}, Value: body,
+	return change.LogPosition{Generation: 1, Epoch: 3, Seq: seq, Hash: [16]byte{byte(seq), byte(seq >> 8)}, Time: int64(seq)},
+		&change.Change{Time: int64(seq), Edits: []change.Edit{{
+			Kind: change.EditPutMessage, Ref: change.Ref{QID: 1, Seq: change.Seq(seq)}, Value: body,
 		}}}
 }
 
@@ -64,7 +64,7 @@ func (s *state) applyTo(seq uint64) {
 	for s.last < seq {
 		s.last++
 		at, c := record(s.last)
-		if err := s.db.Apply(at, []*core.Change{c}); err != nil {
+		if err := s.db.Apply(at, []*change.Change{c}); err != nil {
 			s.t.Fatal(err)
 		}
 	}
@@ -210,7 +210,7 @@ func TestAbortedFetchLeavesNothing(t *testing.T) {
 			}
 		})
 	})
-	if !errors.Is(err, core.ErrStopped) && !errors.Is(err, ErrNoNode) && !errors.Is(err, ErrGone) || !isEmpty(t, parent) || !isEmpty(t, served) {
+	if !errors.Is(err, change.ErrStopped) && !errors.Is(err, ErrNoNode) && !errors.Is(err, ErrGone) || !isEmpty(t, parent) || !isEmpty(t, served) {
 		t.Errorf("of a node that ends: %v", err)
 	}
 	// What a crash has left is in nobody's way.
@@ -266,7 +266,7 @@ func TestCopiesNeedRoom(t *testing.T) {
 	served, dir := filepath.Join(t.TempDir(), "checkpoints"), filepath.Join(t.TempDir(), "store")
 	origin.serve(w, 1, Options{Dir: served})
 	w.peers.free = func(string) (uint64, error) { return copyReserve, nil }
-	if _, err := w.peers.Fetch(patient(t), "n1", dir, nil); !errors.Is(err, core.ErrDiskFull) || !isEmpty(t, filepath.Dir(dir)) {
+	if _, err := w.peers.Fetch(patient(t), "n1", dir, nil); !errors.Is(err, change.ErrDiskFull) || !isEmpty(t, filepath.Dir(dir)) {
 		t.Errorf("a copy that does not fit: %v", err)
 	}
 	eventually(t, "the checkpoint is released", func() bool { return isEmpty(t, served) })
@@ -336,15 +336,15 @@ func TestUnfitCheckpointsAreNotServed(t *testing.T) {
 	w := newWorld(t)
 	served := filepath.Join(t.TempDir(), "checkpoints")
 	var made atomic.Value
-	w.serve(1, Options{Dir: served, Checkpoint: func(dir string) (core.LogPosition, error) {
-		return core.LogPosition{}, made.Load().(func(string) error)(dir)
+	w.serve(1, Options{Dir: served, Checkpoint: func(dir string) (change.LogPosition, error) {
+		return change.LogPosition{}, made.Load().(func(string) error)(dir)
 	}})
 	dir := filepath.Join(t.TempDir(), "store")
 	for name, c := range map[string]struct {
 		make func(dir string) error
 		want error
 	}{
-		"disk full": {func(dir string) error { return errors.Join(os.Mkdir(dir, 0o700), core.ErrDiskFull) }, core.ErrDiskFull},
+		"disk full": {func(dir string) error { return errors.Join(os.Mkdir(dir, 0o700), change.ErrDiskFull) }, change.ErrDiskFull},
 		"panic":     {func(dir string) error { _ = os.Mkdir(dir, 0o700); panic("a bug") }, errInternal},
 		"no folder": {func(string) error { return nil }, errInternal},
 		"a folder in it": {func(dir string) error {
@@ -406,11 +406,11 @@ func TestFetchDoesNotBelieve(t *testing.T) {
 	const sum = `{"sha256":"ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"}` // of abc
 	parent := t.TempDir()
 	dir := filepath.Join(parent, "store")
-	try := func(name string, change map[string]string, want error) {
+	try := func(name string, mutate map[string]string, want error) {
 		t.Helper()
 		l.mu.Lock()
 		l.answers = map[string]string{opCheckpoint: checkpoint(1, 3), opFiles: `[{"name":"f","bytes":3}]`, opChunk: "abc", opSum: sum}
-		for op, a := range change {
+		for op, a := range mutate {
 			l.answers[op] = a
 		}
 		l.mu.Unlock()
@@ -418,7 +418,7 @@ func TestFetchDoesNotBelieve(t *testing.T) {
 		switch {
 		case want == nil && (err != nil || at.Seq != 5):
 			t.Errorf("%s: %+v, %v", name, at, err)
-		case want != nil && (!errors.Is(err, want) || !isEmpty(t, parent) || at != core.LogPosition{}):
+		case want != nil && (!errors.Is(err, want) || !isEmpty(t, parent) || at != change.LogPosition{}):
 			t.Errorf("%s: %v, want %v", name, err, want)
 		}
 	}
@@ -453,12 +453,12 @@ func TestFetchDoesNotBelieve(t *testing.T) {
 	try("chunk: short", map[string]string{opChunk: "ab"}, ErrMalformed)
 	try("chunk: long", map[string]string{opChunk: "abcd"}, ErrMalformed)
 	try("chunk: huge", map[string]string{opChunk: strings.Repeat("x", maxAnswerBytes+1)}, ErrMalformed)
-	try("chunk: other bytes", map[string]string{opChunk: "abd"}, core.ErrCorrupt)
+	try("chunk: other bytes", map[string]string{opChunk: "abd"}, change.ErrCorrupt)
 	try("sum: malformed", map[string]string{opSum: `{"sha256":"12"}`}, ErrMalformed)
 	try("sum: not JSON", map[string]string{opSum: `x`}, ErrMalformed)
 	for _, op := range []string{opCheckpoint, opFiles, opChunk, opSum} {
 		l.fail(op, "corrupt it is damaged")
-		try("error of "+op, nil, core.ErrCorrupt)
+		try("error of "+op, nil, change.ErrCorrupt)
 	}
 	l.fail(opRelease, "internal no")
 	try("nothing", nil, nil)

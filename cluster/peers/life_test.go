@@ -12,7 +12,7 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/jetstream"
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -105,9 +105,9 @@ func (b *broker) lead(ctx context.Context, l *cluster.Lease) error {
 			body[i] = byte(rng.Uint32())
 		}
 		done := make(chan error, 1)
-		seq := core.Seq(uint64(l.Epoch())<<40 | n)
-		l.Submit(&core.Change{Time: 1, Edits: []core.Edit{{Kind: core.EditPutMessage, Ref: core.Ref{QID: 1, Seq: seq}, Value: body}}},
-			func(_ core.Pos, err error) { done <- err })
+		seq := change.Seq(uint64(l.Epoch())<<40 | n)
+		l.Submit(&change.Change{Time: 1, Edits: []change.Edit{{Kind: change.EditPutMessage, Ref: change.Ref{QID: 1, Seq: seq}, Value: body}}},
+			func(_ change.Pos, err error) { done <- err })
 		if err := <-done; err != nil {
 			return nil
 		}
@@ -128,7 +128,7 @@ func (b *broker) end() error {
 }
 
 // restart starts the node from a copy of another's state.
-func (b *broker) restart(from string, generation uint32) core.LogPosition {
+func (b *broker) restart(from string, generation uint32) change.LogPosition {
 	b.t.Helper()
 	fetched := b.dir + ".fetched"
 	p := b.w.ask(b.i, AskOptions{})

@@ -13,7 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // What a request may fail with, besides errors of core.
@@ -80,7 +80,7 @@ func milliseconds(n int64) time.Duration {
 	return time.Duration(min(max(n, 0), maxWait.Milliseconds())) * time.Millisecond
 }
 
-// position is a core.LogPosition as it is sent.
+// position is a change.LogPosition as it is sent.
 type position struct {
 	Generation uint32 `json:"generation"`
 	Epoch      uint32 `json:"epoch"`
@@ -89,14 +89,14 @@ type position struct {
 	TimeMS     int64  `json:"time_ms"`
 }
 
-func newPosition(at core.LogPosition) position {
+func newPosition(at change.LogPosition) position {
 	return position{at.Generation, at.Epoch, at.Seq, hex.EncodeToString(at.Hash[:]), at.Time}
 }
 
-func (p *position) decode() (core.LogPosition, error) {
-	at := core.LogPosition{Generation: p.Generation, Epoch: p.Epoch, Seq: p.Seq, Time: p.TimeMS}
+func (p *position) decode() (change.LogPosition, error) {
+	at := change.LogPosition{Generation: p.Generation, Epoch: p.Epoch, Seq: p.Seq, Time: p.TimeMS}
 	if !isHash(p.Hash, 2*len(at.Hash)) || p.TimeMS < 0 {
-		return core.LogPosition{}, fmt.Errorf("position: %w", ErrMalformed)
+		return change.LogPosition{}, fmt.Errorf("position: %w", ErrMalformed)
 	}
 	b, err := hex.DecodeString(p.Hash)
 	copy(at.Hash[:], b)
@@ -119,11 +119,11 @@ func errorKinds() []errorKind {
 		{"gone", ErrGone},
 		{"request", errRequest},
 		{"unsupported", errors.ErrUnsupported},
-		{"invalid-argument", core.ErrInvalidArgument},
-		{"disk-full", core.ErrDiskFull},
-		{"corrupt", core.ErrCorrupt},
-		{"stopped", core.ErrStopped},
-		{"not-primary", core.ErrNotPrimary},
+		{"invalid-argument", change.ErrInvalidArgument},
+		{"disk-full", change.ErrDiskFull},
+		{"corrupt", change.ErrCorrupt},
+		{"stopped", change.ErrStopped},
+		{"not-primary", change.ErrNotPrimary},
 		{"timeout", context.DeadlineExceeded},
 		{"internal", errInternal},
 	}

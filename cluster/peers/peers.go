@@ -14,7 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/nats-io/nats.go"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // Bounds and defaults of Peers.
@@ -159,7 +159,7 @@ func (p *Peers) Handover(ctx context.Context, node, to string) error {
 // Digest is the hash of a node's state at a position.
 type Digest struct {
 	Node string
-	At   core.LogPosition
+	At   change.LogPosition
 	Sum  [32]byte
 }
 
@@ -204,7 +204,7 @@ func decodeSum(s string) (sum [32]byte, err error) {
 // ask asks one node. It waits for at most that long.
 func (p *Peers) ask(ctx context.Context, node string, r *request, wait time.Duration) ([]byte, error) {
 	if !isNode(node) {
-		return nil, fmt.Errorf("name %.200q of the node: %w", node, core.ErrInvalidArgument)
+		return nil, fmt.Errorf("name %.200q of the node: %w", node, change.ErrInvalidArgument)
 	}
 	if end, ok := ctx.Deadline(); ok {
 		wait = min(wait, time.Until(end))

@@ -21,7 +21,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/jetstream"
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // The fast profile, as in the tests of jetstream.
@@ -154,7 +154,7 @@ func TestStatusOfAll(t *testing.T) {
 		Role: RolePrimary, Durable: 3, Version: "1.2", Relay: "n0:7000", Clients: map[string]string{"sqs": "http://n0:9324"},
 		LogLast: 9, HeardMS: 4, TimeMS: 77, Degraded: "disk is slow",
 	}
-	want.SetApplied(core.LogPosition{Generation: 2, Epoch: 4, Seq: 8, Hash: [16]byte{1, 2}})
+	want.SetApplied(change.LogPosition{Generation: 2, Epoch: 4, Seq: 8, Hash: [16]byte{1, 2}})
 	if all, err := w.peers.All(patient(t)); err != nil || len(all) != 0 {
 		t.Errorf("without nodes: %v, %v", all, err)
 	}
@@ -175,7 +175,7 @@ func TestStatusOfAll(t *testing.T) {
 	if got, err := w.peers.Status(patient(t), "n0"); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("status %+v, %v, want %+v", got, err, want)
 	}
-	if at := all[0].Position(); at != (core.LogPosition{Generation: 2, Epoch: 4, Seq: 8, Hash: [16]byte{1, 2}}) {
+	if at := all[0].Position(); at != (change.LogPosition{Generation: 2, Epoch: 4, Seq: 8, Hash: [16]byte{1, 2}}) {
 		t.Errorf("position %+v", at)
 	}
 	// Of those that are waited for one does not come.
@@ -209,7 +209,7 @@ func TestHandoverByAnotherNode(t *testing.T) {
 	w.serve(1, Options{Handover: func(_ context.Context, node string) error {
 		asked <- node
 		if node == "n9" {
-			return fmt.Errorf("hand over: %w\nnow", core.ErrNotPrimary)
+			return fmt.Errorf("hand over: %w\nnow", change.ErrNotPrimary)
 		}
 		return nil
 	}})
@@ -220,13 +220,13 @@ func TestHandoverByAnotherNode(t *testing.T) {
 	}{
 		{"n1", "n2", nil},
 		{"n1", "", nil},
-		{"n1", "n9", core.ErrNotPrimary},
-		{"n1", "no node", core.ErrInvalidArgument},
+		{"n1", "n9", change.ErrNotPrimary},
+		{"n1", "no node", change.ErrInvalidArgument},
 		{"n2", "n1", errors.ErrUnsupported},
 		{"n7", "n1", ErrNoNode},
-		{"no node", "n1", core.ErrInvalidArgument},
-		{"n1.>", "", core.ErrInvalidArgument},
-		{"", "", core.ErrInvalidArgument},
+		{"no node", "n1", change.ErrInvalidArgument},
+		{"n1.>", "", change.ErrInvalidArgument},
+		{"", "", change.ErrInvalidArgument},
 	} {
 		if err := w.peers.Handover(patient(t), c.node, c.to); !errors.Is(err, c.want) || (err == nil) != (c.want == nil) {
 			t.Errorf("hand over from %q to %q: %v, want %v", c.node, c.to, err, c.want)
@@ -437,7 +437,7 @@ func TestOptionsAreChecked(t *testing.T) {
 		"divided node":   {Cluster: "c", Node: "n=m", Status: status},
 		"long node":      {Cluster: "c", Node: strings.Repeat("n", maxNodeBytes+1), Status: status},
 		"no status":      {Cluster: "c", Node: "n"},
-		"no folder":      {Cluster: "c", Node: "n", Status: status, Checkpoint: func(string) (core.LogPosition, error) { return core.LogPosition{}, nil }},
+		"no folder":      {Cluster: "c", Node: "n", Status: status, Checkpoint: func(string) (change.LogPosition, error) { return change.LogPosition{}, nil }},
 		"negative times": {Cluster: "c", Node: "n", Status: status, IdleMax: -1},
 	} {
 		if s, err := Serve(w.conns[0], o); err == nil {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // Bounds of a Server.
@@ -45,9 +45,9 @@ type Options struct {
 	Handover func(ctx context.Context, to string) error
 	// Digest hashes the state right after the first batch at or above a sequence,
 	// or when wait has passed: storage.DB.DigestAt.
-	Digest func(ctx context.Context, at uint64, wait time.Duration) (core.LogPosition, [32]byte, error)
+	Digest func(ctx context.Context, at uint64, wait time.Duration) (change.LogPosition, [32]byte, error)
 	// Checkpoint is cluster.Store.Checkpoint.
-	Checkpoint func(dir string) (core.LogPosition, error)
+	Checkpoint func(dir string) (change.LogPosition, error)
 
 	// Dir is where checkpoints are made: a folder of this package's own, on the
 	// file system of the state, so that they are links. It is emptied at the start.
@@ -198,7 +198,7 @@ func (s *Server) begin(slots chan struct{}, m *nats.Msg, r *request) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
-		return core.ErrStopped
+		return change.ErrStopped
 	}
 	select {
 	case slots <- struct{}{}:
@@ -209,7 +209,7 @@ func (s *Server) begin(slots chan struct{}, m *nats.Msg, r *request) error {
 		data, err := s.handle(r)
 		<-slots // who has the answer may ask again
 		if errors.Is(err, context.Canceled) && s.ctx.Err() != nil {
-			err = core.ErrStopped
+			err = change.ErrStopped
 		}
 		s.answer(m, data, err)
 	})
@@ -283,7 +283,7 @@ func (s *Server) handover(ctx context.Context, r *request) error {
 	case s.o.Handover == nil:
 		return fmt.Errorf("handover: %w", errors.ErrUnsupported)
 	case r.To != "" && !isNode(r.To):
-		return fmt.Errorf("handover to %.200q: %w", r.To, core.ErrInvalidArgument)
+		return fmt.Errorf("handover to %.200q: %w", r.To, change.ErrInvalidArgument)
 	}
 	return s.o.Handover(ctx, r.To)
 }

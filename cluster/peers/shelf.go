@@ -15,7 +15,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // Bounds of a checkpoint that is sent.
@@ -49,7 +49,7 @@ type hold struct {
 // keptFiles is one checkpoint. Nothing of it changes.
 type keptFiles struct {
 	dir   string
-	at    core.LogPosition
+	at    change.LogPosition
 	list  []fileInfo
 	sizes map[string]int64
 	bytes int64
@@ -149,7 +149,7 @@ func (s *checkpointStore) keep(id string, k *keptFiles) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
-		return core.ErrStopped
+		return change.ErrStopped
 	}
 	s.kept[id] = k
 	k.idle = time.AfterFunc(s.o.IdleMax, func() {
@@ -165,7 +165,7 @@ func (s *checkpointStore) reserve(floor *uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
-		return core.ErrStopped
+		return change.ErrStopped
 	}
 	if len(s.kept)+len(s.making) >= maxCheckpoints { // one may count twice for a moment
 		return fmt.Errorf("checkpoint: %w: %d are being fetched", ErrBusy, maxCheckpoints)

@@ -9,7 +9,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // Role is what a node is just now. Later versions may know others.
@@ -56,13 +56,13 @@ const (
 )
 
 // SetApplied sets what a position says.
-func (s *Status) SetApplied(at core.LogPosition) {
+func (s *Status) SetApplied(at change.LogPosition) {
 	s.Generation, s.Epoch, s.Applied, s.Hash = at.Generation, at.Epoch, at.Seq, hex.EncodeToString(at.Hash[:])
 }
 
 // Position is what the node has applied. Its time is zero.
-func (s *Status) Position() core.LogPosition {
-	at := core.LogPosition{Generation: s.Generation, Epoch: s.Epoch, Seq: s.Applied}
+func (s *Status) Position() change.LogPosition {
+	at := change.LogPosition{Generation: s.Generation, Epoch: s.Epoch, Seq: s.Applied}
 	if b, err := hex.DecodeString(s.Hash); err == nil {
 		copy(at.Hash[:], b)
 	}
@@ -74,7 +74,7 @@ func (s *Status) Position() core.LogPosition {
 func (s *Status) Opened() bool { return s.Hash != "" }
 
 // HasState tells whether the node has applied anything.
-func (s *Status) HasState() bool { return s.Position().Hash != core.LogPosition{}.Hash }
+func (s *Status) HasState() bool { return s.Position().Hash != change.LogPosition{}.Hash }
 
 // check tells whether s may be sent, and believed to be a status.
 func (s *Status) check() error {
@@ -83,7 +83,7 @@ func (s *Status) check() error {
 		return fmt.Errorf("node: %w", errField)
 	case s.Role == "" || !isWord(string(s.Role), maxRoleBytes):
 		return fmt.Errorf("role: %w", errField)
-	case s.Hash != "" && !isHash(s.Hash, 2*len(core.LogPosition{}.Hash)):
+	case s.Hash != "" && !isHash(s.Hash, 2*len(change.LogPosition{}.Hash)):
 		return fmt.Errorf("hash: %w", errField)
 	case s.Durable > s.Applied:
 		return fmt.Errorf("durable, above applied: %w", errField)

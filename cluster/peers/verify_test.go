@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 )
 
 // TestVerifyUnderLoad compares two states that are written all the time, by writers
@@ -58,11 +58,11 @@ func TestVerifyMeetsADifference(t *testing.T) {
 		t.Fatal(err)
 	}
 	at, c := record(21)
-	if err := a.db.Apply(at, []*core.Change{c}); err != nil {
+	if err := a.db.Apply(at, []*change.Change{c}); err != nil {
 		t.Fatal(err)
 	}
 	c.Edits[0].Value[3] ^= 1
-	if err := b.db.Apply(at, []*core.Change{c}); err != nil {
+	if err := b.db.Apply(at, []*change.Change{c}); err != nil {
 		t.Fatal(err)
 	}
 	digests, err := w.peers.Verify(patient(t), []string{"n0", "n1"})

@@ -419,6 +419,9 @@ func (in *inspector) variables(p string, spec *ast.ValueSpec) {
 
 // isError tells whether a variable is an error by its name and its value.
 func isError(name string, value ast.Expr) bool {
+	if alias, ok := value.(*ast.SelectorExpr); ok {
+		return strings.HasPrefix(name, "Err") && alias.Sel.Name == name // re-exported from another package
+	}
 	call, ok := value.(*ast.CallExpr)
 	if !ok || !strings.HasPrefix(strings.ToLower(name), "err") {
 		return false

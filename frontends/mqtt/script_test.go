@@ -24,6 +24,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/storage"
@@ -147,12 +148,12 @@ func (g *gate) release() {
 
 // storesSession tells whether an edit does. How many Changes there are beside these is
 // chance.
-func storesSession(e core.Edit) bool {
-	return e.Kind == core.EditPutRecord && strings.Contains(string(e.Key), state.Prefix)
+func storesSession(e change.Edit) bool {
+	return e.Kind == change.EditPutRecord && strings.Contains(string(e.Key), state.Prefix)
 }
 
 // Submit implements core.Committer.
-func (g *gate) Submit(c *core.Change, done func(core.Pos, error)) {
+func (g *gate) Submit(c *change.Change, done func(change.Pos, error)) {
 	g.mu.Lock()
 	closed := g.closed
 	if slices.ContainsFunc(c.Edits, storesSession) {

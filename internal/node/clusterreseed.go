@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/cluster/jetstream"
 	"github.com/leasemq/broker/cluster/peers"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/admin"
 )
 
@@ -100,7 +101,7 @@ func (m *clusterNode) tellStanding() {
 // error wraps cluster.ErrDiverged if one has, and cluster.ErrGeneration if one follows
 // a later generation.
 func (m *clusterNode) awaitBeginning(ctx context.Context) error {
-	if at := m.node.db.Load().Applied(); at != (core.LogPosition{}) {
+	if at := m.node.db.Load().Applied(); at != (change.LogPosition{}) {
 		if at.Generation > 0 {
 			return nil
 		}

@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/cluster/jetstream"
 	"github.com/leasemq/broker/cluster/peers"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/admin"
 )
 
@@ -146,18 +147,18 @@ func (m *clusterNode) weakness(role peers.Role) string {
 // errNoState is what a node answers that has no state at the moment.
 var errNoState = errors.New("node has no state at the moment")
 
-func (m *clusterNode) digest(ctx context.Context, at uint64, wait time.Duration) (core.LogPosition, [32]byte, error) {
+func (m *clusterNode) digest(ctx context.Context, at uint64, wait time.Duration) (change.LogPosition, [32]byte, error) {
 	db := m.node.db.Load()
 	if db == nil {
-		return core.LogPosition{}, [32]byte{}, errNoState
+		return change.LogPosition{}, [32]byte{}, errNoState
 	}
 	return db.DigestAt(ctx, at, wait)
 }
 
-func (m *clusterNode) checkpoint(dir string) (core.LogPosition, error) {
+func (m *clusterNode) checkpoint(dir string) (change.LogPosition, error) {
 	db := m.node.db.Load()
 	if db == nil {
-		return core.LogPosition{}, errNoState
+		return change.LogPosition{}, errNoState
 	}
 	return db.Checkpoint(dir)
 }

@@ -1,0 +1,298 @@
+package change
+
+import (
+	"encoding/binary"
+	"fmt"
+	"slices"
+)
+
+// The binary form of a Change, which the replicated log carries:
+//
+//	version (1), time (varint), number of edits (uvarint), edits
+//
+// An edit is its kind and the fields that the kind uses, in the order of
+// editFields. Incarnations and sequences are differences to those of the edit
+// before, and times to that of the Change: all are small, since a Change
+// collects what happened to few queues at nearly one time. Whoever adds a kind
+// or a field raises the version; numbers are never given a new meaning. A Change
+// has the lowest version that knows its kinds, so that older readers take it.
+const (
+	changeVersion       = 1
+	changeVersionShared = 2 // with the kinds from EditPutBody on
+)
+
+// version returns the first version that knows k.
+func (k EditKind) version() byte {
+	if k >= EditPutBody {
+		return changeVersionShared
+	}
+	return changeVersion
+}
+
+// editFields are the fields of an edit that its kind stores.
+type editFields uint16
+
+const (
+	fieldQID    editFields = 1 << iota // varint, difference
+	fieldPlace                         // kind, and unless it is PlaceTail the number: 8 bytes for groups, else uvarint
+	fieldSeq                           // varint, difference
+	fieldSingle                        // byte, 0 or 1
+	fieldMinute                        // uvarint
+	fieldHash                          // Key, 16 bytes
+	fieldKey                           // Key, uvarint length
+	fieldValue                         // Value, uvarint length
+	fieldState                         // flags, times, receives, failures, nonce
+)
+
+// hashBytes is the length of an EditPutDedup's Key.
+const hashBytes = 16
+
+// minEditBytes is the least that an encoded edit can take.
+const minEditBytes = 2
+
+// fields returns what k stores, 0 for an unknown kind.
+func (k EditKind) fields() editFields {
+	const ref = fieldQID | fieldPlace | fieldSeq
+	switch k {
+	case EditPutMessage:
+		return ref | fieldValue
+	case EditDropMessage:
+		return ref
+	case EditPutState:
+		return ref | fieldState
+	case EditDropState:
+		return ref | fieldSingle
+	case EditPutQueue, EditPutQueueState:
+		return fieldQID | fieldValue
+	case EditDropQueue, EditPutReap, EditDropReap, EditReapQueue:
+		return fieldQID
+	case EditPutName:
+		return fieldQID | fieldKey
+	case EditDropName, EditDropRecord:
+		return fieldKey
+	case EditPutLane:
+		return fieldQID | fieldPlace | fieldValue
+	case EditDropLane:
+		return fieldQID | fieldPlace
+	case EditPutDedup:
+		return fieldQID | fieldMinute | fieldHash | fieldValue
+	case EditDropDedup:
+		return fieldMinute
+	case EditPutRecord:
+		return fieldKey | fieldValue
+	case EditPutBody:
+		return fieldQID | fieldSeq | fieldValue
+	case EditPutEpoch:
+		return fieldQID | fieldValue
+	case EditReapEpochs:
+		return fieldQID | fieldSeq
+	}
+	return 0
+}
+
+// valid tells whether storage has a key for p.
+func (p Place) valid() bool {
+	switch p.Kind {
+	case PlaceTail:
+		return p.N == 0
+	case PlacePriority:
+		return p.N <= 1<<8-1
+	case PlaceGroup:
+		return true
+	case PlaceDelayed:
+		return p.N <= 1<<48-1
+	}
+	return false
+}
+
+// AppendBinary appends the versioned binary form of c. The error, after which
+// the bytes are of no use, says that an edit breaks the contract of its kind.
+func (c *Change) AppendBinary(b []byte) ([]byte, error) {
+	b = slices.Grow(b, c.roomBytes())
+	at := len(b)
+	b = append(b, changeVersion)
+	b = binary.AppendVarint(b, c.Time)
+	b = binary.AppendUvarint(b, uint64(len(c.Edits)))
+	var last Ref
+	for i := range c.Edits {
+		var err error
+		if b, err = c.Edits[i].appendBinary(b, &last, c.Time); err != nil {
+			return nil, fmt.Errorf("edit %d of kind %d: %w", i, c.Edits[i].Kind, err)
+		}
+		b[at] = max(b[at], c.Edits[i].Kind.version())
+	}
+	return b, nil
+}
+
+// roomBytes is a little more than the binary form of c takes, as a rule.
+func (c *Change) roomBytes() int {
+	const head, edit = 64, 20
+	n := head + edit*len(c.Edits)
+	for i := range c.Edits {
+		n += len(c.Edits[i].Key) + len(c.Edits[i].Value)
+	}
+	return n
+}
+
+func (e *Edit) appendBinary(b []byte, last *Ref, now int64) ([]byte, error) {
+	f := e.Kind.fields()
+	switch {
+	case f == 0:
+		return nil, fmt.Errorf("unknown kind: %w", ErrInvalidArgument)
+	case f&fieldPlace != 0 && !e.Place.valid():
+		return nil, fmt.Errorf("place %d.%x: %w", e.Place.Kind, e.Place.N, ErrInvalidArgument)
+	case f&fieldHash != 0 && len(e.Key) != hashBytes:
+		return nil, fmt.Errorf("hash of %d bytes: %w", len(e.Key), ErrInvalidArgument)
+	}
+	b = append(b, byte(e.Kind))
+	if f&fieldQID != 0 {
+		b = binary.AppendVarint(b, int64(e.QID-last.QID))
+		last.QID = e.QID
+	}
+	if f&fieldPlace != 0 {
+		b = e.Place.appendBinary(b)
+	}
+	if f&fieldSeq != 0 {
+		b = binary.AppendVarint(b, int64(e.Seq-last.Seq))
+		last.Seq = e.Seq
+	}
+	if f&fieldSingle != 0 {
+		single := byte(0)
+		if e.Single {
+			single = 1
+		}
+		b = append(b, single)
+	}
+	if f&fieldMinute != 0 {
+		b = binary.AppendUvarint(b, uint64(e.Minute))
+	}
+	if f&fieldHash != 0 {
+		b = append(b, e.Key...)
+	}
+	if f&fieldKey != 0 {
+		b = AppendBytes(b, e.Key)
+	}
+	if f&fieldValue != 0 {
+		b = AppendBytes(b, e.Value)
+	}
+	if f&fieldState != 0 {
+		b = e.State.appendBinary(b, now)
+	}
+	return b, nil
+}
+
+func (p Place) appendBinary(b []byte) []byte {
+	b = append(b, byte(p.Kind))
+	switch p.Kind {
+	case PlaceTail:
+		return b
+	case PlaceGroup:
+		return binary.BigEndian.AppendUint64(b, p.N)
+	}
+	return binary.AppendUvarint(b, p.N)
+}
+
+func (s *MessageState) appendBinary(b []byte, now int64) []byte {
+	b = append(b, byte(s.Flags))
+	b = binary.AppendVarint(b, s.VisibleAt-now)
+	b = binary.AppendVarint(b, now-s.FirstReceived)
+	b = binary.AppendUvarint(b, uint64(s.Receives))
+	b = binary.AppendUvarint(b, uint64(s.Failures))
+	return binary.BigEndian.AppendUint32(b, s.Nonce)
+}
+
+// DecodeChange reads what AppendBinary wrote. Key and Value of the edits are
+// views into b, which must not change as long as the Change is in use. An
+// unknown version or kind, a field out of bounds, and bytes that are cut short
+// or go on behind the last edit, are answered with an error that wraps
+// ErrCorrupt. What is allocated is bounded by the length of b.
+func DecodeChange(b []byte) (*Change, error) {
+	r := Reader{Rest: b}
+	version := r.Byte()
+	if version < changeVersion || version > changeVersionShared || r.Failed {
+		return nil, fmt.Errorf("change of version %d, this binary knows %d to %d: %w", version, changeVersion, changeVersionShared, ErrCorrupt)
+	}
+	c := &Change{Time: r.Varint()}
+	n := r.Uvarint()
+	if r.Failed || n > uint64(len(r.Rest))/minEditBytes {
+		return nil, fmt.Errorf("change of %d bytes with %d edits: %w", len(b), n, ErrCorrupt)
+	}
+	// An edit in memory is much larger than the least that it takes here: a
+	// false count is not believed at once.
+	const believed = 16
+	c.Edits = make([]Edit, 0, min(n, uint64(len(r.Rest))/believed+1))
+	var last Ref
+	for i := range n {
+		c.Edits = append(c.Edits, Edit{})
+		e := &c.Edits[i]
+		if e.decodeBinary(&r, &last, c.Time); r.Failed || e.Kind.version() > version {
+			return nil, fmt.Errorf("edit %d of kind %d: %w", i, e.Kind, ErrCorrupt)
+		}
+	}
+	if len(r.Rest) != 0 {
+		return nil, fmt.Errorf("change with %d bytes too many: %w", len(r.Rest), ErrCorrupt)
+	}
+	return c, nil
+}
+
+// decodeBinary sets r.bad on anything that appendBinary does not write.
+func (e *Edit) decodeBinary(r *Reader, last *Ref, now int64) {
+	e.Kind = EditKind(r.Byte())
+	f := e.Kind.fields()
+	if f == 0 {
+		r.Failed = true
+	}
+	if f&fieldQID != 0 {
+		last.QID += QID(r.Varint())
+		e.QID = last.QID
+	}
+	if f&fieldPlace != 0 {
+		e.Place.decodeBinary(r)
+	}
+	if f&fieldSeq != 0 {
+		last.Seq += Seq(r.Varint())
+		e.Seq = last.Seq
+	}
+	if f&fieldSingle != 0 {
+		single := r.Byte()
+		e.Single = single == 1
+		r.Failed = r.Failed || single > 1
+	}
+	if f&fieldMinute != 0 {
+		e.Minute = r.Uvarint32()
+	}
+	if f&fieldHash != 0 {
+		e.Key = r.Take(hashBytes)
+	}
+	if f&fieldKey != 0 {
+		e.Key = r.Bytes()
+	}
+	if f&fieldValue != 0 {
+		e.Value = r.Bytes()
+	}
+	if f&fieldState != 0 {
+		e.State.decodeBinary(r, now)
+	}
+}
+
+func (p *Place) decodeBinary(r *Reader) {
+	p.Kind = PlaceKind(r.Byte())
+	switch p.Kind {
+	case PlaceTail:
+	case PlaceGroup:
+		p.N = r.Uint64()
+	default:
+		p.N = r.Uvarint()
+	}
+	r.Failed = r.Failed || !p.valid()
+}
+
+func (s *MessageState) decodeBinary(r *Reader, now int64) {
+	s.Flags = StateFlags(r.Byte())
+	s.VisibleAt = now + r.Varint()
+	s.FirstReceived = now - r.Varint()
+	s.Receives, s.Failures = r.Uvarint32(), r.Uvarint32()
+	if b := r.Take(4); b != nil {
+		s.Nonce = binary.BigEndian.Uint32(b)
+	}
+}

@@ -1,0 +1,214 @@
+package message
+
+import (
+	"bytes"
+	"errors"
+	"reflect"
+	"slices"
+	"testing"
+
+	"github.com/leasemq/broker/core/change"
+)
+
+// sampleRecords are records of messages with everything and with nothing.
+func sampleRecords() [][]byte {
+	full := Message{
+		Body: []byte("body"), Group: "g", DedupID: "d", ContentType: "text/plain", TraceParent: "00-0af7-b7ad-01", Priority: 9, Origin: OriginMQTT,
+		Attributes: []Attribute{
+			{Kind: AttributeUser, Name: "price", Type: "Number.int", Value: []byte("12")},
+			{Kind: AttributeSystem, Name: "AWSTraceHeader", Type: "String", Value: []byte("Root=1")},
+			{Kind: AttributeProperty, Name: "", Value: nil},
+		},
+	}
+	id := ID{1, 2, 3, 4, 5, 6, 0x47, 8, 0x89}
+	records := [][]byte{
+		AppendRecord(nil, &full, id, full.CountedBytes(), 1_700_000_000_000, 1_700_000_060_000),
+		AppendRecord(nil, &Message{}, ID{}, 0, 0, 0),
+	}
+	var s Stored
+	if err := Decode(records[0], &s); err != nil {
+		panic(err)
+	}
+	s.DeadLetter, s.PriorReceives = DeadLetter{Source: "orders", Reason: DeadLetterMaxReceives, FirstAt: 1_700_000_030_000}, 4
+	records = append(records, Reencode(&s, full.CountedBytes()))
+	shared := SharedRecord(records[0], len(full.Body))
+	RecordRef(shared).Set(7, 9)
+	return append(records, shared, shared[:len(shared)-len(full.Body)-1])
+}
+
+func attributesOf(s *Stored) []Attribute {
+	var out []Attribute
+	s.Attributes(func(a Attribute) bool {
+		out = append(out, a)
+		return true
+	})
+	return out
+}
+
+// FuzzDecodeRecord: what decodes is the same when it is written and read again;
+// nothing panics; the views lie within the record.
+func FuzzDecodeRecord(f *testing.F) {
+	for _, rec := range sampleRecords() {
+		f.Add(rec)
+		f.Add(rec[:len(rec)-5])
+		liar := bytes.Clone(rec)
+		copy(liar[min(recordHeaderBytes, len(liar)):], "\xff\xff\xff\xff") // what it counts in bytes, if that is there
+		f.Add(liar)
+	}
+	f.Fuzz(func(t *testing.T, rec []byte) {
+		kept := bytes.Clone(rec)
+		var s Stored
+		if err := Decode(rec, &s); err != nil {
+			if !errors.Is(err, change.ErrCorrupt) {
+				t.Fatalf("error does not wrap ErrCorrupt: %v", err)
+			}
+			return
+		}
+		attributes := attributesOf(&s)
+		if len(attributes) != s.AttributeCount() || len(attributes) > MaxAttributes {
+			t.Fatalf("%d attributes, count %d", len(attributes), s.AttributeCount())
+		}
+		if n := len(s.Group) + len(s.DedupID) + len(s.ContentType) + len(s.TraceParent) + len(s.Body); n > len(rec) {
+			t.Fatalf("fields of %d bytes out of a record of %d", n, len(rec))
+		}
+		if s.DeadLetter.Reason == DeadLetterNone {
+			s.DeadLetter, s.PriorReceives = DeadLetter{}, 0 // a flag without a reason is not written again
+		}
+		if s.ref != nil {
+			s.Body = nil // a shared body stays where it is
+		}
+		var again Stored
+		if err := Decode(Reencode(&s, int(CountedBytes(rec))), &again); err != nil {
+			t.Fatalf("written again it does not decode: %v", err)
+		}
+		if got := attributesOf(&again); !reflect.DeepEqual(got, attributes) {
+			t.Fatalf("attributes %v, were %v", got, attributes)
+		}
+		// The encoding of a length may be longer than needed, and a name may be empty
+		// instead of not there.
+		s.attributes, again.attributes = nil, nil
+		for _, name := range []*[]byte{&s.Group, &s.DedupID, &s.ContentType, &s.TraceParent, &s.Topic, &again.Group, &again.DedupID, &again.ContentType, &again.TraceParent, &again.Topic} {
+			if len(*name) == 0 {
+				*name = nil
+			}
+		}
+		if !reflect.DeepEqual(again, s) {
+			t.Fatalf("written again it is\n%+v\nand was\n%+v", again, s)
+		}
+		if !bytes.Equal(rec, kept) {
+			t.Fatal("the record was written to")
+		}
+	})
+}
+
+// FuzzMessageRecord: a message reads as it was sent.
+func FuzzMessageRecord(f *testing.F) {
+	f.Add([]byte("body"), "group", "dedup", "text/plain", "name", "String", []byte("value"), byte(4), int64(1), int64(2))
+	f.Add([]byte{}, "", "", "", "", "", []byte{}, byte(0), int64(0), int64(MaxTime))
+	f.Fuzz(func(t *testing.T, body []byte, group, dedup, contentType, name, kind string, value []byte, priority byte, at, expires int64) {
+		priority %= MaxPriority + 1
+		m := Message{
+			Body: body, Group: group, DedupID: dedup, ContentType: contentType, Priority: priority, TraceParent: name,
+			Attributes: []Attribute{{Name: name, Type: kind, Value: value}, {Kind: AttributeSystem, Name: kind}},
+		}
+		id := NewID()
+		at, expires = min(max(at, 0), MaxTime), min(max(expires, 0), MaxTime)
+		rec := AppendRecord(nil, &m, id, m.CountedBytes(), at, expires)
+		if len(rec) > m.MaxRecordBytes(m.CountedBytes()) {
+			t.Errorf("record of %d bytes, room was made for %d", len(rec), m.MaxRecordBytes(m.CountedBytes()))
+		}
+		var s Stored
+		if err := Decode(rec, &s); err != nil {
+			t.Fatal(err)
+		}
+		switch {
+		case s.ID != id, s.EnqueuedAt != at, s.ExpiresAt != expires, s.Priority != priority,
+			string(s.Group) != group, string(s.DedupID) != dedup, string(s.ContentType) != contentType,
+			string(s.TraceParent) != name, !bytes.Equal(s.Body, body):
+			t.Errorf("read as %+v", s)
+		}
+		same := func(a, b Attribute) bool {
+			return a.Kind == b.Kind && a.Name == b.Name && a.Type == b.Type && bytes.Equal(a.Value, b.Value)
+		}
+		if got := attributesOf(&s); !slices.EqualFunc(got, m.Attributes, same) {
+			t.Errorf("attributes read as %+v", got)
+		}
+		if CountedBytes(rec) != int64(m.CountedBytes()) {
+			t.Errorf("counts %d bytes, want %d", CountedBytes(rec), m.CountedBytes())
+		}
+	})
+}
+
+func TestRecordWithTooManyAttributesIsRefused(t *testing.T) {
+	m := Message{Attributes: make([]Attribute, MaxAttributes+1), Body: []byte("body")}
+	var s Stored
+	err := Decode(AppendRecord(nil, &m, ID{1}, 0, 0, 0), &s)
+	if !errors.Is(err, change.ErrCorrupt) {
+		t.Errorf("got %v and body %q, want ErrCorrupt: what follows would be taken for the body", err, s.Body)
+	}
+}
+
+func sampleReceipt() Receipt {
+	return Receipt{
+		Queue: 1<<40 + 1, Receives: 3, Nonce: 0xdeadbeef,
+		Ref: change.Ref{QID: 1<<40 + 2, Place: change.Place{Kind: change.PlaceGroup, N: 1 << 63}, Seq: 1<<40 + 9},
+	}
+}
+
+// FuzzParseHandle: a handle that is accepted is one that this key makes, to the
+// last sign. The fuzzer does not know the key: it must find none but those that
+// it was given.
+func FuzzParseHandle(f *testing.F) {
+	key := ReceiptKey{K0: 0x0123456789abcdef, K1: 0xfedcba9876543210}
+	other := ReceiptKey{K0: 0x0123456789abcdef, K1: 0xfedcba9876543211}
+	genuine := map[string]Receipt{}
+	for _, r := range []Receipt{sampleReceipt(), {}, {Ref: change.Ref{Place: change.Place{Kind: 255}}}} {
+		h := string(key.AppendHandle(nil, r))
+		genuine[h] = r
+		f.Add(h)
+		f.Add(string(other.AppendHandle(nil, r)))
+		f.Add(h[1:] + "A")
+	}
+	f.Fuzz(func(t *testing.T, h string) {
+		r, err := key.ParseHandle(h)
+		if err != nil {
+			if err != ErrBadReceipt {
+				t.Fatalf("got %v, want ErrBadReceipt", err)
+			}
+			if _, ok := genuine[h]; ok {
+				t.Fatalf("genuine handle %s is refused", h)
+			}
+			return
+		}
+		if want, ok := genuine[h]; !ok || r != want {
+			t.Fatalf("forged handle %s is accepted as %+v", h, r)
+		}
+	})
+}
+
+// FuzzReceipt: each receipt survives its text form, and no other handle of the
+// same length that is near to it is accepted.
+func FuzzReceipt(f *testing.F) {
+	r := sampleReceipt()
+	f.Add(uint64(r.Queue), uint64(r.Ref.QID), byte(r.Ref.Place.Kind), r.Ref.Place.N, uint64(r.Ref.Seq), r.Receives, r.Nonce, uint64(5), uint64(6), uint16(7))
+	f.Fuzz(func(t *testing.T, queue, qid uint64, kind byte, n, seq uint64, receives, nonce uint32, k0, k1 uint64, flip uint16) {
+		key := ReceiptKey{K0: k0, K1: k1}
+		r := Receipt{
+			Queue: change.QID(queue), Ref: change.Ref{QID: change.QID(qid), Place: change.Place{Kind: change.PlaceKind(kind), N: n}, Seq: change.Seq(seq)},
+			Receives: receives, Nonce: nonce,
+		}
+		h := key.AppendHandle([]byte("x"), r)[1:]
+		if len(h) != ReceiptHandleBytes {
+			t.Fatalf("handle of %d bytes, want %d", len(h), ReceiptHandleBytes)
+		}
+		got, err := key.ParseHandle(string(h))
+		if err != nil || got != r {
+			t.Fatalf("read as %+v, %v, want %+v", got, err, r)
+		}
+		i := int(flip) % (8 * len(h))
+		h[i/8] ^= 1 << (i % 8)
+		if got, err := key.ParseHandle(string(h)); err == nil {
+			t.Fatalf("with bit %d changed it is accepted as %+v", i, got)
+		}
+	})
+}

@@ -1,0 +1,371 @@
+package message
+
+import (
+	"encoding/binary"
+	"encoding/hex"
+	"fmt"
+	"math/rand/v2"
+
+	"github.com/leasemq/broker/core/change"
+)
+
+// A message record is what is stored for a message, and what a window holds:
+//
+//	0  version
+//	1  flags: which of the optional fields are there
+//	2  priority (4 bits), origin (4 bits)
+//	3  enqueue time, milliseconds, 6 bytes big endian
+//	9  message id, 16 bytes
+//	25 size, 4 bytes: what the message counts in the queue's bytes. It is not there,
+//	   and the length of the body, if no flag is set but recordExpires
+//	   recordExpires: expiry, milliseconds, 6 bytes
+//	   recordShared: reference to a shared body, see BodyRef
+//	   recordNames: group, dedup id, content type, traceparent, each with its length (uvarint)
+//	   recordTopic: topic, with its length (uvarint)
+//	   recordDeadLetter: reason (1), first time (8), prior receives (uvarint), source
+//	   recordAttributes: their count (uvarint); each: kind (1), name, type, value
+//	   body: the rest; with recordShared, in memory, the stored form of the shared
+//	   body, or nothing
+const (
+	recordVersion     = 5 // 1 to 4 were never released
+	recordHeaderBytes = 25
+	recordSizeBytes   = 4
+	recordTimeBytes   = 6
+)
+
+// Flags of a record.
+const (
+	recordDeadLetter = 1 << iota
+	recordExpires
+	recordNames
+	recordAttributes
+	recordTopic
+	recordShared
+)
+
+// recordHeadBytes is where the fields that go by flags begin.
+func recordHeadBytes(flags byte) int {
+	if flags&^recordExpires == 0 {
+		return recordHeaderBytes
+	}
+	return recordHeaderBytes + recordSizeBytes
+}
+
+// NewID returns a random (version 4) id.
+func NewID() ID {
+	var id ID
+	binary.BigEndian.PutUint64(id[:8], rand.Uint64())
+	binary.BigEndian.PutUint64(id[8:], rand.Uint64())
+	id[6] = id[6]&0x0f | 0x40
+	id[8] = id[8]&0x3f | 0x80
+	return id
+}
+
+// AppendText appends the UUID form, 36 characters. The error is always nil.
+func (id ID) AppendText(b []byte) ([]byte, error) {
+	b = hex.AppendEncode(b, id[0:4])
+	b = hex.AppendEncode(append(b, '-'), id[4:6])
+	b = hex.AppendEncode(append(b, '-'), id[6:8])
+	b = hex.AppendEncode(append(b, '-'), id[8:10])
+	return hex.AppendEncode(append(b, '-'), id[10:16]), nil
+}
+
+// String returns the UUID form.
+func (id ID) String() string {
+	b, _ := id.AppendText(make([]byte, 0, 36))
+	return string(b)
+}
+
+// CountedBytes is what m counts in its queue's bytes: body, attribute names,
+// types and values.
+func (m *Message) CountedBytes() int {
+	n := len(m.Body)
+	for i := range m.Attributes {
+		a := &m.Attributes[i]
+		n += len(a.Name) + len(a.Type) + len(a.Value)
+	}
+	return n
+}
+
+// SizeBytes is what QueueConfig.MaxMessageBytes bounds: CountedBytes without system
+// attributes.
+func (m *Message) SizeBytes() int {
+	n := m.CountedBytes()
+	for i := range m.Attributes {
+		if a := &m.Attributes[i]; a.Kind == AttributeSystem {
+			n -= len(a.Name) + len(a.Type) + len(a.Value)
+		}
+	}
+	return n
+}
+
+// MaxRecordBytes is at least the length of m's record.
+func (m *Message) MaxRecordBytes(counted int) int {
+	return recordHeaderBytes + recordSizeBytes + recordTimeBytes + counted + len(m.Group) + len(m.DedupID) + len(m.ContentType) +
+		len(m.TraceParent) + 5*4 + 5 + 16*len(m.Attributes) + len(m.Topic) + 3
+}
+
+// recordHead is what a record begins with.
+type recordHead struct {
+	flags, priority       byte
+	origin                Origin
+	enqueuedAt, expiresAt int64
+	id                    ID
+	counted               int
+}
+
+// flagIf is flag if there is something to keep.
+func flagIf(there bool, flag byte) byte {
+	if there {
+		return flag
+	}
+	return 0
+}
+
+// append appends the head, whose flags say what follows it.
+func (h *recordHead) append(b []byte) []byte {
+	b = append(b, recordVersion, h.flags|flagIf(h.expiresAt != 0, recordExpires), h.priority<<4|byte(h.origin)&0xf)
+	b = appendTime(b, h.enqueuedAt)
+	b = append(b, h.id[:]...)
+	if h.flags != 0 {
+		b = binary.BigEndian.AppendUint32(b, uint32(h.counted))
+	}
+	if h.expiresAt != 0 {
+		b = appendTime(b, h.expiresAt)
+	}
+	return b
+}
+
+// AppendRecord appends the record of m.
+func AppendRecord(b []byte, m *Message, id ID, counted int, enqueuedAt, expiresAt int64) []byte {
+	h := recordHead{
+		priority: m.Priority, origin: m.Origin, enqueuedAt: enqueuedAt, expiresAt: expiresAt, id: id, counted: counted,
+		flags: flagIf(len(m.Group)+len(m.DedupID)+len(m.ContentType)+len(m.TraceParent) > 0, recordNames) |
+			flagIf(len(m.Attributes) > 0, recordAttributes) | flagIf(m.Topic != "", recordTopic),
+	}
+	b = h.append(b)
+	if h.flags&recordNames != 0 {
+		b = change.AppendString(b, m.Group)
+		b = change.AppendString(b, m.DedupID)
+		b = change.AppendString(b, m.ContentType)
+		b = change.AppendString(b, m.TraceParent)
+	}
+	if m.Topic != "" {
+		b = change.AppendString(b, m.Topic)
+	}
+	if h.flags&recordAttributes != 0 {
+		b = binary.AppendUvarint(b, uint64(len(m.Attributes)))
+	}
+	for i := range m.Attributes {
+		a := &m.Attributes[i]
+		b = append(b, byte(a.Kind))
+		b = change.AppendString(b, a.Name)
+		b = change.AppendString(b, a.Type)
+		b = change.AppendBytes(b, a.Value)
+	}
+	return append(b, m.Body...)
+}
+
+// SharedRecord is a record with room for a reference to its body, of that length.
+// The stored form of the body follows.
+func SharedRecord(rec []byte, length int) []byte {
+	at, head := recordHeadBytes(rec[1]), len(rec)-length
+	b := make([]byte, 0, len(rec)+recordSizeBytes+BodyRefBytes+1)
+	b = append(b, rec[:recordHeaderBytes]...)
+	b[1] |= recordShared
+	b = binary.BigEndian.AppendUint32(b, uint32(CountedBytes(rec)))
+	if rec[1]&recordExpires != 0 {
+		b = append(b, rec[at:at+recordTimeBytes]...)
+		at += recordTimeBytes
+	}
+	b = append(b, make([]byte, BodyRefBytes-4)...)
+	b = binary.BigEndian.AppendUint32(b, uint32(length))
+	b = append(b, rec[at:head]...)
+	return append(append(b, bodyVersion), rec[head:]...)
+}
+
+// RecordRef returns the reference of a record to a shared body, a view, or nil if
+// the record has the body itself.
+func RecordRef(rec []byte) *BodyRef {
+	if rec[1]&recordShared == 0 {
+		return nil
+	}
+	at := recordHeadBytes(rec[1])
+	if rec[1]&recordExpires != 0 {
+		at += recordTimeBytes
+	}
+	return (*BodyRef)(rec[at:])
+}
+
+// Reencode is the record of s in another queue: what changes are the enqueue
+// time, the expiry, the dedup id and the dead-letter fields. A reference to a shared
+// body goes over.
+func Reencode(s *Stored, counted int) []byte {
+	names := len(s.Group) + len(s.DedupID) + len(s.ContentType) + len(s.TraceParent)
+	h := recordHead{
+		priority: s.Priority, origin: s.Origin, enqueuedAt: s.EnqueuedAt, expiresAt: s.ExpiresAt, id: s.ID,
+		counted: counted, // not asked: it is what a record says of itself
+		flags: flagIf(names > 0, recordNames) | flagIf(s.attributeCount > 0, recordAttributes) |
+			flagIf(s.DeadLetter.Reason != DeadLetterNone, recordDeadLetter) | flagIf(len(s.Topic) > 0, recordTopic) |
+			flagIf(s.ref != nil, recordShared),
+	}
+	body := s.Body
+	if s.ref != nil {
+		body = s.ref[:]
+	}
+	b := h.append(make([]byte, 0, recordHeaderBytes+recordSizeBytes+len(body)+names+len(s.Topic)+len(s.DeadLetter.Source)+len(s.attributes)+50))
+	if s.ref != nil {
+		b = append(b, body...)
+	}
+	if h.flags&recordNames != 0 {
+		b = change.AppendBytes(b, s.Group)
+		b = change.AppendBytes(b, s.DedupID)
+		b = change.AppendBytes(b, s.ContentType)
+		b = change.AppendBytes(b, s.TraceParent)
+	}
+	if len(s.Topic) > 0 {
+		b = change.AppendBytes(b, s.Topic)
+	}
+	if h.flags&recordDeadLetter != 0 {
+		b = append(b, byte(s.DeadLetter.Reason))
+		b = binary.BigEndian.AppendUint64(b, uint64(s.DeadLetter.FirstAt))
+		b = binary.AppendUvarint(b, uint64(s.PriorReceives))
+		b = change.AppendString(b, s.DeadLetter.Source)
+	}
+	if h.flags&recordAttributes != 0 {
+		b = binary.AppendUvarint(b, uint64(s.attributeCount))
+	}
+	b = append(b, s.attributes...)
+	if s.ref != nil {
+		return b
+	}
+	return append(b, body...)
+}
+
+// MaxTime is in the year 10889. What is later is never.
+const MaxTime = 1<<(8*recordTimeBytes) - 1
+
+func appendTime(b []byte, ms int64) []byte {
+	ms = min(max(ms, 0), MaxTime)
+	return append(b, byte(ms>>40), byte(ms>>32), byte(ms>>24), byte(ms>>16), byte(ms>>8), byte(ms))
+}
+
+func recordTime(b []byte) int64 {
+	return int64(binary.BigEndian.Uint16(b))<<32 | int64(binary.BigEndian.Uint32(b[2:]))
+}
+
+// EnqueuedAt, ExpiresAt and CountedBytes read fixed fields of a
+// record that Decode accepted or this process made.
+func EnqueuedAt(rec []byte) int64 { return recordTime(rec[3:]) }
+
+func CountedBytes(rec []byte) int64 {
+	switch rec[1] {
+	case 0:
+		return int64(len(rec) - recordHeaderBytes)
+	case recordExpires:
+		return int64(len(rec) - recordHeaderBytes - recordTimeBytes)
+	}
+	return int64(binary.BigEndian.Uint32(rec[recordHeaderBytes:]))
+}
+
+// ExpiresAt is 0 for a message that does not expire by itself.
+func ExpiresAt(rec []byte) int64 {
+	if rec[1]&recordExpires == 0 {
+		return 0
+	}
+	return recordTime(rec[recordHeadBytes(rec[1]):])
+}
+
+// CheckRecord tells whether the fixed part of a stored record can be read.
+func CheckRecord(rec []byte) error {
+	least := recordHeaderBytes
+	if len(rec) >= least {
+		least = recordHeadBytes(rec[1])
+		if rec[1]&recordExpires != 0 {
+			least += recordTimeBytes
+		}
+		if rec[1]&recordShared != 0 {
+			least += BodyRefBytes
+		}
+	}
+	if len(rec) < least {
+		return fmt.Errorf("message record of %d bytes: %w", len(rec), change.ErrCorrupt)
+	}
+	if rec[0] != recordVersion {
+		return fmt.Errorf("message record version %d: %w", rec[0], change.ErrCorrupt)
+	}
+	return nil
+}
+
+// Decode fills s with views into rec.
+func Decode(rec []byte, s *Stored) error {
+	if err := CheckRecord(rec); err != nil {
+		return err
+	}
+	*s = Stored{
+		Seq: s.Seq, Priority: rec[2] >> 4, Origin: Origin(rec[2] & 0xf),
+		EnqueuedAt: EnqueuedAt(rec), ExpiresAt: ExpiresAt(rec), ID: ID(rec[9:recordHeaderBytes]),
+	}
+	r := change.Reader{Rest: rec[recordHeadBytes(rec[1]):]}
+	if rec[1]&recordExpires != 0 {
+		r.Take(recordTimeBytes)
+	}
+	if rec[1]&recordShared != 0 {
+		s.ref = (*BodyRef)(r.Take(BodyRefBytes))
+	}
+	if rec[1]&recordNames != 0 {
+		s.Group, s.DedupID, s.ContentType, s.TraceParent = r.Bytes(), r.Bytes(), r.Bytes(), r.Bytes()
+	}
+	if rec[1]&recordTopic != 0 {
+		s.Topic = r.Bytes()
+	}
+	if rec[1]&recordDeadLetter != 0 {
+		s.DeadLetter.Reason = DeadLetterReason(r.Byte())
+		s.DeadLetter.FirstAt = int64(r.Uint64())
+		s.PriorReceives = r.Uvarint32()
+		s.DeadLetter.Source = string(r.Bytes())
+	}
+	count := uint64(0)
+	if rec[1]&recordAttributes != 0 {
+		count = r.Uvarint()
+	}
+	if count > MaxAttributes {
+		return fmt.Errorf("message record with %d attributes: %w", count, change.ErrCorrupt)
+	}
+	s.attributeCount = int(count)
+	start := r.Rest
+	for range s.attributeCount {
+		r.Byte()
+		r.Bytes()
+		r.Bytes()
+		r.Bytes()
+	}
+	if r.Failed {
+		return fmt.Errorf("message record: %w", change.ErrCorrupt)
+	}
+	s.attributes = start[:len(start)-len(r.Rest)]
+	if s.ref != nil && len(r.Rest) > 0 {
+		var err error
+		s.Body, err = s.ref.Body(r.Rest)
+		return err
+	}
+	if s.ref == nil {
+		s.Body = r.Rest
+	}
+	return nil
+}
+
+// Attributes calls visit with each attribute in order until it returns false.
+// Attribute.Value is a view that must not be written to.
+func (s *Stored) Attributes(visit func(a Attribute) bool) {
+	r := change.Reader{Rest: s.attributes}
+	for range s.attributeCount {
+		a := Attribute{Kind: AttributeKind(r.Byte()), Name: string(r.Bytes()), Type: string(r.Bytes()), Value: r.Bytes()}
+		if r.Failed || !visit(a) {
+			return
+		}
+	}
+}
+
+// AttributeCount returns how many attributes there are.
+func (s *Stored) AttributeCount() int { return s.attributeCount }
