@@ -46,6 +46,12 @@ type Options struct {
 	// CommitDelay is how long a commit may wait for more to share it while many clients are
 	// at work. It is worth it where commits cost much, as in a cluster; 0: none waits.
 	CommitDelay time.Duration
+	// Interceptors run in order on every message that a client publishes.
+	Interceptors []Interceptor
+	// Observers receive an Event for each committed operation.
+	Observers []Observer
+	// ReservedQueuePrefixes identifies the internal queues of frontends; see [Client.ReservedQueue].
+	ReservedQueuePrefixes []string
 }
 
 // defaultWindowBytes is Options.WindowBytes when it is not given.
@@ -75,6 +81,8 @@ type Engine struct {
 	returnedMax atomic.Int64 // returned messages of a lane in memory; smaller in tests
 	allowDead   func(deadLetter *QueueConfig, source string) bool
 	covers      func() bool // nil: always
+
+	reservedPrefixes []string
 
 	draining  chan struct{}
 	drainOnce sync.Once
@@ -119,6 +127,7 @@ func Open(o Options) (*Engine, error) {
 	}
 	e.returnedMax.Store(maxReturned)
 	e.bodies = bodyTable{byID: make(map[QID]*epoch), most: maxEpochBytes}
+	e.reservedPrefixes = o.ReservedQueuePrefixes
 	if e.log == nil {
 		e.log = slog.Default()
 	}
@@ -224,6 +233,10 @@ func (e *Engine) Client(p Principal) *Client { return &Client{engine: e, princip
 
 // Now is the core's clock: milliseconds since the epoch. It never goes back.
 func (e *Engine) Now() int64 { return e.clock.Now() }
+
+// LastSeq returns a sequence number that separates the messages already published to a queue, which have at
+// most this number, from all later ones. The queue need not exist yet.
+func (c *Client) LastSeq(queue string) Seq { return c.engine.seq.lastSeq() }
 
 // LastSeq returns the newest sequence that a message has.
 func (e *Engine) LastSeq() Seq { return e.seq.lastSeq() }

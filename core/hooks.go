@@ -1,6 +1,27 @@
 package core
 
-import "context"
+import (
+	"context"
+	"errors"
+)
+
+var (
+	// ErrRejected wraps the error with which an [Interceptor] rejected a message. The text is shown to the
+	// publisher.
+	ErrRejected = errors.New("message rejected")
+	// ErrInterceptorPanic reports that an [Interceptor] panicked. Only the current operation fails.
+	ErrInterceptorPanic = errors.New("internal error in a broker plugin")
+)
+
+// An InterceptError identifies the message that an [Interceptor] caused to fail. No message of the batch was
+// stored; a frontend that reports results per entry can remove this one and publish the rest again.
+type InterceptError struct {
+	Index int   // position in the batch
+	Err   error // wraps ErrRejected or ErrInterceptorPanic
+}
+
+func (e *InterceptError) Error() string { return e.Err.Error() }
+func (e *InterceptError) Unwrap() error { return e.Err }
 
 // Target is the destination of a publish. Exactly one field is set.
 type Target struct{ Queue, Topic string }

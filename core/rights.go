@@ -22,6 +22,12 @@ func ReservedQueue(name string) bool {
 	return false
 }
 
+// ReservedQueue reports whether name belongs to a frontend's internal queue, such as that of a session. The
+// ACL and interceptors do not apply to these queues, so a frontend must reject such names from its clients.
+func (c *Client) ReservedQueue(name string) bool {
+	return ReservedQueue(name) || slices.ContainsFunc(c.engine.reservedPrefixes, func(p string) bool { return strings.HasPrefix(name, p) })
+}
+
 // reservedTopics begins the topics that frontends keep for replies to one client. Who
 // has been told one may publish to it.
 const reservedTopics = "$temp/"
@@ -71,7 +77,7 @@ func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
 // may is AuthorizeQueue for the operations of c, which leave reserved queues to the
 // frontends.
 func (c *Client) may(v access.Verb, name string) error {
-	if c.rights() == nil || ReservedQueue(name) {
+	if c.rights() == nil || c.ReservedQueue(name) {
 		return nil
 	}
 	return c.AuthorizeQueue(v, name)

@@ -2,7 +2,7 @@
 //
 // A plugin implements [Plugin] and at least one of [Frontend], [Authenticator], [Runner], [QueuePolicy],
 // [core.Interceptor] and [core.Observer]. It may also implement [Reloader], [Enabler], [QueueReserver],
-// [Describer] and [io.Closer]. The built-in protocols use this API and nothing private.
+// [FileChecker], [Describer] and [io.Closer]. The built-in protocols use this API and nothing private.
 package plugins
 
 import (
@@ -108,6 +108,13 @@ type Reloader interface {
 type Enabler interface {
 	// Enabled is called once, before Init. A disabled plugin is neither initialized nor called.
 	Enabled() bool
+}
+
+// A FileChecker is a plugin whose settings name files.
+type FileChecker interface {
+	// CheckFiles reports missing or invalid files, without side effects. "broker config check" calls it on
+	// enabled plugins, so it must not depend on Init.
+	CheckFiles() error
 }
 
 // A QueuePolicy interprets protocol-specific queue attributes. It applies even when its frontend is disabled,
