@@ -9,8 +9,8 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 )
 
-// BenchmarkRoundTrip publishes with QoS 1 and window 100, and has each message
-// delivered with QoS 1, over loopback on a store in memory.
+// BenchmarkRoundTrip publishes and receives over loopback, with 100 messages in flight and an in-memory
+// store.
 func BenchmarkRoundTrip(b *testing.B) {
 	for _, qos := range []string{"1", "2"} {
 		b.Run("qos="+qos, func(b *testing.B) { roundTrip(b, qos) })
@@ -28,7 +28,7 @@ func roundTrip(b *testing.B, qos string) {
 	if err := sub.write("SUBSCRIBE 1 t:qos=" + qos); err != nil {
 		b.Fatal(err)
 	}
-	if _, err := sub.await(packets.Suback, patience); err != nil {
+	if _, err := sub.await(packets.Suback, testTimeout); err != nil {
 		b.Fatal(err)
 	}
 	const window = 100
@@ -36,7 +36,7 @@ func roundTrip(b *testing.B, qos string) {
 	for id := range uint16(window) {
 		slots <- id + 1
 	}
-	go answerAcks(pub, slots)
+	go handleAcks(pub, slots)
 	version := byte(5)
 	one, err := encodePackets("PUBLISH t qos="+qos+" id=1 big=200", &version)
 	if err != nil {
@@ -55,7 +55,7 @@ func roundTrip(b *testing.B, qos string) {
 		}
 	}()
 	for n := 0; n < b.N; {
-		pk, err := sub.read(patience)
+		pk, err := sub.read(testTimeout)
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -80,10 +80,10 @@ func roundTrip(b *testing.B, qos string) {
 	}
 }
 
-// answerAcks gives slots back when what was published with them is done with.
-func answerAcks(p *peer, slots chan<- uint16) {
+// handleAcks completes the publisher's QoS flows and returns their packet IDs to slots.
+func handleAcks(p *peer, slots chan<- uint16) {
 	for {
-		pk, err := p.read(patience)
+		pk, err := p.read(testTimeout)
 		if err != nil {
 			return
 		}

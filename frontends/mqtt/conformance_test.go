@@ -23,7 +23,7 @@ import (
 func listenAndServe(t testing.TB, o Options, serve func(*Server, context.Context, net.Listener) error) (address string, s *Server) {
 	t.Helper()
 	if o.Logger == nil {
-		o.Logger = quiet()
+		o.Logger = discardLogger()
 	}
 	s, err := NewServer(frontendtest.NewEngine(t), o)
 	if err != nil {
@@ -45,13 +45,13 @@ func listenAndServe(t testing.TB, o Options, serve func(*Server, context.Context
 	return ln.Addr().String(), s
 }
 
-// TestConformance runs the suite of all wires. Its queues are bound to topics of
-// their names, and consumed as $queue.
-func TestConformance(t *testing.T) { frontendtest.Run(t, wireAdapter{}) }
+// TestConformance runs the suite shared by all frontends. Each queue is bound to the topic of the same name
+// and consumed through $queue.
+func TestConformance(t *testing.T) { frontendtest.Run(t, conformanceAdapter{}) }
 
-type wireAdapter struct{}
+type conformanceAdapter struct{}
 
-func (wireAdapter) Frontend(t testing.TB, e *core.Engine) frontends.Frontend {
+func (conformanceAdapter) Frontend(t testing.TB, e *core.Engine) frontends.Frontend {
 	c := e.Client(core.Principal{})
 	for _, name := range []string{"conformance", "conformance-kept"} {
 		if _, _, err := c.Declare(t.Context(), name, core.DefaultQueueConfig(core.KindStandard)); err != nil {
@@ -61,16 +61,16 @@ func (wireAdapter) Frontend(t testing.TB, e *core.Engine) frontends.Frontend {
 			t.Fatal(err)
 		}
 	}
-	s, err := NewServer(e, Options{Logger: quiet(), PacketBytesMax: 1<<20 + 20})
+	s, err := NewServer(e, Options{Logger: discardLogger(), PacketBytesMax: 1<<20 + 20})
 	if err != nil {
 		t.Fatal(err)
 	}
 	return s
 }
 
-func (wireAdapter) MessageBytesMax() int { return 1 << 20 }
+func (conformanceAdapter) MessageBytesMax() int { return 1 << 20 }
 
-func (wireAdapter) Dial(t testing.TB, address string) frontendtest.Peer {
+func (conformanceAdapter) Dial(t testing.TB, address string) frontendtest.Peer {
 	p := dialPeer(t, address)
 	if err := p.connect("v=5 clean rm=1"); err != nil {
 		t.Fatal(err)
@@ -78,10 +78,10 @@ func (wireAdapter) Dial(t testing.TB, address string) frontendtest.Peer {
 	return p
 }
 
-// patience is how long tests wait for what ought to happen at once.
-const patience = 30 * time.Second
+// testTimeout bounds waits for events that should happen immediately.
+const testTimeout = 30 * time.Second
 
-// peer is a client of MQTT 5 that has one message at a time.
+// peer is a synchronous MQTT 5 client.
 type peer struct {
 	conn     net.Conn
 	in       *bufio.Reader
@@ -109,7 +109,7 @@ func (p *peer) connect(options string) error {
 	if err := p.write("CONNECT " + options); err != nil {
 		return err
 	}
-	pk, err := p.await(packets.Connack, patience)
+	pk, err := p.await(packets.Connack, testTimeout)
 	if err == nil && pk.ReasonCode != 0 {
 		err = fmt.Errorf("refused: 0x%02X", pk.ReasonCode)
 	}
@@ -125,9 +125,9 @@ func (p *peer) write(text string) error {
 	return err
 }
 
-// read returns the next packet, of a few kinds.
-func (p *peer) read(patience time.Duration) (pk packets.Packet, err error) {
-	if err := p.conn.SetReadDeadline(time.Now().Add(patience)); err != nil {
+// read returns the next packet. It decodes only the types that the tests inspect.
+func (p *peer) read(timeout time.Duration) (pk packets.Packet, err error) {
+	if err := p.conn.SetReadDeadline(time.Now().Add(timeout)); err != nil {
 		return pk, err
 	}
 	head, err := p.in.ReadByte()
@@ -165,9 +165,9 @@ func (p *peer) read(patience time.Duration) (pk packets.Packet, err error) {
 	return pk, err
 }
 
-// await reads until a packet of that type has come. Messages are kept.
-func (p *peer) await(kind byte, patience time.Duration) (packets.Packet, error) {
-	for deadline := time.Now().Add(patience); ; {
+// await reads until a packet of the given type arrives. Skipped PUBLISH packets are saved in p.messages.
+func (p *peer) await(kind byte, timeout time.Duration) (packets.Packet, error) {
+	for deadline := time.Now().Add(timeout); ; {
 		pk, err := p.read(time.Until(deadline))
 		if err != nil || pk.FixedHeader.Type == kind {
 			return pk, err
@@ -189,7 +189,7 @@ func (p *peer) Send(queue string, body []byte) error {
 	if _, err := p.conn.Write(b.Bytes()); err != nil {
 		return err
 	}
-	ack, err := p.await(packets.Puback, patience)
+	ack, err := p.await(packets.Puback, testTimeout)
 	if err == nil && ack.ReasonCode >= 0x80 {
 		err = fmt.Errorf("refused: 0x%02X", ack.ReasonCode)
 	}
@@ -222,12 +222,12 @@ func (p *peer) Receive(queue string, wait time.Duration) (frontendtest.Message, 
 	return frontendtest.Message{Queue: queue, Body: pk.Payload, Redelivered: pk.FixedHeader.Dup, Token: fmt.Sprint(pk.PacketID)}, true, nil
 }
 
-// Ack acknowledges, and waits until the server has taken it.
+// Ack sends PUBACK and waits until the server has read it.
 func (p *peer) Ack(m frontendtest.Message) error {
 	if err := p.write("PUBACK " + m.Token + "; PINGREQ"); err != nil {
 		return err
 	}
-	_, err := p.await(packets.Pingresp, patience)
+	_, err := p.await(packets.Pingresp, testTimeout)
 	return err
 }
 

@@ -214,7 +214,7 @@ func (c *conn) handle(pk *wire.Packet) error {
 		return c.unsubscribe(pk)
 	case wire.PINGREQ:
 		if len(pk.Body) > 0 {
-			return wire.Fail(wire.MalformedPacket, "a PINGREQ has a body")
+			return wire.Errorf(wire.MalformedPacket, "a PINGREQ has a body")
 		}
 		c.mu.Lock()
 		c.putLocked(wire.AppendPingresp(c.beginLocked()))
@@ -223,9 +223,9 @@ func (c *conn) handle(pk *wire.Packet) error {
 	case wire.DISCONNECT:
 		return c.disconnect(pk)
 	case wire.AUTH:
-		return wire.Fail(wire.ProtocolError, "no authentication is under way")
+		return wire.Errorf(wire.ProtocolError, "no authentication is under way")
 	}
-	return wire.Fail(wire.ProtocolError, "a second CONNECT")
+	return wire.Errorf(wire.ProtocolError, "a second CONNECT")
 }
 
 func (c *conn) disconnect(pk *wire.Packet) error {
@@ -234,7 +234,7 @@ func (c *conn) disconnect(pk *wire.Packet) error {
 		return err
 	}
 	if d.HasExpiry && d.SessionExpiry > 0 && c.record.Expiry == 0 {
-		return wire.Fail(wire.ProtocolError, "a session that was to end with its connection is to outlive it")
+		return wire.Errorf(wire.ProtocolError, "a session that was to end with its connection is to outlive it")
 	}
 	c.final = d
 	c.noWill = d.Reason != wire.DisconnectWithWill
@@ -375,7 +375,7 @@ func (c *conn) endLocked(how ending, r wire.Reason, text string) {
 		return
 	}
 	if r >= wire.Unspecified && r != wire.ServerShuttingDown && r != wire.ServerUnavailable {
-		c.why = wire.Fail(r, "%s", text)
+		c.why = wire.Errorf(r, "%s", text)
 	}
 	if r >= wire.Unspecified && c.entry != nil {
 		if !c.problemInfo || len(wire.AppendDisconnect(nil, c.version, r, text)) > c.maxPacket {

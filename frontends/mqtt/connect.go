@@ -47,7 +47,7 @@ func (c *conn) connect(pk *wire.Packet) error {
 		return c.refuse(fault)
 	}
 	if most := mostOf(ack); len(most.Append(nil, c.version)) > c.maxPacket {
-		return c.refuse(wire.Fail(wire.PacketTooLarge, "the client takes no packet as large as CONNACK"))
+		return c.refuse(wire.Errorf(wire.PacketTooLarge, "the client takes no packet as large as CONNACK"))
 	}
 	c.problemInfo, c.bridge = in.ProblemInfo, in.Bridge
 	c.window = min(int(in.ReceiveMax), c.server.options.ReceiveMax)
@@ -65,7 +65,7 @@ func (c *conn) connect(pk *wire.Packet) error {
 		var fault *wire.Error
 		if !errors.As(err, &fault) {
 			c.server.complain("open a session", err)
-			fault = wire.Fail(reasonOf(err), "the session could not be opened")
+			fault = wire.Errorf(reasonOf(err), "the session could not be opened")
 		}
 		c.server.registry.release(entry)
 		c.server.timers.add(timer{at: c.server.now(), name: c.key}) // what came due meanwhile
@@ -120,7 +120,7 @@ func mostOf(ack wire.Connack) wire.Connack {
 // admit tells whether the client may log in.
 func (c *conn) admit(in *wire.Connect) *wire.Error {
 	if in.AuthMethod != "" {
-		return wire.Fail(wire.BadAuthentication, "the authentication method is not known")
+		return wire.Errorf(wire.BadAuthentication, "the authentication method is not known")
 	}
 	name, certified := frontends.PeerName(c.socket)
 	if auth := c.server.options.Auth; auth != nil {
@@ -130,7 +130,7 @@ func (c *conn) admit(in *wire.Connect) *wire.Error {
 		})
 		if err != nil {
 			c.server.refusals.Warn(c.socket.RemoteAddr(), "user", in.User)
-			return wire.Fail(wire.BadUserOrPassword, "invalid user name or password")
+			return wire.Errorf(wire.BadUserOrPassword, "invalid user name or password")
 		}
 		c.principal = p.Name
 	} else if may := c.server.options.Authenticate; may != nil {
@@ -141,7 +141,7 @@ func (c *conn) admit(in *wire.Connect) *wire.Error {
 			c.principal = name
 		default:
 			c.server.refusals.Warn(c.socket.RemoteAddr(), "user", in.User)
-			return wire.Fail(wire.BadUserOrPassword, "there is no such user with that password")
+			return wire.Errorf(wire.BadUserOrPassword, "there is no such user with that password")
 		}
 	} else if certified {
 		c.principal = name
@@ -155,11 +155,11 @@ func checkWill(w *wire.Will) *wire.Error {
 	case w == nil:
 		return nil
 	case reservedTopic(w.Topic):
-		return wire.Fail(wire.BadTopic, "the topic of the will is reserved")
+		return wire.Errorf(wire.BadTopic, "the topic of the will is reserved")
 	case match.CheckTopic(w.Topic) != nil:
-		return wire.Fail(wire.BadTopic, "the topic of the will has too many levels")
+		return wire.Errorf(wire.BadTopic, "the topic of the will has too many levels")
 	case len(w.Users) > maxWillUsers, len(w.ContentType) > core.MaxGroupBytes:
-		return wire.Fail(wire.QuotaExceeded, "the will has more properties than are kept")
+		return wire.Errorf(wire.QuotaExceeded, "the will has more properties than are kept")
 	}
 	return nil
 }
@@ -169,7 +169,7 @@ func (c *conn) identify(in *wire.Connect, ack *wire.Connack) *wire.Error {
 	c.id = in.ClientID
 	if c.id == "" {
 		if c.version == wire.V31 || c.version == wire.V311 && !in.Clean {
-			return wire.Fail(wire.BadClientID, "there is no client identifier")
+			return wire.Errorf(wire.BadClientID, "there is no client identifier")
 		}
 		c.id = "auto-" + core.NewMessageID().String()
 		ack.AssignedID = c.id
@@ -179,7 +179,7 @@ func (c *conn) identify(in *wire.Connect, ack *wire.Connack) *wire.Error {
 	c.inName, c.outName = state.In(c.key), state.Out(c.key)
 	c.client = c.server.clientOf(core.Principal{Name: c.principal, ClientID: c.id})
 	if in.Will != nil && c.client.AuthorizeTopic(access.Write, in.Will.Topic) != nil {
-		return wire.Fail(wire.NotAuthorized, "the user may not publish to the topic of the will")
+		return wire.Errorf(wire.NotAuthorized, "the user may not publish to the topic of the will")
 	}
 	return nil
 }

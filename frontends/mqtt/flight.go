@@ -75,7 +75,7 @@ func (c *conn) puback(a wire.Ack) error {
 	f, ok := c.flights[a.ID]
 	if ok && f.qos == 2 {
 		c.mu.Unlock()
-		return wire.Fail(wire.ProtocolError, "a PUBACK answers a PUBLISH of QoS 2")
+		return wire.Errorf(wire.ProtocolError, "a PUBACK answers a PUBLISH of QoS 2")
 	}
 	if ok {
 		delete(c.flights, a.ID)
@@ -123,7 +123,7 @@ func (c *conn) pubrec(a wire.Ack) error {
 		return nil
 	case f.qos != 2:
 		c.mu.Unlock()
-		return wire.Fail(wire.ProtocolError, "a PUBREC answers a PUBLISH of QoS 1")
+		return wire.Errorf(wire.ProtocolError, "a PUBREC answers a PUBLISH of QoS 1")
 	case f.state >= flightReleased:
 		c.putLocked(wire.AppendAck(c.beginLocked(), c.version, wire.PUBREL, a.ID, wire.Success))
 		fallthrough
@@ -171,7 +171,7 @@ func (c *conn) pubcomp(id uint16) error {
 		return nil
 	case f.state != flightReleased:
 		c.mu.Unlock()
-		return wire.Fail(wire.ProtocolError, "a PUBCOMP answers no PUBREL")
+		return wire.Errorf(wire.ProtocolError, "a PUBCOMP answers no PUBREL")
 	case f.stored:
 		f.state = flightDone
 		c.flights[id] = f

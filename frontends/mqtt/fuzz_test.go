@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// seeds are streams of packets as clients send them.
+// seeds returns typical client packet streams.
 func seeds(t testing.TB) (all [][]byte) {
 	t.Helper()
 	for _, text := range []string{
@@ -28,8 +28,7 @@ func seeds(t testing.TB) (all [][]byte) {
 	return all
 }
 
-// FuzzConnection feeds a server whatever a client may send. That nothing is left
-// running is seen at the end, and by TestMain.
+// FuzzConnection sends arbitrary bytes to a server. TestMain detects leaked goroutines.
 func FuzzConnection(f *testing.F) {
 	for _, b := range seeds(f) {
 		f.Add(b)
@@ -47,16 +46,16 @@ func feed(t *testing.T, s *Server, stream []byte) {
 	}()
 	go func() { _, _ = io.Copy(io.Discard, near) }()
 	_ = near.SetWriteDeadline(time.Now().Add(20 * time.Second))
-	_, _ = near.Write(stream) // the server closes when it has seen enough
+	_, _ = near.Write(stream) // the server may close before reading everything
 	_ = near.Close()
 	select {
 	case <-done:
 	case <-time.After(20 * time.Second):
-		t.Fatalf("a connection is never over that sent %x", stream)
+		t.Fatalf("connection did not close after input %x", stream)
 	}
 }
 
-// TestMutatedStreams changes good streams at random places.
+// TestMutatedStreams sends valid streams with random mutations.
 func TestMutatedStreams(t *testing.T) {
 	_, s := listenAndServe(t, Options{}, (*Server).Serve)
 	seed := rand.Uint64()
@@ -83,13 +82,12 @@ func TestMutatedStreams(t *testing.T) {
 		t.Logf("seed %d", seed)
 	}
 	if n := s.registry.connected(); n != 0 {
-		t.Errorf("%d client identifiers are still taken", n)
+		t.Errorf("%d client IDs are still registered", n)
 	}
 }
 
-// A client that says that it sends much, and does not, makes the server allocate
-// little.
-func TestPromisesAllocateLittle(t *testing.T) {
+// A large declared packet length must not cause a large allocation before the bytes arrive.
+func TestDeclaredLengthIsNotPreallocated(t *testing.T) {
 	_, s := listenAndServe(t, Options{PacketBytesMax: 16 << 20}, (*Server).Serve)
 	version := byte(5)
 	hello, err := encodePackets("CONNECT v=5 id=a clean", &version)
@@ -99,7 +97,7 @@ func TestPromisesAllocateLittle(t *testing.T) {
 	stream := append(hello, "\x30\xff\xff\xff\x03"+strings.Repeat("x", 10)...)
 	n := testing.AllocsPerRun(20, func() { feed(t, s, stream) })
 	if n > 500 {
-		t.Errorf("%v allocations", n)
+		t.Errorf("got %v allocations, want at most 500", n)
 	}
 	result := testing.Benchmark(func(b *testing.B) {
 		b.ReportAllocs()
@@ -108,6 +106,6 @@ func TestPromisesAllocateLittle(t *testing.T) {
 		}
 	})
 	if got := result.AllocedBytesPerOp(); got > 256<<10 {
-		t.Errorf("%d bytes are allocated for a client that has sent %d", got, len(stream))
+		t.Errorf("allocated %d bytes for %d bytes of input", got, len(stream))
 	}
 }

@@ -16,8 +16,8 @@ func TestIdleConnectionsHaveOneGoroutine(t *testing.T) {
 	const connections, slack = 200, maxCrewIdle + 10
 	address, _ := listenAndServe(t, Options{}, (*Server).Serve)
 	before := runtime.NumGoroutine()
-	subscribed(t, address, connections)
-	deadline := time.Now().Add(patience)
+	connectSubscribers(t, address, connections)
+	deadline := time.Now().Add(testTimeout)
 	for n := 0; ; runtime.Gosched() {
 		if n = runtime.NumGoroutine() - before; n <= connections+slack {
 			break
@@ -28,8 +28,8 @@ func TestIdleConnectionsHaveOneGoroutine(t *testing.T) {
 	}
 }
 
-// subscribed connects many clients that subscribe to a topic of their own, and to u.
-func subscribed(t *testing.T, address string, connections int) (peers []*peer) {
+// connectSubscribers connects clients that each subscribe to a private topic and to topic u.
+func connectSubscribers(t *testing.T, address string, connections int) (peers []*peer) {
 	t.Helper()
 	for i := range connections {
 		p := dialPeer(t, address)
@@ -39,7 +39,7 @@ func subscribed(t *testing.T, address string, connections int) (peers []*peer) {
 		if err := p.write("SUBSCRIBE 1 t" + strconv.Itoa(i) + ":qos=1 u:qos=0"); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := p.await(packets.Suback, patience); err != nil {
+		if _, err := p.await(packets.Suback, testTimeout); err != nil {
 			t.Fatal(err)
 		}
 		peers = append(peers, p)
@@ -47,11 +47,11 @@ func subscribed(t *testing.T, address string, connections int) (peers []*peer) {
 	return peers
 }
 
-// What a large message has taken is given back by who sent it, and by who got it.
-func TestLargeMessagesLeaveNothingBehind(t *testing.T) {
+// Neither publishers nor subscribers may retain the buffers of a large message.
+func TestLargeMessageBuffersAreFreed(t *testing.T) {
 	const connections, most = 40, 10 << 20
 	address, _ := listenAndServe(t, Options{}, (*Server).Serve)
-	peers := subscribed(t, address, connections)
+	peers := connectSubscribers(t, address, connections)
 	before := heapBytes()
 	large := largePublish("nobody", 1_000_000, 0)
 	for _, p := range peers {
@@ -61,7 +61,7 @@ func TestLargeMessagesLeaveNothingBehind(t *testing.T) {
 		if err := p.write("PINGREQ"); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := p.await(packets.Pingresp, patience); err != nil {
+		if _, err := p.await(packets.Pingresp, testTimeout); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -72,7 +72,7 @@ func TestLargeMessagesLeaveNothingBehind(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, p := range peers {
-		if _, err := p.await(packets.Publish, patience); err != nil {
+		if _, err := p.await(packets.Publish, testTimeout); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -83,13 +83,14 @@ func TestLargeMessagesLeaveNothingBehind(t *testing.T) {
 
 func heapBytes() int64 {
 	runtime.GC()
-	runtime.GC() // what was in a pool is gone after two
+	runtime.GC() // a sync.Pool is emptied after two collections
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return int64(m.HeapAlloc)
 }
 
-// largePublish returns a PUBLISH of MQTT 5 with so many user properties of 4,000 bytes.
+// largePublish returns an MQTT 5 PUBLISH with the given payload size and number of 4,000-byte user
+// properties.
 func largePublish(topic string, payload, users int) []byte {
 	var properties []byte
 	for range users {
@@ -101,9 +102,8 @@ func largePublish(topic string, payload, users int) []byte {
 	return append(binary.AppendUvarint([]byte{packets.Publish << 4}, uint64(len(body))), body...)
 }
 
-// A client that subscribes again and again, and takes nothing of what is retained, has
-// that sent by one goroutine.
-func TestReplaysOfAConnectionTakeTurns(t *testing.T) {
+// A client that resubscribes without acknowledging its retained messages must not accumulate goroutines.
+func TestReplaysShareOneGoroutine(t *testing.T) {
 	const kept, subscriptions, slack = 4 * replayStep, 300, maxCrewIdle + 10
 	address, _ := listenAndServe(t, Options{}, (*Server).Serve)
 	p := dialPeer(t, address)
@@ -114,7 +114,7 @@ func TestReplaysOfAConnectionTakeTurns(t *testing.T) {
 		if err := p.write("PUBLISH r/" + strconv.Itoa(i) + " qos=1 id=1 retain p=x"); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := p.await(packets.Puback, patience); err != nil {
+		if _, err := p.await(packets.Puback, testTimeout); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -123,7 +123,7 @@ func TestReplaysOfAConnectionTakeTurns(t *testing.T) {
 		if err := p.write("SUBSCRIBE 1 r/#:qos=1"); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := p.await(packets.Suback, patience); err != nil {
+		if _, err := p.await(packets.Suback, testTimeout); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -42,11 +42,11 @@ func (c *conn) publish(pk *wire.Packet) error {
 	}
 	n, ok := c.owe(kind, p.ID)
 	if !ok {
-		return wire.Fail(wire.ReceiveMaxExceeded, "over %d messages are not acknowledged", c.server.options.ReceiveMax)
+		return wire.Errorf(wire.ReceiveMaxExceeded, "over %d messages are not acknowledged", c.server.options.ReceiveMax)
 	}
 	if reservedTopic(topic) {
 		if c.version != wire.V5 {
-			return wire.Fail(wire.BadTopic, "the topic is reserved")
+			return wire.Errorf(wire.BadTopic, "the topic is reserved")
 		}
 		c.forget(p.ID)
 		c.settleAnswer(n, wire.BadTopic)
@@ -88,7 +88,7 @@ func (c *conn) forget(id uint16) (counted, ok bool) {
 func (c *conn) publish0(topic string, p *wire.Publish) error {
 	if reservedTopic(topic) {
 		if c.version != wire.V5 {
-			return wire.Fail(wire.BadTopic, "the topic is reserved")
+			return wire.Errorf(wire.BadTopic, "the topic is reserved")
 		}
 		return nil
 	}
@@ -184,7 +184,7 @@ func (c *conn) refusePublish(n uint64, id uint16, kind wire.Type, err error) err
 	case r == wire.ServerShuttingDown, r == wire.ServerUnavailable:
 		return coreError(err)
 	case c.version != wire.V5:
-		return wire.Fail(r, "%v", err) // for the log: the client does not see it
+		return wire.Errorf(r, "%v", err) // for the log: the client does not see it
 	}
 	if r == wire.Unspecified && !errors.Is(err, core.ErrCorrupt) {
 		c.server.complain("publish", err)
@@ -218,11 +218,11 @@ func (c *conn) pubrel(id uint16) {
 // topicOf returns the topic of p, which may be one that its alias stands for.
 func (c *conn) topicOf(p *wire.Publish) (string, error) {
 	if int(p.Alias) > maxAliases {
-		return "", wire.Fail(wire.BadAlias, "topic alias %d is over %d", p.Alias, maxAliases)
+		return "", wire.Errorf(wire.BadAlias, "topic alias %d is over %d", p.Alias, maxAliases)
 	}
 	if len(p.Topic) == 0 {
 		if int(p.Alias) >= len(c.aliases) || c.aliases[p.Alias] == "" {
-			return "", wire.Fail(wire.ProtocolError, "topic alias %d stands for nothing", p.Alias)
+			return "", wire.Errorf(wire.ProtocolError, "topic alias %d stands for nothing", p.Alias)
 		}
 		return c.aliases[p.Alias], nil
 	}

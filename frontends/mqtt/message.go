@@ -144,7 +144,7 @@ func (s *source) grant(m *meta, o *wire.Outgoing, seq uint64) (qos byte, ok bool
 	o.Retain = found.retain && m.retain
 	if s.kind == sourceLoose {
 		// What is also in the firm queue is delivered from there.
-		return 0, m.qos == 0 || !slices.ContainsFunc(found.subs, func(sub *state.Sub) bool { return sub.QoS > 0 && sub.FirmSince <= seq })
+		return 0, m.qos == 0 || !slices.ContainsFunc(found.subs, func(sub *state.Sub) bool { return sub.QoS > 0 && sub.ReliableSince <= seq })
 	}
 	if len(found.subs) == 0 {
 		return m.qos, true // unsubscribed since it was queued

@@ -41,7 +41,7 @@ func (r *registry) claim(id string, c *conn) (*entry, error) {
 	if holder != nil && holder.principal != c.principal {
 		r.dropLocked(e)
 		r.mu.Unlock()
-		return nil, wire.Fail(wire.NotAuthorized, "the client identifier is another user's")
+		return nil, wire.Errorf(wire.NotAuthorized, "the client identifier is another user's")
 	}
 	e.tickets++
 	ticket := e.tickets
@@ -55,7 +55,7 @@ func (r *registry) claim(id string, c *conn) (*entry, error) {
 	if e.tickets != ticket {
 		<-e.turn
 		r.dropLocked(e)
-		return nil, wire.Fail(wire.SessionTakenOver, "another connection has the client identifier")
+		return nil, wire.Errorf(wire.SessionTakenOver, "another connection has the client identifier")
 	}
 	e.holder = c
 	return e, nil

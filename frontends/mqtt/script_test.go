@@ -30,34 +30,33 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
+func discardLogger() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
-// TestScripts holds the conversations in testdata with a whole server on a whole
-// core, in fake time. Each begins with "== NAME" and is a list of lines:
+// TestScripts runs the transcripts in testdata against a real server and core, in fake time. Each script
+// starts with "== NAME", followed by one command per line:
 //
-//	a> PACKET        client a sends a packet; see encode. The first dials
-//	a> HEX 10 0c     bytes as they are
-//	a< PACKET        the next packet that a has got, as format shows it; $x in it is
-//	                 any word, and the same everywhere in the script. A PUBLISH may
-//	                 come before or after a PUBACK, PUBREC or PUBCOMP
-//	a<? PACKET       the same of any that a has got
-//	a< closed        the connection has been closed
-//	a< nothing       no more has come
-//	a drops          closes its connection without a word
-//	a stalls         reads nothing any more, until "a reads"
-//	advance 10s      lets time pass
-//	restart          the node stops and starts again
-//	crash            the node dies and starts again
-//	option NAME=V    the server is started with; see world.option
-//	put QUEUE BODY [NAME=VALUE ...]   another protocol sends, or publishes to topic:NAME;
-//	                 "refused": the route of the queue does not take it
-//	take QUEUE BODY  another protocol receives, and deletes
-//	queue NAME N     the queue holds so many messages; "none": there is no such queue
+//	a> PACKET        client a sends a packet (see encodePackets), dialing first if needed
+//	a> HEX 10 0c     client a sends raw bytes
+//	a< PACKET        expect the next packet (see formatPacket); $x matches any word, the same one
+//	                 throughout; a PUBLISH may precede or follow a PUBACK, PUBREC or PUBCOMP
+//	a<? PACKET       expect the packet anywhere among those received
+//	a< closed        expect the connection to be closed
+//	a< nothing       expect no further packets
+//	a drops          close the connection without DISCONNECT
+//	a stalls         stop reading until "a reads"
+//	advance 10s      advance the clock
+//	restart          restart the node gracefully
+//	crash            restart the node, losing unsynced writes
+//	option NAME=V    configure the server; see testNode.option
+//	put QUEUE BODY [NAME=VALUE ...]   send as another protocol, to a queue or to topic:NAME;
+//	                 "refused" expects the queue's route to reject the message
+//	take QUEUE BODY  receive and delete as another protocol
+//	queue NAME N     expect N messages in the queue, or "none" if it must not exist
 //	purge QUEUE, delete QUEUE
-//	acl LINE; LINE   from now on these say who may do what
-//	hold N           N sessions are stored, and what is committed then waits, until "release"
-//	disk full        publishes are refused, until "disk free"
-//	declare QUEUE [TOPIC]  with a topic that what is sent there is published to
+//	acl LINE; LINE   replace the ACL
+//	hold N           let N session writes commit, then block commits until "release"
+//	disk full        refuse publishes until "disk free"
+//	declare QUEUE [TOPIC]  create a queue, optionally routing its messages to a topic
 func TestScripts(t *testing.T) {
 	paths, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(paths) == 0 {
@@ -81,15 +80,15 @@ func TestScripts(t *testing.T) {
 }
 
 func runScript(t *testing.T, script string) {
-	w := &world{t: t, fs: vfs.NewCrashableMem(), peers: map[string]*scriptPeer{}, vars: map[string]string{}}
-	defer w.shut()
+	w := &testNode{t: t, fs: vfs.NewCrashableMem(), peers: map[string]*scriptPeer{}, vars: map[string]string{}}
+	defer w.stop()
 	for i, line := range strings.Split(script, "\n") {
 		line = strings.TrimSpace(line)
 		if line == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
 		if w.engine == nil && !strings.HasPrefix(line, "option ") {
-			w.open()
+			w.start()
 		}
 		if err := w.line(line); err != nil {
 			t.Errorf("line %d: %s: %v", i+1, line, err)
@@ -99,13 +98,13 @@ func runScript(t *testing.T, script string) {
 	synctest.Wait()
 	for name, p := range w.peers {
 		if rest := p.rest(); len(rest) > 0 {
-			t.Errorf("%s has got more: %q", name, rest)
+			t.Errorf("%s received unexpected packets: %q", name, rest)
 		}
 	}
 }
 
-// world is a node with its clients.
-type world struct {
+// testNode is a restartable broker with its scripted clients.
+type testNode struct {
 	t       *testing.T
 	fs      *vfs.MemFS
 	db      *storage.DB
@@ -122,12 +121,12 @@ type world struct {
 	vars    map[string]string
 }
 
-// gate lets Changes through to a committer, or has them wait.
+// gate is a committer that can block commits.
 type gate struct {
 	core.Committer
 	mu     sync.Mutex
-	passes int           // Changes that store a session, before it is closed
-	closed chan struct{} // nil: it is open; closed: the same
+	passes int           // session writes to allow before blocking
+	closed chan struct{} // closed by release; nil while commits pass freely
 }
 
 func (g *gate) hold(passes int) {
@@ -136,7 +135,7 @@ func (g *gate) hold(passes int) {
 	g.passes, g.closed = passes, make(chan struct{})
 }
 
-// release opens the gate for all that wait, and for good.
+// release unblocks waiting and future commits.
 func (g *gate) release() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -146,8 +145,7 @@ func (g *gate) release() {
 	}
 }
 
-// storesSession tells whether an edit does. How many Changes there are beside these is
-// chance.
+// storesSession reports whether e writes a session record. The number of other commits is nondeterministic.
 func storesSession(e change.Edit) bool {
 	return e.Kind == change.EditPutRecord && strings.Contains(string(e.Key), state.Prefix)
 }
@@ -167,22 +165,22 @@ func (g *gate) Submit(c *change.Change, done func(change.Pos, error)) {
 	g.Committer.Submit(c, done)
 }
 
-func (w *world) open() {
+func (w *testNode) start() {
 	var boot core.Boot
 	var err error
 	w.gate = &gate{}
 	w.db, boot, err = storage.Open(storage.Options{
-		Dir: "data", FS: w.fs, Logger: quiet(), Profile: storage.Profile{MemTableBytes: 1 << 20, CacheBytes: 4 << 20},
+		Dir: "data", FS: w.fs, Logger: discardLogger(), Profile: storage.Profile{MemTableBytes: 1 << 20, CacheBytes: 4 << 20},
 	})
 	if err != nil {
 		w.t.Fatal(err)
 	}
 	w.gate.Committer = w.db
-	if w.engine, err = core.Open(core.Options{Store: w.db, Committer: w.gate, Boot: boot, Logger: quiet(), Access: w.access.Load}); err != nil {
+	if w.engine, err = core.Open(core.Options{Store: w.db, Committer: w.gate, Boot: boot, Logger: discardLogger(), Access: w.access.Load}); err != nil {
 		w.t.Fatal(err)
 	}
 	w.client = w.engine.Client(core.Principal{Broker: true})
-	w.options.Logger = quiet()
+	w.options.Logger = discardLogger()
 	if w.server, err = NewServer(w.engine, w.options); err != nil {
 		w.t.Fatal(err)
 	}
@@ -191,12 +189,12 @@ func (w *world) open() {
 	go func() { w.served <- w.server.Serve(ctx, w.ln) }()
 }
 
-// shut stops the node in order.
-func (w *world) shut() {
+// stop shuts the node down gracefully.
+func (w *testNode) stop() {
 	if w.engine == nil {
 		return
 	}
-	w.gate.release() // a script that has failed may hold it
+	w.gate.release() // a failed script may have left commits blocked
 	w.engine.Drain()
 	w.cancel()
 	if err := <-w.served; err != nil {
@@ -208,33 +206,33 @@ func (w *world) shut() {
 	w.engine = nil
 }
 
-func (w *world) line(line string) error {
+func (w *testNode) line(line string) error {
 	name, rest, _ := strings.Cut(line, " ")
 	words := strings.Fields(rest)
-	if who, ok := strings.CutSuffix(name, ">"); ok {
-		return w.send(who, rest)
+	if client, ok := strings.CutSuffix(name, ">"); ok {
+		return w.send(client, rest)
 	}
-	if who, ok := strings.CutSuffix(name, "<?"); ok {
-		return w.expectAny(who, rest)
+	if client, ok := strings.CutSuffix(name, "<?"); ok {
+		return w.expectAny(client, rest)
 	}
-	if who, ok := strings.CutSuffix(name, "<"); ok {
-		return w.expect(who, rest)
+	if client, ok := strings.CutSuffix(name, "<"); ok {
+		return w.expect(client, rest)
 	}
 	switch name {
 	case "advance":
 		span, err := time.ParseDuration(rest)
-		time.Sleep(span) // of the bubble's clock
+		time.Sleep(span) // fake time
 		return err
 	case "restart", "crash":
 		fs := w.fs
 		if name == "crash" {
 			fs = w.fs.CrashClone(vfs.CrashCloneCfg{})
 		}
-		w.shut()
+		w.stop()
 		w.fs = fs
 		synctest.Wait()
 		clear(w.peers)
-		w.open()
+		w.start()
 		return nil
 	case "hold":
 		n, err := strconv.Atoi(rest)
@@ -272,7 +270,7 @@ func (w *world) line(line string) error {
 	return errors.New("no such command")
 }
 
-func (w *world) option(text string) error {
+func (w *testNode) option(text string) error {
 	name, value, _ := strings.Cut(text, "=")
 	switch name {
 	case "users":
@@ -283,7 +281,7 @@ func (w *world) option(text string) error {
 		w.options.KeepAliveMax, _ = time.ParseDuration(value)
 	case "receive":
 		w.options.ReceiveMax, _ = strconv.Atoi(value)
-	case "loose":
+	case "queue":
 		w.options.LooseMessages, _ = strconv.Atoi(value)
 	case "session":
 		w.options.SessionMessages, _ = strconv.ParseInt(value, 10, 64)
@@ -299,7 +297,7 @@ func (w *world) option(text string) error {
 	return nil
 }
 
-func (w *world) core(what string, words []string) error {
+func (w *testNode) core(what string, words []string) error {
 	ctx := w.t.Context()
 	switch what {
 	case "declare":
@@ -348,7 +346,7 @@ func (w *world) core(what string, words []string) error {
 		if refused && errors.Is(err, core.ErrRoute) {
 			err = nil
 		} else if refused {
-			err = fmt.Errorf("it is not refused: %v", err)
+			err = fmt.Errorf("got %v, want ErrRoute", err)
 		}
 		return err
 	case "take":
@@ -365,12 +363,12 @@ func (w *world) core(what string, words []string) error {
 		got, err = "none", nil
 	}
 	if err == nil && got != words[1] {
-		err = fmt.Errorf("it is %s", got)
+		err = fmt.Errorf("got %s", got)
 	}
 	return err
 }
 
-// scriptPeer is a client. A goroutine reads what it gets.
+// scriptPeer is a client that collects packets in a background goroutine.
 type scriptPeer struct {
 	conn    net.Conn
 	version byte
@@ -379,10 +377,10 @@ type scriptPeer struct {
 	got     []string
 	closed  bool
 	stalled chan struct{}
-	buf     bytes.Buffer // the reader's own
+	buf     bytes.Buffer // used only by the reading goroutine
 }
 
-func (w *world) dial(name string) *scriptPeer {
+func (w *testNode) dial(name string) *scriptPeer {
 	p := &scriptPeer{conn: w.ln.Dial(w.t), version: 4, stalled: make(chan struct{})}
 	w.peers[name] = p
 	go p.read(p.stalled)
@@ -424,10 +422,10 @@ func (p *scriptPeer) rest() []string {
 	return p.got
 }
 
-func (w *world) send(who, text string) error {
-	p := w.peers[who]
-	if p == nil || p.over() {
-		p = w.dial(who)
+func (w *testNode) send(client, text string) error {
+	p := w.peers[client]
+	if p == nil || p.finished() {
+		p = w.dial(client)
 	}
 	for name, value := range w.vars {
 		text = strings.ReplaceAll(text, "$"+name, value)
@@ -439,23 +437,23 @@ func (w *world) send(who, text string) error {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		_, _ = p.conn.Write(b) // a server that has closed does not read it
+		_, _ = p.conn.Write(b) // fails if the server has closed the connection
 	}()
 	synctest.Wait()
 	return nil
 }
 
-func (p *scriptPeer) over() bool {
+func (p *scriptPeer) finished() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.closed && len(p.got) == 0
 }
 
-func (w *world) expect(who, want string) error {
+func (w *testNode) expect(client, want string) error {
 	synctest.Wait()
-	p := w.peers[who]
+	p := w.peers[client]
 	if p == nil {
-		return errors.New("it is not connected")
+		return errors.New("client is not connected")
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -471,37 +469,36 @@ func (w *world) expect(who, want string) error {
 		return fmt.Errorf("got %q", p.got)
 	}
 	if !w.matches(got, want) {
-		return fmt.Errorf("got %s, of %q", got, p.got)
+		return fmt.Errorf("got %s; pending packets: %q", got, p.got)
 	}
 	if len(p.got) > 0 {
 		p.got = slices.Delete(p.got, at, at+1)
 	} else if p.closed {
-		delete(w.peers, who)
+		delete(w.peers, client)
 	}
 	return nil
 }
 
-// next returns the index of the packet that comes next. What is delivered to a client
-// and the answers to what it publishes have an order of their own each, and none
-// between them.
+// next returns the index of the packet to compare with want. Deliveries and publish acknowledgements are each
+// ordered, but may interleave freely.
 func (p *scriptPeer) next(want string) int {
 	delivery := func(packet string) bool { return strings.HasPrefix(packet, "PUBLISH ") }
-	answer := func(packet string) bool {
+	ack := func(packet string) bool {
 		return strings.HasPrefix(packet, "PUBACK ") || strings.HasPrefix(packet, "PUBREC ") || strings.HasPrefix(packet, "PUBCOMP ")
 	}
 	for i, got := range p.got {
-		if !(delivery(got) && answer(want) || answer(got) && delivery(want)) {
+		if !(delivery(got) && ack(want) || ack(got) && delivery(want)) {
 			return i
 		}
 	}
 	return 0
 }
 
-func (w *world) expectAny(who, want string) error {
+func (w *testNode) expectAny(client, want string) error {
 	synctest.Wait()
-	p := w.peers[who]
+	p := w.peers[client]
 	if p == nil {
-		return errors.New("it is not connected")
+		return errors.New("client is not connected")
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -514,8 +511,8 @@ func (w *world) expectAny(who, want string) error {
 	return fmt.Errorf("got %q", p.got)
 }
 
-// matches compares, and takes over what stands where want has a variable.
-func (w *world) matches(got, want string) bool {
+// matches reports whether got matches want, and binds the variables in want.
+func (w *testNode) matches(got, want string) bool {
 	gotWords, wantWords := strings.Fields(got), strings.Fields(want)
 	if len(gotWords) != len(wantWords) {
 		return false

@@ -11,8 +11,8 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 )
 
-// encodePackets makes packets of text, which are joined by ";". They are encoded by
-// package packets, which the server does not use for that.
+// encodePackets encodes packet descriptions separated by ";". It uses the mochi-mqtt encoder, which is
+// independent of the code under test.
 //
 //	CONNECT [v=5] id=a [clean] [keepalive=10] [user=u] [pass=p] [will=TOPIC:PAYLOAD] [willqos=1] [willretain]
 //	        [willdelay=5] [willuser=a:b] [expiry=60] [rm=2] [max=100] [alias=5] [noinfo] [auth=x]
@@ -21,7 +21,7 @@ import (
 //	SUBSCRIBE 1 FILTER[:qos=1][:nl][:rap][:rh=1] ... [sub=7]
 //	UNSUBSCRIBE 1 FILTER ...
 //	PINGREQ    DISCONNECT [0x04] [expiry=5]
-//	HEX BYTES            those of a word that ends with *N are repeated so often
+//	HEX BYTES            a word ending in *N is repeated N times
 func encodePackets(text string, version *byte) ([]byte, error) {
 	var out bytes.Buffer
 	for one := range strings.SplitSeq(text, ";") {
@@ -46,7 +46,7 @@ func encodePackets(text string, version *byte) ([]byte, error) {
 }
 
 func encodePacket(out *bytes.Buffer, words []string, version *byte) error {
-	o := wordsOf(words[1:])
+	o := packetOptions(words[1:])
 	if words[0] == "CONNECT" {
 		*version = byte(o.number("v", 4))
 	}
@@ -112,7 +112,7 @@ func encodePacket(out *bytes.Buffer, words []string, version *byte) error {
 		}
 		return pk.DisconnectEncode(out)
 	}
-	return fmt.Errorf("no packet is called %s", words[0])
+	return fmt.Errorf("unknown packet type %s", words[0])
 }
 
 func filtersOf(words []string) (filters packets.Subscriptions) {
@@ -139,12 +139,12 @@ func filtersOf(words []string) (filters packets.Subscriptions) {
 	return filters
 }
 
-// wordsOf are options: NAME, or NAME=VALUE.
-type wordsOf []string
+// packetOptions holds words of the form NAME or NAME=VALUE.
+type packetOptions []string
 
-func (o wordsOf) has(name string) bool { return slices.Contains(o, name) }
+func (o packetOptions) has(name string) bool { return slices.Contains(o, name) }
 
-func (o wordsOf) text(name string) string {
+func (o packetOptions) text(name string) string {
 	for _, word := range o {
 		if v, ok := strings.CutPrefix(word, name+"="); ok {
 			return v
@@ -153,14 +153,14 @@ func (o wordsOf) text(name string) string {
 	return ""
 }
 
-func (o wordsOf) number(name string, or int) int {
+func (o packetOptions) number(name string, or int) int {
 	if n, err := strconv.Atoi(o.text(name)); err == nil {
 		return n
 	}
 	return or
 }
 
-func (o wordsOf) users(name string) (all []packets.UserProperty) {
+func (o packetOptions) users(name string) (all []packets.UserProperty) {
 	for _, word := range o {
 		if v, ok := strings.CutPrefix(word, name+"="); ok {
 			k, v, _ := strings.Cut(v, ":")
@@ -170,7 +170,7 @@ func (o wordsOf) users(name string) (all []packets.UserProperty) {
 	return all
 }
 
-func (o wordsOf) properties() packets.Properties {
+func (o packetOptions) properties() packets.Properties {
 	return packets.Properties{
 		ContentType: o.text("ct"), ResponseTopic: o.text("rt"), CorrelationData: []byte(o.text("cd")), User: o.users("user"),
 		MessageExpiryInterval: uint32(o.number("expiry", 0)), SessionExpiryInterval: uint32(o.number("expiry", 0)),
@@ -180,7 +180,7 @@ func (o wordsOf) properties() packets.Properties {
 	}
 }
 
-func (o wordsOf) connect(pk *packets.Packet, version byte) {
+func (o packetOptions) connect(pk *packets.Packet, version byte) {
 	pk.FixedHeader.Type = packets.Connect
 	c := &pk.Connect
 	c.ProtocolName = []byte("MQTT")
@@ -204,8 +204,7 @@ func (o wordsOf) connect(pk *packets.Packet, version byte) {
 	}
 }
 
-// formatPacket returns the first packet in b as text, and its size, 0 if it is not
-// whole.
+// formatPacket returns the first packet in b as text, and its size, which is 0 if it is incomplete.
 func formatPacket(b []byte, version byte) (string, int) {
 	if len(b) < 2 {
 		return "", 0

@@ -38,7 +38,7 @@ func (c *conn) openSession(in *wire.Connect) (*state.Session, error) {
 		return nil, err
 	}
 	if rec != nil && (rec.ClientID != c.id || rec.Principal != c.principal && !s.over(rec)) {
-		return nil, wire.Fail(wire.NotAuthorized, "the client identifier is another user's")
+		return nil, wire.Errorf(wire.NotAuthorized, "the client identifier is another user's")
 	}
 	had, ends := rec != nil, rec != nil && (in.Clean || s.over(rec))
 	if had && rec.HasQueue && !ends {

@@ -42,7 +42,7 @@ func (w *wish) wantsRetained() bool {
 // checkAnswer refuses a SUBSCRIBE or UNSUBSCRIBE whose answer the client does not take.
 func (c *conn) checkAnswer(id uint16, filters int) error {
 	if len(wire.AppendSuback(nil, c.version, wire.SUBACK, id, make([]byte, filters))) > c.maxPacket {
-		return wire.Fail(wire.PacketTooLarge, "the client takes no packet as large as the answer")
+		return wire.Errorf(wire.PacketTooLarge, "the client takes no packet as large as the answer")
 	}
 	return nil
 }
@@ -68,7 +68,7 @@ func (c *conn) subscribe(pk *wire.Packet) error {
 			w.sub.QoS, w.QoS, w.code = 1, 1, 1
 		}
 		if w.shared && f.NoLocal {
-			return wire.Fail(wire.ProtocolError, "a shared subscription has no-local")
+			return wire.Errorf(wire.ProtocolError, "a shared subscription has no-local")
 		}
 		if c.bridge && !w.shared {
 			w.sub.NoLocal, w.sub.RetainPublished = true, true
@@ -164,12 +164,12 @@ func (c *conn) prepare(w *wish, added *int) wire.Reason {
 		}
 	}
 	if w.QoS > 0 {
-		w.sub.FirmSince = math.MaxUint64 // until it is bound
+		w.sub.ReliableSince = math.MaxUint64 // until it is bound
 	}
 	if old := c.subs.find(w.sub.Filter); old != nil {
 		w.existed, w.previous = true, old.QoS
 		if old.QoS > 0 && w.QoS > 0 {
-			w.sub.FirmSince = old.FirmSince
+			w.sub.ReliableSince = old.ReliableSince
 		}
 	} else if c.subs.len() >= core.MaxQueueBindings {
 		return wire.QuotaExceeded
@@ -225,8 +225,8 @@ func (c *conn) bindFirm(w *wish) {
 		b := c.binding(&w.sub, queue, core.AcceptReliable)
 		b.Options.QoS, b.Options.Data = w.QoS, w.sub.Append(nil)
 		err = c.client.Bind(c.ctx, b)
-		if err == nil && w.sub.FirmSince == math.MaxUint64 {
-			w.sub.FirmSince = uint64(c.server.lastSeq()) + 1
+		if err == nil && w.sub.ReliableSince == math.MaxUint64 {
+			w.sub.ReliableSince = uint64(c.server.lastSeq()) + 1
 			c.subs.put(w.sub)
 			if w.existed {
 				err = c.bindLoose(w.sub)
@@ -473,7 +473,7 @@ func reasonOf(err error) wire.Reason {
 
 // coreError ends a connection with an error of the core.
 func coreError(err error) error {
-	return wire.Fail(reasonOf(err), "the packet could not be carried out")
+	return wire.Errorf(reasonOf(err), "the packet could not be carried out")
 }
 
 // reservedFilter tells whether a filter looks like one of a kind that there is not.

@@ -25,8 +25,7 @@ func dialWebSocket(t *testing.T, address string) *websocket.Conn {
 	return ws
 }
 
-// A client over WebSocket publishes and receives; messages of WebSocket are cut
-// anywhere.
+// MQTT packets need not align with WebSocket messages.
 func TestWebSocket(t *testing.T) {
 	address, _ := listenAndServe(t, Options{}, (*Server).ServeWebSocket)
 	ws := dialWebSocket(t, address)
@@ -49,7 +48,7 @@ func TestWebSocket(t *testing.T) {
 	}
 }
 
-// [MQTT-6.0.0-1] text is not spoken.
+// [MQTT-6.0.0-1] Only binary frames are allowed.
 func TestWebSocketTextCloses(t *testing.T) {
 	address, _ := listenAndServe(t, Options{}, (*Server).ServeWebSocket)
 	ws := dialWebSocket(t, address)
@@ -59,13 +58,12 @@ func TestWebSocketTextCloses(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	if _, _, err := ws.Read(ctx); websocket.CloseStatus(err) != websocket.StatusUnsupportedData {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want close status 1003", err)
 	}
 }
 
-// Who connects by the name of a client over WebSocket that reads nothing has its
-// session at once, and the connection of the other ends.
-func TestWebSocketThatIsStuckIsTakenOver(t *testing.T) {
+// A session takeover must not wait for a WebSocket client that has stopped reading.
+func TestTakeoverOfStalledWebSocket(t *testing.T) {
 	address, s := listenAndServe(t, Options{StallTimeout: time.Hour}, (*Server).ServeWebSocket)
 	connect := func(ws *websocket.Conn, id string) *peer {
 		ws.SetReadLimit(-1)
@@ -79,11 +77,11 @@ func TestWebSocketThatIsStuckIsTakenOver(t *testing.T) {
 	if err := stuck.write("SUBSCRIBE 1 t"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := stuck.await(packets.Suback, patience); err != nil {
+	if _, err := stuck.await(packets.Suback, testTimeout); err != nil {
 		t.Fatal(err)
 	}
 	publisher := connect(dialWebSocket(t, address), "b")
-	for range 16 { // more than the sockets hold
+	for range 16 { // enough to fill the socket buffers
 		if err := publisher.write("PUBLISH t big=1000000"); err != nil {
 			t.Fatal(err)
 		}
@@ -92,9 +90,9 @@ func TestWebSocketThatIsStuckIsTakenOver(t *testing.T) {
 		t.Fatal(err)
 	}
 	connect(dialWebSocket(t, address), "a")
-	for deadline := time.Now().Add(patience); s.Stats().Connections > 2; runtime.Gosched() {
+	for deadline := time.Now().Add(testTimeout); s.Stats().Connections > 2; runtime.Gosched() {
 		if time.Now().After(deadline) {
-			t.Fatal("the connection that was taken over is still there")
+			t.Fatal("the replaced connection is still open")
 		}
 	}
 }

@@ -1,5 +1,5 @@
-// Package state is what is stored of MQTT sessions: its names and its bytes. It
-// knows neither wire nor core.
+// Package state defines the record names and binary encoding of stored MQTT sessions. It depends on neither
+// the packet codec nor the core.
 package state
 
 import (
@@ -12,19 +12,19 @@ import (
 	"strings"
 )
 
-// ErrCorrupt marks what cannot be read.
-var ErrCorrupt = errors.New("stored state of an MQTT session is unreadable")
+// ErrCorrupt reports a record that cannot be decoded.
+var ErrCorrupt = errors.New("corrupt MQTT session record")
 
 const (
 	version      = 1
-	maxNameBytes = 200 // of a client identifier in a name, after encoding
+	maxNameBytes = 200 // longest escaped client ID that Key does not hash
 )
 
-// Prefix begins the names of the records of sessions.
+// Prefix starts the name of every session record.
 const Prefix = "mqtt/session/"
 
-// Key is how a client identifier stands in names: its letters, digits and -_.
-// verbatim, other bytes as %XX, and a digest in its place if that is long.
+// Key encodes a client ID for use in queue and record names. Letters, digits, "-", "_" and "." are kept and
+// other bytes become %XX. A long result is replaced by a digest.
 func Key(clientID string) string {
 	plain := true
 	for i := range len(clientID) {
@@ -52,35 +52,34 @@ func verbatim(c byte) bool {
 	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '-' || c == '_' || c == '.'
 }
 
-// Queue is the name of the queue of a session.
+// Queue returns the name of a persistent session's queue.
 func Queue(key string) string { return "mqtt/" + key }
 
-// Name is the name of the record of a session.
+// Name returns the name of a session's record.
 func Name(key string) string { return Prefix + key }
 
-// In is the prefix of the packet identifiers of QoS 2 that were received and not
-// released yet.
+// In returns the record prefix for inbound QoS 2 packet IDs that await PUBREL.
 func In(key string) string { return "mqtt/in/" + key + "/" }
 
-// Out is the prefix of the packet identifiers of QoS 2 that await PUBCOMP.
+// Out returns the record prefix for outbound QoS 2 packet IDs that await PUBCOMP.
 func Out(key string) string { return "mqtt/out/" + key + "/" }
 
-// Replays is the prefix of the replays of a session.
+// Replays returns the prefix of a session's [Replay] records.
 func Replays(key string) string { return "mqtt/replay/" + key + "/" }
 
-// Name returns the name of r below a prefix of Replays.
+// Name returns the record name of r under a prefix returned by [Replays].
 func (r *Replay) Name(prefix string) string {
 	sum := sha256.Sum256([]byte(r.Filter))
 	return prefix + hex.EncodeToString(sum[:16])
 }
 
-// WithID returns the name of a packet identifier below In or Out.
+// WithID returns the record name of a packet ID under a prefix returned by [In] or [Out].
 func WithID(prefix string, id uint16) string {
 	const digits = "0123456789abcdef"
 	return prefix + string([]byte{digits[id>>12], digits[id>>8&15], digits[id>>4&15], digits[id&15]})
 }
 
-// ID returns the packet identifier that a name ends with.
+// ID extracts the packet ID from a name returned by [WithID].
 func ID(name string) (uint16, bool) {
 	if len(name) < 4 {
 		return 0, false
@@ -89,30 +88,30 @@ func ID(name string) (uint16, bool) {
 	return uint16(n), err == nil
 }
 
-// Session is the record of a session.
+// Session is the stored state of a session.
 type Session struct {
 	ClientID  string
 	Principal string
-	Expiry    uint32 // seconds that it outlives its connection
+	Expiry    uint32 // session expiry interval in seconds
 	Connected bool
-	Deadline  int64 // when it ends, milliseconds since the epoch; 0 while connected
-	WillAt    int64 // when the will is due; the same
+	Deadline  int64 // expiry time in Unix milliseconds; 0 while connected
+	WillAt    int64 // time to publish the will, in Unix milliseconds; 0 while connected
 	Will      *Will
-	Subs      []Sub // those that no binding of a stored queue stands for
-	HasQueue  bool  // if that is gone, so is the session
-	// Sent are the sequences of messages that were sent with QoS 2 and not answered
-	// when the record was written.
+	Subs      []Sub // QoS 0 and shared subscriptions; the others are stored as queue bindings
+	HasQueue  bool  // the session's queue was created; deleting it ends the session
+	// Sent lists the sequence numbers of the QoS 2 deliveries that awaited PUBREC when the record was
+	// written.
 	Sent []uint64
 }
 
-// Replay is how far the retained values of a subscription have been put into the queue
-// of its session. There is one as long as some are to follow.
+// Replay records the progress of copying a subscription's retained messages into the session's queue. It is
+// deleted when the replay finishes.
 type Replay struct {
 	Filter string
-	After  string // the last topic; empty: none
+	After  string // last topic copied; empty at the start
 }
 
-// Will is the message that a client leaves.
+// Will is a stored will message.
 type Will struct {
 	Topic         string
 	Payload       []byte
@@ -120,7 +119,7 @@ type Will struct {
 	Retain        bool
 	Format        bool
 	Delay         uint32 // seconds
-	Expiry        uint32 // seconds; 0: none
+	Expiry        uint32 // message expiry interval in seconds; 0 means never
 	ContentType   string
 	ResponseTopic string
 	Correlation   []byte
@@ -135,16 +134,17 @@ type Sub struct {
 	RetainPublished bool
 	ID              uint32
 
-	// FirmSince is the sequence from which on the firm queue has what it is to have. It is not stored.
-	FirmSince uint64
+	// ReliableSince is the first sequence number that the subscription's binding routes to the session's
+	// reliable queue. It is not stored.
+	ReliableSince uint64
 }
 
-// The flags of a Session, a Will and a Sub.
+// Flag bits in the encodings of Session, Will and Sub.
 const (
 	flagConnected = 1 << iota
 	flagWill
 	flagSent
-	_ // was used before the first release
+	_ // reserved: used by prerelease versions
 	flagQueue
 )
 
@@ -200,13 +200,13 @@ func (w *Will) append(b []byte) []byte {
 	return b
 }
 
-// Append appends what is kept with the binding of s: all but its filter.
+// Append appends the binary form of s, except for the filter, which is stored separately.
 func (s *Sub) Append(b []byte) []byte {
 	b = append(b, version, s.QoS, flags(s.NoLocal, s.RetainPublished))
 	return binary.AppendUvarint(b, uint64(s.ID))
 }
 
-// Decode reads a record.
+// Decode decodes a session record.
 func Decode(b []byte) (*Session, error) {
 	r := reader{b: b}
 	if r.byte() != version {
@@ -241,7 +241,7 @@ func (r *Replay) Append(b []byte) []byte {
 	return appendString(appendString(append(b, version), r.Filter), r.After)
 }
 
-// DecodeReplay reads a replay.
+// DecodeReplay decodes a replay record.
 func DecodeReplay(b []byte) (Replay, error) {
 	r := reader{b: b}
 	bad := r.byte() != version
@@ -252,7 +252,7 @@ func DecodeReplay(b []byte) (Replay, error) {
 	return one, nil
 }
 
-// DecodeSub reads what is kept with the binding of a filter.
+// DecodeSub decodes the output of [Sub.Append] for the given filter.
 func DecodeSub(filter string, b []byte) (Sub, error) {
 	r := reader{b: b}
 	s := r.sub()
@@ -263,7 +263,7 @@ func DecodeSub(filter string, b []byte) (Sub, error) {
 	return s, nil
 }
 
-// reader takes values out of bytes. What it returns is its own.
+// reader decodes values from a buffer. The results do not alias the buffer.
 type reader struct {
 	b   []byte
 	bad bool
@@ -322,7 +322,7 @@ func (r *reader) uvarint() uint64 {
 	return n
 }
 
-// count reads how many of something follow: no more than there are bytes.
+// count reads a length prefix and rejects one that exceeds the remaining bytes.
 func (r *reader) count() uint64 {
 	n := r.uvarint()
 	if n > uint64(len(r.b)) {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func full() *Session {
+func fullSession() *Session {
 	return &Session{
 		ClientID: "a/b", Principal: "p", Expiry: 7, Connected: true, HasQueue: true, Deadline: 1 << 40, WillAt: 5,
 		Will: &Will{
@@ -19,8 +19,8 @@ func full() *Session {
 	}
 }
 
-func TestSessionsAreReadAsWritten(t *testing.T) {
-	for _, s := range []*Session{{}, {ClientID: "x", Expiry: 1}, full()} {
+func TestSessionRoundTrip(t *testing.T) {
+	for _, s := range []*Session{{}, {ClientID: "x", Expiry: 1}, fullSession()} {
 		got, err := Decode(s.Append(nil))
 		if err != nil || !reflect.DeepEqual(got, s) {
 			t.Errorf("got %+v, error %v; want %+v", got, err, s)
@@ -28,15 +28,15 @@ func TestSessionsAreReadAsWritten(t *testing.T) {
 	}
 }
 
-func TestCutRecordsAreRefused(t *testing.T) {
-	b := full().Append(nil)
+func TestDecodeRejectsWrongLength(t *testing.T) {
+	b := fullSession().Append(nil)
 	for n := range b {
 		if _, err := Decode(b[:n]); !errors.Is(err, ErrCorrupt) {
-			t.Errorf("the first %d bytes of %d: %v", n, len(b), err)
+			t.Errorf("record truncated to %d of %d bytes: got %v, want ErrCorrupt", n, len(b), err)
 		}
 	}
 	if _, err := Decode(append(b, 0)); !errors.Is(err, ErrCorrupt) {
-		t.Errorf("a byte behind the end: %v", err)
+		t.Errorf("trailing byte: got %v, want ErrCorrupt", err)
 	}
 }
 
@@ -48,15 +48,15 @@ func TestKeys(t *testing.T) {
 		}
 	}
 	if a, b := Key(long), Key(long+"x"); a == b || len(Queue(a)) > 256 || len(a) != 65 {
-		t.Errorf("long names: %q and %q", a, b)
+		t.Errorf("long client IDs have keys %q and %q, want distinct digests", a, b)
 	}
 	if id, ok := ID(WithID(In("a"), 0xbeef)); !ok || id != 0xbeef {
-		t.Errorf("got %x", id)
+		t.Errorf("packet ID = %x, want beef", id)
 	}
 }
 
 func FuzzDecode(f *testing.F) {
-	f.Add(full().Append(nil))
+	f.Add(fullSession().Append(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		s, err := Decode(b)
 		if err != nil {

@@ -4,16 +4,16 @@ import "encoding/binary"
 
 // Outgoing is a PUBLISH to a client.
 type Outgoing struct {
-	Topic       []byte // empty: the alias stands for it
-	Alias       uint16 // 0: none
+	Topic       []byte // empty if Alias is already established
+	Alias       uint16 // topic alias, or 0
 	ID          uint16
 	QoS         byte
 	Dup, Retain bool
-	Properties  []byte // of MQTT 5, without the alias
+	Properties  []byte // encoded MQTT 5 properties, excluding the topic alias
 	Payload     []byte
 }
 
-// Len returns how many bytes o comes to.
+// Len returns the encoded size of o in bytes.
 func (o *Outgoing) Len(v Version) int {
 	n := o.remaining(v)
 	return 1 + varintLen(n) + n
@@ -38,7 +38,7 @@ func (o *Outgoing) propertiesLen() int {
 	return len(o.Properties)
 }
 
-// Append appends o.
+// Append appends the encoded packet to b.
 func (o *Outgoing) Append(b []byte, v Version) []byte {
 	head := byte(PUBLISH)<<4 | o.QoS<<1
 	if o.Dup {
@@ -62,12 +62,12 @@ func (o *Outgoing) Append(b []byte, v Version) []byte {
 	return append(b, o.Payload...)
 }
 
-// AppendExpiry appends the property that says how many seconds are left.
+// AppendExpiry appends a Message Expiry Interval property.
 func AppendExpiry(b []byte, seconds uint32) []byte {
 	return binary.BigEndian.AppendUint32(append(b, propExpiry), seconds)
 }
 
-// AppendFormat appends the property that says that the payload is UTF-8.
+// AppendFormat appends a Payload Format Indicator property that declares UTF-8.
 func AppendFormat(b []byte) []byte { return append(b, propFormat, 1) }
 
 // AppendContentType appends a content type.
@@ -85,7 +85,7 @@ func AppendCorrelation[T string | []byte](b []byte, v T) []byte {
 	return appendBytes(append(b, propCorrelation), v)
 }
 
-// AppendSubscriptionID appends the identifier of a subscription.
+// AppendSubscriptionID appends a Subscription Identifier property.
 func AppendSubscriptionID(b []byte, id uint32) []byte {
 	return appendVarint(append(b, propSubscriptionID), int(id))
 }
@@ -98,8 +98,7 @@ func AppendUser[T string | []byte](b []byte, name string, v T) []byte {
 // MaxString is the longest string or binary value, in bytes.
 const MaxString = 65535
 
-// AppendAck appends a PUBACK, PUBREC, PUBREL or PUBCOMP. A reason that is not
-// Success is told in MQTT 5 alone.
+// AppendAck appends a PUBACK, PUBREC, PUBREL or PUBCOMP. Only MQTT 5 carries the reason code.
 func AppendAck(b []byte, v Version, t Type, id uint16, r Reason) []byte {
 	head := byte(t) << 4
 	if t == PUBREL {
@@ -111,8 +110,7 @@ func AppendAck(b []byte, v Version, t Type, id uint16, r Reason) []byte {
 	return append(binary.BigEndian.AppendUint16(append(b, head, 3), id), byte(r))
 }
 
-// AppendSuback appends a SUBACK or an UNSUBACK, of which the latter has no codes
-// before MQTT 5.
+// AppendSuback appends a SUBACK or an UNSUBACK. An MQTT 3 UNSUBACK omits the codes.
 func AppendSuback(b []byte, v Version, t Type, id uint16, codes []byte) []byte {
 	if t == UNSUBACK && v != V5 {
 		codes = nil
@@ -131,9 +129,9 @@ func AppendSuback(b []byte, v Version, t Type, id uint16, codes []byte) []byte {
 // AppendPingresp appends a PINGRESP.
 func AppendPingresp(b []byte) []byte { return append(b, byte(PINGRESP)<<4, 0) }
 
-// Connack is a CONNACK. What is zero is not told.
+// Connack is a CONNACK packet. Unset properties are omitted.
 type Connack struct {
-	Present       bool // the session was there
+	Present       bool // Session Present flag
 	Reason        Reason
 	Text          string
 	AssignedID    string
@@ -146,14 +144,14 @@ type Connack struct {
 	MaxPacket     uint32
 }
 
-// Append appends c.
+// Append appends the encoded packet to b.
 func (c *Connack) Append(b []byte, v Version) []byte {
 	present := byte(0)
 	if c.Present {
 		present = 1
 	}
 	if v != V5 {
-		return append(b, byte(CONNACK)<<4, 2, present, c.Reason.before5())
+		return append(b, byte(CONNACK)<<4, 2, present, c.Reason.v3ReturnCode())
 	}
 	var p []byte
 	if c.HasExpiry {
@@ -182,8 +180,8 @@ func (c *Connack) Append(b []byte, v Version) []byte {
 	return append(appendVarint(b, len(p)), p...)
 }
 
-// before5 is the return code of MQTT 3 that comes closest.
-func (r Reason) before5() byte {
+// v3ReturnCode maps r to the closest MQTT 3 CONNACK return code.
+func (r Reason) v3ReturnCode() byte {
 	switch r {
 	case Success:
 		return 0
@@ -199,7 +197,7 @@ func (r Reason) before5() byte {
 	return 3
 }
 
-// AppendDisconnect appends a DISCONNECT, which there is in MQTT 5 alone.
+// AppendDisconnect appends a DISCONNECT. It appends nothing for MQTT 3, where servers cannot send one.
 func AppendDisconnect(b []byte, v Version, r Reason, text string) []byte {
 	if v != V5 {
 		return b

@@ -7,38 +7,38 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 )
 
-// Connect is a CONNECT. It holds no views.
+// Connect is a CONNECT packet. It does not alias the read buffer.
 type Connect struct {
 	Version       Version
-	Bridge        bool // a bridge of Mosquitto: it wants no echo, and RETAIN as it was published
+	Bridge        bool // Mosquitto bridge: implies No Local and Retain As Published
 	ClientID      string
 	Clean         bool
-	KeepAlive     uint16 // seconds; 0: none
+	KeepAlive     uint16 // seconds; 0 disables the keep-alive
 	HasUser       bool
 	HasPassword   bool
 	User          string
 	Password      string
-	Will          *Will // nil: none
+	Will          *Will // nil if absent
 	SessionExpiry uint32
 	ReceiveMax    uint16 // 1 to 65,535
-	MaxPacket     uint32 // 0: any
+	MaxPacket     uint32 // bytes; 0 means no limit
 	AliasMax      uint16
 	ProblemInfo   bool   // reason strings and user properties may be sent
-	AuthMethod    string // enhanced authentication is asked for
+	AuthMethod    string // set if the client requests enhanced authentication
 }
 
-// Will is the message that a client leaves.
+// Will is the message to publish if the client disconnects unexpectedly.
 type Will struct {
 	Topic         string
 	Payload       []byte
 	QoS           byte
 	Retain        bool
-	Format        bool   // the payload is said to be UTF-8
+	Format        bool   // the payload is declared to be UTF-8
 	Delay         uint32 // seconds
-	Expiry        uint32 // seconds; 0: none
+	Expiry        uint32 // message expiry interval in seconds; 0 means never
 	ContentType   string
 	ResponseTopic string
-	Correlation   []byte // nil: none
+	Correlation   []byte // nil if absent
 	Users         []Pair
 }
 
@@ -57,11 +57,11 @@ const (
 	flagUser
 )
 
-// flagBridge is set in the version that a bridge of Mosquitto tells.
+// flagBridge is the bit that a Mosquitto bridge sets in the protocol version.
 const flagBridge = 0x80
 
-// ParseConnect reads a CONNECT. Of one of a version that is not spoken it returns
-// the version beside the error.
+// ParseConnect decodes a CONNECT. Even on error the result is non-nil and holds the protocol version, if
+// known.
 func ParseConnect(pk *Packet) (*Connect, error) {
 	version, err := checkConnect(pk.Body)
 	c := &Connect{Version: version &^ flagBridge, Bridge: version&flagBridge != 0, ReceiveMax: 65535, ProblemInfo: true}
@@ -97,49 +97,49 @@ func ParseConnect(pk *Packet) (*Connect, error) {
 	return c, nil
 }
 
-// decode has package packets decode a copy of body, of which what it returns are
-// views. That it may panic is known.
+// decode runs a mochi-mqtt decoder on a copy of body, because its results alias the input. These decoders can
+// panic on malformed input.
 func decode(f func([]byte) error, body []byte) (err error) {
 	defer func() {
 		if recover() != nil {
-			err = Fail(MalformedPacket, "a packet is cut short")
+			err = Errorf(MalformedPacket, "truncated packet")
 		}
 	}()
 	if err := f(slices.Clone(body)); err != nil {
-		return Fail(MalformedPacket, "%v", err)
+		return Errorf(MalformedPacket, "%v", err)
 	}
 	return nil
 }
 
-// checkConnect looks strictly at what decoding does not.
+// checkConnect performs the validation that the mochi-mqtt decoder omits.
 func checkConnect(b []byte) (Version, error) {
 	name, b, err := cutBytes(b)
 	if err != nil {
 		return 0, err
 	}
 	if len(b) < 4 {
-		return 0, Fail(MalformedPacket, "a CONNECT is cut short")
+		return 0, Errorf(MalformedPacket, "truncated CONNECT")
 	}
 	version, flags := Version(b[0]), b[1]
 	switch known := version &^ flagBridge; {
 	case !bytes.Equal(name, []byte("MQTT")) && !bytes.Equal(name, []byte("MQIsdp")):
-		return 0, Fail(MalformedPacket, "the protocol is not MQTT")
+		return 0, Errorf(MalformedPacket, "the protocol is not MQTT")
 	case known == V31 && len(name) == 6, known == V311 && len(name) == 4, version == V5 && len(name) == 4:
 	default:
-		return version, Fail(UnsupportedVersion, "version %d of MQTT is not spoken", version)
+		return version, Errorf(UnsupportedVersion, "unsupported MQTT version %d", version)
 	}
 	if err := checkFlags(version, flags); err != nil {
 		return version, err
 	}
 	b = b[4:]
 	if version == V5 {
-		if b, err = walk(b, CONNECT); err != nil {
+		if b, err = skipProperties(b, CONNECT); err != nil {
 			return version, err
 		}
 	}
 	if _, b, err = cutText(b); err == nil && flags&flagWill != 0 {
 		if version == V5 {
-			b, err = walk(b, will)
+			b, err = skipProperties(b, will)
 		}
 		if err == nil {
 			b, err = checkWill(b)
@@ -152,7 +152,7 @@ func checkConnect(b []byte) (Version, error) {
 		_, b, err = cutBytes(b)
 	}
 	if err == nil && len(b) > 0 {
-		err = Fail(MalformedPacket, "a CONNECT goes on behind its end")
+		err = Errorf(MalformedPacket, "trailing bytes in CONNECT")
 	}
 	return version, err
 }
@@ -161,13 +161,13 @@ func checkFlags(version Version, flags byte) error {
 	qos := flags >> 3 & 3
 	switch {
 	case flags&flagReserved != 0:
-		return Fail(MalformedPacket, "the reserved flag of CONNECT is set")
+		return Errorf(MalformedPacket, "the reserved flag of CONNECT is set")
 	case qos == 3:
-		return Fail(MalformedPacket, "the QoS of a will is 3")
+		return Errorf(MalformedPacket, "invalid will QoS 3")
 	case flags&flagWill == 0 && flags&(flagWillQoS1|flagWillQoS2|flagWillRetain) != 0:
-		return Fail(MalformedPacket, "a CONNECT has flags of a will, and none")
+		return Errorf(MalformedPacket, "will QoS or retain flag set without a will")
 	case version != V5 && flags&flagPassword != 0 && flags&flagUser == 0:
-		return Fail(MalformedPacket, "a CONNECT has a password, and no user")
+		return Errorf(MalformedPacket, "CONNECT has a password but no user name")
 	}
 	return nil
 }
@@ -178,15 +178,15 @@ func checkWill(b []byte) ([]byte, error) {
 		return nil, err
 	}
 	if len(topic) == 0 || bytes.ContainsAny(topic, "+#") {
-		return nil, Fail(BadTopic, "the topic of a will is empty, or has a wildcard")
+		return nil, Errorf(BadTopic, "will topic is empty or contains a wildcard")
 	}
 	_, b, err = cutBytes(b)
 	return b, err
 }
 
-// walk checks the properties in front of b and returns what follows.
-func walk(b []byte, where Type) ([]byte, error) {
-	s, rest, err := properties(b, where)
+// skipProperties validates the properties at the start of b and returns the remaining bytes.
+func skipProperties(b []byte, packetType Type) ([]byte, error) {
+	s, rest, err := properties(b, packetType)
 	if err != nil {
 		return nil, err
 	}
@@ -194,7 +194,7 @@ func walk(b []byte, where Type) ([]byte, error) {
 	}
 	const method, data = 1 << propAuthMethod, 1 << propAuthData
 	if s.err == nil && s.seen&data != 0 && s.seen&method == 0 {
-		s.err = Fail(ProtocolError, "there is authentication data without a method")
+		s.err = Errorf(ProtocolError, "authentication data without an authentication method")
 	}
 	return rest, s.err
 }

@@ -1,11 +1,9 @@
-// Package wire reads and writes packets of MQTT 3.1, 3.1.1 and 5.
+// Package wire encodes and decodes MQTT 3.1, 3.1.1 and 5 packets.
 //
-// PUBLISH and the acknowledgements, of which there are many, are read in place and
-// written by hand. CONNECT, SUBSCRIBE, UNSUBSCRIBE, DISCONNECT and AUTH are decoded
-// by package packets of mochi-mqtt, after a strict look at their properties, and
-// under a recover. What comes from a peer is bounded before it is decoded, and no
-// more is allocated than has arrived, plus a bound.
+// The frequent packets, PUBLISH and its acknowledgements, are decoded in place. CONNECT, SUBSCRIBE,
+// UNSUBSCRIBE and DISCONNECT are validated strictly here and then decoded by mochi-mqtt's packets package,
+// with panics recovered. Size limits are checked before decoding, and memory is allocated in proportion to
+// the bytes received, not to the length that a packet declares.
 //
-// A Reader and the packets that it returns belong to one goroutine: a packet is a
-// view of the Reader's buffer, good until the next Fill.
+// A Reader is not safe for concurrent use. Its packets alias its buffer and are valid until the next Fill.
 package wire

@@ -6,10 +6,10 @@ import (
 	"unicode/utf8"
 )
 
-// Version is a version of the protocol, as CONNECT tells it.
+// Version is the protocol level in CONNECT.
 type Version byte
 
-// The versions.
+// Supported protocol versions.
 const (
 	V31  Version = 3
 	V311 Version = 4
@@ -19,7 +19,7 @@ const (
 // Type is the type of a packet.
 type Type byte
 
-// The types of packets.
+// Control packet types.
 const (
 	CONNECT     Type = 1
 	CONNACK     Type = 2
@@ -38,10 +38,10 @@ const (
 	AUTH        Type = 15
 )
 
-// Reason is a reason code of MQTT 5.
+// Reason is an MQTT 5 reason code.
 type Reason byte
 
-// The reason codes that are used here.
+// Reason codes used by the broker (MQTT 5, section 2.4).
 const (
 	Success              Reason = 0x00
 	DisconnectWithWill   Reason = 0x04
@@ -69,49 +69,47 @@ const (
 	PacketTooLarge       Reason = 0x95
 	QuotaExceeded        Reason = 0x97
 	PayloadFormatInvalid Reason = 0x99
-	SharedNotSupported   Reason = 0x9E
-	WildcardNotSupported Reason = 0xA2
 )
 
-// Error says what is wrong with a packet, or with what it asks for.
+// Error describes a malformed or refused packet, with the reason code to send to the client.
 type Error struct {
 	Reason Reason
 	Text   string
 }
 
-// Error returns the reason in words.
+// Error returns the text followed by the reason code.
 func (e *Error) Error() string { return fmt.Sprintf("%s (0x%02X)", e.Text, byte(e.Reason)) }
 
-// Fail makes an Error.
-func Fail(r Reason, format string, args ...any) *Error {
+// Errorf returns an Error with formatted text.
+func Errorf(r Reason, format string, args ...any) *Error {
 	return &Error{Reason: r, Text: fmt.Sprintf(format, args...)}
 }
 
-// Packet is one packet: a view that is good until the next Fill.
+// Packet is an undecoded packet. Body is valid until the next [Reader.Fill].
 type Packet struct {
 	Type  Type
 	Flags byte
 	Body  []byte
-	Size  int // of the whole packet
+	Size  int // bytes, including the fixed header
 }
 
-// Publish is a PUBLISH. Its slices are views of the packet.
+// Publish is a PUBLISH from a client. Its slices alias the packet body.
 type Publish struct {
 	ID          uint16
 	QoS         byte
 	Dup, Retain bool
 	HasExpiry   bool
-	Format      bool   // the payload is said to be UTF-8
-	Alias       uint16 // 0: none
+	Format      bool   // the payload is declared to be UTF-8
+	Alias       uint16 // topic alias, or 0
 	Expiry      uint32 // seconds
-	Users       int    // user properties
+	Users       int    // number of user properties
 	Topic       []byte
 	Payload     []byte
 
 	ContentType   []byte
-	ResponseTopic []byte // nil: none
-	Correlation   []byte // nil: none
-	users         []byte // the properties
+	ResponseTopic []byte // nil if absent
+	Correlation   []byte // nil if absent
+	users         []byte // encoded properties, starting at the first user property
 }
 
 // ParsePublish reads a PUBLISH into p.
@@ -119,9 +117,9 @@ func ParsePublish(pk *Packet, v Version, p *Publish) error {
 	*p = Publish{QoS: pk.Flags >> 1 & 3, Dup: pk.Flags&8 != 0, Retain: pk.Flags&1 != 0}
 	switch {
 	case p.QoS == 3:
-		return Fail(MalformedPacket, "the QoS of a PUBLISH is 3")
+		return Errorf(MalformedPacket, "invalid QoS 3 in PUBLISH")
 	case p.QoS == 0 && p.Dup:
-		return Fail(MalformedPacket, "a PUBLISH of QoS 0 has DUP")
+		return Errorf(MalformedPacket, "DUP flag set in a QoS 0 PUBLISH")
 	}
 	b := pk.Body
 	var err error
@@ -140,17 +138,17 @@ func ParsePublish(pk *Packet, v Version, p *Publish) error {
 	}
 	p.Payload = b
 	if len(p.Topic) == 0 && p.Alias == 0 {
-		return Fail(ProtocolError, "a PUBLISH has no topic")
+		return Errorf(ProtocolError, "PUBLISH has no topic")
 	}
 	for _, c := range p.Topic {
 		if c == '+' || c == '#' {
-			return Fail(BadTopic, "a topic has a wildcard")
+			return Errorf(BadTopic, "topic name contains a wildcard")
 		}
 	}
 	return nil
 }
 
-// parseProperties reads the properties in front of b and returns what follows.
+// parseProperties decodes the properties at the start of b and returns the remaining bytes.
 func (p *Publish) parseProperties(b []byte) ([]byte, error) {
 	s, rest, err := properties(b, PUBLISH)
 	if err != nil {
@@ -170,11 +168,11 @@ func (p *Publish) parseProperties(b []byte) ([]byte, error) {
 			p.Correlation = s.value
 		case propAlias:
 			if s.number == 0 {
-				return nil, Fail(BadAlias, "a topic alias is 0")
+				return nil, Errorf(BadAlias, "topic alias must not be 0")
 			}
 			p.Alias = uint16(s.number)
 		case propSubscriptionID:
-			return nil, Fail(ProtocolError, "a client's PUBLISH has a subscription identifier")
+			return nil, Errorf(ProtocolError, "clients must not send a subscription identifier in PUBLISH")
 		case propUser:
 			if p.Users == 0 {
 				p.users = s.all[s.at:]
@@ -187,7 +185,7 @@ func (p *Publish) parseProperties(b []byte) ([]byte, error) {
 
 // EachUser calls visit with the user properties in order.
 func (p *Publish) EachUser(visit func(name, value []byte)) {
-	s := scanner{where: PUBLISH, all: p.users}
+	s := scanner{packetType: PUBLISH, all: p.users}
 	for s.next() {
 		if s.id == propUser {
 			visit(s.value, s.second)
@@ -209,11 +207,11 @@ func ParseAck(pk *Packet, v Version) (Ack, error) {
 		return a, err
 	}
 	if v != V5 {
-		return a, Fail(MalformedPacket, "an acknowledgement goes on behind its packet identifier")
+		return a, Errorf(MalformedPacket, "trailing bytes in acknowledgement")
 	}
 	a.Reason = Reason(b[0])
-	if !a.Reason.fits(pk.Type) {
-		return a, Fail(ProtocolError, "0x%02X is no reason of a packet of type %d", b[0], pk.Type)
+	if !a.Reason.validFor(pk.Type) {
+		return a, Errorf(ProtocolError, "invalid reason code 0x%02X for packet type %d", b[0], pk.Type)
 	}
 	if len(b) == 1 {
 		return a, nil
@@ -221,8 +219,8 @@ func ParseAck(pk *Packet, v Version) (Ack, error) {
 	return a, checkProperties(b[1:], pk.Type)
 }
 
-// fits tells whether r may stand in an acknowledgement of type t.
-func (r Reason) fits(t Type) bool {
+// validFor reports whether r is allowed in an acknowledgement of type t.
+func (r Reason) validFor(t Type) bool {
 	if t == PUBREL || t == PUBCOMP {
 		return r == Success || r == IDNotFound
 	}
@@ -235,29 +233,29 @@ func (r Reason) fits(t Type) bool {
 
 func cutID(b []byte) (uint16, []byte, error) {
 	if len(b) < 2 {
-		return 0, nil, Fail(MalformedPacket, "a packet is cut short")
+		return 0, nil, Errorf(MalformedPacket, "truncated packet")
 	}
 	id := binary.BigEndian.Uint16(b)
 	if id == 0 {
-		return 0, nil, Fail(ProtocolError, "a packet identifier is 0")
+		return 0, nil, Errorf(ProtocolError, "packet identifier must not be 0")
 	}
 	return id, b[2:], nil
 }
 
 func cutBytes(b []byte) (value, rest []byte, err error) {
 	if len(b) < 2 {
-		return nil, nil, Fail(MalformedPacket, "a packet is cut short")
+		return nil, nil, Errorf(MalformedPacket, "truncated packet")
 	}
 	n := int(binary.BigEndian.Uint16(b))
 	if len(b) < 2+n {
-		return nil, nil, Fail(MalformedPacket, "a packet is cut short")
+		return nil, nil, Errorf(MalformedPacket, "truncated packet")
 	}
 	return b[2 : 2+n : 2+n], b[2+n:], nil
 }
 
 func cutText(b []byte) (value, rest []byte, err error) {
 	if value, rest, err = cutBytes(b); err == nil && !validText(value) {
-		err = Fail(MalformedPacket, "a string is not UTF-8, or has a zero")
+		err = Errorf(MalformedPacket, "string contains invalid UTF-8 or a null character")
 	}
 	return value, rest, err
 }

@@ -2,7 +2,7 @@ package wire
 
 import "encoding/binary"
 
-// The properties of MQTT 5.
+// Property identifiers (MQTT 5, section 2.2.2.2).
 const (
 	propFormat          = 1
 	propExpiry          = 2
@@ -24,110 +24,107 @@ const (
 	propAlias           = 35
 	propUser            = 38
 	propMaxPacket       = 39
-	maxProperty         = 42
 )
 
-// will is where the properties of a will stand: a type of packet that there is not.
+// will is a pseudo packet type for validating will properties.
 const will Type = 16
 
-// form is how a property is written.
-type form uint8
+// dataType is the encoding of a property value.
+type dataType uint8
 
 const (
-	formNone form = iota
-	formByte
-	formTwo
-	formFour
-	formVarint
-	formText
-	formBytes
-	formPair
+	typeNone dataType = iota
+	typeByte
+	typeUint16
+	typeUint32
+	typeVarint
+	typeString
+	typeBinary
+	typeStringPair
 )
 
-// formOf returns how a property is written, and in which packets of a client it
-// may stand, a bit a type.
-func formOf(id byte) (form, uint32) {
+// propertyType returns a property's encoding and a bit mask of the client packet types that may carry it.
+func propertyType(id byte) (dataType, uint32) {
 	const publishes = 1<<PUBLISH | 1<<will
 	const acks = 1<<PUBACK | 1<<PUBREC | 1<<PUBREL | 1<<PUBCOMP
 	switch id {
 	case propFormat:
-		return formByte, publishes
+		return typeByte, publishes
 	case propExpiry:
-		return formFour, publishes
+		return typeUint32, publishes
 	case propContentType, propResponseTopic:
-		return formText, publishes
+		return typeString, publishes
 	case propCorrelation:
-		return formBytes, publishes
+		return typeBinary, publishes
 	case propSubscriptionID:
-		return formVarint, 1<<PUBLISH | 1<<SUBSCRIBE
+		return typeVarint, 1<<PUBLISH | 1<<SUBSCRIBE
 	case propSessionExpiry:
-		return formFour, 1<<CONNECT | 1<<DISCONNECT
+		return typeUint32, 1<<CONNECT | 1<<DISCONNECT
 	case propAuthMethod:
-		return formText, 1<<CONNECT | 1<<AUTH
+		return typeString, 1<<CONNECT | 1<<AUTH
 	case propAuthData:
-		return formBytes, 1<<CONNECT | 1<<AUTH
+		return typeBinary, 1<<CONNECT | 1<<AUTH
 	case propProblemInfo, propResponseInfo:
-		return formByte, 1 << CONNECT
+		return typeByte, 1 << CONNECT
 	case propWillDelay:
-		return formFour, 1 << will
+		return typeUint32, 1 << will
 	case propReasonString:
-		return formText, acks | 1<<DISCONNECT | 1<<AUTH
+		return typeString, acks | 1<<DISCONNECT | 1<<AUTH
 	case propReceiveMax, propAliasMax:
-		return formTwo, 1 << CONNECT
+		return typeUint16, 1 << CONNECT
 	case propAlias:
-		return formTwo, 1 << PUBLISH
+		return typeUint16, 1 << PUBLISH
 	case propUser:
-		return formPair, publishes | acks | 1<<CONNECT | 1<<SUBSCRIBE | 1<<UNSUBSCRIBE | 1<<DISCONNECT | 1<<AUTH
+		return typeStringPair, publishes | acks | 1<<CONNECT | 1<<SUBSCRIBE | 1<<UNSUBSCRIBE | 1<<DISCONNECT | 1<<AUTH
 	case propMaxPacket:
-		return formFour, 1 << CONNECT
+		return typeUint32, 1 << CONNECT
 	}
-	return formNone, 0
+	return typeNone, 0
 }
 
-// scanner walks through properties.
+// scanner iterates over encoded properties.
 type scanner struct {
-	where Type
-	all   []byte
-	pos   int
-	seen  uint64
-	err   error
+	packetType Type
+	all        []byte
+	pos        int
+	seen       uint64
+	err        error
 
-	// The one that next has found.
+	// The current property, set by next.
 	id     byte
-	at     int // where it begins
+	at     int // offset in all
 	number uint32
 	value  []byte
-	second []byte // of a pair
+	second []byte // second string of a pair
 }
 
-// properties returns a scanner of the properties in front of b, and what follows
-// them.
-func properties(b []byte, where Type) (scanner, []byte, error) {
+// properties returns a scanner for the properties at the start of b, and the remaining bytes.
+func properties(b []byte, packetType Type) (scanner, []byte, error) {
 	n, size, err := cutVarint(b)
 	if err != nil {
 		return scanner{}, nil, err
 	}
 	if n > len(b)-size {
-		return scanner{}, nil, Fail(MalformedPacket, "properties are cut short")
+		return scanner{}, nil, Errorf(MalformedPacket, "truncated properties")
 	}
-	return scanner{where: where, all: b[size : size+n]}, b[size+n:], nil
+	return scanner{packetType: packetType, all: b[size : size+n]}, b[size+n:], nil
 }
 
-// checkProperties checks properties behind which nothing follows.
-func checkProperties(b []byte, where Type) error {
-	s, rest, err := properties(b, where)
+// checkProperties validates properties that must end the packet.
+func checkProperties(b []byte, packetType Type) error {
+	s, rest, err := properties(b, packetType)
 	if err != nil {
 		return err
 	}
 	if len(rest) > 0 {
-		return Fail(MalformedPacket, "a packet goes on behind its end")
+		return Errorf(MalformedPacket, "trailing bytes after properties")
 	}
 	for s.next() {
 	}
 	return s.err
 }
 
-// next finds the next property, and tells whether there is one that is sound.
+// next advances to the next property. It returns false at the end, or after setting s.err.
 func (s *scanner) next() bool {
 	if s.err != nil || s.pos == len(s.all) {
 		return false
@@ -135,56 +132,56 @@ func (s *scanner) next() bool {
 	s.at = s.pos
 	s.id = s.all[s.pos]
 	s.pos++
-	f, where := formOf(s.id)
-	if where&(1<<s.where) == 0 {
-		s.err = Fail(ProtocolError, "property %d may not stand in this packet", s.id)
+	f, packetType := propertyType(s.id)
+	if packetType&(1<<s.packetType) == 0 {
+		s.err = Errorf(ProtocolError, "property %d is not allowed in this packet", s.id)
 		return false
 	}
-	if s.seen&(1<<s.id) != 0 && s.id != propUser && (s.id != propSubscriptionID || s.where != PUBLISH) {
-		s.err = Fail(ProtocolError, "property %d is there twice", s.id)
+	if s.seen&(1<<s.id) != 0 && s.id != propUser && (s.id != propSubscriptionID || s.packetType != PUBLISH) {
+		s.err = Errorf(ProtocolError, "duplicate property %d", s.id)
 		return false
 	}
 	s.seen |= 1 << s.id
 	s.err = s.read(f)
 	if s.err == nil {
-		s.err = s.judge()
+		s.err = s.validate()
 	}
 	return s.err == nil
 }
 
-func (s *scanner) read(f form) (err error) {
+func (s *scanner) read(f dataType) (err error) {
 	b := s.all[s.pos:]
 	size := 0
 	switch f {
-	case formByte:
+	case typeByte:
 		size = 1
-	case formTwo:
+	case typeUint16:
 		size = 2
-	case formFour:
+	case typeUint32:
 		size = 4
 	}
 	if len(b) < size {
-		return Fail(MalformedPacket, "a property is cut short")
+		return Errorf(MalformedPacket, "truncated property")
 	}
 	rest := b[size:]
 	switch f {
-	case formByte:
+	case typeByte:
 		s.number = uint32(b[0])
-	case formTwo:
+	case typeUint16:
 		s.number = uint32(binary.BigEndian.Uint16(b))
-	case formFour:
+	case typeUint32:
 		s.number = binary.BigEndian.Uint32(b)
-	case formVarint:
+	case typeVarint:
 		n, size, err := cutVarint(b)
 		if err != nil {
 			return err
 		}
 		s.number, rest = uint32(n), b[size:]
-	case formText:
+	case typeString:
 		s.value, rest, err = cutText(b)
-	case formBytes:
+	case typeBinary:
 		s.value, rest, err = cutBytes(b)
-	case formPair:
+	case typeStringPair:
 		if s.value, rest, err = cutText(b); err == nil {
 			s.second, rest, err = cutText(rest)
 		}
@@ -193,8 +190,8 @@ func (s *scanner) read(f form) (err error) {
 	return err
 }
 
-// judge tells whether the value that was read is one that the property may have.
-func (s *scanner) judge() error {
+// validate checks the value of the current property.
+func (s *scanner) validate() error {
 	bad := false
 	switch s.id {
 	case propFormat, propProblemInfo, propResponseInfo:
@@ -208,27 +205,26 @@ func (s *scanner) judge() error {
 		}
 	}
 	if bad {
-		return Fail(ProtocolError, "property %d has a value that it may not have", s.id)
+		return Errorf(ProtocolError, "invalid value for property %d", s.id)
 	}
 	return nil
 }
 
-// cutVarint reads a variable byte integer: at most four bytes, and no more than
-// it needs.
+// cutVarint decodes a Variable Byte Integer, which must be minimally encoded in at most four bytes.
 func cutVarint(b []byte) (n, size int, err error) {
 	for size < 4 {
 		if size == len(b) {
-			return 0, 0, Fail(MalformedPacket, "a packet is cut short")
+			return 0, 0, Errorf(MalformedPacket, "truncated packet")
 		}
 		c := b[size]
 		n |= int(c&0x7f) << (7 * size)
 		size++
 		if c < 0x80 {
 			if c == 0 && size > 1 {
-				return 0, 0, Fail(MalformedPacket, "a length has more bytes than it needs")
+				return 0, 0, Errorf(MalformedPacket, "variable byte integer is not minimally encoded")
 			}
 			return n, size, nil
 		}
 	}
-	return 0, 0, Fail(MalformedPacket, "a length has over four bytes")
+	return 0, 0, Errorf(MalformedPacket, "variable byte integer exceeds four bytes")
 }

@@ -4,23 +4,23 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 )
 
-// Filter is one of the filters of a SUBSCRIBE.
+// Filter is a topic filter with its subscription options.
 type Filter struct {
 	Filter          string
 	QoS             byte
 	NoLocal         bool
-	RetainPublished bool // RETAIN is delivered as it was published
+	RetainPublished bool // Retain As Published option
 	RetainHandling  byte // 0 to 2
 }
 
-// Subscribe is a SUBSCRIBE, or an UNSUBSCRIBE. It holds no views.
+// Subscribe is a SUBSCRIBE or UNSUBSCRIBE packet. It does not alias the read buffer.
 type Subscribe struct {
 	ID             uint16
-	SubscriptionID uint32 // 0: none
+	SubscriptionID uint32 // 0 if absent
 	Filters        []Filter
 }
 
-// maxFilters bounds the filters of a packet.
+// maxFilters limits the number of topic filters per packet.
 const maxFilters = 10_000
 
 // ParseSubscribe reads a SUBSCRIBE.
@@ -60,11 +60,11 @@ func ParseUnsubscribe(pk *Packet, v Version) (*Subscribe, error) {
 	return s, nil
 }
 
-// checkSubscribe looks strictly at what decoding does not.
+// checkSubscribe performs the validation that the mochi-mqtt decoder omits.
 func checkSubscribe(b []byte, v Version, t Type) error {
 	_, b, err := cutID(b)
 	if err == nil && v == V5 {
-		b, err = walk(b, t)
+		b, err = skipProperties(b, t)
 	}
 	if err != nil {
 		return err
@@ -78,27 +78,27 @@ func checkSubscribe(b []byte, v Version, t Type) error {
 			continue
 		}
 		if len(b) == 0 {
-			return Fail(MalformedPacket, "a SUBSCRIBE is cut short")
+			return Errorf(MalformedPacket, "truncated SUBSCRIBE")
 		}
 		o := b[0]
 		if o&3 == 3 || v == V5 && o>>6 != 0 || v != V5 && o>>2 != 0 {
-			return Fail(MalformedPacket, "the options of a subscription are 0x%02X", o)
+			return Errorf(MalformedPacket, "invalid subscription options 0x%02X", o)
 		}
 		if o>>4&3 == 3 {
-			return Fail(ProtocolError, "the retain handling of a subscription is 3")
+			return Errorf(ProtocolError, "invalid retain handling option 3")
 		}
 		b = b[1:]
 	}
 	switch {
 	case n == 0:
-		return Fail(ProtocolError, "a packet that subscribes or unsubscribes has no filter")
+		return Errorf(ProtocolError, "at least one topic filter is required")
 	case n > maxFilters:
-		return Fail(QuotaExceeded, "a packet has over %d filters", maxFilters)
+		return Errorf(QuotaExceeded, "packet has more than %d topic filters", maxFilters)
 	}
 	return nil
 }
 
-// Disconnect is a DISCONNECT or an AUTH of a client.
+// Disconnect is a DISCONNECT from a client.
 type Disconnect struct {
 	Reason        Reason
 	HasExpiry     bool
@@ -113,11 +113,11 @@ func ParseDisconnect(pk *Packet, v Version) (*Disconnect, error) {
 		return d, nil
 	}
 	if v != V5 {
-		return nil, Fail(MalformedPacket, "a DISCONNECT has a body")
+		return nil, Errorf(MalformedPacket, "MQTT 3 DISCONNECT must not have a body")
 	}
 	d.Reason = Reason(b[0])
-	if !d.mayLeave() {
-		return nil, Fail(ProtocolError, "0x%02X is no reason of a client's DISCONNECT", b[0])
+	if !d.validReason() {
+		return nil, Errorf(ProtocolError, "invalid reason code 0x%02X in DISCONNECT", b[0])
 	}
 	if len(b) == 1 {
 		return d, nil
@@ -133,8 +133,8 @@ func ParseDisconnect(pk *Packet, v Version) (*Disconnect, error) {
 	return d, nil
 }
 
-// mayLeave tells whether a client may say why it leaves like that.
-func (d *Disconnect) mayLeave() bool {
+// validReason reports whether a client may send this reason code.
+func (d *Disconnect) validReason() bool {
 	switch d.Reason {
 	case Success, DisconnectWithWill, Unspecified, MalformedPacket, ProtocolError, ImplementationError, BadTopic, ReceiveMaxExceeded,
 		BadAlias, PacketTooLarge, 0x96, QuotaExceeded, 0x98, PayloadFormatInvalid:

@@ -9,7 +9,7 @@ import (
 	"testing/iotest"
 )
 
-// parse reads all packets of a stream, and returns what each came to.
+// parse decodes packets from the stream and returns the first error.
 func parse(stream io.Reader, v Version) error {
 	r := NewReader(stream, 64<<10)
 	r.SetMax(1 << 20)
@@ -32,7 +32,7 @@ func parse(stream io.Reader, v Version) error {
 			err = ParsePublish(&pk, v, &p)
 			p.EachUser(func(name, value []byte) { p.Users-- })
 			if err == nil && p.Users != 0 {
-				return errors.New("user properties are lost")
+				return errors.New("EachUser skipped user properties")
 			}
 		case SUBSCRIBE:
 			_, err = ParseSubscribe(&pk, v)
@@ -62,23 +62,23 @@ func FuzzPackets(f *testing.F) {
 		whole := parse(bytes.NewReader(stream), Version(v))
 		var fault *Error
 		if !errors.As(whole, &fault) && whole != io.EOF {
-			t.Errorf("an error of another kind: %v", whole)
+			t.Errorf("got %v, want *Error or io.EOF", whole)
 		}
 		cut := parse(iotest.OneByteReader(bytes.NewReader(stream)), Version(v))
 		if whole.Error() != cut.Error() {
-			t.Errorf("as a whole: %v; byte by byte: %v", whole, cut)
+			t.Errorf("result depends on read size: %v in one read, %v byte by byte", whole, cut)
 		}
 	})
 }
 
-// What is appended is read as it was meant, also where it grows the buffer.
-func TestPublishIsReadAsWritten(t *testing.T) {
+// The larger sizes force the reader to grow its buffer.
+func TestPublishRoundTrip(t *testing.T) {
 	for _, size := range []int{0, 1, 100, 130, 16 << 10, 70 << 10, 900 << 10} {
 		o := Outgoing{Topic: []byte("a/b"), ID: 7, QoS: 2, Dup: true, Retain: true, Payload: bytes.Repeat([]byte("x"), size), Alias: 3}
 		o.Properties = AppendUser(AppendExpiry(AppendContentType(nil, "c"), 9), "k", "v")
 		b := o.Append(nil, V5)
 		if len(b) != o.Len(V5) {
-			t.Errorf("%d bytes, and Len is %d", len(b), o.Len(V5))
+			t.Errorf("encoded %d bytes, but Len returns %d", len(b), o.Len(V5))
 		}
 		r := NewReader(iotest.HalfReader(bytes.NewReader(append(b, 0xc0, 0))), 1<<20)
 		r.SetMax(1 << 20)
@@ -105,8 +105,7 @@ func TestPublishIsReadAsWritten(t *testing.T) {
 	}
 }
 
-// A reader that gets little keeps little.
-func TestReaderKeepsLittle(t *testing.T) {
+func TestReaderFreesLargeBuffer(t *testing.T) {
 	var o Outgoing
 	o.Topic, o.Payload = []byte("t"), make([]byte, 900<<10)
 	big := o.Append(nil, V311)
@@ -123,8 +122,8 @@ func TestReaderKeepsLittle(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if len(r.buf) > bufferKept {
-		t.Errorf("%d bytes are kept after a large packet", len(r.buf))
+	if len(r.buf) > maxIdleBufferBytes {
+		t.Errorf("buffer still has %d bytes after a large packet", len(r.buf))
 	}
 }
 

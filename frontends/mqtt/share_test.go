@@ -13,16 +13,15 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 )
 
-// The shape of a group at work.
+// Workload of the shared subscription test.
 const (
-	groupMembers  = 4
-	groupMessages = 2000
-	groupLife     = 200 // messages that a member takes at most before it hangs up
+	groupMembers          = 4
+	groupMessages         = 2000
+	messagesPerConnection = 200 // maximum deliveries before a member reconnects
 )
 
-// Members of a group acknowledge in random order, and come and go: none is left idle
-// while there is something to do.
-func TestGroupIsNeverIdle(t *testing.T) {
+// Members of a shared subscription reconnect and acknowledge in random order. Delivery must never stall.
+func TestSharedSubscriptionNeverStalls(t *testing.T) {
 	address, _ := listenAndServe(t, Options{}, (*Server).Serve)
 	ctx, all := context.WithCancel(t.Context())
 	defer all()
@@ -38,7 +37,7 @@ func TestGroupIsNeverIdle(t *testing.T) {
 	}
 	var working sync.WaitGroup
 	for i := range groupMembers {
-		m := groupMember{ctx: ctx, id: fmt.Sprint("member-", i), window: 1 + 3*i, rng: rand.New(rand.NewPCG(seed, uint64(i))), see: see}
+		m := groupMember{ctx: ctx, id: fmt.Sprint("member-", i), window: 1 + 3*i, rng: rand.New(rand.NewPCG(seed, uint64(i))), onMessage: see}
 		if err := m.connect(address, true); err != nil {
 			t.Fatal(err)
 		}
@@ -59,24 +58,24 @@ func TestGroupIsNeverIdle(t *testing.T) {
 	}
 	select {
 	case <-ctx.Done():
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		mu.Lock()
-		t.Errorf("%d of %d messages have come, seed %d", len(seen), groupMessages, seed)
+		t.Errorf("received %d of %d messages, seed %d", len(seen), groupMessages, seed)
 		mu.Unlock()
 		all()
 	}
 	working.Wait()
 }
 
-// groupMember is a client that works for a group until its context is done.
+// groupMember consumes a shared subscription until its context is canceled.
 type groupMember struct {
-	ctx    context.Context
-	id     string
-	window int
-	rng    *rand.Rand
-	see    func(body string)
-	peer   *peer
-	open   []uint16 // received, and not acknowledged
+	ctx       context.Context
+	id        string
+	window    int
+	rng       *rand.Rand
+	onMessage func(body string)
+	peer      *peer
+	unacked   []uint16 // packet IDs
 }
 
 func (m *groupMember) connect(address string, first bool) error {
@@ -84,7 +83,7 @@ func (m *groupMember) connect(address string, first bool) error {
 	if err != nil {
 		return err
 	}
-	m.peer, m.open = newPeer(conn), nil
+	m.peer, m.unacked = newPeer(conn), nil
 	context.AfterFunc(m.ctx, m.peer.HangUp)
 	if err := m.peer.connect(fmt.Sprintf("v=5 id=%s expiry=100 rm=%d", m.id, m.window)); err != nil || !first {
 		return err
@@ -92,13 +91,13 @@ func (m *groupMember) connect(address string, first bool) error {
 	if err := m.peer.write("SUBSCRIBE 1 $share/g/work:qos=1"); err != nil {
 		return err
 	}
-	_, err = m.peer.await(packets.Suback, patience)
+	_, err = m.peer.await(packets.Suback, testTimeout)
 	return err
 }
 
 func (m *groupMember) work(address string) error {
 	for {
-		err := m.live(1 + m.rng.IntN(groupLife))
+		err := m.consume(1 + m.rng.IntN(messagesPerConnection))
 		m.peer.HangUp()
 		if err == nil {
 			err = m.connect(address, false)
@@ -112,23 +111,23 @@ func (m *groupMember) work(address string) error {
 	}
 }
 
-// live takes so many messages.
-func (m *groupMember) live(n int) error {
+// consume receives n messages.
+func (m *groupMember) consume(n int) error {
 	for n > 0 {
-		if len(m.open) == m.window || len(m.open) > 0 && m.rng.IntN(3) == 0 {
-			i := m.rng.IntN(len(m.open))
-			if err := m.peer.write("PUBACK " + strconv.Itoa(int(m.open[i]))); err != nil {
+		if len(m.unacked) == m.window || len(m.unacked) > 0 && m.rng.IntN(3) == 0 {
+			i := m.rng.IntN(len(m.unacked))
+			if err := m.peer.write("PUBACK " + strconv.Itoa(int(m.unacked[i]))); err != nil {
 				return err
 			}
-			m.open = append(m.open[:i], m.open[i+1:]...)
+			m.unacked = append(m.unacked[:i], m.unacked[i+1:]...)
 			continue
 		}
-		pk, err := m.peer.await(packets.Publish, patience)
+		pk, err := m.peer.await(packets.Publish, testTimeout)
 		if err != nil {
 			return err
 		}
-		m.see(string(pk.Payload))
-		m.open = append(m.open, pk.PacketID)
+		m.onMessage(string(pk.Payload))
+		m.unacked = append(m.unacked, pk.PacketID)
 		n--
 	}
 	return nil

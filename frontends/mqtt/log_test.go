@@ -28,8 +28,8 @@ func (b *logBuffer) String() string {
 	return b.buf.String()
 }
 
-// MQTT 3 has no word for why a connection ends: the log has it.
-func TestLogSaysWhyAConnectionHasEnded(t *testing.T) {
+// MQTT 3 cannot report a disconnect reason to the client, so it must be logged.
+func TestDisconnectReasonIsLogged(t *testing.T) {
 	var log logBuffer
 	address, s := listenAndServe(t, Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}, (*Server).Serve)
 	odd := dialPeer(t, address)
@@ -44,9 +44,9 @@ func TestLogSaysWhyAConnectionHasEnded(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for deadline := time.Now().Add(patience); s.Stats().Connections > 1; runtime.Gosched() {
+	for deadline := time.Now().Add(testTimeout); s.Stats().Connections > 1; runtime.Gosched() {
 		if time.Now().After(deadline) {
-			t.Fatal("the connections have not ended")
+			t.Fatal("connections are still open")
 		}
 	}
 	for _, want := range []string{
@@ -54,7 +54,7 @@ func TestLogSaysWhyAConnectionHasEnded(t *testing.T) {
 		`client=twin reason="another connection has the client identifier (0x8E)"`,
 	} {
 		if got := log.String(); strings.Count(got, want) != 1 {
-			t.Errorf("%s is not there once in\n%s", want, got)
+			t.Errorf("want exactly one %s in the log:\n%s", want, got)
 		}
 	}
 }

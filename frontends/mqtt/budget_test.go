@@ -12,17 +12,16 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// TestLargePacketsWaitForRoom: beside too many others one is refused, small ones are not, and
-// a connection that ends leaves its room to others.
-func TestLargePacketsWaitForRoom(t *testing.T) {
+// An exhausted receive budget blocks only large packets, and closed connections return their reservations.
+func TestReceiveBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const room = 1 << 20
-		arrivals := plugins.NewReceiveBudget(room)
-		taken := plugins.Reservation{Budget: arrivals}
-		w := &world{t: t, fs: vfs.NewCrashableMem(), options: Options{Arrivals: arrivals}}
-		w.open()
-		defer w.shut()
-		// publish returns the type of the packet that answers, without flags.
+		const capacity = 1 << 20
+		budget := plugins.NewReceiveBudget(capacity)
+		taken := plugins.Reservation{Budget: budget}
+		w := &testNode{t: t, fs: vfs.NewCrashableMem(), options: Options{Arrivals: budget}}
+		w.start()
+		defer w.stop()
+		// publish returns the first header byte of the response.
 		publish := func(size int) byte {
 			conn := w.ln.Dial(t)
 			defer func() { _ = conn.Close() }()
@@ -48,31 +47,31 @@ func TestLargePacketsWaitForRoom(t *testing.T) {
 					t.Fatal(err)
 				}
 				if kind == 0xe0 && rest[0] != 0x89 {
-					t.Errorf("the reason of the DISCONNECT is %#x, want server busy", rest[0])
+					t.Errorf("DISCONNECT reason = %#x, want server busy", rest[0])
 				}
 				if kind != 0x20 {
 					return kind
 				}
 			}
 		}
-		if err := taken.Resize(t.Context(), room); err != nil {
+		if err := taken.Resize(t.Context(), capacity); err != nil {
 			t.Fatal(err)
 		}
 		if got := publish(300 << 10); got != 0xe0 {
-			t.Errorf("without room a large PUBLISH is answered with %#x, want DISCONNECT", got)
+			t.Errorf("budget exhausted, large PUBLISH: got %#x, want DISCONNECT", got)
 		}
 		if got := publish(20 << 10); got != 0x40 {
-			t.Errorf("without room a small PUBLISH is answered with %#x, want PUBACK", got)
+			t.Errorf("budget exhausted, small PUBLISH: got %#x, want PUBACK", got)
 		}
 		if err := taken.Resize(t.Context(), 0); err != nil {
 			t.Fatal(err)
 		}
 		if got := publish(300 << 10); got != 0x40 {
-			t.Errorf("with room a large PUBLISH is answered with %#x, want PUBACK", got)
+			t.Errorf("budget available, large PUBLISH: got %#x, want PUBACK", got)
 		}
 		synctest.Wait()
-		if began := time.Now(); taken.Resize(t.Context(), room) != nil || time.Since(began) > 0 {
-			t.Error("connections that have ended keep room")
+		if began := time.Now(); taken.Resize(t.Context(), capacity) != nil || time.Since(began) > 0 {
+			t.Error("closed connections still hold part of the budget")
 		}
 	})
 }
