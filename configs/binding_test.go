@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/leasemq/broker/configs"
 )
@@ -28,7 +29,7 @@ func TestBindingsAreReadAndWritten(t *testing.T) {
 		t.Fatal(err)
 	}
 	again := load(t, configs.Sources{File: write(t, "again.yaml", b.String())})
-	if diff := cmp.Diff(l.Config, again.Config); diff != "" {
+	if diff := cmp.Diff(l.Config, again.Config, cmpopts.IgnoreUnexported(configs.Config{})); diff != "" {
 		t.Errorf("read again (-want +got):\n%s\nfrom\n%s", diff, b.String())
 	}
 
@@ -57,13 +58,13 @@ func TestMistakesInBindingsNameTheirPlace(t *testing.T) {
 		t.Fatal("Load accepted wrong bindings")
 	}
 	for _, want := range []string{
-		file + ":3:9: unknown key topics.bindings.filtre; did you mean filter?",
-		":4:17: topics.bindings.filter: expected one value, not a list",
-		"topics.bindings.queue: expected a value, not keys",
-		":5:7: topics.bindings: expected a binding",
-		":6:30: unknown key topics.bindings.selektor; did you mean selector?",
+		file + ":3:9: unknown key topics.bindings[0].filtre; did you mean filter?",
+		":4:17: topics.bindings[1].filter: expected one value, not a list",
+		"topics.bindings[1].queue: expected a value, not keys",
+		":5:7: topics.bindings[2] is a section",
+		":6:30: unknown key topics.bindings[3].selektor; did you mean selector?",
 		":7:3: unknown key topics.binding; did you mean topics.bindings?",
-		"environment BROKER_TOPICS_BINDINGS:1:1: topics.bindings: expected a list of bindings",
+		"environment BROKER_TOPICS_BINDINGS:1:1: topics.bindings: expected a list",
 	} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("error lacks %q", want)
@@ -80,13 +81,13 @@ func TestCheckOfBindings(t *testing.T) {
 		bindings []configs.Binding
 		want     string
 	}{
-		"no filter":     {[]configs.Binding{{Queue: "orders"}}, "topics.bindings: number 1 has no filter"},
-		"no queue":      {[]configs.Binding{{Filter: "a", Queue: "orders"}, {Filter: "a"}}, "number 2 has no filter, or no queue"},
+		"no filter":     {[]configs.Binding{{Queue: "orders"}}, "topics.bindings[0].filter: a value is required"},
+		"no queue":      {[]configs.Binding{{Filter: "a", Queue: "orders"}, {Filter: "a"}}, "bindings[1].queue: a value is required"},
 		"twice":         {[]configs.Binding{{Filter: "a", Queue: "orders"}, {Filter: "a", Queue: "orders"}}, "orders is bound to a twice"},
 		"two selectors": {[]configs.Binding{{Filter: "a", Queue: "orders", Selector: "x"}, {Filter: "a", Queue: "orders", Selector: "y"}}, "orders is bound to a twice"},
 		"absent queue":  {[]configs.Binding{{Filter: "a", Queue: "order"}}, "order is not one of queues; did you mean orders?"},
-		"shared":        {[]configs.Binding{{Filter: "$share/g/a", Queue: "orders"}}, "is for subscriptions of MQTT"},
-		"too many":      {make([]configs.Binding, configs.MaxBindings+1), "10001 of them"},
+		"shared":        {[]configs.Binding{{Filter: "$share/g/a", Queue: "orders"}}, "cannot be used in a binding"},
+		"too many":      {make([]configs.Binding, configs.MaxBindings+1), "10001 bindings"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			checkSays(t, func(cfg *configs.Config) { cfg.Queues, cfg.Topics.Bindings = queues, c.bindings }, c.want)

@@ -13,10 +13,7 @@ import (
 const (
 	MinLogSize   = 64 << 20
 	MaxLogSize   = 1 << 40
-	MinLease     = 300 * time.Millisecond
-	MaxLease     = time.Minute
 	MinTrimAfter = time.Second
-	MaxTrimAfter = 24 * time.Hour
 )
 
 // cluster checks what makes the node one of several.
@@ -25,9 +22,6 @@ func (k *checker) cluster(c Config) {
 	if !regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`).MatchString(s.Name) {
 		k.fail("cluster.name", "%q is not 1 to 64 letters, digits, - and _", s.Name)
 	}
-	between(k, "cluster.log_size", s.LogSize, MinLogSize, MaxLogSize)
-	between(k, "cluster.lease", s.Lease, MinLease, MaxLease)
-	between(k, "cluster.trim_after", s.TrimAfter, MinTrimAfter, MaxTrimAfter)
 	if !s.On() {
 		for _, f := range []struct {
 			key string

@@ -12,14 +12,7 @@ import (
 const (
 	MaxQueues         = 10_000
 	maxQueueNameBytes = 80
-	maxVisibility     = 12 * time.Hour
-	maxDelay          = 15 * time.Minute
-	maxReceiveWait    = 20 * time.Second
 	minRetention      = time.Minute
-	minMessageSize    = 1 << 10
-	maxMessageSize    = 1 << 20
-	maxReceivesMax    = 1000
-	maxMultiplier     = 1000
 	maxTags           = 50
 	maxTagKey         = 128 // characters
 	maxTagValue       = 256 // characters
@@ -32,7 +25,6 @@ func (k *checker) queues(c Config) {
 		k.fail("queues", "%d of them, over %d", len(c.Queues), MaxQueues)
 		return
 	}
-	k.words = slices.DeleteFunc(QueueFields(), func(f Field) bool { return len(f.OneOf) == 0 })
 	byName := make(map[string]Queue, len(c.Queues))
 	for _, q := range c.Queues {
 		if _, twice := byName[q.Name]; twice {
@@ -60,6 +52,7 @@ func (k *checker) queues(c Config) {
 		k.routes(key, *q, byName)
 	}
 	k.cycles(c.Queues, byName)
+	k.bindings(c.Topics.Bindings, byName)
 }
 
 // kind checks the name and what depends on it.
@@ -92,25 +85,8 @@ func (k *checker) kind(key string, q Queue) {
 
 // queue checks the bounds of what q has.
 func (k *checker) queue(key string, q Queue) {
-	inside(k, key+".visibility_timeout", q.VisibilityTimeout, 0, maxVisibility)
-	inside(k, key+".delay", q.Delay, 0, maxDelay)
-	inside(k, key+".receive_wait", q.ReceiveWait, 0, maxReceiveWait)
-	inside(k, key+".max_message_size", q.MaxMessageSize, minMessageSize, maxMessageSize)
-	inside(k, key+".max_messages", q.MaxMessages, 0, 1<<62)
-	inside(k, key+".max_size", q.MaxSize, 0, 1<<62)
-	inside(k, key+".dead_letter.max_receives", q.DeadLetter.MaxReceives, 1, maxReceivesMax)
-	inside(k, key+".redelivery.delay", q.Redelivery.Delay, 0, maxVisibility)
-	inside(k, key+".redelivery.multiplier", q.Redelivery.Multiplier, 0, maxMultiplier)
-	inside(k, key+".redelivery.max_delay", q.Redelivery.MaxDelay, 0, maxVisibility)
 	if r := q.Retention; r != nil && *r != 0 && *r < minRetention {
 		k.fail(key+".retention", "%s is neither 0s, which is for ever, nor at least %s", DurationText(*r), DurationText(minRetention))
-	}
-	for _, f := range k.words {
-		if v, ok := f.TextOf(q); ok {
-			if err := f.check(v); err != nil {
-				k.fail(key, "%w", err)
-			}
-		}
 	}
 	if len(q.Tags) > maxTags {
 		k.fail(key+".tags", "%d of them, over %d", len(q.Tags), maxTags)
@@ -206,12 +182,4 @@ func (q Queue) targets() []string {
 		return q.CopyTo
 	}
 	return append(slices.Clone(q.CopyTo), q.MoveTo)
-}
-
-// inside checks a value that may be nil.
-func inside[T int | int64 | float64 | time.Duration](k *checker, key string, v *T, lowest, highest T) {
-	if v == nil {
-		v = &lowest
-	}
-	between(k, key, *v, lowest, highest)
 }

@@ -42,6 +42,8 @@ type Config struct {
 	Queues          []Queue `yaml:"queues" doc:"Queues that are created at the start unless they are there, by name; see below."`
 	AutoCreateQueue *Queue  `yaml:"auto_create_queue" doc:"What a queue has that is created when it is first used: keys as of queues.NAME, but for fifo and priority."`
 	Topics          Topics  `yaml:"topics"`
+
+	sections []section
 }
 
 // Topics says where messages go that are published to topics.
@@ -54,13 +56,13 @@ type Node struct {
 	Data   string `yaml:"data" flag:"data" doc:"Directory of the store; created if absent."`
 	Memory bool   `yaml:"memory" flag:"memory" doc:"Keep everything in memory; node.data is not touched, and nothing survives the process."`
 	// ReceiveBuffers bounds what frontends.Arrivals counts.
-	ReceiveBuffers int64 `yaml:"receive_buffers" unit:"bytes" doc:"Memory for large messages that have not arrived whole, of all clients together; 64MiB to 1TiB. Others wait for it, and are refused after ten seconds."`
+	ReceiveBuffers int64 `yaml:"receive_buffers" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Memory for large messages that have not arrived whole, of all clients together; 64MiB to 1TiB. Others wait for it, and are refused after ten seconds."`
 }
 
 // Storage says how the store makes changes durable.
 type Storage struct {
 	Sync         string        `yaml:"sync" flag:"sync" oneof:"commit|interval|never" doc:"When a change is durable: commit answers after fsync; interval and never answer before it."`
-	SyncInterval time.Duration `yaml:"sync_interval" doc:"Longest time between fsyncs with storage.sync interval; 1ms to 10s."`
+	SyncInterval time.Duration `yaml:"sync_interval" min:"1ms" max:"10s" doc:"Longest time between fsyncs with storage.sync interval; 1ms to 10s."`
 	Profile      string        `yaml:"profile" oneof:"small|large" doc:"Memory that the store may use: small for up to about 300 MiB, large for machines of their own."`
 }
 
@@ -70,67 +72,6 @@ type TLS struct {
 	CertFile     string `yaml:"cert_file" flag:"tls-cert" doc:"Certificate of the TLS listeners, with those that lead to its authority, in PEM. Read again when it changes."`
 	KeyFile      string `yaml:"key_file" flag:"tls-key" doc:"Private key of tls.cert_file, in PEM."`
 	ClientCAFile string `yaml:"client_ca_file" doc:"Authorities, in PEM, that a client of a TLS listener must have a certificate of. Empty: clients need none."`
-}
-
-// SQS configures the SQS frontend.
-type SQS struct {
-	Listen     string `yaml:"listen" doc:"Address of the SQS listener: HOST:PORT, or :PORT at the host of listen. Port 0 takes a free one."`
-	TLSListen  string `yaml:"tls_listen" doc:"Address of an SQS listener that speaks TLS, written like sqs.listen; needs tls.cert_file. Empty: none."`
-	Region     string `yaml:"region" doc:"Region in queue ARNs."`
-	Account    string `yaml:"account" doc:"Account in queue URLs and ARNs: twelve digits."`
-	URLBase    string `yaml:"url_base" doc:"Start of queue URLs, such as http://broker:9324. Empty: the host that the client asked."`
-	Limits     string `yaml:"limits" oneof:"strict|relaxed" doc:"strict keeps the 60 seconds that AWS demands between two purges of a queue, and between its deletion and its creation; relaxed does not. Empty: strict, and relaxed with dev."`
-	AutoCreate string `yaml:"auto_create" oneof:"never|messages|always" doc:"Create a missing queue when messages are first sent to it or asked of it; or always, also when a client asks for its URL, its attributes or its tags. Empty: never, and messages with dev."`
-
-	AccessKeys    []AccessKey `yaml:"access_keys" doc:"Access keys that requests must be signed with: id, and secret or secret_file. Empty: requests are let in without a signature, and their senders have no name."`
-	SessionTokens string      `yaml:"session_tokens" oneof:"accept|refuse" doc:"What to do with a session token that is sent beside an access key: ignore it, or refuse the request."`
-	SigningRegion string      `yaml:"signing_region" doc:"Region that requests must be signed for. Empty: any."`
-
-	MQTTPayload string `yaml:"mqtt_payload" oneof:"auto|base64" doc:"How the payload of a message from MQTT is shown: as it is if it is text and else in base64, or always in base64."`
-}
-
-// STOMP configures the STOMP frontend.
-type STOMP struct {
-	Listen      string   `yaml:"listen" doc:"Address of the STOMP listener, written like sqs.listen."`
-	WSListen    string   `yaml:"ws_listen" doc:"Address of the listener for STOMP over WebSocket, at /ws and /stomp. Empty: none."`
-	TLSListen   string   `yaml:"tls_listen" doc:"Address of a STOMP listener that speaks TLS, such as :61614, written like sqs.listen; needs tls.cert_file. Empty: none."`
-	WSTLSListen string   `yaml:"ws_tls_listen" doc:"The same for WebSocket. Empty: none."`
-	WSOrigins   []string `yaml:"ws_origins" doc:"Hosts whose pages may connect over WebSocket besides the broker's own host, such as *.example.org."`
-	AutoCreate  bool     `yaml:"auto_create" doc:"Create a missing queue when it is first sent or subscribed to."`
-
-	HeartBeatMin   time.Duration `yaml:"heart_beat_min" doc:"Shortest heart-beat that is agreed to; 100ms to 1h."`
-	MaxBody        int64         `yaml:"max_body" unit:"bytes" doc:"Largest body of a frame; 1KiB to 16MiB."`
-	MaxConnections int           `yaml:"max_connections" doc:"Most connections of a listener."`
-	Prefetch       int           `yaml:"prefetch" doc:"Messages that a subscription may have unacknowledged unless it asks otherwise; 1 to 120000."`
-	PrefetchSize   int64         `yaml:"prefetch_size" unit:"bytes" doc:"Bytes that a subscription may have unacknowledged unless it asks otherwise; at least one message is sent."`
-	TopicMessages  int           `yaml:"topic_messages" doc:"Messages that wait at most for a subscription to topics that is not durable, and in a temporary queue; 1 to 1000000."`
-	TopicSize      int64         `yaml:"topic_size" unit:"bytes" doc:"The same in bytes; 1KiB to 1GiB."`
-	SlowSubscriber string        `yaml:"slow_subscriber" oneof:"drop-oldest|close" doc:"What happens beyond stomp.topic_messages and stomp.topic_size: drop-oldest drops the oldest messages that wait, close ends the connection of the subscription."`
-	Hold           time.Duration `yaml:"hold" doc:"How long a client may sit on a message before its connection is closed. 0: for ever."`
-	Nack           string        `yaml:"nack" oneof:"requeue|dead-letter" doc:"What NACK does unless its header requeue says otherwise: requeue delivers again by the policy of the queue, dead-letter rejects for good."`
-	StickyGroups   bool          `yaml:"sticky_groups" doc:"Give the messages of a group (JMSXGroupID) on a standard queue to one subscription as long as it lives, as ActiveMQ does. Otherwise all subscriptions share each group."`
-}
-
-// MQTT configures the MQTT frontend.
-type MQTT struct {
-	Listen      string   `yaml:"listen" doc:"Address of the MQTT listener, written like sqs.listen."`
-	WSListen    string   `yaml:"ws_listen" doc:"Address of the listener for MQTT over WebSocket, at /mqtt. Empty: none."`
-	TLSListen   string   `yaml:"tls_listen" doc:"Address of an MQTT listener that speaks TLS, such as :8883, written like sqs.listen; needs tls.cert_file. Empty: none."`
-	WSTLSListen string   `yaml:"ws_tls_listen" doc:"The same for WebSocket. Empty: none."`
-	WSOrigins   []string `yaml:"ws_origins" doc:"Hosts whose pages may connect over WebSocket besides the broker's own host, such as *.example.org."`
-
-	MaxPacket      int64         `yaml:"max_packet" unit:"bytes" doc:"Largest packet of a client, which clients of MQTT 5 are told; 1KiB to 16MiB."`
-	ReceiveMaximum int           `yaml:"receive_maximum" doc:"Messages with QoS 1 and 2 that may be on their way to a client, and from one of MQTT 5; 1 to 32767."`
-	SessionExpiry  time.Duration `yaml:"session_expiry" doc:"Longest that a session outlives its connection: what a client of MQTT 3 without clean session gets; 1s to 1 year."`
-	KeepAliveMax   time.Duration `yaml:"keep_alive_max" doc:"Longest keep alive of a client of MQTT 5, which is told; up to 65535s. 0: it is as the client says."`
-	MaxConnections int           `yaml:"max_connections" doc:"Most connections of a listener."`
-	DenySubscribe  []string      `yaml:"deny_subscribe" doc:"Filters that nobody may subscribe to, nor to a topic that they match, such as internal/#."`
-	QueueMessages  int           `yaml:"queue_messages" doc:"Messages that wait at most in memory for a connection. Beyond it the oldest with QoS 0 are dropped, and a client whose session ends with its connection is disconnected; 1 to 1000000."`
-	QueueSize      int64         `yaml:"queue_size" unit:"bytes" doc:"The same in bytes; 1KiB to 1GiB."`
-
-	SessionMessages int64  `yaml:"session_messages" doc:"Messages that wait at most on disk for a session that outlives its connection; 1000 to 1000000000."`
-	SessionSize     int64  `yaml:"session_size" unit:"bytes" doc:"The same in bytes; 1MiB to 1TiB."`
-	SessionOverflow string `yaml:"session_overflow" oneof:"reject|drop-oldest" doc:"What happens beyond mqtt.session_messages and mqtt.session_size: reject refuses a PUBLISH that the session matches (0x97), drop-oldest takes it and drops the oldest messages that wait."`
 }
 
 // Cluster makes the node one of several that keep one state.
@@ -150,9 +91,9 @@ type Cluster struct {
 	NATSSystemUserFile string        `yaml:"nats_system_user_file" doc:"The same for a user of the system account, by which it is verified that the servers fsync each write. Empty: that stays unverified."`
 	AllowUnsyncedLog   bool          `yaml:"allow_unsynced_log" doc:"Use a log whose servers do not fsync each write. A loss of power may then lose what was acknowledged."`
 	Sync               string        `yaml:"sync" oneof:"quorum|any|all|async" doc:"What an answer waits for, the same on each node: quorum until a majority has the change on disk, any likewise, all until all brokers that keep up have applied it as well. With async it waits for nobody, and what was acknowledged may be lost with the primary."`
-	LogSize            int64         `yaml:"log_size" unit:"bytes" doc:"Size of the log on disk, at most: what a standby that is away has not seen must fit; 64MiB to 1TiB, the same on each node. The disk must have room for it."`
-	Lease              time.Duration `yaml:"lease" doc:"How long the primary may be silent before a standby takes over, the same on each node; 300ms to 1m."`
-	TrimAfter          time.Duration `yaml:"trim_after" doc:"How long the log is kept for a standby that is away; one that comes later starts from a copy of the primary's state. 1s to 24h."`
+	LogSize            int64         `yaml:"log_size" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Size of the log on disk, at most: what a standby that is away has not seen must fit; 64MiB to 1TiB, the same on each node. The disk must have room for it."`
+	Lease              time.Duration `yaml:"lease" min:"300ms" max:"1m" doc:"How long the primary may be silent before a standby takes over, the same on each node; 300ms to 1m."`
+	TrimAfter          time.Duration `yaml:"trim_after" min:"1s" max:"24h" doc:"How long the log is kept for a standby that is away; one that comes later starts from a copy of the primary's state. 1s to 24h."`
 }
 
 // On tells whether the node is one of a cluster.
@@ -160,9 +101,9 @@ func (c Cluster) On() bool { return c.Node != "" }
 
 // Admin configures the admin listener: health, metrics, the REST API and the console.
 type Admin struct {
-	Listen       string `yaml:"listen" doc:"Address of the admin listener, written like sqs.listen."`
-	TLSListen    string `yaml:"tls_listen" doc:"Address of an admin listener that speaks TLS, written like sqs.listen; needs tls.cert_file. Empty: none."`
-	MetricQueues int    `yaml:"metric_queues" doc:"Most queues that /metrics shows one by one, those with the most messages; broker_series_dropped_total counts the rest."`
+	Listen       string `yaml:"listen" address:"plain" required:"true" doc:"Address of the admin listener, written like sqs.listen."`
+	TLSListen    string `yaml:"tls_listen" address:"tls" doc:"Address of an admin listener that speaks TLS, written like sqs.listen; needs tls.cert_file. Empty: none."`
+	MetricQueues int    `yaml:"metric_queues" min:"0" max:"10000" doc:"Most queues that /metrics shows one by one, those with the most messages; broker_series_dropped_total counts the rest."`
 	Console      bool   `yaml:"console" doc:"Serve the web console at /console/ of the admin listener."`
 }
 
@@ -174,11 +115,13 @@ type Log struct {
 
 // Drain configures an orderly stop.
 type Drain struct {
-	Timeout time.Duration `yaml:"timeout" doc:"How long a stop waits for answers that are being sent; up to 4s."`
+	Timeout time.Duration `yaml:"timeout" min:"0s" max:"4s" doc:"How long a stop waits for answers that are being sent; up to 4s."`
 }
 
-// Default returns the settings of a node for which nothing was asked.
-func Default() Config {
+// Default returns the default settings of a node with the given plugin sections.
+func Default(sections ...Section) Config { return nodeDefaults().With(sections...) }
+
+func nodeDefaults() Config {
 	return Config{
 		Listen:  "127.0.0.1",
 		Node:    Node{Data: "./data", ReceiveBuffers: 512 << 20},

@@ -26,7 +26,7 @@ func TestDeepFilesAreRefused(t *testing.T) {
 		t.Run(name, func(t *testing.T) { _ = loadSays(t, configs.Sources{File: path}, "nested too deep") })
 	}
 	keys := "BROKER_SQS_ACCESS_KEYS=" + strings.Repeat("[", deep)
-	_ = loadSays(t, configs.Sources{Environ: []string{keys}}, "not a list such as")
+	_ = loadSays(t, configs.Sources{Environ: []string{keys}}, "nested too deep")
 }
 
 // TestShallowFilesAreNotTooDeep: many brackets and dashes are no depth.

@@ -24,7 +24,7 @@ func TestReferenceListsTheKeys(t *testing.T) {
 	if !ok || !ok2 {
 		t.Fatalf("%s lacks the marks around the keys", path)
 	}
-	want := reference(configs.Fields(), true) + "\n## Keys of a queue\n\n" + reference(configs.QueueFields(), false)
+	want := reference(configs.Default().Fields(), true) + "\n## Keys of a queue\n\n" + reference(configs.QueueFields(), false)
 	if *update {
 		if err := os.WriteFile(path, []byte(head+begin+want+end+tail), 0o644); err != nil {
 			t.Fatal(err)

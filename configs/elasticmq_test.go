@@ -49,7 +49,7 @@ func TestElasticMQFiles(t *testing.T) {
 				t.Errorf("got\n%s\nwant\n%s", got, want)
 			}
 			again := load(t, configs.Sources{File: golden})
-			for _, f := range configs.Fields() {
+			for _, f := range configs.Default().Fields() {
 				if got, want := f.Text(again.Config), f.Text(l.Config); got != want {
 					t.Errorf("the file printed for %s has %s %s, want %s", file, f.Key, got, want)
 				}
@@ -158,7 +158,7 @@ func FuzzElasticMQ(f *testing.F) {
 		if err != nil {
 			t.Fatalf("%v\nof %q, printed as\n%s", err, text, b.Bytes())
 		}
-		for _, f := range configs.Fields() {
+		for _, f := range configs.Default().Fields() {
 			if got, want := f.Text(again.Config), f.Text(l.Config); got != want {
 				t.Errorf("%s is %s, printed and read again %s", f.Key, want, got)
 			}

@@ -1,232 +1,270 @@
 package configs
 
 import (
+	"encoding"
+	"errors"
 	"fmt"
 	"reflect"
-	"strconv"
+	"slices"
 	"strings"
 	"time"
 )
 
-// EnvPrefix starts the name of every environment variable that sets a key.
+// EnvPrefix is the prefix of every environment variable that sets a key.
 const EnvPrefix = "BROKER_"
 
-// Field describes one key.
+// Values of Field.Kind.
+const (
+	kindString   = "string"
+	kindBool     = "bool"
+	kindInteger  = "integer"
+	kindNumber   = "number"
+	kindDuration = "duration"
+	kindSize     = "size"
+	kindList     = "list"
+	kindMap      = "map"
+	kindObject   = "object" // a struct that is set as a whole: an element, or the target of a pointer
+	kindQueues   = "queues" // a slice that is written as a map, to preserve its order
+)
+
+// Field describes one configuration key.
 type Field struct {
-	Key     string   // "storage.sync"
-	Env     string   // "BROKER_STORAGE_SYNC"
-	Flag    string   // "sync", without dashes; empty: it has none
-	Kind    string   // "string", "bool", "integer", "number", "duration", "size", "list", "map", "access keys", "bindings", "queue" or "queues"
-	OneOf   []string // the values allowed besides the default; empty: see Config.Check
+	Key     string   // such as "storage.sync"
+	Section string   // name of the plugin that declares the key; empty for the node's own keys
+	Env     string   // such as "BROKER_STORAGE_SYNC"; empty for keys inside an object
+	Flag    string   // flag name without the leading dashes; empty if there is no flag
+	Kind    string   // string, bool, integer, number, duration, size, list, map, object or queues
+	OneOf   []string // if not empty, the values allowed besides the default
+	Address string   // "plain" or "tls" for a listener address
+	Reload  bool     // tagged as taking effect on SIGHUP
 	Doc     string
-	Default string // as it is written in a file
+	Default string // as written in an environment variable
 
-	index  []int  // of the struct field, from Config or Queue
-	bounds bounds // for Schema
+	typ       reflect.Type  // for a pointer, the type it points to
+	index     []int         // path from the owning struct: the Config, a section or an object
+	fileIndex []int         // path to a secret's _file sibling
+	min, max  reflect.Value // invalid if unbounded
+	required  bool
+	secret    bool    // the value is or contains a Secret
+	elem      *Field  // element of a list or map
+	fields    []Field // keys of an object
 }
 
-// Fields lists every key in the order of Config.
-func Fields() []Field {
-	defaults := Default()
-	return appendFields(nil, reflect.ValueOf(defaults), "", nil)
+// Help returns Doc followed by the allowed range, if there is one.
+func (f Field) Help() string {
+	if bounds := f.bounds(); bounds != "" {
+		return strings.TrimSpace(f.Doc + " Must be " + bounds + ".")
+	}
+	return f.Doc
 }
 
-func appendFields(out []Field, v reflect.Value, prefix string, index []int) []Field {
-	for i := range v.NumField() {
-		sf := v.Type().Field(i)
-		key := prefix + sf.Tag.Get("yaml")
-		at := append(append([]int(nil), index...), i)
-		if key == prefix+"-" {
+// Children lists the keys of an object, or of the objects in a list or map.
+func (f Field) Children() []Field {
+	if f.elem != nil {
+		return f.elem.Children()
+	}
+	return f.fields
+}
+
+// name returns the last component of the key.
+func (f Field) name() string { return f.Key[strings.LastIndexByte(f.Key, '.')+1:] }
+
+func (f Field) isScalar() bool { return f.elem == nil && f.Kind != kindObject }
+
+// isFlat reports whether the value can be written without YAML, as a scalar or a comma-separated list.
+func (f Field) isFlat() bool { return f.isScalar() || f.Kind == kindList && f.elem.isScalar() }
+
+func findField(fields []Field, key string) (Field, bool) {
+	if i := slices.IndexFunc(fields, func(f Field) bool { return f.Key == key }); i >= 0 {
+		return fields[i], true
+	}
+	return Field{}, false
+}
+
+func fieldKeys(fields []Field) (keys []string) {
+	for _, f := range fields {
+		keys = append(keys, f.Key)
+	}
+	return keys
+}
+
+func hasSection(fields []Field, name string) bool {
+	return slices.ContainsFunc(fields, func(f Field) bool { return isBelow(f.Key, name) })
+}
+
+func isBelow(key, section string) bool {
+	rest, ok := strings.CutPrefix(key, section)
+	return ok && strings.HasPrefix(rest, ".")
+}
+
+// validName reports whether s is a lowercase letter followed by lowercase letters, digits and separators.
+func validName(s, separator string) bool {
+	return s != "" && s[0] >= 'a' && strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789"+separator) == ""
+}
+
+// describe lists the keys of a plugin's settings struct, or of Config if section is empty.
+func describe(section string, defaults reflect.Value) ([]Field, error) {
+	d := describer{section: section}
+	fields := d.fields(defaults.Type(), strings.TrimPrefix(section+".", "."), nil)
+	for i := range fields {
+		f := &fields[i]
+		name := strings.ReplaceAll(f.Key, ".", "_")
+		f.Env, f.Default = EnvPrefix+strings.ToUpper(name), f.text(defaults.FieldByIndex(f.index))
+		if f.Flag == "" && f.isFlat() && !f.secret {
+			f.Flag = strings.ReplaceAll(name, "_", "-")
+		}
+	}
+	return fields, errors.Join(d.errs...)
+}
+
+// describer derives fields from struct types. It skips invalid fields and collects their errors.
+type describer struct {
+	section   string
+	enclosing []reflect.Type // types being described, to detect recursion
+	errs      []error
+}
+
+// fields lists the keys of the struct t, flattening nested structs into dotted keys.
+func (d *describer) fields(t reflect.Type, prefix string, index []int) (out []Field) {
+	for sf := range t.Fields() {
+		found, err := d.field(sf, prefix, slices.Concat(index, sf.Index))
+		for _, f := range found {
+			err = errors.Join(err, checkConflicts(f, out))
+		}
+		if err != nil {
+			d.errs = append(d.errs, fmt.Errorf("field %s: %w", strings.TrimPrefix(t.Name()+"."+sf.Name, "."), err))
 			continue
 		}
-		if sf.Type.Kind() == reflect.Struct {
-			out = appendFields(out, v.Field(i), key+".", at)
-			continue
+		out = append(out, found...)
+	}
+	for i, f := range out {
+		if f.secret && f.isScalar() {
+			if file, ok := findField(out, f.Key+"_file"); ok && t.FieldByIndex(file.index[len(index):]).Type.Kind() == reflect.String {
+				out[i].fileIndex = file.index
+			}
 		}
-		f := Field{
-			Key:     key,
-			Env:     EnvPrefix + strings.ToUpper(strings.ReplaceAll(key, ".", "_")),
-			Flag:    sf.Tag.Get("flag"),
-			Kind:    kindOf(sf),
-			Doc:     sf.Tag.Get("doc"),
-			Default: text(v.Field(i)),
-			index:   at,
-		}
-		if f.Flag == "" && f.Kind != kindKeys && f.Kind != kindBindings && f.Kind != "queue" && f.Kind != "queues" {
-			f.Flag = strings.NewReplacer(".", "-", "_", "-").Replace(key)
-		}
-		if o := sf.Tag.Get("oneof"); o != "" {
-			f.OneOf = strings.Split(o, "|")
-		}
-		out = append(out, f)
 	}
 	return out
 }
 
-func kindOf(sf reflect.StructField) string {
-	t := sf.Type
-	if t.Kind() == reflect.Pointer && t.Elem() != reflect.TypeFor[Queue]() {
-		t = t.Elem()
+// field lists the keys that one struct field contributes.
+func (d *describer) field(sf reflect.StructField, prefix string, index []int) ([]Field, error) {
+	name, options, _ := strings.Cut(sf.Tag.Get("yaml"), ",")
+	isStruct := sf.Type.Kind() == reflect.Struct && !isTextType(sf.Type)
+	if sf.Tag.Get("root") == "true" {
+		prefix = ""
 	}
 	switch {
-	case t == reflect.TypeFor[time.Duration]():
-		return "duration"
-	case t.Kind() == reflect.Bool:
-		return "bool"
-	case sf.Tag.Get("unit") == "bytes":
-		return "size"
-	case t.Kind() == reflect.Int || t.Kind() == reflect.Int64:
-		return "integer"
-	case t.Kind() == reflect.Float64:
-		return "number"
-	case t.Kind() == reflect.String:
-		return "string"
-	case t == reflect.TypeFor[[]string]():
-		return "list"
-	case t == reflect.TypeFor[[]AccessKey]():
-		return kindKeys
-	case t == reflect.TypeFor[[]Binding]():
-		return kindBindings
-	case t == reflect.TypeFor[map[string]string]():
-		return "map"
-	case t == reflect.TypeFor[*Queue]():
-		return "queue"
-	case t == reflect.TypeFor[[]Queue]():
-		return "queues"
+	case isStruct && strings.Contains(options, "inline") && (sf.IsExported() || sf.Anonymous):
+		return d.fields(sf.Type, prefix, index), nil
+	case name == "-" || name == "" && !sf.IsExported():
+		return nil, nil
+	case !sf.IsExported():
+		return nil, errors.New("a field with a yaml tag must be exported")
+	case !validName(name, "_"):
+		return nil, errors.New(`needs a yaml tag of lowercase letters, digits and underscores, or yaml:"-"`)
+	case isStruct:
+		return d.fields(sf.Type, prefix+name+".", index), nil
 	}
-	panic("configs: no setter for type " + t.String())
+	f, err := d.value(sf.Type, sf.Tag)
+	if err != nil {
+		return nil, err
+	}
+	f.Key, f.index, f.Flag, f.Doc = prefix+name, index, sf.Tag.Get("flag"), sf.Tag.Get("doc")
+	f.required, f.Reload = sf.Tag.Get("required") == "true", sf.Tag.Get("reload") == "true"
+	if f.Flag != "" && (f.secret || !f.isFlat() || !validName(f.Flag, "-")) {
+		return nil, fmt.Errorf("invalid flag %q: use lowercase letters, digits and hyphens; secrets and structured values have no flags", f.Flag)
+	}
+	return []Field{f}, nil
 }
 
-// Text returns the value of the key in c as it is written in the environment,
-// with secrets hidden.
-func (f Field) Text(c Config) string {
-	return text(reflect.ValueOf(c).FieldByIndex(f.index))
-}
-
-// Value returns the value of the key in c as it is written in a file: plain
-// data with secrets hidden, or nil if there is none.
-func (f Field) Value(c Config) any {
-	v := reflect.ValueOf(c).FieldByIndex(f.index)
-	switch x := v.Interface().(type) {
-	case time.Duration:
-		return text(v)
-	case []AccessKey:
-		return shown(x)
-	case []Binding:
-		return bindingValues(x)
-	case *Queue:
-		if x == nil {
-			return nil
-		}
-		return x.values(QueueFields())
-	case []Queue:
-		return queueValues(x)
+// value describes the type of a field or element.
+func (d *describer) value(t reflect.Type, tag reflect.StructTag) (Field, error) {
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
 	}
-	return v.Interface()
-}
-
-// TextOf returns the value of a key of QueueFields in q, and whether q has one.
-func (f Field) TextOf(q Queue) (string, bool) {
-	v := reflect.ValueOf(q).FieldByIndex(f.index)
-	return text(v), !v.IsZero()
-}
-
-func text(v reflect.Value) string {
-	if v.Kind() == reflect.Pointer && v.IsNil() {
-		return ""
+	f := Field{Section: d.section, Kind: kindOf(t), typ: t, secret: t == reflect.TypeFor[Secret]()}
+	if slices.Contains(d.enclosing, t) {
+		return f, fmt.Errorf("unsupported recursive type %s", t)
 	}
-	switch x := v.Interface().(type) {
-	case []string:
-		return strings.Join(x, ",")
-	case []AccessKey:
-		return keysText(x)
-	case []Binding:
-		if len(x) == 0 {
-			return ""
-		}
-		return flow(bindingValues(x))
-	case map[string]string:
-		if len(x) == 0 {
-			return ""
-		}
-		return flow(inOrder(x))
-	case *Queue:
-		return flow(x.values(QueueFields()))
-	case []Queue:
-		if len(x) == 0 {
-			return ""
-		}
-		return flow(queueValues(x))
-	case time.Duration:
-		return DurationText(x)
-	}
-	return fmt.Sprint(reflect.Indirect(v).Interface())
-}
-
-// set writes the value that s spells to the key in c.
-func (f Field) set(c *Config, s string) error { return f.setIn(reflect.ValueOf(c).Elem(), s) }
-
-// setIn writes the value that s spells to the key in target, a Config or a
-// Queue. Lists are separated by commas. Bounds are checked later, when every
-// source has been read.
-func (f Field) setIn(target reflect.Value, s string) error {
-	v := target.FieldByIndex(f.index)
-	if v.Kind() == reflect.Pointer {
-		v.Set(reflect.New(v.Type().Elem()))
-		v = v.Elem()
-	}
+	d.enclosing = append(d.enclosing, t)
+	defer func() { d.enclosing = d.enclosing[:len(d.enclosing)-1] }()
 	switch f.Kind {
-	case "string":
-		v.SetString(s)
-	case "bool":
-		b, err := strconv.ParseBool(s)
-		if err != nil {
-			return fmt.Errorf("%s: %q is not true or false", f.Key, s)
+	case "":
+		return f, fmt.Errorf("unsupported type %s", t)
+	case kindList, kindMap:
+		if d.section == "" && t == reflect.TypeFor[[]Queue]() {
+			f.Kind = kindQueues
 		}
-		v.SetBool(b)
-	case "integer":
-		n, err := strconv.Atoi(s)
-		if err != nil {
-			return fmt.Errorf("%s: %q is not a whole number", f.Key, s)
+		elem, err := d.value(t.Elem(), tag)
+		f.elem, f.secret = &elem, elem.secret
+		return f, err
+	case kindObject:
+		f.fields = d.fields(t, "", nil)
+		f.secret = slices.ContainsFunc(f.fields, func(f Field) bool { return f.secret })
+	}
+	err := f.parseConstraints(tag)
+	return f, err
+}
+
+// parseConstraints reads the tags that restrict a value.
+func (f *Field) parseConstraints(tag reflect.StructTag) error {
+	for _, name := range []string{"unit", "address", "min", "max", "oneof"} {
+		var err error
+		isNumeric := slices.Contains([]string{kindInteger, kindNumber, kindDuration, kindSize}, f.Kind)
+		switch text := tag.Get(name); {
+		case text == "":
+		case name == "unit" && text == "bytes" && f.Kind == kindInteger:
+			f.Kind = kindSize
+		case name == "address" && (text == "plain" || text == "tls") && f.Kind == kindString:
+			f.Address = text
+		case name == "min" && isNumeric:
+			f.min = reflect.New(f.typ).Elem()
+			err = f.parse(f.min, text)
+		case name == "max" && isNumeric:
+			f.max = reflect.New(f.typ).Elem()
+			err = f.parse(f.max, text)
+		case name == "oneof" && f.isScalar() && !f.secret:
+			f.OneOf = strings.Split(text, "|")
+		default:
+			err = fmt.Errorf("%q is not valid for type %s", text, f.typ)
 		}
-		v.SetInt(int64(n))
-	case "number":
-		n, err := strconv.ParseFloat(s, 64)
 		if err != nil {
-			return fmt.Errorf("%s: %q is not a number", f.Key, s)
+			return fmt.Errorf("%s tag: %w", name, err)
 		}
-		v.SetFloat(n)
-	case "duration":
-		d, err := ParseDuration(s)
-		if err != nil {
-			return fmt.Errorf("%s: %q is not a duration such as 100ms or 2s", f.Key, s)
-		}
-		v.SetInt(int64(d))
-	case "size":
-		n, err := ParseSize(s)
-		if err != nil {
-			return fmt.Errorf("%s: %q is not a size such as 256KiB", f.Key, s)
-		}
-		v.SetInt(n)
-	case "list":
-		v.Set(reflect.ValueOf(splitList(s)))
-	case kindKeys:
-		keys, err := parseKeys(s)
-		if err != nil {
-			return fmt.Errorf("%s: %w", f.Key, err)
-		}
-		v.Set(reflect.ValueOf(keys))
 	}
 	return nil
 }
 
-// splitList splits s at commas. An empty s is an empty list.
-func splitList(s string) []string {
-	var out []string
-	for part := range strings.SplitSeq(s, ",") {
-		if part = strings.TrimSpace(part); part != "" {
-			out = append(out, part)
-		}
+// kindOf returns the Field.Kind for t, or "" if t is unsupported.
+func kindOf(t reflect.Type) string {
+	switch zero := reflect.Zero(t); {
+	case t.Kind() == reflect.String || isTextType(t):
+		return kindString
+	case t == reflect.TypeFor[time.Duration]():
+		return kindDuration
+	case t.Kind() == reflect.Bool:
+		return kindBool
+	case zero.CanInt() || zero.CanUint():
+		return kindInteger
+	case zero.CanFloat():
+		return kindNumber
+	case t.Kind() == reflect.Slice:
+		return kindList
+	case t.Kind() == reflect.Map && t.Key().Kind() == reflect.String:
+		return kindMap
+	case t.Kind() == reflect.Struct:
+		return kindObject
 	}
-	return out
+	return ""
+}
+
+// textValue is a type with its own text form, such as netip.Prefix or slog.Level.
+type textValue interface {
+	encoding.TextMarshaler
+	encoding.TextUnmarshaler
+}
+
+func isTextType(t reflect.Type) bool {
+	return reflect.PointerTo(t).Implements(reflect.TypeFor[textValue]())
 }

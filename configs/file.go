@@ -13,12 +13,10 @@ import (
 	"github.com/goccy/go-yaml/parser"
 )
 
-// maxFileBytes bounds a configuration file.
+// maxFileBytes is the size limit of a configuration file.
 const maxFileBytes = 1 << 20
 
-// file reads the YAML file at path. It walks the syntax tree instead of
-// decoding into Config, so that each value knows its line and one bad key does
-// not hide the next.
+// file loads the YAML file at path.
 func (b *builder) file(path string) {
 	info, err := os.Stat(path)
 	var data []byte
@@ -29,238 +27,181 @@ func (b *builder) file(path string) {
 		b.fail("configuration: %w", err)
 		return
 	}
-	b.yaml(path, data, func(w fileWalk, n ast.Node) {
-		w.mode = permissions(info)
-		w.section(n, "")
-	})
+	d := decoder{builder: b, source: path, isFile: true, mode: permissions(info)}
+	if n := d.parse(string(data)); n != nil {
+		d.mapping(b.fields, "", "", n, d.setting)
+	}
 }
 
-// yaml gives the only document of data, which comes from path, to walk.
-func (b *builder) yaml(path string, data []byte, walk func(fileWalk, ast.Node)) {
-	if err := checkNesting(data); err != nil {
-		b.fail("%s: %w", path, err)
-		return
+// decoder stores one YAML document in a Config. It walks the syntax tree instead of unmarshaling, so that
+// every value has a line number and one bad key does not hide the next.
+type decoder struct {
+	*builder
+	source string // file path, or the origin of a value that is written in YAML
+	isFile bool
+	mode   fs.FileMode
+	lines  []string
+	redact bool // the current value may contain a secret, even in the wrong place: errors must not quote it
+}
+
+// parse returns the only document in text, or nil if there is none.
+func (d *decoder) parse(text string) (body ast.Node) {
+	if err := checkNesting([]byte(text)); err != nil {
+		d.fail("%s: %w", d.source, err)
+		return nil
 	}
-	tree, err := parser.ParseBytes(data, 0)
+	tree, err := parser.ParseBytes([]byte(text), 0)
 	if err != nil {
-		quote := !mayHoldSecret(string(data))
-		b.fail("%s: %s", path, strings.TrimSpace(yaml.FormatError(err, false, quote)))
-		return
+		problem := "invalid YAML"
+		if !d.redact {
+			problem = strings.TrimSpace(yaml.FormatError(err, false, !mayHoldSecret(text, d.fields)))
+		}
+		d.fail("%s: %s", d.source, problem)
+		return nil
 	}
-	w := fileWalk{builder: b, path: path, lines: strings.Split(string(data), "\n"), into: b.keys, fields: b.fields}
-	seen := false
+	d.lines = strings.Split(text, "\n")
 	for _, doc := range tree.Docs {
 		switch {
 		case doc.Body == nil || doc.Body.Type() == ast.NullType || doc.Body.Type() == ast.CommentType:
-		case seen:
-			w.failAt(doc.Body, "a second document; one file is one configuration")
+		case body != nil:
+			d.failAt(doc.Body, "unexpected second document; a configuration is a single YAML document")
 		default:
-			seen = true
-			walk(w, doc.Body)
+			body = doc.Body
 		}
 	}
+	return body
 }
 
-// fileWalk reads keys of a file: those of Config, or those of one queue.
-type fileWalk struct {
-	*builder
-	path  string
-	mode  fs.FileMode
-	lines []string
-
-	fields map[string]Field
-	into   []string // the keys of fields, in order
-	queue  *Queue   // nil: keys of Config
-	under  string   // what stands before the keys in messages: "queues.orders."
-}
-
-// mayHoldSecret tells whether text is not to be quoted in an error.
-func mayHoldSecret(text string) bool {
-	return strings.Contains(strings.ToLower(text), "secret")
-}
-
-// failAt reports a mistake with its place and the line it stands on.
-func (w fileWalk) failAt(n ast.Node, format string, args ...any) {
+// failAt records an error with the position of n and, if it is safe to show, the source line.
+func (d decoder) failAt(n ast.Node, format string, args ...any) {
 	pos := n.GetToken().Position
 	msg := fmt.Sprintf(format, args...)
-	if pos.Line < 1 || pos.Line > len(w.lines) {
-		w.fail("%s: %s", w.path, msg)
-		return
+	if !d.redact && pos.Line >= 1 && pos.Line <= len(d.lines) && !mayHoldSecret(d.lines[pos.Line-1], d.fields) {
+		msg += fmt.Sprintf("\n    %s\n    %*s", strings.TrimRight(d.lines[pos.Line-1], "\r"), pos.Column, "^")
 	}
-	line := strings.TrimRight(w.lines[pos.Line-1], "\r")
-	if mayHoldSecret(line) {
-		w.fail("%s:%d:%d: %s", w.path, pos.Line, pos.Column, msg)
-		return
-	}
-	w.fail("%s:%d:%d: %s\n    %s\n    %*s", w.path, pos.Line, pos.Column, msg, line, pos.Column, "^")
+	d.fail("%s:%d:%d: %s", d.source, pos.Line, pos.Column, msg)
 }
 
-// section reads the keys of one mapping; prefix is "" or ends with a dot.
-func (w fileWalk) section(n ast.Node, prefix string) {
+// recordOrigin records n as the source of key.
+func (d decoder) recordOrigin(key string, n ast.Node) {
+	d.out.origins[key] = d.source
+	if d.isFile {
+		d.out.origins[key] = fmt.Sprintf("file %s:%d", d.source, n.GetToken().Position.Line)
+	}
+}
+
+// setting decodes one of the keys of [Config.Fields].
+func (d decoder) setting(f Field, n ast.Node) {
+	d.redact = f.secret
+	d.value(f, f.Key, f.in(&d.out.Config), n)
+	if d.mode&0o077 != 0 && f.secret && f.holdsSecret(&d.out.Config) {
+		d.fail("%s contains secrets and is readable by other users (mode %04o): chmod 600 it, or move the secrets to files of their own", d.source, d.mode)
+	}
+}
+
+// mapping calls decode for each of fields that n sets. prefix is the path of n relative to fields, and parent
+// is the path of the struct that has the fields; each is empty or ends with a dot.
+func (d decoder) mapping(fields []Field, parent, prefix string, n ast.Node, decode func(Field, ast.Node)) {
 	m, ok := n.(ast.MapNode)
 	if !ok {
-		if w.under+prefix == "" {
-			w.failAt(n, "expected keys with values")
+		if parent+prefix == "" {
+			d.failAt(n, "expected keys with values")
 		} else {
-			w.failAt(n, "%s is a section: expected keys below it", strings.TrimSuffix(w.under+prefix, "."))
+			d.failAt(n, "%s is a section: expected keys below it", strings.TrimSuffix(parent+prefix, "."))
 		}
 		return
 	}
 	for it := m.MapRange(); it.Next(); {
 		key := prefix + it.Key().GetToken().Value
-		_, leaf := w.fields[key]
+		f, isKey := findField(fields, key)
 		switch {
-		case leaf && w.fields[key].Kind == kindKeys:
-			w.accessKeys(key, it.Value())
-		case leaf:
-			w.value(key, it.Value())
-		case w.isSection(key):
-			// A section with nothing below it is as good as none.
-			if it.Value().Type() != ast.NullType {
-				w.section(it.Value(), key+".")
-			}
+		case !isKey && !hasSection(fields, key):
+			d.unknownKey(fields, parent, key, it.Key())
+		case it.Value().Type() == ast.NullType: // an empty key or section keeps its defaults
+		case isKey:
+			decode(f, it.Value())
 		default:
-			w.failAt(it.Key(), "unknown key %s%s%s", w.under, key, didYouMean(key, w.names()))
+			d.mapping(fields, parent, key+".", it.Value(), decode)
 		}
 	}
 }
 
-func (w fileWalk) isSection(key string) bool {
-	for _, k := range w.into {
-		if strings.HasPrefix(k, key+".") {
-			return true
-		}
+func (d decoder) unknownKey(fields []Field, parent, key string, n ast.Node) {
+	names := fieldKeys(fields)
+	if d.redact {
+		d.failAt(n, "%s: unknown key, expected one of %s%s", strings.TrimSuffix(parent, "."), strings.Join(names, ", "), didYouMean(key, names))
+		return
 	}
-	return false
+	for _, f := range fields {
+		section := strings.TrimSuffix(f.Key, f.name())
+		if section != "" {
+			names = append(names, strings.TrimSuffix(section, "."))
+		}
+		// The key may be a misspelling of a secret's key.
+		d.redact = d.redact || f.secret && f.isScalar() && strings.HasPrefix(key, section)
+	}
+	d.failAt(n, "unknown key %s%s%s", parent, key, didYouMean(key, names))
 }
 
-// names lists the keys and the sections.
-func (w fileWalk) names() []string {
-	out := append([]string(nil), w.into...)
-	for _, k := range w.into {
-		if i := strings.LastIndexByte(k, '.'); i > 0 {
-			out = append(out, k[:i])
-		}
-	}
-	return out
-}
-
-// value reads the value of one key. A key without a value keeps its default.
-func (w fileWalk) value(key string, n ast.Node) {
-	f := w.fields[key]
+// value replaces v with the contents of n.
+func (d decoder) value(f Field, key string, v reflect.Value, n ast.Node) {
+	d.recordOrigin(key, n)
+	list, isList := n.(*ast.SequenceNode)
 	switch {
 	case n.Type() == ast.NullType:
-		return
-	case f.Kind == "queues":
-		w.queues(n)
-		return
-	case f.Kind == kindBindings:
-		w.bindings(key, n)
-		return
-	case f.Kind == "queue":
-		q := Queue{}
-		w.settings(&q, key, n)
-		w.out.Config.AutoCreateQueue = &q
-		w.out.origins[key] = w.origin(n)
-		return
-	case f.Kind == "map":
-		w.pairs(f, n)
-		return
-	}
-	text, err := nodeText(n)
-	switch {
-	case err != nil:
-		w.failAt(n, "%s%s: %s", w.under, key, err)
-	case n.Type() == ast.SequenceType && f.Kind != "list":
-		w.failAt(n, "%s%s: expected one value, not a list", w.under, key)
-	case w.queue != nil:
-		if err = f.check(text); err == nil {
-			err = f.setIn(reflect.ValueOf(w.queue).Elem(), text)
+	case f.Kind == kindObject:
+		v = allocate(v)
+		d.mapping(f.fields, key+".", "", n, func(f Field, n ast.Node) {
+			d.value(f, key+"."+f.Key, v.FieldByIndex(f.index), n)
+		})
+	case f.Kind == kindMap || f.Kind == kindQueues:
+		d.entries(f, key, v, n)
+	// A []string is handled below, because its items may themselves be comma-separated lists.
+	case f.Kind == kindList && isList && f.typ != reflect.TypeFor[[]string]():
+		v = allocate(v)
+		for i, item := range list.Values {
+			d.value(*f.elem, itemKey(key, i), appendZero(v), item)
 		}
-		if err != nil {
-			w.failAt(n, "%s%s", w.under, err)
-		}
-		w.out.origins[w.under+key] = w.origin(n)
+	case !f.isFlat():
+		d.failAt(n, "%s: expected a list", key)
+	case isList && f.Kind != kindList:
+		d.failAt(n, "%s: expected one value, not a list", key)
 	default:
-		if err := w.put(key, text, w.origin(n)); err != nil {
-			w.failAt(n, "%s", err)
-		}
-	}
-}
-
-// accessKeys reads a list of access keys. A file with secrets in it must be its
-// owner's alone.
-func (w fileWalk) accessKeys(key string, n ast.Node) {
-	keys, mistakes := readKeys(n)
-	for _, m := range mistakes {
-		pos := m.at.GetToken().Position
-		w.fail("%s:%d:%d: %s: %s", w.path, pos.Line, pos.Column, key, m.text)
-	}
-	if holdsSecret(keys) && w.mode&0o077 != 0 {
-		w.fail("%s holds secrets and can be read by other users (mode %04o): chmod 600 it, or use secret_file", w.path, w.mode)
-	}
-	w.out.Config.SQS.AccessKeys = keys
-	w.out.origins[key] = w.origin(n)
-}
-
-// origin says where n stands.
-func (w fileWalk) origin(n ast.Node) string {
-	if strings.HasPrefix(w.path, "--") || strings.HasPrefix(w.path, "environment ") {
-		return w.path
-	}
-	return fmt.Sprintf("file %s:%d", w.path, n.GetToken().Position.Line)
-}
-
-// queues reads queues by name.
-func (w fileWalk) queues(n ast.Node) {
-	m, ok := n.(ast.MapNode)
-	if !ok {
-		w.failAt(n, "queues: expected names with settings below them, such as orders: {}")
-		return
-	}
-	for it := m.MapRange(); it.Next(); {
-		q := Queue{Name: it.Key().GetToken().Value}
-		w.out.origins["queues."+q.Name] = w.origin(it.Key())
-		w.settings(&q, "queues."+q.Name, it.Value())
-		w.putQueue(q)
-	}
-	w.out.origins["queues"] = w.origin(n)
-}
-
-// settings reads the keys of one queue.
-func (w fileWalk) settings(q *Queue, under string, n ast.Node) {
-	if n.Type() == ast.NullType {
-		return
-	}
-	w.queue, w.under, w.fields, w.into = q, under+".", w.queueFields, w.queueKeys
-	w.section(n, "")
-}
-
-// pairs reads names with values.
-func (w fileWalk) pairs(f Field, n ast.Node) {
-	m, ok := n.(ast.MapNode)
-	if !ok {
-		w.failAt(n, "%s%s: expected names with values below them", w.under, f.Key)
-		return
-	}
-	out := map[string]string{}
-	for it := m.MapRange(); it.Next(); {
-		name := it.Key().GetToken().Value
-		if it.Value().Type() == ast.NullType {
-			out[name] = ""
-			continue
-		}
-		text, err := nodeText(it.Value())
-		if err == nil && it.Value().Type() == ast.SequenceType {
-			err = errors.New("expected one value, not a list")
+		text, err := nodeText(n)
+		if err == nil {
+			if err = f.parse(v, text); err != nil && d.redact {
+				err = errors.New("invalid value")
+			}
 		}
 		if err != nil {
-			w.failAt(it.Value(), "%s%s.%s: %s", w.under, f.Key, name, err)
+			d.failAt(n, "%s: %s", key, err)
+		}
+	}
+}
+
+// entries decodes a mapping with user-defined names. A map is replaced as a whole; queues are merged by name.
+func (d decoder) entries(f Field, key string, v reflect.Value, n ast.Node) {
+	m, ok := n.(ast.MapNode)
+	if !ok {
+		d.failAt(n, "%s: expected names with values below them", key)
+		return
+	}
+	if f.Kind == kindMap {
+		v = allocate(v)
+		v.Set(reflect.MakeMap(f.typ))
+	}
+	for it := m.MapRange(); it.Next(); {
+		name, item := it.Key().GetToken().Value, reflect.New(f.typ.Elem()).Elem()
+		d.value(*f.elem, key+"."+name, item, it.Value())
+		d.recordOrigin(key+"."+name, it.Key())
+		if f.Kind == kindMap {
+			v.SetMapIndex(reflect.ValueOf(name).Convert(f.typ.Key()), item)
 			continue
 		}
-		out[name] = text
+		q := item.Interface().(Queue)
+		q.Name = name
+		d.putQueue(q)
 	}
-	reflect.ValueOf(w.queue).Elem().FieldByIndex(f.index).Set(reflect.ValueOf(out))
 }
 
 // nodeText returns a scalar or a list of scalars as it would be written in the

@@ -62,19 +62,19 @@ func TestAccessKeysThatAreRefused(t *testing.T) {
 		want    string
 	}{
 		"no list":          {keys("  access_keys: " + secret + "\n"), ":2:16: sqs.access_keys: expected a list"},
-		"texts":            {keys("  access_keys: [" + secret + "]\n"), ":2:17: sqs.access_keys: expected an access key"},
-		"misspelt":         {keys("  access_keys:\n    - id: a\n      secrte: " + secret + "\n"), ":4:7: sqs.access_keys: not a key of an access key, which has id, and secret or secret_file; did you mean secret?"},
+		"texts":            {keys("  access_keys: [" + secret + "]\n"), ":2:17: sqs.access_keys[0] is a section"},
+		"misspelt":         {keys("  access_keys:\n    - id: a\n      secrte: " + secret + "\n"), ":4:7: sqs.access_keys[0]: unknown key, expected one of id, secret, secret_file; did you mean secret?"},
 		"misspelt list":    {keys("  acces_keys: [{ id: a, secret: " + secret + " }]\n"), "did you mean sqs.access_keys?"},
 		"secret as list":   {keys("  access_keys: [{ id: a, secret: [" + secret + "] }]\n"), "expected one value"},
 		"both":             {keys("  access_keys: [{ id: a, secret: " + secret + ", secret_file: x }]\n"), "either secret or secret_file"},
 		"neither":          {keys("  access_keys: [{ id: a }]\n"), "either secret or secret_file"},
 		"broken":           {keys("  access_keys: [{ id: a, secret: " + secret + "\n"), "broker.yaml: "},
-		"no file":          {keys("  access_keys: [{ id: a, secret_file: /none/at/all }]\n"), "broker.yaml:2: sqs.access_keys: secret of a: open /none/at/all"},
+		"no file":          {keys("  access_keys: [{ id: a, secret_file: /none/at/all }]\n"), "broker.yaml:2: sqs.access_keys[0].secret_file: open /none/at/all"},
 		"empty file":       {keys("  access_keys: [{ id: a, secret_file: " + write(t, "empty", "\n") + " }]\n"), "is empty"},
-		"command line":     {configs.Sources{Set: []string{"sqs.access_keys=[{id: a, secret: " + secret + "}]"}}, "on the command line; use secret_file"},
+		"command line":     {configs.Sources{Set: []string{"sqs.access_keys=[{id: a, secret: " + secret + "}]"}}, "on the command line; use a secret file"},
 		"misspelt option":  {configs.Sources{Set: []string{"sqs.acces_keys=[{id: a, secret: " + secret + "}]"}}, "did you mean sqs.access_keys?"},
 		"text in variable": {configs.Sources{Environ: []string{"BROKER_SQS_ACCESS_KEYS=a:" + secret}}, "sqs.access_keys: expected a list"},
-		"broken variable":  {configs.Sources{Environ: []string{"BROKER_SQS_ACCESS_KEYS=[{id: a, secret: " + secret}}, "not a list such as"},
+		"broken variable":  {configs.Sources{Environ: []string{"BROKER_SQS_ACCESS_KEYS=[{id: a, secret: " + secret}}, "invalid YAML"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if err := loadSays(t, c.sources, c.want); err != nil && strings.Contains(err.Error(), secret) {
@@ -124,7 +124,7 @@ func TestSecretsAreNotShown(t *testing.T) {
 		fmt.Fprintf(&out, form, l.Config)
 		fmt.Fprintf(&out, form, l.Config.SQS.AccessKeys[0].Secret)
 	}
-	for _, f := range configs.Fields() {
+	for _, f := range configs.Default().Fields() {
 		fmt.Fprint(&out, f.Text(l.Config), f.Value(l.Config))
 		if f.Key == "sqs.access_keys" && !strings.Contains(f.Text(l.Config), "secret_file: "+file) {
 			t.Errorf("%s is shown as %s", f.Key, f.Text(l.Config))

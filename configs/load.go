@@ -8,8 +8,6 @@ import (
 	"os"
 	"slices"
 	"strings"
-
-	"github.com/goccy/go-yaml/ast"
 )
 
 // Sources are where settings come from. Later fields win over earlier ones.
@@ -41,15 +39,13 @@ func (l *Loaded) Origin(key string) string {
 	return "default"
 }
 
-// Load reads the sources, each over the one before. The error joins everything
-// that is wrong with them; bounds are left to Config.Check.
-func Load(s Sources) (*Loaded, error) {
-	b := &builder{
-		out:     &Loaded{Config: Default(), origins: map[string]string{}},
-		queueAt: map[string]int{},
+// Load applies the sources, in order, to the defaults of the node and the given sections. The error joins
+// all syntax errors; [Loaded.Check] validates the values. The result is never nil.
+func Load(s Sources, sections ...Section) (*Loaded, error) {
+	b := newBuilder(&Loaded{Config: Default(sections...)})
+	if err := b.out.Config.CheckSections(); err != nil {
+		return b.out, err
 	}
-	b.fields, b.keys = byKey(Fields())
-	b.queueFields, b.queueKeys = byKey(QueueFields())
 	if s.Import != "" {
 		b.elasticMQ(s.Import, s.Environ)
 	}
@@ -58,36 +54,40 @@ func Load(s Sources) (*Loaded, error) {
 	}
 	b.environ(s.Environ)
 	for _, kv := range s.Set {
-		b.setting(kv)
+		b.setOption(kv)
 	}
-	for _, key := range b.keys {
-		if v, ok := s.Flags[key]; ok {
-			b.set(key, v, "flag --"+b.fields[key].Flag)
+	for _, f := range b.fields {
+		if v, ok := s.Flags[f.Key]; ok {
+			b.set(f.Key, v, "flag --"+f.Flag)
 		}
 	}
-	b.keySecrets()
+	b.readSecretFiles()
 	return b.out, errors.Join(b.errs...)
 }
 
-// byKey returns fields by their keys, and the keys in order.
-func byKey(fields []Field) (map[string]Field, []string) {
-	by, keys := make(map[string]Field, len(fields)), make([]string, len(fields))
-	for i, f := range fields {
-		by[f.Key], keys[i] = f, f.Key
-	}
-	return by, keys
+// Set assigns a value, written as in an environment variable, to key. It does not read secret files.
+func (c *Config) Set(key, value string) error {
+	b := newBuilder(&Loaded{Config: *c})
+	b.set(key, value, "set")
+	*c = b.out.Config
+	return errors.Join(b.errs...)
 }
 
-// builder collects values, origins and errors of one load.
+// builder collects the values, origins and errors of one load.
 type builder struct {
-	out    *Loaded
-	fields map[string]Field
-	keys   []string // of fields, in order
-	errs   []error
+	out        *Loaded
+	fields     []Field
+	errs       []error
+	queueIndex map[string]int // position in out.Config.Queues, by name
+}
 
-	queueFields map[string]Field
-	queueKeys   []string       // of queueFields, in order
-	queueAt     map[string]int // by name, in out.Config.Queues
+func newBuilder(out *Loaded) *builder {
+	out.origins = map[string]string{}
+	b := &builder{out: out, fields: out.Config.Fields(), queueIndex: map[string]int{}}
+	for i, q := range out.Config.Queues {
+		b.queueIndex[q.Name] = i
+	}
+	return b
 }
 
 func (b *builder) fail(format string, args ...any) {
@@ -98,55 +98,40 @@ func (b *builder) warn(format string, args ...any) {
 	b.out.Warnings = append(b.out.Warnings, fmt.Sprintf(format, args...))
 }
 
-// put writes a value and remembers where it came from.
-func (b *builder) put(key, value, origin string) error {
-	f := b.fields[key]
-	if err := f.check(value); err != nil {
-		return err
-	}
-	if f.Kind == "queue" || f.Kind == "queues" || f.Kind == kindBindings {
-		b.yaml(origin, []byte(value), func(w fileWalk, n ast.Node) { w.value(key, n) })
-		return nil
-	}
-	if err := f.set(&b.out.Config, value); err != nil {
-		return err
-	}
-	b.out.origins[key] = origin
-	return nil
-}
-
-// check holds value against the list of those that are allowed.
-func (f Field) check(value string) error {
-	if len(f.OneOf) > 0 && value != f.Default && !slices.Contains(f.OneOf, value) {
-		return fmt.Errorf("%s: %q is not one of %s%s", f.Key, value, strings.Join(f.OneOf, ", "), didYouMean(value, f.OneOf))
-	}
-	return nil
-}
-
+// set assigns a value to key and records its origin. Structured values are written in YAML.
 func (b *builder) set(key, value, origin string) {
-	if err := b.put(key, value, origin); err != nil {
-		b.fail("%s: %w", origin, err)
+	f, ok := findField(b.fields, key)
+	switch {
+	case !ok:
+		b.fail("%s: unknown key %s%s", origin, key, didYouMean(key, fieldKeys(b.fields)))
+	case f.isFlat():
+		if err := f.parse(f.in(&b.out.Config), value); err != nil {
+			b.fail("%s: %s: %w", origin, key, err)
+			return
+		}
+		b.out.origins[key] = origin
+	default:
+		d := decoder{builder: b, source: origin, redact: f.secret}
+		if n := d.parse(value); n != nil {
+			d.setting(f, n)
+		} else if f.Section != "" { // an empty value clears a plugin's key, but leaves queues and bindings alone
+			f.in(&b.out.Config).SetZero()
+			b.out.origins[key] = origin
+		}
 	}
 }
 
-// setting reads one key=value of --set.
-func (b *builder) setting(kv string) {
+// setOption applies one --set key=value.
+func (b *builder) setOption(kv string) {
 	key, value, ok := strings.Cut(kv, "=")
 	if !ok {
 		b.fail("--set %s: not of the form key=value", kv)
 		return
 	}
-	if _, ok := b.fields[key]; !ok {
-		b.fail("--set: unknown key %s%s", key, didYouMean(key, b.keys))
-		return
-	}
-	if b.fields[key].Kind == kindKeys {
-		if keys, err := parseKeys(value); err == nil && holdsSecret(keys) {
-			b.fail("--set: %s: everyone on this machine sees a secret on the command line; use secret_file", key)
-			return
-		}
-	}
 	b.set(key, value, "--set")
+	if f, ok := findField(b.fields, key); ok && f.secret && f.holdsSecret(&b.out.Config) {
+		b.fail("--set: %s: other users can see a secret on the command line; use a secret file or %s", key, f.Env)
+	}
 }
 
 // environ reads the variables that name a key, and those that name a file with
@@ -160,23 +145,27 @@ func (b *builder) environ(environ []string) {
 	}
 	var names []string
 	byFlag := map[string]string{} // variables that are named after a flag, and should be after its key
-	for _, key := range b.keys {
-		env := b.fields[key].Env
+	for _, f := range b.fields {
+		env := f.Env
 		names = append(names, strings.TrimPrefix(env, EnvPrefix))
-		if flag := b.fields[key].Flag; flag != "" {
-			byFlag[EnvPrefix+strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))] = env
+		if f.Flag != "" {
+			byFlag[EnvPrefix+strings.ToUpper(strings.ReplaceAll(f.Flag, "-", "_"))] = env
 		}
 		value, plain := vars[env]
 		path, file := vars[env+"_FILE"]
 		delete(vars, env)
-		delete(vars, env+"_FILE")
+		if slices.ContainsFunc(b.fields, func(other Field) bool { return other.Env == env+"_FILE" }) {
+			file = false // the variable belongs to the key KEY_file
+		} else {
+			delete(vars, env+"_FILE")
+		}
 		switch {
 		case plain && file:
 			b.fail("environment: both %s and %s_FILE are set", env, env)
 		case plain:
-			b.set(key, value, "environment "+env)
+			b.set(f.Key, value, "environment "+env)
 		case file:
-			b.secret(key, env+"_FILE", path)
+			b.setFromFile(f, path)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(vars)) {
@@ -208,16 +197,16 @@ func readFile(path string, most int64) ([]byte, error) {
 	return data, err
 }
 
-// secret sets key to what the file at path holds, without a final newline.
-func (b *builder) secret(key, env, path string) {
-	origin := "environment " + env
+// setFromFile sets a key to the contents of the file that its _FILE variable names.
+func (b *builder) setFromFile(f Field, path string) {
+	origin := "environment " + f.Env + "_FILE"
 	value, err := readSecret(path)
 	if err != nil {
 		b.fail("%s: %w", origin, err)
 		return
 	}
-	if b.fields[key].Kind == kindKeys {
+	if f.secret {
 		b.warnOpen(path)
 	}
-	b.set(key, value, origin)
+	b.set(f.Key, value, origin)
 }

@@ -70,8 +70,8 @@ func TestLaterSourceWins(t *testing.T) {
 		{"storage.profile", "large", "--set"},
 		{"log.level", "error", "flag --log-level"},
 	} {
-		i := slices.IndexFunc(configs.Fields(), func(f configs.Field) bool { return f.Key == c.key })
-		if got := configs.Fields()[i].Text(l.Config); got != c.want {
+		i := slices.IndexFunc(configs.Default().Fields(), func(f configs.Field) bool { return f.Key == c.key })
+		if got := configs.Default().Fields()[i].Text(l.Config); got != c.want {
 			t.Errorf("%s = %s, want %s", c.key, got, c.want)
 		}
 		if got := l.Origin(c.key); got != c.origin {
@@ -152,7 +152,7 @@ func TestFileFormsThatAreRead(t *testing.T) {
 }
 
 func equal(a, b configs.Config) bool {
-	for _, f := range configs.Fields() {
+	for _, f := range configs.Default().Fields() {
 		if f.Text(a) != f.Text(b) {
 			return false
 		}
@@ -245,8 +245,8 @@ func TestCheckBounds(t *testing.T) {
 		"unknown frontend":   {func(c *configs.Config) { c.Frontends = []string{"sqz"} }, `frontends: "sqz" is not one of sqs, stomp; did you mean sqs?`},
 		"frontend twice":     {func(c *configs.Config) { c.Frontends = []string{"sqs", "sqs"} }, "named twice"},
 		"open":               {func(c *configs.Config) { c.Listen = "0.0.0.0" }, "admin.listen: 0.0.0.0:9325 can be reached"},
-		"open by name":       {func(c *configs.Config) { c.SQS.Listen = "broker:9324" }, "sqs.listen: broker:9324 can be reached"},
-		"open IPv6":          {func(c *configs.Config) { c.SQS.Listen = "[::]:9324" }, "can be reached"},
+		"open by name":       {func(c *configs.Config) { c.Admin.Listen = "broker:9324" }, "admin.listen: broker:9324 can be reached"},
+		"open IPv6":          {func(c *configs.Config) { c.Admin.Listen = "[::]:9324" }, "can be reached"},
 		"open with dev":      {func(c *configs.Config) { c.Listen, c.Dev = "0.0.0.0", true }, ""},
 		"open but not asked": {func(c *configs.Config) { c.SQS.Listen, c.Frontends = "0.0.0.0:1", []string{"stomp"} }, ""},
 		"localhost":          {func(c *configs.Config) { c.Listen = "localhost" }, ""},
@@ -257,7 +257,7 @@ func TestCheckBounds(t *testing.T) {
 		"port too large":     {func(c *configs.Config) { c.SQS.Listen = ":65536" }, "the port is not a number"},
 		"no host":            {func(c *configs.Config) { c.Listen = "" }, "listen: "},
 		"bad host":           {func(c *configs.Config) { c.Listen = "a b" }, "not a host name"},
-		"same port":          {func(c *configs.Config) { c.SQS.Listen = ":9325" }, "is the address of admin.listen too"},
+		"same port":          {func(c *configs.Config) { c.SQS.Listen = ":9325" }, "is also used by sqs.listen"},
 		"free ports":         {func(c *configs.Config) { c.SQS.Listen, c.Admin.Listen = ":0", ":0" }, ""},
 		"short account":      {func(c *configs.Config) { c.SQS.Account = "12" }, "sqs.account"},
 		"letters":            {func(c *configs.Config) { c.SQS.Account = "12345678901x" }, "sqs.account"},
@@ -376,7 +376,7 @@ func TestExampleFilesAreValid(t *testing.T) {
 
 func TestEveryFieldHasNamesAndDoc(t *testing.T) {
 	flags := map[string]string{}
-	for _, f := range configs.Fields() {
+	for _, f := range configs.Default().Fields() {
 		if !strings.HasSuffix(f.Doc, ".") {
 			t.Errorf("%s: doc %q is not a sentence", f.Key, f.Doc)
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/leasemq/broker/configs"
 )
@@ -104,7 +105,7 @@ func TestWhatIsWrittenIsReadAgain(t *testing.T) {
 			t.Fatal(err)
 		}
 		again := load(t, configs.Sources{File: write(t, "again.yaml", b.String())})
-		if diff := cmp.Diff(l.Config, again.Config); diff != "" {
+		if diff := cmp.Diff(l.Config, again.Config, cmpopts.IgnoreUnexported(configs.Config{})); diff != "" {
 			t.Errorf("%s: read again (-want +got):\n%s\nfrom\n%s", name, diff, b.String())
 		}
 		var nothing bytes.Buffer
@@ -171,7 +172,7 @@ func TestMistakesInQueuesNameTheirPlace(t *testing.T) {
 		`queues.c.max_messages: "many" is not a whole number`,
 		`queues.c.redelivery.multiplier: "x" is not a number`,
 		":12:20: auto_create_queue is a section",
-		"environment BROKER_QUEUES:1:1: queues: expected names with settings below them, such as orders: {}",
+		"environment BROKER_QUEUES:1:1: queues: expected names with values below them",
 		"environment BROKER_AUTO_CREATE_QUEUE:1:2: unknown key auto_create_queue.dealy; did you mean delay?",
 		`--set:1:12: queues.a.fifo: "perhaps" is not true or false`,
 	} {
@@ -217,7 +218,7 @@ func TestCheckOfQueues(t *testing.T) {
 		"wait":                 {"a: {receive_wait: 21s}", "queues.a.receive_wait"},
 		"negative":             {"a: {delay: -1s}", "queues.a.delay"},
 		"retention":            {"a: {retention: 59s}", "queues.a.retention: 59s is neither"},
-		"size":                 {"a: {max_message_size: 2MiB}", "queues.a.max_message_size: 2097152 is not between 1024 and 1048576"},
+		"size":                 {"a: {max_message_size: 2MiB}", "queues.a.max_message_size: 2MiB is not between 1KiB and 1MiB"},
 		"multiplier":           {"a: {redelivery: {multiplier: NaN}}", "queues.a.redelivery.multiplier: NaN"},
 		"tag":                  {`a: {tags: {"": x}}`, "queues.a.tags: the name"},
 		"tag value":            {"a: {tags: {x: " + strings.Repeat("y", 257) + "}}", "queues.a.tags: the value of x"},

@@ -2,6 +2,7 @@ package configs
 
 import (
 	"encoding/json"
+	"reflect"
 	"slices"
 	"strings"
 )
@@ -9,7 +10,7 @@ import (
 // What durations and sizes look like, as ParseDuration and ParseSize read them.
 const (
 	durationPattern = `^(\+?0|\d+d|(\d+d)?\+?((\d+\.?\d*|\.\d+)(ns|us|µs|μs|ms|s|m|h))+)$`
-	sizePattern     = `^\d+ *(KiB|MiB|GiB|kB|MB|GB|B)?$`
+	sizePattern     = `^\d+ *(KiB|MiB|GiB|TiB|kB|MB|GB|B)?$`
 )
 
 // queueSchema is where the schema of a queue stands.
@@ -18,46 +19,40 @@ const queueSchema = "#/definitions/queue"
 // schema is a part of a JSON Schema.
 type schema map[string]any
 
-// Schema returns the JSON Schema (draft 7) of a configuration file, by which editors
-// complete and check it. It knows the bounds of numbers; the others [Config.Check] does.
-func Schema() ([]byte, error) {
-	// A check tells the bounds.
-	const queue = "auto_create_queue"
-	k := checker{bounds: map[string]bounds{}}
-	c := Default()
-	c.AutoCreateQueue = &Queue{}
-	k.all(c, nil)
-	bounded := func(fields []Field, under string) []Field {
-		for i := range fields {
-			fields[i].bounds = k.bounds[under+fields[i].Key]
-		}
-		return fields
+// Schema returns the JSON Schema (draft 7) of a configuration file, for completion and validation in editors.
+// It covers the bounds of plain numbers; [Config.Check] enforces all other rules.
+func Schema(sections ...Section) ([]byte, error) {
+	c := Default(sections...)
+	if err := c.CheckSections(); err != nil {
+		return nil, err
 	}
-	s := objectSchema(bounded(Fields(), ""))
+	s := objectSchema(c.Fields())
 	s["$schema"], s["title"] = "http://json-schema.org/draft-07/schema#", "Settings of a LeaseMQ broker"
-	s["definitions"] = schema{"queue": objectSchema(bounded(QueueFields(), queue+"."))}
+	s["definitions"] = schema{"queue": objectSchema(QueueFields())}
 	return json.MarshalIndent(s, "", "  ")
 }
 
-// objectSchema is of a section that has these fields, some of them in sections of it.
+// objectSchema describes a mapping with the given fields. Dotted keys become nested objects.
 func objectSchema(fields []Field) schema {
-	properties := schema{}
-	for i := 0; i < len(fields); i++ {
-		name, _, nested := strings.Cut(fields[i].Key, ".")
-		if !nested {
-			properties[name] = fields[i].schema()
+	properties, sections := schema{}, map[string][]Field{}
+	s := schema{"type": []string{"object", "null"}, "properties": properties, "additionalProperties": false}
+	var required []string
+	for _, f := range fields {
+		if name, rest, nested := strings.Cut(f.Key, "."); nested {
+			f.Key = rest
+			sections[name] = append(sections[name], f)
 			continue
 		}
-		var inner []Field
-		for ; i < len(fields) && strings.HasPrefix(fields[i].Key, name+"."); i++ {
-			f := fields[i]
-			f.Key = strings.TrimPrefix(f.Key, name+".")
-			inner = append(inner, f)
+		properties[f.Key] = f.schema()
+		if f.required && f.Env == "" && f.fileIndex == nil { // no other source can supply the value
+			required = append(required, f.Key)
+			s["type"], s["required"] = "object", required
 		}
-		i--
-		properties[name] = objectSchema(inner)
 	}
-	return schema{"type": []string{"object", "null"}, "properties": properties, "additionalProperties": false}
+	for name, fields := range sections {
+		properties[name] = objectSchema(fields)
+	}
+	return s
 }
 
 // schema is of one key. YAML has other values where a text may stand, as in an account of
@@ -66,7 +61,7 @@ func (f Field) schema() schema {
 	text := []string{"string", "number", "boolean"}
 	s := schema{"type": append(text, "null")}
 	switch f.Kind {
-	case "string":
+	case kindString:
 		if len(f.OneOf) > 0 {
 			values := []any{nil}
 			for _, value := range slices.Compact(slices.Sorted(slices.Values(append(slices.Clone(f.OneOf), f.Default)))) {
@@ -74,42 +69,38 @@ func (f Field) schema() schema {
 			}
 			s = schema{"enum": values}
 		}
-	case "bool":
+	case kindBool:
 		s["type"] = []string{"boolean", "null"}
-	case "integer", "number":
+	case kindInteger, kindNumber:
 		s["type"] = []string{f.Kind, "null"}
-	case "duration":
+	case kindDuration:
 		s["type"], s["pattern"], s["minimum"], s["maximum"] = []string{"string", "integer", "null"}, durationPattern, 0, 0
-	case "size":
+	case kindSize:
 		s["type"], s["pattern"] = []string{"string", "integer", "null"}, sizePattern
-	case "list":
-		s["type"], s["items"] = append(text, "array", "null"), schema{"type": text}
-	case "map":
-		s["type"], s["additionalProperties"] = []string{"object", "null"}, schema{"type": append(text, "null")}
-	case kindKeys:
-		s["type"], s["items"] = []string{"array", "null"}, itemSchema([]string{"id", "secret", "secret_file"}, "id")
-	case kindBindings:
-		s["type"], s["items"] = []string{"array", "null"}, itemSchema([]string{"filter", "queue", "selector"}, "filter", "queue")
-	case "queue":
-		s = schema{"allOf": []schema{{"$ref": queueSchema}}}
-	case "queues":
-		s["type"], s["additionalProperties"] = []string{"object", "null"}, schema{"$ref": queueSchema}
+	case kindList:
+		s["type"], s["items"] = []string{"array", "null"}, f.elem.schema()
+		if f.isFlat() {
+			s["type"] = append(text, "array", "null")
+		}
+	case kindMap, kindQueues:
+		s["type"], s["additionalProperties"] = []string{"object", "null"}, f.elem.schema()
+	case kindObject:
+		if f.typ == reflect.TypeFor[Queue]() {
+			s = schema{"allOf": []schema{{"$ref": queueSchema}}}
+		} else {
+			s = objectSchema(f.fields)
+		}
 	}
-	if f.bounds.lowest != nil && f.Kind != "duration" {
-		s["minimum"], s["maximum"] = f.bounds.lowest, f.bounds.highest
+	for keyword, bound := range map[string]reflect.Value{"minimum": f.min, "maximum": f.max} {
+		if bound.IsValid() && f.Kind != kindDuration {
+			s[keyword] = f.export(bound)
+		}
 	}
-	s["description"] = f.Doc
+	if help := f.Help(); help != "" {
+		s["description"] = help
+	}
 	if f.Default != "" {
 		s["default"] = f.Default
 	}
 	return s
-}
-
-// itemSchema is of an item of a list, with keys that are texts.
-func itemSchema(keys []string, required ...string) schema {
-	properties := schema{}
-	for _, key := range keys {
-		properties[key] = schema{"type": []string{"string", "number", "boolean"}}
-	}
-	return schema{"type": "object", "properties": properties, "required": required, "additionalProperties": false}
 }

@@ -124,7 +124,7 @@ func TestSchemaRefusesNothingGood(t *testing.T) {
 		}
 	}
 	for _, value := range values {
-		for _, f := range configs.Fields() {
+		for _, f := range configs.Default().Fields() {
 			judge(f, value, "", "")
 		}
 		for _, f := range configs.QueueFields() {

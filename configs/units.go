@@ -42,23 +42,24 @@ func DurationText(d time.Duration) string {
 	return s
 }
 
-// sizeUnits lists the units of a size, those that end in others first.
-func sizeUnits() []struct {
+type sizeUnit struct {
 	name  string
 	bytes int64
-} {
-	return []struct {
-		name  string
-		bytes int64
-	}{
-		{"KiB", 1 << 10},
-		{"MiB", 1 << 20},
-		{"GiB", 1 << 30},
-		{"kB", 1e3},
-		{"MB", 1e6},
-		{"GB", 1e9},
-		{"B", 1},
+}
+
+// sizeUnits lists the units in order of preference. B is last because it is a suffix of the others.
+func sizeUnits() []sizeUnit {
+	return []sizeUnit{{"TiB", 1 << 40}, {"GiB", 1 << 30}, {"MiB", 1 << 20}, {"KiB", 1 << 10}, {"GB", 1e9}, {"MB", 1e6}, {"kB", 1e3}, {"B", 1}}
+}
+
+// SizeText formats a number of bytes exactly, in a form that [ParseSize] accepts, such as 4GiB.
+func SizeText(n int64) string {
+	for _, u := range sizeUnits() {
+		if n != 0 && n%u.bytes == 0 {
+			return strconv.FormatInt(n/u.bytes, 10) + u.name
+		}
 	}
+	return "0"
 }
 
 // ParseSize reads bytes, such as 65536, 256KiB or 1 MiB.

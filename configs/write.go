@@ -3,7 +3,6 @@ package configs
 import (
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,49 +10,69 @@ import (
 	"github.com/goccy/go-yaml"
 )
 
-// Write writes the keys of c that want accepts as a file that Load reads. The
-// text that note returns for a key stands behind it as a comment; note may be
-// nil.
-func Write(w io.Writer, c Config, want func(Field) bool, note func(Field) string) error {
-	var b strings.Builder
-	section := ""
-	for _, f := range Fields() {
-		if !want(f) {
+// Write prints the keys of c that include accepts as a YAML file that [Load] can read. If comment is not nil,
+// its result is appended to each key's line.
+func Write(w io.Writer, c Config, include func(Field) bool, comment func(Field) string) error {
+	var tree yaml.MapSlice
+	for _, f := range c.Fields() {
+		if !include(f) {
 			continue
 		}
-		name, indent := f.Key, ""
-		if at := strings.LastIndexByte(f.Key, '.'); at >= 0 {
-			if f.Key[:at] != section {
-				section = f.Key[:at]
-				fmt.Fprintf(&b, "%s:\n", section)
-			}
-			name, indent = f.Key[at+1:], "  "
+		value := f.Value(c)
+		if comment != nil {
+			value = commented{value, comment(f)}
 		}
-		line, below := indent+name+":", ""
-		if m, ok := f.Value(c).(yaml.MapSlice); ok && len(m) > 0 {
-			below = block(m, indent+"  ")
-		} else {
-			line += " " + flow(f.Value(c))
-		}
-		if note != nil {
-			line = fmt.Sprintf("%-40s # %s", line, note(f))
-		}
-		b.WriteString(line + "\n" + below)
+		tree = insert(tree, f.Key, value)
 	}
-	_, err := io.WriteString(w, b.String())
+	_, err := io.WriteString(w, block(tree, ""))
 	return err
 }
 
-// block writes a map as lines of YAML.
+// String returns the settings as YAML, with secrets hidden.
+func (c Config) String() string {
+	var b strings.Builder
+	_ = Write(&b, c, func(Field) bool { return true }, nil) // a Builder cannot fail
+	return b.String()
+}
+
+type commented struct {
+	value   any
+	comment string
+}
+
+// insert adds a value to tree under a dotted key, creating sections as needed.
+func insert(tree yaml.MapSlice, key string, value any) yaml.MapSlice {
+	name, rest, nested := strings.Cut(key, ".")
+	if !nested {
+		return append(tree, yaml.MapItem{Key: key, Value: value})
+	}
+	for i, item := range tree {
+		if section, ok := item.Value.(yaml.MapSlice); ok && item.Key == name {
+			tree[i].Value = insert(section, rest, value)
+			return tree
+		}
+	}
+	return append(tree, yaml.MapItem{Key: name, Value: insert(nil, rest, value)})
+}
+
+// block formats a mapping in YAML block style.
 func block(m yaml.MapSlice, indent string) string {
 	var b strings.Builder
 	for _, item := range m {
-		b.WriteString(indent + scalar(fmt.Sprint(item.Key)) + ":")
-		if below, ok := item.Value.(yaml.MapSlice); ok && len(below) > 0 {
-			b.WriteString("\n" + block(below, indent+"  "))
-		} else {
-			b.WriteString(" " + flow(item.Value) + "\n")
+		line, below := indent+scalar(fmt.Sprint(item.Key))+":", ""
+		c, hasComment := item.Value.(commented)
+		if hasComment {
+			item.Value = c.value
 		}
+		if section, ok := item.Value.(yaml.MapSlice); ok && len(section) > 0 {
+			below = block(section, indent+"  ")
+		} else {
+			line += " " + flow(item.Value)
+		}
+		if hasComment {
+			line = fmt.Sprintf("%-40s # %s", line, c.comment)
+		}
+		b.WriteString(line + "\n" + below)
 	}
 	return b.String()
 }
@@ -65,13 +84,7 @@ func flow(v any) string {
 		return "null"
 	case string:
 		return scalar(v)
-	case []string:
-		parts := make([]string, len(v))
-		for i, s := range v {
-			parts[i] = scalar(s)
-		}
-		return "[" + strings.Join(parts, ", ") + "]"
-	case []yaml.MapSlice:
+	case []any:
 		parts := make([]string, len(v))
 		for i, m := range v {
 			parts[i] = flow(m)
@@ -85,15 +98,6 @@ func flow(v any) string {
 		return "{" + strings.Join(parts, ", ") + "}"
 	}
 	return fmt.Sprint(v) // numbers and booleans
-}
-
-// inOrder sorts a map by its names.
-func inOrder(m map[string]string) yaml.MapSlice {
-	out := yaml.MapSlice{}
-	for _, name := range slices.Sorted(maps.Keys(m)) {
-		out = append(out, yaml.MapItem{Key: name, Value: m[name]})
-	}
-	return out
 }
 
 // scalar writes a text so that every YAML reader takes it for one: in quotes

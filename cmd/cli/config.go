@@ -113,7 +113,7 @@ func showSettings(out *output, loaded *configs.Loaded, origin bool) error {
 	}
 	var list []setting
 	var keys []string
-	for _, f := range configs.Fields() {
+	for _, f := range configs.Default().Fields() {
 		list = append(list, setting{f.Key, plain(f.Value(loaded.Config)), loaded.Origin(f.Key)})
 		keys = append(keys, f.Key)
 		row := []string{f.Key, f.Text(loaded.Config)}
@@ -128,7 +128,7 @@ func showSettings(out *output, loaded *configs.Loaded, origin bool) error {
 // plain turns ordered maps, which JSON does not know, into maps.
 func plain(v any) any {
 	switch v := v.(type) {
-	case []yaml.MapSlice:
+	case []any:
 		out := make([]any, len(v))
 		for i, m := range v {
 			out[i] = plain(m)

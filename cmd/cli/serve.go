@@ -156,7 +156,7 @@ func reload(node *broker.Node, cfg configs.Config, signals <-chan os.Signal, sto
 // needRestart lists the keys that differ and are not taken over by a running node.
 func needRestart(running, read configs.Config) []string {
 	var keys []string
-	for _, f := range configs.Fields() {
+	for _, f := range configs.Default().Fields() {
 		if f.Key != "sqs.access_keys" && f.Text(running) != f.Text(read) {
 			keys = append(keys, f.Key)
 		}

@@ -54,7 +54,7 @@ func addSettingFlags(cmd *cobra.Command) *settingFlags {
 	flags.StringVar(&s.file, "config", os.Getenv("BROKER_CONFIG"), "`FILE` with settings (environment: BROKER_CONFIG)")
 	flags.StringVar(&s.imp, "import", os.Getenv("BROKER_IMPORT"), "`FILE` of ElasticMQ to take settings and queues from; other sources win over it (environment: BROKER_IMPORT)")
 	flags.StringArrayVar(&s.set, "set", nil, "`KEY=VALUE` of one setting; may be repeated")
-	for _, f := range configs.Fields() {
+	for _, f := range configs.Default().Fields() {
 		if f.Flag == "" {
 			continue
 		}

@@ -1,0 +1,111 @@
+package configs
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"reflect"
+	"runtime"
+	"strings"
+)
+
+// hidden is printed in place of a secret.
+const hidden = "HIDDEN"
+
+// Secret is a string that is never printed. A key that contains one has no flag and cannot be given a secret
+// with --set, because command lines are visible to other users. If a Secret with the key x has a string sibling
+// x_file, [Load] reads the secret from that file.
+type Secret string
+
+// String hides the secret.
+func (s Secret) String() string {
+	if s == "" {
+		return ""
+	}
+	return hidden
+}
+
+// GoString hides the secret.
+func (s Secret) GoString() string { return s.String() }
+
+// MarshalText hides the secret.
+func (s Secret) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
+
+// readSecretFiles fills in each secret whose _file sibling is set.
+func (b *builder) readSecretFiles() {
+	k := checker{origins: b.out.origins}
+	b.out.Config.walk(walker{writes: true, visit: func(f Field, key string, v, owner reflect.Value) {
+		path := f.secretFile(owner)
+		if path == "" {
+			return
+		}
+		if !v.IsZero() {
+			k.fail(key, "set either %[1]s or %[1]s_file, not both", f.name())
+			return
+		}
+		secret, err := readSecret(path)
+		if err == nil && secret == "" {
+			err = fmt.Errorf("%s is empty", path)
+		}
+		if err != nil {
+			k.fail(key+"_file", "%w", err)
+			return
+		}
+		allocate(v).SetString(secret)
+		b.warnOpen(path)
+	}})
+	b.errs = append(b.errs, k.errs...)
+}
+
+// secretFile returns the value of the secret's _file sibling in owner, or "" if there is none.
+func (f Field) secretFile(owner reflect.Value) string {
+	if f.fileIndex == nil {
+		return ""
+	}
+	return owner.FieldByIndex(f.fileIndex).String()
+}
+
+// holdsSecret reports whether the key's value in c includes a non-empty secret.
+func (f Field) holdsSecret(c *Config) (found bool) {
+	walker{visit: func(f Field, _ string, v, _ reflect.Value) {
+		found = found || f.secret && f.isScalar() && !v.IsZero()
+	}}.field(f, "", f.owner(c))
+	return found
+}
+
+// mayHoldSecret reports whether YAML source mentions a secret key, and so must not be quoted in an error.
+func mayHoldSecret(source string, fields []Field) bool {
+	source = strings.ToLower(source)
+	for _, f := range fields {
+		if f.secret && (strings.Contains(source, f.name()) || mayHoldSecret(source, f.Children())) {
+			return true
+		}
+	}
+	return strings.Contains(source, "secret")
+}
+
+// readSecret returns what the file at path holds, without a final newline.
+func readSecret(path string) (string, error) {
+	data, err := readFile(path, maxSecretBytes)
+	return strings.TrimRight(string(data), "\r\n"), err
+}
+
+// warnOpen warns if everyone can read the secret in a file. It is no error:
+// container platforms mount secrets like that.
+func (b *builder) warnOpen(path string) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return // it was read a moment ago
+	}
+	if mode := permissions(info); mode&0o007 != 0 {
+		b.warn("%s holds a secret and is open to every user of this machine (mode %04o)", path, mode)
+	}
+}
+
+// permissions returns who may do what with a file. Windows has no modes.
+func permissions(info fs.FileInfo) fs.FileMode {
+	if runtime.GOOS == "windows" {
+		return 0
+	}
+	return info.Mode().Perm()
+}

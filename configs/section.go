@@ -1,0 +1,142 @@
+package configs
+
+import (
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+)
+
+// Section is the part of a plugin that declares its settings. Config returns a pointer to a struct of defaults,
+// or nil if there are no settings. The struct's keys appear below Name in the configuration.
+//
+// A field may be a string, bool, integer, float, [time.Duration], [Secret], a type that implements both
+// [encoding.TextMarshaler] and [encoding.TextUnmarshaler], a struct, or a pointer, slice or string-keyed map of
+// these. The items of a []string are split at commas; use a named string type to prevent that. The tags are:
+//
+//	yaml:"name"            the key; required on exported fields. "-" skips a field, ",inline" embeds a struct
+//	doc:"Text."            description for the help, the schema and the reference
+//	flag:"name"            flag name, instead of section-key
+//	oneof:"a|b"            values allowed besides the default
+//	unit:"bytes"           an integer that accepts sizes such as 4MiB
+//	min:"1KiB" max:"1MiB"  inclusive bounds of a number, size or duration
+//	required:"true"        the zero value is an error
+//	address:"plain"        a listener address; "tls" if the listener needs the node's certificate
+//	root:"true"            the key is at the top level instead of in the section
+//	reload:"true"          the key takes effect on SIGHUP; for plugins that reload only some of their keys
+//
+// On a slice or map, oneof, unit, min, max and address apply to the elements. Further checks belong in a method
+// Validate() error on the struct, which joins errors of the form "section.key: problem".
+type Section interface {
+	Name() string
+	Config() any
+}
+
+// section holds one plugin's settings.
+type section struct {
+	name   string
+	value  any // pointer to the settings struct
+	fields []Field
+	err    error // problems with the struct's declaration
+}
+
+// With returns a deep copy of c that also holds the defaults of any given sections that c lacks.
+func (c Config) With(sections ...Section) Config {
+	out := c
+	out.sections = slices.Clone(c.sections)
+	for _, s := range sections {
+		if s.Config() != nil && c.Section(s.Name()) == nil {
+			out.sections = append(out.sections, newSection(s.Name(), s.Config()))
+		}
+	}
+	for i, s := range out.sections {
+		if s.value != nil {
+			out.sections[i].value = shallowCopy(reflect.ValueOf(s.value)).Interface()
+		}
+	}
+	out.walk(walker{writes: true, visit: func(_ Field, _ string, v, _ reflect.Value) { v.Set(shallowCopy(v)) }})
+	return out
+}
+
+func newSection(name string, defaults any) section {
+	v := reflect.ValueOf(defaults)
+	if v.Kind() != reflect.Pointer || v.Elem().Kind() != reflect.Struct {
+		return section{name: name, err: fmt.Errorf("Config must return a non-nil pointer to a struct, not %T", defaults)}
+	}
+	if !validName(name, "_") {
+		return section{name: name, err: errors.New("the name must consist of lowercase letters, digits and underscores")}
+	}
+	fields, err := describe(name, v.Elem())
+	return section{name, defaults, fields, err}
+}
+
+// Section returns a pointer to the named plugin's settings, or nil. Assigning a Config shares its sections;
+// [Config.With] makes an independent copy.
+func (c Config) Section(name string) any {
+	for _, s := range c.sections {
+		if s.name == name {
+			return s.value
+		}
+	}
+	return nil
+}
+
+// Fields lists the keys of the node and of its sections, omitting those that [Config.CheckSections] rejects.
+func (c Config) Fields() []Field {
+	fields, _ := c.mergeFields()
+	return fields
+}
+
+// CheckSections reports errors in the declaration of the sections: unsupported types, invalid tags, and
+// conflicting keys, flags or environment variables. [Load] and [Config.Check] call it.
+func (c Config) CheckSections() error {
+	_, err := c.mergeFields()
+	return err
+}
+
+func (c Config) mergeFields() ([]Field, error) {
+	fields, err := describe("", reflect.ValueOf(nodeDefaults()))
+	errs := []error{err}
+	// Plugins replace the frontend settings that Config declares itself.
+	fields = slices.DeleteFunc(fields, func(f Field) bool {
+		return slices.ContainsFunc(c.sections, func(s section) bool {
+			_, same := findField(s.fields, f.Key)
+			return same && f.Key == "users_file" || slices.Contains([]string{"sqs", "stomp", "mqtt"}, s.name) && hasSection([]Field{f}, s.name)
+		})
+	})
+	// Plugins are listed before the admin section, next to the other settings that concern clients.
+	at := slices.IndexFunc(fields, func(f Field) bool { return f.Key == "admin.listen" })
+	seen := map[string]bool{}
+	for _, s := range c.sections {
+		if seen[s.name] || hasSection(fields, s.name) {
+			s.fields, s.err = nil, errors.New("duplicate name: the configuration already has a section with this name")
+		}
+		seen[s.name] = true
+		for _, f := range s.fields {
+			if err := checkConflicts(f, fields); err != nil {
+				s.err = errors.Join(s.err, err)
+				continue
+			}
+			fields = slices.Insert(fields, at, f)
+			at++
+		}
+		if s.err != nil {
+			errs = append(errs, fmt.Errorf("plugin %q: %w", s.name, s.err))
+		}
+	}
+	return fields, errors.Join(errs...)
+}
+
+func checkConflicts(f Field, others []Field) error {
+	for _, other := range others {
+		switch {
+		case f.Key == other.Key || isBelow(f.Key, other.Key) || isBelow(other.Key, f.Key):
+			return fmt.Errorf("key %s conflicts with key %s", f.Key, other.Key)
+		case f.Env != "" && f.Env == other.Env:
+			return fmt.Errorf("%s and %s both use the environment variable %s", f.Key, other.Key, f.Env)
+		case f.Flag != "" && f.Flag == other.Flag:
+			return fmt.Errorf("%s and %s both use the flag --%s", f.Key, other.Key, f.Flag)
+		}
+	}
+	return nil
+}

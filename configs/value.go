@@ -1,0 +1,300 @@
+package configs
+
+import (
+	"fmt"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/goccy/go-yaml"
+)
+
+// owner returns the struct in c that holds the key.
+func (f Field) owner(c *Config) reflect.Value {
+	if f.Section == "" {
+		return reflect.ValueOf(c).Elem()
+	}
+	return reflect.ValueOf(c.Section(f.Section)).Elem()
+}
+
+// in returns the key's value in c.
+func (f Field) in(c *Config) reflect.Value { return f.owner(c).FieldByIndex(f.index) }
+
+// Text returns the key's value in c as written in an environment variable, with secrets hidden. c must have
+// the key's section.
+func (f Field) Text(c Config) string { return f.text(f.in(&c)) }
+
+// Value returns the key's value in c as nil, a scalar, a []any or a [yaml.MapSlice], with secrets hidden.
+func (f Field) Value(c Config) any {
+	if f.secretFile(f.owner(&c)) != "" {
+		return nil
+	}
+	return f.export(f.in(&c))
+}
+
+// TextOf returns the value of one of [QueueFields] in q, and whether it is set.
+func (f Field) TextOf(q Queue) (string, bool) {
+	v := reflect.ValueOf(q).FieldByIndex(f.index)
+	return f.text(v), !v.IsZero()
+}
+
+func (f Field) text(v reflect.Value) string {
+	switch v = reflect.Indirect(v); {
+	case !v.IsValid() || f.elem != nil && v.Len() == 0:
+		return ""
+	case f.isScalar():
+		return fmt.Sprint(f.export(v))
+	case !f.isFlat():
+		return flow(f.export(v))
+	}
+	var items []string
+	for _, item := range v.Seq2() {
+		items = append(items, f.elem.text(item))
+	}
+	return strings.Join(items, ",")
+}
+
+// export converts v to the plain data that Value returns.
+func (f Field) export(v reflect.Value) any {
+	out := yaml.MapSlice{}
+	switch v = reflect.Indirect(v); {
+	case !v.IsValid():
+		return nil
+	case f.isScalar():
+		return f.exportScalar(v)
+	case f.Kind == kindList:
+		items := []any{}
+		for _, item := range v.Seq2() {
+			items = append(items, f.elem.export(item))
+		}
+		return items
+	case f.Kind == kindQueues:
+		for _, q := range v.Seq2() {
+			out = append(out, yaml.MapItem{Key: q.Interface().(Queue).Name, Value: f.elem.export(q)})
+		}
+	case f.Kind == kindMap:
+		for _, name := range sortedKeys(v) {
+			out = append(out, yaml.MapItem{Key: name.String(), Value: f.elem.export(v.MapIndex(name))})
+		}
+	default:
+		for _, child := range f.fields {
+			if value := v.FieldByIndex(child.index); !value.IsZero() && child.secretFile(v) == "" {
+				out = insert(out, child.Key, child.export(value))
+			}
+		}
+	}
+	return out
+}
+
+func (f Field) exportScalar(v reflect.Value) any {
+	switch {
+	case f.secret:
+		return Secret(v.String()).String()
+	case isTextType(f.typ):
+		p := reflect.New(f.typ)
+		p.Elem().Set(v)
+		text, _ := p.Interface().(textValue).MarshalText() // a value without a text form is shown as empty
+		return string(text)
+	case f.Kind == kindDuration:
+		return DurationText(time.Duration(v.Int()))
+	case f.Kind == kindString:
+		return v.String()
+	case v.CanInt():
+		return v.Int()
+	case v.CanUint():
+		return v.Uint()
+	}
+	return v.Interface()
+}
+
+// parse sets v, a scalar or a list of scalars, from text, and leaves it unchanged on error. Bounds are checked
+// later, once all sources have been read.
+func (f Field) parse(v reflect.Value, text string) error {
+	parsed := reflect.New(f.typ).Elem()
+	if f.isScalar() {
+		if err := f.parseScalar(parsed, text); err != nil {
+			return err
+		}
+	} else {
+		for item := range strings.SplitSeq(text, ",") {
+			if item = strings.TrimSpace(item); item == "" {
+				continue
+			}
+			if err := f.elem.parse(appendZero(parsed), item); err != nil {
+				return err
+			}
+		}
+	}
+	allocate(v).Set(parsed)
+	return nil
+}
+
+func (f Field) parseScalar(v reflect.Value, text string) error {
+	err := f.checkOneOf(text)
+	if err != nil {
+		return err
+	}
+	var parsed any
+	var expected string
+	switch f.Kind {
+	case kindString:
+		if custom, ok := v.Addr().Interface().(textValue); ok {
+			return custom.UnmarshalText([]byte(text))
+		}
+		parsed = text
+	case kindBool:
+		expected = "true or false"
+		parsed, err = strconv.ParseBool(text)
+	case kindInteger:
+		expected = "a whole number"
+		if parsed, err = strconv.ParseInt(text, 10, 64); err != nil && v.CanUint() {
+			parsed, err = strconv.ParseUint(text, 10, f.typ.Bits())
+		}
+	case kindNumber:
+		expected = "a number"
+		parsed, err = strconv.ParseFloat(text, f.typ.Bits())
+	case kindDuration:
+		expected = "a duration such as 100ms or 2s"
+		parsed, err = ParseDuration(text)
+	case kindSize:
+		expected = "a size such as 256KiB"
+		parsed, err = ParseSize(text)
+	}
+	if err != nil {
+		return fmt.Errorf("%q is not %s", text, expected)
+	}
+	if n, ok := parsed.(int64); ok && (v.CanInt() && v.OverflowInt(n) || v.CanUint() && (n < 0 || v.OverflowUint(uint64(n)))) {
+		return fmt.Errorf("%s is out of range for %s", text, f.typ.Kind())
+	}
+	v.Set(reflect.ValueOf(parsed).Convert(f.typ))
+	return nil
+}
+
+func (f Field) checkOneOf(text string) error {
+	if len(f.OneOf) > 0 && text != f.Default && !slices.Contains(f.OneOf, text) {
+		return fmt.Errorf("%q is not one of %s%s", text, strings.Join(f.OneOf, ", "), didYouMean(text, f.OneOf))
+	}
+	return nil
+}
+
+func (f Field) checkBounds(v reflect.Value) error {
+	if f.min.IsValid() && !lessOrEqual(f.min, v) || f.max.IsValid() && !lessOrEqual(v, f.max) {
+		return fmt.Errorf("%s is not %s", f.Readable(f.text(v)), f.bounds())
+	}
+	return nil
+}
+
+// lessOrEqual compares two numbers of the same type. It returns false for NaN.
+func lessOrEqual(a, b reflect.Value) bool {
+	return a.CanInt() && a.Int() <= b.Int() || a.CanUint() && a.Uint() <= b.Uint() || a.CanFloat() && a.Float() <= b.Float()
+}
+
+// bounds describes the allowed range, or returns "" if the value is unbounded.
+func (f Field) bounds() string {
+	switch low, high := f.Readable(f.text(f.min)), f.Readable(f.text(f.max)); {
+	case low != "" && high != "":
+		return "between " + low + " and " + high
+	case low != "":
+		return "at least " + low
+	case high != "":
+		return "at most " + high
+	}
+	return ""
+}
+
+// Readable formats a value of the key for display: sizes get a unit, and other values are unchanged.
+func (f Field) Readable(text string) string {
+	if n, err := ParseSize(text); f.Kind == kindSize && err == nil {
+		return SizeText(n)
+	}
+	return text
+}
+
+// walker visits values and everything nested in them, parents first.
+type walker struct {
+	// visit receives a value, its full key and the struct that f.index is relative to.
+	visit  func(f Field, key string, v, owner reflect.Value)
+	writes bool // visit modifies values, so map elements must be stored back
+}
+
+func (c *Config) walk(w walker) {
+	for _, f := range c.Fields() {
+		w.field(f, "", f.owner(c))
+	}
+}
+
+func (w walker) field(f Field, prefix string, owner reflect.Value) {
+	w.value(f, prefix+f.Key, owner.FieldByIndex(f.index), owner)
+}
+
+func (w walker) value(f Field, key string, v, owner reflect.Value) {
+	w.visit(f, key, v, owner)
+	if v = reflect.Indirect(v); !v.IsValid() {
+		return
+	}
+	switch f.Kind {
+	case kindObject:
+		for _, child := range f.fields {
+			w.field(child, key+".", v)
+		}
+	case kindList:
+		for i := range v.Len() {
+			w.value(*f.elem, itemKey(key, i), v.Index(i), owner)
+		}
+	case kindQueues:
+		for i := range v.Len() {
+			w.value(*f.elem, key+"."+v.Index(i).Interface().(Queue).Name, v.Index(i), owner)
+		}
+	case kindMap:
+		for _, name := range sortedKeys(v) {
+			item := reflect.New(f.typ.Elem()).Elem()
+			item.Set(v.MapIndex(name))
+			w.value(*f.elem, key+"."+name.String(), item, owner)
+			if w.writes {
+				v.SetMapIndex(name, item)
+			}
+		}
+	}
+}
+
+func itemKey(key string, i int) string { return fmt.Sprintf("%s[%d]", key, i) }
+
+func sortedKeys(m reflect.Value) []reflect.Value {
+	return slices.SortedFunc(m.Seq(), func(a, b reflect.Value) int { return strings.Compare(a.String(), b.String()) })
+}
+
+// allocate resets v and returns the value to fill in: v itself or, if v is a pointer, its new target.
+func allocate(v reflect.Value) reflect.Value {
+	v.SetZero()
+	if v.Kind() == reflect.Pointer {
+		v.Set(reflect.New(v.Type().Elem()))
+	}
+	return reflect.Indirect(v)
+}
+
+// appendZero extends a slice by one element and returns that element.
+func appendZero(slice reflect.Value) reflect.Value {
+	slice.Set(reflect.Append(slice, reflect.Zero(slice.Type().Elem())))
+	return slice.Index(slice.Len() - 1)
+}
+
+// shallowCopy copies the target of a pointer, or the elements of a slice or map.
+func shallowCopy(v reflect.Value) reflect.Value {
+	out := v
+	switch {
+	case v.IsZero():
+	case v.Kind() == reflect.Pointer:
+		out = reflect.New(v.Type().Elem())
+		out.Elem().Set(shallowCopy(v.Elem()))
+	case v.Kind() == reflect.Slice:
+		out = reflect.AppendSlice(reflect.MakeSlice(v.Type(), 0, v.Len()), v)
+	case v.Kind() == reflect.Map:
+		out = reflect.MakeMap(v.Type())
+		for name, item := range v.Seq2() {
+			out.SetMapIndex(name, item)
+		}
+	}
+	return out
+}
