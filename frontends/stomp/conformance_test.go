@@ -19,7 +19,7 @@ func TestConformance(t *testing.T) { frontendtest.Run(t, wireAdapter{}) }
 type wireAdapter struct{}
 
 func (wireAdapter) Frontend(t testing.TB, e *core.Engine) frontends.Frontend {
-	s, err := New(e, Options{Logger: quiet(), BodyBytesMax: 1 << 20})
+	s, err := NewServer(e, Options{Logger: quiet(), BodyBytesMax: 1 << 20})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,7 +18,7 @@ func TestNoTLSOnATLSPort(t *testing.T) {
 	web := httptest.NewTLSServer(nil) // for its certificate
 	certificates := web.TLS.Certificates
 	web.Close()
-	s, err := New(frontendtest.NewEngine(t), Options{Logger: quiet()})
+	s, err := NewServer(frontendtest.NewEngine(t), Options{Logger: quiet()})
 	if err != nil {
 		t.Fatal(err)
 	}

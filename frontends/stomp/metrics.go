@@ -1,7 +1,10 @@
 package stomp
 
 import (
+	"cmp"
 	"sync/atomic"
+
+	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/stomp/frame"
@@ -125,6 +128,37 @@ func (c *conn) countLocked(out *Stats) {
 		out.Unacked += int64(s.ledger.open())
 		if !s.stopped && (s.used >= s.limit || s.unacked >= s.bytes) {
 			out.OutOfCredit++
+		}
+	}
+}
+
+// collect reports the metrics of the current primary term. On a standby they are all zero.
+func (p *Plugin) collect(ch chan<- prometheus.Metric) {
+	s := cmp.Or(p.server.Load(), &Server{}).Stats()
+	gauge := func(name string, v int64, help string) {
+		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.GaugeValue, float64(v))
+	}
+	counter := func(name string, v int64, help string) {
+		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.CounterValue, float64(v))
+	}
+	gauge("connections", s.Connections, "Open STOMP connections.")
+	gauge("sessions", s.Sessions, "STOMP connections that have logged in.")
+	gauge("subscriptions", s.Subscriptions, "Active STOMP subscriptions.")
+	gauge("unacknowledged_messages", s.Unacked, "Messages delivered to STOMP clients and not yet acknowledged.")
+	gauge("subscriptions_out_of_credit", s.OutOfCredit, "STOMP subscriptions that have reached their prefetch limit.")
+	gauge("connections_out_of_room", s.OutOfRoom, "STOMP connections whose write buffer is full.")
+	counter("connections_refused_total", s.Refused, "STOMP connections refused because of the connection limit.")
+	counter("delivered_messages_total", s.Delivered, "Messages delivered to STOMP clients.")
+	counter("acked_messages_total", s.Acked, "Messages acknowledged by STOMP clients, including in auto mode.")
+	counter("nacked_messages_total", s.Nacked, "Messages rejected by STOMP clients.")
+	counter("stalled_total", s.Stalled, "STOMP connections closed because the client stopped reading.")
+	counter("slow_subscribers_total", s.SlowSubscribers, "STOMP connections closed because a topic subscription overflowed.")
+	counter("held_too_long_total", s.HeldTooLong, "STOMP connections closed by the acknowledgement timeout.")
+	counter("topic_copies_refused_total", s.TopicFull, "Copies of STOMP topic messages refused by a full queue.")
+	frames := prometheus.NewDesc("frames_total", "STOMP frames received and sent.", []string{"direction", "command"}, nil)
+	for direction, counts := range map[string]map[string]int64{"in": s.FramesIn, "out": s.FramesOut} {
+		for command, n := range counts {
+			ch <- prometheus.MustNewConstMetric(frames, prometheus.CounterValue, float64(n), direction, command)
 		}
 	}
 }

@@ -15,7 +15,7 @@ import (
 // Stats tells what clients do, and has nothing left when they have gone.
 func TestStats(t *testing.T) {
 	e := frontendtest.NewEngine(t)
-	s, err := New(e, Options{Logger: quiet(), MaxConnections: 1})
+	s, err := NewServer(e, Options{Logger: quiet(), MaxConnections: 1})
 	if err != nil {
 		t.Fatal(err)
 	}

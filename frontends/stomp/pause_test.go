@@ -26,7 +26,7 @@ func (s *pausedSocket) Read(p []byte) (int, error) {
 
 // Heart-beats that came while the process was paused are heard.
 func TestHeartBeatsOfAPauseAreHeard(t *testing.T) {
-	s, err := New(frontendtest.NewEngine(t), Options{Logger: quiet()})
+	s, err := NewServer(frontendtest.NewEngine(t), Options{Logger: quiet()})
 	if err != nil {
 		t.Fatal(err)
 	}

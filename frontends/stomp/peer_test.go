@@ -20,7 +20,7 @@ func listenAndServe(t testing.TB, o Options) (address string, client *core.Clien
 	t.Helper()
 	o.Logger = quiet()
 	e := frontendtest.NewEngine(t)
-	s, err := New(e, o)
+	s, err := NewServer(e, o)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -313,7 +313,7 @@ func TestManyDeafSubscriptionsHoldLittle(t *testing.T) {
 // Browsers that read nothing have little written for them.
 func TestDeafBrowsersHoldLittle(t *testing.T) {
 	e := frontendtest.NewEngine(t)
-	s, err := New(e, Options{Logger: quiet()})
+	s, err := NewServer(e, Options{Logger: quiet()})
 	if err != nil {
 		t.Fatal(err)
 	}

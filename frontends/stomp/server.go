@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/stomp/frame"
+	"github.com/leasemq/broker/plugins"
 )
 
 // maxCommandBytes bounds the first line of a frame.
@@ -42,8 +43,8 @@ type Server struct {
 	inTxs    atomic.Int64 // bytes of messages in open transactions
 }
 
-// New returns the frontend of engine.
-func New(engine *core.Engine, o Options) (*Server, error) {
+// NewServer returns the frontend of engine.
+func NewServer(engine plugins.Broker, o Options) (*Server, error) {
 	o, err := o.withDefaults()
 	if err != nil {
 		return nil, fmt.Errorf("stomp: %w", err)

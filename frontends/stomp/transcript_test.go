@@ -82,7 +82,7 @@ type world struct {
 
 func (w *world) start() {
 	w.options.Logger = quiet()
-	s, err := New(w.engine, w.options)
+	s, err := NewServer(w.engine, w.options)
 	if err != nil {
 		w.t.Fatal(err)
 	}

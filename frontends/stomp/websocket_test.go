@@ -25,7 +25,7 @@ func serveWebSocket(t *testing.T, o Options) string {
 func newWebSocketServer(t *testing.T, o Options) (*Server, string) {
 	t.Helper()
 	o.Logger = quiet()
-	s, err := New(frontendtest.NewEngine(t), o)
+	s, err := NewServer(frontendtest.NewEngine(t), o)
 	if err != nil {
 		t.Fatal(err)
 	}

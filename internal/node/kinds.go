@@ -157,7 +157,7 @@ func openSTOMP(h Host) (Frontend, error) {
 	if o.Hold == 0 {
 		o.Hold = -1 // for ever
 	}
-	server, err := stomp.New(h.Engine, o)
+	server, err := stomp.NewServer(h.Engine, o)
 	if err != nil {
 		return Frontend{}, err
 	}
