@@ -19,7 +19,7 @@ type part struct {
 // commitParts decides everything first and then writes everything, as one
 // Change. The parts are of different queues and get sorted by lock order. also, if
 // set, may add to the Change.
-func (e *Engine) commitParts(parts []part, also func(g *group)) (*commit, error) {
+func (e *Engine) commitParts(user string, parts []part, also func(g *group)) (*commit, error) {
 	slices.SortFunc(parts, func(a, b part) int { return cmp.Compare(a.q.id, b.q.id) })
 	for i := range parts {
 		parts[i].q.mu.Lock()
@@ -35,7 +35,7 @@ func (e *Engine) commitParts(parts []part, also func(g *group)) (*commit, error)
 		dropRepeats(parts)
 	}
 	shareBodies(parts)
-	g, err := e.seq.begin()
+	g, err := e.seq.beginAs(user)
 	if err != nil {
 		return nil, err
 	}

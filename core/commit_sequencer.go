@@ -58,6 +58,8 @@ type group struct {
 	lanes  []laneSlot
 	epochs []epochSlot
 	calls  []func(error)
+	events []Event // emitted after the commit
+	user   string  // the user whose operation holds the sequencer lock, for events
 	done   *commit
 }
 
@@ -140,12 +142,16 @@ func bytesOf(msgs []Message) (n int) {
 }
 
 // begin locks the sequencer and returns the open group; end unlocks it.
-func (s *sequencer) begin() (*group, error) {
+func (s *sequencer) begin() (*group, error) { return s.beginAs("") }
+
+// beginAs is like begin, and attributes the events of the operation to user.
+func (s *sequencer) beginAs(user string) (*group, error) {
 	s.mu.Lock()
 	if s.err != nil {
 		s.mu.Unlock()
 		return nil, s.err
 	}
+	s.open.user = user
 	return s.open, nil
 }
 
@@ -381,6 +387,7 @@ func (s *sequencer) committed(g *group, err error) {
 	s.sealable.Signal()
 	s.mu.Unlock()
 	if err == nil {
+		s.engine.events.emit(g.events...) // before consumers can see the messages, to keep events in order
 		for i := range g.slots {
 			g.slots[i].q.durable(g.n, &g.slots[i])
 		}

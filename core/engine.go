@@ -82,7 +82,10 @@ type Engine struct {
 	allowDead   func(deadLetter *QueueConfig, source string) bool
 	covers      func() bool // nil: always
 
-	reservedPrefixes []string
+	reservedPrefixes  []string
+	interceptors      []Interceptor
+	interceptorPanics atomic.Int64
+	events            eventBus
 
 	draining  chan struct{}
 	drainOnce sync.Once
@@ -127,7 +130,7 @@ func Open(o Options) (*Engine, error) {
 	}
 	e.returnedMax.Store(maxReturned)
 	e.bodies = bodyTable{byID: make(map[QID]*epoch), most: maxEpochBytes}
-	e.reservedPrefixes = o.ReservedQueuePrefixes
+	e.reservedPrefixes, e.interceptors = o.ReservedQueuePrefixes, o.Interceptors
 	if e.log == nil {
 		e.log = slog.Default()
 	}
@@ -135,6 +138,7 @@ func Open(o Options) (*Engine, error) {
 		e.windowMax = defaultWindowBytes
 	}
 	e.clock = clock.New(o.Boot.LastTime, e.log)
+	e.events.start(o.Observers, e.log)
 	e.seq = newSequencer(e, MakeSeq(o.Boot.Term)+1)
 	e.seq.early, e.seq.gather = o.AsyncCommit, o.CommitDelay
 	e.background(func() { e.seq.run(o.Committer) })
@@ -360,6 +364,7 @@ func (e *Engine) Close() error {
 	e.seq.close()
 	e.work.Wait()
 	e.seq.drain()
+	e.events.close()
 	return e.Err()
 }
 

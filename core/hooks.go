@@ -3,11 +3,20 @@ package core
 import (
 	"context"
 	"errors"
+	"fmt"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"unicode"
+
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/match"
 )
 
 var (
-	// ErrRejected wraps the error with which an [Interceptor] rejected a message. The text is shown to the
-	// publisher.
+	// ErrRejected reports that an [Interceptor] rejected a message. The text of the error that wraps it is one
+	// short line of UTF-8, meant for the publisher.
 	ErrRejected = errors.New("message rejected")
 	// ErrInterceptorPanic reports that an [Interceptor] panicked. Only the current operation fails.
 	ErrInterceptorPanic = errors.New("internal error in a broker plugin")
@@ -23,22 +32,197 @@ type InterceptError struct {
 func (e *InterceptError) Error() string { return e.Err.Error() }
 func (e *InterceptError) Unwrap() error { return e.Err }
 
-// Target is the destination of a publish. Exactly one field is set.
-type Target struct{ Queue, Topic string }
+// Target is the destination of a publish: either a queue or a topic.
+type Target struct {
+	Queue, Topic string
+	// Retain makes the message the topic's retained message. If the body is empty, the retained message is
+	// cleared instead. It is ignored for queues.
+	Retain bool
+}
 
-// An Interceptor inspects messages before they are stored.
+// An Interceptor inspects each published message after authorization and before it is stored. It does not see
+// copies made by bindings, routes, dead-lettering or move tasks, nor messages marked Internal.
 type Interceptor interface {
-	// BeforePublish may edit the message, change its target, or reject it by returning an error. It is called
-	// concurrently, with no lock held, and must not retain its arguments.
+	// BeforePublish may edit the message, change its target, or reject it by returning an error. A new target
+	// must be a topic or an existing queue that the principal can write to.
+	//
+	// It runs concurrently, on the publishers' goroutines, with no engine lock held. The body, attribute values
+	// and strings may alias network buffers: replace them instead of writing to them, and do not retain them.
+	// The publish can still fail afterwards, and a retry is intercepted again.
 	BeforePublish(context.Context, Principal, *Target, *Message) error
 }
 
-// An Observer is notified of events after they are committed.
-type Observer interface{ Observe(Event) }
+// HookStats counts the failures of interceptors and observers since the engine was opened.
+type HookStats struct{ InterceptorPanics, ObserverPanics, DroppedEvents int64 }
 
-// Event describes one committed operation.
-type Event struct {
-	Kind, Queue, User string
-	ID                MessageID
-	At                int64 // milliseconds since the Unix epoch
+// HookStats returns the current counts.
+func (e *Engine) HookStats() HookStats {
+	return HookStats{e.interceptorPanics.Load(), e.events.panics.Load(), e.events.dropped.Load()}
+}
+
+// countAndSample increments a failure counter and reports whether to log this failure. Logging only at powers
+// of two keeps a client that can trigger failures from flooding the log.
+func countAndSample(counter *atomic.Int64) bool {
+	n := counter.Add(1)
+	return n&(n-1) == 0
+}
+
+// intercept runs the interceptors on a batch for a queue or, if queue is empty, for p.Topic. It returns edited
+// copies of the batch. If any target changed, it also returns one transaction operation per message.
+func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, batch []Message) ([]Message, []txOp, error) {
+	if len(c.engine.interceptors) == 0 || queue == "" && p.Topic == "" {
+		return batch, nil, nil
+	}
+	msgs, targets, rerouted := slices.Clone(batch), make([]Target, len(batch)), false
+	for i := range msgs {
+		from := Target{Queue: queue, Topic: p.Topic, Retain: p.Retain && i == len(msgs)-1}
+		if targets[i] = from; msgs[i].Internal {
+			continue
+		}
+		if err := c.interceptMessage(ctx, &targets[i], &msgs[i]); err != nil {
+			return nil, nil, &InterceptError{Index: i, Err: err}
+		}
+		rerouted = rerouted || targets[i] != from
+	}
+	if !rerouted {
+		return msgs, nil, nil
+	}
+	ops := make([]txOp, len(msgs))
+	for i, to := range targets {
+		if to.Queue != "" {
+			ops[i] = txOp{queue: to.Queue, msg: &msgs[i], converted: queue == ""}
+			continue
+		}
+		if msgs[i].ID == (MessageID{}) {
+			msgs[i].ID = NewMessageID() // a caller that published to a queue expects an ID
+		}
+		one := p
+		one.Topic, one.Retain, one.Messages = to.Topic, to.Retain, msgs[i:i+1]
+		ops[i] = txOp{topic: &one, converted: queue != ""}
+	}
+	return msgs, ops, nil
+}
+
+func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (err error) {
+	e := c.engine
+	defer func() {
+		if v := recover(); v != nil {
+			if err = ErrInterceptorPanic; countAndSample(&e.interceptorPanics) {
+				e.log.Error("interceptor panicked", "panic", v, "stack", string(debug.Stack()))
+			}
+		}
+	}()
+	from, original := *to, *m
+	m.Body, m.Attributes = slices.Clip(m.Body), slices.Clone(m.Attributes)
+	for _, interceptor := range e.interceptors {
+		if err := interceptor.BeforePublish(ctx, c.principal, to, m); err != nil {
+			return rejection(err)
+		}
+	}
+	m.Origin = original.Origin
+	if *to != from {
+		err = c.checkReroute(*to)
+	}
+	if err == nil {
+		err = e.checkEdit(to.Queue, *to != from, &original, m)
+	}
+	if err != nil && e.up() == nil { // a failover is not a rejection
+		return rejection(fmt.Errorf("changed by a plugin: %w", err))
+	}
+	return err
+}
+
+// rejection returns an ErrRejected with text that every protocol can carry. It does not wrap the reason:
+// frontends would attribute an error such as ErrNoQueue to the destination that the client named.
+func rejection(reason error) error {
+	return fmt.Errorf("%w: %.400s", ErrRejected, strings.Map(func(r rune) rune {
+		if !unicode.IsPrint(r) {
+			return ' '
+		}
+		return r
+	}, strings.TrimPrefix(reason.Error(), ErrRejected.Error()+": ")))
+}
+
+// checkReroute validates and authorizes a target chosen by an interceptor.
+func (c *Client) checkReroute(to Target) error {
+	switch {
+	case (to.Queue == "") == (to.Topic == ""):
+		return errors.New("the target must be either a queue or a topic")
+	case c.ReservedQueue(to.Queue):
+		return fmt.Errorf("queue %q is reserved", to.Queue)
+	case to.Queue != "":
+		return c.AuthorizeQueue(access.Write, to.Queue)
+	case match.CheckTopic(to.Topic) != nil:
+		return ErrInvalidTopic
+	}
+	return c.AuthorizeTopic(access.Write, to.Topic)
+}
+
+// checkEdit returns an error if interceptors made a message unacceptable to its queue ("" for a topic). Defects
+// that the original already had are left for the publish to report in the usual way.
+func (e *Engine) checkEdit(queue string, rerouted bool, original, edited *Message) error {
+	cfg := new(QueueConfig)
+	if queue != "" {
+		if q, err := e.queue(queue); err == nil {
+			cfg = q.config()
+		} else if rerouted {
+			return fmt.Errorf("queue %q: %w", queue, err)
+		}
+	}
+	check := func(m *Message) error {
+		if cfg.MaxMessageBytes > 0 && int64(m.SizeBytes()) > cfg.MaxMessageBytes {
+			return ErrTooLarge
+		}
+		return checkMessage(m, cfg)
+	}
+	if err := check(edited); err != nil && (rerouted || check(original) == nil) {
+		return err
+	}
+	return nil
+}
+
+// interceptBatch is intercept for a publish outside a transaction. If any target changed, it returns a
+// transaction to commit instead, which keeps the batch atomic.
+func (c *Client) interceptBatch(ctx context.Context, queue string, p TopicPublish, batch []Message) ([]Message, *Tx, error) {
+	msgs, ops, err := c.intercept(ctx, queue, p, batch)
+	if ops == nil {
+		return msgs, nil, err
+	}
+	tx := c.Begin()
+	return nil, tx, tx.addRerouted(ops)
+}
+
+// addRerouted adds all of the operations that intercept returned, or none.
+func (t *Tx) addRerouted(ops []txOp) error {
+	if t.done || t.size+len(ops) > MaxTxOps {
+		return ErrInvalidArgument
+	}
+	t.ops, t.size, t.rerouted = append(t.ops, ops...), t.size+len(ops), true
+	for i := range ops {
+		if ops[i].topic != nil {
+			t.copies++
+		} else {
+			t.sends++
+		}
+	}
+	return nil
+}
+
+// callerResults rearranges the results of ops so that each message has the kind of result its publisher
+// expects, even if it was rerouted from a queue to a topic or the reverse.
+func callerResults(ops []txOp, queued []Published, copied []TopicResult) (sends []Published, topics []TopicResult) {
+	for i := range ops {
+		switch op := &ops[i]; {
+		case op.msg != nil && op.converted:
+			topics, queued = append(topics, TopicResult{Matched: 1}), queued[1:]
+		case op.msg != nil:
+			sends, queued = append(sends, queued[0]), queued[1:]
+		case op.converted:
+			sends, copied = append(sends, Published{ID: op.topic.Messages[0].ID}), copied[1:]
+		case op.topic != nil:
+			n := len(op.topic.Messages)
+			topics, copied = append(topics, copied[:n]...), copied[n:]
+		}
+	}
+	return sends, topics
 }

@@ -76,6 +76,7 @@ const (
 	OriginSTOMP           = message.OriginSTOMP
 	OriginMQTT            = message.OriginMQTT
 	OriginAdmin           = message.OriginAdmin
+	OriginPlugin          = message.OriginPlugin
 	DeadLetterNone        = message.DeadLetterNone
 	DeadLetterMaxReceives = message.DeadLetterMaxReceives
 	DeadLetterExpired     = message.DeadLetterExpired

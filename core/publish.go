@@ -60,7 +60,15 @@ func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out [
 	if err := c.may(access.Write, name); err != nil {
 		return out, err
 	}
-	drafts, done, err := c.engine.publish(name, msgs, nil)
+	msgs, tx, err := c.interceptBatch(ctx, name, TopicPublish{}, msgs)
+	if err != nil {
+		return out, err
+	}
+	if tx != nil {
+		published, err := tx.Commit(ctx)
+		return append(out, published...), err
+	}
+	drafts, done, err := c.engine.publish(c.principal.Name, name, msgs, nil)
 	if err != nil {
 		return out, err
 	}
@@ -79,7 +87,14 @@ func (c *Client) PublishAsync(name string, msgs []Message, done func([]Published
 	if err := c.may(access.Write, name); err != nil {
 		return err
 	}
-	_, _, err := c.engine.publish(name, msgs, done)
+	msgs, tx, err := c.interceptBatch(context.Background(), name, TopicPublish{}, msgs)
+	if err != nil {
+		return err
+	}
+	if tx != nil {
+		return tx.CommitAsync(done)
+	}
+	_, _, err = c.engine.publish(c.principal.Name, name, msgs, done)
 	return err
 }
 
@@ -102,7 +117,7 @@ func (d *draft) published() Published {
 
 // publish decides a send. It returns the commit to wait for, nil if all were
 // duplicates of what is durable. async, if set, is called with the commit.
-func (e *Engine) publish(name string, msgs []Message, async func([]Published, error)) ([]draft, *commit, error) {
+func (e *Engine) publish(user, name string, msgs []Message, async func([]Published, error)) ([]draft, *commit, error) {
 	if err := e.held(); err != nil {
 		return nil, nil, err
 	}
@@ -115,7 +130,7 @@ func (e *Engine) publish(name string, msgs []Message, async func([]Published, er
 			return nil, nil, err
 		}
 		if !q.config().Routes.Empty() {
-			drafts, done, err := e.publishRouted(q, msgs, async)
+			drafts, done, err := e.publishRouted(user, q, msgs, async)
 			if err != errEvicted {
 				return drafts, done, err
 			}
@@ -128,7 +143,7 @@ func (e *Engine) publish(name string, msgs []Message, async func([]Published, er
 		q.mu.Lock()
 		if err = q.usableLocked(); err == nil {
 			var done *commit
-			if done, err = q.send(drafts, async); err == nil {
+			if done, err = q.send(user, drafts, async); err == nil {
 				q.mu.Unlock()
 				return drafts, done, nil
 			}
@@ -252,7 +267,7 @@ func checkMessage(m *Message, cfg *QueueConfig) error {
 }
 
 // send appends drafts to the open Change. q.mu is held.
-func (q *queue) send(drafts []draft, async func([]Published, error)) (*commit, error) {
+func (q *queue) send(user string, drafts []draft, async func([]Published, error)) (*commit, error) {
 	e := q.engine
 	fresh, size := len(drafts), int64(0)
 	pending := uint64(0)
@@ -271,7 +286,7 @@ func (q *queue) send(drafts []draft, async func([]Published, error)) (*commit, e
 	if fresh == 0 && async == nil {
 		return e.seq.commitOf(pending), nil
 	}
-	g, err := e.seq.begin()
+	g, err := e.seq.beginAs(user)
 	if err != nil {
 		return nil, err
 	}
@@ -352,6 +367,7 @@ func (q *queue) put(g *group, drafts []draft) {
 		q.state.Bytes += d.counted
 		q.state.Ordinal++
 		sl.published++
+		q.engine.recordEvent(g, EventPublished, q.name, d.rec)
 		sl.tail = d.seq
 		if d.hasID {
 			q.rememberDedup(g, sl, d)

@@ -174,7 +174,7 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 		e.loading.Unlock()
 		return Queue{}, false, err
 	}
-	info, done, err := e.create(name, cfg, bound)
+	info, done, err := e.create(c.principal.Name, name, cfg, bound)
 	e.loading.Unlock()
 	if err != nil {
 		return Queue{}, false, err
@@ -191,15 +191,16 @@ func (e *Engine) settledBy(ctx context.Context, n uint64) error {
 }
 
 // create makes a new queue. e.loading is held.
-func (e *Engine) create(name string, cfg QueueConfig, bound []*binding) (Queue, *commit, error) {
+func (e *Engine) create(user, name string, cfg QueueConfig, bound []*binding) (Queue, *commit, error) {
 	now := e.clock.Now()
 	rec := &queueRecord{Name: name, CreatedAt: now, ModifiedAt: now, Config: cfg.clone()}
-	g, err := e.seq.begin()
+	g, err := e.seq.beginAs(user)
 	if err != nil {
 		return Queue{}, nil, err
 	}
 	qid := QID(e.seq.takeSeq())
 	rec.ID = qid
+	e.recordEvent(g, EventQueueCreated, name, nil)
 	g.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: qid}, Value: encodeQueueRecord(rec)})
 	g.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: qid}, Key: []byte(name)})
 	g.putSource(name, "", cfg.Redelivery.DeadLetterQueue)
@@ -375,13 +376,14 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 			return nil
 		}
 		memory = nil
-		g, err := e.seq.begin()
+		g, err := e.seq.beginAs(c.principal.Name)
 		if err != nil {
 			return err
 		}
 		q.endIncarnation(g)
 		g.put(change.Edit{Kind: change.EditDropName, Key: []byte(name)})
 		g.putSource(name, q.rec.Config.Redelivery.DeadLetterQueue, "")
+		e.recordEvent(g, EventQueueDeleted, name, nil)
 		e.moves.forget(g, q.id)
 		e.topics.forget(g, q)
 		done = g.done
@@ -425,10 +427,11 @@ func (c *Client) Purge(ctx context.Context, name string) error {
 		if q.memory != nil {
 			return q.purgeMemory()
 		}
-		g, err := e.seq.begin()
+		g, err := e.seq.beginAs(c.principal.Name)
 		if err != nil {
 			return err
 		}
+		e.recordEvent(g, EventQueuePurged, name, nil)
 		old := q.reap(g.done)
 		q.endIncarnation(g)
 		q.qid = QID(e.seq.takeSeq())

@@ -153,8 +153,10 @@ func (q *queue) move(g *group, le *lease, rec []byte, dlq *queue, reason DeadLet
 	q.unmark(le)
 	var s Stored
 	if dlq == nil || message.Decode(rec, &s) != nil {
+		q.engine.recordEvent(g, discardEvent(reason == DeadLetterExpired), q.name, rec)
 		return
 	}
+	q.engine.recordEvent(g, EventDeadLettered, q.name, rec)
 	now := q.engine.clock.Now()
 	if s.DeadLetter.FirstAt == 0 {
 		s.DeadLetter.FirstAt = now

@@ -17,6 +17,11 @@ func (q *queue) record(picks []pick, owner *Owner) (*commit, error) {
 		}
 		return q.engine.seq.commitOf(q.watermarkGroup), nil
 	}
+	for i := range picks {
+		if p := &picks[i]; p.drop && q.engine.events.enabled() {
+			p.rec, _ = q.read(&q.leases.slab[p.index]) // an unreadable message is reported without an ID
+		}
+	}
 	g, err := q.engine.seq.begin()
 	if err != nil {
 		return nil, err
@@ -27,6 +32,7 @@ func (q *queue) record(picks []pick, owner *Owner) (*commit, error) {
 		le := &q.leases.slab[p.index]
 		switch {
 		case p.drop:
+			q.engine.recordEvent(g, discardEvent(p.rec != nil && q.expired(p.rec, q.engine.Now())), q.name, p.rec)
 			q.putDrop(g, sl, le)
 		case p.setState:
 			q.putState(g, le, p.state)

@@ -68,6 +68,9 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 		if err == nil && len(out) > n {
 			err = c.engine.up() // another primary may have given them away by now
 		}
+		if err == nil {
+			c.emitDelivered(name, out[n:])
+		}
 		return out, err
 	}
 }

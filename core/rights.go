@@ -23,7 +23,7 @@ func ReservedQueue(name string) bool {
 }
 
 // ReservedQueue reports whether name belongs to a frontend's internal queue, such as that of a session. The
-// ACL and interceptors do not apply to these queues, so a frontend must reject such names from its clients.
+// ACL does not apply to these queues, so a frontend must reject such names from its clients.
 func (c *Client) ReservedQueue(name string) bool {
 	return ReservedQueue(name) || slices.ContainsFunc(c.engine.reservedPrefixes, func(p string) bool { return strings.HasPrefix(name, p) })
 }

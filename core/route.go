@@ -8,6 +8,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
 )
 
 // Bounds of routes.
@@ -45,8 +46,8 @@ func (r *Routes) Empty() bool { return len(r.CopyTo) == 0 && r.MoveTo == "" && r
 
 // Attributes of a message that say how PublishTopic publishes it.
 const (
-	AttributeQoS    = "mqtt.qos"    // 0 to 2; 1 if it is absent
-	AttributeRetain = "mqtt.retain" // true or 1: it is retained; false or 0
+	AttributeQoS    = message.PropertyQoS    // 0 to 2; 1 if it is absent
+	AttributeRetain = message.PropertyRetain // true or 1: it is retained; false or 0
 )
 
 // Topic returns the topic that m is to be published to by PublishTopic, or why
@@ -284,7 +285,7 @@ func (r *routing) put(q *queue, cfg *QueueConfig, main bool) error {
 }
 
 // publishRouted decides a send to a queue that has routes.
-func (e *Engine) publishRouted(q *queue, msgs []Message, async func([]Published, error)) ([]draft, *commit, error) {
+func (e *Engine) publishRouted(user string, q *queue, msgs []Message, async func([]Published, error)) ([]draft, *commit, error) {
 	q.mu.Lock()
 	gone := q.gone
 	q.mu.Unlock()
@@ -299,7 +300,7 @@ func (e *Engine) publishRouted(q *queue, msgs []Message, async func([]Published,
 			return nil, nil, err
 		}
 	}
-	done, err := e.commitParts(l.parts, func(g *group) {
+	done, err := e.commitParts(user, l.parts, func(g *group) {
 		for _, f := range l.retain {
 			f.retain(g)
 		}

@@ -34,7 +34,7 @@ func (c *Client) Settle(ctx context.Context, name string, settlements []Settleme
 	if err := c.may(access.Read, name); err != nil {
 		return errs, err
 	}
-	errs, done, err := c.engine.settleIn(name, settlements, errs, nil)
+	errs, done, err := c.engine.settleIn(c.principal.Name, name, settlements, errs, nil)
 	if err == nil && done != nil {
 		err = c.engine.answer(ctx, done)
 	}
@@ -50,7 +50,7 @@ func (c *Client) SettleAsync(name string, settlements []Settlement, done func([]
 	if err := c.may(access.Read, name); err != nil {
 		return err
 	}
-	errs, pending, err := c.engine.settleIn(name, settlements, nil, done)
+	errs, pending, err := c.engine.settleIn(c.principal.Name, name, settlements, nil, done)
 	if err == nil && pending == nil {
 		done(errs, nil)
 	}
@@ -59,7 +59,7 @@ func (c *Client) SettleAsync(name string, settlements []Settlement, done func([]
 
 // settleIn settles in the queue called name. It returns the commit to wait for,
 // nil if there is none. async, if set, is called with the commit.
-func (e *Engine) settleIn(name string, settlements []Settlement, errs []error, async func([]error, error)) ([]error, *commit, error) {
+func (e *Engine) settleIn(user, name string, settlements []Settlement, errs []error, async func([]error, error)) ([]error, *commit, error) {
 	e.seq.admit(0)
 	for {
 		q, err := e.queue(name)
@@ -68,7 +68,7 @@ func (e *Engine) settleIn(name string, settlements []Settlement, errs []error, a
 		}
 		n := len(errs)
 		var done *commit
-		errs, done, err = e.settle(q, settlements, errs, async)
+		errs, done, err = e.settle(user, q, settlements, errs, async)
 		if err == errEvicted {
 			errs = errs[:n]
 			continue
@@ -79,7 +79,7 @@ func (e *Engine) settleIn(name string, settlements []Settlement, errs []error, a
 
 // settle decides under the locks of the queue and, if a message may be moved to
 // it, of its dead-letter queue.
-func (e *Engine) settle(q *queue, settlements []Settlement, errs []error, async func([]error, error)) ([]error, *commit, error) {
+func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []error, async func([]error, error)) ([]error, *commit, error) {
 	var dlq *queue
 	for i := range settlements {
 		if a := settlements[i].Action; a == SettleReject || a == SettleDeadLetter {
@@ -109,7 +109,7 @@ func (e *Engine) settle(q *queue, settlements []Settlement, errs []error, async 
 		d, err := q.decide(&settlements[i], dlq)
 		if err == errDecided {
 			// The same message again: what was decided before comes first.
-			if done, err = q.carryOut(decisions, dlq); err != nil {
+			if done, err = q.carryOut(user, decisions, dlq); err != nil {
 				return errs, nil, err
 			}
 			decisions = decisions[:0]
@@ -128,7 +128,7 @@ func (e *Engine) settle(q *queue, settlements []Settlement, errs []error, async 
 	}
 	if len(decisions) > 0 {
 		var err error
-		if done, err = q.carryOut(decisions, dlq); err != nil {
+		if done, err = q.carryOut(user, decisions, dlq); err != nil {
 			return errs, nil, err
 		}
 	}
@@ -154,8 +154,8 @@ func (e *Engine) settle(q *queue, settlements []Settlement, errs []error, async 
 }
 
 // carryOut writes decisions, each on another message, to the open Change.
-func (q *queue) carryOut(decisions []decision, dlq *queue) (*commit, error) {
-	g, err := q.engine.seq.begin()
+func (q *queue) carryOut(user string, decisions []decision, dlq *queue) (*commit, error) {
+	g, err := q.engine.seq.beginAs(user)
 	if err != nil {
 		return nil, err
 	}
@@ -244,7 +244,8 @@ func (q *queue) decideLease(s *Settlement, i int32, dlq *queue) (decision, error
 	now := q.engine.clock.Now()
 	le := &q.leases.slab[i]
 	d := decision{index: i, action: s.Action, until: now + s.Delay.Milliseconds()}
-	if le.size < 0 && s.Action == SettleDelete || s.Action >= SettleReject {
+	// Leases do not hold the message ID, so observers require the record too.
+	if (le.size < 0 || q.engine.events.enabled()) && s.Action == SettleDelete || s.Action >= SettleReject {
 		var err error
 		if d.rec, err = q.read(le); err != nil {
 			return decision{index: -1}, err
@@ -421,6 +422,7 @@ func (q *queue) apply(g *group, d *decision, dlq *queue) {
 	switch {
 	case d.action == SettleDelete:
 		q.markDeleting(d.index)
+		q.engine.recordEvent(g, EventDeleted, q.name, d.rec)
 		q.putDrop(g, &g.slots[q.slotIndex], le)
 		q.unmark(le)
 	case d.dead != DeadLetterNone:

@@ -53,7 +53,18 @@ func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicRe
 	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
 		return out, err
 	}
-	results, done, err := c.engine.publishTopic(&p, nil)
+	msgs, tx, err := c.interceptBatch(ctx, "", p, p.Messages)
+	if err != nil {
+		return out, err
+	}
+	if tx != nil {
+		if _, err := tx.Commit(ctx); err != nil {
+			return out, err
+		}
+		return append(out, tx.Topics()...), nil
+	}
+	p.Messages = msgs
+	results, done, err := c.engine.publishTopic(c.principal.Name, &p, nil)
 	if err != nil {
 		return out, err
 	}
@@ -72,11 +83,23 @@ func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, erro
 	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
 		return err
 	}
-	_, _, err := c.engine.publishTopic(&p, done)
+	msgs, tx, err := c.interceptBatch(context.Background(), "", p, p.Messages)
+	if err != nil {
+		return err
+	}
+	if tx != nil {
+		return tx.CommitAsync(func(_ []Published, err error) {
+			if done != nil {
+				done(tx.Topics(), err)
+			}
+		})
+	}
+	p.Messages = msgs
+	_, _, err = c.engine.publishTopic(c.principal.Name, &p, done)
 	return err
 }
 
-func (e *Engine) publishTopic(p *TopicPublish, async func([]TopicResult, error)) ([]TopicResult, *commit, error) {
+func (e *Engine) publishTopic(user string, p *TopicPublish, async func([]TopicResult, error)) ([]TopicResult, *commit, error) {
 	if err := e.held(); err != nil {
 		return nil, nil, err
 	}
@@ -96,7 +119,7 @@ func (e *Engine) publishTopic(p *TopicPublish, async func([]TopicResult, error))
 			return make([]TopicResult, len(f.msgs)), nil, nil
 		}
 		results := make([]TopicResult, len(f.msgs))
-		done, err := e.commitParts(parts, func(g *group) {
+		done, err := e.commitParts(user, parts, func(g *group) {
 			countCopies(parts, results)
 			f.retain(g)
 			if async != nil {

@@ -13,14 +13,15 @@ const MaxTxOps = 10_000
 // Tx collects sends, publishes to topics, settlements and records that become one
 // Change: all or nothing. It is used by one goroutine, and only once.
 type Tx struct {
-	client  *Client
-	ops     []txOp
-	records []txRecord
-	size    int // operations
-	sends   int // results of Commit
-	copies  int // results of Topics
-	done    bool
-	topics  []TopicResult
+	client   *Client
+	ops      []txOp
+	records  []txRecord
+	size     int // operations
+	sends    int // results of Commit
+	copies   int // results of Topics
+	done     bool
+	rerouted bool // an interceptor changed the target of an operation
+	topics   []TopicResult
 }
 
 // txOp is one operation: a send or a settlement, or, without a queue, a publish
@@ -30,6 +31,8 @@ type txOp struct {
 	msg    *Message
 	settle Settlement
 	topic  *TopicPublish
+	// converted is set if an interceptor rerouted the message from a queue to a topic or the reverse.
+	converted bool
 }
 
 // Begin starts a transaction.
@@ -50,7 +53,14 @@ func (t *Tx) Publish(queue string, m Message) error {
 	if err := t.client.may(access.Write, queue); err != nil {
 		return err
 	}
-	if err := t.add(txOp{queue: queue, msg: &m}, 1); err != nil {
+	msgs, ops, err := t.client.intercept(context.Background(), queue, TopicPublish{}, []Message{m})
+	if err != nil {
+		return err
+	}
+	if ops != nil {
+		return t.addRerouted(ops)
+	}
+	if err := t.add(txOp{queue: queue, msg: &msgs[0]}, 1); err != nil {
 		return err
 	}
 	t.sends++
@@ -59,10 +69,22 @@ func (t *Tx) Publish(queue string, m Message) error {
 
 // PublishTopic adds a publish to a topic. Its messages must not change before
 // Commit. Which queues get copies is decided then.
-func (t *Tx) PublishTopic(p TopicPublish) error {
-	if err := t.client.AuthorizeTopic(access.Write, p.Topic); err != nil {
+func (t *Tx) PublishTopic(p TopicPublish) error { return t.PublishTopicAs(t.client, p) }
+
+// PublishTopicAs is like PublishTopic, but authorizes and intercepts the publish as c. It lets a frontend
+// publish on behalf of a disconnected client. After an error, the transaction is unchanged.
+func (t *Tx) PublishTopicAs(c *Client, p TopicPublish) error {
+	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
 		return err
 	}
+	msgs, ops, err := c.intercept(context.Background(), "", p, p.Messages)
+	if err != nil {
+		return err
+	}
+	if ops != nil {
+		return t.addRerouted(ops)
+	}
+	p.Messages = msgs
 	if err := t.add(txOp{topic: &p}, len(p.Messages)); err != nil {
 		return err
 	}
@@ -141,7 +163,7 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 			return nil, nil, err
 		}
 		t.topics = make([]TopicResult, t.copies)
-		done, err := e.commitParts(parts, func(g *group) {
+		done, err := e.commitParts(t.client.principal.Name, parts, func(g *group) {
 			countCopies(parts, t.topics)
 			for _, f := range retain {
 				f.retain(g)
@@ -156,7 +178,11 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 					}
 				}
 			}
+			if t.rerouted {
+				out, t.topics = callerResults(t.ops, out, t.topics)
+			}
 			if async != nil {
+				out := out // capturing the reassigned variable would move it to the heap
 				g.answer(async, func() []Published { return out })
 			}
 		})

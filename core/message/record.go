@@ -297,6 +297,14 @@ func CheckRecord(rec []byte) error {
 	return nil
 }
 
+// RecordID returns the ID of the message in a valid record, or zero if rec is nil.
+func RecordID(rec []byte) ID {
+	if rec == nil {
+		return ID{}
+	}
+	return ID(rec[9:recordHeaderBytes])
+}
+
 // Decode fills s with views into rec.
 func Decode(rec []byte, s *Stored) error {
 	if err := CheckRecord(rec); err != nil {
@@ -304,7 +312,7 @@ func Decode(rec []byte, s *Stored) error {
 	}
 	*s = Stored{
 		Seq: s.Seq, Priority: rec[2] >> 4, Origin: Origin(rec[2] & 0xf),
-		EnqueuedAt: EnqueuedAt(rec), ExpiresAt: ExpiresAt(rec), ID: ID(rec[9:recordHeaderBytes]),
+		EnqueuedAt: EnqueuedAt(rec), ExpiresAt: ExpiresAt(rec), ID: RecordID(rec),
 	}
 	r := change.Reader{Rest: rec[recordHeadBytes(rec[1]):]}
 	if rec[1]&recordExpires != 0 {

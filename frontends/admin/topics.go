@@ -116,7 +116,9 @@ func showBinding(b *core.Binding) Binding {
 }
 
 // namesOfOrigin are the spellings of core.Origin, by number.
-func namesOfOrigin() []string { return []string{"core", "sqs", "stomp", "mqtt", "admin"} }
+func namesOfOrigin() []string {
+	return []string{"core", "sqs", "stomp", "mqtt", "admin", core.OriginPlugin: "plugin"}
+}
 
 // ofQueue adds the name of a queue that is not there.
 func ofQueue(err error, name string) error {

@@ -2,7 +2,6 @@ package mqtt
 
 import (
 	"encoding/base64"
-	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -10,17 +9,18 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
 // What a message keeps of MQTT, as properties.
 const (
-	propQoS           = core.AttributeQoS    // '0' to '2'
-	propRetain        = core.AttributeRetain // "true": it was published to be retained
-	propClientID      = "mqtt.clientId"      // of the publisher
-	propResponseTopic = "mqtt.responseTopic" //
-	propCorrelation   = "mqtt.correlationData"
+	propQoS           = core.AttributeQoS        // '0' to '2'
+	propRetain        = core.AttributeRetain     // "true": it was published to be retained
+	propClientID      = message.PropertyClientID // of the publisher
+	propResponseTopic = message.PropertyReplyTo  //
+	propCorrelation   = message.PropertyCorrelationID
 	propFormat        = "mqtt.payloadFormat" // "1": the payload is UTF-8
 	propRetained      = "mqtt.retained"      // a copy of a retained value, for the subscription of this filter
 	propShared        = "mqtt.shared"        // of a group, moved to the queue of a member: its subscription
@@ -81,7 +81,7 @@ func (s *source) compose(d *core.Delivery, now int64) (qos byte, ok bool) {
 	if len(o.Topic) == 0 { // it was sent straight to the queue
 		o.Topic = []byte(s.queue)
 	}
-	s.meta = meta{qos: 1, five: c.version == wire.V5, own: d.Origin == core.OriginMQTT, stomp: d.Origin == core.OriginSTOMP}
+	s.meta = meta{qos: 1, five: c.version == wire.V5}
 	m := &s.meta
 	if m.five {
 		if len(d.ContentType) > 0 && len(d.ContentType) <= wire.MaxString && utf8.Valid(d.ContentType) {
@@ -92,6 +92,7 @@ func (s *source) compose(d *core.Delivery, now int64) (qos byte, ok bool) {
 		}
 	}
 	d.Attributes(func(a core.Attribute) bool {
+		d.Normalize(&a)
 		o.Properties = m.read(&a, o.Properties)
 		return true
 	})
@@ -166,7 +167,7 @@ func (c *conn) subscriptionLocked(filter string) *state.Sub {
 // copyOf makes a message for another queue of one that was stored.
 func copyOf(m *core.Stored, topic string, now int64, more core.Attribute) core.Message {
 	out := core.Message{
-		ID: m.ID, Body: slices.Clone(m.Body), Topic: topic, Delay: -1, Origin: m.Origin,
+		ID: m.ID, Body: slices.Clone(m.Body), Topic: topic, Delay: -1, Origin: m.Origin, Internal: true,
 		ContentType: string(m.ContentType), TraceParent: string(m.TraceParent),
 	}
 	if m.ExpiresAt > 0 {
@@ -184,8 +185,6 @@ func copyOf(m *core.Stored, topic string, now int64, more core.Attribute) core.M
 // meta is what the attributes of a message say.
 type meta struct {
 	five     bool // properties can be told
-	own      bool // it came by MQTT
-	stomp    bool
 	qos      byte
 	retain   bool   // it was published to be retained
 	retained bool   // it is a copy of a retained value
@@ -198,12 +197,8 @@ func (m *meta) read(a *core.Attribute, b []byte) []byte {
 	switch {
 	case a.Kind == core.AttributeProperty:
 		return m.readProperty(a, b)
-	case a.Kind != core.AttributeUser, !m.own && (a.Name == propQoS || a.Name == propRetain):
-		return b // of a user of another protocol, for its route
-	case m.stomp:
-		if done, ok := m.readHeader(a, &b); ok {
-			return done
-		}
+	case a.Kind != core.AttributeUser:
+		return b
 	}
 	if !m.five || !sound(a.Name) {
 		return b
@@ -223,22 +218,18 @@ func (m *meta) readProperty(a *core.Attribute, b []byte) []byte {
 		if len(a.Value) == 1 && a.Value[0] >= '0' && a.Value[0] <= '2' {
 			m.qos = a.Value[0] - '0'
 		}
-	case "persistent": // STOMP has it as a property, too
-		if m.stomp && string(a.Value) == "false" {
-			m.qos = 0
-		}
-	case propRetain, "retain":
+	case propRetain:
 		m.retain = m.retain || string(a.Value) == "true"
 	case propRetained:
 		m.retained, m.filter = true, string(a.Value)
 	case propShared:
 		m.shared, m.filter = true, string(a.Value)
 	case propResponseTopic:
-		if m.five {
+		if m.five && len(a.Value) <= wire.MaxString {
 			return wire.AppendResponseTopic(b, a.Value)
 		}
 	case propCorrelation:
-		if m.five {
+		if m.five && len(a.Value) <= wire.MaxString {
 			return wire.AppendCorrelation(b, a.Value)
 		}
 	case propFormat:
@@ -247,40 +238,6 @@ func (m *meta) readProperty(a *core.Attribute, b []byte) []byte {
 		}
 	}
 	return b
-}
-
-// readHeader takes a header of STOMP in that MQTT has another word for.
-func (m *meta) readHeader(a *core.Attribute, b *[]byte) ([]byte, bool) {
-	switch a.Name {
-	case "reply-to":
-		if topic, ok := topicOfReply(string(a.Value)); ok && m.five {
-			return wire.AppendResponseTopic(*b, topic), true
-		}
-	case "correlation-id":
-		if m.five && len(a.Value) <= wire.MaxString {
-			return wire.AppendCorrelation(*b, a.Value), true
-		}
-	}
-	return nil, false
-}
-
-// topicOfReply returns the topic that a destination of STOMP names: its levels are
-// separated by dots or slashes, and percent-encoded.
-func topicOfReply(destination string) (topic string, ok bool) {
-	topic, ok = strings.CutPrefix(destination, "/topic/")
-	if !ok || topic == "" {
-		return "", false
-	}
-	levels := strings.Split(strings.ReplaceAll(topic, ".", "/"), "/")
-	for i, l := range levels {
-		decoded, err := url.PathUnescape(l)
-		if err != nil || !sound(decoded) || strings.ContainsAny(decoded, "+#/") {
-			return "", false
-		}
-		levels[i] = decoded
-	}
-	topic = strings.Join(levels, "/")
-	return topic, len(topic) <= wire.MaxString
 }
 
 // sound tells whether s can be a string of MQTT.

@@ -9,7 +9,6 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
@@ -388,12 +387,12 @@ func (s *Server) closeRecord(key string, rec *state.Session, stored bool) error 
 
 // addWill publishes the will of a session with tx, unless its user may not do so any more.
 func (s *Server) addWill(tx *core.Tx, rec *state.Session) error {
-	err := s.clientOf(core.Principal{Name: rec.Principal, ClientID: rec.ClientID}).AuthorizeTopic(access.Write, rec.Will.Topic)
-	if err != nil {
+	err := tx.PublishTopicAs(s.clientOf(core.Principal{Name: rec.Principal, ClientID: rec.ClientID}), willPublish(rec))
+	if errors.Is(err, core.ErrForbidden) || errors.Is(err, core.ErrRejected) || errors.Is(err, core.ErrInterceptorPanic) {
 		s.options.Logger.Warn("a will is not published", "frontend", "mqtt", "client", rec.ClientID, "reason", err)
 		return nil
 	}
-	return tx.PublishTopic(willPublish(rec))
+	return err
 }
 
 // fireWill publishes the will of a session.

@@ -46,7 +46,7 @@ func (s *Server) tellSystem(ctx context.Context) {
 				continue
 			}
 			told[topic] = value
-			m := core.Message{Body: []byte(value), Origin: core.OriginMQTT, Attributes: []core.Attribute{property(propQoS, []byte("0"))}}
+			m := core.Message{Body: []byte(value), Origin: core.OriginMQTT, Internal: true, Attributes: []core.Attribute{property(propQoS, []byte("0"))}}
 			_ = s.client.PublishTopicAsync(core.TopicPublish{Topic: topic, Unreliable: true, Messages: []core.Message{m}}, nil) // the next comes soon
 		}
 	}
@@ -56,7 +56,7 @@ func (s *Server) tellSystem(ctx context.Context) {
 func (r *replay) takeSystem() {
 	for topic, value := range r.conn.server.system() {
 		if match.Matches(r.sub.Filter, topic) {
-			r.rest = append(r.rest, core.Message{Body: []byte(value), Topic: topic, Delay: -1, Origin: core.OriginMQTT, Attributes: []core.Attribute{
+			r.rest = append(r.rest, core.Message{Body: []byte(value), Topic: topic, Delay: -1, Origin: core.OriginMQTT, Internal: true, Attributes: []core.Attribute{
 				property(propQoS, []byte("0")), property(propRetained, []byte(r.sub.Filter)),
 			}})
 		}

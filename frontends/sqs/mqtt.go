@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 )
 
 // mqttPrefix begins the names of the message attributes that tell what MQTT knows
@@ -16,12 +17,12 @@ const mqttPrefix = "mqtt."
 // Names of message attributes. Those of properties are their names in the core.
 const (
 	mqttTopic           = "mqtt.topic"
-	mqttQoS             = "mqtt.qos"
-	mqttRetain          = "mqtt.retain"
-	mqttClientID        = "mqtt.clientId"
+	mqttQoS             = message.PropertyQoS
+	mqttRetain          = message.PropertyRetain
+	mqttClientID        = message.PropertyClientID
 	mqttContentType     = "mqtt.contentType"
-	mqttResponseTopic   = "mqtt.responseTopic"
-	mqttCorrelationData = "mqtt.correlationData"
+	mqttResponseTopic   = message.PropertyReplyTo
+	mqttCorrelationData = message.PropertyCorrelationID
 	mqttEncoding        = "mqtt.encoding"       // "base64": the body is shown in it
 	mqttUserProperties  = "mqtt.userProperties" // all, in order: [{"name":"n","value":"v"}]
 )
@@ -31,7 +32,7 @@ const (
 // to be shown so. An empty one from a device counts as no text, so that it is told
 // from a body that got lost.
 func (s *Server) shownBody(d *core.Delivery) (body []byte, encoded bool) {
-	device := d.Origin == core.OriginMQTT
+	device := d.Style() == message.StyleProperties
 	if validText(d.Body) && !(device && (s.options.EncodePayloads || len(d.Body) == 0)) {
 		return d.Body, false
 	}

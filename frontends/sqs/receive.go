@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 )
 
 // Bounds of a receive.
@@ -196,14 +197,14 @@ const contentType = "content-type"
 // loadAttributes puts the attributes of d, whose body may be shown in base64, into
 // c.attributes.
 func (c *call) loadAttributes(d *core.Delivery, encoded bool) {
-	if d.Origin == core.OriginMQTT {
+	if d.Style() == message.StyleProperties {
 		c.loadMQTT(d, encoded)
 		return
 	}
 	if encoded {
 		c.attributes = append(c.attributes, core.Attribute{Name: bodyEncoding, Type: "String", Value: []byte("base64")})
 	}
-	if len(d.ContentType) > 0 && d.Origin == core.OriginSTOMP {
+	if len(d.ContentType) > 0 && d.Style() == message.StyleHeaders {
 		c.attributes = append(c.attributes, core.Attribute{Name: contentType, Value: d.ContentType})
 	}
 	d.Attributes(func(a core.Attribute) bool {

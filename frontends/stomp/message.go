@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -74,7 +75,7 @@ func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Deli
 	}
 	dead := d.DeadLetter.Reason != core.DeadLetterNone
 	sent := []byte(nil)
-	if !dead && d.Origin == core.OriginSTOMP {
+	if !dead && d.Style() == message.StyleHeaders {
 		d.Attributes(func(a core.Attribute) bool {
 			if a.Kind == core.AttributeProperty && a.Name == destinationName {
 				sent = a.Value
@@ -130,12 +131,12 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 	if len(m.TraceParent) > 0 {
 		b = frame.AppendHeader(b, v, "traceparent", m.TraceParent)
 	}
-	if m.Origin == core.OriginMQTT {
+	if m.Style() == message.StyleProperties {
 		b = appendMQTT(b, v, m)
 	}
 	stamped, grouped := false, len(m.Group) == 0
 	m.Attributes(func(a core.Attribute) bool {
-		if a.Kind == core.AttributeProperty && m.Origin == core.OriginMQTT {
+		if a.Kind == core.AttributeProperty && m.Style() == message.StyleProperties {
 			return true // appendMQTT has those
 		}
 		switch a.Name {

@@ -6,6 +6,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -17,20 +18,20 @@ func appendMQTT(b []byte, v frame.Version, m *core.Stored) []byte {
 			return true
 		}
 		switch a.Name {
-		case "mqtt.qos":
+		case message.PropertyQoS:
 			if string(a.Value) == "0" {
 				b = append(b, "persistent:false\n"...)
 			} else {
 				b = append(b, "persistent:true\n"...)
 			}
 			b = frame.AppendHeader(b, v, a.Name, a.Value)
-		case "mqtt.retain":
+		case message.PropertyRetain:
 			b = frame.AppendHeader(b, v, "retain", a.Value)
-		case "mqtt.responseTopic":
+		case message.PropertyReplyTo:
 			b = frame.AppendHeader(b, v, "reply-to", topicPrefix+string(appendTopic(nil, string(a.Value))))
-		case "mqtt.correlationData":
+		case message.PropertyCorrelationID:
 			b = frame.AppendHeader(b, v, "correlation-id", correlationID(a.Value))
-		case "mqtt.clientId":
+		case message.PropertyClientID:
 			b = frame.AppendHeader(b, v, a.Name, a.Value)
 		}
 		return true

@@ -257,7 +257,7 @@ func (s *subscription) replay(by *core.Client) error {
 // may not have.
 func again(queue, topic string, m *core.Stored, now int64) core.Message {
 	out := core.Message{
-		Body: slices.Clone(m.Body), Topic: topic, Delay: -1, Priority: m.Priority, Origin: m.Origin,
+		Body: slices.Clone(m.Body), Topic: topic, Delay: -1, Priority: m.Priority, Origin: m.Origin, Internal: true,
 		Group: string(m.Group), ContentType: string(m.ContentType), TraceParent: string(m.TraceParent),
 	}
 	if m.ExpiresAt > 0 {

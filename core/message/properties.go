@@ -1,0 +1,111 @@
+package message
+
+import (
+	"net/url"
+	"strings"
+	"unicode/utf8"
+)
+
+// Names of the standard properties: attributes of kind AttributeProperty that mean the same in every protocol.
+// The names are stored, so they keep the prefix of the protocol that introduced them.
+const (
+	PropertyQoS           = "mqtt.qos"             // "0" at most once, "1" at least once, "2" exactly once
+	PropertyRetain        = "mqtt.retain"          // "true" if published as the topic's retained message
+	PropertyClientID      = "mqtt.clientId"        // the publisher's client ID
+	PropertyReplyTo       = "mqtt.responseTopic"   // the topic for replies
+	PropertyCorrelationID = "mqtt.correlationData" // opaque bytes that match a reply to its request
+)
+
+// MetadataStyle is the convention that a message's attributes follow. Frontends translate metadata by style,
+// so adding a protocol does not require changes to the others.
+type MetadataStyle uint8
+
+const (
+	// StyleAttributes has typed user attributes, none of which has a special meaning.
+	StyleAttributes MetadataStyle = iota
+	// StyleHeaders has JMS-like text headers, including the content type. The user attributes "reply-to" and
+	// "correlation-id" and the properties "persistent" and "retain" stand for standard properties.
+	StyleHeaders
+	// StyleProperties has a binary payload, standard properties, and user attributes whose names may repeat.
+	StyleProperties
+)
+
+// Style returns the convention that the message's attributes follow.
+func (s *Stored) Style() MetadataStyle {
+	switch s.Origin {
+	case OriginSTOMP, OriginPlugin:
+		return StyleHeaders
+	case OriginMQTT:
+		return StyleProperties
+	}
+	return StyleAttributes
+}
+
+// Normalize rewrites a, an attribute of s, as the standard property that it stands for, if any. A user
+// attribute that only controls a queue's topic route becomes a system attribute. Normalize lets a frontend
+// translate all attributes in a single pass.
+func (s *Stored) Normalize(a *Attribute) {
+	user, property := a.Kind == AttributeUser, a.Kind == AttributeProperty
+	switch style := s.Style(); {
+	case style == StyleProperties:
+	case user && (a.Name == PropertyQoS || a.Name == PropertyRetain):
+		a.Kind = AttributeSystem
+	case property && a.Name == "retain":
+		a.Name = PropertyRetain
+	case style != StyleHeaders:
+	case property && a.Name == "persistent" && string(a.Value) == "false":
+		a.Name, a.Value = PropertyQoS, []byte("0")
+	case user && a.Name == "correlation-id":
+		a.Kind, a.Name = AttributeProperty, PropertyCorrelationID
+	case user && a.Name == "reply-to":
+		if topic, ok := parseTopicDestination(string(a.Value)); ok {
+			a.Kind, a.Name, a.Value = AttributeProperty, PropertyReplyTo, []byte(topic)
+		}
+	}
+}
+
+// parseTopicDestination converts a destination such as "/topic/a.b" to a topic. Its levels are
+// percent-encoded and separated by dots or slashes.
+func parseTopicDestination(destination string) (topic string, ok bool) {
+	topic, ok = strings.CutPrefix(destination, "/topic/")
+	if !ok || topic == "" {
+		return "", false
+	}
+	levels := strings.Split(strings.ReplaceAll(topic, ".", "/"), "/")
+	for i, level := range levels {
+		decoded, err := url.PathUnescape(level)
+		if err != nil || !utf8.ValidString(decoded) || strings.ContainsAny(decoded, "+#/\x00") {
+			return "", false
+		}
+		levels[i] = decoded
+	}
+	return strings.Join(levels, "/"), true
+}
+
+// property returns the last value of a standard property, or nil.
+func (s *Stored) property(name string) (value []byte) {
+	s.Attributes(func(a Attribute) bool {
+		if s.Normalize(&a); a.Kind == AttributeProperty && a.Name == name {
+			value = a.Value
+		}
+		return true
+	})
+	return value
+}
+
+// ReplyTo returns the topic on which the publisher expects a reply, or "".
+func (s *Stored) ReplyTo() string { return string(s.property(PropertyReplyTo)) }
+
+// CorrelationID returns the value that matches a reply to its request, or nil.
+func (s *Stored) CorrelationID() []byte { return s.property(PropertyCorrelationID) }
+
+// Retain reports whether the message was published as its topic's retained message.
+func (s *Stored) Retain() bool { return string(s.property(PropertyRetain)) == "true" }
+
+// QoS returns the delivery guarantee that the publisher requested, from 0 to 2. The default is 1.
+func (s *Stored) QoS() byte {
+	if v := s.property(PropertyQoS); len(v) == 1 && v[0] >= '0' && v[0] <= '2' {
+		return v[0] - '0'
+	}
+	return 1
+}
