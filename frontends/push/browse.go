@@ -1,0 +1,43 @@
+package push
+
+import (
+	"errors"
+
+	"github.com/leasemq/broker/core"
+)
+
+// browseCursor is the position of a browsing consumer.
+type browseCursor struct {
+	pos      core.PeekPos
+	pageSize int // adapted to the message size, because Peek has no byte limit
+}
+
+// browse offers the next page of at most limit messages. A deleted queue counts as the end.
+func (k *Consumer) browse(limit int) (end bool, err error) {
+	if !k.reserve(HighWater) {
+		return false, nil
+	}
+	cursor := k.cursor
+	page, next, err := k.conn.Client.Peek(k.conn.ctx, k.queue, cursor.pos, min(limit, cursor.pageSize))
+	if errors.Is(err, core.ErrNoQueue) {
+		page, next, err = nil, cursor.pos, nil
+	}
+	var batch []core.Delivery
+	size := 0
+	for i := range page {
+		p := &page[i]
+		size += len(p.Body)
+		if k.options.Selector == nil || p.Selected(k.options.Selector) {
+			batch = append(batch, core.Delivery{Stored: p.Stored, State: p.State, Redelivered: p.State.Receives > 0})
+		}
+	}
+	k.offer(batch)
+	switch {
+	case size > HighWater:
+		cursor.pageSize = max(cursor.pageSize/4, 1)
+	case size < HighWater/4:
+		cursor.pageSize = min(cursor.pageSize*4, MaxBatch)
+	}
+	end, cursor.pos = err == nil && next == cursor.pos, next
+	return end, err
+}

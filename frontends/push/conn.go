@@ -1,0 +1,214 @@
+package push
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/plugins"
+)
+
+const (
+	// Before closing a socket, the server discards input for up to this long. Closing with unread input resets
+	// the connection, and the client could miss the last response.
+	lingerTime         = 2 * time.Second
+	drainingLingerTime = 500 * time.Millisecond
+
+	// readGrace is the timeout of the extra read after a missed deadline; see [Conn.ReadBy].
+	readGrace = 100 * time.Millisecond
+
+	// maxSettleBatch limits the deliveries settled in one commit. A cumulative acknowledgement can cover 100,000
+	// messages, and a commit of that size would delay all other clients.
+	maxSettleBatch = 1000
+)
+
+// Conn is one client connection. The protocol must not modify its exported fields, except OnFlush.
+type Conn struct {
+	sync.Mutex // guards the connection, its consumers and the protocol's state
+
+	Handler Handler
+	Socket  net.Conn     // for inspection only; read and write through the Conn
+	Client  *core.Client // set by BeginSession
+	Owner   *core.Owner  // owns the connection's leases; set by BeginSession and released by the protocol
+	// OnFlush, if set by NewHandler, is called without the lock after each successful write to the socket.
+	OnFlush func()
+
+	server *Server
+	ctx    context.Context
+	cancel context.CancelFunc
+
+	// Used only by the handler's goroutine.
+	readBuffer     plugins.Reservation
+	missedDeadline int64 // last deadline that was extended by readGrace, in Unix nanoseconds
+	untrack        func()
+
+	// Guarded by the mutex.
+	changed   sync.Cond
+	out       writeBuffer
+	consumers []*Consumer
+}
+
+func (s *Server) newConn(socket net.Conn) *Conn {
+	c := &Conn{Socket: socket, server: s, readBuffer: plugins.Reservation{Budget: s.options.Host.Budget}}
+	c.ctx, c.cancel = context.WithCancel(context.Background())
+	c.changed.L = &c.Mutex
+	c.Handler = s.options.NewHandler(c)
+	_ = socket.SetReadDeadline(time.Now().Add(s.options.LoginTimeout)) // on failure, the first read fails too
+	s.mu.Lock()
+	s.conns[c] = struct{}{}
+	s.mu.Unlock()
+	if c.Draining() {
+		c.interrupt() // drain may have missed this connection
+	}
+	return c
+}
+
+func (c *Conn) serve() {
+	c.Handler.Finish(c.runHandler())
+	c.close()
+}
+
+func (c *Conn) runHandler() (err error) {
+	defer c.recoverPanic(&err)
+	return c.Handler.Serve()
+}
+
+func (c *Conn) close() {
+	if c.untrack != nil {
+		c.untrack()
+	}
+	c.Lock()
+	c.StopLocked()
+	c.WaitFlushedLocked()
+	linger := !c.out.aborted
+	c.Unlock()
+	if socket, ok := c.Socket.(interface{ SetLinger(time.Duration) }); ok && linger {
+		socket.SetLinger(lingerTime)
+		if c.Draining() {
+			socket.SetLinger(drainingLingerTime)
+		}
+	}
+	_ = c.Socket.Close()
+	c.server.mu.Lock()
+	delete(c.server.conns, c)
+	c.server.mu.Unlock()
+}
+
+// Context is canceled when the connection is stopped or the server drains.
+func (c *Conn) Context() context.Context { return c.ctx }
+
+// Draining reports whether the server is shutting down.
+func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
+
+// Login authenticates the client with the given credentials and its TLS certificate, if any. It logs failures.
+func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
+	o := &c.server.options
+	p, err := o.Host.Auth.Authenticate(c.ctx, plugins.Credentials{
+		Protocol: o.Name, User: user, Password: password, ClientID: clientID,
+		Cert: frontends.PeerCertificate(c.Socket), Remote: c.Socket.RemoteAddr(),
+	})
+	if err != nil {
+		c.server.failedLogins.Warn(c.Socket.RemoteAddr(), "user", user)
+	}
+	return p, err
+}
+
+// BeginSession sets Client and Owner and lists the connection in the node's registry. Call it at most once,
+// without the lock.
+func (c *Conn) BeginSession(client *core.Client) {
+	c.Client, c.Owner = client, client.NewOwner()
+	c.untrack = c.server.options.Host.Track(c.Handler)
+}
+
+// ResizeReadBuffer charges a read buffer of the given size to the node's receive budget. It may block; see
+// [plugins.Reservation.Resize]. The handler must resize to 0 when it finishes.
+func (c *Conn) ResizeReadBuffer(size int) error { return c.readBuffer.Resize(c.ctx, size) }
+
+// Read reads from the socket under the current deadline, which is initially the login timeout.
+func (c *Conn) Read(p []byte) (int, error) {
+	// A new deadline may have overwritten the one set by interrupt, so check the context too.
+	if err := c.ctx.Err(); err != nil {
+		return 0, err
+	}
+	n, err := c.Socket.Read(p)
+	c.server.bytesIn.Add(int64(n))
+	return n, err
+}
+
+// ReadBy is like Read with a new deadline; the zero time means none. Each missed deadline is followed by one
+// short extra read, because the client's data may have arrived in time while this process was paused.
+func (c *Conn) ReadBy(p []byte, deadline time.Time) (int, error) {
+	if err := c.Socket.SetReadDeadline(deadline); err != nil {
+		return 0, err
+	}
+	n, err := c.Read(p)
+	if n > 0 || !errors.Is(err, os.ErrDeadlineExceeded) || c.missedDeadline == deadline.UnixNano() {
+		return n, err
+	}
+	c.missedDeadline = deadline.UnixNano()
+	if err := c.Socket.SetReadDeadline(time.Now().Add(readGrace)); err != nil {
+		return 0, err
+	}
+	return c.Read(p)
+}
+
+// interrupt ends reads and deliveries. Responses can still be written.
+func (c *Conn) interrupt() {
+	c.cancel() // must precede the deadline; see Read
+	_ = c.Socket.SetReadDeadline(time.Unix(1, 0))
+}
+
+// StopLocked ends reads and deliveries and discards later writes. Output that is already buffered is still sent.
+// A failed write also stops the connection.
+func (c *Conn) StopLocked() {
+	if !c.out.closed {
+		c.out.closed = true
+		c.interrupt()
+		c.changed.Broadcast()
+	}
+}
+
+// StoppedLocked reports whether the connection has been stopped.
+func (c *Conn) StoppedLocked() bool { return c.out.closed }
+
+// WaitLocked releases the lock until done returns true. It calls done with the lock held, and again after every
+// flush, StopLocked and NotifyLocked.
+func (c *Conn) WaitLocked(done func() bool) {
+	for !done() {
+		c.changed.Wait()
+	}
+}
+
+// Wait is like WaitLocked, but takes the lock itself and returns false as soon as the connection is stopped.
+func (c *Conn) Wait(done func() bool) bool {
+	c.Lock()
+	defer c.Unlock()
+	c.WaitLocked(func() bool { return c.out.closed || done() })
+	return !c.out.closed
+}
+
+// NotifyLocked makes Wait and WaitLocked check their conditions again. It is cheap if there is no waiter.
+func (c *Conn) NotifyLocked() { c.changed.Broadcast() }
+
+// SettleAsync is like [core.Client.SettleAsync], but splits a large batch into several commits and blocks on all
+// but the last.
+func (c *Conn) SettleAsync(queue string, batch []core.Settlement, done func([]error, error)) error {
+	for ; len(batch) > maxSettleBatch; batch = batch[maxSettleBatch:] {
+		if _, err := c.Client.Settle(context.Background(), queue, batch[:maxSettleBatch], nil); err != nil {
+			return err
+		}
+	}
+	return c.Client.SettleAsync(queue, batch, done)
+}
+
+// Settle is SettleAsync for callers that do not need the result. A lost settlement only causes a redelivery.
+func (c *Conn) Settle(queue string, batch []core.Settlement) {
+	if err := c.SettleAsync(queue, batch, func([]error, error) {}); err != nil && !errors.Is(err, core.ErrNoQueue) {
+		c.server.LogError("settling deliveries failed", err)
+	}
+}

@@ -1,0 +1,351 @@
+package push
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/frontends"
+)
+
+// MaxBatch is the maximum number of messages offered to a [Sink] at once.
+const MaxBatch = 64
+
+const (
+	// assumedMessageSize is reserved for a message whose size is unknown until it is read from disk.
+	assumedMessageSize = HighWater / 16
+	// deadPeerPause is how long a consumer waits for the reader to notice that the client has disconnected.
+	deadPeerPause = 10 * time.Millisecond
+)
+
+// A Sink is the protocol's side of a [Consumer]. Its methods are never called concurrently. Those whose names end
+// in Locked run under the connection's lock; only the others may call the core. A Sink must not retain a batch.
+type Sink interface {
+	// CreditLocked returns how many more messages and body bytes the client accepts. If either is zero or
+	// negative, the consumer blocks until it is woken. One message may exceed the byte credit.
+	CreditLocked() (messages int, bytes int64)
+	// BeforeDeliver may modify a batch before it is offered to DeliverLocked.
+	BeforeDeliver(batch []core.Delivery)
+	// DeliverLocked writes a prefix of the batch and returns its length. If it leaves any messages, the consumer
+	// blocks until it is woken.
+	DeliverLocked(batch []core.Delivery) (taken int)
+	// AfterDeliver follows every DeliverLocked.
+	AfterDeliver(taken []core.Delivery)
+	// IdleLocked signals that the queue has no more messages for now, or that browsing has reached the end.
+	IdleLocked()
+	// Done is the last call. The error is nil if the consumer or its connection was stopped.
+	Done(error)
+}
+
+// ConsumeOptions configures a [Consumer].
+type ConsumeOptions struct {
+	Selector *selector.Selector // see [core.ReceiveOptions]
+	Sticky   *core.Consumer     // owner of sticky message groups, or nil; the protocol closes it
+
+	// Ranked adds the consumer to the server's ranking for its queue until Unrank is called. Priority and
+	// Exclusive apply only among ranked consumers.
+	Ranked    bool
+	Exclusive bool // if a queue has exclusive consumers, only the oldest of them receives
+	// Shared means that other connections may consume the queue. The consumer then checks that the client is still
+	// connected before each receive, and releases messages that the Sink leaves instead of offering them again.
+	Shared bool
+	// Reserve claims write buffer space for each message before leasing it. This costs a lock per message, but
+	// keeps the connection near HighWater however many of its consumers receive at once.
+	Reserve bool
+	// Browse delivers copies of the queue's messages once, without leasing them.
+	Browse bool
+	// Priority makes the consumer wait while one with a higher priority and no selector can receive.
+	Priority int
+}
+
+type consumerState uint8
+
+const (
+	consumerIdle     consumerState = iota // not started, or parked on an empty queue
+	consumerBlocked                       // waiting for credit, buffer space or its turn in the ranking
+	consumerRunning                       // owned by a goroutine; also the state of a finished consumer
+	consumerSignaled                      // running, and must check the queue again before going idle
+)
+
+// A Consumer delivers messages from one queue to a [Sink]. It leases messages only while the Sink has credit and
+// the write buffer has space, so a client that stops reading holds few of them.
+type Consumer struct {
+	conn    *Conn
+	queue   string
+	sink    Sink
+	options ConsumeOptions
+	busy    atomic.Bool // out of credit or buffer space; read by the ranking
+
+	// Guarded by the connection's lock.
+	state    consumerState
+	stopped  bool
+	refused  bool  // the Sink left messages and has not been woken since
+	reserved int64 // this consumer's share of writeBuffer.reserved
+
+	// Used only by the goroutine that runs the consumer.
+	watch  *core.Watch
+	grant  func(bytes int64) bool // reserve, bound once to avoid an allocation per receive
+	held   []core.Delivery        // leased, but not yet taken by the Sink
+	cursor *browseCursor
+}
+
+// Consume creates a consumer, which delivers nothing until it is started. Call it without the lock, after
+// BeginSession and before WaitConsumers.
+func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) *Consumer {
+	k := &Consumer{conn: c, queue: queue, sink: sink, options: o}
+	k.watch = core.NewWatch(func() {
+		c.Lock()
+		defer c.Unlock()
+		k.scheduleLocked()
+	})
+	if o.Reserve {
+		k.grant = k.reserve
+	}
+	if o.Browse {
+		k.cursor = &browseCursor{pageSize: 1}
+	}
+	if o.Ranked {
+		c.server.ranking.add(k)
+	}
+	c.Lock()
+	defer c.Unlock()
+	c.consumers = append(c.consumers, k)
+	return k
+}
+
+// WakeLocked wakes all of the connection's consumers.
+func (c *Conn) WakeLocked() {
+	for _, k := range c.consumers {
+		k.WakeLocked()
+	}
+}
+
+// WaitConsumers stops all consumers and waits for them to finish. Call it after StopLocked and before releasing
+// the Owner, which returns their undelivered messages.
+func (c *Conn) WaitConsumers() {
+	c.Lock()
+	defer c.Unlock()
+	for _, k := range c.consumers {
+		k.StopLocked()
+	}
+	c.WaitLocked(func() bool { return len(c.consumers) == 0 })
+}
+
+// StartLocked begins delivery. Call it at most once.
+func (k *Consumer) StartLocked() { k.scheduleLocked() }
+
+// WakeLocked resumes a blocked consumer. Call it whenever the Sink's credit may have grown.
+func (k *Consumer) WakeLocked() {
+	k.refused = false
+	if k.state == consumerBlocked {
+		k.scheduleLocked()
+	}
+}
+
+// StopLocked ends delivery without blocking: DeliverLocked is not called again, and Done follows. Messages that
+// were already delivered remain leased.
+func (k *Consumer) StopLocked() {
+	k.stopped = true
+	k.scheduleLocked()
+}
+
+// StoppedLocked reports whether the consumer or its connection has been stopped.
+func (k *Consumer) StoppedLocked() bool { return k.stopped || k.conn.out.closed }
+
+// Release returns undelivered messages to their positions in the queue.
+func (k *Consumer) Release(deliveries []core.Delivery) {
+	if len(deliveries) == 0 || k.options.Browse {
+		return
+	}
+	batch := make([]core.Settlement, len(deliveries))
+	for i := range deliveries {
+		batch[i] = core.Settlement{Receipt: deliveries[i].Receipt, Action: core.SettleRelease}
+	}
+	k.conn.Settle(k.queue, batch)
+}
+
+func (k *Consumer) scheduleLocked() {
+	if k.state >= consumerRunning {
+		k.state = consumerSignaled
+		return
+	}
+	k.state = consumerRunning
+	k.conn.server.workers.submit(k)
+}
+
+// errStopped ends the delivery loop of a stopped consumer.
+var errStopped = errors.New("consumer stopped")
+
+func (k *Consumer) run() {
+	pool := &k.conn.server.deliveries
+	scratch := borrow[core.Delivery](pool)
+	defer pool.Put(scratch)
+	if err := k.deliverAll(scratch); err != nil {
+		k.finish(err)
+	}
+}
+
+// deliverAll delivers until the consumer becomes idle or blocked. An error ends the consumer.
+func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
+	c := k.conn
+	defer c.recoverPanic(&err)
+	for {
+		messages, bytes, err := k.capacity(false)
+		if messages == 0 && err == nil {
+			// Pass any wake-up on to other consumers. This needs the lock released, so check again afterwards.
+			k.watch.Cancel()
+			c.server.ranking.yield(k)
+			messages, bytes, err = k.capacity(true)
+		}
+		empty := false
+		switch {
+		case messages == 0:
+			return err
+		case len(k.held) > 0:
+			k.offer(k.held)
+		case k.options.Browse:
+			empty, err = k.browse(messages)
+		case k.options.Shared && !frontends.PeerAlive(c.Socket):
+			k.watch.Cancel()
+			select {
+			case <-time.After(deadPeerPause):
+			case <-c.ctx.Done():
+			}
+		default:
+			*scratch, err = c.Client.Receive(c.ctx, k.queue, core.ReceiveOptions{
+				Max: messages, MaxBytes: bytes, Owner: c.Owner, Watch: k.watch, Grant: k.grant,
+				Selector: k.options.Selector, Consumer: k.options.Sticky,
+			}, (*scratch)[:0])
+			empty = err == nil && len(*scratch) == 0
+			k.offer(*scratch)
+			clear(*scratch) // do not keep message bodies alive
+		}
+		if err != nil && !errors.Is(err, context.Canceled) { // a refused reservation also reports Canceled
+			return err
+		}
+		if empty && k.goIdle() {
+			return nil
+		}
+	}
+}
+
+// capacity returns the limits of the next receive. If there is no capacity and block is set, the consumer becomes
+// blocked, and the calling goroutine no longer owns it.
+func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
+	c := k.conn
+	c.Lock()
+	defer c.Unlock()
+	if k.stopped || c.ctx.Err() != nil {
+		return 0, 0, errStopped
+	}
+	k.state = consumerRunning
+	messages, bytes = k.sink.CreditLocked()
+	busy := messages <= 0 || bytes <= 0 || k.refused || c.out.free() <= 0
+	wasBusy := k.busy.Swap(busy)
+	if !busy && c.server.ranking.admits(k) {
+		return min(messages, MaxBatch), min(bytes, HighWater), nil
+	}
+	if block {
+		k.state = consumerBlocked
+		if busy && !wasBusy {
+			k.scheduleLocked() // it became busy only after yielding, so it must yield again
+		}
+	}
+	return 0, 0, nil
+}
+
+// goIdle gives up the goroutine, unless the consumer was signaled during the last receive.
+func (k *Consumer) goIdle() bool {
+	k.conn.Lock()
+	defer k.conn.Unlock()
+	if k.state == consumerSignaled {
+		return false
+	}
+	k.sink.IdleLocked()
+	k.state = consumerIdle
+	return true
+}
+
+// reserve claims write buffer space for a message that is about to be leased. The first message of a batch may
+// exceed the free space.
+func (k *Consumer) reserve(bytes int64) bool {
+	if bytes == 0 {
+		bytes = assumedMessageSize
+	}
+	c := k.conn
+	c.Lock()
+	defer c.Unlock()
+	if free := c.out.free(); k.stopped || free <= 0 || k.reserved > 0 && bytes > free {
+		return false
+	}
+	k.reserved += bytes
+	c.out.reserved += bytes
+	return true
+}
+
+// offer passes a batch to the Sink and holds or releases the messages that it leaves.
+func (k *Consumer) offer(batch []core.Delivery) {
+	if len(batch) > 0 {
+		k.sink.BeforeDeliver(batch)
+	} else if k.reserved == 0 {
+		return
+	}
+	taken, offered := k.deliver(batch)
+	if offered && k.options.Shared {
+		k.Release(batch[taken:])
+	} else {
+		k.held = append([]core.Delivery(nil), batch[taken:]...)
+	}
+	if offered {
+		k.sink.AfterDeliver(batch[:taken])
+	}
+}
+
+// deliver calls DeliverLocked, unless the consumer has stopped, and frees the batch's reservation.
+func (k *Consumer) deliver(batch []core.Delivery) (taken int, offered bool) {
+	c := k.conn
+	c.Lock()
+	defer c.Unlock()
+	if offered = len(batch) > 0 && !k.StoppedLocked(); offered {
+		taken = k.sink.DeliverLocked(batch)
+		k.refused = taken < len(batch)
+	}
+	wasFull := c.out.free() <= 0
+	c.out.reserved -= k.reserved
+	k.reserved = 0
+	if wasFull && c.out.free() > 0 {
+		c.WakeLocked()
+	}
+	return taken, offered
+}
+
+// finish cleans up a consumer that has stopped or failed.
+func (k *Consumer) finish(err error) {
+	c := k.conn
+	k.watch.Cancel()
+	c.Lock()
+	stopped := k.stopped
+	c.Unlock()
+	// If the connection is ending, its Owner releases all leases at once. Releasing these first would let them
+	// overtake older, unacknowledged messages.
+	if c.ctx.Err() == nil {
+		k.Release(k.held)
+	}
+	k.held = nil
+	switch {
+	case err == errStopped, stopped && errors.Is(err, core.ErrNoQueue):
+		err = nil
+	case err == ErrPanic, errors.Is(err, core.ErrNoQueue), errors.Is(err, core.ErrForbidden), errors.Is(err, core.ErrOverLimit):
+	default:
+		c.server.LogError("receive failed", err)
+	}
+	k.sink.Done(err)
+	c.Lock()
+	defer c.Unlock()
+	c.consumers = slices.DeleteFunc(c.consumers, func(other *Consumer) bool { return other == k })
+	c.changed.Broadcast()
+}

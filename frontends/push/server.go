@@ -1,0 +1,186 @@
+package push
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/plugins"
+)
+
+// Options describes a protocol to a [Server].
+type Options struct {
+	Name       string // plugin name, as passed to [Config.Listeners]
+	Host       plugins.Host
+	Config     Config
+	NewHandler func(*Conn) Handler
+
+	Refusal      []byte   // sent to a plaintext client that exceeds the connection limit
+	Paths        []string // URL paths that accept WebSocket upgrades
+	Subprotocols []string // WebSocket subprotocols, in order of preference
+	BinaryOnly   bool     // reject WebSocket text messages
+
+	LoginTimeout time.Duration // time allowed from accept to login; default 10 seconds
+	StallTimeout time.Duration // time allowed for one write to the socket; default 1 minute
+}
+
+// A Handler implements the protocol for one connection.
+type Handler interface {
+	// Info and Close are used only after [Conn.BeginSession].
+	plugins.Conn
+	// Serve reads and executes requests until the connection ends.
+	Serve() error
+	// Finish is called with Serve's result, or after a recovered panic. It sends the final responses, calls
+	// [Conn.StopLocked] and [Conn.WaitConsumers], and releases the session. The server then flushes the write
+	// buffer and closes the socket.
+	Finish(error)
+}
+
+// Server serves one protocol for one primary term.
+type Server struct {
+	options      Options
+	ctx          context.Context // set by Serve; canceled when draining begins
+	handlers     sync.WaitGroup
+	workers      workerPool
+	ranking      consumerRanking
+	buffers      sync.Pool // *[]byte
+	deliveries   sync.Pool // *[]core.Delivery
+	failedLogins *frontends.SampledLogger
+
+	bytesIn, bytesOut, stalled atomic.Int64
+
+	mu        sync.Mutex
+	conns     map[*Conn]struct{}
+	listeners []*frontends.Listener
+}
+
+// NewServer returns a server for the given protocol.
+func NewServer(o Options) *Server {
+	o.LoginTimeout = cmp.Or(o.LoginTimeout, 10*time.Second)
+	o.StallTimeout = cmp.Or(o.StallTimeout, time.Minute)
+	return &Server{
+		options:      o,
+		workers:      workerPool{tasks: make(chan task)},
+		ranking:      consumerRanking{queues: make(map[string]*queueConsumers)},
+		failedLogins: frontends.NewSampledLogger(o.Name, "login refused", o.Host.Logger),
+		conns:        make(map[*Conn]struct{}),
+	}
+}
+
+// Serve accepts connections until ctx is canceled or a listener fails, then drains them. The listeners are
+// keyed by the names from [Config.Listeners]. Serve may be called only once.
+func (s *Server) Serve(ctx context.Context, listeners map[string]net.Listener) error {
+	defer s.workers.close()
+	group, ctx := errgroup.WithContext(ctx)
+	s.ctx = ctx
+	o := &s.options
+	for name, ln := range listeners {
+		l := frontends.NewListener(ln, frontends.Limits{Connections: o.Config.MaxConnections, Refusal: o.Refusal}, o.Host.Logger)
+		s.mu.Lock()
+		s.listeners = append(s.listeners, l)
+		s.mu.Unlock()
+		accept := s.acceptTCP
+		if strings.HasPrefix(name, o.Name+"_ws") {
+			accept = s.acceptWebSocket
+		}
+		group.Go(func() error {
+			if err := accept(l); ctx.Err() == nil {
+				return fmt.Errorf("%s: serve %s: %w", o.Name, l.Addr(), err)
+			}
+			return nil
+		})
+	}
+	<-ctx.Done()
+	for _, l := range s.listeners {
+		_ = l.Close()
+	}
+	err := group.Wait()
+	s.drain()
+	return err
+}
+
+func (s *Server) acceptTCP(l *frontends.Listener) error {
+	for {
+		socket, err := l.Accept()
+		if err != nil {
+			return err
+		}
+		s.handlers.Go(func() { s.newConn(socket).serve() })
+	}
+}
+
+func (s *Server) acceptWebSocket(l *frontends.Listener) error {
+	o := &s.options
+	web := frontends.WebSockets{
+		Paths: o.Paths, Subprotocols: o.Subprotocols, BinaryOnly: o.BinaryOnly, Origins: o.Config.WSOrigins,
+		UsesAuth: o.Host.AuthRequired, Timeout: o.LoginTimeout, Logger: o.Host.Logger,
+		Conn: func(socket *frontends.WebSocket) { s.newConn(socket).serve() },
+	}
+	upgraded, err := web.Serve(s.ctx, l)
+	s.handlers.Go(upgraded.Wait)
+	return err
+}
+
+// drain interrupts every handler and waits for it to send its pending responses. Connections that take too long
+// are closed.
+func (s *Server) drain() {
+	for _, c := range s.Conns() {
+		c.interrupt()
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), frontends.MaxDrain-time.Second)
+	defer cancel()
+	for _, l := range s.listeners {
+		if l.Wait(ctx) != nil {
+			open, _, _ := l.Counts()
+			s.options.Host.Logger.Warn("closing connections that did not drain", "frontend", s.options.Name, "connections", open)
+			l.CloseConns()
+		}
+	}
+	s.handlers.Wait()
+}
+
+// Conns returns a snapshot of the open connections.
+func (s *Server) Conns() []*Conn {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Keys(s.conns))
+}
+
+// Stats holds a server's counters.
+type Stats struct {
+	Connections       int64 // currently open
+	Refused           int64 // connections refused because of the limit
+	Stalled           int64 // connections closed because the client stopped reading
+	BytesIn, BytesOut int64
+}
+
+// Stats returns the current counters.
+func (s *Server) Stats() Stats {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	stats := Stats{Connections: int64(len(s.conns)), Stalled: s.stalled.Load(), BytesIn: s.bytesIn.Load(), BytesOut: s.bytesOut.Load()}
+	for _, l := range s.listeners {
+		_, _, refused := l.Counts()
+		stats.Refused += int64(refused)
+	}
+	return stats
+}
+
+// LogError logs a failure of background work, unless it was caused by shutdown.
+func (s *Server) LogError(message string, err error) {
+	if !errors.Is(err, core.ErrStopped) && !errors.Is(err, context.Canceled) {
+		s.options.Host.Logger.Error(message, "frontend", s.options.Name, "error", err)
+	}
+}

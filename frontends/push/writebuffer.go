@@ -1,0 +1,144 @@
+package push
+
+import (
+	"errors"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/leasemq/broker/frontends"
+)
+
+// HighWater is the number of buffered bytes at which deliveries pause. Writes never block, so the protocol must
+// bound its other output by pausing its reader.
+const HighWater = 256 << 10
+
+const (
+	maxPooledBuffer = 64 << 10 // larger buffers are left to the garbage collector
+	// writeChunk is the number of bytes written under one deadline, so a slow client is not mistaken for a
+	// stalled one.
+	writeChunk   = 64 << 10
+	abortTimeout = 20 * time.Millisecond // write timeout after AbortLocked
+)
+
+// writeBuffer holds a connection's unsent output. An idle connection has neither a buffer nor a writer.
+type writeBuffer struct {
+	buf      *[]byte // borrowed from Server.buffers, or nil
+	queued   int64   // total bytes accepted by WriteLocked
+	flushed  int64   // total bytes written to the socket
+	reserved int64   // bytes reserved for receives in progress
+	writing  bool    // a writer is running
+	closed   bool    // further writes are discarded
+	aborted  bool    // the socket failed or was abandoned
+}
+
+func (w *writeBuffer) free() int64 { return HighWater - (w.queued - w.flushed) - w.reserved }
+
+// BufferLocked returns the write buffer. Append to it and pass the result to WriteLocked before unlocking.
+func (c *Conn) BufferLocked() []byte {
+	if c.out.buf == nil {
+		c.out.buf = borrow[byte](&c.server.buffers)
+	}
+	return *c.out.buf
+}
+
+// WriteLocked queues the bytes appended to the result of BufferLocked. It returns the stream offset of their end,
+// for comparison with FlushedLocked.
+func (c *Conn) WriteLocked(b []byte) (offset int64) {
+	w := &c.out
+	if !w.closed {
+		w.queued += int64(len(b) - len(*w.buf))
+		*w.buf = b
+	}
+	if len(*w.buf) == 0 {
+		c.server.recycle(w.buf)
+		w.buf = nil
+	} else if !w.writing {
+		w.writing = true
+		c.server.workers.submit((*writer)(c))
+	}
+	return w.queued
+}
+
+// BufferedLocked returns the number of queued bytes not yet written to the socket.
+func (c *Conn) BufferedLocked() int64 { return c.out.queued - c.out.flushed }
+
+// FlushedLocked returns the total number of bytes written to the socket.
+func (c *Conn) FlushedLocked() int64 { return c.out.flushed }
+
+// WaitFlushedLocked releases the lock until all output is written and OnFlush has returned, or the socket fails.
+func (c *Conn) WaitFlushedLocked() { c.WaitLocked(func() bool { return !c.out.writing }) }
+
+// AbortLocked stops waiting for a slow client: current and later writes time out almost at once, and the socket
+// is closed without lingering. The caller may write a final response and must then call StopLocked.
+func (c *Conn) AbortLocked() {
+	c.out.aborted = true
+	_ = c.Socket.SetWriteDeadline(time.Now().Add(abortTimeout))
+}
+
+func (s *Server) recycle(buf *[]byte) {
+	if cap(*buf) <= maxPooledBuffer {
+		*buf = (*buf)[:0]
+		s.buffers.Put(buf)
+	}
+}
+
+// writer is the task that empties a connection's write buffer.
+type writer Conn
+
+func (w *writer) run() {
+	c := (*Conn)(w)
+	c.Lock()
+	for c.out.buf != nil {
+		buf := c.out.buf
+		c.out.buf = nil
+		if err := c.flushLocked(*buf); err != nil {
+			if errors.Is(err, os.ErrDeadlineExceeded) && !c.out.aborted {
+				c.server.stalled.Add(1)
+			}
+			c.out.buf, c.out.aborted = nil, true
+			c.StopLocked()
+			c.Unlock()
+			c.server.options.Host.Logger.Debug("connection lost", "frontend", c.server.options.Name, "peer", c.Socket.RemoteAddr(), "error", err)
+			c.Lock()
+		} else if c.OnFlush != nil {
+			c.Unlock()
+			c.OnFlush()
+			c.Lock()
+		}
+		c.server.recycle(buf)
+		c.changed.Broadcast()
+	}
+	c.out.writing = false
+	c.Unlock()
+}
+
+// flushLocked writes b to the socket, releasing the lock during each write.
+func (c *Conn) flushLocked(b []byte) error {
+	size := writeChunk
+	if _, ok := c.Socket.(*frontends.WebSocket); ok && !c.server.options.BinaryOnly {
+		size = max(size, len(b)) // splitting a text message could split a character
+	}
+	for chunk := range slices.Chunk(b, size) {
+		timeout := c.server.options.StallTimeout
+		if c.out.aborted {
+			timeout = abortTimeout
+		}
+		// The lock keeps this from overwriting the deadline set by AbortLocked.
+		if err := c.Socket.SetWriteDeadline(time.Now().Add(timeout)); err != nil {
+			return err
+		}
+		c.Unlock()
+		_, err := c.Socket.Write(chunk)
+		c.Lock()
+		if err != nil {
+			return err
+		}
+	}
+	if c.out.free() <= 0 {
+		c.WakeLocked()
+	}
+	c.out.flushed += int64(len(b))
+	c.server.bytesOut.Add(int64(len(b)))
+	return nil
+}
