@@ -8,7 +8,7 @@ import (
 
 // SetReturnedMax bounds how many returned messages a lane keeps in memory. It is
 // called before the engine is used.
-func SetReturnedMax(e *Engine, n int) { e.returnedMax.Store(int64(n)) }
+func SetReturnedMax(e *Engine, n int) { e.budget.returnedMax.Store(int64(n)) }
 
 // Trim has the queues leave memory that are idle.
 func Trim(e *Engine) {
@@ -19,30 +19,30 @@ func Trim(e *Engine) {
 
 // Loaded returns how many queues are in memory.
 func Loaded(e *Engine) int {
-	e.tableMu.RLock()
-	defer e.tableMu.RUnlock()
-	return len(e.byName)
+	e.queues.mu.RLock()
+	defer e.queues.mu.RUnlock()
+	return len(e.queues.byName)
 }
 
 // Audit compares what memory says of each loaded queue with what memory says
 // elsewhere. Nothing may be in progress.
 func Audit(e *Engine) error {
-	e.tableMu.RLock()
-	defer e.tableMu.RUnlock()
+	e.queues.mu.RLock()
+	defer e.queues.mu.RUnlock()
 	var errs []error
 	kept := int64(0)
-	for name, q := range e.byName {
+	for name, q := range e.queues.byName {
 		q.mu.Lock()
 		if !q.gone && q.full {
 			for _, err := range q.audit() {
 				errs = append(errs, fmt.Errorf("queue %q: %w", name, err))
 			}
 		}
-		kept += int64(q.due.win.bytes + q.tail.win.bytes + q.tail.recent.bytes)
-		for _, l := range q.lanes {
+		kept += int64(q.lanes.due.win.bytes + q.lanes.tail.win.bytes + q.lanes.tail.recent.bytes)
+		for _, l := range q.lanes.byPlace {
 			kept += int64(l.win.bytes + l.recent.bytes)
 		}
-		for _, v := range q.views {
+		for _, v := range q.dispatch.selectors.views {
 			if v.started {
 				kept += int64(v.due.win.bytes)
 			}
@@ -52,7 +52,7 @@ func Audit(e *Engine) error {
 		}
 		q.mu.Unlock()
 	}
-	if n := e.windowBytes.Load(); n != kept {
+	if n := e.budget.windowBytes.Load(); n != kept {
 		errs = append(errs, fmt.Errorf("windows hold %d bytes, counted are %d", kept, n))
 	}
 	return errors.Join(errs...)
@@ -64,8 +64,8 @@ func (q *queue) audit() (errs []error) {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	lanes := []*lane{q.tail}
-	for p, l := range q.lanes {
+	lanes := []*lane{q.lanes.tail}
+	for p, l := range q.lanes.byPlace {
 		bad(l.place == p, "lane of %v is at %v", l.place, p)
 		bad(l.count > 0 || l.inRing || l.inTurn || l.asleep, "lane %v is empty and stays in memory", p)
 		lanes = append(lanes, l)
@@ -76,7 +76,7 @@ func (q *queue) audit() (errs []error) {
 	for s, i := range q.leases.bySeq.each() {
 		le := &q.leases.slab[i]
 		bad(le.seq == s, "entry %d of %d is for %d", i, s, le.seq)
-		bad(le.lane == q.laneOf(le.place), "lease %d points to a lane that is not there", s)
+		bad(le.lane == q.lanes.get(le.place), "lease %d points to a lane that is not there", s)
 		bad(!le.decided, "lease %d is left decided", s)
 		bad(le.status != leaseDead && le.status != leaseDeleting && le.status != leaseFree, "lease %d is left with status %d", s, le.status)
 		bad(le.marked || le.owner != nil || slices.Contains(le.lane.unmarked, s), "lease %d has neither a state record nor an owner, and holds no cursor back", s)
@@ -93,25 +93,25 @@ func (q *queue) audit() (errs []error) {
 			if le.lane != nil {
 				bad(slices.Contains(le.lane.returned, s), "lease %d is returned and in no heap", s)
 			} else {
-				bad(slices.Contains(q.due.returned, s), "lease %d is returned and in no heap", s)
+				bad(slices.Contains(q.lanes.due.returned, s), "lease %d is returned and in no heap", s)
 			}
 		}
-		if q.fifo() && le.lane != nil && (le.status == leaseInFlight || le.status == leaseHidden) {
+		if q.lanes.fifo() && le.lane != nil && (le.status == leaseInFlight || le.status == leaseHidden) {
 			flying[le.lane] = append(flying[le.lane], s)
 		}
 	}
 	for _, b := range q.leases.buckets {
 		buckets += b.n
 	}
-	bad(inFlight == q.inFlight && hidden == q.hidden, "%d in flight, %d hidden, counted are %d and %d", inFlight, hidden, q.inFlight, q.hidden)
-	bad(back[nil] == q.due.back, "%d delayed came back, counted are %d", back[nil], q.due.back)
+	bad(inFlight == q.leases.inFlight && hidden == q.leases.hidden, "%d in flight, %d hidden, counted are %d and %d", inFlight, hidden, q.leases.inFlight, q.leases.hidden)
+	bad(back[nil] == q.lanes.due.back, "%d delayed came back, counted are %d", back[nil], q.lanes.due.back)
 	for _, l := range lanes {
 		bad(back[l] == l.back, "lane %v: %d came back, counted are %d", l.place, back[l], l.back)
 		slices.Sort(flying[l])
 		bad(slices.Equal(flying[l], l.flying), "lane %v: %v block it, noted are %v", l.place, flying[l], l.flying)
-		bad(slices.Contains(q.ring, l) == l.inRing, "lane %v: in the ring %v", l.place, l.inRing)
+		bad(slices.Contains(q.lanes.ring, l) == l.inRing, "lane %v: in the ring %v", l.place, l.inRing)
 		sure := l.atTail || l.win.len() > 0 || l.back > 0
-		bad(l.inRing || l == q.tail || !sure || !q.ready(l) || l.asleep, "lane %v has something to give and no turn: %+v, durable to %d", l.place, *l, q.durTail)
+		bad(l.inRing || l == q.lanes.tail || !sure || !q.lanes.ready(l) || l.asleep, "lane %v has something to give and no turn: %+v, durable to %d", l.place, *l, q.lanes.durTail)
 		bad(len(l.forgot) == 0 && !l.paging, "lane %v is being paged", l.place)
 		for _, s := range l.unmarked {
 			_, le := q.leases.find(s)
@@ -123,12 +123,12 @@ func (q *queue) audit() (errs []error) {
 			if e.rec == nil {
 				holes++
 			}
-			bad(e.rec == nil || !q.known(e.seq), "lane %v: %d is in the window and leased", l.place, e.seq)
+			bad(e.rec == nil || !q.leases.has(e.seq), "lane %v: %d is in the window and leased", l.place, e.seq)
 			bad(i == l.win.head || l.win.buf[i-1].seq < e.seq, "lane %v: its window is out of order", l.place)
 		}
 		bad(holes == l.win.holes, "lane %v: its window has %d holes, counted are %d", l.place, holes, l.win.holes)
 	}
-	for _, l := range q.ring {
+	for _, l := range q.lanes.ring {
 		bad(slices.Contains(lanes, l), "lane %v is in the ring and not there", l.place)
 	}
 	return append(append(errs, q.auditViews()...), q.auditGroups(lanes)...)
@@ -141,7 +141,7 @@ func (q *queue) auditGroups(lanes []*lane) (errs []error) {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	g := q.groups
+	g := q.dispatch.sticky
 	if g == nil {
 		for _, l := range lanes {
 			bad(!l.inTurn && l.holder == nil, "lane %v: its group is somebody's, and there is nobody", l.place)
@@ -161,7 +161,7 @@ func (q *queue) auditGroups(lanes []*lane) (errs []error) {
 		}
 		bad(slices.Contains(ring, l) == l.inTurn, "lane %v: has a turn %v", l.place, l.inTurn)
 		sure := l.atTail || l.win.len() > 0 || l.back > 0
-		bad(l.inTurn || l == q.tail || !sure || !q.ready(l), "lane %v has something to give a consumer and no turn", l.place)
+		bad(l.inTurn || l == q.lanes.tail || !sure || !q.lanes.ready(l), "lane %v has something to give a consumer and no turn", l.place)
 		if l.inTurn {
 			turns++
 		}
@@ -170,7 +170,7 @@ func (q *queue) auditGroups(lanes []*lane) (errs []error) {
 	for c := range g.consumers {
 		inRings += len(c.ring)
 		held -= len(c.held)
-		bad(c.waiter == nil || c.waiter.list == &g.waiters && !c.waiter.woken, "a consumer waits elsewhere")
+		bad(c.waiter == nil || c.waiter.list == &q.dispatch.waiters.sticky && !c.waiter.woken, "a consumer waits elsewhere")
 	}
 	bad(turns == g.turns && turns == inRings, "%d lanes have turns, counted are %d, and in rings %d", turns, g.turns, inRings)
 	bad(held == 0, "consumers hold %d lanes less than there are", held)
@@ -180,14 +180,14 @@ func (q *queue) auditGroups(lanes []*lane) (errs []error) {
 
 // Groups counts the groups that the loaded queues know consumers of.
 func Groups(e *Engine) int {
-	e.tableMu.RLock()
-	defer e.tableMu.RUnlock()
+	e.queues.mu.RLock()
+	defer e.queues.mu.RUnlock()
 	n := 0
-	for _, q := range e.byName {
+	for _, q := range e.queues.byName {
 		q.mu.Lock()
-		if q.groups != nil {
-			n += len(q.groups.kept)
-			for c := range q.groups.consumers {
+		if q.dispatch.sticky != nil {
+			n += len(q.dispatch.sticky.kept)
+			for c := range q.dispatch.sticky.consumers {
 				n += len(c.held)
 			}
 		}
@@ -204,22 +204,22 @@ func (q *queue) auditViews() (errs []error) {
 		}
 	}
 	n := 0
-	for w := q.waiters.first; w != nil; w = w.next {
+	for w := q.dispatch.waiters.plain.first; w != nil; w = w.next {
 		n++
 		bad(!w.woken, "a waiter that was woken is in the list")
 	}
-	bad(n == q.waiters.n, "%d wait, counted are %d", n, q.waiters.n)
-	c := &q.calls
+	bad(n == q.dispatch.waiters.plain.n, "%d wait, counted are %d", n, q.dispatch.waiters.plain.n)
+	c := &q.dispatch.waiters.calls
 	bad(c.waiters+c.promised+c.selecting+c.held+c.heldTurns == 0, "waiters were woken and have not looked: %+v", *c)
-	bad(q.judging == 0 && q.forgot == nil, "%d pages are being judged", q.judging)
-	for s, views := range q.matches {
+	bad(q.dispatch.selectors.judging == 0 && q.dispatch.selectors.forgot == nil, "%d pages are being judged", q.dispatch.selectors.judging)
+	for s, views := range q.dispatch.selectors.matches {
 		for _, v := range views {
-			bad(q.views[v.sel.Text()] == v, "%d matches %q, which is forgotten", s, v.sel.Text())
+			bad(q.dispatch.selectors.views[v.sel.Text()] == v, "%d matches %q, which is forgotten", s, v.sel.Text())
 		}
 		// Known by its lease or still to be received: never gone.
 		bad(len(views) > 0, "%d is kept as a match of nothing", s)
 	}
-	for text, v := range q.views {
+	for text, v := range q.dispatch.selectors.views {
 		bad(v.sel.Text() == text, "the view of %q is found by %q", v.sel.Text(), text)
 		for w := v.waiters.first; w != nil; w = w.next {
 			bad(!w.woken && w.list == &v.waiters, "a waiter for %q is in a wrong list", text)
@@ -231,9 +231,9 @@ func (q *queue) auditViews() (errs []error) {
 			bad(vl.inRing && !slices.Contains(v.ring[:i], vl), "%q has a lane twice in its ring", text)
 		}
 		for l, vl := range v.lanes {
-			bad(q.laneOf(l.place) == l, "%q knows a lane that is not there", text)
+			bad(q.lanes.get(l.place) == l, "%q knows a lane that is not there", text)
 			bad(!vl.paging && vl.l == l, "%q: lane %v is being paged", text, l.place)
-			bad(vl.inRing || !vl.behind && (q.fifo() || len(vl.ready)+len(vl.slow) == 0), "%q: lane %v has something to give and no turn", text, l.place)
+			bad(vl.inRing || !vl.behind && (q.lanes.fifo() || len(vl.ready)+len(vl.slow) == 0), "%q: lane %v has something to give and no turn", text, l.place)
 		}
 		for s, i := range q.leases.bySeq.each() {
 			le := &q.leases.slab[i]
@@ -241,7 +241,7 @@ func (q *queue) auditViews() (errs []error) {
 			if le.lane == nil {
 				vl = v.due
 			}
-			if q.fifo() || le.status != leaseReturned || !slices.Contains(q.matches[s], v) {
+			if q.lanes.fifo() || le.status != leaseReturned || !slices.Contains(q.dispatch.selectors.matches[s], v) {
 				continue
 			}
 			bad(vl != nil && (slices.Contains(vl.ready, posOf(le)) || slices.Contains(vl.slow, posOf(le))), "%q: %d came back and is not known to be ready", text, s)
@@ -252,12 +252,12 @@ func (q *queue) auditViews() (errs []error) {
 
 // Views counts the selectors that the loaded queues know.
 func Views(e *Engine) int {
-	e.tableMu.RLock()
-	defer e.tableMu.RUnlock()
+	e.queues.mu.RLock()
+	defer e.queues.mu.RUnlock()
 	n := 0
-	for _, q := range e.byName {
+	for _, q := range e.queues.byName {
 		q.mu.Lock()
-		n += len(q.views)
+		n += len(q.dispatch.selectors.views)
 		q.mu.Unlock()
 	}
 	return n

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -93,7 +94,7 @@ func (c *Client) Records(ctx context.Context, prefix, after string, visit func(n
 		after = clientRecordPrefix + after
 	}
 	var bad error
-	err := c.engine.walkRecords(clientRecordPrefix+prefix, after, func(name string, v []byte) bool {
+	err := walkRecords(c.engine.store, clientRecordPrefix+prefix, after, func(name string, v []byte) bool {
 		if v, bad = recordValue(v); bad != nil {
 			return false
 		}
@@ -103,10 +104,7 @@ func (c *Client) Records(ctx context.Context, prefix, after string, visit func(n
 		bad = ctx.Err()
 		return bad == nil
 	})
-	if err == nil {
-		err = bad
-	}
-	return err
+	return cmp.Or(err, bad)
 }
 
 func recordValue(v []byte) ([]byte, error) {
@@ -119,18 +117,15 @@ func recordValue(v []byte) ([]byte, error) {
 // read waits until all that has been decided is durable, so that storage may be
 // read.
 func (e *Engine) read(ctx context.Context) error {
-	if err := e.up(); err != nil {
+	if err := e.life.up(); err != nil {
 		return err
 	}
-	if done := e.seq.barrier(); done != nil {
-		return wait(ctx, done)
-	}
-	return nil
+	return wait(ctx, e.seq.barrier())
 }
 
 // walkRecords calls visit with copies of the node-wide records whose names begin
 // with prefix and sort after the given one, by pages, until it returns false.
-func (e *Engine) walkRecords(prefix, after string, visit func(name string, value []byte) bool) error {
+func walkRecords(store change.Catalog, prefix, after string, visit func(name string, value []byte) bool) error {
 	type record struct {
 		name  string
 		value []byte
@@ -138,7 +133,7 @@ func (e *Engine) walkRecords(prefix, after string, visit func(name string, value
 	for {
 		var page []record
 		size := 0
-		err := e.store.Records(prefix, after, func(name string, v []byte) bool {
+		err := store.Records(prefix, after, func(name string, v []byte) bool {
 			page = append(page, record{name, slices.Clone(v)})
 			size += len(v)
 			return len(page) < recordPage && size < recordPageBytes

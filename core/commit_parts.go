@@ -54,8 +54,8 @@ func (e *Engine) commitParts(user string, parts []part, also func(g *group)) (*c
 	for i := range parts {
 		if p := &parts[i]; len(p.settle) > 0 {
 			p.q.armLocked()
-			if p.q.available() {
-				p.q.wake(1)
+			if p.q.lanes.available() {
+				p.q.dispatch.wake(1)
 			}
 		}
 	}
@@ -68,19 +68,8 @@ func (p *part) write(g *group) {
 	if !slices.ContainsFunc(p.drafts, func(d draft) bool { return d.skip == skipNone }) && len(p.decisions) == 0 && len(p.settle) == 0 {
 		return
 	}
-	g.slotOf(q)
 	q.put(g, p.drafts)
-	for i := range p.decisions {
-		d := &p.decisions[i]
-		le := &q.leases.slab[d.index]
-		le.decided = false
-		l := le.lane
-		q.apply(g, d, p.dlq)
-		if l != nil {
-			g.touchLane(q, l)
-		}
-	}
-	q.snapshot(g, &g.slots[q.slotIndex])
+	q.apply(g, p.decisions, p.dlq)
 }
 
 func checkParts(parts []part) error {
@@ -141,8 +130,8 @@ func (p *part) copies() bool {
 // the publish is to be whole.
 func (p *part) checkSends() error {
 	q := p.q
-	if q.fifo() {
-		if _, _, _, err := q.findDuplicates(p.drafts); err != nil {
+	if q.lanes.fifo() {
+		if _, _, _, err := q.overlay.findDuplicates(q.engine.dedup, q.journal.qid, p.drafts); err != nil {
 			return err
 		}
 	}
@@ -165,7 +154,7 @@ func (p *part) checkSends() error {
 		case d.tooLarge(&q.rec.Config):
 			d.skip = skipTooLarge
 		case q.overflow(fresh+1, size+d.counted) != nil:
-			if d.whole && !q.ends() {
+			if d.whole && q.rec.Config.Overflow != OverflowClose {
 				q.engine.refused[refusedFull].Add(1)
 				return ErrQueueFull
 			}
@@ -240,14 +229,11 @@ func (p *part) abandon() {
 		return
 	}
 	defer q.engine.seq.end()
-	sl := g.slotOf(q)
 	now := q.engine.clock.Now()
 	for _, i := range bare {
 		le := &q.leases.slab[i]
-		q.putState(g, le, le.stateAt(now))
-		if le.lane != nil {
-			g.touchLane(q, le.lane)
-		}
+		q.journal.putState(g, le, le.stateAt(now))
+		q.journal.touchLane(g, le.lane)
 	}
-	q.snapshot(g, sl)
+	q.journal.snapshot(g)
 }

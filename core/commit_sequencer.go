@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/clock"
 )
 
 // Bounds of the sequencer.
@@ -27,9 +28,12 @@ const (
 // it under mu; one goroutine seals it whenever the committer has room, so that a
 // commit collects what arrived during the one before.
 type sequencer struct {
-	engine *Engine
-	early  bool          // Options.Early
-	gather time.Duration // Options.Gather
+	life      *lifecycle
+	clock     *clock.Clock
+	events    *eventBus
+	onDurable func(*group)  // called with mu held; may be nil
+	early     bool          // Options.Early
+	gather    time.Duration // Options.Gather
 
 	mu       sync.Mutex
 	sealable sync.Cond // signalled when open becomes non-empty, when a commit ends, and on close
@@ -49,56 +53,8 @@ type sequencer struct {
 	durable atomic.Uint64 // number of the last durable group; read with or without mu
 }
 
-// group is a Change being filled, with what has to happen when it is durable.
-type group struct {
-	n      uint64 // rises by one a group
-	change change.Change
-	bytes  int
-	slots  []slot
-	lanes  []laneSlot
-	epochs []epochSlot
-	calls  []func(error)
-	events []Event // emitted after the commit
-	user   string  // the user whose operation holds the sequencer lock, for events
-	done   *commit
-}
-
-// commit is what an operation waits for. It outlives the group, whose slices
-// are used again.
-type commit struct {
-	ch  chan struct{}
-	err error // set before ch is closed
-}
-
-func (c *commit) wait() error {
-	<-c.ch
-	return c.err
-}
-
-// slot is what a group does to one queue.
-type slot struct {
-	q         *queue
-	qid       QID
-	state     QueueState
-	stateEdit int  // which edit stores it, from 1; 0: none yet
-	dropped   bool // the incarnation ends in this group
-	published int
-	tail      Seq        // newest message sent
-	dueMin    uint64     // earliest due time sent; 0: none
-	endMin    int64      // earliest time at which something sent becomes a dead letter; 0: none
-	drops     []Seq      // messages whose deletion is in this group
-	lanes     []*lane    // lanes that were sent to
-	dedup     []dedupKey // overlay entries that become stored
-}
-
-type laneSlot struct {
-	qid   QID
-	l     *lane
-	state laneState
-}
-
-func newSequencer(e *Engine, first Seq) *sequencer {
-	s := &sequencer{engine: e, next: first}
+func newSequencer(life *lifecycle, clk *clock.Clock, events *eventBus, first Seq) *sequencer {
+	s := &sequencer{life: life, clock: clk, events: events, next: first}
 	s.sealable.L, s.room.L = &s.mu, &s.mu
 	s.open = &group{n: 1, done: &commit{ch: make(chan struct{})}}
 	return s
@@ -160,6 +116,19 @@ func (s *sequencer) end() {
 		s.sealable.Signal()
 	}
 	s.mu.Unlock()
+}
+
+// write appends edits to the open batch and returns its commit.
+func (s *sequencer) write(edits ...change.Edit) (*commit, error) {
+	g, err := s.begin()
+	if err != nil {
+		return nil, err
+	}
+	defer s.end()
+	for _, e := range edits {
+		g.put(e)
+	}
+	return g.done, nil
 }
 
 // call has f called with the end of the open group: all that was decided before
@@ -259,7 +228,7 @@ func (s *sequencer) run(committer Committer) {
 		if s.early {
 			s.tell(g)
 		}
-		g.seal(s.engine.clock.Now())
+		g.seal(s.clock.Now())
 		if alone && len(g.change.Edits) == 0 {
 			s.committed(g, nil) // memory queues alone, or duplicates: there is nothing to store
 			continue
@@ -285,7 +254,7 @@ func (s *sequencer) tellLocked() {
 // tell calls those of a group that nobody else has.
 func (s *sequencer) tell(g *group) {
 	for _, call := range g.calls {
-		call(s.engine.up())
+		call(s.life.up())
 	}
 	g.calls = nil
 }
@@ -301,10 +270,6 @@ func (s *sequencer) sealableLocked() bool {
 	}
 	return s.open.bytes >= groupBytesDouble
 }
-
-// empty tells whether there is nothing to commit and nobody to answer: a send
-// of nothing but duplicates has an answer alone.
-func (g *group) empty() bool { return g.work() == 0 }
 
 // gatherLocked lets goroutines that can run add to the open group before it is
 // sealed. The last commit has just woken some, and what they do next shares the
@@ -332,9 +297,6 @@ func (s *sequencer) gatherLocked() {
 	}
 }
 
-// work counts what the group has to do.
-func (g *group) work() int { return len(g.change.Edits) + len(g.slots) + len(g.calls) }
-
 func (s *sequencer) nextGroupLocked(n uint64) *group {
 	g := &group{}
 	if k := len(s.spare); k > 0 {
@@ -344,52 +306,26 @@ func (s *sequencer) nextGroupLocked(n uint64) *group {
 	return g
 }
 
-// seal appends the state of each touched queue and lane.
-func (g *group) seal(now int64) {
-	arena := make([]byte, 0, 64*len(g.slots)+12*len(g.lanes))
-	for i := range g.lanes {
-		l := &g.lanes[i]
-		edit := change.Edit{Kind: change.EditDropLane, Ref: Ref{QID: l.qid, Place: l.l.place}}
-		if l.state.Count > 0 {
-			from := len(arena)
-			arena = l.state.append(arena)
-			edit.Kind, edit.Value = change.EditPutLane, arena[from:len(arena):len(arena)]
-		}
-		g.change.Edits = append(g.change.Edits, edit)
-	}
-	if len(g.epochs) > 0 {
-		g.putEpochs()
-	}
-	for i := range g.slots {
-		if sl := &g.slots[i]; sl.stateEdit > 0 {
-			from := len(arena)
-			arena = sl.state.append(arena)
-			g.change.Edits[sl.stateEdit-1].Value = arena[from:len(arena):len(arena)]
-		}
-	}
-	g.change.Time = now
-}
-
 // committed is called by the committer, in order.
 func (s *sequencer) committed(g *group, err error) {
 	if err != nil {
-		err = s.engine.fail(err)
+		err = s.life.fail(err, s.fail)
 	}
 	s.mu.Lock()
 	s.sealed = append(s.sealed[:0], s.sealed[1:]...)
 	if err == nil {
 		s.durable.Store(g.n)
-		if len(g.epochs) > 0 && s.engine.bodies.ended(g) {
-			s.engine.wakeReaper()
+		if s.onDurable != nil {
+			s.onDurable(g)
 		}
 	}
 	s.ending = g.done
 	s.sealable.Signal()
 	s.mu.Unlock()
 	if err == nil {
-		s.engine.events.emit(g.events...) // before consumers can see the messages, to keep events in order
+		s.events.emit(g.events...) // before consumers can see the messages, to keep events in order
 		for i := range g.slots {
-			g.slots[i].q.durable(g.n, &g.slots[i])
+			g.slots[i].listener.durable(g.n, &g.slots[i])
 		}
 	}
 	g.done.err = err
@@ -469,40 +405,6 @@ func (s *sequencer) drain() {
 // durableGroup returns the number of the newest durable group. It may be called
 // between begin and end.
 func (s *sequencer) durableGroup() uint64 { return s.durable.Load() }
-
-// put appends an edit.
-func (g *group) put(e change.Edit) {
-	g.bytes += len(e.Value) + len(e.Key) + 64
-	g.change.Edits = append(g.change.Edits, e)
-}
-
-// slotOf returns the slot of q, with the state that q has now. q.mu and the
-// sequencer are held.
-func (g *group) slotOf(q *queue) *slot {
-	if q.slotGroup != g.n {
-		q.slotGroup, q.slotIndex = g.n, len(g.slots)
-		if len(g.slots) < cap(g.slots) {
-			g.slots = g.slots[:len(g.slots)+1]
-		} else {
-			g.slots = append(g.slots, slot{})
-		}
-		sl := &g.slots[q.slotIndex]
-		*sl = slot{q: q, qid: q.qid, drops: sl.drops[:0], lanes: sl.lanes[:0], dedup: sl.dedup[:0]}
-	}
-	return &g.slots[q.slotIndex]
-}
-
-// touchLane records the lane's state of now, which the seal stores.
-func (g *group) touchLane(q *queue, l *lane) {
-	if l.place.Kind == PlaceTail {
-		return
-	}
-	if l.slotGroup != g.n {
-		l.slotGroup, l.slotIndex = g.n, len(g.lanes)
-		g.lanes = append(g.lanes, laneSlot{qid: q.qid, l: l})
-	}
-	g.lanes[l.slotIndex].state = laneState{Cursor: l.stored(), Count: l.count}
-}
 
 // A nearly full batch plus the largest operation must fit in a Change. This fails to compile otherwise.
 const _ = uint(change.MaxBytes - (groupBytesTarget + maxFanBytes + 16<<20))

@@ -2,7 +2,6 @@ package core
 
 import (
 	"errors"
-	"io"
 	"log/slog"
 	"testing"
 
@@ -19,25 +18,21 @@ func (f failing) Submit(_ *change.Change, done func(change.Pos, error)) { go don
 // earlier one has decided, such as a duplicate send, may ask for it only after it
 // has failed.
 func TestCommitOfAFailedGroupIsNoSuccess(t *testing.T) {
-	e := &Engine{
-		log:    slog.New(slog.NewTextHandler(io.Discard, nil)),
-		failed: make(chan struct{}), closing: make(chan struct{}),
-	}
-	e.clock = clock.New(0, e.log)
-	e.seq = newSequencer(e, MakeSeq(1))
-	e.background(func() { e.seq.run(failing{errors.New("no disk")}) })
-	g, err := e.seq.begin()
+	life := newLifecycle(slog.New(slog.DiscardHandler), nil)
+	seq := newSequencer(life, clock.New(0, life.log), new(eventBus), MakeSeq(1))
+	life.background(func() { seq.run(failing{errors.New("no disk")}) })
+	g, err := seq.begin()
 	if err != nil {
 		t.Fatal(err)
 	}
 	g.put(change.Edit{Kind: change.EditDropRecord, Key: []byte("a")})
 	n, done := g.n, g.done
-	e.seq.end()
+	seq.end()
 	if err := done.wait(); !errors.Is(err, ErrStopped) {
 		t.Errorf("the group ended with %v, want ErrStopped", err)
 	}
-	e.work.Wait()
-	late := e.seq.commitOf(n)
+	life.work.Wait()
+	late := seq.commitOf(n)
 	if late == nil {
 		t.Fatal("the group counts as durable")
 	}

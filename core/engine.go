@@ -1,15 +1,14 @@
 package core
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"math"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -67,81 +66,55 @@ const uncleanRecord = "unclean-term"
 // Engine is one node's queue core. Open makes it, Client is the way in.
 type Engine struct {
 	store       Store
-	log         *slog.Logger
 	boot        Boot
 	clock       *clock.Clock
 	seq         *sequencer
 	receipts    message.ReceiptKey
-	windowMax   int64
 	uncleanTerm uint32 // the last term that ended by a crash
-	windowBytes atomic.Int64
-	memoryBytes atomic.Int64 // of the messages of all memory queues
 	refused     [refusedReasons]atomic.Int64
-	dedup       dedupFilter
-	returnedMax atomic.Int64 // returned messages of a lane in memory; smaller in tests
 	allowDead   func(deadLetter *QueueConfig, source string) bool
-	covers      func() bool // nil: always
 
 	reservedPrefixes  []string
 	interceptors      []Interceptor
 	interceptorPanics atomic.Int64
 	events            eventBus
 
-	draining  chan struct{}
-	drainOnce sync.Once
-	access    func() *access.Policy
-	hold      atomic.Pointer[error]
+	access func() *access.Policy
+	hold   atomic.Pointer[error]
 
-	failOnce sync.Once
-	failed   chan struct{}
-	failure  error       // set before failed is closed
-	down     atomic.Bool // failed or closed
+	loading sync.Mutex // one load at a time
 
-	closing chan struct{}
-	work    sync.WaitGroup // the sequencer, background reads, sweeps
-	workMu  sync.Mutex     // guards closed against work.Add
-	closed  bool
-
-	tableMu  sync.RWMutex
-	byName   map[string]*queue
-	tableMax int           // beyond it the table is trimmed
-	trimWake chan struct{} // one token: it is to be
-	loading  sync.Mutex    // one load at a time
-
+	life     *lifecycle
+	queues   catalog
+	budget   memoryBudget
+	dedup    *dedupIndex
+	reaper   *reaper
 	moves    moveTable
 	bodies   bodyTable
 	topics   topicTable
 	retained retainedTable
-
-	dedupTimer *time.Timer
-	dedupArmed atomic.Bool
-	reapMu     sync.Mutex
-	reapQueue  []reap
-	reapWake   chan struct{}
 }
 
 // Open starts the core of one node. It reads no queue: each loads when it is
 // first touched.
 func Open(o Options) (*Engine, error) {
+	log := cmp.Or(o.Logger, slog.Default())
 	e := &Engine{
-		store: o.Store, log: o.Logger, boot: o.Boot, windowMax: o.WindowBytes, allowDead: o.AllowDeadLetter, covers: o.LeaseValid, access: o.Access,
-		draining: make(chan struct{}), failed: make(chan struct{}), closing: make(chan struct{}),
-		byName: make(map[string]*queue), tableMax: minTable, trimWake: make(chan struct{}, 1), reapWake: make(chan struct{}, 1),
+		store: o.Store, boot: o.Boot, allowDead: o.AllowDeadLetter, access: o.Access,
+		life: newLifecycle(log, o.LeaseValid), clock: clock.New(o.Boot.LastTime, log), queues: newCatalog(),
 	}
-	e.returnedMax.Store(maxReturned)
-	e.bodies = bodyTable{byID: make(map[QID]*epoch), most: maxEpochBytes}
+	e.budget.returnedMax.Store(maxReturned)
+	e.budget.windowMax = cmp.Or(o.WindowBytes, defaultWindowBytes)
 	e.reservedPrefixes, e.interceptors = o.ReservedQueuePrefixes, o.Interceptors
-	if e.log == nil {
-		e.log = slog.Default()
-	}
-	if e.windowMax == 0 {
-		e.windowMax = defaultWindowBytes
-	}
-	e.clock = clock.New(o.Boot.LastTime, e.log)
-	e.events.start(o.Observers, e.log)
-	e.seq = newSequencer(e, MakeSeq(o.Boot.Term)+1)
+	e.events.start(o.Observers, log)
+	e.seq = newSequencer(e.life, e.clock, &e.events, MakeSeq(o.Boot.Term)+1)
 	e.seq.early, e.seq.gather = o.AsyncCommit, o.CommitDelay
-	e.background(func() { e.seq.run(o.Committer) })
+	e.bodies = bodyTable{log: log, seq: e.seq, byID: make(map[QID]*epoch), most: maxEpochBytes}
+	e.dedup = &dedupIndex{store: e.store, seq: e.seq, clock: e.clock, life: e.life}
+	e.retained = retainedTable{store: e.store, seq: e.seq, clock: e.clock, life: e.life}
+	e.reaper = &reaper{store: e.store, seq: e.seq, life: e.life, bodies: &e.bodies, wakeup: make(chan struct{}, 1)}
+	e.seq.onDurable = e.reaper.batchDurable
+	e.life.background(func() { e.seq.run(o.Committer) })
 	if err := e.start(); err != nil {
 		return nil, errors.Join(err, e.Close())
 	}
@@ -156,20 +129,20 @@ func (e *Engine) start() error {
 	if err := e.loadUnclean(); err != nil {
 		return fmt.Errorf("unclean term: %w", err)
 	}
-	if err := e.startDedup(); err != nil {
+	if err := e.dedup.start(); err != nil {
 		return fmt.Errorf("deduplication: %w", err)
 	}
-	if err := e.loadEpochs(); err != nil {
+	if err := e.bodies.load(e.store); err != nil {
 		return fmt.Errorf("shared bodies: %w", err)
 	}
-	if err := e.startReaper(); err != nil {
+	if err := e.reaper.start(); err != nil {
 		return fmt.Errorf("reaper: %w", err)
 	}
 	if err := e.loadMoves(); err != nil {
 		return fmt.Errorf("move tasks: %w", err)
 	}
-	e.startTopics()
-	e.background(e.sweep)
+	e.topics.start(e.store, e.life)
+	e.life.background(e.sweep)
 	return nil
 }
 
@@ -186,13 +159,10 @@ func (e *Engine) loadReceiptKey() error {
 		if _, err := rand.Read(b[1:]); err != nil {
 			return err
 		}
-		g, err := e.seq.begin()
+		done, err := e.seq.write(change.Edit{Kind: change.EditPutRecord, Key: []byte(receiptKeyRecord), Value: b})
 		if err != nil {
 			return err
 		}
-		g.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(receiptKeyRecord), Value: b})
-		done := g.done
-		e.seq.end()
 		if err := done.wait(); err != nil {
 			return err
 		}
@@ -222,14 +192,9 @@ func (e *Engine) loadUnclean() error {
 		return nil
 	}
 	e.uncleanTerm = e.boot.Term - 1
-	g, err := e.seq.begin()
-	if err != nil {
-		return err
-	}
 	// Nobody waits for it: if it is lost, so is the orderly stop.
-	g.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(uncleanRecord), Value: binary.BigEndian.AppendUint32([]byte{1}, e.uncleanTerm)})
-	e.seq.end()
-	return nil
+	_, err = e.seq.write(change.Edit{Kind: change.EditPutRecord, Key: []byte(uncleanRecord), Value: binary.BigEndian.AppendUint32([]byte{1}, e.uncleanTerm)})
+	return err
 }
 
 // Client returns the door of one principal.
@@ -265,141 +230,47 @@ func (e *Engine) held() error {
 // Drain makes parked receives answer empty at once; later ones do not wait, and
 // sessions are given nothing: what one that ends hands back would go round those that
 // are still to end. It may be called more than once.
-func (e *Engine) Drain() { e.drainOnce.Do(func() { close(e.draining) }) }
-
-func (e *Engine) drains() bool {
-	select {
-	case <-e.draining:
-		return true
-	default:
-		return false
-	}
-}
+func (e *Engine) Drain() { e.life.drain() }
 
 // Failed is closed when a commit has failed; Err then says why. The node must
 // stop: what became of the last Changes is unknown.
-func (e *Engine) Failed() <-chan struct{} { return e.failed }
+func (e *Engine) Failed() <-chan struct{} { return e.life.failed }
 
 // Err returns why the engine has stopped by itself, nil if it has not.
-func (e *Engine) Err() error {
-	select {
-	case <-e.failed:
-		return e.failure
-	default:
-		return nil
-	}
-}
-
-// fail stops the engine and returns what every caller is answered.
-func (e *Engine) fail(err error) error {
-	e.failOnce.Do(func() {
-		if !errors.Is(err, ErrStopped) {
-			err = fmt.Errorf("%w: %w", ErrStopped, err)
-		}
-		e.failure = err
-		if errors.Is(err, ErrNotPrimary) {
-			e.log.Warn("this node serves nobody any more: another one may be the primary", "error", err)
-		} else {
-			e.log.Error("commit failed: the node stops", "error", err)
-		}
-		e.seq.fail(err)
-		close(e.failed)
-		e.down.Store(true)
-	})
-	return e.failure
-}
-
-// up tells why nothing is answered any more, if so: the node has failed, was
-// closed, or is not the primary.
-func (e *Engine) up() error {
-	if !e.down.Load() {
-		if e.covers != nil && !e.covers() {
-			return ErrNotPrimary
-		}
-		return nil
-	}
-	if err := e.Err(); err != nil {
-		return err
-	}
-	return ErrStopped
-}
-
-// complain logs an error of work that nobody waits for. That the node stops is
-// none.
-func (e *Engine) complain(what string, err error, args ...any) {
-	if !errors.Is(err, ErrStopped) {
-		e.log.Error(what, append(args, "error", err)...)
-	}
-}
-
-// stopped tells whether nothing more can be decided.
-func (e *Engine) stopped() bool {
-	select {
-	case <-e.failed:
-		return true
-	case <-e.closing:
-		return true
-	default:
-		return false
-	}
-}
+func (e *Engine) Err() error { return e.life.err() }
 
 // Close commits what has been accepted and ends all work. Operations that come
 // later answer ErrStopped. The Store may be closed afterwards.
 func (e *Engine) Close() error {
 	e.Drain()
-	e.workMu.Lock()
-	if e.closed {
-		e.workMu.Unlock()
+	if !e.life.close() {
 		return nil
 	}
-	e.closed = true
-	e.workMu.Unlock()
-	close(e.closing)
-	e.down.Store(true)
 	e.stopTimers()
 	if c := e.seq.barrier(); c != nil && e.Err() == nil {
 		_ = c.wait() // its callers are told
 	}
 	e.seq.close()
-	e.work.Wait()
+	e.life.work.Wait()
 	e.seq.drain()
 	e.events.close()
 	return e.Err()
 }
 
 func (e *Engine) stopTimers() {
-	if e.dedupTimer != nil {
-		e.dedupTimer.Stop()
+	if e.dedup.timer != nil {
+		e.dedup.timer.Stop()
 	}
-	e.tableMu.RLock()
-	loaded := slices.Collect(maps.Values(e.byName))
-	e.tableMu.RUnlock() // a queue that leaves the table holds its own lock first
-	for _, q := range loaded {
+	for _, q := range e.queues.all() {
 		q.mu.Lock()
 		if q.timer != nil {
 			q.timer.Stop()
 		}
 		if !q.gone && !q.out {
-			q.markDeferred(math.MaxInt64) // an orderly stop forgets no receive
+			q.journal.flushDeferred(q.engine.seq, math.MaxInt64) // an orderly stop forgets no receive
 		}
 		q.mu.Unlock()
 	}
-}
-
-// background runs f in a goroutine that Close waits for. After Close it does
-// nothing.
-func (e *Engine) background(f func()) {
-	e.workMu.Lock()
-	defer e.workMu.Unlock()
-	if e.closed {
-		return
-	}
-	e.work.Add(1)
-	go func() {
-		defer e.work.Done()
-		f()
-	}()
 }
 
 // AppendHandle appends the text form of a receipt, ReceiptHandleBytes long.
@@ -410,18 +281,7 @@ func (c *Client) AppendHandle(dst []byte, r Receipt) []byte {
 // answer waits until a client may be told of what it wrote.
 func (e *Engine) answer(ctx context.Context, c *commit) error {
 	if e.seq.early {
-		return e.up()
+		return e.life.up()
 	}
 	return wait(ctx, c)
-}
-
-// wait is for a commit under a caller's context. A commit is never abandoned:
-// when ctx ends first, what was decided still happens.
-func wait(ctx context.Context, c *commit) error {
-	select {
-	case <-c.ch:
-		return c.err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

@@ -48,7 +48,7 @@ func receivesUntil(t testing.TB, c *core.Client, body string, batch int) int {
 // were delayed take every other turn, so that a tenant with both has three.
 func TestAQuietTenantIsNotDelayed(t *testing.T) {
 	noisy := 100_000
-	if raceEnabled {
+	if raceEnabled || testing.Short() {
 		noisy /= 10
 	}
 	for _, c := range []struct {

@@ -108,7 +108,7 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 	defer func() {
 		if v := recover(); v != nil {
 			if err = ErrInterceptorPanic; countAndSample(&e.interceptorPanics) {
-				e.log.Error("interceptor panicked", "panic", v, "stack", string(debug.Stack()))
+				e.life.log.Error("interceptor panicked", "panic", v, "stack", string(debug.Stack()))
 			}
 		}
 	}()
@@ -126,7 +126,7 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 	if err == nil {
 		err = e.checkEdit(to.Queue, *to != from, &original, m)
 	}
-	if err != nil && e.up() == nil { // a failover is not a rejection
+	if err != nil && e.life.up() == nil { // a failover is not a rejection
 		return rejection(fmt.Errorf("changed by a plugin: %w", err))
 	}
 	return err

@@ -58,7 +58,7 @@ func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error)
 		t, c, err := q.startMove(o)
 		if err == nil {
 			started, done = t.MoveTask, c
-			e.background(func() { e.runMove(t) })
+			e.life.background(func() { e.runMove(t) })
 		}
 		return err
 	})
@@ -88,9 +88,7 @@ func (e *Engine) checkMoveTarget(source, name string) error {
 	case !sameOrder(from, to):
 		return fmt.Errorf("%w: only one of source and destination of a move is FIFO", ErrInvalidArgument)
 	}
-	to.mu.Lock()
-	defer to.mu.Unlock()
-	if to.gone {
+	if to.isDeleted() {
 		return ErrMoveTarget
 	}
 	return nil
@@ -109,11 +107,11 @@ func (q *queue) startMove(o MoveOptions) (*moveTask, *commit, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	t := &moveTask{source: q.id, incarnation: q.qid, stop: make(chan struct{})}
+	t := &moveTask{source: q.id, incarnation: q.journal.qid, stop: make(chan struct{})}
 	t.MoveTask = MoveTask{
 		Source: o.Source, Destination: o.Destination, Rate: o.Rate, StartedAt: e.clock.Now(),
 		SkipUnroutable: o.SkipUnroutable && o.Destination == "",
-		ToMove:         max(q.state.Messages-int64(q.inFlight+q.hidden)-delayed, 0),
+		ToMove:         max(q.journal.state.Messages-q.leases.held()-delayed, 0),
 	}
 	g, err := e.seq.begin()
 	if err != nil {
@@ -188,8 +186,5 @@ func (c *Client) MoveTasks(ctx context.Context, source string, most int) ([]Move
 	if err != nil {
 		return nil, err
 	}
-	if done := c.engine.seq.barrier(); done != nil {
-		err = wait(ctx, done)
-	}
-	return out, err
+	return out, wait(ctx, c.engine.seq.barrier())
 }

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"errors"
 	"maps"
 	"slices"
@@ -55,7 +56,7 @@ func (e *Engine) runMove(t *moveTask) {
 	r := &moveRun{moveTask: t, engine: e, hidden: map[Seq]int64{}}
 	for r.goesOn() {
 		if e.held() != nil {
-			r.pause(moveHeldWait)
+			e.life.sleep(moveHeldWait, r.stop)
 			continue
 		}
 		e.seq.admit(0)
@@ -69,7 +70,7 @@ func (e *Engine) runMove(t *moveTask) {
 			return
 		}
 		if t.Rate > 0 && s.taken > 0 && t.left() > 0 {
-			r.pause(time.Duration(s.taken)*time.Second/time.Duration(t.Rate) - time.Since(began))
+			e.life.sleep(time.Duration(s.taken)*time.Second/time.Duration(t.Rate)-time.Since(began), r.stop)
 		}
 	}
 }
@@ -85,7 +86,7 @@ func (r *moveRun) batch() int {
 // goesOn tells whether there is more to do. A cancellation ends the task here, and
 // so does its age.
 func (r *moveRun) goesOn() bool {
-	if r.engine.stopped() {
+	if r.engine.life.stopped() {
 		return false
 	}
 	select {
@@ -99,20 +100,6 @@ func (r *moveRun) goesOn() bool {
 		return false
 	}
 	return true
-}
-
-func (r *moveRun) pause(d time.Duration) {
-	if d <= 0 {
-		return
-	}
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-r.stop:
-	case <-r.engine.closing:
-	case <-r.engine.failed:
-	}
 }
 
 // finish stores how the task has ended. A task that is being cancelled ends as
@@ -153,7 +140,7 @@ func (r *moveRun) step(most int) moveStep {
 	s, dead := r.moveLocked(q, dlq, min(int64(most), r.left()))
 	if len(dead) > 0 {
 		if err := e.moveDead(q, dlq, dead); err != nil {
-			e.complain("move task", err, "queue", q.name)
+			e.life.complain("move task", err, "queue", q.name)
 		}
 	}
 	return s
@@ -169,24 +156,24 @@ func (r *moveRun) look() (source *queue, to string, s moveStep) {
 			if err := q.usableLocked(); err != nil {
 				return err
 			}
-			if q.id != r.source || q.qid != r.incarnation || r.left() <= 0 {
+			if q.id != r.source || q.journal.qid != r.incarnation || r.left() <= 0 {
 				s = moveEnds(MoveCompleted, MoveFailureNone)
 				return nil
 			}
 			now := e.clock.Now()
-			c, f := q.nextInOrder(now, nil, quota{}) // the same again in moveLocked
+			c, f := q.dispatch.nextInOrder(now, nil, quota{}) // the same again in moveLocked
 			switch f {
 			case foundNone:
 				return nil
 			case foundPage:
-				if err := q.readMore(&c); err != nil {
+				if err := q.pager.readMore(&c); err != nil {
 					return err
 				}
 				continue
 			}
 			source = q
 			rec, err := q.recordOf(&c)
-			if err == nil && !q.expired(rec, now) {
+			if err == nil && !q.config().expired(rec, now) {
 				to, s, err = r.target(rec)
 			}
 			return err
@@ -207,14 +194,6 @@ func (r *moveRun) look() (source *queue, to string, s moveStep) {
 		r.settled = true
 	}
 	return source, to, s
-}
-
-// recordOf returns the record of a candidate.
-func (q *queue) recordOf(c *candidate) ([]byte, error) {
-	if c.index < 0 {
-		return c.e.rec, nil
-	}
-	return q.read(&q.leases.slab[c.index])
 }
 
 // target names the queue that a message goes to.
@@ -238,7 +217,7 @@ func (r *moveRun) unreadable(queue string, err error) moveStep {
 	if errors.Is(err, ErrStopped) {
 		return moveStep{}
 	}
-	r.engine.complain("move task", err, "queue", queue)
+	r.engine.life.complain("move task", err, "queue", queue)
 	return moveEnds(MoveFailed, MoveFailureUnreadable)
 }
 
@@ -254,9 +233,7 @@ func (r *moveRun) addTarget(source *queue, name string) moveStep {
 	case !sameOrder(source, to):
 		return moveEnds(MoveFailed, MoveFailureKind)
 	}
-	to.mu.Lock()
-	defer to.mu.Unlock()
-	if to.gone {
+	if to.isDeleted() {
 		return moveEnds(MoveFailed, MoveFailureNoDestination)
 	}
 	if !slices.Contains(r.targets, name) {
@@ -298,18 +275,13 @@ func (r *moveRun) moveLocked(q, dlq *queue, most int64) (moveStep, []Seq) {
 			locked = append(locked, to)
 		}
 	}
-	slices.SortFunc(locked, func(a, b *queue) int {
-		if a.id < b.id {
-			return -1
-		}
-		return 1
-	})
+	slices.SortFunc(locked, func(a, b *queue) int { return cmp.Compare(a.id, b.id) })
 	locked = slices.Compact(locked)
 	for _, l := range locked {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 	}
-	if q.usableLocked() != nil || q.qid != r.incarnation {
+	if q.usableLocked() != nil || q.journal.qid != r.incarnation {
 		return moveStep{}, nil // look again
 	}
 	targets := make(map[string]*moveTarget, len(locked))
@@ -343,7 +315,7 @@ func (r *moveRun) takeLocked(q *queue, targets map[string]*moveTarget, keepExpir
 	now := r.engine.clock.Now()
 	size := int64(0)
 	for int64(len(picks)+len(marks)+len(dead)) < most && size < moveBatchBytes {
-		c, found := q.nextInOrder(now, nil, quota{})
+		c, found := q.dispatch.nextInOrder(now, nil, quota{})
 		if found != foundOne {
 			break
 		}
@@ -357,7 +329,7 @@ func (r *moveRun) takeLocked(q *queue, targets map[string]*moveTarget, keepExpir
 			return picks, marks, dead, MoveFailureUnreadable
 		}
 		p := movePick{stored: s, size: message.CountedBytes(rec)}
-		expired := q.expired(rec, now)
+		expired := q.config().expired(rec, now)
 		if !expired {
 			name := r.Destination
 			if name == "" {
@@ -392,7 +364,7 @@ func (r *moveRun) takeLocked(q *queue, targets map[string]*moveTarget, keepExpir
 			q.leases.slab[p.index].status = leaseDeleting
 			picks = append(picks, p)
 		}
-		q.rotate(&c, nil, true)
+		q.dispatch.rotate(&c, nil, true)
 	}
 	return picks, marks, dead, MoveFailureNone
 }
@@ -406,13 +378,10 @@ func (q *queue) hideStray(c *candidate, now int64) (pick, Seq) {
 	i := q.entryOf(c)
 	le := &q.leases.slab[i]
 	until := now + moveStrayHide.Milliseconds()
-	le.status = leaseHidden
-	q.hidden++
+	q.leases.hold(le, leaseHidden)
 	q.leases.schedule(i, until)
-	if q.fifo() && le.lane != nil {
-		le.lane.block(le.seq)
-	}
-	q.rotate(c, nil, true)
+	q.lanes.blockGroup(le)
+	q.dispatch.rotate(c, nil, true)
 	return pick{index: i, state: le.stateAt(until)}, le.seq
 }
 
@@ -422,7 +391,7 @@ func (r *moveRun) showStrays() {
 		return
 	}
 	_ = r.engine.with(r.Source, func(q *queue) error { // without it they come back in their time
-		if q.usableLocked() != nil || q.qid != r.incarnation {
+		if q.usableLocked() != nil || q.journal.qid != r.incarnation {
 			return nil
 		}
 		return q.handBack(slices.Sorted(maps.Keys(r.hidden)), func(le *lease) bool {
@@ -440,21 +409,15 @@ func (r *moveRun) write(q *queue, picks []movePick, marks []pick, dead int) (*co
 		return nil, err
 	}
 	defer e.seq.end()
-	g.slotOf(q)
 	now := e.clock.Now()
 	moved := 0
 	for i := range picks {
 		p := &picks[i]
 		le := &q.leases.slab[p.index]
-		q.putDrop(g, &g.slots[q.slotIndex], le)
-		q.unmark(le)
-		if le.lane != nil {
-			g.touchLane(q, le.lane)
-			if q.fifo() {
-				// Its group waits until it is durably gone.
-				le.lane.block(le.seq)
-			}
-		}
+		q.journal.putDrop(g, le)
+		q.leases.releaseCursor(le)
+		q.journal.touchLane(g, le.lane)
+		q.lanes.blockGroup(le) // until the deletion is durable
 		if p.to == nil {
 			continue
 		}
@@ -466,15 +429,11 @@ func (r *moveRun) write(q *queue, picks []movePick, marks []pick, dead int) (*co
 	}
 	for i := range marks {
 		le := &q.leases.slab[marks[i].index]
-		q.putState(g, le, marks[i].state)
-		if le.lane != nil {
-			g.touchLane(q, le.lane)
-		}
+		q.journal.putState(g, le, marks[i].state)
+		q.journal.touchLane(g, le.lane)
 	}
-	q.snapshot(g, &g.slots[q.slotIndex])
-	if len(q.ring) > 0 && !q.ready(q.ring[0]) {
-		q.leaveRing()
-	}
+	q.journal.snapshot(g)
+	q.dispatch.skipBlocked()
 	e.moves.change(g, r.moveTask, func(t *moveTask) bool {
 		t.Moved += int64(moved)
 		t.Expired += int64(len(picks) - moved + dead)

@@ -135,10 +135,7 @@ func (e *Engine) loadMoves() error {
 		}
 		return bad == nil
 	})
-	if err == nil {
-		err = bad
-	}
-	if err != nil {
+	if err = cmp.Or(err, bad); err != nil {
 		return err
 	}
 	for _, tasks := range e.moves.bySource {
@@ -147,7 +144,7 @@ func (e *Engine) loadMoves() error {
 				t.stopLocked()
 			}
 			if t.State.active() {
-				e.background(func() { e.runMove(t) })
+				e.life.background(func() { e.runMove(t) })
 			}
 		}
 	}
@@ -218,9 +215,7 @@ func (m *moveTable) forget(g *group, source QID) {
 
 // stopLocked wakes the task's goroutine. It may be called more than once.
 func (t *moveTask) stopLocked() {
-	select {
-	case <-t.stop:
-	default:
+	if !isClosed(t.stop) {
 		close(t.stop)
 	}
 }

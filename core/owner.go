@@ -5,13 +5,6 @@ import (
 	"sync"
 )
 
-// markDeferMS is how long a lease lives in memory alone. Most messages are settled
-// before: then no state record is ever written.
-const markDeferMS = 100
-
-// watermarkStep is how far ahead of a delivery the watermark is raised.
-const watermarkStep = 4096
-
 // Owner owns session leases: a STOMP connection or an MQTT session. They have no
 // deadline; they end when they are settled or the owner is released.
 type Owner struct {
@@ -19,13 +12,6 @@ type Owner struct {
 	leases   map[*queue]map[Seq]struct{}
 	queues   []*queue // memory queues
 	released bool
-}
-
-// deferredMark is a lease whose state record is still to be written.
-type deferredMark struct {
-	seq   Seq
-	nonce uint32 // of the lease
-	at    int64  // when it was leased, milliseconds
 }
 
 // NewOwner returns an owner for one session.
@@ -117,24 +103,21 @@ func (q *queue) handBack(seqs []Seq, mine func(*lease) bool) error {
 		return err
 	}
 	now := q.engine.clock.Now()
-	g.slotOf(q)
 	n := 0
 	for _, s := range seqs {
 		i, le := q.leases.find(s)
 		if le == nil || !mine(le) {
 			continue
 		}
-		q.putState(g, le, le.stateAt(now)) // which says that a session had it
+		q.journal.putState(g, le, le.stateAt(now)) // which says that a session had it
 		q.detach(i)
 		q.returnLease(i)
-		if le.lane != nil {
-			g.touchLane(q, le.lane)
-		}
+		q.journal.touchLane(g, le.lane)
 		n++
 	}
-	q.snapshot(g, &g.slots[q.slotIndex])
+	q.journal.snapshot(g)
 	q.engine.seq.end()
-	q.wake(n)
+	q.dispatch.wake(n)
 	return nil
 }
 
@@ -152,86 +135,5 @@ func (q *queue) leaseToSession(i int32, o *Owner, now int64, p *pick) {
 		p.setState = true
 		return
 	}
-	q.deferMark(le, now)
-}
-
-// deferMark leaves the state record of a lease for later. Until it is written the
-// stored cursor does not pass the message.
-func (q *queue) deferMark(le *lease, now int64) {
-	q.deferred = append(q.deferred, deferredMark{seq: le.seq, nonce: le.nonce, at: now})
-	if le.marked {
-		return
-	}
-	// Those that a selector takes do not come in order, and one that was given back
-	// unmarked is there already.
-	if i, ok := slices.BinarySearch(le.lane.unmarked, le.seq); !ok {
-		le.lane.unmarked = slices.Insert(le.lane.unmarked, i, le.seq)
-	}
-}
-
-// raiseWatermark keeps the stored watermark above what is given away unmarked, so
-// that an unclean open knows which messages may have been delivered. It tells
-// whether a delivery to a session has to wait for group g: the watermark is raised
-// by it, or was by another that is not durable yet.
-func (q *queue) raiseWatermark(g *group, picks []pick, o *Owner) bool {
-	if q.memory != nil {
-		return false
-	}
-	for i := range picks {
-		p := &picks[i]
-		if p.ref.Seq >= q.state.Watermark && (o != nil || p.deferred) {
-			q.state.Watermark, q.watermarkGroup = p.ref.Seq+watermarkStep, g.n
-		}
-	}
-	return o != nil && q.watermarkGroup > q.engine.seq.durableGroup()
-}
-
-// markDeferred writes the state records of leases that have lived long enough.
-func (q *queue) markDeferred(now int64) {
-	n := 0
-	var late []*lease
-	for _, m := range q.deferred {
-		if m.at+markDeferMS > now {
-			break
-		}
-		n++
-		_, le := q.leases.find(m.seq)
-		if le != nil && le.nonce == m.nonce && le.status != leaseDeleting && (le.owner != nil || !le.marked) {
-			late = append(late, le)
-		}
-	}
-	if len(late) > 0 {
-		g, err := q.engine.seq.begin()
-		if err != nil {
-			return
-		}
-		g.slotOf(q)
-		for _, le := range late {
-			q.putState(g, le, le.state())
-			g.touchLane(q, le.lane)
-		}
-		q.snapshot(g, &g.slots[q.slotIndex])
-		q.engine.seq.end()
-	}
-	q.deferred = slices.Delete(q.deferred, 0, n)
-}
-
-// unmark lets the stored cursor of le's lane go on once le has a state record
-// or is gone.
-func (q *queue) unmark(le *lease) {
-	l := le.lane
-	if l == nil {
-		return
-	}
-	n := 0
-	for _, s := range l.unmarked {
-		if _, le := q.leases.find(s); le != nil && !le.marked && le.status != leaseDeleting {
-			break
-		}
-		n++
-	}
-	l.unmarked = l.unmarked[n:]
-	if len(l.unmarked) == 0 {
-		l.unmarked = nil
-	}
+	q.journal.deferRecord(le, now)
 }

@@ -30,7 +30,7 @@ func (c *Client) Peek(_ context.Context, name string, after PeekPos, most int) (
 	}
 	err := c.engine.with(name, func(q *queue) error {
 		if q.memory != nil {
-			q.peekMemory(after.Seq, func(s Seq, rec []byte) bool {
+			q.memory.peek(&q.lanes.tail.win, after.Seq, q.lanes.durTail, func(s Seq, rec []byte) bool {
 				pos = PeekPos{Seq: s + 1}
 				return show(q, Place{}, s, rec)
 			})
@@ -44,9 +44,9 @@ func (c *Client) Peek(_ context.Context, name string, after PeekPos, most int) (
 					from = after.Seq
 				}
 				if from == 0 && p.Kind == PlaceTail {
-					from = min(q.state.OldState, q.state.Cursor)
+					from = min(q.journal.state.OldState, q.journal.state.Cursor)
 				}
-				err := q.engine.store.Messages(q.qid, p, from, q.durTail+1, func(s Seq, rec []byte) bool {
+				err := q.engine.store.Messages(q.journal.qid, p, from, q.lanes.durTail+1, func(s Seq, rec []byte) bool {
 					pos = PeekPos{Place: p, Seq: s + 1}
 					return show(q, p, s, rec)
 				})
@@ -63,8 +63,8 @@ func (c *Client) Peek(_ context.Context, name string, after PeekPos, most int) (
 		if after.Place.Kind == PlaceDelayed {
 			due, seq = after.Place.N, after.Seq
 		}
-		return q.engine.store.Delayed(q.qid, due, seq, 1<<48-1, func(due uint64, s Seq, rec []byte) bool {
-			if s > q.durTail {
+		return q.engine.store.Delayed(q.journal.qid, due, seq, maxDueTime, func(due uint64, s Seq, rec []byte) bool {
+			if s > q.lanes.durTail {
 				return true
 			}
 			pos = PeekPos{Place: Place{Kind: PlaceDelayed, N: due}, Seq: s + 1}
@@ -80,7 +80,7 @@ func (c *Client) Peek(_ context.Context, name string, after PeekPos, most int) (
 // peekLanes returns up to most lanes behind p, in the order of their places:
 // there may be many, and each has a message as a rule.
 func (q *queue) peekLanes(p Place, most int) (lanes []Place, err error) {
-	err = q.engine.store.Lanes(q.qid, p, func(p Place, _ []byte) bool {
+	err = q.engine.store.Lanes(q.journal.qid, p, func(p Place, _ []byte) bool {
 		lanes = append(lanes, p)
 		return len(lanes) < most
 	})
@@ -101,13 +101,13 @@ func (q *queue) peeked(out []Peeked, p Place, s Seq, rec []byte) []Peeked {
 			return out
 		}
 		v.State, v.InFlight = le.state(), le.status == leaseInFlight || le.status == leaseHidden
-	} else if l := q.laneOf(p); l != nil && l.spill != 0 && s >= l.spill && s < l.pos {
-		if st, ok, err := q.engine.store.State(Ref{QID: q.qid, Place: p, Seq: s}); err == nil && ok {
+	} else if l := q.lanes.get(p); l != nil && l.spill != 0 && s >= l.spill && s < l.pos {
+		if st, ok, err := q.engine.store.State(Ref{QID: q.journal.qid, Place: p, Seq: s}); err == nil && ok {
 			v.State = st
 		}
 	}
 	if q.memory == nil {
-		v.Receipt = Receipt{Queue: q.id, Ref: Ref{QID: q.qid, Place: p, Seq: s}, Receives: v.State.Receives, Nonce: v.State.Nonce}
+		v.Receipt = Receipt{Queue: q.id, Ref: Ref{QID: q.journal.qid, Place: p, Seq: s}, Receives: v.State.Receives, Nonce: v.State.Nonce}
 	}
 	return append(out, v)
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/dchest/siphash"
 
 	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 )
@@ -174,13 +173,13 @@ func (e *Engine) drafts(q *queue, msgs []Message) ([]draft, error) {
 	}
 	mem := make([]byte, 0, total)
 	for i := range msgs {
-		mem = e.draft(&drafts[i], &msgs[i], cfg, now, mem)
+		mem = drafts[i].init(&msgs[i], cfg, now, mem)
 	}
 	return drafts, nil
 }
 
 // draft encodes m, whose size d has, behind mem.
-func (e *Engine) draft(d *draft, m *Message, cfg *QueueConfig, now int64, mem []byte) []byte {
+func (d *draft) init(m *Message, cfg *QueueConfig, now int64, mem []byte) []byte {
 	d.id, d.at = m.ID, now
 	if d.id == (MessageID{}) {
 		d.id = NewMessageID()
@@ -274,9 +273,9 @@ func (q *queue) send(user string, drafts []draft, async func([]Published, error)
 	for i := range drafts {
 		size += drafts[i].counted
 	}
-	if q.fifo() {
+	if q.lanes.fifo() {
 		var err error
-		if fresh, size, pending, err = q.findDuplicates(drafts); err != nil {
+		if fresh, size, pending, err = q.overlay.findDuplicates(q.engine.dedup, q.journal.qid, drafts); err != nil {
 			return nil, err
 		}
 	}
@@ -301,17 +300,6 @@ func (q *queue) send(user string, drafts []draft, async func([]Published, error)
 	return done, nil
 }
 
-// answer has async called with the end of g.
-func (g *group) answer(async func([]Published, error), out func() []Published) {
-	g.calls = append(g.calls, func(err error) {
-		if err != nil {
-			async(nil, err)
-			return
-		}
-		async(out(), nil)
-	})
-}
-
 // overflow refuses a send of n messages for which there is no room. Messages that
 // make room are dropped when it is durable.
 func (q *queue) overflow(n int, size int64) error {
@@ -319,7 +307,7 @@ func (q *queue) overflow(n int, size int64) error {
 		return nil
 	}
 	if q.memory != nil {
-		if q.refuses(n, size) {
+		if q.memory.refuses(&q.rec.Config, &q.journal.state, n, size) {
 			return ErrQueueFull
 		}
 		return nil
@@ -342,17 +330,17 @@ func (q *queue) put(g *group, drafts []draft) {
 	if len(drafts) == 0 {
 		return
 	}
-	sl := g.slotOf(q)
-	if q.state.Messages == 0 {
-		q.state.OldestAt = drafts[0].at
+	sl := q.journal.delta(g)
+	if q.journal.state.Messages == 0 {
+		q.journal.state.OldestAt = drafts[0].at
 	}
-	keep := q.engine.windowBytes.Load() < q.engine.windowMax
+	keep := q.lanes.budget.hasCapacity()
 	for i := range drafts {
 		d := &drafts[i]
 		if d.known != nil || d.twin != nil || d.skip != skipNone {
 			continue
 		}
-		if q.memory != nil && !q.makeRoom(d.counted) {
+		if q.memory != nil && !q.memory.makeRoom(&q.rec.Config, &q.journal.state, q.lanes.tail, d.counted) {
 			d.skip = skipFull
 			continue
 		}
@@ -362,62 +350,28 @@ func (q *queue) put(g *group, drafts []draft) {
 			d.lane.N = max(d.lane.N, uint64(q.engine.clock.Now()))
 		}
 		d.seq = q.engine.seq.takeSeq()
-		q.edit(g, change.Edit{Kind: change.EditPutMessage, Ref: Ref{QID: q.qid, Place: d.lane, Seq: d.seq}, Value: q.stored(g, d)})
-		q.state.Messages++
-		q.state.Bytes += d.counted
-		q.state.Ordinal++
+		q.journal.putMessage(g, d)
 		sl.published++
 		q.engine.recordEvent(g, EventPublished, q.name, d.rec)
 		sl.tail = d.seq
 		if d.hasID {
-			q.rememberDedup(g, sl, d)
+			q.overlay.add(q.engine.dedup, g, q.journal.qid, d)
+			sl.dedup = append(sl.dedup, d.dedup)
 		}
-		if at := q.deadAt(d.rec); at != 0 && (sl.endMin == 0 || at < sl.endMin) {
-			sl.endMin = at
-		}
-		q.place(g, sl, d, keep)
-		q.young(d.seq, d.at)
-	}
-	q.snapshot(g, sl)
-}
-
-// stored returns what is stored of d's record, and counts its reference to a shared
-// body.
-func (q *queue) stored(g *group, d *draft) []byte {
-	if message.RecordRef(d.rec) == nil {
-		return d.rec
-	}
-	value := d.rec
-	if d.shared {
-		value = d.share.place(g, q.engine, d.rec)
-	}
-	q.state.Shared++
-	q.engine.refer(g, message.RecordRef(d.rec).Segment(), 1)
-	return value
-}
-
-// place puts a message that has just been given its sequence where receives
-// will find it once it is durable.
-func (q *queue) place(g *group, sl *slot, d *draft, keep bool) {
-	if d.lane.Kind == PlaceDelayed {
-		q.state.Delayed++
-		q.due.send(g.n, d.lane.N)
-		sl.dueMin = 1
-		return
-	}
-	l := q.tail
-	if d.lane.Kind != PlaceTail {
-		if l = q.lanes[d.lane]; l == nil {
-			l = q.laneAt(d.lane, laneState{Cursor: d.seq}, true)
-			if len(q.lanes) == 1 {
-				q.refresh(q.tail)
+		sl.endMin = earliest(sl.endMin, q.rec.Config.deadAt(d.rec))
+		if d.lane.Kind == PlaceDelayed {
+			q.lanes.due.send(g.n, d.lane.N)
+			sl.dueMin = true
+		} else {
+			l := q.dispatch.add(d.lane, d.seq, d.rec, keep)
+			q.journal.touchLane(g, l)
+			if q.lanes.multiLane() && (len(sl.lanes) == 0 || sl.lanes[len(sl.lanes)-1] != l) {
+				sl.lanes = append(sl.lanes, l)
 			}
 		}
-		l.count++
-		g.touchLane(q, l)
+		if delay := q.rec.Config.Delay.Milliseconds(); delay != 0 && q.lanes.fifo() {
+			q.ages.track(d.seq, d.at, delay, q.engine.clock.Now)
+		}
 	}
-	l.send(d.seq, d.rec, keep)
-	if q.laned() && (len(sl.lanes) == 0 || sl.lanes[len(sl.lanes)-1] != l) {
-		sl.lanes = append(sl.lanes, l)
-	}
+	q.journal.snapshot(g)
 }

@@ -76,18 +76,32 @@ func (a *ages) prune(now, delay int64) {
 }
 
 // young counts a message that is being put, if the queue's delay holds it.
-func (q *queue) young(seq Seq, at int64) {
-	delay := q.rec.Config.Delay.Milliseconds()
-	if !q.fifo() || delay == 0 {
-		return
+func (a *ages) track(seq Seq, at, delay int64, now func() int64) {
+	if a.from == 0 {
+		a.from = seq
 	}
-	if q.ages.from == 0 {
-		q.ages.from = seq
+	if len(a.spans) >= 2*maxAgeSpans {
+		a.prune(now(), delay)
 	}
-	if len(q.ages.spans) >= 2*maxAgeSpans {
-		q.ages.prune(q.engine.clock.Now(), delay)
+	a.add(seq, at, delay)
+}
+
+// merge adds the result of a scan, except for messages that were deleted or have already been received.
+func (a *ages) merge(r *agesRead, delay int64, received func(aged) bool) {
+	later := a.spans
+	a.spans, a.read = nil, true
+	for _, m := range r.found {
+		switch _, deleted := r.gone[m.seq]; {
+		case deleted:
+		case !received(m):
+			a.add(m.seq, m.at, delay)
+		case a.early == nil:
+			a.early = map[Seq]struct{}{m.seq: {}}
+		default:
+			a.early[m.seq] = struct{}{}
+		}
 	}
-	q.ages.add(seq, at, delay)
+	a.spans = append(a.spans, later...)
 }
 
 // heldByDelay counts the messages of a FIFO queue that its delay holds, those of
@@ -101,9 +115,9 @@ func (q *queue) heldByDelay() (int64, error) {
 			return 0, nil
 		case a.read:
 			a.prune(now, delay)
-			return min(a.n, max(q.state.Messages-int64(q.inFlight+q.hidden), 0)), nil
+			return min(a.n, max(q.journal.state.Messages-q.leases.held(), 0)), nil
 		case a.reading != nil:
-			q.paged.Wait()
+			q.pager.paged.Wait()
 		default:
 			if err := q.readAges(now-delay, delay); err != nil {
 				return 0, err
@@ -119,13 +133,13 @@ func (q *queue) heldByDelay() (int64, error) {
 // q.mu is held, and given up while storage reads: what is put then is counted
 // where it is put, what goes is noted.
 func (q *queue) readAges(after, delay int64) error {
-	r := &agesRead{store: q.engine.store, qid: q.qid, after: after, gone: make(map[Seq]struct{})}
+	r := &agesRead{store: q.engine.store, qid: q.journal.qid, after: after, gone: make(map[Seq]struct{})}
 	r.end = cmp.Or(q.ages.from, q.engine.seq.lastSeq()+1)
 	q.ages.reading = r
 	q.mu.Unlock()
 	err := r.run()
 	q.mu.Lock()
-	q.paged.Broadcast()
+	q.pager.paged.Broadcast()
 	a := &q.ages
 	if a.reading != r {
 		return nil // purged, unloaded, or of another delay by now
@@ -134,22 +148,10 @@ func (q *queue) readAges(after, delay int64) error {
 	if err != nil {
 		return err
 	}
-	later := a.spans
-	a.spans, a.read = nil, true
-	for _, m := range r.found {
-		if _, gone := r.gone[m.seq]; gone {
-			continue
-		}
-		if l := q.laneOf(m.place); q.known(m.seq) || l != nil && m.seq < l.pos {
-			if a.early == nil {
-				a.early = make(map[Seq]struct{})
-			}
-			a.early[m.seq] = struct{}{}
-			continue
-		}
-		a.add(m.seq, m.at, delay)
-	}
-	a.spans = append(a.spans, later...)
+	a.merge(r, delay, func(m aged) bool {
+		l := q.lanes.get(m.place)
+		return q.leases.has(m.seq) || l != nil && m.seq < l.pos
+	})
 	return nil
 }
 

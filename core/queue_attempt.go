@@ -20,6 +20,9 @@ type attemptLease struct {
 	deadline int64
 }
 
+// attemptCache holds the recent receive attempts of a FIFO queue, oldest first.
+type attemptCache []*attempt
+
 // repeat answers an attempt id that was used within the last 5 minutes, if every
 // message it gave is still held as it was given. It resets their visibility.
 func (q *queue) repeat(o *ReceiveOptions, out []Delivery) ([]Delivery, bool, error) {
@@ -29,7 +32,7 @@ func (q *queue) repeat(o *ReceiveOptions, out []Delivery) ([]Delivery, bool, err
 		return out, false, err
 	}
 	now := q.engine.clock.Now()
-	a := q.attemptOf(o.AttemptID, now)
+	a := q.attempts.find(&q.leases, o.AttemptID, now)
 	if a == nil {
 		q.mu.Unlock()
 		return out, false, nil
@@ -44,7 +47,7 @@ func (q *queue) repeat(o *ReceiveOptions, out []Delivery) ([]Delivery, bool, err
 		q.leases.schedule(index, now+visibility.Milliseconds())
 		a.given[i].deadline = le.deadline
 		picks = append(picks, pick{
-			ref: Ref{QID: q.qid, Place: le.place, Seq: le.seq}, index: index, state: le.state(), setState: true,
+			ref: le.ref(q.journal.qid), index: index, state: le.state(), setState: true,
 			redelivered: le.receives > 1,
 		})
 	}
@@ -61,8 +64,8 @@ func (q *queue) repeat(o *ReceiveOptions, out []Delivery) ([]Delivery, bool, err
 
 // attemptOf returns the attempt of that id, nil if it is over or any of its
 // messages was deleted, changed or came back.
-func (q *queue) attemptOf(id string, now int64) *attempt {
-	for _, a := range q.attempts {
+func (c attemptCache) find(leases *leaseTable, id string, now int64) *attempt {
+	for _, a := range c {
 		if a.id != id {
 			continue
 		}
@@ -70,7 +73,7 @@ func (q *queue) attemptOf(id string, now int64) *attempt {
 			return nil
 		}
 		for _, g := range a.given {
-			_, le := q.leases.find(g.seq)
+			_, le := leases.find(g.seq)
 			if le == nil || le.status != leaseInFlight || le.receives != g.receives || le.nonce != g.nonce || le.deadline != g.deadline {
 				return nil
 			}
@@ -83,20 +86,17 @@ func (q *queue) attemptOf(id string, now int64) *attempt {
 // rememberAttempt keeps what a receive gave under its attempt id, if all of it is
 // still held as it was given: a purge, or a short visibility, may have ended that
 // while the receive waited for its commit.
-func (q *queue) rememberAttempt(id string, given []Delivery) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	now := q.engine.clock.Now()
+func (c *attemptCache) add(leases *leaseTable, id string, given []Delivery, now int64) {
 	a := &attempt{id: id, at: now}
 	for i := range given {
-		_, le := q.leases.find(given[i].Seq)
+		_, le := leases.find(given[i].Seq)
 		if le == nil || le.status != leaseInFlight || le.nonce != given[i].State.Nonce {
 			return
 		}
 		a.given = append(a.given, attemptLease{seq: le.seq, receives: le.receives, nonce: le.nonce, deadline: le.deadline})
 	}
-	kept := q.attempts[:0]
-	for _, old := range q.attempts {
+	kept := (*c)[:0]
+	for _, old := range *c {
 		if old.id != id && now-old.at < dedupWindow.Milliseconds() {
 			kept = append(kept, old)
 		}
@@ -104,5 +104,5 @@ func (q *queue) rememberAttempt(id string, given []Delivery) {
 	if len(kept) >= maxAttempts {
 		kept = kept[1:]
 	}
-	q.attempts = append(kept, a)
+	*c = append(kept, a)
 }

@@ -5,22 +5,76 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"time"
-	"unicode/utf8"
+	"sync"
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 )
 
+// catalog maps names to loaded queues. It overlays storage: a queue whose creation or deletion is not yet
+// durable is always present.
+type catalog struct {
+	mu       sync.RWMutex
+	byName   map[string]*queue
+	limit    int           // size above which idle queues are evicted
+	trimWake chan struct{} // signaled when limit is exceeded
+}
+
+func newCatalog() catalog {
+	return catalog{byName: make(map[string]*queue), limit: minTable, trimWake: make(chan struct{}, 1)}
+}
+
+// get returns the named queue, or nil if it is not loaded.
+func (c *catalog) get(name string) *queue {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.byName[name]
+}
+
+// all returns a snapshot of the loaded queues, so that the caller can lock them without holding c.mu.
+func (c *catalog) all() []*queue {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return slices.Collect(maps.Values(c.byName))
+}
+
+// enter puts a queue into the table, and has that trimmed when it is large.
+func (c *catalog) add(q *queue) {
+	c.mu.Lock()
+	c.byName[q.name] = q
+	large := len(c.byName) > c.limit
+	c.mu.Unlock()
+	if large {
+		select {
+		case c.trimWake <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// remove removes q, unless a newer queue has taken its name.
+func (c *catalog) remove(q *queue) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.byName[q.name] == q {
+		delete(c.byName, q.name)
+	}
+}
+
+// resetLimit lets the catalog grow by an eighth before the next trim.
+func (c *catalog) resetLimit() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.limit = max(minTable, len(c.byName)+len(c.byName)/8)
+}
+
 // queue returns the loaded queue of that name. It is the overlay as well: a
 // queue whose creation or deletion is not durable yet stays in the table.
 func (e *Engine) queue(name string) (*queue, error) {
-	if err := e.up(); err != nil {
+	if err := e.life.up(); err != nil {
 		return nil, err
 	}
-	e.tableMu.RLock()
-	q := e.byName[name]
-	e.tableMu.RUnlock()
+	q := e.queues.get(name)
 	if q != nil {
 		return q, nil
 	}
@@ -31,9 +85,7 @@ func (e *Engine) queue(name string) (*queue, error) {
 
 // loadQueue reads a queue into the table. e.loading is held.
 func (e *Engine) loadQueue(name string) (*queue, error) {
-	e.tableMu.RLock()
-	q := e.byName[name]
-	e.tableMu.RUnlock()
+	q := e.queues.get(name)
 	if q != nil {
 		return q, nil
 	}
@@ -52,41 +104,14 @@ func (e *Engine) loadQueue(name string) (*queue, error) {
 	if err != nil {
 		return nil, fmt.Errorf("queue %q: %w", name, err)
 	}
-	var st QueueState
-	if b, err = e.store.QueueState(qid); err == nil && b != nil {
-		st, err = decodeQueueState(b)
-	}
+	st, err := readQueueState(e.store, qid)
 	if err != nil {
 		return nil, fmt.Errorf("queue %q: %w", name, err)
 	}
 	q = e.newQueue(rec, qid, st)
 	q.redeliverBelow = min(st.Watermark, MakeSeq(e.uncleanTerm+1))
-	e.enter(q)
+	e.queues.add(q)
 	return q, nil
-}
-
-// usableLocked makes a queue that was just found ready for use.
-func (q *queue) usableLocked() error {
-	q.idle = 0
-	if q.full && !q.gone && !q.out {
-		return nil
-	}
-	if q.gone {
-		return ErrNoQueue
-	}
-	if q.out {
-		return errEvicted
-	}
-	return q.loadLocked()
-}
-
-// forget takes a deleted queue out of the table.
-func (e *Engine) forget(q *queue) {
-	e.tableMu.Lock()
-	defer e.tableMu.Unlock()
-	if e.byName[q.name] == q {
-		delete(e.byName, q.name)
-	}
 }
 
 // with runs f on the queue of that name, with its lock held.
@@ -107,21 +132,6 @@ func (e *Engine) with(name string, f func(q *queue) error) error {
 	}
 }
 
-// config returns the configuration of now, which must not be written to.
-func (q *queue) config() *QueueConfig { return &q.shared.Load().Config }
-
-func (q *queue) setRecord(rec *queueRecord) {
-	q.rec = rec
-	q.shared.Store(rec)
-}
-
-func (q *queue) infoLocked() Queue {
-	return Queue{
-		Name: q.name, ID: q.id, QID: q.qid,
-		CreatedAt: q.rec.CreatedAt, ModifiedAt: q.rec.ModifiedAt, Config: q.rec.Config,
-	}
-}
-
 // Declare creates the queue if there is none of that name, and says whether it
 // did. One that exists is returned as it is; the caller compares. A new one is
 // refused with ErrDeadLetterQueue if its dead-letter queue does not allow it.
@@ -133,7 +143,7 @@ func (c *Client) Declare(ctx context.Context, name string, cfg QueueConfig) (Que
 // Change. The queue of the bindings is name, whatever they say.
 func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig, bindings ...Binding) (Queue, bool, error) {
 	e := c.engine
-	if name == "" || len(name) > MaxQueueNameBytes || !utf8.ValidString(name) {
+	if !validQueueName(name) {
 		return Queue{}, false, ErrInvalidName
 	}
 	if cfg.Kind == KindMemory {
@@ -145,25 +155,25 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 	if there, err := c.mayDeclare(ctx, name, &cfg, bindings); err != nil || there.Name != "" {
 		return there, false, err
 	}
-	bound, err := e.newBindings(name, bindings)
+	bound, err := newBindings(name, bindings)
 	if err == nil && len(bound) > 0 {
 		err = e.topics.loaded()
 	}
 	if err != nil {
 		return Queue{}, false, err
 	}
-	if err := e.up(); err != nil {
+	if err := e.life.up(); err != nil {
 		return Queue{}, false, err
 	}
 	e.loading.Lock()
 	q, err := e.loadQueue(name)
 	if err == nil {
 		q.mu.Lock()
-		info, gone, pending := q.infoLocked(), q.gone, q.configGroup
+		info, gone, pending := q.infoLocked(), q.gone, q.journal.configGroup
 		q.mu.Unlock()
 		if !gone {
 			e.loading.Unlock()
-			return info, false, e.settledBy(ctx, pending)
+			return info, false, wait(ctx, e.seq.commitOf(pending))
 		}
 		err = ErrNoQueue
 	}
@@ -180,14 +190,6 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 		return Queue{}, false, err
 	}
 	return info, true, wait(ctx, done)
-}
-
-// settledBy waits until group n is durable: nothing is shown before.
-func (e *Engine) settledBy(ctx context.Context, n uint64) error {
-	if done := e.seq.commitOf(n); done != nil {
-		return wait(ctx, done)
-	}
-	return nil
 }
 
 // create makes a new queue. e.loading is held.
@@ -210,9 +212,9 @@ func (e *Engine) create(user, name string, cfg QueueConfig, bound []*binding) (Q
 	n, done := g.n, g.done
 	e.seq.end()
 	q := e.newQueue(rec, qid, QueueState{})
-	q.lastGroup, q.configGroup = n, n
+	q.journal.lastGroup, q.journal.configGroup = n, n
 	info := q.infoLocked()
-	e.enter(q)
+	e.queues.add(q)
 	for _, b := range bound {
 		e.topics.put(b)
 	}
@@ -260,8 +262,6 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 		switch {
 		case err != nil:
 			return Queue{}, err
-		case ask == "" && done == nil: // in memory only
-			return info, nil
 		case ask == "":
 			return info, wait(ctx, done)
 		}
@@ -287,10 +287,10 @@ func (q *queue) configure(cfg QueueConfig) (Queue, *commit, error) {
 	if err != nil {
 		return Queue{}, nil, err
 	}
-	g.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.qid}, Value: encodeQueueRecord(&rec)})
+	g.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: encodeQueueRecord(&rec)})
 	g.putSource(q.name, q.rec.Config.Redelivery.DeadLetterQueue, cfg.Redelivery.DeadLetterQueue)
 	done := g.done
-	q.lastGroup, q.configGroup = g.n, g.n
+	q.journal.lastGroup, q.journal.configGroup = g.n, g.n
 	seq.end()
 	if cfg.Delay != q.rec.Config.Delay {
 		q.ages = ages{} // of another delay
@@ -298,21 +298,8 @@ func (q *queue) configure(cfg QueueConfig) (Queue, *commit, error) {
 	q.setRecord(&rec)
 	q.lookNow() // it may be told only now to keep what has expired
 	q.armLocked()
-	q.rouse()
+	q.dispatch.recheckDelays()
 	return q.infoLocked(), done, nil
-}
-
-// rouse looks at delayed FIFO lanes again: the delay may have changed.
-func (q *queue) rouse() {
-	asleep := q.sleeping
-	q.sleeping = nil
-	n := len(asleep)
-	for len(asleep) > 0 {
-		l := asleep.pop(sleeper.before).l
-		l.asleep = false
-		q.review(l)
-	}
-	q.wake(n)
 }
 
 // Queue describes a queue, or answers ErrNoQueue.
@@ -328,7 +315,7 @@ func (c *Client) Queue(ctx context.Context, name string) (Queue, error) {
 		}
 		q.mu.Lock()
 		info = q.infoLocked()
-		gone, out, n := q.gone, q.out, q.configGroup
+		gone, out, n := q.gone, q.out, q.journal.configGroup
 		q.mu.Unlock()
 		switch {
 		case out:
@@ -336,20 +323,15 @@ func (c *Client) Queue(ctx context.Context, name string) (Queue, error) {
 		case gone:
 			return Queue{}, ErrNoQueue
 		}
-		return info, c.engine.settledBy(ctx, n)
+		return info, wait(ctx, c.engine.seq.commitOf(n))
 	}
 }
 
 // Queues returns up to max names with prefix that sort after the given one, of queues
 // that c may do anything with.
 func (c *Client) Queues(ctx context.Context, prefix, after string, max int) ([]string, error) {
-	if err := c.engine.up(); err != nil {
+	if err := c.engine.read(ctx); err != nil {
 		return nil, err
-	}
-	if done := c.engine.seq.barrier(); done != nil {
-		if err := wait(ctx, done); err != nil {
-			return nil, err
-		}
 	}
 	var names []string
 	err := c.engine.store.Names(prefix, after, func(name string, _ QID) bool {
@@ -380,18 +362,18 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 		if err != nil {
 			return err
 		}
-		q.endIncarnation(g)
+		q.journal.endIncarnation(g)
 		g.put(change.Edit{Kind: change.EditDropName, Key: []byte(name)})
 		g.putSource(name, q.rec.Config.Redelivery.DeadLetterQueue, "")
 		e.recordEvent(g, EventQueueDeleted, name, nil)
 		e.moves.forget(g, q.id)
-		e.topics.forget(g, q)
+		e.topics.forget(g, q.id)
 		done = g.done
 		e.seq.end()
-		e.reapLater(q.reap(done))
-		q.gone = true
+		e.reaper.add(q.journal.reapTask(done))
+		q.gone, q.lanes.closed = true, true
 		q.resetLocked()
-		q.wakeAll()
+		q.dispatch.wakeAll()
 		return nil
 	})
 	switch {
@@ -403,15 +385,6 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 		return nil
 	}
 	return wait(ctx, done)
-}
-
-// endIncarnation drops the present incarnation of q within g. Lanes that g has
-// touched are stored still: the reaper finds their messages by them.
-func (q *queue) endIncarnation(g *group) {
-	g.slotOf(q).dropped = true
-	g.put(change.Edit{Kind: change.EditDropQueue, Ref: Ref{QID: q.qid}})
-	g.put(change.Edit{Kind: change.EditPutReap, Ref: Ref{QID: q.qid}})
-	q.slotGroup, q.lastGroup, q.configGroup = 0, g.n, g.n
 }
 
 // Purge deletes all messages of a queue, of whatever state, and its
@@ -432,103 +405,23 @@ func (c *Client) Purge(ctx context.Context, name string) error {
 			return err
 		}
 		e.recordEvent(g, EventQueuePurged, name, nil)
-		old := q.reap(g.done)
-		q.endIncarnation(g)
-		q.qid = QID(e.seq.takeSeq())
-		g.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.qid}, Value: encodeQueueRecord(q.rec)})
-		g.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: q.qid}, Key: []byte(name)})
-		q.state = QueueState{Ordinal: q.state.Ordinal}
-		q.snapshot(g, g.slotOf(q))
+		old := q.journal.reapTask(g.done)
+		q.journal.endIncarnation(g)
+		q.journal.qid = QID(e.seq.takeSeq())
+		g.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: encodeQueueRecord(q.rec)})
+		g.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: q.journal.qid}, Key: []byte(name)})
+		q.journal.state = QueueState{Ordinal: q.journal.state.Ordinal}
+		q.lanes.due.cursor, q.lanes.due.count = viewPos{}, 0
+		q.journal.snapshot(g)
 		done = g.done
 		e.seq.end()
-		e.reapLater(old)
+		e.reaper.add(old)
 		q.resetLocked()
 		q.overlay = nil
 		return q.loadLocked()
 	})
-	if err != nil || done == nil {
+	if err != nil {
 		return err
 	}
 	return wait(ctx, done)
-}
-
-func (c *QueueConfig) clone() QueueConfig {
-	d := *c
-	d.Attributes, d.Tags = maps.Clone(c.Attributes), maps.Clone(c.Tags)
-	d.Routes.CopyTo = append([]string(nil), c.Routes.CopyTo...) // nil if there is none
-	return d
-}
-
-// Bounds of a configuration, beside those of a message.
-const (
-	maxReceiveWait = time.Hour
-	maxReceivesMax = 1000
-	maxMultiplier  = 1000
-)
-
-// check refuses what is out of bounds, or not for a queue of that name.
-func (c *QueueConfig) check(name string) error {
-	bad := func(what string, v any) error { return fmt.Errorf("%w: %s %v", ErrInvalidConfig, what, v) }
-	within := func(what string, v, most any) error {
-		return fmt.Errorf("%w: %s %v is not between 0 and %v", ErrInvalidConfig, what, v, most)
-	}
-	r := &c.Redelivery
-	switch {
-	case c.Kind > KindMemory:
-		return bad("kind", c.Kind)
-	case c.VisibilityTimeout < 0 || c.VisibilityTimeout > MaxVisibility:
-		return within("visibility timeout", c.VisibilityTimeout, MaxVisibility)
-	case c.Delay < 0 || c.Delay > MaxDelay:
-		return within("delay", c.Delay, MaxDelay)
-	case c.Retention < 0:
-		return bad("retention", c.Retention)
-	case c.ReceiveWait < 0 || c.ReceiveWait > maxReceiveWait:
-		return within("receive wait", c.ReceiveWait, maxReceiveWait)
-	case c.MaxMessageBytes < 0 || c.MaxMessages < 0 || c.MaxBytes < 0:
-		return bad("maximum", min(c.MaxMessageBytes, c.MaxMessages, c.MaxBytes))
-	case c.Marks > MarksSync || c.DedupScope > DedupGroup || c.Overflow > OverflowClose || c.Overflow == OverflowClose && c.Kind != KindMemory:
-		return bad("policy", []any{c.Marks, c.DedupScope, c.Overflow})
-	case r.MaxReceives < 0 || r.MaxReceives > maxReceivesMax:
-		return within("max receives", r.MaxReceives, maxReceivesMax)
-	case r.MaxReceives == 0 && r.DeadLetterQueue != "":
-		return fmt.Errorf("%w: a dead-letter queue needs max receives, from 1 to %d", ErrInvalidConfig, maxReceivesMax)
-	case len(r.DeadLetterQueue) > MaxQueueNameBytes || !utf8.ValidString(r.DeadLetterQueue):
-		return bad("name of a dead-letter queue, of bytes", len(r.DeadLetterQueue))
-	case !(r.Multiplier >= 0 && r.Multiplier <= maxMultiplier): // NaN too
-		return within("redelivery multiplier", r.Multiplier, maxMultiplier)
-	case r.InitialDelay < 0 || r.InitialDelay > MaxVisibility:
-		return within("initial redelivery delay", r.InitialDelay, MaxVisibility)
-	case r.MaxDelay < 0 || r.MaxDelay > MaxVisibility:
-		return within("longest redelivery delay", r.MaxDelay, MaxVisibility)
-	}
-	if err := c.Routes.Check(name); err != nil {
-		return err
-	}
-	if c.Kind == KindMemory && !c.Routes.Empty() {
-		return fmt.Errorf("%w: a memory queue has no routes", ErrInvalidConfig)
-	}
-	if c.Kind == KindFIFO {
-		c.Marks = MarksSync
-	}
-	// A queue in use keeps its configuration in memory.
-	if n := c.keptBytes(); n > MaxConfigBytes {
-		return bad("bytes of attributes and tags", n)
-	}
-	for _, m := range []map[string]string{c.Attributes, c.Tags} {
-		if slices.ContainsFunc(slices.Collect(maps.Keys(m)), func(k string) bool { return !utf8.ValidString(k) || !utf8.ValidString(m[k]) }) {
-			return bad("attribute", "not UTF-8")
-		}
-	}
-	return nil
-}
-
-// keptBytes is what attributes and tags come to.
-func (c *QueueConfig) keptBytes() int {
-	n := 0
-	for _, m := range []map[string]string{c.Attributes, c.Tags} {
-		for k, v := range m {
-			n += len(k) + len(v)
-		}
-	}
-	return n
 }

@@ -1,6 +1,14 @@
 package core
 
-import "time"
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+	"unicode/utf8"
+
+	"github.com/leasemq/broker/core/message"
+)
 
 // QueueKind says how a queue orders its messages.
 type QueueKind uint8
@@ -108,4 +116,145 @@ type QueueStats struct {
 	OldestAt int64 // enqueue time of the oldest, milliseconds since the epoch; 0: none
 	Waiters  int
 	Arrived  uint64 // messages that came in since the queue was created; a purge leaves it
+}
+
+func (c *QueueConfig) clone() QueueConfig {
+	d := *c
+	d.Attributes, d.Tags = maps.Clone(c.Attributes), maps.Clone(c.Tags)
+	d.Routes.CopyTo = append([]string(nil), c.Routes.CopyTo...) // nil if there is none
+	return d
+}
+
+// Bounds of a configuration, beside those of a message.
+const (
+	maxReceiveWait = time.Hour
+	maxReceivesMax = 1000
+	maxMultiplier  = 1000
+)
+
+// check refuses what is out of bounds, or not for a queue of that name.
+func (c *QueueConfig) check(name string) error {
+	bad := func(what string, v any) error { return fmt.Errorf("%w: %s %v", ErrInvalidConfig, what, v) }
+	within := func(what string, v, most any) error {
+		return fmt.Errorf("%w: %s %v is not between 0 and %v", ErrInvalidConfig, what, v, most)
+	}
+	r := &c.Redelivery
+	switch {
+	case c.Kind > KindMemory:
+		return bad("kind", c.Kind)
+	case c.VisibilityTimeout < 0 || c.VisibilityTimeout > MaxVisibility:
+		return within("visibility timeout", c.VisibilityTimeout, MaxVisibility)
+	case c.Delay < 0 || c.Delay > MaxDelay:
+		return within("delay", c.Delay, MaxDelay)
+	case c.Retention < 0:
+		return bad("retention", c.Retention)
+	case c.ReceiveWait < 0 || c.ReceiveWait > maxReceiveWait:
+		return within("receive wait", c.ReceiveWait, maxReceiveWait)
+	case c.MaxMessageBytes < 0 || c.MaxMessages < 0 || c.MaxBytes < 0:
+		return bad("maximum", min(c.MaxMessageBytes, c.MaxMessages, c.MaxBytes))
+	case c.Marks > MarksSync || c.DedupScope > DedupGroup || c.Overflow > OverflowClose || c.Overflow == OverflowClose && c.Kind != KindMemory:
+		return bad("policy", []any{c.Marks, c.DedupScope, c.Overflow})
+	case r.MaxReceives < 0 || r.MaxReceives > maxReceivesMax:
+		return within("max receives", r.MaxReceives, maxReceivesMax)
+	case r.MaxReceives == 0 && r.DeadLetterQueue != "":
+		return fmt.Errorf("%w: a dead-letter queue needs max receives, from 1 to %d", ErrInvalidConfig, maxReceivesMax)
+	case len(r.DeadLetterQueue) > MaxQueueNameBytes || !utf8.ValidString(r.DeadLetterQueue):
+		return bad("name of a dead-letter queue, of bytes", len(r.DeadLetterQueue))
+	case !(r.Multiplier >= 0 && r.Multiplier <= maxMultiplier): // NaN too
+		return within("redelivery multiplier", r.Multiplier, maxMultiplier)
+	case r.InitialDelay < 0 || r.InitialDelay > MaxVisibility:
+		return within("initial redelivery delay", r.InitialDelay, MaxVisibility)
+	case r.MaxDelay < 0 || r.MaxDelay > MaxVisibility:
+		return within("longest redelivery delay", r.MaxDelay, MaxVisibility)
+	}
+	if err := c.Routes.Check(name); err != nil {
+		return err
+	}
+	if c.Kind == KindMemory && !c.Routes.Empty() {
+		return fmt.Errorf("%w: a memory queue has no routes", ErrInvalidConfig)
+	}
+	if c.Kind == KindFIFO {
+		c.Marks = MarksSync
+	}
+	// A queue in use keeps its configuration in memory.
+	if n := c.keptBytes(); n > MaxConfigBytes {
+		return bad("bytes of attributes and tags", n)
+	}
+	for _, m := range []map[string]string{c.Attributes, c.Tags} {
+		if slices.ContainsFunc(slices.Collect(maps.Keys(m)), func(k string) bool { return !utf8.ValidString(k) || !utf8.ValidString(m[k]) }) {
+			return bad("attribute", "not UTF-8")
+		}
+	}
+	return nil
+}
+
+// keptBytes is what attributes and tags come to.
+func (c *QueueConfig) keptBytes() int {
+	n := 0
+	for _, m := range []map[string]string{c.Attributes, c.Tags} {
+		for k, v := range m {
+			n += len(k) + len(v)
+		}
+	}
+	return n
+}
+
+// over tells whether a message of that enqueue time has been kept long enough.
+func (c *QueueConfig) over(enqueuedAt, now int64) bool {
+	keep := c.Retention.Milliseconds()
+	return keep > 0 && enqueuedAt != 0 && enqueuedAt+keep <= now
+}
+
+// backoff returns the delay after n failures; other if the policy has none.
+func (r *Redelivery) backoff(n int, other time.Duration) time.Duration {
+	d := r.InitialDelay
+	if d == 0 {
+		return min(other, MaxVisibility)
+	}
+	most := r.MaxDelay
+	if most == 0 {
+		most = MaxVisibility
+	}
+	for range n - 1 {
+		if r.Multiplier <= 1 || d >= most {
+			break
+		}
+		d = time.Duration(float64(d) * r.Multiplier)
+	}
+	return min(d, most)
+}
+
+// expired tells whether a message's time is over: the queue's retention or its
+// own expiry.
+func (c *QueueConfig) expired(rec []byte, now int64) bool {
+	if at := message.ExpiresAt(rec); at != 0 && at <= now {
+		return true
+	}
+	keep := c.Retention.Milliseconds()
+	return keep > 0 && message.EnqueuedAt(rec)+keep <= now
+}
+
+// keepsExpired tells whether what expires goes to the dead-letter queue. Others may
+// wait for it there, so that it goes in time, also if nobody receives: see endAt.
+func (c *QueueConfig) keepsExpired() bool { return c.Kind != KindMemory && c.ExpiredToDLQ }
+
+// deadAt returns when a message expires into the dead-letter queue, 0 if it does not.
+func (c *QueueConfig) deadAt(rec []byte) int64 {
+	if !c.keepsExpired() {
+		return 0
+	}
+	at := message.ExpiresAt(rec)
+	if keep := c.Retention.Milliseconds(); keep > 0 && (at == 0 || message.EnqueuedAt(rec)+keep < at) {
+		at = message.EnqueuedAt(rec) + keep
+	}
+	return at
+}
+
+// exceeded reports whether a queue with that many messages and bytes is over its limits.
+func (c *QueueConfig) exceeded(messages, bytes int64) bool {
+	return c.MaxMessages > 0 && messages > c.MaxMessages || c.MaxBytes > 0 && bytes > c.MaxBytes
+}
+
+func validQueueName(name string) bool {
+	return name != "" && len(name) <= MaxQueueNameBytes && utf8.ValidString(name)
 }

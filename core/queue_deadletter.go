@@ -19,9 +19,7 @@ func (e *Engine) deadLetterQueue(q *queue) *queue {
 	if err != nil {
 		return nil
 	}
-	dlq.mu.Lock()
-	defer dlq.mu.Unlock()
-	if dlq.gone || dlq.memory != nil {
+	if dlq.isDeleted() || dlq.memory != nil {
 		return nil // its deletion is not durable yet, or it keeps nothing
 	}
 	return dlq
@@ -40,10 +38,7 @@ func (e *Engine) checkDeadLetter(source, name string) error {
 	case err != nil:
 		return err
 	}
-	dlq.mu.Lock()
-	gone := dlq.gone
-	dlq.mu.Unlock()
-	if !gone && !e.allowDead(dlq.config(), source) {
+	if !dlq.isDeleted() && !e.allowDead(dlq.config(), source) {
 		return fmt.Errorf("%w: queue %s may not use %s as its dead-letter queue", ErrDeadLetterQueue, source, name)
 	}
 	return nil
@@ -116,25 +111,22 @@ func (e *Engine) writeDead(q, dlq *queue, seqs []Seq) (*commit, error) {
 		return nil, err
 	}
 	defer e.seq.end()
-	g.slotOf(q)
 	now := e.clock.Now()
 	for _, s := range seqs {
 		if rec := recs[s]; rec != nil {
 			_, le := q.leases.find(s)
 			to, reason := dlq, DeadLetterMaxReceives
-			if q.expired(rec, now) {
+			if q.config().expired(rec, now) {
 				reason = DeadLetterExpired
 				if !q.rec.Config.ExpiredToDLQ || expiredBefore(rec) {
 					to = nil
 				}
 			}
 			q.move(g, le, rec, to, reason)
-			if le.lane != nil {
-				g.touchLane(q, le.lane)
-			}
+			q.journal.touchLane(g, le.lane)
 		}
 	}
-	q.snapshot(g, &g.slots[q.slotIndex])
+	q.journal.snapshot(g)
 	return g.done, nil
 }
 
@@ -149,8 +141,8 @@ func expiredBefore(rec []byte) bool {
 // one Change. Kept are id, body, attributes, group and the count of receives;
 // on standard queues the enqueue time too, so that retention goes on.
 func (q *queue) move(g *group, le *lease, rec []byte, dlq *queue, reason DeadLetterReason) {
-	q.putDrop(g, &g.slots[q.slotIndex], le)
-	q.unmark(le)
+	q.journal.putDrop(g, le)
+	q.leases.releaseCursor(le)
 	var s Stored
 	if dlq == nil || message.Decode(rec, &s) != nil {
 		q.engine.recordEvent(g, discardEvent(reason == DeadLetterExpired), q.name, rec)
@@ -166,7 +158,7 @@ func (q *queue) move(g *group, le *lease, rec []byte, dlq *queue, reason DeadLet
 	if reason == DeadLetterExpired {
 		s.ExpiresAt = 0
 	}
-	if dlq.fifo() {
+	if dlq.lanes.fifo() {
 		s.EnqueuedAt = now
 	}
 	dlq.takeIn(g, &s, message.CountedBytes(rec), 0)
@@ -188,15 +180,15 @@ func (q *queue) takeIn(g *group, s *Stored, counted int64, delay time.Duration) 
 			d.lane = Place{Kind: PlaceGroup, N: groupHash(string(s.Group))}
 		}
 	}
-	if delay > 0 && !q.fifo() {
+	if delay > 0 && !q.lanes.fifo() {
 		d.due = q.engine.clock.Now() + ceilMS(delay)
 		d.lane = Place{Kind: PlaceDelayed, N: uint64(d.due)}
 	}
 	d.rec = message.Reencode(s, int(counted))
-	oldest := q.state.OldestAt
+	oldest := q.journal.state.OldestAt
 	q.put(g, []draft{d})
 	if oldest != 0 && d.at < oldest {
-		q.state.OldestAt = d.at
-		q.snapshot(g, &g.slots[q.slotIndex])
+		q.journal.state.OldestAt = d.at
+		q.journal.snapshot(g)
 	}
 }

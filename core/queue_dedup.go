@@ -2,10 +2,13 @@ package core
 
 import (
 	"crypto/sha256"
+	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/clock"
 )
 
 // dedupKey is the hash of a deduplication id within its scope.
@@ -34,20 +37,32 @@ func dedupHash(cfg *QueueConfig, m *Message) dedupKey {
 	return dedupKey(sum[:16])
 }
 
+// dedupOverlay holds the deduplication entries of one queue that are not durable yet.
+type dedupOverlay map[dedupKey]pendingDedup
+
+// durable drops the entries that batch n has stored.
+func (o dedupOverlay) durable(n uint64, keys []dedupKey) {
+	for _, k := range keys {
+		if o[k].group == n {
+			delete(o, k)
+		}
+	}
+}
+
 // findDuplicates marks the drafts that repeat an earlier send, or one before
 // them in the batch. It returns how many are new, their size, and the newest
 // group that a duplicate's answer has to wait for.
-func (q *queue) findDuplicates(drafts []draft) (fresh int, size int64, pending uint64, err error) {
+func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, drafts []draft) (fresh int, size int64, pending uint64, err error) {
 	var batch map[dedupKey]*draft
-	now := q.engine.clock.Now() // drafts may be from before: what was sent meanwhile counts
+	now := x.clock.Now() // drafts may be from before: what was sent meanwhile counts
 	for i := range drafts {
 		d := &drafts[i]
 		d.known, d.twin = nil, nil
-		if p, ok := q.overlay[d.dedup]; ok && d.at-p.sentAt < dedupWindow.Milliseconds() {
+		if p, ok := o[d.dedup]; ok && d.at-p.sentAt < dedupWindow.Milliseconds() {
 			d.known, pending = &p.dedupEntry, max(pending, p.group)
 			continue
 		}
-		if d.known, err = q.storedDedup(d.dedup, max(d.at, now)); err != nil {
+		if d.known, err = x.find(qid, d.dedup, max(d.at, now)); err != nil {
 			return 0, 0, 0, err
 		}
 		if d.known != nil {
@@ -69,46 +84,18 @@ func (q *queue) findDuplicates(drafts []draft) (fresh int, size int64, pending u
 	return fresh, size, pending, nil
 }
 
-// storedDedup looks an id up in storage. The filter spares nearly all look-ups
-// that would find nothing.
-func (q *queue) storedDedup(k dedupKey, now int64) (*dedupEntry, error) {
-	e := q.engine
-	last := now / minuteMS
-	for m := last; m > last-dedupMinutes && m > 0; m-- {
-		if !e.dedup.maybe(uint32(m), q.qid, k) {
-			continue
-		}
-		b, err := e.store.Dedup(uint32(m), q.qid, k)
-		if err != nil {
-			return nil, err
-		}
-		if b == nil {
-			continue
-		}
-		d, err := decodeDedup(b)
-		if err != nil {
-			return nil, err
-		}
-		if now-d.sentAt < dedupWindow.Milliseconds() {
-			return &d, nil
-		}
-	}
-	return nil, nil
-}
-
 // rememberDedup stores the id of a first send with the send itself.
-func (q *queue) rememberDedup(g *group, sl *slot, d *draft) {
+func (o *dedupOverlay) add(x *dedupIndex, g *group, qid QID, d *draft) {
 	entry := dedupEntry{seq: d.seq, id: d.id, sentAt: d.at}
-	if q.overlay == nil {
-		q.overlay = make(map[dedupKey]pendingDedup)
+	if *o == nil {
+		*o = make(dedupOverlay)
 	}
-	q.overlay[d.dedup] = pendingDedup{dedupEntry: entry, group: g.n}
-	sl.dedup = append(sl.dedup, d.dedup)
+	(*o)[d.dedup] = pendingDedup{dedupEntry: entry, group: g.n}
 	minute := uint32(d.at / minuteMS)
-	q.engine.dedup.add(minute, q.qid, d.dedup)
+	x.filter.add(minute, qid, d.dedup)
 	key := d.dedup
-	g.put(change.Edit{Kind: change.EditPutDedup, Ref: Ref{QID: q.qid}, Minute: minute, Key: key[:], Value: entry.append(make([]byte, 0, 33))})
-	q.engine.armDedup()
+	g.put(change.Edit{Kind: change.EditPutDedup, Ref: Ref{QID: qid}, Minute: minute, Key: key[:], Value: entry.append(make([]byte, 0, 33))})
+	x.arm()
 }
 
 // dedupFilter says which minutes may hold an id: a Bloom filter a minute, about
@@ -185,59 +172,90 @@ func (f *dedupFilter) maybe(minute uint32, q QID, k dedupKey) bool {
 	return false
 }
 
-// startDedup finds out which minutes storage knows.
-func (e *Engine) startDedup() error {
+// dedupIndex looks up and expires the stored deduplication entries of all queues.
+type dedupIndex struct {
+	store change.Catalog
+	seq   *sequencer
+	clock *clock.Clock
+	life  *lifecycle
+
+	filter dedupFilter
+	timer  *time.Timer
+	armed  atomic.Bool
+}
+
+// start finds out which minutes storage knows.
+func (x *dedupIndex) start() error {
 	// The minute that is running may have entries of the process before.
-	e.dedup.from = uint32(e.clock.Now()/minuteMS) + 1
-	e.dedup.minutes = make(map[uint32]*bloom)
-	e.dedupTimer = time.AfterFunc(time.Hour, e.dropDedup)
-	e.dedupTimer.Stop()
-	_, ok, err := e.store.DedupFrom()
+	x.filter.from = uint32(x.clock.Now()/minuteMS) + 1
+	x.filter.minutes = make(map[uint32]*bloom)
+	x.timer = time.AfterFunc(time.Hour, x.expire)
+	x.timer.Stop()
+	_, ok, err := x.store.DedupFrom()
 	if err != nil {
 		return err
 	}
 	if ok {
-		e.dedupArmed.Store(true)
-		e.dedupTimer.Reset(time.Minute)
+		x.armed.Store(true)
+		x.timer.Reset(time.Minute)
 	} else {
-		e.dedup.from = 0
+		x.filter.from = 0
 	}
 	return nil
 }
 
-// armDedup makes sure that the ids of a send are dropped some time.
-func (e *Engine) armDedup() {
-	if e.dedupArmed.CompareAndSwap(false, true) {
-		e.dedupTimer.Reset(dedupWindow + time.Minute)
+// storedDedup looks an id up in storage. The filter spares nearly all look-ups
+// that would find nothing.
+func (x *dedupIndex) find(qid QID, k dedupKey, now int64) (*dedupEntry, error) {
+	last := now / minuteMS
+	for m := last; m > last-dedupMinutes && m > 0; m-- {
+		if !x.filter.maybe(uint32(m), qid, k) {
+			continue
+		}
+		b, err := x.store.Dedup(uint32(m), qid, k)
+		if err != nil {
+			return nil, err
+		}
+		if b == nil {
+			continue
+		}
+		d, err := decodeDedup(b)
+		if err != nil {
+			return nil, err
+		}
+		if now-d.sentAt < dedupWindow.Milliseconds() {
+			return &d, nil
+		}
+	}
+	return nil, nil
+}
+
+// arm makes sure that the ids of a send are dropped some time.
+func (x *dedupIndex) arm() {
+	if x.armed.CompareAndSwap(false, true) {
+		x.timer.Reset(dedupWindow + time.Minute)
 	}
 }
 
-// dropDedup removes the minutes that are over, with one range deletion.
-func (e *Engine) dropDedup() {
-	if e.stopped() {
+// expire removes the minutes that are over, with one range deletion.
+func (x *dedupIndex) expire() {
+	if x.life.stopped() {
 		return
 	}
-	below := uint32(e.clock.Now()/minuteMS - dedupMinutes + 1)
-	e.dedup.mu.Lock()
-	for m := range e.dedup.minutes {
-		if m < below {
-			delete(e.dedup.minutes, m)
-		}
-	}
-	live := len(e.dedup.minutes) > 0
-	e.dedup.mu.Unlock()
-	from, ok, err := e.store.DedupFrom()
+	below := uint32(x.clock.Now()/minuteMS - dedupMinutes + 1)
+	x.filter.mu.Lock()
+	maps.DeleteFunc(x.filter.minutes, func(m uint32, _ *bloom) bool { return m < below })
+	live := len(x.filter.minutes) > 0
+	x.filter.mu.Unlock()
+	from, ok, err := x.store.DedupFrom()
 	if err != nil {
-		e.complain("deduplication ids", err)
+		x.life.complain("deduplication ids", err)
 	}
 	if ok && from < below {
-		if g, err := e.seq.begin(); err == nil {
-			g.put(change.Edit{Kind: change.EditDropDedup, Minute: below})
-			e.seq.end()
-		}
+		_, _ = x.seq.write(change.Edit{Kind: change.EditDropDedup, Minute: below}) // fails only on shutdown
 	}
-	e.dedupArmed.Store(live || ok)
+	x.armed.Store(live || ok)
 	if live || ok {
-		e.dedupTimer.Reset(time.Minute)
+		x.timer.Reset(time.Minute)
 	}
 }

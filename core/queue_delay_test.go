@@ -10,23 +10,21 @@ import (
 // it.
 func TestManyGroupsWakeAtOnce(t *testing.T) {
 	const groups = 300_000
-	q := &queue{engine: &Engine{}, due: &dueLane{}}
-	q.setRecord(&queueRecord{Config: QueueConfig{Kind: KindFIFO}})
-	q.tail = q.newLane(Place{}, laneState{})
+	dp := newTestDispatcher(KindFIFO)
 	awake := make(chan struct{})
 	go func() {
 		defer close(awake)
 		for i := range groups {
-			q.sleep(&lane{place: Place{Kind: PlaceGroup, N: uint64(i)}, atTail: true, count: 1}, Seq(i), int64(i*7919%groups))
+			dp.lanes.sleep(&lane{place: Place{Kind: PlaceGroup, N: uint64(i)}, atTail: true, count: 1}, Seq(i), int64(i*7919%groups))
 		}
-		q.due.ripe(q, groups)
+		dp.advance(groups)
 	}()
 	select {
 	case <-awake:
 	case <-time.After(20 * time.Second): // it takes a fraction of a second
 		t.Fatal("the groups are still being woken")
 	}
-	if n := len(q.sleeping); n != 0 {
+	if n := len(dp.lanes.sleeping); n != 0 {
 		t.Errorf("%d groups sleep on", n)
 	}
 }

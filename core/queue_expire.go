@@ -1,8 +1,6 @@
 package core
 
 import (
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/leasemq/broker/core/message"
@@ -40,12 +38,12 @@ func (e *Engine) sweep() {
 		select {
 		case <-t.C:
 			heads = e.sweepOnce(heads)
-			e.sweepRetained()
-		case <-e.trimWake:
+			e.retained.sweep()
+		case <-e.queues.trimWake:
 			e.trim()
-		case <-e.closing:
+		case <-e.life.closing:
 			return
-		case <-e.failed:
+		case <-e.life.failed:
 			return
 		}
 	}
@@ -62,14 +60,14 @@ func (e *Engine) sweepOnce(heads map[QID]int64) map[QID]int64 {
 	}
 	after := ""
 	kept := make(map[QID]int64)
-	for !e.stopped() {
+	for !e.life.stopped() {
 		var page []named
 		err := e.store.Names("", after, func(name string, qid QID) bool {
 			page = append(page, named{name, qid})
 			return len(page) < pageNames
 		})
 		if err != nil {
-			e.complain("sweep", err)
+			e.life.complain("sweep", err)
 			return heads
 		}
 		for _, n := range page {
@@ -90,9 +88,7 @@ func (e *Engine) sweepOnce(heads map[QID]int64) map[QID]int64 {
 // when it has been swept before, the head that was found then. It returns the
 // head of now, 0 if it is not known.
 func (e *Engine) sweepQueue(name string, qid QID, head int64) int64 {
-	e.tableMu.RLock()
-	q := e.byName[name]
-	e.tableMu.RUnlock()
+	q := e.queues.get(name)
 	if q == nil {
 		if !e.mayBeOver(qid, head) {
 			return head
@@ -103,22 +99,18 @@ func (e *Engine) sweepQueue(name string, qid QID, head int64) int64 {
 		}
 	}
 	q.mu.Lock()
-	over := !q.gone && !q.out && q.state.Messages > 0 && (q.keepsExpired() || q.rec.Config.over(max(q.state.OldestAt, q.headAt), e.clock.Now()))
+	over := !q.gone && !q.out && q.journal.state.Messages > 0 && (q.rec.Config.keepsExpired() || q.rec.Config.over(max(q.journal.state.OldestAt, q.headAt), e.clock.Now()))
 	q.mu.Unlock()
 	if over {
 		q.expireAll()
 	}
-	return e.evict(q)
+	return q.evict()
 }
 
 // mayBeOver tells whether a queue that is not loaded may have kept a message too
 // long.
 func (e *Engine) mayBeOver(qid QID, head int64) bool {
-	b, err := e.store.QueueState(qid)
-	if err != nil || b == nil {
-		return false
-	}
-	st, err := decodeQueueState(b)
+	st, err := readQueueState(e.store, qid)
 	if err != nil || st.Messages == 0 {
 		return false
 	}
@@ -130,80 +122,53 @@ func (e *Engine) mayBeOver(qid QID, head int64) bool {
 	return err == nil && (rec.Config.ExpiredToDLQ || rec.Config.over(max(st.OldestAt, head), e.clock.Now()))
 }
 
-// over tells whether a message of that enqueue time has been kept long enough.
-func (c *QueueConfig) over(enqueuedAt, now int64) bool {
-	keep := c.Retention.Milliseconds()
-	return keep > 0 && enqueuedAt != 0 && enqueuedAt+keep <= now
-}
-
 // evict lets an idle queue leave memory. Whoever still holds it looks it up
 // again. It returns the queue's head as of the last sweep.
-func (e *Engine) evict(q *queue) int64 {
+func (q *queue) evict() int64 {
+	e := q.engine
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.idle++
-	q.forgetViews(e.clock.Now())
-	parked := q.parked()
-	busy := parked > 0 || q.inFlight > 0 || q.hidden > 0 || q.trimming || len(q.overlay) > 0 || len(q.deferred) > 0 || q.endAt != 0 && q.state.Messages > 0 ||
-		q.lastGroup > e.seq.durableGroup() || q.due.paging || q.tail.paging || q.due.next != 0 && parked > 0
+	q.dispatch.selectors.dropIdle(e.clock.Now())
+	parked := q.dispatch.parked()
+	busy := parked > 0 || q.leases.held() > 0 || q.trimming || len(q.overlay) > 0 || len(q.journal.deferred) > 0 ||
+		q.endAt != 0 && q.journal.state.Messages > 0 || q.journal.lastGroup > e.seq.durableGroup() ||
+		q.lanes.due.paging || q.lanes.tail.paging || q.lanes.due.next != 0 && parked > 0
 	if q.gone || busy || q.idle < evictAfter {
 		return q.headAt
 	}
 	if q.timer != nil {
 		q.timer.Stop()
 	}
-	q.out = true
-	q.resetViews()
-	q.due.win.reset()
-	q.tail.release()
-	for _, l := range q.lanes {
-		l.release()
-	}
-	e.forget(q)
+	q.out, q.lanes.closed = true, true
+	q.dispatch.selectors.reset()
+	q.lanes.release()
+	e.queues.remove(q)
 	return q.headAt
-}
-
-// enter puts a queue into the table, and has that trimmed when it is large.
-func (e *Engine) enter(q *queue) {
-	e.tableMu.Lock()
-	e.byName[q.name] = q
-	large := len(e.byName) > e.tableMax
-	e.tableMu.Unlock()
-	if large {
-		select {
-		case e.trimWake <- struct{}{}:
-		default:
-		}
-	}
 }
 
 // trim evicts the queues that nobody has used since the trim before. Who sends to
 // a great many, a few messages each, would else fill the memory within a minute.
 func (e *Engine) trim() {
-	e.tableMu.RLock()
-	loaded := slices.Collect(maps.Values(e.byName))
-	e.tableMu.RUnlock() // a queue that leaves the table holds its own lock first
-	for _, q := range loaded {
-		if q.memory == nil && !e.stopped() {
-			e.evict(q)
+	for _, q := range e.queues.all() {
+		if q.memory == nil && !e.life.stopped() {
+			q.evict()
 		}
 	}
-	e.tableMu.Lock()
-	e.tableMax = max(minTable, len(e.byName)+len(e.byName)/8)
-	e.tableMu.Unlock()
+	e.queues.resetLimit()
 }
 
 // expireAll drops what is over, or moves it to the dead-letter queue, from the
 // heads of all lanes, a batch a Change.
 func (q *queue) expireAll() {
-	for !q.engine.stopped() {
+	for !q.engine.life.stopped() {
 		dlq := q.expiredQueue()
 		seqs, err := q.expireBatch(dlq != nil)
 		if err == nil && dlq != nil && len(seqs) > 0 {
 			err = q.engine.moveDead(q, dlq, seqs)
 		}
 		if err != nil {
-			q.engine.complain("expire", err, "queue", q.name)
+			q.engine.life.complain("expire", err, "queue", q.name)
 			return
 		}
 		if len(seqs) == 0 {
@@ -223,33 +188,12 @@ func (q *queue) expiredQueue() *queue {
 	return q.engine.deadLetterQueue(q)
 }
 
-// keepsExpired tells whether what expires goes to the dead-letter queue. Others may
-// wait for it there, so that it goes in time, also if nobody receives: see endAt.
-func (q *queue) keepsExpired() bool { return q.memory == nil && q.rec.Config.ExpiredToDLQ }
-
-// deadAt returns when a message expires into the dead-letter queue, 0 if it does not.
-func (q *queue) deadAt(rec []byte) int64 {
-	if !q.keepsExpired() {
-		return 0
-	}
-	at := message.ExpiresAt(rec)
-	if keep := q.rec.Config.Retention.Milliseconds(); keep > 0 && (at == 0 || message.EnqueuedAt(rec)+keep < at) {
-		at = message.EnqueuedAt(rec) + keep
-	}
-	return at
-}
-
-// lookAt has the timer look for dead letters at a time, unless it does so before. The
-// caller arms it.
-func (q *queue) lookAt(at int64) {
-	if at != 0 && (q.endAt == 0 || at < q.endAt) {
-		q.endAt = at
-	}
-}
+// lookAt x
+func (q *queue) lookAt(at int64) { q.endAt = earliest(q.endAt, at) }
 
 // lookNow has the timer look for dead letters at once, where there may be any.
 func (q *queue) lookNow() {
-	if q.keepsExpired() && q.state.Messages > 0 {
+	if q.rec.Config.keepsExpired() && q.journal.state.Messages > 0 {
 		q.lookAt(q.engine.clock.Now())
 	}
 }
@@ -264,7 +208,7 @@ func (q *queue) expireBatch(setAside bool) ([]Seq, error) {
 	}
 	picks, oldest, err := q.expireHeads(q.engine.clock.Now())
 	if len(picks) == 0 {
-		if err == nil && q.leases.len() == 0 && q.state.Delayed == 0 {
+		if err == nil && q.leases.len() == 0 && q.lanes.due.count == 0 {
 			q.headAt = oldest
 		}
 		q.armLocked()
@@ -290,19 +234,12 @@ func (q *queue) expireBatch(setAside bool) ([]Seq, error) {
 // expireHeads takes what is over off the heads of all lanes, and tells the
 // enqueue time of the oldest head that is not.
 func (q *queue) expireHeads(now int64) (picks []pick, oldest int64, err error) {
-	lanes := make([]*lane, 0, 1+len(q.lanes))
-	lanes = append(lanes, q.tail)
-	for _, l := range q.lanes {
-		lanes = append(lanes, l)
-	}
-	for _, l := range lanes {
+	for _, l := range q.lanes.all() {
 		var head int64
 		if head, err = q.expireLane(l, now, &picks); err != nil || len(picks) >= dropBatch {
 			return picks, 0, err
 		}
-		if head != 0 && (oldest == 0 || head < oldest) {
-			oldest = head
-		}
+		oldest = earliest(oldest, head)
 	}
 	return picks, oldest, q.expireDue(now, &picks)
 }
@@ -310,7 +247,7 @@ func (q *queue) expireHeads(now int64) (picks []pick, oldest int64, err error) {
 // expireLane sets aside what is over at the head of l, and returns the enqueue
 // time of the first message that is not.
 func (q *queue) expireLane(l *lane, now int64, picks *[]pick) (int64, error) {
-	for len(*picks) < dropBatch && q.current(l) {
+	for len(*picks) < dropBatch && q.lanes.contains(l) {
 		c, f := q.nextToExpire(l)
 		switch f {
 		case foundNone:
@@ -319,7 +256,7 @@ func (q *queue) expireLane(l *lane, now int64, picks *[]pick) (int64, error) {
 			if len(*picks) > 0 {
 				return 0, nil // the page comes with the next batch
 			}
-			if err := q.fetch(l); err != nil {
+			if err := q.pager.fetch(l); err != nil {
 				return 0, err
 			}
 		case foundOne:
@@ -327,8 +264,8 @@ func (q *queue) expireLane(l *lane, now int64, picks *[]pick) (int64, error) {
 			if err != nil {
 				return 0, err
 			}
-			if !q.expired(rec, now) {
-				q.lookAt(q.deadAt(rec))
+			if !q.config().expired(rec, now) {
+				q.lookAt(q.rec.Config.deadAt(rec))
 				return message.EnqueuedAt(rec), nil
 			}
 			*picks = append(*picks, q.dropPick(q.entryOf(&c)))
@@ -341,9 +278,9 @@ func (q *queue) expireLane(l *lane, now int64, picks *[]pick) (int64, error) {
 // a session's queue may have been given, it gets again.
 func (q *queue) nextToExpire(l *lane) (candidate, found) {
 	if !q.rec.Config.InOrder {
-		return q.nextInLane(l)
+		return q.lanes.nextInLane(l)
 	}
-	c, f := q.nextInWindow(l)
+	c, f := q.lanes.nextInWindow(l)
 	if f == foundOne && q.mayHaveGiven(c.e.seq) {
 		return candidate{}, foundNone
 	}
@@ -354,25 +291,22 @@ func (q *queue) nextToExpire(l *lane) (candidate, found) {
 // that is not due yet keeps until it is.
 func (q *queue) expireDue(now int64, picks *[]pick) error {
 	for len(*picks) < dropBatch && !q.gone && !q.out {
-		c, f := q.nextDue()
+		c, f := q.lanes.nextDue()
 		switch {
 		case f == foundNone || f == foundPage && len(*picks) > 0:
 			return nil
 		case f == foundPage:
-			if err := q.fetchDue(); err != nil {
+			if err := q.pager.fetchDue(); err != nil {
 				return err
 			}
 			continue
 		}
-		rec := c.e.rec
-		if c.index >= 0 {
-			var err error
-			if rec, err = q.read(&q.leases.slab[c.index]); err != nil {
-				return err
-			}
+		rec, err := q.recordOf(&c)
+		if err != nil {
+			return err
 		}
-		if !q.expired(rec, now) {
-			q.lookAt(q.deadAt(rec))
+		if !q.config().expired(rec, now) {
+			q.lookAt(q.rec.Config.deadAt(rec))
 			return nil
 		}
 		*picks = append(*picks, q.dropPick(q.entryOf(&c)))
@@ -390,12 +324,12 @@ func (q *queue) dropExpired(seqs []Seq) {
 	}
 	dlq := q.expiredQueue()
 	if err := q.dropLeased(seqs, dlq != nil); err != nil {
-		q.engine.complain("expire", err, "queue", q.name)
+		q.engine.life.complain("expire", err, "queue", q.name)
 		return
 	}
 	if dlq != nil {
 		if err := q.engine.moveDead(q, dlq, seqs); err != nil {
-			q.engine.complain("expire", err, "queue", q.name)
+			q.engine.life.complain("expire", err, "queue", q.name)
 		}
 	}
 }
@@ -422,7 +356,7 @@ func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 			le.receives-- // nobody was given it
 			continue
 		}
-		picks = append(picks, pick{ref: Ref{QID: q.qid, Place: le.place, Seq: s}, index: i, drop: true})
+		picks = append(picks, pick{ref: le.ref(q.journal.qid), index: i, drop: true})
 	}
 	_, err := q.record(picks, nil)
 	return err
@@ -435,8 +369,8 @@ func (q *queue) trimLater() {
 		return
 	}
 	q.trimming = true
-	q.engine.background(func() {
-		for q.trimBatch() && !q.engine.stopped() {
+	q.engine.life.background(func() {
+		for q.trimBatch() && !q.engine.life.stopped() {
 			if done := q.engine.seq.barrier(); done != nil && done.wait() != nil {
 				return
 			}
@@ -448,13 +382,13 @@ func (q *queue) trimLater() {
 func (q *queue) expireLater() {
 	now := q.engine.clock.Now()
 	if q.trimming || now < q.expireAt {
-		if q.keepsExpired() {
+		if q.rec.Config.keepsExpired() {
 			q.lookAt(max(q.expireAt, now+expirePause.Milliseconds()))
 		}
 		return
 	}
-	q.trimming, q.expireAt = true, now+expirePause.Milliseconds()*int64(1+len(q.lanes)/expireLanes)
-	q.engine.background(func() {
+	q.trimming, q.expireAt = true, now+expirePause.Milliseconds()*int64(1+len(q.lanes.byPlace)/expireLanes)
+	q.engine.life.background(func() {
 		q.expireAll()
 		q.mu.Lock()
 		q.trimming = false
@@ -471,22 +405,20 @@ func (q *queue) trimBatch() bool {
 	var picks []pick
 	freed := int64(0)
 	for len(picks) < dropBatch && q.usableLocked() == nil && q.overflows(-int64(len(picks)), -freed) {
-		c, f := q.next(now, nil, quota{})
-		if f == foundPage && len(picks) == 0 && q.readMore(&c) == nil {
+		c, f := q.dispatch.next(now, nil, quota{})
+		if f == foundPage && len(picks) == 0 && q.pager.readMore(&c) == nil {
 			continue
 		}
 		if f != foundOne {
 			break
 		}
-		if c.index >= 0 {
-			if _, err := q.read(&q.leases.slab[c.index]); err != nil {
-				break
-			}
+		if _, err := q.recordOf(&c); err != nil {
+			break
 		}
 		i := q.entryOf(&c)
 		freed += int64(q.leases.slab[i].size)
 		picks = append(picks, q.dropPick(i))
-		q.rotate(&c, nil, false)
+		q.dispatch.rotate(&c, nil, false)
 	}
 	if len(picks) > 0 {
 		if _, err := q.record(picks, nil); err == nil {
@@ -503,26 +435,12 @@ func (q *queue) trimBatch() bool {
 // which leaves one message.
 func (q *queue) overflows(n, size int64) bool {
 	c := &q.rec.Config
-	waiting := q.state.Messages - int64(q.inFlight+q.hidden) + n
-	return c.MaxMessages > 0 && waiting > c.MaxMessages || c.MaxBytes > 0 && waiting > 1 && q.state.Bytes+size > c.MaxBytes
+	waiting := q.journal.state.Messages - q.leases.held() + n
+	return c.MaxMessages > 0 && waiting > c.MaxMessages || c.MaxBytes > 0 && waiting > 1 && q.journal.state.Bytes+size > c.MaxBytes
 }
 
 // over tells whether the queue would be beyond its bounds with so many messages
 // and bytes more.
 func (q *queue) over(n, size int64) bool {
-	c := &q.rec.Config
-	return c.MaxMessages > 0 && q.state.Messages+n > c.MaxMessages || c.MaxBytes > 0 && q.state.Bytes+size > c.MaxBytes
-}
-
-// degrade notes that storage could not be read.
-func (q *queue) degrade(err error) {
-	if q.bad == nil {
-		q.engine.complain("queue degraded", err, "queue", q.name)
-	}
-	q.bad = err
-}
-
-// lost notes a message that cannot be read.
-func (q *queue) lost(r Ref, err error) {
-	q.engine.complain("message cannot be read", err, "queue", q.name, "message", r)
+	return q.rec.Config.exceeded(q.journal.state.Messages+n, q.journal.state.Bytes+size)
 }

@@ -41,9 +41,9 @@ type lane struct {
 	pos      Seq   // all below it has been taken from the window
 	unmarked []Seq // leased without a state record, in order: they hold the stored cursor back
 
-	returned seqHeap // may hold entries that are not returned any more
-	back     int     // leases that are
-	spill    Seq     // from here on state records of ready messages may lie in storage only; 0: none
+	returned minHeap[Seq] // may hold entries that are not returned any more
+	back     int          // leases that are
+	spill    Seq          // from here on state records of ready messages may lie in storage only; 0: none
 
 	flying []Seq // FIFO: sequences that block what is behind them, sorted
 
@@ -228,8 +228,50 @@ func (l *lane) unblock(s Seq) {
 	}
 }
 
-// release gives the memory of the lane's windows back to the node's budget.
-func (l *lane) release() {
-	l.win.reset()
-	l.recent.reset()
+// spillAt records that the returned message s is now tracked only in storage.
+func (l *lane) spillAt(s Seq) {
+	if l.spill == 0 || s < l.spill {
+		l.spill = s
+	}
+	l.unblock(s)
+}
+
+// since returns what was sent to the lane from a sequence on. all is false when
+// memory lacks some of it.
+func (l *lane) since(from Seq) (entries []entry, all bool) {
+	w := &l.win
+	if !l.atTail {
+		w = &l.recent
+		if l.gapEnd >= from {
+			return nil, false
+		}
+	}
+	live := w.buf[w.head:]
+	i, _ := slices.BinarySearchFunc(live, from, func(e entry, s Seq) int { return cmp.Compare(e.seq, s) })
+	return live[i:], true
+}
+
+// readyAtLeast counts what is ready in a lane, up to the newest message that is
+// durable. What only storage knows counts as a page.
+func (l *lane) readyAtLeast(durTail Seq) int {
+	n := l.back + l.win.upTo(durTail)
+	if l.spill != 0 || !l.atTail && l.next <= durTail {
+		n += pageEntries
+	}
+	return n
+}
+
+// viewPos orders the messages of a lane; due is 0 but in the delayed space.
+type viewPos struct {
+	due uint64
+	seq Seq
+}
+
+func (p viewPos) before(o viewPos) bool { return p.compare(o) < 0 }
+
+func (p viewPos) compare(o viewPos) int {
+	if c := cmp.Compare(p.due, o.due); c != 0 {
+		return c
+	}
+	return cmp.Compare(p.seq, o.seq)
 }

@@ -1,7 +1,8 @@
 package core
 
 import (
-	"container/heap"
+	"cmp"
+	"slices"
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/message"
@@ -72,6 +73,8 @@ func (l *lease) stateAt(visibleAt int64) MessageState {
 
 func (l *lease) state() MessageState { return l.stateAt(l.deadline) }
 
+func (l *lease) ref(qid QID) Ref { return Ref{QID: qid, Place: l.place, Seq: l.seq} }
+
 // held tells whether a consumer holds the message; the table may end a lease a
 // little after its deadline.
 func (l *lease) held(now int64) bool {
@@ -86,8 +89,10 @@ type leaseTable struct {
 	free    int32 // head of the free list, -1: none
 	bySeq   leaseIndex
 	buckets map[int64]*bucket
-	ticks   tickHeap // may hold ticks of buckets that have become empty
-	last    *bucket  // most recently used
+	ticks   minHeap[int64] // may hold ticks of buckets that have become empty
+	last    *bucket        // most recently used
+
+	inFlight, hidden int // number of leases with each status
 }
 
 // leaseTickMS is the grain of deadlines: a lease ends at most this late.
@@ -153,7 +158,7 @@ func (t *leaseTable) schedule(i int32, deadline int64) {
 				t.buckets = make(map[int64]*bucket)
 			}
 			t.buckets[tick] = b
-			heap.Push(&t.ticks, tick)
+			t.ticks.push(tick, cmp.Less)
 		}
 		t.last = b
 	}
@@ -198,7 +203,7 @@ func (t *leaseTable) due() int64 {
 }
 
 func (t *leaseTable) dropFirst() {
-	tick := heap.Pop(&t.ticks).(int64)
+	tick := t.ticks.pop(cmp.Less)
 	if t.last == t.buckets[tick] {
 		t.last = nil
 	}
@@ -215,58 +220,102 @@ func (t *leaseTable) expire(now int64) int32 {
 	return i
 }
 
-// tickHeap is a min-heap for container/heap.
-type tickHeap []int64
-
-func (h tickHeap) Len() int           { return len(h) }
-func (h tickHeap) Less(i, j int) bool { return h[i] < h[j] }
-func (h tickHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
-func (h *tickHeap) Push(x any)        { *h = append(*h, x.(int64)) }
-func (h *tickHeap) Pop() any {
-	old := *h
-	x := old[len(old)-1]
-	*h = old[:len(old)-1]
-	return x
+// restore adds an entry for a stored delivery record. The caller sets its status.
+func (t *leaseTable) restore(r Ref, l *lane, st MessageState) (int32, *lease) {
+	i, le := t.add(r.Seq)
+	le.place, le.lane, le.size, le.sets, le.marked = r.Place, l, -1, setsMany, true
+	le.firstReceived, le.receives, le.failures, le.nonce = st.FirstReceived, st.Receives, st.Failures, st.Nonce
+	return i, le
 }
 
-// seqHeap is a min-heap of sequences without interface boxing.
-type seqHeap []Seq
+// held returns the number of in-flight and hidden messages.
+func (t *leaseTable) held() int64 { return int64(t.inFlight + t.hidden) }
 
-func (h *seqHeap) push(s Seq) {
-	*h = append(*h, s)
-	a := *h
-	for i := len(a) - 1; i > 0; {
-		p := (i - 1) / 2
-		if a[p] <= a[i] {
-			return
-		}
-		a[p], a[i] = a[i], a[p]
-		i = p
+// hold sets the status of le to leaseInFlight or leaseHidden and counts it.
+func (t *leaseTable) hold(le *lease, status leaseStatus) {
+	if le.status = status; status == leaseHidden {
+		t.hidden++
+	} else {
+		t.inFlight++
 	}
 }
 
-func (h *seqHeap) pop() Seq {
-	a := *h
-	top, n := a[0], len(a)-1
-	a[0] = a[n]
-	a = a[:n]
-	*h = a
-	for i := 0; ; {
-		c := 2*i + 1
-		if c >= n {
+// unhold stops counting le as held and reports whether it was. The caller sets the new status.
+func (t *leaseTable) unhold(le *lease) bool {
+	switch le.status {
+	case leaseInFlight:
+		t.inFlight--
+	case leaseHidden:
+		t.hidden--
+	default:
+		return false
+	}
+	return true
+}
+
+func (t *leaseTable) has(s Seq) bool { return t.bySeq.get(s) >= 0 }
+
+// firstReturned returns the oldest returned lease of l, nil if there is none.
+func (t *leaseTable) firstReturned(l *lane) *lease {
+	for len(l.returned) > 0 {
+		if _, le := t.find(l.returned[0]); le != nil && le.status == leaseReturned && le.lane == l {
+			if l.spill != 0 && l.spill < le.seq {
+				return nil
+			}
+			return le
+		}
+		l.returned.pop(cmp.Less)
+	}
+	return nil
+}
+
+// pushReturned pushes a message onto a heap of which n entries count. Others have
+// been taken by selectors, or settled: they go when they are most of it.
+func (t *leaseTable) pushReturned(h *minHeap[Seq], s Seq, n int) {
+	h.push(s, cmp.Less)
+	const maxLoose = 256
+	if len(*h) < maxLoose+2*n {
+		return
+	}
+	slices.Sort(*h)
+	*h = slices.DeleteFunc(slices.Compact(*h), func(s Seq) bool {
+		_, le := t.find(s)
+		return le == nil || le.status != leaseReturned
+	})
+}
+
+// releaseCursor lets the stored cursor of le's lane go on once le has a state record
+// or is gone.
+func (t *leaseTable) releaseCursor(le *lease) {
+	l := le.lane
+	if l == nil {
+		return
+	}
+	n := 0
+	for _, s := range l.unmarked {
+		if _, le := t.find(s); le != nil && !le.marked && le.status != leaseDeleting {
 			break
 		}
-		if c+1 < n && a[c+1] < a[c] {
-			c++
-		}
-		if a[i] <= a[c] {
-			break
-		}
-		a[i], a[c] = a[c], a[i]
-		i = c
+		n++
 	}
-	if n == 0 && cap(a) > 1024 {
-		*h = nil
+	l.unmarked = l.unmarked[n:]
+	if len(l.unmarked) == 0 {
+		l.unmarked = nil
 	}
-	return top
+}
+
+func (t *leaseTable) seqOf(c *candidate) Seq {
+	if c.index >= 0 {
+		return t.slab[c.index].seq
+	}
+	return c.e.seq
+}
+
+// candidateBytes is what a candidate counts towards ReceiveOptions.MaxBytes: 0
+// for one that was received before the process began, whose size storage knows.
+func (t *leaseTable) candidateBytes(c *candidate) int64 {
+	if c.index >= 0 {
+		return int64(max(t.slab[c.index].size, 0))
+	}
+	return message.CountedBytes(c.e.rec)
 }

@@ -5,9 +5,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"unicode/utf8"
+	"sync/atomic"
 
-	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -22,10 +21,75 @@ const (
 // memoryQueue is what a queue has that is never stored. The messages that nobody
 // has received lie in the tail lane's window, which has no bounds of its own.
 type memoryQueue struct {
+	bytes  *atomic.Int64 // total size of all memory queues of the node
 	owner  *Owner
 	closed func()         // called when it ends; may be nil
 	ended  bool           // by an overflow: it takes nothing more
 	kept   map[Seq][]byte // records of messages that were received
+}
+
+// crowded tells whether a memory queue has no room for n messages more, of that
+// size in all.
+func (m *memoryQueue) crowded(cfg *QueueConfig, st *QueueState, n int, size int64) bool {
+	if m.ended || cfg.exceeded(st.Messages+int64(n), st.Bytes+size) {
+		return true
+	}
+	return st.Messages > 0 && st.Bytes+size > memoryBytesLeft && m.bytes.Load() >= maxMemoryBytes
+}
+
+// refuses tells whether a memory queue takes n messages more, which ends it where
+// it is to.
+func (m *memoryQueue) refuses(cfg *QueueConfig, st *QueueState, n int, size int64) bool {
+	if cfg.Overflow == OverflowDropOldest || !m.crowded(cfg, st, n, size) {
+		return false
+	}
+	if cfg.Overflow == OverflowClose && !m.ended {
+		m.ended = true
+		m.closed()
+	}
+	return true
+}
+
+// makeRoom drops the oldest messages that nobody has received for one of that
+// size, and tells whether there is room then.
+func (m *memoryQueue) makeRoom(cfg *QueueConfig, st *QueueState, tail *lane, size int64) bool {
+	for m.crowded(cfg, st, 1, size) {
+		if cfg.Overflow != OverflowDropOldest || tail.win.len() == 0 {
+			return false
+		}
+		e := tail.win.pop()
+		tail.pos = e.seq + 1
+		if e.rec != nil {
+			st.Messages--
+			st.Bytes -= message.CountedBytes(e.rec)
+		}
+	}
+	return true
+}
+
+// keep holds on to the record of a message that leaves the window with a lease.
+func (m *memoryQueue) keep(e *entry) {
+	m.kept[e.seq] = e.rec
+	m.bytes.Add(int64(len(e.rec)))
+}
+
+func (m *memoryQueue) dropKept(s Seq) {
+	m.bytes.Add(-int64(len(m.kept[s])))
+	delete(m.kept, s)
+}
+
+// peekMemory shows what a memory queue holds from a sequence on.
+func (m *memoryQueue) peek(w *window, from, last Seq, visit func(s Seq, rec []byte) bool) {
+	for _, s := range slices.Sorted(maps.Keys(m.kept)) {
+		if s >= from && !visit(s, m.kept[s]) {
+			return
+		}
+	}
+	for _, e := range w.buf[w.head:] {
+		if e.seq >= from && e.rec != nil && (e.seq > last || !visit(e.seq, e.rec)) {
+			return
+		}
+	}
 }
 
 // DeclareMemory creates a memory queue: it is never stored, holds no more than
@@ -36,7 +100,7 @@ type memoryQueue struct {
 // its own. ErrQueueExists says that the name is taken.
 func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed func()) (Queue, error) {
 	e := c.engine
-	if name == "" || len(name) > MaxQueueNameBytes || !utf8.ValidString(name) {
+	if !validQueueName(name) {
 		return Queue{}, ErrInvalidName
 	}
 	if cfg.MaxMessages == 0 {
@@ -66,10 +130,14 @@ func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed fu
 	e.seq.end()
 	now := e.clock.Now()
 	q := e.newQueue(&queueRecord{Name: name, ID: qid, CreatedAt: now, ModifiedAt: now, Config: cfg.clone()}, qid, QueueState{})
-	q.memory = &memoryQueue{owner: o, closed: closed, kept: make(map[Seq][]byte)}
-	q.clearLocked() // its window counts as memory's
+	notify := func() {
+		if closed != nil {
+			e.life.background(closed)
+		}
+	}
+	q.memory = &memoryQueue{bytes: &e.budget.memoryBytes, owner: o, closed: notify, kept: make(map[Seq][]byte)}
 	info := q.infoLocked()
-	e.enter(q)
+	e.queues.add(q)
 	if !o.lock() {
 		q.forgetMemory()
 		return Queue{}, context.Canceled // the session has ended
@@ -79,69 +147,6 @@ func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed fu
 	return info, nil
 }
 
-// edit appends an edit to g, unless q is never stored.
-func (q *queue) edit(g *group, e change.Edit) {
-	if q.memory == nil {
-		g.put(e)
-	}
-}
-
-// crowded tells whether a memory queue has no room for n messages more, of that
-// size in all.
-func (q *queue) crowded(n int, size int64) bool {
-	if q.memory.ended || q.over(int64(n), size) {
-		return true
-	}
-	return q.state.Messages > 0 && q.state.Bytes+size > memoryBytesLeft && q.engine.memoryBytes.Load() >= maxMemoryBytes
-}
-
-// refuses tells whether a memory queue takes n messages more, which ends it where
-// it is to.
-func (q *queue) refuses(n int, size int64) bool {
-	m := q.memory
-	if q.rec.Config.Overflow == OverflowDropOldest || !q.crowded(n, size) {
-		return false
-	}
-	if q.rec.Config.Overflow == OverflowClose && !m.ended {
-		m.ended = true
-		if m.closed != nil {
-			q.engine.background(m.closed)
-		}
-	}
-	return true
-}
-
-// ends tells whether a queue ends rather than refuse what there is no room for.
-func (q *queue) ends() bool { return q.memory != nil && q.rec.Config.Overflow == OverflowClose }
-
-// makeRoom drops the oldest messages that nobody has received for one of that
-// size, and tells whether there is room then.
-func (q *queue) makeRoom(size int64) bool {
-	for q.crowded(1, size) {
-		if q.rec.Config.Overflow != OverflowDropOldest || q.tail.win.len() == 0 {
-			return false
-		}
-		e := q.tail.win.pop()
-		q.tail.pos = e.seq + 1
-		if e.rec != nil {
-			q.state.Messages--
-			q.state.Bytes -= message.CountedBytes(e.rec)
-		}
-	}
-	return true
-}
-
-// keep holds on to the record of a message that leaves the window with a lease.
-func (q *queue) keep(e *entry) {
-	q.memory.kept[e.seq] = e.rec
-	q.engine.memoryBytes.Add(int64(len(e.rec)))
-}
-
-func (q *queue) dropKept(s Seq) {
-	q.engine.memoryBytes.Add(-int64(len(q.memory.kept[s])))
-	delete(q.memory.kept, s)
-}
-
 // forgetMemory ends a memory queue, with what it holds and its bindings.
 func (q *queue) forgetMemory() {
 	q.mu.Lock()
@@ -149,19 +154,19 @@ func (q *queue) forgetMemory() {
 	if q.gone {
 		return
 	}
-	q.engine.topics.forget(nil, q)
+	q.engine.topics.forget(nil, q.id)
 	q.clearMemory()
-	q.gone = true
-	q.wakeAll()
-	q.engine.forget(q)
+	q.gone, q.lanes.closed = true, true
+	q.dispatch.wakeAll()
+	q.engine.queues.remove(q)
 }
 
 // clearMemory forgets all messages.
 func (q *queue) clearMemory() {
 	for s := range q.memory.kept {
-		q.dropKept(s)
+		q.memory.dropKept(s)
 	}
-	q.state = QueueState{Ordinal: q.state.Ordinal}
+	q.journal.state = QueueState{Ordinal: q.journal.state.Ordinal}
 	q.resetLocked()
 }
 
@@ -172,25 +177,10 @@ func (q *queue) purgeMemory() error {
 	if _, err := e.seq.begin(); err != nil {
 		return err
 	}
-	q.qid = QID(e.seq.takeSeq())
+	q.journal.qid = QID(e.seq.takeSeq())
 	e.seq.end()
-	q.slotGroup = 0
+	q.journal.slotGroup = 0
 	q.clearMemory()
-	q.durTail = Seq(q.qid)
+	q.lanes.durTail = Seq(q.journal.qid)
 	return q.loadLocked()
-}
-
-// peekMemory shows what a memory queue holds from a sequence on.
-func (q *queue) peekMemory(from Seq, visit func(s Seq, rec []byte) bool) {
-	for _, s := range slices.Sorted(maps.Keys(q.memory.kept)) {
-		if s >= from && !visit(s, q.memory.kept[s]) {
-			return
-		}
-	}
-	w := &q.tail.win
-	for _, e := range w.buf[w.head:] {
-		if e.seq >= from && e.rec != nil && (e.seq > q.durTail || !visit(e.seq, e.rec)) {
-			return
-		}
-	}
 }

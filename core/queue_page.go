@@ -1,12 +1,25 @@
 package core
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/message"
 )
+
+// pager reads the messages of one queue from storage into its lanes and selector cursors. Callers hold the
+// queue lock. Page reads release it during I/O, so each one checks afterward that its result still applies.
+type pager struct {
+	store    Store
+	name     string // queue name, for errors
+	qid      QID
+	lanes    *laneSet
+	dispatch *dispatcher
+	paged    sync.Cond // broadcast when a read ends; L is the queue lock
+}
 
 // arena copies records of a page into few allocations.
 type arena struct{ b []byte }
@@ -26,54 +39,6 @@ func (a *arena) copy(rec []byte) []byte {
 	return a.b[from:len(a.b):len(a.b)]
 }
 
-// fetch reads the next page of l. q.mu is held, and given up while storage
-// reads. Pages stop at the durable tail, since storage shows a batch before its
-// fsync.
-func (q *queue) fetch(l *lane) error {
-	if l.paging {
-		q.paged.Wait()
-		return nil
-	}
-	l.trim()
-	if l.spill != 0 {
-		return q.fetchReturned(l)
-	}
-	if l.atTail || l.win.len() > maxWindowEntries/2 {
-		return nil
-	}
-	if l.recent.len() > 0 && l.gapEnd < l.next {
-		l.join(nil, l.next, false, q.known)
-		q.review(l)
-		return nil
-	}
-	l.paging = true
-	qid, from, end := q.qid, l.next, q.durTail+1
-	q.mu.Unlock()
-	page, err := q.engine.readPage(qid, l.place, from, end)
-	q.mu.Lock()
-	forgot := l.forgot
-	l.paging, l.forgot = false, nil
-	q.paged.Broadcast()
-	if err != nil {
-		return fmt.Errorf("queue %q: %w", q.name, err)
-	}
-	if q.current(l) && !l.atTail && l.next == from {
-		known := q.known
-		if len(forgot) > 0 {
-			known = func(s Seq) bool { return q.known(s) || slices.Contains(forgot, s) }
-		}
-		l.join(page, end, len(page) >= pageEntries || pageSize(page) >= pageBytes, known)
-		q.review(l)
-	}
-	return nil
-}
-
-// current tells whether l still is a lane of q: while a page is read the queue
-// may be purged, deleted or evicted.
-func (q *queue) current(l *lane) bool { return !q.gone && !q.out && q.laneOf(l.place) == l }
-
-func (q *queue) known(s Seq) bool { return q.leases.bySeq.get(s) >= 0 }
-
 func pageSize(page []entry) int {
 	n := 0
 	for i := range page {
@@ -82,12 +47,12 @@ func pageSize(page []entry) int {
 	return n
 }
 
-func (e *Engine) readPage(qid QID, place Place, from, end Seq) ([]entry, error) {
+func (pg *pager) readPage(qid QID, place Place, from, end Seq) ([]entry, error) {
 	var mem arena
 	page := make([]entry, 0, pageEntries)
 	size := 0
 	var bad error
-	err := e.store.Messages(qid, place, from, end, func(s Seq, rec []byte) bool {
+	err := pg.store.Messages(qid, place, from, end, func(s Seq, rec []byte) bool {
 		if bad = message.CheckRecord(rec); bad != nil {
 			return false
 		}
@@ -95,35 +60,114 @@ func (e *Engine) readPage(qid QID, place Place, from, end Seq) ([]entry, error) 
 		size += len(rec)
 		return len(page) < pageEntries && size < pageBytes
 	})
-	if err == nil {
-		err = bad
+	return page, cmp.Or(err, bad)
+}
+
+// readMore reads what choose asked for: what a view needs, a page of a lane or, if
+// there is none, of the delayed space.
+func (pg *pager) readMore(c *candidate) error {
+	switch {
+	case c.vl != nil:
+		return pg.readSelected(c)
+	case c.l == nil:
+		return pg.fetchDue()
 	}
-	return page, err
+	return pg.fetch(c.l)
+}
+
+// readAhead brings the lanes next in turn into memory, as far as a receive of
+// most messages comes: it would end at the first that is not there.
+func (pg *pager) readAhead(most int, to *Consumer) error {
+	ring := func() []*lane {
+		switch {
+		case to == nil:
+			return pg.lanes.ring
+		case len(to.ring) > 0 || pg.dispatch.sticky == nil:
+			return to.ring
+		}
+		return pg.dispatch.sticky.free
+	}
+	for i, n := 0, 0; i < len(ring()) && i < readAheadLanes && n < most; i++ {
+		l := ring()[i]
+		if _, f := pg.lanes.nextInLane(l); f == foundPage && !l.paging {
+			if err := pg.fetch(l); err != nil {
+				return err
+			}
+		}
+		if pg.lanes.fifo() {
+			n += max(1, l.win.len()) // a receive takes all it can from a group
+		} else {
+			n++
+		}
+	}
+	return nil
+}
+
+// fetch reads the next page of l. q.mu is held, and given up while storage
+// reads. Pages stop at the durable tail, since storage shows a batch before its
+// fsync.
+func (pg *pager) fetch(l *lane) error {
+	if l.paging {
+		pg.paged.Wait()
+		return nil
+	}
+	l.trim()
+	if l.spill != 0 {
+		return pg.fetchReturned(l)
+	}
+	if l.atTail || l.win.len() > maxWindowEntries/2 {
+		return nil
+	}
+	if l.recent.len() > 0 && l.gapEnd < l.next {
+		l.join(nil, l.next, false, pg.lanes.leases.has)
+		pg.dispatch.reschedule(l)
+		return nil
+	}
+	l.paging = true
+	qid, from, end := pg.qid, l.next, pg.lanes.durTail+1
+	pg.paged.L.Unlock()
+	page, err := pg.readPage(qid, l.place, from, end)
+	pg.paged.L.Lock()
+	forgot := l.forgot
+	l.paging, l.forgot = false, nil
+	pg.paged.Broadcast()
+	if err != nil {
+		return fmt.Errorf("queue %q: %w", pg.name, err)
+	}
+	if pg.lanes.contains(l) && !l.atTail && l.next == from {
+		known := pg.lanes.leases.has
+		if len(forgot) > 0 {
+			known = func(s Seq) bool { return pg.lanes.leases.has(s) || slices.Contains(forgot, s) }
+		}
+		l.join(page, end, len(page) >= pageEntries || pageSize(page) >= pageBytes, known)
+		pg.dispatch.reschedule(l)
+	}
+	return nil
 }
 
 // fetchReturned brings a page of state records back into memory whose entries
 // had been left to storage.
-func (q *queue) fetchReturned(l *lane) error {
+func (pg *pager) fetchReturned(l *lane) error {
 	l.paging = true
-	qid, from, end := q.qid, l.spill, l.pos
+	qid, from, end := pg.qid, l.spill, l.pos
 	type found struct {
 		r  Ref
 		st MessageState
 	}
 	var page []found
-	q.mu.Unlock()
-	err := q.engine.store.States(Ref{QID: qid, Place: l.place, Seq: from}, func(r Ref, st MessageState) bool {
+	pg.paged.L.Unlock()
+	err := pg.store.States(Ref{QID: qid, Place: l.place, Seq: from}, func(r Ref, st MessageState) bool {
 		if r.Place != l.place || r.Seq >= end {
 			return false
 		}
 		page = append(page, found{r, st})
 		return len(page) < pageEntries
 	})
-	q.mu.Lock()
+	pg.paged.L.Lock()
 	forgot := l.forgot
 	l.paging, l.forgot = false, nil
-	q.paged.Broadcast()
-	if err != nil || !q.current(l) || l.spill != from {
+	pg.paged.Broadcast()
+	if err != nil || !pg.lanes.contains(l) || l.spill != from {
 		return err
 	}
 	// What is added below may return while the page is being taken over.
@@ -131,40 +175,132 @@ func (q *queue) fetchReturned(l *lane) error {
 	if len(page) == pageEntries {
 		l.spill = page[len(page)-1].r.Seq + 1
 	}
-	now := q.engine.clock.Now()
+	now := pg.dispatch.clock.Now()
 	for _, f := range page {
-		if q.known(f.r.Seq) || slices.Contains(forgot, f.r.Seq) {
+		if pg.lanes.leases.has(f.r.Seq) || slices.Contains(forgot, f.r.Seq) {
 			continue
 		}
-		i, le := q.leases.add(f.r.Seq)
-		le.place, le.lane, le.size, le.sets, le.marked = f.r.Place, l, -1, setsMany, true
-		le.firstReceived, le.receives, le.failures, le.nonce = f.st.FirstReceived, f.st.Receives, f.st.Failures, f.st.Nonce
+		i, le := pg.lanes.leases.restore(f.r, l, f.st)
 		if f.st.VisibleAt <= now || f.st.Flags&change.StateSession != 0 {
-			q.giveBack(le)
+			pg.dispatch.requeue(le)
 			continue
 		}
-		le.status = leaseInFlight
-		q.inFlight++
-		q.leases.schedule(i, f.st.VisibleAt)
+		pg.lanes.leases.hold(le, leaseInFlight)
+		pg.lanes.leases.schedule(i, f.st.VisibleAt)
 	}
-	q.armLocked()
-	q.review(l)
+	pg.lanes.timer.armLocked()
+	pg.dispatch.reschedule(l)
 	return nil
 }
 
-// prefetch reads the next page of l in the background when its window runs low.
-func (q *queue) prefetch(l *lane) {
-	if l.atTail || l.paging || l.spill != 0 || l.next > q.durTail || l.win.len() >= prefetchBelow {
-		return
+// fetchDue reads a page of the delayed space. q.mu is held, and given up while
+// storage reads.
+func (pg *pager) fetchDue() error {
+	d := pg.lanes.due
+	if d.paging {
+		pg.paged.Wait()
+		return nil
 	}
-	q.engine.background(func() {
-		q.mu.Lock()
-		defer q.mu.Unlock()
-		if q.gone || q.out {
-			return
+	d.paging, d.again = true, false
+	qid, due, seq, end := pg.qid, d.due, d.seq, d.end(pg.dispatch.clock.Now())
+	var page []entry
+	var mem arena
+	var bad error
+	ahead := uint64(0)
+	pg.paged.L.Unlock()
+	err := pg.store.Delayed(qid, due, seq, maxDueTime, func(due uint64, s Seq, rec []byte) bool {
+		if due >= end {
+			ahead = due
+			return false
 		}
-		if err := q.fetch(l); err != nil {
-			q.degrade(err)
+		if bad = message.CheckRecord(rec); bad != nil {
+			return false
 		}
+		page = append(page, entry{seq: s, due: due, rec: mem.copy(rec)})
+		return len(page) < pageEntries
 	})
+	err = cmp.Or(err, bad)
+	pg.paged.L.Lock()
+	forgot := d.forgot
+	d.paging, d.forgot = false, nil
+	pg.paged.Broadcast()
+	if err != nil || pg.lanes.closed || pg.lanes.due != d {
+		return err
+	}
+	for _, e := range page {
+		if !pg.lanes.leases.has(e.seq) && !slices.Contains(forgot, e.seq) {
+			d.win.push(e)
+		}
+	}
+	if n := len(page); n > 0 {
+		d.due, d.seq = page[n-1].due, page[n-1].seq+1
+	}
+	if len(page) < pageEntries {
+		d.hot = d.again
+		if d.next != 0 && d.next < end {
+			d.next, d.hot = 0, true // it has been read, unless it has become durable since
+			pg.dispatch.selectors.onDue()
+		}
+		d.next = earliest(d.next, ahead)
+		pg.lanes.timer.armLocked()
+	}
+	return nil
+}
+
+// read returns the record of a lease's message, and notes its size.
+func (pg *pager) read(le *lease) ([]byte, error) {
+	ref := le.ref(pg.qid)
+	rec, err := pg.store.Message(ref)
+	if err == nil {
+		err = message.CheckRecord(rec)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("message %v: %w", ref, err)
+	}
+	le.learn(rec)
+	return rec, nil
+}
+
+// leaseOf finds the lease of a receipt, -1 if its message is gone. When memory
+// does not know the message, the state record or the body itself proves that it
+// lives: its mark was left to storage, or lost in a crash.
+func (pg *pager) leaseOf(r *Receipt, action SettleAction) (int32, error) {
+	if r.Ref.QID != pg.qid {
+		return -1, nil // purged since
+	}
+	if i, le := pg.lanes.leases.find(r.Ref.Seq); le != nil {
+		return i, nil
+	}
+	if r.Ref.Seq > pg.lanes.durTail {
+		return -1, nil
+	}
+	l := pg.lanes.get(r.Ref.Place)
+	if l == nil && r.Ref.Place.Kind != PlaceDelayed {
+		return -1, nil
+	}
+	st, marked, err := MessageState{}, false, error(nil)
+	if l != nil && l.spill != 0 && r.Ref.Seq >= l.spill {
+		if st, marked, err = pg.store.State(r.Ref); err != nil {
+			return -1, err
+		}
+	}
+	ahead := l != nil && r.Ref.Seq >= l.pos || l == nil && !(viewPos{r.Ref.Place.N, r.Ref.Seq}).before(pg.lanes.due.cursor)
+	if !marked && !ahead {
+		return -1, nil
+	}
+	rec, err := pg.store.Message(r.Ref)
+	if err == nil && rec != nil {
+		err = message.CheckRecord(rec)
+	}
+	if err != nil || rec == nil {
+		return -1, err
+	}
+	switch {
+	case marked:
+	case pg.lanes.fifo():
+		return -1, ErrReceiptExpired
+	case action > SettleExtend, action == SettleExtend && r.Receives == 0: // which is of a Peek
+		return -1, ErrNotInFlight
+	}
+	return pg.dispatch.adopt(r, l, rec, st, marked), nil
 }

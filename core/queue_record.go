@@ -131,6 +131,15 @@ func decodeQueueState(b []byte) (QueueState, error) {
 	}, nil
 }
 
+// readQueueState returns the stored state of a queue, or the zero state if there is none.
+func readQueueState(store Store, qid QID) (QueueState, error) {
+	b, err := store.QueueState(qid)
+	if err != nil || b == nil {
+		return QueueState{}, err
+	}
+	return decodeQueueState(b)
+}
+
 // laneState is stored for each lane but the tail lane; it exists while the lane
 // holds messages.
 type laneState struct {

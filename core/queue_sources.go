@@ -51,13 +51,8 @@ func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]st
 	if err := c.may(0, name); err != nil {
 		return nil, err
 	}
-	if err := c.engine.up(); err != nil {
+	if err := c.engine.read(ctx); err != nil {
 		return nil, err
-	}
-	if done := c.engine.seq.barrier(); done != nil {
-		if err := wait(ctx, done); err != nil {
-			return nil, err
-		}
 	}
 	prefix := sourcePrefix(name)
 	var names []string
@@ -74,13 +69,8 @@ func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]st
 // their dead-letter queue, those that c may do anything with, whether they are there
 // or not. Shorter names come before longer ones; it goes on behind the given one.
 func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([]string, error) {
-	if err := c.engine.up(); err != nil {
+	if err := c.engine.read(ctx); err != nil {
 		return nil, err
-	}
-	if done := c.engine.seq.barrier(); done != nil {
-		if err := wait(ctx, done); err != nil {
-			return nil, err
-		}
 	}
 	var names []string
 	from := ""

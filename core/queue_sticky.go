@@ -67,7 +67,7 @@ func (q *queue) dismiss(c *Consumer) {
 	back := c.q == q
 	c.mu.Unlock()
 	if !back {
-		q.leaveGroups(c)
+		q.dispatch.leaveGroups(c)
 	}
 }
 
@@ -82,26 +82,8 @@ func (c *Consumer) CloseGroup(r Receipt) {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	g := q.groups
-	if g == nil || q.qid != r.Ref.QID {
-		return
-	}
-	if k := g.kept[r.Ref.Place]; k != nil && k.Value.(keptGroup).by == c {
-		g.forget(k)
-	}
-	if l := q.lanes[r.Ref.Place]; l != nil && l.holder == c {
-		if l.inTurn {
-			i := len(c.ring) - 1 // what a receive took from is near the end
-			for c.ring[i] != l {
-				i--
-			}
-			c.ring = slices.Delete(c.ring, i, i+1)
-			l.inTurn = false
-			g.turns--
-		}
-		delete(c.held, l)
-		l.holder = nil
-		q.refresh(l)
+	if g := q.dispatch.sticky; g != nil && q.journal.qid == r.Ref.QID && g.unassign(c, r.Ref.Place) {
+		q.dispatch.schedule(q.lanes.get(r.Ref.Place))
 	}
 }
 
@@ -110,10 +92,13 @@ func (c *Consumer) CloseGroup(r Receipt) {
 // stands in that of its holder, or, without one, in free: what a receive takes is
 // the first of a ring, whoever has how many groups.
 type groups struct {
+	lanes   *laneSet
+	waiters *waitQueue
+	onIdle  func(*lane) // called with a lane that has left its ring and may be empty
+
 	consumers map[*Consumer]struct{}
 	free      []*lane
-	turns     int        // lanes in free and in the rings of consumers
-	waiters   waiterList // receives of consumers
+	turns     int // lanes in free and in the rings of consumers
 
 	kept  map[Place]*list.Element // of groups without messages, by where they would lie
 	order list.List               // keptGroup, the oldest first
@@ -122,6 +107,49 @@ type groups struct {
 type keptGroup struct {
 	place Place
 	by    *Consumer
+}
+
+func newStickyGroups(lanes *laneSet, wq *waitQueue, onIdle func(*lane)) *groups {
+	g := &groups{
+		lanes: lanes, waiters: wq, onIdle: onIdle,
+		consumers: make(map[*Consumer]struct{}), kept: make(map[Place]*list.Element),
+	}
+	for _, l := range lanes.ring {
+		g.schedule(l)
+	}
+	return g
+}
+
+// join adds a consumer. A consumer that is still a member keeps its groups.
+func (g *groups) join(c *Consumer) {
+	if _, in := g.consumers[c]; !in {
+		c.held, c.ring, c.waiter = make(map[*lane]struct{}), nil, nil
+		g.consumers[c] = struct{}{}
+	}
+}
+
+// leave removes a consumer, frees its groups, and reports whether it was the last one.
+func (g *groups) leave(c *Consumer) (last bool) {
+	if _, in := g.consumers[c]; !in {
+		return false
+	}
+	delete(g.consumers, c)
+	if c.waiter != nil {
+		g.waiters.signalOne(c.waiter, 1)
+	}
+	for l := range c.held {
+		l.holder = nil
+	}
+	ring := c.ring
+	c.held, c.ring = nil, nil
+	if len(g.consumers) == 0 {
+		g.free = append(ring, g.free...)
+		g.waiters.signalAll(&g.waiters.sticky)
+		return true
+	}
+	g.free = append(g.free, ring...)
+	g.waiters.signalSticky(len(g.free))
+	return false
 }
 
 func (g *groups) forget(k *list.Element) {
@@ -141,116 +169,11 @@ func (q *queue) consumerOf(o *ReceiveOptions) *Consumer {
 	if c.closed || c.loose {
 		return nil
 	}
-	if c.q != q || q.groups == nil {
+	if c.q != q || q.dispatch.sticky == nil {
 		c.q = q
-		q.joinGroups(c)
+		q.dispatch.joinGroups(c)
 	}
 	return c
-}
-
-// joinGroups takes a consumer in. One that is back before it was dismissed has its
-// groups still.
-func (q *queue) joinGroups(c *Consumer) {
-	g := q.groups
-	if g != nil {
-		if _, in := g.consumers[c]; in {
-			return
-		}
-	}
-	c.held, c.ring, c.waiter = make(map[*lane]struct{}), nil, nil
-	if g == nil {
-		g = &groups{consumers: make(map[*Consumer]struct{}), kept: make(map[Place]*list.Element)}
-		q.groups = g
-		for _, l := range q.ring { // all that are ready, in order
-			q.enterTurn(l)
-		}
-	}
-	g.consumers[c] = struct{}{}
-}
-
-// leaveGroups takes a consumer out, and lets others have its groups.
-func (q *queue) leaveGroups(c *Consumer) {
-	g := q.groups
-	if g == nil {
-		return
-	}
-	if _, in := g.consumers[c]; !in {
-		return
-	}
-	delete(g.consumers, c)
-	if c.waiter != nil {
-		q.callOne(c.waiter, 1)
-	}
-	ring := c.ring
-	c.ring = nil
-	for l := range c.held {
-		l.holder = nil
-	}
-	c.held = nil
-	if len(g.consumers) == 0 {
-		q.endGroups(append(ring, g.free...))
-		return
-	}
-	g.free = append(g.free, ring...)
-	q.wakeForTurns(len(g.free))
-}
-
-// endGroups has the queue know nothing of groups: the last consumer has gone.
-func (q *queue) endGroups(turns []*lane) {
-	for g := q.groups; g.waiters.first != nil; {
-		q.callOne(g.waiters.first, 1)
-	}
-	q.groups = nil
-	for _, l := range turns {
-		l.inTurn = false
-		if l.count == 0 && l.inRing {
-			q.emptied++
-		}
-		q.tidy(l)
-	}
-	q.sweepRing()
-}
-
-// resetGroups has the consumers begin anew: the lanes are others.
-func (q *queue) resetGroups() {
-	g := q.groups
-	if g == nil {
-		return
-	}
-	for c := range g.consumers {
-		clear(c.held)
-		c.ring = nil
-	}
-	g.free, g.turns = nil, 0
-}
-
-// enterTurn puts a lane into the ring of its holder, or into that of those without
-// one, if it has something to give.
-func (q *queue) enterTurn(l *lane) {
-	g := q.groups
-	if g == nil || l == q.tail || l.inTurn || !q.ready(l) {
-		return
-	}
-	l.inTurn = true
-	g.turns++
-	if c := l.holder; c != nil {
-		c.ring = append(c.ring, l)
-		if c.waiter != nil {
-			q.callOne(c.waiter, 1)
-		}
-		return
-	}
-	g.free = append(g.free, l)
-	q.wakeForTurns(1)
-}
-
-// leaveTurn takes the first lane out of a ring of the groups.
-func (q *queue) leaveTurn(ring *[]*lane) {
-	l := (*ring)[0]
-	*ring = popFirst(*ring)
-	l.inTurn = false
-	q.groups.turns--
-	q.tidy(l)
 }
 
 // share is how many groups more one receive takes at most, so that those that ask
@@ -261,21 +184,76 @@ func (g *groups) share() int {
 
 // available tells whether a receive by c, or, for nil, by any consumer, may find
 // something.
-func (g *groups) available(q *queue, c *Consumer) bool {
-	return c != nil && len(c.ring) > 0 || len(g.free) > 0 || q.ungrouped()
+func (g *groups) available(c *Consumer) bool {
+	return c != nil && len(c.ring) > 0 || len(g.free) > 0 || g.lanes.hasUngrouped()
 }
 
-// ungrouped tells whether there may be something that is of no group.
-func (q *queue) ungrouped() bool {
-	_, ok := q.head(q.tail)
-	return ok || q.dueAvailable()
+// unassign takes the group at p away from c and reports whether its lane must be rescheduled.
+func (g *groups) unassign(c *Consumer, p Place) bool {
+	if k := g.kept[p]; k != nil && k.Value.(keptGroup).by == c {
+		g.forget(k)
+	}
+	if l := g.lanes.byPlace[p]; l != nil && l.holder == c {
+		if l.inTurn {
+			i := len(c.ring) - 1 // what a receive took from is near the end
+			for c.ring[i] != l {
+				i--
+			}
+			c.ring = slices.Delete(c.ring, i, i+1)
+			l.inTurn = false
+			g.turns--
+		}
+		delete(c.held, l)
+		l.holder = nil
+		return true
+	}
+	return false
 }
 
-// nextInTurn finds the next message of a queue with groups for a consumer: of its
+// reset has the consumers begin anew: the lanes are others.
+func (g *groups) reset() {
+	if g == nil {
+		return
+	}
+	for c := range g.consumers {
+		clear(c.held)
+		c.ring = nil
+	}
+	g.free, g.turns = nil, 0
+}
+
+// schedule puts a lane into the ring of its holder, or into that of those without
+// one, if it has something to give.
+func (g *groups) schedule(l *lane) {
+	if g == nil || l == g.lanes.tail || l.inTurn || !g.lanes.ready(l) {
+		return
+	}
+	l.inTurn = true
+	g.turns++
+	if c := l.holder; c != nil {
+		c.ring = append(c.ring, l)
+		if c.waiter != nil {
+			g.waiters.signalOne(c.waiter, 1)
+		}
+		return
+	}
+	g.free = append(g.free, l)
+	g.waiters.signalSticky(1)
+}
+
+// unschedule takes the first lane out of a ring of the groups.
+func (g *groups) unschedule(ring *[]*lane) {
+	l := (*ring)[0]
+	*ring = popFirst(*ring)
+	l.inTurn = false
+	g.turns--
+	g.onIdle(l)
+}
+
+// next finds the next message of a queue with groups for a consumer: of its
 // own groups, of one that nobody has, or of none, in turn.
-func (q *queue) nextInTurn(c *Consumer, left quota) (candidate, found) {
+func (g *groups) next(c *Consumer, left quota) (candidate, found) {
 	const sources = 3
-	g := q.groups
 	for i := range sources {
 		ring := &c.ring
 		switch (c.turn + i) % sources {
@@ -287,32 +265,31 @@ func (q *queue) nextInTurn(c *Consumer, left quota) (candidate, found) {
 			if left.rest <= 0 {
 				continue
 			}
-			if next, f := q.nextInLane(q.tail); f != foundNone {
+			if next, f := g.lanes.nextInLane(g.lanes.tail); f != foundNone {
 				return next, f
 			}
 			continue
 		}
 		for len(*ring) > 0 {
-			if next, f := q.nextInLane((*ring)[0]); f != foundNone {
+			if next, f := g.lanes.nextInLane((*ring)[0]); f != foundNone {
 				return next, f
 			}
-			q.leaveTurn(ring)
+			g.unschedule(ring)
 		}
 	}
 	return candidate{}, foundNone
 }
 
-// rotateTurn ends the turn of a lane that gave a message to a consumer, whose group
+// rotate ends the turn of a lane that gave a message to a consumer, whose group
 // it becomes; or that gave none, as what was taken had expired. It tells whether the
 // consumer had not had the group before.
-func (q *queue) rotateTurn(c *Consumer, l *lane, gave bool) (first bool) {
+func (g *groups) rotate(c *Consumer, l *lane, gave bool) (first bool) {
 	if gave {
 		c.turn++
 	}
-	if l == nil || l == q.tail {
+	if l == nil || l == g.lanes.tail {
 		return false
 	}
-	g := q.groups
 	ring := &c.ring
 	if l.holder == nil {
 		ring = &g.free
@@ -324,8 +301,8 @@ func (q *queue) rotateTurn(c *Consumer, l *lane, gave bool) (first bool) {
 		first, l.holder = true, c
 		c.held[l] = struct{}{}
 	}
-	if !q.ready(l) {
-		q.leaveTurn(ring)
+	if !g.lanes.ready(l) {
+		g.unschedule(ring)
 	} else if gave {
 		*ring = popFirst(*ring)
 		c.ring = append(c.ring, l)
@@ -333,9 +310,8 @@ func (q *queue) rotateTurn(c *Consumer, l *lane, gave bool) (first bool) {
 	return first
 }
 
-// keepGroup remembers who has a group of which nothing is left.
-func (q *queue) keepGroup(l *lane) {
-	g := q.groups
+// rememberHolder remembers who has a group of which nothing is left.
+func (g *groups) rememberHolder(l *lane) {
 	if l.holder == nil || g == nil {
 		return
 	}
@@ -347,9 +323,8 @@ func (q *queue) keepGroup(l *lane) {
 	l.holder = nil
 }
 
-// findHolder gives a group that comes again to who has it.
-func (q *queue) findHolder(l *lane) {
-	g := q.groups
+// restoreHolder gives a group that comes again to who has it.
+func (g *groups) restoreHolder(l *lane) {
 	if g == nil {
 		return
 	}
@@ -365,35 +340,34 @@ func (q *queue) findHolder(l *lane) {
 	}
 }
 
-func (q *queue) turns() int {
-	if q.groups == nil {
+func (g *groups) scheduledLanes() int {
+	if g == nil {
 		return 0
 	}
-	return q.groups.turns
+	return g.turns
 }
 
-// sweepTurns takes lanes that have nothing out of the rings of groups.
-func (q *queue) sweepTurns() {
-	g := q.groups
+// sweep takes lanes that have nothing out of the rings of groups.
+func (g *groups) sweep() {
 	if g == nil {
 		return
 	}
-	g.free = q.sweepTurn(g.free)
+	g.free = g.sweepRing(g.free)
 	for c := range g.consumers {
-		c.ring = q.sweepTurn(c.ring)
+		c.ring = g.sweepRing(c.ring)
 	}
 }
 
-func (q *queue) sweepTurn(ring []*lane) (kept []*lane) {
+func (g *groups) sweepRing(ring []*lane) (kept []*lane) {
 	for _, l := range ring {
-		if q.ready(l) {
+		if g.lanes.ready(l) {
 			kept = append(kept, l)
 			continue
 		}
 		l.inTurn = false
-		q.groups.turns--
+		g.turns--
 		if !l.inRing {
-			q.tidy(l) // the sweep of the ring of all comes to the others
+			g.onIdle(l) // the sweep of the ring of all comes to the others
 		}
 	}
 	return kept

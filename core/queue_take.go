@@ -2,36 +2,94 @@ package core
 
 import (
 	"math/rand/v2"
-
-	"github.com/leasemq/broker/core/message"
+	"slices"
 )
 
-// take removes a candidate from what is ready.
-func (q *queue) take(c *candidate) {
-	q.dueTook = c.l == nil
-	switch {
-	case c.vl != nil && !q.fifo():
-		q.takeSelected(c)
-	case c.index >= 0 && c.l != nil:
-		c.l.returned.pop()
-		c.l.back--
-	case c.index >= 0:
-		q.due.returned.pop()
-		q.due.back--
-	case c.l != nil:
-		c.l.win.pop()
-		c.l.pos = c.e.seq + 1
-	default:
-		q.due.win.pop()
-		q.state.DueCursor, q.state.DueSeq = c.e.due, c.e.seq+1
-		q.state.Delayed--
+// choose picks messages and takes them out of what is ready; v is the view of the
+// receive's selector, if it has one. Those that are to be dead-lettered go to dead.
+// to is its consumer, if that has groups.
+func (q *queue) choose(o *ReceiveOptions, most int, v *view, to *Consumer, dlq *queue, picks []pick) ([]pick, []Seq, found, candidate) {
+	const maxDrops, maxDead = 512, 100
+	var dead []Seq
+	now := q.engine.clock.Now()
+	size, taken, drops := int64(0), 0, 0
+	left := quota{rest: most}
+	if to != nil {
+		left.groups = q.dispatch.sticky.share()
 	}
+	var last *lane
+	for taken < o.Max && drops < maxDrops && len(dead) < maxDead {
+		if q.leases.inFlight >= MaxInFlight && o.Owner == nil || v != nil && q.leases.len() >= maxLeases {
+			q.dispatch.selectors.limited = q.dispatch.selectors.limited || v != nil
+			break
+		}
+		var c candidate
+		var f found
+		if v != nil {
+			c, f = q.dispatch.selectors.next(v, now)
+		} else {
+			c, f = q.dispatch.next(now, to, left)
+		}
+		if f != foundOne {
+			return picks, dead, f, c
+		}
+		shared := to == nil || c.l == nil || c.l == q.lanes.tail
+		if q.lanes.fifo() {
+			shared = c.l != last
+		}
+		if shared && left.rest <= 0 {
+			break
+		}
+		bytes := q.leases.candidateBytes(&c)
+		if o.MaxBytes > 0 && taken > 0 && size+bytes > o.MaxBytes {
+			break
+		}
+		if dlq != nil && q.isDead(&c, now) {
+			dead = append(dead, q.setAside(q.entryOf(&c), now, &picks))
+			q.dispatch.rotate(&c, to, false)
+			continue
+		}
+		if o.Grant != nil && !o.Grant(bytes) && (taken > 0 || o.Owner != nil) {
+			if taken == 0 {
+				return picks, dead, foundNoRoom, c
+			}
+			break
+		}
+		p := q.lease(&c, o, now)
+		if p.drop {
+			drops++
+		} else {
+			taken++
+			size += bytes
+			last = c.l
+			if shared {
+				left.rest--
+			}
+		}
+		if p.first = q.dispatch.rotate(&c, to, !p.drop); p.first {
+			left.groups--
+		}
+		picks = append(picks, p)
+	}
+	q.prefetch(q.lanes.tail)
+	return picks, dead, foundNone, candidate{}
+}
+
+// isDead tells whether a candidate is to go to the dead-letter queue: a further
+// receive would exceed the queue's limit, or it has expired and is kept.
+func (q *queue) isDead(c *candidate, now int64) bool {
+	cfg := &q.rec.Config
+	if c.index < 0 {
+		return cfg.ExpiredToDLQ && q.config().expired(c.e.rec, now)
+	}
+	most := cfg.Redelivery.MaxReceives
+	return most > 0 && int(q.leases.slab[c.index].failures) >= most
 }
 
 // entryOf takes a candidate and returns its entry in the lease table, of no
 // status yet when it is new.
 func (q *queue) entryOf(c *candidate) int32 {
-	q.take(c)
+	q.dispatch.take(c)
 	if c.index >= 0 {
 		return c.index
 	}
@@ -39,7 +97,7 @@ func (q *queue) entryOf(c *candidate) int32 {
 	le.lane = c.l
 	le.learn(c.e.rec)
 	if q.memory != nil {
-		q.keep(&c.e)
+		q.memory.keep(&c.e)
 	}
 	le.place = Place{Kind: PlaceDelayed, N: c.e.due}
 	if c.l != nil {
@@ -60,16 +118,15 @@ func (q *queue) lease(c *candidate, o *ReceiveOptions, now int64) pick {
 		le.firstReceived = now
 	}
 	if c.index < 0 {
-		if q.expired(c.e.rec, now) && !(q.rec.Config.InOrder && !le.marked && q.mayHaveGiven(le.seq)) {
+		if q.config().expired(c.e.rec, now) && !(q.rec.Config.InOrder && !le.marked && q.mayHaveGiven(le.seq)) {
 			return q.dropPick(i)
 		}
 	}
 	le.receives++
 	le.receivedAt = now
 	le.nonce = rand.Uint32()
-	le.status = leaseInFlight
-	q.inFlight++
-	p := pick{ref: Ref{QID: q.qid, Place: le.place, Seq: le.seq}, rec: rec, index: i}
+	q.leases.hold(le, leaseInFlight)
+	p := pick{ref: le.ref(q.journal.qid), rec: rec, index: i}
 	p.redelivered = le.receives > 1 || !le.marked && q.mayHaveGiven(le.seq)
 	if o.Owner != nil {
 		q.leaseToSession(i, o.Owner, now, &p)
@@ -87,9 +144,9 @@ func (q *queue) lease(c *candidate, o *ReceiveOptions, now int64) pick {
 		return p
 	}
 	q.leases.schedule(i, until)
-	if q.defers(le) {
+	if q.journal.canDefer(le) {
 		p.setState, p.deferred = false, true
-		q.deferMark(le, now)
+		q.journal.deferRecord(le, now)
 	}
 	return p
 }
@@ -98,13 +155,6 @@ func (q *queue) lease(c *candidate, o *ReceiveOptions, now int64) pick {
 // an unclean open.
 func (q *queue) mayHaveGiven(s Seq) bool { return s < q.redeliverBelow }
 
-// defers tells whether the first state record of a timed lease may wait: most
-// consumers delete the message before, and neither record nor deletion is written.
-// A later one is never left out, since storage alone may have to know the count.
-func (q *queue) defers(le *lease) bool {
-	return q.rec.Config.Marks == MarksAsync && q.memory == nil && le.lane != nil && !le.marked
-}
-
 // setAside keeps an entry for the dead-letter queue. It gets the state record that
 // it lacks with the picks, since the cursor passes it before it is moved.
 func (q *queue) setAside(i int32, now int64, picks *[]pick) Seq {
@@ -112,7 +162,7 @@ func (q *queue) setAside(i int32, now int64, picks *[]pick) Seq {
 	le.status = leaseDead
 	if !le.marked {
 		*picks = append(*picks, pick{
-			ref: Ref{QID: q.qid, Place: le.place, Seq: le.seq}, index: i, state: le.stateAt(now), setState: true, aside: true,
+			ref: le.ref(q.journal.qid), index: i, state: le.stateAt(now), setState: true, aside: true,
 		})
 	}
 	return le.seq
@@ -122,15 +172,55 @@ func (q *queue) setAside(i int32, now int64, picks *[]pick) Seq {
 func (q *queue) dropPick(i int32) pick {
 	le := &q.leases.slab[i]
 	le.status = leaseDeleting
-	return pick{ref: Ref{QID: q.qid, Place: le.place, Seq: le.seq}, index: i, drop: true}
+	return pick{ref: le.ref(q.journal.qid), index: i, drop: true}
 }
 
-// expired tells whether a message's time is over: the queue's retention or its
-// own expiry.
-func (q *queue) expired(rec []byte, now int64) bool {
-	if at := message.ExpiresAt(rec); at != 0 && at <= now {
-		return true
+// record appends what a receive has decided to the open Change. It returns the
+// commit that the answer has to wait for, nil if there is none.
+func (q *queue) record(picks []pick, owner *Owner) (*commit, error) {
+	if !slices.ContainsFunc(picks, func(p pick) bool {
+		return p.drop || p.setState || p.ref.Seq >= q.journal.state.Watermark && q.memory == nil
+	}) {
+		// Their marks come later, if at all.
+		q.armLocked()
+		if owner == nil {
+			return nil, nil
+		}
+		return q.engine.seq.commitOf(q.journal.watermarkGroup), nil
 	}
-	keep := q.config().Retention.Milliseconds() // q.mu need not be held
-	return keep > 0 && message.EnqueuedAt(rec)+keep <= now
+	for i := range picks {
+		if p := &picks[i]; p.drop && q.engine.events.enabled() {
+			p.rec, _ = q.read(&q.leases.slab[p.index]) // an unreadable message is reported without an ID
+		}
+	}
+	g, err := q.engine.seq.begin()
+	if err != nil {
+		return nil, err
+	}
+	for i := range picks {
+		p := &picks[i]
+		le := &q.leases.slab[p.index]
+		switch {
+		case p.drop:
+			q.engine.recordEvent(g, discardEvent(p.rec != nil && q.config().expired(p.rec, q.engine.Now())), q.name, p.rec)
+			q.journal.putDrop(g, le)
+		case p.setState:
+			q.journal.putState(g, le, p.state)
+		}
+		q.journal.touchLane(g, le.lane)
+		if p.open {
+			q.leases.unhold(le)
+			q.returnLease(p.index)
+		}
+	}
+	wait := q.rec.Config.Marks == MarksSync && owner == nil ||
+		q.journal.raiseWatermark(g, picks, owner != nil, q.engine.seq.durableGroup())
+	q.journal.snapshot(g)
+	done := g.done
+	q.engine.seq.end()
+	q.armLocked()
+	if !wait {
+		done = nil
+	}
+	return done, nil
 }

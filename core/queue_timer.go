@@ -6,27 +6,12 @@ import "time"
 // of a lease, a delayed message, a deferred mark, a delayed FIFO group, a message
 // that becomes a dead letter.
 func (q *queue) armLocked() {
-	at := q.leases.due()
-	if d := q.due.wakeAt(q); d != 0 && (at == 0 || d < at) {
-		at = d
+	at := earliest(earliest(q.leases.due(), q.dispatch.nextDueAt()), q.endAt)
+	if len(q.journal.deferred) > 0 {
+		at = earliest(at, q.journal.deferred[0].at+markDeferMS)
 	}
-	if len(q.deferred) > 0 {
-		if d := q.deferred[0].at + markDeferMS; at == 0 || d < at {
-			at = d
-		}
-	}
-	if q.endAt != 0 && (at == 0 || q.endAt < at) {
-		at = q.endAt
-	}
-	if at == q.timerAt || at == 0 && q.timer == nil {
-		return
-	}
-	if at == 0 {
-		// An idle timer is left to fire: it finds nothing and is not armed again.
-		return
-	}
-	if q.timerAt != 0 && q.timerAt <= at {
-		return // fires earlier and arms again
+	if at == 0 || q.timerAt != 0 && q.timerAt <= at {
+		return // a pending timer is left to fire, and rearms itself if needed
 	}
 	q.timerAt = at
 	wait := time.Duration(max(at-q.engine.clock.Now(), 0)) * time.Millisecond
@@ -42,13 +27,20 @@ func (q *queue) tick() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.timerAt = 0
-	if q.gone || q.out || q.engine.stopped() {
+	if q.gone || q.out || q.engine.life.stopped() {
 		return
 	}
 	now := q.engine.clock.Now()
-	freed := q.expireLeases(now)
-	q.markDeferred(now)
-	if q.due.ripe(q, now) {
+	freed := 0
+	// Expired leases need no write: a restart finds the same deadline in the delivery record.
+	for i := q.leases.expire(now); i >= 0; i = q.leases.expire(now) {
+		if q.leases.unhold(&q.leases.slab[i]) {
+			q.returnLease(i)
+			freed++
+		}
+	}
+	q.journal.flushDeferred(q.engine.seq, now)
+	if q.dispatch.advance(now) {
 		freed++
 		q.lookNow() // what is delayed does not expire
 	}
@@ -57,32 +49,9 @@ func (q *queue) tick() {
 		q.expireLater()
 	}
 	if freed > 0 {
-		q.wake(freed)
+		q.dispatch.wake(freed)
 	}
 	q.armLocked()
-}
-
-// expireLeases gives back every message whose visibility timeout is over. It
-// writes nothing: a restart finds the same deadline in the state record.
-func (q *queue) expireLeases(now int64) int {
-	n := 0
-	for {
-		i := q.leases.expire(now)
-		if i < 0 {
-			return n
-		}
-		le := &q.leases.slab[i]
-		switch le.status {
-		case leaseInFlight:
-			q.inFlight--
-		case leaseHidden:
-			q.hidden--
-		default:
-			continue
-		}
-		q.returnLease(i)
-		n++
-	}
 }
 
 // returnLease makes entry i ready again, or, when too many are, leaves it to
@@ -93,19 +62,23 @@ func (q *queue) returnLease(i int32) {
 	l := le.lane
 	// Not during a page: it may have been read before the state record was there.
 	// Not beyond the cursor, where a page would take it for new.
-	if l != nil && q.memory == nil && int64(l.back) >= q.engine.returnedMax.Load() && !l.paging && le.seq < l.pos && le.marked && le.group <= q.engine.seq.durableGroup() {
-		if l.spill == 0 || le.seq < l.spill {
-			l.spill = le.seq
-		}
-		if q.fifo() {
-			l.unblock(le.seq)
-		}
-		q.leftToStorage(le)
+	if l != nil && q.memory == nil && int64(l.back) >= q.lanes.budget.returnedMax.Load() && !l.paging &&
+		le.seq < l.pos && le.marked && le.group <= q.engine.seq.durableGroup() {
+		l.spillAt(le.seq)
+		q.dispatch.selectors.onSpilled(le)
 		q.leases.remove(i)
 	} else {
-		q.giveBack(le)
+		q.dispatch.requeue(le)
 	}
 	if l != nil {
-		q.refresh(l)
+		q.dispatch.schedule(l)
 	}
+}
+
+// earliest returns the earlier of two times, where 0 means never.
+func earliest[T int64 | uint64](a, b T) T {
+	if a == 0 || b != 0 && b < a {
+		return b
+	}
+	return a
 }

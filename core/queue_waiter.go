@@ -3,6 +3,14 @@ package core
 // maxBack bounds how many receives leave something to others that do not wait yet.
 const maxBack = 16
 
+// waitQueue holds the parked receives of one queue and divides ready messages fairly among them. Receives
+// with a selector are parked in the list of their selector cursor.
+type waitQueue struct {
+	plain  waiterList // receives that accept any message
+	sticky waiterList // receives of sticky consumers
+	calls  calls
+}
+
 // calls is what a queue knows of those that it has woken and that have not looked
 // yet, so that each gets its share of what became ready, whoever is faster.
 type calls struct {
@@ -44,38 +52,6 @@ type waiterList struct {
 	left        bool   // of a selector: others were woken for something that it selects
 }
 
-func (q *queue) pushBack(w *waiterList, x *waiter) {
-	q.calls.parkedAt++
-	x.parkedAt = q.calls.parkedAt
-	x.list, x.prev, x.next, x.woken = w, w.last, nil, false
-	x.ofConsumer(x)
-	if w.last != nil {
-		w.last.next = x
-	} else {
-		w.first = x
-	}
-	w.last = x
-	w.n++
-}
-
-// parkAgain parks a waiter that found nothing. One that was woken keeps its turn;
-// one that has not waited yet goes behind the others.
-func (q *queue) parkAgain(w *waiterList, x *waiter) {
-	if !x.woken {
-		q.pushBack(w, x)
-		return
-	}
-	x.list, x.prev, x.next, x.woken = w, nil, w.first, false
-	x.ofConsumer(x)
-	if w.first != nil {
-		w.first.prev = x
-	} else {
-		w.last = x
-	}
-	w.first = x
-	w.n++
-}
-
 func (w *waiterList) remove(x *waiter) {
 	if x.prev != nil {
 		x.prev.next = x.next
@@ -99,10 +75,42 @@ func (w *waiter) ofConsumer(parked *waiter) {
 	}
 }
 
-// call wakes those that have waited longest, in one list or in two, for n messages.
+func (wq *waitQueue) park(w *waiterList, x *waiter) {
+	wq.calls.parkedAt++
+	x.parkedAt = wq.calls.parkedAt
+	x.list, x.prev, x.next, x.woken = w, w.last, nil, false
+	x.ofConsumer(x)
+	if w.last != nil {
+		w.last.next = x
+	} else {
+		w.first = x
+	}
+	w.last = x
+	w.n++
+}
+
+// parkAgain parks a waiter that found nothing. One that was woken keeps its turn;
+// one that has not waited yet goes behind the others.
+func (wq *waitQueue) parkAgain(w *waiterList, x *waiter) {
+	if !x.woken {
+		wq.park(w, x)
+		return
+	}
+	x.list, x.prev, x.next, x.woken = w, nil, w.first, false
+	x.ofConsumer(x)
+	if w.first != nil {
+		w.first.prev = x
+	} else {
+		w.last = x
+	}
+	w.first = x
+	w.n++
+}
+
+// signal wakes those that have waited longest, in one list or in two, for n messages.
 // What there is is shared evenly among all that wait, and those that were woken
 // before and have not looked yet.
-func (q *queue) call(n int, a, b *waiterList) {
+func (wq *waitQueue) signal(n int, a, b *waiterList) {
 	waiting := a.n
 	if b != nil {
 		waiting += b.n
@@ -110,8 +118,8 @@ func (q *queue) call(n int, a, b *waiterList) {
 	if waiting == 0 || n <= 0 {
 		return
 	}
-	sharing := waiting + q.calls.waiters
-	q.calls.back = min(sharing, maxBack)
+	sharing := waiting + wq.calls.waiters
+	wq.calls.back = min(sharing, maxBack)
 	for ; n > 0; sharing-- {
 		x := a.first
 		if b != nil && b.first != nil && (x == nil || b.first.parkedAt < x.parkedAt) {
@@ -122,18 +130,18 @@ func (q *queue) call(n int, a, b *waiterList) {
 		}
 		share := min((n-1)/sharing+1, x.want)
 		n -= share
-		q.callOne(x, share)
+		wq.signalOne(x, share)
 	}
 }
 
-// callOne gives a token to a waiter, for n messages.
-func (q *queue) callOne(x *waiter, n int) {
+// signalOne gives a token to a waiter, for n messages.
+func (wq *waitQueue) signalOne(x *waiter, n int) {
 	x.list.remove(x)
 	x.woken, x.promised = true, n
-	q.calls.waiters++
-	q.calls.promised += n
+	wq.calls.waiters++
+	wq.calls.promised += n
 	if x.options.Selector != nil {
-		q.calls.selecting++
+		wq.calls.selecting++
 	}
 	if x.ready != nil {
 		x.ready() // x is its receiver's again
@@ -142,14 +150,204 @@ func (q *queue) callOne(x *waiter, n int) {
 	x.ch <- struct{}{}
 }
 
-// answer ends the call of a waiter, which looks now or has gone, and returns for how
+// signalAll wakes every waiter in list.
+func (wq *waitQueue) signalAll(list *waiterList) {
+	for list.first != nil {
+		wq.signalOne(list.first, 1)
+	}
+}
+
+// signalSticky wakes consumers for n groups that nobody has.
+func (wq *waitQueue) signalSticky(n int) {
+	if wq.calls.selecting > 0 {
+		wq.calls.heldTurns += n
+	} else {
+		wq.signal(n, &wq.sticky, nil)
+	}
+}
+
+// assign decides whom a message of l is for that selectors of several views, or one,
+// select: waiters of one of these, or, if it returns nil, those without a selector.
+// So each that waits gets about as many of them as any other.
+func (wq *waitQueue) assign(views []*view, l *lane) *view {
+	if len(views) == 0 {
+		return nil
+	}
+	const turn = 1 << 20 // divided among the waiters of a list
+	var whose *view
+	var list *waiterList
+	n := wq.plain.n
+	switch {
+	case l == nil || l.holder == nil:
+		n += wq.sticky.n
+	case l.holder.waiter != nil:
+		n++
+	}
+	if n > 0 {
+		list = &wq.plain
+	}
+	for _, v := range views {
+		if v.waiters.n > 0 && (list == nil || v.waiters.given < list.given) {
+			whose, list, n = v, &v.waiters, v.waiters.n
+		}
+	}
+	if list != nil {
+		wq.calls.given = max(wq.calls.given, list.given)
+		list.given = wq.calls.given + turn/uint64(n)
+	}
+	wq.markSkipped(views, whose)
+	return whose
+}
+
+// markSkipped notes the views that have waiters which were left out: all but one.
+func (wq *waitQueue) markSkipped(views []*view, but *view) {
+	for _, v := range views {
+		if v != but && v.waiters.n > 0 {
+			v.waiters.left, wq.calls.behind = true, true
+		}
+	}
+}
+
+// waitersOf returns where receives of that kind are parked, and whether there may be
+// something for them. There is no list when the view of a selector has been
+// forgotten.
+func (dp *dispatcher) waitersOf(o *ReceiveOptions, to *Consumer) (list *waiterList, available bool) {
+	if to != nil {
+		return &dp.waiters.sticky, dp.sticky.available(to)
+	}
+	if o.Selector == nil {
+		return &dp.waiters.plain, dp.lanes.available()
+	}
+	v := dp.selectors.views[o.Selector.Text()]
+	if v == nil {
+		return nil, true
+	}
+	return &v.waiters, v.available()
+}
+
+// parked counts the waiters.
+func (dp *dispatcher) parked() int {
+	n := dp.waiters.plain.n + dp.waiters.sticky.n
+	for _, v := range dp.selectors.views {
+		n += v.waiters.n
+	}
+	return n
+}
+
+// wake wakes waiters that take any message. Those with selectors are woken where a
+// message becomes ready that they select.
+func (dp *dispatcher) wake(n int) {
+	if dp.lanes.fifo() {
+		n = min(n, len(dp.lanes.ring)) // one takes what it can of a group
+	}
+	if dp.waiters.calls.selecting > 0 {
+		dp.waiters.calls.held += n
+		return
+	}
+	var consumers *waiterList // a group wakes who may have it when it has its turn
+	if dp.waiters.sticky.n > 0 && dp.lanes.hasUngrouped() {
+		consumers = &dp.waiters.sticky
+	}
+	dp.waiters.signal(n, &dp.waiters.plain, consumers)
+	dp.wakeSkipped()
+}
+
+// wakeList wakes waiters of a list, and who stands in line with them.
+func (dp *dispatcher) wakeList(list *waiterList, n int) {
+	switch {
+	case list == &dp.waiters.plain:
+		dp.wake(n)
+	case dp.sticky != nil && list == &dp.waiters.sticky:
+		dp.waiters.signalSticky(n)
+	default:
+		dp.waiters.signal(n, list, nil)
+	}
+}
+
+// wakeSkipped wakes those that were left out, if all that were woken have looked and
+// have left something.
+func (dp *dispatcher) wakeSkipped() {
+	if !dp.waiters.calls.behind || dp.waiters.calls.waiters > 0 {
+		return
+	}
+	dp.waiters.calls.behind = false
+	for _, v := range dp.selectors.views {
+		if !v.waiters.left {
+			continue
+		}
+		v.waiters.left = false
+		if v.waiters.n > 0 && dp.selectors.mayMatch(v) {
+			dp.waiters.signal(1, &v.waiters, nil)
+		}
+	}
+	if dp.waiters.calls.waiters > 0 {
+		dp.waiters.calls.behind = true // then the others
+		return
+	}
+	if dp.lanes.available() {
+		dp.wake(dp.unreserved())
+	}
+	if g := dp.sticky; g != nil && len(g.free) > 0 {
+		dp.waiters.signalSticky(len(g.free))
+	}
+}
+
+// wakeNext passes the token of a receive on that has taken something: there may be
+// more.
+func (dp *dispatcher) wakeNext(o *ReceiveOptions, to *Consumer, w *waiter) {
+	list, available := dp.waitersOf(o, to)
+	if g := dp.sticky; g != nil && list == &dp.waiters.sticky {
+		available = g.available(nil) // its own groups are for nobody else
+	}
+	if available && list.n > 0 {
+		if dp.unreserved() > 0 {
+			dp.wakeList(list, 1)
+		} else {
+			list.left, dp.waiters.calls.behind = true, true
+		}
+	}
+	dp.forwardIfMoved(w, list)
+}
+
+// wakeAll makes every waiter look again: the queue is gone, or the node drains.
+func (dp *dispatcher) wakeAll() {
+	dp.waiters.signalAll(&dp.waiters.plain)
+	dp.waiters.signalAll(&dp.waiters.sticky)
+	for _, v := range dp.selectors.views {
+		dp.waiters.signalAll(&v.waiters)
+	}
+}
+
+// forwardIfMoved passes on the token of a waiter whose place is in another list now: its
+// consumer has begun, or ceased, to have groups to itself.
+func (dp *dispatcher) forwardIfMoved(w *waiter, list *waiterList) {
+	if w != nil && w.woken && w.list != list {
+		dp.wakeList(w.list, 1)
+	}
+}
+
+// forward x
+func (dp *dispatcher) forward(w *waiter) {
+	n := max(1, dp.consumeWakeup(w))
+	list := w.list
+	if w.options.Selector != nil {
+		list, _ = dp.waitersOf(w.options, nil) // the view may be another
+	}
+	dp.waiters.calls.behind = true // who stands in another list may take it
+	if list != nil {
+		dp.wakeList(list, n)
+	}
+	dp.wakeSkipped()
+}
+
+// consumeWakeup ends the call of a waiter, which looks now or has gone, and returns for how
 // many messages it was woken.
-func (q *queue) answer(x *waiter) (promised int) {
+func (dp *dispatcher) consumeWakeup(x *waiter) (promised int) {
 	if x == nil || x.promised == 0 {
 		return 0
 	}
 	promised, x.promised = x.promised, 0
-	c := &q.calls
+	c := &dp.waiters.calls
 	c.waiters--
 	c.promised -= promised
 	if x.options.Selector == nil {
@@ -159,18 +357,20 @@ func (q *queue) answer(x *waiter) (promised int) {
 		n, turns := c.held, c.heldTurns
 		c.held, c.heldTurns = 0, 0
 		if n > 0 {
-			q.wake(n)
+			dp.wake(n)
 		}
-		q.wakeForTurns(turns)
+		if dp.sticky != nil {
+			dp.waiters.signalSticky(turns)
+		}
 	}
 	return promised
 }
 
-// shareOf returns how many messages a receive takes at most: what it was woken for,
+// fairShare returns how many messages a receive takes at most: what it was woken for,
 // and its share of what nobody was.
-func (q *queue) shareOf(o *ReceiveOptions, w *waiter) int {
-	own := q.answer(w)
-	c := &q.calls
+func (dp *dispatcher) fairShare(o *ReceiveOptions, w *waiter) int {
+	own := dp.consumeWakeup(w)
+	c := &dp.waiters.calls
 	sharing := max(c.waiters+1, c.back)
 	if own == 0 && c.back > 0 {
 		c.back--
@@ -178,7 +378,7 @@ func (q *queue) shareOf(o *ReceiveOptions, w *waiter) int {
 	if sharing == 1 || o.Wait == 0 && o.Watch == nil {
 		return o.Max
 	}
-	free := max(0, q.readyAtLeast()-c.promised-own)
+	free := max(0, dp.lanes.estimateReady()-c.promised-own)
 	share := own + (free+sharing-1)/sharing
 	if c.waiters == 0 {
 		share = max(share, 1) // nobody else is about to look
@@ -186,173 +386,12 @@ func (q *queue) shareOf(o *ReceiveOptions, w *waiter) int {
 	return min(share, o.Max)
 }
 
-// unpromised counts the messages that nobody was woken for, where something is known to
+// unreserved counts the messages that nobody was woken for, where something is known to
 // be ready.
-func (q *queue) unpromised() int {
-	n := q.readyAtLeast() - q.calls.promised
-	if q.calls.waiters == 0 {
+func (dp *dispatcher) unreserved() int {
+	n := dp.lanes.estimateReady() - dp.waiters.calls.promised
+	if dp.waiters.calls.waiters == 0 {
 		return max(n, 1)
 	}
 	return max(n, 0)
-}
-
-// readyAtLeast counts what is ready as far as memory knows: messages, or, on FIFO
-// queues, groups.
-func (q *queue) readyAtLeast() int {
-	const maxLanes = 16 // that are looked into
-	if q.fifo() {
-		return len(q.ring)
-	}
-	n := q.due.back + q.due.win.len() + q.tail.readyAtLeast(q.durTail)
-	if q.due.hot {
-		n += pageEntries
-	}
-	for i, l := range q.ring {
-		if i == maxLanes {
-			return n + len(q.ring) - i
-		}
-		if l != q.tail {
-			n += l.readyAtLeast(q.durTail)
-		}
-	}
-	return n
-}
-
-// readyAtLeast counts what is ready in a lane, up to the newest message that is
-// durable. What only storage knows counts as a page.
-func (l *lane) readyAtLeast(durTail Seq) int {
-	n := l.back + l.win.upTo(durTail)
-	if l.spill != 0 || !l.atTail && l.next <= durTail {
-		n += pageEntries
-	}
-	return n
-}
-
-// wake wakes waiters that take any message. Those with selectors are woken where a
-// message becomes ready that they select.
-func (q *queue) wake(n int) {
-	if q.fifo() {
-		n = min(n, len(q.ring)) // one takes what it can of a group
-	}
-	if q.calls.selecting > 0 {
-		q.calls.held += n
-		return
-	}
-	var consumers *waiterList // a group wakes who may have it when it has its turn
-	if g := q.groups; g != nil && g.waiters.n > 0 && q.ungrouped() {
-		consumers = &g.waiters
-	}
-	q.call(n, &q.waiters, consumers)
-	q.callBehind()
-}
-
-// callFrom wakes waiters of a list, and who stands in line with them.
-func (q *queue) callFrom(list *waiterList, n int) {
-	switch {
-	case list == &q.waiters:
-		q.wake(n)
-	case q.groups != nil && list == &q.groups.waiters:
-		q.wakeForTurns(n)
-	default:
-		q.call(n, list, nil)
-	}
-}
-
-// callBehind wakes those that were left out, if all that were woken have looked and
-// have left something.
-func (q *queue) callBehind() {
-	if !q.calls.behind || q.calls.waiters > 0 {
-		return
-	}
-	q.calls.behind = false
-	for _, v := range q.views {
-		if !v.waiters.left {
-			continue
-		}
-		v.waiters.left = false
-		if v.waiters.n > 0 && q.selects(v) {
-			q.call(1, &v.waiters, nil)
-		}
-	}
-	if q.calls.waiters > 0 {
-		q.calls.behind = true // then the others
-		return
-	}
-	if q.available() {
-		q.wake(q.unpromised())
-	}
-	if g := q.groups; g != nil && len(g.free) > 0 {
-		q.wakeForTurns(len(g.free))
-	}
-}
-
-// turnOf decides whom a message of l is for that selectors of several views, or one,
-// select: waiters of one of these, or, if it returns nil, those without a selector.
-// So each that waits gets about as many of them as any other.
-func (q *queue) turnOf(views []*view, l *lane) *view {
-	if len(views) == 0 {
-		return nil
-	}
-	const turn = 1 << 20 // divided among the waiters of a list
-	var whose *view
-	var list *waiterList
-	n := q.waiters.n
-	if g := q.groups; g != nil {
-		switch {
-		case l == nil || l == q.tail || l.holder == nil:
-			n += g.waiters.n
-		case l.holder.waiter != nil:
-			n++
-		}
-	}
-	if n > 0 {
-		list = &q.waiters
-	}
-	for _, v := range views {
-		if v.waiters.n > 0 && (list == nil || v.waiters.given < list.given) {
-			whose, list, n = v, &v.waiters, v.waiters.n
-		}
-	}
-	if list != nil {
-		q.calls.given = max(q.calls.given, list.given)
-		list.given = q.calls.given + turn/uint64(n)
-	}
-	q.leaveBehind(views, whose)
-	return whose
-}
-
-// leaveBehind notes the views that have waiters which were left out: all but one.
-func (q *queue) leaveBehind(views []*view, but *view) {
-	for _, v := range views {
-		if v != but && v.waiters.n > 0 {
-			v.waiters.left, q.calls.behind = true, true
-		}
-	}
-}
-
-// wakeForTurns wakes consumers for n groups that nobody has.
-func (q *queue) wakeForTurns(n int) {
-	switch {
-	case q.groups == nil:
-	case q.calls.selecting > 0:
-		q.calls.heldTurns += n
-	default:
-		q.call(n, &q.groups.waiters, nil)
-	}
-}
-
-// wakeAll makes every waiter look again: the queue is gone, or the node drains.
-func (q *queue) wakeAll() {
-	all := func(list *waiterList) {
-		for list.first != nil {
-			q.callOne(list.first, 1)
-		}
-	}
-	all(&q.waiters)
-	if g := q.groups; g != nil {
-		all(&g.waiters)
-	}
-	for _, v := range q.views {
-		all(&v.waiters)
-	}
 }

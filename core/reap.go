@@ -1,6 +1,7 @@
 package core
 
 import (
+	"sync"
 	"time"
 
 	"github.com/leasemq/broker/core/change"
@@ -29,126 +30,128 @@ type reap struct {
 	after  *commit // its end has to be durable first; nil: it is
 }
 
-// reap returns what is to be removed of q's incarnation, which ends with a commit.
-func (q *queue) reap(after *commit) reap {
-	return reap{qid: q.qid, few: q.state.Messages <= reapFew, shared: q.state.Shared > 0, after: after}
+// reaper removes the stored data of deleted and purged queues, and unreferenced body segments, in the
+// background. Its pending work is recorded in storage and resumes after a restart.
+type reaper struct {
+	store  Store
+	seq    *sequencer
+	life   *lifecycle
+	bodies *bodyTable
+
+	wakeup  chan struct{}
+	mu      sync.Mutex
+	pending []reap
 }
 
-// startReaper takes up what an earlier process left. What that knew of shared
+// batchDurable wakes the reaper if a batch left a body segment unreferenced. The sequencer lock is held.
+func (rp *reaper) batchDurable(g *group) {
+	if len(g.epochs) > 0 && rp.bodies.ended(g) {
+		rp.wake()
+	}
+}
+
+// start takes up what an earlier process left. What that knew of shared
 // bodies is not stored: where there are none at all, they need not be looked for.
-func (e *Engine) startReaper() error {
-	shared := len(e.bodies.order) > 0
-	err := e.store.Reaps(func(q QID) bool {
-		e.reapQueue = append(e.reapQueue, reap{qid: q, shared: shared})
+func (rp *reaper) start() error {
+	shared := len(rp.bodies.order) > 0
+	err := rp.store.Reaps(func(q QID) bool {
+		rp.pending = append(rp.pending, reap{qid: q, shared: shared})
 		return true
 	})
 	if err != nil {
 		return err
 	}
-	e.background(e.reapAll)
+	rp.life.background(rp.run)
 	return nil
 }
 
-// reapLater hands an incarnation to the reaper.
-func (e *Engine) reapLater(r reap) {
-	e.reapMu.Lock()
-	e.reapQueue = append(e.reapQueue, r)
-	e.reapMu.Unlock()
-	e.wakeReaper()
+// add hands an incarnation to the reaper.
+func (rp *reaper) add(r reap) {
+	rp.mu.Lock()
+	rp.pending = append(rp.pending, r)
+	rp.mu.Unlock()
+	rp.wake()
 }
 
-func (e *Engine) wakeReaper() {
+func (rp *reaper) wake() {
 	select {
-	case e.reapWake <- struct{}{}:
+	case rp.wakeup <- struct{}{}:
 	default:
 	}
 }
 
-// nextReap takes the next incarnation, if there is one.
-func (e *Engine) nextReap() (r reap, found bool) {
-	e.reapMu.Lock()
-	defer e.reapMu.Unlock()
-	if found = len(e.reapQueue) > 0; found {
-		r, e.reapQueue = e.reapQueue[0], e.reapQueue[1:]
+// next takes the next incarnation, if there is one.
+func (rp *reaper) next() (r reap, found bool) {
+	rp.mu.Lock()
+	defer rp.mu.Unlock()
+	if found = len(rp.pending) > 0; found {
+		r, rp.pending = rp.pending[0], rp.pending[1:]
 	}
 	return r, found
 }
 
-func (e *Engine) reapAll() {
-	for {
-		if e.stopped() {
-			return
-		}
-		some, err := e.reapEpochs()
+func (rp *reaper) run() {
+	for !rp.life.stopped() {
+		some, err := rp.reapEpochs()
 		if err != nil {
 			return // counts are stored: the next process goes on
 		}
-		r, found := e.nextReap()
+		r, found := rp.next()
 		if !found && some {
 			continue
 		}
 		if !found {
 			select {
-			case <-e.reapWake:
+			case <-rp.wakeup:
 				continue
-			case <-e.closing:
+			case <-rp.life.closing:
 				return
-			case <-e.failed:
+			case <-rp.life.failed:
 				return
 			}
 		}
-		if e.stopped() || r.after != nil && r.after.wait() != nil {
+		if rp.life.stopped() || r.after != nil && r.after.wait() != nil {
 			return // the mark is stored: the next process goes on
 		}
-		if err := e.reapOne(r); err != nil {
-			e.complain("reap", err, "queue", uint64(r.qid))
+		if err := rp.reapOne(r); err != nil {
+			rp.life.complain("reap", err, "queue", uint64(r.qid))
 		}
 	}
 }
 
 // reapEpochs removes some of the epochs to which nothing refers, and tells whether
 // there were any. Incarnations have their turn in between.
-func (e *Engine) reapEpochs() (some bool, err error) {
-	g, err := e.seq.begin()
+func (rp *reaper) reapEpochs() (some bool, err error) {
+	g, err := rp.seq.begin()
 	if err != nil {
 		return false, err
 	}
 	var runs []Ref
-	if e.bodies.dead > 0 {
-		runs = e.bodies.takeDead(reapRuns)
+	if rp.bodies.dead > 0 {
+		runs = rp.bodies.takeDead(reapRuns)
 	}
 	for _, r := range runs {
 		g.put(change.Edit{Kind: change.EditReapEpochs, Ref: r})
 	}
-	e.seq.end()
+	rp.seq.end()
 	if len(runs) > 0 {
-		e.pauseReaper()
+		rp.life.sleep(reapRangeInterval, nil)
 	}
 	return len(runs) > 0, nil
-}
-
-// pauseReaper spaces range deletions.
-func (e *Engine) pauseReaper() {
-	t := time.NewTimer(reapRangeInterval)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-e.closing:
-	}
 }
 
 // reapOne removes all keys of one incarnation, and the mark in the same Change.
 // Messages with shared bodies go before, so that the count of an epoch is at any
 // time that of the records that refer to it.
-func (e *Engine) reapOne(r reap) error {
+func (rp *reaper) reapOne(r reap) error {
 	if r.shared {
-		if err := e.reapSharedOf(r.qid); err != nil {
+		if err := rp.reapSharedOf(r.qid); err != nil {
 			return err
 		}
 	}
 	edits, ranged := []change.Edit{{Kind: change.EditReapQueue, Ref: Ref{QID: r.qid}}}, true
 	if r.few {
-		few, err := e.keysOf(r.qid)
+		few, err := rp.keysOf(r.qid)
 		if err != nil {
 			return err
 		}
@@ -156,26 +159,18 @@ func (e *Engine) reapOne(r reap) error {
 			edits, ranged = few, false
 		}
 	}
-	g, err := e.seq.begin()
-	if err != nil {
-		return err
+	_, err := rp.seq.write(append(edits, change.Edit{Kind: change.EditDropReap, Ref: Ref{QID: r.qid}})...)
+	if err == nil && ranged {
+		rp.life.sleep(reapRangeInterval, nil)
 	}
-	for _, edit := range edits {
-		g.put(edit)
-	}
-	g.put(change.Edit{Kind: change.EditDropReap, Ref: Ref{QID: r.qid}})
-	e.seq.end()
-	if ranged {
-		e.pauseReaper()
-	}
-	return nil
+	return err
 }
 
 // reapSharedOf removes the messages of an incarnation that have shared bodies, by
 // Changes of a bounded number. A process that takes over begins anew.
-func (e *Engine) reapSharedOf(q QID) error {
+func (rp *reaper) reapSharedOf(q QID) error {
 	lanes := []Place{{}}
-	err := e.store.Lanes(q, Place{}, func(p Place, _ []byte) bool {
+	err := rp.store.Lanes(q, Place{}, func(p Place, _ []byte) bool {
 		lanes = append(lanes, p)
 		return true
 	})
@@ -183,8 +178,8 @@ func (e *Engine) reapSharedOf(q QID) error {
 		return err
 	}
 	for _, p := range lanes {
-		err := e.reapSharedIn(func(after Ref, visit func(r Ref, rec []byte) bool) error {
-			return e.store.Messages(q, p, after.Seq+1, change.MaxSeq, func(s Seq, rec []byte) bool {
+		err := rp.reapSharedIn(func(after Ref, visit func(r Ref, rec []byte) bool) error {
+			return rp.store.Messages(q, p, after.Seq+1, change.MaxSeq, func(s Seq, rec []byte) bool {
 				return visit(Ref{QID: q, Place: p, Seq: s}, rec)
 			})
 		})
@@ -192,22 +187,22 @@ func (e *Engine) reapSharedOf(q QID) error {
 			return err
 		}
 	}
-	return e.reapSharedIn(func(after Ref, visit func(r Ref, rec []byte) bool) error {
-		return e.store.Delayed(q, after.Place.N, after.Seq+1, 1<<48-1, func(due uint64, s Seq, rec []byte) bool {
+	return rp.reapSharedIn(func(after Ref, visit func(r Ref, rec []byte) bool) error {
+		return rp.store.Delayed(q, after.Place.N, after.Seq+1, maxDueTime, func(due uint64, s Seq, rec []byte) bool {
 			return visit(Ref{QID: q, Place: Place{Kind: PlaceDelayed, N: due}, Seq: s}, rec)
 		})
 	})
 }
 
 // reapSharedIn removes those that walk visits.
-func (e *Engine) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte) bool) error) error {
+func (rp *reaper) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte) bool) error) error {
 	type found struct {
 		r     Ref
 		epoch QID
 	}
 	var last Ref
 	for more := true; more; {
-		if e.stopped() {
+		if rp.life.stopped() {
 			return ErrStopped
 		}
 		var page []found
@@ -228,17 +223,17 @@ func (e *Engine) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte)
 		if len(page) == 0 {
 			return nil
 		}
-		e.seq.admit(0)
-		g, err := e.seq.begin()
+		rp.seq.admit(0)
+		g, err := rp.seq.begin()
 		if err != nil {
 			return err
 		}
 		for i := range page {
 			g.put(change.Edit{Kind: change.EditDropMessage, Ref: page[i].r})
-			e.refer(g, page[i].epoch, -1)
+			rp.bodies.refer(g, page[i].epoch, -1)
 		}
 		done := g.done
-		e.seq.end()
+		rp.seq.end()
 		if err := done.wait(); err != nil {
 			return err
 		}
@@ -248,14 +243,14 @@ func (e *Engine) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte)
 
 // keysOf returns the deletion of each key of an incarnation, nil if there are
 // more than is worth it.
-func (e *Engine) keysOf(q QID) ([]change.Edit, error) {
+func (rp *reaper) keysOf(q QID) ([]change.Edit, error) {
 	edits := make([]change.Edit, 0, 16)
 	drop := func(kind change.EditKind, p Place, s Seq) bool {
 		edits = append(edits, change.Edit{Kind: kind, Ref: Ref{QID: q, Place: p, Seq: s}})
 		return len(edits) < 4*reapFew
 	}
 	lanes := []Place{{}}
-	err := e.store.Lanes(q, Place{}, func(p Place, _ []byte) bool {
+	err := rp.store.Lanes(q, Place{}, func(p Place, _ []byte) bool {
 		lanes = append(lanes, p)
 		return drop(change.EditDropLane, p, 0)
 	})
@@ -263,18 +258,18 @@ func (e *Engine) keysOf(q QID) ([]change.Edit, error) {
 		return nil, err
 	}
 	for _, p := range lanes {
-		err := e.store.Messages(q, p, 0, change.MaxSeq, func(s Seq, _ []byte) bool { return drop(change.EditDropMessage, p, s) })
+		err := rp.store.Messages(q, p, 0, change.MaxSeq, func(s Seq, _ []byte) bool { return drop(change.EditDropMessage, p, s) })
 		if err != nil {
 			return nil, err
 		}
 	}
-	err = e.store.Delayed(q, 0, 0, 1<<48-1, func(due uint64, s Seq, _ []byte) bool {
+	err = rp.store.Delayed(q, 0, 0, maxDueTime, func(due uint64, s Seq, _ []byte) bool {
 		return drop(change.EditDropMessage, Place{Kind: PlaceDelayed, N: due}, s)
 	})
 	if err != nil {
 		return nil, err
 	}
-	err = e.store.States(Ref{QID: q}, func(r Ref, _ MessageState) bool { return drop(change.EditDropState, r.Place, r.Seq) })
+	err = rp.store.States(Ref{QID: q}, func(r Ref, _ MessageState) bool { return drop(change.EditDropState, r.Place, r.Seq) })
 	if err != nil || len(edits) >= 4*reapFew {
 		return nil, err
 	}

@@ -23,24 +23,6 @@ type pick struct {
 	first       bool // of a group that its consumer did not have before
 }
 
-// found says what looking for the next message came to.
-type found uint8
-
-const (
-	foundNone found = iota
-	foundOne
-	foundPage // storage has to be read first
-	foundNoRoom
-)
-
-// candidate is the message that a receive would give next.
-type candidate struct {
-	l     *lane     // nil: the delayed space
-	index int32     // of its lease, or -1
-	e     entry     // when it has none
-	vl    *viewLane // found by a selector
-}
-
 // Receive leases up to o.Max messages to the caller and appends them to out. It
 // returns as soon as there is one, with as many as are there, or, while others wait
 // too, with its share of them; after o.Wait it returns none. With Options.Wait it parks without cost until a message is
@@ -52,8 +34,8 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 	if err := c.may(access.Read, name); err != nil {
 		return out, err
 	}
-	if o.Owner != nil && c.engine.drains() {
-		return out, c.engine.up()
+	if o.Owner != nil && c.engine.life.drains() {
+		return out, c.engine.life.up()
 	}
 	for {
 		q, err := c.engine.queue(name)
@@ -66,7 +48,7 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 			continue
 		}
 		if err == nil && len(out) > n {
-			err = c.engine.up() // another primary may have given them away by now
+			err = c.engine.life.up() // another primary may have given them away by now
 		}
 		if err == nil {
 			c.emitDelivered(name, out[n:])
@@ -86,7 +68,9 @@ func (q *queue) receiveFirst(ctx context.Context, o *ReceiveOptions, out []Deliv
 	n := len(out)
 	out, err = q.receiveOrWait(ctx, o, out)
 	if err == nil && len(out) > n {
-		q.rememberAttempt(o.AttemptID, out[n:])
+		q.mu.Lock()
+		q.attempts.add(&q.leases, o.AttemptID, out[n:], q.engine.clock.Now())
+		q.mu.Unlock()
 	}
 	return out, err
 }
@@ -156,10 +140,10 @@ func (q *queue) await(ctx context.Context, w *waiter, timeout <-chan time.Time) 
 			q.passOn(w)
 		}
 		return true, ctx.Err()
-	case <-q.engine.failed:
+	case <-q.engine.life.failed:
 		q.leave(w)
-		return true, q.engine.failure
-	case <-q.engine.draining:
+		return true, q.engine.life.failure
+	case <-q.engine.life.draining:
 		if q.leave(w) {
 			q.passOn(w)
 			w.woken = false
@@ -175,29 +159,12 @@ func (q *queue) park(w *waiter) bool {
 	if q.gone || q.out {
 		return false
 	}
-	list, available := q.waitersOf(w.options)
+	list, available := q.dispatch.waitersOf(w.options, q.consumerOf(w.options))
 	if list == nil || available {
 		return false
 	}
-	q.pushBack(list, w)
+	q.dispatch.waiters.park(list, w)
 	return true
-}
-
-// waitersOf returns where receives of that kind are parked, and whether there may be
-// something for them. There is no list when the view of a selector has been
-// forgotten.
-func (q *queue) waitersOf(o *ReceiveOptions) (list *waiterList, available bool) {
-	if to := q.consumerOf(o); to != nil {
-		return &q.groups.waiters, q.groups.available(q, to)
-	}
-	if o.Selector == nil {
-		return &q.waiters, q.available()
-	}
-	v := q.views[o.Selector.Text()]
-	if v == nil {
-		return nil, true
-	}
-	return &v.waiters, v.available()
 }
 
 // leave takes w out of the list and tells whether it had been woken.
@@ -215,32 +182,7 @@ func (q *queue) leave(w *waiter) bool {
 func (q *queue) passOn(w *waiter) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	n := max(1, q.answer(w))
-	list := w.list
-	if w.options.Selector != nil {
-		list, _ = q.waitersOf(w.options) // the view may be another
-	}
-	q.calls.behind = true // who stands in another list may take it
-	if list != nil {
-		q.callFrom(list, n)
-	}
-	q.callBehind()
-}
-
-// available tells whether a receive may find something.
-func (q *queue) available() bool {
-	if q.dueAvailable() {
-		return true
-	}
-	if q.laned() {
-		return len(q.ring) > 0
-	}
-	_, ok := q.head(q.tail)
-	return ok
-}
-
-func (q *queue) dueAvailable() bool {
-	return q.due.back > 0 || q.due.win.len() > 0 || q.due.hot
+	q.dispatch.forward(w)
 }
 
 // receive takes what is there. w is the caller's waiter when it was parked
@@ -270,20 +212,20 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 	}
 	if len(picks) == 0 && len(dead) == 0 {
 		defer q.mu.Unlock()
-		if o.Wait == 0 && o.Watch == nil && q.inFlight >= MaxInFlight && q.rec.Config.Kind == KindStandard && q.available() {
+		if o.Wait == 0 && o.Watch == nil && q.leases.inFlight >= MaxInFlight && q.rec.Config.Kind == KindStandard && q.lanes.available() {
 			return out, false, ErrOverLimit
 		}
-		if list, _ := q.waitersOf(o); w != nil && !w.last {
-			q.handOver(w, list)
-			q.parkAgain(list, w)
+		if list, _ := q.dispatch.waitersOf(o, q.consumerOf(o)); w != nil && !w.last {
+			q.dispatch.forwardIfMoved(w, list)
+			q.dispatch.waiters.parkAgain(list, w)
 		}
-		q.callBehind()
+		q.dispatch.wakeSkipped()
 		return out, false, nil
 	}
 	commit, err := q.record(picks, o.Owner)
 	if err == nil {
-		q.wakeNext(o, w)
-		q.callBehind()
+		q.dispatch.wakeNext(o, q.consumerOf(o), w)
+		q.dispatch.wakeSkipped()
 	}
 	q.mu.Unlock()
 	if err != nil {
@@ -302,31 +244,6 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 	return q.deliver(picks, out), true, nil
 }
 
-// wakeNext passes the token of a receive on that has taken something: there may be
-// more.
-func (q *queue) wakeNext(o *ReceiveOptions, w *waiter) {
-	list, available := q.waitersOf(o)
-	if g := q.groups; g != nil && list == &g.waiters {
-		available = g.available(q, nil) // its own groups are for nobody else
-	}
-	if available && list.n > 0 {
-		if q.unpromised() > 0 {
-			q.callFrom(list, 1)
-		} else {
-			list.left, q.calls.behind = true, true
-		}
-	}
-	q.handOver(w, list)
-}
-
-// handOver passes on the token of a waiter whose place is in another list now: its
-// consumer has begun, or ceased, to have groups to itself.
-func (q *queue) handOver(w *waiter, list *waiterList) {
-	if w != nil && w.woken && w.list != list {
-		q.callFrom(w.list, 1)
-	}
-}
-
 // find chooses messages, reading pages until there is one or none is left.
 func (q *queue) find(o *ReceiveOptions, w *waiter, dlq *queue, picks []pick) ([]pick, []Seq, error) {
 	for most := 0; ; {
@@ -336,7 +253,7 @@ func (q *queue) find(o *ReceiveOptions, w *waiter, dlq *queue, picks []pick) ([]
 		var v *view
 		if o.Selector != nil {
 			var err error
-			if v, err = q.viewOf(o.Selector); err != nil {
+			if v, err = q.dispatch.selectors.cursorFor(o.Selector); err != nil {
 				return picks, nil, err
 			}
 		}
@@ -345,90 +262,34 @@ func (q *queue) find(o *ReceiveOptions, w *waiter, dlq *queue, picks []pick) ([]
 		}
 		to := q.consumerOf(o)
 		if most == 0 {
-			most = q.shareOf(o, w)
+			most = q.dispatch.fairShare(o, w)
 		}
 		picks, dead, need, page := q.choose(o, most, v, to, dlq, picks)
 		if o.Owner != nil {
 			o.Owner.mu.Unlock()
 		}
 		if most < o.Max && len(picks) >= most {
-			q.calls.behind = true // something may be left
+			q.dispatch.waiters.calls.behind = true // something may be left
 			if v != nil {
 				v.waiters.left = true
 			}
 		}
-		q.blockGroups(picks)
+		q.dispatch.blockGroups(picks)
 		if len(picks) > 0 || len(dead) > 0 || need != foundPage {
 			if len(picks)+len(dead) == 0 && need == foundNoRoom {
 				return picks, dead, context.Canceled
 			}
 			return picks, dead, nil
 		}
-		err := q.readMore(&page)
+		err := q.pager.readMore(&page)
 		if err == nil && v == nil && page.l != nil {
-			err = q.readAhead(o.Max, to)
+			err = q.pager.readAhead(o.Max, to)
 		}
 		if err != nil {
 			q.degrade(err)
 			return picks, nil, err
 		}
 	}
-}
-
-// blockGroups makes what a FIFO queue gives block the rest of its group: only
-// now, so that one receive takes as many as it can from a group.
-func (q *queue) blockGroups(picks []pick) {
-	if !q.fifo() {
-		return
-	}
-	for i := range picks {
-		if le := &q.leases.slab[picks[i].index]; le.status == leaseInFlight && le.lane != nil {
-			le.lane.block(le.seq)
-		}
-	}
-	if len(q.ring) > 0 && !q.ready(q.ring[0]) {
-		q.leaveRing()
-	}
-}
-
-// readMore reads what choose asked for: what a view needs, a page of a lane or, if
-// there is none, of the delayed space.
-func (q *queue) readMore(c *candidate) error {
-	switch {
-	case c.vl != nil:
-		return q.readSelected(c)
-	case c.l == nil:
-		return q.fetchDue()
-	}
-	return q.fetch(c.l)
-}
-
-// readAhead brings the lanes next in turn into memory, as far as a receive of
-// most messages comes: it would end at the first that is not there.
-func (q *queue) readAhead(most int, to *Consumer) error {
-	ring := func() []*lane {
-		switch {
-		case to == nil:
-			return q.ring
-		case len(to.ring) > 0 || q.groups == nil:
-			return to.ring
-		}
-		return q.groups.free
-	}
-	for i, n := 0, 0; i < len(ring()) && i < readAheadLanes && n < most; i++ {
-		l := ring()[i]
-		if _, f := q.nextInLane(l); f == foundPage && !l.paging {
-			if err := q.fetch(l); err != nil {
-				return err
-			}
-		}
-		if q.fifo() {
-			n += max(1, l.win.len()) // a receive takes all it can from a group
-		} else {
-			n++
-		}
-	}
-	return nil
 }
 
 // deliver reads the bodies that are not in memory and fills out. Messages that
@@ -464,7 +325,7 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 			out = out[:len(out)-1]
 			continue
 		}
-		if returned && !q.config().InOrder && q.expired(p.rec, q.engine.clock.Now()) {
+		if returned && !q.config().InOrder && q.config().expired(p.rec, q.engine.clock.Now()) {
 			old = append(old, p.ref.Seq)
 			out = out[:len(out)-1]
 			continue
@@ -484,5 +345,22 @@ func (q *queue) holds(p *pick) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	_, le := q.leases.find(p.ref.Seq)
-	return q.qid == p.ref.QID && le != nil && le.nonce == p.state.Nonce && le.status == leaseInFlight
+	return q.journal.qid == p.ref.QID && le != nil && le.nonce == p.state.Nonce && le.status == leaseInFlight
+}
+
+// prefetch reads the next page of l in the background when its window runs low.
+func (q *queue) prefetch(l *lane) {
+	if l.atTail || l.paging || l.spill != 0 || l.next > q.lanes.durTail || l.win.len() >= prefetchBelow {
+		return
+	}
+	q.engine.life.background(func() {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		if q.gone || q.out {
+			return
+		}
+		if err := q.pager.fetch(l); err != nil {
+			q.degrade(err)
+		}
+	})
 }

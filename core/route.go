@@ -165,7 +165,7 @@ func (r *Routes) Check(name string) error {
 		switch {
 		case to == name:
 			return bad("a route leads back to %.100q itself", name)
-		case to == "" || len(to) > MaxQueueNameBytes || !utf8.ValidString(to):
+		case !validQueueName(to):
 			return bad("a route leads to %.100q, which is no name of a queue", to)
 		case slices.Contains(targets[:i], to):
 			return bad("two routes lead to %.100q", to)
@@ -237,10 +237,7 @@ func (r *routing) next(name string) (*queue, error) {
 	case err == nil && slices.Contains(r.passed, q):
 		return nil, nil
 	case err == nil && len(r.passed) < maxRouteQueues:
-		q.mu.Lock()
-		gone := q.gone
-		q.mu.Unlock()
-		if !gone && q.memory == nil {
+		if !q.isDeleted() && q.memory == nil {
 			return q, nil
 		}
 	}
@@ -286,10 +283,7 @@ func (r *routing) put(q *queue, cfg *QueueConfig, main bool) error {
 
 // publishRouted decides a send to a queue that has routes.
 func (e *Engine) publishRouted(user string, q *queue, msgs []Message, async func([]Published, error)) ([]draft, *commit, error) {
-	q.mu.Lock()
-	gone := q.gone
-	q.mu.Unlock()
-	if gone {
+	if q.isDeleted() {
 		return nil, nil, ErrNoQueue
 	}
 	l := newPartList()

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -8,68 +9,80 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// nextSelected finds the message that a view is to give next. The order is that of
+// firstByPriority brings the lane of the highest priority from i on to i.
+func (v *view) firstByPriority(i int) {
+	for j := i + 1; j < len(v.ring); j++ {
+		if v.ring[j].l.place.N < v.ring[i].l.place.N {
+			v.ring[i], v.ring[j] = v.ring[j], v.ring[i]
+		}
+	}
+}
+
+// maxHeads bounds the groups that a selector looks at while others wait for the queue.
+const maxHeads = 256
+
+// next finds the message that a view is to give next. The order is that of
 // next, but for this: within a lane messages come by their sequence whether they
 // are new or came back.
-func (q *queue) nextSelected(v *view, now int64) (candidate, found) {
-	if q.fifo() {
-		return q.nextHead(v, now)
+func (ss *selectorSet) next(v *view, now int64) (candidate, found) {
+	if ss.lanes.fifo() {
+		return ss.nextHead(v, now)
 	}
 	if v.turn {
-		if c, f := q.selectedInOrder(v, true); f != foundNone {
+		if c, f := ss.nextInOrder(v, true); f != foundNone {
 			return c, f
 		}
 	}
-	return q.selectedInOrder(v, false)
+	return ss.nextInOrder(v, false)
 }
 
-// selects tells whether a receive with the selector of a view may find something.
-func (q *queue) selects(v *view) bool {
-	if !v.started || q.fifo() {
+// mayMatch tells whether a receive with the selector of a view may find something.
+func (ss *selectorSet) mayMatch(v *view) bool {
+	if !v.started || ss.lanes.fifo() {
 		return v.available()
 	}
-	_, f := q.selectedInOrder(v, false)
+	_, f := ss.nextInOrder(v, false)
 	return f != foundNone
 }
 
-// selectedInOrder goes through tail, due messages and lanes as nextInOrder does;
+// nextInOrder goes through tail, due messages and lanes as nextInOrder does;
 // fresh leaves out what keeps coming back.
-func (q *queue) selectedInOrder(v *view, fresh bool) (candidate, found) {
-	if q.laned() {
-		due, f := q.selectedHead(v.due, fresh)
-		lanesFirst := f == foundOne && q.dueTook && q.rec.Config.Kind == KindStandard
+func (ss *selectorSet) nextInOrder(v *view, fresh bool) (candidate, found) {
+	if ss.lanes.multiLane() {
+		due, f := ss.nextInLane(v.due, fresh)
+		lanesFirst := f == foundOne && ss.lanes.dueTook && ss.lanes.cfg.Kind == KindStandard
 		if f != foundNone && !lanesFirst {
 			return due, f
 		}
-		if c, f := q.selectedInRing(v, fresh); f != foundNone || !lanesFirst {
+		if c, f := ss.nextInRing(v, fresh); f != foundNone || !lanesFirst {
 			return c, f
 		}
 		return due, foundOne
 	}
-	tail, f := q.selectedInRing(v, fresh)
+	tail, f := ss.nextInRing(v, fresh)
 	// What came back goes before what is due.
-	if f == foundOne && tail.index >= 0 || f == foundPage && tail.e.seq < q.tail.pos {
+	if f == foundOne && tail.index >= 0 || f == foundPage && tail.e.seq < ss.lanes.tail.pos {
 		return tail, f
 	}
-	if c, f := q.selectedHead(v.due, fresh); f != foundNone {
+	if c, f := ss.nextInLane(v.due, fresh); f != foundNone {
 		return c, f
 	}
 	return tail, f
 }
 
-// selectedInRing finds the next message of the lane whose turn it is. Lanes that
+// nextInRing finds the next message of the lane whose turn it is. Lanes that
 // have nothing leave the ring.
-func (q *queue) selectedInRing(v *view, fresh bool) (candidate, found) {
+func (ss *selectorSet) nextInRing(v *view, fresh bool) (candidate, found) {
 	for i := 0; i < len(v.ring); {
-		if q.rec.Config.Kind == KindPriority {
+		if ss.lanes.cfg.Kind == KindPriority {
 			v.firstByPriority(i)
 		}
 		vl := v.ring[i]
-		if !q.current(vl.l) || v.lanes[vl.l] != vl {
+		if !ss.lanes.contains(vl.l) || v.lanes[vl.l] != vl {
 			v.leaveRing(i)
 			continue
 		}
-		c, f := q.selectedHead(vl, fresh)
+		c, f := ss.nextInLane(vl, fresh)
 		switch {
 		case f != foundNone:
 			return c, f
@@ -82,18 +95,9 @@ func (q *queue) selectedInRing(v *view, fresh bool) (candidate, found) {
 	return candidate{}, foundNone
 }
 
-// firstByPriority brings the lane of the highest priority from i on to i.
-func (v *view) firstByPriority(i int) {
-	for j := i + 1; j < len(v.ring); j++ {
-		if v.ring[j].l.place.N < v.ring[i].l.place.N {
-			v.ring[i], v.ring[j] = v.ring[j], v.ring[i]
-		}
-	}
-}
-
-// selectedHead finds the next message of a lane that a view selects. With
+// nextInLane finds the next message of a lane that a view selects. With
 // foundPage, e.seq says from where on storage has to be read.
-func (q *queue) selectedHead(vl *viewLane, fresh bool) (candidate, found) {
+func (ss *selectorSet) nextInLane(vl *viewLane, fresh bool) (candidate, found) {
 	for {
 		h := &vl.ready
 		if !fresh && len(vl.slow) > 0 && (len(*h) == 0 || vl.slow[0].before((*h)[0])) {
@@ -108,7 +112,7 @@ func (q *queue) selectedHead(vl *viewLane, fresh bool) (candidate, found) {
 			return c, foundNone
 		}
 		p := (*h)[0]
-		if i, le := q.leases.find(p.seq); le != nil {
+		if i, le := ss.lanes.leases.find(p.seq); le != nil {
 			if le.status == leaseReturned {
 				c.index = i
 				return c, foundOne
@@ -116,12 +120,12 @@ func (q *queue) selectedHead(vl *viewLane, fresh bool) (candidate, found) {
 			h.pop(viewPos.before) // it is offered again when it comes back
 			continue
 		}
-		if !slices.Contains(q.matches[p.seq], vl.v) {
+		if !slices.Contains(ss.matches[p.seq], vl.v) {
 			h.pop(viewPos.before)
 			continue
 		}
 		c.e.seq, c.e.due = p.seq, p.due
-		if c.e.rec = q.recordAt(vl, p); c.e.rec == nil {
+		if c.e.rec = ss.recordAt(vl, p); c.e.rec == nil {
 			return c, foundPage
 		}
 		return c, foundOne
@@ -130,7 +134,7 @@ func (q *queue) selectedHead(vl *viewLane, fresh bool) (candidate, found) {
 
 // recordAt returns the record of a message that nobody has received, nil if
 // storage has to be asked.
-func (q *queue) recordAt(vl *viewLane, p viewPos) []byte {
+func (ss *selectorSet) recordAt(vl *viewLane, p viewPos) []byte {
 	if vl.l != nil && p.seq < vl.l.pos {
 		return nil // it came back, and only storage knows how often
 	}
@@ -141,7 +145,7 @@ func (q *queue) recordAt(vl *viewLane, p viewPos) []byte {
 		return e.rec
 	}
 	if vl.l == nil {
-		if e := q.due.win.at(p); e != nil {
+		if e := ss.lanes.due.win.at(p); e != nil {
 			return e.rec
 		}
 		return nil
@@ -155,64 +159,13 @@ func (q *queue) recordAt(vl *viewLane, p viewPos) []byte {
 	return nil
 }
 
-// readSelected reads what nextSelected asked for. q.mu is held, and given up while
-// a page is read.
-func (q *queue) readSelected(c *candidate) error {
-	vl := c.vl
-	switch {
-	case q.fifo() && c.l == nil: // nextHead has looked at maxHeads groups
-		q.mu.Unlock()
-		q.mu.Lock()
-		return nil
-	case q.fifo():
-		return q.judgeHead(vl)
-	case vl.behind && !(viewPos{due: c.e.due, seq: c.e.seq}).before(vl.pos):
-		return q.judgePage(vl)
-	}
-	place := Place{Kind: PlaceDelayed, N: c.e.due}
-	if vl.l != nil {
-		place = vl.l.place
-	}
-	return q.readHead(vl, Ref{QID: q.qid, Place: place, Seq: c.e.seq})
-}
-
-// readHead reads a message that memory does not have. If there is none any more it
-// is forgotten; one that came back and was left to storage gets its lease again.
-func (q *queue) readHead(vl *viewLane, ref Ref) error {
-	rec, err := q.engine.store.Message(ref)
-	if err == nil && rec != nil {
-		err = message.CheckRecord(rec)
-	}
-	if err != nil {
-		return fmt.Errorf("queue %q: %w", q.name, err)
-	}
-	l := vl.l
-	if rec != nil && l != nil && ref.Seq < l.pos {
-		st, marked, err := q.engine.store.State(ref)
-		if err != nil {
-			return fmt.Errorf("queue %q: %w", q.name, err)
-		}
-		if marked && l.spill != 0 && ref.Seq >= l.spill {
-			q.adopt(&Receipt{Ref: ref}, l, rec, st, true)
-			return nil
-		}
-		rec = nil // it was deleted; that is durable a moment before storage shows it
-	}
-	if rec == nil {
-		delete(q.matches, ref.Seq)
-		return nil
-	}
-	vl.headSeq, vl.head = ref.Seq, rec
-	return nil
-}
-
-// takeSelected removes a candidate of a view from what is ready, from the midst of
+// take removes a candidate of a view from what is ready, from the midst of
 // its lane as a rule. The cursor of the lane follows when nothing lies before.
-func (q *queue) takeSelected(c *candidate) {
+func (ss *selectorSet) take(c *candidate) {
 	vl := c.vl
 	p := viewPos{seq: c.e.seq, due: c.e.due}
 	if c.index >= 0 {
-		p = posOf(&q.leases.slab[c.index])
+		p = posOf(&ss.lanes.leases.slab[c.index])
 	}
 	h := &vl.ready
 	if len(vl.slow) > 0 && vl.slow[0] == p {
@@ -225,26 +178,13 @@ func (q *queue) takeSelected(c *candidate) {
 	for vl.win.hole() {
 		vl.win.pop()
 	}
-	switch {
-	case c.index >= 0 && c.l != nil:
-		c.l.back-- // the heap's entry is skipped when it comes up
-	case c.index >= 0:
-		q.due.back--
-	case c.l != nil:
-		c.l.win.punch(p)
-		c.l.recent.punch(p)
-		c.l.trim()
-	default:
-		q.due.win.punch(p)
-		q.trimDue()
-		q.state.Delayed--
-	}
+	ss.lanes.takeAt(c, p)
 }
 
-// rotateSelected ends the turn of a lane in the view that took from it.
-func (q *queue) rotateSelected(vl *viewLane) {
+// rotate ends the turn of a lane in the view that took from it.
+func (ss *selectorSet) rotate(vl *viewLane) {
 	v := vl.v
-	if vl.l == nil || q.rec.Config.Kind != KindStandard || len(v.ring) < 2 {
+	if vl.l == nil || ss.lanes.cfg.Kind != KindStandard || len(v.ring) < 2 {
 		return
 	}
 	for i := range v.ring {
@@ -260,38 +200,35 @@ func (q *queue) rotateSelected(vl *viewLane) {
 	}
 }
 
-// maxHeads bounds the groups that a selector looks at while others wait for the queue.
-const maxHeads = 256
-
 // nextHead finds the next message of a FIFO queue: the head of a group. A group
 // whose head does not match waits.
-func (q *queue) nextHead(v *view, now int64) (candidate, found) {
+func (ss *selectorSet) nextHead(v *view, now int64) (candidate, found) {
 	for n := 0; len(v.ring)+len(v.heads) > 0; n++ {
 		if n == maxHeads {
 			return candidate{vl: v.due}, foundPage // others have their turn, then it goes on
 		}
 		if len(v.ring) == 0 {
-			if l := v.heads[0]; q.current(l) {
+			if l := v.heads[0]; ss.lanes.contains(l) {
 				v.enqueue(v.laneOf(l))
 			}
 			v.heads = popFirst(v.heads)
 			continue
 		}
 		vl := v.ring[0]
-		if vl.l == q.tail || !q.current(vl.l) || v.lanes[vl.l] != vl {
+		if vl.l == ss.lanes.tail || !ss.lanes.contains(vl.l) || v.lanes[vl.l] != vl {
 			v.leaveRing(0)
 			continue
 		}
-		c, f := q.nextInLane(vl.l)
+		c, f := ss.lanes.nextInLane(vl.l)
 		switch {
 		case f == foundPage:
 			return c, f
-		case f == foundNone, q.blocked(vl.l, &c, now):
+		case f == foundNone, ss.lanes.blocked(vl.l, &c, now):
 			v.leaveRing(0)
 			continue
 		}
 		c.vl = vl
-		if vl.headSeq != q.seqOf(&c) {
+		if vl.headSeq != ss.lanes.leases.seqOf(&c) {
 			if c.index >= 0 {
 				return c, foundPage
 			}
@@ -299,7 +236,7 @@ func (q *queue) nextHead(v *view, now int64) (candidate, found) {
 			vl.headSeq, vl.fits = c.e.seq, ok && err == nil
 		}
 		// One that has expired is taken for all: the receive drops it.
-		if vl.fits || c.index < 0 && q.expired(c.e.rec, now) {
+		if vl.fits || c.index < 0 && ss.lanes.cfg.expired(c.e.rec, now) {
 			return c, foundOne
 		}
 		if c.index < 0 {
@@ -310,74 +247,118 @@ func (q *queue) nextHead(v *view, now int64) (candidate, found) {
 	return candidate{}, foundNone
 }
 
-func (q *queue) seqOf(c *candidate) Seq {
-	if c.index >= 0 {
-		return q.leases.slab[c.index].seq
+// readSelected reads what nextSelected asked for. q.mu is held, and given up while
+// a page is read.
+func (pg *pager) readSelected(c *candidate) error {
+	vl := c.vl
+	switch {
+	case pg.lanes.fifo() && c.l == nil: // nextHead has looked at maxHeads groups
+		pg.paged.L.Unlock()
+		pg.paged.L.Lock()
+		return nil
+	case pg.lanes.fifo():
+		return pg.evaluateHead(vl)
+	case vl.behind && !(viewPos{due: c.e.due, seq: c.e.seq}).before(vl.pos):
+		return pg.evaluatePage(vl)
 	}
-	return c.e.seq
+	place := Place{Kind: PlaceDelayed, N: c.e.due}
+	if vl.l != nil {
+		place = vl.l.place
+	}
+	return pg.readHead(vl, Ref{QID: pg.qid, Place: place, Seq: c.e.seq})
 }
 
-// judgeHead judges the head of a lane that came back.
-func (q *queue) judgeHead(vl *viewLane) error {
-	le := q.firstReturned(vl.l)
+// readHead reads a message that memory does not have. If there is none any more it
+// is forgotten; one that came back and was left to storage gets its lease again.
+func (pg *pager) readHead(vl *viewLane, ref Ref) error {
+	rec, err := pg.store.Message(ref)
+	if err == nil && rec != nil {
+		err = message.CheckRecord(rec)
+	}
+	if err != nil {
+		return fmt.Errorf("queue %q: %w", pg.name, err)
+	}
+	l := vl.l
+	if rec != nil && l != nil && ref.Seq < l.pos {
+		st, marked, err := pg.store.State(ref)
+		if err != nil {
+			return fmt.Errorf("queue %q: %w", pg.name, err)
+		}
+		if marked && l.spill != 0 && ref.Seq >= l.spill {
+			pg.dispatch.adopt(&Receipt{Ref: ref}, l, rec, st, true)
+			return nil
+		}
+		rec = nil // it was deleted; that is durable a moment before storage shows it
+	}
+	if rec == nil {
+		delete(pg.dispatch.selectors.matches, ref.Seq)
+		return nil
+	}
+	vl.headSeq, vl.head = ref.Seq, rec
+	return nil
+}
+
+// evaluateHead judges the head of a lane that came back.
+func (pg *pager) evaluateHead(vl *viewLane) error {
+	le := pg.lanes.leases.firstReturned(vl.l)
 	if le == nil {
 		return nil
 	}
-	rec, err := q.read(le)
+	rec, err := pg.read(le)
 	if err != nil {
 		return err
 	}
 	ok, err := vl.v.subject.MatchRecord(vl.v.sel, rec)
-	vl.headSeq, vl.fits = le.seq, ok || q.expired(rec, q.engine.clock.Now())
+	vl.headSeq, vl.fits = le.seq, ok || pg.lanes.cfg.expired(rec, pg.dispatch.clock.Now())
 	return err
 }
 
-// judgePage judges the next messages of a lane from storage, whatever their
+// evaluatePage judges the next messages of a lane from storage, whatever their
 // status. q.mu is given up meanwhile.
-func (q *queue) judgePage(vl *viewLane) error {
+func (pg *pager) evaluatePage(vl *viewLane) error {
 	if vl.paging {
-		q.paged.Wait()
+		pg.paged.Wait()
 		return nil
 	}
-	v, qid, from := vl.v, q.qid, vl.pos
+	v, qid, from := vl.v, pg.qid, vl.pos
 	// What is due now is so for all.
-	if vl.l == nil && q.due.ripe(q, q.engine.clock.Now()) {
-		q.wake(1)
+	if vl.l == nil && pg.dispatch.advance(pg.dispatch.clock.Now()) {
+		pg.dispatch.wake(1)
 	}
-	page := viewPage{sel: v.sel, subject: message.NewSelectorEnv(), from: from, end: q.durTail + 1}
+	page := viewPage{sel: v.sel, subject: message.NewSelectorEnv(), from: from, end: pg.lanes.durTail + 1}
 	if vl.l == nil {
-		page.dueEnd = q.due.end(q.engine.clock.Now())
+		page.dueEnd = pg.lanes.due.end(pg.dispatch.clock.Now())
 	} else {
 		page.place = vl.l.place
 	}
-	if q.engine.windowBytes.Load() < q.engine.windowMax {
+	if pg.lanes.budget.hasCapacity() {
 		page.keep = viewPageBytes
 	}
 	vl.paging, vl.again = true, false
-	q.judging++
-	q.mu.Unlock()
-	err := page.read(q.engine.store, qid)
-	q.mu.Lock()
+	pg.dispatch.selectors.judging++
+	pg.paged.L.Unlock()
+	err := page.read(pg.store, qid)
+	pg.paged.L.Lock()
 	vl.paging = false
-	q.paged.Broadcast()
-	forgot := q.forgot
-	if q.judging--; q.judging == 0 {
-		q.forgot = nil
+	pg.paged.Broadcast()
+	forgot := pg.dispatch.selectors.forgot
+	if pg.dispatch.selectors.judging--; pg.dispatch.selectors.judging == 0 {
+		pg.dispatch.selectors.forgot = nil
 	}
 	if err != nil {
-		return fmt.Errorf("queue %q: %w", q.name, err)
+		return fmt.Errorf("queue %q: %w", pg.name, err)
 	}
-	if q.gone || q.out || q.qid != qid || !v.started || vl != v.lanes[vl.l] && vl != v.due || vl.pos != from || !vl.behind {
+	if pg.lanes.closed || pg.qid != qid || !v.started || vl != v.lanes[vl.l] && vl != v.due || vl.pos != from || !vl.behind {
 		return nil
 	}
 	vl.pos = page.next
 	if vl.l == nil {
-		now := q.engine.clock.Now()
+		now := pg.dispatch.clock.Now()
 		// What has become due since the page was begun is not in it.
-		vl.behind = page.more || vl.again || page.ahead != 0 && page.ahead < q.due.end(now)
-		q.noteDue(&page, now)
+		vl.behind = page.more || vl.again || page.ahead != 0 && page.ahead < pg.lanes.due.end(now)
+		pg.noteDue(&page, now)
 	} else {
-		vl.behind = page.next.seq <= q.durTail
+		vl.behind = page.next.seq <= pg.lanes.durTail
 	}
 	vl.win.reset()
 	for i := range page.found {
@@ -386,9 +367,9 @@ func (q *queue) judgePage(vl *viewLane) error {
 			continue
 		}
 		p := viewPos{due: e.due, seq: e.seq}
-		_, le := q.leases.find(e.seq)
-		q.addMatch(vl, p, le)
-		if le == nil && len(e.rec) > 0 && slices.Contains(q.matches[e.seq], v) {
+		_, le := pg.lanes.leases.find(e.seq)
+		pg.dispatch.selectors.addMatch(vl, p, le)
+		if le == nil && len(e.rec) > 0 && slices.Contains(pg.dispatch.selectors.matches[e.seq], v) {
 			vl.win.push(*e)
 		}
 	}
@@ -397,11 +378,11 @@ func (q *queue) judgePage(vl *viewLane) error {
 
 // noteDue has the timer set to the first message that is not due yet. One that is
 // held up by its commit is noted when that has ended.
-func (q *queue) noteDue(page *viewPage, now int64) {
-	d := q.due
+func (pg *pager) noteDue(page *viewPage, now int64) {
+	d := pg.lanes.due
 	if ahead := page.ahead; int64(ahead) > now && (d.next == 0 || ahead < d.next) {
 		d.next = ahead
-		q.armLocked()
+		pg.lanes.timer.armLocked()
 	}
 }
 
@@ -453,7 +434,7 @@ func (p *viewPage) read(store Store, qid QID) error {
 			p.next.seq = max(p.from.seq, p.end)
 		}
 	} else {
-		err = store.Delayed(qid, p.from.due, p.from.seq, 1<<48-1, func(due uint64, s Seq, rec []byte) bool {
+		err = store.Delayed(qid, p.from.due, p.from.seq, maxDueTime, func(due uint64, s Seq, rec []byte) bool {
 			if due >= p.dueEnd {
 				p.ahead = due
 				return false
@@ -461,8 +442,5 @@ func (p *viewPage) read(store Store, qid QID) error {
 			return visit(viewPos{due: due, seq: s}, rec)
 		})
 	}
-	if err == nil {
-		err = p.bad
-	}
-	return err
+	return cmp.Or(err, p.bad)
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
 )
@@ -19,6 +20,20 @@ const (
 	maxLeases    = 2 * MaxInFlight // leases of a queue beyond which a selector takes nothing new
 	viewKept     = minuteMS        // milliseconds for which a view that nobody uses is kept
 )
+
+// selectorSet holds the selector cursors of one queue and the matches they have found.
+type selectorSet struct {
+	lanes   *laneSet
+	waiters *waitQueue
+	clock   *clock.Clock
+
+	views     map[string]*view // by selector text
+	matches   map[Seq][]*view  // cursors known to match each live message
+	viewIndex *viewIndex       // built on demand
+	judging   int              // page scans in progress
+	forgot    map[Seq]struct{} // messages deleted during those scans, which may still return them
+	limited   bool             // a receive stopped at a lease limit
+}
 
 // view is what a queue knows of the messages that one selector selects, so that a
 // receive with it looks at no message twice. It is made by the first such receive
@@ -68,82 +83,6 @@ type viewLane struct {
 	headSeq Seq
 	head    []byte
 	fits    bool
-}
-
-// viewPos orders the messages of a lane; due is 0 but in the delayed space.
-type viewPos struct {
-	due uint64
-	seq Seq
-}
-
-func (p viewPos) before(o viewPos) bool { return p.compare(o) < 0 }
-
-func (p viewPos) compare(o viewPos) int {
-	if c := cmp.Compare(p.due, o.due); c != 0 {
-		return c
-	}
-	return cmp.Compare(p.seq, o.seq)
-}
-
-// viewOf returns the view of a selector. q.mu is held and the queue is loaded.
-func (q *queue) viewOf(sel *selector.Selector) (*view, error) {
-	v := q.views[sel.Text()]
-	if v == nil {
-		if len(q.views) >= maxViews && !q.dropOldestView() {
-			return nil, ErrOverLimit
-		}
-		v = &view{sel: sel, subject: message.NewSelectorEnv()}
-		if q.views == nil {
-			q.views = make(map[string]*view)
-		}
-		q.views[sel.Text()], q.viewIndex = v, nil
-		// What is due ahead may have no timer: without views a receive would find it.
-		q.armLocked()
-	}
-	if !v.started {
-		q.startView(v)
-	}
-	v.usedAt = q.engine.clock.Now()
-	return v, nil
-}
-
-// startView puts a view before all live messages.
-func (q *queue) startView(v *view) {
-	v.started = true
-	v.lanes = make(map[*lane]*viewLane)
-	v.due = &viewLane{
-		v: v, behind: !q.fifo(), pos: viewPos{due: q.state.DueCursor, seq: q.state.DueSeq},
-		win: window{budget: &q.engine.windowBytes},
-	}
-	if q.fifo() {
-		v.heads = slices.Clone(q.ring)
-		return
-	}
-	lanes := []*lane{q.tail}
-	for _, l := range q.lanes {
-		lanes = append(lanes, l)
-	}
-	slices.SortFunc(lanes, func(a, b *lane) int {
-		return cmp.Or(cmp.Compare(a.place.Kind, b.place.Kind), cmp.Compare(a.place.N, b.place.N))
-	})
-	for _, l := range lanes {
-		vl := v.laneOf(l)
-		vl.behind, vl.pos.seq = true, l.pos
-		if l.spill != 0 {
-			vl.pos.seq = min(l.spill, l.pos)
-		}
-		v.enqueue(vl)
-	}
-	for s, i := range q.leases.bySeq.each() {
-		switch le := &q.leases.slab[i]; {
-		case le.status == leaseDeleting: // its lane may be gone before it
-		case le.lane != nil:
-			vl := v.lanes[le.lane]
-			vl.pos.seq = min(vl.pos.seq, s)
-		case (viewPos{due: le.place.N, seq: s}).before(v.due.pos):
-			v.due.pos = viewPos{due: le.place.N, seq: s}
-		}
-	}
 }
 
 func (v *view) laneOf(l *lane) *viewLane {
@@ -198,146 +137,11 @@ func (v *view) available() bool {
 	return !v.started || len(v.ring)+len(v.heads) > 0 || v.due.behind || len(v.due.ready)+len(v.due.slow) > 0
 }
 
-// addMatch notes a message that matches. It may be ready if le, its lease, is nil or
-// returned.
-func (q *queue) addMatch(vl *viewLane, p viewPos, le *lease) {
-	if le != nil && le.status == leaseDeleting {
-		return
-	}
-	if q.matches == nil {
-		q.matches = make(map[Seq][]*view)
-	}
-	known := q.matches[p.seq]
-	if slices.Contains(known, vl.v) {
-		return
-	}
-	q.matches[p.seq] = append(known, vl.v)
-	if le == nil || le.status == leaseReturned {
-		q.pushMatch(vl, p, le)
-	}
-}
-
-func (q *queue) pushMatch(vl *viewLane, p viewPos, le *lease) {
-	if le != nil && q.rec.Config.Kind == KindStandard && !q.rec.Config.InOrder && le.receives > starvingReceives {
-		vl.slow.push(p, viewPos.before)
-	} else {
-		vl.ready.push(p, viewPos.before)
-	}
-	vl.v.enqueue(vl)
-}
-
-// offer tells the views that select it that a message has come back.
-func (q *queue) offer(le *lease) {
-	views := q.matches[le.seq]
-	for _, v := range views {
-		q.pushMatch(v.laneOf(le.lane), posOf(le), le)
-	}
-	if v := q.turnOf(views, le.lane); v != nil {
-		q.call(1, &v.waiters, nil)
-	}
-}
-
 func posOf(le *lease) viewPos {
 	if le.lane == nil {
 		return viewPos{due: le.place.N, seq: le.seq}
 	}
 	return viewPos{seq: le.seq}
-}
-
-// leftToStorage has a message that leaves memory judged again: what is known of
-// it must not outgrow what is known of leases.
-func (q *queue) leftToStorage(le *lease) {
-	for _, v := range q.matches[le.seq] {
-		vl := v.laneOf(le.lane)
-		if p := posOf(le); !vl.behind || p.before(vl.pos) {
-			vl.behind, vl.pos = true, p
-		}
-		v.enqueue(vl)
-		q.call(1, &v.waiters, nil)
-	}
-	delete(q.matches, le.seq)
-}
-
-// show has every view judge what has become durable of the lanes that a group
-// sent to; before that it was durable up to old. It returns for how many messages it
-// has woken waiters.
-func (q *queue) show(sl *slot, old Seq) (promised int) {
-	promised = q.showLane(q.tail, old)
-	for _, l := range sl.lanes {
-		if q.laneOf(l.place) == l {
-			promised += q.showLane(l, old)
-		}
-	}
-	return promised
-}
-
-func (q *queue) showLane(l *lane, old Seq) (promised int) {
-	from := max(old, l.shown) + 1
-	l.shown = q.durTail
-	fresh, all := l.since(from)
-	if all && len(fresh) == 0 || q.fifo() {
-		return 0 // of a FIFO queue heads are judged
-	}
-	now, some := q.engine.clock.Now(), false
-	for _, v := range q.views {
-		if v.judges = false; !v.started {
-			q.call(1, &v.waiters, nil)
-			continue
-		}
-		vl := v.lanes[l]
-		switch {
-		case vl != nil && vl.behind:
-		case !all, v.waiters.n == 0 && v.usedAt+viewFresh < now, vl != nil && len(vl.ready) > maxViewReady:
-			vl = v.laneOf(l)
-			vl.behind, vl.pos.seq = true, from
-			v.enqueue(vl)
-			q.call(1, &v.waiters, nil)
-		default:
-			v.judges, some = true, true
-		}
-	}
-	if some {
-		return q.judgeFresh(l, fresh)
-	}
-	return 0
-}
-
-// judgeFresh has the views that judge look at messages that have just become
-// durable. One that demands a value is shown only messages that have it.
-func (q *queue) judgeFresh(l *lane, fresh []entry) (promised int) {
-	if q.viewIndex == nil {
-		q.viewIndex = newViewIndex(q.views)
-	}
-	x := q.viewIndex
-	for i := range fresh {
-		e := &fresh[i]
-		if e.seq > q.durTail {
-			break
-		}
-		if x.subject.Load(e.rec) != nil {
-			continue
-		}
-		x.judge(q, x.others, l, e.seq)
-		for j := range x.names {
-			if value, ok := x.subject.Value(x.names[j].name); ok {
-				if text, ok := value.Text(); ok {
-					x.judge(q, x.names[j].views[text], l, e.seq)
-				}
-			}
-		}
-		if v := q.turnOf(q.matches[e.seq], l); v != nil {
-			v.found++
-			promised++
-		}
-	}
-	x.subject.Reset()
-	for _, v := range q.views {
-		if v.found > 0 {
-			q.call(v.found, &v.waiters, nil)
-			v.found = 0
-		}
-	}
-	return promised
 }
 
 // viewIndex finds the views that may select a message.
@@ -372,76 +176,266 @@ func newViewIndex(views map[string]*view) *viewIndex {
 }
 
 // judge shows the message of x's subject to those of views that judge.
-func (x *viewIndex) judge(q *queue, views []*view, l *lane, s Seq) {
+func (x *viewIndex) judge(ss *selectorSet, views []*view, l *lane, s Seq) {
 	for _, v := range views {
 		if v.judges && x.subject.Match(v.sel) {
-			q.addMatch(v.laneOf(l), viewPos{seq: s}, nil)
+			ss.addMatch(v.laneOf(l), viewPos{seq: s}, nil)
 		}
 	}
 }
 
-// since returns what was sent to the lane from a sequence on. all is false when
-// memory lacks some of it.
-func (l *lane) since(from Seq) (entries []entry, all bool) {
-	w := &l.win
-	if !l.atTail {
-		w = &l.recent
-		if l.gapEnd >= from {
-			return nil, false
+// cursorFor returns the view of a selector. q.mu is held and the queue is loaded.
+func (ss *selectorSet) cursorFor(sel *selector.Selector) (*view, error) {
+	v := ss.views[sel.Text()]
+	if v == nil {
+		if len(ss.views) >= maxViews && !ss.dropOldest() {
+			return nil, ErrOverLimit
 		}
+		v = &view{sel: sel, subject: message.NewSelectorEnv()}
+		if ss.views == nil {
+			ss.views = make(map[string]*view)
+		}
+		ss.views[sel.Text()], ss.viewIndex = v, nil
+		// What is due ahead may have no timer: without views a receive would find it.
+		ss.lanes.timer.armLocked()
 	}
-	live := w.buf[w.head:]
-	i, _ := slices.BinarySearchFunc(live, from, func(e entry, s Seq) int { return cmp.Compare(e.seq, s) })
-	return live[i:], true
+	if !v.started {
+		ss.start(v)
+	}
+	v.usedAt = ss.clock.Now()
+	return v, nil
 }
 
-// showDue has every view look for what has become due.
-func (q *queue) showDue() {
-	for _, v := range q.views {
+// start puts a view before all live messages.
+func (ss *selectorSet) start(v *view) {
+	v.started = true
+	v.lanes = make(map[*lane]*viewLane)
+	v.due = &viewLane{
+		v: v, behind: !ss.lanes.fifo(), pos: ss.lanes.due.cursor,
+		win: window{budget: &ss.lanes.budget.windowBytes},
+	}
+	if ss.lanes.fifo() {
+		v.heads = slices.Clone(ss.lanes.ring)
+		return
+	}
+	lanes := ss.lanes.all()
+	slices.SortFunc(lanes, func(a, b *lane) int {
+		return cmp.Or(cmp.Compare(a.place.Kind, b.place.Kind), cmp.Compare(a.place.N, b.place.N))
+	})
+	for _, l := range lanes {
+		vl := v.laneOf(l)
+		vl.behind, vl.pos.seq = true, l.pos
+		if l.spill != 0 {
+			vl.pos.seq = min(l.spill, l.pos)
+		}
+		v.enqueue(vl)
+	}
+	for s, i := range ss.lanes.leases.bySeq.each() {
+		switch le := &ss.lanes.leases.slab[i]; {
+		case le.status == leaseDeleting: // its lane may be gone before it
+		case le.lane != nil:
+			vl := v.lanes[le.lane]
+			vl.pos.seq = min(vl.pos.seq, s)
+		case (viewPos{due: le.place.N, seq: s}).before(v.due.pos):
+			v.due.pos = viewPos{due: le.place.N, seq: s}
+		}
+	}
+}
+
+// addMatch notes a message that matches. It may be ready if le, its lease, is nil or
+// returned.
+func (ss *selectorSet) addMatch(vl *viewLane, p viewPos, le *lease) {
+	if le != nil && le.status == leaseDeleting {
+		return
+	}
+	if ss.matches == nil {
+		ss.matches = make(map[Seq][]*view)
+	}
+	known := ss.matches[p.seq]
+	if slices.Contains(known, vl.v) {
+		return
+	}
+	ss.matches[p.seq] = append(known, vl.v)
+	if le == nil || le.status == leaseReturned {
+		ss.pushMatch(vl, p, le)
+	}
+}
+
+func (ss *selectorSet) pushMatch(vl *viewLane, p viewPos, le *lease) {
+	if le != nil && ss.lanes.cfg.Kind == KindStandard && !ss.lanes.cfg.InOrder && le.receives > starvingReceives {
+		vl.slow.push(p, viewPos.before)
+	} else {
+		vl.ready.push(p, viewPos.before)
+	}
+	vl.v.enqueue(vl)
+}
+
+// onReturned tells the views that select it that a message has come back.
+func (ss *selectorSet) onReturned(le *lease) {
+	views := ss.matches[le.seq]
+	for _, v := range views {
+		ss.pushMatch(v.laneOf(le.lane), posOf(le), le)
+	}
+	if v := ss.waiters.assign(views, le.lane); v != nil {
+		ss.waiters.signal(1, &v.waiters, nil)
+	}
+}
+
+// onSpilled has a message that leaves memory judged again: what is known of
+// it must not outgrow what is known of leases.
+func (ss *selectorSet) onSpilled(le *lease) {
+	for _, v := range ss.matches[le.seq] {
+		vl := v.laneOf(le.lane)
+		if p := posOf(le); !vl.behind || p.before(vl.pos) {
+			vl.behind, vl.pos = true, p
+		}
+		v.enqueue(vl)
+		ss.waiters.signal(1, &v.waiters, nil)
+	}
+	delete(ss.matches, le.seq)
+}
+
+// onDurable has every view judge what has become durable of the lanes that a group
+// sent to; before that it was durable up to old. It returns for how many messages it
+// has woken waiters.
+func (ss *selectorSet) onDurable(lanes []*lane, old Seq) (promised int) {
+	promised = ss.onLaneDurable(ss.lanes.tail, old)
+	for _, l := range lanes {
+		if ss.lanes.get(l.place) == l {
+			promised += ss.onLaneDurable(l, old)
+		}
+	}
+	return promised
+}
+
+func (ss *selectorSet) onLaneDurable(l *lane, old Seq) (promised int) {
+	from := max(old, l.shown) + 1
+	l.shown = ss.lanes.durTail
+	fresh, all := l.since(from)
+	if all && len(fresh) == 0 || ss.lanes.fifo() {
+		return 0 // of a FIFO queue heads are judged
+	}
+	now, some := ss.clock.Now(), false
+	for _, v := range ss.views {
+		if v.judges = false; !v.started {
+			ss.waiters.signal(1, &v.waiters, nil)
+			continue
+		}
+		vl := v.lanes[l]
+		switch {
+		case vl != nil && vl.behind:
+		case !all, v.waiters.n == 0 && v.usedAt+viewFresh < now, vl != nil && len(vl.ready) > maxViewReady:
+			vl = v.laneOf(l)
+			vl.behind, vl.pos.seq = true, from
+			v.enqueue(vl)
+			ss.waiters.signal(1, &v.waiters, nil)
+		default:
+			v.judges, some = true, true
+		}
+	}
+	if some {
+		return ss.evaluateNew(l, fresh)
+	}
+	return 0
+}
+
+// evaluateNew has the views that judge look at messages that have just become
+// durable. One that demands a value is shown only messages that have it.
+func (ss *selectorSet) evaluateNew(l *lane, fresh []entry) (promised int) {
+	if ss.viewIndex == nil {
+		ss.viewIndex = newViewIndex(ss.views)
+	}
+	x := ss.viewIndex
+	for i := range fresh {
+		e := &fresh[i]
+		if e.seq > ss.lanes.durTail {
+			break
+		}
+		if x.subject.Load(e.rec) != nil {
+			continue
+		}
+		x.judge(ss, x.others, l, e.seq)
+		for j := range x.names {
+			if value, ok := x.subject.Value(x.names[j].name); ok {
+				if text, ok := value.Text(); ok {
+					x.judge(ss, x.names[j].views[text], l, e.seq)
+				}
+			}
+		}
+		if v := ss.waiters.assign(ss.matches[e.seq], l); v != nil {
+			v.found++
+			promised++
+		}
+	}
+	x.subject.Reset()
+	for _, v := range ss.views {
+		if v.found > 0 {
+			ss.waiters.signal(v.found, &v.waiters, nil)
+			v.found = 0
+		}
+	}
+	return promised
+}
+
+// onDue has every view look for what has become due.
+func (ss *selectorSet) onDue() {
+	for _, v := range ss.views {
 		if v.started {
 			v.due.behind, v.due.again = true, true
 		}
-		q.call(1, &v.waiters, nil)
+		ss.waiters.signal(1, &v.waiters, nil)
 	}
 }
 
-// showHead tells the views of a FIFO queue that a lane may have another message
+// onNewHead tells the views of a FIFO queue that a lane may have another message
 // at its head.
-func (q *queue) showHead(l *lane) {
-	if len(q.views) == 0 || !q.ready(l) {
+func (ss *selectorSet) onNewHead(l *lane) {
+	if len(ss.views) == 0 || !ss.lanes.ready(l) {
 		return
 	}
-	c, f := q.nextInLane(l)
+	c, f := ss.lanes.nextInLane(l)
 	var room [8]*view
 	views := room[:0]
-	for _, v := range q.views {
+	for _, v := range ss.views {
 		if !v.started {
-			q.call(1, &v.waiters, nil)
+			ss.waiters.signal(1, &v.waiters, nil)
 			continue
 		}
 		if f == foundOne && c.index < 0 {
 			ok, err := v.subject.MatchRecord(v.sel, c.e.rec)
-			if err == nil && !ok && !q.expired(c.e.rec, q.engine.clock.Now()) {
+			if err == nil && !ok && !ss.lanes.cfg.expired(c.e.rec, ss.clock.Now()) {
 				continue
 			}
 		}
 		v.enqueue(v.laneOf(l))
 		views = append(views, v)
 	}
-	head, _ := q.head(l)
+	head, _ := ss.lanes.head(l)
 	if l.offered == head {
-		q.leaveBehind(views, nil) // it is decided, unless that came to nothing
+		ss.waiters.markSkipped(views, nil) // it is decided, unless that came to nothing
 		return
 	}
 	l.offered = head
-	if v := q.turnOf(views, l); v != nil {
-		q.call(1, &v.waiters, nil)
+	if v := ss.waiters.assign(views, l); v != nil {
+		ss.waiters.signal(1, &v.waiters, nil)
+	}
+}
+
+// forget drops a durably deleted message.
+func (ss *selectorSet) forget(s Seq) {
+	delete(ss.matches, s)
+	ss.liftLimit()
+	if ss.judging > 0 {
+		if ss.forgot == nil {
+			ss.forgot = make(map[Seq]struct{})
+		}
+		ss.forgot[s] = struct{}{}
 	}
 }
 
 // forgetLane takes a lane that is empty out of the views.
-func (q *queue) forgetLane(l *lane) {
-	for _, v := range q.views {
+func (ss *selectorSet) forgetLane(l *lane) {
+	for _, v := range ss.views {
 		if vl := v.lanes[l]; vl != nil {
 			vl.win.reset()
 			delete(v.lanes, l)
@@ -449,28 +443,28 @@ func (q *queue) forgetLane(l *lane) {
 	}
 }
 
-// resetViews has every view begin anew: the messages are others.
-func (q *queue) resetViews() {
-	q.matches = nil
-	for _, v := range q.views {
+// reset has every view begin anew: the messages are others.
+func (ss *selectorSet) reset() {
+	ss.matches = nil
+	for _, v := range ss.views {
 		v.release()
 		v.started, v.lanes, v.ring, v.heads, v.due = false, nil, nil, nil, nil
 	}
 }
 
-// forgetViews forgets the views that nobody has used for long.
-func (q *queue) forgetViews(now int64) {
-	for _, v := range q.views {
+// dropIdle forgets the views that nobody has used for long.
+func (ss *selectorSet) dropIdle(now int64) {
+	for _, v := range ss.views {
 		if v.waiters.n == 0 && v.usedAt+viewKept <= now {
-			q.dropView(v)
+			ss.drop(v)
 		}
 	}
 }
 
-// dropOldestView makes room for another view, if one is not in use.
-func (q *queue) dropOldestView() bool {
+// dropOldest makes room for another view, if one is not in use.
+func (ss *selectorSet) dropOldest() bool {
 	var oldest *view
-	for _, v := range q.views {
+	for _, v := range ss.views {
 		if v.waiters.n == 0 && (oldest == nil || v.usedAt < oldest.usedAt) {
 			oldest = v
 		}
@@ -478,46 +472,34 @@ func (q *queue) dropOldestView() bool {
 	if oldest == nil {
 		return false
 	}
-	q.dropView(oldest)
+	ss.drop(oldest)
 	return true
 }
 
-func (q *queue) dropView(v *view) {
+func (ss *selectorSet) drop(v *view) {
 	v.release()
-	delete(q.views, v.sel.Text())
-	q.viewIndex = nil
-	if len(q.views) == 0 {
-		q.views, q.matches = nil, nil
+	delete(ss.views, v.sel.Text())
+	ss.viewIndex = nil
+	if len(ss.views) == 0 {
+		ss.views, ss.matches = nil, nil
 		return
 	}
-	for s, known := range q.matches {
+	for s, known := range ss.matches {
 		if known = slices.DeleteFunc(known, func(o *view) bool { return o == v }); len(known) == 0 {
-			delete(q.matches, s)
+			delete(ss.matches, s)
 		} else {
-			q.matches[s] = known
+			ss.matches[s] = known
 		}
 	}
 }
 
 // liftLimit has receives look again that had stopped at a limit.
-func (q *queue) liftLimit() {
-	if !q.limited {
+func (ss *selectorSet) liftLimit() {
+	if !ss.limited {
 		return
 	}
-	q.limited = false
-	for _, v := range q.views {
-		q.call(1, &v.waiters, nil)
+	ss.limited = false
+	for _, v := range ss.views {
+		ss.waiters.signal(1, &v.waiters, nil)
 	}
-}
-
-// parked counts the waiters.
-func (q *queue) parked() int {
-	n := q.waiters.n
-	if q.groups != nil {
-		n += q.groups.waiters.n
-	}
-	for _, v := range q.views {
-		n += v.waiters.n
-	}
-	return n
 }

@@ -4,10 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/core/message"
 )
 
 // errEvicted makes an operation look its queue up again. It never leaves core.
@@ -134,13 +132,13 @@ func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []
 	}
 	if wrote > 0 {
 		q.armLocked()
-		if q.available() {
-			q.wake(wrote)
+		if q.lanes.available() {
+			q.dispatch.wake(wrote)
 		}
 	} else {
 		done = e.seq.commitOf(after)
 	}
-	q.liftLimit()
+	q.dispatch.selectors.liftLimit()
 	if done == nil || async == nil {
 		return errs, done, nil
 	}
@@ -160,18 +158,7 @@ func (q *queue) carryOut(user string, decisions []decision, dlq *queue) (*commit
 		return nil, err
 	}
 	defer q.engine.seq.end()
-	g.slotOf(q)
-	for i := range decisions {
-		d := &decisions[i]
-		le := &q.leases.slab[d.index]
-		le.decided = false
-		l := le.lane
-		q.apply(g, d, dlq)
-		if l != nil {
-			g.touchLane(q, l)
-		}
-	}
-	q.snapshot(g, &g.slots[q.slotIndex])
+	q.apply(g, decisions, dlq)
 	return g.done, nil
 }
 
@@ -185,7 +172,7 @@ func (q *queue) decide(s *Settlement, dlq *queue) (decision, error) {
 	if s.Delay < 0 || s.Delay > MaxVisibility || s.Action > SettleDeadLetter {
 		return none, ErrInvalidArgument
 	}
-	i, err := q.leaseOf(&r, s.Action)
+	i, err := q.pager.leaseOf(&r, s.Action)
 	if err != nil {
 		return none, err
 	}
@@ -208,7 +195,7 @@ func (q *queue) decide(s *Settlement, dlq *queue) (decision, error) {
 	// A receipt with a higher count than recorded is from a receive whose mark
 	// was lost in a crash.
 	newest := r.Receives > le.receives || r.Receives == le.receives && r.Nonce == le.nonce
-	if q.fifo() && (!newest || !le.held(q.engine.clock.Now())) {
+	if q.lanes.fifo() && (!newest || !le.held(q.engine.clock.Now())) {
 		return none, ErrReceiptExpired
 	}
 	if !newest {
@@ -277,138 +264,34 @@ func (q *queue) decideLease(s *Settlement, i int32, dlq *queue) (decision, error
 	return d, nil
 }
 
-// read returns the record of a lease's message, and notes its size.
+// read returns the record of a leased message.
 func (q *queue) read(le *lease) ([]byte, error) {
 	if q.memory != nil {
 		return q.memory.kept[le.seq], nil
 	}
-	ref := Ref{QID: q.qid, Place: le.place, Seq: le.seq}
-	rec, err := q.engine.store.Message(ref)
-	if err == nil {
-		err = message.CheckRecord(rec)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("message %v: %w", ref, err)
-	}
-	le.learn(rec)
-	return rec, nil
+	return q.pager.read(le)
 }
 
-// backoff returns the delay after n failures; other if the policy has none.
-func (r *Redelivery) backoff(n int, other time.Duration) time.Duration {
-	d := r.InitialDelay
-	if d == 0 {
-		return min(other, MaxVisibility)
+// recordOf returns the record of a candidate.
+func (q *queue) recordOf(c *candidate) ([]byte, error) {
+	if c.index < 0 {
+		return c.e.rec, nil
 	}
-	most := r.MaxDelay
-	if most == 0 {
-		most = MaxVisibility
-	}
-	for range n - 1 {
-		if r.Multiplier <= 1 || d >= most {
-			break
-		}
-		d = time.Duration(float64(d) * r.Multiplier)
-	}
-	return min(d, most)
-}
-
-// leaseOf finds the lease of a receipt, -1 if its message is gone. When memory
-// does not know the message, the state record or the body itself proves that it
-// lives: its mark was left to storage, or lost in a crash.
-func (q *queue) leaseOf(r *Receipt, action SettleAction) (int32, error) {
-	if r.Ref.QID != q.qid {
-		return -1, nil // purged since
-	}
-	if i, le := q.leases.find(r.Ref.Seq); le != nil {
-		return i, nil
-	}
-	if r.Ref.Seq > q.durTail {
-		return -1, nil
-	}
-	l := q.laneOf(r.Ref.Place)
-	if l == nil && r.Ref.Place.Kind != PlaceDelayed {
-		return -1, nil
-	}
-	st, marked, err := MessageState{}, false, error(nil)
-	if l != nil && l.spill != 0 && r.Ref.Seq >= l.spill {
-		if st, marked, err = q.engine.store.State(r.Ref); err != nil {
-			return -1, err
-		}
-	}
-	ahead := l != nil && r.Ref.Seq >= l.pos || l == nil && !q.pastDue(r.Ref)
-	if !marked && !ahead {
-		return -1, nil
-	}
-	rec, err := q.engine.store.Message(r.Ref)
-	if err == nil && rec != nil {
-		err = message.CheckRecord(rec)
-	}
-	if err != nil || rec == nil {
-		return -1, err
-	}
-	switch {
-	case marked:
-	case q.fifo():
-		return -1, ErrReceiptExpired
-	case action > SettleExtend, action == SettleExtend && r.Receives == 0: // which is of a Peek
-		return -1, ErrNotInFlight
-	}
-	return q.adopt(r, l, rec, st, marked), nil
-}
-
-// pastDue tells whether the delayed space's cursor has passed r.
-func (q *queue) pastDue(r Ref) bool {
-	return r.Place.N < q.state.DueCursor || r.Place.N == q.state.DueCursor && r.Seq < q.state.DueSeq
-}
-
-// adopt makes a lease for a message that memory did not know.
-func (q *queue) adopt(r *Receipt, l *lane, rec []byte, st MessageState, marked bool) int32 {
-	i, le := q.leases.add(r.Ref.Seq)
-	le.place, le.lane = r.Ref.Place, l
-	le.learn(rec)
-	if marked {
-		le.firstReceived, le.receives, le.failures, le.nonce = st.FirstReceived, st.Receives, st.Failures, st.Nonce
-		le.sets, le.marked = setsMany, true
-	} else {
-		// The cursor has not passed it: take it out of what is to be received.
-		le.receives, le.failures, le.nonce = r.Receives, r.Receives, r.Nonce
-		le.firstReceived = q.engine.clock.Now()
-		if l != nil {
-			l.win.punch(viewPos{seq: r.Ref.Seq})
-			l.recent.punch(viewPos{seq: r.Ref.Seq})
-		} else {
-			q.due.win.punch(viewPos{due: r.Ref.Place.N, seq: r.Ref.Seq})
-			q.state.Delayed--
-		}
-	}
-	q.giveBack(le)
-	return i
+	return q.read(&q.leases.slab[c.index])
 }
 
 // markDeleting takes a lease out of what is in flight or ready.
 func (q *queue) markDeleting(i int32) {
-	le := &q.leases.slab[i]
 	q.detach(i)
-	le.status = leaseDeleting
+	q.leases.slab[i].status = leaseDeleting
 }
 
 // detach takes a lease out of its status; the caller gives it another.
 func (q *queue) detach(i int32) {
 	le := &q.leases.slab[i]
 	q.leases.unschedule(i)
-	switch le.status {
-	case leaseInFlight:
-		q.inFlight--
-	case leaseHidden:
-		q.hidden--
-	case leaseReturned:
-		// The heap's entry is skipped when it comes up.
-		if le.lane != nil {
-			le.lane.back--
-		} else {
-			q.due.back--
-		}
+	if !q.leases.unhold(le) && le.status == leaseReturned {
+		q.lanes.unreturn(le.lane)
 	}
 	if le.owner != nil {
 		le.owner.drop(q, le.seq)
@@ -417,20 +300,27 @@ func (q *queue) detach(i int32) {
 }
 
 // apply carries out a decision within g.
-func (q *queue) apply(g *group, d *decision, dlq *queue) {
-	le := &q.leases.slab[d.index]
-	switch {
-	case d.action == SettleDelete:
-		q.markDeleting(d.index)
-		q.engine.recordEvent(g, EventDeleted, q.name, d.rec)
-		q.putDrop(g, &g.slots[q.slotIndex], le)
-		q.unmark(le)
-	case d.dead != DeadLetterNone:
-		q.markDeleting(d.index)
-		q.move(g, le, d.rec, dlq, d.dead)
-	default:
-		q.applyReturn(g, d, le)
+func (q *queue) apply(g *group, decisions []decision, dlq *queue) {
+	for i := range decisions {
+		d := &decisions[i]
+		le := &q.leases.slab[d.index]
+		le.decided = false
+		l := le.lane // le may be spilled below
+		switch {
+		case d.action == SettleDelete:
+			q.markDeleting(d.index)
+			q.engine.recordEvent(g, EventDeleted, q.name, d.rec)
+			q.journal.putDrop(g, le)
+			q.leases.releaseCursor(le)
+		case d.dead != DeadLetterNone:
+			q.markDeleting(d.index)
+			q.move(g, le, d.rec, dlq, d.dead)
+		default:
+			q.applyReturn(g, d, le)
+		}
+		q.journal.touchLane(g, l)
 	}
+	q.journal.snapshot(g)
 }
 
 // applyReturn changes when a lease's message is ready again.
@@ -442,20 +332,16 @@ func (q *queue) applyReturn(g *group, d *decision, le *lease) {
 	}
 	if d.action == SettleExtend && d.until > now {
 		q.detach(d.index)
-		le.status = leaseInFlight
-		q.inFlight++
-		if q.fifo() && le.lane != nil {
-			le.lane.block(le.seq)
-		}
+		q.leases.hold(le, leaseInFlight)
+		q.lanes.blockGroup(le)
 		q.leases.schedule(d.index, d.until)
-		q.putState(g, le, le.state())
+		q.journal.putState(g, le, le.state())
 		return
 	}
 	q.detach(d.index)
-	q.putState(g, le, le.stateAt(d.until))
+	q.journal.putState(g, le, le.stateAt(d.until))
 	if d.until > now {
-		le.status = leaseHidden
-		q.hidden++
+		q.leases.hold(le, leaseHidden)
 		q.leases.schedule(d.index, d.until)
 		return
 	}

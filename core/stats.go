@@ -19,9 +19,9 @@ func (c *Client) Stats(_ context.Context, name string) (QueueStats, error) {
 			return err
 		}
 		st = QueueStats{
-			Messages: q.state.Messages, Bytes: q.state.Bytes,
-			InFlight: int64(q.inFlight + q.hidden), Delayed: delayed,
-			OldestAt: q.state.OldestAt, Waiters: q.parked(), Arrived: q.state.Ordinal,
+			Messages: q.journal.state.Messages, Bytes: q.journal.state.Bytes,
+			InFlight: q.leases.held(), Delayed: delayed,
+			OldestAt: q.journal.state.OldestAt, Waiters: q.dispatch.parked(), Arrived: q.journal.state.Ordinal,
 		}
 		st.Ready = max(st.Messages-st.InFlight-st.Delayed, 0)
 		return nil
@@ -76,7 +76,7 @@ type Backlog struct {
 // given one, by name. Unlike Stats it loads no queue.
 func (c *Client) Backlogs(ctx context.Context, after string, max int) ([]Backlog, error) {
 	e := c.engine
-	if err := e.up(); err != nil {
+	if err := e.life.up(); err != nil {
 		return nil, err
 	}
 	var out []Backlog
@@ -101,20 +101,14 @@ func (e *Engine) backlog(ctx context.Context, b *Backlog, qid QID) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	e.tableMu.RLock()
-	q := e.byName[b.Name]
-	e.tableMu.RUnlock()
+	q := e.queues.get(b.Name)
 	if q != nil {
 		q.mu.Lock()
 		defer q.mu.Unlock()
-		b.Messages, b.Arrived = q.state.Messages, q.state.Ordinal
+		b.Messages, b.Arrived = q.journal.state.Messages, q.journal.state.Ordinal
 		return nil
 	}
-	record, err := e.store.QueueState(qid)
-	if err != nil || record == nil {
-		return err
-	}
-	st, err := decodeQueueState(record)
+	st, err := readQueueState(e.store, qid)
 	if err != nil {
 		return fmt.Errorf("queue %q: %w", b.Name, err)
 	}
@@ -127,16 +121,16 @@ const maxDelayedCount = 100_000
 
 // delayedNow counts the messages that are not due yet.
 func (q *queue) delayedNow() (int64, error) {
-	if q.fifo() {
+	if q.lanes.fifo() {
 		return q.heldByDelay()
 	}
-	n := q.state.Delayed - int64(q.due.win.len()-q.due.win.holes)
-	if !q.due.hot || n <= 0 {
+	n := q.lanes.due.count - int64(q.lanes.due.win.len()-q.lanes.due.win.holes)
+	if !q.lanes.due.hot || n <= 0 {
 		return max(n, 0), nil
 	}
 	counted := 0
-	err := q.engine.store.Delayed(q.qid, q.due.due, q.due.seq, q.due.end(q.engine.clock.Now()), func(_ uint64, s Seq, _ []byte) bool {
-		if !q.known(s) {
+	err := q.engine.store.Delayed(q.journal.qid, q.lanes.due.due, q.lanes.due.seq, q.lanes.due.end(q.engine.clock.Now()), func(_ uint64, s Seq, _ []byte) bool {
+		if !q.leases.has(s) {
 			counted++
 		}
 		return counted < maxDelayedCount

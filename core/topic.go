@@ -332,7 +332,7 @@ func (f *fan) draft(i int, cfg *QueueConfig) draft {
 	if own.DedupID == "" && !cfg.ContentDedup {
 		own.DedupID = NewMessageID().String()
 	}
-	f.engine.draft(&d, &own, cfg, d.at, nil)
+	d.init(&own, cfg, d.at, nil)
 	return d
 }
 
@@ -342,7 +342,7 @@ func countCopies(parts []part, results []TopicResult) {
 		for j := range parts[i].drafts {
 			d := &parts[i].drafts[j]
 			switch {
-			case !d.copy, d.op < 0, d.skip == skipGone, d.skip == skipFull && parts[i].q.ends():
+			case !d.copy, d.op < 0, d.skip == skipGone, d.skip == skipFull && parts[i].q.rec.Config.Overflow == OverflowClose:
 			case d.skip == skipFull:
 				results[d.op].Full++
 			case d.skip == skipTooLarge:

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -157,27 +158,27 @@ const bindingsAtOnce = 256
 
 // startTopics reads the bindings without holding up the open: what needs them
 // waits.
-func (e *Engine) startTopics() {
-	e.topics.ready = make(chan struct{})
-	e.topics.byQueue = make(map[QID][]*binding)
-	e.background(func() {
-		defer close(e.topics.ready)
+func (t *topicTable) start(store change.Catalog, life *lifecycle) {
+	t.ready = make(chan struct{})
+	t.byQueue = make(map[QID][]*binding)
+	life.background(func() {
+		defer close(t.ready)
 		read := make(chan []*binding, 16)
-		go e.loadBindings(read)
+		go t.load(store, life, read)
 		for some := range read {
 			for _, b := range some {
-				e.topics.put(b)
+				t.put(b)
 			}
 		}
 	})
 }
 
 // loadBindings sends the stored bindings, and closes the channel.
-func (e *Engine) loadBindings(to chan<- []*binding) {
+func (t *topicTable) load(store change.Catalog, life *lifecycle, to chan<- []*binding) {
 	defer close(to)
 	var some []*binding
 	var bad error
-	err := e.store.Records(bindingPrefix, "", func(name string, value []byte) bool {
+	err := store.Records(bindingPrefix, "", func(name string, value []byte) bool {
 		var b *binding
 		if b, bad = decodeBinding(name, value); bad == nil {
 			some = append(some, b)
@@ -186,15 +187,12 @@ func (e *Engine) loadBindings(to chan<- []*binding) {
 			to <- some
 			some = make([]*binding, 0, bindingsAtOnce)
 		}
-		return bad == nil && !e.stopped()
+		return bad == nil && !life.stopped()
 	})
 	to <- some
-	if err == nil {
-		err = bad
-	}
-	if err != nil {
-		e.topics.err = fmt.Errorf("bindings: %w", err)
-		e.complain("topics", err)
+	if err = cmp.Or(err, bad); err != nil {
+		t.err = fmt.Errorf("bindings: %w", err)
+		life.complain("topics", err)
 	}
 }
 
@@ -202,16 +200,6 @@ func (e *Engine) loadBindings(to chan<- []*binding) {
 func (t *topicTable) loaded() error {
 	<-t.ready
 	return t.err
-}
-
-// isReady tells whether the stored bindings have been read.
-func (t *topicTable) isReady() bool {
-	select {
-	case <-t.ready:
-		return true
-	default:
-		return false
-	}
 }
 
 // put adds b, in the place of an older one. The new one comes first: there is no
@@ -282,15 +270,17 @@ func (t *topicTable) page(id QID, after string, most int) (out []Binding) {
 }
 
 // forget drops the bindings of a queue that is deleted within g.
-func (t *topicTable) forget(g *group, q *queue) {
-	for _, b := range t.list(q.id) {
-		q.edit(g, change.Edit{Kind: change.EditDropRecord, Key: []byte(b.record())})
-		t.take(q.id, b.Filter)
+func (t *topicTable) forget(g *group, id QID) {
+	for _, b := range t.list(id) {
+		if g != nil {
+			g.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.record())})
+		}
+		t.take(id, b.Filter)
 	}
 }
 
 // newBindings checks what a queue is to be bound to.
-func (e *Engine) newBindings(queue string, bindings []Binding) ([]*binding, error) {
+func newBindings(queue string, bindings []Binding) ([]*binding, error) {
 	if len(bindings) > MaxQueueBindings {
 		return nil, ErrTooManyBindings
 	}
@@ -331,7 +321,7 @@ func (c *Client) Bind(ctx context.Context, b Binding) error {
 		}
 		return err
 	}
-	fresh, err := e.newBindings(b.Queue, []Binding{b})
+	fresh, err := newBindings(b.Queue, []Binding{b})
 	if err != nil {
 		return err
 	}
@@ -343,7 +333,7 @@ func (c *Client) Bind(ctx context.Context, b Binding) error {
 		done, err = q.bind(fresh[0])
 		return err
 	})
-	if err != nil || done == nil {
+	if err != nil {
 		return err
 	}
 	return wait(ctx, done)
@@ -427,7 +417,7 @@ func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 		done = g.done
 		return nil
 	})
-	if err != nil || done == nil {
+	if err != nil {
 		return err
 	}
 	return wait(ctx, done)
@@ -442,7 +432,7 @@ func (c *Client) Bindings(ctx context.Context, name, after string, most int) ([]
 	if err := c.may(0, name); err != nil {
 		return nil, err
 	}
-	if name != "" && !e.topics.isReady() {
+	if name != "" && !isClosed(e.topics.ready) {
 		return e.storedBindings(name, after, most)
 	}
 	if err := e.topics.loaded(); err != nil {
@@ -488,8 +478,5 @@ func (e *Engine) readBindings(prefix, after string, most int) (out []Binding, er
 		}
 		return bad == nil && len(out) < most
 	})
-	if err == nil {
-		err = bad
-	}
-	return out, err
+	return out, cmp.Or(err, bad)
 }

@@ -1,8 +1,10 @@
 package core
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
+	"log/slog"
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/message"
@@ -88,11 +90,11 @@ func (s *sharing) record(rec []byte) []byte {
 
 // place puts the body into the open epoch, once, and completes the record of a
 // copy. It returns what is stored of that: all but the body. The sequencer is held.
-func (s *sharing) place(g *group, e *Engine, rec []byte) []byte {
+func (s *sharing) place(g *group, t *bodyTable, rec []byte) []byte {
 	stored := rec[:len(rec)-s.length-1]
 	if !s.placed {
 		s.placed = true
-		s.ref.Set(e.bodies.add(g, e.seq.takeSeq(), rec[len(stored):]))
+		s.ref.Set(t.add(g, rec[len(stored):]))
 	}
 	message.RecordRef(rec).Set(s.ref.Segment(), s.ref.Seq())
 	return stored
@@ -100,6 +102,9 @@ func (s *sharing) place(g *group, e *Engine, rec []byte) []byte {
 
 // bodyTable knows the epochs. It is guarded by the sequencer.
 type bodyTable struct {
+	log *slog.Logger
+	seq *sequencer
+
 	byID  map[QID]*epoch
 	order []*epoch // by id
 	open  *epoch   // takes bodies; nil: the next body begins one
@@ -125,7 +130,8 @@ type epochSlot struct {
 }
 
 // add puts a body into the open epoch.
-func (t *bodyTable) add(g *group, s Seq, value []byte) (QID, Seq) {
+func (t *bodyTable) add(g *group, value []byte) (QID, Seq) {
+	s := t.seq.takeSeq()
 	if e := t.open; e != nil && e.bytes >= t.most {
 		t.open = nil
 		g.touchEpoch(e, 0) // the end of this group tells whether it is dead
@@ -142,10 +148,10 @@ func (t *bodyTable) add(g *group, s Seq, value []byte) (QID, Seq) {
 
 // refer counts n more, or fewer, records that refer to an epoch. One that is not
 // there is damage of storage: its bodies are not, either.
-func (e *Engine) refer(g *group, id QID, n int64) {
-	ep := e.bodies.byID[id]
+func (t *bodyTable) refer(g *group, id QID, n int64) {
+	ep := t.byID[id]
 	if ep == nil || ep.live+n < 0 {
-		e.log.Error("reference to a body is not counted", "epoch", uint64(id), "references", n)
+		t.log.Error("reference to a body is not counted", "epoch", uint64(id), "references", n)
 		return
 	}
 	g.touchEpoch(ep, n)
@@ -186,10 +192,9 @@ func (t *bodyTable) ended(g *group) bool {
 }
 
 // loadEpochs reads the counts. What an earlier process began takes no more bodies.
-func (e *Engine) loadEpochs() error {
-	t := &e.bodies
+func (t *bodyTable) load(store change.Bodies) error {
 	var bad error
-	err := e.store.Epochs(func(id QID, value []byte) bool {
+	err := store.Epochs(func(id QID, value []byte) bool {
 		var live int64
 		if live, bad = decodeEpoch(value); bad != nil {
 			bad = fmt.Errorf("epoch %d: %w", id, bad)
@@ -203,10 +208,7 @@ func (e *Engine) loadEpochs() error {
 		}
 		return true
 	})
-	if err == nil {
-		err = bad
-	}
-	return err
+	return cmp.Or(err, bad)
 }
 
 func decodeEpoch(b []byte) (live int64, err error) {

@@ -1,12 +1,14 @@
 package core
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 )
@@ -22,6 +24,11 @@ const retainedSlots = 1 << 12
 // retainedTable tells the sweep of expired values what it must leave alone. It is
 // guarded by the sequencer.
 type retainedTable struct {
+	store change.Catalog
+	seq   *sequencer
+	clock *clock.Clock
+	life  *lifecycle
+
 	wrote  [retainedSlots]uint64 // by hash of the topic: newest group that wrote a value
 	expiry atomic.Int64          // no value expires before it, milliseconds; 0: look
 }
@@ -29,19 +36,19 @@ type retainedTable struct {
 // retain appends what the publish keeps of its last message. Without a body that
 // is nothing, in the place of what was there. The sequencer is held.
 func (f *fan) retain(g *group) {
-	p := f.publish
-	if !p.Retain || len(f.base) == 0 {
-		return
+	if last := len(f.base) - 1; f.publish.Retain && last >= 0 {
+		f.engine.retained.put(g, f.publish.Topic, f.base[last].rec, len(f.msgs[last].Body) == 0)
 	}
-	t := &f.engine.retained
-	t.wrote[groupHash(p.Topic)%retainedSlots] = g.n
-	name := []byte(retainedPrefix + p.Topic)
-	last := len(f.base) - 1
-	if len(f.msgs[last].Body) == 0 {
+}
+
+// put replaces the retained message of a topic with rec, or removes it. The sequencer lock is held.
+func (t *retainedTable) put(g *group, topic string, rec []byte, remove bool) {
+	t.wrote[groupHash(topic)%retainedSlots] = g.n
+	name := []byte(retainedPrefix + topic)
+	if remove {
 		g.put(change.Edit{Kind: change.EditDropRecord, Key: name})
 		return
 	}
-	rec := f.base[last].rec
 	g.put(change.Edit{Kind: change.EditPutRecord, Key: name, Value: rec})
 	if at := message.ExpiresAt(rec); at != 0 && at < t.expiry.Load() {
 		t.expiry.Store(at)
@@ -100,13 +107,13 @@ func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit 
 	if !wild {
 		return nil
 	}
-	return e.walkRetained(literal, after, show)
+	return e.retained.walk(literal, after, show)
 }
 
 // IsRetained tells whether the value of a topic is a copy of the message of that id. What
 // replaces it is seen no later than by those who receive it.
 func (c *Client) IsRetained(topic string, id MessageID) (bool, error) {
-	if err := c.engine.up(); err != nil {
+	if err := c.engine.life.up(); err != nil {
 		return false, err
 	}
 	rec, err := c.engine.store.Record(retainedPrefix + topic)
@@ -131,11 +138,11 @@ func cutLiteral(filter string) (string, bool) {
 	return filter[:i], true
 }
 
-// walkRetained calls visit with the values of the topics that begin with prefix and
+// walk calls visit with the values of the topics that begin with prefix and
 // sort after the given one, in the order of their names.
-func (e *Engine) walkRetained(prefix, after string, visit func(topic string, rec []byte) (bool, error)) error {
+func (t *retainedTable) walk(prefix, after string, visit func(topic string, rec []byte) (bool, error)) error {
 	var bad error
-	err := e.walkRecords(retainedPrefix+prefix, retainedPrefix+after, func(name string, rec []byte) bool {
+	err := walkRecords(t.store, retainedPrefix+prefix, retainedPrefix+after, func(name string, rec []byte) bool {
 		if bad = message.CheckRecord(rec); bad != nil {
 			return false
 		}
@@ -143,41 +150,37 @@ func (e *Engine) walkRetained(prefix, after string, visit func(topic string, rec
 		more, bad = visit(name[len(retainedPrefix):], rec)
 		return more && bad == nil
 	})
-	if err == nil {
-		err = bad
-	}
-	return err
+	return cmp.Or(err, bad)
 }
 
-// sweepRetained removes the values that have expired, if there may be any.
-func (e *Engine) sweepRetained() {
-	t := &e.retained
-	if at := t.expiry.Load(); at > e.clock.Now() {
+// sweep removes the values that have expired, if there may be any.
+func (t *retainedTable) sweep() {
+	if at := t.expiry.Load(); at > t.clock.Now() {
 		return
 	}
-	if _, err := e.seq.begin(); err != nil {
+	if _, err := t.seq.begin(); err != nil {
 		return
 	}
 	t.expiry.Store(message.MaxTime + 1) // publishes from now on set it lower
-	e.seq.end()
-	e.seq.settle() // those of before are read below
+	t.seq.end()
+	t.seq.settle() // those of before are read below
 	next := int64(message.MaxTime + 1)
-	durable := e.seq.durableGroup()
-	err := e.walkRetained("", "", func(topic string, rec []byte) (bool, error) {
+	durable := t.seq.durableGroup()
+	err := t.walk("", "", func(topic string, rec []byte) (bool, error) {
 		at := message.ExpiresAt(rec)
 		switch {
 		case at == 0:
-		case at > e.clock.Now():
+		case at > t.clock.Now():
 			next = min(next, at)
 		default:
-			if err := e.dropRetained(topic, durable); err != nil {
+			if err := t.drop(topic, durable); err != nil {
 				return false, err
 			}
 		}
-		return !e.stopped(), nil
+		return !t.life.stopped(), nil
 	})
 	if err != nil {
-		e.complain("expire retained values", err)
+		t.life.complain("expire retained values", err)
 		next = 0
 	}
 	for {
@@ -188,15 +191,15 @@ func (e *Engine) sweepRetained() {
 	}
 }
 
-// dropRetained removes a value that was read after group durable was, unless
+// drop removes a value that was read after group durable was, unless
 // another may have come in its place.
-func (e *Engine) dropRetained(topic string, durable uint64) error {
-	g, err := e.seq.begin()
+func (t *retainedTable) drop(topic string, durable uint64) error {
+	g, err := t.seq.begin()
 	if err != nil {
 		return err
 	}
-	defer e.seq.end()
-	if e.retained.wrote[groupHash(topic)%retainedSlots] <= durable {
+	defer t.seq.end()
+	if t.wrote[groupHash(topic)%retainedSlots] <= durable {
 		g.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(retainedPrefix + topic)})
 	}
 	return nil

@@ -289,7 +289,7 @@ func (t *Tx) parts(out []Published) ([]part, []*fan, error) {
 			return nil, nil, fmt.Errorf("queue %q: %w", q.name, err)
 		}
 		d := draft{counted: int64(op.msg.CountedBytes()), op: sends}
-		e.draft(&d, op.msg, cfg, now, nil)
+		d.init(op.msg, cfg, now, nil)
 		if err := l.count(len(d.rec)); err != nil {
 			return nil, nil, fmt.Errorf("queue %q: %w", q.name, err)
 		}

@@ -1,0 +1,140 @@
+package core
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// lifecycle tracks whether the engine is running, draining, failed or closed, and owns its goroutines.
+type lifecycle struct {
+	log    *slog.Logger
+	covers func() bool // Options.LeaseValid; may be nil
+
+	draining  chan struct{}
+	drainOnce sync.Once
+	failOnce  sync.Once
+	failed    chan struct{}
+	failure   error       // set before failed is closed
+	down      atomic.Bool // failed or closed
+	closing   chan struct{}
+	work      sync.WaitGroup
+	workMu    sync.Mutex // prevents work from starting once closed is set
+	closed    bool
+}
+
+func newLifecycle(log *slog.Logger, leaseValid func() bool) *lifecycle {
+	return &lifecycle{
+		log: log, covers: leaseValid,
+		draining: make(chan struct{}), failed: make(chan struct{}), closing: make(chan struct{}),
+	}
+}
+
+func (lc *lifecycle) drain() { lc.drainOnce.Do(func() { close(lc.draining) }) }
+
+// close tells background work to stop and reports whether this was the first call.
+func (lc *lifecycle) close() bool {
+	lc.workMu.Lock()
+	defer lc.workMu.Unlock()
+	if lc.closed {
+		return false
+	}
+	lc.closed = true
+	close(lc.closing)
+	lc.down.Store(true)
+	return true
+}
+
+// sleep waits for d, or until cancel is closed or the engine stops.
+func (lc *lifecycle) sleep(d time.Duration, cancel <-chan struct{}) {
+	if d <= 0 {
+		return
+	}
+	select {
+	case <-time.After(d):
+	case <-cancel:
+	case <-lc.closing:
+	case <-lc.failed:
+	}
+}
+
+// isClosed reports whether ch, on which nothing is ever sent, is closed.
+func isClosed(ch <-chan struct{}) bool {
+	select {
+	case <-ch:
+		return true
+	default:
+		return false
+	}
+}
+
+func (lc *lifecycle) drains() bool { return isClosed(lc.draining) }
+
+// fail stops the engine and returns what every caller is answered.
+func (lc *lifecycle) fail(err error, abort func(error)) error {
+	lc.failOnce.Do(func() {
+		if !errors.Is(err, ErrStopped) {
+			err = fmt.Errorf("%w: %w", ErrStopped, err)
+		}
+		lc.failure = err
+		if errors.Is(err, ErrNotPrimary) {
+			lc.log.Warn("this node serves nobody any more: another one may be the primary", "error", err)
+		} else {
+			lc.log.Error("commit failed: the node stops", "error", err)
+		}
+		abort(err)
+		close(lc.failed)
+		lc.down.Store(true)
+	})
+	return lc.failure
+}
+
+// up tells why nothing is answered any more, if so: the node has failed, was
+// closed, or is not the primary.
+func (lc *lifecycle) up() error {
+	if !lc.down.Load() {
+		if lc.covers != nil && !lc.covers() {
+			return ErrNotPrimary
+		}
+		return nil
+	}
+	if err := lc.err(); err != nil {
+		return err
+	}
+	return ErrStopped
+}
+
+// complain logs an error of work that nobody waits for. That the node stops is
+// none.
+func (lc *lifecycle) complain(what string, err error, args ...any) {
+	if !errors.Is(err, ErrStopped) {
+		lc.log.Error(what, append(args, "error", err)...)
+	}
+}
+
+// stopped tells whether nothing more can be decided.
+func (lc *lifecycle) stopped() bool { return isClosed(lc.failed) || isClosed(lc.closing) }
+
+// background runs f in a goroutine that Close waits for. After Close it does
+// nothing.
+func (lc *lifecycle) background(f func()) {
+	lc.workMu.Lock()
+	defer lc.workMu.Unlock()
+	if lc.closed {
+		return
+	}
+	lc.work.Go(f)
+}
+
+// Err returns why the engine has stopped by itself, nil if it has not.
+func (lc *lifecycle) err() error {
+	select {
+	case <-lc.failed:
+		return lc.failure
+	default:
+		return nil
+	}
+}

@@ -1,0 +1,315 @@
+package core
+
+import (
+	"math"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/clock"
+)
+
+// dispatcher decides which message is delivered next and which receiver is woken for it. It keeps the ring,
+// the sticky groups and the selector cursors consistent with the lanes. It works only in memory.
+type dispatcher struct {
+	lanes *laneSet
+	clock *clock.Clock
+
+	waiters   waitQueue
+	selectors selectorSet
+	sticky    *groups // nil unless the queue has a sticky Consumer
+	turn      bool    // alternates between a repeatedly redelivered message and the messages behind it
+	emptied   int     // lanes that became empty in a ring since the last sweepRing
+}
+
+func (dp *dispatcher) init(lanes *laneSet, clk *clock.Clock) {
+	dp.lanes, dp.clock = lanes, clk
+	dp.selectors = selectorSet{lanes: lanes, waiters: &dp.waiters, clock: clk}
+}
+
+// reset discards all message state and restarts from st. Waiting receivers stay parked.
+func (dp *dispatcher) reset(st *QueueState) {
+	dp.lanes.reset(st)
+	dp.selectors.reset()
+	dp.sticky.reset()
+}
+
+// add puts a message that has just been given its sequence where receives
+// will find it once it is durable.
+func (dp *dispatcher) add(p Place, s Seq, rec []byte, keep bool) *lane {
+	l := dp.lanes.tail
+	if p.Kind != PlaceTail {
+		if l = dp.lanes.byPlace[p]; l == nil {
+			l = dp.ensureLane(p, laneState{Cursor: s}, true)
+			if len(dp.lanes.byPlace) == 1 {
+				dp.schedule(dp.lanes.tail)
+			}
+		}
+		l.count++
+	}
+	l.send(s, rec, keep)
+	return l
+}
+
+// ensureLane returns the lane at p, made from ls if it is not there. fresh says that
+// it holds nothing yet.
+func (dp *dispatcher) ensureLane(p Place, ls laneState, fresh bool) *lane {
+	if p.Kind == PlaceTail {
+		return dp.lanes.tail
+	}
+	if l := dp.lanes.byPlace[p]; l != nil {
+		return l
+	}
+	l := dp.lanes.newLane(p, ls)
+	l.atTail = fresh
+	if dp.lanes.byPlace == nil {
+		dp.lanes.byPlace = make(map[Place]*lane)
+	}
+	dp.lanes.byPlace[p] = l
+	dp.sticky.restoreHolder(l)
+	return l
+}
+
+// restore takes one state record into memory.
+func (dp *dispatcher) restore(r Ref, ms MessageState, now int64) {
+	l := dp.lanes.get(r.Place)
+	ready := ms.VisibleAt <= now || ms.Flags&change.StateSession != 0
+	// Beyond the cursor a page would take what is not known for new.
+	if ready && l != nil && r.Seq < l.pos && (l.spill != 0 || int64(l.back) >= dp.lanes.budget.returnedMax.Load()) {
+		if l.spill == 0 {
+			l.spill = r.Seq
+		}
+		return
+	}
+	i, le := dp.lanes.leases.restore(r, l, ms)
+	if ready {
+		dp.requeue(le)
+		return
+	}
+	dp.lanes.leases.hold(le, leaseInFlight)
+	dp.lanes.blockGroup(le)
+	dp.lanes.leases.schedule(i, ms.VisibleAt)
+}
+
+// adopt makes a lease for a message that memory did not know.
+func (dp *dispatcher) adopt(r *Receipt, l *lane, rec []byte, st MessageState, marked bool) int32 {
+	i, le := dp.lanes.leases.add(r.Ref.Seq)
+	le.place, le.lane = r.Ref.Place, l
+	le.learn(rec)
+	if marked {
+		le.firstReceived, le.receives, le.failures, le.nonce = st.FirstReceived, st.Receives, st.Failures, st.Nonce
+		le.sets, le.marked = setsMany, true
+	} else {
+		// The cursor has not passed it: take it out of what is to be received.
+		le.receives, le.failures, le.nonce = r.Receives, r.Receives, r.Nonce
+		le.firstReceived = dp.clock.Now()
+		if l != nil {
+			l.win.punch(viewPos{seq: r.Ref.Seq})
+			l.recent.punch(viewPos{seq: r.Ref.Seq})
+		} else {
+			dp.lanes.due.win.punch(viewPos{due: r.Ref.Place.N, seq: r.Ref.Seq})
+			dp.lanes.due.count--
+		}
+	}
+	dp.requeue(le)
+	return i
+}
+
+// take removes a candidate from the ready messages.
+func (dp *dispatcher) take(c *candidate) {
+	dp.lanes.dueTook = c.l == nil
+	if c.vl != nil && !dp.lanes.fifo() {
+		dp.selectors.take(c)
+	} else {
+		dp.lanes.takeHead(c)
+	}
+}
+
+// requeue makes a lease's message ready at its old place.
+func (dp *dispatcher) requeue(le *lease) {
+	le.status = leaseReturned
+	defer dp.selectors.onReturned(le)
+	dp.lanes.timer.lookNow() // it may have expired meanwhile
+	if le.lane == nil {
+		dp.lanes.leases.pushReturned(&dp.lanes.due.returned, le.seq, dp.lanes.due.back)
+		dp.lanes.due.back++
+		return
+	}
+	dp.lanes.leases.pushReturned(&le.lane.returned, le.seq, le.lane.back)
+	le.lane.back++
+	if dp.lanes.fifo() {
+		le.lane.unblock(le.seq)
+	}
+}
+
+// forget drops the entry of a message that is durably gone.
+func (dp *dispatcher) forget(s Seq) bool {
+	i, le := dp.lanes.leases.find(s)
+	if le == nil || le.status != leaseDeleting {
+		return false
+	}
+	l := le.lane
+	dp.lanes.leases.remove(i)
+	dp.selectors.forget(s)
+	switch {
+	case l == nil && dp.lanes.due.paging:
+		dp.lanes.due.forgot = append(dp.lanes.due.forgot, s)
+	case l != nil && l.paging && (s >= l.next || l.spill != 0):
+		l.forgot = append(l.forgot, s)
+	}
+	if l != nil && l != dp.lanes.tail {
+		l.unblock(s)
+		dp.reschedule(l)
+	}
+	return true
+}
+
+// schedule puts a lane into the ring if it has something to give. The tail lane
+// takes its turn beside the groups of a standard queue.
+func (dp *dispatcher) schedule(l *lane) {
+	if l == dp.lanes.tail && (!dp.lanes.multiLane() || dp.lanes.cfg.Kind != KindStandard) {
+		return
+	}
+	if !l.inRing && dp.lanes.ready(l) {
+		l.inRing = true
+		dp.lanes.ring = append(dp.lanes.ring, l)
+	}
+	dp.sticky.schedule(l)
+	if dp.lanes.fifo() {
+		dp.selectors.onNewHead(l)
+	}
+}
+
+// reschedule gives a lane its turn if it has something, and forgets it if it is empty: it
+// may have lost its last message while it was asleep or being paged.
+func (dp *dispatcher) reschedule(l *lane) {
+	dp.schedule(l)
+	dp.dropIfEmpty(l)
+}
+
+// dropIfEmpty forgets a lane that holds nothing: what is left of what was sent to it
+// lately are holes. One whose last deletion is not durable is forgotten with that.
+func (dp *dispatcher) dropIfEmpty(l *lane) {
+	if (l.inRing && (len(dp.selectors.views) > 0 || dp.sticky != nil) || l.inTurn) && l.count == 0 {
+		dp.sweepRing()
+	}
+	if l == dp.lanes.tail || l.count > 0 || l.inRing || l.inTurn || l.paging || l.asleep || len(l.flying) > 0 || l.win.len() > 0 {
+		return
+	}
+	l.recent.reset()
+	if dp.lanes.byPlace[l.place] == l {
+		delete(dp.lanes.byPlace, l.place)
+		dp.sticky.rememberHolder(l)
+		dp.selectors.forgetLane(l)
+	}
+}
+
+// leaveRing takes the first lane out of the ring, and out of memory if it is
+// empty.
+func (dp *dispatcher) leaveRing() {
+	l := dp.lanes.ring[0]
+	l.inRing = false
+	dp.lanes.ring = popFirst(dp.lanes.ring)
+	dp.dropIfEmpty(l)
+}
+
+// skipBlocked removes the first lane from the ring if it has no deliverable message.
+func (dp *dispatcher) skipBlocked() {
+	if len(dp.lanes.ring) > 0 && !dp.lanes.ready(dp.lanes.ring[0]) {
+		dp.leaveRing()
+	}
+}
+
+// sweepRing takes lanes that have nothing out of the ring, once they may be half
+// of it. A receive takes out those that it comes to; one with a selector, or by a
+// consumer with groups, comes to none of them.
+func (dp *dispatcher) sweepRing() {
+	const minSweep = 64
+	if dp.emptied++; dp.emptied < minSweep+max(len(dp.lanes.ring), dp.sticky.scheduledLanes())/2 {
+		return
+	}
+	dp.emptied = 0
+	dp.sticky.sweep()
+	all := dp.lanes.ring
+	dp.lanes.ring = nil
+	for _, l := range all {
+		if l.inRing = dp.lanes.ready(l); l.inRing {
+			dp.lanes.ring = append(dp.lanes.ring, l)
+		} else {
+			dp.dropIfEmpty(l)
+		}
+	}
+}
+
+// blockGroups makes what a FIFO queue gives block the rest of its group: only
+// now, so that one receive takes as many as it can from a group.
+func (dp *dispatcher) blockGroups(picks []pick) {
+	if !dp.lanes.fifo() {
+		return
+	}
+	for i := range picks {
+		if le := &dp.lanes.leases.slab[picks[i].index]; le.status == leaseInFlight && le.lane != nil {
+			le.lane.block(le.seq)
+		}
+	}
+	dp.skipBlocked()
+}
+
+// nextDueAt returns when the queue's timer is needed for the delayed space.
+func (dp *dispatcher) nextDueAt() int64 {
+	at := int64(dp.lanes.due.next)
+	if dp.lanes.due.hot && len(dp.selectors.views) == 0 {
+		at = 0
+	}
+	if len(dp.lanes.sleeping) > 0 && (at == 0 || dp.lanes.sleeping[0].at < at) {
+		at = dp.lanes.sleeping[0].at
+	}
+	return at
+}
+
+// advance notes what has become due, and tells whether anything has.
+func (dp *dispatcher) advance(now int64) bool {
+	found := false
+	if d := dp.lanes.due; d.next != 0 && int64(d.next) <= now {
+		d.hot, d.next, d.again, found = true, 0, true, true
+		dp.selectors.onDue()
+	}
+	return dp.resume(now) > 0 || found
+}
+
+// resume reschedules the FIFO lanes whose delay ends by now and returns their number.
+func (dp *dispatcher) resume(now int64) (n int) {
+	for ; len(dp.lanes.sleeping) > 0 && dp.lanes.sleeping[0].at <= now; n++ {
+		l := dp.lanes.sleeping.pop(sleeper.before).l
+		l.asleep = false
+		dp.reschedule(l)
+	}
+	return n
+}
+
+// recheckDelays x
+func (dp *dispatcher) recheckDelays() { dp.wake(dp.resume(math.MaxInt64)) }
+
+// joinGroups takes a consumer in. One that is back before it was dismissed has its
+// groups still.
+func (dp *dispatcher) joinGroups(c *Consumer) {
+	if dp.sticky == nil {
+		dp.sticky = newStickyGroups(dp.lanes, &dp.waiters, dp.dropIfEmpty)
+	}
+	dp.sticky.join(c)
+}
+
+// leaveGroups removes a sticky consumer. The last one to leave discards the group state.
+func (dp *dispatcher) leaveGroups(c *Consumer) {
+	g := dp.sticky
+	if g == nil || !g.leave(c) {
+		return
+	}
+	dp.sticky = nil
+	for _, l := range g.free {
+		l.inTurn = false
+		if l.count == 0 && l.inRing {
+			dp.emptied++
+		}
+		dp.dropIfEmpty(l)
+	}
+	dp.sweepRing()
+}
