@@ -69,7 +69,7 @@ bench: build ## build bin/broker-bench and benchmark the core, SQS, STOMP and MQ
 	$(GO) build -o bin/broker-bench ./cmd/broker-bench
 	./bin/broker-bench core --duration $(BENCH_TIME)
 	for protocol in sqs stomp mqtt; do \
-		LEASEMQ_BROKER=bin/broker ./bin/broker-bench $$protocol --spawn --duration $(BENCH_TIME) || exit 1; \
+		./bin/broker-bench $$protocol --spawn --duration $(BENCH_TIME) || exit 1; \
 	done
 
 .PHONY: soak

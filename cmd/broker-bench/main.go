@@ -1,25 +1,112 @@
 // Command broker-bench is a load generator for SQS, STOMP and MQTT servers and for the queue core.
+//
+// One runner (runner.go) paces the producers, verifies every delivery and takes the measurements. A driver
+// per protocol only moves bytes. See docs/performance.md for usage.
 package main
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"io"
+	"net"
 	"os"
 	"os/signal"
+	"runtime/pprof"
 	"syscall"
+
+	"github.com/spf13/cobra"
+)
+
+// Exit codes, the same as those of the broker command.
+const (
+	exitOK            = 0
+	exitError         = 1
+	exitUsage         = 2
+	exitCannotConnect = 4
 )
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop)
+	context.AfterFunc(ctx, stop) // A second signal ends the process without cleanup.
 	os.Exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
 }
 
+// run executes a command line and returns the exit code.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	root := newBenchCommand()
+	root := &cobra.Command{
+		Use: "broker-bench",
+		Long: "Benchmark LeaseMQ or any other SQS, STOMP or MQTT server.\n\n" +
+			"The exit code is 1 if a request fails or a message is lost, duplicated, corrupt or out of order.",
+		SilenceErrors: true,
+		SilenceUsage:  true,
+	}
+	code := exitUsage // Any error before the benchmark starts is a usage error.
+	for _, protocol := range []func(*options) (*cobra.Command, driver){coreCommand, sqsCommand, stompCommand, mqttCommand} {
+		o := &options{Batch: 1, Window: 1}
+		cmd, d := protocol(o)
+		o.addCommonFlags(cmd)
+		cmd.Args = cobra.NoArgs
+		cmd.RunE = func(*cobra.Command, []string) error {
+			if err := errors.Join(d.configure(), o.validate()); err != nil {
+				return err
+			}
+			code = exitError
+			res, err := benchmark(ctx, o, d)
+			if err != nil {
+				return err
+			}
+			return errors.Join(res.write(stdout), res.Check.err())
+		}
+		root.AddCommand(cmd)
+	}
 	root.SetArgs(args)
 	root.SetOut(stdout)
 	root.SetErr(stderr)
-	cmd, err := root.ExecuteContextC(ctx)
-	return report(stderr, cmd, err)
+	cmd, err := root.ExecuteC()
+	if err == nil {
+		return exitOK
+	}
+	fmt.Fprintf(stderr, "%s: %v\n", cmd.CommandPath(), err)
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
+		return exitCannotConnect
+	}
+	return code
+}
+
+// benchmark prepares the server, runs the workload and cleans up.
+func benchmark(ctx context.Context, o *options, d driver) (res *result, err error) {
+	if o.data == "" && !o.Memory {
+		if o.data, err = os.MkdirTemp("", "broker-bench-"); err != nil {
+			return nil, err
+		}
+		defer os.RemoveAll(o.data)
+	}
+	if o.spawn {
+		var b *brokerProcess
+		if b, err = spawnBroker(ctx, o); err != nil {
+			return nil, err
+		}
+		defer func() { err = errors.Join(err, b.stop()) }()
+		o.address, o.pids = b.address, []int{b.cmd.Process.Pid}
+	}
+	if o.cpuProfile != "" {
+		f, err := os.Create(o.cpuProfile)
+		if err != nil {
+			return nil, err
+		}
+		defer f.Close()
+		if err := pprof.StartCPUProfile(f); err != nil {
+			return nil, err
+		}
+		defer pprof.StopCPUProfile()
+	}
+	if res, err = runWorkload(ctx, o, d); err != nil || o.memProfile == "" {
+		return res, err
+	}
+	f, err := os.Create(o.memProfile)
+	if err != nil {
+		return nil, err
+	}
+	return res, errors.Join(pprof.Lookup("allocs").WriteTo(f, 0), f.Close())
 }

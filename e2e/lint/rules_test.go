@@ -76,7 +76,6 @@ func allowed() map[string]string {
 		"cmd/cli/version.go: package-level var revision":        "the linker sets it: -ldflags -X needs a variable",
 		"frontends/admin/console/console.go: package-level var": "go:embed needs a variable",
 		"cmd/cli/serve.go: package-level var spareThreads":      "a process has threads to spare once, however many servers it runs",
-		"cmd/cli/bench/result.go: package-level var processors": "it has to be read before spareThreads changes it",
 	}
 }
 

@@ -1,0 +1,75 @@
+package main
+
+import (
+	"bytes"
+	"encoding/binary"
+	"encoding/hex"
+	"math/rand/v2"
+	"time"
+)
+
+const (
+	stampBytes   = 32 // In hex: producer (16 bits), sequence number (48 bits) and due time (64 bits).
+	seqBits      = 48
+	maxProducers = 1 << (64 - seqBits)
+	maxBodyBytes = 16 << 20
+
+	// poolBits sizes the pool at 4 MiB, so that bodies in one storage block rarely overlap and compression
+	// finds no repetition.
+	poolBits = 22
+)
+
+// stamp identifies a message. Every body starts with one.
+type stamp struct {
+	producer int
+	seq      int64
+	due      time.Duration // Scheduled send time, since the start of the run.
+}
+
+// bodyPool generates and verifies bodies. A body is a stamp followed by a slice of the random pool whose
+// offset depends on the stamp, so a consumer can check every byte. It is safe for concurrent use.
+type bodyPool struct {
+	size   int
+	random []byte
+}
+
+// newBodyPool returns a pool for bodies of size bytes. If text is set, they use only the base64url alphabet.
+func newBodyPool(seed uint64, size int, text bool) *bodyPool {
+	const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
+	var key [32]byte
+	binary.BigEndian.PutUint64(key[:], seed)
+	random := make([]byte, 1<<poolBits+size)
+	_, _ = rand.NewChaCha8(key).Read(random) // Never fails.
+	if text {
+		for i, c := range random {
+			random[i] = alphabet[c%64]
+		}
+	}
+	return &bodyPool{size: size, random: random}
+}
+
+// append appends the body for s to dst.
+func (p *bodyPool) append(dst []byte, s stamp) []byte {
+	var raw [stampBytes / 2]byte
+	id := uint64(s.producer)<<seqBits | uint64(s.seq)
+	binary.BigEndian.PutUint64(raw[:], id)
+	binary.BigEndian.PutUint64(raw[8:], uint64(s.due))
+	return append(hex.AppendEncode(dst, raw[:]), p.padding(id, uint64(s.due))...)
+}
+
+// parse returns the stamp of body and reports whether the body is intact.
+func (p *bodyPool) parse(body []byte) (stamp, bool) {
+	if len(body) != p.size {
+		return stamp{}, false
+	}
+	var raw [stampBytes / 2]byte
+	_, err := hex.Decode(raw[:], body[:stampBytes])
+	id, due := binary.BigEndian.Uint64(raw[:]), binary.BigEndian.Uint64(raw[8:])
+	s := stamp{producer: int(id >> seqBits), seq: int64(id % (1 << seqBits)), due: time.Duration(due)}
+	return s, err == nil && bytes.Equal(body[stampBytes:], p.padding(id, due))
+}
+
+func (p *bodyPool) padding(id, due uint64) []byte {
+	offset := (id + due) * 0x9e3779b97f4a7c15 >> (64 - poolBits) // Fibonacci hashing.
+	return p.random[offset:][:p.size-stampBytes]
+}

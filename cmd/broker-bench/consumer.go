@@ -1,0 +1,62 @@
+package main
+
+import (
+	"context"
+	"sync"
+)
+
+// consumer accounts for the messages that one connection receives. It is not safe for concurrent use.
+type consumer struct {
+	run       *runner
+	index     int
+	unsettled int64 // Distinct messages delivered since the last settle.
+}
+
+// deliver verifies a received body, which it does not retain.
+func (c *consumer) deliver(body []byte) {
+	r := c.run
+	if s, ok := r.bodies.parse(body); !ok {
+		r.verifier.corrupt.Add(1)
+	} else if r.verifier.recordDelivery(c.index, s) {
+		c.unsettled++
+		r.latencies.record(stepEndToEnd, c.index, r.now()-s.due)
+	}
+}
+
+// settle records that all messages delivered so far have been acknowledged or deleted.
+func (c *consumer) settle() {
+	if credit := c.run.credit[c.index%len(c.run.credit)]; credit != nil {
+		credit.Release(c.unsettled)
+	}
+	c.run.settled.Add(c.unsettled)
+	c.unsettled = 0
+}
+
+// poll runs a receive and delete loop until stop is called. The receive function passes each body to deliver
+// and returns the number of messages, and remove deletes them. Calling cancel must end ctx and unblock both.
+func (c *consumer) poll(ctx context.Context, cancel func(), receive func() (int, error), remove func() error) (stop func()) {
+	r := c.run
+	cycle := func() error {
+		start := r.now()
+		if n, err := receive(); n == 0 || err != nil {
+			return err
+		}
+		received := r.now()
+		if err := remove(); err != nil {
+			return err
+		}
+		r.latencies.record(stepReceive, c.index, received-start)
+		r.latencies.record(stepDelete, c.index, r.now()-received)
+		c.settle()
+		return nil
+	}
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for ctx.Err() == nil {
+			if err := cycle(); err != nil && ctx.Err() == nil {
+				r.fail(err)
+			}
+		}
+	})
+	return func() { cancel(); wg.Wait() }
+}

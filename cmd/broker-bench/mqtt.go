@@ -1,0 +1,276 @@
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"slices"
+
+	"github.com/mochi-mqtt/server/v2/packets"
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/frontends/mqtt/wire"
+)
+
+// sessionExpirySeconds bounds how long an MQTT 5 server keeps the sessions of a run that was killed.
+const sessionExpirySeconds = 3600
+
+// mqttDriver speaks MQTT 3.1.1 and 5. Messages and acknowledgements use the broker's allocation-free codec.
+// That codec lacks the client side of the handshake, which comes from mochi-mqtt.
+type mqttDriver struct {
+	Version    string `json:"version"`
+	QoS        uint8  `json:"qos"`
+	Persistent bool   `json:"persistent"`
+	Share      bool   `json:"share"`
+	ReceiveMax uint16 `json:"receive_max"`
+
+	o                  *options
+	username, password string
+}
+
+func mqttCommand(o *options) (*cobra.Command, driver) {
+	d := &mqttDriver{o: o}
+	cmd := &cobra.Command{
+		Use:   "mqtt",
+		Short: "Benchmark an MQTT server",
+		Long: "Publishers and subscribers are spread evenly over the topics. Each subscriber receives every message\n" +
+			"of its topic, unless --share is set. Persistent sessions are deleted after the run.",
+	}
+	o.addServerFlags(cmd, "127.0.0.1:1883")
+	o.addPushFlags(cmd)
+	f := cmd.Flags()
+	f.IntVar(&o.Producers, "publishers", 4, "number of publisher connections")
+	f.IntVar(&o.Consumers, "subscribers", 4, "number of subscriber connections; 0 to only publish")
+	f.IntVar(&o.Destinations, "topics", 4, "number of topics")
+	f.StringVar(&d.Version, "mqtt-version", "5", "protocol version: 3.1.1 or 5")
+	f.Uint8Var(&d.QoS, "qos", 1, "quality of service: 0, 1 or 2")
+	f.BoolVar(&d.Persistent, "persistent", true, "give subscribers persistent sessions; with --idle, only if set explicitly")
+	f.BoolVar(&d.Share, "share", false, "use one shared subscription per topic")
+	f.Uint16Var(&d.ReceiveMax, "receive-max", 100, "maximum unacknowledged messages per subscriber (MQTT 5)")
+	f.StringVar(&d.username, "username", "", "user name")
+	f.StringVar(&d.password, "password", "", "password")
+	return cmd, d
+}
+
+func (d *mqttDriver) configure() error {
+	d.o.Fanout, d.o.ordered = !d.Share, !d.Share // Shared subscriptions do not guarantee order.
+	d.Persistent = d.Persistent && (d.o.Idle == 0 || d.o.given("persistent"))
+	if d.Version != "3.1.1" && d.Version != "5" {
+		return fmt.Errorf("invalid --mqtt-version %q: use 3.1.1 or 5", d.Version)
+	}
+	if d.QoS > 2 {
+		return fmt.Errorf("invalid --qos %d: use 0, 1 or 2", d.QoS)
+	}
+	return nil
+}
+
+func (*mqttDriver) setup(context.Context) error { return nil }
+
+// cleanup deletes the persistent sessions by reconnecting with a clean session.
+func (d *mqttDriver) cleanup(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	for i := 0; d.Persistent && i < d.o.Consumers; i++ {
+		c, err := d.dial(ctx, "s", i, false)
+		if err != nil {
+			return err
+		}
+		if err := errors.Join(c.write(&c.goodbye), c.conn.Close()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// dial connects with a client ID made from role and index.
+func (d *mqttDriver) dial(ctx context.Context, role string, index int, persistent bool) (*mqttConn, error) {
+	conn, err := dial(ctx, d.o)
+	if err != nil {
+		return nil, err
+	}
+	c := &mqttConn{
+		stream:  stream{conn: conn, heartbeat: []byte{packets.Pingreq << 4, 0}, goodbye: []byte{packets.Disconnect << 4, 0}},
+		version: wire.V5, qos: d.QoS, topic: []byte(d.o.destination(index)),
+	}
+	if d.Version != "5" {
+		c.version = wire.V311
+	}
+	c.reader = bufio.NewReaderSize(c, bufferBytes)
+	connect := packets.Packet{
+		FixedHeader: packets.FixedHeader{Type: packets.Connect}, ProtocolVersion: byte(c.version),
+		Properties: packets.Properties{ReceiveMaximum: d.ReceiveMax},
+		Connect: packets.ConnectParams{
+			ProtocolName: []byte("MQTT"), ClientIdentifier: fmt.Sprintf("%s-%s%d", d.o.prefix, role, index),
+			Clean: !persistent, Keepalive: uint16(math.Ceil(d.o.HeartBeat.Seconds())),
+			UsernameFlag: d.username != "", Username: []byte(d.username),
+			PasswordFlag: d.password != "", Password: []byte(d.password),
+		},
+	}
+	if persistent {
+		connect.Properties.SessionExpiryIntervalFlag, connect.Properties.SessionExpiryInterval = true, sessionExpirySeconds
+	}
+	ack, err := c.request(connect.ConnectEncode, packets.Connack, (*packets.Packet).ConnackDecode)
+	if err != nil {
+		return nil, fmt.Errorf("connect: %w", err)
+	}
+	if ack.ReasonCode != 0 {
+		return nil, fmt.Errorf("server refused the connection with code %#02x", ack.ReasonCode)
+	}
+	c.serverReceiveMax = int(ack.Properties.ReceiveMaximum)
+	return c, nil
+}
+
+func (d *mqttDriver) connect(ctx context.Context, p *producer) (sender, error) {
+	c, err := d.dial(ctx, "p", p.index, false)
+	if err != nil {
+		return nil, err
+	}
+	if c.serverReceiveMax > 0 {
+		p.window = min(p.window, c.serverReceiveMax)
+	}
+	c.producer = p
+	c.start(ctx, p.run, c.handleNext)
+	return c, nil
+}
+
+func (d *mqttDriver) subscribe(ctx context.Context, to *consumer) (func(), error) {
+	c, err := d.dial(ctx, "s", to.index, d.Persistent)
+	if err != nil {
+		return nil, err
+	}
+	if d.o.Subscribed {
+		filter := string(c.topic)
+		if d.Share {
+			filter = "$share/bench/" + filter
+		}
+		subscribe := packets.Packet{
+			FixedHeader: packets.FixedHeader{Type: packets.Subscribe, Qos: 1}, ProtocolVersion: byte(c.version),
+			PacketID: 1, Filters: packets.Subscriptions{{Filter: filter, Qos: d.QoS}},
+		}
+		ack, err := c.request(subscribe.SubscribeEncode, packets.Suback, (*packets.Packet).SubackDecode)
+		if err != nil {
+			return nil, fmt.Errorf("subscribe: %w", err)
+		}
+		if !bytes.Equal(ack.ReasonCodes, []byte{d.QoS}) {
+			return nil, fmt.Errorf("server did not grant QoS %d for %q: code %#x", d.QoS, filter, ack.ReasonCodes)
+		}
+	}
+	c.consumer = to
+	c.start(ctx, to.run, c.handleNext)
+	return c.close, nil
+}
+
+type mqttConn struct {
+	stream
+	reader           *bufio.Reader
+	packet           wire.Packet // The packet read last.
+	version          wire.Version
+	qos              byte
+	topic            []byte
+	serverReceiveMax int       // Zero if the server sets no limit.
+	producer         *producer // Nil on a subscriber's connection.
+}
+
+// readPacket reads into c.packet. It replaces wire.Reader, which rejects packets that only servers send.
+func (c *mqttConn) readPacket() error {
+	header, err := c.reader.ReadByte()
+	if err != nil {
+		return err
+	}
+	size, err := binary.ReadUvarint(c.reader)
+	if err != nil {
+		return err
+	}
+	if size > 2*maxBodyBytes {
+		return fmt.Errorf("packet of %d bytes is too large", size)
+	}
+	c.packet = wire.Packet{Type: wire.Type(header >> 4), Flags: header & 15, Body: slices.Grow(c.packet.Body[:0], int(size))[:size]}
+	_, err = io.ReadFull(c.reader, c.packet.Body)
+	return err
+}
+
+// request sends a handshake packet and decodes the response, which must be of type want.
+func (c *mqttConn) request(encode func(*bytes.Buffer) error, want byte, decode func(*packets.Packet, []byte) error) (*packets.Packet, error) {
+	var b bytes.Buffer
+	if err := encode(&b); err != nil {
+		return nil, err
+	}
+	c.replies = append(c.replies, b.Bytes()...)
+	if err := c.readPacket(); err != nil {
+		return nil, err
+	}
+	if byte(c.packet.Type) != want {
+		return nil, c.unexpectedPacket()
+	}
+	response := &packets.Packet{FixedHeader: packets.FixedHeader{Type: want}, ProtocolVersion: byte(c.version)}
+	return response, decode(response, c.packet.Body)
+}
+
+func (c *mqttConn) unexpectedPacket() error {
+	return fmt.Errorf("unexpected %s packet: %.200q", packets.PacketNames[byte(c.packet.Type)], c.packet.Body)
+}
+
+func (c *mqttConn) send(slot int, batch []message) error {
+	publish := wire.Outgoing{Topic: c.topic, ID: uint16(slot + 1), QoS: c.qos, Payload: batch[0].body}
+	c.out = publish.Append(c.out, c.version)
+	if err := c.flushIfFull(); err != nil || c.qos > 0 {
+		return err
+	}
+	return c.producer.ack(slot) // QoS 0 has no acknowledgement.
+}
+
+func (c *mqttConn) reply(t wire.Type, id uint16) {
+	c.replies = wire.AppendAck(c.replies, c.version, t, id, wire.Success)
+}
+
+func (c *mqttConn) handleNext() error {
+	if err := c.readPacket(); err != nil {
+		return err
+	}
+	switch t := c.packet.Type; {
+	case t == wire.PINGRESP:
+		return nil
+	case t == wire.PUBLISH && c.consumer != nil:
+		return c.handlePublish()
+	case t == wire.PUBREL, c.producer != nil && (t == wire.PUBACK || t == wire.PUBREC || t == wire.PUBCOMP):
+		return c.handleAck()
+	}
+	return c.unexpectedPacket()
+}
+
+func (c *mqttConn) handlePublish() error {
+	var p wire.Publish
+	if err := wire.ParsePublish(&c.packet, c.version, &p); err != nil {
+		return err
+	}
+	c.consumer.deliver(p.Payload)
+	switch p.QoS {
+	case 1:
+		c.reply(wire.PUBACK, p.ID)
+	case 2:
+		c.reply(wire.PUBREC, p.ID)
+	}
+	return nil
+}
+
+func (c *mqttConn) handleAck() error {
+	ack, err := wire.ParseAck(&c.packet, c.version)
+	switch {
+	case err != nil:
+		return err
+	case ack.Reason >= wire.Unspecified:
+		return fmt.Errorf("server rejected a message with code %#02x", byte(ack.Reason))
+	case c.packet.Type == wire.PUBREC:
+		c.reply(wire.PUBREL, ack.ID)
+	case c.packet.Type == wire.PUBREL:
+		c.reply(wire.PUBCOMP, ack.ID)
+	default:
+		return c.producer.ack(int(ack.ID) - 1)
+	}
+	return nil
+}

@@ -1,0 +1,196 @@
+package main
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/spf13/cobra"
+)
+
+// options holds the settings that all drivers share. The flag help describes them. Exported fields are
+// copied into the JSON result, so credentials must stay unexported.
+type options struct {
+	Protocol     string        `json:"protocol"`
+	Producers    int           `json:"producers"`
+	Consumers    int           `json:"consumers"`
+	Destinations int           `json:"destinations"` // Number of queues or topics.
+	Fanout       bool          `json:"fanout"`       // Each consumer gets every message of its destination.
+	Batch        int           `json:"batch"`
+	Window       int           `json:"window"`
+	Size         int           `json:"size"`
+	Rate         float64       `json:"rate"`
+	Count        int64         `json:"count"`
+	Ahead        int           `json:"ahead"`
+	Warmup       time.Duration `json:"warmup_ns"`
+	Duration     time.Duration `json:"duration_ns"`
+	Seed         uint64        `json:"seed"`
+	Backlog      bool          `json:"backlog,omitempty"`
+	FIFO         bool          `json:"fifo,omitempty"`
+	Groups       int           `json:"groups,omitempty"`
+	Idle         int           `json:"idle,omitempty"`
+	HeartBeat    time.Duration `json:"heart_beat_ns,omitempty"`
+	Subscribed   bool          `json:"subscribed,omitempty"`
+	Memory       bool          `json:"memory,omitempty"`
+	Sync         string        `json:"sync,omitempty"`
+	TLS          bool          `json:"tls,omitempty"`
+
+	ordered    bool // Each consumer must see each producer's messages in order.
+	textBodies bool // The protocol cannot carry arbitrary bytes.
+	prefix     string
+	drain      time.Duration
+
+	address    string // The server's host:port.
+	pids       []int
+	caFile     string
+	tlsConfig  *tls.Config
+	spawn      bool
+	broker     string
+	brokerArgs []string
+	brokerEnv  []string
+	data       string
+
+	output, outFile        string
+	cpuProfile, memProfile string
+
+	given func(flag string) bool // Reports whether a flag was set on the command line.
+}
+
+func (o *options) addCommonFlags(cmd *cobra.Command) {
+	f := cmd.Flags()
+	o.Protocol, o.given = cmd.Name(), f.Changed
+	f.IntVar(&o.Size, "size", 200, "body size in bytes")
+	f.Float64Var(&o.Rate, "rate", 0, "total messages per second, sent on a fixed schedule (default: as fast as possible)")
+	f.Int64Var(&o.Count, "count", 0, "send this many messages in total instead of running for --duration")
+	f.IntVar(&o.Ahead, "ahead", 1000, "maximum unconsumed messages per queue or topic; 0 for no limit")
+	f.DurationVar(&o.Warmup, "warmup", time.Second, "time to run before measuring")
+	f.DurationVar(&o.Duration, "duration", 10*time.Second, "time to measure")
+	f.DurationVar(&o.drain, "drain", time.Minute, "report outstanding messages as lost after this long without progress")
+	f.Uint64Var(&o.Seed, "seed", 1, "random seed for message bodies")
+	f.StringVar(&o.prefix, "prefix", fmt.Sprintf("bench-%x", time.Now().UnixMicro()), "prefix of queue, topic and client names")
+	f.StringVar(&o.data, "data", "", "data `DIR` of the broker (default: a temporary directory)")
+	f.BoolVar(&o.Memory, "memory", false, "run the broker without a data directory")
+	f.StringVar(&o.Sync, "sync", "commit", "fsync policy of the broker: commit, interval or never")
+	f.StringVarP(&o.output, "output", "o", "table", "output `FORMAT`: table or json")
+	f.StringVar(&o.outFile, "out", "", "also write the result as JSON to `FILE`")
+	f.StringVar(&o.cpuProfile, "cpuprofile", "", "write a CPU profile of this process to `FILE`")
+	f.StringVar(&o.memProfile, "memprofile", "", "write an allocation profile of this process to `FILE`")
+	cmd.MarkFlagsMutuallyExclusive("data", "memory")
+	cmd.MarkFlagsMutuallyExclusive("count", "duration")
+	cmd.MarkFlagsMutuallyExclusive("count", "warmup")
+}
+
+// addServerFlags adds the flags that select a network server.
+func (o *options) addServerFlags(cmd *cobra.Command, defaultTarget string) {
+	f := cmd.Flags()
+	f.StringVar(&o.address, "target", defaultTarget, "`ADDRESS` of a running server")
+	f.IntSliceVar(&o.pids, "pid", nil, "process IDs of the target, whose CPU time, memory and disk writes are summed (Linux)")
+	f.BoolVar(&o.TLS, "tls", false, "connect to the target with TLS")
+	f.StringVar(&o.caFile, "tls-ca", "", "trust the CA certificates in this PEM `FILE`; implies --tls")
+	f.BoolVar(&o.spawn, "spawn", false, "start a broker for this run instead of using --target")
+	f.StringVar(&o.broker, "broker", "", "`BINARY` to start; implies --spawn (default: broker, next to this program or in PATH)")
+	f.StringArrayVar(&o.brokerArgs, "broker-arg", nil, "extra `ARGUMENT` for the spawned broker; may be repeated")
+}
+
+// addQueueFlags adds the flags of drivers that poll queues.
+func (o *options) addQueueFlags(cmd *cobra.Command, defaultBatch int) {
+	f := cmd.Flags()
+	f.IntVar(&o.Destinations, "queues", 8, "number of queues")
+	f.IntVar(&o.Batch, "batch", defaultBatch, "messages per request")
+	f.BoolVar(&o.FIFO, "fifo", false, "use FIFO queues and verify the order within each message group")
+	f.IntVar(&o.Groups, "groups", 16, "message groups per producer, with --fifo")
+	f.BoolVar(&o.Backlog, "backlog", false, "send all --count messages first, then measure only their consumption")
+}
+
+// addPushFlags adds the flags of drivers whose server pushes messages over a long-lived connection.
+func (o *options) addPushFlags(cmd *cobra.Command) {
+	f := cmd.Flags()
+	o.ordered = true
+	f.IntVar(&o.Window, "window", 100, "maximum unacknowledged sends per connection")
+	f.IntVar(&o.Idle, "idle", 0, "measure the cost of this many idle connections instead of sending messages")
+	f.DurationVar(&o.HeartBeat, "heart-beat", 10*time.Second, "heartbeat interval, with --idle")
+	f.BoolVar(&o.Subscribed, "subscribed", false, "give each connection its own subscription, with --idle")
+}
+
+// validate checks the parsed flags and fills in the settings that follow from them.
+func (o *options) validate() error {
+	var errs []error
+	require := func(ok bool, format string, args ...any) {
+		if !ok {
+			errs = append(errs, fmt.Errorf(format, args...))
+		}
+	}
+	reject := func(when bool, reason string, flags ...string) {
+		for _, name := range flags {
+			require(!when || !o.given(name), "--%s %s", name, reason)
+		}
+	}
+	o.spawn = o.spawn || o.broker != ""
+	external := !o.spawn && o.Protocol != "core"
+	reject(external, "requires --spawn", "data", "memory", "sync", "broker-arg")
+	reject(o.spawn, "cannot be used with --spawn", "target", "pid", "tls", "tls-ca")
+	reject(!o.FIFO, "requires --fifo", "groups")
+	reject(o.Idle == 0, "requires --idle", "heart-beat", "subscribed")
+	reject(o.Idle > 0, "cannot be used with --idle", "producers", "consumers", "publishers", "subscribers",
+		"queues", "topics", "window", "size", "rate", "count", "ahead")
+
+	n := o.Destinations
+	require(n > 0, "invalid number of queues or topics %d: use at least 1", n)
+	require(o.Producers >= n && o.Producers <= maxProducers,
+		"invalid number of producers %d: use %d (one per queue or topic) to %d", o.Producers, n, maxProducers)
+	require(o.Consumers == 0 || o.Consumers >= n,
+		"invalid number of consumers %d: use 0, or at least %d (one per queue or topic)", o.Consumers, n)
+	require(!o.Fanout || o.Consumers%max(n, 1) == 0, "%d consumers cannot be spread evenly over %d topics", o.Consumers, n)
+	require(o.Size >= stampBytes && o.Size <= maxBodyBytes, "invalid --size %d: use %d to %d", o.Size, stampBytes, maxBodyBytes)
+	require(o.Window > 0 && o.Window <= maxWindow, "invalid --window %d: use 1 to %d", o.Window, maxWindow)
+	require(o.Batch > 0, "invalid --batch %d: use at least 1", o.Batch)
+	require(!o.FIFO || o.Groups > 0, "invalid --groups %d: use at least 1", o.Groups)
+	require(o.Duration > 0 && o.drain > 0, "--duration and --drain must be positive")
+	require(o.Rate >= 0 && o.Count >= 0 && o.Ahead >= 0 && o.Idle >= 0, "--rate, --count, --ahead and --idle must not be negative")
+	require(!o.Backlog || o.Count > 0 && o.Consumers > 0, "--backlog requires --count and consumers")
+	require(o.Idle == 0 || o.spawn || len(o.pids) > 0, "--idle requires --spawn or --pid")
+	require(o.Idle == 0 || o.HeartBeat >= time.Second && o.HeartBeat <= time.Hour, "invalid --heart-beat %v: use 1s to 1h", o.HeartBeat)
+	require(slices.Contains([]string{"commit", "interval", "never"}, o.Sync), "invalid --sync %q: use commit, interval or never", o.Sync)
+	require(o.output == "table" || o.output == "json", "invalid --output %q: use table or json", o.output)
+
+	if external {
+		_, _, err := net.SplitHostPort(o.address)
+		require(err == nil, "invalid --target %q: specify a host and a port", o.address)
+		o.Sync = "" // Unknown, so it must not appear in the result.
+	}
+	if o.Idle > 0 {
+		o.Producers, o.Consumers, o.Destinations = 0, o.Idle, o.Idle
+	} else {
+		o.HeartBeat, o.Subscribed = 0, true
+	}
+	if o.caFile != "" {
+		o.TLS, o.tlsConfig = true, &tls.Config{RootCAs: x509.NewCertPool()}
+		pem, err := os.ReadFile(o.caFile)
+		require(err == nil, "read --tls-ca: %w", err)
+		require(err != nil || o.tlsConfig.RootCAs.AppendCertsFromPEM(pem), "no PEM certificate in %s", o.caFile)
+	}
+	return errors.Join(errs...)
+}
+
+// destination returns the queue or topic name for the producer or consumer with the given index.
+func (o *options) destination(index int) string {
+	name := o.prefix + "-" + strconv.Itoa(index%o.Destinations)
+	if o.FIFO {
+		name += ".fifo"
+	}
+	return name
+}
+
+// copies returns how many times each message should be delivered.
+func (o *options) copies() int {
+	if o.Fanout {
+		return o.Consumers / o.Destinations
+	}
+	return min(o.Consumers, 1)
+}

@@ -1,0 +1,131 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"strconv"
+	"sync/atomic"
+	"time"
+)
+
+// maxWindow is the number of MQTT packet identifiers.
+const maxWindow = math.MaxUint16
+
+// A sender is the protocol side of a producer.
+type sender interface {
+	// send sends or buffers a batch, which it must not retain. Once the server has acknowledged the batch,
+	// the driver passes slot to producer.ack, before send returns or later from another goroutine.
+	send(slot int, batch []message) error
+	// flush writes any buffered batches.
+	flush() error
+	close()
+}
+
+// message is an outgoing message. Its group and dedupID are empty except on FIFO queues.
+type message struct {
+	body           []byte
+	group, dedupID string
+}
+
+// producer sends numbered messages to one destination, with a window of unacknowledged batches.
+type producer struct {
+	run    *runner
+	index  int
+	sender sender
+	window int // A driver may lower this in connect, to a limit set by the server.
+	slots  []pendingBatch
+	free   chan int // Indexes of unused slots.
+}
+
+// pendingBatch describes an unacknowledged batch. A size of zero marks an unused slot.
+type pendingBatch struct{ size, due atomic.Int64 }
+
+func newProducer(r *runner, index int) *producer {
+	n := r.o.Window
+	return &producer{run: r, index: index, window: n, slots: make([]pendingBatch, n), free: make(chan int, n)}
+}
+
+// produce sends until ctx ends or the producer's share of --count is sent. With --rate, latency is measured
+// from the scheduled time, so a stall counts against every message it delays (no coordinated omission).
+func (p *producer) produce(ctx context.Context, begin time.Duration) error {
+	r, o := p.run, p.run.o
+	for slot := range p.window {
+		p.free <- slot
+	}
+	quota := int64(math.MaxInt64)
+	if o.Count > 0 {
+		quota = (o.Count + int64(o.Producers-1-p.index)) / int64(o.Producers)
+	}
+	batch := make([]message, o.Batch)
+	for seq := int64(0); seq < quota && ctx.Err() == nil; seq += int64(len(batch)) {
+		batch = batch[:min(int64(o.Batch), quota-seq)]
+		var due time.Duration
+		if o.Rate > 0 {
+			position := seq*int64(o.Producers) + int64(p.index*o.Batch) // Producers take turns.
+			due = begin + time.Duration(float64(position)*float64(time.Second)/o.Rate)
+		}
+		slot, ok := p.acquire(ctx, len(batch), due)
+		if !ok {
+			break
+		}
+		if o.Rate == 0 {
+			due = r.now()
+		}
+		for i := range batch {
+			m, s := &batch[i], stamp{producer: p.index, seq: seq + int64(i), due: due}
+			m.body = r.bodies.append(m.body[:0], s)
+			if o.FIFO {
+				m.group = strconv.Itoa(p.index*o.Groups + int(s.seq%int64(o.Groups)))
+				m.dedupID = string(m.body[:stampBytes])
+			}
+		}
+		p.slots[slot].due.Store(int64(due))
+		p.slots[slot].size.Store(int64(len(batch)))
+		r.verifier.recordSend(p.index, len(batch))
+		if err := p.sender.send(slot, batch); err != nil {
+			return err
+		}
+	}
+	return p.sender.flush()
+}
+
+// acquire waits for the due time, credit for n messages and a free slot. It returns false if ctx ends first.
+func (p *producer) acquire(ctx context.Context, n int, due time.Duration) (slot int, ok bool) {
+	r := p.run
+	credit, weight := r.credit[p.index%len(r.credit)], int64(n*r.o.copies())
+	early := due > 0 && due > r.now()
+	hasCredit := credit == nil || !early && credit.TryAcquire(weight)
+	if !early && hasCredit && len(p.free) > 0 {
+		return <-p.free, true
+	}
+	// Buffered messages hold the credit and slots that this producer is about to wait for.
+	if err := p.sender.flush(); err != nil {
+		r.fail(fmt.Errorf("send: %w", err))
+		return 0, false
+	}
+	if early && sleep(ctx, due-r.now()) != nil || !hasCredit && credit.Acquire(ctx, weight) != nil {
+		return 0, false
+	}
+	select {
+	case slot = <-p.free:
+		return slot, true
+	case <-ctx.Done():
+		return 0, false
+	}
+}
+
+// ack records that the server acknowledged the batch in slot. It never blocks.
+func (p *producer) ack(slot int) error {
+	var size int64
+	if slot >= 0 && slot < len(p.slots) {
+		size = p.slots[slot].size.Swap(0)
+	}
+	if size == 0 {
+		return fmt.Errorf("server acknowledged send %d, which is not pending", slot)
+	}
+	p.run.latencies.record(stepSend, p.index, p.run.now()-time.Duration(p.slots[slot].due.Load()))
+	p.run.acked.Add(size)
+	p.free <- slot
+	return nil
+}

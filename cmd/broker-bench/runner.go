@@ -1,0 +1,248 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
+)
+
+const (
+	requestTimeout  = 30 * time.Second
+	pollInterval    = 2 * time.Millisecond
+	concurrentDials = 16
+)
+
+// A driver adapts one protocol to the runner. Its exported fields are copied into the JSON result.
+// Canceling the context of a producer or consumer must unblock its I/O.
+type driver interface {
+	// configure checks the driver's flags and adjusts the shared options before they are validated.
+	configure() error
+	// setup creates the resources of a run, such as queues.
+	setup(context.Context) error
+	// connect opens the connection of a producer.
+	connect(context.Context, *producer) (sender, error)
+	// subscribe starts delivering messages to a consumer, until stop is called.
+	subscribe(context.Context, *consumer) (stop func(), err error)
+	// cleanup removes the resources of a run. It is called even if setup fails.
+	cleanup(context.Context) error
+}
+
+// runner holds the state that the producers and consumers of one run share.
+type runner struct {
+	o      *options
+	driver driver
+	fail   context.CancelCauseFunc // Aborts the run. The first error is reported.
+	epoch  time.Time
+
+	bodies    *bodyPool
+	verifier  *verifier
+	latencies latencies
+	credit    []*semaphore.Weighted // Enforces --ahead per destination; nil entries are unlimited.
+
+	producing atomic.Int64 // Producers that have not finished.
+	acked     atomic.Int64 // Messages that the server has acknowledged.
+	settled   atomic.Int64 // Distinct deliveries that consumers have acknowledged or deleted.
+
+	mu    sync.Mutex
+	stops []func() // One per open connection.
+}
+
+// runWorkload runs the workload described by o. Failed verification is part of the result, not an error.
+func runWorkload(ctx context.Context, o *options, d driver) (res *result, err error) {
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	r := &runner{
+		o: o, driver: d, fail: fail, epoch: time.Now(),
+		bodies:   newBodyPool(o.Seed, o.Size, o.textBodies),
+		verifier: newVerifier(o),
+		credit:   make([]*semaphore.Weighted, o.Destinations),
+	}
+	if o.Ahead > 0 && o.Consumers > 0 && !o.Backlog {
+		for i := range r.credit {
+			r.credit[i] = semaphore.NewWeighted(int64(max(o.Ahead, o.Batch) * o.copies()))
+		}
+	}
+	res = &result{Options: o, Driver: d}
+	measure := r.measureLoad
+	if o.Idle > 0 {
+		measure = r.measureIdle
+	}
+	if err = d.setup(ctx); err == nil {
+		err = measure(ctx, res)
+	}
+	if err != nil {
+		fail(err)
+	}
+	var stopping sync.WaitGroup
+	for _, stop := range r.stops {
+		stopping.Go(stop)
+	}
+	stopping.Wait()
+	if err := d.cleanup(context.WithoutCancel(ctx)); err != nil {
+		fail(fmt.Errorf("clean up: %w", err))
+	}
+	res.Check, res.Latency = r.verifier.check(), r.latencies.summarize()
+	return res, context.Cause(ctx)
+}
+
+// now returns the monotonic time since the start of the run.
+func (r *runner) now() time.Duration { return time.Since(r.epoch) }
+
+// openAll calls open for indexes 0 to n-1 and arranges for the connections to be stopped after the run.
+func (r *runner) openAll(ctx context.Context, n int, open func(index int) (stop func(), err error)) error {
+	var g errgroup.Group
+	g.SetLimit(concurrentDials)
+	for i := 0; i < n && ctx.Err() == nil; i++ {
+		g.Go(func() error {
+			stop, err := open(i)
+			if err != nil {
+				r.fail(err)
+				return err
+			}
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			r.stops = append(r.stops, stop)
+			return nil
+		})
+	}
+	return errors.Join(g.Wait(), ctx.Err())
+}
+
+func (r *runner) startConsumers(ctx context.Context) error {
+	return r.openAll(ctx, r.o.Consumers, func(i int) (func(), error) {
+		return r.driver.subscribe(ctx, &consumer{run: r, index: i})
+	})
+}
+
+// connectProducers connects all producers. They send from the call of start until the call of stop, or
+// until they have sent --count messages.
+func (r *runner) connectProducers(ctx context.Context) (start, stop func(), err error) {
+	sending, stop := context.WithCancel(ctx)
+	producers := make([]*producer, r.o.Producers)
+	var running sync.WaitGroup
+	err = r.openAll(ctx, len(producers), func(i int) (_ func(), err error) {
+		p := newProducer(r, i)
+		producers[i] = p
+		p.sender, err = r.driver.connect(ctx, p)
+		return func() { running.Wait(); p.sender.close() }, err
+	})
+	return func() {
+		begin := r.now()
+		r.producing.Store(int64(len(producers)))
+		for _, p := range producers {
+			running.Go(func() {
+				defer r.producing.Add(-1)
+				if err := p.produce(sending, begin); err != nil {
+					r.fail(fmt.Errorf("send: %w", err))
+				}
+			})
+		}
+	}, stop, err
+}
+
+// measureLoad sends and consumes messages, measures, and waits for the outstanding messages.
+func (r *runner) measureLoad(ctx context.Context, res *result) error {
+	o := r.o
+	if !o.Backlog {
+		if err := r.startConsumers(ctx); err != nil {
+			return err
+		}
+	}
+	start, stop, err := r.connectProducers(ctx)
+	defer stop()
+	if err != nil {
+		return err
+	}
+	switch {
+	case o.Backlog:
+		start()
+		if err := r.drain(ctx, 0); err != nil {
+			return err
+		}
+		return r.measure(res, func() error { return errors.Join(r.startConsumers(ctx), r.drain(ctx, o.copies())) })
+	case o.Count > 0:
+		return r.measure(res, func() error { start(); return r.drain(ctx, o.copies()) })
+	}
+	start()
+	if err := sleep(ctx, o.Warmup); err != nil {
+		return err
+	}
+	err = r.measure(res, func() error { return sleep(ctx, o.Duration) })
+	stop()
+	return errors.Join(err, r.drain(ctx, o.copies()))
+}
+
+// measureIdle holds idle connections open and records the server's growth. A dropped connection fails the run.
+func (r *runner) measureIdle(ctx context.Context, res *result) error {
+	if err := sleep(ctx, r.o.Warmup); err != nil {
+		return err
+	}
+	before, err := readUsage(r.o.pids...)
+	if err != nil {
+		return err
+	}
+	if err := r.startConsumers(ctx); err != nil {
+		return err
+	}
+	err = r.measure(res, func() error { return sleep(ctx, r.o.Duration) })
+	res.Idle = idleCost{RSSBefore: before.RSS, PerConnection: (res.ServerMemory.RSS - before.RSS) / int64(r.o.Idle)}
+	return err
+}
+
+// measure records the throughput and resource usage during phase. Latency recording continues afterward, so
+// that the slowest messages, which complete last, are not left out.
+func (r *runner) measure(res *result, phase func() error) error {
+	before, err := r.sample()
+	if err != nil {
+		return err
+	}
+	r.latencies.enabled.Store(true)
+	if err := phase(); err != nil {
+		return err
+	}
+	after, err := r.sample()
+	res.setInterval(before, after)
+	return err
+}
+
+// drain waits until the producers have finished and each message has been acknowledged and then consumed
+// the given number of times. It gives up after --drain without progress. Missing acknowledgements are then an
+// error; missing deliveries are left for the verifier to report.
+func (r *runner) drain(ctx context.Context, copies int) error {
+	progress, progressAt := int64(0), r.now()
+	for {
+		finished := r.producing.Load() == 0 // Read first: the sent count is final only once this is true.
+		acked, settled, sent := r.acked.Load(), r.settled.Load(), r.verifier.totalSent.Load()
+		caughtUp := acked == sent && settled == sent*int64(copies)
+		switch {
+		case caughtUp && finished:
+			return nil
+		case caughtUp || acked+settled > progress:
+			progress, progressAt = acked+settled, r.now()
+		case r.now()-progressAt < r.o.drain:
+		case acked < sent:
+			return fmt.Errorf("%d sends were not acknowledged within %v", sent-acked, r.o.drain)
+		default:
+			return nil
+		}
+		if err := sleep(ctx, pollInterval); err != nil {
+			return err
+		}
+	}
+}
+
+// sleep waits for d, or returns an error if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}

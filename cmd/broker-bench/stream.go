@@ -1,0 +1,104 @@
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"sync"
+	"time"
+)
+
+// bufferBytes is the size of a busy connection's read buffer, and the amount of output that triggers a write.
+const bufferBytes = 32 << 10
+
+// dial connects to the server. The connection is closed when ctx ends.
+func dial(ctx context.Context, o *options) (net.Conn, error) {
+	dialer := &net.Dialer{Timeout: requestTimeout}
+	connect := dialer.DialContext
+	if o.TLS {
+		connect = (&tls.Dialer{NetDialer: dialer, Config: o.tlsConfig}).DialContext
+	}
+	conn, err := connect(ctx, "tcp", o.address)
+	if err != nil {
+		return nil, err
+	}
+	context.AfterFunc(ctx, func() { conn.Close() })
+	return conn, conn.SetDeadline(time.Now().Add(requestTimeout))
+}
+
+// stream is a pipelined STOMP or MQTT connection. The sending and reading goroutines each own an output
+// buffer. They write only whole frames, and net.Conn serializes writes, so no lock is needed.
+type stream struct {
+	conn      net.Conn
+	out       []byte    // Output of the sending goroutine.
+	replies   []byte    // Output of the reading goroutine, written before its next read.
+	consumer  *consumer // Settled after replies are written; nil on a producer's connection.
+	heartbeat []byte    // The protocol's keep-alive frame.
+	goodbye   []byte    // The frames that ask the server to close the connection.
+	cancel    context.CancelFunc
+	wg        sync.WaitGroup
+}
+
+// Read writes the pending replies and then reads, so that one write acknowledges all messages of one read.
+func (s *stream) Read(p []byte) (int, error) {
+	if err := s.write(&s.replies); err != nil {
+		return 0, err
+	}
+	if s.consumer != nil {
+		s.consumer.settle()
+	}
+	return s.conn.Read(p)
+}
+
+func (s *stream) write(buf *[]byte) error {
+	if len(*buf) == 0 {
+		return nil
+	}
+	_, err := s.conn.Write(*buf)
+	*buf = (*buf)[:0]
+	return err
+}
+
+func (s *stream) flush() error { return s.write(&s.out) }
+
+func (s *stream) flushIfFull() error {
+	if len(s.out) < bufferBytes {
+		return nil
+	}
+	return s.flush()
+}
+
+// start ends the handshake. In the background it sends heartbeats and calls handleNext for each incoming
+// frame. An error before close fails the run.
+func (s *stream) start(ctx context.Context, r *runner, handleNext func() error) {
+	ctx, s.cancel = context.WithCancel(ctx)
+	err := s.conn.SetDeadline(time.Time{})
+	s.wg.Go(func() {
+		for err == nil {
+			err = handleNext()
+		}
+		if ctx.Err() == nil {
+			r.fail(fmt.Errorf("connection failed: %w", err))
+		}
+	})
+	if interval := r.o.HeartBeat; interval > 0 {
+		s.wg.Go(func() {
+			// The random first delay spreads the heartbeats of many connections over the interval.
+			for delay := rand.N(interval); sleep(ctx, delay) == nil; delay = interval {
+				_, _ = s.conn.Write(s.heartbeat) // The reader reports a broken connection.
+			}
+		})
+	}
+}
+
+// close disconnects a started stream and waits for the server to process everything sent so far. Errors are
+// ignored because the measurement is over.
+func (s *stream) close() {
+	s.cancel()
+	_ = s.conn.SetDeadline(time.Now().Add(requestTimeout))
+	_, _ = s.conn.Write(s.goodbye)
+	s.wg.Wait()
+	s.conn.Close()
+}

@@ -1,0 +1,63 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"runtime"
+	"time"
+
+	"github.com/prometheus/procfs"
+)
+
+// memory is the resident set size of a group of processes.
+type memory struct {
+	RSS  int64 `json:"rss_bytes"`
+	Peak int64 `json:"peak_rss_bytes"`
+}
+
+// usage is the cumulative resource usage of a group of processes.
+type usage struct {
+	memory
+	cpuSeconds float64 // User and system time, in steps of 10 ms.
+	diskBytes  int64   // Bytes written to storage devices.
+}
+
+// readUsage sums the usage of the given processes. It returns zero on systems other than Linux.
+func readUsage(pids ...int) (usage, error) {
+	var u usage
+	if runtime.GOOS != "linux" {
+		return u, nil
+	}
+	for _, pid := range pids {
+		p, err := procfs.NewProc(pid)
+		if err != nil {
+			return u, fmt.Errorf("find process %d: %w", pid, err)
+		}
+		stat, statErr := p.Stat()
+		status, statusErr := p.NewStatus()
+		if err := errors.Join(statErr, statusErr); err != nil {
+			return u, fmt.Errorf("read usage of process %d: %w", pid, err)
+		}
+		u.cpuSeconds += stat.CPUTime()
+		u.RSS += int64(status.VmRSS)
+		u.Peak += int64(status.VmHWM)
+		if io, err := p.IO(); err == nil { // Not readable for another user's process.
+			u.diskBytes += int64(io.WriteBytes)
+		}
+	}
+	return u, nil
+}
+
+// sample holds the counters of a run at one moment.
+type sample struct {
+	at             time.Duration
+	acked, settled int64
+	self, server   usage
+}
+
+func (r *runner) sample() (sample, error) {
+	self, selfErr := readUsage(os.Getpid())
+	server, serverErr := readUsage(r.o.pids...)
+	return sample{r.now(), r.acked.Load(), r.settled.Load(), self, server}, errors.Join(selfErr, serverErr)
+}

@@ -1,0 +1,107 @@
+package main
+
+import (
+	"fmt"
+	"sync"
+	"sync/atomic"
+)
+
+// verifier detects lost, duplicated, misrouted and reordered messages, using one bit per delivery. It is
+// safe for concurrent use.
+type verifier struct {
+	o         *options
+	sent      []atomic.Int64 // Indexed by producer.
+	histories []history      // One per producer and expected copy.
+
+	totalSent, received, duplicated, corrupt, reordered atomic.Int64
+}
+
+// history records which messages of one producer have reached one queue or subscription.
+type history struct {
+	mu     sync.Mutex
+	seen   []uint64      // Bit set of sequence numbers.
+	latest map[int]int64 // Highest sequence number per FIFO group, or else per consumer.
+}
+
+func newVerifier(o *options) *verifier {
+	v := &verifier{o: o, sent: make([]atomic.Int64, o.Producers), histories: make([]history, o.Producers*o.copies())}
+	for i := range v.histories {
+		v.histories[i].latest = map[int]int64{}
+	}
+	return v
+}
+
+// recordSend registers a producer's next n messages. It must be called before they are sent, because a
+// delivery can overtake the acknowledgement.
+func (v *verifier) recordSend(producer, n int) {
+	v.sent[producer].Add(int64(n))
+	v.totalSent.Add(int64(n))
+}
+
+// recordDelivery reports whether s is an expected message that has not been delivered before.
+func (v *verifier) recordDelivery(consumer int, s stamp) bool {
+	o := v.o
+	if s.producer >= o.Producers || s.seq >= v.sent[s.producer].Load() || (s.producer-consumer)%o.Destinations != 0 {
+		v.corrupt.Add(1)
+		return false
+	}
+	h := &v.histories[s.producer]
+	if o.Fanout {
+		h = &v.histories[consumer/o.Destinations*o.Producers+s.producer]
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	word, bit := int(s.seq/64), uint64(1)<<(s.seq%64)
+	for len(h.seen) <= word {
+		h.seen = append(h.seen, 0)
+	}
+	if h.seen[word]&bit != 0 {
+		v.duplicated.Add(1)
+		return false
+	}
+	h.seen[word] |= bit
+	v.received.Add(1)
+	if o.FIFO || o.ordered {
+		key := consumer
+		if o.FIFO {
+			key = int(s.seq % int64(o.Groups))
+		}
+		if s.seq < h.latest[key] {
+			v.reordered.Add(1)
+		} else {
+			h.latest[key] = s.seq
+		}
+	}
+	return true
+}
+
+// check is the outcome of verification. It covers the whole run, including the warmup.
+type check struct {
+	Sent       int64 `json:"sent"`
+	Received   int64 `json:"received"`
+	Lost       int64 `json:"lost"`
+	Duplicated int64 `json:"duplicated"`
+	Corrupt    int64 `json:"corrupt"` // Altered, misrouted or not sent by this run.
+	Reordered  int64 `json:"reordered"`
+}
+
+func (v *verifier) check() check {
+	sent, received := v.totalSent.Load(), v.received.Load()
+	return check{
+		Sent: sent, Received: received, Lost: sent*int64(v.o.copies()) - received,
+		Duplicated: v.duplicated.Load(), Corrupt: v.corrupt.Load(), Reordered: v.reordered.Load(),
+	}
+}
+
+// String returns the counts on one line.
+func (c check) String() string {
+	return fmt.Sprintf("%d sent, %d received, %d lost, %d duplicated, %d corrupt, %d out of order",
+		c.Sent, c.Received, c.Lost, c.Duplicated, c.Corrupt, c.Reordered)
+}
+
+func (c check) err() error {
+	if c.Lost+c.Duplicated+c.Corrupt+c.Reordered > 0 {
+		return fmt.Errorf("verification failed: %v", c)
+	}
+	return nil
+}

@@ -1,8 +1,0 @@
-//go:build !unix
-
-package bench
-
-import "time"
-
-// SelfCPU returns 0: this system does not tell.
-func SelfCPU() time.Duration { return 0 }
