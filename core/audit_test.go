@@ -33,7 +33,7 @@ func Audit(e *Engine) error {
 	kept := int64(0)
 	for name, q := range e.queues.byName {
 		q.mu.Lock()
-		if !q.gone && q.full {
+		if !q.deleted && q.loaded {
 			for _, err := range q.audit() {
 				errs = append(errs, fmt.Errorf("queue %q: %w", name, err))
 			}
@@ -42,12 +42,12 @@ func Audit(e *Engine) error {
 		for _, l := range q.lanes.byPlace {
 			kept += int64(l.win.bytes + l.recent.bytes)
 		}
-		for _, v := range q.dispatch.selectors.views {
+		for _, v := range q.dispatch.selectors.cursors {
 			if v.started {
 				kept += int64(v.due.win.bytes)
 			}
-			for _, vl := range v.lanes {
-				kept += int64(vl.win.bytes)
+			for _, cl := range v.lanes {
+				kept += int64(cl.win.bytes)
 			}
 		}
 		q.mu.Unlock()
@@ -67,7 +67,7 @@ func (q *queue) audit() (errs []error) {
 	lanes := []*lane{q.lanes.tail}
 	for p, l := range q.lanes.byPlace {
 		bad(l.place == p, "lane of %v is at %v", l.place, p)
-		bad(l.count > 0 || l.inRing || l.inTurn || l.asleep, "lane %v is empty and stays in memory", p)
+		bad(l.count > 0 || l.inRing || l.inStickyRing || l.asleep, "lane %v is empty and stays in memory", p)
 		lanes = append(lanes, l)
 	}
 	back := make(map[*lane]int)
@@ -79,7 +79,7 @@ func (q *queue) audit() (errs []error) {
 		bad(le.lane == q.lanes.get(le.place), "lease %d points to a lane that is not there", s)
 		bad(!le.decided, "lease %d is left decided", s)
 		bad(le.status != leaseDead && le.status != leaseDeleting && le.status != leaseFree, "lease %d is left with status %d", s, le.status)
-		bad(le.marked || le.owner != nil || slices.Contains(le.lane.unmarked, s), "lease %d has neither a state record nor an owner, and holds no cursor back", s)
+		bad(le.recorded || le.owner != nil || slices.Contains(le.lane.unrecorded, s), "lease %d has neither a state record nor an owner, and holds no cursor back", s)
 		switch le.status {
 		case leaseInFlight:
 			inFlight++
@@ -104,18 +104,18 @@ func (q *queue) audit() (errs []error) {
 		buckets += b.n
 	}
 	bad(inFlight == q.leases.inFlight && hidden == q.leases.hidden, "%d in flight, %d hidden, counted are %d and %d", inFlight, hidden, q.leases.inFlight, q.leases.hidden)
-	bad(back[nil] == q.lanes.due.back, "%d delayed came back, counted are %d", back[nil], q.lanes.due.back)
+	bad(back[nil] == q.lanes.due.numReturned, "%d delayed came back, counted are %d", back[nil], q.lanes.due.numReturned)
 	for _, l := range lanes {
-		bad(back[l] == l.back, "lane %v: %d came back, counted are %d", l.place, back[l], l.back)
+		bad(back[l] == l.numReturned, "lane %v: %d came back, counted are %d", l.place, back[l], l.numReturned)
 		slices.Sort(flying[l])
-		bad(slices.Equal(flying[l], l.flying), "lane %v: %v block it, noted are %v", l.place, flying[l], l.flying)
+		bad(slices.Equal(flying[l], l.inFlight), "lane %v: %v block it, noted are %v", l.place, flying[l], l.inFlight)
 		bad(slices.Contains(q.lanes.ring, l) == l.inRing, "lane %v: in the ring %v", l.place, l.inRing)
-		sure := l.atTail || l.win.len() > 0 || l.back > 0
-		bad(l.inRing || l == q.lanes.tail || !sure || !q.lanes.ready(l) || l.asleep, "lane %v has something to give and no turn: %+v, durable to %d", l.place, *l, q.lanes.durTail)
-		bad(len(l.forgot) == 0 && !l.paging, "lane %v is being paged", l.place)
-		for _, s := range l.unmarked {
+		sure := l.atTail || l.win.len() > 0 || l.numReturned > 0
+		bad(l.inRing || l == q.lanes.tail || !sure || !q.lanes.ready(l) || l.asleep, "lane %v has something to give and no turn: %+v, durable to %d", l.place, *l, q.lanes.durableTail)
+		bad(len(l.deleted) == 0 && !l.paging, "lane %v is being paged", l.place)
+		for _, s := range l.unrecorded {
 			_, le := q.leases.find(s)
-			bad(le != nil && !le.marked, "lane %v waits for the mark of %d", l.place, s)
+			bad(le != nil && !le.recorded, "lane %v waits for the mark of %d", l.place, s)
 		}
 		holes := 0
 		for i := l.win.head; i < len(l.win.buf); i++ {
@@ -144,7 +144,7 @@ func (q *queue) auditGroups(lanes []*lane) (errs []error) {
 	g := q.dispatch.sticky
 	if g == nil {
 		for _, l := range lanes {
-			bad(!l.inTurn && l.holder == nil, "lane %v: its group is somebody's, and there is nobody", l.place)
+			bad(!l.inStickyRing && l.holder == nil, "lane %v: its group is somebody's, and there is nobody", l.place)
 		}
 		return errs
 	}
@@ -155,14 +155,14 @@ func (q *queue) auditGroups(lanes []*lane) (errs []error) {
 			_, in := g.consumers[c]
 			_, has := c.held[l]
 			bad(in && has, "lane %v: its holder is there: %v, and knows of it: %v", l.place, in, has)
-			bad(g.kept[l.place] == nil, "lane %v: its group is remembered twice", l.place)
+			bad(g.idle[l.place] == nil, "lane %v: its group is remembered twice", l.place)
 			ring = c.ring
 			held++
 		}
-		bad(slices.Contains(ring, l) == l.inTurn, "lane %v: has a turn %v", l.place, l.inTurn)
-		sure := l.atTail || l.win.len() > 0 || l.back > 0
-		bad(l.inTurn || l == q.lanes.tail || !sure || !q.lanes.ready(l), "lane %v has something to give a consumer and no turn", l.place)
-		if l.inTurn {
+		bad(slices.Contains(ring, l) == l.inStickyRing, "lane %v: has a turn %v", l.place, l.inStickyRing)
+		sure := l.atTail || l.win.len() > 0 || l.numReturned > 0
+		bad(l.inStickyRing || l == q.lanes.tail || !sure || !q.lanes.ready(l), "lane %v has something to give a consumer and no turn", l.place)
+		if l.inStickyRing {
 			turns++
 		}
 	}
@@ -172,9 +172,9 @@ func (q *queue) auditGroups(lanes []*lane) (errs []error) {
 		held -= len(c.held)
 		bad(c.waiter == nil || c.waiter.list == &q.dispatch.waiters.sticky && !c.waiter.woken, "a consumer waits elsewhere")
 	}
-	bad(turns == g.turns && turns == inRings, "%d lanes have turns, counted are %d, and in rings %d", turns, g.turns, inRings)
+	bad(turns == g.scheduled && turns == inRings, "%d lanes have turns, counted are %d, and in rings %d", turns, g.scheduled, inRings)
 	bad(held == 0, "consumers hold %d lanes less than there are", held)
-	bad(g.order.Len() == len(g.kept) && len(g.kept) <= groupsKept, "%d groups are remembered in order, %d by place", g.order.Len(), len(g.kept))
+	bad(g.order.Len() == len(g.idle) && len(g.idle) <= maxIdleGroups, "%d groups are remembered in order, %d by place", g.order.Len(), len(g.idle))
 	return errs
 }
 
@@ -186,7 +186,7 @@ func Groups(e *Engine) int {
 	for _, q := range e.queues.byName {
 		q.mu.Lock()
 		if q.dispatch.sticky != nil {
-			n += len(q.dispatch.sticky.kept)
+			n += len(q.dispatch.sticky.idle)
 			for c := range q.dispatch.sticky.consumers {
 				n += len(c.held)
 			}
@@ -209,17 +209,17 @@ func (q *queue) auditViews() (errs []error) {
 		bad(!w.woken, "a waiter that was woken is in the list")
 	}
 	bad(n == q.dispatch.waiters.plain.n, "%d wait, counted are %d", n, q.dispatch.waiters.plain.n)
-	c := &q.dispatch.waiters.calls
-	bad(c.waiters+c.promised+c.selecting+c.held+c.heldTurns == 0, "waiters were woken and have not looked: %+v", *c)
-	bad(q.dispatch.selectors.judging == 0 && q.dispatch.selectors.forgot == nil, "%d pages are being judged", q.dispatch.selectors.judging)
-	for s, views := range q.dispatch.selectors.matches {
-		for _, v := range views {
-			bad(q.dispatch.selectors.views[v.sel.Text()] == v, "%d matches %q, which is forgotten", s, v.sel.Text())
+	c := &q.dispatch.waiters.wakeups
+	bad(c.waiters+c.reserved+c.withSelector+c.deferred+c.deferredGroups == 0, "waiters were woken and have not looked: %+v", *c)
+	bad(q.dispatch.selectors.scans == 0 && q.dispatch.selectors.deleted == nil, "%d pages are being judged", q.dispatch.selectors.scans)
+	for s, cursors := range q.dispatch.selectors.matches {
+		for _, v := range cursors {
+			bad(q.dispatch.selectors.cursors[v.sel.Text()] == v, "%d matches %q, which is forgotten", s, v.sel.Text())
 		}
 		// Known by its lease or still to be received: never gone.
-		bad(len(views) > 0, "%d is kept as a match of nothing", s)
+		bad(len(cursors) > 0, "%d is kept as a match of nothing", s)
 	}
-	for text, v := range q.dispatch.selectors.views {
+	for text, v := range q.dispatch.selectors.cursors {
 		bad(v.sel.Text() == text, "the view of %q is found by %q", v.sel.Text(), text)
 		for w := v.waiters.first; w != nil; w = w.next {
 			bad(!w.woken && w.list == &v.waiters, "a waiter for %q is in a wrong list", text)
@@ -227,24 +227,24 @@ func (q *queue) auditViews() (errs []error) {
 		if !v.started {
 			continue
 		}
-		for i, vl := range v.ring {
-			bad(vl.inRing && !slices.Contains(v.ring[:i], vl), "%q has a lane twice in its ring", text)
+		for i, cl := range v.ring {
+			bad(cl.inRing && !slices.Contains(v.ring[:i], cl), "%q has a lane twice in its ring", text)
 		}
-		for l, vl := range v.lanes {
+		for l, cl := range v.lanes {
 			bad(q.lanes.get(l.place) == l, "%q knows a lane that is not there", text)
-			bad(!vl.paging && vl.l == l, "%q: lane %v is being paged", text, l.place)
-			bad(vl.inRing || !vl.behind && (q.lanes.fifo() || len(vl.ready)+len(vl.slow) == 0), "%q: lane %v has something to give and no turn", text, l.place)
+			bad(!cl.paging && cl.l == l, "%q: lane %v is being paged", text, l.place)
+			bad(cl.inRing || !cl.behind && (q.lanes.fifo() || len(cl.ready)+len(cl.poison) == 0), "%q: lane %v has something to give and no turn", text, l.place)
 		}
 		for s, i := range q.leases.bySeq.each() {
 			le := &q.leases.slab[i]
-			vl := v.lanes[le.lane]
+			cl := v.lanes[le.lane]
 			if le.lane == nil {
-				vl = v.due
+				cl = v.due
 			}
 			if q.lanes.fifo() || le.status != leaseReturned || !slices.Contains(q.dispatch.selectors.matches[s], v) {
 				continue
 			}
-			bad(vl != nil && (slices.Contains(vl.ready, posOf(le)) || slices.Contains(vl.slow, posOf(le))), "%q: %d came back and is not known to be ready", text, s)
+			bad(cl != nil && (slices.Contains(cl.ready, posOf(le)) || slices.Contains(cl.poison, posOf(le))), "%q: %d came back and is not known to be ready", text, s)
 		}
 	}
 	return errs
@@ -257,7 +257,7 @@ func Views(e *Engine) int {
 	n := 0
 	for _, q := range e.queues.byName {
 		q.mu.Lock()
-		n += len(q.dispatch.selectors.views)
+		n += len(q.dispatch.selectors.cursors)
 		q.mu.Unlock()
 	}
 	return n

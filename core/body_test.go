@@ -47,7 +47,7 @@ func publishTo(t *testing.T, n *node, p core.TopicPublish) core.TopicResult {
 // epochs returns the counts of the epochs that storage has.
 func epochs(t *testing.T, n *node) (counts []uint64) {
 	t.Helper()
-	err := n.db.Epochs(func(_ core.QID, v []byte) bool {
+	err := n.db.Segments(func(_ core.QID, v []byte) bool {
 		count, err := core.DecodeEpoch(v)
 		if err != nil {
 			t.Error(err)

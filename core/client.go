@@ -20,7 +20,7 @@ type Principal struct {
 type Client struct {
 	engine    *Engine
 	principal Principal
-	held      atomic.Pointer[heldRights]
+	cached    atomic.Pointer[cachedRights]
 }
 
 // ReceiveOptions says what to receive and how it is leased.

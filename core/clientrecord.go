@@ -61,18 +61,18 @@ func (t *Tx) addRecord(r txRecord) error {
 }
 
 // write appends the edit of the record.
-func (r *txRecord) write(g *group) {
+func (r *txRecord) write(batch *commitBatch) {
 	e := change.Edit{Kind: change.EditDropRecord, Key: []byte(clientRecordPrefix + r.name)}
 	if r.value != nil {
 		e.Kind, e.Value = change.EditPutRecord, slices.Concat([]byte{clientRecordVersion}, r.value)
 	}
-	g.put(e)
+	batch.put(e)
 }
 
 // Record returns the value of a record that Tx.PutRecord put, nil if there is none.
 // What was committed before the call is there, and it is durable.
 func (c *Client) Record(ctx context.Context, name string) ([]byte, error) {
-	if err := c.engine.read(ctx); err != nil {
+	if err := c.engine.readBarrier(ctx); err != nil {
 		return nil, err
 	}
 	v, err := c.engine.store.Record(clientRecordPrefix + name)
@@ -87,7 +87,7 @@ func (c *Client) Record(ctx context.Context, name string) ([]byte, error) {
 // call is there; what is committed meanwhile may be. Nothing is held while visit
 // runs, which may keep the value.
 func (c *Client) Records(ctx context.Context, prefix, after string, visit func(name string, value []byte) bool) error {
-	if err := c.engine.read(ctx); err != nil {
+	if err := c.engine.readBarrier(ctx); err != nil {
 		return err
 	}
 	if after != "" {
@@ -114,10 +114,10 @@ func recordValue(v []byte) ([]byte, error) {
 	return v[1:], nil
 }
 
-// read waits until all that has been decided is durable, so that storage may be
+// readBarrier waits until all that has been decided is durable, so that storage may be
 // read.
-func (e *Engine) read(ctx context.Context) error {
-	if err := e.life.up(); err != nil {
+func (e *Engine) readBarrier(ctx context.Context) error {
+	if err := e.life.checkServing(); err != nil {
 		return err
 	}
 	return wait(ctx, e.seq.barrier())

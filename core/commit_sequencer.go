@@ -12,51 +12,51 @@ import (
 
 // Bounds of the sequencer.
 const (
-	groupBytesTarget = 4 << 20  // an open group at this size holds further operations back
-	groupsInFlight   = 2        // sealed, not yet durable: double buffering
-	operationLarge   = 4 << 10  // from so many bytes on an operation is counted before it is in the group
-	groupBytesDouble = 64 << 10 // a second group is sealed only when it is worth an fsync of its own
+	targetBatchBytes    = 4 << 20  // an open group at this size holds further operations back
+	maxBatchesInFlight  = 2        // sealed, not yet durable: double buffering
+	largeOperationBytes = 4 << 10  // from so many bytes on an operation is counted before it is in the group
+	minPipelinedBytes   = 64 << 10 // a second group is sealed only when it is worth an fsync of its own
 
-	gatherStill = 4                      // yields in a row that brought nothing end the gathering
-	maxGather   = 100 * time.Microsecond // and so does this time
+	maxIdleYields = 4                      // yields in a row that brought nothing end the gathering
+	maxYieldTime  = 100 * time.Microsecond // and so does this time
 
-	gatherBusy = 32                     // two groups that did less were of few clients: the next one does not wait
-	gatherStep = 200 * time.Microsecond // with Options.Gather: in so long whoever was answered asks again
+	minBusyWork     = 32                     // two groups that did less were of few clients: the next one does not wait
+	commitDelayStep = 200 * time.Microsecond // with Options.Gather: in so long whoever was answered asks again
 )
 
 // sequencer owns the open Change and gives out sequences. Operations append to
 // it under mu; one goroutine seals it whenever the committer has room, so that a
 // commit collects what arrived during the one before.
 type sequencer struct {
-	life      *lifecycle
-	clock     *clock.Clock
-	events    *eventBus
-	onDurable func(*group)  // called with mu held; may be nil
-	early     bool          // Options.Early
-	gather    time.Duration // Options.Gather
+	life        *lifecycle
+	clock       *clock.Clock
+	events      *eventBus
+	onDurable   func(*commitBatch) // called with mu held; may be nil
+	asyncCommit bool               // Options.Early
+	commitDelay time.Duration      // Options.Gather
 
-	mu       sync.Mutex
-	sealable sync.Cond // signalled when open becomes non-empty, when a commit ends, and on close
-	room     sync.Cond // broadcast when open has been sealed
-	open     *group
-	sealed   []*group // in flight, oldest first, at most groupsInFlight
-	ending   *commit  // of the group that is durable and being shown to its queues and callers
-	next     Seq
-	err      error // why nothing more is accepted
-	closed   bool
-	spare    []*group // retired: their slices are used again
-	newest   int      // work of the newest group that was sealed
-	busy     int      // and of the one before it as well: their clients may take turns
-	held     int      // operations waiting for room
-	coming   int      // bytes of those that have been let in and are not in open yet
+	mu            sync.Mutex
+	sealable      sync.Cond // signalled when open becomes non-empty, when a commit ends, and on close
+	capacity      sync.Cond // broadcast when open has been sealed
+	open          *commitBatch
+	sealed        []*commitBatch // in flight, oldest first, at most maxBatchesInFlight
+	completing    *commit        // of the group that is durable and being shown to its queues and callers
+	next          Seq
+	err           error // why nothing more is accepted
+	closed        bool
+	spare         []*commitBatch // retired: their slices are used again
+	lastWork      int            // work of the newest group that was sealed
+	recentWork    int            // and of the one before it as well: their clients may take turns
+	blocked       int            // operations waiting for room
+	admittedBytes int            // bytes of those that have been let in and are not in open yet
 
 	durable atomic.Uint64 // number of the last durable group; read with or without mu
 }
 
 func newSequencer(life *lifecycle, clk *clock.Clock, events *eventBus, first Seq) *sequencer {
 	s := &sequencer{life: life, clock: clk, events: events, next: first}
-	s.sealable.L, s.room.L = &s.mu, &s.mu
-	s.open = &group{n: 1, done: &commit{ch: make(chan struct{})}}
+	s.sealable.L, s.capacity.L = &s.mu, &s.mu
+	s.open = &commitBatch{n: 1, done: &commit{ch: make(chan struct{})}}
 	return s
 }
 
@@ -66,25 +66,25 @@ func newSequencer(life *lifecycle, clk *clock.Clock, events *eventBus, first Seq
 // need those locks. arrived is called when the operation is in the group, or has failed.
 func (s *sequencer) admit(bytes int) {
 	s.mu.Lock()
-	for s.open.bytes+s.coming > groupBytesTarget && s.err == nil {
-		s.held++
-		s.room.Wait()
-		s.held--
+	for s.open.bytes+s.admittedBytes > targetBatchBytes && s.err == nil {
+		s.blocked++
+		s.capacity.Wait()
+		s.blocked--
 	}
-	if bytes >= operationLarge {
-		s.coming += bytes
+	if bytes >= largeOperationBytes {
+		s.admittedBytes += bytes
 	}
 	s.mu.Unlock()
 }
 
-func (s *sequencer) arrived(bytes int) {
-	if bytes < operationLarge {
+func (s *sequencer) releaseAdmission(bytes int) {
+	if bytes < largeOperationBytes {
 		return
 	}
 	s.mu.Lock()
-	s.coming -= bytes
-	if s.held > 0 {
-		s.room.Broadcast()
+	s.admittedBytes -= bytes
+	if s.blocked > 0 {
+		s.capacity.Broadcast()
 	}
 	s.mu.Unlock()
 }
@@ -98,10 +98,10 @@ func bytesOf(msgs []Message) (n int) {
 }
 
 // begin locks the sequencer and returns the open group; end unlocks it.
-func (s *sequencer) begin() (*group, error) { return s.beginAs("") }
+func (s *sequencer) begin() (*commitBatch, error) { return s.beginAs("") }
 
 // beginAs is like begin, and attributes the events of the operation to user.
-func (s *sequencer) beginAs(user string) (*group, error) {
+func (s *sequencer) beginAs(user string) (*commitBatch, error) {
 	s.mu.Lock()
 	if s.err != nil {
 		s.mu.Unlock()
@@ -112,7 +112,7 @@ func (s *sequencer) beginAs(user string) (*group, error) {
 }
 
 func (s *sequencer) end() {
-	if s.sealableLocked() || s.owesLocked() {
+	if s.sealableLocked() || s.hasAsyncAcksLocked() {
 		s.sealable.Signal()
 	}
 	s.mu.Unlock()
@@ -120,25 +120,25 @@ func (s *sequencer) end() {
 
 // write appends edits to the open batch and returns its commit.
 func (s *sequencer) write(edits ...change.Edit) (*commit, error) {
-	g, err := s.begin()
+	batch, err := s.begin()
 	if err != nil {
 		return nil, err
 	}
 	defer s.end()
 	for _, e := range edits {
-		g.put(e)
+		batch.put(e)
 	}
-	return g.done, nil
+	return batch.done, nil
 }
 
-// call has f called with the end of the open group: all that was decided before
+// afterCommit has f called with the end of the open group: all that was decided before
 // is durable then, or the node has failed.
-func (s *sequencer) call(f func(error)) error {
-	g, err := s.begin()
+func (s *sequencer) afterCommit(f func(error)) error {
+	batch, err := s.begin()
 	if err != nil {
 		return err
 	}
-	g.calls = append(g.calls, f)
+	batch.callbacks = append(batch.callbacks, f)
 	s.end()
 	return nil
 }
@@ -171,9 +171,9 @@ func (s *sequencer) commitOf(n uint64) *commit {
 	if n == s.open.n {
 		return s.open.done
 	}
-	for _, g := range s.sealed {
-		if g.n == n {
-			return g.done
+	for _, batch := range s.sealed {
+		if batch.n == n {
+			return batch.done
 		}
 	}
 	failed := &commit{ch: make(chan struct{}), err: s.err}
@@ -192,11 +192,11 @@ func (s *sequencer) barrier() *commit {
 	if n := len(s.sealed); n > 0 {
 		return s.sealed[n-1].done
 	}
-	return s.ending
+	return s.completing
 }
 
-// settle waits until all that has been decided so far is durable.
-func (s *sequencer) settle() {
+// flush waits until all that has been decided so far is durable.
+func (s *sequencer) flush() {
 	if c := s.barrier(); c != nil {
 		_ = c.wait() // its callers are told
 	}
@@ -207,10 +207,10 @@ func (s *sequencer) settle() {
 func (s *sequencer) run(committer Committer) {
 	for {
 		s.mu.Lock()
-		for s.tellLocked(); !s.sealableLocked() && (!s.closed || !s.open.empty()) && s.err == nil; s.tellLocked() {
+		for s.sendAsyncAcksLocked(); !s.sealableLocked() && (!s.closed || !s.open.empty()) && s.err == nil; s.sendAsyncAcksLocked() {
 			s.sealable.Wait()
 		}
-		s.gatherLocked()
+		s.coalesceLocked()
 		if s.err != nil || s.open.empty() {
 			if s.err == nil {
 				s.err = ErrStopped
@@ -218,45 +218,47 @@ func (s *sequencer) run(committer Committer) {
 			s.mu.Unlock()
 			return
 		}
-		g := s.open
-		s.newest, s.busy = g.work(), s.newest+g.work()
-		s.sealed = append(s.sealed, g)
-		s.open = s.nextGroupLocked(g.n + 1)
-		s.room.Broadcast()
-		alone := len(s.sealed) == 1 && s.ending == nil
+		batch := s.open
+		s.lastWork, s.recentWork = batch.work(), s.lastWork+batch.work()
+		s.sealed = append(s.sealed, batch)
+		s.open = s.nextBatchLocked(batch.n + 1)
+		s.capacity.Broadcast()
+		alone := len(s.sealed) == 1 && s.completing == nil
 		s.mu.Unlock()
-		if s.early {
-			s.tell(g)
+		if s.asyncCommit {
+			s.acknowledge(batch)
 		}
-		g.seal(s.clock.Now())
-		if alone && len(g.change.Edits) == 0 {
-			s.committed(g, nil) // memory queues alone, or duplicates: there is nothing to store
+		batch.seal(s.clock.Now())
+		if alone && len(batch.change.Edits) == 0 {
+			s.committed(batch, nil) // memory queues alone, or duplicates: there is nothing to store
 			continue
 		}
-		committer.Submit(&g.change, func(pos change.Pos, err error) { s.committed(g, err) })
+		committer.Submit(&batch.change, func(pos change.Pos, err error) { s.committed(batch, err) })
 	}
 }
 
-// owesLocked tells whether there are calls that do not wait for the commit.
-func (s *sequencer) owesLocked() bool { return s.early && len(s.open.calls) > 0 && s.err == nil }
+// hasAsyncAcksLocked tells whether there are calls that do not wait for the commit.
+func (s *sequencer) hasAsyncAcksLocked() bool {
+	return s.asyncCommit && len(s.open.callbacks) > 0 && s.err == nil
+}
 
-// tellLocked calls them. It gives mu up.
-func (s *sequencer) tellLocked() {
-	for s.owesLocked() {
-		told := &group{calls: s.open.calls}
-		s.open.calls = nil
+// sendAsyncAcksLocked calls them. It gives mu up.
+func (s *sequencer) sendAsyncAcksLocked() {
+	for s.hasAsyncAcksLocked() {
+		acked := &commitBatch{callbacks: s.open.callbacks}
+		s.open.callbacks = nil
 		s.mu.Unlock()
-		s.tell(told)
+		s.acknowledge(acked)
 		s.mu.Lock()
 	}
 }
 
-// tell calls those of a group that nobody else has.
-func (s *sequencer) tell(g *group) {
-	for _, call := range g.calls {
-		call(s.life.up())
+// acknowledge calls those of a group that nobody else has.
+func (s *sequencer) acknowledge(batch *commitBatch) {
+	for _, call := range batch.callbacks {
+		call(s.life.checkServing())
 	}
-	g.calls = nil
+	batch.callbacks = nil
 }
 
 // sealableLocked tells whether the open group is to be sealed now. While another
@@ -265,101 +267,101 @@ func (s *sequencer) sealableLocked() bool {
 	switch len(s.sealed) {
 	case 0:
 		return !s.open.empty()
-	case groupsInFlight:
+	case maxBatchesInFlight:
 		return false
 	}
-	return s.open.bytes >= groupBytesDouble
+	return s.open.bytes >= minPipelinedBytes
 }
 
-// gatherLocked lets goroutines that can run add to the open group before it is
+// coalesceLocked lets goroutines that can run add to the open group before it is
 // sealed. The last commit has just woken some, and what they do next shares the
 // fsync. When nothing else can run it takes about a microsecond. With Options.Gather
 // it also waits for clients that are elsewhere, as long as they bring something: else
 // those that were just answered miss the group, and two halves take turns. It gives mu
 // up.
-func (s *sequencer) gatherLocked() {
+func (s *sequencer) coalesceLocked() {
 	began := time.Now()
-	for still := 0; still < gatherStill && time.Since(began) < maxGather; {
+	for idle := 0; idle < maxIdleYields && time.Since(began) < maxYieldTime; {
 		n := s.open.work()
 		s.mu.Unlock()
 		runtime.Gosched()
 		s.mu.Lock()
-		if still++; s.open.work() != n {
-			still = 0
+		if idle++; s.open.work() != n {
+			idle = 0
 		}
 	}
-	for more := s.busy >= gatherBusy; more && !s.closed && time.Since(began) < s.gather; {
+	for more := s.recentWork >= minBusyWork; more && !s.closed && time.Since(began) < s.commitDelay; {
 		n := s.open.work()
 		s.mu.Unlock()
-		time.Sleep(gatherStep)
+		time.Sleep(commitDelayStep)
 		s.mu.Lock()
-		more = s.open.work() != n && s.open.bytes < groupBytesTarget
+		more = s.open.work() != n && s.open.bytes < targetBatchBytes
 	}
 }
 
-func (s *sequencer) nextGroupLocked(n uint64) *group {
-	g := &group{}
+func (s *sequencer) nextBatchLocked(n uint64) *commitBatch {
+	batch := &commitBatch{}
 	if k := len(s.spare); k > 0 {
-		g, s.spare = s.spare[k-1], s.spare[:k-1]
+		batch, s.spare = s.spare[k-1], s.spare[:k-1]
 	}
-	g.n, g.done = n, &commit{ch: make(chan struct{})}
-	return g
+	batch.n, batch.done = n, &commit{ch: make(chan struct{})}
+	return batch
 }
 
 // committed is called by the committer, in order.
-func (s *sequencer) committed(g *group, err error) {
+func (s *sequencer) committed(batch *commitBatch, err error) {
 	if err != nil {
 		err = s.life.fail(err, s.fail)
 	}
 	s.mu.Lock()
 	s.sealed = append(s.sealed[:0], s.sealed[1:]...)
 	if err == nil {
-		s.durable.Store(g.n)
+		s.durable.Store(batch.n)
 		if s.onDurable != nil {
-			s.onDurable(g)
+			s.onDurable(batch)
 		}
 	}
-	s.ending = g.done
+	s.completing = batch.done
 	s.sealable.Signal()
 	s.mu.Unlock()
 	if err == nil {
-		s.events.emit(g.events...) // before consumers can see the messages, to keep events in order
-		for i := range g.slots {
-			g.slots[i].listener.durable(g.n, &g.slots[i])
+		s.events.emit(batch.events...) // before consumers can see the messages, to keep events in order
+		for i := range batch.queues {
+			batch.queues[i].listener.onDurable(batch.n, &batch.queues[i])
 		}
 	}
-	g.done.err = err
-	close(g.done.ch)
-	for _, call := range g.calls {
+	batch.done.err = err
+	close(batch.done.ch)
+	for _, call := range batch.callbacks {
 		call(err)
 	}
 	s.mu.Lock()
-	s.ending = nil
+	s.completing = nil
 	s.mu.Unlock()
-	s.retire(g)
+	s.recycle(batch)
 }
 
-// retire keeps the slices of a group for a later one, unless they are large.
-func (s *sequencer) retire(g *group) {
+// recycle keeps the slices of a group for a later one, unless they are large.
+func (s *sequencer) recycle(batch *commitBatch) {
 	const editsKept = 32 << 10
-	if cap(g.change.Edits) > editsKept {
+	if cap(batch.change.Edits) > editsKept {
 		return
 	}
-	clear(g.change.Edits)
-	clear(g.lanes)
-	clear(g.epochs)
-	clear(g.calls)
-	for i := range g.slots {
-		sl := &g.slots[i]
-		clear(sl.lanes)
-		*sl = slot{drops: sl.drops[:0], lanes: sl.lanes[:0], dedup: sl.dedup[:0]}
+	clear(batch.change.Edits)
+	clear(batch.lanes)
+	clear(batch.segments)
+	clear(batch.callbacks)
+	for i := range batch.queues {
+		delta := &batch.queues[i]
+		clear(delta.lanes)
+		*delta = queueDelta{drops: delta.drops[:0], lanes: delta.lanes[:0], dedup: delta.dedup[:0]}
 	}
-	*g = group{
-		change: change.Change{Edits: g.change.Edits[:0]}, slots: g.slots[:0], lanes: g.lanes[:0], epochs: g.epochs[:0], calls: g.calls[:0],
+	*batch = commitBatch{
+		change: change.Change{Edits: batch.change.Edits[:0]}, queues: batch.queues[:0], lanes: batch.lanes[:0], segments: batch.segments[:0], callbacks: batch.callbacks[:0],
 	}
 	s.mu.Lock()
-	if len(s.spare) < groupsInFlight+1 {
-		s.spare = append(s.spare, g)
+	if len(s.spare) < maxBatchesInFlight+1 {
+		s.spare = append(s.spare, batch)
 	}
 	s.mu.Unlock()
 }
@@ -373,14 +375,14 @@ func (s *sequencer) fail(err error) {
 		return
 	}
 	s.err = err
-	g := s.open
-	s.open = &group{n: g.n + 1, done: &commit{ch: make(chan struct{})}}
-	s.room.Broadcast()
+	batch := s.open
+	s.open = &commitBatch{n: batch.n + 1, done: &commit{ch: make(chan struct{})}}
+	s.capacity.Broadcast()
 	s.sealable.Broadcast()
 	s.mu.Unlock()
-	g.done.err = err
-	close(g.done.ch)
-	for _, call := range g.calls {
+	batch.done.err = err
+	close(batch.done.ch)
+	for _, call := range batch.callbacks {
 		call(err)
 	}
 }
@@ -402,9 +404,9 @@ func (s *sequencer) drain() {
 	}
 }
 
-// durableGroup returns the number of the newest durable group. It may be called
+// durableBatch returns the number of the newest durable group. It may be called
 // between begin and end.
-func (s *sequencer) durableGroup() uint64 { return s.durable.Load() }
+func (s *sequencer) durableBatch() uint64 { return s.durable.Load() }
 
 // A nearly full batch plus the largest operation must fit in a Change. This fails to compile otherwise.
-const _ = uint(change.MaxBytes - (groupBytesTarget + maxFanBytes + 16<<20))
+const _ = uint(change.MaxBytes - (targetBatchBytes + maxFanoutBytes + 16<<20))

@@ -75,11 +75,11 @@ func (l *ledger) bodyEdit(e *change.Edit) (err error) {
 			return fmt.Errorf("puts a body behind the begin of epoch %d", last)
 		}
 		b.bodies[e.Seq] = bytes.Clone(e.Value)
-	case change.EditPutEpoch:
+	case change.EditPutSegment:
 		b := l.box(e.QID)
 		b.stored = true
 		b.count, err = core.DecodeEpoch(e.Value)
-	case change.EditReapEpochs:
+	case change.EditReapSegments:
 		if e.QID > core.QID(e.Seq) {
 			return errors.New("reaps no epoch")
 		}
@@ -226,7 +226,7 @@ func (b *book) checkShared(c *change.Change) error {
 func readBoxes(db *storage.DB, known *ledger) (map[core.QID]*box, error) {
 	found := map[core.QID]*box{}
 	var bad error
-	err := db.Epochs(func(epoch core.QID, v []byte) bool {
+	err := db.Segments(func(epoch core.QID, v []byte) bool {
 		b := &box{stored: true, bodies: map[core.Seq][]byte{}}
 		b.count, bad = core.DecodeEpoch(v)
 		found[epoch] = b

@@ -320,7 +320,7 @@ func (l *load) send(id string, fifo bool) bool {
 	return l.goesOn(err)
 }
 
-// goesOn tells whether err is none. l.mu is held.
+// shouldContinue tells whether err is none. l.mu is held.
 func (l *load) goesOn(err error) bool {
 	if err != nil && !errors.Is(err, core.ErrStopped) && l.unasked == nil {
 		l.unasked = fmt.Errorf("got %w, want ErrStopped", err)

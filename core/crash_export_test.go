@@ -31,4 +31,4 @@ func DecodeStoredBinding(name string, v []byte) (Binding, QID, error) {
 const LeaseGrainMS = leaseTickMS
 
 // MarkDeferMS is how long a session lease may lack its state record.
-const MarkDeferMS = markDeferMS
+const MarkDeferMS = recordDeferMS

@@ -113,7 +113,7 @@ func (l *ledger) apply(c *change.Change, term uint32) error {
 
 func (l *ledger) edit(e *change.Edit, term uint32) error {
 	var s *shelf
-	if e.Kind != change.EditPutBody && e.Kind != change.EditPutEpoch && e.Kind != change.EditReapEpochs {
+	if e.Kind != change.EditPutBody && e.Kind != change.EditPutSegment && e.Kind != change.EditReapSegments {
 		s = l.shelf(e.QID)
 	}
 	switch e.Kind {
@@ -129,7 +129,7 @@ func (l *ledger) edit(e *change.Edit, term uint32) error {
 			delete(l.where, m.id)
 		}
 		return l.refer(m, false)
-	case change.EditPutBody, change.EditPutEpoch, change.EditReapEpochs:
+	case change.EditPutBody, change.EditPutSegment, change.EditReapSegments:
 		return l.bodyEdit(e)
 	case change.EditPutState:
 		return s.putState(e, term)

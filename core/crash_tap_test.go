@@ -98,7 +98,7 @@ func (t *tap) take(c *change.Change) error {
 		case change.EditReapQueue:
 			t.reaped = true
 			t.pace.rangeDeletes()
-		case change.EditDropDedup, change.EditReapEpochs:
+		case change.EditDropDedup, change.EditReapSegments:
 			t.pace.rangeDeletes()
 		}
 	}

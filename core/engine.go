@@ -65,24 +65,24 @@ const uncleanRecord = "unclean-term"
 
 // Engine is one node's queue core. Open makes it, Client is the way in.
 type Engine struct {
-	store       Store
-	boot        Boot
-	clock       *clock.Clock
-	seq         *sequencer
-	receipts    message.ReceiptKey
-	uncleanTerm uint32 // the last term that ended by a crash
-	refused     [refusedReasons]atomic.Int64
-	allowDead   func(deadLetter *QueueConfig, source string) bool
+	store           Store
+	boot            Boot
+	clock           *clock.Clock
+	seq             *sequencer
+	receipts        message.ReceiptKey
+	uncleanTerm     uint32 // the last term that ended by a crash
+	refused         [refusedReasons]atomic.Int64
+	allowDeadLetter func(deadLetter *QueueConfig, source string) bool
 
 	reservedPrefixes  []string
 	interceptors      []Interceptor
 	interceptorPanics atomic.Int64
 	events            eventBus
 
-	access func() *access.Policy
-	hold   atomic.Pointer[error]
+	access      func() *access.Policy
+	blockReason atomic.Pointer[error]
 
-	loading sync.Mutex // one load at a time
+	loadMu sync.Mutex // one load at a time
 
 	life     *lifecycle
 	queues   catalog
@@ -90,9 +90,9 @@ type Engine struct {
 	dedup    *dedupIndex
 	reaper   *reaper
 	moves    moveTable
-	bodies   bodyTable
-	topics   topicTable
-	retained retainedTable
+	bodies   bodyStore
+	bindings bindingTable
+	retained retainedStore
 }
 
 // Open starts the core of one node. It reads no queue: each loads when it is
@@ -100,7 +100,7 @@ type Engine struct {
 func Open(o Options) (*Engine, error) {
 	log := cmp.Or(o.Logger, slog.Default())
 	e := &Engine{
-		store: o.Store, boot: o.Boot, allowDead: o.AllowDeadLetter, access: o.Access,
+		store: o.Store, boot: o.Boot, allowDeadLetter: o.AllowDeadLetter, access: o.Access,
 		life: newLifecycle(log, o.LeaseValid), clock: clock.New(o.Boot.LastTime, log), queues: newCatalog(),
 	}
 	e.budget.returnedMax.Store(maxReturned)
@@ -108,10 +108,10 @@ func Open(o Options) (*Engine, error) {
 	e.reservedPrefixes, e.interceptors = o.ReservedQueuePrefixes, o.Interceptors
 	e.events.start(o.Observers, log)
 	e.seq = newSequencer(e.life, e.clock, &e.events, MakeSeq(o.Boot.Term)+1)
-	e.seq.early, e.seq.gather = o.AsyncCommit, o.CommitDelay
-	e.bodies = bodyTable{log: log, seq: e.seq, byID: make(map[QID]*epoch), most: maxEpochBytes}
+	e.seq.asyncCommit, e.seq.commitDelay = o.AsyncCommit, o.CommitDelay
+	e.bodies = bodyStore{log: log, seq: e.seq, byID: make(map[QID]*bodySegment), maxBytes: maxSegmentBytes}
 	e.dedup = &dedupIndex{store: e.store, seq: e.seq, clock: e.clock, life: e.life}
-	e.retained = retainedTable{store: e.store, seq: e.seq, clock: e.clock, life: e.life}
+	e.retained = retainedStore{store: e.store, seq: e.seq, clock: e.clock, life: e.life}
 	e.reaper = &reaper{store: e.store, seq: e.seq, life: e.life, bodies: &e.bodies, wakeup: make(chan struct{}, 1)}
 	e.seq.onDurable = e.reaper.batchDurable
 	e.life.background(func() { e.seq.run(o.Committer) })
@@ -141,7 +141,7 @@ func (e *Engine) start() error {
 	if err := e.loadMoves(); err != nil {
 		return fmt.Errorf("move tasks: %w", err)
 	}
-	e.topics.start(e.store, e.life)
+	e.bindings.start(e.store, e.life)
 	e.life.background(e.sweep)
 	return nil
 }
@@ -214,14 +214,14 @@ func (e *Engine) LastSeq() Seq { return e.seq.lastSeq() }
 // lets them go on. Consumers are not held.
 func (e *Engine) BlockProducers(reason error) {
 	if reason == nil {
-		e.hold.Store(nil)
+		e.blockReason.Store(nil)
 		return
 	}
-	e.hold.Store(&reason)
+	e.blockReason.Store(&reason)
 }
 
-func (e *Engine) held() error {
-	if p := e.hold.Load(); p != nil {
+func (e *Engine) producersBlocked() error {
+	if p := e.blockReason.Load(); p != nil {
 		return *p
 	}
 	return nil
@@ -266,7 +266,7 @@ func (e *Engine) stopTimers() {
 		if q.timer != nil {
 			q.timer.Stop()
 		}
-		if !q.gone && !q.out {
+		if !q.deleted && !q.evicted {
 			q.journal.flushDeferred(q.engine.seq, math.MaxInt64) // an orderly stop forgets no receive
 		}
 		q.mu.Unlock()
@@ -278,10 +278,10 @@ func (c *Client) AppendHandle(dst []byte, r Receipt) []byte {
 	return c.engine.receipts.AppendHandle(dst, r)
 }
 
-// answer waits until a client may be told of what it wrote.
-func (e *Engine) answer(ctx context.Context, c *commit) error {
-	if e.seq.early {
-		return e.life.up()
+// awaitAck waits until a client may be told of what it wrote.
+func (e *Engine) awaitAck(ctx context.Context, c *commit) error {
+	if e.seq.asyncCommit {
+		return e.life.checkServing()
 	}
 	return wait(ctx, c)
 }

@@ -43,7 +43,7 @@ func RecordRef(rec []byte) (epoch QID, body Seq, ok bool) {
 
 // DecodeEpoch reads what storage keeps of an epoch.
 func DecodeEpoch(b []byte) (uint64, error) {
-	n, err := decodeEpoch(b)
+	n, err := decodeSegment(b)
 	return uint64(n), err
 }
 
@@ -51,11 +51,11 @@ func DecodeEpoch(b []byte) (uint64, error) {
 func SetEpochBytes(e *Engine, n int) {
 	e.seq.mu.Lock()
 	defer e.seq.mu.Unlock()
-	e.bodies.most = n
+	e.bodies.maxBytes = n
 }
 
 // StickInHalves is Stick, but for its second half, which it returns.
 func StickInHalves(c *Consumer, on bool) (rest func()) {
-	q := c.detach(func() { c.loose = !on })
-	return func() { q.dismiss(c) }
+	q := c.detach(func() { c.disabled = !on })
+	return func() { q.removeConsumer(c) }
 }

@@ -126,7 +126,7 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 	if err == nil {
 		err = e.checkEdit(to.Queue, *to != from, &original, m)
 	}
-	if err != nil && e.life.up() == nil { // a failover is not a rejection
+	if err != nil && e.life.checkServing() == nil { // a failover is not a rejection
 		return rejection(fmt.Errorf("changed by a plugin: %w", err))
 	}
 	return err

@@ -11,8 +11,8 @@ import (
 
 // lifecycle tracks whether the engine is running, draining, failed or closed, and owns its goroutines.
 type lifecycle struct {
-	log    *slog.Logger
-	covers func() bool // Options.LeaseValid; may be nil
+	log        *slog.Logger
+	leaseValid func() bool // Options.LeaseValid; may be nil
 
 	draining  chan struct{}
 	drainOnce sync.Once
@@ -28,7 +28,7 @@ type lifecycle struct {
 
 func newLifecycle(log *slog.Logger, leaseValid func() bool) *lifecycle {
 	return &lifecycle{
-		log: log, covers: leaseValid,
+		log: log, leaseValid: leaseValid,
 		draining: make(chan struct{}), failed: make(chan struct{}), closing: make(chan struct{}),
 	}
 }
@@ -71,7 +71,7 @@ func isClosed(ch <-chan struct{}) bool {
 	}
 }
 
-func (lc *lifecycle) drains() bool { return isClosed(lc.draining) }
+func (lc *lifecycle) isDraining() bool { return isClosed(lc.draining) }
 
 // fail stops the engine and returns what every caller is answered.
 func (lc *lifecycle) fail(err error, abort func(error)) error {
@@ -92,11 +92,11 @@ func (lc *lifecycle) fail(err error, abort func(error)) error {
 	return lc.failure
 }
 
-// up tells why nothing is answered any more, if so: the node has failed, was
+// checkServing tells why nothing is answered any more, if so: the node has failed, was
 // closed, or is not the primary.
-func (lc *lifecycle) up() error {
+func (lc *lifecycle) checkServing() error {
 	if !lc.down.Load() {
-		if lc.covers != nil && !lc.covers() {
+		if lc.leaseValid != nil && !lc.leaseValid() {
 			return ErrNotPrimary
 		}
 		return nil
@@ -107,9 +107,9 @@ func (lc *lifecycle) up() error {
 	return ErrStopped
 }
 
-// complain logs an error of work that nobody waits for. That the node stops is
+// logError logs an error of work that nobody waits for. That the node stops is
 // none.
-func (lc *lifecycle) complain(what string, err error, args ...any) {
+func (lc *lifecycle) logError(what string, err error, args ...any) {
 	if !errors.Is(err, ErrStopped) {
 		lc.log.Error(what, append(args, "error", err)...)
 	}

@@ -194,7 +194,7 @@ func (r *rig) recountEpochs(refs map[core.QID]uint64) {
 		removed = true
 		return false
 	})
-	err = errors.Join(err, r.n.db.Epochs(func(epoch core.QID, v []byte) bool {
+	err = errors.Join(err, r.n.db.Segments(func(epoch core.QID, v []byte) bool {
 		n, err := core.DecodeEpoch(v)
 		if err != nil || n < refs[epoch] || !removed && n > refs[epoch] {
 			r.failf("epoch %d counts %d references, there are %d: %v", epoch, n, refs[epoch], err)

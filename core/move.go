@@ -41,7 +41,7 @@ func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error)
 	if o.Rate < 0 || o.Rate > MaxMoveRate {
 		return MoveTask{}, ErrInvalidArgument
 	}
-	if err := c.mayMove(&o); err != nil {
+	if err := c.authorizeMove(&o); err != nil {
 		return MoveTask{}, err
 	}
 	if o.Destination != "" {
@@ -51,11 +51,11 @@ func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error)
 	}
 	var started MoveTask // before the task changes
 	var done *commit
-	err := e.with(o.Source, func(q *queue) error {
+	err := e.withQueue(o.Source, func(q *queue) error {
 		if q.memory != nil {
 			return fmt.Errorf("%w: the source of a move is not stored", ErrInvalidArgument)
 		}
-		t, c, err := q.startMove(o)
+		t, c, err := q.startMoveLocked(o)
 		if err == nil {
 			started, done = t.MoveTask, c
 			e.life.background(func() { e.runMove(t) })
@@ -100,10 +100,10 @@ func sameOrder(a, b *queue) bool {
 	return (a.config().Kind == KindFIFO) == (b.config().Kind == KindFIFO)
 }
 
-// startMove makes the task's record. q.mu is held.
-func (q *queue) startMove(o MoveOptions) (*moveTask, *commit, error) {
+// startMoveLocked makes the task's record. q.mu is held.
+func (q *queue) startMoveLocked(o MoveOptions) (*moveTask, *commit, error) {
 	e := q.engine
-	delayed, err := q.delayedNow()
+	delayed, err := q.countDelayedLocked()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -113,7 +113,7 @@ func (q *queue) startMove(o MoveOptions) (*moveTask, *commit, error) {
 		SkipUnroutable: o.SkipUnroutable && o.Destination == "",
 		ToMove:         max(q.journal.state.Messages-q.leases.held()-delayed, 0),
 	}
-	g, err := e.seq.begin()
+	batch, err := e.seq.begin()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -125,9 +125,9 @@ func (q *queue) startMove(o MoveOptions) (*moveTask, *commit, error) {
 	}
 	t.ID = e.seq.takeSeq()
 	e.moves.addLocked(t)
-	g.put(change.Edit{Kind: change.EditPutRecord, Key: t.key(), Value: t.append(nil)})
-	e.moves.trimLocked(g, q.id)
-	return t, g.done, nil
+	batch.put(change.Edit{Kind: change.EditPutRecord, Key: t.key(), Value: t.append(nil)})
+	e.moves.trimLocked(batch, q.id)
+	return t, batch.done, nil
 }
 
 // CancelMove asks a running task to stop, and returns how many messages it has
@@ -135,24 +135,24 @@ func (q *queue) startMove(o MoveOptions) (*moveTask, *commit, error) {
 // that id runs.
 func (c *Client) CancelMove(ctx context.Context, source string, id Seq) (int64, error) {
 	e := c.engine
-	if err := c.may(access.Manage, source); err != nil {
+	if err := c.authorize(access.Manage, source); err != nil {
 		return 0, err
 	}
 	var moved int64
 	var done *commit
-	err := e.with(source, func(q *queue) error {
+	err := e.withQueue(source, func(q *queue) error {
 		e.moves.mu.Lock()
 		t := e.moves.findLocked(q.id, id)
 		e.moves.mu.Unlock()
 		if t == nil {
 			return ErrNoMove
 		}
-		g, err := e.seq.begin()
+		batch, err := e.seq.begin()
 		if err != nil {
 			return err
 		}
 		defer e.seq.end()
-		running := e.moves.change(g, t, func(t *moveTask) bool {
+		running := e.moves.update(batch, t, func(t *moveTask) bool {
 			if t.State != MoveRunning {
 				return false
 			}
@@ -163,7 +163,7 @@ func (c *Client) CancelMove(ctx context.Context, source string, id Seq) (int64, 
 		if !running {
 			return ErrNoMove
 		}
-		done = g.done
+		done = batch.done
 		return nil
 	})
 	if err != nil {
@@ -174,13 +174,13 @@ func (c *Client) CancelMove(ctx context.Context, source string, id Seq) (int64, 
 
 // MoveTasks returns the tasks of a source, newest first: up to most of the last
 // MoveTasksKept. What they show is durable.
-func (c *Client) MoveTasks(ctx context.Context, source string, most int) ([]MoveTask, error) {
-	if err := c.may(0, source); err != nil {
+func (c *Client) MoveTasks(ctx context.Context, source string, limit int) ([]MoveTask, error) {
+	if err := c.authorize(0, source); err != nil {
 		return nil, err
 	}
 	var out []MoveTask
-	err := c.engine.with(source, func(q *queue) error {
-		out = c.engine.moves.list(q.id, most)
+	err := c.engine.withQueue(source, func(q *queue) error {
+		out = c.engine.moves.list(q.id, limit)
 		return nil
 	})
 	if err != nil {

@@ -83,8 +83,8 @@ func (t *moveTask) key() []byte {
 
 // The versions of a stored task. The second is of those that leave strays.
 const (
-	moveTaskVersion       = 1
-	moveTaskVersionStrays = 2
+	moveTaskVersion     = 1
+	moveTaskVersionSkip = 2
 )
 
 // append appends the stored form: version, state, failure, then numbers as
@@ -92,7 +92,7 @@ const (
 func (t *moveTask) append(b []byte) []byte {
 	version := byte(moveTaskVersion)
 	if t.SkipUnroutable {
-		version = moveTaskVersionStrays
+		version = moveTaskVersionSkip
 	}
 	b = append(b, version, byte(t.State), byte(t.Failure))
 	for _, v := range [...]uint64{
@@ -108,11 +108,11 @@ func (t *moveTask) append(b []byte) []byte {
 func decodeMoveTask(b []byte) (*moveTask, error) {
 	r := change.Reader{Rest: b}
 	v := r.Byte()
-	if v != moveTaskVersion && v != moveTaskVersionStrays {
+	if v != moveTaskVersion && v != moveTaskVersionSkip {
 		return nil, fmt.Errorf("move task of version %d: %w", v, ErrCorrupt)
 	}
 	t := &moveTask{stop: make(chan struct{})}
-	t.SkipUnroutable = v == moveTaskVersionStrays
+	t.SkipUnroutable = v == moveTaskVersionSkip
 	t.State, t.Failure = MoveState(r.Byte()), MoveFailure(r.Byte())
 	t.ID, t.source, t.incarnation = Seq(r.Uvarint()), QID(r.Uvarint()), QID(r.Uvarint())
 	t.Rate, t.StartedAt = int(r.Uvarint32()), int64(r.Uvarint())
@@ -186,24 +186,24 @@ func (m *moveTable) findLocked(source QID, id Seq) *moveTask {
 }
 
 // trimLocked forgets the oldest tasks of source beyond those that are kept, and
-// drops their records with g.
-func (m *moveTable) trimLocked(g *group, source QID) {
+// drops their records with batch.
+func (m *moveTable) trimLocked(batch *commitBatch, source QID) {
 	tasks := m.bySource[source]
 	for len(tasks) > MoveTasksKept {
-		g.put(change.Edit{Kind: change.EditDropRecord, Key: tasks[0].key()})
+		batch.put(change.Edit{Kind: change.EditDropRecord, Key: tasks[0].key()})
 		tasks[0].forgotten = true
 		tasks = slices.Delete(tasks, 0, 1)
 	}
 	m.bySource[source] = tasks
 }
 
-// forget drops all tasks of a source that is being deleted, with g. Those that
+// forget drops all tasks of a source that is being deleted, with batch. Those that
 // run end by that.
-func (m *moveTable) forget(g *group, source QID) {
+func (m *moveTable) forget(batch *commitBatch, source QID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, t := range m.bySource[source] {
-		g.put(change.Edit{Kind: change.EditDropRecord, Key: t.key()})
+		batch.put(change.Edit{Kind: change.EditDropRecord, Key: t.key()})
 		t.forgotten = true
 		if t.State.active() {
 			m.active--
@@ -221,7 +221,7 @@ func (t *moveTask) stopLocked() {
 }
 
 // list returns up to most tasks of source, newest first.
-func (m *moveTable) list(source QID, most int) []MoveTask {
+func (m *moveTable) list(source QID, limit int) []MoveTask {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	var out []MoveTask
@@ -229,12 +229,12 @@ func (m *moveTable) list(source QID, most int) []MoveTask {
 		out = append(out, t.MoveTask)
 	}
 	slices.SortFunc(out, func(a, b MoveTask) int { return cmp.Compare(b.ID, a.ID) })
-	return out[:min(max(most, 0), len(out))]
+	return out[:min(max(limit, 0), len(out))]
 }
 
-// change lets edit change t, and stores it with g. It answers false, and stores
+// update lets edit change t, and stores it with batch. It answers false, and stores
 // nothing, when t is forgotten or edit says so.
-func (m *moveTable) change(g *group, t *moveTask, edit func(t *moveTask) bool) bool {
+func (m *moveTable) update(batch *commitBatch, t *moveTask, edit func(t *moveTask) bool) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if t.forgotten {
@@ -247,6 +247,6 @@ func (m *moveTable) change(g *group, t *moveTask, edit func(t *moveTask) bool) b
 	if was && !t.State.active() {
 		m.active--
 	}
-	g.put(change.Edit{Kind: change.EditPutRecord, Key: t.key(), Value: t.append(nil)})
+	batch.put(change.Edit{Kind: change.EditPutRecord, Key: t.key(), Value: t.append(nil)})
 	return true
 }

@@ -61,7 +61,7 @@ func (c *Client) ReleaseOwner(o *Owner, failed func(Seq) bool) error {
 	o.leases, o.queues, o.released = nil, nil, true
 	o.mu.Unlock()
 	for _, q := range queues {
-		q.forgetMemory()
+		q.deleteMemory()
 	}
 	for q, held := range leases {
 		if len(held) == 0 {
@@ -82,10 +82,10 @@ func (c *Client) ReleaseOwner(o *Owner, failed func(Seq) bool) error {
 func (q *queue) release(o *Owner, seqs []Seq, failed func(Seq) bool) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.gone || q.out {
+	if q.deleted || q.evicted {
 		return nil
 	}
-	return q.handBack(seqs, func(le *lease) bool {
+	return q.requeueLocked(seqs, func(le *lease) bool {
 		if le.owner != o {
 			return false
 		}
@@ -96,9 +96,9 @@ func (q *queue) release(o *Owner, seqs []Seq, failed func(Seq) bool) error {
 	})
 }
 
-// handBack makes messages ready again at their old places: those whose leases mine takes.
-func (q *queue) handBack(seqs []Seq, mine func(*lease) bool) error {
-	g, err := q.engine.seq.begin()
+// requeueLocked makes messages ready again at their old places: those whose leases mine takes.
+func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
+	batch, err := q.engine.seq.begin()
 	if err != nil {
 		return err
 	}
@@ -106,24 +106,24 @@ func (q *queue) handBack(seqs []Seq, mine func(*lease) bool) error {
 	n := 0
 	for _, s := range seqs {
 		i, le := q.leases.find(s)
-		if le == nil || !mine(le) {
+		if le == nil || !selected(le) {
 			continue
 		}
-		q.journal.putState(g, le, le.stateAt(now)) // which says that a session had it
-		q.detach(i)
-		q.returnLease(i)
-		q.journal.touchLane(g, le.lane)
+		q.journal.putState(batch, le, le.stateAt(now)) // which says that a session had it
+		q.detachLocked(i)
+		q.returnLeaseLocked(i)
+		q.journal.touchLane(batch, le.lane)
 		n++
 	}
-	q.journal.snapshot(g)
+	q.journal.snapshot(batch)
 	q.engine.seq.end()
 	q.dispatch.wake(n)
 	return nil
 }
 
-// leaseToSession makes a lease that an owner holds. Its state record is left
+// leaseToSessionLocked makes a lease that an owner holds. Its state record is left
 // for later, but for messages of the delayed space, whose cursor cannot wait.
-func (q *queue) leaseToSession(i int32, o *Owner, now int64, p *pick) {
+func (q *queue) leaseToSessionLocked(i int32, o *Owner, now int64, p *pick) {
 	le := &q.leases.slab[i]
 	le.owner = o
 	o.add(q, le.seq)

@@ -13,8 +13,8 @@ const MaxPeekBytes = 4 << 20
 // Peek shows up to most messages from a position on, without leasing them: lane
 // by lane, the delayed ones last. It returns where to go on; a position equal to
 // the given one means that there is no more. What is not durable is not shown.
-func (c *Client) Peek(_ context.Context, name string, after PeekPos, most int) ([]Peeked, PeekPos, error) {
-	if err := c.may(access.Read, name); err != nil {
+func (c *Client) Peek(_ context.Context, name string, after PeekPos, limit int) ([]Peeked, PeekPos, error) {
+	if err := c.authorize(access.Read, name); err != nil {
 		return nil, after, err
 	}
 	var out []Peeked
@@ -23,14 +23,14 @@ func (c *Client) Peek(_ context.Context, name string, after PeekPos, most int) (
 	// show adds a message, and tells whether there is room for more.
 	show := func(q *queue, p Place, s Seq, rec []byte) bool {
 		n := len(out)
-		if out = q.peeked(out, p, s, rec); len(out) > n {
+		if out = q.appendPeekedLocked(out, p, s, rec); len(out) > n {
 			bytes += len(out[n].Body)
 		}
-		return len(out) < most && bytes < MaxPeekBytes
+		return len(out) < limit && bytes < MaxPeekBytes
 	}
-	err := c.engine.with(name, func(q *queue) error {
+	err := c.engine.withQueue(name, func(q *queue) error {
 		if q.memory != nil {
-			q.memory.peek(&q.lanes.tail.win, after.Seq, q.lanes.durTail, func(s Seq, rec []byte) bool {
+			q.memory.peek(&q.lanes.tail.win, after.Seq, q.lanes.durableTail, func(s Seq, rec []byte) bool {
 				pos = PeekPos{Seq: s + 1}
 				return show(q, Place{}, s, rec)
 			})
@@ -46,16 +46,16 @@ func (c *Client) Peek(_ context.Context, name string, after PeekPos, most int) (
 				if from == 0 && p.Kind == PlaceTail {
 					from = min(q.journal.state.OldState, q.journal.state.Cursor)
 				}
-				err := q.engine.store.Messages(q.journal.qid, p, from, q.lanes.durTail+1, func(s Seq, rec []byte) bool {
+				err := q.engine.store.Messages(q.journal.qid, p, from, q.lanes.durableTail+1, func(s Seq, rec []byte) bool {
 					pos = PeekPos{Place: p, Seq: s + 1}
 					return show(q, p, s, rec)
 				})
-				if err != nil || len(out) >= most || bytes >= MaxPeekBytes {
+				if err != nil || len(out) >= limit || bytes >= MaxPeekBytes {
 					return err
 				}
 			}
 			var err error
-			if lanes, err = q.peekLanes(lanes[len(lanes)-1], most); err != nil {
+			if lanes, err = q.peekLanesLocked(lanes[len(lanes)-1], limit); err != nil {
 				return err
 			}
 		}
@@ -64,7 +64,7 @@ func (c *Client) Peek(_ context.Context, name string, after PeekPos, most int) (
 			due, seq = after.Place.N, after.Seq
 		}
 		return q.engine.store.Delayed(q.journal.qid, due, seq, maxDueTime, func(due uint64, s Seq, rec []byte) bool {
-			if s > q.lanes.durTail {
+			if s > q.lanes.durableTail {
 				return true
 			}
 			pos = PeekPos{Place: Place{Kind: PlaceDelayed, N: due}, Seq: s + 1}
@@ -77,17 +77,17 @@ func (c *Client) Peek(_ context.Context, name string, after PeekPos, most int) (
 	return out, pos, nil
 }
 
-// peekLanes returns up to most lanes behind p, in the order of their places:
+// peekLanesLocked returns up to most lanes behind p, in the order of their places:
 // there may be many, and each has a message as a rule.
-func (q *queue) peekLanes(p Place, most int) (lanes []Place, err error) {
+func (q *queue) peekLanesLocked(p Place, limit int) (lanes []Place, err error) {
 	err = q.engine.store.Lanes(q.journal.qid, p, func(p Place, _ []byte) bool {
 		lanes = append(lanes, p)
-		return len(lanes) < most
+		return len(lanes) < limit
 	})
 	return lanes, err
 }
 
-func (q *queue) peeked(out []Peeked, p Place, s Seq, rec []byte) []Peeked {
+func (q *queue) appendPeekedLocked(out []Peeked, p Place, s Seq, rec []byte) []Peeked {
 	v := Peeked{Place: p}
 	v.Seq = s
 	if message.Decode(append([]byte(nil), rec...), &v.Stored) != nil {

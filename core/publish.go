@@ -13,42 +13,42 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// draft is a message on its way into a queue, encoded before any lock is taken.
-type draft struct {
-	rec     []byte
-	id      MessageID
-	counted int64
-	at      int64 // enqueue time
-	due     int64 // 0: at once
-	lane    Place
-	dedup   dedupKey
-	hasID   bool // has a deduplication id
-	copy    bool // of a message that was published to a topic, or by a route
-	skip    skipReason
-	whole   bool  // of a copy: none is made if this one finds its queue full
-	op      int32 // of which operation of a transaction it is; below 0: of none that is told
-	of      int32 // a copy by a route: op of the message, plus 1
-	size    int64 // of a copy: what QueueConfig.MaxMessageBytes bounds
-	seq     Seq
-	share   *sharing    // of a copy whose body may be stored once
-	shared  bool        // it is
-	known   *dedupEntry // a duplicate: what the first send was answered with
-	twin    *draft      // a duplicate of an earlier one in the batch
+// pendingMessage is a message on its way into a queue, encoded before any lock is taken.
+type pendingMessage struct {
+	rec          []byte
+	id           MessageID
+	counted      int64
+	at           int64 // enqueue time
+	due          int64 // 0: at once
+	lane         Place
+	dedup        dedupKey
+	hasID        bool // has a deduplication id
+	copy         bool // of a message that was published to a topic, or by a route
+	skip         skipReason
+	allOrNothing bool  // of a copy: none is made if this one finds its queue full
+	op           int32 // sourceOp which operation of a transaction it is; below 0: of none that is told
+	sourceOp     int32 // a copy by a route: op of the message, plus 1
+	size         int64 // of a copy: what QueueConfig.MaxMessageBytes bounds
+	seq          Seq
+	share        *sharedBody     // of a copy whose body may be stored once
+	shared       bool            // it is
+	original     *dedupEntry     // a duplicate: what the first send was answered with
+	sameAs       *pendingMessage // a duplicate of an earlier one in the batch
 }
 
 // skipReason says why a copy does not come into its queue.
 type skipReason uint8
 
 const (
-	skipNone     skipReason = iota
-	skipFull                // the queue is full and refuses more
-	skipTooLarge            // for QueueConfig.MaxMessageBytes
-	skipGone                // the queue has been deleted
-	skipRepeated            // the message is a duplicate
+	skipNone      skipReason = iota
+	skipFull                 // the queue is full and refuses more
+	skipTooLarge             // for QueueConfig.MaxMessageBytes
+	skipGone                 // the queue has been deleted
+	skipDuplicate            // the message is a duplicate
 )
 
 // tooLarge tells whether a queue of cfg does not take a message of that size.
-func (d *draft) tooLarge(cfg *QueueConfig) bool {
+func (d *pendingMessage) tooLarge(cfg *QueueConfig) bool {
 	return cfg.MaxMessageBytes > 0 && d.size > cfg.MaxMessageBytes
 }
 
@@ -56,7 +56,7 @@ func (d *draft) tooLarge(cfg *QueueConfig) bool {
 // durable. What became of each is appended to out. Messages go on to where the
 // queue's Routes lead; of one that is kept nowhere Published has no sequence.
 func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out []Published) ([]Published, error) {
-	if err := c.may(access.Write, name); err != nil {
+	if err := c.authorize(access.Write, name); err != nil {
 		return out, err
 	}
 	msgs, tx, err := c.interceptBatch(ctx, name, TopicPublish{}, msgs)
@@ -67,23 +67,23 @@ func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out [
 		published, err := tx.Commit(ctx)
 		return append(out, published...), err
 	}
-	drafts, done, err := c.engine.publish(c.principal.Name, name, msgs, nil)
+	pending, done, err := c.engine.publish(c.principal.Name, name, msgs, nil)
 	if err != nil {
 		return out, err
 	}
 	if done != nil {
-		if err := c.engine.answer(ctx, done); err != nil {
+		if err := c.engine.awaitAck(ctx, done); err != nil {
 			return out, err
 		}
 	}
-	return appendPublished(out, drafts), nil
+	return appendPublished(out, pending), nil
 }
 
 // PublishAsync is Publish without the wait: done is called once, in the order of
 // commits, when the messages are durable or the node has failed. It must not
 // block. When an error is returned, done is not called.
 func (c *Client) PublishAsync(name string, msgs []Message, done func([]Published, error)) error {
-	if err := c.may(access.Write, name); err != nil {
+	if err := c.authorize(access.Write, name); err != nil {
 		return err
 	}
 	msgs, tx, err := c.interceptBatch(context.Background(), name, TopicPublish{}, msgs)
@@ -97,54 +97,54 @@ func (c *Client) PublishAsync(name string, msgs []Message, done func([]Published
 	return err
 }
 
-func appendPublished(out []Published, drafts []draft) []Published {
-	for i := range drafts {
-		out = append(out, drafts[i].published())
+func appendPublished(out []Published, pending []pendingMessage) []Published {
+	for i := range pending {
+		out = append(out, pending[i].published())
 	}
 	return out
 }
 
-func (d *draft) published() Published {
+func (d *pendingMessage) published() Published {
 	switch {
-	case d.twin != nil:
-		return Published{ID: d.twin.id, Seq: d.twin.seq, Duplicate: true}
-	case d.known != nil:
-		return Published{ID: d.known.id, Seq: d.known.seq, Duplicate: true}
+	case d.sameAs != nil:
+		return Published{ID: d.sameAs.id, Seq: d.sameAs.seq, Duplicate: true}
+	case d.original != nil:
+		return Published{ID: d.original.id, Seq: d.original.seq, Duplicate: true}
 	}
 	return Published{ID: d.id, Seq: d.seq}
 }
 
 // publish decides a send. It returns the commit to wait for, nil if all were
 // duplicates of what is durable. async, if set, is called with the commit.
-func (e *Engine) publish(user, name string, msgs []Message, async func([]Published, error)) ([]draft, *commit, error) {
-	if err := e.held(); err != nil {
+func (e *Engine) publish(user, name string, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
+	if err := e.producersBlocked(); err != nil {
 		return nil, nil, err
 	}
 	size := bytesOf(msgs)
 	e.seq.admit(size)
-	defer e.seq.arrived(size)
+	defer e.seq.releaseAdmission(size)
 	for {
 		q, err := e.queue(name)
 		if err != nil {
 			return nil, nil, err
 		}
 		if !q.config().Routes.Empty() {
-			drafts, done, err := e.publishRouted(user, q, msgs, async)
+			pending, done, err := e.publishRouted(user, q, msgs, async)
 			if err != errEvicted {
-				return drafts, done, err
+				return pending, done, err
 			}
 			continue
 		}
-		drafts, err := e.drafts(q, msgs)
+		pending, err := e.prepare(q, msgs)
 		if err != nil {
 			return nil, nil, err
 		}
 		q.mu.Lock()
 		if err = q.usableLocked(); err == nil {
 			var done *commit
-			if done, err = q.send(user, drafts, async); err == nil {
+			if done, err = q.publishLocked(user, pending, async); err == nil {
 				q.mu.Unlock()
-				return drafts, done, nil
+				return pending, done, nil
 			}
 		}
 		q.mu.Unlock()
@@ -155,31 +155,31 @@ func (e *Engine) publish(user, name string, msgs []Message, async func([]Publish
 }
 
 // drafts encodes msgs for q. The records of a batch share one allocation.
-func (e *Engine) drafts(q *queue, msgs []Message) ([]draft, error) {
+func (e *Engine) prepare(q *queue, msgs []Message) ([]pendingMessage, error) {
 	cfg := q.config()
 	now := e.clock.Now()
-	drafts := make([]draft, len(msgs))
+	pending := make([]pendingMessage, len(msgs))
 	total := 0
 	for i := range msgs {
 		m := &msgs[i]
 		if err := checkMessage(m, cfg); err != nil {
 			return nil, err
 		}
-		drafts[i].counted = int64(m.CountedBytes())
-		total += m.MaxRecordBytes(int(drafts[i].counted))
+		pending[i].counted = int64(m.CountedBytes())
+		total += m.MaxRecordBytes(int(pending[i].counted))
 		if cfg.Kind == KindFIFO && m.DedupID == "" && cfg.ContentDedup {
 			total += 2 * sha256.Size
 		}
 	}
 	mem := make([]byte, 0, total)
 	for i := range msgs {
-		mem = drafts[i].init(&msgs[i], cfg, now, mem)
+		mem = pending[i].init(&msgs[i], cfg, now, mem)
 	}
-	return drafts, nil
+	return pending, nil
 }
 
 // draft encodes m, whose size d has, behind mem.
-func (d *draft) init(m *Message, cfg *QueueConfig, now int64, mem []byte) []byte {
+func (d *pendingMessage) init(m *Message, cfg *QueueConfig, now int64, mem []byte) []byte {
 	d.id, d.at = m.ID, now
 	if d.id == (MessageID{}) {
 		d.id = NewMessageID()
@@ -191,12 +191,12 @@ func (d *draft) init(m *Message, cfg *QueueConfig, now int64, mem []byte) []byte
 		named.DedupID = hex.EncodeToString(sum[:])
 		m = &named
 	}
-	d.address(m, cfg)
+	d.assignLane(m, cfg)
 	return d.encode(m, mem)
 }
 
-// address chooses where in a queue of cfg the message will lie.
-func (d *draft) address(m *Message, cfg *QueueConfig) {
+// assignLane chooses where in a queue of cfg the message will lie.
+func (d *pendingMessage) assignLane(m *Message, cfg *QueueConfig) {
 	delay := m.Delay
 	if delay < 0 {
 		delay = cfg.Delay
@@ -222,7 +222,7 @@ func (d *draft) address(m *Message, cfg *QueueConfig) {
 }
 
 // encode makes the record of m, behind mem.
-func (d *draft) encode(m *Message, mem []byte) []byte {
+func (d *pendingMessage) encode(m *Message, mem []byte) []byte {
 	expires := int64(0)
 	if m.TTL > 0 {
 		expires = d.at + ceilMS(m.TTL)
@@ -265,49 +265,49 @@ func checkMessage(m *Message, cfg *QueueConfig) error {
 	return nil
 }
 
-// send appends drafts to the open Change. q.mu is held.
-func (q *queue) send(user string, drafts []draft, async func([]Published, error)) (*commit, error) {
+// publishLocked appends drafts to the open Change. q.mu is held.
+func (q *queue) publishLocked(user string, pending []pendingMessage, async func([]Published, error)) (*commit, error) {
 	e := q.engine
-	fresh, size := len(drafts), int64(0)
-	pending := uint64(0)
-	for i := range drafts {
-		size += drafts[i].counted
+	fresh, size := len(pending), int64(0)
+	waitFor := uint64(0)
+	for i := range pending {
+		size += pending[i].counted
 	}
 	if q.lanes.fifo() {
 		var err error
-		if fresh, size, pending, err = q.overlay.findDuplicates(q.engine.dedup, q.journal.qid, drafts); err != nil {
+		if fresh, size, waitFor, err = q.dedup.findDuplicates(q.engine.dedup, q.journal.qid, pending); err != nil {
 			return nil, err
 		}
 	}
-	if err := q.overflow(fresh, size); err != nil {
+	if err := q.checkCapacityLocked(fresh, size); err != nil {
 		return nil, err
 	}
 	if fresh == 0 && async == nil {
-		return e.seq.commitOf(pending), nil
+		return e.seq.commitOf(waitFor), nil
 	}
 	g, err := e.seq.beginAs(user)
 	if err != nil {
 		return nil, err
 	}
 	if fresh > 0 {
-		q.put(g, drafts)
+		q.putLocked(g, pending)
 	}
 	if async != nil {
-		g.answer(async, func() []Published { return appendPublished(nil, drafts) })
+		g.onPublished(async, func() []Published { return appendPublished(nil, pending) })
 	}
 	done := g.done
 	e.seq.end()
 	return done, nil
 }
 
-// overflow refuses a send of n messages for which there is no room. Messages that
+// checkCapacityLocked refuses a send of n messages for which there is no room. Messages that
 // make room are dropped when it is durable.
-func (q *queue) overflow(n int, size int64) error {
+func (q *queue) checkCapacityLocked(n int, size int64) error {
 	if n == 0 {
 		return nil
 	}
 	if q.memory != nil {
-		if q.memory.refuses(&q.rec.Config, &q.journal.state, n, size) {
+		if q.memory.rejects(&q.rec.Config, &q.journal.state, n, size) {
 			return ErrQueueFull
 		}
 		return nil
@@ -316,28 +316,28 @@ func (q *queue) overflow(n int, size int64) error {
 	if c.Overflow != OverflowReject {
 		return nil
 	}
-	if c.InOrder && q.over(int64(n)+c.MaxMessages/8, size+c.MaxBytes/8) {
-		q.expireLater() // a session may be away for long, and nothing else looks at it
+	if c.InOrder && q.wouldExceedLocked(int64(n)+c.MaxMessages/8, size+c.MaxBytes/8) {
+		q.startExpiryLocked() // a session may be away for long, and nothing else looks at it
 	}
-	if q.over(int64(n), size) {
+	if q.wouldExceedLocked(int64(n), size) {
 		return ErrQueueFull
 	}
 	return nil
 }
 
-// put appends the edits of a send. q.mu and the sequencer are held.
-func (q *queue) put(g *group, drafts []draft) {
-	if len(drafts) == 0 {
+// putLocked appends the edits of a send. q.mu and the sequencer are held.
+func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
+	if len(pending) == 0 {
 		return
 	}
-	sl := q.journal.delta(g)
+	delta := q.journal.delta(batch)
 	if q.journal.state.Messages == 0 {
-		q.journal.state.OldestAt = drafts[0].at
+		q.journal.state.OldestAt = pending[0].at
 	}
 	keep := q.lanes.budget.hasCapacity()
-	for i := range drafts {
-		d := &drafts[i]
-		if d.known != nil || d.twin != nil || d.skip != skipNone {
+	for i := range pending {
+		d := &pending[i]
+		if d.original != nil || d.sameAs != nil || d.skip != skipNone {
 			continue
 		}
 		if q.memory != nil && !q.memory.makeRoom(&q.rec.Config, &q.journal.state, q.lanes.tail, d.counted) {
@@ -350,28 +350,28 @@ func (q *queue) put(g *group, drafts []draft) {
 			d.lane.N = max(d.lane.N, uint64(q.engine.clock.Now()))
 		}
 		d.seq = q.engine.seq.takeSeq()
-		q.journal.putMessage(g, d)
-		sl.published++
-		q.engine.recordEvent(g, EventPublished, q.name, d.rec)
-		sl.tail = d.seq
+		q.journal.putMessage(batch, d)
+		delta.published++
+		q.engine.recordEvent(batch, EventPublished, q.name, d.rec)
+		delta.tail = d.seq
 		if d.hasID {
-			q.overlay.add(q.engine.dedup, g, q.journal.qid, d)
-			sl.dedup = append(sl.dedup, d.dedup)
+			q.dedup.add(q.engine.dedup, batch, q.journal.qid, d)
+			delta.dedup = append(delta.dedup, d.dedup)
 		}
-		sl.endMin = earliest(sl.endMin, q.rec.Config.deadAt(d.rec))
+		delta.firstExpiry = earliest(delta.firstExpiry, q.rec.Config.deadLetterAt(d.rec))
 		if d.lane.Kind == PlaceDelayed {
-			q.lanes.due.send(g.n, d.lane.N)
-			sl.dueMin = true
+			q.lanes.due.add(batch.n, d.lane.N)
+			delta.hasDelayed = true
 		} else {
 			l := q.dispatch.add(d.lane, d.seq, d.rec, keep)
-			q.journal.touchLane(g, l)
-			if q.lanes.multiLane() && (len(sl.lanes) == 0 || sl.lanes[len(sl.lanes)-1] != l) {
-				sl.lanes = append(sl.lanes, l)
+			q.journal.touchLane(batch, l)
+			if q.lanes.multiLane() && (len(delta.lanes) == 0 || delta.lanes[len(delta.lanes)-1] != l) {
+				delta.lanes = append(delta.lanes, l)
 			}
 		}
 		if delay := q.rec.Config.Delay.Milliseconds(); delay != 0 && q.lanes.fifo() {
 			q.ages.track(d.seq, d.at, delay, q.engine.clock.Now)
 		}
 	}
-	q.journal.snapshot(g)
+	q.journal.snapshot(batch)
 }

@@ -14,43 +14,43 @@ type queue struct {
 	name   string
 	id     QID                         // Queue.ID
 	shared atomic.Pointer[queueRecord] // rec, for readers that do not hold mu
-	memory *memoryQueue                // nil for a stored queue; the pointer never changes
+	memory *memoryBuffer               // nil for a stored queue; the pointer never changes
 
-	mu   sync.Mutex
-	rec  *queueRecord // immutable; replaced when the configuration changes
-	gone bool         // the queue stays in the catalog until its deletion is durable
-	out  bool         // no longer in the catalog; callers must look the name up again
-	full bool         // leases and lanes have been read from storage
-	bad  error        // most recent storage read error
+	mu      sync.Mutex
+	rec     *queueRecord // immutable; replaced when the configuration changes
+	deleted bool         // the queue stays in the catalog until its deletion is durable
+	evicted bool         // no longer in the catalog; callers must look the name up again
+	loaded  bool         // leases and lanes have been read from storage
+	readErr error        // most recent storage read error
 
 	leases   leaseTable
 	lanes    laneSet
 	dispatch dispatcher
 	pager    pager
 	journal  journal
-	ages     ages
-	overlay  dedupOverlay
+	ages     ageTracker
+	dedup    dedupOverlay
 	attempts attemptCache
 
 	timer   *time.Timer
 	timerAt int64 // when timer fires; 0 if it is not armed
 
-	redeliverBelow Seq   // messages below it may have been delivered before a crash
-	headAt         int64 // enqueue time of the oldest lane head at the last sweep; 0 if unknown
-	trimming       bool  // a goroutine is removing expired or excess messages
-	expireAt       int64 // earliest time at which another expiry scan may start
-	endAt          int64 // when to scan for expired messages to dead-letter; 0 if not needed
-	idle           int   // sweeps since the last use
+	redeliverBelow    Seq   // messages below it may have been delivered before a crash
+	headAt            int64 // enqueue time of the oldest lane head at the last sweep; 0 if unknown
+	trimming          bool  // a goroutine is removing expired or excess messages
+	expiryPausedUntil int64 // earliest time at which another expiry scan may start
+	expiryScanAt      int64 // when to scan for expired messages to dead-letter; 0 if not needed
+	idleSweeps        int   // sweeps since the last use
 }
 
 // newQueue returns a queue without messages or as stored, not yet loaded.
 func (e *Engine) newQueue(rec *queueRecord, qid QID, st QueueState) *queue {
 	q := &queue{engine: e, name: rec.Name, id: rec.ID}
-	q.lanes = laneSet{leases: &q.leases, budget: &e.budget, timer: q, durTail: e.seq.lastSeq()}
+	q.lanes = laneSet{leases: &q.leases, budget: &e.budget, timer: q, durableTail: e.seq.lastSeq()}
 	q.dispatch.init(&q.lanes, e.clock)
 	q.pager = pager{store: e.store, name: q.name, lanes: &q.lanes, dispatch: &q.dispatch, paged: sync.Cond{L: &q.mu}}
 	q.journal = journal{listener: q, lanes: &q.lanes, ages: &q.ages, bodies: &e.bodies, qid: qid, state: st}
-	q.setRecord(rec)
+	q.setRecordLocked(rec)
 	q.resetLocked()
 	return q
 }
@@ -59,13 +59,13 @@ func (e *Engine) newQueue(rec *queueRecord, qid QID, st QueueState) *queue {
 // What it costs is what is in flight and how many lanes there are, not what is
 // stored.
 func (q *queue) loadLocked() error {
-	if q.full || q.gone {
+	if q.loaded || q.deleted {
 		return nil
 	}
 	st := &q.journal.state
 	if st.Messages == 0 {
-		q.lanes.tail.atTail, q.lanes.tail.newest = true, q.lanes.durTail
-		q.full = true
+		q.lanes.tail.atTail, q.lanes.tail.newest = true, q.lanes.durableTail
+		q.loaded = true
 		return nil
 	}
 	var bad error
@@ -92,8 +92,8 @@ func (q *queue) loadLocked() error {
 		q.dispatch.schedule(l)
 	}
 	q.dispatch.schedule(q.lanes.tail)
-	q.full = true
-	q.lookNow()
+	q.loaded = true
+	q.scheduleExpiryNowLocked()
 	q.armLocked()
 	return nil
 }
@@ -102,60 +102,60 @@ func (q *queue) loadLocked() error {
 func (q *queue) resetLocked() {
 	q.dispatch.reset(&q.journal.state)
 	q.pager.qid = q.journal.qid
-	q.ages, q.attempts, q.journal.deferred, q.endAt, q.full = ages{}, nil, nil, 0, false
+	q.ages, q.attempts, q.journal.deferred, q.expiryScanAt, q.loaded = ageTracker{}, nil, nil, 0, false
 }
 
-// durable is called once a group's Change is durable: what it sent may be
+// onDurable is called once a group's Change is durable: what it sent may be
 // received, what it deleted is forgotten.
-func (q *queue) durable(n uint64, sl *slot) {
+func (q *queue) onDurable(n uint64, delta *queueDelta) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if sl.dropped && q.gone && sl.qid == q.journal.qid {
+	if delta.dropped && q.deleted && delta.qid == q.journal.qid {
 		q.engine.queues.remove(q) // not for a purge before the deletion
 	}
-	q.overlay.durable(n, sl.dedup)
-	if sl.qid != q.journal.qid || q.gone {
+	q.dedup.durable(n, delta.dedup)
+	if delta.qid != q.journal.qid || q.deleted {
 		return
 	}
-	old, promised := q.lanes.durTail, 0 // to who selects them
-	q.lanes.durTail = max(old, sl.tail)
-	for _, s := range sl.drops {
+	old, reserved := q.lanes.durableTail, 0 // to who selects them
+	q.lanes.durableTail = max(old, delta.tail)
+	for _, s := range delta.drops {
 		if q.dispatch.forget(s) && q.memory != nil {
-			q.memory.dropKept(s)
+			q.memory.dropLeased(s)
 		}
 	}
-	if sl.published > 0 && len(q.dispatch.selectors.views) > 0 {
-		promised = q.dispatch.selectors.onDurable(sl.lanes, old)
+	if delta.published > 0 && len(q.dispatch.selectors.cursors) > 0 {
+		reserved = q.dispatch.selectors.onDurable(delta.lanes, old)
 	}
-	if sl.dueMin {
+	if delta.hasDelayed {
 		q.lanes.due.durable(n)
 	}
-	q.lookAt(sl.endMin)
-	if sl.dueMin || q.endAt != 0 {
+	q.scheduleExpiryLocked(delta.firstExpiry)
+	if delta.hasDelayed || q.expiryScanAt != 0 {
 		q.armLocked()
 	}
-	for _, l := range sl.lanes {
+	for _, l := range delta.lanes {
 		q.dispatch.schedule(l)
 	}
-	if sl.published > 0 {
+	if delta.published > 0 {
 		q.dispatch.schedule(q.lanes.tail) // the first lane may have come in this group
 	}
-	if sl.published > 0 || len(sl.drops) > 0 && q.lanes.fifo() {
-		q.dispatch.wake(max(sl.published-promised, len(q.lanes.ring)))
+	if delta.published > 0 || len(delta.drops) > 0 && q.lanes.fifo() {
+		q.dispatch.wake(max(delta.published-reserved, len(q.lanes.ring)))
 	}
-	q.trimLater()
+	q.startTrimLocked()
 }
 
 // usableLocked makes a queue that was just found ready for use.
 func (q *queue) usableLocked() error {
-	q.idle = 0
-	if q.full && !q.gone && !q.out {
+	q.idleSweeps = 0
+	if q.loaded && !q.deleted && !q.evicted {
 		return nil
 	}
-	if q.gone {
+	if q.deleted {
 		return ErrNoQueue
 	}
-	if q.out {
+	if q.evicted {
 		return errEvicted
 	}
 	return q.loadLocked()
@@ -168,10 +168,10 @@ func (q *queue) config() *QueueConfig { return &q.shared.Load().Config }
 func (q *queue) isDeleted() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.gone
+	return q.deleted
 }
 
-func (q *queue) setRecord(rec *queueRecord) {
+func (q *queue) setRecordLocked(rec *queueRecord) {
 	q.rec, q.lanes.cfg = rec, &rec.Config
 	q.shared.Store(rec)
 }
@@ -183,15 +183,15 @@ func (q *queue) infoLocked() Queue {
 	}
 }
 
-// degrade notes that storage could not be read.
-func (q *queue) degrade(err error) {
-	if q.bad == nil {
-		q.engine.life.complain("queue degraded", err, "queue", q.name)
+// degradeLocked notes that storage could not be read.
+func (q *queue) degradeLocked(err error) {
+	if q.readErr == nil {
+		q.engine.life.logError("queue degraded", err, "queue", q.name)
 	}
-	q.bad = err
+	q.readErr = err
 }
 
-// lost notes a message that cannot be read.
-func (q *queue) lost(r Ref, err error) {
-	q.engine.life.complain("message cannot be read", err, "queue", q.name, "message", r)
+// logUnreadable notes a message that cannot be read.
+func (q *queue) logUnreadable(r Ref, err error) {
+	q.engine.life.logError("message cannot be read", err, "queue", q.name, "message", r)
 }

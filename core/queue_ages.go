@@ -8,20 +8,20 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// ages counts the young messages of a FIFO queue: a delay there is one of the
+// ageTracker counts the young messages of a FIFO queue: a delay there is one of the
 // queue, which holds each message from its enqueue time on where it lies in its
 // group. What was put since the queue was loaded, or its delay was set, is counted
 // as it comes; what lay there before is read once, when somebody asks.
-type ages struct {
+type ageTracker struct {
 	spans   []ageSpan // by sequence and so by age, oldest first
 	n       int64     // messages in spans
-	read    bool      // spans have what lay there before
-	reading *agesRead // goes on, by one goroutine
+	scanned bool      // spans have what lay there before
+	scan    *ageScan  // goes on, by one goroutine
 	from    Seq       // the first that was put since; 0: none
 
-	// early are messages that were received before the delay was set, and lie among
+	// received are messages that were received before the delay was set, and lie among
 	// those in spans: it does not hold them.
-	early map[Seq]struct{}
+	received map[Seq]struct{}
 }
 
 // ageSpan counts messages of about one enqueue time.
@@ -36,7 +36,7 @@ type ageSpan struct {
 const maxAgeSpans = 1024
 
 // add counts a message, which comes behind the others.
-func (a *ages) add(seq Seq, at, delay int64) {
+func (a *ageTracker) add(seq Seq, at, delay int64) {
 	a.n++
 	if k := len(a.spans); k > 0 && at < a.spans[k-1].first+max(1, delay/maxAgeSpans) {
 		s := &a.spans[k-1]
@@ -47,9 +47,9 @@ func (a *ages) add(seq Seq, at, delay int64) {
 }
 
 // drop takes out a message that has gone, if it was counted.
-func (a *ages) drop(seq Seq) {
-	if _, early := a.early[seq]; early {
-		delete(a.early, seq)
+func (a *ageTracker) drop(seq Seq) {
+	if _, early := a.received[seq]; early {
+		delete(a.received, seq)
 		return
 	}
 	i, _ := slices.BinarySearchFunc(a.spans, seq, func(s ageSpan, seq Seq) int { return cmp.Compare(s.seqLast, seq) })
@@ -58,25 +58,25 @@ func (a *ages) drop(seq Seq) {
 		a.n--
 		return
 	}
-	if r := a.reading; r != nil && len(r.gone) < maxDelayedCount {
-		r.gone[seq] = struct{}{}
+	if r := a.scan; r != nil && len(r.deleted) < maxDelayedCount {
+		r.deleted[seq] = struct{}{}
 	}
 }
 
 // prune lets go of what the delay holds no longer.
-func (a *ages) prune(now, delay int64) {
+func (a *ageTracker) prune(now, delay int64) {
 	k := 0
 	for k < len(a.spans) && a.spans[k].last+delay <= now {
 		a.n -= a.spans[k].n
 		k++
 	}
 	if a.spans = slices.Delete(a.spans, 0, k); len(a.spans) == 0 {
-		a.early = nil
+		a.received = nil
 	}
 }
 
 // young counts a message that is being put, if the queue's delay holds it.
-func (a *ages) track(seq Seq, at, delay int64, now func() int64) {
+func (a *ageTracker) track(seq Seq, at, delay int64, now func() int64) {
 	if a.from == 0 {
 		a.from = seq
 	}
@@ -87,39 +87,39 @@ func (a *ages) track(seq Seq, at, delay int64, now func() int64) {
 }
 
 // merge adds the result of a scan, except for messages that were deleted or have already been received.
-func (a *ages) merge(r *agesRead, delay int64, received func(aged) bool) {
+func (a *ageTracker) merge(r *ageScan, delay int64, received func(agedMessage) bool) {
 	later := a.spans
-	a.spans, a.read = nil, true
+	a.spans, a.scanned = nil, true
 	for _, m := range r.found {
-		switch _, deleted := r.gone[m.seq]; {
+		switch _, deleted := r.deleted[m.seq]; {
 		case deleted:
 		case !received(m):
 			a.add(m.seq, m.at, delay)
-		case a.early == nil:
-			a.early = map[Seq]struct{}{m.seq: {}}
+		case a.received == nil:
+			a.received = map[Seq]struct{}{m.seq: {}}
 		default:
-			a.early[m.seq] = struct{}{}
+			a.received[m.seq] = struct{}{}
 		}
 	}
 	a.spans = append(a.spans, later...)
 }
 
-// heldByDelay counts the messages of a FIFO queue that its delay holds, those of
+// countFIFODelayedLocked counts the messages of a FIFO queue that its delay holds, those of
 // old up to maxDelayedCount. q.mu is held, and given up while storage reads.
-func (q *queue) heldByDelay() (int64, error) {
+func (q *queue) countFIFODelayedLocked() (int64, error) {
 	for {
 		delay, now := q.rec.Config.Delay.Milliseconds(), q.engine.clock.Now()
 		a := &q.ages
 		switch {
 		case delay == 0:
 			return 0, nil
-		case a.read:
+		case a.scanned:
 			a.prune(now, delay)
 			return min(a.n, max(q.journal.state.Messages-q.leases.held(), 0)), nil
-		case a.reading != nil:
+		case a.scan != nil:
 			q.pager.paged.Wait()
 		default:
-			if err := q.readAges(now-delay, delay); err != nil {
+			if err := q.scanAgesLocked(now-delay, delay); err != nil {
 				return 0, err
 			}
 		}
@@ -129,56 +129,56 @@ func (q *queue) heldByDelay() (int64, error) {
 	}
 }
 
-// readAges counts what lay in the queue before and was enqueued after a time.
+// scanAgesLocked counts what lay in the queue before and was enqueued after a time.
 // q.mu is held, and given up while storage reads: what is put then is counted
 // where it is put, what goes is noted.
-func (q *queue) readAges(after, delay int64) error {
-	r := &agesRead{store: q.engine.store, qid: q.journal.qid, after: after, gone: make(map[Seq]struct{})}
+func (q *queue) scanAgesLocked(after, delay int64) error {
+	r := &ageScan{store: q.engine.store, qid: q.journal.qid, after: after, deleted: make(map[Seq]struct{})}
 	r.end = cmp.Or(q.ages.from, q.engine.seq.lastSeq()+1)
-	q.ages.reading = r
+	q.ages.scan = r
 	q.mu.Unlock()
 	err := r.run()
 	q.mu.Lock()
 	q.pager.paged.Broadcast()
 	a := &q.ages
-	if a.reading != r {
+	if a.scan != r {
 		return nil // purged, unloaded, or of another delay by now
 	}
-	a.reading = nil
+	a.scan = nil
 	if err != nil {
 		return err
 	}
-	a.merge(r, delay, func(m aged) bool {
+	a.merge(r, delay, func(m agedMessage) bool {
 		l := q.lanes.get(m.place)
 		return q.leases.has(m.seq) || l != nil && m.seq < l.pos
 	})
 	return nil
 }
 
-// agesRead reads the young messages of a queue, without its lock.
-type agesRead struct {
-	store Store
-	qid   QID
-	after int64            // enqueue time of those that are not young
-	end   Seq              // what comes from there on is counted already
-	low   Seq              // what comes before is not young: sequences grow with time
-	found []aged           // up to maxDelayedCount
-	gone  map[Seq]struct{} // that have gone meanwhile; guarded by the lock of the queue
+// ageScan reads the young messages of a queue, without its lock.
+type ageScan struct {
+	store   Store
+	qid     QID
+	after   int64            // enqueue time of those that are not young
+	end     Seq              // what comes from there on is counted already
+	low     Seq              // what comes before is not young: sequences grow with time
+	found   []agedMessage    // up to maxDelayedCount
+	deleted map[Seq]struct{} // that have gone meanwhile; guarded by the lock of the queue
 }
 
-// aged is a message and its enqueue time.
-type aged struct {
+// agedMessage is a message and its enqueue time.
+type agedMessage struct {
 	place Place
 	seq   Seq
 	at    int64
 }
 
-// maxAgesOld is how many messages of a lane that are not young are read, one
+// maxLinearScan is how many messages of a lane that are not young are read, one
 // after another, before the first that is young is looked for.
-const maxAgesOld = 64
+const maxLinearScan = 64
 
 // run reads all lanes.
-func (r *agesRead) run() error {
+func (r *ageScan) run() error {
 	type laneFrom struct {
 		place Place
 		from  Seq
@@ -202,37 +202,37 @@ func (r *agesRead) run() error {
 			break
 		}
 	}
-	slices.SortFunc(r.found, func(a, b aged) int { return cmp.Compare(a.seq, b.seq) })
+	slices.SortFunc(r.found, func(a, b agedMessage) int { return cmp.Compare(a.seq, b.seq) })
 	return nil
 }
 
 // lane reads one lane, whose old messages it leaps over.
-func (r *agesRead) lane(p Place, from Seq) error {
+func (r *ageScan) lane(p Place, from Seq) error {
 	old := 0
-	read := func(most int) error {
+	read := func(limit int) error {
 		return r.store.Messages(r.qid, p, max(from, r.low), r.end, func(s Seq, rec []byte) bool {
 			at := message.EnqueuedAt(rec)
 			if at > r.after {
-				r.found = append(r.found, aged{p, s, at})
+				r.found = append(r.found, agedMessage{p, s, at})
 				return len(r.found) < maxDelayedCount
 			}
 			r.low = max(r.low, s+1)
 			old++
-			return old < most
+			return old < limit
 		})
 	}
-	if err := read(maxAgesOld); err != nil || old < maxAgesOld {
+	if err := read(maxLinearScan); err != nil || old < maxLinearScan {
 		return err
 	}
-	if err := r.leap(p); err != nil {
+	if err := r.bisect(p); err != nil {
 		return err
 	}
 	return read(math.MaxInt)
 }
 
-// leap raises r.low towards the first young message of a lane, by halves.
-func (r *agesRead) leap(p Place) error {
-	for high := r.end; high > r.low && high-r.low > maxAgesOld; {
+// bisect raises r.low towards the first young message of a lane, by halves.
+func (r *ageScan) bisect(p Place) error {
+	for high := r.end; high > r.low && high-r.low > maxLinearScan; {
 		middle := r.low + (high-r.low)/2
 		old := false
 		err := r.store.Messages(r.qid, p, middle, high, func(s Seq, rec []byte) bool {

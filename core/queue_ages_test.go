@@ -10,7 +10,7 @@ import (
 func TestAgesAreBounded(t *testing.T) {
 	const every, messages = 3, 400_000 // milliseconds; beyond the delay
 	delay := (15 * time.Minute).Milliseconds()
-	var a ages
+	var a ageTracker
 	for i := range int64(messages) {
 		now := i * every
 		a.prune(now, delay)

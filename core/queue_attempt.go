@@ -8,9 +8,9 @@ const maxAttempts = 1000
 // answer was lost gets the same again. It is kept in memory: after a restart a
 // repeat is a new receive.
 type attempt struct {
-	id    string
-	at    int64
-	given []attemptLease
+	id     string
+	at     int64
+	leases []attemptLease
 }
 
 type attemptLease struct {
@@ -23,9 +23,9 @@ type attemptLease struct {
 // attemptCache holds the recent receive attempts of a FIFO queue, oldest first.
 type attemptCache []*attempt
 
-// repeat answers an attempt id that was used within the last 5 minutes, if every
+// replayAttempt answers an attempt id that was used within the last 5 minutes, if every
 // message it gave is still held as it was given. It resets their visibility.
-func (q *queue) repeat(o *ReceiveOptions, out []Delivery) ([]Delivery, bool, error) {
+func (q *queue) replayAttempt(o *ReceiveOptions, out []Delivery) ([]Delivery, bool, error) {
 	q.mu.Lock()
 	if err := q.usableLocked(); err != nil {
 		q.mu.Unlock()
@@ -42,16 +42,16 @@ func (q *queue) repeat(o *ReceiveOptions, out []Delivery) ([]Delivery, bool, err
 		visibility = q.rec.Config.VisibilityTimeout
 	}
 	var picks []pick
-	for i := range a.given {
-		index, le := q.leases.find(a.given[i].seq)
+	for i := range a.leases {
+		index, le := q.leases.find(a.leases[i].seq)
 		q.leases.schedule(index, now+visibility.Milliseconds())
-		a.given[i].deadline = le.deadline
+		a.leases[i].deadline = le.deadline
 		picks = append(picks, pick{
 			ref: le.ref(q.journal.qid), index: index, state: le.state(), setState: true,
 			redelivered: le.receives > 1,
 		})
 	}
-	done, err := q.record(picks, nil)
+	done, err := q.writePicksLocked(picks, nil)
 	q.mu.Unlock()
 	if err == nil && done != nil {
 		err = done.wait()
@@ -72,7 +72,7 @@ func (c attemptCache) find(leases *leaseTable, id string, now int64) *attempt {
 		if now-a.at >= dedupWindow.Milliseconds() {
 			return nil
 		}
-		for _, g := range a.given {
+		for _, g := range a.leases {
 			_, le := leases.find(g.seq)
 			if le == nil || le.status != leaseInFlight || le.receives != g.receives || le.nonce != g.nonce || le.deadline != g.deadline {
 				return nil
@@ -86,14 +86,14 @@ func (c attemptCache) find(leases *leaseTable, id string, now int64) *attempt {
 // rememberAttempt keeps what a receive gave under its attempt id, if all of it is
 // still held as it was given: a purge, or a short visibility, may have ended that
 // while the receive waited for its commit.
-func (c *attemptCache) add(leases *leaseTable, id string, given []Delivery, now int64) {
+func (c *attemptCache) add(leases *leaseTable, id string, deliveries []Delivery, now int64) {
 	a := &attempt{id: id, at: now}
-	for i := range given {
-		_, le := leases.find(given[i].Seq)
-		if le == nil || le.status != leaseInFlight || le.nonce != given[i].State.Nonce {
+	for i := range deliveries {
+		_, le := leases.find(deliveries[i].Seq)
+		if le == nil || le.status != leaseInFlight || le.nonce != deliveries[i].State.Nonce {
 			return
 		}
-		a.given = append(a.given, attemptLease{seq: le.seq, receives: le.receives, nonce: le.nonce, deadline: le.deadline})
+		a.leases = append(a.leases, attemptLease{seq: le.seq, receives: le.receives, nonce: le.nonce, deadline: le.deadline})
 	}
 	kept := (*c)[:0]
 	for _, old := range *c {

@@ -21,7 +21,7 @@ type catalog struct {
 }
 
 func newCatalog() catalog {
-	return catalog{byName: make(map[string]*queue), limit: minTable, trimWake: make(chan struct{}, 1)}
+	return catalog{byName: make(map[string]*queue), limit: minCatalogLimit, trimWake: make(chan struct{}, 1)}
 }
 
 // get returns the named queue, or nil if it is not loaded.
@@ -65,21 +65,21 @@ func (c *catalog) remove(q *queue) {
 func (c *catalog) resetLimit() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.limit = max(minTable, len(c.byName)+len(c.byName)/8)
+	c.limit = max(minCatalogLimit, len(c.byName)+len(c.byName)/8)
 }
 
 // queue returns the loaded queue of that name. It is the overlay as well: a
 // queue whose creation or deletion is not durable yet stays in the table.
 func (e *Engine) queue(name string) (*queue, error) {
-	if err := e.life.up(); err != nil {
+	if err := e.life.checkServing(); err != nil {
 		return nil, err
 	}
 	q := e.queues.get(name)
 	if q != nil {
 		return q, nil
 	}
-	e.loading.Lock()
-	defer e.loading.Unlock()
+	e.loadMu.Lock()
+	defer e.loadMu.Unlock()
 	return e.loadQueue(name)
 }
 
@@ -114,8 +114,8 @@ func (e *Engine) loadQueue(name string) (*queue, error) {
 	return q, nil
 }
 
-// with runs f on the queue of that name, with its lock held.
-func (e *Engine) with(name string, f func(q *queue) error) error {
+// withQueue runs f on the queue of that name, with its lock held.
+func (e *Engine) withQueue(name string, f func(q *queue) error) error {
 	for {
 		q, err := e.queue(name)
 		if err != nil {
@@ -152,27 +152,27 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 	if err := cfg.check(name); err != nil {
 		return Queue{}, false, err
 	}
-	if there, err := c.mayDeclare(ctx, name, &cfg, bindings); err != nil || there.Name != "" {
-		return there, false, err
+	if exists, err := c.authorizeDeclare(ctx, name, &cfg, bindings); err != nil || exists.Name != "" {
+		return exists, false, err
 	}
 	bound, err := newBindings(name, bindings)
 	if err == nil && len(bound) > 0 {
-		err = e.topics.loaded()
+		err = e.bindings.awaitLoaded()
 	}
 	if err != nil {
 		return Queue{}, false, err
 	}
-	if err := e.life.up(); err != nil {
+	if err := e.life.checkServing(); err != nil {
 		return Queue{}, false, err
 	}
-	e.loading.Lock()
+	e.loadMu.Lock()
 	q, err := e.loadQueue(name)
 	if err == nil {
 		q.mu.Lock()
-		info, gone, pending := q.infoLocked(), q.gone, q.journal.configGroup
+		info, deleted, pending := q.infoLocked(), q.deleted, q.journal.configBatch
 		q.mu.Unlock()
-		if !gone {
-			e.loading.Unlock()
+		if !deleted {
+			e.loadMu.Unlock()
 			return info, false, wait(ctx, e.seq.commitOf(pending))
 		}
 		err = ErrNoQueue
@@ -181,11 +181,11 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 		err = e.checkDeadLetter(name, cfg.Redelivery.DeadLetterQueue)
 	}
 	if err != nil {
-		e.loading.Unlock()
+		e.loadMu.Unlock()
 		return Queue{}, false, err
 	}
 	info, done, err := e.create(c.principal.Name, name, cfg, bound)
-	e.loading.Unlock()
+	e.loadMu.Unlock()
 	if err != nil {
 		return Queue{}, false, err
 	}
@@ -212,11 +212,11 @@ func (e *Engine) create(user, name string, cfg QueueConfig, bound []*binding) (Q
 	n, done := g.n, g.done
 	e.seq.end()
 	q := e.newQueue(rec, qid, QueueState{})
-	q.journal.lastGroup, q.journal.configGroup = n, n
+	q.journal.lastBatch, q.journal.configBatch = n, n
 	info := q.infoLocked()
 	e.queues.add(q)
 	for _, b := range bound {
-		e.topics.put(b)
+		e.bindings.put(b)
 	}
 	return info, done, nil
 }
@@ -227,18 +227,18 @@ func (e *Engine) create(user, name string, cfg QueueConfig, bound []*binding) (Q
 // else the error is ErrDeadLetterQueue.
 func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueConfig) error) (Queue, error) {
 	e := c.engine
-	if err := c.may(access.Manage, name); err != nil {
+	if err := c.authorize(access.Manage, name); err != nil {
 		return Queue{}, err
 	}
 	var info Queue
 	var done *commit
 	for asked := ""; ; {
 		ask := "" // a dead-letter queue that is to be asked first, without the lock
-		err := e.with(name, func(q *queue) error {
+		err := e.withQueue(name, func(q *queue) error {
 			cfg := q.rec.Config.clone()
 			err := edit(&cfg)
 			if err == nil {
-				err = c.mayConfigure(name, &q.rec.Config, &cfg)
+				err = c.authorizeConfigure(name, &q.rec.Config, &cfg)
 			}
 			if err != nil {
 				return err
@@ -246,17 +246,17 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 			if d := cfg.Redelivery.DeadLetterQueue; d != asked && d != q.rec.Config.Redelivery.DeadLetterQueue {
 				ask = d
 			}
-			if ask != "" && e.allowDead != nil {
+			if ask != "" && e.allowDeadLetter != nil {
 				return nil
 			}
 			ask = ""
-			info, done, err = q.configure(cfg)
+			info, done, err = q.configureLocked(cfg)
 			return err
 		})
 		if err == nil && ask != "" {
-			e.loading.Lock()
+			e.loadMu.Lock()
 			err = e.checkDeadLetter(name, ask)
-			e.loading.Unlock()
+			e.loadMu.Unlock()
 			asked = ask
 		}
 		switch {
@@ -268,8 +268,8 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 	}
 }
 
-// configure gives q a configuration. q.mu is held.
-func (q *queue) configure(cfg QueueConfig) (Queue, *commit, error) {
+// configureLocked gives q a configuration. q.mu is held.
+func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 	if cfg.Kind != q.rec.Config.Kind {
 		return Queue{}, nil, fmt.Errorf("%w: the kind cannot be changed", ErrInvalidConfig)
 	}
@@ -280,23 +280,23 @@ func (q *queue) configure(cfg QueueConfig) (Queue, *commit, error) {
 	rec := *q.rec
 	rec.Config, rec.ModifiedAt = cfg, q.engine.clock.Now()
 	if q.memory != nil {
-		q.setRecord(&rec)
+		q.setRecordLocked(&rec)
 		return q.infoLocked(), nil, nil
 	}
-	g, err := seq.begin()
+	batch, err := seq.begin()
 	if err != nil {
 		return Queue{}, nil, err
 	}
-	g.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: encodeQueueRecord(&rec)})
-	g.putSource(q.name, q.rec.Config.Redelivery.DeadLetterQueue, cfg.Redelivery.DeadLetterQueue)
-	done := g.done
-	q.journal.lastGroup, q.journal.configGroup = g.n, g.n
+	batch.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: encodeQueueRecord(&rec)})
+	batch.putSource(q.name, q.rec.Config.Redelivery.DeadLetterQueue, cfg.Redelivery.DeadLetterQueue)
+	done := batch.done
+	q.journal.lastBatch, q.journal.configBatch = batch.n, batch.n
 	seq.end()
 	if cfg.Delay != q.rec.Config.Delay {
-		q.ages = ages{} // of another delay
+		q.ages = ageTracker{} // of another delay
 	}
-	q.setRecord(&rec)
-	q.lookNow() // it may be told only now to keep what has expired
+	q.setRecordLocked(&rec)
+	q.scheduleExpiryNowLocked() // it may be told only now to keep what has expired
 	q.armLocked()
 	q.dispatch.recheckDelays()
 	return q.infoLocked(), done, nil
@@ -304,7 +304,7 @@ func (q *queue) configure(cfg QueueConfig) (Queue, *commit, error) {
 
 // Queue describes a queue, or answers ErrNoQueue.
 func (c *Client) Queue(ctx context.Context, name string) (Queue, error) {
-	if err := c.may(0, name); err != nil {
+	if err := c.authorize(0, name); err != nil {
 		return Queue{}, err
 	}
 	var info Queue
@@ -315,12 +315,12 @@ func (c *Client) Queue(ctx context.Context, name string) (Queue, error) {
 		}
 		q.mu.Lock()
 		info = q.infoLocked()
-		gone, out, n := q.gone, q.out, q.journal.configGroup
+		deleted, out, n := q.deleted, q.evicted, q.journal.configBatch
 		q.mu.Unlock()
 		switch {
 		case out:
 			continue
-		case gone:
+		case deleted:
 			return Queue{}, ErrNoQueue
 		}
 		return info, wait(ctx, c.engine.seq.commitOf(n))
@@ -330,12 +330,12 @@ func (c *Client) Queue(ctx context.Context, name string) (Queue, error) {
 // Queues returns up to max names with prefix that sort after the given one, of queues
 // that c may do anything with.
 func (c *Client) Queues(ctx context.Context, prefix, after string, max int) ([]string, error) {
-	if err := c.engine.read(ctx); err != nil {
+	if err := c.engine.readBarrier(ctx); err != nil {
 		return nil, err
 	}
 	var names []string
 	err := c.engine.store.Names(prefix, after, func(name string, _ QID) bool {
-		if c.may(0, name) == nil {
+		if c.authorize(0, name) == nil {
 			names = append(names, name)
 		}
 		return len(names) < max
@@ -346,14 +346,14 @@ func (c *Client) Queues(ctx context.Context, prefix, after string, max int) ([]s
 // Delete removes a queue with all its messages. Waiting receives answer
 // ErrNoQueue.
 func (c *Client) Delete(ctx context.Context, name string) error {
-	if err := c.may(access.Manage, name); err != nil {
+	if err := c.authorize(access.Manage, name); err != nil {
 		return err
 	}
 	var done *commit
 	e := c.engine
-	<-e.topics.ready // what could not be read binds nothing
+	<-e.bindings.ready // what could not be read binds nothing
 	var memory *queue
-	err := e.with(name, func(q *queue) error {
+	err := e.withQueue(name, func(q *queue) error {
 		if memory = q; q.memory != nil {
 			return nil
 		}
@@ -367,11 +367,11 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 		g.putSource(name, q.rec.Config.Redelivery.DeadLetterQueue, "")
 		e.recordEvent(g, EventQueueDeleted, name, nil)
 		e.moves.forget(g, q.id)
-		e.topics.forget(g, q.id)
+		e.bindings.removeQueue(g, q.id)
 		done = g.done
 		e.seq.end()
 		e.reaper.add(q.journal.reapTask(done))
-		q.gone, q.lanes.closed = true, true
+		q.deleted, q.lanes.closed = true, true
 		q.resetLocked()
 		q.dispatch.wakeAll()
 		return nil
@@ -380,7 +380,7 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	case err != nil:
 		return err
 	case memory != nil:
-		memory.forgetMemory()
+		memory.deleteMemory()
 		memory.memory.owner.forget(memory)
 		return nil
 	}
@@ -391,14 +391,14 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 // deduplication entries: the queue goes on as a new incarnation, so that it
 // costs the same for any backlog.
 func (c *Client) Purge(ctx context.Context, name string) error {
-	if err := c.may(access.Manage, name); err != nil {
+	if err := c.authorize(access.Manage, name); err != nil {
 		return err
 	}
 	var done *commit
 	e := c.engine
-	err := e.with(name, func(q *queue) error {
+	err := e.withQueue(name, func(q *queue) error {
 		if q.memory != nil {
-			return q.purgeMemory()
+			return q.purgeMemoryLocked()
 		}
 		g, err := e.seq.beginAs(c.principal.Name)
 		if err != nil {
@@ -411,13 +411,13 @@ func (c *Client) Purge(ctx context.Context, name string) error {
 		g.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: encodeQueueRecord(q.rec)})
 		g.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: q.journal.qid}, Key: []byte(name)})
 		q.journal.state = QueueState{Ordinal: q.journal.state.Ordinal}
-		q.lanes.due.cursor, q.lanes.due.count = viewPos{}, 0
+		q.lanes.due.cursor, q.lanes.due.count = position{}, 0
 		q.journal.snapshot(g)
 		done = g.done
 		e.seq.end()
 		e.reaper.add(old)
 		q.resetLocked()
-		q.overlay = nil
+		q.dedup = nil
 		return q.loadLocked()
 	})
 	if err != nil {

@@ -19,12 +19,12 @@ func popFirst[T any](ring []*T) []*T {
 // next finds the message to give next. On standard queues one that keeps coming
 // back takes turns with those behind it, but for those of a group that is to come
 // in order: it holds up no others.
-func (dp *dispatcher) next(now int64, to *Consumer, left quota) (candidate, found) {
+func (dp *dispatcher) next(now int64, to *Consumer, left quota) (candidate, findResult) {
 	c, f := dp.nextInOrder(now, to, left)
 	if f != foundOne || !dp.lanes.isPoison(&c) || to != nil && c.l != nil && c.l != dp.lanes.tail {
 		return c, f
 	}
-	if dp.turn = !dp.turn; dp.turn {
+	if dp.skipPoison = !dp.skipPoison; dp.skipPoison {
 		if other, f := dp.nextBehind(c.l, now, to, left); f != foundNone {
 			return other, f
 		}
@@ -35,13 +35,13 @@ func (dp *dispatcher) next(now int64, to *Consumer, left quota) (candidate, foun
 // nextInOrder goes through returned messages, then due ones, then the lanes. On
 // standard queues with lanes, due ones take turns with these: a tenant that sends
 // with a delay must not hold up the others.
-func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left quota) (candidate, found) {
+func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left quota) (candidate, findResult) {
 	if dp.lanes.multiLane() {
 		if to != nil && left.rest <= 0 {
 			return dp.nextInRings(now, to, left)
 		}
 		due, f := dp.lanes.nextDue()
-		lanesFirst := f == foundOne && dp.lanes.dueTook && dp.lanes.cfg.Kind == KindStandard
+		lanesFirst := f == foundOne && dp.lanes.lastWasDelayed && dp.lanes.cfg.Kind == KindStandard
 		if f != foundNone && !lanesFirst {
 			return due, f
 		}
@@ -51,7 +51,7 @@ func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left quota) (candidat
 		return due, foundOne
 	}
 	tail, f := dp.lanes.nextInLane(dp.lanes.tail)
-	if f == foundOne && tail.index >= 0 || f == foundPage && dp.lanes.tail.spill != 0 {
+	if f == foundOne && tail.index >= 0 || f == needPage && dp.lanes.tail.spill != 0 {
 		return tail, f
 	}
 	if c, f := dp.lanes.nextDue(); f != foundNone {
@@ -62,7 +62,7 @@ func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left quota) (candidat
 
 // nextBehind finds what may go before a message of l, or, for nil, of the delayed
 // space, that keeps coming back. Other lanes have their turns anyway.
-func (dp *dispatcher) nextBehind(l *lane, now int64, to *Consumer, left quota) (candidate, found) {
+func (dp *dispatcher) nextBehind(l *lane, now int64, to *Consumer, left quota) (candidate, findResult) {
 	if l != nil && dp.lanes.multiLane() {
 		return dp.lanes.nextInWindow(l)
 	}
@@ -79,7 +79,7 @@ func (dp *dispatcher) nextBehind(l *lane, now int64, to *Consumer, left quota) (
 	return dp.lanes.nextInWindow(dp.lanes.tail)
 }
 
-func (dp *dispatcher) nextInRings(now int64, to *Consumer, left quota) (candidate, found) {
+func (dp *dispatcher) nextInRings(now int64, to *Consumer, left quota) (candidate, findResult) {
 	if to != nil {
 		return dp.sticky.next(to, left)
 	}
@@ -88,7 +88,7 @@ func (dp *dispatcher) nextInRings(now int64, to *Consumer, left quota) (candidat
 
 // nextInRing finds the next message of a laned queue: the first of the lane
 // whose turn it is. Lanes that have nothing leave the ring.
-func (dp *dispatcher) nextInRing(now int64) (candidate, found) {
+func (dp *dispatcher) nextInRing(now int64) (candidate, findResult) {
 	for len(dp.lanes.ring) > 0 {
 		if dp.lanes.cfg.Kind == KindPriority {
 			dp.lanes.firstByPriority()
@@ -96,7 +96,7 @@ func (dp *dispatcher) nextInRing(now int64) (candidate, found) {
 		l := dp.lanes.ring[0]
 		c, f := dp.lanes.nextInLane(l)
 		switch {
-		case f == foundPage:
+		case f == needPage:
 			return c, f
 		case f == foundOne && dp.lanes.blocked(l, &c, now):
 		case f == foundOne:
@@ -110,20 +110,20 @@ func (dp *dispatcher) nextInRing(now int64) (candidate, found) {
 // rotate ends a lane's turn: on FIFO queues when it has nothing more to give, on
 // others after each message. It tells whether the group is one that the consumer
 // had not had before.
-func (dp *dispatcher) rotate(c *candidate, to *Consumer, gave bool) (first bool) {
+func (dp *dispatcher) rotate(c *candidate, to *Consumer, delivered bool) (first bool) {
 	switch {
-	case c.vl != nil && !dp.lanes.fifo():
-		dp.selectors.rotate(c.vl)
+	case c.cl != nil && !dp.lanes.fifo():
+		dp.selectors.rotate(c.cl)
 		return false
 	case to != nil:
-		return dp.sticky.rotate(to, c.l, gave)
+		return dp.sticky.rotate(to, c.l, delivered)
 	}
 	l := c.l
 	if l == nil || len(dp.lanes.ring) == 0 || dp.lanes.ring[0] != l {
 		return false
 	}
 	if dp.lanes.ready(l) {
-		if dp.lanes.fifo() || !gave || dp.lanes.cfg.Kind == KindPriority {
+		if dp.lanes.fifo() || !delivered || dp.lanes.cfg.Kind == KindPriority {
 			return false
 		}
 		dp.lanes.ring = append(popFirst(dp.lanes.ring), l)

@@ -127,16 +127,16 @@ func (c *QueueConfig) clone() QueueConfig {
 
 // Bounds of a configuration, beside those of a message.
 const (
-	maxReceiveWait = time.Hour
-	maxReceivesMax = 1000
-	maxMultiplier  = 1000
+	maxReceiveWait   = time.Hour
+	maxReceivesLimit = 1000
+	maxMultiplier    = 1000
 )
 
 // check refuses what is out of bounds, or not for a queue of that name.
 func (c *QueueConfig) check(name string) error {
 	bad := func(what string, v any) error { return fmt.Errorf("%w: %s %v", ErrInvalidConfig, what, v) }
-	within := func(what string, v, most any) error {
-		return fmt.Errorf("%w: %s %v is not between 0 and %v", ErrInvalidConfig, what, v, most)
+	within := func(what string, v, limit any) error {
+		return fmt.Errorf("%w: %s %v is not between 0 and %v", ErrInvalidConfig, what, v, limit)
 	}
 	r := &c.Redelivery
 	switch {
@@ -154,10 +154,10 @@ func (c *QueueConfig) check(name string) error {
 		return bad("maximum", min(c.MaxMessageBytes, c.MaxMessages, c.MaxBytes))
 	case c.Marks > MarksSync || c.DedupScope > DedupGroup || c.Overflow > OverflowClose || c.Overflow == OverflowClose && c.Kind != KindMemory:
 		return bad("policy", []any{c.Marks, c.DedupScope, c.Overflow})
-	case r.MaxReceives < 0 || r.MaxReceives > maxReceivesMax:
-		return within("max receives", r.MaxReceives, maxReceivesMax)
+	case r.MaxReceives < 0 || r.MaxReceives > maxReceivesLimit:
+		return within("max receives", r.MaxReceives, maxReceivesLimit)
 	case r.MaxReceives == 0 && r.DeadLetterQueue != "":
-		return fmt.Errorf("%w: a dead-letter queue needs max receives, from 1 to %d", ErrInvalidConfig, maxReceivesMax)
+		return fmt.Errorf("%w: a dead-letter queue needs max receives, from 1 to %d", ErrInvalidConfig, maxReceivesLimit)
 	case len(r.DeadLetterQueue) > MaxQueueNameBytes || !utf8.ValidString(r.DeadLetterQueue):
 		return bad("name of a dead-letter queue, of bytes", len(r.DeadLetterQueue))
 	case !(r.Multiplier >= 0 && r.Multiplier <= maxMultiplier): // NaN too
@@ -177,7 +177,7 @@ func (c *QueueConfig) check(name string) error {
 		c.Marks = MarksSync
 	}
 	// A queue in use keeps its configuration in memory.
-	if n := c.keptBytes(); n > MaxConfigBytes {
+	if n := c.metadataBytes(); n > MaxConfigBytes {
 		return bad("bytes of attributes and tags", n)
 	}
 	for _, m := range []map[string]string{c.Attributes, c.Tags} {
@@ -188,8 +188,8 @@ func (c *QueueConfig) check(name string) error {
 	return nil
 }
 
-// keptBytes is what attributes and tags come to.
-func (c *QueueConfig) keptBytes() int {
+// metadataBytes is what attributes and tags come to.
+func (c *QueueConfig) metadataBytes() int {
 	n := 0
 	for _, m := range []map[string]string{c.Attributes, c.Tags} {
 		for k, v := range m {
@@ -199,8 +199,8 @@ func (c *QueueConfig) keptBytes() int {
 	return n
 }
 
-// over tells whether a message of that enqueue time has been kept long enough.
-func (c *QueueConfig) over(enqueuedAt, now int64) bool {
+// pastRetention tells whether a message of that enqueue time has been kept long enough.
+func (c *QueueConfig) pastRetention(enqueuedAt, now int64) bool {
 	keep := c.Retention.Milliseconds()
 	return keep > 0 && enqueuedAt != 0 && enqueuedAt+keep <= now
 }
@@ -211,17 +211,17 @@ func (r *Redelivery) backoff(n int, other time.Duration) time.Duration {
 	if d == 0 {
 		return min(other, MaxVisibility)
 	}
-	most := r.MaxDelay
-	if most == 0 {
-		most = MaxVisibility
+	limit := r.MaxDelay
+	if limit == 0 {
+		limit = MaxVisibility
 	}
 	for range n - 1 {
-		if r.Multiplier <= 1 || d >= most {
+		if r.Multiplier <= 1 || d >= limit {
 			break
 		}
 		d = time.Duration(float64(d) * r.Multiplier)
 	}
-	return min(d, most)
+	return min(d, limit)
 }
 
 // expired tells whether a message's time is over: the queue's retention or its
@@ -234,13 +234,13 @@ func (c *QueueConfig) expired(rec []byte, now int64) bool {
 	return keep > 0 && message.EnqueuedAt(rec)+keep <= now
 }
 
-// keepsExpired tells whether what expires goes to the dead-letter queue. Others may
-// wait for it there, so that it goes in time, also if nobody receives: see endAt.
-func (c *QueueConfig) keepsExpired() bool { return c.Kind != KindMemory && c.ExpiredToDLQ }
+// deadLettersExpired tells whether what expires goes to the dead-letter queue. Others may
+// wait for it there, so that it goes in time, also if nobody receives: see expiryScanAt.
+func (c *QueueConfig) deadLettersExpired() bool { return c.Kind != KindMemory && c.ExpiredToDLQ }
 
-// deadAt returns when a message expires into the dead-letter queue, 0 if it does not.
-func (c *QueueConfig) deadAt(rec []byte) int64 {
-	if !c.keepsExpired() {
+// deadLetterAt returns when a message expires into the dead-letter queue, 0 if it does not.
+func (c *QueueConfig) deadLetterAt(rec []byte) int64 {
+	if !c.deadLettersExpired() {
 		return 0
 	}
 	at := message.ExpiresAt(rec)

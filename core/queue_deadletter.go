@@ -28,7 +28,7 @@ func (e *Engine) deadLetterQueue(q *queue) *queue {
 // checkDeadLetter refuses a dead-letter queue that does not let source name it. One
 // that is not there refuses nothing: it is named, not held. e.loading is held.
 func (e *Engine) checkDeadLetter(source, name string) error {
-	if e.allowDead == nil || name == "" || name == source {
+	if e.allowDeadLetter == nil || name == "" || name == source {
 		return nil
 	}
 	dlq, err := e.loadQueue(name)
@@ -38,7 +38,7 @@ func (e *Engine) checkDeadLetter(source, name string) error {
 	case err != nil:
 		return err
 	}
-	if !dlq.isDeleted() && !e.allowDead(dlq.config(), source) {
+	if !dlq.isDeleted() && !e.allowDeadLetter(dlq.config(), source) {
 		return fmt.Errorf("%w: queue %s may not use %s as its dead-letter queue", ErrDeadLetterQueue, source, name)
 	}
 	return nil
@@ -65,19 +65,19 @@ func unlockBoth(a, b *queue) {
 	}
 }
 
-// moveDead moves messages that have been set aside, and waits until that is
+// deadLetter moves messages that have been set aside, and waits until that is
 // durable: who was not given them finds them in the dead-letter queue.
-func (e *Engine) moveDead(q, dlq *queue, seqs []Seq) error {
-	done, err := e.writeDead(q, dlq, seqs)
+func (e *Engine) deadLetter(q, dlq *queue, seqs []Seq) error {
+	done, err := e.writeDeadLetters(q, dlq, seqs)
 	if done != nil {
 		err = done.wait()
 	}
 	return err
 }
 
-// writeDead puts the moves of messages that have been set aside into one Change.
+// writeDeadLetters puts the moves of messages that have been set aside into one Change.
 // What cannot be moved becomes ready again.
-func (e *Engine) writeDead(q, dlq *queue, seqs []Seq) (*commit, error) {
+func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 	lockBoth(q, dlq)
 	defer unlockBoth(q, dlq)
 	if dlq != q && dlq.usableLocked() != nil {
@@ -89,15 +89,15 @@ func (e *Engine) writeDead(q, dlq *queue, seqs []Seq) (*commit, error) {
 		if le == nil || le.status != leaseDead {
 			continue // purged or settled meanwhile
 		}
-		if dlq == nil && le.marked {
-			q.returnLease(i) // the caller looks again
+		if dlq == nil && le.recorded {
+			q.returnLeaseLocked(i) // the caller looks again
 			continue
 		}
-		rec, err := q.read(le)
+		rec, err := q.readLocked(le)
 		if err != nil {
-			q.degrade(err)
+			q.degradeLocked(err)
 			le.failures = 0 // it would be set aside again at once
-			q.returnLease(i)
+			q.returnLeaseLocked(i)
 			continue
 		}
 		le.status = leaseDeleting
@@ -106,7 +106,7 @@ func (e *Engine) writeDead(q, dlq *queue, seqs []Seq) (*commit, error) {
 	if len(recs) == 0 {
 		return nil, nil
 	}
-	g, err := e.seq.begin()
+	batch, err := e.seq.begin()
 	if err != nil {
 		return nil, err
 	}
@@ -122,12 +122,12 @@ func (e *Engine) writeDead(q, dlq *queue, seqs []Seq) (*commit, error) {
 					to = nil
 				}
 			}
-			q.move(g, le, rec, to, reason)
-			q.journal.touchLane(g, le.lane)
+			q.deadLetterLocked(batch, le, rec, to, reason)
+			q.journal.touchLane(batch, le.lane)
 		}
 	}
-	q.journal.snapshot(g)
-	return g.done, nil
+	q.journal.snapshot(batch)
+	return batch.done, nil
 }
 
 // expiredBefore tells whether a message was dead-lettered because it had expired.
@@ -137,18 +137,18 @@ func expiredBefore(rec []byte) bool {
 	return message.Decode(rec, &s) == nil && s.DeadLetter.Reason == DeadLetterExpired
 }
 
-// move deletes a message from q and, with a dead-letter queue, puts it there, in
+// deadLetterLocked deletes a message from q and, with a dead-letter queue, puts it there, in
 // one Change. Kept are id, body, attributes, group and the count of receives;
 // on standard queues the enqueue time too, so that retention goes on.
-func (q *queue) move(g *group, le *lease, rec []byte, dlq *queue, reason DeadLetterReason) {
-	q.journal.putDrop(g, le)
+func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq *queue, reason DeadLetterReason) {
+	q.journal.putDrop(batch, le)
 	q.leases.releaseCursor(le)
 	var s Stored
 	if dlq == nil || message.Decode(rec, &s) != nil {
-		q.engine.recordEvent(g, discardEvent(reason == DeadLetterExpired), q.name, rec)
+		q.engine.recordEvent(batch, discardEvent(reason == DeadLetterExpired), q.name, rec)
 		return
 	}
-	q.engine.recordEvent(g, EventDeadLettered, q.name, rec)
+	q.engine.recordEvent(batch, EventDeadLettered, q.name, rec)
 	now := q.engine.clock.Now()
 	if s.DeadLetter.FirstAt == 0 {
 		s.DeadLetter.FirstAt = now
@@ -161,14 +161,14 @@ func (q *queue) move(g *group, le *lease, rec []byte, dlq *queue, reason DeadLet
 	if dlq.lanes.fifo() {
 		s.EnqueuedAt = now
 	}
-	dlq.takeIn(g, &s, message.CountedBytes(rec), 0)
+	dlq.putMovedLocked(batch, &s, message.CountedBytes(rec), 0)
 }
 
-// takeIn puts a message of another queue, changed as s says, into q. On FIFO
+// putMovedLocked puts a message of another queue, changed as s says, into q. On FIFO
 // queues its id becomes its deduplication id. counted is what it counts in bytes;
 // delay is for queues that are not FIFO.
-func (q *queue) takeIn(g *group, s *Stored, counted int64, delay time.Duration) {
-	d := draft{id: s.ID, counted: counted, at: s.EnqueuedAt}
+func (q *queue) putMovedLocked(batch *commitBatch, s *Stored, counted int64, delay time.Duration) {
+	d := pendingMessage{id: s.ID, counted: counted, at: s.EnqueuedAt}
 	switch q.rec.Config.Kind {
 	case KindFIFO:
 		d.lane = Place{Kind: PlaceGroup, N: groupHash(string(s.Group))}
@@ -186,9 +186,9 @@ func (q *queue) takeIn(g *group, s *Stored, counted int64, delay time.Duration) 
 	}
 	d.rec = message.Reencode(s, int(counted))
 	oldest := q.journal.state.OldestAt
-	q.put(g, []draft{d})
+	q.putLocked(batch, []pendingMessage{d})
 	if oldest != 0 && d.at < oldest {
 		q.journal.state.OldestAt = d.at
-		q.journal.snapshot(g)
+		q.journal.snapshot(batch)
 	}
 }

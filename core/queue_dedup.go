@@ -17,7 +17,7 @@ type dedupKey [16]byte
 // pendingDedup is an entry of the overlay: decided, not yet durable.
 type pendingDedup struct {
 	dedupEntry
-	group uint64
+	batch uint64
 }
 
 const (
@@ -43,7 +43,7 @@ type dedupOverlay map[dedupKey]pendingDedup
 // durable drops the entries that batch n has stored.
 func (o dedupOverlay) durable(n uint64, keys []dedupKey) {
 	for _, k := range keys {
-		if o[k].group == n {
+		if o[k].batch == n {
 			delete(o, k)
 		}
 	}
@@ -52,49 +52,49 @@ func (o dedupOverlay) durable(n uint64, keys []dedupKey) {
 // findDuplicates marks the drafts that repeat an earlier send, or one before
 // them in the batch. It returns how many are new, their size, and the newest
 // group that a duplicate's answer has to wait for.
-func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, drafts []draft) (fresh int, size int64, pending uint64, err error) {
-	var batch map[dedupKey]*draft
+func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMessage) (fresh int, size int64, waitFor uint64, err error) {
+	var batch map[dedupKey]*pendingMessage
 	now := x.clock.Now() // drafts may be from before: what was sent meanwhile counts
-	for i := range drafts {
-		d := &drafts[i]
-		d.known, d.twin = nil, nil
+	for i := range pending {
+		d := &pending[i]
+		d.original, d.sameAs = nil, nil
 		if p, ok := o[d.dedup]; ok && d.at-p.sentAt < dedupWindow.Milliseconds() {
-			d.known, pending = &p.dedupEntry, max(pending, p.group)
+			d.original, waitFor = &p.dedupEntry, max(waitFor, p.batch)
 			continue
 		}
-		if d.known, err = x.find(qid, d.dedup, max(d.at, now)); err != nil {
+		if d.original, err = x.find(qid, d.dedup, max(d.at, now)); err != nil {
 			return 0, 0, 0, err
 		}
-		if d.known != nil {
+		if d.original != nil {
 			continue
 		}
-		if len(drafts) > 1 {
+		if len(pending) > 1 {
 			if first := batch[d.dedup]; first != nil {
-				d.twin = first
+				d.sameAs = first
 				continue
 			}
 			if batch == nil {
-				batch = make(map[dedupKey]*draft)
+				batch = make(map[dedupKey]*pendingMessage)
 			}
 			batch[d.dedup] = d
 		}
 		fresh++
 		size += d.counted
 	}
-	return fresh, size, pending, nil
+	return fresh, size, waitFor, nil
 }
 
 // rememberDedup stores the id of a first send with the send itself.
-func (o *dedupOverlay) add(x *dedupIndex, g *group, qid QID, d *draft) {
+func (o *dedupOverlay) add(x *dedupIndex, batch *commitBatch, qid QID, d *pendingMessage) {
 	entry := dedupEntry{seq: d.seq, id: d.id, sentAt: d.at}
 	if *o == nil {
 		*o = make(dedupOverlay)
 	}
-	(*o)[d.dedup] = pendingDedup{dedupEntry: entry, group: g.n}
+	(*o)[d.dedup] = pendingDedup{dedupEntry: entry, batch: batch.n}
 	minute := uint32(d.at / minuteMS)
 	x.filter.add(minute, qid, d.dedup)
 	key := d.dedup
-	g.put(change.Edit{Kind: change.EditPutDedup, Ref: Ref{QID: qid}, Minute: minute, Key: key[:], Value: entry.append(make([]byte, 0, 33))})
+	batch.put(change.Edit{Kind: change.EditPutDedup, Ref: Ref{QID: qid}, Minute: minute, Key: key[:], Value: entry.append(make([]byte, 0, 33))})
 	x.arm()
 }
 
@@ -114,10 +114,10 @@ type bloom struct {
 }
 
 const (
-	bloomKeys  = 1 << 16
-	bloomBits  = 12 * bloomKeys
-	bloomWords = bloomBits / 64
-	bloomHashs = 6
+	bloomKeys   = 1 << 16
+	bloomBits   = 12 * bloomKeys
+	bloomWords  = bloomBits / 64
+	bloomHashes = 6
 )
 
 // bits calls visit with the positions of a key until it returns false.
@@ -128,7 +128,7 @@ func (k dedupKey) bits(q QID, visit func(word, bit uint32) bool) bool {
 		h2 = (h2 ^ (uint32(k[i+4]) | uint32(k[i+5])<<8 | uint32(k[i+6])<<16 | uint32(k[i+7])<<24)) * 0x85ebca6b
 	}
 	h2 |= 1
-	for range bloomHashs {
+	for range bloomHashes {
 		p := h1 % bloomBits
 		if !visit(p/64, p%64) {
 			return false
@@ -249,7 +249,7 @@ func (x *dedupIndex) expire() {
 	x.filter.mu.Unlock()
 	from, ok, err := x.store.DedupFrom()
 	if err != nil {
-		x.life.complain("deduplication ids", err)
+		x.life.logError("deduplication ids", err)
 	}
 	if ok && from < below {
 		_, _ = x.seq.write(change.Edit{Kind: change.EditDropDedup, Minute: below}) // fails only on shutdown

@@ -13,11 +13,11 @@ type dispatcher struct {
 	lanes *laneSet
 	clock *clock.Clock
 
-	waiters   waitQueue
-	selectors selectorSet
-	sticky    *groups // nil unless the queue has a sticky Consumer
-	turn      bool    // alternates between a repeatedly redelivered message and the messages behind it
-	emptied   int     // lanes that became empty in a ring since the last sweepRing
+	waiters    waitQueue
+	selectors  selectorSet
+	sticky     *stickyGroups // nil unless the queue has a sticky Consumer
+	skipPoison bool          // alternates between a repeatedly redelivered message and the messages behind it
+	emptied    int           // lanes that became empty in a ring since the last sweepRing
 }
 
 func (dp *dispatcher) init(lanes *laneSet, clk *clock.Clock) {
@@ -45,7 +45,7 @@ func (dp *dispatcher) add(p Place, s Seq, rec []byte, keep bool) *lane {
 		}
 		l.count++
 	}
-	l.send(s, rec, keep)
+	l.add(s, rec, keep)
 	return l
 }
 
@@ -73,7 +73,7 @@ func (dp *dispatcher) restore(r Ref, ms MessageState, now int64) {
 	l := dp.lanes.get(r.Place)
 	ready := ms.VisibleAt <= now || ms.Flags&change.StateSession != 0
 	// Beyond the cursor a page would take what is not known for new.
-	if ready && l != nil && r.Seq < l.pos && (l.spill != 0 || int64(l.back) >= dp.lanes.budget.returnedMax.Load()) {
+	if ready && l != nil && r.Seq < l.pos && (l.spill != 0 || int64(l.numReturned) >= dp.lanes.budget.returnedMax.Load()) {
 		if l.spill == 0 {
 			l.spill = r.Seq
 		}
@@ -90,22 +90,22 @@ func (dp *dispatcher) restore(r Ref, ms MessageState, now int64) {
 }
 
 // adopt makes a lease for a message that memory did not know.
-func (dp *dispatcher) adopt(r *Receipt, l *lane, rec []byte, st MessageState, marked bool) int32 {
+func (dp *dispatcher) adopt(r *Receipt, l *lane, rec []byte, st MessageState, recorded bool) int32 {
 	i, le := dp.lanes.leases.add(r.Ref.Seq)
 	le.place, le.lane = r.Ref.Place, l
-	le.learn(rec)
-	if marked {
+	le.setRecordInfo(rec)
+	if recorded {
 		le.firstReceived, le.receives, le.failures, le.nonce = st.FirstReceived, st.Receives, st.Failures, st.Nonce
-		le.sets, le.marked = setsMany, true
+		le.sets, le.recorded = setsMany, true
 	} else {
 		// The cursor has not passed it: take it out of what is to be received.
 		le.receives, le.failures, le.nonce = r.Receives, r.Receives, r.Nonce
 		le.firstReceived = dp.clock.Now()
 		if l != nil {
-			l.win.punch(viewPos{seq: r.Ref.Seq})
-			l.recent.punch(viewPos{seq: r.Ref.Seq})
+			l.win.remove(position{seq: r.Ref.Seq})
+			l.recent.remove(position{seq: r.Ref.Seq})
 		} else {
-			dp.lanes.due.win.punch(viewPos{due: r.Ref.Place.N, seq: r.Ref.Seq})
+			dp.lanes.due.win.remove(position{due: r.Ref.Place.N, seq: r.Ref.Seq})
 			dp.lanes.due.count--
 		}
 	}
@@ -115,8 +115,8 @@ func (dp *dispatcher) adopt(r *Receipt, l *lane, rec []byte, st MessageState, ma
 
 // take removes a candidate from the ready messages.
 func (dp *dispatcher) take(c *candidate) {
-	dp.lanes.dueTook = c.l == nil
-	if c.vl != nil && !dp.lanes.fifo() {
+	dp.lanes.lastWasDelayed = c.l == nil
+	if c.cl != nil && !dp.lanes.fifo() {
 		dp.selectors.take(c)
 	} else {
 		dp.lanes.takeHead(c)
@@ -127,14 +127,14 @@ func (dp *dispatcher) take(c *candidate) {
 func (dp *dispatcher) requeue(le *lease) {
 	le.status = leaseReturned
 	defer dp.selectors.onReturned(le)
-	dp.lanes.timer.lookNow() // it may have expired meanwhile
+	dp.lanes.timer.scheduleExpiryNowLocked() // it may have expired meanwhile
 	if le.lane == nil {
-		dp.lanes.leases.pushReturned(&dp.lanes.due.returned, le.seq, dp.lanes.due.back)
-		dp.lanes.due.back++
+		dp.lanes.leases.pushReturned(&dp.lanes.due.returned, le.seq, dp.lanes.due.numReturned)
+		dp.lanes.due.numReturned++
 		return
 	}
-	dp.lanes.leases.pushReturned(&le.lane.returned, le.seq, le.lane.back)
-	le.lane.back++
+	dp.lanes.leases.pushReturned(&le.lane.returned, le.seq, le.lane.numReturned)
+	le.lane.numReturned++
 	if dp.lanes.fifo() {
 		le.lane.unblock(le.seq)
 	}
@@ -151,9 +151,9 @@ func (dp *dispatcher) forget(s Seq) bool {
 	dp.selectors.forget(s)
 	switch {
 	case l == nil && dp.lanes.due.paging:
-		dp.lanes.due.forgot = append(dp.lanes.due.forgot, s)
+		dp.lanes.due.deleted = append(dp.lanes.due.deleted, s)
 	case l != nil && l.paging && (s >= l.next || l.spill != 0):
-		l.forgot = append(l.forgot, s)
+		l.deleted = append(l.deleted, s)
 	}
 	if l != nil && l != dp.lanes.tail {
 		l.unblock(s)
@@ -188,10 +188,10 @@ func (dp *dispatcher) reschedule(l *lane) {
 // dropIfEmpty forgets a lane that holds nothing: what is left of what was sent to it
 // lately are holes. One whose last deletion is not durable is forgotten with that.
 func (dp *dispatcher) dropIfEmpty(l *lane) {
-	if (l.inRing && (len(dp.selectors.views) > 0 || dp.sticky != nil) || l.inTurn) && l.count == 0 {
+	if (l.inRing && (len(dp.selectors.cursors) > 0 || dp.sticky != nil) || l.inStickyRing) && l.count == 0 {
 		dp.sweepRing()
 	}
-	if l == dp.lanes.tail || l.count > 0 || l.inRing || l.inTurn || l.paging || l.asleep || len(l.flying) > 0 || l.win.len() > 0 {
+	if l == dp.lanes.tail || l.count > 0 || l.inRing || l.inStickyRing || l.paging || l.asleep || len(l.inFlight) > 0 || l.win.len() > 0 {
 		return
 	}
 	l.recent.reset()
@@ -256,7 +256,7 @@ func (dp *dispatcher) blockGroups(picks []pick) {
 // nextDueAt returns when the queue's timer is needed for the delayed space.
 func (dp *dispatcher) nextDueAt() int64 {
 	at := int64(dp.lanes.due.next)
-	if dp.lanes.due.hot && len(dp.selectors.views) == 0 {
+	if dp.lanes.due.unread && len(dp.selectors.cursors) == 0 {
 		at = 0
 	}
 	if len(dp.lanes.sleeping) > 0 && (at == 0 || dp.lanes.sleeping[0].at < at) {
@@ -269,7 +269,7 @@ func (dp *dispatcher) nextDueAt() int64 {
 func (dp *dispatcher) advance(now int64) bool {
 	found := false
 	if d := dp.lanes.due; d.next != 0 && int64(d.next) <= now {
-		d.hot, d.next, d.again, found = true, 0, true, true
+		d.unread, d.next, d.dueDuringRead, found = true, 0, true, true
 		dp.selectors.onDue()
 	}
 	return dp.resume(now) > 0 || found
@@ -278,7 +278,7 @@ func (dp *dispatcher) advance(now int64) bool {
 // resume reschedules the FIFO lanes whose delay ends by now and returns their number.
 func (dp *dispatcher) resume(now int64) (n int) {
 	for ; len(dp.lanes.sleeping) > 0 && dp.lanes.sleeping[0].at <= now; n++ {
-		l := dp.lanes.sleeping.pop(sleeper.before).l
+		l := dp.lanes.sleeping.pop(delayedHead.before).l
 		l.asleep = false
 		dp.reschedule(l)
 	}
@@ -305,7 +305,7 @@ func (dp *dispatcher) leaveGroups(c *Consumer) {
 	}
 	dp.sticky = nil
 	for _, l := range g.free {
-		l.inTurn = false
+		l.inStickyRing = false
 		if l.count == 0 && l.inRing {
 			dp.emptied++
 		}

@@ -8,8 +8,8 @@ import (
 
 type noTimer struct{}
 
-func (noTimer) armLocked() {}
-func (noTimer) lookNow()   {}
+func (noTimer) armLocked()               {}
+func (noTimer) scheduleExpiryNowLocked() {}
 
 // newTestDispatcher returns an empty dispatcher without a queue, an engine or storage.
 func newTestDispatcher(kind QueueKind) *dispatcher {

@@ -14,9 +14,9 @@ const sweepInterval = time.Minute
 // leaves memory.
 const evictAfter = 2
 
-// minTable is how many queues are in memory before the table is trimmed; after
+// minCatalogLimit is how many queues are in memory before the table is trimmed; after
 // that, whenever it has grown by an eighth.
-const minTable = 16 << 10
+const minCatalogLimit = 16 << 10
 
 // expirePause is how long a queue is not looked at again for what has expired: one
 // that is nearly full, or has dead letters to give. A look is at the heads of all
@@ -67,7 +67,7 @@ func (e *Engine) sweepOnce(heads map[QID]int64) map[QID]int64 {
 			return len(page) < pageNames
 		})
 		if err != nil {
-			e.life.complain("sweep", err)
+			e.life.logError("sweep", err)
 			return heads
 		}
 		for _, n := range page {
@@ -90,7 +90,7 @@ func (e *Engine) sweepOnce(heads map[QID]int64) map[QID]int64 {
 func (e *Engine) sweepQueue(name string, qid QID, head int64) int64 {
 	q := e.queues.get(name)
 	if q == nil {
-		if !e.mayBeOver(qid, head) {
+		if !e.mayHaveExpired(qid, head) {
 			return head
 		}
 		var err error
@@ -99,7 +99,7 @@ func (e *Engine) sweepQueue(name string, qid QID, head int64) int64 {
 		}
 	}
 	q.mu.Lock()
-	over := !q.gone && !q.out && q.journal.state.Messages > 0 && (q.rec.Config.keepsExpired() || q.rec.Config.over(max(q.journal.state.OldestAt, q.headAt), e.clock.Now()))
+	over := !q.deleted && !q.evicted && q.journal.state.Messages > 0 && (q.rec.Config.deadLettersExpired() || q.rec.Config.pastRetention(max(q.journal.state.OldestAt, q.headAt), e.clock.Now()))
 	q.mu.Unlock()
 	if over {
 		q.expireAll()
@@ -107,9 +107,9 @@ func (e *Engine) sweepQueue(name string, qid QID, head int64) int64 {
 	return q.evict()
 }
 
-// mayBeOver tells whether a queue that is not loaded may have kept a message too
+// mayHaveExpired tells whether a queue that is not loaded may have kept a message too
 // long.
-func (e *Engine) mayBeOver(qid QID, head int64) bool {
+func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 	st, err := readQueueState(e.store, qid)
 	if err != nil || st.Messages == 0 {
 		return false
@@ -119,7 +119,7 @@ func (e *Engine) mayBeOver(qid QID, head int64) bool {
 		return false
 	}
 	rec, err := decodeQueueRecord(rb)
-	return err == nil && (rec.Config.ExpiredToDLQ || rec.Config.over(max(st.OldestAt, head), e.clock.Now()))
+	return err == nil && (rec.Config.ExpiredToDLQ || rec.Config.pastRetention(max(st.OldestAt, head), e.clock.Now()))
 }
 
 // evict lets an idle queue leave memory. Whoever still holds it looks it up
@@ -128,19 +128,19 @@ func (q *queue) evict() int64 {
 	e := q.engine
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.idle++
+	q.idleSweeps++
 	q.dispatch.selectors.dropIdle(e.clock.Now())
 	parked := q.dispatch.parked()
-	busy := parked > 0 || q.leases.held() > 0 || q.trimming || len(q.overlay) > 0 || len(q.journal.deferred) > 0 ||
-		q.endAt != 0 && q.journal.state.Messages > 0 || q.journal.lastGroup > e.seq.durableGroup() ||
+	busy := parked > 0 || q.leases.held() > 0 || q.trimming || len(q.dedup) > 0 || len(q.journal.deferred) > 0 ||
+		q.expiryScanAt != 0 && q.journal.state.Messages > 0 || q.journal.lastBatch > e.seq.durableBatch() ||
 		q.lanes.due.paging || q.lanes.tail.paging || q.lanes.due.next != 0 && parked > 0
-	if q.gone || busy || q.idle < evictAfter {
+	if q.deleted || busy || q.idleSweeps < evictAfter {
 		return q.headAt
 	}
 	if q.timer != nil {
 		q.timer.Stop()
 	}
-	q.out, q.lanes.closed = true, true
+	q.evicted, q.lanes.closed = true, true
 	q.dispatch.selectors.reset()
 	q.lanes.release()
 	e.queues.remove(q)
@@ -165,10 +165,10 @@ func (q *queue) expireAll() {
 		dlq := q.expiredQueue()
 		seqs, err := q.expireBatch(dlq != nil)
 		if err == nil && dlq != nil && len(seqs) > 0 {
-			err = q.engine.moveDead(q, dlq, seqs)
+			err = q.engine.deadLetter(q, dlq, seqs)
 		}
 		if err != nil {
-			q.engine.life.complain("expire", err, "queue", q.name)
+			q.engine.life.logError("expire", err, "queue", q.name)
 			return
 		}
 		if len(seqs) == 0 {
@@ -188,13 +188,13 @@ func (q *queue) expiredQueue() *queue {
 	return q.engine.deadLetterQueue(q)
 }
 
-// lookAt x
-func (q *queue) lookAt(at int64) { q.endAt = earliest(q.endAt, at) }
+// scheduleExpiryLocked x
+func (q *queue) scheduleExpiryLocked(at int64) { q.expiryScanAt = earliest(q.expiryScanAt, at) }
 
-// lookNow has the timer look for dead letters at once, where there may be any.
-func (q *queue) lookNow() {
-	if q.rec.Config.keepsExpired() && q.journal.state.Messages > 0 {
-		q.lookAt(q.engine.clock.Now())
+// scheduleExpiryNowLocked has the timer look for dead letters at once, where there may be any.
+func (q *queue) scheduleExpiryNowLocked() {
+	if q.rec.Config.deadLettersExpired() && q.journal.state.Messages > 0 {
+		q.scheduleExpiryLocked(q.engine.clock.Now())
 	}
 }
 
@@ -206,7 +206,7 @@ func (q *queue) expireBatch(setAside bool) ([]Seq, error) {
 	if err := q.usableLocked(); err != nil {
 		return nil, nil
 	}
-	picks, oldest, err := q.expireHeads(q.engine.clock.Now())
+	picks, oldest, err := q.expireHeadsLocked(q.engine.clock.Now())
 	if len(picks) == 0 {
 		if err == nil && q.leases.len() == 0 && q.lanes.due.count == 0 {
 			q.headAt = oldest
@@ -215,44 +215,44 @@ func (q *queue) expireBatch(setAside bool) ([]Seq, error) {
 		return nil, err
 	}
 	seqs := make([]Seq, len(picks))
-	var marks []pick
+	var records []pick
 	for i := range picks {
 		seqs[i] = picks[i].ref.Seq
 		if setAside {
-			q.setAside(picks[i].index, q.engine.clock.Now(), &marks)
+			q.reserveDeadLetterLocked(picks[i].index, q.engine.clock.Now(), &records)
 		}
 	}
 	if setAside {
-		picks = marks
+		picks = records
 	}
-	if _, e := q.record(picks, nil); err == nil {
+	if _, e := q.writePicksLocked(picks, nil); err == nil {
 		err = e
 	}
 	return seqs, err
 }
 
-// expireHeads takes what is over off the heads of all lanes, and tells the
+// expireHeadsLocked takes what is over off the heads of all lanes, and tells the
 // enqueue time of the oldest head that is not.
-func (q *queue) expireHeads(now int64) (picks []pick, oldest int64, err error) {
+func (q *queue) expireHeadsLocked(now int64) (picks []pick, oldest int64, err error) {
 	for _, l := range q.lanes.all() {
 		var head int64
-		if head, err = q.expireLane(l, now, &picks); err != nil || len(picks) >= dropBatch {
+		if head, err = q.expireLaneLocked(l, now, &picks); err != nil || len(picks) >= dropBatch {
 			return picks, 0, err
 		}
 		oldest = earliest(oldest, head)
 	}
-	return picks, oldest, q.expireDue(now, &picks)
+	return picks, oldest, q.expireDueLocked(now, &picks)
 }
 
-// expireLane sets aside what is over at the head of l, and returns the enqueue
+// expireLaneLocked sets aside what is over at the head of l, and returns the enqueue
 // time of the first message that is not.
-func (q *queue) expireLane(l *lane, now int64, picks *[]pick) (int64, error) {
+func (q *queue) expireLaneLocked(l *lane, now int64, picks *[]pick) (int64, error) {
 	for len(*picks) < dropBatch && q.lanes.contains(l) {
-		c, f := q.nextToExpire(l)
+		c, f := q.nextToExpireLocked(l)
 		switch f {
 		case foundNone:
 			return 0, nil
-		case foundPage:
+		case needPage:
 			if len(*picks) > 0 {
 				return 0, nil // the page comes with the next batch
 			}
@@ -260,56 +260,56 @@ func (q *queue) expireLane(l *lane, now int64, picks *[]pick) (int64, error) {
 				return 0, err
 			}
 		case foundOne:
-			rec, err := q.recordOf(&c)
+			rec, err := q.recordOfLocked(&c)
 			if err != nil {
 				return 0, err
 			}
 			if !q.config().expired(rec, now) {
-				q.lookAt(q.rec.Config.deadAt(rec))
+				q.scheduleExpiryLocked(q.rec.Config.deadLetterAt(rec))
 				return message.EnqueuedAt(rec), nil
 			}
-			*picks = append(*picks, q.dropPick(q.entryOf(&c)))
+			*picks = append(*picks, q.dropPickLocked(q.takeLocked(&c)))
 		}
 	}
 	return 0, nil
 }
 
-// nextToExpire finds the message of a lane that may expire next. What the consumer of
+// nextToExpireLocked finds the message of a lane that may expire next. What the consumer of
 // a session's queue may have been given, it gets again.
-func (q *queue) nextToExpire(l *lane) (candidate, found) {
+func (q *queue) nextToExpireLocked(l *lane) (candidate, findResult) {
 	if !q.rec.Config.InOrder {
 		return q.lanes.nextInLane(l)
 	}
 	c, f := q.lanes.nextInWindow(l)
-	if f == foundOne && q.mayHaveGiven(c.e.seq) {
+	if f == foundOne && q.maybeDeliveredLocked(c.e.seq) {
 		return candidate{}, foundNone
 	}
 	return c, f
 }
 
-// expireDue sets aside what is over at the head of the messages that are due. One
+// expireDueLocked sets aside what is over at the head of the messages that are due. One
 // that is not due yet keeps until it is.
-func (q *queue) expireDue(now int64, picks *[]pick) error {
-	for len(*picks) < dropBatch && !q.gone && !q.out {
+func (q *queue) expireDueLocked(now int64, picks *[]pick) error {
+	for len(*picks) < dropBatch && !q.deleted && !q.evicted {
 		c, f := q.lanes.nextDue()
 		switch {
-		case f == foundNone || f == foundPage && len(*picks) > 0:
+		case f == foundNone || f == needPage && len(*picks) > 0:
 			return nil
-		case f == foundPage:
+		case f == needPage:
 			if err := q.pager.fetchDue(); err != nil {
 				return err
 			}
 			continue
 		}
-		rec, err := q.recordOf(&c)
+		rec, err := q.recordOfLocked(&c)
 		if err != nil {
 			return err
 		}
 		if !q.config().expired(rec, now) {
-			q.lookAt(q.rec.Config.deadAt(rec))
+			q.scheduleExpiryLocked(q.rec.Config.deadLetterAt(rec))
 			return nil
 		}
-		*picks = append(*picks, q.dropPick(q.entryOf(&c)))
+		*picks = append(*picks, q.dropPickLocked(q.takeLocked(&c)))
 	}
 	return nil
 }
@@ -320,16 +320,16 @@ func (q *queue) dropExpired(seqs []Seq) {
 	// What they block in a FIFO queue is free when that is durable: the caller
 	// looks for it next.
 	if q.config().Kind == KindFIFO {
-		defer q.engine.seq.settle()
+		defer q.engine.seq.flush()
 	}
 	dlq := q.expiredQueue()
 	if err := q.dropLeased(seqs, dlq != nil); err != nil {
-		q.engine.life.complain("expire", err, "queue", q.name)
+		q.engine.life.logError("expire", err, "queue", q.name)
 		return
 	}
 	if dlq != nil {
-		if err := q.engine.moveDead(q, dlq, seqs); err != nil {
-			q.engine.life.complain("expire", err, "queue", q.name)
+		if err := q.engine.deadLetter(q, dlq, seqs); err != nil {
+			q.engine.life.logError("expire", err, "queue", q.name)
 		}
 	}
 }
@@ -338,7 +338,7 @@ func (q *queue) dropExpired(seqs []Seq) {
 func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.gone || q.out {
+	if q.deleted || q.evicted {
 		return nil
 	}
 	var picks []pick
@@ -347,10 +347,10 @@ func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 		if le == nil || le.status == leaseDeleting || le.status == leaseDead {
 			continue
 		}
-		if _, err := q.read(le); err != nil {
+		if _, err := q.readLocked(le); err != nil {
 			continue
 		}
-		q.markDeleting(i)
+		q.markDeletingLocked(i)
 		if setAside {
 			le.status = leaseDead
 			le.receives-- // nobody was given it
@@ -358,14 +358,14 @@ func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 		}
 		picks = append(picks, pick{ref: le.ref(q.journal.qid), index: i, drop: true})
 	}
-	_, err := q.record(picks, nil)
+	_, err := q.writePicksLocked(picks, nil)
 	return err
 }
 
-// trimLater drops the oldest messages of a queue that is over its bounds, if it
+// startTrimLocked drops the oldest messages of a queue that is over its bounds, if it
 // is to.
-func (q *queue) trimLater() {
-	if q.trimming || q.rec.Config.Overflow != OverflowDropOldest || !q.overflows(0, 0) {
+func (q *queue) startTrimLocked() {
+	if q.trimming || q.rec.Config.Overflow != OverflowDropOldest || !q.needsTrimLocked(0, 0) {
 		return
 	}
 	q.trimming = true
@@ -378,16 +378,16 @@ func (q *queue) trimLater() {
 	})
 }
 
-// expireLater drops what has expired, unless that was looked for a moment ago.
-func (q *queue) expireLater() {
+// startExpiryLocked drops what has expired, unless that was looked for a moment ago.
+func (q *queue) startExpiryLocked() {
 	now := q.engine.clock.Now()
-	if q.trimming || now < q.expireAt {
-		if q.rec.Config.keepsExpired() {
-			q.lookAt(max(q.expireAt, now+expirePause.Milliseconds()))
+	if q.trimming || now < q.expiryPausedUntil {
+		if q.rec.Config.deadLettersExpired() {
+			q.scheduleExpiryLocked(max(q.expiryPausedUntil, now+expirePause.Milliseconds()))
 		}
 		return
 	}
-	q.trimming, q.expireAt = true, now+expirePause.Milliseconds()*int64(1+len(q.lanes.byPlace)/expireLanes)
+	q.trimming, q.expiryPausedUntil = true, now+expirePause.Milliseconds()*int64(1+len(q.lanes.byPlace)/expireLanes)
 	q.engine.life.background(func() {
 		q.expireAll()
 		q.mu.Lock()
@@ -404,24 +404,24 @@ func (q *queue) trimBatch() bool {
 	now := q.engine.clock.Now()
 	var picks []pick
 	freed := int64(0)
-	for len(picks) < dropBatch && q.usableLocked() == nil && q.overflows(-int64(len(picks)), -freed) {
+	for len(picks) < dropBatch && q.usableLocked() == nil && q.needsTrimLocked(-int64(len(picks)), -freed) {
 		c, f := q.dispatch.next(now, nil, quota{})
-		if f == foundPage && len(picks) == 0 && q.pager.readMore(&c) == nil {
+		if f == needPage && len(picks) == 0 && q.pager.readMore(&c) == nil {
 			continue
 		}
 		if f != foundOne {
 			break
 		}
-		if _, err := q.recordOf(&c); err != nil {
+		if _, err := q.recordOfLocked(&c); err != nil {
 			break
 		}
-		i := q.entryOf(&c)
+		i := q.takeLocked(&c)
 		freed += int64(q.leases.slab[i].size)
-		picks = append(picks, q.dropPick(i))
+		picks = append(picks, q.dropPickLocked(i))
 		q.dispatch.rotate(&c, nil, false)
 	}
 	if len(picks) > 0 {
-		if _, err := q.record(picks, nil); err == nil {
+		if _, err := q.writePicksLocked(picks, nil); err == nil {
 			return true
 		}
 	}
@@ -429,18 +429,18 @@ func (q *queue) trimBatch() bool {
 	return false
 }
 
-// overflows tells whether more messages wait than the bounds allow, were there n
+// needsTrimLocked tells whether more messages wait than the bounds allow, were there n
 // and size more. What consumers hold cannot be dropped: it does not count, or the
 // newest message would go, not the oldest. Of its bytes only the whole is known,
 // which leaves one message.
-func (q *queue) overflows(n, size int64) bool {
+func (q *queue) needsTrimLocked(n, size int64) bool {
 	c := &q.rec.Config
 	waiting := q.journal.state.Messages - q.leases.held() + n
 	return c.MaxMessages > 0 && waiting > c.MaxMessages || c.MaxBytes > 0 && waiting > 1 && q.journal.state.Bytes+size > c.MaxBytes
 }
 
-// over tells whether the queue would be beyond its bounds with so many messages
+// wouldExceedLocked tells whether the queue would be beyond its bounds with so many messages
 // and bytes more.
-func (q *queue) over(n, size int64) bool {
+func (q *queue) wouldExceedLocked(n, size int64) bool {
 	return q.rec.Config.exceeded(q.journal.state.Messages+n, q.journal.state.Bytes+size)
 }

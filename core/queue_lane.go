@@ -38,34 +38,34 @@ type lane struct {
 	gapEnd    Seq // not atTail: the newest message that is in neither window nor recent
 	newest    Seq // the newest message sent to the lane, if known
 
-	pos      Seq   // all below it has been taken from the window
-	unmarked []Seq // leased without a state record, in order: they hold the stored cursor back
+	pos        Seq   // all below it has been taken from the window
+	unrecorded []Seq // leased without a state record, in order: they hold the stored cursor back
 
-	returned minHeap[Seq] // may hold entries that are not returned any more
-	back     int          // leases that are
-	spill    Seq          // from here on state records of ready messages may lie in storage only; 0: none
+	returned    minHeap[Seq] // may hold entries that are not returned any more
+	numReturned int          // leases that are
+	spill       Seq          // from here on state records of ready messages may lie in storage only; 0: none
 
-	flying []Seq // FIFO: sequences that block what is behind them, sorted
+	inFlight []Seq // FIFO: sequences that block what is behind them, sorted
 
-	paging bool  // a page is being read, by one goroutine
-	forgot []Seq // deleted durably since that began: the page may still show them
-	inRing bool
-	inTurn bool      // it is in one of the rings of groups
-	holder *Consumer // who has the group to itself
-	asleep bool      // FIFO: its head is delayed
+	paging       bool  // a page is being read, by one goroutine
+	deleted      []Seq // deleted durably since that began: the page may still show them
+	inRing       bool
+	inStickyRing bool      // it is in one of the rings of groups
+	holder       *Consumer // who has the group to itself
+	asleep       bool      // FIFO: its head is delayed
 
-	slotGroup uint64
-	slotIndex int
+	deltaBatch uint64
+	deltaIndex int
 
-	shown   Seq // the newest message that the views were shown
-	offered Seq // FIFO: the newest head that they were woken for, or others in their place
+	evaluated Seq // the newest message that the views were shown
+	offered   Seq // FIFO: the newest head that they were woken for, or others in their place
 }
 
-// stored returns the cursor that may be stored: it never passes a message
+// storedCursor returns the cursor that may be stored: it never passes a message
 // without a state record.
-func (l *lane) stored() Seq {
-	if len(l.unmarked) > 0 {
-		return min(l.unmarked[0], l.pos)
+func (l *lane) storedCursor() Seq {
+	if len(l.unrecorded) > 0 {
+		return min(l.unrecorded[0], l.pos)
 	}
 	return l.pos
 }
@@ -125,23 +125,23 @@ func (w *window) pop() entry {
 func (w *window) full(entries, bytes int) bool { return w.len() >= entries || w.bytes >= bytes }
 
 // at returns the entry at p, nil if there is none.
-func (w *window) at(p viewPos) *entry {
+func (w *window) at(p position) *entry {
 	live := w.buf[w.head:]
-	i, ok := slices.BinarySearchFunc(live, p, func(e entry, p viewPos) int { return viewPos{e.due, e.seq}.compare(p) })
+	i, ok := slices.BinarySearchFunc(live, p, func(e entry, p position) int { return position{e.due, e.seq}.compare(p) })
 	if !ok || live[i].rec == nil {
 		return nil
 	}
 	return &live[i]
 }
 
-// upTo counts the entries up to a sequence, holes too.
-func (w *window) upTo(s Seq) int {
+// countUpTo counts the entries up to a sequence, holes too.
+func (w *window) countUpTo(s Seq) int {
 	n, _ := slices.BinarySearchFunc(w.buf[w.head:], s+1, func(e entry, s Seq) int { return cmp.Compare(e.seq, s) })
 	return n
 }
 
-// punch makes a hole at p.
-func (w *window) punch(p viewPos) {
+// remove makes a hole at p.
+func (w *window) remove(p position) {
 	if e := w.at(p); e != nil {
 		w.add(-len(e.rec))
 		e.rec = nil
@@ -149,13 +149,13 @@ func (w *window) punch(p viewPos) {
 	}
 }
 
-// hole tells whether there is a hole at the front.
-func (w *window) hole() bool { return w.len() > 0 && w.front().rec == nil }
+// startsWithHole tells whether there is a hole at the front.
+func (w *window) startsWithHole() bool { return w.len() > 0 && w.front().rec == nil }
 
 // trim drops holes at the front of the window. What they were has a lease, and a
 // state record unless it is among the unmarked: the cursor may go on.
 func (l *lane) trim() {
-	for l.win.hole() {
+	for l.win.startsWithHole() {
 		l.pos = max(l.pos, l.win.pop().seq+1)
 	}
 }
@@ -165,9 +165,9 @@ func (w *window) reset() {
 	*w = window{budget: w.budget}
 }
 
-// send puts a message that was just given its sequence behind the others.
+// add puts a message that was just given its sequence behind the others.
 // keep is false when no memory is to be spent on it.
-func (l *lane) send(s Seq, rec []byte, keep bool) {
+func (l *lane) add(s Seq, rec []byte, keep bool) {
 	prior := l.newest
 	l.newest = s
 	if l.atTail {
@@ -188,10 +188,10 @@ func (l *lane) send(s Seq, rec []byte, keep bool) {
 	l.recent.push(entry{seq: s, rec: rec})
 }
 
-// join takes over a page that was read from next to end (exclusive); more says
+// mergePage takes over a page that was read from next to end (exclusive); more says
 // that it stopped before end, after its last entry. Messages that are known by
 // their lease are left out.
-func (l *lane) join(page []entry, end Seq, more bool, known func(Seq) bool) {
+func (l *lane) mergePage(page []entry, end Seq, more bool, known func(Seq) bool) {
 	for _, e := range page {
 		if e.seq >= l.next && !known(e.seq) {
 			l.win.push(e)
@@ -216,15 +216,15 @@ func (l *lane) join(page []entry, end Seq, more bool, known func(Seq) bool) {
 
 // block and unblock keep the sequences that stop a FIFO lane.
 func (l *lane) block(s Seq) {
-	i, ok := slices.BinarySearch(l.flying, s)
+	i, ok := slices.BinarySearch(l.inFlight, s)
 	if !ok {
-		l.flying = slices.Insert(l.flying, i, s)
+		l.inFlight = slices.Insert(l.inFlight, i, s)
 	}
 }
 
 func (l *lane) unblock(s Seq) {
-	if i, ok := slices.BinarySearch(l.flying, s); ok {
-		l.flying = slices.Delete(l.flying, i, i+1)
+	if i, ok := slices.BinarySearch(l.inFlight, s); ok {
+		l.inFlight = slices.Delete(l.inFlight, i, i+1)
 	}
 }
 
@@ -251,25 +251,25 @@ func (l *lane) since(from Seq) (entries []entry, all bool) {
 	return live[i:], true
 }
 
-// readyAtLeast counts what is ready in a lane, up to the newest message that is
+// estimateReady counts what is ready in a lane, up to the newest message that is
 // durable. What only storage knows counts as a page.
-func (l *lane) readyAtLeast(durTail Seq) int {
-	n := l.back + l.win.upTo(durTail)
-	if l.spill != 0 || !l.atTail && l.next <= durTail {
+func (l *lane) estimateReady(durableTail Seq) int {
+	n := l.numReturned + l.win.countUpTo(durableTail)
+	if l.spill != 0 || !l.atTail && l.next <= durableTail {
 		n += pageEntries
 	}
 	return n
 }
 
-// viewPos orders the messages of a lane; due is 0 but in the delayed space.
-type viewPos struct {
+// position orders the messages of a lane; due is 0 but in the delayed space.
+type position struct {
 	due uint64
 	seq Seq
 }
 
-func (p viewPos) before(o viewPos) bool { return p.compare(o) < 0 }
+func (p position) before(o position) bool { return p.compare(o) < 0 }
 
-func (p viewPos) compare(o viewPos) int {
+func (p position) compare(o position) int {
 	if c := cmp.Compare(p.due, o.due); c != 0 {
 		return c
 	}

@@ -17,20 +17,20 @@ type laneSet struct {
 	budget *memoryBudget
 	timer  queueTimer
 
-	tail     *lane // messages without a group, priority or delay
-	due      *dueLane
-	byPlace  map[Place]*lane  // group and priority lanes
-	ring     []*lane          // lanes that may have a ready message, in round-robin order
-	sleeping minHeap[sleeper] // FIFO lanes whose head is delayed
-	durTail  Seq              // newest durable message; later ones are invisible to receives
-	dueTook  bool             // the last message taken came from the delayed lane
-	closed   bool             // the queue was deleted or evicted
+	tail           *lane // messages without a group, priority or delay
+	due            *delayedLane
+	byPlace        map[Place]*lane      // group and priority lanes
+	ring           []*lane              // lanes that may have a ready message, in round-robin order
+	sleeping       minHeap[delayedHead] // FIFO lanes whose head is delayed
+	durableTail    Seq                  // newest durable message; later ones are invisible to receives
+	lastWasDelayed bool                 // the last message taken came from the delayed lane
+	closed         bool                 // the queue was deleted or evicted
 }
 
 // queueTimer lets components schedule work on their queue's timer.
 type queueTimer interface {
 	armLocked()
-	lookNow()
+	scheduleExpiryNowLocked()
 }
 
 // memoryBudget accounts for the messages that all queues of a node keep in memory.
@@ -51,9 +51,9 @@ func (ls *laneSet) reset(st *QueueState) {
 	}
 	*ls.leases = newLeaseTable()
 	ls.tail = ls.newLane(Place{}, laneState{Cursor: st.Cursor})
-	ls.due = &dueLane{
-		cursor: viewPos{st.DueCursor, st.DueSeq}, count: st.Delayed,
-		win: window{budget: &ls.budget.windowBytes}, due: st.DueCursor, seq: st.DueSeq, hot: st.Delayed > 0,
+	ls.due = &delayedLane{
+		cursor: position{st.DueCursor, st.DueSeq}, count: st.Delayed,
+		win: window{budget: &ls.budget.windowBytes}, due: st.DueCursor, seq: st.DueSeq, unread: st.Delayed > 0,
 	}
 	ls.byPlace, ls.ring, ls.sleeping = nil, nil, nil
 }
@@ -67,26 +67,26 @@ func (ls *laneSet) release() {
 	}
 }
 
-// found says what looking for the next message came to.
-type found uint8
+// findResult says what looking for the next message came to.
+type findResult uint8
 
 const (
-	foundNone found = iota
+	foundNone findResult = iota
 	foundOne
-	foundPage // storage has to be read first
-	foundNoRoom
+	needPage // storage has to be read first
+	noCredit
 )
 
 // candidate is the message that a receive would give next.
 type candidate struct {
-	l     *lane     // nil: the delayed space
-	index int32     // of its lease, or -1
-	e     entry     // when it has none
-	vl    *viewLane // found by a selector
+	l     *lane       // nil: the delayed space
+	index int32       // of its lease, or -1
+	e     entry       // when it has none
+	cl    *cursorLane // found by a selector
 }
 
-// starvingReceives is how often a message comes back before it takes turns.
-const starvingReceives = 3
+// poisonThreshold is how often a message comes back before it takes turns.
+const poisonThreshold = 3
 
 // all returns the tail lane followed by the other lanes in no particular order.
 func (ls *laneSet) all() []*lane { return slices.AppendSeq([]*lane{ls.tail}, maps.Values(ls.byPlace)) }
@@ -121,7 +121,7 @@ func (ls *laneSet) newLane(p Place, st laneState) *lane {
 	return &lane{
 		unbounded: ls.cfg.Kind == KindMemory,
 		place:     p, pos: st.Cursor, next: st.Cursor, count: st.Count,
-		newest: ls.durTail, gapEnd: ls.durTail, win: w, recent: w,
+		newest: ls.durableTail, gapEnd: ls.durableTail, win: w, recent: w,
 	}
 }
 
@@ -132,7 +132,7 @@ func (ls *laneSet) ready(l *lane) bool {
 	if !ok {
 		return false
 	}
-	return !ls.fifo() || len(l.flying) == 0 || s < l.flying[0]
+	return !ls.fifo() || len(l.inFlight) == 0 || s < l.inFlight[0]
 }
 
 // head returns the sequence of the next message of l. When only storage knows
@@ -147,9 +147,9 @@ func (ls *laneSet) head(l *lane) (Seq, bool) {
 	l.trim()
 	if l.win.len() > 0 {
 		s := l.win.front().seq
-		return s, s <= ls.durTail
+		return s, s <= ls.durableTail
 	}
-	return l.next, !l.atTail && l.next <= ls.durTail
+	return l.next, !l.atTail && l.next <= ls.durableTail
 }
 
 // available tells whether a receive may find something.
@@ -177,8 +177,8 @@ func (ls *laneSet) estimateReady() int {
 	if ls.fifo() {
 		return len(ls.ring)
 	}
-	n := ls.due.back + ls.due.win.len() + ls.tail.readyAtLeast(ls.durTail)
-	if ls.due.hot {
+	n := ls.due.numReturned + ls.due.win.len() + ls.tail.estimateReady(ls.durableTail)
+	if ls.due.unread {
 		n += pageEntries
 	}
 	for i, l := range ls.ring {
@@ -186,7 +186,7 @@ func (ls *laneSet) estimateReady() int {
 			return n + len(ls.ring) - i
 		}
 		if l != ls.tail {
-			n += l.readyAtLeast(ls.durTail)
+			n += l.estimateReady(ls.durableTail)
 		}
 	}
 	return n
@@ -195,37 +195,37 @@ func (ls *laneSet) estimateReady() int {
 // nextInLane finds the next message of a lane: the first that came back, unless
 // one that nobody has received lies before it. That is so where a selector has
 // taken from the midst of the lane.
-func (ls *laneSet) nextInLane(l *lane) (candidate, found) {
+func (ls *laneSet) nextInLane(l *lane) (candidate, findResult) {
 	le := ls.leases.firstReturned(l)
 	switch {
 	case le == nil && l.spill != 0:
-		return candidate{l: l}, foundPage
+		return candidate{l: l}, needPage
 	case le == nil:
 		return ls.nextInWindow(l)
 	case le.seq >= l.pos:
 		c, f := ls.nextInWindow(l)
-		if f == foundOne && c.e.seq < le.seq || f == foundPage && l.next < le.seq {
+		if f == foundOne && c.e.seq < le.seq || f == needPage && l.next < le.seq {
 			return c, f
 		}
 	}
 	return candidate{l: l, index: ls.leases.bySeq.get(le.seq)}, foundOne
 }
 
-func (ls *laneSet) nextInWindow(l *lane) (candidate, found) {
+func (ls *laneSet) nextInWindow(l *lane) (candidate, findResult) {
 	l.trim()
 	if l.win.len() > 0 {
-		if e := l.win.front(); e.seq <= ls.durTail {
+		if e := l.win.front(); e.seq <= ls.durableTail {
 			return candidate{l: l, index: -1, e: *e}, foundOne
 		}
 		return candidate{}, foundNone
 	}
-	if !l.atTail && (l.next <= ls.durTail || l.recent.len() > 0 && l.gapEnd < l.next) {
-		return candidate{l: l}, foundPage
+	if !l.atTail && (l.next <= ls.durableTail || l.recent.len() > 0 && l.gapEnd < l.next) {
+		return candidate{l: l}, needPage
 	}
 	return candidate{}, foundNone
 }
 
-func (ls *laneSet) nextDue() (candidate, found) {
+func (ls *laneSet) nextDue() (candidate, findResult) {
 	d := ls.due
 	for len(d.returned) > 0 {
 		i, le := ls.leases.find(d.returned[0])
@@ -238,21 +238,21 @@ func (ls *laneSet) nextDue() (candidate, found) {
 }
 
 // nextDueFresh finds the next due message that nobody has received.
-func (ls *laneSet) nextDueFresh() (candidate, found) {
+func (ls *laneSet) nextDueFresh() (candidate, findResult) {
 	d := ls.due
 	ls.due.trim()
 	if d.win.len() > 0 {
 		return candidate{index: -1, e: *d.win.front()}, foundOne
 	}
-	if d.hot {
-		return candidate{}, foundPage
+	if d.unread {
+		return candidate{}, needPage
 	}
 	return candidate{}, foundNone
 }
 
 // isPoison tells whether a candidate keeps coming back.
 func (ls *laneSet) isPoison(c *candidate) bool {
-	return c.index >= 0 && ls.cfg.Kind == KindStandard && !ls.cfg.InOrder && ls.leases.slab[c.index].receives > starvingReceives
+	return c.index >= 0 && ls.cfg.Kind == KindStandard && !ls.cfg.InOrder && ls.leases.slab[c.index].receives > poisonThreshold
 }
 
 // firstByPriority brings the lane of the highest priority to the front. There
@@ -275,7 +275,7 @@ func (ls *laneSet) blocked(l *lane, c *candidate, now int64) bool {
 	if c.index >= 0 {
 		s = ls.leases.slab[c.index].seq
 	}
-	if len(l.flying) > 0 && s > l.flying[0] {
+	if len(l.inFlight) > 0 && s > l.inFlight[0] {
 		return true
 	}
 	if delay := ls.cfg.Delay.Milliseconds(); delay > 0 && c.index < 0 {
@@ -299,7 +299,7 @@ func (ls *laneSet) blockGroup(le *lease) {
 func (ls *laneSet) sleep(l *lane, head Seq, at int64) {
 	if !l.asleep {
 		l.asleep = true
-		ls.sleeping.push(sleeper{at: at, seq: head, l: l}, sleeper.before)
+		ls.sleeping.push(delayedHead{at: at, seq: head, l: l}, delayedHead.before)
 	}
 }
 
@@ -308,31 +308,31 @@ func (ls *laneSet) takeHead(c *candidate) {
 	switch {
 	case c.index >= 0 && c.l != nil:
 		c.l.returned.pop(cmp.Less)
-		c.l.back--
+		c.l.numReturned--
 	case c.index >= 0:
 		ls.due.returned.pop(cmp.Less)
-		ls.due.back--
+		ls.due.numReturned--
 	case c.l != nil:
 		c.l.win.pop()
 		c.l.pos = c.e.seq + 1
 	default:
 		ls.due.win.pop()
-		ls.due.cursor = viewPos{c.e.due, c.e.seq + 1}
+		ls.due.cursor = position{c.e.due, c.e.seq + 1}
 		ls.due.count--
 	}
 }
 
 // takeAt removes the candidate at p, which need not be the head of its lane.
-func (ls *laneSet) takeAt(c *candidate, p viewPos) {
+func (ls *laneSet) takeAt(c *candidate, p position) {
 	switch {
 	case c.index >= 0:
 		ls.unreturn(c.l)
 	case c.l != nil:
-		c.l.win.punch(p)
-		c.l.recent.punch(p)
+		c.l.win.remove(p)
+		c.l.recent.remove(p)
 		c.l.trim()
 	default:
-		ls.due.win.punch(p)
+		ls.due.win.remove(p)
 		ls.due.trim()
 		ls.due.count--
 	}
@@ -342,8 +342,8 @@ func (ls *laneSet) takeAt(c *candidate, p viewPos) {
 // is skipped when it reaches the top.
 func (ls *laneSet) unreturn(l *lane) {
 	if l != nil {
-		l.back--
+		l.numReturned--
 	} else {
-		ls.due.back--
+		ls.due.numReturned--
 	}
 }

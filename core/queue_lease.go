@@ -28,7 +28,7 @@ type lease struct {
 	lane     *lane  // nil for a delayed message
 	owner    *Owner // session leases
 	deadline int64  // milliseconds; 0: none
-	group    uint64 // of the newest edit to its state record
+	batch    uint64 // of the newest edit to its state record
 
 	firstReceived int64
 	receivedAt    int64 // of the newest receive; 0: by an earlier process
@@ -36,11 +36,11 @@ type lease struct {
 	failures      uint32
 	nonce         uint32
 	size          int32 // counted bytes; -1: unknown, loaded from storage, as epoch is
-	epoch         QID   // that its body is shared in; 0: its record has it
+	segment       QID   // that its body is shared in; 0: its record has it
 
-	status leaseStatus
-	sets   uint8 // of the state record by this process; setsMany: one may be older than the process
-	marked bool  // there is a state record, or will be with this group
+	status   leaseStatus
+	sets     uint8 // of the state record by this process; setsMany: one may be older than the process
+	recorded bool  // there is a state record, or will be with this group
 	// decided says that the settlement in hand has decided on it, and has not
 	// written that yet.
 	decided bool
@@ -52,11 +52,11 @@ type lease struct {
 // setsMany makes a delete of the state record use DEL, not SINGLEDEL.
 const setsMany = 2
 
-// learn notes what the record of its message says.
-func (l *lease) learn(rec []byte) {
-	l.size, l.epoch = int32(message.CountedBytes(rec)), 0
+// setRecordInfo notes what the record of its message says.
+func (l *lease) setRecordInfo(rec []byte) {
+	l.size, l.segment = int32(message.CountedBytes(rec)), 0
 	if ref := message.RecordRef(rec); ref != nil {
-		l.epoch = ref.Segment()
+		l.segment = ref.Segment()
 	}
 }
 
@@ -223,7 +223,7 @@ func (t *leaseTable) expire(now int64) int32 {
 // restore adds an entry for a stored delivery record. The caller sets its status.
 func (t *leaseTable) restore(r Ref, l *lane, st MessageState) (int32, *lease) {
 	i, le := t.add(r.Seq)
-	le.place, le.lane, le.size, le.sets, le.marked = r.Place, l, -1, setsMany, true
+	le.place, le.lane, le.size, le.sets, le.recorded = r.Place, l, -1, setsMany, true
 	le.firstReceived, le.receives, le.failures, le.nonce = st.FirstReceived, st.Receives, st.Failures, st.Nonce
 	return i, le
 }
@@ -273,8 +273,8 @@ func (t *leaseTable) firstReturned(l *lane) *lease {
 // been taken by selectors, or settled: they go when they are most of it.
 func (t *leaseTable) pushReturned(h *minHeap[Seq], s Seq, n int) {
 	h.push(s, cmp.Less)
-	const maxLoose = 256
-	if len(*h) < maxLoose+2*n {
+	const maxStale = 256
+	if len(*h) < maxStale+2*n {
 		return
 	}
 	slices.Sort(*h)
@@ -292,15 +292,15 @@ func (t *leaseTable) releaseCursor(le *lease) {
 		return
 	}
 	n := 0
-	for _, s := range l.unmarked {
-		if _, le := t.find(s); le != nil && !le.marked && le.status != leaseDeleting {
+	for _, s := range l.unrecorded {
+		if _, le := t.find(s); le != nil && !le.recorded && le.status != leaseDeleting {
 			break
 		}
 		n++
 	}
-	l.unmarked = l.unmarked[n:]
-	if len(l.unmarked) == 0 {
-		l.unmarked = nil
+	l.unrecorded = l.unrecorded[n:]
+	if len(l.unrecorded) == 0 {
+		l.unrecorded = nil
 	}
 }
 

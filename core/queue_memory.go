@@ -15,45 +15,45 @@ const (
 	DefaultMemoryMessages = 10_000    // QueueConfig.MaxMessages of a memory queue when it is 0
 	DefaultMemoryBytes    = 16 << 20  // QueueConfig.MaxBytes of a memory queue when it is 0
 	maxMemoryBytes        = 256 << 20 // of all memory queues of a node
-	memoryBytesLeft       = 64 << 10  // that each has room for beyond it, or one message: who is slow does not end the others
+	guaranteedMemoryBytes = 64 << 10  // that each has room for beyond it, or one message: who is slow does not end the others
 )
 
-// memoryQueue is what a queue has that is never stored. The messages that nobody
+// memoryBuffer is what a queue has that is never stored. The messages that nobody
 // has received lie in the tail lane's window, which has no bounds of its own.
-type memoryQueue struct {
-	bytes  *atomic.Int64 // total size of all memory queues of the node
-	owner  *Owner
-	closed func()         // called when it ends; may be nil
-	ended  bool           // by an overflow: it takes nothing more
-	kept   map[Seq][]byte // records of messages that were received
+type memoryBuffer struct {
+	bytes      *atomic.Int64 // total size of all memory queues of the node
+	owner      *Owner
+	onOverflow func()         // called when it ends; may be nil
+	closed     bool           // by an overflow: it takes nothing more
+	leased     map[Seq][]byte // records of messages that were received
 }
 
-// crowded tells whether a memory queue has no room for n messages more, of that
+// full tells whether a memory queue has no room for n messages more, of that
 // size in all.
-func (m *memoryQueue) crowded(cfg *QueueConfig, st *QueueState, n int, size int64) bool {
-	if m.ended || cfg.exceeded(st.Messages+int64(n), st.Bytes+size) {
+func (m *memoryBuffer) full(cfg *QueueConfig, st *QueueState, n int, size int64) bool {
+	if m.closed || cfg.exceeded(st.Messages+int64(n), st.Bytes+size) {
 		return true
 	}
-	return st.Messages > 0 && st.Bytes+size > memoryBytesLeft && m.bytes.Load() >= maxMemoryBytes
+	return st.Messages > 0 && st.Bytes+size > guaranteedMemoryBytes && m.bytes.Load() >= maxMemoryBytes
 }
 
-// refuses tells whether a memory queue takes n messages more, which ends it where
+// rejects tells whether a memory queue takes n messages more, which ends it where
 // it is to.
-func (m *memoryQueue) refuses(cfg *QueueConfig, st *QueueState, n int, size int64) bool {
-	if cfg.Overflow == OverflowDropOldest || !m.crowded(cfg, st, n, size) {
+func (m *memoryBuffer) rejects(cfg *QueueConfig, st *QueueState, n int, size int64) bool {
+	if cfg.Overflow == OverflowDropOldest || !m.full(cfg, st, n, size) {
 		return false
 	}
-	if cfg.Overflow == OverflowClose && !m.ended {
-		m.ended = true
-		m.closed()
+	if cfg.Overflow == OverflowClose && !m.closed {
+		m.closed = true
+		m.onOverflow()
 	}
 	return true
 }
 
 // makeRoom drops the oldest messages that nobody has received for one of that
 // size, and tells whether there is room then.
-func (m *memoryQueue) makeRoom(cfg *QueueConfig, st *QueueState, tail *lane, size int64) bool {
-	for m.crowded(cfg, st, 1, size) {
+func (m *memoryBuffer) makeRoom(cfg *QueueConfig, st *QueueState, tail *lane, size int64) bool {
+	for m.full(cfg, st, 1, size) {
 		if cfg.Overflow != OverflowDropOldest || tail.win.len() == 0 {
 			return false
 		}
@@ -67,21 +67,21 @@ func (m *memoryQueue) makeRoom(cfg *QueueConfig, st *QueueState, tail *lane, siz
 	return true
 }
 
-// keep holds on to the record of a message that leaves the window with a lease.
-func (m *memoryQueue) keep(e *entry) {
-	m.kept[e.seq] = e.rec
+// addLeased holds on to the record of a message that leaves the window with a lease.
+func (m *memoryBuffer) addLeased(e *entry) {
+	m.leased[e.seq] = e.rec
 	m.bytes.Add(int64(len(e.rec)))
 }
 
-func (m *memoryQueue) dropKept(s Seq) {
-	m.bytes.Add(-int64(len(m.kept[s])))
-	delete(m.kept, s)
+func (m *memoryBuffer) dropLeased(s Seq) {
+	m.bytes.Add(-int64(len(m.leased[s])))
+	delete(m.leased, s)
 }
 
 // peekMemory shows what a memory queue holds from a sequence on.
-func (m *memoryQueue) peek(w *window, from, last Seq, visit func(s Seq, rec []byte) bool) {
-	for _, s := range slices.Sorted(maps.Keys(m.kept)) {
-		if s >= from && !visit(s, m.kept[s]) {
+func (m *memoryBuffer) peek(w *window, from, last Seq, visit func(s Seq, rec []byte) bool) {
+	for _, s := range slices.Sorted(maps.Keys(m.leased)) {
+		if s >= from && !visit(s, m.leased[s]) {
 			return
 		}
 	}
@@ -115,8 +115,8 @@ func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed fu
 	if err := cfg.check(name); err != nil {
 		return Queue{}, err
 	}
-	e.loading.Lock()
-	defer e.loading.Unlock()
+	e.loadMu.Lock()
+	defer e.loadMu.Unlock()
 	if _, err := e.loadQueue(name); err != ErrNoQueue {
 		if err == nil {
 			err = ErrQueueExists
@@ -135,11 +135,11 @@ func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed fu
 			e.life.background(closed)
 		}
 	}
-	q.memory = &memoryQueue{bytes: &e.budget.memoryBytes, owner: o, closed: notify, kept: make(map[Seq][]byte)}
+	q.memory = &memoryBuffer{bytes: &e.budget.memoryBytes, owner: o, onOverflow: notify, leased: make(map[Seq][]byte)}
 	info := q.infoLocked()
 	e.queues.add(q)
 	if !o.lock() {
-		q.forgetMemory()
+		q.deleteMemory()
 		return Queue{}, context.Canceled // the session has ended
 	}
 	o.queues = append(o.queues, q)
@@ -147,40 +147,40 @@ func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed fu
 	return info, nil
 }
 
-// forgetMemory ends a memory queue, with what it holds and its bindings.
-func (q *queue) forgetMemory() {
+// deleteMemory ends a memory queue, with what it holds and its bindings.
+func (q *queue) deleteMemory() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.gone {
+	if q.deleted {
 		return
 	}
-	q.engine.topics.forget(nil, q.id)
-	q.clearMemory()
-	q.gone, q.lanes.closed = true, true
+	q.engine.bindings.removeQueue(nil, q.id)
+	q.clearMemoryLocked()
+	q.deleted, q.lanes.closed = true, true
 	q.dispatch.wakeAll()
 	q.engine.queues.remove(q)
 }
 
-// clearMemory forgets all messages.
-func (q *queue) clearMemory() {
-	for s := range q.memory.kept {
-		q.memory.dropKept(s)
+// clearMemoryLocked forgets all messages.
+func (q *queue) clearMemoryLocked() {
+	for s := range q.memory.leased {
+		q.memory.dropLeased(s)
 	}
 	q.journal.state = QueueState{Ordinal: q.journal.state.Ordinal}
 	q.resetLocked()
 }
 
-// purgeMemory is Purge of a memory queue: receipts of before do not touch what
+// purgeMemoryLocked is Purge of a memory queue: receipts of before do not touch what
 // comes.
-func (q *queue) purgeMemory() error {
+func (q *queue) purgeMemoryLocked() error {
 	e := q.engine
 	if _, err := e.seq.begin(); err != nil {
 		return err
 	}
 	q.journal.qid = QID(e.seq.takeSeq())
 	e.seq.end()
-	q.journal.slotGroup = 0
-	q.clearMemory()
-	q.lanes.durTail = Seq(q.journal.qid)
+	q.journal.deltaBatch = 0
+	q.clearMemoryLocked()
+	q.lanes.durableTail = Seq(q.journal.qid)
 	return q.loadLocked()
 }

@@ -67,7 +67,7 @@ func (pg *pager) readPage(qid QID, place Place, from, end Seq) ([]entry, error) 
 // there is none, of the delayed space.
 func (pg *pager) readMore(c *candidate) error {
 	switch {
-	case c.vl != nil:
+	case c.cl != nil:
 		return pg.readSelected(c)
 	case c.l == nil:
 		return pg.fetchDue()
@@ -77,7 +77,7 @@ func (pg *pager) readMore(c *candidate) error {
 
 // readAhead brings the lanes next in turn into memory, as far as a receive of
 // most messages comes: it would end at the first that is not there.
-func (pg *pager) readAhead(most int, to *Consumer) error {
+func (pg *pager) readAhead(limit int, to *Consumer) error {
 	ring := func() []*lane {
 		switch {
 		case to == nil:
@@ -87,9 +87,9 @@ func (pg *pager) readAhead(most int, to *Consumer) error {
 		}
 		return pg.dispatch.sticky.free
 	}
-	for i, n := 0, 0; i < len(ring()) && i < readAheadLanes && n < most; i++ {
+	for i, n := 0, 0; i < len(ring()) && i < readAheadLanes && n < limit; i++ {
 		l := ring()[i]
-		if _, f := pg.lanes.nextInLane(l); f == foundPage && !l.paging {
+		if _, f := pg.lanes.nextInLane(l); f == needPage && !l.paging {
 			if err := pg.fetch(l); err != nil {
 				return err
 			}
@@ -119,27 +119,27 @@ func (pg *pager) fetch(l *lane) error {
 		return nil
 	}
 	if l.recent.len() > 0 && l.gapEnd < l.next {
-		l.join(nil, l.next, false, pg.lanes.leases.has)
+		l.mergePage(nil, l.next, false, pg.lanes.leases.has)
 		pg.dispatch.reschedule(l)
 		return nil
 	}
 	l.paging = true
-	qid, from, end := pg.qid, l.next, pg.lanes.durTail+1
+	qid, from, end := pg.qid, l.next, pg.lanes.durableTail+1
 	pg.paged.L.Unlock()
 	page, err := pg.readPage(qid, l.place, from, end)
 	pg.paged.L.Lock()
-	forgot := l.forgot
-	l.paging, l.forgot = false, nil
+	deleted := l.deleted
+	l.paging, l.deleted = false, nil
 	pg.paged.Broadcast()
 	if err != nil {
 		return fmt.Errorf("queue %q: %w", pg.name, err)
 	}
 	if pg.lanes.contains(l) && !l.atTail && l.next == from {
 		known := pg.lanes.leases.has
-		if len(forgot) > 0 {
-			known = func(s Seq) bool { return pg.lanes.leases.has(s) || slices.Contains(forgot, s) }
+		if len(deleted) > 0 {
+			known = func(s Seq) bool { return pg.lanes.leases.has(s) || slices.Contains(deleted, s) }
 		}
-		l.join(page, end, len(page) >= pageEntries || pageSize(page) >= pageBytes, known)
+		l.mergePage(page, end, len(page) >= pageEntries || pageSize(page) >= pageBytes, known)
 		pg.dispatch.reschedule(l)
 	}
 	return nil
@@ -164,8 +164,8 @@ func (pg *pager) fetchReturned(l *lane) error {
 		return len(page) < pageEntries
 	})
 	pg.paged.L.Lock()
-	forgot := l.forgot
-	l.paging, l.forgot = false, nil
+	deleted := l.deleted
+	l.paging, l.deleted = false, nil
 	pg.paged.Broadcast()
 	if err != nil || !pg.lanes.contains(l) || l.spill != from {
 		return err
@@ -177,7 +177,7 @@ func (pg *pager) fetchReturned(l *lane) error {
 	}
 	now := pg.dispatch.clock.Now()
 	for _, f := range page {
-		if pg.lanes.leases.has(f.r.Seq) || slices.Contains(forgot, f.r.Seq) {
+		if pg.lanes.leases.has(f.r.Seq) || slices.Contains(deleted, f.r.Seq) {
 			continue
 		}
 		i, le := pg.lanes.leases.restore(f.r, l, f.st)
@@ -201,7 +201,7 @@ func (pg *pager) fetchDue() error {
 		pg.paged.Wait()
 		return nil
 	}
-	d.paging, d.again = true, false
+	d.paging, d.dueDuringRead = true, false
 	qid, due, seq, end := pg.qid, d.due, d.seq, d.end(pg.dispatch.clock.Now())
 	var page []entry
 	var mem arena
@@ -221,14 +221,14 @@ func (pg *pager) fetchDue() error {
 	})
 	err = cmp.Or(err, bad)
 	pg.paged.L.Lock()
-	forgot := d.forgot
-	d.paging, d.forgot = false, nil
+	deleted := d.deleted
+	d.paging, d.deleted = false, nil
 	pg.paged.Broadcast()
 	if err != nil || pg.lanes.closed || pg.lanes.due != d {
 		return err
 	}
 	for _, e := range page {
-		if !pg.lanes.leases.has(e.seq) && !slices.Contains(forgot, e.seq) {
+		if !pg.lanes.leases.has(e.seq) && !slices.Contains(deleted, e.seq) {
 			d.win.push(e)
 		}
 	}
@@ -236,9 +236,9 @@ func (pg *pager) fetchDue() error {
 		d.due, d.seq = page[n-1].due, page[n-1].seq+1
 	}
 	if len(page) < pageEntries {
-		d.hot = d.again
+		d.unread = d.dueDuringRead
 		if d.next != 0 && d.next < end {
-			d.next, d.hot = 0, true // it has been read, unless it has become durable since
+			d.next, d.unread = 0, true // it has been read, unless it has become durable since
 			pg.dispatch.selectors.onDue()
 		}
 		d.next = earliest(d.next, ahead)
@@ -257,7 +257,7 @@ func (pg *pager) read(le *lease) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("message %v: %w", ref, err)
 	}
-	le.learn(rec)
+	le.setRecordInfo(rec)
 	return rec, nil
 }
 
@@ -271,21 +271,21 @@ func (pg *pager) leaseOf(r *Receipt, action SettleAction) (int32, error) {
 	if i, le := pg.lanes.leases.find(r.Ref.Seq); le != nil {
 		return i, nil
 	}
-	if r.Ref.Seq > pg.lanes.durTail {
+	if r.Ref.Seq > pg.lanes.durableTail {
 		return -1, nil
 	}
 	l := pg.lanes.get(r.Ref.Place)
 	if l == nil && r.Ref.Place.Kind != PlaceDelayed {
 		return -1, nil
 	}
-	st, marked, err := MessageState{}, false, error(nil)
+	st, recorded, err := MessageState{}, false, error(nil)
 	if l != nil && l.spill != 0 && r.Ref.Seq >= l.spill {
-		if st, marked, err = pg.store.State(r.Ref); err != nil {
+		if st, recorded, err = pg.store.State(r.Ref); err != nil {
 			return -1, err
 		}
 	}
-	ahead := l != nil && r.Ref.Seq >= l.pos || l == nil && !(viewPos{r.Ref.Place.N, r.Ref.Seq}).before(pg.lanes.due.cursor)
-	if !marked && !ahead {
+	ahead := l != nil && r.Ref.Seq >= l.pos || l == nil && !(position{r.Ref.Place.N, r.Ref.Seq}).before(pg.lanes.due.cursor)
+	if !recorded && !ahead {
 		return -1, nil
 	}
 	rec, err := pg.store.Message(r.Ref)
@@ -296,11 +296,11 @@ func (pg *pager) leaseOf(r *Receipt, action SettleAction) (int32, error) {
 		return -1, err
 	}
 	switch {
-	case marked:
+	case recorded:
 	case pg.lanes.fifo():
 		return -1, ErrReceiptExpired
 	case action > SettleExtend, action == SettleExtend && r.Receives == 0: // which is of a Peek
 		return -1, ErrNotInFlight
 	}
-	return pg.dispatch.adopt(r, l, rec, st, marked), nil
+	return pg.dispatch.adopt(r, l, rec, st, recorded), nil
 }

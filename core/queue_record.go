@@ -67,16 +67,16 @@ type QueueState struct {
 func (s *QueueState) fields() [queueStateFields]uint64 {
 	return [...]uint64{
 		uint64(s.Messages), uint64(s.Bytes), uint64(s.Received), uint64(s.Delayed), uint64(s.Cursor), s.DueCursor,
-		s.Ordinal, uint64(s.OldestAt), away(s.OldState, s.Cursor), away(s.Watermark, s.Cursor), away(s.DueSeq, s.Cursor),
+		s.Ordinal, uint64(s.OldestAt), encodeSeqDelta(s.OldState, s.Cursor), encodeSeqDelta(s.Watermark, s.Cursor), encodeSeqDelta(s.DueSeq, s.Cursor),
 		uint64(s.Shared),
 	}
 }
 
 const queueStateFields = 12
 
-// away is how far s is from base, a small number for a short way in either
+// encodeSeqDelta is how far s is from base, a small number for a short way in either
 // direction, and 0 for no sequence at all. back is s again.
-func away(s, base Seq) uint64 {
+func encodeSeqDelta(s, base Seq) uint64 {
 	if s == 0 {
 		return 0
 	}
@@ -84,7 +84,7 @@ func away(s, base Seq) uint64 {
 	return 1 + (uint64(d<<1) ^ uint64(d>>63))
 }
 
-func back(v uint64, base Seq) Seq {
+func decodeSeqDelta(v uint64, base Seq) Seq {
 	if v == 0 {
 		return 0
 	}
@@ -95,13 +95,13 @@ func back(v uint64, base Seq) Seq {
 // append appends the version, a bit for each field that is not 0 (uvarint), and
 // those fields (uvarints): it is the record that is written most.
 func (s *QueueState) append(b []byte) []byte {
-	fields, there := s.fields(), uint64(0)
+	fields, exists := s.fields(), uint64(0)
 	for i, v := range fields {
 		if v != 0 {
-			there |= 1 << i
+			exists |= 1 << i
 		}
 	}
-	b = binary.AppendUvarint(append(b, queueStateVersion), there)
+	b = binary.AppendUvarint(append(b, queueStateVersion), exists)
 	for _, v := range fields {
 		if v != 0 {
 			b = binary.AppendUvarint(b, v)
@@ -112,21 +112,21 @@ func (s *QueueState) append(b []byte) []byte {
 
 func decodeQueueState(b []byte) (QueueState, error) {
 	r := change.Reader{Rest: b}
-	version, there := r.Byte(), r.Uvarint()
+	version, exists := r.Byte(), r.Uvarint()
 	var f [queueStateFields]uint64
 	for i := range f {
-		if there&(1<<i) != 0 {
+		if exists&(1<<i) != 0 {
 			f[i] = r.Uvarint()
 		}
 	}
-	if r.Failed || version != queueStateVersion || there>>queueStateFields != 0 {
+	if r.Failed || version != queueStateVersion || exists>>queueStateFields != 0 {
 		return QueueState{}, fmt.Errorf("queue state: %w", ErrCorrupt)
 	}
 	cursor := Seq(f[4])
 	return QueueState{
 		Messages: int64(f[0]), Bytes: int64(f[1]), Received: int64(f[2]), Delayed: int64(f[3]), Cursor: cursor, DueCursor: f[5],
 		Ordinal: f[6], OldestAt: int64(f[7]),
-		OldState: back(f[8], cursor), Watermark: back(f[9], cursor), DueSeq: back(f[10], cursor),
+		OldState: decodeSeqDelta(f[8], cursor), Watermark: decodeSeqDelta(f[9], cursor), DueSeq: decodeSeqDelta(f[10], cursor),
 		Shared: int64(f[11]),
 	}, nil
 }

@@ -31,33 +31,33 @@ func sourcePrefix(deadLetter string) string {
 	return fmt.Sprintf(sourceRecords+"%03x/%s/", len(deadLetter), deadLetter)
 }
 
-// putSource notes, within g, that the queue called name has changed its
+// putSource notes, within batch, that the queue called name has changed its
 // dead-letter queue; "" is none.
-func (g *group) putSource(name, before, now string) {
+func (batch *commitBatch) putSource(name, before, now string) {
 	if before == now {
 		return
 	}
 	if before != "" {
-		g.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(sourcePrefix(before) + name)})
+		batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(sourcePrefix(before) + name)})
 	}
 	if now != "" {
-		g.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(sourcePrefix(now) + name), Value: []byte{sourceVersion}})
+		batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(sourcePrefix(now) + name), Value: []byte{sourceVersion}})
 	}
 }
 
 // Sources returns up to max names of the queues whose dead-letter queue is
 // called name, which sort after the given one, of queues that c may do anything with.
 func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]string, error) {
-	if err := c.may(0, name); err != nil {
+	if err := c.authorize(0, name); err != nil {
 		return nil, err
 	}
-	if err := c.engine.read(ctx); err != nil {
+	if err := c.engine.readBarrier(ctx); err != nil {
 		return nil, err
 	}
 	prefix := sourcePrefix(name)
 	var names []string
 	err := c.engine.store.Records(prefix, prefix+after, func(record string, _ []byte) bool {
-		if source := record[len(prefix):]; c.may(0, source) == nil {
+		if source := record[len(prefix):]; c.authorize(0, source) == nil {
 			names = append(names, source)
 		}
 		return len(names) < max
@@ -69,13 +69,13 @@ func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]st
 // their dead-letter queue, those that c may do anything with, whether they are there
 // or not. Shorter names come before longer ones; it goes on behind the given one.
 func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([]string, error) {
-	if err := c.engine.read(ctx); err != nil {
+	if err := c.engine.readBarrier(ctx); err != nil {
 		return nil, err
 	}
 	var names []string
 	from := ""
 	if after != "" {
-		from = behindSources(after)
+		from = afterSources(after)
 	}
 	for len(names) < max {
 		name := ""
@@ -86,16 +86,16 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 		if err != nil || name == "" {
 			return names, err
 		}
-		if c.may(0, name) == nil {
+		if c.authorize(0, name) == nil {
 			names = append(names, name)
 		}
-		from = behindSources(name) // however many sources it has
+		from = afterSources(name) // however many sources it has
 	}
 	return names, nil
 }
 
-// behindSources sorts after the records of a dead-letter queue: no name has that byte.
-func behindSources(deadLetter string) string { return sourcePrefix(deadLetter) + "\xff" }
+// afterSources sorts after the records of a dead-letter queue: no name has that byte.
+func afterSources(deadLetter string) string { return sourcePrefix(deadLetter) + "\xff" }
 
 // deadLetterOf returns the dead-letter queue that a record is of; "" if it is of none.
 func deadLetterOf(record string) string {

@@ -6,9 +6,9 @@ import (
 	"sync"
 )
 
-// groupsKept is how many groups without messages a queue remembers the consumers
+// maxIdleGroups is how many groups without messages a queue remembers the consumers
 // of, the latest. One with messages is remembered as long as it has any.
-const groupsKept = 4096
+const maxIdleGroups = 4096
 
 // Consumer has message groups of a standard queue to itself: a receive by it takes
 // a group that nobody has, and from then on no other Consumer is given messages of
@@ -18,10 +18,10 @@ const groupsKept = 4096
 // It is for one queue, and for one receive at a time; Close and Stick may be called
 // meanwhile.
 type Consumer struct {
-	mu     sync.Mutex // the innermost
-	q      *queue     // that it was last in
-	closed bool
-	loose  bool // it takes part in no groups
+	mu       sync.Mutex // the innermost
+	q        *queue     // that it was last in
+	closed   bool
+	disabled bool // it takes part in no groups
 
 	// Guarded by q.mu.
 	held   map[*lane]struct{}
@@ -35,31 +35,31 @@ func (c *Client) NewConsumer() *Consumer { return &Consumer{} }
 
 // Close gives the consumer's groups up to others. What its owner still holds of
 // them ought to be settled or released before.
-func (c *Consumer) Close() { c.change(func() { c.closed = true }) }
+func (c *Consumer) Close() { c.update(func() { c.closed = true }) }
 
 // Stick says whether the consumer keeps groups to itself, as it does at first.
 // Without that its receives are as those without a Consumer.
-func (c *Consumer) Stick(on bool) { c.change(func() { c.loose = !on }) }
+func (c *Consumer) Stick(on bool) { c.update(func() { c.disabled = !on }) }
 
-// change changes whether c takes part, and has it leave its queue.
-func (c *Consumer) change(how func()) {
-	if q := c.detach(how); q != nil {
-		q.dismiss(c)
+// update changes whether c takes part, and has it leave its queue.
+func (c *Consumer) update(apply func()) {
+	if q := c.detach(apply); q != nil {
+		q.removeConsumer(c)
 	}
 }
 
 // detach is the first half of that: the next receive takes c for new.
-func (c *Consumer) detach(how func()) *queue {
+func (c *Consumer) detach(apply func()) *queue {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	how()
+	apply()
 	q := c.q
 	c.q = nil
 	return q
 }
 
-// dismiss is the second half.
-func (q *queue) dismiss(c *Consumer) {
+// removeConsumer is the second half.
+func (q *queue) removeConsumer(c *Consumer) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	// A receive may have brought it back, if it still takes part.
@@ -87,32 +87,32 @@ func (c *Consumer) CloseGroup(r Receipt) {
 	}
 }
 
-// groups is what a queue knows of the consumers that have groups of it to
+// stickyGroups is what a queue knows of the consumers that have groups of it to
 // themselves. Beside the ring of all lanes, a lane that may have something to give
 // stands in that of its holder, or, without one, in free: what a receive takes is
 // the first of a ring, whoever has how many groups.
-type groups struct {
+type stickyGroups struct {
 	lanes   *laneSet
 	waiters *waitQueue
 	onIdle  func(*lane) // called with a lane that has left its ring and may be empty
 
 	consumers map[*Consumer]struct{}
 	free      []*lane
-	turns     int // lanes in free and in the rings of consumers
+	scheduled int // lanes in free and in the rings of consumers
 
-	kept  map[Place]*list.Element // of groups without messages, by where they would lie
-	order list.List               // keptGroup, the oldest first
+	idle  map[Place]*list.Element // of groups without messages, by where they would lie
+	order list.List               // idleGroup, the oldest first
 }
 
-type keptGroup struct {
+type idleGroup struct {
 	place Place
 	by    *Consumer
 }
 
-func newStickyGroups(lanes *laneSet, wq *waitQueue, onIdle func(*lane)) *groups {
-	g := &groups{
+func newStickyGroups(lanes *laneSet, wq *waitQueue, onIdle func(*lane)) *stickyGroups {
+	g := &stickyGroups{
 		lanes: lanes, waiters: wq, onIdle: onIdle,
-		consumers: make(map[*Consumer]struct{}), kept: make(map[Place]*list.Element),
+		consumers: make(map[*Consumer]struct{}), idle: make(map[Place]*list.Element),
 	}
 	for _, l := range lanes.ring {
 		g.schedule(l)
@@ -121,7 +121,7 @@ func newStickyGroups(lanes *laneSet, wq *waitQueue, onIdle func(*lane)) *groups 
 }
 
 // join adds a consumer. A consumer that is still a member keeps its groups.
-func (g *groups) join(c *Consumer) {
+func (g *stickyGroups) join(c *Consumer) {
 	if _, in := g.consumers[c]; !in {
 		c.held, c.ring, c.waiter = make(map[*lane]struct{}), nil, nil
 		g.consumers[c] = struct{}{}
@@ -129,7 +129,7 @@ func (g *groups) join(c *Consumer) {
 }
 
 // leave removes a consumer, frees its groups, and reports whether it was the last one.
-func (g *groups) leave(c *Consumer) (last bool) {
+func (g *stickyGroups) leave(c *Consumer) (last bool) {
 	if _, in := g.consumers[c]; !in {
 		return false
 	}
@@ -152,21 +152,21 @@ func (g *groups) leave(c *Consumer) (last bool) {
 	return false
 }
 
-func (g *groups) forget(k *list.Element) {
+func (g *stickyGroups) forget(k *list.Element) {
 	g.order.Remove(k)
-	delete(g.kept, k.Value.(keptGroup).place)
+	delete(g.idle, k.Value.(idleGroup).place)
 }
 
-// consumerOf returns the consumer of a receive, nil if it is to have no groups. q.mu
+// stickyConsumerLocked returns the consumer of a receive, nil if it is to have no groups. q.mu
 // is held.
-func (q *queue) consumerOf(o *ReceiveOptions) *Consumer {
+func (q *queue) stickyConsumerLocked(o *ReceiveOptions) *Consumer {
 	c := o.Consumer
 	if c == nil || o.Selector != nil || q.rec.Config.Kind != KindStandard {
 		return nil
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.closed || c.loose {
+	if c.closed || c.disabled {
 		return nil
 	}
 	if c.q != q || q.dispatch.sticky == nil {
@@ -178,30 +178,30 @@ func (q *queue) consumerOf(o *ReceiveOptions) *Consumer {
 
 // share is how many groups more one receive takes at most, so that those that ask
 // at the same time all get some.
-func (g *groups) share() int {
+func (g *stickyGroups) share() int {
 	return (len(g.free) + len(g.consumers) - 1) / len(g.consumers)
 }
 
 // available tells whether a receive by c, or, for nil, by any consumer, may find
 // something.
-func (g *groups) available(c *Consumer) bool {
+func (g *stickyGroups) available(c *Consumer) bool {
 	return c != nil && len(c.ring) > 0 || len(g.free) > 0 || g.lanes.hasUngrouped()
 }
 
 // unassign takes the group at p away from c and reports whether its lane must be rescheduled.
-func (g *groups) unassign(c *Consumer, p Place) bool {
-	if k := g.kept[p]; k != nil && k.Value.(keptGroup).by == c {
+func (g *stickyGroups) unassign(c *Consumer, p Place) bool {
+	if k := g.idle[p]; k != nil && k.Value.(idleGroup).by == c {
 		g.forget(k)
 	}
 	if l := g.lanes.byPlace[p]; l != nil && l.holder == c {
-		if l.inTurn {
+		if l.inStickyRing {
 			i := len(c.ring) - 1 // what a receive took from is near the end
 			for c.ring[i] != l {
 				i--
 			}
 			c.ring = slices.Delete(c.ring, i, i+1)
-			l.inTurn = false
-			g.turns--
+			l.inStickyRing = false
+			g.scheduled--
 		}
 		delete(c.held, l)
 		l.holder = nil
@@ -211,7 +211,7 @@ func (g *groups) unassign(c *Consumer, p Place) bool {
 }
 
 // reset has the consumers begin anew: the lanes are others.
-func (g *groups) reset() {
+func (g *stickyGroups) reset() {
 	if g == nil {
 		return
 	}
@@ -219,17 +219,17 @@ func (g *groups) reset() {
 		clear(c.held)
 		c.ring = nil
 	}
-	g.free, g.turns = nil, 0
+	g.free, g.scheduled = nil, 0
 }
 
 // schedule puts a lane into the ring of its holder, or into that of those without
 // one, if it has something to give.
-func (g *groups) schedule(l *lane) {
-	if g == nil || l == g.lanes.tail || l.inTurn || !g.lanes.ready(l) {
+func (g *stickyGroups) schedule(l *lane) {
+	if g == nil || l == g.lanes.tail || l.inStickyRing || !g.lanes.ready(l) {
 		return
 	}
-	l.inTurn = true
-	g.turns++
+	l.inStickyRing = true
+	g.scheduled++
 	if c := l.holder; c != nil {
 		c.ring = append(c.ring, l)
 		if c.waiter != nil {
@@ -242,17 +242,17 @@ func (g *groups) schedule(l *lane) {
 }
 
 // unschedule takes the first lane out of a ring of the groups.
-func (g *groups) unschedule(ring *[]*lane) {
+func (g *stickyGroups) unschedule(ring *[]*lane) {
 	l := (*ring)[0]
 	*ring = popFirst(*ring)
-	l.inTurn = false
-	g.turns--
+	l.inStickyRing = false
+	g.scheduled--
 	g.onIdle(l)
 }
 
 // next finds the next message of a queue with groups for a consumer: of its
 // own groups, of one that nobody has, or of none, in turn.
-func (g *groups) next(c *Consumer, left quota) (candidate, found) {
+func (g *stickyGroups) next(c *Consumer, left quota) (candidate, findResult) {
 	const sources = 3
 	for i := range sources {
 		ring := &c.ring
@@ -283,8 +283,8 @@ func (g *groups) next(c *Consumer, left quota) (candidate, found) {
 // rotate ends the turn of a lane that gave a message to a consumer, whose group
 // it becomes; or that gave none, as what was taken had expired. It tells whether the
 // consumer had not had the group before.
-func (g *groups) rotate(c *Consumer, l *lane, gave bool) (first bool) {
-	if gave {
+func (g *stickyGroups) rotate(c *Consumer, l *lane, delivered bool) (first bool) {
+	if delivered {
 		c.turn++
 	}
 	if l == nil || l == g.lanes.tail {
@@ -297,13 +297,13 @@ func (g *groups) rotate(c *Consumer, l *lane, gave bool) (first bool) {
 	if len(*ring) == 0 || (*ring)[0] != l {
 		return false
 	}
-	if gave && l.holder == nil {
+	if delivered && l.holder == nil {
 		first, l.holder = true, c
 		c.held[l] = struct{}{}
 	}
 	if !g.lanes.ready(l) {
 		g.unschedule(ring)
-	} else if gave {
+	} else if delivered {
 		*ring = popFirst(*ring)
 		c.ring = append(c.ring, l)
 	}
@@ -311,28 +311,28 @@ func (g *groups) rotate(c *Consumer, l *lane, gave bool) (first bool) {
 }
 
 // rememberHolder remembers who has a group of which nothing is left.
-func (g *groups) rememberHolder(l *lane) {
+func (g *stickyGroups) rememberHolder(l *lane) {
 	if l.holder == nil || g == nil {
 		return
 	}
 	delete(l.holder.held, l)
-	if g.order.Len() >= groupsKept {
+	if g.order.Len() >= maxIdleGroups {
 		g.forget(g.order.Front())
 	}
-	g.kept[l.place] = g.order.PushBack(keptGroup{place: l.place, by: l.holder})
+	g.idle[l.place] = g.order.PushBack(idleGroup{place: l.place, by: l.holder})
 	l.holder = nil
 }
 
 // restoreHolder gives a group that comes again to who has it.
-func (g *groups) restoreHolder(l *lane) {
+func (g *stickyGroups) restoreHolder(l *lane) {
 	if g == nil {
 		return
 	}
-	k := g.kept[l.place]
+	k := g.idle[l.place]
 	if k == nil {
 		return
 	}
-	c := k.Value.(keptGroup).by
+	c := k.Value.(idleGroup).by
 	g.forget(k)
 	if _, in := g.consumers[c]; in {
 		l.holder = c
@@ -340,15 +340,15 @@ func (g *groups) restoreHolder(l *lane) {
 	}
 }
 
-func (g *groups) scheduledLanes() int {
+func (g *stickyGroups) scheduledLanes() int {
 	if g == nil {
 		return 0
 	}
-	return g.turns
+	return g.scheduled
 }
 
 // sweep takes lanes that have nothing out of the rings of groups.
-func (g *groups) sweep() {
+func (g *stickyGroups) sweep() {
 	if g == nil {
 		return
 	}
@@ -358,14 +358,14 @@ func (g *groups) sweep() {
 	}
 }
 
-func (g *groups) sweepRing(ring []*lane) (kept []*lane) {
+func (g *stickyGroups) sweepRing(ring []*lane) (kept []*lane) {
 	for _, l := range ring {
 		if g.lanes.ready(l) {
 			kept = append(kept, l)
 			continue
 		}
-		l.inTurn = false
-		g.turns--
+		l.inStickyRing = false
+		g.scheduled--
 		if !l.inRing {
 			g.onIdle(l) // the sweep of the ring of all comes to the others
 		}

@@ -5,15 +5,15 @@ import (
 	"slices"
 )
 
-// choose picks messages and takes them out of what is ready; v is the view of the
+// chooseLocked picks messages and takes them out of what is ready; v is the view of the
 // receive's selector, if it has one. Those that are to be dead-lettered go to dead.
 // to is its consumer, if that has groups.
-func (q *queue) choose(o *ReceiveOptions, most int, v *view, to *Consumer, dlq *queue, picks []pick) ([]pick, []Seq, found, candidate) {
+func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to *Consumer, dlq *queue, picks []pick) ([]pick, []Seq, findResult, candidate) {
 	const maxDrops, maxDead = 512, 100
 	var dead []Seq
 	now := q.engine.clock.Now()
 	size, taken, drops := int64(0), 0, 0
-	left := quota{rest: most}
+	left := quota{rest: limit}
 	if to != nil {
 		left.groups = q.dispatch.sticky.share()
 	}
@@ -24,7 +24,7 @@ func (q *queue) choose(o *ReceiveOptions, most int, v *view, to *Consumer, dlq *
 			break
 		}
 		var c candidate
-		var f found
+		var f findResult
 		if v != nil {
 			c, f = q.dispatch.selectors.next(v, now)
 		} else {
@@ -44,18 +44,18 @@ func (q *queue) choose(o *ReceiveOptions, most int, v *view, to *Consumer, dlq *
 		if o.MaxBytes > 0 && taken > 0 && size+bytes > o.MaxBytes {
 			break
 		}
-		if dlq != nil && q.isDead(&c, now) {
-			dead = append(dead, q.setAside(q.entryOf(&c), now, &picks))
+		if dlq != nil && q.shouldDeadLetterLocked(&c, now) {
+			dead = append(dead, q.reserveDeadLetterLocked(q.takeLocked(&c), now, &picks))
 			q.dispatch.rotate(&c, to, false)
 			continue
 		}
 		if o.Grant != nil && !o.Grant(bytes) && (taken > 0 || o.Owner != nil) {
 			if taken == 0 {
-				return picks, dead, foundNoRoom, c
+				return picks, dead, noCredit, c
 			}
 			break
 		}
-		p := q.lease(&c, o, now)
+		p := q.leaseLocked(&c, o, now)
 		if p.drop {
 			drops++
 		} else {
@@ -71,33 +71,33 @@ func (q *queue) choose(o *ReceiveOptions, most int, v *view, to *Consumer, dlq *
 		}
 		picks = append(picks, p)
 	}
-	q.prefetch(q.lanes.tail)
+	q.prefetchLocked(q.lanes.tail)
 	return picks, dead, foundNone, candidate{}
 }
 
-// isDead tells whether a candidate is to go to the dead-letter queue: a further
+// shouldDeadLetterLocked tells whether a candidate is to go to the dead-letter queue: a further
 // receive would exceed the queue's limit, or it has expired and is kept.
-func (q *queue) isDead(c *candidate, now int64) bool {
+func (q *queue) shouldDeadLetterLocked(c *candidate, now int64) bool {
 	cfg := &q.rec.Config
 	if c.index < 0 {
 		return cfg.ExpiredToDLQ && q.config().expired(c.e.rec, now)
 	}
-	most := cfg.Redelivery.MaxReceives
-	return most > 0 && int(q.leases.slab[c.index].failures) >= most
+	limit := cfg.Redelivery.MaxReceives
+	return limit > 0 && int(q.leases.slab[c.index].failures) >= limit
 }
 
-// entryOf takes a candidate and returns its entry in the lease table, of no
+// takeLocked takes a candidate and returns its entry in the lease table, of no
 // status yet when it is new.
-func (q *queue) entryOf(c *candidate) int32 {
+func (q *queue) takeLocked(c *candidate) int32 {
 	q.dispatch.take(c)
 	if c.index >= 0 {
 		return c.index
 	}
 	i, le := q.leases.add(c.e.seq)
 	le.lane = c.l
-	le.learn(c.e.rec)
+	le.setRecordInfo(c.e.rec)
 	if q.memory != nil {
-		q.memory.keep(&c.e)
+		q.memory.addLeased(&c.e)
 	}
 	le.place = Place{Kind: PlaceDelayed, N: c.e.due}
 	if c.l != nil {
@@ -106,20 +106,20 @@ func (q *queue) entryOf(c *candidate) int32 {
 	return i
 }
 
-// lease turns a candidate into a lease, or, when it has expired, into a drop.
-func (q *queue) lease(c *candidate, o *ReceiveOptions, now int64) pick {
-	i := q.entryOf(c)
+// leaseLocked turns a candidate into a lease, or, when it has expired, into a drop.
+func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
+	i := q.takeLocked(c)
 	le := &q.leases.slab[i]
 	rec := c.e.rec
 	if q.memory != nil {
-		rec = q.memory.kept[le.seq]
+		rec = q.memory.leased[le.seq]
 	}
 	if le.receives == 0 {
 		le.firstReceived = now
 	}
 	if c.index < 0 {
-		if q.config().expired(c.e.rec, now) && !(q.rec.Config.InOrder && !le.marked && q.mayHaveGiven(le.seq)) {
-			return q.dropPick(i)
+		if q.config().expired(c.e.rec, now) && !(q.rec.Config.InOrder && !le.recorded && q.maybeDeliveredLocked(le.seq)) {
+			return q.dropPickLocked(i)
 		}
 	}
 	le.receives++
@@ -127,9 +127,9 @@ func (q *queue) lease(c *candidate, o *ReceiveOptions, now int64) pick {
 	le.nonce = rand.Uint32()
 	q.leases.hold(le, leaseInFlight)
 	p := pick{ref: le.ref(q.journal.qid), rec: rec, index: i}
-	p.redelivered = le.receives > 1 || !le.marked && q.mayHaveGiven(le.seq)
+	p.redelivered = le.receives > 1 || !le.recorded && q.maybeDeliveredLocked(le.seq)
 	if o.Owner != nil {
-		q.leaseToSession(i, o.Owner, now, &p)
+		q.leaseToSessionLocked(i, o.Owner, now, &p)
 		return p
 	}
 	le.failures++
@@ -140,7 +140,7 @@ func (q *queue) lease(c *candidate, o *ReceiveOptions, now int64) pick {
 	until := now + visibility.Milliseconds()
 	p.state, p.setState = le.stateAt(until), true
 	if visibility == 0 {
-		p.open = true // given back once all are chosen: one receive gives a message once
+		p.zeroVisibility = true // given back once all are chosen: one receive gives a message once
 		return p
 	}
 	q.leases.schedule(i, until)
@@ -151,33 +151,33 @@ func (q *queue) lease(c *candidate, o *ReceiveOptions, now int64) pick {
 	return p
 }
 
-// mayHaveGiven tells whether a message without a mark may have been delivered before
+// maybeDeliveredLocked tells whether a message without a mark may have been delivered before
 // an unclean open.
-func (q *queue) mayHaveGiven(s Seq) bool { return s < q.redeliverBelow }
+func (q *queue) maybeDeliveredLocked(s Seq) bool { return s < q.redeliverBelow }
 
-// setAside keeps an entry for the dead-letter queue. It gets the state record that
+// reserveDeadLetterLocked keeps an entry for the dead-letter queue. It gets the state record that
 // it lacks with the picks, since the cursor passes it before it is moved.
-func (q *queue) setAside(i int32, now int64, picks *[]pick) Seq {
+func (q *queue) reserveDeadLetterLocked(i int32, now int64, picks *[]pick) Seq {
 	le := &q.leases.slab[i]
 	le.status = leaseDead
-	if !le.marked {
+	if !le.recorded {
 		*picks = append(*picks, pick{
-			ref: le.ref(q.journal.qid), index: i, state: le.stateAt(now), setState: true, aside: true,
+			ref: le.ref(q.journal.qid), index: i, state: le.stateAt(now), setState: true, deadLetter: true,
 		})
 	}
 	return le.seq
 }
 
-// dropPick deletes a message that has expired before it was ever received.
-func (q *queue) dropPick(i int32) pick {
+// dropPickLocked deletes a message that has expired before it was ever received.
+func (q *queue) dropPickLocked(i int32) pick {
 	le := &q.leases.slab[i]
 	le.status = leaseDeleting
 	return pick{ref: le.ref(q.journal.qid), index: i, drop: true}
 }
 
-// record appends what a receive has decided to the open Change. It returns the
+// writePicksLocked appends what a receive has decided to the open Change. It returns the
 // commit that the answer has to wait for, nil if there is none.
-func (q *queue) record(picks []pick, owner *Owner) (*commit, error) {
+func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 	if !slices.ContainsFunc(picks, func(p pick) bool {
 		return p.drop || p.setState || p.ref.Seq >= q.journal.state.Watermark && q.memory == nil
 	}) {
@@ -186,14 +186,14 @@ func (q *queue) record(picks []pick, owner *Owner) (*commit, error) {
 		if owner == nil {
 			return nil, nil
 		}
-		return q.engine.seq.commitOf(q.journal.watermarkGroup), nil
+		return q.engine.seq.commitOf(q.journal.watermarkBatch), nil
 	}
 	for i := range picks {
 		if p := &picks[i]; p.drop && q.engine.events.enabled() {
-			p.rec, _ = q.read(&q.leases.slab[p.index]) // an unreadable message is reported without an ID
+			p.rec, _ = q.readLocked(&q.leases.slab[p.index]) // an unreadable message is reported without an ID
 		}
 	}
-	g, err := q.engine.seq.begin()
+	batch, err := q.engine.seq.begin()
 	if err != nil {
 		return nil, err
 	}
@@ -202,21 +202,21 @@ func (q *queue) record(picks []pick, owner *Owner) (*commit, error) {
 		le := &q.leases.slab[p.index]
 		switch {
 		case p.drop:
-			q.engine.recordEvent(g, discardEvent(p.rec != nil && q.config().expired(p.rec, q.engine.Now())), q.name, p.rec)
-			q.journal.putDrop(g, le)
+			q.engine.recordEvent(batch, discardEvent(p.rec != nil && q.config().expired(p.rec, q.engine.Now())), q.name, p.rec)
+			q.journal.putDrop(batch, le)
 		case p.setState:
-			q.journal.putState(g, le, p.state)
+			q.journal.putState(batch, le, p.state)
 		}
-		q.journal.touchLane(g, le.lane)
-		if p.open {
+		q.journal.touchLane(batch, le.lane)
+		if p.zeroVisibility {
 			q.leases.unhold(le)
-			q.returnLease(p.index)
+			q.returnLeaseLocked(p.index)
 		}
 	}
 	wait := q.rec.Config.Marks == MarksSync && owner == nil ||
-		q.journal.raiseWatermark(g, picks, owner != nil, q.engine.seq.durableGroup())
-	q.journal.snapshot(g)
-	done := g.done
+		q.journal.raiseWatermark(batch, picks, owner != nil, q.engine.seq.durableBatch())
+	q.journal.snapshot(batch)
+	done := batch.done
 	q.engine.seq.end()
 	q.armLocked()
 	if !wait {

@@ -6,9 +6,9 @@ import "time"
 // of a lease, a delayed message, a deferred mark, a delayed FIFO group, a message
 // that becomes a dead letter.
 func (q *queue) armLocked() {
-	at := earliest(earliest(q.leases.due(), q.dispatch.nextDueAt()), q.endAt)
+	at := earliest(earliest(q.leases.due(), q.dispatch.nextDueAt()), q.expiryScanAt)
 	if len(q.journal.deferred) > 0 {
-		at = earliest(at, q.journal.deferred[0].at+markDeferMS)
+		at = earliest(at, q.journal.deferred[0].at+recordDeferMS)
 	}
 	if at == 0 || q.timerAt != 0 && q.timerAt <= at {
 		return // a pending timer is left to fire, and rearms itself if needed
@@ -27,7 +27,7 @@ func (q *queue) tick() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.timerAt = 0
-	if q.gone || q.out || q.engine.life.stopped() {
+	if q.deleted || q.evicted || q.engine.life.stopped() {
 		return
 	}
 	now := q.engine.clock.Now()
@@ -35,18 +35,18 @@ func (q *queue) tick() {
 	// Expired leases need no write: a restart finds the same deadline in the delivery record.
 	for i := q.leases.expire(now); i >= 0; i = q.leases.expire(now) {
 		if q.leases.unhold(&q.leases.slab[i]) {
-			q.returnLease(i)
+			q.returnLeaseLocked(i)
 			freed++
 		}
 	}
 	q.journal.flushDeferred(q.engine.seq, now)
 	if q.dispatch.advance(now) {
 		freed++
-		q.lookNow() // what is delayed does not expire
+		q.scheduleExpiryNowLocked() // what is delayed does not expire
 	}
-	if q.endAt != 0 && q.endAt <= now {
-		q.endAt = 0
-		q.expireLater()
+	if q.expiryScanAt != 0 && q.expiryScanAt <= now {
+		q.expiryScanAt = 0
+		q.startExpiryLocked()
 	}
 	if freed > 0 {
 		q.dispatch.wake(freed)
@@ -54,16 +54,16 @@ func (q *queue) tick() {
 	q.armLocked()
 }
 
-// returnLease makes entry i ready again, or, when too many are, leaves it to
+// returnLeaseLocked makes entry i ready again, or, when too many are, leaves it to
 // storage, which has its state record.
-func (q *queue) returnLease(i int32) {
+func (q *queue) returnLeaseLocked(i int32) {
 	le := &q.leases.slab[i]
 	le.owner = nil
 	l := le.lane
 	// Not during a page: it may have been read before the state record was there.
 	// Not beyond the cursor, where a page would take it for new.
-	if l != nil && q.memory == nil && int64(l.back) >= q.lanes.budget.returnedMax.Load() && !l.paging &&
-		le.seq < l.pos && le.marked && le.group <= q.engine.seq.durableGroup() {
+	if l != nil && q.memory == nil && int64(l.numReturned) >= q.lanes.budget.returnedMax.Load() && !l.paging &&
+		le.seq < l.pos && le.recorded && le.batch <= q.engine.seq.durableBatch() {
 		l.spillAt(le.seq)
 		q.dispatch.selectors.onSpilled(le)
 		q.leases.remove(i)

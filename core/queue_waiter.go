@@ -1,32 +1,32 @@
 package core
 
-// maxBack bounds how many receives leave something to others that do not wait yet.
-const maxBack = 16
+// maxExpected bounds how many receives leave something to others that do not wait yet.
+const maxExpected = 16
 
 // waitQueue holds the parked receives of one queue and divides ready messages fairly among them. Receives
 // with a selector are parked in the list of their selector cursor.
 type waitQueue struct {
-	plain  waiterList // receives that accept any message
-	sticky waiterList // receives of sticky consumers
-	calls  calls
+	plain   waiterList // receives that accept any message
+	sticky  waiterList // receives of sticky consumers
+	wakeups wakeups
 }
 
-// calls is what a queue knows of those that it has woken and that have not looked
+// wakeups is what a queue knows of those that it has woken and that have not looked
 // yet, so that each gets its share of what became ready, whoever is faster.
-type calls struct {
+type wakeups struct {
 	parkedAt uint64 // counts waiters that went to the end of a list
 	waiters  int    // that were woken and have not looked
-	promised int    // messages that they were woken for
-	back     int    // receives that are expected back soon: of those that shared what came last
-	// behind says that somebody was left out for their sake: once they have looked,
+	reserved int    // messages that they were woken for
+	expected int    // receives that are expected back soon: of those that shared what came last
+	// skipped says that somebody was left out for their sake: once they have looked,
 	// others do, if something is left.
-	behind bool
-	given  uint64 // see turnOf
+	skipped     bool
+	virtualTime uint64 // see turnOf
 
 	// Those with a selector look first: others might take the little that they can have.
-	selecting int // of waiters, those with a selector
-	held      int // messages that those without are woken for then
-	heldTurns int // the same for groups that no consumer has
+	withSelector   int // of waiters, those with a selector
+	deferred       int // messages that those without are woken for then
+	deferredGroups int // the same for groups that no consumer has
 }
 
 // waiter is one parked receive. Everything but ch is guarded by the queue.
@@ -37,7 +37,7 @@ type waiter struct {
 	options    *ReceiveOptions
 	woken      bool        // the token has been sent: the waiter is out of the list
 	last       bool        // its time is over: it looks once more and is not parked again
-	promised   int         // messages that it was woken for, until it has looked
+	reserved   int         // messages that it was woken for, until it has looked
 	parkedAt   uint64      // the lower, the longer it has waited
 	list       *waiterList // the one that it is or was in
 	prev, next *waiter
@@ -48,8 +48,8 @@ type waiter struct {
 type waiterList struct {
 	first, last *waiter
 	n           int
-	given       uint64 // see turnOf
-	left        bool   // of a selector: others were woken for something that it selects
+	virtualTime uint64 // see turnOf
+	skipped     bool   // of a selector: others were woken for something that it selects
 }
 
 func (w *waiterList) remove(x *waiter) {
@@ -64,22 +64,22 @@ func (w *waiterList) remove(x *waiter) {
 		w.last = x.prev
 	}
 	x.prev, x.next = nil, nil
-	x.ofConsumer(nil)
+	x.setConsumerWaiter(nil)
 	w.n--
 }
 
-// ofConsumer notes the parked receive of x's consumer.
-func (w *waiter) ofConsumer(parked *waiter) {
+// setConsumerWaiter notes the parked receive of x's consumer.
+func (w *waiter) setConsumerWaiter(parked *waiter) {
 	if c := w.options.Consumer; c != nil {
 		c.waiter = parked
 	}
 }
 
 func (wq *waitQueue) park(w *waiterList, x *waiter) {
-	wq.calls.parkedAt++
-	x.parkedAt = wq.calls.parkedAt
+	wq.wakeups.parkedAt++
+	x.parkedAt = wq.wakeups.parkedAt
 	x.list, x.prev, x.next, x.woken = w, w.last, nil, false
-	x.ofConsumer(x)
+	x.setConsumerWaiter(x)
 	if w.last != nil {
 		w.last.next = x
 	} else {
@@ -97,7 +97,7 @@ func (wq *waitQueue) parkAgain(w *waiterList, x *waiter) {
 		return
 	}
 	x.list, x.prev, x.next, x.woken = w, nil, w.first, false
-	x.ofConsumer(x)
+	x.setConsumerWaiter(x)
 	if w.first != nil {
 		w.first.prev = x
 	} else {
@@ -118,8 +118,8 @@ func (wq *waitQueue) signal(n int, a, b *waiterList) {
 	if waiting == 0 || n <= 0 {
 		return
 	}
-	sharing := waiting + wq.calls.waiters
-	wq.calls.back = min(sharing, maxBack)
+	sharing := waiting + wq.wakeups.waiters
+	wq.wakeups.expected = min(sharing, maxExpected)
 	for ; n > 0; sharing-- {
 		x := a.first
 		if b != nil && b.first != nil && (x == nil || b.first.parkedAt < x.parkedAt) {
@@ -137,11 +137,11 @@ func (wq *waitQueue) signal(n int, a, b *waiterList) {
 // signalOne gives a token to a waiter, for n messages.
 func (wq *waitQueue) signalOne(x *waiter, n int) {
 	x.list.remove(x)
-	x.woken, x.promised = true, n
-	wq.calls.waiters++
-	wq.calls.promised += n
+	x.woken, x.reserved = true, n
+	wq.wakeups.waiters++
+	wq.wakeups.reserved += n
 	if x.options.Selector != nil {
-		wq.calls.selecting++
+		wq.wakeups.withSelector++
 	}
 	if x.ready != nil {
 		x.ready() // x is its receiver's again
@@ -159,8 +159,8 @@ func (wq *waitQueue) signalAll(list *waiterList) {
 
 // signalSticky wakes consumers for n groups that nobody has.
 func (wq *waitQueue) signalSticky(n int) {
-	if wq.calls.selecting > 0 {
-		wq.calls.heldTurns += n
+	if wq.wakeups.withSelector > 0 {
+		wq.wakeups.deferredGroups += n
 	} else {
 		wq.signal(n, &wq.sticky, nil)
 	}
@@ -169,12 +169,12 @@ func (wq *waitQueue) signalSticky(n int) {
 // assign decides whom a message of l is for that selectors of several views, or one,
 // select: waiters of one of these, or, if it returns nil, those without a selector.
 // So each that waits gets about as many of them as any other.
-func (wq *waitQueue) assign(views []*view, l *lane) *view {
-	if len(views) == 0 {
+func (wq *waitQueue) assign(cursors []*selectorCursor, l *lane) *selectorCursor {
+	if len(cursors) == 0 {
 		return nil
 	}
 	const turn = 1 << 20 // divided among the waiters of a list
-	var whose *view
+	var chosen *selectorCursor
 	var list *waiterList
 	n := wq.plain.n
 	switch {
@@ -186,24 +186,24 @@ func (wq *waitQueue) assign(views []*view, l *lane) *view {
 	if n > 0 {
 		list = &wq.plain
 	}
-	for _, v := range views {
-		if v.waiters.n > 0 && (list == nil || v.waiters.given < list.given) {
-			whose, list, n = v, &v.waiters, v.waiters.n
+	for _, v := range cursors {
+		if v.waiters.n > 0 && (list == nil || v.waiters.virtualTime < list.virtualTime) {
+			chosen, list, n = v, &v.waiters, v.waiters.n
 		}
 	}
 	if list != nil {
-		wq.calls.given = max(wq.calls.given, list.given)
-		list.given = wq.calls.given + turn/uint64(n)
+		wq.wakeups.virtualTime = max(wq.wakeups.virtualTime, list.virtualTime)
+		list.virtualTime = wq.wakeups.virtualTime + turn/uint64(n)
 	}
-	wq.markSkipped(views, whose)
-	return whose
+	wq.markSkipped(cursors, chosen)
+	return chosen
 }
 
 // markSkipped notes the views that have waiters which were left out: all but one.
-func (wq *waitQueue) markSkipped(views []*view, but *view) {
-	for _, v := range views {
-		if v != but && v.waiters.n > 0 {
-			v.waiters.left, wq.calls.behind = true, true
+func (wq *waitQueue) markSkipped(cursors []*selectorCursor, except *selectorCursor) {
+	for _, v := range cursors {
+		if v != except && v.waiters.n > 0 {
+			v.waiters.skipped, wq.wakeups.skipped = true, true
 		}
 	}
 }
@@ -218,7 +218,7 @@ func (dp *dispatcher) waitersOf(o *ReceiveOptions, to *Consumer) (list *waiterLi
 	if o.Selector == nil {
 		return &dp.waiters.plain, dp.lanes.available()
 	}
-	v := dp.selectors.views[o.Selector.Text()]
+	v := dp.selectors.cursors[o.Selector.Text()]
 	if v == nil {
 		return nil, true
 	}
@@ -228,7 +228,7 @@ func (dp *dispatcher) waitersOf(o *ReceiveOptions, to *Consumer) (list *waiterLi
 // parked counts the waiters.
 func (dp *dispatcher) parked() int {
 	n := dp.waiters.plain.n + dp.waiters.sticky.n
-	for _, v := range dp.selectors.views {
+	for _, v := range dp.selectors.cursors {
 		n += v.waiters.n
 	}
 	return n
@@ -240,8 +240,8 @@ func (dp *dispatcher) wake(n int) {
 	if dp.lanes.fifo() {
 		n = min(n, len(dp.lanes.ring)) // one takes what it can of a group
 	}
-	if dp.waiters.calls.selecting > 0 {
-		dp.waiters.calls.held += n
+	if dp.waiters.wakeups.withSelector > 0 {
+		dp.waiters.wakeups.deferred += n
 		return
 	}
 	var consumers *waiterList // a group wakes who may have it when it has its turn
@@ -267,21 +267,21 @@ func (dp *dispatcher) wakeList(list *waiterList, n int) {
 // wakeSkipped wakes those that were left out, if all that were woken have looked and
 // have left something.
 func (dp *dispatcher) wakeSkipped() {
-	if !dp.waiters.calls.behind || dp.waiters.calls.waiters > 0 {
+	if !dp.waiters.wakeups.skipped || dp.waiters.wakeups.waiters > 0 {
 		return
 	}
-	dp.waiters.calls.behind = false
-	for _, v := range dp.selectors.views {
-		if !v.waiters.left {
+	dp.waiters.wakeups.skipped = false
+	for _, v := range dp.selectors.cursors {
+		if !v.waiters.skipped {
 			continue
 		}
-		v.waiters.left = false
+		v.waiters.skipped = false
 		if v.waiters.n > 0 && dp.selectors.mayMatch(v) {
 			dp.waiters.signal(1, &v.waiters, nil)
 		}
 	}
-	if dp.waiters.calls.waiters > 0 {
-		dp.waiters.calls.behind = true // then the others
+	if dp.waiters.wakeups.waiters > 0 {
+		dp.waiters.wakeups.skipped = true // then the others
 		return
 	}
 	if dp.lanes.available() {
@@ -303,7 +303,7 @@ func (dp *dispatcher) wakeNext(o *ReceiveOptions, to *Consumer, w *waiter) {
 		if dp.unreserved() > 0 {
 			dp.wakeList(list, 1)
 		} else {
-			list.left, dp.waiters.calls.behind = true, true
+			list.skipped, dp.waiters.wakeups.skipped = true, true
 		}
 	}
 	dp.forwardIfMoved(w, list)
@@ -313,7 +313,7 @@ func (dp *dispatcher) wakeNext(o *ReceiveOptions, to *Consumer, w *waiter) {
 func (dp *dispatcher) wakeAll() {
 	dp.waiters.signalAll(&dp.waiters.plain)
 	dp.waiters.signalAll(&dp.waiters.sticky)
-	for _, v := range dp.selectors.views {
+	for _, v := range dp.selectors.cursors {
 		dp.waiters.signalAll(&v.waiters)
 	}
 }
@@ -333,7 +333,7 @@ func (dp *dispatcher) forward(w *waiter) {
 	if w.options.Selector != nil {
 		list, _ = dp.waitersOf(w.options, nil) // the view may be another
 	}
-	dp.waiters.calls.behind = true // who stands in another list may take it
+	dp.waiters.wakeups.skipped = true // who stands in another list may take it
 	if list != nil {
 		dp.wakeList(list, n)
 	}
@@ -342,20 +342,20 @@ func (dp *dispatcher) forward(w *waiter) {
 
 // consumeWakeup ends the call of a waiter, which looks now or has gone, and returns for how
 // many messages it was woken.
-func (dp *dispatcher) consumeWakeup(x *waiter) (promised int) {
-	if x == nil || x.promised == 0 {
+func (dp *dispatcher) consumeWakeup(x *waiter) (reserved int) {
+	if x == nil || x.reserved == 0 {
 		return 0
 	}
-	promised, x.promised = x.promised, 0
-	c := &dp.waiters.calls
+	reserved, x.reserved = x.reserved, 0
+	c := &dp.waiters.wakeups
 	c.waiters--
-	c.promised -= promised
+	c.reserved -= reserved
 	if x.options.Selector == nil {
-		return promised
+		return reserved
 	}
-	if c.selecting--; c.selecting == 0 {
-		n, turns := c.held, c.heldTurns
-		c.held, c.heldTurns = 0, 0
+	if c.withSelector--; c.withSelector == 0 {
+		n, turns := c.deferred, c.deferredGroups
+		c.deferred, c.deferredGroups = 0, 0
 		if n > 0 {
 			dp.wake(n)
 		}
@@ -363,22 +363,22 @@ func (dp *dispatcher) consumeWakeup(x *waiter) (promised int) {
 			dp.waiters.signalSticky(turns)
 		}
 	}
-	return promised
+	return reserved
 }
 
 // fairShare returns how many messages a receive takes at most: what it was woken for,
 // and its share of what nobody was.
 func (dp *dispatcher) fairShare(o *ReceiveOptions, w *waiter) int {
 	own := dp.consumeWakeup(w)
-	c := &dp.waiters.calls
-	sharing := max(c.waiters+1, c.back)
-	if own == 0 && c.back > 0 {
-		c.back--
+	c := &dp.waiters.wakeups
+	sharing := max(c.waiters+1, c.expected)
+	if own == 0 && c.expected > 0 {
+		c.expected--
 	}
 	if sharing == 1 || o.Wait == 0 && o.Watch == nil {
 		return o.Max
 	}
-	free := max(0, dp.lanes.estimateReady()-c.promised-own)
+	free := max(0, dp.lanes.estimateReady()-c.reserved-own)
 	share := own + (free+sharing-1)/sharing
 	if c.waiters == 0 {
 		share = max(share, 1) // nobody else is about to look
@@ -389,8 +389,8 @@ func (dp *dispatcher) fairShare(o *ReceiveOptions, w *waiter) int {
 // unreserved counts the messages that nobody was woken for, where something is known to
 // be ready.
 func (dp *dispatcher) unreserved() int {
-	n := dp.lanes.estimateReady() - dp.waiters.calls.promised
-	if dp.waiters.calls.waiters == 0 {
+	n := dp.lanes.estimateReady() - dp.waiters.wakeups.reserved
+	if dp.waiters.wakeups.waiters == 0 {
 		return max(n, 1)
 	}
 	return max(n, 0)

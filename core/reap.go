@@ -8,9 +8,9 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// reapFew is how many messages an incarnation may hold to be removed key by key
+// maxPointDeletes is how many messages an incarnation may hold to be removed key by key
 // rather than by a range deletion, of which storage bears a few a second.
-const reapFew = 1000
+const maxPointDeletes = 1000
 
 // reapRangeInterval spaces range deletions.
 const reapRangeInterval = 500 * time.Millisecond
@@ -22,10 +22,10 @@ const reapRuns = 16
 // rest of an incarnation does.
 const reapShared = 512
 
-// reap is an incarnation whose keys await removal.
-type reap struct {
+// reapTask is an incarnation whose keys await removal.
+type reapTask struct {
 	qid    QID
-	few    bool
+	small  bool
 	shared bool    // some of its messages may have shared bodies
 	after  *commit // its end has to be durable first; nil: it is
 }
@@ -36,16 +36,16 @@ type reaper struct {
 	store  Store
 	seq    *sequencer
 	life   *lifecycle
-	bodies *bodyTable
+	bodies *bodyStore
 
 	wakeup  chan struct{}
 	mu      sync.Mutex
-	pending []reap
+	pending []reapTask
 }
 
 // batchDurable wakes the reaper if a batch left a body segment unreferenced. The sequencer lock is held.
-func (rp *reaper) batchDurable(g *group) {
-	if len(g.epochs) > 0 && rp.bodies.ended(g) {
+func (rp *reaper) batchDurable(batch *commitBatch) {
+	if len(batch.segments) > 0 && rp.bodies.markDead(batch) {
 		rp.wake()
 	}
 }
@@ -55,7 +55,7 @@ func (rp *reaper) batchDurable(g *group) {
 func (rp *reaper) start() error {
 	shared := len(rp.bodies.order) > 0
 	err := rp.store.Reaps(func(q QID) bool {
-		rp.pending = append(rp.pending, reap{qid: q, shared: shared})
+		rp.pending = append(rp.pending, reapTask{qid: q, shared: shared})
 		return true
 	})
 	if err != nil {
@@ -66,7 +66,7 @@ func (rp *reaper) start() error {
 }
 
 // add hands an incarnation to the reaper.
-func (rp *reaper) add(r reap) {
+func (rp *reaper) add(r reapTask) {
 	rp.mu.Lock()
 	rp.pending = append(rp.pending, r)
 	rp.mu.Unlock()
@@ -81,7 +81,7 @@ func (rp *reaper) wake() {
 }
 
 // next takes the next incarnation, if there is one.
-func (rp *reaper) next() (r reap, found bool) {
+func (rp *reaper) next() (r reapTask, found bool) {
 	rp.mu.Lock()
 	defer rp.mu.Unlock()
 	if found = len(rp.pending) > 0; found {
@@ -92,7 +92,7 @@ func (rp *reaper) next() (r reap, found bool) {
 
 func (rp *reaper) run() {
 	for !rp.life.stopped() {
-		some, err := rp.reapEpochs()
+		some, err := rp.reapSegments()
 		if err != nil {
 			return // counts are stored: the next process goes on
 		}
@@ -114,15 +114,15 @@ func (rp *reaper) run() {
 			return // the mark is stored: the next process goes on
 		}
 		if err := rp.reapOne(r); err != nil {
-			rp.life.complain("reap", err, "queue", uint64(r.qid))
+			rp.life.logError("reap", err, "queue", uint64(r.qid))
 		}
 	}
 }
 
-// reapEpochs removes some of the epochs to which nothing refers, and tells whether
+// reapSegments removes some of the epochs to which nothing refers, and tells whether
 // there were any. Incarnations have their turn in between.
-func (rp *reaper) reapEpochs() (some bool, err error) {
-	g, err := rp.seq.begin()
+func (rp *reaper) reapSegments() (some bool, err error) {
+	batch, err := rp.seq.begin()
 	if err != nil {
 		return false, err
 	}
@@ -131,7 +131,7 @@ func (rp *reaper) reapEpochs() (some bool, err error) {
 		runs = rp.bodies.takeDead(reapRuns)
 	}
 	for _, r := range runs {
-		g.put(change.Edit{Kind: change.EditReapEpochs, Ref: r})
+		batch.put(change.Edit{Kind: change.EditReapSegments, Ref: r})
 	}
 	rp.seq.end()
 	if len(runs) > 0 {
@@ -143,14 +143,14 @@ func (rp *reaper) reapEpochs() (some bool, err error) {
 // reapOne removes all keys of one incarnation, and the mark in the same Change.
 // Messages with shared bodies go before, so that the count of an epoch is at any
 // time that of the records that refer to it.
-func (rp *reaper) reapOne(r reap) error {
+func (rp *reaper) reapOne(r reapTask) error {
 	if r.shared {
 		if err := rp.reapSharedOf(r.qid); err != nil {
 			return err
 		}
 	}
 	edits, ranged := []change.Edit{{Kind: change.EditReapQueue, Ref: Ref{QID: r.qid}}}, true
-	if r.few {
+	if r.small {
 		few, err := rp.keysOf(r.qid)
 		if err != nil {
 			return err
@@ -197,8 +197,8 @@ func (rp *reaper) reapSharedOf(q QID) error {
 // reapSharedIn removes those that walk visits.
 func (rp *reaper) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte) bool) error) error {
 	type found struct {
-		r     Ref
-		epoch QID
+		r       Ref
+		segment QID
 	}
 	var last Ref
 	for more := true; more; {
@@ -224,15 +224,15 @@ func (rp *reaper) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte
 			return nil
 		}
 		rp.seq.admit(0)
-		g, err := rp.seq.begin()
+		batch, err := rp.seq.begin()
 		if err != nil {
 			return err
 		}
 		for i := range page {
-			g.put(change.Edit{Kind: change.EditDropMessage, Ref: page[i].r})
-			rp.bodies.refer(g, page[i].epoch, -1)
+			batch.put(change.Edit{Kind: change.EditDropMessage, Ref: page[i].r})
+			rp.bodies.addRefs(batch, page[i].segment, -1)
 		}
-		done := g.done
+		done := batch.done
 		rp.seq.end()
 		if err := done.wait(); err != nil {
 			return err
@@ -247,7 +247,7 @@ func (rp *reaper) keysOf(q QID) ([]change.Edit, error) {
 	edits := make([]change.Edit, 0, 16)
 	drop := func(kind change.EditKind, p Place, s Seq) bool {
 		edits = append(edits, change.Edit{Kind: kind, Ref: Ref{QID: q, Place: p, Seq: s}})
-		return len(edits) < 4*reapFew
+		return len(edits) < 4*maxPointDeletes
 	}
 	lanes := []Place{{}}
 	err := rp.store.Lanes(q, Place{}, func(p Place, _ []byte) bool {
@@ -270,7 +270,7 @@ func (rp *reaper) keysOf(q QID) ([]change.Edit, error) {
 		return nil, err
 	}
 	err = rp.store.States(Ref{QID: q}, func(r Ref, _ MessageState) bool { return drop(change.EditDropState, r.Place, r.Seq) })
-	if err != nil || len(edits) >= 4*reapFew {
+	if err != nil || len(edits) >= 4*maxPointDeletes {
 		return nil, err
 	}
 	return edits, nil

@@ -10,17 +10,17 @@ import (
 
 // pick is a message that a receive has chosen.
 type pick struct {
-	ref         Ref
-	rec         []byte // nil: to be read from storage
-	state       MessageState
-	redelivered bool
-	index       int32
-	setState    bool // its state record is written with the receive
-	deferred    bool // its state record is left for later, though it has a deadline
-	drop        bool // expired: it is deleted instead
-	aside       bool // expired: it goes to the dead-letter queue
-	open        bool // visibility timeout 0: ready again at once
-	first       bool // of a group that its consumer did not have before
+	ref            Ref
+	rec            []byte // nil: to be read from storage
+	state          MessageState
+	redelivered    bool
+	index          int32
+	setState       bool // its state record is written with the receive
+	deferred       bool // its state record is left for later, though it has a deadline
+	drop           bool // expired: it is deleted instead
+	deadLetter     bool // expired: it goes to the dead-letter queue
+	zeroVisibility bool // visibility timeout 0: ready again at once
+	first          bool // of a group that its consumer did not have before
 }
 
 // Receive leases up to o.Max messages to the caller and appends them to out. It
@@ -31,11 +31,11 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 	if o.Max < 1 || o.Visibility > MaxVisibility || o.Watch != nil && o.Selector != nil {
 		return out, ErrInvalidArgument
 	}
-	if err := c.may(access.Read, name); err != nil {
+	if err := c.authorize(access.Read, name); err != nil {
 		return out, err
 	}
-	if o.Owner != nil && c.engine.life.drains() {
-		return out, c.engine.life.up()
+	if o.Owner != nil && c.engine.life.isDraining() {
+		return out, c.engine.life.checkServing()
 	}
 	for {
 		q, err := c.engine.queue(name)
@@ -43,12 +43,12 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 			return out, err
 		}
 		n := len(out)
-		out, err = q.receiveFirst(ctx, &o, out)
+		out, err = q.receiveOrReplay(ctx, &o, out)
 		if err == errEvicted {
 			continue
 		}
 		if err == nil && len(out) > n {
-			err = c.engine.life.up() // another primary may have given them away by now
+			err = c.engine.life.checkServing() // another primary may have given them away by now
 		}
 		if err == nil {
 			c.emitDelivered(name, out[n:])
@@ -57,11 +57,11 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 	}
 }
 
-func (q *queue) receiveFirst(ctx context.Context, o *ReceiveOptions, out []Delivery) ([]Delivery, error) {
+func (q *queue) receiveOrReplay(ctx context.Context, o *ReceiveOptions, out []Delivery) ([]Delivery, error) {
 	if o.AttemptID == "" || q.config().Kind != KindFIFO {
 		return q.receiveOrWait(ctx, o, out)
 	}
-	out, repeated, err := q.repeat(o, out)
+	out, repeated, err := q.replayAttempt(o, out)
 	if repeated || err != nil {
 		return out, err
 	}
@@ -90,12 +90,12 @@ func (q *queue) receiveOrWait(ctx context.Context, o *ReceiveOptions, out []Deli
 	if o.Wait == 0 {
 		return out, nil
 	}
-	return q.receiveLater(ctx, o, o.Wait, out)
+	return q.longPoll(ctx, o, o.Wait, out)
 }
 
-// receiveLater parks until there is a message, the wait is over, the caller has
+// longPoll parks until there is a message, the wait is over, the caller has
 // gone or the node drains.
-func (q *queue) receiveLater(ctx context.Context, o *ReceiveOptions, wait time.Duration, out []Delivery) ([]Delivery, error) {
+func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Duration, out []Delivery) ([]Delivery, error) {
 	timeout := time.NewTimer(wait)
 	defer timeout.Stop()
 	w := &waiter{ch: make(chan struct{}, 1), want: o.Max, options: o}
@@ -110,14 +110,14 @@ func (q *queue) receiveLater(ctx context.Context, o *ReceiveOptions, wait time.D
 				return out, err
 			}
 			if o.Alive != nil && !o.Alive() {
-				q.passOn(w)
+				q.forwardWakeup(w)
 				return out, context.Canceled
 			}
 		}
 		w.last = over // with the token that came with the time-out
 		out, err = q.receive(o, w, out)
 		if err != nil {
-			q.passOn(w)
+			q.forwardWakeup(w)
 		}
 		if err != nil || len(out) > n || over {
 			return out, err
@@ -133,19 +133,19 @@ func (q *queue) await(ctx context.Context, w *waiter, timeout <-chan time.Time) 
 	case <-w.ch:
 		return false, nil
 	case <-timeout:
-		q.leave(w)
+		q.unpark(w)
 		return true, nil
 	case <-ctx.Done():
-		if q.leave(w) {
-			q.passOn(w)
+		if q.unpark(w) {
+			q.forwardWakeup(w)
 		}
 		return true, ctx.Err()
 	case <-q.engine.life.failed:
-		q.leave(w)
+		q.unpark(w)
 		return true, q.engine.life.failure
 	case <-q.engine.life.draining:
-		if q.leave(w) {
-			q.passOn(w)
+		if q.unpark(w) {
+			q.forwardWakeup(w)
 			w.woken = false
 		}
 		return true, nil
@@ -156,10 +156,10 @@ func (q *queue) await(ctx context.Context, w *waiter, timeout <-chan time.Time) 
 func (q *queue) park(w *waiter) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.gone || q.out {
+	if q.deleted || q.evicted {
 		return false
 	}
-	list, available := q.dispatch.waitersOf(w.options, q.consumerOf(w.options))
+	list, available := q.dispatch.waitersOf(w.options, q.stickyConsumerLocked(w.options))
 	if list == nil || available {
 		return false
 	}
@@ -167,8 +167,8 @@ func (q *queue) park(w *waiter) bool {
 	return true
 }
 
-// leave takes w out of the list and tells whether it had been woken.
-func (q *queue) leave(w *waiter) bool {
+// unpark takes w out of the list and tells whether it had been woken.
+func (q *queue) unpark(w *waiter) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if w.woken {
@@ -178,8 +178,8 @@ func (q *queue) leave(w *waiter) bool {
 	return false
 }
 
-// passOn gives the token of a waiter that has gone to the next one.
-func (q *queue) passOn(w *waiter) {
+// forwardWakeup gives the token of a waiter that has gone to the next one.
+func (q *queue) forwardWakeup(w *waiter) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.dispatch.forward(w)
@@ -203,9 +203,9 @@ func (q *queue) receive(o *ReceiveOptions, w *waiter, out []Delivery) ([]Deliver
 func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Delivery, bool, error) {
 	e := q.engine
 	dlq := e.deadLetterQueue(q)
-	var room [10]pick
+	var buf [10]pick
 	q.mu.Lock()
-	picks, dead, err := q.find(o, w, dlq, room[:0])
+	picks, dead, err := q.findLocked(o, w, dlq, buf[:0])
 	if err != nil {
 		q.mu.Unlock()
 		return out, false, err
@@ -215,16 +215,16 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 		if o.Wait == 0 && o.Watch == nil && q.leases.inFlight >= MaxInFlight && q.rec.Config.Kind == KindStandard && q.lanes.available() {
 			return out, false, ErrOverLimit
 		}
-		if list, _ := q.dispatch.waitersOf(o, q.consumerOf(o)); w != nil && !w.last {
+		if list, _ := q.dispatch.waitersOf(o, q.stickyConsumerLocked(o)); w != nil && !w.last {
 			q.dispatch.forwardIfMoved(w, list)
 			q.dispatch.waiters.parkAgain(list, w)
 		}
 		q.dispatch.wakeSkipped()
 		return out, false, nil
 	}
-	commit, err := q.record(picks, o.Owner)
+	commit, err := q.writePicksLocked(picks, o.Owner)
 	if err == nil {
-		q.dispatch.wakeNext(o, q.consumerOf(o), w)
+		q.dispatch.wakeNext(o, q.stickyConsumerLocked(o), w)
 		q.dispatch.wakeSkipped()
 	}
 	q.mu.Unlock()
@@ -232,7 +232,7 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 		return out, false, err
 	}
 	if len(dead) > 0 {
-		if err := e.moveDead(q, dlq, dead); err != nil {
+		if err := e.deadLetter(q, dlq, dead); err != nil {
 			return out, false, err
 		}
 	}
@@ -244,13 +244,13 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 	return q.deliver(picks, out), true, nil
 }
 
-// find chooses messages, reading pages until there is one or none is left.
-func (q *queue) find(o *ReceiveOptions, w *waiter, dlq *queue, picks []pick) ([]pick, []Seq, error) {
-	for most := 0; ; {
+// findLocked chooses messages, reading pages until there is one or none is left.
+func (q *queue) findLocked(o *ReceiveOptions, w *waiter, dlq *queue, picks []pick) ([]pick, []Seq, error) {
+	for limit := 0; ; {
 		if err := q.usableLocked(); err != nil {
 			return picks, nil, err
 		}
-		var v *view
+		var v *selectorCursor
 		if o.Selector != nil {
 			var err error
 			if v, err = q.dispatch.selectors.cursorFor(o.Selector); err != nil {
@@ -260,23 +260,23 @@ func (q *queue) find(o *ReceiveOptions, w *waiter, dlq *queue, picks []pick) ([]
 		if o.Owner != nil && !o.Owner.lock() {
 			return picks, nil, context.Canceled // the session has ended
 		}
-		to := q.consumerOf(o)
-		if most == 0 {
-			most = q.dispatch.fairShare(o, w)
+		to := q.stickyConsumerLocked(o)
+		if limit == 0 {
+			limit = q.dispatch.fairShare(o, w)
 		}
-		picks, dead, need, page := q.choose(o, most, v, to, dlq, picks)
+		picks, dead, need, page := q.chooseLocked(o, limit, v, to, dlq, picks)
 		if o.Owner != nil {
 			o.Owner.mu.Unlock()
 		}
-		if most < o.Max && len(picks) >= most {
-			q.dispatch.waiters.calls.behind = true // something may be left
+		if limit < o.Max && len(picks) >= limit {
+			q.dispatch.waiters.wakeups.skipped = true // something may be left
 			if v != nil {
-				v.waiters.left = true
+				v.waiters.skipped = true
 			}
 		}
 		q.dispatch.blockGroups(picks)
-		if len(picks) > 0 || len(dead) > 0 || need != foundPage {
-			if len(picks)+len(dead) == 0 && need == foundNoRoom {
+		if len(picks) > 0 || len(dead) > 0 || need != needPage {
+			if len(picks)+len(dead) == 0 && need == noCredit {
 				return picks, dead, context.Canceled
 			}
 			return picks, dead, nil
@@ -286,7 +286,7 @@ func (q *queue) find(o *ReceiveOptions, w *waiter, dlq *queue, picks []pick) ([]
 			err = q.pager.readAhead(o.Max, to)
 		}
 		if err != nil {
-			q.degrade(err)
+			q.degradeLocked(err)
 			return picks, nil, err
 		}
 	}
@@ -298,15 +298,15 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 	var old []Seq
 	for i := range picks {
 		p := &picks[i]
-		if p.drop || p.aside {
+		if p.drop || p.deadLetter {
 			continue
 		}
 		returned := p.rec == nil
 		if returned {
 			rec, err := q.engine.store.Message(p.ref)
 			if err != nil || rec == nil {
-				if err != nil || q.holds(p) {
-					q.lost(p.ref, err)
+				if err != nil || q.stillLeased(p) {
+					q.logUnreadable(p.ref, err)
 				}
 				continue
 			}
@@ -319,8 +319,8 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 			found, err = q.engine.readBody(&d.Stored)
 		}
 		if err != nil || !found {
-			if err != nil || q.holds(p) {
-				q.lost(p.ref, err)
+			if err != nil || q.stillLeased(p) {
+				q.logUnreadable(p.ref, err)
 			}
 			out = out[:len(out)-1]
 			continue
@@ -339,28 +339,28 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 	return out
 }
 
-// holds tells whether the lease of p is still that of its receive. It may have
+// stillLeased tells whether the lease of p is still that of its receive. It may have
 // ended while the answer waited for a commit, and the message gone with another.
-func (q *queue) holds(p *pick) bool {
+func (q *queue) stillLeased(p *pick) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	_, le := q.leases.find(p.ref.Seq)
 	return q.journal.qid == p.ref.QID && le != nil && le.nonce == p.state.Nonce && le.status == leaseInFlight
 }
 
-// prefetch reads the next page of l in the background when its window runs low.
-func (q *queue) prefetch(l *lane) {
-	if l.atTail || l.paging || l.spill != 0 || l.next > q.lanes.durTail || l.win.len() >= prefetchBelow {
+// prefetchLocked reads the next page of l in the background when its window runs low.
+func (q *queue) prefetchLocked(l *lane) {
+	if l.atTail || l.paging || l.spill != 0 || l.next > q.lanes.durableTail || l.win.len() >= prefetchBelow {
 		return
 	}
 	q.engine.life.background(func() {
 		q.mu.Lock()
 		defer q.mu.Unlock()
-		if q.gone || q.out {
+		if q.deleted || q.evicted {
 			return
 		}
 		if err := q.pager.fetch(l); err != nil {
-			q.degrade(err)
+			q.degradeLocked(err)
 		}
 	})
 }

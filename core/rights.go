@@ -32,8 +32,8 @@ func (c *Client) ReservedQueue(name string) bool {
 // has been told one may publish to it.
 const reservedTopics = "$temp/"
 
-// heldRights are the rights of a client under one policy.
-type heldRights struct {
+// cachedRights are the rights of a client under one policy.
+type cachedRights struct {
 	policy *access.Policy
 	rights *access.Rights
 }
@@ -47,10 +47,10 @@ func (c *Client) rights() *access.Rights {
 	if p == nil {
 		return nil
 	}
-	held := c.held.Load()
+	held := c.cached.Load()
 	if held == nil || held.policy != p {
-		held = &heldRights{p, p.Of(c.principal.Name, c.principal.ClientID)}
-		c.held.Store(held)
+		held = &cachedRights{p, p.Of(c.principal.Name, c.principal.ClientID)}
+		c.cached.Store(held)
 	}
 	return held.rights
 }
@@ -74,9 +74,9 @@ func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
 	return nil
 }
 
-// may is AuthorizeQueue for the operations of c, which leave reserved queues to the
+// authorize is AuthorizeQueue for the operations of c, which leave reserved queues to the
 // frontends.
-func (c *Client) may(v access.Verb, name string) error {
+func (c *Client) authorize(v access.Verb, name string) error {
 	if c.rights() == nil || c.ReservedQueue(name) {
 		return nil
 	}
@@ -86,29 +86,29 @@ func (c *Client) may(v access.Verb, name string) error {
 // Who has messages go on by themselves could do the same by hand: they read where the
 // messages leave, and write where they come.
 
-// mayBind tells whether c may have a queue get what a filter matches.
-func (c *Client) mayBind(filter, name string) error {
-	if err := c.may(access.Manage|access.Write, name); err != nil {
+// authorizeBind tells whether c may have a queue get what a filter matches.
+func (c *Client) authorizeBind(filter, name string) error {
+	if err := c.authorize(access.Manage|access.Write, name); err != nil {
 		return err
 	}
 	return c.AuthorizeTopic(access.Read, filter)
 }
 
-// mayMove tells whether c may have messages moved. Back to where they came from they
+// authorizeMove tells whether c may have messages moved. Back to where they came from they
 // may go without more.
-func (c *Client) mayMove(o *MoveOptions) error {
+func (c *Client) authorizeMove(o *MoveOptions) error {
 	if o.Destination == "" {
-		return c.may(access.Manage, o.Source)
+		return c.authorize(access.Manage, o.Source)
 	}
-	if err := c.may(access.Manage|access.Read, o.Source); err != nil {
+	if err := c.authorize(access.Manage|access.Read, o.Source); err != nil {
 		return err
 	}
-	return c.may(access.Write, o.Destination)
+	return c.authorize(access.Write, o.Destination)
 }
 
-// mayConfigure tells whether c may have the queue called name, of one configuration, get
+// authorizeConfigure tells whether c may have the queue called name, of one configuration, get
 // another.
-func (c *Client) mayConfigure(name string, from, to *QueueConfig) error {
+func (c *Client) authorizeConfigure(name string, from, to *QueueConfig) error {
 	if c.rights() == nil {
 		return nil
 	}
@@ -124,20 +124,20 @@ func (c *Client) mayConfigure(name string, from, to *QueueConfig) error {
 	if len(fresh) == 0 && topic == "" {
 		return nil
 	}
-	err := c.may(access.Read, name)
+	err := c.authorize(access.Read, name)
 	for _, target := range fresh {
 		if err == nil {
-			err = c.may(access.Write, target)
+			err = c.authorize(access.Write, target)
 		}
 	}
 	if err == nil && topic != "" {
-		err = c.AuthorizeTopic(access.Write, widest(topic))
+		err = c.AuthorizeTopic(access.Write, coveringFilter(topic))
 	}
 	return err
 }
 
-// widest returns a filter of all topics that Routes.PublishTopic can come to.
-func widest(pattern string) string {
+// coveringFilter returns a filter of all topics that Routes.PublishTopic can come to.
+func coveringFilter(pattern string) string {
 	const any = "\x00"
 	levels, err := expand(pattern, func(string) (string, error) { return any, nil })
 	if err != nil {
@@ -152,27 +152,27 @@ func widest(pattern string) string {
 	return strings.Join(all, "/")
 }
 
-// mayDeclare tells whether c may create a queue. One that is there already is returned,
+// authorizeDeclare tells whether c may create a queue. One that is there already is returned,
 // if c may know of it.
-func (c *Client) mayDeclare(ctx context.Context, name string, cfg *QueueConfig, bindings []Binding) (there Queue, err error) {
+func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *QueueConfig, bindings []Binding) (exists Queue, err error) {
 	if c.rights() == nil {
 		return Queue{}, nil
 	}
-	err = c.may(access.Manage, name)
+	err = c.authorize(access.Manage, name)
 	if err == nil {
-		err = c.mayConfigure(name, new(QueueConfig), cfg)
+		err = c.authorizeConfigure(name, new(QueueConfig), cfg)
 	}
 	for i := range bindings {
 		if err == nil {
-			err = c.mayBind(bindings[i].Filter, name)
+			err = c.authorizeBind(bindings[i].Filter, name)
 		}
 	}
 	if err == nil {
 		return Queue{}, nil
 	}
-	there, missing := c.Queue(ctx, name)
+	exists, missing := c.Queue(ctx, name)
 	if errors.Is(missing, ErrNoQueue) || errors.Is(missing, ErrForbidden) {
 		return Queue{}, err
 	}
-	return there, missing
+	return exists, missing
 }

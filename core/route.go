@@ -181,29 +181,29 @@ func (r *Routes) Check(name string) error {
 	return nil
 }
 
-// routing takes one message along the routes of the queue that it is sent to.
-type routing struct {
-	engine *Engine
-	parts  *partList
-	fan    *fan // of the message alone
-	op     int32
-	passed []*queue
+// router takes one message along the routes of the queue that it is sent to.
+type router struct {
+	engine  *Engine
+	parts   *queueOpsList
+	fan     *fanout // of the message alone
+	op      int32
+	visited []*queue
 }
 
 // route adds what a send of m to q does. It returns the message's id.
-func (e *Engine) route(l *partList, q *queue, m *Message, op int32) (MessageID, error) {
+func (e *Engine) route(l *queueOpsList, q *queue, m *Message, op int32) (MessageID, error) {
 	if err := checkMessage(m, q.config()); err != nil {
 		return MessageID{}, fmt.Errorf("queue %q: %w", q.name, err)
 	}
-	f := e.copies([]Message{*m}, q.name)
-	r := &routing{engine: e, parts: l, fan: f, op: op}
+	f := e.newFanout([]Message{*m}, q.name)
+	r := &router{engine: e, parts: l, fan: f, op: op}
 	return f.msgs[0].ID, r.follow(q, true)
 }
 
 // follow does what q's configuration asks for. What q gets is the message itself
 // if main is set, else a copy.
-func (r *routing) follow(q *queue, main bool) error {
-	r.passed = append(r.passed, q)
+func (r *router) follow(q *queue, main bool) error {
+	r.visited = append(r.visited, q)
 	cfg := q.config()
 	for _, name := range cfg.Routes.CopyTo {
 		to, err := r.next(name)
@@ -229,14 +229,14 @@ func (r *routing) follow(q *queue, main bool) error {
 }
 
 // next returns the queue that a route leads to, nil if it is not to be followed.
-func (r *routing) next(name string) (*queue, error) {
+func (r *router) next(name string) (*queue, error) {
 	q, err := r.engine.queue(name)
 	switch {
 	case err != nil && err != ErrNoQueue:
 		return nil, err
-	case err == nil && slices.Contains(r.passed, q):
+	case err == nil && slices.Contains(r.visited, q):
 		return nil, nil
-	case err == nil && len(r.passed) < maxRouteQueues:
+	case err == nil && len(r.visited) < maxRouteQueues:
 		if !q.isDeleted() && q.memory == nil {
 			return q, nil
 		}
@@ -246,7 +246,7 @@ func (r *routing) next(name string) (*queue, error) {
 }
 
 // publish adds the copies of a message that goes to a topic.
-func (r *routing) publish(routes *Routes) error {
+func (r *router) publish(routes *Routes) error {
 	p, err := routes.publish(&r.fan.msgs[0])
 	if err != nil {
 		return err
@@ -262,51 +262,51 @@ func (r *routing) publish(routes *Routes) error {
 const noOp = -1 << 20
 
 // put adds the message to q.
-func (r *routing) put(q *queue, cfg *QueueConfig, main bool) error {
-	d := r.fan.draft(0, cfg)
+func (r *router) put(q *queue, cfg *QueueConfig, main bool) error {
+	d := r.fan.copyFor(0, cfg)
 	if main {
-		if q != r.passed[0] && d.tooLarge(cfg) {
+		if q != r.visited[0] && d.tooLarge(cfg) {
 			return fmt.Errorf("queue %q: %w", q.name, ErrTooLarge)
 		}
 		d.copy, d.op = false, r.op
 	} else {
-		d.op, d.of = noOp, r.op+1
+		d.op, d.sourceOp = noOp, r.op+1
 	}
 	if err := r.parts.count(len(d.rec)); err != nil {
 		return err
 	}
 	p := r.parts.of(q)
-	p.drafts = append(p.drafts, d)
+	p.pending = append(p.pending, d)
 	p.routed = true
 	return nil
 }
 
 // publishRouted decides a send to a queue that has routes.
-func (e *Engine) publishRouted(user string, q *queue, msgs []Message, async func([]Published, error)) ([]draft, *commit, error) {
+func (e *Engine) publishRouted(user string, q *queue, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
 	if q.isDeleted() {
 		return nil, nil, ErrNoQueue
 	}
-	l := newPartList()
-	out := make([]draft, len(msgs))
+	l := newQueueOpsList()
+	out := make([]pendingMessage, len(msgs))
 	for i := range msgs {
 		var err error
 		if out[i].id, err = e.route(&l, q, &msgs[i], int32(i)); err != nil {
 			return nil, nil, err
 		}
 	}
-	done, err := e.commitParts(user, l.parts, func(g *group) {
+	done, err := e.commitOps(user, l.parts, func(batch *commitBatch) {
 		for _, f := range l.retain {
-			f.retain(g)
+			f.retain(batch)
 		}
 		for i := range l.parts {
-			for j := range l.parts[i].drafts {
-				if d := &l.parts[i].drafts[j]; !d.copy {
+			for j := range l.parts[i].pending {
+				if d := &l.parts[i].pending[j]; !d.copy {
 					out[d.op] = *d
 				}
 			}
 		}
 		if async != nil {
-			g.answer(async, func() []Published { return appendPublished(nil, out) })
+			batch.onPublished(async, func() []Published { return appendPublished(nil, out) })
 		}
 	})
 	if err == ErrNoQueue && len(l.parts) > 0 {
@@ -315,25 +315,25 @@ func (e *Engine) publishRouted(user string, q *queue, msgs []Message, async func
 	return out, done, err
 }
 
-// dropRepeats leaves out the copies of messages that turned out to be duplicates of
+// skipDuplicateCopies leaves out the copies of messages that turned out to be duplicates of
 // earlier sends.
-func dropRepeats(parts []part) {
+func skipDuplicateCopies(parts []queueOps) {
 	repeated := make(map[int32]bool)
-	each := func(visit func(d *draft)) {
+	each := func(visit func(d *pendingMessage)) {
 		for i := range parts {
-			for j := range parts[i].drafts {
-				visit(&parts[i].drafts[j])
+			for j := range parts[i].pending {
+				visit(&parts[i].pending[j])
 			}
 		}
 	}
-	each(func(d *draft) {
-		if !d.copy && (d.known != nil || d.twin != nil) {
+	each(func(d *pendingMessage) {
+		if !d.copy && (d.original != nil || d.sameAs != nil) {
 			repeated[d.op+1] = true
 		}
 	})
-	each(func(d *draft) {
-		if d.of != 0 && repeated[d.of] {
-			d.skip = skipRepeated
+	each(func(d *pendingMessage) {
+		if d.sourceOp != 0 && repeated[d.sourceOp] {
+			d.skip = skipDuplicate
 		}
 	})
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // firstByPriority brings the lane of the highest priority from i on to i.
-func (v *view) firstByPriority(i int) {
+func (v *selectorCursor) firstByPriority(i int) {
 	for j := i + 1; j < len(v.ring); j++ {
 		if v.ring[j].l.place.N < v.ring[i].l.place.N {
 			v.ring[i], v.ring[j] = v.ring[j], v.ring[i]
@@ -24,11 +24,11 @@ const maxHeads = 256
 // next finds the message that a view is to give next. The order is that of
 // next, but for this: within a lane messages come by their sequence whether they
 // are new or came back.
-func (ss *selectorSet) next(v *view, now int64) (candidate, found) {
+func (ss *selectorSet) next(v *selectorCursor, now int64) (candidate, findResult) {
 	if ss.lanes.fifo() {
 		return ss.nextHead(v, now)
 	}
-	if v.turn {
+	if v.skipPoison {
 		if c, f := ss.nextInOrder(v, true); f != foundNone {
 			return c, f
 		}
@@ -37,7 +37,7 @@ func (ss *selectorSet) next(v *view, now int64) (candidate, found) {
 }
 
 // mayMatch tells whether a receive with the selector of a view may find something.
-func (ss *selectorSet) mayMatch(v *view) bool {
+func (ss *selectorSet) mayMatch(v *selectorCursor) bool {
 	if !v.started || ss.lanes.fifo() {
 		return v.available()
 	}
@@ -47,10 +47,10 @@ func (ss *selectorSet) mayMatch(v *view) bool {
 
 // nextInOrder goes through tail, due messages and lanes as nextInOrder does;
 // fresh leaves out what keeps coming back.
-func (ss *selectorSet) nextInOrder(v *view, fresh bool) (candidate, found) {
+func (ss *selectorSet) nextInOrder(v *selectorCursor, fresh bool) (candidate, findResult) {
 	if ss.lanes.multiLane() {
 		due, f := ss.nextInLane(v.due, fresh)
-		lanesFirst := f == foundOne && ss.lanes.dueTook && ss.lanes.cfg.Kind == KindStandard
+		lanesFirst := f == foundOne && ss.lanes.lastWasDelayed && ss.lanes.cfg.Kind == KindStandard
 		if f != foundNone && !lanesFirst {
 			return due, f
 		}
@@ -61,7 +61,7 @@ func (ss *selectorSet) nextInOrder(v *view, fresh bool) (candidate, found) {
 	}
 	tail, f := ss.nextInRing(v, fresh)
 	// What came back goes before what is due.
-	if f == foundOne && tail.index >= 0 || f == foundPage && tail.e.seq < ss.lanes.tail.pos {
+	if f == foundOne && tail.index >= 0 || f == needPage && tail.e.seq < ss.lanes.tail.pos {
 		return tail, f
 	}
 	if c, f := ss.nextInLane(v.due, fresh); f != foundNone {
@@ -72,21 +72,21 @@ func (ss *selectorSet) nextInOrder(v *view, fresh bool) (candidate, found) {
 
 // nextInRing finds the next message of the lane whose turn it is. Lanes that
 // have nothing leave the ring.
-func (ss *selectorSet) nextInRing(v *view, fresh bool) (candidate, found) {
+func (ss *selectorSet) nextInRing(v *selectorCursor, fresh bool) (candidate, findResult) {
 	for i := 0; i < len(v.ring); {
 		if ss.lanes.cfg.Kind == KindPriority {
 			v.firstByPriority(i)
 		}
-		vl := v.ring[i]
-		if !ss.lanes.contains(vl.l) || v.lanes[vl.l] != vl {
+		cl := v.ring[i]
+		if !ss.lanes.contains(cl.l) || v.lanes[cl.l] != cl {
 			v.leaveRing(i)
 			continue
 		}
-		c, f := ss.nextInLane(vl, fresh)
+		c, f := ss.nextInLane(cl, fresh)
 		switch {
 		case f != foundNone:
 			return c, f
-		case fresh && len(vl.slow) > 0:
+		case fresh && len(cl.poison) > 0:
 			i++ // its turn comes
 		default:
 			v.leaveRing(i)
@@ -96,18 +96,18 @@ func (ss *selectorSet) nextInRing(v *view, fresh bool) (candidate, found) {
 }
 
 // nextInLane finds the next message of a lane that a view selects. With
-// foundPage, e.seq says from where on storage has to be read.
-func (ss *selectorSet) nextInLane(vl *viewLane, fresh bool) (candidate, found) {
+// needPage, e.seq says from where on storage has to be read.
+func (ss *selectorSet) nextInLane(cl *cursorLane, fresh bool) (candidate, findResult) {
 	for {
-		h := &vl.ready
-		if !fresh && len(vl.slow) > 0 && (len(*h) == 0 || vl.slow[0].before((*h)[0])) {
-			h = &vl.slow
+		h := &cl.ready
+		if !fresh && len(cl.poison) > 0 && (len(*h) == 0 || cl.poison[0].before((*h)[0])) {
+			h = &cl.poison
 		}
-		c := candidate{l: vl.l, index: -1, vl: vl}
-		if len(*h) == 0 || vl.behind && !(*h)[0].before(vl.pos) {
-			if vl.behind {
-				c.e.seq, c.e.due = vl.pos.seq, vl.pos.due
-				return c, foundPage
+		c := candidate{l: cl.l, index: -1, cl: cl}
+		if len(*h) == 0 || cl.behind && !(*h)[0].before(cl.pos) {
+			if cl.behind {
+				c.e.seq, c.e.due = cl.pos.seq, cl.pos.due
+				return c, needPage
 			}
 			return c, foundNone
 		}
@@ -117,16 +117,16 @@ func (ss *selectorSet) nextInLane(vl *viewLane, fresh bool) (candidate, found) {
 				c.index = i
 				return c, foundOne
 			}
-			h.pop(viewPos.before) // it is offered again when it comes back
+			h.pop(position.before) // it is offered again when it comes back
 			continue
 		}
-		if !slices.Contains(ss.matches[p.seq], vl.v) {
-			h.pop(viewPos.before)
+		if !slices.Contains(ss.matches[p.seq], cl.cursor) {
+			h.pop(position.before)
 			continue
 		}
 		c.e.seq, c.e.due = p.seq, p.due
-		if c.e.rec = ss.recordAt(vl, p); c.e.rec == nil {
-			return c, foundPage
+		if c.e.rec = ss.recordAt(cl, p); c.e.rec == nil {
+			return c, needPage
 		}
 		return c, foundOne
 	}
@@ -134,26 +134,26 @@ func (ss *selectorSet) nextInLane(vl *viewLane, fresh bool) (candidate, found) {
 
 // recordAt returns the record of a message that nobody has received, nil if
 // storage has to be asked.
-func (ss *selectorSet) recordAt(vl *viewLane, p viewPos) []byte {
-	if vl.l != nil && p.seq < vl.l.pos {
+func (ss *selectorSet) recordAt(cl *cursorLane, p position) []byte {
+	if cl.l != nil && p.seq < cl.l.pos {
 		return nil // it came back, and only storage knows how often
 	}
-	if vl.headSeq == p.seq && vl.head != nil {
-		return vl.head
+	if cl.headSeq == p.seq && cl.head != nil {
+		return cl.head
 	}
-	if e := vl.win.at(p); e != nil {
+	if e := cl.win.at(p); e != nil {
 		return e.rec
 	}
-	if vl.l == nil {
+	if cl.l == nil {
 		if e := ss.lanes.due.win.at(p); e != nil {
 			return e.rec
 		}
 		return nil
 	}
-	if e := vl.l.win.at(p); e != nil {
+	if e := cl.l.win.at(p); e != nil {
 		return e.rec
 	}
-	if e := vl.l.recent.at(p); e != nil {
+	if e := cl.l.recent.at(p); e != nil {
 		return e.rec
 	}
 	return nil
@@ -162,39 +162,39 @@ func (ss *selectorSet) recordAt(vl *viewLane, p viewPos) []byte {
 // take removes a candidate of a view from what is ready, from the midst of
 // its lane as a rule. The cursor of the lane follows when nothing lies before.
 func (ss *selectorSet) take(c *candidate) {
-	vl := c.vl
-	p := viewPos{seq: c.e.seq, due: c.e.due}
+	cl := c.cl
+	p := position{seq: c.e.seq, due: c.e.due}
 	if c.index >= 0 {
 		p = posOf(&ss.lanes.leases.slab[c.index])
 	}
-	h := &vl.ready
-	if len(vl.slow) > 0 && vl.slow[0] == p {
-		h = &vl.slow
+	h := &cl.ready
+	if len(cl.poison) > 0 && cl.poison[0] == p {
+		h = &cl.poison
 	}
-	vl.v.turn = h == &vl.slow
-	h.pop(viewPos.before)
-	vl.headSeq, vl.head = 0, nil
-	vl.win.punch(p)
-	for vl.win.hole() {
-		vl.win.pop()
+	cl.cursor.skipPoison = h == &cl.poison
+	h.pop(position.before)
+	cl.headSeq, cl.head = 0, nil
+	cl.win.remove(p)
+	for cl.win.startsWithHole() {
+		cl.win.pop()
 	}
 	ss.lanes.takeAt(c, p)
 }
 
 // rotate ends the turn of a lane in the view that took from it.
-func (ss *selectorSet) rotate(vl *viewLane) {
-	v := vl.v
-	if vl.l == nil || ss.lanes.cfg.Kind != KindStandard || len(v.ring) < 2 {
+func (ss *selectorSet) rotate(cl *cursorLane) {
+	v := cl.cursor
+	if cl.l == nil || ss.lanes.cfg.Kind != KindStandard || len(v.ring) < 2 {
 		return
 	}
 	for i := range v.ring {
-		if v.ring[i] == vl {
+		if v.ring[i] == cl {
 			if i == 0 { // as a rule
-				v.ring = append(popFirst(v.ring), vl)
+				v.ring = append(popFirst(v.ring), cl)
 				return
 			}
 			copy(v.ring[i:], v.ring[i+1:])
-			v.ring[len(v.ring)-1] = vl
+			v.ring[len(v.ring)-1] = cl
 			return
 		}
 	}
@@ -202,10 +202,10 @@ func (ss *selectorSet) rotate(vl *viewLane) {
 
 // nextHead finds the next message of a FIFO queue: the head of a group. A group
 // whose head does not match waits.
-func (ss *selectorSet) nextHead(v *view, now int64) (candidate, found) {
+func (ss *selectorSet) nextHead(v *selectorCursor, now int64) (candidate, findResult) {
 	for n := 0; len(v.ring)+len(v.heads) > 0; n++ {
 		if n == maxHeads {
-			return candidate{vl: v.due}, foundPage // others have their turn, then it goes on
+			return candidate{cl: v.due}, needPage // others have their turn, then it goes on
 		}
 		if len(v.ring) == 0 {
 			if l := v.heads[0]; ss.lanes.contains(l) {
@@ -214,33 +214,33 @@ func (ss *selectorSet) nextHead(v *view, now int64) (candidate, found) {
 			v.heads = popFirst(v.heads)
 			continue
 		}
-		vl := v.ring[0]
-		if vl.l == ss.lanes.tail || !ss.lanes.contains(vl.l) || v.lanes[vl.l] != vl {
+		cl := v.ring[0]
+		if cl.l == ss.lanes.tail || !ss.lanes.contains(cl.l) || v.lanes[cl.l] != cl {
 			v.leaveRing(0)
 			continue
 		}
-		c, f := ss.lanes.nextInLane(vl.l)
+		c, f := ss.lanes.nextInLane(cl.l)
 		switch {
-		case f == foundPage:
+		case f == needPage:
 			return c, f
-		case f == foundNone, ss.lanes.blocked(vl.l, &c, now):
+		case f == foundNone, ss.lanes.blocked(cl.l, &c, now):
 			v.leaveRing(0)
 			continue
 		}
-		c.vl = vl
-		if vl.headSeq != ss.lanes.leases.seqOf(&c) {
+		c.cl = cl
+		if cl.headSeq != ss.lanes.leases.seqOf(&c) {
 			if c.index >= 0 {
-				return c, foundPage
+				return c, needPage
 			}
-			ok, err := v.subject.MatchRecord(v.sel, c.e.rec)
-			vl.headSeq, vl.fits = c.e.seq, ok && err == nil
+			ok, err := v.env.MatchRecord(v.sel, c.e.rec)
+			cl.headSeq, cl.headMatches = c.e.seq, ok && err == nil
 		}
 		// One that has expired is taken for all: the receive drops it.
-		if vl.fits || c.index < 0 && ss.lanes.cfg.expired(c.e.rec, now) {
+		if cl.headMatches || c.index < 0 && ss.lanes.cfg.expired(c.e.rec, now) {
 			return c, foundOne
 		}
 		if c.index < 0 {
-			vl.headSeq = 0 // to judge it again costs less than to keep it in mind
+			cl.headSeq = 0 // to judge it again costs less than to keep it in mind
 		}
 		v.leaveRing(0)
 	}
@@ -250,27 +250,27 @@ func (ss *selectorSet) nextHead(v *view, now int64) (candidate, found) {
 // readSelected reads what nextSelected asked for. q.mu is held, and given up while
 // a page is read.
 func (pg *pager) readSelected(c *candidate) error {
-	vl := c.vl
+	cl := c.cl
 	switch {
 	case pg.lanes.fifo() && c.l == nil: // nextHead has looked at maxHeads groups
 		pg.paged.L.Unlock()
 		pg.paged.L.Lock()
 		return nil
 	case pg.lanes.fifo():
-		return pg.evaluateHead(vl)
-	case vl.behind && !(viewPos{due: c.e.due, seq: c.e.seq}).before(vl.pos):
-		return pg.evaluatePage(vl)
+		return pg.evaluateHead(cl)
+	case cl.behind && !(position{due: c.e.due, seq: c.e.seq}).before(cl.pos):
+		return pg.evaluatePage(cl)
 	}
 	place := Place{Kind: PlaceDelayed, N: c.e.due}
-	if vl.l != nil {
-		place = vl.l.place
+	if cl.l != nil {
+		place = cl.l.place
 	}
-	return pg.readHead(vl, Ref{QID: pg.qid, Place: place, Seq: c.e.seq})
+	return pg.readHead(cl, Ref{QID: pg.qid, Place: place, Seq: c.e.seq})
 }
 
 // readHead reads a message that memory does not have. If there is none any more it
 // is forgotten; one that came back and was left to storage gets its lease again.
-func (pg *pager) readHead(vl *viewLane, ref Ref) error {
+func (pg *pager) readHead(cl *cursorLane, ref Ref) error {
 	rec, err := pg.store.Message(ref)
 	if err == nil && rec != nil {
 		err = message.CheckRecord(rec)
@@ -278,13 +278,13 @@ func (pg *pager) readHead(vl *viewLane, ref Ref) error {
 	if err != nil {
 		return fmt.Errorf("queue %q: %w", pg.name, err)
 	}
-	l := vl.l
+	l := cl.l
 	if rec != nil && l != nil && ref.Seq < l.pos {
-		st, marked, err := pg.store.State(ref)
+		st, recorded, err := pg.store.State(ref)
 		if err != nil {
 			return fmt.Errorf("queue %q: %w", pg.name, err)
 		}
-		if marked && l.spill != 0 && ref.Seq >= l.spill {
+		if recorded && l.spill != 0 && ref.Seq >= l.spill {
 			pg.dispatch.adopt(&Receipt{Ref: ref}, l, rec, st, true)
 			return nil
 		}
@@ -294,13 +294,13 @@ func (pg *pager) readHead(vl *viewLane, ref Ref) error {
 		delete(pg.dispatch.selectors.matches, ref.Seq)
 		return nil
 	}
-	vl.headSeq, vl.head = ref.Seq, rec
+	cl.headSeq, cl.head = ref.Seq, rec
 	return nil
 }
 
 // evaluateHead judges the head of a lane that came back.
-func (pg *pager) evaluateHead(vl *viewLane) error {
-	le := pg.lanes.leases.firstReturned(vl.l)
+func (pg *pager) evaluateHead(cl *cursorLane) error {
+	le := pg.lanes.leases.firstReturned(cl.l)
 	if le == nil {
 		return nil
 	}
@@ -308,69 +308,69 @@ func (pg *pager) evaluateHead(vl *viewLane) error {
 	if err != nil {
 		return err
 	}
-	ok, err := vl.v.subject.MatchRecord(vl.v.sel, rec)
-	vl.headSeq, vl.fits = le.seq, ok || pg.lanes.cfg.expired(rec, pg.dispatch.clock.Now())
+	ok, err := cl.cursor.env.MatchRecord(cl.cursor.sel, rec)
+	cl.headSeq, cl.headMatches = le.seq, ok || pg.lanes.cfg.expired(rec, pg.dispatch.clock.Now())
 	return err
 }
 
 // evaluatePage judges the next messages of a lane from storage, whatever their
 // status. q.mu is given up meanwhile.
-func (pg *pager) evaluatePage(vl *viewLane) error {
-	if vl.paging {
+func (pg *pager) evaluatePage(cl *cursorLane) error {
+	if cl.paging {
 		pg.paged.Wait()
 		return nil
 	}
-	v, qid, from := vl.v, pg.qid, vl.pos
+	v, qid, from := cl.cursor, pg.qid, cl.pos
 	// What is due now is so for all.
-	if vl.l == nil && pg.dispatch.advance(pg.dispatch.clock.Now()) {
+	if cl.l == nil && pg.dispatch.advance(pg.dispatch.clock.Now()) {
 		pg.dispatch.wake(1)
 	}
-	page := viewPage{sel: v.sel, subject: message.NewSelectorEnv(), from: from, end: pg.lanes.durTail + 1}
-	if vl.l == nil {
+	page := selectorPage{sel: v.sel, env: message.NewSelectorEnv(), from: from, end: pg.lanes.durableTail + 1}
+	if cl.l == nil {
 		page.dueEnd = pg.lanes.due.end(pg.dispatch.clock.Now())
 	} else {
-		page.place = vl.l.place
+		page.place = cl.l.place
 	}
 	if pg.lanes.budget.hasCapacity() {
-		page.keep = viewPageBytes
+		page.keep = cursorPageBytes
 	}
-	vl.paging, vl.again = true, false
-	pg.dispatch.selectors.judging++
+	cl.paging, cl.dueDuringRead = true, false
+	pg.dispatch.selectors.scans++
 	pg.paged.L.Unlock()
 	err := page.read(pg.store, qid)
 	pg.paged.L.Lock()
-	vl.paging = false
+	cl.paging = false
 	pg.paged.Broadcast()
-	forgot := pg.dispatch.selectors.forgot
-	if pg.dispatch.selectors.judging--; pg.dispatch.selectors.judging == 0 {
-		pg.dispatch.selectors.forgot = nil
+	deleted := pg.dispatch.selectors.deleted
+	if pg.dispatch.selectors.scans--; pg.dispatch.selectors.scans == 0 {
+		pg.dispatch.selectors.deleted = nil
 	}
 	if err != nil {
 		return fmt.Errorf("queue %q: %w", pg.name, err)
 	}
-	if pg.lanes.closed || pg.qid != qid || !v.started || vl != v.lanes[vl.l] && vl != v.due || vl.pos != from || !vl.behind {
+	if pg.lanes.closed || pg.qid != qid || !v.started || cl != v.lanes[cl.l] && cl != v.due || cl.pos != from || !cl.behind {
 		return nil
 	}
-	vl.pos = page.next
-	if vl.l == nil {
+	cl.pos = page.next
+	if cl.l == nil {
 		now := pg.dispatch.clock.Now()
 		// What has become due since the page was begun is not in it.
-		vl.behind = page.more || vl.again || page.ahead != 0 && page.ahead < pg.lanes.due.end(now)
+		cl.behind = page.more || cl.dueDuringRead || page.ahead != 0 && page.ahead < pg.lanes.due.end(now)
 		pg.noteDue(&page, now)
 	} else {
-		vl.behind = page.next.seq <= pg.lanes.durTail
+		cl.behind = page.next.seq <= pg.lanes.durableTail
 	}
-	vl.win.reset()
+	cl.win.reset()
 	for i := range page.found {
 		e := &page.found[i]
-		if _, gone := forgot[e.seq]; gone {
+		if _, ok := deleted[e.seq]; ok {
 			continue
 		}
-		p := viewPos{due: e.due, seq: e.seq}
+		p := position{due: e.due, seq: e.seq}
 		_, le := pg.lanes.leases.find(e.seq)
-		pg.dispatch.selectors.addMatch(vl, p, le)
+		pg.dispatch.selectors.addMatch(cl, p, le)
 		if le == nil && len(e.rec) > 0 && slices.Contains(pg.dispatch.selectors.matches[e.seq], v) {
-			vl.win.push(*e)
+			cl.win.push(*e)
 		}
 	}
 	return nil
@@ -378,7 +378,7 @@ func (pg *pager) evaluatePage(vl *viewLane) error {
 
 // noteDue has the timer set to the first message that is not due yet. One that is
 // held up by its commit is noted when that has ended.
-func (pg *pager) noteDue(page *viewPage, now int64) {
+func (pg *pager) noteDue(page *selectorPage, now int64) {
 	d := pg.lanes.due
 	if ahead := page.ahead; int64(ahead) > now && (d.next == 0 || ahead < d.next) {
 		d.next = ahead
@@ -386,41 +386,41 @@ func (pg *pager) noteDue(page *viewPage, now int64) {
 	}
 }
 
-// viewPage is a run of messages that is judged without a lock.
-type viewPage struct {
-	sel     *selector.Selector
-	subject *message.SelectorEnv
-	place   Place
-	from    viewPos
-	end     Seq    // of a lane: where to stop
-	dueEnd  uint64 // of the delayed space
-	found   []entry
-	keep    int // bytes of records that are kept
-	mem     arena
-	next    viewPos // where to go on
-	more    bool    // there is more before the end
-	ahead   uint64  // delayed space: the due time behind the end, 0 if there is none
-	bad     error
+// selectorPage is a run of messages that is judged without a lock.
+type selectorPage struct {
+	sel    *selector.Selector
+	env    *message.SelectorEnv
+	place  Place
+	from   position
+	end    Seq    // of a lane: where to stop
+	dueEnd uint64 // of the delayed space
+	found  []entry
+	keep   int // bytes of records that are kept
+	mem    arena
+	next   position // where to go on
+	more   bool     // there is more before the end
+	ahead  uint64   // delayed space: the due time behind the end, 0 if there is none
+	bad    error
 }
 
-func (p *viewPage) read(store Store, qid QID) error {
+func (p *selectorPage) read(store Store, qid QID) error {
 	n, size := 0, 0
-	visit := func(at viewPos, rec []byte) bool {
-		ok, err := p.subject.MatchRecord(p.sel, rec)
+	visit := func(at position, rec []byte) bool {
+		ok, err := p.env.MatchRecord(p.sel, rec)
 		if err != nil {
 			p.bad = err
 			return false
 		}
 		if ok {
 			e := entry{seq: at.seq, due: at.due}
-			if p.keep -= len(rec); p.keep >= 0 && len(p.found) < viewPageEntries {
+			if p.keep -= len(rec); p.keep >= 0 && len(p.found) < cursorPageEntries {
 				e.rec = p.mem.copy(rec)
 			}
 			p.found = append(p.found, e)
 		}
 		n++
 		size += len(rec)
-		p.next = viewPos{due: at.due, seq: at.seq + 1}
+		p.next = position{due: at.due, seq: at.seq + 1}
 		p.more = n >= pageEntries || size >= pageBytes
 		return !p.more
 	}
@@ -428,7 +428,7 @@ func (p *viewPage) read(store Store, qid QID) error {
 	var err error
 	if p.dueEnd == 0 {
 		err = store.Messages(qid, p.place, p.from.seq, p.end, func(s Seq, rec []byte) bool {
-			return visit(viewPos{seq: s}, rec)
+			return visit(position{seq: s}, rec)
 		})
 		if !p.more {
 			p.next.seq = max(p.from.seq, p.end)
@@ -439,7 +439,7 @@ func (p *viewPage) read(store Store, qid QID) error {
 				p.ahead = due
 				return false
 			}
-			return visit(viewPos{due: due, seq: s}, rec)
+			return visit(position{due: due, seq: s}, rec)
 		})
 	}
 	return cmp.Or(err, p.bad)

@@ -20,7 +20,7 @@ type decision struct {
 	index  int32 // of the lease; -1: nothing is written
 	action SettleAction
 	until  int64  // extend, release, reject: ready again at this time
-	group  uint64 // the answer waits for this group as well
+	batch  uint64 // the answer waits for this group as well
 	dead   DeadLetterReason
 	rec    []byte // the message, when it is moved
 }
@@ -29,12 +29,12 @@ type decision struct {
 // to errs. It answers when all that it did is durable. The second result is an
 // error of the whole call: then nothing was settled.
 func (c *Client) Settle(ctx context.Context, name string, settlements []Settlement, errs []error) ([]error, error) {
-	if err := c.may(access.Read, name); err != nil {
+	if err := c.authorize(access.Read, name); err != nil {
 		return errs, err
 	}
 	errs, done, err := c.engine.settleIn(c.principal.Name, name, settlements, errs, nil)
 	if err == nil && done != nil {
-		err = c.engine.answer(ctx, done)
+		err = c.engine.awaitAck(ctx, done)
 	}
 	return errs, err
 }
@@ -45,7 +45,7 @@ func (c *Client) Settle(ctx context.Context, name string, settlements []Settleme
 // nothing to commit, done is called at once, before SettleAsync returns. When an
 // error is returned, done is not called.
 func (c *Client) SettleAsync(name string, settlements []Settlement, done func([]error, error)) error {
-	if err := c.may(access.Read, name); err != nil {
+	if err := c.authorize(access.Read, name); err != nil {
 		return err
 	}
 	errs, pending, err := c.engine.settleIn(c.principal.Name, name, settlements, nil, done)
@@ -99,25 +99,25 @@ func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []
 			dlq = nil
 		}
 	}
-	var room [10]decision
-	decisions := room[:0]
+	var buf [10]decision
+	decisions := buf[:0]
 	var done *commit
 	after, wrote := uint64(0), 0
 	for i := range settlements {
-		d, err := q.decide(&settlements[i], dlq)
+		d, err := q.decideLocked(&settlements[i], dlq)
 		if err == errDecided {
 			// The same message again: what was decided before comes first.
-			if done, err = q.carryOut(user, decisions, dlq); err != nil {
+			if done, err = q.writeDecisionsLocked(user, decisions, dlq); err != nil {
 				return errs, nil, err
 			}
 			decisions = decisions[:0]
-			d, err = q.decide(&settlements[i], dlq)
+			d, err = q.decideLocked(&settlements[i], dlq)
 		}
 		errs = append(errs, err)
 		if err != nil {
 			continue
 		}
-		after = max(after, d.group)
+		after = max(after, d.batch)
 		if d.index >= 0 {
 			q.leases.slab[d.index].decided = true
 			decisions = append(decisions, d)
@@ -126,7 +126,7 @@ func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []
 	}
 	if len(decisions) > 0 {
 		var err error
-		if done, err = q.carryOut(user, decisions, dlq); err != nil {
+		if done, err = q.writeDecisionsLocked(user, decisions, dlq); err != nil {
 			return errs, nil, err
 		}
 	}
@@ -142,7 +142,7 @@ func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []
 	if done == nil || async == nil {
 		return errs, done, nil
 	}
-	return errs, done, e.seq.call(func(err error) {
+	return errs, done, e.seq.afterCommit(func(err error) {
 		if err != nil {
 			async(nil, err)
 			return
@@ -151,19 +151,19 @@ func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []
 	})
 }
 
-// carryOut writes decisions, each on another message, to the open Change.
-func (q *queue) carryOut(user string, decisions []decision, dlq *queue) (*commit, error) {
+// writeDecisionsLocked writes decisions, each on another message, to the open Change.
+func (q *queue) writeDecisionsLocked(user string, decisions []decision, dlq *queue) (*commit, error) {
 	g, err := q.engine.seq.beginAs(user)
 	if err != nil {
 		return nil, err
 	}
 	defer q.engine.seq.end()
-	q.apply(g, decisions, dlq)
+	q.applyLocked(g, decisions, dlq)
 	return g.done, nil
 }
 
-// decide finds the lease that a settlement names and checks what is asked.
-func (q *queue) decide(s *Settlement, dlq *queue) (decision, error) {
+// decideLocked finds the lease that a settlement names and checks what is asked.
+func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 	none := decision{index: -1}
 	r, err := q.receiptOf(s)
 	if err != nil {
@@ -188,7 +188,7 @@ func (q *queue) decide(s *Settlement, dlq *queue) (decision, error) {
 	}
 	if le.status == leaseDeleting {
 		if s.Action == SettleDelete {
-			return decision{index: -1, group: le.group}, nil
+			return decision{index: -1, batch: le.batch}, nil
 		}
 		return none, ErrNoMessage
 	}
@@ -207,7 +207,7 @@ func (q *queue) decide(s *Settlement, dlq *queue) (decision, error) {
 	if s.Action != SettleDelete && s.Action != SettleExtend && le.status != leaseInFlight {
 		return none, ErrNotInFlight
 	}
-	return q.decideLease(s, i, dlq)
+	return q.decideLeaseLocked(s, i, dlq)
 }
 
 // receiptOf returns the receipt of a settlement, which must be one of q.
@@ -225,16 +225,16 @@ func (q *queue) receiptOf(s *Settlement) (Receipt, error) {
 	return r, nil
 }
 
-// decideLease decides on a lease that the caller holds. A message that ought to
+// decideLeaseLocked decides on a lease that the caller holds. A message that ought to
 // be dead-lettered, but to a queue that is not there, goes back instead.
-func (q *queue) decideLease(s *Settlement, i int32, dlq *queue) (decision, error) {
+func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision, error) {
 	now := q.engine.clock.Now()
 	le := &q.leases.slab[i]
 	d := decision{index: i, action: s.Action, until: now + s.Delay.Milliseconds()}
 	// Leases do not hold the message ID, so observers require the record too.
 	if (le.size < 0 || q.engine.events.enabled()) && s.Action == SettleDelete || s.Action >= SettleReject {
 		var err error
-		if d.rec, err = q.read(le); err != nil {
+		if d.rec, err = q.readLocked(le); err != nil {
 			return decision{index: -1}, err
 		}
 	}
@@ -264,30 +264,30 @@ func (q *queue) decideLease(s *Settlement, i int32, dlq *queue) (decision, error
 	return d, nil
 }
 
-// read returns the record of a leased message.
-func (q *queue) read(le *lease) ([]byte, error) {
+// readLocked returns the record of a leased message.
+func (q *queue) readLocked(le *lease) ([]byte, error) {
 	if q.memory != nil {
-		return q.memory.kept[le.seq], nil
+		return q.memory.leased[le.seq], nil
 	}
 	return q.pager.read(le)
 }
 
-// recordOf returns the record of a candidate.
-func (q *queue) recordOf(c *candidate) ([]byte, error) {
+// recordOfLocked returns the record of a candidate.
+func (q *queue) recordOfLocked(c *candidate) ([]byte, error) {
 	if c.index < 0 {
 		return c.e.rec, nil
 	}
-	return q.read(&q.leases.slab[c.index])
+	return q.readLocked(&q.leases.slab[c.index])
 }
 
-// markDeleting takes a lease out of what is in flight or ready.
-func (q *queue) markDeleting(i int32) {
-	q.detach(i)
+// markDeletingLocked takes a lease out of what is in flight or ready.
+func (q *queue) markDeletingLocked(i int32) {
+	q.detachLocked(i)
 	q.leases.slab[i].status = leaseDeleting
 }
 
-// detach takes a lease out of its status; the caller gives it another.
-func (q *queue) detach(i int32) {
+// detachLocked takes a lease out of its status; the caller gives it another.
+func (q *queue) detachLocked(i int32) {
 	le := &q.leases.slab[i]
 	q.leases.unschedule(i)
 	if !q.leases.unhold(le) && le.status == leaseReturned {
@@ -299,8 +299,8 @@ func (q *queue) detach(i int32) {
 	}
 }
 
-// apply carries out a decision within g.
-func (q *queue) apply(g *group, decisions []decision, dlq *queue) {
+// applyLocked carries out a decision within batch.
+func (q *queue) applyLocked(batch *commitBatch, decisions []decision, dlq *queue) {
 	for i := range decisions {
 		d := &decisions[i]
 		le := &q.leases.slab[d.index]
@@ -308,42 +308,42 @@ func (q *queue) apply(g *group, decisions []decision, dlq *queue) {
 		l := le.lane // le may be spilled below
 		switch {
 		case d.action == SettleDelete:
-			q.markDeleting(d.index)
-			q.engine.recordEvent(g, EventDeleted, q.name, d.rec)
-			q.journal.putDrop(g, le)
+			q.markDeletingLocked(d.index)
+			q.engine.recordEvent(batch, EventDeleted, q.name, d.rec)
+			q.journal.putDrop(batch, le)
 			q.leases.releaseCursor(le)
 		case d.dead != DeadLetterNone:
-			q.markDeleting(d.index)
-			q.move(g, le, d.rec, dlq, d.dead)
+			q.markDeletingLocked(d.index)
+			q.deadLetterLocked(batch, le, d.rec, dlq, d.dead)
 		default:
-			q.applyReturn(g, d, le)
+			q.applyReturnLocked(batch, d, le)
 		}
-		q.journal.touchLane(g, l)
+		q.journal.touchLane(batch, l)
 	}
-	q.journal.snapshot(g)
+	q.journal.snapshot(batch)
 }
 
-// applyReturn changes when a lease's message is ready again.
-func (q *queue) applyReturn(g *group, d *decision, le *lease) {
+// applyReturnLocked changes when a lease's message is ready again.
+func (q *queue) applyReturnLocked(batch *commitBatch, d *decision, le *lease) {
 	now := q.engine.clock.Now()
 	session := le.owner != nil
 	if d.action == SettleReject && session {
 		le.failures++
 	}
 	if d.action == SettleExtend && d.until > now {
-		q.detach(d.index)
+		q.detachLocked(d.index)
 		q.leases.hold(le, leaseInFlight)
 		q.lanes.blockGroup(le)
 		q.leases.schedule(d.index, d.until)
-		q.journal.putState(g, le, le.state())
+		q.journal.putState(batch, le, le.state())
 		return
 	}
-	q.detach(d.index)
-	q.journal.putState(g, le, le.stateAt(d.until))
+	q.detachLocked(d.index)
+	q.journal.putState(batch, le, le.stateAt(d.until))
 	if d.until > now {
 		q.leases.hold(le, leaseHidden)
 		q.leases.schedule(d.index, d.until)
 		return
 	}
-	q.returnLease(d.index)
+	q.returnLeaseLocked(d.index)
 }

@@ -10,11 +10,11 @@ import (
 // messages that nobody has received.
 func (c *Client) Stats(_ context.Context, name string) (QueueStats, error) {
 	var st QueueStats
-	if err := c.may(0, name); err != nil {
+	if err := c.authorize(0, name); err != nil {
 		return st, err
 	}
-	err := c.engine.with(name, func(q *queue) error {
-		delayed, err := q.delayedNow()
+	err := c.engine.withQueue(name, func(q *queue) error {
+		delayed, err := q.countDelayedLocked()
 		if err != nil {
 			return err
 		}
@@ -52,10 +52,10 @@ func (e *Engine) Refused() Refused {
 	}
 }
 
-func (e *Engine) countRefused(parts []part) {
+func (e *Engine) countRefused(parts []queueOps) {
 	for i := range parts {
-		for j := range parts[i].drafts {
-			switch parts[i].drafts[j].skip {
+		for j := range parts[i].pending {
+			switch parts[i].pending[j].skip {
 			case skipFull:
 				e.refused[refusedFull].Add(1)
 			case skipTooLarge:
@@ -76,13 +76,13 @@ type Backlog struct {
 // given one, by name. Unlike Stats it loads no queue.
 func (c *Client) Backlogs(ctx context.Context, after string, max int) ([]Backlog, error) {
 	e := c.engine
-	if err := e.life.up(); err != nil {
+	if err := e.life.checkServing(); err != nil {
 		return nil, err
 	}
 	var out []Backlog
 	var qids []QID
 	err := e.store.Names("", after, func(name string, q QID) bool {
-		if c.may(0, name) != nil {
+		if c.authorize(0, name) != nil {
 			return true
 		}
 		out, qids = append(out, Backlog{Name: name}), append(qids, q)
@@ -119,13 +119,13 @@ func (e *Engine) backlog(ctx context.Context, b *Backlog, qid QID) error {
 // maxDelayedCount bounds what counting due messages may cost.
 const maxDelayedCount = 100_000
 
-// delayedNow counts the messages that are not due yet.
-func (q *queue) delayedNow() (int64, error) {
+// countDelayedLocked counts the messages that are not due yet.
+func (q *queue) countDelayedLocked() (int64, error) {
 	if q.lanes.fifo() {
-		return q.heldByDelay()
+		return q.countFIFODelayedLocked()
 	}
 	n := q.lanes.due.count - int64(q.lanes.due.win.len()-q.lanes.due.win.holes)
-	if !q.lanes.due.hot || n <= 0 {
+	if !q.lanes.due.unread || n <= 0 {
 		return max(n, 0), nil
 	}
 	counted := 0

@@ -12,8 +12,8 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// maxFanBytes bounds what is stored of the copies of one publish.
-const maxFanBytes = 64 << 20
+// maxFanoutBytes bounds what is stored of the copies of one publish.
+const maxFanoutBytes = 64 << 20
 
 // TopicPublish is a publish to a topic. Each queue with a binding that matches
 // gets a copy of each message, with the same id.
@@ -69,7 +69,7 @@ func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicRe
 		return out, err
 	}
 	if done != nil {
-		if err := c.engine.answer(ctx, done); err != nil {
+		if err := c.engine.awaitAck(ctx, done); err != nil {
 			return out, err
 		}
 	}
@@ -100,16 +100,16 @@ func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, erro
 }
 
 func (e *Engine) publishTopic(user string, p *TopicPublish, async func([]TopicResult, error)) ([]TopicResult, *commit, error) {
-	if err := e.held(); err != nil {
+	if err := e.producersBlocked(); err != nil {
 		return nil, nil, err
 	}
-	f, err := e.newFan(p)
+	f, err := e.topicFanout(p)
 	if err != nil {
 		return nil, nil, err
 	}
 	size := bytesOf(p.Messages)
 	e.seq.admit(size)
-	defer e.seq.arrived(size)
+	defer e.seq.releaseAdmission(size)
 	for {
 		parts, err := f.parts()
 		if err != nil {
@@ -119,11 +119,11 @@ func (e *Engine) publishTopic(user string, p *TopicPublish, async func([]TopicRe
 			return make([]TopicResult, len(f.msgs)), nil, nil
 		}
 		results := make([]TopicResult, len(f.msgs))
-		done, err := e.commitParts(user, parts, func(g *group) {
+		done, err := e.commitOps(user, parts, func(batch *commitBatch) {
 			countCopies(parts, results)
-			f.retain(g)
+			f.retain(batch)
 			if async != nil {
-				g.calls = append(g.calls, func(err error) { async(results, err) })
+				batch.callbacks = append(batch.callbacks, func(err error) { async(results, err) })
 			}
 		})
 		if err != errEvicted {
@@ -141,14 +141,14 @@ type target struct {
 // targets returns the queues that get what is published, in lock order. One that
 // has several bindings is there for each.
 func (e *Engine) targets(p *TopicPublish) ([]target, error) {
-	if err := e.topics.loaded(); err != nil {
+	if err := e.bindings.awaitLoaded(); err != nil {
 		return nil, err
 	}
-	var room [16]*binding
-	bindings := e.topics.tree.Append(room[:0], p.Topic)
+	var buf [16]*binding
+	bindings := e.bindings.tree.Append(buf[:0], p.Topic)
 	targets := make([]target, 0, len(bindings))
 	for _, b := range bindings {
-		if !b.Options.wants(p) {
+		if !b.Options.accepts(p) {
 			continue
 		}
 		q, err := e.queue(b.Queue)
@@ -164,20 +164,20 @@ func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 	return targets, nil
 }
 
-// fan is messages on their way to several queues. They are encoded once: but for
+// fanout is messages on their way to several queues. They are encoded once: but for
 // FIFO queues every copy is the same record.
-type fan struct {
+type fanout struct {
 	engine  *Engine
 	publish *TopicPublish // nil: they go by routes
 	group   string        // of messages without one, in FIFO queues
 	msgs    []Message
-	base    []draft
-	shares  []sharing              // of bodies that are large enough
+	base    []pendingMessage
+	shares  []sharedBody           // of bodies that are large enough
 	bytes   int                    // that are stored of the copies, or more if that is little
-	shown   []*message.SelectorEnv // the messages, for selectors; nil: none has asked
+	envs    []*message.SelectorEnv // the messages, for selectors; nil: none has asked
 }
 
-func (e *Engine) newFan(p *TopicPublish) (*fan, error) {
+func (e *Engine) topicFanout(p *TopicPublish) (*fanout, error) {
 	if match.CheckTopic(p.Topic) != nil {
 		return nil, ErrInvalidTopic
 	}
@@ -188,17 +188,17 @@ func (e *Engine) newFan(p *TopicPublish) (*fan, error) {
 			return nil, err
 		}
 	}
-	f := e.copies(msgs, p.Topic)
+	f := e.newFanout(msgs, p.Topic)
 	f.publish = p
 	for i := range f.base {
-		f.base[i].whole = p.AllOrNothing
+		f.base[i].allOrNothing = p.AllOrNothing
 	}
 	return f, nil
 }
 
-// copies makes a fan of messages, which have been checked and become its own.
-func (e *Engine) copies(msgs []Message, group string) *fan {
-	f := &fan{engine: e, group: group[:min(len(group), MaxGroupBytes)], msgs: msgs, base: make([]draft, len(msgs))}
+// newFanout makes a fan of messages, which have been checked and become its own.
+func (e *Engine) newFanout(msgs []Message, group string) *fanout {
+	f := &fanout{engine: e, group: group[:min(len(group), MaxGroupBytes)], msgs: msgs, base: make([]pendingMessage, len(msgs))}
 	now := e.clock.Now()
 	total := 0
 	for i := range f.msgs {
@@ -207,58 +207,58 @@ func (e *Engine) copies(msgs []Message, group string) *fan {
 			m.ID = NewMessageID()
 		}
 		counted := m.CountedBytes()
-		f.base[i] = draft{id: m.ID, at: now, counted: int64(counted), size: int64(m.SizeBytes()), copy: true, op: int32(i)}
+		f.base[i] = pendingMessage{id: m.ID, at: now, counted: int64(counted), size: int64(m.SizeBytes()), copy: true, op: int32(i)}
 		total += m.MaxRecordBytes(counted)
 	}
 	mem := make([]byte, 0, total)
 	for i := range f.base {
 		mem = f.base[i].encode(&f.msgs[i], mem)
 	}
-	f.offerShares()
+	f.prepareSharing()
 	return f
 }
 
-// offerShares has copies share the bodies that are large enough.
-func (f *fan) offerShares() {
+// prepareSharing has copies share the bodies that are large enough.
+func (f *fanout) prepareSharing() {
 	for i := range f.base {
 		if n := len(f.msgs[i].Body); n >= minShareBytes {
 			if f.shares == nil {
-				f.shares = make([]sharing, len(f.base))
+				f.shares = make([]sharedBody, len(f.base))
 			}
-			f.shares[i] = sharing{base: f.base[i].rec, length: n}
+			f.shares[i] = sharedBody{base: f.base[i].rec, length: n}
 			f.base[i].share = &f.shares[i]
 		}
 	}
 }
 
 // parts returns what the publish does to each of the queues that it is for.
-func (f *fan) parts() ([]part, error) {
+func (f *fanout) parts() ([]queueOps, error) {
 	targets, err := f.engine.targets(f.publish)
 	if err != nil {
 		return nil, err
 	}
-	parts := make([]part, 0, len(targets))
-	drafts := make([]draft, 0, len(f.base)*len(targets))
+	parts := make([]queueOps, 0, len(targets))
+	pending := make([]pendingMessage, 0, len(f.base)*len(targets))
 	f.bytes = 0
 	for n := 0; len(targets) > 0; targets = targets[n:] {
 		q := targets[0].q
 		for n = 1; n < len(targets) && targets[n].q == q; n++ {
 		}
-		from := len(drafts)
+		from := len(pending)
 		for j := range f.base {
 			if f.selects(targets[:n], j) {
-				drafts = append(drafts, f.draft(j, q.config()))
+				pending = append(pending, f.copyFor(j, q.config()))
 				f.bytes += len(f.base[j].rec)
 			}
 		}
-		if len(drafts) > from {
-			parts = append(parts, part{q: q, drafts: drafts[from:len(drafts):len(drafts)]})
+		if len(pending) > from {
+			parts = append(parts, queueOps{q: q, pending: pending[from:len(pending):len(pending)]})
 		}
 	}
-	if f.bytes > maxEpochBytes {
+	if f.bytes > maxSegmentBytes {
 		f.bytes = f.storedBytes(parts)
 	}
-	if f.bytes > maxFanBytes && len(parts) > 1 {
+	if f.bytes > maxFanoutBytes && len(parts) > 1 {
 		return nil, ErrTooLarge
 	}
 	return parts, nil
@@ -266,15 +266,15 @@ func (f *fan) parts() ([]part, error) {
 
 // storedBytes returns what is stored of the copies: nothing of those in memory queues, and
 // of a body that they share once.
-func (f *fan) storedBytes(parts []part) int {
+func (f *fanout) storedBytes(parts []queueOps) int {
 	total := 0
 	sharing := make([]int, len(f.base)) // copies that are alike
 	for i := range parts {
 		if parts[i].q.memory != nil {
 			continue
 		}
-		for j := range parts[i].drafts {
-			d := &parts[i].drafts[j]
+		for j := range parts[i].pending {
+			d := &parts[i].pending[j]
 			if d.share != nil && &d.rec[0] == &f.base[d.op].rec[0] {
 				sharing[d.op]++
 			} else {
@@ -295,34 +295,34 @@ func (f *fan) storedBytes(parts []part) int {
 }
 
 // selects tells whether one of several bindings selects message i.
-func (f *fan) selects(bindings []target, i int) bool {
+func (f *fanout) selects(bindings []target, i int) bool {
 	for _, b := range bindings {
-		if b.sel == nil || f.subject(i).Match(b.sel) {
+		if b.sel == nil || f.env(i).Match(b.sel) {
 			return true
 		}
 	}
 	return false
 }
 
-// subject shows message i to selectors.
-func (f *fan) subject(i int) *message.SelectorEnv {
-	if f.shown == nil {
-		f.shown = make([]*message.SelectorEnv, len(f.base))
+// env shows message i to selectors.
+func (f *fanout) env(i int) *message.SelectorEnv {
+	if f.envs == nil {
+		f.envs = make([]*message.SelectorEnv, len(f.base))
 	}
-	if f.shown[i] == nil {
-		f.shown[i] = message.NewSelectorEnv()
-		if err := f.shown[i].Load(f.base[i].rec); err != nil {
+	if f.envs[i] == nil {
+		f.envs[i] = message.NewSelectorEnv()
+		if err := f.envs[i].Load(f.base[i].rec); err != nil {
 			panic(fmt.Sprintf("record that was just made: %v", err))
 		}
 	}
-	return f.shown[i]
+	return f.envs[i]
 }
 
-// draft returns the copy of message i for a queue of cfg.
-func (f *fan) draft(i int, cfg *QueueConfig) draft {
+// copyFor returns the copy of message i for a queue of cfg.
+func (f *fanout) copyFor(i int, cfg *QueueConfig) pendingMessage {
 	d, m := f.base[i], &f.msgs[i]
 	if cfg.Kind != KindFIFO || m.Group != "" && m.DedupID != "" {
-		d.address(m, cfg)
+		d.assignLane(m, cfg)
 		return d
 	}
 	own := *m
@@ -337,10 +337,10 @@ func (f *fan) draft(i int, cfg *QueueConfig) draft {
 }
 
 // countCopies tells what became of each message that was published to a topic.
-func countCopies(parts []part, results []TopicResult) {
+func countCopies(parts []queueOps, results []TopicResult) {
 	for i := range parts {
-		for j := range parts[i].drafts {
-			d := &parts[i].drafts[j]
+		for j := range parts[i].pending {
+			d := &parts[i].pending[j]
 			switch {
 			case !d.copy, d.op < 0, d.skip == skipGone, d.skip == skipFull && parts[i].q.rec.Config.Overflow == OverflowClose:
 			case d.skip == skipFull:

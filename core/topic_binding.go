@@ -55,8 +55,8 @@ const (
 	AcceptUnreliable Accept = 2 // those that are
 )
 
-// wants tells whether the binding lets p through.
-func (o *BindingOptions) wants(p *TopicPublish) bool {
+// accepts tells whether the binding lets p through.
+func (o *BindingOptions) accepts(p *TopicPublish) bool {
 	switch {
 	case o.NoLocal != "" && o.NoLocal == p.From:
 		return false
@@ -75,13 +75,13 @@ func (b *Binding) After() string { return b.record()[len(bindingPrefix):] }
 type binding struct {
 	Binding
 	id    QID    // Queue.ID
-	group uint64 // that stores it
+	batch uint64 // that stores it
 	sel   *selector.Selector
 }
 
-// topicTable holds the bindings of a node. Its lock is taken last of all, under
+// bindingTable holds the bindings of a node. Its lock is taken last of all, under
 // that of a queue or of the sequencer.
-type topicTable struct {
+type bindingTable struct {
 	tree  match.Tree[*binding]
 	ready chan struct{} // closed when the stored ones have been read
 	err   error         // why they could not be; set before ready is closed
@@ -152,13 +152,13 @@ func cutBinding(name string) (queue, filter string, ok bool) {
 	return rest[:n], rest[n+1:], true
 }
 
-// bindingsAtOnce is how many bindings go from the one who reads them to the one who
+// bindingLoadBatch is how many bindings go from the one who reads them to the one who
 // puts them into the tree.
-const bindingsAtOnce = 256
+const bindingLoadBatch = 256
 
 // startTopics reads the bindings without holding up the open: what needs them
 // waits.
-func (t *topicTable) start(store change.Catalog, life *lifecycle) {
+func (t *bindingTable) start(store change.Catalog, life *lifecycle) {
 	t.ready = make(chan struct{})
 	t.byQueue = make(map[QID][]*binding)
 	life.background(func() {
@@ -174,7 +174,7 @@ func (t *topicTable) start(store change.Catalog, life *lifecycle) {
 }
 
 // loadBindings sends the stored bindings, and closes the channel.
-func (t *topicTable) load(store change.Catalog, life *lifecycle, to chan<- []*binding) {
+func (t *bindingTable) load(store change.Catalog, life *lifecycle, to chan<- []*binding) {
 	defer close(to)
 	var some []*binding
 	var bad error
@@ -183,34 +183,34 @@ func (t *topicTable) load(store change.Catalog, life *lifecycle, to chan<- []*bi
 		if b, bad = decodeBinding(name, value); bad == nil {
 			some = append(some, b)
 		}
-		if len(some) == bindingsAtOnce {
+		if len(some) == bindingLoadBatch {
 			to <- some
-			some = make([]*binding, 0, bindingsAtOnce)
+			some = make([]*binding, 0, bindingLoadBatch)
 		}
 		return bad == nil && !life.stopped()
 	})
 	to <- some
 	if err = cmp.Or(err, bad); err != nil {
 		t.err = fmt.Errorf("bindings: %w", err)
-		life.complain("topics", err)
+		life.logError("topics", err)
 	}
 }
 
-// loaded waits until the stored bindings are known.
-func (t *topicTable) loaded() error {
+// awaitLoaded waits until the stored bindings are known.
+func (t *bindingTable) awaitLoaded() error {
 	<-t.ready
 	return t.err
 }
 
 // put adds b, in the place of an older one. The new one comes first: there is no
 // moment without.
-func (t *topicTable) put(b *binding) {
+func (t *bindingTable) put(b *binding) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.tree.Insert(b.Filter, b)
 	of := t.byQueue[b.id]
-	i, there := search(of, b.Filter)
-	if there {
+	i, exists := searchBindings(of, b.Filter)
+	if exists {
 		t.tree.Remove(b.Filter, of[i])
 		of[i] = b
 		return
@@ -218,18 +218,18 @@ func (t *topicTable) put(b *binding) {
 	t.byQueue[b.id] = slices.Insert(of, i, b)
 }
 
-// search finds the binding of a filter, or where it would be.
-func search(of []*binding, filter string) (int, bool) {
+// searchBindings finds the binding of a filter, or where it would be.
+func searchBindings(of []*binding, filter string) (int, bool) {
 	return slices.BinarySearchFunc(of, filter, func(b *binding, filter string) int { return strings.Compare(b.Filter, filter) })
 }
 
-// take removes the binding of a filter.
-func (t *topicTable) take(id QID, filter string) {
+// remove removes the binding of a filter.
+func (t *bindingTable) remove(id QID, filter string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	of := t.byQueue[id]
-	i, there := search(of, filter)
-	if !there {
+	i, exists := searchBindings(of, filter)
+	if !exists {
 		return
 	}
 	t.tree.Remove(filter, of[i])
@@ -242,40 +242,40 @@ func (t *topicTable) take(id QID, filter string) {
 
 // find returns the binding of a filter, nil if there is none, and how many the
 // queue has.
-func (t *topicTable) find(id QID, filter string) (*binding, int) {
+func (t *bindingTable) find(id QID, filter string) (*binding, int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	of := t.byQueue[id]
-	if i, there := search(of, filter); there {
+	if i, exists := searchBindings(of, filter); exists {
 		return of[i], len(of)
 	}
 	return nil, len(of)
 }
 
 // list returns the bindings of a queue, in the order of filters.
-func (t *topicTable) list(id QID) []*binding {
+func (t *bindingTable) list(id QID) []*binding {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.Clone(t.byQueue[id])
 }
 
 // page returns up to most bindings of a queue behind a filter.
-func (t *topicTable) page(id QID, after string, most int) (out []Binding) {
+func (t *bindingTable) page(id QID, after string, limit int) (out []Binding) {
 	for _, b := range t.list(id) {
-		if b.Filter > after && len(out) < most {
+		if b.Filter > after && len(out) < limit {
 			out = append(out, b.Binding)
 		}
 	}
 	return out
 }
 
-// forget drops the bindings of a queue that is deleted within g.
-func (t *topicTable) forget(g *group, id QID) {
+// removeQueue drops the bindings of a queue that is deleted within batch.
+func (t *bindingTable) removeQueue(batch *commitBatch, id QID) {
 	for _, b := range t.list(id) {
-		if g != nil {
-			g.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.record())})
+		if batch != nil {
+			batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.record())})
 		}
-		t.take(id, b.Filter)
+		t.remove(id, b.Filter)
 	}
 }
 
@@ -303,9 +303,9 @@ func newBindings(queue string, bindings []Binding) ([]*binding, error) {
 }
 
 // putBinding stores a binding of the queue id.
-func (g *group) putBinding(b *binding, id QID) {
-	b.id, b.group = id, g.n
-	g.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(b.record()), Value: b.append(nil)})
+func (batch *commitBatch) putBinding(b *binding, id QID) {
+	b.id, b.batch = id, batch.n
+	batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(b.record()), Value: b.append(nil)})
 }
 
 // Bind binds a queue, which must exist, to the topics that a filter matches, and
@@ -315,7 +315,7 @@ func (g *group) putBinding(b *binding, id QID) {
 // topics, and not change the queue, is content with a binding that is there.
 func (c *Client) Bind(ctx context.Context, b Binding) error {
 	e := c.engine
-	if err := c.mayBind(b.Filter, b.Queue); err != nil {
+	if err := c.authorizeBind(b.Filter, b.Queue); err != nil {
 		if c.AuthorizeTopic(access.Read, b.Filter) == nil && c.isBound(ctx, b.Filter, b.Queue) {
 			return nil
 		}
@@ -325,12 +325,12 @@ func (c *Client) Bind(ctx context.Context, b Binding) error {
 	if err != nil {
 		return err
 	}
-	if err := e.bindable(b.Queue); err != nil {
+	if err := e.awaitBindings(b.Queue); err != nil {
 		return err
 	}
 	var done *commit
-	err = e.with(b.Queue, func(q *queue) (err error) {
-		done, err = q.bind(fresh[0])
+	err = e.withQueue(b.Queue, func(q *queue) (err error) {
+		done, err = q.bindLocked(fresh[0])
 		return err
 	})
 	if err != nil {
@@ -340,44 +340,44 @@ func (c *Client) Bind(ctx context.Context, b Binding) error {
 }
 
 func (c *Client) isBound(ctx context.Context, filter, queue string) bool {
-	there, err := c.Bindings(ctx, queue, "", MaxQueueBindings)
-	return err == nil && slices.ContainsFunc(there, func(b Binding) bool { return b.Filter == filter })
+	exists, err := c.Bindings(ctx, queue, "", MaxQueueBindings)
+	return err == nil && slices.ContainsFunc(exists, func(b Binding) bool { return b.Filter == filter })
 }
 
-// bindable waits until what is known of the bindings of a queue can be changed:
+// awaitBindings waits until what is known of the bindings of a queue can be changed:
 // for a stored one, until the stored ones have been read. Publishes wait for those
 // as well, so that a memory queue that is bound before misses none.
-func (e *Engine) bindable(name string) error {
+func (e *Engine) awaitBindings(name string) error {
 	q, err := e.queue(name)
 	if err != nil || q.memory != nil {
 		return err
 	}
-	return e.topics.loaded()
+	return e.bindings.awaitLoaded()
 }
 
-// bind returns the commit to wait for, nil if the binding is durable.
-func (q *queue) bind(b *binding) (*commit, error) {
+// bindLocked returns the commit to wait for, nil if the binding is durable.
+func (q *queue) bindLocked(b *binding) (*commit, error) {
 	e := q.engine
-	old, n := e.topics.find(q.id, b.Filter)
+	old, n := e.bindings.find(q.id, b.Filter)
 	switch {
 	case old != nil && old.same(&b.Binding):
-		return e.seq.commitOf(old.group), nil
+		return e.seq.commitOf(old.batch), nil
 	case old == nil && n >= MaxQueueBindings:
 		return nil, ErrTooManyBindings
 	}
 	if q.memory != nil {
 		b.id = q.id
-		e.topics.put(b)
+		e.bindings.put(b)
 		return nil, nil
 	}
-	g, err := e.seq.begin()
+	batch, err := e.seq.begin()
 	if err != nil {
 		return nil, err
 	}
 	defer e.seq.end()
-	g.putBinding(b, q.id)
-	e.topics.put(b)
-	return g.done, nil
+	batch.putBinding(b, q.id)
+	e.bindings.put(b)
+	return batch.done, nil
 }
 
 // same tells whether b says what is known already.
@@ -391,30 +391,30 @@ func (b *binding) same(o *Binding) bool {
 // got by it stays. ErrNoBinding says that there was none.
 func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 	e := c.engine
-	if err := c.may(access.Manage, name); err != nil {
+	if err := c.authorize(access.Manage, name); err != nil {
 		return err
 	}
-	if err := e.topics.loaded(); err != nil {
+	if err := e.bindings.awaitLoaded(); err != nil {
 		return err
 	}
 	var done *commit
-	err := e.with(name, func(q *queue) error {
-		b, _ := e.topics.find(q.id, filter)
+	err := e.withQueue(name, func(q *queue) error {
+		b, _ := e.bindings.find(q.id, filter)
 		switch {
 		case b == nil:
 			return ErrNoBinding
 		case q.memory != nil:
-			e.topics.take(q.id, filter)
+			e.bindings.remove(q.id, filter)
 			return nil
 		}
-		g, err := e.seq.begin()
+		batch, err := e.seq.begin()
 		if err != nil {
 			return err
 		}
 		defer e.seq.end()
-		g.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.record())})
-		e.topics.take(q.id, filter)
-		done = g.done
+		batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.record())})
+		e.bindings.remove(q.id, filter)
+		done = batch.done
 		return nil
 	})
 	if err != nil {
@@ -427,56 +427,56 @@ func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 // filter after; or, for the queue "", of all queues behind the Binding.After of
 // the last one seen. What they show is durable; those of memory queues are shown
 // for their queue alone.
-func (c *Client) Bindings(ctx context.Context, name, after string, most int) ([]Binding, error) {
+func (c *Client) Bindings(ctx context.Context, name, after string, limit int) ([]Binding, error) {
 	e := c.engine
-	if err := c.may(0, name); err != nil {
+	if err := c.authorize(0, name); err != nil {
 		return nil, err
 	}
-	if name != "" && !isClosed(e.topics.ready) {
-		return e.storedBindings(name, after, most)
+	if name != "" && !isClosed(e.bindings.ready) {
+		return e.storedBindings(name, after, limit)
 	}
-	if err := e.topics.loaded(); err != nil {
+	if err := e.bindings.awaitLoaded(); err != nil {
 		return nil, err
 	}
-	if err := e.read(ctx); err != nil {
+	if err := e.readBarrier(ctx); err != nil {
 		return nil, err
 	}
 	var out []Binding
 	if name != "" {
-		err := e.with(name, func(q *queue) error {
-			out = e.topics.page(q.id, after, most)
+		err := e.withQueue(name, func(q *queue) error {
+			out = e.bindings.page(q.id, after, limit)
 			return nil
 		})
 		return out, err
 	}
-	return e.readBindings(bindingPrefix, bindingPrefix+after, most)
+	return e.readBindings(bindingPrefix, bindingPrefix+after, limit)
 }
 
 // storedBindings are those of a queue while the others are being read. Until then
 // nobody changes the stored ones: a session can go on at once after a start, with
 // however many others there are.
-func (e *Engine) storedBindings(name, after string, most int) ([]Binding, error) {
+func (e *Engine) storedBindings(name, after string, limit int) ([]Binding, error) {
 	q, err := e.queue(name)
 	if err != nil {
 		return nil, err
 	}
 	if q.memory == nil {
 		prefix := queueBindingPrefix(name)
-		return e.readBindings(prefix, prefix+after, most)
+		return e.readBindings(prefix, prefix+after, limit)
 	}
-	return e.topics.page(q.id, after, most), nil
+	return e.bindings.page(q.id, after, limit), nil
 }
 
 // readBindings reads up to most bindings whose records begin with prefix and sort
 // after the given name.
-func (e *Engine) readBindings(prefix, after string, most int) (out []Binding, err error) {
+func (e *Engine) readBindings(prefix, after string, limit int) (out []Binding, err error) {
 	var bad error
 	err = e.store.Records(prefix, after, func(record string, value []byte) bool {
 		var b *binding
 		if b, bad = decodeBinding(record, value); bad == nil {
 			out = append(out, b.Binding)
 		}
-		return bad == nil && len(out) < most
+		return bad == nil && len(out) < limit
 	})
 	return out, cmp.Or(err, bad)
 }

@@ -18,12 +18,12 @@ import (
 // record. Nothing of it is kept in memory.
 const retainedPrefix = "retained/"
 
-// retainedSlots is how many groups of topics are told apart by retainedTable.
+// retainedSlots is how many groups of topics are told apart by retainedStore.
 const retainedSlots = 1 << 12
 
-// retainedTable tells the sweep of expired values what it must leave alone. It is
+// retainedStore tells the sweep of expired values what it must leave alone. It is
 // guarded by the sequencer.
-type retainedTable struct {
+type retainedStore struct {
 	store change.Catalog
 	seq   *sequencer
 	clock *clock.Clock
@@ -35,21 +35,21 @@ type retainedTable struct {
 
 // retain appends what the publish keeps of its last message. Without a body that
 // is nothing, in the place of what was there. The sequencer is held.
-func (f *fan) retain(g *group) {
+func (f *fanout) retain(batch *commitBatch) {
 	if last := len(f.base) - 1; f.publish.Retain && last >= 0 {
-		f.engine.retained.put(g, f.publish.Topic, f.base[last].rec, len(f.msgs[last].Body) == 0)
+		f.engine.retained.put(batch, f.publish.Topic, f.base[last].rec, len(f.msgs[last].Body) == 0)
 	}
 }
 
 // put replaces the retained message of a topic with rec, or removes it. The sequencer lock is held.
-func (t *retainedTable) put(g *group, topic string, rec []byte, remove bool) {
-	t.wrote[groupHash(topic)%retainedSlots] = g.n
+func (t *retainedStore) put(batch *commitBatch, topic string, rec []byte, remove bool) {
+	t.wrote[groupHash(topic)%retainedSlots] = batch.n
 	name := []byte(retainedPrefix + topic)
 	if remove {
-		g.put(change.Edit{Kind: change.EditDropRecord, Key: name})
+		batch.put(change.Edit{Kind: change.EditDropRecord, Key: name})
 		return
 	}
-	g.put(change.Edit{Kind: change.EditPutRecord, Key: name, Value: rec})
+	batch.put(change.Edit{Kind: change.EditPutRecord, Key: name, Value: rec})
 	if at := message.ExpiresAt(rec); at != 0 && at < t.expiry.Load() {
 		t.expiry.Store(at)
 	}
@@ -72,7 +72,7 @@ func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit 
 	if err := c.AuthorizeTopic(access.Read, filter); err != nil {
 		return err
 	}
-	if err := e.read(ctx); err != nil {
+	if err := e.readBarrier(ctx); err != nil {
 		return err
 	}
 	more := true
@@ -113,7 +113,7 @@ func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit 
 // IsRetained tells whether the value of a topic is a copy of the message of that id. What
 // replaces it is seen no later than by those who receive it.
 func (c *Client) IsRetained(topic string, id MessageID) (bool, error) {
-	if err := c.engine.life.up(); err != nil {
+	if err := c.engine.life.checkServing(); err != nil {
 		return false, err
 	}
 	rec, err := c.engine.store.Record(retainedPrefix + topic)
@@ -140,7 +140,7 @@ func cutLiteral(filter string) (string, bool) {
 
 // walk calls visit with the values of the topics that begin with prefix and
 // sort after the given one, in the order of their names.
-func (t *retainedTable) walk(prefix, after string, visit func(topic string, rec []byte) (bool, error)) error {
+func (t *retainedStore) walk(prefix, after string, visit func(topic string, rec []byte) (bool, error)) error {
 	var bad error
 	err := walkRecords(t.store, retainedPrefix+prefix, retainedPrefix+after, func(name string, rec []byte) bool {
 		if bad = message.CheckRecord(rec); bad != nil {
@@ -154,7 +154,7 @@ func (t *retainedTable) walk(prefix, after string, visit func(topic string, rec 
 }
 
 // sweep removes the values that have expired, if there may be any.
-func (t *retainedTable) sweep() {
+func (t *retainedStore) sweep() {
 	if at := t.expiry.Load(); at > t.clock.Now() {
 		return
 	}
@@ -163,9 +163,9 @@ func (t *retainedTable) sweep() {
 	}
 	t.expiry.Store(message.MaxTime + 1) // publishes from now on set it lower
 	t.seq.end()
-	t.seq.settle() // those of before are read below
+	t.seq.flush() // those of before are read below
 	next := int64(message.MaxTime + 1)
-	durable := t.seq.durableGroup()
+	durable := t.seq.durableBatch()
 	err := t.walk("", "", func(topic string, rec []byte) (bool, error) {
 		at := message.ExpiresAt(rec)
 		switch {
@@ -180,7 +180,7 @@ func (t *retainedTable) sweep() {
 		return !t.life.stopped(), nil
 	})
 	if err != nil {
-		t.life.complain("expire retained values", err)
+		t.life.logError("expire retained values", err)
 		next = 0
 	}
 	for {
@@ -193,14 +193,14 @@ func (t *retainedTable) sweep() {
 
 // drop removes a value that was read after group durable was, unless
 // another may have come in its place.
-func (t *retainedTable) drop(topic string, durable uint64) error {
-	g, err := t.seq.begin()
+func (t *retainedStore) drop(topic string, durable uint64) error {
+	batch, err := t.seq.begin()
 	if err != nil {
 		return err
 	}
 	defer t.seq.end()
 	if t.wrote[groupHash(topic)%retainedSlots] <= durable {
-		g.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(retainedPrefix + topic)})
+		batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(retainedPrefix + topic)})
 	}
 	return nil
 }

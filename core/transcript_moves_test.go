@@ -8,7 +8,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// startMove starts a move task: "move d", "move d to=q rate=10".
+// startMoveLocked starts a move task: "move d", "move d to=q rate=10".
 func startMove(c *call) string {
 	o := core.MoveOptions{Source: c.arg(0), Rate: c.number("rate", 0)}
 	o.Destination, _ = c.take("to")

@@ -50,7 +50,7 @@ func (t *Tx) add(op txOp, n int) error {
 
 // Publish adds a send. The message must not change before Commit.
 func (t *Tx) Publish(queue string, m Message) error {
-	if err := t.client.may(access.Write, queue); err != nil {
+	if err := t.client.authorize(access.Write, queue); err != nil {
 		return err
 	}
 	msgs, ops, err := t.client.intercept(context.Background(), queue, TopicPublish{}, []Message{m})
@@ -98,7 +98,7 @@ func (t *Tx) Settle(queue string, s Settlement) error {
 	if s.Action > SettleDeadLetter {
 		return ErrInvalidArgument
 	}
-	if err := t.client.may(access.Read, queue); err != nil {
+	if err := t.client.authorize(access.Read, queue); err != nil {
 		return err
 	}
 	return t.add(txOp{queue: queue, settle: s}, 1)
@@ -117,7 +117,7 @@ func (t *Tx) Rollback() { t.done, t.ops, t.records = true, nil, nil }
 func (t *Tx) Commit(ctx context.Context) ([]Published, error) {
 	out, done, err := t.commit(nil)
 	if err == nil && done != nil {
-		err = t.client.engine.answer(ctx, done)
+		err = t.client.engine.awaitAck(ctx, done)
 	}
 	if err != nil {
 		return nil, err
@@ -149,13 +149,13 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 	}
 	e := t.client.engine
 	if t.sends+t.copies > 0 {
-		if err := e.held(); err != nil {
+		if err := e.producersBlocked(); err != nil {
 			return nil, nil, err
 		}
 	}
 	size := t.bytes()
 	e.seq.admit(size)
-	defer e.seq.arrived(size)
+	defer e.seq.releaseAdmission(size)
 	for {
 		out := make([]Published, t.sends)
 		parts, retain, err := t.parts(out)
@@ -163,17 +163,17 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 			return nil, nil, err
 		}
 		t.topics = make([]TopicResult, t.copies)
-		done, err := e.commitParts(t.client.principal.Name, parts, func(g *group) {
+		done, err := e.commitOps(t.client.principal.Name, parts, func(batch *commitBatch) {
 			countCopies(parts, t.topics)
 			for _, f := range retain {
-				f.retain(g)
+				f.retain(batch)
 			}
 			for i := range t.records {
-				t.records[i].write(g)
+				t.records[i].write(batch)
 			}
 			for i := range parts {
-				for j := range parts[i].drafts {
-					if d := &parts[i].drafts[j]; !d.copy {
+				for j := range parts[i].pending {
+					if d := &parts[i].pending[j]; !d.copy {
 						out[d.op] = d.published()
 					}
 				}
@@ -183,7 +183,7 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 			}
 			if async != nil {
 				out := out // capturing the reassigned variable would move it to the heap
-				g.answer(async, func() []Published { return out })
+				batch.onPublished(async, func() []Published { return out })
 			}
 		})
 		if err != errEvicted {
@@ -205,40 +205,40 @@ func (t *Tx) bytes() (n int) {
 	return n
 }
 
-// partList finds the part of a queue.
-type partList struct {
-	parts  []part
+// queueOpsList finds the part of a queue.
+type queueOpsList struct {
+	parts  []queueOps
 	index  map[*queue]int
-	retain []*fan // publishes that are to be retained
-	bytes  int    // of all messages
+	retain []*fanout // publishes that are to be retained
+	bytes  int       // of all messages
 }
 
-func newPartList() partList { return partList{index: make(map[*queue]int)} }
+func newQueueOpsList() queueOpsList { return queueOpsList{index: make(map[*queue]int)} }
 
 // count adds to the bytes of all messages, of which there is a bound.
-func (l *partList) count(n int) error {
-	if l.bytes += n; l.bytes > maxFanBytes {
+func (l *queueOpsList) count(n int) error {
+	if l.bytes += n; l.bytes > maxFanoutBytes {
 		return ErrTooLarge
 	}
 	return nil
 }
 
 // of returns the part of q, which stays valid until the next call.
-func (l *partList) of(q *queue) *part {
+func (l *queueOpsList) of(q *queue) *queueOps {
 	i, ok := l.index[q]
 	if !ok {
 		i = len(l.parts)
 		l.index[q] = i
-		l.parts = append(l.parts, part{q: q})
+		l.parts = append(l.parts, queueOps{q: q})
 	}
 	return &l.parts[i]
 }
 
 // parts sorts the operations by queue, and returns the publishes that are to be
 // retained as well. Sends that go by routes have their ids in out.
-func (t *Tx) parts(out []Published) ([]part, []*fan, error) {
+func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 	e := t.client.engine
-	l := newPartList()
+	l := newQueueOpsList()
 	byName := make(map[string]*queue)
 	sends, copies := int32(0), int32(0)
 	now := e.clock.Now()
@@ -288,12 +288,12 @@ func (t *Tx) parts(out []Published) ([]part, []*fan, error) {
 		if err := checkMessage(op.msg, cfg); err != nil {
 			return nil, nil, fmt.Errorf("queue %q: %w", q.name, err)
 		}
-		d := draft{counted: int64(op.msg.CountedBytes()), op: sends}
+		d := pendingMessage{counted: int64(op.msg.CountedBytes()), op: sends}
 		d.init(op.msg, cfg, now, nil)
 		if err := l.count(len(d.rec)); err != nil {
 			return nil, nil, fmt.Errorf("queue %q: %w", q.name, err)
 		}
-		p.drafts = append(p.drafts, d)
+		p.pending = append(p.pending, d)
 		sends++
 	}
 	return l.parts, l.retain, nil
@@ -301,8 +301,8 @@ func (t *Tx) parts(out []Published) ([]part, []*fan, error) {
 
 // addCopies adds the copies of a publish, whose messages have the numbers from
 // first on.
-func (e *Engine) addCopies(l *partList, p *TopicPublish, first int32) (*fan, error) {
-	f, err := e.newFan(p)
+func (e *Engine) addCopies(l *queueOpsList, p *TopicPublish, first int32) (*fanout, error) {
+	f, err := e.topicFanout(p)
 	if err != nil {
 		return nil, err
 	}
@@ -315,9 +315,9 @@ func (e *Engine) addCopies(l *partList, p *TopicPublish, first int32) (*fan, err
 	}
 	for i := range parts {
 		to := l.of(parts[i].q)
-		for _, d := range parts[i].drafts {
+		for _, d := range parts[i].pending {
 			d.op += first
-			to.drafts = append(to.drafts, d)
+			to.pending = append(to.pending, d)
 		}
 	}
 	return f, nil

@@ -18,8 +18,8 @@ func NewWatch(ready func()) *Watch { return &Watch{w: waiter{ready: ready}} }
 func (w *Watch) Cancel() {
 	if q := w.q; q != nil {
 		w.q = nil
-		if q.leave(&w.w) {
-			q.passOn(&w.w)
+		if q.unpark(&w.w) {
+			q.forwardWakeup(&w.w)
 		}
 		w.w.woken = false
 	}
@@ -35,7 +35,7 @@ func (q *queue) receiveOrWatch(o *ReceiveOptions, out []Delivery) ([]Delivery, e
 	out, err := q.receive(o, &w.w, out)
 	switch {
 	case err != nil && w.w.woken:
-		q.passOn(&w.w)
+		q.forwardWakeup(&w.w)
 		fallthrough
 	case err != nil, len(out) > n:
 		w.q, w.w.woken = nil, false

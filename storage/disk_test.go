@@ -373,7 +373,7 @@ func TestFullDiskGetsTheSpaceOfWhatIsDeleted(t *testing.T) {
 			return change.Edit{Kind: change.EditReapQueue, Ref: one(i)}
 		}},
 		"bodies": {func(i int) change.Edit { return change.Edit{Kind: change.EditPutBody, Ref: epoch(i), Value: record} }, func(i int) change.Edit {
-			return change.Edit{Kind: change.EditReapEpochs, Ref: epoch(i)}
+			return change.Edit{Kind: change.EditReapSegments, Ref: epoch(i)}
 		}},
 	} {
 		t.Run(name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { emptyOnFullDisk(t, edits.put, edits.drop) }) })

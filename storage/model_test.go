@@ -90,9 +90,9 @@ func (m *model) apply(c *change.Change) {
 			delete(m.records, string(e.Key))
 		case change.EditPutBody:
 			m.bodies[e.Ref] = string(e.Value)
-		case change.EditPutEpoch:
+		case change.EditPutSegment:
 			m.epochs[e.QID] = string(e.Value)
-		case change.EditReapEpochs:
+		case change.EditReapSegments:
 			in := func(q change.QID) bool { return q >= e.QID && q <= change.QID(e.Seq) }
 			maps.DeleteFunc(m.bodies, func(r change.Ref, _ string) bool { return in(r.QID) })
 			maps.DeleteFunc(m.epochs, func(q change.QID, _ string) bool { return in(q) })
@@ -235,14 +235,14 @@ func (w *workload) bodyOperation() []change.Edit {
 		if last >= w.epoch {
 			w.epoch = 0
 		}
-		return []change.Edit{{Kind: change.EditReapEpochs, Ref: change.Ref{QID: epochs[from], Seq: change.Seq(last)}}}
+		return []change.Edit{{Kind: change.EditReapSegments, Ref: change.Ref{QID: epochs[from], Seq: change.Seq(last)}}}
 	}
 	if k <= 2 || w.epoch == 0 {
 		w.epoch = change.QID(w.seq)
 	}
 	return []change.Edit{
 		{Kind: change.EditPutBody, Ref: change.Ref{QID: w.epoch, Seq: w.seq}, Value: fmt.Appendf(nil, "body %d", w.seq)},
-		{Kind: change.EditPutEpoch, Ref: change.Ref{QID: w.epoch}, Value: fmt.Append(nil, w.seq)},
+		{Kind: change.EditPutSegment, Ref: change.Ref{QID: w.epoch}, Value: fmt.Append(nil, w.seq)},
 	}
 }
 
@@ -429,7 +429,7 @@ func (f *filler) queue(q change.QID) {
 func (f *filler) node() {
 	f.t.Helper()
 	f.must(f.d.Names("", "", func(name string, q change.QID) bool { f.shown.names[name] = q; return true }))
-	f.must(f.d.Epochs(func(q change.QID, v []byte) bool { f.shown.epochs[q] = string(v); return true }))
+	f.must(f.d.Segments(func(q change.QID, v []byte) bool { f.shown.epochs[q] = string(v); return true }))
 	f.must(f.d.Reaps(func(q change.QID) bool { f.shown.reaps[q] = true; return true }))
 	f.must(f.d.Records("", "", func(name string, v []byte) bool { f.shown.records[name] = string(v); return true }))
 }

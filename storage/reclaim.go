@@ -57,7 +57,7 @@ func (r *reclaimer) note(c *change.Change) {
 			for _, space := range [...]byte{spaceMessage, spaceDelayed} {
 				r.dropped.add(uint64(e.QID), wholeSpan(space, e.QID, e.QID))
 			}
-		case change.EditReapEpochs:
+		case change.EditReapSegments:
 			r.dropped.add(uint64(e.QID), wholeSpan(spaceBody, e.QID, change.QID(e.Seq)))
 		}
 	}

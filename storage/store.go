@@ -105,8 +105,8 @@ func (d *DB) Body(epoch change.QID, seq change.Seq) ([]byte, error) {
 	return s.copyOf("body")
 }
 
-// Epochs implements change.Bodies.
-func (d *DB) Epochs(visit func(epoch change.QID, value []byte) bool) error {
+// Segments implements change.Bodies.
+func (d *DB) Segments(visit func(epoch change.QID, value []byte) bool) error {
 	s := d.scan()
 	defer s.release()
 	s.lower = append(s.lower, spaceEpoch)

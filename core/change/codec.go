@@ -82,9 +82,9 @@ func (k EditKind) fields() editFields {
 		return fieldKey | fieldValue
 	case EditPutBody:
 		return fieldQID | fieldSeq | fieldValue
-	case EditPutEpoch:
+	case EditPutSegment:
 		return fieldQID | fieldValue
-	case EditReapEpochs:
+	case EditReapSegments:
 		return fieldQID | fieldSeq
 	}
 	return 0
@@ -108,7 +108,7 @@ func (p Place) valid() bool {
 // AppendBinary appends the versioned binary form of c. The error, after which
 // the bytes are of no use, says that an edit breaks the contract of its kind.
 func (c *Change) AppendBinary(b []byte) ([]byte, error) {
-	b = slices.Grow(b, c.roomBytes())
+	b = slices.Grow(b, c.estimateBytes())
 	at := len(b)
 	b = append(b, changeVersion)
 	b = binary.AppendVarint(b, c.Time)
@@ -124,8 +124,8 @@ func (c *Change) AppendBinary(b []byte) ([]byte, error) {
 	return b, nil
 }
 
-// roomBytes is a little more than the binary form of c takes, as a rule.
-func (c *Change) roomBytes() int {
+// estimateBytes is a little more than the binary form of c takes, as a rule.
+func (c *Change) estimateBytes() int {
 	const head, edit = 64, 20
 	n := head + edit*len(c.Edits)
 	for i := range c.Edits {
@@ -219,8 +219,8 @@ func DecodeChange(b []byte) (*Change, error) {
 	}
 	// An edit in memory is much larger than the least that it takes here: a
 	// false count is not believed at once.
-	const believed = 16
-	c.Edits = make([]Edit, 0, min(n, uint64(len(r.Rest))/believed+1))
+	const typicalEditBytes = 16
+	c.Edits = make([]Edit, 0, min(n, uint64(len(r.Rest))/typicalEditBytes+1))
 	var last Ref
 	for i := range n {
 		c.Edits = append(c.Edits, Edit{})

@@ -58,8 +58,8 @@ func sharedEdits() *change.Change {
 	epoch := change.QID(change.MakeSeq(3) + 2000)
 	return &change.Change{Time: 1_700_000_000_000, Edits: []change.Edit{
 		{Kind: change.EditPutBody, Ref: change.Ref{QID: epoch, Seq: change.Seq(epoch) + 9}, Value: []byte("\x01body")},
-		{Kind: change.EditPutEpoch, Ref: change.Ref{QID: epoch}, Value: []byte{1, 4}},
-		{Kind: change.EditReapEpochs, Ref: change.Ref{QID: epoch - 700, Seq: change.Seq(epoch) - 600}},
+		{Kind: change.EditPutSegment, Ref: change.Ref{QID: epoch}, Value: []byte{1, 4}},
+		{Kind: change.EditReapSegments, Ref: change.Ref{QID: epoch - 700, Seq: change.Seq(epoch) - 600}},
 	}}
 }
 

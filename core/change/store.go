@@ -33,9 +33,9 @@ type Bodies interface {
 	Message(r Ref) ([]byte, error)
 	// Body returns a copy of what EditPutBody stored for s in an epoch, nil if there
 	// is nothing.
-	Body(epoch QID, s Seq) ([]byte, error)
-	// Epochs walks the epochs in order, with what EditPutEpoch stored.
-	Epochs(visit func(epoch QID, value []byte) bool) error
+	Body(segment QID, s Seq) ([]byte, error)
+	// Segments walks the epochs in order, with what EditPutSegment stored.
+	Segments(visit func(segment QID, value []byte) bool) error
 }
 
 // Catalog is the part of a Store that finds queues and node-wide records.

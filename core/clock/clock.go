@@ -22,18 +22,18 @@ type Clock struct {
 	start time.Time // carries the monotonic reading
 	base  int64     // milliseconds at start
 
-	mu      sync.Mutex
-	sampled time.Duration // since start
-	offset  int64         // milliseconds of slew so far
-	alarmed bool
-	last    int64
-	asleep  time.Duration // how much longer than the monotonic clock the boot-time clock had run, at the last sample
+	mu        sync.Mutex
+	sampled   time.Duration // since start
+	offset    int64         // milliseconds of slew so far
+	alarmed   bool
+	last      int64
+	suspended time.Duration // how much longer than the monotonic clock the boot-time clock had run, at the last sample
 }
 
 // New returns a clock that starts no earlier than lastTime, in Unix milliseconds.
 func New(lastTime int64, log *slog.Logger) *Clock {
 	now := time.Now()
-	return &Clock{log: log, start: now, base: max(now.UnixMilli(), lastTime), asleep: Suspended()}
+	return &Clock{log: log, start: now, base: max(now.UnixMilli(), lastTime), suspended: Suspended()}
 }
 
 // Now returns milliseconds since the epoch.
@@ -53,9 +53,9 @@ func (c *Clock) Now() int64 {
 // the last sample. A machine that slept has really aged by that time: it counts
 // as run.
 func (c *Clock) slewLocked(wall time.Time, run time.Duration) {
-	if s := Suspended(); s > c.asleep+clockSample {
-		c.offset += (s - c.asleep).Milliseconds()
-		c.asleep = s
+	if s := Suspended(); s > c.suspended+clockSample {
+		c.offset += (s - c.suspended).Milliseconds()
+		c.suspended = s
 	}
 	diff := wall.Round(0).UnixMilli() - (c.base + run.Milliseconds() + c.offset)
 	limit := (run - c.sampled).Milliseconds() * clockSlewPerMille / 1000

@@ -22,8 +22,8 @@ func (r *BodyRef) Seq() change.Seq { return change.Seq(binary.BigEndian.Uint64(r
 
 func (r *BodyRef) length() int { return int(binary.BigEndian.Uint32(r[16:])) }
 
-func (r *BodyRef) Set(epoch change.QID, s change.Seq) {
-	binary.BigEndian.PutUint64(r[:], uint64(epoch))
+func (r *BodyRef) Set(segment change.QID, s change.Seq) {
+	binary.BigEndian.PutUint64(r[:], uint64(segment))
 	binary.BigEndian.PutUint64(r[8:], uint64(s))
 }
 

@@ -115,8 +115,8 @@ type recordHead struct {
 }
 
 // flagIf is flag if there is something to keep.
-func flagIf(there bool, flag byte) byte {
-	if there {
+func flagIf(exists bool, flag byte) byte {
+	if exists {
 		return flag
 	}
 	return 0

@@ -6,48 +6,48 @@ import (
 	"slices"
 )
 
-// part is what one Change does to one queue of several.
-type part struct {
+// queueOps is what one Change does to one queue of several.
+type queueOps struct {
 	q         *queue
 	dlq       *queue // where it may move messages to, itself a part; nil if it rejects none, or has none
-	drafts    []draft
+	pending   []pendingMessage
 	settle    []Settlement
 	decisions []decision
 	routed    bool // some of drafts are copies by routes
 }
 
-// commitParts decides everything first and then writes everything, as one
+// commitOps decides everything first and then writes everything, as one
 // Change. The parts are of different queues and get sorted by lock order. also, if
 // set, may add to the Change.
-func (e *Engine) commitParts(user string, parts []part, also func(g *group)) (*commit, error) {
-	slices.SortFunc(parts, func(a, b part) int { return cmp.Compare(a.q.id, b.q.id) })
+func (e *Engine) commitOps(user string, parts []queueOps, extra func(batch *commitBatch)) (*commit, error) {
+	slices.SortFunc(parts, func(a, b queueOps) int { return cmp.Compare(a.q.id, b.q.id) })
 	for i := range parts {
 		parts[i].q.mu.Lock()
 		defer parts[i].q.mu.Unlock()
 	}
-	if err := checkParts(parts); err != nil {
+	if err := checkOps(parts); err != nil {
 		for i := range parts {
-			parts[i].abandon()
+			parts[i].rollback()
 		}
 		return nil, err
 	}
-	if slices.ContainsFunc(parts, func(p part) bool { return p.routed }) {
-		dropRepeats(parts)
+	if slices.ContainsFunc(parts, func(p queueOps) bool { return p.routed }) {
+		skipDuplicateCopies(parts)
 	}
 	shareBodies(parts)
-	g, err := e.seq.beginAs(user)
+	batch, err := e.seq.beginAs(user)
 	if err != nil {
 		return nil, err
 	}
 	for i := range parts {
-		parts[i].write(g)
+		parts[i].write(batch)
 	}
 	e.countRefused(parts)
-	if also != nil {
-		also(g)
+	if extra != nil {
+		extra(batch)
 	}
-	done := g.done
-	if g.empty() {
+	done := batch.done
+	if batch.empty() {
 		done = nil // nothing would ever be committed
 	}
 	e.seq.end()
@@ -63,16 +63,16 @@ func (e *Engine) commitParts(user string, parts []part, also func(g *group)) (*c
 }
 
 // write appends the edits of what has been decided.
-func (p *part) write(g *group) {
+func (p *queueOps) write(batch *commitBatch) {
 	q := p.q
-	if !slices.ContainsFunc(p.drafts, func(d draft) bool { return d.skip == skipNone }) && len(p.decisions) == 0 && len(p.settle) == 0 {
+	if !slices.ContainsFunc(p.pending, func(d pendingMessage) bool { return d.skip == skipNone }) && len(p.decisions) == 0 && len(p.settle) == 0 {
 		return
 	}
-	q.put(g, p.drafts)
-	q.apply(g, p.decisions, p.dlq)
+	q.putLocked(batch, p.pending)
+	q.applyLocked(batch, p.decisions, p.dlq)
 }
 
-func checkParts(parts []part) error {
+func checkOps(parts []queueOps) error {
 	for i := range parts {
 		if err := parts[i].usable(); err != nil {
 			return err
@@ -88,27 +88,27 @@ func checkParts(parts []part) error {
 
 // usable makes the queue ready. Copies for a queue that has gone are left out,
 // as its bindings have gone with it, and so are settlements of its messages.
-func (p *part) usable() error {
+func (p *queueOps) usable() error {
 	err := p.q.usableLocked()
-	if err != ErrNoQueue || !p.copies() {
+	if err != ErrNoQueue || !p.onlyCopies() {
 		return err
 	}
 	p.settle = nil
-	for i := range p.drafts {
-		p.drafts[i].skip = skipGone
+	for i := range p.pending {
+		p.pending[i].skip = skipGone
 	}
 	return nil
 }
 
 // check decides on the sends and settlements of one queue.
-func (p *part) check() error {
-	if p.q.gone {
+func (p *queueOps) check() error {
+	if p.q.deleted {
 		return nil
 	}
 	if err := p.checkSends(); err != nil {
 		return err
 	}
-	if p.dlq != nil && p.dlq.gone {
+	if p.dlq != nil && p.dlq.deleted {
 		p.dlq = nil
 	}
 	decided := make(map[Seq]int, len(p.settle))
@@ -120,41 +120,41 @@ func (p *part) check() error {
 	return nil
 }
 
-// copies tells whether p sends nothing but copies.
-func (p *part) copies() bool {
-	return !slices.ContainsFunc(p.drafts, func(d draft) bool { return !d.copy })
+// onlyCopies tells whether p sends nothing but copies.
+func (p *queueOps) onlyCopies() bool {
+	return !slices.ContainsFunc(p.pending, func(d pendingMessage) bool { return !d.copy })
 }
 
 // checkSends refuses sends for which there is no room. Copies for which there is
 // none, or that are too large, are left out: one queue does not stop a topic, unless
 // the publish is to be whole.
-func (p *part) checkSends() error {
+func (p *queueOps) checkSends() error {
 	q := p.q
 	if q.lanes.fifo() {
-		if _, _, _, err := q.overlay.findDuplicates(q.engine.dedup, q.journal.qid, p.drafts); err != nil {
+		if _, _, _, err := q.dedup.findDuplicates(q.engine.dedup, q.journal.qid, p.pending); err != nil {
 			return err
 		}
 	}
 	fresh, size := 0, int64(0)
-	for i := range p.drafts {
-		if d := &p.drafts[i]; !d.copy && d.known == nil && d.twin == nil {
+	for i := range p.pending {
+		if d := &p.pending[i]; !d.copy && d.original == nil && d.sameAs == nil {
 			fresh++
 			size += d.counted
 		}
 	}
-	if err := q.overflow(fresh, size); err != nil {
+	if err := q.checkCapacityLocked(fresh, size); err != nil {
 		return err
 	}
-	for i := range p.drafts {
-		d := &p.drafts[i]
-		if !d.copy || d.known != nil || d.twin != nil {
+	for i := range p.pending {
+		d := &p.pending[i]
+		if !d.copy || d.original != nil || d.sameAs != nil {
 			continue
 		}
 		switch {
 		case d.tooLarge(&q.rec.Config):
 			d.skip = skipTooLarge
-		case q.overflow(fresh+1, size+d.counted) != nil:
-			if d.whole && q.rec.Config.Overflow != OverflowClose {
+		case q.checkCapacityLocked(fresh+1, size+d.counted) != nil:
+			if d.allOrNothing && q.rec.Config.Overflow != OverflowClose {
 				q.engine.refused[refusedFull].Add(1)
 				return ErrQueueFull
 			}
@@ -170,12 +170,12 @@ func (p *part) checkSends() error {
 // decide decides on one settlement. Of several on one message the last holds,
 // but nothing may follow a delete. What a purge took, or its expiry, cannot go back
 // and need not, and what was in an earlier queue of that name is gone.
-func (p *part) decide(s *Settlement, decided map[Seq]int) error {
+func (p *queueOps) decide(s *Settlement, decided map[Seq]int) error {
 	q := p.q
 	if s.Handle == "" && s.Receipt.Queue != q.id {
 		return nil
 	}
-	d, err := q.decide(s, p.dlq)
+	d, err := q.decideLocked(s, p.dlq)
 	if err == ErrNoMessage && s.Action >= SettleRelease {
 		return nil
 	}
@@ -186,7 +186,7 @@ func (p *part) decide(s *Settlement, decided map[Seq]int) error {
 		case p.decisions[before].action != SettleDelete:
 			le := &q.leases.slab[p.decisions[before].index]
 			le.decided = false
-			d, err = q.decide(s, p.dlq)
+			d, err = q.decideLocked(s, p.dlq)
 			le.decided = true
 			if err == nil && d.index >= 0 {
 				p.decisions[before] = d
@@ -207,33 +207,33 @@ func (p *part) decide(s *Settlement, decided map[Seq]int) error {
 	return nil
 }
 
-// abandon takes back what check did when the Change cannot be committed. A
+// rollback takes back what check did when the Change cannot be committed. A
 // message that memory learned of by its receipt alone gets the state record that
 // it lacks: the cursor will pass it.
-func (p *part) abandon() {
+func (p *queueOps) rollback() {
 	q := p.q
-	var bare []int32
+	var unrecorded []int32
 	for i := range p.decisions {
 		le := &q.leases.slab[p.decisions[i].index]
 		le.decided = false
-		if !le.marked && le.owner == nil && le.status == leaseReturned {
-			bare = append(bare, p.decisions[i].index)
+		if !le.recorded && le.owner == nil && le.status == leaseReturned {
+			unrecorded = append(unrecorded, p.decisions[i].index)
 		}
 	}
 	p.decisions = nil
-	if len(bare) == 0 {
+	if len(unrecorded) == 0 {
 		return
 	}
-	g, err := q.engine.seq.begin()
+	batch, err := q.engine.seq.begin()
 	if err != nil {
 		return
 	}
 	defer q.engine.seq.end()
 	now := q.engine.clock.Now()
-	for _, i := range bare {
+	for _, i := range unrecorded {
 		le := &q.leases.slab[i]
-		q.journal.putState(g, le, le.stateAt(now))
-		q.journal.touchLane(g, le.lane)
+		q.journal.putState(batch, le, le.stateAt(now))
+		q.journal.touchLane(batch, le.lane)
 	}
-	q.journal.snapshot(g)
+	q.journal.snapshot(batch)
 }
