@@ -1,17 +1,20 @@
 package frontendtest
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"net"
+	"sync"
 	"testing"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/storage"
 )
 
-// NewEngine opens a core on a small store in memory, with options that tune may change.
-// It is closed by the cleanup.
+// NewEngine opens an engine on a small in-memory store and closes it when the test ends. The tune functions
+// adjust its options.
 func NewEngine(t testing.TB, tune ...func(*core.Options)) *core.Engine {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
@@ -37,8 +40,54 @@ func NewEngine(t testing.TB, tune ...func(*core.Options)) *core.Engine {
 	return e
 }
 
-// PipeListener accepts the far ends of pipes, so that a server lives within a
-// synctest bubble. It is closed once.
+// WithPlugins is an option for NewEngine that installs the plugins' interceptors, observers and reserved queue
+// prefixes, as a node does.
+func WithPlugins(list ...any) func(*core.Options) {
+	return func(o *core.Options) {
+		for _, p := range list {
+			if i, ok := p.(core.Interceptor); ok {
+				o.Interceptors = append(o.Interceptors, i)
+			}
+			if observer, ok := p.(core.Observer); ok {
+				o.Observers = append(o.Observers, observer)
+			}
+			if r, ok := p.(plugins.QueueReserver); ok {
+				o.ReservedQueuePrefixes = append(o.ReservedQueuePrefixes, r.ReservedQueuePrefixes()...)
+			}
+		}
+	}
+}
+
+// Serve runs one primary term of an initialized frontend, binding its enabled non-TLS listeners to free
+// loopback ports. It returns their addresses by name. The term ends with the test, or earlier with stop, which
+// waits for the frontend to drain.
+func Serve(t testing.TB, f plugins.Frontend, b plugins.Broker) (addresses map[string]string, stop func()) {
+	t.Helper()
+	addresses, listeners := map[string]string{}, map[string]net.Listener{}
+	for _, l := range f.Listeners() {
+		if l.Address == "" || l.TLS {
+			continue
+		}
+		ln, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = ln.Close() })
+		addresses[l.Name], listeners[l.Name] = ln.Addr().String(), ln
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var serving sync.WaitGroup
+	serving.Go(func() {
+		if err := f.Serve(ctx, b, listeners); err != nil {
+			t.Errorf("serve: %v", err)
+		}
+	})
+	stop = func() { cancel(); serving.Wait() }
+	t.Cleanup(stop)
+	return addresses, stop
+}
+
+// PipeListener is a listener backed by [net.Pipe], so that a server can run inside a synctest bubble.
 type PipeListener struct {
 	conns  chan net.Conn
 	closed chan struct{}
@@ -59,13 +108,13 @@ func (l *PipeListener) Accept() (net.Conn, error) {
 	}
 }
 
-// Close ends Accept and Dial.
+// Close unblocks Accept and Dial. It must be called at most once.
 func (l *PipeListener) Close() error {
 	close(l.closed)
 	return nil
 }
 
-// Addr is an address of loopback that nobody listens on.
+// Addr returns a placeholder loopback address.
 func (l *PipeListener) Addr() net.Addr { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 1} }
 
 // Dial connects a client.

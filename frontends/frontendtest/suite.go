@@ -1,6 +1,5 @@
-// Package frontendtest is the conformance suite of the wires: what every
-// frontend owes a client, whatever its protocol. Each frontend's tests run it
-// through a small adapter.
+// Package frontendtest tests frontends against a real in-memory engine. Its [Suite] checks the behavior that
+// every protocol must provide.
 package frontendtest
 
 import (
@@ -14,119 +13,113 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/plugintest"
 )
 
-// Wire adapts one frontend to the suite.
-type Wire interface {
-	// Frontend returns the frontend under test.
-	Frontend(t testing.TB, engine *core.Engine) frontends.Frontend
-	// Dial connects a client.
-	Dial(t testing.TB, address string) Peer
-	// MessageBytesMax is the largest message that the frontend of Frontend takes.
-	MessageBytesMax() int
+// Plugin is a plugin that serves a protocol.
+type Plugin interface {
+	plugins.Plugin
+	plugins.Frontend
 }
 
-// Peer is a client on one connection. Its methods are called from one goroutine
-// at a time, but for HangUp.
+// Suite is the conformance suite for one frontend.
+type Suite struct {
+	// New returns a configured plugin, which the suite initializes and serves without authentication.
+	New func() Plugin
+	// Dial connects a client to the plugin's first listener.
+	Dial func(t testing.TB, address string) Peer
+	// MaxMessageBytes is the size above which the plugin rejects a message.
+	MaxMessageBytes int
+}
+
+// Peer is a protocol client with one connection. Only HangUp is called concurrently with other methods.
 type Peer interface {
-	// Send sends body and returns once it is acknowledged.
+	// Send publishes body and waits for the acknowledgement.
 	Send(queue string, body []byte) error
-	// Receive waits for one message at most that long; ok is false if none came.
+	// Receive waits for one message; ok is false on timeout.
 	Receive(queue string, wait time.Duration) (m Message, ok bool, err error)
-	// Ack acknowledges m and returns once that is certain.
+	// Ack acknowledges m and waits until the broker has processed the acknowledgement.
 	Ack(m Message) error
-	// HangUp closes the connection without a word. It may be called again.
+	// HangUp closes the socket without a protocol-level disconnect. It may be called more than once.
 	HangUp()
 }
 
-// Message is one that a Peer received.
+// Message is a message received by a Peer.
 type Message struct {
 	Queue       string
 	Body        []byte
 	Redelivered bool
-	Token       string // what Ack needs
+	Token       string // identifies the delivery to Ack
 }
 
-// patience is how long the suite waits for what ought to happen at once.
-const patience = 30 * time.Second
-
-// The queues of the suite. The first has the shortest visibility timeout, so that
-// a timed lease ends soon.
 const (
-	queue     = "conformance"
-	keptQueue = "conformance-kept"
+	waitTimeout = 30 * time.Second // generous; only a hung test reaches it
+	queue       = "conformance"    // has a short visibility timeout, so timed leases expire quickly
+	keptQueue   = "conformance-kept"
 )
 
-// Run runs the suite.
-func Run(t *testing.T, w Wire) {
-	t.Run("SendReceiveAck", func(t *testing.T) { sendReceiveAck(t, newRig(t, w)) })
-	t.Run("RedeliveryAfterHangUp", func(t *testing.T) { redeliveryAfterHangUp(t, newRig(t, w)) })
-	t.Run("TooLarge", func(t *testing.T) { tooLarge(t, newRig(t, w)) })
-	t.Run("Garbage", func(t *testing.T) { garbage(t, newRig(t, w)) })
-	t.Run("Drain", func(t *testing.T) { drain(t, newRig(t, w)) })
-	t.Run("VanishedWaiterTakesNoLease", func(t *testing.T) { vanishedWaiter(t, newRig(t, w)) })
+// Run runs each check as a subtest, with a new plugin and engine.
+func (s Suite) Run(t *testing.T) {
+	t.Run("SendReceiveAck", func(t *testing.T) { sendReceiveAck(t, s.start(t)) })
+	t.Run("RedeliveryAfterHangUp", func(t *testing.T) { redeliveryAfterHangUp(t, s.start(t)) })
+	t.Run("TooLarge", func(t *testing.T) { tooLarge(t, s.start(t)) })
+	t.Run("Garbage", func(t *testing.T) { garbage(t, s.start(t)) })
+	t.Run("Drain", func(t *testing.T) { drain(t, s.start(t)) })
+	t.Run("DisconnectedWaiterTakesNoLease", func(t *testing.T) { disconnectedWaiter(t, s.start(t)) })
+	t.Run("InterceptorFailure", func(t *testing.T) { interceptorFailure(t, s.start(t)) })
+	t.Run("SecondTerm", func(t *testing.T) { secondTerm(t, s.start(t)) })
 }
 
-// rig is a frontend being served, with its core seen from inside.
-type rig struct {
+// fixture is a running frontend and a client with direct access to its engine.
+type fixture struct {
+	Suite
 	t       *testing.T
-	wire    Wire
+	plugin  Plugin
 	client  *core.Client
 	address string
-	stop    context.CancelFunc
-	served  chan error
+	stop    func()
 }
 
-func newRig(t *testing.T, w Wire) *rig {
+func (s Suite) start(t *testing.T) *fixture {
 	t.Helper()
-	engine := NewEngine(t)
-	r := &rig{t: t, wire: w, client: engine.Client(core.Principal{}), served: make(chan error, 1)}
-	cfg := core.DefaultQueueConfig(core.KindStandard)
-	cfg.VisibilityTimeout = time.Second
-	if _, _, err := r.client.Declare(t.Context(), queue, cfg); err != nil {
-		t.Fatalf("declare: %v", err)
-	}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	r.address = ln.Addr().String()
-	f := w.Frontend(t, engine)
-	if f.Name() == "" {
-		t.Error("the frontend has no name")
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	r.stop = cancel
-	go func() {
-		r.served <- f.Serve(ctx, ln)
-		close(r.served)
-	}()
-	t.Cleanup(func() {
-		cancel()
-		if err := <-r.served; err != nil {
-			t.Errorf("serve: %v", err)
-		}
-	})
+	r := &fixture{Suite: s, t: t, plugin: s.New()}
+	plugintest.Init(t, r.plugin)
+	r.startTerm()
 	return r
 }
 
-func (r *rig) dial() Peer {
+// startTerm serves the plugin on a new engine, as a node does each time it becomes primary.
+func (r *fixture) startTerm() {
 	r.t.Helper()
-	p := r.wire.Dial(r.t, r.address)
+	engine := NewEngine(r.t, WithPlugins(r.plugin, failingInterceptor{}))
+	r.client = engine.Client(core.Principal{})
+	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg.VisibilityTimeout = time.Second
+	if _, _, err := r.client.Declare(r.t.Context(), queue, cfg); err != nil {
+		r.t.Fatalf("declare: %v", err)
+	}
+	addresses, stop := Serve(r.t, r.plugin, engine)
+	r.address, r.stop = addresses[r.plugin.Listeners()[0].Name], stop
+}
+
+func (r *fixture) dial() Peer {
+	r.t.Helper()
+	p := r.Dial(r.t, r.address)
 	r.t.Cleanup(p.HangUp)
 	return p
 }
 
-func (r *rig) send(p Peer, body string) {
+func (r *fixture) send(p Peer, body string) {
 	r.t.Helper()
 	if err := p.Send(queue, []byte(body)); err != nil {
 		r.t.Fatalf("send %q: %v", body, err)
 	}
 }
 
-func (r *rig) receive(p Peer, want string) Message {
+func (r *fixture) receive(p Peer, want string) Message {
 	r.t.Helper()
-	m, ok, err := p.Receive(queue, patience)
+	m, ok, err := p.Receive(queue, waitTimeout)
 	if err != nil || !ok {
 		r.t.Fatalf("receive: got a message: %v, error %v; want %q", ok, err, want)
 	}
@@ -136,7 +129,7 @@ func (r *rig) receive(p Peer, want string) Message {
 	return m
 }
 
-func (r *rig) stats(name string) core.QueueStats {
+func (r *fixture) stats(name string) core.QueueStats {
 	r.t.Helper()
 	st, err := r.client.Stats(r.t.Context(), name)
 	if err != nil {
@@ -145,76 +138,73 @@ func (r *rig) stats(name string) core.QueueStats {
 	return st
 }
 
-// eventually waits for what a frontend does by itself.
-func (r *rig) eventually(what string, happened func() bool) {
+// eventually polls until the condition holds.
+func (r *fixture) eventually(what string, condition func() bool) {
 	r.t.Helper()
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
-	deadline := time.After(patience)
-	for !happened() {
+	deadline := time.After(waitTimeout)
+	for !condition() {
 		select {
 		case <-tick.C:
 		case <-deadline:
-			r.t.Fatalf("never: %s", what)
+			r.t.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }
 
-// sendReceiveAck: what is sent is received, unchanged; what is acknowledged is
-// gone for good.
-func sendReceiveAck(t *testing.T, r *rig) {
+// sendReceiveAck checks that bodies arrive unchanged and that acknowledged messages are deleted.
+func sendReceiveAck(t *testing.T, r *fixture) {
 	p := r.dial()
-	bodies := []string{"plain", "é😀 <&> \"quoted\" \\ \t\r\n", string(bytes.Repeat([]byte("x"), r.wire.MessageBytesMax()/2))}
+	bodies := []string{"plain", "é😀 <&> \"quoted\" \\ \t\r\n", string(bytes.Repeat([]byte("x"), r.MaxMessageBytes/2))}
 	for _, body := range bodies {
 		r.send(p, body)
 		m := r.receive(p, body)
 		if m.Redelivered {
-			t.Errorf("a first delivery of %.20q is marked as a further one", body)
+			t.Errorf("first delivery of %.20q is marked as redelivered", body)
 		}
 		if err := p.Ack(m); err != nil {
 			t.Fatalf("ack: %v", err)
 		}
 	}
 	if st := r.stats(queue); st.Messages != 0 || st.InFlight != 0 {
-		t.Errorf("after all was acknowledged: %+v", st)
+		t.Errorf("queue is not empty after all messages were acknowledged: %+v", st)
 	}
 	r.send(p, "last")
 	r.receive(p, "last")
 }
 
-// redeliveryAfterHangUp: what a client did not acknowledge before it went comes
-// to another.
-func redeliveryAfterHangUp(t *testing.T, r *rig) {
+// redeliveryAfterHangUp checks that a disconnected client's unacknowledged message goes to another client.
+func redeliveryAfterHangUp(t *testing.T, r *fixture) {
 	first, second := r.dial(), r.dial()
 	r.send(second, "unfinished")
 	r.receive(first, "unfinished")
 	first.HangUp()
 	m := r.receive(second, "unfinished")
 	if !m.Redelivered {
-		t.Error("the second delivery is not marked as such")
+		t.Error("the second delivery is not marked as redelivered")
 	}
 	if err := second.Ack(m); err != nil {
 		t.Errorf("ack: %v", err)
 	}
 }
 
-// tooLarge: a message above the limit is refused, is not stored, and harms
-// nobody else.
-func tooLarge(t *testing.T, r *rig) {
+// tooLarge checks that an oversized message is rejected without affecting other connections.
+func tooLarge(t *testing.T, r *fixture) {
 	big := r.dial()
-	if err := big.Send(queue, bytes.Repeat([]byte("x"), r.wire.MessageBytesMax()+1)); err == nil {
-		t.Error("a message above the limit was taken")
+	if err := big.Send(queue, bytes.Repeat([]byte("x"), r.MaxMessageBytes+1)); err == nil {
+		t.Error("a message above the limit was accepted")
 	}
 	if st := r.stats(queue); st.Messages != 0 {
-		t.Errorf("it was stored: %+v", st)
+		t.Errorf("the oversized message was stored: %+v", st)
 	}
 	p := r.dial()
 	r.send(p, "small")
 	r.receive(p, "small")
 }
 
-// garbage: what is not the protocol ends its connection, and no other.
-func garbage(t *testing.T, r *rig) {
+// garbage checks that malformed input closes only the connection that sent it.
+func garbage(t *testing.T, r *fixture) {
 	p := r.dial()
 	r.send(p, "before")
 	for _, b := range [][]byte{{0}, bytes.Repeat([]byte{0xFF}, 100), []byte("\r\n\r\n\r\n"), bytes.Repeat([]byte("A"), 1<<20), []byte("\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03")} {
@@ -222,9 +212,9 @@ func garbage(t *testing.T, r *rig) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, _ = c.Write(b) // it may be closed under us
+		_, _ = c.Write(b) // the server may close the connection first
 		_ = c.(*net.TCPConn).CloseWrite()
-		if err := c.SetReadDeadline(time.Now().Add(patience)); err != nil {
+		if err := c.SetReadDeadline(time.Now().Add(waitTimeout)); err != nil {
 			t.Fatal(err)
 		}
 		var timeout net.Error
@@ -236,9 +226,9 @@ func garbage(t *testing.T, r *rig) {
 	r.receive(p, "before")
 }
 
-// drain: a frontend that is told to end refuses newcomers, lets waiting clients
-// go, and is done in time; what it acknowledged is there.
-func drain(t *testing.T, r *rig) {
+// drain checks that a stopping frontend closes its listener, ends pending receives, returns in time and
+// loses no acknowledged message.
+func drain(t *testing.T, r *fixture) {
 	if _, _, err := r.client.Declare(t.Context(), keptQueue, core.DefaultQueueConfig(core.KindStandard)); err != nil {
 		t.Fatalf("declare: %v", err)
 	}
@@ -248,43 +238,75 @@ func drain(t *testing.T, r *rig) {
 	}
 	done := make(chan bool, 1)
 	go func() {
-		_, ok, _ := waiting.Receive(queue, patience) // an empty answer or an error: both end the wait
+		_, ok, _ := waiting.Receive(queue, waitTimeout) // an empty response and an error are both acceptable
 		done <- ok
 	}()
-	r.eventually("the client waits", func() bool { return r.stats(queue).Waiters > 0 })
+	r.eventually("the receive is blocked", func() bool { return r.stats(queue).Waiters > 0 })
 	started := time.Now()
 	r.stop()
-	if err := <-r.served; err != nil {
-		t.Errorf("serve: %v", err)
-	}
 	if took := time.Since(started); took > frontends.MaxDrain+time.Second {
 		t.Errorf("draining took %v", took)
 	}
 	if <-done {
-		t.Error("the waiting client got a message that nobody sent")
+		t.Error("the waiting client received a message from an empty queue")
 	}
 	if c, err := net.Dial("tcp", r.address); err == nil {
 		_ = c.Close()
-		t.Error("a newcomer was let in")
+		t.Error("a connection was accepted after the frontend stopped")
 	}
 	if st := r.stats(keptQueue); st.Messages != 1 {
-		t.Errorf("what was acknowledged is not there: %+v", st)
+		t.Errorf("the acknowledged message is missing: %+v", st)
 	}
 }
 
-// vanishedWaiter: a client that waits and goes away takes no message with it.
-func vanishedWaiter(t *testing.T, r *rig) {
+// disconnectedWaiter checks that no message is leased to a client that disconnected while waiting.
+func disconnectedWaiter(t *testing.T, r *fixture) {
 	gone, other := r.dial(), r.dial()
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		_, _, _ = gone.Receive(queue, patience)
+		_, _, _ = gone.Receive(queue, waitTimeout)
 	}()
-	r.eventually("the client waits", func() bool { return r.stats(queue).Waiters > 0 })
+	r.eventually("the receive is blocked", func() bool { return r.stats(queue).Waiters > 0 })
 	gone.HangUp()
 	<-done
 	r.send(other, "for another")
 	if m := r.receive(other, "for another"); m.Redelivered {
-		t.Error("the message went to the client that had gone first")
+		t.Error("the message was first leased to the disconnected client")
 	}
+}
+
+// failingInterceptor rejects the body "reject" and panics on the body "panic".
+type failingInterceptor struct{}
+
+func (failingInterceptor) BeforePublish(_ context.Context, _ core.Principal, _ *core.Target, m *core.Message) error {
+	switch string(m.Body) {
+	case "reject":
+		return errors.New("rejected by the conformance suite")
+	case "panic":
+		panic("raised by the conformance suite")
+	}
+	return nil
+}
+
+// interceptorFailure checks that a rejection or a panic in an interceptor fails that publish and no other.
+func interceptorFailure(t *testing.T, r *fixture) {
+	for _, body := range []string{"reject", "panic"} {
+		if err := r.dial().Send(queue, []byte(body)); err == nil {
+			t.Errorf("send %q succeeded, want an error", body)
+		}
+	}
+	p := r.dial()
+	r.send(p, "accepted")
+	r.receive(p, "accepted")
+}
+
+// secondTerm checks that the plugin can serve again and no longer uses the previous term's engine.
+func secondTerm(_ *testing.T, r *fixture) {
+	r.send(r.dial(), "first term")
+	r.stop()
+	r.startTerm()
+	p := r.dial()
+	r.send(p, "second term")
+	r.receive(p, "second term")
 }

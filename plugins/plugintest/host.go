@@ -2,8 +2,10 @@
 package plugintest
 
 import (
+	"io"
 	"log/slog"
 	"net/http"
+	"testing"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -25,4 +27,32 @@ func NewHost(chain ...plugins.Authenticator) plugins.Host {
 		Budget:       plugins.NewReceiveBudget(512 << 20),
 		NewQueue:     func(string, *core.QueueConfig) {},
 	}
+}
+
+// Init validates the plugin's settings and initializes it with [NewHost]. It returns a handler for the plugin's
+// admin routes and a registry of its metrics, both without the prefixes that a node adds. A plugin that
+// implements [io.Closer] is closed when the test ends.
+func Init(t testing.TB, p plugins.Plugin, chain ...plugins.Authenticator) (http.Handler, *prometheus.Registry) {
+	t.Helper()
+	if p.Name() == "" {
+		t.Error("the plugin has no name")
+	}
+	if config, ok := p.Config().(interface{ Validate() error }); ok {
+		if err := config.Validate(); err != nil {
+			t.Fatalf("invalid settings: %v", err)
+		}
+	}
+	host, admin, metrics := NewHost(chain...), http.NewServeMux(), prometheus.NewRegistry()
+	host.Admin, host.Metrics = admin.Handle, metrics
+	if err := p.Init(host); err != nil {
+		t.Fatalf("initialize %s: %v", p.Name(), err)
+	}
+	if closer, ok := p.(io.Closer); ok {
+		t.Cleanup(func() {
+			if err := closer.Close(); err != nil {
+				t.Errorf("close %s: %v", p.Name(), err)
+			}
+		})
+	}
+	return admin, metrics
 }
