@@ -27,7 +27,7 @@ func TestAttributesOfTheAPIAreThoseOfSQS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	queues, err := sqs.New(engine, sqs.Options{Logger: log, AutoCreate: true})
+	queues, err := sqs.NewServer(engine, sqs.Options{Logger: log, AutoCreate: true})
 	if err != nil {
 		t.Fatal(err)
 	}

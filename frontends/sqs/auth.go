@@ -25,6 +25,14 @@ type keyring struct {
 	clients map[string]door // by id
 }
 
+func (s *Server) setKeys(keys []AccessKey, verifier *sigv4.Verifier) {
+	ring := &keyring{signed: verifier, clients: make(map[string]door, len(keys))}
+	for _, k := range keys {
+		ring.clients[k.ID] = s.doorOf(core.Principal{Name: k.ID})
+	}
+	s.keys.Store(ring)
+}
+
 // SetAccessKeys replaces the access keys. Requests that have been let in are
 // served. It fails, and changes nothing, if a key cannot be used, or if none is
 // left where there were some: that would let anybody in.
@@ -41,7 +49,7 @@ func (s *Server) SetAccessKeys(keys []AccessKey) error {
 		if _, twice := secrets[k.ID]; twice {
 			return errors.New("access key " + k.ID + " is there twice")
 		}
-		secrets[k.ID] = k.Secret
+		secrets[k.ID] = string(k.Secret)
 		ring.clients[k.ID] = s.doorOf(core.Principal{Name: k.ID})
 	}
 	var err error

@@ -470,7 +470,7 @@ func TestRequestsUseTheClientOfTheirKey(t *testing.T) {
 	br := bufio.NewReader(conn)
 	for _, k := range s.options.AccessKeys {
 		c := callJSON()
-		c.id, c.secret = k.ID, k.Secret
+		c.id, c.secret = k.ID, string(k.Secret)
 		if a, body := exchange(t, conn, br, c.signed(t, address)); a.StatusCode != 200 {
 			t.Errorf("%s got %d %s", k.ID, a.StatusCode, body)
 		}

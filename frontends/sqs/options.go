@@ -69,19 +69,6 @@ type Options struct {
 	Observe func(action, code string, took time.Duration)
 }
 
-// AccessKey is what a client signs its requests with. Its id is the name of the
-// principal in the core.
-type AccessKey struct {
-	ID     string
-	Secret string `json:"-"`
-}
-
-// String returns the id: the secret is not for logs.
-func (k AccessKey) String() string { return k.ID }
-
-// GoString is String.
-func (k AccessKey) GoString() string { return k.ID }
-
 // Defaults of Options.
 const (
 	defaultRegion          = "us-east-1"

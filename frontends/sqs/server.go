@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/plugins"
 )
 
 // Bounds of a connection's buffers, in bytes. The header must fit the first:
@@ -40,8 +41,8 @@ type Server struct {
 	handler func(ctx context.Context, rc *fasthttp.RequestCtx)
 }
 
-// New returns the frontend of engine.
-func New(engine *core.Engine, o Options) (*Server, error) {
+// NewServer returns the frontend of engine.
+func NewServer(engine plugins.Broker, o Options) (*Server, error) {
 	client := func(p core.Principal) door {
 		c := engine.Client(p)
 		return door{messages: c, queues: c, moves: c}

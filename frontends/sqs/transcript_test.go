@@ -100,7 +100,7 @@ func (w *world) start() {
 	if w.fails != nil {
 		s, err = newServer(sameDoor(door{messages: &cannedCore{err: w.fails}, queues: &cannedCore{}}), time.Now().UnixMilli, w.options)
 	} else {
-		s, err = New(w.engine, w.options)
+		s, err = NewServer(w.engine, w.options)
 	}
 	if err != nil {
 		w.t.Fatal(err)

@@ -59,7 +59,7 @@ func newTestServer(t testing.TB, engine *core.Engine, o Options) *Server {
 	if o.Logger == nil {
 		o.Logger = quiet()
 	}
-	s, err := New(engine, o)
+	s, err := NewServer(engine, o)
 	if err != nil {
 		t.Fatal(err)
 	}

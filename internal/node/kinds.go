@@ -84,7 +84,7 @@ func openSQS(h Host) (Frontend, error) {
 	create = cmp.Or(c.AutoCreate, create)
 	requests := newRequestMetrics()
 	h.Collect(requests)
-	server, err := sqs.New(h.Engine, sqs.Options{
+	server, err := sqs.NewServer(h.Engine, sqs.Options{
 		Region:        c.Region,
 		Account:       c.Account,
 		URLBase:       c.URLBase,
@@ -224,7 +224,7 @@ func openMQTT(h Host) (Frontend, error) {
 func accessKeys(c configs.SQS) []sqs.AccessKey {
 	var keys []sqs.AccessKey
 	for _, k := range c.AccessKeys {
-		keys = append(keys, sqs.AccessKey{ID: k.ID, Secret: string(k.Secret)})
+		keys = append(keys, sqs.AccessKey{ID: k.ID, Secret: k.Secret})
 	}
 	return keys
 }

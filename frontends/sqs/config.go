@@ -1,0 +1,99 @@
+package sqs
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/url"
+	"strings"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/plugins"
+)
+
+// Config is the "sqs" configuration section.
+type Config struct {
+	Listen     string `yaml:"listen" address:"plain" doc:"Address of the SQS listener: HOST:PORT, or :PORT to use the host from the top-level listen setting. Port 0 selects a free port."`
+	TLSListen  string `yaml:"tls_listen" address:"tls" doc:"Address of the SQS HTTPS listener. Requires tls.cert_file. Disabled if empty."`
+	Region     string `yaml:"region" doc:"Region used in queue ARNs."`
+	Account    string `yaml:"account" doc:"12-digit account ID used in queue URLs and ARNs."`
+	URLBase    string `yaml:"url_base" doc:"Prefix of queue URLs, such as http://broker:9324. If empty, the scheme and host of each request are used."`
+	Limits     string `yaml:"limits" oneof:"strict|relaxed" doc:"With strict, clients must wait 60 seconds between purges of a queue and before recreating a deleted queue, as on AWS. Defaults to strict, or to relaxed in development mode."`
+	AutoCreate string `yaml:"auto_create" oneof:"never|messages|always" doc:"When to create a missing queue. With messages, sending or receiving creates it; with always, so do requests for its URL, attributes or tags. Defaults to never, or to messages in development mode."`
+
+	AccessKeys    []AccessKey `yaml:"access_keys" reload:"true" doc:"Access keys for signing requests, each with an id and either secret or secret_file. If empty, signatures are not checked and all clients are anonymous."`
+	SessionTokens string      `yaml:"session_tokens" oneof:"accept|refuse" doc:"Whether to accept signed requests that include a session token. The token itself is never checked."`
+	SigningRegion string      `yaml:"signing_region" doc:"Region that requests must be signed for. If empty, any region is accepted."`
+
+	MQTTPayload string `yaml:"mqtt_payload" oneof:"auto|base64" doc:"Encoding of MQTT payloads received through SQS. With auto, only payloads that are not valid SQS text are base64-encoded; with base64, all are."`
+}
+
+// An AccessKey is a credential for signing requests.
+type AccessKey struct {
+	ID         string         `yaml:"id" required:"true" doc:"Access key ID, which is also the user name in ACLs."`
+	Secret     configs.Secret `yaml:"secret" doc:"Secret access key."`
+	SecretFile string         `yaml:"secret_file" doc:"File containing the secret access key."`
+}
+
+const (
+	maxAccessKeys     = 1000
+	maxAccessKeyBytes = 128 // applies to both the ID and the secret
+	maxRegionBytes    = 64
+)
+
+// Listeners returns the HTTP and HTTPS listeners.
+func (c *Config) Listeners() []plugins.Listener {
+	signed := len(c.AccessKeys) > 0
+	return []plugins.Listener{
+		{Name: "sqs", Address: c.Listen, OwnAuth: signed},
+		{Name: "sqs_tls", Address: c.TLSListen, OwnAuth: signed, TLS: true},
+	}
+}
+
+// Validate reports all invalid settings that the struct tags do not cover.
+func (c *Config) Validate() error {
+	var errs []error
+	check := func(ok bool, key, format string, args ...any) {
+		if !ok {
+			errs = append(errs, fmt.Errorf("sqs.%s: %s", key, fmt.Sprintf(format, args...)))
+		}
+	}
+	const badRegion = "invalid region %q: use a name such as us-east-1"
+	check(isAccount(c.Account), "account", "invalid account ID %q: use 12 digits", c.Account)
+	check(validRegion(c.Region), "region", badRegion, c.Region)
+	check(c.SigningRegion == "" || validRegion(c.SigningRegion), "signing_region", badRegion, c.SigningRegion)
+	check(c.URLBase == "" || validURLBase(c.URLBase), "url_base", "invalid URL %q: use a URL such as http://broker:9324", c.URLBase)
+
+	const keys = "access_keys"
+	check(len(c.AccessKeys) <= maxAccessKeys, keys, "%d access keys exceed the limit of %d", len(c.AccessKeys), maxAccessKeys)
+	seen := map[string]bool{}
+	for i, k := range c.AccessKeys[:min(len(c.AccessKeys), maxAccessKeys)] {
+		name := cmp.Or(k.ID, fmt.Sprintf("number %d", i+1))
+		check(validKeyID(k.ID), keys, `invalid ID %q: use 1-%d letters, digits, ".", "-" or "_"`, k.ID, maxAccessKeyBytes)
+		check(!seen[name], keys, "duplicate ID %q", k.ID)
+		seen[name] = true
+		check(k.Secret != "" || k.SecretFile != "", keys, "key %s has no secret: set secret or secret_file", name)
+		check(validSecret(string(k.Secret)), keys,
+			"key %s has an invalid secret: use up to %d printable ASCII characters without spaces", name, maxAccessKeyBytes)
+	}
+	return errors.Join(errs...)
+}
+
+func validRegion(s string) bool {
+	return s != "" && len(s) <= maxRegionBytes && strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789-") == ""
+}
+
+func validURLBase(s string) bool {
+	u, err := url.Parse(s)
+	return err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != "" &&
+		u.RawQuery == "" && u.Fragment == "" && u.User == nil
+}
+
+func validKeyID(id string) bool {
+	const allowed = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-"
+	return id != "" && len(id) <= maxAccessKeyBytes && strings.Trim(id, allowed) == ""
+}
+
+func validSecret(s string) bool {
+	return len(s) <= maxAccessKeyBytes && !strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r >= 0x7F })
+}

@@ -1,0 +1,166 @@
+package sqs
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/sqs/sigv4"
+	"github.com/leasemq/broker/plugins"
+)
+
+// Plugin is the SQS frontend.
+type Plugin struct {
+	config  Config
+	host    plugins.Host
+	latency *prometheus.HistogramVec
+
+	mu       sync.Mutex
+	keys     []AccessKey     // current keys, which Reload replaces
+	verifier *sigv4.Verifier // nil if there are no keys
+	server   *Server         // nil unless this node is the primary
+}
+
+// New returns the SQS frontend with its default configuration.
+func New() *Plugin {
+	return &Plugin{config: Config{
+		Listen: ":9324", Region: defaultRegion, Account: defaultAccount, SessionTokens: "accept", MQTTPayload: "auto",
+	}}
+}
+
+// Name returns "sqs".
+func (*Plugin) Name() string { return "sqs" }
+
+// Config returns a pointer to the plugin's [Config].
+func (p *Plugin) Config() any { return &p.config }
+
+// Listeners implements [plugins.Frontend].
+func (p *Plugin) Listeners() []plugins.Listener { return p.config.Listeners() }
+
+// Init implements [plugins.Plugin].
+func (p *Plugin) Init(host plugins.Host) error {
+	p.host = host
+	p.latency = prometheus.NewHistogramVec(prometheus.HistogramOpts{
+		Name:    "request_seconds",
+		Help:    "Duration of SQS requests, including long-poll waits, by action and error code.",
+		Buckets: []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 20},
+	}, []string{"action", "code"})
+	if err := p.Reload(&p.config); err != nil {
+		return err
+	}
+	return host.Metrics.Register(p.latency)
+}
+
+// Reload replaces the access keys for the current and all later terms. Requests that are already
+// authenticated are not affected. Removing the last key is an error, because it would disable authentication.
+func (p *Plugin) Reload(config any) error {
+	keys := config.(*Config).AccessKeys
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(keys) == 0 {
+		if len(p.keys) > 0 {
+			return errors.New("sqs.access_keys: cannot remove the last key without a restart: that would disable authentication")
+		}
+		return nil
+	}
+	secrets := make(map[string]string, len(keys))
+	for _, k := range keys {
+		secrets[k.ID] = string(k.Secret)
+	}
+	verifier, err := sigv4.New(sigv4.Options{
+		Secrets:      secrets,
+		Service:      "sqs",
+		Region:       p.config.SigningRegion,
+		Covered:      []string{"x-amz-target"},
+		RefuseTokens: p.config.SessionTokens == "refuse",
+	})
+	if err != nil {
+		return fmt.Errorf("sqs.access_keys: %w", err)
+	}
+	p.keys, p.verifier = keys, verifier
+	if p.server != nil {
+		p.server.setKeys(keys, verifier)
+	}
+	return nil
+}
+
+// Serve implements [plugins.Frontend].
+func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[string]net.Listener) error {
+	c := &p.config
+	limits, create := "strict", "never"
+	if p.host.Dev {
+		limits, create = "relaxed", "messages"
+	}
+	create = cmp.Or(c.AutoCreate, create)
+	s, err := NewServer(b, Options{
+		Region: c.Region, Account: c.Account, URLBase: c.URLBase, RelaxedLimits: cmp.Or(c.Limits, limits) == "relaxed",
+		AutoCreate: create != "never", AlwaysCreate: create == "always", EncodePayloads: c.MQTTPayload == "base64",
+		Logger: p.host.Logger, Arrivals: p.host.Budget,
+		NewQueue: func(name string) core.QueueConfig {
+			q := DefaultNewQueue(name)
+			p.host.NewQueue(name, &q)
+			return q
+		},
+		Observe: func(action, code string, took time.Duration) {
+			p.latency.WithLabelValues(action, code).Observe(took.Seconds())
+		},
+	})
+	if err != nil {
+		return err
+	}
+	p.setServer(s)
+	defer p.setServer(nil)
+	group, ctx := errgroup.WithContext(ctx)
+	for _, ln := range listeners {
+		group.Go(func() error { return s.Serve(ctx, ln) })
+	}
+	<-ctx.Done()
+	return group.Wait()
+}
+
+// setServer gives s the current access keys and makes it the target of later reloads.
+func (p *Plugin) setServer(s *Server) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.server = s
+	if s != nil && p.verifier != nil {
+		s.setKeys(p.keys, p.verifier)
+	}
+}
+
+// Description holds the settings that an SQS client needs to connect.
+type Description struct {
+	URLBase string `json:"url_base,omitempty"` // prefix of queue URLs; if empty, the request's host is used
+	Account string `json:"account"`
+	Region  string `json:"region"` // region to sign requests for
+	Signed  bool   `json:"signed"` // whether requests must be signed
+}
+
+// Describe returns a [Description].
+func (p *Plugin) Describe() any {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	c := &p.config
+	return Description{
+		URLBase: c.URLBase, Account: c.Account, Region: cmp.Or(c.SigningRegion, c.Region),
+		Signed: len(c.AccessKeys) > 0 || len(p.keys) > 0,
+	}
+}
+
+// SetAttributes implements [plugins.QueuePolicy].
+func (*Plugin) SetAttributes(cfg *core.QueueConfig, attributes map[string]string) error {
+	return SetAttributes(cfg, attributes)
+}
+
+// AllowDeadLetter implements [plugins.QueuePolicy].
+func (p *Plugin) AllowDeadLetter(dlq *core.QueueConfig, source string) bool {
+	return AllowDeadLetter(p.config.Region, p.config.Account)(dlq, source)
+}
