@@ -259,7 +259,7 @@ func (r *Rights) Queue(v Verb, name string) bool {
 	for _, rules := range r.rules {
 		for i := range rules {
 			switch u := &rules[i]; {
-			case !u.queue, !strings.HasPrefix(name, u.begins), !matches(u.pattern, name):
+			case !u.queue, !strings.HasPrefix(name, u.begins), !match.Glob(u.pattern, name):
 			case u.deny:
 				return false
 			default:
@@ -268,20 +268,4 @@ func (r *Rights) Queue(v Verb, name string) bool {
 		}
 	}
 	return allowed != 0 && allowed&v == v
-}
-
-// matches tells whether a name is that of pattern, in which * stands for any text.
-func matches(pattern, name string) bool {
-	first, rest, wild := strings.Cut(pattern, "*")
-	if !wild {
-		return pattern == name
-	}
-	name, ok := strings.CutPrefix(name, first)
-	for ok && wild {
-		if first, rest, wild = strings.Cut(rest, "*"); !wild {
-			return strings.HasSuffix(name, first)
-		}
-		_, name, ok = strings.Cut(name, first)
-	}
-	return ok
 }

@@ -3,6 +3,8 @@ package access
 import (
 	"strings"
 	"testing"
+
+	"github.com/leasemq/broker/core/match"
 )
 
 const example = `
@@ -157,7 +159,7 @@ func TestNamesWithWildcards(t *testing.T) {
 		"a**":   {"a": true, "ab": true, "b": false},
 	} {
 		for name, want := range names {
-			if got := matches(pattern, name); got != want {
+			if got := match.Glob(pattern, name); got != want {
 				t.Errorf("%q is one of %q: %t", name, pattern, got)
 			}
 		}

@@ -151,3 +151,19 @@ func (t *Tree[V]) Append(dst []V, topic string) []V {
 	}
 	return dst
 }
+
+// Glob reports whether a queue name matches pattern, in which * stands for any text, including none.
+func Glob(pattern, name string) bool {
+	first, rest, wild := strings.Cut(pattern, "*")
+	if !wild {
+		return pattern == name
+	}
+	name, ok := strings.CutPrefix(name, first)
+	for ok && wild {
+		if first, rest, wild = strings.Cut(rest, "*"); !wild {
+			return strings.HasSuffix(name, first)
+		}
+		_, name, ok = strings.Cut(name, first)
+	}
+	return ok
+}

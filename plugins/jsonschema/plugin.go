@@ -1,0 +1,144 @@
+// Package jsonschema is an interceptor that rejects message bodies that fail the JSON Schema configured for
+// their destination.
+//
+// Rules match the destination of the publish. Copies that reach a queue through a topic binding, a route,
+// dead-lettering or a move task are not checked against that queue's rules.
+package jsonschema
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"runtime"
+	"sync/atomic"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/santhosh-tekuri/jsonschema/v6"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/plugins"
+)
+
+// Config holds the plugin's settings.
+type Config struct {
+	Rules []Rule `yaml:"rules" reload:"true" doc:"JSON Schemas for published message bodies. A message must satisfy every rule that matches its destination. Reloaded on SIGHUP, but adding the first rule requires a restart."`
+}
+
+// Rule applies a schema to either queues or topics.
+type Rule struct {
+	Queue      string `yaml:"queue" json:"queue,omitempty" doc:"Queue name, in which * matches any text."`
+	Topic      string `yaml:"topic" json:"topic,omitempty" doc:"Topic filter, with the wildcards + and #."`
+	SchemaFile string `yaml:"schema_file" json:"schema_file" required:"true" doc:"File containing the JSON Schema."`
+}
+
+// Validate checks the rules without reading their files.
+func (c *Config) Validate() error {
+	var errs []error
+	for i, r := range c.Rules {
+		if (r.Queue == "") == (r.Topic == "") {
+			errs = append(errs, fmt.Errorf("jsonschema.rules: rule %d must set exactly one of queue and topic", i+1))
+		} else if r.Topic != "" && match.CheckFilter(r.Topic) != nil {
+			errs = append(errs, fmt.Errorf("jsonschema.rules: rule %d has an invalid topic filter %q", i+1, r.Topic))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (r *Rule) matches(to *core.Target) bool {
+	if to.Queue != "" {
+		return match.Glob(r.Queue, to.Queue)
+	}
+	return r.Topic != "" && match.Matches(r.Topic, to.Topic)
+}
+
+type compiledRule struct {
+	Rule
+	schema *jsonschema.Schema
+}
+
+func compile(c *Config) ([]compiledRule, error) {
+	compiler := jsonschema.NewCompiler()
+	compiler.DefaultDraft(jsonschema.Draft2020)
+	compiler.UseLoader(jsonschema.SchemeURLLoader{"file": jsonschema.FileLoader{}}) // never fetch a remote $ref
+	rules := make([]compiledRule, len(c.Rules))
+	for i, r := range c.Rules {
+		schema, err := compiler.Compile(r.SchemaFile)
+		if err != nil {
+			return nil, fmt.Errorf("jsonschema.rules: %s: %w", r.SchemaFile, err)
+		}
+		rules[i] = compiledRule{r, schema}
+	}
+	return rules, nil
+}
+
+// Plugin validates published messages.
+type Plugin struct {
+	config   Config
+	rules    atomic.Pointer[[]compiledRule]
+	slots    chan struct{} // semaphore that bounds the number of parsed bodies in memory
+	rejected *prometheus.CounterVec
+}
+
+// New returns the plugin. It is disabled unless the node starts with at least one rule.
+func New() *Plugin { return new(Plugin) }
+
+// Name implements [plugins.Plugin].
+func (*Plugin) Name() string { return "jsonschema" }
+
+// Config implements [plugins.Plugin].
+func (p *Plugin) Config() any { return &p.config }
+
+// Enabled implements [plugins.Enabler].
+func (p *Plugin) Enabled() bool { return len(p.config.Rules) > 0 }
+
+// CheckFiles implements [plugins.FileChecker].
+func (p *Plugin) CheckFiles() error {
+	_, err := compile(&p.config)
+	return err
+}
+
+// Init compiles the schemas and registers the metric and the admin route.
+func (p *Plugin) Init(host plugins.Host) error {
+	p.slots = make(chan struct{}, 2*runtime.GOMAXPROCS(0))
+	p.rejected = prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "rejected_total", Help: "Messages rejected by JSON Schema validation, by schema file.",
+	}, []string{"schema"})
+	host.Admin("GET /rules", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(map[string]any{"rules": p.rules.Load()})
+	}))
+	return errors.Join(host.Metrics.Register(p.rejected), p.Reload(&p.config))
+}
+
+// Reload replaces the rules and rereads every schema file.
+func (p *Plugin) Reload(config any) error {
+	rules, err := compile(config.(*Config))
+	if err != nil {
+		return err
+	}
+	for _, r := range rules {
+		p.rejected.WithLabelValues(r.SchemaFile) // export zero, so that rate() sees the first rejection
+	}
+	p.rules.Store(&rules)
+	return nil
+}
+
+// BeforePublish implements [core.Interceptor].
+func (p *Plugin) BeforePublish(_ context.Context, _ core.Principal, to *core.Target, m *core.Message) error {
+	if to.Topic != "" && to.Retain && len(m.Body) == 0 {
+		return nil // this is the only way to clear a retained message
+	}
+	for _, r := range *p.rules.Load() {
+		if !r.matches(to) {
+			continue
+		}
+		if err := p.validate(r.schema, m.Body); err != nil {
+			p.rejected.WithLabelValues(r.SchemaFile).Inc()
+			return err
+		}
+	}
+	return nil
+}
