@@ -9,52 +9,49 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// Bounds of Arrivals.
 const (
-	arrivalSmall   = 64 << 10         // buffers up to this size do not count
-	maxArrivalWait = 10 * time.Second // for room
+	maxUnbudgetedBytes = 64 << 10         // buffers up to this size are not charged to the budget
+	maxBudgetWait      = 10 * time.Second // longest wait for capacity
 )
 
-// ErrBudgetExhausted says that too much is arriving at a time for a large message.
+// ErrBudgetExhausted reports that a large message timed out waiting for the receive budget.
 var ErrBudgetExhausted = errors.New("too many large messages are arriving: try again")
 
-// ReceiveBudget bounds the memory of large messages that have not arrived whole, of all
-// connections together.
-type ReceiveBudget struct{ room *semaphore.Weighted }
+// ReceiveBudget bounds the total memory that all connections use for partially received large messages.
+type ReceiveBudget struct{ capacity *semaphore.Weighted }
 
-// NewReceiveBudget returns one with room for that many bytes.
+// NewReceiveBudget returns a budget of the given size.
 func NewReceiveBudget(bytes int64) *ReceiveBudget {
 	return &ReceiveBudget{semaphore.NewWeighted(bytes)}
 }
 
-// Reservation is what one connection has of the room. One goroutine uses it.
+// Reservation is one connection's share of the receive budget. It is not safe for concurrent use.
 type Reservation struct {
-	Budget *ReceiveBudget // nil: there is no bound
-	has    int64
+	Budget   *ReceiveBudget // nil means unlimited
+	reserved int64
 }
 
-// Resize is called before the buffer of the connection changes its size. To grow, it waits a
-// while for others to be done, and returns ErrBudgetExhausted if they are not, or the error of ctx.
-// To shrink always works.
+// Resize must be called before the connection's read buffer is resized. Growing waits up to 10 seconds for
+// capacity, and fails with ErrBudgetExhausted or the context's error. Shrinking always succeeds.
 func (a *Reservation) Resize(ctx context.Context, size int) error {
 	if a.Budget == nil {
 		return nil
 	}
 	needs := int64(size)
-	if size <= arrivalSmall {
+	if size <= maxUnbudgetedBytes {
 		needs = 0
 	}
-	more := needs - a.has
+	more := needs - a.reserved
 	switch {
 	case more <= 0:
-		a.Budget.room.Release(-more)
-	case !a.Budget.room.TryAcquire(more):
-		waiting, cancel := context.WithTimeout(ctx, maxArrivalWait)
+		a.Budget.capacity.Release(-more)
+	case !a.Budget.capacity.TryAcquire(more):
+		waiting, cancel := context.WithTimeout(ctx, maxBudgetWait)
 		defer cancel()
-		if a.Budget.room.Acquire(waiting, more) != nil {
+		if a.Budget.capacity.Acquire(waiting, more) != nil {
 			return cmp.Or(ctx.Err(), ErrBudgetExhausted)
 		}
 	}
-	a.has = needs
+	a.reserved = needs
 	return nil
 }

@@ -10,16 +10,15 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// TestArrivalsWaitForEachOther: for a while, small ones for nobody, and none beyond the end
-// of its context.
-func TestArrivalsWaitForEachOther(t *testing.T) {
+// A large reservation waits until there is capacity, a timeout or cancellation. Small ones never wait.
+func TestReservationWaitsForCapacity(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		all := plugins.NewReceiveBudget(1 << 20)
 		resize := func(a *plugins.Reservation, size int) time.Duration {
 			t.Helper()
 			began := time.Now()
 			if err := a.Resize(t.Context(), size); err != nil {
-				t.Errorf("to %d bytes: %v", size, err)
+				t.Errorf("resize to %d bytes: %v", size, err)
 			}
 			return time.Since(began)
 		}
@@ -31,18 +30,18 @@ func TestArrivalsWaitForEachOther(t *testing.T) {
 		resize(first, 1<<20)
 		began := time.Now()
 		if err := second.Resize(t.Context(), 1<<19); !errors.Is(err, plugins.ErrBudgetExhausted) || time.Since(began) < time.Second {
-			t.Errorf("beyond the bound: %v after %v", err, time.Since(began))
+			t.Errorf("resize over budget returned %v after %v, want ErrBudgetExhausted after a wait", err, time.Since(began))
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		began = time.Now()
 		if err := second.Resize(ctx, 1<<19); !errors.Is(err, ctx.Err()) || time.Since(began) != time.Second {
-			t.Errorf("with a context that ends: %v after %v", err, time.Since(began))
+			t.Errorf("resize returned %v after %v, want the context's error after 1s", err, time.Since(began))
 		}
 		resize(second, 64<<10)
 		time.AfterFunc(time.Second, func() { resize(first, 0) })
 		if took := resize(second, 1<<20); took != time.Second {
-			t.Errorf("waited %v for who is done after a second", took)
+			t.Errorf("waited %v for capacity that was released after 1s", took)
 		}
 	})
 }

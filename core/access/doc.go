@@ -1,7 +1,7 @@
-// Package access knows who may do what with which queues and topics. A [Policy] is
-// read from a file in the format of Mosquitto's acl_file, with lines for queues besides:
+// Package access implements access control lists (ACLs) for queues and topics. A [Policy] uses the format of
+// Mosquitto's acl_file, extended with queues and groups:
 //
-//	# Who has no name:
+//	# Anonymous clients:
 //	topic read public/#
 //
 //	user worker
@@ -9,7 +9,7 @@
 //	queue readwrite orders*
 //	queue all worker-*
 //
-//	# Everybody, with %u for the user and %c for the client identifier of MQTT:
+//	# All clients; %u is the user name and %c the client ID:
 //	pattern readwrite devices/%u/#
 //
 //	group readers
@@ -20,7 +20,6 @@
 //	user *
 //	queue write audit
 //
-// What no line allows is refused, and a deny goes before all others. A Policy does not
-// change, and neither do the [Rights] that it gives: both may be used by any number of
-// goroutines.
+// Access is denied by default, and a deny rule overrides all others. Policy and [Rights] are immutable and safe
+// for concurrent use.
 package access

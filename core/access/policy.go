@@ -11,71 +11,71 @@ import (
 	"github.com/leasemq/broker/core/match"
 )
 
-// Verb is what is done, or several such.
+// Verb is a bit set of permissions.
 type Verb uint8
 
-// The verbs.
+// Permissions that a rule can grant.
 const (
-	Read   Verb = 1 << iota // subscribe to a topic; receive, look at and delete messages of a queue
+	Read   Verb = 1 << iota // subscribe to a topic; receive, peek and delete a queue's messages
 	Write                   // publish to a topic; send to a queue
 	Manage                  // create, change, bind, purge and delete a queue
 )
 
-// Bounds of a policy.
+// Limits on an ACL file.
 const (
 	MaxLines     = 1_000_000
 	maxLineBytes = match.MaxBytes + 1<<10
 )
 
-// anyone is the user whose lines are for everybody.
+// anyone is the user name whose rules apply to all clients.
 const anyone = "*"
 
-// rule is a line.
+// rule is one topic, pattern or queue line.
 type rule struct {
-	queue   bool // it is of queues, not of topics
+	queue   bool // applies to queues instead of topics
 	deny    bool
 	verbs   Verb
-	pattern string // a filter of topics, or a name of queues with * for any text
-	begins  string // so does all that pattern matches: most rules are passed over by it
+	pattern string // topic filter, or queue name in which * matches any text
+	prefix  string // literal prefix of pattern, used to skip most rules cheaply
 }
 
 func (u *rule) set(pattern string) {
-	u.pattern, u.begins = pattern, pattern
+	u.pattern, u.prefix = pattern, pattern
 	if i := strings.IndexAny(pattern, "+#"); !u.queue && i >= 0 {
-		u.begins = strings.TrimSuffix(pattern[:i], "/") // "a/#" matches "a"
+		u.prefix = strings.TrimSuffix(pattern[:i], "/") // "a/#" matches "a"
 	} else if u.queue {
-		u.begins, _, _ = strings.Cut(pattern, "*")
+		u.prefix, _, _ = strings.Cut(pattern, "*")
 	}
 }
 
-// rules are those of one user, of a group, or of everybody.
+// rules holds the rules of one user, one group or all clients.
 type rules struct {
-	plain  []rule
-	named  []rule   // with %u and %c
-	groups []*rules // that the user is a member of
+	plain     []rule
+	templates []rule   // rules that may contain %u or %c
+	groups    []*rules // groups that the user belongs to
 }
 
 func (r *rules) add(u rule, named bool) {
 	if named {
-		r.named = append(r.named, u)
+		r.templates = append(r.templates, u)
 	} else {
 		r.plain = append(r.plain, u)
 	}
 }
 
-// Policy says who may do what.
+// Policy is a parsed ACL file.
 type Policy struct {
-	users    map[string]*rules // by name; "": of those without
+	users    map[string]*rules // keyed by user name; "" is the anonymous user
 	everyone rules
 }
 
-// Parse reads a policy. Errors tell the line.
+// Parse parses an ACL file. Errors include the line number.
 func Parse(r io.Reader) (*Policy, error) {
 	p := &Policy{users: make(map[string]*rules)}
-	groups, members := make(map[string]*rules), make(map[string]int) // with a line of each
+	groups, members := make(map[string]*rules), make(map[string]int) // members maps names to line numbers
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxLineBytes)
-	user, group, n := "", (*rules)(nil), 1 // whose lines these are: those of a group, if there is one
+	user, group, n := "", (*rules)(nil), 1 // rules belong to group if it is set, otherwise to user
 	for ; lines.Scan(); n++ {
 		line := strings.TrimSpace(lines.Text())
 		if line == "" || line[0] == '#' {
@@ -101,7 +101,7 @@ func Parse(r io.Reader) (*Policy, error) {
 			return nil, fmt.Errorf("line %d: a member line names one user, without spaces", n)
 		case kind == "member" && group != nil:
 			members[rest] = n
-			if of := p.of(rest); !slices.Contains(of.groups, group) {
+			if of := p.rulesFor(rest); !slices.Contains(of.groups, group) {
 				of.groups = append(of.groups, group)
 			}
 			continue
@@ -114,7 +114,7 @@ func Parse(r io.Reader) (*Policy, error) {
 		if kind == "pattern" {
 			to = &p.everyone
 		} else if group == nil {
-			to = p.of(user)
+			to = p.rulesFor(user)
 		}
 		to.add(u, kind != "topic" && strings.Contains(u.pattern, "%"))
 	}
@@ -131,8 +131,8 @@ func Parse(r io.Reader) (*Policy, error) {
 	return p, nil
 }
 
-// of returns the rules of a user, to be changed.
-func (p *Policy) of(user string) *rules {
+// rulesFor returns the user's rule set, creating it if necessary.
+func (p *Policy) rulesFor(user string) *rules {
 	if user == anyone {
 		return &p.everyone
 	}
@@ -147,7 +147,7 @@ func (p *Policy) of(user string) *rules {
 func parseRule(kind, rest string) (rule, error) {
 	u := rule{queue: kind == "queue", verbs: Read | Write, pattern: rest}
 	if kind != "queue" && kind != "topic" && kind != "pattern" {
-		return u, errors.New("it begins with neither user, group, topic, pattern nor queue, nor is it a member of a group")
+		return u, errors.New("expected user NAME, group NAME, member NAME (inside a group), topic, pattern or queue")
 	}
 	word, name, two := strings.Cut(rest, " ")
 	known := true
@@ -171,7 +171,7 @@ func parseRule(kind, rest string) (rule, error) {
 	}
 	switch {
 	case u.pattern == "":
-		return u, fmt.Errorf("%s without a name behind it", kind)
+		return u, fmt.Errorf("%s rule is missing a name", kind)
 	case two && !known:
 		return u, fmt.Errorf("%q is nothing that may be done with a %s", word, kind)
 	case !u.queue && match.CheckFilter(u.pattern) != nil:
@@ -181,7 +181,7 @@ func parseRule(kind, rest string) (rule, error) {
 	return u, nil
 }
 
-// Named tells whether there are lines of single users.
+// Named reports whether the policy has rules for any named user.
 func (p *Policy) Named() bool {
 	for name := range p.users {
 		if name != "" {
@@ -191,8 +191,7 @@ func (p *Policy) Named() bool {
 	return false
 }
 
-// Of returns what a user may do. Both names may be empty: that of the user, and the
-// client identifier of MQTT.
+// Of returns the permissions of a user with the given client ID. Either may be empty.
 func (p *Policy) Of(user, client string) *Rights {
 	from := append([]*rules{&p.everyone}, p.everyone.groups...)
 	if own := p.users[user]; own != nil {
@@ -202,8 +201,8 @@ func (p *Policy) Of(user, client string) *Rights {
 	var named []rule
 	for _, f := range from {
 		r.rules = append(r.rules, f.plain)
-		for _, u := range f.named {
-			if u.fill(user, client) {
+		for _, u := range f.templates {
+			if u.expand(user, client) {
 				named = append(named, u)
 			}
 		}
@@ -212,9 +211,9 @@ func (p *Policy) Of(user, client string) *Rights {
 	return r
 }
 
-// fill puts names in their places. A rule does not hold for a name that is none, or
-// that would mean more than itself.
-func (u *rule) fill(user, client string) bool {
+// expand substitutes %u and %c and reports whether the rule applies. It does not if a substituted name is
+// empty or would widen the pattern with a wildcard, a level separator or a leading $.
+func (u *rule) expand(user, client string) bool {
 	special := "/+#"
 	if u.queue {
 		special = "*"
@@ -229,14 +228,14 @@ func (u *rule) fill(user, client string) bool {
 	return u.queue || strings.HasPrefix(u.pattern, "$") == strings.HasPrefix(before, "$")
 }
 
-// Rights are what one user may do. There are many of them at a time: but for what has
-// names in it, they share the rules of their policy.
+// Rights holds one client's permissions. To keep it small, all rules except expanded templates are shared
+// with the policy.
 type Rights struct {
-	rules [][]rule // everybody's, the user's, those of groups, and those with names in them
+	rules [][]rule // global, user and group rules, then expanded templates
 }
 
-// Topic tells whether all of v may be done with all topics that a filter matches. A
-// topic is a filter too.
+// Topic reports whether all permissions in v are granted on every topic that filter matches. The filter may
+// be a plain topic.
 func (r *Rights) Topic(v Verb, filter string) bool {
 	for _, rules := range r.rules {
 		for i := range rules {
@@ -244,7 +243,7 @@ func (r *Rights) Topic(v Verb, filter string) bool {
 			case u.queue:
 			case u.deny && match.Overlap(u.pattern, filter):
 				return false
-			case !u.deny && u.verbs&v != 0 && strings.HasPrefix(filter, u.begins) && match.Covers(u.pattern, filter):
+			case !u.deny && u.verbs&v != 0 && strings.HasPrefix(filter, u.prefix) && match.Covers(u.pattern, filter):
 				v &^= u.verbs
 			}
 		}
@@ -252,14 +251,14 @@ func (r *Rights) Topic(v Verb, filter string) bool {
 	return v == 0
 }
 
-// Queue tells whether all of v may be done with a queue, and with v 0 whether anything
-// may.
+// Queue reports whether all permissions in v are granted on the queue or, if v is 0, whether any permission
+// is.
 func (r *Rights) Queue(v Verb, name string) bool {
 	allowed := Verb(0)
 	for _, rules := range r.rules {
 		for i := range rules {
 			switch u := &rules[i]; {
-			case !u.queue, !strings.HasPrefix(name, u.begins), !match.Glob(u.pattern, name):
+			case !u.queue, !strings.HasPrefix(name, u.prefix), !match.Glob(u.pattern, name):
 			case u.deny:
 				return false
 			default:

@@ -56,7 +56,7 @@ func parse(t *testing.T, text string) *Policy {
 	return p
 }
 
-func TestPolicyOfTopics(t *testing.T) {
+func TestTopicPermissions(t *testing.T) {
 	p := parse(t, example)
 	for _, c := range []struct {
 		user, client string
@@ -92,7 +92,7 @@ func TestPolicyOfTopics(t *testing.T) {
 		{"", "", Read, "clock", false},
 		{"guard", "", Read, "cameras/1", true},
 		{"owl", "", Read, "cameras/1", false},
-		// Names that would be more than names.
+		// Substituted names must not widen a pattern.
 		{"+", "", Read, "devices/lamp/up", false},
 		{"#", "", Read, "devices/lamp", false},
 		{"lamp/up", "", Read, "devices/lamp/up/a", false},
@@ -102,12 +102,12 @@ func TestPolicyOfTopics(t *testing.T) {
 		{"", "", Read, "devices//up", false},
 	} {
 		if got := p.Of(c.user, c.client).Topic(c.verb, c.filter); got != c.want {
-			t.Errorf("user %q, client %q: %d of %q: %t", c.user, c.client, c.verb, c.filter, got)
+			t.Errorf("user %q, client %q: Topic(%d, %q) = %t", c.user, c.client, c.verb, c.filter, got)
 		}
 	}
 }
 
-func TestPolicyOfQueues(t *testing.T) {
+func TestQueuePermissions(t *testing.T) {
 	p := parse(t, example)
 	for _, c := range []struct {
 		user string
@@ -143,7 +143,7 @@ func TestPolicyOfQueues(t *testing.T) {
 		{"lamp", Read, "alarms", false},
 	} {
 		if got := p.Of(c.user, "").Queue(c.verb, c.name); got != c.want {
-			t.Errorf("user %q: %d of %q: %t", c.user, c.verb, c.name, got)
+			t.Errorf("user %q: Queue(%d, %q) = %t", c.user, c.verb, c.name, got)
 		}
 	}
 }
@@ -160,13 +160,13 @@ func TestNamesWithWildcards(t *testing.T) {
 	} {
 		for name, want := range names {
 			if got := match.Glob(pattern, name); got != want {
-				t.Errorf("%q is one of %q: %t", name, pattern, got)
+				t.Errorf("name %q matches pattern %q = %t", name, pattern, got)
 			}
 		}
 	}
 }
 
-func TestMalformedPoliciesAreRefused(t *testing.T) {
+func TestMalformedPoliciesAreRejected(t *testing.T) {
 	for text, want := range map[string]string{
 		"user":                       "line 1: it begins with neither",
 		"group":                      "line 1: it begins with neither",
@@ -189,7 +189,7 @@ func TestMalformedPoliciesAreRefused(t *testing.T) {
 	}
 }
 
-// BenchmarkRights is a look at a topic and one at a queue, with ten rules.
+// BenchmarkRights measures one topic check and one queue check against about ten rules.
 func BenchmarkRights(b *testing.B) {
 	p, err := Parse(strings.NewReader(example))
 	if err != nil {

@@ -2,13 +2,12 @@ package match
 
 import "strings"
 
-// Covers tells whether a filter matches all topics that another one matches, both
-// valid. A topic is a filter too.
+// Covers reports whether filter matches every topic that other matches. Both must be valid filters or topics.
 func Covers(filter, other string) bool {
 	if strings.HasPrefix(other, "$") && isWild(filter) {
 		return false
 	}
-	filter, other = explicit(filter), explicit(other)
+	filter, other = normalize(filter), normalize(other)
 	for {
 		have, filterRest, filterMore := strings.Cut(filter, "/")
 		if have == "#" {
@@ -27,12 +26,12 @@ func Covers(filter, other string) bool {
 	}
 }
 
-// Overlap tells whether there are topics that both of two valid filters match.
+// Overlap reports whether some topic matches both filters, which must be valid.
 func Overlap(a, b string) bool {
 	if isWild(a) && strings.HasPrefix(b, "$") || isWild(b) && strings.HasPrefix(a, "$") {
 		return false
 	}
-	a, b = explicit(a), explicit(b)
+	a, b = normalize(a), normalize(b)
 	for {
 		x, aRest, aMore := strings.Cut(a, "/")
 		y, bRest, bMore := strings.Cut(b, "/")
@@ -57,9 +56,9 @@ func isWild(filter string) bool {
 	return strings.HasPrefix(filter, "+") || strings.HasPrefix(filter, "#")
 }
 
-// explicit writes the filters whose "#" stands for one level at least as such: there is
-// no empty topic that they would match besides.
-func explicit(filter string) string {
+// normalize rewrites "#" and "/#" to make explicit that their "#" matches at least one level, since the empty
+// topic is invalid.
+func normalize(filter string) string {
 	switch filter {
 	case "#":
 		return "+/#"

@@ -7,10 +7,10 @@ import (
 	"github.com/leasemq/broker/core/match"
 )
 
-// names returns all that some levels come to, joined by '/', up to a number of them.
-func names(levels []string, most int) []string {
+// names returns every sequence of up to maxDepth levels, joined by '/'.
+func names(levels []string, maxDepth int) []string {
 	out := slices.Clone(levels)
-	for last := out; most > 1; most-- {
+	for last := out; maxDepth > 1; maxDepth-- {
 		var next []string
 		for _, name := range last {
 			for _, level := range levels {
@@ -22,8 +22,7 @@ func names(levels []string, most int) []string {
 	return out
 }
 
-// TestCoversAndOverlapFollowFromMatches holds all pairs of small filters against the
-// topics that each of them matches.
+// For all pairs of short filters, Covers and Overlap must agree with a brute-force search using Matches.
 func TestCoversAndOverlapFollowFromMatches(t *testing.T) {
 	topics := slices.DeleteFunc(names([]string{"a", "b", "$a", ""}, 4), func(s string) bool { return match.CheckTopic(s) != nil })
 	filters := slices.DeleteFunc(names([]string{"a", "$a", "", "+", "#"}, 3), func(s string) bool { return match.CheckFilter(s) != nil })

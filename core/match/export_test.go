@@ -1,6 +1,6 @@
 package match
 
-// Bare tells whether no node is left.
-func (t *Tree[V]) Bare() bool {
+// Empty reports whether every node has been pruned.
+func (t *Tree[V]) Empty() bool {
 	return t.root.empty()
 }

@@ -1,15 +1,12 @@
-// Package match finds the filters that match the name of a topic.
+// Package match matches topics against filters, and queue names against patterns.
 //
-// A topic is levels joined by '/', of which each may be empty. In a filter a
-// level '+' stands for any one level, and '#' as the last level for any number
-// of them, none included: "a/#" matches "a", "a/b" and "a/b/c". A filter that
-// begins with a wildcard does not match topics that begin with '$', which are
-// the broker's own. These are the rules of MQTT; the wildcards of STOMP, '*' and
-// '>', are the same under other names, which its frontend translates.
+// A topic is a sequence of possibly empty levels joined by '/'. Filters follow MQTT: '+' matches one level,
+// and a final '#' matches zero or more, so "a/#" matches "a", "a/b" and "a/b/c". A filter that begins with a
+// wildcard does not match system topics, which begin with '$'. Frontends translate other wildcard syntaxes to
+// this one.
 //
-// A [Tree] is made for many matches and few changes: a match takes a lock that
-// it shares with others, walks what can match and nothing else, and allocates
-// nothing.
+// A [Tree] is optimized for lookups: they take a read lock, visit only branches that can match, and do not
+// allocate.
 package match
 
 import (
@@ -19,33 +16,33 @@ import (
 	"unicode/utf8"
 )
 
-// Bounds of a topic and of a filter.
+// Limits on topics and filters.
 const (
 	MaxBytes  = 65535 // bytes of UTF-8
 	MaxLevels = 128
 )
 
-// What CheckTopic and CheckFilter say.
+// Errors returned by CheckTopic and CheckFilter.
 var (
 	ErrTopic  = errors.New("topic is not valid")
 	ErrFilter = errors.New("topic filter is not valid")
 )
 
-// CheckTopic tells whether a message can be published to topic.
+// CheckTopic returns ErrTopic unless topic is valid for publishing.
 func CheckTopic(topic string) error {
-	if !sound(topic) || strings.ContainsAny(topic, "+#") {
+	if !wellFormed(topic) || strings.ContainsAny(topic, "+#") {
 		return ErrTopic
 	}
 	return nil
 }
 
-// CheckFilter tells whether filter can be matched. A topic is a filter too.
+// CheckFilter returns ErrFilter unless filter is valid. Every valid topic is also a valid filter.
 func CheckFilter(filter string) error {
-	if !sound(filter) {
+	if !wellFormed(filter) {
 		return ErrFilter
 	}
 	if strings.IndexByte(filter, '#') < 0 && strings.IndexByte(filter, '+') < 0 {
-		return nil // as most are, and there may be very many
+		return nil // fast path: most filters have no wildcards
 	}
 	for rest, more := filter, true; more; {
 		var level string
@@ -58,12 +55,12 @@ func CheckFilter(filter string) error {
 	return nil
 }
 
-func sound(name string) bool {
+func wellFormed(name string) bool {
 	return name != "" && len(name) <= MaxBytes && strings.Count(name, "/") < MaxLevels &&
 		utf8.ValidString(name) && strings.IndexByte(name, 0) < 0
 }
 
-// Matches tells whether a filter matches a topic, both valid.
+// Matches reports whether filter matches topic. Both must be valid.
 func Matches(filter, topic string) bool {
 	if strings.HasPrefix(topic, "$") && (strings.HasPrefix(filter, "+") || strings.HasPrefix(filter, "#")) {
 		return false
@@ -86,16 +83,14 @@ func Matches(filter, topic string) bool {
 	}
 }
 
-// Tree holds values under filters. It is safe for concurrent use. The zero value
-// is empty.
+// Tree is a trie that maps filters to sets of values. It is safe for concurrent use. The zero value is empty.
 type Tree[V comparable] struct {
 	mu    sync.RWMutex
 	root  node[V]
 	pairs int
 }
 
-// Insert adds v under filter, which must be valid, and tells whether it was not
-// there yet.
+// Insert adds v under filter, which must be valid, and reports whether the pair is new.
 func (t *Tree[V]) Insert(filter string, v V) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -108,7 +103,7 @@ func (t *Tree[V]) Insert(filter string, v V) bool {
 			at = &n.below
 			break
 		}
-		n = n.make(level)
+		n = n.ensureChild(level)
 		at = &n.here
 	}
 	if !at.add(v) {
@@ -118,7 +113,7 @@ func (t *Tree[V]) Insert(filter string, v V) bool {
 	return true
 }
 
-// Remove takes v away from under filter, and tells whether it was there.
+// Remove removes v from filter and reports whether it was present.
 func (t *Tree[V]) Remove(filter string, v V) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -129,15 +124,15 @@ func (t *Tree[V]) Remove(filter string, v V) bool {
 	return true
 }
 
-// Len returns how many pairs of a filter and a value there are.
+// Len returns the number of filter-value pairs.
 func (t *Tree[V]) Len() int {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.pairs
 }
 
-// Append appends to dst the values of all filters that match topic, which must
-// be valid. A value that is there under several filters is appended for each.
+// Append appends to dst the values of all filters that match topic, which must be valid. A value appears once
+// per matching filter.
 func (t *Tree[V]) Append(dst []V, topic string) []V {
 	t.mu.RLock()
 	defer t.mu.RUnlock()

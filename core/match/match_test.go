@@ -101,8 +101,8 @@ func TestChecks(t *testing.T) {
 	}
 }
 
-// TestTreeIsAList compares the tree with a list of filters under random changes.
-func TestTreeIsAList(t *testing.T) {
+// The tree must agree with a linear scan after random insertions and removals.
+func TestTreeAgreesWithLinearScan(t *testing.T) {
 	type pair struct {
 		filter string
 		v      int
@@ -155,13 +155,13 @@ func TestTreeIsAList(t *testing.T) {
 		for p := range list {
 			tree.Remove(p.filter, p.v)
 		}
-		if !tree.Bare() {
+		if !tree.Empty() {
 			t.Errorf("seed %d: nodes are left in an empty tree", seed)
 		}
 	}
 }
 
-// TestManyValuesOfOneFilter crosses the bound from which values are indexed.
+// This test has enough values to exceed indexThreshold.
 func TestManyValuesOfOneFilter(t *testing.T) {
 	var tree match.Tree[int]
 	for i := range 1000 {
@@ -188,7 +188,7 @@ func TestConcurrentUse(t *testing.T) {
 				f := fmt.Sprintf("a/%d/+", j%10)
 				tree.Insert(f, i)
 				if !slices.Contains(tree.Append(nil, fmt.Sprintf("a/%d/x", j%10)), i) {
-					t.Error("what was inserted does not match")
+					t.Error("the inserted filter does not match")
 				}
 				tree.Remove(f, i)
 			}
@@ -197,15 +197,14 @@ func TestConcurrentUse(t *testing.T) {
 	wg.Wait()
 }
 
-// TestMatchAllocatesNothing holds the promise of the package comment.
 func TestMatchAllocatesNothing(t *testing.T) {
 	var tree match.Tree[int]
 	for i := range 1000 {
 		tree.Insert(fmt.Sprintf("a/%d/+/#", i), i)
 	}
-	room := make([]int, 0, 8)
-	if n := testing.AllocsPerRun(100, func() { room = tree.Append(room[:0], "a/500/b/c") }); n != 0 {
-		t.Errorf("%v allocations a match", n)
+	buf := make([]int, 0, 8)
+	if n := testing.AllocsPerRun(100, func() { buf = tree.Append(buf[:0], "a/500/b/c") }); n != 0 {
+		t.Errorf("%v allocations per match, want 0", n)
 	}
 }
 
@@ -219,16 +218,16 @@ func FuzzMatches(f *testing.F) {
 		var tree match.Tree[int]
 		tree.Insert(filter, 1)
 		if got, want := len(tree.Append(nil, topic)) == 1, match.Matches(filter, topic); got != want {
-			t.Errorf("%q and %q: the tree says %t, Matches %t", filter, topic, got, want)
+			t.Errorf("filter %q, topic %q: tree = %t, Matches = %t", filter, topic, got, want)
 		}
-		if !tree.Remove(filter, 1) || !tree.Bare() {
+		if !tree.Remove(filter, 1) || !tree.Empty() {
 			t.Errorf("%q is not removed", filter)
 		}
 	})
 }
 
-// BenchmarkMatch matches among a million filters: one a device, for a quarter of
-// them with wildcards, and a few that match many topics.
+// BenchmarkMatch searches a million per-device filters, a quarter of them with wildcards, and two broad
+// filters.
 func BenchmarkMatch(b *testing.B) {
 	const filters = 1_000_000
 	var tree match.Tree[int32]
@@ -247,12 +246,12 @@ func BenchmarkMatch(b *testing.B) {
 		n := rand.IntN(filters)
 		topics[i] = fmt.Sprintf("site/%d/device/%d/state", n%1000, n)
 	}
-	room := make([]int32, 0, 8)
+	buf := make([]int32, 0, 8)
 	b.ReportAllocs()
 	b.ResetTimer()
 	for i := 0; b.Loop(); i++ {
-		if room = tree.Append(room[:0], topics[i%len(topics)]); len(room) != 3 {
-			b.Fatalf("%d matches", len(room))
+		if buf = tree.Append(buf[:0], topics[i%len(topics)]); len(buf) != 3 {
+			b.Fatalf("%d matches", len(buf))
 		}
 	}
 }

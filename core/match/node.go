@@ -5,25 +5,24 @@ import (
 	"strings"
 )
 
-// kidsFew is up to how many children are looked through one by one.
-const kidsFew = 8
+// maxLinearChildren is the number of children above which a node switches from a slice to a map.
+const maxLinearChildren = 8
 
-// node is one level of the filters that begin alike. A node without values and
-// children does not stay.
+// node is one level of the trie. Nodes without values or children are pruned.
 type node[V comparable] struct {
-	few   []kid[V]            // children by their level, at most kidsFew, or
-	many  map[string]*node[V] // when there are more
-	plus  *node[V]            // the child of '+'
-	here  set[V]              // of filters that end here
-	below set[V]              // of filters that end in '#' behind this level
+	few   []edge[V]           // children, while there are at most maxLinearChildren
+	many  map[string]*node[V] // replaces few when there are more children
+	plus  *node[V]            // child for the '+' wildcard
+	here  set[V]              // values of filters that end at this node
+	below set[V]              // values of filters that continue with '#'
 }
 
-type kid[V comparable] struct {
+type edge[V comparable] struct {
 	level string
 	node  *node[V]
 }
 
-// child returns the child of a level, nil if there is none.
+// child returns the child for a literal level, or nil.
 func (n *node[V]) child(level string) *node[V] {
 	if n.many != nil {
 		return n.many[level]
@@ -36,8 +35,8 @@ func (n *node[V]) child(level string) *node[V] {
 	return nil
 }
 
-// make returns the child of a level of a filter, a new one if there is none.
-func (n *node[V]) make(level string) *node[V] {
+// ensureChild returns the child for a filter level, creating it if necessary.
+func (n *node[V]) ensureChild(level string) *node[V] {
 	if level == "+" {
 		if n.plus == nil {
 			n.plus = new(node[V])
@@ -48,14 +47,14 @@ func (n *node[V]) make(level string) *node[V] {
 	if c != nil {
 		return c
 	}
-	c, level = new(node[V]), strings.Clone(level) // not the whole filter
+	c, level = new(node[V]), strings.Clone(level) // avoid retaining the whole filter string
 	switch {
 	case n.many != nil:
 		n.many[level] = c
-	case len(n.few) < kidsFew:
-		n.few = append(n.few, kid[V]{level, c})
+	case len(n.few) < maxLinearChildren:
+		n.few = append(n.few, edge[V]{level, c})
 	default:
-		n.many = make(map[string]*node[V], 2*kidsFew)
+		n.many = make(map[string]*node[V], 2*maxLinearChildren)
 		for _, k := range n.few {
 			n.many[k.level] = k.node
 		}
@@ -64,8 +63,8 @@ func (n *node[V]) make(level string) *node[V] {
 	return c
 }
 
-// match appends what is below n for the levels of topic that are left. more says
-// that there are any.
+// match appends the values in n's subtree that match the remaining levels in topic. If more is false, no
+// levels remain.
 func (n *node[V]) match(dst []V, topic string, more bool) []V {
 	dst = n.below.append(dst)
 	if !more {
@@ -81,8 +80,7 @@ func (n *node[V]) match(dst []V, topic string, more bool) []V {
 	return dst
 }
 
-// remove takes v away from under the rest of a filter, and with it the nodes
-// that nothing needs any more.
+// remove removes v from the node at the remaining filter levels and prunes empty nodes.
 func (n *node[V]) remove(filter string, more bool, v V) bool {
 	if !more {
 		return n.here.remove(v)
@@ -109,7 +107,7 @@ func (n *node[V]) remove(filter string, more bool, v V) bool {
 			n.many = nil
 		}
 	default:
-		n.few = slices.DeleteFunc(n.few, func(k kid[V]) bool { return k.level == level })
+		n.few = slices.DeleteFunc(n.few, func(k edge[V]) bool { return k.level == level })
 	}
 	return true
 }
@@ -118,30 +116,30 @@ func (n *node[V]) empty() bool {
 	return len(n.few) == 0 && len(n.many) == 0 && n.plus == nil && n.here.len() == 0 && n.below.len() == 0
 }
 
-// set is the values of one filter, in the order that they came but for removals.
-// It is small: nearly all are empty or have one.
-type set[V comparable] struct{ more *values[V] }
+// set holds the values of one filter, in insertion order until one is removed. It is a single pointer because
+// most sets are empty or hold one value.
+type set[V comparable] struct{ items *values[V] }
 
 type values[V comparable] struct {
 	list  []V
-	index map[V]int // when there are many
+	index map[V]int // positions in list; nil for small sets
 }
 
-// indexFrom is from how many values on an index finds them.
-const indexFrom = 32
+// indexThreshold is the size at which a set builds its index.
+const indexThreshold = 32
 
 func (s *set[V]) len() int {
-	if s.more == nil {
+	if s.items == nil {
 		return 0
 	}
-	return len(s.more.list)
+	return len(s.items.list)
 }
 
 func (s *set[V]) append(dst []V) []V {
-	if s.more == nil {
+	if s.items == nil {
 		return dst
 	}
-	return append(dst, s.more.list...)
+	return append(dst, s.items.list...)
 }
 
 func (v *values[V]) find(x V) int {
@@ -155,11 +153,11 @@ func (v *values[V]) find(x V) int {
 }
 
 func (s *set[V]) add(x V) bool {
-	if s.more == nil {
-		s.more = &values[V]{list: []V{x}}
+	if s.items == nil {
+		s.items = &values[V]{list: []V{x}}
 		return true
 	}
-	v := s.more
+	v := s.items
 	if v.find(x) >= 0 {
 		return false
 	}
@@ -167,8 +165,8 @@ func (s *set[V]) add(x V) bool {
 	switch {
 	case v.index != nil:
 		v.index[x] = len(v.list) - 1
-	case len(v.list) == indexFrom:
-		v.index = make(map[V]int, 2*indexFrom)
+	case len(v.list) == indexThreshold:
+		v.index = make(map[V]int, 2*indexThreshold)
 		for i, x := range v.list {
 			v.index[x] = i
 		}
@@ -176,12 +174,12 @@ func (s *set[V]) add(x V) bool {
 	return true
 }
 
-// remove puts the last value into the place of x.
+// remove deletes x by moving the last value into its position.
 func (s *set[V]) remove(x V) bool {
-	if s.more == nil {
+	if s.items == nil {
 		return false
 	}
-	v := s.more
+	v := s.items
 	i := v.find(x)
 	if i < 0 {
 		return false
@@ -194,7 +192,7 @@ func (s *set[V]) remove(x V) bool {
 	}
 	clear(v.list[last:])
 	if v.list = v.list[:last]; last == 0 {
-		s.more = nil
+		s.items = nil
 	}
 	return true
 }

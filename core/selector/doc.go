@@ -1,38 +1,31 @@
-// Package selector parses and evaluates message selectors: the conditions of
-// SQL-92 that JMS 1.1 (section 3.8.1) and JMS 2.0 define.
+// Package selector parses and evaluates message selectors, the subset of SQL-92 conditions defined by JMS 1.1
+// (section 3.8.1) and JMS 2.0.
 //
-// A selector is made by [Parse], never changes, and may be used by any number of
-// goroutines. [Selector.Match] allocates nothing.
+// A [Selector] is immutable and safe for concurrent use. [Selector.Match] does not allocate.
 //
-// # What is accepted
+// # Syntax
 //
-//   - AND, OR, NOT with parentheses; = <> < <= > >=; + - * / and signs; BETWEEN,
-//     IN, LIKE with ESCAPE and IS NULL, each with NOT. Words are read in any case.
-//   - Literals: 'text' (a quote in it is doubled), 57, 0x1F, 017, 7L, 7., -95.7, .5, 7E3,
-//     TRUE and FALSE.
-//   - Identifiers begin with a letter, _ or $ and go on with those and digits; they
-//     are compared byte for byte. One in double quotes, such as "content-type", may
-//     hold any other sign but a double quote, as headers of STOMP need.
-//   - Beyond JMS: numbers in the list of IN, and the prefixes of ActiveMQ:
-//     "hyphenated_props:" lets identifiers hold hyphens, and then a minus needs a
-//     space before it; "convert_string_expressions:" asks for what is done anyway.
-//   - JMSDestination, JMSReplyTo, JMSExpiration and JMSRedelivered are refused, as
-//     JMS demands, and so is JMSXDeliveryCount: it changes, what a selector says of
-//     a message does not.
+//   - Operators: AND, OR, NOT and parentheses; = <> < <= > >=; + - * / and unary signs; BETWEEN, IN, LIKE with
+//     ESCAPE, and IS NULL, each with an optional NOT. Keywords are case-insensitive.
+//   - Literals: 'text' (double a quote to escape it), 57, 0x1F, 017, 7L, 7., -95.7, .5, 7E3, TRUE and FALSE.
+//   - Identifiers are case-sensitive and consist of letters, _, $ and non-leading digits. A double-quoted
+//     identifier, such as "content-type", may contain any character.
+//   - Extensions to JMS: numbers in IN lists, and two ActiveMQ prefixes. "hyphenated_props:" allows hyphens in
+//     identifiers, so a minus then needs a space before it. "convert_string_expressions:" is always in effect.
+//   - JMSDestination, JMSReplyTo, JMSExpiration and JMSRedelivered are rejected, as JMS requires. So is
+//     JMSXDeliveryCount, because a selector's result for a message must never change.
 //
 // # Values
 //
-// Logic has three values. What is not there is unknown, and so is all that is
-// computed from it; only TRUE selects a message. NOT of unknown is unknown.
+// Logic is three-valued. A missing property is unknown, as is any result that depends on it, including its
+// negation. Only TRUE selects a message.
 //
-// Integers are 64 bits wide and wrap as in Java; with a float they become one. A
-// division of integers is one of integers; by zero it is unknown.
+// Integers are 64 bits wide and wrap on overflow, as in Java. They are promoted when combined with a float.
+// Integer division truncates, and integer division by zero is unknown.
 //
-// Headers of STOMP are strings. As in ActiveMQ with its conversion turned on, a
-// string that meets a number is read as a number, in decimal with an optional
-// exponent: count > 5 holds for a header "7". One that is no number is a value of
-// another type: by JMS the comparison is then false, = and <> alike; in arithmetic
-// it is unknown. "true" and "false", in any case, meet booleans in the same way.
-// Two strings are compared by = and <> only, byte for byte; the other comparisons
-// take both sides for numbers. LIKE is for strings; of a number it is false.
+// STOMP headers are strings. As in ActiveMQ with string conversion enabled, a string used with a number is
+// parsed as a decimal with an optional exponent, so count > 5 is true for the header value "7". If parsing
+// fails, comparisons are false (both = and <>) and arithmetic is unknown. Likewise, "true" and "false" convert
+// to booleans, ignoring case. Between two strings, = and <> compare bytes, and the other comparisons convert
+// both sides to numbers. LIKE is false for a number.
 package selector

@@ -13,15 +13,15 @@ func (n *node) eval(get func(name string) (Value, bool)) Value {
 	case opNot:
 		return not(condition(n.a.eval(get)))
 	case opAnd, opOr:
-		return n.evalJoin(get)
+		return n.evalLogical(get)
 	case opBetween:
 		return n.evalBetween(get)
 	case opIn:
-		return n.flip(n.evalIn(n.a.eval(get)))
+		return n.applyNot(n.evalIn(n.a.eval(get)))
 	case opLike:
-		return n.flip(n.evalLike(n.a.eval(get)))
+		return n.applyNot(n.evalLike(n.a.eval(get)))
 	case opIsNull:
-		return n.flip(Bool(n.a.eval(get).unknown()))
+		return n.applyNot(Bool(n.a.eval(get).unknown()))
 	case opNegate, opPlus:
 		return n.evalSign(n.a.eval(get))
 	case opAdd, opSubtract, opMultiply, opDivide:
@@ -30,7 +30,7 @@ func (n *node) eval(get func(name string) (Value, bool)) Value {
 	return compare(n.op, n.a.eval(get), n.b.eval(get))
 }
 
-// condition takes a value for a condition. One of another type is false.
+// condition converts v to a boolean or unknown. A value that cannot be converted is false.
 func condition(v Value) Value {
 	if v.kind == kindBool || v.kind == kindUnknown {
 		return v
@@ -46,16 +46,16 @@ func not(v Value) Value {
 	return Bool(!v.isTrue())
 }
 
-// flip applies the NOT of a predicate.
-func (n *node) flip(v Value) Value {
+// applyNot inverts v if the predicate is negated, as in NOT LIKE.
+func (n *node) applyNot(v Value) Value {
 	if n.negated {
 		return not(v)
 	}
 	return v
 }
 
-func (n *node) evalJoin(get func(name string) (Value, bool)) Value {
-	decides := n.op == opOr // the value that needs no other
+func (n *node) evalLogical(get func(name string) (Value, bool)) Value {
+	decides := n.op == opOr // the operand value that short-circuits
 	a := condition(n.a.eval(get))
 	if !a.unknown() && a.isTrue() == decides {
 		return a
@@ -73,11 +73,11 @@ func (n *node) evalBetween(get func(name string) (Value, bool)) Value {
 	high := compare(opLessEqual, v, n.c.eval(get))
 	switch {
 	case low.isFalse() || high.isFalse():
-		return n.flip(Bool(false))
+		return n.applyNot(Bool(false))
 	case low.unknown() || high.unknown():
 		return Value{}
 	}
-	return n.flip(Bool(true))
+	return n.applyNot(Bool(true))
 }
 
 func (n *node) evalIn(v Value) Value {
@@ -117,14 +117,14 @@ func negate(v Value) Value {
 	return Float(-v.float())
 }
 
-// compare compares two values. Those of unlike types are neither equal nor not.
+// compare applies a comparison operator. For incompatible types, both = and <> are false.
 func compare(o op, a, b Value) Value {
 	if a.unknown() || b.unknown() {
 		return Value{}
 	}
 	if o == opEqual || o == opNotEqual {
-		same, alike := equal(a, b)
-		return Bool(alike && same == (o == opEqual))
+		same, compatible := equal(a, b)
+		return Bool(compatible && same == (o == opEqual))
 	}
 	a, ok := a.number()
 	if !ok {
@@ -151,9 +151,8 @@ func ordered[T int64 | float64](o op, a, b T) bool {
 	return a >= b
 }
 
-// equal compares two values that are there. alike is false when their types
-// cannot be brought together.
-func equal(a, b Value) (same, alike bool) {
+// equal compares two known values. compatible is false if they cannot be converted to a common type.
+func equal(a, b Value) (same, compatible bool) {
 	switch {
 	case a.kind == kindString && b.kind == kindString:
 		return a.text == b.text, true
@@ -178,7 +177,7 @@ func equal(a, b Value) (same, alike bool) {
 	return a.float() == b.float(), true
 }
 
-// calculate does arithmetic as Java does it.
+// calculate applies an arithmetic operator with Java semantics.
 func calculate(o op, a, b Value) Value {
 	a, ok := a.number()
 	if !ok {

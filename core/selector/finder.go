@@ -5,22 +5,21 @@ import (
 	"unicode/utf8"
 )
 
-// finderWords is how many words have a bit for each rune of a pattern.
+// finderWords is the number of 64-bit words needed for one bit per pattern rune.
 const finderWords = maxPatternBytes / 64
 
-// finder finds a piece of a pattern that has signs for any one rune. It compares all
-// places at once: bit i of its state says that the runes up to here fit the first i+1
-// of the piece. To try place after place takes the length of the text times that of
-// the piece, and a text and a pattern can be made for that.
+// finder searches for a pattern segment that contains _ wildcards, using the shift-and (bitap) algorithm. Bit
+// i of the state is set if the last i+1 runes of the input match the first i+1 of the segment. A naive search
+// would take O(text length × segment length) on crafted input.
 type finder struct {
-	runes []rune                // those of the piece, sorted
-	masks [][finderWords]uint64 // for each of runes, and then for all others: where in the piece it fits
-	last  int                   // bit of the last rune of the piece
+	runes []rune                // distinct runes of the segment, sorted
+	masks [][finderWords]uint64 // segment positions that each rune matches; the last mask is for all other runes
+	last  int                   // bit index of the segment's last rune
 }
 
 func newFinder(parts []string) *finder {
 	f := &finder{last: -1}
-	var free [finderWords]uint64 // where any rune fits
+	var free [finderWords]uint64 // positions of the _ wildcards
 	for i, part := range parts {
 		if i > 0 {
 			f.last++
@@ -51,14 +50,14 @@ func newFinder(parts []string) *finder {
 	return f
 }
 
-// after returns what follows the first place of s at which the piece fits.
+// after returns the text that follows the segment's first match in s.
 func (f *finder) after(s string) (string, bool) {
 	var state [finderWords]uint64
 	for len(s) > 0 {
 		r, size := utf8.DecodeRuneInString(s)
 		n, known := slices.BinarySearch(f.runes, r)
 		if !known || r == utf8.RuneError && size == 1 {
-			n = len(f.runes) // a byte that is no rune is one that nothing names
+			n = len(f.runes) // other runes and invalid UTF-8 match only wildcards
 		}
 		mask, carry := &f.masks[n], uint64(1)
 		for i := range f.last/64 + 1 {

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// FuzzParse looks for texts that make the parser or a match panic, or take long,
-// and for conditions that hold together with their opposite.
+// FuzzParse checks that parsing and matching neither panic nor run long, and that a selector and its negation
+// never both match.
 func FuzzParse(f *testing.F) {
 	for _, s := range []string{
 		"", "a = 1", "a > 5 AND b LIKE '%x_y%' ESCAPE '!' OR NOT (c IN ('x', -1) AND d IS NOT NULL)", "-9223372036854775808 / a = 0x1F",
@@ -38,11 +38,11 @@ func FuzzParse(f *testing.F) {
 		}
 		matched := s.Match(get)
 		if not := (&Selector{root: &node{op: opNot, a: rootOf(s)}}); s != nil && matched && not.Match(get) {
-			t.Errorf("%q holds and does not", text)
+			t.Errorf("%q and its negation both match", text)
 		}
 		if name, value, ok := s.Equality(); ok && matched {
 			if v, _ := get(name); v != String(value) {
-				t.Errorf("%q selects a message of which %s is not %q", text, name, value)
+				t.Errorf("%q matches although %s is not %q", text, name, value)
 			}
 		}
 		if took := time.Since(began); took > time.Second {
@@ -65,8 +65,7 @@ func FuzzLike(f *testing.F) {
 	f.Add("_%_", "äö")
 	f.Add("x%b_d%__%z", "xabcdbbddyzz")
 	f.Add("%a__ä%", "aaaaäa")
-	// Pieces that end in another word of their finder; a text of which every place
-	// nearly fits.
+	// Segments that span several words of finder state, with text that almost matches at every position.
 	f.Add("%"+strings.Repeat("a_", 64)+"b%", strings.Repeat("a", 5000)+"b")
 	f.Add("%"+strings.Repeat("a_", 250)+"b%", strings.Repeat("a", 5000))
 	f.Fuzz(func(t *testing.T, text, s string) {

@@ -9,42 +9,42 @@ import (
 	"unicode/utf8"
 )
 
-// blanks are what may stand between tokens.
-const blanks = " \t\n\f\r"
+// whitespace lists the characters that may separate tokens.
+const whitespace = " \t\n\f\r"
 
-// tokenKind says what a token is. Signs and words have their own spelling.
+// tokenKind classifies a token. Individual symbols and keywords are identified by token.text.
 type tokenKind uint8
 
 const (
 	tokenEnd tokenKind = iota
-	tokenSign
-	tokenWord // one of the reserved words, in capitals
+	tokenSymbol
+	tokenKeyword // a reserved word, converted to uppercase
 	tokenName
 	tokenString
 	tokenNumber
 )
 
 type token struct {
-	kind  tokenKind
-	at    int    // where it begins
-	text  string // sign, word, name, or the string itself
-	value Value  // of a number
-	least bool   // the number is 1<<63: with a minus before it, the least integer
+	kind   tokenKind
+	at     int    // byte offset in the selector
+	text   string // the symbol, keyword, identifier or unquoted string
+	value  Value  // set for tokenNumber
+	minInt bool   // the number is 1<<63, which is valid only after a minus sign
 }
 
 // lexer splits a selector into tokens.
 type lexer struct {
 	text    string
 	at      int
-	hyphens bool // names may hold hyphens
+	hyphens bool // identifiers may contain hyphens
 }
 
-// syntaxError reports what is wrong at a position of the text.
+// syntaxError returns an ErrSyntax for the given byte offset.
 func syntaxError(at int, format string, args ...any) error {
 	return fmt.Errorf("%w: position %d: %s", ErrSyntax, at+1, fmt.Sprintf(format, args...))
 }
 
-// reserved tells whether a word in capitals cannot be a name.
+// reserved reports whether an uppercase word is a keyword.
 func reserved(word string) bool {
 	switch word {
 	case "AND", "BETWEEN", "ESCAPE", "FALSE", "IN", "IS", "LIKE", "NOT", "NULL", "OR", "TRUE":
@@ -55,7 +55,7 @@ func reserved(word string) bool {
 
 // next returns the next token.
 func (l *lexer) next() (token, error) {
-	rest := strings.TrimLeft(l.text[l.at:], blanks)
+	rest := strings.TrimLeft(l.text[l.at:], whitespace)
 	l.at = len(l.text) - len(rest)
 	t := token{at: l.at}
 	if rest == "" {
@@ -76,7 +76,7 @@ func (l *lexer) next() (token, error) {
 	}
 	for _, sign := range [...]string{"<>", "<=", ">=", "<", ">", "=", "(", ")", ",", "+", "-", "*", "/"} {
 		if strings.HasPrefix(rest, sign) {
-			t.kind, t.text = tokenSign, sign
+			t.kind, t.text = tokenSymbol, sign
 			l.at += len(sign)
 			return t, nil
 		}
@@ -100,12 +100,12 @@ func (l *lexer) word(t token) token {
 	t.kind, t.text = tokenName, rest[:end]
 	l.at += end
 	if upper := strings.ToUpper(t.text); reserved(upper) {
-		t.kind, t.text = tokenWord, upper
+		t.kind, t.text = tokenKeyword, upper
 	}
 	return t
 }
 
-// quoted reads up to the closing quote; a doubled one stands for itself.
+// quoted reads up to the closing quote. A doubled quote is a literal quote.
 func (l *lexer) quoted(t token, k tokenKind, quote byte) (token, error) {
 	var b strings.Builder
 	i := l.at + 1
@@ -133,7 +133,7 @@ func (l *lexer) quoted(t token, k tokenKind, quote byte) (token, error) {
 	return t, nil
 }
 
-// number reads a literal as Java writes it.
+// number reads a numeric literal in Java syntax.
 func (l *lexer) number(t token) (token, error) {
 	s := l.text[l.at:]
 	t.kind = tokenNumber
@@ -167,8 +167,8 @@ func (l *lexer) number(t token) (token, error) {
 		base, body = 8, body[1:]
 	}
 	n, err := strconv.ParseUint(body, base, 64)
-	t.least = n == 1<<63 && base == 10
-	if err != nil || n > math.MaxInt64 && !t.least {
+	t.minInt = n == 1<<63 && base == 10
+	if err != nil || n > math.MaxInt64 && !t.minInt {
 		return t, syntaxError(t.at, "%s is no integer of 64 bits", s[:end])
 	}
 	t.value = Int(int64(n))
@@ -177,8 +177,7 @@ func (l *lexer) number(t token) (token, error) {
 
 func isHex(s string) bool { return len(s) > 1 && s[0] == '0' && s[1]|0x20 == 'x' }
 
-// numberEnd returns where the number at the front of s ends, and whether it is an
-// integer.
+// numberEnd returns the length of the number at the start of s and whether it is an integer.
 func numberEnd(s string) (end int, whole bool) {
 	digits := func(i int, hex bool) int {
 		for i < len(s) && (s[i] >= '0' && s[i] <= '9' || hex && s[i]|0x20 >= 'a' && s[i]|0x20 <= 'f') {

@@ -5,23 +5,21 @@ import (
 	"unicode/utf8"
 )
 
-// pattern is a pattern of LIKE: pieces between the % signs.
+// pattern is a LIKE pattern, split into segments at each % wildcard.
 type pattern struct {
-	pieces []piece
+	segments []segment
 }
 
-// piece is what has to stand in a row: text, with any one rune after each part but
-// the last.
-type piece struct {
+// segment is a run of literal parts separated by _ wildcards, each of which matches one rune.
+type segment struct {
 	parts  []string
-	finder *finder // for more than one part
+	finder *finder // nil if the segment has no wildcard
 }
 
-// newPattern reads a pattern; escape is -1 for none. It fails if nothing follows
-// the last escape.
+// newPattern compiles a pattern; escape is -1 for none. It fails if the pattern ends in an incomplete escape.
 func newPattern(text string, escape rune) (pattern, bool) {
 	var p pattern
-	var one piece
+	var one segment
 	var part strings.Builder
 	end := func() {
 		one.parts = append(one.parts, part.String())
@@ -39,27 +37,27 @@ func newPattern(text string, escape rune) (pattern, bool) {
 			end()
 		case r == '%':
 			end()
-			p.pieces = append(p.pieces, one)
-			one = piece{}
+			p.segments = append(p.segments, one)
+			one = segment{}
 		default:
 			part.WriteRune(r)
 		}
 	}
 	end()
-	p.pieces = append(p.pieces, one)
-	for i := range p.pieces {
-		if q := &p.pieces[i]; len(q.parts) > 1 {
+	p.segments = append(p.segments, one)
+	for i := range p.segments {
+		if q := &p.segments[i]; len(q.parts) > 1 {
 			q.finder = newFinder(q.parts)
 		}
 	}
 	return p, !escaped
 }
 
-// match tells whether s fits. A piece is looked for from the left, and once found
-// never again, so that the work grows with the length of s alone.
+// match reports whether s matches. Segments are matched left to right without backtracking, so the time is
+// linear in len(s).
 func (p *pattern) match(s string) bool {
-	last := len(p.pieces) - 1
-	n, ok := p.pieces[0].prefix(s)
+	last := len(p.segments) - 1
+	n, ok := p.segments[0].prefix(s)
 	if !ok {
 		return false
 	}
@@ -67,16 +65,16 @@ func (p *pattern) match(s string) bool {
 		return n == len(s)
 	}
 	s = s[n:]
-	for i := range p.pieces[1:last] {
-		if s, ok = p.pieces[1+i].after(s); !ok {
+	for i := range p.segments[1:last] {
+		if s, ok = p.segments[1+i].after(s); !ok {
 			return false
 		}
 	}
-	return p.pieces[last].suffix(s)
+	return p.segments[last].suffix(s)
 }
 
-// prefix tells how much of s the piece takes from its front.
-func (p *piece) prefix(s string) (int, bool) {
+// prefix matches the segment at the start of s and returns the number of bytes matched.
+func (p *segment) prefix(s string) (int, bool) {
 	n := 0
 	for i, part := range p.parts {
 		if i > 0 {
@@ -94,8 +92,8 @@ func (p *piece) prefix(s string) (int, bool) {
 	return n, true
 }
 
-// after returns what follows the first place of s at which the piece fits.
-func (p *piece) after(s string) (string, bool) {
+// after returns the text that follows the segment's first match in s.
+func (p *segment) after(s string) (string, bool) {
 	if p.finder != nil {
 		return p.finder.after(s)
 	}
@@ -103,8 +101,8 @@ func (p *piece) after(s string) (string, bool) {
 	return rest, ok
 }
 
-// suffix tells whether the piece fits at the end of s.
-func (p *piece) suffix(s string) bool {
+// suffix reports whether the segment matches at the end of s.
+func (p *segment) suffix(s string) bool {
 	for i := len(p.parts) - 1; ; i-- {
 		rest, ok := strings.CutSuffix(s, p.parts[i])
 		if !ok {

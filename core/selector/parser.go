@@ -2,7 +2,7 @@ package selector
 
 import "unicode/utf8"
 
-// op says what a node does.
+// op is the operator of a syntax tree node.
 type op uint8
 
 const (
@@ -22,14 +22,14 @@ const (
 	opLike
 	opIsNull
 	opNegate
-	opPlus // a sign: it makes a number
+	opPlus // unary plus, which converts its operand to a number
 	opAdd
 	opSubtract
 	opMultiply
 	opDivide
 )
 
-// node is a part of a selector. Which fields are used depends on its op.
+// node is a syntax tree node. Its op determines which fields are used.
 type node struct {
 	op      op
 	negated bool // NOT BETWEEN, NOT IN, NOT LIKE, IS NOT NULL
@@ -40,35 +40,35 @@ type node struct {
 	like    pattern
 }
 
-// shape is what a node can be used as.
-type shape uint8
+// exprType is the static type of an expression.
+type exprType uint8
 
 const (
-	shapeAny shape = iota // a name
-	shapeBool
-	shapeNumber
-	shapeString
+	typeAny exprType = iota // an identifier, whose type is known only at evaluation
+	typeBool
+	typeNumber
+	typeString
 )
 
-func (n *node) shape() shape {
+func (n *node) exprType() exprType {
 	switch n.op {
 	case opName:
-		return shapeAny
+		return typeAny
 	case opLiteral:
 		switch n.value.kind {
 		case kindBool:
-			return shapeBool
+			return typeBool
 		case kindString:
-			return shapeString
+			return typeString
 		}
-		return shapeNumber
+		return typeNumber
 	case opNegate, opPlus, opAdd, opSubtract, opMultiply, opDivide:
-		return shapeNumber
+		return typeNumber
 	}
-	return shapeBool
+	return typeBool
 }
 
-// parser is one of recursive descent, with one token ahead.
+// parser is a recursive descent parser with one token of lookahead.
 type parser struct {
 	lexer
 	token token
@@ -85,7 +85,7 @@ func (p *parser) parse() (*node, error) {
 		return nil, err
 	}
 	if p.token.kind != tokenEnd {
-		return nil, p.unexpected("the end")
+		return nil, p.unexpected("end of input")
 	}
 	return n, p.wantBool(n, at)
 }
@@ -95,21 +95,21 @@ func (p *parser) advance() (err error) {
 	return err
 }
 
-// is tells whether the next token is that sign or word.
+// is reports whether the next token is the given symbol or keyword.
 func (p *parser) is(text string) bool {
-	return (p.token.kind == tokenSign || p.token.kind == tokenWord) && p.token.text == text
+	return (p.token.kind == tokenSymbol || p.token.kind == tokenKeyword) && p.token.text == text
 }
 
-// take goes past a sign or word if it is the next.
-func (p *parser) take(text string) (bool, error) {
+// accept consumes the next token if it is the given symbol or keyword.
+func (p *parser) accept(text string) (bool, error) {
 	if !p.is(text) {
 		return false, nil
 	}
 	return true, p.advance()
 }
 
-func (p *parser) want(text string) error {
-	if ok, err := p.take(text); ok || err != nil {
+func (p *parser) expect(text string) error {
+	if ok, err := p.accept(text); ok || err != nil {
 		return err
 	}
 	return p.unexpected(text)
@@ -119,29 +119,29 @@ func (p *parser) unexpected(wanted string) error {
 	t := &p.token
 	switch t.kind {
 	case tokenEnd:
-		return syntaxError(t.at, "the end, where %s is expected", wanted)
+		return syntaxError(t.at, "expected %s, found end of input", wanted)
 	case tokenNumber, tokenString:
-		return syntaxError(t.at, "a literal, where %s is expected", wanted)
+		return syntaxError(t.at, "expected %s, found a literal", wanted)
 	}
-	return syntaxError(t.at, "%q, where %s is expected", t.text, wanted)
+	return syntaxError(t.at, "expected %s, found %q", wanted, t.text)
 }
 
 func (p *parser) wantBool(n *node, at int) error {
-	if s := n.shape(); s == shapeNumber || s == shapeString {
+	if s := n.exprType(); s == typeNumber || s == typeString {
 		return syntaxError(at, "a value, where a condition is expected")
 	}
 	return nil
 }
 
 func (p *parser) wantNumber(n *node, at int) error {
-	if s := n.shape(); s == shapeBool || s == shapeString {
+	if s := n.exprType(); s == typeBool || s == typeString {
 		return syntaxError(at, "a number is expected")
 	}
 	return nil
 }
 
-// deeper counts what stands within each other.
-func (p *parser) deeper() error {
+// nest increments the nesting depth and enforces maxDepth.
+func (p *parser) nest() error {
 	if p.depth++; p.depth > maxDepth {
 		return syntaxError(p.token.at, "nested deeper than %d", maxDepth)
 	}
@@ -156,13 +156,13 @@ func (p *parser) and() (*node, error) {
 	return p.chain(p.not, map[string]op{"AND": opAnd}, p.wantBool)
 }
 
-// chain reads parts that words or signs join, from the left. want refuses a part
-// that cannot be joined.
-func (p *parser) chain(part func() (*node, error), joints map[string]op, want func(n *node, at int) error) (*node, error) {
+// chain parses left-associative binary operators of equal precedence. part parses an operand and want checks
+// its type.
+func (p *parser) chain(part func() (*node, error), operators map[string]op, want func(n *node, at int) error) (*node, error) {
 	at := p.token.at
 	n, err := part()
-	for err == nil && (p.token.kind == tokenSign || p.token.kind == tokenWord) {
-		o, ok := joints[p.token.text]
+	for err == nil && (p.token.kind == tokenSymbol || p.token.kind == tokenKeyword) {
+		o, ok := operators[p.token.text]
 		if !ok {
 			break
 		}
@@ -182,14 +182,14 @@ func (p *parser) chain(part func() (*node, error), joints map[string]op, want fu
 }
 
 func (p *parser) not() (*node, error) {
-	ok, err := p.take("NOT")
+	ok, err := p.accept("NOT")
 	if err != nil || !ok {
 		if err != nil {
 			return nil, err
 		}
 		return p.predicate()
 	}
-	if err := p.deeper(); err != nil {
+	if err := p.nest(); err != nil {
 		return nil, err
 	}
 	defer func() { p.depth-- }()
@@ -202,7 +202,7 @@ func (p *parser) not() (*node, error) {
 }
 
 func comparison(t *token) (op, bool) {
-	if t.kind != tokenSign {
+	if t.kind != tokenSymbol {
 		return 0, false
 	}
 	switch t.text {
@@ -222,7 +222,7 @@ func comparison(t *token) (op, bool) {
 	return 0, false
 }
 
-// predicate reads a comparison, or what stands alone.
+// predicate parses a comparison or a bare expression.
 func (p *parser) predicate() (*node, error) {
 	at := p.token.at
 	left, err := p.sum()
@@ -232,10 +232,10 @@ func (p *parser) predicate() (*node, error) {
 	if o, ok := comparison(&p.token); ok {
 		return p.compare(o, left, at)
 	}
-	if ok, err := p.take("IS"); ok || err != nil {
+	if ok, err := p.accept("IS"); ok || err != nil {
 		return p.isNull(left, at, err)
 	}
-	negated, err := p.take("NOT")
+	negated, err := p.accept("NOT")
 	if err != nil {
 		return nil, err
 	}
@@ -246,7 +246,7 @@ func (p *parser) predicate() (*node, error) {
 	case p.is("IN"):
 		return n, p.in(n, at)
 	case p.is("LIKE"):
-		return n, p.likes(n, at)
+		return n, p.like(n, at)
 	case negated:
 		return nil, p.unexpected("BETWEEN, IN or LIKE")
 	}
@@ -272,7 +272,7 @@ func (p *parser) compare(o op, left *node, at int) (*node, error) {
 		return nil, err
 	}
 	if _, ok := comparison(&p.token); ok {
-		return nil, p.unexpected("AND, OR or the end")
+		return nil, p.unexpected("AND, OR or end of input")
 	}
 	return &node{op: o, a: left, b: right}, nil
 }
@@ -280,10 +280,10 @@ func (p *parser) compare(o op, left *node, at int) (*node, error) {
 func (p *parser) isNull(left *node, at int, err error) (*node, error) {
 	n := &node{op: opIsNull, a: left}
 	if err == nil {
-		n.negated, err = p.take("NOT")
+		n.negated, err = p.accept("NOT")
 	}
 	if err == nil {
-		err = p.want("NULL")
+		err = p.expect("NULL")
 	}
 	if err == nil {
 		err = wantName(left, at)
@@ -304,7 +304,7 @@ func (p *parser) between(n *node, at int) (err error) {
 		return err
 	}
 	for _, part := range []**node{&n.b, &n.c} {
-		if err := p.advance(); err != nil { // past BETWEEN, then past AND
+		if err := p.advance(); err != nil { // consumes BETWEEN, then AND
 			return err
 		}
 		at = p.token.at
@@ -329,28 +329,28 @@ func (p *parser) in(n *node, at int) error {
 	if err := p.advance(); err != nil {
 		return err
 	}
-	if err := p.want("("); err != nil {
+	if err := p.expect("("); err != nil {
 		return err
 	}
 	for {
-		v, err := p.listed()
+		v, err := p.listItem()
 		if err != nil {
 			return err
 		}
 		n.list = append(n.list, v)
-		more, err := p.take(",")
+		more, err := p.accept(",")
 		if err != nil {
 			return err
 		}
 		if !more {
-			return p.want(")")
+			return p.expect(")")
 		}
 	}
 }
 
-// listed reads a literal in the list of IN.
-func (p *parser) listed() (Value, error) {
-	minus, err := p.take("-")
+// listItem parses one literal of an IN list.
+func (p *parser) listItem() (Value, error) {
+	minus, err := p.accept("-")
 	if err != nil {
 		return Value{}, err
 	}
@@ -371,7 +371,7 @@ func (p *parser) listed() (Value, error) {
 	return n.value, nil
 }
 
-func (p *parser) likes(n *node, at int) error {
+func (p *parser) like(n *node, at int) error {
 	n.op = opLike
 	if err := wantName(n.a, at); err != nil {
 		return err
@@ -387,7 +387,7 @@ func (p *parser) likes(n *node, at int) error {
 		return err
 	}
 	escape := rune(-1)
-	ok, err := p.take("ESCAPE")
+	ok, err := p.accept("ESCAPE")
 	if err != nil {
 		return err
 	}
@@ -402,7 +402,7 @@ func (p *parser) likes(n *node, at int) error {
 		}
 	}
 	if len(text.text) > maxPatternBytes {
-		return syntaxError(text.at, "a pattern of %d bytes, over %d", len(text.text), maxPatternBytes)
+		return syntaxError(text.at, "pattern is too long: %d bytes, limit %d", len(text.text), maxPatternBytes)
 	}
 	if n.like, ok = newPattern(text.text, escape); !ok {
 		return syntaxError(text.at, "nothing follows the escape")
@@ -423,7 +423,7 @@ func (p *parser) signed() (*node, error) {
 	if !minus && !p.is("+") {
 		return p.primary()
 	}
-	if err := p.deeper(); err != nil {
+	if err := p.nest(); err != nil {
 		return nil, err
 	}
 	defer func() { p.depth-- }()
@@ -448,10 +448,10 @@ func (p *parser) signed() (*node, error) {
 	return &node{op: o, a: n}, p.wantNumber(n, at)
 }
 
-// literal reads a number, after a minus or not.
+// literal parses a number. minus indicates that it follows a minus sign.
 func (p *parser) literal(minus bool) (*node, error) {
 	t := p.token
-	if t.least && !minus {
+	if t.minInt && !minus {
 		return nil, syntaxError(t.at, "no integer of 64 bits")
 	}
 	return &node{op: opLiteral, value: t.value}, p.advance()
@@ -476,7 +476,7 @@ func (p *parser) primary() (*node, error) {
 	case !p.is("("):
 		return nil, p.unexpected("a name, a literal or a parenthesis")
 	}
-	if err := p.deeper(); err != nil {
+	if err := p.nest(); err != nil {
 		return nil, err
 	}
 	defer func() { p.depth-- }()
@@ -487,10 +487,10 @@ func (p *parser) primary() (*node, error) {
 	if err != nil {
 		return nil, err
 	}
-	return n, p.want(")")
+	return n, p.expect(")")
 }
 
-// checkName refuses names that say nothing lasting of a message.
+// checkName rejects headers that JMS excludes from selectors or that change between deliveries.
 func checkName(t *token) error {
 	switch t.text {
 	case "JMSDestination", "JMSReplyTo", "JMSExpiration", "JMSRedelivered", "JMSXDeliveryCount":

@@ -6,14 +6,14 @@ import (
 	"strings"
 )
 
-// Bounds of a selector.
+// Limits on a selector.
 const (
-	MaxTextBytes    = 8 << 10 // bytes of a selector
-	maxDepth        = 64      // parentheses, NOTs and signs within each other
-	maxPatternBytes = 512     // bytes of a pattern of LIKE
+	MaxTextBytes    = 8 << 10 // length of the whole selector
+	maxDepth        = 64      // nesting of parentheses, NOT and unary signs
+	maxPatternBytes = 512     // length of a LIKE pattern
 )
 
-// ErrSyntax is what every error of Parse wraps.
+// ErrSyntax is wrapped by every error that Parse returns.
 var ErrSyntax = errors.New("invalid selector")
 
 // Selector is a parsed selector. A nil Selector selects all messages.
@@ -22,21 +22,21 @@ type Selector struct {
 	root *node
 }
 
-// Prefixes that ActiveMQ takes before a selector.
+// Selector prefixes defined by ActiveMQ.
 const (
 	prefixConvert    = "convert_string_expressions:"
 	prefixHyphenated = "hyphenated_props:"
 )
 
-// Parse reads a selector. Of a blank one it returns nil, which selects all. Its
-// errors wrap ErrSyntax and tell the position, in bytes from 1.
+// Parse compiles a selector. For blank text it returns nil, which selects all messages. Errors wrap ErrSyntax
+// and include the 1-based byte position.
 func Parse(text string) (*Selector, error) {
 	if len(text) > MaxTextBytes {
-		return nil, fmt.Errorf("%w: %d bytes, over %d", ErrSyntax, len(text), MaxTextBytes)
+		return nil, fmt.Errorf("%w: too long: %d bytes, limit %d", ErrSyntax, len(text), MaxTextBytes)
 	}
 	p := parser{lexer: lexer{text: text}}
 	p.skipPrefixes()
-	if strings.Trim(text[p.at:], blanks) == "" {
+	if strings.Trim(text[p.at:], whitespace) == "" {
 		return nil, nil
 	}
 	root, err := p.parse()
@@ -49,7 +49,7 @@ func Parse(text string) (*Selector, error) {
 func (p *parser) skipPrefixes() {
 	for {
 		rest := p.text[p.at:]
-		trimmed := strings.TrimLeft(rest, blanks)
+		trimmed := strings.TrimLeft(rest, whitespace)
 		switch {
 		case strings.HasPrefix(trimmed, prefixConvert):
 			p.at += len(rest) - len(trimmed) + len(prefixConvert)
@@ -62,7 +62,7 @@ func (p *parser) skipPrefixes() {
 	}
 }
 
-// Text returns what was parsed.
+// Text returns the selector's source text.
 func (s *Selector) Text() string {
 	if s == nil {
 		return ""
@@ -70,9 +70,8 @@ func (s *Selector) Text() string {
 	return s.text
 }
 
-// Equality returns a name and a text that the value of that name must be in every
-// message that is selected, so that selectors can be looked up by it. ok is false
-// if the selector does not demand such a thing.
+// Equality returns a condition name = 'text' that every selected message satisfies, which callers use to
+// index selectors. ok is false if the selector has no such condition.
 func (s *Selector) Equality() (name, text string, ok bool) {
 	if s == nil {
 		return "", "", false
@@ -95,16 +94,15 @@ func (n *node) equality() (name, text string, ok bool) {
 		if a.op != opName || b.op != opLiteral || b.value.kind != kindString {
 			return "", "", false
 		}
-		if _, isNumber := parseNumber(b.value.text); !isNumber { // which numbers may equal
+		if _, isNumber := parseNumber(b.value.text); !isNumber { // a numeric string can also equal a number
 			return a.name, b.value.text, true
 		}
 	}
 	return "", "", false
 }
 
-// Match tells whether a message is selected. get returns a header or property of
-// it by name, false for one that is not there; it must answer the same for the
-// same message.
+// Match reports whether a message is selected. get looks up a header or property of the message and returns
+// false if it is missing. Repeated lookups must return the same result.
 func (s *Selector) Match(get func(name string) (Value, bool)) bool {
 	return s == nil || condition(s.root.eval(get)).isTrue()
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// headers are those of the message that the tables match against.
+// headers returns the properties of the test message.
 func headers() map[string]selector.Value {
 	return map[string]selector.Value{
 		"i": selector.Int(7), "zero": selector.Int(0), "neg": selector.Int(-3), "f": selector.Float(2.5),
@@ -31,7 +31,7 @@ func get(h map[string]selector.Value) func(string) (selector.Value, bool) {
 	}
 }
 
-// value tells what a condition comes to: true, false or unknown.
+// value evaluates a condition to "true", "false" or "unknown".
 func value(t *testing.T, text string) string {
 	t.Helper()
 	match := func(text string) bool {
@@ -73,7 +73,7 @@ func TestLogicHasThreeValues(t *testing.T) {
 	}
 }
 
-// TestValues is one line a case: what it comes to, and the condition.
+// Each line of testdata/values.txt holds an expected result followed by a condition.
 func TestValues(t *testing.T) {
 	table, err := os.ReadFile("testdata/values.txt")
 	if err != nil {
@@ -85,7 +85,7 @@ func TestValues(t *testing.T) {
 			continue
 		}
 		if strings.Contains(text, "_props:") || strings.Contains(text, "_expressions:") {
-			// A prefix stands at the front only.
+			// A prefix must come first, so these selectors cannot be wrapped in NOT.
 			s, err := selector.Parse(text)
 			if err != nil || s.Match(get(headers())) != (want == "true") {
 				t.Errorf("%s: %v, want %s", text, err, want)
@@ -111,7 +111,7 @@ func TestBlankSelectsAll(t *testing.T) {
 	}
 }
 
-func TestErrorsTellThePosition(t *testing.T) {
+func TestErrorsIncludePosition(t *testing.T) {
 	for text, want := range map[string]string{
 		"a =":                         "position 4: the end, where a name, a literal or a parenthesis is expected",
 		"a = 1 b = 2":                 "position 7: \"b\", where the end is expected",
@@ -186,13 +186,13 @@ func TestErrorsTellThePosition(t *testing.T) {
 	}
 }
 
-func TestLongChainsAreRead(t *testing.T) {
+func TestLongOperatorChains(t *testing.T) {
 	text := "i = 7" + strings.Repeat(" AND i=7", 1000)
 	if got := value(t, text); got != "true" {
-		t.Errorf("a chain of a thousand is %s", got)
+		t.Errorf("a chain of 1,000 ANDs is %s, want true", got)
 	}
 	if got := value(t, "0"+strings.Repeat("+1", 3000)+"=3000"); got != "true" {
-		t.Errorf("a sum of three thousand is %s", got)
+		t.Errorf("a comparison with a sum of 3,000 terms is %s, want true", got)
 	}
 }
 
@@ -226,7 +226,7 @@ func TestEquality(t *testing.T) {
 		"size > 5 AND (color = 'red')":       "color=red",
 		"color = 'red' AND shape = 'round'":  "color=red",
 		"a = 1 AND b = '2' AND c = '' AND d": "c=",
-		"color = '1e3'":                      "", // a number equals it
+		"color = '1e3'":                      "", // could also equal a numeric property
 		"color = 'true'":                     "color=true",
 		"color = 'red' OR size > 5":          "",
 		"NOT color = 'red'":                  "",
@@ -241,7 +241,7 @@ func TestEquality(t *testing.T) {
 		}
 		name, value, ok := s.Equality()
 		if got := name + "=" + value; ok && got != want || ok != (want != "") {
-			t.Errorf("%q demands %q, %t, want %q", text, got, ok, want)
+			t.Errorf("Equality(%q) = %q, %t; want %q", text, got, ok, want)
 		}
 	}
 }

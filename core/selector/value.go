@@ -18,27 +18,27 @@ const (
 	kindString
 )
 
-// Value is a header or property of a message. The zero Value is unknown, as one
-// that is not there.
+// Value is the value of a message header or property. The zero Value is unknown (SQL NULL), like a missing
+// property.
 type Value struct {
 	kind kind
-	bits uint64 // of a boolean, an integer or a float
+	bits uint64 // the boolean, integer or float value
 	text string
 }
 
-// String returns a string.
+// String returns a string Value.
 func String(s string) Value { return Value{kind: kindString, text: s} }
 
-// Bytes returns a string that is a view of b: b must not change while it is used.
+// Bytes returns a string Value that aliases b, which must not change while the Value is in use.
 func Bytes(b []byte) Value { return String(unsafe.String(unsafe.SliceData(b), len(b))) }
 
-// Int returns an integer.
+// Int returns an integer Value.
 func Int(n int64) Value { return Value{kind: kindInt, bits: uint64(n)} }
 
-// Float returns a number with a fraction.
+// Float returns a floating-point Value.
 func Float(f float64) Value { return Value{kind: kindFloat, bits: math.Float64bits(f)} }
 
-// Bool returns a boolean.
+// Bool returns a boolean Value.
 func Bool(b bool) Value {
 	if b {
 		return Value{kind: kindBool, bits: 1}
@@ -46,13 +46,13 @@ func Bool(b bool) Value {
 	return Value{kind: kindBool}
 }
 
-// Number returns the number that b spells in decimal, unknown if it spells none.
+// Number parses b as a decimal number. It returns the unknown Value on failure.
 func Number(b []byte) Value {
 	v, _ := parseNumber(Bytes(b).text)
 	return v
 }
 
-// Text returns the text of a string.
+// Text returns v's text and reports whether v is a string.
 func (v Value) Text() (string, bool) { return v.text, v.kind == kindString }
 
 func (v Value) unknown() bool  { return v.kind == kindUnknown }
@@ -67,7 +67,7 @@ func (v Value) float() float64 {
 	return math.Float64frombits(v.bits)
 }
 
-// number reads v as a number.
+// number converts v to a number.
 func (v Value) number() (Value, bool) {
 	if v.kind == kindString {
 		return parseNumber(v.text)
@@ -75,7 +75,7 @@ func (v Value) number() (Value, bool) {
 	return v, v.isNumber()
 }
 
-// boolean reads v as a boolean.
+// boolean converts v to a boolean.
 func (v Value) boolean() (Value, bool) {
 	switch {
 	case v.kind == kindBool:
@@ -89,11 +89,11 @@ func (v Value) boolean() (Value, bool) {
 	return Value{}, false
 }
 
-// maxNumberBytes bounds what is taken for a number.
+// maxNumberBytes is the length of the longest string that is converted to a number.
 const maxNumberBytes = 64
 
-// parseNumber reads a number in decimal. What strconv takes besides, such as
-// "inf" and "0x1p-2", is none.
+// parseNumber parses a decimal number. It rejects other forms that strconv accepts, such as "inf" and
+// "0x1p-2".
 func parseNumber(s string) (Value, bool) {
 	if len(s) == 0 || len(s) > maxNumberBytes {
 		return Value{}, false

@@ -27,8 +27,8 @@ func TestPluginAuthenticatesAndReloads(t *testing.T) {
 	}
 	write(argonLine("ann", "old"))
 	plugintest.Init(t, p)
-	decoy := &counted{hash: p.users.Load().unknown}
-	p.users.Load().unknown = decoy
+	decoy := &countingHash{hash: p.users.Load().decoy}
+	p.users.Load().decoy = decoy
 	login("ann", "old", nil)
 	login("ann", "wrong", plugins.ErrUnauthenticated)
 	login("", "", plugins.ErrSkip)

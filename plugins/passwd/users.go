@@ -20,15 +20,15 @@ import (
 	"golang.org/x/crypto/bcrypt"
 )
 
-// Bounds of users.
+// Limits on a password file and on the cost of its hashes.
 const (
-	MaxUsers      = 100_000
-	maxNameBytes  = 128
-	maxLineBytes  = 1 << 10
-	maxPassword   = 1 << 10
-	maxBcrypt     = 72 // bytes of a password; bcrypt looks at no more
-	maxBcryptCost = 16 // about four seconds
-	maxVerifiers  = 2  // passwords that are hashed at the same time, at most
+	MaxUsers         = 100_000
+	maxNameBytes     = 128
+	maxLineBytes     = 1 << 10
+	maxPasswordBytes = 1 << 10
+	maxBcryptBytes   = 72 // bcrypt ignores password bytes beyond this length
+	maxBcryptCost    = 16 // takes about four seconds to verify
+	maxVerifiers     = 2  // maximum number of concurrent hash computations
 
 	maxArgonMemory  = 256 << 10 // KiB
 	maxArgonTime    = 16
@@ -36,20 +36,19 @@ const (
 	minArgonKey     = 16
 	maxArgonKey     = 64
 
-	maxMosquittoIterations = 1 << 20 // about a second
+	maxMosquittoIterations = 1 << 20 // takes about one second to verify
 )
 
-// Users tells users apart by their passwords. A password that was right once is
-// recognised without its hash, which is slow on purpose: clients that all connect
-// again cost little.
+// Users is a parsed password file. It caches successful verifications, so that reconnecting clients skip the
+// deliberately slow hash. It is safe for concurrent use.
 type Users struct {
-	hashes  map[string]hash
-	unknown hash          // costs a wrong name as much as a wrong password
-	slots   chan struct{} // held while a password is hashed
-	key     [32]byte      // of the marks in right
+	hashes map[string]hash
+	decoy  hash          // checked for unknown users, so that they take as long as a wrong password
+	slots  chan struct{} // semaphore that limits concurrent hashing
+	key    [32]byte      // random HMAC key for the cached digests
 
-	mu    sync.Mutex
-	right map[string][sha256.Size]byte // by name: a mark of the password
+	mu       sync.Mutex
+	verified map[string][sha256.Size]byte // digest of each user's verified password
 }
 
 // hash is the stored form of a password.
@@ -57,9 +56,9 @@ type hash interface {
 	matches(password string) bool
 }
 
-// ParseUsers reads users. Errors tell the line, and never quote it.
+// ParseUsers parses a password file. Errors include the line number but never the hash.
 func ParseUsers(r io.Reader) (*Users, error) {
-	u := &Users{hashes: make(map[string]hash), right: make(map[string][sha256.Size]byte), slots: make(chan struct{}, maxVerifiers)}
+	u := &Users{hashes: make(map[string]hash), verified: make(map[string][sha256.Size]byte), slots: make(chan struct{}, maxVerifiers)}
 	if _, err := rand.Read(u.key[:]); err != nil {
 		return nil, err
 	}
@@ -73,7 +72,7 @@ func ParseUsers(r io.Reader) (*Users, error) {
 		}
 		name, text, ok := strings.Cut(line, ":")
 		if !ok || name == "" || len(name) > maxNameBytes {
-			return nil, fmt.Errorf("line %d: not a name of up to %d bytes, a colon and a hash", n, maxNameBytes)
+			return nil, fmt.Errorf("line %d: expected NAME:HASH, with a name of 1-%d bytes", n, maxNameBytes)
 		}
 		if u.hashes[name] != nil {
 			return nil, fmt.Errorf("line %d: user %q is there twice", n, name)
@@ -85,7 +84,7 @@ func ParseUsers(r io.Reader) (*Users, error) {
 		if err != nil {
 			return nil, fmt.Errorf("line %d: user %q: %w", n, name, err)
 		}
-		u.hashes[name], u.unknown = h, h
+		u.hashes[name], u.decoy = h, h
 	}
 	switch err := lines.Err(); {
 	case errors.Is(err, bufio.ErrTooLong):
@@ -93,42 +92,41 @@ func ParseUsers(r io.Reader) (*Users, error) {
 	case err != nil:
 		return nil, err
 	case len(u.hashes) == 0:
-		return nil, errors.New("there is no user in it")
+		return nil, errors.New("the file contains no users")
 	}
 	return u, nil
 }
 
-// Line returns the line of a user, with a bcrypt hash of the password.
+// Line returns a password file entry for the user, with a bcrypt hash.
 func Line(name, password string) (string, error) {
 	switch {
 	case name == "" || len(name) > maxNameBytes || strings.TrimSpace(name) != name || name[0] == '#' || strings.ContainsAny(name, ":\r\n"):
-		return "", fmt.Errorf("a name has up to %d bytes, no colon, no line break, and no space or # before it", maxNameBytes)
-	case password == "" || len(password) > maxBcrypt:
-		return "", fmt.Errorf("a password has 1 to %d bytes", maxBcrypt)
+		return "", fmt.Errorf("invalid user name: use 1-%d bytes without colons, line breaks, surrounding spaces or a leading #", maxNameBytes)
+	case password == "" || len(password) > maxBcryptBytes:
+		return "", fmt.Errorf("a password has 1 to %d bytes", maxBcryptBytes)
 	}
 	h, err := bcrypt.GenerateFromPassword([]byte(password), bcrypt.DefaultCost)
 	return name + ":" + string(h), err
 }
 
-// Len returns how many users there are.
+// Len returns the number of users.
 func (u *Users) Len() int { return len(u.hashes) }
 
-// Verify tells whether password is that of the user called name. It may take as long
-// as the hash is meant to.
+// Verify reports whether the user's password is correct. It blocks while computing the hash.
 func (u *Users) Verify(name, password string) bool {
-	if len(password) > maxPassword {
+	if len(password) > maxPasswordBytes {
 		return false
 	}
-	mark := u.mark(name, password)
+	digest := u.digest(name, password)
 	u.mu.Lock()
-	known, ok := u.right[name]
+	known, ok := u.verified[name]
 	u.mu.Unlock()
-	if ok && subtle.ConstantTimeCompare(mark[:], known[:]) == 1 {
+	if ok && subtle.ConstantTimeCompare(digest[:], known[:]) == 1 {
 		return true
 	}
 	h, exists := u.hashes[name]
 	if !exists {
-		h = u.unknown
+		h = u.decoy
 	}
 	u.slots <- struct{}{}
 	matches := h.matches(password)
@@ -137,13 +135,13 @@ func (u *Users) Verify(name, password string) bool {
 		return false
 	}
 	u.mu.Lock()
-	u.right[name] = mark
+	u.verified[name] = digest
 	u.mu.Unlock()
 	return true
 }
 
-// mark is a keyed digest of a name and its password. It never leaves the process.
-func (u *Users) mark(name, password string) (m [sha256.Size]byte) {
+// digest returns the HMAC of a user name and password. The result never leaves the process.
+func (u *Users) digest(name, password string) (m [sha256.Size]byte) {
 	h := hmac.New(sha256.New, u.key[:])
 	_, _ = fmt.Fprintf(h, "%d:%s%s", len(name), name, password)
 	h.Sum(m[:0])
@@ -159,7 +157,7 @@ func parseHash(s string) (hash, error) {
 	case strings.HasPrefix(s, "$6$"), strings.HasPrefix(s, "$7$"):
 		return parseMosquitto(s)
 	}
-	return nil, errors.New("the hash is neither bcrypt nor argon2id, nor of mosquitto_passwd")
+	return nil, errors.New("unsupported hash format: use bcrypt, argon2id or mosquitto_passwd")
 }
 
 type bcryptHash []byte
@@ -176,7 +174,7 @@ func parseBcrypt(s string) (hash, error) {
 }
 
 func (h bcryptHash) matches(password string) bool {
-	return len(password) <= maxBcrypt && bcrypt.CompareHashAndPassword(h, []byte(password)) == nil
+	return len(password) <= maxBcryptBytes && bcrypt.CompareHashAndPassword(h, []byte(password)) == nil
 }
 
 type argonHash struct {
@@ -196,7 +194,7 @@ func parseArgon(s string) (hash, error) {
 		return nil, malformed
 	}
 	if h.memory < 8 || h.memory > maxArgonMemory || h.time < 1 || h.time > maxArgonTime || h.threads < 1 || h.threads > maxArgonThreads {
-		return nil, fmt.Errorf("the argon2id hash asks for more than %d KiB, %d passes and %d threads, or for none", maxArgonMemory, maxArgonTime, maxArgonThreads)
+		return nil, fmt.Errorf("argon2id parameters out of range: use 8-%d KiB, 1-%d passes and 1-%d threads", maxArgonMemory, maxArgonTime, maxArgonThreads)
 	}
 	var err error
 	if h.salt, err = base64.RawStdEncoding.DecodeString(parts[4]); err != nil || len(h.salt) < 8 {
@@ -213,10 +211,10 @@ func (h argonHash) matches(password string) bool {
 	return subtle.ConstantTimeCompare(key, h.key) == 1
 }
 
-// mosquittoHash is one of mosquitto_passwd: $7$ITERATIONS$SALT$KEY, which is PBKDF2
-// with SHA-512, or the older $6$SALT$KEY, which is SHA-512 of password and salt.
+// mosquittoHash is a hash written by mosquitto_passwd: $7$ITERATIONS$SALT$KEY (PBKDF2 with SHA-512) or the
+// older $6$SALT$KEY (SHA-512 of the password and salt).
 type mosquittoHash struct {
-	iterations int // 0: of the older form
+	iterations int // 0 for the $6$ format
 	salt, key  []byte
 }
 
