@@ -98,7 +98,7 @@ func Parse(r io.Reader) (*Policy, error) {
 			}
 			continue
 		case kind == "member" && strings.ContainsAny(rest, " \t"):
-			return nil, fmt.Errorf("line %d: a member line names one user, without spaces", n)
+			return nil, fmt.Errorf("line %d: a member line must name one user, without spaces", n)
 		case kind == "member" && group != nil:
 			members[rest] = n
 			if of := p.rulesFor(rest); !slices.Contains(of.groups, group) {
@@ -125,7 +125,7 @@ func Parse(r io.Reader) (*Policy, error) {
 	}
 	for name, line := range members {
 		if groups[name] != nil {
-			return nil, fmt.Errorf("line %d: %s is a group, and members are users", line, name)
+			return nil, fmt.Errorf("line %d: %s is a group; groups cannot be nested", line, name)
 		}
 	}
 	return p, nil
@@ -173,9 +173,9 @@ func parseRule(kind, rest string) (rule, error) {
 	case u.pattern == "":
 		return u, fmt.Errorf("%s rule is missing a name", kind)
 	case two && !known:
-		return u, fmt.Errorf("%q is nothing that may be done with a %s", word, kind)
+		return u, fmt.Errorf("%q is not a valid permission for a %s", word, kind)
 	case !u.queue && match.CheckFilter(u.pattern) != nil:
-		return u, fmt.Errorf("%q is no filter of topics", u.pattern)
+		return u, fmt.Errorf("%q is not a valid topic filter", u.pattern)
 	}
 	u.set(u.pattern)
 	return u, nil

@@ -8,7 +8,7 @@ import (
 )
 
 const example = `
-# Those without a name
+# Anonymous clients
 topic read public/#
 topic read $SYS/broker/uptime
 
@@ -168,19 +168,19 @@ func TestNamesWithWildcards(t *testing.T) {
 
 func TestMalformedPoliciesAreRejected(t *testing.T) {
 	for text, want := range map[string]string{
-		"user":                       "line 1: it begins with neither",
-		"group":                      "line 1: it begins with neither",
-		"member a":                   "line 1: it begins with neither",
-		"group a\nuser b\nmember c":  "line 3: it begins with neither",
-		"group a\nmember b c":        "line 2: a member line names one user, without spaces",
-		"group a\nmember b\ngroup b": "line 2: b is a group, and members are users",
-		"\ntopics a":                 "line 2: it begins with neither",
-		"topic":                      "line 1: topic without a name",
-		"queue all":                  "line 1: queue without a name",
-		"topic read a/#/b":           `"a/#/b" is no filter of topics`,
-		"topic denny a":              `line 1: "denny" is nothing that may be done with a topic`,
-		"topic manage a":             "line 1: \"manage\" is nothing",
-		"queue none a":               "line 1: \"none\" is nothing",
+		"user":                       "line 1: expected user NAME",
+		"group":                      "line 1: expected user NAME",
+		"member a":                   "line 1: expected user NAME",
+		"group a\nuser b\nmember c":  "line 3: expected user NAME",
+		"group a\nmember b c":        "line 2: a member line must name one user, without spaces",
+		"group a\nmember b\ngroup b": "line 2: b is a group; groups cannot be nested",
+		"\ntopics a":                 "line 2: expected user NAME",
+		"topic":                      "line 1: topic rule is missing a name",
+		"queue all":                  "line 1: queue rule is missing a name",
+		"topic read a/#/b":           `"a/#/b" is not a valid topic filter`,
+		"topic denny a":              `line 1: "denny" is not a valid permission for a topic`,
+		"topic manage a":             "line 1: \"manage\" is not a valid permission",
+		"queue none a":               "line 1: \"none\" is not a valid permission",
 		"topic " + strings.Repeat("a", maxLineBytes): "line 1: longer than",
 	} {
 		if _, err := Parse(strings.NewReader(text)); err == nil || !strings.Contains(err.Error(), want) {
@@ -199,7 +199,7 @@ func BenchmarkRights(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		if !r.Topic(Write, "answers/1") || !r.Queue(Read, "orders-1") {
-			b.Fatal("refused")
+			b.Fatal("unexpectedly denied")
 		}
 	}
 }

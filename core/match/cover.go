@@ -51,7 +51,7 @@ func Overlap(a, b string) bool {
 	}
 }
 
-// isWild tells whether a filter begins with a wildcard.
+// isWild reports whether a filter begins with a wildcard.
 func isWild(filter string) bool {
 	return strings.HasPrefix(filter, "+") || strings.HasPrefix(filter, "#")
 }

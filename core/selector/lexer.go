@@ -64,7 +64,7 @@ func (l *lexer) next() (token, error) {
 	r, size := utf8.DecodeRuneInString(rest)
 	switch {
 	case r == utf8.RuneError && size == 1:
-		return t, syntaxError(l.at, "not UTF-8")
+		return t, syntaxError(l.at, "invalid UTF-8")
 	case r == '\'':
 		return l.quoted(t, tokenString, '\'')
 	case r == '"':
@@ -112,7 +112,7 @@ func (l *lexer) quoted(t token, k tokenKind, quote byte) (token, error) {
 	for {
 		n := strings.IndexByte(l.text[i:], quote)
 		if n < 0 {
-			return t, syntaxError(l.at, "the quote is not closed")
+			return t, syntaxError(l.at, "unterminated quote")
 		}
 		b.WriteString(l.text[i : i+n])
 		i += n + 1
@@ -125,9 +125,9 @@ func (l *lexer) quoted(t token, k tokenKind, quote byte) (token, error) {
 	t.kind, t.text = k, b.String()
 	switch {
 	case !utf8.ValidString(t.text):
-		return t, syntaxError(l.at, "not UTF-8")
+		return t, syntaxError(l.at, "invalid UTF-8")
 	case k == tokenName && t.text == "":
-		return t, syntaxError(l.at, "an empty name")
+		return t, syntaxError(l.at, "empty identifier")
 	}
 	l.at = i
 	return t, nil
@@ -148,13 +148,13 @@ func (l *lexer) number(t token) (token, error) {
 		}
 	}
 	if r, _ := utf8.DecodeRuneInString(s[end:]); end < len(s) && (startsName(r) || unicode.IsDigit(r) || r == '.') {
-		return t, syntaxError(t.at, "%q does not end a number", r)
+		return t, syntaxError(t.at, "%q is not allowed after a number", r)
 	}
 	l.at += end
 	if !whole {
 		f, err := strconv.ParseFloat(body, 64)
 		if err != nil {
-			return t, syntaxError(t.at, "%s is no number", body)
+			return t, syntaxError(t.at, "%s is not a valid number", body)
 		}
 		t.value = Float(f)
 		return t, nil
@@ -169,7 +169,7 @@ func (l *lexer) number(t token) (token, error) {
 	n, err := strconv.ParseUint(body, base, 64)
 	t.minInt = n == 1<<63 && base == 10
 	if err != nil || n > math.MaxInt64 && !t.minInt {
-		return t, syntaxError(t.at, "%s is no integer of 64 bits", s[:end])
+		return t, syntaxError(t.at, "%s is not a 64-bit integer", s[:end])
 	}
 	t.value = Int(int64(n))
 	return t, nil

@@ -128,14 +128,14 @@ func (p *parser) unexpected(wanted string) error {
 
 func (p *parser) wantBool(n *node, at int) error {
 	if s := n.exprType(); s == typeNumber || s == typeString {
-		return syntaxError(at, "a value, where a condition is expected")
+		return syntaxError(at, "expected a condition, found a value")
 	}
 	return nil
 }
 
 func (p *parser) wantNumber(n *node, at int) error {
 	if s := n.exprType(); s == typeBool || s == typeString {
-		return syntaxError(at, "a number is expected")
+		return syntaxError(at, "expected a number")
 	}
 	return nil
 }
@@ -293,7 +293,7 @@ func (p *parser) isNull(left *node, at int, err error) (*node, error) {
 
 func wantName(n *node, at int) error {
 	if n.op != opName {
-		return syntaxError(at, "a name is expected")
+		return syntaxError(at, "expected a name")
 	}
 	return nil
 }
@@ -394,7 +394,7 @@ func (p *parser) like(n *node, at int) error {
 	if ok {
 		t := p.token
 		if t.kind != tokenString || utf8.RuneCountInString(t.text) != 1 {
-			return syntaxError(t.at, "one sign in quotes is expected")
+			return syntaxError(t.at, "expected a single quoted character")
 		}
 		escape, _ = utf8.DecodeRuneInString(t.text)
 		if err := p.advance(); err != nil {
@@ -405,7 +405,7 @@ func (p *parser) like(n *node, at int) error {
 		return syntaxError(text.at, "pattern is too long: %d bytes, limit %d", len(text.text), maxPatternBytes)
 	}
 	if n.like, ok = newPattern(text.text, escape); !ok {
-		return syntaxError(text.at, "nothing follows the escape")
+		return syntaxError(text.at, "pattern ends with the escape character")
 	}
 	return nil
 }
@@ -452,7 +452,7 @@ func (p *parser) signed() (*node, error) {
 func (p *parser) literal(minus bool) (*node, error) {
 	t := p.token
 	if t.minInt && !minus {
-		return nil, syntaxError(t.at, "no integer of 64 bits")
+		return nil, syntaxError(t.at, "not a 64-bit integer")
 	}
 	return &node{op: opLiteral, value: t.value}, p.advance()
 }

@@ -100,7 +100,7 @@ func TestUsersAreCheckedBeforeTheStart(t *testing.T) {
 	}
 	for file, want := range map[string]string{
 		filepath.Join(dir, "none"): "no such file",
-		empty:                      "there is no user in it",
+		empty:                      "contains no users",
 		dir:                        "is not a file",
 		"/dev/zero":                "is not a file",
 	} {

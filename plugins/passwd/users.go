@@ -75,7 +75,7 @@ func ParseUsers(r io.Reader) (*Users, error) {
 			return nil, fmt.Errorf("line %d: expected NAME:HASH, with a name of 1-%d bytes", n, maxNameBytes)
 		}
 		if u.hashes[name] != nil {
-			return nil, fmt.Errorf("line %d: user %q is there twice", n, name)
+			return nil, fmt.Errorf("line %d: user %q is defined twice", n, name)
 		}
 		if len(u.hashes) == MaxUsers {
 			return nil, fmt.Errorf("line %d: more than %d users", n, MaxUsers)
@@ -103,7 +103,7 @@ func Line(name, password string) (string, error) {
 	case name == "" || len(name) > maxNameBytes || strings.TrimSpace(name) != name || name[0] == '#' || strings.ContainsAny(name, ":\r\n"):
 		return "", fmt.Errorf("invalid user name: use 1-%d bytes without colons, line breaks, surrounding spaces or a leading #", maxNameBytes)
 	case password == "" || len(password) > maxBcryptBytes:
-		return "", fmt.Errorf("a password has 1 to %d bytes", maxBcryptBytes)
+		return "", fmt.Errorf("invalid password: use 1 to %d bytes", maxBcryptBytes)
 	}
 	h, err := bcrypt.GenerateFromPassword([]byte(password), bcrypt.DefaultCost)
 	return name + ":" + string(h), err
@@ -168,7 +168,7 @@ func parseBcrypt(s string) (hash, error) {
 		return nil, errors.New("the bcrypt hash is malformed")
 	}
 	if cost > maxBcryptCost {
-		return nil, fmt.Errorf("the bcrypt hash has cost %d, over %d", cost, maxBcryptCost)
+		return nil, fmt.Errorf("the bcrypt hash has cost %d, above the limit of %d", cost, maxBcryptCost)
 	}
 	return bcryptHash(s), nil
 }
@@ -219,7 +219,7 @@ type mosquittoHash struct {
 }
 
 func parseMosquitto(s string) (hash, error) {
-	malformed := errors.New("the hash of mosquitto_passwd is malformed")
+	malformed := errors.New("the mosquitto_passwd hash is malformed")
 	var h mosquittoHash
 	form, rest, _ := strings.Cut(s[1:], "$")
 	if form == "7" {
@@ -229,7 +229,7 @@ func parseMosquitto(s string) (hash, error) {
 			return nil, malformed
 		}
 		if n > maxMosquittoIterations {
-			return nil, fmt.Errorf("the hash of mosquitto_passwd has %d iterations, over %d", n, maxMosquittoIterations)
+			return nil, fmt.Errorf("the mosquitto_passwd hash has %d iterations, above the limit of %d", n, maxMosquittoIterations)
 		}
 		h.iterations, rest = n, after
 	}

@@ -29,7 +29,7 @@ func argonLine(name, password string) string {
 }
 
 func TestVerify(t *testing.T) {
-	u, err := ParseUsers(strings.NewReader("# who may\n\n" + bcryptLine(t, "worker", "w-secret") + "\r\n" + argonLine("déjà vu", "päss:word") + "\n"))
+	u, err := ParseUsers(strings.NewReader("# comment\n\n" + bcryptLine(t, "worker", "w-secret") + "\r\n" + argonLine("déjà vu", "päss:word") + "\n"))
 	if err != nil || u.Len() != 2 {
 		t.Fatalf("%v, %v", u, err)
 	}
@@ -68,7 +68,7 @@ func TestCorrectPasswordIsHashedOnce(t *testing.T) {
 	u.hashes["worker"] = hashed
 	for range 10 {
 		if !u.Verify("worker", "secret") {
-			t.Fatal("refused")
+			t.Fatal("unexpectedly denied")
 		}
 	}
 	if hashed.n != 1 {
@@ -84,7 +84,7 @@ func TestCorrectPasswordIsHashedOnce(t *testing.T) {
 	for range 50 {
 		all.Go(func() {
 			if !u.Verify("worker", "secret") {
-				t.Error("refused")
+				t.Error("unexpectedly denied")
 			}
 		})
 	}
@@ -104,24 +104,24 @@ func (c *countingHash) matches(password string) bool {
 func TestMalformedFilesAreRejected(t *testing.T) {
 	good := bcryptLine(t, "a", "x")
 	for text, want := range map[string]string{
-		"":                     "there is no user",
-		"# nobody\n":           "there is no user",
-		"name":                 "line 1: not a name",
-		":$2y$10$x":            "line 1: not a name",
-		good + "\nb:plaintext": `line 2: user "b": the hash is neither`,
-		good + "\n" + good:     `line 2: user "a" is there twice`,
+		"":                     "contains no users",
+		"# nobody\n":           "contains no users",
+		"name":                 "line 1: expected NAME:HASH",
+		":$2y$10$x":            "line 1: expected NAME:HASH",
+		good + "\nb:plaintext": `line 2: user "b": unsupported hash format`,
+		good + "\n" + good:     `line 2: user "a" is defined twice`,
 		"a:$2y$10$short":       "bcrypt hash is malformed",
-		"a:" + strings.Replace(strings.TrimPrefix(good, "a:"), "$04$", "$31$", 1):  "cost 31, over 16",
+		"a:" + strings.Replace(strings.TrimPrefix(good, "a:"), "$04$", "$31$", 1):  "cost 31, above the limit of 16",
 		"a:$argon2id$v=19$m=64,t=1$c2FsdHNhbHQ$a2V5":                               "argon2id hash is malformed",
 		"a:$argon2id$v=18$m=64,t=1,p=1$c2FsdHNhbHQ$a2V5a2V5a2V5a2V5a2V5a2V5":       "argon2id hash is malformed",
-		"a:$argon2id$v=19$m=99999999,t=1,p=1$c2FsdHNhbHQ$a2V5a2V5a2V5a2V5a2V5a2V5": "asks for more than",
-		"a:$argon2id$v=19$m=64,t=1,p=0$c2FsdHNhbHQ$a2V5a2V5a2V5a2V5a2V5a2V5":       "or for none",
-		"a:$7$0$c2FsdHNhbHQ=$a2V5":                                                 "mosquitto_passwd is malformed",
-		"a:$7$9999999$c2FsdHNhbHQ=$a2V5":                                           "9999999 iterations, over 1048576",
-		"a:$7$101$c2FsdHNhbHQ=$a2V5":                                               "mosquitto_passwd is malformed",
-		"a:$6$c2FsdHNhbHQ=":                                                        "mosquitto_passwd is malformed",
+		"a:$argon2id$v=19$m=99999999,t=1,p=1$c2FsdHNhbHQ$a2V5a2V5a2V5a2V5a2V5a2V5": "parameters out of range",
+		"a:$argon2id$v=19$m=64,t=1,p=0$c2FsdHNhbHQ$a2V5a2V5a2V5a2V5a2V5a2V5":       "parameters out of range",
+		"a:$7$0$c2FsdHNhbHQ=$a2V5":                                                 "mosquitto_passwd hash is malformed",
+		"a:$7$9999999$c2FsdHNhbHQ=$a2V5":                                           "9999999 iterations, above the limit of 1048576",
+		"a:$7$101$c2FsdHNhbHQ=$a2V5":                                               "mosquitto_passwd hash is malformed",
+		"a:$6$c2FsdHNhbHQ=":                                                        "mosquitto_passwd hash is malformed",
 		"a:" + strings.Repeat("x", 2*maxLineBytes):                                 "line 1: longer than",
-		strings.Repeat("n", maxNameBytes+1) + ":x":                                 "line 1: not a name",
+		strings.Repeat("n", maxNameBytes+1) + ":x":                                 "line 1: expected NAME:HASH",
 	} {
 		_, err := ParseUsers(strings.NewReader(text))
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -187,7 +187,7 @@ func BenchmarkVerify(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		if !u.Verify("worker", "secret") {
-			b.Fatal("refused")
+			b.Fatal("unexpectedly denied")
 		}
 	}
 }
