@@ -23,9 +23,8 @@ func ReadLate(ctx context.Context, c net.Conn, p []byte) (int, error) {
 	return c.Read(p)
 }
 
-// PeerAlive tells whether the peer of c is still there. It looks at the socket and
-// waits for nothing. Bytes that have come and are not read yet count as life, and
-// so does whatever cannot be looked at.
+// PeerAlive reports, without blocking, whether c's peer is still connected. It returns true if unread input
+// is pending or the socket cannot be inspected.
 func PeerAlive(c net.Conn) bool {
 	sc, ok := Unwrap(c).(syscall.Conn)
 	if !ok {
@@ -33,10 +32,10 @@ func PeerAlive(c net.Conn) bool {
 	}
 	raw, err := sc.SyscallConn()
 	if err != nil {
-		return false // it is closed
+		return false // already closed
 	}
 	alive := true
-	// Control, not Read: the read deadline may have passed long since.
+	// Use Control, because Read fails once the read deadline has passed.
 	err = raw.Control(func(fd uintptr) { alive = socketAlive(int(fd), IsTLS(c)) })
 	return alive && err == nil
 }

@@ -5,12 +5,11 @@ import (
 	"syscall"
 )
 
-// tcpEstablished is TCP_ESTABLISHED of Linux's tcp_states.h.
+// tcpEstablished is TCP_ESTABLISHED from Linux's tcp_states.h.
 const tcpEstablished = 1
 
-// socketAlive tells whether the peer of fd has neither closed nor reset it. Below
-// TLS the last bytes are the farewell of a peer that closes, so that bytes prove
-// nothing: there the state of the connection decides.
+// socketAlive reports whether the peer has neither closed nor reset fd. With TLS, pending input may just be a
+// close_notify alert, so the TCP state is checked instead.
 func socketAlive(fd int, isTLS bool) bool {
 	if !isTLS {
 		return peekAlive(fd)

@@ -2,5 +2,5 @@
 
 package frontends
 
-// socketAlive cannot look without taking what it sees: it trusts the peer.
+// socketAlive assumes that the peer is connected, because this platform cannot peek at a socket.
 func socketAlive(int, bool) bool { return true }

@@ -4,7 +4,7 @@ package frontends
 
 import "syscall"
 
-// peekAlive looks at the next byte of fd and leaves it there.
+// peekAlive checks fd for EOF or an error without consuming input.
 func peekAlive(fd int) bool {
 	var b [1]byte
 	n, _, err := syscall.Recvfrom(fd, b[:], syscall.MSG_PEEK|syscall.MSG_DONTWAIT)

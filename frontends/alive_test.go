@@ -14,13 +14,13 @@ func TestPeerAlive(t *testing.T) {
 	peer := dial(t, l)
 	c := accept(t, l)
 	if !PeerAlive(c) {
-		t.Error("a peer that is there is taken for gone")
+		t.Error("connected peer reported as dead")
 	}
 	if _, err := peer.Write([]byte("x")); err != nil {
 		t.Fatal(err)
 	}
 	if !PeerAlive(c) {
-		t.Error("a peer that has sent something is taken for gone")
+		t.Error("peer with unread data reported as dead")
 	}
 	if _, err := c.Read(make([]byte, 1)); err != nil {
 		t.Fatal(err)
@@ -28,15 +28,15 @@ func TestPeerAlive(t *testing.T) {
 	_ = peer.Close()
 	for deadline := time.Now().Add(10 * time.Second); PeerAlive(c); {
 		if time.Now().After(deadline) {
-			t.Fatal("a peer that has gone is never found out")
+			t.Fatal("disconnected peer reported as alive")
 		}
 	}
 	_ = c.Close()
 	if PeerAlive(c) {
-		t.Error("a connection that is closed counts as alive")
+		t.Error("closed connection reported as alive")
 	}
 	if near, _ := net.Pipe(); !PeerAlive(near) {
-		t.Error("what cannot be looked at is taken for gone")
+		t.Error("connection without a socket reported as dead")
 	}
 }
 

@@ -2,5 +2,5 @@
 
 package frontends
 
-// socketAlive tells whether the peer of fd has neither closed nor reset it.
+// socketAlive reports whether the peer has neither closed nor reset fd.
 func socketAlive(fd int, _ bool) bool { return peekAlive(fd) }

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// Conn is a connection that its Listener knows.
+// Conn is a connection tracked by a [Listener].
 type Conn struct {
 	net.Conn
 	listener *Listener
@@ -19,13 +19,12 @@ type Conn struct {
 	linger   atomic.Int64 // nanoseconds
 	unsent   atomic.Pointer[func()]
 	once     sync.Once
-	err      error // of the one Close
+	err      error // result of the first Close
 }
 
-// SetBusy says whether the connection owes its peer an answer. One that does
-// not may be closed at any time while draining. A fresh connection is not busy.
-// One that turns busy has sent its last answer: what OnUnsent was given is
-// forgotten.
+// SetBusy marks whether a response is pending. A connection starts idle, and an idle connection may be closed
+// at any time during draining. Becoming busy clears the OnUnsent callback, because the previous response has
+// been sent.
 func (c *Conn) SetBusy(busy bool) {
 	if busy && c.unsent.Load() != nil {
 		c.unsent.Store(nil)
@@ -33,8 +32,8 @@ func (c *Conn) SetBusy(busy bool) {
 	c.busy.Store(busy)
 }
 
-// OnUnsent has f called, once, by the writer of the answer that is due if it
-// cannot be written. That it can be does not say that the peer reads it.
+// OnUnsent registers f to be called once, on the writing goroutine, if writing the pending response fails. A
+// successful write does not prove that the peer read it.
 func (c *Conn) OnUnsent(f func()) { c.unsent.Store(&f) }
 
 // Write writes to the connection.
@@ -48,28 +47,26 @@ func (c *Conn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// SetLinger makes Close end the stream first and throw away, for at most d, what
-// the peer still sends. A connection that is closed over unread bytes is reset,
-// and the peer may never see the last answer.
+// SetLinger makes Close half-close the connection first and discard input for up to d. Closing with unread
+// input resets the connection, and the peer could miss the last response.
 func (c *Conn) SetLinger(d time.Duration) { c.linger.Store(int64(d)) }
 
 // NetConn returns the connection that c wraps.
 func (c *Conn) NetConn() net.Conn { return c.Conn }
 
-// Close closes the connection and tells the Listener. Further calls return what
-// the first returned.
+// Close closes the connection and removes it from its Listener. Later calls return the same result.
 func (c *Conn) Close() error {
 	c.once.Do(func() {
 		if d := time.Duration(c.linger.Load()); d > 0 {
 			c.drain(d)
 		}
 		c.err = c.Conn.Close()
-		c.listener.forget(c)
+		c.listener.untrack(c)
 	})
 	return c.err
 }
 
-// drain ends the stream and reads until the peer ends its own, or d is over.
+// drain half-closes the connection and discards input until EOF, for at most d.
 func (c *Conn) drain(d time.Duration) {
 	w, ok := c.Conn.(interface{ CloseWrite() error })
 	if !ok || w.CloseWrite() != nil || c.SetReadDeadline(time.Now().Add(d)) != nil {
@@ -78,8 +75,7 @@ func (c *Conn) drain(d time.Duration) {
 	_, _ = io.Copy(io.Discard, c.Conn) // ends with the deadline at the latest
 }
 
-// Unwrap returns the innermost connection below c: below this package's Conn,
-// below TLS, below whatever tells its inner connection by NetConn.
+// Unwrap returns the innermost connection, removing TLS and any other wrapper with a NetConn method.
 func Unwrap(c net.Conn) net.Conn {
 	for {
 		w, ok := c.(interface{ NetConn() net.Conn })
@@ -90,7 +86,7 @@ func Unwrap(c net.Conn) net.Conn {
 	}
 }
 
-// IsTLS tells whether c speaks TLS, at whatever depth of wrapping.
+// IsTLS reports whether c is or wraps a TLS connection.
 func IsTLS(c net.Conn) bool {
 	for {
 		if _, ok := c.(*tls.Conn); ok {

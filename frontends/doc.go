@@ -1,13 +1,8 @@
-// Package frontends holds what all wires share: the Frontend contract and a
-// Listener that counts, bounds and closes its connections.
+// Package frontends provides network helpers for protocol frontends: a [Listener] that limits and drains
+// connections, socket inspection and rate-limited logging.
 //
-// A frontend translates the words of one protocol onto the core and imports
-// the core and this package only. It never imports another frontend.
-//
-// # Who may call what
-//
-// Each method may be called from any goroutine. The one lock, Listener.mu,
-// guards the set of connections; it is never held over IO or a callback.
+// Each protocol is a subpackage that translates requests into core operations. A frontend never imports
+// another frontend.
 package frontends
 
 import (

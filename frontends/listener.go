@@ -11,38 +11,36 @@ import (
 	"time"
 )
 
-// MaxDrain is how long a frontend may take to drain. It leaves the process the
-// rest of five seconds to close its store.
+// MaxDrain is the time that a frontend may take to drain. It leaves one second of the five-second shutdown
+// for closing the store.
 const MaxDrain = 4 * time.Second
 
-// Bounds of the pause between two tries after a failed accept, which doubles
-// while accepts keep failing.
+// Bounds of the exponential backoff after a failed accept.
 const (
 	minAcceptPause = 5 * time.Millisecond
 	maxAcceptPause = time.Second
 )
 
-// refusalTimeout bounds the write of Limits.Refusal. The send buffer of a fresh
-// connection takes it at once.
+// refusalTimeout bounds the write of Limits.Refusal, which normally fits in the send buffer.
 const refusalTimeout = 100 * time.Millisecond
 
 // Limits bounds the connections of one Listener. 0 means no limit.
 type Limits struct {
-	Connections int // open at the same time
-	PerAddress  int // open at the same time from one IP address
-	// Replace has a connection above Connections take the place of one that is not busy,
-	// if there is one: silent clients must not keep others out.
+	Connections int // maximum open connections
+	PerAddress  int // maximum open connections per IP address
+	// Replace closes an idle connection to admit a new one at the limit, so that silent clients cannot lock
+	// others out.
 	Replace bool
-	// Refusal is written to a connection above a limit before it is closed. It
-	// is not sent over TLS, which would have to wait for the handshake.
+	// Refusal is written to a connection that exceeds a limit, before closing it. It is skipped for TLS,
+	// where it would have to wait for the handshake.
 	Refusal []byte
 }
 
-// Listener accepts within Limits and knows its open connections, so that a
-// frontend can drain.
+// Listener enforces [Limits] and tracks its open connections, so that a frontend can drain them. Its methods
+// are safe for concurrent use.
 //
-// Accept outlives the errors that pass, such as a lack of file descriptors:
-// one burst of connections must not end a frontend.
+// Accept retries temporary errors, such as running out of file descriptors, so a burst of connections cannot
+// stop a frontend.
 type Listener struct {
 	inner  net.Listener
 	limits Limits
@@ -59,7 +57,7 @@ type Listener struct {
 	closed    bool
 }
 
-// NewListener wraps ln. A nil log is slog.Default.
+// NewListener wraps ln. If log is nil, it uses slog.Default.
 func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 	if log == nil {
 		log = slog.Default()
@@ -75,8 +73,8 @@ func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 	}
 }
 
-// Accept waits for the next connection within the limits; its type is *Conn.
-// After Close it returns net.ErrClosed. It is called from one goroutine.
+// Accept returns the next connection within the limits, as a *Conn. After Close it returns net.ErrClosed.
+// Only one goroutine may call it.
 func (l *Listener) Accept() (net.Conn, error) {
 	var pause time.Duration
 	for {
@@ -91,22 +89,21 @@ func (l *Listener) Accept() (net.Conn, error) {
 		if l.isClosed() || errors.Is(err, net.ErrClosed) {
 			return nil, net.ErrClosed
 		}
-		if !passing(err) {
+		if !isTemporary(err) {
 			return nil, err
 		}
 		pause = min(max(2*pause, minAcceptPause), maxAcceptPause)
-		l.log.Warn("accept", "address", l.inner.Addr().String(), "error", err, "retry_in", pause)
+		l.log.Warn("accept failed", "address", l.inner.Addr().String(), "error", err, "retry_in", pause)
 		if !l.pause(pause) {
 			return nil, net.ErrClosed
 		}
 	}
 }
 
-// passing tells whether a later Accept may succeed.
-func passing(err error) bool {
-	// Temporary is deprecated because its meaning is vague; for accept it is
-	// exactly what is asked here: EMFILE, ENFILE, ECONNABORTED and their like.
-	// net/http goes by it as well.
+// isTemporary reports whether a later Accept may succeed.
+func isTemporary(err error) bool {
+	// Temporary is deprecated as ill-defined, but for accept it covers exactly the retryable errors, such as
+	// EMFILE, ENFILE and ECONNABORTED. net/http relies on it too.
 	var t interface{ Temporary() bool }
 	return errors.As(err, &t) && t.Temporary()
 }
@@ -122,7 +119,7 @@ func (l *Listener) pause(d time.Duration) bool {
 	}
 }
 
-// admit counts inner in, or refuses it and returns nil.
+// admit starts tracking inner, or refuses it and returns nil.
 func (l *Listener) admit(inner net.Conn) *Conn {
 	c := &Conn{Conn: inner, listener: l, address: addressOf(inner)}
 	l.mu.Lock()
@@ -130,7 +127,7 @@ func (l *Listener) admit(inner net.Conn) *Conn {
 		for other := range l.conns {
 			if !other.busy.Load() {
 				l.mu.Unlock()
-				_ = other.Close() // an error means that it is closed
+				_ = other.Close() // fails only if already closed
 				l.mu.Lock()
 				break
 			}
@@ -156,7 +153,7 @@ func (l *Listener) admit(inner net.Conn) *Conn {
 func (l *Listener) refuse(c net.Conn) {
 	if len(l.limits.Refusal) > 0 && !IsTLS(c) {
 		if c.SetWriteDeadline(time.Now().Add(refusalTimeout)) == nil {
-			_, _ = c.Write(l.limits.Refusal) // it is being turned away either way
+			_, _ = c.Write(l.limits.Refusal) // best effort
 		}
 	}
 	_ = c.Close()
@@ -171,7 +168,7 @@ func (l *Listener) isClosed() bool {
 	}
 }
 
-// Addr is the address of the wrapped listener.
+// Addr returns the address of the wrapped listener.
 func (l *Listener) Addr() net.Addr { return l.inner.Addr() }
 
 // Close stops accepting. Open connections stay open. Further calls do nothing.
@@ -187,8 +184,7 @@ func (l *Listener) Close() error {
 	return l.inner.Close()
 }
 
-// Counts tells how many connections are open, and how many were accepted and
-// refused since the start.
+// Counts returns the number of open connections and the totals accepted and refused.
 func (l *Listener) Counts() (open int, accepted, refused uint64) {
 	l.mu.Lock()
 	open = len(l.conns)
@@ -199,8 +195,8 @@ func (l *Listener) Counts() (open int, accepted, refused uint64) {
 // CloseIdle closes the connections that are not busy; see Conn.SetBusy.
 func (l *Listener) CloseIdle() { l.closeConns(func(c *Conn) bool { return !c.busy.Load() }) }
 
-// CloseConns closes every open connection at once. Over TLS it does so below the
-// TLS layer, whose farewell could wait for a peer that does not read.
+// CloseConns closes every open connection immediately. It bypasses TLS, whose close_notify alert could block
+// on a peer that is not reading.
 func (l *Listener) CloseConns() {
 	l.closeConns(func(c *Conn) bool {
 		_ = Unwrap(c).Close()
@@ -218,12 +214,11 @@ func (l *Listener) closeConns(which func(*Conn) bool) {
 	}
 	l.mu.Unlock()
 	for _, c := range chosen {
-		_ = c.Close() // an error means that it is closed
+		_ = c.Close() // fails only if already closed
 	}
 }
 
-// Wait returns when no connection is open, or with the error of ctx. It is of
-// use after Close, when none can come.
+// Wait blocks until no connection is open or ctx ends. Call it after Close.
 func (l *Listener) Wait(ctx context.Context) error {
 	for {
 		l.mu.Lock()
@@ -240,7 +235,7 @@ func (l *Listener) Wait(ctx context.Context) error {
 	}
 }
 
-func (l *Listener) forget(c *Conn) {
+func (l *Listener) untrack(c *Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.conns, c)
@@ -253,7 +248,7 @@ func (l *Listener) forget(c *Conn) {
 	}
 }
 
-// addressOf is the IP address of the peer, the zero Addr where there is none.
+// addressOf returns the peer's IP address, or the zero Addr if it has none.
 func addressOf(c net.Conn) netip.Addr {
 	if a, ok := c.RemoteAddr().(*net.TCPAddr); ok {
 		return a.AddrPort().Addr().Unmap()

@@ -47,7 +47,7 @@ func accept(t *testing.T, l *Listener) *Conn {
 	return c.(*Conn)
 }
 
-func TestLimitsRefuseAndLetInAgain(t *testing.T) {
+func TestConnectionLimits(t *testing.T) {
 	for name, limits := range map[string]Limits{
 		"connections": {Connections: 2, Refusal: []byte("full")},
 		"per address": {PerAddress: 2, Refusal: []byte("full")},
@@ -67,12 +67,12 @@ func TestLimitsRefuseAndLetInAgain(t *testing.T) {
 				close(accepted)
 			}()
 			if b, err := io.ReadAll(third); err != nil || string(b) != "full" {
-				t.Errorf("the third read %q, error %v", b, err)
+				t.Errorf("third connection read %q, error %v", b, err)
 			}
 			_ = first.Close()
 			dial(t, l)
 			if c := <-accepted; c == nil {
-				t.Fatal("the fourth was not accepted")
+				t.Fatal("fourth connection was not accepted")
 			}
 			if open, in, out := l.Counts(); open != 2 || in != 3 || out != 1 {
 				t.Errorf("open %d, accepted %d, refused %d; want 2, 3, 1", open, in, out)
@@ -81,8 +81,8 @@ func TestLimitsRefuseAndLetInAgain(t *testing.T) {
 	}
 }
 
-// TestTheBusyAreNotReplaced: above the limit a connection takes the place of an idle one.
-func TestTheBusyAreNotReplaced(t *testing.T) {
+// At the limit, a new connection replaces an idle one but never a busy one.
+func TestOnlyIdleConnectionsAreReplaced(t *testing.T) {
 	l := listen(t, Limits{Connections: 2, Replace: true, Refusal: []byte("full")})
 	idle, busy := dial(t, l), dial(t, l)
 	conns := map[string]*Conn{}
@@ -94,19 +94,19 @@ func TestTheBusyAreNotReplaced(t *testing.T) {
 	dial(t, l)
 	accept(t, l).SetBusy(true)
 	if _, err := idle.Read(make([]byte, 1)); err != io.EOF {
-		t.Errorf("the idle connection: %v, want its end", err)
+		t.Errorf("idle connection: got %v, want EOF", err)
 	}
 	refused := dial(t, l)
 	go func() { _, _ = l.Accept() }()
 	if b, err := io.ReadAll(refused); err != nil || string(b) != "full" {
-		t.Errorf("beside busy connections one more read %q, error %v", b, err)
+		t.Errorf("with all connections busy, a new one read %q, error %v", b, err)
 	}
 	if open, _, _ := l.Counts(); open != 2 {
 		t.Errorf("%d connections are open, want 2", open)
 	}
 }
 
-func TestCloseIdleSparesTheBusy(t *testing.T) {
+func TestCloseIdleKeepsBusyConnections(t *testing.T) {
 	l := listen(t, Limits{})
 	idle, busy := dial(t, l), dial(t, l)
 	conns := map[string]*Conn{}
@@ -117,7 +117,7 @@ func TestCloseIdleSparesTheBusy(t *testing.T) {
 	conns[busy.LocalAddr().String()].SetBusy(true)
 	l.CloseIdle()
 	if _, err := idle.Read(make([]byte, 1)); err != io.EOF {
-		t.Errorf("the idle connection: %v, want its end", err)
+		t.Errorf("idle connection: got %v, want EOF", err)
 	}
 	if open, _, _ := l.Counts(); open != 1 {
 		t.Errorf("%d connections are open, want the busy one", open)
@@ -129,7 +129,7 @@ func TestCloseIdleSparesTheBusy(t *testing.T) {
 	}
 	l.CloseConns()
 	if err := l.Wait(t.Context()); err != nil {
-		t.Errorf("Wait with none: %v", err)
+		t.Errorf("Wait with no connections: %v", err)
 	}
 	if _, err := busy.Read(make([]byte, 1)); err == nil {
 		t.Error("the busy connection is still open")
@@ -154,7 +154,7 @@ func TestCloseEndsAccept(t *testing.T) {
 	}
 }
 
-// fakeListener answers Accept with errors, and then blocks.
+// fakeListener returns the given errors from Accept, then blocks.
 type fakeListener struct {
 	errs  []error
 	calls chan struct{}
@@ -174,7 +174,7 @@ func (l *fakeListener) Accept() (net.Conn, error) {
 func (l *fakeListener) Close() error   { close(l.done); return nil }
 func (l *fakeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
-func TestAcceptOutlivesWhatPasses(t *testing.T) {
+func TestAcceptRetriesTemporaryErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		busy := &net.OpError{Op: "accept", Err: syscall.EMFILE}
 		fake := &fakeListener{errs: []error{busy, busy, busy}, calls: make(chan struct{}, 10), done: make(chan struct{})}
@@ -189,7 +189,7 @@ func TestAcceptOutlivesWhatPasses(t *testing.T) {
 			<-fake.calls
 		}
 		if took, want := time.Since(start), (5+10+20)*time.Millisecond; took != want {
-			t.Errorf("three failures cost %v, want %v", took, want)
+			t.Errorf("backoff after three failures took %v, want %v", took, want)
 		}
 		_ = l.Close()
 		if err := <-ended; !errors.Is(err, net.ErrClosed) {
@@ -198,7 +198,7 @@ func TestAcceptOutlivesWhatPasses(t *testing.T) {
 	})
 }
 
-func TestAcceptEndsWithWhatDoesNotPass(t *testing.T) {
+func TestAcceptReturnsPermanentErrors(t *testing.T) {
 	broken := errors.New("broken")
 	fake := &fakeListener{errs: []error{broken}, calls: make(chan struct{}, 1), done: make(chan struct{})}
 	if _, err := NewListener(fake, Limits{}, quiet()).Accept(); !errors.Is(err, broken) {
@@ -206,7 +206,7 @@ func TestAcceptEndsWithWhatDoesNotPass(t *testing.T) {
 	}
 }
 
-// A peer that still sends gets to read the last answer.
+// A peer that is still sending can read the last response.
 func TestLingerLetsThePeerRead(t *testing.T) {
 	l := listen(t, Limits{})
 	peer := dial(t, l)
@@ -237,22 +237,21 @@ func TestLingerLetsThePeerRead(t *testing.T) {
 	}
 }
 
-// TestAnUnsentAnswerIsTold: the writer of an answer that cannot be written calls
-// what it was given, once; what the answer before was given is forgotten.
-func TestAnUnsentAnswerIsTold(t *testing.T) {
+// A failed write calls the current response's callback once, and not that of the previous response.
+func TestOnUnsentReportsFailedWrite(t *testing.T) {
 	ours, peer := net.Pipe()
 	c := &Conn{Conn: ours}
-	told := ""
-	c.OnUnsent(func() { told += "first " })
+	called := ""
+	c.OnUnsent(func() { called += "first " })
 	c.SetBusy(true)
-	c.OnUnsent(func() { told += "second " })
+	c.OnUnsent(func() { called += "second " })
 	_ = peer.Close()
 	for range 2 {
-		if _, err := c.Write([]byte("answer")); err == nil {
-			t.Fatal("a write to nobody succeeded")
+		if _, err := c.Write([]byte("response")); err == nil {
+			t.Fatal("write to a closed peer succeeded")
 		}
 	}
-	if told != "second " {
-		t.Errorf("told %q, want only the second, once", told)
+	if called != "second " {
+		t.Errorf("called %q, want only the second callback, once", called)
 	}
 }

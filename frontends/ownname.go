@@ -5,10 +5,10 @@ import (
 	"strings"
 )
 
-// IsOwnName tells whether host, the Host of a request that came in at local, may be a name
-// of this machine. The page of another site can have a name of its own stand for a loopback
-// address, and is then of the same origin as what is served there; an address, localhost,
-// and a name without a dot are nobody's to give away.
+// IsOwnName guards loopback listeners against DNS rebinding, in which a website resolves its own domain to a
+// loopback address to pass the same-origin check. It reports whether host, a request's Host header, is a name
+// that no website can control: an IP address, localhost or a name without a dot. It always returns true if
+// local is not a loopback address.
 func IsOwnName(host string, local net.Addr) bool {
 	if tcp, ok := local.(*net.TCPAddr); !ok || !tcp.IP.IsLoopback() {
 		return true

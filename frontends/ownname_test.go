@@ -7,7 +7,7 @@ import (
 	"github.com/leasemq/broker/frontends"
 )
 
-func TestNamesOfOthersAreNotOwn(t *testing.T) {
+func TestIsOwnName(t *testing.T) {
 	loopback := &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 9324}
 	for host, want := range map[string]bool{
 		"localhost": true, "LOCALHOST:9324": true, "queue.localhost:9324": true, "broker:9324": true, "": true,
@@ -15,10 +15,10 @@ func TestNamesOfOthersAreNotOwn(t *testing.T) {
 		"example.org": false, "example.org:9324": false, "127.0.0.1.example.org": false, "localhost.": false, "a.localhost.example.org": false,
 	} {
 		if got := frontends.IsOwnName(host, loopback); got != want {
-			t.Errorf("%q is a name of a loopback address: %t, want %t", host, got, want)
+			t.Errorf("IsOwnName(%q) on loopback = %t, want %t", host, got, want)
 		}
 		if !frontends.IsOwnName(host, &net.TCPAddr{IP: net.IPv4(10, 0, 0, 1), Port: 9324}) {
-			t.Errorf("%q is refused as a name of an address that others can reach", host)
+			t.Errorf("IsOwnName(%q) on a public address = false", host)
 		}
 	}
 }

@@ -125,7 +125,7 @@ func (u *upgrader) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	socket := newWebSocket(ws, r, o.BinaryOnly)
 	o.Conn(socket)
 	_ = socket.Close() // Conn has closed it
-	socket.pump.Wait()
+	socket.receiver.Wait()
 }
 
 // speaks tells whether one of the subprotocols that a client offers is spoken.
@@ -164,26 +164,25 @@ func (o *WebSockets) allowsOrigin(r *http.Request) bool {
 	return false
 }
 
-// WebSocket is a WebSocket connection as a stream. A goroutine moves what comes in
-// into a pipe: a read that is given up leaves the connection whole, which one of
-// package websocket would not.
+// WebSocket adapts a WebSocket connection to net.Conn. A goroutine copies incoming messages into a pipe,
+// because canceling a read in package websocket would close the connection.
 type WebSocket struct {
-	ws     *websocket.Conn
-	conn   net.Conn // that it is spoken over
-	near   net.Conn // what is read
-	far    net.Conn
-	pump   sync.WaitGroup
-	remote wsAddr
-	binary bool         // text ends the connection
-	text   atomic.Bool  // the client's first message was text
-	linger atomic.Int64 // nanoseconds
-	once   sync.Once
-	err    error
+	ws         *websocket.Conn
+	conn       net.Conn // underlying connection
+	pipeReader net.Conn // read end of the pipe
+	pipeWriter net.Conn
+	receiver   sync.WaitGroup
+	remote     wsAddr
+	binary     bool         // a text message closes the connection
+	text       atomic.Bool  // the client's first message was text
+	linger     atomic.Int64 // nanoseconds
+	once       sync.Once
+	err        error
 
-	mu      sync.Mutex
-	writeBy time.Time          // the deadline of writes; zero: none
-	late    *time.Timer        // ends the Write that is under way then
-	giveUp  context.CancelFunc // ends it now; nil: there is none
+	mu            sync.Mutex
+	writeDeadline time.Time          // zero means none
+	writeTimer    *time.Timer        // cancels the current Write at the deadline
+	cancelWrite   context.CancelFunc // nil unless a Write is in progress
 }
 
 type wsAddr string
@@ -196,18 +195,17 @@ func (a wsAddr) String() string { return string(a) }
 
 func newWebSocket(ws *websocket.Conn, r *http.Request, binary bool) *WebSocket {
 	near, far := net.Pipe()
-	s := &WebSocket{ws: ws, near: near, far: far, remote: wsAddr(r.RemoteAddr), binary: binary}
+	s := &WebSocket{ws: ws, pipeReader: near, pipeWriter: far, remote: wsAddr(r.RemoteAddr), binary: binary}
 	if s.conn, _ = r.Context().Value(connKey{}).(net.Conn); s.conn == nil {
 		s.conn = near
 	}
-	s.pump.Go(s.receive)
+	s.receiver.Go(s.receive)
 	return s
 }
 
-// receive moves what the client sends into the pipe, until the connection ends or
-// the pipe is closed.
+// receive copies the client's messages into the pipe until the connection ends.
 func (s *WebSocket) receive() {
-	defer func() { _ = s.far.Close() }()
+	defer func() { _ = s.pipeWriter.Close() }()
 	first := true
 	for {
 		kind, message, err := s.ws.Reader(context.Background())
@@ -215,18 +213,18 @@ func (s *WebSocket) receive() {
 			return
 		}
 		if s.binary && kind != websocket.MessageBinary {
-			_ = s.ws.Close(websocket.StatusUnsupportedData, "only binary messages are spoken") // it ends either way
+			_ = s.ws.Close(websocket.StatusUnsupportedData, "only binary messages are supported")
 			return
 		}
 		if first {
 			s.text.Store(kind == websocket.MessageText)
 			first = false
 		}
-		if _, err := io.Copy(s.far, message); err != nil {
-			if s.near.SetReadDeadline(time.Time{}) == nil { // the connection, not the pipe
+		if _, err := io.Copy(s.pipeWriter, message); err != nil {
+			if s.pipeReader.SetReadDeadline(time.Time{}) == nil { // the pipe is open, so the connection failed
 				return
 			}
-			// Closing: what still comes is thrown away until the client closes, too.
+			// Close is in progress: discard input until the client's close frame.
 			if _, err := io.Copy(io.Discard, message); err != nil {
 				return
 			}
@@ -234,18 +232,18 @@ func (s *WebSocket) receive() {
 	}
 }
 
-// NetConn returns the connection that WebSocket is spoken over; see PeerAlive.
+// NetConn returns the underlying connection.
 func (s *WebSocket) NetConn() net.Conn { return s.conn }
 
-// Read reads what the client sends.
-func (s *WebSocket) Read(p []byte) (int, error) { return s.near.Read(p) }
+// Read reads the client's messages as a byte stream.
+func (s *WebSocket) Read(p []byte) (int, error) { return s.pipeReader.Read(p) }
 
-// Write sends p as one message.
+// Write sends p as one message. It uses text if the client's first message was text and p is valid UTF-8.
 func (s *WebSocket) Write(p []byte) (int, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	s.setGiveUp(cancel)
-	defer s.setGiveUp(nil)
+	s.setCancelWrite(cancel)
+	defer s.setCancelWrite(nil)
 	kind := websocket.MessageBinary
 	if s.text.Load() && utf8.Valid(p) {
 		kind = websocket.MessageText
@@ -256,25 +254,25 @@ func (s *WebSocket) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// SetLinger bounds how long Close waits for the client to close, too.
+// SetLinger sets how long Close waits for the client's close frame.
 func (s *WebSocket) SetLinger(d time.Duration) { s.linger.Store(int64(d)) }
 
-// Close closes the connection: in order, if it lingers.
+// Close closes the connection, with a closing handshake if a linger time is set.
 func (s *WebSocket) Close() error {
 	s.once.Do(func() {
-		_ = s.near.Close() // a pipe has no error to tell
+		_ = s.pipeReader.Close() // closing a pipe never fails
 		if d := time.Duration(s.linger.Load()); d > 0 {
 			late := time.AfterFunc(d, func() { _ = s.ws.CloseNow() })
 			s.err = s.ws.Close(websocket.StatusNormalClosure, "")
 			late.Stop()
 		}
-		_ = s.ws.CloseNow() // it is closed by then, or not worth a word
+		_ = s.ws.CloseNow() // fails if already closed
 	})
 	return s.err
 }
 
 // LocalAddr is that of the pipe.
-func (s *WebSocket) LocalAddr() net.Addr { return s.near.LocalAddr() }
+func (s *WebSocket) LocalAddr() net.Addr { return s.pipeReader.LocalAddr() }
 
 // RemoteAddr is that of the client.
 func (s *WebSocket) RemoteAddr() net.Addr { return s.remote }
@@ -287,33 +285,33 @@ func (s *WebSocket) SetDeadline(t time.Time) error {
 	return s.SetReadDeadline(t)
 }
 
-// SetReadDeadline bounds Read. One that has passed may be replaced.
-func (s *WebSocket) SetReadDeadline(t time.Time) error { return s.near.SetReadDeadline(t) }
+// SetReadDeadline sets the read deadline. The connection remains usable after it expires.
+func (s *WebSocket) SetReadDeadline(t time.Time) error { return s.pipeReader.SetReadDeadline(t) }
 
-// SetWriteDeadline bounds Write, one that is under way, too. One that is over closes
-// the connection.
+// SetWriteDeadline sets the deadline of current and future writes. A write that times out closes the
+// connection.
 func (s *WebSocket) SetWriteDeadline(t time.Time) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.writeBy = t
+	s.writeDeadline = t
 	s.watchWriteLocked()
 	return nil
 }
 
-// setGiveUp says what ends the Write that is under way; nil: it is over.
-func (s *WebSocket) setGiveUp(f context.CancelFunc) {
+// setCancelWrite records the current Write's cancel function, or nil when the Write has ended.
+func (s *WebSocket) setCancelWrite(f context.CancelFunc) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.giveUp = f
+	s.cancelWrite = f
 	s.watchWriteLocked()
 }
 
 func (s *WebSocket) watchWriteLocked() {
-	if s.late != nil {
-		s.late.Stop()
-		s.late = nil
+	if s.writeTimer != nil {
+		s.writeTimer.Stop()
+		s.writeTimer = nil
 	}
-	if s.giveUp != nil && !s.writeBy.IsZero() {
-		s.late = time.AfterFunc(time.Until(s.writeBy), s.giveUp)
+	if s.cancelWrite != nil && !s.writeDeadline.IsZero() {
+		s.writeTimer = time.AfterFunc(time.Until(s.writeDeadline), s.cancelWrite)
 	}
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/coder/websocket"
 )
 
-// patience is how long tests wait for what ought to happen at once.
-const patience = 30 * time.Second
+// testTimeout bounds waits for events that should happen immediately.
+const testTimeout = 30 * time.Second
 
 // serveWebSockets serves o until the test ends.
 func serveWebSockets(t *testing.T, o WebSockets) *Listener {
@@ -23,7 +23,7 @@ func serveWebSockets(t *testing.T, o WebSockets) *Listener {
 	l := listen(t, Limits{Connections: 10})
 	o.Paths, o.Subprotocols, o.Logger = []string{"/ws"}, []string{"known", "other"}, quiet()
 	if o.Timeout == 0 {
-		o.Timeout = patience
+		o.Timeout = testTimeout
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	served := make(chan error, 1)
@@ -42,7 +42,7 @@ func serveWebSockets(t *testing.T, o WebSockets) *Listener {
 	return l
 }
 
-// A request whose body does not come ends in time, whatever it was answered.
+// A request whose body never arrives times out, whatever its response status.
 func TestWebSocketRequestsThatNeverEndAreClosed(t *testing.T) {
 	l := serveWebSockets(t, WebSockets{Timeout: 50 * time.Millisecond, Conn: func(s *WebSocket) { _ = s.Close() }})
 	for _, path := range []string{"/ws", "/"} {
@@ -50,7 +50,7 @@ func TestWebSocketRequestsThatNeverEndAreClosed(t *testing.T) {
 		if _, err := io.WriteString(c, "POST "+path+" HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\nx"); err != nil {
 			t.Fatal(err)
 		}
-		if err := c.SetReadDeadline(time.Now().Add(patience)); err != nil {
+		if err := c.SetReadDeadline(time.Now().Add(testTimeout)); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := io.Copy(io.Discard, c); err != nil {
@@ -59,8 +59,8 @@ func TestWebSocketRequestsThatNeverEndAreClosed(t *testing.T) {
 	}
 }
 
-// The time of a request is over with the upgrade.
-func TestWebSocketOutlivesTheTimeOfItsRequest(t *testing.T) {
+// The HTTP request timeout does not apply after the upgrade.
+func TestRequestTimeoutEndsAtUpgrade(t *testing.T) {
 	const timeout = 50 * time.Millisecond
 	l := serveWebSockets(t, WebSockets{Timeout: timeout, Conn: func(s *WebSocket) {
 		_, _ = io.Copy(s, s)
@@ -110,22 +110,21 @@ func TestWebSocketSubprotocols(t *testing.T) {
 		}
 		if res.StatusCode == http.StatusBadRequest {
 			if b, err := io.ReadAll(res.Body); err != nil || !strings.Contains(string(b), "known and other") {
-				t.Errorf("%q: the answer %q does not say what is spoken, error %v", c.offered, b, err)
+				t.Errorf("%q: response %q does not list the subprotocols, error %v", c.offered, b, err)
 			}
 		}
 		_ = res.Body.Close()
 	}
 }
 
-// A write to a client that reads nothing ends when its deadline is set, not only
-// when it was.
-func TestWebSocketDeadlineEndsAWriteUnderWay(t *testing.T) {
+// A new deadline interrupts a write that is already blocked.
+func TestWebSocketDeadlineInterruptsWrite(t *testing.T) {
 	begun, over := make(chan struct{}), make(chan struct{})
 	l := serveWebSockets(t, WebSockets{Conn: func(s *WebSocket) {
 		defer close(over)
 		ended := make(chan error, 1)
 		go func() {
-			_, err := s.Write(bytes.Repeat([]byte("x"), 32<<20)) // more than the sockets hold
+			_, err := s.Write(bytes.Repeat([]byte("x"), 32<<20)) // exceeds the socket buffers
 			ended <- err
 		}()
 		<-begun
@@ -142,13 +141,13 @@ func TestWebSocketDeadlineEndsAWriteUnderWay(t *testing.T) {
 	defer func() { _ = ws.CloseNow() }()
 	if _, r, err := ws.Reader(t.Context()); err != nil {
 		t.Fatal(err)
-	} else if _, err := io.ReadFull(r, make([]byte, 1)); err != nil { // it is under way
+	} else if _, err := io.ReadFull(r, make([]byte, 1)); err != nil { // the write has started
 		t.Fatal(err)
 	}
 	close(begun)
 	select {
 	case <-over:
-	case <-time.After(patience):
-		t.Error("the write goes on")
+	case <-time.After(testTimeout):
+		t.Error("the write is still blocked")
 	}
 }

@@ -9,15 +9,15 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// ackID names a delivery, without a colon: by its connection, its subscription there,
-// and its number of that. A client may come back and then acknowledge what its last
-// connection was given: that must hit no other message.
+// ackID identifies a delivery by session, subscription number and sequence number. The session keeps an ACK
+// left over from a previous connection from matching another message. The text form has no colon, so it needs
+// no escaping.
 type ackID struct {
 	session     string // the first sessionBytes of conn.session
 	number, seq uint64
 }
 
-// sessionBytes is how much of the name of a session tells its deliveries from others.
+// sessionBytes is the length of the session prefix in an ack ID.
 const sessionBytes = 8
 
 func (s *subscription) appendAckID(b []byte, seq uint64) []byte {
@@ -26,7 +26,7 @@ func (s *subscription) appendAckID(b []byte, seq uint64) []byte {
 	return strconv.AppendUint(append(b, '-'), seq, 10)
 }
 
-// parseAckID reads what appendAckID wrote.
+// parseAckID parses the output of appendAckID.
 func parseAckID(text string) (id ackID, ok bool) {
 	session, rest, _ := strings.Cut(text, "-")
 	number, seq, _ := strings.Cut(rest, "-")
@@ -37,17 +37,17 @@ func parseAckID(text string) (id ackID, ok bool) {
 	return id, len(session) == sessionBytes && err == nil && err2 == nil
 }
 
-// messageIDBytes is the length of a message id, before what names the delivery.
+// messageIDBytes is the length of the UUID that precedes the ack ID in a message-id header.
 const messageIDBytes = 36
 
-// deliveryOf returns which delivery an ACK or NACK is of.
+// deliveryOf returns the ID of the delivery that an ACK or NACK refers to.
 func (c *conn) deliveryOf(f *frame.Frame) (delivery ackID, bad *fault) {
 	name := "message-id"
 	if c.version == frame.V12 {
 		name = "id"
 	}
-	value, there := f.Lookup(name)
-	if !there {
+	value, exists := f.Lookup(name)
+	if !exists {
 		return delivery, missingHeader(f.Command, name)
 	}
 	id, ok := value, true
@@ -60,16 +60,16 @@ func (c *conn) deliveryOf(f *frame.Frame) (delivery ackID, bad *fault) {
 		delivery, ok = parseAckID(id)
 	}
 	if !ok {
-		wants := "that of a MESSAGE"
+		wants := "the 'message-id' header of a MESSAGE"
 		if c.version == frame.V12 {
-			wants = "the header 'ack' of a MESSAGE"
+			wants = "the 'ack' header of a MESSAGE"
 		}
-		return delivery, fail("Message not found", "'%s' of %s is '%.200s', and must be %s.", name, f.Command, value, wants)
+		return delivery, fail("Message not found", "'%s' of %s is '%.200s', but must be %s.", name, f.Command, value, wants)
 	}
 	return delivery, nil
 }
 
-// acknowledge settles what an ACK or NACK names.
+// acknowledge handles ACK and NACK.
 func (c *conn) acknowledge(f *frame.Frame) *fault {
 	id, bad := c.deliveryOf(f)
 	if bad != nil {
@@ -77,13 +77,13 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 	}
 	action := core.SettleDelete
 	if f.Command == frame.Nack {
-		if action, bad = c.rejection(f); bad != nil {
+		if action, bad = c.nackAction(f); bad != nil {
 			return bad
 		}
 	}
 	name := f.Get("transaction")
 	if id.session != c.session[:sessionBytes] {
-		return c.acknowledgeOld(f, name)
+		return c.acknowledgeStale(f, name)
 	}
 	number, seq := id.number, id.seq
 	c.mu.Lock()
@@ -95,13 +95,13 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 		}
 	}
 	s := c.byNumber[number]
-	if number == 0 || number > c.subCount || s != nil && (seq == 0 || seq > s.last) {
+	if number == 0 || number > c.subCount || s != nil && (seq == 0 || seq > s.lastSeq) {
 		c.mu.Unlock()
 		return fail("Message not found", "%s names a message that was never delivered on this connection.", f.Command)
 	}
 	if tx != nil {
 		if bad = tx.reserveLocked(s, seq, action); bad == nil {
-			c.receiptLocked(f) // before a message that there is credit for now
+			c.sendReceiptLocked(f) // precedes any message sent with the freed credit
 		}
 		c.mu.Unlock()
 		return bad
@@ -109,12 +109,12 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 	batch, settled := s.takeLocked(seq, action)
 	n := uint64(0)
 	if len(batch) > 0 {
-		n = c.answers.push(answer{receipt: f.Get("receipt")})
-		c.forgetLocked()
+		n = c.answers.push(reply{receipt: f.Get("receipt")})
+		c.pruneLocked()
 	}
 	c.mu.Unlock()
 	if len(batch) == 0 {
-		c.receiptNow(f) // settled before, or delivered in auto mode
+		c.sendReceipt(f) // already settled, or delivered in auto mode
 		return nil
 	}
 	c.server.counters.settled(action, len(batch))
@@ -122,20 +122,19 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 	return nil
 }
 
-// acknowledgeOld answers an ACK or NACK of what another connection was given. It has
-// been given back when that ended, so that there is nothing to do: an ERROR would end
-// this connection too, and make what it holds old in turn. But a transaction is all or
-// nothing.
-func (c *conn) acknowledgeOld(f *frame.Frame, transaction string) *fault {
+// acknowledgeStale ignores an ACK or NACK for an earlier connection's delivery, which was released when that
+// connection ended. An ERROR would close this connection too and make its deliveries stale in turn. In a
+// transaction it is still an error, because the commit must be atomic.
+func (c *conn) acknowledgeStale(f *frame.Frame, transaction string) *fault {
 	if transaction != "" {
-		return fail("Message not found", "%s names a message of another connection in a transaction.", f.Command)
+		return fail("Message not found", "%s in a transaction refers to a message delivered on another connection.", f.Command)
 	}
-	c.receiptNow(f)
+	c.sendReceipt(f)
 	return nil
 }
 
-// rejection returns what a NACK does.
-func (c *conn) rejection(f *frame.Frame) (core.SettleAction, *fault) {
+// nackAction returns the settlement that a NACK requests.
+func (c *conn) nackAction(f *frame.Frame) (core.SettleAction, *fault) {
 	deadLetter := c.server.options.NackToDeadLetter
 	switch v, ok := f.Lookup("requeue"); {
 	case !ok:
@@ -152,18 +151,18 @@ func (c *conn) rejection(f *frame.Frame) (core.SettleAction, *fault) {
 	return core.SettleReject, nil
 }
 
-// coveredLocked calls visit with the open deliveries that an ACK of seq is of.
+// coveredLocked visits the open deliveries that an ACK of seq covers. s may be nil.
 func (s *subscription) coveredLocked(seq uint64, visit func(d *delivery)) {
 	if s == nil || s.mode == ackAuto {
 		return
 	}
 	if s.mode == ackIndividual {
-		if d := s.ledger.find(seq); d != nil && d.state == deliveryOpen {
+		if d := s.unacked.find(seq); d != nil && d.state == deliveryOpen {
 			visit(d)
 		}
 		return
 	}
-	s.ledger.each(func(d *delivery) bool {
+	s.unacked.each(func(d *delivery) bool {
 		if d.seq > seq {
 			return false
 		}
@@ -174,14 +173,14 @@ func (s *subscription) coveredLocked(seq uint64, visit func(d *delivery)) {
 	})
 }
 
-// takeLocked settles in the ledger what an ACK of seq is of, and returns what the
-// core is to do, and what to call when it has.
+// takeLocked removes the deliveries that an ACK or NACK of seq covers. It returns their settlements and a
+// function to call once the core has applied them.
 func (s *subscription) takeLocked(seq uint64, action core.SettleAction) (batch []core.Settlement, settled func()) {
 	settled = func() {}
 	if s == nil {
 		return nil, settled
 	}
-	used, bytes := s.used, s.unacked
+	used, bytes := s.usedMessages, s.usedBytes
 	s.coveredLocked(seq, func(d *delivery) {
 		batch = append(batch, d.settlement(action))
 		s.settleLocked(d)
@@ -190,39 +189,37 @@ func (s *subscription) takeLocked(seq uint64, action core.SettleAction) (batch [
 	case len(batch) == 0:
 		return nil, settled
 	case action != core.SettleDelete:
-		settled = s.holdLocked(used-s.used, bytes-s.unacked)
+		settled = s.withholdCreditLocked(used-s.usedMessages, bytes-s.usedBytes)
 	}
-	s.ledger.tidy()
+	s.unacked.compact()
 	s.ready.Signal()
 	return batch, settled
 }
 
-// holdLocked takes back the credit of what was just rejected, until the function that
-// it returns is called: a message that comes back goes before those behind it, which
-// would be sent for that credit else.
-func (s *subscription) holdLocked(messages int, bytes int64) (free func()) {
-	s.used += messages
-	s.unacked += bytes
+// withholdCreditLocked withholds the credit of rejected messages until free is called. Otherwise later
+// messages would use that credit and overtake the redelivery.
+func (s *subscription) withholdCreditLocked(messages int, bytes int64) (free func()) {
+	s.usedMessages += messages
+	s.usedBytes += bytes
 	return func() {
 		s.conn.mu.Lock()
 		defer s.conn.mu.Unlock()
-		s.used -= messages
-		s.unacked -= bytes
+		s.usedMessages -= messages
+		s.usedBytes -= bytes
 		s.ready.Signal()
 	}
 }
 
-// settleFor settles a batch, on which answer n depends. A message that is not
-// there any more has been purged or has expired: that is no error. It calls settled
-// when that has happened, or cannot.
+// settleFor settles a batch, then calls settled and completes reply n, also on failure. Messages that were
+// purged or expired in the meantime are not an error.
 func (c *conn) settleFor(n uint64, queue string, batch []core.Settlement, settled func()) {
 	err := c.settleParts(queue, batch, func(_ []error, err error) {
 		settled()
 		if err != nil {
-			c.settleAnswer(n, coreFault(err, ""))
+			c.completeReply(n, coreFault(err, ""))
 			return
 		}
-		c.settleAnswer(n, nil)
+		c.completeReply(n, nil)
 	})
 	if err != nil {
 		settled()
@@ -230,9 +227,9 @@ func (c *conn) settleFor(n uint64, queue string, batch []core.Settlement, settle
 	switch {
 	case err == nil:
 	case isNoQueue(err):
-		c.settleAnswer(n, nil) // all its messages are gone
+		c.completeReply(n, nil) // the messages were deleted with the queue
 	default:
-		c.settleAnswer(n, coreFault(err, ""))
+		c.completeReply(n, coreFault(err, ""))
 	}
 }
 

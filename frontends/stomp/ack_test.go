@@ -9,9 +9,8 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// TestWhatIsRejectedComesBeforeTheNext: a client that takes one message at a time, and
-// rejects it, gets it again before those that are behind it.
-func TestWhatIsRejectedComesBeforeTheNext(t *testing.T) {
+// With a prefetch of 1, a rejected message is redelivered before any later message.
+func TestRedeliveryPrecedesLaterMessages(t *testing.T) {
 	address, _ := listenAndServe(t, Options{})
 	for _, destination := range []string{"/queue/q", "/topic/q"} {
 		p, err := dialPeer(address)
@@ -36,20 +35,19 @@ func TestWhatIsRejectedComesBeforeTheNext(t *testing.T) {
 				t.Fatal(err)
 			}
 			if string(m.Body) != strconv.Itoa(i/2) {
-				t.Fatalf("%s: delivery %d is of message %s, want %d", destination, i, m.Body, i/2)
+				t.Fatalf("%s: delivery %d is message %s, want %d", destination, i, m.Body, i/2)
 			}
-			answer := frame.Nack
+			command := frame.Nack
 			if i%2 == 1 {
-				answer = frame.Ack
+				command = frame.Ack
 			}
-			send(&frame.Frame{Command: answer, Headers: headers("id", m.Get("ack"))})
+			send(&frame.Frame{Command: command, Headers: headers("id", m.Get("ack"))})
 		}
 	}
 }
 
-// A client that lost its connection may acknowledge on the next one what it was given
-// on the last: that hits no message that it has now.
-func TestAcknowledgementOfAnEarlierConnection(t *testing.T) {
+// An ack ID from a previous connection must not match a delivery on the current one.
+func TestStaleAckIsIgnored(t *testing.T) {
 	address, client := listenAndServe(t, Options{})
 	hold := func(queue string) (p *peer, ack string) {
 		p, err := subscribeTo(address, "id", "s", "destination", "/queue/"+queue, "ack", "client-individual")
@@ -86,8 +84,8 @@ func TestAcknowledgementOfAnEarlierConnection(t *testing.T) {
 	}
 }
 
-// TestAcknowledgementOfMany settles more with one frame than one Change does.
-func TestAcknowledgementOfMany(t *testing.T) {
+// One cumulative ACK can cover more messages than fit in one commit.
+func TestLargeCumulativeAck(t *testing.T) {
 	address, client := listenAndServe(t, Options{})
 	const count = 2*maxSettle + maxSettle/2
 	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
@@ -115,9 +113,8 @@ func TestAcknowledgementOfMany(t *testing.T) {
 	}
 }
 
-// TestOneMessageThatCrashesAClient has a client get ten messages at once, and vanish at
-// the third, again and again: that one is a dead letter, and those behind it are not.
-func TestOneMessageThatCrashesAClient(t *testing.T) {
+// A client prefetches ten messages and repeatedly crashes on the third. Only that message is dead-lettered.
+func TestOnlyPoisonMessageIsDeadLettered(t *testing.T) {
 	address, client := listenAndServe(t, Options{})
 	config := core.DefaultQueueConfig(core.KindStandard)
 	if _, _, err := client.Declare(t.Context(), "dead", config); err != nil {

@@ -9,30 +9,30 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// maxDeliveries is how often a message is delivered before it is dead-lettered if a
-// client does not say: RabbitMQ has no bound, and the core needs one.
+// maxDeliveries is the default and maximum number of deliveries before dead-lettering. RabbitMQ has no limit,
+// but the core requires one.
 const maxDeliveries = 1000
 
-// arguments are what a frame says, in the words of RabbitMQ, of a queue that it may
-// create. A queue that is there stays as it is.
-type arguments struct {
-	retention     time.Duration // 0: not said
+// queueArguments holds the RabbitMQ queue arguments in a frame's headers. They apply only if the frame
+// creates the queue.
+type queueArguments struct {
+	retention     time.Duration // 0 if not set
 	messages      int64
 	bytes         int64
-	rejects       bool // what is too much; else the oldest goes
+	rejects       bool // on overflow, reject new messages instead of dropping the oldest
 	priorities    bool
-	exchange      string // of dead letters
-	deadLettered  bool   // exchange is said
+	exchange      string // dead-letter exchange
+	deadLettered  bool   // x-dead-letter-exchange is present
 	deadLetterKey string
 	deliveries    int
 	autoDelete    bool
-	bad           *fault // why no queue can be as it was asked for
+	bad           *fault // first invalid argument
 }
 
-// autoDelete is the attribute of a queue that goes with the last of its consumers.
+// autoDelete is the attribute that marks a queue for deletion when its last consumer leaves.
 const autoDelete = "stomp.auto-delete"
 
-// isArgument tells whether a header is one of a queue's.
+// isArgument reports whether a header is a queue argument.
 func isArgument(name string) bool {
 	switch name {
 	case "x-message-ttl", "x-max-length", "x-max-length-bytes", "x-overflow", "x-max-priority", "x-expires", "x-queue-type",
@@ -42,16 +42,16 @@ func isArgument(name string) bool {
 	return false
 }
 
-// with returns a, or new ones if it is nil, with a header that isArgument.
-func (a *arguments) with(name, value string) *arguments {
+// with sets an argument and returns a, allocating it if it is nil.
+func (a *queueArguments) with(name, value string) *queueArguments {
 	if a == nil {
-		a = new(arguments)
+		a = new(queueArguments)
 	}
 	a.set(name, value)
 	return a
 }
 
-func (a *arguments) set(name, value string) {
+func (a *queueArguments) set(name, value string) {
 	switch name {
 	case "x-message-ttl":
 		a.retention = max(milliseconds(a.number(name, value)), time.Millisecond)
@@ -79,17 +79,17 @@ func (a *arguments) set(name, value string) {
 	case "auto-delete":
 		a.autoDelete = isTrue(value)
 	case "x-expires":
-		a.refuse(fail("Unsupported header", "'%s' is not supported: queues stay until they are deleted.", name))
+		a.refuse(fail("Unsupported header", "'%s' is not supported: queues do not expire.", name))
 	}
 }
 
-func (a *arguments) refuse(f *fault) {
+func (a *queueArguments) refuse(f *fault) {
 	if a.bad == nil {
 		a.bad = f
 	}
 }
 
-func (a *arguments) number(name, value string) int64 {
+func (a *queueArguments) number(name, value string) int64 {
 	n, err := strconv.ParseInt(strings.TrimSpace(value), 10, 64)
 	if err != nil || n < 0 {
 		a.refuse(invalidHeader(name, value, "a number"))
@@ -106,17 +106,17 @@ func setAttribute(cfg *core.QueueConfig, name, value string) {
 	cfg.Attributes[name] = value
 }
 
-// apply changes the configuration of a new queue to what was asked for.
-func (a *arguments) apply(queue string, cfg *core.QueueConfig) error {
+// apply applies the arguments to a new queue's configuration.
+func (a *queueArguments) apply(queue string, cfg *core.QueueConfig) error {
 	switch {
 	case a == nil:
 		return nil
 	case a.bad != nil:
 		return a.bad
 	case a.deadLettered && (a.exchange != "" || !validName(a.deadLetterKey) || core.ReservedQueue(a.deadLetterKey) || a.deadLetterKey == queue):
-		return fail("Unsupported header", "Dead letters go to another queue: 'x-dead-letter-exchange' must be empty, and 'x-dead-letter-routing-key' its name.")
+		return fail("Unsupported header", "'x-dead-letter-exchange' must be empty, and 'x-dead-letter-routing-key' must name another queue.")
 	case a.priorities && cfg.Kind == core.KindFIFO:
-		return fail("Unsupported header", "A FIFO queue has no priorities.")
+		return fail("Unsupported header", "FIFO queues do not support priorities.")
 	case a.priorities:
 		cfg.Kind = core.KindPriority
 	}

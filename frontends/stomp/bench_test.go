@@ -8,8 +8,8 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// BenchmarkRoundTrip sends with a receipt on every frame, receives and
-// acknowledges, with a window of 100, over TCP on one connection each.
+// BenchmarkRoundTrip measures send, receipt, delivery and ACK over TCP, with one producer, one consumer and
+// up to 100 sends in flight.
 func BenchmarkRoundTrip(b *testing.B) {
 	address, _ := listenAndServe(b, Options{})
 	producer, err := dialPeer(address)

@@ -12,14 +12,14 @@ import (
 func (s *subscription) look() {
 	c := s.conn
 	var pos core.PeekPos
-	for most := 1; ; {
+	for limit := 1; ; {
 		if _, _, ok := s.await(); !ok {
 			return
 		}
 		if !s.grant(outHigh) {
 			continue // another subscription was first
 		}
-		page, next, err := c.client.Peek(c.ctx, s.queue, pos, most)
+		page, next, err := c.client.Peek(c.ctx, s.queue, pos, limit)
 		if err != nil {
 			if !errors.Is(err, core.ErrNoQueue) {
 				c.end(coreFault(err, ""))
@@ -31,24 +31,24 @@ func (s *subscription) look() {
 		if next == pos {
 			break
 		}
-		pos, most = next, nextLook(most, page)
+		pos, limit = next, nextLook(limit, page)
 	}
 	s.showEnd()
 }
 
 // nextLook is how many messages are looked at next, by the size of the last ones.
-func nextLook(most int, page []core.Peeked) int {
+func nextLook(limit int, page []core.Peeked) int {
 	size := 0
 	for i := range page {
 		size += len(page[i].Body)
 	}
 	switch {
 	case size > outHigh:
-		return max(most/4, 1)
+		return max(limit/4, 1)
 	case size < outHigh/4:
-		return min(most*4, maxReceive)
+		return min(limit*4, maxReceive)
 	}
-	return most
+	return limit
 }
 
 // show writes what was seen.
@@ -63,8 +63,8 @@ func (s *subscription) show(page []core.Peeked) {
 	b := c.out.begin()
 	for i := range page {
 		if p := &page[i]; s.selector == nil || p.Selected(s.selector) {
-			s.last++
-			b = s.appendMessage(b, &core.Delivery{Stored: p.Stored, State: p.State, Redelivered: p.State.Receives > 0}, s.last)
+			s.lastSeq++
+			b = s.appendMessage(b, &core.Delivery{Stored: p.Stored, State: p.State, Redelivered: p.State.Receives > 0}, s.lastSeq)
 		}
 	}
 	c.out.put(b)
@@ -76,7 +76,7 @@ func (s *subscription) showEnd() {
 	c := s.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if s.stopped || c.ended || s.noEnd {
+	if s.stopped || c.ended || s.noEndMarker {
 		return
 	}
 	b := frame.AppendCommand(c.out.begin(), frame.Message)
@@ -84,8 +84,8 @@ func (s *subscription) showEnd() {
 		b = frame.AppendHeader(b, c.version, "subscription", s.id)
 	}
 	b = appendQueue(append(b, "destination:"...), c.version, s.queue)
-	s.last++
-	b = s.appendMessageID(b, core.NewMessageID(), s.last)
+	s.lastSeq++
+	b = s.appendMessageID(b, core.NewMessageID(), s.lastSeq)
 	b = append(b, "browser:end\n"...)
 	c.out.put(frame.AppendBody(b, nil))
 	c.out.poke()

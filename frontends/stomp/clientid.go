@@ -6,49 +6,49 @@ import (
 	"github.com/leasemq/broker/frontends"
 )
 
-// A client may be back before its last connection is gone.
+// A client may reconnect before its previous connection has been cleaned up.
 const (
-	claimWait = 5 * time.Second // for a connection that has ended
-	claimRead = time.Second     // for what was sent on it, which may end with DISCONNECT
-	claimLook = 50 * time.Millisecond
+	claimTimeout      = 5 * time.Second // wait for a stopped connection's cleanup
+	claimGrace        = time.Second     // wait for a live connection, which may have an unread DISCONNECT
+	claimPollInterval = 50 * time.Millisecond
 )
 
-// claim takes a client-id, which one connection at a time has. One whose peer has
-// vanished loses it.
-func (c *conn) claim(id string) error {
+// claimClientID takes exclusive use of a client-id. If the current holder's peer has disconnected, that
+// connection is closed first.
+func (c *conn) claimClientID(id string) error {
 	if id == "" {
 		return nil
 	}
-	if len(id) > subscriptionID {
-		return invalidHeader("client-id", id, "of at most 1024 bytes")
+	if len(id) > maxIDBytes {
+		return invalidHeader("client-id", id, "at most 1024 bytes long")
 	}
 	s := c.server
 	began := time.Now()
-	late := time.NewTimer(claimWait)
-	defer late.Stop()
-	look := time.NewTicker(claimLook)
-	defer look.Stop()
+	timeout := time.NewTimer(claimTimeout)
+	defer timeout.Stop()
+	poll := time.NewTicker(claimPollInterval)
+	defer poll.Stop()
 	for {
 		s.mu.Lock()
-		old := s.ids[id]
+		old := s.clientIDs[id]
 		if old == nil {
-			s.ids[id] = c
+			s.clientIDs[id] = c
 			s.mu.Unlock()
 			c.clientID = id
 			return nil
 		}
 		s.mu.Unlock()
 		switch {
-		case old.leaving():
+		case old.stopped():
 		case !frontends.PeerAlive(old.socket):
 			old.end(nil)
-		case time.Since(began) >= claimRead:
+		case time.Since(began) >= claimGrace:
 			return fail("Client-id in use", "Another connection has the client-id '%.200s'.", id)
 		}
 		select {
 		case <-old.gone:
-		case <-look.C:
-		case <-late.C:
+		case <-poll.C:
+		case <-timeout.C:
 			return fail("Client-id in use", "Another connection has the client-id '%.200s'.", id)
 		case <-c.ctx.Done():
 			return shuttingDown()
@@ -56,18 +56,18 @@ func (c *conn) claim(id string) error {
 	}
 }
 
-// leaving tells whether a connection has ended, and only cleans up.
-func (c *conn) leaving() bool {
+// stopped reports whether the connection has been stopped.
+func (c *conn) stopped() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.ended
 }
 
-// disclaim gives up the client-id of a connection.
-func (s *Server) disclaim(c *conn) {
+// releaseClientID frees the connection's client-id.
+func (s *Server) releaseClientID(c *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if c.clientID != "" && s.ids[c.clientID] == c {
-		delete(s.ids, c.clientID)
+	if c.clientID != "" && s.clientIDs[c.clientID] == c {
+		delete(s.clientIDs, c.clientID)
 	}
 }

@@ -36,12 +36,12 @@ func (wireAdapter) Dial(t testing.TB, address string) frontendtest.Peer {
 	return p
 }
 
-// peer is a client of 1.2 that has one message at a time.
+// peer is a minimal STOMP 1.2 client.
 type peer struct {
 	conn    net.Conn
 	reader  *frame.Reader
 	n       int
-	waiting []frontendtest.Message // that came while something else was awaited
+	waiting []frontendtest.Message // received, but not yet returned by Receive
 	subs    map[string]bool
 }
 
@@ -93,7 +93,7 @@ func (p *peer) do(f *frame.Frame) error {
 	}
 }
 
-// read reads a frame. Messages are kept, an ERROR is one.
+// read returns the next frame. It saves a MESSAGE for Receive and converts an ERROR to an error.
 func (p *peer) read() (*frame.Frame, error) {
 	f, err := p.reader.Read()
 	if err != nil {

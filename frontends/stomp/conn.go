@@ -42,33 +42,33 @@ type conn struct {
 	gone    chan struct{} // closed when nothing is left of the session
 
 	// The reader's own.
-	version  frame.Version // written before any other goroutine reads it
-	loggedIn bool
-	greeting []byte // the first bytes
-	user     string // empty: nobody in particular
-	clientID string
-	session  string        // tells connections apart
-	silence  time.Duration // longest without a byte of the client; 0: any
-	places   map[string]destination
-	temps    map[string]string // tokens of temporary destinations
-	attrs    []core.Attribute
+	version      frame.Version // written before any other goroutine reads it
+	loggedIn     bool
+	firstBytes   []byte // the first bytes
+	user         string // empty: nobody in particular
+	clientID     string
+	session      string        // tells connections apart
+	readTimeout  time.Duration // longest without a byte of the client; 0: any
+	destinations map[string]destination
+	temps        map[string]string // tokens of temporary destinations
+	attrs        []core.Attribute
 
 	beating bool // the writer's own
 
-	mu        sync.Mutex
-	room      sync.Cond // an answer was told, or the connection has ended
-	out       outbox
-	answers   answers
-	beatEvery time.Duration // between heart-beats of ours; 0: none
-	in        bool          // the client has logged in
-	ended     bool          // nothing more is written
-	clean     bool          // the client said DISCONNECT, or we are shutting down
-	subs      map[string]*subscription
-	byNumber  map[uint64]*subscription // with those that have ended and hold deliveries
-	subCount  uint64
-	autoOpen  int   // deliveries in auto mode that are not written yet
-	taking    int64 // bytes that subscriptions are receiving
-	txs       map[string]*transaction
+	mu                sync.Mutex
+	room              sync.Cond // an answer was told, or the connection has ended
+	out               outbox
+	answers           answers
+	heartBeatInterval time.Duration // between heart-beats of ours; 0: none
+	in                bool          // the client has logged in
+	ended             bool          // nothing more is written
+	clean             bool          // the client said DISCONNECT, or we are shutting down
+	subs              map[string]*subscription
+	byNumber          map[uint64]*subscription // with those that have ended and hold deliveries
+	subCount          uint64
+	autoOpen          int   // deliveries in auto mode that are not written yet
+	taking            int64 // bytes that subscriptions are receiving
+	txs               map[string]*transaction
 }
 
 func (s *Server) newConn(ctx context.Context, socket net.Conn) *conn {
@@ -97,11 +97,11 @@ func (c *conn) serve(draining context.Context) {
 	stop := context.AfterFunc(draining, c.drain)
 	err := c.readFrames()
 	stop()
-	if text := noTLS(err); text != nil {
+	if text := plaintextError(err); text != nil {
 		c.tellInClear(text)
 	}
 	if f := readFault(err); f != nil {
-		c.answerNow(answer{fault: f})
+		c.answerNow(reply{fault: f})
 	}
 	// What was read before the peer went is done and answered, as far as it can be.
 	c.waitForAnswers()
@@ -110,7 +110,7 @@ func (c *conn) serve(draining context.Context) {
 	<-c.wrote
 	c.pumps.Wait()
 	c.release(draining.Err() != nil)
-	c.server.disclaim(c)
+	c.server.releaseClientID(c)
 	close(c.gone)
 	c.closeSocket(draining)
 }
@@ -136,7 +136,7 @@ func (c *conn) readFrames() error {
 			continue
 		}
 		if err := c.handle(f); err != nil {
-			c.answerNow(answer{fault: err, receipt: f.Get("receipt")})
+			c.answerNow(reply{fault: err, receipt: f.Get("receipt")})
 			return nil
 		}
 	}
@@ -153,8 +153,8 @@ func isTimeout(err error) bool {
 func (c *conn) Read(p []byte) (int, error) {
 	if c.loggedIn {
 		var deadline time.Time
-		if c.silence > 0 {
-			deadline = time.Now().Add(c.silence)
+		if c.readTimeout > 0 {
+			deadline = time.Now().Add(c.readTimeout)
 		}
 		if err := c.socket.SetReadDeadline(deadline); err != nil {
 			return 0, err
@@ -169,7 +169,7 @@ func (c *conn) Read(p []byte) (int, error) {
 		n, err = frontends.ReadLate(c.ctx, c.socket, p)
 	}
 	if !c.loggedIn && n > 0 {
-		if bad := c.greet(p[:n]); bad != nil {
+		if bad := c.sniff(p[:n]); bad != nil {
 			return 0, bad
 		}
 	}
@@ -202,7 +202,7 @@ func (c *conn) drain() {
 		return
 	}
 	c.clean = true
-	c.answers.push(answer{done: true, fault: shuttingDown()})
+	c.answers.push(reply{done: true, fault: shuttingDown()})
 	c.tellLocked()
 	c.stopLocked()
 }
@@ -229,7 +229,7 @@ func (c *conn) release(draining bool) {
 	c.mu.Lock()
 	queues := c.leaveAllLocked()
 	for _, tx := range c.txs {
-		c.dropTx(tx)
+		c.freeTx(tx)
 	}
 	c.txs = nil
 	var consumers []*core.Consumer
@@ -238,7 +238,7 @@ func (c *conn) release(draining bool) {
 		if s.consumer != nil {
 			consumers = append(consumers, s.consumer)
 		}
-		s.ledger.each(func(d *delivery) bool {
+		s.unacked.each(func(d *delivery) bool {
 			if !c.clean && d.end <= c.out.written {
 				failed[d.receipt.Ref.Seq] = true
 			}

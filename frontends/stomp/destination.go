@@ -10,40 +10,39 @@ import (
 	"github.com/leasemq/broker/core/match"
 )
 
-// destinationKind says what a destination is of.
+// destinationKind is the type of a destination.
 type destinationKind uint8
 
 const (
 	toQueue     destinationKind = iota
-	toTopic                     // or, to subscribe to, the topics that a filter matches
-	toTemp                      // a temporary queue of this connection, by its own name
-	toTempTopic                 // the same of a topic
-	toReply                     // a temporary queue of whatever connection, by ours
-	toMany                      // several at once
+	toTopic                     // a topic, or a filter in SUBSCRIBE
+	toTemp                      // this connection's temporary queue, by the client's name for it
+	toTempTopic                 // this connection's temporary topic, by the client's name for it
+	toReply                     // any connection's temporary queue, by its token
+	toMany                      // a comma-separated composite destination
 )
 
-// destination is one that was read. It is kept for the frames that name it again.
+// destination is a parsed destination header.
 type destination struct {
-	kind   destinationKind
-	text   string        // as the client wrote it
-	queue  string        // name in the core
-	topic  string        // canonical, or a filter; see topicFilter
-	usual  bool          // text is how we write it
-	wild   bool          // topic has wildcards
-	create bool          // the queue is created when it is not there
-	parts  []destination // of toMany
-	asked  *arguments    // what a frame wants of a queue that it creates; nil: nothing
+	kind      destinationKind
+	text      string          // as the client wrote it
+	queue     string          // name in the core
+	topic     string          // topic or filter in the core's syntax
+	canonical bool            // text is the broker's own spelling
+	wild      bool            // topic has wildcards
+	create    bool            // create the queue if it is missing
+	parts     []destination   // members of a composite destination
+	args      *queueArguments // settings for a newly created queue, or nil
 }
 
-// Bounds of destinations.
 const (
-	maxPlaces = 64 // that a connection remembers
-	maxParts  = 64 // that one frame may name
+	maxCachedDestinations = 64 // per connection
+	maxParts              = 64 // per composite destination
 )
 
-// place reads the destination of a frame.
-func (c *conn) place(text string) (destination, *fault) {
-	if d, ok := c.places[text]; ok {
+// resolve parses a destination header, using the connection's cache.
+func (c *conn) resolve(text string) (destination, *fault) {
+	if d, ok := c.destinations[text]; ok {
 		return d, nil
 	}
 	d, f := parseDestination(text)
@@ -56,24 +55,24 @@ func (c *conn) place(text string) (destination, *fault) {
 			d.parts[i].create = false
 		}
 	}
-	if c.places == nil || len(c.places) >= maxPlaces {
-		c.places = make(map[string]destination)
+	if c.destinations == nil || len(c.destinations) >= maxCachedDestinations {
+		c.destinations = make(map[string]destination)
 	}
-	c.places[d.text] = d
+	c.destinations[d.text] = d
 	return d, nil
 }
 
-// How we write the destinations of queues and topics.
+// Canonical destination prefixes.
 const (
 	queuePrefix = "/queue/"
 	topicPrefix = "/topic/"
 	tempPrefix  = "/temp-queue/"
 	replyPrefix = "/reply-queue/"
-	// replyTopicPrefix is that of a topic that one connection subscribes to.
+	// replyTopicPrefix addresses another connection's temporary topic.
 	replyTopicPrefix = "/remote-temp-topic/"
 )
 
-// Names in the core that no client can write as those of its own queues and topics.
+// Prefixes of internal queue and topic names. Clients cannot use them for their own destinations.
 const (
 	durablePrefix   = "dsub/"
 	temporaryPrefix = "temp/"
@@ -81,9 +80,8 @@ const (
 	temporaryTopic  = "$temp/"
 )
 
-// parseDestination reads a destination: that of ActiveMQ and of RabbitMQ alike.
-// Several stand behind each other with a comma, each with its slash: a comma may
-// be in a name.
+// parseDestination parses a destination in ActiveMQ or RabbitMQ syntax. A composite destination is split at
+// ",/", because a name may contain a comma.
 func parseDestination(text string) (destination, *fault) {
 	if !strings.HasPrefix(text, "/") || !strings.Contains(text, ",/") {
 		return parseOne(text)
@@ -101,30 +99,29 @@ func parseDestination(text string) (destination, *fault) {
 			return d, bad
 		}
 		if d.parts = append(d.parts, part); len(d.parts) > maxParts {
-			return d, fail("Invalid destination", "A frame names at most %d destinations.", maxParts)
+			return d, fail("Invalid destination", "A frame can name at most %d destinations.", maxParts)
 		}
 	}
 	return d, nil
 }
 
 func parseOne(text string) (destination, *fault) {
-	// ActiveMQ takes options of a consumer behind a name, and does nothing with those
-	// of a client of STOMP.
+	// ActiveMQ accepts consumer options after the name, but ignores them for STOMP clients.
 	named, _, _ := strings.Cut(text, "?consumer.")
 	d, bad := parseKind(named)
 	d.text = text
 	switch {
 	case bad != nil:
 	case d.kind == toTopic:
-		d.usual = text == topicPrefix+string(appendTopic(nil, d.topic))
+		d.canonical = text == topicPrefix+string(appendTopic(nil, d.topic))
 	case d.kind == toQueue:
-		d.usual = text == queuePrefix+d.queue
+		d.canonical = text == queuePrefix+d.queue
 	}
 	return d, bad
 }
 
 func parseKind(text string) (destination, *fault) {
-	if !strings.HasPrefix(text, "/") { // a name alone is that of a queue
+	if !strings.HasPrefix(text, "/") { // a bare name is a queue
 		return queueDestination(text, text)
 	}
 	kind, rest, ok := strings.Cut(text[1:], "/")
@@ -174,14 +171,14 @@ func parseKind(text string) (destination, *fault) {
 }
 
 func unknownDestination(text string) *fault {
-	return fail("Unknown destination", "'%.200s' is not a destination. Those begin with /queue/, /topic/, /exchange/, /amq/queue/, /dsub/, /temp-queue/, /temp-topic/ or /reply-queue/.", text)
+	return fail("Unknown destination", "'%.200s' is not a valid destination. Use the prefix /queue/, /topic/, /exchange/, /amq/queue/, /dsub/, /temp-queue/, /temp-topic/ or /reply-queue/.", text)
 }
 
 func invalidDestination(name, kind string) *fault {
 	return fail("Invalid destination", "'%.300s' is not a valid %s destination", name, kind)
 }
 
-// validName tells whether name can be that of a queue.
+// validName reports whether name is a valid queue name.
 func validName(name string) bool {
 	return name != "" && len(name) <= core.MaxQueueNameBytes && utf8.ValidString(name) && strings.IndexByte(name, 0) < 0
 }
@@ -191,19 +188,18 @@ func queueDestination(text, name string) (destination, *fault) {
 	if !validName(d.queue) || core.ReservedQueue(d.queue) {
 		return d, invalidDestination(name, "queue")
 	}
-	return d, oneQueue(text, name)
+	return d, rejectQueueWildcards(text, name)
 }
 
-// oneQueue refuses names that mean more than one queue to ActiveMQ: a client that was
-// written for it would wait at a queue of that name to which nobody sends. Who wants
-// the name itself writes these letters as %XX.
-func oneQueue(text, name string) *fault {
+// rejectQueueWildcards rejects ActiveMQ's queue wildcards. If they were taken literally, the client would
+// wait on a queue that nobody sends to. The literal characters can be percent-encoded.
+func rejectQueueWildcards(text, name string) *fault {
 	if len(virtualBindings(name)) > 0 {
-		return nil // the wildcards are those of the topic
+		return nil // the wildcards belong to the virtual topic
 	}
 	for level := range strings.SplitSeq(name, ".") {
 		if level == "*" || level == ">" {
-			return fail("Invalid destination", "'%.300s' has wildcards, which are for topics. A queue of that name has %%2A for * and %%3E for >.", text)
+			return fail("Invalid destination", "'%.300s' contains wildcards, which are allowed only for topics. In a queue name, write %%2A for * and %%3E for >.", text)
 		}
 	}
 	return nil
@@ -219,8 +215,8 @@ func topicDestination(text, name string) (destination, *fault) {
 	return d, nil
 }
 
-// exchangeDestination reads those of RabbitMQ's exchanges that it always has. The
-// keys of amq.topic are topics; the others are topics that nobody else can name.
+// exchangeDestination parses a destination on one of RabbitMQ's built-in exchanges. Routing keys of amq.topic
+// are ordinary topics; the other exchanges map to internal topics.
 func exchangeDestination(text, rest string) (destination, *fault) {
 	exchange, key, _ := strings.Cut(rest, "/")
 	d := destination{kind: toTopic, text: text}
@@ -238,12 +234,12 @@ func exchangeDestination(text, rest string) (destination, *fault) {
 	case "":
 		return d, invalidDestination(rest, "exchange")
 	default:
-		return d, fail("not_found", "no exchange '%.200s'. There are amq.topic, amq.fanout and amq.direct.", exchange)
+		return d, fail("not_found", "no exchange '%.200s'. Use amq.topic, amq.fanout or amq.direct.", exchange)
 	}
 	return d, nil
 }
 
-// unescapePath decodes %XX; a lone % stands for itself.
+// unescapePath decodes percent escapes. A name with an invalid escape is returned unchanged.
 func unescapePath(name string) string {
 	if strings.IndexByte(name, '%') < 0 {
 		return name
@@ -254,12 +250,11 @@ func unescapePath(name string) string {
 	return name
 }
 
-// mayReach tells whether the client may do that with a destination, if it names the
-// queue of a durable subscription, which may be somebody else's. Other destinations are
-// the core's to look at.
-func (c *conn) mayReach(v access.Verb, d destination) error {
+// authorizeDurable checks the ACL for destinations that name a durable subscription's queue, which may belong
+// to another user. The core authorizes all other destinations itself.
+func (c *conn) authorizeDurable(v access.Verb, d destination) error {
 	for _, part := range d.parts {
-		if err := c.mayReach(v, part); err != nil {
+		if err := c.authorizeDurable(v, part); err != nil {
 			return err
 		}
 	}
@@ -269,9 +264,8 @@ func (c *conn) mayReach(v access.Verb, d destination) error {
 	return c.client.AuthorizeQueue(v, d.queue)
 }
 
-// DefaultNewQueue is the configuration of a queue that is created when it is first
-// used: FIFO if its name ends in .fifo. It keeps messages until they are taken, as
-// other STOMP servers do.
+// DefaultNewQueue returns the base configuration of an auto-created queue. A name ending in .fifo selects a
+// FIFO queue. Messages never expire by default, as in other STOMP brokers.
 func DefaultNewQueue(name string) core.QueueConfig {
 	kind := core.KindStandard
 	if strings.HasSuffix(name, ".fifo") {
@@ -283,27 +277,26 @@ func DefaultNewQueue(name string) core.QueueConfig {
 	return cfg
 }
 
-// declare creates the queue of d, if that is allowed.
+// declare creates d's queue if auto-creation applies to it.
 func (c *conn) declare(d destination) error {
 	if !d.create {
 		return core.ErrNoQueue
 	}
-	_, err := c.declareNamed(d.queue, d.asked, virtualBindings(d.queue)...)
+	_, err := c.declareNamed(d.queue, d.args, virtualBindings(d.queue)...)
 	return err
 }
 
-// declareNamed creates a queue that is bound from the start, and tells whether
-// there was none.
-func (c *conn) declareNamed(name string, asked *arguments, bindings ...core.Binding) (created bool, err error) {
+// declareNamed creates a queue together with its bindings and reports whether it is new.
+func (c *conn) declareNamed(name string, args *queueArguments, bindings ...core.Binding) (created bool, err error) {
 	cfg := c.server.options.NewQueue(name)
-	if err := asked.apply(name, &cfg); err != nil {
+	if err := args.apply(name, &cfg); err != nil {
 		return false, err
 	}
 	if c.user != "" && strings.HasPrefix(name, durablePrefix) {
-		setAttribute(&cfg, subscriber, c.user)
+		setAttribute(&cfg, ownerAttribute, c.user)
 	}
-	if asked != nil && asked.deadLettered {
-		if err := c.prepare(destination{queue: asked.deadLetterKey, create: !c.server.options.NoAutoCreate}); err != nil {
+	if args != nil && args.deadLettered {
+		if err := c.ensureQueue(destination{queue: args.deadLetterKey, create: !c.server.options.NoAutoCreate}); err != nil {
 			return false, err
 		}
 	}

@@ -12,12 +12,12 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// fault is what an ERROR frame tells. Every fault ends its connection.
+// fault is the content of an ERROR frame. Every fault closes its connection.
 type fault struct {
-	message string // the header
-	detail  string // the body
-	version bool   // the versions are told too
-	http    bool   // it is told as an answer of HTTP
+	message string // message header
+	detail  string // frame body
+	version bool   // add a header that lists the supported versions
+	http    bool   // send an HTTP response instead of a frame
 }
 
 // Error returns the message and the detail.
@@ -32,49 +32,49 @@ func missingHeader(command, name string) *fault {
 }
 
 func invalidHeader(name, value, wants string) *fault {
-	return fail("Invalid header", "'%s' is '%.100s', and must be %s.", name, value, wants)
+	return fail("Invalid header", "'%s' is '%.100s', but must be %s.", name, value, wants)
 }
 
-// coreFault tells an error of the core about destination.
+// coreFault converts a core error to a fault. The destination may be empty.
 func coreFault(err error, destination string) *fault {
 	var f *fault
 	if errors.As(err, &f) {
-		return f // it is told already
+		return f
 	}
-	message, detail := "Server error", "The request could not be carried out."
+	message, detail := "Server error", "The request failed because of an internal error."
 	switch {
 	case errors.Is(err, core.ErrNoQueue):
-		message, detail = "not_found", "there is no queue for the destination"
+		message, detail = "not_found", "the queue does not exist"
 	case errors.Is(err, core.ErrForbidden):
-		message, detail = "Access refused", "the user may not do that with the destination"
+		message, detail = "Access refused", "the user lacks permission for this operation"
 	case errors.Is(err, core.ErrQueueFull):
-		message, detail = "Queue is full", "no more messages are taken by the destination"
+		message, detail = "Queue is full", "the queue has reached its size limit"
 	case errors.Is(err, core.ErrDiskFull):
-		message, detail = "Disk is nearly full", "no messages are taken until there is room"
+		message, detail = "Disk is nearly full", "messages are refused until disk space is freed"
 	case errors.Is(err, core.ErrTooLarge):
-		message, detail = "Message is too large", "the message is larger than what the broker takes"
+		message, detail = "Message is too large", "the message exceeds the broker's size limit"
 	case errors.Is(err, core.ErrMissingGroup):
 		message, detail = "Missing header", "a FIFO queue needs 'JMSXGroupID' on every message"
 	case errors.Is(err, core.ErrMissingDedupID):
 		message, detail = "Missing header", "the queue needs '_AMQ_DUPL_ID' on every message"
 	case errors.Is(err, core.ErrInvalidName):
-		message, detail = "Invalid destination", "it is not the name of a queue"
+		message, detail = "Invalid destination", "the queue name is not valid"
 	case errors.Is(err, core.ErrInvalidTopic):
-		message, detail = "Invalid destination", "it is not a topic"
+		message, detail = "Invalid destination", "the topic name is not valid"
 	case errors.Is(err, core.ErrRoute):
-		message, detail = "Missing header", "the queue publishes to a topic, and a header that names it or says how is absent or not valid"
+		message, detail = "Missing header", "the queue forwards to a topic, and a required routing header is missing or invalid"
 	case errors.Is(err, core.ErrTooManyBindings):
 		message, detail = "Too many subscriptions", "the queue is bound to too many filters"
 	case errors.Is(err, core.ErrOverLimit):
-		message, detail = "Too many selectors", "the queue has consumers with too many selectors that differ"
+		message, detail = "Too many selectors", "the queue's consumers use too many distinct selectors"
 	case errors.Is(err, core.ErrInvalidArgument):
-		message, detail = "Invalid header", "a header has a value that is out of bounds"
+		message, detail = "Invalid header", "a header value is out of range"
 	case errors.Is(err, core.ErrReceiptExpired), errors.Is(err, core.ErrNoMessage), errors.Is(err, core.ErrNotInFlight), errors.Is(err, core.ErrBadReceipt), errors.Is(err, core.ErrForeignReceipt):
-		message, detail = "Message not found", "a message that was to be settled is not held by this connection any more"
+		message, detail = "Message not found", "an acknowledged message is no longer leased to this connection"
 	case errors.Is(err, core.ErrDraining), errors.Is(err, core.ErrStopped):
 		return shuttingDown()
 	case errors.Is(err, core.ErrNotPrimary):
-		message, detail = "Not primary", "another node serves clients"
+		message, detail = "Not primary", "this node is no longer the primary"
 	}
 	if destination == "" {
 		return &fault{message: message, detail: detail}
@@ -86,7 +86,7 @@ func shuttingDown() *fault {
 	return fail("Server is shutting down", "Connect again.")
 }
 
-// readFault tells why reading ended; nil if there is nobody to tell it to.
+// readFault converts the error that ended reading to a fault, or returns nil if no ERROR should be sent.
 func readFault(err error) *fault {
 	var f *fault
 	switch {
@@ -97,15 +97,15 @@ func readFault(err error) *fault {
 	case errors.Is(err, frame.ErrMalformed):
 		return fail("Malformed frame", "%s.", reason(err))
 	case errors.Is(err, plugins.ErrBudgetExhausted):
-		return fail("Server busy", "Too many large messages are arriving: try again.")
+		return fail("Server busy", "Too many large messages are being received. Try again later.")
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return fail("Heart-beat missed", "Nothing was heard of the client for too long.")
+		return fail("Heart-beat missed", "No data was received within the heart-beat timeout.")
 	case err == io.EOF, errors.Is(err, io.ErrUnexpectedEOF):
 	}
 	return nil
 }
 
-// reason returns what stands behind the kind of an error of package frame.
+// reason returns the text of a frame error without its sentinel prefix.
 func reason(err error) string {
 	_, text, _ := strings.Cut(err.Error(), ": ")
 	return text

@@ -12,8 +12,8 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// groupBook is who has which group, and how far it has come.
-type groupBook struct {
+// groupChecker tracks the owner and progress of each message group.
+type groupChecker struct {
 	t    *testing.T
 	mu   sync.Mutex
 	held map[string]*groupEntry
@@ -21,9 +21,9 @@ type groupBook struct {
 }
 
 type groupEntry struct {
-	by    *groupSession
-	last  int // newest that its session was given
-	acked int // all below are
+	owner *groupSession
+	last  int // last message delivered to the owner
+	acked int // all messages below this number are acknowledged
 }
 
 type groupSession struct {
@@ -31,8 +31,8 @@ type groupSession struct {
 	gone bool // it has hung up, or is about to
 }
 
-// given notes a message, "group number".
-func (b *groupBook) given(s *groupSession, body string) (*groupEntry, int) {
+// delivered checks and records a delivery. The body is "GROUP NUMBER".
+func (b *groupChecker) delivered(s *groupSession, body string) (*groupEntry, int) {
 	var group string
 	var n int
 	if _, err := fmt.Sscanf(body, "%s %d", &group, &n); err != nil {
@@ -46,25 +46,23 @@ func (b *groupBook) given(s *groupSession, body string) (*groupEntry, int) {
 		b.held[group] = e
 	}
 	switch {
-	case e.by == s && n != e.last+1:
-		b.t.Errorf("%q came after %d to the same session", body, e.last)
-	case e.by != s && e.by != nil && !e.by.gone:
-		b.t.Errorf("%q came to another session than %d, and that is alive", body, e.last)
-	case e.by != s && n != e.acked:
-		b.t.Errorf("%q came first to another session, and %d was acknowledged last", body, e.acked-1)
+	case e.owner == s && n != e.last+1:
+		b.t.Errorf("%q followed message %d on the same session", body, e.last)
+	case e.owner != s && e.owner != nil && !e.owner.gone:
+		b.t.Errorf("%q went to a new session while the owner of message %d is still connected", body, e.last)
+	case e.owner != s && n != e.acked:
+		b.t.Errorf("new owner started at %q, but the last acknowledged message is %d", body, e.acked-1)
 	}
-	e.by, e.last = s, n
+	e.owner, e.last = s, n
 	return e, n
 }
 
-// TestGroupsWhileSessionsComeAndGo: sessions with credit for little and much take
-// groups, acknowledge some of what they are given, and hang up. A group is with one
-// session at a time and goes on where the last one stopped; nothing is given twice
-// that was acknowledged, and nothing is stuck.
+// Sessions with various prefetch limits acknowledge some messages and disconnect. Each group must have one
+// owner at a time, resume after its last acknowledged message, and eventually drain.
 func TestGroupsWhileSessionsComeAndGo(t *testing.T) {
 	address, _ := listenAndServe(t, Options{})
 	const groupsOf, each, sessions = 20, 60, 6
-	b := &groupBook{t: t, held: make(map[string]*groupEntry)}
+	b := &groupChecker{t: t, held: make(map[string]*groupEntry)}
 	b.left.Store(groupsOf * each)
 	var all sync.WaitGroup
 	all.Go(func() {
@@ -103,8 +101,8 @@ func TestGroupsWhileSessionsComeAndGo(t *testing.T) {
 	all.Wait()
 }
 
-// session is the life of one session.
-func (b *groupBook) session(address string, rng *rand.Rand) {
+// session connects, consumes a random number of messages and disconnects.
+func (b *groupChecker) session(address string, rng *rand.Rand) {
 	p, err := dialPeer(address)
 	if err != nil {
 		b.t.Error(err)
@@ -117,7 +115,7 @@ func (b *groupBook) session(address string, rng *rand.Rand) {
 		b.mu.Unlock()
 		p.HangUp()
 	}()
-	p.subs["s"] = true // Receive is not to subscribe
+	p.subs["s"] = true // keep Receive from subscribing
 	subscribe := headers("id", "s", "destination", "/queue/q", "ack", "client-individual", "prefetch-count", strconv.Itoa(1+rng.IntN(30)))
 	if err := p.do(&frame.Frame{Command: frame.Subscribe, Headers: subscribe}); err != nil {
 		b.t.Error(err)
@@ -135,14 +133,14 @@ func (b *groupBook) session(address string, rng *rand.Rand) {
 		if !ok {
 			continue
 		}
-		e, n := b.given(s, string(m.Body))
+		e, n := b.delivered(s, string(m.Body))
 		if err := p.Ack(m); err != nil {
 			b.t.Error(err)
 			return
 		}
 		b.mu.Lock()
 		if n != e.acked {
-			b.t.Errorf("%q is acknowledged, and %d was last", m.Body, e.acked-1)
+			b.t.Errorf("acknowledged %q out of order, after message %d", m.Body, e.acked-1)
 		}
 		e.acked = n + 1
 		b.mu.Unlock()

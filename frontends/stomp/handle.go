@@ -6,10 +6,10 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// handle carries out one frame. A fault ends the connection.
+// handle executes one frame. A fault closes the connection.
 func (c *conn) handle(f *frame.Frame) *fault {
 	if len(f.Body) > 0 && f.Command != frame.Send {
-		return fail("Malformed frame", "%.32s has no body.", f.Command)
+		return fail("Malformed frame", "%.32s must not have a body.", f.Command)
 	}
 	switch f.Command {
 	case frame.Send:
@@ -26,34 +26,33 @@ func (c *conn) handle(f *frame.Frame) *fault {
 		c.disconnect(f)
 		return nil
 	case frame.Connect, frame.Stomp:
-		return fail("Already connected", "A connection has one %s.", f.Command)
+		return fail("Already connected", "%s is allowed only as the first frame.", f.Command)
 	}
 	return fail("Bad command", "Could not interpret command %q", strings.ToValidUTF8(f.Command, "?"))
 }
 
-// receiptNow answers a frame that is done with.
-func (c *conn) receiptNow(f *frame.Frame) {
+// sendReceipt queues the RECEIPT for a completed frame, if it requested one.
+func (c *conn) sendReceipt(f *frame.Frame) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.receiptLocked(f)
+	c.sendReceiptLocked(f)
 }
 
-func (c *conn) receiptLocked(f *frame.Frame) {
+func (c *conn) sendReceiptLocked(f *frame.Frame) {
 	if r := f.Get("receipt"); r != "" {
-		c.answers.push(answer{receipt: r, done: true})
+		c.answers.push(reply{receipt: r, done: true})
 		c.tellLocked()
 	}
 }
 
-// disconnect ends the session when all that came before is answered. Frames
-// behind it are not looked at.
+// disconnect ends the session once all earlier replies have been sent. Later frames are ignored.
 func (c *conn) disconnect(f *frame.Frame) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, s := range c.subs {
 		s.stopped = true
 	}
-	c.answers.push(answer{receipt: f.Get("receipt"), done: true, ends: true})
+	c.answers.push(reply{receipt: f.Get("receipt"), done: true, ends: true})
 	c.tellLocked()
 	for !c.ended {
 		c.room.Wait()

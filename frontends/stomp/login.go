@@ -10,22 +10,22 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// versions is what accept-version may have, and what ERROR tells.
+// versions lists the supported protocol versions.
 const versions = "1.0,1.1,1.2"
 
-// login takes the first frame, which must be CONNECT or STOMP, and answers it.
+// login handles the first frame, which must be CONNECT or STOMP.
 func (c *conn) login(f *frame.Frame) error {
 	if f.Command != frame.Connect && f.Command != frame.Stomp {
 		return fail("Not connected", "The first frame must be CONNECT or STOMP.")
 	}
 	if len(f.Body) > 0 {
-		return fail("Malformed frame", "%s has no body.", f.Command)
+		return fail("Malformed frame", "%s must not have a body.", f.Command)
 	}
 	version, ok := negotiate(f)
 	if !ok {
 		return &fault{message: "Version mismatch", detail: "Supported versions are " + versions, version: true}
 	}
-	// A client of 1.0 may pad its headers.
+	// A STOMP 1.0 client may pad its headers with spaces.
 	get := func(name string) string { return f.Get(name) }
 	if version == frame.V10 {
 		get = func(name string) string {
@@ -40,7 +40,7 @@ func (c *conn) login(f *frame.Frame) error {
 	if may := c.server.options.Authenticate; may != nil {
 		if !may(get("login"), get("passcode")) {
 			c.server.refusals.Warn(c.socket.RemoteAddr(), "user", get("login"))
-			return fail("Access refused", "There is no such login with that passcode.")
+			return fail("Access refused", "Invalid login or passcode.")
 		}
 		c.user = get("login")
 		c.client = c.server.clientOf(core.Principal{Name: c.user})
@@ -49,11 +49,11 @@ func (c *conn) login(f *frame.Frame) error {
 	if err != nil {
 		return err
 	}
-	least := c.server.options.HeartBeatMin
-	ours, theirs := beats(wants, least), beats(sends, least)
+	minimum := c.server.options.HeartBeatMin
+	ours, theirs := negotiateInterval(wants, minimum), negotiateInterval(sends, minimum)
 
 	c.session = core.NewMessageID().String()
-	if err := c.claim(get("client-id")); err != nil {
+	if err := c.claimClientID(get("client-id")); err != nil {
 		return err
 	}
 	c.reader.SetVersion(version)
@@ -62,7 +62,7 @@ func (c *conn) login(f *frame.Frame) error {
 		CommandBytes: maxCommandBytes, HeaderBytes: o.HeaderBytesMax, Headers: o.HeadersMax, BodyBytes: o.BodyBytesMax,
 	})
 	if theirs > 0 {
-		c.silence = 2*theirs + time.Second
+		c.readTimeout = 2*theirs + time.Second
 	}
 	c.owner = c.client.NewOwner()
 	c.loggedIn = true
@@ -71,8 +71,8 @@ func (c *conn) login(f *frame.Frame) error {
 	defer c.mu.Unlock()
 	c.version, c.in = version, true
 	c.server.counters.connected.Add(1)
-	// A heart-beat of ours is late by what it takes to arrive.
-	c.beatEvery = ours * 6 / 10
+	// Send heart-beats early to allow for network delay.
+	c.heartBeatInterval = ours * 6 / 10
 	b := frame.AppendCommand(c.out.begin(), frame.Connected)
 	b = append(b, "version:"+version.String()+"\nheart-beat:"...)
 	b = strconv.AppendInt(b, ours.Milliseconds(), 10)
@@ -87,7 +87,7 @@ func (c *conn) login(f *frame.Frame) error {
 	return nil
 }
 
-// negotiate returns the highest version that the client and we speak.
+// negotiate returns the highest version supported by both sides.
 func negotiate(f *frame.Frame) (frame.Version, bool) {
 	accepted, ok := f.Lookup("accept-version")
 	if !ok {
@@ -105,10 +105,10 @@ func negotiate(f *frame.Frame) (frame.Version, bool) {
 	return best, found
 }
 
-// maxHeartBeat is the longest heart-beat that can be asked for.
+// maxHeartBeat caps the intervals that a client requests.
 const maxHeartBeat = 24 * time.Hour
 
-// parseHeartBeat reads what a client can send, and what it wants.
+// parseHeartBeat returns the intervals at which the client can send and wants to receive heart-beats.
 func parseHeartBeat(s string) (sends, wants time.Duration, err error) {
 	first, second, ok := strings.Cut(cmp.Or(s, "0,0"), ",")
 	a, err1 := strconv.ParseUint(strings.TrimSpace(first), 10, 63)
@@ -116,15 +116,14 @@ func parseHeartBeat(s string) (sends, wants time.Duration, err error) {
 	if !ok || err1 != nil || err2 != nil {
 		return 0, 0, invalidHeader("heart-beat", s, "two numbers of milliseconds, such as 10000,10000")
 	}
-	most := uint64(maxHeartBeat.Milliseconds())
-	return time.Duration(min(a, most)) * time.Millisecond, time.Duration(min(b, most)) * time.Millisecond, nil
+	limit := uint64(maxHeartBeat.Milliseconds())
+	return time.Duration(min(a, limit)) * time.Millisecond, time.Duration(min(b, limit)) * time.Millisecond, nil
 }
 
-// beats returns the interval that is agreed to for a wish: never shorter than
-// what was asked for, and none if none was.
-func beats(wish, least time.Duration) time.Duration {
-	if wish == 0 {
+// negotiateInterval raises a requested heart-beat interval to the minimum. Zero disables heart-beats.
+func negotiateInterval(requested, minimum time.Duration) time.Duration {
+	if requested == 0 {
 		return 0
 	}
-	return max(wish, least)
+	return max(requested, minimum)
 }

@@ -11,11 +11,10 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// A client that sends on and reads no receipt is read no further, until it reads
-// them: they would fill the memory.
-func TestUnreadReceiptsHoldTheReader(t *testing.T) {
+// The server stops reading from a client that does not read its receipts, to bound memory.
+func TestUnreadReceiptsPauseReading(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := &world{t: t, engine: frontendtest.NewEngine(t)}
+		w := &fixture{t: t, engine: frontendtest.NewEngine(t)}
 		w.start()
 		defer w.stop()
 		conn := w.ln.Dial(t)
@@ -32,21 +31,20 @@ func TestUnreadReceiptsHoldTheReader(t *testing.T) {
 			}
 		}()
 		synctest.Wait()
-		// Besides the bound, one frame is in the reader's hands, and one is being written.
-		if n := taken.Load(); n*size < receiptsHigh/2 || n*size > receiptsHigh+4*size {
-			t.Errorf("%d frames were read of a client that reads no receipt, want about %d", n, receiptsHigh/size)
+		// Beyond the limit, one frame is being handled and one receipt is being written.
+		if n := taken.Load(); n*size < maxReceiptBytes/2 || n*size > maxReceiptBytes+4*size {
+			t.Errorf("server read %d frames from a client that reads no receipts, want about %d", n, maxReceiptBytes/size)
 		}
 		r := frame.NewReader(conn, frame.Limits{CommandBytes: 32, HeaderBytes: 64 << 10, Headers: 8, BodyBytes: 1})
 		for i := range 1 + count {
 			if f, err := r.Read(); err != nil || i > 0 && len(f.Get("receipt-id")) != size {
-				t.Fatalf("answer %d: %v, error %v", i, f, err)
+				t.Fatalf("response %d: %v, error %v", i, f, err)
 			}
 		}
 	})
 }
 
-// Small headers, copied for many destinations, count in a transaction as what they
-// take in memory.
+// The transaction budget counts the memory overhead of small headers copied to many destinations.
 func TestSmallHeadersOfATransactionAreCounted(t *testing.T) {
 	address, _ := listenAndServe(t, Options{TransactionBytes: 2 << 20})
 	p, err := dialPeer(address)
@@ -65,12 +63,12 @@ func TestSmallHeadersOfATransactionAreCounted(t *testing.T) {
 	for i := range 100 {
 		send = append(send, headers(fmt.Sprint("h", i), "")...)
 	}
-	for range 10 { // of 400 kB each
+	for range 10 { // about 400 kB each
 		if err = p.do(&frame.Frame{Command: frame.Send, Headers: send[:len(send):len(send)]}); err != nil {
 			break
 		}
 	}
 	if err == nil || !strings.Contains(err.Error(), "Too many transactions") {
-		t.Errorf("4 MB of headers in a transaction that may have 2 MiB: %v", err)
+		t.Errorf("4 MB of headers with a budget of 2 MiB: %v", err)
 	}
 }

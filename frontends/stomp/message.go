@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// Headers of a MESSAGE that tell its past.
+// MESSAGE headers that describe the delivery history.
 const (
 	deliveryCountName = "x-delivery-count" // earlier deliveries, as on RabbitMQ
 	jmsCountName      = "JMSXDeliveryCount"
@@ -20,13 +20,13 @@ const (
 	groupFirstName    = "JMSXGroupFirstForConsumer"
 )
 
-// Headers of message groups.
+// Message group headers.
 const (
 	groupName    = "JMSXGroupID"
 	groupSeqName = "JMSXGroupSeq"
 )
 
-// appendMessage appends the MESSAGE of a delivery.
+// appendMessage appends the MESSAGE frame for a delivery.
 func (s *subscription) appendMessage(b []byte, d *core.Delivery, seq uint64) []byte {
 	v := s.conn.version
 	b = frame.AppendCommand(b, frame.Message)
@@ -51,10 +51,10 @@ func (s *subscription) appendMessage(b []byte, d *core.Delivery, seq uint64) []b
 	return frame.AppendBody(b, d.Body)
 }
 
-// appendMessageID appends the header by which a message is known, and before 1.2
-// acknowledged: in auto mode too, since there are clients that do so all the same.
+// appendMessageID appends the message-id header. Before STOMP 1.2, clients acknowledge by this header, so it
+// includes the ack ID. It does so in auto mode too, because some clients send ACK regardless.
 func (s *subscription) appendMessageID(b []byte, id core.MessageID, seq uint64) []byte {
-	b, _ = id.AppendText(append(b, "message-id:"...)) // which never fails
+	b, _ = id.AppendText(append(b, "message-id:"...)) // never fails
 	if s.conn.version < frame.V12 {
 		b = s.appendAckID(append(b, '-'), seq)
 	}
@@ -67,11 +67,11 @@ func appendNumber(b []byte, name string, n int64) []byte {
 	return append(strconv.AppendInt(b, n, 10), '\n')
 }
 
-// appendDestination appends the destination as it was sent, but of a message that
-// came here as a dead letter: it is told where it was.
+// appendDestination appends the destination that the sender used. For a dead letter, it appends the current
+// queue and headers that identify the source queue.
 func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Delivery) []byte {
-	if s.shown != "" {
-		return frame.AppendHeader(b, v, "destination", s.shown)
+	if s.destination != "" {
+		return frame.AppendHeader(b, v, "destination", s.destination)
 	}
 	dead := d.DeadLetter.Reason != core.DeadLetterNone
 	sent := []byte(nil)
@@ -80,7 +80,7 @@ func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Deli
 			if a.Kind == core.AttributeProperty && a.Name == destinationName {
 				sent = a.Value
 			}
-			return false // it is the first
+			return false // if present, it is the first attribute
 		})
 	}
 	if sent != nil {
@@ -102,7 +102,7 @@ func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Deli
 	return b
 }
 
-// appendQueue appends the destination of a queue, and ends the line.
+// appendQueue appends a queue's destination and a newline.
 func appendQueue(b []byte, v frame.Version, name string) []byte {
 	if strings.HasPrefix(name, durablePrefix) {
 		b = append(b, '/')
@@ -112,7 +112,7 @@ func appendQueue(b []byte, v frame.Version, name string) []byte {
 	return append(frame.AppendValue(b, v, name), '\n')
 }
 
-// deathReason is RabbitMQ's word for r.
+// deathReason returns RabbitMQ's name for r.
 func deathReason(r core.DeadLetterReason) string {
 	switch r {
 	case core.DeadLetterExpired:
@@ -123,7 +123,7 @@ func deathReason(r core.DeadLetterReason) string {
 	return "delivery_limit"
 }
 
-// appendStored appends what was sent with a message.
+// appendStored appends the headers stored with a message.
 func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 	if len(m.ContentType) > 0 {
 		b = frame.AppendHeader(b, v, "content-type", m.ContentType)
@@ -132,12 +132,12 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 		b = frame.AppendHeader(b, v, "traceparent", m.TraceParent)
 	}
 	if m.Style() == message.StyleProperties {
-		b = appendMQTT(b, v, m)
+		b = appendProperties(b, v, m)
 	}
 	stamped, grouped := false, len(m.Group) == 0
 	m.Attributes(func(a core.Attribute) bool {
 		if a.Kind == core.AttributeProperty && m.Style() == message.StyleProperties {
-			return true // appendMQTT has those
+			return true // already written by appendProperties
 		}
 		switch a.Name {
 		case "timestamp":
@@ -149,11 +149,11 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 				return true
 			}
 		case "destination", frame.ContentLength, "message-id", "ack", "subscription", "redelivered", deliveryCountName, jmsCountName, groupFirstName:
-			return true // ours; one of that name came by another protocol
+			return true // reserved name, set by a sender on another protocol
 		case "":
-			return true // which MQTT may have, and a header may not
+			return true // other protocols allow an empty name, but STOMP does not
 		}
-		if strings.HasPrefix(a.Type, "Binary") { // of SQS
+		if strings.HasPrefix(a.Type, "Binary") { // typed binary attribute
 			b = frame.AppendHeader(b, v, a.Name, base64.StdEncoding.EncodeToString(a.Value))
 			return true
 		}

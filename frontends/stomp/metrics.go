@@ -77,8 +77,8 @@ func (c *counters) settled(action core.SettleAction, n int) {
 	}
 }
 
-// passed counts the copies of a publish that full queues refused.
-func (c *counters) passed(results []core.TopicResult) {
+// published counts the copies of a publish that full queues refused.
+func (c *counters) published(results []core.TopicResult) {
 	for i := range results {
 		if results[i].Full > 0 {
 			c.topicFull.Add(int64(results[i].Full))
@@ -125,8 +125,8 @@ func (c *conn) countLocked(out *Stats) {
 	}
 	out.Subscriptions += int64(len(c.subs))
 	for _, s := range c.byNumber {
-		out.Unacked += int64(s.ledger.open())
-		if !s.stopped && (s.used >= s.limit || s.unacked >= s.bytes) {
+		out.Unacked += int64(s.unacked.len())
+		if !s.stopped && (s.usedMessages >= s.maxMessages || s.usedBytes >= s.maxBytes) {
 			out.OutOfCredit++
 		}
 	}

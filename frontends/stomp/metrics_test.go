@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// Stats tells what clients do, and has nothing left when they have gone.
+// The counters reflect client activity, and the gauges return to zero after the clients disconnect.
 func TestStats(t *testing.T) {
 	e := frontendtest.NewEngine(t)
 	s, err := NewServer(e, Options{Logger: quiet(), MaxConnections: 1})
@@ -39,7 +39,7 @@ func TestStats(t *testing.T) {
 	}
 	defer p.HangUp()
 	if _, err := dialPeer(ln.Addr().String()); err == nil {
-		t.Error("a second connection is let in")
+		t.Error("a connection over the limit was accepted")
 	}
 	do := func(command string, body string, pairs ...string) {
 		t.Helper()
@@ -49,7 +49,7 @@ func TestStats(t *testing.T) {
 	}
 	take := func() string {
 		t.Helper()
-		p.subs["s"] = true // Receive is not to subscribe
+		p.subs["s"] = true // keep Receive from subscribing
 		m, ok, err := p.Receive("s", 10*time.Second)
 		if !ok || err != nil {
 			t.Fatalf("no message: %v", err)
@@ -69,7 +69,7 @@ func TestStats(t *testing.T) {
 	do(frame.Ack, "", "id", token)
 	_ = p.write(&frame.Frame{Command: "FOO"})
 	if _, err := p.read(); err == nil {
-		t.Error("FOO is no error")
+		t.Error("unknown command FOO was accepted")
 	}
 	p.HangUp()
 	for deadline := time.Now().Add(10 * time.Second); s.Stats().Connections > 0 && time.Now().Before(deadline); {
@@ -82,7 +82,7 @@ func TestStats(t *testing.T) {
 	got := s.Stats()
 	if got.Connections != 0 || got.Subscriptions != 0 || got.Unacked != 0 || got.Refused != 1 || got.Delivered != 2 || got.Acked != 1 ||
 		got.Nacked != 1 || got.TopicFull != 1 {
-		t.Errorf("in the end: %+v", got)
+		t.Errorf("after disconnect: %+v", got)
 	}
 	maps.DeleteFunc(got.FramesIn, func(_ string, n int64) bool { return n == 0 })
 	in := map[string]int64{frame.Connect: 1, frame.Send: 3, frame.Subscribe: 1, frame.Ack: 1, frame.Nack: 1, otherCommand: 1}

@@ -15,9 +15,9 @@ const (
 	// outChunk is written with a deadline of its own, so that a slow client is
 	// told from one that takes nothing.
 	outChunk = 64 << 10
-	// receiptsHigh holds the reader back: the receipts of a client that sends on and
+	// maxReceiptBytes holds the reader back: the receipts of a client that sends on and
 	// reads nothing. Messages do not, since a client may well send before it reads them.
-	receiptsHigh = 1 << 20
+	maxReceiptBytes = 1 << 20
 )
 
 // outbox is what waits to be written. conn.mu guards it, but for what the writer
@@ -63,7 +63,7 @@ func (c *conn) writeLoop() {
 	defer beat.Stop()
 	for {
 		c.mu.Lock()
-		buf, receipts, closed, every := c.out.buf, c.out.receipts, c.out.closed, c.beatEvery
+		buf, receipts, closed, every := c.out.buf, c.out.receipts, c.out.closed, c.heartBeatInterval
 		c.out.buf, c.out.spare = c.out.spare, nil
 		c.mu.Unlock()
 		if len(buf) > 0 {

@@ -32,7 +32,7 @@ func TestHeartBeatsOfAPauseAreHeard(t *testing.T) {
 	}
 	c := s.newConn(t.Context(), &pausedSocket{})
 	defer c.cancel()
-	c.loggedIn, c.silence = true, time.Second
+	c.loggedIn, c.readTimeout = true, time.Second
 	if n, err := c.Read(make([]byte, 8)); n != 1 || err != nil {
 		t.Errorf("read %d bytes, error %v", n, err)
 	}

@@ -12,20 +12,20 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// send stores a message, or keeps it for its transaction.
+// send handles SEND: it publishes the message or adds it to a transaction.
 func (c *conn) send(f *frame.Frame) *fault {
 	text, ok := f.Lookup("destination")
 	if !ok {
 		return fail("Missing destination", "SEND must have the header 'destination'.")
 	}
-	d, bad := c.place(text)
+	d, bad := c.resolve(text)
 	if bad == nil {
-		d, bad = c.target(d)
+		d, bad = c.sendTarget(d)
 	}
 	if bad != nil {
 		return bad
 	}
-	if err := c.mayReach(access.Write, d); err != nil {
+	if err := c.authorizeDurable(access.Write, d); err != nil {
 		return coreFault(err, d.text)
 	}
 	o, bad := c.outgoing(f, d)
@@ -33,15 +33,15 @@ func (c *conn) send(f *frame.Frame) *fault {
 		return bad
 	}
 	if tx := f.Get("transaction"); tx != "" {
-		return c.sendLater(f, tx, o)
+		return c.sendInTx(f, tx, o)
 	}
-	n := c.owe(answer{receipt: f.Get("receipt"), size: len(f.Body) * max(1, len(d.parts))})
+	n := c.reserveReply(reply{receipt: f.Get("receipt"), size: len(f.Body) * max(1, len(d.parts))})
 	done := func(err error) {
-		if err == nil || d.kind == toReply && isNobody(err) {
-			c.settleAnswer(n, nil)
+		if err == nil || d.kind == toReply && isUndeliverableReply(err) {
+			c.completeReply(n, nil)
 			return
 		}
-		c.settleAnswer(n, coreFault(err, d.text))
+		c.completeReply(n, coreFault(err, d.text))
 	}
 	if err := c.publish(&o, done); err != nil {
 		done(err)
@@ -49,45 +49,45 @@ func (c *conn) send(f *frame.Frame) *fault {
 	return nil
 }
 
-// isNobody tells whether the one who asked for a reply is gone, or does not take
-// any more. That is as it is with a topic that nobody subscribes to.
-func isNobody(err error) bool { return isNoQueue(err) || errors.Is(err, core.ErrQueueFull) }
+// isUndeliverableReply reports whether a reply's temporary queue is deleted or full. The reply is then
+// dropped, like a message to a topic without subscribers.
+func isUndeliverableReply(err error) bool { return isNoQueue(err) || errors.Is(err, core.ErrQueueFull) }
 
-// outgoing is a message on its way to a destination.
+// outgoing is a message from a SEND frame, with its destination.
 type outgoing struct {
 	to        destination
 	msg       core.Message
-	retain    bool // it is kept for those that subscribe to its topic later
-	transient bool // it may be lost: QoS 0 for subscribers of MQTT
+	retain    bool // store as the topic's retained message
+	transient bool // non-persistent: subscribers may receive it at QoS 0
 }
 
-// publish sends o. A queue is created if need be.
+// publish publishes o, creating its queue if necessary. It calls done later unless it returns an error.
 func (c *conn) publish(o *outgoing, done func(error)) error {
 	switch o.to.kind {
 	case toTopic:
-		return c.client.PublishTopicAsync(c.toPublish(o), func(results []core.TopicResult, err error) {
-			c.server.counters.passed(results)
+		return c.client.PublishTopicAsync(c.topicPublish(o), func(results []core.TopicResult, err error) {
+			c.server.counters.published(results)
 			done(err)
 		})
 	case toMany:
 		return c.publishMany(o, done)
 	}
 	msgs := []core.Message{o.msg}
-	told := func(_ []core.Published, err error) { done(err) }
-	err := c.client.PublishAsync(o.to.queue, msgs, told)
+	published := func(_ []core.Published, err error) { done(err) }
+	err := c.client.PublishAsync(o.to.queue, msgs, published)
 	if errors.Is(err, core.ErrNoQueue) {
 		if err = c.declare(o.to); err == nil {
-			err = c.client.PublishAsync(o.to.queue, msgs, told)
+			err = c.client.PublishAsync(o.to.queue, msgs, published)
 		}
 	}
 	return err
 }
 
-// publishMany sends to all destinations, or to none.
+// publishMany publishes atomically to all parts of a composite destination.
 func (c *conn) publishMany(o *outgoing, done func(error)) error {
 	tx := c.client.Begin()
 	for _, part := range o.parts() {
-		if err := c.prepare(part.to); err != nil {
+		if err := c.ensureQueue(part.to); err != nil {
 			return err
 		}
 		if err := c.stage(tx, &part); err != nil {
@@ -95,28 +95,28 @@ func (c *conn) publishMany(o *outgoing, done func(error)) error {
 		}
 	}
 	return tx.CommitAsync(func(_ []core.Published, err error) {
-		c.server.counters.passed(tx.Topics())
+		c.server.counters.published(tx.Topics())
 		done(err)
 	})
 }
 
-// parts returns what is to be sent to each destination.
+// parts returns one copy of o per destination.
 func (o *outgoing) parts() []outgoing {
 	if o.to.kind != toMany {
 		return []outgoing{*o}
 	}
 	all := make([]outgoing, len(o.to.parts))
 	for i, d := range o.to.parts {
-		d.asked = o.to.asked
+		d.args = o.to.args
 		one := outgoing{to: d, msg: o.msg, retain: o.retain, transient: o.transient}
-		one.msg.Attributes = append(appendSent(nil, d), o.msg.Attributes...)
+		one.msg.Attributes = append(appendSentDestination(nil, d), o.msg.Attributes...)
 		all[i] = one
 	}
 	return all
 }
 
-// prepare creates the queue of d if it is not there.
-func (c *conn) prepare(d destination) error {
+// ensureQueue creates d's queue if it does not exist.
+func (c *conn) ensureQueue(d destination) error {
 	if d.kind != toQueue {
 		return nil
 	}
@@ -127,10 +127,10 @@ func (c *conn) prepare(d destination) error {
 	return err
 }
 
-// stage adds o to a transaction of the core.
+// stage adds o to a core transaction.
 func (c *conn) stage(tx *core.Tx, o *outgoing) error {
 	if o.to.kind == toTopic {
-		return tx.PublishTopic(c.toPublish(o))
+		return tx.PublishTopic(c.topicPublish(o))
 	}
 	if o.to.kind == toReply {
 		if _, err := c.client.Queue(c.ctx, o.to.queue); isNoQueue(err) {
@@ -140,28 +140,28 @@ func (c *conn) stage(tx *core.Tx, o *outgoing) error {
 	return tx.Publish(o.to.queue, o.msg)
 }
 
-// defaultPriority is that of a message that does not say.
+// defaultPriority applies to messages without a priority header, as in JMS.
 const defaultPriority = 4
 
-// outgoing makes a message of a SEND. It is a view of the frame.
+// outgoing converts a SEND frame to a message. The result aliases the frame's buffer.
 func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
 	o := outgoing{to: d, msg: core.Message{Body: f.Body, Origin: core.OriginSTOMP, Delay: -1, Priority: defaultPriority}}
-	c.attrs = appendSent(c.attrs[:0], d)
+	c.attrs = appendSentDestination(c.attrs[:0], d)
 	for i := range f.Headers {
 		h := &f.Headers[i]
 		if f.Repeats(i) {
-			continue // the first holds
+			continue // only the first occurrence counts
 		}
-		kind, bad := c.property(&o, h)
+		kind, bad := c.applyHeader(&o, h)
 		if bad != nil {
 			return o, bad
 		}
-		if kind == headerOwn && isArgument(h.Name) {
-			o.to.asked = o.to.asked.with(h.Name, h.Value)
+		if kind == headerUser && isArgument(h.Name) {
+			o.to.args = o.to.args.with(h.Name, h.Value)
 		}
-		if kind != headerOurs {
+		if kind != headerConsumed {
 			a := core.Attribute{Kind: core.AttributeUser, Name: h.Name, Value: h.Bytes}
-			if kind == headerKnown {
+			if kind == headerProperty {
 				a.Kind = core.AttributeProperty
 			}
 			c.attrs = append(c.attrs, a)
@@ -171,61 +171,61 @@ func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
 	return o, nil
 }
 
-// appendSent appends the destination as it was sent, if nothing else tells it.
-func appendSent(attrs []core.Attribute, d destination) []core.Attribute {
-	if d.usual || d.kind == toMany || d.kind == toReply {
+// appendSentDestination stores the destination's original spelling if it differs from the canonical one.
+func appendSentDestination(attrs []core.Attribute, d destination) []core.Attribute {
+	if d.canonical || d.kind == toMany || d.kind == toReply {
 		return attrs
 	}
 	return append(attrs, core.Attribute{Kind: core.AttributeProperty, Name: destinationName, Value: []byte(d.text)})
 }
 
-// headerKind says what becomes of a header of a SEND.
+// headerKind determines how a SEND header is stored.
 type headerKind uint8
 
 const (
-	headerOwn   headerKind = iota // the sender's: every receiver sees it
-	headerKnown                   // has a meaning here: STOMP receivers see it
-	headerOurs                    // is not kept
+	headerUser     headerKind = iota // user attribute, visible on every protocol
+	headerProperty                   // interpreted by the broker; visible to STOMP consumers
+	headerConsumed                   // not stored as an attribute
 )
 
-// destinationName is the property that has the destination as it was sent.
+// destinationName is the property that holds the destination as the sender spelled it.
 const destinationName = "destination"
 
-// property sets in o what a header says.
-func (c *conn) property(o *outgoing, h *frame.Header) (headerKind, *fault) {
+// applyHeader applies a SEND header to o and classifies it.
+func (c *conn) applyHeader(o *outgoing, h *frame.Header) (headerKind, *fault) {
 	m := &o.msg
 	switch h.Name {
 	case "destination", frame.ContentLength, "receipt", "transaction", "message-id", "ack", "subscription", "redelivered",
 		deliveryCountName, jmsCountName, originalName, deathQueueName, deathReasonName, groupFirstName:
-		return headerOurs, nil
+		return headerConsumed, nil
 	case "content-type":
-		return headerOurs, setShort(&m.ContentType, h)
+		return headerConsumed, setShort(&m.ContentType, h)
 	case "traceparent":
-		return headerOurs, setShort(&m.TraceParent, h)
+		return headerConsumed, setShort(&m.TraceParent, h)
 	case groupName, "message_group":
-		return headerKnown, setShort(&m.Group, h)
+		return headerProperty, setShort(&m.Group, h)
 	case "_AMQ_DUPL_ID":
-		return headerKnown, setShort(&m.DedupID, h)
+		return headerProperty, setShort(&m.DedupID, h)
 	case "persistent":
 		o.transient = isFalse(h.Value)
-		return headerKnown, nil
+		return headerProperty, nil
 	case "reply-to":
-		return headerOwn, c.replyTo(h)
+		return headerUser, c.replyTo(h)
 	case "retain":
-		return headerKnown, o.setRetain(h)
+		return headerProperty, o.setRetain(h)
 	case "priority":
-		return headerKnown, setPriority(m, h)
+		return headerProperty, setPriority(m, h)
 	case "expires", "expiration", "ttl":
-		return headerKnown, c.setExpiry(m, h)
+		return headerProperty, c.setExpiry(m, h)
 	case "AMQ_SCHEDULED_DELAY", "x-delay", "AMQ_SCHEDULED_TIME":
-		return headerKnown, c.setDelay(m, h)
+		return headerProperty, c.setDelay(m, h)
 	case "AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON":
-		return headerKnown, fail("Unsupported header", "'%s' is not supported: messages are sent once.", h.Name)
+		return headerProperty, fail("Unsupported header", "'%s' is not supported: messages cannot be scheduled to repeat.", h.Name)
 	}
-	return headerOwn, nil
+	return headerUser, nil
 }
 
-// setShort takes a value of which the core keeps no more than so many bytes.
+// setShort sets a field that the core limits to MaxGroupBytes.
 func setShort(to *string, h *frame.Header) *fault {
 	if len(h.Value) > core.MaxGroupBytes {
 		return invalidHeader(h.Name, h.Value, fmt.Sprintf("at most %d bytes long", core.MaxGroupBytes))
@@ -234,8 +234,7 @@ func setShort(to *string, h *frame.Header) *fault {
 	return nil
 }
 
-// setRetain reads whether a message is kept for its topic, in the words of Apollo
-// too: remove does away with what is kept.
+// setRetain parses the retain header, including Apollo's values. "remove" clears the retained message.
 func (o *outgoing) setRetain(h *frame.Header) *fault {
 	switch strings.ToLower(h.Value) {
 	case "true", "set":
@@ -254,12 +253,12 @@ func setPriority(m *core.Message, h *frame.Header) *fault {
 	if err != nil || n < 0 {
 		return invalidHeader(h.Name, h.Value, "a number from 0 to 9")
 	}
-	m.Priority = uint8(min(n, core.MaxPriority)) // RabbitMQ has some up to 255
+	m.Priority = uint8(min(n, core.MaxPriority)) // RabbitMQ allows priorities up to 255
 	return nil
 }
 
-// setExpiry reads a time to live, which RabbitMQ and Apollo have in milliseconds
-// from now, and ActiveMQ as a time; 0 is never.
+// setExpiry parses a time to live: relative milliseconds for RabbitMQ and Apollo, or an absolute time for
+// ActiveMQ ("expires"). Zero means no expiry, except for RabbitMQ's "expiration".
 func (c *conn) setExpiry(m *core.Message, h *frame.Header) *fault {
 	ms, err := strconv.ParseInt(h.Value, 10, 64)
 	if err != nil || ms < 0 {
@@ -272,8 +271,7 @@ func (c *conn) setExpiry(m *core.Message, h *frame.Header) *fault {
 		ms = max(ms-c.server.now(), 1)
 	}
 	if ms == 0 {
-		// RabbitMQ drops such a message unless a consumer waits; here it lives
-		// for a moment.
+		// RabbitMQ drops such a message unless a consumer is waiting. A minimal TTL approximates that.
 		if h.Name == "expiration" {
 			m.TTL = time.Millisecond
 		}
@@ -283,7 +281,7 @@ func (c *conn) setExpiry(m *core.Message, h *frame.Header) *fault {
 	return nil
 }
 
-// setDelay reads when a message is to be delivered.
+// setDelay parses a delivery delay or a scheduled time.
 func (c *conn) setDelay(m *core.Message, h *frame.Header) *fault {
 	ms, err := strconv.ParseInt(h.Value, 10, 64)
 	if err == nil && h.Name == "AMQ_SCHEDULED_TIME" {
@@ -296,8 +294,8 @@ func (c *conn) setDelay(m *core.Message, h *frame.Header) *fault {
 	return nil
 }
 
-// milliseconds is a duration that does not overflow.
+// milliseconds converts ms to a duration, saturating instead of overflowing.
 func milliseconds(ms int64) time.Duration {
-	const most = int64(1<<63-1) / int64(time.Millisecond)
-	return time.Duration(min(ms, most)) * time.Millisecond
+	const limit = int64(1<<63-1) / int64(time.Millisecond)
+	return time.Duration(min(ms, limit)) * time.Millisecond
 }

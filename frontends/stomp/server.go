@@ -31,16 +31,16 @@ type Server struct {
 	clientOf func(core.Principal) *core.Client
 	now      func() int64 // the core's clock, milliseconds since the epoch
 
-	mu    sync.Mutex
-	conns map[*conn]struct{}
-	ids   map[string]*conn // by client-id
+	mu        sync.Mutex
+	conns     map[*conn]struct{}
+	clientIDs map[string]*conn // by client-id
 
 	listeners map[*frontends.Listener]struct{} // that are served
 
 	lines    lines
 	counters counters
 	refusals *frontends.SampledLogger
-	inTxs    atomic.Int64 // bytes of messages in open transactions
+	txBytes  atomic.Int64 // bytes of messages in open transactions
 }
 
 // NewServer returns the frontend of engine.
@@ -51,7 +51,7 @@ func NewServer(engine plugins.Broker, o Options) (*Server, error) {
 	}
 	return &Server{
 		options: o, client: engine.Client(core.Principal{Broker: true}), clientOf: engine.Client, now: engine.Now,
-		conns: make(map[*conn]struct{}), ids: make(map[string]*conn), listeners: make(map[*frontends.Listener]struct{}),
+		conns: make(map[*conn]struct{}), clientIDs: make(map[string]*conn), listeners: make(map[*frontends.Listener]struct{}),
 		refusals: frontends.NewSampledLogger("stomp", "login refused", o.Logger),
 	}, nil
 }

@@ -14,50 +14,49 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// ackMode says how a subscription acknowledges.
+// ackMode is a subscription's acknowledgement mode.
 type ackMode uint8
 
 const (
-	ackAuto       ackMode = iota // a message is done with when it has been written
-	ackClient                    // an ACK is of a message and all before it
-	ackIndividual                // an ACK is of one message
+	ackAuto       ackMode = iota // a message is deleted once it is written to the socket
+	ackClient                    // an ACK is cumulative
+	ackIndividual                // an ACK covers one message
 )
 
-// Bounds of subscriptions.
 const (
-	maxSubscriptions = 1000 // of a connection
-	subscriptionID   = 1024 // bytes
+	maxSubscriptions = 1000 // per connection
+	maxIDBytes       = 1024 // subscription ID or client-id
 )
 
-// unsubscribeGrace is how long an ACK may trail behind an UNSUBSCRIBE.
+// unsubscribeGrace is how long ACKs are still accepted after UNSUBSCRIBE.
 const unsubscribeGrace = 5 * time.Second
 
 // subscription is one of a connection. conn.mu guards what changes.
 type subscription struct {
-	conn   *conn
-	id     string // as the client names it; in 1.0 it may be empty
-	key    string // in conn.subs
-	number uint64 // names it in ack ids
-	queue  string
-	kind   subscriptionKind
-	shown  string // destination of its messages; empty: as they were sent
-	filter string // of topics, that queue is bound by
-	mode   ackMode
-	limit  int   // messages that may be unacknowledged
-	bytes  int64 // and bytes
-	hold   int64 // milliseconds; 0: for ever
+	conn        *conn
+	id          string // as the client names it; in 1.0 it may be empty
+	key         string // in conn.subs
+	number      uint64 // names it in ack ids
+	queue       string
+	kind        subscriptionKind
+	destination string // destination of its messages; empty: as they were sent
+	filter      string // of topics, that queue is bound by
+	mode        ackMode
+	maxMessages int   // messages that may be unacknowledged
+	maxBytes    int64 // and bytes
+	ackTimeout  int64 // milliseconds; 0: for ever
 
-	selector  *selector.Selector // what is received of a queue
-	sieve     *selector.Selector // what its binding selects of topics
-	exclusive bool               // no other consumer of STOMP receives beside it
-	priority  int                // those with less wait until it is busy
-	busy      atomic.Bool        // it has no credit or room
-	private   bool               // its queue is to be its own, and gone with it
-	browse    bool               // it looks, and takes nothing
-	noEnd     bool               // it is not told when it has seen all
-	noLocal   bool               // what its own client publishes is left out
-	asked     *arguments         // what its queue is to be like if it is new
-	replies   bool               // the client has not asked for it, but for replies
+	selector      *selector.Selector // what is received of a queue
+	topicSelector *selector.Selector // what its binding selects of topics
+	exclusive     bool               // no other consumer of STOMP receives beside it
+	priority      int                // those with less wait until it is busy
+	busy          atomic.Bool        // it has no credit or room
+	private       bool               // its queue is to be its own, and gone with it
+	browse        bool               // it looks, and takes nothing
+	noEndMarker   bool               // it is not told when it has seen all
+	noLocal       bool               // what its own client publishes is left out
+	args          *queueArguments    // what its queue is to be like if it is new
+	implicit      bool               // the client has not asked for it, but for replies
 
 	ctx      context.Context
 	cancel   context.CancelFunc
@@ -68,21 +67,21 @@ type subscription struct {
 	stopped bool      // nothing more is delivered
 	// stoppedAt is when, in milliseconds: the client may acknowledge for
 	// unsubscribeGrace.
-	stoppedAt int64
-	ledger    ledger
-	last      uint64 // sequence of the newest delivery
-	used      int    // of limit
-	unacked   int64  // bytes of used
-	taking    int64  // bytes that are being received
+	stoppedAt    int64
+	unacked      unackedList
+	lastSeq      uint64 // sequence of the newest delivery
+	usedMessages int    // of limit
+	usedBytes    int64  // bytes of used
+	taking       int64  // bytes that are being received
 }
 
-// subscribe begins a subscription, when all before it is answered.
+// subscribe handles SUBSCRIBE. Delivery starts after all earlier replies have been sent.
 func (c *conn) subscribe(f *frame.Frame) *fault {
 	text, ok := f.Lookup("destination")
 	if !ok {
 		return fail("Missing destination", "SUBSCRIBE must have the header 'destination'.")
 	}
-	d, bad := c.place(text)
+	d, bad := c.resolve(text)
 	if bad != nil {
 		return bad
 	}
@@ -94,13 +93,13 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 	case !ok && c.version != frame.V10:
 		return missingHeader(frame.Subscribe, "id")
 	case !ok:
-		s.key = "/" + text // no id begins like that but by intent
-	case len(s.id) > subscriptionID:
-		return invalidHeader("id", s.id, "of at most 1024 bytes")
+		s.key = "/" + text // unlikely to collide with an explicit ID
+	case len(s.id) > maxIDBytes:
+		return invalidHeader("id", s.id, "at most 1024 bytes long")
 	}
-	bad = s.options(f)
+	bad = s.parseOptions(f)
 	if bad == nil {
-		bad = c.mayAdd(s)
+		bad = c.checkNewSubscription(s)
 	}
 	if bad == nil {
 		bad = s.open(f, d)
@@ -112,44 +111,44 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 	return nil
 }
 
-// open sees to it that there is a queue to receive from.
+// open finds or creates the subscription's queue.
 func (s *subscription) open(f *frame.Frame, d destination) *fault {
 	c := s.conn
 	if s.browse && d.kind != toQueue {
-		return fail("Unsupported header", "'browser' is for queues alone.")
+		return fail("Unsupported header", "'browser' is supported only for queues.")
 	}
 	if d.kind != toTopic && subscriptionName(f) != "" {
-		return fail("Invalid destination", "A durable subscription is to a topic, and not to '%.200s'.", d.text)
+		return fail("Invalid destination", "A durable subscription requires a topic, but the destination is '%.200s'.", d.text)
 	}
 	if s.private && d.kind == toQueue {
-		s.keepToItself()
+		s.makePrivate()
 	}
 	switch d.kind {
 	case toTopic:
 		return s.openTopic(f, d)
 	case toTempTopic:
-		s.shown = d.text
-		d, bad := c.target(d)
+		s.destination = d.text
+		d, bad := c.sendTarget(d)
 		if bad != nil {
 			return bad
 		}
-		return s.openTransient(c.server.client, d) // nobody else may subscribe to it
+		return s.openTransient(c.server.client, d) // a private topic, exempt from the ACL
 	case toTemp:
-		s.kind, s.shown = ofTemporary, d.text
+		s.kind, s.destination = kindTemporary, d.text
 		var bad *fault
-		if s.queue, bad = c.temporary(d.text); bad == nil {
-			c.dropReplies(s.queue)
+		if s.queue, bad = c.temporaryQueue(d.text); bad == nil {
+			c.dropImplicit(s.queue)
 		}
 		return bad
 	case toMany:
-		return fail("Invalid destination", "A subscription has one destination, and '%.200s' is several.", d.text)
+		return fail("Invalid destination", "SUBSCRIBE requires a single destination, but got '%.200s'.", d.text)
 	case toReply:
-		return fail("Access refused", "'%.200s' can only be sent to.", d.text)
+		return fail("Access refused", "'%.200s' is a send-only destination.", d.text)
 	}
-	s.queue, d.asked = d.queue, s.asked
+	s.queue, d.args = d.queue, s.args
 	err := c.client.AuthorizeQueue(access.Read, d.queue)
 	if err == nil {
-		err = c.prepare(d)
+		err = c.ensureQueue(d)
 	}
 	if err == nil {
 		err = c.bindVirtual(d.queue)
@@ -160,29 +159,29 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 	return nil
 }
 
-// keepToItself makes of 'exclusive' what RabbitMQ does: nobody else consumes the
-// queue, and one that s creates goes with it.
-func (s *subscription) keepToItself() {
+// makePrivate applies RabbitMQ's 'exclusive' header: s is the only consumer, and a queue that it creates is
+// auto-deleted.
+func (s *subscription) makePrivate() {
 	s.exclusive = true
-	s.asked = s.asked.with("auto-delete", "true")
+	s.args = s.args.with("auto-delete", "true")
 }
 
-// mayAdd tells whether there is room for s, before anything is done for it.
-func (c *conn) mayAdd(s *subscription) *fault {
+// checkNewSubscription rejects a duplicate ID or an excess subscription, before any queue is created.
+func (c *conn) checkNewSubscription(s *subscription) *fault {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if _, there := c.subs[s.key]; there {
+	if _, exists := c.subs[s.key]; exists {
 		return fail("Duplicated subscription identifier", "A subscription identified by '%.200s' already exists.", s.key)
 	}
 	if len(c.subs) >= maxSubscriptions {
-		return fail("Too many subscriptions", "A connection has at most %d.", maxSubscriptions)
+		return fail("Too many subscriptions", "The limit is %d per connection.", maxSubscriptions)
 	}
 	return nil
 }
 
 func (c *conn) addSubscription(s *subscription, receipt string) {
 	s.ctx, s.cancel = context.WithCancel(c.ctx)
-	if !s.browse && s.kind != ofTransient && s.kind != ofTemporary {
+	if !s.browse && s.kind != kindTransient && s.kind != kindTemporary {
 		if s.selector == nil && !c.server.options.LooseGroups {
 			s.consumer = c.client.NewConsumer()
 		}
@@ -193,16 +192,16 @@ func (c *conn) addSubscription(s *subscription, receipt string) {
 	c.subCount++
 	s.number = c.subCount
 	c.subs[s.key], c.byNumber[s.number] = s, s
-	c.answers.push(answer{receipt: receipt, done: true, starts: s})
+	c.answers.push(reply{receipt: receipt, done: true, starts: s})
 	c.tellLocked()
 }
 
-// options reads what a SUBSCRIBE asks for.
-func (s *subscription) options(f *frame.Frame) *fault {
+// parseOptions parses the headers of SUBSCRIBE.
+func (s *subscription) parseOptions(f *frame.Frame) *fault {
 	o := &s.conn.server.options
-	s.limit, s.bytes = o.Prefetch, o.PrefetchBytes
+	s.maxMessages, s.maxBytes = o.Prefetch, o.PrefetchBytes
 	if o.Hold > 0 {
-		s.hold = o.Hold.Milliseconds()
+		s.ackTimeout = o.Hold.Milliseconds()
 	}
 	switch mode, ok := f.Lookup("ack"); {
 	case !ok || mode == "auto":
@@ -221,7 +220,7 @@ func (s *subscription) options(f *frame.Frame) *fault {
 		s.selector = sel
 	}
 	for _, h := range f.Headers {
-		if bad := s.option(h.Name, strings.TrimSpace(h.Value)); bad != nil {
+		if bad := s.parseOption(h.Name, strings.TrimSpace(h.Value)); bad != nil {
 			return bad
 		}
 	}
@@ -229,22 +228,22 @@ func (s *subscription) options(f *frame.Frame) *fault {
 		s.mode = ackAuto
 	}
 	if s.mode == ackAuto {
-		// Nothing is ever unacknowledged: other servers deliver all then, too.
-		s.limit, s.bytes = core.MaxInFlight, 1<<62
+		// Prefetch limits do not apply in auto mode, as in other brokers.
+		s.maxMessages, s.maxBytes = core.MaxInFlight, 1<<62
 	}
 	return nil
 }
 
-// option reads the dialects of a prefetch.
-func (s *subscription) option(name, value string) *fault {
+// parseOption parses one SUBSCRIBE header in the ActiveMQ, Artemis, Apollo or RabbitMQ dialect.
+func (s *subscription) parseOption(name, value string) *fault {
 	switch name {
 	case "prefetch-count", "activemq.prefetchSize":
 		n, err := strconv.Atoi(value)
 		if err != nil || n < 0 {
 			return invalidHeader(name, value, "a number of messages")
 		}
-		if n > 0 { // 0 is no limit of its own
-			s.limit = min(n, core.MaxInFlight)
+		if n > 0 { // 0 keeps the default
+			s.maxMessages = min(n, core.MaxInFlight)
 		}
 	case "consumer-window-size":
 		n, err := strconv.ParseInt(value, 10, 64)
@@ -253,30 +252,30 @@ func (s *subscription) option(name, value string) *fault {
 		}
 		switch {
 		case n == 0: // one message at a time
-			s.limit = 1
+			s.maxMessages = 1
 		case n > 0:
-			s.bytes = n
+			s.maxBytes = n
 		}
 	case "credit":
 		count, bytes, both := strings.Cut(value, ",")
 		n, err := strconv.Atoi(strings.TrimSpace(count))
 		if err != nil || n < 1 {
-			return invalidHeader(name, value, "a number of messages, and maybe one of bytes")
+			return invalidHeader(name, value, "MESSAGES or MESSAGES,BYTES with positive numbers")
 		}
-		s.limit = min(n, core.MaxInFlight)
+		s.maxMessages = min(n, core.MaxInFlight)
 		if both {
 			b, err := strconv.ParseInt(strings.TrimSpace(bytes), 10, 64)
 			if err != nil || b < 1 {
-				return invalidHeader(name, value, "a number of messages, and maybe one of bytes")
+				return invalidHeader(name, value, "MESSAGES or MESSAGES,BYTES with positive numbers")
 			}
-			s.bytes = b
+			s.maxBytes = b
 		}
 	case "x-consumer-timeout":
 		n, err := strconv.ParseInt(value, 10, 64)
 		if err != nil || n < 1 {
 			return invalidHeader(name, value, "a number of milliseconds")
 		}
-		s.hold = n
+		s.ackTimeout = n
 	case "activemq.priority", "x-priority":
 		n, err := strconv.Atoi(value)
 		if err != nil {
@@ -284,18 +283,18 @@ func (s *subscription) option(name, value string) *fault {
 		}
 		s.priority = n
 	case "activemq.exclusive", "x-single-active-consumer":
-		return flag(&s.exclusive, name, value)
+		return parseBool(&s.exclusive, name, value)
 	case "exclusive":
-		return flag(&s.private, name, value)
+		return parseBool(&s.private, name, value)
 	case "browser":
-		return flag(&s.browse, name, value)
+		return parseBool(&s.browse, name, value)
 	case "browser-end":
 		end := true
-		bad := flag(&end, name, value)
-		s.noEnd = !end
+		bad := parseBool(&end, name, value)
+		s.noEndMarker = !end
 		return bad
 	case "activemq.noLocal", "no-local":
-		return flag(&s.noLocal, name, value)
+		return parseBool(&s.noLocal, name, value)
 	case "include-seq", "from-seq":
 		if isFalse(value) {
 			return nil
@@ -303,13 +302,13 @@ func (s *subscription) option(name, value string) *fault {
 		return fail("Unsupported header", "'%s' is not supported.", name)
 	}
 	if isArgument(name) {
-		s.asked = s.asked.with(name, value)
+		s.args = s.args.with(name, value)
 	}
 	return nil
 }
 
-// flag reads a header that is true or false.
-func flag(to *bool, name, value string) *fault {
+// parseBool parses a boolean header.
+func parseBool(to *bool, name, value string) *fault {
 	if !isTrue(value) && !isFalse(value) {
 		return invalidHeader(name, value, "true or false")
 	}
@@ -317,18 +316,17 @@ func flag(to *bool, name, value string) *fault {
 	return nil
 }
 
-// Clients in Python write True and False, and both ActiveMQ and RabbitMQ take that.
+// Python clients send True and False, which both ActiveMQ and RabbitMQ accept.
 func isTrue(value string) bool  { return strings.EqualFold(value, "true") }
 func isFalse(value string) bool { return strings.EqualFold(value, "false") }
 
-// unsubscribe ends a subscription. What is not acknowledged stays so for a while,
-// and then is delivered again.
+// unsubscribe handles UNSUBSCRIBE. Unacknowledged messages are redelivered after unsubscribeGrace.
 func (c *conn) unsubscribe(f *frame.Frame) *fault {
 	key, ok := f.Lookup("id")
 	name := subscriptionName(f)
 	if !ok {
-		text, there := f.Lookup("destination")
-		if name == "" && (c.version != frame.V10 || !there) {
+		text, exists := f.Lookup("destination")
+		if name == "" && (c.version != frame.V10 || !exists) {
 			return missingHeader(frame.Unsubscribe, "id")
 		}
 		key = "/" + text
@@ -341,22 +339,22 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 	if s == nil {
 		c.mu.Unlock()
 		if name != "" {
-			return c.forgetDurable(f, name)
+			return c.deleteDurable(f, name)
 		}
 		return fail("Subscription not found", "There is no subscription identified by '%.200s'.", key)
 	}
 	s.stopLocked()
-	c.forgetLocked()
+	c.pruneLocked()
 	c.mu.Unlock()
 	c.deleteIdle(c.server.left([]*subscription{s}))
-	if bad := s.close(f, name); bad != nil {
+	if bad := s.cleanUp(f, name); bad != nil {
 		return bad
 	}
-	c.receiptNow(f)
+	c.sendReceipt(f)
 	return nil
 }
 
-// stopLocked ends a subscription. What it holds it keeps for unsubscribeGrace.
+// stopLocked ends the subscription. Its deliveries can still be acknowledged during unsubscribeGrace.
 func (s *subscription) stopLocked() {
 	delete(s.conn.subs, s.key)
 	s.stopped, s.stoppedAt = true, s.conn.server.now()

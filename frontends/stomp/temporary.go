@@ -9,11 +9,11 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// maxTemps bounds the temporary destinations of a connection.
+// maxTemps limits the temporary destinations of a connection.
 const maxTemps = 1000
 
-// tokenBytes is the length of the random names of temporary destinations: who
-// knows one may send to it.
+// tokenBytes is the length of a temporary destination's random token. Anyone who knows the token can send to
+// the destination.
 const tokenBytes = 16
 
 func isToken(s string) bool {
@@ -21,7 +21,7 @@ func isToken(s string) bool {
 	return err == nil && len(b) == tokenBytes
 }
 
-// token returns our name of a temporary destination of this connection.
+// token returns the broker-wide token for one of this connection's temporary destinations.
 func (c *conn) token(text string) string {
 	if t, ok := c.temps[text]; ok {
 		return t
@@ -36,15 +36,14 @@ func (c *conn) token(text string) string {
 	return t
 }
 
-// temporary returns the queue of a temporary destination, which it creates when
-// it is first named.
-func (c *conn) temporary(text string) (string, *fault) {
-	_, there := c.temps[text]
-	if !there && len(c.temps) >= maxTemps {
-		return "", fail("Too many destinations", "A connection has at most %d temporary ones.", maxTemps)
+// temporaryQueue returns the queue behind a temporary destination, creating it on first use.
+func (c *conn) temporaryQueue(text string) (string, *fault) {
+	_, exists := c.temps[text]
+	if !exists && len(c.temps) >= maxTemps {
+		return "", fail("Too many destinations", "A connection can have at most %d temporary destinations.", maxTemps)
 	}
 	queue := temporaryPrefix + c.token(text)
-	if there {
+	if exists {
 		return queue, nil
 	}
 	if err := c.declareMemory(queue, text); err != nil {
@@ -53,27 +52,27 @@ func (c *conn) temporary(text string) (string, *fault) {
 	return queue, nil
 }
 
-// target makes of a destination that was read what can be sent to.
-func (c *conn) target(d destination) (destination, *fault) {
+// sendTarget checks that d accepts messages and resolves temporary names to their queue or topic.
+func (c *conn) sendTarget(d destination) (destination, *fault) {
 	switch d.kind {
 	case toTopic:
 		if d.wild {
-			return d, fail("Invalid destination", "'%.300s' has wildcards, which are for subscriptions.", d.text)
+			return d, fail("Invalid destination", "'%.300s' contains wildcards, which are allowed only in subscriptions.", d.text)
 		}
 	case toTemp:
-		queue, bad := c.temporary(d.text)
+		queue, bad := c.temporaryQueue(d.text)
 		d.kind, d.queue = toReply, queue
 		return d, bad
 	case toTempTopic:
-		if _, there := c.temps[d.text]; !there && len(c.temps) >= maxTemps {
-			return d, fail("Too many destinations", "A connection has at most %d temporary ones.", maxTemps)
+		if _, exists := c.temps[d.text]; !exists && len(c.temps) >= maxTemps {
+			return d, fail("Too many destinations", "A connection can have at most %d temporary destinations.", maxTemps)
 		}
 		d.kind, d.topic = toTopic, temporaryTopic+c.token(d.text)
 	case toMany:
 		parts := make([]destination, len(d.parts))
 		for i := range d.parts {
 			var bad *fault
-			if parts[i], bad = c.target(d.parts[i]); bad != nil {
+			if parts[i], bad = c.sendTarget(d.parts[i]); bad != nil {
 				return d, bad
 			}
 		}
@@ -82,20 +81,20 @@ func (c *conn) target(d destination) (destination, *fault) {
 	return d, nil
 }
 
-// replyTo makes a temporary destination that a message asks replies to one that
-// others can send to. Replies come by a subscription of the client's, or, as
-// clients of RabbitMQ expect, by one that has the destination for its id.
+// replyTo rewrites a temporary destination in a reply-to header to a name that other connections can send to.
+// If the client has not subscribed to a temporary queue, it gets an implicit subscription whose ID is the
+// destination, as RabbitMQ clients expect.
 func (c *conn) replyTo(h *frame.Header) *fault {
 	isQueue := strings.HasPrefix(h.Value, tempPrefix)
 	if !isQueue && !strings.HasPrefix(h.Value, "/temp-topic/") {
 		return nil
 	}
-	d, bad := c.place(h.Value)
+	d, bad := c.resolve(h.Value)
 	if d.kind == toMany {
-		return fail("Invalid destination", "Replies come to one destination, and '%.200s' is several.", h.Value)
+		return fail("Invalid destination", "'reply-to' must be a single destination, but is '%.200s'.", h.Value)
 	}
 	if bad == nil {
-		d, bad = c.target(d)
+		d, bad = c.sendTarget(d)
 	}
 	if bad != nil {
 		return bad
@@ -105,11 +104,11 @@ func (c *conn) replyTo(h *frame.Header) *fault {
 		return nil
 	}
 	h.Bytes = []byte(replyPrefix + strings.TrimPrefix(d.queue, temporaryPrefix))
-	return c.awaitReplies(d)
+	return c.subscribeImplicitly(d)
 }
 
-// awaitReplies subscribes to a temporary queue unless the client has.
-func (c *conn) awaitReplies(d destination) *fault {
+// subscribeImplicitly subscribes to a temporary queue unless a subscription already exists.
+func (c *conn) subscribeImplicitly(d destination) *fault {
 	c.mu.Lock()
 	for _, s := range c.subs {
 		if s.queue == d.queue {
@@ -119,23 +118,23 @@ func (c *conn) awaitReplies(d destination) *fault {
 	}
 	c.mu.Unlock()
 	s := &subscription{
-		conn: c, id: d.text, key: d.text, queue: d.queue, kind: ofTemporary, shown: d.text, replies: true,
-		limit: core.MaxInFlight, bytes: 1 << 62,
+		conn: c, id: d.text, key: d.text, queue: d.queue, kind: kindTemporary, destination: d.text, implicit: true,
+		maxMessages: core.MaxInFlight, maxBytes: 1 << 62,
 	}
 	s.ready.L = &c.mu
-	if bad := c.mayAdd(s); bad != nil {
+	if bad := c.checkNewSubscription(s); bad != nil {
 		return bad
 	}
 	c.addSubscription(s, "")
 	return nil
 }
 
-// dropReplies ends the subscription of awaitReplies: the client has its own.
-func (c *conn) dropReplies(queue string) {
+// dropImplicit ends the implicit subscription to queue, when the client subscribes explicitly.
+func (c *conn) dropImplicit(queue string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, s := range c.subs {
-		if s.queue == queue && s.replies {
+		if s.queue == queue && s.implicit {
 			s.stopLocked()
 			return
 		}

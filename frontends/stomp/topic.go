@@ -7,12 +7,11 @@ import (
 	"github.com/leasemq/broker/core/match"
 )
 
-// Topics of STOMP have levels between dots, and those of the core between
-// slashes. What would be mistaken within a level is written as %XX, so that each
-// topic has a name here that leads back to it.
+// STOMP separates topic levels with dots, and the core with slashes. Special characters within a level are
+// percent-encoded, so every core topic has a STOMP name that maps back to it.
 
-// topicFilter reads a topic or a filter. '*' is one level, and '>' or '#' at the
-// end all that follow.
+// topicFilter converts a STOMP topic or filter to the core's syntax. '*' matches one level, and a final '>'
+// or '#' matches all remaining levels.
 func topicFilter(name string) (filter string, wild, ok bool) {
 	levels := strings.Split(strings.ReplaceAll(name, ".", "/"), "/")
 	for i, level := range levels {
@@ -34,7 +33,7 @@ func topicFilter(name string) (filter string, wild, ok bool) {
 	return filter, wild, match.CheckFilter(filter) == nil
 }
 
-// appendTopic appends how a topic, or a filter, is written here.
+// appendTopic appends a core topic or filter in STOMP syntax.
 func appendTopic(b []byte, filter string) []byte {
 	for level := range strings.SplitSeq(filter, "/") {
 		switch level {
@@ -63,12 +62,11 @@ func appendTopic(b []byte, filter string) []byte {
 	return b[:len(b)-1]
 }
 
-// virtualPrefix begins the name of a virtual topic of ActiveMQ. The queue
-// Consumer.NAME.VirtualTopic.TOPIC gets what is published to it.
+// virtualPrefix starts the name of an ActiveMQ virtual topic. The queue Consumer.NAME.VirtualTopic.TOPIC
+// receives the topic's messages.
 const virtualPrefix = "VirtualTopic."
 
-// virtualBindings returns the binding of a queue to the virtual topic that its
-// name tells, if it does.
+// virtualBindings returns the virtual topic binding implied by a queue's name, if any.
 func virtualBindings(queue string) []core.Binding {
 	rest, ok := strings.CutPrefix(queue, "Consumer.")
 	if !ok {
@@ -85,7 +83,7 @@ func virtualBindings(queue string) []core.Binding {
 	return []core.Binding{{Filter: filter, Queue: queue, Origin: core.OriginSTOMP}}
 }
 
-// bindVirtual binds a queue that was there to its virtual topic.
+// bindVirtual binds an existing queue to its virtual topic.
 func (c *conn) bindVirtual(queue string) error {
 	for _, b := range virtualBindings(queue) {
 		if err := c.client.Bind(c.ctx, b); err != nil {
@@ -95,14 +93,14 @@ func (c *conn) bindVirtual(queue string) error {
 	return nil
 }
 
-// toPublish returns the publish of what goes to a topic.
-func (c *conn) toPublish(o *outgoing) core.TopicPublish {
+// topicPublish converts o to a topic publish request.
+func (c *conn) topicPublish(o *outgoing) core.TopicPublish {
 	return core.TopicPublish{
 		Topic: o.to.topic, Messages: []core.Message{o.msg}, Retain: o.retain, From: c.publisher(), Unreliable: o.transient,
 	}
 }
 
-// publisher names this client, for subscriptions that leave out its own messages.
+// publisher identifies this client for no-local subscriptions.
 func (c *conn) publisher() string {
 	if c.clientID != "" {
 		return "stomp:" + c.clientID

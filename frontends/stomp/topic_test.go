@@ -11,7 +11,7 @@ func TestTopicFilter(t *testing.T) {
 	cases := []struct {
 		text, filter string
 		wild         bool
-		back         string // how it is written; empty: as text
+		back         string // canonical spelling, if different from text
 	}{
 		{text: "a.b", filter: "a/b"},
 		{text: "a/b", filter: "a/b", back: "a.b"},
@@ -58,7 +58,7 @@ func TestTopicFilter(t *testing.T) {
 	}
 }
 
-// Every topic has a name in STOMP that leads back to it, and that is no filter.
+// Every core topic round-trips through its STOMP name without becoming a filter.
 func FuzzTopicNames(f *testing.F) {
 	for _, s := range []string{"a/b", "a.b/c", "%/%2E", "*/>", "//", "$x"} {
 		f.Add(s)
@@ -70,7 +70,7 @@ func FuzzTopicNames(f *testing.F) {
 		text := string(appendTopic(nil, topic))
 		got, wild, ok := topicFilter(text)
 		if got != topic || wild || !ok {
-			t.Errorf("%q, written %q, is read %q, wild %v, ok %v", topic, text, got, wild, ok)
+			t.Errorf("%q encodes as %q, which decodes as %q, wild %v, ok %v", topic, text, got, wild, ok)
 		}
 	})
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// subscribeTo returns a connection with a subscription of these headers.
+// subscribeTo connects and subscribes with the given header names and values.
 func subscribeTo(address string, heads ...string) (*peer, error) {
 	p, err := dialPeer(address)
 	if err != nil {
@@ -23,8 +23,8 @@ func subscribeTo(address string, heads ...string) (*peer, error) {
 	return p, err
 }
 
-// While subscribers come and go, durable subscriptions get each message once and
-// in order, and what is temporary goes with its connection.
+// While other subscribers come and go, durable subscriptions receive each message once and in order.
+// Non-durable subscriptions are removed with their connections.
 func TestTopicsWhileSubscribersComeAndGo(t *testing.T) {
 	address, client := listenAndServe(t, Options{TopicMessages: 100})
 	const count, durable, churners = 300, 3, 4
@@ -84,7 +84,7 @@ func TestTopicsWhileSubscribersComeAndGo(t *testing.T) {
 	all.Wait()
 	close(done)
 	churn.Wait()
-	// The last who left are found out, and nobody is bound any more but the durable.
+	// Eventually only the durable subscriptions remain bound.
 	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(10 * time.Millisecond) {
 		matched, err := client.PublishTopic(t.Context(), core.TopicPublish{Topic: "t/x", Messages: []core.Message{{Body: []byte("x"), Delay: -1}}}, nil)
 		if err != nil {
@@ -99,9 +99,8 @@ func TestTopicsWhileSubscribersComeAndGo(t *testing.T) {
 	}
 }
 
-// A crash between the creation of a durable subscription and its retained values
-// leaves a mark: whoever subscribes again gets them, and UNSUBSCRIBE does away with
-// the queue.
+// If a crash interrupts the creation of a durable subscription, the next SUBSCRIBE replays the retained
+// messages, and UNSUBSCRIBE still deletes the queue.
 func TestDurableSubscriptionIsCompleted(t *testing.T) {
 	address, client := listenAndServe(t, Options{})
 	retained := core.TopicPublish{Topic: "t", Retain: true, Messages: []core.Message{{Body: []byte("kept"), Delay: -1}}}
@@ -120,7 +119,7 @@ func TestDurableSubscriptionIsCompleted(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer p.HangUp()
-		p.subs["s"] = true // Receive is not to subscribe
+		p.subs["s"] = true // keep Receive from subscribing
 		subscribe := &frame.Frame{Command: frame.Subscribe, Headers: headers(append([]string{"id", "s", "destination", "/topic/t", "ack", "auto"}, pairs...)...)}
 		if err := p.do(subscribe); err != nil {
 			t.Fatal(err)
@@ -136,7 +135,7 @@ func TestDurableSubscriptionIsCompleted(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := client.Queue(t.Context(), queue); !isNoQueue(err) {
-			t.Errorf("%s is still there: %v", queue, err)
+			t.Errorf("%s still exists: %v", queue, err)
 		}
 	}
 }

@@ -12,19 +12,19 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// subscriptionKind says what becomes of the queue of a subscription.
+// subscriptionKind determines the lifetime of a subscription's queue.
 type subscriptionKind uint8
 
 const (
-	ofQueue     subscriptionKind = iota
-	ofTransient                  // a memory queue of its own, gone with it
-	ofTemporary                  // a memory queue of its connection
-	ofDurable                    // kept until the client does away with it
-	ofNamed                      // the same, with a name that the client has chosen
+	kindQueue     subscriptionKind = iota
+	kindTransient                  // memory queue, deleted with the subscription
+	kindTemporary                  // memory queue, deleted with the connection
+	kindDurable                    // stored queue, kept until the client removes the subscription
+	kindNamed                      // like kindDurable, but named by x-queue-name
 )
 
-// subscriptionName returns the name of a durable subscription in the dialects of
-// ActiveMQ and Artemis; it is unique to the client-id.
+// subscriptionName returns the durable subscription name from the ActiveMQ or Artemis headers. Names are
+// scoped to the client-id.
 func subscriptionName(f *frame.Frame) string {
 	for _, name := range []string{"activemq.subscriptionName", "durable-subscription-name", "durable-subscriber-name"} {
 		if v := f.Get(name); v != "" {
@@ -34,21 +34,20 @@ func subscriptionName(f *frame.Frame) string {
 	return ""
 }
 
-// wantsDurable tells whether a frame says so in the dialect of RabbitMQ.
+// wantsDurable reports whether f has RabbitMQ's headers for a durable subscription.
 func wantsDurable(f *frame.Frame) bool {
 	return isTrue(f.Get("durable")) || isTrue(f.Get("persistent"))
 }
 
-// durableQueue is the queue of a durable subscription of this client-id.
+// durableQueue returns the queue name of one of this client-id's durable subscriptions.
 func (c *conn) durableQueue(name string) string {
 	return durablePrefix + escapeName(c.clientID) + "/" + escapeName(name)
 }
 
-// sharedPrefix begins the names of RabbitMQ's durable subscriptions, which all
-// connections share.
+// sharedPrefix starts the queue names of RabbitMQ-style durable subscriptions, which all connections share.
 const sharedPrefix = durablePrefix + "~/"
 
-// escapeName makes one part of a queue name of s.
+// escapeName escapes s for use as one segment of a queue name.
 func escapeName(s string) string {
 	if s == "~" {
 		return "%7E"
@@ -60,63 +59,63 @@ func escapeName(s string) string {
 func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	c, name, given := s.conn, subscriptionName(f), f.Get("x-queue-name")
 	if err := c.client.AuthorizeTopic(access.Read, d.topic); err != nil {
-		return coreFault(err, d.text) // a durable subscription stays what it was
+		return coreFault(err, d.text) // before an existing durable subscription is modified
 	}
 	switch {
 	case s.private && name != "":
-		return fail("Unsupported header", "'exclusive' is of subscriptions that end with their connection, and this one has a name.")
+		return fail("Unsupported header", "'exclusive' cannot be combined with a durable subscription name.")
 	case s.private && given == "":
 		return s.openTransient(c.client, d)
 	case given != "":
 		if s.private {
-			s.keepToItself()
+			s.makePrivate()
 		}
 		if !validName(given) || core.ReservedQueue(given) {
-			return invalidHeader("x-queue-name", given, "a name of a queue")
+			return invalidHeader("x-queue-name", given, "a valid queue name")
 		}
 		if err := c.client.AuthorizeQueue(access.Read, given); err != nil {
 			return coreFault(err, given)
 		}
-		s.kind, s.queue = ofNamed, given
+		s.kind, s.queue = kindNamed, given
 	case name != "":
 		if c.clientID == "" {
 			return fail("Missing header", "A durable subscription needs 'client-id' on CONNECT.")
 		}
-		s.kind, s.queue = ofDurable, c.durableQueue(name)
+		s.kind, s.queue = kindDurable, c.durableQueue(name)
 	case wantsDurable(f) && !isTrue(f.Get("auto-delete")):
 		if s.id == "" {
 			return missingHeader(frame.Subscribe, "id")
 		}
-		s.kind, s.queue = ofDurable, sharedPrefix+escapeName(string(appendTopic(nil, d.topic)))+"/"+escapeName(s.id)
+		s.kind, s.queue = kindDurable, sharedPrefix+escapeName(string(appendTopic(nil, d.topic)))+"/"+escapeName(s.id)
 	default:
 		return s.openTransient(c.client, d)
 	}
-	s.sieve = s.selector
-	if s.kind == ofDurable {
-		s.selector = nil // nothing else comes into its queue
+	s.topicSelector = s.selector
+	if s.kind == kindDurable {
+		s.selector = nil // the binding has already filtered the queue's messages
 	}
 	s.filter = d.topic
 	if len(s.queue) > core.MaxQueueNameBytes {
-		return fail("Invalid destination", "The name of the durable subscription comes to over %d bytes.", core.MaxQueueNameBytes)
+		return fail("Invalid destination", "The durable subscription's queue name exceeds %d bytes.", core.MaxQueueNameBytes)
 	}
-	if err := s.bindDurable(s.kind == ofDurable || !c.server.options.NoAutoCreate); err != nil {
+	if err := s.bindDurable(s.kind == kindDurable || !c.server.options.NoAutoCreate); err != nil {
 		return coreFault(err, d.text)
 	}
 	return nil
 }
 
-// openTransient subscribes for as long as the connection lives, with the rights of by.
-func (s *subscription) openTransient(by *core.Client, d destination) *fault {
+// openTransient opens a non-durable topic subscription, authorized as the given client.
+func (s *subscription) openTransient(client *core.Client, d destination) *fault {
 	c := s.conn
-	s.kind, s.filter = ofTransient, d.topic
-	s.sieve, s.selector = s.selector, nil
+	s.kind, s.filter = kindTransient, d.topic
+	s.topicSelector, s.selector = s.selector, nil
 	s.queue = temporaryPrefix + c.session + "/" + strconv.FormatUint(c.subCount+1, 10)
 	err := c.declareMemory(s.queue, d.text)
 	if err == nil {
-		err = by.Bind(c.ctx, s.binding(nil))
+		err = client.Bind(c.ctx, s.binding(nil))
 	}
 	if err == nil {
-		err = s.replay(by)
+		err = s.replay(client)
 	}
 	if err != nil {
 		return coreFault(err, d.text)
@@ -126,14 +125,14 @@ func (s *subscription) openTransient(by *core.Client, d destination) *fault {
 
 func (s *subscription) binding(data []byte) core.Binding {
 	b := core.Binding{Filter: s.filter, Queue: s.queue, Origin: core.OriginSTOMP}
-	b.Options.Data, b.Options.Selector = data, s.sieve.Text()
+	b.Options.Data, b.Options.Selector = data, s.topicSelector.Text()
 	if s.noLocal {
 		b.Options.NoLocal = s.conn.publisher()
 	}
 	return b
 }
 
-// declareMemory creates a queue that is gone with the connection.
+// declareMemory creates a memory queue that is deleted when the connection ends.
 func (c *conn) declareMemory(name, text string) error {
 	o := &c.server.options
 	cfg := core.QueueConfig{
@@ -144,27 +143,26 @@ func (c *conn) declareMemory(name, text string) error {
 	}
 	_, err := c.client.DeclareMemory(name, cfg, c.owner, func() {
 		c.server.counters.slow.Add(1)
-		c.end(fail("Slow consumer", "Messages of '%.200s' came faster than they were taken.", text))
+		c.end(fail("Slow consumer", "Messages for '%.200s' arrived faster than the client consumed them.", text))
 	})
 	return err
 }
 
-// bindDurable creates and binds the queue of a durable subscription, as far as
-// that was not done before. A subscription of a client-id that changes its topic
-// or selector is a new one.
+// bindDurable creates and binds a durable subscription's queue, if necessary. Changing the topic or selector
+// of a named subscription recreates it, as JMS requires.
 func (s *subscription) bindDurable(create bool) error {
 	c := s.conn
 	if create {
-		created, err := c.declareNamed(s.queue, s.asked, s.binding([]byte(freshMark)))
+		created, err := c.declareNamed(s.queue, s.args, s.binding([]byte(freshMark)))
 		if err != nil {
 			return err
 		}
 		if created {
-			return s.fill()
+			return s.initDurable()
 		}
 	}
-	if s.kind == ofDurable {
-		if err := c.mayResume(s.queue); err != nil {
+	if s.kind == kindDurable {
+		if err := c.authorizeResume(s.queue); err != nil {
 			return err
 		}
 	}
@@ -172,79 +170,75 @@ func (s *subscription) bindDurable(create bool) error {
 	if err != nil {
 		return err
 	}
-	own := s.kind == ofDurable && !strings.HasPrefix(s.queue, sharedPrefix)
+	own := s.kind == kindDurable && !strings.HasPrefix(s.queue, sharedPrefix)
 	i := slices.IndexFunc(bindings, func(b core.Binding) bool { return b.Filter == s.filter })
-	changed := i >= 0 && own && bindings[i].Options.Selector != s.sieve.Text()
+	changed := i >= 0 && own && bindings[i].Options.Selector != s.topicSelector.Text()
 	switch {
 	case i >= 0 && !changed && string(bindings[i].Options.Data) == freshMark:
-		return s.fill() // a crash came in between, and nobody was told of it
+		return s.initDurable() // a crash interrupted the creation before it was confirmed
 	case i >= 0 && !changed:
 		return c.client.Bind(c.ctx, s.binding(bindings[i].Options.Data))
-	case len(bindings) > 0 && s.kind == ofDurable:
+	case len(bindings) > 0 && s.kind == kindDurable:
 		if err := c.client.Delete(c.ctx, s.queue); err != nil && !isNoQueue(err) {
 			return err
 		}
-		if _, err := c.declareNamed(s.queue, s.asked, s.binding([]byte(freshMark))); err != nil {
+		if _, err := c.declareNamed(s.queue, s.args, s.binding([]byte(freshMark))); err != nil {
 			return err
 		}
-		return s.fill()
+		return s.initDurable()
 	}
 	return c.client.Bind(c.ctx, s.binding(nil))
 }
 
-// subscriber is the attribute of the queue of a durable subscription that names the user
-// who made it.
-const subscriber = "stomp.user"
+// ownerAttribute is the queue attribute that names the user who created a durable subscription.
+const ownerAttribute = "stomp.user"
 
-// mayResume tells whether the client may take up or end a durable subscription that is
-// there: that of another user needs the rights to its queue. Anybody can say that a
-// client-id is theirs.
-func (c *conn) mayResume(queue string) error {
+// authorizeResume checks that the client may resume or delete an existing durable subscription. Anyone can
+// claim any client-id, so another user's subscription requires read and manage permission on its queue.
+func (c *conn) authorizeResume(queue string) error {
 	refused := c.client.AuthorizeQueue(access.Read|access.Manage, queue)
 	if refused == nil {
 		return nil
 	}
 	q, err := c.client.Queue(c.ctx, queue)
-	if by, known := q.Config.Attributes[subscriber]; known && by != c.user {
+	if owner, known := q.Config.Attributes[ownerAttribute]; known && owner != c.user {
 		return refused
 	}
 	return err
 }
 
-// fill gives a new durable subscription the retained values, and then marks it as
-// complete.
-func (s *subscription) fill() error {
+// initDurable replays retained messages to a new durable subscription, then marks it as complete.
+func (s *subscription) initDurable() error {
 	if err := s.replay(s.conn.client); err != nil {
 		return err
 	}
 	return s.conn.client.Bind(s.conn.ctx, s.binding([]byte(createdMark)))
 }
 
-// What is kept with the binding of a queue that a subscription created: it goes
-// with the subscription.
+// These values of a binding's Data mark a queue that was created by a subscription and is deleted with it.
 const (
-	freshMark   = "fresh" // until it has the retained values
+	freshMark   = "fresh" // retained messages have not been replayed yet
 	createdMark = "created"
 )
 
-// maxReplay bounds the retained values that a new subscription gets.
+// A new subscription receives at most maxReplay retained messages, published in batches.
 const (
-	maxReplay  = 1000
-	replayStep = 64
+	maxReplay   = 1000
+	replayBatch = 64
 )
 
-// replay puts the retained values that a subscription would have got into its queue.
-func (s *subscription) replay(by *core.Client) error {
+// replay copies the matching retained messages into the subscription's queue.
+func (s *subscription) replay(client *core.Client) error {
 	c := s.conn
 	var msgs []core.Message
 	now := c.server.now()
-	err := by.Retained(c.ctx, s.filter, func(topic string, m *core.Stored) bool {
-		if m.Selected(s.sieve) {
-			msgs = append(msgs, again(s.queue, topic, m, now))
+	err := client.Retained(c.ctx, s.filter, func(topic string, m *core.Stored) bool {
+		if m.Selected(s.topicSelector) {
+			msgs = append(msgs, copyRetained(s.queue, topic, m, now))
 		}
 		return len(msgs) < maxReplay
 	})
-	for chunk := range slices.Chunk(msgs, replayStep) {
+	for chunk := range slices.Chunk(msgs, replayBatch) {
 		if err != nil {
 			return err
 		}
@@ -253,9 +247,9 @@ func (s *subscription) replay(by *core.Client) error {
 	return err
 }
 
-// again makes a message for a queue of a retained one. FIFO queues need what it
-// may not have.
-func again(queue, topic string, m *core.Stored, now int64) core.Message {
+// copyRetained converts a retained message for publishing to queue. For a FIFO queue, it fills in a missing
+// group and deduplication ID.
+func copyRetained(queue, topic string, m *core.Stored, now int64) core.Message {
 	out := core.Message{
 		Body: slices.Clone(m.Body), Topic: topic, Delay: -1, Priority: m.Priority, Origin: m.Origin, Internal: true,
 		Group: string(m.Group), ContentType: string(m.ContentType), TraceParent: string(m.TraceParent),
@@ -274,27 +268,27 @@ func again(queue, topic string, m *core.Stored, now int64) core.Message {
 	return out
 }
 
-// durableLocked returns a subscription of this connection by its queue.
+// durableLocked returns the connection's durable subscription on the given queue, or nil.
 func (c *conn) durableLocked(queue string) *subscription {
 	for _, s := range c.subs {
-		if s.kind == ofDurable && s.queue == queue {
+		if s.kind == kindDurable && s.queue == queue {
 			return s
 		}
 	}
 	return nil
 }
 
-// close does away with what a subscription that has ended leaves behind: that of
-// a durable one only if the frame says so.
-func (s *subscription) close(f *frame.Frame, name string) *fault {
+// cleanUp removes the queue or binding after UNSUBSCRIBE. Durable subscriptions are kept unless the frame
+// asks to remove them.
+func (s *subscription) cleanUp(f *frame.Frame, name string) *fault {
 	c := s.conn
 	var err error
 	switch {
-	case s.kind == ofTransient:
+	case s.kind == kindTransient:
 		err = c.client.Delete(c.ctx, s.queue)
-	case s.kind == ofDurable && (name != "" || wantsDurable(f)):
+	case s.kind == kindDurable && (name != "" || wantsDurable(f)):
 		err = c.client.Delete(c.ctx, s.queue)
-	case s.kind == ofNamed && wantsDurable(f):
+	case s.kind == kindNamed && wantsDurable(f):
 		err = s.unbind()
 	}
 	if err != nil && !isNoQueue(err) {
@@ -303,8 +297,8 @@ func (s *subscription) close(f *frame.Frame, name string) *fault {
 	return nil
 }
 
-// unbind takes a queue that has its own name off the topic. It is deleted if a
-// subscription has created it, and no other binding is left.
+// unbind detaches a named queue from the topic. It deletes the queue if a subscription created it and it has
+// no other binding.
 func (s *subscription) unbind() error {
 	c := s.conn
 	bindings, err := c.client.Bindings(c.ctx, s.queue, "", core.MaxQueueBindings)
@@ -324,13 +318,13 @@ func (s *subscription) unbind() error {
 	return err
 }
 
-// forgetDurable does away with a durable subscription that nobody uses here.
-func (c *conn) forgetDurable(f *frame.Frame, name string) *fault {
+// deleteDurable deletes a durable subscription that is not active on this connection.
+func (c *conn) deleteDurable(f *frame.Frame, name string) *fault {
 	if c.clientID == "" {
 		return fail("Missing header", "A durable subscription needs 'client-id' on CONNECT.")
 	}
 	queue := c.durableQueue(name)
-	err := c.mayResume(queue)
+	err := c.authorizeResume(queue)
 	if err == nil {
 		err = c.client.Delete(c.ctx, queue)
 	}
@@ -340,6 +334,6 @@ func (c *conn) forgetDurable(f *frame.Frame, name string) *fault {
 	case err != nil:
 		return coreFault(err, "")
 	}
-	c.receiptNow(f)
+	c.sendReceipt(f)
 	return nil
 }

@@ -10,24 +10,24 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// Bounds of the transactions of a connection.
+// Limits on a connection's open transactions.
 const (
 	maxTxs     = 64
-	maxTxOps   = core.MaxTxOps // in all
-	maxTxBytes = 16 << 20      // of messages, in all
+	maxTxOps   = core.MaxTxOps // total operations
+	maxTxBytes = 16 << 20      // total message bytes
 )
 
-// transaction keeps what is done when it is committed. conn.mu guards it.
+// transaction buffers operations until COMMIT. The connection's lock guards it.
 type transaction struct {
 	sends  []outgoing
-	marks  []txMark
-	bytes  int                    // of messages
-	memory int                    // that sends take, in bytes
-	queues map[string]destination // that are sent to
+	acks   []txAck
+	bytes  int                    // total message size
+	memory int                    // bytes of memory used by sends
+	queues map[string]destination // destination queues, by name
 }
 
-// txMark is an ACK or NACK.
-type txMark struct {
+// txAck is an ACK or NACK within a transaction.
+type txAck struct {
 	sub    *subscription
 	seq    uint64
 	action core.SettleAction
@@ -37,7 +37,7 @@ func noTransaction(name string) *fault {
 	return fail("Transaction not found", "There is no transaction '%.200s'.", name)
 }
 
-// transact begins or ends a transaction.
+// transact handles BEGIN, COMMIT and ABORT.
 func (c *conn) transact(f *frame.Frame) *fault {
 	name, ok := f.Lookup("transaction")
 	if !ok || name == "" {
@@ -54,75 +54,75 @@ func (c *conn) transact(f *frame.Frame) *fault {
 		return noTransaction(name)
 	}
 	if f.Command == frame.Commit {
-		defer c.dropTx(tx)
+		defer c.freeTx(tx)
 		return c.commit(f, tx)
 	}
-	c.dropTx(tx)
+	c.freeTx(tx)
 	c.mu.Lock()
 	tx.abortLocked(c.server.now())
 	c.mu.Unlock()
-	c.receiptNow(f)
+	c.sendReceipt(f)
 	return nil
 }
 
-// dropTx gives up the room of a transaction that has ended.
-func (c *conn) dropTx(tx *transaction) { c.server.inTxs.Add(-int64(tx.memory)) }
+// freeTx returns a finished transaction's memory to the server-wide budget.
+func (c *conn) freeTx(tx *transaction) { c.server.txBytes.Add(-int64(tx.memory)) }
 
 func (c *conn) begin(f *frame.Frame, name string) *fault {
 	c.mu.Lock()
-	_, there := c.txs[name]
+	_, exists := c.txs[name]
 	full := len(c.txs) >= maxTxs
-	if !there && !full {
+	if !exists && !full {
 		c.txs[name] = &transaction{queues: make(map[string]destination)}
 	}
 	c.mu.Unlock()
 	switch {
-	case there:
-		return fail("Transaction exists", "The transaction '%.200s' has begun already.", name)
+	case exists:
+		return fail("Transaction exists", "Transaction '%.200s' is already open.", name)
 	case full:
-		return fail("Too many transactions", "A connection has at most %d.", maxTxs)
+		return fail("Too many transactions", "The limit is %d per connection.", maxTxs)
 	}
-	c.receiptNow(f)
+	c.sendReceipt(f)
 	return nil
 }
 
-// sendLater keeps a message for its transaction.
-func (c *conn) sendLater(f *frame.Frame, name string, o outgoing) *fault {
+// sendInTx adds a message to the named transaction.
+func (c *conn) sendInTx(f *frame.Frame, name string, o outgoing) *fault {
 	var size int
-	o.msg, size = keep(o.msg)
+	o.msg, size = cloneMessage(o.msg)
 	parts := o.parts()
-	memory := size + memoryOf(parts)
+	memory := size + overheadOf(parts)
 	c.mu.Lock()
 	tx := c.txs[name]
 	if tx == nil {
 		c.mu.Unlock()
 		return noTransaction(name)
 	}
-	bad := c.txRoomLocked(len(parts), size)
-	if most := c.server.options.TransactionBytes; bad == nil && c.server.inTxs.Add(int64(memory)) > most {
-		c.server.inTxs.Add(-int64(memory))
-		bad = fail("Too many transactions", "All open transactions of all connections come to %d bytes at most.", most)
+	bad := c.checkTxLimitsLocked(len(parts), size)
+	if limit := c.server.options.TransactionBytes; bad == nil && c.server.txBytes.Add(int64(memory)) > limit {
+		c.server.txBytes.Add(-int64(memory))
+		bad = fail("Too many transactions", "Open transactions are limited to %d bytes across all connections.", limit)
 	}
 	if bad == nil {
 		tx.sends = append(tx.sends, parts...)
 		tx.bytes += size
 		tx.memory += memory
 		for _, part := range parts {
-			if _, there := tx.queues[part.to.queue]; !there && part.to.kind == toQueue {
+			if _, exists := tx.queues[part.to.queue]; !exists && part.to.kind == toQueue {
 				tx.queues[part.to.queue] = part.to
 			}
 		}
 	}
 	c.mu.Unlock()
 	if bad == nil {
-		c.receiptNow(f)
+		c.sendReceipt(f)
 	}
 	return bad
 }
 
-// memoryOf returns what messages take besides their bytes: with many small headers,
-// and copies for many destinations, that is most of it.
-func memoryOf(parts []outgoing) int {
+// overheadOf returns the memory used by the structs of the messages. It exceeds the payload when a frame has
+// many small headers or many destinations.
+func overheadOf(parts []outgoing) int {
 	n := len(parts) * int(unsafe.Sizeof(outgoing{}))
 	for i := range parts {
 		n += cap(parts[i].msg.Attributes) * int(unsafe.Sizeof(core.Attribute{}))
@@ -130,8 +130,8 @@ func memoryOf(parts []outgoing) int {
 	return n
 }
 
-// keep copies what m has of the frame.
-func keep(m core.Message) (core.Message, int) {
+// cloneMessage copies the parts of m that alias the frame, and returns their size.
+func cloneMessage(m core.Message) (core.Message, int) {
 	size := len(m.Body)
 	for i := range m.Attributes {
 		size += len(m.Attributes[i].Name) + len(m.Attributes[i].Value)
@@ -146,47 +146,47 @@ func keep(m core.Message) (core.Message, int) {
 	return m, size
 }
 
-// txRoomLocked tells whether transactions may grow by n operations and size bytes.
-func (c *conn) txRoomLocked(n, size int) *fault {
+// checkTxLimitsLocked fails if n more operations and size more bytes would exceed the connection's limits.
+func (c *conn) checkTxLimitsLocked(n, size int) *fault {
 	for _, t := range c.txs {
-		n += len(t.sends) + len(t.marks)
+		n += len(t.sends) + len(t.acks)
 		size += t.bytes
 	}
 	if n > maxTxOps || size > maxTxBytes {
-		return fail("Transaction too large", "All open transactions of a connection have at most %d operations and %d bytes.", maxTxOps, maxTxBytes)
+		return fail("Transaction too large", "A connection's open transactions are limited to %d operations and %d bytes in total.", maxTxOps, maxTxBytes)
 	}
 	return nil
 }
 
-// reserveLocked keeps an ACK or NACK. The credit of what it is of is free: a client
-// may acknowledge more in one transaction than it may hold.
+// reserveLocked adds an ACK or NACK to the transaction. It frees the credit immediately, so that one
+// transaction can acknowledge more messages than the prefetch limit.
 func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.SettleAction) *fault {
 	n := 0
 	s.coveredLocked(seq, func(*delivery) { n++ })
 	if n == 0 {
 		return nil
 	}
-	if bad := s.conn.txRoomLocked(n, 0); bad != nil {
+	if bad := s.conn.checkTxLimitsLocked(n, 0); bad != nil {
 		return bad
 	}
 	s.coveredLocked(seq, func(d *delivery) {
 		d.state = deliveryReserved
-		s.used--
-		s.unacked -= d.size
-		tx.marks = append(tx.marks, txMark{sub: s, seq: d.seq, action: action})
+		s.usedMessages--
+		s.usedBytes -= d.size
+		tx.acks = append(tx.acks, txAck{sub: s, seq: d.seq, action: action})
 	})
 	s.ready.Signal()
 	return nil
 }
 
-// abortLocked makes what was reserved wait for an ACK again: also one of a
-// subscription that has ended since.
+// abortLocked makes the reserved deliveries unacknowledged again. It restarts the grace period of
+// subscriptions that have ended in the meantime.
 func (tx *transaction) abortLocked(now int64) {
-	for _, m := range tx.marks {
-		if d := m.sub.ledger.find(m.seq); d != nil {
+	for _, m := range tx.acks {
+		if d := m.sub.unacked.find(m.seq); d != nil {
 			d.state = deliveryOpen
-			m.sub.used++
-			m.sub.unacked += d.size
+			m.sub.usedMessages++
+			m.sub.usedBytes += d.size
 		}
 		if m.sub.stopped {
 			m.sub.stoppedAt = now
@@ -194,10 +194,10 @@ func (tx *transaction) abortLocked(now int64) {
 	}
 }
 
-// commit carries out a transaction as one Change.
+// commit applies a transaction atomically.
 func (c *conn) commit(f *frame.Frame, t *transaction) *fault {
 	for _, d := range t.queues {
-		if err := c.prepare(d); err != nil {
+		if err := c.ensureQueue(d); err != nil {
 			return coreFault(err, d.text)
 		}
 	}
@@ -207,36 +207,36 @@ func (c *conn) commit(f *frame.Frame, t *transaction) *fault {
 		err = errors.Join(err, c.stage(tx, &t.sends[i]))
 	}
 	c.mu.Lock()
-	for _, m := range t.marks {
-		if d := m.sub.ledger.find(m.seq); d != nil {
+	for _, m := range t.acks {
+		if d := m.sub.unacked.find(m.seq); d != nil {
 			err = errors.Join(err, tx.Settle(m.sub.queue, d.settlement(m.action)))
 		}
 	}
-	n := c.answers.push(answer{receipt: f.Get("receipt"), size: t.bytes})
+	n := c.answers.push(reply{receipt: f.Get("receipt"), size: t.bytes})
 	c.mu.Unlock()
 	if err == nil {
 		err = tx.CommitAsync(func(_ []core.Published, err error) {
-			c.server.counters.passed(tx.Topics())
+			c.server.counters.published(tx.Topics())
 			if err != nil {
-				c.settleAnswer(n, coreFault(err, ""))
+				c.completeReply(n, coreFault(err, ""))
 				return
 			}
-			c.settleAnswer(n, nil)
+			c.completeReply(n, nil)
 		})
 	}
 	if err != nil {
-		c.settleAnswer(n, coreFault(err, ""))
+		c.completeReply(n, coreFault(err, ""))
 		return nil
 	}
 	c.mu.Lock()
-	for _, m := range t.marks {
-		if d := m.sub.ledger.find(m.seq); d != nil {
+	for _, m := range t.acks {
+		if d := m.sub.unacked.find(m.seq); d != nil {
 			c.server.counters.settled(m.action, 1)
 			m.sub.settleLocked(d)
-			m.sub.ledger.tidy()
+			m.sub.unacked.compact()
 		}
 	}
-	c.forgetLocked()
+	c.pruneLocked()
 	c.mu.Unlock()
 	return nil
 }

@@ -28,26 +28,24 @@ import (
 
 func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
-// TestTranscripts runs the conversations in testdata against a whole frontend on
-// a whole core, in fake time. What each client gets is shown, a frame a line,
-// after every command; a closed connection as "closed".
+// TestTranscripts runs the scripts in testdata against a real frontend and engine, in fake time. After each
+// command it prints the frames that each client received, one per line, and "closed" on disconnect.
 //
-//	CLIENT                 sends the input as a frame; ^@ in it is a NUL, \r a carriage return
-//	drop CLIENT ...        closes its connection without a word
-//	advance DURATION       lets time pass
+//	CLIENT                     sends the input as a frame, expanding ^@ to NUL and escaped CRs
+//	drop CLIENT ...            closes the connection without DISCONNECT
+//	advance DURATION           advances the clock
 //	declare QUEUE [OPTION ...]
 //	delete QUEUE
 //	bind FILTER QUEUE [reliable | unreliable]
-//	put QUEUE [OPTION ...] sends as another protocol would: the input is the body
-//	publish TOPIC [OPTION ...] publishes as a device does; +NAME=VALUE is a property
-//	take QUEUE             receives a message as another protocol would, and deletes it
+//	put QUEUE [OPTION ...]     sends the input as an SQS message
+//	publish TOPIC [OPTION ...] publishes the input as an MQTT message; +NAME=VALUE sets a property
+//	take QUEUE                 receives and deletes one message through the core
 //	stats QUEUE
-//	server [OPTION ...]    stops the server, and starts one with these options
-//	drain                  stops the server
-//	acl                    from now on the input says who may do what
+//	server [OPTION ...]        restarts the server with these options
+//	drain                      stops the server
+//	acl                        installs the input as the ACL
 //
-// Message ids are shown, and may be written, as [id N], and so are the names of
-// temporary destinations.
+// Message IDs and temporary destination tokens appear as [id N] in both input and output.
 func TestTranscripts(t *testing.T) {
 	paths, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(paths) == 0 {
@@ -56,7 +54,7 @@ func TestTranscripts(t *testing.T) {
 	for _, path := range paths {
 		t.Run(strings.TrimSuffix(filepath.Base(path), ".txt"), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := &world{t: t, clients: map[string]*client{}}
+				w := &fixture{t: t, clients: map[string]*client{}}
 				w.engine = frontendtest.NewEngine(t, func(o *core.Options) { o.Access = w.access.Load })
 				w.client = w.engine.Client(core.Principal{Broker: true})
 				defer w.stop()
@@ -66,8 +64,8 @@ func TestTranscripts(t *testing.T) {
 	}
 }
 
-// world is a server with its clients.
-type world struct {
+// fixture is a server and its clients.
+type fixture struct {
 	t       *testing.T
 	options Options
 	access  atomic.Pointer[access.Policy]
@@ -80,7 +78,7 @@ type world struct {
 	ids     []string
 }
 
-func (w *world) start() {
+func (w *fixture) start() {
 	w.options.Logger = quiet()
 	s, err := NewServer(w.engine, w.options)
 	if err != nil {
@@ -92,7 +90,7 @@ func (w *world) start() {
 }
 
 // stop drains the server and returns how long that took.
-func (w *world) stop() time.Duration {
+func (w *fixture) stop() time.Duration {
 	if w.cancel == nil {
 		return 0
 	}
@@ -105,16 +103,16 @@ func (w *world) stop() time.Duration {
 	return time.Since(start)
 }
 
-func (w *world) run(t *testing.T, d *datadriven.TestData) string {
+func (w *fixture) run(t *testing.T, d *datadriven.TestData) string {
 	out := w.command(t, d)
 	synctest.Wait()
 	for _, name := range sortedKeys(w.clients) {
 		out += w.clients[name].show(name)
-		if w.clients[name].over {
+		if w.clients[name].closed {
 			delete(w.clients, name)
 		}
 	}
-	return w.anonymous(out)
+	return w.normalize(out)
 }
 
 func sortedKeys[V any](m map[string]V) []string {
@@ -126,7 +124,7 @@ func sortedKeys[V any](m map[string]V) []string {
 	return keys
 }
 
-func (w *world) command(t *testing.T, d *datadriven.TestData) string {
+func (w *fixture) command(t *testing.T, d *datadriven.TestData) string {
 	if w.cancel == nil && d.Cmd != "server" {
 		w.start()
 	}
@@ -145,7 +143,7 @@ func (w *world) command(t *testing.T, d *datadriven.TestData) string {
 		if err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(span) // of the bubble's clock
+		time.Sleep(span) // fake time
 	case "drop":
 		for _, a := range d.CmdArgs {
 			c := w.clients[a.Key]
@@ -197,7 +195,7 @@ func (w *world) command(t *testing.T, d *datadriven.TestData) string {
 	return ""
 }
 
-func (w *world) setOption(t *testing.T, a datadriven.CmdArg) {
+func (w *fixture) setOption(t *testing.T, a datadriven.CmdArg) {
 	switch a.Key {
 	case "no-auto-create":
 		w.options.NoAutoCreate = true
@@ -218,7 +216,7 @@ func (w *world) setOption(t *testing.T, a datadriven.CmdArg) {
 	}
 }
 
-func (w *world) declare(d *datadriven.TestData) string {
+func (w *fixture) declare(d *datadriven.TestData) string {
 	cfg := core.DefaultQueueConfig(core.KindStandard)
 	for _, a := range d.CmdArgs[1:] {
 		switch a.Key {
@@ -240,7 +238,7 @@ func (w *world) declare(d *datadriven.TestData) string {
 	return ""
 }
 
-func (w *world) put(d *datadriven.TestData) string {
+func (w *fixture) put(d *datadriven.TestData) string {
 	m := core.Message{Body: []byte(d.Input), Delay: -1, Origin: core.OriginSQS}
 	for _, a := range d.CmdArgs[1:] {
 		switch a.Key {
@@ -259,7 +257,7 @@ func (w *world) put(d *datadriven.TestData) string {
 	return ""
 }
 
-func (w *world) publish(d *datadriven.TestData) string {
+func (w *fixture) publish(d *datadriven.TestData) string {
 	m := core.Message{Body: []byte(d.Input), Delay: -1, Origin: core.OriginMQTT}
 	for _, a := range d.CmdArgs[1:] {
 		value, err := strconv.Unquote(`"` + a.Vals[0] + `"`)
@@ -284,7 +282,7 @@ func (w *world) publish(d *datadriven.TestData) string {
 	return ""
 }
 
-func (w *world) take(queue string) string {
+func (w *fixture) take(queue string) string {
 	got, err := w.client.Receive(w.t.Context(), queue, core.ReceiveOptions{Max: 1, Visibility: -1}, nil)
 	if err != nil || len(got) == 0 {
 		return fmt.Sprintf("nothing (%v)\n", err)
@@ -296,8 +294,8 @@ func (w *world) take(queue string) string {
 	return fmt.Sprintf("topic=%q %s\n", got[0].Topic, got[0].Body)
 }
 
-// send sends text as a client. One that is not there connects first.
-func (w *world) send(name, text string) {
+// send writes text from the named client, dialing first if necessary.
+func (w *fixture) send(name, text string) {
 	c := w.clients[name]
 	if c == nil {
 		c = &client{conn: w.ln.Dial(w.t)}
@@ -312,12 +310,12 @@ func (w *world) send(name, text string) {
 		}
 		text += "\x00"
 	}
-	_, _ = io.WriteString(c.conn, text) // a closed connection shows
+	_, _ = io.WriteString(c.conn, text) // a failure appears as "closed" in the output
 }
 
 var placeholder = regexp.MustCompile(`\[id (\d+)\]`)
 
-func (w *world) resolve(s string) string {
+func (w *fixture) resolve(s string) string {
 	return placeholder.ReplaceAllStringFunc(s, func(p string) string {
 		n, _ := strconv.Atoi(placeholder.FindStringSubmatch(p)[1])
 		if n > len(w.ids) {
@@ -329,15 +327,15 @@ func (w *world) resolve(s string) string {
 
 var (
 	sessions = regexp.MustCompile(`session:[0-9a-f-]{36}`)
-	// Ids of deliveries are shown, and written in ACK and NACK, without their session.
+	// Transcripts omit the session prefix of ack IDs.
 	sessionsOfAcks = regexp.MustCompile(`(ack:|message-id:\S{36}-)[0-9a-f]{8}-`)
 	ackIDs         = regexp.MustCompile(`(?m)^(id:|message-id:\S{36}-)(\d+-\d+)$`)
 	timestamps     = regexp.MustCompile(`timestamp:\d{13}`)
 	uuids          = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}|\b[0-9a-f]{32}\b`)
 )
 
-// anonymous gives names to what is different in each run.
-func (w *world) anonymous(s string) string {
+// normalize replaces values that differ between runs with placeholders.
+func (w *fixture) normalize(s string) string {
 	s = sessionsOfAcks.ReplaceAllString(s, "$1")
 	s = sessions.ReplaceAllString(s, "session:[session]")
 	s = timestamps.ReplaceAllString(s, "timestamp:[time]")
@@ -355,14 +353,14 @@ func (w *world) anonymous(s string) string {
 type client struct {
 	conn net.Conn
 
-	mu   sync.Mutex
-	got  []byte
-	err  error
-	over bool
-	name string // the first bytes of its session
+	mu     sync.Mutex
+	got    []byte
+	err    error
+	closed bool
+	name   string // session prefix
 }
 
-// session returns what the ids of deliveries begin with.
+// session returns the prefix of this connection's ack IDs.
 func (c *client) session() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -389,8 +387,8 @@ func (c *client) read() {
 
 var subscriptions = regexp.MustCompile(`^\w+: MESSAGE subscription:(\S+)`)
 
-// sortMessages orders messages that came one after the other by subscription:
-// which of those is served first is chance.
+// sortMessages sorts consecutive MESSAGE frames by subscription, because the order across subscriptions is
+// not deterministic.
 func sortMessages(lines []string) {
 	of := func(line string) string {
 		if m := subscriptions.FindStringSubmatch(line); m != nil {
@@ -408,7 +406,7 @@ func sortMessages(lines []string) {
 	}
 }
 
-// show writes down what has come since the last time, headers in one line.
+// show formats the frames received since the last call, one per line.
 func (c *client) show(name string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -435,8 +433,8 @@ func (c *client) show(name string) string {
 	if beats > 0 {
 		fmt.Fprintf(&b, "%s: %d heart-beats\n", name, beats)
 	}
-	if c.err != nil && !c.over {
-		c.over = true
+	if c.err != nil && !c.closed {
+		c.closed = true
 		fmt.Fprintf(&b, "%s: closed\n", name)
 	}
 	return b.String()

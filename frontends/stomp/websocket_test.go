@@ -49,12 +49,12 @@ func newWebSocketServer(t *testing.T, o Options) (*Server, string) {
 	return s, ln.Addr().String()
 }
 
-// Before a message is leased, the socket below WebSocket is looked at.
-func TestWebSocketPeerIsLookedAt(t *testing.T) {
+// The liveness check sees the TCP socket beneath a WebSocket.
+func TestWebSocketPeerLiveness(t *testing.T) {
 	s, address := newWebSocketServer(t, Options{})
 	peer := dialWebSocket(t, address, "/ws")
 	peer.write(websocket.MessageBinary, "CONNECT\naccept-version:1.2\n\n\x00")
-	peer.wants(websocket.MessageBinary, "CONNECTED")
+	peer.expect(websocket.MessageBinary, "CONNECTED")
 	s.mu.Lock()
 	var socket net.Conn
 	for c := range s.conns {
@@ -62,12 +62,12 @@ func TestWebSocketPeerIsLookedAt(t *testing.T) {
 	}
 	s.mu.Unlock()
 	if !frontends.PeerAlive(socket) {
-		t.Error("the peer is there, and counts as gone")
+		t.Error("connected peer reported as dead")
 	}
 	_ = peer.conn.CloseNow()
 	for deadline := time.Now().Add(10 * time.Second); frontends.PeerAlive(socket); {
 		if time.Now().After(deadline) {
-			t.Fatal("the peer is gone, and counts as there")
+			t.Fatal("disconnected peer reported as alive")
 		}
 		time.Sleep(time.Millisecond)
 	}
@@ -102,8 +102,8 @@ func (p wsPeer) write(kind websocket.MessageType, text string) {
 	}
 }
 
-// wants reads messages of that kind until all of the texts have come, in order.
-func (p wsPeer) wants(kind websocket.MessageType, texts ...string) {
+// expect reads messages of the given type until it has seen all texts, in order.
+func (p wsPeer) expect(kind websocket.MessageType, texts ...string) {
 	p.t.Helper()
 	for read := ""; len(texts) > 0; {
 		got, b, err := p.conn.Read(p.ctx)
@@ -123,28 +123,28 @@ func TestWebSocket(t *testing.T) {
 	address := serveWebSocket(t, Options{})
 	a := dialWebSocket(t, address, "/ws")
 	a.write(text, "CONNECT\naccept-version:1.2\nheart-beat:0,1000\n\n\x00")
-	a.wants(text, "CONNECTED\nversion:1.2\n")
-	// Frames and messages need not end together.
+	a.expect(text, "CONNECTED\nversion:1.2\n")
+	// STOMP frames need not align with WebSocket messages.
 	a.write(text, "SEND\ndestination:/queue/q\nreceipt:1\n\none\x00\nSEND\ndestination:/queue/q\nrec")
-	a.wants(text, "RECEIPT\nreceipt-id:1\n")
+	a.expect(text, "RECEIPT\nreceipt-id:1\n")
 	a.write(binary, "eipt:2\ncontent-length:3\n\n\x00\xff\x00\x00")
-	a.wants(text, "RECEIPT\nreceipt-id:2\n")
-	a.wants(text, "\n") // a heart-beat
+	a.expect(text, "RECEIPT\nreceipt-id:2\n")
+	a.expect(text, "\n") // a heart-beat
 
 	b := dialWebSocket(t, address, "/stomp")
 	b.write(binary, "STOMP\naccept-version:1.2\n\n\x00")
-	b.wants(binary, "CONNECTED\nversion:1.2\n")
+	b.expect(binary, "CONNECTED\nversion:1.2\n")
 	b.write(binary, "SUBSCRIBE\nid:1\ndestination:/queue/q\nack:client\n\n\x00")
-	b.wants(binary, "MESSAGE\n", "\n\none\x00", "content-length:3\n\n\x00\xff\x00\x00")
+	b.expect(binary, "MESSAGE\n", "\n\none\x00", "content-length:3\n\n\x00\xff\x00\x00")
 
-	// An ERROR is seen before the end.
+	// The ERROR arrives before the close frame.
 	b.write(binary, "FOO\n\n\x00")
-	b.wants(binary, "ERROR\nmessage:Bad command\n")
+	b.expect(binary, "ERROR\nmessage:Bad command\n")
 	if _, _, err := b.conn.Read(b.ctx); websocket.CloseStatus(err) != websocket.StatusNormalClosure {
 		t.Errorf("after ERROR: %v", err)
 	}
 
-	// To a client that speaks text, a body that is none comes as it is.
+	// A text client receives a body that is not UTF-8 in a binary message.
 	a.write(text, "SUBSCRIBE\nid:1\ndestination:/queue/q\n\n\x00")
 	for {
 		kind, m, err := a.conn.Read(a.ctx)
@@ -159,10 +159,10 @@ func TestWebSocket(t *testing.T) {
 		}
 		break
 	}
-	// It stays: the end of the test drains it.
+	// This connection stays open to exercise draining.
 }
 
-func TestWebSocketRefuses(t *testing.T) {
+func TestWebSocketChecksPathAndOrigin(t *testing.T) {
 	address := serveWebSocket(t, Options{Origins: []string{"*.example.org"}})
 	for _, c := range []struct {
 		path, origin, host string
@@ -175,7 +175,7 @@ func TestWebSocketRefuses(t *testing.T) {
 		{"/ws", "null", "", http.StatusForbidden},
 		{"/ws", "https://app.example.org", "", http.StatusUpgradeRequired},
 		{"/ws", "http://127.0.0.1:3000", "", http.StatusUpgradeRequired},
-		{"/ws", "http://evil.example.com", "evil.example.com", http.StatusForbidden}, // by its DNS
+		{"/ws", "http://evil.example.com", "evil.example.com", http.StatusForbidden}, // DNS rebinding
 		{"/ws", "https://app.example.org", "app.example.org", http.StatusUpgradeRequired},
 		{"/ws", "http://localhost:3000", "localhost", http.StatusUpgradeRequired},
 	} {
@@ -193,7 +193,7 @@ func TestWebSocketRefuses(t *testing.T) {
 		}
 		_ = a.Body.Close()
 		if a.StatusCode != c.status {
-			t.Errorf("%s for a page of %q: %d, want %d", c.path, c.origin, a.StatusCode, c.status)
+			t.Errorf("%s with origin %q: status %d, want %d", c.path, c.origin, a.StatusCode, c.status)
 		}
 	}
 }

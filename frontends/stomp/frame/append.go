@@ -5,12 +5,10 @@ import (
 	"strings"
 )
 
-// AppendHeader appends one header in the form of v, for any command but CONNECT
-// and CONNECTED.
+// AppendHeader appends a header, escaped for version v. Do not use it for CONNECT or CONNECTED.
 //
-// 1.0 has no escapes: there an end of line becomes a space, and a header whose
-// name cannot be told is left out. A NUL cannot be told in any version; it
-// becomes a space too.
+// STOMP 1.0 has no escapes, so line breaks become spaces and a header with an unrepresentable name is
+// omitted. NUL becomes a space in every version.
 func AppendHeader[T string | []byte](b []byte, v Version, name string, value T) []byte {
 	if v == V10 && strings.ContainsAny(name, ":\n\r\x00") {
 		return b
@@ -21,7 +19,7 @@ func AppendHeader[T string | []byte](b []byte, v Version, name string, value T) 
 	return append(b, '\n')
 }
 
-// AppendValue appends s, which is part of a header, with the escapes of v.
+// AppendValue appends a header name or value, escaped for version v.
 func AppendValue[T string | []byte](b []byte, v Version, s T) []byte {
 	from := 0
 	for i := range len(s) {
@@ -71,8 +69,7 @@ func AppendBody(b, body []byte) []byte {
 // AppendEnd ends a frame that has no body.
 func AppendEnd(b []byte) []byte { return append(b, '\n', 0, '\n') }
 
-// Append appends f whole. It adds content-length if there is a body; one among
-// the headers is left out.
+// Append appends a complete frame. It ignores any content-length in f and adds its own if there is a body.
 func Append(b []byte, v Version, f *Frame) []byte {
 	b = AppendCommand(b, f.Command)
 	for i := range f.Headers {

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// benchFrame is a SEND of 200 bytes.
+// benchFrame returns a SEND frame with a 200-byte body.
 func benchFrame() []byte {
 	return Append(nil, V12, &Frame{Command: Send, Headers: []Header{
 		{Name: "destination", Value: "/queue/orders"},
@@ -16,7 +16,7 @@ func benchFrame() []byte {
 	}, Body: bytes.Repeat([]byte("x"), 200)})
 }
 
-// repeat gives the same bytes for ever.
+// repeat is a reader that repeats the same bytes forever.
 type repeat struct {
 	b  []byte
 	at int

@@ -1,9 +1,8 @@
-// Package frame reads and writes the frames of STOMP 1.0, 1.1 and 1.2.
+// Package frame reads and writes STOMP 1.0, 1.1 and 1.2 frames.
 //
-// A Reader enforces its limits while it reads: it never holds more than a peer
-// has sent, twice that at most, plus a small buffer. What it returns are views
-// that are valid until the next Read. The Append functions write into the
-// caller's buffer, so that many frames go out with one call of Write.
+// A Reader enforces its limits incrementally: beyond a small initial buffer, it allocates at most twice the
+// bytes that the peer has actually sent. Frames alias that buffer and are valid until the next Read. The
+// Append functions encode into the caller's buffer, so many frames can be sent in one write.
 //
-// Nothing here is safe for concurrent use, and nothing starts a goroutine.
+// A Reader is not safe for concurrent use.
 package frame

@@ -5,7 +5,7 @@ import "errors"
 // Version is a version of the protocol.
 type Version uint8
 
-// The versions.
+// Supported protocol versions.
 const (
 	V10 Version = iota
 	V11
@@ -23,7 +23,7 @@ func (v Version) String() string {
 	return "1.0"
 }
 
-// The commands.
+// Frame commands.
 const (
 	Connect     = "CONNECT"
 	Stomp       = "STOMP"
@@ -42,10 +42,10 @@ const (
 	Error       = "ERROR"
 )
 
-// ContentLength is the header that tells the size of the body.
+// ContentLength is the header that gives the body size in bytes.
 const ContentLength = "content-length"
 
-// What is wrong with a stream. After either the stream cannot go on.
+// Errors wrapped by Read. The stream is unusable after either.
 var (
 	ErrMalformed = errors.New("malformed frame")
 	ErrTooLarge  = errors.New("frame too large")
@@ -55,19 +55,18 @@ var (
 type Header struct {
 	Name  string
 	Value string
-	Bytes []byte // Value as a view into the Reader's buffer
+	Bytes []byte // same content as Value, aliasing the Reader's buffer
 }
 
-// Frame is one frame. Headers, the bytes in them and Body belong to the Reader
-// and end with its next Read; strings may be kept, and hold little more than themselves.
+// Frame is a decoded frame. Headers, Header.Bytes and Body are valid only until the next Read. The strings
+// may be retained; each keeps at most 1 KiB of other data alive.
 type Frame struct {
 	Command string
 	Headers []Header
 	Body    []byte
 }
 
-// Lookup returns the value of the first header of that name, and whether there
-// is one.
+// Lookup returns the value of the first header with the given name and reports whether it exists.
 func (f *Frame) Lookup(name string) (string, bool) {
 	for i := range f.Headers {
 		if f.Headers[i].Name == name {
@@ -77,8 +76,8 @@ func (f *Frame) Lookup(name string) (string, bool) {
 	return "", false
 }
 
-// Repeats tells whether a header before the i-th has its name. The first one holds
-// (STOMP 1.2, "Repeated Header Entries").
+// Repeats reports whether an earlier header has the same name as header i. Only the first counts (STOMP 1.2,
+// "Repeated Header Entries").
 func (f *Frame) Repeats(i int) bool {
 	name := f.Headers[i].Name
 	for j := range i {
@@ -89,13 +88,13 @@ func (f *Frame) Repeats(i int) bool {
 	return false
 }
 
-// Get is Lookup for those who take an absent header for an empty one.
+// Get is like Lookup, but returns "" for a missing header.
 func (f *Frame) Get(name string) string {
 	v, _ := f.Lookup(name)
 	return v
 }
 
-// command returns b as a string, without an allocation for those that there are.
+// command converts b to a string, without allocating for known commands.
 func command(b []byte) string {
 	switch string(b) {
 	case Send:
@@ -132,7 +131,7 @@ func command(b []byte) string {
 	return string(b)
 }
 
-// escaped tells whether the headers of a command are escaped in v.
+// escaped reports whether version v escapes the headers of the command.
 func escaped(v Version, command string) bool {
 	return v != V10 && command != Connect && command != Stomp && command != Connected
 }

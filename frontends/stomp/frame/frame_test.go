@@ -16,7 +16,7 @@ func testLimits() Limits {
 	return Limits{CommandBytes: 32, HeaderBytes: 1 << 10, Headers: 8, BodyBytes: 2 << 10}
 }
 
-// show writes a frame down in one line.
+// show formats a frame on one line.
 func show(f *Frame) string {
 	s := f.Command
 	for _, h := range f.Headers {
@@ -25,7 +25,7 @@ func show(f *Frame) string {
 	return s + fmt.Sprintf(" %q", f.Body)
 }
 
-// readAll reads frames to the end and writes them down.
+// readAll reads and formats frames until the first error.
 func readAll(r *Reader) (out []string, err error) {
 	for {
 		f, err := r.Read()
@@ -34,7 +34,7 @@ func readAll(r *Reader) (out []string, err error) {
 		}
 		for _, h := range f.Headers {
 			if string(h.Bytes) != h.Value {
-				return out, fmt.Errorf("the bytes %q of a value %q", h.Bytes, h.Value)
+				return out, fmt.Errorf("header Bytes %q differ from Value %q", h.Bytes, h.Value)
 			}
 		}
 		out = append(out, show(f))
@@ -43,60 +43,60 @@ func readAll(r *Reader) (out []string, err error) {
 
 func TestRead(t *testing.T) {
 	for name, c := range map[string]struct {
-		version Version
-		in      string
-		want    []string
-		fails   error // io.EOF if nil
-		says    string
+		version   Version
+		in        string
+		want      []string
+		fails     error // io.EOF if nil
+		errorText string
 	}{
-		"a frame":                       {V12, "SEND\na:b\n\nbody\x00", []string{`SEND "a"="b" "body"`}, nil, ""},
-		"carriage returns":              {V12, "SEND\r\na:b\r\n\r\nbody\r\n\x00\r\n", []string{`SEND "a"="b" "body\r\n"`}, nil, ""},
-		"carriage returns in 1.0":       {V10, "SEND\r\na:b\r\n\r\nbody\x00", []string{`SEND "a"="b" "body"`}, nil, ""},
-		"a lone carriage return":        {V12, "SEND\na:b\rc\n\n\x00", nil, ErrMalformed, "carriage return"},
-		"a lone carriage return in 1.1": {V11, "SEND\na:b\rc\n\n\x00", []string{`SEND "a"="b\rc" ""`}, nil, ""},
-		"heart-beats":                   {V12, "\n\n\r\nSEND\n\n\x00\n\n\nACK\n\n\x00\n", []string{`SEND ""`, `ACK ""`}, nil, ""},
-		"stray NULs":                    {V12, "\x00SEND\n\n\x00\x00\x00ACK\n\n\x00", []string{`SEND ""`, `ACK ""`}, nil, ""},
-		"escapes":                       {V12, "SEND\na\\cb:\\r\\n\\c\\\\\n\n\x00", []string{`SEND "a:b"="\r\n:\\" ""`}, nil, ""},
-		"escapes in 1.1":                {V11, "SEND\na\\cb:\\n\\c\\\\\n\n\x00", []string{`SEND "a:b"="\n:\\" ""`}, nil, ""},
-		"an escape of 1.2 in 1.1":       {V11, "SEND\na:\\r\n\n\x00", nil, ErrMalformed, "escape"},
-		"an escape that is none":        {V12, "SEND\na:\\t\n\n\x00", nil, ErrMalformed, "escape"},
-		"half an escape":                {V12, "SEND\na:b\\\n\n\x00", nil, ErrMalformed, "escape"},
-		"no escapes in 1.0":             {V10, "SEND\na:\\n\\t\\\n\n\x00", []string{`SEND "a"="\\n\\t\\" ""`}, nil, ""},
-		"no escapes in CONNECT":         {V12, "CONNECT\npasscode:p:q\\z\\c\n\n\x00", []string{`CONNECT "passcode"="p:q\\z\\c" ""`}, nil, ""},
-		"no escapes in STOMP":           {V12, "STOMP\npasscode:\\c\n\n\x00", []string{`STOMP "passcode"="\\c" ""`}, nil, ""},
-		"the first colon":               {V12, "SEND\na:b:c\n\n\x00", []string{`SEND "a"="b:c" ""`}, nil, ""},
-		"spaces in 1.0":                 {V10, "SEND\n a : b c \n\n\x00", []string{`SEND "a"="b c" ""`}, nil, ""},
-		"spaces":                        {V11, "SEND\n a : b c \n\n\x00", []string{`SEND " a "=" b c " ""`}, nil, ""},
-		"repeated headers":              {V12, "SEND\na:1\na:2\n\n\x00", []string{`SEND "a"="1" "a"="2" ""`}, nil, ""},
-		"an empty value":                {V12, "SEND\na:\n\n\x00", []string{`SEND "a"="" ""`}, nil, ""},
-		"no name":                       {V12, "SEND\n:a\n\n\x00", nil, ErrMalformed, "name"},
-		"no colon":                      {V12, "SEND\nabc\n\n\x00", nil, ErrMalformed, "colon"},
-		"content-length":                {V12, "SEND\ncontent-length:3\n\na\x00b\x00ACK\n\n\x00", []string{`SEND "content-length"="3" "a\x00b"`, `ACK ""`}, nil, ""},
-		"content-length with spaces":    {V12, "SEND\ncontent-length: 3 \n\na\x00b\x00", []string{`SEND "content-length"=" 3 " "a\x00b"`}, nil, ""},
-		"the first content-length":      {V12, "SEND\ncontent-length:1\ncontent-length:2\n\na\x00", []string{`SEND "content-length"="1" "content-length"="2" "a"`}, nil, ""},
-		"content-length 0":              {V12, "SEND\ncontent-length:0\n\n\x00", []string{`SEND "content-length"="0" ""`}, nil, ""},
-		"content-length too small":      {V12, "SEND\ncontent-length:1\n\nab\x00", nil, ErrMalformed, "NUL"},
-		"content-length negative":       {V12, "SEND\ncontent-length:-1\n\nab\x00", nil, ErrMalformed, "not a number"},
-		"content-length empty":          {V12, "SEND\ncontent-length:\n\nab\x00", nil, ErrMalformed, "not a number"},
-		"content-length in letters":     {V12, "SEND\ncontent-length:1e3\n\nab\x00", nil, ErrMalformed, "not a number"},
-		"content-length too large":      {V12, "SEND\ncontent-length:2049\n\n", nil, ErrTooLarge, "2048"},
-		"content-length out of numbers": {V12, "SEND\ncontent-length:99999999999999999999999\n\n", nil, ErrTooLarge, "2048"},
-		"content-length on others":      {V12, "ACK\ncontent-length:2\n\n\n\n\x00ACK\n\n\x00", []string{`ACK "content-length"="2" "\n\n"`, `ACK ""`}, nil, ""},
-		"a long body":                   {V12, "SEND\n\n" + strings.Repeat("x", 2049), nil, ErrTooLarge, "2048"},
-		"a long body with its end":      {V12, "SEND\n\n" + strings.Repeat("x", 2049) + "\x00", nil, ErrTooLarge, "2048"},
-		"the longest body":              {V12, "SEND\n\n" + strings.Repeat("x", 2048) + "\x00", []string{`SEND "` + strings.Repeat("x", 2048) + `"`}, nil, ""},
-		"a long command":                {V12, strings.Repeat("A", 33), nil, ErrTooLarge, "command"},
-		"a long command with its end":   {V12, strings.Repeat("A", 33) + "\n\n\x00", nil, ErrTooLarge, "command"},
-		"the longest command":           {V12, strings.Repeat("A", 32) + "\n\n\x00", []string{strings.Repeat("A", 32) + ` ""`}, nil, ""},
-		"a long header":                 {V12, "SEND\na:" + strings.Repeat("x", 1100), nil, ErrTooLarge, "1024"},
-		"long headers":                  {V12, "SEND\n" + strings.Repeat("a:"+strings.Repeat("x", 200)+"\n", 6) + "\n\x00", nil, ErrTooLarge, "1024"},
-		"many headers":                  {V12, "SEND\n" + strings.Repeat("a:b\n", 9) + "\n\x00", nil, ErrTooLarge, "more than 8"},
-		"most headers":                  {V12, "SEND\n" + strings.Repeat("a:b\n", 8) + "\n\x00", []string{"SEND" + strings.Repeat(` "a"="b"`, 8) + ` ""`}, nil, ""},
-		"a NUL in a header":             {V12, "SEND\na:b\x00\n\n\x00", nil, ErrMalformed, "NUL"},
-		"a NUL in a command":            {V12, "SE\x00ND\na:b\n\n\x00", nil, ErrMalformed, "NUL"},
-		"the end within a command":      {V12, "SEN", nil, io.ErrUnexpectedEOF, ""},
-		"the end within headers":        {V12, "SEND\n", nil, io.ErrUnexpectedEOF, ""},
-		"the end within a body":         {V12, "SEND\n\nabc", nil, io.ErrUnexpectedEOF, ""},
+		"a frame":                        {V12, "SEND\na:b\n\nbody\x00", []string{`SEND "a"="b" "body"`}, nil, ""},
+		"carriage returns":               {V12, "SEND\r\na:b\r\n\r\nbody\r\n\x00\r\n", []string{`SEND "a"="b" "body\r\n"`}, nil, ""},
+		"carriage returns in 1.0":        {V10, "SEND\r\na:b\r\n\r\nbody\x00", []string{`SEND "a"="b" "body"`}, nil, ""},
+		"a lone carriage return":         {V12, "SEND\na:b\rc\n\n\x00", nil, ErrMalformed, "carriage return"},
+		"a lone carriage return in 1.1":  {V11, "SEND\na:b\rc\n\n\x00", []string{`SEND "a"="b\rc" ""`}, nil, ""},
+		"heart-beats":                    {V12, "\n\n\r\nSEND\n\n\x00\n\n\nACK\n\n\x00\n", []string{`SEND ""`, `ACK ""`}, nil, ""},
+		"stray NULs":                     {V12, "\x00SEND\n\n\x00\x00\x00ACK\n\n\x00", []string{`SEND ""`, `ACK ""`}, nil, ""},
+		"escapes":                        {V12, "SEND\na\\cb:\\r\\n\\c\\\\\n\n\x00", []string{`SEND "a:b"="\r\n:\\" ""`}, nil, ""},
+		"escapes in 1.1":                 {V11, "SEND\na\\cb:\\n\\c\\\\\n\n\x00", []string{`SEND "a:b"="\n:\\" ""`}, nil, ""},
+		"a 1.2 escape in 1.1":            {V11, "SEND\na:\\r\n\n\x00", nil, ErrMalformed, "escape"},
+		"an unknown escape":              {V12, "SEND\na:\\t\n\n\x00", nil, ErrMalformed, "escape"},
+		"a truncated escape":             {V12, "SEND\na:b\\\n\n\x00", nil, ErrMalformed, "escape"},
+		"no escapes in 1.0":              {V10, "SEND\na:\\n\\t\\\n\n\x00", []string{`SEND "a"="\\n\\t\\" ""`}, nil, ""},
+		"no escapes in CONNECT":          {V12, "CONNECT\npasscode:p:q\\z\\c\n\n\x00", []string{`CONNECT "passcode"="p:q\\z\\c" ""`}, nil, ""},
+		"no escapes in STOMP":            {V12, "STOMP\npasscode:\\c\n\n\x00", []string{`STOMP "passcode"="\\c" ""`}, nil, ""},
+		"the first colon":                {V12, "SEND\na:b:c\n\n\x00", []string{`SEND "a"="b:c" ""`}, nil, ""},
+		"spaces in 1.0":                  {V10, "SEND\n a : b c \n\n\x00", []string{`SEND "a"="b c" ""`}, nil, ""},
+		"spaces":                         {V11, "SEND\n a : b c \n\n\x00", []string{`SEND " a "=" b c " ""`}, nil, ""},
+		"repeated headers":               {V12, "SEND\na:1\na:2\n\n\x00", []string{`SEND "a"="1" "a"="2" ""`}, nil, ""},
+		"an empty value":                 {V12, "SEND\na:\n\n\x00", []string{`SEND "a"="" ""`}, nil, ""},
+		"no name":                        {V12, "SEND\n:a\n\n\x00", nil, ErrMalformed, "name"},
+		"no colon":                       {V12, "SEND\nabc\n\n\x00", nil, ErrMalformed, "colon"},
+		"content-length":                 {V12, "SEND\ncontent-length:3\n\na\x00b\x00ACK\n\n\x00", []string{`SEND "content-length"="3" "a\x00b"`, `ACK ""`}, nil, ""},
+		"content-length with spaces":     {V12, "SEND\ncontent-length: 3 \n\na\x00b\x00", []string{`SEND "content-length"=" 3 " "a\x00b"`}, nil, ""},
+		"the first content-length":       {V12, "SEND\ncontent-length:1\ncontent-length:2\n\na\x00", []string{`SEND "content-length"="1" "content-length"="2" "a"`}, nil, ""},
+		"content-length 0":               {V12, "SEND\ncontent-length:0\n\n\x00", []string{`SEND "content-length"="0" ""`}, nil, ""},
+		"content-length too small":       {V12, "SEND\ncontent-length:1\n\nab\x00", nil, ErrMalformed, "NUL"},
+		"content-length negative":        {V12, "SEND\ncontent-length:-1\n\nab\x00", nil, ErrMalformed, "not a number"},
+		"content-length empty":           {V12, "SEND\ncontent-length:\n\nab\x00", nil, ErrMalformed, "not a number"},
+		"content-length in letters":      {V12, "SEND\ncontent-length:1e3\n\nab\x00", nil, ErrMalformed, "not a number"},
+		"content-length too large":       {V12, "SEND\ncontent-length:2049\n\n", nil, ErrTooLarge, "2048"},
+		"content-length overflow":        {V12, "SEND\ncontent-length:99999999999999999999999\n\n", nil, ErrTooLarge, "2048"},
+		"content-length on ACK":          {V12, "ACK\ncontent-length:2\n\n\n\n\x00ACK\n\n\x00", []string{`ACK "content-length"="2" "\n\n"`, `ACK ""`}, nil, ""},
+		"a long body":                    {V12, "SEND\n\n" + strings.Repeat("x", 2049), nil, ErrTooLarge, "2048"},
+		"a long body with terminator":    {V12, "SEND\n\n" + strings.Repeat("x", 2049) + "\x00", nil, ErrTooLarge, "2048"},
+		"the longest body":               {V12, "SEND\n\n" + strings.Repeat("x", 2048) + "\x00", []string{`SEND "` + strings.Repeat("x", 2048) + `"`}, nil, ""},
+		"a long command":                 {V12, strings.Repeat("A", 33), nil, ErrTooLarge, "command"},
+		"a long command with terminator": {V12, strings.Repeat("A", 33) + "\n\n\x00", nil, ErrTooLarge, "command"},
+		"the longest command":            {V12, strings.Repeat("A", 32) + "\n\n\x00", []string{strings.Repeat("A", 32) + ` ""`}, nil, ""},
+		"a long header":                  {V12, "SEND\na:" + strings.Repeat("x", 1100), nil, ErrTooLarge, "1024"},
+		"long headers":                   {V12, "SEND\n" + strings.Repeat("a:"+strings.Repeat("x", 200)+"\n", 6) + "\n\x00", nil, ErrTooLarge, "1024"},
+		"many headers":                   {V12, "SEND\n" + strings.Repeat("a:b\n", 9) + "\n\x00", nil, ErrTooLarge, "more than 8"},
+		"maximum headers":                {V12, "SEND\n" + strings.Repeat("a:b\n", 8) + "\n\x00", []string{"SEND" + strings.Repeat(` "a"="b"`, 8) + ` ""`}, nil, ""},
+		"a NUL in a header":              {V12, "SEND\na:b\x00\n\n\x00", nil, ErrMalformed, "NUL"},
+		"a NUL in a command":             {V12, "SE\x00ND\na:b\n\n\x00", nil, ErrMalformed, "NUL"},
+		"EOF within a command":           {V12, "SEN", nil, io.ErrUnexpectedEOF, ""},
+		"EOF within headers":             {V12, "SEND\n", nil, io.ErrUnexpectedEOF, ""},
+		"EOF within a body":              {V12, "SEND\n\nabc", nil, io.ErrUnexpectedEOF, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for how, source := range map[string]io.Reader{
@@ -109,15 +109,15 @@ func TestRead(t *testing.T) {
 				if want == nil {
 					want = io.EOF
 				}
-				if !slices.Equal(got, c.want) || !errors.Is(err, want) || !strings.Contains(err.Error(), c.says) {
-					t.Errorf("%s: got %q and %v, want %q and %v about %q", how, got, err, c.want, want, c.says)
+				if !slices.Equal(got, c.want) || !errors.Is(err, want) || !strings.Contains(err.Error(), c.errorText) {
+					t.Errorf("%s: got %q and %v, want %q and %v about %q", how, got, err, c.want, want, c.errorText)
 				}
 			}
 		})
 	}
 }
 
-// A version that is settled by a frame holds for what was sent right behind it.
+// SetVersion also applies to input that is already buffered.
 func TestVersionChangesBetweenFrames(t *testing.T) {
 	r := NewReader(strings.NewReader("CONNECT\na:\\c\n\n\x00SEND\na:\\c\n\n\x00"), testLimits())
 	f, err := r.Read()
@@ -130,8 +130,8 @@ func TestVersionChangesBetweenFrames(t *testing.T) {
 	}
 }
 
-// What is announced and not sent costs nothing.
-func TestBufferGrowsWithWhatIsSent(t *testing.T) {
+// A large content-length allocates nothing until the body arrives.
+func TestBufferGrowsOnlyWithInput(t *testing.T) {
 	limits := Limits{CommandBytes: 32, HeaderBytes: 64 << 10, Headers: 128, BodyBytes: 1 << 30}
 	sent := "SEND\ncontent-length:1000000000\n\n" + strings.Repeat("x", 100_000)
 	r := NewReader(strings.NewReader(sent), limits)
@@ -143,12 +143,12 @@ func TestBufferGrowsWithWhatIsSent(t *testing.T) {
 	}
 }
 
-// After a large frame an idle connection costs little again.
+// The buffer shrinks again after a large frame.
 func TestBufferShrinks(t *testing.T) {
 	limits := Limits{CommandBytes: 32, HeaderBytes: 64 << 10, Headers: 128, BodyBytes: 1 << 30}
 	large := "SEND\n\n" + strings.Repeat("x", 1<<20) + "\x00"
 	sources := []io.Reader{strings.NewReader(large)}
-	for range 3 * smallReads {
+	for range 3 * shrinkAfter {
 		sources = append(sources, strings.NewReader("\n"))
 	}
 	r := NewReader(io.MultiReader(sources...), limits)
@@ -205,9 +205,8 @@ func TestAllocations(t *testing.T) {
 	}
 }
 
-// A header that is kept, such as the name of a queue, does not keep the large ones
-// beside it.
-func TestKeptHeadersAreSmall(t *testing.T) {
+// Retaining one header, such as a queue name, does not keep the frame's large headers alive.
+func TestRetainedHeadersPinLittleMemory(t *testing.T) {
 	const count, size = 200, 60 << 10
 	source := &repeat{b: []byte("SEND\ndestination:/queue/q\nlarge:" + strings.Repeat("x", size) + "\n\n\x00")}
 	r := NewReader(source, Limits{CommandBytes: 32, HeaderBytes: 64 << 10, Headers: 8, BodyBytes: 1})
@@ -225,7 +224,7 @@ func TestKeptHeadersAreSmall(t *testing.T) {
 	runtime.GC()
 	runtime.ReadMemStats(&after)
 	if grown := int64(after.HeapAlloc) - int64(before.HeapAlloc); grown > count*size/4 {
-		t.Errorf("%d names of %d bytes keep %d bytes", count, len(kept[0]), grown)
+		t.Errorf("%d names of %d bytes retain %d bytes", count, len(kept[0]), grown)
 	}
 	runtime.KeepAlive(kept)
 }

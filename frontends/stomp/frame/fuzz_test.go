@@ -10,8 +10,7 @@ import (
 	"testing/iotest"
 )
 
-// FuzzRead: whatever is sent, in whatever pieces, comes to the same, without a
-// panic and within the limits.
+// FuzzRead checks that Read stays within its limits and gives the same result however the input is split.
 func FuzzRead(f *testing.F) {
 	for _, s := range []string{
 		"SEND\na:b\n\nbody\x00", "SEND\r\ncontent-length:3\r\n\r\na\x00b\x00\n\n", "CONNECT\naccept-version:1.2\n\n\x00SEND\na:\\c\n\n\x00",
@@ -24,14 +23,14 @@ func FuzzRead(f *testing.F) {
 			r := NewReader(source, testLimits())
 			r.SetVersion(Version(version % 3))
 			out, err := readAll(r)
-			if len(r.buf) > bufferBusy {
+			if len(r.buf) > busyBuffer {
 				t.Errorf("a buffer of %d bytes for %d", len(r.buf), len(in))
 			}
 			return out, err
 		}
 		whole, err := read(bytes.NewReader(in))
 		if err != io.EOF && err != io.ErrUnexpectedEOF && !errors.Is(err, ErrMalformed) && !errors.Is(err, ErrTooLarge) {
-			t.Errorf("an error of no kind: %v", err)
+			t.Errorf("unexpected error type: %v", err)
 		}
 		for _, source := range []io.Reader{iotest.OneByteReader(bytes.NewReader(in)), &chunks{b: in, n: int(chunk)%61 + 1}} {
 			if parts, perr := read(source); !slices.Equal(parts, whole) || perr.Error() != err.Error() {
@@ -41,7 +40,7 @@ func FuzzRead(f *testing.F) {
 	})
 }
 
-// chunks gives n bytes at a time.
+// chunks is a reader that returns n bytes at a time.
 type chunks struct {
 	b []byte
 	n int
@@ -56,7 +55,7 @@ func (c *chunks) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// FuzzRoundTrip: what Append writes, Read gives back.
+// FuzzRoundTrip checks that Read decodes the output of Append.
 func FuzzRoundTrip(f *testing.F) {
 	f.Add("destination", "/queue/a", "x:y\n", "\r\\", []byte("body\x00"), uint8(2))
 	f.Add("a", "", "b", " ", []byte{}, uint8(0))
@@ -81,12 +80,12 @@ func FuzzRoundTrip(f *testing.F) {
 			t.Errorf("in %s, out %s", show(&in), show(&got))
 		}
 		if _, err := r.Read(); err != io.EOF {
-			t.Errorf("behind the frame: %v", err)
+			t.Errorf("after the frame: %v", err)
 		}
 	})
 }
 
-// sendable tells whether h survives in v.
+// sendable reports whether version v can encode h without loss.
 func sendable(v Version, h Header) bool {
 	all := h.Name + h.Value
 	switch {
@@ -96,7 +95,7 @@ func sendable(v Version, h Header) bool {
 		trimmed := strings.Trim(h.Name, " \t") == h.Name && strings.Trim(h.Value, " \t") == h.Value
 		return trimmed && !strings.ContainsAny(all, "\r\n") && !strings.Contains(h.Name, ":")
 	case v == V11:
-		return !strings.Contains(all, "\r") // which 1.1 cannot tell from an end of line
+		return !strings.Contains(all, "\r") // STOMP 1.1 cannot distinguish CR from a line ending
 	}
 	return true
 }

@@ -7,29 +7,28 @@ import (
 	"strings"
 )
 
-// Bounds of a Reader's buffer, in bytes. It grows beyond the second for a frame
-// that needs it.
+// A Reader's buffer starts at minBuffer bytes and grows to busyBuffer under load. It grows further only to
+// fit a single frame.
 const (
 	minBuffer  = 4 << 10
-	bufferBusy = 64 << 10
-	// smallReads is how many reads in a row that use little of a large buffer
-	// bring the small one back.
-	smallReads = 16
+	busyBuffer = 64 << 10
+	// shrinkAfter is the number of consecutive small reads after which the buffer shrinks.
+	shrinkAfter = 16
 )
 
-// Limits bounds a frame. All are needed.
+// Limits bounds the size of a frame. Every field must be set.
 type Limits struct {
 	CommandBytes int
-	HeaderBytes  int // of the command and all headers, as they are sent
-	Headers      int // of a frame
+	HeaderBytes  int // encoded size of the command and all headers
+	Headers      int // number of headers
 	BodyBytes    int
 }
 
-// blockShared is the largest head of a frame whose headers share one string. They
-// keep all of it alive, and some are kept for long, such as the name of a queue.
-const blockShared = 1 << 10
+// maxSharedHead is the largest header block whose headers share one string allocation. A long-lived value,
+// such as a queue name, keeps the whole block alive.
+const maxSharedHead = 1 << 10
 
-// span says where a header lies, from the start of its block.
+// span locates a header, as offsets from the start of its frame.
 type span struct{ name, nameEnd, value, valueEnd int }
 
 // Reader reads frames from a stream.
@@ -40,52 +39,51 @@ type Reader struct {
 	resize  func(size int) error
 
 	buf        []byte
-	start, end int // of what was read and not yet used
-	few        int // reads in a row that were small
+	start, end int // buf[start:end] is unconsumed input
+	smallReads int // number of consecutive small reads
 
-	// The frame in hand. Positions count from start.
-	line    int // where the line in hand starts
-	scanned int // up to here there is no end of a line, or of the body
-	block   int // where the body starts; 0: the headers go on
-	length  int // of the body; -1: it ends at the first NUL
-	lines   int // complete lines so far
-	spans   []span
-	frame   Frame
+	// State of the current frame. Offsets are relative to start.
+	line      int // start of the current line
+	scanned   int // where the search for the next newline or NUL resumes
+	bodyStart int // start of the body; 0 while reading headers
+	length    int // body length; -1 if the body ends at the first NUL
+	lines     int // complete lines so far
+	spans     []span
+	frame     Frame
 }
 
-// NewReader returns a Reader of 1.0, which is what reads a CONNECT frame.
+// NewReader returns a Reader for STOMP 1.0, which can parse the CONNECT frame of any version.
 func NewReader(source io.Reader, l Limits) *Reader {
 	return &Reader{source: source, limits: l, resize: func(int) error { return nil }}
 }
 
-// OnResize has f asked before the buffer changes its size, and by Close, which ends it with
-// size 0. What f returns reading does.
+// OnResize registers f to be called before the buffer is resized, and with 0 by Close. If f fails, Read
+// returns its error.
 func (r *Reader) OnResize(f func(size int) error) { r.resize = f }
 
-// Close lets go of the buffer. Nothing is read any more.
+// Close frees the buffer. The Reader must not be used afterwards.
 func (r *Reader) Close() {
-	_ = r.resize(0) // to shrink always works
+	_ = r.resize(0) // shrinking never fails
 	r.buf, r.start, r.end = nil, 0, 0
 }
 
-// SetVersion changes how the next frames are read.
+// SetVersion sets the protocol version for subsequent frames.
 func (r *Reader) SetVersion(v Version) { r.version = v }
 
-// SetLimits changes what the next frames may have.
+// SetLimits sets the limits for subsequent frames.
 func (r *Reader) SetLimits(l Limits) { r.limits = l }
 
-// Buffered returns how many bytes have been read and not yet used: 0 says that
-// the next Read has to wait for the peer.
+// Buffered returns the number of unconsumed bytes. If it is 0, the next Read must wait for the peer.
 func (r *Reader) Buffered() int {
-	if r.lines == 0 && r.block == 0 {
+	if r.lines == 0 && r.bodyStart == 0 {
 		r.skip()
 	}
 	return r.end - r.start
 }
 
-// Read returns the next frame. Heart-beats are skipped. The error is io.EOF if
-// the stream ends between frames, io.ErrUnexpectedEOF if it ends within one, wraps
-// ErrMalformed or ErrTooLarge, or is that of the source.
+// Read returns the next frame, skipping heart-beats. It returns io.EOF if the stream ends between frames and
+// io.ErrUnexpectedEOF if it ends within one. Other errors wrap ErrMalformed or ErrTooLarge, or come from the
+// source.
 func (r *Reader) Read() (*Frame, error) {
 	for {
 		done, err := r.parse()
@@ -101,9 +99,9 @@ func (r *Reader) Read() (*Frame, error) {
 	}
 }
 
-// parse goes on with the frame in hand as far as its bytes are there.
+// parse consumes buffered input and reports whether the current frame is complete.
 func (r *Reader) parse() (bool, error) {
-	if r.block == 0 {
+	if r.bodyStart == 0 {
 		if r.lines == 0 {
 			r.skip()
 		}
@@ -115,8 +113,7 @@ func (r *Reader) parse() (bool, error) {
 	return r.parseBody()
 }
 
-// skip passes over what may stand between frames: ends of lines, and the NULs
-// that some clients send too many of.
+// skip discards line endings between frames, and the extra NULs that some clients send.
 func (r *Reader) skip() {
 	if r.scanned > 0 {
 		return // within a line
@@ -144,8 +141,8 @@ func (r *Reader) parseHead() (bool, error) {
 			return false, err
 		}
 		if len(line) == 0 {
-			r.block = r.scanned
-			return true, r.endHead(b[:r.block])
+			r.bodyStart = r.scanned
+			return true, r.endHead(b[:r.bodyStart])
 		}
 		if err := r.parseLine(b, line); err != nil {
 			return false, err
@@ -162,7 +159,7 @@ func trimCR(line []byte) []byte {
 	return line
 }
 
-// checkHead holds what has been read of the head against the limits.
+// checkHead checks the command and headers read so far against the limits.
 func (r *Reader) checkHead(head, line int) error {
 	switch {
 	case r.lines == 0 && line > r.limits.CommandBytes:
@@ -175,11 +172,11 @@ func (r *Reader) checkHead(head, line int) error {
 	return nil
 }
 
-// parseLine reads a line of the head, which is not empty. Headers are unescaped
-// where they lie: that makes them no longer.
+// parseLine parses a non-empty command or header line. Headers are unescaped in place, which never lengthens
+// them.
 func (r *Reader) parseLine(b, line []byte) error {
 	if bytes.IndexByte(line, 0) >= 0 {
-		return fmt.Errorf("%w: a NUL among the headers", ErrMalformed)
+		return fmt.Errorf("%w: NUL byte in the headers", ErrMalformed)
 	}
 	if r.lines == 0 {
 		r.frame.Command = command(line)
@@ -228,7 +225,7 @@ func trim(b []byte, from, to int) (int, int) {
 	return from, to
 }
 
-// unescape replaces the escapes of b[from:to] and returns the new end.
+// unescape decodes b[from:to] in place and returns the new end.
 func (r *Reader) unescape(b []byte, from, to int) (int, error) {
 	at := bytes.IndexByte(b[from:to], '\\')
 	if at < 0 {
@@ -244,7 +241,7 @@ func (r *Reader) unescape(b []byte, from, to int) (int, error) {
 				c, ok = unescaped(b[i], r.version)
 			}
 			if !ok {
-				return to, fmt.Errorf("%w: an escape in a header that STOMP %s does not have", ErrMalformed, r.version)
+				return to, fmt.Errorf("%w: invalid header escape sequence for STOMP %s", ErrMalformed, r.version)
 			}
 		}
 		b[w] = c
@@ -253,7 +250,7 @@ func (r *Reader) unescape(b []byte, from, to int) (int, error) {
 	return w, nil
 }
 
-// unescaped returns what the escape of c stands for.
+// unescaped returns the byte encoded by a backslash followed by c.
 func unescaped(c byte, v Version) (byte, bool) {
 	switch {
 	case c == 'n':
@@ -268,7 +265,7 @@ func unescaped(c byte, v Version) (byte, bool) {
 	return 0, false
 }
 
-// endHead finds out how long the body is.
+// endHead determines the body length from the headers.
 func (r *Reader) endHead(b []byte) error {
 	r.length = -1
 	for i := range r.spans {
@@ -284,21 +281,20 @@ func (r *Reader) endHead(b []byte) error {
 			return fmt.Errorf("%w: the body is longer than %d bytes", ErrTooLarge, r.limits.BodyBytes)
 		}
 		r.length = n
-		return nil // the first one holds
+		return nil // only the first occurrence counts
 	}
 	return nil
 }
 
-// parseLength reads decimal digits. A number that is too large is one that every
-// limit refuses.
+// parseLength parses decimal digits, saturating at a value above every limit.
 func parseLength(s string) (int, bool) {
-	const most = 1 << 40
+	const limit = 1 << 40
 	n := 0
 	for i := range len(s) {
 		if s[i] < '0' || s[i] > '9' {
 			return 0, false
 		}
-		n = min(n*10+int(s[i]-'0'), most)
+		n = min(n*10+int(s[i]-'0'), limit)
 	}
 	return n, s != ""
 }
@@ -306,7 +302,7 @@ func parseLength(s string) (int, bool) {
 // parseBody looks for the end of the body and then completes the frame.
 func (r *Reader) parseBody() (bool, error) {
 	b := r.buf[r.start:r.end]
-	body := r.block
+	body := r.bodyStart
 	switch {
 	case r.length >= 0:
 		body += r.length
@@ -320,13 +316,13 @@ func (r *Reader) parseBody() (bool, error) {
 		at := bytes.IndexByte(b[r.scanned:], 0)
 		if at < 0 {
 			r.scanned = len(b)
-			if len(b)-r.block > r.limits.BodyBytes {
+			if len(b)-r.bodyStart > r.limits.BodyBytes {
 				return false, fmt.Errorf("%w: the body is longer than %d bytes", ErrTooLarge, r.limits.BodyBytes)
 			}
 			return false, nil
 		}
 		body = r.scanned + at
-		if body-r.block > r.limits.BodyBytes {
+		if body-r.bodyStart > r.limits.BodyBytes {
 			return false, fmt.Errorf("%w: the body is longer than %d bytes", ErrTooLarge, r.limits.BodyBytes)
 		}
 	}
@@ -339,8 +335,8 @@ func (r *Reader) complete(b []byte, end int) {
 	f := &r.frame
 	f.Headers = f.Headers[:0]
 	block := ""
-	if len(r.spans) > 0 && r.block <= blockShared {
-		block = string(b[:r.block]) // the one allocation of a frame
+	if len(r.spans) > 0 && r.bodyStart <= maxSharedHead {
+		block = string(b[:r.bodyStart]) // the only allocation per frame
 	}
 	for _, s := range r.spans {
 		h := Header{Bytes: b[s.value:s.valueEnd:s.valueEnd]}
@@ -351,14 +347,14 @@ func (r *Reader) complete(b []byte, end int) {
 		}
 		f.Headers = append(f.Headers, h)
 	}
-	f.Body = b[r.block:end:end]
+	f.Body = b[r.bodyStart:end:end]
 	r.start += end + 1
-	r.line, r.scanned, r.block, r.lines = 0, 0, 0, 0
+	r.line, r.scanned, r.bodyStart, r.lines = 0, 0, 0, 0
 }
 
 // fill reads more from the source.
 func (r *Reader) fill() error {
-	if err := r.makeRoom(); err != nil {
+	if err := r.ensureSpace(); err != nil {
 		return err
 	}
 	n, err := r.source.Read(r.buf[r.end:])
@@ -366,33 +362,33 @@ func (r *Reader) fill() error {
 		return nil
 	}
 	if len(r.buf) > minBuffer {
-		if r.few++; n > len(r.buf)/16 {
-			r.few = 0
+		if r.smallReads++; n > len(r.buf)/16 {
+			r.smallReads = 0
 		}
 	}
 	r.end += n
 	switch {
 	case n > 0:
-		return nil // an error comes again
+		return nil // the next read reports any error again
 	case err == io.EOF && (r.lines > 0 || r.end > r.start):
 		return io.ErrUnexpectedEOF
 	}
 	return err
 }
 
-// makeRoom sees to it that there is room behind what was read. The buffer grows
-// only when it is full, so that it is never much larger than what was sent.
-func (r *Reader) makeRoom() error {
+// ensureSpace makes space at the end of the buffer. The buffer grows only when full, so it is never much
+// larger than the data received.
+func (r *Reader) ensureSpace() error {
 	used := r.end - r.start
 	size := len(r.buf)
 	switch {
 	case size == 0:
 		size = minBuffer
-	case used == size, r.end == size && size < bufferBusy:
+	case used == size, r.end == size && size < busyBuffer:
 		size *= 2
-	case used == 0 && (size > bufferBusy || size > minBuffer && r.few >= smallReads):
+	case used == 0 && (size > busyBuffer || size > minBuffer && r.smallReads >= shrinkAfter):
 		size = minBuffer
-		r.few = 0
+		r.smallReads = 0
 	}
 	switch {
 	case size != len(r.buf):

@@ -13,14 +13,13 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// TestLargeFramesWaitForRoom: beside too many others one is refused, small ones are not, and
-// a connection that ends leaves its room to others.
-func TestLargeFramesWaitForRoom(t *testing.T) {
+// An exhausted receive budget refuses large frames but not small ones. Closed connections free their share.
+func TestLargeFramesUseReceiveBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const room = 1 << 20
-		arrivals := plugins.NewReceiveBudget(room)
-		taken := plugins.Reservation{Budget: arrivals}
-		w := &world{t: t, engine: frontendtest.NewEngine(t), options: Options{Arrivals: arrivals}}
+		const capacity = 1 << 20
+		budget := plugins.NewReceiveBudget(capacity)
+		taken := plugins.Reservation{Budget: budget}
+		w := &fixture{t: t, engine: frontendtest.NewEngine(t), options: Options{Arrivals: budget}}
 		w.start()
 		defer w.stop()
 		send := func(size int) string {
@@ -40,37 +39,37 @@ func TestLargeFramesWaitForRoom(t *testing.T) {
 			}
 			return ""
 		}
-		if err := taken.Resize(t.Context(), room); err != nil {
+		if err := taken.Resize(t.Context(), capacity); err != nil {
 			t.Fatal(err)
 		}
 		if got := send(300 << 10); got != "ERROR Server busy" {
-			t.Errorf("without room a large frame is answered with %q", got)
+			t.Errorf("budget exhausted, large frame: got %q", got)
 		}
 		if got := send(1 << 10); got != "RECEIPT r" {
-			t.Errorf("without room a small frame is answered with %q", got)
+			t.Errorf("budget exhausted, small frame: got %q", got)
 		}
 		if err := taken.Resize(t.Context(), 0); err != nil {
 			t.Fatal(err)
 		}
 		if got := send(300 << 10); got != "RECEIPT r" {
-			t.Errorf("with room a large frame is answered with %q", got)
+			t.Errorf("budget available, large frame: got %q", got)
 		}
 		synctest.Wait()
-		if began := time.Now(); taken.Resize(t.Context(), room) != nil || time.Since(began) > 0 {
-			t.Error("connections that have ended keep room")
+		if began := time.Now(); taken.Resize(t.Context(), capacity) != nil || time.Since(began) > 0 {
+			t.Error("closed connections did not free their share of the budget")
 		}
 	})
 }
 
-// TestWaitingForRoomEndsWithTheServer: a stop does not wait for room.
-func TestWaitingForRoomEndsWithTheServer(t *testing.T) {
+// Shutdown cancels a wait for the receive budget.
+func TestShutdownCancelsBudgetWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const room = 1 << 20
-		arrivals := plugins.NewReceiveBudget(room)
-		taken := plugins.Reservation{Budget: arrivals}
-		w := &world{t: t, engine: frontendtest.NewEngine(t), options: Options{Arrivals: arrivals}}
+		const capacity = 1 << 20
+		budget := plugins.NewReceiveBudget(capacity)
+		taken := plugins.Reservation{Budget: budget}
+		w := &fixture{t: t, engine: frontendtest.NewEngine(t), options: Options{Arrivals: budget}}
 		w.start()
-		if err := taken.Resize(t.Context(), room); err != nil {
+		if err := taken.Resize(t.Context(), capacity); err != nil {
 			t.Fatal(err)
 		}
 		conn := w.ln.Dial(t)

@@ -13,9 +13,9 @@ const (
 	maxAnswerBytes = 8 << 20
 )
 
-// answer is what one frame is owed. Frames that ask for no receipt and cannot
+// reply is what one frame is owed. Frames that ask for no receipt and cannot
 // fail later are owed nothing.
-type answer struct {
+type reply struct {
 	receipt string
 	fault   *fault
 	size    int           // bytes of the frame's body; push adds those of the receipt
@@ -26,7 +26,7 @@ type answer struct {
 
 // answers are owed in the order of frames. conn.mu guards them.
 type answers struct {
-	list  []answer
+	list  []reply
 	head  int
 	first uint64 // number of list[head]
 	bytes int
@@ -38,7 +38,7 @@ func (a *answers) len() int { return len(a.list) - a.head }
 func (a *answers) full() bool { return a.len() >= maxAnswers || a.bytes > maxAnswerBytes }
 
 // push adds an answer and returns its number.
-func (a *answers) push(x answer) uint64 {
+func (a *answers) push(x reply) uint64 {
 	if a.head == len(a.list) {
 		a.list, a.head = a.list[:0], 0
 	} else if a.head > maxAnswers {
@@ -52,31 +52,31 @@ func (a *answers) push(x answer) uint64 {
 }
 
 // at returns the answer of a number.
-func (a *answers) at(n uint64) *answer { return &a.list[a.head+int(n-a.first)] }
+func (a *answers) at(n uint64) *reply { return &a.list[a.head+int(n-a.first)] }
 
 // pop takes the first answer, if it can be told.
-func (a *answers) pop() (answer, bool) {
+func (a *answers) pop() (reply, bool) {
 	if a.len() == 0 || !a.list[a.head].done {
-		return answer{}, false
+		return reply{}, false
 	}
 	x := a.list[a.head]
-	a.list[a.head] = answer{}
+	a.list[a.head] = reply{}
 	a.head++
 	a.first++
 	a.bytes -= x.size
 	return x, true
 }
 
-// owe notes that the frame in hand is to be answered, and returns the number for
-// settleAnswer.
-func (c *conn) owe(x answer) uint64 {
+// reserveReply notes that the frame in hand is to be answered, and returns the number for
+// completeReply.
+func (c *conn) reserveReply(x reply) uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.answers.push(x)
 }
 
 // answerNow answers the frame in hand: behind all that are still to be answered.
-func (c *conn) answerNow(x answer) {
+func (c *conn) answerNow(x reply) {
 	c.mu.Lock()
 	x.done = true
 	c.answers.push(x)
@@ -84,9 +84,9 @@ func (c *conn) answerNow(x answer) {
 	c.mu.Unlock()
 }
 
-// settleAnswer says what became of a frame. It is called by callbacks of the core,
+// completeReply says what became of a frame. It is called by callbacks of the core,
 // too.
-func (c *conn) settleAnswer(n uint64, f *fault) {
+func (c *conn) completeReply(n uint64, f *fault) {
 	c.mu.Lock()
 	x := c.answers.at(n)
 	x.done, x.fault = true, f
@@ -96,13 +96,13 @@ func (c *conn) settleAnswer(n uint64, f *fault) {
 
 // tellLocked writes the answers that are due.
 func (c *conn) tellLocked() {
-	told := false
+	published := false
 	for !c.ended {
 		x, ok := c.answers.pop()
 		if !ok {
 			break
 		}
-		told = true
+		published = true
 		if x.fault != nil {
 			c.endLocked(x.fault, x.receipt)
 			break
@@ -124,7 +124,7 @@ func (c *conn) tellLocked() {
 			c.endLocked(nil, "")
 		}
 	}
-	if told {
+	if published {
 		c.room.Signal()
 	}
 }
@@ -166,7 +166,7 @@ func (c *conn) end(f *fault) {
 func (c *conn) waitForRoom() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for (c.answers.full() || c.out.receipts >= receiptsHigh) && !c.ended {
+	for (c.answers.full() || c.out.receipts >= maxReceiptBytes) && !c.ended {
 		c.room.Wait()
 	}
 	return !c.ended

@@ -10,9 +10,9 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// appendMQTT appends the headers that say here what MQTT says of a message. They
-// stand before its user properties: of two headers of one name the first counts.
-func appendMQTT(b []byte, v frame.Version, m *core.Stored) []byte {
+// appendProperties translates the standard message properties to headers. They precede the user attributes,
+// because the first of two headers with the same name wins.
+func appendProperties(b []byte, v frame.Version, m *core.Stored) []byte {
 	m.Attributes(func(a core.Attribute) bool {
 		if a.Kind != core.AttributeProperty {
 			return true
@@ -42,8 +42,7 @@ func appendMQTT(b []byte, v frame.Version, m *core.Stored) []byte {
 	return b
 }
 
-// correlationID returns correlation data as the text of a header: as it is, or in
-// base64 if it is none.
+// correlationID returns correlation data unchanged if it is valid header text, and in base64 otherwise.
 func correlationID(data []byte) string {
 	text := string(data)
 	if utf8.ValidString(text) && strings.IndexByte(text, 0) < 0 {

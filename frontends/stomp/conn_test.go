@@ -46,12 +46,12 @@ func serveTCP(t testing.TB, s *Server) (address string) {
 	return ln.Addr().String()
 }
 
-// The client of go-stomp sends, receives, acknowledges and commits.
+// The go-stomp client can send, receive, acknowledge and commit.
 func TestGoStomp(t *testing.T) {
 	for _, version := range []gostomp.Version{gostomp.V10, gostomp.V11, gostomp.V12} {
 		t.Run(version.String(), func(t *testing.T) {
 			address, core := listenAndServe(t, Options{})
-			// With a timeout the client may miss that the receipt of UNSUBSCRIBE has come.
+			// With a timeout, go-stomp can miss the receipt for UNSUBSCRIBE.
 			conn, err := gostomp.Dial("tcp", address, gostomp.ConnOpt.AcceptVersion(version), gostomp.ConnOpt.UnsubscribeReceiptTimeout(0),
 				gostomp.ConnOpt.HeartBeat(5*time.Second, 5*time.Second), gostomp.ConnOpt.Login("user", "p:w"))
 			if err != nil {
@@ -105,8 +105,8 @@ func TestGoStomp(t *testing.T) {
 	}
 }
 
-// The ERROR of a client that sends on and on still reaches it.
-func TestErrorReachesWhoSendsOn(t *testing.T) {
+// A client that keeps sending after a bad frame still receives the ERROR.
+func TestErrorReachesClientThatKeepsSending(t *testing.T) {
 	address, _ := listenAndServe(t, Options{})
 	p, err := dialPeer(address)
 	if err != nil {
@@ -127,8 +127,8 @@ func TestErrorReachesWhoSendsOn(t *testing.T) {
 	}
 }
 
-// A client that sends its frames and closes its half at once is answered.
-func TestHalfCloseIsAnswered(t *testing.T) {
+// A client that half-closes right after sending still receives all receipts.
+func TestReceiptsAfterHalfClose(t *testing.T) {
 	address, _ := listenAndServe(t, Options{})
 	p, err := dialPeer(address)
 	if err != nil {
@@ -153,8 +153,8 @@ func TestHalfCloseIsAnswered(t *testing.T) {
 	}
 }
 
-// A subscriber that reads nothing holds little: no more than its socket takes.
-func TestDeafSubscriberHoldsLittle(t *testing.T) {
+// A subscriber that stops reading leases little more than its socket buffers hold.
+func TestStalledSubscriberLeasesFewMessages(t *testing.T) {
 	address, client := listenAndServe(t, Options{Prefetch: 100_000, PrefetchBytes: 1 << 40})
 	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
 		t.Fatal(err)
@@ -179,7 +179,7 @@ func TestDeafSubscriberHoldsLittle(t *testing.T) {
 		t.Fatal(err)
 	}
 	var before int64 = -1
-	for { // until nothing moves any more
+	for { // until delivery stalls
 		time.Sleep(100 * time.Millisecond)
 		st, err := client.Stats(t.Context(), "q")
 		if err != nil {
@@ -199,7 +199,7 @@ func TestDeafSubscriberHoldsLittle(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer other.HangUp()
-	// Once the server has found out, all comes in order.
+	// Once the server notices the disconnect, the messages are redelivered.
 	for {
 		st, err := client.Stats(t.Context(), "q")
 		if err != nil {
@@ -211,12 +211,11 @@ func TestDeafSubscriberHoldsLittle(t *testing.T) {
 		time.Sleep(10 * time.Millisecond)
 	}
 	if m, ok, err := other.Receive("q", 10*time.Second); !ok || err != nil || !m.Redelivered {
-		t.Errorf("after it has gone: %v, %v, error %v", m.Redelivered, ok, err)
+		t.Errorf("after the disconnect: redelivered %v, received %v, error %v", m.Redelivered, ok, err)
 	}
 }
 
-// A consumer of priority whose connection is full with other messages leaves its
-// queue to those of less.
+// A high-priority consumer whose write buffer is full yields to consumers with a lower priority.
 func TestAFullConnectionYieldsItsPriority(t *testing.T) {
 	address, client := listenAndServe(t, Options{})
 	subscriber := func(subscriptions ...[]frame.Header) *peer {
@@ -232,8 +231,8 @@ func TestAFullConnectionYieldsItsPriority(t *testing.T) {
 		}
 		return p
 	}
-	deaf := subscriber(headers("id", "1", "destination", "/queue/q", "x-priority", "9"), headers("id", "2", "destination", "/queue/flood"))
-	_ = deaf.conn.(*net.TCPConn).SetReadBuffer(16 << 10)
+	stalled := subscriber(headers("id", "1", "destination", "/queue/q", "x-priority", "9"), headers("id", "2", "destination", "/queue/flood"))
+	_ = stalled.conn.(*net.TCPConn).SetReadBuffer(16 << 10)
 	body := make([]byte, 1<<20)
 	for {
 		if _, err := client.Publish(t.Context(), "flood", []core.Message{{Body: body}}, nil); err != nil {
@@ -244,7 +243,7 @@ func TestAFullConnectionYieldsItsPriority(t *testing.T) {
 			t.Fatal(err)
 		}
 		if st.Messages > 20 {
-			break // the connection takes no more
+			break // the write buffer is full
 		}
 	}
 	other := subscriber(headers("id", "1", "destination", "/queue/q"))
@@ -259,9 +258,8 @@ func TestAFullConnectionYieldsItsPriority(t *testing.T) {
 	}
 }
 
-// Many subscriptions of one connection that reads nothing hold no more together than
-// one does.
-func TestManyDeafSubscriptionsHoldLittle(t *testing.T) {
+// The write buffer limit applies to all subscriptions of a connection together.
+func TestSubscriptionsShareWriteBufferLimit(t *testing.T) {
 	address, client := listenAndServe(t, Options{})
 	p, err := dialPeer(address)
 	if err != nil {
@@ -296,22 +294,22 @@ func TestManyDeafSubscriptionsHoldLittle(t *testing.T) {
 		}
 	}
 	before := int64(-1)
-	for n := inFlight(); n != before || n == 0; n = inFlight() { // until nothing moves any more
+	for n := inFlight(); n != before || n == 0; n = inFlight() { // until delivery stalls
 		before = n
 		time.Sleep(200 * time.Millisecond)
 	}
 	if before > count/3 {
 		t.Errorf("%d messages of 1 MiB are leased to a client that reads nothing", before)
 	}
-	for range count { // and all come once it reads
+	for range count { // delivery resumes when the client reads
 		if m, err := p.read(); err != nil || m.Command != frame.Message {
 			t.Fatalf("got %v, error %v", m, err)
 		}
 	}
 }
 
-// Browsers that read nothing have little written for them.
-func TestDeafBrowsersHoldLittle(t *testing.T) {
+// Queue browsers respect the write buffer limit.
+func TestBrowsersRespectWriteBufferLimit(t *testing.T) {
 	e := frontendtest.NewEngine(t)
 	s, err := NewServer(e, Options{Logger: quiet()})
 	if err != nil {
@@ -338,8 +336,7 @@ func TestDeafBrowsersHoldLittle(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// queued returns the bytes that were ever written for the client, and how many of
-	// them wait.
+	// queued returns the total bytes queued for the client and the bytes still buffered.
 	queued := func() (all, waiting int64) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -351,14 +348,14 @@ func TestDeafBrowsersHoldLittle(t *testing.T) {
 		return all, waiting
 	}
 	before, waiting := int64(-1), int64(0)
-	for all, _ := queued(); all != before || all < 1<<20; all, waiting = queued() { // until nothing moves any more
+	for all, _ := queued(); all != before || all < 1<<20; all, waiting = queued() { // until delivery stalls
 		before = all
 		time.Sleep(200 * time.Millisecond)
 	}
 	if waiting > 8<<20 {
-		t.Errorf("%d bytes wait for a client that reads nothing", waiting)
+		t.Errorf("%d bytes are buffered for a client that reads nothing", waiting)
 	}
-	for range 4 * (count + 1) { // all of them, and their ends
+	for range 4 * (count + 1) { // every message, plus one end marker per browser
 		if m, err := p.read(); err != nil || m.Command != frame.Message {
 			t.Fatalf("got %v, error %v", m, err)
 		}

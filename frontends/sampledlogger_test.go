@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// Of many refused logins a few are logged, and how many they were.
-func TestRefusalsAreFew(t *testing.T) {
+// Only a few of many warnings are logged, followed by the number suppressed.
+func TestSampledLoggerLimitsRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
 		r := NewSampledLogger("stomp", "login refused", slog.New(slog.NewTextHandler(&out, nil)))
@@ -20,14 +20,14 @@ func TestRefusalsAreFew(t *testing.T) {
 		for range 1000 {
 			r.Warn(peer, "user", "root\xff"+strings.Repeat("x", 1000))
 		}
-		if n := strings.Count(out.String(), "\n"); n != maxRefusals {
-			t.Errorf("%d lines for 1000 refusals, want %d", n, maxRefusals)
+		if n := strings.Count(out.String(), "\n"); n != maxSamples {
+			t.Errorf("%d lines for 1000 refusals, want %d", n, maxSamples)
 		}
 		if line, _, _ := strings.Cut(out.String(), "\n"); !strings.Contains(line, "peer=192.0.2.7:4711") || len(line) > 250 {
 			t.Errorf("logged %q", line)
 		}
 		out.Reset()
-		time.Sleep(refusalsInterval)
+		time.Sleep(sampleInterval)
 		r.Warn(peer, "user", "guest")
 		if got := out.String(); !strings.Contains(got, "more_before=990") || !strings.Contains(got, "user=guest") {
 			t.Errorf("logged later: %q", got)

@@ -13,7 +13,7 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-// A client that speaks no TLS to a port that does is told so in the clear.
+// A plaintext client on a TLS port receives a plaintext error.
 func TestNoTLSOnATLSPort(t *testing.T) {
 	web := httptest.NewTLSServer(nil) // for its certificate
 	certificates := web.TLS.Certificates

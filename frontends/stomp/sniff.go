@@ -8,18 +8,18 @@ import (
 	"strings"
 )
 
-// maxGreeting is how many bytes tell another protocol from STOMP.
-const maxGreeting = 8
+// sniffBytes is the number of leading bytes needed to recognize another protocol.
+const sniffBytes = 8
 
-// foreign tells which other protocol the first bytes of a connection belong to,
-// nil if to none that is known, or not yet. No command of STOMP begins like one.
-func foreign(first []byte) *fault {
+// wrongProtocol returns a fault if a connection's first bytes belong to another known protocol. No STOMP
+// command starts with these bytes.
+func wrongProtocol(first []byte) *fault {
 	if len(first) == 0 {
 		return nil
 	}
 	switch first[0] {
 	case 0x16: // a handshake record
-		return fail("TLS on a plain port", "This port speaks STOMP without TLS: connect without it, or to a port of stomp.tls_listen.")
+		return fail("TLS on a plain port", "This port serves STOMP without TLS. Disable TLS or connect to stomp.tls_listen.")
 	case 0x10: // a CONNECT packet
 		return fail("MQTT on a STOMP port", "This port speaks STOMP, not MQTT.")
 	}
@@ -46,32 +46,32 @@ func isHTTP(first []byte) bool {
 	return false
 }
 
-// greet looks at the first bytes of a connection.
-func (c *conn) greet(p []byte) error {
-	n := min(len(p), maxGreeting-len(c.greeting))
+// sniff collects the connection's first bytes and checks them for another protocol.
+func (c *conn) sniff(p []byte) error {
+	n := min(len(p), sniffBytes-len(c.firstBytes))
 	if n <= 0 {
 		return nil
 	}
-	c.greeting = append(c.greeting, p[:n]...)
-	if f := foreign(c.greeting); f != nil {
+	c.firstBytes = append(c.firstBytes, p[:n]...)
+	if f := wrongProtocol(c.firstBytes); f != nil {
 		return f
 	}
 	return nil
 }
 
-// noTLS tells a client that speaks no TLS to a port that does, in the clear: it
-// knows no other language.
-func noTLS(err error) []byte {
+// plaintextError returns an unencrypted error response if err shows that the client did not use TLS on a TLS
+// port. Otherwise it returns nil.
+func plaintextError(err error) []byte {
 	var plain tls.RecordHeaderError
 	if !errors.As(err, &plain) || plain.Conn == nil {
 		return nil
 	}
-	f := fail("No TLS on a TLS port", "This port speaks STOMP over TLS alone.")
+	f := fail("No TLS on a TLS port", "This port requires TLS.")
 	f.http = isHTTP(plain.RecordHeader[:])
 	return appendError(nil, 0, f, "")
 }
 
-// appendHTTP appends what an HTTP client understands.
+// appendHTTP appends f as an HTTP 400 response.
 func (f *fault) appendHTTP(b []byte) []byte {
 	text := f.message + ": " + f.detail + "\n"
 	return fmt.Appendf(b, "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", len(text), text)

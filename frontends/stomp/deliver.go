@@ -47,7 +47,7 @@ func (s *subscription) pump() {
 	defer s.pumped()
 	var got []core.Delivery
 	for {
-		most, bytes, ok := s.await()
+		limit, bytes, ok := s.await()
 		if !ok {
 			return
 		}
@@ -58,7 +58,7 @@ func (s *subscription) pump() {
 		began := time.Now()
 		var err error
 		got, err = c.client.Receive(s.ctx, s.queue, core.ReceiveOptions{
-			Max: most, MaxBytes: bytes, Wait: receiveWait, Alive: s.mayReceive, Grant: s.grant, Owner: c.owner, Selector: s.selector, Consumer: s.consumer,
+			Max: limit, MaxBytes: bytes, Wait: receiveWait, Alive: s.mayReceive, Grant: s.grant, Owner: c.owner, Selector: s.selector, Consumer: s.consumer,
 		}, got[:0])
 		s.deliver(got)
 		clear(got) // the messages themselves are large
@@ -86,7 +86,7 @@ func (s *subscription) pump() {
 func (s *subscription) pumped() {
 	s.conn.mu.Lock()
 	s.pumping = false
-	over := s.consumer != nil && s.stopped && s.ledger.open() == 0
+	over := s.consumer != nil && s.stopped && s.unacked.len() == 0
 	s.conn.mu.Unlock()
 	if over {
 		s.consumer.Close()
@@ -102,7 +102,7 @@ func (s *subscription) pause() {
 
 // await waits until there is credit, and room for what is received, and returns
 // how much.
-func (s *subscription) await() (most int, bytes int64, ok bool) {
+func (s *subscription) await() (limit int, bytes int64, ok bool) {
 	c := s.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -112,7 +112,7 @@ func (s *subscription) await() (most int, bytes int64, ok bool) {
 		}
 		if s.mayReceiveLocked() {
 			s.busy.Store(false)
-			return min(s.limit-s.used, maxReceive), min(s.bytes-s.unacked, outHigh-c.out.pending()-c.taking), true
+			return min(s.maxMessages-s.usedMessages, maxReceive), min(s.maxBytes-s.usedBytes, outHigh-c.out.pending()-c.taking), true
 		}
 		if !s.hasRoomLocked() && !s.busy.Swap(true) {
 			c.mu.Unlock() // those that may go on instead are of other connections
@@ -142,7 +142,7 @@ func (s *subscription) mayReceiveLocked() bool {
 
 // hasRoomLocked tells whether there is credit, and room in what is to be written.
 func (s *subscription) hasRoomLocked() bool {
-	return s.used < s.limit && s.unacked < s.bytes && !s.conn.fullLocked()
+	return s.usedMessages < s.maxMessages && s.usedBytes < s.maxBytes && !s.conn.fullLocked()
 }
 
 // fullLocked tells whether what is to be written, or is being received for that, is
@@ -200,12 +200,12 @@ func (s *subscription) deliver(got []core.Delivery) {
 	b := c.out.begin()
 	for i := range got {
 		d := &got[i]
-		s.last++
-		b = s.appendMessage(b, d, s.last)
+		s.lastSeq++
+		b = s.appendMessage(b, d, s.lastSeq)
 		size := int64(len(d.Body))
-		s.used++
-		s.unacked += size
-		s.ledger.add(delivery{seq: s.last, receipt: d.Receipt, size: size, at: now, failed: d.State.Failures, end: c.out.queued + int64(len(b)-len(c.out.buf))})
+		s.usedMessages++
+		s.usedBytes += size
+		s.unacked.add(delivery{seq: s.lastSeq, receipt: d.Receipt, size: size, at: now, failed: d.State.Failures, end: c.out.queued + int64(len(b)-len(c.out.buf))})
 	}
 	if s.mode == ackAuto {
 		c.autoOpen += len(got)
@@ -269,11 +269,11 @@ func (c *conn) writtenLocked() (done []doneWith) {
 		return nil
 	}
 	for _, s := range c.byNumber {
-		if s.mode != ackAuto || s.ledger.open() == 0 {
+		if s.mode != ackAuto || s.unacked.len() == 0 {
 			continue
 		}
 		var batch []core.Settlement
-		s.ledger.each(func(d *delivery) bool {
+		s.unacked.each(func(d *delivery) bool {
 			if d.end > c.out.written {
 				return false
 			}
@@ -281,14 +281,14 @@ func (c *conn) writtenLocked() (done []doneWith) {
 			s.settleLocked(d)
 			return true
 		})
-		s.ledger.tidy()
+		s.unacked.compact()
 		if len(batch) > 0 {
 			c.server.counters.acked.Add(int64(len(batch)))
 			c.autoOpen -= len(batch)
 			done = append(done, doneWith{queue: s.queue, batch: batch})
 		}
 	}
-	c.forgetLocked()
+	c.pruneLocked()
 	return done
 }
 
@@ -303,19 +303,19 @@ func (c *conn) settleAll(done []doneWith) {
 // settleLocked takes a delivery out of the ledger, which is to be tidied then.
 func (s *subscription) settleLocked(d *delivery) {
 	if d.state != deliveryReserved { // its credit was given back
-		s.used--
-		s.unacked -= d.size
+		s.usedMessages--
+		s.usedBytes -= d.size
 	}
-	s.ledger.settle(d)
+	s.unacked.settle(d)
 }
 
-// forgetLocked drops subscriptions that have ended and hold nothing.
-func (c *conn) forgetLocked() {
+// pruneLocked drops subscriptions that have ended and hold nothing.
+func (c *conn) pruneLocked() {
 	if len(c.byNumber) == len(c.subs) {
 		return
 	}
 	for n, s := range c.byNumber {
-		if s.stopped && s.ledger.open() == 0 && c.subs[s.key] != s {
+		if s.stopped && s.unacked.len() == 0 && c.subs[s.key] != s {
 			delete(c.byNumber, n)
 			if s.consumer != nil && !s.pumping && !c.ended {
 				c.pumps.Go(s.consumer.Close) // the core is not called with a lock held
@@ -334,7 +334,7 @@ func (c *conn) endHolder(now int64) {
 		if s.holdsTooLongLocked(now) {
 			c.server.counters.held.Add(1)
 			c.endLocked(fail("Acknowledgement timeout", "A message of subscription '%.200s' was neither acknowledged nor rejected in %v.",
-				s.id, time.Duration(s.hold)*time.Millisecond), "")
+				s.id, time.Duration(s.ackTimeout)*time.Millisecond), "")
 			return
 		}
 		if s.stopped && s.mode != ackAuto && now-s.stoppedAt > unsubscribeGrace.Milliseconds() {
@@ -344,7 +344,7 @@ func (c *conn) endHolder(now int64) {
 	for _, s := range over {
 		s.handBackLocked()
 	}
-	c.forgetLocked()
+	c.pruneLocked()
 }
 
 // handBackLocked hands back what is not acknowledged, but for what a transaction has
@@ -354,7 +354,7 @@ func (s *subscription) handBackLocked() {
 	c := s.conn
 	var seqs []uint64
 	var batch []core.Settlement
-	s.ledger.each(func(d *delivery) bool {
+	s.unacked.each(func(d *delivery) bool {
 		if d.state == deliveryOpen {
 			d.state = deliveryReserved
 			seqs, batch = append(seqs, d.seq), append(batch, d.settlement(core.SettleRelease))
@@ -368,21 +368,21 @@ func (s *subscription) handBackLocked() {
 	c.settle(s.queue, batch)
 	c.mu.Lock()
 	for _, seq := range seqs {
-		if d := s.ledger.find(seq); d != nil {
+		if d := s.unacked.find(seq); d != nil {
 			s.settleLocked(d)
 		}
 	}
-	s.ledger.tidy()
+	s.unacked.compact()
 }
 
 // holdsTooLongLocked looks at the oldest message that is not settled. What is
 // acknowledged in a transaction is not, until that is committed.
 func (s *subscription) holdsTooLongLocked(now int64) (late bool) {
-	if s.hold == 0 || s.mode == ackAuto {
+	if s.ackTimeout == 0 || s.mode == ackAuto {
 		return false
 	}
-	s.ledger.each(func(d *delivery) bool {
-		late = now-d.at > s.hold
+	s.unacked.each(func(d *delivery) bool {
+		late = now-d.at > s.ackTimeout
 		return false
 	})
 	return late

@@ -15,8 +15,8 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// soon waits until ok, and tells whether it came to that.
-func soon(ok func() bool) bool {
+// eventually polls ok for up to ten seconds and reports whether it became true.
+func eventually(ok func() bool) bool {
 	for deadline := time.Now().Add(10 * time.Second); !ok(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			return false
@@ -25,9 +25,8 @@ func soon(ok func() bool) bool {
 	return true
 }
 
-// A client that subscribes and unsubscribes again and again leaves nothing behind
-// that waits for messages.
-func TestSubscriptionsThatEndWaitForNothing(t *testing.T) {
+// Repeated SUBSCRIBE and UNSUBSCRIBE leaks neither waiters nor goroutines.
+func TestUnsubscribeLeavesNoWaiters(t *testing.T) {
 	address, client := listenAndServe(t, Options{})
 	p, err := dialPeer(address)
 	if err != nil {
@@ -44,17 +43,17 @@ func TestSubscriptionsThatEndWaitForNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if !soon(func() bool {
+	if !eventually(func() bool {
 		st, err := client.Stats(t.Context(), "idle")
 		return err == nil && st.Waiters == 0 && runtime.NumGoroutine() < before+20
 	}) {
 		st, err := client.Stats(t.Context(), "idle")
-		t.Errorf("%d receives wait, error %v; %d goroutines, %d before", st.Waiters, err, runtime.NumGoroutine(), before)
+		t.Errorf("%d waiters, error %v; %d goroutines, %d before", st.Waiters, err, runtime.NumGoroutine(), before)
 	}
 }
 
-// Hundreds of selectors on one queue each get what they select, once; more than the
-// core bears are refused with a reason.
+// Hundreds of selectors on one queue each receive their own message once. Exceeding the core's selector limit
+// is reported.
 func TestHundredsOfSelectors(t *testing.T) {
 	address, _ := listenAndServe(t, Options{})
 	const each = 400
@@ -81,7 +80,7 @@ func TestHundredsOfSelectors(t *testing.T) {
 			t.Fatal(err)
 		}
 		if body := string(m.Body); body != m.Get("subscription") || seen[body] {
-			t.Errorf("message %s came to %s, %v before", body, m.Get("subscription"), seen[body])
+			t.Errorf("message %s went to subscription %s; duplicate: %v", body, m.Get("subscription"), seen[body])
 		}
 		seen[string(m.Body)] = true
 	}
@@ -110,8 +109,7 @@ func TestHundredsOfSelectors(t *testing.T) {
 	}
 }
 
-// Consumers that reject all they get, also by one NACK for many, bring each message
-// into the dead-letter queue once, and nothing else.
+// When consumers reject everything, individually or cumulatively, each message is dead-lettered exactly once.
 func TestRejectionStorm(t *testing.T) {
 	address, client := listenAndServe(t, Options{})
 	cfg := core.DefaultQueueConfig(core.KindStandard)
@@ -152,12 +150,12 @@ func TestRejectionStorm(t *testing.T) {
 			}
 		})
 	}
-	if !soon(func() bool {
+	if !eventually(func() bool {
 		st, err := client.Stats(t.Context(), "dead")
 		return err == nil && st.Messages == count
 	}) {
 		st, err := client.Stats(t.Context(), "dead")
-		t.Errorf("%d messages are dead, error %v; want %d", st.Messages, err, count)
+		t.Errorf("%d dead letters, error %v; want %d", st.Messages, err, count)
 	}
 	for _, p := range peers {
 		p.HangUp()
@@ -168,11 +166,10 @@ func TestRejectionStorm(t *testing.T) {
 	}
 }
 
-// Transactions that are left open by many connections have one bound; what they
-// have had comes back when they go, for others as well.
-func TestOpenTransactionsOfAllAreBounded(t *testing.T) {
-	const most = 1 << 20
-	address, client := listenAndServe(t, Options{TransactionBytes: most})
+// Open transactions share one memory budget across connections, and free their share when they end.
+func TestTransactionMemoryIsBounded(t *testing.T) {
+	const limit = 1 << 20
+	address, client := listenAndServe(t, Options{TransactionBytes: limit})
 	body := make([]byte, 100<<10)
 	send := func(p *peer) error {
 		return p.do(&frame.Frame{Command: frame.Send, Headers: headers("destination", "/queue/q", "transaction", "t"), Body: body})
@@ -203,12 +200,12 @@ func TestOpenTransactionsOfAllAreBounded(t *testing.T) {
 	if len(peers) != 11 {
 		t.Errorf("connection %d was refused, want the 11th", len(peers))
 	}
-	// A COMMIT, an ABORT, and who hangs up make room for one each.
+	// COMMIT, ABORT and a disconnect each free enough for one more transaction.
 	for i, command := range []string{frame.Commit, frame.Abort} {
 		if err := peers[i].do(&frame.Frame{Command: command, Headers: headers("transaction", "t")}); err != nil {
 			t.Fatal(err)
 		}
-		if !soon(func() bool { // a receipt comes before the room
+		if !eventually(func() bool { // the receipt may arrive before the memory is freed
 			p := begin()
 			err := send(p)
 			if err != nil {
@@ -216,27 +213,27 @@ func TestOpenTransactionsOfAllAreBounded(t *testing.T) {
 			}
 			return err == nil
 		}) {
-			t.Errorf("after %s: there is no room", command)
+			t.Errorf("%s did not free the transaction's memory", command)
 		}
 	}
 	peers[2].HangUp()
-	if !soon(func() bool {
+	if !eventually(func() bool {
 		p := begin()
 		defer p.HangUp()
 		return send(p) == nil
 	}) {
-		t.Error("what a transaction held is not free when its connection has ended")
+		t.Error("disconnecting did not free the transaction's memory")
 	}
 	if st, err := client.Stats(t.Context(), "q"); err != nil || st.Messages != 1 {
-		t.Errorf("%+v, error %v; want the message of the one that was committed", st, err)
+		t.Errorf("%+v, error %v; want only the committed message", st, err)
 	}
 	for _, p := range peers {
 		p.HangUp()
 	}
 }
 
-// A frame to many destinations costs what its copies come to.
-func TestCopiesOfOneFrameAreBounded(t *testing.T) {
+// The size limit applies to the sum of the copies for a composite destination.
+func TestCompositeSendSizeIsBounded(t *testing.T) {
 	address, client := listenAndServe(t, Options{})
 	var many []string
 	for i := range 64 {
@@ -258,9 +255,8 @@ func TestCopiesOfOneFrameAreBounded(t *testing.T) {
 	}
 }
 
-// A client that takes nothing holds up nobody: others get all but what is on its way
-// to it.
-func TestSlowReaderBesideFastOnes(t *testing.T) {
+// A client that stops reading does not block others: they receive all messages not already leased to it.
+func TestSlowReaderDoesNotBlockOthers(t *testing.T) {
 	address, client := listenAndServe(t, Options{})
 	slow, err := subscribeTo(address, "id", "s", "destination", "/queue/q", "ack", "auto")
 	if err != nil {
@@ -286,12 +282,12 @@ func TestSlowReaderBesideFastOnes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// What the sockets of the slow one take counts as written, and is not much.
-	if !soon(func() bool {
+	// The few messages that fit in the slow client's socket buffers count as delivered.
+	if !eventually(func() bool {
 		st, err := client.Stats(t.Context(), "q")
 		return err == nil && st.Messages < count/2 && st.Messages == int64(st.InFlight)
 	}) {
 		st, err := client.Stats(t.Context(), "q")
-		t.Errorf("left: %+v, error %v; want only what is on its way to the slow one", st, err)
+		t.Errorf("left: %+v, error %v; want only messages in flight to the slow client", st, err)
 	}
 }

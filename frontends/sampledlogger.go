@@ -1,0 +1,56 @@
+package frontends
+
+import (
+	"log/slog"
+	"net"
+	"strings"
+	"sync"
+	"time"
+)
+
+const (
+	sampleInterval     = 10 * time.Second
+	maxSamples         = 10 // entries logged per interval
+	maxLoggedNameBytes = 64 // longer names are truncated
+)
+
+// SampledLogger logs warnings that clients can trigger, such as failed logins. It writes at most ten entries
+// per ten seconds and reports the number suppressed in the next entry, so password guessing is visible but
+// cannot fill the disk.
+type SampledLogger struct {
+	log      *slog.Logger
+	frontend string
+	message  string
+
+	mu    sync.Mutex
+	since time.Time
+	n     int // warnings in the current interval
+}
+
+// NewSampledLogger returns a logger for one message, such as "login refused", of the named frontend.
+func NewSampledLogger(frontend, message string, log *slog.Logger) *SampledLogger {
+	return &SampledLogger{log: log, frontend: frontend, message: message}
+}
+
+// Warn logs the peer's address, its claimed name under a key such as "user", and any further attributes.
+// Never pass a password.
+func (r *SampledLogger) Warn(peer net.Addr, key, name string, more ...any) {
+	r.mu.Lock()
+	now, suppressed := time.Now(), 0
+	if now.Sub(r.since) >= sampleInterval {
+		suppressed = max(r.n-maxSamples, 0)
+		r.since, r.n = now, 0
+	}
+	r.n++
+	sampled := r.n <= maxSamples
+	r.mu.Unlock()
+	if !sampled {
+		return
+	}
+	attrs := []any{"frontend", r.frontend, "peer", peer.String(), key, strings.ToValidUTF8(name[:min(len(name), maxLoggedNameBytes)], "?")}
+	attrs = append(attrs, more...)
+	if suppressed > 0 {
+		attrs = append(attrs, "more_before", suppressed)
+	}
+	r.log.Warn(r.message, attrs...)
+}

@@ -1,0 +1,120 @@
+package stomp
+
+import (
+	"sort"
+	"time"
+
+	"github.com/leasemq/broker/core"
+)
+
+// deliveryState is the acknowledgement state of a delivery.
+type deliveryState uint8
+
+const (
+	deliveryOpen     deliveryState = iota // awaiting ACK or NACK
+	deliveryReserved                      // acknowledged in an open transaction, or being released
+	deliverySettled
+)
+
+// delivery is a message sent to a subscription.
+type delivery struct {
+	seq     uint64
+	receipt core.Receipt
+	size    int64
+	at      int64  // delivery time in Unix milliseconds
+	failed  uint32 // number of earlier failed deliveries
+	end     int64  // offset of the frame's end in the output stream
+	state   deliveryState
+}
+
+// settlement returns the core settlement that applies action to d.
+func (d *delivery) settlement(action core.SettleAction) core.Settlement {
+	s := core.Settlement{Receipt: d.receipt, Action: action}
+	if action == core.SettleReject {
+		s.Delay = nackDelay(d.failed)
+	}
+	return s
+}
+
+// Unless its queue has a redelivery delay, a rejected message is redelivered immediately at first, then with
+// exponential backoff. This keeps a client from spinning on a poison message.
+const (
+	immediateRedeliveries = 3
+	minNackDelay          = time.Second
+	maxNackDelay          = time.Minute
+)
+
+// nackDelay returns the redelivery delay after the given number of earlier failures.
+func nackDelay(failed uint32) time.Duration {
+	if failed < immediateRedeliveries {
+		return 0
+	}
+	return min(minNackDelay<<min(failed-immediateRedeliveries, 10), maxNackDelay)
+}
+
+// unackedList holds a subscription's unsettled deliveries in sequence order. Entries settled out of order
+// remain until they reach the front or make up more than half of the list.
+type unackedList struct {
+	list    []delivery
+	head    int // index of the oldest unsettled entry
+	settled int // number of settled entries after head
+}
+
+// Compaction thresholds, in entries.
+const (
+	minCompact      = 64
+	maxIdleCapacity = 4096
+)
+
+func (l *unackedList) add(d delivery) { l.list = append(l.list, d) }
+
+// len returns the number of unsettled deliveries.
+func (l *unackedList) len() int { return len(l.list) - l.head - l.settled }
+
+// find returns the unsettled delivery with the given sequence number, or nil.
+func (l *unackedList) find(seq uint64) *delivery {
+	rest := l.list[l.head:]
+	i := sort.Search(len(rest), func(i int) bool { return rest[i].seq >= seq })
+	if i < len(rest) && rest[i].seq == seq && rest[i].state != deliverySettled {
+		return &rest[i]
+	}
+	return nil
+}
+
+// each visits the unsettled deliveries, oldest first, until visit returns false.
+func (l *unackedList) each(visit func(d *delivery) bool) {
+	for i := l.head; i < len(l.list); i++ {
+		if l.list[i].state != deliverySettled && !visit(&l.list[i]) {
+			return
+		}
+	}
+}
+
+// settle marks d as settled. Pointers into the list remain valid until compact.
+func (l *unackedList) settle(d *delivery) {
+	d.state = deliverySettled
+	l.settled++
+}
+
+// compact reclaims the space of settled entries.
+func (l *unackedList) compact() {
+	for l.head < len(l.list) && l.list[l.head].state == deliverySettled {
+		l.head++
+		l.settled--
+	}
+	rest := len(l.list) - l.head
+	switch {
+	case rest == 0 && cap(l.list) > maxIdleCapacity:
+		l.list, l.head = nil, 0
+	case rest == 0:
+		l.list, l.head = l.list[:0], 0
+	case l.head+l.settled >= minCompact && l.head+l.settled > len(l.list)/2:
+		kept := l.list[:0]
+		for _, d := range l.list[l.head:] {
+			if d.state != deliverySettled {
+				kept = append(kept, d)
+			}
+		}
+		l.list, l.head, l.settled = kept, 0, 0
+	}
+}
