@@ -12,21 +12,21 @@ import (
 	"github.com/leasemq/broker/frontends/sqs/sigv4"
 )
 
-// maxStrangerBytes bounds the body that is read of a request whose sender is
-// not known, so that its connection lives on.
-const maxStrangerBytes = 64 << 10
+// maxDiscardBytes is the largest body that is read from an unauthenticated request to keep its connection
+// usable.
+const maxDiscardBytes = 64 << 10
 
-// unauthenticated stands for the action of a request whose sender is not known.
+// unauthenticated is the action label in metrics for requests that fail authentication.
 const unauthenticated = "Unauthenticated"
 
-// keyring is what a Server knows of its access keys. It is replaced whole.
+// keyring is an immutable set of access keys.
 type keyring struct {
-	signed  *sigv4.Verifier
-	clients map[string]door // by id
+	verifier *sigv4.Verifier
+	clients  map[string]door // keyed by access key ID
 }
 
 func (s *Server) setKeys(keys []AccessKey, verifier *sigv4.Verifier) {
-	ring := &keyring{signed: verifier, clients: make(map[string]door, len(keys))}
+	ring := &keyring{verifier: verifier, clients: make(map[string]door, len(keys))}
 	for _, k := range keys {
 		ring.clients[k.ID] = s.doorOf(core.Principal{Name: k.ID})
 	}
@@ -53,7 +53,7 @@ func (s *Server) SetAccessKeys(keys []AccessKey) error {
 		ring.clients[k.ID] = s.doorOf(core.Principal{Name: k.ID})
 	}
 	var err error
-	ring.signed, err = sigv4.New(sigv4.Options{
+	ring.verifier, err = sigv4.New(sigv4.Options{
 		Secrets:      secrets,
 		Service:      "sqs",
 		Region:       s.options.SigningRegion,
@@ -66,86 +66,84 @@ func (s *Server) SetAccessKeys(keys []AccessKey) error {
 	return err
 }
 
-// authenticate reads the body, whose hash a signature covers, finds out who is
-// asking, and sets c.client to the core as seen by them. With an error comes what
-// stands for the action in statistics, if anything.
-func (c *call) authenticate() (action string, err error) {
-	keys := c.server.keys.Load()
+// authenticate reads the body, verifies the signature and sets req.client to the signer's client. On failure
+// it also returns the action label for metrics, if any.
+func (req *request) authenticate() (action string, err error) {
+	keys := req.server.keys.Load()
 	if keys == nil {
-		if err := c.readBody(); err != nil {
+		if err := req.readBody(); err != nil {
 			return "", err
 		}
-		return "", c.sameSite()
+		return "", req.checkSameSite()
 	}
-	uri, h := c.http.URI(), &c.http.Request.Header
+	uri, h := req.http.URI(), &req.http.Request.Header
 	request := sigv4.Request{
-		Method:  c.http.Method(),
-		Path:    uri.PathOriginal(),
-		Query:   uri.QueryString(),
-		Header:  h,
-		Private: frontends.IsTLS(c.http.Conn()),
+		Method: req.http.Method(),
+		Path:   uri.PathOriginal(),
+		Query:  uri.QueryString(),
+		Header: h,
+		TLS:    frontends.IsTLS(req.http.Conn()),
 	}
-	// Not the core's clock: clients set theirs right by the Date of our answers.
-	if err := keys.signed.Open(&c.claim, request, time.Now()); err != nil {
-		c.skipBody()
-		return unauthenticated, c.notAuthentic(err)
+	// Use the wall clock, not the core's: clients correct their skew from the Date response header.
+	if err := keys.verifier.Open(&req.claim, request, time.Now()); err != nil {
+		req.skipBody()
+		return unauthenticated, req.authFailure(err)
 	}
-	if err := c.readBody(); err != nil {
+	if err := req.readBody(); err != nil {
 		return "", err
 	}
-	id, err := keys.signed.Verify(&c.claim, c.body)
+	id, err := keys.verifier.Verify(&req.claim, req.body)
 	if err != nil {
-		return unauthenticated, c.notAuthentic(err)
+		return unauthenticated, req.authFailure(err)
 	}
-	c.client = keys.clients[id]
+	req.client = keys.clients[id]
 	return "", nil
 }
 
-// sameSite refuses what a browser sends for a page of another site. A request
-// without a signature is all that such a page needs to purge a queue of whoever
-// reads it.
-func (c *call) sameSite() error {
-	h := &c.http.Request.Header
+// checkSameSite rejects cross-site browser requests. Without this check, any web page could purge the queues
+// of a visitor's unauthenticated broker.
+func (req *request) checkSameSite() error {
+	h := &req.http.Request.Header
 	site := string(h.Peek("Sec-Fetch-Site"))
-	if site == "cross-site" || site == "same-site" || ofBrowser(h) && !c.isOwnHost(string(h.Host())) {
-		return fail(faultAccessDenied, "Requests of web pages of other sites are refused unless they are signed.")
+	if site == "cross-site" || site == "same-site" || fromBrowser(h) && !req.isOwnHost(string(h.Host())) {
+		return fail(faultAccessDenied, "Cross-site browser requests must be signed.")
 	}
 	return nil
 }
 
-// ofBrowser tells whether a browser has sent a request: every one names languages.
-func ofBrowser(h *fasthttp.RequestHeader) bool {
+// fromBrowser reports whether the request appears to come from a browser. All browsers send Accept-Language.
+func fromBrowser(h *fasthttp.RequestHeader) bool {
 	return len(h.Peek("Accept-Language")) > 0 || len(h.Peek("Origin")) > 0
 }
 
-// isOwnHost tells whether clients may know this server by that name.
-func (c *call) isOwnHost(host string) bool {
-	return frontends.IsOwnName(host, c.http.LocalAddr()) || strings.HasSuffix(c.server.options.URLBase, "://"+host)
+// isOwnHost reports whether host is a legitimate name for this server, as a defense against DNS rebinding.
+func (req *request) isOwnHost(host string) bool {
+	return frontends.IsOwnName(host, req.http.LocalAddr()) || strings.HasSuffix(req.server.options.URLBase, "://"+host)
 }
 
-// skipBody gets a short body out of the way of the next request. After a longer
-// one the connection ends.
-func (c *call) skipBody() {
-	length := c.http.Request.Header.ContentLength() // -1: chunked
-	long := c.http.RequestBodyStream() != nil && (length < 0 || length > maxStrangerBytes)
-	if long || c.readBody() != nil {
-		closeAfter(c.http)
+// skipBody discards a short body so that the connection can be reused. For a long one, it closes the
+// connection.
+func (req *request) skipBody() {
+	length := req.http.Request.Header.ContentLength() // -1 if chunked
+	long := req.http.RequestBodyStream() != nil && (length < 0 || length > maxDiscardBytes)
+	if long || req.readBody() != nil {
+		closeAfter(req.http)
 	}
 }
 
-// notAuthentic returns how an error of sigv4 is told.
-func (c *call) notAuthentic(err error) error {
+// authFailure converts a sigv4 error to an SQS error.
+func (req *request) authFailure(err error) error {
 	var e *sigv4.Error
 	if !errors.As(err, &e) {
 		return err
 	}
 	switch e.Kind {
 	case sigv4.NoCredentials:
-		return fail(faultAccessDenied, "Access to the resource %s is denied.", c.urlBase()+string(c.http.URI().PathOriginal()))
+		return fail(faultAccessDenied, "Access to the resource %s is denied.", req.urlBase()+string(req.http.URI().PathOriginal()))
 	case sigv4.UnknownKey:
 		return fail(faultUnknownKey, "%s", e.Text)
 	case sigv4.Incomplete:
-		return fail(faultBrokenSignature, "%s", e.Text)
+		return fail(faultIncompleteSignature, "%s", e.Text)
 	}
 	return fail(faultSignature, "%s", e.Text)
 }

@@ -324,7 +324,7 @@ func TestPresignedGET(t *testing.T) {
 func TestLargeBodyOfAStrangerIsNotRead(t *testing.T) {
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), guarded()))
 	for name, head := range map[string]string{
-		"announced": fmt.Sprintf("Content-Length: %d\r\n\r\n", maxStrangerBytes+1),
+		"announced": fmt.Sprintf("Content-Length: %d\r\n\r\n", maxDiscardBytes+1),
 		"chunked":   "Transfer-Encoding: chunked\r\n\r\n",
 		"too large": "Content-Length: 1073741824\r\n\r\n",
 	} {

@@ -1,8 +1,8 @@
 package sqs
 
-// checkBatch finds what fails a whole batch of whatever action.
-func (c *call) checkBatch(action string) error {
-	p := &c.params
+// checkBatch validates the number and IDs of the entries. An error fails the entire batch.
+func (req *request) checkBatch(action string) error {
+	p := &req.params
 	switch {
 	case p.entryCount == 0:
 		return fail(faultEmptyBatch, "There should be at least one %sRequestEntry in the request.", action)
@@ -35,45 +35,44 @@ func validEntryID(id text) bool {
 	return true
 }
 
-// writeBatch writes c.results, one an entry. success adds what a successful
-// entry tells besides its id.
-func (c *call) writeBatch(action string, success func(r *result)) {
-	a := &c.answer
-	a.open(action)
+// writeBatch writes req.results. It calls success to add the action-specific fields of each successful entry.
+func (req *request) writeBatch(action string, success func(r *result)) {
+	w := &req.response
+	w.open(action)
 	succeeded := 0
-	for i := range c.results {
-		if c.results[i].failure == nil {
+	for i := range req.results {
+		if req.results[i].failure == nil {
 			succeeded++
 		}
 	}
-	// Lists without elements are left out, as AWS does.
+	// Omit empty lists, as AWS does.
 	if succeeded > 0 {
 		element := action + "ResultEntry"
-		a.beginList("Successful")
-		for i := range c.results {
-			if c.results[i].failure == nil {
-				a.beginItem(element)
-				a.field("Id", c.params.entries[i].id)
-				success(&c.results[i])
-				a.endItem(element)
+		w.beginList("Successful")
+		for i := range req.results {
+			if req.results[i].failure == nil {
+				w.beginItem(element)
+				w.field("Id", req.params.entries[i].id)
+				success(&req.results[i])
+				w.endItem(element)
 			}
 		}
-		a.endList()
+		w.endList()
 	}
-	if succeeded < len(c.results) {
-		a.beginList("Failed")
-		for i := range c.results {
-			if f := c.results[i].failure; f != nil {
-				w := f.fault.wire()
-				a.beginItem("BatchResultErrorEntry")
-				a.field("Id", c.params.entries[i].id)
-				a.boolField("SenderFault", !w.receiver)
-				a.plainField("Code", w.code)
-				a.field("Message", bytesOf(f.message))
-				a.endItem("BatchResultErrorEntry")
+	if succeeded < len(req.results) {
+		w.beginList("Failed")
+		for i := range req.results {
+			if f := req.results[i].failure; f != nil {
+				info := f.fault.info()
+				w.beginItem("BatchResultErrorEntry")
+				w.field("Id", req.params.entries[i].id)
+				w.boolField("SenderFault", !info.receiver)
+				w.plainField("Code", info.code)
+				w.field("Message", bytesOf(f.message))
+				w.endItem("BatchResultErrorEntry")
 			}
 		}
-		a.endList()
+		w.endList()
 	}
-	a.close(action, c.id())
+	w.close(action, req.id())
 }

@@ -108,21 +108,21 @@ func BenchmarkEncodeReceive10(b *testing.B) {
 		all    bool
 	}{{"JSON", false, 0, false}, {"JSONAllAttributes", false, nameAll, true}, {"XML", true, 0, false}} {
 		b.Run(bc.name, func(b *testing.B) {
-			c := newCall(s)
+			c := newRequest(s)
 			c.client = s.client
 			if bc.all {
 				c.params.messageNames = []text{text("All")}
 			}
 			b.ReportAllocs()
 			for b.Loop() {
-				c.answer = answer{b: c.answer.b[:0], xml: bc.xml}
-				c.answer.open("ReceiveMessage")
-				c.answer.beginList("Messages")
+				c.response = responseWriter{b: c.response.b[:0], xml: bc.xml}
+				c.response.open("ReceiveMessage")
+				c.response.beginList("Messages")
 				for i := range deliveries {
 					c.writeMessage(&deliveries[i], bc.wanted, false)
 				}
-				c.answer.endList()
-				c.answer.close("ReceiveMessage", "id")
+				c.response.endList()
+				c.response.close("ReceiveMessage", "id")
 			}
 		})
 	}

@@ -197,7 +197,7 @@ func coreErrorCases() []rawCase {
 	return []rawCase{
 		{name: "error/too many in flight", core: core.ErrOverLimit, action: "ReceiveMessage", in: `{"QueueUrl":"q"}`, code: "OverLimit", text: "Too many messages are in flight."},
 		{name: "error/not in flight", core: core.ErrNotInFlight, action: "ChangeMessageVisibility", in: `{"QueueUrl":"q","ReceiptHandle":"h","VisibilityTimeout":1}`, code: "AWS.SimpleQueueService.MessageNotInflight", text: "The message is not in flight."},
-		{name: "error/disk full", core: fmt.Errorf("queue 7: %w", core.ErrDiskFull), action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The disk of the node is nearly full: messages can be received and deleted, not sent."},
+		{name: "error/disk full", core: fmt.Errorf("queue 7: %w", core.ErrDiskFull), action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The node is low on disk space. Sends are rejected, but messages can still be received and deleted."},
 		{name: "error/queue full", core: core.ErrQueueFull, action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The queue is full."},
 		{name: "error/node stopped", core: core.ErrStopped, action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The node has stopped."},
 		{name: "error/not primary", core: core.ErrNotPrimary, action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The node is not the primary of its cluster."},
@@ -206,7 +206,7 @@ func coreErrorCases() []rawCase {
 		{name: "error/too large for the core", core: core.ErrTooLarge, action: "SendMessage", in: in, code: codeParameter, text: "One or more parameters are invalid. Reason: Message is too large."},
 		{name: "error/no queue any more", core: core.ErrNoQueue, action: "SendMessage", in: in, code: codeNoQueue, text: textNoQueue},
 		{name: "error/no group for the core", core: core.ErrMissingGroup, action: "SendMessage", in: in, code: codeMissing, text: "The request must contain the parameter MessageGroupId."},
-		{name: "error/unreadable data", core: core.ErrCorrupt, action: "SendMessage", in: in, code: "InternalFailure", text: "Stored data of the queue is unreadable."},
+		{name: "error/unreadable data", core: core.ErrCorrupt, action: "SendMessage", in: in, code: "InternalFailure", text: "The stored queue data is corrupt."},
 		{name: "error/unheard of", core: fmt.Errorf("unheard of"), action: "SendMessage", in: in, code: "InternalFailure", text: "The request could not be processed because of an internal error."},
 	}
 }
@@ -232,11 +232,11 @@ func httpErrorCases() []rawCase {
 		{name: "error/no target", only: awsJSON, raw: map[protocol]string{awsJSON: head + "Content-Type: application/x-amz-json-1.0\r\nContent-Length: 2\r\n\r\n{}"}, code: "InvalidAction", text: "The action  is not valid for this endpoint."},
 		{name: "error/other service", only: awsJSON, raw: map[protocol]string{awsJSON: head + "X-Amz-Target: DynamoDB_20120810.ListTables\r\nContent-Length: 2\r\n\r\n{}"}, code: "InvalidAction", text: "The action DynamoDB_20120810.ListTables is not valid for this endpoint."},
 		{name: "error/GET with a target", only: awsJSON, raw: map[protocol]string{awsJSON: "GET / HTTP/1.1\r\nHost: h\r\nX-Amz-Target: AmazonSQS.ListQueues\r\n\r\n"}, code: "InvalidAction", text: "The action ListQueues is not valid for this endpoint."},
-		{name: "error/page of another site", raw: both("Sec-Fetch-Site: cross-site\r\nContent-Length: 0\r\n\r\n"), code: "AccessDenied", text: "Requests of web pages of other sites are refused unless they are signed."},
+		{name: "error/page of another site", raw: both("Sec-Fetch-Site: cross-site\r\nContent-Length: 0\r\n\r\n"), code: "AccessDenied", text: "Cross-site browser requests must be signed."},
 		{name: "error/http/1 GB announced", raw: both("Content-Length: 1073741824\r\n\r\n"), code: "RequestEntityTooLarge", text: "The request body is larger than 8388608 bytes.", closes: true},
 		{name: "error/http/1 GB announced, to be asked for", raw: both("Expect: 100-continue\r\nContent-Length: 1073741824\r\n\r\n"), code: "RequestEntityTooLarge", text: "The request body is larger than 8388608 bytes.", closes: true},
-		{name: "error/http/body that does not come", raw: both("Content-Length: 100000\r\n\r\n" + strings.Repeat("x", 8192)), code: "RequestTimeout", text: "The body did not come in time.", closes: true},
-		{name: "error/http/header that does not end", only: query, raw: map[protocol]string{query: head}, code: "RequestTimeout", text: "The request did not come in time.", closes: true},
+		{name: "error/http/body that does not come", raw: both("Content-Length: 100000\r\n\r\n" + strings.Repeat("x", 8192)), code: "RequestTimeout", text: "Timed out reading the request body.", closes: true},
+		{name: "error/http/header that does not end", only: query, raw: map[protocol]string{query: head}, code: "RequestTimeout", text: "Timed out reading the request.", closes: true},
 		{name: "error/http/long header", only: query, raw: map[protocol]string{query: head + "X: " + strings.Repeat("x", readBufferBytes) + "\r\n\r\n"}, code: "RequestHeadersTooLarge", text: "The request header is larger than 16384 bytes.", closes: true},
 		{name: "error/http/broken chunks", raw: both("Transfer-Encoding: chunked\r\n\r\nzz\r\n"), code: "MalformedHttpRequest", text: "The body could not be read.", closes: true},
 		{name: "error/http/the mark of a large body", only: query, raw: map[protocol]string{query: head + "too large: 1\r\ntoo:large: 1\r\n\r\n"}, code: "MissingAction", text: "The request is missing an action or a required parameter."},

@@ -75,7 +75,7 @@ func TestJSONParameters(t *testing.T) {
 	check("tag", string(p.tags[0].name)+string(p.tags[0].value), "kv")
 	check("entries", p.entryCount, 1)
 	check("huge number", p.entries[0].visibility.n, int64(math.MinInt64))
-	check("huge number as sent", string(p.entries[0].visibility.sent), "-9223372036854775809")
+	check("huge number as sent", string(p.entries[0].visibility.raw), "-9223372036854775809")
 }
 
 // What a peer may make the decoder keep is bounded, whatever it sends.
@@ -188,7 +188,7 @@ func TestValidNumber(t *testing.T) {
 func TestDigestsOfAWS(t *testing.T) {
 	defer ranCases.note(t)
 	// Recorded from AWS, and computed by its SDKs.
-	c := newCall(&Server{})
+	c := newRequest(&Server{})
 	c.params.one.attributes = []attribute{
 		{name: text("test_attribute_name_2"), dataType: text("String"), str: text("test_attribute_value_2")},
 		{name: text("test_attribute_name_1"), dataType: text("String"), str: text("test_attribute_value_1")},
@@ -297,7 +297,7 @@ func FuzzAnswer(f *testing.F) {
 		f.Add([]byte(s))
 	}
 	f.Fuzz(func(t *testing.T, value []byte) {
-		j := answer{}
+		j := responseWriter{}
 		j.open("Test")
 		j.field("Body", value)
 		j.close("Test", "id")
@@ -308,7 +308,7 @@ func FuzzAnswer(f *testing.F) {
 		if want := string([]rune(string(value))); fromJSON.Body != want {
 			t.Fatalf("JSON: got %q, want %q", fromJSON.Body, want)
 		}
-		q := answer{wrapped: true}
+		q := responseWriter{wrapped: true}
 		q.open("Test")
 		start := q.beginMap("Things")
 		q.beginEntry("Thing", string(value))
@@ -332,7 +332,7 @@ func FuzzAnswer(f *testing.F) {
 		if thing := wrapped.TestResponse.TestResult.Things[0]; thing.Name != fromJSON.Body || thing.Value.Body != fromJSON.Body {
 			t.Fatalf("Query in JSON: got %q, want %q", thing, fromJSON.Body)
 		}
-		x := answer{xml: true}
+		x := responseWriter{xml: true}
 		x.open("Test")
 		x.field("Body", value)
 		x.close("Test", "id")

@@ -10,11 +10,10 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// digest is the MD5 of something as clients check it, in hexadecimal. A zero
-// digest means that there was nothing to digest.
+// digest is a hex-encoded MD5 checksum for the client to verify. The zero value means absent.
 type digest [2 * md5.Size]byte
 
-// digests are those of one message that was sent.
+// digests holds the checksums of a sent message.
 type digests struct {
 	body       digest
 	attributes digest
@@ -28,30 +27,30 @@ func (d *digest) set(b []byte) {
 	hex.Encode(d[:], sum[:])
 }
 
-// plainBytes writes d into a field of an answer.
-func (a *answer) digestField(name string, d *digest) {
+// digestField writes d unless it is zero.
+func (w *responseWriter) digestField(name string, d *digest) {
 	if d.isZero() {
 		return
 	}
-	a.beginPlain(name)
-	a.b = append(a.b, d[:]...)
-	a.endPlain(name)
+	w.beginPlain(name)
+	w.b = append(w.b, d[:]...)
+	w.endPlain(name)
 }
 
-// The transport types of a digest.
+// Transport type bytes in AWS's attribute digest algorithm.
 const (
-	transportString = 1 // also of numbers
+	transportString = 1 // also used for numbers
 	transportBinary = 2
 )
 
-// digestAttributes digests the attributes that order names, which it sorts by
+// digestAttributes returns the digest of the attributes at the indexes in order. It sorts order by attribute
 // name.
-func (c *call) digestAttributes(attributes []core.Attribute, order []int) (d digest) {
+func (req *request) digestAttributes(attributes []core.Attribute, order []int) (d digest) {
 	if len(order) == 0 {
 		return d
 	}
 	slices.SortFunc(order, func(a, b int) int { return strings.Compare(attributes[a].Name, attributes[b].Name) })
-	b := c.scratch[:0]
+	b := req.scratch[:0]
 	for _, i := range order {
 		a := &attributes[i]
 		b = appendSized(b, bytesOf(a.Name))
@@ -63,7 +62,7 @@ func (c *call) digestAttributes(attributes []core.Attribute, order []int) (d dig
 		}
 		b = appendSized(b, a.Value)
 	}
-	c.scratch = b
+	req.scratch = b
 	d.set(b)
 	return d
 }
@@ -73,7 +72,7 @@ func appendSized(dst, b []byte) []byte {
 	return append(dst, b...)
 }
 
-// isBinary tells whether a data type, with its label, is Binary.
+// isBinary reports whether dataType is Binary, ignoring a custom suffix such as ".png".
 func isBinary(dataType string) bool {
 	base, _, _ := strings.Cut(dataType, ".")
 	return base == "Binary"

@@ -5,20 +5,19 @@ import (
 	"errors"
 )
 
-// targetPrefix begins X-Amz-Target of a JSON request.
+// targetPrefix precedes the action name in the X-Amz-Target header.
 const targetPrefix = "AmazonSQS."
 
-// action is one of the API's actions.
+// action is an SQS API operation.
 type action struct {
 	name string
-	// run validates the parameters, does the work and writes the answer.
-	run func(c *call) error
-	// service says that the action names no queue, so that Query does not take
-	// it at the path of one.
+	// run validates the parameters, performs the action and writes the response.
+	run func(req *request) error
+	// service marks actions that take no queue URL. The Query protocol rejects them at a queue's path.
 	service bool
 }
 
-// actions lists the API, in the order of the API reference.
+// actions returns all actions in API reference order.
 func actions() []action {
 	return []action{
 		{name: "AddPermission", run: addPermission},
@@ -30,7 +29,7 @@ func actions() []action {
 		{name: "DeleteMessageBatch", run: deleteMessageBatch},
 		{name: "DeleteQueue", run: deleteQueue},
 		{name: "GetQueueAttributes", run: getQueueAttributes},
-		{name: "GetQueueUrl", run: getQueueURL}, // AWS takes it at the path of any queue
+		{name: "GetQueueUrl", run: getQueueURL}, // AWS accepts it at any queue's path
 		{name: "ListDeadLetterSourceQueues", run: listDeadLetterSourceQueues},
 		{name: "ListMessageMoveTasks", run: listMessageMoveTasks, service: true},
 		{name: "ListQueueTags", run: listQueueTags},
@@ -47,54 +46,53 @@ func actions() []action {
 	}
 }
 
-// dispatch reads the request and runs its action, whose name it returns if the
-// API has it.
-func (c *call) dispatch() (name string, err error) {
-	target := c.http.Request.Header.Peek("X-Amz-Target")
-	json := target != nil || bytes.HasPrefix(c.http.Request.Header.ContentType(), []byte("application/x-amz-json"))
-	c.answer.wrapped = !json && prefersJSON(c.http.Request.Header.Peek("Accept"))
-	c.answer.xml = !json && !c.answer.wrapped
-	if name, err := c.authenticate(); err != nil {
+// dispatch reads the request and runs its action. It returns the action's name, or "" if it is unknown.
+func (req *request) dispatch() (name string, err error) {
+	target := req.http.Request.Header.Peek("X-Amz-Target")
+	json := target != nil || bytes.HasPrefix(req.http.Request.Header.ContentType(), []byte("application/x-amz-json"))
+	req.response.wrapped = !json && prefersJSON(req.http.Request.Header.Peek("Accept"))
+	req.response.xml = !json && !req.response.wrapped
+	if name, err := req.authenticate(); err != nil {
 		return name, err
 	}
 	if json {
-		return c.dispatchJSON(target)
+		return req.dispatchJSON(target)
 	}
-	return c.dispatchQuery()
+	return req.dispatchQuery()
 }
 
-func (c *call) dispatchJSON(target []byte) (string, error) {
+func (req *request) dispatchJSON(target []byte) (string, error) {
 	name, ok := bytes.CutPrefix(target, []byte(targetPrefix))
-	a, known := c.server.actions[string(name)]
-	if !ok || !known || !c.http.IsPost() {
+	a, known := req.server.actions[string(name)]
+	if !ok || !known || !req.http.IsPost() {
 		return "", notValidHere(string(name))
 	}
-	if isPeekPath(c.http.Path()) {
+	if isPeekPath(req.http.Path()) {
 		a = peekAction(a)
 	}
-	if err := decodeJSON(c.body, &c.arena, &c.params); err != nil {
+	if err := decodeJSON(req.body, &req.arena, &req.params); err != nil {
 		return a.name, err
 	}
-	return a.name, a.run(c)
+	return a.name, a.run(req)
 }
 
-func (c *call) dispatchQuery() (string, error) {
-	if !c.http.IsPost() && !c.http.IsGet() {
-		// A HEAD would receive messages that nobody sees.
-		return "", c.noAction()
+func (req *request) dispatchQuery() (string, error) {
+	if !req.http.IsPost() && !req.http.IsGet() {
+		// A HEAD request would receive messages without returning them.
+		return "", req.noAction()
 	}
-	name, err := c.decodeQuery()
+	name, err := req.decodeQuery()
 	if err != nil {
 		return "", err
 	}
-	path := c.http.Path()
+	path := req.http.Path()
 	if name == nil && isPeekPath(path) {
 		name = text(peekedAction)
 	}
 	if name == nil {
-		return "", c.noAction()
+		return "", req.noAction()
 	}
-	a, known := c.server.actions[string(name)]
+	a, known := req.server.actions[string(name)]
 	if !known {
 		return "", notValidHere(string(name))
 	}
@@ -105,13 +103,13 @@ func (c *call) dispatchQuery() (string, error) {
 	if a.service && isQueuePath(path) {
 		return a.name, notValidHere(a.name)
 	}
-	if c.params.queueURL == nil && len(path) > 1 {
-		c.params.queueURL = text(path)
+	if req.params.queueURL == nil && len(path) > 1 {
+		req.params.queueURL = text(path)
 	}
-	return a.name, a.run(c)
+	return a.name, a.run(req)
 }
 
-// prefersJSON tells whether an Accept header has JSON before anything that XML is.
+// prefersJSON reports whether an Accept header lists JSON before any type that matches XML.
 func prefersJSON(accept []byte) bool {
 	for kind := range bytes.SplitSeq(accept, []byte{','}) {
 		kind, _, _ = bytes.Cut(kind, []byte{';'})
@@ -125,11 +123,11 @@ func prefersJSON(accept []byte) bool {
 	return false
 }
 
-// decodeQuery reads the parameters in the URL and those in the body.
-func (c *call) decodeQuery() (text, error) {
-	name, err := decodeQuery(c.http.URI().QueryString(), &c.arena, &c.params, nil)
+// decodeQuery decodes the parameters from both the URL and the body.
+func (req *request) decodeQuery() (text, error) {
+	name, err := decodeQuery(req.http.URI().QueryString(), &req.arena, &req.params, nil)
 	if err == nil {
-		name, err = decodeQuery(c.body, &c.arena, &c.params, name)
+		name, err = decodeQuery(req.body, &req.arena, &req.params, name)
 	}
 	switch {
 	case errors.Is(err, errQuerySyntax):
@@ -137,19 +135,18 @@ func (c *call) decodeQuery() (text, error) {
 	case err != nil:
 		return nil, fail(faultMalformed, "The request is malformed: %v.", err)
 	}
-	c.params.sortQuery()
+	req.params.sortQuery()
 	return name, nil
 }
 
-// noAction is the answer to a request that names no action. To a GET, such as
-// of a queue URL in a browser, AWS answers a bare element with 404, whatever the
-// client accepts.
-func (c *call) noAction() error {
-	if c.http.IsPost() {
+// noAction returns the error for a request without an action. For a GET, such as a queue URL opened in a
+// browser, AWS returns 404 with a bare XML element regardless of Accept.
+func (req *request) noAction() error {
+	if req.http.IsPost() {
 		return fail(faultMissingAction, "The request is missing an action or a required parameter.")
 	}
-	c.answer.xml, c.answer.wrapped = true, false
-	return &failure{fault: faultUnknownPath, message: "The request names no action."}
+	req.response.xml, req.response.wrapped = true, false
+	return &failure{fault: faultUnknownPath, message: "The request does not specify an action."}
 }
 
 func notValidHere(action string) error {

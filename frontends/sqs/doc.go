@@ -1,29 +1,23 @@
-// Package sqs is the frontend that speaks Amazon SQS: AWS JSON 1.0 and
-// Query/XML on one port, chosen per request.
+// Package sqs implements the Amazon SQS API. One port serves both AWS JSON 1.0 and the Query (XML) protocol.
 //
-// # The way of a request
+// # Request flow
 //
-// fasthttp reads the header; [Server] reads the body into the request's call,
-// chooses the protocol, finds the action, and decodes the parameters with
-// json.go or query.go into one params value, whatever the protocol. The
-// action's function validates, asks the core, and writes the answer through
-// answer, which knows both protocols. An error of any kind becomes a *failure
-// and is written once, in errors.go.
+// fasthttp parses the HTTP header. The handler then reads the body, detects the protocol and action, and
+// decodes the parameters (json.go, query.go) into a protocol-independent params value. The action validates
+// them, calls the core and writes its result to a responseWriter, which encodes either protocol. All errors
+// are converted to SQS errors in errors.go.
 //
-// Where there are access keys, sigv4 looks at the signature first: at what it
-// says before the body is read, at the rest once it is there. Each key has its
-// own client of the core.
+// If access keys are configured, package sigv4 checks the credentials before the body is read and the
+// signature afterward. Each key is a separate principal in the core.
 //
 // # Memory
 //
-// A call and all that hangs on it is pooled. A text is a view of the call's
-// buffers: it dies with the request. What outlives the request is copied: by
-// core.Publish (bodies, attributes, group, deduplication id), or here (queue
-// names, attempt ids). No decoder stores more than a bound for what a peer
-// sent, and no buffer is reserved for what a peer only announced.
+// Requests and their buffers are pooled. Values of type text alias those buffers, so anything that outlives
+// the request must be copied, either by core.Client.Publish (bodies, attributes, group and deduplication IDs)
+// or here (queue names, attempt IDs). Decoders store a bounded amount of data, and buffers grow with the
+// bytes received, not with Content-Length.
 //
 // # Goroutines
 //
-// A connection is served by one goroutine. A parked long poll holds no lock and
-// no memory but its call.
+// Each connection has one goroutine. A waiting long poll holds no locks and no memory beyond its request.
 package sqs

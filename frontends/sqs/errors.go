@@ -8,7 +8,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// fault is a kind of error that SQS has.
+// fault identifies an SQS error type.
 type fault uint8
 
 const (
@@ -46,138 +46,138 @@ const (
 	faultAccessDenied
 	faultUnknownKey
 	faultSignature
-	faultBrokenSignature
+	faultIncompleteSignature
 	faultEnd
 )
 
-// wire is how a fault is told.
-type wire struct {
-	code     string // in x-amzn-query-error, in XML and in batch results
-	shape    string // in __type, after its namespace
-	status   int    // of HTTP
-	general  bool   // the shape is of com.amazon.coral.service, not of com.amazonaws.sqs
-	receiver bool   // our fault, not the sender's
+// faultInfo is the protocol representation of a fault.
+type faultInfo struct {
+	code     string // used in x-amzn-query-error, XML and batch results
+	shape    string // JSON __type, without the namespace
+	status   int    // HTTP status
+	general  bool   // the namespace is generalShapes instead of sqsShapes
+	receiver bool   // a server error, not a client error
 }
 
-// The namespaces of __type, and the prefix of the old codes.
+// Namespaces of the JSON __type field, and the prefix of legacy error codes.
 const (
 	sqsShapes     = "com.amazonaws.sqs#"
 	generalShapes = "com.amazon.coral.service#"
-	oldCode       = "AWS.SimpleQueueService."
+	legacyPrefix  = "AWS.SimpleQueueService."
 )
 
-// wire returns how f is told.
-func (f fault) wire() wire {
+// info returns the protocol representation of f.
+func (f fault) info() faultInfo {
 	switch f {
 	case faultUnavailable:
-		return wire{code: "ServiceUnavailable", shape: "ServiceUnavailableException", status: 503, general: true, receiver: true}
+		return faultInfo{code: "ServiceUnavailable", shape: "ServiceUnavailableException", status: 503, general: true, receiver: true}
 	case faultNoQueue:
-		return wire{code: oldCode + "NonExistentQueue", shape: "QueueDoesNotExist", status: 400}
+		return faultInfo{code: legacyPrefix + "NonExistentQueue", shape: "QueueDoesNotExist", status: 400}
 	case faultQueueExists:
-		return wire{code: "QueueAlreadyExists", shape: "QueueNameExists", status: 400}
+		return faultInfo{code: "QueueAlreadyExists", shape: "QueueNameExists", status: 400}
 	case faultQueueDeletedRecently:
-		return wire{code: oldCode + "QueueDeletedRecently", shape: "QueueDeletedRecently", status: 400}
+		return faultInfo{code: legacyPrefix + "QueueDeletedRecently", shape: "QueueDeletedRecently", status: 400}
 	case faultInvalidParameter:
-		return wire{code: "InvalidParameterValue", shape: "InvalidParameterValueException", status: 400, general: true}
+		return faultInfo{code: "InvalidParameterValue", shape: "InvalidParameterValueException", status: 400, general: true}
 	case faultMissingParameter:
-		return wire{code: "MissingParameter", shape: "MissingRequiredParameterException", status: 400, general: true}
+		return faultInfo{code: "MissingParameter", shape: "MissingRequiredParameterException", status: 400, general: true}
 	case faultInvalidAttributeName:
-		return wire{code: "InvalidAttributeName", shape: "InvalidAttributeName", status: 400}
+		return faultInfo{code: "InvalidAttributeName", shape: "InvalidAttributeName", status: 400}
 	case faultInvalidAttributeValue:
-		return wire{code: "InvalidAttributeValue", shape: "InvalidAttributeValue", status: 400}
+		return faultInfo{code: "InvalidAttributeValue", shape: "InvalidAttributeValue", status: 400}
 	case faultInvalidMessageContents:
-		return wire{code: "InvalidMessageContents", shape: "InvalidMessageContents", status: 400}
+		return faultInfo{code: "InvalidMessageContents", shape: "InvalidMessageContents", status: 400}
 	case faultReceiptHandle:
-		return wire{code: "ReceiptHandleIsInvalid", shape: "ReceiptHandleIsInvalid", status: 404}
+		return faultInfo{code: "ReceiptHandleIsInvalid", shape: "ReceiptHandleIsInvalid", status: 404}
 	case faultNotInFlight:
-		return wire{code: oldCode + "MessageNotInflight", shape: "MessageNotInflight", status: 400}
+		return faultInfo{code: legacyPrefix + "MessageNotInflight", shape: "MessageNotInflight", status: 400}
 	case faultPurgeInProgress:
-		return wire{code: oldCode + "PurgeQueueInProgress", shape: "PurgeQueueInProgress", status: 403}
+		return faultInfo{code: legacyPrefix + "PurgeQueueInProgress", shape: "PurgeQueueInProgress", status: 403}
 	case faultOverLimit:
-		return wire{code: "OverLimit", shape: "OverLimit", status: 403}
+		return faultInfo{code: "OverLimit", shape: "OverLimit", status: 403}
 	case faultNotFound:
-		return wire{code: "ResourceNotFoundException", shape: "ResourceNotFoundException", status: 404}
+		return faultInfo{code: "ResourceNotFoundException", shape: "ResourceNotFoundException", status: 404}
 	}
-	return f.requestWire()
+	return f.requestInfo()
 }
 
-// requestWire is wire for what is wrong with a batch or with the request itself.
-func (f fault) requestWire() wire {
+// requestInfo implements info for batch, HTTP and authentication errors.
+func (f fault) requestInfo() faultInfo {
 	switch f {
 	case faultEmptyBatch:
-		return wire{code: oldCode + "EmptyBatchRequest", shape: "EmptyBatchRequest", status: 400}
+		return faultInfo{code: legacyPrefix + "EmptyBatchRequest", shape: "EmptyBatchRequest", status: 400}
 	case faultTooManyEntries:
-		return wire{code: oldCode + "TooManyEntriesInBatchRequest", shape: "TooManyEntriesInBatchRequest", status: 400}
+		return faultInfo{code: legacyPrefix + "TooManyEntriesInBatchRequest", shape: "TooManyEntriesInBatchRequest", status: 400}
 	case faultIDsNotDistinct:
-		return wire{code: oldCode + "BatchEntryIdsNotDistinct", shape: "BatchEntryIdsNotDistinct", status: 400}
+		return faultInfo{code: legacyPrefix + "BatchEntryIdsNotDistinct", shape: "BatchEntryIdsNotDistinct", status: 400}
 	case faultInvalidEntryID:
-		return wire{code: oldCode + "InvalidBatchEntryId", shape: "InvalidBatchEntryId", status: 400}
+		return faultInfo{code: legacyPrefix + "InvalidBatchEntryId", shape: "InvalidBatchEntryId", status: 400}
 	case faultBatchTooLong:
-		return wire{code: oldCode + "BatchRequestTooLong", shape: "BatchRequestTooLong", status: 400}
-	case faultEmptyValue: // of an entry alone
-		return wire{code: "EmptyValue", shape: "EmptyValue", status: 400}
+		return faultInfo{code: legacyPrefix + "BatchRequestTooLong", shape: "BatchRequestTooLong", status: 400}
+	case faultEmptyValue: // only reported for individual batch entries
+		return faultInfo{code: "EmptyValue", shape: "EmptyValue", status: 400}
 	case faultUnsupported:
-		return wire{code: oldCode + "UnsupportedOperation", shape: "UnsupportedOperation", status: 400}
+		return faultInfo{code: legacyPrefix + "UnsupportedOperation", shape: "UnsupportedOperation", status: 400}
 	case faultUnknownAction:
-		return wire{code: "InvalidAction", shape: "UnknownOperationException", status: 400, general: true}
+		return faultInfo{code: "InvalidAction", shape: "UnknownOperationException", status: 400, general: true}
 	case faultMissingAction:
-		return wire{code: "MissingAction", shape: "MissingActionException", status: 400, general: true}
+		return faultInfo{code: "MissingAction", shape: "MissingActionException", status: 400, general: true}
 	case faultUnknownPath:
-		return wire{code: "UnknownOperationException", shape: "UnknownOperationException", status: 404, general: true}
+		return faultInfo{code: "UnknownOperationException", shape: "UnknownOperationException", status: 404, general: true}
 	case faultMalformed:
-		return wire{code: "MalformedInput", shape: "SerializationException", status: 400, general: true}
+		return faultInfo{code: "MalformedInput", shape: "SerializationException", status: 400, general: true}
 	case faultMalformedQuery:
-		return wire{code: "MalformedQueryString", shape: "MalformedQueryStringException", status: 400, general: true}
+		return faultInfo{code: "MalformedQueryString", shape: "MalformedQueryStringException", status: 400, general: true}
 	case faultTooLarge:
-		return wire{code: "RequestEntityTooLarge", shape: "RequestEntityTooLargeException", status: 413, general: true}
+		return faultInfo{code: "RequestEntityTooLarge", shape: "RequestEntityTooLargeException", status: 413, general: true}
 	case faultTimeout:
-		return wire{code: "RequestTimeout", shape: "RequestTimeoutException", status: 408, general: true}
+		return faultInfo{code: "RequestTimeout", shape: "RequestTimeoutException", status: 408, general: true}
 	case faultHeadersTooLarge:
-		return wire{code: "RequestHeadersTooLarge", shape: "RequestHeadersTooLargeException", status: 431, general: true}
+		return faultInfo{code: "RequestHeadersTooLarge", shape: "RequestHeadersTooLargeException", status: 431, general: true}
 	case faultBadHTTP:
-		return wire{code: "MalformedHttpRequest", shape: "MalformedHttpRequestException", status: 400, general: true}
+		return faultInfo{code: "MalformedHttpRequest", shape: "MalformedHttpRequestException", status: 400, general: true}
 	case faultAccessDenied:
-		return wire{code: "AccessDenied", shape: "AccessDeniedException", status: 403, general: true}
+		return faultInfo{code: "AccessDenied", shape: "AccessDeniedException", status: 403, general: true}
 	case faultUnknownKey:
-		return wire{code: "InvalidClientTokenId", shape: "UnrecognizedClientException", status: 403, general: true}
+		return faultInfo{code: "InvalidClientTokenId", shape: "UnrecognizedClientException", status: 403, general: true}
 	case faultSignature:
-		return wire{code: "SignatureDoesNotMatch", shape: "InvalidSignatureException", status: 403, general: true}
-	case faultBrokenSignature:
-		return wire{code: "IncompleteSignature", shape: "IncompleteSignatureException", status: 400, general: true}
+		return faultInfo{code: "SignatureDoesNotMatch", shape: "InvalidSignatureException", status: 403, general: true}
+	case faultIncompleteSignature:
+		return faultInfo{code: "IncompleteSignature", shape: "IncompleteSignatureException", status: 400, general: true}
 	}
-	return wire{code: "InternalFailure", shape: "InternalFailure", status: 500, general: true, receiver: true}
+	return faultInfo{code: "InternalFailure", shape: "InternalFailure", status: 500, general: true, receiver: true}
 }
 
-// Texts of AWS that several places use.
+// AWS error messages for a missing queue.
 const (
 	noQueueJSON = "The specified queue does not exist."
 	noQueueXML  = "The specified queue does not exist for this wsdl version."
 )
 
-// failure is the answer to a request that failed.
+// failure is an error to be returned to the client.
 type failure struct {
 	fault      fault
 	message    string
-	retryAfter int   // seconds; 0: not told
-	cause      error // for the log
+	retryAfter int   // Retry-After in seconds; omitted if 0
+	cause      error // underlying error, for logging
 }
 
-// Error makes failure an error.
-func (f *failure) Error() string { return f.fault.wire().code + ": " + f.message }
+// Error returns the error code and message.
+func (f *failure) Error() string { return f.fault.info().code + ": " + f.message }
 
 // Unwrap returns the error that caused f.
 func (f *failure) Unwrap() error { return f.cause }
 
-// messageBytesShown bounds an error text, which may hold a value of the request.
-const messageBytesShown = 2 << 10
+// maxErrorBytes limits the length of an error message, which may quote request values.
+const maxErrorBytes = 2 << 10
 
 func fail(f fault, format string, args ...any) *failure {
 	message := format
 	if len(args) > 0 {
 		message = fmt.Sprintf(format, args...)
 	}
-	if len(message) > messageBytesShown {
-		message = message[:messageBytesShown] + "..."
+	if len(message) > maxErrorBytes {
+		message = message[:maxErrorBytes] + "..."
 	}
 	return &failure{fault: f, message: message}
 }
@@ -186,35 +186,34 @@ func missing(parameter string) *failure {
 	return fail(faultMissingParameter, "The request must contain the parameter %s.", parameter)
 }
 
-// invalid says what is wrong with the value of a parameter.
+// invalid returns an InvalidParameterValue error that quotes the value.
 func invalid(value text, parameter, reason string) *failure {
 	return fail(faultInvalidParameter, "Value %s for parameter %s is invalid. Reason: %s", value, parameter, reason)
 }
 
-// invalidParameter is invalid where AWS does not repeat the value.
+// invalidParameter is like invalid, for errors in which AWS does not quote the value.
 func invalidParameter(name, reason string) error {
 	return fail(faultInvalidParameter, "Value for parameter %s is invalid. Reason: %s", name, reason)
 }
 
-// coreFault is how an error of the core is told.
+// coreFault maps a core error to an SQS error.
 type coreFault struct {
 	err        error
 	fault      fault
-	message    string // empty: that of err
+	message    string // if empty, the core error's text is used
 	retryAfter int
 }
 
-// retrySeconds is the hint to producers and consumers that are turned away for
-// a while.
+// retrySeconds is the Retry-After value for temporary failures.
 const retrySeconds = 5
 
-// coreFaults lists every sentinel of the core. Those of a receipt get a text of
-// their own where the handle is known; see settleFailure.
+// coreFaults maps every sentinel error of package core. settleFailure provides more specific messages for
+// receipt errors.
 func coreFaults() []coreFault {
 	return []coreFault{
 		{err: core.ErrNoQueue, fault: faultNoQueue, message: noQueueJSON},
 		{err: core.ErrQueueExists, fault: faultQueueExists, message: "A queue already exists with the same name and different attributes."},
-		{err: core.ErrForbidden, fault: faultAccessDenied, message: "The permissions do not allow that with the queue."},
+		{err: core.ErrForbidden, fault: faultAccessDenied, message: "You do not have permission to perform this action on the queue."},
 		{err: core.ErrNoMessage, fault: faultInvalidParameter, message: "Message does not exist or is not available for visibility timeout change."},
 		{err: core.ErrForeignReceipt, fault: faultReceiptHandle, message: "The receipt handle is not valid for this queue."},
 		{err: core.ErrBadReceipt, fault: faultReceiptHandle, message: "The input receipt handle is invalid."},
@@ -224,11 +223,11 @@ func coreFaults() []coreFault {
 		{err: core.ErrQueueFull, fault: faultUnavailable, message: "The queue is full.", retryAfter: retrySeconds},
 		{err: core.ErrMissingGroup, fault: faultMissingParameter, message: "The request must contain the parameter MessageGroupId."},
 		{err: core.ErrMissingDedupID, fault: faultInvalidParameter, message: textNoDedupID},
-		{err: core.ErrDiskFull, fault: faultUnavailable, message: "The disk of the node is nearly full: messages can be received and deleted, not sent.", retryAfter: retrySeconds},
+		{err: core.ErrDiskFull, fault: faultUnavailable, message: "The node is low on disk space. Sends are rejected, but messages can still be received and deleted.", retryAfter: retrySeconds},
 		{err: core.ErrStopped, fault: faultUnavailable, message: "The node has stopped.", retryAfter: retrySeconds},
 		{err: core.ErrDraining, fault: faultUnavailable, message: "The node is shutting down.", retryAfter: retrySeconds},
 		{err: core.ErrNotPrimary, fault: faultUnavailable, message: "The node is not the primary of its cluster.", retryAfter: 1},
-		{err: core.ErrCorrupt, fault: faultInternal, message: "Stored data of the queue is unreadable."},
+		{err: core.ErrCorrupt, fault: faultInternal, message: "The stored queue data is corrupt."},
 		{err: core.ErrTooLarge, fault: faultInvalidParameter, message: "One or more parameters are invalid. Reason: Message is too large."},
 		{err: core.ErrInvalidName, fault: faultInvalidParameter, message: textQueueName},
 		{err: core.ErrInvalidConfig, fault: faultInvalidAttributeValue},
@@ -239,17 +238,17 @@ func coreFaults() []coreFault {
 		{err: core.ErrMoveTarget, fault: faultNotFound, message: "The resource that you specified for the DestinationArn parameter doesn't exist."},
 		{err: core.ErrDeadLetterQueue, fault: faultInvalidParameter},
 		{err: core.ErrRoute, fault: faultInvalidAttributeValue},
-		// Bindings have no word in SQS.
+		// SQS has no dedicated errors for topics and bindings.
 		{err: core.ErrInvalidTopic, fault: faultInvalidParameter},
 		{err: core.ErrNoBinding, fault: faultNotFound},
 		{err: core.ErrTooManyBindings, fault: faultOverLimit},
-		// A request that was cut off by the end of the node.
+		// The request was interrupted by shutdown.
 		{err: context.Canceled, fault: faultUnavailable, message: "The node is shutting down.", retryAfter: retrySeconds},
 		{err: context.DeadlineExceeded, fault: faultUnavailable, message: "The request took too long.", retryAfter: retrySeconds},
 	}
 }
 
-// asFailure returns how err is told.
+// asFailure converts any error to an SQS error.
 func asFailure(err error) *failure {
 	var f *failure
 	if errors.As(err, &f) {
@@ -271,7 +270,7 @@ func asFailure(err error) *failure {
 	return &failure{fault: faultInternal, message: "The request could not be processed because of an internal error.", cause: err}
 }
 
-// settleFailure is asFailure for an error about what e asks of its message.
+// settleFailure is like asFailure for a failed delete or visibility change of entry e.
 func settleFailure(err error, e *entry) *failure {
 	handle := e.handle
 	switch {
@@ -282,8 +281,8 @@ func settleFailure(err error, e *entry) *failure {
 	case errors.Is(err, core.ErrNoMessage):
 		return invalid(handle, "ReceiptHandle", "Message does not exist or is not available for visibility timeout change.")
 	case errors.Is(err, core.ErrInvalidArgument) && e.visibility.isSet():
-		// Its own bounds were checked before.
-		return invalid(e.visibility.sent, "VisibilityTimeout", "Total VisibilityTimeout for the message is beyond the limit [43200 seconds].")
+		// The timeout's range was already validated, so the total must be too long.
+		return invalid(e.visibility.raw, "VisibilityTimeout", "Total VisibilityTimeout for the message is beyond the limit [43200 seconds].")
 	}
 	return asFailure(err)
 }

@@ -56,9 +56,9 @@ func TestEveryErrorOfTheCoreIsMapped(t *testing.T) {
 }
 
 func TestEveryFaultHasItsWire(t *testing.T) {
-	internal := faultInternal.wire()
+	internal := faultInternal.info()
 	for f := faultUnavailable; f < faultEnd; f++ {
-		w := f.wire()
+		w := f.info()
 		if w == internal {
 			t.Errorf("fault %d has no wire of its own", f)
 		}

@@ -8,7 +8,7 @@ import (
 
 const hexDigits = "0123456789abcdef"
 
-// bytesOf returns s as bytes without a copy. Nobody writes to them.
+// bytesOf returns the bytes of s without copying. They must not be modified.
 func bytesOf(s string) []byte { return unsafe.Slice(unsafe.StringData(s), len(s)) }
 
 // appendQuoted appends b as a JSON string.
@@ -18,11 +18,10 @@ func appendQuoted(dst, b []byte) []byte {
 	return append(dst, '"')
 }
 
-// appendJSON appends b as it stands within a JSON string. What is not UTF-8
-// becomes U+FFFD.
+// appendJSON appends b escaped for use inside a JSON string. Invalid UTF-8 becomes U+FFFD.
 func appendJSON(dst, b []byte) []byte {
 	for len(b) > 0 {
-		n, ascii := plain(b)
+		n, ascii := plainJSON(b)
 		if ascii || utf8.Valid(b[:n]) {
 			dst = append(dst, b[:n]...)
 		} else {
@@ -48,7 +47,7 @@ func appendJSON(dst, b []byte) []byte {
 	return dst
 }
 
-// appendValid appends b with U+FFFD for each byte that is not UTF-8.
+// appendValid appends b, replacing each invalid UTF-8 byte with U+FFFD.
 func appendValid(dst, b []byte) []byte {
 	for len(b) > 0 {
 		r, n := utf8.DecodeRune(b)
@@ -58,9 +57,8 @@ func appendValid(dst, b []byte) []byte {
 	return dst
 }
 
-// appendXML appends b as it stands within an XML element. What XML 1.0 cannot
-// say becomes U+FFFD. A carriage return is escaped, since a parser would make a
-// newline of it (XML 1.0, 2.11).
+// appendXML appends b escaped as XML text. Characters that XML 1.0 forbids become U+FFFD. Carriage returns
+// are escaped because parsers would normalize them to newlines (XML 1.0, section 2.11).
 func appendXML(dst, b []byte) []byte {
 	for len(b) > 0 {
 		n, ascii := plainXML(b)
@@ -93,8 +91,8 @@ func appendXML(dst, b []byte) []byte {
 	return dst
 }
 
-// plainXML returns how many bytes b starts with that stand for themselves in
-// XML; bytes of 0x80 and above count, ascii tells whether there were none.
+// plainXML returns the length of the longest prefix of b without control characters or XML metacharacters,
+// and whether that prefix is all ASCII.
 func plainXML(b []byte) (n int, ascii bool) {
 	var seen uint64
 	for len(b)-n >= 8 {
@@ -118,7 +116,7 @@ func plainXML(b []byte) (n int, ascii bool) {
 	return n, ascii
 }
 
-// appendValidXML is appendValid without the non-characters that XML forbids.
+// appendValidXML is like appendValid but also replaces U+FFFE and U+FFFF, which XML forbids.
 func appendValidXML(dst, b []byte) []byte {
 	for len(b) > 0 {
 		r, n := utf8.DecodeRune(b)

@@ -12,25 +12,25 @@ import (
 	"github.com/leasemq/broker/frontends"
 )
 
-// tooLargeMark is a header that no peer can send: a name ends at the first colon.
+// tooLargeMark is an internal header that flags oversized requests. Clients cannot forge it, because header
+// names cannot contain a colon.
 const tooLargeMark = "too:large"
 
-// refuseLarge makes the handler run at once for a body that is too large;
-// fasthttp would wait for its first 8 KiB.
+// refuseLarge flags an oversized request so that the handler rejects it immediately. Otherwise fasthttp would
+// wait for the first 8 KiB of the body.
 func (s *Server) refuseLarge(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
 	if h.ContentLength() > s.options.BodyBytesMax {
-		h.Del("Expect") // or fasthttp would ask for the body
+		h.Del("Expect") // suppress 100 Continue
 		h.SetContentLength(0)
 		h.SetCanonical([]byte(tooLargeMark), []byte{'1'})
 	}
 	return fasthttp.RequestConfig{}
 }
 
-// maxLinger is how long a peer that still sends has to read its last answer.
+// maxLinger is how long a client that is still sending gets to read the final response.
 const maxLinger = 500 * time.Millisecond
 
-// closeAfter ends the connection after this answer, with the rest of the request
-// unread.
+// closeAfter closes the connection after the response, without processing the rest of the request.
 func closeAfter(rc *fasthttp.RequestCtx) {
 	rc.SetConnectionClose()
 	if c, ok := rc.Conn().(*frontends.Conn); ok {
@@ -38,8 +38,8 @@ func closeAfter(rc *fasthttp.RequestCtx) {
 	}
 }
 
-// badHTTP answers what fasthttp could not read as a request. Which protocol was
-// meant is unknown as a rule; XML is what AWS answers then.
+// badHTTP responds to a request that fasthttp could not parse. The protocol is usually unknown, so it uses
+// XML, as AWS does.
 func (s *Server) badHTTP(rc *fasthttp.RequestCtx, err error) {
 	var f *failure
 	var small *fasthttp.ErrSmallBuffer
@@ -47,21 +47,21 @@ func (s *Server) badHTTP(rc *fasthttp.RequestCtx, err error) {
 	case errors.As(err, &small):
 		f = fail(faultHeadersTooLarge, "The request header is larger than %d bytes.", readBufferBytes)
 	case isTimeout(err):
-		f = fail(faultTimeout, "The request did not come in time.")
+		f = fail(faultTimeout, "Timed out reading the request.")
 	case errors.Is(err, fasthttp.ErrBodyTooLarge):
 		f = fail(faultTooLarge, "The request body is too large.")
 	default:
 		f = fail(faultBadHTTP, "The request is not valid HTTP.")
 	}
-	c := s.calls.Get().(*call)
-	c.http = rc
-	c.setRequestID()
-	c.answer.xml = true
-	c.fail(f)
+	req := s.requests.Get().(*request)
+	req.http = rc
+	req.beginResponse()
+	req.response.xml = true
+	req.fail(f)
 	closeAfter(rc)
-	c.finish()
-	c.reset()
-	s.calls.Put(c)
+	req.finish()
+	req.reset()
+	s.requests.Put(req)
 }
 
 func isTimeout(err error) bool {
@@ -69,11 +69,11 @@ func isTimeout(err error) bool {
 	return errors.Is(err, os.ErrDeadlineExceeded) || errors.As(err, &t) && t.Timeout()
 }
 
-// refusal is the whole answer to a connection that is one too many.
+// refusal returns the raw HTTP response for connections over the limit.
 func refusal() []byte {
-	a := answer{xml: true}
-	f := fail(faultUnavailable, "The server takes no more connections.")
-	a.fail(f, "-")
+	w := responseWriter{xml: true}
+	f := fail(faultUnavailable, "The server has reached its connection limit.")
+	w.fail(f, "-")
 	return fmt.Appendf(nil, "HTTP/1.1 503 Service Unavailable\r\nContent-Type: %s\r\nContent-Length: %d\r\nRetry-After: %d\r\nConnection: close\r\n\r\n%s",
-		contentXML, len(a.b), retrySeconds, a.b)
+		contentXML, len(w.b), retrySeconds, w.b)
 }

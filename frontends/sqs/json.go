@@ -1,9 +1,8 @@
 package sqs
 
-// decodeJSON reads the parameters of an AWS JSON 1.0 request. It is strict on
-// the grammar (RFC 8259, UTF-8, no lone surrogates) and on the types of the
-// members that SQS has. Members that it does not know are skipped, null counts
-// as absent, and of two members with one name the last wins.
+// decodeJSON decodes the parameters of an AWS JSON 1.0 request. It enforces the grammar (RFC 8259, valid
+// UTF-8, no lone surrogates) and the types of known members. Unknown members are skipped, null means absent,
+// and the last duplicate wins.
 func decodeJSON(body []byte, a *arena, p *params) error {
 	s := scanner{b: body, arena: a}
 	s.space()
@@ -15,7 +14,7 @@ func decodeJSON(body []byte, a *arena, p *params) error {
 	}
 	s.space()
 	if s.i != len(s.b) {
-		return s.fail("there is something after the JSON object")
+		return s.fail("unexpected data after the JSON object")
 	}
 	return nil
 }
@@ -59,8 +58,7 @@ func (s *scanner) params(p *params) error {
 	})
 }
 
-// scalarParam reads the value of a member that is a string or a number, and
-// tells whether key is one.
+// scalarParam decodes the value if key is a known string or number parameter, and reports whether it is.
 func (s *scanner) scalarParam(key string, p *params) (known bool, err error) {
 	switch key {
 	case "QueueUrl":
@@ -89,8 +87,7 @@ func (s *scanner) scalarParam(key string, p *params) (known bool, err error) {
 	return true, err
 }
 
-// entryMember reads the value of a member that a message to send, delete or
-// change has, and tells whether key is one.
+// entryMember decodes the value if key is a per-message parameter, and reports whether it is.
 func (s *scanner) entryMember(key string, e *entry) (known bool, err error) {
 	switch key {
 	case "Id":
@@ -138,8 +135,8 @@ func (s *scanner) entries(p *params) error {
 	})
 }
 
-// attributes reads a map of message attributes. It keeps one more than there
-// may be and counts the rest.
+// attributes decodes a map of message attributes. It counts all of them but stores at most one more than the
+// limit.
 func (s *scanner) attributes(list *[]attribute, count *int) error {
 	return s.object(func(name text) error {
 		if *count++; *count > maxMessageAttributes+1 {
@@ -168,8 +165,8 @@ func (s *scanner) attributes(list *[]attribute, count *int) error {
 	})
 }
 
-// pairs reads a map of strings. count, if given, counts also those beyond
-// maxPairs, which else are an error.
+// pairs decodes a map of strings. Entries beyond maxPairs are counted and dropped if count is not nil, and
+// are an error otherwise.
 func (s *scanner) pairs(list *[]pair, count *int) error {
 	return s.object(func(name text) error {
 		value, err := s.str()

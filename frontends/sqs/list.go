@@ -6,63 +6,63 @@ import (
 	"strings"
 )
 
-// maxList is how many queues one answer lists.
+// maxList is the maximum number of queues in a response.
 const maxList = 1000
 
-func listQueues(c *call) error {
-	return c.list("ListQueues", "QueueUrls", func(ctx context.Context, after string) ([]string, error) {
-		return c.client.Queues(ctx, string(c.params.prefix), after, maxList)
+func listQueues(req *request) error {
+	return req.list("ListQueues", "QueueUrls", func(ctx context.Context, after string) ([]string, error) {
+		return req.client.Queues(ctx, string(req.params.prefix), after, maxList)
 	})
 }
 
-func listDeadLetterSourceQueues(c *call) error {
-	q, err := c.queue()
+func listDeadLetterSourceQueues(req *request) error {
+	q, err := req.queue()
 	if err != nil {
 		return err
 	}
-	return c.list("ListDeadLetterSourceQueues", "queueUrls", func(ctx context.Context, after string) ([]string, error) {
-		return c.client.Sources(ctx, q.Name, after, maxList)
+	return req.list("ListDeadLetterSourceQueues", "queueUrls", func(ctx context.Context, after string) ([]string, error) {
+		return req.client.Sources(ctx, q.Name, after, maxList)
 	})
 }
 
-// list answers an action that lists the URLs of queues, page by page. names
-// returns up to maxList names that sort after the given one.
-func (c *call) list(action, member string, names func(ctx context.Context, after string) ([]string, error)) error {
-	limit, after, err := c.page()
+// list writes one page of queue URLs. The names function returns up to maxList names that sort after the
+// given one.
+func (req *request) list(action, member string, names func(ctx context.Context, after string) ([]string, error)) error {
+	limit, after, err := req.page()
 	if err != nil {
 		return err
 	}
-	// One more than asked for tells whether there is a next page.
+	// Fetch one extra name to find out whether there is another page.
 	found, err := listNames(after, limit+1, names)
 	if err != nil {
 		return err
 	}
-	a := &c.answer
-	a.open(action)
+	w := &req.response
+	w.open(action)
 	if more := len(found) > limit; more {
 		found = found[:limit]
-		// Without MaxResults a token breaks clients that do not page.
-		if c.params.maxResults.isSet() {
-			a.field("NextToken", bytesOf(base64.RawURLEncoding.EncodeToString(bytesOf(found[limit-1]))))
+		// Omit the token without MaxResults: it breaks clients that do not paginate.
+		if req.params.maxResults.isSet() {
+			w.field("NextToken", bytesOf(base64.RawURLEncoding.EncodeToString(bytesOf(found[limit-1]))))
 		}
 	}
 	if len(found) > 0 {
-		a.beginList(member)
-		base := c.queueURL("")
+		w.beginList(member)
+		base := req.queueURL("")
 		for _, name := range found {
-			a.element("QueueUrl", bytesOf(base+name))
+			w.element("QueueUrl", bytesOf(base+name))
 		}
-		a.endList()
+		w.endList()
 	} else {
-		a.emptyList(member)
+		w.emptyList(member)
 	}
-	a.close(action, c.id())
+	w.close(action, req.id())
 	return nil
 }
 
-// page returns how many names the request wants, and after which one.
-func (c *call) page() (limit int, after string, err error) {
-	p := &c.params
+// page returns the requested page size and the name to resume after.
+func (req *request) page() (limit int, after string, err error) {
+	p := &req.params
 	limit = maxList
 	if p.maxResults.isSet() {
 		if p.maxResults.n < 1 || p.maxResults.n > maxList {
@@ -80,11 +80,11 @@ func (c *call) page() (limit int, after string, err error) {
 	return limit, after, nil
 }
 
-// listNames returns up to limit names that SQS can spell.
+// listNames returns up to limit names, skipping those that are not valid in SQS.
 func listNames(after string, limit int, names func(ctx context.Context, after string) ([]string, error)) ([]string, error) {
 	var found []string
 	for {
-		page, err := names(contextOfWork(), after)
+		page, err := names(uncancelable(), after)
 		if err != nil {
 			return nil, err
 		}
@@ -98,8 +98,8 @@ func listNames(after string, limit int, names func(ctx context.Context, after st
 		if len(page) < maxList {
 			return found, nil
 		}
-		// Other wires keep many queues below a prefix that ends in a slash:
-		// skip the rest of them. Names are UTF-8, which has no byte 0xFF.
+		// Names containing a slash are never valid, and many internal queues can share such a prefix. Skip
+		// past all of them: 0xFF sorts after every UTF-8 byte.
 		if i := strings.IndexByte(after, '/'); i >= 0 {
 			after = after[:i+1] + "\xff"
 		}

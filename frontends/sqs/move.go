@@ -19,10 +19,10 @@ import (
 type moves interface {
 	StartMove(ctx context.Context, o core.MoveOptions) (core.MoveTask, error)
 	CancelMove(ctx context.Context, source string, id core.Seq) (moved int64, err error)
-	MoveTasks(ctx context.Context, source string, most int) ([]core.MoveTask, error)
+	MoveTasks(ctx context.Context, source string, limit int) ([]core.MoveTask, error)
 }
 
-// moveParams are the parameters that only the actions of move tasks have.
+// moveParams holds the parameters of the message move task actions.
 type moveParams struct {
 	source      text    // SourceArn
 	destination text    // DestinationArn
@@ -30,8 +30,7 @@ type moveParams struct {
 	rate        integer // MaxNumberOfMessagesPerSecond
 }
 
-// moveParam reads the value of a member that actions of move tasks have, and
-// tells whether key is one.
+// moveParam decodes the value if key is a move task parameter, and reports whether it is.
 func (s *scanner) moveParam(key string, p *moveParams) (known bool, err error) {
 	switch key {
 	case "SourceArn":
@@ -48,7 +47,7 @@ func (s *scanner) moveParam(key string, p *moveParams) (known bool, err error) {
 	return true, err
 }
 
-// set takes a parameter of a Query request, and tells whether name is one.
+// set stores a Query parameter and reports whether the name is known.
 func (p *moveParams) set(name string, value text) bool {
 	switch name {
 	case "SourceArn":
@@ -65,47 +64,47 @@ func (p *moveParams) set(name string, value text) bool {
 	return true
 }
 
-// moveQueue returns the queue that an ARN of the request names.
-func (c *call) moveQueue(arn text, parameter string) (core.Queue, error) {
+// moveQueue looks up the queue for an ARN parameter.
+func (req *request) moveQueue(arn text, parameter string) (core.Queue, error) {
 	if parts := strings.Split(arn.view(), ":"); len(parts) != 6 || parts[0] != "arn" || parts[2] != "sqs" {
 		return core.Queue{}, fail(faultInvalidParameter, "You must use this format to specify the %s: arn:<partition>:<service>:<region>:<account-id>:<resource-id>", parameter)
 	}
-	name, ok := c.server.queueOfARN(string(arn))
+	name, ok := req.server.parseARN(string(arn))
 	if !ok {
 		return core.Queue{}, noResource(parameter)
 	}
-	q, err := c.client.Queue(contextOfWork(), name)
-	return q, noQueueIs(err, parameter)
+	q, err := req.client.Queue(uncancelable(), name)
+	return q, mapNoQueue(err, parameter)
 }
 
 func noResource(parameter string) error {
 	return fail(faultNotFound, "The resource that you specified for the %s parameter doesn't exist.", parameter)
 }
 
-// noQueueIs tells core.ErrNoQueue as what an ARN of the request lacks.
-func noQueueIs(err error, parameter string) error {
+// mapNoQueue converts core.ErrNoQueue to ResourceNotFoundException for the given parameter.
+func mapNoQueue(err error, parameter string) error {
 	if errors.Is(err, core.ErrNoQueue) {
 		return noResource(parameter)
 	}
 	return err
 }
 
-func startMessageMoveTask(c *call) error {
+func startMessageMoveTask(req *request) error {
 	const action = "StartMessageMoveTask"
-	p := &c.params.move
+	p := &req.params.move
 	if p.source == nil {
 		return missing("SourceArn")
 	}
 	if p.rate.isSet() && (p.rate.n < 1 || p.rate.n > core.MaxMoveRate) {
 		return invalidParameter("MaxNumberOfMessagesPerSecond", "You must enter a number that's between 1 and 500.")
 	}
-	source, err := c.moveQueue(p.source, "SourceArn")
+	source, err := req.moveQueue(p.source, "SourceArn")
 	if err != nil {
 		return err
 	}
 	o := core.MoveOptions{Source: source.Name, Rate: int(p.rate.n)}
-	// Whether it has any is no secret to who knows it; their names may be.
-	sources, err := c.server.broker.Sources(contextOfWork(), source.Name, "", 1)
+	// Bypass the ACL, which may hide the source queues from this user. Only their existence is revealed.
+	sources, err := req.server.broker.Sources(uncancelable(), source.Name, "", 1)
 	if err != nil {
 		return err
 	}
@@ -113,7 +112,7 @@ func startMessageMoveTask(c *call) error {
 		return fail(faultInvalidParameter, "Source queue must be configured as a Dead Letter Queue.")
 	}
 	if p.destination != nil {
-		destination, err := c.moveQueue(p.destination, "DestinationArn")
+		destination, err := req.moveQueue(p.destination, "DestinationArn")
 		if err != nil {
 			return err
 		}
@@ -122,18 +121,17 @@ func startMessageMoveTask(c *call) error {
 		}
 		o.Destination = destination.Name
 	}
-	t, err := c.client.StartMove(contextOfWork(), o)
+	t, err := req.client.StartMove(uncancelable(), o)
 	if err != nil {
-		return noQueueIs(err, "SourceArn")
+		return mapNoQueue(err, "SourceArn")
 	}
-	c.answer.open(action)
-	c.answer.plainField("TaskHandle", c.server.moveHandle(&t))
-	c.answer.close(action, c.id())
+	req.response.open(action)
+	req.response.plainField("TaskHandle", req.server.moveHandle(&t))
+	req.response.close(action, req.id())
 	return nil
 }
 
-// checkMove refuses a destination that the core would refuse without telling why
-// in the words of SQS.
+// checkMove repeats the core's checks of the destination in order to return AWS's error messages.
 func checkMove(source, destination *core.Queue) error {
 	switch {
 	case source.Name == destination.Name:
@@ -144,20 +142,19 @@ func checkMove(source, destination *core.Queue) error {
 	return nil
 }
 
-// moveHandle is what names a task to clients: base64 of a JSON object, as on AWS.
+// moveHandle returns the TaskHandle for t: a base64-encoded JSON object, as on AWS.
 func (s *Server) moveHandle(t *core.MoveTask) string {
 	b := append([]byte(nil), `{"taskId":"`+taskID(t.ID)+`","sourceArn":`...)
 	b = appendQuoted(b, bytesOf(s.arn(t.Source)))
 	return base64.StdEncoding.EncodeToString(append(b, '}'))
 }
 
-// taskID returns the number of a task in the form of a UUID, which clients expect.
+// taskID formats a task number as a UUID, which clients expect.
 func taskID(id core.Seq) string {
 	return fmt.Sprintf("%08x-0000-8000-8000-%012x", id>>48, id&(1<<48-1))
 }
 
-// parseTaskID returns the number in a UUID: 0, which no task has, if it is not of
-// taskID.
+// parseTaskID is the inverse of taskID. For any other well-formed UUID it returns 0, which matches no task.
 func parseTaskID(s string) (id core.Seq, ok bool) {
 	b, err := hex.DecodeString(strings.ReplaceAll(s, "-", ""))
 	if err != nil || len(b) != 16 {
@@ -170,10 +167,10 @@ func parseTaskID(s string) (id core.Seq, ok bool) {
 	return id, true
 }
 
-// maxMoveHandle bounds a handle, in bytes: that of the longest name is shorter.
+// maxMoveHandle is the maximum size of a TaskHandle in bytes, enough for the longest queue name.
 const maxMoveHandle = 1024
 
-// parseMoveHandle returns the ARN and the task that a handle names.
+// parseMoveHandle extracts the source ARN and task number from a TaskHandle.
 func parseMoveHandle(handle text) (source text, id core.Seq, err error) {
 	wrong := fail(faultInvalidParameter, "Value for parameter TaskHandle is invalid.")
 	if len(handle) > maxMoveHandle {
@@ -197,35 +194,35 @@ func parseMoveHandle(handle text) (source text, id core.Seq, err error) {
 	return text(h.Source), id, nil
 }
 
-func cancelMessageMoveTask(c *call) error {
+func cancelMessageMoveTask(req *request) error {
 	const action = "CancelMessageMoveTask"
-	if c.params.move.handle == nil {
+	if req.params.move.handle == nil {
 		return missing("TaskHandle")
 	}
-	arn, id, err := parseMoveHandle(c.params.move.handle)
+	arn, id, err := parseMoveHandle(req.params.move.handle)
 	if err != nil {
 		return err
 	}
-	source, err := c.moveQueue(arn, "SourceArn")
+	source, err := req.moveQueue(arn, "SourceArn")
 	if err != nil {
 		return err
 	}
-	moved, err := c.client.CancelMove(contextOfWork(), source.Name, id)
+	moved, err := req.client.CancelMove(uncancelable(), source.Name, id)
 	if err != nil {
-		return noQueueIs(err, "SourceArn")
+		return mapNoQueue(err, "SourceArn")
 	}
-	c.answer.open(action)
-	c.answer.intField("ApproximateNumberOfMessagesMoved", moved)
-	c.answer.close(action, c.id())
+	req.response.open(action)
+	req.response.intField("ApproximateNumberOfMessagesMoved", moved)
+	req.response.close(action, req.id())
 	return nil
 }
 
-// maxMoveResults is how many tasks one answer lists.
+// maxMoveResults is the maximum number of tasks in a response.
 const maxMoveResults = core.MoveTasksKept
 
-func listMessageMoveTasks(c *call) error {
+func listMessageMoveTasks(req *request) error {
 	const action = "ListMessageMoveTasks"
-	p := &c.params
+	p := &req.params
 	if p.move.source == nil {
 		return missing("SourceArn")
 	}
@@ -236,46 +233,46 @@ func listMessageMoveTasks(c *call) error {
 		}
 		limit = int(p.maxResults.n)
 	}
-	source, err := c.moveQueue(p.move.source, "SourceArn")
+	source, err := req.moveQueue(p.move.source, "SourceArn")
 	if err != nil {
 		return err
 	}
-	tasks, err := c.client.MoveTasks(contextOfWork(), source.Name, limit)
+	tasks, err := req.client.MoveTasks(uncancelable(), source.Name, limit)
 	if err != nil {
-		return noQueueIs(err, "SourceArn")
+		return mapNoQueue(err, "SourceArn")
 	}
-	a := &c.answer
-	a.open(action)
-	a.beginList("Results")
+	w := &req.response
+	w.open(action)
+	w.beginList("Results")
 	for i := range tasks {
-		a.beginItem("ListMessageMoveTasksResultEntry")
-		c.writeMoveTask(&tasks[i])
-		a.endItem("ListMessageMoveTasksResultEntry")
+		w.beginItem("ListMessageMoveTasksResultEntry")
+		req.writeMoveTask(&tasks[i])
+		w.endItem("ListMessageMoveTasksResultEntry")
 	}
-	a.endList()
-	a.close(action, c.id())
+	w.endList()
+	w.close(action, req.id())
 	return nil
 }
 
-func (c *call) writeMoveTask(t *core.MoveTask) {
-	a := &c.answer
+func (req *request) writeMoveTask(t *core.MoveTask) {
+	w := &req.response
 	if t.State == core.MoveRunning {
-		a.plainField("TaskHandle", c.server.moveHandle(t))
+		w.plainField("TaskHandle", req.server.moveHandle(t))
 	}
-	a.plainField("Status", moveStatus(t.State))
-	a.field("SourceArn", bytesOf(c.server.arn(t.Source)))
+	w.plainField("Status", moveStatus(t.State))
+	w.field("SourceArn", bytesOf(req.server.arn(t.Source)))
 	if t.Destination != "" {
-		a.field("DestinationArn", bytesOf(c.server.arn(t.Destination)))
+		w.field("DestinationArn", bytesOf(req.server.arn(t.Destination)))
 	}
 	if t.Rate > 0 {
-		a.intField("MaxNumberOfMessagesPerSecond", int64(t.Rate))
+		w.intField("MaxNumberOfMessagesPerSecond", int64(t.Rate))
 	}
-	a.intField("ApproximateNumberOfMessagesMoved", t.Moved)
-	a.intField("ApproximateNumberOfMessagesToMove", t.ToMove)
+	w.intField("ApproximateNumberOfMessagesMoved", t.Moved)
+	w.intField("ApproximateNumberOfMessagesToMove", t.ToMove)
 	if t.State == core.MoveFailed {
-		a.plainField("FailureReason", moveFailureCode(t.Failure))
+		w.plainField("FailureReason", moveFailureCode(t.Failure))
 	}
-	a.intField("StartedTimestamp", t.StartedAt)
+	w.intField("StartedTimestamp", t.StartedAt)
 }
 
 func moveStatus(s core.MoveState) string {
@@ -292,32 +289,31 @@ func moveStatus(s core.MoveState) string {
 	return "FAILED"
 }
 
-// moveFailureCode is the error code that AWS gives for a reason, or the nearest
-// that SQS has.
+// moveFailureCode returns AWS's FailureReason for f, or the closest SQS error code.
 func moveFailureCode(f core.MoveFailure) string {
 	switch f {
 	case core.MoveFailureNoDestination:
-		return faultNoQueue.wire().code
+		return faultNoQueue.info().code
 	case core.MoveFailureNoOrigin:
 		return "CouldNotDetermineMessageSource"
 	case core.MoveFailureKind:
-		return faultUnsupported.wire().code
+		return faultUnsupported.info().code
 	case core.MoveFailureFull:
-		return faultOverLimit.wire().code
+		return faultOverLimit.info().code
 	case core.MoveFailureTime:
-		return faultTimeout.wire().code
+		return faultTimeout.info().code
 	}
-	return faultInternal.wire().code
+	return faultInternal.info().code
 }
 
 // intField writes a number.
-func (a *answer) intField(name string, n int64) {
-	if a.xml {
-		a.tag(name)
-		a.b = strconv.AppendInt(a.b, n, 10)
-		a.endTag(name, "")
+func (w *responseWriter) intField(name string, n int64) {
+	if w.xml {
+		w.tag(name)
+		w.b = strconv.AppendInt(w.b, n, 10)
+		w.endTag(name, "")
 		return
 	}
-	a.key(name, "")
-	a.b = strconv.AppendInt(a.b, n, 10)
+	w.key(name, "")
+	w.b = strconv.AppendInt(w.b, n, 10)
 }

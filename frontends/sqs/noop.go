@@ -22,28 +22,28 @@ func NewNoop(o Options, written func() error) (*Server, error) {
 	s.handler = func(_ context.Context, rc *fasthttp.RequestCtx) {
 		target := rc.Request.Header.Peek("X-Amz-Target")
 		name := string(bytes.TrimPrefix(target, []byte(targetPrefix)))
-		c := s.calls.Get().(*call)
-		c.http = rc
-		c.setRequestID()
-		if err := c.answerCanned(name, canned, written); err != nil {
-			c.fail(asFailure(err))
+		req := s.requests.Get().(*request)
+		req.http = rc
+		req.beginResponse()
+		if err := req.answerCanned(name, canned, written); err != nil {
+			req.fail(asFailure(err))
 		}
-		c.finish()
-		c.reset()
-		s.calls.Put(c)
+		req.finish()
+		req.reset()
+		s.requests.Put(req)
 	}
 	return s, nil
 }
 
 // answerCanned reads the body, as every server has to, and does not decode it.
-func (c *call) answerCanned(name string, canned map[string]string, written func() error) error {
-	if err := c.readBody(); err != nil {
+func (req *request) answerCanned(name string, canned map[string]string, written func() error) error {
+	if err := req.readBody(); err != nil {
 		return err
 	}
 	if name == "CreateQueue" || name == "GetQueueUrl" {
-		return c.answerQueueURL(name, "noop")
+		return req.writeQueueURL(name, "noop")
 	}
-	body, ok := canned[cannedName(name, c.body)]
+	body, ok := canned[cannedName(name, req.body)]
 	if !ok {
 		return fail(faultUnknownAction, "The action %s is not supported by this server.", name)
 	}
@@ -52,7 +52,7 @@ func (c *call) answerCanned(name string, canned map[string]string, written func(
 			return err
 		}
 	}
-	c.answer.b = append(c.answer.b, body...)
+	req.response.b = append(req.response.b, body...)
 	return nil
 }
 

@@ -1,29 +1,29 @@
 package sqs
 
-// Bounds on what a decoder keeps of a request. What is beyond them is counted
-// where the count is part of an error, and else refused.
+// Limits on decoded request data. Excess items are counted if the error message needs the count, and rejected
+// otherwise.
 const (
 	maxBatchEntries      = 10
 	maxMessageAttributes = 10
-	maxNames             = 1000 // of attributes, in one list of a request
-	maxPairs             = 64   // queue attributes or tags of a request: more than there are to set
+	maxNames             = 1000 // names in one list parameter
+	maxPairs             = 64   // queue attributes or tags; more than any valid request has
 )
 
-// integer is a number of a request. The zero value means absent.
+// integer is a numeric parameter. The zero value means absent.
 type integer struct {
-	n    int64 // at the ends of its range for what is beyond them
-	sent text  // as it was sent, for error texts
+	n   int64 // clamped to the int64 range
+	raw text  // original text, for error messages
 }
 
-func (i integer) isSet() bool { return i.sent != nil }
+func (i integer) isSet() bool { return i.raw != nil }
 
-// pair is a name and a value: a queue attribute or a tag.
+// pair is a queue attribute or a tag.
 type pair struct {
 	name, value text
-	index       int // in Query: what the list is ordered by
+	index       int // position in a numbered Query list
 }
 
-// attribute is a message attribute as it was sent.
+// attribute is a message attribute before validation.
 type attribute struct {
 	name     text
 	dataType text
@@ -33,7 +33,7 @@ type attribute struct {
 	index    int
 }
 
-// entry is one message to send, delete or change: of a batch, or the only one.
+// entry holds the parameters for sending, deleting or changing the visibility of one message.
 type entry struct {
 	id         text
 	body       text
@@ -50,8 +50,7 @@ type entry struct {
 	index          int
 }
 
-// params are the parameters of every action, as either protocol sent them.
-// Actions look at those that they have.
+// params is the union of all actions' parameters, independent of the protocol.
 type params struct {
 	queueURL   text
 	queueName  text
@@ -68,22 +67,22 @@ type params struct {
 	attributesSent bool
 	tags           []pair
 	tagCount       int
-	tagKeys        []text // nil: absent; so are the two below
+	tagKeys        []text // nil if absent, as are accounts and grants
 	accounts       []text // AWSAccountIds
-	grants         []text // Actions, of AddPermission
+	grants         []text // Actions parameter of AddPermission
 	label          text
-	showInvisible  bool // of a peek
+	showInvisible  bool // used by the peek endpoint
 	showDelayed    bool
 	names          []text // AttributeNames and MessageSystemAttributeNames
 	messageNames   []text // MessageAttributeNames
 
-	one        entry // of the actions that are no batch
+	one        entry // the single entry of a non-batch action
 	entries    []entry
 	entryCount int
 }
 
-// reset empties p for the next request and keeps its slices. It zeroes what they
-// hold, so that a pooled call does not hold on to the buffers of a request.
+// reset clears p for reuse, keeping slice capacity. Elements are zeroed so that a pooled request does not
+// retain old buffers.
 func (p *params) reset() {
 	one, entries := p.one, p.entries
 	one.reset()
@@ -91,13 +90,13 @@ func (p *params) reset() {
 		entries[i].reset()
 	}
 	if cap(entries) > 2*maxBatchEntries {
-		entries = nil // Query keeps all entries until they are counted
+		entries = nil // the Query decoder also stores entries beyond the batch limit
 	}
 	*p = params{
-		attributes:   emptied(p.attributes, maxPairs),
-		tags:         emptied(p.tags, maxPairs),
-		names:        emptied(p.names, maxPairs),
-		messageNames: emptied(p.messageNames, maxPairs),
+		attributes:   resetSlice(p.attributes, maxPairs),
+		tags:         resetSlice(p.tags, maxPairs),
+		names:        resetSlice(p.names, maxPairs),
+		messageNames: resetSlice(p.messageNames, maxPairs),
 		one:          one,
 		entries:      entries[:0],
 	}
@@ -105,13 +104,13 @@ func (p *params) reset() {
 
 func (e *entry) reset() {
 	*e = entry{
-		attributes: emptied(e.attributes, 2*maxMessageAttributes),
-		system:     emptied(e.system, 2*maxMessageAttributes),
+		attributes: resetSlice(e.attributes, 2*maxMessageAttributes),
+		system:     resetSlice(e.system, 2*maxMessageAttributes),
 	}
 }
 
-// emptied returns s without elements, dropped if it has grown beyond keep.
-func emptied[T any](s []T, keep int) []T {
+// resetSlice zeroes and truncates s, or returns nil if its capacity exceeds keep.
+func resetSlice[T any](s []T, keep int) []T {
 	if cap(s) > keep {
 		return nil
 	}
@@ -119,7 +118,7 @@ func emptied[T any](s []T, keep int) []T {
 	return s[:0]
 }
 
-// addEntry returns a fresh entry at the end of p.entries.
+// addEntry appends an entry to p.entries and returns it.
 func (p *params) addEntry() *entry {
 	if n := len(p.entries); n < cap(p.entries) {
 		p.entries = p.entries[:n+1]

@@ -6,21 +6,20 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// peekPath is where LocalStack shows the messages of a queue without receiving
-// them: as the answer to a ReceiveMessage, which is the only action there. The
-// queue is named by QueueUrl, or by region, account and name behind the path.
+// peekPath is LocalStack's endpoint for viewing messages without receiving them. It supports only
+// ReceiveMessage. The queue is given by QueueUrl or by the path suffix /REGION/ACCOUNT/NAME.
 const peekPath = "/_aws/sqs/messages"
 
 const peekedAction = "ReceiveMessage"
 
-// peekedHandle stands where a receipt handle would: nobody holds the message.
+// peekedHandle is the placeholder receipt handle of peeked messages.
 const peekedHandle = "SQS/BACKDOOR/ACCESS"
 
-// Bounds of a peek. Bodies in one answer are bounded like those of a receive.
+// Peek limits. The total body size is limited by maxReceiveBytes.
 const (
-	maxPeekMessages = 1000   // shown
-	maxPeekRead     = 10_000 // read, with those that are not shown
-	maxPeekPage     = 32     // read at a time, with the queue locked
+	maxPeekMessages = 1000   // messages returned
+	maxPeekRead     = 10_000 // messages scanned, including those filtered out
+	maxPeekPage     = 32     // messages read per acquisition of the queue lock
 )
 
 func isPeekPath(path []byte) bool {
@@ -28,46 +27,46 @@ func isPeekPath(path []byte) bool {
 	return ok && (len(rest) == 0 || rest[0] == '/')
 }
 
-// peekAction returns what an action is at the path of peeks.
+// peekAction returns the action that replaces a at peekPath.
 func peekAction(a action) action {
 	if a.name == peekedAction {
 		return action{name: "PeekMessages", run: peekMessages}
 	}
-	return action{name: a.name, run: func(*call) error { return notValidHere(a.name) }}
+	return action{name: a.name, run: func(*request) error { return notValidHere(a.name) }}
 }
 
-// peekMessages shows the messages that a receive would find, oldest first, and
-// with ShowInvisible and ShowDelayed also those that it would not.
-func peekMessages(c *call) error {
-	name, err := c.queueName()
+// peekMessages lists visible messages, oldest first. ShowInvisible adds in-flight messages and ShowDelayed
+// adds delayed ones.
+func peekMessages(req *request) error {
+	name, err := req.queueName()
 	if err != nil {
 		return err
 	}
-	q, err := c.client.Queue(contextOfWork(), name)
+	q, err := req.client.Queue(uncancelable(), name)
 	if err != nil {
 		return err
 	}
-	c.params.messageNames = append(c.params.messageNames[:0], text("All"))
-	a := &c.answer
-	a.single = true // as LocalStack has it
-	a.open(peekedAction)
+	req.params.messageNames = append(req.params.messageNames[:0], text("All"))
+	w := &req.response
+	w.single = true // matches LocalStack
+	w.open(peekedAction)
 	shown, size := 0, 0
 	var pos core.PeekPos
 	for read := 0; read < maxPeekRead; read += maxPeekPage {
-		page, next, err := c.client.Peek(contextOfWork(), name, pos, maxPeekPage)
+		page, next, err := req.client.Peek(uncancelable(), name, pos, maxPeekPage)
 		if err != nil {
 			return err
 		}
 		for i := range page {
 			p := &page[i]
-			if shown == maxPeekMessages || size > maxReceiveBytes || !c.isShown(&q, p) {
+			if shown == maxPeekMessages || size > maxReceiveBytes || !req.peekIncludes(&q, p) {
 				continue
 			}
 			if shown == 0 {
-				a.beginList("Messages")
+				w.beginList("Messages")
 			}
 			d := core.Delivery{Stored: p.Stored, State: p.State}
-			c.writeMessage(&d, nameAll, q.Config.Kind == core.KindFIFO)
+			req.writeMessage(&d, nameAll, q.Config.Kind == core.KindFIFO)
 			shown, size = shown+1, size+len(p.Body)
 		}
 		if next == pos || shown == maxPeekMessages || size > maxReceiveBytes {
@@ -76,24 +75,24 @@ func peekMessages(c *call) error {
 		pos = next
 	}
 	if shown > 0 {
-		a.endList()
+		w.endList()
 	} else {
-		a.emptyList("Messages")
+		w.emptyList("Messages")
 	}
-	a.close(peekedAction, c.id())
+	w.close(peekedAction, req.id())
 	return nil
 }
 
-// isShown tells whether a peek shows p, a message of q.
-func (c *call) isShown(q *core.Queue, p *core.Peeked) bool {
-	now := c.server.now()
+// peekIncludes reports whether p passes the peek request's filters.
+func (req *request) peekIncludes(q *core.Queue, p *core.Peeked) bool {
+	now := req.server.now()
 	expires := p.EnqueuedAt + q.Config.Retention.Milliseconds()
 	switch {
 	case p.ExpiresAt > 0 && p.ExpiresAt <= now, q.Config.Retention > 0 && expires <= now:
 		return false
 	case p.InFlight:
-		return c.params.showInvisible
-	case p.State.Receives > 0 || c.params.showDelayed:
+		return req.params.showInvisible
+	case p.State.Receives > 0 || req.params.showDelayed:
 		return true
 	}
 	if q.Config.Kind == core.KindFIFO {

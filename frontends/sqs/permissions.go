@@ -11,7 +11,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Bounds of a policy, of its statements, and of what AddPermission adds to it.
+// Limits on policies, their statements and AddPermission.
 const (
 	maxPolicyBytes      = 8192
 	maxPolicyStatements = 20
@@ -23,7 +23,7 @@ const (
 
 const textPolicyBytes = "Submitted policy is over max allowed size."
 
-// checkPolicy checks the form and the size of a policy.
+// checkPolicy validates a policy's structure and size.
 func checkPolicy(document string) error {
 	if len(document) > maxPolicyBytes {
 		return fail(faultOverLimit, textPolicyBytes)
@@ -46,11 +46,11 @@ func checkPolicy(document string) error {
 	return nil
 }
 
-// checkStatement checks the form and the size of a statement of a policy.
+// checkStatement validates a policy statement's structure and size.
 func checkStatement(statement jsontext.Value) error {
 	var s struct {
 		Action    oneOrMore
-		Principal jsontext.Value // or "*"
+		Principal jsontext.Value // an object or "*"
 		Condition map[string]map[string]jsontext.Value
 	}
 	if err := json.Unmarshal(statement, &s); err != nil {
@@ -72,7 +72,7 @@ func checkStatement(statement jsontext.Value) error {
 		return fail(faultOverLimit, tooMany, len(s.Action), "actions", maxGrants)
 	case conditions > maxConditions:
 		return fail(faultOverLimit, tooMany, conditions, "conditions", maxConditions)
-	case len(principals["AWS"]) > maxPrincipals: // told in another way than the others
+	case len(principals["AWS"]) > maxPrincipals: // AWS uses a different error code for this limit
 		return fail(faultInvalidAttributeValue, "Invalid value for the parameter "+tooMany+".", len(principals["AWS"]), "principals", maxPrincipals)
 	}
 	return nil
@@ -90,24 +90,23 @@ func (l *oneOrMore) UnmarshalJSON(b []byte) error {
 	return json.Unmarshal(b, &(*l)[0])
 }
 
-// addPermission adds a statement to the policy. Like the rest of a policy it is
-// kept and shown, not enforced.
-func addPermission(c *call) error {
-	q, err := c.queue()
+// addPermission adds a statement to the queue's policy. Policies are stored and returned but not enforced.
+func addPermission(req *request) error {
+	q, err := req.queue()
 	if err != nil {
 		return err
 	}
-	if err := c.checkPermission(); err != nil {
+	if err := req.checkPermission(); err != nil {
 		return err
 	}
-	s := c.statement(q.Name)
-	_, err = c.client.Configure(contextOfWork(), q.Name, func(cfg *core.QueueConfig) error {
-		p, err := c.policyOf(cfg, q.Name)
+	s := req.statement(q.Name)
+	_, err = req.client.Configure(uncancelable(), q.Name, func(cfg *core.QueueConfig) error {
+		p, err := req.policyOf(cfg, q.Name)
 		if err != nil {
 			return err
 		}
-		if slices.ContainsFunc(p.statements, c.isLabelled) {
-			return invalid(c.params.label, "Label", "Already exists.")
+		if slices.ContainsFunc(p.statements, req.hasLabel) {
+			return invalid(req.params.label, "Label", "Already exists.")
 		}
 		p.statements = append(p.statements, s)
 		document := p.encode()
@@ -117,55 +116,54 @@ func addPermission(c *call) error {
 		case len(document) > maxPolicyBytes:
 			return fail(faultOverLimit, textPolicyBytes)
 		}
-		keep(cfg, attrPolicy, document)
+		storeAttribute(cfg, attrPolicy, document)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	c.answer.void("AddPermission", c.id())
+	req.response.void("AddPermission", req.id())
 	return nil
 }
 
-// removePermission takes the statement with the label out of the policy, which
-// goes with its last one.
-func removePermission(c *call) error {
-	q, err := c.queue()
+// removePermission removes the statement with the given label, and the policy itself if it becomes empty.
+func removePermission(req *request) error {
+	q, err := req.queue()
 	if err != nil {
 		return err
 	}
-	if len(c.params.label) == 0 {
+	if len(req.params.label) == 0 {
 		return missing("Label")
 	}
-	_, err = c.client.Configure(contextOfWork(), q.Name, func(cfg *core.QueueConfig) error {
-		p, err := c.policyOf(cfg, q.Name)
+	_, err = req.client.Configure(uncancelable(), q.Name, func(cfg *core.QueueConfig) error {
+		p, err := req.policyOf(cfg, q.Name)
 		if err != nil {
 			return err
 		}
 		before := len(p.statements)
-		p.statements = slices.DeleteFunc(p.statements, c.isLabelled)
+		p.statements = slices.DeleteFunc(p.statements, req.hasLabel)
 		switch {
 		case before == 0:
-			return invalid(c.params.label, "Label", "can't find label.")
+			return invalid(req.params.label, "Label", "can't find label.")
 		case len(p.statements) == before:
-			return invalid(c.params.label, "Label", "can't find label on existing policy.")
+			return invalid(req.params.label, "Label", "can't find label on existing policy.")
 		case len(p.statements) == 0:
 			delete(cfg.Attributes, attrPolicy)
 		default:
-			keep(cfg, attrPolicy, p.encode())
+			storeAttribute(cfg, attrPolicy, p.encode())
 		}
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	c.answer.void("RemovePermission", c.id())
+	req.response.void("RemovePermission", req.id())
 	return nil
 }
 
 // checkPermission checks the parameters of AddPermission.
-func (c *call) checkPermission() error {
-	p := &c.params
+func (req *request) checkPermission() error {
+	p := &req.params
 	switch {
 	case len(p.label) == 0:
 		return missing("Label")
@@ -181,7 +179,7 @@ func (c *call) checkPermission() error {
 		return badPrincipal("")
 	}
 	for _, grant := range p.grants {
-		if err := c.checkGrant(grant.view()); err != nil {
+		if err := req.checkGrant(grant.view()); err != nil {
 			return err
 		}
 	}
@@ -197,38 +195,38 @@ func badPrincipal(account string) error {
 	return invalid(text("["+account+"]"), "PrincipalId", "Unable to verify.")
 }
 
-// checkGrant tells whether an action may be granted to others. That of a batch
-// goes with its single one.
-func (c *call) checkGrant(action string) error {
+// checkGrant returns an error unless the action can be granted to other accounts. Batch actions are covered
+// by their single-message forms and cannot be named.
+func (req *request) checkGrant(action string) error {
 	switch action {
 	case "*", "ChangeMessageVisibility", "DeleteMessage", "GetQueueAttributes", "GetQueueUrl",
 		"ListDeadLetterSourceQueues", "PurgeQueue", "ReceiveMessage", "SendMessage":
 		return nil
 	}
 	reason := "Please refer to the appropriate WSDL for a list of valid actions."
-	if _, ok := c.server.actions[action]; ok && !strings.HasSuffix(action, "Batch") {
+	if _, ok := req.server.actions[action]; ok && !strings.HasSuffix(action, "Batch") {
 		reason = "Only the queue owner is allowed to invoke this action."
 	}
 	return invalid(text("SQS:"+action), "ActionName", reason)
 }
 
-// statement returns the statement that AddPermission asks for.
-func (c *call) statement(queue string) jsontext.Value {
-	accounts := each(c.params.accounts, func(id string) string { return "arn:aws:iam::" + id + ":root" })
-	grants := each(c.params.grants, func(action string) string { return "SQS:" + action })
+// statement builds the policy statement for an AddPermission request.
+func (req *request) statement(queue string) jsontext.Value {
+	accounts := mapUnique(req.params.accounts, func(id string) string { return "arn:aws:iam::" + id + ":root" })
+	grants := mapUnique(req.params.grants, func(action string) string { return "SQS:" + action })
 	b := append([]byte(nil), `{"Sid":`...)
-	b = appendQuoted(b, c.params.label)
+	b = appendQuoted(b, req.params.label)
 	b = append(b, `,"Effect":"Allow","Principal":{"AWS":`...)
 	b = appendOneOrMore(b, accounts)
 	b = append(b, `},"Action":`...)
 	b = appendOneOrMore(b, grants)
 	b = append(b, `,"Resource":`...)
-	b = appendQuoted(b, bytesOf(c.server.arn(queue)))
+	b = appendQuoted(b, bytesOf(req.server.arn(queue)))
 	return append(b, '}')
 }
 
-// each returns what f makes of each value, without repetitions.
-func each(values []text, f func(string) string) (out []string) {
+// mapUnique applies f to each value and drops duplicate results.
+func mapUnique(values []text, f func(string) string) (out []string) {
 	for _, v := range values {
 		if s := f(v.view()); !slices.Contains(out, s) {
 			out = append(out, s)
@@ -249,15 +247,15 @@ func appendOneOrMore(b []byte, values []string) []byte {
 	return append(b, ']')
 }
 
-// isLabelled tells whether a statement of a policy has the label of the request.
-func (c *call) isLabelled(statement jsontext.Value) bool {
+// hasLabel reports whether the statement's Sid equals the request's label.
+func (req *request) hasLabel(statement jsontext.Value) bool {
 	var s struct{ Sid string }
-	return json.Unmarshal(statement, &s) == nil && s.Sid == c.params.label.view()
+	return json.Unmarshal(statement, &s) == nil && s.Sid == req.params.label.view()
 }
 
 // policy is a policy document.
 type policy struct {
-	head       []policyMember // all but the statements, in their order
+	head       []policyMember // all members except Statement, in document order
 	statements []jsontext.Value
 }
 
@@ -266,12 +264,11 @@ type policyMember struct {
 	value jsontext.Value
 }
 
-// policyOf returns the policy in cfg, of the queue called name; one without
-// statements if there is none.
-func (c *call) policyOf(cfg *core.QueueConfig, name string) (*policy, error) {
+// policyOf parses the named queue's policy, or returns an empty policy if it has none.
+func (req *request) policyOf(cfg *core.QueueConfig, name string) (*policy, error) {
 	document := cfg.Attributes[attrPolicy]
 	if document == "" {
-		id := appendQuoted(nil, bytesOf(c.server.arn(name)+"/SQSDefaultPolicy"))
+		id := appendQuoted(nil, bytesOf(req.server.arn(name)+"/SQSDefaultPolicy"))
 		return &policy{head: []policyMember{{"Version", jsontext.Value(`"2008-10-17"`)}, {"Id", id}}}, nil
 	}
 	p, err := parsePolicy(document)
@@ -302,7 +299,7 @@ func parsePolicy(document string) (*policy, error) {
 			p.head = append(p.head, m)
 			continue
 		}
-		// A single statement may stand without its array.
+		// A single statement need not be wrapped in an array.
 		if value.Kind() == '{' {
 			p.statements = []jsontext.Value{bytes.Clone(value)}
 		} else if err := json.Unmarshal(value, &p.statements); err != nil {

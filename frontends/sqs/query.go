@@ -8,20 +8,17 @@ import (
 	"slices"
 )
 
-// maxQueryPairs bounds the parameters of a Query request. A full batch with ten
-// attributes for each message and every optional parameter has under 500.
+// maxQueryPairs limits the number of Query parameters. The largest valid batch has fewer than 500.
 const maxQueryPairs = 4096
 
-// Errors of the Query decoder.
+// Query decoding errors.
 var (
 	errQuerySyntax = errors.New("a percent sign is not followed by two hexadecimal digits")
 	errQueryPairs  = errors.New("there are too many parameters")
 )
 
-// decodeQuery reads parameters in the flat form of the Query protocol from a
-// query string or a form body, and adds them to what p holds. It returns the
-// value of Action. Parameters that it does not know are skipped; of two with
-// one name the last wins. sortQuery is called once all is read.
+// decodeQuery adds the parameters in a query string or form body to p and returns the value of Action.
+// Unknown parameters are skipped and the last duplicate wins. Call sortQuery after decoding all input.
 func decodeQuery(form []byte, a *arena, p *params, action text) (text, error) {
 	for pairs := 0; len(form) > 0; {
 		var field []byte
@@ -52,13 +49,12 @@ func decodeQuery(form []byte, a *arena, p *params, action text) (text, error) {
 	return action, nil
 }
 
-// unescapeQuery resolves %XX and +. The result is a view of b where there is
-// nothing to resolve.
+// unescapeQuery decodes %XX and +. If there are no escapes, the result aliases b.
 func unescapeQuery(b []byte, a *arena) (text, error) {
 	if bytes.IndexByte(b, '%') < 0 && bytes.IndexByte(b, '+') < 0 {
 		return text(b[:len(b):len(b)]), nil
 	}
-	dst := a.room(len(b))
+	dst := a.reserve(len(b))
 	for i := 0; i < len(b); i++ {
 		switch c := b[i]; c {
 		case '+':
@@ -80,15 +76,14 @@ func unescapeQuery(b []byte, a *arena) (text, error) {
 	return a.commit(dst), nil
 }
 
-// step splits the first name off a key such as "Attribute.1.Name".
-func step(key text) (name string, rest text) {
+// cutName splits off the first component of a key such as "Attribute.1.Name".
+func cutName(key text) (name string, rest text) {
 	head, tail, _ := bytes.Cut(key, []byte{'.'})
 	return text(head).view(), text(tail)
 }
 
-// number splits the index off the rest of a key. A key without one, such as
-// boto2's plain AttributeName, is the first of its list.
-func number(rest text) (index int, after text, ok bool) {
+// cutIndex splits off a leading list index. A missing index, as in boto2's plain AttributeName, is 0.
+func cutIndex(rest text) (index int, after text, ok bool) {
 	if len(rest) == 0 {
 		return 0, nil, true
 	}
@@ -105,22 +100,22 @@ func number(rest text) (index int, after text, ok bool) {
 	return index, text(tail), true
 }
 
-// set takes one parameter.
+// set stores one Query parameter.
 func (p *params) set(key, value text) error {
-	name, rest := step(key)
+	name, rest := cutName(key)
 	if len(rest) == 0 && p.setScalar(name, value) {
 		return nil
 	}
-	index, after, ok := number(rest)
+	index, after, ok := cutIndex(rest)
 	if !ok {
 		return nil
 	}
 	switch name {
 	case "Attribute":
-		setPair(at(&p.attributes, index), after, value)
+		setPair(elementAt(&p.attributes, index), after, value)
 		p.attributesSent = true
 	case "Tag":
-		setPair(at(&p.tags, index), after, value)
+		setPair(elementAt(&p.tags, index), after, value)
 	case "TagKey":
 		return addName(&p.tagKeys, value)
 	case "AWSAccountId":
@@ -139,7 +134,7 @@ func (p *params) set(key, value text) error {
 	return nil
 }
 
-// setScalar takes a parameter without an index and tells whether name is one.
+// setScalar stores an unindexed parameter and reports whether the name is known.
 func (p *params) setScalar(name string, value text) bool {
 	switch name {
 	case "QueueUrl":
@@ -166,7 +161,7 @@ func (p *params) setScalar(name string, value text) bool {
 		p.max, _ = parseInteger(value)
 	case "WaitTimeSeconds":
 		p.wait, _ = parseInteger(value)
-	case "DefaultVisibilityTimeout": // of the API of 2008, which kombu still sends
+	case "DefaultVisibilityTimeout": // from the 2008 API; kombu still sends it
 		p.attributes = append(p.attributes, pair{name: text("VisibilityTimeout"), value: value, index: -1})
 		p.attributesSent = true
 	default:
@@ -175,9 +170,9 @@ func (p *params) setScalar(name string, value text) bool {
 	return true
 }
 
-// set takes a parameter of one message to send, delete or change.
+// set stores a per-message Query parameter.
 func (e *entry) set(key, value text) {
-	name, rest := step(key)
+	name, rest := cutName(key)
 	switch name {
 	case "Id":
 		e.id = value
@@ -198,8 +193,8 @@ func (e *entry) set(key, value text) {
 		if name == "MessageSystemAttribute" {
 			list = &e.system
 		}
-		if index, after, ok := number(rest); ok {
-			setAttribute(at(list, index), after, value)
+		if index, after, ok := cutIndex(rest); ok {
+			setAttribute(elementAt(list, index), after, value)
 		}
 	}
 }
@@ -214,12 +209,12 @@ func setPair(p *pair, key, value text) {
 }
 
 func setAttribute(a *attribute, key, value text) {
-	name, rest := step(key)
+	name, rest := cutName(key)
 	switch name {
 	case "Name":
 		a.name = value
 	case "Value":
-		switch kind, _ := step(rest); kind {
+		switch kind, _ := cutName(rest); kind {
 		case "StringValue":
 			a.str = value
 		case "BinaryValue":
@@ -250,9 +245,9 @@ func (p *pair) number() *int      { return &p.index }
 func (a *attribute) number() *int { return &a.index }
 func (e *entry) number() *int     { return &e.index }
 
-// at returns the element with index, a new one if there is none. Parameters
-// come grouped as a rule, so that it is the last one.
-func at[T any, E indexed[T]](list *[]T, index int) E {
+// elementAt returns the element with the given index, appending it if necessary. It searches backward because
+// an element's parameters are usually adjacent.
+func elementAt[T any, E indexed[T]](list *[]T, index int) E {
 	for i := len(*list) - 1; i >= 0; i-- {
 		if e := E(&(*list)[i]); *e.number() == index {
 			return e
@@ -277,7 +272,7 @@ func (p *params) entryAt(index int) *entry {
 	return e
 }
 
-// sortQuery puts numbered lists in the order of their numbers and counts them.
+// sortQuery sorts numbered lists by index and records their lengths.
 func (p *params) sortQuery() {
 	slices.SortStableFunc(p.attributes, func(a, b pair) int { return cmp.Compare(a.index, b.index) })
 	slices.SortStableFunc(p.tags, func(a, b pair) int { return cmp.Compare(a.index, b.index) })

@@ -13,62 +13,60 @@ import (
 
 const textQueueName = "Can only include alphanumeric characters, hyphens, or underscores. 1 to 80 in length"
 
-// contextOfWork is the context of what is answered once it is durable: neither a
-// peer that hangs up nor a drain may leave it without its answer. The core ends
-// it by itself, with the commit or with the node.
-func contextOfWork() context.Context { return context.Background() }
+// uncancelable returns the context for core operations that must run to completion even if the client
+// disconnects or the server drains. They still return when the commit finishes or the engine stops.
+func uncancelable() context.Context { return context.Background() }
 
-// queue returns the queue that the request is about.
-func (c *call) queue() (core.Queue, error) {
-	name, err := c.queueName()
+// queue looks up the queue named by QueueUrl.
+func (req *request) queue() (core.Queue, error) {
+	name, err := req.queueName()
 	if err != nil {
 		return core.Queue{}, err
 	}
-	return c.queueNamed(name, c.server.options.AlwaysCreate)
+	return req.queueNamed(name, req.server.options.AlwaysCreate)
 }
 
-// queueOfSend returns the queue that the request sends to.
-func (c *call) queueOfSend() (core.Queue, error) {
-	name, err := c.queueName()
+// sendQueue looks up the destination of a send, creating it if auto-creation is enabled.
+func (req *request) sendQueue() (core.Queue, error) {
+	name, err := req.queueName()
 	if err != nil {
 		return core.Queue{}, err
 	}
-	return c.queueNamed(name, c.server.options.AutoCreate)
+	return req.queueNamed(name, req.server.options.AutoCreate)
 }
 
-// usedQueue returns the name of the queue whose messages the request receives,
-// deletes or changes. With AutoCreate it is there: a consumer whose broker has
-// forgotten the queue hears that its handle is not valid, and goes on.
-func (c *call) usedQueue() (string, error) {
-	name, err := c.queueName()
-	if err == nil && c.server.options.AutoCreate {
-		// Before the work, not after it has failed: a queue that is deleted under
-		// a long poll stays deleted.
-		_, err = c.queueNamed(name, true)
+// consumeQueue returns the queue name for a receive, delete or visibility change, creating the queue if
+// auto-creation is enabled. A consumer whose queue has disappeared then gets only an invalid-handle error and
+// can continue.
+func (req *request) consumeQueue() (string, error) {
+	name, err := req.queueName()
+	if err == nil && req.server.options.AutoCreate {
+		// Create it up front instead of after a failure, so that a queue deleted during a long poll stays
+		// deleted.
+		_, err = req.queueNamed(name, true)
 	}
 	return name, err
 }
 
-// queueNamed returns the queue of that name, which it may create.
-func (c *call) queueNamed(name string, create bool) (core.Queue, error) {
-	q, err := c.client.Queue(contextOfWork(), name)
+// queueNamed looks up a queue, creating it if it is missing and create is set.
+func (req *request) queueNamed(name string, create bool) (core.Queue, error) {
+	q, err := req.client.Queue(uncancelable(), name)
 	if errors.Is(err, core.ErrNoQueue) && create && validQueueName(name) {
-		return c.autoCreate(name)
+		return req.autoCreate(name)
 	}
 	return q, err
 }
 
-// autoCreate makes a queue that was used before anyone created it. Actions that
-// delete the queue, peek, or name queues by ARN do not come here: what they speak
-// of cannot be in a queue that is new.
-func (c *call) autoCreate(name string) (core.Queue, error) {
+// autoCreate creates a queue on first use. DeleteQueue, peeks and actions that take an ARN never do this,
+// because they are pointless on a new queue.
+func (req *request) autoCreate(name string) (core.Queue, error) {
 	var cfg core.QueueConfig
-	if c.server.options.NewQueue != nil {
-		cfg = c.server.options.NewQueue(name)
+	if req.server.options.NewQueue != nil {
+		cfg = req.server.options.NewQueue(name)
 	} else {
 		cfg = DefaultNewQueue(name)
 	}
-	q, _, err := c.client.Declare(contextOfWork(), name, cfg)
+	q, _, err := req.client.Declare(uncancelable(), name, cfg)
 	return q, err
 }
 
@@ -85,63 +83,62 @@ func DefaultNewQueue(name string) core.QueueConfig {
 	return cfg
 }
 
-func createQueue(c *call) error {
-	if err := c.checkNamed(); err != nil {
+func createQueue(req *request) error {
+	if err := req.checkNamed(); err != nil {
 		return err
 	}
-	name := string(c.params.queueName)
-	cfg, err := c.newConfig(name)
+	name := string(req.params.queueName)
+	cfg, err := req.newConfig(name)
 	if err != nil {
 		return err
 	}
-	q, err := c.client.Queue(contextOfWork(), name)
+	q, err := req.client.Queue(uncancelable(), name)
 	switch {
 	case errors.Is(err, core.ErrNoQueue):
-		if !c.server.options.RelaxedLimits && c.server.deleted.within(name, c.server.now()) {
+		if !req.server.options.RelaxedLimits && req.server.deleted.active(name, req.server.now()) {
 			return fail(faultQueueDeletedRecently, "You must wait 60 seconds after deleting a queue before you can create another with the same name.")
 		}
 		var created bool
-		if q, created, err = c.client.Declare(contextOfWork(), name, cfg); err == nil && !created {
-			err = c.compareConfig(&q, cfg) // someone else was first
+		if q, created, err = req.client.Declare(uncancelable(), name, cfg); err == nil && !created {
+			err = req.compareConfig(&q, cfg) // lost a race with another creator
 		}
 	case err == nil:
-		err = c.compareConfig(&q, cfg)
+		err = req.compareConfig(&q, cfg)
 	}
 	if err != nil {
 		return err
 	}
-	return c.answerQueueURL("CreateQueue", name)
+	return req.writeQueueURL("CreateQueue", name)
 }
 
-// checkNamed checks that the request has the name of a queue.
-func (c *call) checkNamed() error {
+// checkNamed returns an error if QueueName is missing or empty.
+func (req *request) checkNamed() error {
 	switch {
-	case c.params.queueName == nil:
+	case req.params.queueName == nil:
 		return invalidParameter("QueueName", "Must specify a queue name.")
-	case len(c.params.queueName) == 0:
+	case len(req.params.queueName) == 0:
 		return fail(faultInvalidParameter, "Queue name cannot be empty")
 	}
 	return nil
 }
 
-// newConfig returns the configuration that CreateQueue asks for.
-func (c *call) newConfig(name string) (core.QueueConfig, error) {
-	kind, err := c.wantedKind(name)
+// newConfig builds the configuration for a CreateQueue request.
+func (req *request) newConfig(name string) (core.QueueConfig, error) {
+	kind, err := req.requestedKind(name)
 	if err != nil {
 		return core.QueueConfig{}, err
 	}
 	cfg := core.DefaultQueueConfig(kind)
-	if err := c.applyAttributes(&cfg, name, true); err != nil {
+	if err := req.applyAttributes(&cfg, name, true); err != nil {
 		return cfg, err
 	}
-	return cfg, c.addTags(&cfg, name)
+	return cfg, req.addTags(&cfg, name)
 }
 
-// wantedKind finds out whether a FIFO queue is asked for, and checks the name by
-// it.
-func (c *call) wantedKind(name string) (core.QueueKind, error) {
+// requestedKind returns the queue kind selected by FifoQueue and validates the name for that kind.
+func (req *request) requestedKind(name string) (core.QueueKind, error) {
 	isFIFO := false
-	for _, a := range c.params.attributes {
+	for _, a := range req.params.attributes {
 		if a.name.view() != attrFIFOQueue {
 			continue
 		}
@@ -165,19 +162,18 @@ func (c *call) wantedKind(name string) (core.QueueKind, error) {
 	return core.KindStandard, nil
 }
 
-// compareConfig refuses to create a queue that exists with other values of the
-// attributes or tags that were given. A queue that was not made by SQS may be of
-// the other kind than its name says.
-func (c *call) compareConfig(present *core.Queue, wanted core.QueueConfig) error {
+// compareConfig returns QueueAlreadyExists if the existing queue differs in any requested attribute or tag.
+// It also compares the kind, because the name of a queue created outside SQS need not match its kind.
+func (req *request) compareConfig(present *core.Queue, wanted core.QueueConfig) error {
 	const different = "A queue already exists with the same name and a different value for %s"
 	if (present.Config.Kind == core.KindFIFO) != (wanted.Kind == core.KindFIFO) {
 		return fail(faultQueueExists, different, "attribute "+attrFIFOQueue)
 	}
 	w := core.Queue{Name: present.Name, Config: wanted}
-	for _, a := range c.params.attributes {
+	for _, a := range req.params.attributes {
 		name := a.name.view()
-		asked, _ := c.server.attribute(&w, nil, name)
-		if is, _ := c.server.attribute(present, nil, name); is != asked && !sameDocument(is, asked) {
+		asked, _ := req.server.attribute(&w, nil, name)
+		if is, _ := req.server.attribute(present, nil, name); is != asked && !sameDocument(is, asked) {
 			return fail(faultQueueExists, different, "attribute "+name)
 		}
 	}
@@ -189,14 +185,14 @@ func (c *call) compareConfig(present *core.Queue, wanted core.QueueConfig) error
 	return nil
 }
 
-// sameDocument tells whether two JSON objects, such as policies, say the same.
+// sameDocument reports whether two JSON objects, such as policies, are equivalent.
 func sameDocument(a, b string) bool {
 	v, w := documentOf(a), documentOf(b)
 	return v != nil && reflect.DeepEqual(v, w)
 }
 
-// documentOf returns the members of a JSON object, nil if s is none. The labels in a
-// policy are left out: they grant nothing.
+// documentOf parses a JSON object for comparison, or returns nil if s is not one. Statement IDs are removed
+// because they do not affect a policy's meaning.
 func documentOf(s string) map[string]any {
 	var d map[string]any
 	if err := json.Unmarshal([]byte(s), &d); err != nil {
@@ -214,97 +210,97 @@ func documentOf(s string) map[string]any {
 	return d
 }
 
-func (c *call) answerQueueURL(action, name string) error {
-	c.answer.open(action)
-	c.answer.field("QueueUrl", bytesOf(c.queueURL(name)))
-	c.answer.close(action, c.id())
+func (req *request) writeQueueURL(action, name string) error {
+	req.response.open(action)
+	req.response.field("QueueUrl", bytesOf(req.queueURL(name)))
+	req.response.close(action, req.id())
 	return nil
 }
 
-func getQueueURL(c *call) error {
-	p := &c.params
-	if err := c.checkNamed(); err != nil {
+func getQueueURL(req *request) error {
+	p := &req.params
+	if err := req.checkNamed(); err != nil {
 		return err
 	}
 	name := string(p.queueName)
-	if !validQueueName(name) || !c.isOurs(p.owner) {
+	if !validQueueName(name) || !req.matchesAccount(p.owner) {
 		return core.ErrNoQueue
 	}
-	if _, err := c.queueNamed(name, c.server.options.AlwaysCreate); err != nil {
+	if _, err := req.queueNamed(name, req.server.options.AlwaysCreate); err != nil {
 		return err
 	}
-	return c.answerQueueURL("GetQueueUrl", name)
+	return req.writeQueueURL("GetQueueUrl", name)
 }
 
-func deleteQueue(c *call) error {
-	name, err := c.queueName()
+func deleteQueue(req *request) error {
+	name, err := req.queueName()
 	if err != nil {
 		return err
 	}
-	if err := c.client.Delete(contextOfWork(), name); err != nil {
+	if err := req.client.Delete(uncancelable(), name); err != nil {
 		return err
 	}
-	c.server.purged.forget(name)
-	if !c.server.options.RelaxedLimits {
-		c.server.deleted.mark(name, c.server.now())
+	req.server.purged.forget(name)
+	if !req.server.options.RelaxedLimits {
+		req.server.deleted.start(name, req.server.now())
 	}
-	c.answer.void("DeleteQueue", c.id())
+	req.response.void("DeleteQueue", req.id())
 	return nil
 }
 
-func purgeQueue(c *call) error {
-	q, err := c.queue()
+func purgeQueue(req *request) error {
+	q, err := req.queue()
 	if err != nil {
 		return err
 	}
-	if !c.server.options.RelaxedLimits && !c.server.purged.mark(q.Name, c.server.now()) {
+	if !req.server.options.RelaxedLimits && !req.server.purged.start(q.Name, req.server.now()) {
 		return fail(faultPurgeInProgress, "Only one PurgeQueue operation on %s is allowed every 60 seconds.", q.Name)
 	}
-	if err := c.client.Purge(contextOfWork(), q.Name); err != nil {
-		c.server.purged.forget(q.Name)
+	if err := req.client.Purge(uncancelable(), q.Name); err != nil {
+		req.server.purged.forget(q.Name)
 		return err
 	}
-	c.answer.void("PurgeQueue", c.id())
+	req.response.void("PurgeQueue", req.id())
 	return nil
 }
 
-func getQueueAttributes(c *call) error {
-	q, err := c.queue()
+func getQueueAttributes(req *request) error {
+	q, err := req.queue()
 	if err != nil {
 		return err
 	}
-	names, err := c.attributeNames()
+	names, err := req.attributeNames()
 	if err != nil {
 		return err
 	}
 	var stats *core.QueueStats
 	for _, name := range names {
 		if isCount(name) && stats == nil {
-			s, err := c.client.Stats(contextOfWork(), q.Name)
+			s, err := req.client.Stats(uncancelable(), q.Name)
 			if err != nil {
 				return err
 			}
 			stats = &s
 		}
 	}
-	a := &c.answer
-	a.open("GetQueueAttributes")
-	start := a.beginMap("Attributes")
+	w := &req.response
+	w.open("GetQueueAttributes")
+	start := w.beginMap("Attributes")
 	for _, name := range names {
-		if value, ok := c.server.attribute(&q, stats, name); ok {
-			a.member("Attribute", name, bytesOf(value))
+		if value, ok := req.server.attribute(&q, stats, name); ok {
+			w.member("Attribute", name, bytesOf(value))
 		}
 	}
-	a.endMap(start)
-	a.close("GetQueueAttributes", c.id())
+	w.endMap(start)
+	w.close("GetQueueAttributes", req.id())
 	return nil
 }
 
-// attributeNames returns the names that are asked for, each once, All resolved.
-func (c *call) attributeNames() ([]string, error) {
+// attributeNames returns the distinct requested attribute names, expanding All.
+func (req *request) attributeNames() ([]string, error) {
 	all := attributeList()
 	wanted := make([]bool, len(all))
-	for _, n := range c.params.names {
+	for _, n := range req.params.names {
 		known := false
 		for i, name := range all {
 			if n.view() == "All" || n.view() == name {
@@ -324,29 +320,29 @@ func (c *call) attributeNames() ([]string, error) {
 	return names, nil
 }
 
-func setQueueAttributes(c *call) error {
-	q, err := c.queue()
+func setQueueAttributes(req *request) error {
+	q, err := req.queue()
 	if err != nil {
 		return err
 	}
 	switch {
-	case !c.params.attributesSent:
+	case !req.params.attributesSent:
 		return missing("Attributes")
-	case len(c.params.attributes) == 0:
+	case len(req.params.attributes) == 0:
 		return missing("Attribute.Name")
 	}
-	// Checked against a copy first: the dead-letter queue must be looked up,
-	// which Configure's function may not do.
+	// Validate against a copy first: that looks up the dead-letter queue, which a Configure callback must not
+	// do.
 	cfg := q.Config
-	if err := c.applyAttributes(&cfg, q.Name, false); err != nil {
+	if err := req.applyAttributes(&cfg, q.Name, false); err != nil {
 		return err
 	}
-	_, err = c.client.Configure(contextOfWork(), q.Name, func(cfg *core.QueueConfig) error {
-		return c.setAttributes(cfg, false)
+	_, err = req.client.Configure(uncancelable(), q.Name, func(cfg *core.QueueConfig) error {
+		return req.setAttributes(cfg, false)
 	})
 	if err != nil {
 		return err
 	}
-	c.answer.void("SetQueueAttributes", c.id())
+	req.response.void("SetQueueAttributes", req.id())
 	return nil
 }

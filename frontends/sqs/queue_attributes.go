@@ -11,7 +11,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// The attributes of a queue.
+// Queue attribute names.
 const (
 	attrPolicy            = "Policy"
 	attrVisibility        = "VisibilityTimeout"
@@ -34,11 +34,10 @@ const (
 	attrThroughput        = "FifoThroughputLimit"
 	attrRedriveAllow      = "RedriveAllowPolicy"
 	attrManagedEncryption = "SqsManagedSseEnabled"
-	attrPublishTopic      = "PublishTopic" // not of AWS: core.Routes.PublishTopic
+	attrPublishTopic      = "PublishTopic" // extension to AWS; see core.Routes.PublishTopic
 )
 
-// attributeList lists the attributes of a queue in the order of the API
-// reference, and those that AWS does not have.
+// attributeList returns all queue attributes in API reference order, followed by extensions.
 func attributeList() []string {
 	return []string{
 		attrPolicy, attrVisibility, attrMaxMessageSize, attrRetention, attrMessages, attrNotVisible, attrCreated,
@@ -52,7 +51,7 @@ func isCount(name string) bool {
 	return name == attrMessages || name == attrNotVisible || name == attrDelayed
 }
 
-// Values of attributes, where they are words.
+// Attribute values.
 const (
 	scopeQueue      = "queue"
 	scopeGroup      = "messageGroup"
@@ -61,8 +60,8 @@ const (
 	defaultKMSReuse = "300"
 )
 
-// attribute returns the value of an attribute as GetQueueAttributes shows it,
-// and whether the queue has one. stats may be nil if name is no count.
+// attribute returns an attribute's value for GetQueueAttributes and whether it is set. stats is needed only
+// for message counts.
 func (s *Server) attribute(q *core.Queue, stats *core.QueueStats, name string) (value string, ok bool) {
 	c := &q.Config
 	switch name {
@@ -96,7 +95,7 @@ func (s *Server) attribute(q *core.Queue, stats *core.QueueStats, name string) (
 	if v, ok, isFIFO := fifoAttribute(c, name); isFIFO {
 		return v, ok
 	}
-	return keptAttribute(c, name)
+	return storedAttribute(c, name)
 }
 
 func seconds(d time.Duration) string { return strconv.FormatInt(int64(d/time.Second), 10) }
@@ -112,8 +111,7 @@ func count(stats *core.QueueStats, name string) string {
 	return strconv.FormatInt(n, 10)
 }
 
-// fifoAttribute is attribute for those that only FIFO queues have; known tells
-// whether name is one.
+// fifoAttribute implements attribute for FIFO-only attributes; known is false for other names.
 func fifoAttribute(c *core.QueueConfig, name string) (value string, ok, known bool) {
 	isFIFO := c.Kind == core.KindFIFO
 	switch name {
@@ -135,8 +133,8 @@ func fifoAttribute(c *core.QueueConfig, name string) (value string, ok, known bo
 	return "", false, false
 }
 
-// keptAttribute is attribute for those that are kept as they were sent.
-func keptAttribute(c *core.QueueConfig, name string) (value string, ok bool) {
+// storedAttribute implements attribute for values stored verbatim in QueueConfig.Attributes.
+func storedAttribute(c *core.QueueConfig, name string) (value string, ok bool) {
 	value, ok = c.Attributes[name]
 	_, hasKey := c.Attributes[attrKMSKey]
 	switch {
@@ -165,50 +163,48 @@ func unknownAttribute(name string) error {
 	return fail(faultInvalidAttributeName, "Unknown Attribute %s.", name)
 }
 
-// applyAttributes checks the attributes of the request, including what the
-// dead-letter queue says to them, and sets them in cfg.
-func (c *call) applyAttributes(cfg *core.QueueConfig, name string, create bool) error {
-	if err := c.setAttributes(cfg, create); err != nil {
+// applyAttributes calls setAttributes and also validates a new redrive policy against its dead-letter queue.
+func (req *request) applyAttributes(cfg *core.QueueConfig, name string, create bool) error {
+	if err := req.setAttributes(cfg, create); err != nil {
 		return err
 	}
-	for _, a := range c.params.attributes {
+	for _, a := range req.params.attributes {
 		if a.name.view() == attrRedrive && len(a.value) > 0 {
-			return c.checkDeadLetterQueue(cfg, name, a.value)
+			return req.checkDeadLetterQueue(cfg, name, a.value)
 		}
 	}
 	return nil
 }
 
-// setAttributes sets the attributes of the request in cfg, which may share its
-// maps with others.
-func (c *call) setAttributes(cfg *core.QueueConfig, create bool) error {
+// setAttributes applies the request's attributes to cfg. It clones cfg.Attributes, which may be shared.
+func (req *request) setAttributes(cfg *core.QueueConfig, create bool) error {
 	cfg.Attributes = maps.Clone(cfg.Attributes)
 	var sse encryption
-	for _, a := range c.params.attributes {
+	for _, a := range req.params.attributes {
 		name := string(a.name)
-		if err := c.setAttribute(cfg, name, string(a.value), create); err != nil {
+		if err := req.setAttribute(cfg, name, string(a.value), create); err != nil {
 			return err
 		}
-		sse.see(name, a.value.view())
+		sse.record(name, a.value.view())
 	}
 	return reconcile(cfg, sse)
 }
 
-// encryption is what attributes of one request ask for.
+// encryption records the types of server-side encryption that a request enables.
 type encryption struct{ kms, managed bool }
 
-func (e *encryption) see(name, value string) {
+func (e *encryption) record(name, value string) {
 	e.kms = e.kms || name == attrKMSKey && value != ""
 	e.managed = e.managed || name == attrManagedEncryption && strings.EqualFold(value, "true")
 }
 
-// reconcile checks what attributes that have been set in cfg are to each other.
+// reconcile enforces the constraints between attributes after all have been set.
 func reconcile(cfg *core.QueueConfig, asked encryption) error {
 	switch {
 	case asked.kms && asked.managed:
 		return fail(faultInvalidAttributeName, "You can use one type of server-side encryption (SSE) at one time. You can either enable KMS SSE or SQS SSE.")
 	case asked.kms:
-		keep(cfg, attrManagedEncryption, "false") // also once the key is gone
+		storeAttribute(cfg, attrManagedEncryption, "false") // stays false if the key is later removed
 	case asked.managed:
 		delete(cfg.Attributes, attrKMSKey)
 		delete(cfg.Attributes, attrKMSReuse)
@@ -219,7 +215,7 @@ func reconcile(cfg *core.QueueConfig, asked encryption) error {
 	return nil
 }
 
-func (c *call) setAttribute(cfg *core.QueueConfig, name, value string, create bool) error {
+func (req *request) setAttribute(cfg *core.QueueConfig, name, value string, create bool) error {
 	switch name {
 	case attrDelay:
 		return setSeconds(&cfg.Delay, name, value, 0, maxDelay)
@@ -231,25 +227,25 @@ func (c *call) setAttribute(cfg *core.QueueConfig, name, value string, create bo
 		return setSeconds(&cfg.ReceiveWait, name, value, 0, maxWaitSeconds)
 	case attrMaxMessageSize:
 		n, err := strconv.ParseInt(value, 10, 64)
-		if err != nil || n < 1024 || n > int64(c.server.options.MessageBytesMax) {
+		if err != nil || n < 1024 || n > int64(req.server.options.MessageBytesMax) {
 			return invalidAttribute(name)
 		}
 		cfg.MaxMessageBytes = n
 		return nil
 	case attrRedrive:
-		return c.setRedrivePolicy(cfg, value)
+		return req.setRedrivePolicy(cfg, value)
 	case attrRedriveAllow:
-		return setRedriveAllow(cfg, value, c.server.options.Region)
+		return setRedriveAllow(cfg, value, req.server.options.Region)
 	case attrFIFOQueue, attrContentDedup, attrDedupScope, attrThroughput:
 		return setFIFOAttribute(cfg, name, value, create)
 	case attrPublishTopic:
 		if !validText(bytesOf(value)) {
 			return invalidAttribute(name)
 		}
-		cfg.Routes.PublishTopic = value // the core checks it
+		cfg.Routes.PublishTopic = value // validated by the core
 		return nil
 	}
-	return setKept(cfg, name, value)
+	return setStoredAttribute(cfg, name, value)
 }
 
 func setSeconds(field *time.Duration, name, value string, low, high int64) error {
@@ -261,7 +257,7 @@ func setSeconds(field *time.Duration, name, value string, low, high int64) error
 	return nil
 }
 
-// setFIFOAttribute sets what only FIFO queues have.
+// setFIFOAttribute validates and sets a FIFO-only attribute.
 func setFIFOAttribute(cfg *core.QueueConfig, name, value string, create bool) error {
 	if cfg.Kind != core.KindFIFO {
 		if name == attrFIFOQueue || name == attrContentDedup {
@@ -288,16 +284,16 @@ func setFIFOAttribute(cfg *core.QueueConfig, name, value string, create bool) er
 	case attrDedupScope + "=" + scopeGroup:
 		cfg.DedupScope = core.DedupGroup
 	case attrThroughput + "=" + perQueue, attrThroughput + "=" + perGroup:
-		keep(cfg, name, value)
+		storeAttribute(cfg, name, value)
 	default:
 		return invalidAttribute(name)
 	}
 	return nil
 }
 
-// setKept checks an attribute that the core has no field for, and keeps it. An
-// empty value removes it.
-func setKept(cfg *core.QueueConfig, name, value string) error {
+// setStoredAttribute validates and stores an attribute that has no field in QueueConfig. An empty value
+// removes it.
+func setStoredAttribute(cfg *core.QueueConfig, name, value string) error {
 	ok := false
 	switch name {
 	case attrPolicy:
@@ -325,11 +321,11 @@ func setKept(cfg *core.QueueConfig, name, value string) error {
 		delete(cfg.Attributes, name)
 		return nil
 	}
-	keep(cfg, name, value)
+	storeAttribute(cfg, name, value)
 	return nil
 }
 
-func keep(cfg *core.QueueConfig, name, value string) {
+func storeAttribute(cfg *core.QueueConfig, name, value string) {
 	if cfg.Attributes == nil {
 		cfg.Attributes = make(map[string]string)
 	}

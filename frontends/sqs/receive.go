@@ -13,79 +13,78 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// Bounds of a receive.
+// ReceiveMessage limits.
 const (
 	maxReceive      = 10
 	maxWaitSeconds  = 20
-	maxVisibility   = 43_200   // seconds: 12 hours
-	maxReceiveBytes = 10 << 20 // of bodies in one answer: ten of the largest that SQS can send
+	maxVisibility   = 43_200   // 12 hours, in seconds
+	maxReceiveBytes = 10 << 20 // total body size per response: ten maximum-size SQS messages
 )
 
-func receiveMessage(c *call) error {
-	name, err := c.usedQueue()
+func receiveMessage(req *request) error {
+	name, err := req.consumeQueue()
 	if err != nil {
 		return err
 	}
-	o, err := c.receiveOptions()
+	o, err := req.receiveOptions()
 	if err != nil {
 		return err
 	}
-	wanted, err := c.systemNames()
+	wanted, err := req.systemNames()
 	if err != nil {
 		return err
 	}
-	c.deliveries, err = c.client.Receive(c.ctx, name, o, c.deliveries[:0])
+	req.deliveries, err = req.client.Receive(req.ctx, name, o, req.deliveries[:0])
 	switch {
 	case errors.Is(err, context.Canceled):
-		// The node drains, or the peer has gone: an empty answer is true for the
-		// one and lost on the other.
-		c.deliveries = c.deliveries[:0]
-		c.http.SetConnectionClose()
+		// The server is draining or the client disconnected. An empty response is valid in both cases.
+		req.deliveries = req.deliveries[:0]
+		req.http.SetConnectionClose()
 	case err != nil:
 		return err
 	}
-	c.giveBackUnsent(name)
-	c.growAnswer()
+	req.releaseIfUnsent(name)
+	req.growResponse()
 	isFIFO := strings.HasSuffix(name, fifoSuffix)
-	c.answer.open("ReceiveMessage")
-	if len(c.deliveries) > 0 {
-		c.answer.beginList("Messages")
-		for i := range c.deliveries {
-			c.writeMessage(&c.deliveries[i], wanted, isFIFO)
+	req.response.open("ReceiveMessage")
+	if len(req.deliveries) > 0 {
+		req.response.beginList("Messages")
+		for i := range req.deliveries {
+			req.writeMessage(&req.deliveries[i], wanted, isFIFO)
 		}
-		c.answer.endList()
+		req.response.endList()
 	} else {
-		c.answer.emptyList("Messages")
+		req.response.emptyList("Messages")
 	}
-	c.answer.close("ReceiveMessage", c.id())
+	req.response.close("ReceiveMessage", req.id())
 	return nil
 }
 
-// growAnswer makes room for large bodies at once, and counts it.
-func (c *call) growAnswer() {
+// growResponse preallocates the buffer for a large response and adds it to the buffered total.
+func (req *request) growResponse() {
 	size := 0
-	for i := range c.deliveries {
-		size += len(c.deliveries[i].Body)
+	for i := range req.deliveries {
+		size += len(req.deliveries[i].Body)
 	}
-	c.letGo() // what was granted may not have been given
-	if size > maxBufferKeptBytes {
-		c.answer.b = slices.Grow(c.answer.b, size+size/8) // for escapes, attributes and the rest
-		c.hold(int64(cap(c.answer.b)))
+	req.releaseHeld() // the core may have delivered less than was granted
+	if size > maxPooledBufferBytes {
+		req.response.b = slices.Grow(req.response.b, size+size/8) // extra space for escapes and metadata
+		req.hold(int64(cap(req.response.b)))
 	}
 }
 
-func (c *call) receiveOptions() (core.ReceiveOptions, error) {
-	p := &c.params
-	o := core.ReceiveOptions{Max: 1, MaxBytes: maxReceiveBytes, Visibility: -1, Wait: -1, Alive: c.alive, Grant: c.grant}
+func (req *request) receiveOptions() (core.ReceiveOptions, error) {
+	p := &req.params
+	o := core.ReceiveOptions{Max: 1, MaxBytes: maxReceiveBytes, Visibility: -1, Wait: -1, Alive: req.alive, Grant: req.grant}
 	if p.max.isSet() {
 		if p.max.n < 1 || p.max.n > maxReceive {
-			return o, invalid(p.max.sent, "MaxNumberOfMessages", "Must be between 1 and 10, if provided.")
+			return o, invalid(p.max.raw, "MaxNumberOfMessages", "Must be between 1 and 10, if provided.")
 		}
 		o.Max = int(p.max.n)
 	}
 	if p.wait.isSet() {
 		if p.wait.n < 0 || p.wait.n > maxWaitSeconds {
-			return o, invalid(p.wait.sent, "WaitTimeSeconds", "Must be >= 0 and <= 20, if provided.")
+			return o, invalid(p.wait.raw, "WaitTimeSeconds", "Must be >= 0 and <= 20, if provided.")
 		}
 		o.Wait = time.Duration(p.wait.n) * time.Second
 	}
@@ -99,16 +98,16 @@ func (c *call) receiveOptions() (core.ReceiveOptions, error) {
 		if !validGroup(p.attemptID) {
 			return o, invalidGroup(p.attemptID, "ReceiveRequestAttemptId")
 		}
-		o.AttemptID = string(p.attemptID) // the core keeps it for five minutes
+		o.AttemptID = string(p.attemptID) // copied because the core retains it for five minutes
 	}
 	return o, nil
 }
 
 func invalidVisibility(v integer) error {
-	return invalid(v.sent, "VisibilityTimeout", "Must be between 0 and 43200, if provided.")
+	return invalid(v.raw, "VisibilityTimeout", "Must be between 0 and 43200, if provided.")
 }
 
-// systemName is a set of system attributes.
+// systemName is a bit set of system attributes.
 type systemName uint16
 
 const (
@@ -124,10 +123,9 @@ const (
 	nameAll = 1<<iota - 1
 )
 
-// systemNames returns which system attributes are asked for. Names that SQS does
-// not have are ignored.
-func (c *call) systemNames() (wanted systemName, err error) {
-	for _, n := range c.params.names {
+// systemNames returns the requested system attributes, ignoring unknown names.
+func (req *request) systemNames() (wanted systemName, err error) {
+	for _, n := range req.params.names {
 		switch n.view() {
 		case "All":
 			wanted |= nameAll
@@ -155,155 +153,152 @@ func (c *call) systemNames() (wanted systemName, err error) {
 }
 
 // writeMessage writes one received message.
-func (c *call) writeMessage(d *core.Delivery, wanted systemName, isFIFO bool) {
-	a := &c.answer
-	body, encoded := c.server.shownBody(d)
-	c.attributes = c.attributes[:0]
-	if len(c.params.messageNames) > 0 || wanted&nameTraceHeader != 0 {
-		c.loadAttributes(d, encoded)
+func (req *request) writeMessage(d *core.Delivery, wanted systemName, isFIFO bool) {
+	w := &req.response
+	body, encoded := req.server.encodeBody(d)
+	req.attributes = req.attributes[:0]
+	if len(req.params.messageNames) > 0 || wanted&nameTraceHeader != 0 {
+		req.loadAttributes(d, encoded)
 	}
-	a.beginItem("Message")
-	a.beginPlain("MessageId")
-	a.b, _ = d.ID.AppendText(a.b) // which never fails
-	a.endPlain("MessageId")
-	a.beginPlain("ReceiptHandle")
+	w.beginItem("Message")
+	w.beginPlain("MessageId")
+	w.b, _ = d.ID.AppendText(w.b) // never fails
+	w.endPlain("MessageId")
+	w.beginPlain("ReceiptHandle")
 	if d.Receipt == (core.Receipt{}) {
-		a.b = append(a.b, peekedHandle...)
+		w.b = append(w.b, peekedHandle...)
 	} else {
-		a.b = c.client.AppendHandle(a.b, d.Receipt)
+		w.b = req.client.AppendHandle(w.b, d.Receipt)
 	}
-	a.endPlain("ReceiptHandle")
+	w.endPlain("ReceiptHandle")
 	var sum digest
 	sum.set(body)
-	a.digestField("MD5OfBody", &sum)
-	a.field("Body", body)
+	w.digestField("MD5OfBody", &sum)
+	w.field("Body", body)
 	if wanted != 0 {
-		start := a.beginMap("Attributes")
-		c.writeSystem(d, wanted, isFIFO)
-		a.endMap(start)
+		start := w.beginMap("Attributes")
+		req.writeSystem(d, wanted, isFIFO)
+		w.endMap(start)
 	}
-	c.writeAttributes()
-	a.endItem("Message")
+	req.writeAttributes()
+	w.endItem("Message")
 }
 
-// bodyEncoding is the message attribute that tells that a body is shown in
-// base64: it came by another protocol and is no text that SQS can show.
+// bodyEncoding is the attribute that marks a base64-encoded body. Other protocols can publish bodies that are
+// not valid SQS text.
 const bodyEncoding = "LeaseMQ.BodyEncoding"
 
-// contentType is the message attribute that has the header of that name, which a
-// message from STOMP may have.
+// contentType is the attribute that exposes the content type of a header-style message.
 const contentType = "content-type"
 
-// loadAttributes puts the attributes of d, whose body may be shown in base64, into
-// c.attributes.
-func (c *call) loadAttributes(d *core.Delivery, encoded bool) {
+// loadAttributes copies d's attributes to req.attributes, adding a marker if the body is base64-encoded.
+func (req *request) loadAttributes(d *core.Delivery, encoded bool) {
 	if d.Style() == message.StyleProperties {
-		c.loadMQTT(d, encoded)
+		req.loadProperties(d, encoded)
 		return
 	}
 	if encoded {
-		c.attributes = append(c.attributes, core.Attribute{Name: bodyEncoding, Type: "String", Value: []byte("base64")})
+		req.attributes = append(req.attributes, core.Attribute{Name: bodyEncoding, Type: "String", Value: []byte("base64")})
 	}
 	if len(d.ContentType) > 0 && d.Style() == message.StyleHeaders {
-		c.attributes = append(c.attributes, core.Attribute{Name: contentType, Value: d.ContentType})
+		req.attributes = append(req.attributes, core.Attribute{Name: contentType, Value: d.ContentType})
 	}
 	d.Attributes(func(a core.Attribute) bool {
-		c.attributes = append(c.attributes, a)
+		req.attributes = append(req.attributes, a)
 		return true
 	})
 }
 
-// writeSystem writes the system attributes in wanted that d has.
-func (c *call) writeSystem(d *core.Delivery, wanted systemName, isFIFO bool) {
-	a := &c.answer
+// writeSystem writes the requested system attributes that are present on d.
+func (req *request) writeSystem(d *core.Delivery, wanted systemName, isFIFO bool) {
+	w := &req.response
 	if wanted&nameSenderID != 0 {
-		a.member("Attribute", "SenderId", bytesOf(c.server.options.Account))
+		w.member("Attribute", "SenderId", bytesOf(req.server.options.Account))
 	}
 	if wanted&nameSentTimestamp != 0 {
-		a.number("SentTimestamp", d.EnqueuedAt)
+		w.number("SentTimestamp", d.EnqueuedAt)
 	}
 	if wanted&nameReceiveCount != 0 {
-		a.number("ApproximateReceiveCount", int64(d.PriorReceives)+int64(d.State.Receives))
+		w.number("ApproximateReceiveCount", int64(d.PriorReceives)+int64(d.State.Receives))
 	}
 	if wanted&nameFirstReceived != 0 {
-		a.number("ApproximateFirstReceiveTimestamp", d.State.FirstReceived)
+		w.number("ApproximateFirstReceiveTimestamp", d.State.FirstReceived)
 	}
 	if wanted&nameSequenceNumber != 0 && isFIFO {
-		a.beginMember("Attribute", "SequenceNumber")
-		a.b = appendSequence(a.b, d.Seq)
-		a.endMember("Attribute")
+		w.beginMember("Attribute", "SequenceNumber")
+		w.b = appendSequence(w.b, d.Seq)
+		w.endMember("Attribute")
 	}
 	if wanted&nameDedupID != 0 && len(d.DedupID) > 0 {
-		a.member("Attribute", "MessageDeduplicationId", d.DedupID)
+		w.member("Attribute", "MessageDeduplicationId", d.DedupID)
 	}
 	if wanted&nameGroupID != 0 && len(d.Group) > 0 {
-		a.member("Attribute", "MessageGroupId", d.Group)
+		w.member("Attribute", "MessageGroupId", d.Group)
 	}
 	if wanted&nameTraceHeader != 0 {
-		for i := range c.attributes {
-			if s := &c.attributes[i]; s.Kind == core.AttributeSystem && s.Name == traceHeader {
-				a.member("Attribute", traceHeader, s.Value)
+		for i := range req.attributes {
+			if s := &req.attributes[i]; s.Kind == core.AttributeSystem && s.Name == traceHeader {
+				w.member("Attribute", traceHeader, s.Value)
 			}
 		}
 	}
 	if wanted&nameSourceARN != 0 && d.DeadLetter.Source != "" {
-		a.member("Attribute", "DeadLetterQueueSourceArn", bytesOf(c.server.arn(d.DeadLetter.Source)))
+		w.member("Attribute", "DeadLetterQueueSourceArn", bytesOf(req.server.arn(d.DeadLetter.Source)))
 	}
 }
 
-// number writes a system attribute that is a number.
-func (a *answer) number(name string, n int64) {
-	a.beginMember("Attribute", name)
-	a.b = strconv.AppendInt(a.b, n, 10)
-	a.endMember("Attribute")
+// number writes a numeric system attribute.
+func (w *responseWriter) number(name string, n int64) {
+	w.beginMember("Attribute", name)
+	w.b = strconv.AppendInt(w.b, n, 10)
+	w.endMember("Attribute")
 }
 
-// writeAttributes writes the message attributes that are asked for, and their
-// digest.
-func (c *call) writeAttributes() {
-	c.order = c.order[:0]
-	if len(c.params.messageNames) == 0 {
+// writeAttributes writes the requested message attributes and their digest.
+func (req *request) writeAttributes() {
+	req.order = req.order[:0]
+	if len(req.params.messageNames) == 0 {
 		return
 	}
-	for i := range c.attributes {
-		s := &c.attributes[i]
-		if s.Kind == core.AttributeUser && c.wantsAttribute(s.Name) {
-			if s.Type == "" { // from another protocol
-				s.Name, s.Type = shownName(s.Name), "String"
+	for i := range req.attributes {
+		s := &req.attributes[i]
+		if s.Kind == core.AttributeUser && req.wantsAttribute(s.Name) {
+			if s.Type == "" { // untyped attribute from another protocol
+				s.Name, s.Type = sanitizeName(s.Name), "String"
 				if !validText(s.Value) {
 					s.Type = "Binary"
 				}
 			}
-			c.order = append(c.order, i)
+			req.order = append(req.order, i)
 		}
 	}
-	// Another protocol may repeat a name, which a map cannot: the last wins.
-	slices.SortStableFunc(c.order, func(i, j int) int { return strings.Compare(c.attributes[i].Name, c.attributes[j].Name) })
-	c.order = dropRepeated(c.order, c.attributes)
-	if len(c.order) == 0 {
+	// Other protocols allow duplicate names; the last one wins.
+	slices.SortStableFunc(req.order, func(i, j int) int { return strings.Compare(req.attributes[i].Name, req.attributes[j].Name) })
+	req.order = dropRepeated(req.order, req.attributes)
+	if len(req.order) == 0 {
 		return
 	}
-	a := &c.answer
-	sum := c.digestAttributes(c.attributes, c.order)
-	a.digestField("MD5OfMessageAttributes", &sum)
-	start := a.beginMap("MessageAttributes")
-	for _, i := range c.order {
-		s := &c.attributes[i]
-		a.beginEntry("MessageAttribute", s.Name)
+	w := &req.response
+	sum := req.digestAttributes(req.attributes, req.order)
+	w.digestField("MD5OfMessageAttributes", &sum)
+	start := w.beginMap("MessageAttributes")
+	for _, i := range req.order {
+		s := &req.attributes[i]
+		w.beginEntry("MessageAttribute", s.Name)
 		if isBinary(s.Type) {
-			a.binaryField("BinaryValue", s.Value)
+			w.binaryField("BinaryValue", s.Value)
 		} else {
-			a.field("StringValue", s.Value)
+			w.field("StringValue", s.Value)
 		}
-		a.field("DataType", bytesOf(s.Type))
-		a.endEntry("MessageAttribute")
+		w.field("DataType", bytesOf(s.Type))
+		w.endEntry("MessageAttribute")
 	}
-	a.endMap(start)
+	w.endMap(start)
 }
 
-// shownName returns a name with U+FFFD for what an answer cannot say: clients check
-// the digest of the names that they see.
-func shownName(name string) string {
+// sanitizeName replaces forbidden characters with U+FFFD. This must precede the digest, which clients compute
+// from the names they receive.
+func sanitizeName(name string) string {
 	if validText(bytesOf(name)) {
 		return name
 	}
@@ -326,10 +321,10 @@ func dropRepeated(order []int, attributes []core.Attribute) []int {
 	return kept
 }
 
-// wantsAttribute tells whether MessageAttributeNames has name: All, *, .*, the name,
-// or a prefix followed by .*, which is plain text: "col.*" has "color" too.
-func (c *call) wantsAttribute(name string) bool {
-	for _, n := range c.params.messageNames {
+// wantsAttribute reports whether name matches MessageAttributeNames. A pattern is "All", "*", an exact name,
+// or a literal prefix followed by ".*" ("col.*" matches "color").
+func (req *request) wantsAttribute(name string) bool {
+	for _, n := range req.params.messageNames {
 		switch pattern := n.view(); {
 		case pattern == "All" || pattern == "*" || pattern == ".*" || pattern == name:
 			return true

@@ -13,7 +13,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// redrivePolicy returns the canonical form, which Terraform compares.
+// redrivePolicy returns the RedrivePolicy in AWS's canonical form, which Terraform compares with its state.
 func (s *Server) redrivePolicy(c *core.QueueConfig) (string, bool) {
 	if c.Redelivery.DeadLetterQueue == "" {
 		return "", false
@@ -25,18 +25,18 @@ func (s *Server) redrivePolicy(c *core.QueueConfig) (string, bool) {
 	return string(append(b, '}')), true
 }
 
-// The keys of a RedrivePolicy, and the bounds of maxReceiveCount.
+// RedrivePolicy keys and the range of maxReceiveCount.
 const (
 	keyTarget      = "deadLetterTargetArn"
 	keyMaxReceives = "maxReceiveCount"
 
-	maxReceivesMin = 1
-	maxReceivesMax = 1000
+	minReceiveCount = 1
+	maxReceiveCount = 1000
 )
 
 // setRedrivePolicy reads {"deadLetterTargetArn":"...","maxReceiveCount":3}; the
 // count may be a string. An empty value removes the policy.
-func (c *call) setRedrivePolicy(cfg *core.QueueConfig, value string) error {
+func (req *request) setRedrivePolicy(cfg *core.QueueConfig, value string) error {
 	if value == "" {
 		cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives = "", 0
 		return nil
@@ -56,12 +56,12 @@ func (c *call) setRedrivePolicy(cfg *core.QueueConfig, value string) error {
 	}
 	count, target := unquoted(p[keyMaxReceives]), unquoted(p[keyTarget])
 	n, err := strconv.Atoi(count)
-	if err != nil || n < maxReceivesMin || n > maxReceivesMax {
+	if err != nil || n < minReceiveCount || n > maxReceiveCount {
 		return wrong("Invalid value for maxReceiveCount: " + count + ", valid values are from 1 to 1000 both inclusive.")
 	}
-	name, ok := c.server.queueOfARN(target)
+	name, ok := req.server.parseARN(target)
 	switch {
-	case !ok && isQueueARN(target) && regionOf(target) != c.server.options.Region:
+	case !ok && isQueueARN(target) && regionOf(target) != req.server.options.Region:
 		return wrong("Dead-letter target must be in same region as the source.")
 	case !ok:
 		return wrong("Dead letter target does not exist.")
@@ -70,8 +70,7 @@ func (c *call) setRedrivePolicy(cfg *core.QueueConfig, value string) error {
 	return nil
 }
 
-// unquoted returns what a JSON value says: the text of a string, anything else as it
-// is written.
+// unquoted returns the contents of a JSON string, or any other JSON value verbatim.
 func unquoted(v jsontext.Value) string {
 	if s, err := jsontext.AppendUnquote(nil, v); err == nil {
 		return string(s)
@@ -79,10 +78,10 @@ func unquoted(v jsontext.Value) string {
 	return string(v)
 }
 
-// checkDeadLetterQueue checks that the dead-letter queue in cfg, the one of queue
-// name, exists, is of the same kind, and allows it.
-func (c *call) checkDeadLetterQueue(cfg *core.QueueConfig, name string, value text) error {
-	dlq, err := c.client.Queue(contextOfWork(), cfg.Redelivery.DeadLetterQueue)
+// checkDeadLetterQueue verifies that cfg's dead-letter queue exists, has the same kind and allows the named
+// queue as a source.
+func (req *request) checkDeadLetterQueue(cfg *core.QueueConfig, name string, value text) error {
+	dlq, err := req.client.Queue(uncancelable(), cfg.Redelivery.DeadLetterQueue)
 	switch {
 	case errors.Is(err, core.ErrNoQueue):
 		return invalid(value, attrRedrive, "Dead letter target does not exist.")
@@ -91,8 +90,8 @@ func (c *call) checkDeadLetterQueue(cfg *core.QueueConfig, name string, value te
 	case (dlq.Config.Kind == core.KindFIFO) != (cfg.Kind == core.KindFIFO):
 		return invalid(value, attrRedrive, "Dead-letter queue must be same type of queue as the source.")
 	}
-	if !allowsDeadLetter(&dlq.Config, c.server.arn(name)) {
-		policy := fmt.Sprintf("RedrivePolicy(maxReceiveCount=%d, deadLetterTargetArn=%s)", cfg.Redelivery.MaxReceives, c.server.arn(dlq.Name))
+	if !allowsDeadLetter(&dlq.Config, req.server.arn(name)) {
+		policy := fmt.Sprintf("RedrivePolicy(maxReceiveCount=%d, deadLetterTargetArn=%s)", cfg.Redelivery.MaxReceives, req.server.arn(dlq.Name))
 		return invalid(text(policy), attrRedrive, "The value for the dead-letter queue's RedriveAllowPolicy attribute prevents you from completing this request.")
 	}
 	return nil
@@ -107,28 +106,27 @@ func AllowDeadLetter(region, account string) func(deadLetter *core.QueueConfig, 
 	}
 }
 
-// allowsDeadLetter tells whether a queue lets the one of an ARN name it as its
-// dead-letter queue.
+// allowsDeadLetter reports whether deadLetter's RedriveAllowPolicy allows the source ARN.
 func allowsDeadLetter(deadLetter *core.QueueConfig, source string) bool {
 	allow, err := parseRedriveAllow(deadLetter.Attributes[attrRedriveAllow])
 	switch {
 	case err != nil:
-		return true // it was checked when it was set
+		return true // not expected: the policy was validated when it was set
 	case allow.Permission == allowByQueue:
 		return slices.Contains(allow.Sources, source)
 	}
 	return allow.Permission != allowNone
 }
 
-// The permissions of a RedriveAllowPolicy.
+// RedriveAllowPolicy permissions and limits.
 const (
-	allowInterval   = "allowAll"
+	allowAll        = "allowAll"
 	allowNone       = "denyAll"
 	allowByQueue    = "byQueue"
 	maxAllowSources = 10
 )
 
-// textNoRedriveAllow begins what AWS says of a RedriveAllowPolicy.
+// textNoRedriveAllow is the prefix of AWS's RedriveAllowPolicy errors.
 const textNoRedriveAllow = "Amazon SQS can't create the redrive allow policy"
 
 // redriveAllow is a RedriveAllowPolicy.
@@ -137,8 +135,8 @@ type redriveAllow struct {
 	Sources    []string `json:"sourceQueueArns"`
 }
 
-// setRedriveAllow keeps a RedriveAllowPolicy in its canonical form, if its sources
-// are in the region; "" is any. An empty value removes it.
+// setRedriveAllow validates a RedriveAllowPolicy and stores it in canonical form. If region is not empty, all
+// sources must be in it. An empty value removes the policy.
 func setRedriveAllow(cfg *core.QueueConfig, value, region string) error {
 	if value == "" {
 		delete(cfg.Attributes, attrRedriveAllow)
@@ -154,14 +152,14 @@ func setRedriveAllow(cfg *core.QueueConfig, value, region string) error {
 	if region != "" && slices.ContainsFunc(p.Sources, func(arn string) bool { return regionOf(arn) != region }) {
 		return invalid(text(value), attrRedriveAllow, textNoRedriveAllow+". All source queue ARNs must be in the same region as the current SQS queue.")
 	}
-	keep(cfg, attrRedriveAllow, p.canonical())
+	storeAttribute(cfg, attrRedriveAllow, p.canonical())
 	return nil
 }
 
-// parseRedriveAllow reads a RedriveAllowPolicy; none at all allows every queue.
+// parseRedriveAllow parses a RedriveAllowPolicy. An empty value allows all queues.
 func parseRedriveAllow(value string) (redriveAllow, error) {
 	if value == "" {
-		return redriveAllow{Permission: allowInterval}, nil
+		return redriveAllow{Permission: allowAll}, nil
 	}
 	wrong := func(reason string) error {
 		return invalid(text(value), attrRedriveAllow, textNoRedriveAllow+". "+reason)
@@ -172,7 +170,7 @@ func parseRedriveAllow(value string) (redriveAllow, error) {
 		return p, unsupported
 	}
 	switch p.Permission {
-	case allowInterval, allowNone:
+	case allowAll, allowNone:
 		if len(p.Sources) > 0 {
 			return p, wrong("To specify one or more source queue ARNs, you must set redrivePermission to byQueue.")
 		}
@@ -192,7 +190,7 @@ func parseRedriveAllow(value string) (redriveAllow, error) {
 	return p, nil
 }
 
-// canonical returns the form that is kept, whatever was sent.
+// canonical returns the policy's normalized JSON encoding.
 func (p redriveAllow) canonical() string {
 	b := append([]byte(nil), `{"redrivePermission":`...)
 	b = appendQuoted(b, bytesOf(p.Permission))
@@ -209,11 +207,11 @@ func (p redriveAllow) canonical() string {
 	return string(append(b, '}'))
 }
 
-// isQueueARN tells whether arn is that of a queue, of whatever account.
+// isQueueARN reports whether arn is a well-formed queue ARN in any account.
 func isQueueARN(arn string) bool {
 	parts := strings.Split(arn, ":")
 	return len(parts) == 6 && parts[0] == "arn" && parts[2] == "sqs" && isAccount(parts[4]) && validQueueName(parts[5])
 }
 
-// regionOf returns the region in the ARN of a queue.
+// regionOf returns the region of a well-formed queue ARN.
 func regionOf(arn string) string { return strings.Split(arn, ":")[3] }

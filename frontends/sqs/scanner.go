@@ -10,12 +10,10 @@ import (
 	"unicode/utf8"
 )
 
-// maxJSONDepth bounds the nesting of a request. The deepest member that an
-// action has is at 6.
+// maxJSONDepth limits JSON nesting. The deepest SQS parameter is at depth 6.
 const maxJSONDepth = 64
 
-// scanner reads JSON. Its strings are views of b where they hold no escape,
-// else of the arena.
+// scanner parses JSON. Strings without escapes alias b; others are decoded into the arena.
 type scanner struct {
 	b     []byte
 	i     int
@@ -23,7 +21,7 @@ type scanner struct {
 	arena *arena
 }
 
-// errSyntax is what every error of the scanner wraps.
+// errSyntax is wrapped by all scanner errors.
 var errSyntax = errors.New("malformed JSON")
 
 func (s *scanner) fail(what string) error {
@@ -41,7 +39,7 @@ func (s *scanner) space() {
 	}
 }
 
-// peek skips white space and returns the next byte, 0 at the end.
+// peek skips whitespace and returns the next byte, or 0 at the end of input.
 func (s *scanner) peek() byte {
 	s.space()
 	if s.i < len(s.b) {
@@ -79,7 +77,7 @@ func (s *scanner) array(element func() error) error {
 	return s.list(']', element)
 }
 
-// list reads what stands between the bracket at i and end.
+// list reads comma-separated items from the opening bracket at s.i to the closing bracket end.
 func (s *scanner) list(end byte, item func() error) error {
 	if s.depth == maxJSONDepth {
 		return s.fail("the nesting is too deep")
@@ -108,7 +106,7 @@ func (s *scanner) list(end byte, item func() error) error {
 	}
 }
 
-// str reads a string, or null, which makes a nil text.
+// str reads a string. It returns nil for null.
 func (s *scanner) str() (text, error) {
 	if s.peek() != '"' {
 		return nil, s.null("a string")
@@ -119,57 +117,57 @@ func (s *scanner) str() (text, error) {
 // quoted reads the string at i.
 func (s *scanner) quoted() (text, error) {
 	start := s.i + 1
-	n, ascii := plain(s.b[start:])
+	n, ascii := plainJSON(s.b[start:])
 	end := start + n
 	if end == len(s.b) {
 		s.i = end
-		return nil, s.fail("a string does not end")
+		return nil, s.fail("unterminated string")
 	}
 	if s.b[end] == '\\' {
 		return s.escaped(start)
 	}
 	s.i = end
 	if s.b[end] != '"' {
-		return nil, s.fail("a string holds a control sign")
+		return nil, s.fail("unescaped control character in string")
 	}
 	t := text(s.b[start:end:end])
 	if !ascii && !utf8.Valid(t) {
-		return nil, s.fail("a string is not UTF-8")
+		return nil, s.fail("invalid UTF-8 in string")
 	}
 	s.i++
 	return t, nil
 }
 
-// escaped reads a string with escapes, which begins at start. No escape is
-// shorter than what it stands for.
+// escaped reads a string containing escapes, from offset start. The decoded string is never longer than the
+// input.
 func (s *scanner) escaped(start int) (text, error) {
-	dst := s.arena.room(stringEnd(s.b[start:]))
+	dst := s.arena.reserve(stringEnd(s.b[start:]))
 	for i := start; ; {
-		n, _ := plain(s.b[i:])
+		n, _ := plainJSON(s.b[i:])
 		dst = append(dst, s.b[i:i+n]...)
 		i += n
 		s.i = i
 		switch {
 		case i == len(s.b):
-			return nil, s.fail("a string does not end")
+			return nil, s.fail("unterminated string")
 		case s.b[i] == '"':
 			if !utf8.Valid(dst) {
-				return nil, s.fail("a string is not UTF-8")
+				return nil, s.fail("invalid UTF-8 in string")
 			}
 			s.i++
 			return s.arena.commit(dst), nil
 		case s.b[i] != '\\':
-			return nil, s.fail("a string holds a control sign")
+			return nil, s.fail("unescaped control character in string")
 		}
 		var used int
 		if dst, used = appendUnescaped(dst, s.b[i:]); used == 0 {
-			return nil, s.fail("an escape is not valid")
+			return nil, s.fail("invalid escape sequence")
 		}
 		i += used
 	}
 }
 
-// stringEnd returns where the string that b starts inside of ends.
+// stringEnd returns the index of the first unescaped quote in b, or len(b).
 func stringEnd(b []byte) int {
 	for i := 0; i < len(b); i++ {
 		switch b[i] {
@@ -182,8 +180,8 @@ func stringEnd(b []byte) int {
 	return len(b)
 }
 
-// appendUnescaped appends what the escape that b starts with stands for, and
-// returns its length in b, 0 if it is not valid.
+// appendUnescaped decodes the escape sequence at the start of b and returns its length, or 0 if it is
+// invalid.
 func appendUnescaped(dst, b []byte) ([]byte, int) {
 	if len(b) < 2 {
 		return dst, 0
@@ -241,35 +239,36 @@ func (s *scanner) integer() (integer, error) {
 		return integer{}, err
 	}
 	if !whole {
-		return integer{}, s.fail("a number is not whole")
+		return integer{}, s.fail("expected an integer")
 	}
 	i, _ := parseInteger(text(s.b[start:s.i:s.i]))
 	return i, nil
 }
 
-// parseInteger reads t and keeps to the ends of the range for what is beyond.
+// parseInteger parses t, clamping it to the int64 range. Malformed input yields MinInt64, which fails every
+// range check.
 func parseInteger(t text) (integer, bool) {
 	n, err := strconv.ParseInt(t.view(), 10, 64)
 	if err != nil && !errors.Is(err, strconv.ErrRange) {
-		return integer{n: math.MinInt64, sent: t}, false
+		return integer{n: math.MinInt64, raw: t}, false
 	}
-	return integer{n: n, sent: t}, true
+	return integer{n: n, raw: t}, true
 }
 
-// number moves over the number at i and tells whether it is a plain integer.
+// number skips a number and reports whether it has neither fraction nor exponent.
 func (s *scanner) number() (whole bool, err error) {
 	if s.b[s.i] == '-' {
 		s.i++
 	}
 	first := s.i
 	if !s.digits() || s.b[first] == '0' && s.i > first+1 {
-		return false, s.fail("a number is not valid")
+		return false, s.fail("invalid number")
 	}
 	whole = true
 	if s.i < len(s.b) && s.b[s.i] == '.' {
 		s.i++
 		if whole = false; !s.digits() {
-			return false, s.fail("a number is not valid")
+			return false, s.fail("invalid number")
 		}
 	}
 	if s.i < len(s.b) && (s.b[s.i] == 'e' || s.b[s.i] == 'E') {
@@ -278,13 +277,13 @@ func (s *scanner) number() (whole bool, err error) {
 			s.i++
 		}
 		if whole = false; !s.digits() {
-			return false, s.fail("a number is not valid")
+			return false, s.fail("invalid number")
 		}
 	}
 	return whole, nil
 }
 
-// digits moves over digits and tells whether there was one.
+// digits skips digits and reports whether there were any.
 func (s *scanner) digits() bool {
 	start := s.i
 	for s.i < len(s.b) && '0' <= s.b[s.i] && s.b[s.i] <= '9' {
@@ -293,7 +292,7 @@ func (s *scanner) digits() bool {
 	return s.i > start
 }
 
-// null reads null where want was expected.
+// null consumes a null literal, or returns an error naming the expected type.
 func (s *scanner) null(want string) error {
 	if !s.literal("null") {
 		return s.fail("expected " + want)
@@ -309,7 +308,7 @@ func (s *scanner) literal(word string) bool {
 	return true
 }
 
-// skip reads any value.
+// skip validates and discards any value.
 func (s *scanner) skip() error {
 	switch c := s.peek(); {
 	case c == '{':

@@ -10,14 +10,13 @@ import (
 // maxDelay is the longest DelaySeconds.
 const maxDelay = 900
 
-// maxGroupBytes is the length of a group, deduplication or attempt id.
+// maxGroupBytes is the maximum length of a group, deduplication or attempt ID.
 const maxGroupBytes = 128
 
-// traceHeader is the one system attribute that may be sent. The HTTP header of
-// the same meaning sets it too.
+// traceHeader is the only system attribute that clients can set, either directly or through X-Amzn-Trace-Id.
 const traceHeader = "AWSTraceHeader"
 
-// Texts of AWS.
+// AWS error messages, verbatim.
 const (
 	textNoDedupID = "The queue should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided explicitly"
 	textNoGroup   = "The request must contain the parameter MessageGroupId."
@@ -25,52 +24,52 @@ const (
 	textQueueType = "The request include parameter that is not valid for this queue type."
 )
 
-func sendMessage(c *call) error {
-	q, err := c.queueOfSend()
+func sendMessage(req *request) error {
+	q, err := req.sendQueue()
 	if err != nil {
 		return err
 	}
-	e := &c.params.one
+	e := &req.params.one
 	if len(e.body) == 0 {
 		return missing("MessageBody")
 	}
 	if q.Config.Kind == core.KindFIFO && e.group == nil {
 		return missing("MessageGroupId")
 	}
-	if limit := c.messageBytesMax(&q); messageBytes(e) > limit {
+	if limit := req.messageLimit(&q); messageBytes(e) > limit {
 		return fail(faultInvalidParameter, "One or more parameters are invalid. Reason: Message must be shorter than %d bytes.", limit)
 	}
-	d, err := c.addMessage(&q, e)
+	d, err := req.addMessage(&q, e)
 	if err != nil {
 		return err
 	}
-	c.published, err = c.client.Publish(contextOfWork(), q.Name, c.messages, c.published[:0])
+	req.published, err = req.client.Publish(uncancelable(), q.Name, req.messages, req.published[:0])
 	if err != nil {
 		return err
 	}
-	c.answer.open("SendMessage")
-	c.writeSent(&q, &c.published[0], &d)
-	c.answer.close("SendMessage", c.id())
+	req.response.open("SendMessage")
+	req.writeSent(&q, &req.published[0], &d)
+	req.response.close("SendMessage", req.id())
 	return nil
 }
 
-// writeSent writes what SendMessage and a batch tell of a message.
-func (c *call) writeSent(q *core.Queue, p *core.Published, d *digests) {
-	a := &c.answer
-	a.digestField("MD5OfMessageBody", &d.body)
-	a.digestField("MD5OfMessageAttributes", &d.attributes)
-	a.digestField("MD5OfMessageSystemAttributes", &d.system)
-	a.beginPlain("MessageId")
-	a.b, _ = p.ID.AppendText(a.b) // which never fails
-	a.endPlain("MessageId")
+// writeSent writes the result fields of a sent message.
+func (req *request) writeSent(q *core.Queue, p *core.Published, d *digests) {
+	w := &req.response
+	w.digestField("MD5OfMessageBody", &d.body)
+	w.digestField("MD5OfMessageAttributes", &d.attributes)
+	w.digestField("MD5OfMessageSystemAttributes", &d.system)
+	w.beginPlain("MessageId")
+	w.b, _ = p.ID.AppendText(w.b) // never fails
+	w.endPlain("MessageId")
 	if q.Config.Kind == core.KindFIFO {
-		a.beginPlain("SequenceNumber")
-		a.b = appendSequence(a.b, p.Seq)
-		a.endPlain("SequenceNumber")
+		w.beginPlain("SequenceNumber")
+		w.b = appendSequence(w.b, p.Seq)
+		w.endPlain("SequenceNumber")
 	}
 }
 
-// appendSequence appends s as SQS writes it: 20 digits, which order as text.
+// appendSequence appends s zero-padded to 20 digits, so that sequence numbers sort as strings.
 func appendSequence(dst []byte, s core.Seq) []byte {
 	var digits [20]byte
 	n := len(strconv.AppendUint(digits[:0], uint64(s), 10))
@@ -80,40 +79,40 @@ func appendSequence(dst []byte, s core.Seq) []byte {
 	return append(dst, digits[:n]...)
 }
 
-func sendMessageBatch(c *call) error {
+func sendMessageBatch(req *request) error {
 	const action = "SendMessageBatch"
-	q, err := c.queueOfSend()
+	q, err := req.sendQueue()
 	if err != nil {
 		return err
 	}
-	if err := c.checkBatch(action); err != nil {
+	if err := req.checkBatch(action); err != nil {
 		return err
 	}
-	if err := c.checkSendBatch(&q); err != nil {
+	if err := req.checkSendBatch(&q); err != nil {
 		return err
 	}
-	for i := range c.params.entries {
-		r := result{sent: len(c.messages)}
-		if r.digests, err = c.addEntry(&q, i); err != nil {
+	for i := range req.params.entries {
+		r := result{index: len(req.messages)}
+		if r.digests, err = req.addEntry(&q, i); err != nil {
 			if q.Config.Kind == core.KindFIFO {
-				return err // the group would go on without it
+				return err // skipping the entry would leave a gap in its message group
 			}
 			r.failure = asFailure(err)
 		}
-		c.results = append(c.results, r)
+		req.results = append(req.results, r)
 	}
-	if len(c.messages) > 0 {
-		if c.published, err = c.client.Publish(contextOfWork(), q.Name, c.messages, c.published[:0]); err != nil {
+	if len(req.messages) > 0 {
+		if req.published, err = req.client.Publish(uncancelable(), q.Name, req.messages, req.published[:0]); err != nil {
 			return err
 		}
 	}
-	c.writeBatch(action, func(r *result) { c.writeSent(&q, &c.published[r.sent], &r.digests) })
+	req.writeBatch(action, func(r *result) { req.writeSent(&q, &req.published[r.index], &r.digests) })
 	return nil
 }
 
-// addEntry is addMessage for an entry of a batch.
-func (c *call) addEntry(q *core.Queue, i int) (digests, error) {
-	e := &c.params.entries[i]
+// addEntry validates batch entry i and appends it to req.messages.
+func (req *request) addEntry(q *core.Queue, i int) (digests, error) {
+	e := &req.params.entries[i]
 	what, empty := "cannot be validated", faultEmptyValue
 	if q.Config.Kind == core.KindFIFO {
 		what, empty = "are invalid", faultInvalidParameter
@@ -121,17 +120,17 @@ func (c *call) addEntry(q *core.Queue, i int) (digests, error) {
 	if len(e.body) == 0 {
 		return digests{}, fail(empty, "No Value Found for SendMessageBatchRequestEntry.%d.MessageBody.", i+1)
 	}
-	if limit := c.messageBytesMax(q); messageBytes(e) > limit {
+	if limit := req.messageLimit(q); messageBytes(e) > limit {
 		return digests{}, fail(faultInvalidParameter, "One or more parameters %s. Reason: Message must be shorter than %d bytes.", what, limit)
 	}
-	return c.addMessage(q, e)
+	return req.addMessage(q, e)
 }
 
-// checkSendBatch finds what fails a whole batch of sends.
-func (c *call) checkSendBatch(q *core.Queue) error {
+// checkSendBatch returns errors that fail the entire SendMessageBatch request.
+func (req *request) checkSendBatch(q *core.Queue) error {
 	total := 0
-	for i := range c.params.entries {
-		e := &c.params.entries[i]
+	for i := range req.params.entries {
+		e := &req.params.entries[i]
 		switch {
 		case q.Config.Kind == core.KindFIFO && e.group == nil:
 			return fail(faultInvalidParameter, textNoGroup)
@@ -140,22 +139,22 @@ func (c *call) checkSendBatch(q *core.Queue) error {
 		}
 		total += messageBytes(e)
 	}
-	if limit := c.server.options.MessageBytesMax; total > limit {
+	if limit := req.server.options.MessageBytesMax; total > limit {
 		return fail(faultBatchTooLong, "Batch requests cannot be longer than %d bytes. You have sent %d bytes.", limit, total)
 	}
 	return nil
 }
 
-// messageBytesMax is how large a message of q may be.
-func (c *call) messageBytesMax(q *core.Queue) int {
-	if n := q.Config.MaxMessageBytes; n > 0 && n < int64(c.server.options.MessageBytesMax) {
+// messageLimit returns the maximum message size for q in bytes.
+func (req *request) messageLimit(q *core.Queue) int {
+	if n := q.Config.MaxMessageBytes; n > 0 && n < int64(req.server.options.MessageBytesMax) {
 		return int(n)
 	}
-	return c.server.options.MessageBytesMax
+	return req.server.options.MessageBytesMax
 }
 
-// messageBytes is the size of a message as limits count it: body, and name,
-// type and value of its attributes, but for system attributes.
+// messageBytes returns the size that counts toward limits: the body plus the name, type and value of each
+// non-system attribute.
 func messageBytes(e *entry) int {
 	n := len(e.body)
 	for i := range e.attributes {
@@ -165,7 +164,7 @@ func messageBytes(e *entry) int {
 	return n
 }
 
-// base64Bytes is how many bytes b stands for.
+// base64Bytes returns the decoded length of b.
 func base64Bytes(b text) int {
 	n := len(b)
 	for n > 0 && b[n-1] == '=' {
@@ -174,10 +173,10 @@ func base64Bytes(b text) int {
 	return n * 6 / 8
 }
 
-// addMessage checks e and appends the message to c.messages.
-func (c *call) addMessage(q *core.Queue, e *entry) (d digests, err error) {
+// addMessage validates e and appends it to req.messages.
+func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
 	if !validText(e.body) {
-		return d, fail(faultInvalidMessageContents, textCharacter, wrongCharacter(e.body), "the message body")
+		return d, fail(faultInvalidMessageContents, textCharacter, firstInvalidChar(e.body), "the message body")
 	}
 	delay, err := checkDelay(q, e)
 	if err != nil {
@@ -186,28 +185,28 @@ func (c *call) addMessage(q *core.Queue, e *entry) (d digests, err error) {
 	if err := checkGroup(q, e); err != nil {
 		return d, err
 	}
-	start := len(c.attributes)
-	if d.attributes, err = c.addAttributes(e); err != nil {
+	start := len(req.attributes)
+	if d.attributes, err = req.addAttributes(e); err != nil {
 		return d, err
 	}
-	if d.system, err = c.addSystemAttributes(e); err != nil {
+	if d.system, err = req.addSystemAttributes(e); err != nil {
 		return d, err
 	}
 	d.body.set(e.body)
 	m := core.Message{
 		Body:       e.body,
-		Attributes: c.attributes[start:len(c.attributes):len(c.attributes)],
+		Attributes: req.attributes[start:len(req.attributes):len(req.attributes)],
 		Group:      e.group.view(),
 		DedupID:    e.dedupID.view(),
 		Delay:      delay,
 		Origin:     core.OriginSQS,
 	}
 	if r := &q.Config.Routes; r.PublishTopic != "" {
-		if _, err := r.Topic(&m); err != nil { // fails this entry of a batch alone
+		if _, err := r.Topic(&m); err != nil { // checked here so that only this batch entry fails
 			return d, err
 		}
 	}
-	c.messages = append(c.messages, m)
+	req.messages = append(req.messages, m)
 	return d, nil
 }
 
@@ -217,13 +216,13 @@ func checkDelay(q *core.Queue, e *entry) (time.Duration, error) {
 		return queueDelay, nil
 	}
 	if e.delay.n < 0 || e.delay.n > maxDelay {
-		return 0, invalid(e.delay.sent, "DelaySeconds", "DelaySeconds must be >= 0 and <= 900.")
+		return 0, invalid(e.delay.raw, "DelaySeconds", "DelaySeconds must be >= 0 and <= 900.")
 	}
 	if q.Config.Kind != core.KindFIFO {
 		return time.Duration(e.delay.n) * time.Second, nil
 	}
 	if e.delay.n != 0 {
-		return 0, invalid(e.delay.sent, "DelaySeconds", textQueueType)
+		return 0, invalid(e.delay.raw, "DelaySeconds", textQueueType)
 	}
 	return queueDelay, nil
 }
@@ -247,8 +246,7 @@ func checkGroup(q *core.Queue, e *entry) error {
 	return nil
 }
 
-// validGroup tells whether id is of 1 to 128 letters, digits and punctuation
-// signs.
+// validGroup reports whether id consists of 1 to 128 ASCII letters, digits and punctuation characters.
 func validGroup(id text) bool {
 	if len(id) == 0 || len(id) > maxGroupBytes {
 		return false

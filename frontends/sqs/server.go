@@ -16,8 +16,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// Bounds of a connection's buffers, in bytes. The header must fit the first:
-// the request line of a Query GET, and a session token, take their room.
+// Per-connection buffer sizes. The read buffer must hold the whole header, including the URL of a Query GET
+// and a session token.
 const (
 	readBufferBytes  = 16 << 10
 	writeBufferBytes = 4 << 10
@@ -26,19 +26,19 @@ const (
 // Server is the SQS frontend. It is made by New and serves any number of
 // listeners.
 type Server struct {
-	options Options
-	client  door         // of nobody in particular
-	broker  door         // the broker's own
-	now     func() int64 // the core's clock, milliseconds since the epoch
-	actions map[string]action
-	doorOf  func(core.Principal) door
-	keys    atomic.Pointer[keyring] // nil: signatures are not looked at
-	calls   sync.Pool               // of *call
-	purged  recent                  // names of queues
-	deleted recent
-	unread  unread
-	foreign sync.Once // another account was named, and the log tells
-	handler func(ctx context.Context, rc *fasthttp.RequestCtx)
+	options        Options
+	client         door         // of nobody in particular
+	broker         door         // the broker's own
+	now            func() int64 // the core's clock, milliseconds since the epoch
+	actions        map[string]action
+	doorOf         func(core.Principal) door
+	keys           atomic.Pointer[keyring] // nil: signatures are not looked at
+	requests       sync.Pool               // of *call
+	purged         cooldowns               // names of queues
+	deleted        cooldowns
+	unread         unread
+	accountWarning sync.Once // another account was named, and the log tells
+	handler        func(ctx context.Context, rc *fasthttp.RequestCtx)
 }
 
 // NewServer returns the frontend of engine.
@@ -67,7 +67,7 @@ func newServer(doorOf func(core.Principal) door, now func() int64, o Options) (*
 	if err := s.SetAccessKeys(o.AccessKeys); err != nil {
 		return nil, fmt.Errorf("sqs: %w", err)
 	}
-	s.calls.New = func() any { return newCall(s) }
+	s.requests.New = func() any { return newRequest(s) }
 	s.handler = s.handle
 	return s, nil
 }
@@ -75,8 +75,8 @@ func newServer(doorOf func(core.Principal) door, now func() int64, o Options) (*
 // Name is "sqs".
 func (s *Server) Name() string { return "sqs" }
 
-// Serve answers requests on ln until ctx is done, and then drains; see
-// frontends.Frontend. Parked long polls end with ctx, or when the engine drains.
+// serve handles requests on ln until ctx is canceled, then drains. Long polls end when ctx is canceled or the
+// engine drains.
 func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	l := frontends.NewListener(ln, frontends.Limits{
 		Connections: s.options.MaxConnections,
@@ -88,10 +88,10 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	go func() { served <- http.Serve(l) }()
 	select {
 	case err := <-served:
-		_ = l.Close() // it has failed already
+		_ = l.Close() // the accept error is the one to report
 		s.drain(http, l)
 		if err == nil {
-			err = net.ErrClosed // by someone else
+			err = net.ErrClosed // the listener was closed externally
 		}
 		return fmt.Errorf("sqs: serve %s: %w", ln.Addr(), err)
 	case <-ctx.Done():
@@ -105,12 +105,12 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	return nil
 }
 
-// drain lets requests in flight have their answers, then closes what is left.
+// drain waits for in-flight requests to complete, then closes all connections.
 func (s *Server) drain(http *fasthttp.Server, l *frontends.Listener) {
 	ctx, cancel := context.WithTimeout(context.Background(), frontends.MaxDrain)
 	defer cancel()
-	// Answers say Connection: close since ctx of Serve has ended. fasthttp spares
-	// new connections for some seconds; they owe nobody an answer.
+	// Responses now carry Connection: close. fasthttp would wait several seconds for new connections that
+	// have not sent a request, so close those here.
 	stopped := make(chan error, 1)
 	go func() { stopped <- http.ShutdownWithContext(ctx) }()
 	l.CloseIdle()
@@ -128,14 +128,14 @@ func (s *Server) newHTTP(ctx context.Context) *fasthttp.Server {
 		ErrorHandler:       s.badHTTP,
 		HeaderReceived:     s.refuseLarge,
 		ConnState:          markBusy,
-		Concurrency:        s.options.MaxConnections + 1, // the Listener refuses first, and kindly
+		Concurrency:        s.options.MaxConnections + 1, // lets the Listener reject first, with an SQS error
 		ReadBufferSize:     readBufferBytes,
 		WriteBufferSize:    writeBufferBytes,
 		ReadTimeout:        s.options.HeaderTimeout,
 		IdleTimeout:        s.options.IdleTimeout,
 		MaxRequestBodySize: s.options.BodyBytesMax,
-		// The handler reads the body itself: fasthttp would reserve what a
-		// Content-Length announces.
+		// The handler reads the body itself, because fasthttp would allocate the full Content-Length up
+		// front.
 		StreamRequestBody:            true,
 		DisablePreParseMultipartForm: true,
 		NoDefaultServerHeader:        true,
@@ -153,68 +153,67 @@ func markBusy(c net.Conn, state fasthttp.ConnState) {
 	}
 }
 
-// httpLog takes the messages of fasthttp. They tell of peers that hang up or
-// send garbage, which is no event of this node.
+// httpLog adapts fasthttp's logger. Its messages concern client disconnects and malformed requests, which
+// need no operator attention.
 type httpLog struct{ log *slog.Logger }
 
-// Printf logs at level debug.
+// Printf logs at debug level.
 func (l httpLog) Printf(format string, args ...any) {
 	if l.log.Enabled(context.Background(), slog.LevelDebug) {
 		l.log.Debug("http", "message", fmt.Sprintf(format, args...))
 	}
 }
 
-// maxRecent bounds the names that a recent remembers. Beyond it the rule of 60
-// seconds is not kept, which harms nobody.
-const maxRecent = 10_000
+// maxCooldowns limits the size of a cooldowns set. Further queues are simply not rate-limited.
+const maxCooldowns = 10_000
 
-// recentSpan is the 60 seconds of PurgeQueueInProgress and QueueDeletedRecently.
-const recentSpan = int64(time.Minute / time.Millisecond)
+// cooldownMillis is the waiting period behind PurgeQueueInProgress and QueueDeletedRecently.
+const cooldownMillis = int64(time.Minute / time.Millisecond)
 
-// recent remembers what happened to queues within the last minute, in memory:
-// the rules that it serves protect AWS, not us.
-type recent struct {
+// cooldowns tracks queues that were purged or deleted in the last minute. It is not persisted, because these
+// limits exist only for compatibility with AWS.
+type cooldowns struct {
 	mu sync.Mutex
-	at map[string]int64 // milliseconds since the epoch
+	at map[string]int64 // start times, in Unix milliseconds
 }
 
-// mark notes name, or tells that it is noted within the span.
-func (r *recent) mark(name string, now int64) (fresh bool) {
+// start begins a cooldown for name. It returns false if one is already active.
+func (r *cooldowns) start(name string, now int64) (fresh bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.withinLocked(name, now) {
+	if r.activeLocked(name, now) {
 		return false
 	}
 	if r.at == nil {
 		r.at = make(map[string]int64)
 	}
-	if len(r.at) >= maxRecent {
+	if len(r.at) >= maxCooldowns {
 		for n := range r.at {
-			if !r.withinLocked(n, now) {
+			if !r.activeLocked(n, now) {
 				delete(r.at, n)
 			}
 		}
 	}
-	if len(r.at) < maxRecent {
+	if len(r.at) < maxCooldowns {
 		r.at[name] = now
 	}
 	return true
 }
 
-// within tells whether name is noted within the span.
-func (r *recent) within(name string, now int64) bool {
+// active reports whether name is in its cooldown period.
+func (r *cooldowns) active(name string, now int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.withinLocked(name, now)
+	return r.activeLocked(name, now)
 }
 
-func (r *recent) withinLocked(name string, now int64) bool {
+func (r *cooldowns) activeLocked(name string, now int64) bool {
 	at, ok := r.at[name]
-	return ok && now-at < recentSpan
+	return ok && now-at < cooldownMillis
 }
 
-// forget drops name.
-func (r *recent) forget(name string) {
+// forget ends the cooldown for name.
+func (r *cooldowns) forget(name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.at, name)

@@ -6,32 +6,32 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// maxReceiptHandle is the length of a receipt handle on AWS. Ours are shorter.
+// maxReceiptHandle is AWS's maximum receipt handle length. This broker's handles are shorter.
 const maxReceiptHandle = 1024
 
-func deleteMessage(c *call) error {
-	return c.settleOne("DeleteMessage", core.SettleDelete)
+func deleteMessage(req *request) error {
+	return req.settleOne("DeleteMessage", core.SettleDelete)
 }
 
-func changeMessageVisibility(c *call) error {
-	return c.settleOne("ChangeMessageVisibility", core.SettleExtend)
+func changeMessageVisibility(req *request) error {
+	return req.settleOne("ChangeMessageVisibility", core.SettleExtend)
 }
 
-func deleteMessageBatch(c *call) error {
-	return c.settleBatch("DeleteMessageBatch", core.SettleDelete)
+func deleteMessageBatch(req *request) error {
+	return req.settleBatch("DeleteMessageBatch", core.SettleDelete)
 }
 
-func changeMessageVisibilityBatch(c *call) error {
-	return c.settleBatch("ChangeMessageVisibilityBatch", core.SettleExtend)
+func changeMessageVisibilityBatch(req *request) error {
+	return req.settleBatch("ChangeMessageVisibilityBatch", core.SettleExtend)
 }
 
-// settleOne serves an action on one receipt handle.
-func (c *call) settleOne(name string, do core.SettleAction) error {
-	queue, err := c.usedQueue()
+// settleOne implements DeleteMessage and ChangeMessageVisibility.
+func (req *request) settleOne(name string, do core.SettleAction) error {
+	queue, err := req.consumeQueue()
 	if err != nil {
 		return err
 	}
-	e := &c.params.one
+	e := &req.params.one
 	if e.handle == nil {
 		return missing("ReceiptHandle")
 	}
@@ -39,50 +39,50 @@ func (c *call) settleOne(name string, do core.SettleAction) error {
 	if err != nil {
 		return err
 	}
-	c.settlements = append(c.settlements, s)
-	if c.errs, err = c.client.Settle(contextOfWork(), queue, c.settlements, c.errs[:0]); err != nil {
+	req.settlements = append(req.settlements, s)
+	if req.errs, err = req.client.Settle(uncancelable(), queue, req.settlements, req.errs[:0]); err != nil {
 		return err
 	}
-	if err := c.errs[0]; err != nil {
+	if err := req.errs[0]; err != nil {
 		return settleFailure(err, e)
 	}
-	c.answer.void(name, c.id())
+	req.response.void(name, req.id())
 	return nil
 }
 
-// settleBatch serves the batch of an action on receipt handles.
-func (c *call) settleBatch(name string, do core.SettleAction) error {
-	queue, err := c.usedQueue()
+// settleBatch implements DeleteMessageBatch and ChangeMessageVisibilityBatch.
+func (req *request) settleBatch(name string, do core.SettleAction) error {
+	queue, err := req.consumeQueue()
 	if err != nil {
 		return err
 	}
-	if err := c.checkBatch(name); err != nil {
+	if err := req.checkBatch(name); err != nil {
 		return err
 	}
-	for i := range c.params.entries {
-		r := result{sent: len(c.settlements)}
-		s, err := settlement(&c.params.entries[i], do)
+	for i := range req.params.entries {
+		r := result{index: len(req.settlements)}
+		s, err := settlement(&req.params.entries[i], do)
 		if err != nil {
 			r.failure = asFailure(err)
 		} else {
-			c.settlements = append(c.settlements, s)
+			req.settlements = append(req.settlements, s)
 		}
-		c.results = append(c.results, r)
+		req.results = append(req.results, r)
 	}
-	if c.errs, err = c.client.Settle(contextOfWork(), queue, c.settlements, c.errs[:0]); err != nil {
+	if req.errs, err = req.client.Settle(uncancelable(), queue, req.settlements, req.errs[:0]); err != nil {
 		return err
 	}
-	for i := range c.results {
-		r := &c.results[i]
-		if r.failure == nil && c.errs[r.sent] != nil {
-			r.failure = settleFailure(c.errs[r.sent], &c.params.entries[i])
+	for i := range req.results {
+		r := &req.results[i]
+		if r.failure == nil && req.errs[r.index] != nil {
+			r.failure = settleFailure(req.errs[r.index], &req.params.entries[i])
 		}
 	}
-	c.writeBatch(name, func(*result) {})
+	req.writeBatch(name, func(*result) {})
 	return nil
 }
 
-// settlement checks e and says what to ask of the core.
+// settlement validates e and converts it to a core.Settlement.
 func settlement(e *entry, do core.SettleAction) (core.Settlement, error) {
 	s := core.Settlement{Handle: e.handle.view(), Action: do}
 	if do == core.SettleExtend {

@@ -9,49 +9,49 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Bounds of tags, in characters.
+// Tag limits. Lengths are in characters.
 const (
 	maxTags     = 50
 	maxTagKey   = 128
 	maxTagValue = 256
 )
 
-// reservedTag begins the keys that are AWS's own, in any case.
+// reservedTag is the case-insensitive key prefix reserved by AWS.
 const reservedTag = "aws:"
 
-func tagQueue(c *call) error {
-	q, err := c.queue()
+func tagQueue(req *request) error {
+	q, err := req.queue()
 	if err != nil {
 		return err
 	}
-	if c.params.tagCount == 0 {
+	if req.params.tagCount == 0 {
 		return missing("Tags")
 	}
-	_, err = c.client.Configure(contextOfWork(), q.Name, func(cfg *core.QueueConfig) error {
-		return c.addTags(cfg, q.Name)
+	_, err = req.client.Configure(uncancelable(), q.Name, func(cfg *core.QueueConfig) error {
+		return req.addTags(cfg, q.Name)
 	})
 	if err != nil {
 		return err
 	}
-	c.answer.void("TagQueue", c.id())
+	req.response.void("TagQueue", req.id())
 	return nil
 }
 
-func untagQueue(c *call) error {
-	q, err := c.queue()
+func untagQueue(req *request) error {
+	q, err := req.queue()
 	if err != nil {
 		return err
 	}
-	if len(c.params.tagKeys) == 0 {
+	if len(req.params.tagKeys) == 0 {
 		return missing("TagKeys")
 	}
-	for _, key := range c.params.tagKeys {
+	for _, key := range req.params.tagKeys {
 		if err := checkTagKey(key); err != nil {
 			return err
 		}
 	}
-	_, err = c.client.Configure(contextOfWork(), q.Name, func(cfg *core.QueueConfig) error {
-		for _, key := range c.params.tagKeys {
+	_, err = req.client.Configure(uncancelable(), q.Name, func(cfg *core.QueueConfig) error {
+		for _, key := range req.params.tagKeys {
 			delete(cfg.Tags, key.view())
 		}
 		return nil
@@ -59,36 +59,35 @@ func untagQueue(c *call) error {
 	if err != nil {
 		return err
 	}
-	c.answer.void("UntagQueue", c.id())
+	req.response.void("UntagQueue", req.id())
 	return nil
 }
 
-func listQueueTags(c *call) error {
-	q, err := c.queue()
+func listQueueTags(req *request) error {
+	q, err := req.queue()
 	if err != nil {
 		return err
 	}
-	a := &c.answer
-	a.open("ListQueueTags")
-	start := a.beginMap("Tags")
+	w := &req.response
+	w.open("ListQueueTags")
+	start := w.beginMap("Tags")
 	for _, key := range slices.Sorted(maps.Keys(q.Config.Tags)) {
-		a.tagMember(key, q.Config.Tags[key])
+		w.tagMember(key, q.Config.Tags[key])
 	}
-	a.endMap(start)
-	a.close("ListQueueTags", c.id())
+	w.endMap(start)
+	w.close("ListQueueTags", req.id())
 	return nil
 }
 
-// addTags checks the tags of the request and adds them to those in cfg, of the
-// queue called name. One that is there gets the new value.
-func (c *call) addTags(cfg *core.QueueConfig, name string) error {
-	tooMany := c.params.tagCount > maxTags
-	for _, t := range c.params.tags {
+// addTags validates the request's tags and adds them to cfg, overwriting existing keys.
+func (req *request) addTags(cfg *core.QueueConfig, name string) error {
+	tooMany := req.params.tagCount > maxTags
+	for _, t := range req.params.tags {
 		if err := checkTag(t); err != nil {
 			return err
 		}
 		if cfg.Tags == nil {
-			cfg.Tags = make(map[string]string, len(c.params.tags))
+			cfg.Tags = make(map[string]string, len(req.params.tags))
 		}
 		cfg.Tags[string(t.name)] = string(t.value)
 	}
@@ -123,7 +122,7 @@ func checkTagKey(key text) error {
 	return nil
 }
 
-// validTagText tells whether t is of the characters that AWS has in tags.
+// validTagText reports whether t contains only characters that AWS allows in tags.
 func validTagText(t text) bool {
 	if !validText(t) {
 		return false

@@ -8,69 +8,64 @@ import (
 	"unsafe"
 )
 
-// text is a value of a request: a view of the call's buffers that dies with the
-// request. nil means absent; an empty text was sent empty.
+// text is a parameter value. It aliases the request's buffers and is valid only until the request ends. A nil
+// text is absent, as opposed to empty.
 type text []byte
 
-// view returns t as a string without a copy. It dies with the request as well.
+// view returns t as a string without copying. The string has the same lifetime as t.
 func (t text) view() string { return unsafe.String(unsafe.SliceData(t), len(t)) }
 
-// arena hands out byte slices that live until reset. Slices of one arena never
-// overlap or move.
+// arena allocates byte slices that stay valid until reset. They never overlap or move.
 type arena struct{ b []byte }
 
-// Bounds of an arena's chunks: the size of a new one, and the size up to which
-// one is kept for the next request.
+// The size of a new arena chunk, and the largest buffers retained for reuse.
 const (
-	arenaChunkBytes    = 4 << 10
-	maxArenaKeptBytes  = 64 << 10
-	maxBufferKeptBytes = 64 << 10 // of any other buffer of a call
+	arenaChunkBytes      = 4 << 10
+	maxPooledArenaBytes  = 64 << 10
+	maxPooledBufferBytes = 64 << 10 // for buffers other than the arena
 )
 
-// room returns an empty slice with room for n bytes. commit takes what was
-// appended to it; without commit the next room is the same.
-func (a *arena) room(n int) []byte {
+// reserve returns an empty slice with capacity for n bytes. Unless it is passed to commit, the next call
+// reuses the space.
+func (a *arena) reserve(n int) []byte {
 	if cap(a.b)-len(a.b) < n {
-		// The old chunk lives on as long as texts refer to it.
+		// Existing slices keep the old chunk alive.
 		a.b = make([]byte, 0, max(n, arenaChunkBytes))
 	}
 	return a.b[len(a.b):len(a.b):cap(a.b)]
 }
 
-// commit makes b, an extension of the last room, permanent.
+// commit marks b, which must come from the last call to reserve, as allocated.
 func (a *arena) commit(b []byte) text {
 	a.b = a.b[:len(a.b)+len(b)]
 	return text(b[:len(b):len(b)])
 }
 
 func (a *arena) reset() {
-	if cap(a.b) > maxArenaKeptBytes {
+	if cap(a.b) > maxPooledArenaBytes {
 		a.b = nil
 	}
 	a.b = a.b[:0]
 }
 
-// Masks for eight bytes at a time.
+// Masks for testing eight bytes at a time.
 const (
 	ones  = 0x0101010101010101
 	highs = 0x8080808080808080
 )
 
-// zeroByte has the high bit of at least the lowest zero byte of w set, and is 0
-// if w has none.
+// zeroByte returns a nonzero value if and only if w contains a zero byte.
 func zeroByte(w uint64) uint64 { return (w - ones) &^ w & highs }
 
-// plain returns how many bytes b starts with that need no escape in a JSON
-// string: no quote, no backslash, no control sign. Bytes of 0x80 and above
-// count as plain; ascii tells whether there were none among them.
-func plain(b []byte) (n int, ascii bool) {
+// plainJSON returns the length of the longest prefix of b without quotes, backslashes or control characters,
+// and whether that prefix is all ASCII.
+func plainJSON(b []byte) (n int, ascii bool) {
 	var seen uint64
 	for len(b)-n >= 8 {
 		w := binary.LittleEndian.Uint64(b[n:])
 		quote := zeroByte(w ^ '"'*ones)
 		slash := zeroByte(w ^ '\\'*ones)
-		// The subtraction borrows into the next byte only above a byte below
-		// 0x20, and then the loop ends anyway.
+		// A borrow can affect the next byte only after a control character, which ends the loop anyway.
 		control := (w - 0x20*ones) &^ w & highs
 		if quote|slash|control != 0 {
 			break
@@ -89,12 +84,12 @@ func plain(b []byte) (n int, ascii bool) {
 	return n, ascii
 }
 
-// validText tells whether b may be a message body: UTF-8 of #x9 #xA #xD
-// #x20-#xD7FF #xE000-#xFFFD #x10000-#x10FFFF.
+// validText reports whether b is UTF-8 containing only the characters that SQS allows: #x9, #xA, #xD,
+// #x20-#xD7FF, #xE000-#xFFFD and #x10000-#x10FFFF.
 func validText(b []byte) bool {
 	allASCII := true
 	for i := 0; i < len(b); i++ {
-		n, ascii := plain(b[i:])
+		n, ascii := plainJSON(b[i:])
 		allASCII = allASCII && ascii
 		if i += n; i == len(b) {
 			break
@@ -106,12 +101,11 @@ func validText(b []byte) bool {
 	return allASCII || utf8.Valid(b) && !hasNonCharacter(b)
 }
 
-// wrongCharacter names the first character for which b is no valid text, such as
-// #x1F.
-func wrongCharacter(b text) string {
+// firstInvalidChar returns the first character that validText rejects, formatted like "#x1F".
+func firstInvalidChar(b text) string {
 	for i, r := range b.view() {
 		switch {
-		case r == utf8.RuneError && b[i] != 0xEF: // a byte that is no UTF-8
+		case r == utf8.RuneError && b[i] != 0xEF: // invalid UTF-8
 			return fmt.Sprintf("#x%X", b[i])
 		case r < ' ' && r != '\t' && r != '\n' && r != '\r', r == 0xFFFE, r == 0xFFFF:
 			return fmt.Sprintf("#x%X", r)
@@ -120,8 +114,8 @@ func wrongCharacter(b text) string {
 	return ""
 }
 
-// hasNonCharacter tells whether b holds U+FFFE or U+FFFF, which are EF BF BE and
-// EF BF BF: all that UTF-8 can say and a message body may not.
+// hasNonCharacter reports whether b contains U+FFFE or U+FFFF (EF BF BE or EF BF BF), the only non-ASCII
+// characters that SQS forbids.
 func hasNonCharacter(b []byte) bool {
 	for {
 		i := bytes.IndexByte(b, 0xEF)

@@ -8,13 +8,13 @@ import (
 	"github.com/leasemq/broker/frontends"
 )
 
-// fifoSuffix ends the name of every FIFO queue, and of no other.
+// fifoSuffix is required in FIFO queue names and forbidden in others.
 const fifoSuffix = ".fifo"
 
-// maxQueueName is the length of a queue name, with its suffix.
+// maxQueueName is the maximum length of a queue name, including fifoSuffix.
 const maxQueueName = 80
 
-// validQueueName tells whether SQS can spell name.
+// validQueueName reports whether name is a valid SQS queue name.
 func validQueueName(name string) bool {
 	base := strings.TrimSuffix(name, fifoSuffix)
 	if base == "" || len(name) > maxQueueName {
@@ -28,40 +28,36 @@ func validQueueName(name string) bool {
 	return true
 }
 
-// isNameByte tells whether c may be in the name of a queue or the id of a batch
-// entry.
+// isNameByte reports whether c is allowed in queue names and batch entry IDs.
 func isNameByte(c byte) bool {
 	return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '_'
 }
 
-// queueName returns the queue that QueueUrl names. Any host and any path are
-// taken, and a bare name: clients reach us through proxies and by other names.
-// Only an account that stands before the name must be ours.
-func (c *call) queueName() (string, error) {
-	name, account := splitQueueURL(c.params.queueURL)
-	if !validQueueName(name.view()) || !c.isOurs(account) {
+// queueName extracts the queue name from QueueUrl. It accepts a bare name and any host or path prefix,
+// because clients may use proxies and aliases. An account ID before the name must match the configured one.
+func (req *request) queueName() (string, error) {
+	name, account := splitQueueURL(req.params.queueURL)
+	if !validQueueName(name.view()) || !req.matchesAccount(account) {
 		return "", core.ErrNoQueue
 	}
-	// The core may keep the name, so it is copied.
+	// Copy the name because the core may retain it.
 	return string(name), nil
 }
 
-// isOurs tells whether a queue of that account can be here; nil is any. Clients that
-// come from AWS with their queue URLs hear only that there is no such queue, so that
-// the log says why, once.
-func (c *call) isOurs(account text) bool {
-	o := &c.server.options
+// matchesAccount reports whether account is nil or the configured account. It logs the first mismatch,
+// because a client that still uses its AWS queue URLs sees only QueueDoesNotExist.
+func (req *request) matchesAccount(account text) bool {
+	o := &req.server.options
 	if account == nil || account.view() == o.Account {
 		return true
 	}
-	c.server.foreign.Do(func() {
-		o.Logger.Warn("a client names a queue of another account than sqs.account: there is none", "account", string(account[:min(len(account), 12)]), "sqs.account", o.Account)
+	req.server.accountWarning.Do(func() {
+		o.Logger.Warn("queue not found: requested account differs from sqs.account", "account", string(account[:min(len(account), 12)]), "sqs.account", o.Account)
 	})
 	return false
 }
 
-// splitQueueURL returns the last part of a queue URL and the account before it,
-// nil if there is none.
+// splitQueueURL returns the last path segment of a queue URL and the account ID preceding it, if any.
 func splitQueueURL(u text) (name, account text) {
 	if i := bytes.Index(u, []byte("://")); i >= 0 {
 		u = u[i+3:]
@@ -84,29 +80,28 @@ func splitQueueURL(u text) (name, account text) {
 	return name, account
 }
 
-// isQueuePath tells whether path is that of a queue URL: an account and a name
-// at its end. Other paths are the context of a proxy.
+// isQueuePath reports whether path ends in /ACCOUNT/NAME. Other paths are treated as a proxy's prefix.
 func isQueuePath(path []byte) bool {
 	_, account := splitQueueURL(text(path))
 	return account != nil
 }
 
-// queueURL returns the URL of a queue as this client can reach it.
-func (c *call) queueURL(name string) string {
-	return c.urlBase() + "/" + c.server.options.Account + "/" + name
+// queueURL returns a URL at which the requesting client can reach the queue.
+func (req *request) queueURL(name string) string {
+	return req.urlBase() + "/" + req.server.options.Account + "/" + name
 }
 
-func (c *call) urlBase() string {
-	if base := c.server.options.URLBase; base != "" {
+func (req *request) urlBase() string {
+	if base := req.server.options.URLBase; base != "" {
 		return base
 	}
 	scheme := "http://"
-	if frontends.IsTLS(c.http.Conn()) {
+	if frontends.IsTLS(req.http.Conn()) {
 		scheme = "https://"
 	}
-	host := string(c.http.Host())
+	host := string(req.http.Host())
 	if host == "" { // HTTP/1.0
-		host = c.http.LocalAddr().String()
+		host = req.http.LocalAddr().String()
 	}
 	return scheme + host
 }
@@ -118,8 +113,8 @@ func (o *Options) arn(name string) string {
 	return "arn:aws:sqs:" + o.Region + ":" + o.Account + ":" + name
 }
 
-// queueOfARN returns the queue that an ARN of ours names.
-func (s *Server) queueOfARN(arn string) (name string, ok bool) {
+// parseARN returns the queue name in arn and whether the ARN is valid for the configured region and account.
+func (s *Server) parseARN(arn string) (name string, ok bool) {
 	parts := strings.Split(arn, ":")
 	return parts[len(parts)-1], isQueueARN(arn) && parts[3] == s.options.Region && parts[4] == s.options.Account
 }

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// authorization are the parts of an Authorization header, as views of it.
+// authorization holds the components of an Authorization header. The slices alias the header.
 type authorization struct {
 	credential, signed, signature []byte
 }
@@ -42,7 +42,7 @@ func parseAuthorization(header []byte) (a authorization, err error) {
 	return a, checkSignedHeaders(a.signed)
 }
 
-// field returns the part with a name, nil if there is none.
+// field returns a pointer to the named component, or nil if the name is unknown.
 func (a *authorization) field(name []byte) *[]byte {
 	switch string(name) {
 	case "Credential":
@@ -55,7 +55,7 @@ func (a *authorization) field(name []byte) *[]byte {
 	return nil
 }
 
-// checkSignedHeaders wants names of headers in lower case, between semicolons.
+// checkSignedHeaders validates a semicolon-separated list of lowercase header names.
 func checkSignedHeaders(list []byte) error {
 	inName := false
 	for _, c := range list {

@@ -6,10 +6,10 @@ import (
 	"slices"
 )
 
-// maxPairs bounds the parameters of a query.
+// maxPairs limits the number of query parameters.
 const maxPairs = 4096
 
-// pair is a parameter of the query.
+// pair is a query parameter.
 type pair struct {
 	name, value []byte // in the canonical encoding
 	raw         []byte // the value as it was sent
@@ -46,7 +46,7 @@ func (c *Claim) readQuery() error {
 	return nil
 }
 
-// parameter returns the value of a parameter and how often it is there.
+// parameter returns the first value of a query parameter and its number of occurrences.
 func (c *Claim) parameter(name string) (value []byte, times int) {
 	for i := range c.query {
 		if string(c.query[i].name) != name {
@@ -79,13 +79,12 @@ func (c *Claim) appendCanonical(b []byte, normalize bool) []byte {
 	b = append(b, c.signed...)
 	b = append(b, '\n')
 	if c.unsigned {
-		return append(b, unsignedWord...)
+		return append(b, unsignedPayload...)
 	}
 	return append(b, c.hash[:]...)
 }
 
-// appendPath appends the path encoded once more than it was sent, as every
-// service but S3 has it.
+// appendPath percent-encodes the already escaped path a second time, as all AWS services except S3 require.
 func appendPath(b, path []byte) []byte {
 	if len(path) == 0 {
 		return append(b, '/')
@@ -100,12 +99,12 @@ func appendPath(b, path []byte) []byte {
 	return b
 }
 
-// hasDots tells whether normalizing changes path.
+// hasDots reports whether normalization might change path.
 func hasDots(path []byte) bool {
 	return bytes.Contains(path, []byte("//")) || bytes.Contains(path, []byte("/."))
 }
 
-// appendNormalized is appendPath of the normalized path.
+// appendNormalized is like appendPath but first resolves dot segments and repeated slashes.
 func appendNormalized(b, path []byte) []byte {
 	start := len(b)
 	open := bytes.HasSuffix(path, []byte{'/'})
@@ -163,8 +162,7 @@ func (c *Claim) appendHeaders(b []byte) []byte {
 	return b
 }
 
-// appendFolded appends value without spaces at its ends, and with one for each
-// run of them within it.
+// appendFolded appends value, trimming whitespace and collapsing each internal run to one space.
 func appendFolded(b, value []byte) []byte {
 	start := len(b)
 	gap := false
@@ -182,8 +180,7 @@ func appendFolded(b, value []byte) []byte {
 	return b
 }
 
-// appendQueryEscaped brings what was sent in a query into the one encoding of
-// the canonical request.
+// appendQueryEscaped re-encodes a query name or value in canonical form.
 func appendQueryEscaped(b, sent []byte) []byte {
 	for i := 0; i < len(sent); i++ {
 		c, n := unescape(sent[i:])
@@ -202,7 +199,7 @@ func appendUnescaped(b, sent []byte) []byte {
 	return b
 }
 
-// unescape returns the first character of a query and how many bytes it takes.
+// unescape decodes the first byte of a query component and returns the number of bytes consumed.
 func unescape(b []byte) (c byte, n int) {
 	switch {
 	case b[0] == '+':

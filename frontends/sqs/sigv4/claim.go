@@ -9,72 +9,71 @@ import (
 	"unsafe"
 )
 
-// Words of a signed request.
+// Signature Version 4 names and formats.
 const (
-	stampForm          = "20060102T150405Z" // of X-Amz-Date
+	stampLayout        = "20060102T150405Z" // layout of X-Amz-Date
 	dateBytes          = len("20060102")
 	headerHash         = "x-amz-content-sha256"
 	headerToken        = "x-amz-security-token"
-	unsignedWord       = "UNSIGNED-PAYLOAD"
+	unsignedPayload    = "UNSIGNED-PAYLOAD"
 	streamingPrefix    = "STREAMING-"
 	parameterSignature = "X-Amz-Signature"
 	parameterExpires   = "X-Amz-Expires"
 )
 
-// Bounds of what a claim keeps.
+// Limits on retained memory.
 const (
-	maxRegionBytes     = 64       // of a region: the cache keeps it
-	maxBufferKeptBytes = 64 << 10 // of a buffer, for the next request
+	maxRegionBytes       = 64       // region names are stored in the signer cache
+	maxPooledBufferBytes = 64 << 10 // largest buffer size kept for reuse
 )
 
-// Claim is the signature that a request carries. The zero value is ready for
-// Verifier.Open.
+// Claim is a request's parsed signature. The zero value is ready for [Verifier.Open].
 type Claim struct {
 	request   Request
 	key       accessKey
 	presigned bool
 	token     bool // a session token was sent
 	at        time.Time
-	expires   time.Duration // of a presigned URL
+	expires   time.Duration // lifetime of a presigned URL
 
-	// Views of the request, or of text.
+	// These slices alias the request or the text field.
 	id         []byte
 	scope      []byte // date/region/service/terminator
 	date       []byte
 	region     []byte
 	service    []byte
 	terminator []byte
-	signed     []byte // names of headers, between semicolons
+	signed     []byte // semicolon-separated names of the signed headers
 
-	stamp      [len(stampForm)]byte
+	stamp      [len(stampLayout)]byte
 	signature  [sha256.Size]byte
-	wellFormed bool                  // signature is what was sent
-	hash       [2 * sha256.Size]byte // of the body, in hexadecimal
+	wellFormed bool                  // the signature was decoded successfully
+	hash       [2 * sha256.Size]byte // hex-encoded hash of the body
 	unsigned   bool                  // the body is not signed
 	computed   [sha256.Size]byte
 
 	query []pair // sorted
-	text  []byte // what pairs are views of
+	text  []byte // backing storage for query
 	buf   []byte
 }
 
 // view returns b as a string without a copy.
 func view(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
 
-// reset makes c ready for r and keeps its memory, up to a bound.
+// reset prepares c for r, reusing its buffers unless they are too large.
 func (c *Claim) reset(r Request) {
 	text, buf, query := c.text[:0], c.buf[:0], c.query
-	if cap(text)+cap(buf) > maxBufferKeptBytes {
+	if cap(text)+cap(buf) > maxPooledBufferBytes {
 		text, buf, query = nil, nil, nil
 	}
 	clear(query)
 	*c = Claim{request: r, text: text, buf: buf, query: query[:0]}
 }
 
-// Close lets go of the request.
+// Close drops all references to the request.
 func (c *Claim) Close() { c.reset(Request{}) }
 
-// read finds the signature of the request and takes it apart.
+// read parses the signature from the Authorization header or the query string.
 func (c *Claim) read() error {
 	if err := c.readQuery(); err != nil {
 		return err
@@ -182,7 +181,7 @@ func (c *Claim) setCredential(credential []byte) error {
 // setStamp reads a time such as 20150830T123600Z.
 func (c *Claim) setStamp(b []byte) error {
 	b = bytes.TrimSpace(b)
-	at, err := time.Parse(stampForm, view(b))
+	at, err := time.Parse(stampLayout, view(b))
 	if err != nil || len(b) != len(c.stamp) {
 		return refuse(Incomplete, "Date must be in ISO-8601 'basic format'. Got '%s'. See http://en.wikipedia.org/wiki/ISO_8601", b)
 	}
@@ -191,19 +190,18 @@ func (c *Claim) setStamp(b []byte) error {
 	return nil
 }
 
-// setDate reads a Date header, in the form of HTTP or as setStamp does.
+// setDate parses a Date header in HTTP or X-Amz-Date format.
 func (c *Claim) setDate(b []byte) error {
 	at, err := time.Parse(time.RFC1123, string(bytes.TrimSpace(b)))
 	if err != nil || at.Year() < 1 {
 		return c.setStamp(b)
 	}
 	c.at = at.UTC()
-	c.at.AppendFormat(c.stamp[:0], stampForm)
+	c.at.AppendFormat(c.stamp[:0], stampLayout)
 	return nil
 }
 
-// setSignature takes the hexadecimal signature. One that is not of the right
-// form fits nothing.
+// setSignature decodes the hex signature. A malformed signature is later reported as a mismatch.
 func (c *Claim) setSignature(b []byte) {
 	if len(b) == hex.EncodedLen(len(c.signature)) {
 		_, err := hex.Decode(c.signature[:], b)
@@ -211,7 +209,7 @@ func (c *Claim) setSignature(b []byte) {
 	}
 }
 
-// signs tells whether a header, named in lower case, is signed.
+// signs reports whether the header with the given lowercase name is signed.
 func (c *Claim) signs(name string) bool {
 	for rest := c.signed; len(rest) > 0; {
 		var one []byte
@@ -222,13 +220,13 @@ func (c *Claim) signs(name string) bool {
 	return false
 }
 
-// hashBody finds what is signed for the body, or why that is not what was sent.
+// hashBody computes the payload hash and checks it against x-amz-content-sha256, if present.
 func (c *Claim) hashBody(body []byte) error {
 	sent := c.request.Header.PeekAll(headerHash)
 	c.unsigned = false
-	if len(sent) == 1 && string(sent[0]) == unsignedWord {
-		if len(body) > 0 && !c.request.Private {
-			return refuse(Mismatch, "A body must be signed on a connection that is not encrypted; "+headerHash+" is "+unsignedWord+".")
+	if len(sent) == 1 && string(sent[0]) == unsignedPayload {
+		if len(body) > 0 && !c.request.TLS {
+			return refuse(Mismatch, "A body must be signed on a connection that is not encrypted; "+headerHash+" is "+unsignedPayload+".")
 		}
 		c.unsigned = true
 		return nil
@@ -236,7 +234,7 @@ func (c *Claim) hashBody(body []byte) error {
 	sum := sha256.Sum256(body)
 	hex.Encode(c.hash[:], sum[:])
 	if len(sent) > 1 || len(sent) == 1 && !bytes.EqualFold(sent[0], c.hash[:]) {
-		return refuse(Mismatch, "The hash of the body is not the one in "+headerHash+".")
+		return refuse(Mismatch, "The body hash does not match "+headerHash+".")
 	}
 	return nil
 }

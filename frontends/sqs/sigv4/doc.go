@@ -1,20 +1,16 @@
-// Package sigv4 verifies AWS Signature Version 4 (AWS4-HMAC-SHA256), in the
-// Authorization header or in the query of a presigned URL.
+// Package sigv4 verifies AWS Signature Version 4 (AWS4-HMAC-SHA256) in Authorization headers and presigned
+// URLs.
 //
-// [Verifier.Open] looks at all that can be judged before the body is there: form,
-// access key, scope and time. [Verifier.Verify] then looks at the signature,
-// which covers the body.
+// [Verifier.Open] checks the syntax, access key, scope and time before the body is read. [Verifier.Verify]
+// then checks the signature, which covers the body.
 //
 // # Invariants
 //
-//   - The host is taken as it was sent: what a node is called is its clients'
-//     business. It must be signed.
-//   - A header that a request is dispatched by (Options.Covered) must be signed
-//     where it is sent.
-//   - A signing key is cached only after a signature made with it was right, so
-//     that nobody without a secret can fill the cache.
+//   - The Host header must be signed but may have any value, since clients can use any name for a node.
+//   - Headers that select the action (Options.Covered) must be signed if present.
+//   - Signing keys are cached only after verification, so unauthenticated clients cannot fill the cache.
 //   - Signatures are compared in constant time.
 //
-// A Verifier is safe for concurrent use. A [Claim] belongs to one goroutine, and
-// holds views of the request until it is opened again.
+// A Verifier is safe for concurrent use. A [Claim] is not, and it aliases the request until it is closed or
+// reopened.
 package sigv4

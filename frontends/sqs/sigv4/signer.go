@@ -8,11 +8,11 @@ import (
 	"sync"
 )
 
-// scopeEnd ends every scope.
+// scopeEnd is the last component of a credential scope.
 const scopeEnd = "aws4_request"
 
-// signer signs with the key of one secret, date, region and service.
-type signer struct{ macs sync.Pool } // of hash.Hash
+// signer holds the signing key derived from a secret, date, region and service.
+type signer struct{ macs sync.Pool } // holds hash.Hash values
 
 func newSigner(secret string, date, region, service []byte) *signer {
 	key := []byte("AWS4" + secret)
@@ -24,7 +24,7 @@ func newSigner(secret string, date, region, service []byte) *signer {
 	return &signer{macs: sync.Pool{New: func() any { return hmac.New(sha256.New, key) }}}
 }
 
-// sign appends the signature of text to dst.
+// sign writes the signature of text into the spare capacity of dst.
 func (s *signer) sign(dst, text []byte) {
 	h := s.macs.Get().(hash.Hash)
 	h.Reset()
@@ -33,10 +33,10 @@ func (s *signer) sign(dst, text []byte) {
 	s.macs.Put(h)
 }
 
-// maxSigners bounds the cache. A key is used for a day in a region.
+// maxSigners limits the cache, which has one entry per access key, day and region.
 const maxSigners = 1024
 
-// cache keeps signers.
+// cache stores signers to avoid deriving a key for every request.
 type cache struct {
 	mu sync.RWMutex
 	m  map[cacheKey]*signer
@@ -55,7 +55,7 @@ func (k *cache) put(c *Claim, s *signer) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.m == nil || len(k.m) >= maxSigners {
-		// Rare, and cheap to make good: most are of days gone by.
+		// Clearing the cache is rare and cheap: most entries are for past days.
 		k.m = make(map[cacheKey]*signer)
 	}
 	k.m[cacheKey{c.key.id, strings.Clone(view(c.date)), strings.Clone(view(c.region))}] = s

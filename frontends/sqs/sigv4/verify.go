@@ -10,29 +10,28 @@ import (
 	"time"
 )
 
-// Algorithm is the only one that is verified.
+// Algorithm is the only supported signing algorithm.
 const Algorithm = "AWS4-HMAC-SHA256"
 
-// Bounds of time.
+// Time limits.
 const (
-	MaxSkew        = 15 * time.Minute   // between the clocks of client and server
-	MaxExpires     = 7 * 24 * time.Hour // of a presigned URL
-	defaultExpires = 15 * time.Minute   // of a presigned URL that names none
+	MaxSkew        = 15 * time.Minute   // allowed difference between client and server clocks
+	MaxExpires     = 7 * 24 * time.Hour // maximum lifetime of a presigned URL
+	defaultExpires = 15 * time.Minute   // lifetime of a presigned URL without X-Amz-Expires
 )
 
-// Kind says why a request is not accepted.
+// Kind classifies verification failures.
 type Kind uint8
 
-// The kinds.
+// Kinds of verification failure.
 const (
 	NoCredentials Kind = iota + 1 // the request is not signed
-	UnknownKey                    // no such access key, or a session token that is not taken
+	UnknownKey                    // unknown access key or disallowed session token
 	Mismatch                      // wrong signature, scope or time
-	Incomplete                    // a part is absent or malformed, or the form is not supported
+	Incomplete                    // a component is missing, malformed or unsupported
 )
 
-// Error is why a request is not accepted. Text is in AWS's own words where AWS
-// has some, and may hold parts of the request.
+// Error is a verification failure. Text matches AWS's message where one exists, and may quote the request.
 type Error struct {
 	Kind Kind
 	Text string
@@ -50,39 +49,36 @@ func refuse(k Kind, format string, args ...any) error {
 
 const (
 	textNoCredentials = "The request is not signed."
-	textSignedHeaders = "SignedHeaders must be names of headers in lower case, separated by semicolons."
+	textSignedHeaders = "SignedHeaders must be lowercase header names separated by semicolons."
 	textUnknownKey    = "The security token included in the request is invalid."
 	textMismatch      = "The request signature we calculated does not match the signature you provided. Check your AWS Secret Access Key and signing method. Consult the service documentation for details."
 )
 
-// Header is the header of a request. fasthttp.RequestHeader is one.
+// Header gives access to request headers. It is implemented by *fasthttp.RequestHeader.
 type Header interface {
-	// PeekAll returns the values of all fields with a name, in any case of it.
-	// The slice is valid until the next call, the values as long as the request.
+	// PeekAll returns all values of a header, matching the name case-insensitively. The outer slice is valid
+	// until the next call, and the values until the request ends.
 	PeekAll(name string) [][]byte
 }
 
-// Request is what a signature covers, but for the body.
+// Request holds the signed parts of an HTTP request, except the body.
 type Request struct {
 	Method []byte
 	Path   []byte // as sent, still escaped
 	Query  []byte // as sent, without the question mark
 	Header Header
-	// Private says that nobody can alter the request on its way: a body need
-	// not be signed then.
-	Private bool
+	// TLS indicates that the connection protects against tampering, so an unsigned body is allowed.
+	TLS bool
 }
 
 // Options configures a Verifier.
 type Options struct {
-	Secrets map[string]string // by the id of their access key
-	Service string            // of the scope, such as "sqs"
-	Region  string            // of the scope; empty: any
-	// Covered names headers, in lower case, that must be signed if they are
-	// sent. The host always must.
+	Secrets map[string]string // maps access key IDs to secrets
+	Service string            // service required in the credential scope, such as "sqs"
+	Region  string            // region required in the credential scope; empty allows any
+	// Covered lists lowercase names of headers that must be signed if present. Host must always be signed.
 	Covered []string
-	// RefuseTokens turns session tokens away. They are ignored else: the
-	// secret of the access key is what counts.
+	// RefuseTokens rejects requests with a session token. By default the token is ignored.
 	RefuseTokens bool
 }
 
@@ -93,18 +89,18 @@ type Verifier struct {
 	signers cache
 }
 
-// accessKey is one of Options.Secrets. Its id lives as long as the Verifier.
+// accessKey is an entry of Options.Secrets. Unlike an ID parsed from a request, its id is safe to retain.
 type accessKey struct{ id, secret string }
 
 // New returns a Verifier.
 func New(o Options) (*Verifier, error) {
 	v := &Verifier{options: o, keys: make(map[string]accessKey, len(o.Secrets))}
 	if o.Service == "" {
-		return nil, errors.New("sigv4: no service")
+		return nil, errors.New("sigv4: service name is required")
 	}
 	for id, secret := range o.Secrets {
 		if !validID(id) {
-			return nil, fmt.Errorf("sigv4: %q cannot be the id of an access key", id)
+			return nil, fmt.Errorf("sigv4: invalid access key ID %q", id)
 		}
 		if secret == "" {
 			return nil, fmt.Errorf("sigv4: access key %s has no secret", id)
@@ -114,7 +110,7 @@ func New(o Options) (*Verifier, error) {
 	return v, nil
 }
 
-// validID tells whether a client can send id.
+// validID reports whether id can be represented in an Authorization header.
 func validID(id string) bool {
 	for i := range len(id) {
 		if c := id[i]; c <= ' ' || c >= 0x7F || c == '/' || c == ',' || c == '=' {
@@ -124,8 +120,8 @@ func validID(id string) bool {
 	return id != ""
 }
 
-// Open reads the signature of r into c, whose memory it uses again, and checks
-// everything but the signature itself. The error is an *Error.
+// Open parses r's signature into c, reusing c's buffers, and checks everything except the signature value.
+// Errors are of type *Error.
 func (v *Verifier) Open(c *Claim, r Request, now time.Time) error {
 	c.reset(r)
 	if err := c.read(); err != nil {
@@ -165,7 +161,7 @@ func (v *Verifier) checkScope(c *Claim) error {
 	return nil
 }
 
-// checkSigned looks whether all is signed that must be.
+// checkSigned verifies that all required headers are signed.
 func (v *Verifier) checkSigned(c *Claim) error {
 	if !c.signs("host") {
 		return refuse(Mismatch, "'Host' or ':authority' must be a 'SignedHeader' in the AWS Authorization.")
@@ -178,9 +174,9 @@ func (v *Verifier) checkSigned(c *Claim) error {
 	return nil
 }
 
-// checkTime looks whether the signature is of this time.
+// checkTime verifies that the signature is neither expired nor dated in the future.
 func (c *Claim) checkTime(now time.Time) error {
-	const form = stampForm
+	const form = stampLayout
 	if early := c.at.Add(-MaxSkew); now.Before(early) {
 		return refuse(Mismatch, "Signature not yet current: %s is still later than %s (%s + 15 min.)",
 			c.stamp, now.Add(MaxSkew).UTC().Format(form), now.UTC().Format(form))
@@ -198,8 +194,8 @@ func (c *Claim) checkTime(now time.Time) error {
 	return nil
 }
 
-// Verify checks the signature of a request that Open has accepted and that has
-// this body. It returns the id of the access key. The error is an *Error.
+// Verify checks the signature of a request accepted by Open and returns the access key ID. Errors are of type
+// *Error.
 func (v *Verifier) Verify(c *Claim, body []byte) (id string, err error) {
 	if err := c.hashBody(body); err != nil {
 		return "", err
@@ -222,7 +218,7 @@ func (v *Verifier) Verify(c *Claim, body []byte) (id string, err error) {
 	return c.key.id, nil
 }
 
-// matches computes the signature and compares it.
+// matches reports whether the computed signature equals the client's.
 func (c *Claim) matches(s *signer, normalize bool) bool {
 	c.buf = c.appendCanonical(c.buf[:0], normalize)
 	sum := sha256.Sum256(c.buf)

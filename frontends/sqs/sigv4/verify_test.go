@@ -148,7 +148,7 @@ func TestAlteredRequests(t *testing.T) {
 		"path":                 {func(r *Request) { r.Path = []byte("/q") }, Mismatch, "does not match"},
 		"query":                {func(r *Request) { r.Query = []byte("a=b") }, Mismatch, "does not match"},
 		"action":               {set("X-Amz-Target", "AmazonSQS.PurgeQueue"), Mismatch, "does not match"},
-		"date":                 {set("X-Amz-Date", now.UTC().Add(time.Second).Format(stampForm)), Mismatch, ""},
+		"date":                 {set("X-Amz-Date", now.UTC().Add(time.Second).Format(stampLayout)), Mismatch, ""},
 		"no date":              {func(r *Request) { r.Header.(*fasthttp.RequestHeader).Del("X-Amz-Date") }, Incomplete, "'X-Amz-Date' or a 'Date'"},
 		"malformed date":       {set("X-Amz-Date", "yesterday"), Incomplete, "ISO-8601"},
 		"fraction in date":     {set("X-Amz-Date", now.UTC().Format("20060102T150405.000Z")), Incomplete, "ISO-8601"},
@@ -169,7 +169,7 @@ func TestAlteredRequests(t *testing.T) {
 		"hash in the header":   {set(hash, "44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a"), 0, ""},
 		"another hash":         {set(hash, strings.Repeat("0", 64)), Mismatch, "hash of the body"},
 		"a hash that is none":  {set(hash, "x"), Mismatch, "hash of the body"},
-		"unsigned body":        {set(hash, unsignedWord), Mismatch, "must be signed"},
+		"unsigned body":        {set(hash, unsignedPayload), Mismatch, "must be signed"},
 		"streaming":            {set(hash, "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"), Incomplete, "Streaming"},
 		"presigned too":        {func(r *Request) { r.Query = []byte("X-Amz-Signature=1") }, Incomplete, "more than once"},
 		"two signatures":       {func(r *Request) { r.Header.(*fasthttp.RequestHeader).Add("Authorization", "x") }, Incomplete, "more than once"},
@@ -280,9 +280,9 @@ func TestUnsignedPayload(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.Header.Set("X-Amz-Content-Sha256", unsignedWord)
+		r.Header.Set("X-Amz-Content-Sha256", unsignedPayload)
 		credentials := aws.Credentials{AccessKeyID: suiteID, SecretAccessKey: suiteSecret}
-		if err := v4.NewSigner().SignHTTP(t.Context(), credentials, r, unsignedWord, "sqs", "us-east-1", now); err != nil {
+		if err := v4.NewSigner().SignHTTP(t.Context(), credentials, r, unsignedPayload, "sqs", "us-east-1", now); err != nil {
 			t.Fatal(err)
 		}
 		h := &fasthttp.RequestHeader{}
@@ -290,7 +290,7 @@ func TestUnsignedPayload(t *testing.T) {
 		for n := range r.Header {
 			h.Set(n, r.Header.Get(n))
 		}
-		_, got := check(sqsVerifier(t, nil), Request{Method: []byte("POST"), Path: []byte("/"), Header: h, Private: tc.private}, tc.body, now)
+		_, got := check(sqsVerifier(t, nil), Request{Method: []byte("POST"), Path: []byte("/"), Header: h, TLS: tc.private}, tc.body, now)
 		if kindOf(t, got) != tc.want {
 			t.Errorf("%s: %v, want kind %d", name, got, tc.want)
 		}

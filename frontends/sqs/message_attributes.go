@@ -10,73 +10,72 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Bounds of a message attribute.
+// Message attribute limits.
 const (
 	maxAttributeName  = 256
 	maxAttributeType  = 256
-	maxTraceHeader    = 1024 // bytes; no limit of a message counts it
+	maxTraceHeader    = 1024 // in bytes; does not count toward the message size
 	maxNumberDigits   = 38
 	maxNumberExponent = 126
 	minNumberExponent = -128
 )
 
-// addAttributes checks the message attributes of e, appends them to
-// c.attributes and digests them.
-func (c *call) addAttributes(e *entry) (d digest, err error) {
+// addAttributes validates e's message attributes, appends them to req.attributes and returns their digest.
+func (req *request) addAttributes(e *entry) (d digest, err error) {
 	if e.attributeCount > maxMessageAttributes {
 		return d, fail(faultInvalidParameter, "Number of message attributes [%d] exceeds the allowed maximum [%d].", e.attributeCount, maxMessageAttributes)
 	}
-	c.order = c.order[:0]
+	req.order = req.order[:0]
 	for i := range e.attributes {
 		a := &e.attributes[i]
 		if err := checkAttributeName(a.name); err != nil {
 			return d, err
 		}
-		for j := range e.attributes[:i] { // only Query can send one name twice
+		for j := range e.attributes[:i] { // reject duplicate names
 			if e.attributes[j].name.view() == a.name.view() {
 				return d, fail(faultInvalidParameter, "Message (user) attribute name '%s' is repeated.", a.name)
 			}
 		}
-		value, err := c.attributeValue(a)
+		value, err := req.attributeValue(a)
 		if err != nil {
 			return d, err
 		}
-		c.order = append(c.order, len(c.attributes))
-		c.attributes = append(c.attributes, core.Attribute{
+		req.order = append(req.order, len(req.attributes))
+		req.attributes = append(req.attributes, core.Attribute{
 			Kind: core.AttributeUser, Name: a.name.view(), Type: a.dataType.view(), Value: value,
 		})
 	}
-	return c.digestAttributes(c.attributes, c.order), nil
+	return req.digestAttributes(req.attributes, req.order), nil
 }
 
-// addSystemAttributes does the same with the message system attributes. The HTTP
-// header sets the trace header too, but is not digested: no attribute was sent.
-func (c *call) addSystemAttributes(e *entry) (d digest, err error) {
-	c.order = c.order[:0]
+// addSystemAttributes is like addAttributes for system attributes. A trace ID taken from the HTTP header is
+// stored too, but excluded from the digest because the client did not send it as an attribute.
+func (req *request) addSystemAttributes(e *entry) (d digest, err error) {
+	req.order = req.order[:0]
 	for i := range e.system {
 		a := &e.system[i]
 		switch {
-		case a.name.view() != traceHeader || len(c.order) > 0:
+		case a.name.view() != traceHeader || len(req.order) > 0:
 			return d, fail(faultInvalidParameter, "Message system attribute name '%s' is invalid.", a.name)
 		case a.dataType.view() != "String":
-			return d, nil // AWS takes the message without it
+			return d, nil // AWS accepts the message and drops the attribute
 		case len(a.str) == 0:
 			return d, fail(faultInvalidParameter, "Message system attribute '%s' must contain a non-empty value of type 'String'.", a.name)
 		case len(a.str) > maxTraceHeader:
 			return d, fail(faultInvalidParameter, "Message system attribute '%s' must be shorter than %d bytes.", a.name, maxTraceHeader)
 		case !validText(a.str):
-			return d, fail(faultInvalidParameter, textCharacter, wrongCharacter(a.str), "message system attribute '"+traceHeader+"'")
+			return d, fail(faultInvalidParameter, textCharacter, firstInvalidChar(a.str), "message system attribute '"+traceHeader+"'")
 		}
-		c.order = append(c.order, len(c.attributes))
-		c.attributes = append(c.attributes, core.Attribute{
+		req.order = append(req.order, len(req.attributes))
+		req.attributes = append(req.attributes, core.Attribute{
 			Kind: core.AttributeSystem, Name: traceHeader, Type: "String", Value: a.str,
 		})
 	}
-	if len(c.order) > 0 {
-		return c.digestAttributes(c.attributes, c.order), nil
+	if len(req.order) > 0 {
+		return req.digestAttributes(req.attributes, req.order), nil
 	}
-	if trace := c.http.Request.Header.Peek("X-Amzn-Trace-Id"); len(trace) > 0 && len(trace) <= maxTraceHeader && validText(trace) {
-		c.attributes = append(c.attributes, core.Attribute{
+	if trace := req.http.Request.Header.Peek("X-Amzn-Trace-Id"); len(trace) > 0 && len(trace) <= maxTraceHeader && validText(trace) {
+		req.attributes = append(req.attributes, core.Attribute{
 			Kind: core.AttributeSystem, Name: traceHeader, Type: "String", Value: trace,
 		})
 	}
@@ -102,7 +101,7 @@ func checkAttributeName(name text) error {
 		return fail(faultInvalidParameter, "You can't use message attribute names beginning with 'AWS.' or 'Amazon'. These strings are reserved for internal use.")
 	}
 	for _, r := range name.view() {
-		// Letters of all alphabets, whatever the text says.
+		// Any Unicode letter is allowed, despite the wording of the error.
 		if !unicode.IsLetter(r) && !unicode.IsDigit(r) && r != '.' && r != '-' && r != '_' {
 			return wrong("contains invalid non-alphanumeric character '#x%X'. You can use only alphanumeric characters, hyphens (-), underscores (_), or periods (.).", r)
 		}
@@ -114,8 +113,8 @@ func hasPrefixFold(b text, prefix string) bool {
 	return len(b) >= len(prefix) && strings.EqualFold(b[:len(prefix)].view(), prefix)
 }
 
-// attributeValue checks type and value of a, and returns the value as it is kept.
-func (c *call) attributeValue(a *attribute) ([]byte, error) {
+// attributeValue validates a's type and value and returns the bytes to store.
+func (req *request) attributeValue(a *attribute) ([]byte, error) {
 	if a.isList {
 		return nil, fail(faultUnsupported, "Message attribute list values in SendMessage operation are not supported.")
 	}
@@ -139,29 +138,29 @@ func (c *call) attributeValue(a *attribute) ([]byte, error) {
 	case len(value) == 0:
 		return nil, fail(faultInvalidParameter, "Message (user) attribute '%s' must contain a non-empty value of type '%s'.", a.name, a.dataType)
 	case base == "Binary":
-		return c.decodeBinary(a)
+		return req.decodeBinary(a)
 	case !validText(value):
-		return nil, fail(faultInvalidParameter, textCharacter, wrongCharacter(value), "message (user) attribute '"+a.name.view()+"'")
+		return nil, fail(faultInvalidParameter, textCharacter, firstInvalidChar(value), "message (user) attribute '"+a.name.view()+"'")
 	case base == "Number" && !validNumber(value):
 		return nil, fail(faultInvalidParameter, "Can't cast the value of message (user) attribute '%s' to a number.", a.name)
 	}
 	return value, nil
 }
 
-func (c *call) decodeBinary(a *attribute) ([]byte, error) {
-	room := c.arena.room(base64.StdEncoding.DecodedLen(len(a.binary)))
-	value, err := base64.StdEncoding.AppendDecode(room, a.binary)
-	if err != nil && c.answer.query() {
+func (req *request) decodeBinary(a *attribute) ([]byte, error) {
+	buf := req.arena.reserve(base64.StdEncoding.DecodedLen(len(a.binary)))
+	value, err := base64.StdEncoding.AppendDecode(buf, a.binary)
+	if err != nil && req.response.query() {
 		return nil, fail(faultInvalidParameter, "The value of message (user) attribute '%s' is not valid base64.", a.name)
 	}
 	if err != nil {
 		return nil, fail(faultMalformed, "The value of message attribute '%s' is not valid base64.", a.name)
 	}
-	return c.arena.commit(value), nil
+	return req.arena.commit(value), nil
 }
 
-// validNumber tells whether b is a decimal number within the bounds of SQS: 38
-// digits, from 10 to the -128th to 10 to the 126th.
+// validNumber reports whether b is a valid SQS number: up to 38 significant digits, with a decimal exponent
+// from -128 to 126.
 func validNumber(b []byte) bool {
 	mantissa, exponentText, hasExponent := b, []byte(nil), false
 	if i := bytes.IndexAny(b, "eE"); i >= 0 {
@@ -178,7 +177,7 @@ func validNumber(b []byte) bool {
 		mantissa = mantissa[1:]
 	}
 	whole, fraction, _ := bytes.Cut(mantissa, []byte{'.'})
-	leading, significant := 0, 0 // zeros before the first other digit; digits from there on
+	leading, significant := 0, 0 // counts of leading zeros and of the remaining digits
 	for _, part := range [2][]byte{whole, fraction} {
 		for _, c := range part {
 			switch {
@@ -194,6 +193,6 @@ func validNumber(b []byte) bool {
 	if significant == 0 {
 		return leading > 0
 	}
-	magnitude := exponent + len(whole) - 1 - leading // the power of ten of the first digit
+	magnitude := exponent + len(whole) - 1 - leading // exponent of the first significant digit
 	return significant <= maxNumberDigits && minNumberExponent <= magnitude && magnitude <= maxNumberExponent
 }

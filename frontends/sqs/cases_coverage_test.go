@@ -39,7 +39,7 @@ func TestEveryActionAndErrorHasItsCase(t *testing.T) {
 		"json RequestHeadersTooLarge":    "nobody knows the protocol of a header that was not read",
 	}
 	for f := faultInternal; f < faultEnd; f++ {
-		w := f.wire()
+		w := f.info()
 		want, ok := documentedError(w.code)
 		shape := sqsShapes + w.shape
 		if w.general {

@@ -566,7 +566,7 @@ func TestPanicIsAnInternalFailure(t *testing.T) {
 	}
 	mu.Lock()
 	defer mu.Unlock()
-	if !strings.Contains(log.String(), "a bug") || !strings.Contains(log.String(), "wire_test.go") {
+	if !strings.Contains(log.String(), "a bug") || !strings.Contains(log.String(), "http_test.go") {
 		t.Errorf("the panic and its stack are not in the log: %s", log.String())
 	}
 }

@@ -8,11 +8,10 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// SetAttributes replaces the attributes in cfg that only SQS has by the given
-// ones, checked as SetQueueAttributes checks them: Policy, RedriveAllowPolicy,
-// KmsMasterKeyId, KmsDataKeyReusePeriodSeconds, SqsManagedSseEnabled and, on FIFO
-// queues, FifoThroughputLimit. It is for who sets up queues by other ways than
-// SQS. The error wraps core.ErrInvalidConfig; cfg is then as it was.
+// SetAttributes implements [plugins.QueuePolicy]. It replaces the SQS-specific attributes in cfg, validating
+// them as SetQueueAttributes does: Policy, RedriveAllowPolicy, KmsMasterKeyId, KmsDataKeyReusePeriodSeconds,
+// SqsManagedSseEnabled and, for FIFO queues, FifoThroughputLimit. Errors wrap [core.ErrInvalidConfig] and
+// leave cfg unchanged.
 func SetAttributes(cfg *core.QueueConfig, attributes map[string]string) error {
 	next := *cfg
 	next.Attributes = nil
@@ -24,19 +23,19 @@ func SetAttributes(cfg *core.QueueConfig, attributes map[string]string) error {
 		case attrRedriveAllow:
 			err = setRedriveAllow(&next, value, "")
 		case attrPolicy, attrKMSKey, attrKMSReuse, attrManagedEncryption:
-			err = setKept(&next, name, value)
+			err = setStoredAttribute(&next, name, value)
 		case attrThroughput:
 			err = setFIFOAttribute(&next, name, value, true)
 		default:
 			err = unknownAttribute(name)
 			if slices.Contains(attributeList(), name) {
-				err = fmt.Errorf("the attribute %s has a setting of its own, or cannot be set", name)
+				err = fmt.Errorf("the attribute %s is read-only or must be set through its dedicated queue setting", name)
 			}
 		}
 		if err != nil {
 			return fmt.Errorf("%w: %w", core.ErrInvalidConfig, err)
 		}
-		sse.see(name, value)
+		sse.record(name, value)
 	}
 	if err := reconcile(&next, sse); err != nil {
 		return fmt.Errorf("%w: %w", core.ErrInvalidConfig, err)

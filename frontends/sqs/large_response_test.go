@@ -76,11 +76,11 @@ func TestUnreadAnswersBoundReceives(t *testing.T) {
 		t.Errorf("a receive gave %d messages, want 10", n)
 	}
 	unreadEnds(t, s)
-	s.unread.bytes.Add(maxUnreadBytes)
+	s.unread.bytes.Add(maxBufferedBytes)
 	if n := messagesOf(ask("ReceiveMessage", receiveTen)); n != 1 {
 		t.Errorf("without room a receive gave %d messages, want 1", n)
 	}
-	s.unread.bytes.Add(-maxUnreadBytes)
+	s.unread.bytes.Add(-maxBufferedBytes)
 	unreadEnds(t, s)
 	if n := messagesOf(ask("ReceiveMessage", receiveTen)); n != 10 {
 		t.Errorf("with room again a receive gave %d messages, want 10", n)
@@ -92,11 +92,11 @@ func TestUnreadAnswersBoundReceives(t *testing.T) {
 // answers there are.
 func TestSmallAnswersAreNotBounded(t *testing.T) {
 	s, ask, _ := largeMessages(t, 10, 1000)
-	s.unread.bytes.Add(maxUnreadBytes)
+	s.unread.bytes.Add(maxBufferedBytes)
 	if n := messagesOf(ask("ReceiveMessage", receiveTen)); n != 10 {
 		t.Errorf("a receive of small messages gave %d, want 10", n)
 	}
-	s.unread.bytes.Add(-maxUnreadBytes)
+	s.unread.bytes.Add(-maxBufferedBytes)
 	unreadEnds(t, s)
 }
 

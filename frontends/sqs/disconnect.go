@@ -1,0 +1,41 @@
+package sqs
+
+import (
+	"context"
+	"strings"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends"
+)
+
+// peerAlive reports whether the client is still connected.
+func (req *request) peerAlive() bool {
+	req.waited = true
+	return frontends.PeerAlive(req.http.Conn())
+}
+
+// releaseIfUnsent makes received messages visible again if the client has disconnected or the response cannot
+// be written. It applies only where that is likely: after a long poll has waited, and for large responses.
+func (req *request) releaseIfUnsent(queue string) {
+	if len(req.deliveries) == 0 || !req.waited && req.granted <= maxPooledBufferBytes {
+		return
+	}
+	client, queue := req.client, strings.Clone(queue)
+	held := make([]core.Settlement, len(req.deliveries))
+	for i := range held {
+		held[i] = core.Settlement{Receipt: req.deliveries[i].Receipt, Action: core.SettleRelease}
+	}
+	release := func() {
+		// On error, the messages reappear after their visibility timeout.
+		_, _ = client.Settle(context.Background(), queue, held, nil)
+	}
+	if !req.peerAlive() {
+		release()
+		req.deliveries = req.deliveries[:0]
+		req.http.SetConnectionClose()
+		return
+	}
+	if conn, ok := req.http.Conn().(*frontends.Conn); ok {
+		conn.OnUnsent(release)
+	}
+}

@@ -1,0 +1,72 @@
+package sqs
+
+import (
+	"bytes"
+	"sync/atomic"
+)
+
+// maxBufferedBytes limits the total size of large responses that have not been written yet. Above it,
+// receives return only one message. Otherwise, clients that request large batches and never read could
+// exhaust memory.
+const maxBufferedBytes = 128 << 20
+
+// unread counts the bytes of the large answers that are being built or written.
+type unread struct{ bytes atomic.Int64 }
+
+// grantBytes reports whether the response can include another message of n bytes, and accounts for it if so.
+// The first message is always granted so that consumers make progress. It is called with the queue locked and
+// must not block.
+func (req *request) grantBytes(n int64) bool {
+	size, first := req.granted+n, req.granted == 0
+	if size <= maxPooledBufferBytes {
+		req.granted = size // small responses are exempt from the limit
+		return true
+	}
+	if !first && req.server.unread.bytes.Load()+size-req.held > maxBufferedBytes {
+		return false
+	}
+	req.granted = size
+	req.hold(size - req.held)
+	return true
+}
+
+// largeResponse is a response body that counts toward maxBufferedBytes. fasthttp closes it after the write
+// succeeds or fails.
+type largeResponse struct {
+	bytes.Reader
+	unread *unread
+	held   int64
+}
+
+// Close releases the buffer and subtracts it from the total.
+func (l *largeResponse) Close() error {
+	l.unread.bytes.Add(-l.held)
+	l.held = 0
+	l.Reset(nil)
+	return nil
+}
+
+// hold adds n bytes to the buffered total on behalf of this request.
+func (req *request) hold(n int64) {
+	req.held += n
+	req.server.unread.bytes.Add(n)
+}
+
+// largeBody converts the response to a largeResponse.
+func (req *request) largeBody() *largeResponse {
+	if size := int64(cap(req.response.b)); size > req.held {
+		req.hold(size - req.held)
+	}
+	l := &largeResponse{unread: &req.server.unread, held: req.held}
+	l.Reset(req.response.b)
+	req.held = 0 // l now owns these bytes
+	return l
+}
+
+// releaseHeld subtracts the bytes this request still holds from the buffered total.
+func (req *request) releaseHeld() {
+	req.granted = 0
+	if req.held != 0 {
+		req.hold(-req.held)
+	}
+}

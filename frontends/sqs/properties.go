@@ -1,0 +1,115 @@
+package sqs
+
+import (
+	"bytes"
+	"encoding/base64"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
+)
+
+// propertyPrefix is reserved for message attributes that expose standard message properties. User properties
+// with this prefix do not become individual attributes.
+const propertyPrefix = "mqtt."
+
+// Attribute names for messages published with [message.StyleProperties].
+const (
+	propertyTopic       = "mqtt.topic"
+	mqttQoS             = message.PropertyQoS
+	mqttRetain          = message.PropertyRetain
+	mqttClientID        = message.PropertyClientID
+	propertyContentType = "mqtt.contentType"
+	mqttResponseTopic   = message.PropertyReplyTo
+	mqttCorrelationData = message.PropertyCorrelationID
+	propertyEncoding    = "mqtt.encoding"       // "base64" if the body is encoded
+	propertyUserList    = "mqtt.userProperties" // all user properties, in order: [{"name":"n","value":"v"}]
+)
+
+// encodeBody returns the body to send for d and whether it is base64-encoded. Bodies that are not valid SQS
+// text are always encoded. A property-style message is also encoded if the configuration requires it, or if
+// it is empty, so that consumers can distinguish an empty body from a missing one.
+func (s *Server) encodeBody(d *core.Delivery) (body []byte, encoded bool) {
+	propertyStyle := d.Style() == message.StyleProperties
+	if validText(d.Body) && !(propertyStyle && (s.options.EncodePayloads || len(d.Body) == 0)) {
+		return d.Body, false
+	}
+	return base64.StdEncoding.AppendEncode(nil, d.Body), true
+}
+
+// loadProperties converts a property-style message's metadata into req.attributes: the standard properties,
+// one JSON attribute containing all user properties, and then individual user properties up to the SQS
+// attribute limit.
+func (req *request) loadProperties(d *core.Delivery, encoded bool) {
+	remaining := maxMessageAttributes
+	add := func(name, kind string, value []byte) {
+		if len(value) > 0 {
+			req.attributes = append(req.attributes, core.Attribute{Name: name, Type: kind, Value: value})
+			remaining--
+		}
+	}
+	add(propertyTopic, "", d.Topic)
+	add(propertyContentType, "", d.ContentType)
+	var all []byte
+	d.Attributes(func(a core.Attribute) bool {
+		switch {
+		case a.Kind == core.AttributeSystem:
+			req.attributes = append(req.attributes, a)
+		case a.Kind == core.AttributeUser:
+			all = appendUserProperty(all, &a)
+		case a.Name == mqttQoS:
+			add(a.Name, "Number", a.Value)
+		case a.Name == mqttCorrelationData:
+			add(a.Name, "Binary", a.Value)
+		case a.Name == mqttRetain || a.Name == mqttClientID || a.Name == mqttResponseTopic:
+			add(a.Name, "", a.Value)
+		}
+		return true
+	})
+	if encoded {
+		add(propertyEncoding, "String", []byte("base64"))
+	}
+	if all == nil {
+		return
+	}
+	add(propertyUserList, "String", append(all, ']'))
+	d.Attributes(func(a core.Attribute) bool {
+		if a.Kind == core.AttributeUser && req.canAddAttribute(&a) {
+			add(a.Name, "String", a.Value)
+		}
+		return remaining > 0
+	})
+}
+
+// canAddAttribute reports whether a user property is a valid SQS attribute whose name is not yet in use.
+func (req *request) canAddAttribute(a *core.Attribute) bool {
+	return !strings.HasPrefix(a.Name, propertyPrefix) && checkAttributeName(bytesOf(a.Name)) == nil && validText(a.Value) &&
+		!slices.ContainsFunc(req.attributes, func(o core.Attribute) bool { return o.Kind == core.AttributeUser && o.Name == a.Name })
+}
+
+// appendUserProperty appends a to a JSON array. The caller adds the closing bracket.
+func appendUserProperty(b []byte, a *core.Attribute) []byte {
+	if b == nil {
+		b = append(b, '[')
+	} else {
+		b = append(b, ',')
+	}
+	b = append(b, `{"name":`...)
+	b = appendQuotedText(b, bytesOf(a.Name))
+	b = append(b, `,"value":`...)
+	b = appendQuotedText(b, a.Value)
+	return append(b, '}')
+}
+
+// appendQuotedText appends b as a JSON string, also escaping the characters that SQS text forbids.
+func appendQuotedText(dst, b []byte) []byte {
+	start := len(dst)
+	dst = appendQuoted(dst, b)
+	if !hasNonCharacter(dst[start:]) {
+		return dst
+	}
+	shown := bytes.ReplaceAll(dst[start:], []byte("\uFFFE"), []byte(`\ufffe`))
+	shown = bytes.ReplaceAll(shown, []byte("\uFFFF"), []byte(`\uffff`))
+	return append(dst[:start], shown...)
+}

@@ -1,0 +1,274 @@
+package sqs
+
+import (
+	"context"
+	"encoding/hex"
+	"io"
+	"math/rand/v2"
+	"runtime/debug"
+	"strconv"
+	"time"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/sqs/sigv4"
+	"github.com/leasemq/broker/plugins"
+)
+
+// request holds the state and buffers of one HTTP request. Requests are pooled.
+type request struct {
+	server *Server
+	client door
+	ctx    context.Context // canceled when the server drains
+	http   *fasthttp.RequestCtx
+	alive  func() bool      // peerAlive, cached to avoid an allocation
+	grant  func(int64) bool // grantBytes, cached to avoid an allocation
+
+	claim       sigv4.Claim
+	requestID   [36]byte
+	body        []byte
+	reservation plugins.Reservation // body's share of the receive budget
+	arena       arena
+	params      params
+	response    responseWriter
+
+	attributes  []core.Attribute
+	order       []int // indexes into attributes, in digest order
+	scratch     []byte
+	messages    []core.Message
+	published   []core.Published
+	deliveries  []core.Delivery
+	settlements []core.Settlement
+	errs        []error
+	results     []result
+	waited      bool  // the receive had to wait
+	granted     int64 // message bytes admitted by grantBytes
+	held        int64 // bytes counted in server.buffered
+}
+
+// result is the outcome of one batch entry.
+type result struct {
+	failure *failure
+	index   int // index into request.published or request.errs
+	digests digests
+}
+
+func newRequest(s *Server) *request {
+	req := &request{server: s, reservation: plugins.Reservation{Budget: s.options.Arrivals}}
+	req.alive, req.grant = req.peerAlive, req.grantBytes
+	return req
+}
+
+// reset clears the request for reuse, keeping buffers that are not too large.
+func (req *request) reset() {
+	req.releaseHeld()
+	req.ctx, req.http, req.client, req.waited = nil, nil, door{}, false
+	if req.server.keys.Load() != nil {
+		req.claim.Close()
+	}
+	req.params.reset()
+	req.arena.reset()
+	req.response = responseWriter{}
+	if cap(req.body) > maxPooledBufferBytes {
+		req.body = nil
+	}
+	_ = req.reservation.Resize(context.Background(), 0) // shrinking never fails
+	if cap(req.scratch) > maxPooledBufferBytes {
+		req.scratch = nil
+	}
+	const keep = 16 * maxBatchEntries
+	req.attributes = resetSlice(req.attributes, keep)
+	req.order = resetSlice(req.order, keep)
+	req.messages = resetSlice(req.messages, keep)
+	req.published = resetSlice(req.published, keep)
+	req.deliveries = resetSlice(req.deliveries, keep)
+	req.settlements = resetSlice(req.settlements, keep)
+	req.errs = resetSlice(req.errs, keep)
+	req.results = resetSlice(req.results, keep)
+}
+
+// handle serves one request.
+func (s *Server) handle(ctx context.Context, rc *fasthttp.RequestCtx) {
+	req := s.requests.Get().(*request)
+	req.server, req.ctx, req.http, req.client = s, ctx, rc, s.client
+	req.beginResponse()
+	var start time.Time
+	if s.options.Observe != nil {
+		start = time.Now()
+	}
+	name, code := req.serve()
+	if ctx.Err() != nil {
+		rc.SetConnectionClose() // draining
+	}
+	req.finish()
+	if s.options.Observe != nil && name != "" {
+		s.options.Observe(name, code, time.Since(start))
+	}
+	req.reset()
+	s.requests.Put(req)
+}
+
+// serve runs the request and always writes a response, even after a panic. It returns the action name and the
+// error code, either of which may be empty.
+func (req *request) serve() (name, code string) {
+	defer func() {
+		if r := recover(); r != nil {
+			req.server.options.Logger.Error("request handler panicked", "frontend", "sqs", "action", name,
+				"request_id", req.id(), "panic", r, "stack", string(debug.Stack()))
+			code = req.fail(&failure{fault: faultInternal, message: "The request could not be processed because of an internal error."})
+		}
+	}()
+	if req.health() {
+		return "", ""
+	}
+	name, err := req.dispatch()
+	if err != nil {
+		return name, req.fail(asFailure(err))
+	}
+	return name, ""
+}
+
+// health serves the health endpoints of ElasticMQ and LocalStack. It reports whether it handled the request.
+func (req *request) health() bool {
+	if !req.http.IsGet() && !req.http.IsHead() || len(req.http.URI().QueryString()) > 0 {
+		return false
+	}
+	h := &req.http.Response.Header
+	switch string(req.http.Path()) {
+	case "/health":
+		h.SetContentType("text/plain; charset=utf-8")
+		req.response.b = append(req.response.b, "OK"...)
+	case "/_localstack/health":
+		h.SetContentType(contentWrapped)
+		req.response.b = append(req.response.b, `{"services": {"sqs": "running"}}`...)
+	default:
+		return false
+	}
+	return true
+}
+
+// fail replaces the response with an error and returns the error code.
+func (req *request) fail(f *failure) string {
+	info := f.fault.info()
+	if info.status == fasthttp.StatusInternalServerError && f.cause != nil {
+		req.server.options.Logger.Error("request failed", "frontend", "sqs", "request_id", req.id(), "error", f.cause)
+	}
+	req.response.fail(f, req.id())
+	req.http.SetStatusCode(info.status)
+	if !req.response.query() {
+		req.http.Response.Header.Set("x-amzn-query-error", info.code+";"+info.side())
+	}
+	if f.retryAfter > 0 {
+		req.http.Response.Header.Set("Retry-After", strconv.Itoa(f.retryAfter))
+	}
+	if info.status == fasthttp.StatusRequestEntityTooLarge || info.status == fasthttp.StatusRequestTimeout {
+		closeAfter(req.http)
+	}
+	return info.code
+}
+
+// finish passes the response to fasthttp.
+func (req *request) finish() {
+	h := &req.http.Response.Header
+	if len(h.ContentType()) == 0 {
+		switch {
+		case req.response.xml:
+			h.SetContentType(contentXML)
+		case req.response.wrapped:
+			h.SetContentType(contentWrapped)
+		default:
+			h.SetContentType(contentJSON)
+		}
+	}
+	// Stream large responses, because fasthttp would retain a body buffer for the life of the connection.
+	if cap(req.response.b) > maxPooledBufferBytes {
+		req.http.Response.SetBodyStream(req.largeBody(), len(req.response.b))
+	} else {
+		req.http.Response.SwapBody(req.response.b)
+	}
+	// Setting a deadline makes fasthttp flush each response. Otherwise a pipelined response could be held
+	// back until the next request, possibly a long poll, completes.
+	_ = req.http.SetWriteDeadline(time.Now().Add(req.server.options.WriteTimeout))
+}
+
+// beginResponse generates the request ID, sets its header and takes over the connection's response buffer.
+func (req *request) beginResponse() {
+	var b [16]byte
+	high, low := rand.Uint64(), rand.Uint64()
+	for i := range 8 {
+		b[i], b[8+i] = byte(high>>(8*i)), byte(low>>(8*i))
+	}
+	b[6] = b[6]&0x0F | 0x40 // version 4
+	b[8] = b[8]&0x3F | 0x80 // RFC 9562 variant
+	id := req.requestID[:]
+	hex.Encode(id[0:8], b[0:4])
+	hex.Encode(id[9:13], b[4:6])
+	hex.Encode(id[14:18], b[6:8])
+	hex.Encode(id[19:23], b[8:10])
+	hex.Encode(id[24:36], b[10:16])
+	id[8], id[13], id[18], id[23] = '-', '-', '-', '-'
+	h := &req.http.Response.Header
+	h.DisableNormalizing()
+	h.SetBytesV("x-amzn-RequestId", id)
+	req.response.b = req.http.Response.SwapBody(nil)[:0]
+}
+
+// id returns the request ID. The string is valid only until the request ends.
+func (req *request) id() string { return text(req.requestID[:]).view() }
+
+// readBody reads the request body, enforcing the size limit.
+func (req *request) readBody() error {
+	req.body = req.body[:0]
+	stream := req.http.RequestBodyStream()
+	length := req.http.Request.Header.ContentLength() // -1 if chunked
+	limit := req.server.options.BodyBytesMax
+	if stream == nil || length == 0 {
+		if req.http.Request.Header.Peek(tooLargeMark) != nil {
+			return req.tooLarge()
+		}
+		return nil
+	}
+	if length < 0 || length > readBufferBytes {
+		_ = req.http.SetReadDeadline(time.Now().Add(req.server.options.BodyTimeout))
+	}
+	for {
+		if len(req.body) == cap(req.body) {
+			if err := req.growBody(length); err != nil {
+				return err
+			}
+		}
+		n, err := stream.Read(req.body[len(req.body):cap(req.body)])
+		req.body = req.body[:len(req.body)+n]
+		switch {
+		case len(req.body) > limit:
+			return req.tooLarge()
+		case err == io.EOF && length >= 0 && len(req.body) < length:
+			return fail(faultBadHTTP, "The body ended before its Content-Length.")
+		case err == io.EOF:
+			return nil
+		case isTimeout(err):
+			return fail(faultTimeout, "Timed out reading the request body.")
+		case err != nil:
+			return fail(faultBadHTTP, "The body could not be read.")
+		}
+	}
+}
+
+// growBody doubles the body buffer, so that its size stays proportional to the bytes received.
+func (req *request) growBody(length int) error {
+	size := max(2*cap(req.body), arenaChunkBytes)
+	if length >= 0 {
+		// One spare byte allows detecting EOF without growing again.
+		size = min(size, length+1)
+	}
+	if req.reservation.Resize(req.ctx, size) != nil {
+		return fail(faultUnavailable, "Too many large requests are in progress. Try again later.")
+	}
+	req.body = append(make([]byte, 0, size), req.body...)
+	return nil
+}
+
+func (req *request) tooLarge() error {
+	return fail(faultTooLarge, "The request body is larger than %d bytes.", req.server.options.BodyBytesMax)
+}

@@ -1,0 +1,435 @@
+package sqs
+
+import (
+	"encoding/base64"
+	"strconv"
+	"strings"
+)
+
+// namespace is the XML namespace of all responses.
+const namespace = "http://queue.amazonaws.com/doc/2012-11-05/"
+
+// Response content types.
+const (
+	contentJSON    = "application/x-amz-json-1.0"
+	contentXML     = "text/xml"
+	contentWrapped = "application/json"
+)
+
+// responseWriter builds a response body in either protocol, so that each action describes its result only
+// once. A list becomes a JSON array or repeated XML elements; a map becomes a JSON object or XML elements
+// with Name and Value children.
+//
+// Older clients can also request "wrapped" JSON from the Query protocol, which mirrors the nesting of the XML
+// document and encodes maps as arrays of Name/Value pairs.
+//
+// Every method appends immediately, so calls must be made in document order.
+type responseWriter struct {
+	b       []byte
+	xml     bool
+	wrapped bool // the Query protocol's JSON format
+	single  bool // use singular names for lists and maps in wrapped JSON
+	start   int  // offset of the XML result element's content
+}
+
+// open starts the response to action.
+func (w *responseWriter) open(action string) {
+	switch {
+	case w.wrapped:
+		w.openWrapped(action)
+		w.key(action, "Result")
+		w.b = append(w.b, '{')
+		return
+	case !w.xml:
+		w.b = append(w.b, '{')
+		return
+	}
+	w.openXML(action)
+	w.b = append(w.b, '<')
+	w.b = append(w.b, action...)
+	w.b = append(w.b, "Result>"...)
+	w.start = len(w.b)
+}
+
+// close finishes a response started by open.
+func (w *responseWriter) close(action, requestID string) {
+	if !w.xml {
+		w.b = append(w.b, '}')
+		if w.wrapped {
+			w.closeWrapped(requestID)
+		}
+		return
+	}
+	if len(w.b) == w.start {
+		w.b = append(w.b[:len(w.b)-1], "/>"...)
+	} else {
+		w.endTag(action, "Result")
+	}
+	w.closeXML(action, requestID)
+}
+
+// void writes the response to an action that has no result.
+func (w *responseWriter) void(action, requestID string) {
+	switch {
+	case w.xml:
+		w.openXML(action)
+		w.closeXML(action, requestID)
+	case w.wrapped:
+		w.openWrapped(action)
+		w.closeWrapped(requestID)
+	}
+}
+
+func (w *responseWriter) openWrapped(action string) {
+	w.b = append(w.b, '{')
+	w.key(action, "Response")
+	w.b = append(w.b, '{')
+}
+
+func (w *responseWriter) closeWrapped(requestID string) {
+	w.key("ResponseMetadata", "")
+	w.b = append(w.b, '{')
+	w.plainField("RequestId", requestID)
+	w.b = append(w.b, "}}}"...)
+}
+
+func (w *responseWriter) openXML(action string) {
+	w.b = append(w.b, `<?xml version="1.0"?><`...)
+	w.b = append(w.b, action...)
+	w.b = append(w.b, `Response xmlns="`+namespace+`">`...)
+}
+
+func (w *responseWriter) closeXML(action, requestID string) {
+	w.b = append(w.b, "<ResponseMetadata><RequestId>"...)
+	w.b = append(w.b, requestID...)
+	w.b = append(w.b, "</RequestId></ResponseMetadata>"...)
+	w.endTag(action, "Response")
+}
+
+func (w *responseWriter) tag(name string) {
+	w.b = append(w.b, '<')
+	w.b = append(w.b, name...)
+	w.b = append(w.b, '>')
+}
+
+func (w *responseWriter) endTag(name, suffix string) {
+	w.b = append(w.b, '<', '/')
+	w.b = append(w.b, name...)
+	w.b = append(w.b, suffix...)
+	w.b = append(w.b, '>')
+}
+
+// comma writes a JSON separator, unless an object or array was just opened.
+func (w *responseWriter) comma() {
+	if last := w.b[len(w.b)-1]; last != '{' && last != '[' {
+		w.b = append(w.b, ',')
+	}
+}
+
+// key writes a JSON member name without escaping it.
+func (w *responseWriter) key(name, suffix string) {
+	w.comma()
+	w.b = append(w.b, '"')
+	w.b = append(w.b, name...)
+	w.b = append(w.b, suffix...)
+	w.b = append(w.b, '"', ':')
+}
+
+// collectionKey writes the JSON member name of a list or map.
+func (w *responseWriter) collectionKey(name string) {
+	switch {
+	case w.wrapped && w.single:
+		name = strings.TrimSuffix(name, "s")
+	case w.wrapped && name == "Messages": // AWS starts these two names in lowercase
+		name = "messages"
+	case w.wrapped && name == "QueueUrls":
+		name = "queueUrls"
+	}
+	w.key(name, "")
+}
+
+// field writes a string field. Invalid UTF-8, and in XML any forbidden character, becomes U+FFFD.
+func (w *responseWriter) field(name string, value []byte) {
+	if w.xml {
+		w.tag(name)
+		w.b = appendXML(w.b, value)
+		w.endTag(name, "")
+		return
+	}
+	w.key(name, "")
+	w.b = appendQuoted(w.b, value)
+}
+
+// plainField writes a string field that needs no escaping.
+func (w *responseWriter) plainField(name, value string) {
+	w.beginPlain(name)
+	w.b = append(w.b, value...)
+	w.endPlain(name)
+}
+
+// beginPlain starts a string field. The caller appends a value that needs no escaping to w.b, then calls
+// endPlain.
+func (w *responseWriter) beginPlain(name string) {
+	if w.xml {
+		w.tag(name)
+		return
+	}
+	w.key(name, "")
+	w.b = append(w.b, '"')
+}
+
+func (w *responseWriter) endPlain(name string) {
+	if w.xml {
+		w.endTag(name, "")
+		return
+	}
+	w.b = append(w.b, '"')
+}
+
+func (w *responseWriter) boolField(name string, value bool) {
+	if w.xml {
+		w.tag(name)
+		w.b = strconv.AppendBool(w.b, value)
+		w.endTag(name, "")
+		return
+	}
+	w.key(name, "")
+	w.b = strconv.AppendBool(w.b, value)
+}
+
+// binaryField writes a base64-encoded field.
+func (w *responseWriter) binaryField(name string, value []byte) {
+	w.beginPlain(name)
+	w.b = base64.StdEncoding.AppendEncode(w.b, value)
+	w.endPlain(name)
+}
+
+// beginList starts a list. Add structures with beginItem and strings with element.
+func (w *responseWriter) beginList(name string) {
+	if !w.xml {
+		w.collectionKey(name)
+		w.b = append(w.b, '[')
+	}
+}
+
+// emptyList writes an empty list, which is null in wrapped JSON and omitted otherwise.
+func (w *responseWriter) emptyList(name string) {
+	if w.wrapped {
+		w.collectionKey(name)
+		w.b = append(w.b, "null"...)
+	}
+}
+
+func (w *responseWriter) endList() {
+	if !w.xml {
+		w.b = append(w.b, ']')
+	}
+}
+
+// beginItem starts a structure in a list; element is its XML name.
+func (w *responseWriter) beginItem(element string) {
+	if w.xml {
+		w.tag(element)
+		return
+	}
+	w.comma()
+	w.b = append(w.b, '{')
+}
+
+func (w *responseWriter) endItem(element string) {
+	if w.xml {
+		w.endTag(element, "")
+		return
+	}
+	w.b = append(w.b, '}')
+}
+
+// element writes a string in a list.
+func (w *responseWriter) element(element string, value []byte) {
+	if w.xml {
+		w.tag(element)
+		w.b = appendXML(w.b, value)
+		w.endTag(element, "")
+		return
+	}
+	w.comma()
+	w.b = appendQuoted(w.b, value)
+}
+
+// beginMap starts a map. Add strings with member and structures with beginEntry. Pass the returned offset to
+// endMap.
+func (w *responseWriter) beginMap(name string) (start int) {
+	start = len(w.b)
+	switch {
+	case w.wrapped:
+		w.collectionKey(name)
+		w.b = append(w.b, '[')
+	case !w.xml:
+		w.key(name, "")
+		w.b = append(w.b, '{')
+	}
+	return start
+}
+
+// endMap finishes a map, removing it if it is empty because some clients fail on empty maps.
+func (w *responseWriter) endMap(start int) {
+	switch {
+	case w.xml:
+	case w.b[len(w.b)-1] == '{' || w.b[len(w.b)-1] == '[':
+		w.b = w.b[:start]
+	case w.wrapped:
+		w.b = append(w.b, ']')
+	default:
+		w.b = append(w.b, '}')
+	}
+}
+
+// member writes a string-valued map entry. The name is not escaped.
+func (w *responseWriter) member(element, name string, value []byte) {
+	w.beginMember(element, name)
+	if w.xml {
+		w.b = appendXML(w.b, value)
+	} else {
+		w.b = appendJSON(w.b, value)
+	}
+	w.endMember(element)
+}
+
+// beginMember starts a string-valued map entry. The caller appends an escaped value to w.b, then calls
+// endMember.
+func (w *responseWriter) beginMember(element, name string) {
+	if w.xml {
+		w.tag(element)
+		w.tag("Name")
+		w.b = append(w.b, name...)
+		w.b = append(w.b, "</Name><Value>"...)
+		return
+	}
+	if w.wrapped {
+		w.beginPair(name)
+	} else {
+		w.key(name, "")
+	}
+	w.b = append(w.b, '"')
+}
+
+// beginPair starts a Name/Value pair in wrapped JSON.
+func (w *responseWriter) beginPair(name string) {
+	w.comma()
+	w.b = append(w.b, '{')
+	w.field("Name", bytesOf(name))
+	w.key("Value", "")
+}
+
+func (w *responseWriter) endMember(element string) {
+	if w.xml {
+		w.b = append(w.b, "</Value>"...)
+		w.endTag(element, "")
+		return
+	}
+	w.b = append(w.b, '"')
+	if w.wrapped {
+		w.b = append(w.b, '}')
+	}
+}
+
+// tagMember writes a queue tag. Unlike other maps, tags use Key instead of Name in the Query protocol.
+func (w *responseWriter) tagMember(key, value string) {
+	if w.query() {
+		w.beginItem("Tag")
+		w.field("Key", bytesOf(key))
+		w.field("Value", bytesOf(value))
+		w.endItem("Tag")
+		return
+	}
+	w.comma()
+	w.b = appendQuoted(w.b, bytesOf(key))
+	w.b = append(w.b, ':')
+	w.b = appendQuoted(w.b, bytesOf(value))
+}
+
+// beginEntry starts a map entry whose value is a structure.
+func (w *responseWriter) beginEntry(element, name string) {
+	if w.xml {
+		w.tag(element)
+		w.tag("Name")
+		w.b = appendXML(w.b, bytesOf(name))
+		w.b = append(w.b, "</Name><Value>"...)
+		return
+	}
+	if w.wrapped {
+		w.beginPair(name)
+	} else {
+		w.comma()
+		w.b = appendQuoted(w.b, bytesOf(name))
+		w.b = append(w.b, ':')
+	}
+	w.b = append(w.b, '{')
+}
+
+func (w *responseWriter) endEntry(element string) {
+	if w.xml {
+		w.b = append(w.b, "</Value>"...)
+		w.endTag(element, "")
+		return
+	}
+	w.b = append(w.b, '}')
+	if w.wrapped {
+		w.b = append(w.b, '}')
+	}
+}
+
+// query reports whether the response uses the Query protocol.
+func (w *responseWriter) query() bool { return w.xml || w.wrapped }
+
+// fail discards any output so far and writes an error response.
+func (w *responseWriter) fail(f *failure, requestID string) {
+	w.b = w.b[:0]
+	info := f.fault.info()
+	message := f.message
+	if w.query() && f.fault == faultNoQueue {
+		message = noQueueXML
+	}
+	if w.wrapped {
+		w.b = append(w.b, `{"Error":{`...)
+		w.plainField("Code", info.code)
+		w.field("Message", bytesOf(message))
+		w.plainField("Type", info.side())
+		w.b = append(w.b, '}')
+		w.plainField("RequestId", requestID)
+		w.b = append(w.b, '}')
+		return
+	}
+	if !w.xml {
+		namespace := sqsShapes
+		if info.general {
+			namespace = generalShapes
+		}
+		w.b = append(w.b, `{"__type":"`...)
+		w.b = append(w.b, namespace...)
+		w.b = append(w.b, info.shape...)
+		w.b = append(w.b, '"')
+		w.field("message", bytesOf(message))
+		w.b = append(w.b, '}')
+		return
+	}
+	if f.fault == faultUnknownPath {
+		w.b = append(w.b, "<UnknownOperationException/>\n"...)
+		return
+	}
+	w.b = append(w.b, `<?xml version="1.0"?><ErrorResponse xmlns="`+namespace+`"><Error>`...)
+	w.plainField("Type", info.side())
+	w.plainField("Code", info.code)
+	w.field("Message", bytesOf(message))
+	w.b = append(w.b, "<Detail/></Error>"...)
+	w.plainField("RequestId", requestID)
+	w.b = append(w.b, "</ErrorResponse>"...)
+}
+
+// side returns the AWS error type: Sender for client errors, Receiver for server errors.
+func (info faultInfo) side() string {
+	if info.receiver {
+		return "Receiver"
+	}
+	return "Sender"
+}
