@@ -1,5 +1,5 @@
-# A broker that other machines reach. SQS clients sign with one of the access
-# keys; the admin listener stays on this machine.
+# A broker that is reachable from other machines. SQS clients sign requests with an access key; the admin
+# listener stays on loopback.
 node:
   data: /var/lib/broker
 sqs:

@@ -2,11 +2,10 @@ package configs
 
 import "strings"
 
-// MaxBindings bounds the bindings of a configuration.
+// MaxBindings is the maximum number of bindings in a configuration.
 const MaxBindings = 10_000
 
-// Binding gives a queue, one of Queues, copies of what is published to the topics
-// that a filter matches. It is made at the start of a node.
+// Binding routes copies of messages from the topics that match a filter to a queue. It is created at startup.
 type Binding struct {
 	Filter   string `yaml:"filter" required:"true" doc:"Topic filter, with the wildcards + and #."`
 	Queue    string `yaml:"queue" required:"true" doc:"Destination queue, which must be declared in queues."`

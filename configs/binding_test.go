@@ -85,7 +85,7 @@ func TestCheckOfBindings(t *testing.T) {
 		"no queue":      {[]configs.Binding{{Filter: "a", Queue: "orders"}, {Filter: "a"}}, "bindings[1].queue: a value is required"},
 		"twice":         {[]configs.Binding{{Filter: "a", Queue: "orders"}, {Filter: "a", Queue: "orders"}}, "orders is bound to a twice"},
 		"two selectors": {[]configs.Binding{{Filter: "a", Queue: "orders", Selector: "x"}, {Filter: "a", Queue: "orders", Selector: "y"}}, "orders is bound to a twice"},
-		"absent queue":  {[]configs.Binding{{Filter: "a", Queue: "order"}}, "order is not one of queues; did you mean orders?"},
+		"absent queue":  {[]configs.Binding{{Filter: "a", Queue: "order"}}, "order is not declared in queues; did you mean orders?"},
 		"shared":        {[]configs.Binding{{Filter: "$share/g/a", Queue: "orders"}}, "cannot be used in a binding"},
 		"too many":      {make([]configs.Binding, configs.MaxBindings+1), "10001 bindings"},
 	} {

@@ -71,7 +71,7 @@ func (k *checker) add(err error) {
 	key, _, _ := strings.Cut(err.Error(), ": ")
 	for ; key != ""; key = key[:max(0, strings.LastIndexAny(key, ".["))] {
 		if origin, ok := k.origins[key]; ok {
-			err = fmt.Errorf("%s: %w", place(origin), err)
+			err = fmt.Errorf("%s: %w", originPrefix(origin), err)
 			break
 		}
 	}
@@ -131,7 +131,7 @@ func (k *checker) listeners(c Config, frontends []string) {
 	}})
 }
 
-// Enabled lists the frontends that c asks for: all of frontends if it names none.
+// Enabled returns c.Frontends or, if that is empty, all the given frontends.
 func (c Config) Enabled(frontends []string) []string {
 	if len(c.Frontends) == 0 {
 		return frontends
@@ -139,8 +139,7 @@ func (c Config) Enabled(frontends []string) []string {
 	return c.Frontends
 }
 
-// Resolve returns the address of a listener: addr with the host of c.Listen if
-// it names none. A port alone is accepted too.
+// Resolve completes a listener address. If addr is PORT or :PORT, the host is c.Listen.
 func (c Config) Resolve(addr string) (string, error) {
 	given := addr
 	if _, err := strconv.Atoi(addr); err == nil {
@@ -162,8 +161,8 @@ func (c Config) Resolve(addr string) (string, error) {
 	return net.JoinHostPort(host, port), nil
 }
 
-// CheckExposure fails if other machines could reach addr, which Resolve
-// returned. It is for listeners that do not tell users apart.
+// CheckExposure validates the resolved address of a listener without authentication: it must be loopback,
+// except in development mode.
 func (c Config) CheckExposure(addr string) error {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {
@@ -172,11 +171,11 @@ func (c Config) CheckExposure(addr string) error {
 	if c.Dev || loopback(host) {
 		return nil
 	}
-	return fmt.Errorf("%s can be reached from other machines, and there are no users to tell apart; listen on 127.0.0.1, or ask for open access with dev (--dev)", addr)
+	return fmt.Errorf("%s can be reached from other machines without authentication; listen on 127.0.0.1, or allow open access with dev (--dev)", addr)
 }
 
-// place is an origin as other mistakes in a file have it.
-func place(origin string) string { return strings.TrimPrefix(origin, "file ") }
+// originPrefix formats an origin like the position in a syntax error.
+func originPrefix(origin string) string { return strings.TrimPrefix(origin, "file ") }
 
 func (k *checker) frontends(c Config, frontends []string) {
 	seen := map[string]bool{}
@@ -185,7 +184,7 @@ func (k *checker) frontends(c Config, frontends []string) {
 		case !slices.Contains(frontends, name):
 			k.fail("frontends", "%q is not one of %s%s", name, strings.Join(frontends, ", "), didYouMean(name, frontends))
 		case seen[name]:
-			k.fail("frontends", "%s is named twice", name)
+			k.fail("frontends", "%s is listed twice", name)
 		}
 		seen[name] = true
 	}
@@ -194,11 +193,11 @@ func (k *checker) frontends(c Config, frontends []string) {
 func (k *checker) tls(t TLS) {
 	switch {
 	case t.CertFile == "" && t.KeyFile != "":
-		k.fail("tls.key_file", "there is no tls.cert_file that it is the key of")
+		k.fail("tls.key_file", "requires tls.cert_file")
 	case t.CertFile != "" && t.KeyFile == "":
-		k.fail("tls.cert_file", "there is no tls.key_file")
+		k.fail("tls.cert_file", "requires tls.key_file")
 	case t.CertFile == "" && t.ClientCAFile != "":
-		k.fail("tls.client_ca_file", "there is no tls.cert_file, and so no listener that asks for certificates")
+		k.fail("tls.client_ca_file", "requires tls.cert_file")
 	}
 }
 
@@ -214,8 +213,8 @@ func checkHost(host string) error {
 	return nil
 }
 
-// loopback tells whether host can be reached from this machine only. A name
-// other than localhost is taken to be reachable: what it stands for may change.
+// loopback reports whether host is reachable only from this machine. Names other than localhost count as
+// public, because their addresses can change.
 func loopback(host string) bool {
 	if ip := net.ParseIP(host); ip != nil {
 		return ip.IsLoopback()

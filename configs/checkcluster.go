@@ -9,18 +9,18 @@ import (
 	"time"
 )
 
-// Bounds of the settings of a cluster.
+// Bounds of cluster.log_size and cluster.trim_after.
 const (
 	MinLogSize   = 64 << 20
 	MaxLogSize   = 1 << 40
 	MinTrimAfter = time.Second
 )
 
-// cluster checks what makes the node one of several.
+// cluster validates the cluster settings.
 func (k *checker) cluster(c Config) {
 	s := c.Cluster
 	if !regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`).MatchString(s.Name) {
-		k.fail("cluster.name", "%q is not 1 to 64 letters, digits, - and _", s.Name)
+		k.fail("cluster.name", "invalid name %q: use 1-64 letters, digits, hyphens or underscores", s.Name)
 	}
 	if !s.On() {
 		for _, f := range []struct {
@@ -28,28 +28,28 @@ func (k *checker) cluster(c Config) {
 			set bool
 		}{{"cluster.join", len(s.Join) > 0}, {"cluster.witness", s.Witness}, {"cluster.nats", s.NATS != ""}} {
 			if f.set {
-				k.fail(f.key, "this node is in no cluster: cluster.node (--node) has no name")
+				k.fail(f.key, "requires cluster.node (--node)")
 			}
 		}
 		return
 	}
 	if !regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]{0,62}[A-Za-z0-9])?$`).MatchString(s.Node) {
-		k.fail("cluster.node", "%q is not 1 to 64 letters, digits and . _ -, with a letter or digit at both ends", s.Node)
+		k.fail("cluster.node", "invalid name %q: use 1-64 letters, digits, dots, hyphens or underscores, starting and ending with a letter or digit", s.Node)
 	}
 	if c.Node.Memory {
-		k.fail("node.memory", "a node of a cluster keeps its state on disk")
+		k.fail("node.memory", "a cluster node must store its state on disk")
 	}
 	if c.Storage.Sync != "commit" {
-		k.fail("storage.sync", "in a cluster an answer waits for the log; %q is for nodes that stand alone", c.Storage.Sync)
+		k.fail("storage.sync", "%q is only for standalone nodes; use cluster.sync in a cluster", c.Storage.Sync)
 	}
 	if s.Advertise != "" && net.ParseIP(s.Advertise) == nil {
 		k.fail("cluster.advertise", "%q is not an IP address", s.Advertise)
 	}
 	if s.Witness && s.NATS != "" {
-		k.fail("cluster.witness", "a NATS cluster keeps the log: a witness has nothing to do")
+		k.fail("cluster.witness", "a witness is not needed when an external NATS cluster stores the log")
 	}
 	if len(s.Join) == 0 {
-		k.fail("cluster.join", "name the gossip addresses of the nodes, this one's too")
+		k.fail("cluster.join", "list the gossip addresses of the nodes, including this one")
 	}
 	k.natsServers(s.NATS)
 	for key, addr := range map[string]string{
@@ -69,13 +69,12 @@ func (k *checker) natsServers(urls string) {
 		case err != nil || u.Host == "" || u.Scheme != "nats" && u.Scheme != "tls":
 			k.fail("cluster.nats", "one of the servers is not a URL such as nats://a:4222")
 		case u.User != nil:
-			k.fail("cluster.nats", "users and passwords stand in the file of cluster.nats_user_file")
+			k.fail("cluster.nats", "URLs must not contain credentials; use cluster.nats_user_file")
 		}
 	}
 }
 
-// clusterAddress checks a listener of a cluster. Without a secret only this machine
-// may reach it.
+// clusterAddress validates a cluster listener, which must be on loopback unless a cluster secret is set.
 func (k *checker) clusterAddress(key, given string, c Config) {
 	addr, err := c.Resolve(given)
 	if err != nil {
@@ -92,7 +91,7 @@ func (k *checker) clusterAddress(key, given string, c Config) {
 	case ip == nil && host != "localhost":
 		k.fail(key, "%q is not an IP address", host)
 	case ip != nil && ip.IsUnspecified() && c.Cluster.Advertise == "":
-		k.fail(key, "%s is no address that others can reach: set cluster.advertise", fmt.Sprint(ip))
+		k.fail(key, "other nodes cannot connect to the wildcard address %s: set cluster.advertise", fmt.Sprint(ip))
 	case !loopback(host) && c.Cluster.SecretFile == "":
 		k.fail(key, "%s can be reached from other machines: set cluster.secret_file", addr)
 	}

@@ -8,27 +8,27 @@ import (
 	"unicode/utf8"
 )
 
-// Bounds of queues.
+// Limits on declared queues.
 const (
-	MaxQueues         = 10_000
-	maxQueueNameBytes = 80
-	minRetention      = time.Minute
-	maxTags           = 50
-	maxTagKey         = 128 // characters
-	maxTagValue       = 256 // characters
-	maxGuesses        = 100 // queues among which to look for what was meant
+	MaxQueues           = 10_000
+	maxQueueNameBytes   = 80
+	minRetention        = time.Minute
+	maxTags             = 50
+	maxTagKey           = 128 // characters
+	maxTagValue         = 256 // characters
+	maxSuggestionQueues = 100 // with more queues than this, errors omit spelling suggestions
 )
 
-// queues checks the queues and what auto_create_queue says of others.
+// queues validates the declared queues, auto_create_queue and the bindings.
 func (k *checker) queues(c Config) {
 	if len(c.Queues) > MaxQueues {
-		k.fail("queues", "%d of them, over %d", len(c.Queues), MaxQueues)
+		k.fail("queues", "%d queues exceed the limit of %d", len(c.Queues), MaxQueues)
 		return
 	}
 	byName := make(map[string]Queue, len(c.Queues))
 	for _, q := range c.Queues {
 		if _, twice := byName[q.Name]; twice {
-			k.fail("queues."+q.Name, "named twice")
+			k.fail("queues."+q.Name, "listed twice")
 		}
 		byName[q.Name] = q
 	}
@@ -39,13 +39,13 @@ func (k *checker) queues(c Config) {
 		k.deadLetter(key, q, byName)
 		k.routes(key, q, byName)
 		if target, ok := byName[q.DeadLetter.Queue]; ok && target.IsFIFO() != q.IsFIFO() {
-			k.fail(key+".dead_letter.queue", "%s is not of the same kind: a FIFO queue and its dead-letter queue both end in %s", q.DeadLetter.Queue, fifoSuffix)
+			k.fail(key+".dead_letter.queue", "%s is not of the same kind: either both queue names end in %s or neither does", q.DeadLetter.Queue, fifoSuffix)
 		}
 	}
 	if q := c.AutoCreateQueue; q != nil {
 		const key = "auto_create_queue"
 		if q.FIFO != nil || q.Priority != nil {
-			k.fail(key, "fifo and priority are not for here: a queue whose name ends in %s is FIFO", fifoSuffix)
+			k.fail(key, "fifo and priority cannot be set here; a queue is FIFO if its name ends in %s", fifoSuffix)
 		}
 		k.queue(key, *q)
 		k.deadLetter(key, *q, byName)
@@ -55,13 +55,13 @@ func (k *checker) queues(c Config) {
 	k.bindings(c.Topics.Bindings, byName)
 }
 
-// kind checks the name and what depends on it.
+// kind validates the queue's name and the settings that depend on whether it is FIFO.
 func (k *checker) kind(key string, q Queue) {
 	isFIFO := q.IsFIFO()
 	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_"
 	base := strings.TrimSuffix(q.Name, fifoSuffix)
 	if base == "" || len(q.Name) > maxQueueNameBytes || strings.Trim(base, letters) != "" {
-		k.fail(key, "the name is not of 1 to %d letters, digits, hyphens and underscores, with %s at its end for FIFO", maxQueueNameBytes, fifoSuffix)
+		k.fail(key, "invalid name: use 1-%d letters, digits, hyphens or underscores, ending in %s for a FIFO queue", maxQueueNameBytes, fifoSuffix)
 		return
 	}
 	switch {
@@ -70,7 +70,7 @@ func (k *checker) kind(key string, q Queue) {
 	case q.FIFO != nil && !*q.FIFO && isFIFO:
 		k.fail(key+".fifo", "only the name of a FIFO queue ends in %s", fifoSuffix)
 	case q.Priority != nil && *q.Priority && isFIFO:
-		k.fail(key+".priority", "a queue is FIFO or has priorities, not both")
+		k.fail(key+".priority", "a FIFO queue cannot have priorities")
 	}
 	if !isFIFO && q.ContentDedup != nil && *q.ContentDedup {
 		k.fail(key+".content_dedup", "only FIFO queues deduplicate")
@@ -79,22 +79,22 @@ func (k *checker) kind(key string, q Queue) {
 		k.fail(key+".dedup_scope", "only FIFO queues deduplicate")
 	}
 	if isFIFO && q.Marks == "async" {
-		k.fail(key+".marks", "a FIFO queue always waits for its marks")
+		k.fail(key+".marks", "must be sync for a FIFO queue")
 	}
 }
 
-// queue checks the bounds of what q has.
+// queue validates the limits that struct tags cannot express.
 func (k *checker) queue(key string, q Queue) {
 	if r := q.Retention; r != nil && *r != 0 && *r < minRetention {
-		k.fail(key+".retention", "%s is neither 0s, which is for ever, nor at least %s", DurationText(*r), DurationText(minRetention))
+		k.fail(key+".retention", "%s is neither 0s (unlimited) nor at least %s", DurationText(*r), DurationText(minRetention))
 	}
 	if len(q.Tags) > maxTags {
-		k.fail(key+".tags", "%d of them, over %d", len(q.Tags), maxTags)
+		k.fail(key+".tags", "%d tags exceed the limit of %d", len(q.Tags), maxTags)
 	}
 	for _, name := range slices.Sorted(maps.Keys(q.Tags)) {
 		value := q.Tags[name]
 		if n := utf8.RuneCountInString(name); n == 0 || n > maxTagKey || !utf8.ValidString(name) {
-			k.fail(key+".tags", "the name %q is not of 1 to %d characters", name, maxTagKey)
+			k.fail(key+".tags", "the name %q must have 1-%d characters", name, maxTagKey)
 		}
 		if utf8.RuneCountInString(value) > maxTagValue || !utf8.ValidString(value) {
 			k.fail(key+".tags", "the value of %s is longer than %d characters", name, maxTagValue)
@@ -102,43 +102,42 @@ func (k *checker) queue(key string, q Queue) {
 	}
 }
 
-// deadLetter checks what q says of its dead-letter queue, which is one of
-// byName.
+// deadLetter validates the dead-letter settings of q.
 func (k *checker) deadLetter(key string, q Queue, byName map[string]Queue) {
 	d := q.DeadLetter
 	key += ".dead_letter"
 	switch {
 	case d.Queue == "" && d.MaxReceives != nil:
-		k.fail(key+".max_receives", "there is no dead_letter.queue")
+		k.fail(key+".max_receives", "requires dead_letter.queue")
 	case d.Queue == "" && d.Expired != nil:
-		k.fail(key+".expired", "there is no dead_letter.queue")
+		k.fail(key+".expired", "requires dead_letter.queue")
 	case d.Queue == "":
 		return
 	case d.Queue == q.Name:
-		k.fail(key+".queue", "that is the queue itself")
+		k.fail(key+".queue", "a queue cannot be its own dead-letter queue")
 	default:
 		k.known(key+".queue", d.Queue, byName)
 	}
 	switch {
 	case d.Queue == "":
 	case d.MaxReceives == nil:
-		k.fail(key, "needs max_receives: how often a message is received before it goes to %s", d.Queue)
+		k.fail(key, "needs max_receives, the number of receives before a message moves to %s", d.Queue)
 	}
 }
 
-// known checks that a queue is one of byName.
+// known checks that the named queue is declared.
 func (k *checker) known(key, name string, byName map[string]Queue) {
 	if _, ok := byName[name]; ok {
 		return
 	}
 	near := ""
-	if len(byName) <= maxGuesses {
+	if len(byName) <= maxSuggestionQueues {
 		near = didYouMean(name, slices.Sorted(maps.Keys(byName)))
 	}
-	k.fail(key, "%s is not one of queues%s", name, near)
+	k.fail(key, "%s is not declared in queues%s", name, near)
 }
 
-// routes checks where q sends messages on. What the core refuses is for it.
+// routes checks that the targets of copy_to and move_to are declared. The core validates the rest.
 func (k *checker) routes(key string, q Queue, byName map[string]Queue) {
 	for _, to := range q.CopyTo {
 		k.known(key+".copy_to", to, byName)
@@ -148,21 +147,21 @@ func (k *checker) routes(key string, q Queue, byName map[string]Queue) {
 	}
 }
 
-// cycles finds routes that lead back to a queue that they have passed.
+// cycles detects routing cycles with a depth-first search.
 func (k *checker) cycles(queues []Queue, byName map[string]Queue) {
-	const under, done = 1, 2
+	const visiting, done = 1, 2
 	state := make(map[string]int, len(byName))
 	var follow func(name string)
 	follow = func(name string) {
-		state[name] = under
+		state[name] = visiting
 		q := byName[name]
 		for _, to := range q.targets() {
-			switch _, there := byName[to]; {
-			case !there || state[to] == done:
+			switch _, declared := byName[to]; {
+			case !declared || state[to] == done:
 			case to == name:
-				// The core tells.
-			case state[to] == under:
-				k.fail("queues."+name, "its copy_to or move_to leads to %s, and from there back to it", to)
+				// The core reports a queue that routes to itself.
+			case state[to] == visiting:
+				k.fail("queues."+name, "copy_to or move_to forms a cycle through %s", to)
 			default:
 				follow(to)
 			}
@@ -176,7 +175,7 @@ func (k *checker) cycles(queues []Queue, byName map[string]Queue) {
 	}
 }
 
-// targets are the queues that the routes of q lead to.
+// targets returns the queues named by copy_to and move_to.
 func (q Queue) targets() []string {
 	if q.MoveTo == "" {
 		return q.CopyTo

@@ -1,35 +1,26 @@
-// Package configs loads and checks the settings of one node.
+// Package configs loads and validates the settings of a node and its plugins.
 //
-// A setting has one key, such as storage.sync, and four ways to it, the later
-// one winning: the YAML file, the environment (BROKER_STORAGE_SYNC, or
-// BROKER_STORAGE_SYNC_FILE to read the value from a file), --set
-// storage.sync=interval, and a flag. All four go through the same setter, so a
-// value is written the same way everywhere. The fields of [Config] and their
-// tags are the only list of keys: flags, the environment, the reference in
-// docs/configuration.md and "config show" derive from it.
+// Each setting has a key, such as storage.sync, and four sources, in increasing precedence: the YAML file, the
+// environment (BROKER_STORAGE_SYNC, or BROKER_STORAGE_SYNC_FILE to read the value from a file),
+// --set storage.sync=interval, and a flag. Values have the same syntax in all of them. The struct tags of
+// [Config] and of each [Section] are the only list of keys: flags, variables, the schema, "config show" and
+// docs/configuration.md are derived from them.
 //
-// Every mistake of a load is reported, not only the first, each with the place
-// it comes from. Nothing here opens a file but the configuration itself and those
-// that *_FILE variables and secret_file name. Values are plain data and safe to
-// copy; the package has no state.
-//
-// No secret is shown: not in an error, not by "config show", not by a Config that
-// is printed. A list of access keys has no flag, and --set takes none with a
-// secret in it, since everyone on a machine sees the command lines.
+// Loading reports all errors, each with its source. It opens only the configuration file and the files that
+// hold values or secrets. A [Secret] never appears in errors or in printed settings.
 package configs
 
 import "time"
 
-// Config is what may be set on a node. The zero value is not useful: start from
-// Default.
+// Config holds the settings of a node and its plugins. The zero value is not valid; start from [Default].
 type Config struct {
-	Listen    string   `yaml:"listen" flag:"listen" doc:"Host of the listeners that do not name one."`
+	Listen    string   `yaml:"listen" flag:"listen" doc:"Default host for listener addresses that give only a port."`
 	Frontends []string `yaml:"frontends" flag:"frontends" doc:"Protocols to serve. Empty: all that are compiled in."`
-	Dev       bool     `yaml:"dev" flag:"dev" doc:"For tests and CI: listeners other than loopback are allowed without users, the defaults of sqs.auto_create and sqs.limits suit tests, and the admin listener serves profiles under /debug/pprof."`
+	Dev       bool     `yaml:"dev" flag:"dev" doc:"Development mode for tests and CI: allows public listeners without authentication, lets frontends relax their defaults, and serves /debug/pprof on the admin listener."`
 	Node      Node     `yaml:"node"`
 	Storage   Storage  `yaml:"storage"`
 	UsersFile string   `yaml:"users_file" doc:"File of those who may use STOMP and MQTT, a line of NAME:HASH each, as broker passwd or mosquitto_passwd writes it; bcrypt, argon2id and Mosquitto's. Read again at a SIGHUP. Empty: anyone may, and other machines may not connect."`
-	ACLFile   string   `yaml:"acl_file" doc:"File that says which users may do what with which queues and topics, in the format of Mosquitto's acl_file with lines for queues. Read again at a SIGHUP. Empty: all may do everything."`
+	ACLFile   string   `yaml:"acl_file" doc:"File with per-user permissions for queues and topics, in Mosquitto's acl_file format extended with queue rules. Reloaded on SIGHUP. Empty: everything is allowed."`
 	TLS       TLS      `yaml:"tls"`
 	SQS       SQS      `yaml:"sqs"`
 	STOMP     STOMP    `yaml:"stomp"`
@@ -39,83 +30,81 @@ type Config struct {
 	Log       Log      `yaml:"log"`
 	Drain     Drain    `yaml:"drain"`
 
-	Queues          []Queue `yaml:"queues" doc:"Queues that are created at the start unless they are there, by name; see below."`
-	AutoCreateQueue *Queue  `yaml:"auto_create_queue" doc:"What a queue has that is created when it is first used: keys as of queues.NAME, but for fifo and priority."`
+	Queues          []Queue `yaml:"queues" doc:"Queues to create at startup if they do not exist, by name."`
+	AutoCreateQueue *Queue  `yaml:"auto_create_queue" doc:"Settings for queues that are created on first use. Accepts the keys of a queue except fifo and priority."`
 	Topics          Topics  `yaml:"topics"`
 
 	sections []section
 }
 
-// Topics says where messages go that are published to topics.
+// Topics configures the routing of topic messages to queues.
 type Topics struct {
-	Bindings []Binding `yaml:"bindings" doc:"Queues that get copies of what is published to topics, from the start on: a list of filter, queue, one of queues, and maybe selector, as in JMS; see below."`
+	Bindings []Binding `yaml:"bindings" doc:"Bindings to create at startup. Each routes copies of topic messages to a queue."`
 }
 
-// Node says where a node keeps its state.
+// Node configures the data directory and memory limits.
 type Node struct {
-	Data   string `yaml:"data" flag:"data" doc:"Directory of the store; created if absent."`
-	Memory bool   `yaml:"memory" flag:"memory" doc:"Keep everything in memory; node.data is not touched, and nothing survives the process."`
-	// ReceiveBuffers bounds what frontends.Arrivals counts.
-	ReceiveBuffers int64 `yaml:"receive_buffers" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Memory for large messages that have not arrived whole, of all clients together; 64MiB to 1TiB. Others wait for it, and are refused after ten seconds."`
+	Data           string `yaml:"data" flag:"data" doc:"Data directory; created if missing."`
+	Memory         bool   `yaml:"memory" flag:"memory" doc:"Keep all data in memory and lose it on exit. node.data is not used."`
+	ReceiveBuffers int64  `yaml:"receive_buffers" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Total memory for large messages that are still being received. When it is exhausted, senders wait up to ten seconds and are then rejected."`
 }
 
-// Storage says how the store makes changes durable.
+// Storage configures the store's durability and memory use.
 type Storage struct {
-	Sync         string        `yaml:"sync" flag:"sync" oneof:"commit|interval|never" doc:"When a change is durable: commit answers after fsync; interval and never answer before it."`
-	SyncInterval time.Duration `yaml:"sync_interval" min:"1ms" max:"10s" doc:"Longest time between fsyncs with storage.sync interval; 1ms to 10s."`
-	Profile      string        `yaml:"profile" oneof:"small|large" doc:"Memory that the store may use: small for up to about 300 MiB, large for machines of their own."`
+	Sync         string        `yaml:"sync" flag:"sync" oneof:"commit|interval|never" doc:"When to fsync. commit acknowledges writes after fsync; interval and never acknowledge them before."`
+	SyncInterval time.Duration `yaml:"sync_interval" min:"1ms" max:"10s" doc:"Maximum time between fsyncs when storage.sync is interval."`
+	Profile      string        `yaml:"profile" oneof:"small|large" doc:"Memory budget of the store: small uses up to about 300 MiB; large is for dedicated machines."`
 }
 
-// TLS names the files of the listeners that speak TLS. They are read again when
-// they change.
+// TLS names the certificate files of all TLS listeners. They are reloaded when they change.
 type TLS struct {
-	CertFile     string `yaml:"cert_file" flag:"tls-cert" doc:"Certificate of the TLS listeners, with those that lead to its authority, in PEM. Read again when it changes."`
-	KeyFile      string `yaml:"key_file" flag:"tls-key" doc:"Private key of tls.cert_file, in PEM."`
-	ClientCAFile string `yaml:"client_ca_file" doc:"Authorities, in PEM, that a client of a TLS listener must have a certificate of. Empty: clients need none."`
+	CertFile     string `yaml:"cert_file" flag:"tls-cert" doc:"PEM certificate chain for the TLS listeners. Reloaded when the file changes."`
+	KeyFile      string `yaml:"key_file" flag:"tls-key" doc:"PEM private key for tls.cert_file."`
+	ClientCAFile string `yaml:"client_ca_file" doc:"PEM file of the CAs that sign client certificates. If set, TLS listeners require a client certificate (mTLS)."`
 }
 
-// Cluster makes the node one of several that keep one state.
+// Cluster configures replication.
 type Cluster struct {
-	Node         string   `yaml:"node" flag:"node" doc:"Name of this node in its cluster: up to 64 letters, digits and . _ -, unique and for good. Empty: the node stands alone."`
-	Name         string   `yaml:"name" doc:"Name of the cluster, the same on each node: up to 64 letters, digits, - and _."`
-	Witness      bool     `yaml:"witness" flag:"witness" doc:"Keep the log of the cluster, and no messages: the third of two brokers and a witness."`
-	Listen       string   `yaml:"listen" flag:"cluster-listen" doc:"Address at which the other nodes reach the log that this node keeps: HOST:PORT, or :PORT at the host of listen."`
-	RelayListen  string   `yaml:"relay_listen" doc:"Address at which standbys reach this node, to relay clients to it while it is the primary: HOST:PORT, or :PORT at the host of cluster.gossip_listen. Port 0 takes a free one, which the other nodes are told."`
-	GossipListen string   `yaml:"gossip_listen" flag:"gossip-listen" doc:"Address at which nodes find each other, over TCP and UDP."`
-	Join         []string `yaml:"join" flag:"join" doc:"Gossip addresses of nodes of the cluster, this one's too: all three at the first start, any of them later."`
-	Advertise    string   `yaml:"advertise" doc:"IP address at which the other nodes reach this one. Empty: that of each listener, which must be one address then."`
-	SecretFile   string   `yaml:"secret_file" doc:"File with what the nodes know each other by, the same on each: 16 bytes at least, such as openssl rand -hex 32 prints. Certificates and keys between the nodes derive from it. Empty: loopback alone."`
+	Node         string   `yaml:"node" flag:"node" doc:"Unique, permanent name of this node: up to 64 letters, digits, dots, hyphens or underscores. Empty: run standalone."`
+	Name         string   `yaml:"name" doc:"Cluster name, identical on all nodes: up to 64 letters, digits, hyphens or underscores."`
+	Witness      bool     `yaml:"witness" flag:"witness" doc:"Run as a witness, which stores the replication log but no queues. Two brokers and a witness form a cluster."`
+	Listen       string   `yaml:"listen" flag:"cluster-listen" doc:"Address for replication traffic between nodes: HOST:PORT or :PORT."`
+	RelayListen  string   `yaml:"relay_listen" doc:"Address on which the primary accepts client connections relayed by standbys. The host defaults to that of cluster.gossip_listen. Port 0 picks a free port and announces it to the other nodes."`
+	GossipListen string   `yaml:"gossip_listen" flag:"gossip-listen" doc:"Address for node discovery, over TCP and UDP."`
+	Join         []string `yaml:"join" flag:"join" doc:"Gossip addresses of the nodes, including this one. List all three on the first start; later, any one is enough."`
+	Advertise    string   `yaml:"advertise" doc:"IP address that other nodes use to reach this node. Required if a cluster listener binds a wildcard address."`
+	SecretFile   string   `yaml:"secret_file" doc:"File containing the shared cluster secret, at least 16 bytes (openssl rand -hex 32). Certificates and keys for traffic between nodes are derived from it. Empty: cluster listeners must be on loopback."`
 
-	NATS               string        `yaml:"nats" doc:"URLs of the servers of a NATS cluster that keeps the log, such as nats://a:4222,nats://b:4222. Empty: the nodes keep it themselves."`
-	NATSUserFile       string        `yaml:"nats_user_file" doc:"File with USER:PASSWORD for cluster.nats. Empty: none is shown."`
-	NATSSystemUserFile string        `yaml:"nats_system_user_file" doc:"The same for a user of the system account, by which it is verified that the servers fsync each write. Empty: that stays unverified."`
-	AllowUnsyncedLog   bool          `yaml:"allow_unsynced_log" doc:"Use a log whose servers do not fsync each write. A loss of power may then lose what was acknowledged."`
-	Sync               string        `yaml:"sync" oneof:"quorum|any|all|async" doc:"What an answer waits for, the same on each node: quorum until a majority has the change on disk, any likewise, all until all brokers that keep up have applied it as well. With async it waits for nobody, and what was acknowledged may be lost with the primary."`
-	LogSize            int64         `yaml:"log_size" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Size of the log on disk, at most: what a standby that is away has not seen must fit; 64MiB to 1TiB, the same on each node. The disk must have room for it."`
-	Lease              time.Duration `yaml:"lease" min:"300ms" max:"1m" doc:"How long the primary may be silent before a standby takes over, the same on each node; 300ms to 1m."`
-	TrimAfter          time.Duration `yaml:"trim_after" min:"1s" max:"24h" doc:"How long the log is kept for a standby that is away; one that comes later starts from a copy of the primary's state. 1s to 24h."`
+	NATS               string        `yaml:"nats" doc:"URLs of an external NATS cluster that stores the replication log, such as nats://a:4222,nats://b:4222. Empty: the nodes store the log themselves."`
+	NATSUserFile       string        `yaml:"nats_user_file" doc:"File containing USER:PASSWORD for cluster.nats. Empty: connect without credentials."`
+	NATSSystemUserFile string        `yaml:"nats_system_user_file" doc:"File containing USER:PASSWORD for the NATS system account, used to verify that the servers fsync every write. Empty: skip this check."`
+	AllowUnsyncedLog   bool          `yaml:"allow_unsynced_log" doc:"Allow NATS servers that do not fsync every write. A power failure can then lose acknowledged writes."`
+	Sync               string        `yaml:"sync" oneof:"quorum|any|all|async" doc:"When writes are acknowledged; identical on all nodes. quorum and any wait until a majority has the write on disk. all also waits until every in-sync broker has applied it. async does not wait, so a failover can lose acknowledged writes."`
+	LogSize            int64         `yaml:"log_size" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Maximum disk space for the replication log; identical on all nodes. The disk needs this much free space, and the log has to hold the writes that an offline standby misses."`
+	Lease              time.Duration `yaml:"lease" min:"300ms" max:"1m" doc:"How long the primary can be unresponsive before a failover; identical on all nodes."`
+	TrimAfter          time.Duration `yaml:"trim_after" min:"1s" max:"24h" doc:"How long the log is retained for an offline standby. A standby that returns later is restored from a snapshot."`
 }
 
-// On tells whether the node is one of a cluster.
+// On reports whether the node belongs to a cluster.
 func (c Cluster) On() bool { return c.Node != "" }
 
 // Admin configures the admin listener: health, metrics, the REST API and the console.
 type Admin struct {
-	Listen       string `yaml:"listen" address:"plain" required:"true" doc:"Address of the admin listener, written like sqs.listen."`
-	TLSListen    string `yaml:"tls_listen" address:"tls" doc:"Address of an admin listener that speaks TLS, written like sqs.listen; needs tls.cert_file. Empty: none."`
-	MetricQueues int    `yaml:"metric_queues" min:"0" max:"10000" doc:"Most queues that /metrics shows one by one, those with the most messages; broker_series_dropped_total counts the rest."`
-	Console      bool   `yaml:"console" doc:"Serve the web console at /console/ of the admin listener."`
+	Listen       string `yaml:"listen" address:"plain" required:"true" doc:"Address of the admin listener: HOST:PORT or :PORT."`
+	TLSListen    string `yaml:"tls_listen" address:"tls" doc:"Address of the admin TLS listener; requires tls.cert_file. Empty: disabled."`
+	MetricQueues int    `yaml:"metric_queues" min:"0" max:"10000" doc:"Maximum number of queues with their own series in /metrics, largest first. broker_series_dropped_total counts the rest."`
+	Console      bool   `yaml:"console" doc:"Serve the web console at /console/ on the admin listener."`
 }
 
-// Log configures the log on standard error.
+// Log configures logging to standard error.
 type Log struct {
-	Level  string `yaml:"level" oneof:"debug|info|warn|error" doc:"Least severe entries to write."`
-	Format string `yaml:"format" oneof:"text|json" doc:"Form of an entry."`
+	Level  string `yaml:"level" oneof:"debug|info|warn|error" doc:"Minimum log level."`
+	Format string `yaml:"format" oneof:"text|json" doc:"Log format."`
 }
 
-// Drain configures an orderly stop.
+// Drain configures graceful shutdown.
 type Drain struct {
-	Timeout time.Duration `yaml:"timeout" min:"0s" max:"4s" doc:"How long a stop waits for answers that are being sent; up to 4s."`
+	Timeout time.Duration `yaml:"timeout" min:"0s" max:"4s" doc:"How long shutdown waits for pending responses to be sent."`
 }
 
 // Default returns the default settings of a node with the given plugin sections.

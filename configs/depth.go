@@ -2,16 +2,15 @@ package configs
 
 import "errors"
 
-// maxNesting bounds how deep YAML may be nested. Settings need no more than six
-// levels, a policy in quotes about twice that; the parser takes time and memory
-// that grow with the square of the depth.
+// maxNesting limits YAML nesting, because the parser's time and memory are quadratic in the depth. Settings
+// need about six levels, and a quoted policy document about twice that.
 const maxNesting = 100
 
 var errTooDeep = errors.New("nested too deep")
 
-// checkNesting refuses YAML that would be nested deeper than maxNesting. It counts
-// brackets wherever they stand, and the lists and keys that one line begins: what
-// is in quotes or comments counts too, which no real file comes near.
+// checkNesting rejects YAML nested deeper than maxNesting. It counts open brackets and the block indicators
+// at the start of a line. Brackets in strings and comments count too, but real files stay far below the
+// limit.
 func checkNesting(data []byte) error {
 	open, dashes, atStart := 0, 0, true
 	for i, c := range data {

@@ -1,4 +1,4 @@
-# A broker for tests and CI: open to other machines, in memory, forgiving.
+# An in-memory broker for tests and CI, reachable from other machines without authentication.
 listen: 0.0.0.0
 dev: true
 node:

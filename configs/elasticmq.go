@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/configs/hocon"
 )
 
-// What ElasticMQ takes for granted.
+// ElasticMQ's defaults.
 const (
 	elasticMQRegion = "elasticmq"
 	elasticMQPort   = "9324"
@@ -23,7 +23,7 @@ const (
 // elasticMQ reads the configuration of an ElasticMQ server. What a node cannot
 // do becomes a warning that names the key.
 func (b *builder) elasticMQ(path string, environ []string) {
-	data, err := readFile(path, maxFileBytes)
+	data, err := ReadFile(path, maxFileBytes)
 	if err != nil {
 		b.fail("import: %w", err)
 		return
@@ -34,10 +34,10 @@ func (b *builder) elasticMQ(path string, environ []string) {
 		b.fail("import: %w", err)
 		return
 	}
-	// It speaks nothing else, and who takes its place expects no other ports.
+	// ElasticMQ serves only SQS, so a drop-in replacement should not open other ports.
 	b.set("frontends", "sqs", "import "+path)
 	b.set("sqs.region", elasticMQRegion, "import "+path)
-	// ElasticMQ does not know these limits, in neither mode.
+	// ElasticMQ does not enforce AWS's 60-second waits in either of its modes.
 	b.set("sqs.limits", "relaxed", "import "+path)
 	b.set("sqs.auto_create", "never", "import "+path)
 	for _, key := range root.Keys() {
@@ -71,41 +71,41 @@ func (m *elasticMQ) warn(v *hocon.Value, format string, args ...any) {
 	m.out.Warnings = append(m.out.Warnings, fmt.Sprintf("%s: %s", v.Pos(), fmt.Sprintf(format, args...)))
 }
 
-// put sets one of our keys from v.
+// put sets a broker key and records v as its origin.
 func (m *elasticMQ) put(key, text string, v *hocon.Value) {
 	m.set(key, text, origin(v))
 }
 
-// origin says where v stands.
+// origin formats the position of v.
 func origin(v *hocon.Value) string {
 	return fmt.Sprintf("import %s:%d", v.Pos().File, v.Pos().Line)
 }
 
-// include finds files beside the one that is read. ElasticMQ's own defaults,
-// which nearly every file includes, are ours already.
+// include resolves paths relative to the including file. Nearly every file includes ElasticMQ's defaults from
+// the classpath; those are already applied.
 func (m *elasticMQ) include(inc hocon.Include) ([]byte, string, error) {
 	switch inc.Kind {
 	case "classpath":
 		if inc.Path != "application.conf" && inc.Path != "reference.conf" {
-			m.out.Warnings = append(m.out.Warnings, fmt.Sprintf("%s: include classpath(%q): there is no class path; nothing is included", inc.Pos, inc.Path))
+			m.out.Warnings = append(m.out.Warnings, fmt.Sprintf("%s: include classpath(%q): classpath includes are not supported; ignored", inc.Pos, inc.Path))
 		}
 		return nil, "", nil
 	case "url":
-		return nil, "", errors.New("URLs are not fetched; put the file beside this one")
+		return nil, "", errors.New("URLs are not fetched; download the file and include it by path")
 	}
 	path := inc.Path
 	if !filepath.IsAbs(path) {
 		path = filepath.Join(filepath.Dir(inc.Pos.File), path)
 	}
-	data, err := readFile(path, maxFileBytes)
+	data, err := ReadFile(path, maxFileBytes)
 	if errors.Is(err, os.ErrNotExist) && !inc.Required {
-		m.out.Warnings = append(m.out.Warnings, fmt.Sprintf("%s: include: there is no file %s", inc.Pos, path))
+		m.out.Warnings = append(m.out.Warnings, fmt.Sprintf("%s: include: file %s does not exist", inc.Pos, path))
 		return nil, "", nil
 	}
 	return data, path, err
 }
 
-// section reads what stands at the top of the file.
+// section imports one top-level key.
 func (m *elasticMQ) section(key string, v *hocon.Value) {
 	switch key {
 	case "node-address", "generate-node-address": // see nodeAddress
@@ -131,19 +131,18 @@ func (m *elasticMQ) section(key string, v *hocon.Value) {
 		m.autoCreate(v)
 	case "queues-storage":
 		if m.enabled(v) {
-			m.warn(v, "queues-storage: the file %q is not read, though it can be imported too; queues are kept in node.data, whoever made them", v.Get("path").Text())
+			m.warn(v, "queues-storage: the file %q is not read, but can be imported separately; all queues are stored in node.data", v.Get("path").Text())
 		}
 	case "messages-storage":
 		if m.enabled(v) {
 			m.warn(v, "messages-storage: the database %q is not read; messages are kept in node.data", v.Get("uri").Text())
 		}
 	default:
-		m.warn(v, "%s: no setting of this broker stands for it; ignored", key)
+		m.warn(v, "%s: no equivalent setting; ignored", key)
 	}
 }
 
-// each calls read for the keys of an object, and warns of those that it does not
-// know.
+// each calls read for every key of an object, and warns about the keys for which read returns false.
 func (m *elasticMQ) each(v *hocon.Value, under string, read func(name string, v *hocon.Value) bool) {
 	if v.Kind() != hocon.Object {
 		m.fail("import: %s: %s: expected keys with values", v.Pos(), under)
@@ -151,12 +150,12 @@ func (m *elasticMQ) each(v *hocon.Value, under string, read func(name string, v 
 	}
 	for _, name := range v.Keys() {
 		if child := v.Get(name); !read(name, child) {
-			m.warn(child, "%s.%s: no setting of this broker stands for it; ignored", under, name)
+			m.warn(child, "%s.%s: no equivalent setting; ignored", under, name)
 		}
 	}
 }
 
-// check takes the error of a value that was read.
+// check records err, if any, and reports whether it was nil.
 func (m *elasticMQ) check(key string, err error) bool {
 	if err != nil {
 		m.fail("import: %w (%s)", err, key)
@@ -164,7 +163,7 @@ func (m *elasticMQ) check(key string, err error) bool {
 	return err == nil
 }
 
-// enabled reads the key of that name; absent is false.
+// enabled returns the section's "enabled" key, which defaults to false.
 func (m *elasticMQ) enabled(v *hocon.Value) bool {
 	on := v.Get("enabled")
 	if on == nil {
@@ -174,8 +173,8 @@ func (m *elasticMQ) enabled(v *hocon.Value) bool {
 	return m.check("enabled", err) && b
 }
 
-// nodeAddress makes the start of queue URLs, as ElasticMQ does. Without an
-// address the URLs are those that the client asked, which suits more of them.
+// nodeAddress derives the base of queue URLs as ElasticMQ does. Without node-address, URLs use the host of
+// the request, which works for more clients.
 func (m *elasticMQ) nodeAddress(root *hocon.Value) {
 	if v := root.Get("generate-node-address"); v != nil {
 		if generate, err := v.Bool(); !m.check("generate-node-address", err) || generate {
@@ -204,7 +203,7 @@ func (m *elasticMQ) nodeAddress(root *hocon.Value) {
 	})
 	if host == "*" {
 		if context != "" {
-			m.warn(v, "node-address.context-path: not in queue URLs together with the host *; set sqs.url_base")
+			m.warn(v, "node-address.context-path: ignored when the host is *; set sqs.url_base")
 		}
 		return
 	}
@@ -220,14 +219,14 @@ func (m *elasticMQ) restSQS(v *hocon.Value) {
 		switch name {
 		case "enabled":
 			if on, err := v.Bool(); m.check("rest-sqs.enabled", err) && !on {
-				m.warn(v, "rest-sqs.enabled: the SQS listener is started all the same")
+				m.warn(v, "rest-sqs.enabled: ignored; the SQS listener is always started")
 			}
 		case "bind-port", "bind-hostname": // see below
 		case "sqs-limits":
 			switch strings.ToLower(v.Text()) {
 			case "strict":
 			case "relaxed":
-				m.warn(v, "rest-sqs.sqs-limits: sizes and batches keep the limits of SQS")
+				m.warn(v, "rest-sqs.sqs-limits: the SQS limits on message and batch sizes still apply")
 			default:
 				m.fail("import: %s: rest-sqs.sqs-limits: %q is not strict or relaxed", v.Pos(), v.Text())
 			}
@@ -241,7 +240,7 @@ func (m *elasticMQ) restSQS(v *hocon.Value) {
 	}
 }
 
-// bind returns the address that a section binds to, "" if it names none.
+// bind returns a section's listen address, or "" if it has none.
 func (m *elasticMQ) bind(v *hocon.Value, under, port string) string {
 	host := v.Get("bind-hostname").Text()
 	if p := v.Get("bind-port"); p != nil {
@@ -261,7 +260,7 @@ func (m *elasticMQ) restStats(v *hocon.Value) {
 		switch name {
 		case "enabled":
 			if on, err := v.Bool(); m.check("rest-stats.enabled", err) && !on {
-				m.warn(v, "rest-stats.enabled: the admin listener is started all the same")
+				m.warn(v, "rest-stats.enabled: ignored; the admin listener is always started")
 			}
 		case "bind-port", "bind-hostname": // see below
 		default:
@@ -270,7 +269,7 @@ func (m *elasticMQ) restStats(v *hocon.Value) {
 		return true
 	})
 	if addr := m.bind(v, "rest-stats", "9325"); addr != "" {
-		m.warn(v, "rest-stats: the admin listener takes this address; it has an API of its own, not ElasticMQ's")
+		m.warn(v, "rest-stats: the admin listener uses this address, but its API differs from ElasticMQ's")
 		m.put("admin.listen", addr, v)
 	}
 }
@@ -283,7 +282,7 @@ func (m *elasticMQ) autoCreate(v *hocon.Value) {
 			q := Queue{}
 			m.queue(&q, "auto-create-queues.template", v)
 			if q.FIFO != nil && *q.FIFO {
-				m.warn(v, "auto-create-queues.template.fifo: a queue is FIFO if its name ends in %s, and else is not", fifoSuffix)
+				m.warn(v, "auto-create-queues.template.fifo: ignored; a queue is FIFO only if its name ends in %s", fifoSuffix)
 			}
 			q.FIFO = nil
 			m.out.Config.AutoCreateQueue, m.template = &q, v
@@ -341,7 +340,7 @@ func (m *elasticMQ) queue(q *Queue, under string, v *hocon.Value) {
 		case "tags":
 			m.each(v, key, func(name string, v *hocon.Value) bool {
 				if v.Kind() != hocon.Text {
-					m.fail("import: %s: %s.%s: %s is not a text", v.Pos(), key, name, v.Kind())
+					m.fail("import: %s: %s.%s: %s is not a string", v.Pos(), key, name, v.Kind())
 					return true
 				}
 				if q.Tags == nil {
@@ -351,7 +350,7 @@ func (m *elasticMQ) queue(q *Queue, under string, v *hocon.Value) {
 				return true
 			})
 		case "created", "lastModified":
-			m.warn(v, "%s: not kept; a queue has the times at which this broker made and changed it", key)
+			m.warn(v, "%s: ignored; the broker records its own creation and modification times", key)
 		default:
 			return false
 		}
@@ -359,8 +358,8 @@ func (m *elasticMQ) queue(q *Queue, under string, v *hocon.Value) {
 	})
 }
 
-// seconds reads a duration as ElasticMQ does, which cuts it to whole seconds: 10
-// alone is ten milliseconds, hence none.
+// seconds parses a duration and truncates it to whole seconds, as ElasticMQ does. A bare 10 means ten
+// milliseconds and so becomes zero.
 func (m *elasticMQ) seconds(key string, v *hocon.Value) *time.Duration {
 	d, err := v.Duration()
 	if !m.check(key, err) {
@@ -368,7 +367,7 @@ func (m *elasticMQ) seconds(key string, v *hocon.Value) *time.Duration {
 	}
 	cut := d.Truncate(time.Second)
 	if cut != d {
-		m.warn(v, "%s: %v is %v for ElasticMQ, which cuts to whole seconds; so it is here", key, d, cut)
+		m.warn(v, "%s: %v is truncated to %v, as in ElasticMQ", key, d, cut)
 	}
 	return &cut
 }
@@ -393,8 +392,8 @@ func (m *elasticMQ) deadLetters(q *Queue, under string, v *hocon.Value) {
 	}
 }
 
-// finishQueues adds the queues, once all of them are known. ElasticMQ starts
-// with dead-letter queues that cannot be, hence so does a node.
+// finishQueues adds the queues once all are known. ElasticMQ starts despite invalid dead-letter queues, so
+// these cause warnings rather than errors.
 func (m *elasticMQ) finishQueues() {
 	there := map[string]bool{}
 	for _, q := range m.queues {
@@ -411,7 +410,7 @@ func (m *elasticMQ) finishQueues() {
 		}
 		m.finishDeadLetters(&q, there, "queues."+q.Name, place)
 		if q.DeadLetter.Queue != "" && q.IsFIFO() != strings.HasSuffix(q.DeadLetter.Queue, fifoSuffix) {
-			m.warn(place, "queues.%s.deadLettersQueue: %s is not of the same kind, FIFO or not, and SQS demands that; ignored: messages are received again and again",
+			m.warn(place, "queues.%s.deadLettersQueue: %s is ignored because SQS requires both queues or neither to be FIFO; messages are redelivered indefinitely",
 				q.Name, q.DeadLetter.Queue)
 			q.DeadLetter = DeadLetter{}
 		}
@@ -425,7 +424,7 @@ func (m *elasticMQ) finishQueues() {
 	}
 }
 
-// finishRoutes leaves out what cannot be followed. ElasticMQ starts with it.
+// finishRoutes drops invalid routes with a warning, because ElasticMQ tolerates them.
 func (m *elasticMQ) finishRoutes(q *Queue, there map[string]bool, key string, place *hocon.Value) {
 	usable := func(name, to string) string {
 		if !there[to] && there[to+fifoSuffix] {
@@ -434,10 +433,10 @@ func (m *elasticMQ) finishRoutes(q *Queue, there map[string]bool, key string, pl
 		switch {
 		case to == "":
 		case to == q.Name:
-			m.warn(place, "%s.%s: that is the queue itself; ignored", key, name)
+			m.warn(place, "%s.%s: refers to the queue itself; ignored", key, name)
 			return ""
 		case !there[to]:
-			m.warn(place, "%s.%s: %s is not among queues; ignored", key, name, to)
+			m.warn(place, "%s.%s: %s is not declared in queues; ignored", key, name, to)
 			return ""
 		}
 		return to
@@ -450,14 +449,14 @@ func (m *elasticMQ) finishRoutes(q *Queue, there map[string]bool, key string, pl
 	case "":
 		q.CopyTo = nil
 	case q.MoveTo:
-		m.warn(place, "%s.copyTo: %s gets each message once, since it is moved there too", key, to)
+		m.warn(place, "%s.copyTo: %s is also the moveTo target and receives each message only once", key, to)
 		q.CopyTo = nil
 	default:
 		q.CopyTo = []string{to}
 	}
 }
 
-// finishDeadLetters sees to it that the dead-letter queue of q is there.
+// finishDeadLetters ensures that the dead-letter queue of q is declared.
 func (m *elasticMQ) finishDeadLetters(q *Queue, there map[string]bool, key string, place *hocon.Value) {
 	d := &q.DeadLetter
 	if d.Queue != "" && !there[d.Queue] && there[d.Queue+fifoSuffix] {
@@ -466,10 +465,10 @@ func (m *elasticMQ) finishDeadLetters(q *Queue, there map[string]bool, key strin
 	switch {
 	case d.Queue == "":
 	case d.Queue == q.Name:
-		m.warn(place, "%s.deadLettersQueue: that is the queue itself; ignored", key)
+		m.warn(place, "%s.deadLettersQueue: refers to the queue itself; ignored", key)
 		*d = DeadLetter{}
 	case !there[d.Queue]:
-		m.warn(place, "%s.deadLettersQueue: %s is not among queues; it is created too", key, d.Queue)
+		m.warn(place, "%s.deadLettersQueue: %s is not declared in queues and will be created", key, d.Queue)
 		m.putQueue(Queue{Name: d.Queue})
 		there[d.Queue] = true
 	}

@@ -67,15 +67,15 @@ func TestElasticMQMistakes(t *testing.T) {
 		"no queues":        {"queues = [a]", "queues: expected keys with values"},
 		"half dead":        {"queues.a.deadLettersQueue.name = b", "queues.a.deadLettersQueue: name and maxReceiveCount are needed"},
 		"not a count":      {"queues.a.deadLettersQueue { name = b, maxReceiveCount = x }", `"x" is not a whole number (queues.a.deadLettersQueue.maxReceiveCount)`},
-		"not a tag":        {"queues.a.tags.x = []", "queues.a.tags.x: a list is not a text"},
+		"not a tag":        {"queues.a.tags.x = []", "queues.a.tags.x: a list is not a string"},
 		"limits":           {"rest-sqs.sqs-limits = lax", `"lax" is not strict or relaxed`},
 		"port":             {"rest-sqs.bind-port = x", `"x" is not a whole number (rest-sqs.bind-port)`},
 		"flag":             {"generate-node-address = maybe", `"maybe" is not true or false (generate-node-address)`},
 		"enabled":          {"messages-storage.enabled = maybe", `"maybe" is not true or false`},
-		"a variable":       {"aws.region = ${LEASEMQ_NONE}", "nothing is called LEASEMQ_NONE"},
+		"a variable":       {"aws.region = ${LEASEMQ_NONE}", "undefined substitution LEASEMQ_NONE"},
 		"a URL":            {`include url("http://example.org/x")`, "URLs are not fetched"},
 		"a required file":  {`include required(file("none.conf"))`, "none.conf: no such file"},
-		"an endless chain": {`include "x.conf"`, "one includes itself"},
+		"an endless chain": {`include "x.conf"`, "include cycle"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := configs.Load(configs.Sources{Import: write(t, "x.conf", c.text)})

@@ -21,7 +21,7 @@ func (b *builder) file(path string) {
 	info, err := os.Stat(path)
 	var data []byte
 	if err == nil {
-		data, err = readFile(path, maxFileBytes)
+		data, err = ReadFile(path, maxFileBytes)
 	}
 	if err != nil {
 		b.fail("configuration: %w", err)

@@ -106,7 +106,7 @@ func TestFilesWithSecretsAreTheirOwnersAlone(t *testing.T) {
 		"secret file":      {File: path},
 		"environment file": {Environ: []string{"BROKER_SQS_ACCESS_KEYS_FILE=" + open(write(t, "keys", "[{id: a, secret: x}]"), 0o604)}},
 	} {
-		if l := load(t, s); len(l.Warnings) != 1 || !strings.Contains(l.Warnings[0], "open to every user") {
+		if l := load(t, s); len(l.Warnings) != 1 || !strings.Contains(l.Warnings[0], "world-readable") {
 			t.Errorf("%s: warnings are %q", name, l.Warnings)
 		}
 	}

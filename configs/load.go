@@ -10,28 +10,27 @@ import (
 	"strings"
 )
 
-// Sources are where settings come from. Later fields win over earlier ones.
+// Sources lists the inputs of [Load]. Later fields override earlier ones.
 type Sources struct {
-	Import  string            // path of a file of ElasticMQ; empty: none
+	Import  string            // path of an ElasticMQ file; empty: none
 	File    string            // path of a YAML file; empty: none
-	Environ []string          // as os.Environ gives it
+	Environ []string          // in the format of os.Environ
 	Set     []string          // key=value
-	Flags   map[string]string // by key
+	Flags   map[string]string // flag values by configuration key
 }
 
-// Loaded is the outcome of a load.
+// Loaded is a configuration with the origin of each value.
 type Loaded struct {
 	Config Config
-	// Warnings are about variables that look like a misspelt key, since container
-	// platforms add BROKER_* variables of their own, about secrets that everyone
-	// can read, and about what an imported file has and a node has not.
+	// Warnings report world-readable secrets, unsupported imported settings, and variables that resemble a
+	// key. Unknown variables are not errors because container platforms define their own BROKER_* variables.
 	Warnings []string
 
 	origins map[string]string
 }
 
-// Origin says where the value of key comes from: "default", "file
-// broker.yaml:7", "environment BROKER_LISTEN", "--set" or "flag --listen".
+// Origin returns the source of a key's value, such as "default", "file broker.yaml:7", "environment
+// BROKER_LISTEN", "--set" or "flag --listen".
 func (l *Loaded) Origin(key string) string {
 	if o, ok := l.origins[key]; ok {
 		return o
@@ -134,8 +133,7 @@ func (b *builder) setOption(kv string) {
 	}
 }
 
-// environ reads the variables that name a key, and those that name a file with
-// the value of one.
+// environ applies the BROKER_KEY and BROKER_KEY_FILE variables.
 func (b *builder) environ(environ []string) {
 	vars := map[string]string{}
 	for _, kv := range environ {
@@ -144,7 +142,7 @@ func (b *builder) environ(environ []string) {
 		}
 	}
 	var names []string
-	byFlag := map[string]string{} // variables that are named after a flag, and should be after its key
+	byFlag := map[string]string{} // maps a variable mistakenly named after a flag to the correct name
 	for _, f := range b.fields {
 		env := f.Env
 		names = append(names, strings.TrimPrefix(env, EnvPrefix))
@@ -179,20 +177,20 @@ func (b *builder) environ(environ []string) {
 	}
 }
 
-// maxSecretBytes bounds a file that a *_FILE variable names.
+// maxSecretBytes is the size limit of a secret file or a file named by a *_FILE variable.
 const maxSecretBytes = 64 << 10
 
-// readFile reads the file at path if it is no larger than most.
-func readFile(path string, most int64) ([]byte, error) {
+// ReadFile reads the file at path and fails if it is larger than limit bytes.
+func ReadFile(path string, limit int64) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = f.Close() }() // it was only read
-	// A device, or a pipe, does not tell how much it holds.
-	data, err := io.ReadAll(io.LimitReader(f, most+1))
-	if err == nil && int64(len(data)) > most {
-		return nil, fmt.Errorf("%s: larger than %d bytes", path, most)
+	defer func() { _ = f.Close() }() // opened read-only
+	// Devices and pipes have no size to check in advance.
+	data, err := io.ReadAll(io.LimitReader(f, limit+1))
+	if err == nil && int64(len(data)) > limit {
+		return nil, fmt.Errorf("%s: larger than %d bytes", path, limit)
 	}
 	return data, err
 }
@@ -206,7 +204,7 @@ func (b *builder) setFromFile(f Field, path string) {
 		return
 	}
 	if f.secret {
-		b.warnOpen(path)
+		b.warnIfWorldReadable(path)
 	}
 	b.set(f.Key, value, origin)
 }

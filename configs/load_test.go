@@ -243,7 +243,7 @@ func TestCheckBounds(t *testing.T) {
 	}{
 		"default":            {func(*configs.Config) {}, ""},
 		"unknown frontend":   {func(c *configs.Config) { c.Frontends = []string{"sqz"} }, `frontends: "sqz" is not one of sqs, stomp; did you mean sqs?`},
-		"frontend twice":     {func(c *configs.Config) { c.Frontends = []string{"sqs", "sqs"} }, "named twice"},
+		"frontend twice":     {func(c *configs.Config) { c.Frontends = []string{"sqs", "sqs"} }, "listed twice"},
 		"open":               {func(c *configs.Config) { c.Listen = "0.0.0.0" }, "admin.listen: 0.0.0.0:9325 can be reached"},
 		"open by name":       {func(c *configs.Config) { c.Admin.Listen = "broker:9324" }, "admin.listen: broker:9324 can be reached"},
 		"open IPv6":          {func(c *configs.Config) { c.Admin.Listen = "[::]:9324" }, "can be reached"},

@@ -5,12 +5,11 @@ import (
 	"strings"
 )
 
-// shortWord is the length up to which two letters make another word.
+// shortWord is the length up to which two edits are likely to produce an unrelated word.
 const shortWord = 4
 
-// Nearest returns the word that s was probably meant to be, or "" if none is
-// close: at most a third of its length away, and one more if s is not short. A
-// start of one word only is that word.
+// Nearest returns the word most similar to s, or "" if none is close. It allows an edit distance of a third
+// of the length of s. If s is not short, it allows one more edit, or s may be a prefix of exactly one word.
 func Nearest(s string, words []string) string {
 	best, bestAt := "", max(1, len(s)/3)
 	if len(s) > shortWord {
@@ -50,8 +49,8 @@ func didYouMean(s string, words []string) string {
 	return ""
 }
 
-// distance counts the insertions, deletions, substitutions and swaps of
-// neighbours that turn a into b.
+// distance returns the number of insertions, deletions, substitutions and adjacent transpositions that turn a
+// into b.
 func distance(a, b string) int {
 	var before []int
 	last := make([]int, len(b)+1)

@@ -194,25 +194,25 @@ func TestCheckOfQueues(t *testing.T) {
 		"a circle":             {"{a: {dead_letter: {queue: b, max_receives: 1}}, b: {dead_letter: {queue: a, max_receives: 1}}}", ""},
 		"for ever":             {"a: {retention: 0s}", ""},
 		"fifo":                 {"a.fifo: {content_dedup: true, dedup_scope: group, marks: sync}", ""},
-		"no route":             {"a: {copy_to: [oders]}\n  orders: {}", "queues.a.copy_to: oders is not one of queues; did you mean orders?"},
-		"routes in a circle":   {"a: {copy_to: [b]}\n  b: {move_to: c}\n  c: {copy_to: [a]}", "queues.c: its copy_to or move_to leads to a, and from there back to it"},
-		"no dead letters":      {"a: {dead_letter: {queue: order-dead, max_receives: 1}}\n  orders-dead: {}", "queues.a.dead_letter.queue: order-dead is not one of queues; did you mean orders-dead?"},
+		"no route":             {"a: {copy_to: [oders]}\n  orders: {}", "queues.a.copy_to: oders is not declared in queues; did you mean orders?"},
+		"routes in a circle":   {"a: {copy_to: [b]}\n  b: {move_to: c}\n  c: {copy_to: [a]}", "queues.c: copy_to or move_to forms a cycle through a"},
+		"no dead letters":      {"a: {dead_letter: {queue: order-dead, max_receives: 1}}\n  orders-dead: {}", "queues.a.dead_letter.queue: order-dead is not declared in queues; did you mean orders-dead?"},
 		"of another kind":      {"a: {dead_letter: {queue: b.fifo, max_receives: 1}}\n  b.fifo: {}", "queues.a.dead_letter.queue: b.fifo is not of the same kind"},
 		"fifo of another kind": {"a.fifo: {dead_letter: {queue: b, max_receives: 1}}\n  b: {}", "queues.a.fifo.dead_letter.queue: b is not of the same kind"},
-		"itself":               {"a: {dead_letter: {queue: a, max_receives: 1}}", "that is the queue itself"},
+		"itself":               {"a: {dead_letter: {queue: a, max_receives: 1}}", "its own dead-letter queue"},
 		"without receives":     {"a: {dead_letter: {queue: b}}\n  b: {}", "queues.a.dead_letter: needs max_receives"},
 		"too many receives":    {"a: {dead_letter: {queue: b, max_receives: 1001}}\n  b: {}", "1001 is not between 1 and 1000"},
-		"receives alone":       {"a: {dead_letter: {max_receives: 1}}", "there is no dead_letter.queue"},
-		"expired alone":        {"a: {dead_letter: {expired: true}}", "there is no dead_letter.queue"},
+		"receives alone":       {"a: {dead_letter: {max_receives: 1}}", "requires dead_letter.queue"},
+		"expired alone":        {"a: {dead_letter: {expired: true}}", "requires dead_letter.queue"},
 		"fifo by name":         {"a.fifo: {fifo: false}", "queues.a.fifo.fifo: only the name of a FIFO queue ends in .fifo"},
 		"fifo without name":    {"a: {fifo: true}", "queues.a.fifo: the name of a FIFO queue ends in .fifo"},
-		"fifo and priority":    {"a.fifo: {priority: true}", "FIFO or has priorities"},
+		"fifo and priority":    {"a.fifo: {priority: true}", "cannot have priorities"},
 		"dedup":                {"a: {content_dedup: true}", "only FIFO queues deduplicate"},
 		"scope":                {"a: {dedup_scope: queue}", "only FIFO queues deduplicate"},
-		"marks":                {"a.fifo: {marks: async}", "always waits for its marks"},
-		"name":                 {`"50%d off": {}`, "queues.50%d off: the name is not"},
-		"long name":            {strings.Repeat("x", 81) + ": {}", "the name is not"},
-		"suffix alone":         {".fifo: {}", "the name is not"},
+		"marks":                {"a.fifo: {marks: async}", "must be sync"},
+		"name":                 {`"50%d off": {}`, "queues.50%d off: invalid name"},
+		"long name":            {strings.Repeat("x", 81) + ": {}", "invalid name"},
+		"suffix alone":         {".fifo: {}", "invalid name"},
 		"visibility":           {"a: {visibility_timeout: 13h}", "queues.a.visibility_timeout: 13h is not between 0s and 12h"},
 		"delay":                {"a: {delay: 16m}", "queues.a.delay"},
 		"wait":                 {"a: {receive_wait: 21s}", "queues.a.receive_wait"},
@@ -238,13 +238,13 @@ func TestCheckOfQueues(t *testing.T) {
 		edit func(*configs.Config)
 		want string
 	}{
-		"named twice":   {func(c *configs.Config) { c.Queues = []configs.Queue{{Name: "a"}, {Name: "a"}} }, "named twice"},
-		"too many":      {func(c *configs.Config) { c.Queues = make([]configs.Queue, configs.MaxQueues+1) }, "10001 of them"},
+		"listed twice":  {func(c *configs.Config) { c.Queues = []configs.Queue{{Name: "a"}, {Name: "a"}} }, "named twice"},
+		"too many":      {func(c *configs.Config) { c.Queues = make([]configs.Queue, configs.MaxQueues+1) }, "10001 queues"},
 		"a word":        {func(c *configs.Config) { c.Queues = []configs.Queue{{Name: "a", Overflow: "x"}} }, `overflow: "x" is not one of`},
 		"template kind": {func(c *configs.Config) { c.AutoCreateQueue = &configs.Queue{FIFO: new(true)} }, "auto_create_queue: fifo and priority"},
 		"template": {func(c *configs.Config) {
 			c.AutoCreateQueue = &configs.Queue{DeadLetter: configs.DeadLetter{Queue: "x", MaxReceives: new(1)}}
-		}, "auto_create_queue.dead_letter.queue: x is not one of queues"},
+		}, "auto_create_queue.dead_letter.queue: x is not declared in queues"},
 	} {
 		t.Run(name, func(t *testing.T) { checkSays(t, c.edit, c.want) })
 	}

@@ -1,5 +1,4 @@
-# Queues that are there from the first start on, for code that does not create
-# its own. A queue that is there already stays as it is.
+# Queues created at startup, for applications that do not create their own. Existing queues are not changed.
 queues:
   orders:
     visibility_timeout: 1m
@@ -8,7 +7,7 @@ queues:
     dead_letter: { queue: orders-dead, max_receives: 5 }
     tags: { team: shop }
   orders-dead:
-    retention: 0s        # for ever
+    retention: 0s        # unlimited
   invoices.fifo:
     content_dedup: true
     dead_letter: { queue: invoices-dead.fifo, max_receives: 3 }
@@ -19,13 +18,13 @@ queues:
     max_messages: 100000
     overflow: drop-oldest
     redelivery: { delay: 1s, multiplier: 2, max_delay: 5m }
-# Queues that get copies of what is published to topics, whatever the protocol.
+# Queues that receive copies of messages published to topics, over any protocol.
 topics:
   bindings:
     - { filter: devices/+/up, queue: orders }
     - { filter: "sensors/#", queue: thumbnails }
     - { filter: "alarms/#", queue: orders, selector: "severity > 3" }
-# What else is used gets these.
+# Settings for queues that are created on first use.
 auto_create_queue:
   visibility_timeout: 5m
 sqs:

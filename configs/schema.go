@@ -7,13 +7,13 @@ import (
 	"strings"
 )
 
-// What durations and sizes look like, as ParseDuration and ParseSize read them.
+// Patterns for the syntax of ParseDuration and ParseSize.
 const (
 	durationPattern = `^(\+?0|\d+d|(\d+d)?\+?((\d+\.?\d*|\.\d+)(ns|us|µs|μs|ms|s|m|h))+)$`
 	sizePattern     = `^\d+ *(KiB|MiB|GiB|TiB|kB|MB|GB|B)?$`
 )
 
-// queueSchema is where the schema of a queue stands.
+// queueSchema references the shared definition of a queue.
 const queueSchema = "#/definitions/queue"
 
 // schema is a part of a JSON Schema.
@@ -55,8 +55,8 @@ func objectSchema(fields []Field) schema {
 	return s
 }
 
-// schema is of one key. YAML has other values where a text may stand, as in an account of
-// twelve digits, and nothing where a key keeps its default.
+// schema describes one value. A string key also accepts numbers and booleans, such as an unquoted account ID,
+// and null leaves any key at its default.
 func (f Field) schema() schema {
 	text := []string{"string", "number", "boolean"}
 	s := schema{"type": append(text, "null")}

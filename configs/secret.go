@@ -52,7 +52,7 @@ func (b *builder) readSecretFiles() {
 			return
 		}
 		allocate(v).SetString(secret)
-		b.warnOpen(path)
+		b.warnIfWorldReadable(path)
 	}})
 	b.errs = append(b.errs, k.errs...)
 }
@@ -84,25 +84,25 @@ func mayHoldSecret(source string, fields []Field) bool {
 	return strings.Contains(source, "secret")
 }
 
-// readSecret returns what the file at path holds, without a final newline.
+// readSecret returns the contents of a file without trailing newlines.
 func readSecret(path string) (string, error) {
-	data, err := readFile(path, maxSecretBytes)
+	data, err := ReadFile(path, maxSecretBytes)
 	return strings.TrimRight(string(data), "\r\n"), err
 }
 
-// warnOpen warns if everyone can read the secret in a file. It is no error:
-// container platforms mount secrets like that.
-func (b *builder) warnOpen(path string) {
+// warnIfWorldReadable warns about a secret file that every user can access. This is not an error because
+// container platforms mount secrets that way.
+func (b *builder) warnIfWorldReadable(path string) {
 	info, err := os.Stat(path)
 	if err != nil {
-		return // it was read a moment ago
+		return // the file was just read successfully
 	}
 	if mode := permissions(info); mode&0o007 != 0 {
-		b.warn("%s holds a secret and is open to every user of this machine (mode %04o)", path, mode)
+		b.warn("%s contains a secret and is world-readable (mode %04o)", path, mode)
 	}
 }
 
-// permissions returns who may do what with a file. Windows has no modes.
+// permissions returns a file's permission bits, or 0 on Windows, which has none.
 func permissions(info fs.FileInfo) fs.FileMode {
 	if runtime.GOOS == "windows" {
 		return 0

@@ -1,8 +1,8 @@
-# One durable broker on one machine, for the clients on that machine.
+# A durable standalone broker for local clients.
 node:
   data: /var/lib/broker
 storage:
-  sync: commit       # an answer means: on disk
+  sync: commit       # acknowledge writes only after fsync
 sqs:
   listen: 127.0.0.1:9324
   region: eu-central-1

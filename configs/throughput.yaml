@@ -1,6 +1,5 @@
-# Trades the last moments before a crash for speed: a change is answered before
-# its fsync, and fsyncs are up to 50 ms apart. A crash, of the process or of the
-# machine, may lose what those 50 ms held.
+# Trades durability for speed: writes are acknowledged before fsync, which runs at least every 50 ms. A
+# process or machine crash can lose the last 50 ms of writes.
 node:
   data: /var/lib/broker
 storage:

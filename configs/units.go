@@ -9,8 +9,7 @@ import (
 
 const day = 24 * time.Hour
 
-// ParseDuration reads what time.ParseDuration does, and days before it: 4d,
-// 1d12h.
+// ParseDuration extends [time.ParseDuration] with a leading number of days, as in 4d or 1d12h.
 func ParseDuration(s string) (time.Duration, error) {
 	count, rest, ok := strings.Cut(s, "d")
 	if !ok {
@@ -22,12 +21,12 @@ func ParseDuration(s string) (time.Duration, error) {
 	}
 	d, err := time.ParseDuration(rest)
 	if err == nil && (d < 0 || d >= day) {
-		err = fmt.Errorf("%s: not the rest of a day", rest)
+		err = fmt.Errorf("%s: the part after the days must be between 0 and 24h", rest)
 	}
 	return time.Duration(days)*day + d, err
 }
 
-// DurationText writes d as short as ParseDuration reads it.
+// DurationText formats d compactly, in a form that [ParseDuration] accepts.
 func DurationText(d time.Duration) string {
 	if d >= day && d%day == 0 && d/day < 1<<16 {
 		return fmt.Sprintf("%dd", d/day)
@@ -62,18 +61,18 @@ func SizeText(n int64) string {
 	return "0"
 }
 
-// ParseSize reads bytes, such as 65536, 256KiB or 1 MiB.
+// ParseSize parses a number of bytes, such as 65536, 256KiB or 1 MiB.
 func ParseSize(s string) (int64, error) {
-	number, of := s, int64(1)
+	number, scale := s, int64(1)
 	for _, u := range sizeUnits() {
 		if before, ok := strings.CutSuffix(s, u.name); ok {
-			number, of = strings.TrimRight(before, " "), u.bytes
+			number, scale = strings.TrimRight(before, " "), u.bytes
 			break
 		}
 	}
 	n, err := strconv.ParseInt(number, 10, 64)
-	if err == nil && n > (1<<63-1)/of {
+	if err == nil && n > (1<<63-1)/scale {
 		err = strconv.ErrRange
 	}
-	return n * of, err
+	return n * scale, err
 }

@@ -77,7 +77,7 @@ func block(m yaml.MapSlice, indent string) string {
 	return b.String()
 }
 
-// flow writes what Field.Value returns as YAML in one line.
+// flow formats a result of Field.Value as one line of YAML.
 func flow(v any) string {
 	switch v := v.(type) {
 	case nil:
@@ -100,8 +100,7 @@ func flow(v any) string {
 	return fmt.Sprint(v) // numbers and booleans
 }
 
-// scalar writes a text so that every YAML reader takes it for one: in quotes
-// unless it cannot be anything else.
+// scalar formats a YAML string, quoting it unless no parser could read it as another type.
 func scalar(s string) string {
 	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_"
 	words := []string{"true", "false", "null", "yes", "no", "on", "off", "y", "n", ".inf", "-.inf", ".nan"}

@@ -19,8 +19,8 @@ import (
 	"github.com/leasemq/broker/frontends/sqs"
 )
 
-// TestAttributesOfTheAPIAreThoseOfSQS: the two frontends take the same ones.
-func TestAttributesOfTheAPIAreThoseOfSQS(t *testing.T) {
+// The admin API and SQS must accept exactly the same message attributes.
+func TestAdminAttributeRulesMatchSQS(t *testing.T) {
 	engine := frontendtest.NewEngine(t)
 	log := slog.New(slog.DiscardHandler)
 	api, err := admin.New(engine, admin.Options{Logger: log})
@@ -39,7 +39,7 @@ func TestAttributesOfTheAPIAreThoseOfSQS(t *testing.T) {
 		}
 		_ = res.Body.Close()
 		if res.StatusCode != 200 && res.StatusCode != 400 {
-			t.Fatalf("%s answers %s", url, res.Status)
+			t.Fatalf("%s returned %s", url, res.Status)
 		}
 		return res.StatusCode == 200
 	}
@@ -84,7 +84,7 @@ func TestAttributesOfTheAPIAreThoseOfSQS(t *testing.T) {
 		}
 		want := takes(bySQS, "application/x-www-form-urlencoded", []byte(form.Encode()))
 		if got := takes(byAPI+admin.QueuePath("q", "messages"), "application/json", in); got != want {
-			t.Errorf("the API takes %.100q: %v, SQS: %v", attributes, got, want)
+			t.Errorf("%.100q: accepted by the admin API: %v, by SQS: %v", attributes, got, want)
 		}
 	}
 }

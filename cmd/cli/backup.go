@@ -16,8 +16,8 @@ func newBackupCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "backup",
 		Short: "Back up a running broker",
-		Long: "The broker that --admin asks keeps its backups in the folder backups of its data directory. Each is the\n" +
-			"data of a broker that stands alone: 'broker --data COPY' starts one on a copy of it.",
+		Long: "Backups are stored in the backups folder of the broker's data directory. Each is the data directory\n" +
+			"of a standalone broker: to restore one, copy it and run 'broker --data COPY'.",
 		Args: onlyCommands,
 		RunE: action(needSubcommand),
 	}
@@ -29,10 +29,10 @@ func newBackupCommand(std streams) *cobra.Command {
 func newBackupCreateCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "create NAME",
-		Short: "Copy all that the broker stores as it is now, while it goes on",
-		Long: "The copy has all that was acknowledged before. It shares files with the broker, by hard links, so that it\n" +
-			"takes little space at first, and none of the broker's is free before the backup is removed: copy it to\n" +
-			"another disk, and remove it.",
+		Short: "Create a backup without stopping the broker",
+		Long: "The backup includes every write acknowledged so far. It uses hard links, so it takes little space at\n" +
+			"first, but the broker cannot reclaim the linked files while it exists. Copy it to another disk, then\n" +
+			"remove it.",
 		Args: cobra.ExactArgs(1),
 	}
 	out := addOutput(cmd, std.out, "table")
@@ -45,14 +45,14 @@ func newBackupCreateCommand(std streams, c *client) *cobra.Command {
 		t.add("name", b.Name)
 		t.add("path", b.Path)
 		t.add("size", bytesText(b.Bytes))
-		say(std.err, "it shares files with the broker: copy it to another disk, then 'broker backup rm %s'\n", b.Name)
+		printEscaped(std.err, "the backup shares files with the broker: copy it to another disk, then run 'broker backup rm %s'\n", b.Name)
 		return out.show(b, t, b.Name)
 	})
 	return cmd
 }
 
 func newBackupListCommand(std streams, c *client) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls", Short: "List the backups that a broker keeps", Args: cobra.NoArgs}
+	cmd := &cobra.Command{Use: "ls", Short: "List backups", Args: cobra.NoArgs}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		list := admin.BackupList{Backups: []admin.Backup{}}
@@ -71,7 +71,7 @@ func newBackupListCommand(std streams, c *client) *cobra.Command {
 }
 
 func newBackupRemoveCommand(std streams, c *client) *cobra.Command {
-	return newDestructiveCommand(std, "rm NAME...", "Remove backups that a broker keeps", "remove the backup", func(cmd *cobra.Command, name string) error {
+	return newDestructiveCommand(std, "rm NAME...", "Remove backups", "remove the backup", func(cmd *cobra.Command, name string) error {
 		return c.do(cmd.Context(), http.MethodDelete, backupsPath+"/"+url.PathEscape(name), nil, nil)
 	})
 }

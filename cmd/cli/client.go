@@ -16,16 +16,16 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// adminDefault is where a broker with default settings is administered.
+// adminDefault is the admin URL of a broker with default settings.
 const adminDefault = "http://127.0.0.1:9325"
 
-// maxAnswerBytes bounds what is read of an answer.
-const maxAnswerBytes = 64 << 20
+// maxResponseBytes limits the size of a response body.
+const maxResponseBytes = 64 << 20
 
-// client talks to the admin listener of a running broker.
+// client calls the admin API of a running broker.
 type client struct{ base string }
 
-// addClient gives cmd and the commands below it the flag --admin.
+// addClient adds the --admin flag to cmd and its subcommands.
 func addClient(cmd *cobra.Command) *client {
 	c := &client{}
 	base := os.Getenv("BROKER_ADMIN")
@@ -36,8 +36,7 @@ func addClient(cmd *cobra.Command) *client {
 	return c
 }
 
-// do sends in, if it is not nil, and decodes the answer into out, if it is not
-// nil. The error knows the exit code.
+// do sends in as JSON and decodes the response into out; either may be nil. Errors carry an exit code.
 func (c *client) do(ctx context.Context, method, path string, in, out any) error {
 	base := c.base
 	if !strings.Contains(base, "://") {
@@ -50,7 +49,7 @@ func (c *client) do(ctx context.Context, method, path string, in, out any) error
 	if in != nil {
 		b, err := json.Marshal(in)
 		if err != nil {
-			return failf(exitUsage, "the request has no JSON form: %w", err)
+			return failf(exitUsage, "encode request: %w", err)
 		}
 		body = bytes.NewReader(b)
 	}
@@ -66,18 +65,18 @@ func (c *client) do(ctx context.Context, method, path string, in, out any) error
 		return c.unreachable(ctx, err)
 	}
 	defer res.Body.Close()
-	b, err := io.ReadAll(io.LimitReader(res.Body, maxAnswerBytes))
+	b, err := io.ReadAll(io.LimitReader(res.Body, maxResponseBytes))
 	if err != nil {
 		return c.unreachable(ctx, err)
 	}
 	if res.StatusCode >= 400 {
-		return c.refused(res, b)
+		return c.responseError(res, b)
 	}
 	if out == nil {
 		return nil
 	}
 	if err := json.Unmarshal(b, out); err != nil {
-		return failf(exitCannotConnect, "no admin listener of a broker at %s: %w", c.base, err)
+		return failf(exitCannotConnect, "no broker admin API at %s: %w", c.base, err)
 	}
 	return nil
 }
@@ -92,21 +91,21 @@ func (c *client) unreachable(ctx context.Context, err error) error {
 	return failf(exitCannotConnect, "no broker at %s: %w", c.base, err)
 }
 
-// refused turns an answer into an error. One that is not in the form of the API
-// came from something else, such as the SQS listener.
-func (c *client) refused(res *http.Response, body []byte) error {
+// responseError converts an error response. A body that is not in the API's error format came from another
+// server, such as the SQS listener.
+func (c *client) responseError(res *http.Response, body []byte) error {
 	var e admin.ErrorResponse
 	if err := json.Unmarshal(body, &e); err != nil || e.Error.Message == "" {
 		code := exitCannotConnect
 		if res.StatusCode == http.StatusUnauthorized || res.StatusCode == http.StatusForbidden {
-			code = exitUnauthorized // a proxy may ask for more than the broker does
+			code = exitUnauthorized // a proxy in front of the broker may require authentication
 		}
-		return failf(code, "no admin listener of a broker at %s: it answers %s", c.base, res.Status)
+		return failf(code, "no broker admin API at %s: the server returned %s", c.base, res.Status)
 	}
 	return failf(exitCodeOf(res.StatusCode, e.Error.Code), "%s", e.Error.Message)
 }
 
-// exitCodeOf maps an answer of the API to an exit code.
+// exitCodeOf maps an API error to an exit code.
 func exitCodeOf(status int, code string) int {
 	switch {
 	case code == "not_primary":

@@ -19,17 +19,17 @@ import (
 
 const clusterPath = "/api/v1/cluster"
 
-// Waits for the next primary.
+// Time limit and polling interval when waiting for a new primary.
 const (
-	maxTakeOver  = 30 * time.Second
-	takeOverPoll = 20 * time.Millisecond
+	failoverTimeout = 30 * time.Second
+	failoverPoll    = 20 * time.Millisecond
 )
 
 func newClusterCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cluster",
-		Short: "Show and steer a cluster",
-		Long:  "A node of the cluster is asked by --admin, whichever it is.",
+		Short: "Inspect and manage a cluster",
+		Long:  "--admin may point to any node of the cluster.",
 		Args:  onlyCommands,
 		RunE:  action(needSubcommand),
 	}
@@ -48,9 +48,9 @@ func newClusterCommand(std streams) *cobra.Command {
 func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Show the nodes of the cluster and its log",
-		Long: "Shows what the node that is asked knows. Exits with 1, and says what is wrong, if there is no primary,\n" +
-			"or a node cannot be reached or does not follow the log.",
+		Short: "Show the cluster's nodes and replication log",
+		Long: "Shows the cluster as seen by the node at --admin. Reports the problem and exits with 1 if there is\n" +
+			"no primary, or if a node is unreachable or not replicating.",
 		Args: cobra.NoArgs,
 	}
 	out := addOutput(cmd, std.out, "table")
@@ -66,9 +66,9 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 			t.add(n.Node, n.Role, decimal(n.Epoch), decimal(n.Applied), decimal(n.Durable), decimal(n.Lag), yesNo(n.Reachable),
 				dash(n.Version), dash(clientsText(n.Clients)), dash(n.Addresses["admin"]), dash(n.Warning))
 		}
-		if out.form == "table" {
+		if out.format == "table" {
 			l := st.Log
-			say(std.out, "%s is %s; primary %s, epoch %d; log generation %d, led by %s, %s, records %d to %d, %s of %s\n\n", st.Node, st.Role,
+			printEscaped(std.out, "%s is %s; primary %s, epoch %d; log generation %d, led by %s, %s, records %d to %d, %s of %s\n\n", st.Node, st.Role,
 				dash(st.Primary), st.Epoch, st.Generation, dash(l.Leader), dash(l.Durability), l.First, l.Last, bytesText(l.Bytes), bytesText(l.MaxBytes))
 		}
 		if err := out.show(st, t, names...); err != nil {
@@ -88,34 +88,34 @@ func clusterStatus(ctx context.Context, c *client) (admin.ClusterStatus, error) 
 	return st, err
 }
 
-// handedOver tells how a handover went.
-type handedOver struct {
+// handoverResult is the output of "cluster handover".
+type handoverResult struct {
 	Primary string         `json:"primary"`
 	Before  string         `json:"before"`
 	Epoch   uint64         `json:"epoch"`
-	Took    admin.Duration `json:"took"` // from the request until the next primary was seen
+	Took    admin.Duration `json:"took"` // time from the request until the new primary was observed
 }
 
 func newClusterHandoverCommand(std streams, c *client) *cobra.Command {
 	var to string
 	cmd := &cobra.Command{
 		Use:   "handover",
-		Short: "Have another node become primary",
-		Long: "The primary commits what it has accepted and hands over. Clients are served again within moments;\n" +
-			"nothing that was acknowledged is lost. It may be asked of any node: the primary is found.",
+		Short: "Transfer the primary role to another node",
+		Long: "The primary commits its pending writes and steps down. Clients see a brief pause, and no acknowledged\n" +
+			"write is lost. Any node accepts the request and forwards it to the primary.",
 		Args: cobra.NoArgs,
 	}
 	out := addOutput(cmd, std.out, "table")
-	cmd.Flags().StringVar(&to, "to", "", "`NODE` that becomes primary; default: any standby")
+	cmd.Flags().StringVar(&to, "to", "", "`NODE` to promote (default: any standby)")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		ctx := cmd.Context()
 		st, err := clusterStatus(ctx, c)
 		if err != nil {
 			return err
 		}
-		res := handedOver{Primary: st.Primary, Before: st.Primary, Epoch: st.Epoch}
+		res := handoverResult{Primary: st.Primary, Before: st.Primary, Epoch: st.Epoch}
 		if to != "" && to == st.Primary {
-			say(std.err, "%s is primary already\n", to)
+			printEscaped(std.err, "%s is already the primary\n", to)
 		} else if res, err = handOver(ctx, c, st, to); err != nil {
 			return err
 		}
@@ -126,41 +126,41 @@ func newClusterHandoverCommand(std streams, c *client) *cobra.Command {
 		}
 		switch {
 		case res.Epoch != st.Epoch && res.Primary == st.Primary:
-			return failf(exitError, "%s is primary again: no other node has taken over", res.Primary)
+			return failf(exitError, "%s is primary again: no other node was promoted", res.Primary)
 		case to != "" && res.Primary != to:
-			return failf(exitError, "%s is primary, and not %s", res.Primary, to)
+			return failf(exitError, "%s became primary instead of %s", res.Primary, to)
 		}
 		return nil
 	})
 	return cmd
 }
 
-// handOver has the primary of st hand over, by way of any node, and waits for the next one.
-func handOver(ctx context.Context, c *client, st admin.ClusterStatus, to string) (handedOver, error) {
-	none := handedOver{}
+// handOver requests a handover through any node and waits for a new primary.
+func handOver(ctx context.Context, c *client, st admin.ClusterStatus, to string) (handoverResult, error) {
+	none := handoverResult{}
 	if st.Primary == "" {
-		return none, failf(exitNotPrimary, "no node is primary: there is nothing to hand over")
+		return none, failf(exitNotPrimary, "cannot hand over: no node is primary")
 	}
 	start := time.Now()
 	if err := c.do(ctx, http.MethodPost, clusterPath+"/handover", admin.HandoverRequest{To: to}, nil); err != nil {
 		return none, err
 	}
-	late := time.NewTimer(maxTakeOver)
-	defer late.Stop()
+	timeout := time.NewTimer(failoverTimeout)
+	defer timeout.Stop()
 	for {
 		now, err := clusterStatus(ctx, c)
 		if err != nil {
 			return none, err
 		}
-		// A node that has not heard of it yet shows what was.
+		// The node reports the old primary until it learns of the handover.
 		if now.Primary != "" && (now.Primary != st.Primary || now.Epoch != st.Epoch) {
 			took := time.Since(start).Round(time.Millisecond)
-			return handedOver{Primary: now.Primary, Before: st.Primary, Epoch: now.Epoch, Took: admin.Duration(took)}, nil
+			return handoverResult{Primary: now.Primary, Before: st.Primary, Epoch: now.Epoch, Took: admin.Duration(took)}, nil
 		}
 		select {
-		case <-time.After(takeOverPoll):
-		case <-late.C:
-			return none, failf(exitTimeout, "%s has handed over, and no node has become primary within %v", st.Primary, maxTakeOver)
+		case <-time.After(failoverPoll):
+		case <-timeout.C:
+			return none, failf(exitTimeout, "%s stepped down, but no node became primary within %v", st.Primary, failoverTimeout)
 		case <-ctx.Done():
 			return none, ctx.Err()
 		}
@@ -170,9 +170,9 @@ func handOver(ctx context.Context, c *client, st admin.ClusterStatus, to string)
 func newClusterVerifyCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "verify",
-		Short: "Compare what the nodes store",
-		Long: "Each node hashes all that it stores at one position of the log, while it goes on. Exits with 1 if\n" +
-			"they differ or a node has no hash.",
+		Short: "Check that all brokers store identical data",
+		Long: "Each broker hashes its data at the same log position, without interrupting service. Exits with 1 if\n" +
+			"the hashes differ or one is missing.",
 		Args: cobra.NoArgs,
 	}
 	out := addOutput(cmd, std.out, "table")
@@ -208,21 +208,21 @@ func newClusterReseedCommand(std streams, c *client) *cobra.Command {
 	var confirm string
 	cmd := &cobra.Command{
 		Use:   "reseed",
-		Short: "Begin the log anew from what a node stores, after it was lost",
-		Long: "For a log that has lost what it had acknowledged, or is gone. The node that --admin asks begins a new\n" +
-			"generation of it from its own state, which the others then take over. What only they had is lost:\n" +
-			"choose the node that has applied most, by 'broker cluster status' on each.",
+		Short: "Rebuild a lost replication log from one node's data",
+		Long: "Use this when the log is gone or has lost acknowledged writes. The node at --admin starts a new log\n" +
+			"generation from its own state, which replaces the state of the other nodes. Data that only they had\n" +
+			"is lost: run 'broker cluster status' on each node and choose the one with the highest APPLIED.",
 		Args: cobra.NoArgs,
 	}
-	cmd.Flags().StringVar(&confirm, "confirm", "", "`NAME` of the node whose state is to be kept")
+	cmd.Flags().StringVar(&confirm, "confirm", "", "`NAME` of the node whose data to keep")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		if confirm == "" {
-			return failf(exitUsage, "needs --confirm, with the name of the node whose state is to be kept")
+			return failf(exitUsage, "--confirm is required: pass the name of the node whose data to keep")
 		}
 		if err := c.do(cmd.Context(), http.MethodPost, clusterPath+"/reseed", admin.ReseedRequest{Confirm: confirm}, nil); err != nil {
 			return err
 		}
-		say(std.err, "the log begins anew from what %s stores\n", confirm)
+		printEscaped(std.err, "reseeded the log from the data of %s\n", confirm)
 		return nil
 	})
 	return cmd
@@ -231,17 +231,17 @@ func newClusterReseedCommand(std streams, c *client) *cobra.Command {
 func newClusterAdoptCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "adopt FROM TO",
-		Short: "Copy the data of a broker that stood alone, for a cluster to begin with",
-		Long: "FROM is the data directory of a broker that does not run. It stays as it is. TO is that of a node of a\n" +
-			"cluster that is to be started for the first time. Once its nodes are up, 'broker cluster reseed' on that\n" +
-			"one has the cluster begin with these messages.",
+		Short: "Copy a standalone broker's data to seed a new cluster",
+		Long: "FROM is the data directory of a stopped broker; it is not modified. TO is the data directory of a\n" +
+			"cluster node that has never been started. Once all nodes are up, run 'broker cluster reseed' on that\n" +
+			"node to start the cluster with these messages.",
 		Args: cobra.ExactArgs(2),
 	}
 	cmd.RunE = action(func(_ *cobra.Command, args []string) error {
 		if err := broker.Adopt(args[0], args[1], slog.New(slog.NewTextHandler(std.err, &slog.HandlerOptions{Level: slog.LevelWarn}))); err != nil {
 			return err
 		}
-		say(std.err, "%s has the data of %s, for a node of a cluster\n", args[1], args[0])
+		printEscaped(std.err, "copied %s to %s for use by a cluster node\n", args[0], args[1])
 		return nil
 	})
 	return cmd
@@ -249,7 +249,7 @@ func newClusterAdoptCommand(std streams) *cobra.Command {
 
 func decimal(n uint64) string { return strconv.FormatUint(n, 10) }
 
-// dash stands for nothing in a table.
+// dash returns s, or "-" for an empty table cell.
 func dash(s string) string {
 	if s == "" {
 		return "-"
@@ -264,7 +264,7 @@ func yesNo(b bool) string {
 	return "no"
 }
 
-// clientsText lists the listeners that have connections.
+// clientsText formats the nonzero connection counts by listener.
 func clientsText(clients map[string]int) string {
 	var parts []string
 	for _, name := range slices.Sorted(maps.Keys(clients)) {

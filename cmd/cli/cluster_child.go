@@ -11,28 +11,27 @@ import (
 	"syscall"
 )
 
-// Of the log of a child that has ended, so much is shown.
+// Limits on the log excerpt shown when a child process exits.
 const (
 	maxLastLines = 10
 	maxLastBytes = 8 << 10
 )
 
-// demoChild is a process that was started. A nil one does not run.
+// demoChild is a child process. A nil *demoChild counts as not running.
 type demoChild struct {
 	cmd    *exec.Cmd
 	log    string
 	exited chan struct{}
 }
 
-// startDemoChild starts a program whose output goes to the end of a log. The
-// process ends no later than the thread of the caller, where the system can see
-// to that.
+// startDemoChild starts a program and appends its output to the file log. On Linux, the process is killed
+// when the calling thread exits.
 func startDemoChild(program string, args, env []string, log string) (*demoChild, error) {
 	f, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close() // the child has its own
+	defer f.Close() // the child has its own descriptor
 	c := &demoChild{cmd: exec.Command(program, args...), log: log, exited: make(chan struct{})}
 	c.cmd.Env, c.cmd.Stdout, c.cmd.Stderr = env, f, f
 	c.cmd.SysProcAttr = childAttributes()
@@ -41,7 +40,7 @@ func startDemoChild(program string, args, env []string, log string) (*demoChild,
 	}
 	go func() {
 		defer close(c.exited)
-		_ = c.cmd.Wait() // outcome tells
+		_ = c.cmd.Wait() // the result is read from ProcessState
 	}()
 	return c, nil
 }
@@ -60,27 +59,27 @@ func (c *demoChild) running() bool {
 	}
 }
 
-// outcome says how the process ended, which it has.
+// outcome describes the exit status. The process must have exited.
 func (c *demoChild) outcome() string { return c.cmd.ProcessState.String() }
 
-// terminate asks for an orderly end.
+// terminate requests a graceful shutdown.
 func (c *demoChild) terminate() {
 	if err := c.cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		_ = c.cmd.Process.Kill() // there is no such signal here, or no process
+		_ = c.cmd.Process.Kill() // the platform has no SIGTERM, or the process has already exited
 	}
 }
 
-// await returns when the process has ended, and kills it when ctx does.
+// await waits for the process to exit, and kills it if ctx is canceled first.
 func (c *demoChild) await(ctx context.Context) error {
 	select {
 	case <-c.exited:
 	case <-ctx.Done():
 		err := c.cmd.Process.Kill()
 		<-c.exited
-		return errors.Join(errors.New("it did not end when it was asked to, and was killed"), err)
+		return errors.Join(errors.New("did not shut down in time and was killed"), err)
 	}
 	if !c.cmd.ProcessState.Success() {
-		return fmt.Errorf("it ended with %s", c.outcome())
+		return fmt.Errorf("exited with %s", c.outcome())
 	}
 	return nil
 }
@@ -103,7 +102,7 @@ func lastLines(path string) []string {
 	return text[max(0, len(text)-maxLastLines):]
 }
 
-// shellWords writes a command as a shell reads it.
+// shellWords quotes a command line for a POSIX shell.
 func shellWords(words []string) string {
 	var out []string
 	for _, w := range words {

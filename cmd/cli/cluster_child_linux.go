@@ -2,8 +2,8 @@ package cli
 
 import "syscall"
 
-// childAttributes has a child die with the thread that started it, and keeps the
-// signals of a terminal from it: its parent passes on what is to be passed on.
+// childAttributes kills the child when the thread that started it exits. A separate process group shields it
+// from terminal signals, so that the parent controls the shutdown order.
 func childAttributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }

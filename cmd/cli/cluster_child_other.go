@@ -4,5 +4,5 @@ package cli
 
 import "syscall"
 
-// childAttributes are those of every process.
+// childAttributes selects the default process attributes.
 func childAttributes() *syscall.SysProcAttr { return nil }

@@ -4,6 +4,6 @@ package cli
 
 import "syscall"
 
-// childAttributes keeps the signals of a terminal from a child: its parent passes
-// on what is to be passed on.
+// childAttributes shields the child from terminal signals with a separate process group, so that the parent
+// controls the shutdown order.
 func childAttributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }

@@ -21,15 +21,15 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// Bounds of what a demo waits for.
+// Timeouts and polling interval of the demo.
 const (
-	maxDemoStart = time.Minute
-	maxDemoStop  = 10 * time.Second
-	demoPoll     = 50 * time.Millisecond
-	maxDemoAsk   = 2 * time.Second
+	demoStartTimeout   = time.Minute
+	demoStopTimeout    = 10 * time.Second
+	demoPoll           = 50 * time.Millisecond
+	demoRequestTimeout = 2 * time.Second
 )
 
-// demoLogSize is the size of the log that each node keeps.
+// demoLogSize is cluster.log_size on each node.
 const demoLogSize = "256MiB"
 
 // demoNode is one process of a demo.
@@ -38,7 +38,7 @@ type demoNode struct {
 	witness bool
 	ports   map[string]int
 	child   *demoChild
-	addrs   map[string]string // of its ports file
+	addrs   map[string]string // listener addresses from the node's ports file
 }
 
 // demoEntry is a node in the ports file of a demo.
@@ -52,12 +52,12 @@ type demoEntry struct {
 	Admin string `json:"admin,omitempty"`
 }
 
-// demo is a cluster of processes of this program.
+// demo runs a cluster as child processes.
 type demo struct {
 	dir       string
 	portsFile string
-	self      string   // this program
-	env       []string // of the nodes
+	self      string   // path of this executable
+	env       []string // environment of the nodes
 	out       io.Writer
 	nodes     []*demoNode
 }
@@ -67,21 +67,21 @@ func newClusterDemoCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "demo",
 		Short: "Run two brokers and a witness on this machine",
-		Long: "Starts the three as processes of their own, on free ports of loopback, and says what to try. Nothing is\n" +
-			"started again: kill one and see. It runs until it is interrupted; with the same directory it goes on\n" +
-			"where it ended.",
+		Long: "Starts three processes on free loopback ports and prints commands to try. Nodes are not restarted,\n" +
+			"so you can kill one to watch a failover. Runs until interrupted; run it again with the same\n" +
+			"directory to resume with the same data.",
 		Args: cobra.NoArgs,
 	}
-	cmd.Flags().StringVar(&d.dir, "data", "cluster-demo", "`DIR` of data, logs and ports of the nodes; created if absent")
-	cmd.Flags().StringVar(&d.portsFile, "ports-file", "", "`FILE` that gets node, role, pid and addresses of each as JSON, once all are up")
+	cmd.Flags().StringVar(&d.dir, "data", "cluster-demo", "`DIR` for the nodes' data, logs and ports; created if missing")
+	cmd.Flags().StringVar(&d.portsFile, "ports-file", "", "write each node's name, role, PID and addresses to `FILE` as JSON once all are up")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error { return d.run(cmd.Context()) })
 	return cmd
 }
 
-// run starts the nodes and watches them until ctx ends or none is left.
+// run starts the nodes and monitors them until ctx is canceled or all have exited.
 func (d *demo) run(ctx context.Context) error {
-	// Nodes are killed when the thread ends that has started them, so that they do
-	// not outlive the demo. This one ends with the process.
+	// The nodes are killed when the thread that started them exits, so keep this thread until they have
+	// stopped.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := d.prepare(); err != nil {
@@ -89,7 +89,7 @@ func (d *demo) run(ctx context.Context) error {
 	}
 	ended := make(chan *demoNode, len(d.nodes))
 	for _, n := range d.nodes {
-		if err := removeOld(d.portsFileOf(n)); err != nil {
+		if err := removeStalePorts(d.portsFileOf(n)); err != nil {
 			return errors.Join(err, d.stop())
 		}
 		child, err := startDemoChild(d.self, d.args(n), d.env, filepath.Join(d.dir, n.name+".log"))
@@ -112,16 +112,16 @@ func (d *demo) run(ctx context.Context) error {
 	for left := len(d.nodes); left > 0; left-- {
 		select {
 		case n := <-ended:
-			d.tellEnd(n)
+			d.reportExit(n)
 		case <-ctx.Done():
 			fmt.Fprintln(d.out, "stopping the nodes")
 			return d.stop()
 		}
 	}
-	return errors.New("no node is left")
+	return errors.New("all nodes have exited")
 }
 
-// prepare makes what the nodes are started with.
+// prepare sets up the directory, secret, environment and ports of the nodes.
 func (d *demo) prepare() error {
 	var err error
 	if d.self, err = os.Executable(); err != nil {
@@ -134,7 +134,7 @@ func (d *demo) prepare() error {
 		return err
 	}
 	if d.portsFile != "" {
-		if err := removeOld(d.portsFile); err != nil {
+		if err := removeStalePorts(d.portsFile); err != nil {
 			return err
 		}
 	}
@@ -142,7 +142,7 @@ func (d *demo) prepare() error {
 	if err := makeDemoSecret(secret); err != nil {
 		return err
 	}
-	// What this process is set to is for one node, not for three.
+	// Inherited settings are meant for a single node and would conflict among three.
 	d.env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "BROKER_") })
 	d.env = append(d.env, demoSecretVariable+"="+secret)
 	ports, err := demoPorts(filepath.Join(d.dir, "ports.json"))
@@ -156,16 +156,15 @@ func (d *demo) prepare() error {
 	return nil
 }
 
-// removeOld removes a ports file of an earlier run, which would send its readers
-// to the wrong place.
-func removeOld(path string) error {
+// removeStalePorts removes the ports file of a previous run, so that nobody reads outdated addresses.
+func removeStalePorts(path string) error {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove old ports file: %w", err)
 	}
 	return nil
 }
 
-// args is the command line of a node, without the program.
+// args returns a node's command-line arguments.
 func (d *demo) args(n *demoNode) []string {
 	var join []string
 	for _, other := range d.nodes {
@@ -190,30 +189,30 @@ func (d *demo) portsFileOf(n *demoNode) string {
 
 // awaitPrimary returns when all nodes are up, reach each other and have a primary.
 func (d *demo) awaitPrimary(ctx context.Context, ended <-chan *demoNode) (admin.ClusterStatus, error) {
-	late := time.NewTimer(maxDemoStart)
-	defer late.Stop()
+	timeout := time.NewTimer(demoStartTimeout)
+	defer timeout.Stop()
 	tick := time.NewTicker(demoPoll)
 	defer tick.Stop()
 	for {
-		st, missing := d.look(ctx)
+		st, missing := d.poll(ctx)
 		if missing == "" {
 			return st, nil
 		}
 		select {
 		case <-tick.C:
 		case n := <-ended:
-			d.tellEnd(n)
+			d.reportExit(n)
 			return st, fmt.Errorf("node %s did not come up", n.name)
-		case <-late.C:
-			return st, failf(exitTimeout, "the cluster did not come up within %v: %s; the logs are %s", maxDemoStart, missing, filepath.Join(d.dir, "*.log"))
+		case <-timeout.C:
+			return st, failf(exitTimeout, "the cluster did not come up within %v: %s; the logs are %s", demoStartTimeout, missing, filepath.Join(d.dir, "*.log"))
 		case <-ctx.Done():
 			return st, ctx.Err()
 		}
 	}
 }
 
-// look returns the status of the cluster, and what is missing for it to be up.
-func (d *demo) look(ctx context.Context) (admin.ClusterStatus, string) {
+// poll returns the cluster status and, if the cluster is not ready, the reason.
+func (d *demo) poll(ctx context.Context) (admin.ClusterStatus, string) {
 	for _, n := range d.nodes {
 		if n.addrs != nil {
 			continue
@@ -226,7 +225,7 @@ func (d *demo) look(ctx context.Context) (admin.ClusterStatus, string) {
 			return admin.ClusterStatus{}, fmt.Sprintf("the ports file of node %s: %v", n.name, err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, maxDemoAsk)
+	ctx, cancel := context.WithTimeout(ctx, demoRequestTimeout)
 	defer cancel()
 	st, err := clusterStatus(ctx, &client{base: "http://" + d.nodes[0].addrs["admin"]})
 	if err != nil {
@@ -238,7 +237,7 @@ func (d *demo) look(ctx context.Context) (admin.ClusterStatus, string) {
 	if len(st.Troubles) > 0 {
 		return st, strings.Join(st.Troubles, "; ")
 	}
-	// A primary opens its queues after it has become that.
+	// A new primary needs a moment to open its queues.
 	for _, n := range d.nodes {
 		if n.name == st.Primary {
 			err = (&client{base: "http://" + n.addrs["admin"]}).do(ctx, http.MethodGet, "/api/v1/queues?limit=1", nil, nil)
@@ -250,7 +249,7 @@ func (d *demo) look(ctx context.Context) (admin.ClusterStatus, string) {
 	return st, ""
 }
 
-// announce writes the ports file and says what there is and what to try.
+// announce writes the ports file and prints the nodes and example commands.
 func (d *demo) announce(st admin.ClusterStatus) error {
 	entries := d.entries(st)
 	if d.portsFile != "" {
@@ -258,7 +257,7 @@ func (d *demo) announce(st admin.ClusterStatus) error {
 			return err
 		}
 	}
-	fmt.Fprintf(d.out, "\nTwo brokers and a witness are one cluster; data and logs are in %s.\n\n", d.dir)
+	fmt.Fprintf(d.out, "\nA cluster of two brokers and a witness is running; data and logs are in %s.\n\n", d.dir)
 	tw := tabwriter.NewWriter(d.out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(tw, "  NODE\tROLE\tPID\tSQS\tSTOMP\tMQTT\tADMIN")
 	var primary, standby demoEntry
@@ -280,17 +279,17 @@ Send to one node, receive from the other:
   %[1]s pub orders hello --admin %[2]s
   %[1]s sub orders --count 1 --admin %[3]s
 
-See the cluster, and have the standby become primary:
+Show the cluster, then promote the standby:
   %[1]s cluster status --admin %[3]s
   %[1]s cluster handover --admin %[3]s
 
-Kill the primary while a message lies in the queue. Within about two seconds the other node has taken over,
-and has it:
+Kill the primary while a message is queued. The standby takes over in about two seconds
+and delivers the message:
   %[1]s pub orders kept --admin %[2]s
   kill -9 %[4]d
   %[1]s sub orders --count 1 --admin %[3]s
 
-Ctrl-C stops the nodes; the same --data goes on with them.
+Ctrl-C stops the nodes; run again with the same --data to resume.
 
 `, os.Args[0], primary.Admin, standby.Admin, primary.PID)
 	return nil
@@ -311,20 +310,19 @@ func (d *demo) entries(st admin.ClusterStatus) []demoEntry {
 	return entries
 }
 
-// tellEnd says why a node has ended, and how to start it again.
-func (d *demo) tellEnd(n *demoNode) {
-	fmt.Fprintf(d.out, "\nnode %s has ended: %s; its log is %s, and ends with\n", n.name, n.child.outcome(), n.child.log)
+// reportExit prints why a node exited and how to restart it.
+func (d *demo) reportExit(n *demoNode) {
+	fmt.Fprintf(d.out, "\nnode %s exited: %s; last lines of %s:\n", n.name, n.child.outcome(), n.child.log)
 	for _, line := range lastLines(n.child.log) {
 		fmt.Fprintln(d.out, "  "+line)
 	}
-	fmt.Fprintf(d.out, "start it again, in another window, with\n  %s=%s %s\n", demoSecretVariable,
+	fmt.Fprintf(d.out, "to restart it, run in another terminal:\n  %s=%s %s\n", demoSecretVariable,
 		shellWord(filepath.Join(d.dir, "secret")), shellWords(append([]string{d.self}, d.args(n)...)))
 }
 
-// stop ends the brokers and then the witness, so that what the brokers have
-// accepted finds a majority.
+// stop shuts down the brokers before the witness, so that their pending writes still reach a quorum.
 func (d *demo) stop() error {
-	ctx, cancel := context.WithTimeout(context.Background(), maxDemoStop)
+	ctx, cancel := context.WithTimeout(context.Background(), demoStopTimeout)
 	defer cancel()
 	var errs []error
 	for _, witness := range []bool{false, true} {

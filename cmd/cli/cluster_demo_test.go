@@ -15,7 +15,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-func TestDemoPortsStayAsTheyAreWhileTheyAreFree(t *testing.T) {
+func TestDemoReusesFreePorts(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "ports.json")
 	first, err := demoPorts(file)
 	if err != nil {
@@ -28,7 +28,7 @@ func TestDemoPortsStayAsTheyAreWhileTheyAreFree(t *testing.T) {
 		}
 		for name, port := range listeners {
 			if port < minDemoPort || port >= maxDemoPort || seen[port] {
-				t.Errorf("port %d of %s of node %s is out of range or given twice", port, name, node)
+				t.Errorf("port %d (%s on node %s) is out of range or assigned twice", port, name, node)
 			}
 			seen[port] = true
 		}
@@ -38,9 +38,9 @@ func TestDemoPortsStayAsTheyAreWhileTheyAreFree(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !reflect.DeepEqual(again, first) {
-		t.Errorf("the ports are %v, and were %v", again, first)
+		t.Errorf("ports = %v, want %v", again, first)
 	}
-	// One is taken over TCP, one over UDP.
+	// Occupy one TCP port and one UDP port.
 	ln, err := net.Listen("tcp", loopbackAt(first["a"]["sqs"]))
 	if err != nil {
 		t.Fatal(err)
@@ -56,25 +56,25 @@ func TestDemoPortsStayAsTheyAreWhileTheyAreFree(t *testing.T) {
 		t.Fatal(err)
 	}
 	if third["a"]["sqs"] == first["a"]["sqs"] || third["b"]["gossip"] == first["b"]["gossip"] {
-		t.Error("a port that is taken was given")
+		t.Error("a port in use was assigned")
 	}
 	third["a"]["sqs"], third["b"]["gossip"] = first["a"]["sqs"], first["b"]["gossip"]
 	if !reflect.DeepEqual(third, first) {
-		t.Errorf("other ports have changed: they are %v, and were %v", third, first)
+		t.Errorf("unaffected ports changed: got %v, want %v", third, first)
 	}
 }
 
-func TestDemoPortsThatCannotBeRead(t *testing.T) {
+func TestDemoRejectsCorruptPortsFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "ports.json")
 	if err := os.WriteFile(file, []byte("{"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := demoPorts(file); err == nil {
-		t.Error("a file that is not JSON was taken")
+		t.Error("invalid JSON was accepted")
 	}
 }
 
-func TestDemoSecretIsMadeOnce(t *testing.T) {
+func TestDemoSecretIsReused(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "secret")
 	if err := makeDemoSecret(file); err != nil {
 		t.Fatal(err)
@@ -90,7 +90,7 @@ func TestDemoSecretIsMadeOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	if again, _ := os.ReadFile(file); !bytes.Equal(again, first) {
-		t.Error("the secret was made again")
+		t.Error("the secret was regenerated")
 	}
 }
 
@@ -105,11 +105,11 @@ func TestLastLinesOfALog(t *testing.T) {
 		t.Errorf("the last lines are %q", got)
 	}
 	if got := lastLines(filepath.Join(t.TempDir(), "none")); len(got) != 1 || !strings.Contains(got[0], "no such file") {
-		t.Errorf("of no file the last lines are %q", got)
+		t.Errorf("lastLines of a missing file = %q", got)
 	}
 }
 
-func TestShellWordsAreReadByAShellAsTheyWere(t *testing.T) {
+func TestShellWordsRoundTrip(t *testing.T) {
 	sh, err := exec.LookPath("sh")
 	if err != nil {
 		t.Skip("there is no shell")
@@ -123,11 +123,11 @@ func TestShellWordsAreReadByAShellAsTheyWere(t *testing.T) {
 		t.Errorf("a shell reads %q, want %q", out, want)
 	}
 	if w := shellWord("--data=/tmp/a.b"); strings.Contains(w, "'") {
-		t.Errorf("%s is quoted without need", w)
+		t.Errorf("%s is quoted unnecessarily", w)
 	}
 }
 
-// startShell starts a child that runs a script of the shell and says "up" first.
+// startShell runs a shell script and waits until it prints "up".
 func startShell(t *testing.T, script string) *demoChild {
 	t.Helper()
 	sh, err := exec.LookPath("sh")
@@ -155,22 +155,22 @@ func startShell(t *testing.T, script string) *demoChild {
 	}
 }
 
-func TestAChildEndsWhenItIsAsked(t *testing.T) {
+func TestChildStopsOnSIGTERM(t *testing.T) {
 	c := startShell(t, "trap 'echo bye; exit 0' TERM; echo $WORD; while :; do read x </dev/null; done")
 	if !c.running() {
-		t.Error("the child does not run")
+		t.Error("the child is not running")
 	}
 	c.terminate()
 	if err := c.await(t.Context()); err != nil || c.running() {
-		t.Errorf("await: %v; it runs: %t", err, c.running())
+		t.Errorf("await: %v; running: %t", err, c.running())
 	}
 	if got := lastLines(c.log); !reflect.DeepEqual(got, []string{"up", "bye"}) {
 		t.Errorf("the log is %q", got)
 	}
-	c.terminate() // of one that is gone
+	c.terminate() // harmless after exit
 }
 
-func TestAChildThatDoesNotListenIsKilled(t *testing.T) {
+func TestChildIgnoringSIGTERMIsKilled(t *testing.T) {
 	c := startShell(t, "trap '' TERM; echo $WORD; while :; do read x </dev/null; done")
 	c.terminate()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -180,7 +180,7 @@ func TestAChildThatDoesNotListenIsKilled(t *testing.T) {
 	}
 }
 
-func TestAChildThatFailsSaysSo(t *testing.T) {
+func TestChildFailureIsReported(t *testing.T) {
 	c := startShell(t, "trap 'exit 3' TERM; echo $WORD; while :; do read x </dev/null; done")
 	c.terminate()
 	if err := c.await(t.Context()); err == nil || !strings.Contains(err.Error(), "exit status 3") {
@@ -190,9 +190,9 @@ func TestAChildThatFailsSaysSo(t *testing.T) {
 	d := &demo{dir: "/data", self: "/bin/broker", out: &out}
 	n := &demoNode{name: "a", child: c, ports: map[string]int{"gossip": 20001, "sqs": 20002}}
 	d.nodes = []*demoNode{n}
-	d.tellEnd(n)
+	d.reportExit(n)
 	for _, want := range []string{
-		"node a has ended: exit status 3; its log is " + c.log, "\n  up\n",
+		"node a exited: exit status 3; last lines of " + c.log, "\n  up\n",
 		"BROKER_CLUSTER_SECRET_FILE=/data/secret /bin/broker serve --node a --data /data/a", "--join 127.0.0.1:20001", "--sqs-listen 127.0.0.1:20002",
 	} {
 		if !strings.Contains(out.String(), want) {
@@ -201,7 +201,7 @@ func TestAChildThatFailsSaysSo(t *testing.T) {
 	}
 }
 
-func TestDemoTellsWhereItsNodesAre(t *testing.T) {
+func TestDemoAnnouncesAddresses(t *testing.T) {
 	var out strings.Builder
 	c := startShell(t, "echo $WORD; exec sleep 600")
 	file := filepath.Join(t.TempDir(), "ports.json")
@@ -232,7 +232,7 @@ func TestDemoTellsWhereItsNodesAre(t *testing.T) {
 		t.Errorf("the ports file has %+v, want %+v", got, want)
 	}
 	if strings.Contains(string(b), `"sqs":""`) {
-		t.Errorf("the ports file names listeners that are not there: %s", b)
+		t.Errorf("the ports file lists disabled listeners: %s", b)
 	}
 	for _, line := range []string{"pub orders hello --admin h:8\n", "sub orders --count 1 --admin h:4\n", "kill -9 "} {
 		if !strings.Contains(out.String(), line) {

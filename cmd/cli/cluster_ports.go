@@ -16,14 +16,14 @@ import (
 	"github.com/go-json-experiment/json"
 )
 
-// demoSecretVariable names the file of what the nodes know each other by.
+// demoSecretVariable sets the path of the shared cluster secret.
 const demoSecretVariable = "BROKER_CLUSTER_SECRET_FILE"
 
-// demoWitness is the node without messages.
+// demoWitness is the name of the witness node.
 const demoWitness = "w"
 
-// Ports of a demo are taken from here: below those that systems give to outgoing
-// connections, which would else take the port of a node that is down.
+// Demo ports lie below the ephemeral range, so that an outgoing connection cannot take the port of a node
+// that is down.
 const (
 	minDemoPort   = 20000
 	maxDemoPort   = 32000
@@ -43,7 +43,7 @@ func demoListeners(witness bool) []string {
 
 func loopbackAt(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }
 
-// makeDemoSecret writes a secret to path, unless there is one.
+// makeDemoSecret writes a random secret to path unless the file exists.
 func makeDemoSecret(path string) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if errors.Is(err, fs.ErrExist) {
@@ -66,8 +66,8 @@ func makeDemoSecret(path string) error {
 	return nil
 }
 
-// demoPorts returns a free port for each listener of each node, those of the file
-// as far as they are free still, and writes them there.
+// demoPorts assigns a free port to each listener of each node and saves the result at path. It reuses the
+// saved ports of a previous run if they are still free.
 func demoPorts(path string) (map[string]map[string]int, error) {
 	before := map[string]map[string]int{}
 	b, err := os.ReadFile(path)
@@ -75,9 +75,9 @@ func demoPorts(path string) (map[string]map[string]int, error) {
 		err = json.Unmarshal(b, &before)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("ports of the run before: %w", err)
+		return nil, fmt.Errorf("read the ports of the previous run: %w", err)
 	}
-	// Held until all are found, so that none is found twice.
+	// Keep each port bound until all are assigned, to avoid duplicates.
 	var held []io.Closer
 	defer func() {
 		for _, c := range held {
@@ -99,8 +99,8 @@ func demoPorts(path string) (map[string]map[string]int, error) {
 	return ports, writePorts(path, ports)
 }
 
-// freePort returns want if it is free on loopback, or else another port, and what
-// holds it. With udp it is free for that as well.
+// freePort binds the loopback port want, or a random one if want is 0 or in use, and returns the port and its
+// sockets. If udp is true, it binds UDP as well as TCP.
 func freePort(want int, udp bool) (int, []io.Closer, error) {
 	var last error
 	for range demoPortTries {

@@ -15,14 +15,14 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// cluster FILE serves the API of each node of a cluster that does nothing, whose
-// status is in FILE and whose comparison, if asked for, in FILE.verify. It sets
-// BROKER_ADMIN to the node that the status is of, and ADMIN_name for the others.
+// cluster implements the script command "cluster FILE", which serves the admin API of each node of a fake
+// cluster. FILE holds the cluster status, and the optional FILE.verify the result of verification. It sets
+// BROKER_ADMIN to the node that reports the status, and ADMIN_name for the others.
 func cluster(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 1 {
 		ts.Fatalf("usage: cluster FILE")
 	}
-	c := &stagedCluster{}
+	c := &fakeCluster{}
 	ts.Check(json.Unmarshal([]byte(ts.ReadFile(args[0])), &c.status))
 	ts.Check(json.Unmarshal([]byte(ts.ReadFile(args[0]+".verify")), &c.verify))
 	ctx, stop := context.WithCancel(context.Background())
@@ -31,14 +31,14 @@ func cluster(ts *testscript.TestScript, neg bool, args []string) {
 		stop()
 		serving.Wait()
 	})
-	c.mu.Lock() // the first serves before the last has its address
+	c.mu.Lock() // the first node starts serving before the last has an address
 	defer c.mu.Unlock()
 	for i := range c.status.Nodes {
 		n := &c.status.Nodes[i]
 		if !n.Reachable {
 			continue
 		}
-		server, err := admin.New(nil, admin.Options{Logger: slog.New(slog.DiscardHandler), Cluster: stagedNode{c, n.Node}})
+		server, err := admin.New(nil, admin.Options{Logger: slog.New(slog.DiscardHandler), Cluster: fakeNode{c, n.Node}})
 		ts.Check(err)
 		ln, err := net.Listen("tcp", "127.0.0.1:0")
 		ts.Check(err)
@@ -51,21 +51,21 @@ func cluster(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-// stagedCluster is what the nodes of a staged cluster share.
-type stagedCluster struct {
+// fakeCluster is the state shared by the fake nodes.
+type fakeCluster struct {
 	mu     sync.Mutex
 	status admin.ClusterStatus
 	verify admin.ClusterVerify
 }
 
-// stagedNode is a cluster as one of its nodes sees it.
-type stagedNode struct {
-	*stagedCluster
+// fakeNode is one node's view of a fakeCluster.
+type fakeNode struct {
+	*fakeCluster
 	name string
 }
 
-// Status tells all nodes the same.
-func (n stagedNode) Status(context.Context) (admin.ClusterStatus, error) {
+// Status returns the shared status.
+func (n fakeNode) Status(context.Context) (admin.ClusterStatus, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	st := n.status
@@ -79,9 +79,9 @@ func (n stagedNode) Status(context.Context) (admin.ClusterStatus, error) {
 	return st, nil
 }
 
-// Handover exchanges two roles, whichever node is asked. With to "other" another standby takes over, with
-// "nobody" the primary itself.
-func (n stagedNode) Handover(_ context.Context, to string) error {
+// Handover swaps two roles. The target "other" promotes a different standby than requested, and "nobody"
+// re-elects the primary.
+func (n fakeNode) Handover(_ context.Context, to string) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	next := slices.IndexFunc(n.status.Nodes, func(c admin.ClusterNode) bool {
@@ -101,11 +101,11 @@ func (n stagedNode) Handover(_ context.Context, to string) error {
 	return nil
 }
 
-// Verify answers what was staged.
-func (n stagedNode) Verify(context.Context) (admin.ClusterVerify, error) { return n.verify, nil }
+// Verify returns the prepared result.
+func (n fakeNode) Verify(context.Context) (admin.ClusterVerify, error) { return n.verify, nil }
 
-// Reseed only compares the name.
-func (n stagedNode) Reseed(_ context.Context, confirm string) error {
+// Reseed checks the node name and always fails.
+func (n fakeNode) Reseed(_ context.Context, confirm string) error {
 	if confirm != n.name {
 		return fmt.Errorf("%w: confirm is %s, and the node is %s", core.ErrInvalidArgument, confirm, n.name)
 	}

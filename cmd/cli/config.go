@@ -100,7 +100,7 @@ func newConfigShowCommand(std streams) *cobra.Command {
 }
 
 func showSettings(out *output, loaded *configs.Loaded, origin bool) error {
-	if out.form == "yaml" {
+	if out.format == "yaml" {
 		note := func(f configs.Field) string { return loaded.Origin(f.Key) }
 		if !origin {
 			note = nil
@@ -166,7 +166,7 @@ func newConfigConvertCommand(std streams) *cobra.Command {
 			return fail(exitUsage, err)
 		}
 		if err := errors.Join(loaded.Config.Check(kindNames()), broker.CheckQueues(loaded.Config)); err != nil {
-			say(std.err, "warning: as they are, a broker does not start with these settings:\n%v\n", err)
+			printEscaped(std.err, "warning: as they are, a broker does not start with these settings:\n%v\n", err)
 		}
 		standard := configs.Default()
 		differs := func(f configs.Field) bool { return f.Text(loaded.Config) != f.Text(standard) }

@@ -9,11 +9,11 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// The exit codes. They are part of the interface: scripts decide on them.
+// Exit codes. Scripts depend on them, so they must not change.
 const (
 	exitOK            = 0
 	exitError         = 1
-	exitUsage         = 2 // command line or configuration
+	exitUsage         = 2 // invalid command line or configuration
 	exitNotFound      = 3
 	exitCannotConnect = 4
 	exitUnauthorized  = 5
@@ -22,7 +22,7 @@ const (
 	exitNotPrimary    = 8
 )
 
-// failure is an error that knows its exit code.
+// failure is an error with an exit code.
 type failure struct {
 	code int
 	err  error
@@ -31,7 +31,7 @@ type failure struct {
 func (f *failure) Error() string { return f.err.Error() }
 func (f *failure) Unwrap() error { return f.err }
 
-// fail gives err an exit code; nil stays nil.
+// fail attaches an exit code to err. It returns nil if err is nil.
 func fail(code int, err error) error {
 	if err == nil {
 		return nil
@@ -43,8 +43,8 @@ func failf(code int, format string, args ...any) error {
 	return fail(code, fmt.Errorf(format, args...))
 }
 
-// action makes f the work of a command. What f returns without a code is a plain
-// error; what cobra itself returns, before f runs, is a mistake of usage.
+// action wraps a command's RunE so that its errors default to exitError. Any error without a code therefore
+// comes from cobra and is a usage error.
 func action(f func(cmd *cobra.Command, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		err := f(cmd, args)
@@ -55,16 +55,16 @@ func action(f func(cmd *cobra.Command, args []string) error) func(*cobra.Command
 	}
 }
 
-// report tells what went wrong and returns the exit code.
+// report prints err and returns the exit code.
 func report(w io.Writer, cmd *cobra.Command, err error) int {
 	if err == nil {
 		return exitOK
 	}
 	text := err.Error()
-	if text == context.Canceled.Error() { // nothing else went wrong
+	if text == context.Canceled.Error() { // not joined with any other error
 		text = "interrupted"
 	}
-	say(w, "%s: %s\n", cmd.CommandPath(), text)
+	printEscaped(w, "%s: %s\n", cmd.CommandPath(), text)
 	if known := (*failure)(nil); errors.As(err, &known) {
 		return known.code
 	}

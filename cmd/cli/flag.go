@@ -10,18 +10,18 @@ import (
 	"github.com/leasemq/broker/configs"
 )
 
-// durationFlag is a flag that takes a duration as settings spell it: 30s, 4d.
+// durationFlag is a flag in the configuration's duration syntax, such as 30s or 4d.
 type durationFlag time.Duration
 
-// addDuration gives cmd a flag that sets d.
+// addDuration adds a flag that sets d.
 func addDuration(cmd *cobra.Command, d *time.Duration, name, usage string) {
-	cmd.Flags().VarPF((*durationFlag)(d), name, "", usage).DefValue = "" // the usage tells
+	cmd.Flags().VarPF((*durationFlag)(d), name, "", usage).DefValue = "" // the usage text states the default
 }
 
-// String returns what the API reads.
+// String formats the duration for the admin API.
 func (d *durationFlag) String() string { return time.Duration(*d).String() }
 
-// Set takes the text of the command line.
+// Set implements pflag.Value.
 func (d *durationFlag) Set(s string) error {
 	v, err := configs.ParseDuration(s)
 	if err != nil {
@@ -31,13 +31,13 @@ func (d *durationFlag) Set(s string) error {
 	return nil
 }
 
-// Type is what the help calls the argument.
+// Type names the argument in the help.
 func (d *durationFlag) Type() string { return "duration" }
 
-// sizeFlag is a flag that takes bytes as settings spell them: 65536, 64KiB.
+// sizeFlag is a flag in the configuration's size syntax, such as 65536 or 64KiB.
 type sizeFlag int64
 
-// addSize gives cmd a flag for bytes.
+// addSize adds a size flag.
 func addSize(cmd *cobra.Command, name, usage string) {
 	cmd.Flags().VarPF(new(sizeFlag), name, "", usage).DefValue = ""
 }
@@ -45,7 +45,7 @@ func addSize(cmd *cobra.Command, name, usage string) {
 // String returns the number of bytes.
 func (n *sizeFlag) String() string { return strconv.FormatInt(int64(*n), 10) }
 
-// Set takes the text of the command line.
+// Set implements pflag.Value.
 func (n *sizeFlag) Set(s string) error {
 	v, err := configs.ParseSize(s)
 	if err != nil {
@@ -55,5 +55,5 @@ func (n *sizeFlag) Set(s string) error {
 	return nil
 }
 
-// Type is what the help calls the argument.
+// Type names the argument in the help.
 func (n *sizeFlag) Type() string { return "size" }

@@ -16,16 +16,16 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// Bounds of pub and sub.
+// Limits of pub and sub.
 const (
 	pubBatch     = 100
-	pubBatchSize = 4 << 20 // bytes of bodies in one request
+	pubBatchSize = 4 << 20 // total body bytes per request
 	subBatch     = 10
-	subPoll      = 20 * time.Second // one receive; the API allows no longer wait
-	maxKeep      = 1000             // messages that sub --keep holds
+	subPoll      = 20 * time.Second // longest wait that the API allows in one receive
+	maxKeep      = 1000             // maximum number of messages that sub --keep holds
 )
 
-// pubFlags are the properties of the messages that one pub sends.
+// pubFlags holds the flags of a pub command.
 type pubFlags struct {
 	lines      bool
 	attributes []string
@@ -37,9 +37,9 @@ type pubFlags struct {
 func newPubCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "pub QUEUE [BODY|-]",
-		Short: "Send a message; without a body, or with -, it is read from standard input",
-		Long: "The body is sent as it is: what is read from standard input keeps its newline at the end, unless\n" +
-			"--lines makes a message of each line. Prints the ids of the messages.",
+		Short: "Send a message to a queue",
+		Long: "Without BODY, or with -, reads the body from standard input, including any trailing newline.\n" +
+			"Prints the message IDs.",
 		Args: cobra.RangeArgs(1, 2),
 	}
 	c := addClient(cmd)
@@ -50,19 +50,18 @@ func newPubCommand(std streams) *cobra.Command {
 	return cmd
 }
 
-// addPub makes cmd one that sends messages to its first argument, with flags for
-// their properties.
+// addPub adds the message flags to cmd and makes it call send with its first argument as the destination.
 func addPub(cmd *cobra.Command, std streams, send func(ctx context.Context, to string, batch []admin.NewMessage) error) {
 	var p pubFlags
 	f := cmd.Flags()
 	f.BoolVar(&p.lines, "lines", false, "send each line of standard input as a message")
-	f.StringArrayVar(&p.attributes, "attribute", nil, "`NAME=VALUE` to send along; may be repeated")
+	f.StringArrayVar(&p.attributes, "attribute", nil, "message attribute as `NAME=VALUE`; repeatable")
 	f.StringVar(&p.message.Group, "group", "", "message group")
-	f.StringVar(&p.message.DedupID, "dedup-id", "", "deduplication id")
-	f.StringVar(&p.message.ContentType, "content-type", "", "type of the body")
+	f.StringVar(&p.message.DedupID, "dedup-id", "", "deduplication ID")
+	f.StringVar(&p.message.ContentType, "content-type", "", "MIME type of the body")
 	f.IntVar(&p.priority, "priority", 4, "0 to 9, for priority queues")
-	addDuration(cmd, &p.delay, "delay", "hide the message so long at first (default: the queue's)")
-	addDuration(cmd, &p.ttl, "ttl", "drop the message after so long (default: the queue's retention)")
+	addDuration(cmd, &p.delay, "delay", "delivery delay (default: the queue's delay)")
+	addDuration(cmd, &p.ttl, "ttl", "time until the message expires (default: the queue's retention)")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		if err := p.prepare(cmd); err != nil {
 			return err
@@ -71,7 +70,7 @@ func addPub(cmd *cobra.Command, std streams, send func(ctx context.Context, to s
 		fromInput := len(args) < 2 || args[1] == "-"
 		switch {
 		case p.lines && !fromInput:
-			return failf(exitUsage, "--lines reads standard input; give no body")
+			return failf(exitUsage, "--lines reads standard input and cannot be combined with a BODY argument")
 		case p.lines:
 			return p.sendLines(std.in, send)
 		case fromInput:
@@ -88,7 +87,7 @@ func addPub(cmd *cobra.Command, std streams, send func(ctx context.Context, to s
 	})
 }
 
-// prepare fills the message that all bodies are put into.
+// prepare builds the message template from the flags.
 func (p *pubFlags) prepare(cmd *cobra.Command) error {
 	pairs, err := parsePairs("--attribute", p.attributes)
 	if err != nil {
@@ -118,7 +117,7 @@ func (p *pubFlags) with(body []byte) admin.NewMessage {
 	return m
 }
 
-// sendLines sends the lines of r in batches. Those before a failure are sent.
+// sendLines sends each line of r as a message, in batches. A failure does not undo earlier batches.
 func (p *pubFlags) sendLines(r io.Reader, send func([]admin.NewMessage) error) error {
 	scanner := bufio.NewScanner(r)
 	scanner.Buffer(nil, core.MaxBodyBytes)
@@ -154,14 +153,14 @@ func publish(ctx context.Context, c *client, out *output, queue string, batch []
 	return out.show(res.Messages, t, ids...)
 }
 
-// subscriber receives for one sub command.
+// subscriber runs one sub command.
 type subscriber struct {
 	c     *client
 	out   *output
 	err   io.Writer
 	queue string
-	count int           // 0: no end
-	wait  time.Duration // 0: no end
+	count int           // 0: unlimited
+	wait  time.Duration // 0: unlimited
 	keep  bool
 	held  []admin.Settlement
 
@@ -172,21 +171,21 @@ func newSubCommand(std streams) *cobra.Command {
 	s := &subscriber{err: std.err}
 	cmd := &cobra.Command{
 		Use:   "sub QUEUE",
-		Short: "Receive messages, print their bodies and delete them",
-		Long: "Each body is on a line of its own; -o json and yaml show all of a message. It goes on until it is\n" +
-			"interrupted, or as --count and --wait say; with both it exits with 7 if fewer messages came. When the\n" +
-			"primary of a cluster is lost, it waits for the next one, for half a minute at most.",
+		Short: "Receive, print and delete messages",
+		Long: "Prints each body on its own line; -o json and -o yaml include the metadata. Runs until interrupted\n" +
+			"or until --count or --wait is reached. With both, exits with 7 if too few messages arrived. During\n" +
+			"a failover, waits up to 30 seconds for the new primary.",
 		Args: cobra.ExactArgs(1),
 	}
 	s.c = addClient(cmd)
 	s.out = addOutput(cmd, std.out, "table")
 	f := cmd.Flags()
-	f.IntVar(&s.count, "count", 0, "end after so many messages")
-	addDuration(cmd, &s.wait, "wait", "end when no message has come for so long")
-	f.BoolVar(&s.keep, "keep", false, "do not delete: give the messages back at the end; their receive counts grow")
+	f.IntVar(&s.count, "count", 0, "exit after this many messages")
+	addDuration(cmd, &s.wait, "wait", "exit when no message has arrived for this long")
+	f.BoolVar(&s.keep, "keep", false, "release the messages on exit instead of deleting them; their receive counts increase")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		if s.count < 0 || s.wait < 0 {
-			return failf(exitUsage, "--count and --wait are not negative")
+			return failf(exitUsage, "--count and --wait must not be negative")
 		}
 		if s.keep && s.count > maxKeep {
 			return failf(exitUsage, "--keep holds at most %d messages", maxKeep)
@@ -199,27 +198,27 @@ func newSubCommand(std streams) *cobra.Command {
 
 func (s *subscriber) run(ctx context.Context) (err error) {
 	defer func() {
-		// The messages go back also if the command was interrupted.
+		// Release the messages even if the command was interrupted.
 		err = errors.Join(err, s.giveBack(context.WithoutCancel(ctx)))
 	}()
 	got := 0
 	last := time.Now()
 	for {
-		most := subBatch
+		limit := subBatch
 		switch {
 		case s.count > 0:
-			most = min(most, s.count-got)
+			limit = min(limit, s.count-got)
 		case s.keep:
-			most = min(most, maxKeep-got)
+			limit = min(limit, maxKeep-got)
 		}
-		if most <= 0 {
+		if limit <= 0 {
 			return nil
 		}
 		wait := subPoll
 		if s.wait > 0 {
 			wait = min(wait, max(0, s.wait-time.Since(last)))
 		}
-		messages, err := s.receive(ctx, most, wait)
+		messages, err := s.receive(ctx, limit, wait)
 		switch {
 		case ctx.Err() != nil:
 			return nil
@@ -229,7 +228,7 @@ func (s *subscriber) run(ctx context.Context) (err error) {
 			last = time.Now()
 		case s.wait > 0 && time.Since(last) >= s.wait:
 			if s.count > got {
-				return failf(exitTimeout, "%d of %d messages came", got, s.count)
+				return failf(exitTimeout, "received %d of %d messages", got, s.count)
 			}
 			return nil
 		}
@@ -240,9 +239,9 @@ func (s *subscriber) run(ctx context.Context) (err error) {
 	}
 }
 
-func (s *subscriber) receive(ctx context.Context, most int, wait time.Duration) ([]admin.Message, error) {
+func (s *subscriber) receive(ctx context.Context, limit int, wait time.Duration) ([]admin.Message, error) {
 	var list admin.MessageList
-	req := admin.ReceiveRequest{Max: most, Wait: admin.Duration(wait)}
+	req := admin.ReceiveRequest{Max: limit, Wait: admin.Duration(wait)}
 	err := s.post(ctx, "receive", req, &list)
 	return list.Messages, err
 }
@@ -250,7 +249,7 @@ func (s *subscriber) receive(ctx context.Context, most int, wait time.Duration) 
 // post asks again while no node is primary. To receive or settle twice does no
 // harm: what became of the first request does not matter.
 func (s *subscriber) post(ctx context.Context, what string, in, out any) error {
-	patience := maxTakeOver
+	patience := failoverTimeout
 	if s.wait > 0 {
 		patience = min(patience, s.wait)
 	}
@@ -262,7 +261,7 @@ func (s *subscriber) post(ctx context.Context, what string, in, out any) error {
 		}
 		if since.IsZero() {
 			since = time.Now()
-			say(s.err, "waiting for a primary: %v\n", err)
+			printEscaped(s.err, "waiting for a primary: %v\n", err)
 		}
 		if time.Since(since) >= patience {
 			return err
@@ -270,13 +269,12 @@ func (s *subscriber) post(ctx context.Context, what string, in, out any) error {
 		select {
 		case <-s.interrupted:
 			return err
-		case <-time.After(takeOverPoll):
+		case <-time.After(failoverPoll):
 		}
 	}
 }
 
-// deliver prints messages and then deletes them: what was not printed comes
-// again.
+// deliver prints messages before deleting them, so that any message not printed is redelivered.
 func (s *subscriber) deliver(ctx context.Context, messages []admin.Message) error {
 	var done []admin.Settlement
 	for i, m := range messages {
@@ -296,7 +294,7 @@ func (s *subscriber) deliver(ctx context.Context, messages []admin.Message) erro
 }
 
 func (s *subscriber) print(m admin.Message) error {
-	if s.out.form != "table" {
+	if s.out.format != "table" {
 		return s.out.stream(m, m.ID)
 	}
 	body := m.BodyBase64

@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// movePoll is how often a command looks whether a task has ended.
+// movePoll is the interval at which --wait polls a move task.
 const movePoll = 200 * time.Millisecond
 
 // mover starts move tasks for redrive and move.
@@ -24,11 +24,11 @@ type mover struct {
 	wait bool
 }
 
-// addMover gives cmd the flags of a move.
+// addMover adds the flags that redrive and move share.
 func addMover(cmd *cobra.Command, std streams, c *client) *mover {
 	m := &mover{c: c, out: addOutput(cmd, std.out, "table"), err: std.err}
-	cmd.Flags().IntVar(&m.rate, "rate", 0, "messages a second, up to 500; 0: no limit")
-	cmd.Flags().BoolVar(&m.wait, "wait", false, "wait until the task has ended; exit with 1 if it has failed")
+	cmd.Flags().IntVar(&m.rate, "rate", 0, "messages per second, up to 500; 0: no limit")
+	cmd.Flags().BoolVar(&m.wait, "wait", false, "wait for the task to finish; exit with 1 if it fails")
 	return m
 }
 
@@ -55,17 +55,17 @@ func (m *mover) run(ctx context.Context, source, destination string) error {
 			}
 		}
 		if !found {
-			return failf(exitNotFound, "the task is gone")
+			return failf(exitNotFound, "the move task no longer exists")
 		}
 	}
 	if err := showMoves(m.out, move); err != nil {
 		return err
 	}
 	if left := move.ToMove - move.Moved - move.Expired; left > 0 && move.State == "completed" && destination == "" {
-		say(m.err, "messages left: %d; they have no queue to go back to, or were received meanwhile: see 'broker queue peek %s -o json', and --to\n", left, source)
+		printEscaped(m.err, "messages left: %d; they have no source queue or were received during the move. Inspect them with 'broker queue peek %s -o json', or use --to\n", left, source)
 	}
 	if move.State == "failed" {
-		return failf(exitError, "the task has failed: %s", move.Failure)
+		return failf(exitError, "the move task failed: %s", move.Failure)
 	}
 	return nil
 }
@@ -78,14 +78,14 @@ func listMoves(ctx context.Context, c *client, source string) ([]admin.Move, err
 	return list.Moves, err
 }
 
-// showMoves writes tasks.
+// showMoves prints move tasks.
 func showMoves(out *output, moves ...admin.Move) error {
 	t := table{header: []string{"ID", "SOURCE", "DESTINATION", "STATE", "MOVED", "RATE", "STARTED"}}
 	var ids []string
 	for _, m := range moves {
 		to, rate, state := m.Destination, "-", m.State
 		if to == "" {
-			to = "(where each came from)"
+			to = "(original queues)"
 		}
 		if m.Rate > 0 {
 			rate = fmt.Sprint(m.Rate)
@@ -102,14 +102,14 @@ func showMoves(out *output, moves ...admin.Move) error {
 func newQueueRedriveCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "redrive NAME",
-		Short: "Send dead letters back",
-		Long: "Starts a task that moves what is ready in a dead-letter queue back to the queues that each message\n" +
-			"came from, or to one queue. The messages count as new there. Those that have no queue to go back to stay.",
+		Short: "Return dead-lettered messages to their source queues",
+		Long: "Starts a task that moves the ready messages of a dead-letter queue to their source queues, or to the\n" +
+			"queue given by --to. They arrive as new messages. Messages without a source queue are left in place.",
 		Args: cobra.ExactArgs(1),
 	}
 	m := addMover(cmd, std, c)
 	var to string
-	cmd.Flags().StringVar(&to, "to", "", "`QUEUE` to move all to")
+	cmd.Flags().StringVar(&to, "to", "", "`QUEUE` to move all messages to")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error { return m.run(cmd.Context(), args[0], to) })
 	return cmd
 }
@@ -117,15 +117,15 @@ func newQueueRedriveCommand(std streams, c *client) *cobra.Command {
 func newQueueMoveCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "move NAME DESTINATION",
-		Short: "Move the messages of a queue to another",
-		Long: "Starts a task that moves what is ready in a queue to another one; both are FIFO queues or none is.\n" +
-			"The messages count as new there.",
+		Short: "Move messages from one queue to another",
+		Long: "Starts a task that moves the ready messages. Either both queues or neither must be FIFO.\n" +
+			"The messages arrive as new messages.",
 		Args: cobra.ExactArgs(2),
 	}
 	m := addMover(cmd, std, c)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		if args[1] == "" {
-			return failf(exitUsage, "the destination has no name")
+			return failf(exitUsage, "the destination must not be empty")
 		}
 		return m.run(cmd.Context(), args[0], args[1])
 	})
@@ -133,7 +133,7 @@ func newQueueMoveCommand(std streams, c *client) *cobra.Command {
 }
 
 func newQueueMovesCommand(std streams, c *client) *cobra.Command {
-	cmd := &cobra.Command{Use: "moves NAME", Short: "List the last move tasks out of a queue, newest first", Args: cobra.ExactArgs(1)}
+	cmd := &cobra.Command{Use: "moves NAME", Short: "List a queue's recent move tasks, newest first", Args: cobra.ExactArgs(1)}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		moves, err := listMoves(cmd.Context(), c, args[0])
@@ -148,7 +148,7 @@ func newQueueMovesCommand(std streams, c *client) *cobra.Command {
 func newQueueCancelMoveCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cancel-move NAME [ID]",
-		Short: "Stop the move task out of a queue; what was moved stays moved",
+		Short: "Cancel a move task; messages already moved are not moved back",
 		Args:  cobra.RangeArgs(1, 2),
 	}
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
@@ -161,7 +161,7 @@ func newQueueCancelMoveCommand(std streams, c *client) *cobra.Command {
 				return err
 			}
 			if len(moves) == 0 || !isActive(moves[0]) {
-				return failf(exitNotFound, "no move task out of %s is running", args[0])
+				return failf(exitNotFound, "no move task is running for %s", args[0])
 			}
 			id = moves[0].ID
 		}
@@ -169,7 +169,7 @@ func newQueueCancelMoveCommand(std streams, c *client) *cobra.Command {
 		if err := c.do(cmd.Context(), http.MethodDelete, admin.QueuePath(args[0], "moves", id), nil, &res); err != nil {
 			return err
 		}
-		say(std.err, "cancelled; messages moved before: %d\n", res.Moved)
+		printEscaped(std.err, "cancelled; messages already moved: %d\n", res.Moved)
 		return nil
 	})
 	return cmd

@@ -20,28 +20,28 @@ import (
 	"golang.org/x/term"
 )
 
-// output writes the data of a command in the form that -o names.
+// output prints a command's results in the format selected by -o.
 type output struct {
-	form string
-	w    io.Writer
+	format string
+	w      io.Writer
 }
 
-// addOutput gives cmd the flag -o.
-func addOutput(cmd *cobra.Command, w io.Writer, standard string) *output {
+// addOutput adds the -o flag.
+func addOutput(cmd *cobra.Command, w io.Writer, defaultFormat string) *output {
 	o := &output{w: w}
-	cmd.Flags().StringVarP(&o.form, "output", "o", standard, "`FORMAT` of the data: table, json, yaml or name")
+	cmd.Flags().StringVarP(&o.format, "output", "o", defaultFormat, "output `FORMAT`: table, json, yaml or name")
 	cmd.PreRunE = func(*cobra.Command, []string) error {
-		if forms := []string{"table", "json", "yaml", "name"}; !slices.Contains(forms, o.form) {
-			return fmt.Errorf("--output is %q, not one of %s", o.form, strings.Join(forms, ", "))
+		if formats := []string{"table", "json", "yaml", "name"}; !slices.Contains(formats, o.format) {
+			return fmt.Errorf("--output is %q, not one of %s", o.format, strings.Join(formats, ", "))
 		}
 		return nil
 	}
 	return o
 }
 
-// show writes value as JSON or YAML, or t, or the names alone.
+// show prints value (json, yaml), t (table) or names (name), depending on the format.
 func (o *output) show(value any, t table, names ...string) error {
-	switch o.form {
+	switch o.format {
 	case "json":
 		return o.json(value, jsontext.WithIndent("  "))
 	case "yaml":
@@ -53,7 +53,8 @@ func (o *output) show(value any, t table, names ...string) error {
 			return err
 		}
 		if bytes.ContainsFunc(b, func(r rune) bool { return unicode.IsControl(r) && r != '\n' && r != '\t' }) {
-			// YAML has them only escaped, which the library does not do. JSON is YAML.
+			// YAML requires control characters to be escaped, but the library does not do that. JSON is valid
+			// YAML.
 			return o.json(value, jsontext.WithIndent("  "))
 		}
 		_, err = o.w.Write(b)
@@ -64,7 +65,7 @@ func (o *output) show(value any, t table, names ...string) error {
 	return t.write(o.w)
 }
 
-// exact writes a text as it is, but to a terminal what that can show.
+// exact prints text unchanged, except that control characters are escaped on a terminal.
 func (o *output) exact(text string) error {
 	if isTerminal(o.w) {
 		text = printable(text, "\n\t")
@@ -73,10 +74,9 @@ func (o *output) exact(text string) error {
 	return err
 }
 
-// stream writes one of many values: as JSON on a line of its own, as a document of YAML,
-// or its name.
+// stream prints one item of a sequence: a line of JSON, a YAML document or a name.
 func (o *output) stream(value any, name string) error {
-	switch o.form {
+	switch o.format {
 	case "json":
 		return o.json(value)
 	case "yaml":
@@ -92,7 +92,7 @@ func (o *output) json(value any, options ...json.Options) error {
 	if err != nil {
 		return err
 	}
-	// These controls may stand in JSON as they are, and a terminal obeys them.
+	// JSON allows DEL and C1 control characters unescaped, but a terminal would interpret them.
 	b = regexp.MustCompile(`[\x7f-\x{9f}]`).ReplaceAllFunc(b, func(control []byte) []byte {
 		return fmt.Appendf(nil, `\u%04x`, []rune(string(control))[0])
 	})
@@ -107,13 +107,12 @@ func lines(list []string) string {
 	return strings.Join(list, "\n") + "\n"
 }
 
-// say writes a message for people.
-func say(w io.Writer, format string, args ...any) {
-	_, _ = io.WriteString(w, printable(fmt.Sprintf(format, args...), "\n\t")) // nobody could be told
+// printEscaped prints a human-readable message with control characters escaped.
+func printEscaped(w io.Writer, format string, args ...any) {
+	_, _ = io.WriteString(w, printable(fmt.Sprintf(format, args...), "\n\t")) // there is nowhere to report a failure
 }
 
-// printable returns s with what a terminal would obey or not show escaped. Characters of
-// keep stay.
+// printable escapes invalid UTF-8 and unprintable characters in s, except those in keep.
 func printable(s, keep string) string {
 	var b strings.Builder
 	for len(s) > 0 {
@@ -151,13 +150,13 @@ func (t table) write(w io.Writer) error {
 	return tw.Flush()
 }
 
-// isTerminal tells whether a stream is one that a person sits at.
+// isTerminal reports whether stream is a terminal.
 func isTerminal(stream any) bool {
 	f, ok := stream.(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// bytesText writes a number of bytes for people.
+// bytesText formats an approximate size, such as 1.5Mi.
 func bytesText(n int64) string {
 	const units = "KMGTPE"
 	if n < 1024 {

@@ -14,9 +14,9 @@ import (
 	"github.com/goccy/go-yaml"
 )
 
-// TestNamesDoNotReachTheTerminal: a client of STOMP can name a queue so that a terminal
-// would obey it. JSON, YAML and names have the name as it is.
-func TestNamesDoNotReachTheTerminal(t *testing.T) {
+// A STOMP client can put terminal escape sequences in a queue name. Tables and messages must escape them; the
+// json, yaml and name formats must preserve the name.
+func TestControlCharactersAreEscaped(t *testing.T) {
 	const name = "e\x1b]0;owned\x07x\u009b2J\x7f\t\n\"\\é"
 	const escaped = `e\x1b]0;owned\ax\u009b2J\x7f\t\n"\é`
 	list, err := json.Marshal(map[string]any{"queues": []any{map[string]any{"name": name}}})
@@ -49,7 +49,7 @@ func TestNamesDoNotReachTheTerminal(t *testing.T) {
 	}
 	for _, args := range [][]string{{"queue", "show", name}, {"queue", "rm", name}} {
 		if _, problems := broker(args...); !strings.Contains(problems, `e\x1b]0;owned\ax\u009b2J\x7f`) {
-			t.Errorf("%q says %q", args, problems)
+			t.Errorf("%q: stderr is %q", args, problems)
 		}
 	}
 	if out, _ = broker("queue", "ls", "-o", "name"); out != name+"\n" {

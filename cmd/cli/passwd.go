@@ -14,15 +14,15 @@ import (
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
-// maxPasswordBytes bounds what is read of standard input; auth takes less.
+// maxPasswordBytes limits how much of standard input is read. Package passwd enforces a lower limit.
 const maxPasswordBytes = 1 << 10
 
 func newPasswdCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "passwd NAME",
-		Short: "Print the line of a user for users_file",
-		Long: "The password is asked for, or read from standard input, where it may end with a newline. To add a user:\n" +
-			"broker passwd app >> users, and then SIGHUP to the broker.",
+		Short: "Hash a password and print an entry for users_file",
+		Long: "Prompts for the password, or reads it from standard input and ignores a trailing newline. To add a\n" +
+			"user, run 'broker passwd app >> users' and send SIGHUP to the broker.",
 		Args: cobra.ExactArgs(1),
 	}
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
@@ -56,13 +56,13 @@ func readPassword(ctx context.Context, std streams) (string, error) {
 		}
 	}
 	if typed[0] != typed[1] {
-		return "", errors.New("that was not the same twice")
+		return "", errors.New("the passwords do not match")
 	}
 	return typed[0], nil
 }
 
-// readHidden reads a line of a terminal that does not show it. An interrupted one
-// shows again what is typed; the read itself ends with the process.
+// readHidden reads a line from a terminal with echo off. If ctx is canceled, it restores echo and returns;
+// the read stays blocked until the process exits.
 func readHidden(ctx context.Context, terminal int) (string, error) {
 	before, err := term.GetState(terminal)
 	if err != nil {

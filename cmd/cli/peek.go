@@ -16,17 +16,17 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// peekPage is how many messages one request shows.
+// peekPage is the maximum number of messages per request.
 const peekPage = 100
 
-// peek asks for the messages of a queue in their order, page by page, behind after if that
-// is set, up to most of them; 0: all. It ends with the first error.
-func peek(ctx context.Context, c *client, queue, after string, most int) iter.Seq2[admin.MessageList, error] {
+// peek yields pages of a queue's messages in order, starting at the cursor after. It stops after maxCount
+// messages (0: no limit) or at the first error.
+func peek(ctx context.Context, c *client, queue, after string, maxCount int) iter.Seq2[admin.MessageList, error] {
 	return func(yield func(admin.MessageList, error) bool) {
-		for got := 0; most == 0 || got < most; {
+		for got := 0; maxCount == 0 || got < maxCount; {
 			limit := peekPage
-			if most > 0 {
-				limit = min(limit, most-got)
+			if maxCount > 0 {
+				limit = min(limit, maxCount-got)
 			}
 			query := url.Values{"limit": {strconv.Itoa(limit)}}
 			if after != "" {
@@ -43,34 +43,34 @@ func peek(ctx context.Context, c *client, queue, after string, most int) iter.Se
 }
 
 func newQueuePeekCommand(std streams, c *client) *cobra.Command {
-	var most int
+	var maxCount int
 	var all bool
 	var after string
 	cmd := &cobra.Command{
 		Use:   "peek NAME",
 		Short: "Show messages without receiving them",
-		Long: "With -o json each message is a line, with all that is known of it, and with yaml a document: --all exports\n" +
-			"a queue, such as one of dead letters.",
+		Long: "-o json prints one line per message with all its metadata, and -o yaml one document per message.\n" +
+			"Add --all to export a whole queue, such as a dead-letter queue.",
 		Args: cobra.ExactArgs(1),
 	}
 	out := addOutput(cmd, std.out, "table")
-	cmd.Flags().IntVar(&most, "count", 10, "most messages to show")
+	cmd.Flags().IntVar(&maxCount, "count", 10, "maximum number of messages to show")
 	cmd.Flags().BoolVar(&all, "all", false, "show all messages")
-	cmd.Flags().StringVar(&after, "after", "", "go on where an earlier peek ended")
+	cmd.Flags().StringVar(&after, "after", "", "continue from the cursor printed by an earlier peek")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		if all {
-			most = 0
-		} else if most < 1 {
-			return failf(exitUsage, "--count is %d, and not above 0; --all shows all", most)
+			maxCount = 0
+		} else if maxCount < 1 {
+			return failf(exitUsage, "--count must be positive, got %d; use --all to show every message", maxCount)
 		}
 		t := table{header: []string{"ID", "STATE", "RECEIVES", "AGE", "BODY"}}
-		for page, err := range peek(cmd.Context(), c, args[0], after, most) {
+		for page, err := range peek(cmd.Context(), c, args[0], after, maxCount) {
 			if err != nil {
 				return err
 			}
 			after = page.Next
 			for _, m := range page.Messages {
-				if out.form == "table" {
+				if out.format == "table" {
 					t.add(m.ID, m.State, strconv.Itoa(int(m.Receives)), age(m.EnqueuedAt), oneLine(m))
 				} else if err := out.stream(m, m.ID); err != nil {
 					return err
@@ -78,9 +78,9 @@ func newQueuePeekCommand(std streams, c *client) *cobra.Command {
 			}
 		}
 		if after != "" {
-			say(std.err, "there are more: --all, or --after %s\n", after)
+			printEscaped(std.err, "more messages are available: use --all or --after %s\n", after)
 		}
-		if out.form != "table" {
+		if out.format != "table" {
 			return nil
 		}
 		return t.write(out.w)
@@ -92,12 +92,12 @@ func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
 	var yes bool
 	cmd := &cobra.Command{
 		Use:   "rm-message NAME ID...",
-		Short: "Delete single messages by the ids that peek shows",
-		Long: "Also those that somebody has received. Of a FIFO queue only these can be deleted: the others have to be\n" +
-			"received first.",
+		Short: "Delete individual messages by the IDs that peek shows",
+		Long: "In-flight messages can be deleted too. In a FIFO queue, only in-flight messages can be deleted;\n" +
+			"receive the others first.",
 		Args: cobra.MinimumNArgs(2),
 	}
-	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask")
+	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		queue, ids := args[0], map[string]bool{}
 		for _, id := range args[1:] {
@@ -124,7 +124,7 @@ func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
 			}
 		}
 		if len(ids) > 0 {
-			return failf(exitNotFound, "nothing is deleted: %s has no message %s", queue, strings.Join(slices.Sorted(maps.Keys(ids)), ", "))
+			return failf(exitNotFound, "nothing was deleted: %s has no message %s", queue, strings.Join(slices.Sorted(maps.Keys(ids)), ", "))
 		}
 		for batch := range slices.Chunk(found, pubBatch) {
 			if err := deleteMessages(cmd.Context(), c, queue, batch); err != nil {
@@ -150,7 +150,7 @@ func deleteMessages(ctx context.Context, c *client, queue string, list []admin.M
 		switch {
 		case r.Error == nil:
 		case r.Error.Code == "receipt_expired":
-			return failf(exitConflict, "%s is in a FIFO queue, and has to be received before it can be deleted: 'broker sub'", list[i].ID)
+			return failf(exitConflict, "%s is in a FIFO queue and must be received before it can be deleted; use 'broker sub'", list[i].ID)
 		default:
 			return failf(exitError, "delete %s: %s", list[i].ID, r.Error.Message)
 		}
@@ -158,7 +158,7 @@ func deleteMessages(ctx context.Context, c *client, queue string, list []admin.M
 	return nil
 }
 
-// lineWidth is how much of a body a table shows.
+// lineWidth is the number of body characters shown in a table.
 const lineWidth = 60
 
 // oneLine returns the start of the body.

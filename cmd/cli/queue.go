@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"cmp"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -20,7 +21,7 @@ import (
 func newQueueCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "queue",
-		Short: "List, make, change and empty queues",
+		Short: "Create, inspect, change and delete queues",
 		Args:  onlyCommands,
 		RunE:  action(needSubcommand),
 	}
@@ -43,7 +44,7 @@ func newQueueCommand(std streams) *cobra.Command {
 }
 
 func newQueueListCommand(std streams, c *client) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls [PREFIX]", Short: "List queues with their counts", Args: cobra.MaximumNArgs(1)}
+	cmd := &cobra.Command{Use: "ls [PREFIX]", Short: "List queues with their message counts", Args: cobra.MaximumNArgs(1)}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		query := url.Values{"limit": {"500"}}
@@ -76,7 +77,7 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 
 func count(n int64) string { return strconv.FormatInt(n, 10) }
 
-// age tells how long ago t was, "-" if there is none.
+// age formats the time since t, or returns "-" if t is zero.
 func age(t time.Time) string {
 	if t.IsZero() {
 		return "-"
@@ -84,7 +85,7 @@ func age(t time.Time) string {
 	return max(0, time.Since(t)).Truncate(time.Second).String()
 }
 
-// showQueue writes one queue.
+// showQueue prints a queue's settings and statistics.
 func showQueue(out *output, q admin.Queue) error {
 	s := q.Settings
 	t := table{}
@@ -97,7 +98,7 @@ func showQueue(out *output, q admin.Queue) error {
 	t.add("visibility timeout", durationText(s.VisibilityTimeout))
 	t.add("delay", durationText(s.Delay))
 	t.add("receive wait", durationText(s.ReceiveWait))
-	t.add("retention", forEver(s.Retention))
+	t.add("retention", retentionText(s.Retention))
 	if s.Kind == "fifo" {
 		t.add("content dedup", fmt.Sprint(s.ContentDedup))
 		t.add("dedup scope", s.DedupScope)
@@ -118,13 +119,13 @@ func showQueue(out *output, q admin.Queue) error {
 		t.add("moves to", to)
 	}
 	if s.MaxMessageBytes > 0 {
-		t.add("largest message", bytesText(s.MaxMessageBytes))
+		t.add("max message size", bytesText(s.MaxMessageBytes))
 	}
 	if s.MaxMessages > 0 {
-		t.add("most messages", fmt.Sprintf("%d, then %s", s.MaxMessages, s.Overflow))
+		t.add("max messages", fmt.Sprintf("%d, then %s", s.MaxMessages, s.Overflow))
 	}
 	if s.MaxBytes > 0 {
-		t.add("most bytes", fmt.Sprintf("%s, then %s", bytesText(s.MaxBytes), s.Overflow))
+		t.add("max bytes", fmt.Sprintf("%s, then %s", bytesText(s.MaxBytes), s.Overflow))
 	}
 	for _, name := range sortedKeys(s.Attributes) {
 		t.add("SQS "+name, s.Attributes[name])
@@ -137,9 +138,9 @@ func showQueue(out *output, q admin.Queue) error {
 
 func durationText(d admin.Duration) string { return configs.DurationText(time.Duration(d)) }
 
-func forEver(d admin.Duration) string {
+func retentionText(d admin.Duration) string {
 	if d == 0 {
-		return "for ever"
+		return "unlimited"
 	}
 	return durationText(d)
 }
@@ -147,7 +148,7 @@ func forEver(d admin.Duration) string {
 func redeliveryText(r admin.Redelivery) string {
 	text := durationText(r.InitialDelay)
 	if r.Multiplier > 1 {
-		text += fmt.Sprintf(", each time %v times as long", r.Multiplier)
+		text += fmt.Sprintf(", multiplied by %v each time", r.Multiplier)
 		if r.MaxDelay > 0 {
 			text += ", up to " + durationText(r.MaxDelay)
 		}
@@ -155,7 +156,7 @@ func redeliveryText(r admin.Redelivery) string {
 	return text
 }
 
-// orExpired adds what else goes to the dead-letter queue.
+// orExpired returns a suffix for queues that also dead-letter expired messages.
 func orExpired(s admin.Settings) string {
 	if s.ExpiredToDLQ {
 		return ", or when expired"
@@ -163,19 +164,12 @@ func orExpired(s admin.Settings) string {
 	return ""
 }
 
-func sortedKeys(m map[string]string) []string {
-	var keys []string
-	for k := range m {
-		keys = append(keys, k)
-	}
-	slices.Sort(keys)
-	return keys
-}
+func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
 func newQueueCreateCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "create NAME",
-		Short: "Make a queue; one that is there with the same settings is left as it is",
+		Short: "Create a queue, unless it already exists with the same settings",
 		Args:  cobra.ExactArgs(1),
 	}
 	out := addOutput(cmd, std.out, "name")
@@ -188,7 +182,7 @@ func newQueueCreateCommand(std streams, c *client) *cobra.Command {
 			return err
 		}
 		if f := cmd.Flags(); f.Changed("dead-letter-queue") != f.Changed("max-receives") {
-			return failf(exitUsage, "--dead-letter-queue and --max-receives do nothing without each other: give both")
+			return failf(exitUsage, "--dead-letter-queue and --max-receives must be used together")
 		}
 		if kind != "" {
 			settings["kind"] = kind
@@ -217,7 +211,7 @@ func newQueueShowCommand(std streams, c *client) *cobra.Command {
 }
 
 func newQueueSetCommand(std streams, c *client) *cobra.Command {
-	cmd := &cobra.Command{Use: "set NAME", Short: "Change settings of a queue", Args: cobra.ExactArgs(1)}
+	cmd := &cobra.Command{Use: "set NAME", Short: "Change a queue's settings", Args: cobra.ExactArgs(1)}
 	out := addOutput(cmd, std.out, "table")
 	edit := addQueueFlags(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
@@ -234,7 +228,7 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 				return err
 			}
 			if q.Settings.Redelivery.DeadLetterQueue == "" {
-				return failf(exitConflict, "%s has no dead-letter queue, and --max-receives does nothing without one: give --dead-letter-queue too", args[0])
+				return failf(exitConflict, "%s has no dead-letter queue, so --max-receives requires --dead-letter-queue", args[0])
 			}
 		}
 		if err := c.do(cmd.Context(), http.MethodPatch, admin.QueuePath(args[0]), settings, &q); err != nil {
@@ -245,29 +239,29 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
-// addQueueFlags gives cmd a flag for each setting of a queue. The function
-// returns those that were given, as the API names them.
+// addQueueFlags adds a flag for each queue setting. The returned function collects the flags that were set,
+// keyed by their names in the admin API.
 func addQueueFlags(cmd *cobra.Command) func(*cobra.Command) (map[string]any, error) {
 	f := cmd.Flags()
 	addDuration(cmd, new(time.Duration), "visibility-timeout", "how long a received message is hidden")
-	addDuration(cmd, new(time.Duration), "delay", "how long a new message is hidden")
-	addDuration(cmd, new(time.Duration), "retention", "how long a message is kept, such as 14d; 0s: for ever")
-	addDuration(cmd, new(time.Duration), "receive-wait", "how long a receive waits if it does not say")
-	addSize(cmd, "max-message-bytes", "largest message, such as 64KiB; 0: the protocol's limit")
-	f.Int64("max-messages", 0, "most messages; 0: no limit")
-	addSize(cmd, "max-bytes", "most bytes of all messages together; 0: no limit")
-	f.String("overflow", "", "what a send beyond that does: reject or drop-oldest")
-	f.String("marks", "", "whether a receive waits until its mark is on disk: async or sync")
-	f.Bool("content-dedup", false, "fifo: the body's hash is the deduplication id")
-	f.String("dedup-scope", "", "fifo: queue or group")
+	addDuration(cmd, new(time.Duration), "delay", "delivery delay for new messages")
+	addDuration(cmd, new(time.Duration), "retention", "how long a message is kept, such as 14d; 0s: unlimited")
+	addDuration(cmd, new(time.Duration), "receive-wait", "default long-poll wait time")
+	addSize(cmd, "max-message-bytes", "maximum message size, such as 64KiB; 0: the protocol's limit")
+	f.Int64("max-messages", 0, "maximum number of messages; 0: no limit")
+	addSize(cmd, "max-bytes", "maximum total size of all messages; 0: no limit")
+	f.String("overflow", "", "policy when the queue is full: reject or drop-oldest")
+	f.String("marks", "", "whether a receive waits until its delivery record is on disk: async or sync")
+	f.Bool("content-dedup", false, "FIFO only: use a hash of the body as the deduplication ID")
+	f.String("dedup-scope", "", "FIFO only: scope of deduplication IDs, queue or group")
 	f.Bool("expired-to-dlq", false, "dead-letter expired messages")
-	f.String("dead-letter-queue", "", "`QUEUE` for messages that were received too often; empty: none")
+	f.String("dead-letter-queue", "", "`QUEUE` for messages that exceed --max-receives; empty: none")
 	f.Int("max-receives", 0, "receives before a message is dead-lettered")
-	f.StringSlice("copy-to", nil, "`QUEUE` that gets a copy of each message; may be repeated, or a list with commas; empty: none")
-	f.String("move-to", "", "`QUEUE` that gets the messages in the place of this one; empty: none")
-	f.String("publish-topic", "", "`TOPIC` that the messages go to and are not kept, such as devices/{device}/cmd; empty: none")
-	f.StringArray("sqs-attribute", nil, "`NAME=VALUE` of an attribute that only SQS has, such as Policy or FifoThroughputLimit; replaces all of them; may be repeated")
-	f.StringArray("tag", nil, "`NAME=VALUE` to label the queue with; replaces all tags; may be repeated")
+	f.StringSlice("copy-to", nil, "`QUEUE` that receives a copy of each message; repeatable or comma-separated; empty: none")
+	f.String("move-to", "", "`QUEUE` that receives the messages instead of this queue; empty: none")
+	f.String("publish-topic", "", "`TOPIC` to publish messages to instead of storing them, such as devices/{device}/cmd; empty: none")
+	f.StringArray("sqs-attribute", nil, "SQS-specific attribute as `NAME=VALUE`, such as Policy or FifoThroughputLimit; replaces all existing ones; repeatable")
+	f.StringArray("tag", nil, "tag as `NAME=VALUE`; replaces all existing tags; repeatable")
 	return func(cmd *cobra.Command) (map[string]any, error) {
 		out, redelivery := map[string]any{}, map[string]any{}
 		for _, name := range []string{
@@ -311,19 +305,19 @@ func addQueueFlags(cmd *cobra.Command) func(*cobra.Command) (map[string]any, err
 	}
 }
 
-// flagValue returns the value of a flag as JSON has it.
+// flagValue converts a flag's text to the corresponding JSON value.
 func flagValue(kind, text string) any {
 	switch kind {
 	case "bool":
 		return text == "true"
 	case "int", "int64", "size":
-		n, _ := strconv.ParseInt(text, 10, 64) // pflag has parsed it before
+		n, _ := strconv.ParseInt(text, 10, 64) // already validated by pflag
 		return n
 	}
 	return text
 }
 
-// parsePairs reads NAME=VALUE arguments.
+// parsePairs parses NAME=VALUE arguments.
 func parsePairs(flag string, list []string) (map[string]string, error) {
 	out := map[string]string{}
 	for _, kv := range list {
@@ -343,17 +337,16 @@ func newQueueRemoveCommand(std streams, c *client) *cobra.Command {
 }
 
 func newQueuePurgeCommand(std streams, c *client) *cobra.Command {
-	return newDestructiveCommand(std, "purge NAME...", "Delete all messages of queues", "empty", func(cmd *cobra.Command, name string) error {
+	return newDestructiveCommand(std, "purge NAME...", "Delete all messages in queues", "empty", func(cmd *cobra.Command, name string) error {
 		return c.do(cmd.Context(), http.MethodPost, admin.QueuePath(name, "purge"), nil, nil)
 	})
 }
 
-// newDestructiveCommand returns a command that asks first: on a terminal the
-// person, elsewhere for --yes.
+// newDestructiveCommand returns a command that requires confirmation, at a terminal prompt or with --yes.
 func newDestructiveCommand(std streams, use, short, verb string, do func(*cobra.Command, string) error) *cobra.Command {
 	var yes bool
 	cmd := &cobra.Command{Use: use, Short: short, Args: cobra.MinimumNArgs(1)}
-	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask")
+	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		if !yes {
 			if err := confirm(std, fmt.Sprintf("%s %s", verb, strings.Join(args, ", "))); err != nil {
@@ -372,12 +365,12 @@ func newDestructiveCommand(std streams, use, short, verb string, do func(*cobra.
 
 func confirm(std streams, what string) error {
 	if !isTerminal(std.in) {
-		return failf(exitUsage, "this would %s; say --yes", what)
+		return failf(exitUsage, "this would %s; pass --yes to confirm", what)
 	}
-	say(std.err, "Really %s? [y/N] ", what)
+	printEscaped(std.err, "Really %s? [y/N] ", what)
 	answer, _ := bufio.NewReader(std.in).ReadString('\n')
 	if a := strings.ToLower(strings.TrimSpace(answer)); a != "y" && a != "yes" {
-		return failf(exitError, "nothing done")
+		return failf(exitError, "aborted")
 	}
 	return nil
 }

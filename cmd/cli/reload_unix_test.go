@@ -13,9 +13,8 @@ import (
 	"testing"
 )
 
-// TestHangupReadsTheSettingsAgain: what is good is taken over, what is not is
-// told, and the node goes on either way.
-func TestHangupReadsTheSettingsAgain(t *testing.T) {
+// Valid settings are applied, invalid ones are logged, and the node keeps running in both cases.
+func TestSIGHUPReloadsConfiguration(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "broker.yaml")
 	write := func(keys string, more ...string) {
 		t.Helper()
@@ -56,20 +55,20 @@ func TestHangupReadsTheSettingsAgain(t *testing.T) {
 	write("{id: a, secret: y}, {id: b, secret: z}")
 	hangup()
 	if got := next("settings"); !strings.Contains(got, "settings read again") || !strings.Contains(got, "access_keys=2") {
-		t.Errorf("after a change the log says %s", got)
+		t.Errorf("log after a valid change: %s", got)
 	}
 	write("{id: a, secret: y}", ", region: eu-west-1")
 	hangup()
 	next("settings")
 	if got := next("settings"); !strings.Contains(got, "need a restart") || !strings.Contains(got, "keys=sqs.region") {
-		t.Errorf("after a change that is not taken over the log says %s", got)
+		t.Errorf("log after a change that needs a restart: %s", got)
 	}
 	write("{id: a}")
 	hangup()
 	if got := next("settings"); !strings.Contains(got, "not taken over") || !strings.Contains(got, "secret or secret_file") {
-		t.Errorf("after a mistake the log says %s", got)
+		t.Errorf("log after an invalid change: %s", got)
 	}
-	// Settings that nobody writes are never read to an end: the stop is not held up.
+	// A reload that blocks on reading the file must not block shutdown.
 	if err := os.Remove(file); err != nil {
 		t.Fatal(err)
 	}
@@ -77,7 +76,7 @@ func TestHangupReadsTheSettingsAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	hangup()
-	opened, err := os.OpenFile(file, os.O_WRONLY, 0) // once the node reads
+	opened, err := os.OpenFile(file, os.O_WRONLY, 0) // blocks until the node opens the FIFO
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -26,7 +26,7 @@ func TestScripts(t *testing.T) {
 		Setup: func(env *testscript.Env) error {
 			// Under -race a process sleeps for a second before it ends.
 			env.Setenv("GORACE", "atexit_sleep_ms=0")
-			env.Setenv("BROKER_STOMP_LISTEN", ":0") // scripts run side by side
+			env.Setenv("BROKER_STOMP_LISTEN", ":0") // scripts run in parallel
 			env.Setenv("BROKER_STOMP_WS_LISTEN", ":0")
 			env.Setenv("BROKER_MQTT_LISTEN", ":0")
 			env.Setenv("BROKER_MQTT_WS_LISTEN", ":0")
@@ -40,8 +40,8 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// exits CODE COMMAND... runs a command that must end with that exit code. What
-// it wrote is there for stdout and stderr.
+// exits implements the script command "exits CODE COMMAND...", which runs a command and checks its exit code.
+// The stdout and stderr commands can then match its output.
 func exits(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) < 2 {
 		ts.Fatalf("usage: exits CODE COMMAND [ARG...]")
@@ -61,11 +61,11 @@ func exits(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-// portsPoll is how often ports looks for the file.
+// portsPoll is the polling interval for the ports file.
 const portsPoll = 5 * time.Millisecond
 
-// ports FILE waits for a broker to be up and sets BROKER_ADMIN and SQS to the
-// addresses of its listeners.
+// ports implements the script command "ports FILE", which waits for a broker to start and sets BROKER_ADMIN,
+// SQS and STOMP to its addresses.
 func ports(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 1 {
 		ts.Fatalf("usage: ports FILE")
@@ -73,7 +73,7 @@ func ports(ts *testscript.TestScript, neg bool, args []string) {
 	file := ts.MkAbs(args[0])
 	ticker := time.NewTicker(portsPoll)
 	defer ticker.Stop()
-	give := time.After(time.Minute)
+	timeout := time.After(time.Minute)
 	var content []byte
 	for {
 		var err error
@@ -86,11 +86,11 @@ func ports(ts *testscript.TestScript, neg bool, args []string) {
 		}
 		select {
 		case <-ticker.C:
-		case <-give:
+		case <-timeout:
 			ts.Fatalf("no broker came up")
 		}
 	}
-	// Written whole: what can be read is complete.
+	// The file is written atomically, so it is complete.
 	var addrs map[string]string
 	ts.Check(json.Unmarshal(content, &addrs))
 	ts.Setenv("BROKER_ADMIN", "http://"+addrs["admin"])

@@ -107,7 +107,7 @@ func logWarnings(w io.Writer, loaded *configs.Loaded) {
 
 func tellWarnings(w io.Writer, loaded *configs.Loaded) {
 	for _, warning := range loaded.Warnings {
-		say(w, "warning: %s\n", warning)
+		printEscaped(w, "warning: %s\n", warning)
 	}
 }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// Paths of topics in the API.
+// Admin API paths for topics.
 const (
 	bindingsPath  = "/api/v1/topics/bindings"
 	topicMessages = "/api/v1/topics/messages"
@@ -21,10 +21,10 @@ const (
 func newTopicCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "topic",
-		Short: "Bind queues to topics, publish, and show retained values",
-		Long: "A topic is levels joined by /, such as orders/eu/new. In a filter + stands for one level, and # at its\n" +
-			"end for all that follow. A queue that is bound to a filter gets a copy of each message that is\n" +
-			"published to a topic that the filter matches.",
+		Short: "Manage topic bindings, publish to topics and show retained messages",
+		Long: "A topic consists of levels separated by /, such as orders/eu/new. In a filter, + matches one level\n" +
+			"and a trailing # matches all remaining levels. A queue that is bound to a filter receives a copy of\n" +
+			"every message published to a matching topic.",
 		Args: onlyCommands,
 		RunE: action(needSubcommand),
 	}
@@ -40,7 +40,7 @@ func newTopicCommand(std streams) *cobra.Command {
 }
 
 func newTopicListCommand(std streams, c *client) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls [QUEUE]", Short: "List bindings, of all queues or of one", Args: cobra.MaximumNArgs(1)}
+	cmd := &cobra.Command{Use: "ls [QUEUE]", Short: "List the bindings of one queue or of all queues", Args: cobra.MaximumNArgs(1)}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		query := url.Values{"limit": {"1000"}}
@@ -73,11 +73,11 @@ func newTopicListCommand(std streams, c *client) *cobra.Command {
 func newTopicBindCommand(c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "bind FILTER QUEUE",
-		Short: "Give a queue copies of what is published to the topics that a filter matches",
+		Short: "Bind a queue to a topic filter",
 		Args:  cobra.ExactArgs(2),
 	}
 	var selector string
-	cmd.Flags().StringVar(&selector, "selector", "", "only messages that it selects, such as \"color = 'red'\"")
+	cmd.Flags().StringVar(&selector, "selector", "", "JMS selector that messages must match, such as \"color = 'red'\"")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		req := admin.BindRequest{Filter: args[0], Queue: args[1], Selector: selector}
 		return c.do(cmd.Context(), http.MethodPost, bindingsPath, req, nil)
@@ -88,7 +88,7 @@ func newTopicBindCommand(c *client) *cobra.Command {
 func newTopicUnbindCommand(c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "unbind FILTER QUEUE",
-		Short: "Remove a binding; what the queue has got by it stays",
+		Short: "Remove a binding, keeping the messages already in the queue",
 		Args:  cobra.ExactArgs(2),
 	}
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
@@ -101,14 +101,14 @@ func newTopicUnbindCommand(c *client) *cobra.Command {
 func newTopicPubCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "pub TOPIC [BODY|-]",
-		Short: "Publish a message; without a body, or with -, it is read from standard input",
-		Long: "The body is sent as broker pub does. All bound queues get the message, or none does if the publish\n" +
-			"fails. Prints the ids of the messages; -o table has how many queues each has reached.",
+		Short: "Publish a message to a topic",
+		Long: "Reads the body like 'broker pub'. If the publish fails, no queue receives the message. Prints the\n" +
+			"message IDs; -o table also shows how many queues received each message.",
 		Args: cobra.RangeArgs(1, 2),
 	}
 	out := addOutput(cmd, std.out, "name")
 	var retain bool
-	cmd.Flags().BoolVar(&retain, "retain", false, "keep the message as the value of the topic; an empty body removes the value")
+	cmd.Flags().BoolVar(&retain, "retain", false, "store as the topic's retained message; an empty body removes it")
 	addPub(cmd, std, func(ctx context.Context, topic string, batch []admin.NewMessage) error {
 		var res admin.TopicResponse
 		req := admin.TopicRequest{Topic: topic, Messages: batch, Retain: retain}
@@ -122,7 +122,7 @@ func newTopicPubCommand(std streams, c *client) *cobra.Command {
 			t.add(m.ID, strconv.Itoa(m.Queues), strconv.Itoa(m.Full+m.TooLarge))
 		}
 		if !retain && res.Messages[0].Queues+res.Messages[0].Full+res.Messages[0].TooLarge == 0 {
-			say(std.err, "no queue is bound to %s\n", topic)
+			printEscaped(std.err, "no queue is bound to %s\n", topic)
 		}
 		return out.show(res.Messages, t, ids...)
 	})
@@ -134,13 +134,13 @@ func newTopicRetainedCommand(std streams, c *client) *cobra.Command {
 	var after string
 	cmd := &cobra.Command{
 		Use:   "retained [FILTER]",
-		Short: "Show the retained values of the topics that a filter matches",
-		Long:  "Without a filter all are shown, but for topics that begin with $.",
+		Short: "Show the retained messages of the topics that match a filter",
+		Long:  "Without a filter, shows all topics except those that start with $.",
 		Args:  cobra.MaximumNArgs(1),
 	}
 	out := addOutput(cmd, std.out, "table")
-	cmd.Flags().IntVar(&limit, "count", 10, "most values to show, up to 100")
-	cmd.Flags().StringVar(&after, "after", "", "go on behind this `TOPIC`")
+	cmd.Flags().IntVar(&limit, "count", 10, "maximum number of messages to show, up to 100")
+	cmd.Flags().StringVar(&after, "after", "", "continue the listing after this `TOPIC`")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		query := url.Values{"limit": {strconv.Itoa(limit)}, "after": {after}}
 		if len(args) == 1 {
@@ -157,7 +157,7 @@ func newTopicRetainedCommand(std streams, c *client) *cobra.Command {
 			t.add(v.Topic, v.Message.ID, age(v.Message.EnqueuedAt), oneLine(v.Message))
 		}
 		if page.Next != "" {
-			say(std.err, "there are more: --after %s\n", page.Next)
+			printEscaped(std.err, "more messages are available: use --after %s\n", page.Next)
 		}
 		return out.show(page, t, topics...)
 	})

@@ -17,17 +17,17 @@ var (
 type build struct {
 	Version  string `json:"version"`
 	Revision string `json:"revision,omitempty"`
-	Modified bool   `json:"modified,omitempty"` // the work tree had changes
+	Modified bool   `json:"modified,omitempty"` // built with uncommitted changes
 	Go       string `json:"go"`
 	Platform string `json:"platform"`
 }
 
-// thisBuild returns what the linker was told, or else what the Go tool noted.
+// thisBuild returns the version set by the linker, falling back to Go's embedded build information.
 func thisBuild() build {
 	b := build{Version: version, Revision: revision, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
-		return b.named()
+		return b.withDefaultVersion()
 	}
 	if b.Version == "" && info.Main.Version != "(devel)" {
 		b.Version = info.Main.Version
@@ -40,11 +40,11 @@ func thisBuild() build {
 			b.Modified = s.Value == "true"
 		}
 	}
-	return b.named()
+	return b.withDefaultVersion()
 }
 
-// named gives a build without a version the name of what it is.
-func (b build) named() build {
+// withDefaultVersion sets an empty version to "devel".
+func (b build) withDefaultVersion() build {
 	if b.Version == "" {
 		b.Version = "devel"
 	}
@@ -52,7 +52,7 @@ func (b build) named() build {
 }
 
 func newVersionCommand(std streams) *cobra.Command {
-	cmd := &cobra.Command{Use: "version", Short: "Tell which build this is", Args: cobra.NoArgs}
+	cmd := &cobra.Command{Use: "version", Short: "Print version information", Args: cobra.NoArgs}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(*cobra.Command, []string) error {
 		b := thisBuild()

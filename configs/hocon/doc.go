@@ -1,17 +1,13 @@
-// Package hocon reads HOCON, the configuration format of JVM programs, as far
-// as files of settings use it: objects with nested and dotted keys, arrays,
-// quoted, unquoted and triple-quoted strings, comments, concatenation, merging,
-// +=, substitutions (${x}, ${?x}, with the environment as a last resort) and
-// include. Values keep the text that they were written as; the caller says what
-// a value is, as with [Value.Duration] or [Value.Bool].
+// Package hocon parses the subset of HOCON, a configuration format for JVM programs, that configuration files
+// commonly use: objects with nested and dotted keys, arrays, quoted, unquoted and triple-quoted strings,
+// comments, concatenation, merging, +=, substitutions (${x} and ${?x}, falling back to the environment) and
+// include. Values keep their source text; the caller chooses a type with methods such as [Value.Duration].
 //
-// Not read: properties files, an array as the root, and inclusion of URLs.
+// Properties files, an array as the root and URL includes are not supported.
 //
-// [Parse] opens no file and reads no environment by itself: both come from the
-// caller. Text is bounded in size and depth, and so is what substitutions make
-// of it: a text of a few lines cannot grow into gigabytes. Errors are of type
-// [*Error] and name the line and the column.
+// [Parse] accesses files and the environment only through the caller's functions. Input size, nesting depth
+// and the expansion of substitutions are bounded, so a few lines cannot expand to gigabytes. Errors have type
+// [*Error] and include the line and column.
 //
-// The package has no state. A [Value] is not changed once it was returned, and
-// is safe for concurrent use.
+// A returned [Value] is immutable and safe for concurrent use.
 package hocon

@@ -2,8 +2,7 @@ package hocon
 
 import "strings"
 
-// atInclude tells whether an include statement stands here, rather than a key
-// of that name.
+// atInclude reports whether the next token starts an include statement rather than a key named "include".
 func (p *parser) atInclude() bool {
 	const word = "include"
 	if !p.starts(word) || spaceAt(p.text[p.at+len(word):]) == 0 {
@@ -18,7 +17,7 @@ func (p *parser) atInclude() bool {
 	return false
 }
 
-// includeInto reads an include statement and merges what it includes into o.
+// includeInto parses an include statement and merges the included file into o.
 func (p *parser) includeInto(o *object, path []string) error {
 	inc := Include{Pos: p.here()}
 	p.advance(len("include"))
@@ -41,7 +40,7 @@ func (p *parser) includeInto(o *object, path []string) error {
 		} else if word != "required(" && inc.Kind == "" {
 			inc.Kind = strings.TrimSuffix(word, "(")
 		} else {
-			return p.fail(inc.Pos, "not an include statement")
+			return p.fail(inc.Pos, "malformed include statement")
 		}
 	}
 	if p.peek() != '"' {
@@ -60,18 +59,18 @@ func (p *parser) includeInto(o *object, path []string) error {
 	return p.session.include(inc, o, path, p.depth)
 }
 
-// include reads the text that inc names.
+// include parses the file that inc names and merges it into o.
 func (s *session) include(inc Include, o *object, path []string, depth int) error {
-	wrong := func(message string) error { return &Error{Pos: inc.Pos, Message: message} }
+	fail := func(message string) error { return &Error{Pos: inc.Pos, Message: message} }
 	if s.options.Include == nil {
-		return wrong("include is not supported here")
+		return fail("include is not supported here")
 	}
 	if s.includes++; s.includes > maxIncludes {
-		return wrong("too many files are included, or one includes itself")
+		return fail("too many includes, or an include cycle")
 	}
 	text, name, err := s.options.Include(inc)
 	if err != nil {
-		return wrong("include " + inc.Path + ": " + err.Error())
+		return fail("include " + inc.Path + ": " + err.Error())
 	}
 	if text == nil {
 		return nil

@@ -1,47 +1,47 @@
 package hocon
 
-// nodeKind is what a node of the syntax tree is.
+// nodeKind is the type of a syntax tree node.
 type nodeKind uint8
 
 const (
 	nodeNull nodeKind = iota
 	nodeText
-	nodeSpace // between two parts of a concatenation
+	nodeSpace // white space between two parts of a concatenation
 	nodeArray
 	nodeObject
 	nodeConcat
 	nodeSubst
-	nodeAppend // += of its only part
+	nodeAppend // the += operator; its operand is the only part
 )
 
-// node is a value as it was written.
+// node is an unresolved value in the syntax tree.
 type node struct {
-	kind     nodeKind
-	pos      Pos
-	text     string   // nodeText, nodeSpace
-	parts    []*node  // nodeArray, nodeConcat, nodeAppend
-	object   *object  // nodeObject
-	path     []string // nodeSubst
-	base     []string // nodeSubst: where the file that it stands in was included
-	optional bool     // nodeSubst
-	open     bool     // depends on a substitution or on what was there before
+	kind       nodeKind
+	pos        Pos
+	text       string   // nodeText, nodeSpace
+	parts      []*node  // nodeArray, nodeConcat, nodeAppend
+	object     *object  // nodeObject
+	path       []string // nodeSubst
+	base       []string // nodeSubst: path at which the enclosing file was included
+	optional   bool     // nodeSubst
+	unresolved bool     // depends on a substitution or on the field's previous value
 }
 
-// object has the fields of an object in their order.
+// object holds an object's fields in source order.
 type object struct {
 	keys   []string
 	fields map[string]*field
 }
 
-// field is one key. As long as what a later value means depends on earlier ones,
-// they are kept: it may refer to them or be merged with them.
+// field holds the values assigned to one key. Earlier values are kept as long as a later one may refer to
+// them or be merged with them.
 type field struct {
 	history []*node
 }
 
 func newObject() *object { return &object{fields: map[string]*field{}} }
 
-// put sets a key. Objects are merged; other values replace.
+// put assigns n to key. Objects are merged; any other value replaces the previous one.
 func (o *object) put(key string, n *node) {
 	f := o.fields[key]
 	if f == nil {
@@ -53,8 +53,8 @@ func (o *object) put(key string, n *node) {
 	switch {
 	case n.kind == nodeObject && last.kind == nodeObject:
 		last.object.merge(n.object)
-		last.open = last.open || n.open
-	case n.open || n.kind == nodeObject && last.open:
+		last.unresolved = last.unresolved || n.unresolved
+	case n.unresolved || n.kind == nodeObject && last.unresolved:
 		f.history = append(f.history, n)
 	default:
 		f.history = []*node{n}
@@ -69,12 +69,12 @@ func (o *object) merge(from *object) {
 	}
 }
 
-// wrap puts n below path: a.b = n is a { b = n }.
+// wrap nests n under path, turning a.b = n into a { b = n }.
 func wrap(path []string, n *node) *node {
 	for i := len(path) - 1; i >= 0; i-- {
 		o := newObject()
 		o.put(path[i], n)
-		n = &node{kind: nodeObject, pos: n.pos, object: o, open: n.open}
+		n = &node{kind: nodeObject, pos: n.pos, object: o, unresolved: n.unresolved}
 	}
 	return n
 }

@@ -9,11 +9,11 @@ import (
 	"unicode/utf8"
 )
 
-// Bounds of what is read.
+// Input limits.
 const (
-	MaxTextBytes = 1 << 20 // of a text with all that it includes
-	maxDepth     = 64      // of nested values, and segments of a path
-	maxIncludes  = 32      // files
+	MaxTextBytes = 1 << 20 // total size of the input and its includes
+	maxDepth     = 64      // nesting depth, and segments in a path
+	maxIncludes  = 32      // number of included files
 )
 
 // Include is an include statement.
@@ -26,19 +26,18 @@ type Include struct {
 	Pos      Pos
 }
 
-// Options say where a text comes from and what it may reach.
+// Options configures [Parse].
 type Options struct {
-	// Name is the name of the text in errors.
+	// Name identifies the input in errors.
 	Name string
-	// Include returns the text that a statement includes and its name. A nil
-	// text includes nothing. Without the function include is refused.
+	// Include returns the contents and name of an included file, or nil to include nothing. If the function
+	// is nil, include statements are errors.
 	Include func(Include) (text []byte, name string, err error)
-	// Env looks up what a substitution does not find in the text.
+	// Env resolves substitutions that the input does not define.
 	Env func(name string) (string, bool)
 }
 
-// Parse reads a text and resolves its substitutions. The value is an object.
-// Errors are of type *Error.
+// Parse parses text, resolves its substitutions and returns the root object. Errors have type *Error.
 func Parse(text []byte, o Options) (*Value, error) {
 	s := &session{options: o}
 	root, err := s.read(text, o.Name, nil, 0)
@@ -49,14 +48,14 @@ func Parse(text []byte, o Options) (*Value, error) {
 	return r.object(root, Pos{File: o.Name, Line: 1, Column: 1})
 }
 
-// session is one Parse with the files that it includes.
+// session tracks the limits of one Parse call across included files.
 type session struct {
 	options  Options
 	bytes    int
 	includes int
 }
 
-// read parses one text, which is included at base.
+// read parses one file, which is included at the path base.
 func (s *session) read(text []byte, name string, base []string, depth int) (*object, error) {
 	p := &parser{session: s, text: strings.TrimPrefix(string(text), "\ufeff"), file: name, line: 1, base: base, depth: depth}
 	if s.bytes += len(text); s.bytes > MaxTextBytes {
@@ -70,7 +69,7 @@ func (s *session) read(text []byte, name string, base []string, depth int) (*obj
 	var err error
 	switch {
 	case p.peek() == '[':
-		return nil, p.fail(p.here(), "a list, not keys with values")
+		return nil, p.fail(p.here(), "the root must be an object, not a list")
 	case p.peek() == '{':
 		p.next()
 		root, err = p.fields('}', base)
@@ -81,7 +80,7 @@ func (s *session) read(text []byte, name string, base []string, depth int) (*obj
 		return nil, err
 	}
 	if p.skip(true); p.at < len(p.text) {
-		return nil, p.unexpected("the end")
+		return nil, p.unexpected("end of input")
 	}
 	return root, nil
 }
@@ -95,7 +94,7 @@ type parser struct {
 
 	at     int
 	line   int
-	lineAt int // where the line starts
+	lineAt int // offset of the start of the current line
 }
 
 func (p *parser) here() Pos { return Pos{File: p.file, Line: p.line, Column: p.at - p.lineAt + 1} }
@@ -104,16 +103,16 @@ func (p *parser) fail(at Pos, format string, args ...any) error {
 	return &Error{Pos: at, Message: fmt.Sprintf(format, args...)}
 }
 
-// unexpected reports the character that stands here.
+// unexpected returns an error for the character at the current position.
 func (p *parser) unexpected(wanted string) error {
 	if p.at >= len(p.text) {
-		return p.fail(p.here(), "the text ends where %s was expected", wanted)
+		return p.fail(p.here(), "end of input where %s was expected", wanted)
 	}
 	r, _ := utf8.DecodeRuneInString(p.text[p.at:])
 	return p.fail(p.here(), "%q where %s was expected", r, wanted)
 }
 
-// peek returns the byte that stands here, 0 at the end.
+// peek returns the current byte, or 0 at the end of the input.
 func (p *parser) peek() byte {
 	if p.at < len(p.text) {
 		return p.text[p.at]
@@ -137,8 +136,8 @@ func (p *parser) advance(n int) {
 	}
 }
 
-// skip passes over white space and comments, over line ends too if it may. It
-// tells whether it passed one.
+// skip consumes white space, comments and, if lines is true, newlines. It reports whether it consumed a
+// newline.
 func (p *parser) skip(lines bool) (newline bool) {
 	for p.at < len(p.text) {
 		switch {
@@ -163,8 +162,8 @@ func (p *parser) skip(lines bool) (newline bool) {
 	return newline
 }
 
-// spaceAt returns how long the white space is that s starts with; a line end is
-// none.
+// spaceAt returns the byte length of the first character of s if it is white space other than a newline, or
+// 0.
 func spaceAt(s string) int {
 	r, n := utf8.DecodeRuneInString(s)
 	if r == ' ' || r == '\t' || r == '\r' || r == '\f' || r == '\v' || r == '\u00a0' || r == '\ufeff' || r == '\u2028' || r == '\u3000' {
@@ -173,8 +172,8 @@ func spaceAt(s string) int {
 	return 0
 }
 
-// fields reads the fields of an object up to end, which is passed over; 0 is the
-// end of the text. path is where the object stands; nil in a list.
+// fields parses an object's fields and consumes the terminator end (0: end of input). path is the object's
+// path, or nil inside a list.
 func (p *parser) fields(end byte, path []string) (*object, error) {
 	if p.depth++; p.depth > maxDepth {
 		return nil, p.fail(p.here(), "nested more than %d levels deep", maxDepth)
@@ -187,7 +186,7 @@ func (p *parser) fields(end byte, path []string) (*object, error) {
 		switch {
 		case p.at >= len(p.text):
 			if end != 0 {
-				return nil, p.fail(start, "this object does not end")
+				return nil, p.fail(start, "unterminated object")
 			}
 			return o, nil
 		case p.peek() == end:
@@ -212,7 +211,7 @@ func (p *parser) fields(end byte, path []string) (*object, error) {
 	}
 }
 
-// field reads one key with its value into o.
+// field parses one key and its value into o.
 func (p *parser) field(o *object, path []string) error {
 	key, err := p.path(":=+{")
 	if err != nil {
@@ -236,18 +235,17 @@ func (p *parser) field(o *object, path []string) error {
 		return err
 	}
 	if adds {
-		n = &node{kind: nodeAppend, pos: n.pos, parts: []*node{n}, open: true}
+		n = &node{kind: nodeAppend, pos: n.pos, parts: []*node{n}, unresolved: true}
 	}
 	o.put(key[0], wrap(key[1:], n))
 	return nil
 }
 
-// path reads the names of a key or of a substitution, up to one of the bytes of
-// end or the end of the line.
+// path parses the segments of a key or substitution, up to a byte in end or the end of the line.
 func (p *parser) path(end string) ([]string, error) {
 	var names []string
 	var name strings.Builder
-	var space string // before what comes next in the same name
+	var space string // pending white space, kept only if the segment continues
 	named := false
 	add := func(s string) {
 		if named {
@@ -293,10 +291,10 @@ func (p *parser) path(end string) ([]string, error) {
 	return nil, p.unexpected("a value after the key")
 }
 
-// isReserved tells whether c must be quoted.
+// isReserved reports whether c must be quoted.
 func isReserved(c byte) bool { return strings.IndexByte("$\"{}[]:=,+#`^?!@*&\\", c) >= 0 }
 
-// value reads a value: one or more parts that stand on a line.
+// value parses a value, which is a concatenation of one or more parts on a line.
 func (p *parser) value(path []string) (*node, error) {
 	start := p.here()
 	var parts []*node
@@ -325,7 +323,7 @@ func (p *parser) value(path []string) (*node, error) {
 	case 1:
 		return parts[0], nil
 	}
-	return &node{kind: nodeConcat, pos: start, parts: parts, open: slices.ContainsFunc(parts, func(n *node) bool { return n.open })}, nil
+	return &node{kind: nodeConcat, pos: start, parts: parts, unresolved: slices.ContainsFunc(parts, func(n *node) bool { return n.unresolved })}, nil
 }
 
 // part reads one part of a value.
@@ -335,7 +333,7 @@ func (p *parser) part(path []string) (*node, error) {
 	case c == '{':
 		p.next()
 		o, err := p.fields('}', path)
-		return &node{kind: nodeObject, pos: at, object: o, open: err == nil && o.open()}, err
+		return &node{kind: nodeObject, pos: at, object: o, unresolved: err == nil && o.unresolved()}, err
 	case c == '[':
 		return p.array()
 	case c == '"':
@@ -360,10 +358,10 @@ func (p *parser) part(path []string) (*node, error) {
 	return &node{kind: nodeText, pos: at, text: p.text[start:p.at]}, nil
 }
 
-func (o *object) open() bool {
+func (o *object) unresolved() bool {
 	for _, f := range o.fields {
 		for _, n := range f.history {
-			if n.open {
+			if n.unresolved {
 				return true
 			}
 		}
@@ -383,7 +381,7 @@ func (p *parser) array() (*node, error) {
 		p.skip(true)
 		switch p.peek() {
 		case 0:
-			return nil, p.fail(list.pos, "this list does not end")
+			return nil, p.fail(list.pos, "unterminated list")
 		case ']':
 			p.next()
 			return list, nil
@@ -393,7 +391,7 @@ func (p *parser) array() (*node, error) {
 			return nil, err
 		}
 		list.parts = append(list.parts, n)
-		list.open = list.open || n.open
+		list.unresolved = list.unresolved || n.unresolved
 		newline := p.skip(true)
 		if p.peek() == ',' {
 			p.next()
@@ -405,7 +403,7 @@ func (p *parser) array() (*node, error) {
 
 // substitution reads ${path} or ${?path}.
 func (p *parser) substitution() (*node, error) {
-	n := &node{kind: nodeSubst, pos: p.here(), open: true, base: p.base}
+	n := &node{kind: nodeSubst, pos: p.here(), unresolved: true, base: p.base}
 	p.advance(2)
 	if p.peek() == '?' {
 		n.optional = true
@@ -429,7 +427,7 @@ func (p *parser) quoted() (string, error) {
 		p.advance(3)
 		end := strings.Index(p.text[p.at:], `"""`)
 		if end < 0 {
-			return "", p.fail(start, "this string does not end")
+			return "", p.fail(start, "unterminated string")
 		}
 		for p.at+end+3 < len(p.text) && p.text[p.at+end+3] == '"' {
 			end++ // further quotes belong to the string
@@ -454,41 +452,41 @@ func (p *parser) quoted() (string, error) {
 			p.at++
 		}
 	}
-	return "", p.fail(start, "this string does not end")
+	return "", p.fail(start, "unterminated string")
 }
 
-// escape reads an escape of JSON.
+// escape parses a JSON escape sequence.
 func (p *parser) escape(b *strings.Builder) error {
 	at := p.here()
 	rest := p.text[p.at+1:]
 	if rest == "" {
-		return p.fail(at, "this string does not end")
+		return p.fail(at, "unterminated string")
 	}
 	if i := strings.IndexByte(`"\/bfnrt`, rest[0]); i >= 0 {
 		b.WriteByte("\"\\/\b\f\n\r\t"[i])
 		p.at += 2
 		return nil
 	}
-	if r, ok := unit(rest); ok {
+	if r, ok := codeUnit(rest); ok {
 		p.at += 6
 		if utf16.IsSurrogate(r) {
 			low, ok := rune(0), false
 			if p.peek() == '\\' {
-				low, ok = unit(p.text[p.at+1:])
+				low, ok = codeUnit(p.text[p.at+1:])
 			}
 			if r = utf16.DecodeRune(r, low); !ok || r == utf8.RuneError {
-				return p.fail(at, "half of a character")
+				return p.fail(at, "unpaired UTF-16 surrogate")
 			}
 			p.at += 6
 		}
 		b.WriteRune(r)
 		return nil
 	}
-	return p.fail(at, "not an escape of JSON")
+	return p.fail(at, "invalid escape sequence")
 }
 
-// unit reads the UTF-16 unit of an escape: u and four hexadecimal digits.
-func unit(s string) (rune, bool) {
+// codeUnit parses the UTF-16 code unit in an escape: u and four hexadecimal digits.
+func codeUnit(s string) (rune, bool) {
 	if len(s) < 5 || s[0] != 'u' {
 		return 0, false
 	}

@@ -8,17 +8,17 @@ import (
 	"strings"
 )
 
-// Bounds of what substitutions make of a text.
+// Limits on the expansion of substitutions.
 const (
-	maxResolve      = 4 << 20 // nodes and bytes, those that are visited twice counted twice
-	maxResolveDepth = 2000    // substitutions within substitutions
+	maxResolve      = 4 << 20 // total nodes and bytes; every visit counts
+	maxResolveDepth = 2000    // nesting depth of substitutions
 )
 
 // resolver turns nodes into values.
 type resolver struct {
 	root   *object
 	env    func(string) (string, bool)
-	active map[*field]int // being resolved, and which value of its history
+	active map[*field]int // fields being resolved, with the current index into their history
 	done   map[*field]*Value
 	budget int
 	depth  int
@@ -26,7 +26,7 @@ type resolver struct {
 
 func (r *resolver) spend(n int, at Pos) error {
 	if r.budget -= n; r.budget < 0 {
-		return &Error{Pos: at, Message: "substitutions make this too large"}
+		return &Error{Pos: at, Message: "substitutions exceed the size limit"}
 	}
 	return nil
 }
@@ -59,8 +59,8 @@ func (v *Value) set(key string, child *Value) {
 	v.size += child.size
 }
 
-// field resolves a field; nil is one that an optional substitution left without
-// a value. A field that is being resolved refers to what it was before.
+// field resolves f. It returns nil if an optional substitution left f without a value. A self-reference
+// resolves to the field's previous value.
 func (r *resolver) field(f *field) (*Value, error) {
 	if at, ok := r.active[f]; ok {
 		return r.valueAt(f, at-1)
@@ -75,14 +75,14 @@ func (r *resolver) field(f *field) (*Value, error) {
 	return v, err
 }
 
-// valueAt resolves the value of a field as of the i-th of its history.
+// valueAt resolves f as of its i-th assignment.
 func (r *resolver) valueAt(f *field, i int) (*Value, error) {
 	if i < 0 {
 		return nil, nil
 	}
 	n := f.history[i]
 	if r.depth++; r.depth > maxResolveDepth {
-		return nil, &Error{Pos: n.pos, Message: "substitutions within substitutions are too deep"}
+		return nil, &Error{Pos: n.pos, Message: "substitutions are nested too deeply"}
 	}
 	outer, nested := r.active[f]
 	r.active[f] = i
@@ -114,7 +114,7 @@ func (r *resolver) valueAt(f *field, i int) (*Value, error) {
 	return r.merge(before, v)
 }
 
-// add resolves += upon the value before it.
+// add applies the += node n to the previous value.
 func (r *resolver) add(before *Value, n *node) (*Value, error) {
 	item, err := r.node(n.parts[0])
 	if err != nil {
@@ -134,7 +134,7 @@ func (r *resolver) add(before *Value, n *node) (*Value, error) {
 	return list, r.spend(list.size, n.pos)
 }
 
-// merge returns the object below with the fields of the one above put over it.
+// merge returns a copy of below with the fields of above merged over it.
 func (r *resolver) merge(below, above *Value) (*Value, error) {
 	if err := r.spend(1+len(below.keys)+len(above.keys), above.pos); err != nil {
 		return nil, err
@@ -182,7 +182,7 @@ func (r *resolver) node(n *node) (*Value, error) {
 	return &Value{kind: Text, pos: n.pos, text: n.text, size: 1 + len(n.text)}, nil
 }
 
-// substitute looks a path up in the text, then in the environment.
+// substitute looks up a path in the document, then in the environment.
 func (r *resolver) substitute(n *node) (*Value, error) {
 	paths := [][]string{n.path}
 	if len(n.base) > 0 {
@@ -198,7 +198,7 @@ func (r *resolver) substitute(n *node) (*Value, error) {
 		}
 		if v != nil {
 			moved := *v
-			moved.pos = n.pos // an error about it belongs to where it is used
+			moved.pos = n.pos // report errors where the value is used
 			return &moved, r.spend(v.size, n.pos)
 		}
 	}
@@ -211,11 +211,11 @@ func (r *resolver) substitute(n *node) (*Value, error) {
 	if n.optional {
 		return nil, nil
 	}
-	return nil, &Error{Pos: n.pos, Message: fmt.Sprintf("nothing is called %s, neither here nor in the environment", name)}
+	return nil, &Error{Pos: n.pos, Message: fmt.Sprintf("undefined substitution %s: not found in the file or the environment", name)}
 }
 
-// lookup returns the value at path, nil if there is none. Objects on the way
-// are not resolved whole: one may refer to a field of itself.
+// lookup returns the value at path, or nil. It does not fully resolve the enclosing objects, because an
+// object may refer to its own fields.
 func (r *resolver) lookup(path []string) (*Value, error) {
 	o := r.root
 	for i, key := range path {
@@ -236,7 +236,7 @@ func (r *resolver) lookup(path []string) (*Value, error) {
 	return nil, nil
 }
 
-// concat joins texts, lists or objects.
+// concat joins strings, lists or objects.
 func (r *resolver) concat(n *node) (*Value, error) {
 	var out *Value
 	var text strings.Builder
@@ -253,7 +253,7 @@ func (r *resolver) concat(n *node) (*Value, error) {
 		}
 		switch {
 		case part.kind == nodeSpace && (out == nil || out.kind != Text):
-			// White space counts between texts alone.
+			// White space is significant only between strings.
 		case out == nil:
 			out = v
 			text.WriteString(v.text)

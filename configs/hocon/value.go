@@ -7,11 +7,10 @@ import (
 	"time"
 )
 
-// Kind is what a value is.
+// Kind is the type of a value.
 type Kind uint8
 
-// The kinds. Numbers and booleans are Text: what they are is for the reader to
-// say.
+// Value kinds. Numbers and booleans are Text, which the caller interprets.
 const (
 	Null Kind = iota
 	Text
@@ -19,43 +18,43 @@ const (
 	Object
 )
 
-// String names the kind as an error does.
+// String describes the kind for error messages.
 func (k Kind) String() string {
 	return [...]string{"null", "a value", "a list", "an object"}[k]
 }
 
-// Pos is a place in a text. Lines and columns count from 1; columns are bytes.
+// Pos is a source position. Lines and columns start at 1; columns count bytes.
 type Pos struct {
 	File   string
 	Line   int
 	Column int
 }
 
-// String returns the place as file:line:column.
+// String formats the position as file:line:column.
 func (p Pos) String() string { return fmt.Sprintf("%s:%d:%d", p.File, p.Line, p.Column) }
 
-// Error is what is wrong, and where.
+// Error is an error at a source position.
 type Error struct {
 	Pos     Pos
 	Message string
 }
 
-// Error returns the place and the message.
+// Error returns the position and the message.
 func (e *Error) Error() string { return e.Pos.String() + ": " + e.Message }
 
-// Value is a value with its place. The methods of a nil Value are those of an
-// absent one: it is null, without keys.
+// Value is a resolved value with its position. A nil *Value represents an absent value: it is Null and has no
+// keys.
 type Value struct {
 	kind   Kind
 	pos    Pos
 	text   string
-	keys   []string // of an object, in the order of the file
+	keys   []string // an object's keys in source order
 	fields map[string]*Value
 	items  []*Value
-	size   int // of the tree below, itself included
+	size   int // nodes and bytes in this subtree
 }
 
-// Kind tells what v is.
+// Kind returns the type of v.
 func (v *Value) Kind() Kind {
 	if v == nil {
 		return Null
@@ -63,10 +62,10 @@ func (v *Value) Kind() Kind {
 	return v.kind
 }
 
-// Pos tells where v was written.
+// Pos returns the source position of v.
 func (v *Value) Pos() Pos { return v.pos }
 
-// Text returns the text of a Text, "" of others.
+// Text returns the contents of a Text value, or "" for other kinds.
 func (v *Value) Text() string {
 	if v == nil {
 		return ""
@@ -74,7 +73,7 @@ func (v *Value) Text() string {
 	return v.text
 }
 
-// Keys lists the keys of an object in the order of the file.
+// Keys lists an object's keys in source order.
 func (v *Value) Keys() []string {
 	if v == nil {
 		return nil
@@ -82,7 +81,7 @@ func (v *Value) Keys() []string {
 	return v.keys
 }
 
-// Get returns the value of a key of an object; nil if there is none.
+// Get returns an object's value for key, or nil.
 func (v *Value) Get(key string) *Value {
 	if v == nil {
 		return nil
@@ -130,14 +129,14 @@ func (v *Value) Int() (int64, error) {
 	return 0, v.fail("%s is not a whole number", v.quoted())
 }
 
-// Duration reads a number with a unit, such as 10 seconds, 5s or 300 millis. A
-// number alone is of milliseconds.
+// Duration parses a number with a unit, such as 10 seconds, 5s or 300 millis. The default unit is
+// milliseconds.
 func (v *Value) Duration() (time.Duration, error) {
 	if v.kind == Text {
 		number, unit := splitUnit(v.text)
 		if f, err := strconv.ParseFloat(number, 64); err == nil {
-			if of, ok := durationUnit(unit); ok && f*float64(of) > -1<<63 && f*float64(of) < 1<<63 {
-				return time.Duration(f * float64(of)), nil
+			if scale, ok := durationUnit(unit); ok && f*float64(scale) > -1<<63 && f*float64(scale) < 1<<63 {
+				return time.Duration(f * float64(scale)), nil
 			}
 		}
 	}
@@ -164,44 +163,6 @@ func durationUnit(unit string) (time.Duration, bool) {
 	return 0, false
 }
 
-// Bytes reads a size, such as 256K, 1 MiB or 10 kB. A number alone is of bytes;
-// a single letter is a power of two.
-func (v *Value) Bytes() (int64, error) {
-	if v.kind == Text {
-		number, unit := splitUnit(v.text)
-		if f, err := strconv.ParseFloat(number, 64); err == nil && f >= 0 {
-			if of, ok := sizeUnit(unit); ok && f*float64(of) < 1<<63 {
-				return int64(f * float64(of)), nil
-			}
-		}
-	}
-	return 0, v.fail("%s is not a size such as 256K", v.quoted())
-}
-
-func sizeUnit(unit string) (int64, bool) {
-	switch unit {
-	case "", "B", "b", "byte", "bytes":
-		return 1, true
-	case "kB", "kilobyte", "kilobytes":
-		return 1e3, true
-	case "MB", "megabyte", "megabytes":
-		return 1e6, true
-	case "GB", "gigabyte", "gigabytes":
-		return 1e9, true
-	case "TB", "terabyte", "terabytes":
-		return 1e12, true
-	case "K", "k", "Ki", "KiB", "kibibyte", "kibibytes":
-		return 1 << 10, true
-	case "M", "m", "Mi", "MiB", "mebibyte", "mebibytes":
-		return 1 << 20, true
-	case "G", "g", "Gi", "GiB", "gibibyte", "gibibytes":
-		return 1 << 30, true
-	case "T", "t", "Ti", "TiB", "tebibyte", "tebibytes":
-		return 1 << 40, true
-	}
-	return 0, false
-}
-
 // splitUnit splits "10 seconds" or "5s".
 func splitUnit(s string) (number, unit string) {
 	s = strings.TrimSpace(s)
@@ -209,14 +170,14 @@ func splitUnit(s string) (number, unit string) {
 	return s[:end], strings.TrimSpace(s[end:])
 }
 
-// quoted shows v in an error.
+// quoted formats v for an error message.
 func (v *Value) quoted() string {
 	if v.kind != Text {
 		return v.kind.String()
 	}
-	const most = 60
-	if len(v.text) > most {
-		return strconv.Quote(v.text[:most]) + "..."
+	const maxBytes = 60
+	if len(v.text) > maxBytes {
+		return strconv.Quote(v.text[:maxBytes]) + "..."
 	}
 	return strconv.Quote(v.text)
 }
