@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"regexp"
 	"strings"
 
 	"github.com/go-json-experiment/json"
@@ -23,7 +24,17 @@ const adminDefault = "http://127.0.0.1:9325"
 const maxResponseBytes = 64 << 20
 
 // client calls the admin API of a running broker.
-type client struct{ base string }
+type client struct {
+	base  string
+	stomp *stompConn // opened by pub if base is a STOMP address
+}
+
+func isSTOMP(address string) bool { return strings.HasPrefix(strings.ToLower(address), "stomp://") }
+
+// redacted returns the address without credentials, even if it is not a valid URL.
+func (c *client) redacted() string {
+	return regexp.MustCompile(`(?s)^([\w+]+://)?.*@`).ReplaceAllString(c.base, "$1")
+}
 
 // addClient adds the --admin flag to cmd and its subcommands.
 func addClient(cmd *cobra.Command) *client {
@@ -33,17 +44,21 @@ func addClient(cmd *cobra.Command) *client {
 		base = adminDefault
 	}
 	cmd.PersistentFlags().StringVar(&c.base, "admin", base, "`URL` of the broker's admin listener (environment: BROKER_ADMIN)")
+	cmd.Flag("admin").DefValue = c.redacted() // shown in the help
 	return c
 }
 
 // do sends in as JSON and decodes the response into out; either may be nil. Errors carry an exit code.
 func (c *client) do(ctx context.Context, method, path string, in, out any) error {
+	if isSTOMP(c.base) {
+		return failf(exitUsage, "only pub, sub and topic pub accept a stomp:// address; set --admin to a URL such as %s", adminDefault)
+	}
 	base := c.base
 	if !strings.Contains(base, "://") {
 		base = "http://" + base
 	}
 	if u, err := url.Parse(base); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-		return failf(exitUsage, "--admin %q is not a URL such as %s", c.base, adminDefault)
+		return failf(exitUsage, "--admin %q is not a URL such as %s", c.redacted(), adminDefault)
 	}
 	var body io.Reader
 	if in != nil {
@@ -76,7 +91,7 @@ func (c *client) do(ctx context.Context, method, path string, in, out any) error
 		return nil
 	}
 	if err := json.Unmarshal(b, out); err != nil {
-		return failf(exitCannotConnect, "no broker admin API at %s: %w", c.base, err)
+		return failf(exitCannotConnect, "no broker admin API at %s: %w", c.redacted(), err)
 	}
 	return nil
 }
@@ -88,7 +103,7 @@ func (c *client) unreachable(ctx context.Context, err error) error {
 	if inner := (*url.Error)(nil); errors.As(err, &inner) {
 		err = inner.Err
 	}
-	return failf(exitCannotConnect, "no broker at %s: %w", c.base, err)
+	return failf(exitCannotConnect, "no broker at %s: %w", c.redacted(), err)
 }
 
 // responseError converts an error response. A body that is not in the API's error format came from another
@@ -100,7 +115,7 @@ func (c *client) responseError(res *http.Response, body []byte) error {
 		if res.StatusCode == http.StatusUnauthorized || res.StatusCode == http.StatusForbidden {
 			code = exitUnauthorized // a proxy in front of the broker may require authentication
 		}
-		return failf(code, "no broker admin API at %s: the server returned %s", c.base, res.Status)
+		return failf(code, "no broker admin API at %s: the server returned %s", c.redacted(), res.Status)
 	}
 	return failf(exitCodeOf(res.StatusCode, e.Error.Code), "%s", e.Error.Message)
 }

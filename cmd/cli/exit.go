@@ -71,3 +71,8 @@ func report(w io.Writer, cmd *cobra.Command, err error) int {
 	fmt.Fprintf(w, "Usage: %s\nTry '%s --help'.\n", cmd.UseLine(), cmd.CommandPath())
 	return exitUsage
 }
+
+func hasExitCode(err error, code int) bool {
+	f, ok := errors.AsType[*failure](err)
+	return ok && f.code == code
+}

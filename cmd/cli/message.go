@@ -2,13 +2,15 @@ package cli
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
+	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
@@ -39,19 +41,23 @@ func newPubCommand(std streams) *cobra.Command {
 		Use:   "pub QUEUE [BODY|-]",
 		Short: "Send a message to a queue",
 		Long: "Without BODY, or with -, reads the body from standard input, including any trailing newline.\n" +
-			"Prints the message IDs.",
-		Args: cobra.RangeArgs(1, 2),
+			"Prints the message IDs, except over STOMP, whose receipts do not include them." + stompHelp,
+		Example: "  broker pub orders hello\n  broker pub /topic/orders.eu hello --admin stomp://localhost",
+		Args:    cobra.MatchAll(cobra.RangeArgs(1, 2), noAddressArgument),
 	}
 	c := addClient(cmd)
 	out := addOutput(cmd, std.out, "name")
-	addPub(cmd, std, func(ctx context.Context, queue string, batch []admin.NewMessage) error {
+	addPub(cmd, std, c, func(ctx context.Context, queue string, batch []admin.NewMessage) error {
+		if isSTOMP(c.base) {
+			return c.publishSTOMP(ctx, out, queueDestination(queue), batch, false)
+		}
 		return publish(ctx, c, out, queue, batch)
 	})
 	return cmd
 }
 
 // addPub adds the message flags to cmd and makes it call send with its first argument as the destination.
-func addPub(cmd *cobra.Command, std streams, send func(ctx context.Context, to string, batch []admin.NewMessage) error) {
+func addPub(cmd *cobra.Command, std streams, c *client, send func(ctx context.Context, to string, batch []admin.NewMessage) error) {
 	var p pubFlags
 	f := cmd.Flags()
 	f.BoolVar(&p.lines, "lines", false, "send each line of standard input as a message")
@@ -66,6 +72,7 @@ func addPub(cmd *cobra.Command, std streams, send func(ctx context.Context, to s
 		if err := p.prepare(cmd); err != nil {
 			return err
 		}
+		defer func() { c.stomp.close(cmd.Context()) }()
 		send := func(batch []admin.NewMessage) error { return send(cmd.Context(), args[0], batch) }
 		fromInput := len(args) < 2 || args[1] == "-"
 		switch {
@@ -109,11 +116,7 @@ func (p *pubFlags) prepare(cmd *cobra.Command) error {
 
 func (p *pubFlags) with(body []byte) admin.NewMessage {
 	m := p.message
-	if utf8.Valid(body) {
-		m.Body = string(body)
-	} else {
-		m.BodyBase64 = body
-	}
+	m.Body, m.BodyBase64 = textOrBinary(body)
 	return m
 }
 
@@ -153,16 +156,24 @@ func publish(ctx context.Context, c *client, out *output, queue string, batch []
 	return out.show(res.Messages, t, ids...)
 }
 
+// messageSource is the transport of a sub command.
+type messageSource interface {
+	// receive returns up to limit messages, or none if wait elapses first.
+	receive(ctx context.Context, limit int, wait time.Duration) ([]admin.Message, error)
+	// ack deletes the first n messages of the latest receive.
+	ack(ctx context.Context, n int) error
+	// close releases all unacknowledged messages.
+	close(ctx context.Context) error
+}
+
 // subscriber runs one sub command.
 type subscriber struct {
-	c     *client
-	out   *output
-	err   io.Writer
-	queue string
-	count int           // 0: unlimited
-	wait  time.Duration // 0: unlimited
-	keep  bool
-	held  []admin.Settlement
+	source messageSource
+	out    *output
+	err    io.Writer
+	count  int           // 0: unlimited
+	wait   time.Duration // 0: unlimited
+	keep   bool
 
 	interrupted <-chan struct{}
 }
@@ -174,10 +185,11 @@ func newSubCommand(std streams) *cobra.Command {
 		Short: "Receive, print and delete messages",
 		Long: "Prints each body on its own line; -o json and -o yaml include the metadata. Runs until interrupted\n" +
 			"or until --count or --wait is reached. With both, exits with 7 if too few messages arrived. During\n" +
-			"a failover, waits up to 30 seconds for the new primary.",
-		Args: cobra.ExactArgs(1),
+			"a failover, waits up to 30 seconds for the new primary." + stompHelp,
+		Example: "  broker sub orders --count 1\n  broker sub '/topic/orders.*' --admin stomp://localhost",
+		Args:    cobra.MatchAll(cobra.ExactArgs(1), noAddressArgument),
 	}
-	s.c = addClient(cmd)
+	c := addClient(cmd)
 	s.out = addOutput(cmd, std.out, "table")
 	f := cmd.Flags()
 	f.IntVar(&s.count, "count", 0, "exit after this many messages")
@@ -190,7 +202,13 @@ func newSubCommand(std streams) *cobra.Command {
 		if s.keep && s.count > maxKeep {
 			return failf(exitUsage, "--keep holds at most %d messages", maxKeep)
 		}
-		s.queue, s.interrupted = args[0], cmd.Context().Done()
+		s.source, s.interrupted = &adminSource{client: c, queue: args[0]}, cmd.Context().Done()
+		if isSTOMP(c.base) {
+			if s.keep && strings.HasPrefix(args[0], "/topic/") {
+				return failf(exitUsage, "--keep requires a queue: a topic subscription ends with the connection")
+			}
+			s.source = newSTOMPSource(c.base, args[0], s.count, s.keep)
+		}
 		return s.run(cmd.Context())
 	})
 	return cmd
@@ -199,7 +217,7 @@ func newSubCommand(std streams) *cobra.Command {
 func (s *subscriber) run(ctx context.Context) (err error) {
 	defer func() {
 		// Release the messages even if the command was interrupted.
-		err = errors.Join(err, s.giveBack(context.WithoutCancel(ctx)))
+		err = errors.Join(err, s.retry(func() error { return s.source.close(context.WithoutCancel(ctx)) }))
 	}()
 	got := 0
 	last := time.Now()
@@ -218,7 +236,11 @@ func (s *subscriber) run(ctx context.Context) (err error) {
 		if s.wait > 0 {
 			wait = min(wait, max(0, s.wait-time.Since(last)))
 		}
-		messages, err := s.receive(ctx, limit, wait)
+		var messages []admin.Message
+		err := s.retry(func() (err error) {
+			messages, err = s.source.receive(ctx, limit, wait)
+			return err
+		})
 		switch {
 		case ctx.Err() != nil:
 			return nil
@@ -239,58 +261,37 @@ func (s *subscriber) run(ctx context.Context) (err error) {
 	}
 }
 
-func (s *subscriber) receive(ctx context.Context, limit int, wait time.Duration) ([]admin.Message, error) {
-	var list admin.MessageList
-	req := admin.ReceiveRequest{Max: limit, Wait: admin.Duration(wait)}
-	err := s.post(ctx, "receive", req, &list)
-	return list.Messages, err
-}
-
-// post asks again while no node is primary. To receive or settle twice does no
-// harm: what became of the first request does not matter.
-func (s *subscriber) post(ctx context.Context, what string, in, out any) error {
-	patience := failoverTimeout
-	if s.wait > 0 {
-		patience = min(patience, s.wait)
+// retry repeats an operation while there is no primary. It is safe to receive or settle twice, whatever the
+// outcome of the first attempt.
+func (s *subscriber) retry(operation func() error) error {
+	err := operation()
+	if hasExitCode(err, exitNotPrimary) {
+		printEscaped(s.err, "waiting for a primary: %v\n", err)
 	}
-	var since time.Time // no node was primary
-	for {
-		err := s.c.do(ctx, http.MethodPost, admin.QueuePath(s.queue, what), in, out)
-		if known := (*failure)(nil); !errors.As(err, &known) || known.code != exitNotPrimary {
-			return err
-		}
-		if since.IsZero() {
-			since = time.Now()
-			printEscaped(s.err, "waiting for a primary: %v\n", err)
-		}
-		if time.Since(since) >= patience {
-			return err
-		}
+	deadline := time.Now().Add(min(failoverTimeout, cmp.Or(s.wait, failoverTimeout)))
+	for hasExitCode(err, exitNotPrimary) && time.Now().Before(deadline) {
 		select {
 		case <-s.interrupted:
 			return err
 		case <-time.After(failoverPoll):
+			err = operation()
 		}
 	}
+	return err
 }
 
 // deliver prints messages before deleting them, so that any message not printed is redelivered.
-func (s *subscriber) deliver(ctx context.Context, messages []admin.Message) error {
-	var done []admin.Settlement
-	for i, m := range messages {
-		if err := s.print(m); err != nil {
-			for _, rest := range messages[i:] {
-				s.held = append(s.held, admin.Settlement{Receipt: rest.Receipt, Action: "release"})
-			}
-			return errors.Join(err, s.settle(ctx, done))
+func (s *subscriber) deliver(ctx context.Context, messages []admin.Message) (err error) {
+	printed := 0
+	for ; printed < len(messages); printed++ {
+		if err = s.print(messages[printed]); err != nil {
+			break
 		}
-		if s.keep {
-			s.held = append(s.held, admin.Settlement{Receipt: m.Receipt, Action: "release"})
-			continue
-		}
-		done = append(done, admin.Settlement{Receipt: m.Receipt, Action: "delete"})
 	}
-	return s.settle(ctx, done)
+	if s.keep || printed == 0 {
+		return err
+	}
+	return errors.Join(err, s.retry(func() error { return s.source.ack(ctx, printed) }))
 }
 
 func (s *subscriber) print(m admin.Message) error {
@@ -304,32 +305,67 @@ func (s *subscriber) print(m admin.Message) error {
 	return s.out.exact(string(body) + "\n")
 }
 
-// settle settles, and fails with the first failure among them.
-func (s *subscriber) settle(ctx context.Context, list []admin.Settlement) error {
-	if len(list) == 0 {
-		return nil
+// adminSource receives messages through the admin API.
+type adminSource struct {
+	client *client
+	queue  string
+	held   []string // receipts of the messages to release, oldest first
+	batch  []string // receipts of the latest receive
+}
+
+func (s *adminSource) receive(ctx context.Context, limit int, wait time.Duration) ([]admin.Message, error) {
+	var list admin.MessageList
+	req := admin.ReceiveRequest{Max: limit, Wait: admin.Duration(wait)}
+	err := s.client.do(ctx, http.MethodPost, admin.QueuePath(s.queue, "receive"), req, &list)
+	s.batch = nil
+	for _, m := range list.Messages {
+		s.batch = append(s.batch, m.Receipt)
+	}
+	s.held = append(s.held, s.batch...)
+	return list.Messages, err
+}
+
+func (s *adminSource) ack(ctx context.Context, n int) error {
+	s.held = slices.DeleteFunc(s.held, func(receipt string) bool { return slices.Contains(s.batch[:n], receipt) })
+	return s.settle(ctx, "delete", s.batch[:n])
+}
+
+// close releases the newest messages first, so that they are redelivered in their original order.
+func (s *adminSource) close(ctx context.Context) error {
+	var errs []error
+	for len(s.held) > 0 {
+		from := max(0, len(s.held)-pubBatch)
+		err := s.settle(ctx, "release", s.held[from:])
+		if hasExitCode(err, exitNotPrimary) {
+			return err // the caller retries from this batch
+		}
+		errs, s.held = append(errs, err), s.held[:from]
+	}
+	return errors.Join(errs...)
+}
+
+// settle applies an action to the receipts and returns the first failure.
+func (s *adminSource) settle(ctx context.Context, action string, receipts []string) error {
+	var req admin.SettleRequest
+	for _, receipt := range receipts {
+		req.Settlements = append(req.Settlements, admin.Settlement{Receipt: receipt, Action: action})
 	}
 	var res admin.SettleResponse
-	if err := s.post(ctx, "settle", admin.SettleRequest{Settlements: list}, &res); err != nil {
+	if err := s.client.do(ctx, http.MethodPost, admin.QueuePath(s.queue, "settle"), req, &res); err != nil {
 		return err
 	}
 	for _, r := range res.Results {
 		if r.Error != nil {
-			return fmt.Errorf("%s a message: %s", list[0].Action, r.Error.Message)
+			return fmt.Errorf("%s a message: %s", action, r.Error.Message)
 		}
 	}
 	return nil
 }
 
-// giveBack releases the messages that are held, from the newest, so that they
-// are received again in their order.
-func (s *subscriber) giveBack(ctx context.Context) error {
-	var errs []error
-	for len(s.held) > 0 {
-		n := min(len(s.held), pubBatch)
-		batch := s.held[len(s.held)-n:]
-		errs = append(errs, s.settle(ctx, batch))
-		s.held = s.held[:len(s.held)-n]
+// noAddressArgument rejects a STOMP address given in place of the queue, without echoing its password.
+func noAddressArgument(_ *cobra.Command, args []string) error {
+	if isSTOMP(args[0]) {
+		return errors.New("the first argument is the queue; pass the stomp:// address with --admin")
 	}
-	return errors.Join(errs...)
+	return nil
 }

@@ -94,5 +94,6 @@ func ports(ts *testscript.TestScript, neg bool, args []string) {
 	var addrs map[string]string
 	ts.Check(json.Unmarshal(content, &addrs))
 	ts.Setenv("BROKER_ADMIN", "http://"+addrs["admin"])
+	ts.Setenv("STOMP", addrs["stomp"])
 	ts.Setenv("SQS", "http://"+addrs["sqs"])
 }

@@ -103,13 +103,17 @@ func newTopicPubCommand(std streams, c *client) *cobra.Command {
 		Use:   "pub TOPIC [BODY|-]",
 		Short: "Publish a message to a topic",
 		Long: "Reads the body like 'broker pub'. If the publish fails, no queue receives the message. Prints the\n" +
-			"message IDs; -o table also shows how many queues received each message.",
+			"message IDs; -o table also shows how many queues received each message.\n" +
+			"--admin also accepts a stomp:// address; see 'broker pub --help'.",
 		Args: cobra.RangeArgs(1, 2),
 	}
 	out := addOutput(cmd, std.out, "name")
 	var retain bool
 	cmd.Flags().BoolVar(&retain, "retain", false, "store as the topic's retained message; an empty body removes it")
-	addPub(cmd, std, func(ctx context.Context, topic string, batch []admin.NewMessage) error {
+	addPub(cmd, std, c, func(ctx context.Context, topic string, batch []admin.NewMessage) error {
+		if isSTOMP(c.base) {
+			return c.publishSTOMP(ctx, out, topicDestination(topic), batch, retain)
+		}
 		var res admin.TopicResponse
 		req := admin.TopicRequest{Topic: topic, Messages: batch, Retain: retain}
 		if err := c.do(ctx, http.MethodPost, topicMessages, req, &res); err != nil {

@@ -1,0 +1,216 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/go-stomp/stomp/v3"
+	"github.com/go-stomp/stomp/v3/frame"
+
+	"github.com/leasemq/broker/frontends/admin"
+)
+
+const (
+	stompDefaultPort = "61613"
+	stompTimeout     = 15 * time.Second // for connecting and for each receipt
+	stompHeartBeat   = 10 * time.Second // requested from the broker, to detect a dead connection
+)
+
+const stompHelp = "\n\nWith --admin stomp://[USER:PASSWORD@]HOST[:PORT], uses STOMP instead of the admin API. QUEUE must\n" +
+	"exist, or be a STOMP destination such as /queue/orders (created on first use) or /topic/orders.eu."
+
+// stompConn is a go-stomp connection whose calls can be canceled and time out.
+type stompConn struct {
+	*stomp.Conn
+	socket net.Conn
+	host   string
+}
+
+func dialSTOMP(ctx context.Context, address string) (*stompConn, error) {
+	u, err := url.Parse(address) // its error would quote the password
+	if err != nil || u.Hostname() == "" || strings.Trim(u.Path, "/")+u.RawQuery+u.Fragment != "" {
+		return nil, failf(exitUsage, "--admin is not of the form stomp://[USER:PASSWORD@]HOST[:PORT]; percent-encode special characters")
+	}
+	c := &stompConn{host: net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), stompDefaultPort))}
+	if c.socket, err = (&net.Dialer{Timeout: stompTimeout}).DialContext(ctx, "tcp", c.host); err != nil {
+		return nil, cmp.Or(ctx.Err(), failf(exitCannotConnect, "no broker at stomp://%s: %w", c.host, err))
+	}
+	password, _ := u.User.Password()
+	err = c.call(ctx, func() (err error) {
+		c.Conn, err = stomp.Connect(c.socket, stomp.ConnOpt.Login(u.User.Username(), password),
+			stomp.ConnOpt.HeartBeat(0, stompHeartBeat), stomp.ConnOpt.UnsubscribeReceiptTimeout(0), stomp.ConnOpt.Logger(silentLogger{}))
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// call runs a blocking go-stomp operation and closes the connection if it fails. The operation has its own
+// goroutine because go-stomp can wait forever for a receipt, even after the socket is closed.
+func (c *stompConn) call(ctx context.Context, operation func() error) (err error) {
+	done := make(chan error, 1)
+	go func() { done <- operation() }()
+	select {
+	case err = <-done:
+		err = c.withExitCode(err)
+	case <-time.After(stompTimeout):
+		err = c.withExitCode(fmt.Errorf("no response within %v", stompTimeout))
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	if err != nil {
+		_ = c.socket.Close()
+	}
+	return err
+}
+
+// close disconnects gracefully, so that unacknowledged messages do not count as failed deliveries. Errors do
+// not matter: every send and acknowledgement has already been confirmed. c may be nil.
+func (c *stompConn) close(ctx context.Context) {
+	if c != nil {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
+		defer cancel()
+		_ = c.call(ctx, c.Disconnect)
+	}
+}
+
+// withExitCode gives a go-stomp error the exit code of the equivalent admin API error.
+func (c *stompConn) withExitCode(err error) error {
+	if err == nil {
+		return nil
+	}
+	e, _ := errors.AsType[stomp.Error](err)
+	if p, ok := errors.AsType[*stomp.Error](err); ok {
+		e = *p
+	}
+	// go-stomp reports I/O errors as ERROR frames without a body.
+	if e.Frame == nil || len(e.Frame.Body) == 0 {
+		return failf(exitCannotConnect, "STOMP connection to %s failed: %w", c.host, err)
+	}
+	code := exitError
+	switch e.Message {
+	case "not_found":
+		code = exitNotFound
+	case "Access refused":
+		code = exitUnauthorized
+	case "Queue is full":
+		code = exitConflict
+	case "Not primary", "Server is shutting down":
+		code = exitNotPrimary
+	case "Invalid destination", "Unknown destination", "Invalid header", "Missing header", "Message is too large", "Message rejected":
+		code = exitUsage
+	}
+	return failf(code, "%s: %s", e.Message, strings.TrimSpace(string(e.Frame.Body)))
+}
+
+// queueDestination converts a QUEUE argument. A plain name must exist, as with the admin API.
+func queueDestination(queue string) string {
+	if strings.HasPrefix(queue, "/") {
+		return queue
+	}
+	return "/amq/queue/" + url.PathEscape(queue)
+}
+
+// topicDestination converts a topic such as a/b to /topic/a.b.
+func topicDestination(topic string) string {
+	return "/topic/" + strings.NewReplacer("%2F", ".", ".", "%2E").Replace(url.PathEscape(topic))
+}
+
+// isProtocolHeader reports whether the broker interprets or sets a header, which therefore is not an attribute.
+func isProtocolHeader(name string) bool {
+	return strings.HasPrefix(name, "AMQ_SCHEDULED_") || strings.HasPrefix(name, "x-first-death-") || slices.Contains([]string{
+		"destination", "content-length", "content-type", "receipt", "transaction", "message-id", "ack", "subscription",
+		"redelivered", "timestamp", "priority", "persistent", "retain", "expires", "expiration", "ttl", "x-delay",
+		"x-delivery-count", "original-destination", "message_group", "_AMQ_DUPL_ID",
+		"JMSXGroupID", "JMSXDeliveryCount", "JMSXGroupFirstForConsumer",
+	}, name)
+}
+
+// sendHeaders maps a message's properties to SEND headers.
+func sendHeaders(m admin.NewMessage, retain bool) (*frame.Header, error) {
+	h := frame.NewHeader()
+	for _, a := range m.Attributes {
+		if isProtocolHeader(a.Name) {
+			return nil, failf(exitUsage, "--attribute %s cannot be sent over STOMP, where this header has a special meaning", a.Name)
+		}
+		h.Add(a.Name, a.Value)
+	}
+	if m.Group != "" {
+		h.Add("JMSXGroupID", m.Group)
+	}
+	if m.DedupID != "" {
+		h.Add("_AMQ_DUPL_ID", m.DedupID)
+	}
+	if m.Priority != nil {
+		if *m.Priority < 0 || *m.Priority > 9 { // the broker would clamp it
+			return nil, failf(exitUsage, "--priority must be between 0 and 9, got %d", *m.Priority)
+		}
+		h.Add("priority", strconv.Itoa(*m.Priority))
+	}
+	if m.Delay != nil {
+		h.Add("AMQ_SCHEDULED_DELAY", fmt.Sprint(time.Duration(*m.Delay).Milliseconds()))
+	}
+	if m.TTL != 0 {
+		h.Add("expiration", fmt.Sprint(time.Duration(m.TTL).Milliseconds()))
+	}
+	if retain {
+		h.Add("retain", "true")
+	}
+	return h, nil
+}
+
+// stompSent describes a confirmed message. A STOMP receipt carries no message ID.
+type stompSent struct {
+	Destination string `json:"destination"`
+	Bytes       int    `json:"bytes"`
+}
+
+// publishSTOMP sends the messages in order and waits for a receipt for each.
+func (c *client) publishSTOMP(ctx context.Context, out *output, destination string, batch []admin.NewMessage, retain bool) error {
+	var sent []stompSent
+	t := table{header: []string{"DESTINATION", "BYTES"}}
+	for _, m := range batch {
+		header, err := sendHeaders(m, retain)
+		if err == nil && c.stomp == nil {
+			c.stomp, err = dialSTOMP(ctx, c.base)
+		}
+		if err != nil {
+			return err
+		}
+		body := append([]byte(m.Body), m.BodyBase64...)
+		err = c.stomp.call(ctx, func() error {
+			return c.stomp.Send(destination, m.ContentType, body, stomp.SendOpt.Receipt, func(f *frame.Frame) error {
+				f.Header.AddHeader(header)
+				return nil
+			})
+		})
+		if err != nil {
+			return err
+		}
+		sent = append(sent, stompSent{destination, len(body)})
+		t.add(destination, strconv.Itoa(len(body)))
+	}
+	return out.show(sent, t)
+}
+
+// silentLogger discards go-stomp's log, which repeats the errors that it returns.
+type silentLogger struct{}
+
+func (silentLogger) Debugf(string, ...any)   {}
+func (silentLogger) Infof(string, ...any)    {}
+func (silentLogger) Warningf(string, ...any) {}
+func (silentLogger) Errorf(string, ...any)   {}
+func (silentLogger) Debug(string)            {}
+func (silentLogger) Info(string)             {}
+func (silentLogger) Warning(string)          {}
+func (silentLogger) Error(string)            {}

@@ -1,0 +1,173 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/go-stomp/stomp/v3"
+
+	"github.com/leasemq/broker/frontends/admin"
+)
+
+// stompSource receives messages through a STOMP subscription.
+type stompSource struct {
+	address, destination string
+	prefetch             int
+	remaining            int // acknowledgements left until --count is reached; never reaches 0 without --count
+
+	conn     *stompConn // nil until the first receive, and after a failure
+	sub      *stomp.Subscription
+	incoming chan *stomp.Message // closed when the subscription ends
+	batch    []*stomp.Message    // result of the latest receive
+}
+
+func newSTOMPSource(address, queue string, count int, keep bool) *stompSource {
+	s := &stompSource{address: address, destination: queueDestination(queue), prefetch: subBatch, remaining: count}
+	switch {
+	case keep:
+		s.prefetch = cmp.Or(count, maxKeep)
+	case count > 0:
+		s.prefetch = 1 // prefetching beyond --count would raise the receive count of messages never printed
+	}
+	return s
+}
+
+func (s *stompSource) subscribe(ctx context.Context) error {
+	conn, err := dialSTOMP(ctx, s.address)
+	if err != nil {
+		return err
+	}
+	sub, err := conn.Subscribe(s.destination, stomp.AckClientIndividual,
+		stomp.SubscribeOpt.Header("prefetch-count", strconv.Itoa(s.prefetch)),
+		stomp.SubscribeOpt.Header("consumer-window-size", strconv.Itoa(1<<30)))
+	if s.conn = conn; err != nil {
+		return conn.withExitCode(err)
+	}
+	// go-stomp stops reading receipts while sub.C is full, so buffer a whole window and a final error.
+	incoming := make(chan *stomp.Message, s.prefetch+1)
+	go func() {
+		defer close(incoming)
+		for m := range sub.C {
+			incoming <- m
+		}
+	}()
+	s.sub, s.incoming = sub, incoming
+	return nil
+}
+
+func (s *stompSource) receive(ctx context.Context, limit int, wait time.Duration) ([]admin.Message, error) {
+	messages, err := s.read(ctx, limit, wait)
+	if err == nil {
+		return messages, nil
+	}
+	s.conn.close(ctx)
+	s.conn = nil
+	// A standby drops relayed connections during a failover. Have the caller retry, unless the node is down.
+	if _, down := errors.AsType[*net.OpError](err); s.sub != nil && !down && hasExitCode(err, exitCannotConnect) {
+		err = fail(exitNotPrimary, err)
+	}
+	return nil, err
+}
+
+func (s *stompSource) read(ctx context.Context, limit int, wait time.Duration) (messages []admin.Message, err error) {
+	if s.conn == nil {
+		if err := s.subscribe(ctx); err != nil {
+			return nil, err
+		}
+	}
+	// Unlike a poll, a subscription cannot report an empty queue: allow time for a pending message or error.
+	const minWait = 500 * time.Millisecond
+	timeout := time.After(max(wait, minWait))
+	for s.batch = nil; len(messages) == 0 || len(messages) < limit && len(s.incoming) > 0; {
+		select {
+		case m, ok := <-s.incoming:
+			if !ok {
+				m = &stomp.Message{Err: stomp.ErrClosedUnexpectedly}
+			}
+			if m.Err != nil {
+				return nil, s.conn.withExitCode(m.Err)
+			}
+			s.batch, messages = append(s.batch, m), append(messages, fromSTOMP(m))
+		case <-timeout:
+			return messages, nil
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	return messages, nil
+}
+
+// ack uses a transaction because go-stomp cannot request a receipt for a plain ACK.
+func (s *stompSource) ack(ctx context.Context, n int) error {
+	conn, sub, incoming, batch := s.conn, s.sub, s.incoming, s.batch[:n]
+	s.remaining -= n
+	last := s.remaining == 0
+	return conn.call(ctx, func() error {
+		if last {
+			// Unsubscribe first, or the ACK would trigger another delivery. Unsubscribe itself can miss its
+			// wakeup, so wait for the channel to close instead.
+			go func() { _ = sub.Unsubscribe() }()
+			for range incoming {
+			}
+		}
+		tx, err := conn.BeginWithError()
+		for _, m := range batch {
+			err = cmp.Or(err, tx.Ack(m))
+		}
+		return cmp.Or(err, tx.CommitWithReceipt())
+	})
+}
+
+func (s *stompSource) close(ctx context.Context) error {
+	s.conn.close(ctx)
+	return nil
+}
+
+// fromSTOMP converts a MESSAGE frame. Fields that STOMP does not carry, such as the sequence, stay zero.
+func fromSTOMP(m *stomp.Message) admin.Message {
+	h := m.Header
+	number := func(name, fallback string) int64 {
+		n, _ := strconv.ParseInt(cmp.Or(h.Get(name), fallback), 10, 64) // a malformed header counts as zero
+		return n
+	}
+	out := admin.Message{
+		ID:          h.Get("message-id"),
+		Group:       cmp.Or(h.Get("JMSXGroupID"), h.Get("message_group")),
+		DedupID:     h.Get("_AMQ_DUPL_ID"),
+		ContentType: m.ContentType,
+		Priority:    uint8(number("priority", "4")),
+		EnqueuedAt:  time.UnixMilli(number("timestamp", "0")).UTC(),
+		Receives:    uint32(number("JMSXDeliveryCount", "1")),
+		Redelivered: h.Get("redelivered") == "true",
+	}
+	out.Body, out.BodyBase64 = textOrBinary(m.Body)
+	if topic, ok := strings.CutPrefix(m.Destination, "/topic/"); ok {
+		out.Topic, _ = url.PathUnescape(strings.ReplaceAll(topic, ".", "/")) // omitted if malformed
+	}
+	if source := h.Get("x-first-death-queue"); source != "" {
+		out.DeadLetter = &admin.DeadLetter{Source: source, Reason: h.Get("x-first-death-reason")}
+	}
+	for i := range h.Len() {
+		if name, value := h.GetAt(i); !isProtocolHeader(name) {
+			a := admin.Attribute{Name: name, Type: "String"}
+			a.Value, a.ValueBase64 = textOrBinary([]byte(value))
+			out.Attributes = append(out.Attributes, a)
+		}
+	}
+	return out
+}
+
+// textOrBinary returns b as a string if it is valid UTF-8, and as bytes otherwise.
+func textOrBinary(b []byte) (string, []byte) {
+	if utf8.Valid(b) {
+		return string(b), nil
+	}
+	return "", b
+}
