@@ -7,90 +7,84 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// Principal is who is connected.
+// Principal identifies a connected client.
 type Principal struct {
-	Name     string // of a user or an access key; empty: anonymous
-	ClientID string // of a client of MQTT
-	Broker   bool   // the broker itself, or who runs it: it may do everything
+	Name     string // user name or access key ID; empty if anonymous
+	ClientID string // MQTT client identifier
+	Broker   bool   // the broker itself or its operator; bypasses the ACL
 }
 
-// Client is the one door into the core: a connected principal. Authorization,
-// limits and interceptors sit here, so that no frontend can forget them. It is
-// safe for concurrent use.
+// Client performs operations on behalf of one principal. It is the only entry point for frontends, so none
+// can skip authorization, limits or interceptors. It is safe for concurrent use.
 type Client struct {
 	engine    *Engine
 	principal Principal
 	cached    atomic.Pointer[cachedRights]
 }
 
-// ReceiveOptions says what to receive and how it is leased.
+// ReceiveOptions controls which messages are received and how they are leased.
 type ReceiveOptions struct {
-	Max        int           // messages, at least 1
-	MaxBytes   int64         // of bodies; 0: no limit; at least one message is given
-	Visibility time.Duration // timed leases; negative: the queue's
-	Wait       time.Duration // how long to wait for a first message; 0: do not; negative: the queue's ReceiveWait
-	// Alive, if set, is asked right before a lease is taken after a wait, and
-	// tells whether the peer is still there. False ends the receive with
-	// context.Canceled, and the message goes to the next waiter.
+	Max        int           // maximum number of messages; at least 1
+	MaxBytes   int64         // maximum total size, which the first message may exceed; 0 means no limit
+	Visibility time.Duration // visibility timeout; negative uses the queue's default
+	Wait       time.Duration // how long to wait for the first message; negative uses the queue's ReceiveWait
+	// Alive, if set, reports whether the peer is still connected. It is called after a wait, before leasing.
+	// If it returns false, the receive fails with context.Canceled and the next waiter gets the message.
 	Alive func() bool
-	// Watch, if set, is parked in the place of the caller if there is nothing, and
-	// called when there may be. Until then it is not received with, and Wait does
-	// not count. It is not for a Selector.
+	// Watch, if set, makes an empty receive register a callback instead of blocking; Wait is ignored. Do not
+	// reuse the Watch until it has fired. It cannot be combined with Selector.
 	Watch *Watch
-	// Grant, if set, is asked before each message is taken whether the caller has
-	// room for it; bytes is its size, 0 if only storage knows it. False ends the
-	// receive with what it has; the first message is given all the same, but not to
-	// a session: then the error is context.Canceled. It is called with locks of the
-	// core held.
+	// Grant, if set, reports whether the caller has capacity for the next message (bytes is 0 if the size is
+	// unknown). Returning false ends the receive. The first message is delivered regardless, unless Owner is
+	// set, in which case the receive fails with context.Canceled. Grant runs with engine locks held.
 	Grant func(bytes int64) bool
-	// AttemptID (FIFO) makes a repeat of the same receive within 5 minutes
-	// answer with the same messages and receipts.
+	// AttemptID makes a FIFO receive idempotent: a retry within 5 minutes gets the same messages and
+	// receipts.
 	AttemptID string
-	// Owner makes session leases: without a deadline, owned by the session.
+	// Owner, if set, makes the leases session leases, which have no deadline.
 	Owner *Owner
-	// Selector, if set, lets only messages through that it selects; others stay
-	// where they are. On FIFO queues a group whose first message it does not
-	// select waits. Beyond 1,024 selectors in use on one queue: ErrOverLimit.
+	// Selector, if set, restricts the receive to matching messages. A FIFO group is skipped while its first
+	// message does not match. More than 1,024 selectors in use on one queue cause ErrOverLimit.
 	Selector *selector.Selector
-	// Consumer, if set, keeps message groups of a standard queue to itself.
+	// Consumer, if set, enables sticky message groups on a standard queue.
 	Consumer *Consumer
 }
 
-// SettleAction is what to do with a delivery.
+// SettleAction is the outcome that a consumer chooses for a delivery.
 type SettleAction uint8
 
-// The actions.
+// Settle actions.
 const (
-	SettleDelete     SettleAction = iota // done with it: never delivered again
-	SettleExtend                         // timed leases: set the visibility timeout to Delay, from now; 0 makes it ready at once
-	SettleRelease                        // back to its old place, ready after Delay; not a failure
-	SettleReject                         // a failure: redelivered by the queue's policy, or dead-lettered
-	SettleDeadLetter                     // to the dead-letter queue at once; without one it is dropped
+	SettleDelete     SettleAction = iota // acknowledge; the message is never delivered again
+	SettleExtend                         // set the visibility timeout to Delay from now; 0 ends the lease
+	SettleRelease                        // requeue at the original position after Delay, without counting a failure
+	SettleReject                         // count a failure and apply the queue's redelivery policy
+	SettleDeadLetter                     // move to the dead-letter queue, or drop if none is configured
 )
 
-// Settlement settles one delivery.
+// Settlement applies an action to one delivery.
 type Settlement struct {
-	Handle  string  // text form, or
-	Receipt Receipt // when Handle is empty
+	Handle  string  // receipt in text form
+	Receipt Receipt // used if Handle is empty
 	Action  SettleAction
-	// Delay is how long an extended lease lasts, a released message waits, or a
-	// rejected one whose queue's policy has no delay.
+	// Delay is the new visibility timeout or the requeue delay. For SettleReject, the queue's policy
+	// overrides it.
 	Delay time.Duration
 }
 
-// PeekPos is where a Peek goes on; the zero value starts at the oldest.
+// PeekPos is a pagination cursor for Peek. The zero value starts at the oldest message.
 type PeekPos struct {
 	Place Place
 	Seq   Seq
 }
 
-// Peeked is a message seen without a lease.
+// Peeked is a message returned by Peek.
 type Peeked struct {
 	Stored
-	State    MessageState // zero: never received
+	State    MessageState // zero if never received
 	Place    Place
-	InFlight bool // a consumer has it, or has handed it back for a later time
-	// Receipt lets the message be deleted without receiving it, on FIFO queues only if
-	// it is in flight. Zero for queues in memory.
+	InFlight bool // leased, or released with a delay that has not elapsed
+	// Receipt can delete the message without receiving it (on FIFO queues, only while it is in flight). It is
+	// zero for memory queues.
 	Receipt Receipt
 }

@@ -8,36 +8,33 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Bounds of the records that frontends keep.
+// Limits on the key-value records that frontends store.
 const (
 	MaxRecordNameBytes  = 1 << 10
 	MaxRecordValueBytes = 256 << 10
 )
 
-// What frontends keep are node-wide records of this prefix; the value has a version
-// byte in front.
+// Frontend records are stored under this prefix, with a version byte before the value.
 const (
 	clientRecordPrefix  = "client/"
 	clientRecordVersion = 1
 )
 
-// A walk through node-wide records reads so many, or so much, at a time.
+// Page size limits for walkRecords.
 const (
 	recordPage      = 256
 	recordPageBytes = 1 << 20
 )
 
-// txRecord is the name of a record and its value, which is nil if it is dropped.
+// txRecord is a pending record write. A nil value deletes the record.
 type txRecord struct {
 	name  string
 	value []byte
 }
 
-// PutRecord adds a record, in the place of one of the same name: a value that the
-// core keeps for a frontend and does not look at, such as the state of a session.
-// Names are those of one node; a frontend begins its own with its name and '/'.
-// The last of several operations of one name holds. The value must not change
-// before Commit.
+// PutRecord creates or replaces an opaque key-value record, such as session state. Names are node-wide, so a
+// frontend prefixes them with its own name and '/'. The last operation on a name wins. The caller must not
+// modify value before Commit.
 func (t *Tx) PutRecord(name string, value []byte) error {
 	if value == nil {
 		value = []byte{}
@@ -45,7 +42,7 @@ func (t *Tx) PutRecord(name string, value []byte) error {
 	return t.addRecord(txRecord{name: name, value: value})
 }
 
-// DropRecord removes a record. That there is none is no error.
+// DropRecord deletes a record if it exists.
 func (t *Tx) DropRecord(name string) error { return t.addRecord(txRecord{name: name}) }
 
 func (t *Tx) addRecord(r txRecord) error {
@@ -60,7 +57,7 @@ func (t *Tx) addRecord(r txRecord) error {
 	return nil
 }
 
-// write appends the edit of the record.
+// write appends the record's edit to batch.
 func (r *txRecord) write(batch *commitBatch) {
 	e := change.Edit{Kind: change.EditDropRecord, Key: []byte(clientRecordPrefix + r.name)}
 	if r.value != nil {
@@ -69,8 +66,7 @@ func (r *txRecord) write(batch *commitBatch) {
 	batch.put(e)
 }
 
-// Record returns the value of a record that Tx.PutRecord put, nil if there is none.
-// What was committed before the call is there, and it is durable.
+// Record returns the value stored by Tx.PutRecord, or nil. It first waits for earlier commits to be durable.
 func (c *Client) Record(ctx context.Context, name string) ([]byte, error) {
 	if err := c.engine.readBarrier(ctx); err != nil {
 		return nil, err
@@ -82,10 +78,9 @@ func (c *Client) Record(ctx context.Context, name string) ([]byte, error) {
 	return recordValue(v)
 }
 
-// Records calls visit with the records whose names begin with prefix and sort after
-// the given one, by name, until it returns false. What was committed before the
-// call is there; what is committed meanwhile may be. Nothing is held while visit
-// runs, which may keep the value.
+// Records calls visit, in name order and until it returns false, for each record that has the prefix and
+// sorts after the given name. It sees all earlier commits and may see concurrent ones. visit runs without
+// locks and may retain the value.
 func (c *Client) Records(ctx context.Context, prefix, after string, visit func(name string, value []byte) bool) error {
 	if err := c.engine.readBarrier(ctx); err != nil {
 		return err
@@ -114,8 +109,7 @@ func recordValue(v []byte) ([]byte, error) {
 	return v[1:], nil
 }
 
-// readBarrier waits until all that has been decided is durable, so that storage may be
-// read.
+// readBarrier waits until all accepted operations are durable and so visible in storage.
 func (e *Engine) readBarrier(ctx context.Context) error {
 	if err := e.life.checkServing(); err != nil {
 		return err
@@ -123,8 +117,7 @@ func (e *Engine) readBarrier(ctx context.Context) error {
 	return wait(ctx, e.seq.barrier())
 }
 
-// walkRecords calls visit with copies of the node-wide records whose names begin
-// with prefix and sort after the given one, by pages, until it returns false.
+// walkRecords is like store.Records, but copies a page at a time so that no iterator is open during visit.
 func walkRecords(store change.Catalog, prefix, after string, visit func(name string, value []byte) bool) error {
 	type record struct {
 		name  string

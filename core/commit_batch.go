@@ -6,9 +6,9 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// commitBatch is a Change being filled, with what has to happen when it is durable.
+// commitBatch is a Change under construction, plus the work to do once it is durable.
 type commitBatch struct {
-	n         uint64 // rises by one a group
+	n         uint64 // batch number; consecutive
 	change    change.Change
 	bytes     int
 	queues    []queueDelta
@@ -20,8 +20,7 @@ type commitBatch struct {
 	done      *commit
 }
 
-// commit is what an operation waits for. It outlives the group, whose slices
-// are used again.
+// commit is the future result of a batch. It is a separate object because batches are recycled.
 type commit struct {
 	ch  chan struct{}
 	err error // set before ch is closed
@@ -32,8 +31,7 @@ func (c *commit) wait() error {
 	return c.err
 }
 
-// wait is for a commit under a caller's context. A commit is never abandoned:
-// when ctx ends first, what was decided still happens.
+// wait waits for c, which may be nil. If ctx ends first, the commit still proceeds.
 func wait(ctx context.Context, c *commit) error {
 	if c == nil {
 		return nil
@@ -51,20 +49,20 @@ type commitListener interface {
 	onDurable(n uint64, delta *queueDelta)
 }
 
-// queueDelta is what a group does to one queue.
+// queueDelta summarizes the effect of a batch on one queue.
 type queueDelta struct {
 	listener    commitListener
 	qid         QID
 	state       QueueState
-	stateEdit   int  // which edit stores it, from 1; 0: none yet
-	dropped     bool // the incarnation ends in this group
+	stateEdit   int  // 1-based index of the edit that stores state; 0 if none
+	dropped     bool // the batch deletes or purges this incarnation
 	published   int
-	tail        Seq        // newest message sent
-	hasDelayed  bool       // earliest due time sent; 0: none
-	firstExpiry int64      // earliest time at which something sent becomes a dead letter; 0: none
-	drops       []Seq      // messages whose deletion is in this group
-	lanes       []*lane    // lanes that were sent to
-	dedup       []dedupKey // overlay entries that become stored
+	tail        Seq        // newest published message
+	hasDelayed  bool       // a delayed message was published
+	firstExpiry int64      // earliest time a published message expires to the dead-letter queue; 0 if never
+	drops       []Seq      // deleted messages
+	lanes       []*lane    // lanes with new messages
+	dedup       []dedupKey // deduplication entries stored by the batch
 }
 
 type laneDelta struct {
@@ -79,7 +77,7 @@ func (batch *commitBatch) put(e change.Edit) {
 	batch.change.Edits = append(batch.change.Edits, e)
 }
 
-// onPublished has async called with the end of batch.
+// onPublished registers async to be called with the publish results when the batch completes.
 func (batch *commitBatch) onPublished(async func([]Published, error), out func() []Published) {
 	batch.callbacks = append(batch.callbacks, func(err error) {
 		if err != nil {
@@ -90,11 +88,11 @@ func (batch *commitBatch) onPublished(async func([]Published, error), out func()
 	})
 }
 
-// empty tells whether there is nothing to commit and nobody to answer: a send
-// of nothing but duplicates has an answer alone.
+// empty reports whether the batch has no edits, deltas or callbacks. A duplicate publish adds only a
+// callback.
 func (batch *commitBatch) empty() bool { return batch.work() == 0 }
 
-// work counts what the group has to do.
+// work returns the number of edits, deltas and callbacks.
 func (batch *commitBatch) work() int {
 	return len(batch.change.Edits) + len(batch.queues) + len(batch.callbacks)
 }

@@ -6,19 +6,18 @@ import (
 	"slices"
 )
 
-// queueOps is what one Change does to one queue of several.
+// queueOps is one queue's part of an atomic multi-queue operation.
 type queueOps struct {
 	q         *queue
-	dlq       *queue // where it may move messages to, itself a part; nil if it rejects none, or has none
+	dlq       *queue // destination of rejected messages, locked through its own queueOps; may be nil
 	pending   []pendingMessage
 	settle    []Settlement
 	decisions []decision
-	routed    bool // some of drafts are copies by routes
+	routed    bool // some pending messages arrived through Routes
 }
 
-// commitOps decides everything first and then writes everything, as one
-// Change. The parts are of different queues and get sorted by lock order. also, if
-// set, may add to the Change.
+// commitOps validates all parts and then writes them to one Change. Each part must have a different queue;
+// parts is sorted into lock order. extra, if set, may add to the batch.
 func (e *Engine) commitOps(user string, parts []queueOps, extra func(batch *commitBatch)) (*commit, error) {
 	slices.SortFunc(parts, func(a, b queueOps) int { return cmp.Compare(a.q.id, b.q.id) })
 	for i := range parts {
@@ -48,7 +47,7 @@ func (e *Engine) commitOps(user string, parts []queueOps, extra func(batch *comm
 	}
 	done := batch.done
 	if batch.empty() {
-		done = nil // nothing would ever be committed
+		done = nil // an empty batch never commits
 	}
 	e.seq.end()
 	for i := range parts {
@@ -62,7 +61,7 @@ func (e *Engine) commitOps(user string, parts []queueOps, extra func(batch *comm
 	return done, nil
 }
 
-// write appends the edits of what has been decided.
+// write appends the edits of the validated operations.
 func (p *queueOps) write(batch *commitBatch) {
 	q := p.q
 	if !slices.ContainsFunc(p.pending, func(d pendingMessage) bool { return d.skip == skipNone }) && len(p.decisions) == 0 && len(p.settle) == 0 {
@@ -86,8 +85,7 @@ func checkOps(parts []queueOps) error {
 	return nil
 }
 
-// usable makes the queue ready. Copies for a queue that has gone are left out,
-// as its bindings have gone with it, and so are settlements of its messages.
+// usable loads the queue. If it has been deleted, its copies and settlements are skipped without error.
 func (p *queueOps) usable() error {
 	err := p.q.usableLocked()
 	if err != ErrNoQueue || !p.onlyCopies() {
@@ -100,7 +98,7 @@ func (p *queueOps) usable() error {
 	return nil
 }
 
-// check decides on the sends and settlements of one queue.
+// check validates the publishes and settlements.
 func (p *queueOps) check() error {
 	if p.q.deleted {
 		return nil
@@ -120,14 +118,13 @@ func (p *queueOps) check() error {
 	return nil
 }
 
-// onlyCopies tells whether p sends nothing but copies.
+// onlyCopies reports whether every pending message is a topic or route copy.
 func (p *queueOps) onlyCopies() bool {
 	return !slices.ContainsFunc(p.pending, func(d pendingMessage) bool { return !d.copy })
 }
 
-// checkSends refuses sends for which there is no room. Copies for which there is
-// none, or that are too large, are left out: one queue does not stop a topic, unless
-// the publish is to be whole.
+// checkSends fails if direct publishes exceed the queue's capacity. Copies that do not fit are skipped
+// instead, so that one queue cannot block a topic, unless the publish is AllOrNothing.
 func (p *queueOps) checkSends() error {
 	q := p.q
 	if q.lanes.fifo() {
@@ -167,9 +164,8 @@ func (p *queueOps) checkSends() error {
 	return nil
 }
 
-// decide decides on one settlement. Of several on one message the last holds,
-// but nothing may follow a delete. What a purge took, or its expiry, cannot go back
-// and need not, and what was in an earlier queue of that name is gone.
+// decide validates one settlement. The last settlement of a message wins, but a delete is final. Releasing a
+// purged or expired message is a no-op, as is using a receipt from an earlier queue of the same name.
 func (p *queueOps) decide(s *Settlement, decided map[Seq]int) error {
 	q := p.q
 	if s.Handle == "" && s.Receipt.Queue != q.id {
@@ -207,9 +203,8 @@ func (p *queueOps) decide(s *Settlement, decided map[Seq]int) error {
 	return nil
 }
 
-// rollback takes back what check did when the Change cannot be committed. A
-// message that memory learned of by its receipt alone gets the state record that
-// it lacks: the cursor will pass it.
+// rollback undoes check after a failure. Leases that check recreated from a receipt get a delivery record,
+// because the cursor will pass them.
 func (p *queueOps) rollback() {
 	q := p.q
 	var unrecorded []int32

@@ -10,47 +10,46 @@ import (
 	"github.com/leasemq/broker/core/clock"
 )
 
-// Bounds of the sequencer.
+// Batching parameters.
 const (
-	targetBatchBytes    = 4 << 20  // an open group at this size holds further operations back
-	maxBatchesInFlight  = 2        // sealed, not yet durable: double buffering
-	largeOperationBytes = 4 << 10  // from so many bytes on an operation is counted before it is in the group
-	minPipelinedBytes   = 64 << 10 // a second group is sealed only when it is worth an fsync of its own
+	targetBatchBytes    = 4 << 20  // new operations block while the open batch is larger
+	maxBatchesInFlight  = 2        // batches that are sealed but not yet durable
+	largeOperationBytes = 4 << 10  // operations this large reserve space on admission
+	minPipelinedBytes   = 64 << 10 // minimum size for sealing a batch while another is in flight
 
-	maxIdleYields = 4                      // yields in a row that brought nothing end the gathering
-	maxYieldTime  = 100 * time.Microsecond // and so does this time
+	maxIdleYields = 4                      // coalescing stops after this many consecutive yields add no work
+	maxYieldTime  = 100 * time.Microsecond // time limit for those yields
 
-	minBusyWork     = 32                     // two groups that did less were of few clients: the next one does not wait
-	commitDelayStep = 200 * time.Microsecond // with Options.Gather: in so long whoever was answered asks again
+	minBusyWork     = 32                     // CommitDelay applies only if the last two batches had this much work
+	commitDelayStep = 200 * time.Microsecond // roughly the time a client needs to send its next request
 )
 
-// sequencer owns the open Change and gives out sequences. Operations append to
-// it under mu; one goroutine seals it whenever the committer has room, so that a
-// commit collects what arrived during the one before.
+// sequencer implements group commit and assigns sequence numbers. Operations append to the open batch under
+// mu, and one goroutine seals and submits that batch whenever the committer has capacity.
 type sequencer struct {
 	life        *lifecycle
 	clock       *clock.Clock
 	events      *eventBus
 	onDurable   func(*commitBatch) // called with mu held; may be nil
-	asyncCommit bool               // Options.Early
-	commitDelay time.Duration      // Options.Gather
+	asyncCommit bool               // Options.AsyncCommit
+	commitDelay time.Duration      // Options.CommitDelay
 
 	mu            sync.Mutex
-	sealable      sync.Cond // signalled when open becomes non-empty, when a commit ends, and on close
+	sealable      sync.Cond // signaled when open becomes non-empty, when a commit ends, and on close
 	capacity      sync.Cond // broadcast when open has been sealed
 	open          *commitBatch
 	sealed        []*commitBatch // in flight, oldest first, at most maxBatchesInFlight
-	completing    *commit        // of the group that is durable and being shown to its queues and callers
+	completing    *commit        // commit of the batch whose callbacks are running
 	next          Seq
-	err           error // why nothing more is accepted
+	err           error // once set, all operations fail with it
 	closed        bool
-	spare         []*commitBatch // retired: their slices are used again
-	lastWork      int            // work of the newest group that was sealed
-	recentWork    int            // and of the one before it as well: their clients may take turns
-	blocked       int            // operations waiting for room
-	admittedBytes int            // bytes of those that have been let in and are not in open yet
+	spare         []*commitBatch // completed batches kept for reuse
+	lastWork      int            // work in the last sealed batch
+	recentWork    int            // work in the last two sealed batches, since clients may alternate
+	blocked       int            // operations waiting in admit
+	admittedBytes int            // size of admitted operations not yet added to open
 
-	durable atomic.Uint64 // number of the last durable group; read with or without mu
+	durable atomic.Uint64 // number of the newest durable batch
 }
 
 func newSequencer(life *lifecycle, clk *clock.Clock, events *eventBus, first Seq) *sequencer {
@@ -60,10 +59,9 @@ func newSequencer(life *lifecycle, clk *clock.Clock, events *eventBus, first Seq
 	return s
 }
 
-// admit holds an operation of that many bytes back while the open group is full, or
-// will be by those that were let in before: all that wait would else go into the next
-// one together. It is called before any queue is locked: the callbacks that make room
-// need those locks. arrived is called when the operation is in the group, or has failed.
+// admit blocks while the open batch is full. Admitted operations count toward its size, or all blocked ones
+// would enter the next batch together. Call admit before locking any queue, because commit callbacks need
+// those locks, and call releaseAdmission once the operation has been added or has failed.
 func (s *sequencer) admit(bytes int) {
 	s.mu.Lock()
 	for s.open.bytes+s.admittedBytes > targetBatchBytes && s.err == nil {
@@ -89,7 +87,7 @@ func (s *sequencer) releaseAdmission(bytes int) {
 	s.mu.Unlock()
 }
 
-// bytesOf is what messages count for admit.
+// bytesOf returns the size of msgs for admit.
 func bytesOf(msgs []Message) (n int) {
 	for i := range msgs {
 		n += msgs[i].CountedBytes()
@@ -97,7 +95,7 @@ func bytesOf(msgs []Message) (n int) {
 	return n
 }
 
-// begin locks the sequencer and returns the open group; end unlocks it.
+// begin locks the sequencer and returns the open batch. On success, the caller must call end.
 func (s *sequencer) begin() (*commitBatch, error) { return s.beginAs("") }
 
 // beginAs is like begin, and attributes the events of the operation to user.
@@ -131,8 +129,7 @@ func (s *sequencer) write(edits ...change.Edit) (*commit, error) {
 	return batch.done, nil
 }
 
-// afterCommit has f called with the end of the open group: all that was decided before
-// is durable then, or the node has failed.
+// afterCommit calls f once all operations accepted so far are durable or have failed.
 func (s *sequencer) afterCommit(f func(error)) error {
 	batch, err := s.begin()
 	if err != nil {
@@ -143,25 +140,24 @@ func (s *sequencer) afterCommit(f func(error)) error {
 	return nil
 }
 
-// takeSeq gives out the next sequence. mu is held.
+// takeSeq assigns the next sequence number. The caller holds mu.
 func (s *sequencer) takeSeq() Seq {
 	n := s.next
 	s.next++
 	return n
 }
 
-// lastSeq returns the newest sequence that was given out.
+// lastSeq returns the most recently assigned sequence number.
 func (s *sequencer) lastSeq() Seq {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.next - 1
 }
 
-// commitOf returns the commit of group n, nil if it is durable. Of a group that
-// has failed it is one that has failed.
+// commitOf returns the commit of batch n, or nil if it is durable. A failed batch yields a failed commit.
 func (s *sequencer) commitOf(n uint64) *commit {
 	if n <= s.durable.Load() {
-		return nil // as a rule, and without the lock that every change needs
+		return nil // fast path that avoids the contended lock
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -181,8 +177,8 @@ func (s *sequencer) commitOf(n uint64) *commit {
 	return failed
 }
 
-// barrier returns the commit after which all that has been decided so far is
-// durable and known to its queues, nil if it is already.
+// barrier returns a commit that completes once all accepted operations are durable and visible in their
+// queues, or nil if they already are.
 func (s *sequencer) barrier() *commit {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -195,15 +191,14 @@ func (s *sequencer) barrier() *commit {
 	return s.completing
 }
 
-// flush waits until all that has been decided so far is durable.
+// flush waits until all accepted operations are durable.
 func (s *sequencer) flush() {
 	if c := s.barrier(); c != nil {
-		_ = c.wait() // its callers are told
+		_ = c.wait() // the operations in the batch report the error
 	}
 }
 
-// run seals and submits until close. It returns when all that was accepted has
-// been submitted.
+// run seals and submits batches. After close, it submits the remaining work and returns.
 func (s *sequencer) run(committer Committer) {
 	for {
 		s.mu.Lock()
@@ -230,19 +225,19 @@ func (s *sequencer) run(committer Committer) {
 		}
 		batch.seal(s.clock.Now())
 		if alone && len(batch.change.Edits) == 0 {
-			s.committed(batch, nil) // memory queues alone, or duplicates: there is nothing to store
+			s.committed(batch, nil) // nothing to store: only memory queues or duplicates
 			continue
 		}
 		committer.Submit(&batch.change, func(pos change.Pos, err error) { s.committed(batch, err) })
 	}
 }
 
-// hasAsyncAcksLocked tells whether there are calls that do not wait for the commit.
+// hasAsyncAcksLocked reports whether there are callbacks to run early because of AsyncCommit.
 func (s *sequencer) hasAsyncAcksLocked() bool {
 	return s.asyncCommit && len(s.open.callbacks) > 0 && s.err == nil
 }
 
-// sendAsyncAcksLocked calls them. It gives mu up.
+// sendAsyncAcksLocked runs the open batch's callbacks under AsyncCommit. It releases mu temporarily.
 func (s *sequencer) sendAsyncAcksLocked() {
 	for s.hasAsyncAcksLocked() {
 		acked := &commitBatch{callbacks: s.open.callbacks}
@@ -253,7 +248,7 @@ func (s *sequencer) sendAsyncAcksLocked() {
 	}
 }
 
-// acknowledge calls those of a group that nobody else has.
+// acknowledge runs and clears the callbacks of a batch that the caller owns exclusively.
 func (s *sequencer) acknowledge(batch *commitBatch) {
 	for _, call := range batch.callbacks {
 		call(s.life.checkServing())
@@ -261,8 +256,8 @@ func (s *sequencer) acknowledge(batch *commitBatch) {
 	batch.callbacks = nil
 }
 
-// sealableLocked tells whether the open group is to be sealed now. While another
-// is being committed a small one goes on collecting: the fsync is shared by more.
+// sealableLocked reports whether to seal the open batch now. While another batch is in flight, a small one
+// stays open so that more operations share its fsync.
 func (s *sequencer) sealableLocked() bool {
 	switch len(s.sealed) {
 	case 0:
@@ -273,12 +268,9 @@ func (s *sequencer) sealableLocked() bool {
 	return s.open.bytes >= minPipelinedBytes
 }
 
-// coalesceLocked lets goroutines that can run add to the open group before it is
-// sealed. The last commit has just woken some, and what they do next shares the
-// fsync. When nothing else can run it takes about a microsecond. With Options.Gather
-// it also waits for clients that are elsewhere, as long as they bring something: else
-// those that were just answered miss the group, and two halves take turns. It gives mu
-// up.
+// coalesceLocked releases mu and yields, so that goroutines woken by the last commit can join the open batch.
+// This takes about a microsecond when idle. With CommitDelay it also sleeps while work keeps arriving;
+// otherwise remote clients split into two sets that commit alternately.
 func (s *sequencer) coalesceLocked() {
 	began := time.Now()
 	for idle := 0; idle < maxIdleYields && time.Since(began) < maxYieldTime; {
@@ -308,7 +300,7 @@ func (s *sequencer) nextBatchLocked(n uint64) *commitBatch {
 	return batch
 }
 
-// committed is called by the committer, in order.
+// committed completes a batch. The committer calls it in submission order.
 func (s *sequencer) committed(batch *commitBatch, err error) {
 	if err != nil {
 		err = s.life.fail(err, s.fail)
@@ -341,7 +333,7 @@ func (s *sequencer) committed(batch *commitBatch, err error) {
 	s.recycle(batch)
 }
 
-// recycle keeps the slices of a group for a later one, unless they are large.
+// recycle keeps a completed batch for reuse unless its buffers are large.
 func (s *sequencer) recycle(batch *commitBatch) {
 	const editsKept = 32 << 10
 	if cap(batch.change.Edits) > editsKept {
@@ -366,8 +358,7 @@ func (s *sequencer) recycle(batch *commitBatch) {
 	s.mu.Unlock()
 }
 
-// fail makes every later operation answer err. Groups in flight answer by their
-// own callbacks; what is still open never commits.
+// fail fails the open batch and all later operations. In-flight batches still complete through committed.
 func (s *sequencer) fail(err error) {
 	s.mu.Lock()
 	if s.err != nil {
@@ -387,7 +378,7 @@ func (s *sequencer) fail(err error) {
 	}
 }
 
-// close makes run return once all that was accepted has been submitted.
+// close makes run return after it has submitted all accepted work.
 func (s *sequencer) close() {
 	s.mu.Lock()
 	s.closed = true
@@ -395,7 +386,7 @@ func (s *sequencer) close() {
 	s.mu.Unlock()
 }
 
-// drain waits until every group in flight has ended.
+// drain waits for all in-flight batches to complete.
 func (s *sequencer) drain() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -404,8 +395,7 @@ func (s *sequencer) drain() {
 	}
 }
 
-// durableBatch returns the number of the newest durable group. It may be called
-// between begin and end.
+// durableBatch returns the number of the newest durable batch. It takes no lock.
 func (s *sequencer) durableBatch() uint64 { return s.durable.Load() }
 
 // A nearly full batch plus the largest operation must fit in a Change. This fails to compile otherwise.

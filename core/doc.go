@@ -1,49 +1,48 @@
-// Package core is the domain of LeaseMQ: queues, messages, leases and the
-// Change that records what was decided. It knows no wire, no disk format and
-// no peer.
+// Package core implements queues, topics and leases, independently of any protocol, storage engine or
+// cluster. Frontends call it through [Client]. It reads from a [Store] and writes through a [Committer].
 //
-// # Who may call what
+// # The path of a message
 //
-// Frontends reach the core through [Client] only, from any goroutine. The core
-// reaches storage through [Store] (reads) and [Committer] (writes), both
-// declared here. Each operation decides in memory, under the lock of the queues
-// that it touches, appends its edits to the open [Change] of the sequencer, and
-// answers when that Change is durable.
+// An operation updates memory under its queue's lock, appends edits to the open commit batch, and responds
+// once that batch is durable. Read these files in order:
 //
-// # Topics
+//   - publish.go validates and encodes a message and adds it to the batch.
+//   - commit_sequencer.go commits the batch as one [change.Change].
+//   - queue.go makes the message visible and wakes receivers (onDurable). It also lists a queue's components.
+//   - receive.go leases the message to a consumer.
+//   - settle.go deletes, requeues or dead-letters it.
 //
-// A publish to a topic finds the queues whose bindings match, in a tree in
-// memory (package match), and puts a copy of each message into each of them, in
-// one Change: after a crash all have their copies or none has. A large body that
-// goes into many queues is stored once, see body.go. Bindings and
-// retained values are node-wide records; the bindings are read in the background
-// after the open. Queues of KindMemory are never stored: their messages lie in a
-// window without bounds of its own, their edits are left out of Changes, and a
-// Change that would be empty is not committed at all.
+// A topic publish (topic.go) copies the message to every bound queue in one Change. Memory queues follow the
+// same path but produce no edits.
+//
+// # Terms
+//
+//   - A lane is an ordered sequence of messages in a queue. There is one per message group or priority, one
+//     for delayed messages, and the tail lane for the rest. The ring serves ready lanes round-robin.
+//   - A window is the part of a lane that is cached in memory. The rest is read in pages.
+//   - A lease tracks a received message. A timed lease ends with its visibility timeout and a session lease
+//     with its [Owner]. The message is then returned, meaning ready for redelivery.
+//   - A delivery record ([MessageState]) is the stored form of a lease. A spilled lease exists only in that
+//     form.
+//   - An incarnation ([QID]) is a queue's key space. A purge starts a new one, and the reaper deletes the
+//     old.
 //
 // # Lock order
 //
-// Engine.loading, then queue.mu (several queues: by rising [QID]), then one of
-// Engine.tableMu, Owner.mu and sequencer.mu, none of which is held while another
-// lock is taken, but for moveTable.mu, bindingTable.mu and Consumer.mu, which are the last
-// of all. The callbacks of a commit run without the sequencer's lock. No
-// lock is held over IO, but for the rare point reads that a decision depends on
-// (deduplication, proof of life on delete, the first load of a queue).
+// Engine.loadMu comes first, then queue.mu (several queues in ID order), then one of catalog.mu, Owner.mu and
+// sequencer.mu. moveTable.mu, bindingTable.mu and Consumer.mu come last. Commit callbacks run without
+// sequencer.mu. Page reads release queue.mu; queue loading and rare point reads, such as for deduplication,
+// do not.
 //
 // # Invariants
 //
-//   - Acknowledge and show to receivers only what is durable. Storage shows a
-//     batch to its readers before the fsync; the durable tail kept here decides
-//     what a receive may see.
-//   - The stored cursor of a lane never passes a message that has neither a
-//     state record in this or an earlier Change nor a durable delete.
-//   - An entry leaves memory only in the durable callback of its delete.
-//   - A state record is deleted by SINGLEDEL only if this process made its one
-//     and only SET and none existed before.
-//   - The count of an epoch of shared bodies is, in each Change, the number of
-//     stored records that refer to it, those of removed queues too. An epoch is
-//     removed only after its count is durably 0 and it takes no more bodies.
-//   - A receive never scans: ready, due and group order are indexed, and a selector
-//     judges each message once, however many receives have it.
+//   - Only durable data is delivered or, without AsyncCommit, acknowledged. Storage exposes writes before
+//     fsync, so reads stop at laneSet.durableTail.
+//   - A lane's stored cursor passes a message only if the same or an earlier Change records or deletes it.
+//   - The lease of a deleted message stays in memory until the deletion is durable.
+//   - SingleDelete is used only for a delivery record written exactly once, by this process.
+//   - In every Change, a body segment's count equals the stored records that reference it, including those of
+//     deleted queues. The segment is removed only when it is closed and its count is durably zero.
+//   - A receive never scans: ready messages are indexed, and a selector evaluates each message once.
 //   - A failed commit is never rolled back: the engine stops.
 package core

@@ -19,31 +19,27 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// Options says what an Engine stands on.
+// Options configures an Engine.
 type Options struct {
 	Store     Store
 	Committer Committer
 	Boot      Boot
-	Logger    *slog.Logger // nil: slog.Default
-	// WindowBytes bounds the messages that all queues keep in memory ahead of
-	// their consumers; 0: 64 MiB.
+	Logger    *slog.Logger // defaults to slog.Default()
+	// WindowBytes limits the total size of the messages that queues cache in memory. The default is 64 MiB.
 	WindowBytes int64
-	// AllowDeadLetter tells whether a queue of that configuration lets the queue
-	// called source name it as its dead-letter queue; nil: every queue does. It is
-	// called without locks of queues, and must not call the engine.
+	// AllowDeadLetter reports whether source may use a queue with the given configuration as its dead-letter
+	// queue; nil allows all. It runs without queue locks and must not call the engine.
 	AllowDeadLetter func(deadLetter *QueueConfig, source string) bool
-	// Access says who may do what at this moment; nil, or a nil answer: everybody may do
-	// everything. It must be cheap.
+	// Access returns the current ACL and must be cheap. A nil function or result allows everything.
 	Access func() *access.Policy
-	// LeaseValid tells whether the node is the primary at this moment; nil: always. It is
-	// asked before each answer that no commit stands behind, so that nobody is told
-	// what another primary has changed since. It must be cheap.
+	// LeaseValid reports whether this node is still the primary; nil means always. It is checked before every
+	// response that involves no commit, to prevent stale reads after a failover, and must be cheap.
 	LeaseValid func() bool
-	// AsyncCommit answers what clients write when it is decided, and not when it is committed:
-	// it may be lost all the same. What they read is always committed.
+	// AsyncCommit acknowledges writes before they are durable; a crash can lose them. Reads see only durable
+	// data.
 	AsyncCommit bool
-	// CommitDelay is how long a commit may wait for more to share it while many clients are
-	// at work. It is worth it where commits cost much, as in a cluster; 0: none waits.
+	// CommitDelay is how long a batch may wait for more operations under load. It helps when commits are
+	// expensive, as in a cluster.
 	CommitDelay time.Duration
 	// Interceptors run in order on every message that a client publishes.
 	Interceptors []Interceptor
@@ -53,24 +49,23 @@ type Options struct {
 	ReservedQueuePrefixes []string
 }
 
-// defaultWindowBytes is Options.WindowBytes when it is not given.
+// defaultWindowBytes is the default for Options.WindowBytes.
 const defaultWindowBytes = 64 << 20
 
 // receiptKeyRecord is the name of the record that holds the receipt key.
 const receiptKeyRecord = "receipt-key"
 
-// uncleanRecord is the name of the record that holds the last term that did not
-// end in order.
+// uncleanRecord names the record that holds the last term that ended in a crash.
 const uncleanRecord = "unclean-term"
 
-// Engine is one node's queue core. Open makes it, Client is the way in.
+// Engine manages the queues and topics of one node. Create it with Open and use it through a Client.
 type Engine struct {
 	store           Store
 	boot            Boot
 	clock           *clock.Clock
 	seq             *sequencer
 	receipts        message.ReceiptKey
-	uncleanTerm     uint32 // the last term that ended by a crash
+	uncleanTerm     uint32 // last term that ended in a crash
 	refused         [refusedReasons]atomic.Int64
 	allowDeadLetter func(deadLetter *QueueConfig, source string) bool
 
@@ -82,7 +77,7 @@ type Engine struct {
 	access      func() *access.Policy
 	blockReason atomic.Pointer[error]
 
-	loadMu sync.Mutex // one load at a time
+	loadMu sync.Mutex // serializes loading and creating queues
 
 	life     *lifecycle
 	queues   catalog
@@ -95,8 +90,7 @@ type Engine struct {
 	retained retainedStore
 }
 
-// Open starts the core of one node. It reads no queue: each loads when it is
-// first touched.
+// Open starts an engine. Queues are loaded lazily on first use.
 func Open(o Options) (*Engine, error) {
 	log := cmp.Or(o.Logger, slog.Default())
 	e := &Engine{
@@ -121,33 +115,32 @@ func Open(o Options) (*Engine, error) {
 	return e, nil
 }
 
-// start reads the node-wide records.
+// start loads node-wide state and starts the background work.
 func (e *Engine) start() error {
 	if err := e.loadReceiptKey(); err != nil {
-		return fmt.Errorf("receipt key: %w", err)
+		return fmt.Errorf("load receipt key: %w", err)
 	}
 	if err := e.loadUnclean(); err != nil {
-		return fmt.Errorf("unclean term: %w", err)
+		return fmt.Errorf("load crash marker: %w", err)
 	}
 	if err := e.dedup.start(); err != nil {
-		return fmt.Errorf("deduplication: %w", err)
+		return fmt.Errorf("load deduplication index: %w", err)
 	}
 	if err := e.bodies.load(e.store); err != nil {
-		return fmt.Errorf("shared bodies: %w", err)
+		return fmt.Errorf("load shared bodies: %w", err)
 	}
 	if err := e.reaper.start(); err != nil {
-		return fmt.Errorf("reaper: %w", err)
+		return fmt.Errorf("load pending deletions: %w", err)
 	}
 	if err := e.loadMoves(); err != nil {
-		return fmt.Errorf("move tasks: %w", err)
+		return fmt.Errorf("load move tasks: %w", err)
 	}
 	e.bindings.start(e.store, e.life)
 	e.life.background(e.sweep)
 	return nil
 }
 
-// loadReceiptKey reads the secret of the receipts, or makes it at the first
-// start of a store.
+// loadReceiptKey reads the key that authenticates receipts, generating it for a new store.
 func (e *Engine) loadReceiptKey() error {
 	b, err := e.store.Record(receiptKeyRecord)
 	if err != nil {
@@ -174,9 +167,8 @@ func (e *Engine) loadReceiptKey() error {
 	return nil
 }
 
-// loadUnclean finds out which was the last term that ended by a crash. It is
-// stored, since what sessions were given in it is in doubt until it is received
-// again, through any number of orderly stops.
+// loadUnclean determines the last term that ended in a crash. The term is stored because its messages must be
+// flagged as possibly redelivered even after later clean restarts.
 func (e *Engine) loadUnclean() error {
 	b, err := e.store.Record(uncleanRecord)
 	if err != nil {
@@ -192,15 +184,15 @@ func (e *Engine) loadUnclean() error {
 		return nil
 	}
 	e.uncleanTerm = e.boot.Term - 1
-	// Nobody waits for it: if it is lost, so is the orderly stop.
+	// No need to wait: only a crash can lose this write, and the next start then records a later term.
 	_, err = e.seq.write(change.Edit{Kind: change.EditPutRecord, Key: []byte(uncleanRecord), Value: binary.BigEndian.AppendUint32([]byte{1}, e.uncleanTerm)})
 	return err
 }
 
-// Client returns the door of one principal.
+// Client returns a client that acts as p.
 func (e *Engine) Client(p Principal) *Client { return &Client{engine: e, principal: p} }
 
-// Now is the core's clock: milliseconds since the epoch. It never goes back.
+// Now returns the engine's time in Unix milliseconds. It never goes backward.
 func (e *Engine) Now() int64 { return e.clock.Now() }
 
 // LastSeq returns a sequence number that separates the messages already published to a queue, which have at
@@ -210,8 +202,7 @@ func (c *Client) LastSeq(queue string) Seq { return c.engine.seq.lastSeq() }
 // LastSeq returns the newest sequence that a message has.
 func (e *Engine) LastSeq() Seq { return e.seq.lastSeq() }
 
-// BlockProducers makes every publish fail with an error that wraps reason; nil
-// lets them go on. Consumers are not held.
+// BlockProducers makes every publish fail with reason, until it is called with nil. Consumers are unaffected.
 func (e *Engine) BlockProducers(reason error) {
 	if reason == nil {
 		e.blockReason.Store(nil)
@@ -227,20 +218,19 @@ func (e *Engine) producersBlocked() error {
 	return nil
 }
 
-// Drain makes parked receives answer empty at once; later ones do not wait, and
-// sessions are given nothing: what one that ends hands back would go round those that
-// are still to end. It may be called more than once.
+// Drain ends all long polls and stops later ones from waiting. Sessions get no more messages, so that those
+// released by a closing session are not redelivered to others that are about to close. Drain is idempotent.
 func (e *Engine) Drain() { e.life.drain() }
 
-// Failed is closed when a commit has failed; Err then says why. The node must
-// stop: what became of the last Changes is unknown.
+// Failed returns a channel that is closed when a commit fails. The node must then stop, because the outcome
+// of the last changes is unknown.
 func (e *Engine) Failed() <-chan struct{} { return e.life.failed }
 
-// Err returns why the engine has stopped by itself, nil if it has not.
+// Err returns the commit error that stopped the engine, or nil.
 func (e *Engine) Err() error { return e.life.err() }
 
-// Close commits what has been accepted and ends all work. Operations that come
-// later answer ErrStopped. The Store may be closed afterwards.
+// Close commits accepted operations and stops all work, after which the Store may be closed. Later operations
+// return ErrStopped.
 func (e *Engine) Close() error {
 	e.Drain()
 	if !e.life.close() {
@@ -248,7 +238,7 @@ func (e *Engine) Close() error {
 	}
 	e.stopTimers()
 	if c := e.seq.barrier(); c != nil && e.Err() == nil {
-		_ = c.wait() // its callers are told
+		_ = c.wait() // reported by Err below
 	}
 	e.seq.close()
 	e.life.work.Wait()
@@ -267,7 +257,7 @@ func (e *Engine) stopTimers() {
 			q.timer.Stop()
 		}
 		if !q.deleted && !q.evicted {
-			q.journal.flushDeferred(q.engine.seq, math.MaxInt64) // an orderly stop forgets no receive
+			q.journal.flushDeferred(q.engine.seq, math.MaxInt64) // a clean shutdown records every delivery
 		}
 		q.mu.Unlock()
 	}
@@ -278,7 +268,7 @@ func (c *Client) AppendHandle(dst []byte, r Receipt) []byte {
 	return c.engine.receipts.AppendHandle(dst, r)
 }
 
-// awaitAck waits until a client may be told of what it wrote.
+// awaitAck waits until a write may be acknowledged to the client.
 func (e *Engine) awaitAck(ctx context.Context, c *commit) error {
 	if e.seq.asyncCommit {
 		return e.life.checkServing()

@@ -1,7 +1,6 @@
 package core
 
-// minHeap is a heap whose first element is before all others, by the order that push and
-// pop are given.
+// minHeap is a binary min-heap. All calls to push and pop must pass the same ordering.
 type minHeap[T any] []T
 
 func (h *minHeap[T]) push(x T, before func(a, b T) bool) {

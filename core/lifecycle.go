@@ -73,7 +73,8 @@ func isClosed(ch <-chan struct{}) bool {
 
 func (lc *lifecycle) isDraining() bool { return isClosed(lc.draining) }
 
-// fail stops the engine and returns what every caller is answered.
+// fail stops the engine and returns the error to report to clients. The first call passes that error to
+// abort.
 func (lc *lifecycle) fail(err error, abort func(error)) error {
 	lc.failOnce.Do(func() {
 		if !errors.Is(err, ErrStopped) {
@@ -81,9 +82,9 @@ func (lc *lifecycle) fail(err error, abort func(error)) error {
 		}
 		lc.failure = err
 		if errors.Is(err, ErrNotPrimary) {
-			lc.log.Warn("this node serves nobody any more: another one may be the primary", "error", err)
+			lc.log.Warn("lost primary role; no longer serving clients", "error", err)
 		} else {
-			lc.log.Error("commit failed: the node stops", "error", err)
+			lc.log.Error("commit failed; stopping node", "error", err)
 		}
 		abort(err)
 		close(lc.failed)
@@ -92,8 +93,7 @@ func (lc *lifecycle) fail(err error, abort func(error)) error {
 	return lc.failure
 }
 
-// checkServing tells why nothing is answered any more, if so: the node has failed, was
-// closed, or is not the primary.
+// checkServing returns an error if the engine has failed or is closed, or if the node is not the primary.
 func (lc *lifecycle) checkServing() error {
 	if !lc.down.Load() {
 		if lc.leaseValid != nil && !lc.leaseValid() {
@@ -107,19 +107,17 @@ func (lc *lifecycle) checkServing() error {
 	return ErrStopped
 }
 
-// logError logs an error of work that nobody waits for. That the node stops is
-// none.
+// logError logs a failure of background work, unless shutdown caused it.
 func (lc *lifecycle) logError(what string, err error, args ...any) {
 	if !errors.Is(err, ErrStopped) {
 		lc.log.Error(what, append(args, "error", err)...)
 	}
 }
 
-// stopped tells whether nothing more can be decided.
+// stopped reports whether the engine has failed or is closing.
 func (lc *lifecycle) stopped() bool { return isClosed(lc.failed) || isClosed(lc.closing) }
 
-// background runs f in a goroutine that Close waits for. After Close it does
-// nothing.
+// background runs f in a goroutine that Engine.Close waits for. After close it does nothing.
 func (lc *lifecycle) background(f func()) {
 	lc.workMu.Lock()
 	defer lc.workMu.Unlock()
@@ -129,7 +127,7 @@ func (lc *lifecycle) background(f func()) {
 	lc.work.Go(f)
 }
 
-// Err returns why the engine has stopped by itself, nil if it has not.
+// err returns the error that stopped the engine, or nil.
 func (lc *lifecycle) err() error {
 	select {
 	case <-lc.failed:

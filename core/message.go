@@ -7,37 +7,36 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// Bounds of a message.
+// Message and queue limits.
 const (
-	MaxBodyBytes      = 16 << 20              // bytes; frontends have lower limits of their own
-	MaxAttributes     = message.MaxAttributes // attributes a message
-	MaxAttributeBytes = 1 << 20               // bytes of names, types and values, all attributes of a message
-	MaxQueueNameBytes = 256                   // bytes of UTF-8
-	MaxConfigBytes    = 64 << 10              // bytes of names and values, all attributes and tags of a queue
-	MaxGroupBytes     = 256                   // bytes of a message group, deduplication id, content type or traceparent
-	MaxPriority       = message.MaxPriority   // 0 lowest, 9 highest, 4 the default of JMS
-	MaxInFlight       = 120_000               // leases a queue
+	MaxBodyBytes      = 16 << 20              // frontends may set lower limits
+	MaxAttributes     = message.MaxAttributes // per message
+	MaxAttributeBytes = 1 << 20               // total size of a message's attribute names, types and values
+	MaxQueueNameBytes = 256                   // names must be valid UTF-8
+	MaxConfigBytes    = 64 << 10              // total size of a queue's attributes and tags
+	MaxGroupBytes     = 256                   // also limits deduplication ID, content type and traceparent
+	MaxPriority       = message.MaxPriority   // highest priority; the lowest is 0 and the JMS default is 4
+	MaxInFlight       = 120_000               // in-flight messages per queue
 	MaxVisibility     = 12 * time.Hour
 	DefaultRetention  = 4 * 24 * time.Hour
 	dedupWindow       = 5 * time.Minute
 	MaxDelay          = 365 * 24 * time.Hour
 )
 
-// Published tells what became of a message that was sent.
+// Published is the result of publishing one message.
 type Published struct {
 	ID        MessageID
 	Seq       Seq
-	Duplicate bool // ID and Seq are those of the first send; nothing was stored
+	Duplicate bool // nothing was stored; ID and Seq identify the original message
 }
 
-// Delivery is a message under lease. Its byte slices are views of immutable
-// buffers: the receiver may keep them, and never writes to them.
+// Delivery is a leased message. Its byte slices may be retained but must not be modified.
 type Delivery struct {
 	Stored
 	State        MessageState
 	Receipt      Receipt
-	Redelivered  bool // it was, or after a crash may have been, delivered before
-	FirstOfGroup bool // the first of its group that the Consumer was given since it has that
+	Redelivered  bool // delivered before, or possibly delivered before a crash
+	FirstOfGroup bool // this delivery assigned the message's group to the Consumer
 }
 
 // Message types, documented in package message.

@@ -10,32 +10,29 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// moveTable holds the move tasks of a node, those that have ended too. Its lock
-// is taken last of all, under that of a queue or of the sequencer.
+// moveTable holds the active and recently finished move tasks. Its mutex is last in the lock order.
 type moveTable struct {
 	mu       sync.Mutex
 	bySource map[QID][]*moveTask // by Queue.ID, oldest first
 	active   int
 }
 
-// MoveOptions says what a move task is to do; see MoveTask.
+// MoveOptions configures a move task. See MoveTask for the fields.
 type MoveOptions struct {
 	Source      string
 	Destination string
 	Rate        int // 0 to MaxMoveRate
-	// SkipUnroutable lets messages stay that have no queue to go back to; else the first of
-	// them ends the task. It is for moves without a destination.
+	// SkipUnroutable skips messages that cannot return to their original queue, instead of failing the task.
+	// It applies only if Destination is empty.
 	SkipUnroutable bool
 }
 
-// StartMove starts a task that moves what is ready in a queue now, the oldest
-// first: to the destination, or each message back to the queue that it was
-// dead-lettered from. A moved message counts as new: it has a new id and enqueue
-// time, and has never been received. What is in flight or delayed is left, and,
-// on FIFO queues, what lies behind it in its group. The task survives restarts.
+// StartMove starts a task that moves the currently ready messages, oldest first, to the destination or back
+// to the queues they were dead-lettered from. A moved message gets a new ID and enqueue time and a receive
+// count of zero. In-flight and delayed messages stay, as do later messages of their FIFO groups.
 //
-// It answers when the task is durable. Errors are ErrNoQueue for the source,
-// ErrMoveTarget for the destination, ErrMoveActive and ErrTooManyMoves.
+// StartMove returns once the task is durable; it survives restarts. Errors include ErrNoQueue (for the
+// source), ErrMoveTarget, ErrMoveActive and ErrTooManyMoves.
 func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error) {
 	e := c.engine
 	if o.Rate < 0 || o.Rate > MaxMoveRate {
@@ -49,7 +46,7 @@ func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error)
 			return MoveTask{}, err
 		}
 	}
-	var started MoveTask // before the task changes
+	var started MoveTask // copied before the mover can modify the task
 	var done *commit
 	err := e.withQueue(o.Source, func(q *queue) error {
 		if q.memory != nil {
@@ -68,8 +65,7 @@ func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error)
 	return started, wait(ctx, done)
 }
 
-// checkMoveTarget refuses a destination that is not there, is the source itself,
-// or is not FIFO as the source is.
+// checkMoveTarget checks that the destination exists, differs from the source and has a compatible kind.
 func (e *Engine) checkMoveTarget(source, name string) error {
 	from, err := e.queue(source)
 	if err != nil {
@@ -94,13 +90,12 @@ func (e *Engine) checkMoveTarget(source, name string) error {
 	return nil
 }
 
-// sameOrder tells whether messages of one queue may go to the other: a FIFO queue
-// needs groups, and keeps the order that others do not have.
+// sameOrder reports whether both queues are FIFO or neither is. Moves cannot mix the two.
 func sameOrder(a, b *queue) bool {
 	return (a.config().Kind == KindFIFO) == (b.config().Kind == KindFIFO)
 }
 
-// startMoveLocked makes the task's record. q.mu is held.
+// startMoveLocked registers and stores a new task.
 func (q *queue) startMoveLocked(o MoveOptions) (*moveTask, *commit, error) {
 	e := q.engine
 	delayed, err := q.countDelayedLocked()
@@ -130,9 +125,8 @@ func (q *queue) startMoveLocked(o MoveOptions) (*moveTask, *commit, error) {
 	return t, batch.done, nil
 }
 
-// CancelMove asks a running task to stop, and returns how many messages it has
-// moved so far; what is being moved may be added. ErrNoMove says that no task of
-// that id runs.
+// CancelMove asks a task to stop and returns the number of messages moved so far; a batch in progress may add
+// to that. It returns ErrNoMove if the task is not running.
 func (c *Client) CancelMove(ctx context.Context, source string, id Seq) (int64, error) {
 	e := c.engine
 	if err := c.authorize(access.Manage, source); err != nil {
@@ -172,8 +166,7 @@ func (c *Client) CancelMove(ctx context.Context, source string, id Seq) (int64, 
 	return moved, wait(ctx, done)
 }
 
-// MoveTasks returns the tasks of a source, newest first: up to most of the last
-// MoveTasksKept. What they show is durable.
+// MoveTasks returns the durable state of up to limit recent tasks of a source queue, newest first.
 func (c *Client) MoveTasks(ctx context.Context, source string, limit int) ([]MoveTask, error) {
 	if err := c.authorize(0, source); err != nil {
 		return nil, err

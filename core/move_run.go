@@ -10,48 +10,44 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// Bounds of a move task at work.
+// Limits of a running move task.
 const (
-	moveBatch       = 256     // messages in one Change
-	moveBatchBytes  = 1 << 20 // counted bytes in one Change, but for the last message
-	maxMoveTargets  = 16      // queues that one Change moves messages to
+	moveBatch       = 256     // messages per step
+	moveBatchBytes  = 1 << 20 // bytes per step; the last message may exceed it
+	maxMoveTargets  = 16      // destination queues per step
 	moveTick        = 100 * time.Millisecond
-	moveBlockedPoll = time.Second // between two looks whether producers are still held
-	// unroutableHideTime is how long a message is hidden that stays, for the task to reach what
-	// is behind it.
+	moveBlockedPoll = time.Second // polling interval while producers are blocked
+	// unroutableHideTime is how long a skipped message is hidden so that the task can reach later ones.
 	unroutableHideTime = 30 * time.Second
-	maxUnroutable      = 10_000 // in such a time, since each takes memory: the next one ends the task
+	maxUnroutable      = 10_000 // skips per unroutableHideTime before the task fails; bounds memory
 )
 
-// mover is a move task at work, in a goroutine of its own.
+// mover executes one move task in its own goroutine.
 type mover struct {
 	*moveTask
 	engine *Engine
-	// targets name the queues that a Change may move messages to: the
-	// destination, or the queues that messages came from, as they were met.
+	// targets lists the destination queues seen most recently. Each step locks all of them.
 	targets         []string
-	missing         string // a queue that messages came from, and that is not there to take them back
-	unroutable      int    // that were hidden since unroutableSince
+	missing         string // latest original queue found to be missing or incompatible
+	unroutable      int    // messages skipped since unroutableSince
 	unroutableSince int64
-	hidden          map[Seq]int64 // strays, and until when they are
-	flushed         bool          // nothing was found, and what was being committed then is durable
+	hidden          map[Seq]int64 // when each skipped message becomes visible again
+	flushed         bool          // the source was empty, and pending commits have completed since
 }
 
-// moveStep says what a step of a task came to.
+// moveStep is the result of one step of a task.
 type moveStep struct {
-	done    *commit // of what it decided, nil if that is nothing
+	done    *commit // nil if the step wrote nothing
 	taken   int
-	end     bool // the task ends by state and failure
+	end     bool // the task ends with the state and failure below
 	state   MoveState
 	failure MoveFailure
 }
 
 func moveEnds(s MoveState, f MoveFailure) moveStep { return moveStep{end: true, state: s, failure: f} }
 
-// runMove works on a task until it has ended or the engine stops: then the next
-// process goes on. Each step is one Change, which holds the moved messages, in
-// both queues, and the count of them. A task waits for nothing but its commits,
-// its rate, and producers that are held.
+// runMove runs a task until it ends or the engine stops; a restart resumes it. Each step atomically updates
+// the source, the destinations and the task's counters.
 func (e *Engine) runMove(t *moveTask) {
 	r := &mover{moveTask: t, engine: e, hidden: map[Seq]int64{}}
 	for r.shouldContinue() {
@@ -75,7 +71,7 @@ func (e *Engine) runMove(t *moveTask) {
 	}
 }
 
-// batch is how many messages the next Change takes: at a rate, those of a tick.
+// batch returns the number of messages per step, which is one tick's worth if the task is rate limited.
 func (r *mover) batch() int {
 	if r.Rate == 0 {
 		return moveBatch
@@ -83,8 +79,7 @@ func (r *mover) batch() int {
 	return max(1, r.Rate*int(moveTick/time.Millisecond)/1000)
 }
 
-// shouldContinue tells whether there is more to do. A cancellation ends the task here, and
-// so does its age.
+// shouldContinue reports whether to run another step. It finishes a task that was canceled or has timed out.
 func (r *mover) shouldContinue() bool {
 	if r.engine.life.stopped() {
 		return false
@@ -102,8 +97,7 @@ func (r *mover) shouldContinue() bool {
 	return true
 }
 
-// finish stores how the task has ended. A task that is being cancelled ends as
-// cancelled, whatever it came to meanwhile.
+// finish stores the final state of the task. A pending cancellation overrides s and f.
 func (r *mover) finish(s MoveState, f MoveFailure) {
 	r.releaseUnroutable()
 	e := r.engine
@@ -121,7 +115,7 @@ func (r *mover) finish(s MoveState, f MoveFailure) {
 	})
 }
 
-// step finds out where the next message goes, and moves a batch.
+// step resolves the destination of the next message and moves a batch.
 func (r *mover) step(limit int) moveStep {
 	e := r.engine
 	q, name, s := r.peek()
@@ -140,15 +134,14 @@ func (r *mover) step(limit int) moveStep {
 	s, dead := r.move(q, dlq, min(int64(limit), r.left()))
 	if len(dead) > 0 {
 		if err := e.deadLetter(q, dlq, dead); err != nil {
-			e.life.logError("move task", err, "queue", q.name)
+			e.life.logError("move task failed to dead-letter expired messages", err, "queue", q.name)
 		}
 	}
 	return s
 }
 
-// peek finds the next message, reading pages until there is one, and names the
-// queue that it goes to: "" when it has expired, or stays. No queue is returned when the
-// task is to look again.
+// peek finds the next message, reading pages as needed, and returns its destination, or "" if it is expired
+// or unroutable. If source is nil and the task has not ended, the caller retries.
 func (r *mover) peek() (source *queue, to string, s moveStep) {
 	e := r.engine
 	err := e.withQueue(r.Source, func(q *queue) error {
@@ -161,7 +154,7 @@ func (r *mover) peek() (source *queue, to string, s moveStep) {
 				return nil
 			}
 			now := e.clock.Now()
-			c, f := q.dispatch.nextInOrder(now, nil, quota{}) // the same again in move
+			c, f := q.dispatch.nextInOrder(now, nil, quota{}) // move will find the same message
 			switch f {
 			case foundNone:
 				return nil
@@ -181,7 +174,7 @@ func (r *mover) peek() (source *queue, to string, s moveStep) {
 	})
 	switch {
 	case errors.Is(err, ErrNoQueue):
-		s = moveEnds(MoveCompleted, MoveFailureNone) // its record has gone with the queue
+		s = moveEnds(MoveCompleted, MoveFailureNone) // the task was deleted with its queue
 	case err != nil:
 		s = r.unreadable(r.Source, err)
 	case source != nil || s.end:
@@ -189,14 +182,14 @@ func (r *mover) peek() (source *queue, to string, s moveStep) {
 	case r.flushed:
 		s = moveEnds(MoveCompleted, MoveFailureNone)
 	default:
-		// What is being committed may be about to free a group.
+		// A pending commit may unblock a FIFO group.
 		e.seq.flush()
 		r.flushed = true
 	}
 	return source, to, s
 }
 
-// target names the queue that a message goes to.
+// target returns the name of a message's destination queue.
 func (r *mover) target(rec []byte) (string, moveStep, error) {
 	if r.Destination != "" {
 		return r.Destination, moveStep{}, nil
@@ -211,18 +204,16 @@ func (r *mover) target(rec []byte) (string, moveStep, error) {
 	return s.DeadLetter.Source, moveStep{}, nil
 }
 
-// unreadable ends the task by an error of storage. That the engine stops is none:
-// the next process goes on.
+// unreadable fails the task after a storage error. On shutdown it leaves the task to resume after restart.
 func (r *mover) unreadable(queue string, err error) moveStep {
 	if errors.Is(err, ErrStopped) {
 		return moveStep{}
 	}
-	r.engine.life.logError("move task", err, "queue", queue)
+	r.engine.life.logError("move task failed to read queue", err, "queue", queue)
 	return moveEnds(MoveFailed, MoveFailureUnreadable)
 }
 
-// addTarget adds the queue of that name to the targets, instead of the oldest
-// when there are too many.
+// addTarget validates the named queue and adds it to targets, evicting the oldest entry if necessary.
 func (r *mover) addTarget(source *queue, name string) moveStep {
 	to, err := r.engine.queue(name)
 	switch {
@@ -245,29 +236,28 @@ func (r *mover) addTarget(source *queue, name string) moveStep {
 	return moveStep{}
 }
 
-// moveTarget is a target within a Change, with what is to go there.
+// moveTarget counts the messages headed for one queue in the current step.
 type moveTarget struct {
 	q     *queue
 	n     int64
 	bytes int64
 }
 
-// hasCapacity tells whether a queue has room for another message of that size.
+// hasCapacity reports whether the queue accepts another message of the given size.
 func (t *moveTarget) hasCapacity(source *queue, size int64) bool {
 	return t.q == source || t.q.rec.Config.Overflow != OverflowReject || !t.q.wouldExceedLocked(t.n+1, t.bytes+size)
 }
 
-// movePick is a message that is taken.
+// movePick is a message taken from the source queue.
 type movePick struct {
 	index  int32
 	stored Stored
 	size   int64
-	to     *queue // nil: it has expired, and is dropped
+	to     *queue // nil if the message has expired and is dropped
 }
 
-// move takes up to most messages and moves them as one Change, under the
-// locks of source and targets, by rising ids. What has expired is dropped or, with
-// dlq, set aside, and returned.
+// move locks the source and targets in ID order and atomically moves up to limit messages. Expired messages
+// are dropped or, if dlq is set, returned for the caller to dead-letter.
 func (r *mover) move(q, dlq *queue, limit int64) (moveStep, []Seq) {
 	locked := []*queue{q}
 	for _, name := range r.targets {
@@ -282,7 +272,7 @@ func (r *mover) move(q, dlq *queue, limit int64) (moveStep, []Seq) {
 		defer l.mu.Unlock()
 	}
 	if q.usableLocked() != nil || q.journal.qid != r.incarnation {
-		return moveStep{}, nil // look again
+		return moveStep{}, nil // retry
 	}
 	targets := make(map[string]*moveTarget, len(locked))
 	for _, to := range locked {
@@ -299,18 +289,18 @@ func (r *mover) move(q, dlq *queue, limit int64) (moveStep, []Seq) {
 		if failure != MoveFailureNone {
 			return moveEnds(MoveFailed, failure), nil
 		}
-		return moveStep{}, nil // look again: the next page, or another target
+		return moveStep{}, nil // retry after reading a page or adding a target
 	}
 	done, err := r.write(q, picks, records, len(dead))
 	if err != nil {
-		return moveStep{}, nil // the engine stops
+		return moveStep{}, nil // the engine is stopping
 	}
-	q.armLocked() // for what was hidden
+	q.armLocked() // skipped messages have new deadlines
 	return moveStep{done: done, taken: len(picks)}, dead
 }
 
-// takeLocked takes messages as a receive would find them. It stops at one whose
-// queue is not among the targets, is full, or that cannot be read.
+// takeLocked takes messages in delivery order. It stops at one that is unreadable, or whose destination is
+// full or not in targets.
 func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired bool, limit int64) (picks []movePick, records []pick, dead []Seq, f MoveFailure) {
 	now := r.engine.clock.Now()
 	size := int64(0)
@@ -339,7 +329,7 @@ func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired
 			if to == nil && r.canSkip() && (name == "" || name == r.missing) {
 				size += p.size
 				if now-r.unroutableSince >= unroutableHideTime.Milliseconds() {
-					r.unroutable, r.unroutableSince = 0, now // those before are ready again
+					r.unroutable, r.unroutableSince = 0, now // earlier skipped messages are visible again
 					maps.DeleteFunc(r.hidden, func(_ Seq, until int64) bool { return until <= now })
 				}
 				record, seq := q.hideUnroutableLocked(&c, now)
@@ -369,11 +359,10 @@ func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired
 	return picks, records, dead, MoveFailureNone
 }
 
-// canSkip tells whether a message that has no queue to go back to stays.
+// canSkip reports whether another unroutable message may be skipped.
 func (r *mover) canSkip() bool { return r.SkipUnroutable && r.unroutable < maxUnroutable }
 
-// hideUnroutableLocked has a message that stays be ready again later, at its old place. Until then a
-// FIFO queue holds what is behind it in its group.
+// hideUnroutableLocked hides a skipped message for unroutableHideTime, during which it blocks its FIFO group.
 func (q *queue) hideUnroutableLocked(c *candidate, now int64) (pick, Seq) {
 	i := q.takeLocked(c)
 	le := &q.leases.slab[i]
@@ -385,12 +374,12 @@ func (q *queue) hideUnroutableLocked(c *candidate, now int64) (pick, Seq) {
 	return pick{index: i, state: le.stateAt(until)}, le.seq
 }
 
-// releaseUnroutable has what the task has hidden be ready again, since it is about to end.
+// releaseUnroutable makes the skipped messages visible again when the task ends.
 func (r *mover) releaseUnroutable() {
 	if len(r.hidden) == 0 {
 		return
 	}
-	_ = r.engine.withQueue(r.Source, func(q *queue) error { // without it they come back in their time
+	_ = r.engine.withQueue(r.Source, func(q *queue) error { // on failure, they reappear at their deadline
 		if q.usableLocked() != nil || q.journal.qid != r.incarnation {
 			return nil
 		}
@@ -400,8 +389,7 @@ func (r *mover) releaseUnroutable() {
 	})
 }
 
-// write appends what was taken to the open Change: each message leaves the source
-// and enters its target, and the task counts it.
+// write appends the moves and the task's updated counters to the open batch.
 func (r *mover) write(q *queue, picks []movePick, records []pick, dead int) (*commit, error) {
 	e := r.engine
 	batch, err := e.seq.begin()

@@ -10,85 +10,83 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// MoveState says where a move task stands. The numbers are stored.
+// MoveState is the state of a move task. The values are persisted.
 type MoveState uint8
 
-// The states of a move task.
+// Move task states. Cancellation and failure do not undo completed moves.
 const (
 	MoveRunning    MoveState = 0
-	MoveCompleted  MoveState = 1 // all that was ready when it began has been moved, or is gone
-	MoveCancelling MoveState = 2 // it stops after the Change in hand
-	MoveCancelled  MoveState = 3 // what was moved stays moved
-	MoveFailed     MoveState = 4 // MoveTask.Failure says why; what was moved stays moved
+	MoveCompleted  MoveState = 1 // no message that was ready at the start remains
+	MoveCancelling MoveState = 2 // the task stops after the current step
+	MoveCancelled  MoveState = 3
+	MoveFailed     MoveState = 4 // see MoveTask.Failure
 )
 
-// MoveFailure says why a move task has failed. The numbers are stored.
+// MoveFailure is the reason a move task failed. The values are persisted.
 type MoveFailure uint8
 
-// The failures of a move task.
+// Move task failure reasons.
 const (
 	MoveFailureNone          MoveFailure = 0
-	MoveFailureNoDestination MoveFailure = 1 // the destination, or the queue that a message came from, does not exist
+	MoveFailureNoDestination MoveFailure = 1 // the destination or a message's original queue does not exist
 	MoveFailureNoOrigin      MoveFailure = 2 // a message was not dead-lettered, and no destination was named
 	MoveFailureKind          MoveFailure = 3 // one of source and destination is FIFO, the other is not
-	MoveFailureFull          MoveFailure = 4 // the destination refuses more messages
+	MoveFailureFull          MoveFailure = 4 // the destination is full
 	MoveFailureUnreadable    MoveFailure = 5 // storage could not read a message
-	MoveFailureTime          MoveFailure = 6 // it had not ended after MaxMoveTime
+	MoveFailureTime          MoveFailure = 6 // the task exceeded MaxMoveTime
 )
 
 // MoveTask describes a task that moves messages from one queue to others.
 type MoveTask struct {
-	ID             Seq    // rises with each task of a node
-	Source         string // name of the queue that messages leave
-	Destination    string // name of the queue that they go to; empty: each to the queue that it was dead-lettered from
-	Rate           int    // messages a second; 0: no limit
+	ID             Seq    // increases with each task
+	Source         string // queue name
+	Destination    string // queue name; if empty, each message returns to the queue it was dead-lettered from
+	Rate           int    // messages per second; 0 means no limit
 	State          MoveState
 	Failure        MoveFailure
-	StartedAt      int64 // milliseconds since the epoch
-	ToMove         int64 // messages that were ready when it began: no more are taken
+	StartedAt      int64 // Unix milliseconds
+	ToMove         int64 // ready messages at the start; the task takes no more than this
 	Moved          int64
-	Expired        int64 // met past their time, and dropped or dead-lettered instead
-	SkipUnroutable bool  // messages that have no queue to go back to stay, and do not end it
+	Expired        int64 // expired messages that were dropped or dead-lettered instead of moved
+	SkipUnroutable bool  // see MoveOptions.SkipUnroutable
 }
 
-// active tells whether the task still runs, or will after a restart.
+// active reports whether the task is unfinished.
 func (s MoveState) active() bool { return s == MoveRunning || s == MoveCancelling }
 
-// left is how many messages the task may still take.
+// left returns the number of messages the task may still take.
 func (t *MoveTask) left() int64 { return t.ToMove - t.Moved - t.Expired }
 
-// Bounds of move tasks.
+// Move task limits.
 const (
-	MaxMoveRate    = 500            // messages a second that may be asked for
-	MoveTasksKept  = 10             // tasks of a source that are remembered
-	MaxMoveTasks   = 100            // active tasks of a node
-	MaxMoveTime    = 36 * time.Hour // that a task may take, restarts included
+	MaxMoveRate    = 500            // messages per second
+	MoveTasksKept  = 10             // history length per source queue
+	MaxMoveTasks   = 100            // active tasks per node
+	MaxMoveTime    = 36 * time.Hour // maximum duration of a task, across restarts
 	moveTaskPrefix = "move/"
 )
 
-// moveTask is a task as it is stored. What may change is guarded by
-// moveTable.mu.
+// moveTask is the stored form of a task. Its mutable fields are guarded by moveTable.mu.
 type moveTask struct {
 	MoveTask
 	source      QID           // Queue.ID of the source
-	incarnation QID           // of the source when it began: a purge leaves nothing to move
-	forgotten   bool          // its record is dropped: it must not be written again
-	stop        chan struct{} // closed by a cancellation
+	incarnation QID           // source incarnation at the start; a purge ends the task
+	forgotten   bool          // the record was deleted and must not be rewritten
+	stop        chan struct{} // closed on cancellation
 }
 
-// key names the task's record. Those of a source are neighbours, by age.
+// key returns the task's record name, which sorts by source and then by age.
 func (t *moveTask) key() []byte {
 	return fmt.Appendf(nil, "%s%016x/%016x", moveTaskPrefix, uint64(t.source), uint64(t.ID))
 }
 
-// The versions of a stored task. The second is of those that leave strays.
+// Record versions. Version 2 has the same layout and means that SkipUnroutable is set.
 const (
 	moveTaskVersion     = 1
 	moveTaskVersionSkip = 2
 )
 
-// append appends the stored form: version, state, failure, then numbers as
-// uvarints, then the names.
+// append encodes the version, state and failure as bytes, the numbers as uvarints, and then the queue names.
 func (t *moveTask) append(b []byte) []byte {
 	version := byte(moveTaskVersion)
 	if t.SkipUnroutable {
@@ -109,7 +107,7 @@ func decodeMoveTask(b []byte) (*moveTask, error) {
 	r := change.Reader{Rest: b}
 	v := r.Byte()
 	if v != moveTaskVersion && v != moveTaskVersionSkip {
-		return nil, fmt.Errorf("move task of version %d: %w", v, ErrCorrupt)
+		return nil, fmt.Errorf("unknown move task version %d: %w", v, ErrCorrupt)
 	}
 	t := &moveTask{stop: make(chan struct{})}
 	t.SkipUnroutable = v == moveTaskVersionSkip
@@ -124,14 +122,13 @@ func decodeMoveTask(b []byte) (*moveTask, error) {
 	return t, nil
 }
 
-// loadMoves reads the tasks of earlier processes and goes on with those that had
-// not ended.
+// loadMoves reads the stored tasks and resumes the unfinished ones.
 func (e *Engine) loadMoves() error {
 	var bad error
 	err := e.store.Records(moveTaskPrefix, "", func(_ string, value []byte) bool {
 		var t *moveTask
 		if t, bad = decodeMoveTask(value); bad == nil {
-			e.moves.addLocked(t) // nobody else knows of the table yet
+			e.moves.addLocked(t) // no lock is needed during startup
 		}
 		return bad == nil
 	})
@@ -151,7 +148,7 @@ func (e *Engine) loadMoves() error {
 	return nil
 }
 
-// addLocked adds a task behind the older ones of its source.
+// addLocked appends t to the tasks of its source.
 func (m *moveTable) addLocked(t *moveTask) {
 	if m.bySource == nil {
 		m.bySource = make(map[QID][]*moveTask)
@@ -162,7 +159,7 @@ func (m *moveTable) addLocked(t *moveTask) {
 	}
 }
 
-// beginLocked refuses a task that may not start beside the others.
+// beginLocked returns an error if the source has an active task or the node has too many.
 func (m *moveTable) beginLocked(source QID) error {
 	for _, t := range m.bySource[source] {
 		if t.State.active() {
@@ -175,7 +172,7 @@ func (m *moveTable) beginLocked(source QID) error {
 	return nil
 }
 
-// findLocked returns a task of source, nil if there is none of that id.
+// findLocked returns the task with the given source and ID, or nil.
 func (m *moveTable) findLocked(source QID, id Seq) *moveTask {
 	for _, t := range m.bySource[source] {
 		if t.ID == id {
@@ -185,8 +182,7 @@ func (m *moveTable) findLocked(source QID, id Seq) *moveTask {
 	return nil
 }
 
-// trimLocked forgets the oldest tasks of source beyond those that are kept, and
-// drops their records with batch.
+// trimLocked deletes all but the newest MoveTasksKept tasks of source.
 func (m *moveTable) trimLocked(batch *commitBatch, source QID) {
 	tasks := m.bySource[source]
 	for len(tasks) > MoveTasksKept {
@@ -197,8 +193,7 @@ func (m *moveTable) trimLocked(batch *commitBatch, source QID) {
 	m.bySource[source] = tasks
 }
 
-// forget drops all tasks of a source that is being deleted, with batch. Those that
-// run end by that.
+// forget stops and deletes all tasks of a source queue that is being deleted.
 func (m *moveTable) forget(batch *commitBatch, source QID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -213,14 +208,14 @@ func (m *moveTable) forget(batch *commitBatch, source QID) {
 	delete(m.bySource, source)
 }
 
-// stopLocked wakes the task's goroutine. It may be called more than once.
+// stopLocked signals the task's goroutine to stop. It is idempotent.
 func (t *moveTask) stopLocked() {
 	if !isClosed(t.stop) {
 		close(t.stop)
 	}
 }
 
-// list returns up to most tasks of source, newest first.
+// list returns up to limit tasks of source, newest first.
 func (m *moveTable) list(source QID, limit int) []MoveTask {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -232,8 +227,7 @@ func (m *moveTable) list(source QID, limit int) []MoveTask {
 	return out[:min(max(limit, 0), len(out))]
 }
 
-// update lets edit change t, and stores it with batch. It answers false, and stores
-// nothing, when t is forgotten or edit says so.
+// update applies edit to t and stores it. It returns false without storing if t was deleted or edit does.
 func (m *moveTable) update(batch *commitBatch, t *moveTask, edit func(t *moveTask) bool) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

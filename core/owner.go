@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// Owner owns session leases: a STOMP connection or an MQTT session. They have no
-// deadline; they end when they are settled or the owner is released.
+// Owner holds the leases of one session, such as a STOMP connection. Session leases have no deadline: they
+// end when they are settled or the owner is released.
 type Owner struct {
 	mu       sync.Mutex
 	leases   map[*queue]map[Seq]struct{}
@@ -17,8 +17,7 @@ type Owner struct {
 // NewOwner returns an owner for one session.
 func (c *Client) NewOwner() *Owner { return &Owner{leases: make(map[*queue]map[Seq]struct{})} }
 
-// lock keeps the owner from being released while it is given leases. It fails
-// when it has been.
+// lock locks the owner so that leases can be added. It returns false, unlocked, if the owner was released.
 func (o *Owner) lock() bool {
 	o.mu.Lock()
 	if o.released {
@@ -28,7 +27,7 @@ func (o *Owner) lock() bool {
 	return true
 }
 
-// add notes a lease. The owner is locked.
+// add records a lease. The caller holds o.mu.
 func (o *Owner) add(q *queue, s Seq) {
 	m := o.leases[q]
 	if m == nil {
@@ -44,7 +43,7 @@ func (o *Owner) drop(q *queue, s Seq) {
 	delete(o.leases[q], s)
 }
 
-// forget drops a memory queue that is gone before its owner.
+// forget removes a memory queue that was deleted explicitly.
 func (o *Owner) forget(q *queue) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -52,9 +51,8 @@ func (o *Owner) forget(q *queue) {
 	delete(o.leases, q)
 }
 
-// ReleaseOwner ends a session: its leases are ready again at their old places,
-// and its memory queues are gone. failed tells which of the messages that it held count
-// as failed, since it was lost with them; nil: none does.
+// ReleaseOwner ends a session: it requeues the leased messages at their original positions and deletes the
+// session's memory queues. failed, if not nil, selects the messages that count as failed deliveries.
 func (c *Client) ReleaseOwner(o *Owner, failed func(Seq) bool) error {
 	o.mu.Lock()
 	leases, queues := o.leases, o.queues
@@ -65,7 +63,7 @@ func (c *Client) ReleaseOwner(o *Owner, failed func(Seq) bool) error {
 	}
 	for q, held := range leases {
 		if len(held) == 0 {
-			continue // settled all; q may have left memory since
+			continue // nothing to release, and q may have been evicted
 		}
 		seqs := make([]Seq, 0, len(held))
 		for s := range held {
@@ -96,7 +94,7 @@ func (q *queue) release(o *Owner, seqs []Seq, failed func(Seq) bool) error {
 	})
 }
 
-// requeueLocked makes messages ready again at their old places: those whose leases mine takes.
+// requeueLocked makes the selected messages ready again at their original positions.
 func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 	batch, err := q.engine.seq.begin()
 	if err != nil {
@@ -109,7 +107,7 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 		if le == nil || !selected(le) {
 			continue
 		}
-		q.journal.putState(batch, le, le.stateAt(now)) // which says that a session had it
+		q.journal.putState(batch, le, le.stateAt(now)) // before detaching, so that StateSession is set
 		q.detachLocked(i)
 		q.returnLeaseLocked(i)
 		q.journal.touchLane(batch, le.lane)
@@ -121,8 +119,8 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 	return nil
 }
 
-// leaseToSessionLocked makes a lease that an owner holds. Its state record is left
-// for later, but for messages of the delayed space, whose cursor cannot wait.
+// leaseToSessionLocked assigns lease i to o. Its delivery record is deferred, except in the delayed lane,
+// whose cursor cannot be held back.
 func (q *queue) leaseToSessionLocked(i int32, o *Owner, now int64, p *pick) {
 	le := &q.leases.slab[i]
 	le.owner = o

@@ -7,12 +7,11 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// MaxPeekBytes ends a page of Peek: the message that reaches it is the last one.
+// MaxPeekBytes limits the body bytes in one Peek result. The last message may exceed it.
 const MaxPeekBytes = 4 << 20
 
-// Peek shows up to most messages from a position on, without leasing them: lane
-// by lane, the delayed ones last. It returns where to go on; a position equal to
-// the given one means that there is no more. What is not durable is not shown.
+// Peek returns up to limit durable messages without leasing them, lane by lane with delayed messages last. It
+// also returns the position of the next page, which equals after if there are no more messages.
 func (c *Client) Peek(_ context.Context, name string, after PeekPos, limit int) ([]Peeked, PeekPos, error) {
 	if err := c.authorize(access.Read, name); err != nil {
 		return nil, after, err
@@ -20,7 +19,7 @@ func (c *Client) Peek(_ context.Context, name string, after PeekPos, limit int) 
 	var out []Peeked
 	bytes := 0
 	pos := after
-	// show adds a message, and tells whether there is room for more.
+	// show appends a message and reports whether the page can hold more.
 	show := func(q *queue, p Place, s Seq, rec []byte) bool {
 		n := len(out)
 		if out = q.appendPeekedLocked(out, p, s, rec); len(out) > n {
@@ -77,8 +76,7 @@ func (c *Client) Peek(_ context.Context, name string, after PeekPos, limit int) 
 	return out, pos, nil
 }
 
-// peekLanesLocked returns up to most lanes behind p, in the order of their places:
-// there may be many, and each has a message as a rule.
+// peekLanesLocked returns up to limit lanes after p, in storage order.
 func (q *queue) peekLanesLocked(p Place, limit int) (lanes []Place, err error) {
 	err = q.engine.store.Lanes(q.journal.qid, p, func(p Place, _ []byte) bool {
 		lanes = append(lanes, p)
@@ -94,7 +92,7 @@ func (q *queue) appendPeekedLocked(out []Peeked, p Place, s Seq, rec []byte) []P
 		return out
 	}
 	if found, err := q.engine.readBody(&v.Stored); err != nil || !found {
-		return out // it has just gone
+		return out // deleted concurrently
 	}
 	if _, le := q.leases.find(s); le != nil {
 		if le.status == leaseDeleting {

@@ -13,48 +13,47 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// pendingMessage is a message on its way into a queue, encoded before any lock is taken.
+// pendingMessage is a message being published to one queue. It is encoded before any lock is taken.
 type pendingMessage struct {
 	rec          []byte
 	id           MessageID
 	counted      int64
 	at           int64 // enqueue time
-	due          int64 // 0: at once
+	due          int64 // delivery time; 0 if not delayed
 	lane         Place
 	dedup        dedupKey
-	hasID        bool // has a deduplication id
-	copy         bool // of a message that was published to a topic, or by a route
+	hasID        bool // the message has a deduplication ID
+	copy         bool // created by a topic binding or a route
 	skip         skipReason
-	allOrNothing bool  // of a copy: none is made if this one finds its queue full
-	op           int32 // sourceOp which operation of a transaction it is; below 0: of none that is told
-	sourceOp     int32 // a copy by a route: op of the message, plus 1
-	size         int64 // of a copy: what QueueConfig.MaxMessageBytes bounds
+	allOrNothing bool  // a full queue fails the publish instead of skipping this copy
+	op           int32 // index of the caller's result; negative if there is none
+	sourceOp     int32 // for a route copy, 1 + the op of the original message
+	size         int64 // for a copy, the size checked against QueueConfig.MaxMessageBytes
 	seq          Seq
-	share        *sharedBody     // of a copy whose body may be stored once
-	shared       bool            // it is
-	original     *dedupEntry     // a duplicate: what the first send was answered with
-	sameAs       *pendingMessage // a duplicate of an earlier one in the batch
+	share        *sharedBody     // set if the body is large enough to share between copies
+	shared       bool            // rec references the shared body
+	original     *dedupEntry     // set if the message duplicates an earlier publish
+	sameAs       *pendingMessage // set if the message duplicates another in the same call
 }
 
-// skipReason says why a copy does not come into its queue.
+// skipReason is the reason a copy is not enqueued.
 type skipReason uint8
 
 const (
 	skipNone      skipReason = iota
-	skipFull                 // the queue is full and refuses more
-	skipTooLarge             // for QueueConfig.MaxMessageBytes
+	skipFull                 // the queue is full
+	skipTooLarge             // the message exceeds QueueConfig.MaxMessageBytes
 	skipGone                 // the queue has been deleted
 	skipDuplicate            // the message is a duplicate
 )
 
-// tooLarge tells whether a queue of cfg does not take a message of that size.
+// tooLarge reports whether the message exceeds the queue's size limit.
 func (d *pendingMessage) tooLarge(cfg *QueueConfig) bool {
 	return cfg.MaxMessageBytes > 0 && d.size > cfg.MaxMessageBytes
 }
 
-// Publish appends messages to a queue, all or none, and answers when they are
-// durable. What became of each is appended to out. Messages go on to where the
-// queue's Routes lead; of one that is kept nowhere Published has no sequence.
+// Publish atomically adds messages to a queue, applying its Routes, and returns once they are durable. It
+// appends one result per message to out. Published.Seq is zero for a message routed to a topic.
 func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out []Published) ([]Published, error) {
 	if err := c.authorize(access.Write, name); err != nil {
 		return out, err
@@ -79,9 +78,8 @@ func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out [
 	return appendPublished(out, pending), nil
 }
 
-// PublishAsync is Publish without the wait: done is called once, in the order of
-// commits, when the messages are durable or the node has failed. It must not
-// block. When an error is returned, done is not called.
+// PublishAsync is like Publish but does not wait. Unless it returns an error, it calls done once, in commit
+// order, when the messages are durable or the node has failed. done must not block.
 func (c *Client) PublishAsync(name string, msgs []Message, done func([]Published, error)) error {
 	if err := c.authorize(access.Write, name); err != nil {
 		return err
@@ -114,8 +112,8 @@ func (d *pendingMessage) published() Published {
 	return Published{ID: d.id, Seq: d.seq}
 }
 
-// publish decides a send. It returns the commit to wait for, nil if all were
-// duplicates of what is durable. async, if set, is called with the commit.
+// publish adds msgs to the open batch and returns the commit to wait for, or nil if all are duplicates of
+// durable messages. async, if set, is called when the commit completes.
 func (e *Engine) publish(user, name string, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
 	if err := e.producersBlocked(); err != nil {
 		return nil, nil, err
@@ -154,7 +152,7 @@ func (e *Engine) publish(user, name string, msgs []Message, async func([]Publish
 	}
 }
 
-// drafts encodes msgs for q. The records of a batch share one allocation.
+// prepare validates and encodes msgs for q. The records share one allocation.
 func (e *Engine) prepare(q *queue, msgs []Message) ([]pendingMessage, error) {
 	cfg := q.config()
 	now := e.clock.Now()
@@ -178,7 +176,7 @@ func (e *Engine) prepare(q *queue, msgs []Message) ([]pendingMessage, error) {
 	return pending, nil
 }
 
-// draft encodes m, whose size d has, behind mem.
+// init fills d from m and appends the record to mem. d.counted must already be set.
 func (d *pendingMessage) init(m *Message, cfg *QueueConfig, now int64, mem []byte) []byte {
 	d.id, d.at = m.ID, now
 	if d.id == (MessageID{}) {
@@ -195,7 +193,7 @@ func (d *pendingMessage) init(m *Message, cfg *QueueConfig, now int64, mem []byt
 	return d.encode(m, mem)
 }
 
-// assignLane chooses where in a queue of cfg the message will lie.
+// assignLane sets the message's lane, due time and deduplication key.
 func (d *pendingMessage) assignLane(m *Message, cfg *QueueConfig) {
 	delay := m.Delay
 	if delay < 0 {
@@ -221,7 +219,7 @@ func (d *pendingMessage) assignLane(m *Message, cfg *QueueConfig) {
 	}
 }
 
-// encode makes the record of m, behind mem.
+// encode appends the record of m to mem and points d.rec at it.
 func (d *pendingMessage) encode(m *Message, mem []byte) []byte {
 	expires := int64(0)
 	if m.TTL > 0 {
@@ -235,13 +233,13 @@ func (d *pendingMessage) encode(m *Message, mem []byte) []byte {
 
 func ceilMS(d time.Duration) int64 { return int64((d + time.Millisecond - 1) / time.Millisecond) }
 
-// groupHash names a group's lane. The key is fixed, since the hash is stored;
-// a collision merges two groups, which keeps the order of both.
+// groupHash maps a message group to its lane. The key is fixed because the hash is stored. A collision merges
+// two groups, which preserves the order of both.
 func groupHash(group string) uint64 {
 	return siphash.Hash(0x6c656173656d7121, 0x67726f75702d6b31, []byte(group))
 }
 
-// checkMessage refuses what no queue of cfg takes.
+// checkMessage validates m for a queue with configuration cfg.
 func checkMessage(m *Message, cfg *QueueConfig) error {
 	size := 0
 	for i := range m.Attributes {
@@ -265,7 +263,7 @@ func checkMessage(m *Message, cfg *QueueConfig) error {
 	return nil
 }
 
-// publishLocked appends drafts to the open Change. q.mu is held.
+// publishLocked checks for duplicates and capacity, then adds the messages to the open batch.
 func (q *queue) publishLocked(user string, pending []pendingMessage, async func([]Published, error)) (*commit, error) {
 	e := q.engine
 	fresh, size := len(pending), int64(0)
@@ -300,8 +298,8 @@ func (q *queue) publishLocked(user string, pending []pendingMessage, async func(
 	return done, nil
 }
 
-// checkCapacityLocked refuses a send of n messages for which there is no room. Messages that
-// make room are dropped when it is durable.
+// checkCapacityLocked returns ErrQueueFull if the overflow policy rejects n more messages of that total size.
+// OverflowDropOldest always accepts; the queue is trimmed later.
 func (q *queue) checkCapacityLocked(n int, size int64) error {
 	if n == 0 {
 		return nil
@@ -317,7 +315,7 @@ func (q *queue) checkCapacityLocked(n int, size int64) error {
 		return nil
 	}
 	if c.InOrder && q.wouldExceedLocked(int64(n)+c.MaxMessages/8, size+c.MaxBytes/8) {
-		q.startExpiryLocked() // a session may be away for long, and nothing else looks at it
+		q.startExpiryLocked() // an offline session makes no receives that would remove expired messages
 	}
 	if q.wouldExceedLocked(int64(n), size) {
 		return ErrQueueFull
@@ -325,7 +323,7 @@ func (q *queue) checkCapacityLocked(n int, size int64) error {
 	return nil
 }
 
-// putLocked appends the edits of a send. q.mu and the sequencer are held.
+// putLocked assigns sequence numbers and adds the messages to batch and to their lanes.
 func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 	if len(pending) == 0 {
 		return
@@ -345,8 +343,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 			continue
 		}
 		if d.lane.Kind == PlaceDelayed {
-			// It was drafted before the lock was had: the delayed space may have
-			// been read beyond that time.
+			// The due time was computed before locking, and the delayed lane may have been read past it.
 			d.lane.N = max(d.lane.N, uint64(q.engine.clock.Now()))
 		}
 		d.seq = q.engine.seq.takeSeq()

@@ -43,7 +43,7 @@ type queue struct {
 	idleSweeps        int   // sweeps since the last use
 }
 
-// newQueue returns a queue without messages or as stored, not yet loaded.
+// newQueue returns a queue with state st whose lanes and leases are not loaded yet.
 func (e *Engine) newQueue(rec *queueRecord, qid QID, st QueueState) *queue {
 	q := &queue{engine: e, name: rec.Name, id: rec.ID}
 	q.lanes = laneSet{leases: &q.leases, budget: &e.budget, timer: q, durableTail: e.seq.lastSeq()}
@@ -55,9 +55,7 @@ func (e *Engine) newQueue(rec *queueRecord, qid QID, st QueueState) *queue {
 	return q
 }
 
-// loadLocked reads what is in flight, once, when the queue is first touched.
-// What it costs is what is in flight and how many lanes there are, not what is
-// stored.
+// loadLocked reads the lanes and delivery records on first use. It reads no messages.
 func (q *queue) loadLocked() error {
 	if q.loaded || q.deleted {
 		return nil
@@ -98,26 +96,25 @@ func (q *queue) loadLocked() error {
 	return nil
 }
 
-// resetLocked forgets all that is in memory about messages.
+// resetLocked discards all in-memory message state.
 func (q *queue) resetLocked() {
 	q.dispatch.reset(&q.journal.state)
 	q.pager.qid = q.journal.qid
 	q.ages, q.attempts, q.journal.deferred, q.expiryScanAt, q.loaded = ageTracker{}, nil, nil, 0, false
 }
 
-// onDurable is called once a group's Change is durable: what it sent may be
-// received, what it deleted is forgotten.
+// onDurable makes the messages published in batch n receivable and frees the leases of those it deleted.
 func (q *queue) onDurable(n uint64, delta *queueDelta) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if delta.dropped && q.deleted && delta.qid == q.journal.qid {
-		q.engine.queues.remove(q) // not for a purge before the deletion
+		q.engine.queues.remove(q) // the QID check excludes a purge that preceded the deletion
 	}
 	q.dedup.durable(n, delta.dedup)
 	if delta.qid != q.journal.qid || q.deleted {
 		return
 	}
-	old, reserved := q.lanes.durableTail, 0 // to who selects them
+	old, reserved := q.lanes.durableTail, 0 // reserved counts messages assigned to selector waiters
 	q.lanes.durableTail = max(old, delta.tail)
 	for _, s := range delta.drops {
 		if q.dispatch.forget(s) && q.memory != nil {
@@ -138,7 +135,7 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 		q.dispatch.schedule(l)
 	}
 	if delta.published > 0 {
-		q.dispatch.schedule(q.lanes.tail) // the first lane may have come in this group
+		q.dispatch.schedule(q.lanes.tail) // this batch may have created the first group lane
 	}
 	if delta.published > 0 || len(delta.drops) > 0 && q.lanes.fifo() {
 		q.dispatch.wake(max(delta.published-reserved, len(q.lanes.ring)))
@@ -146,7 +143,7 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 	q.startTrimLocked()
 }
 
-// usableLocked makes a queue that was just found ready for use.
+// usableLocked marks the queue as used and loads it. It fails if the queue was deleted or evicted.
 func (q *queue) usableLocked() error {
 	q.idleSweeps = 0
 	if q.loaded && !q.deleted && !q.evicted {
@@ -161,7 +158,7 @@ func (q *queue) usableLocked() error {
 	return q.loadLocked()
 }
 
-// config returns the configuration of now, which must not be written to.
+// config returns the current configuration, which must not be modified. It needs no lock.
 func (q *queue) config() *QueueConfig { return &q.shared.Load().Config }
 
 // isDeleted reports whether the queue has been deleted, durably or not.
@@ -183,15 +180,15 @@ func (q *queue) infoLocked() Queue {
 	}
 }
 
-// degradeLocked notes that storage could not be read.
+// degradeLocked records a storage read error and logs the first one.
 func (q *queue) degradeLocked(err error) {
 	if q.readErr == nil {
-		q.engine.life.logError("queue degraded", err, "queue", q.name)
+		q.engine.life.logError("queue degraded by storage read error", err, "queue", q.name)
 	}
 	q.readErr = err
 }
 
-// logUnreadable notes a message that cannot be read.
+// logUnreadable logs a message that could not be read from storage.
 func (q *queue) logUnreadable(r Ref, err error) {
-	q.engine.life.logError("message cannot be read", err, "queue", q.name, "message", r)
+	q.engine.life.logError("failed to read message", err, "queue", q.name, "message", r)
 }

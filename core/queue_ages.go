@@ -8,34 +8,32 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// ageTracker counts the young messages of a FIFO queue: a delay there is one of the
-// queue, which holds each message from its enqueue time on where it lies in its
-// group. What was put since the queue was loaded, or its delay was set, is counted
-// as it comes; what lay there before is read once, when somebody asks.
+// ageTracker counts the messages of a FIFO queue that are younger than the queue's delay. Such messages stay
+// in their group's lane, so the delayed lane cannot count them. New messages are counted as they arrive.
+// Those that predate the load or the delay setting are scanned once, on demand.
 type ageTracker struct {
-	spans   []ageSpan // by sequence and so by age, oldest first
+	spans   []ageSpan // oldest first
 	n       int64     // messages in spans
-	scanned bool      // spans have what lay there before
-	scan    *ageScan  // goes on, by one goroutine
-	from    Seq       // the first that was put since; 0: none
+	scanned bool      // spans include the preexisting messages
+	scan    *ageScan  // scan in progress, or nil
+	from    Seq       // first message counted on arrival; 0 if none
 
-	// received are messages that were received before the delay was set, and lie among
-	// those in spans: it does not hold them.
+	// received holds messages within spans that are not counted because they were received before the delay
+	// was set.
 	received map[Seq]struct{}
 }
 
-// ageSpan counts messages of about one enqueue time.
+// ageSpan counts consecutive messages with similar enqueue times.
 type ageSpan struct {
 	seqFirst, seqLast Seq
-	first, last       int64 // enqueue times, milliseconds since the epoch
+	first, last       int64 // enqueue times in Unix milliseconds
 	n                 int64
 }
 
-// maxAgeSpans is about how many spans a delay has: one counts as long as its last
-// message, hence late by no more than that part of the delay.
+// maxAgeSpans is the approximate number of spans per delay. Counts lag by at most delay/maxAgeSpans.
 const maxAgeSpans = 1024
 
-// add counts a message, which comes behind the others.
+// add counts a message that is newer than all others.
 func (a *ageTracker) add(seq Seq, at, delay int64) {
 	a.n++
 	if k := len(a.spans); k > 0 && at < a.spans[k-1].first+max(1, delay/maxAgeSpans) {
@@ -46,7 +44,7 @@ func (a *ageTracker) add(seq Seq, at, delay int64) {
 	a.spans = append(a.spans, ageSpan{seqFirst: seq, seqLast: seq, first: at, last: at, n: 1})
 }
 
-// drop takes out a message that has gone, if it was counted.
+// drop stops counting a deleted message.
 func (a *ageTracker) drop(seq Seq) {
 	if _, early := a.received[seq]; early {
 		delete(a.received, seq)
@@ -63,7 +61,7 @@ func (a *ageTracker) drop(seq Seq) {
 	}
 }
 
-// prune lets go of what the delay holds no longer.
+// prune removes the spans whose delay has elapsed.
 func (a *ageTracker) prune(now, delay int64) {
 	k := 0
 	for k < len(a.spans) && a.spans[k].last+delay <= now {
@@ -75,7 +73,7 @@ func (a *ageTracker) prune(now, delay int64) {
 	}
 }
 
-// young counts a message that is being put, if the queue's delay holds it.
+// track counts a newly published message.
 func (a *ageTracker) track(seq Seq, at, delay int64, now func() int64) {
 	if a.from == 0 {
 		a.from = seq
@@ -104,8 +102,7 @@ func (a *ageTracker) merge(r *ageScan, delay int64, received func(agedMessage) b
 	a.spans = append(a.spans, later...)
 }
 
-// countFIFODelayedLocked counts the messages of a FIFO queue that its delay holds, those of
-// old up to maxDelayedCount. q.mu is held, and given up while storage reads.
+// countFIFODelayedLocked counts the messages held back by a FIFO queue's delay. It may release q.mu for I/O.
 func (q *queue) countFIFODelayedLocked() (int64, error) {
 	for {
 		delay, now := q.rec.Config.Delay.Milliseconds(), q.engine.clock.Now()
@@ -129,9 +126,8 @@ func (q *queue) countFIFODelayedLocked() (int64, error) {
 	}
 }
 
-// scanAgesLocked counts what lay in the queue before and was enqueued after a time.
-// q.mu is held, and given up while storage reads: what is put then is counted
-// where it is put, what goes is noted.
+// scanAgesLocked counts the preexisting messages enqueued after the given time. It releases q.mu for I/O;
+// track and drop account for concurrent changes.
 func (q *queue) scanAgesLocked(after, delay int64) error {
 	r := &ageScan{store: q.engine.store, qid: q.journal.qid, after: after, deleted: make(map[Seq]struct{})}
 	r.end = cmp.Or(q.ages.from, q.engine.seq.lastSeq()+1)
@@ -142,7 +138,7 @@ func (q *queue) scanAgesLocked(after, delay int64) error {
 	q.pager.paged.Broadcast()
 	a := &q.ages
 	if a.scan != r {
-		return nil // purged, unloaded, or of another delay by now
+		return nil // the queue was reset or its delay changed
 	}
 	a.scan = nil
 	if err != nil {
@@ -155,15 +151,15 @@ func (q *queue) scanAgesLocked(after, delay int64) error {
 	return nil
 }
 
-// ageScan reads the young messages of a queue, without its lock.
+// ageScan finds the still-delayed messages of a FIFO queue in storage, without the queue lock.
 type ageScan struct {
 	store   Store
 	qid     QID
-	after   int64            // enqueue time of those that are not young
-	end     Seq              // what comes from there on is counted already
-	low     Seq              // what comes before is not young: sequences grow with time
+	after   int64            // messages enqueued after this time are still delayed
+	end     Seq              // messages from here on are already counted
+	low     Seq              // messages below it are known to be past their delay
 	found   []agedMessage    // up to maxDelayedCount
-	deleted map[Seq]struct{} // that have gone meanwhile; guarded by the lock of the queue
+	deleted map[Seq]struct{} // messages deleted during the scan; guarded by the queue lock
 }
 
 // agedMessage is a message and its enqueue time.
@@ -173,8 +169,7 @@ type agedMessage struct {
 	at    int64
 }
 
-// maxLinearScan is how many messages of a lane that are not young are read, one
-// after another, before the first that is young is looked for.
+// maxLinearScan is the number of old messages read from a lane before switching to binary search.
 const maxLinearScan = 64
 
 // run reads all lanes.
@@ -206,7 +201,7 @@ func (r *ageScan) run() error {
 	return nil
 }
 
-// lane reads one lane, whose old messages it leaps over.
+// lane scans one lane, skipping messages that are past their delay.
 func (r *ageScan) lane(p Place, from Seq) error {
 	old := 0
 	read := func(limit int) error {
@@ -230,7 +225,7 @@ func (r *ageScan) lane(p Place, from Seq) error {
 	return read(math.MaxInt)
 }
 
-// bisect raises r.low towards the first young message of a lane, by halves.
+// bisect advances r.low toward the lane's first delayed message by binary search.
 func (r *ageScan) bisect(p Place) error {
 	for high := r.end; high > r.low && high-r.low > maxLinearScan; {
 		middle := r.low + (high-r.low)/2

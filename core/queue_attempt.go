@@ -1,12 +1,10 @@
 package core
 
-// maxAttempts bounds the receive attempts that a queue remembers; beyond it the
-// oldest are forgotten early.
+// maxAttempts limits the receive attempts cached per queue. The oldest is evicted first.
 const maxAttempts = 1000
 
-// attempt is what a FIFO receive with an attempt id gave, so that a client whose
-// answer was lost gets the same again. It is kept in memory: after a restart a
-// repeat is a new receive.
+// attempt is the result of a FIFO receive with an attempt ID, cached so that a client can retry after a lost
+// response. It does not survive a restart.
 type attempt struct {
 	id     string
 	at     int64
@@ -23,8 +21,8 @@ type attemptLease struct {
 // attemptCache holds the recent receive attempts of a FIFO queue, oldest first.
 type attemptCache []*attempt
 
-// replayAttempt answers an attempt id that was used within the last 5 minutes, if every
-// message it gave is still held as it was given. It resets their visibility.
+// replayAttempt returns the cached deliveries for o.AttemptID, if any, and restarts their visibility
+// timeouts.
 func (q *queue) replayAttempt(o *ReceiveOptions, out []Delivery) ([]Delivery, bool, error) {
 	q.mu.Lock()
 	if err := q.usableLocked(); err != nil {
@@ -62,8 +60,7 @@ func (q *queue) replayAttempt(o *ReceiveOptions, out []Delivery) ([]Delivery, bo
 	return q.deliver(picks, out), true, nil
 }
 
-// attemptOf returns the attempt of that id, nil if it is over or any of its
-// messages was deleted, changed or came back.
+// find returns the attempt with the given ID, or nil if it has expired or any of its leases has changed.
 func (c attemptCache) find(leases *leaseTable, id string, now int64) *attempt {
 	for _, a := range c {
 		if a.id != id {
@@ -83,9 +80,7 @@ func (c attemptCache) find(leases *leaseTable, id string, now int64) *attempt {
 	return nil
 }
 
-// rememberAttempt keeps what a receive gave under its attempt id, if all of it is
-// still held as it was given: a purge, or a short visibility, may have ended that
-// while the receive waited for its commit.
+// add caches deliveries under id, unless a purge or timeout ended a lease while the receive was committing.
 func (c *attemptCache) add(leases *leaseTable, id string, deliveries []Delivery, now int64) {
 	a := &attempt{id: id, at: now}
 	for i := range deliveries {

@@ -38,7 +38,7 @@ func (c *catalog) all() []*queue {
 	return slices.Collect(maps.Values(c.byName))
 }
 
-// enter puts a queue into the table, and has that trimmed when it is large.
+// add inserts q and requests a trim if the catalog is over its limit.
 func (c *catalog) add(q *queue) {
 	c.mu.Lock()
 	c.byName[q.name] = q
@@ -68,8 +68,7 @@ func (c *catalog) resetLimit() {
 	c.limit = max(minCatalogLimit, len(c.byName)+len(c.byName)/8)
 }
 
-// queue returns the loaded queue of that name. It is the overlay as well: a
-// queue whose creation or deletion is not durable yet stays in the table.
+// queue returns the named queue, loading it if necessary. The queue may already be marked as deleted.
 func (e *Engine) queue(name string) (*queue, error) {
 	if err := e.life.checkServing(); err != nil {
 		return nil, err
@@ -83,7 +82,7 @@ func (e *Engine) queue(name string) (*queue, error) {
 	return e.loadQueue(name)
 }
 
-// loadQueue reads a queue into the table. e.loading is held.
+// loadQueue reads a queue into the catalog if it is absent. The caller holds e.loadMu.
 func (e *Engine) loadQueue(name string) (*queue, error) {
 	q := e.queues.get(name)
 	if q != nil {
@@ -114,7 +113,7 @@ func (e *Engine) loadQueue(name string) (*queue, error) {
 	return q, nil
 }
 
-// withQueue runs f on the queue of that name, with its lock held.
+// withQueue calls f with the named queue loaded and locked.
 func (e *Engine) withQueue(name string, f func(q *queue) error) error {
 	for {
 		q, err := e.queue(name)
@@ -132,15 +131,15 @@ func (e *Engine) withQueue(name string, f func(q *queue) error) error {
 	}
 }
 
-// Declare creates the queue if there is none of that name, and says whether it
-// did. One that exists is returned as it is; the caller compares. A new one is
-// refused with ErrDeadLetterQueue if its dead-letter queue does not allow it.
+// Declare creates a queue if it does not exist and reports whether it did. An existing queue is returned
+// unchanged, even if cfg differs. Creation fails with ErrDeadLetterQueue if the dead-letter queue disallows
+// it.
 func (c *Client) Declare(ctx context.Context, name string, cfg QueueConfig) (Queue, bool, error) {
 	return c.DeclareBound(ctx, name, cfg)
 }
 
-// DeclareBound is Declare of a queue that, if it is created, is bound in the same
-// Change. The queue of the bindings is name, whatever they say.
+// DeclareBound is like Declare, but creates a new queue atomically with its bindings. Binding.Queue is
+// ignored.
 func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig, bindings ...Binding) (Queue, bool, error) {
 	e := c.engine
 	if !validQueueName(name) {
@@ -192,7 +191,7 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 	return info, true, wait(ctx, done)
 }
 
-// create makes a new queue. e.loading is held.
+// create stores and registers a new queue. The caller holds e.loadMu.
 func (e *Engine) create(user, name string, cfg QueueConfig, bound []*binding) (Queue, *commit, error) {
 	now := e.clock.Now()
 	rec := &queueRecord{Name: name, CreatedAt: now, ModifiedAt: now, Config: cfg.clone()}
@@ -221,10 +220,9 @@ func (e *Engine) create(user, name string, cfg QueueConfig, bound []*binding) (Q
 	return info, done, nil
 }
 
-// Configure changes the configuration of a queue: edit is given a copy, under
-// the queue's lock, perhaps more than once. Its error is returned and changes
-// nothing. The kind cannot be changed. Another dead-letter queue has to allow it,
-// else the error is ErrDeadLetterQueue.
+// Configure calls edit with a copy of the queue's configuration and stores the result, unless edit fails.
+// edit runs under the queue lock and may be called more than once. The kind cannot change. If a new
+// dead-letter queue disallows this source, Configure returns ErrDeadLetterQueue.
 func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueConfig) error) (Queue, error) {
 	e := c.engine
 	if err := c.authorize(access.Manage, name); err != nil {
@@ -233,7 +231,7 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 	var info Queue
 	var done *commit
 	for asked := ""; ; {
-		ask := "" // a dead-letter queue that is to be asked first, without the lock
+		ask := "" // new dead-letter queue, to be checked without the queue lock
 		err := e.withQueue(name, func(q *queue) error {
 			cfg := q.rec.Config.clone()
 			err := edit(&cfg)
@@ -268,7 +266,7 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 	}
 }
 
-// configureLocked gives q a configuration. q.mu is held.
+// configureLocked validates, stores and applies cfg.
 func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 	if cfg.Kind != q.rec.Config.Kind {
 		return Queue{}, nil, fmt.Errorf("%w: the kind cannot be changed", ErrInvalidConfig)
@@ -293,16 +291,16 @@ func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 	q.journal.lastBatch, q.journal.configBatch = batch.n, batch.n
 	seq.end()
 	if cfg.Delay != q.rec.Config.Delay {
-		q.ages = ageTracker{} // of another delay
+		q.ages = ageTracker{} // the counts were for the old delay
 	}
 	q.setRecordLocked(&rec)
-	q.scheduleExpiryNowLocked() // it may be told only now to keep what has expired
+	q.scheduleExpiryNowLocked() // ExpiredToDLQ may have just been enabled
 	q.armLocked()
 	q.dispatch.recheckDelays()
 	return q.infoLocked(), done, nil
 }
 
-// Queue describes a queue, or answers ErrNoQueue.
+// Queue returns the description of a queue, or ErrNoQueue.
 func (c *Client) Queue(ctx context.Context, name string) (Queue, error) {
 	if err := c.authorize(0, name); err != nil {
 		return Queue{}, err
@@ -327,8 +325,7 @@ func (c *Client) Queue(ctx context.Context, name string) (Queue, error) {
 	}
 }
 
-// Queues returns up to max names with prefix that sort after the given one, of queues
-// that c may do anything with.
+// Queues returns up to max names of queues visible to c that have the prefix and sort after the given name.
 func (c *Client) Queues(ctx context.Context, prefix, after string, max int) ([]string, error) {
 	if err := c.engine.readBarrier(ctx); err != nil {
 		return nil, err
@@ -343,15 +340,14 @@ func (c *Client) Queues(ctx context.Context, prefix, after string, max int) ([]s
 	return names, err
 }
 
-// Delete removes a queue with all its messages. Waiting receives answer
-// ErrNoQueue.
+// Delete removes a queue and its messages. Waiting receives return ErrNoQueue.
 func (c *Client) Delete(ctx context.Context, name string) error {
 	if err := c.authorize(access.Manage, name); err != nil {
 		return err
 	}
 	var done *commit
 	e := c.engine
-	<-e.bindings.ready // what could not be read binds nothing
+	<-e.bindings.ready // ignore load errors: unreadable bindings are inactive
 	var memory *queue
 	err := e.withQueue(name, func(q *queue) error {
 		if memory = q; q.memory != nil {
@@ -387,9 +383,8 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	return wait(ctx, done)
 }
 
-// Purge deletes all messages of a queue, of whatever state, and its
-// deduplication entries: the queue goes on as a new incarnation, so that it
-// costs the same for any backlog.
+// Purge deletes all messages and deduplication entries of a queue, including in-flight messages. It starts a
+// new incarnation, so its cost does not depend on the backlog.
 func (c *Client) Purge(ctx context.Context, name string) error {
 	if err := c.authorize(access.Manage, name); err != nil {
 		return err

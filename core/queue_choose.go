@@ -1,13 +1,12 @@
 package core
 
-// quota is what a receive may take besides the groups that its consumer has: when
-// several ask at the same time, all are to get some.
+// quota limits a receive to its fair share. Groups already assigned to its consumer are exempt.
 type quota struct {
-	groups int // of a consumer: groups that nobody has
-	rest   int // messages of no group; without a consumer all messages, or, on FIFO queues, groups
+	groups int // unassigned groups that a sticky consumer may claim
+	rest   int // messages (only ungrouped ones for a sticky consumer), or groups on a FIFO queue
 }
 
-// popFirst takes the first lane out of a ring.
+// popFirst removes the first element of a ring.
 func popFirst[T any](ring []*T) []*T {
 	ring[0] = nil
 	if len(ring) == 1 {
@@ -16,9 +15,8 @@ func popFirst[T any](ring []*T) []*T {
 	return ring[1:]
 }
 
-// next finds the message to give next. On standard queues one that keeps coming
-// back takes turns with those behind it, but for those of a group that is to come
-// in order: it holds up no others.
+// next returns the next message to deliver. A poison message alternates with the messages behind it so that
+// it cannot starve them, except in a sticky group, which must stay in order.
 func (dp *dispatcher) next(now int64, to *Consumer, left quota) (candidate, findResult) {
 	c, f := dp.nextInOrder(now, to, left)
 	if f != foundOne || !dp.lanes.isPoison(&c) || to != nil && c.l != nil && c.l != dp.lanes.tail {
@@ -32,9 +30,8 @@ func (dp *dispatcher) next(now int64, to *Consumer, left quota) (candidate, find
 	return c, f
 }
 
-// nextInOrder goes through returned messages, then due ones, then the lanes. On
-// standard queues with lanes, due ones take turns with these: a tenant that sends
-// with a delay must not hold up the others.
+// nextInOrder prefers returned messages, then delayed messages that are due, then new ones. On a standard
+// queue with groups, due messages alternate with the ring so that they cannot starve other tenants.
 func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left quota) (candidate, findResult) {
 	if dp.lanes.multiLane() {
 		if to != nil && left.rest <= 0 {
@@ -60,8 +57,8 @@ func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left quota) (candidat
 	return tail, f
 }
 
-// nextBehind finds what may go before a message of l, or, for nil, of the delayed
-// space, that keeps coming back. Other lanes have their turns anyway.
+// nextBehind returns a message that may overtake the poison message at the head of l (nil for the delayed
+// lane).
 func (dp *dispatcher) nextBehind(l *lane, now int64, to *Consumer, left quota) (candidate, findResult) {
 	if l != nil && dp.lanes.multiLane() {
 		return dp.lanes.nextInWindow(l)
@@ -86,8 +83,7 @@ func (dp *dispatcher) nextInRings(now int64, to *Consumer, left quota) (candidat
 	return dp.nextInRing(now)
 }
 
-// nextInRing finds the next message of a laned queue: the first of the lane
-// whose turn it is. Lanes that have nothing leave the ring.
+// nextInRing returns the head of the first lane in the ring, removing lanes that have nothing to deliver.
 func (dp *dispatcher) nextInRing(now int64) (candidate, findResult) {
 	for len(dp.lanes.ring) > 0 {
 		if dp.lanes.cfg.Kind == KindPriority {
@@ -107,9 +103,8 @@ func (dp *dispatcher) nextInRing(now int64) (candidate, findResult) {
 	return candidate{}, foundNone
 }
 
-// rotate ends a lane's turn: on FIFO queues when it has nothing more to give, on
-// others after each message. It tells whether the group is one that the consumer
-// had not had before.
+// rotate advances the round robin after c was taken. FIFO and priority lanes keep their turn until they are
+// exhausted. It reports whether the group was newly assigned to the consumer.
 func (dp *dispatcher) rotate(c *candidate, to *Consumer, delivered bool) (first bool) {
 	switch {
 	case c.cl != nil && !dp.lanes.fifo():

@@ -10,10 +10,10 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// QueueKind says how a queue orders its messages.
+// QueueKind determines how a queue orders its messages.
 type QueueKind uint8
 
-// The kinds of queue. The numbers are stored.
+// Queue kinds. The values are persisted.
 const (
 	KindStandard QueueKind = 0
 	KindFIFO     QueueKind = 1
@@ -21,72 +21,69 @@ const (
 	KindMemory   QueueKind = 3 // never stored; see Client.DeclareMemory
 )
 
-// Marks says when a timed receive is made durable. The numbers are stored.
+// Marks determines when the delivery record of a timed lease becomes durable. The values are persisted.
 type Marks uint8
 
-// The policies. FIFO queues always use MarksSync.
+// Delivery record policies. FIFO queues always use MarksSync.
 const (
-	MarksAsync Marks = 0 // the first after 100 ms, if the message is still there; the answer does not wait
-	MarksSync  Marks = 1 // the answer waits
+	MarksAsync Marks = 0 // receives do not wait; a first delivery is recorded after 100 ms if still unsettled
+	MarksSync  Marks = 1 // receives wait until the record is durable
 )
 
-// DedupScope says what a deduplication id is unique in. The numbers are stored.
+// DedupScope is the scope in which a deduplication ID is unique. The values are persisted.
 type DedupScope uint8
 
-// The scopes.
+// Deduplication scopes.
 const (
 	DedupQueue DedupScope = 0
 	DedupGroup DedupScope = 1
 )
 
-// Overflow says what happens to a send beyond MaxMessages or MaxBytes.
+// Overflow is the policy for a publish that would exceed MaxMessages or MaxBytes.
 type Overflow uint8
 
-// The overflow policies. The numbers are stored.
+// Overflow policies. The values are persisted.
 const (
 	OverflowReject     Overflow = 0
-	OverflowDropOldest Overflow = 1 // of what nobody holds; MaxMessages counts no other
-	OverflowClose      Overflow = 2 // memory queues: nothing more is taken, and the owner is told
+	OverflowDropOldest Overflow = 1 // in-flight messages are neither dropped nor counted toward MaxMessages
+	OverflowClose      Overflow = 2 // memory queues only: reject all further messages and notify the owner
 )
 
-// QueueConfig is what may be set on a queue. The zero value of each field is
-// its default unless the field says otherwise; see DefaultQueueConfig.
+// QueueConfig holds the settings of a queue. See DefaultQueueConfig for the non-zero defaults.
 //
-// InOrder is for the queue of a session, whose one consumer knows what it was given:
-// what comes back goes first, however often, where it takes turns otherwise, and is
-// given again after its expiry, for the consumer to be told.
+// InOrder is for session queues, whose single consumer tracks its deliveries. Returned messages are always
+// redelivered first, regardless of their receive count and even if they have expired.
 type QueueConfig struct {
 	Kind              QueueKind         `json:"kind,omitzero"`
 	VisibilityTimeout time.Duration     `json:"visibility_timeout"` // 0 to MaxVisibility
 	Delay             time.Duration     `json:"delay,omitzero"`     // 0 to MaxDelay
-	Retention         time.Duration     `json:"retention"`          // 0: for ever
+	Retention         time.Duration     `json:"retention"`          // 0 means forever
 	ReceiveWait       time.Duration     `json:"receive_wait,omitzero"`
-	MaxMessageBytes   int64             `json:"max_message_bytes,omitzero"` // for frontends and copies; 0: no limit here
-	MaxMessages       int64             `json:"max_messages,omitzero"`      // 0: no limit
-	MaxBytes          int64             `json:"max_bytes,omitzero"`         // 0: no limit
+	MaxMessageBytes   int64             `json:"max_message_bytes,omitzero"` // enforced by frontends and on copies; 0 means no limit
+	MaxMessages       int64             `json:"max_messages,omitzero"`      // 0 means no limit
+	MaxBytes          int64             `json:"max_bytes,omitzero"`         // 0 means no limit
 	Overflow          Overflow          `json:"overflow,omitzero"`
-	InOrder           bool              `json:"in_order,omitzero"` // see below
+	InOrder           bool              `json:"in_order,omitzero"`
 	Marks             Marks             `json:"marks,omitzero"`
 	ContentDedup      bool              `json:"content_dedup,omitzero"`
 	DedupScope        DedupScope        `json:"dedup_scope,omitzero"`
 	Redelivery        Redelivery        `json:"redelivery,omitzero"`
-	ExpiredToDLQ      bool              `json:"expired_to_dlq,omitzero"` // else dropped
+	ExpiredToDLQ      bool              `json:"expired_to_dlq,omitzero"` // dead-letter expired messages instead of dropping them
 	Routes            Routes            `json:"routes,omitzero"`
-	Attributes        map[string]string `json:"attributes,omitzero"` // verbatim, for frontends (Policy, KmsMasterKeyId, ...)
+	Attributes        map[string]string `json:"attributes,omitzero"` // opaque frontend data, such as the SQS Policy
 	Tags              map[string]string `json:"tags,omitzero"`
 }
 
-// Redelivery is the policy for messages that come back.
+// Redelivery is the retry and dead-letter policy for failed deliveries.
 type Redelivery struct {
-	DeadLetterQueue string        `json:"dead_letter_queue,omitzero"` // name; empty: none
-	MaxReceives     int           `json:"max_receives,omitzero"`      // 1 to 1000 with a dead-letter queue; 0: no limit
+	DeadLetterQueue string        `json:"dead_letter_queue,omitzero"` // optional queue name
+	MaxReceives     int           `json:"max_receives,omitzero"`      // up to 1000; 0 means no limit and no dead-letter queue
 	InitialDelay    time.Duration `json:"initial_delay,omitzero"`
-	Multiplier      float64       `json:"multiplier,omitzero"` // of each further delay; below 1 counts as 1
+	Multiplier      float64       `json:"multiplier,omitzero"` // backoff factor; values below 1 mean 1
 	MaxDelay        time.Duration `json:"max_delay,omitzero"`
 }
 
-// DefaultQueueConfig returns the configuration of a queue of kind for which
-// nothing was asked: visibility timeout 30 s, retention 4 days.
+// DefaultQueueConfig returns the defaults for kind: a 30-second visibility timeout and 4 days of retention.
 func DefaultQueueConfig(kind QueueKind) QueueConfig {
 	c := QueueConfig{Kind: kind, VisibilityTimeout: 30 * time.Second, Retention: DefaultRetention}
 	if kind == KindFIFO {
@@ -98,41 +95,41 @@ func DefaultQueueConfig(kind QueueKind) QueueConfig {
 // Queue describes a queue.
 type Queue struct {
 	Name       string
-	ID         QID         // of the first incarnation: kept through purges
-	QID        QID         // of the present incarnation
-	CreatedAt  int64       // milliseconds since the epoch
-	ModifiedAt int64       // milliseconds since the epoch
-	Config     QueueConfig // maps are shared: read only
+	ID         QID         // first incarnation; stable across purges
+	QID        QID         // current incarnation
+	CreatedAt  int64       // Unix milliseconds
+	ModifiedAt int64       // Unix milliseconds
+	Config     QueueConfig // its maps are shared and must not be modified
 }
 
-// QueueStats counts the messages of a queue. Ready + InFlight + Delayed is
-// Messages, but for messages whose deletion is being committed.
+// QueueStats holds a queue's counters. Ready + InFlight + Delayed equals Messages, apart from pending
+// deletions.
 type QueueStats struct {
 	Messages int64
-	Bytes    int64 // of bodies and attributes
+	Bytes    int64 // total size of bodies and attributes
 	Ready    int64
 	InFlight int64
 	Delayed  int64
-	OldestAt int64 // enqueue time of the oldest, milliseconds since the epoch; 0: none
+	OldestAt int64 // enqueue time of the oldest message in Unix milliseconds; 0 if empty
 	Waiters  int
-	Arrived  uint64 // messages that came in since the queue was created; a purge leaves it
+	Arrived  uint64 // messages enqueued since creation; not reset by a purge
 }
 
 func (c *QueueConfig) clone() QueueConfig {
 	d := *c
 	d.Attributes, d.Tags = maps.Clone(c.Attributes), maps.Clone(c.Tags)
-	d.Routes.CopyTo = append([]string(nil), c.Routes.CopyTo...) // nil if there is none
+	d.Routes.CopyTo = append([]string(nil), c.Routes.CopyTo...) // normalizes empty to nil
 	return d
 }
 
-// Bounds of a configuration, beside those of a message.
+// Configuration limits.
 const (
 	maxReceiveWait   = time.Hour
 	maxReceivesLimit = 1000
 	maxMultiplier    = 1000
 )
 
-// check refuses what is out of bounds, or not for a queue of that name.
+// check validates the configuration of the named queue. It also forces MarksSync on FIFO queues.
 func (c *QueueConfig) check(name string) error {
 	bad := func(what string, v any) error { return fmt.Errorf("%w: %s %v", ErrInvalidConfig, what, v) }
 	within := func(what string, v, limit any) error {
@@ -159,8 +156,8 @@ func (c *QueueConfig) check(name string) error {
 	case r.MaxReceives == 0 && r.DeadLetterQueue != "":
 		return fmt.Errorf("%w: a dead-letter queue needs max receives, from 1 to %d", ErrInvalidConfig, maxReceivesLimit)
 	case len(r.DeadLetterQueue) > MaxQueueNameBytes || !utf8.ValidString(r.DeadLetterQueue):
-		return bad("name of a dead-letter queue, of bytes", len(r.DeadLetterQueue))
-	case !(r.Multiplier >= 0 && r.Multiplier <= maxMultiplier): // NaN too
+		return bad("dead-letter queue name must be UTF-8 of at most 256 bytes, got length", len(r.DeadLetterQueue))
+	case !(r.Multiplier >= 0 && r.Multiplier <= maxMultiplier): // also rejects NaN
 		return within("redelivery multiplier", r.Multiplier, maxMultiplier)
 	case r.InitialDelay < 0 || r.InitialDelay > MaxVisibility:
 		return within("initial redelivery delay", r.InitialDelay, MaxVisibility)
@@ -176,19 +173,19 @@ func (c *QueueConfig) check(name string) error {
 	if c.Kind == KindFIFO {
 		c.Marks = MarksSync
 	}
-	// A queue in use keeps its configuration in memory.
+	// Attributes and tags stay in memory while the queue is loaded.
 	if n := c.metadataBytes(); n > MaxConfigBytes {
-		return bad("bytes of attributes and tags", n)
+		return within("total size of attributes and tags", n, MaxConfigBytes)
 	}
 	for _, m := range []map[string]string{c.Attributes, c.Tags} {
 		if slices.ContainsFunc(slices.Collect(maps.Keys(m)), func(k string) bool { return !utf8.ValidString(k) || !utf8.ValidString(m[k]) }) {
-			return bad("attribute", "not UTF-8")
+			return fmt.Errorf("%w: attributes and tags must be valid UTF-8", ErrInvalidConfig)
 		}
 	}
 	return nil
 }
 
-// metadataBytes is what attributes and tags come to.
+// metadataBytes returns the total size of the attributes and tags.
 func (c *QueueConfig) metadataBytes() int {
 	n := 0
 	for _, m := range []map[string]string{c.Attributes, c.Tags} {
@@ -199,13 +196,13 @@ func (c *QueueConfig) metadataBytes() int {
 	return n
 }
 
-// pastRetention tells whether a message of that enqueue time has been kept long enough.
+// pastRetention reports whether a message enqueued at that time has exceeded the retention period.
 func (c *QueueConfig) pastRetention(enqueuedAt, now int64) bool {
 	keep := c.Retention.Milliseconds()
 	return keep > 0 && enqueuedAt != 0 && enqueuedAt+keep <= now
 }
 
-// backoff returns the delay after n failures; other if the policy has none.
+// backoff returns the delay after n failures, or other if the policy sets no delay.
 func (r *Redelivery) backoff(n int, other time.Duration) time.Duration {
 	d := r.InitialDelay
 	if d == 0 {
@@ -224,8 +221,7 @@ func (r *Redelivery) backoff(n int, other time.Duration) time.Duration {
 	return min(d, limit)
 }
 
-// expired tells whether a message's time is over: the queue's retention or its
-// own expiry.
+// expired reports whether a message has exceeded its TTL or the queue's retention period.
 func (c *QueueConfig) expired(rec []byte, now int64) bool {
 	if at := message.ExpiresAt(rec); at != 0 && at <= now {
 		return true
@@ -234,11 +230,11 @@ func (c *QueueConfig) expired(rec []byte, now int64) bool {
 	return keep > 0 && message.EnqueuedAt(rec)+keep <= now
 }
 
-// deadLettersExpired tells whether what expires goes to the dead-letter queue. Others may
-// wait for it there, so that it goes in time, also if nobody receives: see expiryScanAt.
+// deadLettersExpired reports whether expired messages go to the dead-letter queue. If so, a timer expires
+// them even when this queue has no consumers; see queue.expiryScanAt.
 func (c *QueueConfig) deadLettersExpired() bool { return c.Kind != KindMemory && c.ExpiredToDLQ }
 
-// deadLetterAt returns when a message expires into the dead-letter queue, 0 if it does not.
+// deadLetterAt returns when a message expires to the dead-letter queue, or 0 if it never does.
 func (c *QueueConfig) deadLetterAt(rec []byte) int64 {
 	if !c.deadLettersExpired() {
 		return 0

@@ -8,8 +8,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// deadLetterQueue returns the queue that q's messages are dead-lettered to, nil
-// if none is set or it is not there: then they stay.
+// deadLetterQueue returns the dead-letter queue of q, or nil if it is unset or unusable.
 func (e *Engine) deadLetterQueue(q *queue) *queue {
 	name := q.config().Redelivery.DeadLetterQueue
 	if name == "" {
@@ -20,13 +19,13 @@ func (e *Engine) deadLetterQueue(q *queue) *queue {
 		return nil
 	}
 	if dlq.isDeleted() || dlq.memory != nil {
-		return nil // its deletion is not durable yet, or it keeps nothing
+		return nil // it is being deleted or is not durable
 	}
 	return dlq
 }
 
-// checkDeadLetter refuses a dead-letter queue that does not let source name it. One
-// that is not there refuses nothing: it is named, not held. e.loading is held.
+// checkDeadLetter checks that source may use the named dead-letter queue, which need not exist yet. The
+// caller holds e.loadMu.
 func (e *Engine) checkDeadLetter(source, name string) error {
 	if e.allowDeadLetter == nil || name == "" || name == source {
 		return nil
@@ -44,7 +43,7 @@ func (e *Engine) checkDeadLetter(source, name string) error {
 	return nil
 }
 
-// lockBoth locks two queues in the order of their ids; b may be nil, or a.
+// lockBoth locks two queues in ID order. b may be nil or equal to a.
 func lockBoth(a, b *queue) {
 	switch {
 	case b == nil || a == b:
@@ -65,8 +64,7 @@ func unlockBoth(a, b *queue) {
 	}
 }
 
-// deadLetter moves messages that have been set aside, and waits until that is
-// durable: who was not given them finds them in the dead-letter queue.
+// deadLetter moves messages in status leaseDead to dlq and waits until they are durable and visible there.
 func (e *Engine) deadLetter(q, dlq *queue, seqs []Seq) error {
 	done, err := e.writeDeadLetters(q, dlq, seqs)
 	if done != nil {
@@ -75,8 +73,7 @@ func (e *Engine) deadLetter(q, dlq *queue, seqs []Seq) error {
 	return err
 }
 
-// writeDeadLetters puts the moves of messages that have been set aside into one Change.
-// What cannot be moved becomes ready again.
+// writeDeadLetters adds the moves to the open batch. Messages that cannot be moved become ready again.
 func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 	lockBoth(q, dlq)
 	defer unlockBoth(q, dlq)
@@ -87,16 +84,16 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 	for _, s := range seqs {
 		i, le := q.leases.find(s)
 		if le == nil || le.status != leaseDead {
-			continue // purged or settled meanwhile
+			continue // purged or settled concurrently
 		}
 		if dlq == nil && le.recorded {
-			q.returnLeaseLocked(i) // the caller looks again
+			q.returnLeaseLocked(i) // the caller retries
 			continue
 		}
 		rec, err := q.readLocked(le)
 		if err != nil {
 			q.degradeLocked(err)
-			le.failures = 0 // it would be set aside again at once
+			le.failures = 0 // otherwise the next receive would try to dead-letter it again
 			q.returnLeaseLocked(i)
 			continue
 		}
@@ -130,16 +127,15 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 	return batch.done, nil
 }
 
-// expiredBefore tells whether a message was dead-lettered because it had expired.
-// It is not again: queues whose dead letters go round would pass it on for ever.
+// expiredBefore reports whether a message was already dead-lettered on expiry. It is dropped when it expires
+// again, so that it cannot loop forever through a cycle of dead-letter queues.
 func expiredBefore(rec []byte) bool {
 	var s Stored
 	return message.Decode(rec, &s) == nil && s.DeadLetter.Reason == DeadLetterExpired
 }
 
-// deadLetterLocked deletes a message from q and, with a dead-letter queue, puts it there, in
-// one Change. Kept are id, body, attributes, group and the count of receives;
-// on standard queues the enqueue time too, so that retention goes on.
+// deadLetterLocked atomically moves a message to dlq, or drops it if dlq is nil. The ID, body, attributes,
+// group and receive count are preserved. So is the enqueue time, for retention, unless dlq is FIFO.
 func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq *queue, reason DeadLetterReason) {
 	q.journal.putDrop(batch, le)
 	q.leases.releaseCursor(le)
@@ -164,9 +160,8 @@ func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq 
 	dlq.putMovedLocked(batch, &s, message.CountedBytes(rec), 0)
 }
 
-// putMovedLocked puts a message of another queue, changed as s says, into q. On FIFO
-// queues its id becomes its deduplication id. counted is what it counts in bytes;
-// delay is for queues that are not FIFO.
+// putMovedLocked enqueues a message of size counted from another queue. A FIFO queue uses the message ID as
+// the deduplication ID and ignores delay.
 func (q *queue) putMovedLocked(batch *commitBatch, s *Stored, counted int64, delay time.Duration) {
 	d := pendingMessage{id: s.ID, counted: counted, at: s.EnqueuedAt}
 	switch q.rec.Config.Kind {

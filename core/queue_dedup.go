@@ -11,10 +11,10 @@ import (
 	"github.com/leasemq/broker/core/clock"
 )
 
-// dedupKey is the hash of a deduplication id within its scope.
+// dedupKey is the hash of a deduplication ID within its scope.
 type dedupKey [16]byte
 
-// pendingDedup is an entry of the overlay: decided, not yet durable.
+// pendingDedup is a deduplication entry and the batch that will store it.
 type pendingDedup struct {
 	dedupEntry
 	batch uint64
@@ -22,11 +22,10 @@ type pendingDedup struct {
 
 const (
 	minuteMS     = 60_000
-	dedupMinutes = int64(dedupWindow/time.Minute) + 1 // buckets that the window can touch
+	dedupMinutes = int64(dedupWindow/time.Minute) + 1 // one-minute buckets that the window can overlap
 )
 
-// dedupHash hashes m's deduplication id. What the id is unique in is part of it:
-// the queue, by its incarnation in the stored key, or queue and group.
+// dedupHash hashes m's deduplication ID, with its group under DedupGroup. The storage key adds the queue.
 func dedupHash(cfg *QueueConfig, m *Message) dedupKey {
 	b := make([]byte, 0, len(m.Group)+1+len(m.DedupID))
 	if cfg.DedupScope == DedupGroup {
@@ -49,12 +48,11 @@ func (o dedupOverlay) durable(n uint64, keys []dedupKey) {
 	}
 }
 
-// findDuplicates marks the drafts that repeat an earlier send, or one before
-// them in the batch. It returns how many are new, their size, and the newest
-// group that a duplicate's answer has to wait for.
+// findDuplicates marks messages that duplicate an earlier publish or another pending message. It returns the
+// number and size of the rest, and the batch that must be durable before the duplicates are acknowledged.
 func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMessage) (fresh int, size int64, waitFor uint64, err error) {
 	var batch map[dedupKey]*pendingMessage
-	now := x.clock.Now() // drafts may be from before: what was sent meanwhile counts
+	now := x.clock.Now() // later than d.at, so that concurrent publishes are seen
 	for i := range pending {
 		d := &pending[i]
 		d.original, d.sameAs = nil, nil
@@ -84,7 +82,7 @@ func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMe
 	return fresh, size, waitFor, nil
 }
 
-// rememberDedup stores the id of a first send with the send itself.
+// add stores the deduplication entry of d in the same batch as the message.
 func (o *dedupOverlay) add(x *dedupIndex, batch *commitBatch, qid QID, d *pendingMessage) {
 	entry := dedupEntry{seq: d.seq, id: d.id, sentAt: d.at}
 	if *o == nil {
@@ -98,16 +96,15 @@ func (o *dedupOverlay) add(x *dedupIndex, batch *commitBatch, qid QID, d *pendin
 	x.arm()
 }
 
-// dedupFilter says which minutes may hold an id: a Bloom filter a minute, about
-// 1.5 bytes an id. Minutes from before this process are unknown: they always
-// may.
+// dedupFilter keeps one Bloom filter per minute, at about 1.5 bytes per ID. Minutes from before the engine
+// started have no filter and always match.
 type dedupFilter struct {
 	mu      sync.Mutex
-	from    uint32 // first minute that is known
+	from    uint32 // first minute covered by the filters
 	minutes map[uint32]*bloom
 }
 
-// bloom is a chain of filters of bloomKeys each.
+// bloom is a growable Bloom filter made of blocks that hold bloomKeys keys each.
 type bloom struct {
 	blocks []*[bloomWords]uint64
 	n      int // keys in the last block
@@ -120,7 +117,7 @@ const (
 	bloomHashes = 6
 )
 
-// bits calls visit with the positions of a key until it returns false.
+// bits calls visit with each of the key's bit positions until it returns false.
 func (k dedupKey) bits(q QID, visit func(word, bit uint32) bool) bool {
 	h1, h2 := uint32(q), uint32(q>>32)
 	for i := 0; i < 16; i += 8 {
@@ -184,9 +181,9 @@ type dedupIndex struct {
 	armed  atomic.Bool
 }
 
-// start finds out which minutes storage knows.
+// start initializes the filter and schedules expiry of any stored entries.
 func (x *dedupIndex) start() error {
-	// The minute that is running may have entries of the process before.
+	// The current minute may have entries from before the restart.
 	x.filter.from = uint32(x.clock.Now()/minuteMS) + 1
 	x.filter.minutes = make(map[uint32]*bloom)
 	x.timer = time.AfterFunc(time.Hour, x.expire)
@@ -204,8 +201,7 @@ func (x *dedupIndex) start() error {
 	return nil
 }
 
-// storedDedup looks an id up in storage. The filter spares nearly all look-ups
-// that would find nothing.
+// find returns the unexpired stored entry for k, or nil. The filter avoids most reads that would miss.
 func (x *dedupIndex) find(qid QID, k dedupKey, now int64) (*dedupEntry, error) {
 	last := now / minuteMS
 	for m := last; m > last-dedupMinutes && m > 0; m-- {
@@ -230,14 +226,14 @@ func (x *dedupIndex) find(qid QID, k dedupKey, now int64) (*dedupEntry, error) {
 	return nil, nil
 }
 
-// arm makes sure that the ids of a send are dropped some time.
+// arm schedules expiry unless it is already scheduled.
 func (x *dedupIndex) arm() {
 	if x.armed.CompareAndSwap(false, true) {
 		x.timer.Reset(dedupWindow + time.Minute)
 	}
 }
 
-// expire removes the minutes that are over, with one range deletion.
+// expire removes the buckets older than the deduplication window with one range deletion.
 func (x *dedupIndex) expire() {
 	if x.life.stopped() {
 		return
@@ -249,7 +245,7 @@ func (x *dedupIndex) expire() {
 	x.filter.mu.Unlock()
 	from, ok, err := x.store.DedupFrom()
 	if err != nil {
-		x.life.logError("deduplication ids", err)
+		x.life.logError("failed to expire deduplication IDs", err)
 	}
 	if ok && from < below {
 		_, _ = x.seq.write(change.Edit{Kind: change.EditDropDedup, Minute: below}) // fails only on shutdown

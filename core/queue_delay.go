@@ -2,48 +2,48 @@ package core
 
 import "slices"
 
-// delayedLane is the delayed space of a queue: messages ordered by due time, which
-// are delivered from where they lie. One timer a queue, at the head, is enough.
+// delayedLane holds a queue's delayed messages in due-time order. They are delivered directly from this lane,
+// and only the earliest needs a timer.
 type delayedLane struct {
 	cursor position // every message before it has a delivery record or is deleted
 	count  int64    // live messages that have never been received
 
 	win window // due messages, in order
 
-	due    uint64 // where the next page starts
+	due    uint64 // with seq, the start of the next page
 	seq    Seq
-	unread bool // storage may hold due messages from there on
+	unread bool // storage may hold due messages that are not in win
 
-	next    uint64       // earliest due time known to lie ahead; 0: none known
-	pending []pendingDue // sends that are not durable yet
+	next    uint64       // earliest known future due time; 0 if none
+	pending []pendingDue // publishes that are not durable yet
 
 	returned    minHeap[Seq]
 	numReturned int
 
-	paging        bool  // a page is being read, by one goroutine
-	dueDuringRead bool  // something has become due since that began: the page may lack it
-	deleted       []Seq // deleted durably since that began: the page may still show them
+	paging        bool  // a page read is in progress
+	dueDuringRead bool  // a message became due during the read and may be missing from the page
+	deleted       []Seq // messages deleted during the read, which the page may still contain
 }
 
 // maxDueTime is the largest due time that storage can encode.
 const maxDueTime = 1<<48 - 1
 
-// pendingDue is the earliest due time that a group sends.
+// pendingDue is the earliest due time published in a batch.
 type pendingDue struct {
 	batch uint64
 	due   uint64
 }
 
-// delayedHead is a FIFO lane whose head becomes ready at a time.
+// delayedHead is a FIFO lane and the time at which its first message becomes ready.
 type delayedHead struct {
 	at  int64
-	seq Seq // of the head
+	seq Seq // first message of the lane
 	l   *lane
 }
 
 func (s delayedHead) before(o delayedHead) bool { return s.at < o.at || s.at == o.at && s.seq < o.seq }
 
-// add remembers a send of group n.
+// add counts a delayed message published in batch n.
 func (d *delayedLane) add(n, due uint64) {
 	d.count++
 	if k := len(d.pending); k > 0 && d.pending[k-1].batch == n {
@@ -53,7 +53,7 @@ func (d *delayedLane) add(n, due uint64) {
 	d.pending = append(d.pending, pendingDue{batch: n, due: due})
 }
 
-// durable takes over the sends of groups up to n.
+// durable schedules the messages published in batches up to n.
 func (d *delayedLane) durable(n uint64) {
 	for len(d.pending) > 0 && d.pending[0].batch <= n {
 		d.next = earliest(d.next, d.pending[0].due)
@@ -61,8 +61,7 @@ func (d *delayedLane) durable(n uint64) {
 	}
 }
 
-// end returns the due time at which a page has to stop: what is not durable is
-// never passed.
+// end returns the exclusive due-time limit for a page read, which must not pass an uncommitted message.
 func (d *delayedLane) end(now int64) uint64 {
 	end := uint64(now) + 1
 	for _, p := range d.pending {
@@ -71,7 +70,7 @@ func (d *delayedLane) end(now int64) uint64 {
 	return end
 }
 
-// trimDue drops holes at the front of what is due; the cursor goes on.
+// trim removes leading holes from the window and advances the cursor past them.
 func (d *delayedLane) trim() {
 	for d.win.startsWithHole() {
 		e := d.win.pop()

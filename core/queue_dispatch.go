@@ -32,8 +32,7 @@ func (dp *dispatcher) reset(st *QueueState) {
 	dp.sticky.reset()
 }
 
-// add puts a message that has just been given its sequence where receives
-// will find it once it is durable.
+// add appends a new message to the lane at p and returns the lane. keep allows caching rec in memory.
 func (dp *dispatcher) add(p Place, s Seq, rec []byte, keep bool) *lane {
 	l := dp.lanes.tail
 	if p.Kind != PlaceTail {
@@ -49,8 +48,7 @@ func (dp *dispatcher) add(p Place, s Seq, rec []byte, keep bool) *lane {
 	return l
 }
 
-// ensureLane returns the lane at p, made from ls if it is not there. fresh says that
-// it holds nothing yet.
+// ensureLane returns the lane at p, creating it from ls if needed. fresh means it has no stored messages.
 func (dp *dispatcher) ensureLane(p Place, ls laneState, fresh bool) *lane {
 	if p.Kind == PlaceTail {
 		return dp.lanes.tail
@@ -68,11 +66,11 @@ func (dp *dispatcher) ensureLane(p Place, ls laneState, fresh bool) *lane {
 	return l
 }
 
-// restore takes one state record into memory.
+// restore rebuilds a lease from its delivery record while the queue loads.
 func (dp *dispatcher) restore(r Ref, ms MessageState, now int64) {
 	l := dp.lanes.get(r.Place)
 	ready := ms.VisibleAt <= now || ms.Flags&change.StateSession != 0
-	// Beyond the cursor a page would take what is not known for new.
+	// Spill only below the cursor: beyond it, a page read would treat a message without a lease as new.
 	if ready && l != nil && r.Seq < l.pos && (l.spill != 0 || int64(l.numReturned) >= dp.lanes.budget.returnedMax.Load()) {
 		if l.spill == 0 {
 			l.spill = r.Seq
@@ -89,7 +87,7 @@ func (dp *dispatcher) restore(r Ref, ms MessageState, now int64) {
 	dp.lanes.leases.schedule(i, ms.VisibleAt)
 }
 
-// adopt makes a lease for a message that memory did not know.
+// adopt creates a returned lease for a message that has none, from st if recorded and otherwise from r.
 func (dp *dispatcher) adopt(r *Receipt, l *lane, rec []byte, st MessageState, recorded bool) int32 {
 	i, le := dp.lanes.leases.add(r.Ref.Seq)
 	le.place, le.lane = r.Ref.Place, l
@@ -98,7 +96,7 @@ func (dp *dispatcher) adopt(r *Receipt, l *lane, rec []byte, st MessageState, re
 		le.firstReceived, le.receives, le.failures, le.nonce = st.FirstReceived, st.Receives, st.Failures, st.Nonce
 		le.sets, le.recorded = setsMany, true
 	} else {
-		// The cursor has not passed it: take it out of what is to be received.
+		// The cursor has not passed the message, so remove it from the windows.
 		le.receives, le.failures, le.nonce = r.Receives, r.Receives, r.Nonce
 		le.firstReceived = dp.clock.Now()
 		if l != nil {
@@ -123,11 +121,11 @@ func (dp *dispatcher) take(c *candidate) {
 	}
 }
 
-// requeue makes a lease's message ready at its old place.
+// requeue makes a leased message ready again at its original position.
 func (dp *dispatcher) requeue(le *lease) {
 	le.status = leaseReturned
 	defer dp.selectors.onReturned(le)
-	dp.lanes.timer.scheduleExpiryNowLocked() // it may have expired meanwhile
+	dp.lanes.timer.scheduleExpiryNowLocked() // the message may have expired while leased
 	if le.lane == nil {
 		dp.lanes.leases.pushReturned(&dp.lanes.due.returned, le.seq, dp.lanes.due.numReturned)
 		dp.lanes.due.numReturned++
@@ -140,7 +138,7 @@ func (dp *dispatcher) requeue(le *lease) {
 	}
 }
 
-// forget drops the entry of a message that is durably gone.
+// forget removes the lease of a durably deleted message and reports whether there was one.
 func (dp *dispatcher) forget(s Seq) bool {
 	i, le := dp.lanes.leases.find(s)
 	if le == nil || le.status != leaseDeleting {
@@ -162,8 +160,8 @@ func (dp *dispatcher) forget(s Seq) bool {
 	return true
 }
 
-// schedule puts a lane into the ring if it has something to give. The tail lane
-// takes its turn beside the groups of a standard queue.
+// schedule adds l to the rings if it has a ready message. The tail lane joins only on a standard queue that
+// also has group lanes.
 func (dp *dispatcher) schedule(l *lane) {
 	if l == dp.lanes.tail && (!dp.lanes.multiLane() || dp.lanes.cfg.Kind != KindStandard) {
 		return
@@ -178,15 +176,13 @@ func (dp *dispatcher) schedule(l *lane) {
 	}
 }
 
-// reschedule gives a lane its turn if it has something, and forgets it if it is empty: it
-// may have lost its last message while it was asleep or being paged.
+// reschedule schedules l, or drops it if it became empty while it was delayed or being read.
 func (dp *dispatcher) reschedule(l *lane) {
 	dp.schedule(l)
 	dp.dropIfEmpty(l)
 }
 
-// dropIfEmpty forgets a lane that holds nothing: what is left of what was sent to it
-// lately are holes. One whose last deletion is not durable is forgotten with that.
+// dropIfEmpty frees a lane that has no messages and is not in use. Its recent window then holds only holes.
 func (dp *dispatcher) dropIfEmpty(l *lane) {
 	if (l.inRing && (len(dp.selectors.cursors) > 0 || dp.sticky != nil) || l.inStickyRing) && l.count == 0 {
 		dp.sweepRing()
@@ -202,8 +198,7 @@ func (dp *dispatcher) dropIfEmpty(l *lane) {
 	}
 }
 
-// leaveRing takes the first lane out of the ring, and out of memory if it is
-// empty.
+// leaveRing removes the first lane from the ring and frees it if it is empty.
 func (dp *dispatcher) leaveRing() {
 	l := dp.lanes.ring[0]
 	l.inRing = false
@@ -218,9 +213,8 @@ func (dp *dispatcher) skipBlocked() {
 	}
 }
 
-// sweepRing takes lanes that have nothing out of the ring, once they may be half
-// of it. A receive takes out those that it comes to; one with a selector, or by a
-// consumer with groups, comes to none of them.
+// sweepRing removes exhausted lanes from the rings once they may make up half of them. Plain receives remove
+// such lanes as they go, but selector and sticky receives never traverse the main ring.
 func (dp *dispatcher) sweepRing() {
 	const minSweep = 64
 	if dp.emptied++; dp.emptied < minSweep+max(len(dp.lanes.ring), dp.sticky.scheduledLanes())/2 {
@@ -239,8 +233,7 @@ func (dp *dispatcher) sweepRing() {
 	}
 }
 
-// blockGroups makes what a FIFO queue gives block the rest of its group: only
-// now, so that one receive takes as many as it can from a group.
+// blockGroups blocks the FIFO groups of picks. It runs last so that one receive can take several per group.
 func (dp *dispatcher) blockGroups(picks []pick) {
 	if !dp.lanes.fifo() {
 		return
@@ -253,7 +246,7 @@ func (dp *dispatcher) blockGroups(picks []pick) {
 	dp.skipBlocked()
 }
 
-// nextDueAt returns when the queue's timer is needed for the delayed space.
+// nextDueAt returns when the timer must fire for a delayed message, or 0.
 func (dp *dispatcher) nextDueAt() int64 {
 	at := int64(dp.lanes.due.next)
 	if dp.lanes.due.unread && len(dp.selectors.cursors) == 0 {
@@ -265,7 +258,7 @@ func (dp *dispatcher) nextDueAt() int64 {
 	return at
 }
 
-// advance notes what has become due, and tells whether anything has.
+// advance activates the delayed messages that are due at now and reports whether there were any.
 func (dp *dispatcher) advance(now int64) bool {
 	found := false
 	if d := dp.lanes.due; d.next != 0 && int64(d.next) <= now {
@@ -285,11 +278,10 @@ func (dp *dispatcher) resume(now int64) (n int) {
 	return n
 }
 
-// recheckDelays x
+// recheckDelays reschedules all delayed FIFO lanes after a configuration change.
 func (dp *dispatcher) recheckDelays() { dp.wake(dp.resume(math.MaxInt64)) }
 
-// joinGroups takes a consumer in. One that is back before it was dismissed has its
-// groups still.
+// joinGroups adds a sticky consumer. The first one creates the group state.
 func (dp *dispatcher) joinGroups(c *Consumer) {
 	if dp.sticky == nil {
 		dp.sticky = newStickyGroups(dp.lanes, &dp.waiters, dp.dropIfEmpty)

@@ -6,30 +6,26 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// sweepInterval is how often idle queues are looked at: for retention, and to let
-// their memory go.
+// sweepInterval is how often queues are checked for retention and eviction.
 const sweepInterval = time.Minute
 
-// evictAfter is how many sweeps, or trims of the table, a queue is idle before it
-// leaves memory.
+// evictAfter is the number of sweeps or catalog trims after which an unused queue is evicted.
 const evictAfter = 2
 
-// minCatalogLimit is how many queues are in memory before the table is trimmed; after
-// that, whenever it has grown by an eighth.
+// minCatalogLimit is the number of loaded queues that triggers the first catalog trim.
 const minCatalogLimit = 16 << 10
 
-// expirePause is how long a queue is not looked at again for what has expired: one
-// that is nearly full, or has dead letters to give. A look is at the heads of all
-// lanes: each expireLanes of them make the pause as much longer.
+// expirePause is the minimum interval between on-demand expiry scans of a queue. A scan visits every lane, so
+// the interval grows by expirePause for every expireLanes lanes.
 const (
 	expirePause = time.Second
 	expireLanes = 1000
 )
 
-// dropBatch bounds what one Change expires.
+// dropBatch limits the messages expired or trimmed per commit.
 const dropBatch = 512
 
-// sweep runs until the engine closes.
+// sweep runs periodic expiry and eviction until the engine stops.
 func (e *Engine) sweep() {
 	t := time.NewTicker(sweepInterval)
 	defer t.Stop()
@@ -49,9 +45,8 @@ func (e *Engine) sweep() {
 	}
 }
 
-// sweepOnce walks all queues by pages of names, so that it holds nothing long.
-// heads are the enqueue times of the heads of queues that had been swept before
-// they left memory; it returns those of now.
+// sweepOnce sweeps all queues, one page of names at a time. heads holds each queue's headAt from the previous
+// sweep, so that it survives eviction. The result is the map for the next sweep.
 func (e *Engine) sweepOnce(heads map[QID]int64) map[QID]int64 {
 	const pageNames = 1000
 	type named struct {
@@ -67,7 +62,7 @@ func (e *Engine) sweepOnce(heads map[QID]int64) map[QID]int64 {
 			return len(page) < pageNames
 		})
 		if err != nil {
-			e.life.logError("sweep", err)
+			e.life.logError("retention sweep failed", err)
 			return heads
 		}
 		for _, n := range page {
@@ -83,10 +78,8 @@ func (e *Engine) sweepOnce(heads map[QID]int64) map[QID]int64 {
 	return kept
 }
 
-// sweepQueue expires what a queue has kept too long and evicts it when idle. A
-// queue that is not loaded is loaded only if its oldest message may be over, or,
-// when it has been swept before, the head that was found then. It returns the
-// head of now, 0 if it is not known.
+// sweepQueue expires old messages and evicts the queue if it is idle. It loads the queue only if a message
+// may have expired. It returns the queue's headAt, or 0 if unknown.
 func (e *Engine) sweepQueue(name string, qid QID, head int64) int64 {
 	q := e.queues.get(name)
 	if q == nil {
@@ -107,8 +100,7 @@ func (e *Engine) sweepQueue(name string, qid QID, head int64) int64 {
 	return q.evict()
 }
 
-// mayHaveExpired tells whether a queue that is not loaded may have kept a message too
-// long.
+// mayHaveExpired reports whether an unloaded queue may contain expired messages.
 func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 	st, err := readQueueState(e.store, qid)
 	if err != nil || st.Messages == 0 {
@@ -122,8 +114,7 @@ func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 	return err == nil && (rec.Config.ExpiredToDLQ || rec.Config.pastRetention(max(st.OldestAt, head), e.clock.Now()))
 }
 
-// evict lets an idle queue leave memory. Whoever still holds it looks it up
-// again. It returns the queue's head as of the last sweep.
+// evict unloads the queue if it is idle; remaining references then get errEvicted. It returns headAt.
 func (q *queue) evict() int64 {
 	e := q.engine
 	q.mu.Lock()
@@ -147,8 +138,8 @@ func (q *queue) evict() int64 {
 	return q.headAt
 }
 
-// trim evicts the queues that nobody has used since the trim before. Who sends to
-// a great many, a few messages each, would else fill the memory within a minute.
+// trim evicts queues unused since the last trim. Without it, a client that publishes to very many queues
+// could exhaust memory between sweeps.
 func (e *Engine) trim() {
 	for _, q := range e.queues.all() {
 		if q.memory == nil && !e.life.stopped() {
@@ -158,8 +149,7 @@ func (e *Engine) trim() {
 	e.queues.resetLimit()
 }
 
-// expireAll drops what is over, or moves it to the dead-letter queue, from the
-// heads of all lanes, a batch a Change.
+// expireAll drops or dead-letters the expired messages at the heads of all lanes, one batch per commit.
 func (q *queue) expireAll() {
 	for !q.engine.life.stopped() {
 		dlq := q.expiredQueue()
@@ -168,7 +158,7 @@ func (q *queue) expireAll() {
 			err = q.engine.deadLetter(q, dlq, seqs)
 		}
 		if err != nil {
-			q.engine.life.logError("expire", err, "queue", q.name)
+			q.engine.life.logError("failed to expire messages", err, "queue", q.name)
 			return
 		}
 		if len(seqs) == 0 {
@@ -180,7 +170,7 @@ func (q *queue) expireAll() {
 	}
 }
 
-// expiredQueue returns where expired messages go, nil if they are dropped.
+// expiredQueue returns the queue that receives expired messages, or nil if they are dropped.
 func (q *queue) expiredQueue() *queue {
 	if !q.config().ExpiredToDLQ {
 		return nil
@@ -188,18 +178,17 @@ func (q *queue) expiredQueue() *queue {
 	return q.engine.deadLetterQueue(q)
 }
 
-// scheduleExpiryLocked x
+// scheduleExpiryLocked requests an expiry scan no later than at (0 is ignored). The caller arms the timer.
 func (q *queue) scheduleExpiryLocked(at int64) { q.expiryScanAt = earliest(q.expiryScanAt, at) }
 
-// scheduleExpiryNowLocked has the timer look for dead letters at once, where there may be any.
+// scheduleExpiryNowLocked requests an immediate expiry scan if the queue dead-letters expired messages.
 func (q *queue) scheduleExpiryNowLocked() {
 	if q.rec.Config.deadLettersExpired() && q.journal.state.Messages > 0 {
 		q.scheduleExpiryLocked(q.engine.clock.Now())
 	}
 }
 
-// expireBatch takes up to dropBatch messages out of what is ready and drops
-// them, or leaves that to the caller.
+// expireBatch drops up to dropBatch expired messages or, with setAside, reserves them for dead-lettering.
 func (q *queue) expireBatch(setAside bool) ([]Seq, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -231,8 +220,7 @@ func (q *queue) expireBatch(setAside bool) ([]Seq, error) {
 	return seqs, err
 }
 
-// expireHeadsLocked takes what is over off the heads of all lanes, and tells the
-// enqueue time of the oldest head that is not.
+// expireHeadsLocked takes expired messages from all lanes. oldest is the earliest remaining enqueue time.
 func (q *queue) expireHeadsLocked(now int64) (picks []pick, oldest int64, err error) {
 	for _, l := range q.lanes.all() {
 		var head int64
@@ -244,8 +232,8 @@ func (q *queue) expireHeadsLocked(now int64) (picks []pick, oldest int64, err er
 	return picks, oldest, q.expireDueLocked(now, &picks)
 }
 
-// expireLaneLocked sets aside what is over at the head of l, and returns the enqueue
-// time of the first message that is not.
+// expireLaneLocked moves expired messages from the head of l to picks and returns the new head's enqueue
+// time.
 func (q *queue) expireLaneLocked(l *lane, now int64, picks *[]pick) (int64, error) {
 	for len(*picks) < dropBatch && q.lanes.contains(l) {
 		c, f := q.nextToExpireLocked(l)
@@ -254,7 +242,7 @@ func (q *queue) expireLaneLocked(l *lane, now int64, picks *[]pick) (int64, erro
 			return 0, nil
 		case needPage:
 			if len(*picks) > 0 {
-				return 0, nil // the page comes with the next batch
+				return 0, nil // read the page in the next batch
 			}
 			if err := q.pager.fetch(l); err != nil {
 				return 0, err
@@ -274,8 +262,8 @@ func (q *queue) expireLaneLocked(l *lane, now int64, picks *[]pick) (int64, erro
 	return 0, nil
 }
 
-// nextToExpireLocked finds the message of a lane that may expire next. What the consumer of
-// a session's queue may have been given, it gets again.
+// nextToExpireLocked returns the next expiry candidate in l. InOrder queues exempt possibly delivered
+// messages.
 func (q *queue) nextToExpireLocked(l *lane) (candidate, findResult) {
 	if !q.rec.Config.InOrder {
 		return q.lanes.nextInLane(l)
@@ -287,8 +275,7 @@ func (q *queue) nextToExpireLocked(l *lane) (candidate, findResult) {
 	return c, f
 }
 
-// expireDueLocked sets aside what is over at the head of the messages that are due. One
-// that is not due yet keeps until it is.
+// expireDueLocked is expireLaneLocked for the delayed lane. Messages do not expire before they are due.
 func (q *queue) expireDueLocked(now int64, picks *[]pick) error {
 	for len(*picks) < dropBatch && !q.deleted && !q.evicted {
 		c, f := q.lanes.nextDue()
@@ -314,27 +301,25 @@ func (q *queue) expireDueLocked(now int64, picks *[]pick) error {
 	return nil
 }
 
-// dropExpired deletes messages that a receive found to be over, or moves them to
-// the dead-letter queue.
+// dropExpired drops or dead-letters messages that a receive leased and then found to be expired.
 func (q *queue) dropExpired(seqs []Seq) {
-	// What they block in a FIFO queue is free when that is durable: the caller
-	// looks for it next.
+	// Their FIFO groups unblock only when the deletion is durable, and the caller is about to retry.
 	if q.config().Kind == KindFIFO {
 		defer q.engine.seq.flush()
 	}
 	dlq := q.expiredQueue()
 	if err := q.dropLeased(seqs, dlq != nil); err != nil {
-		q.engine.life.logError("expire", err, "queue", q.name)
+		q.engine.life.logError("failed to expire messages", err, "queue", q.name)
 		return
 	}
 	if dlq != nil {
 		if err := q.engine.deadLetter(q, dlq, seqs); err != nil {
-			q.engine.life.logError("expire", err, "queue", q.name)
+			q.engine.life.logError("failed to dead-letter expired messages", err, "queue", q.name)
 		}
 	}
 }
 
-// dropLeased deletes messages that have just been leased, or sets them aside.
+// dropLeased deletes newly leased messages or, with setAside, reserves them for dead-lettering.
 func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -353,7 +338,7 @@ func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 		q.markDeletingLocked(i)
 		if setAside {
 			le.status = leaseDead
-			le.receives-- // nobody was given it
+			le.receives-- // the message was not delivered
 			continue
 		}
 		picks = append(picks, pick{ref: le.ref(q.journal.qid), index: i, drop: true})
@@ -362,8 +347,7 @@ func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 	return err
 }
 
-// startTrimLocked drops the oldest messages of a queue that is over its bounds, if it
-// is to.
+// startTrimLocked enforces OverflowDropOldest in the background if the queue is over its limits.
 func (q *queue) startTrimLocked() {
 	if q.trimming || q.rec.Config.Overflow != OverflowDropOldest || !q.needsTrimLocked(0, 0) {
 		return
@@ -378,7 +362,7 @@ func (q *queue) startTrimLocked() {
 	})
 }
 
-// startExpiryLocked drops what has expired, unless that was looked for a moment ago.
+// startExpiryLocked starts a background expiry scan, unless one is running or ran recently.
 func (q *queue) startExpiryLocked() {
 	now := q.engine.clock.Now()
 	if q.trimming || now < q.expiryPausedUntil {
@@ -396,8 +380,7 @@ func (q *queue) startExpiryLocked() {
 	})
 }
 
-// trimBatch drops a batch, and tells whether to look for more once that is
-// durable.
+// trimBatch drops a batch of the oldest messages and reports whether to continue once that is durable.
 func (q *queue) trimBatch() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -429,18 +412,16 @@ func (q *queue) trimBatch() bool {
 	return false
 }
 
-// needsTrimLocked tells whether more messages wait than the bounds allow, were there n
-// and size more. What consumers hold cannot be dropped: it does not count, or the
-// newest message would go, not the oldest. Of its bytes only the whole is known,
-// which leaves one message.
+// needsTrimLocked reports whether the queue is over its limits after adding n messages and size bytes.
+// In-flight messages cannot be dropped, so counting them would drop the newest message instead of the oldest.
+// Their size is not tracked separately, so the byte limit always spares one waiting message.
 func (q *queue) needsTrimLocked(n, size int64) bool {
 	c := &q.rec.Config
 	waiting := q.journal.state.Messages - q.leases.held() + n
 	return c.MaxMessages > 0 && waiting > c.MaxMessages || c.MaxBytes > 0 && waiting > 1 && q.journal.state.Bytes+size > c.MaxBytes
 }
 
-// wouldExceedLocked tells whether the queue would be beyond its bounds with so many messages
-// and bytes more.
+// wouldExceedLocked reports whether adding n messages and size bytes would exceed the queue's limits.
 func (q *queue) wouldExceedLocked(n, size int64) bool {
 	return q.rec.Config.exceeded(q.journal.state.Messages+n, q.journal.state.Bytes+size)
 }

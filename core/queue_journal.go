@@ -30,22 +30,21 @@ type journal struct {
 // stored reports whether the queue is written to storage.
 func (j *journal) stored() bool { return j.lanes.cfg.Kind != KindMemory }
 
-// recordDeferMS is how long a lease lives in memory alone. Most messages are settled
-// before: then no state record is ever written.
+// recordDeferMS is how long a delivery record is deferred. Most messages are settled sooner and never need
+// one.
 const recordDeferMS = 100
 
 // watermarkStep is how far ahead of a delivery the watermark is raised.
 const watermarkStep = 4096
 
-// deferredRecord is a lease whose state record is still to be written.
+// deferredRecord identifies a lease whose delivery record has not been written yet.
 type deferredRecord struct {
 	seq   Seq
-	nonce uint32 // of the lease
-	at    int64  // when it was leased, milliseconds
+	nonce uint32 // distinguishes this lease from later ones
+	at    int64  // lease time in Unix milliseconds
 }
 
-// delta returns the slot of q, with the state that q has now. q.mu and the
-// sequencer are held.
+// delta returns the queue's delta in batch, creating it if needed. It is valid until another delta is added.
 func (j *journal) delta(batch *commitBatch) *queueDelta {
 	if j.deltaBatch != batch.n {
 		j.deltaBatch, j.deltaIndex = batch.n, len(batch.queues)
@@ -60,7 +59,7 @@ func (j *journal) delta(batch *commitBatch) *queueDelta {
 	return &batch.queues[j.deltaIndex]
 }
 
-// touchLane records the lane's state of now, which the seal stores.
+// touchLane records the current state of a group or priority lane in batch. It ignores other lanes and nil.
 func (j *journal) touchLane(batch *commitBatch, l *lane) {
 	if l == nil || l.place.Kind == PlaceTail {
 		return
@@ -72,7 +71,7 @@ func (j *journal) touchLane(batch *commitBatch, l *lane) {
 	batch.lanes[l.deltaIndex].state = laneState{Cursor: l.storedCursor(), Count: l.count}
 }
 
-// edit appends an edit to batch, unless q is never stored.
+// edit appends e to batch, except for memory queues.
 func (j *journal) edit(batch *commitBatch, e change.Edit) {
 	if j.stored() {
 		batch.put(e)
@@ -95,7 +94,7 @@ func (j *journal) putMessage(batch *commitBatch, d *pendingMessage) {
 	j.state.Ordinal++
 }
 
-// putState writes the state record of le.
+// putState writes the delivery record of le.
 func (j *journal) putState(batch *commitBatch, le *lease, st MessageState) {
 	if !le.recorded {
 		le.recorded = true
@@ -107,7 +106,7 @@ func (j *journal) putState(batch *commitBatch, le *lease, st MessageState) {
 	j.edit(batch, change.Edit{Kind: change.EditPutState, Ref: le.ref(j.qid), State: st})
 }
 
-// putDrop deletes le's message and its state record.
+// putDrop deletes a message and its delivery record.
 func (j *journal) putDrop(batch *commitBatch, le *lease) {
 	ref := le.ref(j.qid)
 	j.edit(batch, change.Edit{Kind: change.EditDropMessage, Ref: ref})
@@ -131,7 +130,7 @@ func (j *journal) putDrop(batch *commitBatch, le *lease) {
 	j.deletions++
 }
 
-// snapshot stores the queue's state of now with the group.
+// snapshot records the queue's current state in batch.
 func (j *journal) snapshot(batch *commitBatch) {
 	delta := j.delta(batch)
 	j.state.DueCursor, j.state.DueSeq, j.state.Delayed = j.lanes.due.cursor.due, j.lanes.due.cursor.seq, j.lanes.due.count
@@ -142,15 +141,14 @@ func (j *journal) snapshot(batch *commitBatch) {
 	}
 	delta.state = j.state
 	if delta.stateEdit == 0 && j.stored() {
-		// Its key lies behind those of the queue's messages; see package storage.
+		// Reserve the edit here because its key sorts after the queue's messages; see package storage.
 		batch.change.Edits = append(batch.change.Edits, change.Edit{Kind: change.EditPutQueueState, Ref: Ref{QID: j.qid}})
 		delta.stateEdit = len(batch.change.Edits)
 	}
 	j.lastBatch = batch.n
 }
 
-// advanceOldState moves the hint where the state records begin, at a cost that
-// is constant per deletion.
+// advanceOldState advances QueueState.OldState at amortized constant cost per deletion.
 func (j *journal) advanceOldState() {
 	if j.lanes.tail.spill != 0 {
 		return
@@ -170,28 +168,25 @@ func (j *journal) advanceOldState() {
 	j.state.OldState = oldest
 }
 
-// canDefer tells whether the first state record of a timed lease may wait: most
-// consumers delete the message before, and neither record nor deletion is written.
-// A later one is never left out, since storage alone may have to know the count.
+// canDefer reports whether the delivery record of a timed lease may be deferred. Only the first record
+// qualifies: a recorded lease can spill, and storage must then have the current receive count.
 func (j *journal) canDefer(le *lease) bool {
 	return j.lanes.cfg.Marks == MarksAsync && j.stored() && le.lane != nil && !le.recorded
 }
 
-// deferRecord leaves the state record of a lease for later. Until it is written the
-// stored cursor does not pass the message.
+// deferRecord postpones the delivery record of le. Until it is written, the stored cursor cannot pass le.
 func (j *journal) deferRecord(le *lease, now int64) {
 	j.deferred = append(j.deferred, deferredRecord{seq: le.seq, nonce: le.nonce, at: now})
 	if le.recorded {
 		return
 	}
-	// Those that a selector takes do not come in order, and one that was given back
-	// unmarked is there already.
+	// Selectors lease out of order, and a message that was returned unrecorded is already listed.
 	if i, ok := slices.BinarySearch(le.lane.unrecorded, le.seq); !ok {
 		le.lane.unrecorded = slices.Insert(le.lane.unrecorded, i, le.seq)
 	}
 }
 
-// flushDeferred writes the state records of leases that have lived long enough.
+// flushDeferred writes the delivery records of leases older than recordDeferMS.
 func (j *journal) flushDeferred(seq *sequencer, now int64) {
 	n := 0
 	var late []*lease
@@ -220,10 +215,9 @@ func (j *journal) flushDeferred(seq *sequencer, now int64) {
 	j.deferred = slices.Delete(j.deferred, 0, n)
 }
 
-// raiseWatermark keeps the stored watermark above what is given away unmarked, so
-// that an unclean open knows which messages may have been delivered. It tells
-// whether a delivery to a session has to wait for group batch: the watermark is raised
-// by it, or was by another that is not durable yet.
+// raiseWatermark keeps the stored watermark above all unrecorded deliveries, so that crash recovery knows
+// which messages may have been delivered. It reports whether a session delivery must wait for batch because
+// the watermark is not durable yet.
 func (j *journal) raiseWatermark(batch *commitBatch, picks []pick, session bool, durable uint64) bool {
 	if !j.stored() {
 		return false
@@ -237,8 +231,8 @@ func (j *journal) raiseWatermark(batch *commitBatch, picks []pick, session bool,
 	return session && j.watermarkBatch > durable
 }
 
-// endIncarnation drops the present incarnation of q within batch. Lanes that batch has
-// touched are stored still: the reaper finds their messages by them.
+// endIncarnation marks the current incarnation for removal. Lanes that batch has touched are still stored,
+// because the reaper needs them to find their messages.
 func (j *journal) endIncarnation(batch *commitBatch) {
 	j.delta(batch).dropped = true
 	batch.put(change.Edit{Kind: change.EditDropQueue, Ref: Ref{QID: j.qid}})
@@ -246,7 +240,7 @@ func (j *journal) endIncarnation(batch *commitBatch) {
 	j.deltaBatch, j.lastBatch, j.configBatch = 0, batch.n, batch.n
 }
 
-// reapTask returns what is to be removed of q's incarnation, which ends with a commit.
+// reapTask returns the task that removes the current incarnation after the given commit.
 func (j *journal) reapTask(after *commit) reapTask {
 	return reapTask{qid: j.qid, small: j.state.Messages <= maxPointDeletes, shared: j.state.Shared > 0, after: after}
 }

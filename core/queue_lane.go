@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 )
 
-// Bounds of what a lane keeps in memory.
+// Per-lane memory limits.
 const (
 	maxWindowEntries = 4096
 	maxWindowBytes   = 1 << 20
@@ -14,55 +14,53 @@ const (
 	maxRecentBytes   = 256 << 10
 	pageEntries      = 512
 	pageBytes        = 1 << 20
-	readAheadLanes   = 10  // lanes that one receive brings into memory
-	prefetchBelow    = 256 // entries left in the window when the next page is fetched
+	readAheadLanes   = 10  // lanes that one receive may read ahead
+	prefetchBelow    = 256 // window length below which the next page is prefetched
 	maxReturned      = 64 << 10
 )
 
-// lane is one ordered run of messages of a queue. Messages that were never
-// received are taken from the window; those that came back, from returned.
+// lane is an ordered sequence of messages within a queue. First deliveries come from win and redeliveries
+// from returned.
 //
-// The window holds consecutive never-received messages from the lane's read
-// position. atTail says that it reaches the newest message: then a send is put
-// into it. Otherwise storage holds messages from next on, and recent holds the
-// newest sends, so that a page that reaches them joins up without a gap.
+// win caches consecutive unreceived messages starting at pos. If atTail is set, it extends to the newest
+// message and publishes append to it. Otherwise messages from next onward must be read from storage, and
+// recent caches the latest publishes so that reads can catch up without a gap.
 type lane struct {
 	place Place
-	count int64 // live messages; kept for all but the tail lane
+	count int64 // live messages; not maintained for the tail lane
 
 	win       window
-	unbounded bool // the window holds all that nobody has received
+	unbounded bool // win has no size limit (memory queues)
 	atTail    bool
-	next      Seq // not atTail: where the next page starts
+	next      Seq // start of the next page, unless atTail
 	recent    window
-	gapEnd    Seq // not atTail: the newest message that is in neither window nor recent
-	newest    Seq // the newest message sent to the lane, if known
+	gapEnd    Seq // newest message in neither win nor recent, unless atTail
+	newest    Seq // newest published message, if known
 
-	pos        Seq   // all below it has been taken from the window
-	unrecorded []Seq // leased without a state record, in order: they hold the stored cursor back
+	pos        Seq   // read cursor; all earlier messages have been taken
+	unrecorded []Seq // sorted leases without a delivery record, which hold back the stored cursor
 
-	returned    minHeap[Seq] // may hold entries that are not returned any more
-	numReturned int          // leases that are
-	spill       Seq          // from here on state records of ready messages may lie in storage only; 0: none
+	returned    minHeap[Seq] // messages ready for redelivery; may contain stale entries
+	numReturned int          // valid entries in returned
+	spill       Seq          // returned messages from here on may be tracked only in storage; 0 if none
 
-	inFlight []Seq // FIFO: sequences that block what is behind them, sorted
+	inFlight []Seq // sorted messages that block the rest of a FIFO group
 
-	paging       bool  // a page is being read, by one goroutine
-	deleted      []Seq // deleted durably since that began: the page may still show them
+	paging       bool  // a page read is in progress
+	deleted      []Seq // messages deleted during the read, which the page may still contain
 	inRing       bool
-	inStickyRing bool      // it is in one of the rings of groups
-	holder       *Consumer // who has the group to itself
-	asleep       bool      // FIFO: its head is delayed
+	inStickyRing bool      // listed in stickyGroups.free or in the holder's ring
+	holder       *Consumer // sticky consumer assigned to this group
+	asleep       bool      // listed in laneSet.sleeping
 
 	deltaBatch uint64
 	deltaIndex int
 
-	evaluated Seq // the newest message that the views were shown
-	offered   Seq // FIFO: the newest head that they were woken for, or others in their place
+	evaluated Seq // newest message reported to the selector cursors
+	offered   Seq // last FIFO head assigned to a waiter list
 }
 
-// storedCursor returns the cursor that may be stored: it never passes a message
-// without a state record.
+// storedCursor returns the cursor to persist. It never passes a live message that has no delivery record.
 func (l *lane) storedCursor() Seq {
 	if len(l.unrecorded) > 0 {
 		return min(l.unrecorded[0], l.pos)
@@ -70,20 +68,20 @@ func (l *lane) storedCursor() Seq {
 	return l.pos
 }
 
-// entry is a message in a window; a nil record is a hole.
+// entry is a message in a window. A nil record is a hole left by a message taken out of order.
 type entry struct {
 	seq Seq
-	due uint64 // delayed messages
+	due uint64 // due time; 0 outside the delayed lane
 	rec []byte
 }
 
-// window is a deque of entries in order.
+// window is an ordered in-memory buffer of messages.
 type window struct {
 	buf    []entry
 	head   int
 	holes  int
 	bytes  int
-	budget *atomic.Int64 // the node's; counts the bytes of every window
+	budget *atomic.Int64 // node-wide total of window bytes
 }
 
 func (w *window) add(n int) {
@@ -124,7 +122,7 @@ func (w *window) pop() entry {
 
 func (w *window) full(entries, bytes int) bool { return w.len() >= entries || w.bytes >= bytes }
 
-// at returns the entry at p, nil if there is none.
+// at returns the entry at p, or nil.
 func (w *window) at(p position) *entry {
 	live := w.buf[w.head:]
 	i, ok := slices.BinarySearchFunc(live, p, func(e entry, p position) int { return position{e.due, e.seq}.compare(p) })
@@ -134,13 +132,13 @@ func (w *window) at(p position) *entry {
 	return &live[i]
 }
 
-// countUpTo counts the entries up to a sequence, holes too.
+// countUpTo returns the number of entries up to and including s, counting holes.
 func (w *window) countUpTo(s Seq) int {
 	n, _ := slices.BinarySearchFunc(w.buf[w.head:], s+1, func(e entry, s Seq) int { return cmp.Compare(e.seq, s) })
 	return n
 }
 
-// remove makes a hole at p.
+// remove replaces the entry at p with a hole.
 func (w *window) remove(p position) {
 	if e := w.at(p); e != nil {
 		w.add(-len(e.rec))
@@ -149,11 +147,10 @@ func (w *window) remove(p position) {
 	}
 }
 
-// startsWithHole tells whether there is a hole at the front.
+// startsWithHole reports whether the first entry is a hole.
 func (w *window) startsWithHole() bool { return w.len() > 0 && w.front().rec == nil }
 
-// trim drops holes at the front of the window. What they were has a lease, and a
-// state record unless it is among the unmarked: the cursor may go on.
+// trim advances the cursor past leading holes. Their messages have a delivery record or are in unrecorded.
 func (l *lane) trim() {
 	for l.win.startsWithHole() {
 		l.pos = max(l.pos, l.win.pop().seq+1)
@@ -165,8 +162,7 @@ func (w *window) reset() {
 	*w = window{budget: w.budget}
 }
 
-// add puts a message that was just given its sequence behind the others.
-// keep is false when no memory is to be spent on it.
+// add appends a new message. If keep is false, the record is not cached.
 func (l *lane) add(s Seq, rec []byte, keep bool) {
 	prior := l.newest
 	l.newest = s
@@ -188,9 +184,8 @@ func (l *lane) add(s Seq, rec []byte, keep bool) {
 	l.recent.push(entry{seq: s, rec: rec})
 }
 
-// mergePage takes over a page that was read from next to end (exclusive); more says
-// that it stopped before end, after its last entry. Messages that are known by
-// their lease are left out.
+// mergePage appends a page read from [l.next, end), skipping messages for which known returns true. more
+// means that the read stopped before end.
 func (l *lane) mergePage(page []entry, end Seq, more bool, known func(Seq) bool) {
 	for _, e := range page {
 		if e.seq >= l.next && !known(e.seq) {
@@ -214,7 +209,7 @@ func (l *lane) mergePage(page []entry, end Seq, more bool, known func(Seq) bool)
 	l.atTail = true
 }
 
-// block and unblock keep the sequences that stop a FIFO lane.
+// block makes s block the later messages of a FIFO lane until unblock is called.
 func (l *lane) block(s Seq) {
 	i, ok := slices.BinarySearch(l.inFlight, s)
 	if !ok {
@@ -236,8 +231,7 @@ func (l *lane) spillAt(s Seq) {
 	l.unblock(s)
 }
 
-// since returns what was sent to the lane from a sequence on. all is false when
-// memory lacks some of it.
+// since returns the entries at or after from. all is false if some of them are not in memory.
 func (l *lane) since(from Seq) (entries []entry, all bool) {
 	w := &l.win
 	if !l.atTail {
@@ -251,8 +245,7 @@ func (l *lane) since(from Seq) (entries []entry, all bool) {
 	return live[i:], true
 }
 
-// estimateReady counts what is ready in a lane, up to the newest message that is
-// durable. What only storage knows counts as a page.
+// estimateReady estimates the number of ready, durable messages. An unread backlog counts as one page.
 func (l *lane) estimateReady(durableTail Seq) int {
 	n := l.numReturned + l.win.countUpTo(durableTail)
 	if l.spill != 0 || !l.atTail && l.next <= durableTail {
@@ -261,7 +254,7 @@ func (l *lane) estimateReady(durableTail Seq) int {
 	return n
 }
 
-// position orders the messages of a lane; due is 0 but in the delayed space.
+// position orders the messages of a lane. due is 0 outside the delayed lane.
 type position struct {
 	due uint64
 	seq Seq

@@ -67,37 +67,36 @@ func (ls *laneSet) release() {
 	}
 }
 
-// findResult says what looking for the next message came to.
+// findResult is the outcome of a search for the next message.
 type findResult uint8
 
 const (
 	foundNone findResult = iota
 	foundOne
-	needPage // storage has to be read first
+	needPage // the caller must read from storage and retry
 	noCredit
 )
 
-// candidate is the message that a receive would give next.
+// candidate is a deliverable message that has not been taken yet.
 type candidate struct {
-	l     *lane       // nil: the delayed space
-	index int32       // of its lease, or -1
-	e     entry       // when it has none
-	cl    *cursorLane // found by a selector
+	l     *lane       // nil for the delayed lane
+	index int32       // lease index, or -1 if the message has no lease
+	e     entry       // set if the message has no lease
+	cl    *cursorLane // set if a selector found the message
 }
 
-// poisonThreshold is how often a message comes back before it takes turns.
+// poisonThreshold is the receive count above which a message lets later messages overtake it.
 const poisonThreshold = 3
 
 // all returns the tail lane followed by the other lanes in no particular order.
 func (ls *laneSet) all() []*lane { return slices.AppendSeq([]*lane{ls.tail}, maps.Values(ls.byPlace)) }
 
-// multiLane tells whether messages lie in lanes of their own rather than in the
-// tail lane only.
+// multiLane reports whether the queue has group or priority lanes.
 func (ls *laneSet) multiLane() bool { return len(ls.byPlace) > 0 }
 
 func (ls *laneSet) fifo() bool { return ls.cfg.Kind == KindFIFO }
 
-// get returns the lane of a place, nil for delayed messages.
+// get returns the lane at p, or nil if there is none or p is in the delayed lane.
 func (ls *laneSet) get(p Place) *lane {
 	switch p.Kind {
 	case PlaceTail:
@@ -108,11 +107,10 @@ func (ls *laneSet) get(p Place) *lane {
 	return ls.byPlace[p]
 }
 
-// contains tells whether l still is a lane of q: while a page is read the queue
-// may be purged, deleted or evicted.
+// contains reports whether l is still in use. A queue may be purged, deleted or evicted during a page read.
 func (ls *laneSet) contains(l *lane) bool { return !ls.closed && ls.get(l.place) == l }
 
-// newLane returns a lane of which only storage knows what it holds.
+// newLane returns a lane with empty windows, positioned at the stored cursor.
 func (ls *laneSet) newLane(p Place, st laneState) *lane {
 	w := window{budget: &ls.budget.windowBytes}
 	if ls.cfg.Kind == KindMemory {
@@ -125,8 +123,7 @@ func (ls *laneSet) newLane(p Place, st laneState) *lane {
 	}
 }
 
-// ready tells whether a receive may find a message in l. It may err towards
-// yes: when only storage knows.
+// ready reports whether l may have a deliverable message. It assumes so if that depends on unread storage.
 func (ls *laneSet) ready(l *lane) bool {
 	s, ok := ls.head(l)
 	if !ok {
@@ -135,8 +132,7 @@ func (ls *laneSet) ready(l *lane) bool {
 	return !ls.fifo() || len(l.inFlight) == 0 || s < l.inFlight[0]
 }
 
-// head returns the sequence of the next message of l. When only storage knows
-// it, it returns where a page would start.
+// head returns the next message of l, or the start of the next page if that message is not in memory.
 func (ls *laneSet) head(l *lane) (Seq, bool) {
 	if le := ls.leases.firstReturned(l); le != nil {
 		return le.seq, true
@@ -152,7 +148,7 @@ func (ls *laneSet) head(l *lane) (Seq, bool) {
 	return l.next, !l.atTail && l.next <= ls.durableTail
 }
 
-// available tells whether a receive may find something.
+// available reports whether any lane may have a deliverable message.
 func (ls *laneSet) available() bool {
 	if ls.due.available() {
 		return true
@@ -164,16 +160,15 @@ func (ls *laneSet) available() bool {
 	return ok
 }
 
-// hasUngrouped tells whether there may be something that is of no group.
+// hasUngrouped reports whether the tail lane or the delayed lane may have a deliverable message.
 func (ls *laneSet) hasUngrouped() bool {
 	_, ok := ls.head(ls.tail)
 	return ok || ls.due.available()
 }
 
-// estimateReady counts what is ready as far as memory knows: messages, or, on FIFO
-// queues, groups.
+// estimateReady estimates the number of ready messages, or of ready groups on a FIFO queue.
 func (ls *laneSet) estimateReady() int {
-	const maxLanes = 16 // that are looked into
+	const maxLanes = 16 // further lanes count as one message each
 	if ls.fifo() {
 		return len(ls.ring)
 	}
@@ -192,9 +187,8 @@ func (ls *laneSet) estimateReady() int {
 	return n
 }
 
-// nextInLane finds the next message of a lane: the first that came back, unless
-// one that nobody has received lies before it. That is so where a selector has
-// taken from the midst of the lane.
+// nextInLane returns the oldest ready message of l. Returned messages normally precede new ones, but not if a
+// selector took them out of order.
 func (ls *laneSet) nextInLane(l *lane) (candidate, findResult) {
 	le := ls.leases.firstReturned(l)
 	switch {
@@ -237,7 +231,7 @@ func (ls *laneSet) nextDue() (candidate, findResult) {
 	return ls.nextDueFresh()
 }
 
-// nextDueFresh finds the next due message that nobody has received.
+// nextDueFresh returns the next due message that has never been received.
 func (ls *laneSet) nextDueFresh() (candidate, findResult) {
 	d := ls.due
 	ls.due.trim()
@@ -250,13 +244,12 @@ func (ls *laneSet) nextDueFresh() (candidate, findResult) {
 	return candidate{}, foundNone
 }
 
-// isPoison tells whether a candidate keeps coming back.
+// isPoison reports whether c has been redelivered so often that later messages may overtake it.
 func (ls *laneSet) isPoison(c *candidate) bool {
 	return c.index >= 0 && ls.cfg.Kind == KindStandard && !ls.cfg.InOrder && ls.leases.slab[c.index].receives > poisonThreshold
 }
 
-// firstByPriority brings the lane of the highest priority to the front. There
-// are at most ten.
+// firstByPriority moves the highest-priority lane to the front of the ring, which has at most ten lanes.
 func (ls *laneSet) firstByPriority() {
 	for i, l := range ls.ring {
 		if l.place.N < ls.ring[0].place.N {
@@ -265,8 +258,8 @@ func (ls *laneSet) firstByPriority() {
 	}
 }
 
-// blocked tells whether a FIFO lane has to wait: for a message in flight before
-// its head, or for the head's delay, after which it is woken.
+// blocked reports whether a FIFO lane must wait for an earlier in-flight message or for the queue's delay. In
+// the latter case it schedules a wakeup.
 func (ls *laneSet) blocked(l *lane, c *candidate, now int64) bool {
 	if !ls.fifo() {
 		return false
@@ -295,7 +288,7 @@ func (ls *laneSet) blockGroup(le *lease) {
 	}
 }
 
-// sleep takes a lane aside until its head is ready.
+// sleep suspends l until its first message becomes ready at the given time.
 func (ls *laneSet) sleep(l *lane, head Seq, at int64) {
 	if !l.asleep {
 		l.asleep = true
@@ -303,7 +296,7 @@ func (ls *laneSet) sleep(l *lane, head Seq, at int64) {
 	}
 }
 
-// take removes a candidate from what is ready.
+// takeHead removes a candidate from the head of its lane.
 func (ls *laneSet) takeHead(c *candidate) {
 	switch {
 	case c.index >= 0 && c.l != nil:

@@ -8,51 +8,49 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// leaseStatus says where a message stands that has been received.
+// leaseStatus is the state of a message that has been received.
 type leaseStatus uint8
 
 const (
 	leaseFree     leaseStatus = iota // an unused entry of the slab
 	leaseInFlight                    // held by a consumer
-	leaseHidden                      // handed back, ready after a delay
-	leaseReturned                    // ready again, at its old place
-	leaseDead                        // set aside for the dead-letter queue, not yet decided
-	leaseDeleting                    // its deletion is decided but not yet durable
+	leaseHidden                      // released with a delay
+	leaseReturned                    // ready for redelivery
+	leaseDead                        // reserved for a move to the dead-letter queue
+	leaseDeleting                    // deleted, but not yet durably
 )
 
-// lease is the memory's entry for a message that has been received and is not
-// yet durably gone. The body is not kept: a redelivery reads it again.
+// lease tracks a message from its first receive until its deletion is durable. It does not hold the body.
 type lease struct {
 	seq      Seq
 	place    Place
 	lane     *lane  // nil for a delayed message
-	owner    *Owner // session leases
-	deadline int64  // milliseconds; 0: none
-	batch    uint64 // of the newest edit to its state record
+	owner    *Owner // nil for a timed lease
+	deadline int64  // Unix milliseconds; 0 if none
+	batch    uint64 // batch that last changed the delivery record
 
 	firstReceived int64
-	receivedAt    int64 // of the newest receive; 0: by an earlier process
+	receivedAt    int64 // time of the latest receive; 0 if the lease was restored from storage
 	receives      uint32
 	failures      uint32
 	nonce         uint32
-	size          int32 // counted bytes; -1: unknown, loaded from storage, as epoch is
-	segment       QID   // that its body is shared in; 0: its record has it
+	size          int32 // message size; -1 if size and segment have not been read yet
+	segment       QID   // segment of the shared body; 0 if the body is inline
 
 	status   leaseStatus
-	sets     uint8 // of the state record by this process; setsMany: one may be older than the process
-	recorded bool  // there is a state record, or will be with this group
-	// decided says that the settlement in hand has decided on it, and has not
-	// written that yet.
+	sets     uint8 // writes of the delivery record; setsMany if several or unknown
+	recorded bool  // a delivery record is stored or being committed
+	// decided is set while the current settle call has an unwritten decision for this lease.
 	decided bool
 
-	prev, next int32 // in its deadline bucket, or the free list
+	prev, next int32 // links in the deadline bucket or the free list
 	bucket     *bucket
 }
 
-// setsMany makes a delete of the state record use DEL, not SINGLEDEL.
+// setsMany means that the delivery record cannot be removed with Pebble's SingleDelete.
 const setsMany = 2
 
-// setRecordInfo notes what the record of its message says.
+// setRecordInfo sets size and segment from the message record.
 func (l *lease) setRecordInfo(rec []byte) {
 	l.size, l.segment = int32(message.CountedBytes(rec)), 0
 	if ref := message.RecordRef(rec); ref != nil {
@@ -75,27 +73,25 @@ func (l *lease) state() MessageState { return l.stateAt(l.deadline) }
 
 func (l *lease) ref(qid QID) Ref { return Ref{QID: qid, Place: l.place, Seq: l.seq} }
 
-// held tells whether a consumer holds the message; the table may end a lease a
-// little after its deadline.
+// held reports whether the lease is in flight at now. The status alone can lag the deadline by one tick.
 func (l *lease) held(now int64) bool {
 	return l.status == leaseInFlight && (l.deadline == 0 || now < l.deadline)
 }
 
-// leaseTable holds a queue's leases: a slab, an index by sequence, and buckets
-// of deadlines. Adding, finding and removing are O(1); a bucket is leaseTickMS
-// wide.
+// leaseTable stores a queue's leases in a slab, indexed by sequence number and bucketed by deadline. Adding,
+// finding and removing a lease take constant time.
 type leaseTable struct {
 	slab    []lease
-	free    int32 // head of the free list, -1: none
+	free    int32 // head of the free list; -1 if empty
 	bySeq   leaseIndex
 	buckets map[int64]*bucket
-	ticks   minHeap[int64] // may hold ticks of buckets that have become empty
+	ticks   minHeap[int64] // bucket keys, possibly including empty buckets
 	last    *bucket        // most recently used
 
 	inFlight, hidden int // number of leases with each status
 }
 
-// leaseTickMS is the grain of deadlines: a lease ends at most this late.
+// leaseTickMS is the width of a deadline bucket. A lease expires at most this late.
 const leaseTickMS = 16
 
 type bucket struct {
@@ -117,7 +113,7 @@ func (t *leaseTable) find(s Seq) (int32, *lease) {
 	return -1, nil
 }
 
-// add returns a new entry for s. Pointers into the slab end with the next add.
+// add returns a new entry for s. It invalidates existing pointers into the slab.
 func (t *leaseTable) add(s Seq) (int32, *lease) {
 	i := t.free
 	if i >= 0 {
@@ -131,7 +127,7 @@ func (t *leaseTable) add(s Seq) (int32, *lease) {
 	return i, &t.slab[i]
 }
 
-// remove forgets entry i. An empty table gives its memory back.
+// remove frees entry i. A large table releases its memory when it becomes empty.
 func (t *leaseTable) remove(i int32) {
 	t.unschedule(i)
 	l := &t.slab[i]
@@ -171,8 +167,7 @@ func (t *leaseTable) schedule(i int32, deadline int64) {
 	b.n++
 }
 
-// unschedule takes entry i out of its bucket. An empty bucket stays until its
-// tick comes or it is the first.
+// unschedule clears the deadline of entry i. Empty buckets are removed lazily by due.
 func (t *leaseTable) unschedule(i int32) {
 	l := &t.slab[i]
 	b := l.bucket
@@ -191,7 +186,7 @@ func (t *leaseTable) unschedule(i int32) {
 	l.bucket, l.prev, l.next, l.deadline = nil, -1, -1, 0
 }
 
-// due returns the time at which the first bucket ends, 0 if there is none.
+// due returns the end time of the earliest non-empty bucket, or 0.
 func (t *leaseTable) due() int64 {
 	for len(t.ticks) > 0 {
 		if b := t.buckets[t.ticks[0]]; b.n > 0 {
@@ -210,7 +205,7 @@ func (t *leaseTable) dropFirst() {
 	delete(t.buckets, tick)
 }
 
-// expire takes an entry out whose bucket has ended, -1 if there is none.
+// expire unschedules one expired entry and returns its index, or -1 if there is none.
 func (t *leaseTable) expire(now int64) int32 {
 	if d := t.due(); d == 0 || d > now {
 		return -1
@@ -255,7 +250,7 @@ func (t *leaseTable) unhold(le *lease) bool {
 
 func (t *leaseTable) has(s Seq) bool { return t.bySeq.get(s) >= 0 }
 
-// firstReturned returns the oldest returned lease of l, nil if there is none.
+// firstReturned returns the oldest returned lease of l, or nil if there is none or an older one has spilled.
 func (t *leaseTable) firstReturned(l *lane) *lease {
 	for len(l.returned) > 0 {
 		if _, le := t.find(l.returned[0]); le != nil && le.status == leaseReturned && le.lane == l {
@@ -269,8 +264,7 @@ func (t *leaseTable) firstReturned(l *lane) *lease {
 	return nil
 }
 
-// pushReturned pushes a message onto a heap of which n entries count. Others have
-// been taken by selectors, or settled: they go when they are most of it.
+// pushReturned adds s to a heap that has n valid entries, and compacts the heap if most entries are stale.
 func (t *leaseTable) pushReturned(h *minHeap[Seq], s Seq, n int) {
 	h.push(s, cmp.Less)
 	const maxStale = 256
@@ -284,8 +278,7 @@ func (t *leaseTable) pushReturned(h *minHeap[Seq], s Seq, n int) {
 	})
 }
 
-// releaseCursor lets the stored cursor of le's lane go on once le has a state record
-// or is gone.
+// releaseCursor lets the lane's stored cursor advance after le has been recorded or deleted.
 func (t *leaseTable) releaseCursor(le *lease) {
 	l := le.lane
 	if l == nil {
@@ -311,8 +304,7 @@ func (t *leaseTable) seqOf(c *candidate) Seq {
 	return c.e.seq
 }
 
-// candidateBytes is what a candidate counts towards ReceiveOptions.MaxBytes: 0
-// for one that was received before the process began, whose size storage knows.
+// candidateBytes returns the size of c, or 0 if it has not been read from storage yet.
 func (t *leaseTable) candidateBytes(c *candidate) int64 {
 	if c.index >= 0 {
 		return int64(max(t.slab[c.index].size, 0))

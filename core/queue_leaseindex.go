@@ -2,23 +2,22 @@ package core
 
 import "iter"
 
-// leaseRun is how many consecutive sequences share an entry of a leaseIndex.
+// leaseRun is the number of consecutive sequence numbers per leaseIndex block.
 const leaseRun = 8
 
-// leaseIndex finds the entry of a lease by its sequence. Messages are received
-// and deleted in runs: entries of neighbours lie together, so that with many
-// messages in flight a run costs one look into cold memory and not one each.
+// leaseIndex maps sequence numbers to slab indexes. Messages are usually received and deleted in runs, so it
+// stores neighbors together: a run then costs one cache miss instead of one per message.
 type leaseIndex struct {
-	runs map[Seq]int32     // by sequence / leaseRun: where its run is in all
-	all  [][leaseRun]int32 // entry + 1; 0: none
-	free []int32           // of all
+	runs map[Seq]int32     // maps seq/leaseRun to an index in all
+	all  [][leaseRun]int32 // slab index + 1; 0 if absent
+	free []int32           // unused indexes in all
 	n    int
 
-	last  Seq // the run that was used last, if there is one
+	last  Seq // key of the most recently used run
 	lastI int32
 }
 
-// run returns the run that holds s, nil if there is none.
+// run returns the run that contains s, or nil.
 func (x *leaseIndex) run(s Seq) *[leaseRun]int32 {
 	if x.n == 0 {
 		return nil
@@ -33,7 +32,7 @@ func (x *leaseIndex) run(s Seq) *[leaseRun]int32 {
 	return &x.all[x.lastI]
 }
 
-// get returns the entry of s, -1 if there is none.
+// get returns the slab index of s, or -1.
 func (x *leaseIndex) get(s Seq) int32 {
 	if r := x.run(s); r != nil {
 		return r[s%leaseRun] - 1
@@ -41,7 +40,7 @@ func (x *leaseIndex) get(s Seq) int32 {
 	return -1
 }
 
-// put sets the entry of s, which has none.
+// put adds s, which must be absent.
 func (x *leaseIndex) put(s Seq, i int32) {
 	r := x.run(s)
 	if r == nil {
@@ -62,7 +61,7 @@ func (x *leaseIndex) put(s Seq, i int32) {
 	x.n++
 }
 
-// remove forgets s, which has an entry.
+// remove deletes s, which must be present.
 func (x *leaseIndex) remove(s Seq) {
 	r := x.run(s)
 	r[s%leaseRun] = 0
@@ -74,7 +73,7 @@ func (x *leaseIndex) remove(s Seq) {
 	}
 }
 
-// each yields all sequences with their entries, in no order.
+// each yields every sequence number and its slab index, in no particular order.
 func (x *leaseIndex) each() iter.Seq2[Seq, int32] {
 	return func(yield func(Seq, int32) bool) {
 		for run, at := range x.runs {

@@ -10,26 +10,25 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// Bounds of memory queues.
+// Memory queue limits.
 const (
-	DefaultMemoryMessages = 10_000    // QueueConfig.MaxMessages of a memory queue when it is 0
-	DefaultMemoryBytes    = 16 << 20  // QueueConfig.MaxBytes of a memory queue when it is 0
-	maxMemoryBytes        = 256 << 20 // of all memory queues of a node
-	guaranteedMemoryBytes = 64 << 10  // that each has room for beyond it, or one message: who is slow does not end the others
+	DefaultMemoryMessages = 10_000    // default QueueConfig.MaxMessages
+	DefaultMemoryBytes    = 16 << 20  // default QueueConfig.MaxBytes
+	maxMemoryBytes        = 256 << 20 // total for all memory queues of a node
+	guaranteedMemoryBytes = 64 << 10  // per queue, even beyond the total, so that slow consumers cannot starve others
 )
 
-// memoryBuffer is what a queue has that is never stored. The messages that nobody
-// has received lie in the tail lane's window, which has no bounds of its own.
+// memoryBuffer enforces the limits of a memory queue and holds its leased messages. Unreceived messages are
+// in the tail lane's window.
 type memoryBuffer struct {
 	bytes      *atomic.Int64 // total size of all memory queues of the node
 	owner      *Owner
-	onOverflow func()         // called when it ends; may be nil
-	closed     bool           // by an overflow: it takes nothing more
-	leased     map[Seq][]byte // records of messages that were received
+	onOverflow func()         // called once when OverflowClose closes the queue
+	closed     bool           // the queue overflowed and accepts no more messages
+	leased     map[Seq][]byte // records of messages that have a lease
 }
 
-// full tells whether a memory queue has no room for n messages more, of that
-// size in all.
+// full reports whether n more messages of the given total size would exceed a limit.
 func (m *memoryBuffer) full(cfg *QueueConfig, st *QueueState, n int, size int64) bool {
 	if m.closed || cfg.exceeded(st.Messages+int64(n), st.Bytes+size) {
 		return true
@@ -37,8 +36,7 @@ func (m *memoryBuffer) full(cfg *QueueConfig, st *QueueState, n int, size int64)
 	return st.Messages > 0 && st.Bytes+size > guaranteedMemoryBytes && m.bytes.Load() >= maxMemoryBytes
 }
 
-// rejects tells whether a memory queue takes n messages more, which ends it where
-// it is to.
+// rejects reports whether the overflow policy rejects n more messages. OverflowClose also closes the queue.
 func (m *memoryBuffer) rejects(cfg *QueueConfig, st *QueueState, n int, size int64) bool {
 	if cfg.Overflow == OverflowDropOldest || !m.full(cfg, st, n, size) {
 		return false
@@ -50,8 +48,7 @@ func (m *memoryBuffer) rejects(cfg *QueueConfig, st *QueueState, n int, size int
 	return true
 }
 
-// makeRoom drops the oldest messages that nobody has received for one of that
-// size, and tells whether there is room then.
+// makeRoom reports whether another message fits, first dropping the oldest ready ones if the policy allows.
 func (m *memoryBuffer) makeRoom(cfg *QueueConfig, st *QueueState, tail *lane, size int64) bool {
 	for m.full(cfg, st, 1, size) {
 		if cfg.Overflow != OverflowDropOldest || tail.win.len() == 0 {
@@ -67,7 +64,7 @@ func (m *memoryBuffer) makeRoom(cfg *QueueConfig, st *QueueState, tail *lane, si
 	return true
 }
 
-// addLeased holds on to the record of a message that leaves the window with a lease.
+// addLeased retains the record of a message that was taken from the window.
 func (m *memoryBuffer) addLeased(e *entry) {
 	m.leased[e.seq] = e.rec
 	m.bytes.Add(int64(len(e.rec)))
@@ -78,7 +75,7 @@ func (m *memoryBuffer) dropLeased(s Seq) {
 	delete(m.leased, s)
 }
 
-// peekMemory shows what a memory queue holds from a sequence on.
+// peek visits the leased messages starting at from, and then the messages of w in [from, last].
 func (m *memoryBuffer) peek(w *window, from, last Seq, visit func(s Seq, rec []byte) bool) {
 	for _, s := range slices.Sorted(maps.Keys(m.leased)) {
 		if s >= from && !visit(s, m.leased[s]) {
@@ -92,12 +89,9 @@ func (m *memoryBuffer) peek(w *window, from, last Seq, visit func(s Seq, rec []b
 	}
 }
 
-// DeclareMemory creates a memory queue: it is never stored, holds no more than
-// its bounds, and is gone when its owner is released. Its messages lie in the
-// order of their sends, without delays, priorities and groups. On overflow it
-// drops the oldest that nobody has received, refuses more, or, for
-// OverflowClose, takes nothing more, and calls closed once, in a goroutine of
-// its own. ErrQueueExists says that the name is taken.
+// DeclareMemory creates a bounded queue that is never stored and is deleted when its owner is released. It
+// delivers in publish order and ignores delays, priorities and groups. With OverflowClose, the first overflow
+// calls closed in a new goroutine. DeclareMemory returns ErrQueueExists if the name is taken.
 func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed func()) (Queue, error) {
 	e := c.engine
 	if !validQueueName(name) {
@@ -110,7 +104,7 @@ func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed fu
 		cfg.MaxBytes = DefaultMemoryBytes
 	}
 	if cfg.Kind != KindMemory {
-		return Queue{}, fmt.Errorf("%w: kind %v is stored", ErrInvalidConfig, cfg.Kind)
+		return Queue{}, fmt.Errorf("%w: kind %v is not a memory queue", ErrInvalidConfig, cfg.Kind)
 	}
 	if err := cfg.check(name); err != nil {
 		return Queue{}, err
@@ -147,7 +141,7 @@ func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed fu
 	return info, nil
 }
 
-// deleteMemory ends a memory queue, with what it holds and its bindings.
+// deleteMemory deletes a memory queue with its messages and bindings.
 func (q *queue) deleteMemory() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -161,7 +155,7 @@ func (q *queue) deleteMemory() {
 	q.engine.queues.remove(q)
 }
 
-// clearMemoryLocked forgets all messages.
+// clearMemoryLocked discards all messages.
 func (q *queue) clearMemoryLocked() {
 	for s := range q.memory.leased {
 		q.memory.dropLeased(s)
@@ -170,8 +164,7 @@ func (q *queue) clearMemoryLocked() {
 	q.resetLocked()
 }
 
-// purgeMemoryLocked is Purge of a memory queue: receipts of before do not touch what
-// comes.
+// purgeMemoryLocked purges a memory queue. The new incarnation invalidates earlier receipts.
 func (q *queue) purgeMemoryLocked() error {
 	e := q.engine
 	if _, err := e.seq.begin(); err != nil {

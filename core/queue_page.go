@@ -21,10 +21,10 @@ type pager struct {
 	paged    sync.Cond // broadcast when a read ends; L is the queue lock
 }
 
-// arena copies records of a page into few allocations.
+// arena copies the records of a page into shared chunks to reduce allocations.
 type arena struct{ b []byte }
 
-// arenaChunkBytes is small enough that a record in use does not pin much.
+// arenaChunkBytes is small so that one retained record pins little memory.
 const arenaChunkBytes = 16 << 10
 
 func (a *arena) copy(rec []byte) []byte {
@@ -63,8 +63,7 @@ func (pg *pager) readPage(qid QID, place Place, from, end Seq) ([]entry, error) 
 	return page, cmp.Or(err, bad)
 }
 
-// readMore reads what choose asked for: what a view needs, a page of a lane or, if
-// there is none, of the delayed space.
+// readMore performs the read requested by a needPage result.
 func (pg *pager) readMore(c *candidate) error {
 	switch {
 	case c.cl != nil:
@@ -75,8 +74,8 @@ func (pg *pager) readMore(c *candidate) error {
 	return pg.fetch(c.l)
 }
 
-// readAhead brings the lanes next in turn into memory, as far as a receive of
-// most messages comes: it would end at the first that is not there.
+// readAhead loads the next lanes in the ring until they can supply limit messages, because a receive stops at
+// the first lane that needs a read.
 func (pg *pager) readAhead(limit int, to *Consumer) error {
 	ring := func() []*lane {
 		switch {
@@ -95,7 +94,7 @@ func (pg *pager) readAhead(limit int, to *Consumer) error {
 			}
 		}
 		if pg.lanes.fifo() {
-			n += max(1, l.win.len()) // a receive takes all it can from a group
+			n += max(1, l.win.len()) // a receive drains a FIFO group before moving on
 		} else {
 			n++
 		}
@@ -103,9 +102,7 @@ func (pg *pager) readAhead(limit int, to *Consumer) error {
 	return nil
 }
 
-// fetch reads the next page of l. q.mu is held, and given up while storage
-// reads. Pages stop at the durable tail, since storage shows a batch before its
-// fsync.
+// fetch reads the next page of l. It stops at the durable tail, because storage exposes writes before fsync.
 func (pg *pager) fetch(l *lane) error {
 	if l.paging {
 		pg.paged.Wait()
@@ -145,8 +142,7 @@ func (pg *pager) fetch(l *lane) error {
 	return nil
 }
 
-// fetchReturned brings a page of state records back into memory whose entries
-// had been left to storage.
+// fetchReturned restores a page of spilled leases from their delivery records.
 func (pg *pager) fetchReturned(l *lane) error {
 	l.paging = true
 	qid, from, end := pg.qid, l.spill, l.pos
@@ -170,7 +166,7 @@ func (pg *pager) fetchReturned(l *lane) error {
 	if err != nil || !pg.lanes.contains(l) || l.spill != from {
 		return err
 	}
-	// What is added below may return while the page is being taken over.
+	// Spilled leases remain only if the page is full.
 	l.spill = 0
 	if len(page) == pageEntries {
 		l.spill = page[len(page)-1].r.Seq + 1
@@ -193,8 +189,7 @@ func (pg *pager) fetchReturned(l *lane) error {
 	return nil
 }
 
-// fetchDue reads a page of the delayed space. q.mu is held, and given up while
-// storage reads.
+// fetchDue reads a page of the delayed lane.
 func (pg *pager) fetchDue() error {
 	d := pg.lanes.due
 	if d.paging {
@@ -238,7 +233,7 @@ func (pg *pager) fetchDue() error {
 	if len(page) < pageEntries {
 		d.unread = d.dueDuringRead
 		if d.next != 0 && d.next < end {
-			d.next, d.unread = 0, true // it has been read, unless it has become durable since
+			d.next, d.unread = 0, true // read again in case it became durable after this read
 			pg.dispatch.selectors.onDue()
 		}
 		d.next = earliest(d.next, ahead)
@@ -247,7 +242,7 @@ func (pg *pager) fetchDue() error {
 	return nil
 }
 
-// read returns the record of a lease's message, and notes its size.
+// read returns the stored record of a leased message and caches its size in le.
 func (pg *pager) read(le *lease) ([]byte, error) {
 	ref := le.ref(pg.qid)
 	rec, err := pg.store.Message(ref)
@@ -261,12 +256,11 @@ func (pg *pager) read(le *lease) ([]byte, error) {
 	return rec, nil
 }
 
-// leaseOf finds the lease of a receipt, -1 if its message is gone. When memory
-// does not know the message, the state record or the body itself proves that it
-// lives: its mark was left to storage, or lost in a crash.
+// leaseOf returns the lease index for a receipt, or -1 if the message no longer exists. If the lease was
+// spilled or lost in a crash, leaseOf confirms in storage that the message exists and recreates the lease.
 func (pg *pager) leaseOf(r *Receipt, action SettleAction) (int32, error) {
 	if r.Ref.QID != pg.qid {
-		return -1, nil // purged since
+		return -1, nil // the queue was purged
 	}
 	if i, le := pg.lanes.leases.find(r.Ref.Seq); le != nil {
 		return i, nil
@@ -299,7 +293,7 @@ func (pg *pager) leaseOf(r *Receipt, action SettleAction) (int32, error) {
 	case recorded:
 	case pg.lanes.fifo():
 		return -1, ErrReceiptExpired
-	case action > SettleExtend, action == SettleExtend && r.Receives == 0: // which is of a Peek
+	case action > SettleExtend, action == SettleExtend && r.Receives == 0: // a receipt from Peek has no receives
 		return -1, ErrNotInFlight
 	}
 	return pg.dispatch.adopt(r, l, rec, st, recorded), nil

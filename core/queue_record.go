@@ -8,7 +8,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Every stored value opens with a version byte.
+// Every stored value starts with a version byte.
 const (
 	queueRecordVersion = 1
 	queueStateVersion  = 2
@@ -16,8 +16,8 @@ const (
 	dedupVersion       = 1
 )
 
-// queueRecord is what is stored of a queue's configuration: the version byte
-// and JSON, since it is written rarely and grows often.
+// queueRecord is a queue's stored configuration. It uses JSON because it is rarely written and often
+// extended.
 type queueRecord struct {
 	Name       string      `json:"name"`
 	ID         QID         `json:"id"`
@@ -29,7 +29,7 @@ type queueRecord struct {
 func encodeQueueRecord(r *queueRecord) []byte {
 	b, err := json.Marshal(r)
 	if err != nil {
-		panic(fmt.Sprintf("queue record %+v: %v", r, err)) // plain data: a NaN is all that could fail, and check refuses it
+		panic(fmt.Sprintf("queue record %+v: %v", r, err)) // only NaN can fail, and check rejects it
 	}
 	return append([]byte{queueRecordVersion}, b...)
 }
@@ -45,25 +45,23 @@ func decodeQueueRecord(b []byte) (*queueRecord, error) {
 	return r, nil
 }
 
-// QueueState is stored once per Change and touched queue. Messages, Bytes and
-// Received are exact in each Change; what is ready and in flight is derived.
+// QueueState holds a queue's counters and cursors. Every Change that touches the queue stores exact values.
 type QueueState struct {
-	Messages  int64 // live, of whatever state
+	Messages  int64 // live messages in any state
 	Bytes     int64
-	Received  int64  // live and with a state record
-	Delayed   int64  // live, in the delayed space, without a state record
-	Cursor    Seq    // tail lane: all below it have a state record or are gone
-	DueCursor uint64 // delayed space, with DueSeq: the same
+	Received  int64  // messages with a delivery record
+	Delayed   int64  // messages in the delayed lane without a delivery record
+	Cursor    Seq    // tail-lane messages below it have a delivery record or are deleted
+	DueCursor uint64 // with DueSeq, the equivalent of Cursor for the delayed lane
 	DueSeq    Seq
-	OldState  Seq    // tail lane: no state record lies below it
-	Ordinal   uint64 // of the newest message; dense; for session queues
-	Watermark Seq    // session leases: nothing at or above it has been delivered unmarked
-	OldestAt  int64  // no live message was enqueued before it, milliseconds; 0: empty
-	Shared    int64  // live, with bodies that are shared
+	OldState  Seq    // lower bound of the tail lane's delivery records
+	Ordinal   uint64 // total number of messages ever enqueued
+	Watermark Seq    // no message at or above it was delivered without a delivery record
+	OldestAt  int64  // lower bound of the enqueue times in Unix milliseconds; 0 if empty
+	Shared    int64  // messages with a shared body
 }
 
-// fields are what is stored, most of them as they are. A sequence is stored as
-// its distance from the cursor, which is small.
+// fields returns the values to encode. Sequence numbers are relative to Cursor to keep them small.
 func (s *QueueState) fields() [queueStateFields]uint64 {
 	return [...]uint64{
 		uint64(s.Messages), uint64(s.Bytes), uint64(s.Received), uint64(s.Delayed), uint64(s.Cursor), s.DueCursor,
@@ -74,8 +72,7 @@ func (s *QueueState) fields() [queueStateFields]uint64 {
 
 const queueStateFields = 12
 
-// encodeSeqDelta is how far s is from base, a small number for a short way in either
-// direction, and 0 for no sequence at all. back is s again.
+// encodeSeqDelta returns 1 plus the zigzag encoding of s-base, or 0 if s is 0.
 func encodeSeqDelta(s, base Seq) uint64 {
 	if s == 0 {
 		return 0
@@ -92,8 +89,8 @@ func decodeSeqDelta(v uint64, base Seq) Seq {
 	return base + (Seq(v>>1) ^ -Seq(v&1))
 }
 
-// append appends the version, a bit for each field that is not 0 (uvarint), and
-// those fields (uvarints): it is the record that is written most.
+// append encodes the version, a bitmap of the non-zero fields, and those fields as uvarints. The format is
+// compact because this is the most frequently written record.
 func (s *QueueState) append(b []byte) []byte {
 	fields, exists := s.fields(), uint64(0)
 	for i, v := range fields {
@@ -140,8 +137,7 @@ func readQueueState(store Store, qid QID) (QueueState, error) {
 	return decodeQueueState(b)
 }
 
-// laneState is stored for each lane but the tail lane; it exists while the lane
-// holds messages.
+// laneState is stored for every non-empty group or priority lane.
 type laneState struct {
 	Cursor Seq
 	Count  int64
@@ -163,11 +159,11 @@ func decodeLaneState(b []byte) (laneState, error) {
 	return s, nil
 }
 
-// dedupEntry is what the first send of a deduplication id was answered with.
+// dedupEntry identifies the first message published with a deduplication ID.
 type dedupEntry struct {
 	seq    Seq
 	id     MessageID
-	sentAt int64 // milliseconds
+	sentAt int64 // Unix milliseconds
 }
 
 func (d dedupEntry) append(b []byte) []byte {

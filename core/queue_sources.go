@@ -8,31 +8,22 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// The queues that name a dead-letter queue are found by node-wide records, one
-// for each of them, written in the Change that creates, configures or deletes
-// the source. An index in memory would be smaller, but to build it an open
-// would have to read every queue; this way neither an open nor a question costs
-// more for queues that it is not about, and standbys have it too.
-//
-// A dead-letter queue is named, not held: a record goes with its source, not
-// with the dead-letter queue, which has its sources again when it comes back
-// under its name.
+// Source records index queues by their dead-letter queue. Each is written in the Change that creates,
+// configures or deletes the source queue. The index is stored so that startup need not read every queue.
+// Records refer to the dead-letter queue by name, so they survive its deletion and re-creation.
 
-// sourceVersion is the value of such a record.
+// sourceVersion is the entire value of a source record.
 const sourceVersion = 1
 
-// sourceRecords begins the names of all of them.
+// sourceRecords is the name prefix of all source records.
 const sourceRecords = "source/"
 
-// sourcePrefix begins the names of the records of a dead-letter queue; the
-// source's own name ends them. The length in front keeps a name apart from a
-// longer one that begins alike.
+// sourcePrefix returns the record prefix for one dead-letter queue. The length makes the prefix unambiguous.
 func sourcePrefix(deadLetter string) string {
 	return fmt.Sprintf(sourceRecords+"%03x/%s/", len(deadLetter), deadLetter)
 }
 
-// putSource notes, within batch, that the queue called name has changed its
-// dead-letter queue; "" is none.
+// putSource updates the index when a queue's dead-letter queue changes. An empty name means none.
 func (batch *commitBatch) putSource(name, before, now string) {
 	if before == now {
 		return
@@ -45,8 +36,7 @@ func (batch *commitBatch) putSource(name, before, now string) {
 	}
 }
 
-// Sources returns up to max names of the queues whose dead-letter queue is
-// called name, which sort after the given one, of queues that c may do anything with.
+// Sources returns up to max queues visible to c that dead-letter to name, starting after the given queue.
 func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]string, error) {
 	if err := c.authorize(0, name); err != nil {
 		return nil, err
@@ -65,9 +55,8 @@ func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]st
 	return names, err
 }
 
-// DeadLetterQueues returns up to max names of the queues that other queues name as
-// their dead-letter queue, those that c may do anything with, whether they are there
-// or not. Shorter names come before longer ones; it goes on behind the given one.
+// DeadLetterQueues returns up to max names visible to c that are configured as dead-letter queues, whether or
+// not they exist. Names are ordered by length and then by value, starting after the given name.
 func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([]string, error) {
 	if err := c.engine.readBarrier(ctx); err != nil {
 		return nil, err
@@ -89,15 +78,15 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 		if c.authorize(0, name) == nil {
 			names = append(names, name)
 		}
-		from = afterSources(name) // however many sources it has
+		from = afterSources(name) // skip this queue's remaining sources
 	}
 	return names, nil
 }
 
-// afterSources sorts after the records of a dead-letter queue: no name has that byte.
+// afterSources returns a key after all records of a dead-letter queue. UTF-8 names never contain 0xff.
 func afterSources(deadLetter string) string { return sourcePrefix(deadLetter) + "\xff" }
 
-// deadLetterOf returns the dead-letter queue that a record is of; "" if it is of none.
+// deadLetterOf extracts the dead-letter queue from a record name, or returns "" if the name is malformed.
 func deadLetterOf(record string) string {
 	const digits = 3
 	rest := record[len(sourceRecords):]

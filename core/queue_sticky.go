@@ -6,49 +6,44 @@ import (
 	"sync"
 )
 
-// maxIdleGroups is how many groups without messages a queue remembers the consumers
-// of, the latest. One with messages is remembered as long as it has any.
+// maxIdleGroups limits how many empty groups keep their consumer assignment. The oldest is evicted first.
 const maxIdleGroups = 4096
 
-// Consumer has message groups of a standard queue to itself: a receive by it takes
-// a group that nobody has, and from then on no other Consumer is given messages of
-// that group. Receives without a Consumer, and those with a selector, look at no
-// groups and have none. What is delayed by its sender has no group either.
+// Consumer provides sticky message groups on a standard queue: once it receives a message of a group, no
+// other Consumer gets that group's messages. Receives with a selector or without a Consumer ignore these
+// assignments, and delayed messages ignore message groups.
 //
-// It is for one queue, and for one receive at a time; Close and Stick may be called
-// meanwhile.
+// A Consumer serves one queue and one receive at a time. Close and Stick may be called concurrently.
 type Consumer struct {
-	mu       sync.Mutex // the innermost
-	q        *queue     // that it was last in
+	mu       sync.Mutex // last in the lock order
+	q        *queue     // queue that the consumer last joined
 	closed   bool
-	disabled bool // it takes part in no groups
+	disabled bool // set by Stick(false)
 
 	// Guarded by q.mu.
 	held   map[*lane]struct{}
-	ring   []*lane // of those, what may have something to give, in turn
-	turn   int     // where its next message is looked for first; see nextInTurn
-	waiter *waiter // parked
+	ring   []*lane // held lanes that may have a ready message, in round-robin order
+	turn   int     // rotates between message sources; see stickyGroups.next
+	waiter *waiter // parked receive, or nil
 }
 
 // NewConsumer returns a consumer that has no groups.
 func (c *Client) NewConsumer() *Consumer { return &Consumer{} }
 
-// Close gives the consumer's groups up to others. What its owner still holds of
-// them ought to be settled or released before.
+// Close frees the consumer's groups. Settle or release their in-flight messages first to preserve order.
 func (c *Consumer) Close() { c.update(func() { c.closed = true }) }
 
-// Stick says whether the consumer keeps groups to itself, as it does at first.
-// Without that its receives are as those without a Consumer.
+// Stick enables or disables sticky groups for the consumer. They are enabled initially.
 func (c *Consumer) Stick(on bool) { c.update(func() { c.disabled = !on }) }
 
-// update changes whether c takes part, and has it leave its queue.
+// update applies a state change and removes c from its queue.
 func (c *Consumer) update(apply func()) {
 	if q := c.detach(apply); q != nil {
 		q.removeConsumer(c)
 	}
 }
 
-// detach is the first half of that: the next receive takes c for new.
+// detach calls apply under c.mu, then clears and returns c.q, so that the next receive joins again.
 func (c *Consumer) detach(apply func()) *queue {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -58,11 +53,11 @@ func (c *Consumer) detach(apply func()) *queue {
 	return q
 }
 
-// removeConsumer is the second half.
+// removeConsumer frees the groups of a detached consumer.
 func (q *queue) removeConsumer(c *Consumer) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	// A receive may have brought it back, if it still takes part.
+	// A concurrent receive may have rejoined the queue.
 	c.mu.Lock()
 	back := c.q == q
 	c.mu.Unlock()
@@ -71,8 +66,7 @@ func (q *queue) removeConsumer(c *Consumer) {
 	}
 }
 
-// CloseGroup gives up the group of a message that the consumer was given: the next
-// one of that group may go to another.
+// CloseGroup frees the group of a delivered message, so that its next message may go to another consumer.
 func (c *Consumer) CloseGroup(r Receipt) {
 	c.mu.Lock()
 	q := c.q
@@ -87,10 +81,8 @@ func (c *Consumer) CloseGroup(r Receipt) {
 	}
 }
 
-// stickyGroups is what a queue knows of the consumers that have groups of it to
-// themselves. Beside the ring of all lanes, a lane that may have something to give
-// stands in that of its holder, or, without one, in free: what a receive takes is
-// the first of a ring, whoever has how many groups.
+// stickyGroups assigns the message groups of a queue to consumers. Each ready lane is in its holder's ring,
+// or in free if unassigned, as well as in the main ring. A receive therefore never searches for a lane.
 type stickyGroups struct {
 	lanes   *laneSet
 	waiters *waitQueue
@@ -100,8 +92,8 @@ type stickyGroups struct {
 	free      []*lane
 	scheduled int // lanes in free and in the rings of consumers
 
-	idle  map[Place]*list.Element // of groups without messages, by where they would lie
-	order list.List               // idleGroup, the oldest first
+	idle  map[Place]*list.Element // assignments of groups that have no messages
+	order list.List               // idleGroup values, oldest first
 }
 
 type idleGroup struct {
@@ -157,8 +149,7 @@ func (g *stickyGroups) forget(k *list.Element) {
 	delete(g.idle, k.Value.(idleGroup).place)
 }
 
-// stickyConsumerLocked returns the consumer of a receive, nil if it is to have no groups. q.mu
-// is held.
+// stickyConsumerLocked joins o.Consumer to the queue and returns it, or nil if sticky groups do not apply.
 func (q *queue) stickyConsumerLocked(o *ReceiveOptions) *Consumer {
 	c := o.Consumer
 	if c == nil || o.Selector != nil || q.rec.Config.Kind != KindStandard {
@@ -176,14 +167,12 @@ func (q *queue) stickyConsumerLocked(o *ReceiveOptions) *Consumer {
 	return c
 }
 
-// share is how many groups more one receive takes at most, so that those that ask
-// at the same time all get some.
+// share returns how many unassigned groups one receive may claim, to spread them across consumers.
 func (g *stickyGroups) share() int {
 	return (len(g.free) + len(g.consumers) - 1) / len(g.consumers)
 }
 
-// available tells whether a receive by c, or, for nil, by any consumer, may find
-// something.
+// available reports whether c may have a message to receive. If c is nil, assigned groups are ignored.
 func (g *stickyGroups) available(c *Consumer) bool {
 	return c != nil && len(c.ring) > 0 || len(g.free) > 0 || g.lanes.hasUngrouped()
 }
@@ -195,7 +184,7 @@ func (g *stickyGroups) unassign(c *Consumer, p Place) bool {
 	}
 	if l := g.lanes.byPlace[p]; l != nil && l.holder == c {
 		if l.inStickyRing {
-			i := len(c.ring) - 1 // what a receive took from is near the end
+			i := len(c.ring) - 1 // recently used lanes are near the end
 			for c.ring[i] != l {
 				i--
 			}
@@ -210,7 +199,7 @@ func (g *stickyGroups) unassign(c *Consumer, p Place) bool {
 	return false
 }
 
-// reset has the consumers begin anew: the lanes are others.
+// reset drops all lane references after the lanes have been replaced.
 func (g *stickyGroups) reset() {
 	if g == nil {
 		return
@@ -222,8 +211,7 @@ func (g *stickyGroups) reset() {
 	g.free, g.scheduled = nil, 0
 }
 
-// schedule puts a lane into the ring of its holder, or into that of those without
-// one, if it has something to give.
+// schedule adds a ready lane to its holder's ring, or to free, and wakes a consumer.
 func (g *stickyGroups) schedule(l *lane) {
 	if g == nil || l == g.lanes.tail || l.inStickyRing || !g.lanes.ready(l) {
 		return
@@ -241,7 +229,7 @@ func (g *stickyGroups) schedule(l *lane) {
 	g.waiters.signalSticky(1)
 }
 
-// unschedule takes the first lane out of a ring of the groups.
+// unschedule removes the first lane from ring.
 func (g *stickyGroups) unschedule(ring *[]*lane) {
 	l := (*ring)[0]
 	*ring = popFirst(*ring)
@@ -250,8 +238,7 @@ func (g *stickyGroups) unschedule(ring *[]*lane) {
 	g.onIdle(l)
 }
 
-// next finds the next message of a queue with groups for a consumer: of its
-// own groups, of one that nobody has, or of none, in turn.
+// next returns the next message for c, rotating between its own groups, unassigned groups and the tail lane.
 func (g *stickyGroups) next(c *Consumer, left quota) (candidate, findResult) {
 	const sources = 3
 	for i := range sources {
@@ -280,9 +267,7 @@ func (g *stickyGroups) next(c *Consumer, left quota) (candidate, findResult) {
 	return candidate{}, foundNone
 }
 
-// rotate ends the turn of a lane that gave a message to a consumer, whose group
-// it becomes; or that gave none, as what was taken had expired. It tells whether the
-// consumer had not had the group before.
+// rotate ends the turn of l. If a message was delivered, an unassigned group goes to c and first is true.
 func (g *stickyGroups) rotate(c *Consumer, l *lane, delivered bool) (first bool) {
 	if delivered {
 		c.turn++
@@ -310,7 +295,7 @@ func (g *stickyGroups) rotate(c *Consumer, l *lane, delivered bool) (first bool)
 	return first
 }
 
-// rememberHolder remembers who has a group of which nothing is left.
+// rememberHolder saves the assignment of an empty lane that is being freed.
 func (g *stickyGroups) rememberHolder(l *lane) {
 	if l.holder == nil || g == nil {
 		return
@@ -323,7 +308,7 @@ func (g *stickyGroups) rememberHolder(l *lane) {
 	l.holder = nil
 }
 
-// restoreHolder gives a group that comes again to who has it.
+// restoreHolder reassigns a re-created lane to its previous consumer.
 func (g *stickyGroups) restoreHolder(l *lane) {
 	if g == nil {
 		return
@@ -347,7 +332,7 @@ func (g *stickyGroups) scheduledLanes() int {
 	return g.scheduled
 }
 
-// sweep takes lanes that have nothing out of the rings of groups.
+// sweep removes lanes without a ready message from all sticky rings.
 func (g *stickyGroups) sweep() {
 	if g == nil {
 		return
@@ -367,7 +352,7 @@ func (g *stickyGroups) sweepRing(ring []*lane) (kept []*lane) {
 		l.inStickyRing = false
 		g.scheduled--
 		if !l.inRing {
-			g.onIdle(l) // the sweep of the ring of all comes to the others
+			g.onIdle(l) // dispatcher.sweepRing handles lanes in the main ring
 		}
 	}
 	return kept

@@ -5,9 +5,8 @@ import (
 	"slices"
 )
 
-// chooseLocked picks messages and takes them out of what is ready; v is the view of the
-// receive's selector, if it has one. Those that are to be dead-lettered go to dead.
-// to is its consumer, if that has groups.
+// chooseLocked leases messages that are in memory. The selector cursor v and sticky consumer to may be nil.
+// It returns the picks, the messages to dead-letter, and the search result at which it stopped.
 func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to *Consumer, dlq *queue, picks []pick) ([]pick, []Seq, findResult, candidate) {
 	const maxDrops, maxDead = 512, 100
 	var dead []Seq
@@ -75,8 +74,7 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to
 	return picks, dead, foundNone, candidate{}
 }
 
-// shouldDeadLetterLocked tells whether a candidate is to go to the dead-letter queue: a further
-// receive would exceed the queue's limit, or it has expired and is kept.
+// shouldDeadLetterLocked reports whether c has reached MaxReceives, or has expired with ExpiredToDLQ set.
 func (q *queue) shouldDeadLetterLocked(c *candidate, now int64) bool {
 	cfg := &q.rec.Config
 	if c.index < 0 {
@@ -86,8 +84,7 @@ func (q *queue) shouldDeadLetterLocked(c *candidate, now int64) bool {
 	return limit > 0 && int(q.leases.slab[c.index].failures) >= limit
 }
 
-// takeLocked takes a candidate and returns its entry in the lease table, of no
-// status yet when it is new.
+// takeLocked removes c from the ready messages and returns its lease index. The caller sets the status.
 func (q *queue) takeLocked(c *candidate) int32 {
 	q.dispatch.take(c)
 	if c.index >= 0 {
@@ -106,7 +103,7 @@ func (q *queue) takeLocked(c *candidate) int32 {
 	return i
 }
 
-// leaseLocked turns a candidate into a lease, or, when it has expired, into a drop.
+// leaseLocked leases c, or marks it for deletion if it has expired.
 func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 	i := q.takeLocked(c)
 	le := &q.leases.slab[i]
@@ -140,7 +137,7 @@ func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 	until := now + visibility.Milliseconds()
 	p.state, p.setState = le.stateAt(until), true
 	if visibility == 0 {
-		p.zeroVisibility = true // given back once all are chosen: one receive gives a message once
+		p.zeroVisibility = true // requeued after choosing, so that one receive cannot return it twice
 		return p
 	}
 	q.leases.schedule(i, until)
@@ -151,12 +148,11 @@ func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 	return p
 }
 
-// maybeDeliveredLocked tells whether a message without a mark may have been delivered before
-// an unclean open.
+// maybeDeliveredLocked reports whether an unrecorded message may have been delivered before a crash.
 func (q *queue) maybeDeliveredLocked(s Seq) bool { return s < q.redeliverBelow }
 
-// reserveDeadLetterLocked keeps an entry for the dead-letter queue. It gets the state record that
-// it lacks with the picks, since the cursor passes it before it is moved.
+// reserveDeadLetterLocked sets lease i to leaseDead. If it has no delivery record, one is added to picks,
+// because the cursor passes the message before it is moved.
 func (q *queue) reserveDeadLetterLocked(i int32, now int64, picks *[]pick) Seq {
 	le := &q.leases.slab[i]
 	le.status = leaseDead
@@ -168,20 +164,19 @@ func (q *queue) reserveDeadLetterLocked(i int32, now int64, picks *[]pick) Seq {
 	return le.seq
 }
 
-// dropPickLocked deletes a message that has expired before it was ever received.
+// dropPickLocked marks lease i as deleted and returns the pick that writes the deletion.
 func (q *queue) dropPickLocked(i int32) pick {
 	le := &q.leases.slab[i]
 	le.status = leaseDeleting
 	return pick{ref: le.ref(q.journal.qid), index: i, drop: true}
 }
 
-// writePicksLocked appends what a receive has decided to the open Change. It returns the
-// commit that the answer has to wait for, nil if there is none.
+// writePicksLocked adds picks to the open batch. It returns the commit that the response must await, or nil.
 func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 	if !slices.ContainsFunc(picks, func(p pick) bool {
 		return p.drop || p.setState || p.ref.Seq >= q.journal.state.Watermark && q.memory == nil
 	}) {
-		// Their marks come later, if at all.
+		// Nothing to write now: any delivery records are deferred.
 		q.armLocked()
 		if owner == nil {
 			return nil, nil

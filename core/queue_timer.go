@@ -2,9 +2,7 @@ package core
 
 import "time"
 
-// armLocked sets the queue's one timer to the first thing that is due: the end
-// of a lease, a delayed message, a deferred mark, a delayed FIFO group, a message
-// that becomes a dead letter.
+// armLocked sets the timer to the earliest lease deadline, due time, deferred delivery record or expiry scan.
 func (q *queue) armLocked() {
 	at := earliest(earliest(q.leases.due(), q.dispatch.nextDueAt()), q.expiryScanAt)
 	if len(q.journal.deferred) > 0 {
@@ -22,7 +20,7 @@ func (q *queue) armLocked() {
 	q.timer.Reset(wait)
 }
 
-// tick runs when something is due.
+// tick handles all deadlines that have passed.
 func (q *queue) tick() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -42,7 +40,7 @@ func (q *queue) tick() {
 	q.journal.flushDeferred(q.engine.seq, now)
 	if q.dispatch.advance(now) {
 		freed++
-		q.scheduleExpiryNowLocked() // what is delayed does not expire
+		q.scheduleExpiryNowLocked() // delayed messages can expire only once they are due
 	}
 	if q.expiryScanAt != 0 && q.expiryScanAt <= now {
 		q.expiryScanAt = 0
@@ -54,14 +52,14 @@ func (q *queue) tick() {
 	q.armLocked()
 }
 
-// returnLeaseLocked makes entry i ready again, or, when too many are, leaves it to
-// storage, which has its state record.
+// returnLeaseLocked requeues lease i. If the lane has too many returned messages, the lease spills: it is
+// dropped from memory and later restored from its delivery record.
 func (q *queue) returnLeaseLocked(i int32) {
 	le := &q.leases.slab[i]
 	le.owner = nil
 	l := le.lane
-	// Not during a page: it may have been read before the state record was there.
-	// Not beyond the cursor, where a page would take it for new.
+	// Do not spill during a page read, which may have missed the delivery record, or beyond the cursor, where
+	// a page read would treat the message as new.
 	if l != nil && q.memory == nil && int64(l.numReturned) >= q.lanes.budget.returnedMax.Load() && !l.paging &&
 		le.seq < l.pos && le.recorded && le.batch <= q.engine.seq.durableBatch() {
 		l.spillAt(le.seq)

@@ -1,6 +1,6 @@
 package core
 
-// maxExpected bounds how many receives leave something to others that do not wait yet.
+// maxExpected caps wakeups.expected.
 const maxExpected = 16
 
 // waitQueue holds the parked receives of one queue and divides ready messages fairly among them. Receives
@@ -11,45 +11,42 @@ type waitQueue struct {
 	wakeups wakeups
 }
 
-// wakeups is what a queue knows of those that it has woken and that have not looked
-// yet, so that each gets its share of what became ready, whoever is faster.
+// wakeups counts signaled receivers that have not run yet, to share messages fairly.
 type wakeups struct {
-	parkedAt uint64 // counts waiters that went to the end of a list
-	waiters  int    // that were woken and have not looked
-	reserved int    // messages that they were woken for
-	expected int    // receives that are expected back soon: of those that shared what came last
-	// skipped says that somebody was left out for their sake: once they have looked,
-	// others do, if something is left.
+	parkedAt uint64 // counter for waiter.parkedAt
+	waiters  int    // signaled waiters that have not run yet
+	reserved int    // messages reserved for those waiters
+	expected int    // receivers from the last round that are likely to return soon
+	// skipped is set if a waiter was passed over. It is woken if messages remain after the signaled ones run.
 	skipped     bool
-	virtualTime uint64 // see turnOf
+	virtualTime uint64 // fair queuing clock; see waitQueue.assign
 
-	// Those with a selector look first: others might take the little that they can have.
-	withSelector   int // of waiters, those with a selector
-	deferred       int // messages that those without are woken for then
-	deferredGroups int // the same for groups that no consumer has
+	// Waiters with a selector run first, because others could take the few messages that match.
+	withSelector   int // signaled waiters that have a selector
+	deferred       int // message wakeups postponed until withSelector is 0
+	deferredGroups int // wakeups for unassigned groups, postponed likewise
 }
 
-// waiter is one parked receive. Everything but ch is guarded by the queue.
+// waiter is a parked receive. All fields except ch are guarded by the queue lock.
 type waiter struct {
-	ch         chan struct{} // one token: look again
-	ready      func()        // called in the place of a token, of a Watch
-	want       int           // messages that it takes at most
+	ch         chan struct{} // receives one signal per wakeup
+	ready      func()        // Watch callback, used instead of ch
+	want       int           // maximum number of messages
 	options    *ReceiveOptions
-	woken      bool        // the token has been sent: the waiter is out of the list
-	last       bool        // its time is over: it looks once more and is not parked again
-	reserved   int         // messages that it was woken for, until it has looked
-	parkedAt   uint64      // the lower, the longer it has waited
-	list       *waiterList // the one that it is or was in
+	woken      bool        // signaled and removed from its list
+	last       bool        // timed out; tries once more without parking again
+	reserved   int         // messages reserved until it runs
+	parkedAt   uint64      // arrival order
+	list       *waiterList // current or most recent list
 	prev, next *waiter
 }
 
-// waiterList is a queue's parked receives, oldest first: those without a selector,
-// or those with one and the same.
+// waiterList is a linked list of equivalent parked receives, oldest first.
 type waiterList struct {
 	first, last *waiter
 	n           int
-	virtualTime uint64 // see turnOf
-	skipped     bool   // of a selector: others were woken for something that it selects
+	virtualTime uint64 // see waitQueue.assign
+	skipped     bool   // a message matching this list's selector was assigned to another list
 }
 
 func (w *waiterList) remove(x *waiter) {
@@ -68,7 +65,7 @@ func (w *waiterList) remove(x *waiter) {
 	w.n--
 }
 
-// setConsumerWaiter notes the parked receive of x's consumer.
+// setConsumerWaiter updates Consumer.waiter if the receive has a consumer.
 func (w *waiter) setConsumerWaiter(parked *waiter) {
 	if c := w.options.Consumer; c != nil {
 		c.waiter = parked
@@ -89,8 +86,7 @@ func (wq *waitQueue) park(w *waiterList, x *waiter) {
 	w.n++
 }
 
-// parkAgain parks a waiter that found nothing. One that was woken keeps its turn;
-// one that has not waited yet goes behind the others.
+// parkAgain parks a waiter that found no message: at the front if it had been woken, otherwise at the back.
 func (wq *waitQueue) parkAgain(w *waiterList, x *waiter) {
 	if !x.woken {
 		wq.park(w, x)
@@ -107,9 +103,8 @@ func (wq *waitQueue) parkAgain(w *waiterList, x *waiter) {
 	w.n++
 }
 
-// signal wakes those that have waited longest, in one list or in two, for n messages.
-// What there is is shared evenly among all that wait, and those that were woken
-// before and have not looked yet.
+// signal wakes the oldest waiters of a and b (which may be nil) for n messages. The messages are divided
+// evenly among parked waiters and signaled ones that have not run yet.
 func (wq *waitQueue) signal(n int, a, b *waiterList) {
 	waiting := a.n
 	if b != nil {
@@ -134,7 +129,7 @@ func (wq *waitQueue) signal(n int, a, b *waiterList) {
 	}
 }
 
-// signalOne gives a token to a waiter, for n messages.
+// signalOne wakes x and reserves n messages for it.
 func (wq *waitQueue) signalOne(x *waiter, n int) {
 	x.list.remove(x)
 	x.woken, x.reserved = true, n
@@ -144,7 +139,7 @@ func (wq *waitQueue) signalOne(x *waiter, n int) {
 		wq.wakeups.withSelector++
 	}
 	if x.ready != nil {
-		x.ready() // x is its receiver's again
+		x.ready() // the receiver may reuse x from here on
 		return
 	}
 	x.ch <- struct{}{}
@@ -157,7 +152,7 @@ func (wq *waitQueue) signalAll(list *waiterList) {
 	}
 }
 
-// signalSticky wakes consumers for n groups that nobody has.
+// signalSticky wakes sticky consumers for n unassigned groups.
 func (wq *waitQueue) signalSticky(n int) {
 	if wq.wakeups.withSelector > 0 {
 		wq.wakeups.deferredGroups += n
@@ -166,14 +161,13 @@ func (wq *waitQueue) signalSticky(n int) {
 	}
 }
 
-// assign decides whom a message of l is for that selectors of several views, or one,
-// select: waiters of one of these, or, if it returns nil, those without a selector.
-// So each that waits gets about as many of them as any other.
+// assign chooses which of the matching cursors gets a message of l; nil means the waiters without a selector.
+// It uses fair queuing weighted by list length, so that every waiter gets a similar share.
 func (wq *waitQueue) assign(cursors []*selectorCursor, l *lane) *selectorCursor {
 	if len(cursors) == 0 {
 		return nil
 	}
-	const turn = 1 << 20 // divided among the waiters of a list
+	const turn = 1 << 20 // virtual cost of one message, divided among a list's waiters
 	var chosen *selectorCursor
 	var list *waiterList
 	n := wq.plain.n
@@ -199,7 +193,7 @@ func (wq *waitQueue) assign(cursors []*selectorCursor, l *lane) *selectorCursor 
 	return chosen
 }
 
-// markSkipped notes the views that have waiters which were left out: all but one.
+// markSkipped flags the waiter lists of the cursors that were not chosen.
 func (wq *waitQueue) markSkipped(cursors []*selectorCursor, except *selectorCursor) {
 	for _, v := range cursors {
 		if v != except && v.waiters.n > 0 {
@@ -208,9 +202,8 @@ func (wq *waitQueue) markSkipped(cursors []*selectorCursor, except *selectorCurs
 	}
 }
 
-// waitersOf returns where receives of that kind are parked, and whether there may be
-// something for them. There is no list when the view of a selector has been
-// forgotten.
+// waitersOf returns the list in which a receive parks and whether a message may be available for it. The list
+// is nil if the receive's selector cursor has been dropped.
 func (dp *dispatcher) waitersOf(o *ReceiveOptions, to *Consumer) (list *waiterList, available bool) {
 	if to != nil {
 		return &dp.waiters.sticky, dp.sticky.available(to)
@@ -234,17 +227,16 @@ func (dp *dispatcher) parked() int {
 	return n
 }
 
-// wake wakes waiters that take any message. Those with selectors are woken where a
-// message becomes ready that they select.
+// wake wakes waiters without a selector for n messages. selectorSet wakes the others when it finds a match.
 func (dp *dispatcher) wake(n int) {
 	if dp.lanes.fifo() {
-		n = min(n, len(dp.lanes.ring)) // one takes what it can of a group
+		n = min(n, len(dp.lanes.ring)) // one receiver per FIFO group
 	}
 	if dp.waiters.wakeups.withSelector > 0 {
 		dp.waiters.wakeups.deferred += n
 		return
 	}
-	var consumers *waiterList // a group wakes who may have it when it has its turn
+	var consumers *waiterList // only for ungrouped messages; stickyGroups.schedule handles groups
 	if dp.waiters.sticky.n > 0 && dp.lanes.hasUngrouped() {
 		consumers = &dp.waiters.sticky
 	}
@@ -252,7 +244,7 @@ func (dp *dispatcher) wake(n int) {
 	dp.wakeSkipped()
 }
 
-// wakeList wakes waiters of a list, and who stands in line with them.
+// wakeList wakes the waiters of list, and those that compete with them, for n messages.
 func (dp *dispatcher) wakeList(list *waiterList, n int) {
 	switch {
 	case list == &dp.waiters.plain:
@@ -264,8 +256,7 @@ func (dp *dispatcher) wakeList(list *waiterList, n int) {
 	}
 }
 
-// wakeSkipped wakes those that were left out, if all that were woken have looked and
-// have left something.
+// wakeSkipped wakes passed-over waiters if all signaled ones have run and messages remain.
 func (dp *dispatcher) wakeSkipped() {
 	if !dp.waiters.wakeups.skipped || dp.waiters.wakeups.waiters > 0 {
 		return
@@ -281,7 +272,7 @@ func (dp *dispatcher) wakeSkipped() {
 		}
 	}
 	if dp.waiters.wakeups.waiters > 0 {
-		dp.waiters.wakeups.skipped = true // then the others
+		dp.waiters.wakeups.skipped = true // the remaining lists follow once these waiters have run
 		return
 	}
 	if dp.lanes.available() {
@@ -292,12 +283,11 @@ func (dp *dispatcher) wakeSkipped() {
 	}
 }
 
-// wakeNext passes the token of a receive on that has taken something: there may be
-// more.
+// wakeNext wakes another waiter after a successful receive if messages may remain.
 func (dp *dispatcher) wakeNext(o *ReceiveOptions, to *Consumer, w *waiter) {
 	list, available := dp.waitersOf(o, to)
 	if g := dp.sticky; g != nil && list == &dp.waiters.sticky {
-		available = g.available(nil) // its own groups are for nobody else
+		available = g.available(nil) // other consumers cannot take this one's groups
 	}
 	if available && list.n > 0 {
 		if dp.unreserved() > 0 {
@@ -309,7 +299,7 @@ func (dp *dispatcher) wakeNext(o *ReceiveOptions, to *Consumer, w *waiter) {
 	dp.forwardIfMoved(w, list)
 }
 
-// wakeAll makes every waiter look again: the queue is gone, or the node drains.
+// wakeAll wakes every waiter, so that each sees that the queue was deleted.
 func (dp *dispatcher) wakeAll() {
 	dp.waiters.signalAll(&dp.waiters.plain)
 	dp.waiters.signalAll(&dp.waiters.sticky)
@@ -318,30 +308,28 @@ func (dp *dispatcher) wakeAll() {
 	}
 }
 
-// forwardIfMoved passes on the token of a waiter whose place is in another list now: its
-// consumer has begun, or ceased, to have groups to itself.
+// forwardIfMoved returns w's wakeup to its old list if Consumer.Stick or Close has moved w to another.
 func (dp *dispatcher) forwardIfMoved(w *waiter, list *waiterList) {
 	if w != nil && w.woken && w.list != list {
 		dp.wakeList(w.list, 1)
 	}
 }
 
-// forward x
+// forward passes the wakeup and reservation of a canceled waiter to the next one.
 func (dp *dispatcher) forward(w *waiter) {
 	n := max(1, dp.consumeWakeup(w))
 	list := w.list
 	if w.options.Selector != nil {
-		list, _ = dp.waitersOf(w.options, nil) // the view may be another
+		list, _ = dp.waitersOf(w.options, nil) // the cursor may have been replaced
 	}
-	dp.waiters.wakeups.skipped = true // who stands in another list may take it
+	dp.waiters.wakeups.skipped = true // waiters in other lists may take the messages too
 	if list != nil {
 		dp.wakeList(list, n)
 	}
 	dp.wakeSkipped()
 }
 
-// consumeWakeup ends the call of a waiter, which looks now or has gone, and returns for how
-// many messages it was woken.
+// consumeWakeup ends the reservation of a waiter that is running or canceled, and returns its size.
 func (dp *dispatcher) consumeWakeup(x *waiter) (reserved int) {
 	if x == nil || x.reserved == 0 {
 		return 0
@@ -366,8 +354,8 @@ func (dp *dispatcher) consumeWakeup(x *waiter) (reserved int) {
 	return reserved
 }
 
-// fairShare returns how many messages a receive takes at most: what it was woken for,
-// and its share of what nobody was.
+// fairShare returns how many messages a receive may take: its reservation plus a share of the unreserved
+// ones.
 func (dp *dispatcher) fairShare(o *ReceiveOptions, w *waiter) int {
 	own := dp.consumeWakeup(w)
 	c := &dp.waiters.wakeups
@@ -381,13 +369,12 @@ func (dp *dispatcher) fairShare(o *ReceiveOptions, w *waiter) int {
 	free := max(0, dp.lanes.estimateReady()-c.reserved-own)
 	share := own + (free+sharing-1)/sharing
 	if c.waiters == 0 {
-		share = max(share, 1) // nobody else is about to look
+		share = max(share, 1) // no other waiter is about to run
 	}
 	return min(share, o.Max)
 }
 
-// unreserved counts the messages that nobody was woken for, where something is known to
-// be ready.
+// unreserved estimates the ready messages not reserved for a waiter. It assumes that at least one is ready.
 func (dp *dispatcher) unreserved() int {
 	n := dp.lanes.estimateReady() - dp.waiters.wakeups.reserved
 	if dp.waiters.wakeups.waiters == 0 {

@@ -8,18 +8,17 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// maxPointDeletes is how many messages an incarnation may hold to be removed key by key
-// rather than by a range deletion, of which storage bears a few a second.
+// maxPointDeletes is the largest backlog that is removed key by key. Larger ones need a range deletion, of
+// which storage can sustain only a few per second.
 const maxPointDeletes = 1000
 
-// reapRangeInterval spaces range deletions.
+// reapRangeInterval is the minimum time between range deletions.
 const reapRangeInterval = 500 * time.Millisecond
 
-// reapRuns is how many runs of epochs go in one Change.
+// reapRuns limits the ranges of body segments removed per commit.
 const reapRuns = 16
 
-// reapShared is how many messages with shared bodies go in one Change, before the
-// rest of an incarnation does.
+// reapShared limits the messages with shared bodies removed per commit.
 const reapShared = 512
 
 // reapTask is an incarnation whose keys await removal.
@@ -27,7 +26,7 @@ type reapTask struct {
 	qid    QID
 	small  bool
 	shared bool    // some of its messages may have shared bodies
-	after  *commit // its end has to be durable first; nil: it is
+	after  *commit // deletion or purge that must be durable first; may be nil
 }
 
 // reaper removes the stored data of deleted and purged queues, and unreferenced body segments, in the
@@ -50,8 +49,7 @@ func (rp *reaper) batchDurable(batch *commitBatch) {
 	}
 }
 
-// start takes up what an earlier process left. What that knew of shared
-// bodies is not stored: where there are none at all, they need not be looked for.
+// start resumes the stored tasks. If any body segment exists, each task is assumed to have shared bodies.
 func (rp *reaper) start() error {
 	shared := len(rp.bodies.order) > 0
 	err := rp.store.Reaps(func(q QID) bool {
@@ -65,7 +63,7 @@ func (rp *reaper) start() error {
 	return nil
 }
 
-// add hands an incarnation to the reaper.
+// add enqueues a task.
 func (rp *reaper) add(r reapTask) {
 	rp.mu.Lock()
 	rp.pending = append(rp.pending, r)
@@ -80,7 +78,7 @@ func (rp *reaper) wake() {
 	}
 }
 
-// next takes the next incarnation, if there is one.
+// next dequeues a task, if there is one.
 func (rp *reaper) next() (r reapTask, found bool) {
 	rp.mu.Lock()
 	defer rp.mu.Unlock()
@@ -94,7 +92,7 @@ func (rp *reaper) run() {
 	for !rp.life.stopped() {
 		some, err := rp.reapSegments()
 		if err != nil {
-			return // counts are stored: the next process goes on
+			return // the work resumes after a restart
 		}
 		r, found := rp.next()
 		if !found && some {
@@ -111,16 +109,15 @@ func (rp *reaper) run() {
 			}
 		}
 		if rp.life.stopped() || r.after != nil && r.after.wait() != nil {
-			return // the mark is stored: the next process goes on
+			return // the task is stored and resumes after a restart
 		}
 		if err := rp.reapOne(r); err != nil {
-			rp.life.logError("reap", err, "queue", uint64(r.qid))
+			rp.life.logError("reap", err, "failed to remove data of deleted queue", uint64(r.qid))
 		}
 	}
 }
 
-// reapSegments removes some of the epochs to which nothing refers, and tells whether
-// there were any. Incarnations have their turn in between.
+// reapSegments removes one batch of unreferenced body segments and reports whether there were any.
 func (rp *reaper) reapSegments() (some bool, err error) {
 	batch, err := rp.seq.begin()
 	if err != nil {
@@ -140,9 +137,8 @@ func (rp *reaper) reapSegments() (some bool, err error) {
 	return len(runs) > 0, nil
 }
 
-// reapOne removes all keys of one incarnation, and the mark in the same Change.
-// Messages with shared bodies go before, so that the count of an epoch is at any
-// time that of the records that refer to it.
+// reapOne atomically removes an incarnation's keys and its stored task. Messages with shared bodies are
+// removed first, so that segment reference counts stay exact.
 func (rp *reaper) reapOne(r reapTask) error {
 	if r.shared {
 		if err := rp.reapSharedOf(r.qid); err != nil {
@@ -166,8 +162,7 @@ func (rp *reaper) reapOne(r reapTask) error {
 	return err
 }
 
-// reapSharedOf removes the messages of an incarnation that have shared bodies, by
-// Changes of a bounded number. A process that takes over begins anew.
+// reapSharedOf removes an incarnation's messages that have shared bodies. It is safe to restart.
 func (rp *reaper) reapSharedOf(q QID) error {
 	lanes := []Place{{}}
 	err := rp.store.Lanes(q, Place{}, func(p Place, _ []byte) bool {
@@ -194,7 +189,7 @@ func (rp *reaper) reapSharedOf(q QID) error {
 	})
 }
 
-// reapSharedIn removes those that walk visits.
+// reapSharedIn removes, in batches, the messages with shared bodies that walk visits.
 func (rp *reaper) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte) bool) error) error {
 	type found struct {
 		r       Ref
@@ -241,8 +236,7 @@ func (rp *reaper) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte
 	return nil
 }
 
-// keysOf returns the deletion of each key of an incarnation, nil if there are
-// more than is worth it.
+// keysOf returns a delete edit for every key of an incarnation, or nil if there are too many.
 func (rp *reaper) keysOf(q QID) ([]change.Edit, error) {
 	edits := make([]change.Edit, 0, 16)
 	drop := func(kind change.EditKind, p Place, s Seq) bool {

@@ -11,22 +11,21 @@ import (
 // pick is a message that a receive has chosen.
 type pick struct {
 	ref            Ref
-	rec            []byte // nil: to be read from storage
+	rec            []byte // nil if it must be read from storage
 	state          MessageState
 	redelivered    bool
 	index          int32
-	setState       bool // its state record is written with the receive
-	deferred       bool // its state record is left for later, though it has a deadline
-	drop           bool // expired: it is deleted instead
-	deadLetter     bool // expired: it goes to the dead-letter queue
-	zeroVisibility bool // visibility timeout 0: ready again at once
-	first          bool // of a group that its consumer did not have before
+	setState       bool // write the delivery record now
+	deferred       bool // timed lease with a deferred delivery record
+	drop           bool // delete the message instead of delivering it
+	deadLetter     bool // dead-letter the message instead of delivering it
+	zeroVisibility bool // the message becomes ready again immediately
+	first          bool // see Delivery.FirstOfGroup
 }
 
-// Receive leases up to o.Max messages to the caller and appends them to out. It
-// returns as soon as there is one, with as many as are there, or, while others wait
-// too, with its share of them; after o.Wait it returns none. With Options.Wait it parks without cost until a message is
-// available or ctx is done.
+// Receive leases up to o.Max messages and appends them to out. It returns as soon as any are available,
+// taking only a fair share if other receivers are waiting. Otherwise it blocks until o.Wait elapses or ctx is
+// done.
 func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out []Delivery) ([]Delivery, error) {
 	if o.Max < 1 || o.Visibility > MaxVisibility || o.Watch != nil && o.Selector != nil {
 		return out, ErrInvalidArgument
@@ -48,7 +47,7 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 			continue
 		}
 		if err == nil && len(out) > n {
-			err = c.engine.life.checkServing() // another primary may have given them away by now
+			err = c.engine.life.checkServing() // after a failover, the new primary may have delivered them
 		}
 		if err == nil {
 			c.emitDelivered(name, out[n:])
@@ -93,8 +92,7 @@ func (q *queue) receiveOrWait(ctx context.Context, o *ReceiveOptions, out []Deli
 	return q.longPoll(ctx, o, o.Wait, out)
 }
 
-// longPoll parks until there is a message, the wait is over, the caller has
-// gone or the node drains.
+// longPoll blocks until it receives a message, the wait elapses, ctx is done or the node drains.
 func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Duration, out []Delivery) ([]Delivery, error) {
 	timeout := time.NewTimer(wait)
 	defer timeout.Stop()
@@ -114,7 +112,7 @@ func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Durat
 				return out, context.Canceled
 			}
 		}
-		w.last = over // with the token that came with the time-out
+		w.last = over // a wakeup raced with the timeout
 		out, err = q.receive(o, w, out)
 		if err != nil {
 			q.forwardWakeup(w)
@@ -126,8 +124,8 @@ func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Durat
 	}
 }
 
-// await parks until w is woken. over says that the receive has to end: w is out
-// of the list, and w.woken tells whether a token came with it.
+// await blocks until w is woken. If over is true, the receive must end: w has been unparked, and w.woken
+// reports whether a wakeup arrived at the same time.
 func (q *queue) await(ctx context.Context, w *waiter, timeout <-chan time.Time) (over bool, err error) {
 	select {
 	case <-w.ch:
@@ -152,7 +150,7 @@ func (q *queue) await(ctx context.Context, w *waiter, timeout <-chan time.Time) 
 	}
 }
 
-// park puts w into the list, unless there is something to receive.
+// park adds w to its waiter list. It returns false if the caller should retry the receive instead.
 func (q *queue) park(w *waiter) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -167,7 +165,7 @@ func (q *queue) park(w *waiter) bool {
 	return true
 }
 
-// unpark takes w out of the list and tells whether it had been woken.
+// unpark removes w from its list and reports whether it had already been woken.
 func (q *queue) unpark(w *waiter) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -178,15 +176,14 @@ func (q *queue) unpark(w *waiter) bool {
 	return false
 }
 
-// forwardWakeup gives the token of a waiter that has gone to the next one.
+// forwardWakeup passes the wakeup of a canceled waiter to the next one.
 func (q *queue) forwardWakeup(w *waiter) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.dispatch.forward(w)
 }
 
-// receive takes what is there. w is the caller's waiter when it was parked
-// before: if nothing is found it is parked again, at its old turn.
+// receive takes the available messages. If there are none and w is not nil, it parks w.
 func (q *queue) receive(o *ReceiveOptions, w *waiter, out []Delivery) ([]Delivery, error) {
 	n := len(out)
 	for {
@@ -196,7 +193,7 @@ func (q *queue) receive(o *ReceiveOptions, w *waiter, out []Delivery) ([]Deliver
 		if err != nil || len(out) > n || !again {
 			return out, err
 		}
-		// All that was found had expired, was dead-lettered or could not be read.
+		// Every chosen message was expired, dead-lettered or unreadable, so try again.
 	}
 }
 
@@ -244,7 +241,7 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 	return q.deliver(picks, out), true, nil
 }
 
-// findLocked chooses messages, reading pages until there is one or none is left.
+// findLocked chooses messages, reading pages until it finds one or the queue is exhausted.
 func (q *queue) findLocked(o *ReceiveOptions, w *waiter, dlq *queue, picks []pick) ([]pick, []Seq, error) {
 	for limit := 0; ; {
 		if err := q.usableLocked(); err != nil {
@@ -269,7 +266,7 @@ func (q *queue) findLocked(o *ReceiveOptions, w *waiter, dlq *queue, picks []pic
 			o.Owner.mu.Unlock()
 		}
 		if limit < o.Max && len(picks) >= limit {
-			q.dispatch.waiters.wakeups.skipped = true // something may be left
+			q.dispatch.waiters.wakeups.skipped = true // the fair share may have left messages behind
 			if v != nil {
 				v.waiters.skipped = true
 			}
@@ -292,8 +289,7 @@ func (q *queue) findLocked(o *ReceiveOptions, w *waiter, dlq *queue, picks []pic
 	}
 }
 
-// deliver reads the bodies that are not in memory and fills out. Messages that
-// cannot be read are left leased: they come back, and the queue is degraded.
+// deliver decodes picks into out, reading storage as needed. Unreadable messages are logged and stay leased.
 func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 	var old []Seq
 	for i := range picks {
@@ -339,8 +335,8 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 	return out
 }
 
-// stillLeased tells whether the lease of p is still that of its receive. It may have
-// ended while the answer waited for a commit, and the message gone with another.
+// stillLeased reports whether p's lease is current. While the receive waited for its commit, the lease may
+// have expired and another consumer may have deleted the message.
 func (q *queue) stillLeased(p *pick) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -28,17 +28,17 @@ func (c *Client) ReservedQueue(name string) bool {
 	return ReservedQueue(name) || slices.ContainsFunc(c.engine.reservedPrefixes, func(p string) bool { return strings.HasPrefix(name, p) })
 }
 
-// reservedTopics begins the topics that frontends keep for replies to one client. Who
-// has been told one may publish to it.
+// reservedTopics is the prefix of temporary reply topics. Any client that knows such a topic may publish to
+// it.
 const reservedTopics = "$temp/"
 
-// cachedRights are the rights of a client under one policy.
+// cachedRights caches a client's rights under one version of the ACL.
 type cachedRights struct {
 	policy *access.Policy
 	rights *access.Rights
 }
 
-// rights returns what c may do; nil: everything.
+// rights returns the client's rights, or nil if it is unrestricted.
 func (c *Client) rights() *access.Rights {
 	if c.engine.access == nil || c.principal.Broker {
 		return nil
@@ -55,8 +55,7 @@ func (c *Client) rights() *access.Rights {
 	return held.rights
 }
 
-// AuthorizeQueue answers ErrForbidden if c may not do all of v with a queue, or, with v 0,
-// nothing at all.
+// AuthorizeQueue returns ErrForbidden unless c has every permission in v on the queue, or any if v is 0.
 func (c *Client) AuthorizeQueue(v access.Verb, name string) error {
 	if r := c.rights(); r != nil && !r.Queue(v, name) {
 		return fmt.Errorf("%w: user %q, queue %q", ErrForbidden, c.principal.Name, name)
@@ -64,8 +63,7 @@ func (c *Client) AuthorizeQueue(v access.Verb, name string) error {
 	return nil
 }
 
-// AuthorizeTopic answers ErrForbidden if c may not do all of v with all topics that a filter
-// matches. A topic is a filter too.
+// AuthorizeTopic returns ErrForbidden unless c has every permission in v on every topic that filter matches.
 func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
 	reply := v == access.Write && strings.HasPrefix(filter, reservedTopics)
 	if r := c.rights(); r != nil && !reply && !r.Topic(v, filter) {
@@ -74,8 +72,7 @@ func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
 	return nil
 }
 
-// authorize is AuthorizeQueue for the operations of c, which leave reserved queues to the
-// frontends.
+// authorize is like AuthorizeQueue but allows reserved queues, which frontends authorize themselves.
 func (c *Client) authorize(v access.Verb, name string) error {
 	if c.rights() == nil || c.ReservedQueue(name) {
 		return nil
@@ -83,10 +80,10 @@ func (c *Client) authorize(v access.Verb, name string) error {
 	return c.AuthorizeQueue(v, name)
 }
 
-// Who has messages go on by themselves could do the same by hand: they read where the
-// messages leave, and write where they come.
+// Automatic forwarding needs the same permissions as manual forwarding: read the source, write the
+// destination.
 
-// authorizeBind tells whether c may have a queue get what a filter matches.
+// authorizeBind checks that c may bind the queue to filter.
 func (c *Client) authorizeBind(filter, name string) error {
 	if err := c.authorize(access.Manage|access.Write, name); err != nil {
 		return err
@@ -94,8 +91,7 @@ func (c *Client) authorizeBind(filter, name string) error {
 	return c.AuthorizeTopic(access.Read, filter)
 }
 
-// authorizeMove tells whether c may have messages moved. Back to where they came from they
-// may go without more.
+// authorizeMove checks that c may start a move. Returning dead letters to their origin needs only Manage.
 func (c *Client) authorizeMove(o *MoveOptions) error {
 	if o.Destination == "" {
 		return c.authorize(access.Manage, o.Source)
@@ -106,8 +102,7 @@ func (c *Client) authorizeMove(o *MoveOptions) error {
 	return c.authorize(access.Write, o.Destination)
 }
 
-// authorizeConfigure tells whether c may have the queue called name, of one configuration, get
-// another.
+// authorizeConfigure checks that c may use the routes and dead-letter queue that a configuration change adds.
 func (c *Client) authorizeConfigure(name string, from, to *QueueConfig) error {
 	if c.rights() == nil {
 		return nil
@@ -136,7 +131,7 @@ func (c *Client) authorizeConfigure(name string, from, to *QueueConfig) error {
 	return err
 }
 
-// coveringFilter returns a filter of all topics that Routes.PublishTopic can come to.
+// coveringFilter returns a filter that matches every expansion of a Routes.PublishTopic pattern.
 func coveringFilter(pattern string) string {
 	const any = "\x00"
 	levels, err := expand(pattern, func(string) (string, error) { return any, nil })
@@ -152,8 +147,8 @@ func coveringFilter(pattern string) string {
 	return strings.Join(all, "/")
 }
 
-// authorizeDeclare tells whether c may create a queue. One that is there already is returned,
-// if c may know of it.
+// authorizeDeclare checks that c may create the queue. If not, it returns the queue if it exists and is
+// visible.
 func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *QueueConfig, bindings []Binding) (exists Queue, err error) {
 	if c.rights() == nil {
 		return Queue{}, nil

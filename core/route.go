@@ -11,53 +11,46 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// Bounds of routes.
+// Route limits.
 const (
-	MaxCopyTo            = 16   // names of Routes.CopyTo
-	MaxPublishTopicBytes = 1024 // of Routes.PublishTopic
-	maxRouteQueues       = 64   // queues that one message is routed through; further ones count as missing
+	MaxCopyTo            = 16   // entries in Routes.CopyTo
+	MaxPublishTopicBytes = 1024 // length of Routes.PublishTopic
+	maxRouteQueues       = 64   // queues that one message may visit; further ones are treated as missing
 )
 
-// Routes say what else a send to a queue does, in the same Change. They are
-// followed from queue to queue; one that leads back to a queue that the message
-// has passed, to one that is not there or to a memory queue is passed over, so that
-// a message is never lost by its routes: what cannot be moved stays. Dead letters,
-// what a move task brings and copies of what was published to topics are not sent,
-// and not routed.
+// Routes forward messages published to a queue, atomically with the publish, and are followed transitively. A
+// route to an already visited, missing or memory queue is skipped, and a message that cannot be moved stays
+// in place. Routes do not apply to messages that arrive by dead-lettering, a move task or a topic binding.
 //
-// Each copy has the message's id, and lies in its queue as if it had been sent
-// there: a delay of the message counts, else that of the queue. FIFO queues get a
-// group and a deduplication id where the message has none, as from topics.
+// Copies keep the message ID and use the message's delay, or else the destination's. FIFO destinations fill
+// in a missing group and deduplication ID; see [Client.PublishTopic].
 type Routes struct {
-	// CopyTo names queues that get a copy. One that is full, or for which the
-	// message is too large, gets none.
+	// CopyTo lists queues that get a copy. A queue is skipped if it is full or the message is too large for
+	// it.
 	CopyTo []string `json:"copy_to,omitzero"`
-	// MoveTo names the queue that gets the message in the place of this one, which
-	// keeps nothing. If it is full and refuses more, so is the send.
+	// MoveTo is a queue that gets the message instead of this one. If it is full, the publish fails.
 	MoveTo string `json:"move_to,omitzero"`
-	// PublishTopic is a topic that the message is published to in the place of
-	// being kept here. {name} stands for the value of the attribute of that name,
-	// without which the send fails with ErrRoute. See AttributeQoS for how.
+	// PublishTopic is a topic that gets the message instead of this queue. Each {name} is replaced by that
+	// attribute's value; a missing attribute causes ErrRoute. See also AttributeQoS.
 	PublishTopic string `json:"publish_topic,omitzero"`
 }
 
-// Empty tells whether there are no routes.
+// Empty reports whether there are no routes.
 func (r *Routes) Empty() bool { return len(r.CopyTo) == 0 && r.MoveTo == "" && r.PublishTopic == "" }
 
-// Attributes of a message that say how PublishTopic publishes it.
+// Message attributes that control Routes.PublishTopic.
 const (
-	AttributeQoS    = message.PropertyQoS    // 0 to 2; 1 if it is absent
-	AttributeRetain = message.PropertyRetain // true or 1: it is retained; false or 0
+	AttributeQoS    = message.PropertyQoS    // 0, 1 (default) or 2
+	AttributeRetain = message.PropertyRetain // true, false, 1 or 0
 )
 
-// Topic returns the topic that m is to be published to by PublishTopic, or why
-// it cannot be: ErrRoute.
+// Topic expands PublishTopic for m. Errors wrap ErrRoute.
 func (r *Routes) Topic(m *Message) (string, error) {
 	p, err := r.publish(m)
 	return p.Topic, err
 }
 
-// publish returns what becomes of m by PublishTopic.
+// publish converts m into a publish to PublishTopic.
 func (r *Routes) publish(m *Message) (p TopicPublish, err error) {
 	p.Topic, err = expand(r.PublishTopic, func(name string) (string, error) { return attributeLevel(m, name) })
 	if err == nil && (match.CheckTopic(p.Topic) != nil || strings.HasPrefix(p.Topic, "$") && !strings.HasPrefix(r.PublishTopic, "$")) {
@@ -126,8 +119,7 @@ func expand(pattern string, value func(name string) (string, error)) (string, er
 	}
 }
 
-// attributeLevel returns the value of an attribute if it can be part of one level
-// of a topic.
+// attributeLevel returns an attribute's value, which must be valid within one topic level.
 func attributeLevel(m *Message, name string) (string, error) {
 	for i := range m.Attributes {
 		a := &m.Attributes[i]
@@ -142,7 +134,7 @@ func attributeLevel(m *Message, name string) (string, error) {
 	return "", fmt.Errorf("%w: the message has no attribute %.100q, which the topic needs", ErrRoute, name)
 }
 
-// Check refuses routes that a queue of that name cannot have, with ErrInvalidConfig.
+// Check validates the routes of the named queue. Errors wrap ErrInvalidConfig.
 func (r *Routes) Check(name string) error {
 	bad := func(format string, args ...any) error {
 		return fmt.Errorf("%w: %s", ErrInvalidConfig, fmt.Sprintf(format, args...))
@@ -181,16 +173,16 @@ func (r *Routes) Check(name string) error {
 	return nil
 }
 
-// router takes one message along the routes of the queue that it is sent to.
+// router follows the routes for one message.
 type router struct {
 	engine  *Engine
 	parts   *queueOpsList
-	fan     *fanout // of the message alone
+	fan     *fanout // holds only this message
 	op      int32
 	visited []*queue
 }
 
-// route adds what a send of m to q does. It returns the message's id.
+// route adds the operations for publishing m to q to l, and returns the message ID.
 func (e *Engine) route(l *queueOpsList, q *queue, m *Message, op int32) (MessageID, error) {
 	if err := checkMessage(m, q.config()); err != nil {
 		return MessageID{}, fmt.Errorf("queue %q: %w", q.name, err)
@@ -200,8 +192,7 @@ func (e *Engine) route(l *queueOpsList, q *queue, m *Message, op int32) (Message
 	return f.msgs[0].ID, r.follow(q, true)
 }
 
-// follow does what q's configuration asks for. What q gets is the message itself
-// if main is set, else a copy.
+// follow applies the routes of q. main distinguishes the original message from a copy.
 func (r *router) follow(q *queue, main bool) error {
 	r.visited = append(r.visited, q)
 	cfg := q.config()
@@ -228,7 +219,7 @@ func (r *router) follow(q *queue, main bool) error {
 	return r.put(q, cfg, main)
 }
 
-// next returns the queue that a route leads to, nil if it is not to be followed.
+// next returns the destination of a route, or nil if the route must be skipped.
 func (r *router) next(name string) (*queue, error) {
 	q, err := r.engine.queue(name)
 	switch {
@@ -245,7 +236,7 @@ func (r *router) next(name string) (*queue, error) {
 	return nil, nil
 }
 
-// publish adds the copies of a message that goes to a topic.
+// publish adds the copies for Routes.PublishTopic.
 func (r *router) publish(routes *Routes) error {
 	p, err := routes.publish(&r.fan.msgs[0])
 	if err != nil {
@@ -258,7 +249,7 @@ func (r *router) publish(routes *Routes) error {
 	return err
 }
 
-// noOp is the operation of copies whose results nobody asks for.
+// noOp is the pendingMessage.op of copies whose results are not reported.
 const noOp = -1 << 20
 
 // put adds the message to q.
@@ -281,7 +272,7 @@ func (r *router) put(q *queue, cfg *QueueConfig, main bool) error {
 	return nil
 }
 
-// publishRouted decides a send to a queue that has routes.
+// publishRouted is publish for a queue that has routes.
 func (e *Engine) publishRouted(user string, q *queue, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
 	if q.isDeleted() {
 		return nil, nil, ErrNoQueue
@@ -310,13 +301,12 @@ func (e *Engine) publishRouted(user string, q *queue, msgs []Message, async func
 		}
 	})
 	if err == ErrNoQueue && len(l.parts) > 0 {
-		err = errEvicted // one of them is being deleted: its routes are looked at again
+		err = errEvicted // a destination is being deleted, so resolve the routes again
 	}
 	return out, done, err
 }
 
-// skipDuplicateCopies leaves out the copies of messages that turned out to be duplicates of
-// earlier sends.
+// skipDuplicateCopies skips the route copies of messages that were found to be duplicates.
 func skipDuplicateCopies(parts []queueOps) {
 	repeated := make(map[int32]bool)
 	each := func(visit func(d *pendingMessage)) {

@@ -9,7 +9,7 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// firstByPriority brings the lane of the highest priority from i on to i.
+// firstByPriority moves the highest-priority lane in ring[i:] to index i.
 func (v *selectorCursor) firstByPriority(i int) {
 	for j := i + 1; j < len(v.ring); j++ {
 		if v.ring[j].l.place.N < v.ring[i].l.place.N {
@@ -18,12 +18,11 @@ func (v *selectorCursor) firstByPriority(i int) {
 	}
 }
 
-// maxHeads bounds the groups that a selector looks at while others wait for the queue.
+// maxHeads limits the FIFO groups that a selector examines before it yields the queue lock.
 const maxHeads = 256
 
-// next finds the message that a view is to give next. The order is that of
-// next, but for this: within a lane messages come by their sequence whether they
-// are new or came back.
+// next is like dispatcher.next for the messages that match v. Within a lane, new and returned messages are
+// merged in sequence order.
 func (ss *selectorSet) next(v *selectorCursor, now int64) (candidate, findResult) {
 	if ss.lanes.fifo() {
 		return ss.nextHead(v, now)
@@ -36,7 +35,7 @@ func (ss *selectorSet) next(v *selectorCursor, now int64) (candidate, findResult
 	return ss.nextInOrder(v, false)
 }
 
-// mayMatch tells whether a receive with the selector of a view may find something.
+// mayMatch reports whether a ready message may match v.
 func (ss *selectorSet) mayMatch(v *selectorCursor) bool {
 	if !v.started || ss.lanes.fifo() {
 		return v.available()
@@ -45,8 +44,7 @@ func (ss *selectorSet) mayMatch(v *selectorCursor) bool {
 	return f != foundNone
 }
 
-// nextInOrder goes through tail, due messages and lanes as nextInOrder does;
-// fresh leaves out what keeps coming back.
+// nextInOrder mirrors dispatcher.nextInOrder. If fresh is set, it skips poison messages.
 func (ss *selectorSet) nextInOrder(v *selectorCursor, fresh bool) (candidate, findResult) {
 	if ss.lanes.multiLane() {
 		due, f := ss.nextInLane(v.due, fresh)
@@ -60,7 +58,7 @@ func (ss *selectorSet) nextInOrder(v *selectorCursor, fresh bool) (candidate, fi
 		return due, foundOne
 	}
 	tail, f := ss.nextInRing(v, fresh)
-	// What came back goes before what is due.
+	// Returned messages precede due ones.
 	if f == foundOne && tail.index >= 0 || f == needPage && tail.e.seq < ss.lanes.tail.pos {
 		return tail, f
 	}
@@ -70,8 +68,7 @@ func (ss *selectorSet) nextInOrder(v *selectorCursor, fresh bool) (candidate, fi
 	return tail, f
 }
 
-// nextInRing finds the next message of the lane whose turn it is. Lanes that
-// have nothing leave the ring.
+// nextInRing returns the next match in round-robin order, removing lanes that have none.
 func (ss *selectorSet) nextInRing(v *selectorCursor, fresh bool) (candidate, findResult) {
 	for i := 0; i < len(v.ring); {
 		if ss.lanes.cfg.Kind == KindPriority {
@@ -87,7 +84,7 @@ func (ss *selectorSet) nextInRing(v *selectorCursor, fresh bool) (candidate, fin
 		case f != foundNone:
 			return c, f
 		case fresh && len(cl.poison) > 0:
-			i++ // its turn comes
+			i++ // keep the lane for its poison messages
 		default:
 			v.leaveRing(i)
 		}
@@ -95,8 +92,7 @@ func (ss *selectorSet) nextInRing(v *selectorCursor, fresh bool) (candidate, fin
 	return candidate{}, foundNone
 }
 
-// nextInLane finds the next message of a lane that a view selects. With
-// needPage, e.seq says from where on storage has to be read.
+// nextInLane returns the next match in a lane. With needPage, the candidate holds the position to read from.
 func (ss *selectorSet) nextInLane(cl *cursorLane, fresh bool) (candidate, findResult) {
 	for {
 		h := &cl.ready
@@ -117,7 +113,7 @@ func (ss *selectorSet) nextInLane(cl *cursorLane, fresh bool) (candidate, findRe
 				c.index = i
 				return c, foundOne
 			}
-			h.pop(position.before) // it is offered again when it comes back
+			h.pop(position.before) // onReturned adds it again if it is requeued
 			continue
 		}
 		if !slices.Contains(ss.matches[p.seq], cl.cursor) {
@@ -132,11 +128,10 @@ func (ss *selectorSet) nextInLane(cl *cursorLane, fresh bool) (candidate, findRe
 	}
 }
 
-// recordAt returns the record of a message that nobody has received, nil if
-// storage has to be asked.
+// recordAt returns the cached record of an unleased message, or nil if storage must be read.
 func (ss *selectorSet) recordAt(cl *cursorLane, p position) []byte {
 	if cl.l != nil && p.seq < cl.l.pos {
-		return nil // it came back, and only storage knows how often
+		return nil // the lease has spilled and must be restored
 	}
 	if cl.headSeq == p.seq && cl.head != nil {
 		return cl.head
@@ -159,8 +154,7 @@ func (ss *selectorSet) recordAt(cl *cursorLane, p position) []byte {
 	return nil
 }
 
-// take removes a candidate of a view from what is ready, from the midst of
-// its lane as a rule. The cursor of the lane follows when nothing lies before.
+// take removes a match from the cursor and from its lane, where it usually leaves a hole.
 func (ss *selectorSet) take(c *candidate) {
 	cl := c.cl
 	p := position{seq: c.e.seq, due: c.e.due}
@@ -181,7 +175,7 @@ func (ss *selectorSet) take(c *candidate) {
 	ss.lanes.takeAt(c, p)
 }
 
-// rotate ends the turn of a lane in the view that took from it.
+// rotate moves cl to the back of its cursor's ring.
 func (ss *selectorSet) rotate(cl *cursorLane) {
 	v := cl.cursor
 	if cl.l == nil || ss.lanes.cfg.Kind != KindStandard || len(v.ring) < 2 {
@@ -189,7 +183,7 @@ func (ss *selectorSet) rotate(cl *cursorLane) {
 	}
 	for i := range v.ring {
 		if v.ring[i] == cl {
-			if i == 0 { // as a rule
+			if i == 0 { // common case
 				v.ring = append(popFirst(v.ring), cl)
 				return
 			}
@@ -200,12 +194,11 @@ func (ss *selectorSet) rotate(cl *cursorLane) {
 	}
 }
 
-// nextHead finds the next message of a FIFO queue: the head of a group. A group
-// whose head does not match waits.
+// nextHead returns the next FIFO group head that matches v. Groups whose head does not match are skipped.
 func (ss *selectorSet) nextHead(v *selectorCursor, now int64) (candidate, findResult) {
 	for n := 0; len(v.ring)+len(v.heads) > 0; n++ {
 		if n == maxHeads {
-			return candidate{cl: v.due}, needPage // others have their turn, then it goes on
+			return candidate{cl: v.due}, needPage // readSelected yields the lock
 		}
 		if len(v.ring) == 0 {
 			if l := v.heads[0]; ss.lanes.contains(l) {
@@ -235,24 +228,23 @@ func (ss *selectorSet) nextHead(v *selectorCursor, now int64) (candidate, findRe
 			ok, err := v.env.MatchRecord(v.sel, c.e.rec)
 			cl.headSeq, cl.headMatches = c.e.seq, ok && err == nil
 		}
-		// One that has expired is taken for all: the receive drops it.
+		// An expired head matches every selector, so that the receive drops it.
 		if cl.headMatches || c.index < 0 && ss.lanes.cfg.expired(c.e.rec, now) {
 			return c, foundOne
 		}
 		if c.index < 0 {
-			cl.headSeq = 0 // to judge it again costs less than to keep it in mind
+			cl.headSeq = 0 // reevaluating is cheaper than keeping state for the lane
 		}
 		v.leaveRing(0)
 	}
 	return candidate{}, foundNone
 }
 
-// readSelected reads what nextSelected asked for. q.mu is held, and given up while
-// a page is read.
+// readSelected performs the read requested by selectorSet.next.
 func (pg *pager) readSelected(c *candidate) error {
 	cl := c.cl
 	switch {
-	case pg.lanes.fifo() && c.l == nil: // nextHead has looked at maxHeads groups
+	case pg.lanes.fifo() && c.l == nil: // nextHead reached maxHeads
 		pg.paged.L.Unlock()
 		pg.paged.L.Lock()
 		return nil
@@ -268,8 +260,8 @@ func (pg *pager) readSelected(c *candidate) error {
 	return pg.readHead(cl, Ref{QID: pg.qid, Place: place, Seq: c.e.seq})
 }
 
-// readHead reads a message that memory does not have. If there is none any more it
-// is forgotten; one that came back and was left to storage gets its lease again.
+// readHead reads an uncached match. It drops the match if the message is deleted, and restores a spilled
+// lease.
 func (pg *pager) readHead(cl *cursorLane, ref Ref) error {
 	rec, err := pg.store.Message(ref)
 	if err == nil && rec != nil {
@@ -288,7 +280,7 @@ func (pg *pager) readHead(cl *cursorLane, ref Ref) error {
 			pg.dispatch.adopt(&Receipt{Ref: ref}, l, rec, st, true)
 			return nil
 		}
-		rec = nil // it was deleted; that is durable a moment before storage shows it
+		rec = nil // deleted; storage can briefly lag a durable deletion
 	}
 	if rec == nil {
 		delete(pg.dispatch.selectors.matches, ref.Seq)
@@ -298,7 +290,7 @@ func (pg *pager) readHead(cl *cursorLane, ref Ref) error {
 	return nil
 }
 
-// evaluateHead judges the head of a lane that came back.
+// evaluateHead evaluates the selector on the returned message at the head of a FIFO lane.
 func (pg *pager) evaluateHead(cl *cursorLane) error {
 	le := pg.lanes.leases.firstReturned(cl.l)
 	if le == nil {
@@ -313,15 +305,14 @@ func (pg *pager) evaluateHead(cl *cursorLane) error {
 	return err
 }
 
-// evaluatePage judges the next messages of a lane from storage, whatever their
-// status. q.mu is given up meanwhile.
+// evaluatePage evaluates the selector on the next stored page of a lane, including leased messages.
 func (pg *pager) evaluatePage(cl *cursorLane) error {
 	if cl.paging {
 		pg.paged.Wait()
 		return nil
 	}
 	v, qid, from := cl.cursor, pg.qid, cl.pos
-	// What is due now is so for all.
+	// Messages that are due for this selector must become due for other receivers too.
 	if cl.l == nil && pg.dispatch.advance(pg.dispatch.clock.Now()) {
 		pg.dispatch.wake(1)
 	}
@@ -354,7 +345,7 @@ func (pg *pager) evaluatePage(cl *cursorLane) error {
 	cl.pos = page.next
 	if cl.l == nil {
 		now := pg.dispatch.clock.Now()
-		// What has become due since the page was begun is not in it.
+		// The page lacks messages that became due during the read.
 		cl.behind = page.more || cl.dueDuringRead || page.ahead != 0 && page.ahead < pg.lanes.due.end(now)
 		pg.noteDue(&page, now)
 	} else {
@@ -376,8 +367,8 @@ func (pg *pager) evaluatePage(cl *cursorLane) error {
 	return nil
 }
 
-// noteDue has the timer set to the first message that is not due yet. One that is
-// held up by its commit is noted when that has ended.
+// noteDue arms the timer for the first future message that page found. queue.onDurable covers uncommitted
+// ones.
 func (pg *pager) noteDue(page *selectorPage, now int64) {
 	d := pg.lanes.due
 	if ahead := page.ahead; int64(ahead) > now && (d.next == 0 || ahead < d.next) {
@@ -386,20 +377,20 @@ func (pg *pager) noteDue(page *selectorPage, now int64) {
 	}
 }
 
-// selectorPage is a run of messages that is judged without a lock.
+// selectorPage evaluates a selector on one page of stored messages, without the queue lock.
 type selectorPage struct {
 	sel    *selector.Selector
 	env    *message.SelectorEnv
 	place  Place
 	from   position
-	end    Seq    // of a lane: where to stop
-	dueEnd uint64 // of the delayed space
+	end    Seq    // exclusive limit in an ordinary lane
+	dueEnd uint64 // exclusive limit in the delayed lane
 	found  []entry
-	keep   int // bytes of records that are kept
+	keep   int // remaining bytes of matching records to cache
 	mem    arena
-	next   position // where to go on
-	more   bool     // there is more before the end
-	ahead  uint64   // delayed space: the due time behind the end, 0 if there is none
+	next   position // start of the next page
+	more   bool     // the page filled up before the limit
+	ahead  uint64   // first due time at or after dueEnd; 0 if none
 	bad    error
 }
 

@@ -9,16 +9,16 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// Bounds of the views of a queue.
+// Selector limits.
 const (
-	cursorPageEntries = 256 // records that a lane keeps of a page
+	cursorPageEntries = 256 // matching records cached per page
 	cursorPageBytes   = 64 << 10
 
-	maxSelectors     = 1024            // selectors in use; further ones answer ErrOverLimit
-	maxCursorMatches = 4096            // matching messages of a lane known ahead
-	cursorActiveMS   = 10 * 1000       // milliseconds for which a view that nobody uses looks at what is sent
-	maxLeases        = 2 * MaxInFlight // leases of a queue beyond which a selector takes nothing new
-	cursorIdleMS     = minuteMS        // milliseconds for which a view that nobody uses is kept
+	maxSelectors     = 1024            // selectors in use per queue
+	maxCursorMatches = 4096            // pending matches per lane before evaluation pauses
+	cursorActiveMS   = 10 * 1000       // an unused cursor stops evaluating new messages after this time
+	maxLeases        = 2 * MaxInFlight // leases per queue at which selector receives pause
+	cursorIdleMS     = minuteMS        // an unused cursor is dropped after this time
 )
 
 // selectorSet holds the selector cursors of one queue and the matches they have found.
@@ -35,51 +35,44 @@ type selectorSet struct {
 	limited bool                       // a receive stopped at a lease limit
 }
 
-// selectorCursor is what a queue knows of the messages that one selector selects, so that a
-// receive with it looks at no message twice. It is made by the first such receive
-// and forgotten when it is not used. What matches stays at its place, for others
-// as well; what does not is never looked at again.
+// selectorCursor tracks the messages that match one selector, so that each is evaluated only once. It is
+// created by the first receive with that selector. Matches remain available to other receivers.
 //
-// A view judges each lane from the oldest live message on, whatever its status:
-// what has come back is known without reading it again. Once it has judged all
-// that is durable it judges each message as it becomes durable, and wakes its own
-// waiters only.
+// The cursor scans each lane from its oldest live message, including leased ones, so a requeued message needs
+// no new read. Once caught up, it evaluates messages as they become durable and wakes only its own waiters.
 type selectorCursor struct {
 	sel        *selector.Selector
-	env        *message.SelectorEnv // used under the queue's lock
+	env        *message.SelectorEnv // guarded by the queue lock
 	waiters    waiterList
 	usedAt     int64
-	evaluating bool // it judges what is being shown
-	assigned   int  // of that, how many its waiters are to have
+	evaluating bool // takes part in the current evaluateNew call
+	assigned   int  // messages assigned to its waiters in that call
 	started    bool
-	skipPoison bool // starvation: one that keeps coming back was given last
+	skipPoison bool // the last delivery was a poison message
 
-	// lanes holds those that are behind, hold a match or, on FIFO queues, had one
-	// at their head. In others everything is judged, and nothing that is ready
-	// matches.
+	// lanes holds the lanes that have unevaluated messages or matches. Absent lanes have neither.
 	lanes map[*lane]*cursorLane
-	ring  []*cursorLane // lanes that may have something to give, in turn
-	heads []*lane       // FIFO: those that had something when the view began, not looked at yet
-	due   *cursorLane   // the delayed space
+	ring  []*cursorLane // lanes that may have a match, in round-robin order
+	heads []*lane       // FIFO lanes that were ready at the start and are not examined yet
+	due   *cursorLane   // state for the delayed lane
 }
 
-// cursorLane is the part of a view in one lane.
+// cursorLane is the state of a selector cursor in one lane.
 type cursorLane struct {
 	cursor *selectorCursor
-	l      *lane // nil: the delayed space
+	l      *lane // nil for the delayed lane
 	inRing bool
 
-	behind        bool // storage holds messages from pos on that are not judged
-	dueDuringRead bool // delayed space: something has become due since a page was begun
-	paging        bool // a page is being read, by one goroutine
+	behind        bool // stored messages from pos onward are unevaluated
+	dueDuringRead bool // a delayed message became due during the page read
+	paging        bool // a page read is in progress
 	pos           position
 
-	ready  minHeap[position] // what matches and may be ready
-	poison minHeap[position] // of these, what keeps coming back
-	win    window            // records of what matched in the last page
+	ready  minHeap[position] // matches that may be ready
+	poison minHeap[position] // matches received more than poisonThreshold times
+	win    window            // matching records from the last page
 
-	// head is a record that was read for the next message. On FIFO queues it is
-	// nil, and fits tells whether the message at the head of the lane matches.
+	// head caches the record of message headSeq. FIFO queues cache only the result, in headMatches.
 	headSeq     Seq
 	head        []byte
 	headMatches bool
@@ -97,7 +90,7 @@ func (v *selectorCursor) laneOf(l *lane) *cursorLane {
 	return cl
 }
 
-// release gives the memory of a view back to the node's budget.
+// release returns the cursor's window memory to the budget.
 func (v *selectorCursor) release() {
 	if !v.started {
 		return
@@ -108,7 +101,7 @@ func (v *selectorCursor) release() {
 	}
 }
 
-// enqueue gives a lane its turn.
+// enqueue adds cl to the ring if it is not already there.
 func (v *selectorCursor) enqueue(cl *cursorLane) {
 	if cl.l != nil && !cl.inRing {
 		cl.inRing = true
@@ -116,8 +109,7 @@ func (v *selectorCursor) enqueue(cl *cursorLane) {
 	}
 }
 
-// leaveRing ends the turn of the lane at i, and forgets what is known of it if
-// that is nothing.
+// leaveRing removes ring[i], and drops the lane's state if it is empty.
 func (v *selectorCursor) leaveRing(i int) {
 	cl := v.ring[i]
 	cl.inRing = false
@@ -132,7 +124,7 @@ func (v *selectorCursor) leaveRing(i int) {
 	}
 }
 
-// available tells whether a receive may find something.
+// available reports whether the cursor may have a match.
 func (v *selectorCursor) available() bool {
 	return !v.started || len(v.ring)+len(v.heads) > 0 || v.due.behind || len(v.due.ready)+len(v.due.poison) > 0
 }
@@ -144,14 +136,14 @@ func posOf(le *lease) position {
 	return position{seq: le.seq}
 }
 
-// selectorIndex finds the views that may select a message.
+// selectorIndex narrows down the cursors that can match a message, using their equality conditions.
 type selectorIndex struct {
 	env    *message.SelectorEnv
 	names  []cursorsByValue
-	others []*selectorCursor // those whose selectors demand no value
+	others []*selectorCursor // cursors without an equality condition
 }
 
-// cursorsByValue are the views that demand a value of one name, by it.
+// cursorsByValue indexes cursors by the value they require for one attribute.
 type cursorsByValue struct {
 	name    string
 	cursors map[string][]*selectorCursor
@@ -175,7 +167,7 @@ func newSelectorIndex(cursors map[string]*selectorCursor) *selectorIndex {
 	return x
 }
 
-// evaluate shows the message of x's subject to those of views that judge.
+// evaluate tests the message loaded in x.env against the given cursors and records the matches.
 func (x *selectorIndex) evaluate(ss *selectorSet, cursors []*selectorCursor, l *lane, s Seq) {
 	for _, v := range cursors {
 		if v.evaluating && x.env.Match(v.sel) {
@@ -184,7 +176,7 @@ func (x *selectorIndex) evaluate(ss *selectorSet, cursors []*selectorCursor, l *
 	}
 }
 
-// cursorFor returns the view of a selector. q.mu is held and the queue is loaded.
+// cursorFor returns the cursor for sel, creating and starting it if needed.
 func (ss *selectorSet) cursorFor(sel *selector.Selector) (*selectorCursor, error) {
 	v := ss.cursors[sel.Text()]
 	if v == nil {
@@ -196,7 +188,7 @@ func (ss *selectorSet) cursorFor(sel *selector.Selector) (*selectorCursor, error
 			ss.cursors = make(map[string]*selectorCursor)
 		}
 		ss.cursors[sel.Text()], ss.index = v, nil
-		// What is due ahead may have no timer: without views a receive would find it.
+		// Without cursors, the timer may not have been armed for the next delayed message.
 		ss.lanes.timer.armLocked()
 	}
 	if !v.started {
@@ -206,7 +198,7 @@ func (ss *selectorSet) cursorFor(sel *selector.Selector) (*selectorCursor, error
 	return v, nil
 }
 
-// start puts a view before all live messages.
+// start positions v before all live messages.
 func (ss *selectorSet) start(v *selectorCursor) {
 	v.started = true
 	v.lanes = make(map[*lane]*cursorLane)
@@ -232,7 +224,7 @@ func (ss *selectorSet) start(v *selectorCursor) {
 	}
 	for s, i := range ss.lanes.leases.bySeq.each() {
 		switch le := &ss.lanes.leases.slab[i]; {
-		case le.status == leaseDeleting: // its lane may be gone before it
+		case le.status == leaseDeleting: // its lane may already have been freed
 		case le.lane != nil:
 			cl := v.lanes[le.lane]
 			cl.pos.seq = min(cl.pos.seq, s)
@@ -242,8 +234,7 @@ func (ss *selectorSet) start(v *selectorCursor) {
 	}
 }
 
-// addMatch notes a message that matches. It may be ready if le, its lease, is nil or
-// returned.
+// addMatch records a match, and queues it for delivery if le is nil or returned.
 func (ss *selectorSet) addMatch(cl *cursorLane, p position, le *lease) {
 	if le != nil && le.status == leaseDeleting {
 		return
@@ -270,7 +261,7 @@ func (ss *selectorSet) pushMatch(cl *cursorLane, p position, le *lease) {
 	cl.cursor.enqueue(cl)
 }
 
-// onReturned tells the views that select it that a message has come back.
+// onReturned offers a requeued message to the cursors that match it.
 func (ss *selectorSet) onReturned(le *lease) {
 	cursors := ss.matches[le.seq]
 	for _, v := range cursors {
@@ -281,8 +272,8 @@ func (ss *selectorSet) onReturned(le *lease) {
 	}
 }
 
-// onSpilled has a message that leaves memory judged again: what is known of
-// it must not outgrow what is known of leases.
+// onSpilled drops the matches of a spilled message, to bound memory, and rewinds the cursors to find it
+// again.
 func (ss *selectorSet) onSpilled(le *lease) {
 	for _, v := range ss.matches[le.seq] {
 		cl := v.laneOf(le.lane)
@@ -295,9 +286,7 @@ func (ss *selectorSet) onSpilled(le *lease) {
 	delete(ss.matches, le.seq)
 }
 
-// onDurable has every view judge what has become durable of the lanes that a group
-// sent to; before that it was durable up to old. It returns for how many messages it
-// has woken waiters.
+// onDurable evaluates the newly durable messages after old, and returns how many it assigned to waiters.
 func (ss *selectorSet) onDurable(lanes []*lane, old Seq) (reserved int) {
 	reserved = ss.onLaneDurable(ss.lanes.tail, old)
 	for _, l := range lanes {
@@ -313,7 +302,7 @@ func (ss *selectorSet) onLaneDurable(l *lane, old Seq) (reserved int) {
 	l.evaluated = ss.lanes.durableTail
 	fresh, all := l.since(from)
 	if all && len(fresh) == 0 || ss.lanes.fifo() {
-		return 0 // of a FIFO queue heads are judged
+		return 0 // FIFO queues use onNewHead instead
 	}
 	now, some := ss.clock.Now(), false
 	for _, v := range ss.cursors {
@@ -339,8 +328,7 @@ func (ss *selectorSet) onLaneDurable(l *lane, old Seq) (reserved int) {
 	return 0
 }
 
-// evaluateNew has the views that judge look at messages that have just become
-// durable. One that demands a value is shown only messages that have it.
+// evaluateNew tests new messages against the caught-up cursors and wakes their waiters.
 func (ss *selectorSet) evaluateNew(l *lane, fresh []entry) (reserved int) {
 	if ss.index == nil {
 		ss.index = newSelectorIndex(ss.cursors)
@@ -377,7 +365,7 @@ func (ss *selectorSet) evaluateNew(l *lane, fresh []entry) (reserved int) {
 	return reserved
 }
 
-// onDue has every view look for what has become due.
+// onDue makes every cursor scan the delayed lane for newly due messages.
 func (ss *selectorSet) onDue() {
 	for _, v := range ss.cursors {
 		if v.started {
@@ -387,8 +375,7 @@ func (ss *selectorSet) onDue() {
 	}
 }
 
-// onNewHead tells the views of a FIFO queue that a lane may have another message
-// at its head.
+// onNewHead notifies the cursors that the head of a FIFO lane may have changed.
 func (ss *selectorSet) onNewHead(l *lane) {
 	if len(ss.cursors) == 0 || !ss.lanes.ready(l) {
 		return
@@ -412,7 +399,7 @@ func (ss *selectorSet) onNewHead(l *lane) {
 	}
 	head, _ := ss.lanes.head(l)
 	if l.offered == head {
-		ss.waiters.markSkipped(cursors, nil) // it is decided, unless that came to nothing
+		ss.waiters.markSkipped(cursors, nil) // already assigned; these wake only if it is not taken
 		return
 	}
 	l.offered = head
@@ -433,7 +420,7 @@ func (ss *selectorSet) forget(s Seq) {
 	}
 }
 
-// forgetLane takes a lane that is empty out of the views.
+// forgetLane removes a freed lane from all cursors.
 func (ss *selectorSet) forgetLane(l *lane) {
 	for _, v := range ss.cursors {
 		if cl := v.lanes[l]; cl != nil {
@@ -443,7 +430,7 @@ func (ss *selectorSet) forgetLane(l *lane) {
 	}
 }
 
-// reset has every view begin anew: the messages are others.
+// reset makes every cursor restart on its next use.
 func (ss *selectorSet) reset() {
 	ss.matches = nil
 	for _, v := range ss.cursors {
@@ -452,7 +439,7 @@ func (ss *selectorSet) reset() {
 	}
 }
 
-// dropIdle forgets the views that nobody has used for long.
+// dropIdle drops the cursors that have been unused for cursorIdleMS.
 func (ss *selectorSet) dropIdle(now int64) {
 	for _, v := range ss.cursors {
 		if v.waiters.n == 0 && v.usedAt+cursorIdleMS <= now {
@@ -461,7 +448,7 @@ func (ss *selectorSet) dropIdle(now int64) {
 	}
 }
 
-// dropOldest makes room for another view, if one is not in use.
+// dropOldest drops the least recently used cursor without waiters and reports whether there was one.
 func (ss *selectorSet) dropOldest() bool {
 	var oldest *selectorCursor
 	for _, v := range ss.cursors {
@@ -493,7 +480,7 @@ func (ss *selectorSet) drop(v *selectorCursor) {
 	}
 }
 
-// liftLimit has receives look again that had stopped at a limit.
+// liftLimit wakes selector receives that stopped at a lease limit.
 func (ss *selectorSet) liftLimit() {
 	if !ss.limited {
 		return

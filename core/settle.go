@@ -8,26 +8,24 @@ import (
 	"github.com/leasemq/broker/core/access"
 )
 
-// errEvicted makes an operation look its queue up again. It never leaves core.
+// errEvicted makes an operation look up its queue again. It is never returned to clients.
 var errEvicted = errors.New("queue was evicted")
 
-// errDecided says that the same call has decided on the message before. It never
-// leaves core.
-var errDecided = errors.New("message is decided on")
+// errDecided signals a second settlement of a message in one call. It is never returned to clients.
+var errDecided = errors.New("message already settled in this call")
 
-// decision is what a settlement came to.
+// decision is a validated settlement that has not been written yet.
 type decision struct {
-	index  int32 // of the lease; -1: nothing is written
+	index  int32 // lease index; -1 if there is nothing to write
 	action SettleAction
-	until  int64  // extend, release, reject: ready again at this time
-	batch  uint64 // the answer waits for this group as well
+	until  int64  // when an extended, released or rejected message becomes ready
+	batch  uint64 // earlier batch that the response must wait for
 	dead   DeadLetterReason
-	rec    []byte // the message, when it is moved
+	rec    []byte // message record, if it had to be read
 }
 
-// Settle settles deliveries of one queue and appends an error, or nil, for each
-// to errs. It answers when all that it did is durable. The second result is an
-// error of the whole call: then nothing was settled.
+// Settle settles deliveries from one queue and returns once the result is durable. It appends one error or
+// nil per settlement to errs. The second result reports a failure of the whole call.
 func (c *Client) Settle(ctx context.Context, name string, settlements []Settlement, errs []error) ([]error, error) {
 	if err := c.authorize(access.Read, name); err != nil {
 		return errs, err
@@ -39,11 +37,9 @@ func (c *Client) Settle(ctx context.Context, name string, settlements []Settleme
 	return errs, err
 }
 
-// SettleAsync is Settle without the wait: done is called once, with an error, or
-// nil, for each settlement, when all that it did is durable or the node has
-// failed. It must not block. Calls come in the order of commits; when there was
-// nothing to commit, done is called at once, before SettleAsync returns. When an
-// error is returned, done is not called.
+// SettleAsync is like Settle but does not wait. Unless it returns an error, it calls done once, in commit
+// order, when the result is durable or the node has failed. If there is nothing to commit, it calls done
+// before returning. done must not block.
 func (c *Client) SettleAsync(name string, settlements []Settlement, done func([]error, error)) error {
 	if err := c.authorize(access.Read, name); err != nil {
 		return err
@@ -55,8 +51,8 @@ func (c *Client) SettleAsync(name string, settlements []Settlement, done func([]
 	return err
 }
 
-// settleIn settles in the queue called name. It returns the commit to wait for,
-// nil if there is none. async, if set, is called with the commit.
+// settleIn settles in the named queue and returns the commit to wait for, or nil. That commit also calls
+// async.
 func (e *Engine) settleIn(user, name string, settlements []Settlement, errs []error, async func([]error, error)) ([]error, *commit, error) {
 	e.seq.admit(0)
 	for {
@@ -75,8 +71,7 @@ func (e *Engine) settleIn(user, name string, settlements []Settlement, errs []er
 	}
 }
 
-// settle decides under the locks of the queue and, if a message may be moved to
-// it, of its dead-letter queue.
+// settle applies settlements with q locked, and its dead-letter queue too if one may be needed.
 func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []error, async func([]error, error)) ([]error, *commit, error) {
 	var dlq *queue
 	for i := range settlements {
@@ -106,7 +101,7 @@ func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []
 	for i := range settlements {
 		d, err := q.decideLocked(&settlements[i], dlq)
 		if err == errDecided {
-			// The same message again: what was decided before comes first.
+			// The message appears twice, so write the earlier decision first.
 			if done, err = q.writeDecisionsLocked(user, decisions, dlq); err != nil {
 				return errs, nil, err
 			}
@@ -151,7 +146,7 @@ func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []
 	})
 }
 
-// writeDecisionsLocked writes decisions, each on another message, to the open Change.
+// writeDecisionsLocked adds decisions for distinct messages to the open batch.
 func (q *queue) writeDecisionsLocked(user string, decisions []decision, dlq *queue) (*commit, error) {
 	g, err := q.engine.seq.beginAs(user)
 	if err != nil {
@@ -162,7 +157,7 @@ func (q *queue) writeDecisionsLocked(user string, decisions []decision, dlq *que
 	return g.done, nil
 }
 
-// decideLocked finds the lease that a settlement names and checks what is asked.
+// decideLocked finds the lease for a settlement and validates the action.
 func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 	none := decision{index: -1}
 	r, err := q.receiptOf(s)
@@ -192,15 +187,14 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 		}
 		return none, ErrNoMessage
 	}
-	// A receipt with a higher count than recorded is from a receive whose mark
-	// was lost in a crash.
+	// A receipt with a higher receive count belongs to a delivery whose record was lost in a crash.
 	newest := r.Receives > le.receives || r.Receives == le.receives && r.Nonce == le.nonce
 	if q.lanes.fifo() && (!newest || !le.held(q.engine.clock.Now())) {
 		return none, ErrReceiptExpired
 	}
 	if !newest {
 		if s.Action == SettleDelete {
-			return none, nil // an older receipt: the message stays with its newest holder
+			return none, nil // a stale receipt succeeds without deleting the message
 		}
 		return none, ErrReceiptExpired
 	}
@@ -210,7 +204,7 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 	return q.decideLeaseLocked(s, i, dlq)
 }
 
-// receiptOf returns the receipt of a settlement, which must be one of q.
+// receiptOf returns the settlement's receipt and checks that it belongs to q.
 func (q *queue) receiptOf(s *Settlement) (Receipt, error) {
 	r := s.Receipt
 	if s.Handle != "" {
@@ -225,8 +219,8 @@ func (q *queue) receiptOf(s *Settlement) (Receipt, error) {
 	return r, nil
 }
 
-// decideLeaseLocked decides on a lease that the caller holds. A message that ought to
-// be dead-lettered, but to a queue that is not there, goes back instead.
+// decideLeaseLocked computes the outcome for a current lease. If the configured dead-letter queue is missing,
+// the message is requeued instead of dead-lettered.
 func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision, error) {
 	now := q.engine.clock.Now()
 	le := &q.leases.slab[i]
@@ -241,9 +235,9 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 	policy := &q.rec.Config.Redelivery
 	switch s.Action {
 	case SettleExtend:
-		// A minute of grace: the full 12 hours may be asked for right after the receive.
+		// Allow one extra minute so that a client can request the full 12 hours just after receiving.
 		if le.receivedAt != 0 && d.until > le.receivedAt+MaxVisibility.Milliseconds()+minuteMS {
-			return decision{index: -1}, fmt.Errorf("%w: invisible for more than %v in all", ErrInvalidArgument, MaxVisibility)
+			return decision{index: -1}, fmt.Errorf("%w: total visibility timeout exceeds %v", ErrInvalidArgument, MaxVisibility)
 		}
 	case SettleReject:
 		failures := le.failures
@@ -280,13 +274,13 @@ func (q *queue) recordOfLocked(c *candidate) ([]byte, error) {
 	return q.readLocked(&q.leases.slab[c.index])
 }
 
-// markDeletingLocked takes a lease out of what is in flight or ready.
+// markDeletingLocked moves lease i to leaseDeleting.
 func (q *queue) markDeletingLocked(i int32) {
 	q.detachLocked(i)
 	q.leases.slab[i].status = leaseDeleting
 }
 
-// detachLocked takes a lease out of its status; the caller gives it another.
+// detachLocked removes lease i from its deadline bucket, counters and owner. The caller sets the new status.
 func (q *queue) detachLocked(i int32) {
 	le := &q.leases.slab[i]
 	q.leases.unschedule(i)
@@ -299,7 +293,7 @@ func (q *queue) detachLocked(i int32) {
 	}
 }
 
-// applyLocked carries out a decision within batch.
+// applyLocked writes decisions to batch and updates their leases.
 func (q *queue) applyLocked(batch *commitBatch, decisions []decision, dlq *queue) {
 	for i := range decisions {
 		d := &decisions[i]
@@ -323,7 +317,7 @@ func (q *queue) applyLocked(batch *commitBatch, decisions []decision, dlq *queue
 	q.journal.snapshot(batch)
 }
 
-// applyReturnLocked changes when a lease's message is ready again.
+// applyReturnLocked extends, hides or requeues a lease.
 func (q *queue) applyReturnLocked(batch *commitBatch, d *decision, le *lease) {
 	now := q.engine.clock.Now()
 	session := le.owner != nil

@@ -5,9 +5,8 @@ import (
 	"fmt"
 )
 
-// Stats counts the messages of a queue; asking loads it. Counters include what
-// is decided and not yet durable. Delayed is exact up to maxDelayedCount due
-// messages that nobody has received.
+// Stats loads a queue and returns its counters, including uncommitted operations. Delayed is exact unless
+// more than 100,000 messages would have to be scanned.
 func (c *Client) Stats(_ context.Context, name string) (QueueStats, error) {
 	var st QueueStats
 	if err := c.authorize(0, name); err != nil {
@@ -29,15 +28,14 @@ func (c *Client) Stats(_ context.Context, name string) (QueueStats, error) {
 	return st, err
 }
 
-// Refused counts the copies, of what was published to topics or sent to queues with
-// routes, that did not come into their queues since the node was started.
+// Refused counts the topic and route copies that were not enqueued, by reason.
 type Refused struct {
 	Full     int64 // the queue was full
-	TooLarge int64 // over QueueConfig.MaxMessageBytes
-	NoQueue  int64 // a route led to a queue that was not there
+	TooLarge int64 // the message exceeded QueueConfig.MaxMessageBytes
+	NoQueue  int64 // the route's destination did not exist
 }
 
-// Engine.refused, by index.
+// Indexes into Engine.refused.
 const (
 	refusedFull = iota
 	refusedTooLarge
@@ -45,7 +43,7 @@ const (
 	refusedReasons
 )
 
-// Refused returns the counts of the node.
+// Refused returns the counts since the engine was opened.
 func (e *Engine) Refused() Refused {
 	return Refused{
 		Full: e.refused[refusedFull].Load(), TooLarge: e.refused[refusedTooLarge].Load(), NoQueue: e.refused[refusedNoQueue].Load(),
@@ -65,15 +63,14 @@ func (e *Engine) countRefused(parts []queueOps) {
 	}
 }
 
-// Backlog tells how many messages a queue holds, and how many it has got.
+// Backlog holds a queue's current and cumulative message counts.
 type Backlog struct {
 	Name     string
 	Messages int64
-	Arrived  uint64 // as in QueueStats
+	Arrived  uint64 // see QueueStats.Arrived
 }
 
-// Backlogs returns the backlogs of up to max queues whose names sort after the
-// given one, by name. Unlike Stats it loads no queue.
+// Backlogs returns up to max backlogs in name order, starting after the given name. It loads no queues.
 func (c *Client) Backlogs(ctx context.Context, after string, max int) ([]Backlog, error) {
 	e := c.engine
 	if err := e.life.checkServing(); err != nil {
@@ -96,7 +93,7 @@ func (c *Client) Backlogs(ctx context.Context, after string, max int) ([]Backlog
 	return out, err
 }
 
-// backlog completes b, which has the name of the queue.
+// backlog fills in the counts for the queue b.Name.
 func (e *Engine) backlog(ctx context.Context, b *Backlog, qid QID) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -116,7 +113,7 @@ func (e *Engine) backlog(ctx context.Context, b *Backlog, qid QID) error {
 	return nil
 }
 
-// maxDelayedCount bounds what counting due messages may cost.
+// maxDelayedCount limits the messages scanned to compute QueueStats.Delayed.
 const maxDelayedCount = 100_000
 
 // countDelayedLocked counts the messages that are not due yet.

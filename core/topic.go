@@ -12,43 +12,37 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// maxFanoutBytes bounds what is stored of the copies of one publish.
+// maxFanoutBytes limits the total stored size of the copies made by one publish.
 const maxFanoutBytes = 64 << 20
 
-// TopicPublish is a publish to a topic. Each queue with a binding that matches
-// gets a copy of each message, with the same id.
+// TopicPublish is a publish request. Every queue with a matching binding gets copies that keep the message
+// IDs.
 type TopicPublish struct {
 	Topic    string // levels joined by '/', see package match
 	Messages []Message
-	// Retain keeps the last of the messages for subscriptions to come, in the place
-	// of the one before; one without a body removes that.
+	// Retain makes the last message the topic's retained message. An empty body clears it instead.
 	Retain bool
-	// From names who publishes: bindings with the same NoLocal are passed over.
+	// From identifies the publisher. Bindings whose NoLocal equals From are skipped.
 	From string
-	// Unreliable says that the messages may be lost (QoS 0), for BindingOptions.Accept.
+	// Unreliable marks the messages as QoS 0 for BindingOptions.Accept.
 	Unreliable bool
-	// AllOrNothing refuses the publish with ErrQueueFull if it would pass over a queue that is
-	// full: then no queue gets a copy.
+	// AllOrNothing makes the whole publish fail with ErrQueueFull instead of skipping a full queue.
 	AllOrNothing bool
 }
 
-// TopicResult tells what became of a message that was published to a topic.
+// TopicResult is the result of publishing one message to a topic.
 type TopicResult struct {
 	Matched  int // queues that got a copy
-	Full     int // queues that got none, since they are full and refuse more; not those that end then
-	TooLarge int // queues that got none, since it is over their MaxMessageBytes
+	Full     int // queues skipped because they are full, except those with OverflowClose
+	TooLarge int // queues skipped because of their MaxMessageBytes
 }
 
-// PublishTopic publishes messages to a topic, in one Change for all queues, and
-// answers when that is durable: after a crash every queue has its copies, or
-// none has. What became of each message is appended to out; that nobody wants
-// it is no error. A queue that is full and refuses more, or for which the message is
-// too large, is passed over, and does not keep the others from theirs; but see
-// TopicPublish.Whole.
+// PublishTopic atomically copies messages to all bound queues and returns once they are durable. It appends
+// one result per message to out. Having no subscribers is not an error. A queue is skipped if the message is
+// too large for it, or if it is full and AllOrNothing is not set.
 //
-// FIFO queues need what messages for topics may not have: without a group it is
-// the topic, and without a deduplication id (and content-based deduplication)
-// each message counts as new.
+// In FIFO queues, a message without a group uses the topic as its group. One without a deduplication ID is
+// treated as unique, unless the queue uses content-based deduplication.
 func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicResult) ([]TopicResult, error) {
 	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
 		return out, err
@@ -76,9 +70,7 @@ func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicRe
 	return append(out, results...), nil
 }
 
-// PublishTopicAsync is PublishTopic without the wait: done is called once, in the
-// order of commits, when the copies are durable or the node has failed. It must
-// not block. When an error is returned, done is not called.
+// PublishTopicAsync is like PublishTopic but does not wait. It calls done as [Client.PublishAsync] does.
 func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, error)) error {
 	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
 		return err
@@ -132,14 +124,13 @@ func (e *Engine) publishTopic(user string, p *TopicPublish, async func([]TopicRe
 	}
 }
 
-// target is a queue that gets what is published and a selector selects.
+// target is the queue and optional selector of a matching binding.
 type target struct {
 	q   *queue
 	sel *selector.Selector
 }
 
-// targets returns the queues that get what is published, in lock order. One that
-// has several bindings is there for each.
+// targets returns one entry per binding that matches p, in queue lock order.
 func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 	if err := e.bindings.awaitLoaded(); err != nil {
 		return nil, err
@@ -154,7 +145,7 @@ func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 		q, err := e.queue(b.Queue)
 		switch {
 		case err == ErrNoQueue || err == nil && q.id != b.id:
-			continue // it is being deleted
+			continue // the queue is being deleted
 		case err != nil:
 			return nil, err
 		}
@@ -164,17 +155,16 @@ func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 	return targets, nil
 }
 
-// fanout is messages on their way to several queues. They are encoded once: but for
-// FIFO queues every copy is the same record.
+// fanout copies messages to several queues. Copies share one encoded record, except in some FIFO queues.
 type fanout struct {
 	engine  *Engine
-	publish *TopicPublish // nil: they go by routes
-	group   string        // of messages without one, in FIFO queues
+	publish *TopicPublish // nil for route copies
+	group   string        // default message group for FIFO queues
 	msgs    []Message
 	base    []pendingMessage
-	shares  []sharedBody           // of bodies that are large enough
-	bytes   int                    // that are stored of the copies, or more if that is little
-	envs    []*message.SelectorEnv // the messages, for selectors; nil: none has asked
+	shares  []sharedBody           // per message; set for bodies large enough to share
+	bytes   int                    // stored size of the copies; overestimated when small
+	envs    []*message.SelectorEnv // per message; created on demand
 }
 
 func (e *Engine) topicFanout(p *TopicPublish) (*fanout, error) {
@@ -196,7 +186,7 @@ func (e *Engine) topicFanout(p *TopicPublish) (*fanout, error) {
 	return f, nil
 }
 
-// newFanout makes a fan of messages, which have been checked and become its own.
+// newFanout encodes msgs, which must be valid, and takes ownership of the slice.
 func (e *Engine) newFanout(msgs []Message, group string) *fanout {
 	f := &fanout{engine: e, group: group[:min(len(group), MaxGroupBytes)], msgs: msgs, base: make([]pendingMessage, len(msgs))}
 	now := e.clock.Now()
@@ -218,7 +208,7 @@ func (e *Engine) newFanout(msgs []Message, group string) *fanout {
 	return f
 }
 
-// prepareSharing has copies share the bodies that are large enough.
+// prepareSharing marks the bodies that are large enough to share.
 func (f *fanout) prepareSharing() {
 	for i := range f.base {
 		if n := len(f.msgs[i].Body); n >= minShareBytes {
@@ -231,7 +221,7 @@ func (f *fanout) prepareSharing() {
 	}
 }
 
-// parts returns what the publish does to each of the queues that it is for.
+// parts returns the copies for each destination queue.
 func (f *fanout) parts() ([]queueOps, error) {
 	targets, err := f.engine.targets(f.publish)
 	if err != nil {
@@ -264,11 +254,10 @@ func (f *fanout) parts() ([]queueOps, error) {
 	return parts, nil
 }
 
-// storedBytes returns what is stored of the copies: nothing of those in memory queues, and
-// of a body that they share once.
+// storedBytes returns the stored size of the copies, excluding memory queues and counting shared bodies once.
 func (f *fanout) storedBytes(parts []queueOps) int {
 	total := 0
-	sharing := make([]int, len(f.base)) // copies that are alike
+	sharing := make([]int, len(f.base)) // identical copies per message
 	for i := range parts {
 		if parts[i].q.memory != nil {
 			continue
@@ -294,7 +283,7 @@ func (f *fanout) storedBytes(parts []queueOps) int {
 	return total
 }
 
-// selects tells whether one of several bindings selects message i.
+// selects reports whether any of the bindings accepts message i.
 func (f *fanout) selects(bindings []target, i int) bool {
 	for _, b := range bindings {
 		if b.sel == nil || f.env(i).Match(b.sel) {
@@ -304,7 +293,7 @@ func (f *fanout) selects(bindings []target, i int) bool {
 	return false
 }
 
-// env shows message i to selectors.
+// env returns the selector environment of message i.
 func (f *fanout) env(i int) *message.SelectorEnv {
 	if f.envs == nil {
 		f.envs = make([]*message.SelectorEnv, len(f.base))
@@ -312,13 +301,13 @@ func (f *fanout) env(i int) *message.SelectorEnv {
 	if f.envs[i] == nil {
 		f.envs[i] = message.NewSelectorEnv()
 		if err := f.envs[i].Load(f.base[i].rec); err != nil {
-			panic(fmt.Sprintf("record that was just made: %v", err))
+			panic(fmt.Sprintf("cannot decode newly encoded record: %v", err))
 		}
 	}
 	return f.envs[i]
 }
 
-// copyFor returns the copy of message i for a queue of cfg.
+// copyFor returns a copy of message i for a queue with configuration cfg.
 func (f *fanout) copyFor(i int, cfg *QueueConfig) pendingMessage {
 	d, m := f.base[i], &f.msgs[i]
 	if cfg.Kind != KindFIFO || m.Group != "" && m.DedupID != "" {
@@ -336,7 +325,7 @@ func (f *fanout) copyFor(i int, cfg *QueueConfig) pendingMessage {
 	return d
 }
 
-// countCopies tells what became of each message that was published to a topic.
+// countCopies adds the outcome of each topic copy to results.
 func countCopies(parts []queueOps, results []TopicResult) {
 	for i := range parts {
 		for j := range parts[i].pending {

@@ -16,16 +16,14 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// Bounds of bindings.
+// Binding limits.
 const (
-	MaxQueueBindings      = 10_000   // bindings a queue: its deletion drops them in one Change
-	MaxBindingOptionBytes = 64 << 10 // bytes of the options of a binding
+	MaxQueueBindings      = 10_000   // per queue, so that one Change can delete them all
+	MaxBindingOptionBytes = 64 << 10 // combined size of NoLocal and Data
 )
 
-// Binding sends a copy of what is published to the topics that a filter matches
-// to a queue. A queue gets one copy of a message, however many of its bindings
-// match. A binding lives as long as its queue: it is kept through a purge, and
-// gone with a deletion.
+// Binding subscribes a queue to the topics that match a filter. The queue gets one copy of a message even if
+// several of its bindings match. Bindings survive a purge and are deleted with the queue.
 type Binding struct {
 	Filter  string // see package match
 	Queue   string
@@ -33,29 +31,27 @@ type Binding struct {
 	Options BindingOptions
 }
 
-// BindingOptions says which of the messages that a filter matches are meant, and
-// what frontends keep with a binding.
+// BindingOptions holds additional filters and frontend data for a binding.
 type BindingOptions struct {
-	NoLocal string // messages whose TopicPublish.From is the same are passed over; empty: none
+	NoLocal string // if set, publishes with this TopicPublish.From are skipped
 	Accept  Accept
-	// Selector, of package selector, selects among the messages as they are
-	// published; a queue gets what one of its bindings selects. Empty: all.
+	// Selector, if set, filters messages at publish time. See package selector for the syntax.
 	Selector string
-	QoS      uint8  // kept for frontends
-	Data     []byte // the same: opaque
+	QoS      uint8  // stored for frontends
+	Data     []byte // opaque frontend data
 }
 
-// Accept says which publishes a binding lets through. The numbers are stored.
+// Accept filters publishes by reliability. The values are persisted.
 type Accept uint8
 
 // The values of Accept.
 const (
 	AcceptAll        Accept = 0
-	AcceptReliable   Accept = 1 // those that are not TopicPublish.Unreliable
-	AcceptUnreliable Accept = 2 // those that are
+	AcceptReliable   Accept = 1 // only publishes without TopicPublish.Unreliable
+	AcceptUnreliable Accept = 2 // only publishes with TopicPublish.Unreliable
 )
 
-// accepts tells whether the binding lets p through.
+// accepts reports whether p passes the NoLocal and Accept filters.
 func (o *BindingOptions) accepts(p *TopicPublish) bool {
 	switch {
 	case o.NoLocal != "" && o.NoLocal == p.From:
@@ -68,30 +64,28 @@ func (o *BindingOptions) accepts(p *TopicPublish) bool {
 	return true
 }
 
-// After is where Client.Bindings of all queues goes on behind b.
+// After returns the cursor that continues a Client.Bindings listing of all queues after b.
 func (b *Binding) After() string { return b.record()[len(bindingPrefix):] }
 
-// binding is a Binding in the tree. It is never changed, only replaced.
+// binding is an immutable entry in the bindingTable.
 type binding struct {
 	Binding
 	id    QID    // Queue.ID
-	batch uint64 // that stores it
+	batch uint64 // batch that stores the binding
 	sel   *selector.Selector
 }
 
-// bindingTable holds the bindings of a node. Its lock is taken last of all, under
-// that of a queue or of the sequencer.
+// bindingTable indexes all bindings by topic filter and by queue. Its mutex is last in the lock order.
 type bindingTable struct {
 	tree  match.Tree[*binding]
-	ready chan struct{} // closed when the stored ones have been read
-	err   error         // why they could not be; set before ready is closed
+	ready chan struct{} // closed once the stored bindings are loaded
+	err   error         // load error; set before ready is closed
 
 	mu      sync.Mutex
-	byQueue map[QID][]*binding // by Queue.ID, in the order of filters
+	byQueue map[QID][]*binding // by Queue.ID, sorted by filter
 }
 
-// Stored bindings are node-wide records, named by queue and filter; the length of
-// the queue's name keeps it apart from a longer one that begins alike.
+// Binding records are named by queue and filter. The queue name is length-prefixed to make it unambiguous.
 const (
 	bindingPrefix  = "binding/"
 	bindingVersion = 3
@@ -101,11 +95,11 @@ func queueBindingPrefix(queue string) string {
 	return fmt.Sprintf("%s%03x/%s/", bindingPrefix, len(queue), queue)
 }
 
-// record is the name of b's record.
+// record returns the name of b's record.
 func (b *Binding) record() string { return queueBindingPrefix(b.Queue) + b.Filter }
 
-// append appends the value of b's record: version, Queue.ID (uvarint), origin,
-// QoS, accept, and no-local, data and selector, each with its length (uvarint).
+// append encodes the version, Queue.ID (uvarint), Origin, QoS and Accept, followed by length-prefixed
+// NoLocal, Data and Selector.
 func (b *binding) append(v []byte) []byte {
 	v = binary.AppendUvarint(append(v, bindingVersion), uint64(b.id))
 	v = append(v, byte(b.Origin), b.Options.QoS, byte(b.Options.Accept))
@@ -114,7 +108,7 @@ func (b *binding) append(v []byte) []byte {
 	return change.AppendString(v, b.Options.Selector)
 }
 
-// decodeBinding reads a record of the name and value that a binding has.
+// decodeBinding decodes a binding from its record name and value.
 func decodeBinding(name string, v []byte) (*binding, error) {
 	r := change.Reader{Rest: v}
 	version := r.Byte()
@@ -137,12 +131,12 @@ func decodeBinding(name string, v []byte) (*binding, error) {
 		ok = err == nil
 	}
 	if !ok || match.CheckFilter(b.Filter) != nil {
-		return nil, fmt.Errorf("record of a binding, %q: %w", name, ErrCorrupt)
+		return nil, fmt.Errorf("binding record %q: %w", name, ErrCorrupt)
 	}
 	return b, nil
 }
 
-// cutBinding takes the name of a binding's record apart.
+// cutBinding splits a record name into queue and filter.
 func cutBinding(name string) (queue, filter string, ok bool) {
 	length, rest, _ := strings.Cut(name, "/")
 	n, err := strconv.ParseUint(length, 16, 16)
@@ -152,12 +146,10 @@ func cutBinding(name string) (queue, filter string, ok bool) {
 	return rest[:n], rest[n+1:], true
 }
 
-// bindingLoadBatch is how many bindings go from the one who reads them to the one who
-// puts them into the tree.
+// bindingLoadBatch is the number of bindings that the loader passes to the indexing goroutine at a time.
 const bindingLoadBatch = 256
 
-// startTopics reads the bindings without holding up the open: what needs them
-// waits.
+// start loads the bindings in the background. Operations that need them call awaitLoaded.
 func (t *bindingTable) start(store change.Catalog, life *lifecycle) {
 	t.ready = make(chan struct{})
 	t.byQueue = make(map[QID][]*binding)
@@ -173,7 +165,7 @@ func (t *bindingTable) start(store change.Catalog, life *lifecycle) {
 	})
 }
 
-// loadBindings sends the stored bindings, and closes the channel.
+// load sends the stored bindings to the channel and closes it.
 func (t *bindingTable) load(store change.Catalog, life *lifecycle, to chan<- []*binding) {
 	defer close(to)
 	var some []*binding
@@ -191,19 +183,18 @@ func (t *bindingTable) load(store change.Catalog, life *lifecycle, to chan<- []*
 	})
 	to <- some
 	if err = cmp.Or(err, bad); err != nil {
-		t.err = fmt.Errorf("bindings: %w", err)
-		life.logError("topics", err)
+		t.err = fmt.Errorf("load bindings: %w", err)
+		life.logError("failed to load topic bindings", err)
 	}
 }
 
-// awaitLoaded waits until the stored bindings are known.
+// awaitLoaded waits until the stored bindings are loaded.
 func (t *bindingTable) awaitLoaded() error {
 	<-t.ready
 	return t.err
 }
 
-// put adds b, in the place of an older one. The new one comes first: there is no
-// moment without.
+// put adds or replaces a binding. It inserts before removing, so that a concurrent publish always matches.
 func (t *bindingTable) put(b *binding) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -218,12 +209,12 @@ func (t *bindingTable) put(b *binding) {
 	t.byQueue[b.id] = slices.Insert(of, i, b)
 }
 
-// searchBindings finds the binding of a filter, or where it would be.
+// searchBindings returns the index or insertion point of filter.
 func searchBindings(of []*binding, filter string) (int, bool) {
 	return slices.BinarySearchFunc(of, filter, func(b *binding, filter string) int { return strings.Compare(b.Filter, filter) })
 }
 
-// remove removes the binding of a filter.
+// remove deletes a queue's binding for filter.
 func (t *bindingTable) remove(id QID, filter string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -240,8 +231,7 @@ func (t *bindingTable) remove(id QID, filter string) {
 	t.byQueue[id] = of
 }
 
-// find returns the binding of a filter, nil if there is none, and how many the
-// queue has.
+// find returns a queue's binding for filter, or nil, and the queue's number of bindings.
 func (t *bindingTable) find(id QID, filter string) (*binding, int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -252,14 +242,14 @@ func (t *bindingTable) find(id QID, filter string) (*binding, int) {
 	return nil, len(of)
 }
 
-// list returns the bindings of a queue, in the order of filters.
+// list returns a queue's bindings, sorted by filter.
 func (t *bindingTable) list(id QID) []*binding {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.Clone(t.byQueue[id])
 }
 
-// page returns up to most bindings of a queue behind a filter.
+// page returns up to limit bindings of a queue, starting after the given filter.
 func (t *bindingTable) page(id QID, after string, limit int) (out []Binding) {
 	for _, b := range t.list(id) {
 		if b.Filter > after && len(out) < limit {
@@ -269,7 +259,7 @@ func (t *bindingTable) page(id QID, after string, limit int) (out []Binding) {
 	return out
 }
 
-// removeQueue drops the bindings of a queue that is deleted within batch.
+// removeQueue deletes all bindings of a queue. batch is nil for a memory queue.
 func (t *bindingTable) removeQueue(batch *commitBatch, id QID) {
 	for _, b := range t.list(id) {
 		if batch != nil {
@@ -279,7 +269,7 @@ func (t *bindingTable) removeQueue(batch *commitBatch, id QID) {
 	}
 }
 
-// newBindings checks what a queue is to be bound to.
+// newBindings validates bindings for a queue and parses their selectors.
 func newBindings(queue string, bindings []Binding) ([]*binding, error) {
 	if len(bindings) > MaxQueueBindings {
 		return nil, ErrTooManyBindings
@@ -302,17 +292,15 @@ func newBindings(queue string, bindings []Binding) ([]*binding, error) {
 	return fresh, nil
 }
 
-// putBinding stores a binding of the queue id.
+// putBinding stores b for the queue with the given ID.
 func (batch *commitBatch) putBinding(b *binding, id QID) {
 	b.id, b.batch = id, batch.n
 	batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(b.record()), Value: b.append(nil)})
 }
 
-// Bind binds a queue, which must exist, to the topics that a filter matches, and
-// answers when that is durable, which for a memory queue it never is. A binding of
-// the same filter and queue is replaced. The error for a selector that cannot be
-// parsed is that of package selector, and ErrInvalidArgument. Who may subscribe to the
-// topics, and not change the queue, is content with a binding that is there.
+// Bind creates or replaces a binding for an existing queue and returns once it is durable. Bindings of memory
+// queues are not stored. A selector syntax error also wraps ErrInvalidArgument. If c may read the topics but
+// not manage the queue, Bind changes nothing and succeeds only if the binding exists.
 func (c *Client) Bind(ctx context.Context, b Binding) error {
 	e := c.engine
 	if err := c.authorizeBind(b.Filter, b.Queue); err != nil {
@@ -344,9 +332,8 @@ func (c *Client) isBound(ctx context.Context, filter, queue string) bool {
 	return err == nil && slices.ContainsFunc(exists, func(b Binding) bool { return b.Filter == filter })
 }
 
-// awaitBindings waits until what is known of the bindings of a queue can be changed:
-// for a stored one, until the stored ones have been read. Publishes wait for those
-// as well, so that a memory queue that is bound before misses none.
+// awaitBindings waits for the stored bindings unless the queue is a memory queue. Publishes wait for them
+// too, so a memory queue that binds early misses no message.
 func (e *Engine) awaitBindings(name string) error {
 	q, err := e.queue(name)
 	if err != nil || q.memory != nil {
@@ -355,7 +342,7 @@ func (e *Engine) awaitBindings(name string) error {
 	return e.bindings.awaitLoaded()
 }
 
-// bindLocked returns the commit to wait for, nil if the binding is durable.
+// bindLocked adds b and returns the commit to wait for, or nil.
 func (q *queue) bindLocked(b *binding) (*commit, error) {
 	e := q.engine
 	old, n := e.bindings.find(q.id, b.Filter)
@@ -380,15 +367,14 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 	return batch.done, nil
 }
 
-// same tells whether b says what is known already.
+// same reports whether b and o have the same origin and options.
 func (b *binding) same(o *Binding) bool {
 	x, y := &b.Options, &o.Options
 	return b.Origin == o.Origin && x.NoLocal == y.NoLocal && x.Accept == y.Accept && x.QoS == y.QoS &&
 		x.Selector == y.Selector && string(x.Data) == string(y.Data)
 }
 
-// Unbind removes a binding and answers when that is durable. What the queue has
-// got by it stays. ErrNoBinding says that there was none.
+// Unbind durably removes a binding, or returns ErrNoBinding. Messages already enqueued are unaffected.
 func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 	e := c.engine
 	if err := c.authorize(access.Manage, name); err != nil {
@@ -423,10 +409,8 @@ func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 	return wait(ctx, done)
 }
 
-// Bindings returns up to most bindings of a queue, ordered by filter, behind the
-// filter after; or, for the queue "", of all queues behind the Binding.After of
-// the last one seen. What they show is durable; those of memory queues are shown
-// for their queue alone.
+// Bindings returns up to limit durable bindings of a queue in filter order, starting after the given filter.
+// If name is empty, it lists all queues except memory queues, and after is a cursor from Binding.After.
 func (c *Client) Bindings(ctx context.Context, name, after string, limit int) ([]Binding, error) {
 	e := c.engine
 	if err := c.authorize(0, name); err != nil {
@@ -452,9 +436,8 @@ func (c *Client) Bindings(ctx context.Context, name, after string, limit int) ([
 	return e.readBindings(bindingPrefix, bindingPrefix+after, limit)
 }
 
-// storedBindings are those of a queue while the others are being read. Until then
-// nobody changes the stored ones: a session can go on at once after a start, with
-// however many others there are.
+// storedBindings reads a queue's bindings directly while the table is loading, so that sessions can resume
+// right after startup. Stored bindings cannot change during the load.
 func (e *Engine) storedBindings(name, after string, limit int) ([]Binding, error) {
 	q, err := e.queue(name)
 	if err != nil {
@@ -467,8 +450,7 @@ func (e *Engine) storedBindings(name, after string, limit int) ([]Binding, error
 	return e.bindings.page(q.id, after, limit), nil
 }
 
-// readBindings reads up to most bindings whose records begin with prefix and sort
-// after the given name.
+// readBindings reads up to limit binding records that have the prefix and sort after the given name.
 func (e *Engine) readBindings(prefix, after string, limit int) (out []Binding, err error) {
 	var bad error
 	err = e.store.Records(prefix, after, func(record string, value []byte) bool {

@@ -10,25 +10,21 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// A body of minShareBytes or more that a publish puts into minShareCopies stored
-// queues or more is stored once. The records of its copies refer to it: all else
-// of a message is in its record, which is all that selectors, expiry, moves and
-// counts look at. The body is read when somebody is given the message.
+// A body of at least minShareBytes that is published to at least minShareCopies stored queues is stored once,
+// and each copy's record references it. Only delivery reads the body. Selectors, expiry and moves need just
+// the record.
 //
-// Bodies lie in epochs, by the order of their publishes, and an epoch has a count of
-// the records that refer to its bodies, exact in each Change. An epoch takes bodies
-// until it has maxSegmentBytes or the process ends; when the count of one that takes
-// no more is 0, the reaper removes it whole. A move carries the reference over.
+// Bodies are appended to segments, each with a reference count that is exact in every Change. A segment
+// closes at maxSegmentBytes or on shutdown. The reaper removes a closed segment when its count reaches zero.
 const (
 	minShareBytes   = 512
 	minShareCopies  = 4
 	maxSegmentBytes = 4 << 20
 
-	segmentVersion = 1 // of what is stored of an epoch: version, count (uvarint)
+	segmentVersion = 1 // a segment record is this version and the reference count (uvarint)
 )
 
-// readBody reads the body of a message whose record was read without it. There may
-// be none when the message has gone meanwhile: then s has none, and found is false.
+// readBody loads the shared body of s if needed. found is false if the body was deleted concurrently.
 func (e *Engine) readBody(s *Stored) (found bool, err error) {
 	ref := s.BodyRef()
 	if ref == nil || s.Body != nil {
@@ -42,18 +38,17 @@ func (e *Engine) readBody(s *Stored) (found bool, err error) {
 	return err == nil, err
 }
 
-// sharedBody is the body of a message on its way into several queues.
+// sharedBody is the body of a message that is being published to several queues.
 type sharedBody struct {
-	base   []byte // the record of most copies, with the body in it
+	base   []byte // common record with the body inline
 	length int
-	copies int    // that come into stored queues
-	rec    []byte // base with a reference, and the stored body behind it
+	copies int    // copies accepted by stored queues
+	rec    []byte // base converted by message.SharedRecord
 	ref    message.BodyRef
-	placed bool // ref names the body
+	placed bool // the body has been written and ref is valid
 }
 
-// shareBodies decides which bodies are stored once, after it was decided which
-// copies come into their queues.
+// shareBodies converts the accepted copies to shared bodies where there are enough of them.
 func shareBodies(parts []queueOps) {
 	each := func(visit func(d *pendingMessage)) {
 		for i := range parts {
@@ -77,10 +72,10 @@ func shareBodies(parts []queueOps) {
 	})
 }
 
-// record returns a copy's record with room for the reference.
+// record returns rec converted to hold a body reference.
 func (s *sharedBody) record(rec []byte) []byte {
 	if &rec[0] != &s.base[0] {
-		return message.SharedRecord(rec, s.length) // of a FIFO queue: it has a name of its own
+		return message.SharedRecord(rec, s.length) // a FIFO copy with its own group or deduplication ID
 	}
 	if s.rec == nil {
 		s.rec = message.SharedRecord(rec, s.length)
@@ -88,8 +83,7 @@ func (s *sharedBody) record(rec []byte) []byte {
 	return s.rec
 }
 
-// place puts the body into the open epoch, once, and completes the record of a
-// copy. It returns what is stored of that: all but the body. The sequencer is held.
+// place stores the body on its first call, sets the reference in rec, and returns rec without the body.
 func (s *sharedBody) place(batch *commitBatch, t *bodyStore, rec []byte) []byte {
 	stored := rec[:len(rec)-s.length-1]
 	if !s.placed {
@@ -100,41 +94,41 @@ func (s *sharedBody) place(batch *commitBatch, t *bodyStore, rec []byte) []byte 
 	return stored
 }
 
-// bodyStore knows the epochs. It is guarded by the sequencer.
+// bodyStore tracks body segments and their reference counts. It is guarded by the sequencer lock.
 type bodyStore struct {
 	log *slog.Logger
 	seq *sequencer
 
 	byID     map[QID]*bodySegment
-	order    []*bodySegment // by id
-	open     *bodySegment   // takes bodies; nil: the next body begins one
-	dead     int            // how many of order are
-	maxBytes int            // bytes of bodies that close an epoch
+	order    []*bodySegment // sorted by ID
+	open     *bodySegment   // receives new bodies; created on demand
+	dead     int            // number of dead segments in order
+	maxBytes int            // size at which a segment closes
 }
 
-// bodySegment is a run of shared bodies. Its id is the sequence of the first.
+// bodySegment is a set of shared bodies that are deleted together. Its ID is its first sequence number.
 type bodySegment struct {
 	id    QID
-	live  int64 // records that refer to it
-	bytes int   // of the bodies that this process put
-	dead  bool  // nothing refers to it, durably, nor ever will
+	live  int64 // reference count
+	bytes int   // bytes written since startup
+	dead  bool  // closed and durably unreferenced
 
 	deltaBatch uint64
 	deltaIndex int
 }
 
-// segmentDelta is what a group leaves of an epoch.
+// segmentDelta is a segment's reference count at the end of a batch.
 type segmentDelta struct {
 	e    *bodySegment
 	live int64
 }
 
-// add puts a body into the open epoch.
+// add appends a body to the open segment and returns its location.
 func (t *bodyStore) add(batch *commitBatch, value []byte) (QID, Seq) {
 	s := t.seq.takeSeq()
 	if e := t.open; e != nil && e.bytes >= t.maxBytes {
 		t.open = nil
-		batch.touchSegment(e, 0) // the end of this group tells whether it is dead
+		batch.touchSegment(e, 0) // makes markDead check the closed segment
 	}
 	if t.open == nil {
 		t.open = &bodySegment{id: QID(s)}
@@ -146,18 +140,17 @@ func (t *bodyStore) add(batch *commitBatch, value []byte) (QID, Seq) {
 	return t.open.id, s
 }
 
-// addRefs counts n more, or fewer, records that refer to an epoch. One that is not
-// there is damage of storage: its bodies are not, either.
+// addRefs adds n to a segment's reference count. A missing segment or negative count indicates corruption.
 func (t *bodyStore) addRefs(batch *commitBatch, id QID, n int64) {
 	seg := t.byID[id]
 	if seg == nil || seg.live+n < 0 {
-		t.log.Error("reference to a body is not counted", "epoch", uint64(id), "references", n)
+		t.log.Error("inconsistent reference count for shared bodies", "segment", uint64(id), "references", n)
 		return
 	}
 	batch.touchSegment(seg, n)
 }
 
-// touchSegment changes the count of an epoch, which the seal stores.
+// touchSegment adds n to a segment's reference count and records the result in the batch.
 func (batch *commitBatch) touchSegment(e *bodySegment, n int64) {
 	e.live += n
 	if e.deltaBatch != batch.n {
@@ -167,7 +160,7 @@ func (batch *commitBatch) touchSegment(e *bodySegment, n int64) {
 	batch.segments[e.deltaIndex].live = e.live
 }
 
-// putSegments appends the counts of the group to its Change.
+// putSegments appends the edits that store the updated reference counts.
 func (batch *commitBatch) putSegments() {
 	arena := make([]byte, 0, (1+binary.MaxVarintLen64)*len(batch.segments))
 	for i := range batch.segments {
@@ -179,8 +172,8 @@ func (batch *commitBatch) putSegments() {
 	}
 }
 
-// markDead finds the epochs to which nothing refers now that batch is durable, and tells
-// whether there are any. One that a later group touches is left to that.
+// markDead marks the closed segments that a durable batch left unreferenced, unless a later batch touches
+// them. It reports whether any segment is dead.
 func (t *bodyStore) markDead(batch *commitBatch) bool {
 	for i := range batch.segments {
 		if e := batch.segments[i].e; e.live == 0 && e != t.open && e.deltaBatch == batch.n && !e.dead {
@@ -191,13 +184,13 @@ func (t *bodyStore) markDead(batch *commitBatch) bool {
 	return t.dead > 0
 }
 
-// loadEpochs reads the counts. What an earlier process began takes no more bodies.
+// load reads the stored reference counts. All loaded segments are closed.
 func (t *bodyStore) load(store change.Bodies) error {
 	var bad error
 	err := store.Segments(func(id QID, value []byte) bool {
 		var live int64
 		if live, bad = decodeSegment(value); bad != nil {
-			bad = fmt.Errorf("epoch %d: %w", id, bad)
+			bad = fmt.Errorf("body segment %d: %w", id, bad)
 			return false
 		}
 		seg := &bodySegment{id: id, live: live, dead: live == 0}
@@ -216,13 +209,12 @@ func decodeSegment(b []byte) (live int64, err error) {
 	version := r.Byte()
 	live = int64(r.Uvarint())
 	if r.Failed || version != segmentVersion || len(r.Rest) != 0 || live < 0 {
-		return 0, fmt.Errorf("count of shared bodies: %w", ErrCorrupt)
+		return 0, fmt.Errorf("invalid reference count: %w", ErrCorrupt)
 	}
 	return live, nil
 }
 
-// takeDead takes the dead epochs out of the table, as up to most runs of epochs
-// between which no other lies: storage removes a run at the cost of one.
+// takeDead removes dead segments and returns them as up to limit contiguous ranges, one range deletion each.
 func (t *bodyStore) takeDead(limit int) (runs []Ref) {
 	left := t.order[:0]
 	inRun := false

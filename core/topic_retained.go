@@ -13,28 +13,24 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// A retained value is the last message that was published to a topic with Retain:
-// a node-wide record, named by the topic, of which the value is the message's own
-// record. Nothing of it is kept in memory.
+// A topic's retained message is stored as a node-wide record under this prefix. It is not cached in memory.
 const retainedPrefix = "retained/"
 
-// retainedSlots is how many groups of topics are told apart by retainedStore.
+// retainedSlots is the number of topic hash buckets in retainedStore.
 const retainedSlots = 1 << 12
 
-// retainedStore tells the sweep of expired values what it must leave alone. It is
-// guarded by the sequencer.
+// retainedStore writes, lists and expires retained messages.
 type retainedStore struct {
 	store change.Catalog
 	seq   *sequencer
 	clock *clock.Clock
 	life  *lifecycle
 
-	wrote  [retainedSlots]uint64 // by hash of the topic: newest group that wrote a value
-	expiry atomic.Int64          // no value expires before it, milliseconds; 0: look
+	wrote  [retainedSlots]uint64 // last batch to write each topic bucket; guarded by the sequencer lock
+	expiry atomic.Int64          // lower bound of all expiry times; 0 forces a sweep
 }
 
-// retain appends what the publish keeps of its last message. Without a body that
-// is nothing, in the place of what was there. The sequencer is held.
+// retain updates the topic's retained message if the publish requests it.
 func (f *fanout) retain(batch *commitBatch) {
 	if last := len(f.base) - 1; f.publish.Retain && last >= 0 {
 		f.engine.retained.put(batch, f.publish.Topic, f.base[last].rec, len(f.msgs[last].Body) == 0)
@@ -55,15 +51,13 @@ func (t *retainedStore) put(batch *commitBatch, topic string, rec []byte, remove
 	}
 }
 
-// Retained calls visit with the retained value of each topic that a filter
-// matches, until it returns false. What was published before the call is there;
-// what is published meanwhile may be. Nothing is held while visit runs.
+// Retained calls visit, without locks and until it returns false, with the retained message of each topic
+// that matches filter. It sees all earlier publishes and may see concurrent ones.
 func (c *Client) Retained(ctx context.Context, filter string, visit func(topic string, m *Stored) bool) error {
 	return c.RetainedAfter(ctx, filter, "", visit)
 }
 
-// RetainedAfter is Retained for the topics whose names sort after the given one,
-// in their order. It reads none of those before.
+// RetainedAfter is like Retained but starts after the given topic. Topics are visited in name order.
 func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit func(topic string, m *Stored) bool) error {
 	e := c.engine
 	if match.CheckFilter(filter) != nil {
@@ -93,7 +87,7 @@ func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit 
 		name = strings.TrimSuffix(literal, "/")
 	}
 	if name > after && (!wild || name != literal) {
-		// The topic itself: of "a/#" the parent, which lies apart from "a/".
+		// Look up the exact topic. "a/#" also matches "a", which is outside the prefix "a/".
 		rec, err := e.store.Record(retainedPrefix + name)
 		if err == nil && rec != nil {
 			if err = message.CheckRecord(rec); err == nil {
@@ -110,8 +104,8 @@ func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit 
 	return e.retained.walk(literal, after, show)
 }
 
-// IsRetained tells whether the value of a topic is a copy of the message of that id. What
-// replaces it is seen no later than by those who receive it.
+// IsRetained reports whether a topic's retained message has the given ID. It sees a replacement no later than
+// subscribers do.
 func (c *Client) IsRetained(topic string, id MessageID) (bool, error) {
 	if err := c.engine.life.checkServing(); err != nil {
 		return false, err
@@ -128,8 +122,7 @@ func (c *Client) IsRetained(topic string, id MessageID) (bool, error) {
 	return err == nil && m.ID == id, err
 }
 
-// cutLiteral returns what the topics that a filter matches begin with, and whether
-// a wildcard follows it.
+// cutLiteral returns the part of filter before the first wildcard, and whether there is a wildcard.
 func cutLiteral(filter string) (string, bool) {
 	i := strings.IndexAny(filter, "+#")
 	if i < 0 {
@@ -138,8 +131,7 @@ func cutLiteral(filter string) (string, bool) {
 	return filter[:i], true
 }
 
-// walk calls visit with the values of the topics that begin with prefix and
-// sort after the given one, in the order of their names.
+// walk visits, in order, the retained messages whose topics have the prefix and sort after the given topic.
 func (t *retainedStore) walk(prefix, after string, visit func(topic string, rec []byte) (bool, error)) error {
 	var bad error
 	err := walkRecords(t.store, retainedPrefix+prefix, retainedPrefix+after, func(name string, rec []byte) bool {
@@ -153,7 +145,7 @@ func (t *retainedStore) walk(prefix, after string, visit func(topic string, rec 
 	return cmp.Or(err, bad)
 }
 
-// sweep removes the values that have expired, if there may be any.
+// sweep deletes expired retained messages.
 func (t *retainedStore) sweep() {
 	if at := t.expiry.Load(); at > t.clock.Now() {
 		return
@@ -161,9 +153,9 @@ func (t *retainedStore) sweep() {
 	if _, err := t.seq.begin(); err != nil {
 		return
 	}
-	t.expiry.Store(message.MaxTime + 1) // publishes from now on set it lower
+	t.expiry.Store(message.MaxTime + 1) // later publishes lower it again
 	t.seq.end()
-	t.seq.flush() // those of before are read below
+	t.seq.flush() // makes earlier publishes visible to the scan
 	next := int64(message.MaxTime + 1)
 	durable := t.seq.durableBatch()
 	err := t.walk("", "", func(topic string, rec []byte) (bool, error) {
@@ -180,7 +172,7 @@ func (t *retainedStore) sweep() {
 		return !t.life.stopped(), nil
 	})
 	if err != nil {
-		t.life.logError("expire retained values", err)
+		t.life.logError("failed to expire retained messages", err)
 		next = 0
 	}
 	for {
@@ -191,8 +183,7 @@ func (t *retainedStore) sweep() {
 	}
 }
 
-// drop removes a value that was read after group durable was, unless
-// another may have come in its place.
+// drop deletes a retained message, unless a batch later than durable may have replaced it.
 func (t *retainedStore) drop(topic string, durable uint64) error {
 	batch, err := t.seq.begin()
 	if err != nil {

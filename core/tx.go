@@ -7,25 +7,24 @@ import (
 	"github.com/leasemq/broker/core/access"
 )
 
-// MaxTxOps bounds the operations of a transaction.
+// MaxTxOps limits the number of operations in a transaction.
 const MaxTxOps = 10_000
 
-// Tx collects sends, publishes to topics, settlements and records that become one
-// Change: all or nothing. It is used by one goroutine, and only once.
+// Tx commits publishes, settlements and record writes atomically. It is single-use and not safe for
+// concurrent use.
 type Tx struct {
 	client   *Client
 	ops      []txOp
 	records  []txRecord
-	size     int // operations
-	sends    int // results of Commit
-	copies   int // results of Topics
+	size     int // number of operations
+	sends    int // messages published to queues
+	copies   int // messages published to topics
 	done     bool
 	rerouted bool // an interceptor changed the target of an operation
 	topics   []TopicResult
 }
 
-// txOp is one operation: a send or a settlement, or, without a queue, a publish
-// to a topic.
+// txOp is a queue publish (msg is set), a topic publish (topic is set) or a settlement.
 type txOp struct {
 	queue  string
 	msg    *Message
@@ -38,7 +37,7 @@ type txOp struct {
 // Begin starts a transaction.
 func (c *Client) Begin() *Tx { return &Tx{client: c} }
 
-// add adds an operation that counts as n.
+// add appends an operation that counts n toward MaxTxOps.
 func (t *Tx) add(op txOp, n int) error {
 	if t.done || t.size+n > MaxTxOps {
 		return ErrInvalidArgument
@@ -48,7 +47,7 @@ func (t *Tx) add(op txOp, n int) error {
 	return nil
 }
 
-// Publish adds a send. The message must not change before Commit.
+// Publish adds a publish to a queue. The message must not be modified before Commit.
 func (t *Tx) Publish(queue string, m Message) error {
 	if err := t.client.authorize(access.Write, queue); err != nil {
 		return err
@@ -67,8 +66,7 @@ func (t *Tx) Publish(queue string, m Message) error {
 	return nil
 }
 
-// PublishTopic adds a publish to a topic. Its messages must not change before
-// Commit. Which queues get copies is decided then.
+// PublishTopic adds a topic publish. Bindings are matched at Commit; do not modify the messages until then.
 func (t *Tx) PublishTopic(p TopicPublish) error { return t.PublishTopicAs(t.client, p) }
 
 // PublishTopicAs is like PublishTopic, but authorizes and intercepts the publish as c. It lets a frontend
@@ -92,8 +90,8 @@ func (t *Tx) PublishTopicAs(c *Client, p TopicPublish) error {
 	return nil
 }
 
-// Settle adds a settlement. One that cannot be done fails all; to hand back a message
-// that is gone is nothing to do, and so is any of a queue that is not there.
+// Settle adds a settlement. An invalid settlement fails the whole transaction, but releasing a deleted
+// message or settling in a deleted queue is a no-op.
 func (t *Tx) Settle(queue string, s Settlement) error {
 	if s.Action > SettleDeadLetter {
 		return ErrInvalidArgument
@@ -104,16 +102,14 @@ func (t *Tx) Settle(queue string, s Settlement) error {
 	return t.add(txOp{queue: queue, settle: s}, 1)
 }
 
-// Topics returns, after Commit, a result for each message that was published to a
-// topic, in order.
+// Topics returns one result per message published to a topic, in order. It is valid after Commit.
 func (t *Tx) Topics() []TopicResult { return t.topics }
 
-// Rollback forgets the transaction.
+// Rollback discards the transaction.
 func (t *Tx) Rollback() { t.done, t.ops, t.records = true, nil, nil }
 
-// Commit applies all of it as one Change and answers when that is durable, with
-// a result for each Publish in order. On an error nothing has happened, unless
-// it wraps ErrStopped: then it is unknown.
+// Commit applies the transaction and returns one result per Publish once it is durable. An error means that
+// nothing was applied, except that the outcome is unknown after ErrStopped or a context error.
 func (t *Tx) Commit(ctx context.Context) ([]Published, error) {
 	out, done, err := t.commit(nil)
 	if err == nil && done != nil {
@@ -125,10 +121,8 @@ func (t *Tx) Commit(ctx context.Context) ([]Published, error) {
 	return out, nil
 }
 
-// CommitAsync is Commit without the wait: done is called once, in the order of
-// commits, when the transaction is durable or the node has failed, and at once
-// for a transaction without operations. It must not block. When an error is
-// returned, nothing has happened, and done is not called.
+// CommitAsync is like Commit but does not wait. It calls done as [Client.PublishAsync] does, or immediately
+// if the transaction is empty. If it returns an error, nothing was applied.
 func (t *Tx) CommitAsync(done func([]Published, error)) error {
 	_, pending, err := t.commit(done)
 	if err == nil && pending == nil {
@@ -137,15 +131,14 @@ func (t *Tx) CommitAsync(done func([]Published, error)) error {
 	return err
 }
 
-// commit decides the transaction. The commit to wait for is nil if it has no
-// operations. async, if set, is called with the commit.
+// commit adds the transaction to the open batch and returns the commit, or nil. That commit also calls async.
 func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error) {
 	if t.done {
 		return nil, nil, ErrInvalidArgument
 	}
 	t.done = true
 	if t.size == 0 {
-		return nil, nil, nil // nothing would ever be committed
+		return nil, nil, nil // an empty batch never commits
 	}
 	e := t.client.engine
 	if t.sends+t.copies > 0 {
@@ -192,7 +185,7 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 	}
 }
 
-// bytes is what the messages of t count for sequencer.admit.
+// bytes returns the size of the transaction's messages for sequencer.admit.
 func (t *Tx) bytes() (n int) {
 	for i := range t.ops {
 		switch op := &t.ops[i]; {
@@ -205,17 +198,17 @@ func (t *Tx) bytes() (n int) {
 	return n
 }
 
-// queueOpsList finds the part of a queue.
+// queueOpsList groups operations by queue.
 type queueOpsList struct {
 	parts  []queueOps
 	index  map[*queue]int
-	retain []*fanout // publishes that are to be retained
-	bytes  int       // of all messages
+	retain []*fanout // topic publishes with Retain set
+	bytes  int       // total size of all messages
 }
 
 func newQueueOpsList() queueOpsList { return queueOpsList{index: make(map[*queue]int)} }
 
-// count adds to the bytes of all messages, of which there is a bound.
+// count adds n to the total size and enforces maxFanoutBytes.
 func (l *queueOpsList) count(n int) error {
 	if l.bytes += n; l.bytes > maxFanoutBytes {
 		return ErrTooLarge
@@ -223,7 +216,7 @@ func (l *queueOpsList) count(n int) error {
 	return nil
 }
 
-// of returns the part of q, which stays valid until the next call.
+// of returns the operations for q. The pointer is valid until the next call.
 func (l *queueOpsList) of(q *queue) *queueOps {
 	i, ok := l.index[q]
 	if !ok {
@@ -234,8 +227,7 @@ func (l *queueOpsList) of(q *queue) *queueOps {
 	return &l.parts[i]
 }
 
-// parts sorts the operations by queue, and returns the publishes that are to be
-// retained as well. Sends that go by routes have their ids in out.
+// parts groups the operations by queue and lists the retained publishes. It sets routed messages' IDs in out.
 func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 	e := t.client.engine
 	l := newQueueOpsList()
@@ -259,7 +251,7 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 		if q == nil {
 			var err error
 			if q, err = e.queue(op.queue); err == ErrNoQueue && op.msg == nil {
-				continue // its messages are gone with it
+				continue // the message was deleted with its queue
 			}
 			if err != nil {
 				return nil, nil, err
@@ -280,7 +272,7 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 			p.settle = append(p.settle, op.settle)
 			if op.settle.Action >= SettleReject && p.dlq == nil {
 				if p.dlq = e.deadLetterQueue(q); p.dlq != nil {
-					l.of(p.dlq) // it has to be locked as well; p is not valid any more
+					l.of(p.dlq) // ensures that it is locked too; invalidates p
 				}
 			}
 			continue
@@ -299,8 +291,7 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 	return l.parts, l.retain, nil
 }
 
-// addCopies adds the copies of a publish, whose messages have the numbers from
-// first on.
+// addCopies adds the copies of a topic publish to l, numbering their results from first.
 func (e *Engine) addCopies(l *queueOpsList, p *TopicPublish, first int32) (*fanout, error) {
 	f, err := e.topicFanout(p)
 	if err != nil {

@@ -1,20 +1,17 @@
 package core
 
-// Watch is a place in the line of those who receive from a queue, for one who does
-// not keep a goroutine waiting in it: see ReceiveOptions.Watch. NewWatch makes it.
+// Watch waits for messages with a callback instead of a blocked goroutine. See ReceiveOptions.Watch.
 type Watch struct {
 	w waiter
-	q *queue // that it is parked in, or has been called from
+	q *queue // queue where the watch is parked or last fired
 }
 
-// NewWatch returns a Watch that is parked nowhere. For each time that it is parked,
-// ready is called at most once: when there may be something to receive, or the
-// queue has gone. The caller holds locks of the core: ready must not block, nor
-// call the core. It is not called any more once the node drains.
+// NewWatch returns a Watch that calls ready at most once per empty receive, when a message may be available
+// or the queue is deleted. ready runs with engine locks held and must not block or call the engine. Do not
+// rely on it once the node is draining.
 func NewWatch(ready func()) *Watch { return &Watch{w: waiter{ready: ready}} }
 
-// Cancel gives the place in the line up, if there is one. What w was called for is
-// left to the next in line. It is not called during a receive with w.
+// Cancel unregisters w and forwards any pending wakeup. It must not be called during a receive that uses w.
 func (w *Watch) Cancel() {
 	if q := w.q; q != nil {
 		w.q = nil
@@ -25,11 +22,11 @@ func (w *Watch) Cancel() {
 	}
 }
 
-// receiveOrWatch takes what is there, or parks o.Watch.
+// receiveOrWatch takes the available messages, or parks o.Watch if there are none.
 func (q *queue) receiveOrWatch(o *ReceiveOptions, out []Delivery) ([]Delivery, error) {
 	w, n := o.Watch, len(out)
 	if w.q != nil && w.q != q {
-		w.Cancel() // it had been called when the queue left memory
+		w.Cancel() // the queue was evicted after the watch fired
 	}
 	w.q, w.w.want, w.w.options = q, o.Max, o
 	out, err := q.receive(o, &w.w, out)

@@ -2,44 +2,42 @@
 // of edits, with its binary encoding and the interfaces that commit changes and read stored state.
 package change
 
-// EditKind says what an Edit does. The numbers are part of the binary form of a
-// Change and are never reused.
+// EditKind is the operation that an Edit performs. The values are persisted and never reused.
 type EditKind uint8
 
-// The kinds of edit. "Value" names the field of Edit that carries the payload.
+// Edit kinds. Each comment lists the fields of Edit that the kind uses. Values are opaque to storage.
 const (
 	EditPutMessage    EditKind = 1  // Ref; Value: the message record
 	EditDropMessage   EditKind = 2  // Ref
 	EditPutState      EditKind = 3  // Ref; State
 	EditDropState     EditKind = 4  // Ref; Single
-	EditPutQueue      EditKind = 5  // QID; Value: the queue record (EncodeQueueRecord)
-	EditDropQueue     EditKind = 6  // QID: the queue record and the queue state
+	EditPutQueue      EditKind = 5  // QID; Value: the queue's configuration
+	EditDropQueue     EditKind = 6  // QID; deletes the queue record and queue state
 	EditPutName       EditKind = 7  // QID; Key: the queue's name
 	EditDropName      EditKind = 8  // Key
-	EditPutQueueState EditKind = 9  // QID; Value: of the core
-	EditPutLane       EditKind = 10 // QID, Place; Value: EncodeLaneState
+	EditPutQueueState EditKind = 9  // QID; Value: counters and cursors
+	EditPutLane       EditKind = 10 // QID, Place; Value: lane cursor and count
 	EditDropLane      EditKind = 11 // QID, Place
-	EditPutDedup      EditKind = 12 // QID; Minute; Key: 16-byte hash; Value: EncodeDedup
-	EditDropDedup     EditKind = 13 // all dedup entries of minutes below Minute, node-wide
-	EditPutReap       EditKind = 14 // QID: its messages, states and lanes await removal
-	EditDropReap      EditKind = 15 // QID: the mark only
-	EditReapQueue     EditKind = 16 // QID: one range deletion over all messages, states and lanes
-	EditPutRecord     EditKind = 17 // Key: record name; Value: MAC keys, users, move tasks, sources of dead letters, ...
+	EditPutDedup      EditKind = 12 // QID; Minute; Key: 16-byte hash; Value: deduplication entry
+	EditDropDedup     EditKind = 13 // Minute; deletes all earlier deduplication entries
+	EditPutReap       EditKind = 14 // QID; marks the incarnation for removal
+	EditDropReap      EditKind = 15 // QID; clears that marker
+	EditReapQueue     EditKind = 16 // QID; range-deletes all messages, delivery records and lanes
+	EditPutRecord     EditKind = 17 // Key: name of a node-wide record; Value
 	EditDropRecord    EditKind = 18 // Key
-	EditPutBody       EditKind = 19 // QID: the epoch; Seq; Value: a body that messages share, of the core
-	EditPutSegment    EditKind = 20 // QID: the epoch; Value: how many messages refer to its bodies, of the core
-	EditReapSegments  EditKind = 21 // QID, Seq: the first and the last of the epochs that go, with their bodies
+	EditPutBody       EditKind = 19 // QID: body segment; Seq; Value: shared body
+	EditPutSegment    EditKind = 20 // QID: body segment; Value: reference count
+	EditReapSegments  EditKind = 21 // QID, Seq: first and last body segment to delete
 )
 
-// Edit is one typed mutation with absolute results: applying it needs no read,
-// no clock and no random.
+// Edit is a deterministic mutation: applying it requires no read, clock or randomness.
 type Edit struct {
 	Kind EditKind
-	// Single, on EditDropState, says that the record was SET exactly once, by
-	// this process, so that storage may use SINGLEDEL.
+	// Single, on EditDropState, means that this process wrote the record exactly once, allowing a
+	// SingleDelete.
 	Single bool
 	Ref
-	Minute uint32 // minutes since the epoch
+	Minute uint32 // minutes since the Unix epoch
 	Key    []byte
 	Value  []byte
 	State  MessageState
@@ -48,56 +46,47 @@ type Edit struct {
 // MaxBytes is the maximum size of an encoded Change.
 const MaxBytes = 84 << 20
 
-// Change is what was decided: a list of edits that storage applies whole or not
-// at all, in order. The sequencer seals many operations into one Change; an
-// operation never straddles two.
-//
-// Key and Value slices are owned by the Change from its sealing to the end of
-// its commit; nobody writes to them.
+// Change is a list of edits that storage applies atomically and in order. It may contain many operations, but
+// an operation never spans two changes. Keys and values must not be modified until the commit completes.
 type Change struct {
-	Time  int64 // core clock at sealing, milliseconds since the epoch
+	Time  int64 // when the Change was sealed, in Unix milliseconds
 	Edits []Edit
 }
 
-// MessageState is the state record of a message that has been received at least
-// once. A message without one has never been received, or its mark was lost in
-// a crash.
+// MessageState is the delivery record of a received message. A message has none if it was never received, or
+// if the record is still deferred or was lost in a crash.
 type MessageState struct {
-	VisibleAt     int64  // milliseconds since the epoch; at or before now: ready again
-	FirstReceived int64  // milliseconds since the epoch
-	Receives      uint32 // shown to consumers
+	VisibleAt     int64  // when the message is ready again, in Unix milliseconds
+	FirstReceived int64  // Unix milliseconds
+	Receives      uint32 // receive count reported to consumers
 	Failures      uint32 // drives the redelivery policy and the dead-letter queue
-	Nonce         uint32 // of the newest receipt
+	Nonce         uint32 // identifies the latest receipt
 	Flags         StateFlags
 }
 
 // StateFlags are the flags of a MessageState.
 type StateFlags uint8
 
-// StateSession marks a lease that is owned by a session: after a restart its
-// message is ready again at once.
+// StateSession marks a session lease. Its message is ready immediately after a restart.
 const StateSession StateFlags = 1 << 0
 
 // Pos is the position of a committed Change in the order of commits.
 type Pos uint64
 
-// LogPosition says where a node's state stands in the replicated log: what was
-// applied last. The zero value stands before the first record.
+// LogPosition is how far a node has applied the replicated log. The zero value precedes the first record.
 type LogPosition struct {
-	Generation uint32   // of the log
-	Epoch      uint32   // of the newest valid epoch record
-	Seq        uint64   // of the newest record that was looked at
-	Hash       [16]byte // of the newest valid record: the next one names it
-	Time       int64    // the highest log time so far, milliseconds since the epoch
+	Generation uint32   // log generation
+	Epoch      uint32   // epoch started by the newest valid epoch record
+	Seq        uint64   // newest record processed, valid or not
+	Hash       [16]byte // hash of the newest valid record, which the next one must reference
+	Time       int64    // highest log time so far, in Unix milliseconds
 }
 
-// Committer makes Changes durable. Alone it is storage; in a cluster it is the
-// member that appends to the replicated log.
+// Committer makes changes durable: in storage on a standalone node, or through the replicated log in a
+// cluster.
 type Committer interface {
-	// Submit takes sealed Changes in order and calls done in that order, from
-	// another goroutine, once each: nil when the Change is durable, else an
-	// error, after which the node must stop: what became of the Change is
-	// unknown. Submit may block for back-pressure. A commit is never abandoned,
-	// hence no context.
+	// Submit commits c and may block for backpressure. It calls done exactly once, in submission order and
+	// from another goroutine, with a nil error once c is durable. After an error the outcome is unknown and
+	// the node must stop. There is no context because a commit cannot be canceled.
 	Submit(c *Change, done func(pos Pos, err error))
 }

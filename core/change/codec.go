@@ -6,22 +6,20 @@ import (
 	"slices"
 )
 
-// The binary form of a Change, which the replicated log carries:
+// The replicated log carries a Change in this format:
 //
-//	version (1), time (varint), number of edits (uvarint), edits
+//	version (1 byte), time (varint), number of edits (uvarint), edits
 //
-// An edit is its kind and the fields that the kind uses, in the order of
-// editFields. Incarnations and sequences are differences to those of the edit
-// before, and times to that of the Change: all are small, since a Change
-// collects what happened to few queues at nearly one time. Whoever adds a kind
-// or a field raises the version; numbers are never given a new meaning. A Change
-// has the lowest version that knows its kinds, so that older readers take it.
+// An edit is its kind followed by the fields that kind uses, in editFields order. To keep values small, QID
+// and Seq are relative to the previous edit and times are relative to the Change. Adding a kind or field
+// requires a new version, and numbers are never reused. A Change is encoded with the lowest version that
+// supports its edits, so that older nodes can read it.
 const (
 	changeVersion       = 1
-	changeVersionShared = 2 // with the kinds from EditPutBody on
+	changeVersionShared = 2 // adds EditPutBody and the later kinds
 )
 
-// version returns the first version that knows k.
+// version returns the first format version that supports k.
 func (k EditKind) version() byte {
 	if k >= EditPutBody {
 		return changeVersionShared
@@ -29,13 +27,13 @@ func (k EditKind) version() byte {
 	return changeVersion
 }
 
-// editFields are the fields of an edit that its kind stores.
+// editFields is the set of fields encoded for an edit kind.
 type editFields uint16
 
 const (
-	fieldQID    editFields = 1 << iota // varint, difference
-	fieldPlace                         // kind, and unless it is PlaceTail the number: 8 bytes for groups, else uvarint
-	fieldSeq                           // varint, difference
+	fieldQID    editFields = 1 << iota // varint delta
+	fieldPlace                         // kind byte, then N: omitted for PlaceTail, 8 bytes for groups, otherwise uvarint
+	fieldSeq                           // varint delta
 	fieldSingle                        // byte, 0 or 1
 	fieldMinute                        // uvarint
 	fieldHash                          // Key, 16 bytes
@@ -47,10 +45,10 @@ const (
 // hashBytes is the length of an EditPutDedup's Key.
 const hashBytes = 16
 
-// minEditBytes is the least that an encoded edit can take.
+// minEditBytes is the minimum size of an encoded edit.
 const minEditBytes = 2
 
-// fields returns what k stores, 0 for an unknown kind.
+// fields returns the fields that k uses, or 0 for an unknown kind.
 func (k EditKind) fields() editFields {
 	const ref = fieldQID | fieldPlace | fieldSeq
 	switch k {
@@ -90,7 +88,7 @@ func (k EditKind) fields() editFields {
 	return 0
 }
 
-// valid tells whether storage has a key for p.
+// valid reports whether p can be encoded in a storage key.
 func (p Place) valid() bool {
 	switch p.Kind {
 	case PlaceTail:
@@ -105,8 +103,7 @@ func (p Place) valid() bool {
 	return false
 }
 
-// AppendBinary appends the versioned binary form of c. The error, after which
-// the bytes are of no use, says that an edit breaks the contract of its kind.
+// AppendBinary appends the encoding of c to b. It fails if an edit is invalid for its kind.
 func (c *Change) AppendBinary(b []byte) ([]byte, error) {
 	b = slices.Grow(b, c.estimateBytes())
 	at := len(b)
@@ -124,7 +121,7 @@ func (c *Change) AppendBinary(b []byte) ([]byte, error) {
 	return b, nil
 }
 
-// estimateBytes is a little more than the binary form of c takes, as a rule.
+// estimateBytes returns a size that usually slightly exceeds that of the encoding.
 func (c *Change) estimateBytes() int {
 	const head, edit = 64, 20
 	n := head + edit*len(c.Edits)
@@ -201,24 +198,20 @@ func (s *MessageState) appendBinary(b []byte, now int64) []byte {
 	return binary.BigEndian.AppendUint32(b, s.Nonce)
 }
 
-// DecodeChange reads what AppendBinary wrote. Key and Value of the edits are
-// views into b, which must not change as long as the Change is in use. An
-// unknown version or kind, a field out of bounds, and bytes that are cut short
-// or go on behind the last edit, are answered with an error that wraps
-// ErrCorrupt. What is allocated is bounded by the length of b.
+// DecodeChange decodes the output of AppendBinary. Keys and values alias b, which must not change while the
+// result is in use. All errors wrap ErrCorrupt. Allocation is proportional to len(b).
 func DecodeChange(b []byte) (*Change, error) {
 	r := Reader{Rest: b}
 	version := r.Byte()
 	if version < changeVersion || version > changeVersionShared || r.Failed {
-		return nil, fmt.Errorf("change of version %d, this binary knows %d to %d: %w", version, changeVersion, changeVersionShared, ErrCorrupt)
+		return nil, fmt.Errorf("unsupported change version %d (supported: %d to %d): %w", version, changeVersion, changeVersionShared, ErrCorrupt)
 	}
 	c := &Change{Time: r.Varint()}
 	n := r.Uvarint()
 	if r.Failed || n > uint64(len(r.Rest))/minEditBytes {
-		return nil, fmt.Errorf("change of %d bytes with %d edits: %w", len(b), n, ErrCorrupt)
+		return nil, fmt.Errorf("change of %d bytes cannot hold %d edits: %w", len(b), n, ErrCorrupt)
 	}
-	// An edit in memory is much larger than the least that it takes here: a
-	// false count is not believed at once.
+	// Limit the preallocation, because n is untrusted and an Edit is much larger than its encoding.
 	const typicalEditBytes = 16
 	c.Edits = make([]Edit, 0, min(n, uint64(len(r.Rest))/typicalEditBytes+1))
 	var last Ref
@@ -230,12 +223,12 @@ func DecodeChange(b []byte) (*Change, error) {
 		}
 	}
 	if len(r.Rest) != 0 {
-		return nil, fmt.Errorf("change with %d bytes too many: %w", len(r.Rest), ErrCorrupt)
+		return nil, fmt.Errorf("change has %d trailing bytes: %w", len(r.Rest), ErrCorrupt)
 	}
 	return c, nil
 }
 
-// decodeBinary sets r.bad on anything that appendBinary does not write.
+// decodeBinary decodes one edit and sets r.Failed on invalid input.
 func (e *Edit) decodeBinary(r *Reader, last *Ref, now int64) {
 	e.Kind = EditKind(r.Byte())
 	f := e.Kind.fields()

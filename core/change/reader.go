@@ -2,21 +2,24 @@ package change
 
 import "encoding/binary"
 
+// AppendString appends s with a uvarint length prefix.
 func AppendString(b []byte, s string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
+// AppendBytes appends s with a uvarint length prefix.
 func AppendBytes(b, s []byte) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// Reader takes fields off the front of b. After a field that is not there it
-// answers zeroes, and bad is set.
+// Reader decodes fields from the front of Rest. A truncated or invalid field sets Failed, after which results
+// are meaningless. Returned slices alias the input.
 type Reader struct {
 	Rest   []byte
 	Failed bool
 }
 
+// Take reads the next n bytes.
 func (r *Reader) Take(n int) []byte {
 	if r.Failed || n < 0 || n > len(r.Rest) {
 		r.Failed = true
@@ -27,6 +30,7 @@ func (r *Reader) Take(n int) []byte {
 	return out
 }
 
+// Byte reads one byte.
 func (r *Reader) Byte() byte {
 	if b := r.Take(1); b != nil {
 		return b[0]
@@ -34,6 +38,7 @@ func (r *Reader) Byte() byte {
 	return 0
 }
 
+// Uint64 reads a big-endian 64-bit integer.
 func (r *Reader) Uint64() uint64 {
 	if b := r.Take(8); b != nil {
 		return binary.BigEndian.Uint64(b)
@@ -41,6 +46,7 @@ func (r *Reader) Uint64() uint64 {
 	return 0
 }
 
+// Uvarint reads an unsigned varint.
 func (r *Reader) Uvarint() uint64 {
 	v, n := binary.Uvarint(r.Rest)
 	if n <= 0 {
@@ -51,6 +57,7 @@ func (r *Reader) Uvarint() uint64 {
 	return v
 }
 
+// Bytes reads a field written by AppendBytes or AppendString.
 func (r *Reader) Bytes() []byte {
 	n := r.Uvarint()
 	if n > uint64(len(r.Rest)) {
@@ -60,6 +67,7 @@ func (r *Reader) Bytes() []byte {
 	return r.Take(int(n))
 }
 
+// Varint reads a signed varint.
 func (r *Reader) Varint() int64 {
 	v, n := binary.Varint(r.Rest)
 	if n <= 0 {
@@ -70,6 +78,7 @@ func (r *Reader) Varint() int64 {
 	return v
 }
 
+// Uvarint32 reads an unsigned varint that must fit in 32 bits.
 func (r *Reader) Uvarint32() uint32 {
 	v := r.Uvarint()
 	if v > 1<<32-1 {

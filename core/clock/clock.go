@@ -7,27 +7,26 @@ import (
 	"time"
 )
 
-// Bounds of the clock.
+// Slewing parameters.
 const (
-	clockSlewPerMille = 10          // at most 1 % towards the wall
-	clockStepMS       = 1000        // a difference to the wall above it is an alarm
-	clockSample       = time.Second // the wall is looked at no more often
+	clockSlewPerMille = 10          // maximum correction rate (1%)
+	clockStepMS       = 1000        // a larger difference from the wall clock logs a warning
+	clockSample       = time.Second // minimum interval between corrections
 )
 
-// Clock is the only time that the core, storage, retention and timestamps read:
-// max(wall, last stored time) at open, plus the time that has run since, slewed
-// towards the wall. It never goes back, whatever the wall does.
+// Clock is the time source for deadlines, retention and timestamps. It starts at the later of the wall clock
+// and the last stored time, advances monotonically, and slews toward the wall clock.
 type Clock struct {
 	log   *slog.Logger
 	start time.Time // carries the monotonic reading
-	base  int64     // milliseconds at start
+	base  int64     // Unix milliseconds at start
 
 	mu        sync.Mutex
-	sampled   time.Duration // since start
-	offset    int64         // milliseconds of slew so far
+	sampled   time.Duration // time of the last correction, relative to start
+	offset    int64         // accumulated correction in milliseconds
 	alarmed   bool
 	last      int64
-	suspended time.Duration // how much longer than the monotonic clock the boot-time clock had run, at the last sample
+	suspended time.Duration // system suspend time already accounted for
 }
 
 // New returns a clock that starts no earlier than lastTime, in Unix milliseconds.
@@ -36,7 +35,7 @@ func New(lastTime int64, log *slog.Logger) *Clock {
 	return &Clock{log: log, start: now, base: max(now.UnixMilli(), lastTime), suspended: Suspended()}
 }
 
-// Now returns milliseconds since the epoch.
+// Now returns the time in Unix milliseconds.
 func (c *Clock) Now() int64 {
 	wall := time.Now()
 	run := wall.Sub(c.start)
@@ -49,9 +48,7 @@ func (c *Clock) Now() int64 {
 	return c.last
 }
 
-// slewLocked moves the clock towards the wall by at most 1 % of the time since
-// the last sample. A machine that slept has really aged by that time: it counts
-// as run.
+// slewLocked corrects the clock by at most 1% of the elapsed time. System suspend time is added in full.
 func (c *Clock) slewLocked(wall time.Time, run time.Duration) {
 	if s := Suspended(); s > c.suspended+clockSample {
 		c.offset += (s - c.suspended).Milliseconds()
@@ -64,9 +61,9 @@ func (c *Clock) slewLocked(wall time.Time, run time.Duration) {
 	if off := diff > clockStepMS || diff < -clockStepMS; off != c.alarmed {
 		c.alarmed = off
 		if off {
-			c.log.Warn("wall clock stepped: following it at 1 %", "difference_ms", diff)
+			c.log.Warn("wall clock jumped; adjusting gradually", "difference_ms", diff)
 		} else {
-			c.log.Info("wall clock followed")
+			c.log.Info("clock resynchronized with wall clock")
 		}
 	}
 }

@@ -6,10 +6,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Suspended returns how long the machine has been suspended since it was
-// booted.
+// Suspended returns the total time the system has been suspended since boot.
 func Suspended() time.Duration {
-	// What passes between the two readings is missing in it: the longest is the truest.
+	// Time that passes between the two readings lowers the result, so the largest sample is the most
+	// accurate.
 	var longest time.Duration
 	for range 3 {
 		var boot, mono unix.Timespec

@@ -4,5 +4,5 @@ package clock
 
 import "time"
 
-// Suspended is 0, since it is not known here: a suspended machine's clock is slewed.
+// Suspended returns 0 because suspend time is unavailable on this platform. Clock catches up by slewing.
 func Suspended() time.Duration { return 0 }

@@ -10,27 +10,30 @@ import (
 // bodyVersion is the first byte of a stored shared body.
 const bodyVersion = 1
 
-// BodyRef is the reference of a record to a body: epoch (8), sequence (8) and
-// length of the body (4), big endian.
+// BodyRef locates a shared body: segment (8 bytes), sequence number (8) and length (4), all big-endian.
 type BodyRef [BodyRefBytes]byte
 
+// BodyRefBytes is the size of a BodyRef.
 const BodyRefBytes = 20
 
+// Segment returns the ID of the segment that holds the body.
 func (r *BodyRef) Segment() change.QID { return change.QID(binary.BigEndian.Uint64(r[:])) }
 
+// Seq returns the sequence number of the body.
 func (r *BodyRef) Seq() change.Seq { return change.Seq(binary.BigEndian.Uint64(r[8:])) }
 
 func (r *BodyRef) length() int { return int(binary.BigEndian.Uint32(r[16:])) }
 
+// Set sets the location of the body.
 func (r *BodyRef) Set(segment change.QID, s change.Seq) {
 	binary.BigEndian.PutUint64(r[:], uint64(segment))
 	binary.BigEndian.PutUint64(r[8:], uint64(s))
 }
 
-// Body returns the body in a stored value.
+// Body validates a stored value against r and returns the body it contains.
 func (r *BodyRef) Body(value []byte) ([]byte, error) {
 	if len(value) != 1+r.length() || value[0] != bodyVersion {
-		return nil, fmt.Errorf("body %d in epoch %d, of %d bytes: %w", r.Seq(), r.Segment(), len(value), change.ErrCorrupt)
+		return nil, fmt.Errorf("invalid body %d in segment %d (%d bytes): %w", r.Seq(), r.Segment(), len(value), change.ErrCorrupt)
 	}
 	return value[1:], nil
 }

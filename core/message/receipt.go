@@ -10,9 +10,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Receipt names one delivery of one message. It says itself what it names and
-// is authenticated, so that it is valid with or without a stored mark, after a
-// restart and on another node.
+// Receipt identifies one delivery of a message. It is self-contained and its text form is authenticated, so
+// it stays valid without a delivery record, after a restart, and on other nodes.
 type Receipt struct {
 	Queue    change.QID // Queue.ID: the first incarnation
 	Ref      change.Ref
@@ -33,7 +32,7 @@ const receiptBytes = 1 + 8 + 8 + 1 + 8 + 8 + 4 + 4 + 8
 // ReceiptHandleBytes is the length of the text form.
 const ReceiptHandleBytes = (receiptBytes*8 + 5) / 6
 
-// ReceiptKey is the node-wide secret of the MAC. In a cluster it is shared.
+// ReceiptKey is the MAC key for receipt handles. All nodes of a cluster share it.
 type ReceiptKey struct{ K0, K1 uint64 }
 
 // AppendHandle appends the text form of r: URL-safe base64 without padding.
@@ -51,8 +50,7 @@ func (k ReceiptKey) AppendHandle(dst []byte, r Receipt) []byte {
 	return base64.RawURLEncoding.AppendEncode(dst, b[:])
 }
 
-// ParseHandle reads the text form. Anything that this key did not make is
-// ErrBadReceipt.
+// ParseHandle decodes a handle. It returns ErrBadReceipt unless the handle was created with k.
 func (k ReceiptKey) ParseHandle(s string) (Receipt, error) {
 	var b [receiptBytes + 2]byte
 	if len(s) != ReceiptHandleBytes {
@@ -60,8 +58,7 @@ func (k ReceiptKey) ParseHandle(s string) (Receipt, error) {
 	}
 	var text [ReceiptHandleBytes]byte
 	copy(text[:], s)
-	// Strict: otherwise the unused low bits of the last sign would make several
-	// handles of one receipt.
+	// Without Strict, the unused bits of the last character would allow several handles per receipt.
 	n, err := base64.RawURLEncoding.Strict().Decode(b[:], text[:])
 	if err != nil || n != receiptBytes || b[0] != receiptVersion {
 		return Receipt{}, ErrBadReceipt

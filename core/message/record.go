@@ -9,23 +9,22 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// A message record is what is stored for a message, and what a window holds:
+// A message record has the same format in storage and in memory. Integers are big-endian, times are Unix
+// milliseconds, and strings have a uvarint length prefix. Sizes in bytes are in parentheses.
 //
 //	0  version
-//	1  flags: which of the optional fields are there
+//	1  flags that select the optional fields
 //	2  priority (4 bits), origin (4 bits)
-//	3  enqueue time, milliseconds, 6 bytes big endian
-//	9  message id, 16 bytes
-//	25 size, 4 bytes: what the message counts in the queue's bytes. It is not there,
-//	   and the length of the body, if no flag is set but recordExpires
-//	   recordExpires: expiry, milliseconds, 6 bytes
-//	   recordShared: reference to a shared body, see BodyRef
-//	   recordNames: group, dedup id, content type, traceparent, each with its length (uvarint)
-//	   recordTopic: topic, with its length (uvarint)
+//	3  enqueue time (6)
+//	9  message ID (16)
+//	25 CountedBytes (4); omitted, and equal to the body length, if no flag except recordExpires is set
+//	   recordExpires: expiry time (6)
+//	   recordShared: BodyRef
+//	   recordNames: group, deduplication ID, content type, traceparent
+//	   recordTopic: topic
 //	   recordDeadLetter: reason (1), first time (8), prior receives (uvarint), source
-//	   recordAttributes: their count (uvarint); each: kind (1), name, type, value
-//	   body: the rest; with recordShared, in memory, the stored form of the shared
-//	   body, or nothing
+//	   recordAttributes: count (uvarint), then kind (1), name, type and value of each
+//	   body; with recordShared it is absent, but in memory the stored shared body may follow
 const (
 	recordVersion     = 5 // 1 to 4 were never released
 	recordHeaderBytes = 25
@@ -43,7 +42,7 @@ const (
 	recordShared
 )
 
-// recordHeadBytes is where the fields that go by flags begin.
+// recordHeadBytes returns the offset of the optional fields.
 func recordHeadBytes(flags byte) int {
 	if flags&^recordExpires == 0 {
 		return recordHeaderBytes
@@ -51,7 +50,7 @@ func recordHeadBytes(flags byte) int {
 	return recordHeaderBytes + recordSizeBytes
 }
 
-// NewID returns a random (version 4) id.
+// NewID returns a random (version 4) UUID.
 func NewID() ID {
 	var id ID
 	binary.BigEndian.PutUint64(id[:8], rand.Uint64())
@@ -76,8 +75,7 @@ func (id ID) String() string {
 	return string(b)
 }
 
-// CountedBytes is what m counts in its queue's bytes: body, attribute names,
-// types and values.
+// CountedBytes returns the size that m adds to its queue: the body plus attribute names, types and values.
 func (m *Message) CountedBytes() int {
 	n := len(m.Body)
 	for i := range m.Attributes {
@@ -87,8 +85,7 @@ func (m *Message) CountedBytes() int {
 	return n
 }
 
-// SizeBytes is what QueueConfig.MaxMessageBytes bounds: CountedBytes without system
-// attributes.
+// SizeBytes returns the size checked against message size limits: CountedBytes without system attributes.
 func (m *Message) SizeBytes() int {
 	n := m.CountedBytes()
 	for i := range m.Attributes {
@@ -99,13 +96,13 @@ func (m *Message) SizeBytes() int {
 	return n
 }
 
-// MaxRecordBytes is at least the length of m's record.
+// MaxRecordBytes returns an upper bound on the length of m's record, given its CountedBytes.
 func (m *Message) MaxRecordBytes(counted int) int {
 	return recordHeaderBytes + recordSizeBytes + recordTimeBytes + counted + len(m.Group) + len(m.DedupID) + len(m.ContentType) +
 		len(m.TraceParent) + 5*4 + 5 + 16*len(m.Attributes) + len(m.Topic) + 3
 }
 
-// recordHead is what a record begins with.
+// recordHead holds the fixed-size fields of a record.
 type recordHead struct {
 	flags, priority       byte
 	origin                Origin
@@ -114,7 +111,7 @@ type recordHead struct {
 	counted               int
 }
 
-// flagIf is flag if there is something to keep.
+// flagIf returns flag if the field exists, and otherwise 0.
 func flagIf(exists bool, flag byte) byte {
 	if exists {
 		return flag
@@ -122,7 +119,7 @@ func flagIf(exists bool, flag byte) byte {
 	return 0
 }
 
-// append appends the head, whose flags say what follows it.
+// append appends the encoded header to b.
 func (h *recordHead) append(b []byte) []byte {
 	b = append(b, recordVersion, h.flags|flagIf(h.expiresAt != 0, recordExpires), h.priority<<4|byte(h.origin)&0xf)
 	b = appendTime(b, h.enqueuedAt)
@@ -166,8 +163,8 @@ func AppendRecord(b []byte, m *Message, id ID, counted int, enqueuedAt, expiresA
 	return append(b, m.Body...)
 }
 
-// SharedRecord is a record with room for a reference to its body, of that length.
-// The stored form of the body follows.
+// SharedRecord copies rec, replacing its body of the given length with a BodyRef for the caller to Set. The
+// stored form of the body follows the record.
 func SharedRecord(rec []byte, length int) []byte {
 	at, head := recordHeadBytes(rec[1]), len(rec)-length
 	b := make([]byte, 0, len(rec)+recordSizeBytes+BodyRefBytes+1)
@@ -184,8 +181,7 @@ func SharedRecord(rec []byte, length int) []byte {
 	return append(append(b, bodyVersion), rec[head:]...)
 }
 
-// RecordRef returns the reference of a record to a shared body, a view, or nil if
-// the record has the body itself.
+// RecordRef returns a pointer to the BodyRef within rec, or nil if the body is inline.
 func RecordRef(rec []byte) *BodyRef {
 	if rec[1]&recordShared == 0 {
 		return nil
@@ -197,14 +193,12 @@ func RecordRef(rec []byte) *BodyRef {
 	return (*BodyRef)(rec[at:])
 }
 
-// Reencode is the record of s in another queue: what changes are the enqueue
-// time, the expiry, the dedup id and the dead-letter fields. A reference to a shared
-// body goes over.
+// Reencode encodes s for a move to another queue. A shared body stays shared.
 func Reencode(s *Stored, counted int) []byte {
 	names := len(s.Group) + len(s.DedupID) + len(s.ContentType) + len(s.TraceParent)
 	h := recordHead{
 		priority: s.Priority, origin: s.Origin, enqueuedAt: s.EnqueuedAt, expiresAt: s.ExpiresAt, id: s.ID,
-		counted: counted, // not asked: it is what a record says of itself
+		counted: counted, // carried over from the original record
 		flags: flagIf(names > 0, recordNames) | flagIf(s.attributeCount > 0, recordAttributes) |
 			flagIf(s.DeadLetter.Reason != DeadLetterNone, recordDeadLetter) | flagIf(len(s.Topic) > 0, recordTopic) |
 			flagIf(s.ref != nil, recordShared),
@@ -242,7 +236,7 @@ func Reencode(s *Stored, counted int) []byte {
 	return append(b, body...)
 }
 
-// MaxTime is in the year 10889. What is later is never.
+// MaxTime is the latest time a record can hold, in the year 10889. Later times are clamped to it.
 const MaxTime = 1<<(8*recordTimeBytes) - 1
 
 func appendTime(b []byte, ms int64) []byte {
@@ -254,10 +248,10 @@ func recordTime(b []byte) int64 {
 	return int64(binary.BigEndian.Uint16(b))<<32 | int64(binary.BigEndian.Uint32(b[2:]))
 }
 
-// EnqueuedAt, ExpiresAt and CountedBytes read fixed fields of a
-// record that Decode accepted or this process made.
+// EnqueuedAt returns the enqueue time of a record that has passed CheckRecord.
 func EnqueuedAt(rec []byte) int64 { return recordTime(rec[3:]) }
 
+// CountedBytes returns the Message.CountedBytes of a valid record.
 func CountedBytes(rec []byte) int64 {
 	switch rec[1] {
 	case 0:
@@ -268,7 +262,7 @@ func CountedBytes(rec []byte) int64 {
 	return int64(binary.BigEndian.Uint32(rec[recordHeaderBytes:]))
 }
 
-// ExpiresAt is 0 for a message that does not expire by itself.
+// ExpiresAt returns the expiry time of a valid record, or 0 if the message has no TTL.
 func ExpiresAt(rec []byte) int64 {
 	if rec[1]&recordExpires == 0 {
 		return 0
@@ -276,7 +270,7 @@ func ExpiresAt(rec []byte) int64 {
 	return recordTime(rec[recordHeadBytes(rec[1]):])
 }
 
-// CheckRecord tells whether the fixed part of a stored record can be read.
+// CheckRecord validates the version and fixed-size fields of a record.
 func CheckRecord(rec []byte) error {
 	least := recordHeaderBytes
 	if len(rec) >= least {
@@ -289,10 +283,10 @@ func CheckRecord(rec []byte) error {
 		}
 	}
 	if len(rec) < least {
-		return fmt.Errorf("message record of %d bytes: %w", len(rec), change.ErrCorrupt)
+		return fmt.Errorf("truncated message record (%d bytes): %w", len(rec), change.ErrCorrupt)
 	}
 	if rec[0] != recordVersion {
-		return fmt.Errorf("message record version %d: %w", rec[0], change.ErrCorrupt)
+		return fmt.Errorf("unknown message record version %d: %w", rec[0], change.ErrCorrupt)
 	}
 	return nil
 }
@@ -305,7 +299,7 @@ func RecordID(rec []byte) ID {
 	return ID(rec[9:recordHeaderBytes])
 }
 
-// Decode fills s with views into rec.
+// Decode decodes rec into s, preserving s.Seq. The slices in s alias rec.
 func Decode(rec []byte, s *Stored) error {
 	if err := CheckRecord(rec); err != nil {
 		return err
@@ -363,8 +357,7 @@ func Decode(rec []byte, s *Stored) error {
 	return nil
 }
 
-// Attributes calls visit with each attribute in order until it returns false.
-// Attribute.Value is a view that must not be written to.
+// Attributes calls visit with each attribute in order until it returns false. Values must not be modified.
 func (s *Stored) Attributes(visit func(a Attribute) bool) {
 	r := change.Reader{Rest: s.attributes}
 	for range s.attributeCount {
@@ -375,5 +368,5 @@ func (s *Stored) Attributes(visit func(a Attribute) bool) {
 	}
 }
 
-// AttributeCount returns how many attributes there are.
+// AttributeCount returns the number of attributes.
 func (s *Stored) AttributeCount() int { return s.attributeCount }

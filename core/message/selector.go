@@ -7,31 +7,29 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// SelectorEnv shows a message to selectors:
+// SelectorEnv resolves selector identifiers for one message:
 //
-//   - JMSPriority, JMSTimestamp (when it was sent, milliseconds), JMSMessageID,
-//     JMSXGroupID, and priority and content-type as STOMP calls them;
-//   - JMSCorrelationID, JMSType and JMSDeliveryMode are the attributes of those
-//     names, or the STOMP headers correlation-id, type and persistent;
-//   - any other name is that of an attribute: a number if its type is SQS's Number,
-//     unknown if it is Binary, else a string. Of several with one name the first
-//     counts.
+//   - JMSPriority, JMSTimestamp, JMSMessageID, JMSXGroupID, priority and content-type are message fields.
+//   - JMSCorrelationID, JMSType and JMSDeliveryMode use the attribute of that name, falling back to the STOMP
+//     headers correlation-id, type and persistent.
+//   - Any other identifier is the first attribute of that name: a number for the SQS type Number, unknown for
+//     Binary, and a string otherwise.
 //
-// What is shown never changes while a message is in its queue. A subject is used
-// by one goroutine at a time.
+// These values never change while a message is in its queue. A SelectorEnv is not safe for concurrent use.
 type SelectorEnv struct {
 	s   Stored
 	id  []byte
 	get func(name string) (selector.Value, bool)
 }
 
+// NewSelectorEnv returns an environment with no message loaded.
 func NewSelectorEnv() *SelectorEnv {
 	x := &SelectorEnv{id: make([]byte, 0, 36)}
 	x.get = x.Value
 	return x
 }
 
-// MatchRecord tells whether the message of a record is selected.
+// MatchRecord reports whether sel matches the message in rec. It does not retain rec.
 func (x *SelectorEnv) MatchRecord(sel *selector.Selector, rec []byte) (bool, error) {
 	if err := x.Load(rec); err != nil {
 		return false, err
@@ -41,15 +39,16 @@ func (x *SelectorEnv) MatchRecord(sel *selector.Selector, rec []byte) (bool, err
 	return ok, nil
 }
 
-// Load has x show the message of a record, which is kept.
+// Load makes rec the current message and retains it until Reset.
 func (x *SelectorEnv) Load(rec []byte) error { return Decode(rec, &x.s) }
 
 // Reset drops the reference to the loaded record.
 func (x *SelectorEnv) Reset() { x.s = Stored{} }
 
-// Match tells whether a selector selects what is shown.
+// Match reports whether sel matches the current message.
 func (x *SelectorEnv) Match(sel *selector.Selector) bool { return sel.Match(x.get) }
 
+// Value returns the value of an identifier and whether it is defined.
 func (x *SelectorEnv) Value(name string) (selector.Value, bool) {
 	switch name {
 	case "JMSPriority":
@@ -80,7 +79,7 @@ func (x *SelectorEnv) Value(name string) (selector.Value, bool) {
 	return selector.Value{}, false
 }
 
-// deliveryMode is PERSISTENT unless the sender has said otherwise.
+// deliveryMode returns JMSDeliveryMode, which defaults to PERSISTENT.
 func (x *SelectorEnv) deliveryMode() selector.Value {
 	if v, ok := x.attribute("JMSDeliveryMode"); ok {
 		return v
@@ -102,8 +101,7 @@ func (x *SelectorEnv) attribute(name string) (selector.Value, bool) {
 	return selector.Bytes(b), true
 }
 
-// find returns the value and type of the first attribute of a name that the
-// sender has set.
+// find returns the value and type of the first non-system attribute with the given name.
 func (x *SelectorEnv) find(name string) (value, typ []byte, ok bool) {
 	r := change.Reader{Rest: x.s.attributes}
 	for range x.s.attributeCount {
@@ -116,7 +114,7 @@ func (x *SelectorEnv) find(name string) (value, typ []byte, ok bool) {
 	return nil, nil, false
 }
 
-// Selected tells whether a selector selects m.
+// Selected reports whether sel matches the message.
 func (m *Stored) Selected(sel *selector.Selector) bool {
 	x := NewSelectorEnv()
 	x.s = *m
