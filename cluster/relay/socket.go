@@ -1,0 +1,118 @@
+package relay
+
+import (
+	"net"
+	"sync"
+)
+
+// Socket keeps a listening socket bound while its user changes: a frontend on the primary, or a [Forwarder] on
+// a standby. Connections that arrive between users wait in the accept queue.
+type Socket struct {
+	ln       net.Listener
+	accepted chan acceptResult
+	closed   chan struct{}
+	once     sync.Once
+	done     chan struct{} // closed when the accept loop has exited
+}
+
+type acceptResult struct {
+	conn net.Conn
+	err  error
+}
+
+// NewSocket takes ownership of ln.
+func NewSocket(ln net.Listener) *Socket {
+	s := &Socket{ln: ln, accepted: make(chan acceptResult), closed: make(chan struct{}), done: make(chan struct{})}
+	go s.accept()
+	return s
+}
+
+// accept passes on errors as well as connections: the socket's user decides which errors are temporary.
+func (s *Socket) accept() {
+	defer close(s.done)
+	for {
+		c, err := s.ln.Accept()
+		select {
+		case s.accepted <- acceptResult{c, err}:
+		case <-s.closed:
+			if c != nil {
+				_ = c.Close()
+			}
+			return
+		}
+	}
+}
+
+// Close unbinds the socket and unblocks Accept on its listeners. It may be called more than once.
+func (s *Socket) Close() {
+	s.once.Do(func() {
+		close(s.closed)
+		_ = s.ln.Close()
+		<-s.done
+	})
+}
+
+// Listener returns a listener for the socket's connections, merged with those of extra unless it is nil.
+// Closing the listener closes extra but leaves the socket bound.
+func (s *Socket) Listener(extra net.Listener) net.Listener {
+	l := &socketListener{socket: s, extra: extra, merged: make(chan net.Conn), closed: make(chan struct{})}
+	if extra != nil {
+		l.merging.Go(l.merge)
+	}
+	return l
+}
+
+type socketListener struct {
+	socket  *Socket
+	extra   net.Listener
+	merged  chan net.Conn
+	closed  chan struct{}
+	once    sync.Once
+	merging sync.WaitGroup
+}
+
+// merge passes connections from the extra listener to Accept until that listener is closed.
+func (l *socketListener) merge() {
+	for {
+		c, err := l.extra.Accept()
+		if err != nil {
+			return
+		}
+		select {
+		case l.merged <- c:
+		case <-l.closed:
+			_ = c.Close()
+		}
+	}
+}
+
+func (l *socketListener) Accept() (net.Conn, error) {
+	select {
+	case <-l.closed: // leave pending connections to the socket's next user
+		return nil, net.ErrClosed
+	default:
+	}
+	select {
+	case a := <-l.socket.accepted:
+		return a.conn, a.err
+	case c := <-l.merged:
+		return c, nil
+	case <-l.closed:
+	case <-l.socket.closed:
+	}
+	return nil, net.ErrClosed
+}
+
+func (l *socketListener) Close() error {
+	var err error
+	l.once.Do(func() {
+		close(l.closed)
+		if l.extra != nil {
+			err = l.extra.Close()
+		}
+		l.merging.Wait()
+	})
+	return err
+}
+
+func (l *socketListener) Addr() net.Addr { return l.socket.ln.Addr() }

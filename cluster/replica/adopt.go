@@ -1,0 +1,40 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+
+	"github.com/leasemq/broker/cluster/peers"
+)
+
+// Adopt initializes dir, which must be empty or absent, with a standalone broker's data. write must create a
+// replicated store at the path it is given. The node serves no clients until [Replica.Reseed] has started the
+// log from that store.
+func Adopt(dir string, write func(path string) error) error {
+	if entries, err := os.ReadDir(dir); len(entries) > 0 || err != nil && !errors.Is(err, os.ErrNotExist) {
+		return errors.Join(err, fmt.Errorf("%s is not an empty directory", dir))
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	store := storePath(dir)
+	if err := write(store + stagingSuffix); err != nil {
+		return errors.Join(err, os.RemoveAll(store+stagingSuffix))
+	}
+	return peers.Replace(store, store+stagingSuffix)
+}
+
+// adoptedError reports that a node holds adopted data, from which the log must start.
+type adoptedError struct{ node string }
+
+func (e adoptedError) Error() string {
+	return fmt.Sprintf("waiting for 'broker cluster reseed --confirm %s' on node %[1]s, which has data adopted from a standalone broker", e.node)
+}
+
+// awaitAdoption waits until the log has been seeded from the data that node adopted.
+func (r *Replica) awaitAdoption(ctx context.Context, node string) error {
+	r.logger.Info("reseed required", "reason", adoptedError{node})
+	return r.awaitReseed(ctx, adoptedError{node})
+}

@@ -1,0 +1,80 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/core/change"
+)
+
+// awaitBootstrap prevents an empty node from starting a new history while a peer still has data: an empty log
+// may be used only after every broker has confirmed that its store is empty. The error wraps
+// cluster.ErrDiverged if a peer has data, and cluster.ErrGeneration if this node needs a snapshot.
+func (r *Replica) awaitBootstrap(ctx context.Context) error {
+	if at := r.store().Applied(); at.Generation > 0 {
+		return nil
+	} else if at != (change.LogPosition{}) {
+		return r.awaitAdoption(ctx, r.opts.Node)
+	}
+	if generation := r.meta.get().Generation; generation > 1 {
+		// A reseeded log continues from an existing store, even if it has no records yet.
+		return fmt.Errorf("the store is empty, but the log is at generation %d: %w", generation, cluster.ErrGeneration)
+	}
+	defer r.activity.Store("")
+	for logged := ""; ; {
+		pending, err := r.checkBootstrap(ctx)
+		if adopted := (adoptedError{}); errors.As(err, &adopted) {
+			if err := r.awaitAdoption(ctx, adopted.node); err != nil {
+				return err
+			}
+			return r.awaitBootstrap(ctx)
+		}
+		if pending == "" {
+			return err
+		}
+		if pending != logged {
+			r.logger.Info("log may be empty; waiting for brokers that may have data", "nodes", pending, "error", err)
+			r.activity.Store("the log may be empty: waiting for " + pending + " to report any existing data")
+			logged = pending
+		}
+		if !sleep(ctx, retryInterval) {
+			return ctx.Err()
+		}
+	}
+}
+
+// checkBootstrap polls the peers and the log once. pending names those that have not responded. If it is
+// empty, the result is final: this node may follow the log unless err is set.
+func (r *Replica) checkBootstrap(ctx context.Context) (pending string, err error) {
+	all, err := r.peers.Load().All(ctx)
+	// Query the log after the brokers, so that it includes every record they reported as applied.
+	info, logErr := r.log.current.Load().Info(ctx)
+	if logErr == nil && info.Last > 0 {
+		return "", nil
+	}
+	absent := r.members.brokers()
+	for _, s := range all {
+		switch {
+		case s.Generation > r.meta.get().Generation:
+			return "", fmt.Errorf("node %s is at log generation %d: %w", s.Node, s.Generation, cluster.ErrGeneration)
+		case s.HasState() && s.Generation == 0:
+			return "", adoptedError{s.Node}
+		case s.HasState() && logErr == nil:
+			return "", fmt.Errorf("the log is empty, but node %s has applied generation %d up to record %d: %w",
+				s.Node, s.Generation, s.Applied, cluster.ErrDiverged)
+		case s.Opened():
+			absent = slices.DeleteFunc(absent, func(name string) bool { return name == s.Node })
+		}
+	}
+	if logErr != nil {
+		absent = append(absent, "the log")
+	}
+	if len(absent) == 0 {
+		return "", nil
+	}
+	return strings.Join(absent, ", "), errors.Join(err, logErr)
+}

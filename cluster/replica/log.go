@@ -1,0 +1,207 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/nats-io/nats.go"
+
+	"github.com/leasemq/broker/cluster/identity"
+	"github.com/leasemq/broker/cluster/jetstream"
+)
+
+const (
+	generationPollInterval = 2 * time.Second // how often a halted node or a witness checks for a reseed
+	stepDownTimeout        = time.Second
+	stepDownPollInterval   = 20 * time.Millisecond
+)
+
+// logClient owns the NATS connections, the embedded log server and the open generation of the log.
+// Except for updateRoutes and status, its methods are called only by [Replica.Run]'s goroutine.
+type logClient struct {
+	opts    *Options
+	meta    *metadataFile
+	conn    *nats.Conn
+	system  *nats.Conn                       // system account; may be nil
+	server  atomic.Pointer[jetstream.Server] // nil until started, and with an external log
+	routes  []string                         // last given to server; owned by updateRoutes once server is set
+	current atomic.Pointer[jetstream.Log]    // nil until opened
+}
+
+// startServer starts the embedded server and connects to it. The log members must be known.
+func (l *logClient) startServer(id *identity.Identity) error {
+	l.routes = l.meta.get().routes()
+	o := jetstream.ServerOptions{
+		Name: l.opts.Node, Cluster: l.opts.Cluster, Dir: filepath.Join(l.opts.Dir, logDir), Listen: l.opts.LogAddr.String(),
+		Routes: l.routes, Secret: id.Password(), MaxBytes: l.opts.LogSize, Logger: l.opts.Logger,
+	}
+	if l.opts.Secret != nil {
+		o.TLS = id.Peers()
+	}
+	server, err := jetstream.StartServer(o)
+	if err != nil {
+		return err
+	}
+	l.server.Store(server)
+	if l.conn, err = server.Connect(); err == nil {
+		l.system, err = server.System()
+	}
+	return err
+}
+
+// connectExternal connects to the configured NATS cluster, retrying until ctx is canceled.
+func (l *logClient) connectExternal(ctx context.Context) (err error) {
+	connect := func(user NATSUser) (*nats.Conn, error) {
+		for first := true; ; first = false {
+			c, err := jetstream.Connect(l.opts.NATS, nats.Name("leasemq "+l.opts.Node), nats.UserInfo(user.Name, user.Password))
+			if err == nil {
+				return c, nil
+			}
+			if first {
+				l.opts.Logger.Warn("connecting to NATS failed; retrying", "error", err)
+			}
+			if !sleep(ctx, retryInterval) {
+				return nil, ctx.Err()
+			}
+		}
+	}
+	if l.conn, err = connect(l.opts.NATSUser); err == nil && l.opts.NATSSystemUser.Name != "" {
+		l.system, err = connect(l.opts.NATSSystemUser)
+	}
+	return err
+}
+
+// updateRoutes passes changed peer addresses to the embedded server. Calls must not overlap.
+func (l *logClient) updateRoutes() {
+	server, routes := l.server.Load(), l.meta.get().routes()
+	if server == nil || slices.Equal(routes, l.routes) {
+		return
+	}
+	if err := server.SetRoutes(routes); err != nil {
+		l.opts.Logger.Error("updating log server routes failed", "error", err)
+	}
+	l.routes = routes
+}
+
+// newestGeneration returns the highest generation known to the log servers or to this node.
+func (l *logClient) newestGeneration(ctx context.Context) (uint32, error) {
+	found, err := jetstream.Generations(ctx, l.conn, l.opts.Cluster)
+	return slices.Max(append(found, l.meta.get().Generation)), err
+}
+
+// superseded reports whether the servers are known to have a newer generation than this node.
+func (l *logClient) superseded(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, generationPollInterval)
+	defer cancel()
+	newest, err := l.newestGeneration(ctx)
+	return err == nil && newest > l.meta.get().Generation
+}
+
+// open replaces the current log with the newest generation. If storeGeneration is newer still, open creates
+// that generation: a reseed advances the store before the log.
+func (l *logClient) open(ctx context.Context, storeGeneration uint32) error {
+	newest, err := l.newestGeneration(ctx)
+	if err != nil {
+		return fmt.Errorf("open log: %w", err)
+	}
+	o := jetstream.Options{
+		Conn: l.conn, System: l.system, Server: l.server.Load(), Name: l.opts.Cluster,
+		Generation: max(newest, storeGeneration), Begins: storeGeneration > newest, MaxBytes: l.opts.LogSize,
+		AllowUnsynced: l.opts.AllowUnsyncedLog, AckTimeout: l.opts.Lease, Logger: l.opts.Logger,
+	}
+	for _, member := range l.meta.get().Log {
+		if member.Witness && o.Server != nil {
+			o.Prefer = member.Node
+		}
+	}
+	log, err := jetstream.Open(ctx, o)
+	if err != nil {
+		return fmt.Errorf("open log: %w", err)
+	}
+	if o.Generation > l.meta.get().Generation {
+		if err := l.meta.update(func(md *metadata) { md.Generation = o.Generation }); err != nil {
+			return errors.Join(err, log.Close())
+		}
+	}
+	previous := l.current.Swap(log)
+	l.opts.Logger.Info("log is open", "generation", o.Generation, "durability", log.Durability().String())
+	if previous != nil {
+		return previous.Close()
+	}
+	return nil
+}
+
+// status queries the log servers. Fields that cannot be determined are left zero.
+func (l *logClient) status(ctx context.Context) LogStatus {
+	log := l.current.Load()
+	if log == nil {
+		return LogStatus{Durability: jetstream.Unverified.String()}
+	}
+	s, err := log.State(ctx)
+	durability := log.Durability().String()
+	if err != nil {
+		l.opts.Logger.Debug("log status query failed", "error", err)
+		return LogStatus{Durability: durability}
+	}
+	return LogStatus{Leader: s.Leader, Durability: durability, First: s.First, Last: s.Last, Bytes: s.Bytes, MaxBytes: s.MaxBytes}
+}
+
+// checkDiskSpace warns if the log could outgrow the disk.
+func (l *logClient) checkDiskSpace() {
+	var used int64
+	_ = filepath.WalkDir(filepath.Join(l.opts.Dir, logDir), func(_ string, d fs.DirEntry, err error) error {
+		if err == nil && d.Type().IsRegular() {
+			if info, err := d.Info(); err == nil {
+				used += info.Size()
+			}
+		}
+		return nil // the directory may not exist yet
+	})
+	usage, err := vfs.Default.GetDiskUsage(l.opts.Dir)
+	if limit := jetstream.DiskBytes(l.opts.LogSize); err == nil && uint64(max(limit-used, 0)) > usage.AvailBytes {
+		l.opts.Logger.Warn("not enough disk space for a full log; lower cluster.log_size or free space",
+			"log_bytes_max", limit, "log_bytes", used, "free_bytes", usage.AvailBytes)
+	}
+}
+
+// stepDown waits briefly for log leadership to leave this node, after calling request to ask the primary to
+// move it. If the log leader simply stopped, the election could cost the primary its lease.
+func (l *logClient) stepDown(request func()) {
+	ctx, cancel := context.WithTimeout(context.Background(), stepDownTimeout)
+	defer cancel()
+	for first := true; ; first = false {
+		leader, err := l.current.Load().Leader(ctx)
+		switch {
+		case err != nil:
+			l.opts.Logger.Info("could not confirm log leadership transfer before stopping", "error", err)
+			return
+		case leader != l.opts.Node:
+			return
+		case first:
+			request()
+		}
+		sleep(ctx, stepDownPollInterval)
+	}
+}
+
+func (l *logClient) close() (err error) {
+	if log := l.current.Load(); log != nil {
+		err = log.Close()
+	}
+	for _, c := range []*nats.Conn{l.conn, l.system} {
+		if c != nil {
+			c.Close()
+		}
+	}
+	if server := l.server.Load(); server != nil {
+		server.Close()
+	}
+	return err
+}

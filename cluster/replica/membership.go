@@ -1,0 +1,220 @@
+package replica
+
+import (
+	"cmp"
+	"context"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/gossip"
+	"github.com/leasemq/broker/cluster/identity"
+	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/cluster/relay"
+)
+
+const (
+	logMemberCount = 3        // number of nodes that store the log
+	roleBroker     = "broker" // gossip role of nodes that store queues
+)
+
+// membership tracks which nodes exist, their addresses, and which one is the primary.
+type membership struct {
+	opts    *Options
+	gossip  *gossip.Gossip
+	meta    *metadataFile
+	holder  atomic.Pointer[leaseHolder]
+	leading atomic.Uint32 // epoch in which this node is the primary, or 0
+	changed chan struct{} // wakes watch; capacity 1
+}
+
+// leaseHolder is the primary of an epoch according to the log.
+type leaseHolder struct {
+	generation, epoch uint32
+	node              string // empty if the lease is vacant or its holder unknown
+}
+
+func startMembership(o *Options, id *identity.Identity, meta *metadataFile, relayAddr netip.AddrPort) (*membership, error) {
+	self := gossip.Node{Name: o.Node, Version: o.Version, Clients: map[string]string{}}
+	for name, addr := range o.Addrs {
+		if a, err := netip.ParseAddrPort(addr); err == nil {
+			self.Clients[name] = o.advertised(a).String()
+		}
+	}
+	if !o.Witness {
+		self.Relay, self.Roles = o.advertised(relayAddr).String(), append(self.Roles, roleBroker)
+	}
+	if o.NATS == "" {
+		self.Route, self.Roles = o.advertised(o.LogAddr).String(), append(self.Roles, gossip.RoleLog)
+	}
+	options := gossip.Options{ID: meta.get().ID, Cluster: o.Cluster, Bind: o.GossipAddr, Seeds: o.Join, Logger: o.Logger, Node: self}
+	if o.Secret != nil {
+		options.Keys = [][]byte{id.GossipKey()}
+	}
+	if o.Advertise != "" {
+		options.Advertise = o.advertised(o.GossipAddr)
+	}
+	g, err := gossip.Start(options)
+	return &membership{opts: o, gossip: g, meta: meta, changed: make(chan struct{}, 1)}, err
+}
+
+func isBroker(m gossip.Member) bool { return slices.Contains(m.Node.Roles, roleBroker) }
+
+// bootstrap waits for all log members to appear and records them. It only has an effect on the first start.
+func (m *membership) bootstrap(ctx context.Context) error {
+	if len(m.meta.get().Log) > 0 {
+		return nil
+	}
+	m.opts.Logger.Info("waiting for the initial cluster members", "nodes", logMemberCount, "join", strings.Join(m.opts.Join, ", "))
+	found, err := m.gossip.Bootstrap(ctx, logMemberCount)
+	if err != nil {
+		return err
+	}
+	var list []logMember
+	for _, peer := range found {
+		list = append(list, logMember{Node: peer.Node.Name, Route: peer.Node.Route, Witness: !isBroker(peer)})
+	}
+	slices.SortFunc(list, func(a, b logMember) int { return cmp.Compare(a.Node, b.Node) })
+	return m.meta.update(func(md *metadata) { md.Log = list })
+}
+
+// watch calls onChange initially and whenever gossip or the primary changes, until ctx is canceled.
+func (m *membership) watch(ctx context.Context, onChange func()) {
+	for ctx.Err() == nil {
+		members, changed := m.gossip.Watch()
+		m.saveRoutes(members)
+		onChange()
+		select {
+		case <-changed:
+		case <-m.changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// notify wakes watch.
+func (m *membership) notify() {
+	select {
+	case m.changed <- struct{}{}:
+	default:
+	}
+}
+
+// saveRoutes records the addresses of log members that have moved.
+func (m *membership) saveRoutes(members []gossip.Member) {
+	list, changed := slices.Clone(m.meta.get().Log), false
+	for i := range list {
+		for _, peer := range members {
+			if n := peer.Node; peer.State == gossip.Alive && n.Name == list[i].Node && n.Route != "" && n.Route != list[i].Route {
+				list[i].Route, changed = n.Route, true
+			}
+		}
+	}
+	if changed {
+		if err := m.meta.update(func(md *metadata) { md.Log = list }); err != nil {
+			m.opts.Logger.Error("saving peer addresses failed", "error", err)
+		}
+	}
+}
+
+// setLeading announces that this node is the primary in an epoch; 0 withdraws the claim.
+func (m *membership) setLeading(epoch uint32) {
+	m.leading.Store(epoch)
+	if err := m.gossip.Update(func(n *gossip.Node) { n.Leads = epoch }); err != nil {
+		m.opts.Logger.Warn("announcing the role change failed", "error", err)
+	}
+}
+
+// observeEpoch records an epoch read from the log.
+func (m *membership) observeEpoch(epoch uint32, e cluster.Epoch) {
+	h := &leaseHolder{generation: m.meta.get().Generation, epoch: epoch}
+	if !e.Vacant {
+		h.node = e.Node
+	}
+	m.holder.Store(h)
+	m.notify()
+}
+
+// leaseHolder returns the last observed holder, ignoring one from an earlier log generation.
+func (m *membership) leaseHolder() leaseHolder {
+	if h := m.holder.Load(); h != nil && h.generation == m.meta.get().Generation {
+		return *h
+	}
+	return leaseHolder{}
+}
+
+// primary returns the node to relay clients to: the lease holder according to the log, or a live node that
+// claims a later epoch by gossip. Just after startup, gossip is the only source.
+func (m *membership) primary() (p relay.Primary) {
+	members, _ := m.gossip.Watch()
+	holder := m.leaseHolder()
+	for _, peer := range members {
+		switch n := peer.Node; {
+		case n.Relay == "":
+		case holder.epoch > 0 && n.Leads <= holder.epoch:
+			if n.Name == holder.node {
+				p = relay.Primary{Node: n.Name, Address: n.Relay, Epoch: holder.epoch}
+			}
+		case peer.State == gossip.Alive && n.Leads > p.Epoch:
+			p = relay.Primary{Node: n.Name, Address: n.Relay, Epoch: n.Leads}
+		}
+	}
+	return p
+}
+
+// alive returns the names of the nodes that gossip considers alive.
+func (m *membership) alive() (names []string) {
+	members, _ := m.gossip.Watch()
+	for _, peer := range members {
+		if peer.State == gossip.Alive {
+			names = append(names, peer.Node.Name)
+		}
+	}
+	return names
+}
+
+// brokers returns the sorted names of all known brokers, reachable or not.
+func (m *membership) brokers() (names []string) {
+	for _, l := range m.meta.get().Log {
+		if !l.Witness {
+			names = append(names, l.Node)
+		}
+	}
+	members, _ := m.gossip.Watch()
+	for _, peer := range members {
+		if peer.State != gossip.Left && isBroker(peer) {
+			names = append(names, peer.Node.Name)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// fallbackStatuses returns, for each known node, the status to show if it does not respond. A node that has
+// left is included only if it is a log member.
+func (m *membership) fallbackStatuses() map[string]NodeStatus {
+	role := func(witness bool) string {
+		if witness {
+			return string(peers.RoleWitness)
+		}
+		return string(peers.RoleStandby)
+	}
+	byName := map[string]NodeStatus{}
+	for _, l := range m.meta.get().Log {
+		byName[l.Node] = NodeStatus{Node: l.Node, Role: role(l.Witness), Warning: "unreachable"}
+	}
+	members, _ := m.gossip.Watch()
+	for _, peer := range members {
+		n := peer.Node
+		s := NodeStatus{Node: n.Name, Role: role(!isBroker(peer)), Version: n.Version, Addresses: n.Clients, Warning: "not responding"}
+		if peer.State == gossip.Dead {
+			s.Warning = "unreachable"
+		}
+		if peer.State != gossip.Left {
+			byName[n.Name] = s
+		}
+	}
+	return byName
+}

@@ -1,0 +1,98 @@
+package replica
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"net/netip"
+	"time"
+
+	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/relay"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
+)
+
+// Options configures a [Replica]. Most fields correspond to the cluster settings of the same name.
+type Options struct {
+	Cluster, Node string
+	Version       string // broker version, reported to peers
+	Witness       bool   // store the log but no queues
+	Dir           string // data directory, locked by the caller
+	Secret        []byte // shared cluster secret; nil is only safe on loopback
+
+	GossipAddr, LogAddr, RelayAddr netip.AddrPort
+	Advertise                      string   // IP address announced to peers; empty means the bound address
+	Join                           []string // gossip addresses of seed nodes
+
+	NATS                     string // URLs of an external NATS cluster; empty embeds a log server
+	NATSUser, NATSSystemUser NATSUser
+	AllowUnsyncedLog         bool
+	LogSize                  int64  // bytes
+	Sync                     string // "quorum", "any", "all" or "async"
+	Lease, TrimAfter         time.Duration
+
+	Addrs   map[string]string        // client and admin addresses to announce, by listener name
+	Sockets map[string]*relay.Socket // client sockets to relay while a standby, by listener name
+	Host    Host
+	Storage Storage
+	Logger  *slog.Logger
+}
+
+// NATSUser holds credentials for an external NATS cluster. The zero value means no credentials.
+type NATSUser struct{ Name, Password string }
+
+// Host is the node that a replica runs in.
+type Host interface {
+	// OpenTerm opens the queue engine after a promotion. The options specify how it commits.
+	OpenTerm(context.Context, core.Options) (Term, error)
+	// ServeAdmin serves admin requests relayed by standbys until the context is canceled.
+	ServeAdmin(context.Context, net.Listener) error
+	// Shutdown marks the node as not ready, closes the client sockets and cancels the context passed to
+	// [Replica.Run]. It does not wait for the node to stop and may be called more than once.
+	Shutdown()
+}
+
+// Term is the host's engine and frontends during one period as the primary.
+type Term interface {
+	// Start begins serving. relayed returns the connections that standbys forward for a listener.
+	Start(relayed func(listener string) (net.Listener, error)) error
+	// Wait blocks until the term fails. It returns nil if the context is canceled first.
+	Wait(context.Context) error
+	// Stop ends the term, sending pending responses first if graceful. It returns cause joined with any new error.
+	Stop(cause error, graceful bool) error
+}
+
+// Storage manages the node's store, which is closed and reopened when a snapshot replaces it.
+type Storage interface {
+	OpenReplicated(dir string) error
+	// Current returns the open store, or nil.
+	Current() Store
+	Close() error
+	// DiskFull reports whether the disk is nearly full.
+	DiskFull() bool
+	// SetLogFull blocks producers with the given error; nil unblocks them.
+	SetLogFull(error)
+}
+
+// Store holds the replicated state.
+type Store interface {
+	cluster.Store
+	// Durable returns the last position that has been synced to disk.
+	Durable() change.LogPosition
+	// DigestAt hashes the state at a log sequence number, waiting up to wait for it to be applied.
+	DigestAt(ctx context.Context, seq uint64, wait time.Duration) (change.LogPosition, [32]byte, error)
+	// Failed is closed when the store fails permanently; Err then returns the cause.
+	Failed() <-chan struct{}
+	Err() error
+}
+
+func (o *Options) async() bool { return o.Sync == "async" }
+
+// advertised returns the address at which peers reach a socket bound to a.
+func (o *Options) advertised(a netip.AddrPort) netip.AddrPort {
+	if ip, err := netip.ParseAddr(o.Advertise); err == nil {
+		return netip.AddrPortFrom(ip, a.Port())
+	}
+	return a
+}

@@ -1,0 +1,107 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/cluster/relay"
+	"github.com/leasemq/broker/core"
+)
+
+// commitDelay is how long a log record may wait to be batched with later changes. Each record costs three
+// fsyncs and wakes about twenty threads across three nodes.
+const commitDelay = 3 * time.Millisecond
+
+// lead serves one term as the primary. nodeCtx is canceled on shutdown; ctx also when the lease ends.
+func (r *Replica) lead(nodeCtx, ctx context.Context, lease *cluster.Lease) error {
+	r.relay.stop()
+	err := r.serveTerm(ctx, lease)
+	if nodeCtx.Err() == nil {
+		r.relay.start()
+	}
+	if errors.Is(err, core.ErrNotPrimary) {
+		return nil // the member already knows that the lease has ended
+	}
+	return err
+}
+
+func (r *Replica) serveTerm(ctx context.Context, lease *cluster.Lease) error {
+	receiver, err := relay.NewReceiver(relay.ReceiverOptions{TLS: r.id.Server(), Logger: r.logger})
+	if err != nil {
+		return err
+	}
+	term, err := r.opts.Host.OpenTerm(ctx, core.Options{
+		Committer: lease, Boot: lease.Boot(), LeaseValid: lease.Valid, AsyncCommit: r.opts.async(), CommitDelay: commitDelay,
+	})
+	if err != nil {
+		return ignoreCanceled(ctx, err)
+	}
+	// Relayed connections stay open until the term has drained.
+	relayCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
+	var receiving sync.WaitGroup
+	defer receiving.Wait()
+	defer stop()
+	receiving.Go(func() {
+		if err := receiver.Serve(relayCtx, r.relay.inbound.Listener(nil)); err != nil {
+			r.logger.Error("relay listener failed", "error", err)
+		}
+	})
+	admin, err := receiver.Listen(adminListener)
+	if err == nil {
+		err = term.Start(receiver.Listen)
+	}
+	if err != nil {
+		return term.Stop(err, false)
+	}
+	receiving.Go(func() {
+		if err := r.opts.Host.ServeAdmin(relayCtx, admin); err != nil && relayCtx.Err() == nil {
+			r.logger.Error("admin relay failed", "error", err)
+		}
+	})
+	r.members.setLeading(lease.Epoch())
+	err = term.Wait(ctx)
+	r.members.setLeading(0)
+	return term.Stop(err, lease.Valid())
+}
+
+// Handover makes the named standby the primary, or any standby if to is empty. It may be called on any node.
+func (r *Replica) Handover(ctx context.Context, to string) error {
+	all, err := r.peerStatuses(ctx)
+	if err != nil {
+		return err
+	}
+	primary, reachable := "", false
+	for _, s := range all {
+		if s.Role == peers.RolePrimary {
+			primary = s.Node
+		}
+		reachable = reachable || s.Role == peers.RoleStandby && (to == "" || s.Node == to)
+	}
+	switch {
+	case primary == "":
+		return fmt.Errorf("%w: there is no primary", ErrState)
+	case primary == to:
+		return fmt.Errorf("%w: %s is already the primary", ErrState, to)
+	case !reachable && to == "":
+		return fmt.Errorf("%w: no standby is reachable", ErrState)
+	case !reachable:
+		return fmt.Errorf("%w: %s is not a reachable standby", ErrState, to)
+	case primary == r.opts.Node:
+		return r.handover(ctx, to)
+	}
+	return r.peers.Load().Handover(ctx, primary, to)
+}
+
+// handover gives up this node's lease.
+func (r *Replica) handover(ctx context.Context, to string) error {
+	member := r.member.Load()
+	if member == nil {
+		return core.ErrNotPrimary
+	}
+	return member.Handover(ctx, to)
+}

@@ -1,0 +1,318 @@
+// Package replica runs the lifecycle of one cluster node.
+//
+// A node discovers its peers by gossip and opens the replicated log. A witness does nothing more. A broker
+// applies the log to its store and relays clients to the primary, or serves them while it holds the lease.
+// If the log no longer has the records that the store needs, the broker fetches a snapshot from a peer. If log
+// and store have diverged, it halts until an operator reseeds the cluster, which starts a new log generation
+// from the newest store.
+//
+// The replication protocol itself is in package cluster. The store and the frontends are reached through
+// [Storage] and [Host].
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/identity"
+	"github.com/leasemq/broker/cluster/jetstream"
+	"github.com/leasemq/broker/cluster/peers"
+)
+
+// ErrState marks an operation that the cluster's current state does not allow.
+var ErrState = errors.New("invalid cluster state")
+
+// retryInterval is the pause between attempts to reach a server or peer.
+const retryInterval = 250 * time.Millisecond
+
+// loopbackSecret is used when no secret is configured. Changing it would break rolling upgrades.
+const loopbackSecret = "anyone on this machine"
+
+// Replica is a broker (primary or standby) or a witness. It is safe for concurrent use.
+type Replica struct {
+	opts    *Options
+	logger  *slog.Logger
+	id      *identity.Identity
+	meta    *metadataFile
+	members *membership
+	log     *logClient
+	relay   *clientRelay
+
+	peerServer *peers.Server                  // used only by Run
+	peers      atomic.Pointer[peers.Peers]    // nil until the log is open
+	member     atomic.Pointer[cluster.Member] // nil unless the node is following the log
+	activity   atomic.Value                   // string: why the node is not following the log
+	reseeds    chan reseedRequest             // received only while the node is halted
+}
+
+// New binds the cluster sockets and starts gossip. The caller must call Run, which releases them.
+func New(ctx context.Context, o Options) (_ *Replica, err error) {
+	r := &Replica{opts: &o, logger: o.Logger, reseeds: make(chan reseedRequest)}
+	r.activity.Store("")
+	if r.meta, err = openMetadata(o.Dir, o.Cluster, o.Node); err != nil {
+		return nil, err
+	}
+	secret := o.Secret
+	if secret == nil {
+		secret = []byte(loopbackSecret)
+	}
+	if r.id, err = identity.New(secret, o.Cluster, o.Node); err != nil {
+		return nil, err
+	}
+	if r.relay, err = newClientRelay(ctx, &o, r.id); err != nil {
+		return nil, err
+	}
+	if r.members, err = startMembership(&o, r.id, r.meta, r.relay.addr); err != nil {
+		r.relay.close()
+		return nil, err
+	}
+	r.log = &logClient{opts: &o, meta: r.meta}
+	if o.NATS == "" {
+		r.log.checkDiskSpace()
+	}
+	return r, nil
+}
+
+// Run takes part in the cluster until ctx is canceled or the node fails, and then leaves it.
+func (r *Replica) Run(ctx context.Context) error {
+	r.relay.start()
+	watchCtx, stopWatch := context.WithCancel(context.WithoutCancel(ctx))
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
+		r.members.watch(watchCtx, func() {
+			r.relay.forwarder.SetPrimary(r.members.primary())
+			r.log.updateRoutes()
+		})
+	})
+	err := r.join(ctx)
+	switch {
+	case err != nil:
+	case r.opts.Witness:
+		err = r.runWitness(ctx)
+	default:
+		err = r.runBroker(ctx)
+	}
+	err = ignoreCanceled(ctx, err)
+	r.opts.Host.Shutdown()
+	r.relay.stop()
+	stopWatch()
+	watcher.Wait()
+	return errors.Join(err, r.leave())
+}
+
+// join opens the log and starts serving requests from peers.
+func (r *Replica) join(ctx context.Context) error {
+	var err error
+	if r.opts.NATS != "" {
+		err = r.log.connectExternal(ctx)
+	} else if err = r.members.bootstrap(ctx); err == nil {
+		err = r.log.startServer(r.id)
+		r.members.notify() // addresses may have changed while the server was starting
+	}
+	if err != nil {
+		return err
+	}
+	if err := r.openLog(ctx); err != nil {
+		return err
+	}
+	client, err := peers.New(r.log.conn, peers.AskOptions{Cluster: r.opts.Cluster, Nodes: r.members.alive})
+	if err != nil {
+		return err
+	}
+	o := peers.Options{Cluster: r.opts.Cluster, Node: r.opts.Node, Status: r.localStatus, Logger: r.logger}
+	if !r.opts.Witness {
+		o.Handover, o.Digest, o.Checkpoint = r.handover, r.digest, r.checkpoint
+		o.Dir = filepath.Join(r.opts.Dir, checkpointsDir)
+	}
+	if r.peerServer, err = peers.Serve(r.log.conn, o); err != nil {
+		return err
+	}
+	r.peers.Store(client)
+	return nil
+}
+
+// openLog switches to the newest generation of the log.
+func (r *Replica) openLog(ctx context.Context) error {
+	var stored uint32
+	if store := r.store(); store != nil {
+		stored = store.Applied().Generation
+	}
+	for {
+		if err := r.log.open(ctx, stored); !errors.Is(err, jetstream.ErrSuperseded) {
+			return err
+		}
+	}
+}
+
+// runWitness tracks the log's generation until ctx is canceled.
+func (r *Replica) runWitness(ctx context.Context) error {
+	r.logger.Info("running as a witness")
+	for sleep(ctx, generationPollInterval) {
+		if r.log.superseded(ctx) {
+			if err := r.openLog(ctx); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// runBroker follows the log, recovering where possible, until ctx is canceled or an error is fatal.
+func (r *Replica) runBroker(ctx context.Context) error {
+	if err := peers.FinishReplace(storePath(r.opts.Dir)); err != nil {
+		return err
+	}
+	for {
+		err := r.prepareStore(ctx)
+		if err == nil {
+			err = r.follow(ctx)
+		}
+		switch {
+		case ctx.Err() != nil:
+			return err
+		case errors.Is(err, cluster.ErrTrimmed), errors.Is(err, cluster.ErrGeneration):
+			r.logger.Warn("cannot catch up from the log; fetching a snapshot", "reason", err)
+			err = r.restoreSnapshot(ctx)
+		case errors.Is(err, cluster.ErrDiverged):
+			r.logger.Error("log and store have diverged; halted until 'broker cluster reseed'", "error", err)
+			err = r.awaitReseed(ctx, err)
+		case err == nil:
+			err = errors.New("replication stopped unexpectedly")
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// prepareStore opens the store and waits until it is safe to apply the log to it.
+func (r *Replica) prepareStore(ctx context.Context) error {
+	if r.store() == nil {
+		if err := r.opts.Storage.OpenReplicated(storePath(r.opts.Dir)); err != nil {
+			return err
+		}
+	}
+	if r.store().Applied().Generation > r.meta.get().Generation {
+		if err := r.resumeReseed(ctx); err != nil {
+			return err
+		}
+	}
+	return r.awaitBootstrap(ctx)
+}
+
+// follow runs the replication protocol until ctx is canceled, or the protocol or the store fails.
+func (r *Replica) follow(ctx context.Context) error {
+	o, store, mode := r.opts, r.store(), cluster.SyncQuorum
+	if o.Sync == "all" {
+		mode = cluster.SyncAll
+	} else if o.async() { // implemented by the engine; the log still commits on a quorum
+		r.logger.Warn(asyncWarning)
+	}
+	member, err := cluster.New(cluster.Options{
+		Node: o.Node, Rank: r.meta.get().rank(), Log: r.log.current.Load(), Store: store, Sync: mode,
+		Lease: o.Lease, OnEpoch: r.members.observeEpoch, Logger: r.logger,
+		Forget: o.TrimAfter, Broadcast: r.peers.Load().Broadcast, Held: r.peerServer.Held,
+		OnFull: o.Storage.SetLogFull, Degraded: o.Storage.DiskFull,
+		Lead: func(termCtx context.Context, lease *cluster.Lease) error { return r.lead(ctx, termCtx, lease) },
+	})
+	if err != nil {
+		return err
+	}
+	unsubscribe, err := r.SubscribeReports(member.HandleReport)
+	if err != nil {
+		return err
+	}
+	r.member.Store(member)
+	defer r.member.Store(nil)
+	runCtx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	go func() {
+		select {
+		case <-store.Failed():
+			cancel(store.Err())
+		case <-runCtx.Done():
+		}
+	}()
+	if err = member.Run(runCtx); err == nil && ctx.Err() == nil {
+		err = context.Cause(runCtx)
+	}
+	_ = unsubscribe() // the connection may already be closed
+	return err
+}
+
+// errNotJoined is returned by operations that need peers before the log is open.
+var errNotJoined = fmt.Errorf("%w: this node has not joined the cluster yet", ErrState)
+
+// SubscribeReports calls f with each progress report that a node broadcasts.
+func (r *Replica) SubscribeReports(f func(cluster.Report)) (unsubscribe func() error, err error) {
+	client := r.peers.Load()
+	if client == nil {
+		return nil, errNotJoined
+	}
+	return client.SubscribeReports(f)
+}
+
+// peerStatuses returns the status of each node that responds, including this one. It fails only if none does.
+func (r *Replica) peerStatuses(ctx context.Context) ([]peers.Status, error) {
+	client := r.peers.Load()
+	if client == nil {
+		return nil, errNotJoined
+	}
+	all, err := client.All(ctx)
+	if len(all) == 0 {
+		return nil, err
+	}
+	return all, nil
+}
+
+// announceHalted tells peers that this node has stopped following the log, and at which position. They then
+// retain the log from there, and a broker with an older store will not become the primary.
+func (r *Replica) announceHalted() {
+	report := cluster.Report{Node: r.opts.Node, Generation: r.meta.get().Generation, Ends: true}
+	if store := r.store(); store != nil {
+		durable, at := store.Durable().Seq, store.Applied()
+		report.Generation, report.Epoch, report.Applied, report.Durable = at.Generation, at.Epoch, at.Seq, durable
+	}
+	r.peers.Load().Broadcast(report)
+}
+
+func (r *Replica) leave() (err error) {
+	if r.peerServer != nil {
+		err = r.peerServer.Close()
+		r.log.stepDown(r.announceHalted)
+	}
+	err = errors.Join(err, r.log.close())
+	if err := r.members.gossip.Leave(); err != nil {
+		r.logger.Info("could not announce departure to peers", "error", err)
+	}
+	r.relay.close()
+	return err
+}
+
+// store returns nil on a witness, during startup and during a snapshot transfer.
+func (r *Replica) store() Store { return r.opts.Storage.Current() }
+
+// ignoreCanceled returns nil if err was caused by the cancellation of ctx.
+func ignoreCanceled(ctx context.Context, err error) error {
+	if ctx.Err() != nil && (errors.Is(err, context.Canceled) || errors.Is(err, ctx.Err())) {
+		return nil
+	}
+	return err
+}
+
+// sleep waits for d. It returns false if ctx is canceled first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return true
+	}
+}

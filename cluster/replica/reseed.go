@@ -1,0 +1,137 @@
+package replica
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/core"
+)
+
+// haltedReportInterval is how often a halted node broadcasts its position. A peer that has just started must
+// receive several reports before it is eligible to become the primary.
+const haltedReportInterval = 200 * time.Millisecond
+
+type reseedRequest struct {
+	confirm string
+	done    chan error
+}
+
+// Reseed starts a new log generation from this node's store. The node must be halted and have the newest
+// store. confirm must be its name, followed by " without NAME" for each unreachable broker.
+func (r *Replica) Reseed(ctx context.Context, confirm string) error {
+	req := reseedRequest{confirm: confirm, done: make(chan error, 1)}
+	select {
+	case r.reseeds <- req:
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(generationPollInterval):
+		if waiting := r.logWarning(); waiting != "" {
+			return fmt.Errorf("%w: this node is %s", ErrState, waiting)
+		}
+		return fmt.Errorf("%w: nothing to reseed: this node is consistent with the log or has no data", ErrState)
+	}
+	select {
+	case err := <-req.done:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// awaitReseed halts the node until it or a peer starts a new log generation. The status shows reason meanwhile.
+func (r *Replica) awaitReseed(ctx context.Context, reason error) error {
+	r.activity.Store(reason.Error())
+	defer r.activity.Store("")
+	poll, report := time.Tick(generationPollInterval), time.Tick(haltedReportInterval)
+	for {
+		r.announceHalted()
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case req := <-r.reseeds:
+			err := r.reseed(ctx, req.confirm)
+			req.done <- err
+			if err == nil {
+				return nil
+			}
+			r.logger.Error("reseed failed", "error", err)
+		case <-report:
+		case <-poll:
+			if r.log.superseded(ctx) {
+				return r.openLog(ctx)
+			}
+		}
+	}
+}
+
+func (r *Replica) reseed(ctx context.Context, confirm string) error {
+	all, err := r.peerStatuses(ctx)
+	if err != nil {
+		return err
+	}
+	if err := checkReseed(r.opts.Node, confirm, r.members.brokers(), all); err != nil {
+		return err
+	}
+	newest, err := r.log.newestGeneration(ctx)
+	if err != nil {
+		return err
+	}
+	generation := max(newest, r.store().Applied().Generation) + 1
+	at, err := cluster.Reseed(r.store(), generation)
+	if err != nil {
+		return err
+	}
+	r.logger.Warn("reseeding the log from this node's store", "generation", generation, "epoch", at.Epoch, "confirmed", confirm)
+	return r.openLog(ctx)
+}
+
+// checkReseed allows a reseed from self only if no broker is following the log, no reachable broker has newer
+// data, and confirm names every unreachable broker.
+func checkReseed(self, confirm string, brokers []string, all []peers.Status) error {
+	responded := map[string]bool{}
+	var positions []cluster.Standing
+	for _, s := range all {
+		responded[s.Node] = s.Opened()
+		if followsLog(s) {
+			return fmt.Errorf("%w: %s is following log generation %d; to reseed from this node and discard newer writes on %[2]s, "+
+				"stop %[2]s and restart it while this node is waiting for the log", ErrState, s.Node, s.Generation)
+		}
+		if s.Role != peers.RoleWitness && s.HasState() {
+			positions = append(positions, cluster.Standing{Node: s.Node, At: s.Position()})
+		}
+	}
+	want := self
+	for _, name := range brokers {
+		if !responded[name] {
+			want += " without " + name
+		}
+	}
+	switch newest, err := cluster.Newest(positions); {
+	case err != nil:
+		return fmt.Errorf("%w: %w", ErrState, err)
+	case newest.Node != self:
+		return fmt.Errorf("%w: %s has a newer state than this node (%s); run the reseed there", ErrState, newest.Node, self)
+	case confirm != want:
+		return fmt.Errorf("%w: reseeding discards data that exists only on other brokers; confirm with %q", core.ErrInvalidArgument, want)
+	}
+	return nil
+}
+
+// resumeReseed finishes a reseed that was interrupted after it advanced the store's generation. If a peer has
+// since become the primary on the old log, that peer's data takes precedence.
+func (r *Replica) resumeReseed(ctx context.Context) error {
+	all, err := r.peerStatuses(ctx)
+	if err != nil {
+		r.logger.Debug("peer status query failed", "error", err)
+	}
+	at := r.store().Applied()
+	for _, s := range all {
+		if s.Generation < at.Generation && s.Epoch > at.Epoch {
+			return fmt.Errorf("%s has continued log generation %d to epoch %d: %w", s.Node, s.Generation, s.Epoch, cluster.ErrGeneration)
+		}
+	}
+	return r.openLog(ctx)
+}

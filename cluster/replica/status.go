@@ -1,0 +1,197 @@
+package replica
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/peers"
+)
+
+// statusTimeout is how long a node has to respond before Status reports it as unreachable. It is short because
+// operators ask during outages.
+const statusTimeout = time.Second
+
+const asyncWarning = "replication is asynchronous (cluster.sync async): acknowledged writes may be lost if the primary fails"
+
+// Status is one node's view of the cluster.
+type Status struct {
+	Node, Role        string // the reporting node and its role
+	Epoch, Generation uint64
+	Primary           string // empty if unknown
+	Log               LogStatus
+	Nodes             []NodeStatus // sorted by name
+	Problems          []string     // empty if the cluster is healthy
+}
+
+// LogStatus describes the replicated log.
+type LogStatus struct {
+	Leader, Durability string
+	First, Last        uint64 // sequence numbers of the retained records
+	Bytes, MaxBytes    int64
+}
+
+// NodeStatus describes one node.
+type NodeStatus struct {
+	Node, Role          string
+	Epoch               uint64
+	Applied, Durable    uint64 // last log record applied to its store, and last synced to disk
+	Lag                 uint64 // records behind the primary
+	Reachable, KeepsLog bool
+	Version             string
+	Addresses           map[string]string // by listener name
+	Warning             string
+}
+
+func followsLog(s peers.Status) bool {
+	return s.Role == peers.RolePrimary || s.Role == peers.RoleStandby
+}
+
+// Status queries all nodes and the log. Nodes that do not respond are listed as unreachable.
+func (r *Replica) Status(ctx context.Context) Status {
+	self := r.localStatus()
+	st := Status{Node: self.Node, Role: string(self.Role), Epoch: uint64(self.Epoch), Generation: uint64(self.Generation)}
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	wg.Go(func() { st.Log = r.log.status(ctx) })
+	responses, err := r.peerStatuses(ctx)
+	if errors.Is(err, errNotJoined) {
+		responses = []peers.Status{self}
+	} else if err != nil {
+		r.logger.Debug("peer status query failed", "error", err)
+	}
+	wg.Wait()
+
+	byName := r.members.fallbackStatuses()
+	var primaryApplied uint64
+	for _, s := range responses {
+		byName[s.Node] = NodeStatus{
+			Node: s.Node, Role: string(s.Role), Epoch: uint64(s.Epoch), Applied: s.Applied, Durable: s.Durable,
+			Reachable: true, Version: s.Version, Addresses: s.Clients, Warning: s.Degraded,
+		}
+		if s.Role == peers.RolePrimary && uint64(s.Epoch) >= st.Epoch {
+			st.Primary, st.Epoch, primaryApplied = s.Node, uint64(s.Epoch), s.Applied
+		}
+	}
+	if st.Primary == "" {
+		st.Problems = append(st.Problems, "no node is primary")
+	} else if self.Role == peers.RolePrimary && st.Primary != self.Node {
+		st.Role = string(peers.RoleStandby) // this node was replaced during the query
+	}
+	for _, name := range slices.Sorted(maps.Keys(byName)) {
+		n := byName[name]
+		if n.Role != string(peers.RoleWitness) && n.Reachable && n.Applied < primaryApplied {
+			n.Lag = primaryApplied - n.Applied
+		}
+		n.KeepsLog = slices.ContainsFunc(r.meta.get().Log, func(l logMember) bool { return l.Node == name })
+		st.Nodes = append(st.Nodes, n)
+		if !n.Reachable {
+			st.Problems = append(st.Problems, name+" cannot be reached")
+		} else if n.Role == string(peers.RoleStarting) {
+			st.Problems = append(st.Problems, name+" is not replicating: "+n.Warning)
+		}
+	}
+	return st
+}
+
+// Ready describes the node's role. It fails if a broker can neither serve nor relay clients, or if a witness
+// has not started its log server.
+func (r *Replica) Ready() (string, error) {
+	if epoch := r.members.leading.Load(); epoch != 0 {
+		return fmt.Sprintf("primary in epoch %d", epoch), nil
+	}
+	switch p, member := r.members.primary(), r.member.Load(); {
+	case r.opts.Witness && r.log.server.Load() == nil:
+		return "", errors.New("witness is waiting for the other nodes")
+	case r.opts.Witness:
+		return "witness", nil
+	case p.Node == "" || p.Node == r.opts.Node:
+		return "", errors.New("there is no primary")
+	case member != nil && member.Silence() > r.opts.Lease:
+		return "", fmt.Errorf("no contact with primary %s (epoch %d) for %v: it is down, or this node is cut off from it",
+			p.Node, p.Epoch, member.Silence().Round(time.Second))
+	default:
+		return fmt.Sprintf("standby of %s, primary in epoch %d", p.Node, p.Epoch), nil
+	}
+}
+
+func (r *Replica) role() peers.Role {
+	switch member := r.member.Load(); {
+	case r.members.leading.Load() != 0 && member != nil && member.LeaseValid():
+		return peers.RolePrimary
+	case r.opts.Witness && r.log.current.Load() != nil:
+		return peers.RoleWitness
+	case member != nil:
+		return peers.RoleStandby
+	}
+	return peers.RoleStarting
+}
+
+// localStatus returns the status that this node reports to peers, with its most severe warning.
+func (r *Replica) localStatus() peers.Status {
+	self := r.members.gossip.Self().Node
+	s := peers.Status{
+		Node: r.opts.Node, Role: r.role(), Version: r.opts.Version,
+		Relay: self.Relay, Clients: self.Clients, TimeMS: time.Now().UnixMilli(),
+	}
+	if store := r.store(); store != nil {
+		durable := store.Durable().Seq // read first, because it trails the applied position
+		s.SetApplied(store.Applied())
+		s.Durable = min(durable, s.Applied)
+		if err := store.Err(); err != nil {
+			s.Degraded = err.Error()
+		}
+	} else {
+		s.Generation = r.meta.get().Generation
+	}
+	s.Degraded = cmp.Or(s.Degraded, r.activity.Load().(string))
+	if err := r.members.gossip.Conflict(); err != nil && s.Degraded == "" {
+		s.Degraded = err.Error()
+	}
+	s.Degraded = cmp.Or(s.Degraded, r.logWarning(), r.durabilityWarning(s.Role))
+	return s
+}
+
+// logWarning returns "" once the log is open. Until then it names the unreachable log members, because
+// creating a log requires all of them.
+func (r *Replica) logWarning() string {
+	if r.log.current.Load() != nil {
+		return ""
+	}
+	alive := r.members.alive()
+	var absent []string
+	for _, l := range r.meta.get().Log {
+		if l.Node != r.opts.Node && !slices.Contains(alive, l.Node) {
+			absent = append(absent, l.Node)
+		}
+	}
+	if len(absent) == 0 {
+		return "waiting for the log"
+	}
+	return "waiting for the log; unreachable log members: " + strings.Join(absent, ", ") +
+		" (replace a permanently lost node with an empty node of the same name)"
+}
+
+// durabilityWarning describes a guarantee that the node's settings or state weaken, or returns "".
+func (r *Replica) durabilityWarning(role peers.Role) string {
+	switch store := r.store(); {
+	case store == nil:
+	case r.opts.async():
+		return asyncWarning
+	case role == peers.RoleStandby:
+		record, err := store.Record(cluster.TrimSetRecord)
+		set, decodeErr := cluster.DecodeTrimSet(record)
+		if err == nil && decodeErr == nil && len(set) > 0 && !slices.Contains(set, r.opts.Node) {
+			return "the log is not retained for this node: it is too far behind or has just joined"
+		}
+	}
+	return ""
+}

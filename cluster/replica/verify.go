@@ -1,0 +1,42 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/core/change"
+)
+
+// Verify compares the stores of all reachable brokers at one log position.
+func (r *Replica) Verify(ctx context.Context) (digests []peers.Digest, equal bool, err error) {
+	all, err := r.peerStatuses(ctx)
+	if err != nil {
+		return nil, false, err
+	}
+	var nodes []string
+	for _, s := range all {
+		if followsLog(s) {
+			nodes = append(nodes, s.Node)
+		}
+	}
+	if len(nodes) < 2 {
+		return nil, false, fmt.Errorf("%w: verification needs at least 2 reachable brokers, found %d", ErrState, len(nodes))
+	}
+	digests, err = r.peers.Load().Verify(ctx, nodes)
+	if errors.Is(err, peers.ErrDiffer) {
+		return digests, false, nil
+	}
+	return digests, err == nil, err
+}
+
+// digest hashes the store for a peer's Verify.
+func (r *Replica) digest(ctx context.Context, seq uint64, wait time.Duration) (change.LogPosition, [32]byte, error) {
+	store := r.store()
+	if store == nil {
+		return change.LogPosition{}, [32]byte{}, errStoreClosed
+	}
+	return store.DigestAt(ctx, seq, wait)
+}
