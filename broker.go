@@ -2,15 +2,114 @@ package broker
 
 import (
 	"context"
+	"log/slog"
 
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/mqtt"
+	"github.com/leasemq/broker/frontends/sqs"
+	"github.com/leasemq/broker/frontends/stomp"
 	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/passwd"
 )
 
-// Node is a running broker node.
-type Node = node.Node
+// ErrFile is wrapped by the error from [Run] if a configured file is missing or malformed.
+var ErrFile = node.ErrFile
 
-// Option configures [Run].
-type Option = node.Option
+// Standard returns new instances of the built-in plugins.
+func Standard() []plugins.Plugin {
+	return []plugins.Plugin{
+		sqs.New(),
+		stomp.New(),
+		mqtt.New(),
+		passwd.New(),
+	}
+}
 
-// Run starts a node and returns once every listener is bound.
-func Run(ctx context.Context, options ...Option) (*Node, error) { return node.Run(ctx, options...) }
+// Run starts a node and returns once every listener is bound. The node runs until ctx is canceled,
+// [Node.Close] is called, or it fails.
+func Run(ctx context.Context, options ...Option) (*Node, error) {
+	o := node.Options{Plugins: Standard(), Version: "embedded"}
+	for _, option := range options {
+		option(&o)
+	}
+	n, err := node.Run(ctx, o)
+	return (*Node)(n), err
+}
+
+// Node is a running node. It is safe for concurrent use.
+type Node node.Node
+
+// Addr returns the HOST:PORT of a listener such as "sqs", "mqtt_ws" or "admin", or "" if there is none.
+func (n *Node) Addr(listener string) string { return (*node.Node)(n).Addr(listener) }
+
+// Addrs returns the addresses of all listeners by name.
+func (n *Node) Addrs() map[string]string { return (*node.Node)(n).Addrs() }
+
+// Client returns an in-process client that bypasses the ACL. In a cluster, it returns nil unless the node is
+// the primary, and the client stops working when the node loses that role.
+func (n *Node) Client() *core.Client { return (*node.Node)(n).Client() }
+
+// Config returns a copy of the settings that the node was started with, to edit and pass to [Node.Reload].
+func (n *Node) Config() configs.Config { return (*node.Node)(n).Config() }
+
+// Reload validates c, rereads the TLS and ACL files, and applies reloadable plugin settings such as
+// sqs.access_keys and users_file. Other settings need a restart. If c is invalid, nothing changes.
+func (n *Node) Reload(c configs.Config) error { return (*node.Node)(n).Reload(c) }
+
+// Wait blocks until the node has stopped. It returns nil after a clean shutdown, and otherwise the failure.
+func (n *Node) Wait() error { return (*node.Node)(n).Wait() }
+
+// Close drains and stops the node, and returns the result of [Node.Wait]. It may be called more than once.
+func (n *Node) Close() error { return (*node.Node)(n).Close() }
+
+// An Option configures [Run]. Options that change settings apply in order.
+type Option func(*node.Options)
+
+// Memory keeps all state in memory, which is the default.
+func Memory() Option { return Edit(func(c *configs.Config) { c.Node.Memory = true }) }
+
+// Data stores the node's state in dir, creating it if necessary.
+func Data(dir string) Option {
+	return Edit(func(c *configs.Config) { c.Node.Data, c.Node.Memory = dir, false })
+}
+
+// WithFrontends starts only the named frontends.
+func WithFrontends(names ...string) Option {
+	return Edit(func(c *configs.Config) { c.Frontends = names })
+}
+
+// FromConfig replaces all settings, including the free ports. A plugin with no section in c gets its defaults.
+func FromConfig(c configs.Config) Option { return Edit(func(to *configs.Config) { *to = c }) }
+
+// Set sets a configuration key, like the --set flag: Set("mqtt.max_packet", "4MiB").
+func Set(key, value string) Option {
+	return withEdit(func(c *configs.Config) error { return c.Set(key, value) })
+}
+
+// Edit changes the node's settings in place.
+func Edit(edit func(*configs.Config)) Option {
+	return withEdit(func(c *configs.Config) error { edit(c); return nil })
+}
+
+// Configure changes a plugin's settings in place: Configure(func(c *sqs.Config) { c.Region = "eu-west-1" }).
+func Configure[T any](edit func(*T)) Option {
+	return withEdit(func(c *configs.Config) error { return node.EditSection(c, edit) })
+}
+
+func withEdit(edit func(*configs.Config) error) Option {
+	return func(o *node.Options) { o.Edits = append(o.Edits, edit) }
+}
+
+// WithPlugins replaces the [Standard] plugins. To add one, use WithPlugins(append(Standard(), p)...).
+// Authenticators and interceptors run in the order given.
+func WithPlugins(list ...plugins.Plugin) Option { return func(o *node.Options) { o.Plugins = list } }
+
+// WithLogger logs to log instead of [slog.Default].
+func WithLogger(log *slog.Logger) Option { return func(o *node.Options) { o.Logger = log } }
+
+// WithBuild sets the version and revision that the node reports, for example in broker_build_info.
+func WithBuild(version, revision string) Option {
+	return func(o *node.Options) { o.Version, o.Revision = version, revision }
+}

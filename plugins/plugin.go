@@ -36,7 +36,7 @@ type Host struct {
 	// Metrics adds the prefix broker_NAME_ to the metrics registered with it.
 	Metrics prometheus.Registerer
 	// Admin registers a route below /api/v1/plugins/NAME, with an [http.ServeMux] pattern such as "GET /stats".
-	// It may only be called during Init.
+	// It may only be called during Init. Requests are served locally, even on a standby.
 	Admin func(pattern string, h http.Handler)
 	// Auth is the configured [Chain].
 	Auth Authenticator
@@ -64,7 +64,8 @@ type Frontend interface {
 	// called before Init.
 	Listeners() []Listener
 	// Serve runs once per primary term; calls never overlap. When ctx is canceled, it sends pending responses,
-	// closes its connections and returns nil. Returning earlier stops the node.
+	// closes its connections and returns nil. Returning earlier, or panicking, stops the node. The node closes
+	// the listeners after it cancels ctx. Serve is not called if every listener is disabled.
 	Serve(ctx context.Context, b Broker, listeners map[string]net.Listener) error
 }
 
@@ -76,6 +77,7 @@ type Listener struct {
 	TLS      bool   // the node terminates TLS
 	UsesAuth bool   // clients authenticate through Host.Auth
 	OwnAuth  bool   // the frontend authenticates clients itself
+	AuthKey  string // configuration key that turns OwnAuth on, suggested in error messages
 }
 
 // Conn is a client connection registered with Host.Track. Its methods must be safe for concurrent use.
@@ -93,11 +95,13 @@ type ConnInfo struct {
 
 // A Runner performs background work on the primary.
 type Runner interface {
-	// Run is called once per primary term and must return when ctx is canceled.
+	// Run is called once per primary term and must return when ctx is canceled. An earlier error or panic is
+	// logged, and Run is not called again until the next term.
 	Run(ctx context.Context, b Broker) error
 }
 
-// A Reloader applies new settings on SIGHUP.
+// A Reloader applies new settings on SIGHUP. It must reject settings that would turn authentication off,
+// because listener exposure is checked only at startup.
 type Reloader interface {
 	// Reload receives a new, validated value of the type that Config returns. It runs concurrently with the
 	// plugin's other methods. On error, the previous settings must remain in effect.
@@ -118,7 +122,7 @@ type FileChecker interface {
 }
 
 // A QueuePolicy interprets protocol-specific queue attributes. It applies even when its frontend is disabled,
-// so it must not depend on Init.
+// so it must not depend on Init. If there are several policies, all must accept an operation.
 type QueuePolicy interface {
 	// SetAttributes validates the attributes and applies them to the queue's configuration.
 	SetAttributes(*core.QueueConfig, map[string]string) error
@@ -136,5 +140,6 @@ type QueueReserver interface {
 // A Describer publishes connection details for tools such as the web console.
 type Describer interface {
 	// Describe returns a JSON-encodable value without secrets, shown under the plugin's name at /api/v1/node.
+	// It is also called on a witness and on a disabled plugin, so it must not depend on Init.
 	Describe() any
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin"
-	broker "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node"
 )
 
 const clusterPath = "/api/v1/cluster"
@@ -238,7 +238,7 @@ func newClusterAdoptCommand(std streams) *cobra.Command {
 		Args: cobra.ExactArgs(2),
 	}
 	cmd.RunE = action(func(_ *cobra.Command, args []string) error {
-		if err := broker.Adopt(args[0], args[1], slog.New(slog.NewTextHandler(std.err, &slog.HandlerOptions{Level: slog.LevelWarn}))); err != nil {
+		if err := node.Adopt(args[0], args[1], slog.New(slog.NewTextHandler(std.err, &slog.HandlerOptions{Level: slog.LevelWarn}))); err != nil {
 			return err
 		}
 		printEscaped(std.err, "copied %s to %s for use by a cluster node\n", args[0], args[1])

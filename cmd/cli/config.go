@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -10,8 +9,9 @@ import (
 	"github.com/goccy/go-yaml"
 	"github.com/spf13/cobra"
 
+	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
-	broker "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node"
 )
 
 func newConfigCommand(std streams) *cobra.Command {
@@ -42,7 +42,7 @@ func newConfigCheckCommand(std streams) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		warnings, err := broker.CheckFiles(loaded.Config)
+		warnings, err := node.CheckFiles(loaded.Config, broker.Standard())
 		if err != nil {
 			return fail(exitUsage, err)
 		}
@@ -61,7 +61,7 @@ func newConfigSchemaCommand(std streams) *cobra.Command {
 			"the line \"# yaml-language-server: $schema=SCHEMA\", where SCHEMA is the file with what this prints.",
 		Args: cobra.NoArgs,
 		RunE: action(func(*cobra.Command, []string) error {
-			schema, err := configs.Schema()
+			schema, err := configs.Schema(sections()...)
 			if err != nil {
 				return err
 			}
@@ -113,7 +113,7 @@ func showSettings(out *output, loaded *configs.Loaded, origin bool) error {
 	}
 	var list []setting
 	var keys []string
-	for _, f := range configs.Default().Fields() {
+	for _, f := range configs.Default(sections()...).Fields() {
 		list = append(list, setting{f.Key, plain(f.Value(loaded.Config)), loaded.Origin(f.Key)})
 		keys = append(keys, f.Key)
 		row := []string{f.Key, f.Text(loaded.Config)}
@@ -160,15 +160,15 @@ func newConfigConvertCommand(std streams) *cobra.Command {
 		}
 		// The file may name variables; those that set keys are of this machine.
 		environ := slices.DeleteFunc(os.Environ(), func(kv string) bool { return strings.HasPrefix(kv, configs.EnvPrefix) })
-		loaded, err := configs.Load(configs.Sources{Import: args[0], Environ: environ})
+		loaded, err := configs.Load(configs.Sources{Import: args[0], Environ: environ}, sections()...)
 		tellWarnings(std.err, loaded)
 		if err != nil {
 			return fail(exitUsage, err)
 		}
-		if err := errors.Join(loaded.Config.Check(kindNames()), broker.CheckQueues(loaded.Config)); err != nil {
+		if err := node.Check(&configs.Loaded{Config: loaded.Config}, broker.Standard()); err != nil {
 			printEscaped(std.err, "warning: as they are, a broker does not start with these settings:\n%v\n", err)
 		}
-		standard := configs.Default()
+		standard := configs.Default(sections()...)
 		differs := func(f configs.Field) bool { return f.Text(loaded.Config) != f.Text(standard) }
 		return configs.Write(std.out, loaded.Config, differs, nil)
 	})

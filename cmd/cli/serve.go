@@ -23,8 +23,9 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/spf13/cobra"
 
+	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
-	broker "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/frontends/sqs"
 )
 
 // newServeCommand returns the command that runs a node, under the given name.
@@ -87,7 +88,6 @@ func serve(ctx context.Context, cfg configs.Config, again func() (*configs.Loade
 	b := thisBuild()
 	node, err := broker.Run(ctx,
 		broker.FromConfig(cfg),
-		broker.WithKinds(standard()...),
 		broker.WithLogger(log),
 		broker.WithBuild(b.Version, b.Revision),
 	)
@@ -146,7 +146,7 @@ func reload(node *broker.Node, cfg configs.Config, signals <-chan os.Signal, sto
 			log.Error("the settings are not taken over", "error", err)
 			continue
 		}
-		log.Info("settings read again", "access_keys", len(loaded.Config.SQS.AccessKeys))
+		log.Info("settings read again", "access_keys", len(loaded.Config.Section("sqs").(*sqs.Config).AccessKeys))
 		if keys := needRestart(cfg, loaded.Config); len(keys) > 0 {
 			log.Warn("changed settings that need a restart", "keys", strings.Join(keys, ", "))
 		}
@@ -156,7 +156,7 @@ func reload(node *broker.Node, cfg configs.Config, signals <-chan os.Signal, sto
 // needRestart lists the keys that differ and are not taken over by a running node.
 func needRestart(running, read configs.Config) []string {
 	var keys []string
-	for _, f := range configs.Default().Fields() {
+	for _, f := range configs.Default(sections()...).Fields() {
 		if f.Key != "sqs.access_keys" && f.Text(running) != f.Text(read) {
 			keys = append(keys, f.Key)
 		}
@@ -209,13 +209,13 @@ func greet(w io.Writer, cfg configs.Config, node *broker.Node) {
 	}
 	fmt.Fprintf(w, "\nLeaseMQ %s is ready; %s %s.\n", thisBuild().Version, what(cfg), kept(cfg))
 	if addr := reachable(node.Addr("sqs")); addr != "" {
-		url := fmt.Sprintf("http://%s/%s/orders", addr, cfg.SQS.Account)
-		id, secret, region := "x", "x", cfg.SQS.Region
-		if keys := cfg.SQS.AccessKeys; len(keys) > 0 {
+		url := fmt.Sprintf("http://%s/%s/orders", addr, cfg.Section("sqs").(*sqs.Config).Account)
+		id, secret, region := "x", "x", cfg.Section("sqs").(*sqs.Config).Region
+		if keys := cfg.Section("sqs").(*sqs.Config).AccessKeys; len(keys) > 0 {
 			id, secret = keys[0].ID, "..."
 		}
-		if cfg.SQS.SigningRegion != "" {
-			region = cfg.SQS.SigningRegion
+		if cfg.Section("sqs").(*sqs.Config).SigningRegion != "" {
+			region = cfg.Section("sqs").(*sqs.Config).SigningRegion
 		}
 		fmt.Fprintf(w, `
   SQS    export AWS_ACCESS_KEY_ID=%[4]s AWS_SECRET_ACCESS_KEY=%[5]s AWS_DEFAULT_REGION=%[1]s

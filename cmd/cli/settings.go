@@ -8,8 +8,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
-	broker "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node"
 )
 
 // settingFlags are the flags of a command that takes a node's settings.
@@ -54,7 +55,7 @@ func addSettingFlags(cmd *cobra.Command) *settingFlags {
 	flags.StringVar(&s.file, "config", os.Getenv("BROKER_CONFIG"), "`FILE` with settings (environment: BROKER_CONFIG)")
 	flags.StringVar(&s.imp, "import", os.Getenv("BROKER_IMPORT"), "`FILE` of ElasticMQ to take settings and queues from; other sources win over it (environment: BROKER_IMPORT)")
 	flags.StringArrayVar(&s.set, "set", nil, "`KEY=VALUE` of one setting; may be repeated")
-	for _, f := range configs.Default().Fields() {
+	for _, f := range configs.Default(sections()...).Fields() {
 		if f.Flag == "" {
 			continue
 		}
@@ -76,7 +77,7 @@ func (s *settingFlags) load(cmd *cobra.Command) (*configs.Loaded, error) {
 			flags[v.field.Key] = v.text
 		}
 	}
-	return configs.Load(configs.Sources{Import: s.imp, File: s.file, Environ: os.Environ(), Set: s.set, Flags: flags})
+	return configs.Load(configs.Sources{Import: s.imp, File: s.file, Environ: os.Environ(), Set: s.set, Flags: flags}, sections()...)
 }
 
 // loadAndCheck reads the settings and holds them against their bounds, so that
@@ -87,7 +88,7 @@ func (s *settingFlags) loadAndCheck(cmd *cobra.Command, w io.Writer, tell func(i
 	}
 	loaded, err := s.load(cmd)
 	tell(w, loaded)
-	if err := errors.Join(err, loaded.Check(kindNames()), broker.CheckQueues(loaded.Config)); err != nil {
+	if err := errors.Join(err, node.Check(loaded, broker.Standard())); err != nil {
 		return nil, fail(exitUsage, err)
 	}
 	return loaded, nil
@@ -111,10 +112,4 @@ func tellWarnings(w io.Writer, loaded *configs.Loaded) {
 	}
 }
 
-func kindNames() []string {
-	var names []string
-	for _, k := range standard() {
-		names = append(names, k.Name)
-	}
-	return names
-}
+func sections() []configs.Section { return node.Sections(broker.Standard()) }

@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/mqtt/state"
-	broker "github.com/leasemq/broker/internal/node"
+	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -104,7 +104,7 @@ func TestTakeOverOfALargeState(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	fillStore(t, filepath.Join(dir, "alone"))
-	if err := broker.Adopt(filepath.Join(dir, "alone"), filepath.Join(dir, "data"), slog.New(slog.DiscardHandler)); err != nil {
+	if err := internal.Adopt(filepath.Join(dir, "alone"), filepath.Join(dir, "data"), slog.New(slog.DiscardHandler)); err != nil {
 		t.Fatal(err)
 	}
 	f := startFleetAt(t, func(name string) place {

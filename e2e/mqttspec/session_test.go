@@ -9,8 +9,7 @@ import (
 
 	"golang.org/x/crypto/bcrypt"
 
-	"github.com/leasemq/broker/configs"
-	broker "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker"
 )
 
 // specSessions are the tests of session state.
@@ -316,7 +315,7 @@ func TestMQTTConformanceOfLogins(t *testing.T) {
 	if err := os.WriteFile(file, []byte("device:"+string(hash)+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	server := newSpecServer(t, broker.Edit(func(c *configs.Config) { c.UsersFile = file }))
+	server := newSpecServer(t, broker.Set("users_file", file))
 	for i, numbers := range specLogins() {
 		v := byte(5 - i)
 		name := []string{"v5", "v3.1.1"}[i]

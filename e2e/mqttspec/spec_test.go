@@ -14,8 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/configs"
-	broker "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker"
 )
 
 // targetVariable names the address of another broker to run the tests of the
@@ -85,8 +84,7 @@ func newSpecServer(t *testing.T, options ...broker.Option) specServer {
 		return specServer{addr: addr}
 	}
 	options = append([]broker.Option{
-		broker.WithLogger(slog.New(slog.DiscardHandler)), broker.WithKinds(broker.MQTT()),
-		broker.Edit(func(c *configs.Config) { c.MQTT.Listen, c.MQTT.WSListen = "127.0.0.1:0", "127.0.0.1:0" }),
+		broker.WithLogger(slog.New(slog.DiscardHandler)), broker.WithFrontends("mqtt"),
 	}, options...)
 	node, err := broker.Run(t.Context(), options...)
 	if err != nil {

@@ -2,30 +2,20 @@ package admin
 
 import "net/http"
 
-// Node is what a node says of itself.
+// Node is the response of GET /api/v1/node.
 type Node struct {
-	Version string `json:"version"`
-	Name    string `json:"name,omitempty"` // in its cluster; empty: it stands alone
-	Sync    string `json:"sync,omitempty"` // what an answer waits for in the cluster: cluster.sync
-	// Listeners are the addresses of this node's listeners, by name as in the ports file.
-	Listeners map[string]string `json:"listeners"`
-	// Users tells whether STOMP and MQTT ask who somebody is.
-	Users bool    `json:"users"`
-	SQS   NodeSQS `json:"sqs"`
-}
-
-// NodeSQS is what a client of SQS has to know.
-type NodeSQS struct {
-	URLBase string `json:"url_base,omitempty"` // start of queue URLs; empty: where the client asks
-	Account string `json:"account"`
-	Region  string `json:"region"` // to sign for
-	Signed  bool   `json:"signed"` // requests need an access key
+	Version   string            `json:"version"`
+	Name      string            `json:"name,omitempty"` // name in the cluster; empty if standalone
+	Sync      string            `json:"sync,omitempty"` // the cluster.sync setting
+	Listeners map[string]string `json:"listeners"`      // addresses by listener name, as in the ports file
+	Users     bool              `json:"users"`          // an authenticator is configured
+	Plugins   map[string]any    `json:",embed"`         // connection details, by plugin name
 }
 
 func (s *Server) node(http.ResponseWriter, *http.Request) (int, any, error) {
-	var n Node
-	if s.options.Node != nil {
-		n = s.options.Node()
+	if s.options.Node == nil {
+		return http.StatusOK, Node{}, nil
 	}
-	return http.StatusOK, n, nil
+	n, err := s.options.Node()
+	return http.StatusOK, n, err
 }

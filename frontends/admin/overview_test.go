@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -149,11 +150,11 @@ func TestLargeBodiesWaitForEachOther(t *testing.T) {
 
 // TestNodeDescribesItself also on one that has no engine.
 func TestNodeDescribesItself(t *testing.T) {
-	says := admin.Node{Version: "1.2.3", Listeners: map[string]string{"sqs": "127.0.0.1:9324"}, SQS: admin.NodeSQS{Account: "000000000000"}}
-	n := serve(t, nil, func(o *admin.Options) { o.Node = func() admin.Node { return says } })
+	says := admin.Node{Version: "1.2.3", Listeners: map[string]string{"sqs": "127.0.0.1:9324"}, Plugins: map[string]any{"sqs": map[string]any{"account": "000000000000"}}}
+	n := serve(t, nil, func(o *admin.Options) { o.Node = func() (admin.Node, error) { return says, nil } })
 	var got admin.Node
 	n.want(http.StatusOK, "GET", "/api/v1/node", "", &got)
-	if got.Version != says.Version || got.Listeners["sqs"] != says.Listeners["sqs"] || got.SQS != says.SQS {
+	if got.Version != says.Version || got.Listeners["sqs"] != says.Listeners["sqs"] || !reflect.DeepEqual(got.Plugins, says.Plugins) {
 		t.Errorf("the node says %+v, want %+v", got, says)
 	}
 }

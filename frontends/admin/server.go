@@ -37,6 +37,7 @@ type Options struct {
 	Checks []Check
 	// Collectors add to /metrics.
 	Collectors []prometheus.Collector
+	Gatherers  prometheus.Gatherers
 	// MetricQueues is how many queues /metrics shows one by one. 0: 200;
 	// negative: none.
 	MetricQueues int
@@ -58,7 +59,11 @@ type Options struct {
 	// Backups answers /api/v1/backups. nil: the node stores nothing on disk.
 	Backups Backups
 	// Node answers /api/v1/node. nil: it tells nothing.
-	Node func() Node
+	Node func() (Node, error)
+	// Connections lists up to limit client connections with IDs greater than after. It may be nil.
+	Connections func(after uint64, limit int) (ConnectionList, error)
+	// Plugins maps plugin names to the handlers for /api/v1/plugins/NAME.
+	Plugins map[string]http.Handler
 	// Console serves the web console at /console/, and sends / there.
 	Console bool
 }
@@ -102,6 +107,9 @@ func (s *Server) routes(metrics http.Handler) http.Handler {
 	mux.Handle("GET /metrics", metrics)
 
 	s.apiRoutes(mux)
+	for name, h := range s.options.Plugins {
+		s.mountPlugin(mux, name, h)
+	}
 	if s.options.Console {
 		mux.Handle("GET "+console.Path, console.New())
 		mux.Handle("GET /{$}", http.RedirectHandler(console.Path, http.StatusTemporaryRedirect))
@@ -124,6 +132,7 @@ func (s *Server) apiRoutes(mux *http.ServeMux) {
 	with := func(pattern string, bodyMax int64, h handler) { mux.Handle(pattern, s.api(bodyMax, h)) }
 
 	without("GET /api/v1/overview", (*access).overview)
+	without("GET /api/v1/connections", s.listConnections)
 	without("GET /api/v1/dead-letters", (*access).deadLetters)
 	without("GET /api/v1/queues", (*access).listQueues)
 	with("POST /api/v1/queues", maxSettingsBytes, (*access).createQueue)

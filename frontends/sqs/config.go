@@ -45,8 +45,8 @@ const (
 func (c *Config) Listeners() []plugins.Listener {
 	signed := len(c.AccessKeys) > 0
 	return []plugins.Listener{
-		{Name: "sqs", Address: c.Listen, OwnAuth: signed},
-		{Name: "sqs_tls", Address: c.TLSListen, OwnAuth: signed, TLS: true},
+		{Name: "sqs", Address: c.Listen, OwnAuth: signed, AuthKey: "sqs.access_keys"},
+		{Name: "sqs_tls", Address: c.TLSListen, OwnAuth: signed, AuthKey: "sqs.access_keys", TLS: true},
 	}
 }
 

@@ -19,13 +19,14 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
+	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
-	broker "github.com/leasemq/broker/internal/node"
+	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/storage"
 )
 
-// backUp has a node make a backup of that name.
+// backUp creates a named backup through the admin API.
 func backUp(t *testing.T, n *broker.Node, name string) admin.Backup {
 	t.Helper()
 	res, err := http.Post("http://"+n.Addr("admin")+"/api/v1/backups", "application/json", strings.NewReader(`{"name":"`+name+`"}`))
@@ -40,8 +41,8 @@ func backUp(t *testing.T, n *broker.Node, name string) admin.Backup {
 	return b
 }
 
-// TestBackupHasWhatWasAcknowledged is taken while clients send, and a node starts on it.
-func TestBackupHasWhatWasAcknowledged(t *testing.T) {
+// The backup is taken under load and then used to start a second node.
+func TestBackupContainsAcknowledgedMessages(t *testing.T) {
 	t.Parallel()
 	n := run(t, broker.Data(t.TempDir()))
 	if _, _, err := n.Client().Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
@@ -75,18 +76,17 @@ func TestBackupHasWhatWasAcknowledged(t *testing.T) {
 	close(stop)
 	sending.Wait()
 	if b.Bytes < before*1000/10 {
-		t.Errorf("the backup has %d bytes, and %d messages", b.Bytes, before)
+		t.Errorf("backup size %d is too small for %d messages", b.Bytes, before)
 	}
 
 	st, err := run(t, broker.Data(b.Path)).Client().Stats(t.Context(), "q")
 	if err != nil || st.Messages < before || st.Messages > acknowledged.Load() {
-		t.Errorf("the copy has %d messages, of %d to %d; %v", st.Messages, before, acknowledged.Load(), err)
+		t.Errorf("restored %d messages, want %d to %d; error %v", st.Messages, before, acknowledged.Load(), err)
 	}
 }
 
-// TestBackupOfAClusterStandsAlone is taken of the primary and of its standby. Receipts
-// hold in it, as after a crash.
-func TestBackupOfAClusterStandsAlone(t *testing.T) {
+// Backups of both the primary and the standby run standalone. Receipt handles stay valid, as after a crash.
+func TestClusterBackupRunsStandalone(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
 	c.awaitStandby()
@@ -99,22 +99,22 @@ func TestBackupOfAClusterStandsAlone(t *testing.T) {
 	c.awaitStandby()
 	for i := range 2 {
 		b := backUp(t, c.nodes[i], "copy")
-		alone := run(t, broker.Data(b.Path)).Client()
-		if _, err := alone.Publish(t.Context(), "q", []core.Message{{Body: []byte("two")}}, nil); err != nil {
+		standalone := run(t, broker.Data(b.Path)).Client()
+		if _, err := standalone.Publish(t.Context(), "q", []core.Message{{Body: []byte("two")}}, nil); err != nil {
 			t.Error(err)
 		}
-		errs, err := alone.Settle(t.Context(), "q", []core.Settlement{{Handle: receipt, Action: core.SettleDelete}}, nil)
+		errs, err := standalone.Settle(t.Context(), "q", []core.Settlement{{Handle: receipt, Action: core.SettleDelete}}, nil)
 		if fmt.Sprint(errs, err) != "[<nil>] <nil>" {
-			t.Errorf("node %d: delete with a receipt of the cluster: %v, %v", i, errs, err)
+			t.Errorf("node %d: delete with a receipt issued by the cluster: %v, %v", i, errs, err)
 		}
-		if st, err := alone.Stats(t.Context(), "q"); err != nil || st.Messages != 1 {
+		if st, err := standalone.Stats(t.Context(), "q"); err != nil || st.Messages != 1 {
 			t.Errorf("node %d: %d messages are left, %v", i, st.Messages, err)
 		}
 	}
 }
 
-// askAdmin sends a request to the admin listener and returns its status and answer.
-func askAdmin(t *testing.T, n *broker.Node, method, path, body string) (int, string) {
+// callAdmin sends a request to the admin API and returns the response's status and body.
+func callAdmin(t *testing.T, n *broker.Node, method, path, body string) (int, string) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), method, "http://"+n.Addr("admin")+path, strings.NewReader(body))
 	if err != nil {
@@ -133,46 +133,45 @@ func askAdmin(t *testing.T, n *broker.Node, method, path, body string) (int, str
 	return res.StatusCode, string(b)
 }
 
-// onDisk has storage use the disk through inject.
-func onDisk(inject func(op errorfs.Op) error) broker.Option {
-	return broker.WithStore(func(o *storage.Options) { o.FS = errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(inject)) })
+// withDiskFaults passes each file system operation of the store to inject.
+func withDiskFaults(inject func(op errorfs.Op) error) broker.Option {
+	return internal.WithStorage(func(o *storage.Options) { o.FS = errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(inject)) })
 }
 
-// TestBackupsAreDeletedWhileOneIsMade: that may be what makes room for it.
-func TestBackupsAreDeletedWhileOneIsMade(t *testing.T) {
+// Deleting must not wait for a running backup, which may need the space.
+func TestDeleteBackupDuringCreate(t *testing.T) {
 	t.Parallel()
 	var hold atomic.Bool
 	held, release := make(chan struct{}), make(chan struct{})
-	n := run(t, broker.Data(t.TempDir()), onDisk(func(op errorfs.Op) error {
+	n := run(t, broker.Data(t.TempDir()), withDiskFaults(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpLink && hold.CompareAndSwap(true, false) {
 			close(held)
 			<-release
 		}
 		return nil
 	}))
-	backUp(t, n, "old") // which flushes, so that the next one has a table to link
+	backUp(t, n, "old") // flushes the memtable, so that the next backup has a table to link
 	hold.Store(true)
 	made := make(chan struct{})
 	go func() {
 		defer close(made)
-		if status, body := askAdmin(t, n, "POST", "/api/v1/backups", `{"name":"new"}`); status != http.StatusCreated {
+		if status, body := callAdmin(t, n, "POST", "/api/v1/backups", `{"name":"new"}`); status != http.StatusCreated {
 			t.Errorf("create: %d %s", status, body)
 		}
 	}()
 	<-held
-	if status, body := askAdmin(t, n, "DELETE", "/api/v1/backups/old", ""); status != http.StatusNoContent {
+	if status, body := callAdmin(t, n, "DELETE", "/api/v1/backups/old", ""); status != http.StatusNoContent {
 		t.Errorf("delete: %d %s", status, body)
 	}
 	close(release)
 	<-made
-	if _, body := askAdmin(t, n, "GET", "/api/v1/backups", ""); strings.Contains(body, `"old"`) || !strings.Contains(body, `"new"`) {
+	if _, body := callAdmin(t, n, "GET", "/api/v1/backups", ""); strings.Contains(body, `"old"`) || !strings.Contains(body, `"new"`) {
 		t.Errorf("backups are %s", body)
 	}
 }
 
-// TestUnfinishedBackupIsRemovedAtTheStart, and not by a start that finds the directory
-// in use.
-func TestUnfinishedBackupIsRemovedAtTheStart(t *testing.T) {
+// A node that fails to lock the directory must leave incomplete backups alone.
+func TestStartupRemovesIncompleteBackups(t *testing.T) {
 	t.Parallel()
 	data := t.TempDir()
 	left := func(name string) string { return filepath.Join(data, "backups", name) }
@@ -187,16 +186,16 @@ func TestUnfinishedBackupIsRemovedAtTheStart(t *testing.T) {
 	leave()
 	run(t, broker.Data(data))
 	if !gone(".partial") || !gone(".removed") || gone("whole") {
-		t.Errorf("partial, removed and whole are gone: %v, %v, %v", gone(".partial"), gone(".removed"), gone("whole"))
+		t.Errorf("deleted .partial, .removed, whole = %v, %v, %v; want true, true, false", gone(".partial"), gone(".removed"), gone("whole"))
 	}
 	leave()
-	if err := refused(t, broker.Data(data)); gone(".partial") {
-		t.Errorf("the start that was refused (%v) has removed the backup of another process", err)
+	if err := startError(t, broker.Data(data)); gone(".partial") {
+		t.Errorf("a failed start (%v) removed the running node's backup", err)
 	}
 }
 
-// TestStoreBelowTheDataIsTold: cp -r copies a backup into a directory that is there.
-func TestStoreBelowTheDataIsTold(t *testing.T) {
+// If the target directory exists, cp -r puts the backup inside it: a likely mistake during a restore.
+func TestNestedStoreWarns(t *testing.T) {
 	t.Parallel()
 	data := t.TempDir()
 	b := backUp(t, run(t, broker.Data(t.TempDir())), "monday")
@@ -209,18 +208,19 @@ func TestStoreBelowTheDataIsTold(t *testing.T) {
 		if err := n.Close(); err != nil {
 			t.Fatal(err)
 		}
-		if told := strings.Contains(log.String(), "folder="+filepath.Join(data, "monday")); told != (dir == data) {
-			t.Errorf("start on %s: told is %v\n%s", dir, told, &log)
+		if logged := strings.Contains(log.String(), "folder="+filepath.Join(data, "monday")); logged != (dir == data) {
+			t.Errorf("start in %s: warned = %v\n%s", dir, logged, &log)
 		}
 	}
 }
 
-// TestStalledNodeSaysSoAndEnds: the log finds no space, and somebody waits for a commit.
-func TestStalledNodeSaysSoAndEnds(t *testing.T) {
+// The write-ahead log hits ENOSPC while a publish is waiting for its commit.
+func TestStalledNodeIsUnreadyAndStops(t *testing.T) {
 	t.Parallel()
+	skipIfShort(t)
 	var full atomic.Bool
 	data := t.TempDir()
-	n, err := broker.Run(t.Context(), broker.Data(data), broker.WithLogger(slog.New(slog.DiscardHandler)), onDisk(func(op errorfs.Op) error {
+	n, err := broker.Run(t.Context(), broker.Data(data), broker.WithLogger(slog.New(slog.DiscardHandler)), withDiskFaults(func(op errorfs.Op) error {
 		if full.Load() && op.Kind == errorfs.OpFileWrite && strings.HasSuffix(op.Path, ".log") {
 			return syscall.ENOSPC
 		}
@@ -237,27 +237,27 @@ func TestStalledNodeSaysSoAndEnds(t *testing.T) {
 		t.Fatal(err)
 	}
 	full.Store(true)
-	answered := make(chan error, 1)
+	published := make(chan error, 1)
 	go func() {
 		_, err := client.Publish(t.Context(), "q", []core.Message{{Body: []byte("b")}}, nil)
-		answered <- err
+		published <- err
 	}()
-	for began := time.Now(); ; time.Sleep(100 * time.Millisecond) {
-		status, body := askAdmin(t, n, "GET", "/readyz", "")
+	for start := time.Now(); ; time.Sleep(100 * time.Millisecond) {
+		status, body := callAdmin(t, n, "GET", "/readyz", "")
 		if status == http.StatusServiceUnavailable && strings.Contains(body, "[-] storage: a commit has been waiting") {
 			break
 		}
-		if time.Since(began) > 20*time.Second {
-			t.Fatalf("/readyz answers %d %s", status, body)
+		if time.Since(start) > 20*time.Second {
+			t.Fatalf("/readyz = %d %s", status, body)
 		}
 	}
-	began := time.Now()
-	_ = n.Close() // it says that commits were stalled
-	if took := time.Since(began); took > 6*time.Second {
-		t.Errorf("the node took %v to end", took)
+	start := time.Now()
+	_ = n.Close() // returns an error about the stalled commits
+	if took := time.Since(start); took > 6*time.Second {
+		t.Errorf("shutdown took %v", took)
 	}
-	if err := <-answered; err == nil {
-		t.Error("a send was answered that is not stored")
+	if err := <-published; err == nil {
+		t.Error("an unstored message was acknowledged")
 	}
 	copied := filepath.Join(t.TempDir(), "copy") // the store stays locked until the process ends
 	if err := os.CopyFS(copied, os.DirFS(data)); err != nil {
@@ -265,6 +265,6 @@ func TestStalledNodeSaysSoAndEnds(t *testing.T) {
 	}
 	st, err := run(t, broker.Data(copied)).Client().Stats(t.Context(), "q")
 	if err != nil || st.Messages == 0 {
-		t.Errorf("%d messages after the next start, %v; one was acknowledged", st.Messages, err)
+		t.Errorf("%d messages after restart, error %v; want the acknowledged one", st.Messages, err)
 	}
 }

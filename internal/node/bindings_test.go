@@ -4,9 +4,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
-	broker "github.com/leasemq/broker/internal/node"
 )
 
 func withBindings(dir string, l *logs, bindings ...configs.Binding) []broker.Option {
@@ -26,8 +26,8 @@ func bindingsOf(t *testing.T, node *broker.Node) (all []string) {
 	return all
 }
 
-// Bindings are made at the start; those that have left the configuration stay.
-func TestBindingsOfTheConfigurationAreMade(t *testing.T) {
+// Bindings that are removed from the configuration stay in the store.
+func TestConfiguredBindingsAreCreated(t *testing.T) {
 	dir, l := t.TempDir(), new(logs)
 	node := run(t, withBindings(dir, l, configs.Binding{Filter: "x/#", Queue: "a"}, configs.Binding{Filter: "x/+", Queue: "b"})...)
 	res, err := node.Client().PublishTopic(t.Context(), core.TopicPublish{Topic: "x/1", Messages: []core.Message{{Body: []byte("hello"), Delay: -1}}}, nil)
@@ -43,9 +43,8 @@ func TestBindingsOfTheConfigurationAreMade(t *testing.T) {
 	}
 }
 
-// A binding takes the selector that it has in the configuration, also one that was
-// there with another.
-func TestSelectorsOfBindings(t *testing.T) {
+// The configured selector replaces that of an existing binding.
+func TestBindingSelectors(t *testing.T) {
 	dir, l := t.TempDir(), new(logs)
 	color := func(value string) core.TopicPublish {
 		m := core.Message{Body: []byte(value), Delay: -1}
@@ -74,17 +73,17 @@ func TestSelectorsOfBindings(t *testing.T) {
 	}
 	for _, wrong := range []string{"color =", "1", strings.Repeat("x", 70_000)} {
 		options := withBindings(t.TempDir(), new(logs), configs.Binding{Filter: "x", Queue: "a", Selector: wrong})
-		if err := refused(t, options...); !strings.Contains(err.Error(), "topics.bindings: the selector of a: ") {
-			t.Errorf("%.20s: a node says %v", wrong, err)
+		if err := startError(t, options...); !strings.Contains(err.Error(), "topics.bindings: invalid selector for queue a: ") {
+			t.Errorf("%.20s: unexpected error %v", wrong, err)
 		}
 	}
 }
 
-func TestFiltersOfBindingsAreChecked(t *testing.T) {
+func TestBindingFiltersAreValidated(t *testing.T) {
 	for _, filter := range []string{"a#", "a/#/b", "a+/b", strings.Repeat("a/", 200)} {
 		options := withBindings(t.TempDir(), new(logs), configs.Binding{Filter: filter, Queue: "a"})
-		if err := refused(t, options...); !strings.Contains(err.Error(), "topics.bindings: ") {
-			t.Errorf("%.20s: a node says %v", filter, err)
+		if err := startError(t, options...); !strings.Contains(err.Error(), "topics.bindings: ") {
+			t.Errorf("%.20s: unexpected error %v", filter, err)
 		}
 	}
 }

@@ -23,35 +23,46 @@ import (
 	"github.com/aws/aws-sdk-go-v2/credentials"
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 
+	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin"
-	broker "github.com/leasemq/broker/internal/node"
+	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/storage"
 )
 
-// clusterOf is two brokers and a witness in this process.
-type clusterOf struct {
-	t      *testing.T
-	dir    string
-	gossip []string
-	log    []string
-	nodes  []*broker.Node
-	asks   int // whom await asks
-	// Where the log is, if not in the nodes.
+// testCluster runs two brokers and a witness in this process.
+type testCluster struct {
+	t       *testing.T
+	dir     string
+	gossip  []string
+	log     []string
+	nodes   []*broker.Node
+	perNode []broker.Option
+	polled  int // index of the node that await polls
+	// Settings for an external NATS cluster, if one is used.
 	nats, natsUser, natsSystem string
 }
 
-func startCluster(t *testing.T) *clusterOf {
+func skipIfShort(t *testing.T) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("waits for real-time timeouts")
+	}
+}
+
+func startCluster(t *testing.T) *testCluster {
 	t.Helper()
 	return startClusterIn(t, t.TempDir())
 }
 
-// startClusterIn starts nodes whose data are in dir, which may be there already.
-func startClusterIn(t *testing.T, dir string) *clusterOf {
+// startClusterIn starts the nodes in subdirectories of dir, which may already hold data. If perNode is
+// given, it has one extra option for each node.
+func startClusterIn(t *testing.T, dir string, perNode ...broker.Option) *testCluster {
 	t.Helper()
-	c := &clusterOf{asks: 2, t: t, dir: dir, nodes: make([]*broker.Node, 3)}
+	skipIfShort(t)
+	c := &testCluster{polled: 2, perNode: perNode, t: t, dir: dir, nodes: make([]*broker.Node, 3)}
 	addr := clustertest.FreeAddresses(t, 6)
 	c.gossip, c.log = addr[:3], addr[3:]
 	for i := range c.nodes {
@@ -65,10 +76,14 @@ func startClusterIn(t *testing.T, dir string) *clusterOf {
 	return c
 }
 
-func (c *clusterOf) start(i int) {
+func (c *testCluster) start(i int) {
 	c.t.Helper()
 	name := string(rune('a' + i))
-	node, err := broker.Run(context.Background(), broker.Data(filepath.Join(c.dir, name)), broker.WithLogger(slog.New(slog.DiscardHandler)),
+	extra := broker.WithFrontends()
+	if c.perNode != nil {
+		extra = c.perNode[i]
+	}
+	node, err := broker.Run(context.Background(), extra, broker.Data(filepath.Join(c.dir, name)), broker.WithLogger(slog.New(slog.DiscardHandler)),
 		broker.Edit(func(s *configs.Config) {
 			s.Cluster.Node, s.Cluster.Witness = name, i == 2
 			s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = c.log[i], c.gossip[i], c.gossip
@@ -81,7 +96,7 @@ func (c *clusterOf) start(i int) {
 	c.nodes[i] = node
 }
 
-func (c *clusterOf) stop(i int) {
+func (c *testCluster) stop(i int) {
 	if c.nodes[i] == nil {
 		return
 	}
@@ -91,8 +106,8 @@ func (c *clusterOf) stop(i int) {
 	c.nodes[i] = nil
 }
 
-// primary waits for a node that leads.
-func (c *clusterOf) primary() int {
+// primary waits for a primary and returns its index.
+func (c *testCluster) primary() int {
 	c.t.Helper()
 	for range 1200 {
 		for i, n := range c.nodes {
@@ -106,16 +121,16 @@ func (c *clusterOf) primary() int {
 	return -1
 }
 
-// sqs is a client of one node, which tries again for long.
-func (c *clusterOf) sqs(i int) *sqs.Client {
+// sqs returns a client for node i that retries long enough to outlast a failover.
+func (c *testCluster) sqs(i int) *sqs.Client {
 	return sqs.New(sqs.Options{
 		Region: "us-east-1", BaseEndpoint: aws.String("http://" + c.nodes[i].Addr("sqs")),
 		Credentials: credentials.NewStaticCredentialsProvider("x", "x", ""), RetryMaxAttempts: 30,
 	})
 }
 
-// send sends a message by way of a node, and returns the URL of its queue.
-func (c *clusterOf) send(i int, body string) string {
+// send sends a message through node i and returns the queue's URL.
+func (c *testCluster) send(i int, body string) string {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
 	defer cancel()
@@ -125,13 +140,13 @@ func (c *clusterOf) send(i int, body string) string {
 		_, err = client.SendMessage(ctx, &sqs.SendMessageInput{QueueUrl: q.QueueUrl, MessageBody: aws.String(body)})
 	}
 	if err != nil {
-		c.t.Fatalf("send by node %d: %v", i, err)
+		c.t.Fatalf("send through node %d: %v", i, err)
 	}
 	return *q.QueueUrl
 }
 
-// receives checks what is in the queue, by way of a node, and deletes it.
-func (c *clusterOf) receives(i int, want ...string) {
+// expectMessages receives and deletes messages through node i and compares their bodies with want.
+func (c *testCluster) expectMessages(i int, want ...string) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
 	defer cancel()
@@ -140,22 +155,21 @@ func (c *clusterOf) receives(i int, want ...string) {
 	for len(got) < len(want) {
 		res, err := client.ReceiveMessage(ctx, &sqs.ReceiveMessageInput{QueueUrl: url, MaxNumberOfMessages: 1, WaitTimeSeconds: 5})
 		if err != nil {
-			c.t.Fatalf("receive by node %d: %v", i, err)
+			c.t.Fatalf("receive through node %d: %v", i, err)
 		}
 		for _, m := range res.Messages {
 			got = append(got, *m.Body)
 			if _, err := client.DeleteMessage(ctx, &sqs.DeleteMessageInput{QueueUrl: url, ReceiptHandle: m.ReceiptHandle}); err != nil {
-				c.t.Fatalf("delete by node %d: %v", i, err)
+				c.t.Fatalf("delete through node %d: %v", i, err)
 			}
 		}
 	}
 	if fmt.Sprint(got) != fmt.Sprint(want) {
-		c.t.Errorf("node %d gives %q, want %q", i, got, want)
+		c.t.Errorf("node %d delivered %q, want %q", i, got, want)
 	}
 }
 
-// TestClusterHandsOver stops the primary in order, twice, and starts it again: what
-// was sent by any node is received by any other.
+// Each broker in turn is stopped cleanly while primary. Messages sent through either node must survive.
 func TestClusterHandsOver(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -163,40 +177,40 @@ func TestClusterHandsOver(t *testing.T) {
 	second := 1 - first
 	c.send(second, "one")
 	c.send(first, "two")
-	began, other := time.Now(), c.nodes[second]
+	start, other := time.Now(), c.nodes[second]
 	led := make(chan time.Duration, 1)
 	go func() {
-		for other.Client() == nil && time.Since(began) < time.Minute {
+		for other.Client() == nil && time.Since(start) < time.Minute {
 			time.Sleep(time.Millisecond)
 		}
-		led <- time.Since(began)
+		led <- time.Since(start)
 	}()
 	c.stop(first)
-	t.Logf("handed over after %v, stopped after %v", <-led, time.Since(began))
+	t.Logf("handed over after %v, stopped after %v", <-led, time.Since(start))
 	if got := c.primary(); got != second {
-		t.Fatalf("node %d leads, want %d", got, second)
+		t.Fatalf("primary is node %d, want %d", got, second)
 	}
-	c.receives(second, "one")
+	c.expectMessages(second, "one")
 	c.start(first)
 	c.send(first, "three")
-	c.receives(first, "two")
+	c.expectMessages(first, "two")
 	c.stop(second)
 	if got := c.primary(); got != first {
-		t.Fatalf("node %d leads, want %d", got, first)
+		t.Fatalf("primary is node %d, want %d", got, first)
 	}
-	c.receives(first, "three")
+	c.expectMessages(first, "three")
 	c.start(second)
 	if status, body := get(t, "http://"+c.nodes[2].Addr("admin")+"/readyz"); status != 200 {
-		t.Errorf("witness: /readyz answers %d %s", status, body)
+		t.Errorf("witness: /readyz = %d %s", status, body)
 	}
 }
 
-// await waits until a node says so of the cluster.
-func (c *clusterOf) await(what string, is func(admin.ClusterStatus) bool) {
+// await polls the cluster status until it meets the condition.
+func (c *testCluster) await(what string, is func(admin.ClusterStatus) bool) {
 	c.t.Helper()
 	var st admin.ClusterStatus
 	for range 600 {
-		_, body := get(c.t, "http://"+c.nodes[c.asks].Addr("admin")+"/api/v1/cluster")
+		_, body := get(c.t, "http://"+c.nodes[c.polled].Addr("admin")+"/api/v1/cluster")
 		if err := json.Unmarshal([]byte(body), &st); err != nil {
 			c.t.Fatal(err)
 		}
@@ -205,38 +219,37 @@ func (c *clusterOf) await(what string, is func(admin.ClusterStatus) bool) {
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
-	c.t.Fatalf("want %s, there is %+v", what, st)
+	c.t.Fatalf("timed out waiting for %s; status %+v", what, st)
 }
 
-// TestLeaderOfTheLogMayStop restarts the node that leads the log: the primary goes on. On a
-// machine that is busy it may lose its lease all the same, but not each time.
-func TestLeaderOfTheLogMayStop(t *testing.T) {
+// On a busy machine the primary may lose its lease anyway, so the test fails only if that happens every time.
+func TestPrimarySurvivesLogLeaderRestart(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
 	primary := c.primary()
 	c.send(primary, "one")
-	// The log is kept from where a broker says that it is, also while that is away.
-	var forgot atomic.Int32
-	deaf, err := c.nodes[primary].HearReports(func(r cluster.Report) {
+	// A stopping broker must report its durable position, because the log is retained from there.
+	var zeroReports atomic.Int32
+	unsubscribe, err := (*internal.Node)(c.nodes[primary]).Replica().SubscribeReports(func(r cluster.Report) {
 		if r.Ends && r.Node != "c" && r.Durable == 0 {
-			forgot.Add(1)
+			zeroReports.Add(1)
 		}
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = deaf() }()
+	defer func() { _ = unsubscribe() }()
 	kept, brokers := 0, 0
 	for tries := 0; tries < 6 && (kept < 2 || brokers == 0); tries++ {
 		c.awaitStandby()
 		var before, after admin.ClusterStatus
 		leader := 0
-		c.await("a leader of the log that is not the primary", func(st admin.ClusterStatus) bool {
+		c.await("a log leader other than the primary", func(st admin.ClusterStatus) bool {
 			before = st
 			leader = slices.IndexFunc(st.Nodes, func(n admin.ClusterNode) bool { return n.Node == st.Log.Leader })
 			return leader >= 0 && st.Log.Leader != st.Primary
 		})
-		time.Sleep(time.Second) // the other servers of the log are up to date
+		time.Sleep(time.Second) // let the other log servers catch up
 		if leader < 2 {
 			brokers++
 		}
@@ -252,16 +265,15 @@ func TestLeaderOfTheLogMayStop(t *testing.T) {
 		}
 	}
 	if kept == 0 {
-		t.Error("each time that the leader of the log stopped the lease was lost")
+		t.Error("the primary lost its lease on every restart of the log leader")
 	}
-	if forgot.Load() > 0 {
-		t.Error("a broker that stopped said that it has nothing")
+	if zeroReports.Load() > 0 {
+		t.Error("a stopping broker reported durable position 0")
 	}
 }
 
-// TestOutrunStandbyCopiesTheState has a standby come back when the log has been
-// trimmed beyond what it has, and the primary stop then.
-func TestOutrunStandbyCopiesTheState(t *testing.T) {
+// The standby returns after the log was trimmed past its position, and must then survive a failover.
+func TestLaggingStandbyFetchesSnapshot(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
 	first := c.primary()
@@ -269,7 +281,7 @@ func TestOutrunStandbyCopiesTheState(t *testing.T) {
 	c.send(first, "one")
 	c.stop(second)
 	c.send(first, "two")
-	c.await("a log that is trimmed", func(st admin.ClusterStatus) bool { return st.Log.First > 1 })
+	c.await("the log to be trimmed", func(st admin.ClusterStatus) bool { return st.Log.First > 1 })
 	c.start(second)
 	c.send(second, "three")
 	c.awaitStandby()
@@ -280,26 +292,26 @@ func TestOutrunStandbyCopiesTheState(t *testing.T) {
 	defer res.Body.Close()
 	var v admin.ClusterVerify
 	if err := json.NewDecoder(res.Body).Decode(&v); err != nil || !v.Equal || len(v.Nodes) != 2 {
-		t.Errorf("states are %+v, %v", v, err)
+		t.Errorf("verify = %+v, %v; want two equal stores", v, err)
 	}
 	c.stop(first)
-	c.receives(second, "one", "two", "three")
+	c.expectMessages(second, "one", "two", "three")
 }
 
 // restartWithoutLog stops all nodes, removes the log, and starts them.
-func (c *clusterOf) restartWithoutLog(also ...string) {
+func (c *testCluster) restartWithoutLog(also ...string) {
 	c.t.Helper()
 	for i := range c.nodes {
-		also = append(also, logOf(i))
+		also = append(also, logDir(i))
 	}
 	c.restartWithout(also...)
 }
 
-// logOf is the directory in which a node keeps its copy of the log.
-func logOf(i int) string { return filepath.Join(string(rune('a'+i)), "log") }
+// logDir returns node i's log directory, relative to the cluster's directory.
+func logDir(i int) string { return filepath.Join(string(rune('a'+i)), "log") }
 
-// restartWithout stops all nodes that run, removes directories, and starts all.
-func (c *clusterOf) restartWithout(dirs ...string) {
+// restartWithout stops all nodes, removes the directories, and starts all nodes.
+func (c *testCluster) restartWithout(dirs ...string) {
 	c.t.Helper()
 	for i := range c.nodes {
 		c.stop(i)
@@ -314,31 +326,30 @@ func (c *clusterOf) restartWithout(dirs ...string) {
 	}
 }
 
-// awaitStandby waits until one broker leads, and the other has what it has.
-func (c *clusterOf) awaitStandby() {
+// awaitStandby waits for a primary and a standby that has caught up.
+func (c *testCluster) awaitStandby() {
 	c.t.Helper()
-	c.await("a primary, and a standby that has the state", func(st admin.ClusterStatus) bool {
+	c.await("a primary and a caught-up standby", func(st admin.ClusterStatus) bool {
 		a, b := st.Nodes[0], st.Nodes[1]
 		return min(a.Applied, b.Applied) > 0 && max(a.Lag, b.Lag) == 0 &&
 			(a.Role == "primary" && b.Role == "standby" || a.Role == "standby" && b.Role == "primary")
 	})
 }
 
-// TestNoStateIsNoBeginning takes the log away, and the state of one broker: it does
-// not begin anew beside the other.
-func TestNoStateIsNoBeginning(t *testing.T) {
+// The log and one broker's store are lost. That broker must not start a new history while the other has data.
+func TestEmptyBrokerDoesNotBootstrapOverData(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
 	first := c.primary()
 	c.send(first, "one")
 	c.restartWithoutLog(filepath.Join(string(rune('a'+1-first)), "store"))
-	c.await("two brokers that have stopped", func(st admin.ClusterStatus) bool {
-		return strings.Contains(st.Nodes[1-first].Warning, "the log is empty, and node") && strings.Contains(st.Nodes[first].Warning, "diverged")
+	c.await("both brokers to halt", func(st admin.ClusterStatus) bool {
+		return strings.Contains(st.Nodes[1-first].Warning, "the log is empty, but node") && strings.Contains(st.Nodes[first].Warning, "diverged")
 	})
 }
 
-// reseed asks a node to begin the log with its state, and returns the status of HTTP.
-func (c *clusterOf) reseed(i int, confirm string) int {
+// reseed requests a reseed from node i and returns the HTTP status.
+func (c *testCluster) reseed(i int, confirm string) int {
 	c.t.Helper()
 	url := "http://" + c.nodes[i].Addr("admin") + "/api/v1/cluster/reseed"
 	res, err := http.Post(url, "application/json", strings.NewReader(`{"confirm":"`+confirm+`"}`))
@@ -352,40 +363,38 @@ func (c *clusterOf) reseed(i int, confirm string) int {
 	return res.StatusCode
 }
 
-// TestReseedGoesOnWithTheState takes the log away: nobody serves until somebody says
-// whose state is to be kept.
-func TestReseedGoesOnWithTheState(t *testing.T) {
+// After the log is lost, no node serves clients until an operator confirms which store to keep.
+func TestReseedRecoversFromLogLoss(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
 	c.send(c.primary(), "one")
 	c.awaitStandby()
 	c.restartWithoutLog()
-	c.await("two states that have stopped", func(st admin.ClusterStatus) bool {
+	c.await("both brokers to halt", func(st admin.ClusterStatus) bool {
 		return strings.Contains(st.Nodes[0].Warning, "diverged") && strings.Contains(st.Nodes[1].Warning, "diverged")
 	})
-	// One of the two has the newer state, and only that may go on.
-	answers := []int{c.reseed(0, "b"), c.reseed(1, "a")}
-	if !slices.Contains(answers, http.StatusBadRequest) || slices.Contains(answers, http.StatusNoContent) {
-		t.Errorf("nodes that are reseeded in the name of the other answer %d", answers)
+	// A confirmation that names the other node must be rejected.
+	statuses := []int{c.reseed(0, "b"), c.reseed(1, "a")}
+	if !slices.Contains(statuses, http.StatusBadRequest) || slices.Contains(statuses, http.StatusNoContent) {
+		t.Errorf("reseed statuses with the wrong confirmation: %d", statuses)
 	}
-	// What the servers of the log did not answer in time is asked again.
+	// Only the node with the newer store accepts. Retry, because the log servers may time out.
 	kept := 0
 	for tries := 0; c.reseed(kept, string(rune('a'+kept))) != http.StatusNoContent; tries++ {
 		if kept = 1 - kept; tries == 20 {
-			t.Fatal("no node goes on")
+			t.Fatal("no node accepted the reseed")
 		}
 		time.Sleep(500 * time.Millisecond)
 	}
-	c.await("a standby of the new log", func(st admin.ClusterStatus) bool {
+	c.await("a standby on the new log", func(st admin.ClusterStatus) bool {
 		return st.Nodes[kept].Role == "primary" && st.Nodes[1-kept].Role == "standby" && st.Generation >= 2
 	})
 	c.stop(kept)
-	c.receives(1-kept, "one")
+	c.expectMessages(1-kept, "one")
 }
 
-// TestALogThatCannotBeginSaysWhoIsAbsent takes the log from two nodes, and starts them
-// without the third.
-func TestALogThatCannotBeginSaysWhoIsAbsent(t *testing.T) {
+// Two nodes lose their log and start without the third.
+func TestStatusNamesMissingLogMembers(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
 	c.send(c.primary(), "one")
@@ -393,23 +402,23 @@ func TestALogThatCannotBeginSaysWhoIsAbsent(t *testing.T) {
 		c.stop(i)
 	}
 	for i := range c.nodes[1:] {
-		if err := os.RemoveAll(filepath.Join(c.dir, logOf(1+i))); err != nil {
+		if err := os.RemoveAll(filepath.Join(c.dir, logDir(1+i))); err != nil {
 			t.Fatal(err)
 		}
 		c.start(1 + i)
 	}
-	c.asks = 1
-	c.await("a broker that waits", func(st admin.ClusterStatus) bool {
-		return strings.Contains(st.Nodes[1].Warning, "waits for the log; of the nodes that keep it are not reached: a")
+	c.polled = 1
+	c.await("a broker to report the missing member", func(st admin.ClusterStatus) bool {
+		return strings.Contains(st.Nodes[1].Warning, "waiting for the log; unreachable log members: a")
 	})
 	if code := c.reseed(1, "b"); code != http.StatusConflict {
-		t.Errorf("a reseed is answered with %d", code)
+		t.Errorf("reseed status = %d, want 409", code)
 	}
 }
 
-// TestOlderStateDoesNotGoOn takes the log from the broker that has all, and from the witness:
-// what is left is the log of a broker that was away, and fits to its state.
-func TestOlderStateDoesNotGoOn(t *testing.T) {
+// The up-to-date broker and the witness lose their logs. The remaining log belongs to a broker that was
+// offline, and is consistent with its stale store.
+func TestStaleBrokerCannotLeadOrReseed(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
 	newest := c.primary()
@@ -418,26 +427,26 @@ func TestOlderStateDoesNotGoOn(t *testing.T) {
 	c.awaitStandby()
 	c.stop(older)
 	c.send(newest, "two")
-	c.restartWithout(logOf(newest), logOf(2))
-	c.await("two brokers that have stopped", func(st admin.ClusterStatus) bool {
+	c.restartWithout(logDir(newest), logDir(2))
+	c.await("both brokers to halt", func(st admin.ClusterStatus) bool {
 		return strings.Contains(st.Nodes[older].Warning, "diverged") && strings.Contains(st.Nodes[newest].Warning, "diverged")
 	})
 	if code := c.reseed(older, string(rune('a'+older))); code == http.StatusNoContent {
-		t.Error("the older state goes on")
+		t.Error("reseed from the stale store succeeded")
 	}
 	for tries := 0; c.reseed(newest, string(rune('a'+newest))) != http.StatusNoContent; tries++ {
 		if tries == 20 {
-			t.Fatal("the newest state does not go on")
+			t.Fatal("reseed from the newest store failed")
 		}
 		time.Sleep(500 * time.Millisecond)
 	}
 	c.awaitStandby()
-	c.receives(older, "one", "two")
+	c.expectMessages(older, "one", "two")
 }
 
-// TestAReseedGoesOnAfterACrash has a node end when its state is of the next generation of
-// the log, and the log is not: that of the generation before takes all the room.
-func TestAReseedGoesOnAfterACrash(t *testing.T) {
+// Simulates a crash after a reseed has advanced the store's generation but before it has created the new log.
+// The previous generation still reserves all of the log's capacity.
+func TestReseedResumesAfterCrash(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
 	first := c.primary()
@@ -458,18 +467,18 @@ func TestAReseedGoesOnAfterACrash(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.restartWithoutLog()
-	c.await("a standby of the new log", func(st admin.ClusterStatus) bool {
+	c.await("a standby on the new log", func(st admin.ClusterStatus) bool {
 		return st.Nodes[first].Role == "primary" && st.Nodes[1-first].Role == "standby" && st.Generation == 2
 	})
-	c.receives(1-first, "one")
+	c.expectMessages(1-first, "one")
 }
 
-// TestLogIsToFitTheDisk has a node warn of a log that is larger than any disk here.
-func TestLogIsToFitTheDisk(t *testing.T) {
+// The test assumes that the maximum log size exceeds the free disk space.
+func TestOversizedLogWarns(t *testing.T) {
 	for size, want := range map[int64]bool{configs.MinLogSize: false, configs.MaxLogSize: true} {
-		var told bytes.Buffer
+		var logged bytes.Buffer
 		addr := clustertest.FreeAddresses(t, 2)
-		node, err := broker.Run(t.Context(), broker.Data(t.TempDir()), broker.WithLogger(slog.New(slog.NewTextHandler(&told, nil))),
+		node, err := broker.Run(t.Context(), broker.Data(t.TempDir()), broker.WithLogger(slog.New(slog.NewTextHandler(&logged, nil))),
 			broker.Edit(func(s *configs.Config) {
 				s.Cluster.Node, s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = "a", addr[0], addr[1], addr[1:]
 				s.Cluster.LogSize = size
@@ -480,16 +489,16 @@ func TestLogIsToFitTheDisk(t *testing.T) {
 		if err := node.Close(); err != nil && !errors.Is(err, context.Canceled) {
 			t.Error(err)
 		}
-		if got := strings.Contains(told.String(), "no room for the log"); got != want {
-			t.Errorf("a log of %d MiB: warned %v, want %v\n%s", size>>20, got, want, &told)
+		if got := strings.Contains(logged.String(), "not enough disk space for a full log"); got != want {
+			t.Errorf("a log of %d MiB: warned %v, want %v\n%s", size>>20, got, want, &logged)
 		}
 	}
 }
 
-func TestClusterDataIsNotTakenForAnother(t *testing.T) {
+func TestForeignDataDirectoryIsRejected(t *testing.T) {
 	quiet := broker.WithLogger(slog.New(slog.DiscardHandler))
-	alone := t.TempDir()
-	node, err := broker.Run(t.Context(), broker.Data(alone), quiet)
+	standalone := t.TempDir()
+	node, err := broker.Run(t.Context(), broker.Data(standalone), quiet)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -502,27 +511,26 @@ func TestClusterDataIsNotTakenForAnother(t *testing.T) {
 			s.Cluster.Node, s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = name, addr[0], addr[1], addr[1:]
 		})
 	}
-	_ = refused(t, broker.Data(alone), in("a"), quiet)
+	_ = startError(t, broker.Data(standalone), in("a"), quiet)
 	member := t.TempDir()
 	if node, err = broker.Run(t.Context(), broker.Data(member), in("a"), quiet); err != nil {
 		t.Fatal(err)
 	}
-	if err := refused(t, broker.Data(member), in("a"), quiet); !errors.Is(err, storage.ErrLocked) {
-		t.Errorf("a directory that a node has: %v", err)
+	if err := startError(t, broker.Data(member), in("a"), quiet); !errors.Is(err, storage.ErrLocked) {
+		t.Errorf("Run in a locked directory = %v, want ErrLocked", err)
 	}
-	// It waits for others, and ends all the same.
+	// The node must stop even though it is still waiting for peers.
 	if err := node.Close(); err != nil && !errors.Is(err, context.Canceled) {
 		t.Error(err)
 	}
-	_ = refused(t, broker.Data(member), quiet)
-	_ = refused(t, broker.Data(member), in("b"), quiet)
+	_ = startError(t, broker.Data(member), quiet)
+	_ = startError(t, broker.Data(member), in("b"), quiet)
 }
 
-// TestTheRelayIsWhereTheNodeIsReached has clients come to one address and nodes to another,
-// as on a machine whose clients are its own.
-func TestTheRelayIsWhereTheNodeIsReached(t *testing.T) {
+// Clients and peers use different addresses, as on a machine that serves only local clients.
+func TestRelayDefaultsToGossipHost(t *testing.T) {
 	if runtime.GOOS != "linux" {
-		t.Skip("needs more addresses of loopback")
+		t.Skip("requires multiple loopback addresses")
 	}
 	t.Parallel()
 	const elsewhere = "127.0.0.3"
@@ -545,7 +553,7 @@ func TestTheRelayIsWhereTheNodeIsReached(t *testing.T) {
 	}
 	conn, err := net.Dial("tcp", relay)
 	if err != nil {
-		t.Errorf("standbys do not reach the relay: %v", err)
+		t.Errorf("dial relay: %v", err)
 	} else if err := conn.Close(); err != nil {
 		t.Error(err)
 	}

@@ -1,19 +1,31 @@
 package node
 
 import (
-	"github.com/leasemq/broker/cluster"
+	"crypto/tls"
+	"log/slog"
+
+	"github.com/leasemq/broker/cluster/replica"
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/storage"
 )
 
-// WithStore edits the options of storage.
-func WithStore(edit func(*storage.Options)) Option {
-	return func(s *settings) { s.store = edit }
+// WithStorage is a broker.Option that edits the storage options.
+func WithStorage(edit func(*storage.Options)) func(*Options) {
+	return func(o *Options) { o.editStorage = edit }
 }
 
-// FillLog has the log of a cluster say why it takes no producers; nil: it does.
-func (n *Node) FillLog(reason error) { n.disk.reportLog(reason) }
+// SetLogFull simulates a full cluster log; nil clears the condition.
+func (n *Node) SetLogFull(err error) { n.store.SetLogFull(err) }
 
-// HearReports has f called with what the nodes of the cluster say of themselves.
-func (n *Node) HearReports(f func(cluster.Report)) (stop func() error, err error) {
-	return n.cluster.peers.SubscribeReports(f)
+// Replica returns the node's cluster replica.
+func (n *Node) Replica() *replica.Replica { return n.replica }
+
+// WatchCertificates returns a function that checks the files on every call and returns the current configuration.
+func WatchCertificates(c configs.TLS, log *slog.Logger) (func() *tls.Config, error) {
+	cs, err := openCertificates(c, log)
+	if err != nil {
+		return nil, err
+	}
+	cs.interval = 0
+	return cs.current, nil
 }

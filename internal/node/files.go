@@ -4,85 +4,121 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
+	"strings"
+	"sync/atomic"
 
 	"github.com/leasemq/broker/cluster/identity"
+	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/plugins/passwd"
+	"github.com/leasemq/broker/plugins"
 )
 
-// ErrFile is why a node does not start whose settings name a file that is absent
-// or malformed.
+// ErrFile marks a missing or malformed file that the configuration refers to.
 var ErrFile = errors.New("unusable file")
 
-// files are what a node has read from the files that its settings name.
+// files holds the contents of the files that the node's own settings name. A field is zero if its setting is.
 type files struct {
-	certs  *certificates          // nil: none are configured
-	users  *parsed[passwd.Users]  // nil: none are configured
-	access *parsed[access.Policy] // nil: all may do everything
+	certs   *certificates
+	aclPath string
+	acl     atomic.Pointer[access.Policy]
+
+	secret                   []byte
+	natsUser, natsSystemUser replica.NATSUser
 }
 
-// CheckFiles reads the files that c names as Run does, and tells what is wrong with
-// them: each mistake is an ErrFile. Warnings are of what Run would log. It is for a c
-// that has passed c.Check.
-func CheckFiles(c configs.Config) (warnings []string, err error) {
-	f, err := openFiles(c, slog.Default())
+// CheckFiles reads the files that c names, as [Run] does, and returns the warnings that Run would log. c must
+// have passed [Check].
+func CheckFiles(c configs.Config, list []plugins.Plugin) (warnings []string, err error) {
+	s, err := newPluginSet(c, list, slog.Default())
 	if err != nil {
 		return nil, err
 	}
-	return f.warnings(c), nil
+	f, err := openFiles(c, s, slog.Default())
+	return f.warnings(s), err
 }
 
-// openFiles reads all files that c names.
-func openFiles(c configs.Config, log *slog.Logger) (f files, err error) {
+// openFiles reads the node's files and checks those of the plugins. It joins one ErrFile per failure.
+func openFiles(c configs.Config, s *pluginSet, log *slog.Logger) (f *files, err error) {
+	f = &files{aclPath: c.ACLFile}
 	var errs []error
-	check := func(err error) {
+	check := func(prefix string, err error) {
 		if err != nil {
-			errs = append(errs, fmt.Errorf("%w: %w", ErrFile, err))
+			errs = append(errs, fmt.Errorf("%w: %s%w", ErrFile, prefix, err))
 		}
 	}
 	if c.TLS.CertFile != "" {
 		f.certs, err = openCertificates(c.TLS, log)
-		check(err)
+		check("", err)
 	}
-	f.users, err = openParsed("users", c.UsersFile, passwd.ParseUsers)
-	check(err)
-	f.access, err = openParsed("acl", c.ACLFile, access.Parse)
-	check(err)
-	if c.Cluster.On() {
-		check(checkClusterFiles(c.Cluster))
+	for p, checker := range implementing[plugins.FileChecker](s.enabled) {
+		check("", p.call("CheckFiles", checker.CheckFiles))
+	}
+	check("", f.loadACL())
+	if c.Cluster.On() && c.Cluster.SecretFile != "" {
+		f.secret, err = identity.ReadSecret(c.Cluster.SecretFile)
+		check("cluster.secret_file: ", err)
+	}
+	if c.Cluster.On() && c.Cluster.NATS != "" {
+		f.natsUser, err = readNATSUser(c.Cluster.NATSUserFile)
+		check("cluster.nats_user_file: ", err)
+		f.natsSystemUser, err = readNATSUser(c.Cluster.NATSSystemUserFile)
+		check("cluster.nats_system_user_file: ", err)
 	}
 	return f, errors.Join(errs...)
 }
 
-// checkClusterFiles reads what the node reads again when it needs it.
-func checkClusterFiles(c configs.Cluster) error {
-	if c.SecretFile != "" {
-		if _, err := identity.ReadSecret(c.SecretFile); err != nil {
-			return fmt.Errorf("cluster.secret_file: %w", err)
-		}
+// reload rereads the certificates and the ACL. Each keeps its previous contents on error.
+func (f *files) reload() (err error) {
+	if f.certs != nil {
+		err = f.certs.reload()
 	}
-	if c.NATS == "" {
+	return errors.Join(err, f.loadACL())
+}
+
+func (f *files) loadACL() error {
+	if f.aclPath == "" {
 		return nil
 	}
-	for _, f := range []struct{ key, name string }{
-		{"cluster.nats_user_file", c.NATSUserFile},
-		{"cluster.nats_system_user_file", c.NATSSystemUserFile},
-	} {
-		if f.name == "" {
-			continue
-		}
-		if _, _, err := readUser(f.name); err != nil {
-			return fmt.Errorf("%s: %w", f.key, err)
-		}
+	file, err := os.Open(f.aclPath)
+	if err != nil {
+		return fmt.Errorf("acl_file: %w", err)
 	}
+	defer file.Close()
+	if info, err := file.Stat(); err != nil || !info.Mode().IsRegular() {
+		return fmt.Errorf("acl_file: %s is not a file", f.aclPath)
+	}
+	policy, err := access.Parse(file)
+	if err != nil {
+		return fmt.Errorf("acl_file: %s: %w", f.aclPath, err)
+	}
+	f.acl.Store(policy)
 	return nil
 }
 
-// warnings tells what of the files has no effect.
-func (f files) warnings(c configs.Config) []string {
-	if p := f.access.get(); p != nil && p.Named() && f.users == nil && len(c.SQS.AccessKeys) == 0 {
-		return []string{"acl_file has lines of users, and nobody has a name: there are neither users_file nor sqs.access_keys"}
+func readNATSUser(path string) (replica.NATSUser, error) {
+	if path == "" {
+		return replica.NATSUser{}, nil
+	}
+	b, err := os.ReadFile(path)
+	name, password, ok := strings.Cut(strings.TrimSpace(string(b)), ":")
+	if err == nil && (!ok || name == "") {
+		err = fmt.Errorf("%s must contain USER:PASSWORD", path)
+	}
+	return replica.NATSUser{Name: name, Password: password}, err
+}
+
+// warnings reports file contents that can have no effect.
+func (f *files) warnings(s *pluginSet) []string {
+	identified := len(s.auth) > 0
+	for _, p := range s.enabled {
+		for _, l := range p.listeners {
+			identified = identified || l.OwnAuth || l.UsesAuth && l.TLS && f.certs != nil && f.certs.files.ClientCAFile != ""
+		}
+	}
+	if acl := f.acl.Load(); acl != nil && acl.Named() && !identified {
+		return []string{"acl_file has rules for users, but no authentication is configured: all clients are anonymous"}
 	}
 	return nil
 }

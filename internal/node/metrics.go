@@ -2,116 +2,83 @@ package node
 
 import (
 	"runtime"
-	"sync/atomic"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasemq/broker/storage"
 )
 
-// requestMetrics counts the requests of the SQS frontend and measures them.
-type requestMetrics struct {
-	seconds *prometheus.HistogramVec
-}
-
-func newRequestMetrics() *requestMetrics {
-	return &requestMetrics{seconds: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name:    "broker_sqs_request_seconds",
-		Help:    "Time to answer SQS requests, the wait of long polls included, by action and error code.",
-		Buckets: []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 20},
-	}, []string{"action", "code"})}
-}
-
-func (m *requestMetrics) observe(action, code string, took time.Duration) {
-	m.seconds.WithLabelValues(action, code).Observe(took.Seconds())
-}
-
-// Describe implements prometheus.Collector.
-func (m *requestMetrics) Describe(ch chan<- *prometheus.Desc) { m.seconds.Describe(ch) }
-
-// Collect implements prometheus.Collector.
-func (m *requestMetrics) Collect(ch chan<- prometheus.Metric) { m.seconds.Collect(ch) }
-
-// newFsyncHistogram measures the fsyncs of the log.
 func newFsyncHistogram() prometheus.Histogram {
 	return prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name:    "broker_fsync_seconds",
-		Help:    "Time of an fsync of the log.",
+		Help:    "Duration of write-ahead log fsyncs.",
 		Buckets: prometheus.ExponentialBuckets(.0001, 2, 16), // 0.1 ms to 3.3 s
 	})
 }
 
-// newBuildInfo is 1, with the build in its labels.
 func newBuildInfo(version, revision string) prometheus.Collector {
-	g := prometheus.NewGaugeVec(prometheus.GaugeOpts{
-		Name: "broker_build_info",
-		Help: "The build of this node.",
-	}, []string{"version", "revision", "go"})
-	g.WithLabelValues(version, revision, runtime.Version()).Set(1)
-	return g
+	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name:        "broker_build_info",
+		Help:        "Always 1; the labels identify the build.",
+		ConstLabels: prometheus.Labels{"version": version, "revision": revision, "go": runtime.Version()},
+	}, func() float64 { return 1 })
 }
 
-// figure is one figure of the store.
-type figure struct {
-	name, help string
-	kind       prometheus.ValueType
-	value      float64
+// nodeCollector reads the metrics of the store, the engine's hooks and the cluster on each scrape.
+type nodeCollector struct{ node *Node }
+
+// Describe sends nothing, because the set of metrics changes with the node's role.
+func (nodeCollector) Describe(chan<- *prometheus.Desc) {}
+
+func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
+	if db := c.node.store.db.Load(); db != nil {
+		collectStore(ch, db.Metrics())
+	}
+	if t := c.node.term.Load(); t != nil {
+		s := t.engine.HookStats()
+		counter(ch, "broker_plugin_events_dropped_total", "Events dropped because an observer fell behind.", s.DroppedEvents)
+		counter(ch, "broker_plugin_observer_panics_total", "Panics in observers.", s.ObserverPanics)
+		counter(ch, "broker_plugin_interceptor_panics_total", "Panics in interceptors.", s.InterceptorPanics)
+	}
+	if r := c.node.replica; r != nil {
+		r.Collect(ch)
+	}
 }
 
-// storeFigures lists what m tells.
-func storeFigures(m storage.Metrics) []figure {
-	const gauge, counter = prometheus.GaugeValue, prometheus.CounterValue
-	full := 0.0
+func collectStore(ch chan<- prometheus.Metric, m storage.Metrics) {
+	full := 0
 	if m.DiskFull {
 		full = 1
 	}
-	return []figure{
-		{"broker_store_disk_bytes", "Bytes that the store uses on the disk, with log files kept for use again.", gauge, float64(m.DiskBytes)},
-		{"broker_store_wal_bytes", "Bytes of log that a restart would replay.", gauge, float64(m.LiveLogBytes)},
-		{"broker_store_memtable_bytes", "Bytes of memtables.", gauge, float64(m.MemTableBytes)},
-		{"broker_store_cache_bytes", "Bytes of the block cache.", gauge, float64(m.CacheBytes)},
-		{"broker_store_tombstones", "Deletions that compactions have not removed yet; an estimate.", gauge, float64(m.TombstoneCount)},
-		{"broker_store_compaction_debt_bytes", "Bytes that compactions have to move yet; an estimate.", gauge, float64(m.CompactionDebtBytes)},
-		{"broker_store_read_amplification", "Tables that a read may have to look at.", gauge, float64(m.ReadAmplification)},
-		{"broker_store_commits_total", "Changes that were stored.", counter, float64(m.Commits)},
-		{"broker_store_committed_bytes_total", "Bytes of the changes that were stored.", counter, float64(m.CommittedBytes)},
-		{"broker_store_log_bytes_total", "Bytes written to the log.", counter, float64(m.LogBytesWritten)},
-		{"broker_store_flushed_bytes_total", "Bytes written by flushes.", counter, float64(m.FlushBytesWritten)},
-		{"broker_store_compacted_bytes_total", "Bytes written by compactions.", counter, float64(m.CompactionBytesWritten)},
-		{"broker_store_flushes_total", "Flushes of memtables.", counter, float64(m.Flushes)},
-		{"broker_store_compactions_total", "Compactions.", counter, float64(m.Compactions)},
-		{"broker_store_cache_hits_total", "Reads that the block cache answered.", counter, float64(m.CacheHits)},
-		{"broker_store_cache_misses_total", "Reads that the block cache could not answer.", counter, float64(m.CacheMisses)},
-		{"broker_store_write_stalls_total", "Times that writes had to wait for flushes or compactions.", counter, float64(m.WriteStalls)},
-		{"broker_store_space_waits_total", "Writes that found no space on the disk.", counter, float64(m.SpaceWaits)},
-		{"broker_store_background_errors_total", "Flushes and compactions that failed and were tried again.", counter, float64(m.BackgroundErrors)},
-		{"broker_store_corruptions_total", "Unreadable blocks or records that were met.", counter, float64(m.Corruptions)},
-		{"broker_disk_free_bytes", "Bytes free on the disk of the store.", gauge, float64(m.DiskFreeBytes)},
-		{"broker_disk_total_bytes", "Size of the disk of the store.", gauge, float64(m.DiskTotalBytes)},
-		{"broker_disk_full", "1 while producers are refused for want of space.", gauge, full},
-	}
+	gauge(ch, "broker_store_disk_bytes", "Disk space used by the store, including recycled log files.", m.DiskBytes)
+	gauge(ch, "broker_store_wal_bytes", "Bytes of write-ahead log that a restart would replay.", m.LiveLogBytes)
+	gauge(ch, "broker_store_memtable_bytes", "Size of the memtables.", m.MemTableBytes)
+	gauge(ch, "broker_store_cache_bytes", "Size of the block cache.", m.CacheBytes)
+	gauge(ch, "broker_store_tombstones", "Estimated number of tombstones awaiting compaction.", m.TombstoneCount)
+	gauge(ch, "broker_store_compaction_debt_bytes", "Estimated bytes awaiting compaction.", m.CompactionDebtBytes)
+	gauge(ch, "broker_store_read_amplification", "Number of tables that a read may have to search.", m.ReadAmplification)
+	counter(ch, "broker_store_commits_total", "Committed changes.", m.Commits)
+	counter(ch, "broker_store_committed_bytes_total", "Bytes of committed changes.", m.CommittedBytes)
+	counter(ch, "broker_store_log_bytes_total", "Bytes written to the write-ahead log.", m.LogBytesWritten)
+	counter(ch, "broker_store_flushed_bytes_total", "Bytes written by flushes.", m.FlushBytesWritten)
+	counter(ch, "broker_store_compacted_bytes_total", "Bytes written by compactions.", m.CompactionBytesWritten)
+	counter(ch, "broker_store_flushes_total", "Memtable flushes.", m.Flushes)
+	counter(ch, "broker_store_compactions_total", "Compactions.", m.Compactions)
+	counter(ch, "broker_store_cache_hits_total", "Block cache hits.", m.CacheHits)
+	counter(ch, "broker_store_cache_misses_total", "Block cache misses.", m.CacheMisses)
+	counter(ch, "broker_store_write_stalls_total", "Write stalls caused by pending flushes or compactions.", m.WriteStalls)
+	counter(ch, "broker_store_space_waits_total", "Writes that had to wait for disk space.", m.SpaceWaits)
+	counter(ch, "broker_store_background_errors_total", "Flushes and compactions that failed and were retried.", m.BackgroundErrors)
+	counter(ch, "broker_store_corruptions_total", "Corrupt blocks or records detected.", m.Corruptions)
+	gauge(ch, "broker_disk_free_bytes", "Free space on the store's disk.", m.DiskFreeBytes)
+	gauge(ch, "broker_disk_total_bytes", "Capacity of the store's disk.", m.DiskTotalBytes)
+	gauge(ch, "broker_disk_full", "1 while producers are refused because disk space is low.", full)
 }
 
-func (f figure) desc() *prometheus.Desc { return prometheus.NewDesc(f.name, f.help, nil, nil) }
-
-// storeMetrics reads the figures of the store when it is scraped.
-type storeMetrics struct{ db *atomic.Pointer[storage.DB] }
-
-// Describe implements prometheus.Collector.
-func (s storeMetrics) Describe(ch chan<- *prometheus.Desc) {
-	for _, f := range storeFigures(storage.Metrics{}) {
-		ch <- f.desc()
-	}
+func gauge[T int | int64 | uint64](ch chan<- prometheus.Metric, name, help string, value T) {
+	ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.GaugeValue, float64(value))
 }
 
-// Collect implements prometheus.Collector.
-func (s storeMetrics) Collect(ch chan<- prometheus.Metric) {
-	db := s.db.Load()
-	if db == nil {
-		return
-	}
-	for _, f := range storeFigures(db.Metrics()) {
-		ch <- prometheus.MustNewConstMetric(f.desc(), f.kind, f.value)
-	}
+func counter[T int64 | uint64](ch chan<- prometheus.Metric, name, help string, value T) {
+	ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.CounterValue, float64(value))
 }

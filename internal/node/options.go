@@ -1,92 +1,54 @@
 package node
 
 import (
+	"fmt"
 	"log/slog"
-	"slices"
+	"reflect"
+	"strings"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/storage"
 )
 
-// Option changes how Run starts a node. Options apply in their order.
-type Option func(*settings)
+// Options configures [Run].
+type Options struct {
+	Plugins []plugins.Plugin
+	// Edits are applied in order to the defaults of an embedded node: in memory, on free loopback ports.
+	Edits             []func(*configs.Config) error
+	Logger            *slog.Logger
+	Version, Revision string
 
-// settings are what the options make.
-type settings struct {
-	config   configs.Config
-	kinds    []Kind
-	log      *slog.Logger
-	version  string
-	revision string
-	store    func(*storage.Options) // for tests: a file system that fails
+	editStorage func(*storage.Options) // lets tests inject faults
 }
 
-// newSettings returns the settings of a node that is embedded: in memory, on
-// free ports of the loopback interface.
-func newSettings(options []Option) *settings {
-	s := &settings{config: configs.Default(), kinds: []Kind{SQS(), STOMP(), MQTT()}, log: slog.Default(), version: "embedded"}
-	s.config.Node.Memory = true
-	s.config.SQS.Listen = ":0"
-	s.config.STOMP.Listen, s.config.STOMP.WSListen = ":0", ":0"
-	s.config.MQTT.Listen, s.config.MQTT.WSListen = ":0", ":0"
-	s.config.Admin.Listen = ":0"
-	for _, option := range options {
-		option(s)
+func (o *Options) config() (configs.Config, error) {
+	c := configs.Default(Sections(o.Plugins)...)
+	c.Node.Memory = true
+	for _, f := range c.Fields() {
+		// Cluster addresses keep their defaults, because peers must know them in advance.
+		if f.Address != "" && f.Default != "" && !strings.HasPrefix(f.Key, "cluster.") {
+			if err := c.Set(f.Key, ":0"); err != nil {
+				return c, err
+			}
+		}
 	}
-	return s
-}
-
-// kindNames lists the frontends that the node could run.
-func (s *settings) kindNames() []string {
-	var names []string
-	for _, k := range s.kinds {
-		names = append(names, k.Name)
+	for _, edit := range o.Edits {
+		if err := edit(&c); err != nil {
+			return c, err
+		}
+		c = c.With(Sections(o.Plugins)...) // the edit may have replaced c with a value that its caller still uses
 	}
-	return names
+	return c, nil
 }
 
-// kind returns the kind of that name, which there is.
-func (s *settings) kind(name string) Kind {
-	return s.kinds[slices.IndexFunc(s.kinds, func(k Kind) bool { return k.Name == name })]
-}
-
-// Memory keeps everything in memory. It is the default.
-func Memory() Option {
-	return func(s *settings) { s.config.Node.Memory = true }
-}
-
-// Data keeps the node's state in dir, which is created if absent.
-func Data(dir string) Option {
-	return func(s *settings) { s.config.Node.Data, s.config.Node.Memory = dir, false }
-}
-
-// WithFrontends serves these protocols instead of all that there are.
-func WithFrontends(names ...string) Option {
-	return func(s *settings) { s.config.Frontends = names }
-}
-
-// FromConfig takes all settings from c. It overrides the options before it,
-// free ports included.
-func FromConfig(c configs.Config) Option {
-	return func(s *settings) { s.config = c }
-}
-
-// Edit changes settings in place, for those that have no option of their own.
-func Edit(edit func(*configs.Config)) Option {
-	return func(s *settings) { edit(&s.config) }
-}
-
-// WithKinds replaces the kinds of frontend that the node can run.
-func WithKinds(kinds ...Kind) Option {
-	return func(s *settings) { s.kinds = kinds }
-}
-
-// WithLogger sends the node's log to log instead of slog.Default.
-func WithLogger(log *slog.Logger) Option {
-	return func(s *settings) { s.log = log }
-}
-
-// WithBuild names the build in the metric broker_build_info.
-func WithBuild(version, revision string) Option {
-	return func(s *settings) { s.version, s.revision = version, revision }
+// EditSection calls edit on the plugin settings of type T in c. It fails if there are none.
+func EditSection[T any](c *configs.Config, edit func(*T)) error {
+	for _, f := range c.Fields() {
+		if settings, ok := c.Section(f.Section).(*T); ok {
+			edit(settings)
+			return nil
+		}
+	}
+	return fmt.Errorf("no plugin has settings of type %v", reflect.TypeFor[T]())
 }

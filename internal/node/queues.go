@@ -5,7 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
+	"log/slog"
 	"slices"
 	"strings"
 	"sync"
@@ -14,33 +14,31 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/selector"
-	"github.com/leasemq/broker/frontends/sqs"
+	"github.com/leasemq/broker/plugins"
 )
 
-// fifoSuffix ends the name of every FIFO queue.
-const fifoSuffix = ".fifo"
+// maxConcurrentCreates bounds the queues or bindings created at a time. Concurrent creates share fsyncs.
+const maxConcurrentCreates = 64
 
-// maxCreates is how many queues, or bindings, are being created at a time: they
-// share fsyncs.
-const maxCreates = 64
-
-// createQueues creates the queues of the configuration. One that is there stays
-// as it is; how it differs is logged.
-func (n *Node) createQueues(ctx context.Context, client *core.Client) error {
-	queues, fields := n.settings.config.Queues, configs.QueueFields()
-	return together(len(queues), func(i int) error { return n.createQueue(ctx, client, queues[i], fields) })
+// provisioner creates the queues and bindings that the configuration declares.
+type provisioner struct {
+	client *core.Client
+	policy plugins.QueuePolicy
+	log    *slog.Logger
 }
 
-// createBindings binds the queues of the configuration to topics.
-func (n *Node) createBindings(ctx context.Context, client *core.Client) error {
-	bindings := n.settings.config.Topics.Bindings
-	return together(len(bindings), func(i int) error { return n.createBinding(ctx, client, bindings[i]) })
+func (p provisioner) provision(ctx context.Context, c configs.Config) error {
+	fields := configs.QueueFields()
+	if err := concurrently(len(c.Queues), func(i int) error { return p.createQueue(ctx, c.Queues[i], fields) }); err != nil {
+		return err
+	}
+	return concurrently(len(c.Topics.Bindings), func(i int) error { return p.createBinding(ctx, c.Topics.Bindings[i]) })
 }
 
-// together calls f with 0 to n-1, many at a time.
-func together(n int, f func(i int) error) error {
+// concurrently calls f for 0 to n-1, at most maxConcurrentCreates at a time, and joins the errors.
+func concurrently(n int, f func(i int) error) error {
 	errs := make([]error, n)
-	slots := make(chan struct{}, maxCreates)
+	slots := make(chan struct{}, maxConcurrentCreates)
 	var running sync.WaitGroup
 	for i := range n {
 		slots <- struct{}{}
@@ -53,14 +51,13 @@ func together(n int, f func(i int) error) error {
 	return errors.Join(errs...)
 }
 
-// CheckQueues tells what is wrong with the attributes of SQS that queues of c
-// have, alone and to each other, and with the filters and selectors that they are
-// bound by. The rest is for c.Check.
-func CheckQueues(c configs.Config) error {
+// checkQueues validates the parts of c that package configs cannot: queue attributes, routes, topic filters
+// and selectors.
+func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 	var errs []error
 	byName := make(map[string]*core.QueueConfig, len(c.Queues))
 	for _, q := range c.Queues {
-		cfg, err := configOf(q)
+		cfg, err := queueConfig(q, policy)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("queues.%s.sqs_attributes: %w", q.Name, err))
 		}
@@ -69,16 +66,15 @@ func CheckQueues(c configs.Config) error {
 		}
 		byName[q.Name] = &cfg
 	}
-	allowed := allowDeadLetter(c)
 	for _, q := range c.Queues {
-		if d := byName[q.DeadLetter.Queue]; d != nil && !allowed(d, q.Name) {
-			errs = append(errs, fmt.Errorf("queues.%s.dead_letter.queue: the RedriveAllowPolicy of %s does not allow it", q.Name, q.DeadLetter.Queue))
+		if d := byName[q.DeadLetter.Queue]; d != nil && !policy.AllowDeadLetter(d, q.Name) {
+			errs = append(errs, fmt.Errorf("queues.%s.dead_letter.queue: not allowed by the policy of queue %s", q.Name, q.DeadLetter.Queue))
 		}
 	}
 	if q := c.AutoCreateQueue; q != nil {
 		template := *q
-		template.Name = "template" + fifoSuffix
-		cfg, err := configOf(template)
+		template.Name = "template.fifo" // a FIFO queue accepts every setting
+		cfg, err := queueConfig(template, policy)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("auto_create_queue.sqs_attributes: %w", err))
 		}
@@ -88,22 +84,17 @@ func CheckQueues(c configs.Config) error {
 	}
 	for _, b := range c.Topics.Bindings {
 		if b.Filter != "" && match.CheckFilter(b.Filter) != nil {
-			errs = append(errs, fmt.Errorf("topics.bindings: %q is not a filter such as devices/+/up or sensors/#", b.Filter))
+			errs = append(errs, fmt.Errorf("topics.bindings: invalid filter %q: use a form such as devices/+/up or sensors/#", b.Filter))
 		}
 		if _, err := selector.Parse(b.Selector); err != nil {
-			errs = append(errs, fmt.Errorf("topics.bindings: the selector of %s: %w", b.Queue, err))
+			errs = append(errs, fmt.Errorf("topics.bindings: invalid selector for queue %s: %w", b.Queue, err))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// allowDeadLetter is core.Options.AllowDeadLetter of a node.
-func allowDeadLetter(c configs.Config) func(deadLetter *core.QueueConfig, source string) bool {
-	return sqs.AllowDeadLetter(c.SQS.Region, c.SQS.Account)
-}
-
-// configOf returns the configuration that a queue of the settings gets.
-func configOf(q configs.Queue) (core.QueueConfig, error) {
+// queueConfig converts a declared queue to the engine's representation.
+func queueConfig(q configs.Queue, policy plugins.QueuePolicy) (core.QueueConfig, error) {
 	kind := core.KindStandard
 	switch {
 	case q.IsFIFO():
@@ -112,80 +103,52 @@ func configOf(q configs.Queue) (core.QueueConfig, error) {
 		kind = core.KindPriority
 	}
 	cfg := core.DefaultQueueConfig(kind)
-	return cfg, setQueue(&cfg, q)
+	err := applySettings(&cfg, q, policy)
+	return cfg, err
 }
 
-// createQueue creates q, whose keys are fields.
-func (n *Node) createQueue(ctx context.Context, client *core.Client, q configs.Queue, fields []configs.Field) error {
-	cfg, err := configOf(q)
+// createQueue creates q. If the queue exists, it is left unchanged and differences in fields are logged.
+func (p provisioner) createQueue(ctx context.Context, q configs.Queue, fields []configs.Field) error {
+	cfg, err := queueConfig(q, p.policy)
 	if err != nil {
 		return fmt.Errorf("create queue %s: %w", q.Name, err)
 	}
-	q.SQSAttributes = cfg.Attributes // in their canonical form
-	present, created, err := client.Declare(ctx, q.Name, cfg)
+	q.SQSAttributes = cfg.Attributes // compare in canonical form
+	present, created, err := p.client.Declare(ctx, q.Name, cfg)
 	if errors.Is(err, core.ErrDeadLetterQueue) {
-		// It was set by a client, who must not keep the node from starting.
-		n.settings.log.Error("a queue of the configuration is not created", "queue", q.Name, "error", err)
+		// A client may have set the conflicting policy, and clients must not be able to prevent startup.
+		p.log.Error("cannot create configured queue", "queue", q.Name, "error", err)
 		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("create queue %s: %w", q.Name, err)
 	}
 	if created {
-		n.settings.log.Info("queue created", "queue", q.Name)
+		p.log.Info("queue created", "queue", q.Name)
 		return nil
 	}
 	if found := differences(q, present.Config, fields); len(found) > 0 {
-		n.settings.log.Warn("a queue is not as the configuration has it, and is left as it is", "queue", q.Name, "differs", strings.Join(found, "; "))
+		p.log.Warn("existing queue differs from the configuration; leaving it unchanged", "queue", q.Name, "differs", strings.Join(found, "; "))
 	}
 	return nil
 }
 
-func (n *Node) createBinding(ctx context.Context, client *core.Client, b configs.Binding) error {
-	err := client.Bind(ctx, core.Binding{
+func (p provisioner) createBinding(ctx context.Context, b configs.Binding) error {
+	err := p.client.Bind(ctx, core.Binding{
 		Filter: b.Filter, Queue: b.Queue, Origin: core.OriginCore, Options: core.BindingOptions{Selector: b.Selector},
 	})
 	switch {
 	case errors.Is(err, core.ErrNoQueue), errors.Is(err, core.ErrTooManyBindings):
-		// What clients did must not keep the node from starting.
-		n.settings.log.Error("a binding of the configuration is not made", "filter", b.Filter, "queue", b.Queue, "error", err)
+		// Clients can cause these errors, and must not be able to prevent startup.
+		p.log.Error("cannot create configured binding", "filter", b.Filter, "queue", b.Queue, "error", err)
 	case err != nil:
 		return fmt.Errorf("bind %s to %s: %w", b.Queue, b.Filter, err)
 	}
 	return nil
 }
 
-// newQueue returns what queues get that are created when they are first used, on
-// top of what a frontend gives them; nil if c says nothing of them.
-func newQueue(c configs.Config, base func(name string) core.QueueConfig) func(name string) core.QueueConfig {
-	template := c.AutoCreateQueue
-	if template == nil {
-		return nil
-	}
-	return func(name string) core.QueueConfig {
-		q := *template
-		q.Name = name
-		cfg := base(name)
-		if !q.IsFIFO() {
-			q.ContentDedup, q.DedupScope = nil, ""
-			q.SQSAttributes = maps.Clone(q.SQSAttributes)
-			delete(q.SQSAttributes, "FifoThroughputLimit")
-		}
-		if dlq := (configs.Queue{Name: q.DeadLetter.Queue}); dlq.IsFIFO() != q.IsFIFO() || dlq.Name == name {
-			q.DeadLetter = configs.DeadLetter{}
-		}
-		// Nor does a queue that others are routed to lead to itself.
-		q.CopyTo = slices.DeleteFunc(slices.Clone(q.CopyTo), func(to string) bool { return to == name })
-		if q.MoveTo == name {
-			q.MoveTo = ""
-		}
-		_ = setQueue(&cfg, q) // checked by CheckQueues
-		return cfg
-	}
-}
-
-// setQueue sets in cfg what q asks for. The kind is the caller's.
-func setQueue(cfg *core.QueueConfig, q configs.Queue) error {
+// applySettings copies the fields that are set in q to cfg, except for the queue's kind.
+func applySettings(cfg *core.QueueConfig, q configs.Queue, policy plugins.QueuePolicy) error {
 	set(&cfg.VisibilityTimeout, q.VisibilityTimeout)
 	set(&cfg.Delay, q.Delay)
 	set(&cfg.ReceiveWait, q.ReceiveWait)
@@ -206,14 +169,14 @@ func setQueue(cfg *core.QueueConfig, q configs.Queue) error {
 	}
 	cfg.Routes.MoveTo = cmp.Or(q.MoveTo, cfg.Routes.MoveTo)
 	cfg.Routes.PublishTopic = cmp.Or(q.PublishTopic, cfg.Routes.PublishTopic)
-	setWord(&cfg.Overflow, q.Overflow, overflowWords())
-	setWord(&cfg.DedupScope, q.DedupScope, scopeWords())
-	setWord(&cfg.Marks, q.Marks, marksWords())
+	setEnum(&cfg.Overflow, q.Overflow, overflowNames())
+	setEnum(&cfg.DedupScope, q.DedupScope, scopeNames())
+	setEnum(&cfg.Marks, q.Marks, marksNames())
 	if q.Tags != nil {
 		cfg.Tags = q.Tags
 	}
 	if q.SQSAttributes != nil {
-		return sqs.SetAttributes(cfg, q.SQSAttributes)
+		return policy.SetAttributes(cfg, q.SQSAttributes)
 	}
 	return nil
 }
@@ -224,41 +187,40 @@ func set[T any](field *T, value *T) {
 	}
 }
 
-// overflowWords spell core.Overflow in the order of its numbers; the others
-// alike.
-func overflowWords() []string { return []string{"reject", "drop-oldest"} }
-func scopeWords() []string    { return []string{"queue", "group"} }
-func marksWords() []string    { return []string{"async", "sync"} }
+// These functions list the configuration names of the core's enums, indexed by value.
+func overflowNames() []string { return []string{"reject", "drop-oldest"} }
+func scopeNames() []string    { return []string{"queue", "group"} }
+func marksNames() []string    { return []string{"async", "sync"} }
 
-// setWord sets a field to the number of word, if it is one of words.
-func setWord[T ~uint8](field *T, word string, words []string) {
-	if i := slices.Index(words, word); i >= 0 {
+// setEnum sets field to the index of name. An unknown or empty name leaves it unchanged.
+func setEnum[T ~uint8](field *T, name string, names []string) {
+	if i := slices.Index(names, name); i >= 0 {
 		*field = T(i)
 	}
 }
 
-func wordOf[T ~uint8](n T, words []string) string {
-	if int(n) < len(words) {
-		return words[n]
+func enumName[T ~uint8](n T, names []string) string {
+	if int(n) < len(names) {
+		return names[n]
 	}
 	return fmt.Sprint(uint8(n))
 }
 
-// differences lists what of fields q asks for and cfg has otherwise.
+// differences describes each field that q sets to a different value than cfg.
 func differences(q configs.Queue, cfg core.QueueConfig, fields []configs.Field) []string {
-	have := queueOf(q.Name, cfg)
+	have := queueSettings(q.Name, cfg)
 	var out []string
 	for _, f := range fields {
-		want, asked := f.TextOf(q)
-		if got, _ := f.TextOf(have); asked && got != want {
+		want, isSet := f.TextOf(q)
+		if got, _ := f.TextOf(have); isSet && got != want {
 			out = append(out, fmt.Sprintf("%s is %s, not %s", f.Key, cmp.Or(got, "not set"), want))
 		}
 	}
 	return out
 }
 
-// queueOf is the configuration of a queue as the settings spell it.
-func queueOf(name string, cfg core.QueueConfig) configs.Queue {
+// queueSettings is the inverse of queueConfig.
+func queueSettings(name string, cfg core.QueueConfig) configs.Queue {
 	r := cfg.Redelivery
 	return configs.Queue{
 		Name:              name,
@@ -271,10 +233,10 @@ func queueOf(name string, cfg core.QueueConfig) configs.Queue {
 		MaxMessageSize:    &cfg.MaxMessageBytes,
 		MaxMessages:       &cfg.MaxMessages,
 		MaxSize:           &cfg.MaxBytes,
-		Overflow:          wordOf(cfg.Overflow, overflowWords()),
+		Overflow:          enumName(cfg.Overflow, overflowNames()),
 		ContentDedup:      &cfg.ContentDedup,
-		DedupScope:        wordOf(cfg.DedupScope, scopeWords()),
-		Marks:             wordOf(cfg.Marks, marksWords()),
+		DedupScope:        enumName(cfg.DedupScope, scopeNames()),
+		Marks:             enumName(cfg.Marks, marksNames()),
 		CopyTo:            cfg.Routes.CopyTo,
 		MoveTo:            cfg.Routes.MoveTo,
 		PublishTopic:      cfg.Routes.PublishTopic,

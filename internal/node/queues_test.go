@@ -14,9 +14,9 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
-	broker "github.com/leasemq/broker/internal/node"
 )
 
 // logs collects a node's log.
@@ -31,6 +31,8 @@ func (l *logs) Write(p []byte) (int, error) {
 	return l.b.Write(p)
 }
 
+func (l *logs) String() string { return strings.Join(l.lines(""), "") }
+
 func (l *logs) lines(word string) (out []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -42,7 +44,7 @@ func (l *logs) lines(word string) (out []string) {
 	return out
 }
 
-// withQueues are the options of a node on dir that has these queues.
+// withQueues returns options for a node in dir that declares the queues and logs to l.
 func withQueues(dir string, l *logs, queues ...configs.Queue) []broker.Option {
 	return []broker.Option{
 		broker.Data(dir), broker.WithLogger(slog.New(slog.NewTextHandler(l, nil))),
@@ -59,7 +61,7 @@ func config(t *testing.T, node *broker.Node, name string) core.QueueConfig {
 	return q.Config
 }
 
-func TestQueuesOfTheConfigurationAreCreated(t *testing.T) {
+func TestConfiguredQueuesAreCreated(t *testing.T) {
 	node := run(t, broker.Edit(func(c *configs.Config) {
 		c.Queues = []configs.Queue{
 			{
@@ -98,27 +100,27 @@ func TestQueuesOfTheConfigurationAreCreated(t *testing.T) {
 	}
 }
 
-func TestAttributesOfSQSAreChecked(t *testing.T) {
+func TestSQSAttributesAreValidated(t *testing.T) {
 	for name, c := range map[string]struct {
 		queue configs.Queue
 		want  string
 	}{
-		"no JSON":              {configs.Queue{Name: "a", SQSAttributes: map[string]string{"Policy": "x"}}, "Policy"},
-		"unknown":              {configs.Queue{Name: "a", SQSAttributes: map[string]string{"Policies": "{}"}}, "Unknown Attribute Policies"},
-		"a key of its own":     {configs.Queue{Name: "a", SQSAttributes: map[string]string{"VisibilityTimeout": "1"}}, "setting of its own"},
-		"not FIFO":             {configs.Queue{Name: "a", SQSAttributes: map[string]string{"FifoThroughputLimit": "perQueue"}}, "FifoQueue"},
-		"the scope of a queue": {configs.Queue{Name: "a.fifo", SQSAttributes: map[string]string{"FifoThroughputLimit": "perMessageGroupId"}}, "DeduplicationScope"},
-		"two encryptions":      {configs.Queue{Name: "a", SQSAttributes: map[string]string{"KmsMasterKeyId": "x", "SqsManagedSseEnabled": "true"}}, "one type of server-side encryption"},
-		"a period":             {configs.Queue{Name: "a", SQSAttributes: map[string]string{"KmsDataKeyReusePeriodSeconds": "59"}}, "KmsDataKeyReusePeriodSeconds"},
+		"invalid JSON":       {configs.Queue{Name: "a", SQSAttributes: map[string]string{"Policy": "x"}}, "Policy"},
+		"unknown":            {configs.Queue{Name: "a", SQSAttributes: map[string]string{"Policies": "{}"}}, "Unknown Attribute Policies"},
+		"dedicated setting":  {configs.Queue{Name: "a", SQSAttributes: map[string]string{"VisibilityTimeout": "1"}}, "setting of its own"},
+		"not FIFO":           {configs.Queue{Name: "a", SQSAttributes: map[string]string{"FifoThroughputLimit": "perQueue"}}, "FifoQueue"},
+		"wrong dedup scope":  {configs.Queue{Name: "a.fifo", SQSAttributes: map[string]string{"FifoThroughputLimit": "perMessageGroupId"}}, "DeduplicationScope"},
+		"two encryptions":    {configs.Queue{Name: "a", SQSAttributes: map[string]string{"KmsMasterKeyId": "x", "SqsManagedSseEnabled": "true"}}, "one type of server-side encryption"},
+		"short reuse period": {configs.Queue{Name: "a", SQSAttributes: map[string]string{"KmsDataKeyReusePeriodSeconds": "59"}}, "KmsDataKeyReusePeriodSeconds"},
 	} {
-		err := refused(t, broker.Edit(func(cfg *configs.Config) { cfg.Queues = []configs.Queue{c.queue} }))
+		err := startError(t, broker.Edit(func(cfg *configs.Config) { cfg.Queues = []configs.Queue{c.queue} }))
 		if !strings.Contains(err.Error(), "queues."+c.queue.Name+".sqs_attributes: ") || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%s: a node starts or says %v, want %q", name, err, c.want)
+			t.Errorf("%s: Run = %v, want %q", name, err, c.want)
 		}
 	}
 }
 
-func TestQueueThatIsThereIsLeftAsItIs(t *testing.T) {
+func TestExistingQueueIsNotModified(t *testing.T) {
 	dir := t.TempDir()
 	var first, second, third logs
 	queue := configs.Queue{Name: "a", Delay: new(time.Second), Tags: map[string]string{"k": "v"}}
@@ -127,10 +129,10 @@ func TestQueueThatIsThereIsLeftAsItIs(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(first.lines("queue created")) != 1 {
-		t.Errorf("the log does not tell of one queue: %q", first.lines(""))
+		t.Errorf("want one queue creation in the log: %q", first.lines(""))
 	}
 	_, err = node.Client().Configure(t.Context(), "a", func(c *core.QueueConfig) error {
-		c.VisibilityTimeout = time.Hour // which the configuration does not speak of
+		c.VisibilityTimeout = time.Hour // not set in the configuration
 		return nil
 	})
 	if err != nil {
@@ -140,19 +142,19 @@ func TestQueueThatIsThereIsLeftAsItIs(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// The same configuration finds nothing to say.
+	// An unchanged configuration causes no warning.
 	node, err = broker.Run(t.Context(), withQueues(dir, &second, queue)...)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if got := second.lines("queue=a"); len(got) > 0 {
-		t.Errorf("the log says %q of a queue that is as it should be", got)
+		t.Errorf("unexpected log lines for an unchanged queue: %q", got)
 	}
 	if err := node.Close(); err != nil {
 		t.Fatal(err)
 	}
 
-	// Another one does, and changes nothing.
+	// A changed configuration causes a warning but does not modify the queue.
 	queue.Delay, queue.Priority, queue.Tags = new(5*time.Second), new(true), map[string]string{"k": "w"}
 	queue.DeadLetter = configs.DeadLetter{Queue: "dead", MaxReceives: new(3)}
 	node = run(t, withQueues(dir, &third, queue, configs.Queue{Name: "dead"})...)
@@ -182,18 +184,17 @@ func TestManyQueuesAreCreated(t *testing.T) {
 	}
 }
 
-func TestWrongQueuesDoNotStart(t *testing.T) {
+func TestInvalidQueuesFailStartup(t *testing.T) {
 	node, err := broker.Run(t.Context(), broker.Edit(func(c *configs.Config) {
 		c.Queues = []configs.Queue{{Name: "a", DeadLetter: configs.DeadLetter{Queue: "b", MaxReceives: new(1)}}}
 	}))
 	if err == nil {
-		t.Error(errors.Join(errors.New("a node starts without its dead-letter queue"), node.Close()))
+		t.Error(errors.Join(errors.New("Run accepted an undeclared dead-letter queue"), node.Close()))
 	}
 }
 
-func TestQueueCreatedOnFirstUseHasWhatIsConfigured(t *testing.T) {
-	node := run(t, broker.Edit(func(c *configs.Config) {
-		c.SQS.AutoCreate = "always"
+func TestAutoCreatedQueueUsesTemplate(t *testing.T) {
+	node := run(t, broker.Set("sqs.auto_create", "always"), broker.Edit(func(c *configs.Config) {
 		c.Queues = []configs.Queue{{Name: "dead"}}
 		c.AutoCreateQueue = &configs.Queue{
 			VisibilityTimeout: new(5 * time.Minute), ContentDedup: new(false), DedupScope: "group",
@@ -208,7 +209,7 @@ func TestQueueCreatedOnFirstUseHasWhatIsConfigured(t *testing.T) {
 		}
 		want := core.DefaultQueueConfig(core.KindStandard)
 		if name == "new.fifo" {
-			// A standard queue cannot take its dead letters.
+			// A FIFO queue cannot use a standard dead-letter queue.
 			want = core.DefaultQueueConfig(core.KindFIFO)
 			want.DedupScope = core.DedupGroup
 		} else {
@@ -220,11 +221,11 @@ func TestQueueCreatedOnFirstUseHasWhatIsConfigured(t *testing.T) {
 		}
 	}
 
-	// Without it, a queue that is not there is not there.
+	// Without auto_create, the queue is not created.
 	node = run(t)
 	client = sqsClient(node)
 	_, err := client.GetQueueUrl(t.Context(), &sqs.GetQueueUrlInput{QueueName: aws.String("new")})
 	if missing := (*types.QueueDoesNotExist)(nil); !errors.As(err, &missing) {
-		t.Errorf("GetQueueUrl answers %v", err)
+		t.Errorf("GetQueueUrl = %v, want QueueDoesNotExist", err)
 	}
 }

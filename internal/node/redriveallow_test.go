@@ -9,13 +9,13 @@ import (
 
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 
+	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
-	broker "github.com/leasemq/broker/internal/node"
 )
 
-// allowing is a queue that lets the named queues alone use it for dead letters.
-func allowing(name string, sources ...string) configs.Queue {
+// dlqAllowing returns a queue that only the given sources may use as their dead-letter queue.
+func dlqAllowing(name string, sources ...string) configs.Queue {
 	policy := `{"redrivePermission":"denyAll"}`
 	if len(sources) > 0 {
 		policy = `{"redrivePermission":"byQueue","sourceQueueArns":["arn:aws:sqs:us-east-1:000000000000:` + strings.Join(sources, `","arn:aws:sqs:us-east-1:000000000000:`) + `"]}`
@@ -33,12 +33,10 @@ func source(name, deadLetter string) configs.Queue {
 	return configs.Queue{Name: name, DeadLetter: configs.DeadLetter{Queue: deadLetter, MaxReceives: new(3)}}
 }
 
-// TestRedriveAllowPolicyHoldsForEveryWay: a dead-letter queue decides who uses it,
-// whoever sets up the source.
-func TestRedriveAllowPolicyHoldsForEveryWay(t *testing.T) {
-	node := run(t, broker.Edit(func(c *configs.Config) {
-		c.SQS.AutoCreate = "always"
-		c.Queues = []configs.Queue{allowing("none"), allowing("some", "in"), {Name: "plain"}}
+// The policy applies to the admin API, the in-process client and automatic creation alike.
+func TestRedriveAllowPolicyAppliesToAllAPIs(t *testing.T) {
+	node := run(t, broker.Set("sqs.auto_create", "always"), broker.Edit(func(c *configs.Config) {
+		c.Queues = []configs.Queue{dlqAllowing("none"), dlqAllowing("some", "in"), {Name: "plain"}}
 		c.AutoCreateQueue = &configs.Queue{DeadLetter: configs.DeadLetter{Queue: "some", MaxReceives: new(2)}}
 	}))
 	rest := func(method, path, body string, want int) {
@@ -48,14 +46,14 @@ func TestRedriveAllowPolicyHoldsForEveryWay(t *testing.T) {
 			t.Fatal(err)
 		}
 		r.Header.Set("Content-Type", "application/json")
-		answer, err := http.DefaultClient.Do(r)
+		response, err := http.DefaultClient.Do(r)
 		if err != nil {
 			t.Fatal(err)
 		}
-		text, _ := io.ReadAll(answer.Body)
-		_ = answer.Body.Close()
-		if answer.StatusCode != want || want == http.StatusBadRequest && !strings.Contains(string(text), "invalid_dead_letter_queue") {
-			t.Errorf("%s %s %s: %d %s, want %d", method, path, body, answer.StatusCode, text, want)
+		text, _ := io.ReadAll(response.Body)
+		_ = response.Body.Close()
+		if response.StatusCode != want || want == http.StatusBadRequest && !strings.Contains(string(text), "invalid_dead_letter_queue") {
+			t.Errorf("%s %s %s: %d %s, want %d", method, path, body, response.StatusCode, text, want)
 		}
 	}
 	rest("POST", "", `{"name":"out","settings":{"redelivery":{"dead_letter_queue":"some","max_receives":2}}}`, http.StatusBadRequest)
@@ -76,10 +74,10 @@ func TestRedriveAllowPolicyHoldsForEveryWay(t *testing.T) {
 		t.Errorf("plain got the dead-letter queue %q", got)
 	}
 	_, err := sqsClient(node).GetQueueUrl(t.Context(), &sqs.GetQueueUrlInput{QueueName: new("fresh")})
-	if got := codeOf(err); got != "InvalidParameterValue" {
+	if got := errorCode(err); got != "InvalidParameterValue" {
 		t.Errorf("created on first use: %v", err)
 	}
-	// What was there before the policy stays, and can be set up otherwise.
+	// A queue that used the dead-letter queue before the policy changed can still be reconfigured.
 	if _, err := c.Configure(t.Context(), "some", func(cfg *core.QueueConfig) error {
 		cfg.Attributes = config(t, node, "none").Attributes
 		return nil
@@ -89,20 +87,19 @@ func TestRedriveAllowPolicyHoldsForEveryWay(t *testing.T) {
 	rest("PATCH", "/in", `{"delay":"2s"}`, http.StatusOK)
 }
 
-// TestRedriveAllowPolicyOfTheConfiguration: queues of the configuration that
-// refuse each other are a mistake; a policy that a client set is not, and keeps
-// its queue from being used, not the node from starting.
-func TestRedriveAllowPolicyOfTheConfiguration(t *testing.T) {
-	err := refused(t, broker.Edit(func(c *configs.Config) {
-		c.Queues = []configs.Queue{source("a", "dead"), allowing("dead", "b"), source("b", "dead")}
+// A conflict within the configuration is a startup error. A conflict with a stored policy, which a client may
+// have set, only prevents that queue from being created.
+func TestRedriveAllowPolicyAtStartup(t *testing.T) {
+	err := startError(t, broker.Edit(func(c *configs.Config) {
+		c.Queues = []configs.Queue{source("a", "dead"), dlqAllowing("dead", "b"), source("b", "dead")}
 	}))
 	if text := err.Error(); !strings.Contains(text, "queues.a.dead_letter.queue: ") || strings.Contains(text, "queues.b.") {
-		t.Errorf("it says %q", text)
+		t.Errorf("Run = %q, want an error for queue a only", text)
 	}
 
 	dir := t.TempDir()
 	var log logs
-	node, err := broker.Run(t.Context(), withQueues(dir, &log, allowing("dead"))...)
+	node, err := broker.Run(t.Context(), withQueues(dir, &log, dlqAllowing("dead"))...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -111,10 +108,10 @@ func TestRedriveAllowPolicyOfTheConfiguration(t *testing.T) {
 	}
 	node = run(t, withQueues(dir, &log, source("a", "dead"), configs.Queue{Name: "dead"}, configs.Queue{Name: "c"})...)
 	if _, err := node.Client().Queue(t.Context(), "a"); !errors.Is(err, core.ErrNoQueue) {
-		t.Errorf("a is there: %v", err)
+		t.Errorf("Queue(a) = %v, want ErrNoQueue", err)
 	}
 	config(t, node, "c")
-	if told := log.lines("queue=a "); len(told) != 1 || !strings.Contains(told[0], "level=ERROR") {
-		t.Errorf("the log says %q", told)
+	if logged := log.lines("queue=a "); len(logged) != 1 || !strings.Contains(logged[0], "level=ERROR") {
+		t.Errorf("log lines = %q, want one error", logged)
 	}
 }

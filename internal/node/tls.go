@@ -15,26 +15,25 @@ import (
 	"github.com/leasemq/broker/configs"
 )
 
-// certificateCheckInterval is how long a changed certificate may go unseen.
+// certificateCheckInterval is the minimum time between checks for changed files.
 const certificateCheckInterval = 5 * time.Second
 
-// certificates are what the TLS listeners of a node show, and by what they know
-// their clients. They are read again when a file has changed: a connection that
-// begins later sees the new ones. Nothing looks while nobody connects.
+// certificates holds the server certificate and client CAs of the TLS listeners. Handshakes trigger the check
+// for changed files, so an idle node does not poll. Changes affect only new connections.
 type certificates struct {
-	files configs.TLS
-	log   *slog.Logger
-	every time.Duration
+	files    configs.TLS
+	log      *slog.Logger
+	interval time.Duration
 
-	loading sync.Mutex // held while files are read, which others do not wait for
+	loading sync.Mutex // serializes reloads without blocking other handshakes
 
 	mu      sync.Mutex
 	config  *tls.Config
-	seen    []fileState // of what config was made from, or could not be
+	seen    []fileState // file versions at the last load attempt
 	checked time.Time
 }
 
-// fileState tells apart the versions of a file.
+// fileState identifies a version of a file.
 type fileState struct {
 	name    string
 	size    int64
@@ -43,14 +42,14 @@ type fileState struct {
 
 // openCertificates reads the files that c names.
 func openCertificates(c configs.TLS, log *slog.Logger) (*certificates, error) {
-	cs := &certificates{files: c, log: log, every: certificateCheckInterval}
+	cs := &certificates{files: c, log: log, interval: certificateCheckInterval}
 	if err := cs.reload(); err != nil {
 		return nil, err
 	}
 	return cs, nil
 }
 
-// server returns the configuration of a listener.
+// server returns a listener configuration that always uses the current certificates.
 func (cs *certificates) server() *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS12,
@@ -58,16 +57,16 @@ func (cs *certificates) server() *tls.Config {
 	}
 }
 
-// current returns what the next connection gets.
+// current returns the configuration for a new connection, reloading changed files first.
 func (cs *certificates) current() *tls.Config {
 	cs.mu.Lock()
 	now := time.Now()
-	look, seen := now.Sub(cs.checked) >= cs.every, cs.seen
-	if look {
+	due, seen := now.Sub(cs.checked) >= cs.interval, cs.seen
+	if due {
 		cs.checked = now
 	}
 	cs.mu.Unlock()
-	if look {
+	if due {
 		if states, err := cs.states(); err != nil || !slices.Equal(states, seen) {
 			cs.renew(states)
 		}
@@ -77,20 +76,20 @@ func (cs *certificates) current() *tls.Config {
 	return cs.config
 }
 
-// renew keeps what there was if the new files are of no use, which may be half a
-// change: they are read again when they change once more.
+// renew reloads changed files. If they are invalid, perhaps halfway through a rotation, it keeps the previous
+// certificates until the files change again.
 func (cs *certificates) renew(states []fileState) {
 	if err := cs.reload(); err != nil {
-		cs.log.Error("certificates could not be read again; the old ones stay", "error", err)
+		cs.log.Error("certificate reload failed; keeping the previous certificates", "error", err)
 		cs.mu.Lock()
 		cs.seen = states
 		cs.mu.Unlock()
 		return
 	}
-	cs.log.Info("certificates were read again", "certificate", cs.files.CertFile)
+	cs.log.Info("certificates reloaded", "certificate", cs.files.CertFile)
 }
 
-// reload reads the files now. After an error nothing has changed.
+// reload reads the files. On error, the previous certificates stay in use.
 func (cs *certificates) reload() error {
 	cs.loading.Lock()
 	defer cs.loading.Unlock()
@@ -106,11 +105,11 @@ func (cs *certificates) reload() error {
 	if name := cs.files.ClientCAFile; name != "" {
 		pem, err := os.ReadFile(name)
 		if err != nil {
-			return fmt.Errorf("client authorities: %w", err)
+			return fmt.Errorf("tls.client_ca_file: %w", err)
 		}
 		config.ClientCAs = x509.NewCertPool()
 		if !config.ClientCAs.AppendCertsFromPEM(pem) {
-			return fmt.Errorf("client authorities %s: there is no certificate in it", name)
+			return fmt.Errorf("tls.client_ca_file: no certificates found in %s", name)
 		}
 		config.ClientAuth = tls.RequireAndVerifyClientCert
 	}
@@ -120,7 +119,7 @@ func (cs *certificates) reload() error {
 	return nil
 }
 
-// states looks at the files.
+// states returns the current version of each file.
 func (cs *certificates) states() ([]fileState, error) {
 	var states []fileState
 	for _, name := range []string{cs.files.CertFile, cs.files.KeyFile, cs.files.ClientCAFile} {
@@ -136,8 +135,7 @@ func (cs *certificates) states() ([]fileState, error) {
 	return states, nil
 }
 
-// withoutPath drops the operation and the path of a file error, which are said
-// already.
+// withoutPath strips the operation and path from a file error, for messages that already name the file.
 func withoutPath(err error) error {
 	var path *fs.PathError
 	if errors.As(err, &path) {

@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"bytes"
@@ -20,7 +20,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
+	sqsplugin "github.com/leasemq/broker/frontends/sqs"
+	internal "github.com/leasemq/broker/internal/node"
 )
 
 // authority signs certificates for a test.
@@ -50,13 +53,13 @@ func newAuthority(t *testing.T, name string) *authority {
 	return &authority{cert: cert, key: key}
 }
 
-// issue returns a certificate and its key in PEM, good for either side.
+// issue returns a PEM certificate and key, valid for both servers and clients.
 func (a *authority) issue(t *testing.T, serial int64) (cert, key []byte) {
 	t.Helper()
 	return a.issueTo(t, "", serial)
 }
 
-// issueTo is issue for somebody with a name.
+// issueTo is like issue, with a common name.
 func (a *authority) issueTo(t *testing.T, name string, serial int64) (cert, key []byte) {
 	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -82,17 +85,17 @@ func (a *authority) pem() []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.cert.Raw})
 }
 
-// client trusts a, and shows certs.
+// client returns an HTTP client that trusts a and presents certs.
 func (a *authority) client(certs ...tls.Certificate) *http.Client {
 	pool := x509.NewCertPool()
 	pool.AddCert(a.cert)
 	return &http.Client{Transport: &http.Transport{
 		TLSClientConfig:   &tls.Config{RootCAs: pool, Certificates: certs},
-		DisableKeepAlives: true, // each request shakes hands
+		DisableKeepAlives: true, // force a handshake per request
 	}}
 }
 
-// tlsFiles writes a server's files and returns where they are.
+// tlsFiles writes a server certificate and key and returns their paths.
 func tlsFiles(t *testing.T, a *authority, serial int64) configs.TLS {
 	t.Helper()
 	dir := t.TempDir()
@@ -111,13 +114,14 @@ func writeTLS(t *testing.T, c configs.TLS, a *authority, serial int64) {
 	}
 }
 
-func withListeners(c configs.TLS, host string) Option {
-	return Edit(func(e *configs.Config) { e.TLS, e.SQS.TLSListen, e.Admin.TLSListen = c, host+":0", host+":0" })
+func withListeners(c configs.TLS, host string) broker.Option {
+	return broker.Edit(func(e *configs.Config) {
+		e.TLS, e.Section("sqs").(*sqsplugin.Config).TLSListen, e.Admin.TLSListen = c, host+":0", host+":0"
+	})
 }
 
-// createQueue creates a queue over SQS and returns the answer and the serial of
-// the server's certificate.
-func createQueue(t *testing.T, client *http.Client, address string) (answer string, serial int64, err error) {
+// createQueue calls SQS CreateQueue and returns the response body and the server certificate's serial number.
+func createQueue(t *testing.T, client *http.Client, address string) (response string, serial int64, err error) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+address, strings.NewReader(`{"QueueName": "q"}`))
 	if err != nil {
@@ -134,17 +138,17 @@ func createQueue(t *testing.T, client *http.Client, address string) (answer stri
 	return string(b), res.TLS.PeerCertificates[0].SerialNumber.Int64(), err
 }
 
-func TestListenersSpeakTLS(t *testing.T) {
+func TestTLSListeners(t *testing.T) {
 	a := newAuthority(t, "ours")
 	files := tlsFiles(t, a, 7)
-	n, err := Run(t.Context(), withListeners(files, "127.0.0.1"))
+	n, err := broker.Run(t.Context(), withListeners(files, "127.0.0.1"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer n.Close()
-	answer, serial, err := createQueue(t, a.client(), n.Addr("sqs_tls"))
-	if want := `{"QueueUrl":"https://` + n.Addr("sqs_tls") + `/000000000000/q"}`; answer != want || serial != 7 || err != nil {
-		t.Errorf("certificate %d, %v: %s, want %s", serial, err, answer, want)
+	response, serial, err := createQueue(t, a.client(), n.Addr("sqs_tls"))
+	if want := `{"QueueUrl":"https://` + n.Addr("sqs_tls") + `/000000000000/q"}`; response != want || serial != 7 || err != nil {
+		t.Errorf("certificate %d, %v: %s, want %s", serial, err, response, want)
 	}
 	res, err := a.client().Get("https://" + n.Addr("admin_tls") + "/readyz")
 	if err != nil {
@@ -154,16 +158,16 @@ func TestListenersSpeakTLS(t *testing.T) {
 	if res.StatusCode != http.StatusOK {
 		t.Errorf("ready: %s", res.Status)
 	}
-	// What is not TLS gets no further than the handshake.
+	// A plaintext request fails the handshake.
 	if res, err := http.Get("http://" + n.Addr("sqs_tls") + "/health"); err == nil {
 		defer res.Body.Close()
 		if res.StatusCode == http.StatusOK {
-			t.Error("a plain request was answered")
+			t.Error("a plaintext request succeeded")
 		}
 	}
 
 	writeTLS(t, files, a, 8)
-	if err := n.Reload(n.settings.config); err != nil {
+	if err := n.Reload(n.Config()); err != nil {
 		t.Fatal(err)
 	}
 	if _, serial, err := createQueue(t, a.client(), n.Addr("sqs_tls")); serial != 8 || err != nil {
@@ -172,7 +176,7 @@ func TestListenersSpeakTLS(t *testing.T) {
 	if err := os.WriteFile(files.KeyFile, []byte("no key"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.Reload(n.settings.config); err == nil || !strings.Contains(err.Error(), files.KeyFile) {
+	if err := n.Reload(n.Config()); err == nil || !strings.Contains(err.Error(), files.KeyFile) {
 		t.Errorf("reload of a broken key: %v", err)
 	}
 	if _, serial, err := createQueue(t, a.client(), n.Addr("sqs_tls")); serial != 8 || err != nil {
@@ -180,15 +184,15 @@ func TestListenersSpeakTLS(t *testing.T) {
 	}
 }
 
-func TestClientsNeedACertificateOfTheirAuthority(t *testing.T) {
+func TestMutualTLSRequiresTrustedCertificate(t *testing.T) {
 	a, clients, others := newAuthority(t, "ours"), newAuthority(t, "clients"), newAuthority(t, "others")
 	files := tlsFiles(t, a, 1)
 	files.ClientCAFile = filepath.Join(filepath.Dir(files.CertFile), "clients.pem")
 	if err := os.WriteFile(files.ClientCAFile, clients.pem(), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	// Such listeners may be reached from other machines.
-	n, err := Run(t.Context(), withListeners(files, "0.0.0.0"))
+	// Listeners with mutual TLS may bind a public address.
+	n, err := broker.Run(t.Context(), withListeners(files, "0.0.0.0"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -200,7 +204,7 @@ func TestClientsNeedACertificateOfTheirAuthority(t *testing.T) {
 	for name, c := range map[string]struct {
 		from *authority
 		want bool
-	}{"none": {nil, false}, "of another authority": {others, false}, "of theirs": {clients, true}} {
+	}{"none": {nil, false}, "untrusted": {others, false}, "trusted": {clients, true}} {
 		var certs []tls.Certificate
 		if c.from != nil {
 			pair, err := tls.X509KeyPair(c.from.issue(t, 2))
@@ -209,30 +213,29 @@ func TestClientsNeedACertificateOfTheirAuthority(t *testing.T) {
 			}
 			certs = append(certs, pair)
 		}
-		answer, _, err := createQueue(t, a.client(certs...), "127.0.0.1:"+port)
-		if got := err == nil && strings.Contains(answer, "QueueUrl"); got != c.want {
-			t.Errorf("certificate %s: answered %t, %v", name, got, err)
+		response, _, err := createQueue(t, a.client(certs...), "127.0.0.1:"+port)
+		if got := err == nil && strings.Contains(response, "QueueUrl"); got != c.want {
+			t.Errorf("certificate %s: accepted = %t, %v", name, got, err)
 		}
 	}
 }
 
-// TestChangedCertificatesAreSeen: without a signal, and a broken file changes
-// nothing.
-func TestChangedCertificatesAreSeen(t *testing.T) {
+// Changed files are reloaded without a signal, and invalid ones are ignored.
+func TestChangedCertificatesAreReloaded(t *testing.T) {
 	a := newAuthority(t, "ours")
 	files := tlsFiles(t, a, 1)
 	var log bytes.Buffer
-	cs, err := openCertificates(files, slog.New(slog.NewTextHandler(&log, nil)))
+	current, err := internal.WatchCertificates(files, slog.New(slog.NewTextHandler(&log, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	first := cs.current()
-	if cs.every = 0; cs.current() != first {
-		t.Error("the same files gave another configuration, which ends the resumption of sessions")
+	first := current()
+	if current() != first {
+		t.Error("unchanged files produced a new tls.Config, which breaks session resumption")
 	}
 	newer := time.Now()
 	change := func() {
-		newer = newer.Add(time.Second) // however coarse the file system's clock
+		newer = newer.Add(time.Second) // exceeds the file system's timestamp resolution
 		if err := os.Chtimes(files.CertFile, newer, newer); err != nil {
 			t.Fatal(err)
 		}
@@ -242,27 +245,27 @@ func TestChangedCertificatesAreSeen(t *testing.T) {
 	}
 	change()
 	for range 3 {
-		if cs.current() != first {
+		if current() != first {
 			t.Error("a broken certificate is used")
 		}
 	}
-	if n := strings.Count(log.String(), "could not be read again"); n != 1 {
-		t.Errorf("told %d times: %s", n, log.String())
+	if n := strings.Count(log.String(), "certificate reload failed"); n != 1 {
+		t.Errorf("logged %d times, want once: %s", n, log.String())
 	}
 	if err := os.Remove(files.KeyFile); err != nil {
 		t.Fatal(err)
 	}
-	if cs.current() != first {
-		t.Error("without a key the certificate has changed")
+	if current() != first {
+		t.Error("the certificate changed although its key is missing")
 	}
 	writeTLS(t, files, a, 2)
 	change()
-	if cs.current() == first {
-		t.Error("a new certificate is not seen")
+	if current() == first {
+		t.Error("the new certificate was not loaded")
 	}
 }
 
-func TestTLSIsCheckedBeforeTheStart(t *testing.T) {
+func TestInvalidTLSFailsStartup(t *testing.T) {
 	a := newAuthority(t, "ours")
 	good := tlsFiles(t, a, 1)
 	empty := filepath.Join(t.TempDir(), "empty.pem")
@@ -274,14 +277,14 @@ func TestTLSIsCheckedBeforeTheStart(t *testing.T) {
 		host  string
 		want  string
 	}{
-		"no certificate":         {configs.TLS{}, "127.0.0.1", "sqs.tls_listen: there is no certificate"},
-		"no key":                 {configs.TLS{CertFile: good.CertFile}, "127.0.0.1", "tls.cert_file: there is no tls.key_file"},
+		"no certificate":         {configs.TLS{}, "127.0.0.1", "sqs.tls_listen: "},
+		"no key":                 {configs.TLS{CertFile: good.CertFile}, "127.0.0.1", "tls.key_file"},
 		"no file":                {configs.TLS{CertFile: good.CertFile + "x", KeyFile: good.KeyFile}, "127.0.0.1", "cert.pemx: no such file"},
-		"key of another":         {configs.TLS{CertFile: good.CertFile, KeyFile: tlsFiles(t, a, 2).KeyFile}, "127.0.0.1", "private key does not match"},
-		"no authority":           {configs.TLS{CertFile: good.CertFile, KeyFile: good.KeyFile, ClientCAFile: empty}, "127.0.0.1", "there is no certificate in it"},
+		"mismatched key":         {configs.TLS{CertFile: good.CertFile, KeyFile: tlsFiles(t, a, 2).KeyFile}, "127.0.0.1", "private key does not match"},
+		"no authority":           {configs.TLS{CertFile: good.CertFile, KeyFile: good.KeyFile, ClientCAFile: empty}, "127.0.0.1", "no certificates found"},
 		"open to other machines": {good, "0.0.0.0", "sqs.access_keys or tls.client_ca_file"},
 	} {
-		n, err := Run(t.Context(), withListeners(c.files, c.host))
+		n, err := broker.Run(t.Context(), withListeners(c.files, c.host))
 		if err == nil {
 			_ = n.Close()
 		}

@@ -1,24 +1,21 @@
 package node_test
 
 import (
-	"bytes"
 	"io"
 	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 
 	stomp "github.com/go-stomp/stomp/v3"
 	"golang.org/x/crypto/bcrypt"
 
-	"github.com/leasemq/broker/configs"
-	broker "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker"
 )
 
-// writeUsers makes file hold users, given as name, password and so on.
+// writeUsers writes a password file from alternating names and passwords.
 func writeUsers(t *testing.T, file string, users ...string) {
 	t.Helper()
 	var b strings.Builder
@@ -34,7 +31,7 @@ func writeUsers(t *testing.T, file string, users ...string) {
 	}
 }
 
-// login tells why a login over STOMP fails, "" if it does not.
+// login logs in over STOMP and returns the error text, or "" on success.
 func login(t *testing.T, address, name, password string) string {
 	t.Helper()
 	c, err := stomp.Dial("tcp", address, stomp.ConnOpt.Login(name, password), stomp.ConnOpt.HeartBeat(0, 0))
@@ -50,12 +47,9 @@ func login(t *testing.T, address, name, password string) string {
 func TestUsersLogInToSTOMP(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "users")
 	writeUsers(t, file, "worker", "w-secret")
-	var cfg configs.Config
-	// Its clients prove who they are: other machines may reach the listener.
-	n := run(t, broker.Edit(func(c *configs.Config) {
-		c.UsersFile, c.STOMP.Listen = file, "0.0.0.0:0"
-		cfg = *c
-	}))
+	// With authentication, the listener may bind a public address.
+	n := run(t, broker.Set("users_file", file), broker.Set("stomp.listen", "0.0.0.0:0"))
+	cfg := n.Config()
 	_, port, _ := strings.Cut(n.Addr("stomp"), "]:")
 	if port == "" {
 		_, port, _ = strings.Cut(n.Addr("stomp"), ":")
@@ -87,12 +81,12 @@ func TestUsersLogInToSTOMP(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := n.Reload(cfg); err == nil || !strings.Contains(err.Error(), "line 1") {
-		t.Errorf("a broken file: %v", err)
+		t.Errorf("Reload with an invalid file = %v, want a line number", err)
 	}
 	check("worker", "new-secret", true)
 }
 
-func TestUsersAreCheckedBeforeTheStart(t *testing.T) {
+func TestInvalidUsersFileFailsStartup(t *testing.T) {
 	dir := t.TempDir()
 	empty := filepath.Join(dir, "empty")
 	if err := os.WriteFile(empty, nil, 0o600); err != nil {
@@ -104,7 +98,7 @@ func TestUsersAreCheckedBeforeTheStart(t *testing.T) {
 		dir:                        "is not a file",
 		"/dev/zero":                "is not a file",
 	} {
-		n, err := broker.Run(t.Context(), broker.Edit(func(c *configs.Config) { c.UsersFile = file }))
+		n, err := broker.Run(t.Context(), broker.Set("users_file", file))
 		if err == nil {
 			_ = n.Close()
 		}
@@ -114,31 +108,13 @@ func TestUsersAreCheckedBeforeTheStart(t *testing.T) {
 	}
 }
 
-// loggedText is what a node has logged.
-type loggedText struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-func (l *loggedText) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(p)
-}
-
-func (l *loggedText) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.String()
-}
-
-// Who guesses passwords over STOMP or MQTT stands in the log, and the guess does not.
+// Failed logins are logged with the user and address, but without the password.
 func TestRefusedLoginsAreLogged(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "users")
 	writeUsers(t, file, "worker", "w-secret")
-	var out loggedText
+	var out logs
 	n := run(t, broker.WithLogger(slog.New(slog.NewTextHandler(&out, nil))), broker.WithFrontends("stomp", "mqtt"),
-		broker.Edit(func(c *configs.Config) { c.UsersFile = file }))
+		broker.Set("users_file", file))
 	if got := login(t, n.Addr("stomp"), "worker", "guess-1"); !strings.Contains(got, "Access refused") {
 		t.Errorf("STOMP: %q", got)
 	}
@@ -151,8 +127,8 @@ func TestRefusedLoginsAreLogged(t *testing.T) {
 	if _, err := conn.Write([]byte(connect)); err != nil {
 		t.Fatal(err)
 	}
-	if answer, err := io.ReadAll(conn); err != nil || len(answer) != 4 || answer[3] == 0 {
-		t.Errorf("MQTT: %q, error %v", answer, err)
+	if response, err := io.ReadAll(conn); err != nil || len(response) != 4 || response[3] == 0 {
+		t.Errorf("MQTT: %q, error %v", response, err)
 	}
 	for _, frontend := range []string{"stomp", "mqtt"} {
 		if want := "frontend=" + frontend + " peer=127.0.0.1:"; strings.Count(out.String(), want) != 1 {

@@ -13,9 +13,8 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// TestNodesMoveWhileTheirLogIsRead starts all nodes at other addresses, which they tell
-// each other while the servers of the log are not up yet.
-func TestNodesMoveWhileTheirLogIsRead(t *testing.T) {
+// All nodes restart at new addresses, which they gossip while their log servers are still starting.
+func TestAddressesChangeDuringLogStartup(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
 	c.send(c.primary(), "one")
@@ -29,19 +28,19 @@ func TestNodesMoveWhileTheirLogIsRead(t *testing.T) {
 	for i := range c.nodes {
 		found, err := filepath.Glob(filepath.Join(c.dir, string(rune('a'+i)), "log", "jetstream", "*", "streams", "*", "msgs", "index.db"))
 		if err != nil || len(found) != 1 {
-			t.Fatalf("indices of the log: %v, %v", found, err)
+			t.Fatalf("log index files: %v, %v", found, err)
 		}
 		if err := errors.Join(os.Remove(found[0]), syscall.Mkfifo(found[0], 0o600)); err != nil {
 			t.Fatal(err)
 		}
 		c.start(i)
-		if disks[i], err = os.OpenFile(found[0], os.O_WRONLY, 0); err != nil { // returns when the server reads
+		if disks[i], err = os.OpenFile(found[0], os.O_WRONLY, 0); err != nil { // blocks until the server opens the FIFO
 			t.Fatal(err)
 		}
 	}
-	c.await("nodes that know of each other", func(st admin.ClusterStatus) bool {
+	c.await("the nodes to discover each other", func(st admin.ClusterStatus) bool {
 		for _, n := range st.Nodes {
-			if n.Warning == "is not reached" {
+			if n.Warning == "unreachable" {
 				return false
 			}
 		}
@@ -53,5 +52,5 @@ func TestNodesMoveWhileTheirLogIsRead(t *testing.T) {
 		}
 	}
 	c.awaitStandby()
-	c.receives(0, "one")
+	c.expectMessages(0, "one")
 }

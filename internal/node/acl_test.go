@@ -10,12 +10,11 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 
+	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
-	broker "github.com/leasemq/broker/internal/node"
 )
 
-// TestAccessKeysMayDoWhatTheirPolicySays, which is read again on demand.
-func TestAccessKeysMayDoWhatTheirPolicySays(t *testing.T) {
+func TestACLAppliesToAccessKeysAndReloads(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "acl")
 	write := func(text string) {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
@@ -24,14 +23,14 @@ func TestAccessKeysMayDoWhatTheirPolicySays(t *testing.T) {
 	}
 	write("user orders-api\nqueue all orders*\nuser billing\nqueue read orders\n")
 	var cfg configs.Config
-	n := run(t, broker.Edit(withKeys), broker.Edit(func(c *configs.Config) {
+	n := run(t, broker.Configure(withKeys), broker.Edit(func(c *configs.Config) {
 		c.ACLFile = file
 		cfg = *c
 	}))
 	api, billing := signingClient(n, "us-east-1", "orders-api", "a-secret", ""), signingClient(n, "us-east-1", "billing", "b-secret", "")
 	want := func(what string, err error, code string) {
 		t.Helper()
-		if got := codeOf(err); got != code {
+		if got := errorCode(err); got != code {
 			t.Errorf("%s: %q, want %q", what, got, code)
 		}
 	}
@@ -43,11 +42,11 @@ func TestAccessKeysMayDoWhatTheirPolicySays(t *testing.T) {
 		return q.QueueUrl, nil
 	}
 	url, err := create(api, "orders")
-	want("create by who may", err, "")
+	want("create with permission", err, "")
 	_, err = create(api, "else")
-	want("create another", err, "AccessDenied")
+	want("create without permission", err, "AccessDenied")
 	_, err = billing.SendMessage(t.Context(), &sqs.SendMessageInput{QueueUrl: url, MessageBody: aws.String("x")})
-	want("send by who may read", err, "AccessDenied")
+	want("send with read permission", err, "AccessDenied")
 	_, err = api.SendMessage(t.Context(), &sqs.SendMessageInput{QueueUrl: url, MessageBody: aws.String("x")})
 	want("send", err, "")
 	got, err := billing.ReceiveMessage(t.Context(), &sqs.ReceiveMessageInput{QueueUrl: url})
@@ -61,20 +60,19 @@ func TestAccessKeysMayDoWhatTheirPolicySays(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = billing.ReceiveMessage(t.Context(), &sqs.ReceiveMessageInput{QueueUrl: url})
-	want("receive after a change", err, "AccessDenied")
+	want("receive after reload", err, "AccessDenied")
 	_, err = billing.SendMessage(t.Context(), &sqs.SendMessageInput{QueueUrl: url, MessageBody: aws.String("x")})
-	want("send after a change", err, "")
+	want("send after reload", err, "")
 
 	write("billing may everything\n")
-	if err := n.Reload(cfg); err == nil || !strings.Contains(err.Error(), "acl: "+file+": line 1") {
-		t.Errorf("a broken file: %v", err)
+	if err := n.Reload(cfg); err == nil || !strings.Contains(err.Error(), "acl_file: "+file+": line 1") {
+		t.Errorf("Reload with an invalid ACL = %v, want a line number", err)
 	}
 	_, err = billing.SendMessage(t.Context(), &sqs.SendMessageInput{QueueUrl: url, MessageBody: aws.String("x")})
-	want("send after a broken file", err, "")
+	want("send after failed reload", err, "")
 }
 
-// TestLinesOfUsersAreOfNoUseWithoutNames has a start say so.
-func TestLinesOfUsersAreOfNoUseWithoutNames(t *testing.T) {
+func TestUserRulesWithoutAuthenticationWarn(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "acl")
 	for text, want := range map[string]bool{
 		"user orders-api\nqueue all orders\n": true,
@@ -84,14 +82,14 @@ func TestLinesOfUsersAreOfNoUseWithoutNames(t *testing.T) {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		var out loggedText
+		var out logs
 		n := run(t, broker.WithLogger(slog.New(slog.NewTextHandler(&out, nil))), broker.Edit(func(c *configs.Config) { c.ACLFile = file }))
-		if got := strings.Contains(out.String(), "nobody has a name"); got != want {
+		if got := strings.Contains(out.String(), "all clients are anonymous"); got != want {
 			t.Errorf("%q: warned %t, want %t:\n%s", text, got, want, out.String())
 		}
 		_, err := signingClient(n, "us-east-1", "orders-api", "a-secret", "").CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: aws.String("orders")})
-		if codeOf(err) != "AccessDenied" || strings.Contains(err.Error(), "key") {
-			t.Errorf("%q: %v, want AccessDenied that speaks of no key", text, err)
+		if errorCode(err) != "AccessDenied" || strings.Contains(err.Error(), "key") {
+			t.Errorf("%q: %v, want AccessDenied without mention of an access key", text, err)
 		}
 	}
 }

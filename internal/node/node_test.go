@@ -21,10 +21,11 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"go.uber.org/goleak"
 
+	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
-	broker "github.com/leasemq/broker/internal/node"
+	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -44,13 +45,13 @@ func run(t *testing.T, options ...broker.Option) *broker.Node {
 	return node
 }
 
-// refused returns why a node does not start.
-func refused(t *testing.T, options ...broker.Option) error {
+// startError returns the error from starting a node, and fails the test if there is none.
+func startError(t *testing.T, options ...broker.Option) error {
 	t.Helper()
 	node, err := broker.Run(t.Context(), options...)
 	if err == nil {
 		_ = node.Close()
-		t.Errorf("Run accepted it")
+		t.Errorf("Run succeeded, want an error")
 		return errors.New("accepted")
 	}
 	return err
@@ -85,14 +86,14 @@ func TestEveryListenerIsUpWhenRunReturns(t *testing.T) {
 		t.Errorf("listeners are %v, want %v", addrs, names)
 	}
 	if status, body := get(t, "http://"+node.Addr("admin")+"/readyz"); status != 200 {
-		t.Errorf("/readyz answers %d %s", status, body)
+		t.Errorf("/readyz = %d %s", status, body)
 	}
 	if node.Addr("mqtt_tls") != "" {
 		t.Error("a listener that was not started has an address")
 	}
 }
 
-func TestNodeEndsWithItsContext(t *testing.T) {
+func TestContextCancellationStopsNode(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	node, err := broker.Run(ctx, broker.WithLogger(slog.New(slog.DiscardHandler)))
 	if err != nil {
@@ -103,7 +104,7 @@ func TestNodeEndsWithItsContext(t *testing.T) {
 		t.Errorf("Wait: %v", err)
 	}
 	if err := node.Close(); err != nil {
-		t.Errorf("Close after the end: %v", err)
+		t.Errorf("Close after shutdown: %v", err)
 	}
 	if c, err := net.Dial("tcp", node.Addr("sqs")); err == nil {
 		c.Close()
@@ -114,7 +115,7 @@ func TestNodeEndsWithItsContext(t *testing.T) {
 func TestNodeLeavesNoGoroutine(t *testing.T) {
 	before := []goleak.Option{
 		goleak.IgnoreCurrent(),
-		// Of fasthttp: it wakes up every ten seconds to see that it should end.
+		// This fasthttp goroutine checks for shutdown only every ten seconds.
 		goleak.IgnoreAnyFunction("github.com/valyala/fasthttp.(*workerPool).Start.func2"),
 	}
 	node, err := broker.Run(t.Context(), broker.WithLogger(slog.New(slog.DiscardHandler)))
@@ -127,7 +128,7 @@ func TestNodeLeavesNoGoroutine(t *testing.T) {
 	goleak.VerifyNone(t, before...)
 }
 
-func TestDataSurvivesTheNode(t *testing.T) {
+func TestDataSurvivesRestart(t *testing.T) {
 	dir := t.TempDir()
 	first := run(t, broker.Data(dir))
 	client := first.Client()
@@ -156,7 +157,7 @@ func TestTwoNodesDoNotShareADirectory(t *testing.T) {
 	}
 }
 
-func TestFailedStartFreesWhatItOpened(t *testing.T) {
+func TestFailedStartReleasesResources(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -172,61 +173,22 @@ func TestFailedStartFreesWhatItOpened(t *testing.T) {
 		node.Close()
 		t.Fatal("Run bound a port that is taken")
 	}
-	run(t, broker.Data(dir)) // the directory is free again
+	run(t, broker.Data(dir)) // the directory must be unlocked
 }
 
 func TestRunChecksItsSettings(t *testing.T) {
 	for name, option := range map[string]broker.Option{
-		"unknown frontend": broker.WithFrontends("sqz"),
-		"open listener":    broker.Edit(func(c *configs.Config) { c.Listen = "0.0.0.0" }),
-		"account":          broker.Edit(func(c *configs.Config) { c.SQS.Account = "1" }),
+		"unknown frontend":      broker.WithFrontends("sqz"),
+		"open listener":         broker.Edit(func(c *configs.Config) { c.Listen = "0.0.0.0" }),
+		"account":               broker.Set("sqs.account", "1"),
+		"unknown key":           broker.Set("sqs.acount", "1"),
+		"unknown settings type": broker.Configure(func(*time.Time) {}),
 	} {
-		t.Run(name, func(t *testing.T) { _ = refused(t, option) })
+		t.Run(name, func(t *testing.T) { _ = startError(t, option) })
 	}
 }
 
-// ports are those of a kind with one listener.
-func ports(name, address string) func(configs.Config) []broker.Port {
-	return func(configs.Config) []broker.Port { return []broker.Port{{Name: name, Address: address}} }
-}
-
-// failing is a frontend whose listener breaks when told to.
-func failing(broken <-chan struct{}) broker.Kind {
-	return broker.Kind{Name: "failing", Ports: ports("failing", ":0"), Open: func(broker.Host) (broker.Frontend, error) {
-		return broker.Frontend{Serve: map[string]func(context.Context, net.Listener) error{"failing": func(ctx context.Context, ln net.Listener) error {
-			select {
-			case <-ctx.Done():
-				return ln.Close()
-			case <-broken:
-				return errors.New("out of paper")
-			}
-		}}}, nil
-	}}
-}
-
-func TestABrokenListenerStopsTheNode(t *testing.T) {
-	broken := make(chan struct{})
-	node, err := broker.Run(t.Context(), broker.WithKinds(broker.SQS(), failing(broken)), broker.WithLogger(slog.New(slog.DiscardHandler)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	close(broken)
-	if err := node.Wait(); err == nil || !strings.Contains(err.Error(), "failing: out of paper") {
-		t.Errorf("Wait: %v, want the reason of the listener", err)
-	}
-}
-
-func TestFrontendsCannotOpenTheNode(t *testing.T) {
-	kind := broker.Kind{Name: "x", Ports: ports("x", "0.0.0.0:0"), Open: func(broker.Host) (broker.Frontend, error) {
-		return broker.Frontend{}, nil
-	}}
-	if node, err := broker.Run(t.Context(), broker.WithKinds(kind)); err == nil {
-		node.Close()
-		t.Error("a frontend listens on all interfaces without --dev")
-	}
-}
-
-func TestNoQueueInMetricsIfSoSet(t *testing.T) {
+func TestPerQueueMetricsCanBeDisabled(t *testing.T) {
 	node := run(t, broker.Edit(func(c *configs.Config) { c.Admin.MetricQueues = 0 }))
 	if _, _, err := node.Client().Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
 		t.Fatal(err)
@@ -236,56 +198,9 @@ func TestNoQueueInMetricsIfSoSet(t *testing.T) {
 	}
 }
 
-func TestListenerNamesAreUnique(t *testing.T) {
-	if node, err := broker.Run(t.Context(), broker.WithKinds(broker.SQS(), failing(nil), failing(nil))); err == nil {
-		node.Close()
-		t.Error("two listeners have one name")
-	}
-}
-
-func TestAFrontendThatCannotOpenStopsTheStart(t *testing.T) {
-	kind := broker.Kind{Name: "x", Ports: ports("x", ":0"), Open: func(broker.Host) (broker.Frontend, error) {
-		return broker.Frontend{}, errors.New("out of paper")
-	}}
-	if node, err := broker.Run(t.Context(), broker.WithKinds(kind)); err == nil || !strings.Contains(err.Error(), "frontend x: out of paper") {
-		if err == nil {
-			node.Close()
-		}
-		t.Errorf("Run: %v, want the reason of the frontend", err)
-	}
-}
-
-// slow is a frontend that drains only when the engine has been closed.
-func slow(closed chan<- error) broker.Kind {
-	return broker.Kind{Name: "slow", Ports: ports("slow", ":0"), Open: func(h broker.Host) (broker.Frontend, error) {
-		return broker.Frontend{Serve: map[string]func(context.Context, net.Listener) error{"slow": func(ctx context.Context, ln net.Listener) error {
-			<-ctx.Done()
-			client := h.Engine.Client(core.Principal{})
-			for {
-				if _, err := client.Publish(context.Background(), "q", []core.Message{{}}, nil); errors.Is(err, core.ErrStopped) {
-					closed <- err
-					return ln.Close()
-				}
-			}
-		}}}, nil
-	}}
-}
-
-func TestDrainEndsWithItsTimeout(t *testing.T) {
-	closed := make(chan error, 1)
-	node := run(t, broker.WithKinds(slow(closed)), broker.Edit(func(c *configs.Config) { c.Drain.Timeout = time.Millisecond }))
-	if _, _, err := node.Client().Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
-		t.Fatal(err)
-	}
-	if err := node.Close(); err != nil {
-		t.Fatalf("Close: %v", err)
-	}
-	<-closed
-}
-
-func TestDrainBoundIsThatOfFrontends(t *testing.T) {
+func TestDrainLimitMatchesFrontends(t *testing.T) {
 	if configs.MaxDrainTimeout != frontends.MaxDrain {
-		t.Errorf("a setting allows a drain of %v, frontends take %v", configs.MaxDrainTimeout, frontends.MaxDrain)
+		t.Errorf("drain.timeout allows %v, but frontends drain for %v", configs.MaxDrainTimeout, frontends.MaxDrain)
 	}
 }
 
@@ -296,13 +211,13 @@ func TestLongPollEndsEmptyWhenTheNodeStops(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer := make(chan error, 1)
+	response := make(chan error, 1)
 	go func() {
 		out, err := client.ReceiveMessage(context.Background(), &sqs.ReceiveMessageInput{QueueUrl: queue.QueueUrl, WaitTimeSeconds: 20})
 		if err == nil && len(out.Messages) > 0 {
-			err = errors.New("a message from nowhere")
+			err = errors.New("unexpected message")
 		}
-		answer <- err
+		response <- err
 	}()
 	for waiting := 0; waiting == 0; {
 		st, err := node.Client().Stats(t.Context(), "q")
@@ -314,12 +229,12 @@ func TestLongPollEndsEmptyWhenTheNodeStops(t *testing.T) {
 	if err := node.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-answer; err != nil {
-		t.Errorf("the long poll: %v, want an empty answer", err)
+	if err := <-response; err != nil {
+		t.Errorf("long poll: %v, want an empty response", err)
 	}
 }
 
-// sqsClient returns a client of a node that asks for no access key.
+// sqsClient returns a client for a node without access keys.
 func sqsClient(node *broker.Node) *sqs.Client { return signingClient(node, "us-east-1", "x", "x", "") }
 
 // signingClient returns a client with the given access key.
@@ -332,10 +247,10 @@ func signingClient(node *broker.Node, region, id, secret, token string) *sqs.Cli
 	})
 }
 
-func TestMetricsTellOfRequests(t *testing.T) {
+func TestStandardPluginMetrics(t *testing.T) {
 	node := run(t, broker.WithBuild("v1.2.3", "abc"))
 	if _, err := sqsClient(node).GetQueueUrl(t.Context(), &sqs.GetQueueUrlInput{QueueName: aws.String("none")}); err == nil {
-		t.Fatal("a queue from nowhere")
+		t.Fatal("GetQueueUrl succeeded for a missing queue")
 	}
 	if _, err := sqsClient(node).ListQueues(t.Context(), &sqs.ListQueuesInput{}); err != nil {
 		t.Fatal(err)
@@ -357,8 +272,7 @@ func TestMetricsTellOfRequests(t *testing.T) {
 	}
 }
 
-// TestAFailedFsyncStopsTheNode: what became of the send is unknown, so nothing
-// may be answered after it.
+// After a failed fsync the outcome of the write is unknown, so nothing more may be acknowledged.
 func TestAFailedFsyncStopsTheNode(t *testing.T) {
 	var failing atomic.Bool
 	fs := errorfs.Wrap(vfs.NewCrashableMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -369,7 +283,7 @@ func TestAFailedFsyncStopsTheNode(t *testing.T) {
 	}))
 	node, err := broker.Run(t.Context(),
 		broker.Data("data"),
-		broker.WithStore(func(o *storage.Options) { o.FS = fs }),
+		internal.WithStorage(func(o *storage.Options) { o.FS = fs }),
 		broker.WithLogger(slog.New(slog.DiscardHandler)),
 	)
 	if err != nil {
@@ -383,16 +297,16 @@ func TestAFailedFsyncStopsTheNode(t *testing.T) {
 	failing.Store(true)
 	_, err = client.SendMessage(t.Context(), &sqs.SendMessageInput{QueueUrl: queue.QueueUrl, MessageBody: aws.String("a")})
 	if err == nil {
-		t.Error("a send was answered after a failed fsync")
+		t.Error("a send was acknowledged after a failed fsync")
 	}
 	if err := node.Wait(); !errors.Is(err, core.ErrStopped) || !errors.Is(err, errorfs.ErrInjected) {
-		t.Errorf("Wait: %v, want the reason", err)
+		t.Errorf("Wait = %v, want the injected error", err)
 	} else {
 		t.Log(err)
 	}
 }
 
-// TestAFullDiskRefusesProducersOnly starts on a disk that is already full.
+// The node starts on a disk that is already full.
 func TestAFullDiskRefusesProducersOnly(t *testing.T) {
 	dir := t.TempDir()
 	first := run(t, broker.Data(dir))
@@ -407,14 +321,14 @@ func TestAFullDiskRefusesProducersOnly(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	full := broker.WithStore(func(o *storage.Options) { o.MinFreeBytes, o.MinFreeFraction = 1<<62, 0.999999 })
+	full := internal.WithStorage(func(o *storage.Options) { o.MinFreeBytes, o.MinFreeFraction = 1<<62, 0.999999 })
 	node := run(t, broker.Data(dir), full)
-	for told := false; !told; { // storage looks at the disk in its own time
+	for logged := false; !logged; { // the store checks free space asynchronously
 		status, body := get(t, "http://"+node.Addr("admin")+"/readyz?verbose")
 		if status != 200 {
-			t.Fatalf("/readyz answers %d %s", status, body)
+			t.Fatalf("/readyz = %d %s", status, body)
 		}
-		told = strings.Contains(body, "[+] disk: producers are refused")
+		logged = strings.Contains(body, "[+] disk: producers are refused")
 	}
 	client = node.Client()
 	_, err := client.Publish(t.Context(), "q", []core.Message{{Body: []byte("b")}}, nil)
@@ -423,7 +337,7 @@ func TestAFullDiskRefusesProducersOnly(t *testing.T) {
 	}
 	got, err := client.Receive(t.Context(), "q", core.ReceiveOptions{Max: 2, Visibility: -1}, nil)
 	if err != nil || len(got) != 1 {
-		t.Errorf("a receive: %d messages, %v; want the one from before", len(got), err)
+		t.Errorf("Receive: %d messages, %v; want the stored message", len(got), err)
 	}
 }
 
@@ -434,21 +348,13 @@ func TestFullLogRefusesProducers(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, want := range []error{nil, fmt.Errorf("log is full: %w", core.ErrDiskFull), nil} {
-		node.FillLog(want)
+		(*internal.Node)(node).SetLogFull(want)
 		if _, err := client.Publish(t.Context(), "q", []core.Message{{Body: []byte("a")}}, nil); !errors.Is(err, want) {
 			t.Errorf("a send: %v, want %v", err, want)
 		}
 		if _, err := client.Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Visibility: -1}, nil); err != nil {
 			t.Errorf("a receive: %v", err)
 		}
-	}
-}
-
-func TestFrontendsAreTheOnesAskedFor(t *testing.T) {
-	closed := make(chan error, 1)
-	node := run(t, broker.WithKinds(broker.SQS(), slow(closed)), broker.WithFrontends("sqs"))
-	if node.Addr("sqs") == "" || node.Addr("slow") != "" {
-		t.Errorf("listeners are %v", node.Addrs())
 	}
 }
 
@@ -466,16 +372,16 @@ func BenchmarkStart(b *testing.B) {
 	}
 }
 
-// TestDevSuitsTests: code that asks for a queue and creates it if there is none gets
-// its own settings, and tests may use a name again. What is set wins.
-func TestDevSuitsTests(t *testing.T) {
+// In development mode, GetQueueUrl does not create a queue, so get-or-create code can apply its own
+// attributes, and a deleted queue's name is reusable at once. Explicit settings override these defaults.
+func TestDevModeDefaults(t *testing.T) {
 	node := run(t, broker.Edit(func(c *configs.Config) { c.Dev = true }))
 	client, name := sqsClient(node), new("orders")
 	url := new("http://" + node.Addr("sqs") + "/000000000000/orders")
 	for range 2 {
 		var missing *types.QueueDoesNotExist
 		if _, err := client.GetQueueUrl(t.Context(), &sqs.GetQueueUrlInput{QueueName: name}); !errors.As(err, &missing) {
-			t.Fatalf("the URL of a queue that is not there: %v, want QueueDoesNotExist", err)
+			t.Fatalf("GetQueueUrl for a missing queue: %v, want QueueDoesNotExist", err)
 		}
 		if _, err := client.CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: name, Attributes: map[string]string{"VisibilityTimeout": "5"}}); err != nil {
 			t.Fatal(err)
@@ -485,27 +391,27 @@ func TestDevSuitsTests(t *testing.T) {
 		}
 	}
 	if _, err := client.SendMessage(t.Context(), &sqs.SendMessageInput{QueueUrl: url, MessageBody: new("x")}); err != nil {
-		t.Errorf("a first message: %v", err)
+		t.Errorf("send to a missing queue: %v", err)
 	}
 
-	node = run(t, broker.Edit(func(c *configs.Config) { c.Dev, c.SQS.AutoCreate, c.STOMP.AutoCreate = true, "never", false }))
+	node = run(t, broker.Set("dev", "true"), broker.Set("sqs.auto_create", "never"))
 	url = new("http://" + node.Addr("sqs") + "/000000000000/orders")
 	var missing *types.QueueDoesNotExist
 	if _, err := sqsClient(node).SendMessage(t.Context(), &sqs.SendMessageInput{QueueUrl: url, MessageBody: new("x")}); !errors.As(err, &missing) {
-		t.Errorf("a message to a queue that is not there, with auto_create: never: %v, want QueueDoesNotExist", err)
+		t.Errorf("send to a missing queue with auto_create never: %v, want QueueDoesNotExist", err)
 	}
 }
 
-// TestTheConsoleCanBeTurnedOff: the API, which it asks, stays.
+// The API remains available without the console.
 func TestTheConsoleCanBeTurnedOff(t *testing.T) {
 	for _, on := range []bool{true, false} {
 		node := run(t, broker.Edit(func(c *configs.Config) { c.Admin.Console = on }))
 		base := "http://" + node.Addr("admin")
 		if status, _ := get(t, base+"/console/"); (status == http.StatusOK) != on {
-			t.Errorf("admin.console is %v, and the console answers %d", on, status)
+			t.Errorf("admin.console = %v: status %d", on, status)
 		}
 		if status, body := get(t, base+"/api/v1/node"); status != http.StatusOK || !strings.Contains(body, node.Addr("sqs")) {
-			t.Errorf("the node says %d %s, without its address %s", status, body, node.Addr("sqs"))
+			t.Errorf("/api/v1/node = %d %s, want the address %s", status, body, node.Addr("sqs"))
 		}
 	}
 }

@@ -12,16 +12,16 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
+	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin"
-	broker "github.com/leasemq/broker/internal/node"
 )
 
-// startNATS starts a NATS cluster of three, which is no part of any broker, and
-// returns the URLs of its servers.
+// startNATS starts an external three-server NATS cluster and returns its URLs.
 func startNATS(t *testing.T, synced bool) string {
 	t.Helper()
+	skipIfShort(t)
 	addr := clustertest.FreeAddresses(t, 6)
 	clients, routes := addr[:3], addr[3:]
 	var all []*url.URL
@@ -68,7 +68,7 @@ func portOf(t *testing.T, u *url.URL) int {
 	return n
 }
 
-// userFile is a file for cluster.nats_user_file.
+// userFile writes a file for cluster.nats_user_file and returns its path.
 func userFile(t *testing.T, user string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "user")
@@ -78,11 +78,9 @@ func userFile(t *testing.T, user string) string {
 	return path
 }
 
-// TestClusterOnOtherServers has two brokers keep their log in a NATS cluster, and
-// one of them stop.
-func TestClusterOnOtherServers(t *testing.T) {
+func TestFailoverWithExternalNATS(t *testing.T) {
 	t.Parallel()
-	c := &clusterOf{
+	c := &testCluster{
 		t: t, dir: t.TempDir(), gossip: clustertest.FreeAddresses(t, 2), log: clustertest.FreeAddresses(t, 2), nodes: make([]*broker.Node, 2),
 		nats: startNATS(t, true), natsUser: userFile(t, "broker"), natsSystem: userFile(t, "system"),
 	}
@@ -96,16 +94,15 @@ func TestClusterOnOtherServers(t *testing.T) {
 	})
 	first := c.primary()
 	c.send(1-first, "one")
-	c.asks = first
-	c.await("a log that is verified", func(st admin.ClusterStatus) bool {
+	c.polled = first
+	c.await("a log verified as synced", func(st admin.ClusterStatus) bool {
 		return st.Log.Durability == "synced" && st.Log.Leader != "" && st.Nodes[1-first].Role == "standby"
 	})
 	c.stop(first)
-	c.receives(1-first, "one")
+	c.expectMessages(1-first, "one")
 }
 
-// TestUnsyncedLogIsRefused has a broker meet servers that acknowledge what they have
-// not fsynced.
+// The NATS servers acknowledge writes before fsync.
 func TestUnsyncedLogIsRefused(t *testing.T) {
 	t.Parallel()
 	at, urls, user, system := clustertest.FreeAddresses(t, 2), startNATS(t, false), userFile(t, "broker"), userFile(t, "system")
@@ -123,10 +120,10 @@ func TestUnsyncedLogIsRefused(t *testing.T) {
 	select {
 	case err := <-ended:
 		if err == nil || !strings.Contains(err.Error(), "do not fsync each write") {
-			t.Errorf("node ended with %v, want that the log is not fsynced", err)
+			t.Errorf("Wait = %v, want an error about fsync", err)
 		}
 	case <-time.After(time.Minute):
-		t.Error("a log that is not fsynced is used")
+		t.Error("the node accepted a log without fsync")
 		_ = node.Close()
 	}
 }

@@ -12,13 +12,13 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 
+	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/frontends/admin"
-	broker "github.com/leasemq/broker/internal/node"
+	internal "github.com/leasemq/broker/internal/node"
 )
 
-// TestAClusterGoesOnWithTheDataOfANode that stood alone: with its messages, and with
-// the receipts that it gave.
-func TestAClusterGoesOnWithTheDataOfANode(t *testing.T) {
+// Both the messages and the receipt handles of the standalone broker must stay valid.
+func TestClusterAdoptsStandaloneData(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	old := filepath.Join(dir, "old")
@@ -41,26 +41,26 @@ func TestAClusterGoesOnWithTheDataOfANode(t *testing.T) {
 		t.Fatal(err)
 	}
 	log := slog.New(slog.DiscardHandler)
-	for from, want := range map[string]string{filepath.Join(dir, "none"): "has no messages of a node that stands alone", old: "is not an empty directory"} {
-		if err := broker.Adopt(from, old, log); err == nil || !strings.Contains(err.Error(), want) {
+	for from, want := range map[string]string{filepath.Join(dir, "none"): "is not the data directory of a standalone broker", old: "is not an empty directory"} {
+		if err := internal.Adopt(from, old, log); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("adopt %s: %v, want %q", from, err, want)
 		}
 	}
-	if err := broker.Adopt(old, filepath.Join(dir, "a"), log); err != nil {
+	if err := internal.Adopt(old, filepath.Join(dir, "a"), log); err != nil {
 		t.Fatal(err)
 	}
 
 	c := startClusterIn(t, dir)
-	c.await("brokers that wait for the log to begin with the state of a", func(st admin.ClusterStatus) bool {
-		const want = "waits for 'broker cluster reseed --confirm a' on node a"
+	c.await("both brokers to request a reseed on node a", func(st admin.ClusterStatus) bool {
+		const want = "waiting for 'broker cluster reseed --confirm a' on node a"
 		return strings.HasPrefix(st.Nodes[0].Warning, want) && strings.HasPrefix(st.Nodes[1].Warning, want)
 	})
-	if b := backUp(t, c.nodes[0], "waiting"); broker.Adopt(b.Path, filepath.Join(dir, "again"), log) != nil {
-		t.Error("a backup of a node that waits for the log is no data of a broker that stands alone")
+	if b := backUp(t, c.nodes[0], "waiting"); internal.Adopt(b.Path, filepath.Join(dir, "again"), log) != nil {
+		t.Error("cannot adopt a backup taken before the reseed")
 	}
 	for tries := 0; c.reseed(0, "a") != http.StatusNoContent; tries++ { // the other broker may not be up
 		if tries == 60 {
-			t.Fatal("the log does not begin")
+			t.Fatal("reseed failed")
 		}
 		time.Sleep(500 * time.Millisecond)
 	}
@@ -70,10 +70,10 @@ func TestAClusterGoesOnWithTheDataOfANode(t *testing.T) {
 		QueueUrl: aws.String("http://" + c.nodes[1].Addr("sqs") + "/000000000000/q"), ReceiptHandle: got.Messages[0].ReceiptHandle,
 	})
 	if err != nil {
-		t.Errorf("delete with a receipt of before: %v", err)
+		t.Errorf("delete with a receipt issued before adoption: %v", err)
 	}
-	c.receives(1, "one", "two")
+	c.expectMessages(1, "one", "two")
 	if _, err := os.Stat(filepath.Join(old, "LOCK")); err != nil {
-		t.Errorf("the data of before: %v", err)
+		t.Errorf("original data directory: %v", err)
 	}
 }

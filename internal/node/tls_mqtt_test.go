@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"crypto/tls"
@@ -14,11 +14,11 @@ import (
 	"github.com/coder/websocket"
 	"golang.org/x/crypto/bcrypt"
 
+	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 )
 
-// connectMQTT logs in with MQTT 5 and a session that outlives the connection, and
-// returns the reason code of the answer.
+// connectMQTT sends an MQTT 5 CONNECT for a persistent session and returns the CONNACK reason code.
 func connectMQTT(t *testing.T, c net.Conn, id, user, password string) byte {
 	t.Helper()
 	text := func(s string) string { return string([]byte{byte(len(s) >> 8), byte(len(s))}) + s }
@@ -30,20 +30,19 @@ func connectMQTT(t *testing.T, c net.Conn, id, user, password string) byte {
 	if err := c.SetDeadline(time.Now().Add(20 * time.Second)); err != nil {
 		t.Fatal(err)
 	}
-	answer := make([]byte, 4)
+	response := make([]byte, 4)
 	_, err := c.Write([]byte(string([]byte{0x10, byte(len(body))}) + body))
 	if err == nil {
-		_, err = io.ReadFull(c, answer)
+		_, err = io.ReadFull(c, response)
 	}
 	if err != nil {
 		t.Fatalf("connect as %s: %v", id, err)
 	}
-	return answer[3]
+	return response[3]
 }
 
-// TestCertificatesLogInToMQTT: the name in a certificate stands for a login, over
-// TCP and WebSocket, and a session is that name's.
-func TestCertificatesLogInToMQTT(t *testing.T) {
+// A client certificate's common name identifies the user and owns the session, over TCP and WebSocket.
+func TestMQTTClientCertificateLogin(t *testing.T) {
 	a, clients := newAuthority(t, "ours"), newAuthority(t, "clients")
 	files := tlsFiles(t, a, 1)
 	files.ClientCAFile = filepath.Join(filepath.Dir(files.CertFile), "clients.pem")
@@ -57,9 +56,8 @@ func TestCertificatesLogInToMQTT(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	n, err := Run(t.Context(), Edit(func(c *configs.Config) {
-		c.TLS, c.UsersFile, c.MQTT.TLSListen, c.MQTT.WSTLSListen = files, users, "127.0.0.1:0", "127.0.0.1:0"
-	}))
+	n, err := broker.Run(t.Context(), broker.Edit(func(c *configs.Config) { c.TLS = files }),
+		broker.Set("users_file", users), broker.Set("mqtt.tls_listen", ":0"), broker.Set("mqtt.ws_tls_listen", ":0"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,17 +93,17 @@ func TestCertificatesLogInToMQTT(t *testing.T) {
 		want                     byte
 	}{
 		{"a certificate", "lamp", "", "", tcp("lamp"), 0},
-		{"a certificate of another name, for that session", "lamp", "", "", tcp("door"), 0x87},
-		{"the same over WebSocket", "lamp", "", "", web("door"), 0x87},
-		{"the first over WebSocket", "lamp", "", "", web("lamp"), 0},
+		{"another certificate claims the session", "lamp", "", "", tcp("door"), 0x87},
+		{"another certificate claims the session over WebSocket", "lamp", "", "", web("door"), 0x87},
+		{"the owner resumes over WebSocket", "lamp", "", "", web("lamp"), 0},
 		{"a certificate without a name", "nameless", "", "", tcp(""), 0x86},
-		{"a user", "work", "worker", "secret", tcp("lamp"), 0},
-		{"the certificate of another, for the session of the user", "work", "", "", tcp("lamp"), 0x87},
+		{"a password login", "work", "worker", "secret", tcp("lamp"), 0},
+		{"a certificate claims the user's session", "work", "", "", tcp("lamp"), 0x87},
 		{"a user with a wrong password", "work", "worker", "guess", tcp("worker"), 0x86},
-		{"the name of a user as that of a certificate", "work", "", "", tcp("worker"), 0},
+		{"a certificate with the user's name resumes the session", "work", "", "", tcp("worker"), 0},
 	} {
 		if got := connectMQTT(t, step.conn, step.id, step.user, step.password); got != step.want {
-			t.Errorf("%s: answered 0x%02X, want 0x%02X", step.what, got, step.want)
+			t.Errorf("%s: reason code 0x%02X, want 0x%02X", step.what, got, step.want)
 		}
 	}
 }

@@ -1,0 +1,89 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/plugins"
+)
+
+// Check validates a configuration as [Run] does, except for the files that it names, and joins all errors.
+// It stores the settings in the plugins, so they must not belong to a running node; [Node.Reload] does its own
+// validation.
+func Check(l *configs.Loaded, list []plugins.Plugin) error {
+	_, err := configure(l, list, slog.Default())
+	return err
+}
+
+func configure(l *configs.Loaded, list []plugins.Plugin, log *slog.Logger) (*pluginSet, error) {
+	s, err := newPluginSet(l.Config, list, log)
+	return s, errors.Join(err, l.Check(s.frontends), checkListeners(l, s), checkQueues(l.Config, s.policy()))
+}
+
+// checkListeners verifies that the frontends' listeners have unique names and may bind their addresses.
+func checkListeners(l *configs.Loaded, s *pluginSet) error {
+	var errs []error
+	owners := map[string]string{adminListener: "the admin API", adminTLSListener: "the admin API"}
+	fields := l.Config.Fields()
+	for _, p := range s.enabled {
+		for _, ln := range p.listeners {
+			if owner, taken := owners[ln.Name]; taken {
+				errs = append(errs, fmt.Errorf("plugin %s: duplicate listener name %q, also used by %s", p.name, ln.Name, owner))
+			} else if ln.Name == "" {
+				errs = append(errs, fmt.Errorf("plugin %s: the listener on %s has no name", p.name, ln.Address))
+			}
+			owners[ln.Name] = "plugin " + p.name
+
+			// Attribute an error to the setting that holds the address, if there is one.
+			source := "listener " + ln.Name
+			if i := slices.IndexFunc(fields, func(f configs.Field) bool {
+				return f.Section == p.name && f.Address != "" && ln.TLS == (f.Address == "tls") && f.Text(l.Config) == ln.Address
+			}); i >= 0 {
+				source = fields[i].Key
+				fields = slices.Delete(fields, i, i+1)
+				if origin := l.Origin(source); origin != "default" {
+					source = strings.TrimPrefix(origin, "file ") + ": " + source
+				}
+			}
+			if err := checkExposure(l.Config, s, ln); err != nil {
+				errs = append(errs, fmt.Errorf("%s: %w, or leave %s out of frontends", source, err, p.name))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// checkExposure fails if other machines could use the listener without authenticating.
+func checkExposure(c configs.Config, s *pluginSet, ln plugins.Listener) error {
+	if ln.OwnAuth || ln.UsesAuth && len(s.auth) > 0 || ln.TLS && c.TLS.ClientCAFile != "" {
+		return nil
+	}
+	addr, err := c.Resolve(ln.Address)
+	if err != nil {
+		return nil // reported by the address check, or when binding
+	}
+	if err = c.CheckExposure(addr); err == nil {
+		return nil
+	}
+	var keys []string // settings that would enable authentication
+	if ln.AuthKey != "" {
+		keys = append(keys, ln.AuthKey)
+	}
+	fields := c.Fields()
+	for p := range implementing[plugins.Authenticator](s.all) {
+		if i := slices.IndexFunc(fields, func(f configs.Field) bool { return f.Section == p.name }); i >= 0 && ln.UsesAuth {
+			keys = append(keys, fields[i].Key)
+		}
+	}
+	if ln.TLS {
+		keys = append(keys, "tls.client_ca_file")
+	}
+	if len(keys) > 0 {
+		err = fmt.Errorf("%w; or set %s", err, strings.Join(keys, " or "))
+	}
+	return err
+}

@@ -1,0 +1,158 @@
+package node
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"strings"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/leasemq/broker/cluster/replica"
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/storage"
+)
+
+// openReplica prepares the node to join its cluster. It does not wait for peers.
+func (n *Node) openReplica() error {
+	c, dir := n.config.Cluster, n.config.Node.Data
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	// The log server does not lock its files, so lock the whole directory.
+	lock, err := pebble.LockDirectory(dir, vfs.Default)
+	if err != nil {
+		return fmt.Errorf("%s: %w: %w", dir, storage.ErrLocked, err)
+	}
+	n.dirLock = lock
+	if hasStore(dir) && replica.CheckStandalone(dir) == nil {
+		return fmt.Errorf("data directory %s belongs to a standalone broker; use another directory, or copy the data with 'broker cluster adopt'", dir)
+	}
+	o := replica.Options{
+		Cluster: c.Name, Node: c.Node, Version: n.opts.Version, Witness: c.Witness, Dir: dir, Secret: n.files.secret,
+		Advertise: c.Advertise, Join: c.Join, NATS: c.NATS, NATSUser: n.files.natsUser, NATSSystemUser: n.files.natsSystemUser,
+		AllowUnsyncedLog: c.AllowUnsyncedLog, LogSize: c.LogSize, Sync: c.Sync, Lease: c.Lease, TrimAfter: c.TrimAfter,
+		Addrs: n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: n.store, Logger: n.log,
+	}
+	if o.GossipAddr, err = resolveAddr(n.config.Listen, c.GossipListen); err != nil {
+		return fmt.Errorf("cluster.gossip_listen: %w", err)
+	}
+	if o.LogAddr, err = resolveAddr(n.config.Listen, c.Listen); err != nil {
+		return fmt.Errorf("cluster.listen: %w", err)
+	}
+	if o.RelayAddr, err = resolveAddr(o.GossipAddr.Addr().String(), c.RelayListen); err != nil {
+		return fmt.Errorf("cluster.relay_listen: %w", err)
+	}
+	if n.replica, err = replica.New(n.ctx, o); err == nil {
+		removeIncompleteBackups(dir, n.log)
+	}
+	return err
+}
+
+func resolveAddr(defaultHost, addr string) (netip.AddrPort, error) {
+	addr, err := configs.Config{Listen: defaultHost}.Resolve(addr)
+	if err != nil {
+		return netip.AddrPort{}, err
+	}
+	tcp, err := net.ResolveTCPAddr("tcp", addr)
+	if err != nil {
+		return netip.AddrPort{}, err
+	}
+	return netip.AddrPortFrom(tcp.AddrPort().Addr().Unmap(), tcp.AddrPort().Port()), nil
+}
+
+// replicaHost implements replica.Host.
+type replicaHost struct{ node *Node }
+
+func (h replicaHost) OpenTerm(ctx context.Context, o core.Options) (replica.Term, error) {
+	return h.node.openTerm(ctx, o)
+}
+
+func (h replicaHost) ServeAdmin(ctx context.Context, ln net.Listener) error {
+	return h.node.admin.Serve(ctx, ln)
+}
+
+func (h replicaHost) Shutdown() {
+	h.node.cancel()
+	h.node.clientSockets.close()
+}
+
+// clusterAdmin implements admin.Cluster.
+type clusterAdmin struct{ node *Node }
+
+func (a clusterAdmin) Status(ctx context.Context) (admin.ClusterStatus, error) {
+	s := a.node.replica.Status(ctx)
+	out := admin.ClusterStatus{
+		Node: s.Node, Role: s.Role, Epoch: s.Epoch, Generation: s.Generation, Primary: s.Primary,
+		Log: admin.ClusterLog(s.Log), Troubles: s.Problems,
+	}
+	for _, n := range s.Nodes {
+		out.Nodes = append(out.Nodes, admin.ClusterNode{
+			Node: n.Node, Role: n.Role, Epoch: n.Epoch, Applied: n.Applied, Durable: n.Durable, Lag: n.Lag,
+			Reachable: n.Reachable, KeepsLog: n.KeepsLog, Version: n.Version, Addresses: n.Addresses, Warning: n.Warning,
+		})
+	}
+	return out, nil
+}
+
+func (a clusterAdmin) Handover(ctx context.Context, to string) error {
+	return adminError(a.node.replica.Handover(ctx, to))
+}
+
+func (a clusterAdmin) Reseed(ctx context.Context, confirm string) error {
+	return adminError(a.node.replica.Reseed(ctx, confirm))
+}
+
+func (a clusterAdmin) Verify(ctx context.Context) (admin.ClusterVerify, error) {
+	digests, equal, err := a.node.replica.Verify(ctx)
+	out := admin.ClusterVerify{Equal: equal}
+	for _, d := range digests {
+		out.Sequence = max(out.Sequence, d.At.Seq)
+		out.Nodes = append(out.Nodes, admin.ClusterDigest{Node: d.Node, Sequence: d.At.Seq, SHA256: hex.EncodeToString(d.Sum[:])})
+	}
+	return out, adminError(err)
+}
+
+// adminError translates replica.ErrState to admin.ErrClusterState and keeps the details.
+func adminError(err error) error {
+	if !errors.Is(err, replica.ErrState) {
+		return err
+	}
+	return fmt.Errorf("%w: %s", admin.ErrClusterState, strings.TrimPrefix(err.Error(), replica.ErrState.Error()+": "))
+}
+
+// Adopt copies a stopped standalone broker's data directory to a new directory for a cluster node; see
+// [replica.Adopt]. The source remains usable. Within one file system, the copy consists mostly of hard links.
+func Adopt(from, to string, log *slog.Logger) error {
+	if err := replica.CheckStandalone(from); err != nil {
+		return err
+	}
+	if !hasStore(from) {
+		return fmt.Errorf("%s is not the data directory of a standalone broker", from)
+	}
+	return replica.Adopt(to, func(path string) error {
+		o := storage.Options{Dir: from, Profile: storage.DefaultProfile(), Logger: log}
+		db, _, err := storage.Open(o)
+		if err != nil {
+			return err
+		}
+		_, err = db.Checkpoint(path)
+		if err = errors.Join(err, db.Close()); err != nil {
+			return err
+		}
+		o.Dir = path
+		db, boot, err := storage.Open(o)
+		if err != nil {
+			return err
+		}
+		return errors.Join(db.Adopt(boot.Term), db.Close())
+	})
+}

@@ -1,0 +1,84 @@
+package node
+
+import (
+	"sync"
+
+	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/plugins"
+)
+
+// connRegistry lists the open client connections, oldest first. It is an intrusive linked list because, unlike
+// a map, that needs no spare capacity and frees its memory after a spike. The zero value is empty.
+type connRegistry struct {
+	mu         sync.Mutex
+	head, tail *connEntry
+	count      int
+	lastID     uint64
+}
+
+type connEntry struct {
+	prev, next *connEntry
+	id         uint64
+	plugin     *plugin
+	conn       plugins.Conn // nil once removed
+}
+
+// track implements plugins.Host.Track. Calling untrack more than once has no further effect.
+func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.lastID++
+	r.count++
+	e := &connEntry{id: r.lastID, plugin: p, conn: c}
+	r.linkLocked(r.tail, e)
+	r.tail = e
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if e.conn != nil {
+			r.linkLocked(e.prev, e.next)
+			r.count--
+			*e = connEntry{}
+		}
+	}
+}
+
+// linkLocked makes a and b neighbors. Either may be nil, which stands for that end of the list.
+func (r *connRegistry) linkLocked(a, b *connEntry) {
+	if a == nil {
+		r.head = b
+	} else {
+		a.next = b
+	}
+	if b == nil {
+		r.tail = a
+	} else {
+		b.prev = a
+	}
+}
+
+// list implements admin.Options.Connections.
+func (r *connRegistry) list(after uint64, limit int) (admin.ConnectionList, error) {
+	var page []connEntry
+	r.mu.Lock()
+	out := admin.ConnectionList{Total: r.count}
+	for e := r.head; e != nil && out.Next == 0; e = e.next {
+		if len(page) == limit {
+			out.Next = e.prev.id
+		} else if e.id > after {
+			page = append(page, *e)
+		}
+	}
+	r.mu.Unlock() // Info may take a lock that the connection holds while it untracks itself
+	for _, e := range page {
+		var info plugins.ConnInfo
+		if err := e.plugin.do("Conn.Info", func() { info = e.conn.Info() }); err != nil {
+			return out, err
+		}
+		out.Connections = append(out.Connections, admin.Connection{
+			ID: e.id, Protocol: e.plugin.name, User: info.User, ClientID: info.ClientID, Remote: info.Remote,
+			Subscriptions: info.Subscriptions, Unacked: info.Unacked,
+		})
+	}
+	return out, nil
+}

@@ -1,0 +1,201 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"sync/atomic"
+
+	"github.com/leasemq/broker/cluster/replica"
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/plugins"
+)
+
+// Node is a running node. It is safe for concurrent use.
+type Node struct {
+	opts    Options
+	config  configs.Config // as of startup
+	log     *slog.Logger
+	files   *files
+	plugins *pluginSet
+	store   *store
+	admin   *admin.Server
+	replica *replica.Replica // nil on a standalone node
+	dirLock io.Closer        // nil on a standalone node, whose store locks the directory
+	conns   connRegistry
+
+	clientSockets, adminSockets sockets
+	addrs                       map[string]string // by listener name
+
+	term atomic.Pointer[term] // nil unless the node is serving clients
+
+	ctx    context.Context // canceled when shutdown begins
+	cancel context.CancelFunc
+	done   chan struct{}
+	err    error // set before done is closed
+}
+
+// Run starts a node and returns once every listener is bound. The node runs until ctx is canceled, Close is
+// called, or it fails.
+func Run(ctx context.Context, o Options) (*Node, error) {
+	err := ValidatePlugins(o.Plugins)
+	if err != nil {
+		return nil, err
+	}
+	n := &Node{
+		opts: o, log: cmp.Or(o.Logger, slog.Default()), done: make(chan struct{}),
+		clientSockets: sockets{}, adminSockets: sockets{}, addrs: map[string]string{},
+	}
+	if n.config, err = o.config(); err != nil {
+		return nil, err
+	}
+	if n.plugins, err = configure(&configs.Loaded{Config: n.config}, o.Plugins, n.log); err != nil {
+		return nil, err
+	}
+	if n.files, err = openFiles(n.config, n.plugins, n.log); err != nil {
+		return nil, err
+	}
+	for _, warning := range n.files.warnings(n.plugins) {
+		n.log.Warn(warning)
+	}
+	n.store = newStore(n.config, n.log, o.editStorage)
+	n.ctx, n.cancel = context.WithCancel(ctx)
+	context.AfterFunc(n.ctx, n.store.beginShutdown)
+	if err := n.open(); err != nil {
+		n.cancel()
+		return nil, errors.Join(err, n.close())
+	}
+	go n.serve()
+	return n, nil
+}
+
+// Addr returns a listener's address, or "" if there is no such listener.
+func (n *Node) Addr(listener string) string { return n.addrs[listener] }
+
+// Addrs returns the addresses of all listeners by name.
+func (n *Node) Addrs() map[string]string { return maps.Clone(n.addrs) }
+
+// Client returns an unrestricted client for the current term, or nil if there is none.
+func (n *Node) Client() *core.Client {
+	t := n.term.Load()
+	if t == nil {
+		return nil
+	}
+	return t.engine.Client(core.Principal{Broker: true})
+}
+
+// Reload rereads the TLS and ACL files, from their original paths, and passes the plugins their sections of c.
+// Other settings are only validated. If validation fails, nothing changes.
+func (n *Node) Reload(c configs.Config) error {
+	for _, p := range n.plugins.all {
+		if n.config.Section(p.name) != nil && c.Section(p.name) == nil {
+			return fmt.Errorf("the configuration has no section for plugin %s; start from Node.Config", p.name)
+		}
+	}
+	if err := errors.Join(c.Check(n.plugins.frontends), checkQueues(c, n.plugins.policy())); err != nil {
+		return err
+	}
+	return errors.Join(n.files.reload(), n.plugins.reload(c.With()))
+}
+
+// Config returns a copy of the settings that the node was started with.
+func (n *Node) Config() configs.Config { return n.config.With() }
+
+// Wait blocks until the node has stopped. It returns nil after a clean shutdown.
+func (n *Node) Wait() error {
+	<-n.done
+	return n.err
+}
+
+// Close stops the node and waits for it. It may be called more than once.
+func (n *Node) Close() error {
+	n.cancel()
+	return n.Wait()
+}
+
+// open acquires the node's resources. After an error, close releases those acquired so far.
+func (n *Node) open() error {
+	if !n.config.Cluster.Witness {
+		if err := n.openPlugins(); err != nil {
+			return err
+		}
+	}
+	if err := n.openAdmin(); err != nil {
+		return err
+	}
+	if n.config.Cluster.On() {
+		return n.openReplica()
+	}
+	boot, err := n.store.openStandalone()
+	if err != nil {
+		return err
+	}
+	t, err := n.openTerm(n.ctx, core.Options{Committer: n.store.db.Load(), Boot: boot})
+	if err != nil {
+		return err
+	}
+	return t.Start(nil)
+}
+
+func (n *Node) openPlugins() error {
+	for _, p := range n.plugins.enabled {
+		if err := n.bind(n.ctx, p.listeners, n.clientSockets); err != nil {
+			return err
+		}
+	}
+	return n.plugins.init(plugins.Host{
+		Logger: n.log, Version: n.opts.Version, Dev: n.config.Dev,
+		Budget: plugins.NewReceiveBudget(n.config.Node.ReceiveBuffers),
+		NewQueue: func(name string, c *core.QueueConfig) {
+			if template := n.config.AutoCreateQueue; template != nil {
+				_ = applySettings(c, template.Instantiate(name), n.plugins.policy()) // validated by checkQueues
+			}
+		},
+	}, &n.conns)
+}
+
+// serve runs the node until it has to stop, and then closes it.
+func (n *Node) serve() {
+	defer close(n.done)
+	stopAdmin := n.serveAdmin()
+	var cause error
+	if n.replica != nil {
+		cause = n.replica.Run(n.ctx)
+	} else {
+		t := n.term.Load()
+		cause = t.Wait(n.ctx)
+		n.cancel()
+		t.drain(true)
+	}
+	cause = errors.Join(cause, stopAdmin())
+	n.err = joinCloseError(cause, n.close())
+}
+
+func (n *Node) close() (err error) {
+	n.store.beginShutdown()
+	n.clientSockets.close()
+	n.adminSockets.close()
+	if t := n.term.Load(); t != nil {
+		err = t.close()
+	}
+	err = errors.Join(err, n.plugins.close(), n.store.Close())
+	if n.dirLock != nil {
+		err = errors.Join(err, n.dirLock.Close())
+	}
+	return err
+}
+
+// joinCloseError joins the cause of a shutdown with the error from closing, unless a failed engine is merely
+// repeating the cause.
+func joinCloseError(cause, closeErr error) error {
+	if cause != nil && errors.Is(closeErr, core.ErrStopped) {
+		return cause
+	}
+	return errors.Join(cause, closeErr)
+}

@@ -1,0 +1,150 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"log/slog"
+	"runtime/debug"
+
+	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/plugins"
+)
+
+// plugin is a registered plugin. Its methods call into the implementation and contain any panic.
+type plugin struct {
+	impl      plugins.Plugin
+	name      string
+	log       *slog.Logger
+	listeners []plugins.Listener // only those with an address
+}
+
+// call runs one of the plugin's hooks. It logs a panic with its stack and returns it as an error that omits
+// the panic value, because the error may reach a client.
+func (p *plugin) call(hook string, f func() error) (err error) {
+	defer func() {
+		if v := recover(); v != nil {
+			p.log.Error("plugin panicked", "plugin", p.name, "hook", hook, "panic", v, "stack", string(debug.Stack()))
+			err = fmt.Errorf("plugin %s: panic in %s", p.name, hook)
+		}
+	}()
+	return f()
+}
+
+// do is like call for a hook that returns no error.
+func (p *plugin) do(hook string, f func()) error {
+	return p.call(hook, func() error { f(); return nil })
+}
+
+// run is like call, but also adds the plugin's name to an error that the hook returns.
+func (p *plugin) run(hook string, f func() error) error {
+	return p.call(hook, func() error {
+		if err := f(); err != nil {
+			return fmt.Errorf("plugin %s: %w", p.name, err)
+		}
+		return nil
+	})
+}
+
+// implementing yields the plugins that implement T, in order.
+func implementing[T any](list []*plugin) iter.Seq2[*plugin, T] {
+	return func(yield func(*plugin, T) bool) {
+		for _, p := range list {
+			if hook, ok := p.impl.(T); ok && !yield(p, hook) {
+				return
+			}
+		}
+	}
+}
+
+// guardedAuthenticator denies the login if the authenticator panics.
+type guardedAuthenticator struct {
+	plugin *plugin
+	inner  plugins.Authenticator
+}
+
+func (g guardedAuthenticator) Authenticate(ctx context.Context, c plugins.Credentials) (principal core.Principal, err error) {
+	err = g.plugin.call("Authenticate", func() (err error) {
+		principal, err = g.inner.Authenticate(ctx, c)
+		return err
+	})
+	return principal, err
+}
+
+// queuePolicies combines the plugins that implement plugins.QueuePolicy. All must agree; a panic is a refusal.
+type queuePolicies []*plugin
+
+func (list queuePolicies) SetAttributes(c *core.QueueConfig, attributes map[string]string) error {
+	handled := false
+	for p, policy := range implementing[plugins.QueuePolicy](list) {
+		if err := p.call("SetAttributes", func() error { return policy.SetAttributes(c, attributes) }); err != nil {
+			return err
+		}
+		handled = true
+	}
+	if !handled && len(attributes) > 0 {
+		return fmt.Errorf("%w: no plugin in this build supports queue attributes", core.ErrInvalidConfig)
+	}
+	return nil
+}
+
+func (list queuePolicies) AllowDeadLetter(dlq *core.QueueConfig, source string) bool {
+	for p, policy := range implementing[plugins.QueuePolicy](list) {
+		allowed := false
+		if p.do("AllowDeadLetter", func() { allowed = policy.AllowDeadLetter(dlq, source) }) != nil || !allowed {
+			return false
+		}
+	}
+	return true
+}
+
+// pluginRegistry holds one plugin's metrics under its prefix. A panic during a scrape loses only these metrics.
+type pluginRegistry struct {
+	plugin   *plugin
+	registry *prometheus.Registry
+}
+
+func (r pluginRegistry) wrap(c prometheus.Collector) prometheus.Collector {
+	return prometheus.WrapCollectorWithPrefix("broker_"+r.plugin.name+"_", guardedCollector{r.plugin, c})
+}
+
+func (r pluginRegistry) Register(c prometheus.Collector) error { return r.registry.Register(r.wrap(c)) }
+
+func (r pluginRegistry) Unregister(c prometheus.Collector) bool {
+	return r.registry.Unregister(r.wrap(c))
+}
+
+func (r pluginRegistry) MustRegister(list ...prometheus.Collector) {
+	for _, c := range list {
+		r.registry.MustRegister(r.wrap(c))
+	}
+}
+
+// Gather needs its own guard because callbacks such as a GaugeFunc's run here, not in Collect.
+func (r pluginRegistry) Gather() (families []*dto.MetricFamily, err error) {
+	err = r.plugin.run("Metric.Write", func() (err error) {
+		families, err = r.registry.Gather()
+		return err
+	})
+	return families, err
+}
+
+// guardedCollector contains panics in the goroutines that a registry starts.
+type guardedCollector struct {
+	plugin *plugin
+	inner  prometheus.Collector
+}
+
+func (g guardedCollector) Describe(ch chan<- *prometheus.Desc) {
+	if err := g.plugin.do("Collector.Describe", func() { g.inner.Describe(ch) }); err != nil {
+		// The empty name fails the registration. NewInvalidDesc would crash the prefix wrapper.
+		ch <- prometheus.NewDesc("", err.Error(), nil, nil)
+	}
+}
+
+func (g guardedCollector) Collect(ch chan<- prometheus.Metric) {
+	_ = g.plugin.do("Collector.Collect", func() { g.inner.Collect(ch) }) // already logged
+}

@@ -1,0 +1,125 @@
+package node
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/plugins"
+)
+
+// Sections returns the plugins as configuration sections.
+func Sections(list []plugins.Plugin) (sections []configs.Section) {
+	for _, p := range list {
+		sections = append(sections, p)
+	}
+	return sections
+}
+
+// ValidatePlugins reports errors in the plugins themselves, regardless of configuration. The other functions
+// of this package, except Run, require a list that has passed it.
+func ValidatePlugins(list []plugins.Plugin) error {
+	var errs []error
+	seen := map[string]bool{}
+	for i, p := range list {
+		if v := reflect.ValueOf(p); p == nil || v.Kind() == reflect.Pointer && v.IsNil() {
+			errs = append(errs, fmt.Errorf("plugin at index %d is nil", i))
+			continue
+		}
+		name := p.Name()
+		err := cmp.Or(checkPluginName(name), checkPluginMethods(p), checkPluginConfig(p))
+		if seen[name] {
+			err = errors.New("duplicate name")
+		}
+		if seen[name] = true; err != nil {
+			errs = append(errs, fmt.Errorf("plugin %q (%T): %w", name, p, err))
+		}
+	}
+	if len(errs) > 0 {
+		return errors.Join(errs...)
+	}
+	return configs.Default(Sections(list)...).CheckSections()
+}
+
+func checkPluginName(name string) error {
+	if !regexp.MustCompile(`^[a-z][a-z0-9_]*$`).MatchString(name) {
+		return errors.New("invalid name: use lowercase letters, digits and underscores, starting with a letter")
+	}
+	reserved := []string{
+		"admin", "cluster", "node", "storage", // components; package configs rejects clashes with other keys
+		"version", "name", "sync", "listeners", "users", // keys of /api/v1/node
+		"build", "copies", "disk", "fsync", "plugin", "queue", "series", "store", // prefixes of the node's metrics
+	}
+	if slices.Contains(reserved, name) {
+		return errors.New("the name is reserved by the broker")
+	}
+	return nil
+}
+
+// checkPluginMethods rejects a plugin that has no role or only nearly implements an interface. A failed type
+// assertion would otherwise disable the hook silently, which for an authenticator would admit every client.
+func checkPluginMethods(p plugins.Plugin) error {
+	roles := []reflect.Type{
+		reflect.TypeFor[plugins.Frontend](), reflect.TypeFor[plugins.Authenticator](), reflect.TypeFor[plugins.Runner](),
+		reflect.TypeFor[plugins.QueuePolicy](), reflect.TypeFor[core.Interceptor](), reflect.TypeFor[core.Observer](),
+	}
+	extras := []reflect.Type{
+		reflect.TypeFor[plugins.Reloader](), reflect.TypeFor[plugins.Enabler](), reflect.TypeFor[plugins.QueueReserver](),
+		reflect.TypeFor[plugins.FileChecker](), reflect.TypeFor[io.Closer](),
+	}
+	if _, ok := p.(prometheus.Collector); !ok { // a collector has an unrelated Describe method
+		extras = append(extras, reflect.TypeFor[plugins.Describer]())
+	}
+	t := reflect.TypeOf(p)
+	for _, iface := range slices.Concat(roles, extras) {
+		if err := checkComplete(t, iface); err != nil {
+			return err
+		}
+	}
+	if !slices.ContainsFunc(roles, t.Implements) {
+		return fmt.Errorf("incomplete plugin: it must implement at least one of %v", roles)
+	}
+	return nil
+}
+
+// checkComplete fails if t has a method named in iface but does not implement iface.
+func checkComplete(t, iface reflect.Type) error {
+	if t.Implements(iface) {
+		return nil
+	}
+	if reflect.PointerTo(t).Implements(iface) {
+		return fmt.Errorf("incomplete plugin: %v is implemented with a pointer receiver; register a pointer", iface)
+	}
+	var want []string
+	partial := false
+	for i := range iface.NumMethod() {
+		m := iface.Method(i)
+		_, found := t.MethodByName(m.Name)
+		partial = partial || found
+		want = append(want, m.Name+strings.TrimPrefix(m.Type.String(), "func"))
+	}
+	if partial {
+		return fmt.Errorf("incomplete plugin: a method of %v is missing or has the wrong signature; want %s", iface, strings.Join(want, " and "))
+	}
+	return nil
+}
+
+func checkPluginConfig(p plugins.Plugin) error {
+	config := p.Config()
+	if config == nil {
+		return nil
+	}
+	if reflect.TypeOf(config).Kind() != reflect.Pointer || config != p.Config() {
+		return errors.New("method Config must return the same pointer on every call")
+	}
+	return checkComplete(reflect.TypeOf(config), reflect.TypeFor[interface{ Validate() error }]())
+}

@@ -1,0 +1,157 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/plugins"
+)
+
+// pluginSet manages the lifecycle of a node's plugins. All lists are in registration order.
+type pluginSet struct {
+	all       []*plugin
+	enabled   []*plugin // all, except those disabled by themselves or by the frontends setting
+	frontends []string  // names of all frontends, enabled or not
+	reserved  []string  // reserved queue name prefixes
+	auth      plugins.Chain
+
+	// Set by init, which is not called on a witness.
+	routes  map[string]http.Handler // by plugin name
+	metrics prometheus.Gatherers
+
+	mu      sync.Mutex // guards running; not held during calls to plugins
+	running []*plugin  // initialized and not yet closed
+}
+
+// newPluginSet stores c's settings in the plugins and determines which are enabled. The set is never nil, so
+// that validation can continue after an error.
+func newPluginSet(c configs.Config, list []plugins.Plugin, log *slog.Logger) (*pluginSet, error) {
+	s := &pluginSet{routes: map[string]http.Handler{}}
+	c = c.With(Sections(list)...)
+	var errs []error
+	for _, impl := range list {
+		p := &plugin{impl: impl, name: impl.Name(), log: log}
+		errs = append(errs, p.run("configuration", func() error { return s.add(p, c) }))
+	}
+	return s, errors.Join(errs...)
+}
+
+func (s *pluginSet) add(p *plugin, c configs.Config) error {
+	s.all = append(s.all, p)
+	frontend, isFrontend := p.impl.(plugins.Frontend)
+	if isFrontend {
+		s.frontends = append(s.frontends, p.name)
+	}
+	if settings := p.impl.Config(); settings != nil {
+		reflect.ValueOf(settings).Elem().Set(reflect.ValueOf(c.Section(p.name)).Elem())
+	}
+	if r, ok := p.impl.(plugins.QueueReserver); ok {
+		for _, prefix := range r.ReservedQueuePrefixes() {
+			if !strings.HasSuffix(prefix, "/") {
+				return fmt.Errorf(`reserved queue prefix %q must end in "/"`, prefix)
+			}
+			s.reserved = append(s.reserved, prefix)
+		}
+	}
+	requested := isFrontend && slices.Contains(c.Frontends, p.name)
+	if isFrontend && len(c.Frontends) > 0 && !requested {
+		return nil
+	}
+	if e, ok := p.impl.(plugins.Enabler); ok && !e.Enabled() {
+		if requested {
+			return errors.New("listed in frontends, but disabled by its own settings")
+		}
+		return nil
+	}
+	s.enabled = append(s.enabled, p)
+	if a, ok := p.impl.(plugins.Authenticator); ok {
+		s.auth = append(s.auth, guardedAuthenticator{p, a})
+	}
+	if isFrontend {
+		p.listeners = withAddress(frontend.Listeners())
+	}
+	return nil
+}
+
+// policy includes disabled plugins: stored queue attributes apply whichever frontends are running.
+func (s *pluginSet) policy() plugins.QueuePolicy { return queuePolicies(s.all) }
+
+// init initializes the enabled plugins, completing host for each. It stops at the first failure.
+func (s *pluginSet) init(host plugins.Host, conns *connRegistry) error {
+	host.Auth, host.AuthRequired = s.auth, len(s.auth) > 0
+	for _, p := range s.enabled {
+		mux, metrics := http.NewServeMux(), pluginRegistry{p, prometheus.NewRegistry()}
+		host.Admin, host.Metrics = mux.Handle, metrics
+		host.Track = func(c plugins.Conn) func() { return conns.track(p, c) }
+		if err := p.run("Init", func() error { return p.impl.Init(host) }); err != nil {
+			return err
+		}
+		s.running, s.metrics, s.routes[p.name] = append(s.running, p), append(s.metrics, metrics), mux
+	}
+	return nil
+}
+
+// addHooks adds the plugins' hooks to the options of an engine, which contains their panics itself.
+func (s *pluginSet) addHooks(o *core.Options) {
+	o.AllowDeadLetter, o.ReservedQueuePrefixes = s.policy().AllowDeadLetter, s.reserved
+	for _, hook := range implementing[core.Interceptor](s.enabled) {
+		o.Interceptors = append(o.Interceptors, hook)
+	}
+	for _, hook := range implementing[core.Observer](s.enabled) {
+		o.Observers = append(o.Observers, hook)
+	}
+}
+
+// describe returns each plugin's entry for /api/v1/node.
+func (s *pluginSet) describe() (map[string]any, error) {
+	entries := map[string]any{}
+	for p, d := range implementing[plugins.Describer](s.all) {
+		// Encode under the guard, because the value may have its own marshaling methods.
+		err := p.run("Describe", func() error {
+			b, err := json.Marshal(d.Describe(), json.Deterministic(true))
+			entries[p.name] = jsontext.Value(b)
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return entries, nil
+}
+
+// reload passes each running plugin its section of c. One plugin's failure does not affect the others.
+func (s *pluginSet) reload(c configs.Config) (err error) {
+	s.mu.Lock()
+	running := slices.Clone(s.running)
+	s.mu.Unlock() // a reload that hangs on a file must not block shutdown
+	for p, r := range implementing[plugins.Reloader](running) {
+		err = errors.Join(err, p.run("Reload", func() error { return r.Reload(c.Section(p.name)) }))
+	}
+	return err
+}
+
+// close closes the initialized plugins in reverse order.
+func (s *pluginSet) close() (err error) {
+	s.mu.Lock()
+	running := s.running
+	s.running = nil
+	s.mu.Unlock()
+	slices.Reverse(running)
+	for p, c := range implementing[io.Closer](running) {
+		err = errors.Join(err, p.run("Close", c.Close))
+	}
+	return err
+}

@@ -1,0 +1,431 @@
+package node_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/plugins"
+)
+
+// named implements plugins.Plugin and no role.
+type named string
+
+func (n named) Name() string          { return string(n) }
+func (named) Config() any             { return nil }
+func (named) Init(plugins.Host) error { return nil }
+
+type fakeConfig struct {
+	Listen string `yaml:"listen" address:"plain" doc:"Listener address."`
+	Color  string `yaml:"color" oneof:"red|blue" doc:"An arbitrary setting."`
+}
+
+// fake is a plugin with nearly every hook. Each hook records its call and panics if it is named by panicIn.
+type fake struct {
+	named
+	config   fakeConfig
+	listener plugins.Listener
+	disabled bool
+	panicIn  string
+	initErr  error
+	serve    func(context.Context, plugins.Broker) error
+	calls    *logs
+	host     plugins.Host
+}
+
+func newFake(name string) *fake {
+	return &fake{
+		named: named(name), config: fakeConfig{Listen: ":1", Color: "red"}, listener: plugins.Listener{Name: name}, calls: new(logs),
+		serve: func(ctx context.Context, _ plugins.Broker) error { <-ctx.Done(); return nil },
+	}
+}
+
+func (f *fake) record(hook string) {
+	fmt.Fprintln(f.calls, f.Name()+"."+hook)
+	if hook == f.panicIn {
+		panic("boom")
+	}
+}
+
+func (f *fake) Config() any   { return &f.config }
+func (f *fake) Enabled() bool { return !f.disabled }
+func (f *fake) Close() error  { f.record("Close"); return nil }
+func (f *fake) Describe() any { f.record("Describe"); return f.config.Color }
+
+func (f *fake) Init(h plugins.Host) error {
+	f.record("Init")
+	f.host = h
+	h.Admin("GET /echo/{word}", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		f.record("Admin")
+		fmt.Fprint(w, r.PathValue("word"))
+	}))
+	h.Metrics.MustRegister(fakeCollector{f}, prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "level"}, func() float64 {
+		f.record("GaugeFunc")
+		return 7
+	}))
+	return f.initErr
+}
+
+func (f *fake) Listeners() []plugins.Listener {
+	l := f.listener
+	l.Address = f.config.Listen
+	return []plugins.Listener{l, {Name: "unused"}}
+}
+
+func (f *fake) Serve(ctx context.Context, b plugins.Broker, _ map[string]net.Listener) error {
+	f.record("Serve")
+	return f.serve(ctx, b)
+}
+
+func (f *fake) Run(ctx context.Context, _ plugins.Broker) error {
+	f.record("Run")
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+func (f *fake) Reload(config any) error {
+	f.record("Reload " + config.(*fakeConfig).Color)
+	return nil
+}
+
+func (f *fake) Authenticate(_ context.Context, c plugins.Credentials) (core.Principal, error) {
+	f.record("Authenticate")
+	if c.User != f.Name() {
+		return core.Principal{}, plugins.ErrSkip
+	}
+	return core.Principal{Name: c.User}, nil
+}
+
+func (f *fake) SetAttributes(*core.QueueConfig, map[string]string) error {
+	f.record("SetAttributes")
+	return nil
+}
+
+func (f *fake) AllowDeadLetter(*core.QueueConfig, string) bool {
+	f.record("AllowDeadLetter")
+	return true
+}
+
+func (f *fake) BeforePublish(context.Context, core.Principal, *core.Target, *core.Message) error {
+	f.record("BeforePublish")
+	return nil
+}
+
+func (f *fake) Observe(core.Event)              { f.record("Observe") }
+func (f *fake) ReservedQueuePrefixes() []string { return []string{f.Name() + "/"} }
+
+type fakeCollector struct{ f *fake }
+
+func (c fakeCollector) Describe(chan<- *prometheus.Desc) { c.f.record("Collector.Describe") }
+func (c fakeCollector) Collect(chan<- prometheus.Metric) { c.f.record("Collect") }
+
+type fakeConn struct{ f *fake }
+
+func (fakeConn) Close(error) {}
+
+func (c fakeConn) Info() plugins.ConnInfo {
+	c.f.record("Info")
+	return plugins.ConnInfo{User: "ann", ClientID: "c", Remote: "host:1", Subscriptions: 2, Unacked: 3}
+}
+
+// Incomplete plugins.
+type (
+	noServe         struct{ named }
+	wrongSignature  struct{ *fake }
+	pointerReceiver struct{ named }
+	unstableConfig  struct{ *fake }
+)
+
+func (noServe) Listeners() []plugins.Listener           { return nil }
+func (wrongSignature) Authenticate(string, string) bool { return false }
+func (*pointerReceiver) Observe(core.Event)             {}
+func (unstableConfig) Config() any                      { return new(fakeConfig) }
+
+func wantError(t *testing.T, err error, want string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("error = %v, want %q", err, want)
+	}
+}
+
+// awaitAdmin polls an admin path until the response has the status and contains want.
+func awaitAdmin(t *testing.T, n *broker.Node, path string, status int, want string) {
+	t.Helper()
+	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+		got, body := callAdmin(t, n, "GET", path, "")
+		if got == status && strings.Contains(body, want) {
+			return
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("GET %s = %d %.500s, want %d with %s", path, got, body, status, want)
+		}
+	}
+}
+
+func TestInvalidPluginsFailStartup(t *testing.T) {
+	listening := func(l plugins.Listener) *fake { f := newFake("b"); f.listener = l; return f }
+	for _, c := range []struct {
+		plugin plugins.Plugin
+		want   string
+	}{
+		{nil, "index 1 is nil"},
+		{(*fake)(nil), "index 1 is nil"},
+		{newFake(""), "invalid name"},
+		{newFake("My-Plugin"), "invalid name"},
+		{newFake("cluster"), "reserved"},
+		{newFake("version"), "reserved"},
+		{newFake("a"), "duplicate name"},
+		{named("b"), "must implement at least one"},
+		{noServe{"b"}, "plugins.Frontend is missing"},
+		{wrongSignature{newFake("b")}, "want Authenticate(context.Context, plugins.Credentials)"},
+		{pointerReceiver{"b"}, "register a pointer"},
+		{unstableConfig{newFake("b")}, "same pointer"},
+		{listening(plugins.Listener{Name: "a"}), "duplicate listener"},
+		{listening(plugins.Listener{Name: "admin"}), "duplicate listener"},
+		{listening(plugins.Listener{}), "has no name"},
+		{listening(plugins.Listener{Name: "b", TLS: true}), "tls.cert_file"},
+	} {
+		wantError(t, startError(t, broker.WithPlugins(newFake("a"), c.plugin)), c.want)
+	}
+}
+
+func TestPluginsCloseInReverseOrder(t *testing.T) {
+	for initErr, want := range map[error]string{nil: "c.Close b.Close a.Close", io.EOF: "b.Close a.Close"} {
+		a, b, c := newFake("a"), newFake("b"), newFake("c")
+		b.calls, c.calls, c.initErr = a.calls, a.calls, initErr
+		if initErr != nil {
+			wantError(t, startError(t, broker.WithPlugins(a, b, c)), "plugin c: EOF")
+		} else if err := run(t, broker.WithPlugins(a, b, c)).Close(); err != nil {
+			t.Fatal(err)
+		}
+		if got := strings.Join(strings.Fields(a.calls.String()), " "); !strings.HasSuffix(got, want) || strings.Count(got, "Close") != strings.Count(want, "Close") {
+			t.Errorf("calls = %s, want them to end with %s", got, want)
+		}
+	}
+}
+
+func TestHostServices(t *testing.T) {
+	a, b := newFake("a"), newFake("b")
+	n := run(t, broker.Set("b.color", "blue"), broker.WithPlugins(a, b))
+	awaitAdmin(t, n, "/api/v1/plugins/a/echo/hello", 200, "hello")
+	awaitAdmin(t, n, "/api/v1/plugins/c/echo/hello", 404, "no_route")
+	awaitAdmin(t, n, "/metrics", 200, "\nbroker_b_level 7")
+	awaitAdmin(t, n, "/api/v1/node", 200, `"users":true,"a":"red","b":"blue"}`)
+	if p, err := a.host.Auth.Authenticate(t.Context(), plugins.Credentials{User: "b"}); err != nil || p.Name != "b" || !a.host.AuthRequired {
+		t.Errorf("login through the second authenticator = %+v, %v", p, err)
+	}
+
+	cfg := n.Config()
+	cfg.Section("a").(*fakeConfig).Color = "green"
+	wantError(t, n.Reload(cfg), "a.color")
+	wantError(t, n.Reload(configs.Default()), "no section for plugin a")
+	if err := errors.Join(cfg.Set("a.color", "blue"), n.Reload(cfg)); err != nil {
+		t.Fatal(err)
+	}
+	if got := a.calls.lines("Reload"); !slices.Equal(got, []string{"a.Reload blue\n"}) || a.config.Color != "red" {
+		t.Errorf("reloads = %q with settings %+v, want one reload that leaves the plugin's own struct alone", got, a.config)
+	}
+}
+
+func TestOnlySelectedFrontendsStart(t *testing.T) {
+	for _, byEnabler := range []bool{false, true} {
+		a, b := newFake("a"), newFake("b")
+		selected := []string{"a"}
+		if b.disabled = byEnabler; byEnabler {
+			selected = nil
+			wantError(t, startError(t, broker.WithPlugins(b), broker.WithFrontends("b")), "disabled")
+		}
+		n := run(t, broker.WithPlugins(a, b), broker.WithFrontends(selected...))
+		if got := slices.Sorted(maps.Keys(n.Addrs())); !slices.Equal(got, []string{"a", "admin"}) {
+			t.Errorf("listeners = %v", got)
+		}
+		if !n.Client().ReservedQueue("b/x") {
+			t.Error("a disabled frontend's prefix is not reserved")
+		}
+		if err := errors.Join(n.Reload(n.Config()), n.Close()); err != nil || b.calls.String() != "" {
+			t.Errorf("error %v; calls to the disabled plugin: %s", err, b.calls)
+		}
+	}
+}
+
+func TestPublicListenersRequireAuthentication(t *testing.T) {
+	public := broker.Set("a.listen", "0.0.0.0:0")
+	wantError(t, startError(t, broker.WithPlugins(newFake("a")), public), "a.listen: ")
+	wantError(t, startError(t, broker.Set("mqtt.ws_listen", "0.0.0.0:0")), "set users_file")
+	run(t, broker.WithPlugins(newFake("a")), public, broker.Set("dev", "true"))
+	for _, l := range []plugins.Listener{{Name: "a", UsesAuth: true}, {Name: "a", OwnAuth: true}} {
+		a := newFake("a")
+		a.listener = l
+		run(t, broker.WithPlugins(a), public)
+	}
+}
+
+func TestNodeWithoutPlugins(t *testing.T) {
+	n := run(t, broker.WithPlugins(), broker.Edit(func(c *configs.Config) { c.Queues = []configs.Queue{source("q", "dead"), {Name: "dead"}} }))
+	awaitAdmin(t, n, "/api/v1/queues/q", 200, `"dead"`)
+	awaitAdmin(t, n, "/api/v1/node", 200, `"users":false}`)
+	attributes := broker.Edit(func(c *configs.Config) { c.Queues = []configs.Queue{dlqAllowing("dead")} })
+	wantError(t, startError(t, broker.WithPlugins(), attributes), "supports queue attributes")
+}
+
+func TestNodeDescribesSQSEvenIfDisabled(t *testing.T) {
+	for _, frontend := range []string{"sqs", "mqtt"} {
+		n := run(t, broker.WithFrontends(frontend))
+		awaitAdmin(t, n, "/api/v1/node", 200, `"users":false,"sqs":{"account":"000000000000","region":"us-east-1","signed":false}}`)
+	}
+}
+
+func TestConnectionList(t *testing.T) {
+	a := newFake("a")
+	n := run(t, broker.WithPlugins(a))
+	var untrack []func()
+	for range 5 {
+		untrack = append(untrack, a.host.Track(fakeConn{a}))
+	}
+	for _, i := range []int{0, 2, 4, 2} {
+		untrack[i]()
+	}
+	untrack = append(untrack, a.host.Track(fakeConn{a}))
+	const rest = `,"protocol":"a","user":"ann","client_id":"c","remote":"host:1","subscriptions":2,"unacked":3}`
+	awaitAdmin(t, n, "/api/v1/connections?limit=2", 200, `[{"id":2`+rest+`,{"id":4`+rest+`],"total":3,"next":4}`)
+	awaitAdmin(t, n, "/api/v1/connections?limit=1&after=4", 200, `[{"id":6`+rest+`],"total":3}`)
+	awaitAdmin(t, n, "/api/v1/connections?limit=1001", 400, "limit")
+	awaitAdmin(t, n, "/api/v1/connections?after=x", 400, "after")
+	for _, f := range untrack {
+		f()
+	}
+	awaitAdmin(t, n, "/api/v1/connections", 200, `{"connections":[],"total":0}`)
+}
+
+// provokePanic triggers the hook that f panics in, and checks that the operation fails.
+func provokePanic(t *testing.T, n *broker.Node, f *fake) {
+	switch f.panicIn {
+	case "Authenticate":
+		_, err := f.host.Auth.Authenticate(t.Context(), plugins.Credentials{User: "a"})
+		wantError(t, err, "panic in Authenticate")
+	case "Reload red":
+		wantError(t, n.Reload(n.Config()), "panic in Reload")
+	case "SetAttributes":
+		if status, body := callAdmin(t, n, "PATCH", "/api/v1/queues/q", `{"attributes":{"k":"v"}}`); status != 500 {
+			t.Errorf("PATCH = %d %s, want 500", status, body)
+		}
+	case "AllowDeadLetter":
+		if _, _, err := n.Client().Declare(t.Context(), "x", deadLettersTo("q")); !errors.Is(err, core.ErrDeadLetterQueue) {
+			t.Errorf("Declare = %v, want ErrDeadLetterQueue", err)
+		}
+	case "Admin":
+		awaitAdmin(t, n, "/api/v1/plugins/a/echo/x", 500, "internal")
+	case "Describe":
+		awaitAdmin(t, n, "/api/v1/node", 500, "internal")
+	case "Info":
+		defer f.host.Track(fakeConn{f})()
+		awaitAdmin(t, n, "/api/v1/connections", 500, "internal")
+	case "Collect", "GaugeFunc":
+		awaitAdmin(t, n, "/metrics", 200, "broker_build_info")
+	case "BeforePublish":
+		if _, err := n.Client().Publish(t.Context(), "q", []core.Message{{}}, nil); !errors.Is(err, core.ErrInterceptorPanic) {
+			t.Errorf("Publish = %v, want ErrInterceptorPanic", err)
+		}
+		awaitAdmin(t, n, "/metrics", 200, "broker_plugin_interceptor_panics_total 1")
+	case "Observe": // triggered by the creation of the queue
+		awaitAdmin(t, n, "/metrics", 200, "broker_plugin_observer_panics_total 1")
+	}
+}
+
+func TestPluginPanicsAreContained(t *testing.T) {
+	for _, hook := range []string{
+		"Init", "Collector.Describe", "Serve", "Close", "Run", "Authenticate", "Reload red", "SetAttributes", "AllowDeadLetter",
+		"Admin", "Describe", "Info", "Collect", "GaugeFunc", "BeforePublish", "Observe",
+	} {
+		t.Run(hook, func(t *testing.T) {
+			f, log := newFake("a"), new(logs)
+			f.panicIn = hook
+			n, err := broker.Run(t.Context(), append(withQueues("", log, configs.Queue{Name: "q"}), broker.Memory(), broker.WithPlugins(f))...)
+			switch {
+			case hook == "Init" || hook == "Collector.Describe":
+				wantError(t, err, "panic in Init")
+			case err != nil:
+				t.Fatal(err)
+			case hook == "Serve":
+				wantError(t, n.Wait(), "panic in Serve")
+			case hook == "Close":
+				wantError(t, n.Close(), "panic in Close")
+			default:
+				provokePanic(t, n, f)
+				awaitAdmin(t, n, "/readyz", 200, "")
+				if err := n.Close(); err != nil {
+					t.Error(err)
+				}
+			}
+			if !strings.Contains(strings.Join(log.lines("boom"), ""), "(*fake).record") {
+				t.Errorf("the panic's stack was not logged:\n%s", log)
+			}
+		})
+	}
+}
+
+func TestEarlyReturnFromServeStopsTheNode(t *testing.T) {
+	for result, want := range map[error]string{io.EOF: "plugin a: EOF", nil: "Serve returned before"} {
+		a := newFake("a")
+		a.serve = func(context.Context, plugins.Broker) error { return result }
+		n, err := broker.Run(t.Context(), broker.WithPlugins(append(broker.Standard(), a)...))
+		if err != nil {
+			t.Fatal(err)
+		}
+		wantError(t, n.Wait(), want)
+	}
+}
+
+func TestDrainTimeoutClosesTheEngine(t *testing.T) {
+	a, stopped := newFake("a"), false
+	a.serve = func(ctx context.Context, b plugins.Broker) error {
+		<-ctx.Done()
+		for !stopped {
+			_, err := b.Client(core.Principal{}).Publish(context.Background(), "q", []core.Message{{}}, nil)
+			stopped = errors.Is(err, core.ErrStopped)
+		}
+		return nil
+	}
+	n := run(t, append(withQueues(t.TempDir(), new(logs), configs.Queue{Name: "q"}), broker.WithPlugins(a), broker.Set("drain.timeout", "1ms"))...)
+	if err := n.Close(); err != nil || !stopped {
+		t.Errorf("Close = %v; frontend saw ErrStopped: %t", err, stopped)
+	}
+}
+
+func TestPluginsInitOnceAndServeEachTerm(t *testing.T) {
+	t.Parallel()
+	fakes := []*fake{newFake("a"), newFake("a"), newFake("a")}
+	c := startClusterIn(t, t.TempDir(), broker.WithPlugins(fakes[0]), broker.WithPlugins(fakes[1]), broker.WithPlugins(fakes[2]))
+	first := c.primary()
+	for _, to := range []int{1 - first, first} {
+		c.awaitStandby()
+		if status, body := callAdmin(t, c.nodes[to], "POST", "/api/v1/cluster/handover", "{}"); status != http.StatusNoContent {
+			t.Fatalf("handover = %d %s", status, body)
+		}
+		c.await("the handover", func(st admin.ClusterStatus) bool { return st.Nodes[to].Role == "primary" })
+	}
+	defer fakes[first].host.Track(fakeConn{fakes[first]})()
+	awaitAdmin(t, c.nodes[1-first], "/api/v1/connections", 200, `"total":1`)
+	c.stop(first)
+	count := func(hook string) int { return len(fakes[first].calls.lines("a." + hook)) }
+	if count("Init") != 1 || count("Serve") < 2 || count("Run") != count("Serve") || count("Close") != 1 {
+		t.Errorf("calls over two terms:\n%s", fakes[first].calls)
+	}
+	if calls := fakes[2].calls.String(); calls != "" {
+		t.Errorf("calls on the witness:\n%s", calls)
+	}
+}

@@ -1,0 +1,171 @@
+package node
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasemq/broker/cluster/replica"
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/storage"
+)
+
+// maxCommitWait is how long a commit may stall before the node reports that it is not ready.
+const maxCommitWait = 5 * time.Second
+
+// store owns the node's database and blocks producers while the disk or the cluster's log is full.
+// It implements replica.Storage.
+type store struct {
+	options  storage.Options
+	fsync    prometheus.Histogram
+	db       atomic.Pointer[storage.DB] // nil while closed
+	stopping atomic.Bool
+
+	mu       sync.Mutex
+	engine   *core.Engine // nil between terms
+	diskFull error        // core.ErrDiskFull or nil
+	logFull  error
+}
+
+func newStore(c configs.Config, log *slog.Logger, edit func(*storage.Options)) *store {
+	s := &store{fsync: newFsyncHistogram()}
+	s.options = storage.Options{
+		Memory:       c.Node.Memory,
+		SyncInterval: c.Storage.SyncInterval,
+		Profile:      storage.DefaultProfile(),
+		Logger:       log,
+		OnDisk:       s.setDiskFull,
+		OnSync:       func(took time.Duration) { s.fsync.Observe(took.Seconds()) },
+	}
+	if !c.Node.Memory {
+		s.options.Dir = c.Node.Data
+	}
+	switch c.Storage.Sync {
+	case "interval":
+		s.options.Sync = storage.SyncInterval
+	case "never":
+		s.options.Sync = storage.SyncNever
+	}
+	if c.Storage.Profile == "large" {
+		s.options.Profile = storage.LargeProfile()
+	}
+	if edit != nil {
+		edit(&s.options)
+	}
+	return s
+}
+
+func (s *store) openStandalone() (core.Boot, error) {
+	o := s.options
+	if !o.Memory {
+		if err := replica.CheckStandalone(o.Dir); err != nil {
+			return core.Boot{}, err
+		}
+		warnOfNestedStore(o.Dir, o.Logger)
+		o.OnLock = func() { removeIncompleteBackups(o.Dir, o.Logger) }
+	}
+	boot, err := s.open(o)
+	if errors.Is(err, storage.ErrReplicated) {
+		err = fmt.Errorf("%w: to run a cluster node's data standalone, start from a backup ('broker backup create')", err)
+	}
+	return boot, err
+}
+
+func (s *store) OpenReplicated(dir string) error {
+	o := s.options
+	o.Dir, o.Replicated = dir, true
+	o.SyncInterval = 0 // the replicated log provides durability
+	_, err := s.open(o)
+	return err
+}
+
+func (s *store) open(o storage.Options) (core.Boot, error) {
+	db, boot, err := storage.Open(o)
+	if err != nil {
+		return boot, err
+	}
+	s.db.Store(db)
+	if s.stopping.Load() {
+		db.BeginShutdown()
+	}
+	return boot, nil
+}
+
+func (s *store) Current() replica.Store {
+	if db := s.db.Load(); db != nil {
+		return db
+	}
+	return nil
+}
+
+// beginShutdown keeps a full disk from delaying shutdown, even if the database is still being opened.
+func (s *store) beginShutdown() {
+	s.stopping.Store(true)
+	if db := s.db.Load(); db != nil {
+		db.BeginShutdown()
+	}
+}
+
+func (s *store) Close() error {
+	db := s.db.Swap(nil)
+	if db == nil {
+		return nil
+	}
+	return db.Close()
+}
+
+// update applies edit under the lock, and then blocks or unblocks producers.
+func (s *store) update(edit func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	edit()
+	if s.engine != nil {
+		s.engine.BlockProducers(cmp.Or(s.diskFull, s.logFull))
+	}
+}
+
+func (s *store) setEngine(engine *core.Engine) { s.update(func() { s.engine = engine }) }
+
+func (s *store) SetLogFull(err error) { s.update(func() { s.logFull = err }) }
+
+func (s *store) setDiskFull(full bool, _ uint64) {
+	var err error
+	if full {
+		err = core.ErrDiskFull
+	}
+	s.update(func() { s.diskFull = err })
+}
+
+func (s *store) DiskFull() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.diskFull != nil
+}
+
+// checkSpace never fails readiness: consumers must still reach a full node in order to free space.
+func (s *store) checkSpace() (string, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := cmp.Or(s.diskFull, s.logFull); err != nil {
+		return fmt.Sprintf("producers are refused: %v", err), nil
+	}
+	return "enough free space", nil
+}
+
+func (s *store) checkCommits() (string, error) {
+	db := s.db.Load()
+	if db == nil {
+		return "not open", nil
+	}
+	if stalled := db.Stalled(); stalled > maxCommitWait {
+		return "", fmt.Errorf("a commit has been waiting for %v: check for a full disk", stalled.Round(time.Second))
+	}
+	return "accepting commits", nil
+}
