@@ -18,7 +18,7 @@ func TestBindingsAreReadAndWritten(t *testing.T) {
 	if diff := cmp.Diff(want, l.Config.Topics.Bindings); diff != "" {
 		t.Errorf("bindings (-want +got):\n%s", diff)
 	}
-	if err := l.Check(kinds); err != nil {
+	if err := l.Check(frontends); err != nil {
 		t.Errorf("Check: %v", err)
 	}
 	if got := l.Origin("topics.bindings"); got != "file "+file+":4" {
@@ -43,7 +43,7 @@ func TestBindingsAreReadAndWritten(t *testing.T) {
 	}
 }
 
-func TestMistakesInBindingsNameTheirPlace(t *testing.T) {
+func TestBindingErrorsIncludePosition(t *testing.T) {
 	file := write(t, "broker.yaml", strings.Join([]string{
 		"topics:",
 		"  bindings:",
@@ -53,9 +53,9 @@ func TestMistakesInBindingsNameTheirPlace(t *testing.T) {
 		"    - { filter: x, queue: a, selektor: y }",
 		"  binding: 1",
 	}, "\n"))
-	_, err := configs.Load(configs.Sources{File: file, Environ: []string{"BROKER_TOPICS_BINDINGS={a: b}"}})
+	_, err := tryLoad(configs.Sources{File: file, Environ: []string{"BROKER_TOPICS_BINDINGS={a: b}"}})
 	if err == nil {
-		t.Fatal("Load accepted wrong bindings")
+		t.Fatal("Load accepted invalid bindings")
 	}
 	for _, want := range []string{
 		file + ":3:9: unknown key topics.bindings[0].filtre; did you mean filter?",
@@ -75,7 +75,7 @@ func TestMistakesInBindingsNameTheirPlace(t *testing.T) {
 	}
 }
 
-func TestCheckOfBindings(t *testing.T) {
+func TestCheckBindings(t *testing.T) {
 	queues := []configs.Queue{{Name: "orders"}}
 	for name, c := range map[string]struct {
 		bindings []configs.Binding
@@ -90,7 +90,7 @@ func TestCheckOfBindings(t *testing.T) {
 		"too many":      {make([]configs.Binding, configs.MaxBindings+1), "10001 bindings"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			checkSays(t, func(cfg *configs.Config) { cfg.Queues, cfg.Topics.Bindings = queues, c.bindings }, c.want)
+			wantCheckError(t, func(cfg *configs.Config) { cfg.Queues, cfg.Topics.Bindings = queues, c.bindings }, c.want)
 		})
 	}
 }

@@ -29,9 +29,6 @@ func (l *Loaded) Check(frontends []string) error {
 	k.frontends(c, frontends)
 	k.tls(c.TLS)
 	k.listeners(c, frontends)
-	k.sqs(c.SQS)
-	k.stomp(c.STOMP)
-	k.mqtt(c.MQTT)
 	if c.Node.Data == "" && !c.Node.Memory {
 		k.fail("node.data", "a directory is required unless node.memory is set")
 	}

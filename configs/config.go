@@ -19,12 +19,8 @@ type Config struct {
 	Dev       bool     `yaml:"dev" flag:"dev" doc:"Development mode for tests and CI: allows public listeners without authentication, lets frontends relax their defaults, and serves /debug/pprof on the admin listener."`
 	Node      Node     `yaml:"node"`
 	Storage   Storage  `yaml:"storage"`
-	UsersFile string   `yaml:"users_file" doc:"File of those who may use STOMP and MQTT, a line of NAME:HASH each, as broker passwd or mosquitto_passwd writes it; bcrypt, argon2id and Mosquitto's. Read again at a SIGHUP. Empty: anyone may, and other machines may not connect."`
 	ACLFile   string   `yaml:"acl_file" doc:"File with per-user permissions for queues and topics, in Mosquitto's acl_file format extended with queue rules. Reloaded on SIGHUP. Empty: everything is allowed."`
 	TLS       TLS      `yaml:"tls"`
-	SQS       SQS      `yaml:"sqs"`
-	STOMP     STOMP    `yaml:"stomp"`
-	MQTT      MQTT     `yaml:"mqtt"`
 	Admin     Admin    `yaml:"admin"`
 	Cluster   Cluster  `yaml:"cluster"`
 	Log       Log      `yaml:"log"`
@@ -115,45 +111,7 @@ func nodeDefaults() Config {
 		Listen:  "127.0.0.1",
 		Node:    Node{Data: "./data", ReceiveBuffers: 512 << 20},
 		Storage: Storage{Sync: "commit", SyncInterval: 10 * time.Millisecond, Profile: "small"},
-		SQS: SQS{
-			Listen:  ":9324",
-			Region:  "us-east-1",
-			Account: "000000000000",
-
-			SessionTokens: "accept",
-			MQTTPayload:   "auto",
-		},
-		STOMP: STOMP{
-			Listen:         ":61613",
-			WSListen:       ":15674",
-			AutoCreate:     true,
-			HeartBeatMin:   time.Second,
-			MaxBody:        4 << 20,
-			MaxConnections: 10_000,
-			Prefetch:       1000,
-			PrefetchSize:   4 << 20,
-			TopicMessages:  10_000,
-			TopicSize:      16 << 20,
-			SlowSubscriber: "drop-oldest",
-			Hold:           30 * time.Minute,
-			Nack:           "requeue",
-			StickyGroups:   true,
-		},
-		MQTT: MQTT{
-			Listen:         ":1883",
-			WSListen:       ":8083",
-			MaxPacket:      1<<20 + 64<<10,
-			ReceiveMaximum: 1000,
-			SessionExpiry:  7 * 24 * time.Hour,
-			MaxConnections: 100_000,
-			QueueMessages:  10_000,
-			QueueSize:      16 << 20,
-
-			SessionMessages: 1_000_000,
-			SessionOverflow: "reject",
-			SessionSize:     1 << 30,
-		},
-		Admin: Admin{Listen: ":9325", MetricQueues: 200, Console: true},
+		Admin:   Admin{Listen: ":9325", MetricQueues: 200, Console: true},
 		Cluster: Cluster{
 			Name:         "leasemq",
 			Listen:       ":6222",

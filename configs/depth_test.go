@@ -7,9 +7,10 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/configs/elasticmq"
 )
 
-// TestDeepFilesAreRefused: the parser would take gigabytes for these.
+// Without the nesting limit, the parser would allocate gigabytes for these inputs.
 func TestDeepFilesAreRefused(t *testing.T) {
 	const deep = 8000
 	for name, text := range map[string]string{
@@ -23,13 +24,13 @@ func TestDeepFilesAreRefused(t *testing.T) {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		t.Run(name, func(t *testing.T) { _ = loadSays(t, configs.Sources{File: path}, "nested too deep") })
+		t.Run(name, func(t *testing.T) { _ = wantLoadError(t, configs.Sources{File: path}, "nested too deep") })
 	}
 	keys := "BROKER_SQS_ACCESS_KEYS=" + strings.Repeat("[", deep)
-	_ = loadSays(t, configs.Sources{Environ: []string{keys}}, "nested too deep")
+	_ = wantLoadError(t, configs.Sources{Environ: []string{keys}}, "nested too deep")
 }
 
-// TestShallowFilesAreNotTooDeep: many brackets and dashes are no depth.
+// Sequential brackets and dashes must not count as nesting.
 func TestShallowFilesAreNotTooDeep(t *testing.T) {
 	tags := strings.Repeat("# - [] {} ---\n", 200) + "queues:\n  a:\n    tags:\n      x: '" + strings.Repeat("[]{}- ", 30) + "'\n"
 	path := filepath.Join(t.TempDir(), "broker.yaml")
@@ -41,13 +42,13 @@ func TestShallowFilesAreNotTooDeep(t *testing.T) {
 	}
 }
 
-// TestEndlessFilesAreRefused: a device has no size, and more than memory.
+// A device reports no size and never reaches the end of file.
 func TestEndlessFilesAreRefused(t *testing.T) {
 	const endless = "/dev/zero"
 	if _, err := os.Stat(endless); err != nil {
 		t.Skip(err)
 	}
-	_ = loadSays(t, configs.Sources{File: endless}, "larger than")
-	_ = loadSays(t, configs.Sources{Import: endless}, "larger than")
-	_ = loadSays(t, configs.Sources{Environ: []string{"BROKER_SQS_ACCOUNT_FILE=" + endless}}, "larger than")
+	_ = wantLoadError(t, configs.Sources{File: endless}, "larger than")
+	_ = wantLoadError(t, configs.Sources{Import: elasticmq.Importer(endless, nil)}, "larger than")
+	_ = wantLoadError(t, configs.Sources{Environ: []string{"BROKER_SQS_ACCOUNT_FILE=" + endless}}, "larger than")
 }

@@ -84,9 +84,9 @@ func (d decoder) failAt(n ast.Node, format string, args ...any) {
 
 // recordOrigin records n as the source of key.
 func (d decoder) recordOrigin(key string, n ast.Node) {
-	d.out.origins[key] = d.source
+	d.out.SetOrigin(key, d.source)
 	if d.isFile {
-		d.out.origins[key] = fmt.Sprintf("file %s:%d", d.source, n.GetToken().Position.Line)
+		d.out.SetOrigin(key, fmt.Sprintf("file %s:%d", d.source, n.GetToken().Position.Line))
 	}
 }
 
@@ -200,7 +200,7 @@ func (d decoder) entries(f Field, key string, v reflect.Value, n ast.Node) {
 		}
 		q := item.Interface().(Queue)
 		q.Name = name
-		d.putQueue(q)
+		d.out.PutQueue(q)
 	}
 }
 

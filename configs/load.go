@@ -12,11 +12,11 @@ import (
 
 // Sources lists the inputs of [Load]. Later fields override earlier ones.
 type Sources struct {
-	Import  string            // path of an ElasticMQ file; empty: none
-	File    string            // path of a YAML file; empty: none
-	Environ []string          // in the format of os.Environ
-	Set     []string          // key=value
-	Flags   map[string]string // flag values by configuration key
+	Import  func(*Loaded) error // imports another server's configuration; may be nil
+	File    string              // path of a YAML file; empty: none
+	Environ []string            // in the format of os.Environ
+	Set     []string            // key=value
+	Flags   map[string]string   // flag values by configuration key
 }
 
 // Loaded is a configuration with the origin of each value.
@@ -26,7 +26,8 @@ type Loaded struct {
 	// key. Unknown variables are not errors because container platforms define their own BROKER_* variables.
 	Warnings []string
 
-	origins map[string]string
+	origins    map[string]string
+	queueIndex map[string]int // position in Config.Queues, by name
 }
 
 // Origin returns the source of a key's value, such as "default", "file broker.yaml:7", "environment
@@ -45,8 +46,8 @@ func Load(s Sources, sections ...Section) (*Loaded, error) {
 	if err := b.out.Config.CheckSections(); err != nil {
 		return b.out, err
 	}
-	if s.Import != "" {
-		b.elasticMQ(s.Import, s.Environ)
+	if s.Import != nil {
+		b.errs = append(b.errs, s.Import(b.out))
 	}
 	if s.File != "" {
 		b.file(s.File)
@@ -66,28 +67,51 @@ func Load(s Sources, sections ...Section) (*Loaded, error) {
 
 // Set assigns a value, written as in an environment variable, to key. It does not read secret files.
 func (c *Config) Set(key, value string) error {
-	b := newBuilder(&Loaded{Config: *c})
-	b.set(key, value, "set")
-	*c = b.out.Config
+	l := Loaded{Config: *c}
+	err := l.Set(key, value, "set")
+	*c = l.Config
+	return err
+}
+
+// Set is like [Config.Set], but also records the value's origin.
+func (l *Loaded) Set(key, value, origin string) error {
+	b := newBuilder(l)
+	b.set(key, value, origin)
 	return errors.Join(b.errs...)
+}
+
+// SetOrigin records the origin of a value that was assigned directly.
+func (l *Loaded) SetOrigin(key, origin string) {
+	if l.origins == nil {
+		l.origins = map[string]string{}
+	}
+	l.origins[key] = origin
+}
+
+// PutQueue adds q, replacing any queue with the same name.
+func (l *Loaded) PutQueue(q Queue) {
+	if l.queueIndex == nil {
+		l.queueIndex = map[string]int{}
+		for i, q := range l.Config.Queues {
+			l.queueIndex[q.Name] = i
+		}
+	}
+	if i, ok := l.queueIndex[q.Name]; ok {
+		l.Config.Queues[i] = q
+		return
+	}
+	l.queueIndex[q.Name] = len(l.Config.Queues)
+	l.Config.Queues = append(l.Config.Queues, q)
 }
 
 // builder collects the values, origins and errors of one load.
 type builder struct {
-	out        *Loaded
-	fields     []Field
-	errs       []error
-	queueIndex map[string]int // position in out.Config.Queues, by name
+	out    *Loaded
+	fields []Field
+	errs   []error
 }
 
-func newBuilder(out *Loaded) *builder {
-	out.origins = map[string]string{}
-	b := &builder{out: out, fields: out.Config.Fields(), queueIndex: map[string]int{}}
-	for i, q := range out.Config.Queues {
-		b.queueIndex[q.Name] = i
-	}
-	return b
-}
+func newBuilder(out *Loaded) *builder { return &builder{out: out, fields: out.Config.Fields()} }
 
 func (b *builder) fail(format string, args ...any) {
 	b.errs = append(b.errs, fmt.Errorf(format, args...))
@@ -108,14 +132,14 @@ func (b *builder) set(key, value, origin string) {
 			b.fail("%s: %s: %w", origin, key, err)
 			return
 		}
-		b.out.origins[key] = origin
+		b.out.SetOrigin(key, origin)
 	default:
 		d := decoder{builder: b, source: origin, redact: f.secret}
 		if n := d.parse(value); n != nil {
 			d.setting(f, n)
 		} else if f.Section != "" { // an empty value clears a plugin's key, but leaves queues and bindings alone
 			f.in(&b.out.Config).SetZero()
-			b.out.origins[key] = origin
+			b.out.SetOrigin(key, origin)
 		}
 	}
 }

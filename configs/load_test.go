@@ -9,9 +9,12 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/frontends/mqtt"
+	"github.com/leasemq/broker/frontends/sqs"
+	"github.com/leasemq/broker/frontends/stomp"
 )
 
-var kinds = []string{"sqs", "stomp"}
+var frontends = []string{"sqs", "stomp"}
 
 func write(t *testing.T, name, content string) string {
 	t.Helper()
@@ -24,29 +27,29 @@ func write(t *testing.T, name, content string) string {
 
 func load(t *testing.T, s configs.Sources) *configs.Loaded {
 	t.Helper()
-	l, err := configs.Load(s)
+	l, err := tryLoad(s)
 	if err != nil {
 		t.Fatalf("Load: %v", err)
 	}
 	return l
 }
 
-// loadSays loads what is wrong, and returns the error.
-func loadSays(t *testing.T, s configs.Sources, want string) error {
+// wantLoadError checks that loading fails with an error containing want, and returns the error.
+func wantLoadError(t *testing.T, s configs.Sources, want string) error {
 	t.Helper()
-	_, err := configs.Load(s)
+	_, err := tryLoad(s)
 	if err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("error is %v, want one with %q", err, want)
 	}
 	return err
 }
 
-// checkSays checks the default settings after edit; an empty want is no error.
-func checkSays(t *testing.T, edit func(*configs.Config), want string) {
+// wantCheckError validates the defaults after edit. An empty want expects no error.
+func wantCheckError(t *testing.T, edit func(*configs.Config), want string) {
 	t.Helper()
-	cfg := configs.Default()
+	cfg := configs.Default(sections()...)
 	edit(&cfg)
-	err := cfg.Check(kinds)
+	err := cfg.Check(frontends)
 	switch {
 	case want == "" && err != nil:
 		t.Errorf("Check: %v", err)
@@ -70,8 +73,8 @@ func TestLaterSourceWins(t *testing.T) {
 		{"storage.profile", "large", "--set"},
 		{"log.level", "error", "flag --log-level"},
 	} {
-		i := slices.IndexFunc(configs.Default().Fields(), func(f configs.Field) bool { return f.Key == c.key })
-		if got := configs.Default().Fields()[i].Text(l.Config); got != c.want {
+		i := slices.IndexFunc(configs.Default(sections()...).Fields(), func(f configs.Field) bool { return f.Key == c.key })
+		if got := configs.Default(sections()...).Fields()[i].Text(l.Config); got != c.want {
 			t.Errorf("%s = %s, want %s", c.key, got, c.want)
 		}
 		if got := l.Origin(c.key); got != c.origin {
@@ -80,7 +83,7 @@ func TestLaterSourceWins(t *testing.T) {
 	}
 }
 
-func TestFileNamesEveryMistakeWithItsLine(t *testing.T) {
+func TestFileErrorsIncludePosition(t *testing.T) {
 	file := write(t, "broker.yaml", strings.Join([]string{
 		"storage:",
 		"  sycn: commit",
@@ -94,9 +97,9 @@ func TestFileNamesEveryMistakeWithItsLine(t *testing.T) {
 		"  data: x",
 		"zzz: 1",
 	}, "\n"))
-	_, err := configs.Load(configs.Sources{File: file})
+	_, err := tryLoad(configs.Sources{File: file})
 	if err == nil {
-		t.Fatal("Load accepted a file with mistakes")
+		t.Fatal("Load accepted a file with errors")
 	}
 	for _, want := range []string{
 		file + ":2:3: unknown key storage.sycn; did you mean storage.sync?\n      sycn: commit\n      ^",
@@ -118,7 +121,7 @@ func TestFileNamesEveryMistakeWithItsLine(t *testing.T) {
 	}
 }
 
-func TestFileFormsThatAreRefused(t *testing.T) {
+func TestMalformedFiles(t *testing.T) {
 	for name, c := range map[string]struct{ content, want string }{
 		"not YAML":      {"sqs: [", "broker.yaml: "},
 		"duplicate key": {"dev: true\ndev: false\n", "already defined"},
@@ -129,22 +132,22 @@ func TestFileFormsThatAreRefused(t *testing.T) {
 		"a scalar":      {"dev\n", "expected keys"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			loadSays(t, configs.Sources{File: write(t, "broker.yaml", c.content)}, c.want)
+			wantLoadError(t, configs.Sources{File: write(t, "broker.yaml", c.content)}, c.want)
 		})
 	}
 }
 
-func TestFileFormsThatAreRead(t *testing.T) {
+func TestEmptyValuesKeepDefaults(t *testing.T) {
 	for name, content := range map[string]string{
 		"empty":           "",
 		"comment":         "# nothing\n",
 		"empty section":   "sqs:\n",
-		"key without one": "listen:\n",
+		"empty key":       "listen:\n",
 		"carriage return": "listen: 127.0.0.1\r\ndev: false\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := load(t, configs.Sources{File: write(t, "broker.yaml", content)}).Config
-			if want := configs.Default(); !equal(got, want) {
+			if want := configs.Default(sections()...); !equal(got, want) {
 				t.Errorf("got %+v, want the defaults", got)
 			}
 		})
@@ -152,7 +155,7 @@ func TestFileFormsThatAreRead(t *testing.T) {
 }
 
 func equal(a, b configs.Config) bool {
-	for _, f := range configs.Default().Fields() {
+	for _, f := range configs.Default(sections()...).Fields() {
 		if f.Text(a) != f.Text(b) {
 			return false
 		}
@@ -160,9 +163,9 @@ func equal(a, b configs.Config) bool {
 	return true
 }
 
-func TestDigitsKeepTheirZeros(t *testing.T) {
+func TestLeadingZerosArePreserved(t *testing.T) {
 	l := load(t, configs.Sources{File: write(t, "broker.yaml", "sqs:\n  account: 000000000042\n")})
-	if got, want := l.Config.SQS.Account, "000000000042"; got != want {
+	if got, want := sqsOf(l.Config).Account, "000000000042"; got != want {
 		t.Errorf("sqs.account = %s, want %s", got, want)
 	}
 }
@@ -177,17 +180,17 @@ func TestListsAreReadFromEverySource(t *testing.T) {
 		"flag":        {Flags: map[string]string{"frontends": "sqs,stomp"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := load(t, s).Config.Frontends; !slices.Equal(got, kinds) {
-				t.Errorf("frontends = %q, want %q", got, kinds)
+			if got := load(t, s).Config.Frontends; !slices.Equal(got, frontends) {
+				t.Errorf("frontends = %q, want %q", got, frontends)
 			}
 		})
 	}
 }
 
-func TestSecretFileGivesTheValue(t *testing.T) {
+func TestFileVariable(t *testing.T) {
 	path := write(t, "account", "123456789012\n")
 	l := load(t, configs.Sources{Environ: []string{"BROKER_SQS_ACCOUNT_FILE=" + path}})
-	if got, want := l.Config.SQS.Account, "123456789012"; got != want {
+	if got, want := sqsOf(l.Config).Account, "123456789012"; got != want {
 		t.Errorf("sqs.account = %q, want %q", got, want)
 	}
 	if got, want := l.Origin("sqs.account"), "environment BROKER_SQS_ACCOUNT_FILE"; got != want {
@@ -199,13 +202,13 @@ func TestSecretFileGivesTheValue(t *testing.T) {
 		"both":   {"BROKER_SQS_ACCOUNT_FILE=" + path, "BROKER_SQS_ACCOUNT=1"},
 		"large":  {"BROKER_SQS_ACCOUNT_FILE=" + write(t, "large", strings.Repeat("1", 65<<10))},
 	} {
-		if _, err := configs.Load(configs.Sources{Environ: environ}); err == nil {
+		if _, err := tryLoad(configs.Sources{Environ: environ}); err == nil {
 			t.Errorf("%s: Load accepted %q", name, environ)
 		}
 	}
 }
 
-func TestForeignVariablesOnlyWarnWhenClose(t *testing.T) {
+func TestOnlyMisspelledVariablesWarn(t *testing.T) {
 	l := load(t, configs.Sources{Environ: []string{
 		"BROKER_SERVICE_HOST=10.0.0.1", "BROKER_PORT=tcp://10.0.0.1:9324", // as Kubernetes adds them
 		"BROKER_STORAGE_SNYC=never",
@@ -220,10 +223,10 @@ func TestForeignVariablesOnlyWarnWhenClose(t *testing.T) {
 	}
 }
 
-func TestSetNamesUnknownKeys(t *testing.T) {
-	_, err := configs.Load(configs.Sources{Set: []string{"storage.sync", "sqs.acount=1", "dev=perhaps"}})
+func TestInvalidSetOptions(t *testing.T) {
+	_, err := tryLoad(configs.Sources{Set: []string{"storage.sync", "sqs.acount=1", "dev=perhaps"}})
 	if err == nil {
-		t.Fatal("Load accepted wrong settings")
+		t.Fatal("Load accepted invalid settings")
 	}
 	for _, want := range []string{
 		"--set storage.sync: not of the form key=value",
@@ -241,48 +244,48 @@ func TestCheckBounds(t *testing.T) {
 		edit func(*configs.Config)
 		want string // empty: no error
 	}{
-		"default":            {func(*configs.Config) {}, ""},
-		"unknown frontend":   {func(c *configs.Config) { c.Frontends = []string{"sqz"} }, `frontends: "sqz" is not one of sqs, stomp; did you mean sqs?`},
-		"frontend twice":     {func(c *configs.Config) { c.Frontends = []string{"sqs", "sqs"} }, "listed twice"},
-		"open":               {func(c *configs.Config) { c.Listen = "0.0.0.0" }, "admin.listen: 0.0.0.0:9325 can be reached"},
-		"open by name":       {func(c *configs.Config) { c.Admin.Listen = "broker:9324" }, "admin.listen: broker:9324 can be reached"},
-		"open IPv6":          {func(c *configs.Config) { c.Admin.Listen = "[::]:9324" }, "can be reached"},
-		"open with dev":      {func(c *configs.Config) { c.Listen, c.Dev = "0.0.0.0", true }, ""},
-		"open but not asked": {func(c *configs.Config) { c.SQS.Listen, c.Frontends = "0.0.0.0:1", []string{"stomp"} }, ""},
-		"localhost":          {func(c *configs.Config) { c.Listen = "localhost" }, ""},
-		"IPv6 loopback":      {func(c *configs.Config) { c.Listen = "[::1]" }, ""},
-		"port alone":         {func(c *configs.Config) { c.SQS.Listen = "4566" }, ""},
-		"no port":            {func(c *configs.Config) { c.SQS.Listen = "127.0.0.1:" }, "the port is not a number"},
-		"host alone":         {func(c *configs.Config) { c.SQS.Listen = "127.0.0.1" }, `sqs.listen: "127.0.0.1" is not an address`},
-		"port too large":     {func(c *configs.Config) { c.SQS.Listen = ":65536" }, "the port is not a number"},
-		"no host":            {func(c *configs.Config) { c.Listen = "" }, "listen: "},
-		"bad host":           {func(c *configs.Config) { c.Listen = "a b" }, "not a host name"},
-		"same port":          {func(c *configs.Config) { c.SQS.Listen = ":9325" }, "is also used by sqs.listen"},
-		"free ports":         {func(c *configs.Config) { c.SQS.Listen, c.Admin.Listen = ":0", ":0" }, ""},
-		"short account":      {func(c *configs.Config) { c.SQS.Account = "12" }, "sqs.account"},
-		"letters":            {func(c *configs.Config) { c.SQS.Account = "12345678901x" }, "sqs.account"},
-		"region":             {func(c *configs.Config) { c.SQS.Region = "EU west" }, "sqs.region"},
-		"url base":           {func(c *configs.Config) { c.SQS.URLBase = "http://broker:9324/" }, ""},
-		"url without scheme": {func(c *configs.Config) { c.SQS.URLBase = "broker:9324" }, "sqs.url_base"},
-		"sync":               {func(c *configs.Config) { c.Storage.Sync = "often" }, "storage.sync"},
-		"interval zero":      {func(c *configs.Config) { c.Storage.SyncInterval = 0 }, "storage.sync_interval: 0s is not between 1ms and 10s"},
-		"drain":              {func(c *configs.Config) { c.Drain.Timeout = -time.Second }, "drain.timeout"},
-		"metric queues":      {func(c *configs.Config) { c.Admin.MetricQueues = -1 }, "admin.metric_queues"},
-		"no data":            {func(c *configs.Config) { c.Node.Data = "" }, "node.data"},
-		"no data in memory":  {func(c *configs.Config) { c.Node.Data, c.Node.Memory = "", true }, ""},
+		"default":             {func(*configs.Config) {}, ""},
+		"unknown frontend":    {func(c *configs.Config) { c.Frontends = []string{"sqz"} }, `frontends: "sqz" is not one of sqs, stomp; did you mean sqs?`},
+		"frontend twice":      {func(c *configs.Config) { c.Frontends = []string{"sqs", "sqs"} }, "listed twice"},
+		"open":                {func(c *configs.Config) { c.Listen = "0.0.0.0" }, "admin.listen: 0.0.0.0:9325 can be reached"},
+		"open by name":        {func(c *configs.Config) { c.Admin.Listen = "broker:9324" }, "admin.listen: broker:9324 can be reached"},
+		"open IPv6":           {func(c *configs.Config) { c.Admin.Listen = "[::]:9324" }, "can be reached"},
+		"open with dev":       {func(c *configs.Config) { c.Listen, c.Dev = "0.0.0.0", true }, ""},
+		"public but disabled": {func(c *configs.Config) { sqsOf(c).Listen, c.Frontends = "0.0.0.0:1", []string{"stomp"} }, ""},
+		"localhost":           {func(c *configs.Config) { c.Listen = "localhost" }, ""},
+		"IPv6 loopback":       {func(c *configs.Config) { c.Listen = "[::1]" }, ""},
+		"port alone":          {func(c *configs.Config) { sqsOf(c).Listen = "4566" }, ""},
+		"no port":             {func(c *configs.Config) { sqsOf(c).Listen = "127.0.0.1:" }, "the port is not a number"},
+		"host alone":          {func(c *configs.Config) { sqsOf(c).Listen = "127.0.0.1" }, `sqs.listen: "127.0.0.1" is not an address`},
+		"port too large":      {func(c *configs.Config) { sqsOf(c).Listen = ":65536" }, "the port is not a number"},
+		"no host":             {func(c *configs.Config) { c.Listen = "" }, "listen: "},
+		"bad host":            {func(c *configs.Config) { c.Listen = "a b" }, "not a host name"},
+		"same port":           {func(c *configs.Config) { sqsOf(c).Listen = ":9325" }, "is also used by sqs.listen"},
+		"free ports":          {func(c *configs.Config) { sqsOf(c).Listen, c.Admin.Listen = ":0", ":0" }, ""},
+		"short account":       {func(c *configs.Config) { sqsOf(c).Account = "12" }, "sqs.account"},
+		"letters":             {func(c *configs.Config) { sqsOf(c).Account = "12345678901x" }, "sqs.account"},
+		"region":              {func(c *configs.Config) { sqsOf(c).Region = "EU west" }, "sqs.region"},
+		"url base":            {func(c *configs.Config) { sqsOf(c).URLBase = "http://broker:9324/" }, ""},
+		"url without scheme":  {func(c *configs.Config) { sqsOf(c).URLBase = "broker:9324" }, "sqs.url_base"},
+		"sync":                {func(c *configs.Config) { c.Storage.Sync = "often" }, "storage.sync"},
+		"interval zero":       {func(c *configs.Config) { c.Storage.SyncInterval = 0 }, "storage.sync_interval: 0s is not between 1ms and 10s"},
+		"drain":               {func(c *configs.Config) { c.Drain.Timeout = -time.Second }, "drain.timeout"},
+		"metric queues":       {func(c *configs.Config) { c.Admin.MetricQueues = -1 }, "admin.metric_queues"},
+		"no data":             {func(c *configs.Config) { c.Node.Data = "" }, "node.data"},
+		"no data in memory":   {func(c *configs.Config) { c.Node.Data, c.Node.Memory = "", true }, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			checkSays(t, c.edit, c.want)
+			wantCheckError(t, c.edit, c.want)
 		})
 	}
 }
 
 func TestCheckCollectsAllErrors(t *testing.T) {
-	cfg := configs.Default()
-	cfg.SQS.Account, cfg.SQS.Region, cfg.Drain.Timeout = "", "", -1
-	err := cfg.Check(kinds)
+	cfg := configs.Default(sections()...)
+	sqsOf(cfg).Account, sqsOf(cfg).Region, cfg.Drain.Timeout = "", "", -1
+	err := cfg.Check(frontends)
 	if err == nil {
-		t.Fatal("Check accepted wrong settings")
+		t.Fatal("Check accepted invalid settings")
 	}
 	for _, key := range []string{"sqs.account", "sqs.region", "drain.timeout"} {
 		if !strings.Contains(err.Error(), key) {
@@ -291,16 +294,16 @@ func TestCheckCollectsAllErrors(t *testing.T) {
 	}
 }
 
-func TestBoundsSayWhereTheValueComesFrom(t *testing.T) {
+func TestCheckErrorsIncludeOrigin(t *testing.T) {
 	file := write(t, "broker.yaml", "log:\n  level: debug\ndrain:\n  timeout: 9s\n")
 	l := load(t, configs.Sources{
 		File:    file,
 		Environ: []string{"BROKER_SQS_REGION=EU"},
 		Flags:   map[string]string{"sqs.account": "12", "listen": "0.0.0.0"},
 	})
-	err := l.Check(kinds)
+	err := l.Check(frontends)
 	if err == nil {
-		t.Fatal("Check accepted wrong settings")
+		t.Fatal("Check accepted invalid settings")
 	}
 	for _, want := range []string{
 		file + ":4: drain.timeout: 9s is not between",
@@ -314,7 +317,7 @@ func TestBoundsSayWhereTheValueComesFrom(t *testing.T) {
 	}
 }
 
-func TestAStartIsCompletedIfItIsOfOneWord(t *testing.T) {
+func TestNearestCompletesUniquePrefix(t *testing.T) {
 	words := []string{"visibility_timeout", "receive_wait", "retention", "max_messages", "max_message_size", "tags"}
 	for s, want := range map[string]string{"visibility": "visibility_timeout", "Receive": "receive_wait", "max_": "", "max_m": "", "tag": "tags", "delay": ""} {
 		if got := configs.Nearest(s, words); got != want {
@@ -332,8 +335,8 @@ func TestShortWordsAreNotGuessed(t *testing.T) {
 	}
 }
 
-// installed returns a copy of an example whose secret files are there.
-func installed(t *testing.T, example string) string {
+// withSecretFiles copies an example file and creates the secret files that it refers to.
+func withSecretFiles(t *testing.T, example string) string {
 	t.Helper()
 	b, err := os.ReadFile(example)
 	if err != nil {
@@ -361,14 +364,14 @@ func TestExampleFilesAreValid(t *testing.T) {
 		t.Fatalf("no example files: %v", err)
 	}
 	for _, file := range files {
-		l, err := configs.Load(configs.Sources{File: installed(t, file)})
+		l, err := tryLoad(configs.Sources{File: withSecretFiles(t, file)})
 		if err == nil {
-			err = l.Config.Check(kinds)
+			err = l.Config.Check(frontends)
 		}
 		if err != nil {
 			t.Errorf("%s: %v", file, err)
 		}
-		if equal(l.Config, configs.Default()) {
+		if equal(l.Config, configs.Default(sections()...)) {
 			t.Errorf("%s sets nothing", file)
 		}
 	}
@@ -376,7 +379,7 @@ func TestExampleFilesAreValid(t *testing.T) {
 
 func TestEveryFieldHasNamesAndDoc(t *testing.T) {
 	flags := map[string]string{}
-	for _, f := range configs.Default().Fields() {
+	for _, f := range configs.Default(sections()...).Fields() {
 		if !strings.HasSuffix(f.Doc, ".") {
 			t.Errorf("%s: doc %q is not a sentence", f.Key, f.Doc)
 		}
@@ -389,3 +392,9 @@ func TestEveryFieldHasNamesAndDoc(t *testing.T) {
 		}
 	}
 }
+
+func sections() []configs.Section { return []configs.Section{sqs.New(), stomp.New(), mqtt.New()} }
+
+func tryLoad(s configs.Sources) (*configs.Loaded, error) { return configs.Load(s, sections()...) }
+
+func sqsOf(c interface{ Section(string) any }) *sqs.Config { return c.Section("sqs").(*sqs.Config) }

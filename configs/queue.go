@@ -56,14 +56,3 @@ func (q Queue) IsFIFO() bool { return strings.HasSuffix(q.Name, fifoSuffix) }
 
 // QueueFields lists the keys below queues.NAME in declaration order.
 func QueueFields() []Field { return new(describer).fields(reflect.TypeFor[Queue](), "", nil) }
-
-// putQueue adds q, replacing any queue with the same name.
-func (b *builder) putQueue(q Queue) {
-	queues := &b.out.Config.Queues
-	if at, ok := b.queueIndex[q.Name]; ok {
-		(*queues)[at] = q
-		return
-	}
-	b.queueIndex[q.Name] = len(*queues)
-	*queues = append(*queues, q)
-}

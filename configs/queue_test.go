@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/configs/elasticmq"
 )
 
 // everything sets every key of a queue.
@@ -82,7 +83,7 @@ func TestQueuesAreReadFromAFile(t *testing.T) {
 	if diff := cmp.Diff(template, l.Config.AutoCreateQueue); diff != "" {
 		t.Errorf("auto_create_queue (-want +got):\n%s", diff)
 	}
-	if err := l.Config.Check(kinds); err != nil {
+	if err := l.Config.Check(frontends); err != nil {
 		t.Errorf("Check: %v", err)
 	}
 	for _, f := range configs.QueueFields() {
@@ -95,7 +96,7 @@ func TestQueuesAreReadFromAFile(t *testing.T) {
 	}
 }
 
-func TestWhatIsWrittenIsReadAgain(t *testing.T) {
+func TestWriteRoundTrips(t *testing.T) {
 	for name, note := range map[string]func(configs.Field) string{
 		"plain": nil, "with comments": func(configs.Field) string { return "note" },
 	} {
@@ -110,7 +111,7 @@ func TestWhatIsWrittenIsReadAgain(t *testing.T) {
 		}
 		var nothing bytes.Buffer
 		if err := configs.Write(&nothing, l.Config, func(configs.Field) bool { return false }, note); err != nil || nothing.Len() > 0 {
-			t.Errorf("%s: nothing asked for, written %q, %v", name, nothing.String(), err)
+			t.Errorf("%s: no keys selected, but wrote %q, %v", name, nothing.String(), err)
 		}
 	}
 }
@@ -135,7 +136,7 @@ func TestLaterSourcesReplaceQueuesByName(t *testing.T) {
 	}
 }
 
-func TestMistakesInQueuesNameTheirPlace(t *testing.T) {
+func TestQueueErrorsIncludePosition(t *testing.T) {
 	file := write(t, "broker.yaml", strings.Join([]string{
 		"queues:",
 		"  a:",
@@ -150,13 +151,13 @@ func TestMistakesInQueuesNameTheirPlace(t *testing.T) {
 		"  c: { tags: { x: [1] }, max_message_size: 5 parsecs, max_messages: many, redelivery: { multiplier: x } }",
 		"auto_create_queue: [x]",
 	}, "\n"))
-	_, err := configs.Load(configs.Sources{
+	_, err := tryLoad(configs.Sources{
 		File:    file,
 		Environ: []string{"BROKER_QUEUES=[a]", "BROKER_AUTO_CREATE_QUEUE={dealy: 1s}"},
 		Set:     []string{"queues={a: {fifo: perhaps}}", "queues={"},
 	})
 	if err == nil {
-		t.Fatal("Load accepted wrong queues")
+		t.Fatal("Load accepted invalid queues")
 	}
 	for _, want := range []string{
 		file + ":3:5: unknown key queues.a.delai; did you mean delay?\n        delai: 5s\n        ^",
@@ -185,17 +186,17 @@ func TestMistakesInQueuesNameTheirPlace(t *testing.T) {
 	}
 }
 
-func TestCheckOfQueues(t *testing.T) {
+func TestCheckQueues(t *testing.T) {
 	for name, c := range map[string]struct {
 		yaml string
 		want string // empty: no error
 	}{
 		"defaults":             {"a: {}", ""},
-		"a circle":             {"{a: {dead_letter: {queue: b, max_receives: 1}}, b: {dead_letter: {queue: a, max_receives: 1}}}", ""},
-		"for ever":             {"a: {retention: 0s}", ""},
+		"a cycle":              {"{a: {dead_letter: {queue: b, max_receives: 1}}, b: {dead_letter: {queue: a, max_receives: 1}}}", ""},
+		"unlimited retention":  {"a: {retention: 0s}", ""},
 		"fifo":                 {"a.fifo: {content_dedup: true, dedup_scope: group, marks: sync}", ""},
 		"no route":             {"a: {copy_to: [oders]}\n  orders: {}", "queues.a.copy_to: oders is not declared in queues; did you mean orders?"},
-		"routes in a circle":   {"a: {copy_to: [b]}\n  b: {move_to: c}\n  c: {copy_to: [a]}", "queues.c: copy_to or move_to forms a cycle through a"},
+		"routes in a cycle":    {"a: {copy_to: [b]}\n  b: {move_to: c}\n  c: {copy_to: [a]}", "queues.c: copy_to or move_to forms a cycle through a"},
 		"no dead letters":      {"a: {dead_letter: {queue: order-dead, max_receives: 1}}\n  orders-dead: {}", "queues.a.dead_letter.queue: order-dead is not declared in queues; did you mean orders-dead?"},
 		"of another kind":      {"a: {dead_letter: {queue: b.fifo, max_receives: 1}}\n  b.fifo: {}", "queues.a.dead_letter.queue: b.fifo is not of the same kind"},
 		"fifo of another kind": {"a.fifo: {dead_letter: {queue: b, max_receives: 1}}\n  b: {}", "queues.a.fifo.dead_letter.queue: b is not of the same kind"},
@@ -225,7 +226,7 @@ func TestCheckOfQueues(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := load(t, configs.Sources{File: write(t, "broker.yaml", "queues:\n  "+c.yaml+"\n")})
-			err := l.Config.Check(kinds)
+			err := l.Config.Check(frontends)
 			switch {
 			case c.want == "" && err != nil:
 				t.Errorf("Check: %v", err)
@@ -238,25 +239,25 @@ func TestCheckOfQueues(t *testing.T) {
 		edit func(*configs.Config)
 		want string
 	}{
-		"listed twice":  {func(c *configs.Config) { c.Queues = []configs.Queue{{Name: "a"}, {Name: "a"}} }, "named twice"},
+		"listed twice":  {func(c *configs.Config) { c.Queues = []configs.Queue{{Name: "a"}, {Name: "a"}} }, "listed twice"},
 		"too many":      {func(c *configs.Config) { c.Queues = make([]configs.Queue, configs.MaxQueues+1) }, "10001 queues"},
-		"a word":        {func(c *configs.Config) { c.Queues = []configs.Queue{{Name: "a", Overflow: "x"}} }, `overflow: "x" is not one of`},
+		"invalid enum":  {func(c *configs.Config) { c.Queues = []configs.Queue{{Name: "a", Overflow: "x"}} }, `overflow: "x" is not one of`},
 		"template kind": {func(c *configs.Config) { c.AutoCreateQueue = &configs.Queue{FIFO: new(true)} }, "auto_create_queue: fifo and priority"},
 		"template": {func(c *configs.Config) {
 			c.AutoCreateQueue = &configs.Queue{DeadLetter: configs.DeadLetter{Queue: "x", MaxReceives: new(1)}}
 		}, "auto_create_queue.dead_letter.queue: x is not declared in queues"},
 	} {
-		t.Run(name, func(t *testing.T) { checkSays(t, c.edit, c.want) })
+		t.Run(name, func(t *testing.T) { wantCheckError(t, c.edit, c.want) })
 	}
 }
 
-func TestCheckSaysWhereAQueueComesFrom(t *testing.T) {
+func TestQueueErrorsIncludeOrigin(t *testing.T) {
 	yaml := write(t, "broker.yaml", "queues:\n  a:\n    delay: 1h\n  b:\n    dead_letter: {queue: a}\n")
 	conf := write(t, "x.conf", "queues {\n  c { delay = 1 hour }\n}")
-	l := load(t, configs.Sources{Import: conf, File: yaml, Set: []string{"queues={d: {fifo: true}}"}})
-	err := l.Check(kinds)
+	l := load(t, configs.Sources{Import: elasticmq.Importer(conf, nil), File: yaml, Set: []string{"queues={d: {fifo: true}}"}})
+	err := l.Check(frontends)
 	if err == nil {
-		t.Fatal("Check accepted wrong queues")
+		t.Fatal("Check accepted invalid queues")
 	}
 	for _, want := range []string{
 		yaml + ":3: queues.a.delay: 1h is not between 0s and 15m",
@@ -270,7 +271,7 @@ func TestCheckSaysWhereAQueueComesFrom(t *testing.T) {
 	}
 }
 
-func TestTagsAreReadAsTheyWereWritten(t *testing.T) {
+func TestTagsRoundTrip(t *testing.T) {
 	tags := map[string]string{}
 	for _, s := range []string{
 		"null", "~", "true", "no", "1e3", "0x10", "007", "1_000", ".inf", "2020-01-01", "- a", "a: b", "a:", "#x", "x #y", "two\nlines", "end\n", "\nstart",
@@ -278,13 +279,13 @@ func TestTagsAreReadAsTheyWereWritten(t *testing.T) {
 	} {
 		tags[s] = s
 	}
-	cfg := configs.Default()
+	cfg := configs.Default(sections()...)
 	cfg.Queues = []configs.Queue{{Name: "a", Tags: tags}, {Name: "007"}, {Name: "true"}, {Name: "1e3"}}
 	var b bytes.Buffer
 	if err := configs.Write(&b, cfg, func(configs.Field) bool { return true }, nil); err != nil {
 		t.Fatal(err)
 	}
-	l, err := configs.Load(configs.Sources{File: write(t, "broker.yaml", b.String())})
+	l, err := tryLoad(configs.Sources{File: write(t, "broker.yaml", b.String())})
 	if err != nil {
 		t.Fatalf("%v\n%s", err, b.String())
 	}

@@ -13,10 +13,10 @@ import (
 	"github.com/leasemq/broker/configs"
 )
 
-// compileSchema returns what tells whether the schema takes a file.
-func compileSchema(t *testing.T) func(file []byte) error {
+// compileSchema returns a function that validates a file against the schema.
+func compileSchema(t *testing.T, sections ...configs.Section) func(file []byte) error {
 	t.Helper()
-	text, err := configs.Schema()
+	text, err := configs.Schema(sections...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,23 +41,23 @@ func compileSchema(t *testing.T) func(file []byte) error {
 	}
 }
 
-// loadAndCheck tells what Load and Check say of a file.
+// loadAndCheck loads and validates a file with the given contents.
 func loadAndCheck(t *testing.T, text string) error {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "broker.yaml")
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	loaded, err := configs.Load(configs.Sources{File: path})
+	loaded, err := tryLoad(configs.Sources{File: path})
 	if err == nil {
 		err = loaded.Check([]string{"sqs", "mqtt"})
 	}
 	return err
 }
 
-// TestSchemaIsOfTheFiles has files judged by the schema and by Load.
-func TestSchemaIsOfTheFiles(t *testing.T) {
-	validate := compileSchema(t)
+// The schema and the loader must accept and reject the same files.
+func TestSchemaAgreesWithLoader(t *testing.T) {
+	validate := compileSchema(t, sections()...)
 	examples, err := filepath.Glob("*.yaml")
 	if err != nil || len(examples) == 0 {
 		t.Fatalf("%d examples, %v", len(examples), err)
@@ -102,38 +102,38 @@ func TestSchemaIsOfTheFiles(t *testing.T) {
 	} {
 		err, loadErr := validate([]byte(text)), loadAndCheck(t, text)
 		if (err == nil) != good || (loadErr == nil) != good {
-			t.Errorf("%q: the schema says %v, Load %v; want %v", text, err, loadErr, good)
+			t.Errorf("%q: schema error %v, loader error %v; want valid = %v", text, err, loadErr, good)
 		}
 	}
 }
 
-// TestSchemaRefusesNothingGood: what the schema refuses, Load and Check refuse too. What is
-// a matter of style, as docs/configuration.md has it, is left out.
-func TestSchemaRefusesNothingGood(t *testing.T) {
-	validate := compileSchema(t)
+// The schema may reject a file only if the loader does too, except for the alternative spellings that
+// docs/configuration.md lists.
+func TestSchemaAcceptsValidFiles(t *testing.T) {
+	validate := compileSchema(t, sections()...)
 	values := []string{
 		"", "x", "true", "0", "1", "-1", "5", "1.0", "0.5", ".5s", "1.5h", "+5s", "1h30m", "1d12h", "4KiB", "4 KiB", "[x]", "[1, true]", "{x: 1}", `""`,
 	}
-	judge := func(f configs.Field, value, before, after string) {
+	compare := func(f configs.Field, value, before, after string) {
 		if f.Kind == "bool" && (value == "0" || value == "1") {
 			return
 		}
 		file := before + nested(f.Key, value) + after
 		if err := validate([]byte(file)); err != nil && loadAndCheck(t, file) == nil {
-			t.Errorf("the schema refuses %q, and Load does not: %v", file, err)
+			t.Errorf("the schema rejects %q, and Load does not: %v", file, err)
 		}
 	}
 	for _, value := range values {
-		for _, f := range configs.Default().Fields() {
-			judge(f, value, "", "")
+		for _, f := range configs.Default(sections()...).Fields() {
+			compare(f, value, "", "")
 		}
 		for _, f := range configs.QueueFields() {
-			judge(f, value, "queues: {q: ", "}")
+			compare(f, value, "queues: {q: ", "}")
 		}
 	}
 }
 
-// nested is a file, or a part of one, with one key.
+// nested returns a YAML mapping that sets one dotted key.
 func nested(key, value string) string {
 	return "{" + strings.ReplaceAll(key, ".", ": {") + ": " + value + strings.Repeat("}", strings.Count(key, ".")+1)
 }

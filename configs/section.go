@@ -23,7 +23,7 @@ import (
 //	required:"true"        the zero value is an error
 //	address:"plain"        a listener address; "tls" if the listener needs the node's certificate
 //	root:"true"            the key is at the top level instead of in the section
-//	reload:"true"          the key takes effect on SIGHUP; for plugins that reload only some of their keys
+//	reload:"true"          the plugin applies the key on SIGHUP; changing any other key logs a restart warning
 //
 // On a slice or map, oneof, unit, min, max and address apply to the elements. Further checks belong in a method
 // Validate() error on the struct, which joins errors of the form "section.key: problem".
@@ -97,13 +97,6 @@ func (c Config) CheckSections() error {
 func (c Config) mergeFields() ([]Field, error) {
 	fields, err := describe("", reflect.ValueOf(nodeDefaults()))
 	errs := []error{err}
-	// Plugins replace the frontend settings that Config declares itself.
-	fields = slices.DeleteFunc(fields, func(f Field) bool {
-		return slices.ContainsFunc(c.sections, func(s section) bool {
-			_, same := findField(s.fields, f.Key)
-			return same && f.Key == "users_file" || slices.Contains([]string{"sqs", "stomp", "mqtt"}, s.name) && hasSection([]Field{f}, s.name)
-		})
-	})
 	// Plugins are listed before the admin section, next to the other settings that concern clients.
 	at := slices.IndexFunc(fields, func(f Field) bool { return f.Key == "admin.listen" })
 	seen := map[string]bool{}
@@ -140,3 +133,17 @@ func checkConflicts(f Field, others []Field) error {
 	}
 	return nil
 }
+
+// Sections returns the sections of c, with their current values as the defaults.
+func (c Config) Sections() (sections []Section) {
+	for _, s := range c.sections {
+		sections = append(sections, s)
+	}
+	return sections
+}
+
+// Name implements [Section].
+func (s section) Name() string { return s.name }
+
+// Config implements [Section].
+func (s section) Config() any { return s.value }

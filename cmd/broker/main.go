@@ -1,6 +1,9 @@
 // Command broker runs a LeaseMQ node and administers running ones.
 package main
 
-import "github.com/leasemq/broker/cmd/cli"
+import (
+	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/cmd/cli"
+)
 
-func main() { cli.Main() }
+func main() { cli.Main(broker.Standard()...) }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/plugins"
 )
 
 const clusterPath = "/api/v1/cluster"
@@ -25,7 +26,7 @@ const (
 	failoverPoll    = 20 * time.Millisecond
 )
 
-func newClusterCommand(std streams) *cobra.Command {
+func newClusterCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cluster",
 		Short: "Inspect and manage a cluster",
@@ -40,7 +41,7 @@ func newClusterCommand(std streams) *cobra.Command {
 		newClusterVerifyCommand(std, c),
 		newClusterReseedCommand(std, c),
 		newClusterAdoptCommand(std),
-		newClusterDemoCommand(std),
+		newClusterDemoCommand(std, list),
 	)
 	return cmd
 }

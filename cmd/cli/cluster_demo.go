@@ -11,14 +11,15 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/go-json-experiment/json"
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/plugins"
 )
 
 // Timeouts and polling interval of the demo.
@@ -41,17 +42,6 @@ type demoNode struct {
 	addrs   map[string]string // listener addresses from the node's ports file
 }
 
-// demoEntry is a node in the ports file of a demo.
-type demoEntry struct {
-	Node  string `json:"node"`
-	Role  string `json:"role"` // when the file was written
-	PID   int    `json:"pid"`
-	SQS   string `json:"sqs,omitempty"`
-	STOMP string `json:"stomp,omitempty"`
-	MQTT  string `json:"mqtt,omitempty"`
-	Admin string `json:"admin,omitempty"`
-}
-
 // demo runs a cluster as child processes.
 type demo struct {
 	dir       string
@@ -59,10 +49,11 @@ type demo struct {
 	self      string   // path of this executable
 	env       []string // environment of the nodes
 	out       io.Writer
+	listeners []demoListener
 	nodes     []*demoNode
 }
 
-func newClusterDemoCommand(std streams) *cobra.Command {
+func newClusterDemoCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	d := &demo{out: std.err}
 	cmd := &cobra.Command{
 		Use:   "demo",
@@ -74,7 +65,12 @@ func newClusterDemoCommand(std streams) *cobra.Command {
 	}
 	cmd.Flags().StringVar(&d.dir, "data", "cluster-demo", "`DIR` for the nodes' data, logs and ports; created if missing")
 	cmd.Flags().StringVar(&d.portsFile, "ports-file", "", "write each node's name, role, PID and addresses to `FILE` as JSON once all are up")
-	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error { return d.run(cmd.Context()) })
+	cmd.RunE = action(func(cmd *cobra.Command, _ []string) (err error) {
+		if d.listeners, err = demoListeners(list); err != nil {
+			return err
+		}
+		return d.run(cmd.Context())
+	})
 	return cmd
 }
 
@@ -145,7 +141,7 @@ func (d *demo) prepare() error {
 	// Inherited settings are meant for a single node and would conflict among three.
 	d.env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "BROKER_") })
 	d.env = append(d.env, demoSecretVariable+"="+secret)
-	ports, err := demoPorts(filepath.Join(d.dir, "ports.json"))
+	ports, err := demoPorts(filepath.Join(d.dir, "ports.json"), d.listeners)
 	if err != nil {
 		return err
 	}
@@ -174,8 +170,10 @@ func (d *demo) args(n *demoNode) []string {
 		"serve", "--node", n.name, "--data", filepath.Join(d.dir, n.name), "--ports-file", d.portsFileOf(n),
 		"--join", strings.Join(join, ","), "--set", "cluster.log_size=" + demoLogSize,
 	}
-	for _, l := range demoListeners(n.witness) {
-		args = append(args, "--"+l+"-listen", loopbackAt(n.ports[l]))
+	for _, l := range d.listeners {
+		if port, ok := n.ports[l.key()]; ok {
+			args = append(args, "--"+l.flag, l.value(port))
+		}
 	}
 	if n.witness {
 		args = append(args, "--witness")
@@ -251,26 +249,42 @@ func (d *demo) poll(ctx context.Context) (admin.ClusterStatus, string) {
 
 // announce writes the ports file and prints the nodes and example commands.
 func (d *demo) announce(st admin.ClusterStatus) error {
-	entries := d.entries(st)
+	// The table shows the first listener of each frontend, and the admin listener.
+	columns := slices.CompactFunc(slices.Clone(d.listeners), func(a, b demoListener) bool { return a.plugin == b.plugin })
+	t := table{header: []string{"  NODE", "ROLE", "PID"}}
+	for _, l := range columns {
+		t.header = append(t.header, strings.ToUpper(l.name))
+	}
+	roles := map[string]string{}
+	for _, n := range st.Nodes {
+		roles[n.Node] = n.Role
+	}
+	var entries []map[string]any
+	var primary, standby *demoNode
+	for _, n := range d.nodes {
+		entry, row := map[string]any{}, []string{"  " + n.name, roles[n.name], strconv.Itoa(n.child.pid())}
+		for name, addr := range n.addrs {
+			entry[name] = addr
+		}
+		entry["node"], entry["role"], entry["pid"] = n.name, roles[n.name], n.child.pid()
+		entries = append(entries, entry)
+		for _, l := range columns {
+			row = append(row, dash(n.addrs[l.name]))
+		}
+		t.add(row...)
+		if n.name == st.Primary {
+			primary = n
+		} else if !n.witness {
+			standby = n
+		}
+	}
 	if d.portsFile != "" {
 		if err := writePorts(d.portsFile, entries); err != nil {
 			return err
 		}
 	}
 	fmt.Fprintf(d.out, "\nA cluster of two brokers and a witness is running; data and logs are in %s.\n\n", d.dir)
-	tw := tabwriter.NewWriter(d.out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(tw, "  NODE\tROLE\tPID\tSQS\tSTOMP\tMQTT\tADMIN")
-	var primary, standby demoEntry
-	for _, e := range entries {
-		fmt.Fprintf(tw, "  %s\t%s\t%d\t%s\t%s\t%s\t%s\n", e.Node, e.Role, e.PID, dash(e.SQS), dash(e.STOMP), dash(e.MQTT), dash(e.Admin))
-		switch {
-		case e.Node == st.Primary:
-			primary = e
-		case e.SQS != "":
-			standby = e
-		}
-	}
-	if err := tw.Flush(); err != nil {
+	if err := t.write(d.out); err != nil {
 		return err
 	}
 	fmt.Fprintf(d.out, `
@@ -291,23 +305,8 @@ and delivers the message:
 
 Ctrl-C stops the nodes; run again with the same --data to resume.
 
-`, os.Args[0], primary.Admin, standby.Admin, primary.PID)
+`, os.Args[0], primary.addrs["admin"], standby.addrs["admin"], primary.child.pid())
 	return nil
-}
-
-func (d *demo) entries(st admin.ClusterStatus) []demoEntry {
-	roles := map[string]string{}
-	for _, n := range st.Nodes {
-		roles[n.Node] = n.Role
-	}
-	var entries []demoEntry
-	for _, n := range d.nodes {
-		entries = append(entries, demoEntry{
-			Node: n.name, Role: roles[n.name], PID: n.child.pid(),
-			SQS: n.addrs["sqs"], STOMP: n.addrs["stomp"], MQTT: n.addrs["mqtt"], Admin: n.addrs["admin"],
-		})
-	}
-	return entries
 }
 
 // reportExit prints why a node exited and how to restart it.

@@ -12,18 +12,19 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/frontends/admin"
 )
 
 func TestDemoReusesFreePorts(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "ports.json")
-	first, err := demoPorts(file)
+	first, err := demoPorts(file, standardListeners(t))
 	if err != nil {
 		t.Fatal(err)
 	}
 	seen := map[int]bool{}
 	for node, listeners := range first {
-		if want := len(demoListeners(node == demoWitness)); len(listeners) != want {
+		if want := map[string]int{"a": 8, "b": 8, "w": 3}[node]; len(listeners) != want {
 			t.Errorf("node %s has %d ports, want %d", node, len(listeners), want)
 		}
 		for name, port := range listeners {
@@ -33,7 +34,7 @@ func TestDemoReusesFreePorts(t *testing.T) {
 			seen[port] = true
 		}
 	}
-	again, err := demoPorts(file)
+	again, err := demoPorts(file, standardListeners(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -51,7 +52,7 @@ func TestDemoReusesFreePorts(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer packets.Close()
-	third, err := demoPorts(file)
+	third, err := demoPorts(file, standardListeners(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,7 +70,7 @@ func TestDemoRejectsCorruptPortsFile(t *testing.T) {
 	if err := os.WriteFile(file, []byte("{"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := demoPorts(file); err == nil {
+	if _, err := demoPorts(file, standardListeners(t)); err == nil {
 		t.Error("invalid JSON was accepted")
 	}
 }
@@ -187,7 +188,7 @@ func TestChildFailureIsReported(t *testing.T) {
 		t.Errorf("await: %v", err)
 	}
 	var out strings.Builder
-	d := &demo{dir: "/data", self: "/bin/broker", out: &out}
+	d := &demo{dir: "/data", self: "/bin/broker", out: &out, listeners: standardListeners(t)}
 	n := &demoNode{name: "a", child: c, ports: map[string]int{"gossip": 20001, "sqs": 20002}}
 	d.nodes = []*demoNode{n}
 	d.reportExit(n)
@@ -205,7 +206,7 @@ func TestDemoAnnouncesAddresses(t *testing.T) {
 	var out strings.Builder
 	c := startShell(t, "echo $WORD; exec sleep 600")
 	file := filepath.Join(t.TempDir(), "ports.json")
-	d := &demo{dir: "/data", out: &out, portsFile: file, nodes: []*demoNode{
+	d := &demo{dir: "/data", out: &out, listeners: standardListeners(t), portsFile: file, nodes: []*demoNode{
 		{name: "a", child: c, addrs: map[string]string{"sqs": "h:1", "stomp": "h:2", "mqtt": "h:3", "mqtt_ws": "h:9", "admin": "h:4"}},
 		{name: "b", child: c, addrs: map[string]string{"sqs": "h:5", "stomp": "h:6", "mqtt": "h:7", "admin": "h:8"}},
 		{name: "w", child: c, witness: true, addrs: map[string]string{"admin": "h:10"}},
@@ -219,6 +220,11 @@ func TestDemoAnnouncesAddresses(t *testing.T) {
 	b, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
+	}
+	type demoEntry struct {
+		Node, Role              string
+		PID                     int
+		SQS, STOMP, MQTT, Admin string
 	}
 	var got []demoEntry
 	if err := json.Unmarshal(b, &got); err != nil {
@@ -239,4 +245,13 @@ func TestDemoAnnouncesAddresses(t *testing.T) {
 			t.Errorf("%s\nlacks %q", &out, line)
 		}
 	}
+}
+
+func standardListeners(t *testing.T) []demoListener {
+	t.Helper()
+	listeners, err := demoListeners(broker.Standard())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return listeners
 }

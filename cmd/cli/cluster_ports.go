@@ -11,9 +11,14 @@ import (
 	mathrand "math/rand/v2"
 	"net"
 	"os"
+	"reflect"
 	"strconv"
+	"strings"
 
 	"github.com/go-json-experiment/json"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/plugins"
 )
 
 // demoSecretVariable sets the path of the shared cluster secret.
@@ -32,13 +37,74 @@ const (
 
 func demoNames() []string { return []string{"a", "b", demoWitness} }
 
-// demoListeners are the listeners of a node, by the beginning of their flags.
-func demoListeners(witness bool) []string {
-	own := []string{"admin", "cluster", "gossip"}
-	if witness {
-		return own
+// demoListener is a listener that needs a different port on each node.
+type demoListener struct {
+	flag     string // sets the address
+	portOnly bool   // the flag takes a port number instead of an address
+	plugin   string // empty for the node's own listeners, which the witness has too
+	name     string // key in the node's ports file
+}
+
+// key identifies the listener in the demo's saved ports.
+func (l demoListener) key() string { return strings.TrimSuffix(l.flag, "-listen") }
+
+func (l demoListener) value(port int) string {
+	if l.portOnly {
+		return strconv.Itoa(port)
 	}
-	return append(own, "sqs", "stomp", "stomp-ws", "mqtt", "mqtt-ws")
+	return loopbackAt(port)
+}
+
+// demoListeners returns the listeners that a node with default settings opens.
+func demoListeners(list []plugins.Plugin) (listeners []demoListener, err error) {
+	for _, p := range list {
+		frontend, ok := p.(plugins.Frontend)
+		if e, optional := p.(plugins.Enabler); !ok || optional && !e.Enabled() {
+			continue
+		}
+		for _, ln := range frontend.Listeners() {
+			if ln.Address == "" {
+				continue
+			}
+			if l, ok := findAddressFlag(p, frontend, ln.Name); ok {
+				listeners = append(listeners, l)
+			} else if !strings.HasSuffix(ln.Address, ":0") {
+				return nil, fmt.Errorf("plugin %s: no setting changes the port of listener %s, so two nodes cannot share a machine", p.Name(), ln.Name)
+			}
+		}
+	}
+	return append(listeners, demoListener{flag: "admin-listen", name: "admin"}, demoListener{flag: "cluster-listen"}, demoListener{flag: "gossip-listen"}), nil
+}
+
+// findAddressFlag finds the setting that controls a listener's port by trying each of the plugin's settings.
+// This also works for settings without an address tag.
+func findAddressFlag(p plugins.Plugin, frontend plugins.Frontend, name string) (demoListener, bool) {
+	if p.Config() == nil {
+		return demoListener{}, false
+	}
+	defaults := configs.Default(p)
+	apply := func(c configs.Config) {
+		reflect.ValueOf(p.Config()).Elem().Set(reflect.ValueOf(c.Section(p.Name())).Elem())
+	}
+	defer apply(defaults)
+	for _, f := range defaults.Fields() {
+		_, err := strconv.Atoi(f.Default)
+		l := demoListener{flag: f.Flag, portOnly: err == nil, plugin: p.Name(), name: name}
+		if f.Section == "" || f.Flag == "" {
+			continue
+		}
+		probe := defaults.With()
+		if probe.Set(f.Key, l.value(1)) != nil {
+			continue
+		}
+		apply(probe)
+		for _, ln := range frontend.Listeners() {
+			if ln.Name == name && strings.HasSuffix(":"+ln.Address, ":1") {
+				return l, true
+			}
+		}
+	}
+	return demoListener{}, false
 }
 
 func loopbackAt(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }
@@ -68,7 +134,7 @@ func makeDemoSecret(path string) error {
 
 // demoPorts assigns a free port to each listener of each node and saves the result at path. It reuses the
 // saved ports of a previous run if they are still free.
-func demoPorts(path string) (map[string]map[string]int, error) {
+func demoPorts(path string, listeners []demoListener) (map[string]map[string]int, error) {
 	before := map[string]map[string]int{}
 	b, err := os.ReadFile(path)
 	if err == nil {
@@ -87,12 +153,15 @@ func demoPorts(path string) (map[string]map[string]int, error) {
 	ports := map[string]map[string]int{}
 	for _, node := range demoNames() {
 		ports[node] = map[string]int{}
-		for _, l := range demoListeners(node == demoWitness) {
-			port, hold, err := freePort(before[node][l], l == "gossip")
+		for _, l := range listeners {
+			if node == demoWitness && l.plugin != "" {
+				continue
+			}
+			port, hold, err := freePort(before[node][l.key()], l.key() == "gossip")
 			if err != nil {
 				return nil, err
 			}
-			ports[node][l] = port
+			ports[node][l.key()] = port
 			held = append(held, hold...)
 		}
 	}

@@ -9,59 +9,60 @@ import (
 	"github.com/goccy/go-yaml"
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/configs/elasticmq"
 	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/plugins"
 )
 
-func newConfigCommand(std streams) *cobra.Command {
+func newConfigCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "config",
-		Short: "Check and show a node's settings",
+		Short: "Validate, show and convert configuration files",
 		Args:  onlyCommands,
 		RunE:  action(needSubcommand),
 	}
-	cmd.AddCommand(newConfigCheckCommand(std), newConfigShowCommand(std), newConfigConvertCommand(std), newConfigSchemaCommand(std))
+	cmd.AddCommand(newConfigCheckCommand(std, list), newConfigShowCommand(std, list), newConfigConvertCommand(std, list), newConfigSchemaCommand(std, list))
 	return cmd
 }
 
-func newConfigCheckCommand(std streams) *cobra.Command {
+func newConfigCheckCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "check [FILE]",
-		Short: "Tell everything that is wrong with the settings",
-		Long: "Once the settings are right, the files that they name are read as a start does, each up to its first\n" +
-			"mistake: run it as the user that the node runs as, in the same directory.",
+		Short: "Validate the configuration and report all errors",
+		Long: "If the settings are valid, also reads the files they refer to and reports the first error in each.\n" +
+			"Run it as the same user and in the same directory as the node.",
 		Args: cobra.MaximumNArgs(1),
 	}
-	settings := addSettingFlags(cmd)
+	settings := addSettingFlags(cmd, list)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		if len(args) == 1 {
 			settings.file = args[0]
 		}
-		loaded, err := settings.loadAndCheck(cmd, std.err, tellWarnings)
+		loaded, err := settings.loadAndCheck(cmd, std.err, printWarnings)
 		if err != nil {
 			return err
 		}
-		warnings, err := node.CheckFiles(loaded.Config, broker.Standard())
+		warnings, err := node.CheckFiles(loaded.Config, list)
 		if err != nil {
 			return fail(exitUsage, err)
 		}
-		tellWarnings(std.err, &configs.Loaded{Warnings: warnings})
-		fmt.Fprintln(std.err, "the settings are good")
+		printWarnings(std.err, &configs.Loaded{Warnings: warnings})
+		fmt.Fprintln(std.err, "the configuration is valid")
 		return nil
 	})
 	return cmd
 }
 
-func newConfigSchemaCommand(std streams) *cobra.Command {
+func newConfigSchemaCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	return &cobra.Command{
 		Use:   "schema",
 		Short: "Print the JSON Schema of configuration files, for editors",
-		Long: "Editors with a YAML language server complete keys, and show what they mean, in a file that begins with\n" +
-			"the line \"# yaml-language-server: $schema=SCHEMA\", where SCHEMA is the file with what this prints.",
+		Long: "For completion and inline help in editors with a YAML language server, save the output to a file and\n" +
+			"start the configuration with the line \"# yaml-language-server: $schema=FILE\".",
 		Args: cobra.NoArgs,
 		RunE: action(func(*cobra.Command, []string) error {
-			schema, err := configs.Schema(sections()...)
+			schema, err := configs.Schema(node.Sections(list)...)
 			if err != nil {
 				return err
 			}
@@ -78,19 +79,19 @@ type setting struct {
 	Origin string `json:"origin"`
 }
 
-func newConfigShowCommand(std streams) *cobra.Command {
+func newConfigShowCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	var origin bool
 	cmd := &cobra.Command{
 		Use:   "show",
-		Short: "Show the settings in force",
-		Long:  "The YAML form, which is the default, is a file that broker can read.",
+		Short: "Show the effective configuration",
+		Long:  "The default YAML output can be loaded as a configuration file. Secrets are hidden.",
 		Args:  cobra.NoArgs,
 	}
-	settings := addSettingFlags(cmd)
+	settings := addSettingFlags(cmd, list)
 	out := addOutput(cmd, std.out, "yaml")
 	cmd.Flags().BoolVar(&origin, "origin", false, "show where each value comes from")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
-		loaded, err := settings.loadAndCheck(cmd, std.err, tellWarnings)
+		loaded, err := settings.loadAndCheck(cmd, std.err, printWarnings)
 		if err != nil {
 			return err
 		}
@@ -113,7 +114,7 @@ func showSettings(out *output, loaded *configs.Loaded, origin bool) error {
 	}
 	var list []setting
 	var keys []string
-	for _, f := range configs.Default(sections()...).Fields() {
+	for _, f := range loaded.Config.Fields() {
 		list = append(list, setting{f.Key, plain(f.Value(loaded.Config)), loaded.Origin(f.Key)})
 		keys = append(keys, f.Key)
 		row := []string{f.Key, f.Text(loaded.Config)}
@@ -125,7 +126,7 @@ func showSettings(out *output, loaded *configs.Loaded, origin bool) error {
 	return out.show(list, t, keys...)
 }
 
-// plain turns ordered maps, which JSON does not know, into maps.
+// plain converts ordered YAML maps to Go maps for JSON encoding.
 func plain(v any) any {
 	switch v := v.(type) {
 	case []any:
@@ -144,32 +145,31 @@ func plain(v any) any {
 	return v
 }
 
-func newConfigConvertCommand(std streams) *cobra.Command {
+func newConfigConvertCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	var from string
 	cmd := &cobra.Command{
 		Use:   "convert FILE",
-		Short: "Turn the settings of another server into a file for this one",
-		Long: "Prints a file with the settings and queues of FILE. What this broker cannot do, or does otherwise,\n" +
-			"is told on standard error, with its place. 'broker --import FILE' starts with FILE as it is.",
+		Short: "Convert another server's configuration file",
+		Long: "Prints the settings and queues of FILE as YAML. Warnings about unsupported or changed settings go to\n" +
+			"standard error. To use FILE without converting it, run 'broker --import FILE'.",
 		Args: cobra.ExactArgs(1),
 	}
-	cmd.Flags().StringVar(&from, "from", "elasticmq", "`SERVER` whose settings they are: elasticmq")
+	cmd.Flags().StringVar(&from, "from", "elasticmq", "`SERVER` that the file was written for: elasticmq")
 	cmd.RunE = action(func(_ *cobra.Command, args []string) error {
 		if from != "elasticmq" {
 			return failf(exitUsage, "--from is %q, not elasticmq", from)
 		}
-		// The file may name variables; those that set keys are of this machine.
+		// The file may refer to variables, but this machine's BROKER_* settings must not affect the output.
 		environ := slices.DeleteFunc(os.Environ(), func(kv string) bool { return strings.HasPrefix(kv, configs.EnvPrefix) })
-		loaded, err := configs.Load(configs.Sources{Import: args[0], Environ: environ}, sections()...)
-		tellWarnings(std.err, loaded)
+		loaded, err := configs.Load(configs.Sources{Import: elasticmq.Importer(args[0], environ)}, node.Sections(list)...)
+		printWarnings(std.err, loaded)
 		if err != nil {
 			return fail(exitUsage, err)
 		}
-		if err := node.Check(&configs.Loaded{Config: loaded.Config}, broker.Standard()); err != nil {
-			printEscaped(std.err, "warning: as they are, a broker does not start with these settings:\n%v\n", err)
+		if err := node.Check(&configs.Loaded{Config: loaded.Config}, list); err != nil {
+			printEscaped(std.err, "warning: the broker will not start until these errors are fixed:\n%v\n", err)
 		}
-		standard := configs.Default(sections()...)
-		differs := func(f configs.Field) bool { return f.Text(loaded.Config) != f.Text(standard) }
+		differs := func(f configs.Field) bool { return f.Text(loaded.Config) != f.Default }
 		return configs.Write(std.out, loaded.Config, differs, nil)
 	})
 	return cmd

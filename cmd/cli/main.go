@@ -8,26 +8,27 @@ import (
 	"os/signal"
 	"runtime/debug"
 	"syscall"
+
+	"github.com/leasemq/broker/plugins"
 )
 
-// gcPercent is how far the heap may grow between collections, unless GOGC is
-// set. Most of it is block cache and memtables, which hold no pointers: walking
-// the rest more often costs little and saves some 100 MiB.
+// gcPercent is the default for GOGC. The heap is mostly block cache and memtables, which contain no pointers,
+// so frequent collections are cheap and save about 100 MiB.
 const gcPercent = 40
 
-// Main runs the command line and exits.
-func Main() {
+// Main runs the command line with exactly the given plugins and exits. To extend the standard binary, call
+// cli.Main(append(broker.Standard(), p)...).
+func Main(list ...plugins.Plugin) {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(gcPercent)
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	// The first signal asks for an orderly end; the second one, with the
-	// handler gone, ends the process at once.
+	// The first signal starts a graceful shutdown and removes the handler, so a second one kills the process.
 	context.AfterFunc(ctx, stop)
-	os.Exit(run(ctx, os.Args[1:], streams{os.Stdin, os.Stdout, os.Stderr}))
+	os.Exit(run(ctx, os.Args[1:], streams{os.Stdin, os.Stdout, os.Stderr}, list...))
 }
 
-// streams are where a command reads and writes: data on out, messages on err.
+// streams holds a command's standard streams. Results go to out and diagnostics to err.
 type streams struct {
 	in  io.Reader
 	out io.Writer
@@ -35,8 +36,12 @@ type streams struct {
 }
 
 // run executes one command line and returns the exit code.
-func run(ctx context.Context, args []string, std streams) int {
-	root := newRootCommand(std)
+func run(ctx context.Context, args []string, std streams, list ...plugins.Plugin) int {
+	if err := checkPlugins(list); err != nil {
+		printEscaped(std.err, "broker: %v\n", err)
+		return exitUsage
+	}
+	root := newRootCommand(std, list)
 	root.SetArgs(args)
 	root.SetIn(std.in)
 	root.SetOut(std.out)

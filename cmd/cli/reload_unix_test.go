@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/leasemq/broker"
 )
 
 // Valid settings are applied, invalid ones are logged, and the node keeps running in both cases.
@@ -30,7 +32,7 @@ func TestSIGHUPReloadsConfiguration(t *testing.T) {
 	r, w := io.Pipe()
 	ended := make(chan int, 1)
 	go func() {
-		code := run(ctx, []string{"serve", "--memory", "--config", file}, streams{strings.NewReader(""), io.Discard, w})
+		code := run(ctx, []string{"serve", "--memory", "--config", file}, streams{strings.NewReader(""), io.Discard, w}, broker.Standard()...)
 		_ = w.Close()
 		ended <- code
 	}()
@@ -54,18 +56,26 @@ func TestSIGHUPReloadsConfiguration(t *testing.T) {
 	next("msg=ready")
 	write("{id: a, secret: y}, {id: b, secret: z}")
 	hangup()
-	if got := next("settings"); !strings.Contains(got, "settings read again") || !strings.Contains(got, "access_keys=2") {
+	if got := next("configuration"); !strings.Contains(got, "configuration reloaded") {
 		t.Errorf("log after a valid change: %s", got)
 	}
 	write("{id: a, secret: y}", ", region: eu-west-1")
 	hangup()
-	next("settings")
-	if got := next("settings"); !strings.Contains(got, "need a restart") || !strings.Contains(got, "keys=sqs.region") {
+	next("configuration")
+	if got := next("configuration"); !strings.Contains(got, "need a restart") || !strings.Contains(got, "keys=sqs.region") {
 		t.Errorf("log after a change that needs a restart: %s", got)
+	}
+	// A key that is removed from the file returns to its default, not to its value at startup.
+	if err := os.WriteFile(file, []byte("admin: { listen: ':0' }"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	hangup()
+	if got := next("need a restart"); !strings.HasSuffix(got, "keys=sqs.listen") {
+		t.Errorf("log after removing keys: %s", got)
 	}
 	write("{id: a}")
 	hangup()
-	if got := next("settings"); !strings.Contains(got, "not taken over") || !strings.Contains(got, "secret or secret_file") {
+	if got := next("configuration"); !strings.Contains(got, "reload failed") || !strings.Contains(got, "sqs.access_keys") {
 		t.Errorf("log after an invalid change: %s", got)
 	}
 	// A reload that blocks on reading the file must not block shutdown.

@@ -9,54 +9,54 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/plugins"
 )
 
-// helpWidth is where the lines of a help end.
-const helpWidth = 100
-
-// newRootCommand returns the command tree. The root is serve under a shorter
-// name.
-func newRootCommand(std streams) *cobra.Command {
-	root := newServeCommand(std, "broker")
-	root.Short = "One durable queue that speaks SQS, STOMP and MQTT"
-	root.Long = "Without a command, broker runs a node: see 'broker serve --help'."
+// newRootCommand builds the command tree. Without a subcommand, the root behaves like serve.
+func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
+	root := newServeCommand(std, "broker", list)
+	root.Short = "LeaseMQ is a durable message broker that serves the same queues over several protocols"
+	root.Long = "Without a command, broker runs a node, like 'broker serve'."
+	root.Example = `  broker --memory                 # run a node without storing anything on disk
+  broker queue create orders      # then, in another terminal
+  broker pub orders hello
+  broker sub orders --count 1`
 	root.SilenceErrors = true
 	root.SilenceUsage = true
 	root.Args = onlyCommands
 	root.Version = thisBuild().Version
 	root.SetHelpTemplate("{{.Short}}.{{with .Long}}\n\n{{. | trimTrailingWhitespaces}}{{end}}\n\n{{.UsageString}}")
-	root.SetUsageTemplate(strings.ReplaceAll(root.UsageTemplate(), ".FlagUsages ", fmt.Sprintf(".FlagUsagesWrapped %d ", helpWidth)))
+	root.SetUsageFunc(printUsage)
 	root.SetFlagErrorFunc(suggestFlag)
-	root.AddCommand(
-		newServeCommand(std, "serve"),
-		newQueueCommand(std),
-		newPubCommand(std),
-		newSubCommand(std),
-		newTopicCommand(std),
-		newBackupCommand(std),
-		newClusterCommand(std),
-		newConfigCommand(std),
-		newPasswdCommand(std),
-		newVersionCommand(std),
-	)
+	group := func(title string, commands ...*cobra.Command) {
+		root.AddGroup(&cobra.Group{ID: title, Title: title})
+		for _, cmd := range commands {
+			cmd.GroupID = title
+			root.AddCommand(cmd)
+		}
+	}
+	group("Server commands", newServeCommand(std, "serve", list), newConfigCommand(std, list), newPasswdCommand(std),
+		newBackupCommand(std), newClusterCommand(std, list))
+	group("Messaging commands", newQueueCommand(std), newTopicCommand(std), newPubCommand(std), newSubCommand(std))
+	group("Other commands", newVersionCommand(std))
+	root.SetCompletionCommandGroupID("Other commands")
 	return root
 }
 
-// onlyCommands refuses an argument of a command that has others below it: it
-// was meant to be one of them.
+// onlyCommands rejects an argument to a command group as an unknown subcommand.
 func onlyCommands(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
 	names := commandNames(cmd)
-	word := fmt.Sprintf("unknown command %q", args[0])
+	problem := fmt.Sprintf("unknown command %q", args[0])
 	if near := configs.Nearest(args[0], names); near != "" {
-		return fmt.Errorf("%s; did you mean %s?", word, near)
+		return fmt.Errorf("%s; did you mean %s?", problem, near)
 	}
-	return fmt.Errorf("%s; there are %s", word, strings.Join(names, ", "))
+	return fmt.Errorf("%s; available commands: %s", problem, strings.Join(names, ", "))
 }
 
-// needSubcommand is the work of a command that only groups others.
+// needSubcommand is the action of a command that only groups others.
 func needSubcommand(cmd *cobra.Command, _ []string) error {
 	return failf(exitUsage, "needs one of the commands %s", strings.Join(commandNames(cmd), ", "))
 }
@@ -72,7 +72,7 @@ func commandNames(cmd *cobra.Command) []string {
 	return names
 }
 
-// suggestFlag adds the nearest flag to cobra's word about an unknown one.
+// suggestFlag adds the most similar flag name to cobra's unknown-flag error.
 func suggestFlag(cmd *cobra.Command, err error) error {
 	found := regexp.MustCompile(`^unknown flag: --([^\s=]+)`).FindStringSubmatch(err.Error())
 	if found == nil {
@@ -87,5 +87,5 @@ func suggestFlag(cmd *cobra.Command, err error) error {
 	if near := configs.Nearest(found[1], names); near != "" {
 		return fmt.Errorf("%w; did you mean --%s?", err, near)
 	}
-	return fmt.Errorf("%w; there are --%s", err, strings.Join(names, ", --"))
+	return fmt.Errorf("%w; available flags: --%s", err, strings.Join(names, ", --"))
 }

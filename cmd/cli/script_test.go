@@ -12,11 +12,13 @@ import (
 	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
+
+	"github.com/leasemq/broker"
 )
 
 // TestMain lets the scripts run this binary as broker.
 func TestMain(m *testing.M) {
-	testscript.Main(m, map[string]func(){"broker": Main})
+	testscript.Main(m, map[string]func(){"broker": func() { Main(broker.Standard()...) }})
 }
 
 func TestScripts(t *testing.T) {

@@ -2,27 +2,31 @@ package cli
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/configs/elasticmq"
 	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/plugins"
 )
 
-// settingFlags are the flags of a command that takes a node's settings.
+// settingFlags holds the flags of a command that loads a node's configuration.
 type settingFlags struct {
-	file   string
-	imp    string
-	set    []string
-	values []*settingValue
+	plugins    []plugins.Plugin
+	defaults   configs.Config // saved for reloads, because the node overwrites the defaults in the plugins
+	file       string
+	importFile string
+	set        []string
+	values     []*settingValue
 }
 
-// settingValue is the text that a flag gives to a key. What it means, and
-// whether it may, is for configs to say, as for every other source.
+// settingValue holds a flag's raw text. Package configs parses and validates it, as for every other source.
 type settingValue struct {
 	field configs.Field
 	text  string
@@ -31,37 +35,82 @@ type settingValue struct {
 // String returns the text.
 func (v *settingValue) String() string { return v.text }
 
-// Set takes the text of the command line.
+// Set implements pflag.Value.
 func (v *settingValue) Set(s string) error {
 	v.text = s
 	return nil
 }
 
-// Type is what the help calls the argument.
-func (v *settingValue) Type() string {
-	switch {
-	case len(v.field.OneOf) > 0:
-		return strings.Join(v.field.OneOf, "|")
-	case v.field.Key == "node.data":
-		return "DIR"
+// Type names the argument in the help.
+func (v *settingValue) Type() string { return v.field.Kind }
+
+// checkPlugins validates the plugins, including that their settings leave the command line's own names free.
+func checkPlugins(list []plugins.Plugin) error {
+	if err := node.ValidatePlugins(list); err != nil {
+		return err
 	}
-	return v.field.Kind
+	defaults := configs.Default(node.Sections(list)...)
+	errs := []error{defaults.CheckSections()}
+	reserved := []string{
+		"--config", "--import", "--set", "--ports-file", "--origin", "--output", "--help", "--version",
+		"BROKER_CONFIG", "BROKER_IMPORT", "BROKER_ADMIN",
+	}
+	for _, f := range defaults.Fields() {
+		for _, name := range []string{"--" + f.Flag, f.Env} {
+			if slices.Contains(reserved, name) {
+				errs = append(errs, fmt.Errorf("plugin %q: %s uses %s, which is reserved", f.Section, f.Key, name))
+			}
+		}
+	}
+	return errors.Join(errs...)
 }
 
-// addSettingFlags gives cmd a flag for each key, --config and --set.
-func addSettingFlags(cmd *cobra.Command) *settingFlags {
-	s := &settingFlags{}
+// settingGroup returns the heading under which the help and the reference list a key.
+func settingGroup(f configs.Field) string {
+	if f.Section != "" {
+		return "Plugin " + f.Section
+	}
+	switch section, _, _ := strings.Cut(f.Key, "."); section {
+	case "node", "storage":
+		return "Storage"
+	case "tls", "acl_file":
+		return "TLS and authorization"
+	case "admin":
+		return "Admin API"
+	case "cluster":
+		return "Cluster"
+	case "log", "drain":
+		return "Logging and shutdown"
+	case "queues", "auto_create_queue", "topics":
+		return "Queues and topics"
+	}
+	return "General"
+}
+
+// settingHelp describes a key and its allowed values.
+func settingHelp(f configs.Field) string {
+	if len(f.OneOf) > 0 {
+		return f.Help() + " One of: " + strings.Join(f.OneOf, ", ") + "."
+	}
+	return f.Help()
+}
+
+// addSettingFlags adds --config, --import, --set and a flag for each key that has one.
+func addSettingFlags(cmd *cobra.Command, list []plugins.Plugin) *settingFlags {
+	s := &settingFlags{plugins: list, defaults: configs.Default(node.Sections(list)...)}
 	flags := cmd.Flags()
-	flags.StringVar(&s.file, "config", os.Getenv("BROKER_CONFIG"), "`FILE` with settings (environment: BROKER_CONFIG)")
-	flags.StringVar(&s.imp, "import", os.Getenv("BROKER_IMPORT"), "`FILE` of ElasticMQ to take settings and queues from; other sources win over it (environment: BROKER_IMPORT)")
-	flags.StringArrayVar(&s.set, "set", nil, "`KEY=VALUE` of one setting; may be repeated")
-	for _, f := range configs.Default(sections()...).Fields() {
+	flags.SortFlags = false
+	flags.StringVar(&s.file, "config", os.Getenv("BROKER_CONFIG"), "YAML configuration `FILE` (environment: BROKER_CONFIG)")
+	flags.StringVar(&s.importFile, "import", os.Getenv("BROKER_IMPORT"), "ElasticMQ configuration `FILE` to import (environment: BROKER_IMPORT)")
+	flags.StringArrayVar(&s.set, "set", nil, "override a setting with `KEY=VALUE`; repeatable")
+	for _, f := range s.defaults.Fields() {
 		if f.Flag == "" {
 			continue
 		}
-		v := &settingValue{field: f, text: f.Default}
+		v := &settingValue{field: f, text: f.Readable(f.Default)}
 		s.values = append(s.values, v)
-		flag := flags.VarPF(v, f.Flag, "", f.Doc)
+		flag := flags.VarPF(v, f.Flag, "", settingHelp(f))
+		flag.Annotations = map[string][]string{groupAnnotation: {settingGroup(f)}}
 		if f.Kind == "bool" {
 			flag.NoOptDefVal = "true"
 		}
@@ -77,27 +126,27 @@ func (s *settingFlags) load(cmd *cobra.Command) (*configs.Loaded, error) {
 			flags[v.field.Key] = v.text
 		}
 	}
-	return configs.Load(configs.Sources{Import: s.imp, File: s.file, Environ: os.Environ(), Set: s.set, Flags: flags}, sections()...)
+	return configs.Load(configs.Sources{Import: elasticmq.Importer(s.importFile, os.Environ()), File: s.file, Environ: os.Environ(), Set: s.set, Flags: flags}, s.defaults.Sections()...)
 }
 
-// loadAndCheck reads the settings and holds them against their bounds, so that
-// every mistake is told at once. Warnings are given to tell, with w.
-func (s *settingFlags) loadAndCheck(cmd *cobra.Command, w io.Writer, tell func(io.Writer, *configs.Loaded)) (*configs.Loaded, error) {
+// loadAndCheck loads and validates the settings, joins all errors, and calls warn to print any warnings to w.
+// It stores the settings in the plugins, so it must not be called while a node runs.
+func (s *settingFlags) loadAndCheck(cmd *cobra.Command, w io.Writer, warn func(io.Writer, *configs.Loaded)) (*configs.Loaded, error) {
 	if cmd.Flags().Changed("data") && cmd.Flags().Changed("memory") {
-		return nil, failf(exitUsage, "--data and --memory exclude each other: give one of them")
+		return nil, failf(exitUsage, "--data and --memory are mutually exclusive")
 	}
 	loaded, err := s.load(cmd)
-	tell(w, loaded)
-	if err := errors.Join(err, node.Check(loaded, broker.Standard())); err != nil {
+	warn(w, loaded)
+	if err := errors.Join(err, node.Check(loaded, s.plugins)); err != nil {
 		return nil, fail(exitUsage, err)
 	}
 	return loaded, nil
 }
 
-// logWarnings tells warnings as a node does: those who read JSON read nothing else.
+// logWarnings prints warnings in the node's log format, so that a JSON log contains only JSON.
 func logWarnings(w io.Writer, loaded *configs.Loaded) {
 	if loaded.Config.Log.Format != "json" {
-		tellWarnings(w, loaded)
+		printWarnings(w, loaded)
 		return
 	}
 	log := newLogger(loaded.Config.Log, w)
@@ -106,10 +155,8 @@ func logWarnings(w io.Writer, loaded *configs.Loaded) {
 	}
 }
 
-func tellWarnings(w io.Writer, loaded *configs.Loaded) {
+func printWarnings(w io.Writer, loaded *configs.Loaded) {
 	for _, warning := range loaded.Warnings {
 		printEscaped(w, "warning: %s\n", warning)
 	}
 }
-
-func sections() []configs.Section { return node.Sections(broker.Standard()) }

@@ -47,7 +47,7 @@ func rooms() []room {
 		{"cluster/relay", nil, []string{"frontends"}},
 		{"cluster", []string{"core/...", "cluster/..."}, []string{"storage"}},
 		{"configs/hocon", nil, nil},
-		{"configs", []string{"configs/..."}, nil},
+		{"configs", []string{"configs/..."}, []string{"frontends/..."}},
 		{"frontends/frontendtest", []string{"core/...", "frontends", "plugins", "plugins/plugintest", "storage"}, nil},
 		{
 			"frontends/*",

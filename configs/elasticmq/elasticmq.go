@@ -1,4 +1,5 @@
-package configs
+// Package elasticmq imports settings and queues from an ElasticMQ configuration file.
+package elasticmq
 
 import (
 	"errors"
@@ -11,40 +12,60 @@ import (
 	"strings"
 	"time"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/configs/hocon"
 )
 
 // ElasticMQ's defaults.
 const (
-	elasticMQRegion = "elasticmq"
-	elasticMQPort   = "9324"
+	defaultRegion = "elasticmq"
+	defaultPort   = "9324"
 )
 
-// elasticMQ reads the configuration of an ElasticMQ server. What a node cannot
-// do becomes a warning that names the key.
-func (b *builder) elasticMQ(path string, environ []string) {
-	data, err := ReadFile(path, maxFileBytes)
-	if err != nil {
-		b.fail("import: %w", err)
-		return
+const fifoSuffix = ".fifo"
+
+// Importer returns a value for [configs.Sources.Import] that reads the file at path, or nil if path is empty.
+// Substitutions fall back to environ. Each unsupported setting produces a warning that names its key.
+func Importer(path string, environ []string) func(*configs.Loaded) error {
+	if path == "" {
+		return nil
 	}
-	m := elasticMQ{builder: b, path: path, places: map[string]*hocon.Value{}}
-	root, err := hocon.Parse(data, hocon.Options{Name: path, Include: m.include, Env: lookup(environ)})
-	if err != nil {
-		b.fail("import: %w", err)
-		return
+	return func(out *configs.Loaded) error {
+		m := importer{out: out, path: path, sources: map[string]*hocon.Value{}}
+		return m.run(environ)
 	}
-	// ElasticMQ serves only SQS, so a drop-in replacement should not open other ports.
-	b.set("frontends", "sqs", "import "+path)
-	b.set("sqs.region", elasticMQRegion, "import "+path)
-	// ElasticMQ does not enforce AWS's 60-second waits in either of its modes.
-	b.set("sqs.limits", "relaxed", "import "+path)
-	b.set("sqs.auto_create", "never", "import "+path)
+}
+
+func (m *importer) run(environ []string) error {
+	if m.out.Config.Section("sqs") == nil {
+		return errors.New("import: an ElasticMQ configuration requires the sqs plugin")
+	}
+	data, err := configs.ReadFile(m.path, hocon.MaxTextBytes)
+	if err != nil {
+		return fmt.Errorf("import: %w", err)
+	}
+	root, err := hocon.Parse(data, hocon.Options{Name: m.path, Include: m.include, Env: lookup(environ)})
+	if err != nil {
+		return fmt.Errorf("import: %w", err)
+	}
+	for key, value := range map[string]string{
+		"frontends":       "sqs", // a drop-in replacement should not open other ports
+		"sqs.region":      defaultRegion,
+		"sqs.limits":      "relaxed", // ElasticMQ never enforces AWS's 60-second waits
+		"sqs.auto_create": "never",
+	} {
+		m.errs = append(m.errs, m.out.Set(key, value, "import "+m.path))
+	}
 	for _, key := range root.Keys() {
 		m.section(key, root.Get(key))
 	}
 	m.nodeAddress(root)
 	m.finishQueues()
+	return errors.Join(m.errs...)
+}
+
+func (m *importer) fail(format string, args ...any) {
+	m.errs = append(m.errs, fmt.Errorf(format, args...))
 }
 
 func lookup(environ []string) func(string) (string, bool) {
@@ -58,22 +79,23 @@ func lookup(environ []string) func(string) (string, bool) {
 	}
 }
 
-// elasticMQ is one import.
-type elasticMQ struct {
-	*builder
+// importer holds the state of one import.
+type importer struct {
+	out      *configs.Loaded
+	errs     []error
 	path     string
-	queues   []Queue
-	places   map[string]*hocon.Value // of the queues
+	queues   []configs.Queue
+	sources  map[string]*hocon.Value // source of each queue, by name
 	template *hocon.Value
 }
 
-func (m *elasticMQ) warn(v *hocon.Value, format string, args ...any) {
+func (m *importer) warn(v *hocon.Value, format string, args ...any) {
 	m.out.Warnings = append(m.out.Warnings, fmt.Sprintf("%s: %s", v.Pos(), fmt.Sprintf(format, args...)))
 }
 
 // put sets a broker key and records v as its origin.
-func (m *elasticMQ) put(key, text string, v *hocon.Value) {
-	m.set(key, text, origin(v))
+func (m *importer) put(key, text string, v *hocon.Value) {
+	m.errs = append(m.errs, m.out.Set(key, text, origin(v)))
 }
 
 // origin formats the position of v.
@@ -83,7 +105,7 @@ func origin(v *hocon.Value) string {
 
 // include resolves paths relative to the including file. Nearly every file includes ElasticMQ's defaults from
 // the classpath; those are already applied.
-func (m *elasticMQ) include(inc hocon.Include) ([]byte, string, error) {
+func (m *importer) include(inc hocon.Include) ([]byte, string, error) {
 	switch inc.Kind {
 	case "classpath":
 		if inc.Path != "application.conf" && inc.Path != "reference.conf" {
@@ -97,7 +119,7 @@ func (m *elasticMQ) include(inc hocon.Include) ([]byte, string, error) {
 	if !filepath.IsAbs(path) {
 		path = filepath.Join(filepath.Dir(inc.Pos.File), path)
 	}
-	data, err := ReadFile(path, maxFileBytes)
+	data, err := configs.ReadFile(path, hocon.MaxTextBytes)
 	if errors.Is(err, os.ErrNotExist) && !inc.Required {
 		m.out.Warnings = append(m.out.Warnings, fmt.Sprintf("%s: include: file %s does not exist", inc.Pos, path))
 		return nil, "", nil
@@ -106,7 +128,7 @@ func (m *elasticMQ) include(inc hocon.Include) ([]byte, string, error) {
 }
 
 // section imports one top-level key.
-func (m *elasticMQ) section(key string, v *hocon.Value) {
+func (m *importer) section(key string, v *hocon.Value) {
 	switch key {
 	case "node-address", "generate-node-address": // see nodeAddress
 	case "queues":
@@ -143,20 +165,20 @@ func (m *elasticMQ) section(key string, v *hocon.Value) {
 }
 
 // each calls read for every key of an object, and warns about the keys for which read returns false.
-func (m *elasticMQ) each(v *hocon.Value, under string, read func(name string, v *hocon.Value) bool) {
+func (m *importer) each(v *hocon.Value, parent string, read func(name string, v *hocon.Value) bool) {
 	if v.Kind() != hocon.Object {
-		m.fail("import: %s: %s: expected keys with values", v.Pos(), under)
+		m.fail("import: %s: %s: expected keys with values", v.Pos(), parent)
 		return
 	}
 	for _, name := range v.Keys() {
 		if child := v.Get(name); !read(name, child) {
-			m.warn(child, "%s.%s: no equivalent setting; ignored", under, name)
+			m.warn(child, "%s.%s: no equivalent setting; ignored", parent, name)
 		}
 	}
 }
 
 // check records err, if any, and reports whether it was nil.
-func (m *elasticMQ) check(key string, err error) bool {
+func (m *importer) check(key string, err error) bool {
 	if err != nil {
 		m.fail("import: %w (%s)", err, key)
 	}
@@ -164,7 +186,7 @@ func (m *elasticMQ) check(key string, err error) bool {
 }
 
 // enabled returns the section's "enabled" key, which defaults to false.
-func (m *elasticMQ) enabled(v *hocon.Value) bool {
+func (m *importer) enabled(v *hocon.Value) bool {
 	on := v.Get("enabled")
 	if on == nil {
 		return false
@@ -175,7 +197,7 @@ func (m *elasticMQ) enabled(v *hocon.Value) bool {
 
 // nodeAddress derives the base of queue URLs as ElasticMQ does. Without node-address, URLs use the host of
 // the request, which works for more clients.
-func (m *elasticMQ) nodeAddress(root *hocon.Value) {
+func (m *importer) nodeAddress(root *hocon.Value) {
 	if v := root.Get("generate-node-address"); v != nil {
 		if generate, err := v.Bool(); !m.check("generate-node-address", err) || generate {
 			return
@@ -185,7 +207,7 @@ func (m *elasticMQ) nodeAddress(root *hocon.Value) {
 	if v == nil {
 		return
 	}
-	protocol, host, port, context := "http", "localhost", elasticMQPort, ""
+	protocol, host, port, context := "http", "localhost", defaultPort, ""
 	m.each(v, "node-address", func(name string, v *hocon.Value) bool {
 		switch name {
 		case "protocol":
@@ -214,7 +236,7 @@ func (m *elasticMQ) nodeAddress(root *hocon.Value) {
 	m.put("sqs.url_base", url, v)
 }
 
-func (m *elasticMQ) restSQS(v *hocon.Value) {
+func (m *importer) restSQS(v *hocon.Value) {
 	m.each(v, "rest-sqs", func(name string, v *hocon.Value) bool {
 		switch name {
 		case "enabled":
@@ -235,17 +257,17 @@ func (m *elasticMQ) restSQS(v *hocon.Value) {
 		}
 		return true
 	})
-	if addr := m.bind(v, "rest-sqs", elasticMQPort); addr != "" {
+	if addr := m.bind(v, "rest-sqs", defaultPort); addr != "" {
 		m.put("sqs.listen", addr, v)
 	}
 }
 
 // bind returns a section's listen address, or "" if it has none.
-func (m *elasticMQ) bind(v *hocon.Value, under, port string) string {
+func (m *importer) bind(v *hocon.Value, parent, port string) string {
 	host := v.Get("bind-hostname").Text()
 	if p := v.Get("bind-port"); p != nil {
 		n, err := p.Int()
-		if !m.check(under+".bind-port", err) {
+		if !m.check(parent+".bind-port", err) {
 			return ""
 		}
 		port = strconv.FormatInt(n, 10)
@@ -255,7 +277,7 @@ func (m *elasticMQ) bind(v *hocon.Value, under, port string) string {
 	return net.JoinHostPort(host, port)
 }
 
-func (m *elasticMQ) restStats(v *hocon.Value) {
+func (m *importer) restStats(v *hocon.Value) {
 	m.each(v, "rest-stats", func(name string, v *hocon.Value) bool {
 		switch name {
 		case "enabled":
@@ -274,19 +296,19 @@ func (m *elasticMQ) restStats(v *hocon.Value) {
 	}
 }
 
-func (m *elasticMQ) autoCreate(v *hocon.Value) {
+func (m *importer) autoCreate(v *hocon.Value) {
 	enabled := m.enabled(v)
 	m.each(v, "auto-create-queues", func(name string, v *hocon.Value) bool {
 		switch {
 		case name == "template" && enabled:
-			q := Queue{}
+			q := configs.Queue{}
 			m.queue(&q, "auto-create-queues.template", v)
 			if q.FIFO != nil && *q.FIFO {
 				m.warn(v, "auto-create-queues.template.fifo: ignored; a queue is FIFO only if its name ends in %s", fifoSuffix)
 			}
 			q.FIFO = nil
 			m.out.Config.AutoCreateQueue, m.template = &q, v
-			m.out.origins["auto_create_queue"] = "import " + m.path
+			m.out.SetOrigin("auto_create_queue", "import "+m.path)
 		case name != "template" && name != "enabled":
 			return false
 		}
@@ -297,23 +319,23 @@ func (m *elasticMQ) autoCreate(v *hocon.Value) {
 	}
 }
 
-func (m *elasticMQ) readQueues(v *hocon.Value) {
+func (m *importer) readQueues(v *hocon.Value) {
 	m.each(v, "queues", func(name string, v *hocon.Value) bool {
-		q := Queue{Name: name}
+		q := configs.Queue{Name: name}
 		m.queue(&q, "queues."+name, v)
 		if q.FIFO != nil && *q.FIFO && !q.IsFIFO() {
 			q.Name += fifoSuffix // as ElasticMQ does
 		}
-		m.places[q.Name] = v
+		m.sources[q.Name] = v
 		m.queues = append(m.queues, q)
 		return true
 	})
 }
 
 // queue reads the attributes of a queue.
-func (m *elasticMQ) queue(q *Queue, under string, v *hocon.Value) {
-	m.each(v, under, func(name string, v *hocon.Value) bool {
-		key := under + "." + name
+func (m *importer) queue(q *configs.Queue, parent string, v *hocon.Value) {
+	m.each(v, parent, func(name string, v *hocon.Value) bool {
+		key := parent + "." + name
 		switch name {
 		case "defaultVisibilityTimeout":
 			q.VisibilityTimeout = m.seconds(key, v)
@@ -360,7 +382,7 @@ func (m *elasticMQ) queue(q *Queue, under string, v *hocon.Value) {
 
 // seconds parses a duration and truncates it to whole seconds, as ElasticMQ does. A bare 10 means ten
 // milliseconds and so becomes zero.
-func (m *elasticMQ) seconds(key string, v *hocon.Value) *time.Duration {
+func (m *importer) seconds(key string, v *hocon.Value) *time.Duration {
 	d, err := v.Duration()
 	if !m.check(key, err) {
 		return nil
@@ -372,15 +394,15 @@ func (m *elasticMQ) seconds(key string, v *hocon.Value) *time.Duration {
 	return &cut
 }
 
-func (m *elasticMQ) deadLetters(q *Queue, under string, v *hocon.Value) {
-	m.each(v, under, func(name string, v *hocon.Value) bool {
+func (m *importer) deadLetters(q *configs.Queue, parent string, v *hocon.Value) {
+	m.each(v, parent, func(name string, v *hocon.Value) bool {
 		switch name {
 		case "name":
 			q.DeadLetter.Queue = v.Text()
 		case "maxReceiveCount":
-			if n, err := v.Int(); m.check(under+"."+name, err) {
-				most := int(n)
-				q.DeadLetter.MaxReceives = &most
+			if n, err := v.Int(); m.check(parent+"."+name, err) {
+				limit := int(n)
+				q.DeadLetter.MaxReceives = &limit
 			}
 		default:
 			return false
@@ -388,55 +410,56 @@ func (m *elasticMQ) deadLetters(q *Queue, under string, v *hocon.Value) {
 		return true
 	})
 	if q.DeadLetter.Queue == "" || q.DeadLetter.MaxReceives == nil {
-		m.fail("import: %s: %s: name and maxReceiveCount are needed", v.Pos(), under)
+		m.fail("import: %s: %s: name and maxReceiveCount are needed", v.Pos(), parent)
 	}
 }
 
 // finishQueues adds the queues once all are known. ElasticMQ starts despite invalid dead-letter queues, so
 // these cause warnings rather than errors.
-func (m *elasticMQ) finishQueues() {
-	there := map[string]bool{}
+func (m *importer) finishQueues() {
+	declared := map[string]bool{}
 	for _, q := range m.queues {
-		there[q.Name] = true
+		declared[q.Name] = true
 	}
 	for _, q := range m.queues {
-		place := m.places[q.Name]
+		source := m.sources[q.Name]
 		if q.IsFIFO() && q.FIFO == nil {
-			m.warn(place, "queues.%s: a queue whose name ends in %s is FIFO here", q.Name, fifoSuffix)
+			m.warn(source, "queues.%s: a queue whose name ends in %s is FIFO here", q.Name, fifoSuffix)
 		}
 		if !q.IsFIFO() && q.ContentDedup != nil {
-			m.warn(place, "queues.%s.contentBasedDeduplication: only FIFO queues deduplicate; ignored", q.Name)
+			m.warn(source, "queues.%s.contentBasedDeduplication: only FIFO queues deduplicate; ignored", q.Name)
 			q.ContentDedup = nil
 		}
-		m.finishDeadLetters(&q, there, "queues."+q.Name, place)
+		m.finishDeadLetters(&q, declared, "queues."+q.Name, source)
 		if q.DeadLetter.Queue != "" && q.IsFIFO() != strings.HasSuffix(q.DeadLetter.Queue, fifoSuffix) {
-			m.warn(place, "queues.%s.deadLettersQueue: %s is ignored because SQS requires both queues or neither to be FIFO; messages are redelivered indefinitely",
+			m.warn(source, "queues.%s.deadLettersQueue: %s is ignored because SQS requires both queues or neither to be FIFO; messages are redelivered indefinitely",
 				q.Name, q.DeadLetter.Queue)
-			q.DeadLetter = DeadLetter{}
+			q.DeadLetter = configs.DeadLetter{}
 		}
-		m.finishRoutes(&q, there, "queues."+q.Name, place)
-		m.putQueue(q)
-		m.out.origins["queues"], m.out.origins["queues."+q.Name] = "import "+m.path, origin(place)
+		m.finishRoutes(&q, declared, "queues."+q.Name, source)
+		m.out.PutQueue(q)
+		m.out.SetOrigin("queues", "import "+m.path)
+		m.out.SetOrigin("queues."+q.Name, origin(source))
 	}
 	if q := m.out.Config.AutoCreateQueue; q != nil {
-		m.finishDeadLetters(q, there, "auto-create-queues.template", m.template)
-		m.finishRoutes(q, there, "auto-create-queues.template", m.template)
+		m.finishDeadLetters(q, declared, "auto-create-queues.template", m.template)
+		m.finishRoutes(q, declared, "auto-create-queues.template", m.template)
 	}
 }
 
 // finishRoutes drops invalid routes with a warning, because ElasticMQ tolerates them.
-func (m *elasticMQ) finishRoutes(q *Queue, there map[string]bool, key string, place *hocon.Value) {
+func (m *importer) finishRoutes(q *configs.Queue, declared map[string]bool, key string, source *hocon.Value) {
 	usable := func(name, to string) string {
-		if !there[to] && there[to+fifoSuffix] {
+		if !declared[to] && declared[to+fifoSuffix] {
 			to += fifoSuffix
 		}
 		switch {
 		case to == "":
 		case to == q.Name:
-			m.warn(place, "%s.%s: refers to the queue itself; ignored", key, name)
+			m.warn(source, "%s.%s: refers to the queue itself; ignored", key, name)
 			return ""
-		case !there[to]:
-			m.warn(place, "%s.%s: %s is not declared in queues; ignored", key, name, to)
+		case !declared[to]:
+			m.warn(source, "%s.%s: %s is not declared in queues; ignored", key, name, to)
 			return ""
 		}
 		return to
@@ -449,7 +472,7 @@ func (m *elasticMQ) finishRoutes(q *Queue, there map[string]bool, key string, pl
 	case "":
 		q.CopyTo = nil
 	case q.MoveTo:
-		m.warn(place, "%s.copyTo: %s is also the moveTo target and receives each message only once", key, to)
+		m.warn(source, "%s.copyTo: %s is also the moveTo target and receives each message only once", key, to)
 		q.CopyTo = nil
 	default:
 		q.CopyTo = []string{to}
@@ -457,19 +480,19 @@ func (m *elasticMQ) finishRoutes(q *Queue, there map[string]bool, key string, pl
 }
 
 // finishDeadLetters ensures that the dead-letter queue of q is declared.
-func (m *elasticMQ) finishDeadLetters(q *Queue, there map[string]bool, key string, place *hocon.Value) {
+func (m *importer) finishDeadLetters(q *configs.Queue, declared map[string]bool, key string, source *hocon.Value) {
 	d := &q.DeadLetter
-	if d.Queue != "" && !there[d.Queue] && there[d.Queue+fifoSuffix] {
+	if d.Queue != "" && !declared[d.Queue] && declared[d.Queue+fifoSuffix] {
 		d.Queue += fifoSuffix
 	}
 	switch {
 	case d.Queue == "":
 	case d.Queue == q.Name:
-		m.warn(place, "%s.deadLettersQueue: refers to the queue itself; ignored", key)
-		*d = DeadLetter{}
-	case !there[d.Queue]:
-		m.warn(place, "%s.deadLettersQueue: %s is not declared in queues and will be created", key, d.Queue)
-		m.putQueue(Queue{Name: d.Queue})
-		there[d.Queue] = true
+		m.warn(source, "%s.deadLettersQueue: refers to the queue itself; ignored", key)
+		*d = configs.DeadLetter{}
+	case !declared[d.Queue]:
+		m.warn(source, "%s.deadLettersQueue: %s is not declared in queues and will be created", key, d.Queue)
+		m.out.PutQueue(configs.Queue{Name: d.Queue})
+		declared[d.Queue] = true
 	}
 }

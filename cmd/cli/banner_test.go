@@ -15,11 +15,12 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/leasemq/broker"
 )
 
-// TestAllListenersAreShown wants a start to tell where each listener is, those
-// of TLS too.
-func TestAllListenersAreShown(t *testing.T) {
+// The banner and the log must show every listener, including those with TLS.
+func TestBannerListsAllListeners(t *testing.T) {
 	cert, key := writeCertificate(t)
 	ctx, stop := context.WithCancel(t.Context())
 	out := &stopAt{word: "msg=ready", stop: stop}
@@ -27,7 +28,7 @@ func TestAllListenersAreShown(t *testing.T) {
 		"serve", "--memory", "--frontends", "sqs,stomp", "--sqs-listen", ":0", "--admin-listen", ":0",
 		"--stomp-listen", ":0", "--stomp-ws-listen", ":0", "--stomp-tls-listen", ":0", "--stomp-ws-tls-listen", ":0",
 		"--tls-cert", cert, "--tls-key", key,
-	}, streams{strings.NewReader(""), io.Discard, out})
+	}, streams{strings.NewReader(""), io.Discard, out}, broker.Standard()...)
 	if code != 0 {
 		t.Fatalf("exit %d: %s", code, out.text.String())
 	}
@@ -42,7 +43,7 @@ func TestAllListenersAreShown(t *testing.T) {
 	}
 }
 
-// stopAt keeps what is written, and calls stop when word has come.
+// stopAt records its output and calls stop when a write contains word.
 type stopAt struct {
 	text strings.Builder
 	word string

@@ -1,7 +1,7 @@
-# testdata/elasticmq/full.conf:19:12: rest-stats: the admin listener takes this address; it has an API of its own, not ElasticMQ's
-# testdata/elasticmq/full.conf:32:16: queues-storage: the file "/data/queues.conf" is not read, though it can be imported too; queues are kept in node.data, whoever made them
-# testdata/elasticmq/full.conf:37:18: messages-storage: the database "jdbc:h2:/data/storage" is not read; messages are kept in node.data
-# testdata/elasticmq/full.conf:56:10: defaults: no setting of this broker stands for it; ignored
+# testdata/full.conf:19:12: rest-stats: the admin listener uses this address, but its API differs from ElasticMQ's
+# testdata/full.conf:32:16: queues-storage: the file "/data/queues.conf" is not read, but can be imported separately; all queues are stored in node.data
+# testdata/full.conf:37:18: messages-storage: the database "jdbc:h2:/data/storage" is not read; messages are kept in node.data
+# testdata/full.conf:56:10: defaults: no equivalent setting; ignored
 frontends: [sqs]
 sqs:
   listen: "127.0.0.1:9999"

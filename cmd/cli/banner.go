@@ -1,0 +1,89 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"strings"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/plugins"
+)
+
+// printBanner shows how to connect to the node. It prints nothing if the log format is JSON.
+func printBanner(w io.Writer, cfg configs.Config, list []plugins.Plugin, bound map[string]string) {
+	if cfg.Log.Format == "json" {
+		return
+	}
+	fmt.Fprintf(w, "\nLeaseMQ %s is ready; %s %s.\n\n", thisBuild().Version, roleText(cfg), storageText(cfg))
+	var t table
+	for _, p := range list {
+		title := "  " + strings.ToUpper(p.Name())
+		for _, line := range bannerLines(p, bound) {
+			t.add(title, line)
+			title = ""
+		}
+	}
+	var urls []string
+	for _, path := range []string{"/console/", "/metrics", "/readyz?verbose", "/api/v1/queues"} {
+		if path != "/console/" || cfg.Admin.Console {
+			urls = append(urls, "http://"+reachable(bound["admin"])+path)
+		}
+	}
+	t.add("  Admin", strings.Join(urls, "  "))
+	t.add()
+	_ = t.write(w) // the node runs even if standard error is closed
+}
+
+// bannerLines returns a plugin's entry in the banner, or nil if it has no open listeners.
+func bannerLines(p plugins.Plugin, bound map[string]string) (lines []string) {
+	frontend, ok := p.(plugins.Frontend)
+	if !ok {
+		return nil
+	}
+	addrs := map[string]string{}
+	for _, l := range frontend.Listeners() {
+		if addr := reachable(bound[l.Name]); addr != "" {
+			addrs[l.Name] = addr
+			if l.Name != p.Name() {
+				addr += " (" + l.Name + ")"
+			}
+			lines = append(lines, addr)
+		}
+	}
+	if custom, ok := p.(plugins.BannerProvider); ok && len(addrs) > 0 {
+		return custom.Banner(addrs)
+	}
+	return lines
+}
+
+// roleText describes the node's role, as the start of a sentence that storageText completes.
+func roleText(cfg configs.Config) string {
+	switch c := &cfg.Cluster; {
+	case c.Witness:
+		return fmt.Sprintf("node %s is a witness and stores the replication log", c.Node)
+	case c.Node != "":
+		return fmt.Sprintf("node %s serves clients once the cluster has a primary; messages are kept", c.Node)
+	}
+	return "messages are kept"
+}
+
+// storageText describes where data is stored, and whether acknowledged writes can be lost.
+func storageText(cfg configs.Config) string {
+	switch {
+	case cfg.Node.Memory:
+		return "in memory"
+	case cfg.Storage.Sync != "commit":
+		return fmt.Sprintf("in %s; writes are acknowledged before fsync (storage.sync is %s)", cfg.Node.Data, cfg.Storage.Sync)
+	}
+	return "in " + cfg.Node.Data
+}
+
+// reachable replaces a wildcard host in addr with loopback, so that a local client can connect to it.
+func reachable(addr string) string {
+	host, port, err := net.SplitHostPort(addr)
+	if ip := net.ParseIP(host); err == nil && ip.IsUnspecified() {
+		return net.JoinHostPort("127.0.0.1", port)
+	}
+	return addr
+}

@@ -1,0 +1,75 @@
+package cli
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+// helpWidth is the column at which flag descriptions wrap.
+const helpWidth = 100
+
+// groupAnnotation is the flag annotation that holds the flag's heading in the help.
+const groupAnnotation = "group"
+
+// printUsage prints the part of the help that follows the description.
+func printUsage(cmd *cobra.Command) error {
+	var b strings.Builder
+	b.WriteString("Usage:\n")
+	if !cmd.HasParent() || !cmd.HasSubCommands() {
+		fmt.Fprintf(&b, "  %s\n", cmd.UseLine())
+	}
+	if cmd.HasSubCommands() {
+		fmt.Fprintf(&b, "  %s COMMAND [flags]\n", cmd.CommandPath())
+	}
+	if cmd.HasExample() {
+		fmt.Fprintf(&b, "\nExamples:\n%s\n", cmd.Example)
+	}
+	for _, group := range append(cmd.Groups(), &cobra.Group{Title: "Commands"}) {
+		heading := "\n" + group.Title + ":\n"
+		for _, sub := range cmd.Commands() {
+			if sub.GroupID == group.ID && sub.IsAvailableCommand() {
+				fmt.Fprintf(&b, "%s  %-12s %s\n", heading, sub.Name(), sub.Short)
+				heading = ""
+			}
+		}
+	}
+	b.WriteString(flagHelp(cmd))
+	if cmd.HasSubCommands() {
+		fmt.Fprintf(&b, "\nRun '%s COMMAND --help' for details.\n", cmd.CommandPath())
+	}
+	_, err := fmt.Fprint(cmd.OutOrStderr(), b.String())
+	return err
+}
+
+// flagHelp lists a command's flags by group. Only serve lists every setting; the root lists the common ones.
+func flagHelp(cmd *cobra.Command) string {
+	titles, groups := []string{"Flags"}, map[string]*pflag.FlagSet{"Flags": {SortFlags: true}}
+	footer := ""
+	cmd.Flags().AddFlagSet(cmd.InheritedFlags())
+	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		title, group := "Flags", f.Annotations[groupAnnotation]
+		switch {
+		case group == nil:
+		case cmd.Name() == "serve":
+			title = group[0]
+		case cmd.HasParent() || !slices.Contains([]string{"data", "memory", "frontends"}, f.Name):
+			footer = "\nEvery setting listed by 'broker serve --help' is also accepted.\n"
+			return
+		}
+		if groups[title] == nil {
+			titles, groups[title] = append(titles, title), &pflag.FlagSet{}
+		}
+		groups[title].AddFlag(f)
+	})
+	var b strings.Builder
+	for _, title := range titles {
+		if groups[title].HasAvailableFlags() {
+			fmt.Fprintf(&b, "\n%s:\n%s", title, groups[title].FlagUsagesWrapped(helpWidth))
+		}
+	}
+	return b.String() + footer
+}

@@ -1,0 +1,113 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/plugins"
+)
+
+// acme is a third-party frontend whose address settings have no address tags.
+type acme struct {
+	config struct {
+		Upstream string `yaml:"upstream"`
+		Bind     string `yaml:"bind"`
+		Port     uint16 `yaml:"port"`
+	}
+}
+
+func newAcme() *acme {
+	p := &acme{}
+	p.config.Upstream, p.config.Bind, p.config.Port = ":7000", ":7000", 7001
+	return p
+}
+
+func (*acme) Name() string            { return "acme" }
+func (p *acme) Config() any           { return &p.config }
+func (*acme) Init(plugins.Host) error { return nil }
+
+func (p *acme) Listeners() []plugins.Listener {
+	return []plugins.Listener{{Name: "acme", Address: p.config.Bind}, {Name: "acme_stats", Address: fmt.Sprint(":", p.config.Port)}}
+}
+
+func (*acme) Serve(ctx context.Context, _ plugins.Broker, _ map[string]net.Listener) error {
+	<-ctx.Done()
+	return nil
+}
+
+// withConfig replaces the settings of acme.
+type withConfig struct {
+	*acme
+	settings any
+}
+
+func (p withConfig) Config() any { return p.settings }
+
+func wantMatches(t *testing.T, text string, patterns ...string) {
+	t.Helper()
+	for _, pattern := range patterns {
+		if !regexp.MustCompile(pattern).MatchString(text) {
+			t.Errorf("no match for %s in:\n%s", pattern, text)
+		}
+	}
+}
+
+func TestHelp(t *testing.T) {
+	help := func(args ...string) string {
+		var out strings.Builder
+		run(t.Context(), append(args, "--help"), streams{out: &out, err: io.Discard}, append(broker.Standard(), newAcme())...)
+		return out.String()
+	}
+	root := help()
+	if n := strings.Count(root, "\n"); n > 50 {
+		t.Errorf("broker --help has %d lines, want at most 50", n)
+	}
+	wantMatches(t, root, `Examples:\n  broker `, `Server commands:\n  backup`, `Messaging commands:\n  pub`, `--frontends`)
+	wantMatches(t, help("serve"), `Storage:\n +--data`, `Plugin sqs:\n +--sqs-listen`, `Plugin acme:\n +--acme-upstream`, `\(default\s+4GiB\)`)
+}
+
+func TestRootCommandStartsOnlySelectedFrontends(t *testing.T) {
+	ctx, stop := context.WithCancel(t.Context())
+	out := &stopAt{word: "msg=ready", stop: stop}
+	args := strings.Fields("--memory --frontends sqs,acme --sqs-listen :0 --admin-listen :0 --acme-bind :0 --acme-port 0")
+	run(ctx, args, streams{err: out}, append(broker.Standard(), newAcme())...)
+	wantMatches(t, out.text.String(), `orders\n  ACME +\S+:\d+\n +\S+ \(acme_stats\)\n  Admin`, `acme=\S+ acme_stats=\S+ admin=\S+ sqs=\S+\n`)
+}
+
+func TestDemoAssignsPortsToThirdPartyFrontends(t *testing.T) {
+	listeners, err := demoListeners([]plugins.Plugin{newAcme()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := &demo{dir: t.TempDir(), listeners: listeners}
+	if err := d.prepare(); err != nil {
+		t.Fatal(err)
+	}
+	wantMatches(t, strings.Join(d.args(d.nodes[0]), " "), `MiB --acme-bind 127.0.0.1:\d{5} --acme-port \d{5} --admin-listen`)
+	if _, err := demoListeners([]plugins.Plugin{withConfig{newAcme(), nil}}); err == nil {
+		t.Error("a frontend with a fixed port was accepted")
+	}
+}
+
+func TestInvalidPluginSettingsAreStartupErrors(t *testing.T) {
+	for want, settings := range map[string]any{
+		"--config, which is reserved": &struct {
+			A string `yaml:"a" flag:"config"`
+		}{},
+		"unsupported type chan int": &struct {
+			A chan int `yaml:"a"`
+		}{},
+	} {
+		var out strings.Builder
+		if code := run(t.Context(), []string{"version"}, streams{out: io.Discard, err: &out}, withConfig{newAcme(), settings}); code != exitUsage {
+			t.Errorf("exit code %d, want %d", code, exitUsage)
+		}
+		wantMatches(t, out.String(), "acme", want)
+	}
+}

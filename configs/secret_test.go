@@ -1,0 +1,170 @@
+package configs_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"runtime"
+	"strings"
+	"testing"
+
+	"github.com/goccy/go-yaml"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/frontends/sqs"
+)
+
+// secret must never appear in any output.
+const secret = "wJalrXUtnFEMI/K7MDENG"
+
+const inlineKeys = "sqs:\n  access_keys:\n    - id: orders-api\n      secret: " + secret + "\n"
+
+func TestAccessKeysAreReadFromEverySource(t *testing.T) {
+	file := write(t, "key", secret+"\n")
+	flow := "[{id: orders-api, secret_file: " + file + "}]"
+	for name, s := range map[string]configs.Sources{
+		"file":             {File: write(t, "a.yaml", inlineKeys)},
+		"file, flow":       {File: write(t, "b.yaml", "sqs: { access_keys: [{ id: orders-api, secret: "+secret+" }] }\n")},
+		"secret file":      {File: write(t, "c.yaml", "sqs:\n  access_keys:\n  - secret_file: "+file+"\n    id: orders-api\n")},
+		"environment":      {Environ: []string{"BROKER_SQS_ACCESS_KEYS=[{id: orders-api, secret: " + secret + "}]"}},
+		"environment file": {Environ: []string{"BROKER_SQS_ACCESS_KEYS_FILE=" + write(t, "keys", "- id: orders-api\n  secret: "+secret+"\n")}},
+		"set":              {Set: []string{"sqs.access_keys=" + flow}},
+		"the later wins":   {File: write(t, "d.yaml", "sqs: { access_keys: [{ id: other, secret_file: /none }] }\n"), Set: []string{"sqs.access_keys=" + flow}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := load(t, s)
+			keys := sqsOf(l.Config).AccessKeys
+			if len(keys) != 1 || keys[0].ID != "orders-api" || string(keys[0].Secret) != secret {
+				t.Fatalf("got %d keys %v", len(keys), keys)
+			}
+			if err := l.Config.Check(frontends); err != nil {
+				t.Error(err)
+			}
+			if len(l.Warnings) > 0 {
+				t.Errorf("warnings: %q", l.Warnings)
+			}
+		})
+	}
+	for name, s := range map[string]configs.Sources{
+		"empty list": {File: write(t, "e.yaml", "sqs:\n  access_keys: []\n")},
+		"no list":    {File: write(t, "f.yaml", "sqs:\n  access_keys:\n")},
+		"empty text": {Environ: []string{"BROKER_SQS_ACCESS_KEYS="}},
+	} {
+		if keys := load(t, s).Config.Section("sqs").(*sqs.Config).AccessKeys; len(keys) != 0 {
+			t.Errorf("%s: %v", name, keys)
+		}
+	}
+}
+
+func TestInvalidAccessKeys(t *testing.T) {
+	keys := func(s string) configs.Sources { return configs.Sources{File: write(t, "broker.yaml", "sqs:\n"+s)} }
+	for name, c := range map[string]struct {
+		sources configs.Sources
+		want    string
+	}{
+		"no list":           {keys("  access_keys: " + secret + "\n"), ":2:16: sqs.access_keys: expected a list"},
+		"scalar item":       {keys("  access_keys: [" + secret + "]\n"), ":2:17: sqs.access_keys[0] is a section"},
+		"misspelled":        {keys("  access_keys:\n    - id: a\n      secrte: " + secret + "\n"), ":4:7: sqs.access_keys[0]: unknown key, expected one of id, secret, secret_file; did you mean secret?"},
+		"misspelled list":   {keys("  acces_keys: [{ id: a, secret: " + secret + " }]\n"), "did you mean sqs.access_keys?"},
+		"secret as list":    {keys("  access_keys: [{ id: a, secret: [" + secret + "] }]\n"), "expected one value"},
+		"both":              {keys("  access_keys: [{ id: a, secret: " + secret + ", secret_file: x }]\n"), "either secret or secret_file"},
+		"broken":            {keys("  access_keys: [{ id: a, secret: " + secret + "\n"), "broker.yaml: "},
+		"no file":           {keys("  access_keys: [{ id: a, secret_file: /none/at/all }]\n"), "broker.yaml:2: sqs.access_keys[0].secret_file: open /none/at/all"},
+		"empty file":        {keys("  access_keys: [{ id: a, secret_file: " + write(t, "empty", "\n") + " }]\n"), "is empty"},
+		"command line":      {configs.Sources{Set: []string{"sqs.access_keys=[{id: a, secret: " + secret + "}]"}}, "on the command line; use a secret file"},
+		"misspelled option": {configs.Sources{Set: []string{"sqs.acces_keys=[{id: a, secret: " + secret + "}]"}}, "did you mean sqs.access_keys?"},
+		"text in variable":  {configs.Sources{Environ: []string{"BROKER_SQS_ACCESS_KEYS=a:" + secret}}, "sqs.access_keys: expected a list"},
+		"broken variable":   {configs.Sources{Environ: []string{"BROKER_SQS_ACCESS_KEYS=[{id: a, secret: " + secret}}, "invalid YAML"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if err := wantLoadError(t, c.sources, c.want); err != nil && strings.Contains(err.Error(), secret) {
+				t.Errorf("the error shows the secret: %v", err)
+			}
+		})
+	}
+}
+
+func TestSecretFilePermissions(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("no modes on Windows")
+	}
+	open := func(path string, mode os.FileMode) string {
+		if err := os.Chmod(path, mode); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	for _, mode := range []os.FileMode{0o644, 0o640, 0o604} {
+		path := open(write(t, "broker.yaml", inlineKeys), mode)
+		if _, err := tryLoad(configs.Sources{File: path}); err == nil || !strings.Contains(err.Error(), "chmod 600") {
+			t.Errorf("mode %o: %v", mode, err)
+		}
+	}
+	key := open(write(t, "key", secret), 0o644)
+	path := open(write(t, "broker.yaml", "sqs: { access_keys: [{ id: a, secret_file: "+key+" }] }\n"), 0o644)
+	for name, s := range map[string]configs.Sources{
+		"secret file":      {File: path},
+		"environment file": {Environ: []string{"BROKER_SQS_ACCESS_KEYS_FILE=" + open(write(t, "keys", "[{id: a, secret: x}]"), 0o604)}},
+	} {
+		if l := load(t, s); len(l.Warnings) != 1 || !strings.Contains(l.Warnings[0], "world-readable") {
+			t.Errorf("%s: warnings are %q", name, l.Warnings)
+		}
+	}
+	open(key, 0o640)
+	if l := load(t, configs.Sources{File: path}); len(l.Warnings) > 0 {
+		t.Errorf("warnings for a group-readable file: %q", l.Warnings)
+	}
+}
+
+func TestSecretsAreNotShown(t *testing.T) {
+	file := write(t, "key", secret)
+	l := load(t, configs.Sources{Environ: []string{"BROKER_SQS_ACCESS_KEYS=[{id: a, secret: " + secret + "}, {id: b, secret_file: " + file + "}]"}})
+	var out strings.Builder
+	for _, form := range []string{"%v", "%+v", "%#v", "%s", "%q"} {
+		fmt.Fprintf(&out, form, l.Config)
+		fmt.Fprintf(&out, form, sqsOf(l.Config).AccessKeys[0].Secret)
+	}
+	for _, f := range configs.Default(sections()...).Fields() {
+		fmt.Fprint(&out, f.Text(l.Config), f.Value(l.Config))
+		if f.Key == "sqs.access_keys" && !strings.Contains(f.Text(l.Config), "secret_file: "+file) {
+			t.Errorf("%s is shown as %s", f.Key, f.Text(l.Config))
+		}
+	}
+	asJSON, err := json.Marshal(sqsOf(l.Config))
+	if err != nil {
+		t.Fatal(err)
+	}
+	asYAML, err := yaml.Marshal(sqsOf(l.Config))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if all := out.String() + string(asJSON) + string(asYAML); strings.Contains(all, secret) || strings.Contains(all, fmt.Sprintf("%x", secret)) {
+		t.Errorf("a secret is shown:\n%s", all)
+	}
+}
+
+func TestCheckAccessKeys(t *testing.T) {
+	key := func(id, secret string) sqs.AccessKey {
+		return sqs.AccessKey{ID: id, Secret: configs.Secret(secret)}
+	}
+	for name, c := range map[string]struct {
+		keys []sqs.AccessKey
+		want string // empty: no error
+	}{
+		"good":        {[]sqs.AccessKey{key("AKIA.x_y-1", "a/+="), key("b", "x")}, ""},
+		"no id":       {[]sqs.AccessKey{key("", "x")}, "invalid ID"},
+		"a slash":     {[]sqs.AccessKey{key("a/b", "x")}, "invalid ID"},
+		"long id":     {[]sqs.AccessKey{key(strings.Repeat("a", 129), "x")}, "invalid ID"},
+		"twice":       {[]sqs.AccessKey{key("a", "x"), key("a", "y")}, "duplicate ID"},
+		"no secret":   {[]sqs.AccessKey{key("a", "")}, "a has no secret"},
+		"space":       {[]sqs.AccessKey{key("a", "x y")}, "printable"},
+		"two lines":   {[]sqs.AccessKey{key("a", "x\ny")}, "printable"},
+		"long secret": {[]sqs.AccessKey{key("a", strings.Repeat("x", 129))}, "printable"},
+		"placeholder": {[]sqs.AccessKey{key("a", "HIDDEN")}, "HIDDEN is the placeholder"},
+		"too many":    {make([]sqs.AccessKey, 1001), "1001 access keys"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			wantCheckError(t, func(cfg *configs.Config) { sqsOf(cfg).AccessKeys = c.keys }, c.want)
+		})
+	}
+}
