@@ -2,8 +2,6 @@ package mqtt
 
 import (
 	"bytes"
-	"io"
-	"net"
 	"testing"
 
 	"github.com/mochi-mqtt/server/v2/packets"
@@ -18,7 +16,7 @@ func BenchmarkRoundTrip(b *testing.B) {
 }
 
 func roundTrip(b *testing.B, qos string) {
-	address, _ := listenAndServe(b, Options{}, (*Server).Serve)
+	address, _ := listenAndServe(b, "mqtt")
 	sub, pub := dialPeer(b, address), dialPeer(b, address)
 	for _, p := range []*peer{sub, pub} {
 		if err := p.connect("v=5 clean expiry=60"); err != nil {
@@ -98,7 +96,7 @@ func handleAcks(p *peer, slots chan<- uint16) {
 
 // BenchmarkConnect connects and disconnects.
 func BenchmarkConnect(b *testing.B) {
-	_, s := listenAndServe(b, Options{}, (*Server).Serve)
+	s := newPipeServer(b)
 	version := byte(5)
 	stream, err := encodePackets("CONNECT v=5 id=a clean; DISCONNECT", &version)
 	if err != nil {
@@ -106,12 +104,6 @@ func BenchmarkConnect(b *testing.B) {
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		near, far := net.Pipe()
-		go func() { _, _ = io.Copy(io.Discard, near) }()
-		go func() {
-			_, _ = near.Write(stream)
-		}()
-		s.serveConn(b.Context(), far)
-		_ = near.Close()
+		feed(b, s, stream)
 	}
 }

@@ -18,7 +18,8 @@ func TestReceiveBudget(t *testing.T) {
 		const capacity = 1 << 20
 		budget := plugins.NewReceiveBudget(capacity)
 		taken := plugins.Reservation{Budget: budget}
-		w := &testNode{t: t, fs: vfs.NewCrashableMem(), options: Options{Arrivals: budget}}
+		w := &testNode{t: t, plugin: newTestPlugin(), fs: vfs.NewCrashableMem()}
+		w.plugin.host.Budget = budget
 		w.start()
 		defer w.stop()
 		// publish returns the first header byte of the response.

@@ -15,67 +15,40 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/plugins"
 )
-
-// listenAndServe serves a fresh core on a free port until the test ends.
-func listenAndServe(t testing.TB, o Options, serve func(*Server, context.Context, net.Listener) error) (address string, s *Server) {
-	t.Helper()
-	if o.Logger == nil {
-		o.Logger = discardLogger()
-	}
-	s, err := NewServer(frontendtest.NewEngine(t), o)
-	if err != nil {
-		t.Fatal(err)
-	}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	served := make(chan error, 1)
-	go func() { served <- serve(s, ctx, ln) }()
-	t.Cleanup(func() {
-		cancel()
-		if err := <-served; err != nil {
-			t.Errorf("serve: %v", err)
-		}
-	})
-	return ln.Addr().String(), s
-}
 
 // TestConformance runs the suite shared by all frontends. Each queue is bound to the topic of the same name
 // and consumed through $queue.
-func TestConformance(t *testing.T) { frontendtest.Run(t, conformanceAdapter{}) }
-
-type conformanceAdapter struct{}
-
-func (conformanceAdapter) Frontend(t testing.TB, e *core.Engine) frontends.Frontend {
-	c := e.Client(core.Principal{})
-	for _, name := range []string{"conformance", "conformance-kept"} {
-		if _, _, err := c.Declare(t.Context(), name, core.DefaultQueueConfig(core.KindStandard)); err != nil {
-			t.Fatal(err)
-		}
-		if err := c.Bind(t.Context(), core.Binding{Filter: name, Queue: name}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	s, err := NewServer(e, Options{Logger: discardLogger(), PacketBytesMax: 1<<20 + 20})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return s
+func TestConformance(t *testing.T) {
+	frontendtest.Suite{
+		MaxMessageBytes: 1 << 20,
+		New: func() frontendtest.Plugin {
+			p := New()
+			p.config.MaxPacket = 1<<20 + 20
+			return withBindings{p}
+		},
+		Dial: func(t testing.TB, address string) frontendtest.Peer {
+			p := dialPeer(t, address)
+			must(t, p.connect("v=5 clean rm=1"))
+			return p
+		},
+	}.Run(t)
 }
 
-func (conformanceAdapter) MessageBytesMax() int { return 1 << 20 }
+// withBindings binds the suite's queues at the start of each term.
+type withBindings struct{ *Plugin }
 
-func (conformanceAdapter) Dial(t testing.TB, address string) frontendtest.Peer {
-	p := dialPeer(t, address)
-	if err := p.connect("v=5 clean rm=1"); err != nil {
-		t.Fatal(err)
+func (p withBindings) Serve(ctx context.Context, b plugins.Broker, listeners map[string]net.Listener) error {
+	c, setup := b.Client(core.Principal{}), context.WithoutCancel(ctx)
+	for _, name := range []string{"conformance", "conformance-kept"} {
+		_, _, err := c.Declare(setup, name, core.DefaultQueueConfig(core.KindStandard))
+		if err = errors.Join(err, c.Bind(setup, core.Binding{Filter: name, Queue: name})); err != nil {
+			return err
+		}
 	}
-	return p
+	return p.Plugin.Serve(ctx, b, listeners)
 }
 
 // testTimeout bounds waits for events that should happen immediately.

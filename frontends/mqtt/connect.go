@@ -1,214 +1,189 @@
 package mqtt
 
 import (
+	"cmp"
 	"errors"
-	"math"
 	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/match"
-	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
-	"github.com/leasemq/broker/plugins"
 )
 
-// maxAliases bounds the topic aliases of each direction.
+// maxAliases limits the topic aliases in each direction.
 const maxAliases = 64
 
-// maxWillUsers bounds the user properties of a will: what is left of the attributes
-// of a message.
-const maxWillUsers = core.MaxAttributes - 16
+// maxWillUserProperties leaves some of a message's attributes free for the broker's own properties.
+const maxWillUserProperties = core.MaxAttributes - 16
 
-// errRefused ends a connection whose CONNECT was refused.
-var errRefused = errors.New("the client was refused")
-
-// connect takes the first packet and answers it.
+// connect handles the first packet.
 func (c *conn) connect(pk *wire.Packet) error {
 	in, err := wire.ParseConnect(pk)
-	c.version = in.Version
+	c.version, c.bridge, c.encoder = min(in.Version, wire.V5), in.Bridge, newEncoder(in)
 	if err != nil {
 		var fault *wire.Error
-		if errors.As(err, &fault) && (c.version >= wire.V5 || fault.Reason == wire.UnsupportedVersion) {
-			return c.refuse(fault)
+		if errors.As(err, &fault) && c.version < wire.V5 && fault.Reason != wire.UnsupportedVersion {
+			return err // MQTT 3 has no return code for a malformed CONNECT
 		}
-		return err // before MQTT 5 there is no word for it
+		return c.refuse(err)
 	}
-	c.maxPacket = math.MaxInt
-	if in.MaxPacket > 0 {
-		c.maxPacket = int(in.MaxPacket)
+	config := c.server.config
+	ack := wire.Connack{ReceiveMax: uint16(config.ReceiveMaximum), MaxPacket: uint32(config.MaxPacket), AliasMax: maxAliases}
+	if err := c.login(in, &ack); err != nil {
+		return c.refuse(err)
 	}
-	if fault := c.admit(in); fault != nil {
-		return c.refuse(fault)
-	}
-	ack := wire.Connack{}
-	if fault := c.identify(in, &ack); fault != nil {
-		return c.refuse(fault)
-	}
-	if most := mostOf(ack); len(most.Append(nil, c.version)) > c.maxPacket {
-		return c.refuse(wire.Errorf(wire.PacketTooLarge, "the client takes no packet as large as CONNACK"))
-	}
-	c.problemInfo, c.bridge = in.ProblemInfo, in.Bridge
-	c.window = min(int(in.ReceiveMax), c.server.options.ReceiveMax)
-	c.aliasMax = min(int(in.AliasMax), maxAliases)
-	entry, err := c.server.registry.claim(c.id, c)
-	if err != nil {
-		var fault *wire.Error
-		errors.As(err, &fault)
-		return c.refuse(fault)
-	}
-	// From here on the session is ours to give back.
-	c.owner = c.client.NewOwner()
-	resumed, err := c.openSession(in)
-	if err != nil {
-		var fault *wire.Error
-		if !errors.As(err, &fault) {
-			c.server.complain("open a session", err)
-			fault = wire.Errorf(reasonOf(err), "the session could not be opened")
-		}
-		c.server.registry.release(entry)
-		c.server.timers.add(timer{at: c.server.now(), name: c.key}) // what came due meanwhile
-		return c.refuse(fault)
-	}
-	c.mu.Lock()
-	c.entry = entry // read by who takes over
-	c.mu.Unlock()
-	c.limit(in, &ack)
-	c.reader.SetMax(c.server.options.PacketBytesMax)
-	ack.Present = resumed != nil
-	c.mu.Lock()
-	c.putLocked(ack.Append(c.beginLocked(), c.version))
-	c.mu.Unlock()
-	c.server.counts.connects.Add(1)
-	if resumed != nil {
-		return c.resume(resumed)
-	}
-	return nil
-}
-
-// refuse answers a CONNECT that is refused.
-func (c *conn) refuse(fault *wire.Error) error {
-	if fault.Reason != wire.BadUserOrPassword { // which admit has noted
-		c.mu.Lock()
-		c.why = fault
-		c.mu.Unlock()
-	}
-	ack := wire.Connack{Reason: fault.Reason, Text: fault.Text}
-	v := c.version
-	if v > wire.V5 {
-		v = wire.V5
-	}
-	if c.maxPacket > 0 && len(ack.Append(nil, v)) > c.maxPacket {
-		ack.Text = ""
-	}
-	if c.maxPacket == 0 || len(ack.Append(nil, v)) <= c.maxPacket {
-		c.mu.Lock()
-		c.putLocked(ack.Append(c.beginLocked(), v))
-		c.mu.Unlock()
-	}
-	return errRefused
-}
-
-// mostOf returns ack with all that limit may add to it.
-func mostOf(ack wire.Connack) wire.Connack {
-	ack.ReceiveMax, ack.MaxPacket, ack.AliasMax = math.MaxUint16, math.MaxUint32, maxAliases
-	ack.HasExpiry, ack.HasKeepAlive = true, true
-	return ack
-}
-
-// admit tells whether the client may log in.
-func (c *conn) admit(in *wire.Connect) *wire.Error {
-	if in.AuthMethod != "" {
-		return wire.Errorf(wire.BadAuthentication, "the authentication method is not known")
-	}
-	name, certified := frontends.PeerName(c.socket)
-	if auth := c.server.options.Auth; auth != nil {
-		p, err := auth.Authenticate(c.ctx, plugins.Credentials{
-			Protocol: "mqtt", User: in.User, Password: in.Password, ClientID: in.ClientID,
-			Cert: frontends.PeerCertificate(c.socket), Remote: c.socket.RemoteAddr(),
-		})
-		if err != nil {
-			c.server.refusals.Warn(c.socket.RemoteAddr(), "user", in.User)
-			return wire.Errorf(wire.BadUserOrPassword, "invalid user name or password")
-		}
-		c.principal = p.Name
-	} else if may := c.server.options.Authenticate; may != nil {
-		switch {
-		case in.HasUser && may(in.User, in.Password):
-			c.principal = in.User
-		case !in.HasUser && certified:
-			c.principal = name
-		default:
-			c.server.refusals.Warn(c.socket.RemoteAddr(), "user", in.User)
-			return wire.Errorf(wire.BadUserOrPassword, "there is no such user with that password")
-		}
-	} else if certified {
-		c.principal = name
-	}
-	return checkWill(in.Will)
-}
-
-// checkWill refuses a will that could not be published when its time has come.
-func checkWill(w *wire.Will) *wire.Error {
-	switch {
-	case w == nil:
-		return nil
-	case reservedTopic(w.Topic):
-		return wire.Errorf(wire.BadTopic, "the topic of the will is reserved")
-	case match.CheckTopic(w.Topic) != nil:
-		return wire.Errorf(wire.BadTopic, "the topic of the will has too many levels")
-	case len(w.Users) > maxWillUsers, len(w.ContentType) > core.MaxGroupBytes:
-		return wire.Errorf(wire.QuotaExceeded, "the will has more properties than are kept")
-	}
-	return nil
-}
-
-// identify finds the client identifier, which is given to a client without.
-func (c *conn) identify(in *wire.Connect, ack *wire.Connack) *wire.Error {
-	c.id = in.ClientID
-	if c.id == "" {
-		if c.version == wire.V31 || c.version == wire.V311 && !in.Clean {
-			return wire.Errorf(wire.BadClientID, "there is no client identifier")
-		}
-		c.id = "auto-" + core.NewMessageID().String()
-		ack.AssignedID = c.id
-	}
-	c.key = state.Key(c.id)
-	c.from = "mqtt:" + c.id
-	c.inName, c.outName = state.In(c.key), state.Out(c.key)
-	c.client = c.server.clientOf(core.Principal{Name: c.principal, ClientID: c.id})
-	if in.Will != nil && c.client.AuthorizeTopic(access.Write, in.Will.Topic) != nil {
-		return wire.Errorf(wire.NotAuthorized, "the user may not publish to the topic of the will")
-	}
-	return nil
-}
-
-// limit takes over what the client asks for, within bounds that it is told.
-func (c *conn) limit(in *wire.Connect, ack *wire.Connack) {
-	o := &c.server.options
-	alive := time.Duration(in.KeepAlive) * time.Second
-	if limit := o.KeepAliveMax; limit > 0 && (alive == 0 || alive > limit) && c.version == wire.V5 {
-		alive = limit
+	interval := time.Duration(in.KeepAlive) * time.Second
+	if limit := config.KeepAliveMax; limit > 0 && (interval == 0 || interval > limit) && c.version == wire.V5 {
+		interval = limit
 		ack.HasKeepAlive, ack.KeepAlive = true, uint16(limit/time.Second)
 	}
-	c.silence = alive + alive/2
-	ack.ReceiveMax = uint16(o.ReceiveMax)
-	ack.MaxPacket = uint32(o.PacketBytesMax)
-	ack.AliasMax = maxAliases
-	if c.record.Expiry != in.SessionExpiry {
-		ack.HasExpiry, ack.SessionExpiry = true, c.record.Expiry
+	ack.SessionExpiry = c.session.record.Expiry
+	ack.HasExpiry = ack.SessionExpiry != in.SessionExpiry
+	c.keepAlive = keepAlive{timeout: interval * 3 / 2} // MQTT-3.1.2-22
+	c.outbound = newSendWindow(min(int(in.ReceiveMax), config.ReceiveMaximum), c.session.record.Sent)
+	if c.version == wire.V5 {
+		c.inbound = receiveWindow{limit: config.ReceiveMaximum}
 	}
+	c.replayer = replayer{session: c.session, subs: &c.subs, system: c.server.systemValues}
+	c.reader.SetMax(int(config.MaxPacket))
+	c.BeginSession(c.session.client)
+	c.server.connects.Add(1)
+	c.Lock()
+	c.loggedIn = true
+	c.WriteLocked(ack.Append(c.BufferLocked(), c.version))
+	c.Unlock()
+	if !ack.Present {
+		return nil
+	}
+	if err := c.resumeQoS2(); err != nil {
+		return err
+	}
+	return c.resumeSubscriptions()
 }
 
-// expiryOf returns how long the session outlives the connection, in seconds.
-func (s *Server) expiryOf(in *wire.Connect) uint32 {
-	most := uint32(min(s.options.SessionExpiryMax/time.Second, math.MaxUint32-1))
-	switch {
-	case in.Version == wire.V5:
-		return min(in.SessionExpiry, most)
-	case in.Clean:
-		return 0
+// login authenticates the client, claims its client ID and opens its session.
+func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
+	if in.AuthMethod != "" {
+		return wire.Errorf(wire.BadAuthentication, "enhanced authentication is not supported")
 	}
-	return most
+	principal, err := c.Login(in.User, in.Password, in.ClientID)
+	if err != nil {
+		return wire.Errorf(wire.BadUserOrPassword, "invalid user name or password")
+	}
+	if err := checkWill(in.Will); err != nil {
+		return err
+	}
+	if in.ClientID == "" {
+		if c.version == wire.V31 || c.version == wire.V311 && !in.Clean {
+			return wire.Errorf(wire.BadClientID, "a client identifier is required")
+		}
+		ack.AssignedID = "auto-" + core.NewMessageID().String()
+	}
+	id := cmp.Or(in.ClientID, ack.AssignedID)
+	principal.ClientID = id
+	client, store := c.server.broker.Client(principal), c.server.sessions
+	c.session, c.decoder = store.newSession(client, id), newPublishDecoder(id, c.version)
+	if in.Will != nil && client.AuthorizeTopic(access.Write, in.Will.Topic) != nil {
+		return wire.Errorf(wire.NotAuthorized, "not authorized to publish to the will topic")
+	}
+	largest := *ack
+	largest.HasExpiry, largest.HasKeepAlive = true, true
+	if !c.encoder.fits(largest.Append(nil, c.version)) {
+		return wire.Errorf(wire.PacketTooLarge, "CONNACK exceeds the client's maximum packet size")
+	}
+	if c.claim, err = store.registry.claim(id, principal.Name, c); err != nil {
+		return err
+	}
+	if ack.Present, err = c.session.open(principal.Name, in); err != nil {
+		store.registry.release(c.claim)
+		c.claim = nil
+		store.recheck(c.session.key, 0) // a timer may have been skipped while the ID was held
+	}
+	return err
+}
+
+// refuse sends a negative CONNACK and stops the connection.
+func (c *conn) refuse(err error) error {
+	var fault *wire.Error
+	if !errors.As(err, &fault) {
+		logError(c.server.log, "opening session failed", err)
+		fault = coreError("open the session", err)
+	}
+	c.Lock()
+	defer c.Unlock()
+	if fault.Reason != wire.BadUserOrPassword { // already logged by Login
+		c.failure = fault
+	}
+	for _, text := range []string{fault.Text, ""} {
+		if b := (&wire.Connack{Reason: fault.Reason, Text: text}).Append(nil, c.version); c.encoder.fits(b) {
+			c.WriteLocked(append(c.BufferLocked(), b...))
+			break
+		}
+	}
+	c.StopLocked()
+	return fault
+}
+
+// checkWill rejects a will that could never be published.
+func checkWill(w *wire.Will) error {
+	switch {
+	case w == nil:
+	case reservedTopic(w.Topic):
+		return wire.Errorf(wire.BadTopic, "will topic is reserved")
+	case match.CheckTopic(w.Topic) != nil:
+		return wire.Errorf(wire.BadTopic, "will topic has too many levels")
+	case len(w.Users) > maxWillUserProperties, len(w.ContentType) > core.MaxGroupBytes:
+		return wire.Errorf(wire.QuotaExceeded, "will has too many user properties or too long a content type")
+	}
+	return nil
+}
+
+// resumeQoS2 restores the unfinished QoS 2 flows and resends PUBREL packets in their original order.
+func (c *conn) resumeQoS2() error {
+	received, inErr := c.session.packetIDs(c.Context(), c.session.inPrefix)
+	released, outErr := c.session.packetIDs(c.Context(), c.session.outPrefix)
+	if err := cmp.Or(inErr, outErr); err != nil {
+		return err
+	}
+	c.Lock()
+	defer c.Unlock()
+	for _, id := range received {
+		c.inbound.hold(id, false)
+	}
+	for _, id := range released {
+		c.outbound.add(id, inFlight{state: stateReleased, qos: 2, persistent: true})
+		c.writePubrelLocked(id, wire.Success)
+	}
+	return nil
+}
+
+// resumeSubscriptions restores the stored subscriptions. Delivery from the reliable queue starts last,
+// because it needs all of them to choose each message's QoS.
+func (c *conn) resumeSubscriptions() error {
+	ctx := c.Context()
+	subs, hasQueue, err := c.session.subscriptions(ctx)
+	for i := 0; i < len(subs) && err == nil; i++ {
+		sub := &subs[i]
+		if _, shared := parseShared(sub.Filter); authorizeFilter(c.Client, sub.Filter) != nil {
+			err = c.session.revoke(ctx, sub.Filter)
+		} else if shared {
+			err = c.joinShared(sub)
+			hasQueue = hasQueue || err == nil && sub.QoS == 2
+			err = ignore(err, core.ErrNoQueue, core.ErrInvalidTopic) // the queue was deleted or is now reserved
+		} else {
+			c.subs.put(*sub)
+			err = c.bindQoS0(sub)
+		}
+	}
+	if err != nil || !hasQueue {
+		return err
+	}
+	if err := c.session.updateQueue(ctx); err != nil {
+		return err
+	}
+	c.reliableQueue = state.Queue(c.session.key)
+	c.consume(&source{queue: c.reliableQueue, kind: sourceReliable})
+	return c.replayer.resume(ctx, c.reliableQueue, c.qos0Queue)
 }

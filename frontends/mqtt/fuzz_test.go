@@ -1,13 +1,14 @@
 package mqtt
 
 import (
-	"context"
 	"io"
 	"math/rand/v2"
-	"net"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
 // seeds returns typical client packet streams.
@@ -33,31 +34,38 @@ func FuzzConnection(f *testing.F) {
 	for _, b := range seeds(f) {
 		f.Add(b)
 	}
-	_, s := listenAndServe(f, Options{}, (*Server).Serve)
+	s := newPipeServer(f)
 	f.Fuzz(func(t *testing.T, stream []byte) { feed(t, s, stream) })
 }
 
-func feed(t *testing.T, s *Server, stream []byte) {
-	near, far := net.Pipe()
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		s.serveConn(context.Background(), far)
-	}()
-	go func() { _, _ = io.Copy(io.Discard, near) }()
-	_ = near.SetWriteDeadline(time.Now().Add(20 * time.Second))
-	_, _ = near.Write(stream) // the server may close before reading everything
-	_ = near.Close()
-	select {
-	case <-done:
-	case <-time.After(20 * time.Second):
-		t.Fatalf("connection did not close after input %x", stream)
+// pipeServer serves one in-memory connection at a time.
+type pipeServer struct {
+	*server
+	ln *frontendtest.PipeListener
+}
+
+func newPipeServer(t testing.TB, options ...func(*Plugin)) pipeServer {
+	ln := frontendtest.NewPipeListener()
+	return pipeServer{serveOn(t, "mqtt", ln, options...), ln}
+}
+
+// feed sends a stream on a new connection and waits until the server has cleaned up.
+func feed(t testing.TB, s pipeServer, stream []byte) {
+	conn, deadline := s.ln.Dial(t), time.Now().Add(testTimeout)
+	go func() { _, _ = io.Copy(io.Discard, conn) }()
+	_ = conn.SetWriteDeadline(deadline)
+	_, _ = conn.Write(stream) // the server may close before reading everything
+	_ = conn.Close()
+	for ; s.push.Stats().Connections > 0; runtime.Gosched() {
+		if time.Now().After(deadline) {
+			t.Fatalf("connection did not close after input %x", stream)
+		}
 	}
 }
 
 // TestMutatedStreams sends valid streams with random mutations.
 func TestMutatedStreams(t *testing.T) {
-	_, s := listenAndServe(t, Options{}, (*Server).Serve)
+	s := newPipeServer(t)
 	seed := rand.Uint64()
 	rng := rand.New(rand.NewPCG(seed, 1))
 	good := seeds(t)
@@ -81,14 +89,14 @@ func TestMutatedStreams(t *testing.T) {
 	if t.Failed() {
 		t.Logf("seed %d", seed)
 	}
-	if n := s.registry.connected(); n != 0 {
+	if n := s.sessions.registry.online.Load(); n != 0 {
 		t.Errorf("%d client IDs are still registered", n)
 	}
 }
 
 // A large declared packet length must not cause a large allocation before the bytes arrive.
 func TestDeclaredLengthIsNotPreallocated(t *testing.T) {
-	_, s := listenAndServe(t, Options{PacketBytesMax: 16 << 20}, (*Server).Serve)
+	s := newPipeServer(t, func(p *Plugin) { p.config.MaxPacket = 16 << 20 })
 	version := byte(5)
 	hello, err := encodePackets("CONNECT v=5 id=a clean", &version)
 	if err != nil {
@@ -99,13 +107,14 @@ func TestDeclaredLengthIsNotPreallocated(t *testing.T) {
 	if n > 500 {
 		t.Errorf("got %v allocations, want at most 500", n)
 	}
-	result := testing.Benchmark(func(b *testing.B) {
-		b.ReportAllocs()
-		for range b.N {
-			feed(t, s, stream)
-		}
-	})
-	if got := result.AllocedBytesPerOp(); got > 256<<10 {
+	const runs = 200
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	for range runs {
+		feed(t, s, stream)
+	}
+	runtime.ReadMemStats(&after)
+	if got := (after.TotalAlloc - before.TotalAlloc) / runs; got > 256<<10 {
 		t.Errorf("allocated %d bytes for %d bytes of input", got, len(stream))
 	}
 }

@@ -9,12 +9,14 @@ import (
 	"time"
 
 	"github.com/mochi-mqtt/server/v2/packets"
+
+	"github.com/leasemq/broker/frontends/push"
 )
 
 // An idle connection with subscriptions has one goroutine: its reader.
 func TestIdleConnectionsHaveOneGoroutine(t *testing.T) {
-	const connections, slack = 200, maxCrewIdle + 10
-	address, _ := listenAndServe(t, Options{}, (*Server).Serve)
+	const connections, slack = 200, push.MaxIdleWorkers + 10
+	address, _ := listenAndServe(t, "mqtt")
 	before := runtime.NumGoroutine()
 	connectSubscribers(t, address, connections)
 	deadline := time.Now().Add(testTimeout)
@@ -49,8 +51,8 @@ func connectSubscribers(t *testing.T, address string, connections int) (peers []
 
 // Neither publishers nor subscribers may retain the buffers of a large message.
 func TestLargeMessageBuffersAreFreed(t *testing.T) {
-	const connections, most = 40, 10 << 20
-	address, _ := listenAndServe(t, Options{}, (*Server).Serve)
+	const connections, maxGrowth = 40, 10 << 20
+	address, _ := listenAndServe(t, "mqtt")
 	peers := connectSubscribers(t, address, connections)
 	before := heapBytes()
 	large := largePublish("nobody", 1_000_000, 0)
@@ -65,7 +67,7 @@ func TestLargeMessageBuffersAreFreed(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if grown := heapBytes() - before; grown > most {
+	if grown := heapBytes() - before; grown > maxGrowth {
 		t.Errorf("%d publishers of a large payload keep %d bytes", connections, grown)
 	}
 	if _, err := peers[0].conn.Write(largePublish("u", 1, 240)); err != nil {
@@ -76,7 +78,7 @@ func TestLargeMessageBuffersAreFreed(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if grown := heapBytes() - before; grown > most {
+	if grown := heapBytes() - before; grown > maxGrowth {
 		t.Errorf("%d subscribers keep %d bytes of large properties", connections, grown)
 	}
 }
@@ -104,13 +106,13 @@ func largePublish(topic string, payload, users int) []byte {
 
 // A client that resubscribes without acknowledging its retained messages must not accumulate goroutines.
 func TestReplaysShareOneGoroutine(t *testing.T) {
-	const kept, subscriptions, slack = 4 * replayStep, 300, maxCrewIdle + 10
-	address, _ := listenAndServe(t, Options{}, (*Server).Serve)
+	const retained, subscriptions, slack = 4 * replayBatchMessages, 300, push.MaxIdleWorkers + 10
+	address, _ := listenAndServe(t, "mqtt")
 	p := dialPeer(t, address)
 	if err := p.connect("v=5 clean rm=1"); err != nil {
 		t.Fatal(err)
 	}
-	for i := range kept {
+	for i := range retained {
 		if err := p.write("PUBLISH r/" + strconv.Itoa(i) + " qos=1 id=1 retain p=x"); err != nil {
 			t.Fatal(err)
 		}

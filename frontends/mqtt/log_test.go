@@ -31,7 +31,7 @@ func (b *logBuffer) String() string {
 // MQTT 3 cannot report a disconnect reason to the client, so it must be logged.
 func TestDisconnectReasonIsLogged(t *testing.T) {
 	var log logBuffer
-	address, s := listenAndServe(t, Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}, (*Server).Serve)
+	address, s := listenAndServe(t, "mqtt", func(p *Plugin) { p.host.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 	odd := dialPeer(t, address)
 	if err := odd.connect("v=5 id=odd clean"); err != nil {
 		t.Fatal(err)
@@ -44,14 +44,14 @@ func TestDisconnectReasonIsLogged(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for deadline := time.Now().Add(testTimeout); s.Stats().Connections > 1; runtime.Gosched() {
+	for deadline := time.Now().Add(testTimeout); s.push.Stats().Connections > 1; runtime.Gosched() {
 		if time.Now().After(deadline) {
 			t.Fatal("connections are still open")
 		}
 	}
 	for _, want := range []string{
-		`client=odd reason="a second CONNECT (0x82)"`,
-		`client=twin reason="another connection has the client identifier (0x8E)"`,
+		`client=odd reason="duplicate CONNECT (0x82)"`,
+		`client=twin reason="another connection took over the client identifier (0x8E)"`,
 	} {
 		if got := log.String(); strings.Count(got, want) != 1 {
 			t.Errorf("want exactly one %s in the log:\n%s", want, got)

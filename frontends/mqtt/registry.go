@@ -2,100 +2,91 @@ package mqtt
 
 import (
 	"sync"
-
-	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"sync/atomic"
 )
 
-// registry knows who has which client identifier.
+// registry grants each client ID to one holder at a time. The zero value is ready to use.
 type registry struct {
-	mu      sync.Mutex
-	entries map[string]*entry
+	mu     sync.Mutex
+	claims map[string]*claim
+	online atomic.Int64 // client IDs held by a connection
 }
 
-// entry is a client identifier that somebody has, or waits for.
-type entry struct {
+// An evictable is a connection that can be closed, without blocking, for a session takeover.
+type evictable interface{ evict() }
+
+// claim is the lock on one client ID.
+type claim struct {
 	id      string
-	turn    chan struct{} // holds a token while somebody has the identifier
-	users   int           // who has it or waits for it
-	tickets uint64        // of those who want it
-	holder  *conn
+	token   chan struct{} // full while the ID is held
+	refs    int           // holder and waiters
+	tickets uint64        // counts login attempts; only the latest succeeds
+	holder  evictable     // nil unless a connection holds the ID
+	user    string        // the holder's user name
 }
 
-func (r *registry) use(id string) *entry {
-	e := r.entries[id]
-	if e == nil {
-		e = &entry{id: id, turn: make(chan struct{}, 1)}
-		r.entries[id] = e
-	}
-	e.users++
-	return e
-}
-
-// claim makes c the one connection of a client identifier. The one that has it is
-// ended; nobody waits for its socket. It is refused if the other is of another
-// principal, or if a third has come meanwhile.
-func (r *registry) claim(id string, c *conn) (*entry, error) {
+// claim acquires a client ID, evicting the current holder and waiting for it to release the ID. It fails if
+// the holder is a different user, or if a newer connection asks for the ID in the meantime.
+func (r *registry) claim(id, user string, conn evictable) (*claim, error) {
 	r.mu.Lock()
-	e := r.use(id)
-	holder := e.holder
-	if holder != nil && holder.principal != c.principal {
-		r.dropLocked(e)
-		r.mu.Unlock()
-		return nil, wire.Errorf(wire.NotAuthorized, "the client identifier is another user's")
+	defer r.mu.Unlock()
+	if c := r.claims[id]; c != nil && c.holder != nil && c.user != user {
+		return nil, errClientIDOwned
 	}
-	e.tickets++
-	ticket := e.tickets
+	c := r.refLocked(id)
+	c.tickets++
+	holder, ticket := c.holder, c.tickets
 	r.mu.Unlock()
 	if holder != nil {
-		holder.takeOver()
+		holder.evict()
 	}
-	e.turn <- struct{}{}
+	c.token <- struct{}{}
 	r.mu.Lock()
-	defer r.mu.Unlock()
-	if e.tickets != ticket {
-		<-e.turn
-		r.dropLocked(e)
-		return nil, wire.Errorf(wire.SessionTakenOver, "another connection has the client identifier")
+	if c.tickets != ticket {
+		r.releaseLocked(c)
+		return nil, errTakenOver
 	}
-	e.holder = c
-	return e, nil
+	c.holder, c.user = conn, user
+	r.online.Add(1)
+	return c, nil
 }
 
-// claimIdle takes a client identifier that no connection has or wants.
-func (r *registry) claimIdle(id string) (*entry, bool) {
+// tryClaim acquires a client ID for background work. It returns nil if the ID is held or awaited.
+func (r *registry) tryClaim(id string) *claim {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if e := r.entries[id]; e != nil && e.users > 0 {
-		return nil, false
+	if r.claims[id] != nil {
+		return nil
 	}
-	e := r.use(id)
-	e.turn <- struct{}{}
-	return e, true
+	c := r.refLocked(id)
+	c.token <- struct{}{}
+	return c
 }
 
-// release gives a client identifier back.
-func (r *registry) release(e *entry) {
+func (r *registry) refLocked(id string) *claim {
+	if r.claims == nil {
+		r.claims = make(map[string]*claim)
+	}
+	if r.claims[id] == nil {
+		r.claims[id] = &claim{id: id, token: make(chan struct{}, 1)}
+	}
+	r.claims[id].refs++
+	return r.claims[id]
+}
+
+func (r *registry) release(c *claim) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	e.holder = nil
-	<-e.turn
-	r.dropLocked(e)
+	r.releaseLocked(c)
 }
 
-func (r *registry) dropLocked(e *entry) {
-	if e.users--; e.users == 0 {
-		delete(r.entries, e.id)
+func (r *registry) releaseLocked(c *claim) {
+	if c.holder != nil {
+		c.holder = nil
+		r.online.Add(-1)
 	}
-}
-
-// connected returns how many client identifiers have a connection.
-func (r *registry) connected() (n int) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, e := range r.entries {
-		if e.holder != nil {
-			n++
-		}
+	<-c.token
+	if c.refs--; c.refs == 0 {
+		delete(r.claims, c.id)
 	}
-	return n
 }

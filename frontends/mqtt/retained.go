@@ -3,377 +3,321 @@ package mqtt
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 )
 
-// Bounds of the retained values on their way to a new subscription.
+// Flow control for replaying retained messages.
 const (
-	replayStep = 256       // messages that are sent together: each step waits for the disk
-	replayLoad = 256 << 10 // bytes of their bodies
-	replayHigh = 4 << 20   // bytes that wait in a queue of the session; so do two steps at most
-	replayLook = 5 * time.Millisecond
+	replayBatchMessages = 256       // per commit
+	replayBatchBytes    = 256 << 10 // body bytes per commit
+	replayBacklogBytes  = 4 << 20   // a replay pauses while a session queue holds this much, or two batches
+	replayPollInterval  = 5 * time.Millisecond
 )
 
-// debt is that a stored session has not been given all retained values of a subscription
-// with QoS above 0. It is stored before the client hears of the subscription, and changes
-// with each step in the same Change: neither a crash nor another connection loses any or
-// brings one twice.
-type debt struct {
-	acts int // SUBSCRIBE packets whose values are to come
+// pendingRetained tracks an unfinished replay to a QoS 1 or 2 subscription of a persistent session. Its
+// record is stored before SUBACK and updated in the same transaction as each batch, so that a crash or
+// takeover neither loses nor repeats a retained message.
+type pendingRetained struct {
+	passes int // one per SUBSCRIBE
 }
 
-// oweRetained stores the debts of new subscriptions.
-func (c *conn) oweRetained(wishes []wish) error {
-	if !c.stored {
-		return nil
-	}
-	c.owing.Lock()
-	defer c.owing.Unlock()
-	tx, some := c.client.Begin(), false
-	for i := range wishes {
-		w := &wishes[i]
-		if w.sub.QoS == 0 || !w.wantsRetained() {
-			continue
-		}
-		found := false
-		if err := c.client.Retained(c.ctx, w.sub.Filter, func(string, *core.Stored) bool { found = true; return false }); err != nil {
-			return err
-		}
-		if !found {
-			continue
-		}
-		d := c.debts[w.sub.Filter]
-		if d == nil {
-			d = &debt{}
-			if c.debts == nil {
-				c.debts = make(map[string]*debt)
+// replayer copies retained messages into a session's queues, where normal flow control applies. It serves one
+// subscription at a time and has a goroutine only while there is work.
+type replayer struct {
+	session *session
+	subs    *subscriptions
+	system  func() map[string]string // returns the current $SYS values
+	copied  atomic.Bool              // set before the first copy is queued
+	worker  sync.WaitGroup
+
+	mu      sync.Mutex                  // held across the commits that update pending
+	pending map[string]*pendingRetained // by filter
+	queue   []*replay
+	running bool
+}
+
+// replay is the progress of one subscription's replay.
+type replay struct {
+	sub            state.Sub
+	after          string // last topic read
+	reliable, qos0 replayBatch
+	bytes          int64            // body bytes in both batches
+	passes         int              // resubscribing repeats the replay (MQTT-3.8.4-3)
+	pending        *pendingRetained // nil if progress is not stored
+}
+
+type replayBatch struct {
+	queue    string
+	messages []core.Message
+}
+
+// register stores a pendingRetained for each request that needs one.
+func (p *replayer) register(ctx context.Context, requests []subscribeRequest) error {
+	var filters []string
+	for i := range requests {
+		if r := &requests[i]; p.session.persistent && r.QoS > 0 && r.wantsRetained() {
+			err := p.session.client.Retained(ctx, r.Filter, func(string, *core.Stored) bool {
+				filters = append(filters, r.Filter)
+				return false
+			})
+			if err != nil {
+				return err
 			}
-			c.debts[w.sub.Filter] = d
 		}
-		d.acts++
-		if err := c.putDebt(tx, w.sub.Filter, ""); err != nil {
-			return err
-		}
-		some = true
 	}
-	if !some {
+	if len(filters) == 0 {
 		return nil
 	}
-	_, err := tx.Commit(c.ctx)
-	return err
-}
-
-// putDebt stores, with tx, how far a debt is paid; owing is held.
-func (c *conn) putDebt(tx *core.Tx, filter, after string) error {
-	r := state.Replay{Filter: filter, After: after}
-	if c.debts[filter].acts > 1 {
-		r.After = "" // all come once more
-	}
-	return tx.PutRecord(r.Name(state.Replays(c.key)), r.Append(nil))
-}
-
-// dropDebt forgets, with tx, what was owed; owing is held.
-func (c *conn) dropDebt(tx *core.Tx, filter string) error {
-	delete(c.debts, filter)
-	return tx.DropRecord((&state.Replay{Filter: filter}).Name(state.Replays(c.key)))
-}
-
-// replay sends the retained values of the topics that a new subscription matches,
-// by way of the session's own queues: under flow control, few at a time, and one
-// subscription after the other. Who subscribes again gets them again (MQTT-3.8.4-3).
-// Those up to the topic after have been sent by a connection before.
-func (c *conn) replay(sub state.Sub, after string) {
-	c.owing.Lock()
-	owed := c.debts[sub.Filter]
-	c.owing.Unlock()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	firm := ""
-	if c.firm != nil {
-		firm = c.firm.queue
-	}
-	if i := slices.IndexFunc(c.replays, func(r *replay) bool { return r.sub.Filter == sub.Filter }); i >= 0 {
-		r := c.replays[i]
-		r.sub, r.firm, r.debt = sub, firm, owed
-		r.times++
-		return
-	}
-	r := &replay{conn: c, sub: sub, times: 1, after: after, firm: firm, loose: c.loose.queue, debt: owed}
-	o := &c.server.options
-	r.messagesMax, r.bytesMax = int64(o.LooseMessages), o.LooseBytes
-	if c.stored {
-		r.messagesMax, r.bytesMax = min(r.messagesMax, o.SessionMessages), min(r.bytesMax, o.SessionBytes)
-	}
-	c.replays = append(c.replays, r)
-	if !c.replaying {
-		c.replaying = true
-		c.pumps.Go(c.replayAll)
-	}
-}
-
-// dropReplay forgets the replay of a filter that waits, and that it is owed.
-func (c *conn) dropReplay(filter string) error {
-	c.mu.Lock()
-	c.replays = slices.DeleteFunc(c.replays, func(r *replay) bool { return r.sub.Filter == filter })
-	c.mu.Unlock()
-	c.owing.Lock()
-	defer c.owing.Unlock()
-	if c.debts[filter] == nil {
-		return nil
-	}
-	tx := c.client.Begin()
-	if err := c.dropDebt(tx, filter); err != nil {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return transact(ctx, p.session.client, func(tx *core.Tx) (err error) {
+		for _, filter := range filters {
+			p.addPendingLocked(filter)
+			err = cmp.Or(err, p.saveProgressLocked(tx, filter, ""))
+		}
 		return err
-	}
-	_, err := tx.Commit(c.ctx)
-	return err
-}
-
-// replayAll runs while there are replays. What the end of the connection cuts short is owed
-// to the next one.
-func (c *conn) replayAll() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for len(c.replays) > 0 && c.ended == endNot && c.ctx.Err() == nil {
-		r := c.replays[0]
-		c.replays = slices.Delete(c.replays, 0, 1)
-		c.mu.Unlock()
-		if err := r.run(); err != nil && c.ctx.Err() == nil {
-			c.server.complain("send retained messages", err)
-		}
-		c.mu.Lock()
-	}
-	c.replaying = false
-}
-
-// resumeReplays goes on with what a connection before has left, or a crash.
-func (c *conn) resumeReplays() error {
-	var left []state.Replay
-	var bad error
-	prefix := state.Replays(c.key)
-	err := c.client.Records(c.ctx, prefix, "", func(_ string, value []byte) bool {
-		var r state.Replay
-		r, bad = state.DecodeReplay(value)
-		left = append(left, r)
-		return bad == nil
 	})
-	if err = cmp.Or(err, bad); err != nil || len(left) == 0 {
-		return err
+}
+
+// resume continues the replays that an earlier connection left unfinished.
+func (p *replayer) resume(ctx context.Context, reliableQueue, qos0Queue string) (err error) {
+	var unfinished []state.Replay
+	p.mu.Lock()
+	readErr := p.session.client.Records(ctx, state.Replays(p.session.key), "", func(_ string, value []byte) bool {
+		var r state.Replay
+		if r, err = state.DecodeReplay(value); err == nil {
+			unfinished = append(unfinished, r)
+			p.addPendingLocked(r.Filter)
+		}
+		return err == nil
+	})
+	p.mu.Unlock()
+	for _, r := range unfinished {
+		if sub := p.subs.find(r.Filter); sub != nil && sub.QoS > 0 {
+			p.start(ctx, *sub, r.After, reliableQueue, qos0Queue)
+		} else {
+			err = cmp.Or(err, p.cancel(ctx, r.Filter))
+		}
 	}
-	c.owing.Lock()
-	c.debts = make(map[string]*debt, len(left))
-	for _, r := range left {
-		c.debts[r.Filter] = &debt{acts: 1}
+	return cmp.Or(readErr, err)
+}
+
+// wait blocks until all replays have finished or their context is canceled.
+func (p *replayer) wait() { p.worker.Wait() }
+
+func (p *replayer) addPendingLocked(filter string) {
+	if p.pending == nil {
+		p.pending = make(map[string]*pendingRetained)
 	}
-	c.owing.Unlock()
-	for _, r := range left {
-		if sub := c.subs.find(r.Filter); sub != nil && sub.QoS > 0 {
-			c.replay(*sub, r.After)
-		} else if err := c.dropReplay(r.Filter); err != nil {
+	if p.pending[filter] == nil {
+		p.pending[filter] = &pendingRetained{}
+	}
+	p.pending[filter].passes++
+}
+
+// isPendingLocked reports whether the progress of r is stored and has not been canceled.
+func (p *replayer) isPendingLocked(r *replay) bool {
+	return r.pending != nil && p.pending[r.sub.Filter] == r.pending
+}
+
+func (p *replayer) saveProgressLocked(tx *core.Tx, filter, after string) error {
+	r := state.Replay{Filter: filter, After: after}
+	if p.pending[filter].passes > 1 {
+		r.After = "" // another full pass follows
+	}
+	return tx.PutRecord(state.ReplayName(p.session.key, filter), r.Append(nil))
+}
+
+func (p *replayer) dropPendingLocked(ctx context.Context, filter string) error {
+	if p.pending[filter] == nil {
+		return nil
+	}
+	delete(p.pending, filter)
+	return dropRecords(ctx, p.session.client, state.ReplayName(p.session.key, filter))
+}
+
+// start schedules a replay of the topics that sort after the given one.
+func (p *replayer) start(ctx context.Context, sub state.Sub, after, reliableQueue, qos0Queue string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	i := slices.IndexFunc(p.queue, func(r *replay) bool { return r.sub.Filter == sub.Filter })
+	if i < 0 {
+		i = len(p.queue)
+		p.queue = append(p.queue, &replay{after: after})
+	}
+	r := p.queue[i]
+	r.sub, r.pending, r.reliable.queue, r.qos0.queue = sub, p.pending[sub.Filter], reliableQueue, qos0Queue
+	r.passes++
+	if !p.running {
+		p.running = true
+		p.worker.Go(func() { p.run(ctx) })
+	}
+}
+
+// cancel discards the scheduled replay and stored progress of a filter. A running replay stops once
+// the subscription is gone.
+func (p *replayer) cancel(ctx context.Context, filter string) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.queue = slices.DeleteFunc(p.queue, func(r *replay) bool { return r.sub.Filter == filter })
+	return p.dropPendingLocked(ctx, filter)
+}
+
+func (p *replayer) run(ctx context.Context) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for len(p.queue) > 0 && ctx.Err() == nil {
+		r := p.queue[0]
+		p.queue = slices.Delete(p.queue, 0, 1)
+		p.mu.Unlock()
+		var err error
+		for ; r.passes > 0 && err == nil; r.passes-- {
+			err = p.runPass(ctx, r)
+			r.after = ""
+		}
+		if ctx.Err() == nil {
+			logError(p.session.store.log, "replaying retained messages failed", err)
+		}
+		p.mu.Lock()
+	}
+	p.running = false
+}
+
+// limits returns the batch size, and the capacity of the smaller session queue.
+func (p *replayer) limits() (batch, messages, size int64) {
+	config := p.session.store.config
+	messages, size = int64(config.QueueMessages), config.QueueSize
+	if p.session.persistent {
+		messages, size = min(messages, config.SessionMessages), min(size, config.SessionSize)
+	}
+	return max(1, min(replayBatchMessages, messages/4)), messages, size
+}
+
+// runPass copies every matching retained message once.
+func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
+	marker := property(propRetained, []byte(r.sub.Filter))
+	if strings.HasPrefix(r.sub.Filter, systemPrefix) {
+		for topic, value := range p.system() {
+			if match.Matches(r.sub.Filter, topic) {
+				m := systemMessage(value)
+				m.Topic, m.Delay, m.Attributes = topic, -1, append(m.Attributes, marker)
+				r.qos0.messages = append(r.qos0.messages, m)
+			}
+		}
+	}
+	batchSize, _, maxBytes := p.limits()
+	readErr := p.session.client.RetainedAfter(ctx, r.sub.Filter, r.after, func(topic string, m *core.Stored) bool {
+		if p.subs.find(r.sub.Filter) == nil {
+			return false
+		}
+		r.after = topic
+		if r.sub.NoLocal && string(findProperty(m, propClientID)) == p.session.id {
+			return true
+		}
+		batch := &r.reliable
+		if r.sub.QoS == 0 || string(findProperty(m, propQoS)) == "0" {
+			batch = &r.qos0
+		}
+		batch.messages = append(batch.messages, copyMessage(m, topic, p.session.store.now(), marker))
+		r.bytes += int64(len(m.Body))
+		if int64(len(r.reliable.messages)+len(r.qos0.messages)) >= batchSize || r.bytes >= min(replayBatchBytes, maxBytes/4) {
+			err = p.flush(ctx, r)
+		}
+		return err == nil
+	})
+	if err = cmp.Or(readErr, err); err == nil {
+		err = p.flush(ctx, r)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if err == nil && p.isPendingLocked(r) {
+		if r.pending.passes--; r.pending.passes == 0 {
+			return p.dropPendingLocked(ctx, r.sub.Filter)
+		}
+	}
+	return err
+}
+
+// flush publishes both batches as soon as their queues have capacity.
+func (p *replayer) flush(ctx context.Context, r *replay) error {
+	r.bytes = 0
+	p.copied.Store(true)
+	for _, batch := range []*replayBatch{&r.reliable, &r.qos0} {
+		if len(batch.messages) == 0 {
+			continue
+		}
+		err := p.waitForCapacity(ctx, batch.queue)
+		switch {
+		case err != nil, p.subs.find(r.sub.Filter) == nil: // MQTT-3.10.4-2
+			return err
+		case batch == &r.reliable:
+			err = p.commitReliable(ctx, r)
+		default:
+			_, err = p.session.client.Publish(ctx, batch.queue, batch.messages, nil)
+		}
+		if err != nil {
 			return err
 		}
+		batch.messages = batch.messages[:0]
 	}
 	return nil
 }
 
-// outdate has those of got count as expired that are copies of retained values which have
-// been replaced or removed: what did that has come to the session as well, maybe before them.
-func (s *source) outdate(got []core.Delivery) {
-	c := s.conn
-	if s.kind == sourceShared {
-		return
+// commitReliable atomically publishes the reliable batch and stores the replay's progress.
+func (p *replayer) commitReliable(ctx context.Context, r *replay) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return transact(ctx, p.session.client, func(tx *core.Tx) (err error) {
+		for _, m := range r.reliable.messages {
+			err = cmp.Or(err, tx.Publish(r.reliable.queue, m))
+		}
+		if err == nil && p.isPendingLocked(r) {
+			err = p.saveProgressLocked(tx, r.sub.Filter, r.after)
+		}
+		return err
+	})
+}
+
+func (p *replayer) waitForCapacity(ctx context.Context, queue string) error {
+	batchSize, maxMessages, maxBytes := p.limits()
+	for ; ctx.Err() == nil; sleep(ctx, replayPollInterval) {
+		st, err := p.session.client.Stats(ctx, queue)
+		if err != nil || st.Messages < min(2*batchSize, maxMessages) && st.Bytes < min(replayBacklogBytes, maxBytes/2) {
+			return err
+		}
 	}
-	for i := range got {
-		d := &got[i]
-		if d.EnqueuedAt > c.since && !c.replayed.Load() || bytes.HasPrefix(d.Topic, []byte(systemPrefix)) {
+	return ctx.Err()
+}
+
+// expireStale marks copies of retained messages as expired if the original has been replaced or removed. The
+// session also receives the newer publish, possibly before the copy.
+func (p *replayer) expireStale(batch []core.Delivery) {
+	for i := range batch {
+		d := &batch[i]
+		mayBeCopy := d.EnqueuedAt <= p.session.openedAt || p.copied.Load()
+		if !mayBeCopy || bytes.HasPrefix(d.Topic, []byte(systemPrefix)) || findProperty(&d.Stored, propRetained) == nil {
 			continue
 		}
-		isCopy := false
-		d.Attributes(func(a core.Attribute) bool {
-			isCopy = a.Kind == core.AttributeProperty && a.Name == propRetained
-			return !isCopy
-		})
-		if !isCopy {
-			continue
-		}
-		current, err := c.server.client.IsRetained(string(d.Topic), d.ID)
-		if err != nil {
-			c.server.complain("look at a retained value", err)
-		} else if !current {
+		current, err := p.session.store.client.IsRetained(string(d.Topic), d.ID)
+		logError(p.session.store.log, "retained message lookup failed", err)
+		if err == nil && !current {
 			d.ExpiresAt = 1
 		}
 	}
 }
 
-// replay is one of these on its way.
-type replay struct {
-	conn     *conn
-	sub      state.Sub
-	times    int    // the client has subscribed so often
-	after    string // the last topic that is sent
-	last     string // and that is read
-	firm     string // the queues of the session
-	loose    string
-	reliable []core.Message // for the firm one
-	rest     []core.Message
-	bytes    int // of the bodies of both
-	err      error
-	debt     *debt // nil: none is stored
-
-	messagesMax, bytesMax int64 // that the queues hold
-}
-
-// step returns how many messages are sent together: few, if the queues hold few.
-func (r *replay) step() int64 { return max(1, min(replayStep, r.messagesMax/4)) }
-
-func (r *replay) run() error {
-	for ; r.times > 0; r.times-- {
-		if err := r.once(); err != nil {
-			return err
-		}
-		r.after = ""
-	}
-	return nil
-}
-
-func (r *replay) once() error {
-	if strings.HasPrefix(r.sub.Filter, systemPrefix) {
-		r.takeSystem()
-	}
-	if err := r.conn.client.RetainedAfter(r.conn.ctx, r.sub.Filter, r.after, r.take); err != nil {
-		return err
-	}
-	if r.err != nil {
-		return r.err
-	}
-	if err := r.send(); err != nil {
-		return err
-	}
-	return r.pay()
-}
-
-// owed tells whether the debt is still there: an UNSUBSCRIBE ends it. The connection's
-// owing is held.
-func (r *replay) owed() bool { return r.debt != nil && r.conn.debts[r.sub.Filter] == r.debt }
-
-// pay notes that all values have been sent once.
-func (r *replay) pay() error {
-	c := r.conn
-	c.owing.Lock()
-	defer c.owing.Unlock()
-	if !r.owed() {
-		return nil
-	}
-	if r.debt.acts--; r.debt.acts > 0 {
-		return nil // it says that all are to come
-	}
-	tx := c.client.Begin()
-	if err := c.dropDebt(tx, r.sub.Filter); err != nil {
-		return err
-	}
-	_, err := tx.Commit(c.ctx)
-	return err
-}
-
-// put puts what was read into the firm queue, and says with it that it is there.
-func (r *replay) put() error {
-	c := r.conn
-	c.owing.Lock()
-	defer c.owing.Unlock()
-	tx := c.client.Begin()
-	for _, m := range r.reliable {
-		if err := tx.Publish(r.firm, m); err != nil {
-			return err
-		}
-	}
-	if r.owed() {
-		if err := c.putDebt(tx, r.sub.Filter, r.last); err != nil {
-			return err
-		}
-	}
-	_, err := tx.Commit(c.ctx)
-	return err
-}
-
-// take takes one retained value.
-func (r *replay) take(topic string, m *core.Stored) bool {
-	c := r.conn
-	if c.subs.find(r.sub.Filter) == nil {
-		return false // the client has unsubscribed
-	}
-	r.last = topic
-	qos, own := byte(1), false
-	m.Attributes(func(a core.Attribute) bool {
-		if a.Kind == core.AttributeProperty && a.Name == propQoS && len(a.Value) == 1 {
-			qos = a.Value[0] - '0'
-		}
-		own = own || r.sub.NoLocal && a.Kind == core.AttributeProperty && a.Name == propClientID && string(a.Value) == c.id
-		return !own
-	})
-	if own {
-		return true
-	}
-	out := copyOf(m, topic, c.server.now(), property(propRetained, []byte(r.sub.Filter)))
-	if qos > 0 && r.sub.QoS > 0 {
-		r.reliable = append(r.reliable, out)
-	} else {
-		r.rest = append(r.rest, out)
-	}
-	r.bytes += len(out.Body)
-	if int64(len(r.reliable)+len(r.rest)) >= r.step() || int64(r.bytes) >= min(replayLoad, r.bytesMax/4) {
-		r.err = r.send()
-	}
-	return r.err == nil
-}
-
-// send puts what was taken into the queues, when they have room.
-func (r *replay) send() error {
-	c := r.conn
-	r.bytes = 0
-	c.replayed.Store(true)
-	for _, to := range []struct {
-		queue string
-		msgs  *[]core.Message
-		put   func() error
-	}{
-		{r.firm, &r.reliable, r.put},
-		{r.loose, &r.rest, func() error { _, err := c.client.Publish(c.ctx, r.loose, r.rest, nil); return err }},
-	} {
-		if len(*to.msgs) == 0 {
-			continue
-		}
-		if err := r.waitFor(to.queue); err != nil {
-			return err
-		}
-		if c.subs.find(r.sub.Filter) == nil {
-			return nil // MQTT-3.10.4-2
-		}
-		if err := to.put(); err != nil {
-			return err
-		}
-		*to.msgs = (*to.msgs)[:0]
-	}
-	r.after = r.last
-	return nil
-}
-
-// waitFor waits until a queue of the session holds little.
-func (r *replay) waitFor(queue string) error {
-	c := r.conn
-	for {
-		st, err := c.client.Stats(c.ctx, queue)
-		if err != nil || st.Messages < min(2*r.step(), r.messagesMax) && st.Bytes < min(replayHigh, r.bytesMax/2) {
-			return err
-		}
-		select {
-		case <-time.After(replayLook):
-		case <-c.ctx.Done():
-			return c.ctx.Err()
-		}
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
 	}
 }

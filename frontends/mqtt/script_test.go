@@ -27,6 +27,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/mqtt/state"
+	"github.com/leasemq/broker/plugins/plugintest"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -80,7 +81,7 @@ func TestScripts(t *testing.T) {
 }
 
 func runScript(t *testing.T, script string) {
-	w := &testNode{t: t, fs: vfs.NewCrashableMem(), peers: map[string]*scriptPeer{}, vars: map[string]string{}}
+	w := &testNode{t: t, plugin: newTestPlugin(), fs: vfs.NewCrashableMem(), peers: map[string]*scriptPeer{}, vars: map[string]string{}}
 	defer w.stop()
 	for i, line := range strings.Split(script, "\n") {
 		line = strings.TrimSpace(line)
@@ -105,20 +106,20 @@ func runScript(t *testing.T, script string) {
 
 // testNode is a restartable broker with its scripted clients.
 type testNode struct {
-	t       *testing.T
-	fs      *vfs.MemFS
-	db      *storage.DB
-	gate    *gate
-	access  atomic.Pointer[access.Policy]
-	engine  *core.Engine
-	client  *core.Client
-	options Options
-	server  *Server
-	ln      *frontendtest.PipeListener
-	cancel  context.CancelFunc
-	served  chan error
-	peers   map[string]*scriptPeer
-	vars    map[string]string
+	t            *testing.T
+	fs           *vfs.MemFS
+	db           *storage.DB
+	gate         *gate
+	access       atomic.Pointer[access.Policy]
+	engine       *core.Engine
+	client       *core.Client
+	plugin       *Plugin
+	interceptors []core.Interceptor
+	ln           *frontendtest.PipeListener
+	cancel       context.CancelFunc
+	served       chan error
+	peers        map[string]*scriptPeer
+	vars         map[string]string
 }
 
 // gate is a committer that can block commits.
@@ -176,17 +177,16 @@ func (w *testNode) start() {
 		w.t.Fatal(err)
 	}
 	w.gate.Committer = w.db
-	if w.engine, err = core.Open(core.Options{Store: w.db, Committer: w.gate, Boot: boot, Logger: discardLogger(), Access: w.access.Load}); err != nil {
+	if w.engine, err = core.Open(core.Options{
+		Store: w.db, Committer: w.gate, Boot: boot, Logger: discardLogger(), Access: w.access.Load,
+		ReservedQueuePrefixes: w.plugin.ReservedQueuePrefixes(), Interceptors: w.interceptors,
+	}); err != nil {
 		w.t.Fatal(err)
 	}
 	w.client = w.engine.Client(core.Principal{Broker: true})
-	w.options.Logger = discardLogger()
-	if w.server, err = NewServer(w.engine, w.options); err != nil {
-		w.t.Fatal(err)
-	}
 	ctx, cancel := context.WithCancel(context.Background())
 	w.ln, w.cancel, w.served = frontendtest.NewPipeListener(), cancel, make(chan error, 1)
-	go func() { w.served <- w.server.Serve(ctx, w.ln) }()
+	go func() { w.served <- w.plugin.Serve(ctx, w.engine, map[string]net.Listener{"mqtt": w.ln}) }()
 }
 
 // stop shuts the node down gracefully.
@@ -274,23 +274,25 @@ func (w *testNode) option(text string) error {
 	name, value, _ := strings.Cut(text, "=")
 	switch name {
 	case "users":
-		w.options.Authenticate = func(user, password string) bool { return password == "of-"+user }
+		w.plugin.host = plugintest.NewHost(testHooks{})
+	case "interceptor":
+		w.interceptors = []core.Interceptor{testHooks{}}
 	case "expiry":
-		w.options.SessionExpiryMax, _ = time.ParseDuration(value)
+		w.plugin.config.SessionExpiry, _ = time.ParseDuration(value)
 	case "keepalive":
-		w.options.KeepAliveMax, _ = time.ParseDuration(value)
+		w.plugin.config.KeepAliveMax, _ = time.ParseDuration(value)
 	case "receive":
-		w.options.ReceiveMax, _ = strconv.Atoi(value)
+		w.plugin.config.ReceiveMaximum, _ = strconv.Atoi(value)
 	case "queue":
-		w.options.LooseMessages, _ = strconv.Atoi(value)
+		w.plugin.config.QueueMessages, _ = strconv.Atoi(value)
 	case "session":
-		w.options.SessionMessages, _ = strconv.ParseInt(value, 10, 64)
+		w.plugin.config.SessionMessages, _ = strconv.ParseInt(value, 10, 64)
 	case "drop-oldest":
-		w.options.DropOldest = true
+		w.plugin.config.SessionOverflow = name
 	case "packet":
-		w.options.PacketBytesMax, _ = strconv.Atoi(value)
+		w.plugin.config.MaxPacket, _ = strconv.ParseInt(value, 10, 64)
 	case "deny":
-		w.options.DenyFilters = append(w.options.DenyFilters, value)
+		w.plugin.config.DenySubscribe = append(w.plugin.config.DenySubscribe, value)
 	default:
 		return errors.New("no such option")
 	}

@@ -242,6 +242,10 @@ func describe(pk *packets.Packet, body []byte) string {
 	case packets.Puback, packets.Pubrec, packets.Pubrel, packets.Pubcomp:
 		fmt.Fprintf(&out, " %d", uint16(body[0])<<8|uint16(body[1]))
 		words(&out, len(body) > 2, "0x%02X", append(body, 0, 0)[2])
+		if len(body) > 3 {
+			err = pk.PubackDecode(body)
+			out.WriteString(" " + pk.Properties.ReasonString)
+		}
 	case packets.Suback, packets.Unsuback:
 		if err = pk.SubackDecode(body); t == packets.Unsuback {
 			err = pk.UnsubackDecode(body)

@@ -2,8 +2,8 @@ package mqtt
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -11,147 +11,87 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/plugins"
 )
 
-// Server is the MQTT frontend. It is made by NewServer and serves any number of
-// listeners.
-type Server struct {
-	options    Options
-	client     *core.Client // the broker's own
-	clientOf   func(core.Principal) *core.Client
-	now        func() int64 // the core's clock, milliseconds since the epoch
-	lastSeq    func() core.Seq
-	openedAt   int64
-	registry   registry
-	timers     timers
-	groups     groups
-	counts     counts
-	numbers    atomic.Uint64 // of memory queues
-	buffers    sync.Pool     // of *[]byte
-	deliveries sync.Pool     // of *[]core.Delivery
-	crew       *crew
-	refusals   *frontends.SampledLogger // of logins
-	ends       *frontends.SampledLogger // connections that we have ended
+const (
+	systemPrefix   = "$SYS/" // topics with broker statistics
+	systemInterval = 10 * time.Second
+)
 
-	mu      sync.Mutex
-	serving int // listeners
-	stop    context.CancelFunc
-	ended   chan struct{} // closed when the background work has
+// server holds the state that all connections share during one primary term.
+type server struct {
+	config       *Config
+	version      string
+	broker       plugins.Broker
+	log          *slog.Logger
+	disconnects  *frontends.SampledLogger
+	push         *push.Server
+	sessions     *sessionStore
+	memoryQueues atomic.Uint64 // counter for unique queue names
+
+	// Statistics; see registerMetrics and systemValues.
+	connects, peakClients, packets, received, sent, dropped, tooLarge atomic.Int64
 }
 
-// NewServer returns the frontend of engine.
-func NewServer(engine plugins.Broker, o Options) (*Server, error) {
-	o, err := o.withDefaults()
-	if err != nil {
-		return nil, fmt.Errorf("mqtt: %w", err)
-	}
-	s := &Server{
-		options: o, client: engine.Client(core.Principal{Broker: true}), clientOf: engine.Client, now: engine.Now, lastSeq: engine.(*core.Engine).LastSeq, openedAt: engine.Now(),
-		registry: registry{entries: make(map[string]*entry)}, crew: newCrew(),
-		refusals: frontends.NewSampledLogger("mqtt", "login refused", o.Logger),
-		ends:     frontends.NewSampledLogger("mqtt", "client disconnected", o.Logger),
-	}
-	s.timers.wake, s.timers.earliest = make(chan struct{}, 1), make(map[string]int64)
-	s.groups.members, s.groups.empty = make(map[string]map[string]struct{}), make(map[string]int64)
-	return s, nil
+func newServer(config *Config, host plugins.Host, b plugins.Broker) *server {
+	s := &server{config: config, version: host.Version, broker: b, log: host.Logger.With("frontend", "mqtt")}
+	s.disconnects = frontends.NewSampledLogger("mqtt", "client disconnected", host.Logger)
+	s.sessions = newSessionStore(b, config, s.log)
+	s.push = push.NewServer(push.Options{
+		Name: "mqtt", Host: host, Config: config.Config, NewHandler: s.newConn,
+		Paths: []string{"/mqtt", "/"}, Subprotocols: []string{"mqtt", "mqttv3.1"}, BinaryOnly: true,
+	})
+	return s
 }
 
-// Name is "mqtt".
-func (s *Server) Name() string { return "mqtt" }
-
-// Serve speaks MQTT over TCP, or over what ln makes of it, until ctx is done; see
-// frontends.Frontend.
-func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
-	l := s.listener(ln)
-	var serving sync.WaitGroup
-	s.enter()
-	defer s.leave()
-	stop := context.AfterFunc(ctx, func() { _ = l.Close() })
-	defer stop()
-	var err error
-	for {
-		var socket net.Conn
-		if socket, err = l.Accept(); err != nil {
-			break
-		}
-		serving.Go(func() { s.serveConn(ctx, socket) })
-	}
-	failed := ctx.Err() == nil
-	if failed {
-		_ = l.Close() // it has failed already
-		err = fmt.Errorf("mqtt: serve %s: %w", ln.Addr(), err)
-	} else {
-		err = nil
-	}
-	s.drain(l, &serving, failed)
-	return err
-}
-
-// listener bounds the connections of ln.
-func (s *Server) listener(ln net.Listener) *frontends.Listener {
-	return frontends.NewListener(ln, frontends.Limits{
-		Connections: s.options.MaxConnections,
-		PerAddress:  s.options.MaxPerAddress,
-	}, s.options.Logger)
-}
-
-// drain waits until the connections have ended, which they do by themselves unless
-// the listener has failed, and ends those that take too long.
-func (s *Server) drain(l *frontends.Listener, serving *sync.WaitGroup, failed bool) {
-	if failed {
-		l.CloseConns()
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), frontends.MaxDrain-time.Second)
+// serve runs until ctx is canceled and all connections have drained.
+func (s *server) serve(ctx context.Context, listeners map[string]net.Listener) error {
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	background, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	if err := l.Wait(ctx); err != nil {
-		open, _, _ := l.Counts()
-		s.options.Logger.Warn("closing connections that did not drain", "frontend", s.Name(), "connections", open, "error", err)
-		l.CloseConns()
-	}
-	serving.Wait()
+	workers.Go(func() { s.sessions.run(background) })
+	workers.Go(func() { s.publishSystem(background) })
+	return s.push.Serve(ctx, listeners)
 }
 
-func (s *Server) serveConn(ctx context.Context, socket net.Conn) {
-	s.newConn(context.WithoutCancel(ctx), socket).serve(ctx)
-}
-
-// enter starts the background work with the first listener.
-func (s *Server) enter() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.serving++; s.serving > 1 {
-		return
-	}
-	s.crew.begin()
-	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan struct{})
-	s.stop, s.ended = cancel, ended
-	var work sync.WaitGroup
-	work.Go(func() { s.watchSessions(ctx) })
-	work.Go(func() { s.tellSystem(ctx) })
-	go func() {
-		defer close(ended)
-		work.Wait()
-	}()
-}
-
-// leave ends the background work with the last listener.
-func (s *Server) leave() {
-	s.mu.Lock()
-	s.serving--
-	stop, ended, last := s.stop, s.ended, s.serving == 0
-	s.mu.Unlock()
-	if last {
-		stop()
-		<-ended
-		s.crew.end()
+// publishSystem periodically publishes the $SYS values that have changed.
+func (s *server) publishSystem(ctx context.Context) {
+	client, previous := s.broker.Client(core.Principal{Broker: true}), map[string]string{}
+	for sleep(ctx, systemInterval); ctx.Err() == nil; sleep(ctx, systemInterval) {
+		for topic, value := range s.systemValues() {
+			if previous[topic] != value {
+				previous[topic] = value
+				p := core.TopicPublish{Topic: topic, Unreliable: true, Messages: []core.Message{systemMessage(value)}}
+				_ = client.PublishTopicAsync(p, nil) // statistics are best effort
+			}
+		}
 	}
 }
 
-// complain logs an error of work that nobody waits for.
-func (s *Server) complain(what string, err error) {
-	if !errors.Is(err, core.ErrStopped) && !errors.Is(err, context.Canceled) {
-		s.options.Logger.Error("mqtt: "+what, "error", err)
+func systemMessage(value string) core.Message {
+	attrs := []core.Attribute{property(propQoS, []byte("0"))}
+	return core.Message{Body: []byte(value), Origin: core.OriginMQTT, Internal: true, Attributes: attrs}
+}
+
+// systemValues returns the current $SYS values by topic. The topic names follow Mosquitto.
+func (s *server) systemValues() map[string]string {
+	online, traffic := s.sessions.registry.online.Load(), s.push.Stats()
+	s.peakClients.Store(max(s.peakClients.Load(), online))
+	return map[string]string{
+		"$SYS/broker/version":                   "LeaseMQ " + s.version,
+		"$SYS/broker/uptime":                    fmt.Sprintf("%d seconds", (s.broker.Now()-s.sessions.startedAt)/1000),
+		"$SYS/broker/clients/connected":         fmt.Sprint(online),
+		"$SYS/broker/clients/active":            fmt.Sprint(online),
+		"$SYS/broker/clients/maximum":           fmt.Sprint(s.peakClients.Load()),
+		"$SYS/broker/connections/socket/count":  fmt.Sprint(s.connects.Load()),
+		"$SYS/broker/messages/received":         fmt.Sprint(s.packets.Load()),
+		"$SYS/broker/publish/messages/received": fmt.Sprint(s.received.Load()),
+		"$SYS/broker/publish/messages/sent":     fmt.Sprint(s.sent.Load()),
+		"$SYS/broker/publish/messages/dropped":  fmt.Sprint(s.dropped.Load() + s.tooLarge.Load()),
+		"$SYS/broker/bytes/received":            fmt.Sprint(traffic.BytesIn),
+		"$SYS/broker/bytes/sent":                fmt.Sprint(traffic.BytesOut),
 	}
 }

@@ -22,7 +22,7 @@ const (
 
 // Members of a shared subscription reconnect and acknowledge in random order. Delivery must never stall.
 func TestSharedSubscriptionNeverStalls(t *testing.T) {
-	address, _ := listenAndServe(t, Options{}, (*Server).Serve)
+	address, _ := listenAndServe(t, "mqtt")
 	ctx, all := context.WithCancel(t.Context())
 	defer all()
 	seed := rand.Uint64()

@@ -1,466 +1,220 @@
 package mqtt
 
 import (
-	"context"
-	"errors"
+	"cmp"
+	"math"
 	"time"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/frontends/push"
 )
 
-// maxReceive bounds one receive.
-const maxReceive = 64
+// moveRetryDelay slows down retries after moveToSession fails.
+const moveRetryDelay = 10 * time.Millisecond
 
-// propsKept is the largest buffer of properties that a connection keeps, in bytes.
-const propsKept = 4 << 10
-
-// receivePause is how long a source waits for the reader to find out that the
-// client has gone, or before it tries again what has failed.
-const receivePause = 10 * time.Millisecond
-
-// sourceKind says what a queue is to a session.
 type sourceKind uint8
 
 const (
-	sourceFirm   sourceKind = iota // what is delivered with QoS 1 and 2
-	sourceLoose                    // what is delivered with QoS 0
-	sourceShared                   // a queue that others consume as well
+	sourceReliable sourceKind = iota // the session's queue for QoS 1 and 2
+	sourceQoS0                       // the session's queue for QoS 0
+	sourceShared                     // a queue with competing consumers
 )
 
-// source is a queue that a session is delivered from. conn.mu guards it, but for
-// what its goroutine alone uses. It has one only while there is something to do:
-// in between it is parked in the line of its queue, or waits for room.
+// source is the [push.Sink] that turns the messages of one queue into PUBLISH packets.
 type source struct {
-	conn  *conn
-	queue string
-	kind  sourceKind
-	group destination // of a shared one
-	sub   state.Sub   // the same
+	conn     *conn
+	consumer *push.Consumer
+	queue    string
+	kind     sourceKind
+	shared   sharedQueue       // sourceShared only
+	sub      state.Sub         // sourceShared only; guarded by the connection's lock
+	acked    []core.Settlement // used only by the reader; see conn.settleLater
+	matches  matchCache
 
-	running bool // it has a goroutine, or had the last one
-	again   bool // which is to look again
-	waiting bool // for room
-	stopped bool
-
-	acked []core.Settlement // the reader's own: what it has to settle
-
-	// The goroutine's own.
-	watch   *core.Watch
-	held    []core.Delivery // received, for which there was no room
-	moves   []core.Delivery // of a group, that the session's own queue gets
-	matched matched
-	meta    meta
-	out     wire.Outgoing
-	done    []core.Settlement
-	late    []step // what has expired since the client may have got it, with QoS 2
+	// Work that DeliverLocked leaves for AfterDeliver.
+	finished  []core.Settlement // sent with QoS 0, or discarded
+	abandoned []qos2Transition  // discarded QoS 2 redeliveries
+	moves     []core.Delivery   // see moveToSession
 }
 
-// start makes s deliver.
-func (c *conn) start(s *source) *source {
-	s.conn = c
-	s.watch = core.NewWatch(s.kick)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.sources = append(c.sources, s)
-	s.kickLocked()
-	return s
-}
-
-// kick has s look whether there is something to do. The core calls it.
-func (s *source) kick() {
-	s.conn.mu.Lock()
-	defer s.conn.mu.Unlock()
-	s.kickLocked()
-}
-
-func (s *source) kickLocked() {
-	switch {
-	case s.running:
-		s.again = true
-	case !s.overLocked():
-		s.running, s.waiting = true, false
-		s.conn.pumps.Add(1)
-		s.conn.server.crew.do(s)
-	}
-}
-
-// stop ends s. What it has delivered can still be acknowledged.
-func (s *source) stop() {
-	c := s.conn
-	c.mu.Lock()
-	s.stopped = true
-	running := s.running
-	for i, have := range c.sources {
-		if have == s {
-			c.sources = append(c.sources[:i:i], c.sources[i+1:]...)
-			break
-		}
-	}
-	c.mu.Unlock()
-	if !running { // else its goroutine does
-		s.leave()
-	}
-}
-
-// leave gives up the place in the line, and what was received and is not
-// delivered, unless that goes back with the owner.
-func (s *source) leave() {
-	s.watch.Cancel()
-	if s.hasStopped() {
-		s.giveBack(s.held)
-		s.held = nil
-	}
-}
-
-// leaveSources has the sources of a connection that has ended leave, and waits for
-// them.
-func (c *conn) leaveSources() {
-	c.mu.Lock()
-	var idle []*source
-	for _, s := range c.sources {
-		if !s.running {
-			idle = append(idle, s)
-		}
-	}
-	c.mu.Unlock()
-	for _, s := range idle {
-		s.leave()
-	}
-	c.pumps.Wait()
-}
-
-// hasStopped tells whether the source has ended, and its connection has not.
-func (s *source) hasStopped() bool {
-	s.conn.mu.Lock()
-	defer s.conn.mu.Unlock()
-	return s.stopped && s.conn.ended == endNot
-}
-
-// wakeSourcesLocked lets sources look again whether they may receive.
-func (c *conn) wakeSourcesLocked() {
-	for _, s := range c.sources {
-		if s.waiting {
-			s.kickLocked()
-		}
-	}
-}
-
-func (s *source) do() {
-	defer s.conn.pumps.Done()
-	s.run()
-}
-
-// run receives and delivers until there is nothing to do.
-func (s *source) run() {
-	c := s.conn
-	got, _ := c.server.deliveries.Get().(*[]core.Delivery)
-	if got == nil {
-		got = new([]core.Delivery)
-	}
-	defer c.server.deliveries.Put(got)
-	for {
-		most, over := s.look()
-		switch {
-		case over:
-			s.leave()
-			return
-		case most == 0:
-			return
-		case len(s.held) > 0:
-			held := s.held
-			s.held = nil
-			s.deliver(held)
-			continue
-		case s.kind == sourceShared && !frontends.PeerAlive(c.socket):
-			// What others consume as well is left to them by a client that has gone.
-			s.watch.Cancel()
-			s.pause() // the reader is about to find out
-			continue
-		}
-		if parked := s.receive(most, got); parked && s.rest() {
-			return
-		}
-	}
-}
-
-// look tells for how many messages there is room. If there is none, s rests until
-// it is kicked by who makes room.
-func (s *source) look() (most int, over bool) {
-	for full := false; ; full = true {
-		if full {
-			s.watch.Cancel() // what it was called for is for others
-		}
-		s.conn.mu.Lock()
-		if s.overLocked() {
-			s.conn.mu.Unlock()
-			return 0, true
-		}
-		n := s.roomLocked()
-		s.again = false
-		if full && n <= 0 {
-			s.waiting, s.running = true, false
-		}
-		s.conn.mu.Unlock()
-		if full || n > 0 {
-			return max(0, min(n, maxReceive)), false
-		}
-	}
-}
-
-func (s *source) overLocked() bool {
-	return s.stopped || s.conn.ended != endNot || s.conn.ctx.Err() != nil
-}
-
-// rest ends the goroutine of s, unless there is more to do.
-func (s *source) rest() bool {
-	s.conn.mu.Lock()
-	defer s.conn.mu.Unlock()
-	if s.again || s.overLocked() {
-		return false
-	}
-	s.running = false
-	if s.kind == sourceFirm {
-		// What groups have moved there has been delivered, or has expired or been purged.
-		s.conn.moved = 0
-		s.conn.wakeSourcesLocked()
-	}
-	return true
-}
-
-// receive receives and delivers, by way of room. It tells whether there was
-// nothing, and s is parked.
-func (s *source) receive(most int, room *[]core.Delivery) (parked bool) {
-	c := s.conn
-	got, err := c.client.Receive(c.ctx, s.queue, core.ReceiveOptions{
-		Max: most, MaxBytes: outHigh, Owner: c.owner, Watch: s.watch,
-	}, (*room)[:0])
-	s.deliver(got)
-	clear(got) // the messages themselves are large
-	*room = got
-	switch {
-	case err == nil:
-		return len(got) == 0
-	case errors.Is(err, context.Canceled), errors.Is(err, core.ErrNoQueue) && s.hasStopped():
-		return false
-	case !errors.Is(err, core.ErrNoQueue) && !errors.Is(err, core.ErrForbidden):
-		c.server.complain("receive", err)
-	}
-	c.end(endLost, reasonOf(err), "a queue of the session can not be received from")
-	return false
-}
-
-func (s *source) pause() {
-	select {
-	case <-time.After(receivePause):
-	case <-s.conn.ctx.Done():
-	}
-}
-
-// roomLocked returns how many messages the client may be sent. What is held comes
-// before anything else, and waits until its packet identifier is free.
-func (s *source) roomLocked() int {
-	c := s.conn
-	if c.out.pending() >= outHigh {
-		return 0
-	}
-	if s.kind == sourceLoose {
-		return maxReceive
-	}
-	if len(s.held) > 0 && s.kind == sourceFirm {
-		if _, taken := c.flights[packetID(s.held[0].Seq)]; taken {
-			return 0
-		}
-	}
-	room := c.window - len(c.flights)
+// consume starts delivery from s.
+func (c *conn) consume(s *source) {
+	s.conn, s.consumer = c, c.Consume(s.queue, push.ConsumeOptions{Shared: s.kind == sourceShared}, s)
+	c.Lock()
+	defer c.Unlock()
 	if s.kind == sourceShared {
-		room -= c.moved
+		if c.shared == nil {
+			c.shared = make(map[string]*source)
+		}
+		c.shared[s.sub.Filter] = s
 	}
-	return room
+	s.consumer.StartLocked()
 }
 
-// deliver writes what was received. What there is no room for is held. What comes
-// too late goes back, all at once with the owner if the connection has ended: one
-// by one, the next connection could get what lies behind it first.
-func (s *source) deliver(got []core.Delivery) {
-	if len(got) == 0 {
-		return
-	}
-	c := s.conn
-	s.outdate(got)
-	c.mu.Lock()
-	if s.stopped || c.ended != endNot {
-		over := c.ended != endNot
-		c.mu.Unlock()
-		if !over {
-			s.giveBack(got)
-		}
-		return
-	}
-	now := c.server.now()
-	b := c.beginLocked()
-	n := 0
-	for ; n < len(got); n++ {
-		more, ok := s.appendLocked(b, &got[n], now)
-		if !ok {
-			break
-		}
-		b = more
-	}
-	c.putLocked(b)
-	s.out = wire.Outgoing{}
-	if cap(c.props) > propsKept {
-		c.props = nil
-	}
-	var back []core.Delivery
-	if n < len(got) {
-		if s.kind == sourceShared {
-			back = got[n:]
-		} else {
-			s.held = append([]core.Delivery(nil), got[n:]...)
-		}
-	}
-	c.mu.Unlock()
-	s.giveBack(back)
-	if len(s.done) > 0 {
-		s.settle(s.done)
-		s.done = s.done[:0]
-	}
-	if len(s.late) > 0 {
-		c.store(s.late)
-		s.late = nil
-	}
-	s.move()
+// stop ends a shared subscription. Its in-flight deliveries can still be acknowledged.
+func (s *source) stop() {
+	s.conn.Lock()
+	defer s.conn.Unlock()
+	delete(s.conn.shared, s.sub.Filter)
+	s.consumer.StopLocked()
 }
 
-// appendLocked appends the PUBLISH of d. It returns false if there is no room for
-// it now.
-func (s *source) appendLocked(b []byte, d *core.Delivery, now int64) ([]byte, bool) {
-	c := s.conn
-	qos, ok := s.compose(d, now)
-	o := &s.out
-	if ok && qos == 2 && s.kind == sourceShared && c.stored {
-		c.moved++
-		s.moves = append(s.moves, *d)
-		return b, true
+// CreditLocked applies the client's Receive Maximum, which does not cover QoS 0.
+func (s *source) CreditLocked() (int, int64) {
+	if s.kind == sourceQoS0 {
+		return push.MaxBatch, push.HighWater
 	}
-	if ok && qos > 0 {
-		if len(c.flights) >= c.window {
-			return b, false
-		}
-		if s.kind == sourceShared {
-			o.ID = c.freeIDLocked()
-		} else {
-			o.ID = packetID(d.Seq)
-		}
-		if _, taken := c.flights[o.ID]; taken || o.ID == 0 {
-			return b, false
-		}
-	}
-	if s.kind == sourceFirm {
-		delete(c.sent, d.Seq)
-		if s.meta.shared {
-			c.moved = max(0, c.moved-1)
-		}
-	}
-	if !ok || d.ExpiresAt > 0 && d.ExpiresAt <= now || !c.fits(o) {
-		if qos == 2 && d.Redelivered && s.kind == sourceFirm && c.stored {
-			// The client may have it, and keep its identifier until PUBREL.
-			f := flight{source: s, receipt: d.Receipt, qos: 2, state: flightReceived, stored: true}
-			c.flights[o.ID] = f
-			s.late = append(s.late, step{kind: wire.PUBREC, id: o.ID, flight: f})
-			return b, true
-		}
-		s.done = append(s.done, core.Settlement{Receipt: d.Receipt, Action: core.SettleDelete})
-		return b, true
-	}
-	if qos > 0 {
-		c.flights[o.ID] = flight{source: s, receipt: d.Receipt, qos: qos, stored: c.stored && s.kind == sourceFirm}
-	} else {
-		s.done = append(s.done, core.Settlement{Receipt: d.Receipt, Action: core.SettleDelete})
-	}
-	c.server.counts.sent.Add(1)
-	return o.Append(b, c.version), true
+	return s.conn.outbound.credit(s.kind == sourceShared), push.HighWater
 }
 
-// move puts messages of QoS 2 that a group has given to this session into its own
-// queue: no other member may get them any more, even if this one is away.
-func (s *source) move() {
-	if len(s.moves) == 0 {
-		return
+// BeforeDeliver expires stale copies of retained messages.
+func (s *source) BeforeDeliver(batch []core.Delivery) {
+	if s.kind != sourceShared {
+		s.conn.replayer.expireStale(batch)
 	}
-	c := s.conn
-	tx := c.client.Begin()
-	var err error
-	for i := range s.moves {
-		d := &s.moves[i]
-		if err == nil {
-			err = tx.Settle(s.queue, core.Settlement{Receipt: d.Receipt, Action: core.SettleDelete})
-		}
-		if err == nil {
-			err = tx.Publish(state.Queue(c.key), copyOf(&d.Stored, string(d.Topic), c.server.now(), property(propShared, []byte(s.sub.Filter))))
-		}
+}
+
+// DeliverLocked writes messages until one has to wait for the send window.
+func (s *source) DeliverLocked(batch []core.Delivery) (taken int) {
+	b, now := s.conn.BufferLocked(), s.conn.server.broker.Now()
+	for taken < len(batch) && s.appendLocked(&b, &batch[taken], now) {
+		taken++
 	}
-	if err == nil {
-		_, err = tx.Commit(c.ctx)
+	s.conn.WriteLocked(b)
+	return taken
+}
+
+// AfterDeliver makes the core calls that DeliverLocked could not make under the lock.
+func (s *source) AfterDeliver([]core.Delivery) {
+	if len(s.finished) > 0 {
+		s.conn.Settle(s.queue, s.finished)
 	}
-	if err != nil {
-		c.mu.Lock()
-		c.moved = max(0, c.moved-len(s.moves))
-		c.mu.Unlock()
-		if !errors.Is(err, context.Canceled) {
-			c.server.complain("give a message of a group to its member", err)
-			s.pause()
-		}
-		s.giveBack(s.moves)
+	s.conn.storeTransitions(s.abandoned)
+	if len(s.moves) > 0 {
+		s.moveToSession()
 	}
 	clear(s.moves)
-	s.moves = s.moves[:0]
+	s.finished, s.abandoned, s.moves = s.finished[:0], nil, s.moves[:0]
 }
 
-// fits tells whether the client takes a packet of that size, and gives its topic
-// an alias if it can have one.
-func (c *conn) fits(o *wire.Outgoing) bool {
-	if c.aliasMax > 0 {
-		if alias, ok := c.outAlias[string(o.Topic)]; ok {
-			o.Alias, o.Topic = alias, nil
-		} else if len(c.outAlias) < c.aliasMax {
-			if c.outAlias == nil {
-				c.outAlias = make(map[string]uint16)
-			}
-			o.Alias = uint16(len(c.outAlias) + 1)
-			if o.Len(c.version) <= c.maxPacket {
-				c.outAlias[string(o.Topic)] = o.Alias
-				return true
-			}
-			o.Alias = 0 // without one it may fit
+// IdleLocked frees the slots reserved for moved messages once the reliable queue is empty. Any such message
+// that was not delivered has expired or been purged.
+func (s *source) IdleLocked() {
+	if s.kind == sourceReliable {
+		s.conn.outbound.unreserve(math.MaxInt)
+		s.conn.WakeLocked()
+	}
+}
+
+// Done closes the connection if the consumer failed.
+func (s *source) Done(err error) {
+	if err != nil {
+		s.conn.Close(coreError("receive from the subscription's queue", err))
+	}
+}
+
+// appendLocked encodes, moves or discards one message. It returns false if the message must wait.
+func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
+	c := s.conn
+	var p outgoing
+	c.encoder.convert(&p, d, s.queue, now)
+	send := s.applySubscriptionsLocked(&p, d)
+	if s.kind == sourceReliable && c.outbound.isInherited(d.Seq) {
+		p.QoS = 2
+	}
+	if p.QoS == 2 && s.kind == sourceShared && c.session.persistent {
+		c.outbound.reserve()
+		s.moves = append(s.moves, *d)
+		return true
+	}
+	flow := inFlight{source: s, receipt: d.Receipt, qos: p.QoS, persistent: c.session.persistent && s.kind == sourceReliable}
+	// The client may already have a QoS 2 redelivery, and then holds its packet ID until PUBREL.
+	needsPubrel := p.QoS == 2 && d.Redelivered && flow.persistent
+	if send && p.QoS > 0 || needsPubrel {
+		if p.ID, p.Dup = c.outbound.assignID(d.Seq, s.kind == sourceShared), d.Redelivered; p.ID == 0 {
+			return false
 		}
 	}
-	if c.maxPacket < 1<<30 && o.Len(c.version) > c.maxPacket {
-		c.server.counts.tooLarge.Add(1)
-		return false
+	if s.kind == sourceReliable {
+		c.outbound.dequeued(d.Seq, p.moved)
+	}
+	if send = send && (d.ExpiresAt <= 0 || d.ExpiresAt > now); send {
+		if *b, send = c.encoder.appendPublish(*b, &p.Outgoing); send {
+			c.server.sent.Add(1)
+		} else {
+			c.server.tooLarge.Add(1)
+		}
+	}
+	switch {
+	case send && p.QoS > 0:
+		c.outbound.add(p.ID, flow)
+	case needsPubrel:
+		flow.state = stateReceived
+		c.outbound.add(p.ID, flow)
+		s.abandoned = append(s.abandoned, qos2Transition{kind: wire.PUBREC, id: p.ID, delivery: flow})
+	default:
+		s.finished = append(s.finished, deletion(d.Receipt))
 	}
 	return true
 }
 
-// giveBack releases what was received and not delivered.
-func (s *source) giveBack(got []core.Delivery) {
-	if len(got) == 0 {
-		return
+// applySubscriptionsLocked sets the QoS, RETAIN flag and subscription identifiers of p. It reports whether
+// the message should be sent.
+func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) bool {
+	c := s.conn
+	if s.kind == sourceShared {
+		p.Retain = false
+		p.QoS = min(p.QoS, p.apply(&s.sub))
+		return true
 	}
-	batch := make([]core.Settlement, len(got))
-	for i := range got {
-		batch[i] = core.Settlement{Receipt: got[i].Receipt, Action: core.SettleRelease}
+	if p.filter != "" { // a copy made for a single subscription
+		if shared := c.shared[p.filter]; shared != nil {
+			p.QoS = min(p.QoS, p.apply(&shared.sub))
+		} else if sub := c.subs.find(p.filter); sub != nil {
+			p.QoS = min(p.QoS, p.apply(sub))
+		}
+	} else if subs := c.subs.match(p.Topic, &s.matches); len(subs) > 0 {
+		granted := byte(1) // even if the subscription was downgraded to QoS 0 after the message was queued
+		for _, sub := range subs {
+			if s.kind == sourceQoS0 && p.QoS > 0 && sub.QoS > 0 && sub.ReliableSince <= uint64(d.Seq) {
+				return false // delivered from the reliable queue instead
+			}
+			granted = max(granted, p.apply(sub))
+		}
+		p.QoS = min(p.QoS, granted)
 	}
-	s.settle(batch)
+	if s.kind == sourceQoS0 {
+		p.QoS = 0
+		return true
+	}
+	// Access may have been revoked while the session was offline.
+	return d.EnqueuedAt > c.session.openedAt || len(d.Topic) == 0 || c.Client.AuthorizeTopic(access.Read, string(d.Topic)) == nil
 }
 
-// settle settles without anybody waiting for it.
-func (s *source) settle(batch []core.Settlement) {
-	err := s.conn.client.SettleAsync(s.queue, batch, func([]error, error) {})
-	if err != nil && !errors.Is(err, core.ErrNoQueue) {
-		s.conn.server.complain("settle deliveries", err)
+// moveToSession transfers QoS 2 messages from a group to the member's persistent queue, so that no other
+// member receives them even if this one goes offline.
+func (s *source) moveToSession() {
+	c := s.conn
+	c.Lock()
+	marker := property(propShared, []byte(s.sub.Filter))
+	c.Unlock()
+	err := transact(c.Context(), c.Client, func(tx *core.Tx) (err error) {
+		for i := range s.moves {
+			d := &s.moves[i]
+			m := copyMessage(&d.Stored, string(d.Topic), c.server.broker.Now(), marker)
+			err = cmp.Or(err, tx.Settle(s.queue, deletion(d.Receipt)), tx.Publish(state.Queue(c.session.key), m))
+		}
+		return err
+	})
+	if err != nil {
+		c.Lock()
+		c.outbound.unreserve(len(s.moves))
+		c.Unlock()
+		logError(c.server.log, "moving shared messages to a session failed", err)
+		sleep(c.Context(), moveRetryDelay)
+		s.consumer.Release(s.moves)
 	}
 }

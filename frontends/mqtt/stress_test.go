@@ -23,7 +23,7 @@ func TestNothingIsLostOrRepeated(t *testing.T) {
 		seed := rand.Uint64()
 		t.Run(strconv.Itoa(round), func(t *testing.T) {
 			r := &faultSimulation{t: t, rng: rand.New(rand.NewPCG(seed, 2)), total: 400, ids: map[uint16]bool{}, seen: map[int]int{}, inFlight: map[uint16]int{}}
-			r.w = &testNode{t: t, fs: vfs.NewCrashableMem(), peers: map[string]*scriptPeer{}, vars: map[string]string{}}
+			r.w = &testNode{t: t, plugin: newTestPlugin(), fs: vfs.NewCrashableMem(), peers: map[string]*scriptPeer{}, vars: map[string]string{}}
 			r.w.start()
 			defer r.w.stop()
 			if r.run(); t.Failed() {
@@ -176,11 +176,11 @@ func (r *faultSimulation) subscribeStep() {
 		i := r.rng.IntN(len(r.unacked))
 		pk := r.unacked[i]
 		r.unacked = append(r.unacked[:i:i], r.unacked[i+1:]...)
-		answer := map[byte]string{packets.Pubrel: "PUBCOMP"}[pk.FixedHeader.Type]
+		ack := map[byte]string{packets.Pubrel: "PUBCOMP"}[pk.FixedHeader.Type]
 		if pk.FixedHeader.Type == packets.Publish {
-			answer = map[byte]string{1: "PUBACK", 2: "PUBREC"}[pk.FixedHeader.Qos]
+			ack = map[byte]string{1: "PUBACK", 2: "PUBREC"}[pk.FixedHeader.Qos]
 		}
-		if err := r.sub.write(fmt.Sprintf("%s %d", answer, pk.PacketID)); err != nil {
+		if err := r.sub.write(fmt.Sprintf("%s %d", ack, pk.PacketID)); err != nil {
 			r.t.Fatal(err)
 		}
 		return
@@ -229,7 +229,7 @@ func (r *faultSimulation) receive(pk *packets.Packet) {
 }
 
 func TestSharedSubscriptionLimit(t *testing.T) {
-	address, _ := listenAndServe(t, Options{}, (*Server).Serve)
+	address, _ := listenAndServe(t, "mqtt")
 	p := dialPeer(t, address)
 	if err := p.connect("v=5 clean"); err != nil {
 		t.Fatal(err)
@@ -249,12 +249,12 @@ func TestSharedSubscriptionLimit(t *testing.T) {
 
 // Subscriptions that would overflow the session record are refused without ending the session.
 func TestSessionRecordSizeLimit(t *testing.T) {
-	address, _ := listenAndServe(t, Options{}, (*Server).Serve)
+	address, _ := listenAndServe(t, "mqtt")
 	p := dialPeer(t, address)
 	if err := p.connect("v=5 clean id=a expiry=60"); err != nil {
 		t.Fatal(err)
 	}
-	long := func(s string) string { return strings.Repeat(s, maxKeptBytes/2-100) + ":qos=0" }
+	long := func(s string) string { return strings.Repeat(s, maxRecordSubBytes/2-100) + ":qos=0" }
 	for _, c := range []struct {
 		filters string
 		codes   []byte

@@ -1,13 +1,12 @@
 package mqtt
 
 import (
-	"context"
+	"cmp"
 	"errors"
 	"math"
-	"slices"
 	"strconv"
-	"strings"
-	"sync"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
@@ -15,479 +14,305 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
-// maxBinds is how many filters of one packet are bound at the same time, so that
-// they share commits.
-const maxBinds = 32
+// maxConcurrentBinds limits how many filters of one packet are bound concurrently in order to share commits.
+const maxConcurrentBinds = 32
 
-// maxKeptBytes bounds the subscriptions that stand in the record of a session, which has
-// to take a will and what was sent with QoS 2 besides.
-const maxKeptBytes = 80 << 10
+// errDenied is reported as an unspecified error, which does not reveal the deny list.
+var errDenied = errors.New("filter is listed in mqtt.deny_subscribe")
 
-// wish is one filter of a SUBSCRIBE on its way.
-type wish struct {
-	wire.Filter
-	sub      state.Sub
-	group    destination
-	shared   bool
-	existed  bool
-	previous byte // QoS of the subscription that it replaces
-	code     wire.Reason
+// subscribeRequest tracks the processing of one filter of a SUBSCRIBE.
+type subscribeRequest struct {
+	state.Sub
+	retainHandling byte
+	shared         bool
+	replaces       bool // the session already subscribes to this filter
+	previousQoS    byte
+	code           wire.Reason // granted QoS, or the failure
 }
 
-// wantsRetained tells whether the client is to be sent retained values.
-func (w *wish) wantsRetained() bool {
-	return w.code < wire.Unspecified && !w.shared && (w.RetainHandling == 0 || w.RetainHandling == 1 && !w.existed)
+func (r *subscribeRequest) wantsRetained() bool {
+	return !r.code.Failed() && !r.shared && (r.retainHandling == 0 || r.retainHandling == 1 && !r.replaces)
 }
 
-// checkAnswer refuses a SUBSCRIBE or UNSUBSCRIBE whose answer the client does not take.
-func (c *conn) checkAnswer(id uint16, filters int) error {
-	if len(wire.AppendSuback(nil, c.version, wire.SUBACK, id, make([]byte, filters))) > c.maxPacket {
-		return wire.Errorf(wire.PacketTooLarge, "the client takes no packet as large as the answer")
+// inRecord reports whether the subscription is stored in the session record instead of a queue binding.
+func (r *subscribeRequest) inRecord() bool { return r.shared || r.QoS == 0 }
+
+// check records a failure and reports whether err is nil.
+func (r *subscribeRequest) check(err error) bool {
+	if err != nil {
+		r.code = subscribeReason(err)
 	}
-	return nil
+	return err == nil
 }
 
-// subscribe carries out a SUBSCRIBE.
-func (c *conn) subscribe(pk *wire.Packet) error {
+// changeSubscriptions handles SUBSCRIBE and UNSUBSCRIBE.
+func (c *conn) changeSubscriptions(pk *wire.Packet) error {
 	in, err := wire.ParseSubscribe(pk, c.version)
-	if err == nil {
-		err = c.checkAnswer(in.ID, len(in.Filters))
-	}
 	if err != nil {
 		return err
 	}
-	c.flush()
-	wishes := make([]wish, len(in.Filters))
-	for i, f := range in.Filters {
-		w := &wishes[i]
-		w.Filter, w.code = f, wire.Reason(f.QoS)
-		w.sub = state.Sub{Filter: f.Filter, QoS: f.QoS, NoLocal: f.NoLocal, RetainPublished: f.RetainPublished, ID: in.SubscriptionID}
-		w.group, w.shared = shared(f.Filter)
-		if w.shared && w.group.filter == "" && f.QoS == 2 {
-			// The queue is not the session's own: it delivers at least once.
-			w.sub.QoS, w.QoS, w.code = 1, 1, 1
-		}
-		if w.shared && f.NoLocal {
-			return wire.Errorf(wire.ProtocolError, "a shared subscription has no-local")
-		}
-		if c.bridge && !w.shared {
-			w.sub.NoLocal, w.sub.RetainPublished = true, true
-		}
+	codes := make([]byte, len(in.Filters))
+	if !c.encoder.fits(wire.AppendSuback(nil, c.version, wire.SUBACK, in.ID, codes)) {
+		return wire.Errorf(wire.PacketTooLarge, "response exceeds the client's maximum packet size")
 	}
-	c.bindAll(wishes)
-	err = c.keepWishes(wishes)
+	c.flushAcks()
+	if pk.Type == wire.SUBSCRIBE {
+		return c.subscribe(in, codes)
+	}
+	if err := c.unsubscribe(in, codes); err != nil {
+		return coreError("unsubscribe", err)
+	}
+	c.respond(wire.AppendSuback(nil, c.version, wire.UNSUBACK, in.ID, codes))
+	return nil
+}
+
+func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
+	requests := make([]subscribeRequest, len(in.Filters))
+	for i, f := range in.Filters {
+		q, shared := parseShared(f.Filter)
+		switch {
+		case shared && f.NoLocal:
+			return wire.Errorf(wire.ProtocolError, "No Local is not allowed on a shared subscription")
+		case shared && !q.isGroup():
+			f.QoS = min(f.QoS, 1) // an ordinary queue offers only at-least-once delivery
+		case !shared && c.bridge:
+			f.NoLocal, f.RetainPublished = true, true
+		}
+		r := &requests[i]
+		r.Sub = state.Sub{Filter: f.Filter, QoS: f.QoS, NoLocal: f.NoLocal, RetainPublished: f.RetainPublished, ID: in.SubscriptionID}
+		r.retainHandling, r.shared, r.code = f.RetainHandling, shared, wire.Reason(f.QoS)
+	}
+	c.bindAll(requests)
+	err := c.session.saveSubs(requests)
 	if err == nil {
-		err = c.oweRetained(wishes)
+		err = c.replayer.register(c.Context(), requests)
 	}
 	if err != nil {
-		return coreError(err)
+		return coreError("subscribe", err)
 	}
-	codes := make([]byte, len(wishes))
-	for i := range wishes {
-		codes[i] = byte(wishes[i].code)
-		if wishes[i].code >= wire.Unspecified && c.version != wire.V5 {
-			codes[i] = byte(wire.Unspecified)
+	for i := range requests {
+		if codes[i] = byte(requests[i].code); c.version != wire.V5 {
+			codes[i] = min(codes[i], byte(wire.Unspecified)) // MQTT 3 has a single failure code
 		}
 	}
-	c.answerNow(answer{raw: wire.AppendSuback(nil, c.version, wire.SUBACK, in.ID, codes)})
-	for i := range wishes {
-		if w := &wishes[i]; w.wantsRetained() {
-			c.replay(w.sub, "")
+	c.respond(wire.AppendSuback(nil, c.version, wire.SUBACK, in.ID, codes))
+	for i := range requests {
+		if r := &requests[i]; r.wantsRetained() {
+			c.replayer.start(c.Context(), r.Sub, "", c.reliableQueue, c.qos0Queue)
 		}
 	}
 	return nil
 }
 
-// bindAll binds what is asked for, several at the same time.
-func (c *conn) bindAll(wishes []wish) {
-	var wg sync.WaitGroup
-	slots := make(chan struct{}, maxBinds)
-	added := 0 // bytes to the record of the session
-	seen := make(map[string]bool, len(wishes))
-	for i := range wishes {
-		w := &wishes[i]
-		if seen[w.sub.Filter] {
-			wg.Wait() // for the subscription that this one replaces
+// bindAll applies the requests and records each failure in the request's code.
+func (c *conn) bindAll(requests []subscribeRequest) {
+	var binds errgroup.Group // never fails
+	binds.SetLimit(maxConcurrentBinds)
+	reserved, seen := 0, make(map[string]bool, len(requests))
+	for i := range requests {
+		r := &requests[i]
+		if seen[r.Filter] {
+			_ = binds.Wait() // finish the earlier request that this one replaces
 		}
-		seen[w.sub.Filter] = true
-		if w.code = c.prepare(w, &added); w.code >= wire.Unspecified {
+		seen[r.Filter] = true
+		if r.inRecord() && !c.session.reserveSub(r.Filter, &reserved) {
+			r.code = wire.QuotaExceeded
 			continue
 		}
-		if w.shared {
-			if err := c.join(w.group, w.sub, false); err != nil {
-				w.code = subscribeReason(err)
+		if r.shared {
+			if r.check(c.joinShared(&r.Sub)) && r.QoS == 2 && c.session.persistent {
+				r.check(c.openReliable())
 			}
 			continue
 		}
-		firm := w.QoS > 0 || w.existed && w.previous > 0
-		if !firm {
+		if !r.check(c.addSubscription(r)) {
 			continue
 		}
-		if err := c.openFirm(); err != nil {
-			w.code = subscribeReason(err)
+		if usesReliable := r.QoS > 0 || r.previousQoS > 0; !usesReliable || !r.check(c.openReliable()) {
 			continue
 		}
-		if len(wishes) == 1 {
-			c.bindFirm(w)
-			continue
+		if len(requests) == 1 {
+			r.check(c.bindReliable(r))
+		} else {
+			binds.Go(func() error { r.check(c.bindReliable(r)); return nil })
 		}
-		slots <- struct{}{}
-		wg.Go(func() {
-			c.bindFirm(w)
-			<-slots
-		})
 	}
-	wg.Wait()
+	_ = binds.Wait()
 }
 
-// prepare checks a filter and subscribes in memory.
-func (c *conn) prepare(w *wish, added *int) wire.Reason {
-	granted := wire.Reason(w.QoS)
-	if !c.hasRoomFor(w, added) {
-		return wire.QuotaExceeded
+// addSubscription validates a non-shared request and applies its in-memory part.
+func (c *conn) addSubscription(r *subscribeRequest) error {
+	if match.CheckFilter(r.Filter) != nil || r.Filter == "$share" || r.Filter == "$queue" {
+		return core.ErrInvalidTopic
 	}
-	if w.shared {
-		switch {
-		case !w.group.valid():
-			return wire.BadFilter
-		case c.mayJoin(w.group) != nil:
-			return wire.NotAuthorized
-		}
-		return granted
-	}
-	if match.CheckFilter(w.sub.Filter) != nil || reservedFilter(w.sub.Filter) {
-		return wire.BadFilter
-	}
-	for _, denied := range c.server.options.DenyFilters {
-		if denied == w.sub.Filter || match.CheckTopic(w.sub.Filter) == nil && match.Matches(denied, w.sub.Filter) {
-			return wire.Unspecified // why is not the client's to know
+	for _, denied := range c.server.config.DenySubscribe {
+		if denied == r.Filter || match.CheckTopic(r.Filter) == nil && match.Matches(denied, r.Filter) {
+			return errDenied
 		}
 	}
-	if w.QoS > 0 {
-		w.sub.ReliableSince = math.MaxUint64 // until it is bound
+	if r.QoS > 0 {
+		r.ReliableSince = math.MaxUint64 // until bindReliable
 	}
-	if old := c.subs.find(w.sub.Filter); old != nil {
-		w.existed, w.previous = true, old.QoS
-		if old.QoS > 0 && w.QoS > 0 {
-			w.sub.ReliableSince = old.ReliableSince
+	if old := c.subs.find(r.Filter); old != nil {
+		r.replaces, r.previousQoS = true, old.QoS
+		if old.QoS > 0 && r.QoS > 0 {
+			r.ReliableSince = old.ReliableSince
 		}
 	} else if c.subs.len() >= core.MaxQueueBindings {
-		return wire.QuotaExceeded
+		return core.ErrTooManyBindings
 	}
-	c.subs.put(w.sub)
-	if w.previous == 2 && w.QoS < 2 {
-		if err := c.keepSent(); err != nil {
-			return subscribeReason(err)
-		}
-	}
-	if w.existed && w.previous == 0 && w.QoS > 0 {
-		return granted // the loose queue takes all until the firm one does
-	}
-	if err := c.bindLoose(w.sub); err != nil {
-		c.subs.take(w.sub.Filter)
-		return subscribeReason(err)
-	}
-	return granted
-}
-
-// hasRoomFor tells whether the record of the session can take a subscription, if it is
-// one that stands there, and adds its size to that of those that come with it.
-func (c *conn) hasRoomFor(w *wish, added *int) bool {
-	if !c.stored || !w.shared && w.QoS > 0 {
-		return true
-	}
-	const each = 8 // bytes besides the filter
-	size := len(w.sub.Filter) + each
-	kept := *added + size
-	for i := range c.record.Subs {
-		if c.record.Subs[i].Filter == w.sub.Filter {
-			return true
-		}
-		kept += len(c.record.Subs[i].Filter) + each
-	}
-	if kept > maxKeptBytes {
-		return false
-	}
-	*added += size
-	return true
-}
-
-// bindFirm binds a filter to the firm queue, or takes it off if it is of QoS 0 now.
-func (c *conn) bindFirm(w *wish) {
-	var err error
-	queue := c.firm.queue
-	if w.QoS == 0 {
-		err = c.client.Unbind(c.ctx, w.sub.Filter, queue)
-		if errors.Is(err, core.ErrNoBinding) {
-			err = nil
-		}
-	} else {
-		b := c.binding(&w.sub, queue, core.AcceptReliable)
-		b.Options.QoS, b.Options.Data = w.QoS, w.sub.Append(nil)
-		err = c.client.Bind(c.ctx, b)
-		if err == nil && w.sub.ReliableSince == math.MaxUint64 {
-			w.sub.ReliableSince = uint64(c.server.lastSeq()) + 1
-			c.subs.put(w.sub)
-			if w.existed {
-				err = c.bindLoose(w.sub)
-			}
-		}
-	}
-	if err != nil {
-		w.code = subscribeReason(err)
-	}
-}
-
-func (c *conn) binding(sub *state.Sub, queue string, accept core.Accept) core.Binding {
-	b := core.Binding{Filter: sub.Filter, Queue: queue, Origin: core.OriginMQTT, Options: core.BindingOptions{Accept: accept}}
-	if sub.NoLocal {
-		b.Options.NoLocal = c.from
-	}
-	return b
-}
-
-// bindLoose binds a filter to the loose queue.
-func (c *conn) bindLoose(sub state.Sub) error {
-	if c.loose == nil {
-		queue := "mqtt/~loose/" + strconv.FormatUint(c.server.numbers.Add(1), 36)
-		if err := c.declareMemory(queue, core.OverflowDropOldest); err != nil {
+	c.subs.put(r.Sub)
+	if r.previousQoS == 2 && r.QoS < 2 {
+		if err := c.session.saveUnconfirmed(c.unconfirmed()); err != nil {
 			return err
 		}
-		c.loose = c.start(&source{queue: queue, kind: sourceLoose})
 	}
-	accept := core.AcceptUnreliable
-	if sub.QoS == 0 {
-		accept = core.AcceptAll
+	if r.replaces && r.previousQoS == 0 && r.QoS > 0 {
+		return nil // the QoS 0 queue must keep receiving everything until the reliable queue is bound
 	}
-	return c.client.Bind(c.ctx, c.binding(&sub, c.loose.queue, accept))
-}
-
-// openFirm makes the firm queue if there is none.
-func (c *conn) openFirm() error {
-	if c.firm != nil {
-		return nil
-	}
-	queue := state.Queue(c.key)
-	var err error
-	if c.stored {
-		err = c.declareFirm()
-	} else {
-		queue = "mqtt/~firm/" + strconv.FormatUint(c.server.numbers.Add(1), 36)
-		err = c.declareMemory(queue, core.OverflowClose)
-	}
-	if err == nil {
-		c.startFirm(queue)
-	}
-	return err
-}
-
-// declareFirm makes the queue of a session that outlives its connection.
-func (c *conn) declareFirm() error {
-	cfg := core.DefaultQueueConfig(core.KindStandard)
-	cfg.Retention, cfg.InOrder = 0, true
-	c.boundFirm(&cfg)
-	_, _, err := c.client.Declare(c.ctx, state.Queue(c.key), cfg)
-	return err
-}
-
-// boundFirm bounds such a queue. What there is no room for is refused, rather than
-// dropped after it was acknowledged, unless the options say so.
-func (c *conn) boundFirm(cfg *core.QueueConfig) {
-	o := &c.server.options
-	cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = o.SessionMessages, o.SessionBytes, core.OverflowReject
-	if o.DropOldest {
-		cfg.Overflow = core.OverflowDropOldest
-	}
-}
-
-// boundAgain has a queue of before keep to the bounds of now.
-func (c *conn) boundAgain(queue string) error {
-	q, err := c.client.Queue(c.ctx, queue)
+	err := c.bindQoS0(&r.Sub)
 	if err != nil {
-		return err
+		c.subs.remove(r.Filter)
 	}
-	has, want := q.Config, q.Config
-	if c.boundFirm(&want); want.MaxMessages == has.MaxMessages && want.MaxBytes == has.MaxBytes && want.Overflow == has.Overflow {
-		return nil
-	}
-	_, err = c.client.Configure(c.ctx, queue, func(cfg *core.QueueConfig) error {
-		c.boundFirm(cfg)
-		return nil
-	})
 	return err
 }
 
-func (c *conn) startFirm(queue string) { c.firm = c.start(&source{queue: queue, kind: sourceFirm}) }
-
-// declareMemory makes a queue that is gone with the connection.
-func (c *conn) declareMemory(queue string, overflow core.Overflow) error {
-	o := &c.server.options
-	_, err := c.client.DeclareMemory(queue, core.QueueConfig{
-		Kind: core.KindMemory, MaxMessages: int64(o.LooseMessages), MaxBytes: o.LooseBytes, Overflow: overflow,
-	}, c.owner, func() { c.end(endLost, wire.QuotaExceeded, "messages came faster than they were taken") })
-	return err
-}
-
-// keepWishes stores the subscriptions that no binding of a stored queue stands for.
-func (c *conn) keepWishes(wishes []wish) error {
-	if !c.stored {
-		return nil
+// bindReliable binds a filter to the reliable queue, or unbinds it after a downgrade to QoS 0.
+func (c *conn) bindReliable(r *subscribeRequest) error {
+	if r.QoS == 0 {
+		return c.unbind(r.Filter, c.reliableQueue)
 	}
-	changed := false
-	for i := range wishes {
-		w := &wishes[i]
-		if w.code >= wire.Unspecified {
-			continue
-		}
-		n := len(c.record.Subs)
-		c.dropKept(w.sub.Filter)
-		changed = changed || n != len(c.record.Subs)
-		if w.shared || w.QoS == 0 {
-			c.record.Subs = append(c.record.Subs, w.sub)
-			changed = true
+	err := c.bind(&r.Sub, c.reliableQueue, core.AcceptReliable)
+	if err == nil && r.ReliableSince == math.MaxUint64 {
+		r.ReliableSince = uint64(c.Client.LastSeq(c.reliableQueue)) + 1
+		c.subs.put(r.Sub)
+		if r.replaces {
+			err = c.bindQoS0(&r.Sub)
 		}
 	}
-	if !changed {
-		return nil
-	}
-	return c.putRecord()
+	return err
 }
 
-func (c *conn) dropKept(filter string) {
-	c.record.Subs = slices.DeleteFunc(c.record.Subs, func(s state.Sub) bool { return s.Filter == filter })
-}
-
-// unsubscribe carries out an UNSUBSCRIBE. What is queued already is delivered.
-func (c *conn) unsubscribe(pk *wire.Packet) error {
-	in, err := wire.ParseUnsubscribe(pk, c.version)
-	if err == nil {
-		err = c.checkAnswer(in.ID, len(in.Filters))
-	}
-	if err != nil {
-		return err
-	}
-	c.flush()
-	codes := make([]byte, len(in.Filters))
-	kept := len(c.record.Subs)
-	var firm []string // what is to be taken off the firm queue
-	for i := range in.Filters {
-		filter := in.Filters[i].Filter
-		c.dropKept(filter)
-		r, bound, err := c.drop(filter)
+// bindQoS0 binds a filter to the QoS 0 queue, creating the queue on first use.
+func (c *conn) bindQoS0(sub *state.Sub) error {
+	if c.qos0Queue == "" {
+		queue, err := c.declareMemory("mqtt/~qos0/", core.OverflowDropOldest)
 		if err != nil {
-			return coreError(err)
+			return err
 		}
-		if codes[i] = byte(r); bound {
-			firm = append(firm, filter)
-		}
+		c.qos0Queue = queue
+		c.consume(&source{queue: queue, kind: sourceQoS0})
 	}
-	if err := c.unbindFirm(firm); err != nil {
-		return coreError(err)
+	if sub.QoS == 0 {
+		return c.bind(sub, c.qos0Queue, core.AcceptAll)
 	}
-	if c.stored && len(c.record.Subs) != kept {
-		if err := c.putRecord(); err != nil {
-			return coreError(err)
-		}
-	}
-	c.answerNow(answer{raw: wire.AppendSuback(nil, c.version, wire.UNSUBACK, in.ID, codes)})
-	return nil
+	return c.bind(sub, c.qos0Queue, core.AcceptUnreliable)
 }
 
-// drop ends the subscription of a filter, and tells whether the firm queue is bound to it.
-func (c *conn) drop(filter string) (r wire.Reason, bound bool, err error) {
-	if d, ok := shared(filter); ok {
-		if !c.leaveGroup(d) {
-			return wire.NoSubscription, false, nil
-		}
-		return wire.Success, false, nil
+func (c *conn) bind(sub *state.Sub, queue string, accept core.Accept) error {
+	b := core.Binding{Filter: sub.Filter, Queue: queue, Origin: core.OriginMQTT, Options: core.BindingOptions{Accept: accept}}
+	if sub.NoLocal {
+		b.Options.NoLocal = publisherName(c.session.id)
 	}
-	sub := c.subs.find(filter)
-	if sub == nil {
-		return wire.NoSubscription, false, nil
+	if accept == core.AcceptReliable {
+		b.Options.QoS, b.Options.Data = sub.QoS, sub.Append(nil)
 	}
-	c.subs.take(filter)
-	if err := c.dropReplay(filter); err != nil {
-		return 0, false, err
-	}
-	if sub.QoS == 2 {
-		if err := c.keepSent(); err != nil {
-			return 0, false, err
-		}
-	}
-	return wire.Success, sub.QoS > 0 && c.firm != nil, c.unbind(filter, c.loose.queue)
+	return c.Client.Bind(c.Context(), b)
 }
 
 func (c *conn) unbind(filter, queue string) error {
-	err := c.client.Unbind(c.ctx, filter, queue)
-	if errors.Is(err, core.ErrNoBinding) {
+	return ignore(c.Client.Unbind(c.Context(), filter, queue), core.ErrNoBinding)
+}
+
+// openReliable creates the reliable queue and starts delivery from it, unless that has been done.
+func (c *conn) openReliable() (err error) {
+	if c.reliableQueue != "" {
 		return nil
+	}
+	queue := state.Queue(c.session.key)
+	if c.session.persistent {
+		err = c.session.declareQueue(c.Context())
+	} else {
+		queue, err = c.declareMemory("mqtt/~reliable/", core.OverflowClose)
+	}
+	if err == nil {
+		c.reliableQueue = queue
+		c.consume(&source{queue: queue, kind: sourceReliable})
 	}
 	return err
 }
 
-// unbindFirm takes filters off the firm queue, several at the same time.
-func (c *conn) unbindFirm(filters []string) error {
-	var wg sync.WaitGroup
-	errs := make([]error, len(filters))
-	slots := make(chan struct{}, maxBinds)
-	for i, filter := range filters {
-		slots <- struct{}{}
-		wg.Go(func() {
-			errs[i] = c.unbind(filter, c.firm.queue)
-			<-slots
-		})
-	}
-	wg.Wait()
-	return errors.Join(errs...)
+// declareMemory creates a uniquely named queue that is deleted when the connection closes.
+func (c *conn) declareMemory(prefix string, overflow core.Overflow) (string, error) {
+	config, queue := c.server.config, prefix+strconv.FormatUint(c.server.memoryQueues.Add(1), 36)
+	_, err := c.Client.DeclareMemory(queue, core.QueueConfig{
+		Kind: core.KindMemory, MaxMessages: int64(config.QueueMessages), MaxBytes: config.QueueSize, Overflow: overflow,
+	}, c.Owner, func() { c.Close(wire.Errorf(wire.QuotaExceeded, "slow consumer: the session's queue is full")) })
+	return queue, err
 }
 
-// subscribeReason is the code of a subscription that could not be made.
-func subscribeReason(err error) wire.Reason {
+// joinShared starts or updates a shared subscription. For QoS 2 in a persistent session it also creates the
+// reliable queue (see source.moveToSession), from which the caller must start delivery.
+func (c *conn) joinShared(sub *state.Sub) error {
+	q, _ := parseShared(sub.Filter)
+	if !q.valid(c.Client) {
+		return core.ErrInvalidTopic
+	}
+	if err := authorizeFilter(c.Client, sub.Filter); err != nil {
+		return err
+	}
+	existing := c.shared[sub.Filter]
+	if existing == nil && len(c.shared) >= maxGroups {
+		return core.ErrTooManyBindings
+	}
+	var err error
+	if existing == nil {
+		err = c.server.sessions.groups.join(c.Context(), c.Client, q, c.session.key)
+	}
+	if err == nil && sub.QoS == 2 && c.session.persistent {
+		err = c.session.declareQueue(c.Context())
+	}
 	switch {
-	case errors.Is(err, core.ErrInvalidTopic), errors.Is(err, core.ErrInvalidName), errors.Is(err, core.ErrNoQueue):
-		return wire.BadFilter
-	case errors.Is(err, core.ErrTooManyBindings), errors.Is(err, core.ErrOverLimit):
-		return wire.QuotaExceeded
-	case errors.Is(err, core.ErrForbidden):
-		return wire.NotAuthorized
+	case err != nil:
+	case existing != nil:
+		c.Lock()
+		existing.sub = *sub
+		c.Unlock()
+	default:
+		c.consume(&source{queue: q.name, kind: sourceShared, shared: q, sub: *sub})
 	}
-	return wire.Unspecified
+	return err
 }
 
-// reasonOf is the reason code of an error of the core.
-func reasonOf(err error) wire.Reason {
-	switch {
-	case errors.Is(err, core.ErrInvalidTopic):
-		return wire.BadTopic
-	case errors.Is(err, core.ErrQueueFull), errors.Is(err, core.ErrDiskFull), errors.Is(err, core.ErrTooLarge), errors.Is(err, core.ErrInvalidArgument):
-		return wire.QuotaExceeded
-	case errors.Is(err, core.ErrStopped), errors.Is(err, core.ErrDraining), errors.Is(err, context.Canceled):
-		return wire.ServerShuttingDown
-	case errors.Is(err, core.ErrNotPrimary):
-		return wire.ServerUnavailable
-	case errors.Is(err, core.ErrForbidden):
-		return wire.NotAuthorized
+// unsubscribe removes subscriptions and fills in codes. Messages that are already queued are still delivered.
+func (c *conn) unsubscribe(in *wire.Subscribe, codes []byte) (err error) {
+	var unbinds errgroup.Group
+	unbinds.SetLimit(maxConcurrentBinds)
+	changed := false
+	for i := 0; i < len(codes) && err == nil; i++ {
+		filter := in.Filters[i].Filter
+		changed = c.session.removeSub(filter) || changed
+		if s := c.shared[filter]; s != nil {
+			s.stop()
+			c.server.sessions.groups.leave(s.shared, c.session.key)
+		} else if sub := c.subs.find(filter); sub == nil {
+			codes[i] = byte(wire.NoSubscription)
+		} else if err = c.removeSubscription(sub); err == nil && sub.QoS > 0 && c.reliableQueue != "" {
+			unbinds.Go(func() error { return c.unbind(filter, c.reliableQueue) })
+		}
 	}
-	return wire.Unspecified
-}
-
-// coreError ends a connection with an error of the core.
-func coreError(err error) error {
-	return wire.Errorf(reasonOf(err), "the packet could not be carried out")
-}
-
-// reservedFilter tells whether a filter looks like one of a kind that there is not.
-func reservedFilter(filter string) bool {
-	first, _, _ := strings.Cut(filter, "/")
-	return first == "$share" || first == "$queue"
-}
-
-// reservedTopic tells whether clients may not publish to a topic. Bridges of Mosquitto
-// say below $SYS whether they are connected.
-func reservedTopic(topic string) bool {
-	if topic == "" || topic[0] != '$' || match.Matches("$SYS/broker/connection/+/state", topic) {
-		return false
+	if err = cmp.Or(err, unbinds.Wait()); err == nil && changed {
+		err = c.session.save()
 	}
-	first, _, _ := strings.Cut(topic, "/")
-	return first == "$SYS" || first == "$share" || first == "$queue"
+	return err
+}
+
+// removeSubscription undoes addSubscription and cancels the replay of retained messages.
+func (c *conn) removeSubscription(sub *state.Sub) error {
+	c.subs.remove(sub.Filter)
+	err := c.replayer.cancel(c.Context(), sub.Filter)
+	if err == nil && sub.QoS == 2 {
+		err = c.session.saveUnconfirmed(c.unconfirmed())
+	}
+	return cmp.Or(err, c.unbind(sub.Filter, c.qos0Queue))
 }

@@ -8,21 +8,23 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/state"
 )
 
-// subscriptions are those of a session that are not shared. Sources match with
-// them while the reader changes them.
+// subscriptions indexes a session's non-shared subscriptions. It is safe for concurrent use, and the zero
+// value is empty.
 type subscriptions struct {
 	tree    match.Tree[*state.Sub]
-	changes atomic.Uint64
+	changes atomic.Uint64 // invalidates match caches
 
 	mu       sync.Mutex
 	byFilter map[string]*state.Sub
 }
 
-// put adds a subscription, in the place of one of the same filter. There is no
-// moment without.
-func (s *subscriptions) put(sub state.Sub) (replaced bool) {
+// put adds or replaces a subscription. It inserts before it removes, so a concurrent match never sees a gap.
+func (s *subscriptions) put(sub state.Sub) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.byFilter == nil {
+		s.byFilter = make(map[string]*state.Sub)
+	}
 	old := s.byFilter[sub.Filter]
 	s.byFilter[sub.Filter] = &sub
 	s.tree.Insert(sub.Filter, &sub)
@@ -30,11 +32,9 @@ func (s *subscriptions) put(sub state.Sub) (replaced bool) {
 		s.tree.Remove(sub.Filter, old)
 	}
 	s.changes.Add(1)
-	return old != nil
 }
 
-// take removes the subscription of a filter.
-func (s *subscriptions) take(filter string) {
+func (s *subscriptions) remove(filter string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if old := s.byFilter[filter]; old != nil {
@@ -44,7 +44,7 @@ func (s *subscriptions) take(filter string) {
 	}
 }
 
-// find returns the subscription of a filter, nil if there is none.
+// find returns the subscription with the given filter, or nil.
 func (s *subscriptions) find(filter string) *state.Sub {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -57,30 +57,18 @@ func (s *subscriptions) len() int {
 	return len(s.byFilter)
 }
 
-// matched is what the subscriptions that match a topic come to.
-type matched struct {
+// matchCache holds one consumer's most recent match.
+type matchCache struct {
 	topic   string
 	changes uint64
 	subs    []*state.Sub
-	qos     byte // the highest
-	retain  bool // one wants RETAIN as it was published
 }
 
-// match finds what matches a topic; what was found for the same one last is used
-// again.
-func (s *subscriptions) match(topic []byte, m *matched) {
-	changes := s.changes.Load()
-	if m.changes == changes && m.topic == string(topic) && m.subs != nil {
-		return
+// match returns the subscriptions that match a topic. The result is valid until the cache is used again.
+func (s *subscriptions) match(topic []byte, cache *matchCache) []*state.Sub {
+	if changes := s.changes.Load(); cache.changes != changes || cache.topic != string(topic) {
+		cache.topic, cache.changes = string(topic), changes
+		cache.subs = s.tree.Append(cache.subs[:0], cache.topic)
 	}
-	if m.topic != string(topic) {
-		m.topic = string(topic)
-	}
-	m.changes = changes
-	m.subs = s.tree.Append(m.subs[:0], m.topic)
-	m.qos, m.retain = 0, false
-	for _, sub := range m.subs {
-		m.qos = max(m.qos, sub.QoS)
-		m.retain = m.retain || sub.RetainPublished
-	}
+	return cache.subs
 }

@@ -27,7 +27,7 @@ func dialWebSocket(t *testing.T, address string) *websocket.Conn {
 
 // MQTT packets need not align with WebSocket messages.
 func TestWebSocket(t *testing.T) {
-	address, _ := listenAndServe(t, Options{}, (*Server).ServeWebSocket)
+	address, _ := listenAndServe(t, "mqtt_ws")
 	ws := dialWebSocket(t, address)
 	p := newPeer(websocket.NetConn(t.Context(), ws, websocket.MessageBinary))
 	if err := p.connect("v=5 id=w clean"); err != nil {
@@ -50,7 +50,7 @@ func TestWebSocket(t *testing.T) {
 
 // [MQTT-6.0.0-1] Only binary frames are allowed.
 func TestWebSocketTextCloses(t *testing.T) {
-	address, _ := listenAndServe(t, Options{}, (*Server).ServeWebSocket)
+	address, _ := listenAndServe(t, "mqtt_ws")
 	ws := dialWebSocket(t, address)
 	if err := ws.Write(t.Context(), websocket.MessageText, []byte("\x10\x0e\x00\x04MQTT\x04\x02\x00\x00\x00\x02ab")); err != nil {
 		t.Fatal(err)
@@ -62,9 +62,10 @@ func TestWebSocketTextCloses(t *testing.T) {
 	}
 }
 
-// A session takeover must not wait for a WebSocket client that has stopped reading.
+// A session takeover must not wait for a WebSocket client that has stopped reading. The test times out
+// before the server's stall timeout could close that connection.
 func TestTakeoverOfStalledWebSocket(t *testing.T) {
-	address, s := listenAndServe(t, Options{StallTimeout: time.Hour}, (*Server).ServeWebSocket)
+	address, s := listenAndServe(t, "mqtt_ws")
 	connect := func(ws *websocket.Conn, id string) *peer {
 		ws.SetReadLimit(-1)
 		p := newPeer(websocket.NetConn(t.Context(), ws, websocket.MessageBinary))
@@ -90,7 +91,7 @@ func TestTakeoverOfStalledWebSocket(t *testing.T) {
 		t.Fatal(err)
 	}
 	connect(dialWebSocket(t, address), "a")
-	for deadline := time.Now().Add(testTimeout); s.Stats().Connections > 2; runtime.Gosched() {
+	for deadline := time.Now().Add(testTimeout); s.push.Stats().Connections > 2; runtime.Gosched() {
 		if time.Now().After(deadline) {
 			t.Fatal("the replaced connection is still open")
 		}

@@ -67,10 +67,10 @@ func Out(key string) string { return "mqtt/out/" + key + "/" }
 // Replays returns the prefix of a session's [Replay] records.
 func Replays(key string) string { return "mqtt/replay/" + key + "/" }
 
-// Name returns the record name of r under a prefix returned by [Replays].
-func (r *Replay) Name(prefix string) string {
-	sum := sha256.Sum256([]byte(r.Filter))
-	return prefix + hex.EncodeToString(sum[:16])
+// ReplayName returns the name of the [Replay] record for a subscription.
+func ReplayName(key, filter string) string {
+	sum := sha256.Sum256([]byte(filter))
+	return Replays(key) + hex.EncodeToString(sum[:16])
 }
 
 // WithID returns the record name of a packet ID under a prefix returned by [In] or [Out].

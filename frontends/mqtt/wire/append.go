@@ -197,18 +197,20 @@ func (r Reason) v3ReturnCode() byte {
 	return 3
 }
 
-// AppendDisconnect appends a DISCONNECT. It appends nothing for MQTT 3, where servers cannot send one.
-func AppendDisconnect(b []byte, v Version, r Reason, text string) []byte {
+// AppendFailure appends a DISCONNECT, PUBACK or PUBREC with a reason code and an optional reason string.
+// DISCONNECT ignores id. It appends nothing for MQTT 3, which cannot report failures.
+func AppendFailure(b []byte, v Version, t Type, id uint16, r Reason, text string) []byte {
 	if v != V5 {
 		return b
 	}
-	if text == "" {
-		return append(b, byte(DISCONNECT)<<4, 1, byte(r))
+	var body []byte
+	if t != DISCONNECT {
+		body = binary.BigEndian.AppendUint16(body, id)
 	}
-	n := 3 + len(text)
-	b = appendVarint(append(b, byte(DISCONNECT)<<4), 1+varintLen(n)+n)
-	b = appendVarint(append(b, byte(r)), n)
-	return appendBytes(append(b, propReasonString), text)
+	if body = append(body, byte(r)); text != "" {
+		body = appendBytes(append(appendVarint(body, 3+len(text)), propReasonString), text)
+	}
+	return append(appendVarint(append(b, byte(t)<<4), len(body)), body...)
 }
 
 func appendBytes[T string | []byte](b []byte, v T) []byte {

@@ -14,8 +14,6 @@ type Connect struct {
 	ClientID      string
 	Clean         bool
 	KeepAlive     uint16 // seconds; 0 disables the keep-alive
-	HasUser       bool
-	HasPassword   bool
 	User          string
 	Password      string
 	Will          *Will // nil if absent
@@ -38,12 +36,9 @@ type Will struct {
 	Expiry        uint32 // message expiry interval in seconds; 0 means never
 	ContentType   string
 	ResponseTopic string
-	Correlation   []byte // nil if absent
-	Users         []Pair
+	Correlation   []byte      // nil if absent
+	Users         [][2]string // user properties: name and value
 }
-
-// Pair is a user property.
-type Pair struct{ Name, Value string }
 
 // The flags of a CONNECT.
 const (
@@ -74,7 +69,7 @@ func ParseConnect(pk *Packet) (*Connect, error) {
 	}
 	in, props := &m.Connect, &m.Properties
 	c.ClientID, c.Clean, c.KeepAlive = in.ClientIdentifier, in.Clean, in.Keepalive
-	c.HasUser, c.HasPassword, c.User, c.Password = in.UsernameFlag, in.PasswordFlag, string(in.Username), string(in.Password)
+	c.User, c.Password = string(in.Username), string(in.Password)
 	if c.Version == V5 {
 		c.SessionExpiry, c.MaxPacket, c.AliasMax = props.SessionExpiryInterval, props.MaximumPacketSize, props.TopicAliasMaximum
 		c.AuthMethod = props.AuthenticationMethod
@@ -91,7 +86,7 @@ func ParseConnect(pk *Packet) (*Connect, error) {
 			ContentType: p.ContentType, ResponseTopic: p.ResponseTopic, Correlation: p.CorrelationData,
 		}
 		for _, u := range p.User {
-			c.Will.Users = append(c.Will.Users, Pair{u.Key, u.Val})
+			c.Will.Users = append(c.Will.Users, [2]string{u.Key, u.Val})
 		}
 	}
 	return c, nil

@@ -68,8 +68,12 @@ const (
 	BadAlias             Reason = 0x94
 	PacketTooLarge       Reason = 0x95
 	QuotaExceeded        Reason = 0x97
+	AdministrativeAction Reason = 0x98
 	PayloadFormatInvalid Reason = 0x99
 )
+
+// Failed reports whether r indicates an error.
+func (r Reason) Failed() bool { return r >= Unspecified }
 
 // Error describes a malformed or refused packet, with the reason code to send to the client.
 type Error struct {

@@ -23,13 +23,17 @@ type Subscribe struct {
 // maxFilters limits the number of topic filters per packet.
 const maxFilters = 10_000
 
-// ParseSubscribe reads a SUBSCRIBE.
+// ParseSubscribe decodes a SUBSCRIBE or an UNSUBSCRIBE.
 func ParseSubscribe(pk *Packet, v Version) (*Subscribe, error) {
-	if err := checkSubscribe(pk.Body, v, SUBSCRIBE); err != nil {
+	if err := checkSubscribe(pk.Body, v, pk.Type); err != nil {
 		return nil, err
 	}
-	m := packets.Packet{ProtocolVersion: byte(v), FixedHeader: packets.FixedHeader{Type: packets.Subscribe}}
-	if err := decode(m.SubscribeDecode, pk.Body); err != nil {
+	m := packets.Packet{ProtocolVersion: byte(v), FixedHeader: packets.FixedHeader{Type: byte(pk.Type)}}
+	decoder := m.SubscribeDecode
+	if pk.Type == UNSUBSCRIBE {
+		decoder = m.UnsubscribeDecode
+	}
+	if err := decode(decoder, pk.Body); err != nil {
 		return nil, err
 	}
 	s := &Subscribe{ID: m.PacketID, Filters: make([]Filter, len(m.Filters))}
@@ -40,22 +44,6 @@ func ParseSubscribe(pk *Packet, v Version) (*Subscribe, error) {
 		s.Filters[i] = Filter{
 			Filter: f.Filter, QoS: f.Qos, NoLocal: f.NoLocal, RetainPublished: f.RetainAsPublished, RetainHandling: f.RetainHandling,
 		}
-	}
-	return s, nil
-}
-
-// ParseUnsubscribe reads an UNSUBSCRIBE.
-func ParseUnsubscribe(pk *Packet, v Version) (*Subscribe, error) {
-	if err := checkSubscribe(pk.Body, v, UNSUBSCRIBE); err != nil {
-		return nil, err
-	}
-	m := packets.Packet{ProtocolVersion: byte(v), FixedHeader: packets.FixedHeader{Type: packets.Unsubscribe}}
-	if err := decode(m.UnsubscribeDecode, pk.Body); err != nil {
-		return nil, err
-	}
-	s := &Subscribe{ID: m.PacketID}
-	for _, f := range m.Filters {
-		s.Filters = append(s.Filters, Filter{Filter: f.Filter})
 	}
 	return s, nil
 }
@@ -137,7 +125,7 @@ func ParseDisconnect(pk *Packet, v Version) (*Disconnect, error) {
 func (d *Disconnect) validReason() bool {
 	switch d.Reason {
 	case Success, DisconnectWithWill, Unspecified, MalformedPacket, ProtocolError, ImplementationError, BadTopic, ReceiveMaxExceeded,
-		BadAlias, PacketTooLarge, 0x96, QuotaExceeded, 0x98, PayloadFormatInvalid:
+		BadAlias, PacketTooLarge, 0x96, QuotaExceeded, AdministrativeAction, PayloadFormatInvalid:
 		return true
 	}
 	return false

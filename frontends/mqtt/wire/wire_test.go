@@ -34,10 +34,8 @@ func parse(stream io.Reader, v Version) error {
 			if err == nil && p.Users != 0 {
 				return errors.New("EachUser skipped user properties")
 			}
-		case SUBSCRIBE:
+		case SUBSCRIBE, UNSUBSCRIBE:
 			_, err = ParseSubscribe(&pk, v)
-		case UNSUBSCRIBE:
-			_, err = ParseUnsubscribe(&pk, v)
 		case DISCONNECT:
 			_, err = ParseDisconnect(&pk, v)
 		case PUBACK, PUBREC, PUBREL, PUBCOMP:

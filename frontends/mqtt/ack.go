@@ -1,0 +1,181 @@
+package mqtt
+
+import (
+	"slices"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/mqtt/state"
+	"github.com/leasemq/broker/frontends/mqtt/wire"
+)
+
+// maxAckBatch limits the settlements or QoS 2 transitions collected for one commit.
+const maxAckBatch = 64
+
+// qos2Transition is a step of a QoS 2 flow that must be durable before the flow continues.
+type qos2Transition struct {
+	kind     wire.Type // the packet that caused it: PUBREC, PUBREL or PUBCOMP
+	id       uint16
+	ticket   uint64   // for PUBREL, the reserved PUBCOMP
+	delivery inFlight // for PUBREC
+}
+
+// acknowledge handles PUBACK, PUBREC, PUBREL and PUBCOMP.
+func (c *conn) acknowledge(pk *wire.Packet) error {
+	a, err := wire.ParseAck(pk, c.version)
+	if err != nil {
+		return err
+	}
+	t, action := qos2Transition{kind: pk.Type, id: a.ID}, ackNone
+	c.Lock()
+	if pk.Type == wire.PUBREL {
+		t.ticket, action = c.pubrelLocked(a.ID)
+	} else {
+		t.delivery, action, err = c.outbound.acknowledge(pk.Type, a)
+	}
+	switch action {
+	case ackResend:
+		c.writePubrelLocked(a.ID, wire.Success)
+	case ackUnknownID:
+		c.writePubrelLocked(a.ID, wire.IDNotFound)
+	case ackSettle, ackDone:
+		c.WakeLocked()
+	}
+	c.Unlock()
+	switch {
+	case action == ackSettle:
+		c.settleLater(t.delivery, a.Reason)
+	case action == ackCommit && t.kind == wire.PUBREC && !t.delivery.persistent:
+		c.settleQoS2([]qos2Transition{t})
+	case action == ackCommit:
+		if c.transitions = append(c.transitions, t); len(c.transitions) >= maxAckBatch {
+			c.flushAcks()
+		}
+	}
+	return err
+}
+
+// pubrelLocked frees an inbound packet ID. A persistent session must commit that before PUBCOMP, because the
+// client may then reuse the ID.
+func (c *conn) pubrelLocked(id uint16) (uint64, ackAction) {
+	ticket, held := c.inbound.release(id)
+	switch {
+	case !held:
+		c.inbound.complete(ticket, wire.IDNotFound, nil)
+	case c.session.persistent:
+		return ticket, ackCommit
+	default:
+		c.inbound.complete(ticket, wire.Success, nil)
+	}
+	c.flushRepliesLocked()
+	return ticket, ackNone
+}
+
+func (c *conn) writePubrelLocked(id uint16, r wire.Reason) {
+	c.WriteLocked(wire.AppendAck(c.BufferLocked(), c.version, wire.PUBREL, id, r))
+}
+
+func deletion(r core.Receipt) core.Settlement {
+	return core.Settlement{Receipt: r, Action: core.SettleDelete}
+}
+
+// settleLater deletes a message at the next flushAcks. A negative acknowledgement on $queue rejects it
+// instead.
+func (c *conn) settleLater(d inFlight, r wire.Reason) {
+	s, settlement := d.source, deletion(d.receipt)
+	if r.Failed() && s.kind == sourceShared && !s.shared.isGroup() {
+		settlement.Action = core.SettleReject
+	}
+	if len(s.acked) == 0 {
+		c.unsettled = append(c.unsettled, s)
+	}
+	if s.acked = append(s.acked, settlement); len(s.acked) >= maxAckBatch {
+		c.flushAcks()
+	}
+}
+
+// settleQoS2 commits a single PUBREC that needs no record, by deleting its message.
+func (c *conn) settleQoS2(one []qos2Transition) {
+	d := &one[0].delivery
+	c.addCallbacks(1)
+	err := c.SettleAsync(d.source.queue, []core.Settlement{deletion(d.receipt)}, func(_ []error, err error) {
+		c.transitionsCommitted(one, err)
+	})
+	if err != nil {
+		c.transitionsCommitted(one, nil) // the queue was deleted, and the message with it
+	}
+}
+
+// flushAcks submits the collected acknowledgements, so that packets that arrive together share commits.
+func (c *conn) flushAcks() {
+	for i, s := range c.unsettled {
+		c.Settle(s.queue, s.acked)
+		s.acked, c.unsettled[i] = s.acked[:0], nil
+	}
+	c.storeTransitions(c.transitions)
+	c.unsettled, c.transitions = c.unsettled[:0], nil
+}
+
+// storeTransitions commits a batch asynchronously and takes ownership of it.
+func (c *conn) storeTransitions(batch []qos2Transition) {
+	if len(batch) == 0 || c.commitTransitions(batch, true) == nil {
+		return
+	}
+	// One of the messages no longer exists, but its flow must still complete. Retry individually.
+	for one := range slices.Chunk(batch, 1) {
+		if c.commitTransitions(one, true) == nil {
+			continue
+		}
+		if err := c.commitTransitions(one, false); err != nil {
+			c.Close(coreError("store an acknowledgement", err))
+			return
+		}
+	}
+}
+
+// commitTransitions submits one transaction. If settle is set, it also deletes the message of each PUBREC.
+func (c *conn) commitTransitions(batch []qos2Transition, settle bool) error {
+	tx := c.Client.Begin()
+	for i := range batch { // these operations are far below the transaction's limits and cannot fail
+		switch t := &batch[i]; t.kind {
+		case wire.PUBREC:
+			_ = c.session.putReleased(tx, t.id, t.delivery.receipt.Ref.Seq)
+			if settle {
+				_ = tx.Settle(t.delivery.source.queue, deletion(t.delivery.receipt))
+			}
+		case wire.PUBREL:
+			_ = tx.DropRecord(state.WithID(c.session.inPrefix, t.id))
+		default:
+			_ = tx.DropRecord(state.WithID(c.session.outPrefix, t.id))
+		}
+	}
+	c.addCallbacks(1)
+	err := tx.CommitAsync(func(_ []core.Published, err error) { c.transitionsCommitted(batch, err) })
+	if err != nil {
+		c.addCallbacks(-1)
+	}
+	return err
+}
+
+// transitionsCommitted is the commit callback that continues the QoS 2 flows.
+func (c *conn) transitionsCommitted(batch []qos2Transition, err error) {
+	c.Lock()
+	defer c.Unlock()
+	c.addCallbacksLocked(-1)
+	if err != nil {
+		c.closeLocked(coreError("store an acknowledgement", err))
+		return
+	}
+	for i := range batch {
+		switch t := &batch[i]; t.kind {
+		case wire.PUBREC:
+			c.outbound.committed(t.id)
+			c.writePubrelLocked(t.id, wire.Success)
+		case wire.PUBREL:
+			c.inbound.complete(t.ticket, wire.Success, nil)
+		default:
+			c.outbound.committed(t.id)
+		}
+	}
+	c.WakeLocked()
+	c.flushRepliesLocked()
+}

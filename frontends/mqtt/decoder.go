@@ -1,0 +1,119 @@
+package mqtt
+
+import (
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/mqtt/state"
+	"github.com/leasemq/broker/frontends/mqtt/wire"
+)
+
+// Limits on the memory that a publishDecoder keeps between packets.
+const (
+	maxCachedTopics     = 64
+	maxCachedTopicBytes = 256
+	maxIdleAttributes   = 16
+)
+
+// publishDecoder converts a client's PUBLISH packets to core messages, reusing its buffers. Only the
+// connection's reader uses it.
+type publishDecoder struct {
+	clientID string
+	from     string // publisherName(clientID)
+	version  wire.Version
+	attrs    []core.Attribute
+	msgs     [1]core.Message
+	topics   map[string]string // interned topic names
+	aliases  []string          // topic names by inbound alias
+}
+
+func newPublishDecoder(clientID string, v wire.Version) publishDecoder {
+	return publishDecoder{clientID: clientID, from: publisherName(clientID), version: v}
+}
+
+// publisherName identifies a client in the core's No Local check.
+func publisherName(clientID string) string { return "mqtt:" + clientID }
+
+// topic returns the topic name of p, resolving or recording its alias.
+func (d *publishDecoder) topic(p *wire.Publish) (string, error) {
+	if p.Alias > maxAliases {
+		return "", wire.Errorf(wire.BadAlias, "topic alias %d exceeds the maximum of %d", p.Alias, maxAliases)
+	}
+	if p.Alias > 0 && d.aliases == nil {
+		d.aliases = make([]string, maxAliases+1)
+	}
+	if len(p.Topic) == 0 { // ParsePublish guarantees an alias
+		if d.aliases[p.Alias] == "" {
+			return "", wire.Errorf(wire.ProtocolError, "unknown topic alias %d", p.Alias)
+		}
+		return d.aliases[p.Alias], nil
+	}
+	topic, ok := d.topics[string(p.Topic)]
+	if !ok {
+		if d.topics == nil {
+			d.topics = make(map[string]string)
+		} else if len(d.topics) >= maxCachedTopics {
+			clear(d.topics)
+		}
+		if topic = string(p.Topic); len(topic) <= maxCachedTopicBytes {
+			d.topics[topic] = topic
+		}
+	}
+	if p.Alias > 0 {
+		d.aliases[p.Alias] = topic
+	}
+	return topic, nil
+}
+
+// message converts p. The result aliases p and the decoder's buffers, and is valid until the next call.
+func (d *publishDecoder) message(topic string, p *wire.Publish) core.TopicPublish {
+	a := append(d.attrs[:0], property(propQoS, []byte{'0' + p.QoS}))
+	if p.Retain {
+		a = append(a, property(propRetain, []byte("true")))
+	}
+	a = append(a, property(propClientID, []byte(d.clientID)))
+	if len(p.ResponseTopic) > 0 {
+		a = append(a, property(propResponseTopic, p.ResponseTopic))
+	}
+	if p.Correlation != nil {
+		a = append(a, property(propCorrelation, p.Correlation))
+	}
+	if p.Format {
+		a = append(a, property(propFormat, []byte("1")))
+	}
+	if p.Users > 0 {
+		p.EachUser(func(name, value []byte) { a = append(a, userProperty(string(name), value)) })
+	}
+	d.attrs = a
+	d.msgs[0] = core.Message{Body: p.Payload, Attributes: a, ContentType: string(p.ContentType), Origin: core.OriginMQTT}
+	if p.HasExpiry {
+		d.msgs[0].TTL = max(1, time.Duration(p.Expiry)) * time.Second
+	}
+	return core.TopicPublish{
+		Topic: topic, Messages: d.msgs[:], Retain: p.Retain, From: d.from, Unreliable: p.QoS == 0,
+		AllOrNothing: p.QoS > 0 && d.version != wire.V5, // MQTT 3 cannot report a partial failure
+	}
+}
+
+// release drops the references to the last packet, which would pin the read buffer.
+func (d *publishDecoder) release() {
+	d.msgs[0] = core.Message{}
+	if cap(d.attrs) > maxIdleAttributes {
+		d.attrs = nil
+	}
+	clear(d.attrs[:cap(d.attrs)])
+}
+
+// willPublish converts a session's will as if an MQTT 5 client had published it.
+func willPublish(rec *state.Session) core.TopicPublish {
+	w := rec.Will
+	d := newPublishDecoder(rec.ClientID, wire.V5)
+	p := d.message(w.Topic, &wire.Publish{
+		Payload: w.Payload, QoS: w.QoS, Retain: w.Retain, Format: w.Format, HasExpiry: w.Expiry > 0, Expiry: w.Expiry,
+		ContentType: []byte(w.ContentType), ResponseTopic: []byte(w.ResponseTopic), Correlation: w.Correlation,
+	})
+	for _, u := range w.Users {
+		p.Messages[0].Attributes = append(p.Messages[0].Attributes, userProperty(u[0], []byte(u[1])))
+	}
+	return p
+}

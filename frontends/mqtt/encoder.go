@@ -1,0 +1,140 @@
+package mqtt
+
+import (
+	"encoding/base64"
+	"math"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/mqtt/state"
+	"github.com/leasemq/broker/frontends/mqtt/wire"
+)
+
+// maxIdlePropertyBytes is the largest property buffer that an encoder reuses.
+const maxIdlePropertyBytes = 4 << 10
+
+// encoder builds packets within the limits that a client announced in CONNECT. The limits are constant; the
+// connection's lock guards aliases and properties.
+type encoder struct {
+	version     wire.Version
+	problemInfo bool   // the client accepts reason strings
+	maxPacket   uint32 // 0 means unlimited
+	maxAliases  int
+	aliases     map[string]uint16
+	properties  []byte // scratch buffer
+}
+
+func newEncoder(in *wire.Connect) encoder {
+	return encoder{
+		version: in.Version, problemInfo: in.ProblemInfo, maxPacket: in.MaxPacket,
+		maxAliases: min(int(in.AliasMax), maxAliases),
+	}
+}
+
+func (e *encoder) fits(packet []byte) bool {
+	return e.maxPacket == 0 || uint32(len(packet)) <= e.maxPacket
+}
+
+// failure encodes a DISCONNECT, PUBACK or PUBREC, with a reason string if the client accepts it.
+func (e *encoder) failure(t wire.Type, id uint16, fault *wire.Error) []byte {
+	if b := wire.AppendFailure(nil, e.version, t, id, fault.Reason, fault.Text); e.problemInfo && e.fits(b) {
+		return b
+	}
+	return wire.AppendFailure(nil, e.version, t, id, fault.Reason, "")
+}
+
+// outgoing is a PUBLISH under construction.
+type outgoing struct {
+	wire.Outgoing
+	publishedRetain bool   // the publisher set RETAIN
+	moved           bool   // see source.moveToSession
+	filter          string // if set, the message is for this subscription only
+}
+
+// apply adds a matching subscription's options to p and returns its QoS.
+func (p *outgoing) apply(sub *state.Sub) (qos byte) {
+	p.Retain = p.Retain || sub.RetainPublished && p.publishedRetain
+	if sub.ID > 0 {
+		p.Properties = wire.AppendSubscriptionID(p.Properties, sub.ID)
+	}
+	return sub.QoS
+}
+
+// convert fills the empty p from a stored message, with the publisher's QoS. p is valid until the next call.
+func (e *encoder) convert(p *outgoing, d *core.Delivery, queue string, now int64) {
+	p.Topic, p.Payload, p.QoS, p.Properties = d.Topic, d.Body, 1, e.properties[:0]
+	if len(p.Topic) == 0 { // sent directly to the queue
+		p.Topic = []byte(queue)
+	}
+	v5 := e.version == wire.V5
+	if v5 && len(d.ContentType) > 0 && len(d.ContentType) <= wire.MaxString && utf8.Valid(d.ContentType) {
+		p.Properties = wire.AppendContentType(p.Properties, d.ContentType)
+	}
+	if v5 && d.ExpiresAt > 0 {
+		p.Properties = wire.AppendExpiry(p.Properties, uint32(min(max(0, d.ExpiresAt-now+999)/1000, math.MaxUint32)))
+	}
+	d.Attributes(func(a core.Attribute) bool {
+		if d.Normalize(&a); a.Kind == core.AttributeProperty {
+			p.addProperty(&a, v5)
+		} else if a.Kind == core.AttributeUser && v5 {
+			p.addUserProperty(a.Name, a.Value)
+		}
+		return true
+	})
+}
+
+func (p *outgoing) addProperty(a *core.Attribute, v5 bool) {
+	switch {
+	case a.Name == propQoS && len(a.Value) == 1 && a.Value[0] >= '0' && a.Value[0] <= '2':
+		p.QoS = a.Value[0] - '0'
+	case a.Name == propRetain && string(a.Value) == "true":
+		p.publishedRetain = true
+	case a.Name == propRetained:
+		p.Retain, p.filter = true, string(a.Value)
+	case a.Name == propShared:
+		p.moved, p.filter = true, string(a.Value)
+	case !v5 || len(a.Value) > wire.MaxString:
+	case a.Name == propResponseTopic:
+		p.Properties = wire.AppendResponseTopic(p.Properties, a.Value)
+	case a.Name == propCorrelation:
+		p.Properties = wire.AppendCorrelation(p.Properties, a.Value)
+	case a.Name == propFormat:
+		p.Properties = wire.AppendFormat(p.Properties)
+	}
+}
+
+// addUserProperty encodes a binary value as base64, and skips an attribute that MQTT cannot represent.
+func (p *outgoing) addUserProperty(name string, value []byte) {
+	if !utf8.Valid(value) {
+		value = base64.StdEncoding.AppendEncode(nil, value)
+	}
+	if max(len(name), len(value)) <= wire.MaxString && utf8.ValidString(name) && strings.IndexByte(name, 0) < 0 {
+		p.Properties = wire.AppendUser(p.Properties, name, value)
+	}
+}
+
+// appendPublish encodes o, using a topic alias if possible. It returns false if o is too large for the
+// client.
+func (e *encoder) appendPublish(b []byte, o *wire.Outgoing) ([]byte, bool) {
+	if cap(o.Properties) <= maxIdlePropertyBytes {
+		e.properties = o.Properties
+	}
+	tooLarge := func() bool { return e.maxPacket > 0 && uint32(o.Len(e.version)) > e.maxPacket }
+	if alias, ok := e.aliases[string(o.Topic)]; ok {
+		o.Alias, o.Topic = alias, nil
+	} else if len(e.aliases) < e.maxAliases {
+		if e.aliases == nil {
+			e.aliases = make(map[string]uint16)
+		}
+		if o.Alias = uint16(len(e.aliases) + 1); tooLarge() {
+			o.Alias = 0 // it may fit without the alias
+		} else {
+			e.aliases[string(o.Topic)] = o.Alias
+		}
+	}
+	if tooLarge() {
+		return b, false
+	}
+	return o.Append(b, e.version), true
+}

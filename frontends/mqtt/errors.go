@@ -1,0 +1,77 @@
+package mqtt
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/mqtt/wire"
+)
+
+var (
+	errClientIDOwned = wire.Errorf(wire.NotAuthorized, "client identifier belongs to another user")
+	errTakenOver     = wire.Errorf(wire.SessionTakenOver, "another connection took over the client identifier")
+)
+
+// ignore returns nil if err matches one of the expected errors, and err otherwise.
+func ignore(err error, expected ...error) error {
+	if isAny(err, expected...) {
+		return nil
+	}
+	return err
+}
+
+func isAny(err error, targets ...error) bool {
+	return err != nil && slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
+}
+
+// logError logs a failure of background work, unless err is nil or caused by shutdown.
+func logError(log *slog.Logger, msg string, err error) {
+	if ignore(err, core.ErrStopped, context.Canceled) != nil {
+		log.Error(msg, "error", err)
+	}
+}
+
+// subscribeReason maps an error to a SUBACK reason code.
+func subscribeReason(err error) wire.Reason {
+	switch {
+	case isAny(err, core.ErrInvalidTopic, core.ErrInvalidName, core.ErrNoQueue):
+		return wire.BadFilter
+	case isAny(err, core.ErrTooManyBindings, core.ErrOverLimit):
+		return wire.QuotaExceeded
+	case isAny(err, core.ErrForbidden):
+		return wire.NotAuthorized
+	}
+	return wire.Unspecified
+}
+
+// reasonOf maps a core error to a reason code for packets other than SUBACK.
+func reasonOf(err error) wire.Reason {
+	switch {
+	case isAny(err, core.ErrRejected):
+		return wire.ImplementationError // "valid, but the receiver is not willing to accept it"
+	case isAny(err, core.ErrInvalidTopic):
+		return wire.BadTopic
+	case isAny(err, core.ErrQueueFull, core.ErrDiskFull, core.ErrTooLarge, core.ErrInvalidArgument):
+		return wire.QuotaExceeded
+	case isAny(err, core.ErrStopped, core.ErrDraining, context.Canceled):
+		return wire.ServerShuttingDown
+	case isAny(err, core.ErrNotPrimary):
+		return wire.ServerUnavailable
+	case isAny(err, core.ErrForbidden):
+		return wire.NotAuthorized
+	}
+	return wire.Unspecified
+}
+
+// unavailable reports whether r means that this node can no longer serve clients.
+func unavailable(r wire.Reason) bool {
+	return r == wire.ServerShuttingDown || r == wire.ServerUnavailable
+}
+
+// coreError converts a core error for the client. It names the failed action but hides internal details.
+func coreError(action string, err error) *wire.Error {
+	return wire.Errorf(reasonOf(err), "cannot %s", action)
+}

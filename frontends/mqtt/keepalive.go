@@ -1,0 +1,32 @@
+package mqtt
+
+import "time"
+
+// progressBytes of an incomplete packet also restart the keep-alive timer, because a large packet on a slow
+// link may take longer than the keep-alive interval.
+const progressBytes = 16 << 10
+
+// keepAlive computes the read deadline of a logged-in client.
+type keepAlive struct {
+	timeout  time.Duration // 0 disables the deadline
+	due      time.Time     // zero until the first read after a restart
+	received int           // bytes read since the last restart
+}
+
+// restart grants a full timeout, counted from the next read: time spent in the broker is not the client's
+// fault.
+func (k *keepAlive) restart() { k.due, k.received = time.Time{}, 0 }
+
+// progress records that n bytes were read.
+func (k *keepAlive) progress(n int) {
+	if k.received += n; k.received >= progressBytes {
+		k.restart()
+	}
+}
+
+func (k *keepAlive) deadline() time.Time {
+	if k.due.IsZero() && k.timeout > 0 {
+		k.due = time.Now().Add(k.timeout)
+	}
+	return k.due
+}

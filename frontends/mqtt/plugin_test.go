@@ -1,0 +1,70 @@
+package mqtt
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mochi-mqtt/server/v2/packets"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/plugins"
+)
+
+func TestTrackedConnectionCanBeInspectedAndClosed(t *testing.T) {
+	tracked := make(chan plugins.Conn, 1)
+	address, _ := listenAndServe(t, "mqtt", func(p *Plugin) {
+		p.host.Auth = plugins.Chain{testHooks{}}
+		p.host.Track = func(c plugins.Conn) func() {
+			tracked <- c
+			return func() { close(tracked) }
+		}
+	})
+	p := dialPeer(t, address)
+	must(t, p.connect("v=5 id=a clean user=ann pass=of-ann"))
+	must(t, p.write("SUBSCRIBE 1 t:qos=1 $share/g/u; PUBLISH t qos=1 id=1 p=x"))
+	_, err := p.await(packets.Publish, testTimeout)
+	must(t, err)
+	c := <-tracked
+	equal(t, "info", c.Info(), plugins.ConnInfo{User: "ann", ClientID: "a", Remote: p.conn.LocalAddr().String(), Subscriptions: 2, Unacked: 1})
+	c.Close(errors.New("bye"))
+	_, err = p.await(packets.Disconnect, testTimeout)
+	equal(t, "result", fmt.Sprint(err), fmt.Sprintf("disconnected: 98061f0003%x", "bye"))
+	select {
+	case <-tracked:
+	case <-time.After(testTimeout):
+		t.Error("closed connection is still tracked")
+	}
+}
+
+func TestValidateRejectsURLAsOrigin(t *testing.T) {
+	c := defaultConfig()
+	must(t, c.Validate())
+	c.WSOrigins = []string{"https://example.org"}
+	if err := c.Validate(); err == nil || !strings.HasPrefix(err.Error(), "mqtt.ws_origins: ") {
+		t.Errorf("got %v, want an error for mqtt.ws_origins", err)
+	}
+}
+
+// testHooks accepts the password "of-USER", and fails messages whose body is "reject" or "panic".
+type testHooks struct{}
+
+func (testHooks) Authenticate(_ context.Context, c plugins.Credentials) (core.Principal, error) {
+	if c.Password != "of-"+c.User {
+		return core.Principal{}, plugins.ErrUnauthenticated
+	}
+	return core.Principal{Name: c.User}, nil
+}
+
+func (testHooks) BeforePublish(_ context.Context, _ core.Principal, _ *core.Target, m *core.Message) error {
+	switch string(m.Body) {
+	case "reject":
+		return errors.New("bad body")
+	case "panic":
+		panic("test")
+	}
+	return nil
+}

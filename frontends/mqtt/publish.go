@@ -1,0 +1,143 @@
+package mqtt
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/frontends/mqtt/state"
+	"github.com/leasemq/broker/frontends/mqtt/wire"
+)
+
+var errReservedTopic = fmt.Errorf("%w: the name is reserved", core.ErrInvalidTopic)
+
+// reservedTopic reports whether clients must not publish to a topic. The connection state topic of Mosquitto
+// bridges is exempt.
+func reservedTopic(topic string) bool {
+	first, _, _ := strings.Cut(topic, "/")
+	return first == "$share" || first == "$queue" || first == "$SYS" && !match.Matches("$SYS/broker/connection/+/state", topic)
+}
+
+// publish handles a PUBLISH without waiting for its commit.
+func (c *conn) publish(pk *wire.Packet) error {
+	var p wire.Publish
+	if err := wire.ParsePublish(pk, c.version, &p); err != nil {
+		return err
+	}
+	topic, err := c.decoder.topic(&p)
+	if err != nil {
+		return err
+	}
+	c.server.received.Add(1)
+	m := c.decoder.message(topic, &p)
+	if p.QoS == 0 {
+		return c.publishQoS0(&m)
+	}
+	c.Lock()
+	ticket, duplicate, err := c.inbound.begin(p.QoS, p.ID)
+	if duplicate || err != nil {
+		c.flushRepliesLocked()
+		c.Unlock()
+		return err
+	}
+	c.addCallbacksLocked(1)
+	c.Unlock()
+	if err := c.publishReliable(&m, ticket, p.QoS, p.ID); err != nil {
+		c.addCallbacks(-1)
+		return c.refusePublish(ticket, &p, err)
+	}
+	return nil
+}
+
+// publishQoS0 publishes without a response. Most failures only drop the message.
+func (c *conn) publishQoS0(m *core.TopicPublish) error {
+	if reservedTopic(m.Topic) {
+		if c.version != wire.V5 {
+			return wire.Errorf(wire.BadTopic, "%v", errReservedTopic)
+		}
+	} else if err := c.Client.PublishTopicAsync(*m, nil); err != nil {
+		c.server.dropped.Add(1)
+		if r := reasonOf(err); unavailable(r) || r == wire.BadTopic {
+			return coreError("publish", err)
+		}
+	}
+	return nil
+}
+
+// publishReliable starts a QoS 1 or 2 publish. Unless it returns an error, the core calls published later.
+func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id uint16) error {
+	if reservedTopic(m.Topic) {
+		return errReservedTopic
+	}
+	if qos == 1 || !c.session.persistent {
+		return c.Client.PublishTopicAsync(*m, func(results []core.TopicResult, err error) {
+			c.published(ticket, qos, id, results, err)
+		})
+	}
+	if slices.ContainsFunc(c.transitions, func(t qos2Transition) bool { return t.kind == wire.PUBREL && t.id == id }) {
+		c.flushAcks() // the packet ID is being reused, so its old record must be deleted first
+	}
+	// Store the packet ID with the message, to detect a duplicate even after a crash.
+	tx := c.Client.Begin()
+	if err := cmp.Or(tx.PublishTopic(*m), tx.PutRecord(state.WithID(c.session.inPrefix, id), nil)); err != nil {
+		return err
+	}
+	return tx.CommitAsync(func(_ []core.Published, err error) { c.published(ticket, qos, id, tx.Topics(), err) })
+}
+
+// published is the commit callback of a QoS 1 or 2 publish.
+func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.TopicResult, err error) {
+	switch {
+	case err == nil && len(results) > 0 && results[0].Full+results[0].TooLarge > 0 && c.version == wire.V5:
+		// MQTT 3 is excluded: a full queue has already failed the whole publish, and an oversized message
+		// would be resent forever unless it is acknowledged.
+		if qos == 1 || !c.session.persistent {
+			c.finishPublish(ticket, wire.QuotaExceeded, nil)
+			return
+		}
+		// A negative PUBREC frees the packet ID, so delete its record first. Callbacks must not block.
+		name := state.WithID(c.session.inPrefix, id)
+		go func() { c.finishPublish(ticket, wire.QuotaExceeded, dropRecords(c.Context(), c.Client, name)) }()
+	case len(results) > 0 && results[0].Matched == 0:
+		c.finishPublish(ticket, wire.NoMatchingSubscriber, err)
+	default:
+		c.finishPublish(ticket, wire.Success, err)
+	}
+}
+
+// finishPublish sends the response or, if the commit failed, closes the connection without one.
+func (c *conn) finishPublish(ticket uint64, reason wire.Reason, err error) {
+	c.Lock()
+	defer c.Unlock()
+	c.addCallbacksLocked(-1)
+	if err != nil {
+		c.closeLocked(coreError("store the message", err))
+		return
+	}
+	c.inbound.complete(ticket, reason, nil)
+	c.flushRepliesLocked()
+}
+
+// refusePublish reports a publish that had no effect. MQTT 3 can do so only by closing the connection.
+func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
+	fault := wire.Errorf(reasonOf(err), "%v", err)
+	var raw []byte
+	switch {
+	case unavailable(fault.Reason):
+		return coreError("publish", err)
+	case c.version != wire.V5:
+		return fault // the text is logged but not sent
+	case isAny(err, core.ErrRejected, core.ErrInterceptorPanic):
+		raw = c.encoder.failure(responseType(p.QoS), p.ID, fault)
+	case fault.Reason == wire.Unspecified:
+		logError(c.server.log, "publish failed", ignore(err, core.ErrCorrupt))
+	}
+	c.Lock()
+	defer c.Unlock()
+	c.inbound.complete(ticket, fault.Reason, raw)
+	c.flushRepliesLocked()
+	return nil
+}

@@ -1,0 +1,93 @@
+package mqtt
+
+import (
+	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/frontends/push"
+)
+
+// reply is a pending response to a client's packet.
+type reply struct {
+	kind      wire.Type
+	id        uint16
+	reason    wire.Reason
+	freesSlot bool   // sending it ends a flow that counts toward the Receive Maximum
+	raw       []byte // if non-nil, the encoded packet
+}
+
+// receiveWindow is the state machine for a client's QoS 1 and 2 publishes. It keeps responses in request
+// order, detects QoS 2 duplicates and enforces the server's Receive Maximum. The connection's lock guards it.
+type receiveWindow struct {
+	limit   int // 0 means unlimited
+	used    int
+	held    map[uint16]bool // QoS 2 packet IDs that await PUBREL; true if counted in used
+	replies push.Replies[reply]
+}
+
+func (w *receiveWindow) pending() int { return w.replies.Len() }
+
+// add queues a response that waits only for earlier ones.
+func (w *receiveWindow) add(r reply) { w.replies.Complete(w.replies.Reserve(r)) }
+
+// begin reserves the response to a PUBLISH. A duplicate is acknowledged after the original and must not be
+// published or completed.
+func (w *receiveWindow) begin(qos byte, id uint16) (ticket uint64, duplicate bool, err error) {
+	if _, held := w.held[id]; held && qos == 2 {
+		w.add(reply{kind: wire.PUBREC, id: id})
+		return 0, true, nil
+	}
+	if w.limit > 0 && w.used >= w.limit {
+		return 0, false, wire.Errorf(wire.ReceiveMaxExceeded, "more than %d unacknowledged messages", w.limit)
+	}
+	w.used++
+	if qos == 2 {
+		w.hold(id, true)
+	}
+	return w.replies.Reserve(reply{kind: responseType(qos), id: id, freesSlot: qos == 1}), false, nil
+}
+
+func responseType(qos byte) wire.Type {
+	if qos == 2 {
+		return wire.PUBREC
+	}
+	return wire.PUBACK
+}
+
+// hold marks a QoS 2 packet ID as in use. IDs from earlier connections are not counted toward the limit.
+func (w *receiveWindow) hold(id uint16, counted bool) {
+	if w.held == nil {
+		w.held = make(map[uint16]bool)
+	}
+	w.held[id] = counted
+}
+
+// release applies a PUBREL, reserves its PUBCOMP and reports whether the packet ID was in use.
+func (w *receiveWindow) release(id uint16) (ticket uint64, held bool) {
+	counted, held := w.held[id]
+	delete(w.held, id)
+	return w.replies.Reserve(reply{kind: wire.PUBCOMP, id: id, freesSlot: counted}), held
+}
+
+// complete sets the result of a reserved response. raw, if non-nil, replaces the default encoding.
+func (w *receiveWindow) complete(ticket uint64, reason wire.Reason, raw []byte) {
+	r := w.replies.Complete(ticket)
+	r.reason, r.raw = reason, raw
+	if r.kind == wire.PUBREC && reason.Failed() { // no PUBREL will follow
+		r.freesSlot = true
+		delete(w.held, r.id)
+	}
+}
+
+// appendReady encodes and removes the responses that can be sent now.
+func (w *receiveWindow) appendReady(b []byte, v wire.Version) []byte {
+	for r, ok := w.replies.Pop(); ok; r, ok = w.replies.Pop() {
+		if r.freesSlot {
+			w.used--
+		}
+		if r.raw != nil {
+			b = append(b, r.raw...)
+		} else {
+			b = wire.AppendAck(b, v, r.kind, r.id, r.reason)
+		}
+	}
+	return b
+}

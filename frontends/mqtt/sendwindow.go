@@ -1,0 +1,205 @@
+package mqtt
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/mqtt/wire"
+)
+
+// Deliveries from a session's own queue use packet IDs 1 to maxDerivedID. Deliveries from shared queues use
+// the IDs above that.
+const (
+	maxDerivedID  = 32767
+	firstSharedID = 32768
+)
+
+// termIDOffset separates the packet IDs of consecutive terms. The sequence counter restarts in each term, and
+// new messages should not have to wait for IDs still in use from before a crash. It is coprime to
+// maxDerivedID.
+const termIDOffset = 20250
+
+// maxStoredUnconfirmed bounds state.Session.Sent. It matters only for very large Receive Maximum values.
+const maxStoredUnconfirmed = 8192
+
+// packetID derives a message's packet ID from its sequence number, so that the ID survives a crash.
+func packetID(s core.Seq) uint16 {
+	counter := uint64(s) & (1<<40 - 1)
+	return uint16(1 + (counter+termIDOffset*uint64(s.Term()))%maxDerivedID)
+}
+
+type deliveryState uint8
+
+const (
+	stateSent      deliveryState = iota // awaiting PUBACK or PUBREC
+	stateReceived                       // PUBREC arrived; PUBREL follows the commit
+	stateReleased                       // PUBREL sent; awaiting PUBCOMP
+	stateCompleted                      // PUBCOMP arrived; the commit frees the packet ID
+)
+
+// inFlight is an unfinished QoS 1 or 2 delivery.
+type inFlight struct {
+	source     *source // nil if restored from an earlier connection
+	receipt    core.Receipt
+	qos        byte
+	state      deliveryState
+	persistent bool // QoS 2 transitions must be stored
+}
+
+// ackAction is the work that an acknowledgement requires of the connection.
+type ackAction uint8
+
+const (
+	ackNone      ackAction = iota
+	ackDone                // a slot is free: wake the consumers
+	ackSettle              // like ackDone, and settle the message in its queue
+	ackCommit              // commit the QoS 2 transition, then call sendWindow.committed
+	ackResend              // send PUBREL again
+	ackUnknownID           // send PUBREL with Packet Identifier Not Found
+)
+
+// sendWindow is the state machine for QoS 1 and 2 deliveries to a client. It assigns packet IDs and enforces
+// the client's Receive Maximum. The connection's lock guards it.
+type sendWindow struct {
+	limit      int
+	deliveries map[uint16]inFlight
+	inherited  map[core.Seq]bool // unconfirmed QoS 2 deliveries of earlier connections, not yet resent
+	reserved   int               // slots for shared messages that are moving through the session's queue
+	blockedID  uint16            // packet ID that the next message in the session's queue is waiting for
+	nextShared uint16
+}
+
+func newSendWindow(limit int, unconfirmed []uint64) sendWindow {
+	w := sendWindow{limit: limit}
+	if len(unconfirmed) > 0 { // both maps are allocated on demand, to keep idle connections small
+		w.inherited = make(map[core.Seq]bool, len(unconfirmed))
+	}
+	for _, seq := range unconfirmed {
+		w.inherited[core.Seq(seq)] = true
+	}
+	return w
+}
+
+// credit returns how many more messages may be sent from a shared queue, or from the session's own.
+func (w *sendWindow) credit(shared bool) int {
+	if shared {
+		return max(0, w.limit-len(w.deliveries)-w.reserved)
+	}
+	if w.blockedID != 0 && w.inUse(w.blockedID) {
+		return 0
+	}
+	return max(0, w.limit-len(w.deliveries))
+}
+
+func (w *sendWindow) len() int                      { return len(w.deliveries) }
+func (w *sendWindow) reserve()                      { w.reserved++ }
+func (w *sendWindow) unreserve(n int)               { w.reserved = max(0, w.reserved-n) }
+func (w *sendWindow) isInherited(seq core.Seq) bool { return w.inherited[seq] }
+
+// dequeued records that a message from the session's queue was sent or discarded.
+func (w *sendWindow) dequeued(seq core.Seq, moved bool) {
+	delete(w.inherited, seq)
+	if moved {
+		w.unreserve(1)
+	}
+}
+
+func (w *sendWindow) inUse(id uint16) bool {
+	_, ok := w.deliveries[id]
+	return ok
+}
+
+// assignID returns the packet ID for a message, or 0 if the message must wait.
+func (w *sendWindow) assignID(seq core.Seq, shared bool) uint16 {
+	if len(w.deliveries) >= w.limit {
+		return 0
+	}
+	if !shared {
+		id := packetID(seq)
+		if w.inUse(id) {
+			w.blockedID = id
+			return 0
+		}
+		w.blockedID = 0
+		return id
+	}
+	for { // terminates because there are more shared IDs than the limit allows in flight
+		id := firstSharedID + w.nextShared
+		w.nextShared = (w.nextShared + 1) % firstSharedID
+		if !w.inUse(id) {
+			return id
+		}
+	}
+}
+
+func (w *sendWindow) add(id uint16, d inFlight) {
+	if w.deliveries == nil {
+		w.deliveries = make(map[uint16]inFlight)
+	}
+	w.deliveries[id] = d
+}
+
+// acknowledge applies a PUBACK, PUBREC or PUBCOMP and returns the delivery that it refers to.
+func (w *sendWindow) acknowledge(t wire.Type, a wire.Ack) (inFlight, ackAction, error) {
+	d, ok := w.deliveries[a.ID]
+	switch {
+	case !ok && t == wire.PUBREC && !a.Reason.Failed():
+		return d, ackUnknownID, nil
+	case !ok, t == wire.PUBREC && d.state == stateReceived, t == wire.PUBCOMP && d.state == stateCompleted:
+		return d, ackNone, nil
+	case t == wire.PUBACK && d.qos == 2:
+		return d, ackNone, wire.Errorf(wire.ProtocolError, "PUBACK for a QoS 2 message")
+	case t == wire.PUBREC && d.qos != 2:
+		return d, ackNone, wire.Errorf(wire.ProtocolError, "PUBREC for a QoS 1 message")
+	case t == wire.PUBCOMP && d.state != stateReleased:
+		return d, ackNone, wire.Errorf(wire.ProtocolError, "PUBCOMP before PUBREL")
+	case t == wire.PUBREC && d.state != stateSent:
+		return d, ackResend, nil
+	case t == wire.PUBACK, t == wire.PUBREC && a.Reason.Failed():
+		delete(w.deliveries, a.ID)
+		return d, ackSettle, nil
+	case t == wire.PUBREC:
+		d.state = stateReceived
+	case d.persistent:
+		// The ID stays in use until its record is durably deleted. Otherwise PUBREL would be resent after a
+		// crash and release the next message with that ID.
+		d.state = stateCompleted
+	default:
+		delete(w.deliveries, a.ID)
+		return d, ackDone, nil
+	}
+	w.deliveries[a.ID] = d
+	return d, ackCommit, nil
+}
+
+// committed advances a delivery whose PUBREC or PUBCOMP is now durable.
+func (w *sendWindow) committed(id uint16) {
+	if d := w.deliveries[id]; d.state == stateReceived {
+		d.state = stateReleased
+		w.deliveries[id] = d
+	} else {
+		delete(w.deliveries, id)
+	}
+}
+
+// unconfirmed returns the sorted sequence numbers of the persistent QoS 2 deliveries that have no committed
+// PUBREC, including those of earlier connections.
+func (w *sendWindow) unconfirmed() (seqs []uint64) {
+	for seq := range w.inherited {
+		seqs = append(seqs, uint64(seq))
+	}
+	for _, d := range w.deliveries {
+		if d.qos == 2 && d.state <= stateReceived && d.persistent {
+			seqs = append(seqs, uint64(d.receipt.Ref.Seq))
+		}
+	}
+	slices.Sort(seqs)
+	return seqs[:min(len(seqs), maxStoredUnconfirmed)]
+}
+
+// sentQoS2 returns the QoS 2 deliveries that await PUBREC.
+func (w *sendWindow) sentQoS2() []inFlight {
+	all := slices.Collect(maps.Values(w.deliveries))
+	return slices.DeleteFunc(all, func(d inFlight) bool { return d.qos != 2 || d.state != stateSent })
+}

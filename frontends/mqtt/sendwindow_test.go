@@ -1,0 +1,76 @@
+package mqtt
+
+import (
+	"testing"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/mqtt/wire"
+)
+
+func TestPacketIDs(t *testing.T) {
+	for seq, want := range map[core.Seq]uint16{0: 1, 1: 2, maxDerivedID - 1: maxDerivedID, maxDerivedID: 1, core.MakeSeq(1): 1 + termIDOffset} {
+		if got := packetID(seq); got != want || got != packetID(seq+maxDerivedID) {
+			t.Errorf("sequence %d: got %d, and %d after wrapping; want %d", seq, got, packetID(seq+maxDerivedID), want)
+		}
+	}
+	// A term's first ID is far from those of the previous 30 terms.
+	for before := range uint32(30) {
+		was, is := int(packetID(core.MakeSeq(1))), int(packetID(core.MakeSeq(before+2)))
+		if apart := min((is-was+maxDerivedID)%maxDerivedID, (was-is+maxDerivedID)%maxDerivedID); apart < 200 {
+			t.Errorf("term %d starts only %d IDs away from term 1", before+2, apart)
+		}
+	}
+}
+
+func TestSendWindowWaitsForPacketIDInUse(t *testing.T) {
+	w := newSendWindow(100, nil)
+	id := w.assignID(5, false)
+	w.add(id, inFlight{qos: 1})
+	equal(t, "colliding ID", w.assignID(5+maxDerivedID, false), 0)
+	equal(t, "credit while blocked", w.credit(false), 0)
+	w.reserve()
+	equal(t, "shared credit", w.credit(true), 98)
+	_, action, err := w.acknowledge(wire.PUBACK, wire.Ack{ID: id})
+	must(t, err)
+	equal(t, "action", action, ackSettle)
+	equal(t, "credit after PUBACK", w.credit(false), 100)
+	equal(t, "ID after PUBACK", w.assignID(5+maxDerivedID, false), id)
+}
+
+func TestSharedIDsWrapAndSkipThoseInUse(t *testing.T) {
+	w := newSendWindow(10, nil)
+	w.add(firstSharedID+5, inFlight{qos: 1})
+	for range 3 * maxDerivedID {
+		if id := w.assignID(0, true); id < firstSharedID || id == firstSharedID+5 {
+			t.Fatalf("got ID %d, want a free ID in the shared range", id)
+		}
+	}
+}
+
+func TestSendWindowPersistentQoS2Flow(t *testing.T) {
+	w := newSendWindow(1, []uint64{9})
+	d := inFlight{qos: 2, persistent: true}
+	d.receipt.Ref.Seq = 3
+	w.add(1, d)
+	for _, packet := range []wire.Type{wire.PUBACK, wire.PUBCOMP} {
+		if _, _, err := w.acknowledge(packet, wire.Ack{ID: 1}); err == nil {
+			t.Errorf("accepted packet type %d instead of PUBREC", packet)
+		}
+	}
+	ack := func(packet wire.Type) ackAction {
+		_, action, err := w.acknowledge(packet, wire.Ack{ID: 1})
+		must(t, err)
+		return action
+	}
+	equal(t, "PUBREC", ack(wire.PUBREC), ackCommit)
+	equal(t, "PUBREC during the commit", ack(wire.PUBREC), ackNone)
+	equal(t, "unconfirmed during the commit", w.unconfirmed(), []uint64{3, 9})
+	w.committed(1)
+	equal(t, "unconfirmed after the commit", w.unconfirmed(), []uint64{9})
+	equal(t, "PUBREC after the commit", ack(wire.PUBREC), ackResend)
+	equal(t, "PUBCOMP", ack(wire.PUBCOMP), ackCommit)
+	equal(t, "credit during the commit", w.credit(false), 0)
+	w.committed(1)
+	equal(t, "credit after the commit", w.credit(false), 1)
+	equal(t, "PUBREC after completion", ack(wire.PUBREC), ackUnknownID)
+}

@@ -1,0 +1,296 @@
+package mqtt
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/mqtt/state"
+	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/plugins"
+)
+
+const (
+	// willGrace is the minimum will delay after startup. It gives clients time to reconnect after a broker
+	// outage.
+	willGrace = 30 * time.Second
+	// retryInterval is the delay before a failed will or session expiry is retried.
+	retryInterval = 10 * time.Second
+)
+
+// sessionStore manages offline sessions for one primary term: it publishes their wills and expires them.
+// A session's records may be modified only while holding its client ID in the registry.
+type sessionStore struct {
+	config    *Config
+	broker    plugins.Broker
+	client    *core.Client // acts as the broker itself
+	log       *slog.Logger
+	startedAt int64 // Unix milliseconds
+	registry  registry
+	timers    *timers
+	groups    *groups
+}
+
+func newSessionStore(b plugins.Broker, config *Config, log *slog.Logger) *sessionStore {
+	client, timers := b.Client(core.Principal{Broker: true}), newTimers()
+	return &sessionStore{
+		config: config, broker: b, client: client, log: log, startedAt: b.Now(),
+		timers: timers, groups: newGroups(client, b.Now, timers),
+	}
+}
+
+func (s *sessionStore) now() int64 { return s.broker.Now() }
+
+// transact commits the operations that build adds to a new transaction.
+func transact(ctx context.Context, client *core.Client, build func(*core.Tx) error) error {
+	tx := client.Begin()
+	err := build(tx)
+	if err == nil {
+		_, err = tx.Commit(ctx)
+	}
+	return err
+}
+
+// load returns a session's record, or nil if there is none.
+func (s *sessionStore) load(ctx context.Context, key string) (*state.Session, error) {
+	b, err := s.client.Record(ctx, state.Name(key))
+	if err != nil || b == nil {
+		return nil, err
+	}
+	rec, err := state.Decode(b)
+	if err != nil {
+		return nil, fmt.Errorf("session %q: %w", key, err)
+	}
+	return rec, nil
+}
+
+// deadline returns the expiry time of an offline session. A session that was connected when the previous term
+// ended counts as disconnected at the start of this one.
+func (s *sessionStore) deadline(rec *state.Session) int64 {
+	if rec.Connected {
+		return s.startedAt + int64(rec.Expiry)*1000
+	}
+	return rec.Deadline
+}
+
+func (s *sessionStore) expired(rec *state.Session) bool { return s.deadline(rec) <= s.now() }
+
+// dueAt returns the time of an offline session's next event: its will or its expiry.
+func (s *sessionStore) dueAt(rec *state.Session) int64 {
+	if rec.Will == nil {
+		return s.deadline(rec)
+	}
+	will := rec.WillAt
+	if rec.Connected {
+		will = s.startedAt + max(int64(rec.Will.Delay)*1000, willGrace.Milliseconds())
+		if rec.Expiry == 0 {
+			return will
+		}
+	}
+	return min(s.deadline(rec), will)
+}
+
+func (s *sessionStore) schedule(rec *state.Session) {
+	s.timers.add(timer{at: s.dueAt(rec), name: state.Key(rec.ClientID)})
+}
+
+// recheck schedules a check of the session after the delay.
+func (s *sessionStore) recheck(key string, delay time.Duration) {
+	s.timers.add(timer{at: s.now() + delay.Milliseconds(), name: key})
+}
+
+// resumeOrErase prepares a stored session for its client's login. It publishes an overdue will, and erases
+// the session unless it can be resumed.
+func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, clean bool) (resume bool, err error) {
+	resume = !clean && !s.expired(rec)
+	if resume && rec.HasQueue {
+		// Deleting the queue ends the session, so that the client knows to subscribe again.
+		_, err := s.client.Queue(ctx, state.Queue(state.Key(rec.ClientID)))
+		if ignore(err, core.ErrNoQueue) != nil {
+			return false, err
+		}
+		resume = err == nil
+	}
+	if !resume || !rec.Connected && rec.WillAt <= s.now() {
+		if err := s.publishWill(ctx, rec); reasonOf(err) == wire.QuotaExceeded {
+			// A full disk must not keep the client from consuming its backlog.
+			s.log.Warn("will discarded", "client", rec.ClientID, "reason", err)
+			rec.Will = nil
+		} else if err != nil {
+			return false, err
+		}
+	}
+	if !resume {
+		err = s.erase(ctx, rec)
+	}
+	return resume, err
+}
+
+// saveOffline stores a disconnected session, or deletes its record if the expiry interval is 0. A will that
+// is due is published in the same transaction.
+func (s *sessionStore) saveOffline(ctx context.Context, rec *state.Session) error {
+	next, name := *rec, state.Name(state.Key(rec.ClientID))
+	err := transact(ctx, s.client, func(tx *core.Tx) (err error) {
+		if rec.Will != nil && rec.WillAt <= s.now() {
+			next.Will, err = nil, s.addWill(tx, rec)
+		}
+		if rec.Expiry == 0 {
+			return cmp.Or(err, tx.DropRecord(name))
+		}
+		return cmp.Or(err, tx.PutRecord(name, next.Append(nil)))
+	})
+	if err == nil && rec.Expiry > 0 {
+		s.schedule(&next)
+	}
+	return err
+}
+
+// addWill adds the will to tx. A will that is no longer authorized, or that fails in an interceptor, is
+// discarded.
+func (s *sessionStore) addWill(tx *core.Tx, rec *state.Session) error {
+	user := s.broker.Client(core.Principal{Name: rec.Principal, ClientID: rec.ClientID})
+	err := tx.PublishTopicAs(user, willPublish(rec))
+	if !isAny(err, core.ErrForbidden, core.ErrRejected, core.ErrInterceptorPanic) {
+		return err
+	}
+	s.log.Warn("will discarded", "client", rec.ClientID, "reason", err)
+	return nil
+}
+
+// publishWill atomically publishes the will, if any, and removes it from the record.
+func (s *sessionStore) publishWill(ctx context.Context, rec *state.Session) error {
+	if rec.Will == nil {
+		return nil
+	}
+	next := *rec
+	next.Will, next.WillAt = nil, 0
+	err := transact(ctx, s.client, func(tx *core.Tx) error {
+		return cmp.Or(s.addWill(tx, rec), tx.PutRecord(state.Name(state.Key(rec.ClientID)), next.Append(nil)))
+	})
+	if err == nil {
+		*rec = next
+	}
+	return err
+}
+
+// erase ends a session: it publishes the will, then deletes the queue and all records. The session record is
+// deleted last, so that an interrupted erase is repeated.
+func (s *sessionStore) erase(ctx context.Context, rec *state.Session) error {
+	key := state.Key(rec.ClientID)
+	if err := s.publishWill(ctx, rec); err != nil {
+		return err
+	}
+	if err := ignore(s.client.Delete(ctx, state.Queue(key)), core.ErrNoQueue); err != nil {
+		return err
+	}
+	for _, sub := range rec.Subs {
+		if q, ok := parseShared(sub.Filter); ok {
+			s.groups.leave(q, key)
+		}
+	}
+	var names []string
+	for _, prefix := range []string{state.Replays(key), state.Out(key), state.In(key)} {
+		err := s.client.Records(ctx, prefix, "", func(name string, _ []byte) bool {
+			names = append(names, name)
+			return true
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return dropRecords(ctx, s.client, append(names, state.Name(key))...)
+}
+
+// dropRecords deletes records in order, in as many transactions as needed.
+func dropRecords(ctx context.Context, client *core.Client, names ...string) error {
+	for chunk := range slices.Chunk(names, core.MaxTxOps) {
+		tx := client.Begin()
+		for _, name := range chunk {
+			if err := tx.DropRecord(name); err != nil {
+				return err
+			}
+		}
+		if _, err := tx.Commit(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// run publishes wills and expires sessions and groups until ctx is canceled.
+func (s *sessionStore) run(ctx context.Context) {
+	logError(s.log, "loading sessions failed", s.scan(ctx))
+	for {
+		t, ok := s.timers.wait(ctx, s.now)
+		if !ok {
+			return
+		}
+		check := s.check
+		if t.group {
+			check = s.groups.sweep
+		}
+		if err := check(ctx, t.name); err != nil {
+			logError(s.log, "session expiry failed", ignore(err, core.ErrDiskFull)) // the node logs a full disk
+			t.at = s.now() + retryInterval.Milliseconds()
+			s.timers.add(t)
+		}
+	}
+}
+
+// scan rebuilds the timers and group memberships from the stored sessions.
+func (s *sessionStore) scan(ctx context.Context) error {
+	// Let the core load its bindings first: publishers wait for that, but not for this scan.
+	if _, err := s.client.Bindings(ctx, "", "", 1); err != nil {
+		return err
+	}
+	err := s.client.Records(ctx, state.Prefix, "", func(name string, value []byte) bool {
+		rec, err := state.Decode(value)
+		if err != nil {
+			s.log.Error("skipping unreadable session", "record", name, "error", err)
+			return true
+		}
+		for _, sub := range rec.Subs {
+			if q, _ := parseShared(sub.Filter); q.isGroup() {
+				s.groups.addMember(q.name, state.Key(rec.ClientID))
+			}
+		}
+		s.schedule(rec)
+		return ctx.Err() == nil
+	})
+	if err != nil {
+		return err
+	}
+	return s.groups.scan(ctx)
+}
+
+// check publishes the will of an offline session or expires it, if either is due.
+func (s *sessionStore) check(ctx context.Context, key string) error {
+	rec, err := s.load(ctx, key)
+	if rec == nil {
+		return err
+	}
+	claim := s.registry.tryClaim(rec.ClientID)
+	if claim == nil {
+		return nil // the connection schedules a new timer when it closes
+	}
+	defer s.registry.release(claim)
+	// The record may have changed before the claim.
+	if rec, err = s.load(ctx, key); rec == nil {
+		return err
+	}
+	if s.dueAt(rec) <= s.now() {
+		if s.expired(rec) {
+			return s.erase(ctx, rec)
+		}
+		rec.Connected, rec.Deadline = false, s.deadline(rec)
+		if err := s.publishWill(ctx, rec); err != nil {
+			return err
+		}
+	}
+	s.schedule(rec)
+	return nil
+}
