@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/frontends/stomp"
 	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/jsonschema"
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
@@ -24,6 +25,7 @@ func Standard() []plugins.Plugin {
 		stomp.New(),
 		mqtt.New(),
 		passwd.New(),
+		jsonschema.New(),
 	}
 }
 
