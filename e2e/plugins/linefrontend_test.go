@@ -1,0 +1,173 @@
+package plugins
+
+import (
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/textproto"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/plugins/passwd"
+)
+
+// goInExample runs the go command in the example's module. In place of "go mod tidy", which needs the network,
+// it completes a temporary copy of the example's go.mod with the broker's Go version and requirements.
+func goInExample(t *testing.T, command string, args ...string) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("builds a separate module")
+	}
+	without := func(directive, path string) (text string) {
+		for line := range strings.Lines(readFile(t, path)) {
+			if !strings.HasPrefix(line, directive+" ") {
+				text += line
+			}
+		}
+		return text
+	}
+	dir := t.TempDir()
+	writeFile(t, dir, "go.sum", readFile(t, "../../go.sum"))
+	modfile := writeFile(t, dir, "go.mod", without("go", exampleDir+"/go.mod")+without("module", "../../go.mod"))
+	cmd := exec.CommandContext(t.Context(), "go", append([]string{command, "-modfile", modfile}, args...)...)
+	cmd.Dir, cmd.Env = exampleDir, append(os.Environ(), "CGO_ENABLED=0", "GOWORK=off")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("go %s: %v\n%s", command, err, out)
+	}
+}
+
+func TestExamplePassesConformanceSuite(t *testing.T) { goInExample(t, "test", "-count=1", "-vet=off") }
+
+type member struct {
+	*harness.Node
+	line string // address of the example's listener
+}
+
+// startCluster starts two brokers and a witness, and returns the brokers.
+func startCluster(t *testing.T, args ...string) []member {
+	t.Helper()
+	free, dir := clustertest.FreeAddresses(t, 9), t.TempDir()
+	gossip, peer, line := free[:3], free[3:6], free[6:]
+	names := []string{"a", "b", "w"}
+	var members []member
+	for i, name := range names {
+		flags := append([]string{"--frontends", "line", "--line-listen", line[i]}, args...)
+		if name == "w" {
+			flags = []string{"--witness"}
+		}
+		members = append(members, member{harness.SpawnWithPrefix(t, nil, append(flags,
+			"--node", name, "--listen", "127.0.0.1", "--admin-listen", "127.0.0.1:0",
+			"--data", filepath.Join(dir, name), "--ports-file", filepath.Join(dir, name+".json"),
+			"--cluster-listen", peer[i], "--gossip-listen", gossip[i], "--join", strings.Join(gossip, ","))...), line[i]})
+	}
+	for i, name := range names {
+		members[i].AwaitListeners(filepath.Join(dir, name+".json"))
+	}
+	return members[:2]
+}
+
+func awaitRole(t *testing.T, role string, candidates ...member) (found member) {
+	t.Helper()
+	if err := harness.Eventually(90*time.Second, func() (bool, error) {
+		for _, found = range candidates {
+			var status struct{ Role string }
+			_, body, _ := harness.Get(t, "http://"+found.Admin+"/api/v1/cluster")
+			if json.Unmarshal(body, &status) == nil && status.Role == role {
+				return true, nil
+			}
+		}
+		return false, nil
+	}); err != nil {
+		t.Fatalf("no node became %s: %v\n%s", role, err, found.Log)
+	}
+	return found
+}
+
+// dialLine connects to m, retrying until a primary serves the connection. The returned function sends a
+// command, checks the prefix of the response and returns the response's fields.
+func dialLine(t *testing.T, m member) func(command, want string) []string {
+	t.Helper()
+	var c *textproto.Conn
+	check(t, harness.Eventually(time.Minute, func() (bool, error) {
+		socket, err := net.Dial("tcp", m.line)
+		if err != nil {
+			return false, err
+		}
+		_ = socket.SetDeadline(time.Now().Add(time.Minute))
+		c = textproto.NewConn(socket)
+		_ = c.PrintfLine("")
+		if _, err := c.ReadLine(); err != nil {
+			return false, c.Close()
+		}
+		return true, nil
+	}))
+	t.Cleanup(func() { _ = c.Close() })
+	return func(command, want string) []string {
+		t.Helper()
+		check(t, c.PrintfLine("%s", command))
+		got, err := c.ReadLine()
+		if err != nil || !strings.HasPrefix(got, want) {
+			t.Fatalf("%s: response %q, error %v; want %q", command, got, err, want)
+		}
+		return strings.Fields(got)
+	}
+}
+
+func TestExampleSurvivesFailover(t *testing.T) {
+	dir := t.TempDir()
+	binary := filepath.Join(dir, "linefrontend")
+	goInExample(t, "build", "-o", binary)
+	t.Setenv(harness.BrokerVariable, binary)
+	user, err := passwd.Line("ann", "secret")
+	check(t, err)
+	writeFile(t, dir, "order.json", snippets(t, "json")[0])
+	config := writeFile(t, dir, "broker.yaml", strings.ReplaceAll(snippets(t, "yaml")[0], "/etc/leasemq", dir))
+	brokers := startCluster(t, "--config", config, "--users-file", writeFile(t, dir, "users", user), "--line-max-line", "2KiB")
+	primary, standby := awaitRole(t, "primary", brokers...), awaitRole(t, "standby", brokers...)
+
+	call := dialLine(t, standby) // the standby relays the connection to the primary
+	harness.CLI(t, primary.Node, "queue", "create", "orders", "--visibility-timeout", "3s")
+	call("GET orders 0s", "ERR send LOGIN")
+	call("LOGIN ann wrong", "ERR authentication failed")
+	call("LOGIN ann secret", "OK")
+	call(`PUB orders "{}"`, "ERR message rejected")
+	call("GET mqtt/session 0s", "ERR access")
+	unacked := map[string]bool{}
+	for i := range 10 {
+		body := fmt.Sprintf(`"{\"id\":%d}"`, i)
+		call("PUB orders "+body, "OK")
+		unacked[body] = true
+	}
+	consume := func() {
+		m := call("GET orders 30s", "MSG")
+		if !unacked[m[3]] {
+			t.Fatalf("received %s, which was already acknowledged or never sent", m[3])
+		}
+		call("ACK orders "+m[1], "OK")
+		delete(unacked, m[3])
+	}
+	consume()
+	call("GET orders 30s", "MSG") // in flight during the failover
+	awaitPage(t, primary.Admin, "/metrics", "broker_line_commands_total 19\n")
+	awaitPage(t, primary.Admin, "/api/v1/plugins/line/limits", "2048")
+	awaitPage(t, primary.Admin, "/api/v1/connections", `"ann"`)
+
+	primary.Kill()
+	call = dialLine(t, awaitRole(t, "primary", standby))
+	call("LOGIN ann secret", "OK")
+	for len(unacked) > 0 {
+		consume()
+	}
+	call("GET orders 4s", "EMPTY")
+	call(`PUB orders "{}"`, "ERR message rejected")
+	call(fmt.Sprintf("PUB orders %q", validOrder), "OK")
+	if code := standby.Stop(); code != 0 {
+		t.Errorf("exit code %d after SIGTERM with a client connected\n%s", code, standby.Log)
+	}
+}

@@ -1,0 +1,128 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/plugins"
+)
+
+// conn is one client connection. It implements plugins.Conn.
+type conn struct {
+	plugin  *Plugin
+	broker  plugins.Broker
+	socket  net.Conn
+	client  *core.Client // nil until LOGIN succeeds
+	user    string
+	untrack func()
+}
+
+func (c *conn) Info() plugins.ConnInfo {
+	return plugins.ConnInfo{User: c.user, Remote: c.socket.RemoteAddr().String()}
+}
+
+func (c *conn) Close(error) { _ = c.socket.Close() }
+
+func (c *conn) serve(ctx context.Context) {
+	defer c.socket.Close()
+	// When the term ends, interrupt the read but let the current command send its response.
+	stop := context.AfterFunc(ctx, func() { _ = c.socket.SetReadDeadline(time.Now()) })
+	defer stop()
+	loginTimer := time.AfterFunc(time.Minute, func() { c.Close(nil) })
+	defer loginTimer.Stop()
+	reader := bufio.NewReaderSize(c.socket, c.plugin.config.MaxLine)
+	for ctx.Err() == nil {
+		line, err := reader.ReadSlice('\n')
+		if err != nil {
+			break
+		}
+		c.plugin.commands.Inc()
+		response, err := c.execute(ctx, strings.TrimSpace(string(line)))
+		if err != nil {
+			response = "ERR " + err.Error()
+		} else {
+			loginTimer.Stop()
+		}
+		_ = c.socket.SetWriteDeadline(time.Now().Add(frontends.MaxDrain))
+		if _, err := fmt.Fprintln(c.socket, response); err != nil {
+			break
+		}
+	}
+	if c.untrack != nil {
+		c.untrack()
+	}
+}
+
+func (c *conn) execute(ctx context.Context, line string) (string, error) {
+	command, rest, _ := strings.Cut(line, " ")
+	name, arg, _ := strings.Cut(rest, " ")
+	switch {
+	case c.client == nil && command == "LOGIN":
+		return "OK", c.login(ctx, name, arg)
+	case c.client == nil:
+		return "", errors.New("send LOGIN first")
+	case c.client.ReservedQueue(name): // another frontend's session queue, which the ACL does not cover
+		return "", core.ErrForbidden
+	case command == "PUB":
+		return c.publish(context.WithoutCancel(ctx), name, arg)
+	case command == "GET":
+		return c.receive(ctx, name, arg)
+	case command == "ACK":
+		return "OK", c.ack(context.WithoutCancel(ctx), name, arg)
+	}
+	return "", errors.New("expected PUB, GET or ACK")
+}
+
+func (c *conn) login(ctx context.Context, user, password string) error {
+	principal, err := c.plugin.host.Auth.Authenticate(ctx, plugins.Credentials{
+		Protocol: "line", User: user, Password: password, Remote: c.socket.RemoteAddr(),
+	})
+	if err != nil {
+		return plugins.ErrUnauthenticated // do not reveal why
+	}
+	c.client, c.user = c.broker.Client(principal), principal.Name
+	c.untrack = c.plugin.host.Track(c)
+	return nil
+}
+
+func (c *conn) publish(ctx context.Context, queue, quoted string) (string, error) {
+	body, err := strconv.Unquote(quoted)
+	if err != nil {
+		return "", errors.New("the body must be a quoted string")
+	}
+	m := core.Message{Body: []byte(body), Origin: core.OriginPlugin, Delay: -1} // -1: use the queue's delay
+	published, err := c.client.Publish(ctx, queue, []core.Message{m}, nil)
+	if err != nil {
+		return "", err
+	}
+	return "OK " + published[0].ID.String(), nil
+}
+
+func (c *conn) receive(ctx context.Context, queue, timeout string) (string, error) {
+	wait, err := time.ParseDuration(timeout)
+	if err != nil {
+		return "", err
+	}
+	deliveries, err := c.client.Receive(ctx, queue, core.ReceiveOptions{
+		Max: 1, Wait: min(wait, time.Minute), Visibility: -1, // -1: use the queue's visibility timeout
+		Alive: func() bool { return frontends.PeerAlive(c.socket) },
+	}, nil)
+	if err != nil || len(deliveries) == 0 {
+		return "EMPTY", err
+	}
+	d := deliveries[0]
+	return fmt.Sprintf("MSG %s %t %q", c.client.AppendHandle(nil, d.Receipt), d.Redelivered, d.Body), nil
+}
+
+func (c *conn) ack(ctx context.Context, queue, handle string) error {
+	errs, err := c.client.Settle(ctx, queue, []core.Settlement{{Handle: handle, Action: core.SettleDelete}}, nil)
+	return errors.Join(append(errs, err)...)
+}
