@@ -8,54 +8,51 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// maxBatchBytes bounds a batch of several parts.
+// maxBatchBytes is the size limit of a batch that spans several records.
 const maxBatchBytes = change.MaxBytes
 
-// ErrDiverged says that the log does not go on from what this node has applied:
-// the log has lost or changed records that were acknowledged, or this node has
-// applied others. The member stops.
+// ErrDiverged means that the log does not continue from this node's state: either the log lost or changed
+// acknowledged records, or this node applied different ones. It stops the member.
 var ErrDiverged = errors.New("log and state have diverged")
 
-// Chain is the apply rule: it judges the records of the log one after another.
-// The primary, standbys and a restart all ask it, and it knows nothing else than
-// the position that it starts from and the bytes of the records. So each node
-// that has looked at the same records has applied the same.
+// Chain decides, one record at a time, which log records to apply. The primary, standbys and restarting nodes
+// all use it. It depends only on its starting position and the records' bytes, so nodes that have read the
+// same records have the same state.
 //
-// It relies on what every writer does: who begins an epoch has applied all records
-// before its own, and each record names the last valid one. A record of a lower
-// epoch was in flight when its writer was deposed, and is skipped. Where it lies
-// the log has refused one of the primary, so that those which the primary had
-// sent behind that one do not fit, and are skipped too. All others must fit, or
-// log and state have diverged.
+// It relies on two rules for writers: a node applies all earlier records before it begins an epoch, and each
+// record carries the hash of the last valid epoch or batch record. A record from a lower epoch was in flight
+// when its writer was deposed, and is skipped. It may have displaced a record of the current primary. The
+// records pipelined after the displaced one then do not link to the chain and are skipped too. Any other
+// record that does not link means that log and state have diverged.
 type Chain struct {
 	at      change.LogPosition
-	parts   []byte // of a batch whose last part is to come
-	open    bool   // there are such parts
-	skipped bool   // a record, since the last valid one
-	lax     bool   // tests only: everything is valid
+	parts   []byte // parts of the current batch received so far
+	open    bool   // the last part of a batch is still missing
+	skipped bool   // a record was skipped since the last valid one
+	lax     bool   // tests only: accept every record
 }
 
-// Step is what one record means.
+// Step is the result of evaluating one record.
 type Step struct {
 	Kind  Kind
-	Valid bool   // false: skipped
-	Epoch *Epoch // of a valid epoch record
-	Batch []byte // of the record that completes a batch: its Changes are to be applied
+	Valid bool   // false if the record is skipped
+	Epoch *Epoch // set for a valid epoch record
+	Batch []byte // encoded changes to apply; set if the record completes a batch
 	Time  int64
 }
 
-// NewChain starts behind at, which is of a whole batch.
+// NewChain returns a chain that continues after at, which must be on a batch boundary.
 func NewChain(at change.LogPosition) *Chain { return &Chain{at: at} }
 
-// At returns where the chain stands.
+// At returns the current position.
 func (c *Chain) At() change.LogPosition { return c.at }
 
-// Whole tells whether a chain that starts at At judges as this one does: no part
-// of an incomplete batch lies before it, and no record that was skipped.
+// Resumable reports whether a new chain starting at At would behave like this one. That is not the case in
+// the middle of a batch or directly after a skipped record.
 func (c *Chain) Whole() bool { return !c.open && !c.skipped }
 
-// Step judges the record at seq, which must be the next one. After an error the
-// chain is of no use.
+// Step evaluates the record at seq, which must be the next sequence number. After an error the chain must not
+// be used again.
 func (c *Chain) Step(seq uint64, data []byte) (Step, error) {
 	if seq != c.at.Seq+1 {
 		return Step{}, fmt.Errorf("record %d follows %d: %w", seq, c.at.Seq, ErrDiverged)
@@ -67,7 +64,7 @@ func (c *Chain) Step(seq uint64, data []byte) (Step, error) {
 	return c.judge(seq, &r, func() Hash { return HashOf(data) })
 }
 
-// own is Step for a record that this process has made, and sent with that name.
+// stepOwn is Step for a record that this process wrote, which need not be decoded or hashed again.
 func (c *Chain) own(seq uint64, r *Record, name Hash) (Step, error) {
 	if seq != c.at.Seq+1 {
 		return Step{}, fmt.Errorf("record %d follows %d: %w", seq, c.at.Seq, ErrDiverged)
@@ -94,7 +91,7 @@ func (c *Chain) judge(seq uint64, r *Record, name func() Hash) (Step, error) {
 			return Step{}, fmt.Errorf("record %d: %w", seq, err)
 		}
 		c.at.Epoch = r.Epoch
-		c.parts, c.open = nil, false // what was cut off never happened
+		c.parts, c.open = nil, false // a new epoch discards an incomplete batch
 	case KindBatch:
 		if s.Batch, err = c.part(r.Body); err != nil {
 			return Step{}, fmt.Errorf("record %d: %w", seq, err)
@@ -106,43 +103,43 @@ func (c *Chain) judge(seq uint64, r *Record, name func() Hash) (Step, error) {
 	return s, nil
 }
 
-// stale tells whether r is to be skipped.
+// stale reports whether r must be skipped.
 func (c *Chain) stale(r *Record) bool {
 	return r.Epoch < c.at.Epoch ||
 		c.skipped && r.Epoch == c.at.Epoch && r.Kind != KindEpoch && r.Prev != c.at.Hash
 }
 
-// fits tells whether a record that is not stale continues the chain.
+// checkLink returns an error unless r, which is not stale, continues the chain.
 func (c *Chain) fits(r *Record) error {
 	switch {
 	case r.Prev != c.at.Hash:
-		return fmt.Errorf("it follows another record than the last valid one: %w", ErrDiverged)
+		return fmt.Errorf("previous hash does not match the last valid record: %w", ErrDiverged)
 	case r.Kind == KindEpoch && r.Epoch == c.at.Epoch:
-		return fmt.Errorf("the epoch has begun before: %w", ErrDiverged)
+		return fmt.Errorf("duplicate epoch record: %w", ErrDiverged)
 	case r.Kind != KindEpoch && r.Epoch != c.at.Epoch:
-		return fmt.Errorf("the epoch, after %d, has not begun: %w", c.at.Epoch, ErrDiverged)
+		return fmt.Errorf("missing epoch record after epoch %d: %w", c.at.Epoch, ErrDiverged)
 	}
 	return nil
 }
 
-// part adds a part and returns the batch if it was the last one.
+// addPart adds one part of a batch. It returns the whole batch if this was the last part.
 func (c *Chain) part(body []byte) ([]byte, error) {
 	if len(body) < 1 || body[0]&^(partFirst|partLast) != 0 {
-		return nil, fmt.Errorf("part of a batch: %w", ErrMalformed)
+		return nil, fmt.Errorf("invalid batch flags: %w", ErrMalformed)
 	}
 	first, last := body[0]&partFirst != 0, body[0]&partLast != 0
 	body = body[1:]
 	if first == c.open && !c.lax {
-		return nil, fmt.Errorf("part of another batch: %w", ErrMalformed)
+		return nil, fmt.Errorf("batch part is out of sequence: %w", ErrMalformed)
 	}
 	if first && last {
 		return body, nil
 	}
 	if len(c.parts)+len(body) > maxBatchBytes {
-		return nil, fmt.Errorf("batch of more than %d bytes: %w", maxBatchBytes, ErrMalformed)
+		return nil, fmt.Errorf("batch exceeds %d bytes: %w", maxBatchBytes, ErrMalformed)
 	}
 	if free := cap(c.parts) - len(c.parts); free < len(body) {
-		c.parts = slices.Grow(c.parts, max(len(c.parts), 2*len(body))) // not by a quarter, as append does
+		c.parts = slices.Grow(c.parts, max(len(c.parts), 2*len(body))) // double it; append grows by only 25%
 	}
 	c.parts, c.open = append(c.parts, body...), true
 	if !last {

@@ -8,7 +8,7 @@ import (
 	"github.com/leasemq/broker/core/clock"
 )
 
-// newBootClock returns a clock that goes on while the machine is suspended.
+// newBootClock returns a monotonic clock that keeps counting while the machine is suspended.
 func newBootClock() func() time.Duration {
 	start := time.Now()
 	wallStart := start.Round(0)
@@ -18,17 +18,16 @@ func newBootClock() func() time.Duration {
 	}, clock.Suspended)
 }
 
-// bootClock adds up how long the monotonic clock has run and how long the machine has
-// been suspended, which takes system calls to know. They are made only when the wall
-// clock has moved against the monotonic one, as each suspension makes it: the lease is
-// asked for several times a message.
+// bootClock returns a clock that adds the time spent suspended to the monotonic time. Reading the suspended
+// time takes system calls, and the lease is checked several times per message. It is therefore read only when
+// the wall clock has shifted relative to the monotonic clock, as it does after every suspension.
 func bootClock(read func() (run, wall time.Duration), suspended func() time.Duration) func() time.Duration {
-	// Less is what passes between two readings that are not taken at once.
+	// Smaller values are measurement error, because the clocks are not read at the same instant.
 	const noise = 50 * time.Millisecond
 	var (
-		mu    sync.Mutex // held while the two are written, slept first
+		mu    sync.Mutex // serializes updates, which write slept before ahead
 		slept atomic.Int64
-		ahead atomic.Int64 // the wall clock, when slept was read
+		ahead atomic.Int64 // wall time minus monotonic time when slept was last updated
 	)
 	base := suspended()
 	return func() time.Duration {

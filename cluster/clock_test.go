@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// TestBootClockCountsSuspensions suspends a machine, and steps its wall clock.
+// The clock must count suspended time and ignore steps of the wall clock.
 func TestBootClockCountsSuspensions(t *testing.T) {
 	var run, wall, slept time.Duration
 	asked := 0
@@ -32,6 +32,6 @@ func TestBootClockCountsSuspensions(t *testing.T) {
 		}
 	}
 	if asked != 4 {
-		t.Errorf("the system was asked %d times, want once at first and for each move of the wall clock", asked)
+		t.Errorf("suspended time was read %d times, want once at startup and once per wall clock shift", asked)
 	}
 }

@@ -25,10 +25,9 @@ import (
 
 const coreLease = time.Second
 
-// TestCoreOnThreeNodes runs the real core and storage on three members: what was
-// acknowledged to a producer is never lost, and what was acknowledged by a
-// consumer is never delivered again. Every fourth history has early answers: of those
-// some may be forgotten, and the states are the same all the same.
+// TestCoreOnThreeNodes runs the real core and storage on three members. An acknowledged send must never be
+// lost, and an acknowledged delete must never be undone. Every fourth history uses AsyncCommit, which may
+// lose acknowledged operations but must still keep the states equal.
 func TestCoreOnThreeNodes(t *testing.T) {
 	answers, deletes := 0, 0
 	began, first := time.Now(), firstSeed()
@@ -42,27 +41,27 @@ func TestCoreOnThreeNodes(t *testing.T) {
 		})
 	}
 	if answers == 0 || deletes == 0 {
-		t.Errorf("%d answers, %d deletes: nothing was tried", answers, deletes)
+		t.Errorf("%d sends and %d deletes were acknowledged, want some of each", answers, deletes)
 	}
 }
 
-// coreWorld is one history.
+// coreSim is the state of one simulated history.
 type coreWorld struct {
 	t      *testing.T
 	early  bool
 	rng    *rand.Rand
 	server *clustertest.Server
 	nodes  [3]*coreNode
-	ctx    context.Context // of the clients
+	ctx    context.Context // stops the clients
 	quit   context.CancelFunc
 	work   sync.WaitGroup
 
 	mu       sync.Mutex
-	now      int // counts events
+	now      int // logical clock
 	sent     map[string]bool
-	deleting map[string]bool // a delete was asked for
-	deleted  map[string]int  // when it was acknowledged
-	seen     map[string]bool // by the drain
+	deleting map[string]bool // messages whose delete was attempted
+	deleted  map[string]int  // logical time at which each delete was acknowledged
+	seen     map[string]bool // messages that were delivered
 	answers  int
 }
 
@@ -80,19 +79,19 @@ type coreNode struct {
 	front  atomic.Pointer[coreFront]
 }
 
-// coreFront is what clients of a primary talk to.
+// coreFrontend stands in for a protocol frontend on the primary.
 type coreFront struct {
 	gate   *clustertest.Gate
 	lease  *cluster.Lease
 	client *core.Client
 }
 
-// answer tells whether an answer reaches its client.
+// acknowledged reports whether a success response would reach the client.
 func (f *coreFront) answer(err error) bool {
 	return err == nil && f.gate.Pass() == nil && f.lease.Valid()
 }
 
-// gatedDB is a disk that stands still with its process.
+// gatedDB is a store whose writes block while its process is paused.
 type gatedDB struct {
 	*storage.DB
 	gate *clustertest.Gate
@@ -158,7 +157,7 @@ func (n *coreNode) start() {
 	go func() { exited <- member.Run(ctx) }()
 }
 
-// tell passes on what a process says of itself.
+// broadcast returns a function that delivers the node's reports to all members.
 func (n *coreNode) tell(gate *clustertest.Gate) func(cluster.Report) {
 	return func(r cluster.Report) {
 		if gate.Pass() != nil {
@@ -174,7 +173,7 @@ func (n *coreNode) tell(gate *clustertest.Gate) func(cluster.Report) {
 	}
 }
 
-// lead is what the front door of a node does when it is the primary.
+// lead returns the Lead function, which opens the core and exposes it to the clients.
 func (n *coreNode) lead(gate *clustertest.Gate, db *storage.DB) func(context.Context, *cluster.Lease) error {
 	return func(ctx context.Context, l *cluster.Lease) error {
 		engine, err := core.Open(core.Options{Store: db, Committer: l, Boot: l.Boot(), LeaseValid: l.Valid, AsyncCommit: n.w.early, Logger: slog.New(slog.DiscardHandler)})
@@ -187,12 +186,12 @@ func (n *coreNode) lead(gate *clustertest.Gate, db *storage.DB) func(context.Con
 		n.front.Store(&coreFront{gate, l, engine.Client(core.Principal{})})
 		<-ctx.Done()
 		n.front.Store(nil)
-		_ = engine.Close() // a lost lease is no news
+		_ = engine.Close() // errors from a lost lease are expected
 		return nil
 	}
 }
 
-// kill ends the process, and starts the next one on what its disk kept.
+// kill crashes the node and restarts it with the data that survived on its disk.
 func (n *coreNode) kill() {
 	n.gate.Kill()
 	after := n.fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: n.w.intN(101), RNG: rand.New(rand.NewPCG(uint64(n.w.intN(1<<30)), 1))})
@@ -206,7 +205,7 @@ func (n *coreNode) kill() {
 	n.start()
 }
 
-// primary returns a node that takes itself for the primary, nil if none does.
+// primary returns the frontend of a node that believes it is the primary, or nil.
 func (w *coreWorld) primary() *coreFront {
 	from := w.intN(3)
 	for i := range w.nodes {
@@ -224,8 +223,8 @@ func (w *coreWorld) run() {
 	for range 2 {
 		w.work.Go(w.consume)
 	}
-	// Who is not in the trim set yet may be overtaken by the trim, and needs a copy of
-	// the state then: the other simulation has that.
+	// Let all nodes join the trim set first. Otherwise one might need a snapshot, which only
+	// clustertest.Simulate supports.
 	time.Sleep(coreLease)
 	for range 5 {
 		time.Sleep(w.upTo(2 * coreLease))
@@ -257,7 +256,7 @@ func (w *coreWorld) run() {
 	w.end()
 }
 
-// produce sends numbers until the end.
+// produce sends numbered messages until w.ctx ends.
 func (w *coreWorld) produce() {
 	for w.ctx.Err() == nil {
 		time.Sleep(w.upTo(coreLease / 10))
@@ -283,7 +282,7 @@ func (w *coreWorld) produce() {
 	}
 }
 
-// consume receives and deletes until the end.
+// consume receives and deletes messages until w.ctx ends.
 func (w *coreWorld) consume() {
 	for w.ctx.Err() == nil {
 		time.Sleep(w.upTo(coreLease / 8))
@@ -329,7 +328,7 @@ func (w *coreWorld) delivered(id string, asked int) {
 	w.seen[id] = true
 }
 
-// drain empties the queue on whoever is the primary at the end.
+// drain empties the queue on the final primary and checks that no message was lost.
 func (w *coreWorld) drain() {
 	for still := 0; still < 20; still++ {
 		time.Sleep(coreLease / 2)
@@ -338,18 +337,18 @@ func (w *coreWorld) drain() {
 		}
 	}
 	if w.primary() == nil {
-		w.t.Error("nobody leads at the end")
+		w.t.Error("no primary at the end")
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for id := range w.sent {
 		if !w.seen[id] && !w.deleting[id] && !w.early {
-			w.t.Errorf("message %s was acknowledged and is gone", id)
+			w.t.Errorf("acknowledged message %s was lost", id)
 		}
 	}
 }
 
-// end stops all nodes and compares what they hold.
+// shutdown stops all nodes and compares their states.
 func (w *coreWorld) end() {
 	byPosition := map[uint64]string{}
 	equal := 0
@@ -376,7 +375,7 @@ func (w *coreWorld) end() {
 	}
 }
 
-// dump tells what a store holds.
+// dump returns the contents of db as text.
 func dump(t *testing.T, db *storage.DB) string {
 	var b bytes.Buffer
 	var queues []core.QID

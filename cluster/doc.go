@@ -1,64 +1,57 @@
-// Package cluster makes one state out of several nodes: a replicated log of
-// Changes, which every node applies in the same way, and a lease, kept in that
-// log, which says who writes it.
+// Package cluster replicates the broker's state. Every node applies the same replicated log of changes, and a
+// lease stored in that log determines which node may write.
 //
-// # Contract
+// # Overview
 //
-// A [Log] gives each record a sequence. It is no part of this package: jetstream
-// has the real one, clustertest one in memory with faults. A [Store] is the state
-// of a node; storage.DB is one. A [Member] stands between them:
+// A [Log] assigns each record a sequence number. Package jetstream implements it, and clustertest has an
+// in-memory version with fault injection. A [Store], such as storage.DB, holds a node's state. A [Member]
+// connects the two:
 //
-//   - As a standby it applies what the log says, and runs no core.
-//   - When the log is silent for a lease it takes over: it applies what is left,
-//     and appends the record of a new epoch, only where the log still ends. The
-//     answer "wrong last sequence" is the one read of the log's end that is sure
-//     to be true.
-//   - As the primary it runs the core by way of [Options].Lead. The [Lease] that
-//     Lead is given is the core's Committer for one epoch.
+//   - As a standby, it applies the log and does not run the core.
+//   - If no valid record arrives for one lease duration, it starts a failover. It applies the remaining
+//     records and appends a new epoch record, on the condition that the log has not grown. The "wrong last
+//     sequence" error of a conditional append is the only linearizable read of the end of the log.
+//   - As the primary, it runs the core through [Options].Lead. The [Lease] passed to Lead is the core's
+//     Committer for one epoch.
 //
-// Records are defined by [Record], what they mean by [Chain], a pure state
-// machine that all nodes use, for their own records too.
+// [Record] defines the record format. [Chain] is the deterministic state machine that every node uses to
+// interpret records, including its own.
 //
 // # Invariants
 //
-//   - Nothing enters a store that is not in the log. Each batch is stored with its
-//     position, so that it is applied exactly once.
-//   - A Change is reported as committed when its record, and all before it, are
-//     acknowledged at the sequences that were asked for, and applied. At the first
-//     that is not, the lease is lost: the fate of what is under way is unknown.
-//   - Expected sequences alone are no fence when records are pipelined: of a
-//     deposed primary the second record may get its number where the first did
-//     not. So an epoch record is followed, as one atomic append, by as many pads as
-//     a primary may have under way; and a record of a lower epoch is skipped.
-//   - An answer is covered by the lease only until 0.8 of it after the newest
-//     acknowledged record was sent, by the primary's own clock. A standby waits a
-//     whole lease from when that record came, by its own. Clocks must run equally
-//     fast, to a fifth; what they show does not matter.
-//   - A record that fits neither state nor epoch says that the log has lost what it
-//     had acknowledged, or that this node has other state than it should. The
-//     member stops with [ErrDiverged].
-//   - The log is trimmed only below what the brokers of the trim set have on stable
-//     storage. The set is a record of the state, [TrimSetRecord]: nothing that a
-//     broker needs is removed before the Change by which it leaves is committed.
-//   - The log is never full: a broker that needs half of it leaves the trim set,
-//     producers are refused, then batches wait, and what ends a shortage has room.
-//   - A log that is given up is followed by one of the next generation, which goes on
-//     from a state ([Reseed]). Who has no state, or another, does not follow it.
+//   - A store contains only changes from the log. Each batch is stored together with its position, so it is
+//     applied exactly once.
+//   - A change is reported as committed once its record and all earlier ones have been acknowledged at the
+//     expected sequence numbers and applied. The first record that fails ends the lease, and the outcome of
+//     all records in flight is then unknown.
+//   - Expected sequence numbers alone do not fence pipelined writes: a deposed primary's second record can
+//     succeed although its first failed. An epoch record is therefore appended atomically with as many pad
+//     records as a primary may have in flight, and records from a lower epoch are skipped.
+//   - The primary responds to clients only until 80% of the lease duration has passed since it sent its
+//     latest acknowledged record. A standby waits the full duration after receiving that record. Each uses
+//     its own clock. Clock rates must agree within 20%; clock offsets do not matter.
+//   - A record that is not stale and does not continue the chain means that the log lost acknowledged records
+//     or that this node's state is wrong. The member stops with [ErrDiverged].
+//   - The log is trimmed only up to the position that all brokers in the trim set have on stable storage. The
+//     set is replicated state ([TrimSetRecord]), and the records a broker needs are kept until its removal
+//     from the set is committed.
+//   - The log never fills up. First a broker that lags by half the capacity is removed from the trim set,
+//     then producers are rejected, then batches block. Space is reserved for the records needed to recover.
+//   - An abandoned log is replaced by one of the next generation, which continues from one node's state
+//     ([Reseed]). A node with an empty or different state cannot follow it.
 //
-// # Who may call what
+// # Concurrency
 //
-// [Member.Run] is one goroutine: it follows, takes over and leads, and owns the
-// chain and all writes to the store. The tail of the log calls back on it. Lead
-// runs in a goroutine of its own; the store is its to read until it returns. A
-// Lease takes Submit from one goroutine at a time, and calls back on that of Run.
-// [Lease.Covers] and [Member.LeaseValid] may be asked from anywhere; they are
-// asked right before each answer is written. [Member.Hear] takes what other brokers
-// say, from anywhere. While a node leads, a goroutine trims the log, and its Changes go
-// the way of the core's.
+// The goroutine of [Member.Run] follows the log, promotes the node and maintains the lease. It owns the chain
+// and all writes to the store, and runs the callbacks of Log.Tail and Lease.Submit. Lead runs in its own
+// goroutine and may read the store until it returns. Calls to Submit must not be concurrent. [Lease.Valid],
+// [Member.LeaseValid] and [Member.HandleReport] may be called from any goroutine; the lease must be checked
+// immediately before each response is written. On the primary, another goroutine trims the log and commits
+// its changes the same way as the core.
 //
 // # Lock order
 //
-// Lease.sending, Lease.telling, Lease.mu; Member.hearing stands alone. None is held
-// over callbacks, but telling over OnFull; sending is held over Log.Append, which does
-// not wait for the log.
+// Lease.sendMu, Lease.notifyMu, Lease.mu. Member.reportsMu is never held with another lock. No lock is held
+// during callbacks, except that OnFull runs under notifyMu and may run under sendMu. Log.Append, which does
+// not block, is called under sendMu.
 package cluster

@@ -1,16 +1,16 @@
 package cluster
 
-// Lax lets the apply rule of a member take every record.
+// AcceptAll makes a member apply every record, even stale ones.
 func Lax(o *Options) { o.lax = true }
 
-// Padless leaves out the pads of a take-over.
+// NoPads omits the pad records on promotion.
 func Padless(o *Options) { o.padless = true }
 
-// SmallParts cuts Changes into parts of that many bytes.
+// SmallParts splits batches into parts of n bytes.
 func SmallParts(o *Options, n int) { o.partBytes = n }
 
-// Hasty lets a standby take over while the lease of the primary runs.
+// EarlyFailover promotes a standby while the primary's lease is still valid.
 func Hasty(o *Options) { o.silencePerMille = 200 }
 
-// Overstaying lets a primary answer when its lease may have been taken.
+// LateExpiry lets a primary keep responding after a standby may have been promoted.
 func Overstaying(o *Options) { o.coverPerMille = 3000 }

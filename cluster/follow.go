@@ -10,13 +10,13 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// stopError is what ends the member, as opposed to what is tried again.
+// stopError marks an error that stops the member instead of being retried.
 type stopError struct{ err error }
 
 func (e *stopError) Error() string { return e.err.Error() }
 func (e *stopError) Unwrap() error { return e.err }
 
-// stop marks err, unless it is nil.
+// stop wraps a non-nil err in a stopError.
 func stop(err error) error {
 	if err == nil {
 		return nil
@@ -24,7 +24,7 @@ func stop(err error) error {
 	return &stopError{err}
 }
 
-// fatal returns what ends the member, nil if err is to be tried again.
+// fatal returns the underlying error if err must stop the member, or nil if the operation can be retried.
 func fatal(err error) error {
 	var s *stopError
 	switch {
@@ -36,10 +36,9 @@ func fatal(err error) error {
 	return nil
 }
 
-// follow applies the log until the primary has been silent for too long or ctx
-// ends; both return nil.
+// follow applies the log until the failover deadline passes or ctx ends. It returns nil in both cases.
 func (m *Member) follow(ctx context.Context) error {
-	yielded := uint64(0) // where the log ended then
+	yielded := uint64(0) // position at which this node last postponed a failover because it was degraded
 	for ctx.Err() == nil {
 		if err := m.tail(ctx); err != nil {
 			return err
@@ -47,8 +46,7 @@ func (m *Member) follow(ctx context.Context) error {
 		at := m.chain.At().Seq
 		switch {
 		case int64(m.clock()) < m.ringAt.Load():
-			// A record came just when the silence ended. Who sent it may answer for a
-			// while yet.
+			// A record arrived just as the deadline passed, so its writer's lease is still valid.
 		case yielded != at && m.degraded():
 			yielded = at
 			m.quietFor(hinderedLeases * m.o.Lease)
@@ -59,7 +57,7 @@ func (m *Member) follow(ctx context.Context) error {
 	return nil
 }
 
-// tail applies the log until the silence ends.
+// tail applies new records until the failover deadline passes or ctx ends.
 func (m *Member) tail(ctx context.Context) error {
 	tailing, cancel := context.WithCancel(ctx)
 	var watch sync.WaitGroup
@@ -76,7 +74,7 @@ func (m *Member) tail(ctx context.Context) error {
 				m.heardValid(&s)
 			}
 			if s.Batch != nil && m.o.Sync == SyncAll {
-				m.report(false) // somebody waits for it
+				m.report(false) // the primary is waiting for this report
 			}
 			return nil
 		})
@@ -86,12 +84,12 @@ func (m *Member) tail(ctx context.Context) error {
 		if tailing.Err() != nil {
 			return nil
 		}
-		m.log.Warn("log cannot be followed: trying again", "error", err)
+		m.log.Warn("cannot follow the replicated log, retrying", "error", err)
 		m.pause(tailing, m.o.Lease/retryLease)
 	}
 }
 
-// heardValid notes a sign of life of whoever leads.
+// recordActivity resets the failover deadline after a valid record from another writer.
 func (m *Member) heardValid(s *Step) {
 	silence := m.silent
 	if s.Epoch != nil {
@@ -105,13 +103,14 @@ func (m *Member) heardValid(s *Step) {
 		}
 	}
 	if at := int64(m.clock() + silence); at > m.ringAt.Load() {
-		m.ringAt.Store(at) // put off: nobody need wake up for it
+		m.ringAt.Store(at) // a later deadline does not need to wake the watcher
 		return
 	}
 	m.quietFor(silence)
 }
 
-// apply takes one record to the store. own is set if this node leads and wrote it.
+// apply evaluates one record and applies it to the store. own is non-nil if this node wrote the record under
+// its current lease.
 func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 	defer m.applied.Store(e.Seq)
 	if own != nil {
@@ -157,7 +156,7 @@ func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 	return s, nil
 }
 
-// quietFor lets the next take-over begin after that much silence from now on.
+// setFailoverDelay sets the failover deadline relative to the current time.
 func (m *Member) quietFor(silence time.Duration) {
 	m.ringAt.Store(int64(m.clock() + silence))
 	select {
@@ -166,7 +165,7 @@ func (m *Member) quietFor(silence time.Duration) {
 	}
 }
 
-// watchSilence calls ring when m.ringAt has come, unless ended is closed first.
+// watchFailoverDeadline calls expired when m.failoverAt is reached, unless ended is closed first.
 func (m *Member) watchSilence(ring func(), ended <-chan struct{}) {
 	for {
 		left := time.Duration(m.ringAt.Load()) - m.clock()
@@ -174,8 +173,8 @@ func (m *Member) watchSilence(ring func(), ended <-chan struct{}) {
 			ring()
 			return
 		}
-		// The clock may run faster than the timer, and the time may have been put
-		// off meanwhile: it is looked at again.
+		// Check again after the timer fires: m.clock may run at a different rate, and the deadline may have
+		// been extended.
 		t := time.NewTimer(left)
 		select {
 		case <-t.C:
@@ -188,7 +187,7 @@ func (m *Member) watchSilence(ring func(), ended <-chan struct{}) {
 	}
 }
 
-// pause waits, but not beyond the end of ctx.
+// pause sleeps for d or until ctx ends.
 func (m *Member) pause(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()

@@ -10,17 +10,17 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// moveLeaderInterval is how often the log is asked to keep its leader elsewhere.
+// moveLeaderInterval is how often the primary checks which node leads the log.
 const moveLeaderInterval = 10 * time.Second
 
-// lead keeps the lease until it is lost or handed over, and returns when Lead
-// has. The error is one that ends the member.
+// lead maintains the lease until it is lost or handed over, and then waits for Lead to return. An error stops
+// the member.
 func (m *Member) lead(ctx context.Context, l *Lease) error {
 	if m.o.OnFull != nil {
-		m.o.OnFull(nil) // nothing of a lease before counts
+		m.o.OnFull(nil) // clear any backpressure left from an earlier lease
 	}
 	leading, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	// What Lead submits on its way out needs room in the log too.
+	// Trimming outlasts the leading context, because changes submitted during shutdown also need log space.
 	submitting, cancelTrim := context.WithCancel(context.WithoutCancel(ctx))
 	returned := make(chan error, 1)
 	go func() { returned <- m.o.Lead(leading, l) }()
@@ -63,9 +63,9 @@ func (m *Member) lead(ctx context.Context, l *Lease) error {
 	}
 }
 
-// advance commits what is acknowledged, in order, and keeps the lease alive. It
-// returns after what time there is something to do at the latest. It loses the
-// lease at the first record that is not where it belongs.
+// advance commits acknowledged records in order and sends a heartbeat if one is due. It returns the maximum
+// time until its next call. The first record that was not stored at its expected sequence number ends the
+// lease.
 func (m *Member) advance(l *Lease) (next time.Duration, err error) {
 	for {
 		p, bad := l.front()
@@ -92,7 +92,7 @@ func (m *Member) advance(l *Lease) (next time.Duration, err error) {
 	l.mu.Unlock()
 	if flying > 0 {
 		if next = sentAt + m.coverage() - now; next <= 0 {
-			m.log.Warn("this node is no longer the primary: no acknowledgement in time", "epoch", l.epoch)
+			m.log.Warn("this node is no longer the primary: log acknowledgement timed out", "epoch", l.epoch)
 			l.fail(ErrUnknown)
 		}
 		return next, nil
@@ -105,8 +105,8 @@ func (m *Member) advance(l *Lease) (next time.Duration, err error) {
 	return every, nil
 }
 
-// front takes the oldest off the queue if it is acknowledged, or was refused. An
-// error is that of any record: all behind it are void.
+// popCompleted removes and returns the oldest pending entry if it was acknowledged or rejected without being
+// sent. Otherwise it returns the first error of any pending record, which invalidates all later ones.
 func (l *Lease) front() (*pending, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -130,7 +130,7 @@ func (l *Lease) front() (*pending, error) {
 	return nil, nil
 }
 
-// commit applies a record that is acknowledged, as all before it are.
+// commit applies an acknowledged record. All earlier records must already be committed.
 func (m *Member) commit(l *Lease, p *pending) error {
 	if p.seq == 0 {
 		p.done(0, fmt.Errorf("%w: %w", change.ErrNotPrimary, errHandedOver))
@@ -155,9 +155,9 @@ func (m *Member) commit(l *Lease, p *pending) error {
 	return nil
 }
 
-// answer answers what all brokers have applied that are waited for, and returns when
-// it is to be called again at the latest. Who has not applied a record a lease after
-// this node has is waited for no more, until it has caught up.
+// ackReplicated implements SyncAll: it completes the changes that every in-sync broker has applied. It
+// returns the maximum time until its next call. A broker that lags this node by a lease duration is out of
+// sync, and is not waited for until it catches up.
 func (m *Member) answer(l *Lease) (next time.Duration) {
 	if len(l.waiting) == 0 {
 		return m.o.Lease
@@ -172,7 +172,7 @@ func (m *Member) answer(l *Lease) (next time.Duration) {
 		if first := l.waiting[0]; h.Applied < first.seq && now-first.since >= m.o.Lease {
 			h.keeps = false
 			m.reports[name] = h
-			m.log.Warn("answers do not wait for a broker until it has caught up", "node", name, "position", h.Applied)
+			m.log.Warn("standby is lagging: commits will not wait for it until it catches up", "node", name, "position", h.Applied)
 			continue
 		}
 		everywhere = min(everywhere, h.Applied)
@@ -189,7 +189,7 @@ func (m *Member) answer(l *Lease) (next time.Duration) {
 	return max(l.waiting[0].since+m.o.Lease-now, time.Millisecond)
 }
 
-// endLease answers all that is submitted, until Lead has returned.
+// endLease fails all pending and new submissions until Lead has returned.
 func (m *Member) endLease(l *Lease, returned <-chan error, h handover, err error) error {
 	if h.ended != nil {
 		h.ended <- fmt.Errorf("hand over: %w", l.over())
@@ -208,7 +208,7 @@ func (m *Member) endLease(l *Lease, returned <-chan error, h handover, err error
 	}
 }
 
-// refuseAll answers everything in the queue: its fate is unknown.
+// failPending completes every pending change with the lease's error. Their outcome is unknown.
 func (l *Lease) refuseAll() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -226,7 +226,7 @@ func (l *Lease) refuseAll() {
 	l.flying = 0
 }
 
-// close makes the lease refuse by itself, and ends it.
+// close fails all pending changes. Later submissions fail without involving the member's goroutine.
 func (l *Lease) close() {
 	l.mu.Lock()
 	l.closed = true
@@ -235,8 +235,8 @@ func (l *Lease) close() {
 	close(l.ended)
 }
 
-// resign ends a lease that is not lost, when Lead has returned: the epoch that
-// follows has no primary, so that another takes over without waiting.
+// resign gives up a lease that is still held after Lead has returned. It begins a vacant epoch, so that a
+// standby can be promoted without waiting for the lease to expire.
 func (m *Member) resign(l *Lease, h handover, ledErr error) error {
 	l.leave()
 	err := m.vacate(l, Epoch{Node: h.to, Instance: m.o.Instance, Vacant: true, Clean: ledErr == nil})
@@ -249,15 +249,15 @@ func (m *Member) resign(l *Lease, h handover, ledErr error) error {
 		return fmt.Errorf("lead: %w", ledErr)
 	}
 	if err != nil {
-		m.log.Warn("lease could not be handed over: it runs out", "error", err)
+		m.log.Warn("handover failed: standbys must wait for the lease to expire", "error", err)
 	}
 	return fatal(err)
 }
 
-// vacate commits what is still under way, and then the record of a vacant epoch.
+// vacate commits the records in flight, followed by the record of a vacant epoch.
 func (m *Member) vacate(l *Lease, body Epoch) error {
 	if l.epoch >= maxEpoch {
-		return errors.New("all epochs are used up")
+		return errors.New("epoch numbers are exhausted")
 	}
 	t := time.NewTimer(m.coverage())
 	defer t.Stop()
@@ -292,8 +292,8 @@ func (m *Member) vacate(l *Lease, body Epoch) error {
 	}
 }
 
-// giveWay hands over when this node is hindered, and another broker that keeps up is
-// not. It returns when ctx ends.
+// handOverIfDegraded hands over to a healthy, in-sync standby if this node becomes degraded. It runs until
+// ctx ends.
 func (m *Member) giveWay(ctx context.Context) {
 	for m.pause(ctx, m.o.Lease); ctx.Err() == nil; m.pause(ctx, m.o.Lease) {
 		if !m.degraded() {
@@ -303,17 +303,17 @@ func (m *Member) giveWay(ctx context.Context) {
 			if !h.keeps || h.Degraded || m.clock()-h.at > m.o.Lease {
 				continue
 			}
-			m.log.Warn("this node is hindered, as by a full disk, and hands over", "to", name)
+			m.log.Warn("this node is degraded (for example, its disk is full), handing over", "to", name)
 			if err := m.Handover(ctx, name); err != nil && ctx.Err() == nil {
-				m.log.Warn("hand over", "error", err)
+				m.log.Warn("handover failed", "error", err)
 			}
 			break
 		}
 	}
 }
 
-// keepLeaderAway looks from time to time where the leader of the log is, and moves it if
-// that is this node, or one that is about to stop. It returns when ctx ends.
+// relocateLogLeader periodically moves the log's leadership away from this node or from a node that is
+// shutting down. It runs until ctx ends.
 func (m *Member) keepLeaderAway(ctx context.Context, l *Lease) {
 	mover, ok := m.o.Log.(LeaderMover)
 	if !ok {
@@ -327,7 +327,7 @@ func (m *Member) keepLeaderAway(ctx context.Context, l *Lease) {
 			err = m.moveLeader(ctx, l, mover, at)
 		}
 		if err != nil && ctx.Err() == nil {
-			m.log.Info("leader of the log may stay where it is not wanted", "node", at, "error", err)
+			m.log.Info("cannot move the log leader to another node", "node", at, "error", err)
 		}
 		select {
 		case <-look.C:
@@ -338,8 +338,8 @@ func (m *Member) keepLeaderAway(ctx context.Context, l *Lease) {
 	}
 }
 
-// moveLeader moves the leader of the log while nothing is under way: a record
-// that is refused would end the lease.
+// moveLeader moves the log's leadership while no records are in flight, because a rejected record would end
+// the lease.
 func (m *Member) moveLeader(ctx context.Context, l *Lease, mover LeaderMover, from string) error {
 	ctx, cancel := context.WithTimeout(ctx, m.o.Lease/moveLeaderLease)
 	defer cancel()

@@ -10,64 +10,63 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// errHandedOver is why a lease that was not lost takes nothing more.
+// errHandedOver is the error of a lease that was given up voluntarily.
 var errHandedOver = errors.New("the lease was handed over")
 
-// Lease is the time in which this node is the primary: one epoch. It is the
-// core's Committer for that time, and refuses for good when it is over.
+// Lease represents one epoch in which this node is the primary. It is the core's Committer during that epoch
+// and rejects all changes afterward.
 type Lease struct {
 	member *Member
 	boot   change.Boot
 	epoch  uint32
 
-	// sending is held over the making and the sending of a record, so that they
-	// are chained and sent in one order. It is taken before mu.
+	// sendMu is held while a record is built and sent, so that records are chained and sent in the same
+	// order. It is acquired before mu.
 	sending lock
 	prev    Hash
-	seq     uint64 // of the newest record that was sent
+	seq     uint64 // sequence number of the last record sent
 	time    int64
 
 	mu      sync.Mutex
-	room    sync.Cond  // signalled when queue gets shorter, and at the end
+	room    sync.Cond  // signaled when pipeline or log space is freed, and when the lease ends
 	queue   []*pending // oldest first
-	flying  int        // records in queue
+	flying  int        // number of sent records in queue
 	sentAt  time.Duration
-	err     error    // why nothing more is sent
-	leaving bool     // but for the record that ends the lease
-	closed  bool     // nobody answers what is submitted any more
-	log     logUsage // in the log
+	err     error    // why the lease ended; nil while it is held
+	leaving bool     // only the final epoch record may still be sent
+	closed  bool     // the member's goroutine no longer processes queue
+	log     logUsage // estimated size of the log
 
-	waiting   []*pending    // committed, not yet applied by all: SyncAll; of the member's goroutine
-	committed atomic.Uint64 // the newest sequence that is
+	waiting   []*pending    // with SyncAll: committed, awaiting standbys; owned by the member's goroutine
+	committed atomic.Uint64 // highest committed sequence number
 	set       atomic.Pointer[[]string]
-	filled    chan struct{} // much was sent since the log was trimmed; capacity 1
+	filled    chan struct{} // wakes the trimmer; capacity 1
 
-	telling sync.Mutex // held while OnFull is called; taken before mu
-	told    bool       // that producers are refused
+	telling sync.Mutex // held during OnFull; acquired before mu
+	told    bool       // backpressure state last passed to OnFull
 
-	covered atomic.Int64  // answers are covered until then, by the member's clock
-	wake    chan struct{} // there is something for lead to do; capacity 1
-	ended   chan struct{} // closed when nothing of the lease is left
+	covered atomic.Int64  // expiry on the member's clock
+	wake    chan struct{} // wakes Member.lead; capacity 1
+	ended   chan struct{} // closed once the lease has shut down completely
 }
 
-// pending is a record under way, or a Change that was refused.
+// pending is a record in flight, or a rejected change waiting for its callback.
 type pending struct {
-	seq    uint64 // 0: refused
+	seq    uint64 // 0 if the change was rejected without being sent
 	data   []byte
-	record Record // that data is
-	name   Hash   // of those that others follow
+	record Record // decoded form of data
+	name   Hash   // set for epoch and batch records
 	sentAt time.Duration
-	since  time.Duration  // when it was applied here
-	own    bool           // of the member itself: nobody else is waited for
-	time   int64          // not before this one of the log
-	change *change.Change // of the record that completes its batch; with done
+	since  time.Duration  // when this node applied it
+	own    bool           // submitted by the member itself; does not wait for standbys or log space
+	time   int64          // lower bound for the record's log time
+	change *change.Change // set, with done, on the last record of a batch
 	done   func(change.Pos, error)
 	acked  bool
-	err    error // the answer that ends the lease
+	err    error // append error, which ends the lease
 }
 
-// newLease begins the lease of the epoch that the chain has just begun, with a
-// record that was sent at that time.
+// newLease returns the lease for the chain's current epoch. sent is when its epoch record was sent.
 func newLease(m *Member, sent time.Duration, clean bool) (*Lease, error) {
 	record, err := m.o.Store.Record(TrimSetRecord)
 	if err != nil {
@@ -91,17 +90,17 @@ func newLease(m *Member, sent time.Duration, clean bool) (*Lease, error) {
 	return l, nil
 }
 
-// Epoch is the epoch of the lease, and the term of the core that it runs.
+// Epoch returns the lease's epoch, which the core uses as its term.
 func (l *Lease) Epoch() uint32 { return l.epoch }
 
-// Boot is what the core is opened with.
+// Boot returns the parameters for opening the core.
 func (l *Lease) Boot() change.Boot { return l.boot }
 
-// Valid tells whether an answer may be given now: every answer and push, of
-// reads too, is checked immediately before it is written.
+// Valid reports whether this node may respond to clients. It must be checked immediately before writing any
+// response or delivery, including the results of reads.
 func (l *Lease) Valid() bool { return int64(l.member.clock()) < l.covered.Load() }
 
-// cover extends what is covered by a record that is acknowledged.
+// extend renews the lease after the acknowledgement of a record sent at the given time.
 func (l *Lease) cover(sent time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -110,13 +109,12 @@ func (l *Lease) cover(sent time.Duration) {
 	}
 }
 
-// coverage is how long a record covers answers from when it was sent. Nobody
-// else leads within a lease from when it came.
+// validity returns how long the lease is valid after an acknowledged record was sent. No standby is promoted
+// until a full lease duration after it received that record.
 func (m *Member) coverage() time.Duration { return m.o.Lease * time.Duration(m.o.coverPerMille) / 1000 }
 
-// Submit implements change.Committer. The Change is in the log, on a majority, and
-// applied here when done is told so. Any error means that its fate is unknown,
-// and that the lease is over.
+// Submit implements change.Committer. If done receives no error, the change is stored on a majority of the
+// log's replicas and applied locally. Any error means that the outcome is unknown and the lease has ended.
 func (l *Lease) Submit(c *change.Change, done func(change.Pos, error)) {
 	l.submit(&pending{change: c, time: c.Time, done: done})
 }
@@ -132,7 +130,7 @@ func (l *Lease) submit(p *pending) {
 		return
 	}
 	if !p.own {
-		l.awaitRoom(len(body)) // without sending: heartbeats go on
+		l.awaitRoom(len(body)) // before locking sendMu, so that heartbeats continue
 	}
 	l.sending.lock()
 	defer l.sending.unlock()
@@ -141,13 +139,13 @@ func (l *Lease) submit(p *pending) {
 	}
 }
 
-// newBody makes the body of a batch, with room for that much: in front are those of
-// the header of its record, and of the flags of a part.
+// newBody allocates a buffer for a batch of the given size, with leading space for the record header and the
+// part flags.
 func newBody(bytes int) []byte {
 	return make([]byte, recordHeaderBytes+1, recordHeaderBytes+1+bytes+recordSumBytes)
 }
 
-// sendParts sends a batch, which newBody has begun, and of which p is the last record.
+// sendParts sends a batch, built in a buffer from newBody, as one or more records. p becomes the last one.
 func (l *Lease) sendParts(body []byte, p *pending) bool {
 	const head = recordHeaderBytes + 1
 	most, flags := l.member.o.partBytes, byte(partFirst)
@@ -157,14 +155,14 @@ func (l *Lease) sendParts(body []byte, p *pending) bool {
 		if !l.send(KindBatch, part, &pending{time: p.time}) {
 			return false
 		}
-		body, flags = body[most:], 0 // what it begins with has been sent
+		body, flags = body[most:], 0 // reuse bytes already sent as space for the header
 	}
 	body[head-1] = flags | partLast
 	return l.send(KindBatch, body, p)
 }
 
-// send sends one record, as soon as there is room for it. Its body lies behind room
-// for the header. It returns false if the lease is over. sending is held.
+// send waits for a free pipeline slot and sends one record. body must start with space for the header. It
+// returns false if the lease has ended. The caller holds sendMu.
 func (l *Lease) send(kind Kind, body []byte, p *pending) bool {
 	l.time = max(l.time, p.time)
 	p.record = Record{Kind: kind, Epoch: l.epoch, Time: l.time, Prev: l.prev}
@@ -203,8 +201,7 @@ func (l *Lease) send(kind Kind, body []byte, p *pending) bool {
 	return true
 }
 
-// leave lets nothing more be sent but the record that ends the lease, and
-// nothing be answered.
+// leave invalidates the lease and rejects all further records except the final epoch record.
 func (l *Lease) leave() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -213,25 +210,25 @@ func (l *Lease) leave() {
 	l.room.Broadcast()
 }
 
-// heartbeat renews the lease unless something is under way, or about to be.
+// heartbeat renews the lease, unless another record is in flight or being sent.
 func (l *Lease) heartbeat() {
 	if !l.sending.tryLock() {
 		return
 	}
 	defer l.sending.unlock()
-	if l.idle() { // else send might wait for who called
+	if l.idle() { // otherwise send could wait for a slot that only this goroutine frees
 		l.send(KindHeartbeat, make([]byte, recordHeaderBytes), &pending{time: time.Now().UnixMilli()})
 	}
 }
 
-// idle tells whether nothing is under way.
+// idle reports whether no records are in flight.
 func (l *Lease) idle() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.flying == 0
 }
 
-// answered takes the log's answer to p. Only the first one counts.
+// handleAck records the result of appending p. Only the first result counts.
 func (l *Lease) answered(p *pending, seq uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -241,7 +238,7 @@ func (l *Lease) answered(p *pending, seq uint64, err error) {
 	case err != nil:
 		p.err = err
 	case seq != p.seq:
-		p.err = fmt.Errorf("record is at %d, want %d", seq, p.seq)
+		p.err = fmt.Errorf("record was stored at sequence %d, expected %d", seq, p.seq)
 	default:
 		p.acked = true
 		l.log.acked += uint64(len(p.data)) + EntryOverhead
@@ -249,7 +246,7 @@ func (l *Lease) answered(p *pending, seq uint64, err error) {
 	l.poke()
 }
 
-// poke wakes lead.
+// wakeMember wakes Member.lead.
 func (l *Lease) poke() {
 	select {
 	case l.wake <- struct{}{}:
@@ -257,7 +254,7 @@ func (l *Lease) poke() {
 	}
 }
 
-// lookAtLog wakes who trims the log.
+// wakeTrimmer requests a trimming round.
 func (l *Lease) lookAtLog() {
 	select {
 	case l.filled <- struct{}{}:
@@ -265,7 +262,7 @@ func (l *Lease) lookAtLog() {
 	}
 }
 
-// refuse has done answered in its turn with why the lease is over.
+// reject arranges for done to receive the lease's error, in submission order.
 func (l *Lease) refuse(done func(change.Pos, error)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -277,8 +274,7 @@ func (l *Lease) refuse(done func(change.Pos, error)) {
 	l.poke()
 }
 
-// fail ends the lease: nothing more is sent, and nothing is covered. Only the
-// first reason counts.
+// fail ends the lease: it becomes invalid and sends no more records. Only the first error is kept.
 func (l *Lease) fail(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -290,15 +286,15 @@ func (l *Lease) fail(err error) {
 	l.poke()
 }
 
-// over returns why the lease is over, nil if it is not.
+// failure returns the error that ended the lease, or nil if it has not ended.
 func (l *Lease) over() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.err
 }
 
-// lock is a mutex that may be held for long, such as while the log moves: who
-// waits for it counts as idle in a bubble of testing/synctest.
+// chanMutex is a mutex that may be held for a long time, such as while the log leader moves. Unlike with
+// sync.Mutex, testing/synctest treats its waiters as durably blocked.
 type lock chan struct{}
 
 func (l lock) lock()   { l <- struct{}{} }

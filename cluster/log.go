@@ -8,91 +8,84 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Entry is a record of the log.
+// Entry is an encoded record and its sequence number.
 type Entry struct {
 	Seq  uint64
 	Data []byte
 }
 
-// LogInfo says what the log holds. It may be of a moment ago.
+// LogInfo describes the contents of the log. It may be stale.
 type LogInfo struct {
-	First uint64 // the oldest record; Last + 1 if there is none
-	Last  uint64 // 0: nothing was ever appended
-	Bytes uint64 // that the records take
-	// MaxBytes is how many they may take: what does not fit is refused. 0: no bound.
+	First uint64 // oldest sequence number; Last+1 if the log is empty
+	Last  uint64 // newest sequence number; 0 if nothing was ever appended
+	Bytes uint64 // total size of the records
+	// MaxBytes is the capacity, beyond which appends are rejected. Zero means unlimited.
 	MaxBytes uint64
 }
 
-// Log is the replicated log. A sequence is given to one record, without gaps,
-// from 1 on; a record is never changed, and removed by Trim alone. All methods may
-// be called from any goroutine.
+// Log is the replicated log. Records have consecutive sequence numbers starting at 1. They are immutable and
+// are removed only by Trim. All methods are safe for concurrent use.
 type Log interface {
-	// Generation tells which log it is: one that was started anew has a higher one.
+	// Generation identifies the log. A log that replaces another has a higher generation.
 	Generation() uint32
-	// Info is a hint: it may be stale.
+	// Info returns the log's bounds and size, which may be stale.
 	Info(ctx context.Context) (LogInfo, error)
-	// Append asks for data to be stored at prev+1, if prev is the last sequence,
-	// and calls done with the sequence once it is on stable storage of a majority.
-	// Records of one caller are sent in the order of the calls. It does not wait
-	// for done, which is called at least once, from any goroutine, in any order;
-	// only the first call counts. A *WrongLastError, or one that wraps ErrRefused,
-	// says that nothing was stored. Any other leaves that open for good: the
-	// record may be stored later.
+	// Append stores data at prev+1 if prev is the last sequence number, and calls done once a majority has it
+	// on stable storage. Records from one caller are sent in call order. Append does not block. done is
+	// called at least once, from any goroutine and in any order; only the first call counts. A
+	// *WrongLastError or an error wrapping ErrRefused means that nothing was stored. After any other error
+	// the outcome is unknown, and the record may still be stored later.
 	Append(prev uint64, data []byte, done func(seq uint64, err error))
-	// AppendAtomic stores all records behind prev or none, and returns the sequence
-	// of the first. Its errors are those of Append.
+	// AppendAtomic stores either all records after prev or none, and returns the sequence number of the
+	// first. It has the same errors as Append.
 	AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (first uint64, err error)
-	// Read visits the records from one sequence to another, both included, in
-	// order. It returns nil when all were visited. The error wraps ErrTrimmed if
-	// one is gone; that of visit is returned. For a moment after Trim, a replica that is
-	// behind may still have them.
+	// Read calls visit for each record in the inclusive range, in order, and returns any error from visit. If
+	// a record was trimmed, the error wraps ErrTrimmed, although a lagging replica may still serve it
+	// briefly.
 	Read(ctx context.Context, from, to uint64, visit func(Entry) error) error
-	// Tail visits the records from a sequence on, in order and without gaps, and
-	// then those that come, on the goroutine of the caller. It returns when ctx
-	// ends, when visit returns an error, with that, or when it cannot go on.
+	// Tail calls visit for all existing and future records starting at from, in order, without gaps and on
+	// the caller's goroutine. It returns when ctx ends, visit returns an error or reading fails.
 	Tail(ctx context.Context, from uint64, visit func(Entry) error) error
-	// Trim removes the records up to seq.
+	// Trim removes all records up to and including seq.
 	Trim(ctx context.Context, seq uint64) error
 }
 
-// LeaderMover is a Log that can move its leader away from a node: the loss of one that
-// is the primary, too, would take both, and a new leader may take long to be found.
+// LeaderMover is a Log whose leadership can be moved. If one node is both the primary and the log leader, its
+// failure also requires a log election, which can be slow.
 type LeaderMover interface {
-	// Leader returns the node that leads the log; "": none of the cluster's, or nobody.
+	// Leader returns the node that leads the log, or "" if there is no leader or it is an external server.
 	Leader(ctx context.Context) (node string, err error)
-	// MoveLeader moves the leader away from a node, and returns when it is elsewhere.
-	// What is appended meanwhile may be refused.
+	// MoveLeader moves leadership away from a node and waits for the new leader. Concurrent appends may be
+	// rejected.
 	MoveLeader(ctx context.Context, from string) error
 }
 
-// What a Log answers.
+// Errors returned by a Log.
 var (
-	ErrRefused = errors.New("log refused the record")     // nothing was stored
-	ErrUnknown = errors.New("log gave no answer in time") // the record may be stored, now or later
+	ErrRefused = errors.New("log refused the record")      // nothing was stored
+	ErrUnknown = errors.New("log did not respond in time") // the record may be stored, now or later
 	ErrTrimmed = errors.New("log has been trimmed beyond the position")
 )
 
-// WrongLastError says that the log does not end where the writer thinks. Last is
-// its real end: there is no other read of it that is sure to be true.
+// WrongLastError means that an append expected the wrong last sequence number. Last is the actual one. This
+// is the only linearizable way to read the end of the log.
 type WrongLastError struct{ Last uint64 }
 
-// Error says what the last sequence is.
+// Error implements the error interface.
 func (e *WrongLastError) Error() string { return fmt.Sprintf("last sequence of the log is %d", e.Last) }
 
-// Store is the state of a node, as the member needs it.
+// Store is the local state to which a member applies the log.
 type Store interface {
-	// Apply applies changes as one batch, whole or not at all, with the position
-	// at, without waiting for an fsync. There may be none: the position moves.
-	// After an error the node stops.
+	// Apply atomically writes changes and the position at, without waiting for an fsync. With no changes it
+	// only advances the position. An error stops the node.
 	Apply(at change.LogPosition, changes []*change.Change) error
 	// Applied returns the position of the newest batch.
 	Applied() change.LogPosition
-	// SyncApplied makes what is applied durable and returns its position.
+	// SyncApplied makes all applied batches durable and returns the durable position.
 	SyncApplied() (change.LogPosition, error)
-	// Record returns a copy of a node-wide record, nil if there is none.
+	// Record returns a copy of a node-wide record, or nil if it does not exist.
 	Record(name string) ([]byte, error)
-	// Checkpoint writes a copy of the state into dir, which must not exist, and
-	// returns its position: what another node starts from when the log was trimmed
-	// beyond its own.
+	// Checkpoint writes a snapshot to dir, which must not exist, and returns its position. Another node
+	// restores it if the log records it needs have been trimmed.
 	Checkpoint(dir string) (change.LogPosition, error)
 }

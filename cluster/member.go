@@ -16,14 +16,13 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Sync says what the answer to an operation waits for, besides that this node has
-// applied it.
+// Sync selects the replication that a commit waits for, in addition to being applied locally.
 type Sync uint8
 
-// The ways.
+// Sync modes.
 const (
-	SyncQuorum Sync = iota // a majority of the log has it
-	SyncAll                // and all brokers of the trim set that keep up have applied it
+	SyncQuorum Sync = iota // a majority of the log's replicas has stored the change
+	SyncAll                // in addition, every in-sync broker in the trim set has applied it
 )
 
 // Defaults and bounds of Options.
@@ -36,99 +35,93 @@ const (
 	maxRank       = 64
 )
 
-// Fractions of the lease.
+// Timing, relative to the lease duration.
 const (
-	coverPerMille   = 800  // for so long an acknowledged record covers answers
-	silencePerMille = 1000 // so long without a valid record, and a standby takes over
-	heartbeatsLease = 5    // an idle primary sends so many in a lease
-	jitterLease     = 8    // ranks are this fraction of a lease apart
-	moveLeaderLease = 4    // a move of the log's leader may take this fraction
-	retryLease      = 8    // and so are tries of what did not work
-	hinderedLeases  = 2    // so many leases later than others a hindered node takes over
+	coverPerMille   = 800  // how long an acknowledged record keeps the lease valid
+	silencePerMille = 1000 // time without a valid record before failover
+	heartbeatsLease = 5    // heartbeat rate of an idle primary
+	jitterLease     = 8    // the failover delays of adjacent ranks differ by Lease/8
+	moveLeaderLease = 4    // moving the log leader times out after Lease/4
+	retryLease      = 8    // failed operations are retried after Lease/8
+	hinderedLeases  = 2    // extra failover delay of a degraded node
 )
 
-// maxPositionRecords is how many records without Changes are passed before the
-// position is stored: a restart looks at them again.
+// maxPositionRecords is the number of records without changes after which the position is stored anyway, to
+// limit how many a restart must reread.
 const maxPositionRecords = 64
 
-// Options says what a Member stands on.
+// Options configures a Member.
 type Options struct {
 	Node  string // name of this node, 1 to 255 bytes of UTF-8
-	Rank  int    // 0 to 64: of several standbys the lowest takes over first
+	Rank  int    // failover priority, 0 to 64; the lowest rank is promoted first
 	Log   Log
 	Store Store
-	// Lead runs the node as primary, in a goroutine of its own, and returns when
-	// it has ended all that uses the Lease or reads the Store, soon after ctx has
-	// ended. Until it returns nothing else is applied. If the lease is not lost by
-	// then, the Changes that are submitted to it still commit, and the member then
-	// hands over. An error ends the member.
+	// Lead runs the node as the primary, in its own goroutine. Soon after ctx ends, it must stop all use of
+	// the Lease and the Store and return. No other writer's records are applied before then. Unless the lease
+	// was lost, submitted changes still commit during that time, and the member then hands over. An error
+	// stops the member.
 	Lead func(ctx context.Context, l *Lease) error
-	// OnEpoch is told of each epoch that begins, and by whom, on the goroutine of
-	// Run, which it must not hold up; nil: nobody is.
+	// OnEpoch, if set, is called for each new epoch on the goroutine of Run. It must not block.
 	OnEpoch func(epoch uint32, e Epoch)
-	Lease   time.Duration // 0: DefaultLease; the same on each node
-	Depth   int           // records in flight, 1 to 8; 0: DefaultDepth
-	Sync    Sync          // what an answer waits for; the same on each node
-	// Forget is how long the log is kept for a broker that is silent; 0: DefaultForget.
+	Lease   time.Duration // lease duration, equal on all nodes; defaults to DefaultLease
+	Depth   int           // maximum records in flight, 1 to 8; defaults to DefaultDepth
+	Sync    Sync          // must be equal on all nodes
+	// TrimAfter is how long the log is retained for an unresponsive broker. It defaults to DefaultTrimAfter.
 	Forget time.Duration
-	// Broadcast passes a report on to all other brokers, whose Hear it is for. It must not
-	// block; nil: there are no others.
+	// Broadcast, if set, delivers a report to HandleReport on all other brokers. It must not block.
 	Broadcast func(Report)
-	// Held is Report.Held of this node; nil: it never gives out copies.
+	// Pinned returns this node's Report.Pinned. It is nil if the node never serves snapshots.
 	Held func() *uint64
-	// OnFull is told why producers are to be refused while this node leads, and nil
-	// when there is room in the log again. It must not block; nil: nobody is.
+	// OnFull, if set, is called on the primary with an error when producers must be rejected, and with nil
+	// when the log has space again. It must not block.
 	OnFull func(reason error)
-	// Degraded tells whether this node could not serve as others can, such as for want
-	// of space on its disk: then it takes over only if nobody else does, and a primary
-	// hands over to a node that is not. nil: it never is.
+	// Degraded, if set, reports whether this node is impaired, for example by a full disk. A degraded standby
+	// is promoted only if no other is, and a degraded primary hands over to a healthy standby.
 	Degraded func() bool
-	// Instance tells this process from those before it; zero: random.
+	// Instance distinguishes this process from earlier runs of the node. It defaults to a random value.
 	Instance [16]byte
-	// Clock is a clock that also runs while the machine is suspended; nil: the
-	// system's.
+	// Clock must keep counting while the machine is suspended. It defaults to a system clock that does.
 	Clock  func() time.Duration
-	Logger *slog.Logger // nil: slog.Default
+	Logger *slog.Logger // defaults to slog.Default()
 
-	// For tests alone.
-	lax       bool // the apply rule takes everything
-	padless   bool // a take-over has no pads
-	partBytes int  // of Changes in one record
-	// Fractions of a lease: how long a standby waits, how long an answer is covered.
+	// The remaining fields are for tests only.
+	lax       bool // apply every record, even stale ones
+	padless   bool // write no pad records on promotion
+	partBytes int  // overrides maxPartBytes
+	// Overrides for the constants of the same names.
 	silencePerMille, coverPerMille int
 }
 
-// Member is one node of the cluster: a standby that applies what the log says,
-// or the primary that writes it. Run is called once; the other methods may be
-// called from any goroutine.
+// Member is one broker in the cluster: either a standby that applies the log or the primary that writes it.
+// Run must be called only once. The other methods are safe for concurrent use.
 type Member struct {
 	o     Options
 	log   *slog.Logger
 	clock func() time.Duration
 	rand  *mathrand.Rand
 
-	// These belong to the goroutine of Run.
+	// Owned by the goroutine of Run.
 	chain  *Chain
-	loose  int           // bytes that were applied since the store was last told to be durable
-	epoch  *Epoch        // the newest epoch record that was seen; nil: none since the start
-	mine   bool          // this member wrote it, to lead
-	silent time.Duration // how long after a valid record a take-over begins
+	loose  int           // bytes applied since the last sync request
+	epoch  *Epoch        // latest epoch record; nil if none was seen since startup
+	mine   bool          // this member began the current epoch as its primary
+	silent time.Duration // time from the last valid record to failover
 
-	ringAt   atomic.Int64  // when it begins, by clock
-	validAt  atomic.Int64  // when the newest valid record came
-	moved    chan struct{} // ringAt has come nearer; capacity 1
+	ringAt   atomic.Int64  // failover deadline on the member's clock
+	validAt  atomic.Int64  // arrival time of the last valid record
+	moved    chan struct{} // signals that failoverAt may be earlier; capacity 1
 	lease    atomic.Pointer[Lease]
 	handover chan handover
 
-	applied  atomic.Uint64 // the newest sequence that was looked at
-	stored   atomic.Uint64 // that of the position that the store has
-	durable  atomic.Uint64 // and that is safe
+	applied  atomic.Uint64 // highest sequence number evaluated
+	stored   atomic.Uint64 // sequence number of the store's position
+	durable  atomic.Uint64 // highest sequence number on stable storage
 	looseMax int
-	unsynced chan struct{} // loose has grown; capacity 1
+	unsynced chan struct{} // wakes syncLoop; capacity 1
 
 	hearing sync.Mutex
-	reports map[string]heard // by node
-	ending  chan struct{}    // one of them stops; capacity 1
+	reports map[string]heard // latest report by node name
+	ending  chan struct{}    // signals that another node is shutting down; capacity 1
 }
 
 type handover struct {
@@ -136,20 +129,20 @@ type handover struct {
 	ended chan error
 }
 
-// New checks o and makes a member that stands where its store does. The error wraps
-// ErrGeneration if that has nothing to do with the log.
+// New validates o and returns a member at the store's position. The error wraps ErrGeneration if the store
+// does not belong to the log's generation.
 func New(o Options) (*Member, error) {
 	o.Lease, o.Depth, o.partBytes = cmp.Or(o.Lease, DefaultLease), cmp.Or(o.Depth, DefaultDepth), cmp.Or(o.partBytes, maxPartBytes)
 	o.Forget = cmp.Or(o.Forget, DefaultForget)
 	o.silencePerMille, o.coverPerMille = cmp.Or(o.silencePerMille, silencePerMille), cmp.Or(o.coverPerMille, coverPerMille)
 	switch {
 	case o.Node == "" || len(o.Node) > maxNodeNameBytes:
-		return nil, fmt.Errorf("name of the node has %d bytes, want 1 to %d", len(o.Node), maxNodeNameBytes)
+		return nil, fmt.Errorf("invalid node name of %d bytes: use 1 to %d", len(o.Node), maxNodeNameBytes)
 	case o.Rank < 0 || o.Rank > maxRank:
-		return nil, fmt.Errorf("rank %d is not in 0 to %d", o.Rank, maxRank)
+		return nil, fmt.Errorf("invalid rank %d: use 0 to %d", o.Rank, maxRank)
 	case o.Depth < 1 || o.Depth > maxDepth:
-		// A take-over pads for maxDepth records of the primary before.
-		return nil, fmt.Errorf("depth %d is not in 1 to %d", o.Depth, maxDepth)
+		// Promotion fences at most maxDepth records of the previous primary.
+		return nil, fmt.Errorf("invalid depth %d: use 1 to %d", o.Depth, maxDepth)
 	case o.Lease < minLease:
 		return nil, fmt.Errorf("lease of %v is shorter than %v", o.Lease, minLease)
 	case o.Log == nil || o.Store == nil || o.Lead == nil:
@@ -185,35 +178,34 @@ func New(o Options) (*Member, error) {
 	return m, nil
 }
 
-// LeaseValid tells whether this node may answer now: it is the primary, and
-// nobody else can be yet. It is asked right before each answer.
+// LeaseValid reports whether this node is the primary and no other node can have been promoted yet. It must
+// be checked immediately before each response.
 func (m *Member) LeaseValid() bool {
 	l := m.lease.Load()
 	return l != nil && l.Valid()
 }
 
-// Silence tells how long no valid record has come: after more than the lease there is no
-// primary, or this node is cut off.
+// SinceLastRecord returns the time since the last valid record. If it exceeds the lease duration, there is no
+// primary or this node is partitioned.
 func (m *Member) Silence() time.Duration { return m.clock() - time.Duration(m.validAt.Load()) }
 
-// Run follows the log, leads when nobody else does, and returns when ctx ends,
-// after it has handed over, or with what ended it: ErrDiverged, ErrTrimmed,
-// ErrMalformed, ErrNewer, or an error of the store or of Lead. The node must then
-// stop, or start from another node's checkpoint.
+// Run follows the log and becomes the primary if there is none. When ctx ends, it hands over and returns. It
+// returns early with ErrDiverged, ErrTrimmed, ErrMalformed, ErrNewer or an error from the store or Lead. The
+// node must then stop or restore another node's checkpoint.
 func (m *Member) Run(ctx context.Context) error {
 	m.silent = m.afterSilence()
 	m.quietFor(m.silent)
 	if info, err := m.o.Log.Info(ctx); err == nil {
 		m.looseMax = max(maxUnsynced, int(info.MaxBytes/maxMarks))
 		if info.Last == 0 && m.chain.At().Seq == 0 {
-			m.quietFor(m.jitter()) // nobody can lead yet
+			m.quietFor(m.jitter()) // the log is new, so there is no lease to wait for
 		}
 	}
 	running, cancel := context.WithCancelCause(ctx)
 	var beside sync.WaitGroup
 	beside.Go(func() {
 		if err := m.keepDurable(running); err != nil {
-			cancel(fmt.Errorf("make durable what is applied: %w", err))
+			cancel(fmt.Errorf("sync applied changes: %w", err))
 		}
 	})
 	err := m.run(running)
@@ -248,12 +240,12 @@ func (m *Member) run(ctx context.Context) error {
 	}
 }
 
-// Handover ends the lease of this node in order: Lead is asked to return, what
-// was submitted commits, and then the node called to takes over without waiting;
-// "" lets any. It returns change.ErrNotPrimary if there is nothing to hand over.
+// Handover ends this node's lease gracefully. It cancels Lead, commits the submitted changes and lets the
+// named node (any standby if to is empty) become the primary immediately. It returns change.ErrNotPrimary if
+// this node holds no lease.
 func (m *Member) Handover(ctx context.Context, to string) error {
 	if len(to) > maxNodeNameBytes {
-		return fmt.Errorf("name of a node has %d bytes: %w", len(to), change.ErrInvalidArgument)
+		return fmt.Errorf("node name of %d bytes is too long: %w", len(to), change.ErrInvalidArgument)
 	}
 	l := m.lease.Load()
 	if l == nil {
@@ -275,12 +267,12 @@ func (m *Member) Handover(ctx context.Context, to string) error {
 	}
 }
 
-// afterSilence returns how long without a valid record this node takes over.
+// newFailoverDelay returns how long to wait after the last valid record before failover, including jitter.
 func (m *Member) afterSilence() time.Duration {
 	return m.o.Lease*time.Duration(m.o.silencePerMille)/1000 + m.jitter()
 }
 
-// jitter keeps standbys apart.
+// jitter returns a delay, based on rank and chance, that keeps standbys from competing for promotion.
 func (m *Member) jitter() time.Duration {
 	step := m.o.Lease / jitterLease
 	return time.Duration(m.o.Rank)*step + time.Duration(m.rand.Int64N(int64(step/2)+1))

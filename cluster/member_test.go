@@ -21,17 +21,17 @@ import (
 
 const testLease = time.Second
 
-// trio is three members without faults of their own.
+// testCluster is a set of members on an in-memory log, without random faults.
 type trio struct {
 	t      *testing.T
 	server *clustertest.Server
-	began  chan *cluster.Lease // each time somebody leads
+	began  chan *cluster.Lease // receives each new lease
 	nodes  []*trioNode
 	sync   cluster.Sync
-	full   atomic.Bool // producers are refused
+	full   atomic.Bool // producers are being rejected
 
 	mu      sync.Mutex
-	members map[*trioNode]*cluster.Member // who hears reports
+	members map[*trioNode]*cluster.Member // recipients of reports
 }
 
 type trioNode struct {
@@ -42,8 +42,8 @@ type trioNode struct {
 	member *cluster.Member
 	stop   context.CancelFunc
 	exited chan error
-	held   atomic.Pointer[uint64] // a copy of its state
-	// degraded has it take over only if nobody else does.
+	held   atomic.Pointer[uint64] // result of Options.Pinned
+	// degraded is the result of Options.Degraded.
 	degraded atomic.Bool
 }
 
@@ -72,7 +72,7 @@ func (w *trio) add(i int) {
 	w.start(n, i, nil)
 }
 
-// tell passes on what n says of itself.
+// broadcast returns a function that delivers n's reports to all members.
 func (w *trio) tell(n *trioNode) func(cluster.Report) {
 	return func(r cluster.Report) {
 		if n.gate.Pass() != nil {
@@ -119,7 +119,7 @@ func (w *trio) start(n *trioNode, rank int, lead func(ctx context.Context, l *cl
 	go func() { exited <- n.member.Run(ctx) }()
 }
 
-// next returns the next lease and whose it is.
+// nextPrimary waits for the next lease and returns it with its holder.
 func (w *trio) next() (*cluster.Lease, *trioNode) {
 	w.t.Helper()
 	select {
@@ -129,9 +129,9 @@ func (w *trio) next() (*cluster.Lease, *trioNode) {
 				return l, n
 			}
 		}
-		w.t.Fatal("nobody is covered")
+		w.t.Fatal("no node has a valid lease")
 	case <-time.After(10 * testLease):
-		w.t.Fatal("nobody leads")
+		w.t.Fatal("timed out waiting for a primary")
 	}
 	return nil, nil
 }
@@ -140,7 +140,7 @@ func putRecord(key, value string) *change.Change {
 	return &change.Change{Time: 1, Edits: []change.Edit{{Kind: change.EditPutRecord, Key: []byte(key), Value: []byte(value)}}}
 }
 
-// submit submits and waits.
+// submit submits c and waits for the result.
 func submit(l *cluster.Lease, c *change.Change) (change.Pos, error) {
 	type answer struct {
 		pos change.Pos
@@ -160,7 +160,7 @@ func bubble(t *testing.T, nodes int, run func(t *testing.T, w *trio)) {
 func TestStandbysApplyWhatThePrimaryCommits(t *testing.T) {
 	bubble(t, 3, func(t *testing.T, w *trio) {
 		l, _ := w.next()
-		// One record, and one of several parts.
+		// One change fits in a record, and the other spans several.
 		for key, value := range map[string]string{"small": "x", "large": strings.Repeat("x", 1<<20)} {
 			if _, err := submit(l, putRecord(key, value)); err != nil {
 				t.Fatal(err)
@@ -188,11 +188,11 @@ func TestSilenceOfALeaseIsTakenOver(t *testing.T) {
 		n.conn.Cut(3 * testLease)
 		time.Sleep(testLease * 7 / 10)
 		if !l.Valid() {
-			t.Error("not covered after 0.7 of a lease")
+			t.Error("lease is invalid after 0.7 of its duration")
 		}
 		time.Sleep(testLease * 2 / 10)
 		if l.Valid() || n.member.LeaseValid() {
-			t.Error("covered after 0.9 of a lease")
+			t.Error("lease is still valid after 0.9 of its duration")
 		}
 		if _, err := submit(l, putRecord("k", "w")); !errors.Is(err, change.ErrNotPrimary) {
 			t.Errorf("committed without the log: %v", err)
@@ -207,8 +207,8 @@ func TestSilenceOfALeaseIsTakenOver(t *testing.T) {
 	})
 }
 
-// TestNewerStateIsNotLeftBehind has the log lose what only the primary has applied: the
-// standby, whose state fits to what is left, does not go on from there.
+// The log loses a record that only the primary has applied. The standby matches the shortened log, but must
+// not be promoted.
 func TestNewerStateIsNotLeftBehind(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, w *trio) {
 		l, primary := w.next()
@@ -222,7 +222,7 @@ func TestNewerStateIsNotLeftBehind(t *testing.T) {
 		if _, err := submit(l, putRecord("k", "v")); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(testLease / 10) // the standby hears how far the primary is
+		time.Sleep(testLease / 10) // let the standby receive the primary's report
 		info, err := primary.conn.Info(t.Context())
 		if err != nil {
 			t.Fatal(err)
@@ -236,11 +236,11 @@ func TestNewerStateIsNotLeftBehind(t *testing.T) {
 				}
 				n.exited <- nil
 			case <-time.After(10 * testLease):
-				t.Errorf("%s goes on", n.name)
+				t.Errorf("%s is still running", n.name)
 			}
 		}
 		if len(w.began) > 0 {
-			t.Error("somebody has led since")
+			t.Error("a node was promoted after the log lost records")
 		}
 	})
 }
@@ -265,7 +265,7 @@ func TestHandoverNeedsNoLease(t *testing.T) {
 		if gap := time.Since(began); now != to || gap > testLease/4 || !l.Boot().Clean {
 			t.Errorf("%s leads after %v, boot %+v, want %s", now.name, gap, l.Boot(), to.name)
 		}
-		// The end of a process is one, to any.
+		// A graceful shutdown hands over to any standby.
 		began = time.Now()
 		to.stop()
 		if _, now = w.next(); now == to || time.Since(began) > testLease/2 {
@@ -274,8 +274,7 @@ func TestHandoverNeedsNoLease(t *testing.T) {
 	})
 }
 
-// TestOrderlyStopCommitsWhatIsSubmitted has a primary submit more on its way out than
-// the log holds.
+// During shutdown, the primary submits more data than the log can hold at once.
 func TestOrderlyStopCommitsWhatIsSubmitted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 100 << 10
@@ -324,7 +323,7 @@ func TestLeadThatFailsEndsTheMember(t *testing.T) {
 	})
 }
 
-// movingLog is led by a node at first, and then by another.
+// movingLog is a LeaderMover that counts moves and the appends in flight during them.
 type movingLog struct {
 	cluster.Log
 	leader string
@@ -357,8 +356,7 @@ func (l *movingLog) MoveLeader(_ context.Context, from string) error {
 	return nil
 }
 
-// TestLeaderOfTheLogIsMovedWhenNothingIsUnderWay has it on the node that is the primary,
-// and on one that stops.
+// The log leader is on the primary in one case, and on a stopping node in the other.
 func TestLeaderOfTheLogIsMovedWhenNothingIsUnderWay(t *testing.T) {
 	for _, leader := range []string{"n", "m"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -389,13 +387,13 @@ func TestLeaderOfTheLogIsMovedWhenNothingIsUnderWay(t *testing.T) {
 				t.Error(err)
 			}
 			if n := log.moved.Load(); n != 1 {
-				t.Errorf("moved away from %s %d times, with %d under way", leader, n%100, n/100)
+				t.Errorf("moved away from %s %d times, with %d records in flight", leader, n%100, n/100)
 			}
 		})
 	}
 }
 
-// otherGeneration is a log that was started anew.
+// otherGeneration is a log that has been reseeded.
 type otherGeneration struct{ cluster.Log }
 
 func (otherGeneration) Generation() uint32 { return 2 }
@@ -415,7 +413,7 @@ func TestOptionsAreChecked(t *testing.T) {
 		"no name":                        func(o *cluster.Options) { o.Node = "" },
 		"a long name":                    func(o *cluster.Options) { o.Node = string(bytes.Repeat([]byte("n"), 256)) },
 		"rank -1":                        func(o *cluster.Options) { o.Rank = -1 },
-		"more in flight than are padded": func(o *cluster.Options) { o.Depth = 9 },
+		"depth above the number of pads": func(o *cluster.Options) { o.Depth = 9 },
 		"a lease of a millisecond":       func(o *cluster.Options) { o.Lease = time.Millisecond },
 		"no log":                         func(o *cluster.Options) { o.Log = nil },
 		"state of another log":           func(o *cluster.Options) { o.Log = otherGeneration{log} },
@@ -423,19 +421,19 @@ func TestOptionsAreChecked(t *testing.T) {
 		o := good
 		spoil(&o)
 		if _, err := cluster.New(o); err == nil {
-			t.Errorf("%s: taken", name)
+			t.Errorf("%s: invalid options were accepted", name)
 		}
 	}
 }
 
-// TestHinderedNodeTakesOverLast stops one primary after the other.
+// Two primaries fail in turn, and only then is the degraded node promoted.
 func TestHinderedNodeTakesOverLast(t *testing.T) {
 	bubble(t, 3, func(t *testing.T, w *trio) {
 		_, first := w.next()
 		var degraded *trioNode
 		for _, n := range w.nodes {
 			if n != first && degraded == nil {
-				degraded = n // and the one of the others that is the next in turn
+				degraded = n // the standby that would be promoted next
 			}
 		}
 		time.Sleep(testLease)
@@ -443,19 +441,19 @@ func TestHinderedNodeTakesOverLast(t *testing.T) {
 		first.gate.Pause()
 		_, second := w.next()
 		if second == degraded {
-			t.Errorf("%s takes over, which is hindered", second.name)
+			t.Errorf("degraded node %s was promoted first", second.name)
 		}
 		time.Sleep(3 * testLease)
 		second.gate.Pause()
 		if _, third := w.next(); third != degraded {
-			t.Errorf("%s takes over, and all but %s have stopped", third.name, degraded.name)
+			t.Errorf("%s was promoted, want %s", third.name, degraded.name)
 		}
 		first.gate.Resume()
 		second.gate.Resume()
 	})
 }
 
-// TestHinderedPrimaryHandsOver hinders the primary, and then all nodes.
+// A degraded primary hands over, unless all other nodes are degraded too.
 func TestHinderedPrimaryHandsOver(t *testing.T) {
 	bubble(t, 3, func(t *testing.T, w *trio) {
 		_, first := w.next()
@@ -464,21 +462,20 @@ func TestHinderedPrimaryHandsOver(t *testing.T) {
 		began := time.Now()
 		l, second := w.next()
 		if d := time.Since(began); second == first || d > 3*testLease/2 {
-			t.Errorf("%s leads %v after %s is hindered", second.name, d, first.name)
+			t.Errorf("%s is the primary %v after %s became degraded", second.name, d, first.name)
 		}
 		for _, n := range w.nodes {
 			n.degraded.Store(true)
 		}
 		time.Sleep(5 * testLease)
 		if !l.Valid() {
-			t.Error("a primary hands over to nodes that are hindered like itself")
+			t.Error("a degraded primary handed over to another degraded node")
 		}
 	})
 }
 
-// TestSteppedClocksDoNotMoveTheLease has the wall clock of a primary run an hour ahead,
-// and that of the next one show the right time: the lease has clocks of its own, and the
-// time of the log does not go back.
+// The first primary's wall clock is an hour ahead, and its successor's is correct. Lease timing must be
+// unaffected, and log time must not go backward.
 func TestSteppedClocksDoNotMoveTheLease(t *testing.T) {
 	bubble(t, 3, func(t *testing.T, w *trio) {
 		l, first := w.next()
@@ -489,16 +486,16 @@ func TestSteppedClocksDoNotMoveTheLease(t *testing.T) {
 		}
 		time.Sleep(2 * testLease)
 		if !l.Valid() {
-			t.Error("a step of the clock ends the lease")
+			t.Error("a wall clock step ended the lease")
 		}
 		began := time.Now()
 		first.gate.Pause()
 		l, _ = w.next()
 		if d := time.Since(began); d < testLease/2 || d > 2*testLease {
-			t.Errorf("the next one leads after %v, with a lease of %v", d, testLease)
+			t.Errorf("failover took %v with a lease of %v", d, testLease)
 		}
 		if got := l.Boot().LastTime; got < ahead.Time {
-			t.Errorf("its core begins at %d, and %d has been", got, ahead.Time)
+			t.Errorf("the new primary starts at time %d, want at least %d", got, ahead.Time)
 		}
 		if _, err := submit(l, putRecord("k", "from now")); err != nil {
 			t.Fatal(err)
@@ -511,7 +508,7 @@ func TestSteppedClocksDoNotMoveTheLease(t *testing.T) {
 				t.Fatal(err)
 			}
 			if r.Time < last {
-				t.Errorf("record %d is of %d, the one before of %d", i+1, r.Time, last)
+				t.Errorf("record %d has time %d, before its predecessor's %d", i+1, r.Time, last)
 			}
 			last = r.Time
 		}

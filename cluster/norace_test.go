@@ -2,5 +2,5 @@
 
 package cluster_test
 
-// raceEnabled tells whether the race detector watches, which costs tenfold.
+// raceEnabled reports whether the race detector is on, which makes simulations about ten times slower.
 const raceEnabled = false

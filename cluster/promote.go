@@ -7,16 +7,15 @@ import (
 	"time"
 )
 
-// takeOver appends the epoch record of this member, unless a primary turns out
-// to be alive: then, or when the log does not answer, the lease is nil, and the
-// log is to be followed for a while.
+// promote tries to become the primary by appending an epoch record. It returns a nil lease if another primary
+// is alive or the log is unavailable. The caller then resumes following.
 func (m *Member) takeOver(ctx context.Context) (*Lease, error) {
 	trying, cancel := context.WithTimeout(ctx, m.o.Lease)
 	defer cancel()
 	if err := m.checkEnd(trying); fatal(err) != nil {
 		return nil, fatal(err)
 	} else if err != nil {
-		m.log.Warn("take-over: log did not say where it ends", "error", err)
+		m.log.Warn("promotion failed: cannot determine the end of the log", "error", err)
 		m.quietFor(m.o.Lease/retryLease + m.jitter())
 		return nil, nil
 	}
@@ -28,9 +27,9 @@ func (m *Member) takeOver(ctx context.Context) (*Lease, error) {
 		at := m.chain.At().Seq
 		switch {
 		case err != nil:
-			m.log.Warn("take-over: log did not answer", "error", err)
+			m.log.Warn("promotion failed: cannot append to the log", "error", err)
 		case last < at:
-			return nil, fmt.Errorf("the log ends at %d, of which %d are applied: %w", last, at, ErrDiverged)
+			return nil, fmt.Errorf("the log ends at record %d, but this node has applied %d: %w", last, at, ErrDiverged)
 		case last > at:
 			alive, err := m.fill(trying, last)
 			if fatal(err) != nil {
@@ -40,25 +39,25 @@ func (m *Member) takeOver(ctx context.Context) (*Lease, error) {
 				continue
 			}
 			if err == nil {
-				m.log.Info("take-over given up: there is a primary", "epoch", m.chain.At().Epoch)
+				m.log.Info("promotion canceled: another node is the primary", "epoch", m.chain.At().Epoch)
 				m.quietFor(m.silent)
 				return nil, nil
 			}
-			m.log.Warn("take-over: log cannot be read", "error", err)
+			m.log.Warn("promotion failed: cannot read the log", "error", err)
 		}
 		m.quietFor(m.o.Lease/retryLease + m.jitter())
 		return nil, nil
 	}
 }
 
-// checkEnd keeps this member from leading where the log has lost records: another node
-// has applied them, and has the newer state. The log is asked only if one says so.
+// checkEnd prevents promotion if the log has lost records that another node applied, because that node has
+// newer state. It queries the log only if a peer has reported a higher position.
 func (m *Member) checkEnd(ctx context.Context) error {
 	node, seq := m.ahead()
 	if node == "" {
 		return nil
 	}
-	const beyond = 1 << 40 // no log is so much longer: nothing is appended
+	const beyond = 1 << 40 // far past the end, so the append fails and reveals the last sequence number
 	pad := Record{Kind: KindPad, Epoch: m.chain.At().Epoch}
 	_, err := m.o.Log.AppendAtomic(ctx, seq+beyond, [][]byte{pad.Append(nil)})
 	var wrong *WrongLastError
@@ -66,13 +65,13 @@ func (m *Member) checkEnd(ctx context.Context) error {
 	case !errors.As(err, &wrong):
 		return err
 	case wrong.Last < seq:
-		return stop(fmt.Errorf("the log ends at %d, and node %s has applied %d of it: %w", wrong.Last, node, seq, ErrDiverged))
+		return stop(fmt.Errorf("the log ends at record %d, but node %s has applied %d: %w", wrong.Last, node, seq, ErrDiverged))
 	}
 	return nil
 }
 
-// claim tries to begin an epoch at the end of what is applied. If the log does
-// not end there, last says where it does.
+// claim tries to begin an epoch directly after the last applied record. If the log ends elsewhere, it returns
+// that sequence number in last.
 func (m *Member) claim(ctx context.Context) (l *Lease, last uint64, err error) {
 	at := m.chain.At()
 	if at.Epoch >= maxEpoch {
@@ -103,8 +102,8 @@ func (m *Member) claim(ctx context.Context) (l *Lease, last uint64, err error) {
 	return l, 0, stop(err)
 }
 
-// epochRecords makes the epoch record that comes next, and pads. They take the
-// sequences that records of the primary before, still under way, ask for.
+// epochRecords encodes the next epoch record and its pads. The pads occupy the sequence numbers that the
+// previous primary's in-flight records expect.
 func (m *Member) epochRecords(body Epoch, pads int) [][]byte {
 	at := m.chain.At()
 	r := Record{Kind: KindEpoch, Epoch: at.Epoch + 1, Time: m.logTime(), Prev: at.Hash, Body: body.append(nil)}
@@ -116,8 +115,8 @@ func (m *Member) epochRecords(body Epoch, pads int) [][]byte {
 	return records
 }
 
-// pads is how many a take-over needs: what the primary before may have under
-// way asks for at most maxDepth sequences behind its last one that is stored.
+// pads returns the number of pad records for a promotion. The previous primary can have at most maxDepth
+// records in flight after its last stored one.
 func (m *Member) pads() int {
 	if m.o.padless {
 		return 0
@@ -125,11 +124,10 @@ func (m *Member) pads() int {
 	return maxDepth
 }
 
-// logTime is the time of a record that comes next: it never goes back.
+// logTime returns the timestamp for the next record. It never decreases.
 func (m *Member) logTime() int64 { return max(time.Now().UnixMilli(), m.chain.At().Time) }
 
-// fill applies the records up to last, and tells whether one of them is of a
-// primary other than this member.
+// catchUp applies the records up to last and reports whether they show that another primary is alive.
 func (m *Member) fill(ctx context.Context, last uint64) (alive bool, err error) {
 	err = m.o.Log.Read(ctx, m.chain.At().Seq+1, last, func(e Entry) error {
 		s, err := m.apply(e, nil)
@@ -137,7 +135,7 @@ func (m *Member) fill(ctx context.Context, last uint64) (alive bool, err error) 
 			return stop(err)
 		}
 		if s.Epoch != nil {
-			// What was heard before it is of no account: a vacant epoch has no primary.
+			// A new epoch overrides any earlier activity. A vacant epoch has no primary.
 			alive = !m.mine && !s.Epoch.Vacant
 		} else if s.Valid && s.Kind != KindPad && !m.mine && !m.vacant() {
 			alive = true
@@ -147,5 +145,5 @@ func (m *Member) fill(ctx context.Context, last uint64) (alive bool, err error) 
 	return alive, err
 }
 
-// vacant tells whether nobody leads in the current epoch.
+// vacant reports whether the current epoch has no primary.
 func (m *Member) vacant() bool { return m.epoch != nil && m.epoch.Vacant }

@@ -12,18 +12,18 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Kind says what a record is. The numbers are never reused.
+// Kind is the type of a record. Its values are stored and must never be reused.
 type Kind uint8
 
-// The kinds.
+// Record kinds.
 const (
-	KindEpoch     Kind = 1 // a primary lease begins, or ends in order
-	KindPad       Kind = 2 // takes a sequence, so that no stale record gets it
+	KindEpoch     Kind = 1 // begins a lease, or ends one gracefully
+	KindPad       Kind = 2 // occupies a sequence number so that no stale record can
 	KindHeartbeat Kind = 3 // renews the lease
-	KindBatch     Kind = 4 // Changes, or a part of them
+	KindBatch     Kind = 4 // holds a batch of changes, or one part of it
 )
 
-// String names k.
+// String returns the name of k.
 func (k Kind) String() string {
 	switch k {
 	case KindEpoch:
@@ -38,37 +38,35 @@ func (k Kind) String() string {
 	return fmt.Sprintf("kind %d", uint8(k))
 }
 
-// Hash names a record. It tells records apart that differ by chance, and proves
-// nothing: anybody can make it.
+// Hash identifies a record. It detects accidental differences and is not cryptographic.
 type Hash = [16]byte
 
-// Record is what one sequence of the log holds. Its form, big endian:
+// Record is a decoded log entry. The encoding is big-endian, with sizes in bytes:
 //
 //	version (1) kind (1) epoch (4) time (8) prev (16) body CRC-32C (4)
 //
-// The body of an epoch record is flags (1), instance (16) and the name of the
-// node; that of a batch is flags (1) and the bytes of the part. Pads and
-// heartbeats have none. Whoever changes the form raises the version.
+// An epoch body is flags (1), instance (16) and the node name. A batch body is flags (1) and one part of the
+// batch. Pads and heartbeats have no body. Any format change must increment recordVersion.
 type Record struct {
 	Kind  Kind
 	Epoch uint32
-	Time  int64 // log time: milliseconds since the epoch, at least that of the record before
-	Prev  Hash  // of the last valid record
+	Time  int64 // log time in Unix milliseconds; never less than the previous record's
+	Prev  Hash  // hash of the last valid epoch or batch record
 	Body  []byte
 }
 
-// Bounds of a record.
+// Record format and limits.
 const (
 	recordVersion     = 2
 	recordHeaderBytes = 1 + 1 + 4 + 8 + len(Hash{})
 	recordSumBytes    = 4
-	maxPartBytes      = 256 << 10 // of Changes in one record
+	maxPartBytes      = 256 << 10 // batch bytes per record
 	maxNodeNameBytes  = 255
 	// maxEpoch is the last epoch that fits the term of a change.Seq.
 	maxEpoch = 1<<24 - 1
 )
 
-// What a record cannot be read for. Both end the member.
+// Decoding errors. Both stop the member.
 var (
 	ErrMalformed = fmt.Errorf("record is malformed: %w", change.ErrCorrupt)
 	ErrNewer     = errors.New("record was written by a newer version")
@@ -83,8 +81,8 @@ func (r *Record) Append(b []byte) []byte {
 	return append(b[:from], sealed.seal(b[from:])...)
 }
 
-// seal makes the record of b, which has its body behind room for the header, and
-// appends what is missing.
+// seal encodes r in place. b holds space for the header, followed by the body. seal fills in the header and
+// appends the checksum.
 func (r *Record) seal(b []byte) []byte {
 	b[0], b[1] = recordVersion, byte(r.Kind)
 	binary.BigEndian.PutUint32(b[2:], r.Epoch)
@@ -94,17 +92,17 @@ func (r *Record) seal(b []byte) []byte {
 	return binary.BigEndian.AppendUint32(b, sum(b))
 }
 
-// DecodeRecord reads what Append wrote. Body is a view into b.
+// DecodeRecord decodes the output of Append. The returned Body aliases b.
 func DecodeRecord(b []byte) (Record, error) {
 	if len(b) > 0 && b[0] > recordVersion {
-		return Record{}, fmt.Errorf("%w: its version is %d, this binary knows %d", ErrNewer, b[0], recordVersion)
+		return Record{}, fmt.Errorf("%w: format version is %d, but this binary supports %d", ErrNewer, b[0], recordVersion)
 	}
 	if len(b) < recordHeaderBytes+recordSumBytes || b[0] != recordVersion {
 		return Record{}, ErrMalformed
 	}
 	end := len(b) - recordSumBytes
 	if sum(b[:end]) != binary.BigEndian.Uint32(b[end:]) {
-		return Record{}, fmt.Errorf("checksum differs: %w", ErrMalformed)
+		return Record{}, fmt.Errorf("checksum mismatch: %w", ErrMalformed)
 	}
 	r := Record{
 		Kind:  Kind(b[1]),
@@ -128,17 +126,17 @@ func DecodeRecord(b []byte) (Record, error) {
 	return r, nil
 }
 
-// HashOf returns the name of an encoded record: the 128 bits of XXH3 over its bytes.
+// HashOf returns the 128-bit XXH3 hash of an encoded record.
 func HashOf(b []byte) Hash { return xxh3.Hash128(b).Bytes() }
 
 func sum(b []byte) uint32 { return crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)) }
 
 // Epoch is the body of an epoch record.
 type Epoch struct {
-	Node     string   // who leads; of a vacant one: who shall
-	Instance [16]byte // of the member that wrote it: random, new in each process
-	Vacant   bool     // nobody leads in this epoch: the writer stepped down
-	Clean    bool     // of a vacant one: what led before was closed in order
+	Node     string   // the primary or, if Vacant, the preferred successor
+	Instance [16]byte // random ID of the process that wrote the record
+	Vacant   bool     // the writer stepped down, and this epoch has no primary
+	Clean    bool     // with Vacant: the previous primary shut down cleanly
 }
 
 const (
@@ -165,21 +163,20 @@ func decodeEpoch(b []byte) (*Epoch, error) {
 	e := &Epoch{Vacant: b[0]&epochVacant != 0, Clean: b[0]&epochClean != 0}
 	name := b[1+copy(e.Instance[:], b[1:]):]
 	if len(name) > maxNodeNameBytes || !utf8.Valid(name) {
-		return nil, fmt.Errorf("name of a node: %w", ErrMalformed)
+		return nil, fmt.Errorf("invalid node name: %w", ErrMalformed)
 	}
 	e.Node = string(name)
 	return e, nil
 }
 
-// A batch is whole in one record or spans several, which follow each other but
-// for heartbeats.
+// Part flags. A batch occupies one record or several, with only heartbeats between them.
 const (
 	partFirst = 1 << 0
 	partLast  = 1 << 1
 )
 
-// appendBatch appends c to a batch: its length and its binary form. The length is a
-// varint that takes four bytes, whatever it is, so that it can be filled in.
+// appendBatch appends the length and encoding of c to a batch. The length is a varint padded to four bytes,
+// so that it can be filled in afterward.
 func appendBatch(b []byte, c *change.Change) ([]byte, error) {
 	const most = 1<<28 - 1
 	from := len(b)
@@ -198,7 +195,7 @@ func appendBatch(b []byte, c *change.Change) ([]byte, error) {
 	return b, nil
 }
 
-// decodeBatch reads the Changes of a whole batch. They are views into b.
+// decodeBatch decodes a complete batch. The returned changes alias b.
 func decodeBatch(b []byte) ([]*change.Change, error) {
 	var changes []*change.Change
 	for len(b) > 0 {

@@ -22,11 +22,11 @@ func TestRecordReadsAsWritten(t *testing.T) {
 	} {
 		got, err := DecodeRecord(r.Append(nil))
 		if err != nil || fmt.Sprint(got) != fmt.Sprint(*r) {
-			t.Errorf("%s reads as %+v, %v, want %+v", r.Kind, got, err, *r)
+			t.Errorf("%s decoded as %+v, %v, want %+v", r.Kind, got, err, *r)
 		}
 	}
 	if got, err := decodeEpoch(epoch.append(nil)); err != nil || *got != epoch {
-		t.Errorf("epoch reads as %+v, %v", got, err)
+		t.Errorf("epoch decoded as %+v, %v", got, err)
 	}
 }
 
@@ -65,7 +65,7 @@ func TestRecordIsRefused(t *testing.T) {
 		}
 	}
 	if !errors.Is(ErrMalformed, change.ErrCorrupt) {
-		t.Error("what is malformed is not corrupt")
+		t.Error("ErrMalformed does not wrap ErrCorrupt")
 	}
 }
 
@@ -84,12 +84,12 @@ func TestBatchReadsAsWritten(t *testing.T) {
 	}
 	for cut := range len(b) {
 		if got, err := decodeBatch(b[:cut]); err == nil && len(got) == 3 {
-			t.Errorf("cut at %d: all the same", cut)
+			t.Errorf("batch truncated at %d decoded completely", cut)
 		}
 	}
 }
 
-// chainWriter writes what a primary would, and judges it.
+// chainWriter builds records as a primary would and feeds them to a Chain.
 type chainWriter struct {
 	t     *testing.T
 	chain *Chain
@@ -102,7 +102,7 @@ func (w *chainWriter) record(kind Kind, body string) []byte {
 	return r.Append(nil)
 }
 
-// add adds a record that goes on from the last valid one.
+// add adds a record that continues the chain.
 func (w *chainWriter) add(kind Kind, body string) Step {
 	w.t.Helper()
 	data := w.record(kind, body)
@@ -126,7 +126,7 @@ func (w *chainWriter) begin(epoch uint32) {
 	w.add(KindEpoch, string(body.append(nil)))
 }
 
-// skip has data skipped.
+// skip checks that data is skipped.
 func (w *chainWriter) skip(data []byte) {
 	w.t.Helper()
 	before := w.chain.At()
@@ -136,7 +136,7 @@ func (w *chainWriter) skip(data []byte) {
 	}
 }
 
-// diverge has data stop the node.
+// diverge checks that data causes ErrDiverged.
 func (w *chainWriter) diverge(name string, data []byte) {
 	w.t.Helper()
 	copied := *w.chain
@@ -174,9 +174,9 @@ func TestStaleRecordsAreSkipped(t *testing.T) {
 	w.skip(stale)
 	w.skip(beat)
 	if w.chain.Whole() {
-		t.Error("a restart here would judge the next record otherwise")
+		t.Error("chain is resumable directly after a skipped record")
 	}
-	// The primary sent two records; the log refused the first, whose place was taken.
+	// The primary sent two records, and a stale record displaced the first.
 	lost := w.record(KindBatch, whole+"lost")
 	prev := w.prev
 	w.prev = HashOf(lost)
@@ -195,11 +195,11 @@ func TestDivergenceStops(t *testing.T) {
 	w.add(KindBatch, whole)
 	body := Epoch{}
 	for name, r := range map[string]Record{
-		"another batch before":    {Kind: KindBatch, Epoch: 2, Prev: Hash{1}, Body: []byte(whole)},
-		"another heartbeat":       {Kind: KindHeartbeat, Epoch: 2, Prev: Hash{1}},
-		"an epoch on other state": {Kind: KindEpoch, Epoch: 3, Prev: Hash{1}, Body: body.append(nil)},
-		"an epoch twice":          {Kind: KindEpoch, Epoch: 2, Prev: w.prev, Body: body.append(nil)},
-		"an epoch not begun":      {Kind: KindBatch, Epoch: 3, Prev: w.prev, Body: []byte(whole)},
+		"batch with wrong hash":     {Kind: KindBatch, Epoch: 2, Prev: Hash{1}, Body: []byte(whole)},
+		"heartbeat with wrong hash": {Kind: KindHeartbeat, Epoch: 2, Prev: Hash{1}},
+		"epoch with wrong hash":     {Kind: KindEpoch, Epoch: 3, Prev: Hash{1}, Body: body.append(nil)},
+		"duplicate epoch":           {Kind: KindEpoch, Epoch: 2, Prev: w.prev, Body: body.append(nil)},
+		"missing epoch record":      {Kind: KindBatch, Epoch: 3, Prev: w.prev, Body: []byte(whole)},
 	} {
 		w.diverge(name, r.Append(nil))
 	}
@@ -215,12 +215,12 @@ func TestPartsAreOneBatch(t *testing.T) {
 	w.add(KindHeartbeat, "")
 	w.add(KindBatch, "\x00bb")
 	if w.chain.Whole() {
-		t.Error("the position may be stored between two parts")
+		t.Error("chain is resumable in the middle of a batch")
 	}
 	if s := w.add(KindBatch, "\x02cc"); string(s.Batch) != "aabbcc" || !w.chain.Whole() {
 		t.Errorf("batch %q", s.Batch)
 	}
-	// An epoch record cuts parts off.
+	// An epoch record discards an incomplete batch.
 	w.add(KindBatch, "\x01dd")
 	w.begin(2)
 	if s := w.add(KindBatch, "\x03ee"); string(s.Batch) != "ee" {
@@ -248,12 +248,12 @@ func FuzzRecord(f *testing.F) {
 			return
 		}
 		if again := r.Append(nil); !bytes.Equal(again, data) {
-			t.Errorf("%x is written as %x", data, again)
+			t.Errorf("%x re-encoded as %x", data, again)
 		}
 		switch r.Kind {
 		case KindEpoch:
 			if e, err := decodeEpoch(r.Body); err == nil && !bytes.Equal(e.append(nil), r.Body) {
-				t.Errorf("epoch %x is written as %x", r.Body, e.append(nil))
+				t.Errorf("epoch %x re-encoded as %x", r.Body, e.append(nil))
 			}
 		case KindBatch:
 			if len(r.Body) > 0 {
@@ -263,7 +263,7 @@ func FuzzRecord(f *testing.F) {
 	})
 }
 
-// FuzzChain judges records that are valid one by one, in any order.
+// FuzzChain evaluates well-formed records in arbitrary order.
 func FuzzChain(f *testing.F) {
 	f.Add([]byte{0x10, 0x11, 0x13, 0x23, 0x30, 0x14})
 	f.Fuzz(func(t *testing.T, script []byte) {
@@ -287,7 +287,7 @@ func FuzzChain(f *testing.F) {
 			}
 			at := c.At()
 			if at.Seq != before.Seq+1 || at.Epoch < before.Epoch || !s.Valid && (at.Hash != before.Hash || s.Batch != nil) {
-				t.Fatalf("%+v took %+v to %+v", s, before, at)
+				t.Fatalf("step %+v moved the chain from %+v to %+v", s, before, at)
 			}
 		}
 	})
@@ -301,7 +301,7 @@ func BenchmarkHashOf(b *testing.B) {
 	}
 }
 
-// BenchmarkOwnRecord encodes a Change into a record, and judges it, as a primary does.
+// BenchmarkOwnRecord encodes a change and evaluates its record, as a primary does.
 func BenchmarkOwnRecord(b *testing.B) {
 	c := &change.Change{Time: 1}
 	for i := range 16 {

@@ -9,37 +9,37 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Report is what a broker says of itself to all others, again and again. By it the
-// primary knows from where on the log is needed, and what is applied elsewhere.
+// Report is the replication progress that each broker broadcasts periodically. The primary uses it to trim
+// the log and to implement SyncAll.
 type Report struct {
 	Node       string
-	Generation uint32 // of the log that it follows
-	Epoch      uint32 // of what is applied
-	Applied    uint64 // sequence of the newest record that it has looked at
-	Durable    uint64 // sequence up to which a loss of power takes nothing
-	// Held is the lowest position of a copy of its state that it has given out, from
-	// which another node may start; nil: none.
+	Generation uint32 // generation of the log that the node follows
+	Epoch      uint32 // epoch of the applied state
+	Applied    uint64 // highest sequence number evaluated
+	Durable    uint64 // highest sequence number on stable storage
+	// Pinned is the position of the oldest snapshot that the node is serving or recently served, or nil. A
+	// node that restores the snapshot needs all later records.
 	Held     *uint64
-	Ends     bool // it stops, and says no more
-	Degraded bool // it could not serve as others can: see Options.Hindered
+	Ends     bool // the node is shutting down
+	Degraded bool // see Options.Degraded
 }
 
-// heard is a report, and when it came.
+// peerReport is the latest report from another node. Times are on the member's clock.
 type heard struct {
 	Report
-	at    time.Duration // by the member's clock; of one that ends, when it first said so
-	last  time.Duration // when the newest came
-	due   uint64        // what was committed then: who has that by its next report keeps up
-	keeps bool          // it keeps up, so that SyncAll waits for it
+	at    time.Duration // arrival time; for a stopping node, that of its first such report
+	last  time.Duration // arrival time of the latest report
+	due   uint64        // commit position on arrival; reaching it by the next report means in sync
+	keeps bool          // SyncAll waits for this node
 }
 
 const (
-	reportsLease = 4       // a broker reports so many times in a lease
-	maxNodes     = 64      // more are not heard
-	maxUnsynced  = 1 << 20 // bytes that are applied before they are made durable
+	reportsLease = 4       // reports that a broker sends per lease duration
+	maxNodes     = 64      // reports from additional nodes are ignored
+	maxUnsynced  = 1 << 20 // applied bytes that trigger an early sync
 )
 
-// HandleReport takes the report of another node. It may be called from any goroutine.
+// HandleReport records another node's report. It is safe for concurrent use.
 func (m *Member) HandleReport(r Report) {
 	if r.Node == m.o.Node || r.Node == "" || len(r.Node) > maxNodeNameBytes || r.Durable > r.Applied {
 		return
@@ -53,7 +53,7 @@ func (m *Member) HandleReport(r Report) {
 	m.hearing.Lock()
 	before, known := m.reports[r.Node]
 	if known && before.Ends && r.Ends {
-		h.at = before.at // a node that has stopped may say so again, and is silent all the same
+		h.at = before.at // repeated shutdown reports do not count as activity
 	}
 	if known || len(m.reports) < maxNodes {
 		steady := known && h.at-before.at <= m.o.Lease
@@ -77,7 +77,7 @@ func (m *Member) HandleReport(r Report) {
 	}
 }
 
-// endsNow tells whether a node has just said that it stops.
+// isStopping reports whether node recently announced that it is shutting down.
 func (m *Member) endsNow(node string) bool {
 	m.hearing.Lock()
 	defer m.hearing.Unlock()
@@ -85,15 +85,15 @@ func (m *Member) endsNow(node string) bool {
 	return h.Ends && m.clock()-h.last <= m.o.Lease
 }
 
-// others returns what was heard of the other nodes.
+// peerReports returns a copy of the latest reports from other nodes.
 func (m *Member) others() map[string]heard {
 	m.hearing.Lock()
 	defer m.hearing.Unlock()
 	return maps.Clone(m.reports)
 }
 
-// ahead returns the node that has applied more of the log than this one, as far as it
-// has been heard, and up to which record; "": there is none.
+// furthestPeer returns the node that has reported the highest applied position, and that position. node is
+// empty if no peer is ahead of this one.
 func (m *Member) ahead() (node string, seq uint64) {
 	at := m.chain.At()
 	seq = at.Seq
@@ -105,13 +105,13 @@ func (m *Member) ahead() (node string, seq uint64) {
 	return node, seq
 }
 
-// report tells the others how far this node is.
+// report broadcasts this node's progress.
 func (m *Member) report(ends bool) {
 	if m.o.Broadcast == nil {
 		return
 	}
 	r := Report{Node: m.o.Node, Generation: m.o.Log.Generation(), Epoch: m.o.Store.Applied().Epoch, Durable: m.durable.Load(), Ends: ends}
-	// A copy that is given out later is of a state above what is durable now.
+	// Durable is read before Pinned, so any snapshot created later is at or after the reported position.
 	r.Applied = max(m.applied.Load(), r.Durable)
 	if m.o.Held != nil {
 		r.Held = m.o.Held()
@@ -120,11 +120,10 @@ func (m *Member) report(ends bool) {
 	m.o.Broadcast(r)
 }
 
-// degraded tells whether this node says so of itself.
+// degraded reports whether this node is degraded.
 func (m *Member) degraded() bool { return m.o.Degraded != nil && m.o.Degraded() }
 
-// keepDurable makes what is applied durable from time to time, so that the log can
-// be trimmed, and tells the others.
+// syncLoop periodically syncs the store and broadcasts the durable position, so that the log can be trimmed.
 func (m *Member) keepDurable(ctx context.Context) error {
 	every := m.o.Lease / reportsLease
 	t := time.NewTimer(0)
@@ -146,7 +145,7 @@ func (m *Member) keepDurable(ctx context.Context) error {
 	}
 }
 
-// syncApplied makes what is applied durable, and returns how far that is.
+// syncApplied syncs the store and returns the durable position.
 func (m *Member) syncApplied() (change.LogPosition, error) {
 	at, err := m.o.Store.SyncApplied()
 	for err == nil {

@@ -47,7 +47,7 @@ func TestNewestStateWins(t *testing.T) {
 	}
 }
 
-// generation is a log of another generation.
+// generation overrides a log's generation.
 type generation struct {
 	cluster.Log
 	n uint32
@@ -55,11 +55,11 @@ type generation struct {
 
 func (g generation) Generation() uint32 { return g.n }
 
-// seedWorld is a cluster on real storage whose log is lost.
+// reseedCluster is a cluster on real storage whose log can be replaced.
 type seedWorld struct {
 	t   *testing.T
 	log *clustertest.Server
-	n   uint32 // generation of it
+	n   uint32 // generation of the log
 	dbs []*storage.DB
 }
 
@@ -88,7 +88,7 @@ func (w *seedWorld) member(db *storage.DB, rank int, lead func(context.Context, 
 	})
 }
 
-// write leads, and has that many Changes committed.
+// write becomes the primary and commits n changes.
 func (w *seedWorld) write(db *storage.DB, n int) {
 	w.t.Helper()
 	ctx, stop := context.WithCancel(w.t.Context())
@@ -113,7 +113,7 @@ func (w *seedWorld) write(db *storage.DB, n int) {
 	}
 }
 
-// follow follows the log for a while, and returns how that ended.
+// follow runs a standby briefly and returns its error.
 func (w *seedWorld) follow(db *storage.DB) error {
 	w.t.Helper()
 	m, err := w.member(db, 9, func(context.Context, *cluster.Lease) error { return nil })
@@ -134,7 +134,7 @@ func (w *seedWorld) digest(db *storage.DB) [32]byte {
 	return sum
 }
 
-// TestReseedBeginsAGeneration loses the log, and goes on from the newest state.
+// The log is lost, and the cluster continues from the newest state.
 func TestReseedBeginsAGeneration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &seedWorld{t: t}
@@ -150,8 +150,8 @@ func TestReseedBeginsAGeneration(t *testing.T) {
 		}
 		w.write(base, 20)
 
-		w.newLog() // the old one is gone
-		for name, db := range map[string]*storage.DB{"of the generation before": base, "that is empty": w.open(fs, "empty")} {
+		w.newLog() // the old log is lost
+		for name, db := range map[string]*storage.DB{"from the previous generation": base, "that is empty": w.open(fs, "empty")} {
 			if _, err := w.member(db, 1, func(context.Context, *cluster.Lease) error { return nil }); !errors.Is(err, cluster.ErrGeneration) {
 				t.Errorf("a state %s: %v", name, err)
 			}
@@ -168,15 +168,15 @@ func TestReseedBeginsAGeneration(t *testing.T) {
 		if w.digest(base) != before {
 			t.Error("reseeding changed the state")
 		}
-		fs = fs.CrashClone(vfs.CrashCloneCfg{}) // power is lost
+		fs = fs.CrashClone(vfs.CrashCloneCfg{}) // simulate a power failure
 		base = w.open(fs, "base")
 		if again, err := cluster.Reseed(base, 2); err != nil || again != at || base.Applied() != at {
-			t.Errorf("again, after a crash: %+v, %v", again, err)
+			t.Errorf("repeated Reseed after a crash: %+v, %v", again, err)
 		}
 		if _, err := base.Checkpoint("copy"); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := cluster.Reseed(other, 2); err != nil { // by mistake: it is not the newest
+		if _, err := cluster.Reseed(other, 2); err != nil { // operator error: this is not the newest state
 			t.Fatal(err)
 		}
 		w.write(base, 10)
@@ -184,10 +184,10 @@ func TestReseedBeginsAGeneration(t *testing.T) {
 			t.Errorf("epoch %d does not follow %d", base.Applied().Epoch, newest.At.Epoch)
 		}
 		if err := w.follow(other); !errors.Is(err, cluster.ErrDiverged) {
-			t.Errorf("a node that goes on from another state: %v", err)
+			t.Errorf("node reseeded from a different state: %v", err)
 		}
 		if err := w.follow(behind); !errors.Is(err, cluster.ErrGeneration) {
-			t.Errorf("a node that stayed behind: %v", err)
+			t.Errorf("node from the previous generation: %v", err)
 		}
 		copied := w.open(fs, "copy")
 		if err := w.follow(copied); err != nil {
@@ -209,7 +209,7 @@ func TestReseedIsRefused(t *testing.T) {
 	db := w.open(vfs.NewMem(), "data")
 	defer db.Close()
 	if _, err := cluster.Reseed(db, 2); !errors.Is(err, change.ErrInvalidArgument) {
-		t.Errorf("of no state: %v", err)
+		t.Errorf("Reseed of an empty store: %v", err)
 	}
 	if err := db.Apply(change.LogPosition{Generation: 3, Epoch: 1, Seq: 7}, nil); err != nil {
 		t.Fatal(err)

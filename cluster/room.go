@@ -8,45 +8,44 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Shares of the log's bytes, in percent.
+// Thresholds, as percentages of the log's capacity.
 const (
-	roomLeave   = 50 // a standby that needs more than this of it leaves the trim set
-	roomRefuse  = 70 // from here on producers are refused
-	roomAccept  = 60 // and from here down they are not any more
-	roomReserve = 5  // is left to those records that end a shortage: epochs, heartbeats, the trim set
+	roomLeave   = 50 // a standby that lags by this much is removed from the trim set
+	roomRefuse  = 70 // producers are rejected at this usage
+	roomAccept  = 60 // producers are accepted again below this usage
+	roomReserve = 5  // reserved for the records needed to recover: epochs, heartbeats and the trim set
 )
 
-// EntryOverhead is what a log takes for a record at most, besides its bytes.
+// EntryOverhead is an upper bound on the log's storage overhead per record, in bytes.
 const EntryOverhead = 200
 
-// errLogFull is why producers are refused. It is a full disk to them: each
-// protocol has words for that.
-var errLogFull = fmt.Errorf("log of the cluster is nearly full: %w", change.ErrDiskFull)
+// errLogFull is the reason given to rejected producers. It wraps ErrDiskFull, which every protocol can
+// report.
+var errLogFull = fmt.Errorf("replicated log is nearly full: %w", change.ErrDiskFull)
 
-// logUsage is how full the log is, as the primary knows it: what the log said last, and
-// what was sent since. It may say too much by what was under way just then, and
-// never too little.
+// logUsage is the primary's estimate of the log's size: the last measurement plus the bytes sent since. It
+// may count records that were in flight during the measurement twice, but it never underestimates.
 type logUsage struct {
-	asked   bool   // the log was: until then batches wait
-	most    uint64 // bytes; 0: there is no bound
-	said    uint64 // bytes that the log had
-	from    uint64 // of sent: what it surely counted
-	sent    uint64 // bytes in this epoch
+	asked   bool   // batches block until the first attempt to measure
+	most    uint64 // in bytes; 0 means unlimited
+	said    uint64 // size at the last measurement
+	from    uint64 // the part of sent that the measurement certainly includes
+	sent    uint64 // bytes sent in this epoch
 	acked   uint64
-	refuses bool   // producers are refused
+	refuses bool   // producers are being rejected
 	marks   []mark // oldest first
-	looked  uint64 // of sent, when the log was last looked at
+	looked  uint64 // value of sent at the last attempt to measure
 }
 
-// mark is how much had been sent when a record was.
+// offsetSample records the total bytes sent up to a sequence number.
 type mark struct{ seq, sent uint64 }
 
-// maxMarks is how finely the room is known that is behind a record.
+// maxSamples is the number of samples per log capacity, which sets the precision of bytesAfter.
 const maxMarks = 128
 
 func (r *logUsage) used() uint64 { return r.said + r.sent - r.from }
 
-// add counts a record that is sent.
+// add accounts for a sent record.
 func (r *logUsage) add(seq uint64, size int) {
 	if n := len(r.marks); n == 0 || r.sent-r.marks[n-1].sent >= r.most/maxMarks {
 		if r.marks = append(r.marks, mark{seq - 1, r.sent}); n >= 2*maxMarks {
@@ -56,7 +55,7 @@ func (r *logUsage) add(seq uint64, size int) {
 	r.sent += uint64(size) + EntryOverhead
 }
 
-// behind returns how many bytes of the log follow a record.
+// bytesAfter estimates the size of the records after seq.
 func (r *logUsage) behind(seq uint64) uint64 {
 	for i := len(r.marks) - 1; i >= 0; i-- {
 		if r.marks[i].seq <= seq {
@@ -66,15 +65,15 @@ func (r *logUsage) behind(seq uint64) uint64 {
 	return r.used()
 }
 
-// over tells whether so many bytes are more than a share of the log.
+// exceeds reports whether bytes reaches the given percentage of the capacity.
 func (r *logUsage) over(bytes uint64, percent uint64) bool {
 	return r.most > 0 && bytes >= r.most/100*percent
 }
 
-// due tells whether enough was sent for the log to be looked at again.
+// due reports whether enough has been sent to measure the log again.
 func (r *logUsage) due() bool { return r.most > 0 && r.sent-r.looked >= r.most/16 }
 
-// hold tells whether producers are to be refused from now on.
+// updateBackpressure reports whether producers must be rejected, with hysteresis.
 func (r *logUsage) hold() bool {
 	switch used := r.used(); {
 	case r.over(used, roomRefuse):
@@ -85,8 +84,7 @@ func (r *logUsage) hold() bool {
 	return r.refuses
 }
 
-// awaitRoom waits until a batch fits the log without what is reserved, or the lease
-// is over.
+// awaitCapacity blocks until a batch fits in the log without using the reserve, or the lease ends.
 func (l *Lease) awaitRoom(bytes int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -95,7 +93,7 @@ func (l *Lease) awaitRoom(bytes int) {
 	}
 }
 
-// measure asks the log how full it is.
+// measure queries the log's size and updates the estimate.
 func (l *Lease) measure(ctx context.Context) (LogInfo, error) {
 	l.mu.Lock()
 	acked, last := l.log.acked, l.firstOpenLocked()
@@ -103,10 +101,10 @@ func (l *Lease) measure(ctx context.Context) (LogInfo, error) {
 	l.mu.Unlock()
 	info, err := l.member.o.Log.Info(ctx)
 	if err == nil && info.Last+1 < last {
-		err = errors.New("what the log says of itself is old")
+		err = errors.New("log info is stale")
 	}
 	l.mu.Lock()
-	l.log.asked = true // one try: writes do not depend on it
+	l.log.asked = true // even after an error, so that writes do not depend on Info
 	if err == nil {
 		l.log.most, l.log.said, l.log.from = info.MaxBytes, info.Bytes, acked
 	}
@@ -116,7 +114,7 @@ func (l *Lease) measure(ctx context.Context) (LogInfo, error) {
 	return info, err
 }
 
-// firstOpenLocked is the lowest sequence whose record is not acknowledged yet.
+// firstUnackedLocked returns the lowest unacknowledged sequence number.
 func (l *Lease) firstOpenLocked() uint64 {
 	for _, p := range l.queue {
 		if p.seq > 0 && !p.acked {
@@ -126,7 +124,7 @@ func (l *Lease) firstOpenLocked() uint64 {
 	return l.seq + 1
 }
 
-// tellRoom has producers refused, or not any more, as the log has it.
+// notifyBackpressure calls OnFull if the backpressure state has changed.
 func (l *Lease) tellRoom() {
 	l.telling.Lock()
 	defer l.telling.Unlock()
@@ -138,9 +136,9 @@ func (l *Lease) tellRoom() {
 	}
 	l.told = hold
 	if hold {
-		l.member.log.Warn("log is nearly full: producers are refused", "epoch", l.epoch, "percent", roomRefuse)
+		l.member.log.Warn("replicated log is nearly full, rejecting producers", "epoch", l.epoch, "percent", roomRefuse)
 	} else {
-		l.member.log.Info("there is room in the log: producers go on", "epoch", l.epoch)
+		l.member.log.Info("replicated log has space again, accepting producers", "epoch", l.epoch)
 	}
 	if tell := l.member.o.OnFull; tell != nil {
 		if hold {

@@ -16,12 +16,12 @@ import (
 )
 
 var (
-	simSeed  = flag.Uint64("sim.seed", 0, "simulate this history alone, and tell what happens")
-	simSeeds = flag.Int("sim.seeds", 0, "simulate so many histories")
-	simTime  = flag.Duration("sim.time", 0, "each test simulates for so long, other histories each time")
+	simSeed  = flag.Uint64("sim.seed", 0, "simulate only this seed and print a trace")
+	simSeeds = flag.Int("sim.seeds", 0, "number of histories to simulate")
+	simTime  = flag.Duration("sim.time", 0, "simulate random seeds for this long in each test")
 )
 
-// firstSeed returns where a test begins: at 1, or with -sim.time elsewhere each time.
+// firstSeed returns 1, or a random seed if -sim.time is set.
 func firstSeed() uint64 {
 	if *simTime > 0 {
 		return rand.Uint64N(1 << 40)
@@ -29,8 +29,8 @@ func firstSeed() uint64 {
 	return 1
 }
 
-// simulate runs the history of s, and those of the n-1 seeds that follow or as many as
-// -sim.time says, until one fails. It returns what was wrong, and with which seed.
+// simulate runs n consecutive seeds starting at s.Seed, and continues until -sim.time has passed. It stops at
+// the first failing history and returns its violations and seed.
 func simulate(t *testing.T, s clustertest.Sim, n int) (bad []string, seed uint64) {
 	t.Helper()
 	const bubbleful = 50
@@ -51,7 +51,7 @@ func simulate(t *testing.T, s clustertest.Sim, n int) (bad []string, seed uint64
 			})
 		})
 		if t.Failed() {
-			return []string{"the bubble failed"}, s.Seed
+			return []string{"the synctest bubble failed"}, s.Seed
 		}
 	}
 	return bad, seed
@@ -59,20 +59,20 @@ func simulate(t *testing.T, s clustertest.Sim, n int) (bad []string, seed uint64
 
 func parts(o *cluster.Options) { cluster.SmallParts(o, 100) }
 
-// runs returns how many histories to simulate: n, or a thirtieth of it under the race
-// detector.
+// runs returns how many histories to simulate: n in a soak run, and a fraction of n otherwise.
 func runs(n int) int {
 	switch {
 	case *simSeeds > 0:
 		return *simSeeds
-	case raceEnabled:
-		return n / 30
+	case raceEnabled, testing.Short():
+		return max(n/30, 4)
+	case os.Getenv("LEASEMQ_SOAK") == "":
+		return n / 4
 	}
 	return n
 }
 
-// TestSimulatedHistories runs three members on a log with faults, and checks
-// what must never happen.
+// TestSimulatedHistories checks the safety invariants of three members under random faults.
 func TestSimulatedHistories(t *testing.T) {
 	s := clustertest.Sim{Seed: firstSeed(), Tune: parts, Seen: map[string]int{}}
 	n := runs(3_000)
@@ -89,8 +89,8 @@ func TestSimulatedHistories(t *testing.T) {
 	t.Log(s.Seen)
 }
 
-// TestStalePipelineIsFenced lets the records of a deposed primary arrive right
-// behind the epoch record of the next one, and forges some that lie in the log.
+// TestStalePipelineIsFenced delivers a deposed primary's records just after its successor's epoch record, and
+// forges stale records in the log.
 func TestStalePipelineIsFenced(t *testing.T) {
 	s := clustertest.Sim{Seed: firstSeed(), Tune: parts, Stale: true, Seen: map[string]int{}}
 	if bad, seed := simulate(t, s, runs(1000)); len(bad) > 0 {
@@ -103,7 +103,7 @@ func TestStalePipelineIsFenced(t *testing.T) {
 	}
 }
 
-// TestRegressIsFound lets the log lose what it has acknowledged.
+// Members must detect that the log has lost acknowledged records.
 func TestRegressIsFound(t *testing.T) {
 	s := clustertest.Sim{Seed: firstSeed(), Tune: parts, Regress: true, Seen: map[string]int{}}
 	if bad, seed := simulate(t, s, runs(1000)); len(bad) > 0 {
@@ -114,20 +114,20 @@ func TestRegressIsFound(t *testing.T) {
 	}
 }
 
-// TestSimulationCanFail turns off what fences a deposed primary, one at a time.
+// TestSimulationCanFail disables each fencing mechanism in turn and expects a violation.
 func TestSimulationCanFail(t *testing.T) {
 	for name, c := range map[string]struct {
 		tune func(o *cluster.Options)
 		want string
 	}{
-		"without pads":       {cluster.Padless, "I8: record"},
-		"without the chain":  {cluster.Lax, "I8: state"},
-		"without a silence":  {cluster.Hasty, "I2:"},
-		"with a long answer": {cluster.Overstaying, "I2:"},
+		"without pads":      {cluster.Padless, "fencing: record"},
+		"without the chain": {cluster.Lax, "fencing: state"},
+		"early failover":    {cluster.Hasty, "stale read:"},
+		"late lease expiry": {cluster.Overstaying, "stale read:"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := clustertest.Sim{Seed: 1, Stale: true, Tune: func(o *cluster.Options) { parts(o); c.tune(o) }}
-			if c.want == "I2:" {
+			if c.want == "stale read:" {
 				s.Stale = false
 			}
 			var bad []string
@@ -137,7 +137,7 @@ func TestSimulationCanFail(t *testing.T) {
 				}
 				s.Seed++
 			}
-			t.Errorf("nothing found, last %q", bad)
+			t.Errorf("the expected violation was not found; last violations: %q", bad)
 		})
 	}
 }

@@ -12,15 +12,14 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// TrimSetRecord is the name of the record of the state that says which brokers the
-// log is kept for: the trim set. The primary changes it by a Change of its own, and
-// does not trim beyond a broker before the Change without it is committed. So whoever
-// leads next knows them, and a broker knows whether the log waits for it.
+// TrimSetRecord names the state record that holds the trim set: the brokers for which the log is retained.
+// The primary does not trim past a broker's position until that broker's removal is committed. The next
+// primary therefore knows the set, and each broker knows whether its records are retained.
 const TrimSetRecord = "trim-set"
 
 const trimSetVersion = 1
 
-// DecodeTrimSet reads the record. Without one the set is empty.
+// DecodeTrimSet decodes the value of TrimSetRecord. A missing record is an empty set.
 func DecodeTrimSet(b []byte) ([]string, error) {
 	if len(b) == 0 {
 		return nil, nil
@@ -47,22 +46,22 @@ func encodeTrimSet(set []string) []byte {
 	return b
 }
 
-// trimmer keeps the log short while this node leads.
+// trimmer removes log records that are no longer needed. It runs on the primary.
 type trimmer struct {
 	m       *Member
 	l       *Lease
-	set     []string // as it is committed
-	trimmed uint64   // up to here the log is gone, as far as is known
+	set     []string // the committed trim set
+	trimmed uint64   // highest sequence number known to be trimmed
 	began   time.Duration
 }
 
-// Times between two rounds.
+// Intervals between trimming rounds.
 const (
-	trimLeases = 2  // if little is written
-	trimHaste  = 16 // this fraction of a lease, if the log is half full
+	trimLeases = 2  // normally two lease durations
+	trimHaste  = 16 // Lease/16 while the log is at least half full
 )
 
-// keepTrimmed trims the log until ctx ends.
+// trimLoop trims the log until ctx ends.
 func (m *Member) keepTrimmed(ctx context.Context, l *Lease) {
 	t, failed := &trimmer{m: m, l: l, set: *l.set.Load(), began: m.clock()}, false
 	timer := time.NewTimer(0)
@@ -76,7 +75,7 @@ func (m *Member) keepTrimmed(ctx context.Context, l *Lease) {
 		}
 		hurry, err := t.round(ctx)
 		if err != nil && !failed && ctx.Err() == nil && !errors.Is(err, change.ErrNotPrimary) {
-			m.log.Warn("log is not trimmed: trying on", "error", err)
+			m.log.Warn("cannot trim the replicated log, retrying", "error", err)
 		}
 		failed = err != nil
 		if hurry || failed {
@@ -87,11 +86,11 @@ func (m *Member) keepTrimmed(ctx context.Context, l *Lease) {
 	}
 }
 
-// round trims once. In a log that is half full there is to be another one soon.
+// round trims once and reports whether the next round is urgent, as it is when the log is half full.
 func (t *trimmer) round(ctx context.Context) (hurry bool, err error) {
 	info, err := t.l.measure(ctx)
 	if err != nil {
-		return true, fmt.Errorf("size of the log: %w", err)
+		return true, fmt.Errorf("get log size: %w", err)
 	}
 	t.trimmed = max(t.trimmed, info.First-1)
 	p, err := t.plan()
@@ -103,7 +102,7 @@ func (t *trimmer) round(ctx context.Context) (hurry bool, err error) {
 			return true, fmt.Errorf("trim set: %w", err)
 		}
 	}
-	// Who starts together with this node has not been heard at first.
+	// Give brokers that started at the same time a chance to report first.
 	early := t.m.clock()-t.began < trimLeases*t.m.o.Lease
 	if p.to <= t.trimmed || early && !p.hurry {
 		return p.hurry, nil
@@ -119,21 +118,21 @@ func (t *trimmer) round(ctx context.Context) (hurry bool, err error) {
 	return p.hurry, err
 }
 
-// trimPlan is what a round does.
+// trimPlan holds the new trim set and the position to trim to.
 type trimPlan struct {
 	set   []string
 	to    uint64
 	hurry bool
 }
 
-// plan decides whom the log is kept for, and from where on.
+// plan computes the trim set and how far the log can be trimmed.
 func (t *trimmer) plan() (trimPlan, error) {
 	m := t.m
 	at, err := m.syncApplied()
 	if err != nil {
 		return trimPlan{}, err
 	}
-	// A copy that is given out from now on is of a state above that.
+	// Any snapshot created from now on is at or after this position.
 	to := at.Seq
 	var held []uint64
 	if m.o.Held != nil {
@@ -161,7 +160,7 @@ func (t *trimmer) plan() (trimPlan, error) {
 		if name != m.o.Node {
 			if why := t.leaves(name, &h, now); why != "" {
 				if slices.Contains(t.set, name) {
-					m.log.Warn("a broker leaves the trim set: it starts from a copy if the log is trimmed beyond it", "node", name, "position", h.Durable, "reason", why)
+					m.log.Warn("broker removed from the trim set and may need a snapshot to catch up", "node", name, "position", h.Durable, "reason", why)
 				}
 				continue
 			}
@@ -178,24 +177,24 @@ func (t *trimmer) plan() (trimPlan, error) {
 	return p, nil
 }
 
-// leaves says why the log is not kept for a broker; "": it is. l.mu is held.
+// evictionReason returns why the log is not retained for a broker, or "" if it is. The caller holds l.mu.
 func (t *trimmer) leaves(name string, h *heard, now time.Duration) string {
 	m := t.m
 	in, silent := slices.Contains(t.set, name), now-max(h.at, t.began)
 	switch {
 	case h.Node != "" && h.at >= t.began && h.Generation != m.o.Log.Generation():
-		return "it follows another generation of the log"
+		return "different log generation"
 	case silent > m.o.Forget:
-		return fmt.Sprintf("it has been silent for %v", silent.Round(time.Second))
+		return fmt.Sprintf("no report for %v", silent.Round(time.Second))
 	case !in && (silent > m.o.Lease || h.Ends || h.Durable < t.trimmed):
-		return "it does not follow the log"
+		return "not following the log"
 	case t.l.log.over(t.l.log.behind(h.Durable), roomLeave) && (h.at >= t.began || silent > m.o.Lease):
-		return fmt.Sprintf("it needs more than %d percent of the log", roomLeave)
+		return fmt.Sprintf("lagging by more than %d percent of the log's capacity", roomLeave)
 	}
 	return ""
 }
 
-// commit makes set the trim set.
+// commit replicates a new trim set.
 func (t *trimmer) commit(ctx context.Context, set []string) error {
 	c := &change.Change{Time: time.Now().UnixMilli(), Edits: []change.Edit{
 		{Kind: change.EditPutRecord, Key: []byte(TrimSetRecord), Value: encodeTrimSet(set)},
@@ -203,7 +202,7 @@ func (t *trimmer) commit(ctx context.Context, set []string) error {
 	done := make(chan error, 1)
 	t.l.submit(&pending{change: c, time: c.Time, own: true, done: func(_ change.Pos, err error) {
 		if err == nil {
-			t.l.set.Store(&set) // before anything that follows is answered
+			t.l.set.Store(&set) // takes effect before any later change is acknowledged
 		}
 		done <- err
 	}})

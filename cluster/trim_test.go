@@ -13,7 +13,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// trimSet returns the trim set as a node has it.
+// trimSet returns the trim set stored on n.
 func (n *trioNode) trimSet(t *testing.T) string {
 	t.Helper()
 	record, err := n.store.Record(cluster.TrimSetRecord)
@@ -27,8 +27,8 @@ func (n *trioNode) trimSet(t *testing.T) string {
 	return strings.Join(set, " ")
 }
 
-// fill writes changes of a kilobyte until the log has taken so many bytes, or refuses
-// producers. It returns how many were refused.
+// fill attempts to write the given number of bytes in 1 KiB changes. It returns how many it skipped because
+// of backpressure.
 func (w *trio) fill(l *cluster.Lease, bytes int) (refused int) {
 	w.t.Helper()
 	for ; bytes > 0; bytes -= 1 << 10 {
@@ -62,13 +62,13 @@ func TestLogIsTrimmedBelowTheSlowest(t *testing.T) {
 		w.fill(l, 50<<10)
 		time.Sleep(4 * testLease)
 		if info, err := n.conn.Info(t.Context()); err != nil || info.First > at+1 || info.First < at/2 {
-			t.Errorf("the log begins at %d, %v, where %s needs %d", info.First, err, slow.name, at+1)
+			t.Errorf("the log starts at %d (error %v), but %s needs %d", info.First, err, slow.name, at+1)
 		}
 		time.Sleep(6 * testLease)
 		if info, err := n.conn.Info(t.Context()); err != nil || info.First < at+40 {
-			t.Errorf("the log has %d to %d, %v, and nobody needs it", info.First, info.Last, err)
+			t.Errorf("the log still has records %d to %d (error %v), which no node needs", info.First, info.Last, err)
 		}
-		// Who starts from nothing is behind what is left.
+		// A new node without state needs records that have been trimmed.
 		late := &trioNode{name: "late", gate: &clustertest.Gate{}}
 		late.store = clustertest.NewStore(late.gate, func(change.LogPosition, uint64) {})
 		w.start(late, 5, nil)
@@ -78,8 +78,7 @@ func TestLogIsTrimmedBelowTheSlowest(t *testing.T) {
 	})
 }
 
-// TestFrozenBrokerDoesNotFillTheLog stops a standby for good, while as much is written
-// as the log holds several times.
+// A standby is paused while several times the log's capacity is written.
 func TestFrozenBrokerDoesNotFillTheLog(t *testing.T) {
 	const size = 200 << 10
 	bubble(t, 3, func(t *testing.T, w *trio) {
@@ -93,18 +92,17 @@ func TestFrozenBrokerDoesNotFillTheLog(t *testing.T) {
 		frozen.gate.Pause()
 		w.fill(l, 5*size)
 		if set := n.trimSet(t); strings.Contains(set, frozen.name) || len(strings.Fields(set)) != 2 {
-			t.Errorf("the trim set is %q, and %s is frozen", set, frozen.name)
+			t.Errorf("trim set is %q, want all nodes except the paused %s", set, frozen.name)
 		}
 		frozen.gate.Resume()
 		if err := <-frozen.exited; !errors.Is(err, cluster.ErrTrimmed) {
-			t.Errorf("%s goes on: %v", frozen.name, err)
+			t.Errorf("%s: got %v, want ErrTrimmed", frozen.name, err)
 		}
 		frozen.exited <- nil
 	})
 }
 
-// TestCopyHoldsTheLog has a node give out a copy of its state, which holds the log, but
-// not for ever: producers are refused rather than the log be full.
+// A snapshot pins the log, but the pin is ignored before the log fills up.
 func TestCopyHoldsTheLog(t *testing.T) {
 	const size = 200 << 10
 	bubble(t, 2, func(t *testing.T, w *trio) {
@@ -116,16 +114,16 @@ func TestCopyHoldsTheLog(t *testing.T) {
 		w.fill(l, size/4)
 		time.Sleep(3 * testLease)
 		if info, err := n.conn.Info(t.Context()); err != nil || info.First > at+1 {
-			t.Errorf("the log begins at %d, %v, and a copy needs %d", info.First, err, at+1)
+			t.Errorf("the log starts at %d (error %v), but the snapshot needs %d", info.First, err, at+1)
 		}
 		w.fill(l, 2*size)
 		if info, err := n.conn.Info(t.Context()); err != nil || info.First <= at+1 {
-			t.Errorf("a copy that nobody follows up holds the log at %d, %v", info.First, err)
+			t.Errorf("an abandoned snapshot still pins the log at %d (error %v)", info.First, err)
 		}
 	})
 }
 
-// TestAnswersOfAllWaitForAll stops a standby and looks when an answer comes.
+// This measures commit latency while a standby is paused and resumed.
 func TestAnswersOfAllWaitForAll(t *testing.T) {
 	bubble(t, 0, func(t *testing.T, w *trio) {
 		w.sync = cluster.SyncAll
@@ -142,31 +140,31 @@ func TestAnswersOfAllWaitForAll(t *testing.T) {
 			return time.Since(began)
 		}
 		if d := took(); d > testLease/10 {
-			t.Errorf("an answer takes %v with all there", d)
+			t.Errorf("commit took %v with all standbys healthy", d)
 		}
 		for _, other := range w.nodes {
 			if at := other.store.Applied().Seq; at < n.store.Applied().Seq {
-				t.Errorf("%s is at %d after the answer, %s at %d", other.name, at, n.name, n.store.Applied().Seq)
+				t.Errorf("%s is at %d after the commit, but %s is at %d", other.name, at, n.name, n.store.Applied().Seq)
 			}
 		}
 		i := slices.IndexFunc(w.nodes, func(other *trioNode) bool { return other != n })
 		w.nodes[i].gate.Pause()
 		if d := took(); d < testLease/2 || d > 3*testLease/2 {
-			t.Errorf("an answer takes %v when a broker has just stopped", d)
+			t.Errorf("commit took %v just after a standby was paused", d)
 		}
 		if d := took(); d > testLease/10 {
-			t.Errorf("an answer takes %v when that is known", d)
+			t.Errorf("commit took %v with the standby already out of sync", d)
 		}
 		w.nodes[i].gate.Resume()
 		time.Sleep(2 * testLease)
 		if d := took(); d > testLease/10 || w.nodes[i].store.Applied().Seq < n.store.Applied().Seq {
-			t.Errorf("an answer takes %v, with a broker back at %d of %d", d, w.nodes[i].store.Applied().Seq, n.store.Applied().Seq)
+			t.Errorf("commit took %v, with the resumed standby at %d of %d", d, w.nodes[i].store.Applied().Seq, n.store.Applied().Seq)
 		}
-		// The next primary does not wait for the one that was lost.
+		// The new primary does not wait for the failed one.
 		n.gate.Pause()
 		l, n = w.next()
 		if d := took(); d > testLease/4 {
-			t.Errorf("an answer takes %v after a take-over by %s", d, n.name)
+			t.Errorf("commit took %v after failover to %s", d, n.name)
 		}
 		for _, other := range w.nodes {
 			other.gate.Resume()
@@ -177,7 +175,7 @@ func TestAnswersOfAllWaitForAll(t *testing.T) {
 func TestTrimSetReadsAsWritten(t *testing.T) {
 	for _, bad := range []string{"\x02", "\x01\x00", "\x01\x05abc", "\x01\xff"} {
 		if set, err := cluster.DecodeTrimSet([]byte(bad)); err == nil {
-			t.Errorf("%q is taken for %q", bad, set)
+			t.Errorf("%q was accepted as %q", bad, set)
 		}
 	}
 	if set, err := cluster.DecodeTrimSet([]byte("\x01\x01a\x02bc")); err != nil || fmt.Sprint(set) != "[a bc]" {

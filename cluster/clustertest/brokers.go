@@ -8,7 +8,8 @@ import (
 	"github.com/leasemq/broker/cluster"
 )
 
-// tell passes what node i says of itself on to the others, if nothing lies between.
+// broadcast returns node i's Broadcast function. Reports are delayed, sometimes lost, and blocked by
+// partitions.
 func (w *world) tell(i int, gate *Gate, conn *Conn) func(cluster.Report) {
 	return func(r cluster.Report) {
 		if gate.Pass() != nil || conn.isCut() || w.intN(20) == 0 {
@@ -34,8 +35,8 @@ func (c *Conn) isCut() bool {
 	return c.cut.After(time.Now())
 }
 
-// copy has node n start from a copy of another one's state. It returns false if the
-// process has ended before.
+// restoreSnapshot replaces n's state with that of a node that is ahead. It returns false if the process ends
+// first.
 func (w *world) copy(ctx context.Context, n *node, p process) bool {
 	for sleep(ctx, w.between(lease/20, lease/2)) == nil && p.gate.Pass() == nil {
 		for _, other := range w.nodes {
@@ -53,8 +54,7 @@ func (w *world) copy(ctx context.Context, n *node, p process) bool {
 	return false
 }
 
-// trims holds what the primary removes from the log against what the brokers have
-// that it promises to keep the log for.
+// checkTrim verifies that the primary does not trim records that a broker in the trim set still needs.
 func (w *world) trims(by *Conn, to uint64) {
 	for _, n := range w.nodes {
 		p := w.processOf(n)
@@ -65,37 +65,37 @@ func (w *world) trims(by *Conn, to uint64) {
 		set := w.trimSet(p.store)
 		for _, other := range w.nodes {
 			if at := w.processOf(other).store.Durable().Seq; slices.Contains(set, other.name) && at < to {
-				w.report("I11: %s trims up to %d, and %s of the trim set is at %d", n.name, to, other.name, at)
+				w.report("trim safety: %s trims up to %d, but trim set member %s is at %d", n.name, to, other.name, at)
 			}
 		}
 	}
 }
 
-// trimSet returns the set that a state has.
+// trimSet returns the trim set stored in s.
 func (w *world) trimSet(s *Store) []string {
 	record, _ := s.Record(cluster.TrimSetRecord)
 	set, err := cluster.DecodeTrimSet(record)
 	if err != nil {
-		w.report("I11: %v", err)
+		w.report("trim safety: %v", err)
 	}
 	return set
 }
 
-// everywhere wants all brokers of the trim set to have a record that was answered by
-// whose state by is, when answers wait for all and nothing has been wrong for long.
+// checkSyncAll verifies that every broker in the trim set has applied an acknowledged record. by is the
+// primary's store. The check runs only with SyncAll and after a long period without faults.
 func (w *world) everywhere(by *Store, seq uint64) {
 	if !w.calm.Load() {
 		return
 	}
-	w.saw("answers of all")
+	w.saw("SyncAll acknowledgements")
 	set := w.trimSet(by)
 	if !w.sim.Small && len(set) < nodes {
-		// A small log is full before the next report comes, if one is lost.
-		w.report("I12: the trim set is %q, and nothing has been wrong for long", set)
+		// A small log is exempt, because one lost report can be enough to evict a broker.
+		w.report("SyncAll: trim set %q is incomplete long after the last fault", set)
 	}
 	for _, n := range w.nodes {
 		if at := n.store.Applied().Seq; at < seq && slices.Contains(set, n.name) {
-			w.report("I12: record %d is answered, and %s is at %d", seq, n.name, at)
+			w.report("SyncAll: record %d was acknowledged, but %s is at %d", seq, n.name, at)
 		}
 	}
 }

@@ -12,8 +12,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// client is what runs on a primary: it decides against its state, as the core
-// does, and submits.
+// client stands in for the core on a primary: it reads the local state and submits changes based on it.
 type client struct {
 	world *world
 	node  *node
@@ -22,11 +21,11 @@ type client struct {
 	lease *cluster.Lease
 
 	mu      sync.Mutex
-	busy    map[string]bool // keys with something uncommitted
+	busy    map[string]bool // keys with an uncommitted change
 	pending sync.WaitGroup
 }
 
-// run goes on until ctx ends, and then waits for all that it submitted.
+// run performs random operations until ctx ends, and then waits for its pending changes.
 func (c *client) run(ctx context.Context) error {
 	defer c.pending.Wait()
 	for {
@@ -37,7 +36,7 @@ func (c *client) run(ctx context.Context) error {
 			c.read()
 			continue
 		}
-		for range 1 + c.world.intN(3) { // some are under way at once
+		for range 1 + c.world.intN(3) { // pipeline several changes
 			c.submit()
 		}
 	}
@@ -45,7 +44,7 @@ func (c *client) run(ctx context.Context) error {
 
 func (c *client) key() string { return "k" + strconv.Itoa(c.world.intN(keys)) }
 
-// read reads a key, and counts if the lease covers the answer.
+// read reads a key and records the event if the lease is valid.
 func (c *client) read() {
 	_, _, at := c.store.Read(c.key())
 	if c.lease.Valid() {
@@ -53,7 +52,7 @@ func (c *client) read() {
 	}
 }
 
-// submit claims a key that is free, or releases it.
+// submit claims a random key if it is free, and releases it otherwise.
 func (c *client) submit() {
 	key := c.key()
 	c.mu.Lock()
@@ -84,7 +83,7 @@ func (c *client) submit() {
 	})
 }
 
-// padding draws how much longer than needed a Change is.
+// padding returns a random number of filler bytes for a change.
 func (w *world) padding() int {
 	switch {
 	case w.sim.Small && w.intN(2) == 0:
@@ -108,8 +107,8 @@ func (w *world) happened(e event) {
 	w.events = append(w.events, e)
 }
 
-// change makes the Change of an op: the key, and the op's own record, by which it
-// is found again. Large ones take several records of the log.
+// change returns the change that claims or releases the key. A claim stores the operation's ID as the owner,
+// and padding makes it span several log records.
 func (o op) change(began time.Time, padding int) *change.Change {
 	owner := fmt.Sprint("op", o.id) + strings.Repeat(".", padding)
 	c := &change.Change{Time: time.Since(began).Milliseconds()}

@@ -11,7 +11,8 @@ import (
 	"github.com/leasemq/broker/cluster"
 )
 
-// Conform tries out a log that is empty, through several ways to it.
+// Conform tests that an empty log meets the cluster.Log contract. Each call to connect must return a new
+// connection to the same log.
 func Conform(t *testing.T, connect func() cluster.Log) {
 	c := &conformance{T: t, log: connect(), other: connect()}
 	for _, step := range []struct {
@@ -31,7 +32,7 @@ func Conform(t *testing.T, connect func() cluster.Log) {
 	}
 }
 
-// conformance is one run; its steps build on one another.
+// conformance is the state of one run. Each step depends on the previous ones.
 type conformance struct {
 	*testing.T
 	log, other cluster.Log
@@ -41,7 +42,7 @@ type conformance struct {
 
 const patience = 20 * time.Second
 
-// sent is an append under way.
+// appendResult is the outcome of an append.
 type sent struct {
 	seq uint64
 	err error
@@ -63,7 +64,7 @@ func (c *conformance) stored(got <-chan sent, data string) {
 	c.Helper()
 	s := <-got
 	if s.err != nil || s.seq != c.last+1 {
-		c.Fatalf("%s is at %d, %v, want %d", data, s.seq, s.err, c.last+1)
+		c.Fatalf("append %s: got sequence %d, error %v, want sequence %d", data, s.seq, s.err, c.last+1)
 	}
 	c.last, c.all = s.seq, append(c.all, data)
 }
@@ -72,11 +73,11 @@ func (c *conformance) refused(err error) {
 	c.Helper()
 	var wrong *cluster.WrongLastError
 	if !errors.As(err, &wrong) || wrong.Last != c.last {
-		c.Fatalf("%v, want that the last sequence is %d", err, c.last)
+		c.Fatalf("got %v, want a WrongLastError with sequence %d", err, c.last)
 	}
 }
 
-// chain appends several at a time.
+// chain checks pipelined appends.
 func (c *conformance) chain() {
 	var under []<-chan sent
 	for i := range 8 {
@@ -89,7 +90,7 @@ func (c *conformance) chain() {
 	c.refused((<-send(c.log, c.last+1, "ahead")).err)
 }
 
-// competition has two write where one record fits.
+// competition checks that exactly one of two writers wins a sequence number.
 func (c *conformance) competition() {
 	for i := range 20 {
 		data := [2]string{fmt.Sprint("one ", i), fmt.Sprint("two ", i)}
@@ -107,7 +108,7 @@ func (c *conformance) competition() {
 	}
 }
 
-// atomic appends all or none.
+// atomic checks that a batch is appended entirely or not at all.
 func (c *conformance) atomic() {
 	ctx, cancel := c.context()
 	defer cancel()
@@ -123,8 +124,8 @@ func (c *conformance) atomic() {
 	c.stored(send(c.log, c.last, "behind a batch"), "behind a batch")
 }
 
-// stalePipeline shows the hole that expected sequences leave, and that pads close
-// it: one writer takes over, and then what the other has sent arrives.
+// stalePipeline shows that expected sequence numbers alone let a deposed writer's pipelined records through,
+// and that pads fence them.
 func (c *conformance) stalePipeline() {
 	under := func() (errs []error) {
 		var got []<-chan sent
@@ -162,7 +163,7 @@ func (c *conformance) stalePipeline() {
 	c.stored(send(c.log, c.last, "go on"), "go on")
 }
 
-// same tells whether e is what was appended.
+// checkEntry returns an error if e differs from the record that was appended.
 func (c *conformance) same(e cluster.Entry) error {
 	if want := c.all[e.Seq-1]; string(e.Data) != want {
 		return fmt.Errorf("record %d is %q, want %q", e.Seq, e.Data, want)
@@ -170,7 +171,7 @@ func (c *conformance) same(e cluster.Entry) error {
 	return nil
 }
 
-// tail follows from the middle, past what is appended meanwhile.
+// tail checks that Tail returns both existing and concurrently appended records.
 func (c *conformance) tail() {
 	ctx, cancel := c.context()
 	defer cancel()
@@ -220,15 +221,15 @@ func (c *conformance) tail() {
 	}
 }
 
-// trim removes the older half.
+// trim checks reads and appends after the oldest records are removed.
 func (c *conformance) trim() {
 	ctx, cancel := c.context()
 	defer cancel()
 	if err := c.log.Trim(ctx, 10); err != nil {
 		c.Fatal(err)
 	}
-	// Any replica may answer, and one that is behind has the records for a moment yet.
-	behind := errors.New("a replica still has it")
+	// A lagging replica may briefly still serve trimmed records.
+	behind := errors.New("a replica still has the trimmed record")
 	visit := func(e cluster.Entry) error {
 		if err := c.same(e); err != nil {
 			return err
@@ -245,7 +246,7 @@ func (c *conformance) trim() {
 			err = read()
 		}
 		if !errors.Is(err, cluster.ErrTrimmed) {
-			c.Errorf("%s of what is gone: %v", name, err)
+			c.Errorf("%s of trimmed records: got %v, want ErrTrimmed", name, err)
 		}
 	}
 	if err := c.log.Read(ctx, 11, c.last, c.same); err != nil {

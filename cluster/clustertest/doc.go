@@ -1,12 +1,10 @@
-// Package clustertest tries out members of a cluster: a log in memory with the
-// faults of a real one, and a simulation of three nodes that checks, after each
-// history, what must never happen.
+// Package clustertest provides an in-memory replicated log with fault injection, and a three-node simulation
+// that checks the cluster's safety invariants.
 //
-// [Server] is the log, [Conn] the way of one node to it. A [Gate] is a process:
-// what passes through it stops while the process is paused, and for good when it
-// is killed. [Simulate] runs one history from a seed. It belongs in a bubble of
-// testing/synctest: its hours take milliseconds.
+// [Server] is the log, and [Conn] is one node's connection to it. A [Gate] simulates pausing and killing a
+// process. [Simulate] runs one history from a seed. It must run in a testing/synctest bubble, where hours of
+// simulated time take milliseconds.
 //
-// All delays are drawn in nanoseconds, so that nearly nothing happens at the same
-// time, and a seed gives nearly always the same history.
+// Random delays have nanosecond resolution, so events rarely coincide and a seed almost always reproduces the
+// same history.
 package clustertest

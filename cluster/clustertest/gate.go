@@ -5,14 +5,13 @@ import (
 	"sync"
 )
 
-// errKilled is what a process sees of the world after its end.
+// errKilled is returned for all I/O of a killed process.
 var errKilled = errors.New("process was killed")
 
-// Gate is a process that can be paused and killed. Whatever the process does to
-// the world, and the world to it, passes through it.
+// Gate simulates a process that can be paused and killed. All of the process's I/O calls Pass first.
 type Gate struct {
 	mu     sync.Mutex
-	paused chan struct{} // closed when it goes on; nil: it runs
+	paused chan struct{} // nil while running; closed on resume
 	dead   bool
 }
 
@@ -32,7 +31,7 @@ func (g *Gate) Pass() error {
 	}
 }
 
-// Pause stops the process, Resume lets it go on.
+// Pause suspends the process until Resume is called.
 func (g *Gate) Pause() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -41,7 +40,7 @@ func (g *Gate) Pause() {
 	}
 }
 
-// Resume lets a paused process go on.
+// Resume continues a paused process.
 func (g *Gate) Resume() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -59,7 +58,7 @@ func (g *Gate) Kill() {
 	g.Resume()
 }
 
-// dies tells whether the process was killed.
+// killed reports whether Kill was called.
 func (g *Gate) dies() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

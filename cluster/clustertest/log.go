@@ -10,31 +10,31 @@ import (
 	"github.com/leasemq/broker/cluster"
 )
 
-// Faults are probabilities of what befalls one request to the log, in percent.
+// Faults holds the probability of each fault per request, in percent.
 type Faults struct {
-	LoseRequest int // it never arrives
-	LateCommit  int // it arrives when its sender has long given it up
-	LoseAnswer  int // it is stored, and nobody learns of it
-	TwiceAnswer int // the answer comes twice
-	Refuse      int // the log refuses it, such as for want of space
+	LoseRequest int // the request never arrives
+	LateCommit  int // the request arrives late, possibly after the sender timed out
+	LoseAnswer  int // the request is processed, but the response is lost
+	TwiceAnswer int // the response is delivered twice
+	Refuse      int // the log rejects the request, as if it were full
 	SlowTail    int // a reader sees the record much later
 }
 
-// Server is the replicated log.
+// Server is an in-memory replicated log.
 type Server struct {
-	// Timeout is when a request without an answer is given up.
+	// Timeout is how long a request waits for a response.
 	Timeout time.Duration
 
 	mu       sync.Mutex
 	rng      *rand.Rand
-	entries  []entry // of all sequences from 1 on
-	trimmed  uint64  // up to here they are gone
+	entries  []entry // all records from sequence 1, including trimmed ones
+	trimmed  uint64  // highest trimmed sequence number
 	conns    []*Conn
-	electing time.Time // until then nobody leads
-	fenced   int       // requests that came too late, by a take-over, and were refused
-	most     uint64    // bytes; 0: no bound
+	electing time.Time // the log has no leader until this time
+	fenced   int       // held requests that were rejected after a failover
+	most     uint64    // capacity; 0 means unlimited
 	bytes    uint64
-	full     int // requests that were refused for want of room
+	full     int // requests rejected because the log was full
 	trims    func(c *Conn, to uint64)
 }
 
@@ -44,18 +44,18 @@ type entry struct {
 	by   *Conn
 }
 
-// Conn is the way of one process to the log. It implements cluster.Log.
+// Conn is one process's connection to the log. It implements cluster.Log.
 type Conn struct {
 	server *Server
 	gate   *Gate
 	faults Faults
-	news   chan struct{} // a record was stored; capacity 1
+	news   chan struct{} // signals a new record; capacity 1
 
-	cut     time.Time // until then nothing gets through
-	holding bool      // requests are held until somebody else takes over
+	cut     time.Time // all traffic is blocked until this time
+	holding bool      // requests are held until another node begins an epoch
 	held    []*request
-	arrived time.Time  // of the newest request
-	coming  []*request // on their way: they keep their order
+	arrived time.Time  // scheduled arrival time of the latest request
+	coming  []*request // requests in transit, delivered in order
 }
 
 type request struct {
@@ -65,12 +65,12 @@ type request struct {
 	answer  func(first uint64, err error)
 }
 
-// NewServer makes an empty log.
+// NewServer returns an empty log.
 func NewServer(rng *rand.Rand, timeout time.Duration) *Server {
 	return &Server{rng: rng, Timeout: timeout}
 }
 
-// Connect makes the way of a process.
+// Connect returns a connection for the process behind g.
 func (s *Server) Connect(g *Gate, f Faults) *Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -79,7 +79,7 @@ func (s *Server) Connect(g *Gate, f Faults) *Conn {
 	return c
 }
 
-// Disconnect forgets the way of a process that has ended.
+// Disconnect removes the connection of a process that has exited.
 func (s *Server) Disconnect(c *Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -91,30 +91,28 @@ func (s *Server) Disconnect(c *Conn) {
 	}
 }
 
-// Elect leaves the log without a leader for a while.
+// Elect simulates an election that leaves the log without a leader for d.
 func (s *Server) Elect(d time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.electing = time.Now().Add(d)
 }
 
-// Cut lets nothing through between the process and the log for a while.
+// Partition blocks all traffic between the process and the log for d.
 func (c *Conn) Cut(d time.Duration) {
 	c.server.mu.Lock()
 	defer c.server.mu.Unlock()
 	c.cut = time.Now().Add(d)
 }
 
-// Hold keeps what the process sends from now on, until another one has taken
-// over: then all of it arrives at once.
+// Hold delays the process's requests until another node begins an epoch, and then delivers them all at once.
 func (c *Conn) Hold() {
 	c.server.mu.Lock()
 	defer c.server.mu.Unlock()
 	c.holding = true
 }
 
-// Heal ends all faults but those of single requests. Requests that were held
-// never arrive.
+// Heal ends all faults on the log and its current connections. Held requests are dropped.
 func (s *Server) Heal() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -125,7 +123,7 @@ func (s *Server) Heal() {
 	s.announceLocked()
 }
 
-// Regress loses the last n records, as a log does whose disks lied.
+// Regress drops the last n records, as if the log's disks had ignored fsync.
 func (s *Server) Regress(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -136,8 +134,7 @@ func (s *Server) Regress(n int) {
 	s.entries = s.entries[:last]
 }
 
-// Forge stores data at the end, as a writer does that keeps to no rule, and
-// returns its sequence.
+// Forge appends data unconditionally, like a misbehaving writer, and returns its sequence number.
 func (s *Server) Forge(data []byte) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -154,7 +151,7 @@ func (s *Server) Last() uint64 {
 	return uint64(len(s.entries))
 }
 
-// Records returns all records that were ever stored, trimmed ones too.
+// Records returns all stored records, including trimmed ones.
 func (s *Server) Records() [][]byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -174,7 +171,7 @@ func (s *Server) announceLocked() {
 	}
 }
 
-// storeLocked is what the leader does with a request.
+// storeLocked performs a conditional append, as the log leader would.
 func (s *Server) storeLocked(c *Conn, r *request) (first uint64, err error) {
 	last := uint64(len(s.entries))
 	if r.prev != last {
@@ -200,17 +197,17 @@ func (s *Server) storeLocked(c *Conn, r *request) (first uint64, err error) {
 	return last + 1, nil
 }
 
-// entryBytes is what a record takes of the log.
+// entryBytes returns the log space that a record uses.
 func entryBytes(data []byte) uint64 { return uint64(len(data)) + cluster.EntryOverhead/2 }
 
-// Bound lets the log have so many bytes at most.
+// SetMaxBytes sets the log's capacity.
 func (s *Server) Bound(bytes uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.most = bytes
 }
 
-// releaseLocked lets the requests arrive that were held until c took over.
+// releaseLocked delivers the held requests of other connections after promoted has begun an epoch.
 func (s *Server) releaseLocked(taker *Conn) {
 	for _, c := range s.conns {
 		if c == taker || !c.holding {
@@ -267,7 +264,7 @@ func (c *Conn) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) 
 	c.send(&request{prev: prev, records: records, answer: func(first uint64, err error) {
 		select {
 		case got <- answer{first, err}:
-		default: // it has one
+		default: // only the first response counts
 		}
 	}})
 	select {
@@ -281,10 +278,10 @@ func (c *Conn) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) 
 	}
 }
 
-// chance tells whether what befalls percent of the requests befalls this one.
+// chance returns true with the given probability.
 func (s *Server) chance(percent int) bool { return percent > 0 && s.rng.IntN(100) < percent }
 
-// delay is how long something takes on its way, mostly.
+// delay returns a random network latency.
 func (s *Server) delay() time.Duration {
 	return time.Duration(int64(time.Millisecond)/2 + s.rng.Int64N(int64(5*time.Millisecond)))
 }
@@ -320,7 +317,7 @@ func (c *Conn) send(r *request) {
 	})
 }
 
-// giveUpLocked answers r when nothing else has for long.
+// scheduleTimeoutLocked fails r with ErrUnknown when its timeout expires.
 func (c *Conn) giveUpLocked(r *request) {
 	time.AfterFunc(time.Until(r.sent.Add(c.server.Timeout)), func() { r.answer(0, cluster.ErrUnknown) })
 }
@@ -345,7 +342,7 @@ func (c *Conn) arriveLocked(r *request) {
 	case until.After(now):
 		c.giveUpLocked(r)
 		if s.rng.IntN(2) == 0 {
-			// It was on its way, or in a log that got its leader back.
+			// Sometimes the request survives the outage and arrives afterward.
 			time.AfterFunc(until.Sub(now)+s.delay(), func() { c.arrive(r) })
 		}
 	case s.chance(c.faults.Refuse):
@@ -381,7 +378,7 @@ func (c *Conn) answerLocked(r *request, first uint64, err error) {
 	}
 }
 
-// travel takes a question to the log and its answer back.
+// roundTrip simulates the latency and failures of a request and its response.
 func (c *Conn) travel(ctx context.Context) error {
 	if err := c.gate.Pass(); err != nil {
 		return err
@@ -402,7 +399,7 @@ func (c *Conn) travel(ctx context.Context) error {
 	return c.gate.Pass()
 }
 
-// sleep waits unless ctx ends first.
+// sleep waits for d or until ctx ends.
 func sleep(ctx context.Context, d time.Duration) error {
 	if d <= 0 {
 		return ctx.Err()
@@ -437,8 +434,8 @@ func (c *Conn) Read(ctx context.Context, from, to uint64, visit func(cluster.Ent
 	return nil
 }
 
-// at returns a record, without data if there is none yet, and when it can be
-// seen.
+// at returns the record at seq and the time until it becomes visible. Its data is nil if it is not available
+// yet.
 func (c *Conn) at(seq uint64) (e entry, wait time.Duration, err error) {
 	s := c.server
 	s.mu.Lock()

@@ -7,7 +7,7 @@ import (
 	"github.com/leasemq/broker/cluster"
 )
 
-// trouble lets one fault come after another.
+// injectFaults injects a sequence of random faults.
 func (w *world) trouble() {
 	time.Sleep(w.between(lease/4, lease))
 	for range w.sim.Troubles {
@@ -16,7 +16,7 @@ func (w *world) trouble() {
 		case w.sim.Stale:
 			w.stale(i)
 		case w.sim.Regress && w.intN(3) == 0:
-			w.log.Info("fault: the log regresses")
+			w.log.Info("fault: the log loses records")
 			w.server.Regress(1 + w.intN(12))
 		default:
 			w.fault(i)
@@ -25,7 +25,7 @@ func (w *world) trouble() {
 	}
 }
 
-// victim is the primary, mostly.
+// victim picks a node for the next fault, usually the primary.
 func (w *world) victim() int {
 	if w.intN(4) > 0 {
 		for i, n := range w.nodes {
@@ -37,7 +37,7 @@ func (w *world) victim() int {
 	return w.intN(nodes)
 }
 
-// fault lets one befall node i.
+// fault injects one random fault on node i.
 func (w *world) fault(i int) {
 	n := w.nodes[i]
 	long := w.between(lease/10, 2*lease)
@@ -51,7 +51,7 @@ func (w *world) fault(i int) {
 		w.log.Info("fault: kill", "victim", n.name)
 		w.kill(i)
 	case 3:
-		w.log.Info("fault: cut off", "victim", n.name, "for", long)
+		w.log.Info("fault: partition", "victim", n.name, "for", long)
 		n.conn.Cut(long)
 	case 4:
 		w.log.Info("fault: leader change", "for", long)
@@ -61,7 +61,7 @@ func (w *world) fault(i int) {
 		w.log.Info("handover", "victim", n.name, "to", to)
 		ctx, cancel := context.WithTimeout(context.Background(), lease)
 		if m := n.member.Load(); m != nil {
-			_ = m.Handover(ctx, to) // there may be nothing to hand over
+			_ = m.Handover(ctx, to) // the node may not be the primary
 		}
 		cancel()
 	case 6:
@@ -75,12 +75,12 @@ func (w *world) fault(i int) {
 	}
 }
 
-// kill ends a process and starts the next one on what its disk kept.
+// kill crashes node i and restarts it with the data that survived on its disk.
 func (w *world) kill(i int) {
 	n := w.nodes[i]
 	n.gate.Kill()
 	n.stop()
-	<-n.exited // what it returns, nobody sees
+	<-n.exited // a killed process has no result
 	w.server.Disconnect(n.conn)
 	time.Sleep(w.between(time.Millisecond, lease))
 	old := n.store
@@ -89,9 +89,8 @@ func (w *world) kill(i int) {
 	})
 }
 
-// stale makes the records of a deposed primary arrive after the epoch record of
-// the next one: those that were under way when it lost the log, or one that looks
-// as if it had been held up for long.
+// stale makes a deposed primary's records arrive after its successor's epoch record. They are either real
+// requests that were held back or a forged record.
 func (w *world) stale(i int) {
 	n := w.nodes[i]
 	if w.intN(3) == 0 {
@@ -103,8 +102,7 @@ func (w *world) stale(i int) {
 	time.Sleep(2 * lease)
 }
 
-// forge stores a record of the epoch before the current one at the end of the
-// log, where no writer that keeps to the rules would get it.
+// forge appends a record from the previous epoch, which a correct writer could not do.
 func (w *world) forge() {
 	records := w.server.Records()
 	if len(records) == 0 {

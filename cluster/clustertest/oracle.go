@@ -9,7 +9,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// batchOf is the body of a record with one Change.
+// batchOf returns the body of a batch record that contains only c.
 func batchOf(c *change.Change) []byte {
 	form, err := c.AppendBinary(nil)
 	if err != nil {
@@ -18,16 +18,15 @@ func batchOf(c *change.Change) []byte {
 	return append(binary.AppendUvarint([]byte{3}, uint64(len(form))), form...)
 }
 
-// oracle is what the log says, told in the plainest way and by other code than
-// the members use.
+// oracle is a simple reference interpretation of the log, independent of cluster.Chain.
 type oracle struct {
 	state    State
-	sums     []uint64           // of the state behind each sequence
+	sums     []uint64           // state checksum after each sequence number
 	changes  map[uint64]verdict // by the sequence of the last part
-	stale    []uint64           // sequences of records that are skipped
-	broken   string             // the first record that does not fit
-	firstOf  map[uint32]uint64  // sequence of the record that began an epoch
-	ownerAt  map[uint64]string  // by sequence of a Change: the key's value before it
+	stale    []uint64           // sequence numbers of skipped records
+	broken   string             // describes a record that breaks the chain, if any
+	firstOf  map[uint32]uint64  // sequence number of each epoch's first record
+	ownerAt  map[uint64]string  // the key's value before the change at each sequence number
 	hasOwner map[uint64]bool
 }
 
@@ -36,7 +35,7 @@ type verdict struct {
 	change *change.Change
 }
 
-// consult replays all records.
+// replay builds the oracle from all records.
 func consult(records [][]byte) *oracle {
 	o := &oracle{
 		state: newState(), changes: map[uint64]verdict{}, firstOf: map[uint32]uint64{},
@@ -56,9 +55,9 @@ func consult(records [][]byte) *oracle {
 		case r.Epoch < epoch:
 			o.stale, skipping = append(o.stale, seq), true
 		case skipping && r.Epoch == epoch && r.Prev != last:
-			// It was sent behind one whose place a stale record took.
+			// This record was pipelined after one that a stale record displaced.
 		case r.Prev != last || (r.Kind == cluster.KindEpoch) != (r.Epoch > epoch):
-			o.broken = fmt.Sprint(seq, ": it does not fit")
+			o.broken = fmt.Sprint(seq, ": record does not continue the chain")
 		case r.Kind == cluster.KindEpoch:
 			epoch, last, parts, skipping = r.Epoch, cluster.HashOf(data), nil, false
 			o.firstOf[epoch] = seq
@@ -80,7 +79,7 @@ func consult(records [][]byte) *oracle {
 func (o *oracle) change(seq uint64, epoch uint32, batch []byte) {
 	n, w := binary.Uvarint(batch)
 	if w <= 0 || int(n) != len(batch)-w {
-		o.broken = fmt.Sprint(seq, ": batch of another length")
+		o.broken = fmt.Sprint(seq, ": wrong batch length")
 		return
 	}
 	c, err := change.DecodeChange(batch[w:])
@@ -96,7 +95,7 @@ func (o *oracle) change(seq uint64, epoch uint32, batch []byte) {
 	o.state.apply(c)
 }
 
-// check holds what happened against what the log says.
+// check compares the observed history with the oracle.
 func (w *world) check() {
 	records := w.server.Records()
 	if w.sim.Regress {
@@ -110,7 +109,7 @@ func (w *world) check() {
 	}
 	for _, n := range w.nodes {
 		if at := n.store.Applied(); n.store.state.Sum != o.sums[at.Seq] {
-			w.report("I6: state of %s at %d is not what the log says", n.name, at.Seq)
+			w.report("convergence: state of %s at %d does not match the log", n.name, at.Seq)
 		}
 	}
 	for range o.firstOf {
@@ -118,56 +117,56 @@ func (w *world) check() {
 	}
 	for _, seq := range o.stale {
 		if w.saw("stale records stored"); !w.forged[seq] {
-			w.report("I8: record %d of a deposed primary was stored", seq)
+			w.report("fencing: record %d of a deposed primary was stored", seq)
 		}
 	}
 	for seq, sum := range w.sums {
 		if sum != o.sums[seq] {
-			w.report("I8: state at %d is not what the log says", seq)
+			w.report("fencing: state at %d does not match the log", seq)
 		}
 	}
 	w.checkEvents(o)
 }
 
-// checkRegress holds the nodes that go on against each other: what the log says
-// now is not what it said. Who goes on may be one whose state has what was lost.
+// checkRegress compares the surviving nodes with each other, because a log that lost records cannot serve as
+// the reference. A survivor's state may include the lost records.
 func (w *world) checkRegress(last uint64) {
 	alive := slices.DeleteFunc(slices.Clone(w.nodes[:]), func(n *node) bool { return n.failed != nil })
 	for _, n := range alive {
 		at := n.store.Applied()
 		if at.Seq > last {
-			w.report("I6: %s goes on at %d, beyond the end of the log at %d", n.name, at.Seq, last)
+			w.report("convergence: %s is still running at %d, past the end of the log at %d", n.name, at.Seq, last)
 		}
 		for _, other := range alive {
 			if theirs := other.store.Applied(); at.Seq == theirs.Seq && (at != theirs || n.store.state.Sum != other.store.state.Sum) {
-				w.report("I6: states of %s and %s at %d differ", n.name, other.name, at.Seq)
+				w.report("convergence: states of %s and %s at %d differ", n.name, other.name, at.Seq)
 			}
 		}
 	}
 }
 
-// checkEvents goes through what clients saw.
+// checkEvents verifies the reads and acknowledgements that clients observed.
 func (w *world) checkEvents(o *oracle) {
 	nodeOf := map[uint32]string{}
-	var newest uint64 // sequence of what a client knows of
+	var newest uint64 // highest sequence number acknowledged to a client
 	last := map[uint32]uint64{}
 	for i := range w.events {
 		e := &w.events[i]
 		if n, ok := nodeOf[e.epoch]; ok && n != e.node {
-			w.report("I7: %s and %s both answer in epoch %d", n, e.node, e.epoch)
+			w.report("single writer: %s and %s both responded in epoch %d", n, e.node, e.epoch)
 		}
 		nodeOf[e.epoch] = e.node
 		if e.read {
 			w.saw("reads")
 			if e.seq < newest {
-				w.report("I2: %s read at %d in epoch %d after %d was acknowledged", e.node, e.seq, e.epoch, newest)
+				w.report("stale read: %s read at %d in epoch %d after %d was acknowledged", e.node, e.seq, e.epoch, newest)
 			}
 			continue
 		}
 		w.saw("acknowledgements")
 		w.checkAck(o, e)
 		if e.seq <= last[e.epoch] {
-			w.report("I7: acknowledgement of %d follows that of %d in epoch %d", e.seq, last[e.epoch], e.epoch)
+			w.report("single writer: acknowledgement of %d follows that of %d in epoch %d", e.seq, last[e.epoch], e.epoch)
 		}
 		last[e.epoch] = e.seq
 		if e.covered {
@@ -177,25 +176,25 @@ func (w *world) checkEvents(o *oracle) {
 	for epoch, seq := range last {
 		for other, first := range o.firstOf {
 			if other > epoch && first < seq {
-				w.report("I7: epoch %d acknowledged %d, behind the start of epoch %d at %d", epoch, seq, other, first)
+				w.report("single writer: epoch %d acknowledged %d after epoch %d began at %d", epoch, seq, other, first)
 			}
 		}
 	}
 }
 
-// checkAck looks for what was acknowledged, and whether it was right to.
+// checkAck verifies that an acknowledged operation is in the log and was based on the current state.
 func (w *world) checkAck(o *oracle, e *event) {
 	v, ok := o.changes[e.seq]
 	switch {
 	case !ok:
-		w.report("I1: op %d was acknowledged at %d, where there is none", e.op.id, e.seq)
+		w.report("durability: op %d was acknowledged at %d, but the log has no change there", e.op.id, e.seq)
 		return
 	case v.epoch != e.epoch:
-		w.report("I7: op %d of epoch %d is in the log in epoch %d", e.op.id, e.epoch, v.epoch)
+		w.report("single writer: op %d of epoch %d is in the log in epoch %d", e.op.id, e.epoch, v.epoch)
 	case string(v.change.Edits[0].Key) != e.op.key || (v.change.Edits[0].Kind == change.EditPutRecord) != e.op.claim:
-		w.report("I1: op %d was acknowledged at %d, where there is another", e.op.id, e.seq)
+		w.report("durability: op %d was acknowledged at %d, but the log has a different change there", e.op.id, e.seq)
 	}
 	if e.op.claim == o.hasOwner[e.seq] || o.ownerAt[e.seq] != e.op.was {
-		w.report("I3: op %d was decided on another state than that before %d", e.op.id, e.seq)
+		w.report("serializability: op %d was not based on the state before record %d", e.op.id, e.seq)
 	}
 }

@@ -9,19 +9,18 @@ import (
 	"testing"
 )
 
-// Ports of FreeAddresses lie below those that the system gives to whoever asks for
-// any: so a node that is started again finds its own.
+// FreeAddresses uses ports below the ephemeral range, so that a restarted node finds its port still free.
 const (
 	minPort = 10000
 	maxPort = 30000
 )
 
-// reserving is an address of loopback on which nobody listens, but to say that a port
-// is taken: the test may not use it yet, or have stopped the node that does.
+// reservationHost is a second loopback address. Listening on it reserves a port number against other tests
+// while the node that uses the port is not running.
 const reserving = "127.0.0.2"
 
-// FreeAddresses returns addresses on loopback that are free for TCP and UDP. No other
-// test is given them before this one has ended.
+// FreeAddresses returns n loopback addresses that are free for TCP and UDP, and reserves them until the test
+// ends.
 func FreeAddresses(t testing.TB, n int) []string {
 	t.Helper()
 	var found []string
@@ -31,7 +30,7 @@ func FreeAddresses(t testing.TB, n int) []string {
 		switch {
 		case errors.Is(err, syscall.EADDRINUSE):
 			continue
-		case err == nil: // there are systems with one address of loopback alone
+		case err == nil: // other errors are ignored: some systems have only one loopback address
 			t.Cleanup(func() { _ = reserved.Close() })
 		}
 		address := net.JoinHostPort("127.0.0.1", port)
@@ -39,7 +38,7 @@ func FreeAddresses(t testing.TB, n int) []string {
 		if err != nil {
 			continue
 		}
-		defer ln.Close() // held until all are found, so that they differ
+		defer ln.Close() // held until return, so that the addresses are distinct
 		packets, err := net.ListenPacket("udp", address)
 		if err != nil {
 			continue
@@ -49,6 +48,6 @@ func FreeAddresses(t testing.TB, n int) []string {
 			return found
 		}
 	}
-	t.Fatalf("no %d addresses are free", n)
+	t.Fatalf("cannot find %d free addresses", n)
 	return nil
 }

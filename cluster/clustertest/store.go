@@ -10,10 +10,10 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// State is what a reference store holds: the node-wide records alone.
+// State is the contents of a Store. It holds only node-wide records.
 type State struct {
 	Records map[string]string
-	Sum     uint64 // of all of them, whatever their order
+	Sum     uint64 // order-independent checksum of Records
 }
 
 func newState() State { return State{Records: map[string]string{}} }
@@ -42,15 +42,15 @@ func sumOf(key, value string) uint64 {
 	return h.Sum64()
 }
 
-// Store is a cluster.Store in memory, whose unsynced end a crash may take.
+// Store is an in-memory cluster.Store that can lose unsynced batches in a crash.
 type Store struct {
 	gate    *Gate
-	applied func(at change.LogPosition, sum uint64) // sees each batch
+	applied func(at change.LogPosition, sum uint64) // called after each batch
 
 	mu      sync.Mutex
 	state   State
 	history []batch
-	durable int // batches that no crash takes
+	durable int // number of synced batches
 }
 
 type batch struct {
@@ -60,13 +60,13 @@ type batch struct {
 
 var _ cluster.Store = (*Store)(nil)
 
-// NewStore makes an empty store of a process; applied is told of each batch.
+// NewStore returns an empty store for the process behind g. It calls applied after each batch.
 func NewStore(g *Gate, applied func(at change.LogPosition, sum uint64)) *Store {
 	return &Store{gate: g, applied: applied, state: newState()}
 }
 
-// Crash returns the store of the next process: keep says how many of n batches
-// that are not synced are left.
+// Crash returns the store as a restarted process would find it. keep chooses how many of the n unsynced
+// batches survive.
 func (s *Store) Crash(g *Gate, keep func(n int) int) *Store {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -130,7 +130,7 @@ func (s *Store) Record(name string) ([]byte, error) {
 	return []byte(value), nil
 }
 
-// Durable returns the position that no crash takes.
+// Durable returns the position of the last synced batch.
 func (s *Store) Durable() change.LogPosition {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -140,8 +140,7 @@ func (s *Store) Durable() change.LogPosition {
 	return s.history[s.durable-1].at
 }
 
-// Replace makes the state that of another store, as a copy of it does, and returns
-// its position.
+// Replace copies another store's state, like restoring a snapshot, and returns its position.
 func (s *Store) Replace(from *Store) change.LogPosition {
 	from.mu.Lock()
 	history := slices.Clone(from.history)
@@ -165,8 +164,7 @@ func (s *Store) Checkpoint(string) (change.LogPosition, error) {
 	return change.LogPosition{}, errors.ErrUnsupported
 }
 
-// Read returns a record, whether there is one, and the position of the state
-// that it is from.
+// Read returns a record's value, whether it exists, and the store's current position.
 func (s *Store) Read(key string) (value string, ok bool, at change.LogPosition) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

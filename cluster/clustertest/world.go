@@ -17,27 +17,26 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Sim is one history to be simulated.
+// Sim configures one simulated history.
 type Sim struct {
 	Seed uint64
-	Tune func(o *cluster.Options) // may be nil
-	// Troubles is how many faults come one after another; 0: 3.
+	Tune func(o *cluster.Options) // optionally adjusts each member's options
+	// FaultCount is the number of consecutive faults. It defaults to 3.
 	Troubles int
-	// Stale lets every fault be one in which a deposed primary's records arrive
-	// right behind the epoch record of the next, or are forged.
+	// Stale restricts the faults to stale records: those of a deposed primary that arrive just after the next
+	// epoch record, and forged ones.
 	Stale bool
-	// Regress lets the log lose records. What was acknowledged may be lost then,
-	// and nodes stop, but none goes on with a state that is not the log's.
+	// Regress makes the log lose records. Acknowledged changes may then be lost and nodes may stop, but no
+	// node may keep running with a state that contradicts the log.
 	Regress bool
-	// Vary has every third history be of a small log, and every fourth one have answers
-	// wait for all brokers.
+	// Vary sets SmallLog for every third seed and SyncAll for every fourth.
 	Vary bool
-	// All has answers wait for all brokers.
+	// SyncAll runs the members with cluster.SyncAll.
 	All bool
-	// Small bounds the log, so that a broker that does not follow fills it.
+	// SmallLog limits the log's capacity, so that a lagging broker can exhaust it.
 	Small   bool
-	Verbose io.Writer // may be nil
-	// Seen, if set, counts what happened, over all histories.
+	Verbose io.Writer // optionally receives a trace
+	// Seen, if set, counts events by name. It can be shared across histories.
 	Seen map[string]int
 }
 
@@ -46,13 +45,13 @@ const (
 	keys       = 6
 	lease      = time.Second
 	opInterval = lease / 7
-	// calm is how long it may take from the end of all faults to a primary.
+	// recoveryTimeout is the time allowed for a primary to emerge after the last fault.
 	calm = 20 * lease
-	// smallBytes is the size of a small log: what is written in some leases.
+	// smallBytes is the capacity of a small log, which fills within a few lease durations.
 	smallBytes = 32 << 10
 )
 
-// world is one history.
+// simulation is the state of one history.
 type world struct {
 	sim    Sim
 	server *Server
@@ -64,59 +63,58 @@ type world struct {
 	rng    *rand.Rand
 	ops    uint64
 	events []event
-	sums   map[uint64]uint64 // of the state at each position
-	forged map[uint64]bool   // sequences
+	sums   map[uint64]uint64 // state checksum by sequence number
+	forged map[uint64]bool   // sequence numbers of forged records
 	bad    []string
 
-	calm atomic.Bool // all has been well for long: nobody may lag behind an answer
+	calm atomic.Bool // set long after the last fault, when SyncAll must hold for every node
 }
 
-// node is one member and the process that it lives in.
+// node is a simulated broker.
 type node struct {
 	name string
 	process
-	member atomic.Pointer[cluster.Member] // nil: not made yet
-	held   atomic.Pointer[uint64]         // a copy of its state is being taken
-	full   atomic.Bool                    // producers are refused
+	member atomic.Pointer[cluster.Member] // nil until the member is created
+	held   atomic.Pointer[uint64]         // position of the snapshot being served, if any
+	full   atomic.Bool                    // producers are being rejected
 	stop   context.CancelFunc
 	exited chan error
-	failed error // how the last process ended, if it was not killed
+	failed error // exit error of the last process, unless it was killed
 }
 
-// process is what changes from one process to the next: under the lock of the world.
+// process holds the parts of a node that a restart replaces. It is guarded by simulation.mu.
 type process struct {
 	gate  *Gate
 	conn  *Conn
 	store *Store
 }
 
-// processOf returns the newest process of a node.
+// processOf returns a node's current process.
 func (w *world) processOf(n *node) process {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return n.process
 }
 
-// event is what a client saw, in the order in which it happened.
+// event is a read or an acknowledgement that a client observed.
 type event struct {
 	read    bool
 	node    string
 	epoch   uint32
-	seq     uint64 // of the record that was acknowledged; of the state that was read
-	covered bool   // a client was answered
+	seq     uint64 // position of the acknowledged record or of the state that was read
+	covered bool   // the lease was valid, so the client got a response
 	op      op
 }
 
-// op is what a Change does to one key.
+// op claims or releases one key.
 type op struct {
 	id    uint64
 	key   string
-	claim bool   // the key was free, and is now the claimer's
-	was   string // of a release: whose it was
+	claim bool   // true to claim a free key, false to release it
+	was   string // previous owner, for a release
 }
 
-// Simulate runs one history and returns what was wrong with it. It is to run in
-// a bubble of testing/synctest.
+// Simulate runs one history and returns the invariant violations. It must run in a testing/synctest bubble.
 func Simulate(sim Sim) []string {
 	if sim.Troubles == 0 {
 		sim.Troubles = 3
@@ -156,14 +154,14 @@ func Simulate(sim Sim) []string {
 		w.saw("stale records refused")
 	}
 	if w.server.full > 0 {
-		w.report("I10: the log was full %d times", w.server.full)
+		w.report("log capacity: the log was full %d times", w.server.full)
 	}
 	w.check()
 	return w.bad
 }
 
-// settle waits until a primary has committed something after all faults, and the
-// others have it.
+// awaitRecovery waits until a primary commits a change after the last fault and the standbys have had time to
+// apply it.
 func (w *world) settle() {
 	w.mu.Lock()
 	from, began := len(w.events), time.Now()
@@ -186,7 +184,7 @@ func (w *world) settle() {
 	}
 }
 
-// acked tells whether anything was acknowledged to a client after so many events.
+// acked reports whether a client got an acknowledgement at or after event index from.
 func (w *world) acked(from int) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -199,7 +197,7 @@ func (w *world) report(format string, args ...any) {
 	w.bad = append(w.bad, fmt.Sprintf(format, args...))
 }
 
-// saw counts something.
+// count increments an event counter in Sim.Seen.
 func (w *world) saw(what string) {
 	if w.sim.Seen == nil {
 		return
@@ -209,21 +207,21 @@ func (w *world) saw(what string) {
 	w.sim.Seen[what]++
 }
 
-// intN draws a number of the history.
+// intN returns a seeded random number in [0, n).
 func (w *world) intN(n int) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.rng.IntN(n)
 }
 
-// between draws a time.
+// between returns a seeded random duration in the given range.
 func (w *world) between(least, most time.Duration) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return least + time.Duration(w.rng.Int64N(int64(most-least)))
 }
 
-// start begins a process of node i with what its disk holds.
+// start starts a process for node i with the store that disk returns.
 func (w *world) start(i int, disk func(g *Gate) *Store) {
 	n, p := w.nodes[i], process{gate: &Gate{}}
 	p.store = disk(p.gate)
@@ -231,7 +229,7 @@ func (w *world) start(i int, disk func(g *Gate) *Store) {
 	w.mu.Lock()
 	n.process = p
 	w.mu.Unlock()
-	// Clocks differ by up to a twentieth.
+	// Clock rates are off by up to 5%.
 	rate := 0.95 + float64(w.intN(1000))/10000
 	began := time.Now()
 	o := cluster.Options{
@@ -241,7 +239,7 @@ func (w *world) start(i int, disk func(g *Gate) *Store) {
 		Broadcast: w.tell(i, n.gate, n.conn), Held: n.held.Load,
 		OnFull: func(reason error) {
 			if n.full.Store(reason != nil); reason != nil {
-				w.saw("shortages")
+				w.saw("backpressure")
 			}
 		},
 	}
@@ -265,8 +263,8 @@ func (w *world) start(i int, disk func(g *Gate) *Store) {
 	go func() { exited <- w.live(ctx, n, p, o) }()
 }
 
-// live is the life of a process: a member, and another one each time that the log
-// was trimmed beyond it.
+// runProcess runs a member. Whenever the log is trimmed past its position, it restores a snapshot and starts
+// a new one.
 func (w *world) live(ctx context.Context, n *node, p process, o cluster.Options) error {
 	for {
 		m, err := cluster.New(o)
@@ -277,7 +275,7 @@ func (w *world) live(ctx context.Context, n *node, p process, o cluster.Options)
 		if err = m.Run(ctx); !errors.Is(err, cluster.ErrTrimmed) {
 			return err
 		}
-		w.saw("copies")
+		w.saw("snapshots")
 		if !w.copy(ctx, n, p) {
 			return nil
 		}
@@ -285,7 +283,7 @@ func (w *world) live(ctx context.Context, n *node, p process, o cluster.Options)
 	}
 }
 
-// faults draws how often single requests fail in a process. Mostly they do not.
+// faults returns random request fault rates for a process. Most processes get none.
 func (w *world) faults() Faults {
 	if w.intN(3) > 0 || w.sim.Stale {
 		return Faults{}
@@ -296,7 +294,7 @@ func (w *world) faults() Faults {
 	}
 }
 
-// exited judges how a process ended that was not killed.
+// exited checks the exit error of a process that was not killed.
 func (w *world) exited(n *node, err error) {
 	n.failed = err
 	if err == nil {
@@ -310,12 +308,12 @@ func (w *world) exited(n *node, err error) {
 	w.report("%s stopped: %v", n.name, err)
 }
 
-// applied compares the states of all nodes at equal positions.
+// applied checks that all nodes have the same state at the same position.
 func (w *world) applied(at change.LogPosition, sum uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if other, ok := w.sums[at.Seq]; ok && other != sum && !w.sim.Regress {
-		w.bad = append(w.bad, fmt.Sprintf("I6: states differ at %d", at.Seq))
+		w.bad = append(w.bad, fmt.Sprintf("convergence: states differ at %d", at.Seq))
 	}
 	w.sums[at.Seq] = sum
 }

@@ -7,57 +7,56 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// delegate is what memberlist calls back, with its lock held.
+// delegate receives memberlist's callbacks, which run under memberlist's lock.
 type delegate struct{ g *Gossip }
 
-// NodeMeta is what this node says of itself.
+// NodeMeta returns this node's encoded metadata.
 func (d *delegate) NodeMeta(int) []byte {
 	d.g.mu.Lock()
 	defer d.g.mu.Unlock()
 	return d.g.encoded
 }
 
-// NotifyMsg takes nothing.
+// NotifyMsg ignores user messages.
 func (d *delegate) NotifyMsg([]byte) {}
 
-// GetBroadcasts has nothing.
+// GetBroadcasts returns nil, because user messages are not used.
 func (d *delegate) GetBroadcasts(int, int) [][]byte { return nil }
 
-// LocalState is empty.
+// LocalState returns nil, because there is no user state to exchange.
 func (d *delegate) LocalState(bool) []byte { return nil }
 
-// MergeRemoteState takes nothing.
+// MergeRemoteState ignores user state.
 func (d *delegate) MergeRemoteState([]byte, bool) {}
 
-// NotifyJoin is told of a member that has come, or come back.
+// NotifyJoin is called when a member joins or rejoins.
 func (d *delegate) NotifyJoin(n *memberlist.Node) { d.g.learn(n) }
 
-// NotifyUpdate is told of a member that says something else.
+// NotifyUpdate is called when a member's metadata changes.
 func (d *delegate) NotifyUpdate(n *memberlist.Node) { d.g.learn(n) }
 
-// NotifyLeave is told of a member that is gone. Whether it left or died it does not
-// say: what the member said last does.
+// NotifyLeave is called when a member leaves or fails. Its last metadata distinguishes the two.
 func (d *delegate) NotifyLeave(n *memberlist.Node) {
 	if m, ok := d.g.lose(n.Name); ok && m.ID != d.g.o.ID {
 		d.g.log.Info("member is gone", "member", m.Node.Name, "id", m.ID, "state", m.State.String())
 	}
 }
 
-// NotifyConflict is told of a node that has the id of a member and another address.
+// NotifyConflict is called when a node claims a member's ID from a different address.
 func (d *delegate) NotifyConflict(existing, other *memberlist.Node) {
 	if existing.Name == d.g.o.ID {
 		d.g.contest(other.Address())
 	}
-	d.g.log.Warn("two nodes have one id", "id", existing.Name, "address", existing.Address(), "other", other.Address())
+	d.g.log.Warn("duplicate node ID", "id", existing.Name, "address", existing.Address(), "other", other.Address())
 }
 
-// learn takes in what n says.
+// updateMember records a live member's address and metadata.
 func (g *Gossip) learn(n *memberlist.Node) {
-	ip, _ := netip.AddrFromSlice(n.Addr) // none: the zero Addr
+	ip, _ := netip.AddrFromSlice(n.Addr) // an invalid address yields the zero Addr
 	m := Member{ID: n.Name, Address: netip.AddrPortFrom(ip.Unmap(), n.Port), State: Alive, Since: time.Now()}
 	node, err := decode(n.Meta)
 	if err != nil {
-		g.log.Warn("what a member says cannot be read", "id", m.ID, "address", m.Address, "error", err)
+		g.log.Warn("invalid member metadata", "id", m.ID, "address", m.Address, "error", err)
 	}
 	m.Node = node
 	if g.keep(m) && m.ID != g.o.ID {
@@ -65,7 +64,7 @@ func (g *Gossip) learn(n *memberlist.Node) {
 	}
 }
 
-// keep stores m, which is alive, and reports whether it was not before.
+// markAlive stores m and reports whether it was previously unknown or gone.
 func (g *Gossip) keep(m Member) (came bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -79,7 +78,7 @@ func (g *Gossip) keep(m Member) (came bool) {
 	return came
 }
 
-// lose stores that a member is gone, and returns it.
+// markGone records that a member left or failed, and returns it.
 func (g *Gossip) lose(id string) (Member, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -97,7 +96,7 @@ func (g *Gossip) lose(id string) (Member, bool) {
 	return m, true
 }
 
-// contest stores that a node at another address has this node's id.
+// recordConflict records that the node at address claims this node's ID.
 func (g *Gossip) contest(address string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -105,13 +104,13 @@ func (g *Gossip) contest(address string) {
 	g.notifyLocked()
 }
 
-// notifyLocked wakes who watches.
+// notifyLocked wakes the callers of Watch.
 func (g *Gossip) notifyLocked() {
 	close(g.changed)
 	g.changed = make(chan struct{})
 }
 
-// forgetLocked forgets the member that is gone for longest, if there are too many.
+// pruneLocked removes the member that has been gone longest if more than maxGone are gone.
 func (g *Gossip) forgetLocked() {
 	gone, oldest := 0, Member{}
 	for _, m := range g.members {

@@ -1,31 +1,28 @@
-// Package gossip lets nodes find each other: a list of members with what each says
-// of itself, kept by memberlist (SWIM) over UDP and TCP.
+// Package gossip provides node discovery. It maintains a list of members and their metadata with memberlist
+// (SWIM) over UDP and TCP.
 //
-// # Contract
+// # Overview
 //
-// [Start] joins the members that its seeds reach, and tries again for as long as the
-// node runs. [Gossip.Members] is what this node believes now; [Gossip.Watch] tells of
-// the next change. A member carries a [Node]: at most [MaxNodeBytes] bytes, in which
-// each node alone has a say about itself.
+// [Start] joins the cluster through the seeds and keeps retrying while the node runs. [Gossip.Members]
+// returns this node's current view, and [Gossip.Watch] signals the next change. Each member publishes its own
+// [Node] metadata, of at most [MaxNodeBytes].
 //
 // # Invariants
 //
-//   - It decides nothing. Who is primary is in the log; who belongs to the log's Raft
-//     group is an operator's decision. Two nodes may believe different things at the
-//     same time, and the position of a node is old when it comes.
-//   - That a member is [Dead] is a hint, wrong where a node was only slow. It may
-//     shorten a wait, never below the time after which the primary fences itself.
-//   - A member is known by its id, which outlives restarts and changes of address. Two
-//     of one id, or of one name, are a conflict that [Gossip.Conflict] tells; nothing
-//     is resolved silently.
-//   - A node that leaves says so before it goes: [Left] is never a guess, but a node
-//     that has left may look dead to one that did not hear it.
-//   - Without the key nothing is understood and nothing believed. Without any key only
-//     loopback is allowed. Packets of another cluster are dropped by their label.
+//   - Gossip is advisory. The log determines the primary, and the operator determines the log's Raft
+//     membership. Views can differ between nodes, and gossiped positions are always stale.
+//   - [Dead] is a hint: the member may only be slow. It may shorten a wait, but never below the time after
+//     which the primary fences itself.
+//   - A member's ID is stable across restarts and address changes. [Gossip.Conflict] reports duplicate IDs
+//     and names, which are never resolved silently.
+//   - [Left] means that the node announced its departure. A peer that missed the announcement sees it as
+//     dead.
+//   - Traffic is encrypted and authenticated with the key. Without a key, only loopback is allowed. Packets
+//     with another cluster's label are dropped.
 //
-// # Who may call what
+// # Concurrency
 //
-// Everything may be called from any goroutine. Two goroutines of a Gossip join and
-// tell its Node; Leave and Close wait for them. memberlist calls back with its lock
-// held: the callbacks take Gossip.mu for moments and never call it.
+// All methods are safe for concurrent use. One goroutine joins the seeds and another publishes metadata;
+// Leave and Close wait for both. Callbacks run under memberlist's lock, so they hold Gossip.mu briefly and
+// never call memberlist.
 package gossip

@@ -20,40 +20,40 @@ import (
 	"github.com/leasemq/broker/cluster/loglimit"
 )
 
-// What a Gossip tells of its own place.
+// Errors returned by a Gossip.
 var (
-	ErrConflict = errors.New("another node has the same id or name, or one that has just gone had it: then try again in some seconds")
+	ErrConflict = errors.New("another node has the same id or name (if it has just stopped, try again in a few seconds)")
 	ErrClosed   = errors.New("gossip is closed")
 )
 
-// maxGone bounds the members that are known to be gone; the oldest are forgotten.
+// maxGone is the number of departed members to remember.
 const maxGone = 64
 
-// Gossip is this node among the members.
+// Gossip is this node's membership in the cluster.
 type Gossip struct {
 	o      Options
 	timing timing
 	log    *slog.Logger
 	list   *memberlist.Memberlist
 	ring   *memberlist.Keyring
-	ctx    context.Context // ends with Leave or Close
+	ctx    context.Context // canceled by Leave or Close
 	cancel context.CancelFunc
 	loops  sync.WaitGroup
-	told   chan struct{} // there is something to tell; capacity 1
+	told   chan struct{} // signals changed metadata; capacity 1
 
-	closing sync.Mutex // held over Leave and Close
+	closing sync.Mutex // serializes Leave and Close
 	closed  bool
 
 	mu       sync.Mutex
 	node     Node
-	encoded  []byte // node
+	encoded  []byte // encoding of node
 	members  map[string]Member
 	changed  chan struct{} // closed and replaced by each change
-	conflict string        // the last other node that had this node's id
-	until    time.Time     // it is told
+	conflict string        // address of the last node that claimed this node's ID
+	until    time.Time     // when that conflict stops being reported
 }
 
-// Start binds and begins to join. It does not wait for any other member.
+// Start binds the gossip port and joins in the background, without waiting for other members.
 func Start(o Options) (*Gossip, error) {
 	if err := o.check(); err != nil {
 		return nil, err
@@ -85,7 +85,7 @@ func Start(o Options) (*Gossip, error) {
 	return g, nil
 }
 
-// Self is this node as the others see it.
+// Self returns this node's member entry.
 func (g *Gossip) Self() Member {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -94,14 +94,13 @@ func (g *Gossip) Self() Member {
 	return m
 }
 
-// Members lists all members that are known, this node and those that are gone too,
-// in the order of their ids.
+// Members returns all known members sorted by ID, including this node and departed ones.
 func (g *Gossip) Members() []Member {
 	members, _ := g.Watch()
 	return members
 }
 
-// Watch returns what Members does, and a channel that is closed when it changes.
+// Watch is like Members but also returns a channel that is closed on the next change.
 func (g *Gossip) Watch() ([]Member, <-chan struct{}) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -114,15 +113,14 @@ func (g *Gossip) Watch() ([]Member, <-chan struct{}) {
 	return members, g.changed
 }
 
-// clone copies what n refers to.
+// clone returns a deep copy of n.
 func clone(n Node) Node {
 	n.Clients, n.Roles = maps.Clone(n.Clients), slices.Clone(n.Roles)
 	return n
 }
 
-// Update changes what this node says of itself by edit, which must not call g. The
-// others hear it a little later; of changes in quick succession only the last one. An
-// error leaves all as it was.
+// Update applies edit, which must not call g, to this node's metadata. Changes propagate asynchronously, and
+// rapid ones are coalesced. On error the metadata is unchanged.
 func (g *Gossip) Update(edit func(*Node)) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -140,13 +138,12 @@ func (g *Gossip) Update(edit func(*Node)) error {
 	return nil
 }
 
-// UseKeys has the first of keys encrypt from now on, and all decrypt. Nodes may get a
-// new first key in any order if all had it somewhere in their list before. Keys that
-// were in use still decrypt until the node is restarted: memberlist cannot remove a
-// key safely while packets come in.
+// UseKeys rotates the keys: the first encrypts, and all decrypt. Nodes can switch to a new first key in any
+// order once they all have it in their list. Old keys still decrypt until a restart, because memberlist
+// cannot safely remove a key while packets arrive.
 func (g *Gossip) UseKeys(keys [][]byte) error {
 	if len(keys) == 0 || len(g.o.Keys) == 0 {
-		return errors.New("keys cannot be turned on or off while the node runs")
+		return errors.New("gossip encryption cannot be enabled or disabled without a restart")
 	}
 	for _, k := range keys {
 		if err := memberlist.ValidateKey(k); err != nil {
@@ -161,9 +158,9 @@ func (g *Gossip) UseKeys(keys [][]byte) error {
 	return g.ring.UseKey(keys[0])
 }
 
-// Conflict returns an ErrConflict while another node has this one's id or name: data
-// that was copied, or a node that came back at another address before the others
-// took it for dead, which passes.
+// Conflict returns an error wrapping ErrConflict while another node has this node's ID or name. The cause is
+// a copied data directory or, temporarily, a node that restarted at a new address before it was declared
+// dead.
 func (g *Gossip) Conflict() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -172,19 +169,18 @@ func (g *Gossip) Conflict() error {
 	}
 	for _, m := range g.members {
 		if m.ID != g.o.ID && m.State == Alive && m.Node.Name == g.node.Name {
-			return fmt.Errorf("%w: name %s is also that of %s at %v", ErrConflict, g.node.Name, m.ID, m.Address)
+			return fmt.Errorf("%w: name %s is also used by %s at %v", ErrConflict, g.node.Name, m.ID, m.Address)
 		}
 	}
 	return nil
 }
 
-// Bootstrap waits until n members with RoleLog are alive at once, and returns them in
-// the order of their ids: each of them gets the same list. It is for the first start
-// of the log alone. More than n are an error, since nodes might choose differently,
-// and so are members that expect another number, or two of one name.
+// Bootstrap waits until n members with RoleLog are alive and returns them sorted by ID, so that each gets the
+// same list. It is only for the log's first start. Finding more than n is an error, because nodes might
+// choose different subsets. So are duplicate names and members that expect a different n.
 func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]Member, error) {
 	if n < 1 {
-		return nil, fmt.Errorf("a log of %d members", n)
+		return nil, fmt.Errorf("invalid number of log members %d", n)
 	}
 	if err := g.Update(func(node *Node) { node.Expect = n }); err != nil {
 		return nil, err
@@ -204,7 +200,7 @@ func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]Member, error) {
 	}
 }
 
-// logMembers returns the log members if there are n, nil if there are fewer.
+// logMembers returns the live log members if there are n, or nil if there are fewer.
 func logMembers(members []Member, n int) ([]Member, error) {
 	var found []Member
 	names := make(map[string]string)
@@ -213,7 +209,7 @@ func logMembers(members []Member, n int) ([]Member, error) {
 			continue
 		}
 		if x := m.Node.Expect; x != 0 && x != n {
-			return nil, fmt.Errorf("node %s expects %d log members, this one %d", m.Node.Name, x, n)
+			return nil, fmt.Errorf("node %s expects %d log members, but this node expects %d", m.Node.Name, x, n)
 		}
 		if id, ok := names[m.Node.Name]; ok {
 			return nil, fmt.Errorf("%w: %s is the name of %s and %s", ErrConflict, m.Node.Name, id, m.ID)
@@ -223,15 +219,15 @@ func logMembers(members []Member, n int) ([]Member, error) {
 	}
 	switch {
 	case len(found) > n:
-		return nil, fmt.Errorf("%d nodes are to keep the log, want %d: %s", len(found), n, strings.Join(slices.Sorted(maps.Keys(names)), ", "))
+		return nil, fmt.Errorf("found %d log members, expected %d: %s", len(found), n, strings.Join(slices.Sorted(maps.Keys(names)), ", "))
 	case len(found) < n:
 		return nil, nil
 	}
 	return found, nil
 }
 
-// Leave says that this node leaves, then leaves and closes. The error says that the
-// others may not have heard it.
+// Leave announces this node's departure and closes g. An error means that peers may have missed the
+// announcement.
 func (g *Gossip) Leave() error {
 	g.closing.Lock()
 	defer g.closing.Unlock()
@@ -251,8 +247,8 @@ func (g *Gossip) Leave() error {
 	return nil
 }
 
-// Close ends at once: the others find out that this node is dead. It does nothing
-// after Leave.
+// Close stops gossiping without an announcement, so peers will declare this node dead. It does nothing after
+// Leave.
 func (g *Gossip) Close() error {
 	g.closing.Lock()
 	defer g.closing.Unlock()
@@ -260,7 +256,7 @@ func (g *Gossip) Close() error {
 		return nil
 	}
 	g.cancel()
-	err := g.close() // what waits for a peer fails sooner
+	err := g.close() // close first, to interrupt calls that are waiting for a peer
 	g.loops.Wait()
 	return err
 }
@@ -270,7 +266,7 @@ func (g *Gossip) close() error {
 	return g.list.Shutdown()
 }
 
-// tell has the others hear what Update changed.
+// publishLoop propagates the changes made by Update.
 func (g *Gossip) tell() {
 	for {
 		select {
@@ -278,7 +274,7 @@ func (g *Gossip) tell() {
 		case <-g.ctx.Done():
 			return
 		}
-		// The time-out says that the news is still on its way.
+		// A timeout only means that the update is still propagating.
 		_ = g.list.UpdateNode(g.timing.tell)
 		if !sleep(g.ctx, g.timing.tell) {
 			return
@@ -286,8 +282,8 @@ func (g *Gossip) tell() {
 	}
 }
 
-// join joins by way of the seeds: soon again while none is reached, and seldom after
-// that, since two halves that took each other for dead do not look for each other.
+// join contacts the seeds, with backoff after failures. It keeps rejoining at a slow rate after success,
+// because the two sides of a partition stop contacting members that they consider dead.
 func (g *Gossip) join() {
 	if len(g.o.Seeds) == 0 {
 		return
@@ -300,7 +296,7 @@ func (g *Gossip) join() {
 		case g.ctx.Err() != nil:
 			return
 		case err != nil && reached == 0:
-			g.log.Warn("no seed is reached", "error", err, "retry_in", pause)
+			g.log.Warn("cannot reach any gossip seed", "error", err, "retry_in", pause)
 			fallthrough
 		case err != nil:
 			wait, pause = pause, min(2*pause, g.timing.retryMax)
@@ -313,7 +309,7 @@ func (g *Gossip) join() {
 	}
 }
 
-// joinOnce tries each address of each seed. The error is of those that failed.
+// joinOnce tries every address of every seed. It returns the number reached and the errors of the rest.
 func (g *Gossip) joinOnce() (reached int, err error) {
 	var errs []error
 	own := g.Self().Address
@@ -340,7 +336,7 @@ func (g *Gossip) joinOnce() (reached int, err error) {
 	return reached, errors.Join(errs...)
 }
 
-// resolve returns the addresses of a seed as they are now.
+// resolve looks up the current addresses of a seed.
 func (g *Gossip) resolve(seed string) ([]netip.AddrPort, error) {
 	host, port, err := splitSeed(seed)
 	if err != nil {
@@ -362,7 +358,7 @@ func (g *Gossip) resolve(seed string) ([]netip.AddrPort, error) {
 	return addresses, nil
 }
 
-// sleep returns false if ctx ended before d was over.
+// sleep waits for d and returns false if ctx ends first.
 func sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()

@@ -19,11 +19,10 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 )
 
-// patience is how long a test waits for what must come: long, since the machine may
-// be busy.
+// testTimeout bounds each wait. It is generous because the machine may be busy.
 const patience = time.Minute
 
-// options are those of a node on loopback that detects failures fast.
+// options returns the options for a loopback node with fast failure detection.
 func options(name string, seeds ...string) Options {
 	return Options{
 		ID: "id-" + name, Cluster: "test", Fast: true, Logger: slog.New(slog.DiscardHandler),
@@ -47,10 +46,10 @@ func start(t *testing.T, o Options) *Gossip {
 	return g
 }
 
-// address is where g gossips.
+// address returns g's gossip address.
 func address(g *Gossip) string { return g.Self().Address.String() }
 
-// trio starts nodes a, b and c, which find each other by way of a.
+// startThree starts nodes a, b and c, with a as the seed.
 func trio(t *testing.T) []*Gossip {
 	t.Helper()
 	a := start(t, options("a"))
@@ -70,7 +69,7 @@ func alive(members []Member) (n int) {
 	return n
 }
 
-// await waits until what g believes is as said.
+// await waits until g's member list satisfies ok.
 func await(t *testing.T, g *Gossip, what string, ok func([]Member) bool) {
 	t.Helper()
 	end := time.After(patience)
@@ -123,7 +122,7 @@ func TestANodeJoinsWhenItsSeedComes(t *testing.T) {
 	}
 	b := start(t, options("b", "localhost:"+seed[strings.LastIndex(seed, ":")+1:]))
 	if n, err := b.joinOnce(); n != 0 || err == nil {
-		t.Fatalf("join by way of a seed that is not there: %d reached, error %v", n, err)
+		t.Fatalf("join through a stopped seed: %d reached, error %v", n, err)
 	}
 	o := options("a")
 	o.Bind = netip.MustParseAddrPort(seed)
@@ -132,8 +131,7 @@ func TestANodeJoinsWhenItsSeedComes(t *testing.T) {
 	awaitState(t, b, "id-a", Alive)
 }
 
-// TestStrangersAreKeptOut has two nodes that must not find together, and one of the
-// cluster that does by the same way.
+// A node with the wrong key or cluster name cannot join through a seed that a legitimate node can use.
 func TestStrangersAreKeptOut(t *testing.T) {
 	key, other := bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)
 	for name, c := range map[string]func(o *Options){
@@ -150,17 +148,17 @@ func TestStrangersAreKeptOut(t *testing.T) {
 			c(&o)
 			x := start(t, o)
 			if n, err := x.joinOnce(); n != 0 || err == nil {
-				t.Errorf("a stranger joined: %d reached, error %v", n, err)
+				t.Errorf("an unauthorized node joined: %d reached, error %v", n, err)
 			}
 			o = options("b", address(a))
 			o.Keys = [][]byte{key}
 			start(t, o)
 			awaitState(t, a, "id-b", Alive)
 			if ms := a.Members(); len(ms) != 2 {
-				t.Errorf("the cluster believes in %+v, want a and b", ms)
+				t.Errorf("the cluster sees %+v, want a and b", ms)
 			}
 			if ms := x.Members(); len(ms) != 1 {
-				t.Errorf("the stranger believes in %+v, want itself alone", ms)
+				t.Errorf("the unauthorized node sees %+v, want only itself", ms)
 			}
 		})
 	}
@@ -188,7 +186,7 @@ func TestOneThatIsKilledIsDead(t *testing.T) {
 func TestOneThatLeavesHasLeft(t *testing.T) {
 	all := trio(t)
 	if err := all[2].Leave(); err != nil {
-		t.Log(err) // what the others see decides
+		t.Log(err) // only the peers' view matters
 	}
 	if err := errors.Join(all[2].Leave(), all[2].Close()); err != nil {
 		t.Errorf("leave and close again: %v", err)
@@ -196,7 +194,7 @@ func TestOneThatLeavesHasLeft(t *testing.T) {
 	for _, g := range all[:2] {
 		await(t, g, "id-c gone", func(ms []Member) bool { return member(ms, "id-c").State != Alive })
 		if m := member(g.Members(), "id-c"); m.State != Left {
-			t.Errorf("%s sees %+v, want that it left", g.o.ID, m)
+			t.Errorf("%s sees %+v, want state Left", g.o.ID, m)
 		}
 	}
 	c := start(t, options("c", address(all[0]))) // at another address
@@ -229,26 +227,26 @@ func TestNewsReachTheOthers(t *testing.T) {
 		}
 	}
 	for _, g := range all {
-		await(t, g, "the last news of b", func(ms []Member) bool {
+		await(t, g, "the latest metadata of b", func(ms []Member) bool {
 			n := member(ms, "id-b").Node
 			return n.Applied == 5 && maps.Equal(n.Clients, map[string]string{"sqs": "h:1"}) && n.Name == "b"
 		})
 	}
 	before := all[1].Self().Node
 	for what, edit := range map[string]func(*Node){
-		"too much":   func(n *Node) { n.Version = strings.Repeat("v", MaxNodeBytes) },
-		"a bad name": func(n *Node) { n.Name = "b b" },
+		"too many bytes": func(n *Node) { n.Version = strings.Repeat("v", MaxNodeBytes) },
+		"a bad name":     func(n *Node) { n.Name = "b b" },
 	} {
 		if err := all[1].Update(edit); err == nil {
-			t.Errorf("news with %s are taken", what)
+			t.Errorf("metadata with %s was accepted", what)
 		}
 	}
 	if diff := cmp.Diff(before, all[1].Self().Node); diff != "" {
-		t.Errorf("refused news changed the node:\n%s", diff)
+		t.Errorf("a rejected update changed the metadata:\n%s", diff)
 	}
 	all[0].Members()[0].Node.Roles[0] = "x"
 	if got := all[0].Members()[0].Node.Roles[0]; got != RoleLog {
-		t.Errorf("a caller changed a role to %q: what is returned is not a copy", got)
+		t.Errorf("a caller changed a role to %q: Members did not return a copy", got)
 	}
 }
 
@@ -265,7 +263,7 @@ func TestTwoOfOneIDAreInConflict(t *testing.T) {
 	}
 	for end := time.Now().Add(patience); a.Conflict() != nil; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("the conflict does not pass: %v", a.Conflict())
+			t.Fatalf("the conflict did not expire: %v", a.Conflict())
 		}
 	}
 }
@@ -315,11 +313,11 @@ func TestKeysAreChangedWhileNodesRun(t *testing.T) {
 	}
 	for name, keys := range map[string][][]byte{"none": nil, "one of 5 bytes": {second, []byte("short")}} {
 		if err := a.UseKeys(keys); err == nil {
-			t.Errorf("keys are taken: %s", name)
+			t.Errorf("invalid keys were accepted: %s", name)
 		}
 	}
 	if err := start(t, options("d")).UseKeys([][]byte{first}); err == nil {
-		t.Error("a node without keys takes keys while it runs")
+		t.Error("an unencrypted node accepted keys at run time")
 	}
 }
 
@@ -328,7 +326,7 @@ func TestGarbageDoesNoHarm(t *testing.T) {
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
 	all := trio(t)
-	label := append([]byte{244, byte(len("test"))}, "test"...) // as memberlist labels what it sends
+	label := append([]byte{244, byte(len("test"))}, "test"...) // memberlist's packet label
 	for kind := range 256 {
 		garbage := []byte{byte(kind), 0xff, 0xff, 0xff, 0xff}
 		for range r.IntN(600) {
@@ -348,7 +346,7 @@ func TestGarbageDoesNoHarm(t *testing.T) {
 	if err := all[1].Update(func(n *Node) { n.Applied = 7 }); err != nil {
 		t.Fatal(err)
 	}
-	await(t, all[0], "news after garbage", func(ms []Member) bool { return member(ms, "id-b").Node.Applied == 7 })
+	await(t, all[0], "an update sent after the garbage", func(ms []Member) bool { return member(ms, "id-b").Node.Applied == 7 })
 	await(t, all[1], "a alive", func(ms []Member) bool { return alive(ms) == 3 })
 	if n := len(all[1].Members()); n != 3 {
 		t.Errorf("%d members after garbage, want 3", n)
@@ -369,17 +367,17 @@ func TestWhatIsGoneIsForgottenAtSomeTime(t *testing.T) {
 		t.Errorf("%d members are known, want %d gone ones and the node itself", len(members), maxGone)
 	}
 	if last := fmt.Sprintf("gone-%03d", 2*maxGone-1); member(members, last).State != Dead {
-		t.Errorf("%s, the last one that went, is forgotten", last)
+		t.Errorf("%s, the most recently departed member, was pruned", last)
 	}
 }
 
-// bootstrapped is what one Bootstrap returned.
+// bootstrapped is the result of one Bootstrap call.
 type bootstrapped struct {
 	members []Member
 	err     error
 }
 
-// bootstrap runs Bootstrap of each of gs.
+// bootstrap calls Bootstrap concurrently on each of gs.
 func bootstrap(ctx context.Context, n int, gs ...*Gossip) <-chan bootstrapped {
 	out := make(chan bootstrapped, len(gs))
 	for _, g := range gs {
@@ -401,13 +399,13 @@ func TestBootstrapWaitsForAll(t *testing.T) {
 	defer cancel()
 	out := bootstrap(ctx, 3, a, b)
 	for _, g := range []*Gossip{a, b, s} {
-		await(t, g, "that two wait", func(ms []Member) bool {
+		await(t, g, "two nodes waiting in Bootstrap", func(ms []Member) bool {
 			return alive(ms) == 3 && member(ms, "id-a").Node.Expect == 3 && member(ms, "id-b").Node.Expect == 3
 		})
 	}
 	select {
 	case got := <-out:
-		t.Fatalf("two of three went on: %+v, error %v", got.members, got.err)
+		t.Fatalf("Bootstrap returned with two of three members: %+v, error %v", got.members, got.err)
 	default:
 	}
 	c := start(t, options("c", address(a)))
@@ -432,10 +430,10 @@ func TestBootstrapEnds(t *testing.T) {
 	out := bootstrap(ctx, 3, a)
 	cancel()
 	if got := <-out; !errors.Is(got.err, context.Canceled) {
-		t.Errorf("a bootstrap that is given up: error %v", got.err)
+		t.Errorf("canceled Bootstrap: error %v", got.err)
 	}
 	if _, err := a.Bootstrap(t.Context(), 0); err == nil {
-		t.Error("a log of no members is taken")
+		t.Error("Bootstrap accepted zero members")
 	}
 	out = bootstrap(t.Context(), 3, a)
 	if err := a.Close(); err != nil {
@@ -451,7 +449,7 @@ func TestBootstrapRefuses(t *testing.T) {
 		edit func(o *Options)
 		want string
 	}{
-		"another number": {func(o *Options) { o.Node.Expect = 3 }, "expects 3 log members, this one 2"},
+		"another number": {func(o *Options) { o.Node.Expect = 3 }, "expects 3 log members, but this node expects 2"},
 		"one name twice": {func(o *Options) { o.Node.Name = "a" }, "a is the name of id-a and id-b"},
 	} {
 		t.Run(name, func(t *testing.T) {

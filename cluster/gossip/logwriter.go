@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// logWriter logs the lines of memberlist.
+// logWriter forwards memberlist's log output to slog.
 type logWriter struct{ log *slog.Logger }
 
 // Write logs one line.
@@ -16,8 +16,8 @@ func (w logWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// parseLine splits "[LEVEL] memberlist: text". What is an error there comes from the
-// network: none of this node.
+// parseLine splits "[LEVEL] memberlist: text". It lowers the level, because memberlist's errors come from the
+// network and are not failures of this node.
 func parseLine(line string) (slog.Level, string) {
 	line = strings.TrimSpace(line)
 	level, text, ok := strings.Cut(line, "] ")

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 )
 
 func TestLogMembers(t *testing.T) {
@@ -22,18 +21,18 @@ func TestLogMembers(t *testing.T) {
 	for name, c := range map[string]struct {
 		members []Member
 		n       int
-		want    string // error, or "" for none
+		want    string // expected error text, if any
 		found   int
 	}{
-		"all":                    {logs("a", "b", "c"), 3, "", 3},
-		"too few":                {logs("a", "b"), 3, "", 0},
-		"too many":               {logs("a", "b", "c", "d"), 3, "4 nodes are to keep the log, want 3: ", 0},
-		"one is dead":            {edit(logs("a", "b", "c"), func(m *Member) { m.State = Dead }), 3, "", 0},
-		"one leaves":             {edit(logs("a", "b", "c"), func(m *Member) { m.Node.Leaving = true }), 3, "", 0},
-		"one has another role":   {edit(logs("a", "b", "c"), func(m *Member) { m.Node.Roles = []string{"x"} }), 3, "", 0},
-		"one expects another":    {edit(logs("a", "b"), func(m *Member) { m.Node.Expect = 2 }), 3, "node b expects 2 log members, this one 3", 0},
-		"a dead one expects":     {edit(logs("a", "b", "c"), func(m *Member) { m.Node.Expect, m.State = 2, Dead }), 2, "", 2},
-		"one name before all is": {logs("a", "a"), 3, "a is the name of", 0},
+		"all":                  {logs("a", "b", "c"), 3, "", 3},
+		"too few":              {logs("a", "b"), 3, "", 0},
+		"too many":             {logs("a", "b", "c", "d"), 3, "found 4 log members, expected 3: ", 0},
+		"one is dead":          {edit(logs("a", "b", "c"), func(m *Member) { m.State = Dead }), 3, "", 0},
+		"one leaves":           {edit(logs("a", "b", "c"), func(m *Member) { m.Node.Leaving = true }), 3, "", 0},
+		"one has another role": {edit(logs("a", "b", "c"), func(m *Member) { m.Node.Roles = []string{"x"} }), 3, "", 0},
+		"one expects another":  {edit(logs("a", "b"), func(m *Member) { m.Node.Expect = 2 }), 3, "node b expects 2 log members, but this node expects 3", 0},
+		"a dead one expects":   {edit(logs("a", "b", "c"), func(m *Member) { m.Node.Expect, m.State = 2, Dead }), 2, "", 2},
+		"duplicate name":       {logs("a", "a"), 3, "a is the name of", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			found, err := logMembers(c.members, c.n)
@@ -44,33 +43,11 @@ func TestLogMembers(t *testing.T) {
 	}
 }
 
-func TestLogRoutes(t *testing.T) {
-	now := time.Now()
-	m := func(name, route string, s State, ago time.Duration, roles ...string) Member {
-		return Member{ID: name + route, State: s, Since: now.Add(-ago), Node: Node{Name: name, Route: route, Roles: roles}}
-	}
-	got := LogRoutes([]Member{
-		m("c", "10.0.0.3:6222", Dead, 0, RoleLog),
-		m("b", "[::1]:6222", Left, time.Hour, "broker", RoleLog),
-		m("b", "old:6222", Dead, 2*time.Hour, RoleLog),
-		m("a", "gone:6222", Dead, 0, RoleLog),
-		m("a", "host-a:6222", Alive, time.Hour, RoleLog),
-		m("d", "10.0.0.4:6222", Alive, 0, "broker"),
-		m("e", "", Alive, 0, RoleLog),
-		m("f", "no-port", Alive, 0, RoleLog),
-		m("g", ":6222", Alive, 0, RoleLog),
-		m("h", "host:0", Alive, 0, RoleLog),
-	})
-	if want := []string{"host-a:6222", "[::1]:6222", "10.0.0.3:6222"}; !slices.Equal(got, want) {
-		t.Errorf("routes %q, want %q", got, want)
-	}
-}
-
 func TestOptionsAreChecked(t *testing.T) {
 	key := bytes.Repeat([]byte{1}, 16)
 	for name, c := range map[string]struct {
 		edit func(o *Options)
-		want string // "" for none
+		want string // expected error text, if any
 	}{
 		"loopback without a key":       {func(*Options) {}, ""},
 		"IPv6 loopback without a key":  {func(o *Options) { o.Bind = netip.MustParseAddrPort("[::1]:0") }, ""},
@@ -81,11 +58,11 @@ func TestOptionsAreChecked(t *testing.T) {
 		"all addresses are advertised": {func(o *Options) { o.Advertise = netip.MustParseAddrPort("[::]:1") }, "cannot advertise"},
 		"nowhere":                      {func(o *Options) { o.Bind = netip.AddrPort{} }, "IP address to bind"},
 		"no id":                        {func(o *Options) { o.ID = "" }, `id ""`},
-		"no cluster":                   {func(o *Options) { o.Cluster = "" }, `name "" of the cluster`},
-		"a cluster with spaces":        {func(o *Options) { o.Cluster = "a b" }, `name "a b" of the cluster`},
-		"no name":                      {func(o *Options) { o.Node.Name = "" }, `name "" of the node`},
+		"no cluster":                   {func(o *Options) { o.Cluster = "" }, `cluster name ""`},
+		"a cluster with spaces":        {func(o *Options) { o.Cluster = "a b" }, `cluster name "a b"`},
+		"no name":                      {func(o *Options) { o.Node.Name = "" }, `node name ""`},
 		"a long name":                  {func(o *Options) { o.Node.Name = strings.Repeat("a", 65) }, "1 to 64 letters"},
-		"much to say":                  {func(o *Options) { o.Node.Version = strings.Repeat("a", MaxNodeBytes) }, "over 512"},
+		"oversized metadata":           {func(o *Options) { o.Node.Version = strings.Repeat("a", MaxNodeBytes) }, "limit of 512"},
 		"a short key":                  {func(o *Options) { o.Keys = [][]byte{key, key[:5]} }, "key of 5 bytes"},
 		"seeds":                        {func(o *Options) { o.Seeds = []string{"h", "h:1", "::1", "[::1]:7", "10.0.0.1"} }, ""},
 		"a seed with a bad port":       {func(o *Options) { o.Seeds = []string{"h:0"} }, `port "0"`},
@@ -107,7 +84,7 @@ func TestOptionsAreChecked(t *testing.T) {
 			}
 			if g, err := Start(o); err == nil {
 				_ = g.Close()
-				t.Error("a node starts with it")
+				t.Error("Start accepted invalid options")
 			}
 		})
 	}
@@ -119,7 +96,7 @@ func TestAPortThatIsTakenIsTold(t *testing.T) {
 	o.Bind = a.Self().Address
 	if g, err := Start(o); err == nil {
 		_ = g.Close()
-		t.Error("two nodes are at one address")
+		t.Error("two nodes bound the same address")
 	} else if !strings.Contains(err.Error(), o.Bind.String()) {
 		t.Errorf("the error %q does not name %v", err, o.Bind)
 	}
@@ -142,7 +119,7 @@ func TestSplitSeed(t *testing.T) {
 	}
 }
 
-// FuzzDecode reads what a peer may say: what is taken is encoded to the same.
+// FuzzDecode checks that accepted metadata survives a round trip.
 func FuzzDecode(f *testing.F) {
 	full := Node{
 		Name: "a", Route: "h:1", Clients: map[string]string{"sqs": "h:2"}, Relay: "h:3", Roles: []string{RoleLog},
@@ -163,7 +140,7 @@ func FuzzDecode(f *testing.F) {
 		}
 		again, err := n.encode()
 		if err != nil {
-			return // longer in this form
+			return // re-encoding can exceed the size limit
 		}
 		if m, err := decode(again); err != nil || m.Name != n.Name || m.Applied != n.Applied {
 			t.Errorf("%q is %+v, then %+v, error %v", b, n, m, err)

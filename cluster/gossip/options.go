@@ -15,41 +15,41 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// DefaultPort is that of seeds that name none.
+// DefaultPort is used for seeds without a port.
 const DefaultPort = 7946
 
 // maxSeeds bounds Options.Seeds.
 const maxSeeds = 64
 
-// Options says what a Gossip stands on.
+// Options configures a Gossip.
 type Options struct {
-	ID      string // of the node's data, stable for ever: 1 to 64 letters, digits and . _ -
-	Cluster string // its label: 1 to 64 letters, digits, - and _
-	Node    Node   // what it says of itself at first
+	ID      string // permanent ID of the node's data: 1 to 64 letters, digits, dots, - or _
+	Cluster string // cluster name, used as the packet label: 1 to 64 letters, digits, - or _
+	Node    Node   // initial metadata
 
-	Bind netip.AddrPort // for UDP and TCP; port 0: any
-	// Advertise is where others reach this node. Zero: Bind, which must be one
-	// address then; port 0: that of Bind.
+	Bind netip.AddrPort // UDP and TCP address; port 0 picks a free port
+	// Advertise is the address that other nodes connect to. It defaults to Bind, which must then not be a
+	// wildcard. Port 0 means the port of Bind.
 	Advertise netip.AddrPort
-	// Seeds are hosts, with a port or DefaultPort. Names are resolved anew at each
-	// try. The node's own address may be among them.
+	// Seeds are the hosts to join, each with an optional port. Names are resolved on every attempt. The list
+	// may include this node.
 	Seeds []string
-	// Keys have 16, 24 or 32 bytes. The first one encrypts, all decrypt. None is
-	// allowed on loopback alone.
+	// Keys are 16, 24 or 32 bytes long. The first encrypts, and all decrypt. A key is required unless Bind is
+	// a loopback address.
 	Keys [][]byte
 
-	Fast   bool         // a dead node is known after a second, for tests; else after about seven
-	Logger *slog.Logger // nil: slog.Default
+	Fast   bool         // for tests: detect failures in about 1 s instead of 7 s
+	Logger *slog.Logger // defaults to slog.Default()
 }
 
-// timing is how often things are done.
+// timing holds intervals and timeouts.
 type timing struct {
-	retryMin, retryMax time.Duration // until a seed is reached
-	rejoin             time.Duration // after that: two halves find together again
-	tell               time.Duration // what the node says changes once in so long
-	resolve            time.Duration // of a name
-	leave              time.Duration // each step of it
-	conflict           time.Duration // for so long one is told
+	retryMin, retryMax time.Duration // backoff while a seed is unreachable
+	rejoin             time.Duration // interval between later joins, which heal partitions
+	tell               time.Duration // minimum interval between metadata updates
+	resolve            time.Duration // DNS timeout
+	leave              time.Duration // timeout of each step of Leave
+	conflict           time.Duration // how long an ID conflict is reported
 }
 
 func (o Options) timing() timing {
@@ -68,9 +68,9 @@ func (o Options) timing() timing {
 func (o Options) check() error {
 	switch {
 	case !validName(o.ID):
-		return fmt.Errorf("id %q of the node is not 1 to 64 letters, digits and . _ -", o.ID)
+		return fmt.Errorf("invalid node id %q: use 1 to 64 letters, digits, dots, - or _", o.ID)
 	case !regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`).MatchString(o.Cluster):
-		return fmt.Errorf("name %q of the cluster is not 1 to 64 letters, digits, - and _", o.Cluster)
+		return fmt.Errorf("invalid cluster name %q: use 1 to 64 letters, digits, - or _", o.Cluster)
 	case !o.Bind.IsValid():
 		return errors.New("gossip needs an IP address to bind")
 	case o.Bind.Addr().IsUnspecified() && !o.Advertise.IsValid():
@@ -78,9 +78,9 @@ func (o Options) check() error {
 	case o.Advertise.IsValid() && o.Advertise.Addr().IsUnspecified():
 		return fmt.Errorf("gossip cannot advertise %v", o.Advertise)
 	case len(o.Keys) == 0 && !o.Bind.Addr().IsLoopback():
-		return fmt.Errorf("gossip on %v needs a key: without one it is for loopback", o.Bind)
+		return fmt.Errorf("gossip on %v needs a key, because it is not a loopback address", o.Bind)
 	case len(o.Seeds) > maxSeeds:
-		return fmt.Errorf("%d seeds, over %d", len(o.Seeds), maxSeeds)
+		return fmt.Errorf("%d seeds exceed the limit of %d", len(o.Seeds), maxSeeds)
 	}
 	for _, k := range o.Keys {
 		if err := memberlist.ValidateKey(k); err != nil {
@@ -106,18 +106,18 @@ func splitSeed(seed string) (string, uint16, error) {
 	}
 	n, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || n == 0 {
-		return "", 0, fmt.Errorf("port %q", port)
+		return "", 0, fmt.Errorf("invalid port %q", port)
 	}
 	if _, err := netip.ParseAddr(host); err == nil {
 		return host, uint16(n), nil
 	}
 	if !regexp.MustCompile(`^[A-Za-z0-9._-]{1,253}$`).MatchString(host) {
-		return "", 0, fmt.Errorf("host %q", host)
+		return "", 0, fmt.Errorf("invalid host %q", host)
 	}
 	return host, uint16(n), nil
 }
 
-// config is o for memberlist.
+// config converts o to a memberlist configuration.
 func (o Options) config(logger *log.Logger, ring *memberlist.Keyring) *memberlist.Config {
 	c := memberlist.DefaultLANConfig()
 	c.Name, c.Label = o.ID, o.Cluster
@@ -131,8 +131,8 @@ func (o Options) config(logger *log.Logger, ring *memberlist.Keyring) *memberlis
 	}
 	c.Keyring = ring
 	c.Logger = logger
-	c.TCPTimeout = 3 * time.Second          // Close may wait as long
-	c.DeadNodeReclaimTime = 5 * time.Second // a node that moved is let in again
+	c.TCPTimeout = 3 * time.Second          // also bounds how long Close can block
+	c.DeadNodeReclaimTime = 5 * time.Second // lets a dead node rejoin from a new address
 	if o.Fast {
 		c.ProbeInterval, c.ProbeTimeout = 200*time.Millisecond, 100*time.Millisecond
 		c.SuspicionMult, c.SuspicionMaxTimeoutMult = 3, 2
@@ -143,7 +143,7 @@ func (o Options) config(logger *log.Logger, ring *memberlist.Keyring) *memberlis
 	return c
 }
 
-// ringOf returns a ring of keys, without any where encryption is not wanted.
+// newKeyring returns a keyring with copies of keys. An empty keyring disables encryption.
 func ringOf(keys [][]byte) (*memberlist.Keyring, error) {
 	if len(keys) == 0 {
 		return memberlist.NewKeyring(nil, nil)

@@ -1,16 +1,12 @@
-// Package identity makes what the nodes of a cluster know each other by out of one
-// secret that they share: certificates for TLS with both sides verified, the key of
-// gossip, and the password of the log's servers.
+// Package identity derives a node's credentials from the shared cluster secret: certificates for mutual TLS,
+// the gossip key and the password for the log servers.
 //
-// # Contract
+// The certificate authority (CA) is a deterministic function of the cluster name and secret. Each process
+// generates a fresh key and issues its own certificate, so nothing needs to be distributed or renewed, and
+// clock skew does not matter. Anyone with the secret can impersonate any node. The secret must be changed on
+// all nodes at once.
 //
-// The authority of a cluster is a function of its name and secret, so that each node
-// issues its own certificate, with its name, to a key that it makes anew in each
-// process. Nothing has to be handed round or renewed, and clocks do not matter.
-// Everyone who has the secret can be any node: it is changed on all nodes at once.
-//
-// An [Identity] is not changed after New; its methods may be called from any
-// goroutine.
+// An [Identity] is immutable and safe for concurrent use.
 package identity
 
 import (
@@ -32,13 +28,13 @@ import (
 	"time"
 )
 
-// Bounds of a secret.
+// Size limits of the secret.
 const (
 	MinSecretBytes = 16
 	MaxSecretBytes = 4 << 10
 )
 
-// Identity is what one node shows to the others.
+// Identity holds one node's credentials.
 type Identity struct {
 	authority *x509.CertPool
 	own       tls.Certificate
@@ -46,7 +42,7 @@ type Identity struct {
 	password  string
 }
 
-// ReadSecret reads the secret in a file, without the white space around it.
+// ReadSecret reads the secret from a file and trims surrounding white space.
 func ReadSecret(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -72,7 +68,7 @@ func ReadSecret(path string) ([]byte, error) {
 	}
 }
 
-// New makes the identity of a node of a cluster.
+// New derives the credentials of a node.
 func New(secret []byte, cluster, node string) (*Identity, error) {
 	if len(secret) < MinSecretBytes {
 		return nil, fmt.Errorf("secret has %d bytes, want at least %d", len(secret), MinSecretBytes)
@@ -99,7 +95,7 @@ func New(secret []byte, cluster, node string) (*Identity, error) {
 	return id, nil
 }
 
-// issue makes the authority and a certificate of it.
+// issue creates the CA certificate and a node certificate signed by it.
 func (id *Identity) issue(authority crypto.Signer, cluster, node string) error {
 	valid := func(c x509.Certificate) *x509.Certificate {
 		c.NotBefore = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -110,7 +106,7 @@ func (id *Identity) issue(authority crypto.Signer, cluster, node string) error {
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "LeaseMQ cluster " + cluster},
 		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
 	})
-	// Ed25519 signs without chance: each node gets the same bytes.
+	// Ed25519 signatures are deterministic, so every node produces the same CA certificate.
 	rootDER, err := x509.CreateCertificate(rand.Reader, root, root, authority.Public(), authority)
 	if err != nil {
 		return err
@@ -139,12 +135,12 @@ func (id *Identity) issue(authority crypto.Signer, cluster, node string) error {
 	return nil
 }
 
-// Client is for connections to other nodes, whose name is the ServerName.
+// Client returns the TLS configuration for dialing another node. Set ServerName to that node's name.
 func (id *Identity) Client() *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: id.authority, Certificates: []tls.Certificate{id.own}}
 }
 
-// Server is for connections of other nodes.
+// Server returns the TLS configuration for accepting other nodes.
 func (id *Identity) Server() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13, ClientCAs: id.authority, Certificates: []tls.Certificate{id.own},
@@ -152,15 +148,15 @@ func (id *Identity) Server() *tls.Config {
 	}
 }
 
-// Peers is for connections both ways between servers that know each other by
-// address: a certificate of the cluster is enough, whatever name it has.
+// Peers returns a client and server TLS configuration for peers that are known only by address. It accepts
+// any certificate from the cluster's CA, regardless of its name.
 func (id *Identity) Peers() *tls.Config {
 	c := id.Server()
-	// The name is not known; the authority is verified all the same.
+	// Only the name check is skipped. VerifyConnection still verifies the chain.
 	c.InsecureSkipVerify = true
 	c.VerifyConnection = func(s tls.ConnectionState) error {
 		if len(s.PeerCertificates) == 0 {
-			return fmt.Errorf("peer shows no certificate")
+			return fmt.Errorf("peer presented no certificate")
 		}
 		_, err := s.PeerCertificates[0].Verify(x509.VerifyOptions{
 			Roots: id.authority, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
@@ -170,8 +166,8 @@ func (id *Identity) Peers() *tls.Config {
 	return c
 }
 
-// GossipKey is the key of gossip: 32 bytes.
+// GossipKey returns the 32-byte gossip encryption key.
 func (id *Identity) GossipKey() []byte { return bytes.Clone(id.gossip) }
 
-// Password is what the log's servers know each other by.
+// Password returns the password with which the log servers authenticate to each other.
 func (id *Identity) Password() string { return id.password }

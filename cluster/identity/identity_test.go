@@ -24,7 +24,7 @@ func node(t *testing.T, secret, cluster, name string) *identity.Identity {
 	return id
 }
 
-// handshake returns why two nodes do not accept each other.
+// handshake performs a TLS handshake and returns the errors of both sides.
 func handshake(server, client *tls.Config) error {
 	a, b := net.Pipe()
 	defer a.Close()
@@ -34,7 +34,7 @@ func handshake(server, client *tls.Config) error {
 		s := tls.Server(a, server)
 		err := s.Handshake()
 		if err == nil {
-			_, err = s.Write([]byte{1}) // in TLS 1.3 the client hears of a refusal only now
+			_, err = s.Write([]byte{1}) // in TLS 1.3 the client sees a rejection only on its first read
 		}
 		if err != nil {
 			a.Close()
@@ -64,7 +64,7 @@ func TestNodesOfOneSecretKnowEachOther(t *testing.T) {
 	}
 	client.ServerName = "c"
 	if err := handshake(b.Server(), client); err == nil {
-		t.Error("node b passes for c")
+		t.Error("the certificate of node b was accepted for the name c")
 	}
 	if !bytes.Equal(a.GossipKey(), b.GossipKey()) || len(a.GossipKey()) != 32 || a.Password() != b.Password() {
 		t.Error("keys of two nodes differ")
@@ -79,15 +79,15 @@ func TestStrangersAreRefused(t *testing.T) {
 		client := other.Client()
 		client.ServerName = "a"
 		if err := handshake(a.Server(), client); err == nil {
-			t.Errorf("%s: is let in", name)
+			t.Errorf("%s: accepted as a client", name)
 		}
 		client = a.Client()
 		client.ServerName = "b"
 		if err := handshake(other.Server(), client); err == nil {
-			t.Errorf("%s: is believed", name)
+			t.Errorf("%s: accepted as a server", name)
 		}
 		if err := handshake(a.Peers(), other.Peers()); err == nil {
-			t.Errorf("%s: is a peer", name)
+			t.Errorf("%s: accepted as a peer", name)
 		}
 		if bytes.Equal(a.GossipKey(), other.GossipKey()) || a.Password() == other.Password() {
 			t.Errorf("%s: has the same keys", name)
@@ -96,7 +96,7 @@ func TestStrangersAreRefused(t *testing.T) {
 	plain := a.Peers()
 	plain.Certificates = nil
 	if err := handshake(a.Peers(), plain); err == nil {
-		t.Error("a peer without certificate is let in")
+		t.Error("a peer without a certificate was accepted")
 	}
 }
 
@@ -114,13 +114,13 @@ func TestSecretFile(t *testing.T) {
 	for _, bad := range []string{"", "short\n", strings.Repeat("x", identity.MaxSecretBytes+1)} {
 		write(bad)
 		if _, err := identity.ReadSecret(path); err == nil {
-			t.Errorf("%d bytes are taken", len(bad))
+			t.Errorf("a secret of %d bytes was accepted", len(bad))
 		}
 	}
 	if _, err := identity.ReadSecret(path + "x"); err == nil {
-		t.Error("a file that is not there is taken")
+		t.Error("a missing file was accepted")
 	}
 	if _, err := identity.New([]byte("short"), "c", "a"); err == nil {
-		t.Error("a short secret is taken")
+		t.Error("a short secret was accepted")
 	}
 }

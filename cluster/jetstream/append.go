@@ -14,31 +14,30 @@ import (
 	"github.com/leasemq/broker/cluster"
 )
 
-// Bounds of records that are sent again.
+// Retransmission settings.
 const (
-	silentPart  = 8                     // of AckTimeout without an answer, and a record is sent again
-	minResend   = 50 * time.Millisecond // between two times; longer while nobody answers
+	silentPart  = 8                     // resend after AckTimeout/8 without a response
+	minResend   = 50 * time.Millisecond // initial backoff, which grows while there is no response
 	maxResend   = 200 * time.Millisecond
-	maxGapTries = 3 // refusals for want of what is acknowledged: the log has lost it
+	maxGapTries = 3 // rejections for a missing acknowledged predecessor before it counts as lost
 )
 
-// sent is a record that Append has sent, without its answer yet. It may be sent again: it
-// is stored at one sequence or not at all.
+// pendingAppend is an unacknowledged record sent by Append. Resending is safe because it can be stored at
+// only one sequence number.
 type sent struct {
 	prev  uint64
-	reply uint64 // the number in the inbox
+	reply uint64 // suffix of the reply subject
 	m     *nats.Msg
 	done  func(seq uint64, err error)
 	since time.Time
 	timer *time.Timer
 
-	again bool  // it may not have reached a leader
-	taken error // set: something stands at its place, this record or another's
-	gaps  int   // times that what is before it was missing, though it is acknowledged
+	again bool  // the record may not have reached a leader
+	taken error // set if its sequence number is occupied, by this record or another
+	gaps  int   // rejections because an acknowledged predecessor was missing
 }
 
-// Append implements cluster.Log. Nothing is lost with the leader of the log: what it has
-// not answered is sent to the next one.
+// Append implements cluster.Log. If the log leader changes, unacknowledged records are resent to the new one.
 func (l *Log) Append(prev uint64, data []byte, done func(seq uint64, err error)) {
 	r := &sent{
 		prev: prev, done: done, since: time.Now(),
@@ -59,7 +58,7 @@ func (l *Log) Append(prev uint64, data []byte, done func(seq uint64, err error))
 	l.transmit(r)
 }
 
-// transmit sends a record, once more or for the first time.
+// transmit sends or resends a record.
 func (l *Log) transmit(r *sent) {
 	switch err := l.nc.PublishMsg(r.m); {
 	case errors.Is(err, nats.ErrMaxPayload), errors.Is(err, nats.ErrConnectionClosed):
@@ -69,7 +68,7 @@ func (l *Log) transmit(r *sent) {
 	}
 }
 
-// silent is called when a record has had no answer for a while, and when its time is over.
+// handleTimeout schedules a resend of an unacknowledged record, or fails it once AckTimeout has passed.
 func (l *Log) silent(r *sent) {
 	left := l.o.AckTimeout - time.Since(r.since)
 	if left <= 0 {
@@ -94,7 +93,7 @@ func (l *Log) sendAgain(r *sent) {
 	}
 }
 
-// hurry has what is to be sent again sent now: there is a new leader.
+// resendNow skips the resend backoff after a new leader is elected.
 func (l *Log) hurry() {
 	select {
 	case l.led <- struct{}{}:
@@ -102,7 +101,7 @@ func (l *Log) hurry() {
 	}
 }
 
-// settle ends what is to be done for a record. Only the first time counts.
+// complete removes a pending record and calls its callback. Only the first call has an effect.
 func (l *Log) settle(r *sent, seq uint64, err error) {
 	l.mu.Lock()
 	i := slices.Index(l.sent, r)
@@ -116,7 +115,7 @@ func (l *Log) settle(r *sent, seq uint64, err error) {
 	}
 }
 
-// hear takes an answer to a record, of which there may be several.
+// handleAck processes a response to a record. A resent record can get several.
 func (l *Log) hear(r *sent, a *ack, err error) {
 	var wrong *cluster.WrongLastError
 	switch {
@@ -146,8 +145,7 @@ func (l *Log) hear(r *sent, a *ack, err error) {
 	}
 }
 
-// keepSending sends records again that may not have reached a leader, with all that were
-// sent after them, until the Log is closed.
+// resendLoop retransmits pending records with backoff until the Log is closed.
 func (l *Log) keepSending() {
 	for {
 		select {
@@ -163,7 +161,7 @@ func (l *Log) keepSending() {
 				return
 			}
 			select {
-			case <-l.resend: // it is answered that nobody leads the log
+			case <-l.resend: // the server is responding, so keep the backoff short
 				pause = minResend / 2
 			default:
 			}
@@ -171,8 +169,8 @@ func (l *Log) keepSending() {
 	}
 }
 
-// sendLost sends all that is without an answer, the oldest first, if one of them may not
-// have reached a leader.
+// resendPending resends all pending records, oldest first, if any of them may not have reached a leader. It
+// reports whether that was the case.
 func (l *Log) sendLost() (some bool) {
 	l.mu.Lock()
 	all := slices.Clone(l.sent)
@@ -194,8 +192,8 @@ func (l *Log) sendLost() (some bool) {
 	return some
 }
 
-// compare settles a record by what stands at its place: it is stored, or wrong says why it
-// is not. If no server can tell, it is sent again.
+// resolveConflict reads the record stored at r's sequence number. r succeeds if it is that record and fails
+// with wrong otherwise. If the read fails, r stays pending and is resent.
 func (l *Log) compare(r *sent, wrong error) {
 	ctx, cancel := context.WithTimeout(context.Background(), moveTryWait)
 	defer cancel()

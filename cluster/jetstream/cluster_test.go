@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 	"time"
-	_ "unsafe" // for the fast profile
+	_ "unsafe" // for go:linkname
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
@@ -20,8 +20,7 @@ import (
 	"github.com/leasemq/broker/cluster/clustertest"
 )
 
-// The fast profile: elections of NATS, which take 4 to 9 s, have no option. It is
-// for tests alone.
+// NATS elections take 4 to 9 s and are not configurable, so the tests shorten them through these variables.
 //
 //go:linkname minElectionTimeout github.com/nats-io/nats-server/v2/server.minElectionTimeout
 var minElectionTimeout time.Duration
@@ -48,12 +47,12 @@ func quiet() *slog.Logger {
 	return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError + 1}))
 }
 
-// servers are three in this process, with clients listening on loopback.
+// servers is a cluster of three embedded servers that accept clients on loopback.
 type servers struct {
 	t         *testing.T
 	options   [replicas]ServerOptions
 	running   [replicas]*Server
-	addresses [replicas]string // for clients
+	addresses [replicas]string // client listener addresses
 }
 
 func startServers(t *testing.T, tune func(i int, o *ServerOptions)) *servers {
@@ -93,7 +92,7 @@ func (s *servers) stop(i int) {
 	}
 }
 
-// connect connects to a server from this process.
+// connect opens in-process connections to server i.
 func (s *servers) connect(i int) (nc, system *nats.Conn) {
 	s.t.Helper()
 	nc, err := s.running[i].Connect()
@@ -114,7 +113,7 @@ func patient(t *testing.T) context.Context {
 	return ctx
 }
 
-// open opens the log by way of a server.
+// open opens the log through server i.
 func (s *servers) open(i int) *Log {
 	s.t.Helper()
 	nc, system := s.connect(i)
@@ -124,12 +123,12 @@ func (s *servers) open(i int) *Log {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	s.t.Cleanup(func() { _ = l.Close() }) // the connection may be gone
+	s.t.Cleanup(func() { _ = l.Close() }) // the connection may already be closed
 	return l
 }
 
-// TestOpenWaitsForRoom opens a log that the servers do not place, as they do not while
-// they have not heard of each other, until another one makes room for it.
+// Open must retry while the servers cannot place the stream. Here they lack space, which gives the same error
+// as servers that have not found each other yet.
 func TestOpenWaitsForRoom(t *testing.T) {
 	s := startServers(t, nil)
 	nc, system := s.connect(0)
@@ -147,7 +146,7 @@ func TestOpenWaitsForRoom(t *testing.T) {
 	go func() { opened <- open("second") }()
 	select {
 	case err := <-opened:
-		t.Fatalf("without room: %v", err)
+		t.Fatalf("Open returned while there was no space: %v", err)
 	case <-time.After(time.Second):
 	}
 	js, err := jetstream.New(nc)
@@ -158,12 +157,11 @@ func TestOpenWaitsForRoom(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := <-opened; err != nil {
-		t.Errorf("with room: %v", err)
+		t.Errorf("Open after space was freed: %v", err)
 	}
 }
 
-// TestAnEarlierGenerationIsNotMadeAgain: its stream has been removed, and a node may
-// still look for it.
+// A node that still looks for a deleted generation must not recreate its stream.
 func TestAnEarlierGenerationIsNotMadeAgain(t *testing.T) {
 	s := startServers(t, nil)
 	nc, system := s.connect(0)
@@ -178,18 +176,18 @@ func TestAnEarlierGenerationIsNotMadeAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := open(1); !errors.Is(err, ErrSuperseded) {
-		t.Errorf("the generation before: %v, want %v", err, ErrSuperseded)
+		t.Errorf("open earlier generation: %v, want %v", err, ErrSuperseded)
 	}
 }
 
-// TestAServerIsAskedWhenItIsBack: whether it fsyncs each write is known then.
+// A server that was offline during Open has its fsync setting verified when it returns.
 func TestAServerIsAskedWhenItIsBack(t *testing.T) {
 	s := startServers(t, nil)
 	s.open(0)
 	s.stop(2)
 	l := s.open(0)
 	if got := l.Durability(); got != Unverified {
-		t.Errorf("without a server: %v", got)
+		t.Errorf("durability with one server offline: %v", got)
 	}
 	s.start(2)
 	for ctx := patient(t); l.Durability() != Synced; {
@@ -199,8 +197,8 @@ func TestAServerIsAskedWhenItIsBack(t *testing.T) {
 	}
 }
 
-// TestAGenerationTakesThePlaceOfTheOneBefore: there is room for one of them. A node that
-// has lost all it had may have made the first again, and a reseed may have been cut off.
+// The servers have space for only one generation. An earlier one can exist because a node without data
+// recreated it or because a reseed was interrupted.
 func TestAGenerationTakesThePlaceOfTheOneBefore(t *testing.T) {
 	s := startServers(t, nil)
 	nc, system := s.connect(0)
@@ -209,7 +207,7 @@ func TestAGenerationTakesThePlaceOfTheOneBefore(t *testing.T) {
 			Conn: nc, System: system, Name: "test", Generation: generation, Begins: begins, MaxBytes: s.options[0].MaxBytes * 2 / 3, Logger: quiet(),
 		})
 		if err == nil {
-			t.Cleanup(func() { _ = l.Close() }) // the connection may be gone
+			t.Cleanup(func() { _ = l.Close() }) // the connection may already be closed
 		}
 		return l, err
 	}
@@ -218,18 +216,18 @@ func TestAGenerationTakesThePlaceOfTheOneBefore(t *testing.T) {
 	}
 	second, err := open(patient(t), 2, false)
 	if err != nil {
-		t.Fatalf("after an empty one: %v", err)
+		t.Fatalf("replace an empty generation: %v", err)
 	}
 	if _, err := second.AppendAtomic(patient(t), 0, [][]byte{[]byte("record")}); err != nil {
 		t.Fatal(err)
 	}
 	hasty, cancel := context.WithTimeout(patient(t), 5*time.Second)
 	defer cancel()
-	if _, err := open(hasty, 3, false); err == nil || !strings.Contains(err.Error(), "of another cluster") {
-		t.Errorf("beside one with records: %v", err)
+	if _, err := open(hasty, 3, false); err == nil || !strings.Contains(err.Error(), "to another cluster") {
+		t.Errorf("replace a non-empty generation without ReplaceEarlier: %v", err)
 	}
 	if _, err := open(patient(t), 3, true); err != nil {
-		t.Errorf("to begin after one with records: %v", err)
+		t.Errorf("replace a non-empty generation with ReplaceEarlier: %v", err)
 	}
 }
 
@@ -246,8 +244,7 @@ func TestLogConforms(t *testing.T) {
 	})
 }
 
-// TestAMovedLeaderTakesRecords moves the leader of the log from server to server, and
-// has each take a record at once.
+// The new leader must accept an append as soon as MoveLeader returns.
 func TestAMovedLeaderTakesRecords(t *testing.T) {
 	s := startServers(t, nil)
 	var logs []*Log
@@ -259,7 +256,7 @@ func TestAMovedLeaderTakesRecords(t *testing.T) {
 		for i, l := range logs {
 			leader, err := l.Leader(ctx)
 			if ctx.Err() != nil {
-				t.Fatalf("%d moves, then: %v", n, err)
+				t.Fatalf("timed out after %d moves: %v", n, err)
 			}
 			if err != nil || leader != l.o.Server.Name() || l.MoveLeader(ctx, leader) != nil {
 				continue // the others may not be up to date

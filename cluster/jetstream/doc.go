@@ -1,31 +1,27 @@
-// Package jetstream is the replicated log on NATS JetStream: one stream of three
-// replicas on files, whose writes are fsynced before they are acknowledged. The
-// servers run in the brokers' processes ([StartServer]) or are anybody's: the log
-// is the same.
+// Package jetstream implements the replicated log on NATS JetStream, as one file-backed stream with three
+// replicas that fsync before they acknowledge. The NATS servers are either embedded in the brokers
+// ([StartServer]) or external.
 //
-// # What it relies on
+// # Assumptions
 //
-//   - The stream's leader compares the expected last sequence of each record with
-//     the end of the log; "wrong last sequence: N" tells that end. Reads are not
-//     linearizable: they may come from a replica that lags, or from a leader that
-//     was deposed, and are repeated until they have what must be there.
-//   - Records are published raw, with an inbox of this package's own. What has no
-//     answer is sent again in its order, to whoever leads the log then: since each
-//     says after which sequence it comes, it is stored there or not at all. Records
-//     have no message id: a duplicate would be acknowledged without having been
-//     appended.
-//   - An answer that is late, or has any error that does not say that nothing was
-//     stored, leaves open whether it was. Then the record at its place tells.
-//   - Servers in this process stand for election when the leader is gone. NATS
-//     would take many seconds; see ADR 10.
-//   - The tail is what the leader republishes, with gaps filled by direct gets. No
-//     consumer is needed, which after the loss of a server may take many seconds
-//     to go on.
+//   - The stream leader compares each record's expected last sequence number with the end of the log, and its
+//     "wrong last sequence: N" error reveals that end. Reads are not linearizable: a lagging replica or
+//     deposed leader may serve them. They are retried until they return the records known to exist.
+//   - Records are published as plain NATS messages with this package's own reply inbox. Unacknowledged
+//     records are resent in order to the current leader. Each names its predecessor's sequence number, so it
+//     is stored there or not at all. Records have no message ID, because JetStream would acknowledge a
+//     duplicate without appending it.
+//   - After a timeout, or any error other than a definite rejection, the outcome is unknown. Reading the
+//     record at that sequence number resolves it.
+//   - Embedded servers start an election as soon as the leader is lost. NATS alone would take several
+//     seconds; see ADR 10.
+//   - Tail subscribes to the records that the leader republishes and fills gaps with direct gets. It avoids
+//     JetStream consumers, which can stall for many seconds after a server fails.
 //
-// [Open] refuses servers and streams on which that does not hold.
+// [Open] rejects servers and streams that do not meet these assumptions.
 //
-// # Who may call what
+// # Concurrency
 //
-// A Log may be used from any goroutine. Callbacks of Append come from any
-// goroutine, also from within Append, and not always in the order of the records.
+// A Log is safe for concurrent use. Append callbacks can run on any goroutine, including the caller's, and in
+// any order.
 package jetstream

@@ -4,44 +4,44 @@ import (
 	"math/rand/v2"
 	"slices"
 	"time"
-	_ "unsafe" // for the raft nodes of the server
+	_ "unsafe" // for go:linkname
 
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// Bounds of elections. Left alone, the servers miss a leader after 4 to 9 s, and one that
-// comes back after longer has the others do without theirs for as long.
+// Election timing. By default NATS takes 4 to 9 s to detect a lost leader, and a server that returns after a
+// longer absence leaves the group without a leader for as long again.
 const (
-	electInterval = 100 * time.Millisecond // between two looks at who leads
-	electGrace    = 100 * time.Millisecond // a leader that is moved has a successor by then
-	electRetry    = time.Second            // and up to half as much more
-	maxElect      = 5 * time.Second        // then the servers do it in their time
-	stuckPart     = 6                      // of AckTimeout without an answer, and the leader may be gone
-	stuckRest     = 10 * time.Second       // then a log that is slow is left alone
-	stoodStill    = time.Second            // between two looks: this node may be behind
-	peersInterval = time.Second            // the server is asked whom it is connected to, also without a change
-	metaGroup     = "_meta_"               // of servers: it places streams
+	electInterval = 100 * time.Millisecond // time between leader checks
+	electGrace    = 100 * time.Millisecond // time for a planned leadership transfer to finish
+	electRetry    = time.Second            // time between campaigns, plus up to 50% jitter
+	maxElect      = 5 * time.Second        // after this, leave the election to NATS
+	stuckPart     = 6                      // suspect the leader after AckTimeout/6 without a response
+	stuckRest     = 10 * time.Second       // ignore stalls for this long after an election
+	stoodStill    = time.Second            // a longer gap between checks means this process was paused
+	peersInterval = time.Second            // refresh the peer list at least this often
+	metaGroup     = "_meta_"               // the Raft group of all servers, which places streams
 )
 
-// raftNode returns a server's part in a group, or nil. The server has no exported way to it.
+// raftNode returns the server's node in a Raft group, or nil. NATS does not export this function.
 //
 //go:linkname raftNode github.com/nats-io/nats-server/v2/server.(*Server).lookupRaftNode
 func raftNode(s *server.Server, group string) server.RaftNode
 
-// peerID returns what a server is called in groups.
+// peerID returns the Raft ID for a server name.
 //
 //go:linkname peerID github.com/nats-io/nats-server/v2/server.getHash
 func peerID(name string) string
 
-// elect has this server stand for election as soon as the leader of the log is gone, or
-// knows that it leads no more, as long as a majority is there. It is never wrong to stand:
-// who lacks a record is not elected. It returns when the Log is closed.
+// elect makes the embedded server campaign as soon as the leader is lost or steps down, provided that a
+// majority is reachable. Campaigning is always safe, because Raft does not elect a server that lacks
+// committed records. It runs until the Log is closed.
 func (l *Log) elect(group string) {
 	groups := map[string]*election{group: {}, metaGroup: {}}
 	look := time.NewTicker(electInterval)
 	defer look.Stop()
 	looked, quiet, rest := time.Now(), time.Time{}, time.Time{}
-	var peers []string // as they were when asked, with so many routes
+	var peers []string // cached until the route count changes or peersInterval passes
 	routes, asked := 0, time.Time{}
 	for {
 		select {
@@ -51,7 +51,7 @@ func (l *Log) elect(group string) {
 		}
 		now := time.Now()
 		if now.Sub(looked) > stoodStill {
-			quiet = now.Add(maxElect) // the others may have elected somebody
+			quiet = now.Add(maxElect) // the others may have elected a leader during the pause
 		}
 		looked = now
 		if n := l.o.Server.server.NumRoutes(); n != routes || now.Sub(asked) > peersInterval {
@@ -68,7 +68,7 @@ func (l *Log) elect(group string) {
 				self: node.ID(), leader: node.GroupLeader(), peers: peers, quorum: node.QuorumNeeded(), stuck: stuck && name == group,
 			})
 			if stands && node.Campaign() == nil {
-				l.o.Logger.Info("log: its leader is gone: this node stands for election", "group", name)
+				l.o.Logger.Info("log leader lost, starting an election", "group", name)
 			}
 			if sought && !e.sought() && name == group {
 				rest = now.Add(stuckRest)
@@ -78,7 +78,7 @@ func (l *Log) elect(group string) {
 	}
 }
 
-// stuck tells whether something that was sent to the log has had no answer for long.
+// stalled reports whether the oldest pending append has exceeded the stall threshold.
 func (l *Log) stuck(now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -94,7 +94,7 @@ func (l *Log) stuck(now time.Time) bool {
 	return now.Sub(since) > l.o.AckTimeout/stuckPart
 }
 
-// peers lists the servers that this one is connected to, by what they are called in groups.
+// peers returns the Raft IDs of the connected servers.
 func (s *Server) peers() []string {
 	routes, err := s.server.Routez(nil)
 	if err != nil {
@@ -109,27 +109,27 @@ func (s *Server) peers() []string {
 	return all
 }
 
-// election is what a server knows of the leader of a group.
+// election tracks whether a Raft group has lost its leader.
 type election struct {
-	known bool      // there was one
-	since time.Time // it has been gone since then
-	next  time.Time // when this server may stand again
+	known bool      // a leader has been seen
+	since time.Time // when the leader was lost
+	next  time.Time // earliest time of the next campaign
 }
 
-// outlook is how a group looks from a server.
+// groupView is the state of a Raft group as one server sees it.
 type outlook struct {
 	self   string
-	leader string   // "": nobody is known to lead
-	peers  []string // that the server is connected to
+	leader string   // empty if no leader is known
+	peers  []string // connected servers
 	quorum int
-	stuck  bool // the leader may be connected, and does not answer
+	stuck  bool // the leader is not responding, even if it is connected
 }
 
-// sought tells whether the group is without a leader that it had.
+// leaderLost reports whether the group had a leader and now has none.
 func (e *election) sought() bool { return !e.since.IsZero() }
 
-// look tells whether the server is to stand for election now. One that is cut off, or comes
-// back, leaves that to the others: it may lack records, and would disturb who leads them.
+// shouldCampaign updates e and reports whether the server should campaign now. A server that is partitioned
+// or has just rejoined does not: it may lack records and would disrupt the current leader.
 func (e *election) look(now time.Time, o outlook) (stand bool) {
 	switch {
 	case o.leader != "" && (o.leader == o.self || !o.stuck && slices.Contains(o.peers, o.leader)):

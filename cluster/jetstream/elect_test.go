@@ -9,21 +9,21 @@ import (
 	"time"
 )
 
-// TestWhoStandsForElection has a server look at its group again and again.
+// Each case polls repeatedly after the server's view of its group has changed.
 func TestWhoStandsForElection(t *testing.T) {
 	both := []string{"b", "c"}
 	led := outlook{self: "a", leader: "b", peers: both, quorum: 2}
 	for name, c := range map[string]struct {
 		before, after outlook
-		first         int // look at which it stands; 0: at none
+		first         int // poll at which the server first campaigns; 0 for never
 	}{
-		"while somebody leads":               {led, led, 0},
-		"while it leads itself":              {outlook{self: "a", leader: "a", peers: both, quorum: 2}, outlook{self: "a", leader: "a", quorum: 2}, 0},
-		"when nobody leads any more":         {led, outlook{self: "a", peers: both, quorum: 2}, 2},
-		"when the leader is not connected":   {led, outlook{self: "a", leader: "b", peers: []string{"c"}, quorum: 2}, 2},
-		"when the leader does not answer":    {led, outlook{self: "a", leader: "b", peers: both, quorum: 2, stuck: true}, 2},
-		"when it is cut off itself":          {led, outlook{self: "a", leader: "b", quorum: 2}, 0},
-		"when it comes back and knows of no": {outlook{self: "a", quorum: 2}, outlook{self: "a", peers: both, quorum: 2}, 0},
+		"healthy leader":                  {led, led, 0},
+		"is the leader":                   {outlook{self: "a", leader: "a", peers: both, quorum: 2}, outlook{self: "a", leader: "a", quorum: 2}, 0},
+		"leader stepped down":             {led, outlook{self: "a", peers: both, quorum: 2}, 2},
+		"leader disconnected":             {led, outlook{self: "a", leader: "b", peers: []string{"c"}, quorum: 2}, 2},
+		"leader stalled":                  {led, outlook{self: "a", leader: "b", peers: both, quorum: 2, stuck: true}, 2},
+		"partitioned":                     {led, outlook{self: "a", leader: "b", quorum: 2}, 0},
+		"rejoined without a known leader": {outlook{self: "a", quorum: 2}, outlook{self: "a", peers: both, quorum: 2}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			now, first := time.Now(), 0
@@ -35,14 +35,13 @@ func TestWhoStandsForElection(t *testing.T) {
 				}
 			}
 			if first != c.first {
-				t.Errorf("stands at look %d, want %d", first, c.first)
+				t.Errorf("campaigned at poll %d, want %d", first, c.first)
 			}
 		})
 	}
 }
 
-// TestRaftNodesAreReached holds for what the server does not export: a version of it may
-// have something else in these places.
+// This guards the go:linkname declarations, whose targets may change in a new NATS version.
 func TestRaftNodesAreReached(t *testing.T) {
 	s := startServers(t, nil)
 	info, err := s.open(0).stream.Info(patient(t))
@@ -61,8 +60,8 @@ func TestRaftNodesAreReached(t *testing.T) {
 	}
 }
 
-// TestRecordsOutliveTheirLeader has the leader of the log step down again and again, while
-// records are under way: each is stored once, at its place.
+// The leader steps down repeatedly while records are in flight. Each must be stored exactly once, at its
+// expected sequence number.
 func TestRecordsOutliveTheirLeader(t *testing.T) {
 	const records, under = 600, 8
 	s := startServers(t, nil)
@@ -82,7 +81,7 @@ func TestRecordsOutliveTheirLeader(t *testing.T) {
 			}
 			for _, one := range s.running {
 				if node := raftNode(one.server, info.Cluster.RaftGroup); node != nil && node.Leader() {
-					_ = node.StepDown() // it may have done so meanwhile
+					_ = node.StepDown() // it may already have stepped down
 				}
 			}
 		}
@@ -93,7 +92,7 @@ func TestRecordsOutliveTheirLeader(t *testing.T) {
 		room <- struct{}{}
 		l.Append(n, fmt.Appendf(nil, "record %d", n+1), func(seq uint64, err error) {
 			if err == nil && seq != n+1 {
-				err = errors.New("it is at another place")
+				err = errors.New("stored at the wrong sequence number")
 			}
 			if err != nil {
 				err = fmt.Errorf("record %d: %d, %w", n+1, seq, err)

@@ -19,7 +19,7 @@ import (
 	"github.com/leasemq/broker/cluster"
 )
 
-// Headers of JetStream.
+// JetStream header names.
 const (
 	headerExpectedLast = "Nats-Expected-Last-Sequence"
 	headerBatch        = "Nats-Batch-Id"
@@ -35,21 +35,21 @@ type Log struct {
 	nc      *nats.Conn
 	js      jetstream.JetStream
 	stream  jetstream.Stream
-	name    string        // of the stream
-	subject string        // of its records
-	tail    string        // of those that are republished
-	synced  atomic.Uint32 // a Durability
-	inbox   string        // of answers; a number follows
+	name    string        // stream name
+	subject string        // subject for appending records
+	tail    string        // subject on which stored records are republished
+	synced  atomic.Uint32 // holds a Durability
+	inbox   string        // prefix of reply subjects
 	sub     *nats.Subscription
 
 	mu      sync.Mutex
-	sent    []*sent             // by Append, the oldest first
-	waiting map[uint64]*waiting // the rest, by the number in the inbox
-	last    uint64              // such number
+	sent    []*sent             // pending Append calls, oldest first
+	waiting map[uint64]*waiting // pending AppendAtomic calls, by reply number
+	last    uint64              // last reply number used
 	closed  bool
 
-	resend chan struct{} // something may have to be sent again; capacity 1
-	led    chan struct{} // somebody leads the log again; capacity 1
+	resend chan struct{} // wakes resendLoop; capacity 1
+	led    chan struct{} // signals that a leader was elected; capacity 1
 	ended  chan struct{} // closed by Close
 	beside sync.WaitGroup
 }
@@ -59,14 +59,14 @@ var (
 	_ cluster.LeaderMover = (*Log)(nil)
 )
 
-// waiting is a record without an answer yet.
+// pendingBatch is an unacknowledged atomic batch.
 type waiting struct {
 	since time.Time
 	done  func(ack *ack, err error)
 	timer *time.Timer
 }
 
-// ack is what the leader of a stream answers to a record.
+// ack is the stream leader's response to a publish.
 type ack struct {
 	Stream    string `json:"stream"`
 	Seq       uint64 `json:"seq"`
@@ -80,8 +80,7 @@ type ack struct {
 	} `json:"error"`
 }
 
-// Close ends what the Log has running. Appends without an answer get none. Further calls
-// do nothing.
+// Close stops the Log's goroutines. Callbacks of pending appends are never called. Close is idempotent.
 func (l *Log) Close() error {
 	l.mu.Lock()
 	if l.closed {
@@ -106,7 +105,7 @@ func (l *Log) Close() error {
 // Generation implements cluster.Log.
 func (l *Log) Generation() uint32 { return l.o.Generation }
 
-// Durability tells what is known about the servers' fsyncs.
+// Durability returns whether the servers are known to fsync every write.
 func (l *Log) Durability() Durability { return Durability(l.synced.Load()) }
 
 // AppendAtomic implements cluster.Log.
@@ -126,7 +125,7 @@ func (l *Log) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (
 		}
 		if i < len(records)-1 {
 			if err := l.nc.PublishMsg(m); err != nil {
-				return 0, fmt.Errorf("%w: %w", cluster.ErrRefused, err) // a batch without its end is void
+				return 0, fmt.Errorf("%w: %w", cluster.ErrRefused, err) // an uncommitted batch is discarded
 			}
 			continue
 		}
@@ -148,7 +147,7 @@ func (l *Log) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (
 	}
 }
 
-// publish sends m and calls done once: with the answer, or when it is late.
+// publish sends m and calls done once, with the response or a timeout error.
 func (l *Log) publish(m *nats.Msg, done func(a *ack, err error)) {
 	l.mu.Lock()
 	if l.closed {
@@ -164,13 +163,13 @@ func (l *Log) publish(m *nats.Msg, done func(a *ack, err error)) {
 	if err := l.nc.PublishMsg(m); err != nil {
 		kind := cluster.ErrUnknown
 		if errors.Is(err, nats.ErrReconnectBufExceeded) || errors.Is(err, nats.ErrConnectionClosed) || errors.Is(err, nats.ErrMaxPayload) {
-			kind = cluster.ErrRefused // it has not left
+			kind = cluster.ErrRefused // the message was never sent
 		}
 		l.answer(n, nil, fmt.Errorf("%w: %w", kind, err))
 	}
 }
 
-// answered takes what comes to the inbox.
+// handleReply dispatches a message received on the reply inbox.
 func (l *Log) answered(m *nats.Msg) {
 	n, err := strconv.ParseUint(strings.TrimPrefix(m.Subject, l.inbox), 36, 64)
 	if err != nil {
@@ -201,27 +200,27 @@ func (l *Log) answer(n uint64, a *ack, err error) {
 	}
 }
 
-// Codes of errors of JetStream.
+// JetStream's "wrong last sequence" error.
 const (
 	codeWrongLast   = 10071
 	wrongLastPrefix = "wrong last sequence: "
 )
 
-// Why nothing was stored.
+// Errors that guarantee that nothing was stored.
 var (
 	errClosed      = fmt.Errorf("%w: log is closed", cluster.ErrRefused)
-	errNobodyLeads = fmt.Errorf("%w: nobody leads it", cluster.ErrRefused)
+	errNobodyLeads = fmt.Errorf("%w: log has no leader", cluster.ErrRefused)
 )
 
-// decodeAck reads an answer. What is not surely refused, or surely appended by
-// this very message, is unknown.
+// decodeAck decodes a publish response. It returns ErrUnknown unless this very message was definitely
+// rejected or definitely appended.
 func decodeAck(m *nats.Msg, stream string) (*ack, error) {
 	if len(m.Data) == 0 && m.Header.Get(headerStatus) == "503" {
 		return nil, errNobodyLeads
 	}
 	var a ack
 	if err := json.Unmarshal(m.Data, &a); err != nil {
-		return nil, fmt.Errorf("%w: answer %.100q", cluster.ErrUnknown, m.Data)
+		return nil, fmt.Errorf("%w: invalid response %.100q", cluster.ErrUnknown, m.Data)
 	}
 	if e := a.Error; e != nil {
 		if e.ErrCode == codeWrongLast {
@@ -231,13 +230,13 @@ func decodeAck(m *nats.Msg, stream string) (*ack, error) {
 			}
 		}
 		kind := cluster.ErrUnknown
-		if e.Code == 400 { // a check before anything was proposed
+		if e.Code == 400 { // rejected before the Raft proposal
 			kind = cluster.ErrRefused
 		}
 		return nil, fmt.Errorf("%w: %s (%d)", kind, e.Description, e.ErrCode)
 	}
 	if a.Stream != stream || a.Seq == 0 || a.Duplicate {
-		return nil, fmt.Errorf("%w: answer %.100q", cluster.ErrUnknown, m.Data)
+		return nil, fmt.Errorf("%w: unexpected response %.100q", cluster.ErrUnknown, m.Data)
 	}
 	return &a, nil
 }
@@ -254,15 +253,15 @@ func (l *Log) Info(ctx context.Context) (cluster.LogInfo, error) {
 	}, nil
 }
 
-// State is what the servers say of the log.
+// State is the log's leader, bounds and size, as reported by the servers.
 type State struct {
-	Leader          string // name of the server that leads it; "": none just now
+	Leader          string // server name; empty if there is no leader
 	First, Last     uint64
 	Bytes, MaxBytes int64
 }
 
-// State asks for it. It may be of a moment ago. A server that was not there when the log
-// was opened is asked now how it writes.
+// State returns the log's state, which may be stale. It also verifies the fsync setting of servers that were
+// offline when the log was opened.
 func (l *Log) State(ctx context.Context) (State, error) {
 	info, err := l.stream.Info(ctx)
 	if err != nil {
@@ -276,7 +275,7 @@ func (l *Log) State(ctx context.Context) (State, error) {
 	away := slices.ContainsFunc(info.Cluster.Replicas, func(p *jetstream.PeerInfo) bool { return p.Offline })
 	if l.Durability() == Unverified && l.o.System != nil && s.Leader != "" && !away {
 		if err := l.checkPeers(ctx, info); err != nil {
-			l.o.Logger.Warn("log: its servers do not hold what is guaranteed", "error", err)
+			l.o.Logger.Warn("log servers do not meet the durability requirements", "error", err)
 		}
 	}
 	return s, nil

@@ -18,8 +18,7 @@ import (
 
 const testLease = 1500 * time.Millisecond
 
-// broker is a member whose state is in memory, and who writes all the time when
-// it leads.
+// broker is a member with in-memory state that writes continuously while it is the primary.
 type broker struct {
 	node   string
 	store  *clustertest.Store
@@ -28,19 +27,19 @@ type broker struct {
 	exited chan error
 }
 
-// ledger is what was acknowledged, by whomever.
+// history records the writes that any primary acknowledged.
 type ledger struct {
 	mu     sync.Mutex
 	next   int
-	acked  map[string]uint32 // keys, with the epoch
+	acked  map[string]uint32 // epoch by key
 	epochs []uint32
-	events chan string // names of nodes that lead
+	events chan string // receives the name of each new primary
 
 	telling sync.Mutex
-	members map[string]*cluster.Member // who hears what the others say of themselves
+	members map[string]*cluster.Member // recipients of reports
 }
 
-// tell passes on what a node says of itself: the log is kept for those that do.
+// broadcast delivers a report to the other members, which keeps its sender in the trim set.
 func (l *ledger) tell(r cluster.Report) {
 	l.telling.Lock()
 	defer l.telling.Unlock()
@@ -57,7 +56,7 @@ func (l *ledger) count() int {
 	return len(l.acked)
 }
 
-// lead submits numbers, several at a time, until the lease ends.
+// lead returns a Lead function that pipelines numbered writes until the lease ends.
 func (l *ledger) lead(node string) func(context.Context, *cluster.Lease) error {
 	return func(ctx context.Context, lease *cluster.Lease) error {
 		l.mu.Lock()
@@ -87,7 +86,7 @@ func (l *ledger) lead(node string) func(context.Context, *cluster.Lease) error {
 	}
 }
 
-// run starts a member on a log. Its state is that of the broker before, if any.
+// run starts a member. If before is not nil, it recovers that broker's state as after a crash.
 func (l *ledger) run(t *testing.T, rank int, log cluster.Log, before *broker) *broker {
 	t.Helper()
 	b := &broker{node: fmt.Sprint("s", rank), exited: make(chan error, 1)}
@@ -112,7 +111,7 @@ func (l *ledger) run(t *testing.T, rank int, log cluster.Log, before *broker) *b
 	return b
 }
 
-// end stops a member and tells how it ended.
+// shutdown stops a member and reports its error.
 func (b *broker) end(t *testing.T) {
 	t.Helper()
 	b.stop()
@@ -121,19 +120,19 @@ func (b *broker) end(t *testing.T) {
 	}
 }
 
-// commits waits until whoever leads has committed something.
+// awaitCommits waits for 20 more commits.
 func (l *ledger) commits(t *testing.T) {
 	t.Helper()
 	late := time.Now().Add(30 * time.Second)
 	for n := l.count(); l.count() < n+20; {
 		if time.Now().After(late) {
-			t.Fatal("nothing is committed")
+			t.Fatal("timed out waiting for commits")
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
 }
 
-// leads waits until a node other than not leads, and has committed something.
+// awaitPrimary waits until a node other than the given one is the primary and has committed changes.
 func (l *ledger) leads(t *testing.T, not string) string {
 	t.Helper()
 	late := time.After(30 * time.Second)
@@ -145,19 +144,19 @@ func (l *ledger) leads(t *testing.T, not string) string {
 				return node
 			}
 		case <-late:
-			t.Fatal("nobody leads")
+			t.Fatal("timed out waiting for a primary")
 		}
 	}
 }
 
-// check tells whether all that was acknowledged is in all stores, in the end.
+// check verifies that epochs increase and that every store has every acknowledged write.
 func (l *ledger) check(t *testing.T, brokers []*broker) {
 	t.Helper()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i, e := range l.epochs {
 		if i > 0 && e <= l.epochs[i-1] {
-			t.Errorf("epochs %v do not rise", l.epochs)
+			t.Errorf("epochs %v are not increasing", l.epochs)
 		}
 	}
 	for _, b := range brokers {
@@ -168,7 +167,7 @@ func (l *ledger) check(t *testing.T, brokers []*broker) {
 			}
 		}
 		if missing > 0 {
-			t.Errorf("%s lacks %d of %d that were acknowledged", b.node, missing, len(l.acked))
+			t.Errorf("%s lacks %d of %d acknowledged writes", b.node, missing, len(l.acked))
 		}
 	}
 }
@@ -177,7 +176,7 @@ func newLedger() *ledger {
 	return &ledger{acked: map[string]uint32{}, events: make(chan string, 100), members: map[string]*cluster.Member{}}
 }
 
-// level waits until all stores are where the first one is.
+// awaitConvergence waits until all stores are at the same position.
 func level(t *testing.T, brokers []*broker) {
 	t.Helper()
 	for range 400 {
@@ -186,11 +185,10 @@ func level(t *testing.T, brokers []*broker) {
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
-	t.Error("stores do not become equal")
+	t.Error("stores did not converge")
 }
 
-// TestMembersOutliveServers loses the server that leads the log, then the one of
-// the primary, and then has the log change its leader while it is written.
+// This restarts the log leader's server, then the primary's server, and then moves the log leader under load.
 func TestMembersOutliveServers(t *testing.T) {
 	s := startServers(t, nil)
 	led := newLedger()
@@ -204,16 +202,16 @@ func TestMembersOutliveServers(t *testing.T) {
 		s.stop(i)
 		led.commits(t)
 		brokers[i].stop()
-		<-brokers[i].exited // its log is gone
+		<-brokers[i].exited // an error is expected, because its server has stopped
 		s.start(i)
 		logs[i] = s.open(i)
 		brokers[i] = led.run(t, i, logs[i], brokers[i])
 	}
 	led.commits(t)
 	primary, leader := led.settled(t, brokers, logs)
-	t.Logf("%s leads, and s%d the log", brokers[primary].node, leader)
+	t.Logf("%s is the primary, s%d is the log leader", brokers[primary].node, leader)
 	if len(led.epochs) != 1 {
-		t.Errorf("moving the leader of the log took epochs %v", led.epochs)
+		t.Errorf("moving the log leader caused a failover: epochs %v", led.epochs)
 	}
 	restart(leader)
 	primary, _ = led.settled(t, brokers, logs)
@@ -221,14 +219,14 @@ func TestMembersOutliveServers(t *testing.T) {
 	for range 3 {
 		_, leader = led.settled(t, brokers, logs)
 		ctx, cancel := context.WithTimeout(patient(t), 2*time.Second)
-		_ = logs[leader].MoveLeader(ctx, logs[leader].o.Server.Name()) // it may come back
+		_ = logs[leader].MoveLeader(ctx, logs[leader].o.Server.Name()) // best effort; leadership may move back
 		cancel()
 		led.commits(t)
 	}
 	t.Logf("%d acknowledged in epochs %v", led.count(), led.epochs)
 	for _, b := range brokers {
 		if b.member.LeaseValid() {
-			_ = b.member.Handover(patient(t), "nobody") // they follow until a lease has passed
+			_ = b.member.Handover(patient(t), "nobody") // an unknown successor pauses writes for one lease duration
 		}
 	}
 	level(t, brokers)
@@ -238,8 +236,7 @@ func TestMembersOutliveServers(t *testing.T) {
 	led.check(t, brokers)
 }
 
-// settled waits until there are a primary and a leader of the log, which is on
-// another node.
+// awaitStable waits until the primary and the log leader are on different nodes.
 func (l *ledger) settled(t *testing.T, brokers []*broker, logs []*Log) (primary, leader int) {
 	t.Helper()
 	for range 600 {
@@ -254,11 +251,11 @@ func (l *ledger) settled(t *testing.T, brokers []*broker, logs []*Log) (primary,
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
-	t.Fatal("no primary away from the leader of the log")
+	t.Fatal("timed out waiting for a primary and a log leader on different nodes")
 	return 0, 0
 }
 
-// leaderOf is who leads the stream, "" if nobody is known to.
+// leaderOf returns the stream's leader, or "" if none is known.
 func leaderOf(ctx context.Context, l *Log) string {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -269,8 +266,7 @@ func leaderOf(ctx context.Context, l *Log) string {
 	return info.Cluster.Leader
 }
 
-// TestMembersOnExternalServers reaches the servers by their address, as those of
-// anybody, and cuts the primary off from them.
+// This connects over TCP, as to external servers, and then disconnects the primary.
 func TestMembersOnExternalServers(t *testing.T) {
 	s := startServers(t, func(_ int, o *ServerOptions) { o.listen = "127.0.0.1:0" })
 	led := newLedger()
@@ -286,7 +282,7 @@ func TestMembersOnExternalServers(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { _ = l.Close() }) // the connection may be gone
+		t.Cleanup(func() { _ = l.Close() }) // the connection may already be closed
 		if l.Durability() != Unverified {
 			t.Errorf("durability is %v without a system account", l.Durability())
 		}
@@ -298,7 +294,7 @@ func TestMembersOnExternalServers(t *testing.T) {
 	logs[at].nc.Close()
 	second := led.leads(t, first)
 	if brokers[at].member.LeaseValid() {
-		t.Errorf("%s is covered without the log", first)
+		t.Errorf("%s has a valid lease although it is disconnected from the log", first)
 	}
 	brokers[at].stop()
 	<-brokers[at].exited
@@ -307,7 +303,7 @@ func TestMembersOnExternalServers(t *testing.T) {
 			continue
 		}
 		b.end(t)
-		if b.node == second { // the other may have ended before the last was acknowledged
+		if b.node == second { // the standby may have stopped before the last write
 			defer led.check(t, []*broker{b})
 		}
 	}
@@ -324,10 +320,10 @@ func TestServersAreRefused(t *testing.T) {
 	allowed.AllowUnsynced = true
 	l, err := Open(patient(t), allowed)
 	if err != nil || l.Durability() != Unsynced {
-		t.Fatalf("allowed: %v", err)
+		t.Fatalf("with AllowUnsynced: %v", err)
 	}
 	defer func() { _ = l.Close() }()
-	// Its settings are changed, one at a time, in another stream of the same kind.
+	// Create streams that each have one wrong setting.
 	for i, spoil := range []func(c *jetstream.StreamConfig){
 		func(c *jetstream.StreamConfig) { c.Discard = jetstream.DiscardOld },
 		func(c *jetstream.StreamConfig) { c.MaxAge = time.Hour },
@@ -369,7 +365,7 @@ func TestServerAloneIsRefused(t *testing.T) {
 	defer alone.WaitForShutdown()
 	defer alone.Shutdown()
 	if !alone.ReadyForConnections(startWait) {
-		t.Fatal("it does not start")
+		t.Fatal("server did not start")
 	}
 	nc, err := Connect("", natsInProcess(alone))
 	if err != nil {
@@ -397,7 +393,7 @@ func TestOptionsAreChecked(t *testing.T) {
 		"no connection": {Name: "test"},
 	} {
 		if _, err := Open(t.Context(), o); err == nil {
-			t.Errorf("%s: taken", name)
+			t.Errorf("%s: invalid options were accepted", name)
 		}
 	}
 	for _, o := range []ServerOptions{

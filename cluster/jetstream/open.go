@@ -17,17 +17,17 @@ import (
 	"github.com/leasemq/broker/cluster"
 )
 
-// Durability is what is known about the servers' fsyncs.
+// Durability describes whether the servers fsync every write.
 type Durability uint8
 
-// The kinds.
+// Durability levels.
 const (
-	Unverified Durability = iota // the servers do not say
-	Unsynced                     // some server acknowledges what is not fsynced
+	Unverified Durability = iota // not all servers' settings could be read
+	Unsynced                     // at least one server acknowledges writes before fsync
 	Synced                       // each server fsyncs each write
 )
 
-// String names d.
+// String returns the name of d.
 func (d Durability) String() string {
 	switch d {
 	case Unsynced:
@@ -38,9 +38,9 @@ func (d Durability) String() string {
 	return "unverified"
 }
 
-// Open opens the log of a cluster, and makes its stream if there is none. It waits
-// for the servers until ctx ends, and refuses what the log cannot rely on, with
-// ErrUnsynced, ErrOldServer, ErrAlone, ErrSettings, ErrReplicas or ErrSuperseded.
+// Open opens a cluster's log and creates its stream if necessary. It waits for the servers until ctx ends. It
+// rejects an unsuitable setup with ErrUnsynced, ErrOldServer, ErrStandalone, ErrSettings, ErrReplicas or
+// ErrSuperseded.
 func Open(ctx context.Context, o Options) (*Log, error) {
 	o, err := o.check()
 	if err != nil {
@@ -76,15 +76,15 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 	return l, nil
 }
 
-// streamName names the stream of a generation.
+// streamName returns the stream name for a log generation.
 func streamName(cluster string, generation uint32) string {
 	return fmt.Sprintf("%s%d", streamPrefix(cluster), generation)
 }
 
 func streamPrefix(cluster string) string { return "LEASE_" + cluster + "_g" }
 
-// Generations lists those of the log of a cluster whose streams are there, in
-// ascending order. It waits for the servers until ctx ends.
+// Generations returns the generations of a cluster's log that have a stream, in ascending order. It waits for
+// the servers until ctx ends.
 func Generations(ctx context.Context, nc *nats.Conn, cluster string) ([]uint32, error) {
 	js, err := jetstream.New(nc)
 	if err != nil {
@@ -116,7 +116,7 @@ func tryGenerations(ctx context.Context, js jetstream.JetStream, prefix string) 
 	return found, names.Err()
 }
 
-// checkServer checks the server that the connection is to.
+// checkServer checks the version and settings of the connected server.
 func (l *Log) checkServer() error {
 	if err := checkVersion(l.nc.ConnectedServerVersion()); err != nil {
 		return err
@@ -142,7 +142,7 @@ func checkVersion(version string) error {
 	return nil
 }
 
-// config is what the stream must be.
+// config returns the required stream configuration.
 func (l *Log) config() jetstream.StreamConfig {
 	return jetstream.StreamConfig{
 		Name: l.name, Subjects: []string{l.subject}, Description: "replicated log of LeaseMQ: do not change",
@@ -153,8 +153,8 @@ func (l *Log) config() jetstream.StreamConfig {
 	}
 }
 
-// openStream finds or makes the stream. Right after their start the servers have
-// no leader for that, and do not answer, or do not know of each other yet.
+// openStream finds or creates the stream. It retries, because servers that have just started may not have
+// found each other or elected a leader yet.
 func (l *Log) openStream(ctx context.Context) (*jetstream.StreamInfo, error) {
 	told := time.Now().Add(openQuiet)
 	var reason error
@@ -166,11 +166,11 @@ func (l *Log) openStream(ctx context.Context) (*jetstream.StreamInfo, error) {
 		case isFinal(err):
 			return nil, err
 		}
-		if reason == nil || !errors.Is(err, context.DeadlineExceeded) { // which says less than an answer
+		if reason == nil || !errors.Is(err, context.DeadlineExceeded) { // keep the more informative error
 			reason = cmp.Or(err, errNoLeader)
 		}
 		if time.Now().After(told) {
-			l.o.Logger.Warn("log: waiting for its servers", "reason", reason)
+			l.o.Logger.Warn("waiting for the log servers", "reason", reason)
 			told = time.Now().Add(openReminder)
 		}
 		if wait(ctx, readRetry) != nil {
@@ -179,14 +179,13 @@ func (l *Log) openStream(ctx context.Context) (*jetstream.StreamInfo, error) {
 	}
 }
 
-// errNoLeader is why a stream that is there can not be used.
+// errNoLeader means that the stream exists but cannot be used yet.
 var errNoLeader = errors.New("the stream has no leader")
 
-// noPeers is the code with which a stream is refused while too few servers are there,
-// or have room for it.
+// noPeers is JetStream's error code when too few servers are online or have space for a new stream.
 const noPeers jetstream.ErrorCode = 10005
 
-// isFinal tells whether a refusal of the stream stays one, whatever the servers do.
+// isPermanent reports whether retrying cannot resolve err.
 func isFinal(err error) bool {
 	if errors.Is(err, ErrSuperseded) {
 		return true
@@ -201,7 +200,7 @@ func (l *Log) tryStream(ctx context.Context) (info *jetstream.StreamInfo, err er
 	defer cancel()
 	l.stream, err = l.js.Stream(ctx, l.name)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
-		// It may have been removed in favour of the next one.
+		// A later generation may have replaced the stream.
 		var found []uint32
 		found, err = tryGenerations(ctx, l.js, streamPrefix(l.o.Name))
 		switch n := len(found); {
@@ -220,9 +219,8 @@ func (l *Log) tryStream(ctx context.Context) (info *jetstream.StreamInfo, err er
 	return l.stream.CachedInfo(), nil
 }
 
-// removeEarlier removes the streams of the generations before this one, so that nobody
-// goes on with them, and there is room for the next. One with records goes only when
-// this generation is to begin.
+// removeEarlier deletes the streams of earlier generations, so that no node keeps using them and their space
+// is freed. A stream that has had records is deleted only if Options.ReplaceEarlier is set.
 func (l *Log) removeEarlier(ctx context.Context, found []uint32) error {
 	for _, g := range found {
 		name := streamName(l.o.Name, g)
@@ -234,7 +232,7 @@ func (l *Log) removeEarlier(ctx context.Context, found []uint32) error {
 			if info := s.CachedInfo(); info.Cluster == nil || info.Cluster.Leader == "" {
 				return errNoLeader
 			} else if info.State.LastSeq > 0 {
-				return fmt.Errorf("the servers have generation %d of the log, and this node's data are of generation %d: are they of another cluster?", g, l.o.Generation)
+				return fmt.Errorf("the log servers are at generation %d, but this node's data is at generation %d: check whether the data belongs to another cluster", g, l.o.Generation)
 			}
 		}
 		if err := l.js.DeleteStream(ctx, name); err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
@@ -244,7 +242,7 @@ func (l *Log) removeEarlier(ctx context.Context, found []uint32) error {
 	return nil
 }
 
-// checkConfig holds the settings of the stream against what they must be.
+// checkConfig compares the stream's settings with the required ones.
 func (l *Log) checkConfig(got *jetstream.StreamConfig) error {
 	want := l.config()
 	for _, s := range []struct {
@@ -293,12 +291,12 @@ func (l *Log) checkPeers(ctx context.Context, info *jetstream.StreamInfo) error 
 		return fmt.Errorf("%w: %d, want %d", ErrReplicas, len(peers), replicas)
 	}
 	if l.o.System == nil {
-		l.o.Logger.Warn("log: whether its servers fsync each write is unverified: that takes a connection of the system account")
+		l.o.Logger.Warn("cannot verify that the log servers fsync every write without a NATS system account")
 		return nil
 	}
 	servers, err := l.askServers(ctx)
 	if err != nil {
-		return fmt.Errorf("ask servers for their settings: %w", err)
+		return fmt.Errorf("query server settings: %w", err)
 	}
 	synced := Synced
 	defer func() { l.synced.Store(uint32(synced)) }()
@@ -309,13 +307,13 @@ func (l *Log) checkPeers(ctx context.Context, info *jetstream.StreamInfo) error 
 			if synced == Synced {
 				synced = Unverified
 			}
-			l.o.Logger.Warn("log: whether a server fsyncs each write is unverified: it does not answer", "server", name)
+			l.o.Logger.Warn("cannot verify that a log server fsyncs every write: no response", "server", name)
 			continue
 		case !s.Data.Config.SyncAlways && !l.o.AllowUnsynced:
 			synced = Unsynced
 			return fmt.Errorf("%s: %w", name, ErrUnsynced)
 		case !s.Data.Config.SyncAlways:
-			l.o.Logger.Warn("log: a loss of power may lose what was acknowledged: a server does not fsync each write", "server", name)
+			l.o.Logger.Warn("log server does not fsync every write: a power failure can lose acknowledged messages", "server", name)
 			synced = Unsynced
 		}
 		if err := checkVersion(s.Server.Version); err != nil {
@@ -325,7 +323,7 @@ func (l *Log) checkPeers(ctx context.Context, info *jetstream.StreamInfo) error 
 	return nil
 }
 
-// serverInfo is what a server says of its JetStream.
+// serverInfo is a server's response to a JSZ request.
 type serverInfo struct {
 	Server struct {
 		Name    string `json:"name"`
@@ -338,7 +336,7 @@ type serverInfo struct {
 	} `json:"data"`
 }
 
-// askServers asks all servers, by name, and waits for as many as hold a stream.
+// queryServers returns the settings of all servers that respond in time, by server name.
 func (l *Log) askServers(ctx context.Context) (map[string]serverInfo, error) {
 	ctx, cancel := context.WithTimeout(ctx, peersWait)
 	defer cancel()
@@ -356,7 +354,7 @@ func (l *Log) askServers(ctx context.Context) (map[string]serverInfo, error) {
 		m, err := answers.NextMsgWithContext(waiting)
 		cancel()
 		if err != nil {
-			return servers, nil // who has not answered by now is unverified
+			return servers, nil // servers that have not responded stay unverified
 		}
 		var s serverInfo
 		if json.Unmarshal(m.Data, &s) == nil && s.Server.Name != "" {
@@ -377,8 +375,8 @@ func (l *Log) Leader(ctx context.Context) (string, error) {
 	return info.Cluster.Leader, nil
 }
 
-// MoveLeader implements cluster.LeaderMover. The server that is preferred gets it, else
-// any, and that on this node last.
+// MoveLeader implements cluster.LeaderMover. It chooses Options.Prefer if possible, then any other server,
+// and this node's server last.
 func (l *Log) MoveLeader(ctx context.Context, from string) error {
 	info, err := l.stream.Info(ctx)
 	if err != nil || info.Cluster == nil || info.Cluster.Leader != from {
@@ -413,8 +411,8 @@ func (l *Log) MoveLeader(ctx context.Context, from string) error {
 	return nil
 }
 
-// ledElsewhere tells whether another server than from leads the log, and takes records.
-// While nobody does, nobody answers either.
+// leaderMoved reports whether a server other than from leads the log and accepts records. The timeout is
+// short because requests get no response while there is no leader.
 func (l *Log) ledElsewhere(ctx context.Context, from string) bool {
 	ctx, cancel := context.WithTimeout(ctx, moveTryWait)
 	defer cancel()
@@ -422,12 +420,12 @@ func (l *Log) ledElsewhere(ctx context.Context, from string) bool {
 	return err == nil && info.Cluster != nil && info.Cluster.Leader != "" && info.Cluster.Leader != from && l.reached(ctx)
 }
 
-// unreachedSeq is where no log ends.
+// probeSeq is a sequence number past the end of any log.
 const unreachedSeq = 1 << 62
 
-// reached tells whether records reach who leads the log. A server may say that it
-// leads before this one knows that it takes records, and a record that nobody takes
-// is refused. What is sent here is refused by who leads, too: the log ends elsewhere.
+// leaderReachable reports whether appends reach the leader. A server can announce its leadership before the
+// local server has a route for appends to it. The probe is never stored, because it expects an impossible
+// sequence number.
 func (l *Log) reached(ctx context.Context) bool {
 	got := make(chan error, 1)
 	l.Append(unreachedSeq, nil, func(_ uint64, err error) { got <- err })

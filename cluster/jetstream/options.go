@@ -11,70 +11,69 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// What a Log is refused for.
+// Errors returned by Open.
 var (
-	ErrUnsynced  = errors.New("servers of the log do not fsync each write (sync_interval: always)")
-	ErrOldServer = errors.New("server of the log is too old")
-	ErrAlone     = errors.New("server of the log is not part of a cluster")
-	ErrSettings  = errors.New("stream of the log has other settings")
-	ErrReplicas  = errors.New("stream of the log has too few replicas")
-	// ErrSuperseded says that the log is at a later generation, which may be opened.
+	ErrUnsynced  = errors.New("log servers do not fsync every write (set sync_interval: always)")
+	ErrOldServer = errors.New("log server is too old")
+	ErrAlone     = errors.New("log server is not part of a NATS cluster")
+	ErrSettings  = errors.New("log stream has incompatible settings")
+	ErrReplicas  = errors.New("log stream has too few replicas")
+	// ErrSuperseded means that a later generation exists, which the caller can open instead.
 	ErrSuperseded = errors.New("there is a later generation of the log")
 )
 
 // Bounds and defaults.
 const (
 	replicas = 3
-	// The oldest server with what the log needs, and with the repairs of its Raft.
+	// The oldest NATS version with the required features and Raft fixes.
 	versionMajor, versionMinor = 2, 15
 
-	minPayload        = 1 << 20 // of a message; records have 256 KiB at most
+	minPayload        = 1 << 20 // required max_payload; a record holds at most 256 KiB of changes
 	MaxBytesDefault   = 8 << 30
 	maxBytesMin       = 16 << 20
 	DefaultAckTimeout = 2 * time.Second
 	minAckTimeout     = 10 * time.Millisecond
-	duplicates        = 100 * time.Millisecond // the least that there is: nothing has a message id
+	duplicates        = 100 * time.Millisecond // the minimum allowed; records have no message IDs
 
-	maxReadRecords = 256     // of one direct get
-	maxReadBytes   = 4 << 20 // likewise
+	maxReadRecords = 256     // per direct get
+	maxReadBytes   = 4 << 20 // per direct get
 	readWait       = time.Second
 	readRetry      = 20 * time.Millisecond
-	tailBacklog    = 4096        // republished records that wait; more are read again
-	tailPoll       = time.Second // without a record the log is looked at
+	tailBacklog    = 4096        // buffered republished records; dropped ones are read directly
+	tailPoll       = time.Second // poll the log after this long without a record
 	peersWait      = 2 * time.Second
 	movePoll       = 5 * time.Millisecond
 	moveTryWait    = 100 * time.Millisecond
-	tryWait        = 2 * time.Second // for an answer about the stream
-	openQuiet      = 5 * time.Second // servers that start take that long
-	openReminder   = time.Minute     // between warnings that they are waited for
+	tryWait        = 2 * time.Second // timeout of one stream API request
+	openQuiet      = 5 * time.Second // normal server startup time, during which Open does not warn
+	openReminder   = time.Minute     // interval between warnings while Open waits
 )
 
-// Options says what a Log stands on.
+// Options configures a Log.
 type Options struct {
-	// Conn reaches the servers; it must not buffer while it reconnects
-	// (Connect makes such a one). The Log does not close it.
+	// Conn is the NATS connection. It must not buffer while reconnecting; use Connect. The Log does not close
+	// it.
 	Conn *nats.Conn
-	// System is a connection of the system account, by which the settings of all
-	// servers are read; nil: they are not verified.
+	// System is a system account connection, used to verify the servers' settings. If nil, they are not
+	// verified.
 	System *nats.Conn
 
-	Name       string // of the cluster of brokers: letters, digits, - and _
-	Generation uint32 // 0: 1
-	Begins     bool   // the generation may take the place of an earlier one that has records
-	MaxBytes   int64  // of the stream; 0: MaxBytesDefault
-	// AllowUnsynced takes servers that do not fsync each write. A loss of power
-	// of several may then lose what was acknowledged.
+	Name       string // broker cluster name: letters, digits, - and _
+	Generation uint32 // defaults to 1
+	Begins     bool   // allow deleting an earlier generation that has records
+	MaxBytes   int64  // stream size limit; defaults to DefaultMaxBytes
+	// AllowUnsynced accepts servers that do not fsync every write. A power failure on several of them can
+	// then lose acknowledged records.
 	AllowUnsynced bool
 
-	// Server is the one on this node, of the node's name, where the leader of the log is not
-	// wanted while this node is the primary; nil: the servers are elsewhere. It has the log
-	// elect a leader as soon as one is gone.
+	// Server is the embedded server, which has the node's name, or nil if the servers are external. It
+	// enables fast elections and moving the log leader away from the primary.
 	Server *Server
-	// Prefer is the name of the server that shall have it, such as a witness.
+	// Prefer names the preferred log leader, such as a witness.
 	Prefer string
 
-	AckTimeout time.Duration // 0: DefaultAckTimeout
-	Logger     *slog.Logger  // nil: slog.Default
+	AckTimeout time.Duration // defaults to DefaultAckTimeout
+	Logger     *slog.Logger  // defaults to slog.Default()
 }
 
 func (o Options) check() (Options, error) {
@@ -88,19 +87,19 @@ func (o Options) check() (Options, error) {
 	case o.Conn == nil:
 		return o, errors.New("log needs a connection")
 	case !regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`).MatchString(o.Name):
-		return o, fmt.Errorf("name %q of the cluster is not 1 to 64 letters, digits, - and _", o.Name)
+		return o, fmt.Errorf("invalid cluster name %q: use 1 to 64 letters, digits, - or _", o.Name)
 	case o.MaxBytes < maxBytesMin:
-		return o, fmt.Errorf("log of %d bytes is below %d", o.MaxBytes, maxBytesMin)
+		return o, fmt.Errorf("log size of %d bytes is below the minimum of %d", o.MaxBytes, maxBytesMin)
 	case o.AckTimeout < minAckTimeout:
-		return o, fmt.Errorf("acknowledgement within %v is below %v", o.AckTimeout, minAckTimeout)
+		return o, fmt.Errorf("acknowledgement timeout %v is below the minimum of %v", o.AckTimeout, minAckTimeout)
 	}
 	return o, nil
 }
 
-// Connect connects to servers, separated by commas, as a Log needs it.
+// Connect connects to a comma-separated list of NATS URLs with the options that a Log requires.
 func Connect(url string, more ...nats.Option) (*nats.Conn, error) {
 	return nats.Connect(url, append([]nats.Option{
-		nats.ReconnectBufSize(-1), // what cannot be sent now must not be sent later
+		nats.ReconnectBufSize(-1), // a record that failed to send must not be sent after reconnecting
 		nats.MaxReconnects(-1),
 		nats.ReconnectWait(100 * time.Millisecond),
 		nats.ReconnectJitter(50*time.Millisecond, 50*time.Millisecond),
@@ -108,7 +107,7 @@ func Connect(url string, more ...nats.Option) (*nats.Conn, error) {
 		nats.MaxPingsOutstanding(2),
 		nats.FlusherTimeout(DefaultAckTimeout),
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
-			slog.Debug("connection to the log", "error", err)
+			slog.Debug("log connection error", "error", err)
 		}),
 	}, more...)...)
 }

@@ -20,39 +20,38 @@ import (
 	"github.com/leasemq/broker/cluster/loglimit"
 )
 
-// startWait is how long a server that has read its log may take until it accepts
-// connections.
+// startWait is the time allowed for a server to accept connections after it has recovered its log.
 const startWait = 10 * time.Second
 
-// ServerOptions configures a server in this process.
+// ServerOptions configures an embedded NATS server.
 type ServerOptions struct {
-	Name    string // of the server: for good, since it names its replica
-	Cluster string // name of the servers' cluster
+	Name    string // server name; must never change, because it identifies the replica
+	Cluster string // NATS cluster name
 	Dir     string
-	Listen  string   // address for the other servers; port 0: any
-	Routes  []string // their addresses, with this one's own: all three at the first start
-	// Secret is what the servers know each other by. With TLS as well, nobody
-	// else gets in or reads what they say.
+	Listen  string   // route listener address; port 0 picks a free port
+	Routes  []string // route addresses, including this server's; the first start needs all three
+	// Secret is the shared password for routes between servers. TLS protects it and the traffic from
+	// eavesdropping.
 	Secret string
-	TLS    *tls.Config // with client certificates required; nil: none
-	// MaxBytes bounds the disk that the log may use; 0: MaxBytesDefault.
+	TLS    *tls.Config // must require client certificates; nil disables TLS
+	// MaxBytes is the size limit of the log. It defaults to DefaultMaxBytes.
 	MaxBytes int64
-	Logger   *slog.Logger // nil: slog.Default
+	Logger   *slog.Logger // defaults to slog.Default()
 
-	// For tests alone.
-	listen    string // address for clients; else any of loopback
+	// The remaining fields are for tests only.
+	listen    string // client listener address; defaults to a free loopback port
 	unsynced  bool
-	startWait time.Duration // 0: startWait
+	startWait time.Duration // overrides the constant startWait
 }
 
-// Server is a NATS server in this process, for the log alone, which fsyncs each
-// write. It has a listener for clients, without which it would have none for other
-// servers: at a port of loopback, with a password that only this process knows.
+// Server is an embedded NATS server that is dedicated to the log and fsyncs every write. NATS accepts routes
+// only if it also has a client listener, so it opens one on loopback, with a password that only this process
+// knows.
 type Server struct {
 	server  *server.Server
 	options *server.Options
-	secret  string // of the connections from this process
-	routes  string // what the servers know each other by
+	secret  string // password for connections from this process
+	routes  string // password for routes between servers
 }
 
 const (
@@ -60,15 +59,15 @@ const (
 	userSystem = "system"
 )
 
-// StartServer starts a server. It is part of the cluster when enough others are
-// up. After a crash the server reads the whole log first, however long that takes.
+// StartServer starts a server, which joins the cluster once enough others are up. After a crash it first
+// reads the whole log, with no time limit.
 func StartServer(o ServerOptions) (*Server, error) {
 	host, port, err := splitAddress(o.Listen)
 	if err != nil {
-		return nil, fmt.Errorf("listen address of the log: %w", err)
+		return nil, fmt.Errorf("log listen address: %w", err)
 	}
 	if o.Name == "" || o.Cluster == "" || o.Dir == "" || o.Secret == "" {
-		return nil, errors.New("server of the log needs Name, Cluster, Dir and Secret")
+		return nil, errors.New("log server needs Name, Cluster, Dir and Secret")
 	}
 	if o.MaxBytes == 0 {
 		o.MaxBytes = MaxBytesDefault
@@ -96,7 +95,7 @@ func StartServer(o ServerOptions) (*Server, error) {
 	}
 	s.options, so.Routes = so, s.routeURLs(o.Routes)
 	if s.server, err = server.NewServer(so); err != nil {
-		return nil, fmt.Errorf("server of the log: %w", err)
+		return nil, fmt.Errorf("create log server: %w", err)
 	}
 	if o.Logger == nil {
 		o.Logger = slog.Default()
@@ -105,16 +104,16 @@ func StartServer(o ServerOptions) (*Server, error) {
 	s.server.Start()
 	if most := cmp.Or(o.startWait, startWait); !s.server.ReadyForConnections(most) {
 		s.Close()
-		return nil, fmt.Errorf("server of the log takes no connections after %v", most)
+		return nil, fmt.Errorf("log server is not accepting connections after %v", most)
 	}
 	return s, nil
 }
 
-// DiskBytes is how much disk a log of that size may take.
+// DiskBytes returns the disk space that a log with the given size limit can use.
 func DiskBytes(maxBytes int64) int64 { return maxBytes + maxBytes/4 }
 
-// routeURLs puts them in order. A reload sorts those before it in place, while the
-// server looks whether the route that it dials is still among them.
+// routeURLs returns the route URLs in sorted order. That avoids a race in NATS: a reload sorts the previous
+// list in place while the server searches it for the route being dialed.
 func (s *Server) routeURLs(addresses []string) []*url.URL {
 	var urls []*url.URL
 	for _, address := range slices.Sorted(slices.Values(addresses)) {
@@ -123,22 +122,22 @@ func (s *Server) routeURLs(addresses []string) []*url.URL {
 	return urls
 }
 
-// SetRoutes says where the other servers are now. Who belongs to the log does not
-// change by it. It takes one caller at a time.
+// SetRoutes updates the addresses of the other servers. It does not change Raft membership. It is not safe
+// for concurrent use.
 func (s *Server) SetRoutes(addresses []string) error {
 	o := s.options.Clone()
 	o.Routes = s.routeURLs(addresses)
 	if err := s.server.ReloadOptions(o); err != nil {
-		return fmt.Errorf("routes of the log's server: %w", err)
+		return fmt.Errorf("update log server routes: %w", err)
 	}
 	s.options = o
 	return nil
 }
 
-// Name is what the other servers know it by.
+// Name returns the server name.
 func (s *Server) Name() string { return s.options.ServerName }
 
-// RouteAddress is where the server listens for other servers.
+// RouteAddress returns the address on which the server accepts other servers.
 func (s *Server) RouteAddress() string { return s.server.ClusterAddr().String() }
 
 func splitAddress(address string) (host string, port int, err error) {
@@ -152,23 +151,23 @@ func splitAddress(address string) (host string, port int, err error) {
 	return tcp.IP.String(), port, nil
 }
 
-// Connect connects this process to the server, as a Log needs it.
+// Connect returns an in-process connection for Options.Conn.
 func (s *Server) Connect() (*nats.Conn, error) {
 	return Connect("", nats.InProcessServer(s.server), nats.UserInfo(userLog, s.secret))
 }
 
-// System connects this process to the system account.
+// System returns an in-process connection to the system account.
 func (s *Server) System() (*nats.Conn, error) {
 	return Connect("", nats.InProcessServer(s.server), nats.UserInfo(userSystem, s.secret))
 }
 
-// Close stops the server and waits until it has.
+// Close stops the server and waits for it to shut down.
 func (s *Server) Close() {
 	s.server.Shutdown()
 	s.server.WaitForShutdown()
 }
 
-// serverLog takes what the server logs.
+// serverLog adapts the NATS logger interface to slog.
 type serverLog struct{ log *slog.Logger }
 
 func (s serverLog) write(level slog.Level, format string, v []any) {
@@ -177,28 +176,28 @@ func (s serverLog) write(level slog.Level, format string, v []any) {
 	}
 }
 
-// Noticef implements server.Logger. Much of it is of no interest here.
+// Noticef implements server.Logger. Notices are rarely useful, so they are logged at debug level.
 func (s serverLog) Noticef(format string, v ...any) { s.write(slog.LevelDebug, format, v) }
 
 // Warnf implements server.Logger.
 func (s serverLog) Warnf(format string, v ...any) {
 	switch text := fmt.Sprintf(format, v...); {
-	case strings.HasPrefix(text, "Plaintext passwords"): // they are made by each process, and stand in no file
-	case strings.HasPrefix(text, "TLS certificate chain and hostname of solicited routes"): // our own check is not seen
+	case strings.HasPrefix(text, "Plaintext passwords"): // they are generated and never written to a file
+	case strings.HasPrefix(text, "TLS certificate chain and hostname of solicited routes"): // VerifyConnection checks them
 	default:
 		s.write(slog.LevelWarn, format, v)
 	}
 }
 
-// Fatalf implements server.Logger. The server ends by itself, not the process.
+// Fatalf implements server.Logger. It does not exit the process; the server shuts itself down.
 func (s serverLog) Fatalf(format string, v ...any) { s.write(slog.LevelError, format, v) }
 
-// Errorf implements server.Logger. It is no error that a node is not there, which
-// the other nodes find out by themselves.
+// Errorf implements server.Logger. Failures to reach a node are logged at debug level, because the cluster
+// detects missing nodes separately.
 func (s serverLog) Errorf(format string, v ...any) {
 	level := slog.LevelError
 	if strings.HasPrefix(format, "Error trying to connect to route") {
-		level = slog.LevelDebug // of which there are several a second
+		level = slog.LevelDebug // repeats several times per second
 	}
 	s.write(level, format, v)
 }

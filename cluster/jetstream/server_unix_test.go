@@ -11,8 +11,7 @@ import (
 	"time"
 )
 
-// TestAServerTakesItsTimeToReadTheLog has a disk that gives nothing of it for longer than
-// a server may take for all else.
+// Reading the log at startup must not count toward the startup timeout. A named pipe simulates a slow disk.
 func TestAServerTakesItsTimeToReadTheLog(t *testing.T) {
 	const most = time.Second
 	s := startServers(t, func(_ int, o *ServerOptions) { o.startWait = most })
@@ -20,7 +19,7 @@ func TestAServerTakesItsTimeToReadTheLog(t *testing.T) {
 	s.stop(0)
 	index, err := filepath.Glob(filepath.Join(s.options[0].Dir, "jetstream", "*", "streams", "*", "msgs", "index.db"))
 	if err != nil || len(index) != 1 {
-		t.Fatalf("indices of the log: %v, %v", index, err)
+		t.Fatalf("find index file: %v, %v", index, err)
 	}
 	if err := errors.Join(os.Remove(index[0]), syscall.Mkfifo(index[0], 0o600)); err != nil {
 		t.Fatal(err)

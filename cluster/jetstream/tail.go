@@ -13,13 +13,12 @@ import (
 	"github.com/leasemq/broker/cluster"
 )
 
-// visitError is an error of the caller's function, which ends a read.
+// visitError wraps an error from the caller's visit function, which is not retried.
 type visitError struct{ error }
 
 func (e visitError) Unwrap() error { return e.error }
 
-// Read implements cluster.Log. It asks again, of whichever replica answers,
-// until it has all records or ctx ends.
+// Read implements cluster.Log. It retries against any replica until it has read all records or ctx ends.
 func (l *Log) Read(ctx context.Context, from, to uint64, visit func(cluster.Entry) error) error {
 	for from <= to {
 		n, err := l.get(ctx, from, to, visit)
@@ -41,8 +40,7 @@ func (l *Log) Read(ctx context.Context, from, to uint64, visit func(cluster.Entr
 	return nil
 }
 
-// get visits what one replica has of the records, without gaps, and returns how
-// many that were.
+// get visits the consecutive records in the range that one replica returns, and returns their number.
 func (l *Log) get(ctx context.Context, from, to uint64, visit func(cluster.Entry) error) (n uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, readWait)
 	defer cancel()
@@ -72,7 +70,7 @@ func (l *Log) get(ctx context.Context, from, to uint64, visit func(cluster.Entry
 			if n == 0 && status == "404" {
 				return 0, l.trimmed(ctx, from)
 			}
-			return n, nil // the end of what it has, or of a batch
+			return n, nil // end of the replica's records or of the response batch
 		}
 		seq, err := strconv.ParseUint(m.Header.Get(headerSeq), 10, 64)
 		if err != nil || seq != from+n {
@@ -86,18 +84,18 @@ func (l *Log) get(ctx context.Context, from, to uint64, visit func(cluster.Entry
 	return n, nil
 }
 
-// trimmed returns an error if seq is not in the log any more.
+// checkTrimmed returns an error wrapping ErrTrimmed if seq has been trimmed.
 func (l *Log) trimmed(ctx context.Context, seq uint64) error {
 	info, err := l.Info(ctx)
 	if err == nil && info.First > seq {
-		err = fmt.Errorf("record %d, the first is %d: %w", seq, info.First, cluster.ErrTrimmed)
+		err = fmt.Errorf("need record %d, but the log starts at %d: %w", seq, info.First, cluster.ErrTrimmed)
 	}
 	return err
 }
 
 // Tail implements cluster.Log.
 func (l *Log) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) error) error {
-	news := make(chan *nats.Msg, tailBacklog) // what does not fit is dropped, and read
+	news := make(chan *nats.Msg, tailBacklog) // on overflow, records are dropped and read directly
 	sub, err := l.nc.ChanSubscribe(l.tail, news)
 	if err != nil {
 		return err
@@ -142,8 +140,7 @@ func (l *Log) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) e
 	}
 }
 
-// catchUp reads what a replica has. That it has no answer is no error: there is
-// another try.
+// catchUp reads all records that a replica has. A timeout is not an error, because Tail polls again.
 func (l *Log) catchUp(ctx context.Context, next *uint64, step func(cluster.Entry) error) error {
 	for {
 		from := *next
@@ -162,7 +159,7 @@ func (l *Log) catchUp(ctx context.Context, next *uint64, step func(cluster.Entry
 	}
 }
 
-// wait waits unless ctx ends first.
+// wait sleeps for d or until ctx ends.
 func wait(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()

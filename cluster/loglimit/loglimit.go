@@ -1,10 +1,9 @@
-// Package loglimit keeps logs short whose lines others cause: a node with a wrong secret,
-// or a stranger at a port, would otherwise fill them.
+// Package loglimit rate-limits log messages that remote peers can trigger, such as a node with the wrong
+// secret or a port scanner.
 //
-// Lines that differ in their digits alone are of one kind: "client 7 was refused". The
-// first of a kind is logged at once, and after it one every Every, with how many were
-// dropped. New is given a logger and returns one that does this; all that are made from
-// that one share its counts. It may be used concurrently.
+// Messages that differ only in their digits are of the same kind. The first of each kind is logged
+// immediately. After that, one is logged per [Interval], with the number suppressed. Loggers derived from the
+// result of [New] share its counts and are safe for concurrent use.
 package loglimit
 
 import (
@@ -15,13 +14,13 @@ import (
 	"time"
 )
 
-// Every is the time between two lines of a kind.
+// Interval is the minimum time between two messages of the same kind.
 const Every = time.Minute
 
-// maxKinds is how many kinds are told apart. What is more in a minute is one kind.
+// maxKinds limits the kinds tracked per Interval. Additional kinds share one limit.
 const maxKinds = 100
 
-// New returns a logger that logs to l what is not too much.
+// New returns a rate-limited logger that writes to l.
 func New(l *slog.Logger) *slog.Logger {
 	return slog.New(handler{l.Handler(), &limit{kinds: map[string]*kind{}}})
 }
@@ -38,7 +37,7 @@ func (h handler) Handle(ctx context.Context, r slog.Record) error {
 		return nil
 	}
 	if dropped > 0 {
-		r.AddAttrs(slog.Int("like_it_before", dropped))
+		r.AddAttrs(slog.Int("suppressed", dropped))
 	}
 	return h.Handler.Handle(ctx, r)
 }
@@ -53,7 +52,7 @@ func (h handler) WithGroup(name string) slog.Handler {
 	return handler{h.Handler.WithGroup(name), h.limit}
 }
 
-// limit counts lines.
+// limit tracks the suppressed messages of each kind.
 type limit struct {
 	mu    sync.Mutex
 	kinds map[string]*kind
@@ -64,7 +63,7 @@ type kind struct {
 	dropped int
 }
 
-// admit reports whether a line may be logged, and how many like it were not.
+// admit reports whether a message may be logged, and how many of its kind were suppressed before it.
 func (l *limit) admit(text string, now time.Time) (dropped int, ok bool) {
 	name := strings.Map(func(r rune) rune {
 		if r >= '0' && r <= '9' {
@@ -95,7 +94,7 @@ func (l *limit) admit(text string, now time.Time) (dropped int, ok bool) {
 	return dropped, true
 }
 
-// forget drops the kinds of which nothing has come for long.
+// evictExpired removes the kinds that were last logged at least Interval ago.
 func (l *limit) forget(now time.Time) {
 	for name, k := range l.kinds {
 		if now.Sub(k.logged) >= Every {

@@ -24,12 +24,12 @@ func TestOneLineOfAKind(t *testing.T) {
 		}
 		log.Error("disk is full")
 		if got := lines(); strings.Count(got, "\n") != 2 || !strings.Contains(got, `"client 0 was refused"`) || !strings.Contains(got, "disk is full") {
-			t.Errorf("50 of a kind and another are logged as\n%s", got)
+			t.Errorf("want one line per kind, got:\n%s", got)
 		}
 		time.Sleep(loglimit.Every)
 		log.Error("client 99 was refused")
-		if got := lines(); !strings.Contains(got, "like_it_before=49") {
-			t.Errorf("after a while the line is\n%s", got)
+		if got := lines(); !strings.Contains(got, "suppressed=49") {
+			t.Errorf("want the suppressed count after the interval, got:\n%s", got)
 		}
 	})
 }
@@ -42,13 +42,13 @@ func TestManyKindsAreOne(t *testing.T) {
 			log.Warn("garbage " + strings.Repeat("x", i))
 		}
 		if n := strings.Count(out.String(), "\n"); n > 110 {
-			t.Errorf("1000 kinds are %d lines", n)
+			t.Errorf("1000 kinds produced %d lines", n)
 		}
 		time.Sleep(loglimit.Every)
 		out.Reset()
 		log.Warn("something new")
 		if !strings.Contains(out.String(), "something new") {
-			t.Error("what is new after a while is not logged")
+			t.Error("a new kind was not logged after the interval")
 		}
 	})
 }

@@ -1,41 +1,34 @@
-// Package peers is what the nodes of a cluster say to each other besides the log:
-// how they are, a copy of the state for one that starts anew, and what is needed to
-// compare states, to trim the log and to hand over. They speak over the connections
-// that they have to the servers of the log.
+// Package peers implements the requests between cluster nodes: status, snapshot transfer, state comparison,
+// progress reports and handover. It uses the nodes' NATS connections to the log servers.
 //
-// # Contract
+// # Protocol
 //
-// A [Server] answers for a node at two subjects, lease.peer.CLUSTER.all and
-// lease.peer.CLUSTER.node.NODE, with = for dots in the name. A request is one JSON
-// object. The answer is JSON or bytes of a file, or has the header Lease-Error, with
-// the kind of the error and a text. Who may publish at these subjects may read the
-// whole state: servers that others use too must keep them from it.
+// A [Server] handles a node's requests on two subjects, lease.peer.CLUSTER.all and
+// lease.peer.CLUSTER.node.NODE, with dots in the node name replaced by "=". A request is one JSON object. A
+// response is JSON, file contents, or a Lease-Error header with an error kind and message. Anyone who can
+// publish on these subjects can read the entire state, so shared NATS servers must restrict them.
 //
-// Brokers tell each other how far they are at lease.peer.CLUSTER.reports, without
-// being asked: see [cluster.Report].
+// Brokers broadcast their progress ([cluster.Report]) on lease.peer.CLUSTER.reports.
 //
-// [Peers] asks. What it returns is of a moment ago, and what a node says of itself
-// is not proved by anything: nothing here decides who is the primary.
+// [Peers] is the client. Its results are self-reported and may be stale. They never determine the primary.
 //
 // # Invariants
 //
-//   - What comes from a peer is bounded before it is taken, and checked before it
-//     is used. A handler that panics answers with an error.
-//   - A fetched copy is whole, by length and hash of each file and on stable
-//     storage, or is not there.
-//   - Of a directory that is replaced there is always the old one or the new one to
-//     start from: see [Replace].
-//   - A position at which a copy was given out holds the log: the node that starts
-//     from it needs all that follows. Nodes say so in their reports.
+//   - Input from peers is size-limited and validated before use. A panic in a handler becomes an error
+//     response.
+//   - A fetched snapshot exists only if it is complete, verified by each file's length and hash, and on
+//     stable storage.
+//   - While a directory is being replaced, either the old or the new one is always recoverable; see
+//     [Replace].
+//   - A served snapshot pins the log at its position, because the node that restores it needs all later
+//     records. Nodes include the pinned position in their reports.
 //
-// # Who may call what
+// # Concurrency
 //
-// Everything may be called from any goroutine, but that a directory takes one
-// caller at a time. The functions of [Options] are called from several goroutines.
-// Each request has one; [Server.Close] waits for them.
+// All functions are safe for concurrent use, except on the same directory. Each request runs in its own
+// goroutine, so the callbacks in [Options] are called concurrently. [Server.Close] waits for them.
 //
 // # Lock order
 //
-// Server.mu and shelf.mu are never held together, nor over IO or calls of functions
-// of Options.
+// Server.mu and checkpointStore.mu are never held together, during I/O or during callbacks.
 package peers

@@ -15,25 +15,24 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Bounds of a fetch.
+// Limits and timeouts of Fetch.
 const (
-	fetchWindow    = 4 // pieces that are asked for ahead
-	fetchTries     = 4 // of one piece
+	fetchWindow    = 4 // chunks requested ahead
+	fetchTries     = 4 // attempts per chunk
 	fetchRetry     = 100 * time.Millisecond
-	checkpointWait = 5 * time.Minute // until it is made
+	checkpointWait = 5 * time.Minute // timeout for creating the checkpoint
 	sumWait        = 15 * time.Second
 	releaseWait    = 2 * time.Second
-	partSuffix     = ".part"  // of a folder that is not whole yet
-	copyReserve    = 64 << 20 // bytes that a copy leaves free
+	partSuffix     = ".part"  // marks an incomplete download directory
+	copyReserve    = 64 << 20 // disk space that must remain free after the download
 )
 
-// Fetch has node make a checkpoint of its state, copies it into dir, which must not
-// exist, and returns its position. dir is whole, and on stable storage, or is not
-// there: what was copied before an error is removed, and what a crash has left, in
-// dir with ".part" behind it, is removed by the next Fetch. progress, which may be
-// nil, is called as bytes come. The error wraps ErrNoNode if node does not answer,
-// ErrBusy if too many fetch from it, and
-// change.ErrDiskFull if there is no room for what comes.
+// Fetch asks node for a checkpoint, downloads it into dir, which must not exist, and returns its position.
+// dir appears only once it is complete and on stable storage. A partial download, in dir + ".part", is
+// removed on error or, after a crash, by the next Fetch. progress, if not nil, is called as data arrives.
+//
+// The error wraps ErrNoNode if node does not respond, ErrBusy if it is serving too many checkpoints, and
+// change.ErrDiskFull if the checkpoint does not fit on the disk.
 func (p *Peers) Fetch(ctx context.Context, node, dir string, progress func(done, total int64)) (at change.LogPosition, err error) {
 	dir = filepath.Clean(dir)
 	if _, err := os.Lstat(dir); !errors.Is(err, os.ErrNotExist) {
@@ -59,7 +58,7 @@ func (p *Peers) Fetch(ctx context.Context, node, dir string, progress func(done,
 	return at, nil
 }
 
-// fetch is one checkpoint on its way.
+// fetch is the state of one checkpoint download.
 type fetch struct {
 	peers    *Peers
 	node     string
@@ -71,11 +70,11 @@ type fetch struct {
 	done, total int64
 }
 
-// piece is a part of a file, or its hash.
+// chunkRequest is a pending request for a part of a file or for its hash.
 type piece struct {
 	file   string
 	offset int64
-	bytes  int // 0: the hash
+	bytes  int // 0 for a hash request
 	got    chan answer
 }
 
@@ -91,7 +90,7 @@ func (f *fetch) run(ctx context.Context) (at change.LogPosition, err error) {
 	if err != nil {
 		return at, err
 	}
-	// All requests have ended when run returns.
+	// Cancel and wait for all requests before returning.
 	ctx, cancel := context.WithCancel(ctx)
 	var asking sync.WaitGroup
 	defer asking.Wait()
@@ -106,7 +105,7 @@ func (f *fetch) run(ctx context.Context) (at change.LogPosition, err error) {
 	return at, nil
 }
 
-// begin has the checkpoint made, and learns what it consists of.
+// begin requests a checkpoint and retrieves its file list.
 func (f *fetch) begin(ctx context.Context) (at change.LogPosition, err error) {
 	data, err := f.peers.ask(ctx, f.node, &request{Op: opCheckpoint}, checkpointWait)
 	if err != nil {
@@ -124,7 +123,7 @@ func (f *fetch) begin(ctx context.Context) (at change.LogPosition, err error) {
 	}
 	f.total = a.Bytes
 	if free, err := f.peers.free(f.dir); err == nil && free < uint64(a.Bytes)+copyReserve {
-		return at, fmt.Errorf("%w: the copy has %d MiB, and there are %d MiB", change.ErrDiskFull, a.Bytes>>20, free>>20)
+		return at, fmt.Errorf("%w: the snapshot needs %d MiB, and %d MiB are free", change.ErrDiskFull, a.Bytes>>20, free>>20)
 	}
 	if at, err = a.At.decode(); err != nil {
 		return at, err
@@ -146,12 +145,12 @@ func (f *fetch) begin(ctx context.Context) (at change.LogPosition, err error) {
 		f.list = append(f.list, page...)
 	}
 	if len(f.list) > a.Files || left != 0 {
-		return at, fmt.Errorf("%w: %d files, %d bytes less than was said", ErrMalformed, len(f.list), left)
+		return at, fmt.Errorf("%w: list of %d files does not match the checkpoint (%d bytes missing)", ErrMalformed, len(f.list), left)
 	}
 	return at, nil
 }
 
-// page asks for the names that come next.
+// page requests the next page of the file list.
 func (f *fetch) page(ctx context.Context) ([]fileInfo, error) {
 	data, err := f.retry(ctx, &request{Op: opFiles, From: len(f.list)}, f.peers.o.Wait)
 	if err != nil {
@@ -167,17 +166,15 @@ func (f *fetch) page(ctx context.Context) ([]fileInfo, error) {
 	return page, nil
 }
 
-// end tells the node that nobody needs the checkpoint any more, whatever became of
-// the caller's context. If that is lost it finds out by itself.
+// release tells the node to delete the checkpoint, even if the caller's context has ended. Errors are ignored
+// because the node also deletes idle checkpoints.
 func (f *fetch) end() {
 	ctx, cancel := context.WithTimeout(context.Background(), releaseWait)
 	defer cancel()
-	if _, err := f.retry(ctx, &request{Op: opRelease}, releaseWait); err != nil && !errors.Is(err, ErrGone) {
-		return // it is idle for a while
-	}
+	_, _ = f.retry(ctx, &request{Op: opRelease}, releaseWait)
 }
 
-// retry asks again what may have been lost on the way.
+// retry sends a request, and retries with backoff if the node is busy or does not respond.
 func (f *fetch) retry(ctx context.Context, r *request, wait time.Duration) ([]byte, error) {
 	r.Checkpoint = f.id
 	for n := 1; ; n++ {
@@ -192,7 +189,7 @@ func (f *fetch) retry(ctx context.Context, r *request, wait time.Duration) ([]by
 	}
 }
 
-// ask asks for all pieces in order, a few ahead of who writes them.
+// requestChunks requests all chunks in order, at most fetchWindow ahead of the writer.
 func (f *fetch) ask(ctx context.Context, asking *sync.WaitGroup, pieces chan<- *piece) {
 	one := func(p *piece, r *request, wait time.Duration) bool {
 		select {
@@ -222,7 +219,7 @@ func (f *fetch) ask(ctx context.Context, asking *sync.WaitGroup, pieces chan<- *
 	}
 }
 
-// write writes one file as its pieces come, and checks its hash.
+// write writes one file as its chunks arrive and verifies its hash.
 func (f *fetch) write(ctx context.Context, file *fileInfo, pieces <-chan *piece) (err error) {
 	w, err := os.OpenFile(filepath.Join(f.dir, file.Name), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
@@ -266,7 +263,7 @@ func (f *fetch) write(ctx context.Context, file *fileInfo, pieces <-chan *piece)
 	}
 }
 
-// checkSum holds what was written against what the node has.
+// checkSum compares the hash of the written file with the one in the node's response.
 func checkSum(data, written []byte) error {
 	var a sumAnswer
 	if err := json.Unmarshal(data, &a); err != nil {
@@ -277,12 +274,12 @@ func checkSum(data, written []byte) error {
 		return err
 	}
 	if !bytes.Equal(sum[:], written) {
-		return fmt.Errorf("copy differs from the file: %w", change.ErrCorrupt)
+		return fmt.Errorf("checksum mismatch in the downloaded file: %w", change.ErrCorrupt)
 	}
 	return nil
 }
 
-// syncDir makes what was created, renamed or removed in dir durable.
+// syncDir makes changes to the entries of dir durable.
 func syncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {
@@ -291,7 +288,7 @@ func syncDir(dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// pause waits unless ctx ends first.
+// pause sleeps for d or until ctx ends.
 func pause(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()

@@ -20,7 +20,7 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// state is a database with what was applied to it.
+// state is a database and its last applied sequence number.
 type state struct {
 	t    *testing.T
 	db   *storage.DB
@@ -48,17 +48,17 @@ func openState(t *testing.T, dir string) *state {
 	return &state{t: t, db: db, last: db.Applied().Seq}
 }
 
-// record is the record of the log at seq: where it stands, and its Change.
+// record returns a deterministic position and change for seq.
 func record(seq uint64) (change.LogPosition, *change.Change) {
 	body := make([]byte, seq%5000)
-	_, _ = rand.NewChaCha8([32]byte{byte(seq), byte(seq >> 8), byte(seq >> 16)}).Read(body) // tables are compressed
+	_, _ = rand.NewChaCha8([32]byte{byte(seq), byte(seq >> 8), byte(seq >> 16)}).Read(body) // incompressible
 	return change.LogPosition{Generation: 1, Epoch: 3, Seq: seq, Hash: [16]byte{byte(seq), byte(seq >> 8)}, Time: int64(seq)},
 		&change.Change{Time: int64(seq), Edits: []change.Edit{{
 			Kind: change.EditPutMessage, Ref: change.Ref{QID: 1, Seq: change.Seq(seq)}, Value: body,
 		}}}
 }
 
-// applyTo applies the records up to one.
+// applyTo applies all records up to seq.
 func (s *state) applyTo(seq uint64) {
 	s.t.Helper()
 	for s.last < seq {
@@ -79,7 +79,7 @@ func (s *state) digest() Digest {
 	return Digest{At: at, Sum: sum}
 }
 
-// serve serves the state as that of node i.
+// serve starts a Server for this state as node i.
 func (s *state) serve(w *world, i int, o Options) *Server {
 	o.Checkpoint, o.Digest = s.db.Checkpoint, s.db.DigestAt
 	if o.Dir == "" {
@@ -93,7 +93,7 @@ func (s *state) serve(w *world, i int, o Options) *Server {
 	return w.serve(i, o)
 }
 
-// isEmpty tells whether a folder has nothing in it, or is not there.
+// isEmpty reports whether dir is empty or does not exist.
 func isEmpty(t *testing.T, dir string) bool {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
@@ -111,11 +111,10 @@ func eventually(t *testing.T, what string, cond func() bool) {
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
-	t.Errorf("%s: it does not happen", what)
+	t.Errorf("timed out waiting for: %s", what)
 }
 
-// TestFetchedCopyGoesOn copies a state while it is written, and has the copy go on
-// from the position that it is said to have.
+// A snapshot taken during writes must be able to continue from its reported position.
 func TestFetchedCopyGoesOn(t *testing.T) {
 	w := newWorld(t)
 	origin := openState(t, t.TempDir())
@@ -162,17 +161,17 @@ func TestFetchedCopyGoesOn(t *testing.T) {
 	}
 	eventually(t, "the checkpoint is released", func() bool { return isEmpty(t, served) })
 	if !isEmpty(t, dir+partSuffix) {
-		t.Error("parts are left")
+		t.Error("the partial download directory was not removed")
 	}
 	if held := server.Held(); held == nil || *held != at.Seq {
-		t.Errorf("held %v, want %d for a while", held, at.Seq)
+		t.Errorf("pinned position is %v, want %d", held, at.Seq)
 	}
 	if _, err := w.peers.Fetch(patient(t), "n1", dir, nil); !errors.Is(err, os.ErrExist) {
-		t.Errorf("into a folder that is there: %v", err)
+		t.Errorf("fetch into an existing directory: %v", err)
 	}
 }
 
-// TestAbortedFetchLeavesNothing ends it after each number of bytes.
+// The fetch is canceled after different numbers of chunks.
 func TestAbortedFetchLeavesNothing(t *testing.T) {
 	w := newWorld(t)
 	origin := openState(t, t.TempDir())
@@ -190,7 +189,7 @@ func TestAbortedFetchLeavesNothing(t *testing.T) {
 			}
 		})
 		cancel()
-		if err == nil { // the last file has ended
+		if err == nil { // the download finished before the cancellation
 			if err := os.RemoveAll(dir); err != nil {
 				t.Fatal(err)
 			}
@@ -201,7 +200,7 @@ func TestAbortedFetchLeavesNothing(t *testing.T) {
 		}
 		eventually(t, "the checkpoint is released", func() bool { return isEmpty(t, served) })
 	}
-	// The node ends while it is read.
+	// The serving node stops during the download.
 	var once sync.Once
 	_, err := w.peers.Fetch(patient(t), "n1", dir, func(int64, int64) {
 		once.Do(func() {
@@ -211,9 +210,9 @@ func TestAbortedFetchLeavesNothing(t *testing.T) {
 		})
 	})
 	if !errors.Is(err, change.ErrStopped) && !errors.Is(err, ErrNoNode) && !errors.Is(err, ErrGone) || !isEmpty(t, parent) || !isEmpty(t, served) {
-		t.Errorf("of a node that ends: %v", err)
+		t.Errorf("fetch from a stopping node: %v", err)
 	}
-	// What a crash has left is in nobody's way.
+	// Leftovers from a crash must not interfere.
 	if err := os.MkdirAll(filepath.Join(dir+partSuffix, "x"), 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -222,17 +221,17 @@ func TestAbortedFetchLeavesNothing(t *testing.T) {
 	}
 	origin.serve(w, 1, Options{Dir: served})
 	if !isEmpty(t, served) {
-		t.Error("what was left of the server is still there")
+		t.Error("Serve did not remove leftover checkpoints")
 	}
 	if _, err := w.peers.Fetch(patient(t), "n1", dir, nil); err != nil {
 		t.Error(err)
 	}
 	if _, err := os.Stat(filepath.Join(dir, "x")); err == nil {
-		t.Error("what was left is in the copy")
+		t.Error("the snapshot contains leftover files")
 	}
 }
 
-// TestCheckpointsAreBounded makes two that nobody reads.
+// Abandoned checkpoints count toward the limit until they expire.
 func TestCheckpointsAreBounded(t *testing.T) {
 	w := newWorld(t)
 	origin := openState(t, t.TempDir())
@@ -247,18 +246,18 @@ func TestCheckpointsAreBounded(t *testing.T) {
 	}
 	dir := filepath.Join(t.TempDir(), "store")
 	if _, err := w.peers.Fetch(patient(t), "n1", dir, nil); !errors.Is(err, ErrBusy) || !isEmpty(t, filepath.Dir(dir)) {
-		t.Errorf("a third one: %v", err)
+		t.Errorf("fetch beyond the checkpoint limit: %v", err)
 	}
 	if held := server.Held(); held == nil || *held != 10 {
-		t.Errorf("held %v", held)
+		t.Errorf("pinned position is %v, want 10", held)
 	}
-	eventually(t, "idle ones are removed", func() bool { return isEmpty(t, served) })
+	eventually(t, "idle checkpoints are removed", func() bool { return isEmpty(t, served) })
 	if _, err := w.peers.Fetch(patient(t), "n1", dir, nil); err != nil {
-		t.Errorf("when they are: %v", err)
+		t.Errorf("fetch after idle checkpoints were removed: %v", err)
 	}
 }
 
-// TestCopiesNeedRoom fetches onto a disk that is too small.
+// The destination disk is too small for the snapshot.
 func TestCopiesNeedRoom(t *testing.T) {
 	w := newWorld(t)
 	origin := openState(t, t.TempDir())
@@ -267,12 +266,12 @@ func TestCopiesNeedRoom(t *testing.T) {
 	origin.serve(w, 1, Options{Dir: served})
 	w.peers.free = func(string) (uint64, error) { return copyReserve, nil }
 	if _, err := w.peers.Fetch(patient(t), "n1", dir, nil); !errors.Is(err, change.ErrDiskFull) || !isEmpty(t, filepath.Dir(dir)) {
-		t.Errorf("a copy that does not fit: %v", err)
+		t.Errorf("fetch onto a full disk: %v", err)
 	}
 	eventually(t, "the checkpoint is released", func() bool { return isEmpty(t, served) })
 }
 
-// TestCheckpointRequestsAreChecked asks for what is not in a checkpoint.
+// Requests for files or ranges outside the checkpoint must fail.
 func TestCheckpointRequestsAreChecked(t *testing.T) {
 	w := newWorld(t)
 	origin := openState(t, t.TempDir())
@@ -331,7 +330,7 @@ func TestCheckpointRequestsAreChecked(t *testing.T) {
 	}
 }
 
-// TestUnfitCheckpointsAreNotServed has the store fail, or write what cannot be sent.
+// The store either fails or writes a checkpoint that cannot be transferred.
 func TestUnfitCheckpointsAreNotServed(t *testing.T) {
 	w := newWorld(t)
 	served := filepath.Join(t.TempDir(), "checkpoints")
@@ -362,14 +361,14 @@ func TestUnfitCheckpointsAreNotServed(t *testing.T) {
 		eventually(t, name, func() bool { return isEmpty(t, served) })
 	}
 	if !isEmpty(t, filepath.Dir(dir)) {
-		t.Error("something is left")
+		t.Error("failed fetches left files behind")
 	}
 }
 
-// liar answers a fetch with what it is told, a file "f" of 3 bytes if nothing.
+// fakePeer sends scripted responses.
 type liar struct {
 	mu      sync.Mutex
-	answers map[string]string // by op
+	answers map[string]string // by operation
 	errors  map[string]string
 }
 
@@ -386,14 +385,14 @@ func (l *liar) answer(m *nats.Msg) {
 	_ = m.RespondMsg(a)
 }
 
-// fail has one kind of request answered with an error.
+// fail makes one operation return an error.
 func (l *liar) fail(op, header string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.errors = map[string]string{op: header}
 }
 
-// TestFetchDoesNotBelieve fetches from a node that lies.
+// The peer sends malformed or inconsistent responses.
 func TestFetchDoesNotBelieve(t *testing.T) {
 	w := newWorld(t)
 	l := &liar{}
@@ -403,7 +402,7 @@ func TestFetchDoesNotBelieve(t *testing.T) {
 	checkpoint := func(files, bytes int) string {
 		return fmt.Sprintf(`{"id":"ABC","at":{"generation":1,"seq":5,"hash":"%s"},"files":%d,"bytes":%d}`, strings.Repeat("0", 32), files, bytes)
 	}
-	const sum = `{"sha256":"ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"}` // of abc
+	const sum = `{"sha256":"ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"}` // hash of "abc"
 	parent := t.TempDir()
 	dir := filepath.Join(parent, "store")
 	try := func(name string, mutate map[string]string, want error) {

@@ -18,12 +18,12 @@ import (
 
 const lifeLease = 1500 * time.Millisecond
 
-// broker is a node with everything but clients: state, log and member.
+// broker is a node with a store, a log and a member, but no frontends.
 type broker struct {
 	t      *testing.T
 	w      *world
 	i      int
-	dir    string // of the state
+	dir    string // store directory
 	server *jetstream.Server
 
 	db      *storage.DB
@@ -38,7 +38,7 @@ type broker struct {
 
 func (b *broker) name() string { return fmt.Sprint("n", b.i) }
 
-// open opens the state, as a start does.
+// open opens the store as a starting node does.
 func (b *broker) open() {
 	b.t.Helper()
 	err := FinishReplace(b.dir)
@@ -50,7 +50,7 @@ func (b *broker) open() {
 	}
 }
 
-// start follows the log of a generation. The error is that of cluster.New.
+// start runs a member on the given log generation. It returns any error from cluster.New.
 func (b *broker) start(generation uint32) error {
 	b.t.Helper()
 	b.open()
@@ -116,7 +116,7 @@ func (b *broker) lead(ctx context.Context, l *cluster.Lease) error {
 	return nil
 }
 
-// end stops the node. It returns what the member ended with.
+// shutdown stops the node and returns the member's error.
 func (b *broker) end() error {
 	b.t.Helper()
 	b.stop()
@@ -127,7 +127,7 @@ func (b *broker) end() error {
 	return <-b.ended
 }
 
-// restart starts the node from a copy of another's state.
+// restart starts the node from another node's snapshot.
 func (b *broker) restart(from string, generation uint32) change.LogPosition {
 	b.t.Helper()
 	fetched := b.dir + ".fetched"
@@ -145,7 +145,7 @@ func (b *broker) restart(from string, generation uint32) change.LogPosition {
 	return at
 }
 
-// first is the oldest record of the log.
+// first returns the log's oldest sequence number.
 func (b *broker) first() uint64 {
 	info, err := b.log.Info(patient(b.t))
 	if err != nil {
@@ -154,7 +154,7 @@ func (b *broker) first() uint64 {
 	return info.First
 }
 
-// verify compares both.
+// verify compares the states of both brokers.
 func (b *broker) verify(what string) {
 	b.t.Helper()
 	digests, err := b.w.peers.Verify(patient(b.t), []string{"n0", "n1"})
@@ -163,8 +163,8 @@ func (b *broker) verify(what string) {
 	}
 }
 
-// TestLifeOfAStandby has a node stay away until the log is trimmed, start from a
-// copy, and then lets the log be lost and started anew.
+// A standby stays offline until the log is trimmed past it, and recovers from a snapshot. Then the log is
+// lost and reseeded.
 func TestLifeOfAStandby(t *testing.T) {
 	w := &world{t: t}
 	var brokers []*broker
@@ -200,18 +200,18 @@ func TestLifeOfAStandby(t *testing.T) {
 	select {
 	case err := <-b.ended:
 		if !errors.Is(err, cluster.ErrTrimmed) {
-			t.Fatalf("a node whose records are gone: %v", err)
+			t.Fatalf("standby behind the trimmed log: got %v, want ErrTrimmed", err)
 		}
 		b.ended <- err
 	case <-late.Done():
-		t.Fatal("a node whose records are gone follows")
+		t.Fatal("standby behind the trimmed log is still running")
 	}
 	_ = b.end()
 	at := b.restart("n0", 1)
-	eventually(t, "the copy follows", func() bool { return b.db.Applied().Seq > at.Seq+50 })
-	a.verify("with a copy")
+	eventually(t, "the restored standby follows the log", func() bool { return b.db.Applied().Seq > at.Seq+50 })
+	a.verify("after restoring a snapshot")
 
-	for _, n := range []*broker{b, a} { // so that a is ahead
+	for _, n := range []*broker{b, a} { // stop b first, so that a is ahead
 		if err := n.end(); err != nil {
 			t.Fatal(err)
 		}
@@ -230,11 +230,11 @@ func TestLifeOfAStandby(t *testing.T) {
 	}
 	start(a, 2)
 	if err := b.start(2); !errors.Is(err, cluster.ErrGeneration) {
-		t.Fatalf("a node of the generation before: %v", err)
+		t.Fatalf("start with state from the previous generation: %v", err)
 	}
 	eventually(t, "the new generation is written", func() bool { return a.db.Applied().Seq > 100 })
 	b.restart("n0", 2)
-	eventually(t, "the copy follows", func() bool { return b.db.Applied().Seq > a.first()+50 })
+	eventually(t, "the restored standby follows the log", func() bool { return b.db.Applied().Seq > a.first()+50 })
 	a.verify("in the new generation")
 	for _, n := range brokers {
 		if err := n.end(); err != nil {

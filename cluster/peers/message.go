@@ -16,42 +16,42 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// What a request may fail with, besides errors of core.
+// Request errors, in addition to those of package change.
 var (
-	ErrNoNode    = errors.New("node does not answer")
-	ErrBusy      = errors.New("node has too much of the kind under way")
-	ErrGone      = errors.New("checkpoint is gone")
-	ErrMalformed = errors.New("answer is malformed")
+	ErrNoNode    = errors.New("node is not responding")
+	ErrBusy      = errors.New("node has too many concurrent requests of this type")
+	ErrGone      = errors.New("checkpoint no longer exists")
+	ErrMalformed = errors.New("response is malformed")
 
 	errRequest  = errors.New("request is malformed")
-	errField    = errors.New("value is not valid")
-	errInternal = errors.New("node has met an error")
+	errField    = errors.New("invalid value")
+	errInternal = errors.New("internal error on the node")
 )
 
-// What can be asked for.
+// Request operations.
 const (
 	opStatus     = "status"
 	opHandover   = "handover"
 	opDigest     = "digest"
 	opCheckpoint = "checkpoint"
-	opFiles      = "files"   // of a checkpoint: names and sizes
-	opChunk      = "chunk"   // of one of its files
-	opSum        = "sum"     // SHA-256 of one of its files
-	opRelease    = "release" // the checkpoint is not needed any more
+	opFiles      = "files"   // list a checkpoint's file names and sizes
+	opChunk      = "chunk"   // read part of a checkpoint file
+	opSum        = "sum"     // get the SHA-256 of a checkpoint file
+	opRelease    = "release" // delete a checkpoint
 )
 
-// Bounds of messages. Those that are answers fit any server of the log.
+// Message limits. Responses fit within the smallest max_payload that a log server may have.
 const (
 	maxRequestBytes = 4 << 10
 	maxAnswerBytes  = 768 << 10
 	maxErrorBytes   = 1 << 10
-	maxWait         = 30 * time.Minute // of one request
+	maxWait         = 30 * time.Minute // longest request timeout
 )
 
-// request is what is asked. Unknown fields are of later versions.
+// request is the wire format of all requests. Unknown fields are ignored for forward compatibility.
 type request struct {
 	Op         string `json:"op"`
-	WaitMS     int64  `json:"wait_ms,omitempty"` // how long who asks waits
+	WaitMS     int64  `json:"wait_ms,omitempty"` // the caller's timeout
 	To         string `json:"to,omitempty"`
 	At         uint64 `json:"at,omitempty"`
 	SettleMS   int64  `json:"settle_ms,omitempty"`
@@ -64,7 +64,7 @@ type request struct {
 
 func decodeRequest(b []byte) (*request, error) {
 	if len(b) > maxRequestBytes {
-		return nil, fmt.Errorf("%w: it has %d bytes", errRequest, len(b))
+		return nil, fmt.Errorf("%w: too large (%d bytes)", errRequest, len(b))
 	}
 	r := &request{}
 	if err := json.Unmarshal(b, r); err != nil {
@@ -73,14 +73,14 @@ func decodeRequest(b []byte) (*request, error) {
 	return r, nil
 }
 
-// wait is how long the request may take.
+// wait returns the request's timeout.
 func (r *request) wait() time.Duration { return cmp.Or(milliseconds(r.WaitMS), defaultWait) }
 
 func milliseconds(n int64) time.Duration {
 	return time.Duration(min(max(n, 0), maxWait.Milliseconds())) * time.Millisecond
 }
 
-// position is a change.LogPosition as it is sent.
+// position is the wire format of a change.LogPosition.
 type position struct {
 	Generation uint32 `json:"generation"`
 	Epoch      uint32 `json:"epoch"`
@@ -103,16 +103,16 @@ func (p *position) decode() (change.LogPosition, error) {
 	return at, err
 }
 
-// headerError holds the kind of an error, a blank and its text.
+// headerError is the response header that holds an error's kind, a space and its message.
 const headerError = "Lease-Error"
 
-// errorKind is an error that who asked can tell from others.
+// errorKind maps a sentinel error to its name on the wire.
 type errorKind struct {
 	name string
 	err  error
 }
 
-// errorKinds are all of them. Of several in an error the first counts.
+// errorKinds returns the errors that callers can match with errors.Is. The first match wins.
 func errorKinds() []errorKind {
 	return []errorKind{
 		{"busy", ErrBusy},
@@ -129,7 +129,7 @@ func errorKinds() []errorKind {
 	}
 }
 
-// encodeError makes the header of err.
+// encodeError returns the value of headerError for err.
 func encodeError(err error) string {
 	kind := "internal"
 	for _, k := range errorKinds() {
@@ -141,7 +141,7 @@ func encodeError(err error) string {
 	return kind + " " + printable(err.Error(), maxErrorBytes)
 }
 
-// printable makes of s what isText takes.
+// printable sanitizes and truncates s so that it satisfies isText.
 func printable(s string, most int) string {
 	s = strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {
@@ -155,7 +155,7 @@ func printable(s string, most int) string {
 	return s
 }
 
-// remoteError is the error of another node.
+// remoteError is an error returned by another node.
 type remoteError struct {
 	text string
 	kind error
@@ -164,13 +164,13 @@ type remoteError struct {
 func (e *remoteError) Error() string { return e.text }
 func (e *remoteError) Unwrap() error { return e.kind }
 
-// decodeAnswer returns the bytes of an answer, or the error that it is.
+// decodeResponse returns a response's payload or the error that it carries.
 func decodeAnswer(m *nats.Msg) ([]byte, error) {
 	if m.Header.Get("Status") == "503" && len(m.Data) == 0 {
 		return nil, ErrNoNode
 	}
 	if len(m.Data) > maxAnswerBytes {
-		return nil, fmt.Errorf("%w: it has %d bytes", ErrMalformed, len(m.Data))
+		return nil, fmt.Errorf("%w: too large (%d bytes)", ErrMalformed, len(m.Data))
 	}
 	header := m.Header.Get(headerError)
 	if header == "" {
@@ -184,7 +184,7 @@ func decodeAnswer(m *nats.Msg) ([]byte, error) {
 		}
 	}
 	if !isText(text, maxErrorBytes) {
-		return nil, fmt.Errorf("%w: text of an error", ErrMalformed)
+		return nil, fmt.Errorf("%w: invalid error message", ErrMalformed)
 	}
 	return nil, &remoteError{text: text, kind: kind}
 }

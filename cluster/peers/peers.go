@@ -19,58 +19,57 @@ import (
 
 // Bounds and defaults of Peers.
 const (
-	maxNodes     = 64                     // answers to All
-	defaultWait  = 2 * time.Second        // for an answer
-	defaultQuiet = 200 * time.Millisecond // after it nobody else answers
-	waitGrace    = time.Second            // for an answer that says that it took too long
+	maxNodes     = 64                     // maximum responses that All collects
+	defaultWait  = 2 * time.Second        // request timeout
+	defaultQuiet = 200 * time.Millisecond // see ClientOptions.Quiet
+	waitGrace    = time.Second            // extra time to receive the node's own timeout error
 )
 
-// Peers asks the nodes of a cluster.
+// Peers is a client for requests to the nodes of a cluster.
 type Peers struct {
 	nc     *nats.Conn
 	o      AskOptions
-	settle time.Duration // verifySettle, but for a test
+	settle time.Duration // verifySettle, except in tests
 	free   func(dir string) (uint64, error)
 }
 
-// AskOptions says who is asked, and how long.
+// ClientOptions configures Peers.
 type AskOptions struct {
-	Cluster string // as in Options
-	// Nodes are those that All waits for; nil or none: it returns when nobody has
-	// answered for a while.
+	Cluster string // cluster name, as in Options
+	// Nodes returns the nodes that All waits for. If it is nil or returns none, All stops waiting after
+	// Quiet.
 	Nodes func() []string
-	Wait  time.Duration // for a status, or a piece of a checkpoint; 0: 2 s
-	Quiet time.Duration // without an answer, after which All does not wait; 0: 200 ms
+	Wait  time.Duration // timeout for a status or a checkpoint chunk; defaults to 2 s
+	Quiet time.Duration // how long All waits for one more response; defaults to 200 ms
 }
 
-// New makes a Peers. nc stays the caller's.
+// New returns a client that uses nc. The caller remains responsible for closing nc.
 func New(nc *nats.Conn, o AskOptions) (*Peers, error) {
 	o.Wait, o.Quiet = cmp.Or(o.Wait, defaultWait), cmp.Or(o.Quiet, defaultQuiet)
 	if o.Cluster == "" || !isWord(o.Cluster, maxClusterBytes) {
-		return nil, fmt.Errorf("name %q of the cluster is not 1 to %d letters, digits, - and _", o.Cluster, maxClusterBytes)
+		return nil, fmt.Errorf("invalid cluster name %q: use 1 to %d letters, digits, - or _", o.Cluster, maxClusterBytes)
 	}
 	if o.Wait <= 0 || o.Quiet <= 0 {
-		return nil, fmt.Errorf("waits of %v and %v are too short", o.Wait, o.Quiet)
+		return nil, fmt.Errorf("timeouts %v and %v must be positive", o.Wait, o.Quiet)
 	}
 	return &Peers{nc: nc, o: o, settle: verifySettle, free: freeBytes}, nil
 }
 
-// freeBytes is the room on the disk of a folder.
+// freeBytes returns the free space on the file system that contains dir.
 func freeBytes(dir string) (uint64, error) {
 	usage, err := vfs.Default.GetDiskUsage(dir)
 	return usage.AvailBytes, err
 }
 
-// All asks all nodes, this one too, and returns what has come in time, in the
-// order of their names. The error is of answers that make no sense, or that the
-// connection has ended; who does not answer is no error. Two answers in one name
-// are two nodes.
+// All returns the status of every node that responds in time, including this one, sorted by name. It returns
+// an error for invalid responses or a closed connection, but not for missing nodes. Two nodes with the same
+// name yield two entries.
 func (p *Peers) All(ctx context.Context) ([]Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.o.Wait)
 	defer cancel()
 	answers, err := p.nc.SubscribeSync(p.nc.NewInbox())
 	if err != nil {
-		return nil, fmt.Errorf("ask all nodes: %w", err)
+		return nil, fmt.Errorf("request status of all nodes: %w", err)
 	}
 	defer func() { _ = answers.Unsubscribe() }()
 	ask, err := json.Marshal(&request{Op: opStatus, WaitMS: p.o.Wait.Milliseconds()})
@@ -78,7 +77,7 @@ func (p *Peers) All(ctx context.Context) ([]Status, error) {
 		err = p.nc.PublishRequest(subjectPrefix+p.o.Cluster+subjectAll, answers.Subject, ask)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("ask all nodes: %w", err)
+		return nil, fmt.Errorf("request status of all nodes: %w", err)
 	}
 	var absent []string
 	if p.o.Nodes != nil {
@@ -106,10 +105,10 @@ func (p *Peers) All(ctx context.Context) ([]Status, error) {
 	return got, bad
 }
 
-// errQuiet says that nobody answers any more.
-var errQuiet = errors.New("no answer is to come")
+// errQuiet means that the wait for further responses has timed out.
+var errQuiet = errors.New("no more responses")
 
-// nextStatus waits for one answer.
+// nextStatus waits for one response.
 func (p *Peers) nextStatus(ctx context.Context, answers *nats.Subscription, quick bool) (Status, error) {
 	if quick {
 		var cancel context.CancelFunc
@@ -133,7 +132,7 @@ func (p *Peers) nextStatus(ctx context.Context, answers *nats.Subscription, quic
 	return decodeStatus(data)
 }
 
-// Status asks one node. The error wraps ErrNoNode if it does not answer.
+// Status returns the status of one node. The error wraps ErrNoNode if it does not respond.
 func (p *Peers) Status(ctx context.Context, node string) (Status, error) {
 	data, err := p.ask(ctx, node, &request{Op: opStatus}, p.o.Wait)
 	if err != nil {
@@ -141,7 +140,7 @@ func (p *Peers) Status(ctx context.Context, node string) (Status, error) {
 	}
 	s, err := decodeStatus(data)
 	if err == nil && s.Node != node {
-		err = fmt.Errorf("%w: it is of node %s", ErrMalformed, s.Node)
+		err = fmt.Errorf("%w: it came from node %s", ErrMalformed, s.Node)
 	}
 	if err != nil {
 		return Status{}, fmt.Errorf("status of node %s: %w", node, err)
@@ -149,8 +148,8 @@ func (p *Peers) Status(ctx context.Context, node string) (Status, error) {
 	return s, nil
 }
 
-// Handover asks node to hand over to another, "" for any: see
-// cluster.Member.Handover. It takes as long as ctx gives, at most 30 minutes.
+// Handover asks node to hand over to the named node, or to any if to is empty; see cluster.Member.Handover.
+// It waits until ctx ends, for at most 30 minutes.
 func (p *Peers) Handover(ctx context.Context, node, to string) error {
 	_, err := p.ask(ctx, node, &request{Op: opHandover, To: to}, maxWait)
 	return err
@@ -163,9 +162,9 @@ type Digest struct {
 	Sum  [32]byte
 }
 
-// Digest asks node for the digest of its state right after the first batch at or
-// above a sequence. If that has passed, or has not come within settle, it is of
-// the state as it then is. It takes as long as ctx gives, at most 30 minutes.
+// Digest returns the digest of node's state just after the first batch at or above sequence number at. If the
+// node is already past it or does not reach it within settle, the digest covers its current state. It waits
+// until ctx ends, for at most 30 minutes.
 func (p *Peers) Digest(ctx context.Context, node string, at uint64, settle time.Duration) (Digest, error) {
 	data, err := p.ask(ctx, node, &request{Op: opDigest, At: at, SettleMS: settle.Milliseconds()}, maxWait)
 	if err != nil {
@@ -194,17 +193,17 @@ func (d *Digest) decode(data []byte) (err error) {
 
 func decodeSum(s string) (sum [32]byte, err error) {
 	if !isHash(s, 2*len(sum)) {
-		return sum, fmt.Errorf("%w: hash", ErrMalformed)
+		return sum, fmt.Errorf("%w: invalid hash", ErrMalformed)
 	}
 	b, err := hex.DecodeString(s)
 	copy(sum[:], b)
 	return sum, err
 }
 
-// ask asks one node. It waits for at most that long.
+// call sends a request to one node, with wait as its timeout.
 func (p *Peers) ask(ctx context.Context, node string, r *request, wait time.Duration) ([]byte, error) {
 	if !isNode(node) {
-		return nil, fmt.Errorf("name %.200q of the node: %w", node, change.ErrInvalidArgument)
+		return nil, fmt.Errorf("invalid node name %.200q: %w", node, change.ErrInvalidArgument)
 	}
 	if end, ok := ctx.Deadline(); ok {
 		wait = min(wait, time.Until(end))
@@ -226,7 +225,7 @@ func (p *Peers) ask(ctx context.Context, node string, r *request, wait time.Dura
 		data, err = decodeAnswer(m)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("ask node %s for %s: %w", node, r.Op, err)
+		return nil, fmt.Errorf("node %s: %s request: %w", node, r.Op, err)
 	}
 	return data, nil
 }

@@ -13,9 +13,9 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
-	_ "unsafe" // for the fast profile
+	_ "unsafe" // for go:linkname
 
-	_ "github.com/nats-io/nats-server/v2/server" // likewise
+	_ "github.com/nats-io/nats-server/v2/server" // defines the linked variables
 	"github.com/nats-io/nats.go"
 	"go.uber.org/goleak"
 
@@ -24,7 +24,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// The fast profile, as in the tests of jetstream.
+// Shorten NATS elections, as in the tests of package jetstream.
 //
 //go:linkname minElectionTimeout github.com/nats-io/nats-server/v2/server.minElectionTimeout
 var minElectionTimeout time.Duration
@@ -86,11 +86,11 @@ func within(t *testing.T, d time.Duration) context.Context {
 
 func patient(t *testing.T) context.Context { return within(t, time.Minute) }
 
-// world is three servers with a node at each.
+// testCluster is three NATS servers with one connection each.
 type world struct {
 	t     *testing.T
 	conns []*nats.Conn
-	peers *Peers // at the first node
+	peers *Peers // client on the first connection
 }
 
 func newWorld(t *testing.T) *world {
@@ -112,7 +112,7 @@ func (w *world) ask(i int, o AskOptions) *Peers {
 	return p
 }
 
-// serve lets node i answer, and waits until the first node hears it.
+// serve starts a Server as node i and waits until the first node can reach it.
 func (w *world) serve(i int, o Options) *Server {
 	w.t.Helper()
 	o.Cluster, o.Node, o.Logger = "test", fmt.Sprint("n", i), quiet()
@@ -133,9 +133,9 @@ func (w *world) serve(i int, o Options) *Server {
 			return s
 		}
 		if !errors.Is(err, ErrNoNode) {
-			return s // it answers, with an error
+			return s // an error response also proves that it is reachable
 		}
-		time.Sleep(10 * time.Millisecond) // the servers tell each other who subscribes
+		time.Sleep(10 * time.Millisecond) // wait for the subscription to propagate
 	}
 	w.t.Fatal(err)
 	return nil
@@ -159,14 +159,14 @@ func TestStatusOfAll(t *testing.T) {
 		t.Errorf("without nodes: %v, %v", all, err)
 	}
 	if _, err := w.peers.Status(patient(t), "n0"); !errors.Is(err, ErrNoNode) {
-		t.Errorf("status of nobody: %v", err)
+		t.Errorf("status of a missing node: %v", err)
 	}
 	w.serve(0, Options{Status: func() Status { return want }})
 	w.serve(1, Options{})
 	last := w.serve(2, Options{})
 	all, err := w.peers.All(patient(t))
 	if err != nil || fmt.Sprint(names(all)) != "[n0 n1 n2]" {
-		t.Fatalf("all are %v, %v", names(all), err)
+		t.Fatalf("All returned %v, %v", names(all), err)
 	}
 	want.Node = "n0"
 	if !reflect.DeepEqual(all[0], want) {
@@ -178,7 +178,7 @@ func TestStatusOfAll(t *testing.T) {
 	if at := all[0].Position(); at != (change.LogPosition{Generation: 2, Epoch: 4, Seq: 8, Hash: [16]byte{1, 2}}) {
 		t.Errorf("position %+v", at)
 	}
-	// Of those that are waited for one does not come.
+	// One of the expected nodes does not respond.
 	waiting := w.ask(0, AskOptions{Nodes: func() []string { return []string{"n0", "n1", "n2"} }, Wait: time.Second})
 	if err := last.Close(); err != nil {
 		t.Fatal(err)
@@ -186,16 +186,16 @@ func TestStatusOfAll(t *testing.T) {
 	if all, err := waiting.All(patient(t)); err != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
 		t.Errorf("without n2: %v, %v", names(all), err)
 	}
-	// With those that are expected, it does not wait.
+	// All returns as soon as every expected node has responded.
 	exact := w.ask(0, AskOptions{Nodes: func() []string { return []string{"n0", "n1"} }, Wait: time.Hour, Quiet: time.Hour})
 	if all, err := exact.All(patient(t)); err != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
 		t.Errorf("with n0 and n1: %v, %v", names(all), err)
 	}
-	// With nobody that is expected, it does not wait for more.
+	// Without expected nodes, All returns after the quiet period.
 	quick := w.ask(0, AskOptions{Wait: time.Hour, Quiet: 500 * time.Millisecond})
 	ctx := patient(t)
 	if all, err := quick.All(ctx); err != nil || ctx.Err() != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
-		t.Errorf("with whomever: %v, %v", names(all), err)
+		t.Errorf("without expected nodes: %v, %v", names(all), err)
 	}
 	w.conns[0].Close()
 	if _, err := w.peers.All(patient(t)); err == nil {
@@ -239,8 +239,7 @@ func TestHandoverByAnotherNode(t *testing.T) {
 	}
 }
 
-// TestHandlersAreBounded asks for more than one hand-over at once, and has a
-// handler panic.
+// This covers concurrent handover requests, a panicking handler and Close.
 func TestHandlersAreBounded(t *testing.T) {
 	w := newWorld(t)
 	entered, leave := make(chan struct{}), make(chan struct{})
@@ -259,27 +258,27 @@ func TestHandlersAreBounded(t *testing.T) {
 	go func() { first <- w.peers.Handover(patient(t), "n1", "") }()
 	<-entered
 	if err := w.peers.Handover(patient(t), "n1", ""); !errors.Is(err, ErrBusy) {
-		t.Errorf("a second one: %v", err)
+		t.Errorf("concurrent handover: got %v, want ErrBusy", err)
 	}
 	if _, err := w.peers.Status(patient(t), "n1"); err != nil {
-		t.Errorf("status meanwhile: %v", err)
+		t.Errorf("status during a handover: %v", err)
 	}
 	leave <- struct{}{}
 	if err := <-first; !errors.Is(err, errInternal) {
-		t.Errorf("a panic is %v", err)
+		t.Errorf("panicking handler: got %v, want errInternal", err)
 	}
-	// Close ends what is under way.
+	// Close cancels running requests.
 	go func() { first <- w.peers.Handover(patient(t), "n1", "") }()
 	<-entered
 	if err := s.Close(); err != nil {
 		t.Error(err)
 	}
 	if err := <-first; err == nil {
-		t.Error("handed over after the end")
+		t.Error("handover succeeded after Close")
 	}
 }
 
-// TestHandoverEndsWithWhoAsked lets the time run out.
+// The caller's deadline also cancels the handler.
 func TestHandoverEndsWithWhoAsked(t *testing.T) {
 	w := newWorld(t)
 	ended := make(chan struct{})
@@ -294,7 +293,7 @@ func TestHandoverEndsWithWhoAsked(t *testing.T) {
 	<-ended
 }
 
-// TestBadRequestsAreAnswered sends what no node sends.
+// Each invalid request must get an error response of the right kind.
 func TestBadRequestsAreAnswered(t *testing.T) {
 	w := newWorld(t)
 	w.serve(1, Options{})
@@ -319,16 +318,16 @@ func TestBadRequestsAreAnswered(t *testing.T) {
 			t.Fatalf("%.100s: %v", c.data, err)
 		}
 		if kind, _, _ := strings.Cut(m.Header.Get(headerError), " "); kind != c.want {
-			t.Errorf("%.100s: answer %q, want %q", c.data, m.Header.Get(headerError), c.want)
+			t.Errorf("%.100s: error header %q, want %q", c.data, m.Header.Get(headerError), c.want)
 		}
 	}
 	m, err := w.conns[0].RequestWithContext(patient(t), "lease.peer.test.all", []byte(`{"op":"checkpoint"}`))
 	if err != nil || !strings.HasPrefix(m.Header.Get(headerError), "request ") {
-		t.Errorf("a checkpoint of all: %v, %v", m, err)
+		t.Errorf("checkpoint request on the broadcast subject: %v, %v", m, err)
 	}
 }
 
-// TestBadAnswersAreRefused lets a node answer nonsense.
+// A fake node sends malformed responses.
 func TestBadAnswersAreRefused(t *testing.T) {
 	w := newWorld(t)
 	w.serve(1, Options{})
@@ -375,11 +374,11 @@ func TestBadAnswersAreRefused(t *testing.T) {
 	}
 	say(`{"node":"n8","role":"standby"}`, "")
 	if _, err := w.peers.Status(patient(t), "n9"); !errors.Is(err, ErrMalformed) {
-		t.Errorf("status in another name: %v", err)
+		t.Errorf("status with the wrong node name: %v", err)
 	}
 	say(with(`"later":{"a":[1]}`), "")
 	if _, err := w.peers.Status(patient(t), "n9"); err != nil {
-		t.Errorf("a field of a later version: %v", err)
+		t.Errorf("status with an unknown field: %v", err)
 	}
 	for header, want := range map[string]error{"busy x": ErrBusy, "surprise x": errInternal, "": ErrMalformed, "busy \x1b[0m": ErrMalformed} {
 		say("", header)
@@ -397,7 +396,7 @@ func TestBadAnswersAreRefused(t *testing.T) {
 	}
 }
 
-// TestOwnStatusIsChecked sends nothing that others would refuse.
+// A node must not send a status that its peers would reject.
 func TestOwnStatusIsChecked(t *testing.T) {
 	w := newWorld(t)
 	for i, s := range []Status{{}, {Role: RoleStandby, Hash: "12"}, {Role: RoleStandby, Relay: "nowhere"}} {
@@ -414,7 +413,7 @@ func TestOwnStatusIsChecked(t *testing.T) {
 	}})
 	got, err := w.peers.Status(patient(t), "n1")
 	if err != nil || !strings.HasPrefix(got.Degraded, "disk ? [31mé") || len(got.Degraded) < maxDegradedBytes-4 {
-		t.Errorf("a text that cannot be printed: %.30q, %v", got.Degraded, err)
+		t.Errorf("unprintable text was not sanitized: %.30q, %v", got.Degraded, err)
 	}
 	if err := text.Close(); err != nil {
 		t.Error(err)
@@ -430,24 +429,24 @@ func TestOptionsAreChecked(t *testing.T) {
 	w := newWorld(t)
 	status := func() Status { return Status{} }
 	for name, o := range map[string]Options{
-		"no cluster":     {Node: "n", Status: status},
-		"bad cluster":    {Cluster: "a.b", Node: "n", Status: status},
-		"no node":        {Cluster: "c", Status: status},
-		"wild node":      {Cluster: "c", Node: "n.*", Status: status},
-		"divided node":   {Cluster: "c", Node: "n=m", Status: status},
-		"long node":      {Cluster: "c", Node: strings.Repeat("n", maxNodeBytes+1), Status: status},
-		"no status":      {Cluster: "c", Node: "n"},
-		"no folder":      {Cluster: "c", Node: "n", Status: status, Checkpoint: func(string) (change.LogPosition, error) { return change.LogPosition{}, nil }},
-		"negative times": {Cluster: "c", Node: "n", Status: status, IdleMax: -1},
+		"no cluster":               {Node: "n", Status: status},
+		"bad cluster":              {Cluster: "a.b", Node: "n", Status: status},
+		"no node":                  {Cluster: "c", Status: status},
+		"wildcard in node name":    {Cluster: "c", Node: "n.*", Status: status},
+		"equals sign in node name": {Cluster: "c", Node: "n=m", Status: status},
+		"long node":                {Cluster: "c", Node: strings.Repeat("n", maxNodeBytes+1), Status: status},
+		"no status":                {Cluster: "c", Node: "n"},
+		"no folder":                {Cluster: "c", Node: "n", Status: status, Checkpoint: func(string) (change.LogPosition, error) { return change.LogPosition{}, nil }},
+		"negative times":           {Cluster: "c", Node: "n", Status: status, IdleMax: -1},
 	} {
 		if s, err := Serve(w.conns[0], o); err == nil {
-			t.Errorf("%s: taken", name)
+			t.Errorf("%s: invalid options were accepted", name)
 			_ = s.Close()
 		}
 	}
 	for _, o := range []AskOptions{{}, {Cluster: "a b"}, {Cluster: "a", Wait: -1}, {Cluster: "a", Quiet: -1}} {
 		if _, err := New(w.conns[0], o); err == nil {
-			t.Errorf("%+v: taken", o)
+			t.Errorf("%+v: invalid options were accepted", o)
 		}
 	}
 	s, err := Serve(w.conns[0], Options{Cluster: "test", Node: "broker-1..example.com", Status: func() Status { return Status{Role: RoleStandby} }})
@@ -489,7 +488,7 @@ func FuzzMessages(f *testing.F) {
 		m := nats.NewMsg("")
 		m.Header.Set(headerError, string(b))
 		if _, err := decodeAnswer(m); err == nil && len(b) > 0 {
-			t.Errorf("error %q is none", b)
+			t.Errorf("error header %q was decoded as success", b)
 		}
 	})
 }

@@ -7,42 +7,40 @@ import (
 	"path/filepath"
 )
 
-// What stands beside a directory while it is being replaced.
+// Suffixes of the sibling directories that exist during a replacement.
 const (
-	nextSuffix = ".replacement" // what takes its place: decided
-	oldSuffix  = ".replaced"    // what was there before
+	nextSuffix = ".replacement" // the new contents; its existence commits the replacement
+	oldSuffix  = ".replaced"    // the old contents
 )
 
-// Replace puts the folder with, which Fetch has made, in the place of dir, which
-// nobody uses; both are on one file system. Whenever it is interrupted, what is at
-// dir is the old state, or the new one, or [FinishReplace] makes it the new one. So
-// that is called at each start, before dir is opened. What was at dir is removed.
+// Replace replaces dir with a directory created by Fetch, and deletes the old contents. dir must not be in
+// use, and both must be on the same file system. After a crash, dir holds the old or the new state, or
+// [FinishReplace] installs the new one. Call FinishReplace on every start before opening dir.
 func Replace(dir, with string) error { return replace(dir, with, func(string) error { return nil }) }
 
-// FinishReplace finishes what an interrupted Replace of dir has begun, if there is
-// anything.
+// FinishReplace completes an interrupted Replace of dir, if there is one.
 func FinishReplace(dir string) error {
 	return finishReplace(filepath.Clean(dir), func(string) error { return nil })
 }
 
-// replace is Replace; step is called between what it does, and may end it.
+// replace implements Replace. It calls step between operations, so that tests can simulate a crash.
 func replace(dir, with string, step func(name string) error) error {
 	dir, with = filepath.Clean(dir), filepath.Clean(with)
 	info, err := os.Stat(with)
 	if err == nil && (!info.IsDir() || with == dir || with == dir+nextSuffix || with == dir+oldSuffix) {
-		err = errors.New("it is no folder for that")
+		err = errors.New("the replacement must be a separate directory")
 	}
 	if err != nil {
-		return fmt.Errorf("replace %s by %s: %w", dir, with, err)
+		return fmt.Errorf("replace %s with %s: %w", dir, with, err)
 	}
-	// What was decided before must not be lost below this one.
+	// Finish any replacement that is already committed, so that it is not lost.
 	if err := finishReplace(dir, step); err != nil {
 		return err
 	}
 	if err := step("begin"); err != nil {
 		return err
 	}
-	// The mark: from here on it is the new one.
+	// This rename is the commit point.
 	if err := move(with, dir+nextSuffix); err != nil {
 		return fmt.Errorf("replace %s: %w", dir, err)
 	}
@@ -66,8 +64,8 @@ func finishReplace(dir string, step func(name string) error) error {
 	case err != nil:
 		return err
 	case !next && !here && old:
-		// No crash leaves this: somebody has moved things.
-		return fmt.Errorf("%s is not there, and %s is: it was given up when another state took its place; move or remove it",
+		// A crash cannot cause this state, so the directories were moved by hand.
+		return fmt.Errorf("%s is missing, but %s exists and holds obsolete state: move or remove it",
 			dir, dir+oldSuffix)
 	case next && here:
 		if err := setAside(dir, step); err != nil {
@@ -83,15 +81,15 @@ func finishReplace(dir string, step func(name string) error) error {
 		}
 	}
 	if err := os.RemoveAll(dir + oldSuffix); err != nil {
-		return fmt.Errorf("remove what was replaced: %w", err)
+		return fmt.Errorf("remove replaced directory: %w", err)
 	}
 	return nil
 }
 
-// setAside moves away what is to be replaced.
+// setAside renames dir to dir + oldSuffix.
 func setAside(dir string, step func(name string) error) error {
 	if err := os.RemoveAll(dir + oldSuffix); err != nil {
-		return fmt.Errorf("remove what was replaced: %w", err)
+		return fmt.Errorf("remove replaced directory: %w", err)
 	}
 	if err := step("cleared"); err != nil {
 		return err
@@ -102,7 +100,7 @@ func setAside(dir string, step func(name string) error) error {
 	return step("aside")
 }
 
-// move renames a folder, durably.
+// move renames a directory and syncs both parents.
 func move(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return err

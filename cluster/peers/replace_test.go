@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-var errEnd = errors.New("the process ended")
+var errEnd = errors.New("simulated crash")
 
-// folder makes a folder that says what it is.
+// makeLabeledDir creates a directory tree whose files contain a label.
 func folder(t *testing.T, path, what string) {
 	t.Helper()
 	if err := os.MkdirAll(filepath.Join(path, "sub"), 0o700); err != nil {
@@ -23,7 +23,7 @@ func folder(t *testing.T, path, what string) {
 	}
 }
 
-// whatIs says what is at path, "" if nothing.
+// readLabel returns the label of the directory at path, or "" if it does not exist.
 func whatIs(t *testing.T, path string) string {
 	t.Helper()
 	if _, err := os.Lstat(path); errors.Is(err, os.ErrNotExist) {
@@ -32,13 +32,12 @@ func whatIs(t *testing.T, path string) string {
 	a, err := os.ReadFile(filepath.Join(path, "what"))
 	b, berr := os.ReadFile(filepath.Join(path, "sub/what"))
 	if err = errors.Join(err, berr); err != nil || string(a) != string(b) {
-		t.Fatalf("%s is half: %v", path, err)
+		t.Fatalf("%s is incomplete: %v", path, err)
 	}
 	return string(a)
 }
 
-// TestReplaceEndsAtEachStep ends the process at each step of the replacement, and
-// at each step of what the next start does about it.
+// This simulates a crash at each step of the replacement, combined with a crash at each step of the recovery.
 func TestReplaceEndsAtEachStep(t *testing.T) {
 	for _, old := range []bool{true, false} {
 		var steps []string
@@ -50,7 +49,7 @@ func TestReplaceEndsAtEachStep(t *testing.T) {
 				if old {
 					folder(t, dir, "old")
 				}
-				folder(t, dir+oldSuffix, "older") // of a replacement before
+				folder(t, dir+oldSuffix, "older") // left by an earlier replacement
 				folder(t, with, "new")
 				if !old {
 					if err := os.RemoveAll(dir + oldSuffix); err != nil {
@@ -73,26 +72,26 @@ func TestReplaceEndsAtEachStep(t *testing.T) {
 				err := replace(dir, with, endAt(first))
 				ended = err == nil
 				if err != nil && !errors.Is(err, errEnd) {
-					t.Fatalf("ended at step %d: %v", first, err)
+					t.Fatalf("crash at step %d: %v", first, err)
 				}
 				decided := whatIs(t, with) == ""
 				err = finishReplace(dir, endAt(second))
 				if err != nil && !errors.Is(err, errEnd) {
-					t.Fatalf("ended at steps %d and %d: %v", first, second, err)
+					t.Fatalf("crashes at steps %d and %d: %v", first, second, err)
 				}
 				finished := err == nil
 				if err := FinishReplace(dir); err != nil {
-					t.Fatalf("ended at steps %d and %d: %v", first, second, err)
+					t.Fatalf("crashes at steps %d and %d: %v", first, second, err)
 				}
 				want := "new"
 				if !decided {
 					want = map[bool]string{true: "old", false: ""}[old]
 				}
 				if got := whatIs(t, dir); got != want {
-					t.Errorf("ended at steps %d and %d: %q is there, want %q", first, second, got, want)
+					t.Errorf("crashes at steps %d and %d: directory is %q, want %q", first, second, got, want)
 				}
 				if !isEmpty(t, dir+nextSuffix) || !isEmpty(t, dir+oldSuffix) {
-					t.Errorf("ended at steps %d and %d: something is left", first, second)
+					t.Errorf("crashes at steps %d and %d: temporary directories remain", first, second)
 				}
 				if finished {
 					break
@@ -123,7 +122,7 @@ func TestReplaceTakesTheNewest(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := whatIs(t, dir); got != "new" || !isEmpty(t, dir+nextSuffix) || !isEmpty(t, dir+oldSuffix) {
-		t.Errorf("%q is there", got)
+		t.Errorf("directory is %q, want the new one and no leftovers", got)
 	}
 }
 
@@ -144,9 +143,9 @@ func TestReplaceRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := FinishReplace(dir); err == nil || whatIs(t, dir+oldSuffix) != "old" {
-		t.Errorf("what was moved by somebody: %v", err)
+		t.Errorf("FinishReplace after a manual move: %v", err)
 	}
 	if err := FinishReplace(filepath.Join(parent, "other")); err != nil {
-		t.Errorf("where nothing is: %v", err)
+		t.Errorf("FinishReplace of a missing directory: %v", err)
 	}
 }

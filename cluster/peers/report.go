@@ -11,7 +11,7 @@ import (
 
 const subjectReports = ".reports"
 
-// report is a cluster.Report as it is sent. Unknown fields are of later versions.
+// report is the wire format of a cluster.Report. Unknown fields are ignored for forward compatibility.
 type report struct {
 	Node       string  `json:"node"`
 	Generation uint32  `json:"generation"`
@@ -37,8 +37,8 @@ func decodeReport(b []byte) (cluster.Report, error) {
 	return cluster.Report(r), nil
 }
 
-// Broadcast sends a report to all nodes. It is cluster.Options.Tell: there is another one
-// soon, so that nobody need know of one that is lost.
+// Broadcast sends a report to all nodes, for cluster.Options.Broadcast. Errors are ignored because reports
+// are periodic.
 func (p *Peers) Broadcast(r cluster.Report) {
 	data, err := json.Marshal(report(r))
 	if err == nil {
@@ -46,8 +46,8 @@ func (p *Peers) Broadcast(r cluster.Report) {
 	}
 }
 
-// SubscribeReports calls heard with the reports of all nodes, one at a time, until stop is
-// called. What makes no sense is left out.
+// SubscribeReports calls handle with each report from any node, one at a time, until stop is called. Invalid
+// reports are dropped.
 func (p *Peers) SubscribeReports(heard func(cluster.Report)) (stop func() error, err error) {
 	sub, err := p.nc.Subscribe(subjectPrefix+p.o.Cluster+subjectReports, func(m *nats.Msg) {
 		if r, err := decodeReport(m.Data); err == nil {
@@ -55,7 +55,7 @@ func (p *Peers) SubscribeReports(heard func(cluster.Report)) (stop func() error,
 		}
 	})
 	if err != nil {
-		return nil, fmt.Errorf("hear reports: %w", err)
+		return nil, fmt.Errorf("subscribe to reports: %w", err)
 	}
 	return sub.Unsubscribe, nil
 }

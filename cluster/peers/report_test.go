@@ -16,15 +16,15 @@ func TestReportsAreHeard(t *testing.T) {
 	}
 	held := uint64(3)
 	want := cluster.Report{Node: "n1", Generation: 2, Applied: 9, Durable: 7, Held: &held, Degraded: true}
-	// A server learns of what another one's clients hear a moment later.
+	// Retry, because subscriptions take a moment to propagate between servers.
 	other := w.ask(1, AskOptions{})
-	eventually(t, "a report is heard", func() bool {
-		other.Broadcast(cluster.Report{Node: "n1", Durable: 1}) // more than it has applied
+	eventually(t, "a report is received", func() bool {
+		other.Broadcast(cluster.Report{Node: "n1", Durable: 1}) // invalid: Durable exceeds Applied
 		other.Broadcast(want)
 		select {
 		case r := <-got:
 			if !reflect.DeepEqual(r, want) {
-				t.Fatalf("heard %+v, want %+v", r, want)
+				t.Fatalf("received %+v, want %+v", r, want)
 			}
 			return true
 		default:
@@ -39,7 +39,7 @@ func TestReportsAreHeard(t *testing.T) {
 func TestBadReportsAreRefused(t *testing.T) {
 	for _, bad := range []string{"", "[]", `{"node":""}`, `{"node":"a b"}`, `{"node":"a","applied":1,"durable":2}`, `{"node":"a","applied":-1}`} {
 		if r, err := decodeReport([]byte(bad)); err == nil {
-			t.Errorf("%s is taken for %+v", bad, r)
+			t.Errorf("%s was accepted as %+v", bad, r)
 		}
 	}
 }

@@ -17,44 +17,44 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Bounds of a Server.
+// Server limits and subjects.
 const (
 	maxClusterBytes = 64
-	maxStatuses     = 16 // requests at once
+	maxStatuses     = 16 // concurrent status requests
 	maxRequests     = 16
 	maxDigests      = 1
 	maxHandovers    = 1
-	maxCheckpoints  = 2 // there at once
+	maxCheckpoints  = 2 // checkpoints that may exist at once
 	maxBacklog      = 1024
 	maxBacklogBytes = 8 << 20
 	IdleMaxDefault  = 2 * time.Minute
-	holdAfterwards  = time.Minute // a position, after its checkpoint was released
+	holdAfterwards  = time.Minute // how long a released checkpoint still pins the log
 	maxDrain        = 300 * time.Millisecond
 	subjectPrefix   = "lease.peer."
 	subjectAll      = ".all"
 )
 
-// Options says what a Server answers with. What a node does not have is nil.
+// Options configures a Server. Callbacks for operations that the node does not support are nil.
 type Options struct {
-	Cluster string // name of the cluster: letters, digits, - and _, 1 to 64
-	Node    string // name of the node: the same, and dots, 1 to 128
+	Cluster string // cluster name: 1 to 64 letters, digits, - or _
+	Node    string // node name: 1 to 128 letters, digits, dots, - or _
 
-	// Status is called for each request, and is quick.
+	// Status returns this node's status. It is required and must be fast.
 	Status func() Status
 	// Handover is cluster.Member.Handover.
 	Handover func(ctx context.Context, to string) error
-	// Digest hashes the state right after the first batch at or above a sequence,
-	// or when wait has passed: storage.DB.DigestAt.
+	// Digest hashes the state just after the first batch at or above sequence number at, or once wait has
+	// passed. See storage.DB.DigestAt.
 	Digest func(ctx context.Context, at uint64, wait time.Duration) (change.LogPosition, [32]byte, error)
 	// Checkpoint is cluster.Store.Checkpoint.
 	Checkpoint func(dir string) (change.LogPosition, error)
 
-	// Dir is where checkpoints are made: a folder of this package's own, on the
-	// file system of the state, so that they are links. It is emptied at the start.
+	// Dir is a dedicated directory for checkpoints, which Serve empties. It should be on the store's file
+	// system, so that checkpoints can use hard links.
 	Dir     string
-	IdleMax time.Duration // a checkpoint that nobody reads is removed then; 0: IdleMaxDefault
+	IdleMax time.Duration // unread checkpoints are deleted after this; defaults to DefaultIdleTimeout
 
-	Logger *slog.Logger // nil: slog.Default
+	Logger *slog.Logger // defaults to slog.Default()
 }
 
 func (o Options) check() (Options, error) {
@@ -64,27 +64,27 @@ func (o Options) check() (Options, error) {
 	}
 	switch {
 	case o.Cluster == "" || !isWord(o.Cluster, maxClusterBytes):
-		return o, fmt.Errorf("name %q of the cluster is not 1 to %d letters, digits, - and _", o.Cluster, maxClusterBytes)
+		return o, fmt.Errorf("invalid cluster name %q: use 1 to %d letters, digits, - or _", o.Cluster, maxClusterBytes)
 	case !isNode(o.Node):
-		return o, fmt.Errorf("name %q of the node is not 1 to %d letters, digits, dots, - and _", o.Node, maxNodeBytes)
+		return o, fmt.Errorf("invalid node name %q: use 1 to %d letters, digits, dots, - or _", o.Node, maxNodeBytes)
 	case o.Status == nil:
 		return o, errors.New("peers need Status")
 	case o.Checkpoint != nil && o.Dir == "":
 		return o, errors.New("peers need Dir for checkpoints")
 	case o.IdleMax < 0:
-		return o, fmt.Errorf("checkpoints are idle after %v", o.IdleMax)
+		return o, fmt.Errorf("checkpoint idle timeout %v is negative", o.IdleMax)
 	}
 	return o, nil
 }
 
-// Server answers the other nodes.
+// Server handles requests from other nodes.
 type Server struct {
 	o     Options
 	shelf *checkpointStore
-	ctx   context.Context // of the handlers
+	ctx   context.Context // parent context of all handlers
 	end   context.CancelFunc
 	subs  []*nats.Subscription
-	// Of requests under way, by kind.
+	// Semaphores that limit concurrent requests by type.
 	statuses, requests, digests, handovers chan struct{}
 
 	mu      sync.Mutex
@@ -92,7 +92,7 @@ type Server struct {
 	running sync.WaitGroup
 }
 
-// Serve begins to answer. nc is not closed by the Server.
+// Serve starts handling requests. The Server does not close nc.
 func Serve(nc *nats.Conn, o Options) (*Server, error) {
 	o, err := o.check()
 	if err != nil {
@@ -105,10 +105,10 @@ func Serve(nc *nats.Conn, o Options) (*Server, error) {
 	}
 	if o.Checkpoint != nil {
 		if err := os.RemoveAll(o.Dir); err != nil {
-			return nil, fmt.Errorf("empty folder of checkpoints: %w", err)
+			return nil, fmt.Errorf("clear checkpoint directory: %w", err)
 		}
 		if err := os.MkdirAll(o.Dir, 0o700); err != nil {
-			return nil, fmt.Errorf("make folder of checkpoints: %w", err)
+			return nil, fmt.Errorf("create checkpoint directory: %w", err)
 		}
 	}
 	s.shelf = newShelf(&s.o)
@@ -124,14 +124,14 @@ func Serve(nc *nats.Conn, o Options) (*Server, error) {
 			return nil, errors.Join(fmt.Errorf("subscribe: %w", err), s.Close())
 		}
 	}
-	// What is asked when Serve has returned is answered.
+	// Make sure that the subscriptions are active before returning.
 	if err := nc.FlushTimeout(defaultWait); err != nil {
 		return nil, errors.Join(fmt.Errorf("subscribe: %w", err), s.Close())
 	}
 	return s, nil
 }
 
-// Close ends the requests under way, waits for them, and removes checkpoints.
+// Close cancels running requests, waits for them and deletes all checkpoints.
 func (s *Server) Close() error {
 	s.mu.Lock()
 	s.closed = true
@@ -142,14 +142,14 @@ func (s *Server) Close() error {
 	return s.shelf.close()
 }
 
-// drain answers what has come already: who asked would wait for long.
+// drain responds to requests that are already queued, so that their callers do not wait for a timeout.
 func (s *Server) drain() {
 	most := time.After(maxDrain)
 	var ends []chan struct{}
 	for _, sub := range s.subs {
 		end := make(chan struct{})
 		sub.SetClosedHandler(func(string) { close(end) })
-		if err := sub.Drain(); err == nil { // else the connection is gone
+		if err := sub.Drain(); err == nil { // an error means that the connection is closed
 			ends = append(ends, end)
 		}
 	}
@@ -163,16 +163,16 @@ func (s *Server) drain() {
 	}
 }
 
-// Held is the lowest position of a copy of the state that was given out, from which
-// another node may start; nil: none. It is cluster.Options.Held.
+// Pinned returns the position of the oldest checkpoint that another node may still be restoring, or nil. It
+// is for cluster.Options.Pinned.
 func (s *Server) Held() *uint64 { return s.shelf.held() }
 
-// take returns what is called with requests, one at a time.
+// dispatcher returns the message handler for the node's subject or, if all is set, the broadcast subject.
 func (s *Server) take(all bool) nats.MsgHandler {
 	return func(m *nats.Msg) {
 		r, err := decodeRequest(m.Data)
 		if err == nil && all && r.Op != opStatus {
-			err = fmt.Errorf("%w: all nodes are asked to %q", errRequest, r.Op)
+			err = fmt.Errorf("%w: %q cannot be sent to all nodes", errRequest, r.Op)
 		}
 		if err != nil {
 			s.answer(m, nil, err)
@@ -193,7 +193,7 @@ func (s *Server) take(all bool) nats.MsgHandler {
 	}
 }
 
-// begin runs a request in a goroutine of its own if there is room in slots.
+// begin runs a request in a new goroutine, or returns ErrBusy if slots is full.
 func (s *Server) begin(slots chan struct{}, m *nats.Msg, r *request) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -207,7 +207,7 @@ func (s *Server) begin(slots chan struct{}, m *nats.Msg, r *request) error {
 	}
 	s.running.Go(func() {
 		data, err := s.handle(r)
-		<-slots // who has the answer may ask again
+		<-slots // release first, because the caller may send its next request immediately
 		if errors.Is(err, context.Canceled) && s.ctx.Err() != nil {
 			err = change.ErrStopped
 		}
@@ -216,7 +216,7 @@ func (s *Server) begin(slots chan struct{}, m *nats.Msg, r *request) error {
 	return nil
 }
 
-// answer sends data or err to who asked. If it cannot be sent they ask again.
+// respond sends data or err to the caller. If sending fails, it is up to the caller to retry.
 func (s *Server) answer(m *nats.Msg, data []byte, err error) {
 	if m.Reply == "" {
 		return
@@ -228,15 +228,15 @@ func (s *Server) answer(m *nats.Msg, data []byte, err error) {
 		a.Header.Set(headerError, encodeError(err))
 	}
 	if err := m.RespondMsg(a); err != nil {
-		s.o.Logger.Debug("peers: answer was not sent", "error", err)
+		s.o.Logger.Debug("cannot send response to peer", "error", err)
 	}
 }
 
-// handle runs a request, and makes an error of a panic.
+// handle runs a request and converts a panic to an error.
 func (s *Server) handle(r *request) (data []byte, err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			s.o.Logger.Error("peers: request ended in a panic", "request", r.Op, "panic", fmt.Sprint(p))
+			s.o.Logger.Error("peer request panicked", "request", r.Op, "panic", fmt.Sprint(p))
 			data, err = nil, fmt.Errorf("%w: panic in %q", errInternal, r.Op)
 		}
 	}()
@@ -260,20 +260,20 @@ func (s *Server) handle(r *request) (data []byte, err error) {
 	case opRelease:
 		return nil, s.shelf.release(r.Checkpoint)
 	}
-	return nil, fmt.Errorf("%w: %.50q is unknown", errRequest, r.Op)
+	return nil, fmt.Errorf("%w: unknown operation %.50q", errRequest, r.Op)
 }
 
 func (s *Server) status() ([]byte, error) {
 	st := s.o.Status()
 	st.Node = s.o.Node
-	// Whatever is wrong with the node, the others must hear that it is.
+	// Sanitize free text instead of rejecting it, so that peers always learn that this node is degraded.
 	st.Version, st.Degraded = printable(st.Version, maxVersionBytes), printable(st.Degraded, maxDegradedBytes)
 	if err := st.check(); err != nil {
 		return nil, fmt.Errorf("status of this node: %w", err)
 	}
 	data, err := json.Marshal(&st)
 	if err == nil && len(data) > maxStatusBytes {
-		err = fmt.Errorf("status of this node: %w: it has %d bytes", errField, len(data))
+		err = fmt.Errorf("status of this node: %w: too large (%d bytes)", errField, len(data))
 	}
 	return data, err
 }
@@ -288,7 +288,7 @@ func (s *Server) handover(ctx context.Context, r *request) error {
 	return s.o.Handover(ctx, r.To)
 }
 
-// digestAnswer is a Digest as it is sent.
+// digestResponse is the wire format of a Digest.
 type digestAnswer struct {
 	At  position `json:"at"`
 	Sum string   `json:"sum"`

@@ -18,7 +18,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Bounds of a checkpoint that is sent.
+// Limits of checkpoint transfer.
 const (
 	maxChunkBytes = 512 << 10
 	maxFiles      = 1 << 17
@@ -28,25 +28,25 @@ const (
 	maxHolds      = 64
 )
 
-// checkpointStore has the checkpoints that other nodes read.
+// checkpointStore manages the checkpoints that other nodes download.
 type checkpointStore struct {
 	o *Options
 
 	mu      sync.Mutex
 	closed  bool
-	making  map[*uint64]struct{}  // positions below which checkpoints that are being made cannot be
-	kept    map[string]*keptFiles // by id
+	making  map[*uint64]struct{}  // lower bounds on the positions of checkpoints being created
+	kept    map[string]*keptFiles // by checkpoint ID
 	holding []hold
 }
 
-// hold keeps a position in Held after its checkpoint was released: who has
-// fetched it does not follow the log yet.
+// pin keeps the log pinned after a checkpoint is released, to give the node that fetched it time to start
+// following.
 type hold struct {
 	seq   uint64
 	until time.Time
 }
 
-// keptFiles is one checkpoint. Nothing of it changes.
+// checkpoint describes an immutable set of files on disk.
 type keptFiles struct {
 	dir   string
 	at    change.LogPosition
@@ -62,7 +62,7 @@ type fileInfo struct {
 	Bytes int64  `json:"bytes"`
 }
 
-// checkpointAnswer says what is there to fetch.
+// checkpointResponse describes a checkpoint that is ready for download.
 type checkpointAnswer struct {
 	ID    string   `json:"id"`
 	At    position `json:"at"`
@@ -74,7 +74,7 @@ func newShelf(o *Options) *checkpointStore {
 	return &checkpointStore{o: o, making: map[*uint64]struct{}{}, kept: map[string]*keptFiles{}}
 }
 
-// close removes all.
+// close deletes all checkpoints.
 func (s *checkpointStore) close() error {
 	s.mu.Lock()
 	s.closed = true
@@ -89,7 +89,7 @@ func (s *checkpointStore) close() error {
 	return errors.Join(errs...)
 }
 
-// held is the lowest position that somebody may start from, nil if there is none.
+// pinned returns the lowest position that another node may still restore, or nil.
 func (s *checkpointStore) held() *uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -114,12 +114,12 @@ func (s *checkpointStore) held() *uint64 {
 	return lowest
 }
 
-// make makes a checkpoint and keeps it.
+// create creates and registers a checkpoint, and returns the encoded checkpointResponse.
 func (s *checkpointStore) make() ([]byte, error) {
 	if s.o.Checkpoint == nil {
 		return nil, fmt.Errorf("checkpoint: %w", errors.ErrUnsupported)
 	}
-	// What is being made is at or above what is applied now.
+	// The new checkpoint will be at or after the currently applied position.
 	st := s.o.Status()
 	if err := s.reserve(&st.Applied); err != nil {
 		return nil, err
@@ -131,7 +131,7 @@ func (s *checkpointStore) make() ([]byte, error) {
 		delete(s.making, &st.Applied)
 		s.mu.Unlock()
 		if !kept {
-			_ = os.RemoveAll(filepath.Join(s.o.Dir, id)) // else the next start does
+			_ = os.RemoveAll(filepath.Join(s.o.Dir, id)) // on failure, the next start removes it
 		}
 	}()
 	k, err := s.fill(filepath.Join(s.o.Dir, id))
@@ -154,27 +154,27 @@ func (s *checkpointStore) keep(id string, k *keptFiles) error {
 	s.kept[id] = k
 	k.idle = time.AfterFunc(s.o.IdleMax, func() {
 		if s.release(id) == nil {
-			s.o.Logger.Warn("peers: checkpoint was not fetched to its end", "idle", s.o.IdleMax)
+			s.o.Logger.Warn("deleted a checkpoint whose download was abandoned", "idle", s.o.IdleMax)
 		}
 	})
 	return nil
 }
 
-// reserve makes room for one more.
+// reserve claims a slot for a new checkpoint and pins the log at floor.
 func (s *checkpointStore) reserve(floor *uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
 		return change.ErrStopped
 	}
-	if len(s.kept)+len(s.making) >= maxCheckpoints { // one may count twice for a moment
+	if len(s.kept)+len(s.making) >= maxCheckpoints { // a new checkpoint is briefly in both maps
 		return fmt.Errorf("checkpoint: %w: %d are being fetched", ErrBusy, maxCheckpoints)
 	}
 	s.making[floor] = struct{}{}
 	return nil
 }
 
-// fill writes the checkpoint, and looks what is in it.
+// write writes a checkpoint to dir and lists its files.
 func (s *checkpointStore) fill(dir string) (*keptFiles, error) {
 	at, err := s.o.Checkpoint(dir)
 	if err != nil {
@@ -191,20 +191,20 @@ func (s *checkpointStore) fill(dir string) (*keptFiles, error) {
 			return nil, err
 		}
 		if !info.Mode().IsRegular() || !isFile(e.Name()) {
-			return nil, fmt.Errorf("%q is not a file that can be sent", e.Name())
+			return nil, fmt.Errorf("%q is not a regular file with a portable name", e.Name())
 		}
 		k.list = append(k.list, fileInfo{e.Name(), info.Size()})
 		k.sizes[e.Name()] = info.Size()
 		k.bytes += info.Size()
 	}
 	if len(k.list) < 1 || len(k.list) > maxFiles {
-		return nil, fmt.Errorf("%d files are not 1 to %d", len(k.list), maxFiles)
+		return nil, fmt.Errorf("found %d files, expected 1 to %d", len(k.list), maxFiles)
 	}
 	return k, nil
 }
 
-// isFile tells whether name is that of a file, and of nothing else on any system:
-// letters, digits, -, _ and dots that are not in front.
+// isFile reports whether name is a safe file name on every system: letters, digits, -, _ and dots, with no
+// leading dot.
 func isFile(name string) bool {
 	if name == "" || len(name) > maxNameBytes || name[0] == '.' {
 		return false
@@ -217,7 +217,7 @@ func isFile(name string) bool {
 	return filepath.IsLocal(name)
 }
 
-// find returns a checkpoint, which is not idle then.
+// find returns a checkpoint and resets its idle timer.
 func (s *checkpointStore) find(id string) (*keptFiles, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -229,7 +229,7 @@ func (s *checkpointStore) find(id string) (*keptFiles, error) {
 	return k, nil
 }
 
-// release removes a checkpoint. Its position is held for a while.
+// release deletes a checkpoint. Its position stays pinned for pinAfterRelease.
 func (s *checkpointStore) release(id string) error {
 	s.mu.Lock()
 	k := s.kept[id]
@@ -248,13 +248,13 @@ func (s *checkpointStore) release(id string) error {
 	}
 	s.holding = append(holding, hold{k.at.Seq, now.Add(holdAfterwards)})
 	if len(s.holding) > maxHolds {
-		s.holding = s.holding[1:] // the oldest has had time
+		s.holding = s.holding[1:] // drop the oldest pin, whose node has had the most time
 	}
 	s.mu.Unlock()
 	return os.RemoveAll(k.dir)
 }
 
-// files answers with a page of the list.
+// files returns one page of a checkpoint's file list.
 func (s *checkpointStore) files(r *request) ([]byte, error) {
 	k, err := s.find(r.Checkpoint)
 	if err != nil {
@@ -266,7 +266,7 @@ func (s *checkpointStore) files(r *request) ([]byte, error) {
 	return json.Marshal(k.list[r.From:min(r.From+maxFilesPage, len(k.list))])
 }
 
-// open opens a file of a checkpoint, whose name is one of the list.
+// open opens the requested file, which must be in the checkpoint's file list.
 func (s *checkpointStore) open(r *request) (*os.File, int64, error) {
 	k, err := s.find(r.Checkpoint)
 	if err != nil {
@@ -283,7 +283,7 @@ func (s *checkpointStore) open(r *request) (*os.File, int64, error) {
 	return f, size, err
 }
 
-// chunk answers with a piece of a file.
+// chunk returns the requested byte range of a file.
 func (s *checkpointStore) chunk(r *request) ([]byte, error) {
 	f, size, err := s.open(r)
 	if err != nil {
@@ -300,12 +300,12 @@ func (s *checkpointStore) chunk(r *request) ([]byte, error) {
 	return b, nil
 }
 
-// sumAnswer is the hash of a file.
+// sumResponse holds the hash of a file.
 type sumAnswer struct {
 	SHA256 string `json:"sha256"`
 }
 
-// sum answers with the hash of a file.
+// sum returns the encoded sumResponse for a file.
 func (s *checkpointStore) sum(ctx context.Context, r *request) ([]byte, error) {
 	f, size, err := s.open(r)
 	if err != nil {
@@ -319,7 +319,7 @@ func (s *checkpointStore) sum(ctx context.Context, r *request) ([]byte, error) {
 	return json.Marshal(sumAnswer{hex.EncodeToString(h.Sum(nil))})
 }
 
-// hashFile hashes a file whose length is known, until ctx ends.
+// hashFile writes size bytes of f to h. It stops early if ctx ends.
 func hashFile(ctx context.Context, f io.Reader, size int64, h hash.Hash) error {
 	for size > 0 {
 		n := min(size, sumSliceBytes)

@@ -12,38 +12,38 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Role is what a node is just now. Later versions may know others.
+// Role is a node's current role. Later versions may add values.
 type Role string
 
-// The roles.
+// Node roles.
 const (
 	RolePrimary  Role = "primary"
 	RoleStandby  Role = "standby"
-	RoleWitness  Role = "witness"  // has a server of the log, and no state
-	RoleStarting Role = "starting" // does not follow the log yet
+	RoleWitness  Role = "witness"  // runs a log server but holds no broker state
+	RoleStarting Role = "starting" // not following the log yet
 )
 
-// Status is what a node says of itself.
+// Status is a node's self-reported state.
 type Status struct {
 	Node       string `json:"node"`
 	Role       Role   `json:"role"`
-	Generation uint32 `json:"generation"` // of the log that it follows
+	Generation uint32 `json:"generation"` // generation of the log that the node follows
 	Epoch      uint32 `json:"epoch"`
-	Applied    uint64 `json:"applied"` // sequence of the newest record that it has looked at
-	Durable    uint64 `json:"durable"` // sequence up to which a loss of power takes nothing
-	Hash       string `json:"hash"`    // of the newest valid record, in hexadecimal; "" or 32 digits
+	Applied    uint64 `json:"applied"` // highest sequence number evaluated
+	Durable    uint64 `json:"durable"` // highest sequence number on stable storage
+	Hash       string `json:"hash"`    // hash of the last valid record: 32 hex digits, or empty
 	Version    string `json:"version"`
 
 	Relay   string            `json:"relay,omitempty"`   // address for relayed connections, host:port
-	Clients map[string]string `json:"clients,omitempty"` // addresses for clients, by listener
+	Clients map[string]string `json:"clients,omitempty"` // client addresses by listener name
 
-	LogLast  uint64 `json:"log_last,omitempty"` // end of the log, as far as it knows
-	HeardMS  int64  `json:"heard_ms,omitempty"` // since the newest valid record
-	TimeMS   int64  `json:"time_ms"`            // its clock, milliseconds since the epoch
-	Degraded string `json:"degraded,omitempty"` // what is wrong with it, in words; "": nothing
+	LogLast  uint64 `json:"log_last,omitempty"` // last known sequence number of the log
+	HeardMS  int64  `json:"heard_ms,omitempty"` // time since the last valid record
+	TimeMS   int64  `json:"time_ms"`            // the node's clock, in Unix milliseconds
+	Degraded string `json:"degraded,omitempty"` // why the node is degraded; empty if it is healthy
 }
 
-// Bounds of a Status.
+// Size limits of a Status.
 const (
 	maxStatusBytes   = 32 << 10
 	maxNodeBytes     = 128
@@ -55,12 +55,12 @@ const (
 	maxDegradedBytes = 1024
 )
 
-// SetApplied sets what a position says.
+// SetApplied sets Generation, Epoch, Applied and Hash from at.
 func (s *Status) SetApplied(at change.LogPosition) {
 	s.Generation, s.Epoch, s.Applied, s.Hash = at.Generation, at.Epoch, at.Seq, hex.EncodeToString(at.Hash[:])
 }
 
-// Position is what the node has applied. Its time is zero.
+// Position returns the node's applied position, with a zero Time.
 func (s *Status) Position() change.LogPosition {
 	at := change.LogPosition{Generation: s.Generation, Epoch: s.Epoch, Seq: s.Applied}
 	if b, err := hex.DecodeString(s.Hash); err == nil {
@@ -69,14 +69,13 @@ func (s *Status) Position() change.LogPosition {
 	return at
 }
 
-// Opened tells whether the node has said what it has applied, if only that it has
-// nothing: its store is open.
+// Opened reports whether the node's store is open, so that its position is known, even if it is empty.
 func (s *Status) Opened() bool { return s.Hash != "" }
 
-// HasState tells whether the node has applied anything.
+// HasState reports whether the node has applied any records.
 func (s *Status) HasState() bool { return s.Position().Hash != change.LogPosition{}.Hash }
 
-// check tells whether s may be sent, and believed to be a status.
+// check validates s before sending and after receiving.
 func (s *Status) check() error {
 	switch {
 	case !isNode(s.Node):
@@ -86,13 +85,13 @@ func (s *Status) check() error {
 	case s.Hash != "" && !isHash(s.Hash, 2*len(change.LogPosition{}.Hash)):
 		return fmt.Errorf("hash: %w", errField)
 	case s.Durable > s.Applied:
-		return fmt.Errorf("durable, above applied: %w", errField)
+		return fmt.Errorf("durable position exceeds applied position: %w", errField)
 	case !isText(s.Version, maxVersionBytes):
 		return fmt.Errorf("version: %w", errField)
 	case s.Relay != "" && !isAddress(s.Relay):
 		return fmt.Errorf("relay: %w", errField)
 	case len(s.Clients) > maxClients:
-		return fmt.Errorf("clients, of which there are %d: %w", len(s.Clients), errField)
+		return fmt.Errorf("too many client addresses (%d): %w", len(s.Clients), errField)
 	case s.HeardMS < 0 || s.TimeMS < 0:
 		return fmt.Errorf("time: %w", errField)
 	case !isText(s.Degraded, maxDegradedBytes):
@@ -106,7 +105,7 @@ func (s *Status) check() error {
 	return nil
 }
 
-// decodeStatus reads what a node has sent. Unknown fields are of later versions.
+// decodeStatus decodes and validates a status. Unknown fields are ignored for forward compatibility.
 func decodeStatus(b []byte) (Status, error) {
 	var s Status
 	if len(b) > maxStatusBytes {
@@ -121,12 +120,12 @@ func decodeStatus(b []byte) (Status, error) {
 	return s, nil
 }
 
-// isNode tells whether s names a node: letters, digits, dots, - and _.
+// isNode reports whether s is a valid node name: letters, digits, dots, - and _.
 func isNode(s string) bool {
 	return s != "" && isWord(strings.ReplaceAll(s, ".", ""), maxNodeBytes) && len(s) <= maxNodeBytes
 }
 
-// subjectOf is where a node is asked. A dot would divide the subject.
+// subjectOf returns a node's request subject. Dots are replaced because they separate NATS subject tokens.
 func subjectOf(cluster, node string) string {
 	return subjectPrefix + cluster + ".node." + strings.ReplaceAll(node, ".", "=")
 }
@@ -135,7 +134,7 @@ func isWordByte(c byte) bool {
 	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '-' || c == '_'
 }
 
-// isWord tells whether s has letters, digits, - and _ alone.
+// isWord reports whether s is at most limit bytes of letters, digits, - and _.
 func isWord(s string, most int) bool {
 	for i := range len(s) {
 		if !isWordByte(s[i]) {
@@ -145,7 +144,7 @@ func isWord(s string, most int) bool {
 	return len(s) <= most
 }
 
-// isText tells whether s can be printed.
+// isText reports whether s is at most limit bytes of printable UTF-8.
 func isText(s string, most int) bool {
 	if len(s) > most || !utf8.ValidString(s) {
 		return false

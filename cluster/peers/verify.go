@@ -8,26 +8,25 @@ import (
 	"time"
 )
 
-// What a Verify ends with.
+// Errors returned by Verify.
 var (
-	ErrDiffer  = errors.New("states differ at one position of the log")
-	ErrNeverAt = errors.New("nodes were not met at one position of the log")
+	ErrDiffer  = errors.New("states differ at the same log position")
+	ErrNeverAt = errors.New("nodes did not reach a common log position")
 )
 
-// Bounds of a Verify.
+// Limits of Verify.
 const (
 	verifyTries  = 5
-	verifyAhead  = 8 // records, eight times as many in each try
+	verifyAhead  = 8 // distance to the target position in records; grows eightfold per attempt
 	verifySettle = 3 * time.Second
 )
 
-// Verify has nodes, at least two that have a state, hash it at one position of the
-// log, which goes on meanwhile, and returns the digests. The error wraps ErrDiffer
-// if they are not equal, and ErrNeverAt if no such position was met: a node lags
-// too much.
+// Verify asks two or more brokers to hash their state at the same log position, without pausing writes, and
+// returns the digests. The error wraps ErrStateMismatch if they differ, and ErrNoCommonPosition if a node
+// lags too much to be compared.
 func (p *Peers) Verify(ctx context.Context, nodes []string) ([]Digest, error) {
 	if len(nodes) < 2 || len(nodes) > maxNodes {
-		return nil, fmt.Errorf("%d nodes cannot be compared, 2 to %d can", len(nodes), maxNodes)
+		return nil, fmt.Errorf("cannot compare %d nodes: need 2 to %d", len(nodes), maxNodes)
 	}
 	var digests []Digest
 	for try, ahead := 0, uint64(verifyAhead); try < verifyTries; try, ahead = try+1, ahead*8 {
@@ -51,8 +50,8 @@ func (p *Peers) Verify(ctx context.Context, nodes []string) ([]Digest, error) {
 	return digests, ErrNeverAt
 }
 
-// meetingPoint is a sequence that none of the nodes has reached, so that all can
-// stop there; 0 if nothing is going on.
+// targetPosition returns a sequence number that no node has reached yet, so that all can hash their state
+// there. It returns 0 on the first attempt if the nodes are already at the same position.
 func (p *Peers) meetingPoint(ctx context.Context, nodes []string, ahead uint64) (uint64, error) {
 	all, err := each(nodes, func(node string) (Status, error) { return p.Status(ctx, node) })
 	if err != nil {
@@ -68,9 +67,9 @@ func (p *Peers) meetingPoint(ctx context.Context, nodes []string, ahead uint64) 
 	return last + ahead, nil
 }
 
-// together tells whether all digests are of one position. It is the hash of the
-// newest valid record that names it: records behind that one change nothing, and
-// not every node stores that it has passed them.
+// samePosition reports whether all digests were taken at the same position. It compares record hashes instead
+// of sequence numbers, because heartbeats and pads change no state and nodes do not always store their
+// positions.
 func together(digests []Digest) bool {
 	for _, d := range digests {
 		if d.At.Generation != digests[0].At.Generation || d.At.Hash != digests[0].At.Hash {
@@ -80,7 +79,7 @@ func together(digests []Digest) bool {
 	return true
 }
 
-// each asks all nodes at once.
+// each calls a function for all nodes concurrently and collects the results.
 func each[T any](nodes []string, ask func(node string) (T, error)) ([]T, error) {
 	got, errs := make([]T, len(nodes)), make([]error, len(nodes))
 	var asking sync.WaitGroup

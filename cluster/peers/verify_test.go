@@ -12,12 +12,11 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// TestVerifyUnderLoad compares two states that are written all the time, by writers
-// that are not in step.
+// Two nodes apply the same records continuously, at different paces.
 func TestVerifyUnderLoad(t *testing.T) {
 	w := newWorld(t)
 	states := []*state{openState(t, t.TempDir()), openState(t, t.TempDir())}
-	var end atomic.Uint64 // of the log: nobody is ahead of it
+	var end atomic.Uint64 // last sequence number of the simulated log
 	ctx, cancel := context.WithCancel(t.Context())
 	var writers sync.WaitGroup
 	defer writers.Wait()
@@ -69,12 +68,12 @@ func TestVerifyMeetsADifference(t *testing.T) {
 	if !errors.Is(err, ErrDiffer) || len(digests) != 2 || digests[0].Sum == digests[1].Sum {
 		t.Errorf("with one bit that differs: %+v, %v", digests, err)
 	}
-	// The third one does not go on: they never meet.
+	// The third node has stalled, so there is no common position.
 	w.peers.settle = 20 * time.Millisecond
 	if _, err := w.peers.Verify(patient(t), []string{"n0", "n2"}); !errors.Is(err, ErrNeverAt) {
-		t.Errorf("with one that lags: %v", err)
+		t.Errorf("with a lagging node: %v", err)
 	}
-	// Behind the last Change the others have heartbeats.
+	// Heartbeats after the last change must not prevent a comparison.
 	at.Seq += 40
 	if err := a.db.Apply(at, nil); err != nil {
 		t.Fatal(err)
@@ -85,11 +84,11 @@ func TestVerifyMeetsADifference(t *testing.T) {
 	}
 	for _, nodes := range [][]string{nil, {"n0"}, make([]string, maxNodes+1), {"n0", "n 1"}} {
 		if _, err := w.peers.Verify(patient(t), nodes); err == nil {
-			t.Errorf("%d nodes are compared", len(nodes))
+			t.Errorf("an invalid list of %d nodes was accepted", len(nodes))
 		}
 	}
 	if _, err := w.peers.Verify(patient(t), []string{"n0", "n9"}); !errors.Is(err, ErrNoNode) {
-		t.Errorf("with nobody: %v", err)
+		t.Errorf("with a missing node: %v", err)
 	}
-	w.serve(0, Options{Dir: filepath.Join(t.TempDir(), "x")}) // two answer in one name: the first counts
+	w.serve(0, Options{Dir: filepath.Join(t.TempDir(), "x")}) // with duplicate names, the first response wins
 }

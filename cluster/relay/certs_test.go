@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// authority signs certificates of nodes.
+// authority is a CA that issues node certificates.
 type authority struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
@@ -30,7 +30,7 @@ func newAuthority(t testing.TB) *authority {
 	return a
 }
 
-// node is the configuration of a node of that name, for both sides.
+// node returns a client and server TLS configuration for the named node.
 func (a *authority) node(t testing.TB, name string) *tls.Config {
 	t.Helper()
 	key := newKey(t)

@@ -8,11 +8,10 @@ import (
 	"syscall"
 )
 
-// errPeerGone is what a socket answers that has lost its peer.
-var errPeerGone = errors.New("peer of the relayed connection has gone")
+// errPeerGone is returned by SyscallConn after the peer has disconnected.
+var errPeerGone = errors.New("relayed connection was closed by the peer")
 
-// conn is a relayed connection as a frontend sees it. It has the addresses of the
-// client.
+// conn is a relayed connection as a frontend sees it. It reports the addresses of the original connection.
 type conn struct {
 	net.Conn // the *tls.Conn between the nodes
 	socket   *socket
@@ -20,20 +19,20 @@ type conn struct {
 	standby  net.Addr
 }
 
-// RemoteAddr is the address of the client.
+// RemoteAddr returns the client's address.
 func (c *conn) RemoteAddr() net.Addr { return c.client }
 
-// LocalAddr is the address of the standby that the client has come to.
+// LocalAddr returns the standby address that the client connected to.
 func (c *conn) LocalAddr() net.Addr { return c.standby }
 
-// NetConn leaves out TLS between the nodes, which says nothing of the client.
+// NetConn returns the socket below the inter-node TLS layer, which frontends must not mistake for client TLS.
 func (c *conn) NetConn() net.Conn { return c.socket }
 
-// CloseWrite ends what the client reads.
+// CloseWrite half-closes the connection, so that the client reads EOF.
 func (c *conn) CloseWrite() error { return closeWrite(c.Conn) }
 
-// closeWrite ends one direction of a connection, and of the TCP below TLS too, so
-// that the peer can see it without reading.
+// closeWrite half-closes c. For TLS it also half-closes the TCP connection, so that the peer can detect it
+// without reading.
 func closeWrite(c net.Conn) error {
 	if t, ok := c.(*tls.Conn); ok {
 		if err := t.CloseWrite(); err != nil {
@@ -48,15 +47,15 @@ func closeWrite(c net.Conn) error {
 	return w.CloseWrite()
 }
 
-// socket is the connection below TLS. Its Close gives back the place that it takes.
+// socket is the TCP connection below TLS. Closing it frees its slot in the connection limit.
 type socket struct {
 	net.Conn
 	once   sync.Once
 	closed func(*socket)
-	err    error // of the one Close
+	err    error // result of the first Close
 }
 
-// Close closes the connection at once, without a farewell of TLS.
+// Close closes the connection immediately, without a TLS close_notify alert.
 func (s *socket) Close() error {
 	s.once.Do(func() {
 		s.err = s.Conn.Close()
@@ -65,12 +64,11 @@ func (s *socket) Close() error {
 	return s.err
 }
 
-// CloseWrite ends the direction to the peer.
+// CloseWrite half-closes the connection.
 func (s *socket) CloseWrite() error { return closeWrite(s.Conn) }
 
-// SyscallConn gives the socket to who wants to look whether the peer is there. The
-// last bytes of TLS between the nodes lie unread in it, and look like life: so it
-// fails when the peer has ended the connection.
+// SyscallConn exposes the socket for liveness checks. It fails if the peer has disconnected, because an
+// unread TLS close_notify alert would otherwise look like data from a live client.
 func (s *socket) SyscallConn() (syscall.RawConn, error) {
 	sc, ok := s.Conn.(syscall.Conn)
 	if !ok {

@@ -2,5 +2,5 @@
 
 package relay
 
-// established cannot be told here.
+// established always returns true, because the TCP state is not available on this system.
 func established(int) bool { return true }

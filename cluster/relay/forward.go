@@ -24,35 +24,35 @@ const (
 )
 
 const (
-	bufferBytes = 16 << 10 // of one direction; a record of TLS has as much at most
+	bufferBytes = 16 << 10 // per direction; the maximum TLS record size
 	maxLinger   = 10 * time.Second
 	minRetry    = 20 * time.Millisecond
 )
 
-// errNoPrimary is why a client is sent away.
+// errNoPrimary means that no primary became known within PrimaryWait.
 var errNoPrimary = errors.New("no primary is known")
 
-// Primary is the node that connections are relayed to. The zero value is none.
+// Primary is the node that connections are relayed to. The zero value means that there is no primary.
 type Primary struct {
-	Node    string // its name, which its certificate must cover
+	Node    string // node name, which must match its certificate
 	Address string // host and port of its relay listener
 	Epoch   uint32
 }
 
-// ForwarderOptions says what a Forwarder stands on.
+// ForwarderOptions configures a Forwarder.
 type ForwarderOptions struct {
-	// TLS has the certificate of this node and RootCAs of the cluster.
+	// TLS must contain this node's certificate, and the cluster's CA in RootCAs.
 	TLS              *tls.Config
-	Connections      int           // open at the same time, over all listeners; 0: DefaultConnections
-	PrimaryWait      time.Duration // how long a client waits for a primary that answers; 0: DefaultPrimaryWait
-	HandshakeTimeout time.Duration // of one try to reach the primary; 0: DefaultHandshakeTimeout
-	// StallTimeout is for a client that takes nothing of what is written to it. 0:
-	// DefaultStallTimeout, longer than that of the frontends.
+	Connections      int           // connection limit across all listeners; defaults to DefaultConnections
+	PrimaryWait      time.Duration // how long a client waits for a reachable primary; defaults to DefaultPrimaryWait
+	HandshakeTimeout time.Duration // per attempt to reach the primary; defaults to DefaultHandshakeTimeout
+	// StallTimeout is the write timeout for a client that stops reading. It defaults to DefaultStallTimeout,
+	// which is longer than the frontends' own timeout.
 	StallTimeout time.Duration
-	Logger       *slog.Logger // nil: slog.Default
+	Logger       *slog.Logger // defaults to slog.Default()
 }
 
-// Forwarder is the standby's side: it passes connections on to the primary.
+// Forwarder runs on a standby and proxies client connections to the primary.
 type Forwarder struct {
 	o       ForwarderOptions
 	tls     *tls.Config
@@ -67,7 +67,7 @@ type Forwarder struct {
 	era *era
 }
 
-// era is the time of one primary, or of none.
+// term is a period with one primary, or with none. Ending it closes its connections.
 type era struct {
 	primary Primary
 	ended   context.Context
@@ -79,7 +79,7 @@ func newEra(p Primary) *era {
 	return &era{primary: p, ended: ctx, end: cancel}
 }
 
-// NewForwarder checks o and makes a Forwarder that knows no primary.
+// NewForwarder validates o and returns a Forwarder with no primary set.
 func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 	config, err := clientTLS(o.TLS)
 	if err != nil {
@@ -90,7 +90,7 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, DefaultHandshakeTimeout)
 	o.StallTimeout = cmp.Or(o.StallTimeout, DefaultStallTimeout)
 	if o.Connections < 0 || o.PrimaryWait < 0 || o.HandshakeTimeout < 0 || o.StallTimeout < 0 {
-		return nil, errors.New("bound of a relay is negative")
+		return nil, errors.New("relay limits and timeouts must not be negative")
 	}
 	f := &Forwarder{o: o, tls: config, log: o.Logger, era: newEra(Primary{})}
 	if f.log == nil {
@@ -100,8 +100,8 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 	return f, nil
 }
 
-// SetPrimary says where connections go from now on. If p differs from what was said
-// before, in its epoch alone too, all that are open are closed.
+// SetPrimary sets the destination for new connections. Any change, even of the epoch alone, closes all
+// relayed connections.
 func (f *Forwarder) SetPrimary(p Primary) {
 	f.mu.Lock()
 	before := f.era
@@ -114,8 +114,7 @@ func (f *Forwarder) SetPrimary(p Primary) {
 	before.end()
 }
 
-// CloseConns closes all connections to the primary. Clients that wait for one go
-// on waiting.
+// CloseConns closes all connections to the primary. Clients that are waiting for a primary keep waiting.
 func (f *Forwarder) CloseConns() {
 	f.mu.Lock()
 	before := f.era
@@ -130,25 +129,24 @@ func (f *Forwarder) current() *era {
 	return f.era
 }
 
-// ForwarderCounts is what a Forwarder has seen.
+// ForwarderCounts holds a Forwarder's connection statistics.
 type ForwarderCounts struct {
-	Open     int    // connections now, with those that wait for a primary
-	Relayed  uint64 // since the start
-	Refused  uint64 // since there were too many
-	Unserved uint64 // since there was no primary that answered
+	Open     int    // current connections, including those waiting for a primary
+	Relayed  uint64 // total connections relayed
+	Refused  uint64 // total rejected by the connection limit
+	Unserved uint64 // total closed because no primary was reachable
 }
 
-// Counts tells what f has seen.
+// Counts returns the current statistics.
 func (f *Forwarder) Counts() ForwarderCounts {
 	return ForwarderCounts{
 		Open: int(f.open.Load()), Relayed: f.relayed.Load(), Refused: f.refused.Load(), Unserved: f.unserved.Load(),
 	}
 }
 
-// Serve relays what ln accepts to the primary's listener of that name until ctx is
-// done; then it closes ln and all that it has relayed, and returns nil. It returns
-// an error only if ln fails while ctx is not done. A Forwarder serves several
-// listeners at once by several calls.
+// Serve relays connections from ln to the named listener on the primary. When ctx ends, it closes ln and its
+// connections and returns nil. It returns an error if ln fails before that. It may be called concurrently for
+// several listeners.
 func (f *Forwarder) Serve(ctx context.Context, listener string, ln net.Listener) error {
 	if err := checkName(listener); err != nil {
 		_ = ln.Close()
@@ -177,7 +175,7 @@ func (f *Forwarder) handle(ctx context.Context, listener string, client net.Conn
 	if err != nil {
 		f.unserved.Add(1)
 		if ctx.Err() == nil && f.warn.now() {
-			f.log.Warn("client is sent away", "listener", listener, "client", client.RemoteAddr(), "error", err)
+			f.log.Warn("cannot reach the primary, closing client connection", "listener", listener, "client", client.RemoteAddr(), "error", err)
 		}
 		return
 	}
@@ -187,15 +185,15 @@ func (f *Forwarder) handle(ctx context.Context, listener string, client net.Conn
 	defer context.AfterFunc(e.ended, p.close)()
 	defer context.AfterFunc(ctx, p.close)()
 	err = f.relay(p)
-	// In TLS 1.3 a primary that refuses the certificate says so only now.
+	// In TLS 1.3, a rejected client certificate is reported only after the handshake.
 	var refused *net.OpError
 	if errors.As(err, &refused) && refused.Op == "remote error" && f.warn.now() {
-		f.log.Warn("primary refuses the relay", "primary", e.primary.Node, "error", err)
+		f.log.Warn("primary rejected the relay connection", "primary", e.primary.Node, "error", err)
 	}
 }
 
-// Dial connects this node itself to the primary's listener of that name. The connection
-// ends with the time of that primary.
+// Dial opens a connection from this node to the named listener on the primary. It is closed when the primary
+// changes.
 func (f *Forwarder) Dial(ctx context.Context, listener string) (net.Conn, error) {
 	self := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), 0)
 	opening, err := header{client: self, standby: self, listener: listener}.append(nil)
@@ -209,7 +207,7 @@ func (f *Forwarder) Dial(ctx context.Context, listener string) (net.Conn, error)
 	return &dialed{Conn: link, forget: context.AfterFunc(e.ended, func() { _ = link.NetConn().Close() })}, nil
 }
 
-// dialed is a connection of this node itself.
+// dialedConn is a connection returned by Dial.
 type dialed struct {
 	net.Conn
 	forget func() bool
@@ -221,9 +219,8 @@ func (d *dialed) Close() error {
 	return d.Conn.Close()
 }
 
-// connect reaches the primary and opens with the header. It tries until ctx is
-// done, or PrimaryWait is over. The connection is of the era that it returns, which
-// may have ended.
+// connect dials the primary and sends the PROXY header, retrying until ctx ends or PrimaryWait passes. It
+// also returns the connection's term, which may already have ended.
 func (f *Forwarder) connect(ctx context.Context, opening []byte) (*tls.Conn, *era, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.o.PrimaryWait)
 	defer cancel()
@@ -240,7 +237,7 @@ func (f *Forwarder) connect(ctx context.Context, opening []byte) (*tls.Conn, *er
 		}
 		retry := time.NewTimer(pause)
 		if e.primary == (Primary{}) {
-			retry.Stop() // nothing but another era is of use
+			retry.Stop() // there is nothing to retry until a primary is set
 		}
 		select {
 		case <-retry.C:
@@ -255,7 +252,7 @@ func (f *Forwarder) connect(ctx context.Context, opening []byte) (*tls.Conn, *er
 	}
 }
 
-// dial tries once. The end of the era ends it.
+// dial makes one connection attempt, which is canceled if the term ends.
 func (f *Forwarder) dial(ctx context.Context, e *era, opening []byte) (*tls.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.o.HandshakeTimeout)
 	defer cancel()
@@ -272,7 +269,7 @@ func (f *Forwarder) dial(ctx context.Context, e *era, opening []byte) (*tls.Conn
 		err = agreed(link)
 	}
 	if err == nil {
-		_, err = link.Write(opening) // a fresh send buffer takes it at once
+		_, err = link.Write(opening) // does not block, because the send buffer is empty
 	}
 	if err != nil {
 		_ = raw.Close()
@@ -281,25 +278,25 @@ func (f *Forwarder) dial(ctx context.Context, e *era, opening []byte) (*tls.Conn
 	return link, nil
 }
 
-// pair is a client and its connection to the primary.
+// pair is a client connection and the corresponding connection to the primary.
 type pair struct {
 	client net.Conn
 	link   *tls.Conn
 }
 
-// close closes both sides at once, without a farewell of TLS, which could wait.
+// close closes both connections immediately. It skips the TLS close_notify alert, which could block.
 func (p *pair) close() {
 	_ = p.client.Close()
 	_ = p.link.NetConn().Close()
 }
 
-// relay copies both ways until both have ended, or one has failed. The error is that
-// of the way to the client.
+// relay copies data in both directions until both reach EOF or one fails. It returns the error of the
+// direction toward the client.
 func (f *Forwarder) relay(p *pair) error {
 	up := make(chan struct{})
 	go func() {
 		defer close(up)
-		// The primary may hold a client up for as long as it likes.
+		// No write timeout: the primary may apply backpressure indefinitely.
 		err := f.copy(p.link, p.client, 0)
 		if err == nil {
 			err = closeWrite(p.link)
@@ -323,8 +320,7 @@ func (f *Forwarder) relay(p *pair) error {
 	return err
 }
 
-// copy copies to the end of from, which is no error. Each write may take stall; 0:
-// for ever.
+// copy copies until EOF, which is not an error. stall is the timeout per write, or 0 for none.
 func (f *Forwarder) copy(to, from net.Conn, stall time.Duration) error {
 	buffer := f.buffers.Get().(*[bufferBytes]byte)
 	defer f.buffers.Put(buffer)

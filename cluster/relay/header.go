@@ -9,32 +9,32 @@ import (
 	"net/netip"
 )
 
-// ErrHeader is what a header is refused for.
-var ErrHeader = errors.New("header of the PROXY protocol is refused")
+// ErrHeader is wrapped by all errors from reading a PROXY header.
+var ErrHeader = errors.New("invalid PROXY protocol header")
 
 // The PROXY protocol, version 2.
 const (
 	signature      = "\r\n\r\n\x00\r\nQUIT\n"
-	fixedBytes     = len(signature) + 4 // up to the addresses
+	fixedBytes     = len(signature) + 4 // size of the part before the addresses
 	versionCommand = 0x21               // version 2, PROXY
 	familyTCP4     = 0x11
 	familyTCP6     = 0x21
 	addressBytes4  = 2*4 + 2*2
 	addressBytes6  = 2*16 + 2*2
 	tlvBytes       = 3    // type and length
-	tlvListener    = 0xE0 // the first of those that anybody may use
+	tlvListener    = 0xE0 // first TLV type reserved for applications
 )
 
-// Bounds of a header.
+// Size limits of a header.
 const (
 	maxHeaderBytes = 512 // after the fixed part
-	maxNameBytes   = 64  // of a listener
+	maxNameBytes   = 64  // length of a listener name
 )
 
-// header says whose connection is relayed.
+// header describes the original client connection.
 type header struct {
 	client   netip.AddrPort
-	standby  netip.AddrPort // where the client has come to
+	standby  netip.AddrPort // the address that the client connected to
 	listener string
 }
 
@@ -42,7 +42,7 @@ type header struct {
 func (h header) append(b []byte) ([]byte, error) {
 	client, standby := h.client.Addr().Unmap(), h.standby.Addr().Unmap()
 	if !client.IsValid() || !standby.IsValid() {
-		return b, fmt.Errorf("address %v or %v is none of IP", h.client, h.standby)
+		return b, fmt.Errorf("%v or %v is not an IP address", h.client, h.standby)
 	}
 	if err := checkName(h.listener); err != nil {
 		return b, err
@@ -63,7 +63,7 @@ func (h header) append(b []byte) ([]byte, error) {
 	return append(b, h.listener...), nil
 }
 
-// readHeader reads one header and nothing after it.
+// readHeader reads one header without consuming any bytes after it.
 func readHeader(r io.Reader) (header, error) {
 	var fixed [fixedBytes]byte
 	if _, err := io.ReadFull(r, fixed[:]); err != nil {
@@ -77,7 +77,7 @@ func readHeader(r io.Reader) (header, error) {
 	case rest[0] != versionCommand:
 		return header{}, fmt.Errorf("%w: version and command %#x", ErrHeader, rest[0])
 	case length > maxHeaderBytes:
-		return header{}, fmt.Errorf("%w: %d bytes, over %d", ErrHeader, length, maxHeaderBytes)
+		return header{}, fmt.Errorf("%w: %d bytes exceed the limit of %d", ErrHeader, length, maxHeaderBytes)
 	}
 	body := make([]byte, length)
 	if _, err := io.ReadFull(r, body); err != nil {
@@ -86,7 +86,7 @@ func readHeader(r io.Reader) (header, error) {
 	return parseHeader(rest[1], body)
 }
 
-// parseHeader parses what follows the fixed part.
+// parseHeader parses the addresses and TLVs.
 func parseHeader(family byte, body []byte) (header, error) {
 	size := 0
 	switch family {
@@ -98,7 +98,7 @@ func parseHeader(family byte, body []byte) (header, error) {
 		return header{}, fmt.Errorf("%w: family %#x", ErrHeader, family)
 	}
 	if len(body) < 2*size+4 {
-		return header{}, fmt.Errorf("%w: addresses are cut off", ErrHeader)
+		return header{}, fmt.Errorf("%w: truncated addresses", ErrHeader)
 	}
 	ports := body[2*size:]
 	h := header{
@@ -108,16 +108,16 @@ func parseHeader(family byte, body []byte) (header, error) {
 	named := false
 	for tlvs := ports[4:]; len(tlvs) > 0; {
 		if len(tlvs) < tlvBytes {
-			return header{}, fmt.Errorf("%w: TLV is cut off", ErrHeader)
+			return header{}, fmt.Errorf("%w: truncated TLV", ErrHeader)
 		}
 		kind, length := tlvs[0], int(binary.BigEndian.Uint16(tlvs[1:]))
 		tlvs = tlvs[tlvBytes:]
 		if length > len(tlvs) {
-			return header{}, fmt.Errorf("%w: TLV %#x is cut off", ErrHeader, kind)
+			return header{}, fmt.Errorf("%w: truncated TLV %#x", ErrHeader, kind)
 		}
 		if kind == tlvListener {
 			if named {
-				return header{}, fmt.Errorf("%w: two names of a listener", ErrHeader)
+				return header{}, fmt.Errorf("%w: duplicate listener name", ErrHeader)
 			}
 			h.listener, named = string(tlvs[:length]), true
 		}
@@ -130,18 +130,18 @@ func parseHeader(family byte, body []byte) (header, error) {
 }
 
 func addressOf(ip, port []byte) netip.AddrPort {
-	a, _ := netip.AddrFromSlice(ip) // it has 4 or 16 bytes
+	a, _ := netip.AddrFromSlice(ip) // cannot fail: ip has 4 or 16 bytes
 	return netip.AddrPortFrom(a.Unmap(), binary.BigEndian.Uint16(port))
 }
 
 // checkName checks the name of a listener.
 func checkName(name string) error {
 	if name == "" || len(name) > maxNameBytes {
-		return fmt.Errorf("name of a listener has %d bytes, want 1 to %d", len(name), maxNameBytes)
+		return fmt.Errorf("invalid listener name of %d bytes: use 1 to %d", len(name), maxNameBytes)
 	}
 	for _, c := range []byte(name) {
 		if (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' && c != '_' {
-			return fmt.Errorf("name %q of a listener is not of a-z, 0-9, - and _", name)
+			return fmt.Errorf("invalid listener name %q: use a-z, 0-9, - or _", name)
 		}
 	}
 	return nil

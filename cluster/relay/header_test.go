@@ -96,7 +96,7 @@ func TestHeadersThatCannotBeAreNotMade(t *testing.T) {
 	a := netip.MustParseAddrPort("192.0.2.7:1")
 	for _, h := range []header{{a, a, ""}, {a, a, "a b"}, {a, netip.AddrPort{}, "sqs"}, {netip.AddrPort{}, a, "sqs"}} {
 		if b, err := h.append(nil); err == nil {
-			t.Errorf("header %v is %q", h, b)
+			t.Errorf("invalid header %v was encoded as %q", h, b)
 		}
 	}
 }
@@ -117,7 +117,7 @@ func FuzzHeader(f *testing.F) {
 		}
 		again, err := h.append(nil)
 		if err != nil {
-			t.Fatalf("header %v was read but cannot be made: %v", h, err)
+			t.Fatalf("header %v was decoded but cannot be encoded: %v", h, err)
 		}
 		if back, err := readHeader(bytes.NewReader(again)); err != nil || back != h {
 			t.Fatalf("header %v came back as %v, %v", h, back, err)

@@ -13,22 +13,22 @@ import (
 	"time"
 )
 
-// DefaultHandshakes bounds the connections of which nothing is known yet.
+// DefaultHandshakes is the default limit on concurrent handshakes.
 const DefaultHandshakes = 1024
 
-// ReceiverOptions says what a Receiver stands on.
+// ReceiverOptions configures a Receiver.
 type ReceiverOptions struct {
-	// TLS has the certificate of this node, and ClientCAs of the cluster: who has a
-	// certificate of theirs may say in whose name it speaks. VerifyConnection can
-	// ask for more. New certificates come by GetCertificate.
+	// TLS must contain this node's certificate, and the cluster's CA in ClientCAs. Any peer with a
+	// certificate from that CA is trusted to report client addresses. Use VerifyConnection for further checks
+	// and GetCertificate for rotation.
 	TLS              *tls.Config
-	Connections      int           // open at the same time, over all listeners; 0: DefaultConnections
-	Handshakes       int           // of these those whose header has not come; 0: DefaultHandshakes
-	HandshakeTimeout time.Duration // up to the end of the header, and again until a frontend accepts; 0: DefaultHandshakeTimeout
-	Logger           *slog.Logger  // nil: slog.Default
+	Connections      int           // connection limit across all listeners; defaults to DefaultConnections
+	Handshakes       int           // limit on concurrent handshakes; defaults to DefaultHandshakes
+	HandshakeTimeout time.Duration // to read the header, and again for Accept; defaults to DefaultHandshakeTimeout
+	Logger           *slog.Logger  // defaults to slog.Default()
 }
 
-// Receiver is the primary's side: it gives relayed connections to the frontends.
+// Receiver runs on the primary and passes relayed connections to the frontends.
 type Receiver struct {
 	o    ReceiverOptions
 	tls  *tls.Config
@@ -43,7 +43,7 @@ type Receiver struct {
 	handshakes int
 }
 
-// NewReceiver checks o and makes a Receiver without listeners.
+// NewReceiver validates o and returns a Receiver without listeners.
 func NewReceiver(o ReceiverOptions) (*Receiver, error) {
 	config, err := serverTLS(o.TLS)
 	if err != nil {
@@ -53,7 +53,7 @@ func NewReceiver(o ReceiverOptions) (*Receiver, error) {
 	o.Handshakes = cmp.Or(o.Handshakes, DefaultHandshakes)
 	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, DefaultHandshakeTimeout)
 	if o.Connections < 0 || o.Handshakes < 0 || o.HandshakeTimeout < 0 {
-		return nil, errors.New("bound of a relay is negative")
+		return nil, errors.New("relay limits and timeouts must not be negative")
 	}
 	r := &Receiver{
 		o: o, tls: config, log: o.Logger,
@@ -65,9 +65,8 @@ func NewReceiver(o ReceiverOptions) (*Receiver, error) {
 	return r, nil
 }
 
-// Listen returns the listener that relayed connections of that name come to. There
-// is one of a name at a time, until it is closed: a node that is no primary has
-// none.
+// Listen returns a listener for connections relayed to name. Only one listener per name can be open, and only
+// the primary should open any.
 func (r *Receiver) Listen(name string) (net.Listener, error) {
 	if err := checkName(name); err != nil {
 		return nil, err
@@ -75,16 +74,15 @@ func (r *Receiver) Listen(name string) (net.Listener, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.listeners[name] != nil {
-		return nil, fmt.Errorf("listener %q of the relay is open", name)
+		return nil, fmt.Errorf("relay listener %q is already open", name)
 	}
 	l := &listener{receiver: r, name: name, conns: make(chan *conn), closed: make(chan struct{})}
 	r.listeners[name] = l
 	return l, nil
 }
 
-// Serve takes connections of standbys on ln until ctx is done; then it closes ln and
-// all connections, and returns nil. Frontends are drained before. It returns an
-// error only if ln fails while ctx is not done.
+// Serve accepts connections from standbys on ln. When ctx ends, it closes ln and all connections and returns
+// nil, so drain the frontends first. It returns an error only if ln fails before that.
 func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 	defer r.CloseConns()
 	return serve(ctx, ln, r.log, func(ctx context.Context, c net.Conn) {
@@ -104,12 +102,12 @@ func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 		_ = s.Close()
 		r.refused.Add(1)
 		if ctx.Err() == nil && r.warn.now() {
-			r.log.Warn("relayed connection is refused", "peer", c.RemoteAddr(), "error", err)
+			r.log.Warn("relayed connection rejected", "peer", c.RemoteAddr(), "error", err)
 		}
 	})
 }
 
-// admit gives s a place among the connections and the handshakes.
+// admit registers s, or returns false if the connection or handshake limit is reached.
 func (r *Receiver) admit(s *socket) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -127,8 +125,7 @@ func (r *Receiver) forget(s *socket) {
 	delete(r.sockets, s)
 }
 
-// welcome verifies the peer, reads the header and gives the connection to the
-// listener that it names.
+// handshake authenticates the peer, reads the header and passes the connection to the listener named in it.
 func (r *Receiver) welcome(ctx context.Context, s *socket) error {
 	if err := s.SetDeadline(time.Now().Add(r.o.HandshakeTimeout)); err != nil {
 		return err
@@ -161,7 +158,7 @@ func (r *Receiver) welcome(ctx context.Context, s *socket) error {
 	return l.give(ctx, c, r.o.HandshakeTimeout)
 }
 
-// CloseConns closes all relayed connections at once, below TLS.
+// CloseConns closes the sockets of all relayed connections immediately.
 func (r *Receiver) CloseConns() {
 	r.mu.Lock()
 	sockets := make([]*socket, 0, len(r.sockets))
@@ -174,14 +171,14 @@ func (r *Receiver) CloseConns() {
 	}
 }
 
-// ReceiverCounts is what a Receiver has seen.
+// ReceiverCounts holds a Receiver's connection statistics.
 type ReceiverCounts struct {
-	Open     int    // connections now, with those in their handshake
-	Accepted uint64 // by frontends, since the start
-	Refused  uint64 // for whatever reason
+	Open     int    // current connections, including those still in the handshake
+	Accepted uint64 // total accepted by frontends
+	Refused  uint64 // total rejected for any reason
 }
 
-// Counts tells what r has seen.
+// Counts returns the current statistics.
 func (r *Receiver) Counts() ReceiverCounts {
 	r.mu.Lock()
 	open := len(r.sockets)
@@ -189,7 +186,7 @@ func (r *Receiver) Counts() ReceiverCounts {
 	return ReceiverCounts{Open: open, Accepted: r.accepted.Load(), Refused: r.refused.Load()}
 }
 
-// listener is where a frontend accepts relayed connections.
+// listener is the net.Listener from which a frontend accepts relayed connections.
 type listener struct {
 	receiver *Receiver
 	name     string
@@ -198,7 +195,7 @@ type listener struct {
 	closed   chan struct{}
 }
 
-// give waits, for a bounded time, until the frontend accepts.
+// deliver waits, with a timeout, for the frontend to accept c.
 func (l *listener) give(ctx context.Context, c *conn, within time.Duration) error {
 	t := time.NewTimer(within)
 	defer t.Stop()
@@ -209,7 +206,7 @@ func (l *listener) give(ctx context.Context, c *conn, within time.Duration) erro
 	case <-l.closed:
 		return fmt.Errorf("listener %q is closed", l.name)
 	case <-t.C:
-		return fmt.Errorf("listener %q does not accept", l.name)
+		return fmt.Errorf("listener %q did not accept the connection in time", l.name)
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -241,14 +238,14 @@ func (l *listener) Close() error {
 	return nil
 }
 
-// Addr is the name of the listener.
+// Addr returns the listener's name as an address.
 func (l *listener) Addr() net.Addr { return address(l.name) }
 
-// address is that of a listener of relayed connections.
+// address is the net.Addr of a relay listener.
 type address string
 
-// Network says that it is reached by a relay.
+// Network returns "relay".
 func (address) Network() string { return "relay" }
 
-// String is the name of the listener.
+// String returns the listener's name.
 func (a address) String() string { return string(a) }

@@ -15,16 +15,16 @@ import (
 	"github.com/leasemq/broker/frontends"
 )
 
-// patience bounds each wait of a test.
+// testTimeout bounds each wait.
 const patience = 10 * time.Second
 
-// pairing is a standby and a primary.
+// fixture is a standby's Forwarder and a primary's Receiver.
 type pairing struct {
 	authority *authority
 	forwarder *Forwarder
 	receiver  *Receiver
-	primary   Primary // not set yet
-	address   string  // of the standby's port
+	primary   Primary // not yet passed to SetPrimary
+	address   string  // the standby's client address
 	listener  net.Listener
 }
 
@@ -48,13 +48,13 @@ func run(t testing.TB, serve func(context.Context, net.Listener) error) string {
 				t.Errorf("serve: %v", err)
 			}
 		case <-time.After(patience):
-			t.Error("serve does not end")
+			t.Error("Serve did not return")
 		}
 	})
 	return ln.Addr().String()
 }
 
-// start starts a pairing. edit may change the options.
+// start starts a fixture. edit, if not nil, adjusts the options.
 func start(t testing.TB, edit func(*ForwarderOptions, *ReceiverOptions)) *pairing {
 	t.Helper()
 	p := &pairing{authority: newAuthority(t)}
@@ -79,7 +79,7 @@ func start(t testing.TB, edit func(*ForwarderOptions, *ReceiverOptions)) *pairin
 	return p
 }
 
-// startRelaying starts a pairing whose standby knows the primary.
+// startRelaying starts a fixture with the primary already set.
 func startRelaying(t testing.TB) *pairing {
 	t.Helper()
 	p := start(t, nil)
@@ -143,7 +143,7 @@ func receive(t testing.TB, c net.Conn, want string) {
 	}
 }
 
-// closed waits until c is closed or reset by the other side.
+// awaitClosed waits until the peer closes or resets c.
 func closed(t testing.TB, c net.Conn) {
 	t.Helper()
 	n, err := io.Copy(io.Discard, c)
@@ -153,12 +153,12 @@ func closed(t testing.TB, c net.Conn) {
 	}
 }
 
-// eventually waits until what it is told holds.
+// eventually polls until the condition holds.
 func eventually(t testing.TB, what string, holds func() bool) {
 	t.Helper()
 	for end := time.Now().Add(patience); !holds(); time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("in vain: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }
@@ -226,22 +226,22 @@ func TestFrontendsUnderstandRelayedConnections(t *testing.T) {
 	client := dial(t, p.address)
 	server := accept(t, ln)
 	if frontends.IsTLS(server) {
-		t.Error("a client without TLS seems to have it")
+		t.Error("IsTLS is true for a plaintext client")
 	}
 	send(t, client, "x")
 	receive(t, server, "x")
 	if !frontends.PeerAlive(server) {
-		t.Error("a client that is there seems to have gone")
+		t.Error("PeerAlive is false for a connected client")
 	}
-	second := dial(t, p.address) // above the limit of its address
+	second := dial(t, p.address) // exceeds the per-address limit
 	go func() { _, _ = ln.Accept() }()
 	closed(t, second)
 	_ = client.Close()
-	eventually(t, "the client has gone, unread", func() bool { return !frontends.PeerAlive(server) })
+	eventually(t, "the disconnect is detected without a read", func() bool { return !frontends.PeerAlive(server) })
 	_ = server.Close()
 
 	client = dial(t, p.address)
-	eventually(t, "the place is free", func() bool { open, _, _ := ln.Counts(); return open == 1 })
+	eventually(t, "a new connection is accepted", func() bool { open, _, _ := ln.Counts(); return open == 1 })
 	ln.CloseConns()
 	closed(t, client)
 	eventually(t, "nothing stays open", func() bool { return p.receiver.Counts().Open == 0 })
@@ -250,7 +250,7 @@ func TestFrontendsUnderstandRelayedConnections(t *testing.T) {
 
 func TestTLSOfTheClientPassesThrough(t *testing.T) {
 	p := startRelaying(t)
-	front := newAuthority(t) // clients trust other authorities than nodes do
+	front := newAuthority(t) // client TLS uses a different CA than the nodes
 	ln := tls.NewListener(p.listener, front.node(t, "broker.example"))
 	raw := dial(t, p.address)
 	client := tls.Client(raw, &tls.Config{RootCAs: front.pool, ServerName: "broker.example"})
@@ -258,16 +258,16 @@ func TestTLSOfTheClientPassesThrough(t *testing.T) {
 	go func() { _, _ = io.WriteString(client, "secret") }()
 	receive(t, server, "secret")
 	if !frontends.IsTLS(server) {
-		t.Error("a client with TLS seems to have none")
+		t.Error("IsTLS is false for a TLS client")
 	}
 	if got, want := server.RemoteAddr().String(), raw.LocalAddr().String(); got != want {
 		t.Errorf("the frontend sees the client at %s, want %s", got, want)
 	}
 	if !frontends.PeerAlive(server) {
-		t.Error("a client that is there seems to have gone")
+		t.Error("PeerAlive is false for a connected client")
 	}
 	_ = client.Close()
-	eventually(t, "the client has gone, unread", func() bool { return !frontends.PeerAlive(server) })
+	eventually(t, "the disconnect is detected without a read", func() bool { return !frontends.PeerAlive(server) })
 }
 
 func TestWhatIsNotTakenIsNotRead(t *testing.T) {
@@ -290,9 +290,9 @@ func TestWhatIsNotTakenIsNotRead(t *testing.T) {
 					break
 				}
 			}
-			// Sockets hold some megabytes each.
+			// Each socket buffers a few megabytes.
 			if sent >= total/2 {
-				t.Errorf("%d bytes were taken in for a peer that reads nothing", sent)
+				t.Errorf("%d bytes were buffered for a peer that does not read", sent)
 			}
 			_ = to.Close()
 			_ = from.Close()
@@ -310,18 +310,18 @@ func TestClientThatTakesNothingIsClosed(t *testing.T) {
 		if _, err := server.Write(piece); err != nil {
 			var timeout net.Error
 			if errors.As(err, &timeout) && timeout.Timeout() {
-				t.Error("a client that takes nothing is kept")
+				t.Error("a stalled client was not disconnected")
 			}
 			break
 		}
 	}
-	eventually(t, "it is closed", func() bool { return p.forwarder.Counts().Open == 0 })
+	eventually(t, "the connection is closed", func() bool { return p.forwarder.Counts().Open == 0 })
 }
 
 func TestAnotherEpochClosesAll(t *testing.T) {
 	p := startRelaying(t)
 	client, server := p.connect(t)
-	p.forwarder.SetPrimary(p.primary) // nothing new
+	p.forwarder.SetPrimary(p.primary) // unchanged, so the connection stays open
 	send(t, client, "x")
 	receive(t, server, "x")
 	next := p.primary
@@ -356,8 +356,8 @@ func TestAPrimaryThatComesServesWhoWaits(t *testing.T) {
 	p := start(t, nil)
 	client := dial(t, p.address)
 	send(t, client, "early")
-	eventually(t, "it waits", func() bool { return p.forwarder.Counts().Open == 1 })
-	// One that takes connections and says nothing must not hold the next one up.
+	eventually(t, "the client is waiting", func() bool { return p.forwarder.Counts().Open == 1 })
+	// An unresponsive primary must not delay the switch to its successor.
 	mute, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -388,13 +388,13 @@ func TestTooManyConnectionsAreClosed(t *testing.T) {
 	t.Run("handshakes", func(t *testing.T) {
 		p := start(t, func(_ *ForwarderOptions, r *ReceiverOptions) { r.Handshakes = 1 })
 		mute := dial(t, p.primary.Address)
-		eventually(t, "it is in its handshake", func() bool { return p.receiver.Counts().Open == 1 })
+		eventually(t, "the handshake has started", func() bool { return p.receiver.Counts().Open == 1 })
 		closed(t, dial(t, p.primary.Address))
 		_ = mute.Close()
-		eventually(t, "it is forgotten", func() bool { return p.receiver.Counts().Open == 0 })
+		eventually(t, "the handshake slot is released", func() bool { return p.receiver.Counts().Open == 0 })
 		p.forwarder.SetPrimary(p.primary)
 		p.connect(t)
-		p.connect(t) // one that is through does not count
+		p.connect(t) // completed handshakes do not count toward the limit
 	})
 }
 
@@ -410,11 +410,11 @@ func TestNodesWithoutAListenerRefuse(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := p.receiver.Listen("stomp"); err == nil {
-		t.Error("one name has two listeners")
+		t.Error("Listen accepted a duplicate name")
 	}
-	_ = p.listener.Close() // the old one closes nothing of the new one
+	_ = p.listener.Close() // closing the old listener again must not affect the new one
 	if _, err := p.receiver.Listen("stomp"); err == nil {
-		t.Error("one name has two listeners")
+		t.Error("Listen accepted a duplicate name")
 	}
 	client := dial(t, p.address)
 	send(t, client, "x")
@@ -432,7 +432,7 @@ func TestOnlyNodesOfTheClusterMayRelay(t *testing.T) {
 	old := p.authority.node(t, "a")
 	old.MaxVersion = tls.VersionTLS12
 	for name, c := range map[string]struct {
-		config    *tls.Config // nil: no TLS
+		config    *tls.Config // nil for plaintext
 		protocols []string
 		first     string
 	}{
@@ -446,7 +446,7 @@ func TestOnlyNodesOfTheClusterMayRelay(t *testing.T) {
 		"garbage":             {p.authority.node(t, "a"), []string{protocol}, strings.Repeat("garbage ", 10)},
 		"a header cut off":    {p.authority.node(t, "a"), []string{protocol}, string(opening[:20])},
 		"an unknown listener": {p.authority.node(t, "a"), []string{protocol}, strings.Replace(string(opening), "stomp", "sqsqs", 1)},
-		"an idle listener":    {p.authority.node(t, "a"), []string{protocol}, string(opening)}, // nobody accepts
+		"an idle listener":    {p.authority.node(t, "a"), []string{protocol}, string(opening)}, // Accept is never called
 	} {
 		t.Run(name, func(t *testing.T) {
 			var client net.Conn = dial(t, p.primary.Address)
@@ -459,12 +459,12 @@ func TestOnlyNodesOfTheClusterMayRelay(t *testing.T) {
 			closed(t, client)
 		})
 	}
-	eventually(t, "all are counted", func() bool { return p.receiver.Counts() == ReceiverCounts{Refused: 11} })
+	eventually(t, "all rejections are counted", func() bool { return p.receiver.Counts() == ReceiverCounts{Refused: 11} })
 }
 
 func TestStandbysRefuseAWrongPrimary(t *testing.T) {
 	p := start(t, func(f *ForwarderOptions, _ *ReceiverOptions) { f.PrimaryWait = 100 * time.Millisecond })
-	p.primary.Node = "c" // whose certificate is b's
+	p.primary.Node = "c" // the certificate is for b
 	p.forwarder.SetPrimary(p.primary)
 	closed(t, dial(t, p.address))
 	if c := p.forwarder.Counts(); c.Relayed != 0 || c.Unserved != 1 {
@@ -498,7 +498,7 @@ func TestOptionsThatCannotBeAreRefused(t *testing.T) {
 		{TLS: a.node(t, "a"), Connections: -1},
 	} {
 		if _, err := NewForwarder(o); err == nil {
-			t.Errorf("a standby has options %+v", o)
+			t.Errorf("NewForwarder accepted %+v", o)
 		}
 	}
 	for _, o := range []ReceiverOptions{
@@ -511,7 +511,7 @@ func TestOptionsThatCannotBeAreRefused(t *testing.T) {
 		{TLS: a.node(t, "a"), HandshakeTimeout: -1},
 	} {
 		if _, err := NewReceiver(o); err == nil {
-			t.Errorf("a primary has options %+v", o)
+			t.Errorf("NewReceiver accepted %+v", o)
 		}
 	}
 }
@@ -521,8 +521,8 @@ func TestServeEndsWhatIsUnderWay(t *testing.T) {
 	p.forwarder.SetPrimary(p.primary)
 	p.connect(t)               // relayed
 	dial(t, p.address)         // not accepted by a frontend
-	dial(t, p.primary.Address) // in its handshake
-	eventually(t, "all are under way", func() bool { return p.receiver.Counts().Open == 3 })
+	dial(t, p.primary.Address) // still in the handshake
+	eventually(t, "all connections are open", func() bool { return p.receiver.Counts().Open == 3 })
 }
 
 func BenchmarkRelay(b *testing.B) {

@@ -11,14 +11,14 @@ import (
 	"time"
 )
 
-// Bounds of the pause between two tries after one that failed.
+// Retry backoff limits.
 const (
 	minPause = 5 * time.Millisecond
 	maxPause = time.Second
 )
 
-// serve accepts until ctx is done, or ln fails, and handles each connection on a
-// goroutine of its own. It closes ln and waits for what it has started.
+// serve accepts connections until ctx ends or ln fails, and handles each in its own goroutine. It closes ln
+// and waits for the handlers before returning.
 func serve(ctx context.Context, ln net.Listener, log *slog.Logger, handle func(context.Context, net.Conn)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
@@ -47,21 +47,20 @@ func serve(ctx context.Context, ln net.Listener, log *slog.Logger, handle func(c
 		if ctx.Err() != nil {
 			return nil
 		}
-		// As in the listeners of frontends: what passes, such as a lack of file
-		// descriptors, must not end a node.
+		// Temporary errors, such as running out of file descriptors, must not stop the node.
 		var t interface{ Temporary() bool }
 		if !errors.As(err, &t) || !t.Temporary() {
 			return err
 		}
 		pause = min(max(2*pause, minPause), maxPause)
-		log.Warn("accept", "address", ln.Addr().String(), "error", err, "retry_in", pause)
+		log.Warn("accept failed", "address", ln.Addr().String(), "error", err, "retry_in", pause)
 		if !sleep(ctx, pause) {
 			return nil
 		}
 	}
 }
 
-// sleep returns false if ctx ended before d was over.
+// sleep waits for d and returns false if ctx ends first.
 func sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -73,7 +72,7 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// addrPort is the zero AddrPort where a is not of TCP.
+// addrPort converts a TCP address. It returns the zero value for any other type.
 func addrPort(a net.Addr) netip.AddrPort {
 	if t, ok := a.(*net.TCPAddr); ok {
 		return t.AddrPort()
@@ -81,9 +80,9 @@ func addrPort(a net.Addr) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// occasional lets one log line a second through, of what a peer can cause often.
+// logLimiter limits messages that a peer can trigger to one per second.
 type occasional struct {
-	next atomic.Int64 // nanoseconds since 1970
+	next atomic.Int64 // earliest time of the next message, in Unix nanoseconds
 }
 
 func (o *occasional) now() bool {

@@ -6,18 +6,18 @@ import (
 	"fmt"
 )
 
-// protocol is what both sides must agree on (ALPN): a relay speaks to nothing else.
+// protocol is the ALPN identifier that both sides must negotiate.
 const protocol = "leasemq-relay/1"
 
-// clientTLS is o as a Forwarder uses it.
+// clientTLS validates c and returns a copy configured for a Forwarder.
 func clientTLS(c *tls.Config) (*tls.Config, error) {
 	switch {
 	case c == nil:
 		return nil, errors.New("relay needs TLS")
 	case c.InsecureSkipVerify:
-		return nil, errors.New("relay verifies the certificate of the primary")
+		return nil, errors.New("relay does not allow InsecureSkipVerify")
 	case c.RootCAs == nil:
-		return nil, errors.New("relay needs the authority of the cluster (RootCAs)")
+		return nil, errors.New("relay needs the cluster CA in RootCAs")
 	case len(c.Certificates) == 0 && c.GetClientCertificate == nil:
 		return nil, errors.New("relay needs a certificate")
 	}
@@ -26,32 +26,31 @@ func clientTLS(c *tls.Config) (*tls.Config, error) {
 	return c, nil
 }
 
-// serverTLS is c as a Receiver uses it.
+// serverTLS validates c and returns a copy configured for a Receiver.
 func serverTLS(c *tls.Config) (*tls.Config, error) {
 	switch {
 	case c == nil:
 		return nil, errors.New("relay needs TLS")
 	case c.ClientCAs == nil:
-		return nil, errors.New("relay needs the authority of the cluster (ClientCAs)")
+		return nil, errors.New("relay needs the cluster CA in ClientCAs")
 	case len(c.Certificates) == 0 && c.GetCertificate == nil:
 		return nil, errors.New("relay needs a certificate")
 	case c.GetConfigForClient != nil:
-		return nil, errors.New("relay takes no other configuration for a client (GetConfigForClient)")
+		return nil, errors.New("relay does not support GetConfigForClient")
 	}
 	c = c.Clone()
 	c.MinVersion, c.NextProtos = tls.VersionTLS13, []string{protocol}
 	c.ClientAuth = tls.RequireAndVerifyClientCert
-	// No connection resumes another one. A ticket would also lie unread at a
-	// standby until the primary answers.
+	// Sessions are never resumed, and a ticket would sit unread on the standby until the primary responds.
 	c.SessionTicketsDisabled = true
 	return c, nil
 }
 
-// agreed refuses a peer that has not asked for the protocol: Go lets one pass that
-// names none.
+// checkALPN rejects a peer that did not negotiate the relay protocol. crypto/tls alone accepts a peer that
+// offers no protocol.
 func agreed(c *tls.Conn) error {
 	if p := c.ConnectionState().NegotiatedProtocol; p != protocol {
-		return fmt.Errorf("peer speaks %q, want %q", p, protocol)
+		return fmt.Errorf("peer negotiated protocol %q, expected %q", p, protocol)
 	}
 	return nil
 }
