@@ -25,11 +25,11 @@ var ErrDiverged = errors.New("log and state have diverged")
 // records pipelined after the displaced one then do not link to the chain and are skipped too. Any other
 // record that does not link means that log and state have diverged.
 type Chain struct {
-	at      change.LogPosition
-	parts   []byte // parts of the current batch received so far
-	open    bool   // the last part of a batch is still missing
-	skipped bool   // a record was skipped since the last valid one
-	lax     bool   // tests only: accept every record
+	at        change.LogPosition
+	parts     []byte // parts of the current batch received so far
+	partial   bool   // the last part of a batch is still missing
+	skipped   bool   // a record was skipped since the last valid one
+	acceptAll bool   // tests only: accept every record
 }
 
 // Step is the result of evaluating one record.
@@ -49,7 +49,7 @@ func (c *Chain) At() change.LogPosition { return c.at }
 
 // Resumable reports whether a new chain starting at At would behave like this one. That is not the case in
 // the middle of a batch or directly after a skipped record.
-func (c *Chain) Whole() bool { return !c.open && !c.skipped }
+func (c *Chain) Resumable() bool { return !c.partial && !c.skipped }
 
 // Step evaluates the record at seq, which must be the next sequence number. After an error the chain must not
 // be used again.
@@ -61,26 +61,26 @@ func (c *Chain) Step(seq uint64, data []byte) (Step, error) {
 	if err != nil {
 		return Step{}, fmt.Errorf("record %d: %w", seq, err)
 	}
-	return c.judge(seq, &r, func() Hash { return HashOf(data) })
+	return c.evaluate(seq, &r, func() Hash { return HashOf(data) })
 }
 
 // stepOwn is Step for a record that this process wrote, which need not be decoded or hashed again.
-func (c *Chain) own(seq uint64, r *Record, name Hash) (Step, error) {
+func (c *Chain) stepOwn(seq uint64, r *Record, name Hash) (Step, error) {
 	if seq != c.at.Seq+1 {
 		return Step{}, fmt.Errorf("record %d follows %d: %w", seq, c.at.Seq, ErrDiverged)
 	}
-	return c.judge(seq, r, func() Hash { return name })
+	return c.evaluate(seq, r, func() Hash { return name })
 }
 
-func (c *Chain) judge(seq uint64, r *Record, name func() Hash) (Step, error) {
+func (c *Chain) evaluate(seq uint64, r *Record, name func() Hash) (Step, error) {
 	var err error
 	c.at.Seq = seq
 	s := Step{Kind: r.Kind, Time: r.Time}
-	if c.stale(r) && !c.lax {
+	if c.stale(r) && !c.acceptAll {
 		c.skipped = true
 		return s, nil
 	}
-	if err := c.fits(r); err != nil && !c.lax {
+	if err := c.checkLink(r); err != nil && !c.acceptAll {
 		return Step{}, fmt.Errorf("record %d, %s of epoch %d: %w", seq, r.Kind, r.Epoch, err)
 	}
 	s.Valid, c.skipped = true, false
@@ -91,9 +91,9 @@ func (c *Chain) judge(seq uint64, r *Record, name func() Hash) (Step, error) {
 			return Step{}, fmt.Errorf("record %d: %w", seq, err)
 		}
 		c.at.Epoch = r.Epoch
-		c.parts, c.open = nil, false // a new epoch discards an incomplete batch
+		c.parts, c.partial = nil, false // a new epoch discards an incomplete batch
 	case KindBatch:
-		if s.Batch, err = c.part(r.Body); err != nil {
+		if s.Batch, err = c.addPart(r.Body); err != nil {
 			return Step{}, fmt.Errorf("record %d: %w", seq, err)
 		}
 	default:
@@ -110,7 +110,7 @@ func (c *Chain) stale(r *Record) bool {
 }
 
 // checkLink returns an error unless r, which is not stale, continues the chain.
-func (c *Chain) fits(r *Record) error {
+func (c *Chain) checkLink(r *Record) error {
 	switch {
 	case r.Prev != c.at.Hash:
 		return fmt.Errorf("previous hash does not match the last valid record: %w", ErrDiverged)
@@ -123,13 +123,13 @@ func (c *Chain) fits(r *Record) error {
 }
 
 // addPart adds one part of a batch. It returns the whole batch if this was the last part.
-func (c *Chain) part(body []byte) ([]byte, error) {
+func (c *Chain) addPart(body []byte) ([]byte, error) {
 	if len(body) < 1 || body[0]&^(partFirst|partLast) != 0 {
 		return nil, fmt.Errorf("invalid batch flags: %w", ErrMalformed)
 	}
 	first, last := body[0]&partFirst != 0, body[0]&partLast != 0
 	body = body[1:]
-	if first == c.open && !c.lax {
+	if first == c.partial && !c.acceptAll {
 		return nil, fmt.Errorf("batch part is out of sequence: %w", ErrMalformed)
 	}
 	if first && last {
@@ -141,11 +141,11 @@ func (c *Chain) part(body []byte) ([]byte, error) {
 	if free := cap(c.parts) - len(c.parts); free < len(body) {
 		c.parts = slices.Grow(c.parts, max(len(c.parts), 2*len(body))) // double it; append grows by only 25%
 	}
-	c.parts, c.open = append(c.parts, body...), true
+	c.parts, c.partial = append(c.parts, body...), true
 	if !last {
 		return nil, nil
 	}
 	whole := c.parts
-	c.parts, c.open = nil, false
+	c.parts, c.partial = nil, false
 	return whole, nil
 }

@@ -34,9 +34,9 @@ func TestCoreOnThreeNodes(t *testing.T) {
 	for seed := first; seed < first+uint64(runs(40)) || time.Since(began) < *simTime; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newCoreWorld(t, seed)
+				w := newCoreSim(t, seed)
 				w.run()
-				answers, deletes = answers+w.answers, deletes+len(w.deleted)
+				answers, deletes = answers+w.acks, deletes+len(w.deleted)
 			})
 		})
 	}
@@ -46,15 +46,15 @@ func TestCoreOnThreeNodes(t *testing.T) {
 }
 
 // coreSim is the state of one simulated history.
-type coreWorld struct {
-	t      *testing.T
-	early  bool
-	rng    *rand.Rand
-	server *clustertest.Server
-	nodes  [3]*coreNode
-	ctx    context.Context // stops the clients
-	quit   context.CancelFunc
-	work   sync.WaitGroup
+type coreSim struct {
+	t           *testing.T
+	asyncCommit bool
+	rng         *rand.Rand
+	server      *clustertest.Server
+	nodes       [3]*coreNode
+	ctx         context.Context // stops the clients
+	quit        context.CancelFunc
+	work        sync.WaitGroup
 
 	mu       sync.Mutex
 	now      int // logical clock
@@ -62,12 +62,12 @@ type coreWorld struct {
 	deleting map[string]bool // messages whose delete was attempted
 	deleted  map[string]int  // logical time at which each delete was acknowledged
 	seen     map[string]bool // messages that were delivered
-	answers  int
+	acks     int
 }
 
 // coreNode is one process and its disk.
 type coreNode struct {
-	w      *coreWorld
+	w      *coreSim
 	id     int
 	gate   *clustertest.Gate
 	conn   *clustertest.Conn
@@ -76,18 +76,18 @@ type coreNode struct {
 	member atomic.Pointer[cluster.Member]
 	stop   context.CancelFunc
 	exited chan error
-	front  atomic.Pointer[coreFront]
+	front  atomic.Pointer[coreFrontend]
 }
 
 // coreFrontend stands in for a protocol frontend on the primary.
-type coreFront struct {
+type coreFrontend struct {
 	gate   *clustertest.Gate
 	lease  *cluster.Lease
 	client *core.Client
 }
 
 // acknowledged reports whether a success response would reach the client.
-func (f *coreFront) answer(err error) bool {
+func (f *coreFrontend) acknowledged(err error) bool {
 	return err == nil && f.gate.Pass() == nil && f.lease.Valid()
 }
 
@@ -104,9 +104,9 @@ func (g *gatedDB) Apply(at change.LogPosition, changes []*change.Change) error {
 	return g.DB.Apply(at, changes)
 }
 
-func newCoreWorld(t *testing.T, seed uint64) *coreWorld {
-	w := &coreWorld{
-		t: t, early: seed%4 == 3, rng: rand.New(rand.NewPCG(seed, 5)),
+func newCoreSim(t *testing.T, seed uint64) *coreSim {
+	w := &coreSim{
+		t: t, asyncCommit: seed%4 == 3, rng: rand.New(rand.NewPCG(seed, 5)),
 		sent: map[string]bool{}, deleting: map[string]bool{}, deleted: map[string]int{}, seen: map[string]bool{},
 	}
 	w.ctx, w.quit = context.WithCancel(t.Context())
@@ -120,17 +120,17 @@ func newCoreWorld(t *testing.T, seed uint64) *coreWorld {
 	return w
 }
 
-func (w *coreWorld) intN(n int) int {
+func (w *coreSim) intN(n int) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.rng.IntN(n)
 }
 
-func (w *coreWorld) upTo(d time.Duration) time.Duration { return time.Duration(1 + w.intN(int(d))) }
+func (w *coreSim) upTo(d time.Duration) time.Duration { return time.Duration(1 + w.intN(int(d))) }
 
 func (n *coreNode) start() {
 	n.gate = &clustertest.Gate{}
-	n.conn = n.w.server.Connect(n.gate, clustertest.Faults{LateCommit: n.w.intN(2), LoseAnswer: n.w.intN(2)})
+	n.conn = n.w.server.Connect(n.gate, clustertest.Faults{LateCommit: n.w.intN(2), LoseResponse: n.w.intN(2)})
 	quiet := slog.New(slog.DiscardHandler)
 	var err error
 	n.db, _, err = storage.Open(storage.Options{
@@ -142,7 +142,7 @@ func (n *coreNode) start() {
 	}
 	o := cluster.Options{
 		Node: fmt.Sprint("n", n.id), Rank: n.id, Log: n.conn, Store: &gatedDB{n.db, n.gate}, Lead: n.lead(n.gate, n.db),
-		Lease: coreLease, Logger: quiet, Broadcast: n.tell(n.gate),
+		Lease: coreLease, Logger: quiet, Broadcast: n.broadcast(n.gate),
 	}
 	binary.BigEndian.PutUint64(o.Instance[8:], uint64(n.w.intN(1<<30))<<2|uint64(n.id)|1<<40)
 	cluster.SmallParts(&o, 2000)
@@ -158,7 +158,7 @@ func (n *coreNode) start() {
 }
 
 // broadcast returns a function that delivers the node's reports to all members.
-func (n *coreNode) tell(gate *clustertest.Gate) func(cluster.Report) {
+func (n *coreNode) broadcast(gate *clustertest.Gate) func(cluster.Report) {
 	return func(r cluster.Report) {
 		if gate.Pass() != nil {
 			return
@@ -176,14 +176,14 @@ func (n *coreNode) tell(gate *clustertest.Gate) func(cluster.Report) {
 // lead returns the Lead function, which opens the core and exposes it to the clients.
 func (n *coreNode) lead(gate *clustertest.Gate, db *storage.DB) func(context.Context, *cluster.Lease) error {
 	return func(ctx context.Context, l *cluster.Lease) error {
-		engine, err := core.Open(core.Options{Store: db, Committer: l, Boot: l.Boot(), LeaseValid: l.Valid, AsyncCommit: n.w.early, Logger: slog.New(slog.DiscardHandler)})
+		engine, err := core.Open(core.Options{Store: db, Committer: l, Boot: l.Boot(), LeaseValid: l.Valid, AsyncCommit: n.w.asyncCommit, Logger: slog.New(slog.DiscardHandler)})
 		if errors.Is(err, core.ErrStopped) {
 			return nil // the lease was lost meanwhile
 		}
 		if err != nil {
 			return err
 		}
-		n.front.Store(&coreFront{gate, l, engine.Client(core.Principal{})})
+		n.front.Store(&coreFrontend{gate, l, engine.Client(core.Principal{})})
 		<-ctx.Done()
 		n.front.Store(nil)
 		_ = engine.Close() // errors from a lost lease are expected
@@ -206,7 +206,7 @@ func (n *coreNode) kill() {
 }
 
 // primary returns the frontend of a node that believes it is the primary, or nil.
-func (w *coreWorld) primary() *coreFront {
+func (w *coreSim) primary() *coreFrontend {
 	from := w.intN(3)
 	for i := range w.nodes {
 		if f := w.nodes[(from+i)%3].front.Load(); f != nil {
@@ -216,7 +216,7 @@ func (w *coreWorld) primary() *coreFront {
 	return nil
 }
 
-func (w *coreWorld) run() {
+func (w *coreSim) run() {
 	for range 3 {
 		w.work.Go(w.produce)
 	}
@@ -237,7 +237,7 @@ func (w *coreWorld) run() {
 			gate.Pause()
 			time.AfterFunc(w.upTo(3*coreLease), gate.Resume)
 		case 3:
-			n.conn.Cut(w.upTo(3 * coreLease))
+			n.conn.Partition(w.upTo(3 * coreLease))
 		case 4:
 			w.server.Elect(w.upTo(2 * coreLease))
 		case 5:
@@ -253,11 +253,11 @@ func (w *coreWorld) run() {
 	w.quit()
 	w.work.Wait()
 	w.drain()
-	w.end()
+	w.shutdown()
 }
 
 // produce sends numbered messages until w.ctx ends.
-func (w *coreWorld) produce() {
+func (w *coreSim) produce() {
 	for w.ctx.Err() == nil {
 		time.Sleep(w.upTo(coreLease / 10))
 		f := w.primary()
@@ -273,17 +273,17 @@ func (w *coreWorld) produce() {
 		w.mu.Unlock()
 		body := fmt.Appendf(nil, "%s %s", id, bytes.Repeat([]byte("."), w.intN(3000)))
 		_, err := f.client.Publish(w.ctx, "q", []core.Message{{Body: body, Delay: -1}}, nil)
-		if f.answer(err) {
+		if f.acknowledged(err) {
 			w.mu.Lock()
 			w.sent[id] = true
-			w.answers++
+			w.acks++
 			w.mu.Unlock()
 		}
 	}
 }
 
 // consume receives and deletes messages until w.ctx ends.
-func (w *coreWorld) consume() {
+func (w *coreSim) consume() {
 	for w.ctx.Err() == nil {
 		time.Sleep(w.upTo(coreLease / 8))
 		if f := w.primary(); f != nil {
@@ -293,13 +293,13 @@ func (w *coreWorld) consume() {
 }
 
 // receive receives some messages and deletes them. It returns how many there were.
-func (w *coreWorld) receive(ctx context.Context, f *coreFront) int {
+func (w *coreSim) receive(ctx context.Context, f *coreFrontend) int {
 	w.mu.Lock()
 	w.now++
 	asked := w.now
 	w.mu.Unlock()
 	got, err := f.client.Receive(ctx, "q", core.ReceiveOptions{Max: 3, Visibility: coreLease}, nil)
-	if !f.answer(err) {
+	if !f.acknowledged(err) {
 		return 0
 	}
 	for i := range got {
@@ -309,7 +309,7 @@ func (w *coreWorld) receive(ctx context.Context, f *coreFront) int {
 		w.mu.Lock()
 		w.deleting[string(id)] = true
 		w.mu.Unlock()
-		if f.answer(err) {
+		if f.acknowledged(err) {
 			w.mu.Lock()
 			w.now++
 			w.deleted[string(id)] = w.now
@@ -319,17 +319,17 @@ func (w *coreWorld) receive(ctx context.Context, f *coreFront) int {
 	return len(got)
 }
 
-func (w *coreWorld) delivered(id string, asked int) {
+func (w *coreSim) delivered(id string, asked int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if at, ok := w.deleted[id]; ok && at < asked && !w.early {
+	if at, ok := w.deleted[id]; ok && at < asked && !w.asyncCommit {
 		w.t.Errorf("message %s was delivered after its delete was acknowledged", id)
 	}
 	w.seen[id] = true
 }
 
 // drain empties the queue on the final primary and checks that no message was lost.
-func (w *coreWorld) drain() {
+func (w *coreSim) drain() {
 	for still := 0; still < 20; still++ {
 		time.Sleep(coreLease / 2)
 		if f := w.primary(); f != nil && w.receive(context.Background(), f) > 0 {
@@ -342,14 +342,14 @@ func (w *coreWorld) drain() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for id := range w.sent {
-		if !w.seen[id] && !w.deleting[id] && !w.early {
+		if !w.seen[id] && !w.deleting[id] && !w.asyncCommit {
 			w.t.Errorf("acknowledged message %s was lost", id)
 		}
 	}
 }
 
 // shutdown stops all nodes and compares their states.
-func (w *coreWorld) end() {
+func (w *coreSim) shutdown() {
 	byPosition := map[uint64]string{}
 	equal := 0
 	for _, n := range w.nodes {

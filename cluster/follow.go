@@ -38,18 +38,18 @@ func fatal(err error) error {
 
 // follow applies the log until the failover deadline passes or ctx ends. It returns nil in both cases.
 func (m *Member) follow(ctx context.Context) error {
-	yielded := uint64(0) // position at which this node last postponed a failover because it was degraded
+	postponedAt := uint64(0) // position at which this node last postponed a failover because it was degraded
 	for ctx.Err() == nil {
 		if err := m.tail(ctx); err != nil {
 			return err
 		}
 		at := m.chain.At().Seq
 		switch {
-		case int64(m.clock()) < m.ringAt.Load():
+		case int64(m.clock()) < m.failoverAt.Load():
 			// A record arrived just as the deadline passed, so its writer's lease is still valid.
-		case yielded != at && m.degraded():
-			yielded = at
-			m.quietFor(hinderedLeases * m.o.Lease)
+		case postponedAt != at && m.degraded():
+			postponedAt = at
+			m.setFailoverDelay(degradedDelayLeases * m.o.Lease)
 		default:
 			return nil
 		}
@@ -61,7 +61,7 @@ func (m *Member) follow(ctx context.Context) error {
 func (m *Member) tail(ctx context.Context) error {
 	tailing, cancel := context.WithCancel(ctx)
 	var watch sync.WaitGroup
-	watch.Go(func() { m.watchSilence(cancel, tailing.Done()) })
+	watch.Go(func() { m.watchFailoverDeadline(cancel, tailing.Done()) })
 	defer watch.Wait()
 	defer cancel()
 	for {
@@ -70,8 +70,8 @@ func (m *Member) tail(ctx context.Context) error {
 			if err != nil {
 				return stop(err)
 			}
-			if s.Valid && !m.mine {
-				m.heardValid(&s)
+			if s.Valid && !m.ownsEpoch {
+				m.recordActivity(&s)
 			}
 			if s.Batch != nil && m.o.Sync == SyncAll {
 				m.report(false) // the primary is waiting for this report
@@ -85,28 +85,28 @@ func (m *Member) tail(ctx context.Context) error {
 			return nil
 		}
 		m.log.Warn("cannot follow the replicated log, retrying", "error", err)
-		m.pause(tailing, m.o.Lease/retryLease)
+		m.pause(tailing, m.o.Lease/retryDivisor)
 	}
 }
 
 // recordActivity resets the failover deadline after a valid record from another writer.
-func (m *Member) heardValid(s *Step) {
-	silence := m.silent
+func (m *Member) recordActivity(s *Step) {
+	delay := m.failoverDelay
 	if s.Epoch != nil {
-		silence = m.afterSilence()
-		m.silent = silence
+		delay = m.newFailoverDelay()
+		m.failoverDelay = delay
 		switch {
 		case s.Epoch.Vacant && s.Epoch.Node == m.o.Node:
-			silence = 0
+			delay = 0
 		case s.Epoch.Vacant && s.Epoch.Node == "":
-			silence = m.jitter()
+			delay = m.jitter()
 		}
 	}
-	if at := int64(m.clock() + silence); at > m.ringAt.Load() {
-		m.ringAt.Store(at) // a later deadline does not need to wake the watcher
+	if at := int64(m.clock() + delay); at > m.failoverAt.Load() {
+		m.failoverAt.Store(at) // a later deadline does not need to wake the watcher
 		return
 	}
-	m.quietFor(silence)
+	m.setFailoverDelay(delay)
 }
 
 // apply evaluates one record and applies it to the store. own is non-nil if this node wrote the record under
@@ -114,7 +114,7 @@ func (m *Member) heardValid(s *Step) {
 func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 	defer m.applied.Store(e.Seq)
 	if own != nil {
-		s, err = m.chain.own(e.Seq, &own.record, own.name)
+		s, err = m.chain.stepOwn(e.Seq, &own.record, own.hash)
 	} else {
 		s, err = m.chain.Step(e.Seq, e.Data)
 	}
@@ -125,7 +125,7 @@ func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 		m.validAt.Store(int64(m.clock()))
 	}
 	if s.Epoch != nil {
-		m.epoch, m.mine = s.Epoch, s.Epoch.Instance == m.o.Instance && !s.Epoch.Vacant
+		m.epoch, m.ownsEpoch = s.Epoch, s.Epoch.Instance == m.o.Instance && !s.Epoch.Vacant
 		if m.o.OnEpoch != nil {
 			m.o.OnEpoch(m.chain.At().Epoch, *s.Epoch)
 		}
@@ -139,17 +139,17 @@ func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 			return s, fmt.Errorf("record %d: %w", e.Seq, err)
 		}
 	case s.Epoch != nil:
-	case !m.chain.Whole() || e.Seq-m.stored.Load() < maxPositionRecords:
+	case !m.chain.Resumable() || e.Seq-m.stored.Load() < maxPositionRecords:
 		return s, nil
 	}
 	if err := m.o.Store.Apply(m.chain.At(), changes); err != nil {
 		return s, fmt.Errorf("apply record %d: %w", e.Seq, err)
 	}
 	m.stored.Store(e.Seq)
-	if m.loose += len(s.Batch); m.loose >= m.looseMax {
-		m.loose = 0
+	if m.unsyncedBytes += len(s.Batch); m.unsyncedBytes >= m.maxUnsyncedBytes {
+		m.unsyncedBytes = 0
 		select {
-		case m.unsynced <- struct{}{}:
+		case m.syncNeeded <- struct{}{}:
 		default:
 		}
 	}
@@ -157,20 +157,20 @@ func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 }
 
 // setFailoverDelay sets the failover deadline relative to the current time.
-func (m *Member) quietFor(silence time.Duration) {
-	m.ringAt.Store(int64(m.clock() + silence))
+func (m *Member) setFailoverDelay(delay time.Duration) {
+	m.failoverAt.Store(int64(m.clock() + delay))
 	select {
-	case m.moved <- struct{}{}:
+	case m.deadlineChanged <- struct{}{}:
 	default:
 	}
 }
 
 // watchFailoverDeadline calls expired when m.failoverAt is reached, unless ended is closed first.
-func (m *Member) watchSilence(ring func(), ended <-chan struct{}) {
+func (m *Member) watchFailoverDeadline(expired func(), ended <-chan struct{}) {
 	for {
-		left := time.Duration(m.ringAt.Load()) - m.clock()
+		left := time.Duration(m.failoverAt.Load()) - m.clock()
 		if left <= 0 {
-			ring()
+			expired()
 			return
 		}
 		// Check again after the timer fires: m.clock may run at a different rate, and the deadline may have
@@ -178,7 +178,7 @@ func (m *Member) watchSilence(ring func(), ended <-chan struct{}) {
 		t := time.NewTimer(left)
 		select {
 		case <-t.C:
-		case <-m.moved:
+		case <-m.deadlineChanged:
 		case <-ended:
 			t.Stop()
 			return

@@ -24,11 +24,11 @@ func (m *Member) lead(ctx context.Context, l *Lease) error {
 	submitting, cancelTrim := context.WithCancel(context.WithoutCancel(ctx))
 	returned := make(chan error, 1)
 	go func() { returned <- m.o.Lead(leading, l) }()
-	var beside sync.WaitGroup
-	beside.Go(func() { m.keepLeaderAway(leading, l) })
-	beside.Go(func() { m.keepTrimmed(submitting, l) })
-	beside.Go(func() { m.giveWay(leading) })
-	defer beside.Wait()
+	var background sync.WaitGroup
+	background.Go(func() { m.relocateLogLeader(leading, l) })
+	background.Go(func() { m.trimLoop(submitting, l) })
+	background.Go(func() { m.handOverIfDegraded(leading) })
+	defer background.Wait()
 	defer cancel()
 	defer cancelTrim()
 	var h handover
@@ -42,7 +42,7 @@ func (m *Member) lead(ctx context.Context, l *Lease) error {
 			cancel()
 			return m.endLease(l, returned, h, err)
 		}
-		if l.over() != nil {
+		if l.failure() != nil {
 			cancel()
 			return m.endLease(l, returned, h, nil)
 		}
@@ -68,7 +68,7 @@ func (m *Member) lead(ctx context.Context, l *Lease) error {
 // lease.
 func (m *Member) advance(l *Lease) (next time.Duration, err error) {
 	for {
-		p, bad := l.front()
+		p, bad := l.popCompleted()
 		if bad != nil {
 			m.log.Warn("this node is no longer the primary", "epoch", l.epoch, "error", bad)
 			l.fail(bad)
@@ -81,23 +81,23 @@ func (m *Member) advance(l *Lease) (next time.Duration, err error) {
 			return 0, err
 		}
 	}
-	late := m.answer(l)
+	late := m.ackReplicated(l)
 	defer func() { next = min(next, late) }()
 	now := m.clock()
 	l.mu.Lock()
-	sentAt, flying := l.sentAt, l.flying
-	if flying > 0 {
+	sentAt, inFlight := l.sentAt, l.inFlight
+	if inFlight > 0 {
 		sentAt = l.queue[0].sentAt
 	}
 	l.mu.Unlock()
-	if flying > 0 {
-		if next = sentAt + m.coverage() - now; next <= 0 {
+	if inFlight > 0 {
+		if next = sentAt + m.validity() - now; next <= 0 {
 			m.log.Warn("this node is no longer the primary: log acknowledgement timed out", "epoch", l.epoch)
 			l.fail(ErrUnknown)
 		}
 		return next, nil
 	}
-	every := m.o.Lease / heartbeatsLease
+	every := m.o.Lease / heartbeatsPerLease
 	if next = sentAt + every - now; next > 0 {
 		return next, nil
 	}
@@ -107,7 +107,7 @@ func (m *Member) advance(l *Lease) (next time.Duration, err error) {
 
 // popCompleted removes and returns the oldest pending entry if it was acknowledged or rejected without being
 // sent. Otherwise it returns the first error of any pending record, which invalidates all later ones.
-func (l *Lease) front() (*pending, error) {
+func (l *Lease) popCompleted() (*pending, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.queue) == 0 || l.err != nil {
@@ -117,8 +117,8 @@ func (l *Lease) front() (*pending, error) {
 		l.queue[0] = nil
 		l.queue = l.queue[1:]
 		if p.acked {
-			l.flying--
-			l.room.Broadcast()
+			l.inFlight--
+			l.spaceFreed.Broadcast()
 		}
 		return p, nil
 	}
@@ -136,7 +136,7 @@ func (m *Member) commit(l *Lease, p *pending) error {
 		p.done(0, fmt.Errorf("%w: %w", change.ErrNotPrimary, errHandedOver))
 		return nil
 	}
-	l.cover(p.sentAt)
+	l.extend(p.sentAt)
 	if _, err := m.apply(Entry{Seq: p.seq, Data: p.data}, p); err != nil {
 		if p.done != nil {
 			p.done(0, fmt.Errorf("%w: %w", change.ErrStopped, err))
@@ -146,8 +146,8 @@ func (m *Member) commit(l *Lease, p *pending) error {
 	l.committed.Store(p.seq)
 	switch {
 	case p.done == nil:
-	case m.o.Sync == SyncAll && !p.own:
-		p.since = m.clock()
+	case m.o.Sync == SyncAll && !p.internal:
+		p.appliedAt = m.clock()
 		l.waiting = append(l.waiting, p)
 	default:
 		p.done(change.Pos(p.seq), nil)
@@ -158,27 +158,27 @@ func (m *Member) commit(l *Lease, p *pending) error {
 // ackReplicated implements SyncAll: it completes the changes that every in-sync broker has applied. It
 // returns the maximum time until its next call. A broker that lags this node by a lease duration is out of
 // sync, and is not waited for until it catches up.
-func (m *Member) answer(l *Lease) (next time.Duration) {
+func (m *Member) ackReplicated(l *Lease) (next time.Duration) {
 	if len(l.waiting) == 0 {
 		return m.o.Lease
 	}
-	now, everywhere := m.clock(), l.committed.Load()
-	m.hearing.Lock()
-	for _, name := range *l.set.Load() {
+	now, replicated := m.clock(), l.committed.Load()
+	m.reportsMu.Lock()
+	for _, name := range *l.trimSet.Load() {
 		h, ok := m.reports[name]
-		if !ok || !h.keeps || now-h.at > m.o.Lease || name == m.o.Node {
+		if !ok || !h.inSync || now-h.at > m.o.Lease || name == m.o.Node {
 			continue
 		}
-		if first := l.waiting[0]; h.Applied < first.seq && now-first.since >= m.o.Lease {
-			h.keeps = false
+		if first := l.waiting[0]; h.Applied < first.seq && now-first.appliedAt >= m.o.Lease {
+			h.inSync = false
 			m.reports[name] = h
 			m.log.Warn("standby is lagging: commits will not wait for it until it catches up", "node", name, "position", h.Applied)
 			continue
 		}
-		everywhere = min(everywhere, h.Applied)
+		replicated = min(replicated, h.Applied)
 	}
-	m.hearing.Unlock()
-	for len(l.waiting) > 0 && l.waiting[0].seq <= everywhere {
+	m.reportsMu.Unlock()
+	for len(l.waiting) > 0 && l.waiting[0].seq <= replicated {
 		p := l.waiting[0]
 		l.waiting = l.waiting[1:]
 		p.done(change.Pos(p.seq), nil)
@@ -186,22 +186,22 @@ func (m *Member) answer(l *Lease) (next time.Duration) {
 	if len(l.waiting) == 0 {
 		return m.o.Lease
 	}
-	return max(l.waiting[0].since+m.o.Lease-now, time.Millisecond)
+	return max(l.waiting[0].appliedAt+m.o.Lease-now, time.Millisecond)
 }
 
 // endLease fails all pending and new submissions until Lead has returned.
 func (m *Member) endLease(l *Lease, returned <-chan error, h handover, err error) error {
 	if h.ended != nil {
-		h.ended <- fmt.Errorf("hand over: %w", l.over())
+		h.ended <- fmt.Errorf("hand over: %w", l.failure())
 	}
 	for {
-		l.refuseAll()
+		l.failPending()
 		select {
 		case <-l.wake:
-		case ledErr := <-returned:
+		case leadErr := <-returned:
 			l.close()
-			if err == nil && ledErr != nil && !errors.Is(ledErr, change.ErrNotPrimary) {
-				err = fmt.Errorf("lead: %w", ledErr)
+			if err == nil && leadErr != nil && !errors.Is(leadErr, change.ErrNotPrimary) {
+				err = fmt.Errorf("lead: %w", leadErr)
 			}
 			return err
 		}
@@ -209,7 +209,7 @@ func (m *Member) endLease(l *Lease, returned <-chan error, h handover, err error
 }
 
 // failPending completes every pending change with the lease's error. Their outcome is unknown.
-func (l *Lease) refuseAll() {
+func (l *Lease) failPending() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.queue, l.waiting = append(l.waiting, l.queue...), nil
@@ -223,7 +223,7 @@ func (l *Lease) refuseAll() {
 		p.done(0, l.err)
 		l.mu.Lock()
 	}
-	l.flying = 0
+	l.inFlight = 0
 }
 
 // close fails all pending changes. Later submissions fail without involving the member's goroutine.
@@ -231,22 +231,22 @@ func (l *Lease) close() {
 	l.mu.Lock()
 	l.closed = true
 	l.mu.Unlock()
-	l.refuseAll()
+	l.failPending()
 	close(l.ended)
 }
 
 // resign gives up a lease that is still held after Lead has returned. It begins a vacant epoch, so that a
 // standby can be promoted without waiting for the lease to expire.
-func (m *Member) resign(l *Lease, h handover, ledErr error) error {
+func (m *Member) resign(l *Lease, h handover, leadErr error) error {
 	l.leave()
-	err := m.vacate(l, Epoch{Node: h.to, Instance: m.o.Instance, Vacant: true, Clean: ledErr == nil})
+	err := m.vacate(l, Epoch{Node: h.to, Instance: m.o.Instance, Vacant: true, Clean: leadErr == nil})
 	l.fail(errHandedOver)
 	l.close()
 	if h.ended != nil {
 		h.ended <- err
 	}
-	if ledErr != nil {
-		return fmt.Errorf("lead: %w", ledErr)
+	if leadErr != nil {
+		return fmt.Errorf("lead: %w", leadErr)
 	}
 	if err != nil {
 		m.log.Warn("handover failed: standbys must wait for the lease to expire", "error", err)
@@ -259,11 +259,11 @@ func (m *Member) vacate(l *Lease, body Epoch) error {
 	if l.epoch >= maxEpoch {
 		return errors.New("epoch numbers are exhausted")
 	}
-	t := time.NewTimer(m.coverage())
+	t := time.NewTimer(m.validity())
 	defer t.Stop()
 	var last *pending
 	for {
-		p, bad := l.front()
+		p, bad := l.popCompleted()
 		switch {
 		case bad != nil:
 			return bad
@@ -277,11 +277,11 @@ func (m *Member) vacate(l *Lease, body Epoch) error {
 			continue
 		case last == nil && l.idle():
 			last = &pending{time: time.Now().UnixMilli()}
-			l.sending.lock()
+			l.sendMu.lock()
 			sent := l.send(KindEpoch, body.append(make([]byte, recordHeaderBytes)), last)
-			l.sending.unlock()
+			l.sendMu.unlock()
 			if !sent {
-				return l.over()
+				return l.failure()
 			}
 		}
 		select {
@@ -294,13 +294,13 @@ func (m *Member) vacate(l *Lease, body Epoch) error {
 
 // handOverIfDegraded hands over to a healthy, in-sync standby if this node becomes degraded. It runs until
 // ctx ends.
-func (m *Member) giveWay(ctx context.Context) {
+func (m *Member) handOverIfDegraded(ctx context.Context) {
 	for m.pause(ctx, m.o.Lease); ctx.Err() == nil; m.pause(ctx, m.o.Lease) {
 		if !m.degraded() {
 			continue
 		}
-		for name, h := range m.others() {
-			if !h.keeps || h.Degraded || m.clock()-h.at > m.o.Lease {
+		for name, h := range m.peerReports() {
+			if !h.inSync || h.Degraded || m.clock()-h.at > m.o.Lease {
 				continue
 			}
 			m.log.Warn("this node is degraded (for example, its disk is full), handing over", "to", name)
@@ -314,7 +314,7 @@ func (m *Member) giveWay(ctx context.Context) {
 
 // relocateLogLeader periodically moves the log's leadership away from this node or from a node that is
 // shutting down. It runs until ctx ends.
-func (m *Member) keepLeaderAway(ctx context.Context, l *Lease) {
+func (m *Member) relocateLogLeader(ctx context.Context, l *Lease) {
 	mover, ok := m.o.Log.(LeaderMover)
 	if !ok {
 		return
@@ -323,7 +323,7 @@ func (m *Member) keepLeaderAway(ctx context.Context, l *Lease) {
 	defer look.Stop()
 	for {
 		at, err := mover.Leader(ctx)
-		if at != "" && (at == m.o.Node || m.endsNow(at)) {
+		if at != "" && (at == m.o.Node || m.isStopping(at)) {
 			err = m.moveLeader(ctx, l, mover, at)
 		}
 		if err != nil && ctx.Err() == nil {
@@ -331,7 +331,7 @@ func (m *Member) keepLeaderAway(ctx context.Context, l *Lease) {
 		}
 		select {
 		case <-look.C:
-		case <-m.ending:
+		case <-m.peerStopping:
 		case <-ctx.Done():
 			return
 		}
@@ -341,10 +341,10 @@ func (m *Member) keepLeaderAway(ctx context.Context, l *Lease) {
 // moveLeader moves the log's leadership while no records are in flight, because a rejected record would end
 // the lease.
 func (m *Member) moveLeader(ctx context.Context, l *Lease, mover LeaderMover, from string) error {
-	ctx, cancel := context.WithTimeout(ctx, m.o.Lease/moveLeaderLease)
+	ctx, cancel := context.WithTimeout(ctx, m.o.Lease/moveLeaderDivisor)
 	defer cancel()
-	l.sending.lock()
-	defer l.sending.unlock()
+	l.sendMu.lock()
+	defer l.sendMu.unlock()
 	for !l.idle() {
 		if m.pause(ctx, time.Millisecond); ctx.Err() != nil {
 			return ctx.Err()

@@ -22,48 +22,48 @@ type Lease struct {
 
 	// sendMu is held while a record is built and sent, so that records are chained and sent in the same
 	// order. It is acquired before mu.
-	sending lock
-	prev    Hash
-	seq     uint64 // sequence number of the last record sent
-	time    int64
+	sendMu chanMutex
+	prev   Hash
+	seq    uint64 // sequence number of the last record sent
+	time   int64
 
-	mu      sync.Mutex
-	room    sync.Cond  // signaled when pipeline or log space is freed, and when the lease ends
-	queue   []*pending // oldest first
-	flying  int        // number of sent records in queue
-	sentAt  time.Duration
-	err     error    // why the lease ended; nil while it is held
-	leaving bool     // only the final epoch record may still be sent
-	closed  bool     // the member's goroutine no longer processes queue
-	log     logUsage // estimated size of the log
+	mu         sync.Mutex
+	spaceFreed sync.Cond  // signaled when pipeline or log space is freed, and when the lease ends
+	queue      []*pending // oldest first
+	inFlight   int        // number of sent records in queue
+	sentAt     time.Duration
+	err        error    // why the lease ended; nil while it is held
+	leaving    bool     // only the final epoch record may still be sent
+	closed     bool     // the member's goroutine no longer processes queue
+	usage      logUsage // estimated size of the log
 
-	waiting   []*pending    // with SyncAll: committed, awaiting standbys; owned by the member's goroutine
-	committed atomic.Uint64 // highest committed sequence number
-	set       atomic.Pointer[[]string]
-	filled    chan struct{} // wakes the trimmer; capacity 1
+	waiting    []*pending    // with SyncAll: committed, awaiting standbys; owned by the member's goroutine
+	committed  atomic.Uint64 // highest committed sequence number
+	trimSet    atomic.Pointer[[]string]
+	trimNeeded chan struct{} // wakes the trimmer; capacity 1
 
-	telling sync.Mutex // held during OnFull; acquired before mu
-	told    bool       // backpressure state last passed to OnFull
+	notifyMu     sync.Mutex // held during OnFull; acquired before mu
+	notifiedFull bool       // backpressure state last passed to OnFull
 
-	covered atomic.Int64  // expiry on the member's clock
-	wake    chan struct{} // wakes Member.lead; capacity 1
-	ended   chan struct{} // closed once the lease has shut down completely
+	validUntil atomic.Int64  // expiry on the member's clock
+	wake       chan struct{} // wakes Member.lead; capacity 1
+	ended      chan struct{} // closed once the lease has shut down completely
 }
 
 // pending is a record in flight, or a rejected change waiting for its callback.
 type pending struct {
-	seq    uint64 // 0 if the change was rejected without being sent
-	data   []byte
-	record Record // decoded form of data
-	name   Hash   // set for epoch and batch records
-	sentAt time.Duration
-	since  time.Duration  // when this node applied it
-	own    bool           // submitted by the member itself; does not wait for standbys or log space
-	time   int64          // lower bound for the record's log time
-	change *change.Change // set, with done, on the last record of a batch
-	done   func(change.Pos, error)
-	acked  bool
-	err    error // append error, which ends the lease
+	seq       uint64 // 0 if the change was rejected without being sent
+	data      []byte
+	record    Record // decoded form of data
+	hash      Hash   // set for epoch and batch records
+	sentAt    time.Duration
+	appliedAt time.Duration  // when this node applied it
+	internal  bool           // submitted by the member itself; does not wait for standbys or log space
+	time      int64          // lower bound for the record's log time
+	change    *change.Change // set, with done, on the last record of a batch
+	done      func(change.Pos, error)
+	acked     bool
+	err       error // append error, which ends the lease
 }
 
 // newLease returns the lease for the chain's current epoch. sent is when its epoch record was sent.
@@ -81,12 +81,12 @@ func newLease(m *Member, sent time.Duration, clean bool) (*Lease, error) {
 		member: m, epoch: at.Epoch,
 		boot: change.Boot{Term: at.Epoch, LastTime: at.Time, Clean: clean},
 		prev: at.Hash, seq: at.Seq, time: at.Time, sentAt: sent,
-		sending: make(lock, 1), wake: make(chan struct{}, 1), filled: make(chan struct{}, 1), ended: make(chan struct{}),
+		sendMu: make(chanMutex, 1), wake: make(chan struct{}, 1), trimNeeded: make(chan struct{}, 1), ended: make(chan struct{}),
 	}
-	l.set.Store(&set)
+	l.trimSet.Store(&set)
 	l.committed.Store(at.Seq)
-	l.room.L = &l.mu
-	l.cover(sent)
+	l.spaceFreed.L = &l.mu
+	l.extend(sent)
 	return l, nil
 }
 
@@ -98,20 +98,22 @@ func (l *Lease) Boot() change.Boot { return l.boot }
 
 // Valid reports whether this node may respond to clients. It must be checked immediately before writing any
 // response or delivery, including the results of reads.
-func (l *Lease) Valid() bool { return int64(l.member.clock()) < l.covered.Load() }
+func (l *Lease) Valid() bool { return int64(l.member.clock()) < l.validUntil.Load() }
 
 // extend renews the lease after the acknowledgement of a record sent at the given time.
-func (l *Lease) cover(sent time.Duration) {
+func (l *Lease) extend(sent time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.err == nil && !l.leaving {
-		l.covered.Store(int64(sent + l.member.coverage()))
+		l.validUntil.Store(int64(sent + l.member.validity()))
 	}
 }
 
 // validity returns how long the lease is valid after an acknowledged record was sent. No standby is promoted
 // until a full lease duration after it received that record.
-func (m *Member) coverage() time.Duration { return m.o.Lease * time.Duration(m.o.coverPerMille) / 1000 }
+func (m *Member) validity() time.Duration {
+	return m.o.Lease * time.Duration(m.o.validityPerMille) / 1000
+}
 
 // Submit implements change.Committer. If done receives no error, the change is stored on a majority of the
 // log's replicas and applied locally. Any error means that the outcome is unknown and the lease has ended.
@@ -126,16 +128,16 @@ func (l *Lease) submit(p *pending) {
 	}
 	if err != nil {
 		l.fail(fmt.Errorf("encode change: %w", err))
-		l.refuse(p.done)
+		l.reject(p.done)
 		return
 	}
-	if !p.own {
-		l.awaitRoom(len(body)) // before locking sendMu, so that heartbeats continue
+	if !p.internal {
+		l.awaitCapacity(len(body)) // before locking sendMu, so that heartbeats continue
 	}
-	l.sending.lock()
-	defer l.sending.unlock()
+	l.sendMu.lock()
+	defer l.sendMu.unlock()
 	if !l.sendParts(body, p) {
-		l.refuse(p.done)
+		l.reject(p.done)
 	}
 }
 
@@ -148,14 +150,14 @@ func newBody(bytes int) []byte {
 // sendParts sends a batch, built in a buffer from newBody, as one or more records. p becomes the last one.
 func (l *Lease) sendParts(body []byte, p *pending) bool {
 	const head = recordHeaderBytes + 1
-	most, flags := l.member.o.partBytes, byte(partFirst)
-	for len(body)-head > most {
-		part := append(newBody(most), body[head:head+most]...)
+	limit, flags := l.member.o.partBytes, byte(partFirst)
+	for len(body)-head > limit {
+		part := append(newBody(limit), body[head:head+limit]...)
 		part[head-1] = flags
 		if !l.send(KindBatch, part, &pending{time: p.time}) {
 			return false
 		}
-		body, flags = body[most:], 0 // reuse bytes already sent as space for the header
+		body, flags = body[limit:], 0 // reuse bytes already sent as space for the header
 	}
 	body[head-1] = flags | partLast
 	return l.send(KindBatch, body, p)
@@ -172,8 +174,8 @@ func (l *Lease) send(kind Kind, body []byte, p *pending) bool {
 	p.data = p.record.seal(body)
 	l.mu.Lock()
 	over := func() bool { return l.err != nil || l.leaving && kind != KindEpoch }
-	for l.flying >= l.member.o.Depth && !over() {
-		l.room.Wait()
+	for l.inFlight >= l.member.o.Depth && !over() {
+		l.spaceFreed.Wait()
 	}
 	if over() {
 		l.mu.Unlock()
@@ -183,21 +185,21 @@ func (l *Lease) send(kind Kind, body []byte, p *pending) bool {
 	p.seq, p.sentAt = l.seq, l.member.clock()
 	l.sentAt = p.sentAt
 	l.queue = append(l.queue, p)
-	l.flying++
-	l.log.add(p.seq, len(p.data))
-	due, turn := l.log.due(), l.log.over(l.log.used(), roomRefuse) && !l.log.refuses
+	l.inFlight++
+	l.usage.add(p.seq, len(p.data))
+	due, becameFull := l.usage.due(), l.usage.exceeds(l.usage.used(), rejectPercent) && !l.usage.rejecting
 	l.mu.Unlock()
 	if due {
-		l.lookAtLog()
+		l.wakeTrimmer()
 	}
-	if turn {
-		l.tellRoom()
+	if becameFull {
+		l.notifyBackpressure()
 	}
 	if kind == KindBatch || kind == KindEpoch {
-		p.name = HashOf(p.data)
-		l.prev = p.name
+		p.hash = HashOf(p.data)
+		l.prev = p.hash
 	}
-	l.member.o.Log.Append(p.seq-1, p.data, func(seq uint64, err error) { l.answered(p, seq, err) })
+	l.member.o.Log.Append(p.seq-1, p.data, func(seq uint64, err error) { l.handleAck(p, seq, err) })
 	return true
 }
 
@@ -206,16 +208,16 @@ func (l *Lease) leave() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.leaving = true
-	l.covered.Store(0)
-	l.room.Broadcast()
+	l.validUntil.Store(0)
+	l.spaceFreed.Broadcast()
 }
 
 // heartbeat renews the lease, unless another record is in flight or being sent.
 func (l *Lease) heartbeat() {
-	if !l.sending.tryLock() {
+	if !l.sendMu.tryLock() {
 		return
 	}
-	defer l.sending.unlock()
+	defer l.sendMu.unlock()
 	if l.idle() { // otherwise send could wait for a slot that only this goroutine frees
 		l.send(KindHeartbeat, make([]byte, recordHeaderBytes), &pending{time: time.Now().UnixMilli()})
 	}
@@ -225,11 +227,11 @@ func (l *Lease) heartbeat() {
 func (l *Lease) idle() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.flying == 0
+	return l.inFlight == 0
 }
 
 // handleAck records the result of appending p. Only the first result counts.
-func (l *Lease) answered(p *pending, seq uint64, err error) {
+func (l *Lease) handleAck(p *pending, seq uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
@@ -241,13 +243,13 @@ func (l *Lease) answered(p *pending, seq uint64, err error) {
 		p.err = fmt.Errorf("record was stored at sequence %d, expected %d", seq, p.seq)
 	default:
 		p.acked = true
-		l.log.acked += uint64(len(p.data)) + EntryOverhead
+		l.usage.acked += uint64(len(p.data)) + EntryOverhead
 	}
-	l.poke()
+	l.wakeMember()
 }
 
 // wakeMember wakes Member.lead.
-func (l *Lease) poke() {
+func (l *Lease) wakeMember() {
 	select {
 	case l.wake <- struct{}{}:
 	default:
@@ -255,15 +257,15 @@ func (l *Lease) poke() {
 }
 
 // wakeTrimmer requests a trimming round.
-func (l *Lease) lookAtLog() {
+func (l *Lease) wakeTrimmer() {
 	select {
-	case l.filled <- struct{}{}:
+	case l.trimNeeded <- struct{}{}:
 	default:
 	}
 }
 
 // reject arranges for done to receive the lease's error, in submission order.
-func (l *Lease) refuse(done func(change.Pos, error)) {
+func (l *Lease) reject(done func(change.Pos, error)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
@@ -271,23 +273,23 @@ func (l *Lease) refuse(done func(change.Pos, error)) {
 		return
 	}
 	l.queue = append(l.queue, &pending{done: done})
-	l.poke()
+	l.wakeMember()
 }
 
 // fail ends the lease: it becomes invalid and sends no more records. Only the first error is kept.
 func (l *Lease) fail(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.covered.Store(0)
+	l.validUntil.Store(0)
 	if l.err == nil {
 		l.err = fmt.Errorf("%w: the outcome is unknown: %w", change.ErrNotPrimary, err)
 	}
-	l.room.Broadcast()
-	l.poke()
+	l.spaceFreed.Broadcast()
+	l.wakeMember()
 }
 
 // failure returns the error that ended the lease, or nil if it has not ended.
-func (l *Lease) over() error {
+func (l *Lease) failure() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.err
@@ -295,12 +297,12 @@ func (l *Lease) over() error {
 
 // chanMutex is a mutex that may be held for a long time, such as while the log leader moves. Unlike with
 // sync.Mutex, testing/synctest treats its waiters as durably blocked.
-type lock chan struct{}
+type chanMutex chan struct{}
 
-func (l lock) lock()   { l <- struct{}{} }
-func (l lock) unlock() { <-l }
+func (l chanMutex) lock()   { l <- struct{}{} }
+func (l chanMutex) unlock() { <-l }
 
-func (l lock) tryLock() bool {
+func (l chanMutex) tryLock() bool {
 	select {
 	case l <- struct{}{}:
 		return true

@@ -27,23 +27,23 @@ const (
 
 // Defaults and bounds of Options.
 const (
-	DefaultLease  = 2 * time.Second
-	DefaultForget = 10 * time.Minute
-	DefaultDepth  = 8
-	maxDepth      = 8
-	minLease      = 10 * time.Millisecond
-	maxRank       = 64
+	DefaultLease     = 2 * time.Second
+	DefaultTrimAfter = 10 * time.Minute
+	DefaultDepth     = 8
+	maxDepth         = 8
+	minLease         = 10 * time.Millisecond
+	maxRank          = 64
 )
 
 // Timing, relative to the lease duration.
 const (
-	coverPerMille   = 800  // how long an acknowledged record keeps the lease valid
-	silencePerMille = 1000 // time without a valid record before failover
-	heartbeatsLease = 5    // heartbeat rate of an idle primary
-	jitterLease     = 8    // the failover delays of adjacent ranks differ by Lease/8
-	moveLeaderLease = 4    // moving the log leader times out after Lease/4
-	retryLease      = 8    // failed operations are retried after Lease/8
-	hinderedLeases  = 2    // extra failover delay of a degraded node
+	validityPerMille    = 800  // how long an acknowledged record keeps the lease valid
+	failoverPerMille    = 1000 // time without a valid record before failover
+	heartbeatsPerLease  = 5    // heartbeat rate of an idle primary
+	jitterDivisor       = 8    // the failover delays of adjacent ranks differ by Lease/8
+	moveLeaderDivisor   = 4    // moving the log leader times out after Lease/4
+	retryDivisor        = 8    // failed operations are retried after Lease/8
+	degradedDelayLeases = 2    // extra failover delay of a degraded node
 )
 
 // maxPositionRecords is the number of records without changes after which the position is stored anyway, to
@@ -67,11 +67,11 @@ type Options struct {
 	Depth   int           // maximum records in flight, 1 to 8; defaults to DefaultDepth
 	Sync    Sync          // must be equal on all nodes
 	// TrimAfter is how long the log is retained for an unresponsive broker. It defaults to DefaultTrimAfter.
-	Forget time.Duration
+	TrimAfter time.Duration
 	// Broadcast, if set, delivers a report to HandleReport on all other brokers. It must not block.
 	Broadcast func(Report)
 	// Pinned returns this node's Report.Pinned. It is nil if the node never serves snapshots.
-	Held func() *uint64
+	Pinned func() *uint64
 	// OnFull, if set, is called on the primary with an error when producers must be rejected, and with nil
 	// when the log has space again. It must not block.
 	OnFull func(reason error)
@@ -85,11 +85,11 @@ type Options struct {
 	Logger *slog.Logger // defaults to slog.Default()
 
 	// The remaining fields are for tests only.
-	lax       bool // apply every record, even stale ones
-	padless   bool // write no pad records on promotion
+	acceptAll bool // apply every record, even stale ones
+	noPads    bool // write no pad records on promotion
 	partBytes int  // overrides maxPartBytes
 	// Overrides for the constants of the same names.
-	silencePerMille, coverPerMille int
+	failoverPerMille, validityPerMille int
 }
 
 // Member is one broker in the cluster: either a standby that applies the log or the primary that writes it.
@@ -101,27 +101,27 @@ type Member struct {
 	rand  *mathrand.Rand
 
 	// Owned by the goroutine of Run.
-	chain  *Chain
-	loose  int           // bytes applied since the last sync request
-	epoch  *Epoch        // latest epoch record; nil if none was seen since startup
-	mine   bool          // this member began the current epoch as its primary
-	silent time.Duration // time from the last valid record to failover
+	chain         *Chain
+	unsyncedBytes int           // bytes applied since the last sync request
+	epoch         *Epoch        // latest epoch record; nil if none was seen since startup
+	ownsEpoch     bool          // this member began the current epoch as its primary
+	failoverDelay time.Duration // time from the last valid record to failover
 
-	ringAt   atomic.Int64  // failover deadline on the member's clock
-	validAt  atomic.Int64  // arrival time of the last valid record
-	moved    chan struct{} // signals that failoverAt may be earlier; capacity 1
-	lease    atomic.Pointer[Lease]
-	handover chan handover
+	failoverAt      atomic.Int64  // failover deadline on the member's clock
+	validAt         atomic.Int64  // arrival time of the last valid record
+	deadlineChanged chan struct{} // signals that failoverAt may be earlier; capacity 1
+	lease           atomic.Pointer[Lease]
+	handover        chan handover
 
-	applied  atomic.Uint64 // highest sequence number evaluated
-	stored   atomic.Uint64 // sequence number of the store's position
-	durable  atomic.Uint64 // highest sequence number on stable storage
-	looseMax int
-	unsynced chan struct{} // wakes syncLoop; capacity 1
+	applied          atomic.Uint64 // highest sequence number evaluated
+	stored           atomic.Uint64 // sequence number of the store's position
+	durable          atomic.Uint64 // highest sequence number on stable storage
+	maxUnsyncedBytes int
+	syncNeeded       chan struct{} // wakes syncLoop; capacity 1
 
-	hearing sync.Mutex
-	reports map[string]heard // latest report by node name
-	ending  chan struct{}    // signals that another node is shutting down; capacity 1
+	reportsMu    sync.Mutex
+	reports      map[string]peerReport // latest report by node name
+	peerStopping chan struct{}         // signals that another node is shutting down; capacity 1
 }
 
 type handover struct {
@@ -133,8 +133,8 @@ type handover struct {
 // does not belong to the log's generation.
 func New(o Options) (*Member, error) {
 	o.Lease, o.Depth, o.partBytes = cmp.Or(o.Lease, DefaultLease), cmp.Or(o.Depth, DefaultDepth), cmp.Or(o.partBytes, maxPartBytes)
-	o.Forget = cmp.Or(o.Forget, DefaultForget)
-	o.silencePerMille, o.coverPerMille = cmp.Or(o.silencePerMille, silencePerMille), cmp.Or(o.coverPerMille, coverPerMille)
+	o.TrimAfter = cmp.Or(o.TrimAfter, DefaultTrimAfter)
+	o.failoverPerMille, o.validityPerMille = cmp.Or(o.failoverPerMille, failoverPerMille), cmp.Or(o.validityPerMille, validityPerMille)
 	switch {
 	case o.Node == "" || len(o.Node) > maxNodeNameBytes:
 		return nil, fmt.Errorf("invalid node name of %d bytes: use 1 to %d", len(o.Node), maxNodeNameBytes)
@@ -155,8 +155,8 @@ func New(o Options) (*Member, error) {
 	}
 	m := &Member{
 		o: o, log: o.Logger, clock: o.Clock,
-		handover: make(chan handover), moved: make(chan struct{}, 1), unsynced: make(chan struct{}, 1), ending: make(chan struct{}, 1),
-		looseMax: maxUnsynced, reports: map[string]heard{},
+		handover: make(chan handover), deadlineChanged: make(chan struct{}, 1), syncNeeded: make(chan struct{}, 1), peerStopping: make(chan struct{}, 1),
+		maxUnsyncedBytes: maxUnsynced, reports: map[string]peerReport{},
 		rand: mathrand.New(mathrand.NewPCG(binary.BigEndian.Uint64(o.Instance[:]), binary.BigEndian.Uint64(o.Instance[8:]))),
 	}
 	if m.log == nil {
@@ -173,7 +173,7 @@ func New(o Options) (*Member, error) {
 	m.chain = NewChain(at)
 	m.applied.Store(at.Seq)
 	m.stored.Store(at.Seq)
-	m.chain.lax = o.lax
+	m.chain.acceptAll = o.acceptAll
 	m.validAt.Store(int64(m.clock()))
 	return m, nil
 }
@@ -187,24 +187,24 @@ func (m *Member) LeaseValid() bool {
 
 // SinceLastRecord returns the time since the last valid record. If it exceeds the lease duration, there is no
 // primary or this node is partitioned.
-func (m *Member) Silence() time.Duration { return m.clock() - time.Duration(m.validAt.Load()) }
+func (m *Member) SinceLastRecord() time.Duration { return m.clock() - time.Duration(m.validAt.Load()) }
 
 // Run follows the log and becomes the primary if there is none. When ctx ends, it hands over and returns. It
 // returns early with ErrDiverged, ErrTrimmed, ErrMalformed, ErrNewer or an error from the store or Lead. The
 // node must then stop or restore another node's checkpoint.
 func (m *Member) Run(ctx context.Context) error {
-	m.silent = m.afterSilence()
-	m.quietFor(m.silent)
+	m.failoverDelay = m.newFailoverDelay()
+	m.setFailoverDelay(m.failoverDelay)
 	if info, err := m.o.Log.Info(ctx); err == nil {
-		m.looseMax = max(maxUnsynced, int(info.MaxBytes/maxMarks))
+		m.maxUnsyncedBytes = max(maxUnsynced, int(info.MaxBytes/maxSamples))
 		if info.Last == 0 && m.chain.At().Seq == 0 {
-			m.quietFor(m.jitter()) // the log is new, so there is no lease to wait for
+			m.setFailoverDelay(m.jitter()) // the log is new, so there is no lease to wait for
 		}
 	}
 	running, cancel := context.WithCancelCause(ctx)
-	var beside sync.WaitGroup
-	beside.Go(func() {
-		if err := m.keepDurable(running); err != nil {
+	var background sync.WaitGroup
+	background.Go(func() {
+		if err := m.syncLoop(running); err != nil {
 			cancel(fmt.Errorf("sync applied changes: %w", err))
 		}
 	})
@@ -213,7 +213,7 @@ func (m *Member) Run(ctx context.Context) error {
 		err = context.Cause(running)
 	}
 	cancel(nil)
-	beside.Wait()
+	background.Wait()
 	m.report(true)
 	return err
 }
@@ -223,7 +223,7 @@ func (m *Member) run(ctx context.Context) error {
 		if err := m.follow(ctx); err != nil || ctx.Err() != nil {
 			return err
 		}
-		l, err := m.takeOver(ctx)
+		l, err := m.promote(ctx)
 		if err != nil {
 			return err
 		}
@@ -236,7 +236,7 @@ func (m *Member) run(ctx context.Context) error {
 		if err != nil || ctx.Err() != nil {
 			return err
 		}
-		m.quietFor(m.silent)
+		m.setFailoverDelay(m.failoverDelay)
 	}
 }
 
@@ -268,12 +268,12 @@ func (m *Member) Handover(ctx context.Context, to string) error {
 }
 
 // newFailoverDelay returns how long to wait after the last valid record before failover, including jitter.
-func (m *Member) afterSilence() time.Duration {
-	return m.o.Lease*time.Duration(m.o.silencePerMille)/1000 + m.jitter()
+func (m *Member) newFailoverDelay() time.Duration {
+	return m.o.Lease*time.Duration(m.o.failoverPerMille)/1000 + m.jitter()
 }
 
 // jitter returns a delay, based on rank and chance, that keeps standbys from competing for promotion.
 func (m *Member) jitter() time.Duration {
-	step := m.o.Lease / jitterLease
+	step := m.o.Lease / jitterDivisor
 	return time.Duration(m.o.Rank)*step + time.Duration(m.rand.Int64N(int64(step/2)+1))
 }

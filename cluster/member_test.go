@@ -22,19 +22,19 @@ import (
 const testLease = time.Second
 
 // testCluster is a set of members on an in-memory log, without random faults.
-type trio struct {
+type testCluster struct {
 	t      *testing.T
 	server *clustertest.Server
 	began  chan *cluster.Lease // receives each new lease
-	nodes  []*trioNode
+	nodes  []*testNode
 	sync   cluster.Sync
 	full   atomic.Bool // producers are being rejected
 
 	mu      sync.Mutex
-	members map[*trioNode]*cluster.Member // recipients of reports
+	members map[*testNode]*cluster.Member // recipients of reports
 }
 
-type trioNode struct {
+type testNode struct {
 	name   string
 	gate   *clustertest.Gate
 	conn   *clustertest.Conn
@@ -42,13 +42,13 @@ type trioNode struct {
 	member *cluster.Member
 	stop   context.CancelFunc
 	exited chan error
-	held   atomic.Pointer[uint64] // result of Options.Pinned
+	pinned atomic.Pointer[uint64] // result of Options.Pinned
 	// degraded is the result of Options.Degraded.
 	degraded atomic.Bool
 }
 
-func newTrio(t *testing.T, nodes int) *trio {
-	w := &trio{t: t, server: clustertest.NewServer(rand.New(rand.NewPCG(1, 1)), testLease), began: make(chan *cluster.Lease, 10), members: map[*trioNode]*cluster.Member{}}
+func newTestCluster(t *testing.T, nodes int) *testCluster {
+	w := &testCluster{t: t, server: clustertest.NewServer(rand.New(rand.NewPCG(1, 1)), testLease), began: make(chan *cluster.Lease, 10), members: map[*testNode]*cluster.Member{}}
 	for i := range nodes {
 		w.add(i)
 	}
@@ -64,16 +64,16 @@ func newTrio(t *testing.T, nodes int) *trio {
 }
 
 // add starts node i.
-func (w *trio) add(i int) {
+func (w *testCluster) add(i int) {
 	w.t.Helper()
-	n := &trioNode{name: fmt.Sprint("n", i), gate: &clustertest.Gate{}}
+	n := &testNode{name: fmt.Sprint("n", i), gate: &clustertest.Gate{}}
 	n.store = clustertest.NewStore(n.gate, func(change.LogPosition, uint64) {})
 	w.nodes = append(w.nodes, n)
 	w.start(n, i, nil)
 }
 
 // broadcast returns a function that delivers n's reports to all members.
-func (w *trio) tell(n *trioNode) func(cluster.Report) {
+func (w *testCluster) broadcast(n *testNode) func(cluster.Report) {
 	return func(r cluster.Report) {
 		if n.gate.Pass() != nil {
 			return
@@ -90,7 +90,7 @@ func (w *trio) tell(n *trioNode) func(cluster.Report) {
 	}
 }
 
-func (w *trio) start(n *trioNode, rank int, lead func(ctx context.Context, l *cluster.Lease) error) {
+func (w *testCluster) start(n *testNode, rank int, lead func(ctx context.Context, l *cluster.Lease) error) {
 	w.t.Helper()
 	n.conn = w.server.Connect(n.gate, clustertest.Faults{})
 	if lead == nil {
@@ -104,7 +104,7 @@ func (w *trio) start(n *trioNode, rank int, lead func(ctx context.Context, l *cl
 	n.member, err = cluster.New(cluster.Options{
 		Node: n.name, Rank: rank, Log: n.conn, Store: n.store, Lead: lead, Lease: testLease,
 		Instance: [16]byte{byte(rank + 1)}, Logger: slog.New(slog.DiscardHandler),
-		Broadcast: w.tell(n), Held: n.held.Load, Degraded: n.degraded.Load, Sync: w.sync, Forget: 10 * testLease,
+		Broadcast: w.broadcast(n), Pinned: n.pinned.Load, Degraded: n.degraded.Load, Sync: w.sync, TrimAfter: 10 * testLease,
 		OnFull: func(reason error) { w.full.Store(reason != nil) },
 	})
 	if err != nil {
@@ -120,7 +120,7 @@ func (w *trio) start(n *trioNode, rank int, lead func(ctx context.Context, l *cl
 }
 
 // nextPrimary waits for the next lease and returns it with its holder.
-func (w *trio) next() (*cluster.Lease, *trioNode) {
+func (w *testCluster) nextPrimary() (*cluster.Lease, *testNode) {
 	w.t.Helper()
 	select {
 	case l := <-w.began:
@@ -152,14 +152,14 @@ func submit(l *cluster.Lease, c *change.Change) (change.Pos, error) {
 	return a.pos, a.err
 }
 
-func bubble(t *testing.T, nodes int, run func(t *testing.T, w *trio)) {
+func withCluster(t *testing.T, nodes int, run func(t *testing.T, w *testCluster)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) { run(t, newTrio(t, nodes)) })
+	synctest.Test(t, func(t *testing.T) { run(t, newTestCluster(t, nodes)) })
 }
 
 func TestStandbysApplyWhatThePrimaryCommits(t *testing.T) {
-	bubble(t, 3, func(t *testing.T, w *trio) {
-		l, _ := w.next()
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
+		l, _ := w.nextPrimary()
 		// One change fits in a record, and the other spans several.
 		for key, value := range map[string]string{"small": "x", "large": strings.Repeat("x", 1<<20)} {
 			if _, err := submit(l, putRecord(key, value)); err != nil {
@@ -175,9 +175,9 @@ func TestStandbysApplyWhatThePrimaryCommits(t *testing.T) {
 	})
 }
 
-func TestSilenceOfALeaseIsTakenOver(t *testing.T) {
-	bubble(t, 3, func(t *testing.T, w *trio) {
-		l, n := w.next()
+func TestFailoverAfterLeaseExpiry(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
+		l, n := w.nextPrimary()
 		if l.Boot().Term != 1 || l.Boot().Clean {
 			t.Errorf("first boot %+v", l.Boot())
 		}
@@ -185,7 +185,7 @@ func TestSilenceOfALeaseIsTakenOver(t *testing.T) {
 			t.Fatal(err)
 		}
 		silent := time.Now()
-		n.conn.Cut(3 * testLease)
+		n.conn.Partition(3 * testLease)
 		time.Sleep(testLease * 7 / 10)
 		if !l.Valid() {
 			t.Error("lease is invalid after 0.7 of its duration")
@@ -197,7 +197,7 @@ func TestSilenceOfALeaseIsTakenOver(t *testing.T) {
 		if _, err := submit(l, putRecord("k", "w")); !errors.Is(err, change.ErrNotPrimary) {
 			t.Errorf("committed without the log: %v", err)
 		}
-		next, other := w.next()
+		next, other := w.nextPrimary()
 		if gap := time.Since(silent); other == n || gap < testLease || gap > testLease*3/2 || next.Epoch() != 2 {
 			t.Errorf("%s leads in epoch %d after %v", other.name, next.Epoch(), gap)
 		}
@@ -209,15 +209,15 @@ func TestSilenceOfALeaseIsTakenOver(t *testing.T) {
 
 // The log loses a record that only the primary has applied. The standby matches the shortened log, but must
 // not be promoted.
-func TestNewerStateIsNotLeftBehind(t *testing.T) {
-	bubble(t, 2, func(t *testing.T, w *trio) {
-		l, primary := w.next()
+func TestNoPromotionAfterLogLosesRecords(t *testing.T) {
+	withCluster(t, 2, func(t *testing.T, w *testCluster) {
+		l, primary := w.nextPrimary()
 		standby := w.nodes[0]
 		if standby == primary {
 			standby = w.nodes[1]
 		}
 		time.Sleep(testLease / 10)
-		standby.conn.Cut(testLease / 2)
+		standby.conn.Partition(testLease / 2)
 		has := standby.store.Applied().Seq
 		if _, err := submit(l, putRecord("k", "v")); err != nil {
 			t.Fatal(err)
@@ -245,10 +245,10 @@ func TestNewerStateIsNotLeftBehind(t *testing.T) {
 	})
 }
 
-func TestHandoverNeedsNoLease(t *testing.T) {
-	bubble(t, 3, func(t *testing.T, w *trio) {
-		_, n := w.next()
-		var to *trioNode
+func TestHandoverDoesNotWaitForExpiry(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
+		_, n := w.nextPrimary()
+		var to *testNode
 		for _, other := range w.nodes {
 			if other != n {
 				to = other
@@ -261,28 +261,28 @@ func TestHandoverNeedsNoLease(t *testing.T) {
 		if err := n.member.Handover(t.Context(), to.name); err != nil {
 			t.Fatal(err)
 		}
-		l, now := w.next()
+		l, now := w.nextPrimary()
 		if gap := time.Since(began); now != to || gap > testLease/4 || !l.Boot().Clean {
 			t.Errorf("%s leads after %v, boot %+v, want %s", now.name, gap, l.Boot(), to.name)
 		}
 		// A graceful shutdown hands over to any standby.
 		began = time.Now()
 		to.stop()
-		if _, now = w.next(); now == to || time.Since(began) > testLease/2 {
+		if _, now = w.nextPrimary(); now == to || time.Since(began) > testLease/2 {
 			t.Errorf("%s leads after %v", now.name, time.Since(began))
 		}
 	})
 }
 
 // During shutdown, the primary submits more data than the log can hold at once.
-func TestOrderlyStopCommitsWhatIsSubmitted(t *testing.T) {
+func TestGracefulStopCommitsPendingChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 100 << 10
-		w := newTrio(t, 2)
-		w.server.Bound(size)
-		n := &trioNode{name: "last", gate: &clustertest.Gate{}}
+		w := newTestCluster(t, 2)
+		w.server.SetMaxBytes(size)
+		n := &testNode{name: "last", gate: &clustertest.Gate{}}
 		n.store = clustertest.NewStore(n.gate, func(change.LogPosition, uint64) {})
-		_, first := w.next()
+		_, first := w.nextPrimary()
 		var errs []error
 		w.start(n, 9, func(ctx context.Context, l *cluster.Lease) error {
 			w.began <- l
@@ -298,9 +298,9 @@ func TestOrderlyStopCommitsWhatIsSubmitted(t *testing.T) {
 		if err := first.member.Handover(t.Context(), "last"); err != nil {
 			t.Fatal(err)
 		}
-		l, _ := w.next()
+		l, _ := w.nextPrimary()
 		n.stop()
-		w.next()
+		w.nextPrimary()
 		if err := errors.Join(errs...); err != nil || len(errs) != 20 {
 			t.Errorf("%d Changes, %v", len(errs), err)
 		}
@@ -310,10 +310,10 @@ func TestOrderlyStopCommitsWhatIsSubmitted(t *testing.T) {
 	})
 }
 
-func TestLeadThatFailsEndsTheMember(t *testing.T) {
+func TestLeadErrorStopsMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newTrio(t, 0)
-		n := &trioNode{name: "n", gate: &clustertest.Gate{}}
+		w := newTestCluster(t, 0)
+		n := &testNode{name: "n", gate: &clustertest.Gate{}}
 		n.store = clustertest.NewStore(n.gate, func(change.LogPosition, uint64) {})
 		broken := errors.New("broken")
 		w.start(n, 0, func(context.Context, *cluster.Lease) error { return broken })
@@ -326,15 +326,15 @@ func TestLeadThatFailsEndsTheMember(t *testing.T) {
 // movingLog is a LeaderMover that counts moves and the appends in flight during them.
 type movingLog struct {
 	cluster.Log
-	leader string
-	flying atomic.Int32
-	moved  atomic.Int32
+	leader   string
+	inFlight atomic.Int32
+	moved    atomic.Int32
 }
 
 func (l *movingLog) Append(prev uint64, data []byte, done func(uint64, error)) {
-	l.flying.Add(1)
+	l.inFlight.Add(1)
 	l.Log.Append(prev, data, func(seq uint64, err error) {
-		l.flying.Add(-1)
+		l.inFlight.Add(-1)
 		done(seq, err)
 	})
 }
@@ -350,14 +350,14 @@ func (l *movingLog) MoveLeader(_ context.Context, from string) error {
 	if from != l.leader {
 		return fmt.Errorf("%s does not lead", from)
 	}
-	l.moved.Add(1 + 100*l.flying.Load())
+	l.moved.Add(1 + 100*l.inFlight.Load())
 	time.Sleep(testLease / 20)
-	l.moved.Add(100 * l.flying.Load())
+	l.moved.Add(100 * l.inFlight.Load())
 	return nil
 }
 
 // The log leader is on the primary in one case, and on a stopping node in the other.
-func TestLeaderOfTheLogIsMovedWhenNothingIsUnderWay(t *testing.T) {
+func TestLogLeaderMovesOnlyWhileIdle(t *testing.T) {
 	for _, leader := range []string{"n", "m"} {
 		synctest.Test(t, func(t *testing.T) {
 			gate := &clustertest.Gate{}
@@ -370,7 +370,7 @@ func TestLeaderOfTheLogIsMovedWhenNothingIsUnderWay(t *testing.T) {
 				Lead: func(_ context.Context, l *cluster.Lease) error {
 					for i := range 200 {
 						if i == 100 {
-							m.HandleReport(cluster.Report{Node: "m", Ends: true})
+							m.HandleReport(cluster.Report{Node: "m", Stopping: true})
 						}
 						if _, err := submit(l, putRecord("k", "v")); err != nil {
 							return err
@@ -409,7 +409,7 @@ func TestOptionsAreChecked(t *testing.T) {
 	if err := store.Apply(change.LogPosition{Generation: 1, Seq: 1}, nil); err != nil {
 		t.Fatal(err)
 	}
-	for name, spoil := range map[string]func(o *cluster.Options){
+	for name, mutate := range map[string]func(o *cluster.Options){
 		"no name":                        func(o *cluster.Options) { o.Node = "" },
 		"a long name":                    func(o *cluster.Options) { o.Node = string(bytes.Repeat([]byte("n"), 256)) },
 		"rank -1":                        func(o *cluster.Options) { o.Rank = -1 },
@@ -419,7 +419,7 @@ func TestOptionsAreChecked(t *testing.T) {
 		"state of another log":           func(o *cluster.Options) { o.Log = otherGeneration{log} },
 	} {
 		o := good
-		spoil(&o)
+		mutate(&o)
 		if _, err := cluster.New(o); err == nil {
 			t.Errorf("%s: invalid options were accepted", name)
 		}
@@ -427,10 +427,10 @@ func TestOptionsAreChecked(t *testing.T) {
 }
 
 // Two primaries fail in turn, and only then is the degraded node promoted.
-func TestHinderedNodeTakesOverLast(t *testing.T) {
-	bubble(t, 3, func(t *testing.T, w *trio) {
-		_, first := w.next()
-		var degraded *trioNode
+func TestDegradedNodeIsPromotedLast(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
+		_, first := w.nextPrimary()
+		var degraded *testNode
 		for _, n := range w.nodes {
 			if n != first && degraded == nil {
 				degraded = n // the standby that would be promoted next
@@ -439,13 +439,13 @@ func TestHinderedNodeTakesOverLast(t *testing.T) {
 		time.Sleep(testLease)
 		degraded.degraded.Store(true)
 		first.gate.Pause()
-		_, second := w.next()
+		_, second := w.nextPrimary()
 		if second == degraded {
 			t.Errorf("degraded node %s was promoted first", second.name)
 		}
 		time.Sleep(3 * testLease)
 		second.gate.Pause()
-		if _, third := w.next(); third != degraded {
+		if _, third := w.nextPrimary(); third != degraded {
 			t.Errorf("%s was promoted, want %s", third.name, degraded.name)
 		}
 		first.gate.Resume()
@@ -454,13 +454,13 @@ func TestHinderedNodeTakesOverLast(t *testing.T) {
 }
 
 // A degraded primary hands over, unless all other nodes are degraded too.
-func TestHinderedPrimaryHandsOver(t *testing.T) {
-	bubble(t, 3, func(t *testing.T, w *trio) {
-		_, first := w.next()
+func TestDegradedPrimaryHandsOver(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
+		_, first := w.nextPrimary()
 		time.Sleep(testLease)
 		first.degraded.Store(true)
 		began := time.Now()
-		l, second := w.next()
+		l, second := w.nextPrimary()
 		if d := time.Since(began); second == first || d > 3*testLease/2 {
 			t.Errorf("%s is the primary %v after %s became degraded", second.name, d, first.name)
 		}
@@ -476,9 +476,9 @@ func TestHinderedPrimaryHandsOver(t *testing.T) {
 
 // The first primary's wall clock is an hour ahead, and its successor's is correct. Lease timing must be
 // unaffected, and log time must not go backward.
-func TestSteppedClocksDoNotMoveTheLease(t *testing.T) {
-	bubble(t, 3, func(t *testing.T, w *trio) {
-		l, first := w.next()
+func TestClockStepsDoNotAffectLease(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
+		l, first := w.nextPrimary()
 		ahead := putRecord("k", "from the future")
 		ahead.Time = time.Now().Add(time.Hour).UnixMilli()
 		if _, err := submit(l, ahead); err != nil {
@@ -490,7 +490,7 @@ func TestSteppedClocksDoNotMoveTheLease(t *testing.T) {
 		}
 		began := time.Now()
 		first.gate.Pause()
-		l, _ = w.next()
+		l, _ = w.nextPrimary()
 		if d := time.Since(began); d < testLease/2 || d > 2*testLease {
 			t.Errorf("failover took %v with a lease of %v", d, testLease)
 		}

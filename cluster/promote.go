@@ -9,14 +9,14 @@ import (
 
 // promote tries to become the primary by appending an epoch record. It returns a nil lease if another primary
 // is alive or the log is unavailable. The caller then resumes following.
-func (m *Member) takeOver(ctx context.Context) (*Lease, error) {
+func (m *Member) promote(ctx context.Context) (*Lease, error) {
 	trying, cancel := context.WithTimeout(ctx, m.o.Lease)
 	defer cancel()
 	if err := m.checkEnd(trying); fatal(err) != nil {
 		return nil, fatal(err)
 	} else if err != nil {
 		m.log.Warn("promotion failed: cannot determine the end of the log", "error", err)
-		m.quietFor(m.o.Lease/retryLease + m.jitter())
+		m.setFailoverDelay(m.o.Lease/retryDivisor + m.jitter())
 		return nil, nil
 	}
 	for {
@@ -31,7 +31,7 @@ func (m *Member) takeOver(ctx context.Context) (*Lease, error) {
 		case last < at:
 			return nil, fmt.Errorf("the log ends at record %d, but this node has applied %d: %w", last, at, ErrDiverged)
 		case last > at:
-			alive, err := m.fill(trying, last)
+			alive, err := m.catchUp(trying, last)
 			if fatal(err) != nil {
 				return nil, fatal(err)
 			}
@@ -40,12 +40,12 @@ func (m *Member) takeOver(ctx context.Context) (*Lease, error) {
 			}
 			if err == nil {
 				m.log.Info("promotion canceled: another node is the primary", "epoch", m.chain.At().Epoch)
-				m.quietFor(m.silent)
+				m.setFailoverDelay(m.failoverDelay)
 				return nil, nil
 			}
 			m.log.Warn("promotion failed: cannot read the log", "error", err)
 		}
-		m.quietFor(m.o.Lease/retryLease + m.jitter())
+		m.setFailoverDelay(m.o.Lease/retryDivisor + m.jitter())
 		return nil, nil
 	}
 }
@@ -53,7 +53,7 @@ func (m *Member) takeOver(ctx context.Context) (*Lease, error) {
 // checkEnd prevents promotion if the log has lost records that another node applied, because that node has
 // newer state. It queries the log only if a peer has reported a higher position.
 func (m *Member) checkEnd(ctx context.Context) error {
-	node, seq := m.ahead()
+	node, seq := m.furthestPeer()
 	if node == "" {
 		return nil
 	}
@@ -118,7 +118,7 @@ func (m *Member) epochRecords(body Epoch, pads int) [][]byte {
 // pads returns the number of pad records for a promotion. The previous primary can have at most maxDepth
 // records in flight after its last stored one.
 func (m *Member) pads() int {
-	if m.o.padless {
+	if m.o.noPads {
 		return 0
 	}
 	return maxDepth
@@ -128,7 +128,7 @@ func (m *Member) pads() int {
 func (m *Member) logTime() int64 { return max(time.Now().UnixMilli(), m.chain.At().Time) }
 
 // catchUp applies the records up to last and reports whether they show that another primary is alive.
-func (m *Member) fill(ctx context.Context, last uint64) (alive bool, err error) {
+func (m *Member) catchUp(ctx context.Context, last uint64) (alive bool, err error) {
 	err = m.o.Log.Read(ctx, m.chain.At().Seq+1, last, func(e Entry) error {
 		s, err := m.apply(e, nil)
 		if err != nil {
@@ -136,8 +136,8 @@ func (m *Member) fill(ctx context.Context, last uint64) (alive bool, err error) 
 		}
 		if s.Epoch != nil {
 			// A new epoch overrides any earlier activity. A vacant epoch has no primary.
-			alive = !m.mine && !s.Epoch.Vacant
-		} else if s.Valid && s.Kind != KindPad && !m.mine && !m.vacant() {
+			alive = !m.ownsEpoch && !s.Epoch.Vacant
+		} else if s.Valid && s.Kind != KindPad && !m.ownsEpoch && !m.vacant() {
 			alive = true
 		}
 		return nil

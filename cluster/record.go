@@ -178,14 +178,14 @@ const (
 // appendBatch appends the length and encoding of c to a batch. The length is a varint padded to four bytes,
 // so that it can be filled in afterward.
 func appendBatch(b []byte, c *change.Change) ([]byte, error) {
-	const most = 1<<28 - 1
+	const limit = 1<<28 - 1
 	from := len(b)
 	b, err := c.AppendBinary(append(b, 0, 0, 0, 0))
 	if err != nil {
 		return nil, err
 	}
 	n := len(b) - from - 4
-	if n > most {
+	if n > limit {
 		return nil, fmt.Errorf("change of %d bytes: %w", n, change.ErrTooLarge)
 	}
 	for i := range 3 {

@@ -14,7 +14,7 @@ func record(kind Kind, body []byte) *Record {
 	return &Record{Kind: kind, Epoch: 7, Time: 1234, Prev: Hash{1, 2, 3}, Body: body}
 }
 
-func TestRecordReadsAsWritten(t *testing.T) {
+func TestRecordRoundTrip(t *testing.T) {
 	epoch := Epoch{Node: "a", Instance: Hash{9}, Vacant: true, Clean: true}
 	for _, r := range []*Record{
 		record(KindPad, []byte{}), record(KindHeartbeat, []byte{}),
@@ -30,7 +30,7 @@ func TestRecordReadsAsWritten(t *testing.T) {
 	}
 }
 
-func TestRecordIsRefused(t *testing.T) {
+func TestInvalidRecordsAreRejected(t *testing.T) {
 	good := record(KindBatch, []byte{3}).Append(nil)
 	flip := func(i int) []byte {
 		b := bytes.Clone(good)
@@ -69,7 +69,7 @@ func TestRecordIsRefused(t *testing.T) {
 	}
 }
 
-func TestBatchReadsAsWritten(t *testing.T) {
+func TestBatchRoundTrip(t *testing.T) {
 	var b []byte
 	for i := range 3 {
 		c := &change.Change{Time: int64(i), Edits: []change.Edit{{Kind: change.EditPutRecord, Key: []byte{'k', byte(i)}, Value: []byte("v")}}}
@@ -160,8 +160,8 @@ func TestChainOfOnePrimary(t *testing.T) {
 	}
 	w.add(KindHeartbeat, "")
 	w.add(KindBatch, whole+"y")
-	if at := w.chain.At(); at.Seq != 5 || !w.chain.Whole() {
-		t.Errorf("at %+v, whole %v", at, w.chain.Whole())
+	if at := w.chain.At(); at.Seq != 5 || !w.chain.Resumable() {
+		t.Errorf("at %+v, whole %v", at, w.chain.Resumable())
 	}
 }
 
@@ -173,7 +173,7 @@ func TestStaleRecordsAreSkipped(t *testing.T) {
 	w.begin(3)
 	w.skip(stale)
 	w.skip(beat)
-	if w.chain.Whole() {
+	if w.chain.Resumable() {
 		t.Error("chain is resumable directly after a skipped record")
 	}
 	// The primary sent two records, and a stale record displaced the first.
@@ -208,16 +208,16 @@ func TestDivergenceStops(t *testing.T) {
 	}
 }
 
-func TestPartsAreOneBatch(t *testing.T) {
+func TestBatchPartsAreReassembled(t *testing.T) {
 	w := newChainWriter(t)
 	w.begin(1)
 	w.add(KindBatch, "\x01aa")
 	w.add(KindHeartbeat, "")
 	w.add(KindBatch, "\x00bb")
-	if w.chain.Whole() {
+	if w.chain.Resumable() {
 		t.Error("chain is resumable in the middle of a batch")
 	}
-	if s := w.add(KindBatch, "\x02cc"); string(s.Batch) != "aabbcc" || !w.chain.Whole() {
+	if s := w.add(KindBatch, "\x02cc"); string(s.Batch) != "aabbcc" || !w.chain.Resumable() {
 		t.Errorf("batch %q", s.Batch)
 	}
 	// An epoch record discards an incomplete batch.
@@ -317,7 +317,7 @@ func BenchmarkOwnRecord(b *testing.B) {
 		r := Record{Kind: KindBatch, Epoch: 1}
 		data := r.seal(body)
 		chain := NewChain(change.LogPosition{Epoch: 1})
-		if _, err := chain.own(1, &r, HashOf(data)); err != nil {
+		if _, err := chain.stepOwn(1, &r, HashOf(data)); err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -19,24 +19,24 @@ type Report struct {
 	Durable    uint64 // highest sequence number on stable storage
 	// Pinned is the position of the oldest snapshot that the node is serving or recently served, or nil. A
 	// node that restores the snapshot needs all later records.
-	Held     *uint64
-	Ends     bool // the node is shutting down
+	Pinned   *uint64
+	Stopping bool // the node is shutting down
 	Degraded bool // see Options.Degraded
 }
 
 // peerReport is the latest report from another node. Times are on the member's clock.
-type heard struct {
+type peerReport struct {
 	Report
-	at    time.Duration // arrival time; for a stopping node, that of its first such report
-	last  time.Duration // arrival time of the latest report
-	due   uint64        // commit position on arrival; reaching it by the next report means in sync
-	keeps bool          // SyncAll waits for this node
+	at     time.Duration // arrival time; for a stopping node, that of its first such report
+	last   time.Duration // arrival time of the latest report
+	target uint64        // commit position on arrival; reaching it by the next report means in sync
+	inSync bool          // SyncAll waits for this node
 }
 
 const (
-	reportsLease = 4       // reports that a broker sends per lease duration
-	maxNodes     = 64      // reports from additional nodes are ignored
-	maxUnsynced  = 1 << 20 // applied bytes that trigger an early sync
+	reportsPerLease = 4       // reports that a broker sends per lease duration
+	maxNodes        = 64      // reports from additional nodes are ignored
+	maxUnsynced     = 1 << 20 // applied bytes that trigger an early sync
 )
 
 // HandleReport records another node's report. It is safe for concurrent use.
@@ -46,58 +46,58 @@ func (m *Member) HandleReport(r Report) {
 	}
 	l := m.lease.Load()
 	now := m.clock()
-	h := heard{Report: r, at: now, last: now}
+	h := peerReport{Report: r, at: now, last: now}
 	if l != nil {
-		h.due = l.committed.Load()
+		h.target = l.committed.Load()
 	}
-	m.hearing.Lock()
+	m.reportsMu.Lock()
 	before, known := m.reports[r.Node]
-	if known && before.Ends && r.Ends {
+	if known && before.Stopping && r.Stopping {
 		h.at = before.at // repeated shutdown reports do not count as activity
 	}
 	if known || len(m.reports) < maxNodes {
 		steady := known && h.at-before.at <= m.o.Lease
-		h.keeps = !r.Ends && r.Generation == m.o.Log.Generation() &&
-			(steady && (before.keeps || r.Applied >= before.due) || !steady && l == nil)
+		h.inSync = !r.Stopping && r.Generation == m.o.Log.Generation() &&
+			(steady && (before.inSync || r.Applied >= before.target) || !steady && l == nil)
 		m.reports[r.Node] = h
 	}
-	m.hearing.Unlock()
-	if r.Ends {
+	m.reportsMu.Unlock()
+	if r.Stopping {
 		select {
-		case m.ending <- struct{}{}:
+		case m.peerStopping <- struct{}{}:
 		default:
 		}
 	}
 	switch {
 	case l == nil:
-	case !r.Ends && !slices.Contains(*l.set.Load(), r.Node):
-		l.lookAtLog()
+	case !r.Stopping && !slices.Contains(*l.trimSet.Load(), r.Node):
+		l.wakeTrimmer()
 	case m.o.Sync == SyncAll:
-		l.poke()
+		l.wakeMember()
 	}
 }
 
 // isStopping reports whether node recently announced that it is shutting down.
-func (m *Member) endsNow(node string) bool {
-	m.hearing.Lock()
-	defer m.hearing.Unlock()
+func (m *Member) isStopping(node string) bool {
+	m.reportsMu.Lock()
+	defer m.reportsMu.Unlock()
 	h := m.reports[node]
-	return h.Ends && m.clock()-h.last <= m.o.Lease
+	return h.Stopping && m.clock()-h.last <= m.o.Lease
 }
 
 // peerReports returns a copy of the latest reports from other nodes.
-func (m *Member) others() map[string]heard {
-	m.hearing.Lock()
-	defer m.hearing.Unlock()
+func (m *Member) peerReports() map[string]peerReport {
+	m.reportsMu.Lock()
+	defer m.reportsMu.Unlock()
 	return maps.Clone(m.reports)
 }
 
 // furthestPeer returns the node that has reported the highest applied position, and that position. node is
 // empty if no peer is ahead of this one.
-func (m *Member) ahead() (node string, seq uint64) {
+func (m *Member) furthestPeer() (node string, seq uint64) {
 	at := m.chain.At()
 	seq = at.Seq
-	for name, h := range m.others() {
+	for name, h := range m.peerReports() {
 		if h.Generation == at.Generation && h.Epoch >= at.Epoch && h.Applied > seq {
 			node, seq = name, h.Applied
 		}
@@ -106,15 +106,15 @@ func (m *Member) ahead() (node string, seq uint64) {
 }
 
 // report broadcasts this node's progress.
-func (m *Member) report(ends bool) {
+func (m *Member) report(stopping bool) {
 	if m.o.Broadcast == nil {
 		return
 	}
-	r := Report{Node: m.o.Node, Generation: m.o.Log.Generation(), Epoch: m.o.Store.Applied().Epoch, Durable: m.durable.Load(), Ends: ends}
+	r := Report{Node: m.o.Node, Generation: m.o.Log.Generation(), Epoch: m.o.Store.Applied().Epoch, Durable: m.durable.Load(), Stopping: stopping}
 	// Durable is read before Pinned, so any snapshot created later is at or after the reported position.
 	r.Applied = max(m.applied.Load(), r.Durable)
-	if m.o.Held != nil {
-		r.Held = m.o.Held()
+	if m.o.Pinned != nil {
+		r.Pinned = m.o.Pinned()
 	}
 	r.Degraded = m.degraded()
 	m.o.Broadcast(r)
@@ -124,8 +124,8 @@ func (m *Member) report(ends bool) {
 func (m *Member) degraded() bool { return m.o.Degraded != nil && m.o.Degraded() }
 
 // syncLoop periodically syncs the store and broadcasts the durable position, so that the log can be trimmed.
-func (m *Member) keepDurable(ctx context.Context) error {
-	every := m.o.Lease / reportsLease
+func (m *Member) syncLoop(ctx context.Context) error {
+	every := m.o.Lease / reportsPerLease
 	t := time.NewTimer(0)
 	defer t.Stop()
 	for {
@@ -133,7 +133,7 @@ func (m *Member) keepDurable(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-t.C:
-		case <-m.unsynced:
+		case <-m.syncNeeded:
 		}
 		if m.stored.Load() > m.durable.Load() {
 			if _, err := m.syncApplied(); err != nil {

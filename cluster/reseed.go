@@ -14,7 +14,7 @@ import (
 var ErrGeneration = errors.New("state does not belong to this log generation")
 
 // NodePosition is the applied position of one node.
-type Standing struct {
+type NodePosition struct {
 	Node string
 	At   change.LogPosition
 }
@@ -23,27 +23,27 @@ type Standing struct {
 // sequence number. Changes that exist only on other nodes are lost, so all must include every node that the
 // operator has not given up. The error wraps ErrDiverged if two nodes at the highest position have different
 // histories, and change.ErrInvalidArgument if no node has state.
-func Newest(all []Standing) (Standing, error) {
-	var best Standing
+func Newest(all []NodePosition) (NodePosition, error) {
+	var best NodePosition
 	for _, s := range all {
-		order := compareStandings(s.At, best.At)
+		order := comparePositions(s.At, best.At)
 		if s.At != (change.LogPosition{}) && (best.Node == "" || order > 0 || order == 0 && s.Node < best.Node) {
 			best = s
 		}
 	}
 	if best.Node == "" {
-		return Standing{}, fmt.Errorf("no node has any state: %w", change.ErrInvalidArgument)
+		return NodePosition{}, fmt.Errorf("no node has any state: %w", change.ErrInvalidArgument)
 	}
 	for _, s := range all {
-		if compareStandings(s.At, best.At) == 0 && s.At.Hash != best.At.Hash {
-			return Standing{}, fmt.Errorf("nodes %s and %s are both at record %d of epoch %d but have different histories: %w",
+		if comparePositions(s.At, best.At) == 0 && s.At.Hash != best.At.Hash {
+			return NodePosition{}, fmt.Errorf("nodes %s and %s are both at record %d of epoch %d but have different histories: %w",
 				best.Node, s.Node, s.At.Seq, s.At.Epoch, ErrDiverged)
 		}
 	}
 	return best, nil
 }
 
-func compareStandings(a, b change.LogPosition) int {
+func comparePositions(a, b change.LogPosition) int {
 	return cmp.Or(cmp.Compare(a.Generation, b.Generation), cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Seq, b.Seq))
 }
 

@@ -19,22 +19,22 @@ import (
 )
 
 func TestNewestStateWins(t *testing.T) {
-	standing := func(node string, generation, epoch uint32, seq uint64, hash byte) cluster.Standing {
-		return cluster.Standing{Node: node, At: change.LogPosition{Generation: generation, Epoch: epoch, Seq: seq, Hash: [16]byte{hash}}}
+	position := func(node string, generation, epoch uint32, seq uint64, hash byte) cluster.NodePosition {
+		return cluster.NodePosition{Node: node, At: change.LogPosition{Generation: generation, Epoch: epoch, Seq: seq, Hash: [16]byte{hash}}}
 	}
 	for name, c := range map[string]struct {
-		all  []cluster.Standing
+		all  []cluster.NodePosition
 		want string
 		err  error
 	}{
-		"the most records":        {[]cluster.Standing{standing("a", 1, 2, 9, 1), standing("b", 1, 2, 10, 2), standing("c", 1, 2, 8, 3)}, "b", nil},
-		"a later epoch":           {[]cluster.Standing{standing("a", 1, 2, 900, 1), standing("b", 1, 3, 10, 2)}, "b", nil},
-		"a later generation":      {[]cluster.Standing{standing("a", 2, 2, 0, 1), standing("b", 1, 3, 900, 2)}, "a", nil},
-		"equal ones":              {[]cluster.Standing{standing("b", 1, 2, 9, 1), standing("a", 1, 2, 9, 1), standing("c", 1, 2, 9, 1)}, "a", nil},
-		"two histories":           {[]cluster.Standing{standing("a", 1, 2, 9, 1), standing("b", 1, 2, 9, 2)}, "", cluster.ErrDiverged},
-		"two histories, and more": {[]cluster.Standing{standing("a", 1, 2, 9, 1), standing("b", 1, 2, 9, 2), standing("c", 1, 2, 10, 3)}, "c", nil},
-		"one without a state":     {[]cluster.Standing{{Node: "a"}, standing("b", 1, 1, 1, 1)}, "b", nil},
-		"no state":                {[]cluster.Standing{{Node: "a"}, {Node: "b"}}, "", change.ErrInvalidArgument},
+		"the most records":        {[]cluster.NodePosition{position("a", 1, 2, 9, 1), position("b", 1, 2, 10, 2), position("c", 1, 2, 8, 3)}, "b", nil},
+		"a later epoch":           {[]cluster.NodePosition{position("a", 1, 2, 900, 1), position("b", 1, 3, 10, 2)}, "b", nil},
+		"a later generation":      {[]cluster.NodePosition{position("a", 2, 2, 0, 1), position("b", 1, 3, 900, 2)}, "a", nil},
+		"equal ones":              {[]cluster.NodePosition{position("b", 1, 2, 9, 1), position("a", 1, 2, 9, 1), position("c", 1, 2, 9, 1)}, "a", nil},
+		"two histories":           {[]cluster.NodePosition{position("a", 1, 2, 9, 1), position("b", 1, 2, 9, 2)}, "", cluster.ErrDiverged},
+		"two histories, and more": {[]cluster.NodePosition{position("a", 1, 2, 9, 1), position("b", 1, 2, 9, 2), position("c", 1, 2, 10, 3)}, "c", nil},
+		"one without a state":     {[]cluster.NodePosition{{Node: "a"}, position("b", 1, 1, 1, 1)}, "b", nil},
+		"no state":                {[]cluster.NodePosition{{Node: "a"}, {Node: "b"}}, "", change.ErrInvalidArgument},
 		"nobody":                  {nil, "", change.ErrInvalidArgument},
 	} {
 		for range 10 {
@@ -56,22 +56,22 @@ type generation struct {
 func (g generation) Generation() uint32 { return g.n }
 
 // reseedCluster is a cluster on real storage whose log can be replaced.
-type seedWorld struct {
+type reseedCluster struct {
 	t   *testing.T
 	log *clustertest.Server
 	n   uint32 // generation of the log
 	dbs []*storage.DB
 }
 
-func (w *seedWorld) quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
+func (w *reseedCluster) quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
 // newLog starts the log of the next generation.
-func (w *seedWorld) newLog() {
+func (w *reseedCluster) newLog() {
 	w.n++
 	w.log = clustertest.NewServer(rand.New(rand.NewPCG(1, uint64(w.n))), testLease)
 }
 
-func (w *seedWorld) open(fs vfs.FS, dir string) *storage.DB {
+func (w *reseedCluster) open(fs vfs.FS, dir string) *storage.DB {
 	w.t.Helper()
 	db, _, err := storage.Open(storage.Options{FS: fs, Dir: dir, Replicated: true, Logger: w.quiet()})
 	if err != nil {
@@ -81,7 +81,7 @@ func (w *seedWorld) open(fs vfs.FS, dir string) *storage.DB {
 	return db
 }
 
-func (w *seedWorld) member(db *storage.DB, rank int, lead func(context.Context, *cluster.Lease) error) (*cluster.Member, error) {
+func (w *reseedCluster) member(db *storage.DB, rank int, lead func(context.Context, *cluster.Lease) error) (*cluster.Member, error) {
 	return cluster.New(cluster.Options{
 		Node: fmt.Sprint("n", rank), Rank: rank, Store: db, Lead: lead, Lease: testLease, Logger: w.quiet(),
 		Log: generation{w.log.Connect(&clustertest.Gate{}, clustertest.Faults{}), w.n},
@@ -89,7 +89,7 @@ func (w *seedWorld) member(db *storage.DB, rank int, lead func(context.Context, 
 }
 
 // write becomes the primary and commits n changes.
-func (w *seedWorld) write(db *storage.DB, n int) {
+func (w *reseedCluster) write(db *storage.DB, n int) {
 	w.t.Helper()
 	ctx, stop := context.WithCancel(w.t.Context())
 	m, err := w.member(db, 0, func(_ context.Context, l *cluster.Lease) error {
@@ -114,7 +114,7 @@ func (w *seedWorld) write(db *storage.DB, n int) {
 }
 
 // follow runs a standby briefly and returns its error.
-func (w *seedWorld) follow(db *storage.DB) error {
+func (w *reseedCluster) follow(db *storage.DB) error {
 	w.t.Helper()
 	m, err := w.member(db, 9, func(context.Context, *cluster.Lease) error { return nil })
 	if err != nil {
@@ -125,7 +125,7 @@ func (w *seedWorld) follow(db *storage.DB) error {
 	return m.Run(ctx)
 }
 
-func (w *seedWorld) digest(db *storage.DB) [32]byte {
+func (w *reseedCluster) digest(db *storage.DB) [32]byte {
 	w.t.Helper()
 	_, sum, err := db.Digest(w.t.Context())
 	if err != nil {
@@ -137,7 +137,7 @@ func (w *seedWorld) digest(db *storage.DB) [32]byte {
 // The log is lost, and the cluster continues from the newest state.
 func TestReseedBeginsAGeneration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := &seedWorld{t: t}
+		w := &reseedCluster{t: t}
 		w.newLog()
 		fs := vfs.NewCrashableMem()
 		base, behind, other := w.open(fs, "base"), w.open(fs, "behind"), w.open(fs, "other")
@@ -156,7 +156,7 @@ func TestReseedBeginsAGeneration(t *testing.T) {
 				t.Errorf("a state %s: %v", name, err)
 			}
 		}
-		newest, err := cluster.Newest([]cluster.Standing{{Node: "behind", At: behind.Applied()}, {Node: "base", At: base.Applied()}})
+		newest, err := cluster.Newest([]cluster.NodePosition{{Node: "behind", At: behind.Applied()}, {Node: "base", At: base.Applied()}})
 		if err != nil || newest.Node != "base" {
 			t.Fatalf("the newest is %+v, %v", newest, err)
 		}
@@ -205,7 +205,7 @@ func TestReseedBeginsAGeneration(t *testing.T) {
 }
 
 func TestReseedIsRefused(t *testing.T) {
-	w := &seedWorld{t: t}
+	w := &reseedCluster{t: t}
 	db := w.open(vfs.NewMem(), "data")
 	defer db.Close()
 	if _, err := cluster.Reseed(db, 2); !errors.Is(err, change.ErrInvalidArgument) {

@@ -33,10 +33,10 @@ func firstSeed() uint64 {
 // the first failing history and returns its violations and seed.
 func simulate(t *testing.T, s clustertest.Sim, n int) (bad []string, seed uint64) {
 	t.Helper()
-	const bubbleful = 50
+	const seedsPerBubble = 50
 	began := time.Now()
 	for last := s.Seed + uint64(n); (s.Seed < last || time.Since(began) < *simTime) && len(bad) == 0; {
-		some := uint64(bubbleful)
+		some := uint64(seedsPerBubble)
 		if *simTime == 0 {
 			some = min(some, last-s.Seed)
 		}
@@ -78,7 +78,7 @@ func TestSimulatedHistories(t *testing.T) {
 	n := runs(3_000)
 	s.Vary = true
 	if os.Getenv("LEASEMQ_SOAK") != "" {
-		s.Troubles = 8
+		s.FaultCount = 8
 	}
 	if *simSeed != 0 {
 		n, s.Seed, s.Verbose = 1, *simSeed, os.Stderr
@@ -104,7 +104,7 @@ func TestStalePipelineIsFenced(t *testing.T) {
 }
 
 // Members must detect that the log has lost acknowledged records.
-func TestRegressIsFound(t *testing.T) {
+func TestLostRecordsAreDetected(t *testing.T) {
 	s := clustertest.Sim{Seed: firstSeed(), Tune: parts, Regress: true, Seen: map[string]int{}}
 	if bad, seed := simulate(t, s, runs(1000)); len(bad) > 0 {
 		t.Fatalf("seed %d:\n%s", seed, strings.Join(bad, "\n"))
@@ -120,10 +120,10 @@ func TestSimulationCanFail(t *testing.T) {
 		tune func(o *cluster.Options)
 		want string
 	}{
-		"without pads":      {cluster.Padless, "fencing: record"},
-		"without the chain": {cluster.Lax, "fencing: state"},
-		"early failover":    {cluster.Hasty, "stale read:"},
-		"late lease expiry": {cluster.Overstaying, "stale read:"},
+		"without pads":      {cluster.NoPads, "fencing: record"},
+		"without the chain": {cluster.AcceptAll, "fencing: state"},
+		"early failover":    {cluster.EarlyFailover, "stale read:"},
+		"late lease expiry": {cluster.LateExpiry, "stale read:"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := clustertest.Sim{Seed: 1, Stale: true, Tune: func(o *cluster.Options) { parts(o); c.tune(o) }}

@@ -57,13 +57,13 @@ type trimmer struct {
 
 // Intervals between trimming rounds.
 const (
-	trimLeases = 2  // normally two lease durations
-	trimHaste  = 16 // Lease/16 while the log is at least half full
+	trimLeases        = 2  // normally two lease durations
+	urgentTrimDivisor = 16 // Lease/16 while the log is at least half full
 )
 
 // trimLoop trims the log until ctx ends.
-func (m *Member) keepTrimmed(ctx context.Context, l *Lease) {
-	t, failed := &trimmer{m: m, l: l, set: *l.set.Load(), began: m.clock()}, false
+func (m *Member) trimLoop(ctx context.Context, l *Lease) {
+	t, failed := &trimmer{m: m, l: l, set: *l.trimSet.Load(), began: m.clock()}, false
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -71,15 +71,15 @@ func (m *Member) keepTrimmed(ctx context.Context, l *Lease) {
 		case <-ctx.Done():
 			return
 		case <-timer.C:
-		case <-l.filled:
+		case <-l.trimNeeded:
 		}
-		hurry, err := t.round(ctx)
+		urgent, err := t.round(ctx)
 		if err != nil && !failed && ctx.Err() == nil && !errors.Is(err, change.ErrNotPrimary) {
 			m.log.Warn("cannot trim the replicated log, retrying", "error", err)
 		}
 		failed = err != nil
-		if hurry || failed {
-			timer.Reset(m.o.Lease / trimHaste)
+		if urgent || failed {
+			timer.Reset(m.o.Lease / urgentTrimDivisor)
 		} else {
 			timer.Reset(trimLeases * m.o.Lease)
 		}
@@ -87,7 +87,7 @@ func (m *Member) keepTrimmed(ctx context.Context, l *Lease) {
 }
 
 // round trims once and reports whether the next round is urgent, as it is when the log is half full.
-func (t *trimmer) round(ctx context.Context) (hurry bool, err error) {
+func (t *trimmer) round(ctx context.Context) (urgent bool, err error) {
 	info, err := t.l.measure(ctx)
 	if err != nil {
 		return true, fmt.Errorf("get log size: %w", err)
@@ -104,8 +104,8 @@ func (t *trimmer) round(ctx context.Context) (hurry bool, err error) {
 	}
 	// Give brokers that started at the same time a chance to report first.
 	early := t.m.clock()-t.began < trimLeases*t.m.o.Lease
-	if p.to <= t.trimmed || early && !p.hurry {
-		return p.hurry, nil
+	if p.to <= t.trimmed || early && !p.urgent {
+		return p.urgent, nil
 	}
 	if !t.l.Valid() {
 		return false, change.ErrNotPrimary
@@ -115,14 +115,14 @@ func (t *trimmer) round(ctx context.Context) (hurry bool, err error) {
 	}
 	t.trimmed = p.to
 	_, err = t.l.measure(ctx)
-	return p.hurry, err
+	return p.urgent, err
 }
 
 // trimPlan holds the new trim set and the position to trim to.
 type trimPlan struct {
-	set   []string
-	to    uint64
-	hurry bool
+	set    []string
+	to     uint64
+	urgent bool
 }
 
 // plan computes the trim set and how far the log can be trimmed.
@@ -134,16 +134,16 @@ func (t *trimmer) plan() (trimPlan, error) {
 	}
 	// Any snapshot created from now on is at or after this position.
 	to := at.Seq
-	var held []uint64
-	if m.o.Held != nil {
-		if h := m.o.Held(); h != nil {
-			held = append(held, *h)
+	var pinned []uint64
+	if m.o.Pinned != nil {
+		if h := m.o.Pinned(); h != nil {
+			pinned = append(pinned, *h)
 		}
 	}
-	now, others := m.clock(), m.others()
+	now, others := m.clock(), m.peerReports()
 	t.l.mu.Lock()
 	defer t.l.mu.Unlock()
-	log := &t.l.log
+	log := &t.l.usage
 	names := map[string]bool{m.o.Node: true}
 	for _, name := range t.set {
 		names[name] = true
@@ -151,14 +151,14 @@ func (t *trimmer) plan() (trimPlan, error) {
 	for name := range others {
 		names[name] = true
 	}
-	p := trimPlan{hurry: log.over(log.used(), roomLeave)}
+	p := trimPlan{urgent: log.exceeds(log.used(), evictPercent)}
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		h, known := others[name]
-		if known && h.Held != nil && now-h.at <= m.o.Lease {
-			held = append(held, *h.Held)
+		if known && h.Pinned != nil && now-h.at <= m.o.Lease {
+			pinned = append(pinned, *h.Pinned)
 		}
 		if name != m.o.Node {
-			if why := t.leaves(name, &h, now); why != "" {
+			if why := t.evictionReason(name, &h, now); why != "" {
 				if slices.Contains(t.set, name) {
 					m.log.Warn("broker removed from the trim set and may need a snapshot to catch up", "node", name, "position", h.Durable, "reason", why)
 				}
@@ -168,8 +168,8 @@ func (t *trimmer) plan() (trimPlan, error) {
 		}
 		p.set = append(p.set, name)
 	}
-	for _, seq := range held {
-		if !log.over(log.behind(seq), roomLeave) {
+	for _, seq := range pinned {
+		if !log.exceeds(log.bytesAfter(seq), evictPercent) {
 			to = min(to, seq)
 		}
 	}
@@ -178,18 +178,18 @@ func (t *trimmer) plan() (trimPlan, error) {
 }
 
 // evictionReason returns why the log is not retained for a broker, or "" if it is. The caller holds l.mu.
-func (t *trimmer) leaves(name string, h *heard, now time.Duration) string {
+func (t *trimmer) evictionReason(name string, h *peerReport, now time.Duration) string {
 	m := t.m
 	in, silent := slices.Contains(t.set, name), now-max(h.at, t.began)
 	switch {
 	case h.Node != "" && h.at >= t.began && h.Generation != m.o.Log.Generation():
 		return "different log generation"
-	case silent > m.o.Forget:
+	case silent > m.o.TrimAfter:
 		return fmt.Sprintf("no report for %v", silent.Round(time.Second))
-	case !in && (silent > m.o.Lease || h.Ends || h.Durable < t.trimmed):
+	case !in && (silent > m.o.Lease || h.Stopping || h.Durable < t.trimmed):
 		return "not following the log"
-	case t.l.log.over(t.l.log.behind(h.Durable), roomLeave) && (h.at >= t.began || silent > m.o.Lease):
-		return fmt.Sprintf("lagging by more than %d percent of the log's capacity", roomLeave)
+	case t.l.usage.exceeds(t.l.usage.bytesAfter(h.Durable), evictPercent) && (h.at >= t.began || silent > m.o.Lease):
+		return fmt.Sprintf("lagging by more than %d percent of the log's capacity", evictPercent)
 	}
 	return ""
 }
@@ -200,9 +200,9 @@ func (t *trimmer) commit(ctx context.Context, set []string) error {
 		{Kind: change.EditPutRecord, Key: []byte(TrimSetRecord), Value: encodeTrimSet(set)},
 	}}
 	done := make(chan error, 1)
-	t.l.submit(&pending{change: c, time: c.Time, own: true, done: func(_ change.Pos, err error) {
+	t.l.submit(&pending{change: c, time: c.Time, internal: true, done: func(_ change.Pos, err error) {
 		if err == nil {
-			t.l.set.Store(&set) // takes effect before any later change is acknowledged
+			t.l.trimSet.Store(&set) // takes effect before any later change is acknowledged
 		}
 		done <- err
 	}})

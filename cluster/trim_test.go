@@ -14,7 +14,7 @@ import (
 )
 
 // trimSet returns the trim set stored on n.
-func (n *trioNode) trimSet(t *testing.T) string {
+func (n *testNode) trimSet(t *testing.T) string {
 	t.Helper()
 	record, err := n.store.Record(cluster.TrimSetRecord)
 	if err != nil {
@@ -29,7 +29,7 @@ func (n *trioNode) trimSet(t *testing.T) string {
 
 // fill attempts to write the given number of bytes in 1 KiB changes. It returns how many it skipped because
 // of backpressure.
-func (w *trio) fill(l *cluster.Lease, bytes int) (refused int) {
+func (w *testCluster) fill(l *cluster.Lease, bytes int) (refused int) {
 	w.t.Helper()
 	for ; bytes > 0; bytes -= 1 << 10 {
 		if w.full.Load() {
@@ -45,8 +45,8 @@ func (w *trio) fill(l *cluster.Lease, bytes int) (refused int) {
 }
 
 func TestLogIsTrimmedBelowTheSlowest(t *testing.T) {
-	bubble(t, 3, func(t *testing.T, w *trio) {
-		l, n := w.next()
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
+		l, n := w.nextPrimary()
 		time.Sleep(testLease)
 		for _, other := range w.nodes {
 			if got := other.trimSet(t); got != "n0 n1 n2" {
@@ -57,7 +57,7 @@ func TestLogIsTrimmedBelowTheSlowest(t *testing.T) {
 		if slow == n {
 			slow = w.nodes[1]
 		}
-		slow.conn.Cut(5 * testLease)
+		slow.conn.Partition(5 * testLease)
 		at := slow.store.Applied().Seq
 		w.fill(l, 50<<10)
 		time.Sleep(4 * testLease)
@@ -69,7 +69,7 @@ func TestLogIsTrimmedBelowTheSlowest(t *testing.T) {
 			t.Errorf("the log still has records %d to %d (error %v), which no node needs", info.First, info.Last, err)
 		}
 		// A new node without state needs records that have been trimmed.
-		late := &trioNode{name: "late", gate: &clustertest.Gate{}}
+		late := &testNode{name: "late", gate: &clustertest.Gate{}}
 		late.store = clustertest.NewStore(late.gate, func(change.LogPosition, uint64) {})
 		w.start(late, 5, nil)
 		if err := <-late.exited; !errors.Is(err, cluster.ErrTrimmed) {
@@ -81,9 +81,9 @@ func TestLogIsTrimmedBelowTheSlowest(t *testing.T) {
 // A standby is paused while several times the log's capacity is written.
 func TestFrozenBrokerDoesNotFillTheLog(t *testing.T) {
 	const size = 200 << 10
-	bubble(t, 3, func(t *testing.T, w *trio) {
-		w.server.Bound(size)
-		l, n := w.next()
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
+		w.server.SetMaxBytes(size)
+		l, n := w.nextPrimary()
 		time.Sleep(testLease)
 		frozen := w.nodes[0]
 		if frozen == n {
@@ -103,14 +103,14 @@ func TestFrozenBrokerDoesNotFillTheLog(t *testing.T) {
 }
 
 // A snapshot pins the log, but the pin is ignored before the log fills up.
-func TestCopyHoldsTheLog(t *testing.T) {
+func TestSnapshotPinsTheLog(t *testing.T) {
 	const size = 200 << 10
-	bubble(t, 2, func(t *testing.T, w *trio) {
-		w.server.Bound(size)
-		l, n := w.next()
+	withCluster(t, 2, func(t *testing.T, w *testCluster) {
+		w.server.SetMaxBytes(size)
+		l, n := w.nextPrimary()
 		time.Sleep(testLease)
 		at := n.store.Applied().Seq
-		n.held.Store(&at)
+		n.pinned.Store(&at)
 		w.fill(l, size/4)
 		time.Sleep(3 * testLease)
 		if info, err := n.conn.Info(t.Context()); err != nil || info.First > at+1 {
@@ -124,13 +124,13 @@ func TestCopyHoldsTheLog(t *testing.T) {
 }
 
 // This measures commit latency while a standby is paused and resumed.
-func TestAnswersOfAllWaitForAll(t *testing.T) {
-	bubble(t, 0, func(t *testing.T, w *trio) {
+func TestSyncAllWaitsForStandbys(t *testing.T) {
+	withCluster(t, 0, func(t *testing.T, w *testCluster) {
 		w.sync = cluster.SyncAll
 		for i := range 3 {
 			w.add(i)
 		}
-		l, n := w.next()
+		l, n := w.nextPrimary()
 		time.Sleep(testLease)
 		took := func() time.Duration {
 			began := time.Now()
@@ -147,7 +147,7 @@ func TestAnswersOfAllWaitForAll(t *testing.T) {
 				t.Errorf("%s is at %d after the commit, but %s is at %d", other.name, at, n.name, n.store.Applied().Seq)
 			}
 		}
-		i := slices.IndexFunc(w.nodes, func(other *trioNode) bool { return other != n })
+		i := slices.IndexFunc(w.nodes, func(other *testNode) bool { return other != n })
 		w.nodes[i].gate.Pause()
 		if d := took(); d < testLease/2 || d > 3*testLease/2 {
 			t.Errorf("commit took %v just after a standby was paused", d)
@@ -162,7 +162,7 @@ func TestAnswersOfAllWaitForAll(t *testing.T) {
 		}
 		// The new primary does not wait for the failed one.
 		n.gate.Pause()
-		l, n = w.next()
+		l, n = w.nextPrimary()
 		if d := took(); d > testLease/4 {
 			t.Errorf("commit took %v after failover to %s", d, n.name)
 		}
@@ -172,7 +172,7 @@ func TestAnswersOfAllWaitForAll(t *testing.T) {
 	})
 }
 
-func TestTrimSetReadsAsWritten(t *testing.T) {
+func TestDecodeTrimSet(t *testing.T) {
 	for _, bad := range []string{"\x02", "\x01\x00", "\x01\x05abc", "\x01\xff"} {
 		if set, err := cluster.DecodeTrimSet([]byte(bad)); err == nil {
 			t.Errorf("%q was accepted as %q", bad, set)

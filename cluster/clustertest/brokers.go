@@ -10,9 +10,9 @@ import (
 
 // broadcast returns node i's Broadcast function. Reports are delayed, sometimes lost, and blocked by
 // partitions.
-func (w *world) tell(i int, gate *Gate, conn *Conn) func(cluster.Report) {
+func (w *simulation) broadcast(i int, gate *Gate, conn *Conn) func(cluster.Report) {
 	return func(r cluster.Report) {
-		if gate.Pass() != nil || conn.isCut() || w.intN(20) == 0 {
+		if gate.Pass() != nil || conn.isPartitioned() || w.intN(20) == 0 {
 			return
 		}
 		for j, other := range w.nodes {
@@ -21,7 +21,7 @@ func (w *world) tell(i int, gate *Gate, conn *Conn) func(cluster.Report) {
 			}
 			time.AfterFunc(w.between(time.Millisecond/2, 5*time.Millisecond), func() {
 				p := w.processOf(other)
-				if m := other.member.Load(); m != nil && !p.conn.isCut() && p.gate.Pass() == nil {
+				if m := other.member.Load(); m != nil && !p.conn.isPartitioned() && p.gate.Pass() == nil {
 					m.HandleReport(r)
 				}
 			})
@@ -29,24 +29,24 @@ func (w *world) tell(i int, gate *Gate, conn *Conn) func(cluster.Report) {
 	}
 }
 
-func (c *Conn) isCut() bool {
+func (c *Conn) isPartitioned() bool {
 	c.server.mu.Lock()
 	defer c.server.mu.Unlock()
-	return c.cut.After(time.Now())
+	return c.partitionedUntil.After(time.Now())
 }
 
 // restoreSnapshot replaces n's state with that of a node that is ahead. It returns false if the process ends
 // first.
-func (w *world) copy(ctx context.Context, n *node, p process) bool {
+func (w *simulation) restoreSnapshot(ctx context.Context, n *node, p process) bool {
 	for sleep(ctx, w.between(lease/20, lease/2)) == nil && p.gate.Pass() == nil {
 		for _, other := range w.nodes {
 			from := w.processOf(other)
 			at := from.store.Applied().Seq
-			if other == n || from.gate.dies() || at <= p.store.Applied().Seq {
+			if other == n || from.gate.killed() || at <= p.store.Applied().Seq {
 				continue
 			}
-			other.held.Store(&at)
-			time.AfterFunc(lease, func() { other.held.CompareAndSwap(&at, nil) })
+			other.pinned.Store(&at)
+			time.AfterFunc(lease, func() { other.pinned.CompareAndSwap(&at, nil) })
 			p.store.Replace(from.store)
 			return true
 		}
@@ -55,13 +55,13 @@ func (w *world) copy(ctx context.Context, n *node, p process) bool {
 }
 
 // checkTrim verifies that the primary does not trim records that a broker in the trim set still needs.
-func (w *world) trims(by *Conn, to uint64) {
+func (w *simulation) checkTrim(by *Conn, to uint64) {
 	for _, n := range w.nodes {
 		p := w.processOf(n)
 		if m := n.member.Load(); p.conn != by || m == nil || !m.LeaseValid() {
 			continue
 		}
-		w.saw("trims")
+		w.count("trims")
 		set := w.trimSet(p.store)
 		for _, other := range w.nodes {
 			if at := w.processOf(other).store.Durable().Seq; slices.Contains(set, other.name) && at < to {
@@ -72,7 +72,7 @@ func (w *world) trims(by *Conn, to uint64) {
 }
 
 // trimSet returns the trim set stored in s.
-func (w *world) trimSet(s *Store) []string {
+func (w *simulation) trimSet(s *Store) []string {
 	record, _ := s.Record(cluster.TrimSetRecord)
 	set, err := cluster.DecodeTrimSet(record)
 	if err != nil {
@@ -83,13 +83,13 @@ func (w *world) trimSet(s *Store) []string {
 
 // checkSyncAll verifies that every broker in the trim set has applied an acknowledged record. by is the
 // primary's store. The check runs only with SyncAll and after a long period without faults.
-func (w *world) everywhere(by *Store, seq uint64) {
-	if !w.calm.Load() {
+func (w *simulation) checkSyncAll(by *Store, seq uint64) {
+	if !w.stable.Load() {
 		return
 	}
-	w.saw("SyncAll acknowledgements")
+	w.count("SyncAll acknowledgements")
 	set := w.trimSet(by)
-	if !w.sim.Small && len(set) < nodes {
+	if !w.sim.SmallLog && len(set) < nodes {
 		// A small log is exempt, because one lost report can be enough to evict a broker.
 		w.report("SyncAll: trim set %q is incomplete long after the last fault", set)
 	}

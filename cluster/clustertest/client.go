@@ -14,7 +14,7 @@ import (
 
 // client stands in for the core on a primary: it reads the local state and submits changes based on it.
 type client struct {
-	world *world
+	world *simulation
 	node  *node
 	gate  *Gate
 	store *Store
@@ -48,7 +48,7 @@ func (c *client) key() string { return "k" + strconv.Itoa(c.world.intN(keys)) }
 func (c *client) read() {
 	_, _, at := c.store.Read(c.key())
 	if c.lease.Valid() {
-		c.world.happened(event{read: true, node: c.node.name, epoch: c.lease.Epoch(), seq: at.Seq, covered: true})
+		c.world.recordEvent(event{read: true, node: c.node.name, epoch: c.lease.Epoch(), seq: at.Seq, leaseValid: true})
 	}
 }
 
@@ -77,16 +77,16 @@ func (c *client) submit() {
 		delete(c.busy, key)
 		c.mu.Unlock()
 		if err == nil && c.gate.Pass() == nil {
-			c.world.happened(event{node: c.node.name, epoch: c.lease.Epoch(), seq: uint64(pos), covered: c.lease.Valid(), op: o})
-			c.world.everywhere(c.store, uint64(pos))
+			c.world.recordEvent(event{node: c.node.name, epoch: c.lease.Epoch(), seq: uint64(pos), leaseValid: c.lease.Valid(), op: o})
+			c.world.checkSyncAll(c.store, uint64(pos))
 		}
 	})
 }
 
 // padding returns a random number of filler bytes for a change.
-func (w *world) padding() int {
+func (w *simulation) padding() int {
 	switch {
-	case w.sim.Small && w.intN(2) == 0:
+	case w.sim.SmallLog && w.intN(2) == 0:
 		return 1500
 	case w.intN(8) == 0:
 		return 200
@@ -94,14 +94,14 @@ func (w *world) padding() int {
 	return 0
 }
 
-func (w *world) newOp(key, owner string, claim bool) op {
+func (w *simulation) newOp(key, owner string, claim bool) op {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.ops++
-	return op{id: w.ops, key: key, claim: claim, was: owner}
+	return op{id: w.ops, key: key, claim: claim, previousOwner: owner}
 }
 
-func (w *world) happened(e event) {
+func (w *simulation) recordEvent(e event) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.events = append(w.events, e)

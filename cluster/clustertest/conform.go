@@ -40,27 +40,27 @@ type conformance struct {
 	all        []string // the records so far
 }
 
-const patience = 20 * time.Second
+const testTimeout = 20 * time.Second
 
 // appendResult is the outcome of an append.
-type sent struct {
+type appendResult struct {
 	seq uint64
 	err error
 }
 
 func (c *conformance) context() (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.Background(), patience)
+	return context.WithTimeout(context.Background(), testTimeout)
 }
 
 // send appends without waiting.
-func send(l cluster.Log, prev uint64, data string) <-chan sent {
-	got := make(chan sent, 1)
+func send(l cluster.Log, prev uint64, data string) <-chan appendResult {
+	got := make(chan appendResult, 1)
 	var once sync.Once
-	l.Append(prev, []byte(data), func(seq uint64, err error) { once.Do(func() { got <- sent{seq, err} }) })
+	l.Append(prev, []byte(data), func(seq uint64, err error) { once.Do(func() { got <- appendResult{seq, err} }) })
 	return got
 }
 
-func (c *conformance) stored(got <-chan sent, data string) {
+func (c *conformance) stored(got <-chan appendResult, data string) {
 	c.Helper()
 	s := <-got
 	if s.err != nil || s.seq != c.last+1 {
@@ -79,11 +79,11 @@ func (c *conformance) refused(err error) {
 
 // chain checks pipelined appends.
 func (c *conformance) chain() {
-	var under []<-chan sent
+	var inFlight []<-chan appendResult
 	for i := range 8 {
-		under = append(under, send(c.log, c.last+uint64(i), fmt.Sprint("chain ", i)))
+		inFlight = append(inFlight, send(c.log, c.last+uint64(i), fmt.Sprint("chain ", i)))
 	}
-	for i, got := range under {
+	for i, got := range inFlight {
 		c.stored(got, fmt.Sprint("chain ", i))
 	}
 	c.refused((<-send(c.log, c.last-1, "behind")).err)
@@ -94,17 +94,17 @@ func (c *conformance) chain() {
 func (c *conformance) competition() {
 	for i := range 20 {
 		data := [2]string{fmt.Sprint("one ", i), fmt.Sprint("two ", i)}
-		got := [2]<-chan sent{send(c.log, c.last, data[0]), send(c.other, c.last, data[1])}
-		answers := [2]sent{<-got[0], <-got[1]}
+		got := [2]<-chan appendResult{send(c.log, c.last, data[0]), send(c.other, c.last, data[1])}
+		results := [2]appendResult{<-got[0], <-got[1]}
 		winner := 0
-		if answers[0].err != nil {
+		if results[0].err != nil {
 			winner = 1
 		}
-		if answers[winner].err != nil || answers[winner].seq != c.last+1 {
-			c.Fatalf("round %d: %+v", i, answers)
+		if results[winner].err != nil || results[winner].seq != c.last+1 {
+			c.Fatalf("round %d: %+v", i, results)
 		}
 		c.last, c.all = c.last+1, append(c.all, data[winner])
-		c.refused(answers[1-winner].err)
+		c.refused(results[1-winner].err)
 	}
 }
 
@@ -127,8 +127,8 @@ func (c *conformance) atomic() {
 // stalePipeline shows that expected sequence numbers alone let a deposed writer's pipelined records through,
 // and that pads fence them.
 func (c *conformance) stalePipeline() {
-	under := func() (errs []error) {
-		var got []<-chan sent
+	inFlight := func() (errs []error) {
+		var got []<-chan appendResult
 		for i := range 4 {
 			got = append(got, send(c.other, c.last+uint64(i), fmt.Sprint("stale ", i)))
 		}
@@ -141,7 +141,7 @@ func (c *conformance) stalePipeline() {
 	if took.err != nil {
 		c.Fatal(took.err)
 	}
-	if errs := under(); errs[0] == nil || errs[1] != nil {
+	if errs := inFlight(); errs[0] == nil || errs[1] != nil {
 		c.Fatalf("without pads: %v, want the first refused and the second stored", errs)
 	}
 	c.last += 4
@@ -153,7 +153,7 @@ func (c *conformance) stalePipeline() {
 	if _, err := c.log.AppendAtomic(ctx, c.last, pads); err != nil {
 		c.Fatal(err)
 	}
-	for i, err := range under() {
+	for i, err := range inFlight() {
 		if err == nil {
 			c.Fatalf("with pads: stale record %d was stored", i)
 		}
@@ -164,7 +164,7 @@ func (c *conformance) stalePipeline() {
 }
 
 // checkEntry returns an error if e differs from the record that was appended.
-func (c *conformance) same(e cluster.Entry) error {
+func (c *conformance) checkEntry(e cluster.Entry) error {
 	if want := c.all[e.Seq-1]; string(e.Data) != want {
 		return fmt.Errorf("record %d is %q, want %q", e.Seq, e.Data, want)
 	}
@@ -181,7 +181,7 @@ func (c *conformance) tail() {
 			return fmt.Errorf("record %d follows %d", e.Seq, next-1)
 		}
 		next++
-		return c.same(e)
+		return c.checkEntry(e)
 	})
 	if err != nil || next != c.last+1 {
 		c.Fatalf("read to %d: %v", next-1, err)
@@ -200,7 +200,7 @@ func (c *conformance) tail() {
 			if e.Seq != next {
 				return fmt.Errorf("record %d follows %d", e.Seq, next-1)
 			}
-			if err := c.same(e); err != nil {
+			if err := c.checkEntry(e); err != nil {
 				return err
 			}
 			if next++; e.Seq == end {
@@ -231,7 +231,7 @@ func (c *conformance) trim() {
 	// A lagging replica may briefly still serve trimmed records.
 	behind := errors.New("a replica still has the trimmed record")
 	visit := func(e cluster.Entry) error {
-		if err := c.same(e); err != nil {
+		if err := c.checkEntry(e); err != nil {
 			return err
 		}
 		return behind
@@ -249,7 +249,7 @@ func (c *conformance) trim() {
 			c.Errorf("%s of trimmed records: got %v, want ErrTrimmed", name, err)
 		}
 	}
-	if err := c.log.Read(ctx, 11, c.last, c.same); err != nil {
+	if err := c.log.Read(ctx, 11, c.last, c.checkEntry); err != nil {
 		c.Error(err)
 	}
 	info, err := c.log.Info(ctx)

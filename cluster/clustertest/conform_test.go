@@ -18,19 +18,19 @@ func TestLogInMemoryConforms(t *testing.T) {
 func TestLogInMemoryKeepsTheOrderOfRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		server := clustertest.NewServer(rand.New(rand.NewPCG(2, 1)), time.Second)
-		l := server.Connect(&clustertest.Gate{}, clustertest.Faults{TwiceAnswer: 50})
-		answers := make(chan error, 200)
+		l := server.Connect(&clustertest.Gate{}, clustertest.Faults{DuplicateResponse: 50})
+		results := make(chan error, 200)
 		for i := range uint64(100) {
 			l.Append(i, []byte("x"), func(seq uint64, err error) {
 				if err == nil && seq != i+1 {
 					t.Errorf("record %d is at %d", i, seq)
 				}
-				answers <- err
+				results <- err
 			})
 		}
 		time.Sleep(time.Second)
-		close(answers)
-		for err := range answers {
+		close(results)
+		for err := range results {
 			if err != nil {
 				t.Error(err)
 			}

@@ -59,7 +59,7 @@ func (g *Gate) Kill() {
 }
 
 // killed reports whether Kill was called.
-func (g *Gate) dies() bool {
+func (g *Gate) killed() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.dead

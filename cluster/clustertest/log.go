@@ -12,12 +12,12 @@ import (
 
 // Faults holds the probability of each fault per request, in percent.
 type Faults struct {
-	LoseRequest int // the request never arrives
-	LateCommit  int // the request arrives late, possibly after the sender timed out
-	LoseAnswer  int // the request is processed, but the response is lost
-	TwiceAnswer int // the response is delivered twice
-	Refuse      int // the log rejects the request, as if it were full
-	SlowTail    int // a reader sees the record much later
+	LoseRequest       int // the request never arrives
+	LateCommit        int // the request arrives late, possibly after the sender timed out
+	LoseResponse      int // the request is processed, but the response is lost
+	DuplicateResponse int // the response is delivered twice
+	Refuse            int // the log rejects the request, as if it were full
+	SlowTail          int // a reader sees the record much later
 }
 
 // Server is an in-memory replicated log.
@@ -32,10 +32,10 @@ type Server struct {
 	conns    []*Conn
 	electing time.Time // the log has no leader until this time
 	fenced   int       // held requests that were rejected after a failover
-	most     uint64    // capacity; 0 means unlimited
+	maxBytes uint64    // capacity; 0 means unlimited
 	bytes    uint64
 	full     int // requests rejected because the log was full
-	trims    func(c *Conn, to uint64)
+	onTrim   func(c *Conn, to uint64)
 }
 
 type entry struct {
@@ -46,23 +46,23 @@ type entry struct {
 
 // Conn is one process's connection to the log. It implements cluster.Log.
 type Conn struct {
-	server *Server
-	gate   *Gate
-	faults Faults
-	news   chan struct{} // signals a new record; capacity 1
+	server   *Server
+	gate     *Gate
+	faults   Faults
+	appended chan struct{} // signals a new record; capacity 1
 
-	cut     time.Time // all traffic is blocked until this time
-	holding bool      // requests are held until another node begins an epoch
-	held    []*request
-	arrived time.Time  // scheduled arrival time of the latest request
-	coming  []*request // requests in transit, delivered in order
+	partitionedUntil time.Time // all traffic is blocked until this time
+	holding          bool      // requests are held until another node begins an epoch
+	held             []*request
+	arrived          time.Time  // scheduled arrival time of the latest request
+	inTransit        []*request // requests in transit, delivered in order
 }
 
 type request struct {
 	prev    uint64
 	records [][]byte
 	sent    time.Time
-	answer  func(first uint64, err error)
+	respond func(first uint64, err error)
 }
 
 // NewServer returns an empty log.
@@ -74,7 +74,7 @@ func NewServer(rng *rand.Rand, timeout time.Duration) *Server {
 func (s *Server) Connect(g *Gate, f Faults) *Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c := &Conn{server: s, gate: g, faults: f, news: make(chan struct{}, 1)}
+	c := &Conn{server: s, gate: g, faults: f, appended: make(chan struct{}, 1)}
 	s.conns = append(s.conns, c)
 	return c
 }
@@ -99,10 +99,10 @@ func (s *Server) Elect(d time.Duration) {
 }
 
 // Partition blocks all traffic between the process and the log for d.
-func (c *Conn) Cut(d time.Duration) {
+func (c *Conn) Partition(d time.Duration) {
 	c.server.mu.Lock()
 	defer c.server.mu.Unlock()
-	c.cut = time.Now().Add(d)
+	c.partitionedUntil = time.Now().Add(d)
 }
 
 // Hold delays the process's requests until another node begins an epoch, and then delivers them all at once.
@@ -118,7 +118,7 @@ func (s *Server) Heal() {
 	defer s.mu.Unlock()
 	s.electing = time.Time{}
 	for _, c := range s.conns {
-		c.cut, c.holding, c.held, c.faults = time.Time{}, false, nil, Faults{}
+		c.partitionedUntil, c.holding, c.held, c.faults = time.Time{}, false, nil, Faults{}
 	}
 	s.announceLocked()
 }
@@ -165,7 +165,7 @@ func (s *Server) Records() [][]byte {
 func (s *Server) announceLocked() {
 	for _, c := range s.conns {
 		select {
-		case c.news <- struct{}{}:
+		case c.appended <- struct{}{}:
 		default:
 		}
 	}
@@ -181,7 +181,7 @@ func (s *Server) storeLocked(c *Conn, r *request) (first uint64, err error) {
 	for _, data := range r.records {
 		size += entryBytes(data)
 	}
-	if s.most > 0 && s.bytes+size > s.most {
+	if s.maxBytes > 0 && s.bytes+size > s.maxBytes {
 		s.full++
 		return 0, cluster.ErrRefused
 	}
@@ -201,16 +201,16 @@ func (s *Server) storeLocked(c *Conn, r *request) (first uint64, err error) {
 func entryBytes(data []byte) uint64 { return uint64(len(data)) + cluster.EntryOverhead/2 }
 
 // SetMaxBytes sets the log's capacity.
-func (s *Server) Bound(bytes uint64) {
+func (s *Server) SetMaxBytes(bytes uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.most = bytes
+	s.maxBytes = bytes
 }
 
 // releaseLocked delivers the held requests of other connections after promoted has begun an epoch.
-func (s *Server) releaseLocked(taker *Conn) {
+func (s *Server) releaseLocked(promoted *Conn) {
 	for _, c := range s.conns {
-		if c == taker || !c.holding {
+		if c == promoted || !c.holding {
 			continue
 		}
 		held := c.held
@@ -220,7 +220,7 @@ func (s *Server) releaseLocked(taker *Conn) {
 			if err != nil {
 				s.fenced++
 			}
-			c.answerLocked(r, first, err)
+			c.respondLocked(r, first, err)
 		}
 	}
 }
@@ -230,13 +230,13 @@ func (c *Conn) Generation() uint32 { return 1 }
 
 // Info implements cluster.Log.
 func (c *Conn) Info(ctx context.Context) (cluster.LogInfo, error) {
-	if err := c.travel(ctx); err != nil {
+	if err := c.roundTrip(ctx); err != nil {
 		return cluster.LogInfo{}, err
 	}
 	s := c.server
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return cluster.LogInfo{First: s.trimmed + 1, Last: uint64(len(s.entries)), Bytes: s.bytes, MaxBytes: s.most}, nil
+	return cluster.LogInfo{First: s.trimmed + 1, Last: uint64(len(s.entries)), Bytes: s.bytes, MaxBytes: s.maxBytes}, nil
 }
 
 // Append implements cluster.Log.
@@ -244,7 +244,7 @@ func (c *Conn) Append(prev uint64, data []byte, done func(seq uint64, err error)
 	if c.gate.Pass() != nil {
 		return
 	}
-	c.send(&request{prev: prev, records: [][]byte{data}, answer: func(seq uint64, err error) {
+	c.send(&request{prev: prev, records: [][]byte{data}, respond: func(seq uint64, err error) {
 		if c.gate.Pass() == nil {
 			done(seq, err)
 		}
@@ -261,7 +261,7 @@ func (c *Conn) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) 
 		err   error
 	}
 	got := make(chan answer, 1)
-	c.send(&request{prev: prev, records: records, answer: func(first uint64, err error) {
+	c.send(&request{prev: prev, records: records, respond: func(first uint64, err error) {
 		select {
 		case got <- answer{first, err}:
 		default: // only the first response counts
@@ -294,10 +294,10 @@ func (c *Conn) send(r *request) {
 	delay := s.delay()
 	switch {
 	case s.chance(c.faults.LoseRequest):
-		c.giveUpLocked(r)
+		c.scheduleTimeoutLocked(r)
 		return
 	case s.chance(c.faults.LateCommit):
-		c.giveUpLocked(r)
+		c.scheduleTimeoutLocked(r)
 		delay = s.Timeout/2 + time.Duration(s.rng.Int64N(int64(3*s.Timeout)))
 		time.AfterFunc(delay, func() { c.arrive(r) })
 		return
@@ -307,19 +307,19 @@ func (c *Conn) send(r *request) {
 		at = c.arrived.Add(time.Nanosecond)
 	}
 	c.arrived = at
-	c.coming = append(c.coming, r)
+	c.inTransit = append(c.inTransit, r)
 	time.AfterFunc(at.Sub(r.sent), func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		next := c.coming[0]
-		c.coming = c.coming[1:]
+		next := c.inTransit[0]
+		c.inTransit = c.inTransit[1:]
 		c.arriveLocked(next)
 	})
 }
 
 // scheduleTimeoutLocked fails r with ErrUnknown when its timeout expires.
-func (c *Conn) giveUpLocked(r *request) {
-	time.AfterFunc(time.Until(r.sent.Add(c.server.Timeout)), func() { r.answer(0, cluster.ErrUnknown) })
+func (c *Conn) scheduleTimeoutLocked(r *request) {
+	time.AfterFunc(time.Until(r.sent.Add(c.server.Timeout)), func() { r.respond(0, cluster.ErrUnknown) })
 }
 
 func (c *Conn) arrive(r *request) {
@@ -331,61 +331,61 @@ func (c *Conn) arrive(r *request) {
 func (c *Conn) arriveLocked(r *request) {
 	s := c.server
 	now := time.Now()
-	until := c.cut
+	until := c.partitionedUntil
 	if s.electing.After(until) {
 		until = s.electing
 	}
 	switch {
 	case c.holding:
-		c.giveUpLocked(r)
+		c.scheduleTimeoutLocked(r)
 		c.held = append(c.held, r)
 	case until.After(now):
-		c.giveUpLocked(r)
+		c.scheduleTimeoutLocked(r)
 		if s.rng.IntN(2) == 0 {
 			// Sometimes the request survives the outage and arrives afterward.
 			time.AfterFunc(until.Sub(now)+s.delay(), func() { c.arrive(r) })
 		}
 	case s.chance(c.faults.Refuse):
-		c.answerLocked(r, 0, cluster.ErrRefused)
+		c.respondLocked(r, 0, cluster.ErrRefused)
 	default:
 		first, err := s.storeLocked(c, r)
-		c.answerLocked(r, first, err)
+		c.respondLocked(r, first, err)
 	}
 }
 
-func (c *Conn) answerLocked(r *request, first uint64, err error) {
+func (c *Conn) respondLocked(r *request, first uint64, err error) {
 	s := c.server
-	if s.chance(c.faults.LoseAnswer) {
-		c.giveUpLocked(r)
+	if s.chance(c.faults.LoseResponse) {
+		c.scheduleTimeoutLocked(r)
 		return
 	}
 	times := 1
-	if s.chance(c.faults.TwiceAnswer) {
+	if s.chance(c.faults.DuplicateResponse) {
 		times = 2
 	}
 	for range times {
 		time.AfterFunc(s.delay(), func() {
 			s.mu.Lock()
-			lost := c.cut.After(time.Now())
+			lost := c.partitionedUntil.After(time.Now())
 			if lost {
-				c.giveUpLocked(r)
+				c.scheduleTimeoutLocked(r)
 			}
 			s.mu.Unlock()
 			if !lost {
-				r.answer(first, err)
+				r.respond(first, err)
 			}
 		})
 	}
 }
 
 // roundTrip simulates the latency and failures of a request and its response.
-func (c *Conn) travel(ctx context.Context) error {
+func (c *Conn) roundTrip(ctx context.Context) error {
 	if err := c.gate.Pass(); err != nil {
 		return err
 	}
 	s := c.server
 	s.mu.Lock()
-	delay, lost := s.delay(), c.cut.After(time.Now()) || s.electing.After(time.Now())
+	delay, lost := s.delay(), c.partitionedUntil.After(time.Now()) || s.electing.After(time.Now())
 	s.mu.Unlock()
 	if lost {
 		delay = s.Timeout
@@ -416,7 +416,7 @@ func sleep(ctx context.Context, d time.Duration) error {
 
 // Read implements cluster.Log.
 func (c *Conn) Read(ctx context.Context, from, to uint64, visit func(cluster.Entry) error) error {
-	if err := c.travel(ctx); err != nil {
+	if err := c.roundTrip(ctx); err != nil {
 		return err
 	}
 	for seq := from; seq <= to; seq++ {
@@ -444,8 +444,8 @@ func (c *Conn) at(seq uint64) (e entry, wait time.Duration, err error) {
 		return entry{}, 0, cluster.ErrTrimmed
 	}
 	now := time.Now()
-	if c.cut.After(now) {
-		return entry{}, c.cut.Sub(now), nil
+	if c.partitionedUntil.After(now) {
+		return entry{}, c.partitionedUntil.Sub(now), nil
 	}
 	if seq > uint64(len(s.entries)) {
 		return entry{}, 0, nil
@@ -486,7 +486,7 @@ func (c *Conn) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) 
 			from++
 		case wait <= 0:
 			select {
-			case <-c.news:
+			case <-c.appended:
 			case <-ctx.Done():
 				return ctx.Err()
 			}
@@ -496,14 +496,14 @@ func (c *Conn) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) 
 
 // Trim implements cluster.Log.
 func (c *Conn) Trim(ctx context.Context, seq uint64) error {
-	if err := c.travel(ctx); err != nil {
+	if err := c.roundTrip(ctx); err != nil {
 		return err
 	}
 	s := c.server
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.trims != nil {
-		s.trims(c, seq)
+	if s.onTrim != nil {
+		s.onTrim(c, seq)
 	}
 	for s.trimmed < min(seq, uint64(len(s.entries))) {
 		s.bytes -= entryBytes(s.entries[s.trimmed].data)

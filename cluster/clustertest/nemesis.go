@@ -8,9 +8,9 @@ import (
 )
 
 // injectFaults injects a sequence of random faults.
-func (w *world) trouble() {
+func (w *simulation) injectFaults() {
 	time.Sleep(w.between(lease/4, lease))
-	for range w.sim.Troubles {
+	for range w.sim.FaultCount {
 		i := w.victim()
 		switch {
 		case w.sim.Stale:
@@ -26,7 +26,7 @@ func (w *world) trouble() {
 }
 
 // victim picks a node for the next fault, usually the primary.
-func (w *world) victim() int {
+func (w *simulation) victim() int {
 	if w.intN(4) > 0 {
 		for i, n := range w.nodes {
 			if m := n.member.Load(); m != nil && m.LeaseValid() {
@@ -38,7 +38,7 @@ func (w *world) victim() int {
 }
 
 // fault injects one random fault on node i.
-func (w *world) fault(i int) {
+func (w *simulation) fault(i int) {
 	n := w.nodes[i]
 	long := w.between(lease/10, 2*lease)
 	switch w.intN(8) {
@@ -52,7 +52,7 @@ func (w *world) fault(i int) {
 		w.kill(i)
 	case 3:
 		w.log.Info("fault: partition", "victim", n.name, "for", long)
-		n.conn.Cut(long)
+		n.conn.Partition(long)
 	case 4:
 		w.log.Info("fault: leader change", "for", long)
 		w.server.Elect(long)
@@ -76,7 +76,7 @@ func (w *world) fault(i int) {
 }
 
 // kill crashes node i and restarts it with the data that survived on its disk.
-func (w *world) kill(i int) {
+func (w *simulation) kill(i int) {
 	n := w.nodes[i]
 	n.gate.Kill()
 	n.stop()
@@ -91,7 +91,7 @@ func (w *world) kill(i int) {
 
 // stale makes a deposed primary's records arrive after its successor's epoch record. They are either real
 // requests that were held back or a forged record.
-func (w *world) stale(i int) {
+func (w *simulation) stale(i int) {
 	n := w.nodes[i]
 	if w.intN(3) == 0 {
 		w.forge()
@@ -103,7 +103,7 @@ func (w *world) stale(i int) {
 }
 
 // forge appends a record from the previous epoch, which a correct writer could not do.
-func (w *world) forge() {
+func (w *simulation) forge() {
 	records := w.server.Records()
 	if len(records) == 0 {
 		return

@@ -21,24 +21,24 @@ func batchOf(c *change.Change) []byte {
 // oracle is a simple reference interpretation of the log, independent of cluster.Chain.
 type oracle struct {
 	state    State
-	sums     []uint64           // state checksum after each sequence number
-	changes  map[uint64]verdict // by the sequence of the last part
-	stale    []uint64           // sequence numbers of skipped records
-	broken   string             // describes a record that breaks the chain, if any
-	firstOf  map[uint32]uint64  // sequence number of each epoch's first record
-	ownerAt  map[uint64]string  // the key's value before the change at each sequence number
+	sums     []uint64                // state checksum after each sequence number
+	changes  map[uint64]loggedChange // by the sequence of the last part
+	stale    []uint64                // sequence numbers of skipped records
+	broken   string                  // describes a record that breaks the chain, if any
+	firstOf  map[uint32]uint64       // sequence number of each epoch's first record
+	ownerAt  map[uint64]string       // the key's value before the change at each sequence number
 	hasOwner map[uint64]bool
 }
 
-type verdict struct {
+type loggedChange struct {
 	epoch  uint32
 	change *change.Change
 }
 
 // replay builds the oracle from all records.
-func consult(records [][]byte) *oracle {
+func replay(records [][]byte) *oracle {
 	o := &oracle{
-		state: newState(), changes: map[uint64]verdict{}, firstOf: map[uint32]uint64{},
+		state: newState(), changes: map[uint64]loggedChange{}, firstOf: map[uint32]uint64{},
 		ownerAt: map[uint64]string{}, hasOwner: map[uint64]bool{},
 		sums: make([]uint64, len(records)+1),
 	}
@@ -91,18 +91,18 @@ func (o *oracle) change(seq uint64, epoch uint32, batch []byte) {
 	if _, ok := o.state.Records[string(c.Edits[0].Key)]; ok {
 		o.hasOwner[seq] = true
 	}
-	o.changes[seq] = verdict{epoch, c}
+	o.changes[seq] = loggedChange{epoch, c}
 	o.state.apply(c)
 }
 
 // check compares the observed history with the oracle.
-func (w *world) check() {
+func (w *simulation) check() {
 	records := w.server.Records()
 	if w.sim.Regress {
 		w.checkRegress(uint64(len(records)))
 		return
 	}
-	o := consult(records)
+	o := replay(records)
 	if o.broken != "" {
 		w.report("log is broken at %s", o.broken)
 		return
@@ -113,10 +113,10 @@ func (w *world) check() {
 		}
 	}
 	for range o.firstOf {
-		w.saw("epochs")
+		w.count("epochs")
 	}
 	for _, seq := range o.stale {
-		if w.saw("stale records stored"); !w.forged[seq] {
+		if w.count("stale records stored"); !w.forged[seq] {
 			w.report("fencing: record %d of a deposed primary was stored", seq)
 		}
 	}
@@ -130,7 +130,7 @@ func (w *world) check() {
 
 // checkRegress compares the surviving nodes with each other, because a log that lost records cannot serve as
 // the reference. A survivor's state may include the lost records.
-func (w *world) checkRegress(last uint64) {
+func (w *simulation) checkRegress(last uint64) {
 	alive := slices.DeleteFunc(slices.Clone(w.nodes[:]), func(n *node) bool { return n.failed != nil })
 	for _, n := range alive {
 		at := n.store.Applied()
@@ -146,7 +146,7 @@ func (w *world) checkRegress(last uint64) {
 }
 
 // checkEvents verifies the reads and acknowledgements that clients observed.
-func (w *world) checkEvents(o *oracle) {
+func (w *simulation) checkEvents(o *oracle) {
 	nodeOf := map[uint32]string{}
 	var newest uint64 // highest sequence number acknowledged to a client
 	last := map[uint32]uint64{}
@@ -157,19 +157,19 @@ func (w *world) checkEvents(o *oracle) {
 		}
 		nodeOf[e.epoch] = e.node
 		if e.read {
-			w.saw("reads")
+			w.count("reads")
 			if e.seq < newest {
 				w.report("stale read: %s read at %d in epoch %d after %d was acknowledged", e.node, e.seq, e.epoch, newest)
 			}
 			continue
 		}
-		w.saw("acknowledgements")
+		w.count("acknowledgements")
 		w.checkAck(o, e)
 		if e.seq <= last[e.epoch] {
 			w.report("single writer: acknowledgement of %d follows that of %d in epoch %d", e.seq, last[e.epoch], e.epoch)
 		}
 		last[e.epoch] = e.seq
-		if e.covered {
+		if e.leaseValid {
 			newest = max(newest, e.seq)
 		}
 	}
@@ -183,7 +183,7 @@ func (w *world) checkEvents(o *oracle) {
 }
 
 // checkAck verifies that an acknowledged operation is in the log and was based on the current state.
-func (w *world) checkAck(o *oracle, e *event) {
+func (w *simulation) checkAck(o *oracle, e *event) {
 	v, ok := o.changes[e.seq]
 	switch {
 	case !ok:
@@ -194,7 +194,7 @@ func (w *world) checkAck(o *oracle, e *event) {
 	case string(v.change.Edits[0].Key) != e.op.key || (v.change.Edits[0].Kind == change.EditPutRecord) != e.op.claim:
 		w.report("durability: op %d was acknowledged at %d, but the log has a different change there", e.op.id, e.seq)
 	}
-	if e.op.claim == o.hasOwner[e.seq] || o.ownerAt[e.seq] != e.op.was {
+	if e.op.claim == o.hasOwner[e.seq] || o.ownerAt[e.seq] != e.op.previousOwner {
 		w.report("serializability: op %d was not based on the state before record %d", e.op.id, e.seq)
 	}
 }

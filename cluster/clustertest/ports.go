@@ -17,7 +17,7 @@ const (
 
 // reservationHost is a second loopback address. Listening on it reserves a port number against other tests
 // while the node that uses the port is not running.
-const reserving = "127.0.0.2"
+const reservationHost = "127.0.0.2"
 
 // FreeAddresses returns n loopback addresses that are free for TCP and UDP, and reserves them until the test
 // ends.
@@ -26,7 +26,7 @@ func FreeAddresses(t testing.TB, n int) []string {
 	var found []string
 	for range 100 * n {
 		port := strconv.Itoa(minPort + rand.IntN(maxPort-minPort))
-		reserved, err := net.Listen("tcp", net.JoinHostPort(reserving, port))
+		reserved, err := net.Listen("tcp", net.JoinHostPort(reservationHost, port))
 		switch {
 		case errors.Is(err, syscall.EADDRINUSE):
 			continue

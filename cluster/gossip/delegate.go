@@ -30,14 +30,14 @@ func (d *delegate) LocalState(bool) []byte { return nil }
 func (d *delegate) MergeRemoteState([]byte, bool) {}
 
 // NotifyJoin is called when a member joins or rejoins.
-func (d *delegate) NotifyJoin(n *memberlist.Node) { d.g.learn(n) }
+func (d *delegate) NotifyJoin(n *memberlist.Node) { d.g.updateMember(n) }
 
 // NotifyUpdate is called when a member's metadata changes.
-func (d *delegate) NotifyUpdate(n *memberlist.Node) { d.g.learn(n) }
+func (d *delegate) NotifyUpdate(n *memberlist.Node) { d.g.updateMember(n) }
 
 // NotifyLeave is called when a member leaves or fails. Its last metadata distinguishes the two.
 func (d *delegate) NotifyLeave(n *memberlist.Node) {
-	if m, ok := d.g.lose(n.Name); ok && m.ID != d.g.o.ID {
+	if m, ok := d.g.markGone(n.Name); ok && m.ID != d.g.o.ID {
 		d.g.log.Info("member is gone", "member", m.Node.Name, "id", m.ID, "state", m.State.String())
 	}
 }
@@ -45,13 +45,13 @@ func (d *delegate) NotifyLeave(n *memberlist.Node) {
 // NotifyConflict is called when a node claims a member's ID from a different address.
 func (d *delegate) NotifyConflict(existing, other *memberlist.Node) {
 	if existing.Name == d.g.o.ID {
-		d.g.contest(other.Address())
+		d.g.recordConflict(other.Address())
 	}
 	d.g.log.Warn("duplicate node ID", "id", existing.Name, "address", existing.Address(), "other", other.Address())
 }
 
 // updateMember records a live member's address and metadata.
-func (g *Gossip) learn(n *memberlist.Node) {
+func (g *Gossip) updateMember(n *memberlist.Node) {
 	ip, _ := netip.AddrFromSlice(n.Addr) // an invalid address yields the zero Addr
 	m := Member{ID: n.Name, Address: netip.AddrPortFrom(ip.Unmap(), n.Port), State: Alive, Since: time.Now()}
 	node, err := decode(n.Meta)
@@ -59,27 +59,27 @@ func (g *Gossip) learn(n *memberlist.Node) {
 		g.log.Warn("invalid member metadata", "id", m.ID, "address", m.Address, "error", err)
 	}
 	m.Node = node
-	if g.keep(m) && m.ID != g.o.ID {
+	if g.markAlive(m) && m.ID != g.o.ID {
 		g.log.Info("member is alive", "member", m.Node.Name, "id", m.ID, "address", m.Address)
 	}
 }
 
 // markAlive stores m and reports whether it was previously unknown or gone.
-func (g *Gossip) keep(m Member) (came bool) {
+func (g *Gossip) markAlive(m Member) (joined bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	before, known := g.members[m.ID]
-	came = !known || before.State != Alive
-	if !came {
+	joined = !known || before.State != Alive
+	if !joined {
 		m.Since = before.Since
 	}
 	g.members[m.ID] = m
 	g.notifyLocked()
-	return came
+	return joined
 }
 
 // markGone records that a member left or failed, and returns it.
-func (g *Gossip) lose(id string) (Member, bool) {
+func (g *Gossip) markGone(id string) (Member, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	m, ok := g.members[id]
@@ -91,16 +91,16 @@ func (g *Gossip) lose(id string) (Member, bool) {
 		m.State = Left
 	}
 	g.members[id] = m
-	g.forgetLocked()
+	g.pruneLocked()
 	g.notifyLocked()
 	return m, true
 }
 
 // recordConflict records that the node at address claims this node's ID.
-func (g *Gossip) contest(address string) {
+func (g *Gossip) recordConflict(address string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.conflict, g.until = address, time.Now().Add(g.timing.conflict)
+	g.conflict, g.conflictUntil = address, time.Now().Add(g.timing.conflict)
 	g.notifyLocked()
 }
 
@@ -111,7 +111,7 @@ func (g *Gossip) notifyLocked() {
 }
 
 // pruneLocked removes the member that has been gone longest if more than maxGone are gone.
-func (g *Gossip) forgetLocked() {
+func (g *Gossip) pruneLocked() {
 	gone, oldest := 0, Member{}
 	for _, m := range g.members {
 		if m.State == Alive {

@@ -31,26 +31,26 @@ const maxGone = 64
 
 // Gossip is this node's membership in the cluster.
 type Gossip struct {
-	o      Options
-	timing timing
-	log    *slog.Logger
-	list   *memberlist.Memberlist
-	ring   *memberlist.Keyring
-	ctx    context.Context // canceled by Leave or Close
-	cancel context.CancelFunc
-	loops  sync.WaitGroup
-	told   chan struct{} // signals changed metadata; capacity 1
+	o       Options
+	timing  timing
+	log     *slog.Logger
+	list    *memberlist.Memberlist
+	ring    *memberlist.Keyring
+	ctx     context.Context // canceled by Leave or Close
+	cancel  context.CancelFunc
+	loops   sync.WaitGroup
+	updated chan struct{} // signals changed metadata; capacity 1
 
 	closing sync.Mutex // serializes Leave and Close
 	closed  bool
 
-	mu       sync.Mutex
-	node     Node
-	encoded  []byte // encoding of node
-	members  map[string]Member
-	changed  chan struct{} // closed and replaced by each change
-	conflict string        // address of the last node that claimed this node's ID
-	until    time.Time     // when that conflict stops being reported
+	mu            sync.Mutex
+	node          Node
+	encoded       []byte // encoding of node
+	members       map[string]Member
+	changed       chan struct{} // closed and replaced by each change
+	conflict      string        // address of the last node that claimed this node's ID
+	conflictUntil time.Time     // when that conflict stops being reported
 }
 
 // Start binds the gossip port and joins in the background, without waiting for other members.
@@ -63,7 +63,7 @@ func Start(o Options) (*Gossip, error) {
 	}
 	g := &Gossip{
 		o: o, timing: o.timing(), log: o.Logger,
-		told: make(chan struct{}, 1), members: make(map[string]Member), changed: make(chan struct{}),
+		updated: make(chan struct{}, 1), members: make(map[string]Member), changed: make(chan struct{}),
 	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	var err error
@@ -71,7 +71,7 @@ func Start(o Options) (*Gossip, error) {
 		return nil, err
 	}
 	g.node = clone(o.Node)
-	if g.ring, err = ringOf(o.Keys); err != nil {
+	if g.ring, err = newKeyring(o.Keys); err != nil {
 		return nil, err
 	}
 	c := o.config(log.New(logWriter{loglimit.New(o.Logger)}, "", 0), g.ring)
@@ -81,7 +81,7 @@ func Start(o Options) (*Gossip, error) {
 		return nil, fmt.Errorf("gossip on %v: %w", o.Bind, err)
 	}
 	g.loops.Go(g.join)
-	g.loops.Go(g.tell)
+	g.loops.Go(g.publishLoop)
 	return g, nil
 }
 
@@ -132,7 +132,7 @@ func (g *Gossip) Update(edit func(*Node)) error {
 	}
 	g.node, g.encoded = clone(n), encoded
 	select {
-	case g.told <- struct{}{}:
+	case g.updated <- struct{}{}:
 	default:
 	}
 	return nil
@@ -164,7 +164,7 @@ func (g *Gossip) UseKeys(keys [][]byte) error {
 func (g *Gossip) Conflict() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if time.Now().Before(g.until) {
+	if time.Now().Before(g.conflictUntil) {
 		return fmt.Errorf("%w: id %s is also at %s", ErrConflict, g.o.ID, g.conflict)
 	}
 	for _, m := range g.members {
@@ -267,16 +267,16 @@ func (g *Gossip) close() error {
 }
 
 // publishLoop propagates the changes made by Update.
-func (g *Gossip) tell() {
+func (g *Gossip) publishLoop() {
 	for {
 		select {
-		case <-g.told:
+		case <-g.updated:
 		case <-g.ctx.Done():
 			return
 		}
 		// A timeout only means that the update is still propagating.
-		_ = g.list.UpdateNode(g.timing.tell)
-		if !sleep(g.ctx, g.timing.tell) {
+		_ = g.list.UpdateNode(g.timing.publish)
+		if !sleep(g.ctx, g.timing.publish) {
 			return
 		}
 	}

@@ -20,7 +20,7 @@ import (
 )
 
 // testTimeout bounds each wait. It is generous because the machine may be busy.
-const patience = time.Minute
+const testTimeout = time.Minute
 
 // options returns the options for a loopback node with fast failure detection.
 func options(name string, seeds ...string) Options {
@@ -50,7 +50,7 @@ func start(t *testing.T, o Options) *Gossip {
 func address(g *Gossip) string { return g.Self().Address.String() }
 
 // startThree starts nodes a, b and c, with a as the seed.
-func trio(t *testing.T) []*Gossip {
+func startThree(t *testing.T) []*Gossip {
 	t.Helper()
 	a := start(t, options("a"))
 	all := []*Gossip{a, start(t, options("b", address(a))), start(t, options("c", address(a)))}
@@ -72,7 +72,7 @@ func alive(members []Member) (n int) {
 // await waits until g's member list satisfies ok.
 func await(t *testing.T, g *Gossip, what string, ok func([]Member) bool) {
 	t.Helper()
-	end := time.After(patience)
+	end := time.After(testTimeout)
 	for {
 		members, changed := g.Watch()
 		if ok(members) {
@@ -102,7 +102,7 @@ func awaitState(t *testing.T, g *Gossip, id string, s State) {
 }
 
 func TestThreeNodesFindEachOther(t *testing.T) {
-	all := trio(t)
+	all := startThree(t)
 	want := []Member{all[0].Self(), all[1].Self(), all[2].Self()}
 	if got := []string{want[0].ID, want[1].ID, want[2].ID}; !slices.IsSorted(got) {
 		t.Fatalf("ids %v are not in order: the test is wrong", got)
@@ -114,7 +114,7 @@ func TestThreeNodesFindEachOther(t *testing.T) {
 	}
 }
 
-func TestANodeJoinsWhenItsSeedComes(t *testing.T) {
+func TestJoinRetriesUntilSeedStarts(t *testing.T) {
 	a := start(t, options("a"))
 	seed := address(a)
 	if err := a.Close(); err != nil {
@@ -132,7 +132,7 @@ func TestANodeJoinsWhenItsSeedComes(t *testing.T) {
 }
 
 // A node with the wrong key or cluster name cannot join through a seed that a legitimate node can use.
-func TestStrangersAreKeptOut(t *testing.T) {
+func TestUnauthorizedNodesCannotJoin(t *testing.T) {
 	key, other := bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)
 	for name, c := range map[string]func(o *Options){
 		"another key":     func(o *Options) { o.Keys = [][]byte{other} },
@@ -164,8 +164,8 @@ func TestStrangersAreKeptOut(t *testing.T) {
 	}
 }
 
-func TestOneThatIsKilledIsDead(t *testing.T) {
-	all := trio(t)
+func TestKilledNodeIsMarkedDead(t *testing.T) {
+	all := startThree(t)
 	if err := all[2].Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -183,8 +183,8 @@ func TestOneThatIsKilledIsDead(t *testing.T) {
 	awaitState(t, c, "id-b", Alive)
 }
 
-func TestOneThatLeavesHasLeft(t *testing.T) {
-	all := trio(t)
+func TestLeavingNodeIsMarkedLeft(t *testing.T) {
+	all := startThree(t)
 	if err := all[2].Leave(); err != nil {
 		t.Log(err) // only the peers' view matters
 	}
@@ -205,8 +205,8 @@ func TestOneThatLeavesHasLeft(t *testing.T) {
 	}
 }
 
-func TestADeadNodeMayMove(t *testing.T) {
-	all := trio(t)
+func TestDeadNodeRejoinsFromNewAddress(t *testing.T) {
+	all := startThree(t)
 	if err := all[2].Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -219,8 +219,8 @@ func TestADeadNodeMayMove(t *testing.T) {
 	}
 }
 
-func TestNewsReachTheOthers(t *testing.T) {
-	all := trio(t)
+func TestMetadataPropagates(t *testing.T) {
+	all := startThree(t)
 	for i := range 5 {
 		if err := all[1].Update(func(n *Node) { n.Applied, n.Clients = uint64(i+1), map[string]string{"sqs": "h:1"} }); err != nil {
 			t.Fatal(err)
@@ -250,7 +250,7 @@ func TestNewsReachTheOthers(t *testing.T) {
 	}
 }
 
-func TestTwoOfOneIDAreInConflict(t *testing.T) {
+func TestDuplicateIDIsAConflict(t *testing.T) {
 	a := start(t, options("a"))
 	o := options("b", address(a))
 	o.ID = "id-a"
@@ -261,14 +261,14 @@ func TestTwoOfOneIDAreInConflict(t *testing.T) {
 	if err := b.Close(); err != nil {
 		t.Fatal(err)
 	}
-	for end := time.Now().Add(patience); a.Conflict() != nil; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(testTimeout); a.Conflict() != nil; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("the conflict did not expire: %v", a.Conflict())
 		}
 	}
 }
 
-func TestTwoOfOneNameAreInConflict(t *testing.T) {
+func TestDuplicateNameIsAConflict(t *testing.T) {
 	a := start(t, options("a"))
 	o := options("a", address(a))
 	o.ID = "id-b"
@@ -284,7 +284,7 @@ func TestTwoOfOneNameAreInConflict(t *testing.T) {
 	}
 }
 
-func TestKeysAreChangedWhileNodesRun(t *testing.T) {
+func TestKeyRotation(t *testing.T) {
 	first, second := bytes.Repeat([]byte{1}, 16), bytes.Repeat([]byte{2}, 32)
 	o := options("a")
 	o.Keys = [][]byte{first}
@@ -321,11 +321,11 @@ func TestKeysAreChangedWhileNodesRun(t *testing.T) {
 	}
 }
 
-func TestGarbageDoesNoHarm(t *testing.T) {
+func TestGarbagePacketsAreIgnored(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
-	all := trio(t)
+	all := startThree(t)
 	label := append([]byte{244, byte(len("test"))}, "test"...) // memberlist's packet label
 	for kind := range 256 {
 		garbage := []byte{byte(kind), 0xff, 0xff, 0xff, 0xff}
@@ -353,12 +353,12 @@ func TestGarbageDoesNoHarm(t *testing.T) {
 	}
 }
 
-func TestWhatIsGoneIsForgottenAtSomeTime(t *testing.T) {
+func TestDepartedMembersArePruned(t *testing.T) {
 	a := start(t, options("a"))
 	for i := range 2 * maxGone {
 		m := Member{ID: fmt.Sprintf("gone-%03d", i), State: Alive, Since: time.Now()}
-		a.keep(m)
-		if _, ok := a.lose(m.ID); !ok {
+		a.markAlive(m)
+		if _, ok := a.markGone(m.ID); !ok {
 			t.Fatalf("%s was not kept", m.ID)
 		}
 	}
@@ -395,7 +395,7 @@ func TestBootstrapWaitsForAll(t *testing.T) {
 	standby := options("s", address(a))
 	standby.Node.Roles = nil
 	s := start(t, standby)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	out := bootstrap(ctx, 3, a, b)
 	for _, g := range []*Gossip{a, b, s} {
@@ -424,7 +424,7 @@ func TestBootstrapWaitsForAll(t *testing.T) {
 	}
 }
 
-func TestBootstrapEnds(t *testing.T) {
+func TestBootstrapCancellation(t *testing.T) {
 	a := start(t, options("a"))
 	ctx, cancel := context.WithCancel(t.Context())
 	out := bootstrap(ctx, 3, a)
@@ -444,7 +444,7 @@ func TestBootstrapEnds(t *testing.T) {
 	}
 }
 
-func TestBootstrapRefuses(t *testing.T) {
+func TestBootstrapRejectsInconsistentMembers(t *testing.T) {
 	for name, c := range map[string]struct {
 		edit func(o *Options)
 		want string
@@ -457,7 +457,7 @@ func TestBootstrapRefuses(t *testing.T) {
 			o := options("b", address(a))
 			c.edit(&o)
 			start(t, o)
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 			defer cancel()
 			if members, err := a.Bootstrap(ctx, 2); err == nil || !strings.Contains(err.Error(), c.want) {
 				t.Errorf("bootstrap: %+v, error %v; want %q", members, err, c.want)

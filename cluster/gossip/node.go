@@ -18,16 +18,16 @@ const RoleLog = "log"
 
 // Node is the metadata that a member publishes. It is self-reported and only a hint.
 type Node struct {
-	Name    string            `json:"n"`           // 1 to 64 letters, digits and . _ -; unique in the cluster
-	Route   string            `json:"r,omitempty"` // host:port for routes between log servers
-	Clients map[string]string `json:"c,omitempty"` // client addresses by listener name, such as "stomp"
-	Relay   string            `json:"y,omitempty"` // host and port of the relay
-	Roles   []string          `json:"o,omitempty"`
-	Version string            `json:"v,omitempty"`
-	Leads   uint32            `json:"e,omitempty"` // epoch in which the node believes it is the primary, or 0
-	Applied uint64            `json:"a,omitempty"` // recently applied sequence number
-	Expect  int               `json:"x,omitempty"` // expected number of log members; see Gossip.Bootstrap
-	Leaving bool              `json:"l,omitempty"` // set by Gossip.Leave
+	Name         string            `json:"n"`           // 1 to 64 letters, digits and . _ -; unique in the cluster
+	Route        string            `json:"r,omitempty"` // host:port for routes between log servers
+	Clients      map[string]string `json:"c,omitempty"` // client addresses by listener name, such as "stomp"
+	Relay        string            `json:"y,omitempty"` // host and port of the relay
+	Roles        []string          `json:"o,omitempty"`
+	Version      string            `json:"v,omitempty"`
+	PrimaryEpoch uint32            `json:"e,omitempty"` // epoch in which the node believes it is the primary, or 0
+	Applied      uint64            `json:"a,omitempty"` // recently applied sequence number
+	Expect       int               `json:"x,omitempty"` // expected number of log members; see Gossip.Bootstrap
+	Leaving      bool              `json:"l,omitempty"` // set by Gossip.Leave
 }
 
 // encode validates and encodes n.

@@ -90,7 +90,7 @@ func TestOptionsAreChecked(t *testing.T) {
 	}
 }
 
-func TestAPortThatIsTakenIsTold(t *testing.T) {
+func TestPortInUseIsReported(t *testing.T) {
 	a := start(t, options("a"))
 	o := options("b")
 	o.Bind = a.Self().Address
@@ -148,7 +148,7 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-func TestLinesOfTheLibraryAreLogged(t *testing.T) {
+func TestParseMemberlistLogLine(t *testing.T) {
 	for line, want := range map[string]struct {
 		level slog.Level
 		text  string

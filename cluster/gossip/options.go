@@ -46,7 +46,7 @@ type Options struct {
 type timing struct {
 	retryMin, retryMax time.Duration // backoff while a seed is unreachable
 	rejoin             time.Duration // interval between later joins, which heal partitions
-	tell               time.Duration // minimum interval between metadata updates
+	publish            time.Duration // minimum interval between metadata updates
 	resolve            time.Duration // DNS timeout
 	leave              time.Duration // timeout of each step of Leave
 	conflict           time.Duration // how long an ID conflict is reported
@@ -56,12 +56,12 @@ func (o Options) timing() timing {
 	if o.Fast {
 		return timing{
 			retryMin: 20 * time.Millisecond, retryMax: 200 * time.Millisecond, rejoin: time.Second,
-			tell: 20 * time.Millisecond, resolve: time.Second, leave: time.Second, conflict: 2 * time.Second,
+			publish: 20 * time.Millisecond, resolve: time.Second, leave: time.Second, conflict: 2 * time.Second,
 		}
 	}
 	return timing{
 		retryMin: 200 * time.Millisecond, retryMax: 10 * time.Second, rejoin: 10 * time.Second,
-		tell: time.Second, resolve: 5 * time.Second, leave: 2 * time.Second, conflict: time.Minute,
+		publish: time.Second, resolve: 5 * time.Second, leave: 2 * time.Second, conflict: time.Minute,
 	}
 }
 
@@ -144,7 +144,7 @@ func (o Options) config(logger *log.Logger, ring *memberlist.Keyring) *memberlis
 }
 
 // newKeyring returns a keyring with copies of keys. An empty keyring disables encryption.
-func ringOf(keys [][]byte) (*memberlist.Keyring, error) {
+func newKeyring(keys [][]byte) (*memberlist.Keyring, error) {
 	if len(keys) == 0 {
 		return memberlist.NewKeyring(nil, nil)
 	}

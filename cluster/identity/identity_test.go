@@ -52,7 +52,7 @@ func handshake(server, client *tls.Config) error {
 	return errors.Join(err, <-done)
 }
 
-func TestNodesOfOneSecretKnowEachOther(t *testing.T) {
+func TestSharedSecretAuthenticatesNodes(t *testing.T) {
 	a, b := node(t, secret, "c", "a"), node(t, secret, "c", "b-1.x_y")
 	client := a.Client()
 	client.ServerName = "b-1.x_y"
@@ -71,7 +71,7 @@ func TestNodesOfOneSecretKnowEachOther(t *testing.T) {
 	}
 }
 
-func TestStrangersAreRefused(t *testing.T) {
+func TestWrongSecretOrClusterIsRejected(t *testing.T) {
 	a := node(t, secret, "c", "a")
 	for name, other := range map[string]*identity.Identity{
 		"another secret": node(t, secret+"x", "c", "b"), "another cluster": node(t, secret, "d", "b"),

@@ -16,15 +16,15 @@ import (
 
 // Retransmission settings.
 const (
-	silentPart  = 8                     // resend after AckTimeout/8 without a response
-	minResend   = 50 * time.Millisecond // initial backoff, which grows while there is no response
-	maxResend   = 200 * time.Millisecond
-	maxGapTries = 3 // rejections for a missing acknowledged predecessor before it counts as lost
+	resendDivisor = 8                     // resend after AckTimeout/8 without a response
+	minResend     = 50 * time.Millisecond // initial backoff, which grows while there is no response
+	maxResend     = 200 * time.Millisecond
+	maxGapTries   = 3 // rejections for a missing acknowledged predecessor before it counts as lost
 )
 
 // pendingAppend is an unacknowledged record sent by Append. Resending is safe because it can be stored at
 // only one sequence number.
-type sent struct {
+type pendingAppend struct {
 	prev  uint64
 	reply uint64 // suffix of the reply subject
 	m     *nats.Msg
@@ -32,14 +32,14 @@ type sent struct {
 	since time.Time
 	timer *time.Timer
 
-	again bool  // the record may not have reached a leader
-	taken error // set if its sequence number is occupied, by this record or another
-	gaps  int   // rejections because an acknowledged predecessor was missing
+	needsResend bool  // the record may not have reached a leader
+	conflict    error // set if its sequence number is occupied, by this record or another
+	gaps        int   // rejections because an acknowledged predecessor was missing
 }
 
 // Append implements cluster.Log. If the log leader changes, unacknowledged records are resent to the new one.
 func (l *Log) Append(prev uint64, data []byte, done func(seq uint64, err error)) {
-	r := &sent{
+	r := &pendingAppend{
 		prev: prev, done: done, since: time.Now(),
 		m: &nats.Msg{Subject: l.subject, Data: data, Header: nats.Header{headerExpectedLast: {strconv.FormatUint(prev, 10)}}},
 	}
@@ -52,40 +52,40 @@ func (l *Log) Append(prev uint64, data []byte, done func(seq uint64, err error))
 	l.last++
 	r.reply = l.last
 	r.m.Reply = l.inbox + strconv.FormatUint(r.reply, 36)
-	r.timer = time.AfterFunc(l.o.AckTimeout/silentPart, func() { l.silent(r) })
-	l.sent = append(l.sent, r)
+	r.timer = time.AfterFunc(l.o.AckTimeout/resendDivisor, func() { l.handleTimeout(r) })
+	l.appends = append(l.appends, r)
 	l.mu.Unlock()
 	l.transmit(r)
 }
 
 // transmit sends or resends a record.
-func (l *Log) transmit(r *sent) {
+func (l *Log) transmit(r *pendingAppend) {
 	switch err := l.nc.PublishMsg(r.m); {
 	case errors.Is(err, nats.ErrMaxPayload), errors.Is(err, nats.ErrConnectionClosed):
-		l.settle(r, 0, fmt.Errorf("%w: %w", cluster.ErrRefused, err))
+		l.complete(r, 0, fmt.Errorf("%w: %w", cluster.ErrRefused, err))
 	case err != nil:
-		l.sendAgain(r)
+		l.scheduleResend(r)
 	}
 }
 
 // handleTimeout schedules a resend of an unacknowledged record, or fails it once AckTimeout has passed.
-func (l *Log) silent(r *sent) {
+func (l *Log) handleTimeout(r *pendingAppend) {
 	left := l.o.AckTimeout - time.Since(r.since)
 	if left <= 0 {
-		l.settle(r, 0, cluster.ErrUnknown)
+		l.complete(r, 0, cluster.ErrUnknown)
 		return
 	}
 	l.mu.Lock()
-	if slices.Contains(l.sent, r) {
+	if slices.Contains(l.appends, r) {
 		r.timer.Reset(left)
 	}
 	l.mu.Unlock()
-	l.sendAgain(r)
+	l.scheduleResend(r)
 }
 
-func (l *Log) sendAgain(r *sent) {
+func (l *Log) scheduleResend(r *pendingAppend) {
 	l.mu.Lock()
-	r.again = true
+	r.needsResend = true
 	l.mu.Unlock()
 	select {
 	case l.resend <- struct{}{}:
@@ -94,19 +94,19 @@ func (l *Log) sendAgain(r *sent) {
 }
 
 // resendNow skips the resend backoff after a new leader is elected.
-func (l *Log) hurry() {
+func (l *Log) resendNow() {
 	select {
-	case l.led <- struct{}{}:
+	case l.leaderElected <- struct{}{}:
 	default:
 	}
 }
 
 // complete removes a pending record and calls its callback. Only the first call has an effect.
-func (l *Log) settle(r *sent, seq uint64, err error) {
+func (l *Log) complete(r *pendingAppend, seq uint64, err error) {
 	l.mu.Lock()
-	i := slices.Index(l.sent, r)
+	i := slices.Index(l.appends, r)
 	if i >= 0 {
-		l.sent = slices.Delete(l.sent, i, i+1)
+		l.appends = slices.Delete(l.appends, i, i+1)
 		r.timer.Stop()
 	}
 	l.mu.Unlock()
@@ -116,47 +116,47 @@ func (l *Log) settle(r *sent, seq uint64, err error) {
 }
 
 // handleAck processes a response to a record. A resent record can get several.
-func (l *Log) hear(r *sent, a *ack, err error) {
+func (l *Log) handleAck(r *pendingAppend, a *ack, err error) {
 	var wrong *cluster.WrongLastError
 	switch {
 	case err == nil:
-		l.settle(r, a.Seq, nil)
-	case errors.Is(err, errNobodyLeads):
-		l.sendAgain(r)
+		l.complete(r, a.Seq, nil)
+	case errors.Is(err, errLeaderUnavailable):
+		l.scheduleResend(r)
 	case !errors.As(err, &wrong):
-		l.settle(r, 0, err)
+		l.complete(r, 0, err)
 	case wrong.Last > r.prev:
 		l.mu.Lock()
-		r.taken = err
+		r.conflict = err
 		l.mu.Unlock()
-		l.sendAgain(r)
+		l.scheduleResend(r)
 	default:
 		l.mu.Lock()
-		if len(l.sent) > 0 && l.sent[0] == r {
+		if len(l.appends) > 0 && l.appends[0] == r {
 			r.gaps++
 		}
 		lost := r.gaps == maxGapTries
 		l.mu.Unlock()
 		if lost {
-			l.settle(r, 0, err)
+			l.complete(r, 0, err)
 			return
 		}
-		l.sendAgain(r)
+		l.scheduleResend(r)
 	}
 }
 
 // resendLoop retransmits pending records with backoff until the Log is closed.
-func (l *Log) keepSending() {
+func (l *Log) resendLoop() {
 	for {
 		select {
 		case <-l.resend:
 		case <-l.ended:
 			return
 		}
-		for pause := minResend; l.sendLost(); pause = min(2*pause, maxResend) {
+		for pause := minResend; l.resendPending(); pause = min(2*pause, maxResend) {
 			select {
 			case <-time.After(pause):
-			case <-l.led:
+			case <-l.leaderElected:
 			case <-l.ended:
 				return
 			}
@@ -171,37 +171,37 @@ func (l *Log) keepSending() {
 
 // resendPending resends all pending records, oldest first, if any of them may not have reached a leader. It
 // reports whether that was the case.
-func (l *Log) sendLost() (some bool) {
+func (l *Log) resendPending() (needed bool) {
 	l.mu.Lock()
-	all := slices.Clone(l.sent)
-	taken := make([]error, len(all))
+	all := slices.Clone(l.appends)
+	conflicts := make([]error, len(all))
 	for i, r := range all {
-		some = some || r.again
-		r.taken, taken[i] = nil, r.taken
+		needed = needed || r.needsResend
+		r.conflict, conflicts[i] = nil, r.conflict
 	}
 	l.mu.Unlock()
 	for i, r := range all {
 		switch {
-		case !some:
-		case taken[i] != nil:
-			l.compare(r, taken[i])
+		case !needed:
+		case conflicts[i] != nil:
+			l.resolveConflict(r, conflicts[i])
 		default:
 			l.transmit(r)
 		}
 	}
-	return some
+	return needed
 }
 
 // resolveConflict reads the record stored at r's sequence number. r succeeds if it is that record and fails
 // with wrong otherwise. If the read fails, r stays pending and is resent.
-func (l *Log) compare(r *sent, wrong error) {
+func (l *Log) resolveConflict(r *pendingAppend, wrong error) {
 	ctx, cancel := context.WithTimeout(context.Background(), moveTryWait)
 	defer cancel()
 	switch m, err := l.stream.GetMsg(ctx, r.prev+1); {
 	case err != nil:
 	case bytes.Equal(m.Data, r.m.Data):
-		l.settle(r, r.prev+1, nil)
+		l.complete(r, r.prev+1, nil)
 	default:
-		l.settle(r, 0, wrong)
+		l.complete(r, 0, wrong)
 	}
 }

@@ -43,7 +43,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-func quiet() *slog.Logger {
+func discardLogger() *slog.Logger {
 	return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError + 1}))
 }
 
@@ -61,7 +61,7 @@ func startServers(t *testing.T, tune func(i int, o *ServerOptions)) *servers {
 	for i := range s.options {
 		s.options[i] = ServerOptions{
 			Name: fmt.Sprint("s", i), Cluster: "test", Dir: t.TempDir(), Listen: ports[i], Routes: ports[:replicas],
-			Secret: "secret", MaxBytes: 256 << 20, Logger: quiet(), listen: ports[replicas+i],
+			Secret: "secret", MaxBytes: 256 << 20, Logger: discardLogger(), listen: ports[replicas+i],
 		}
 		s.addresses[i] = ports[replicas+i]
 		if tune != nil {
@@ -107,7 +107,7 @@ func (s *servers) connect(i int) (nc, system *nats.Conn) {
 	return nc, system
 }
 
-func patient(t *testing.T) context.Context {
+func testContext(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	t.Cleanup(cancel)
 	return ctx
@@ -117,8 +117,8 @@ func patient(t *testing.T) context.Context {
 func (s *servers) open(i int) *Log {
 	s.t.Helper()
 	nc, system := s.connect(i)
-	l, err := Open(patient(s.t), Options{
-		Conn: nc, System: system, Name: "test", MaxBytes: 64 << 20, Server: s.running[i], AckTimeout: time.Second, Logger: quiet(),
+	l, err := Open(testContext(s.t), Options{
+		Conn: nc, System: system, Name: "test", MaxBytes: 64 << 20, Server: s.running[i], AckTimeout: time.Second, Logger: discardLogger(),
 	})
 	if err != nil {
 		s.t.Fatal(err)
@@ -129,11 +129,11 @@ func (s *servers) open(i int) *Log {
 
 // Open must retry while the servers cannot place the stream. Here they lack space, which gives the same error
 // as servers that have not found each other yet.
-func TestOpenWaitsForRoom(t *testing.T) {
+func TestOpenWaitsForSpace(t *testing.T) {
 	s := startServers(t, nil)
 	nc, system := s.connect(0)
 	open := func(name string) error {
-		l, err := Open(patient(t), Options{Conn: nc, System: system, Name: name, MaxBytes: s.options[0].MaxBytes * 2 / 3, Logger: quiet()})
+		l, err := Open(testContext(t), Options{Conn: nc, System: system, Name: name, MaxBytes: s.options[0].MaxBytes * 2 / 3, Logger: discardLogger()})
 		if err != nil {
 			return err
 		}
@@ -151,7 +151,7 @@ func TestOpenWaitsForRoom(t *testing.T) {
 	}
 	js, err := jetstream.New(nc)
 	if err == nil {
-		err = js.DeleteStream(patient(t), streamName("first", 1))
+		err = js.DeleteStream(testContext(t), streamName("first", 1))
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -162,11 +162,11 @@ func TestOpenWaitsForRoom(t *testing.T) {
 }
 
 // A node that still looks for a deleted generation must not recreate its stream.
-func TestAnEarlierGenerationIsNotMadeAgain(t *testing.T) {
+func TestEarlierGenerationIsNotRecreated(t *testing.T) {
 	s := startServers(t, nil)
 	nc, system := s.connect(0)
 	open := func(generation uint32) error {
-		l, err := Open(patient(t), Options{Conn: nc, System: system, Name: "test", Generation: generation, MaxBytes: s.options[0].MaxBytes * 2 / 3, Logger: quiet()})
+		l, err := Open(testContext(t), Options{Conn: nc, System: system, Name: "test", Generation: generation, MaxBytes: s.options[0].MaxBytes * 2 / 3, Logger: discardLogger()})
 		if err != nil {
 			return err
 		}
@@ -181,7 +181,7 @@ func TestAnEarlierGenerationIsNotMadeAgain(t *testing.T) {
 }
 
 // A server that was offline during Open has its fsync setting verified when it returns.
-func TestAServerIsAskedWhenItIsBack(t *testing.T) {
+func TestReturningServerIsVerified(t *testing.T) {
 	s := startServers(t, nil)
 	s.open(0)
 	s.stop(2)
@@ -190,7 +190,7 @@ func TestAServerIsAskedWhenItIsBack(t *testing.T) {
 		t.Errorf("durability with one server offline: %v", got)
 	}
 	s.start(2)
-	for ctx := patient(t); l.Durability() != Synced; {
+	for ctx := testContext(t); l.Durability() != Synced; {
 		if _, err := l.State(ctx); ctx.Err() != nil {
 			t.Fatalf("with all servers: %v, %v", l.Durability(), err)
 		}
@@ -199,34 +199,34 @@ func TestAServerIsAskedWhenItIsBack(t *testing.T) {
 
 // The servers have space for only one generation. An earlier one can exist because a node without data
 // recreated it or because a reseed was interrupted.
-func TestAGenerationTakesThePlaceOfTheOneBefore(t *testing.T) {
+func TestNewGenerationReplacesEarlierOne(t *testing.T) {
 	s := startServers(t, nil)
 	nc, system := s.connect(0)
 	open := func(ctx context.Context, generation uint32, begins bool) (*Log, error) {
 		l, err := Open(ctx, Options{
-			Conn: nc, System: system, Name: "test", Generation: generation, Begins: begins, MaxBytes: s.options[0].MaxBytes * 2 / 3, Logger: quiet(),
+			Conn: nc, System: system, Name: "test", Generation: generation, ReplaceEarlier: begins, MaxBytes: s.options[0].MaxBytes * 2 / 3, Logger: discardLogger(),
 		})
 		if err == nil {
 			t.Cleanup(func() { _ = l.Close() }) // the connection may already be closed
 		}
 		return l, err
 	}
-	if _, err := open(patient(t), 1, false); err != nil {
+	if _, err := open(testContext(t), 1, false); err != nil {
 		t.Fatal(err)
 	}
-	second, err := open(patient(t), 2, false)
+	second, err := open(testContext(t), 2, false)
 	if err != nil {
 		t.Fatalf("replace an empty generation: %v", err)
 	}
-	if _, err := second.AppendAtomic(patient(t), 0, [][]byte{[]byte("record")}); err != nil {
+	if _, err := second.AppendAtomic(testContext(t), 0, [][]byte{[]byte("record")}); err != nil {
 		t.Fatal(err)
 	}
-	hasty, cancel := context.WithTimeout(patient(t), 5*time.Second)
+	shortCtx, cancel := context.WithTimeout(testContext(t), 5*time.Second)
 	defer cancel()
-	if _, err := open(hasty, 3, false); err == nil || !strings.Contains(err.Error(), "to another cluster") {
+	if _, err := open(shortCtx, 3, false); err == nil || !strings.Contains(err.Error(), "to another cluster") {
 		t.Errorf("replace a non-empty generation without ReplaceEarlier: %v", err)
 	}
-	if _, err := open(patient(t), 3, true); err != nil {
+	if _, err := open(testContext(t), 3, true); err != nil {
 		t.Errorf("replace a non-empty generation with ReplaceEarlier: %v", err)
 	}
 }
@@ -245,13 +245,13 @@ func TestLogConforms(t *testing.T) {
 }
 
 // The new leader must accept an append as soon as MoveLeader returns.
-func TestAMovedLeaderTakesRecords(t *testing.T) {
+func TestAppendSucceedsAfterMoveLeader(t *testing.T) {
 	s := startServers(t, nil)
 	var logs []*Log
 	for i := range replicas {
 		logs = append(logs, s.open(i))
 	}
-	ctx := patient(t)
+	ctx := testContext(t)
 	for n := uint64(0); n < 12; {
 		for i, l := range logs {
 			leader, err := l.Leader(ctx)

@@ -12,15 +12,15 @@ import (
 // Election timing. By default NATS takes 4 to 9 s to detect a lost leader, and a server that returns after a
 // longer absence leaves the group without a leader for as long again.
 const (
-	electInterval = 100 * time.Millisecond // time between leader checks
-	electGrace    = 100 * time.Millisecond // time for a planned leadership transfer to finish
-	electRetry    = time.Second            // time between campaigns, plus up to 50% jitter
-	maxElect      = 5 * time.Second        // after this, leave the election to NATS
-	stuckPart     = 6                      // suspect the leader after AckTimeout/6 without a response
-	stuckRest     = 10 * time.Second       // ignore stalls for this long after an election
-	stoodStill    = time.Second            // a longer gap between checks means this process was paused
-	peersInterval = time.Second            // refresh the peer list at least this often
-	metaGroup     = "_meta_"               // the Raft group of all servers, which places streams
+	electionPollInterval = 100 * time.Millisecond // time between leader checks
+	electGrace           = 100 * time.Millisecond // time for a planned leadership transfer to finish
+	electRetry           = time.Second            // time between campaigns, plus up to 50% jitter
+	maxCampaignTime      = 5 * time.Second        // after this, leave the election to NATS
+	stallDivisor         = 6                      // suspect the leader after AckTimeout/6 without a response
+	stallCooldown        = 10 * time.Second       // ignore stalls for this long after an election
+	pauseThreshold       = time.Second            // a longer gap between checks means this process was paused
+	peersInterval        = time.Second            // refresh the peer list at least this often
+	metaGroup            = "_meta_"               // the Raft group of all servers, which places streams
 )
 
 // raftNode returns the server's node in a Raft group, or nil. NATS does not export this function.
@@ -38,60 +38,60 @@ func peerID(name string) string
 // committed records. It runs until the Log is closed.
 func (l *Log) elect(group string) {
 	groups := map[string]*election{group: {}, metaGroup: {}}
-	look := time.NewTicker(electInterval)
-	defer look.Stop()
-	looked, quiet, rest := time.Now(), time.Time{}, time.Time{}
+	ticker := time.NewTicker(electionPollInterval)
+	defer ticker.Stop()
+	lastPoll, quiet, rest := time.Now(), time.Time{}, time.Time{}
 	var peers []string // cached until the route count changes or peersInterval passes
-	routes, asked := 0, time.Time{}
+	routes, peersAt := 0, time.Time{}
 	for {
 		select {
-		case <-look.C:
+		case <-ticker.C:
 		case <-l.ended:
 			return
 		}
 		now := time.Now()
-		if now.Sub(looked) > stoodStill {
-			quiet = now.Add(maxElect) // the others may have elected a leader during the pause
+		if now.Sub(lastPoll) > pauseThreshold {
+			quiet = now.Add(maxCampaignTime) // the others may have elected a leader during the pause
 		}
-		looked = now
-		if n := l.o.Server.server.NumRoutes(); n != routes || now.Sub(asked) > peersInterval {
-			routes, asked, peers = n, now, l.o.Server.peers()
+		lastPoll = now
+		if n := l.o.Server.server.NumRoutes(); n != routes || now.Sub(peersAt) > peersInterval {
+			routes, peersAt, peers = n, now, l.o.Server.peers()
 		}
-		stuck := now.After(rest) && l.stuck(now)
+		stalled := now.After(rest) && l.stalled(now)
 		for name, e := range groups {
 			node := raftNode(l.o.Server.server, name)
 			if node == nil || now.Before(quiet) {
 				continue
 			}
-			sought := e.sought()
-			stands := e.look(now, outlook{
-				self: node.ID(), leader: node.GroupLeader(), peers: peers, quorum: node.QuorumNeeded(), stuck: stuck && name == group,
+			wasLost := e.leaderLost()
+			campaign := e.shouldCampaign(now, groupView{
+				self: node.ID(), leader: node.GroupLeader(), peers: peers, quorum: node.QuorumNeeded(), stalled: stalled && name == group,
 			})
-			if stands && node.Campaign() == nil {
+			if campaign && node.Campaign() == nil {
 				l.o.Logger.Info("log leader lost, starting an election", "group", name)
 			}
-			if sought && !e.sought() && name == group {
-				rest = now.Add(stuckRest)
-				l.hurry()
+			if wasLost && !e.leaderLost() && name == group {
+				rest = now.Add(stallCooldown)
+				l.resendNow()
 			}
 		}
 	}
 }
 
 // stalled reports whether the oldest pending append has exceeded the stall threshold.
-func (l *Log) stuck(now time.Time) bool {
+func (l *Log) stalled(now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	since := now
-	if len(l.sent) > 0 {
-		since = l.sent[0].since
+	if len(l.appends) > 0 {
+		since = l.appends[0].since
 	}
-	for _, w := range l.waiting {
+	for _, w := range l.batches {
 		if w.since.Before(since) {
 			since = w.since
 		}
 	}
-	return now.Sub(since) > l.o.AckTimeout/stuckPart
+	return now.Sub(since) > l.o.AckTimeout/stallDivisor
 }
 
 // peers returns the Raft IDs of the connected servers.
@@ -117,30 +117,30 @@ type election struct {
 }
 
 // groupView is the state of a Raft group as one server sees it.
-type outlook struct {
-	self   string
-	leader string   // empty if no leader is known
-	peers  []string // connected servers
-	quorum int
-	stuck  bool // the leader is not responding, even if it is connected
+type groupView struct {
+	self    string
+	leader  string   // empty if no leader is known
+	peers   []string // connected servers
+	quorum  int
+	stalled bool // the leader is not responding, even if it is connected
 }
 
 // leaderLost reports whether the group had a leader and now has none.
-func (e *election) sought() bool { return !e.since.IsZero() }
+func (e *election) leaderLost() bool { return !e.since.IsZero() }
 
 // shouldCampaign updates e and reports whether the server should campaign now. A server that is partitioned
 // or has just rejoined does not: it may lack records and would disrupt the current leader.
-func (e *election) look(now time.Time, o outlook) (stand bool) {
+func (e *election) shouldCampaign(now time.Time, o groupView) (campaign bool) {
 	switch {
-	case o.leader != "" && (o.leader == o.self || !o.stuck && slices.Contains(o.peers, o.leader)):
+	case o.leader != "" && (o.leader == o.self || !o.stalled && slices.Contains(o.peers, o.leader)):
 		*e = election{known: true}
 		return false
 	case !e.known:
 		return false
-	case len(o.peers)+1 < o.quorum, e.sought() && now.Sub(e.since) > maxElect:
+	case len(o.peers)+1 < o.quorum, e.leaderLost() && now.Sub(e.since) > maxCampaignTime:
 		*e = election{}
 		return false
-	case !e.sought():
+	case !e.leaderLost():
 		e.since, e.next = now, now.Add(electGrace)
 	}
 	if now.Before(e.next) {

@@ -1,1 +1,1 @@
-// This file is empty: it lets elect.go declare functions whose bodies are elsewhere.
+// This empty file allows elect.go to declare go:linkname functions without bodies.

@@ -10,27 +10,27 @@ import (
 )
 
 // Each case polls repeatedly after the server's view of its group has changed.
-func TestWhoStandsForElection(t *testing.T) {
+func TestShouldCampaign(t *testing.T) {
 	both := []string{"b", "c"}
-	led := outlook{self: "a", leader: "b", peers: both, quorum: 2}
+	led := groupView{self: "a", leader: "b", peers: both, quorum: 2}
 	for name, c := range map[string]struct {
-		before, after outlook
+		before, after groupView
 		first         int // poll at which the server first campaigns; 0 for never
 	}{
 		"healthy leader":                  {led, led, 0},
-		"is the leader":                   {outlook{self: "a", leader: "a", peers: both, quorum: 2}, outlook{self: "a", leader: "a", quorum: 2}, 0},
-		"leader stepped down":             {led, outlook{self: "a", peers: both, quorum: 2}, 2},
-		"leader disconnected":             {led, outlook{self: "a", leader: "b", peers: []string{"c"}, quorum: 2}, 2},
-		"leader stalled":                  {led, outlook{self: "a", leader: "b", peers: both, quorum: 2, stuck: true}, 2},
-		"partitioned":                     {led, outlook{self: "a", leader: "b", quorum: 2}, 0},
-		"rejoined without a known leader": {outlook{self: "a", quorum: 2}, outlook{self: "a", peers: both, quorum: 2}, 0},
+		"is the leader":                   {groupView{self: "a", leader: "a", peers: both, quorum: 2}, groupView{self: "a", leader: "a", quorum: 2}, 0},
+		"leader stepped down":             {led, groupView{self: "a", peers: both, quorum: 2}, 2},
+		"leader disconnected":             {led, groupView{self: "a", leader: "b", peers: []string{"c"}, quorum: 2}, 2},
+		"leader stalled":                  {led, groupView{self: "a", leader: "b", peers: both, quorum: 2, stalled: true}, 2},
+		"partitioned":                     {led, groupView{self: "a", leader: "b", quorum: 2}, 0},
+		"rejoined without a known leader": {groupView{self: "a", quorum: 2}, groupView{self: "a", peers: both, quorum: 2}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			now, first := time.Now(), 0
 			var e election
-			e.look(now, c.before)
-			for i := 1; i <= int(maxElect/electInterval); i++ {
-				if now = now.Add(electInterval); e.look(now, c.after) && first == 0 {
+			e.shouldCampaign(now, c.before)
+			for i := 1; i <= int(maxCampaignTime/electionPollInterval); i++ {
+				if now = now.Add(electionPollInterval); e.shouldCampaign(now, c.after) && first == 0 {
 					first = i
 				}
 			}
@@ -42,9 +42,9 @@ func TestWhoStandsForElection(t *testing.T) {
 }
 
 // This guards the go:linkname declarations, whose targets may change in a new NATS version.
-func TestRaftNodesAreReached(t *testing.T) {
+func TestRaftLinknames(t *testing.T) {
 	s := startServers(t, nil)
-	info, err := s.open(0).stream.Info(patient(t))
+	info, err := s.open(0).stream.Info(testContext(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -62,11 +62,11 @@ func TestRaftNodesAreReached(t *testing.T) {
 
 // The leader steps down repeatedly while records are in flight. Each must be stored exactly once, at its
 // expected sequence number.
-func TestRecordsOutliveTheirLeader(t *testing.T) {
-	const records, under = 600, 8
+func TestAppendsSurviveLeaderChanges(t *testing.T) {
+	const records, window = 600, 8
 	s := startServers(t, nil)
 	l := s.open(0)
-	info, err := l.stream.Info(patient(t))
+	info, err := l.stream.Info(testContext(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -86,10 +86,10 @@ func TestRecordsOutliveTheirLeader(t *testing.T) {
 			}
 		}
 	})
-	room := make(chan struct{}, under)
+	slots := make(chan struct{}, window)
 	errs := make(chan error, records)
 	for n := range uint64(records) {
-		room <- struct{}{}
+		slots <- struct{}{}
 		l.Append(n, fmt.Appendf(nil, "record %d", n+1), func(seq uint64, err error) {
 			if err == nil && seq != n+1 {
 				err = errors.New("stored at the wrong sequence number")
@@ -98,7 +98,7 @@ func TestRecordsOutliveTheirLeader(t *testing.T) {
 				err = fmt.Errorf("record %d: %d, %w", n+1, seq, err)
 			}
 			errs <- err
-			<-room
+			<-slots
 		})
 	}
 	for range records {
@@ -109,7 +109,7 @@ func TestRecordsOutliveTheirLeader(t *testing.T) {
 	close(ended)
 	stepping.Wait()
 	for n := range uint64(records) {
-		m, err := l.stream.GetMsg(patient(t), n+1)
+		m, err := l.stream.GetMsg(testContext(t), n+1)
 		if err != nil || !slices.Equal(m.Data, fmt.Appendf(nil, "record %d", n+1)) {
 			t.Fatalf("record %d: %v, %v", n+1, m, err)
 		}

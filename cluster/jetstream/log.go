@@ -43,15 +43,15 @@ type Log struct {
 	sub     *nats.Subscription
 
 	mu      sync.Mutex
-	sent    []*sent             // pending Append calls, oldest first
-	waiting map[uint64]*waiting // pending AppendAtomic calls, by reply number
-	last    uint64              // last reply number used
+	appends []*pendingAppend         // pending Append calls, oldest first
+	batches map[uint64]*pendingBatch // pending AppendAtomic calls, by reply number
+	last    uint64                   // last reply number used
 	closed  bool
 
-	resend chan struct{} // wakes resendLoop; capacity 1
-	led    chan struct{} // signals that a leader was elected; capacity 1
-	ended  chan struct{} // closed by Close
-	beside sync.WaitGroup
+	resend        chan struct{} // wakes resendLoop; capacity 1
+	leaderElected chan struct{} // signals that a leader was elected; capacity 1
+	ended         chan struct{} // closed by Close
+	background    sync.WaitGroup
 }
 
 var (
@@ -60,7 +60,7 @@ var (
 )
 
 // pendingBatch is an unacknowledged atomic batch.
-type waiting struct {
+type pendingBatch struct {
 	since time.Time
 	done  func(ack *ack, err error)
 	timer *time.Timer
@@ -88,17 +88,17 @@ func (l *Log) Close() error {
 		return nil
 	}
 	l.closed = true
-	for n, w := range l.waiting {
+	for n, w := range l.batches {
 		w.timer.Stop()
-		delete(l.waiting, n)
+		delete(l.batches, n)
 	}
-	for _, r := range l.sent {
+	for _, r := range l.appends {
 		r.timer.Stop()
 	}
-	l.sent = nil
+	l.appends = nil
 	l.mu.Unlock()
 	close(l.ended)
-	l.beside.Wait()
+	l.background.Wait()
 	return l.sub.Unsubscribe()
 }
 
@@ -110,11 +110,11 @@ func (l *Log) Durability() Durability { return Durability(l.synced.Load()) }
 
 // AppendAtomic implements cluster.Log.
 func (l *Log) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (uint64, error) {
-	type answer struct {
+	type response struct {
 		ack *ack
 		err error
 	}
-	got := make(chan answer, 1)
+	got := make(chan response, 1)
 	batch := rand.Text()
 	for i, data := range records {
 		m := &nats.Msg{Subject: l.subject, Data: data, Header: nats.Header{
@@ -130,7 +130,7 @@ func (l *Log) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (
 			continue
 		}
 		m.Header[headerBatchCommit] = []string{"1"}
-		l.publish(m, func(a *ack, err error) { got <- answer{a, err} })
+		l.publish(m, func(a *ack, err error) { got <- response{a, err} })
 	}
 	select {
 	case a := <-got:
@@ -157,7 +157,7 @@ func (l *Log) publish(m *nats.Msg, done func(a *ack, err error)) {
 	}
 	l.last++
 	n := l.last
-	l.waiting[n] = &waiting{since: time.Now(), done: done, timer: time.AfterFunc(l.o.AckTimeout, func() { l.answer(n, nil, cluster.ErrUnknown) })}
+	l.batches[n] = &pendingBatch{since: time.Now(), done: done, timer: time.AfterFunc(l.o.AckTimeout, func() { l.completeBatch(n, nil, cluster.ErrUnknown) })}
 	l.mu.Unlock()
 	m.Reply = l.inbox + strconv.FormatUint(n, 36)
 	if err := l.nc.PublishMsg(m); err != nil {
@@ -165,34 +165,34 @@ func (l *Log) publish(m *nats.Msg, done func(a *ack, err error)) {
 		if errors.Is(err, nats.ErrReconnectBufExceeded) || errors.Is(err, nats.ErrConnectionClosed) || errors.Is(err, nats.ErrMaxPayload) {
 			kind = cluster.ErrRefused // the message was never sent
 		}
-		l.answer(n, nil, fmt.Errorf("%w: %w", kind, err))
+		l.completeBatch(n, nil, fmt.Errorf("%w: %w", kind, err))
 	}
 }
 
 // handleReply dispatches a message received on the reply inbox.
-func (l *Log) answered(m *nats.Msg) {
+func (l *Log) handleReply(m *nats.Msg) {
 	n, err := strconv.ParseUint(strings.TrimPrefix(m.Subject, l.inbox), 36, 64)
 	if err != nil {
 		return
 	}
 	a, err := decodeAck(m, l.name)
 	l.mu.Lock()
-	var r *sent
-	if i := slices.IndexFunc(l.sent, func(r *sent) bool { return r.reply == n }); i >= 0 {
-		r = l.sent[i]
+	var r *pendingAppend
+	if i := slices.IndexFunc(l.appends, func(r *pendingAppend) bool { return r.reply == n }); i >= 0 {
+		r = l.appends[i]
 	}
 	l.mu.Unlock()
 	if r != nil {
-		l.hear(r, a, err)
+		l.handleAck(r, a, err)
 		return
 	}
-	l.answer(n, a, err)
+	l.completeBatch(n, a, err)
 }
 
-func (l *Log) answer(n uint64, a *ack, err error) {
+func (l *Log) completeBatch(n uint64, a *ack, err error) {
 	l.mu.Lock()
-	w := l.waiting[n]
-	delete(l.waiting, n)
+	w := l.batches[n]
+	delete(l.batches, n)
 	l.mu.Unlock()
 	if w != nil {
 		w.timer.Stop()
@@ -208,15 +208,15 @@ const (
 
 // Errors that guarantee that nothing was stored.
 var (
-	errClosed      = fmt.Errorf("%w: log is closed", cluster.ErrRefused)
-	errNobodyLeads = fmt.Errorf("%w: log has no leader", cluster.ErrRefused)
+	errClosed            = fmt.Errorf("%w: log is closed", cluster.ErrRefused)
+	errLeaderUnavailable = fmt.Errorf("%w: log has no leader", cluster.ErrRefused)
 )
 
 // decodeAck decodes a publish response. It returns ErrUnknown unless this very message was definitely
 // rejected or definitely appended.
 func decodeAck(m *nats.Msg, stream string) (*ack, error) {
 	if len(m.Data) == 0 && m.Header.Get(headerStatus) == "503" {
-		return nil, errNobodyLeads
+		return nil, errLeaderUnavailable
 	}
 	var a ack
 	if err := json.Unmarshal(m.Data, &a); err != nil {
@@ -272,8 +272,8 @@ func (l *Log) State(ctx context.Context) (State, error) {
 		return s, nil
 	}
 	s.Leader = info.Cluster.Leader
-	away := slices.ContainsFunc(info.Cluster.Replicas, func(p *jetstream.PeerInfo) bool { return p.Offline })
-	if l.Durability() == Unverified && l.o.System != nil && s.Leader != "" && !away {
+	offline := slices.ContainsFunc(info.Cluster.Replicas, func(p *jetstream.PeerInfo) bool { return p.Offline })
+	if l.Durability() == Unverified && l.o.System != nil && s.Leader != "" && !offline {
 		if err := l.checkPeers(ctx, info); err != nil {
 			l.o.Logger.Warn("log servers do not meet the durability requirements", "error", err)
 		}

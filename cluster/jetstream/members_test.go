@@ -28,21 +28,21 @@ type broker struct {
 }
 
 // history records the writes that any primary acknowledged.
-type ledger struct {
+type history struct {
 	mu     sync.Mutex
 	next   int
 	acked  map[string]uint32 // epoch by key
 	epochs []uint32
 	events chan string // receives the name of each new primary
 
-	telling sync.Mutex
-	members map[string]*cluster.Member // recipients of reports
+	membersMu sync.Mutex
+	members   map[string]*cluster.Member // recipients of reports
 }
 
 // broadcast delivers a report to the other members, which keeps its sender in the trim set.
-func (l *ledger) tell(r cluster.Report) {
-	l.telling.Lock()
-	defer l.telling.Unlock()
+func (l *history) broadcast(r cluster.Report) {
+	l.membersMu.Lock()
+	defer l.membersMu.Unlock()
 	for node, m := range l.members {
 		if node != r.Node {
 			go m.HandleReport(r)
@@ -50,14 +50,14 @@ func (l *ledger) tell(r cluster.Report) {
 	}
 }
 
-func (l *ledger) count() int {
+func (l *history) count() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.acked)
 }
 
 // lead returns a Lead function that pipelines numbered writes until the lease ends.
-func (l *ledger) lead(node string) func(context.Context, *cluster.Lease) error {
+func (l *history) lead(node string) func(context.Context, *cluster.Lease) error {
 	return func(ctx context.Context, lease *cluster.Lease) error {
 		l.mu.Lock()
 		l.epochs = append(l.epochs, lease.Epoch())
@@ -87,7 +87,7 @@ func (l *ledger) lead(node string) func(context.Context, *cluster.Lease) error {
 }
 
 // run starts a member. If before is not nil, it recovers that broker's state as after a crash.
-func (l *ledger) run(t *testing.T, rank int, log cluster.Log, before *broker) *broker {
+func (l *history) run(t *testing.T, rank int, log cluster.Log, before *broker) *broker {
 	t.Helper()
 	b := &broker{node: fmt.Sprint("s", rank), exited: make(chan error, 1)}
 	gate := &clustertest.Gate{}
@@ -96,15 +96,15 @@ func (l *ledger) run(t *testing.T, rank int, log cluster.Log, before *broker) *b
 	}
 	var err error
 	b.member, err = cluster.New(cluster.Options{
-		Node: b.node, Rank: rank, Log: log, Store: b.store, Lead: l.lead(b.node), Lease: testLease, Logger: quiet(),
-		Broadcast: l.tell,
+		Node: b.node, Rank: rank, Log: log, Store: b.store, Lead: l.lead(b.node), Lease: testLease, Logger: discardLogger(),
+		Broadcast: l.broadcast,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	l.telling.Lock()
+	l.membersMu.Lock()
 	l.members[b.node] = b.member
-	l.telling.Unlock()
+	l.membersMu.Unlock()
 	ctx, stop := context.WithCancel(context.Background())
 	b.stop = stop
 	go func() { b.exited <- b.member.Run(ctx) }()
@@ -112,7 +112,7 @@ func (l *ledger) run(t *testing.T, rank int, log cluster.Log, before *broker) *b
 }
 
 // shutdown stops a member and reports its error.
-func (b *broker) end(t *testing.T) {
+func (b *broker) shutdown(t *testing.T) {
 	t.Helper()
 	b.stop()
 	if err := <-b.exited; err != nil {
@@ -121,7 +121,7 @@ func (b *broker) end(t *testing.T) {
 }
 
 // awaitCommits waits for 20 more commits.
-func (l *ledger) commits(t *testing.T) {
+func (l *history) awaitCommits(t *testing.T) {
 	t.Helper()
 	late := time.Now().Add(30 * time.Second)
 	for n := l.count(); l.count() < n+20; {
@@ -133,14 +133,14 @@ func (l *ledger) commits(t *testing.T) {
 }
 
 // awaitPrimary waits until a node other than the given one is the primary and has committed changes.
-func (l *ledger) leads(t *testing.T, not string) string {
+func (l *history) awaitPrimary(t *testing.T, not string) string {
 	t.Helper()
 	late := time.After(30 * time.Second)
 	for {
 		select {
 		case node := <-l.events:
 			if node != not {
-				l.commits(t)
+				l.awaitCommits(t)
 				return node
 			}
 		case <-late:
@@ -150,7 +150,7 @@ func (l *ledger) leads(t *testing.T, not string) string {
 }
 
 // check verifies that epochs increase and that every store has every acknowledged write.
-func (l *ledger) check(t *testing.T, brokers []*broker) {
+func (l *history) check(t *testing.T, brokers []*broker) {
 	t.Helper()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -172,12 +172,12 @@ func (l *ledger) check(t *testing.T, brokers []*broker) {
 	}
 }
 
-func newLedger() *ledger {
-	return &ledger{acked: map[string]uint32{}, events: make(chan string, 100), members: map[string]*cluster.Member{}}
+func newHistory() *history {
+	return &history{acked: map[string]uint32{}, events: make(chan string, 100), members: map[string]*cluster.Member{}}
 }
 
 // awaitConvergence waits until all stores are at the same position.
-func level(t *testing.T, brokers []*broker) {
+func awaitConvergence(t *testing.T, brokers []*broker) {
 	t.Helper()
 	for range 400 {
 		if at := brokers[0].store.Applied(); at == brokers[1].store.Applied() && at == brokers[2].store.Applied() {
@@ -189,9 +189,9 @@ func level(t *testing.T, brokers []*broker) {
 }
 
 // This restarts the log leader's server, then the primary's server, and then moves the log leader under load.
-func TestMembersOutliveServers(t *testing.T) {
+func TestMembersSurviveServerRestarts(t *testing.T) {
 	s := startServers(t, nil)
-	led := newLedger()
+	led := newHistory()
 	var brokers []*broker
 	var logs []*Log
 	for i := range replicas {
@@ -200,48 +200,48 @@ func TestMembersOutliveServers(t *testing.T) {
 	}
 	restart := func(i int) {
 		s.stop(i)
-		led.commits(t)
+		led.awaitCommits(t)
 		brokers[i].stop()
 		<-brokers[i].exited // an error is expected, because its server has stopped
 		s.start(i)
 		logs[i] = s.open(i)
 		brokers[i] = led.run(t, i, logs[i], brokers[i])
 	}
-	led.commits(t)
-	primary, leader := led.settled(t, brokers, logs)
+	led.awaitCommits(t)
+	primary, leader := led.awaitStable(t, brokers, logs)
 	t.Logf("%s is the primary, s%d is the log leader", brokers[primary].node, leader)
 	if len(led.epochs) != 1 {
 		t.Errorf("moving the log leader caused a failover: epochs %v", led.epochs)
 	}
 	restart(leader)
-	primary, _ = led.settled(t, brokers, logs)
+	primary, _ = led.awaitStable(t, brokers, logs)
 	restart(primary)
 	for range 3 {
-		_, leader = led.settled(t, brokers, logs)
-		ctx, cancel := context.WithTimeout(patient(t), 2*time.Second)
+		_, leader = led.awaitStable(t, brokers, logs)
+		ctx, cancel := context.WithTimeout(testContext(t), 2*time.Second)
 		_ = logs[leader].MoveLeader(ctx, logs[leader].o.Server.Name()) // best effort; leadership may move back
 		cancel()
-		led.commits(t)
+		led.awaitCommits(t)
 	}
 	t.Logf("%d acknowledged in epochs %v", led.count(), led.epochs)
 	for _, b := range brokers {
 		if b.member.LeaseValid() {
-			_ = b.member.Handover(patient(t), "nobody") // an unknown successor pauses writes for one lease duration
+			_ = b.member.Handover(testContext(t), "nobody") // an unknown successor pauses writes for one lease duration
 		}
 	}
-	level(t, brokers)
+	awaitConvergence(t, brokers)
 	for _, b := range brokers {
-		b.end(t)
+		b.shutdown(t)
 	}
 	led.check(t, brokers)
 }
 
 // awaitStable waits until the primary and the log leader are on different nodes.
-func (l *ledger) settled(t *testing.T, brokers []*broker, logs []*Log) (primary, leader int) {
+func (l *history) awaitStable(t *testing.T, brokers []*broker, logs []*Log) (primary, leader int) {
 	t.Helper()
 	for range 600 {
 		for primary = range brokers {
-			name := leaderOf(patient(t), logs[primary])
+			name := leaderOf(testContext(t), logs[primary])
 			if !brokers[primary].member.LeaseValid() || name == "" {
 				continue
 			}
@@ -269,7 +269,7 @@ func leaderOf(ctx context.Context, l *Log) string {
 // This connects over TCP, as to external servers, and then disconnects the primary.
 func TestMembersOnExternalServers(t *testing.T) {
 	s := startServers(t, func(_ int, o *ServerOptions) { o.listen = "127.0.0.1:0" })
-	led := newLedger()
+	led := newHistory()
 	var brokers []*broker
 	var logs []*Log
 	for i := range replicas {
@@ -278,7 +278,7 @@ func TestMembersOnExternalServers(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(nc.Close)
-		l, err := Open(patient(t), Options{Conn: nc, Name: "test", MaxBytes: 64 << 20, Logger: quiet()})
+		l, err := Open(testContext(t), Options{Conn: nc, Name: "test", MaxBytes: 64 << 20, Logger: discardLogger()})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -289,10 +289,10 @@ func TestMembersOnExternalServers(t *testing.T) {
 		logs = append(logs, l)
 		brokers = append(brokers, led.run(t, i, l, nil))
 	}
-	first := led.leads(t, "")
+	first := led.awaitPrimary(t, "")
 	at := int(first[1] - '0')
 	logs[at].nc.Close()
-	second := led.leads(t, first)
+	second := led.awaitPrimary(t, first)
 	if brokers[at].member.LeaseValid() {
 		t.Errorf("%s has a valid lease although it is disconnected from the log", first)
 	}
@@ -302,29 +302,29 @@ func TestMembersOnExternalServers(t *testing.T) {
 		if i == at {
 			continue
 		}
-		b.end(t)
+		b.shutdown(t)
 		if b.node == second { // the standby may have stopped before the last write
 			defer led.check(t, []*broker{b})
 		}
 	}
 }
 
-func TestServersAreRefused(t *testing.T) {
+func TestUnsafeServerSettingsAreRejected(t *testing.T) {
 	s := startServers(t, func(i int, o *ServerOptions) { o.unsynced = i == 1 })
 	nc, system := s.connect(0)
-	good := Options{Conn: nc, System: system, Name: "test", MaxBytes: 64 << 20, Logger: quiet()}
-	if _, err := Open(patient(t), good); !errors.Is(err, ErrUnsynced) {
+	good := Options{Conn: nc, System: system, Name: "test", MaxBytes: 64 << 20, Logger: discardLogger()}
+	if _, err := Open(testContext(t), good); !errors.Is(err, ErrUnsynced) {
 		t.Errorf("with a server that does not fsync: %v", err)
 	}
 	allowed := good
 	allowed.AllowUnsynced = true
-	l, err := Open(patient(t), allowed)
+	l, err := Open(testContext(t), allowed)
 	if err != nil || l.Durability() != Unsynced {
 		t.Fatalf("with AllowUnsynced: %v", err)
 	}
 	defer func() { _ = l.Close() }()
 	// Create streams that each have one wrong setting.
-	for i, spoil := range []func(c *jetstream.StreamConfig){
+	for i, mutate := range []func(c *jetstream.StreamConfig){
 		func(c *jetstream.StreamConfig) { c.Discard = jetstream.DiscardOld },
 		func(c *jetstream.StreamConfig) { c.MaxAge = time.Hour },
 		func(c *jetstream.StreamConfig) { c.AllowDirect = false },
@@ -337,26 +337,26 @@ func TestServersAreRefused(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		o.Generation, o.MaxBytes = uint32(100+i), maxBytesMin
+		o.Generation, o.MaxBytes = uint32(100+i), minLogBytes
 		other := &Log{o: o, name: fmt.Sprint("LEASE_test_g", o.Generation), subject: fmt.Sprint("lease.log.test.g", o.Generation), tail: fmt.Sprint("lease.rep.test.g", o.Generation)}
 		config := other.config()
-		spoil(&config)
-		if _, err := l.js.CreateStream(patient(t), config); err != nil {
+		mutate(&config)
+		if _, err := l.js.CreateStream(testContext(t), config); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := Open(patient(t), o); !errors.Is(err, ErrSettings) {
+		if _, err := Open(testContext(t), o); !errors.Is(err, ErrSettings) {
 			t.Errorf("settings %d: %v", i, err)
 		}
 	}
 	if err := l.Close(); err != nil {
 		t.Error(err)
 	}
-	if _, err := l.AppendAtomic(patient(t), 0, [][]byte{{1}}); !errors.Is(err, cluster.ErrRefused) {
+	if _, err := l.AppendAtomic(testContext(t), 0, [][]byte{{1}}); !errors.Is(err, cluster.ErrRefused) {
 		t.Errorf("append to a closed log: %v", err)
 	}
 }
 
-func TestServerAloneIsRefused(t *testing.T) {
+func TestStandaloneServerIsRejected(t *testing.T) {
 	alone, err := server.NewServer(&server.Options{DontListen: true, NoSigs: true, NoLog: true, JetStream: true, StoreDir: t.TempDir()})
 	if err != nil {
 		t.Fatal(err)
@@ -372,7 +372,7 @@ func TestServerAloneIsRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer nc.Close()
-	if _, err := Open(patient(t), Options{Conn: nc, Name: "test"}); !errors.Is(err, ErrAlone) {
+	if _, err := Open(testContext(t), Options{Conn: nc, Name: "test"}); !errors.Is(err, ErrStandalone) {
 		t.Errorf("a server without a cluster: %v", err)
 	}
 }

@@ -47,8 +47,8 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 		return nil, err
 	}
 	l := &Log{
-		o: o, nc: o.Conn, waiting: map[uint64]*waiting{}, inbox: o.Conn.NewInbox() + ".",
-		resend: make(chan struct{}, 1), led: make(chan struct{}, 1), ended: make(chan struct{}),
+		o: o, nc: o.Conn, batches: map[uint64]*pendingBatch{}, inbox: o.Conn.NewInbox() + ".",
+		resend: make(chan struct{}, 1), leaderElected: make(chan struct{}, 1), ended: make(chan struct{}),
 		name:    streamName(o.Name, o.Generation),
 		subject: fmt.Sprintf("lease.log.%s.g%d", o.Name, o.Generation),
 		tail:    fmt.Sprintf("lease.rep.%s.g%d", o.Name, o.Generation),
@@ -66,12 +66,12 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 	if err := l.checkPeers(ctx, info); err != nil {
 		return nil, fmt.Errorf("stream %s: %w", l.name, err)
 	}
-	if l.sub, err = o.Conn.Subscribe(l.inbox+"*", l.answered); err != nil {
+	if l.sub, err = o.Conn.Subscribe(l.inbox+"*", l.handleReply); err != nil {
 		return nil, err
 	}
-	l.beside.Go(l.keepSending)
+	l.background.Go(l.resendLoop)
 	if o.Server != nil {
-		l.beside.Go(func() { l.elect(info.Cluster.RaftGroup) })
+		l.background.Go(func() { l.elect(info.Cluster.RaftGroup) })
 	}
 	return l, nil
 }
@@ -122,10 +122,10 @@ func (l *Log) checkServer() error {
 		return err
 	}
 	if l.nc.ConnectedClusterName() == "" {
-		return fmt.Errorf("%s: %w", l.nc.ConnectedServerName(), ErrAlone)
+		return fmt.Errorf("%s: %w", l.nc.ConnectedServerName(), ErrStandalone)
 	}
-	if most := l.nc.MaxPayload(); most < minPayload {
-		return fmt.Errorf("%w: max_payload is %d, want at least %d", ErrSettings, most, minPayload)
+	if limit := l.nc.MaxPayload(); limit < minPayload {
+		return fmt.Errorf("%w: max_payload is %d, want at least %d", ErrSettings, limit, minPayload)
 	}
 	return nil
 }
@@ -148,7 +148,7 @@ func (l *Log) config() jetstream.StreamConfig {
 		Name: l.name, Subjects: []string{l.subject}, Description: "replicated log of LeaseMQ: do not change",
 		Retention: jetstream.LimitsPolicy, Storage: jetstream.FileStorage, Replicas: replicas,
 		Discard: jetstream.DiscardNew, MaxBytes: l.o.MaxBytes, MaxMsgs: -1, MaxMsgsPerSubject: -1, MaxConsumers: -1,
-		Duplicates: duplicates, DenyDelete: true, AllowDirect: true, AllowAtomicPublish: true,
+		Duplicates: duplicateWindow, DenyDelete: true, AllowDirect: true, AllowAtomicPublish: true,
 		RePublish: &jetstream.RePublish{Source: l.subject, Destination: l.tail},
 	}
 }
@@ -156,22 +156,22 @@ func (l *Log) config() jetstream.StreamConfig {
 // openStream finds or creates the stream. It retries, because servers that have just started may not have
 // found each other or elected a leader yet.
 func (l *Log) openStream(ctx context.Context) (*jetstream.StreamInfo, error) {
-	told := time.Now().Add(openQuiet)
+	nextWarning := time.Now().Add(openQuiet)
 	var reason error
 	for {
 		info, err := l.tryStream(ctx)
 		switch {
 		case err == nil && info.Cluster != nil && info.Cluster.Leader != "":
 			return info, l.checkConfig(&info.Config)
-		case isFinal(err):
+		case isPermanent(err):
 			return nil, err
 		}
 		if reason == nil || !errors.Is(err, context.DeadlineExceeded) { // keep the more informative error
 			reason = cmp.Or(err, errNoLeader)
 		}
-		if time.Now().After(told) {
+		if time.Now().After(nextWarning) {
 			l.o.Logger.Warn("waiting for the log servers", "reason", reason)
-			told = time.Now().Add(openReminder)
+			nextWarning = time.Now().Add(openReminder)
 		}
 		if wait(ctx, readRetry) != nil {
 			return nil, errors.Join(reason, ctx.Err())
@@ -186,7 +186,7 @@ var errNoLeader = errors.New("the stream has no leader")
 const noPeers jetstream.ErrorCode = 10005
 
 // isPermanent reports whether retrying cannot resolve err.
-func isFinal(err error) bool {
+func isPermanent(err error) bool {
 	if errors.Is(err, ErrSuperseded) {
 		return true
 	}
@@ -224,7 +224,7 @@ func (l *Log) tryStream(ctx context.Context) (info *jetstream.StreamInfo, err er
 func (l *Log) removeEarlier(ctx context.Context, found []uint32) error {
 	for _, g := range found {
 		name := streamName(l.o.Name, g)
-		if !l.o.Begins {
+		if !l.o.ReplaceEarlier {
 			s, err := l.js.Stream(ctx, name)
 			if err != nil {
 				return err
@@ -254,7 +254,7 @@ func (l *Log) checkConfig(got *jetstream.StreamConfig) error {
 		{"storage", got.Storage, want.Storage},
 		{"num_replicas", got.Replicas, want.Replicas},
 		{"discard", got.Discard, want.Discard},
-		{"max_bytes", got.MaxBytes >= maxBytesMin, true},
+		{"max_bytes", got.MaxBytes >= minLogBytes, true},
 		{"max_msgs", got.MaxMsgs, want.MaxMsgs},
 		{"max_msgs_per_subject", got.MaxMsgsPerSubject, want.MaxMsgsPerSubject},
 		{"max_age", got.MaxAge, want.MaxAge},
@@ -294,7 +294,7 @@ func (l *Log) checkPeers(ctx context.Context, info *jetstream.StreamInfo) error 
 		l.o.Logger.Warn("cannot verify that the log servers fsync every write without a NATS system account")
 		return nil
 	}
-	servers, err := l.askServers(ctx)
+	servers, err := l.queryServers(ctx)
 	if err != nil {
 		return fmt.Errorf("query server settings: %w", err)
 	}
@@ -337,21 +337,21 @@ type serverInfo struct {
 }
 
 // queryServers returns the settings of all servers that respond in time, by server name.
-func (l *Log) askServers(ctx context.Context) (map[string]serverInfo, error) {
+func (l *Log) queryServers(ctx context.Context) (map[string]serverInfo, error) {
 	ctx, cancel := context.WithTimeout(ctx, peersWait)
 	defer cancel()
-	answers, err := l.o.System.SubscribeSync(l.o.System.NewInbox())
+	replies, err := l.o.System.SubscribeSync(l.o.System.NewInbox())
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = answers.Unsubscribe() }()
-	if err := l.o.System.PublishRequest("$SYS.REQ.SERVER.PING.JSZ", answers.Subject, nil); err != nil {
+	defer func() { _ = replies.Unsubscribe() }()
+	if err := l.o.System.PublishRequest("$SYS.REQ.SERVER.PING.JSZ", replies.Subject, nil); err != nil {
 		return nil, err
 	}
 	servers := map[string]serverInfo{}
 	for quiet := peersWait; ; quiet = peersWait / 8 {
 		waiting, cancel := context.WithTimeout(ctx, quiet)
-		m, err := answers.NextMsgWithContext(waiting)
+		m, err := replies.NextMsgWithContext(waiting)
 		cancel()
 		if err != nil {
 			return servers, nil // servers that have not responded stay unverified
@@ -391,19 +391,19 @@ func (l *Log) MoveLeader(ctx context.Context, from string) error {
 	if to == "" {
 		return errors.New("no other server is up to date")
 	}
-	ask := fmt.Sprintf(`{"placement":{"preferred":%q}}`, to)
-	answer, err := l.nc.RequestWithContext(ctx, "$JS.API.STREAM.LEADER.STEPDOWN."+l.name, []byte(ask))
+	request := fmt.Sprintf(`{"placement":{"preferred":%q}}`, to)
+	response, err := l.nc.RequestWithContext(ctx, "$JS.API.STREAM.LEADER.STEPDOWN."+l.name, []byte(request))
 	if err != nil {
 		return err
 	}
 	var a ack
-	if err := json.Unmarshal(answer.Data, &a); err != nil {
+	if err := json.Unmarshal(response.Data, &a); err != nil {
 		return err
 	}
 	if a.Error != nil {
 		return fmt.Errorf("move leader to %s: %s (%d)", to, a.Error.Description, a.Error.ErrCode)
 	}
-	for !l.ledElsewhere(ctx, from) {
+	for !l.leaderMoved(ctx, from) {
 		if err := wait(ctx, movePoll); err != nil {
 			return fmt.Errorf("move leader to %s: %w", to, err)
 		}
@@ -413,22 +413,22 @@ func (l *Log) MoveLeader(ctx context.Context, from string) error {
 
 // leaderMoved reports whether a server other than from leads the log and accepts records. The timeout is
 // short because requests get no response while there is no leader.
-func (l *Log) ledElsewhere(ctx context.Context, from string) bool {
+func (l *Log) leaderMoved(ctx context.Context, from string) bool {
 	ctx, cancel := context.WithTimeout(ctx, moveTryWait)
 	defer cancel()
 	info, err := l.stream.Info(ctx)
-	return err == nil && info.Cluster != nil && info.Cluster.Leader != "" && info.Cluster.Leader != from && l.reached(ctx)
+	return err == nil && info.Cluster != nil && info.Cluster.Leader != "" && info.Cluster.Leader != from && l.leaderReachable(ctx)
 }
 
 // probeSeq is a sequence number past the end of any log.
-const unreachedSeq = 1 << 62
+const probeSeq = 1 << 62
 
 // leaderReachable reports whether appends reach the leader. A server can announce its leadership before the
 // local server has a route for appends to it. The probe is never stored, because it expects an impossible
 // sequence number.
-func (l *Log) reached(ctx context.Context) bool {
+func (l *Log) leaderReachable(ctx context.Context) bool {
 	got := make(chan error, 1)
-	l.Append(unreachedSeq, nil, func(_ uint64, err error) { got <- err })
+	l.Append(probeSeq, nil, func(_ uint64, err error) { got <- err })
 	select {
 	case err := <-got:
 		var wrong *cluster.WrongLastError

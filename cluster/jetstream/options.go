@@ -13,11 +13,11 @@ import (
 
 // Errors returned by Open.
 var (
-	ErrUnsynced  = errors.New("log servers do not fsync every write (set sync_interval: always)")
-	ErrOldServer = errors.New("log server is too old")
-	ErrAlone     = errors.New("log server is not part of a NATS cluster")
-	ErrSettings  = errors.New("log stream has incompatible settings")
-	ErrReplicas  = errors.New("log stream has too few replicas")
+	ErrUnsynced   = errors.New("log servers do not fsync every write (set sync_interval: always)")
+	ErrOldServer  = errors.New("log server is too old")
+	ErrStandalone = errors.New("log server is not part of a NATS cluster")
+	ErrSettings   = errors.New("log stream has incompatible settings")
+	ErrReplicas   = errors.New("log stream has too few replicas")
 	// ErrSuperseded means that a later generation exists, which the caller can open instead.
 	ErrSuperseded = errors.New("there is a later generation of the log")
 )
@@ -29,11 +29,11 @@ const (
 	versionMajor, versionMinor = 2, 15
 
 	minPayload        = 1 << 20 // required max_payload; a record holds at most 256 KiB of changes
-	MaxBytesDefault   = 8 << 30
-	maxBytesMin       = 16 << 20
+	DefaultMaxBytes   = 8 << 30
+	minLogBytes       = 16 << 20
 	DefaultAckTimeout = 2 * time.Second
 	minAckTimeout     = 10 * time.Millisecond
-	duplicates        = 100 * time.Millisecond // the minimum allowed; records have no message IDs
+	duplicateWindow   = 100 * time.Millisecond // the minimum allowed; records have no message IDs
 
 	maxReadRecords = 256     // per direct get
 	maxReadBytes   = 4 << 20 // per direct get
@@ -58,10 +58,10 @@ type Options struct {
 	// verified.
 	System *nats.Conn
 
-	Name       string // broker cluster name: letters, digits, - and _
-	Generation uint32 // defaults to 1
-	Begins     bool   // allow deleting an earlier generation that has records
-	MaxBytes   int64  // stream size limit; defaults to DefaultMaxBytes
+	Name           string // broker cluster name: letters, digits, - and _
+	Generation     uint32 // defaults to 1
+	ReplaceEarlier bool   // allow deleting an earlier generation that has records
+	MaxBytes       int64  // stream size limit; defaults to DefaultMaxBytes
 	// AllowUnsynced accepts servers that do not fsync every write. A power failure on several of them can
 	// then lose acknowledged records.
 	AllowUnsynced bool
@@ -78,7 +78,7 @@ type Options struct {
 
 func (o Options) check() (Options, error) {
 	o.Generation = cmp.Or(o.Generation, 1)
-	o.MaxBytes = cmp.Or(o.MaxBytes, MaxBytesDefault)
+	o.MaxBytes = cmp.Or(o.MaxBytes, DefaultMaxBytes)
 	o.AckTimeout = cmp.Or(o.AckTimeout, DefaultAckTimeout)
 	if o.Logger == nil {
 		o.Logger = slog.Default()
@@ -88,8 +88,8 @@ func (o Options) check() (Options, error) {
 		return o, errors.New("log needs a connection")
 	case !regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`).MatchString(o.Name):
 		return o, fmt.Errorf("invalid cluster name %q: use 1 to 64 letters, digits, - or _", o.Name)
-	case o.MaxBytes < maxBytesMin:
-		return o, fmt.Errorf("log size of %d bytes is below the minimum of %d", o.MaxBytes, maxBytesMin)
+	case o.MaxBytes < minLogBytes:
+		return o, fmt.Errorf("log size of %d bytes is below the minimum of %d", o.MaxBytes, minLogBytes)
 	case o.AckTimeout < minAckTimeout:
 		return o, fmt.Errorf("acknowledgement timeout %v is below the minimum of %v", o.AckTimeout, minAckTimeout)
 	}

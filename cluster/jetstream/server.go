@@ -48,10 +48,10 @@ type ServerOptions struct {
 // only if it also has a client listener, so it opens one on loopback, with a password that only this process
 // knows.
 type Server struct {
-	server  *server.Server
-	options *server.Options
-	secret  string // password for connections from this process
-	routes  string // password for routes between servers
+	server        *server.Server
+	options       *server.Options
+	secret        string // password for connections from this process
+	routePassword string // password for routes between servers
 }
 
 const (
@@ -70,9 +70,9 @@ func StartServer(o ServerOptions) (*Server, error) {
 		return nil, errors.New("log server needs Name, Cluster, Dir and Secret")
 	}
 	if o.MaxBytes == 0 {
-		o.MaxBytes = MaxBytesDefault
+		o.MaxBytes = DefaultMaxBytes
 	}
-	s := &Server{secret: rand.Text(), routes: o.Secret}
+	s := &Server{secret: rand.Text(), routePassword: o.Secret}
 	system := server.NewAccount("$SYS")
 	so := &server.Options{
 		ServerName: o.Name, NoSigs: true, NoLog: true, MaxPayload: 8 << 20,
@@ -102,9 +102,9 @@ func StartServer(o ServerOptions) (*Server, error) {
 	}
 	s.server.SetLoggerV2(serverLog{loglimit.New(o.Logger)}, false, false, false)
 	s.server.Start()
-	if most := cmp.Or(o.startWait, startWait); !s.server.ReadyForConnections(most) {
+	if limit := cmp.Or(o.startWait, startWait); !s.server.ReadyForConnections(limit) {
 		s.Close()
-		return nil, fmt.Errorf("log server is not accepting connections after %v", most)
+		return nil, fmt.Errorf("log server is not accepting connections after %v", limit)
 	}
 	return s, nil
 }
@@ -117,7 +117,7 @@ func DiskBytes(maxBytes int64) int64 { return maxBytes + maxBytes/4 }
 func (s *Server) routeURLs(addresses []string) []*url.URL {
 	var urls []*url.URL
 	for _, address := range slices.Sorted(slices.Values(addresses)) {
-		urls = append(urls, &url.URL{Scheme: "nats-route", Host: address, User: url.UserPassword(userLog, s.routes)})
+		urls = append(urls, &url.URL{Scheme: "nats-route", Host: address, User: url.UserPassword(userLog, s.routePassword)})
 	}
 	return urls
 }

@@ -12,9 +12,9 @@ import (
 )
 
 // Reading the log at startup must not count toward the startup timeout. A named pipe simulates a slow disk.
-func TestAServerTakesItsTimeToReadTheLog(t *testing.T) {
-	const most = time.Second
-	s := startServers(t, func(_ int, o *ServerOptions) { o.startWait = most })
+func TestSlowLogRecoveryDoesNotTimeOut(t *testing.T) {
+	const limit = time.Second
+	s := startServers(t, func(_ int, o *ServerOptions) { o.startWait = limit })
 	s.open(0)
 	s.stop(0)
 	index, err := filepath.Glob(filepath.Join(s.options[0].Dir, "jetstream", "*", "streams", "*", "msgs", "index.db"))
@@ -26,7 +26,7 @@ func TestAServerTakesItsTimeToReadTheLog(t *testing.T) {
 	}
 	go func() {
 		w, err := os.OpenFile(index[0], os.O_WRONLY, 0) // returns when the server reads
-		time.Sleep(most + most/2)
+		time.Sleep(limit + limit/2)
 		if err = errors.Join(err, w.Close()); err != nil {
 			t.Error(err)
 		}

@@ -44,37 +44,37 @@ func (l *Log) Read(ctx context.Context, from, to uint64, visit func(cluster.Entr
 func (l *Log) get(ctx context.Context, from, to uint64, visit func(cluster.Entry) error) (n uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, readWait)
 	defer cancel()
-	most := min(to-from+1, maxReadRecords)
-	ask, err := json.Marshal(struct {
+	limit := min(to-from+1, maxReadRecords)
+	request, err := json.Marshal(struct {
 		Seq      uint64 `json:"seq"`
 		Batch    uint64 `json:"batch"`
 		MaxBytes int    `json:"max_bytes"`
-	}{from, most, maxReadBytes})
+	}{from, limit, maxReadBytes})
 	if err != nil {
 		return 0, err
 	}
-	answers, err := l.nc.SubscribeSync(l.nc.NewInbox())
+	replies, err := l.nc.SubscribeSync(l.nc.NewInbox())
 	if err != nil {
 		return 0, err
 	}
-	defer func() { _ = answers.Unsubscribe() }()
-	if err := l.nc.PublishRequest("$JS.API.DIRECT.GET."+l.name, answers.Subject, ask); err != nil {
+	defer func() { _ = replies.Unsubscribe() }()
+	if err := l.nc.PublishRequest("$JS.API.DIRECT.GET."+l.name, replies.Subject, request); err != nil {
 		return 0, err
 	}
-	for n < most {
-		m, err := answers.NextMsgWithContext(ctx)
+	for n < limit {
+		m, err := replies.NextMsgWithContext(ctx)
 		if err != nil {
 			return n, err
 		}
 		if status := m.Header.Get(headerStatus); status != "" {
 			if n == 0 && status == "404" {
-				return 0, l.trimmed(ctx, from)
+				return 0, l.checkTrimmed(ctx, from)
 			}
 			return n, nil // end of the replica's records or of the response batch
 		}
 		seq, err := strconv.ParseUint(m.Header.Get(headerSeq), 10, 64)
 		if err != nil || seq != from+n {
-			return n, l.trimmed(ctx, from+n)
+			return n, l.checkTrimmed(ctx, from+n)
 		}
 		if err := visit(cluster.Entry{Seq: seq, Data: m.Data}); err != nil {
 			return n, visitError{err}
@@ -85,7 +85,7 @@ func (l *Log) get(ctx context.Context, from, to uint64, visit func(cluster.Entry
 }
 
 // checkTrimmed returns an error wrapping ErrTrimmed if seq has been trimmed.
-func (l *Log) trimmed(ctx context.Context, seq uint64) error {
+func (l *Log) checkTrimmed(ctx context.Context, seq uint64) error {
 	info, err := l.Info(ctx)
 	if err == nil && info.First > seq {
 		err = fmt.Errorf("need record %d, but the log starts at %d: %w", seq, info.First, cluster.ErrTrimmed)
@@ -95,8 +95,8 @@ func (l *Log) trimmed(ctx context.Context, seq uint64) error {
 
 // Tail implements cluster.Log.
 func (l *Log) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) error) error {
-	news := make(chan *nats.Msg, tailBacklog) // on overflow, records are dropped and read directly
-	sub, err := l.nc.ChanSubscribe(l.tail, news)
+	republished := make(chan *nats.Msg, tailBacklog) // on overflow, records are dropped and read directly
+	sub, err := l.nc.ChanSubscribe(l.tail, republished)
 	if err != nil {
 		return err
 	}
@@ -116,7 +116,7 @@ func (l *Log) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) e
 	defer poll.Stop()
 	for {
 		select {
-		case m := <-news:
+		case m := <-republished:
 			seq, err := strconv.ParseUint(m.Header.Get(headerSeq), 10, 64)
 			if err != nil || seq < next {
 				continue

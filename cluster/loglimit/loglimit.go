@@ -15,7 +15,7 @@ import (
 )
 
 // Interval is the minimum time between two messages of the same kind.
-const Every = time.Minute
+const Interval = time.Minute
 
 // maxKinds limits the kinds tracked per Interval. Additional kinds share one limit.
 const maxKinds = 100
@@ -75,7 +75,7 @@ func (l *limit) admit(text string, now time.Time) (dropped int, ok bool) {
 	defer l.mu.Unlock()
 	k := l.kinds[name]
 	if k == nil && len(l.kinds) >= maxKinds {
-		l.forget(now)
+		l.evictExpired(now)
 		if len(l.kinds) >= maxKinds {
 			name = ""
 			k = l.kinds[name]
@@ -85,7 +85,7 @@ func (l *limit) admit(text string, now time.Time) (dropped int, ok bool) {
 	case k == nil:
 		l.kinds[name] = &kind{logged: now}
 		return 0, true
-	case now.Sub(k.logged) < Every:
+	case now.Sub(k.logged) < Interval:
 		k.dropped++
 		return 0, false
 	}
@@ -95,9 +95,9 @@ func (l *limit) admit(text string, now time.Time) (dropped int, ok bool) {
 }
 
 // evictExpired removes the kinds that were last logged at least Interval ago.
-func (l *limit) forget(now time.Time) {
+func (l *limit) evictExpired(now time.Time) {
 	for name, k := range l.kinds {
-		if now.Sub(k.logged) >= Every {
+		if now.Sub(k.logged) >= Interval {
 			delete(l.kinds, name)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/leasemq/broker/cluster/loglimit"
 )
 
-func TestOneLineOfAKind(t *testing.T) {
+func TestSimilarMessagesAreSuppressed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder
 		log := loglimit.New(slog.New(slog.NewTextHandler(&out, nil)))
@@ -26,7 +26,7 @@ func TestOneLineOfAKind(t *testing.T) {
 		if got := lines(); strings.Count(got, "\n") != 2 || !strings.Contains(got, `"client 0 was refused"`) || !strings.Contains(got, "disk is full") {
 			t.Errorf("want one line per kind, got:\n%s", got)
 		}
-		time.Sleep(loglimit.Every)
+		time.Sleep(loglimit.Interval)
 		log.Error("client 99 was refused")
 		if got := lines(); !strings.Contains(got, "suppressed=49") {
 			t.Errorf("want the suppressed count after the interval, got:\n%s", got)
@@ -34,7 +34,7 @@ func TestOneLineOfAKind(t *testing.T) {
 	})
 }
 
-func TestManyKindsAreOne(t *testing.T) {
+func TestExcessKindsShareOneLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder
 		log := loglimit.New(slog.New(slog.NewTextHandler(&out, nil)))
@@ -44,7 +44,7 @@ func TestManyKindsAreOne(t *testing.T) {
 		if n := strings.Count(out.String(), "\n"); n > 110 {
 			t.Errorf("1000 kinds produced %d lines", n)
 		}
-		time.Sleep(loglimit.Every)
+		time.Sleep(loglimit.Interval)
 		out.Reset()
 		log.Warn("something new")
 		if !strings.Contains(out.String(), "something new") {

@@ -24,7 +24,7 @@ const (
 	sumWait        = 15 * time.Second
 	releaseWait    = 2 * time.Second
 	partSuffix     = ".part"  // marks an incomplete download directory
-	copyReserve    = 64 << 20 // disk space that must remain free after the download
+	diskReserve    = 64 << 20 // disk space that must remain free after the download
 )
 
 // Fetch asks node for a checkpoint, downloads it into dir, which must not exist, and returns its position.
@@ -71,21 +71,21 @@ type fetch struct {
 }
 
 // chunkRequest is a pending request for a part of a file or for its hash.
-type piece struct {
+type chunkRequest struct {
 	file   string
 	offset int64
 	bytes  int // 0 for a hash request
-	got    chan answer
+	got    chan response
 }
 
-type answer struct {
+type response struct {
 	data []byte
 	err  error
 }
 
 func (f *fetch) run(ctx context.Context) (at change.LogPosition, err error) {
 	if at, err = f.begin(ctx); f.id != "" {
-		defer f.end()
+		defer f.release()
 	}
 	if err != nil {
 		return at, err
@@ -95,10 +95,10 @@ func (f *fetch) run(ctx context.Context) (at change.LogPosition, err error) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	defer cancel()
-	pieces := make(chan *piece, fetchWindow)
-	asking.Go(func() { f.ask(ctx, &asking, pieces) })
+	chunks := make(chan *chunkRequest, fetchWindow)
+	asking.Go(func() { f.requestChunks(ctx, &asking, chunks) })
 	for i := range f.list {
-		if err := f.write(ctx, &f.list[i], pieces); err != nil {
+		if err := f.write(ctx, &f.list[i], chunks); err != nil {
 			return at, fmt.Errorf("%s: %w", f.list[i].Name, err)
 		}
 	}
@@ -107,11 +107,11 @@ func (f *fetch) run(ctx context.Context) (at change.LogPosition, err error) {
 
 // begin requests a checkpoint and retrieves its file list.
 func (f *fetch) begin(ctx context.Context) (at change.LogPosition, err error) {
-	data, err := f.peers.ask(ctx, f.node, &request{Op: opCheckpoint}, checkpointWait)
+	data, err := f.peers.call(ctx, f.node, &request{Op: opCheckpoint}, checkpointWait)
 	if err != nil {
 		return at, err
 	}
-	var a checkpointAnswer
+	var a checkpointResponse
 	if err := json.Unmarshal(data, &a); err != nil {
 		return at, fmt.Errorf("%w: %w", ErrMalformed, err)
 	}
@@ -122,7 +122,7 @@ func (f *fetch) begin(ctx context.Context) (at change.LogPosition, err error) {
 		return at, fmt.Errorf("%w: checkpoint %.50q of %d files and %d bytes", ErrMalformed, a.ID, a.Files, a.Bytes)
 	}
 	f.total = a.Bytes
-	if free, err := f.peers.free(f.dir); err == nil && free < uint64(a.Bytes)+copyReserve {
+	if free, err := f.peers.free(f.dir); err == nil && free < uint64(a.Bytes)+diskReserve {
 		return at, fmt.Errorf("%w: the snapshot needs %d MiB, and %d MiB are free", change.ErrDiskFull, a.Bytes>>20, free>>20)
 	}
 	if at, err = a.At.decode(); err != nil {
@@ -168,7 +168,7 @@ func (f *fetch) page(ctx context.Context) ([]fileInfo, error) {
 
 // release tells the node to delete the checkpoint, even if the caller's context has ended. Errors are ignored
 // because the node also deletes idle checkpoints.
-func (f *fetch) end() {
+func (f *fetch) release() {
 	ctx, cancel := context.WithTimeout(context.Background(), releaseWait)
 	defer cancel()
 	_, _ = f.retry(ctx, &request{Op: opRelease}, releaseWait)
@@ -179,7 +179,7 @@ func (f *fetch) retry(ctx context.Context, r *request, wait time.Duration) ([]by
 	r.Checkpoint = f.id
 	for n := 1; ; n++ {
 		ask := *r
-		data, err := f.peers.ask(ctx, f.node, &ask, wait)
+		data, err := f.peers.call(ctx, f.node, &ask, wait)
 		if err == nil || n == fetchTries || !errors.Is(err, ErrNoNode) && !errors.Is(err, ErrBusy) {
 			return data, err
 		}
@@ -190,16 +190,16 @@ func (f *fetch) retry(ctx context.Context, r *request, wait time.Duration) ([]by
 }
 
 // requestChunks requests all chunks in order, at most fetchWindow ahead of the writer.
-func (f *fetch) ask(ctx context.Context, asking *sync.WaitGroup, pieces chan<- *piece) {
-	one := func(p *piece, r *request, wait time.Duration) bool {
+func (f *fetch) requestChunks(ctx context.Context, asking *sync.WaitGroup, chunks chan<- *chunkRequest) {
+	one := func(p *chunkRequest, r *request, wait time.Duration) bool {
 		select {
-		case pieces <- p:
+		case chunks <- p:
 		case <-ctx.Done():
 			return false
 		}
 		asking.Go(func() {
 			data, err := f.retry(ctx, r, wait)
-			p.got <- answer{data, err}
+			p.got <- response{data, err}
 		})
 		return true
 	}
@@ -207,12 +207,12 @@ func (f *fetch) ask(ctx context.Context, asking *sync.WaitGroup, pieces chan<- *
 		file := &f.list[i]
 		for offset := int64(0); offset < file.Bytes; offset += maxChunkBytes {
 			n := int(min(maxChunkBytes, file.Bytes-offset))
-			p := &piece{file: file.Name, offset: offset, bytes: n, got: make(chan answer, 1)}
+			p := &chunkRequest{file: file.Name, offset: offset, bytes: n, got: make(chan response, 1)}
 			if !one(p, &request{Op: opChunk, File: file.Name, Offset: offset, Bytes: n}, f.peers.o.Wait) {
 				return
 			}
 		}
-		p := &piece{file: file.Name, offset: file.Bytes, got: make(chan answer, 1)}
+		p := &chunkRequest{file: file.Name, offset: file.Bytes, got: make(chan response, 1)}
 		if !one(p, &request{Op: opSum, File: file.Name}, sumWait) {
 			return
 		}
@@ -220,7 +220,7 @@ func (f *fetch) ask(ctx context.Context, asking *sync.WaitGroup, pieces chan<- *
 }
 
 // write writes one file as its chunks arrive and verifies its hash.
-func (f *fetch) write(ctx context.Context, file *fileInfo, pieces <-chan *piece) (err error) {
+func (f *fetch) write(ctx context.Context, file *fileInfo, chunks <-chan *chunkRequest) (err error) {
 	w, err := os.OpenFile(filepath.Join(f.dir, file.Name), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
@@ -228,13 +228,13 @@ func (f *fetch) write(ctx context.Context, file *fileInfo, pieces <-chan *piece)
 	defer func() { err = errors.Join(err, w.Close()) }()
 	h := sha256.New()
 	for {
-		var p *piece
+		var p *chunkRequest
 		select {
-		case p = <-pieces:
+		case p = <-chunks:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		var a answer
+		var a response
 		select {
 		case a = <-p.got:
 		case <-ctx.Done():
@@ -265,7 +265,7 @@ func (f *fetch) write(ctx context.Context, file *fileInfo, pieces <-chan *piece)
 
 // checkSum compares the hash of the written file with the one in the node's response.
 func checkSum(data, written []byte) error {
-	var a sumAnswer
+	var a sumResponse
 	if err := json.Unmarshal(data, &a); err != nil {
 		return fmt.Errorf("%w: %w", ErrMalformed, err)
 	}

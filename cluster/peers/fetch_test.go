@@ -29,7 +29,7 @@ type state struct {
 
 func storageOptions(dir string) storage.Options {
 	return storage.Options{
-		Dir: dir, Replicated: true, Logger: quiet(),
+		Dir: dir, Replicated: true, Logger: discardLogger(),
 		Profile: storage.Profile{MemTableBytes: 256 << 10, CacheBytes: 1 << 20},
 	}
 }
@@ -80,7 +80,7 @@ func (s *state) digest() Digest {
 }
 
 // serve starts a Server for this state as node i.
-func (s *state) serve(w *world, i int, o Options) *Server {
+func (s *state) serve(w *testCluster, i int, o Options) *Server {
 	o.Checkpoint, o.Digest = s.db.Checkpoint, s.db.DigestAt
 	if o.Dir == "" {
 		o.Dir = filepath.Join(w.t.TempDir(), "checkpoints")
@@ -115,8 +115,8 @@ func eventually(t *testing.T, what string, cond func() bool) {
 }
 
 // A snapshot taken during writes must be able to continue from its reported position.
-func TestFetchedCopyGoesOn(t *testing.T) {
-	w := newWorld(t)
+func TestFetchedSnapshotCanCatchUp(t *testing.T) {
+	w := newTestCluster(t)
 	origin := openState(t, t.TempDir())
 	origin.applyTo(2000) // about 2 MB, in several tables
 	served := filepath.Join(t.TempDir(), "checkpoints")
@@ -136,7 +136,7 @@ func TestFetchedCopyGoesOn(t *testing.T) {
 	}()
 	dir := filepath.Join(t.TempDir(), "new", "store")
 	var done, total int64
-	at, err := w.peers.Fetch(patient(t), "n1", dir, func(d, of int64) {
+	at, err := w.peers.Fetch(testContext(t), "n1", dir, func(d, of int64) {
 		if d <= done || d > of {
 			t.Errorf("progress %d of %d after %d", d, of, done)
 		}
@@ -163,17 +163,17 @@ func TestFetchedCopyGoesOn(t *testing.T) {
 	if !isEmpty(t, dir+partSuffix) {
 		t.Error("the partial download directory was not removed")
 	}
-	if held := server.Held(); held == nil || *held != at.Seq {
-		t.Errorf("pinned position is %v, want %d", held, at.Seq)
+	if pinned := server.Pinned(); pinned == nil || *pinned != at.Seq {
+		t.Errorf("pinned position is %v, want %d", pinned, at.Seq)
 	}
-	if _, err := w.peers.Fetch(patient(t), "n1", dir, nil); !errors.Is(err, os.ErrExist) {
+	if _, err := w.peers.Fetch(testContext(t), "n1", dir, nil); !errors.Is(err, os.ErrExist) {
 		t.Errorf("fetch into an existing directory: %v", err)
 	}
 }
 
 // The fetch is canceled after different numbers of chunks.
 func TestAbortedFetchLeavesNothing(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCluster(t)
 	origin := openState(t, t.TempDir())
 	origin.applyTo(400)
 	served := filepath.Join(t.TempDir(), "checkpoints")
@@ -181,10 +181,10 @@ func TestAbortedFetchLeavesNothing(t *testing.T) {
 	parent := t.TempDir()
 	dir := filepath.Join(parent, "store")
 	for _, n := range []int{0, 1, 4} {
-		ctx, cancel := context.WithCancel(patient(t))
-		pieces := 0
+		ctx, cancel := context.WithCancel(testContext(t))
+		chunks := 0
 		_, err := w.peers.Fetch(ctx, "n1", dir, func(done, total int64) {
-			if pieces++; pieces == n || done == total {
+			if chunks++; chunks == n || done == total {
 				cancel()
 			}
 		})
@@ -202,7 +202,7 @@ func TestAbortedFetchLeavesNothing(t *testing.T) {
 	}
 	// The serving node stops during the download.
 	var once sync.Once
-	_, err := w.peers.Fetch(patient(t), "n1", dir, func(int64, int64) {
+	_, err := w.peers.Fetch(testContext(t), "n1", dir, func(int64, int64) {
 		once.Do(func() {
 			if err := s.Close(); err != nil {
 				t.Error(err)
@@ -223,7 +223,7 @@ func TestAbortedFetchLeavesNothing(t *testing.T) {
 	if !isEmpty(t, served) {
 		t.Error("Serve did not remove leftover checkpoints")
 	}
-	if _, err := w.peers.Fetch(patient(t), "n1", dir, nil); err != nil {
+	if _, err := w.peers.Fetch(testContext(t), "n1", dir, nil); err != nil {
 		t.Error(err)
 	}
 	if _, err := os.Stat(filepath.Join(dir, "x")); err == nil {
@@ -233,39 +233,39 @@ func TestAbortedFetchLeavesNothing(t *testing.T) {
 
 // Abandoned checkpoints count toward the limit until they expire.
 func TestCheckpointsAreBounded(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCluster(t)
 	origin := openState(t, t.TempDir())
 	origin.applyTo(10)
 	served := filepath.Join(t.TempDir(), "checkpoints")
 	const idle = 500 * time.Millisecond
-	server := origin.serve(w, 1, Options{Dir: served, IdleMax: idle})
+	server := origin.serve(w, 1, Options{Dir: served, IdleTimeout: idle})
 	for range maxCheckpoints {
-		if _, err := w.peers.ask(patient(t), "n1", &request{Op: opCheckpoint}, time.Minute); err != nil {
+		if _, err := w.peers.call(testContext(t), "n1", &request{Op: opCheckpoint}, time.Minute); err != nil {
 			t.Fatal(err)
 		}
 	}
 	dir := filepath.Join(t.TempDir(), "store")
-	if _, err := w.peers.Fetch(patient(t), "n1", dir, nil); !errors.Is(err, ErrBusy) || !isEmpty(t, filepath.Dir(dir)) {
+	if _, err := w.peers.Fetch(testContext(t), "n1", dir, nil); !errors.Is(err, ErrBusy) || !isEmpty(t, filepath.Dir(dir)) {
 		t.Errorf("fetch beyond the checkpoint limit: %v", err)
 	}
-	if held := server.Held(); held == nil || *held != 10 {
-		t.Errorf("pinned position is %v, want 10", held)
+	if pinned := server.Pinned(); pinned == nil || *pinned != 10 {
+		t.Errorf("pinned position is %v, want 10", pinned)
 	}
 	eventually(t, "idle checkpoints are removed", func() bool { return isEmpty(t, served) })
-	if _, err := w.peers.Fetch(patient(t), "n1", dir, nil); err != nil {
+	if _, err := w.peers.Fetch(testContext(t), "n1", dir, nil); err != nil {
 		t.Errorf("fetch after idle checkpoints were removed: %v", err)
 	}
 }
 
 // The destination disk is too small for the snapshot.
-func TestCopiesNeedRoom(t *testing.T) {
-	w := newWorld(t)
+func TestFetchChecksDiskSpace(t *testing.T) {
+	w := newTestCluster(t)
 	origin := openState(t, t.TempDir())
 	origin.applyTo(10)
 	served, dir := filepath.Join(t.TempDir(), "checkpoints"), filepath.Join(t.TempDir(), "store")
 	origin.serve(w, 1, Options{Dir: served})
-	w.peers.free = func(string) (uint64, error) { return copyReserve, nil }
-	if _, err := w.peers.Fetch(patient(t), "n1", dir, nil); !errors.Is(err, change.ErrDiskFull) || !isEmpty(t, filepath.Dir(dir)) {
+	w.peers.free = func(string) (uint64, error) { return diskReserve, nil }
+	if _, err := w.peers.Fetch(testContext(t), "n1", dir, nil); !errors.Is(err, change.ErrDiskFull) || !isEmpty(t, filepath.Dir(dir)) {
 		t.Errorf("fetch onto a full disk: %v", err)
 	}
 	eventually(t, "the checkpoint is released", func() bool { return isEmpty(t, served) })
@@ -273,16 +273,16 @@ func TestCopiesNeedRoom(t *testing.T) {
 
 // Requests for files or ranges outside the checkpoint must fail.
 func TestCheckpointRequestsAreChecked(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCluster(t)
 	origin := openState(t, t.TempDir())
 	origin.applyTo(10)
 	served := filepath.Join(t.TempDir(), "checkpoints")
 	origin.serve(w, 1, Options{Dir: served})
-	data, err := w.peers.ask(patient(t), "n1", &request{Op: opCheckpoint}, time.Minute)
+	data, err := w.peers.call(testContext(t), "n1", &request{Op: opCheckpoint}, time.Minute)
 	if err != nil {
 		t.Fatal(err)
 	}
-	var a checkpointAnswer
+	var a checkpointResponse
 	if err := json.Unmarshal(data, &a); err != nil {
 		t.Fatal(err)
 	}
@@ -291,7 +291,7 @@ func TestCheckpointRequestsAreChecked(t *testing.T) {
 		t.Fatal(err)
 	}
 	var list []fileInfo
-	if data, err = w.peers.ask(patient(t), "n1", &request{Op: opFiles, Checkpoint: a.ID}, time.Minute); err == nil {
+	if data, err = w.peers.call(testContext(t), "n1", &request{Op: opFiles, Checkpoint: a.ID}, time.Minute); err == nil {
 		err = json.Unmarshal(data, &list)
 	}
 	if err != nil || len(list) != a.Files {
@@ -319,20 +319,20 @@ func TestCheckpointRequestsAreChecked(t *testing.T) {
 		{Op: opSum, File: "."},
 	} {
 		r.Checkpoint = a.ID
-		if _, err := w.peers.ask(patient(t), "n1", &r, time.Minute); !errors.Is(err, errRequest) {
+		if _, err := w.peers.call(testContext(t), "n1", &r, time.Minute); !errors.Is(err, errRequest) {
 			t.Errorf("%+v: %v", r, err)
 		}
 	}
 	for _, id := range []string{"", "..", "../" + a.ID, strings.ToLower(a.ID)} {
-		if _, err := w.peers.ask(patient(t), "n1", &request{Op: opChunk, Checkpoint: id, File: big.Name, Bytes: 1}, time.Minute); !errors.Is(err, ErrGone) {
+		if _, err := w.peers.call(testContext(t), "n1", &request{Op: opChunk, Checkpoint: id, File: big.Name, Bytes: 1}, time.Minute); !errors.Is(err, ErrGone) {
 			t.Errorf("checkpoint %q: %v", id, err)
 		}
 	}
 }
 
 // The store either fails or writes a checkpoint that cannot be transferred.
-func TestUnfitCheckpointsAreNotServed(t *testing.T) {
-	w := newWorld(t)
+func TestInvalidCheckpointsAreNotServed(t *testing.T) {
+	w := newTestCluster(t)
 	served := filepath.Join(t.TempDir(), "checkpoints")
 	var made atomic.Value
 	w.serve(1, Options{Dir: served, Checkpoint: func(dir string) (change.LogPosition, error) {
@@ -355,7 +355,7 @@ func TestUnfitCheckpointsAreNotServed(t *testing.T) {
 		"nothing in it": {func(dir string) error { return os.Mkdir(dir, 0o700) }, errInternal},
 	} {
 		made.Store(c.make)
-		if _, err := w.peers.Fetch(patient(t), "n1", dir, nil); !errors.Is(err, c.want) {
+		if _, err := w.peers.Fetch(testContext(t), "n1", dir, nil); !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, want %v", name, err, c.want)
 		}
 		eventually(t, name, func() bool { return isEmpty(t, served) })
@@ -366,19 +366,19 @@ func TestUnfitCheckpointsAreNotServed(t *testing.T) {
 }
 
 // fakePeer sends scripted responses.
-type liar struct {
-	mu      sync.Mutex
-	answers map[string]string // by operation
-	errors  map[string]string
+type fakePeer struct {
+	mu        sync.Mutex
+	responses map[string]string // by operation
+	errors    map[string]string
 }
 
-func (l *liar) answer(m *nats.Msg) {
+func (l *fakePeer) respond(m *nats.Msg) {
 	var r request
 	_ = json.Unmarshal(m.Data, &r)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	a := nats.NewMsg(m.Reply)
-	a.Data = []byte(l.answers[r.Op])
+	a.Data = []byte(l.responses[r.Op])
 	if e := l.errors[r.Op]; e != "" {
 		a.Header.Set(headerError, e)
 	}
@@ -386,17 +386,17 @@ func (l *liar) answer(m *nats.Msg) {
 }
 
 // fail makes one operation return an error.
-func (l *liar) fail(op, header string) {
+func (l *fakePeer) fail(op, header string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.errors = map[string]string{op: header}
 }
 
 // The peer sends malformed or inconsistent responses.
-func TestFetchDoesNotBelieve(t *testing.T) {
-	w := newWorld(t)
-	l := &liar{}
-	if _, err := w.conns[0].Subscribe("lease.peer.test.node.n9", l.answer); err != nil {
+func TestFetchValidatesResponses(t *testing.T) {
+	w := newTestCluster(t)
+	l := &fakePeer{}
+	if _, err := w.conns[0].Subscribe("lease.peer.test.node.n9", l.respond); err != nil {
 		t.Fatal(err)
 	}
 	checkpoint := func(files, bytes int) string {
@@ -408,12 +408,12 @@ func TestFetchDoesNotBelieve(t *testing.T) {
 	try := func(name string, mutate map[string]string, want error) {
 		t.Helper()
 		l.mu.Lock()
-		l.answers = map[string]string{opCheckpoint: checkpoint(1, 3), opFiles: `[{"name":"f","bytes":3}]`, opChunk: "abc", opSum: sum}
+		l.responses = map[string]string{opCheckpoint: checkpoint(1, 3), opFiles: `[{"name":"f","bytes":3}]`, opChunk: "abc", opSum: sum}
 		for op, a := range mutate {
-			l.answers[op] = a
+			l.responses[op] = a
 		}
 		l.mu.Unlock()
-		at, err := w.peers.Fetch(patient(t), "n9", dir, nil)
+		at, err := w.peers.Fetch(testContext(t), "n9", dir, nil)
 		switch {
 		case want == nil && (err != nil || at.Seq != 5):
 			t.Errorf("%s: %+v, %v", name, at, err)
@@ -451,7 +451,7 @@ func TestFetchDoesNotBelieve(t *testing.T) {
 	}
 	try("chunk: short", map[string]string{opChunk: "ab"}, ErrMalformed)
 	try("chunk: long", map[string]string{opChunk: "abcd"}, ErrMalformed)
-	try("chunk: huge", map[string]string{opChunk: strings.Repeat("x", maxAnswerBytes+1)}, ErrMalformed)
+	try("chunk: huge", map[string]string{opChunk: strings.Repeat("x", maxResponseBytes+1)}, ErrMalformed)
 	try("chunk: other bytes", map[string]string{opChunk: "abd"}, change.ErrCorrupt)
 	try("sum: malformed", map[string]string{opSum: `{"sha256":"12"}`}, ErrMalformed)
 	try("sum: not JSON", map[string]string{opSum: `x`}, ErrMalformed)
@@ -465,7 +465,7 @@ func TestFetchDoesNotBelieve(t *testing.T) {
 		t.Errorf("fetched %q, %v", b, err)
 	}
 	blocked := filepath.Join(dir, "f", "store")
-	if _, err := w.peers.Fetch(patient(t), "n9", blocked, nil); err == nil {
+	if _, err := w.peers.Fetch(testContext(t), "n9", blocked, nil); err == nil {
 		t.Error("fetched into a file")
 	}
 }

@@ -42,10 +42,10 @@ const (
 
 // Message limits. Responses fit within the smallest max_payload that a log server may have.
 const (
-	maxRequestBytes = 4 << 10
-	maxAnswerBytes  = 768 << 10
-	maxErrorBytes   = 1 << 10
-	maxWait         = 30 * time.Minute // longest request timeout
+	maxRequestBytes  = 4 << 10
+	maxResponseBytes = 768 << 10
+	maxErrorBytes    = 1 << 10
+	maxWait          = 30 * time.Minute // longest request timeout
 )
 
 // request is the wire format of all requests. Unknown fields are ignored for forward compatibility.
@@ -142,15 +142,15 @@ func encodeError(err error) string {
 }
 
 // printable sanitizes and truncates s so that it satisfies isText.
-func printable(s string, most int) string {
+func printable(s string, limit int) string {
 	s = strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {
 			return ' '
 		}
 		return r
 	}, strings.ToValidUTF8(s, "?"))
-	if len(s) > most {
-		s = strings.ToValidUTF8(s[:most], "")
+	if len(s) > limit {
+		s = strings.ToValidUTF8(s[:limit], "")
 	}
 	return s
 }
@@ -165,11 +165,11 @@ func (e *remoteError) Error() string { return e.text }
 func (e *remoteError) Unwrap() error { return e.kind }
 
 // decodeResponse returns a response's payload or the error that it carries.
-func decodeAnswer(m *nats.Msg) ([]byte, error) {
+func decodeResponse(m *nats.Msg) ([]byte, error) {
 	if m.Header.Get("Status") == "503" && len(m.Data) == 0 {
 		return nil, ErrNoNode
 	}
-	if len(m.Data) > maxAnswerBytes {
+	if len(m.Data) > maxResponseBytes {
 		return nil, fmt.Errorf("%w: too large (%d bytes)", ErrMalformed, len(m.Data))
 	}
 	header := m.Header.Get(headerError)

@@ -28,13 +28,13 @@ const (
 // Peers is a client for requests to the nodes of a cluster.
 type Peers struct {
 	nc     *nats.Conn
-	o      AskOptions
+	o      ClientOptions
 	settle time.Duration // verifySettle, except in tests
 	free   func(dir string) (uint64, error)
 }
 
 // ClientOptions configures Peers.
-type AskOptions struct {
+type ClientOptions struct {
 	Cluster string // cluster name, as in Options
 	// Nodes returns the nodes that All waits for. If it is nil or returns none, All stops waiting after
 	// Quiet.
@@ -44,7 +44,7 @@ type AskOptions struct {
 }
 
 // New returns a client that uses nc. The caller remains responsible for closing nc.
-func New(nc *nats.Conn, o AskOptions) (*Peers, error) {
+func New(nc *nats.Conn, o ClientOptions) (*Peers, error) {
 	o.Wait, o.Quiet = cmp.Or(o.Wait, defaultWait), cmp.Or(o.Quiet, defaultQuiet)
 	if o.Cluster == "" || !isWord(o.Cluster, maxClusterBytes) {
 		return nil, fmt.Errorf("invalid cluster name %q: use 1 to %d letters, digits, - or _", o.Cluster, maxClusterBytes)
@@ -67,14 +67,14 @@ func freeBytes(dir string) (uint64, error) {
 func (p *Peers) All(ctx context.Context) ([]Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.o.Wait)
 	defer cancel()
-	answers, err := p.nc.SubscribeSync(p.nc.NewInbox())
+	responses, err := p.nc.SubscribeSync(p.nc.NewInbox())
 	if err != nil {
 		return nil, fmt.Errorf("request status of all nodes: %w", err)
 	}
-	defer func() { _ = answers.Unsubscribe() }()
+	defer func() { _ = responses.Unsubscribe() }()
 	ask, err := json.Marshal(&request{Op: opStatus, WaitMS: p.o.Wait.Milliseconds()})
 	if err == nil {
-		err = p.nc.PublishRequest(subjectPrefix+p.o.Cluster+subjectAll, answers.Subject, ask)
+		err = p.nc.PublishRequest(subjectPrefix+p.o.Cluster+subjectAll, responses.Subject, ask)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("request status of all nodes: %w", err)
@@ -87,7 +87,7 @@ func (p *Peers) All(ctx context.Context) ([]Status, error) {
 	var got []Status
 	var bad error
 	for n := 0; (!known || len(absent) > 0) && n < maxNodes; n++ {
-		s, err := p.nextStatus(ctx, answers, !known && len(got) > 0)
+		s, err := p.nextStatus(ctx, responses, !known && len(got) > 0)
 		if errors.Is(err, errQuiet) || errors.Is(err, ErrNoNode) {
 			break
 		}
@@ -109,13 +109,13 @@ func (p *Peers) All(ctx context.Context) ([]Status, error) {
 var errQuiet = errors.New("no more responses")
 
 // nextStatus waits for one response.
-func (p *Peers) nextStatus(ctx context.Context, answers *nats.Subscription, quick bool) (Status, error) {
+func (p *Peers) nextStatus(ctx context.Context, responses *nats.Subscription, quick bool) (Status, error) {
 	if quick {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, p.o.Quiet)
 		defer cancel()
 	}
-	m, err := answers.NextMsgWithContext(ctx)
+	m, err := responses.NextMsgWithContext(ctx)
 	if errors.Is(err, nats.ErrNoResponders) {
 		return Status{}, ErrNoNode
 	}
@@ -125,7 +125,7 @@ func (p *Peers) nextStatus(ctx context.Context, answers *nats.Subscription, quic
 	if err != nil {
 		return Status{}, err
 	}
-	data, err := decodeAnswer(m)
+	data, err := decodeResponse(m)
 	if err != nil {
 		return Status{}, err
 	}
@@ -134,7 +134,7 @@ func (p *Peers) nextStatus(ctx context.Context, answers *nats.Subscription, quic
 
 // Status returns the status of one node. The error wraps ErrNoNode if it does not respond.
 func (p *Peers) Status(ctx context.Context, node string) (Status, error) {
-	data, err := p.ask(ctx, node, &request{Op: opStatus}, p.o.Wait)
+	data, err := p.call(ctx, node, &request{Op: opStatus}, p.o.Wait)
 	if err != nil {
 		return Status{}, err
 	}
@@ -151,7 +151,7 @@ func (p *Peers) Status(ctx context.Context, node string) (Status, error) {
 // Handover asks node to hand over to the named node, or to any if to is empty; see cluster.Member.Handover.
 // It waits until ctx ends, for at most 30 minutes.
 func (p *Peers) Handover(ctx context.Context, node, to string) error {
-	_, err := p.ask(ctx, node, &request{Op: opHandover, To: to}, maxWait)
+	_, err := p.call(ctx, node, &request{Op: opHandover, To: to}, maxWait)
 	return err
 }
 
@@ -166,7 +166,7 @@ type Digest struct {
 // node is already past it or does not reach it within settle, the digest covers its current state. It waits
 // until ctx ends, for at most 30 minutes.
 func (p *Peers) Digest(ctx context.Context, node string, at uint64, settle time.Duration) (Digest, error) {
-	data, err := p.ask(ctx, node, &request{Op: opDigest, At: at, SettleMS: settle.Milliseconds()}, maxWait)
+	data, err := p.call(ctx, node, &request{Op: opDigest, At: at, SettleMS: settle.Milliseconds()}, maxWait)
 	if err != nil {
 		return Digest{}, err
 	}
@@ -178,7 +178,7 @@ func (p *Peers) Digest(ctx context.Context, node string, at uint64, settle time.
 }
 
 func (d *Digest) decode(data []byte) (err error) {
-	var a digestAnswer
+	var a digestResponse
 	if err := json.Unmarshal(data, &a); err != nil {
 		return fmt.Errorf("%w: %w", ErrMalformed, err)
 	}
@@ -201,7 +201,7 @@ func decodeSum(s string) (sum [32]byte, err error) {
 }
 
 // call sends a request to one node, with wait as its timeout.
-func (p *Peers) ask(ctx context.Context, node string, r *request, wait time.Duration) ([]byte, error) {
+func (p *Peers) call(ctx context.Context, node string, r *request, wait time.Duration) ([]byte, error) {
 	if !isNode(node) {
 		return nil, fmt.Errorf("invalid node name %.200q: %w", node, change.ErrInvalidArgument)
 	}
@@ -222,7 +222,7 @@ func (p *Peers) ask(ctx context.Context, node string, r *request, wait time.Dura
 	case errors.Is(err, nats.ErrNoResponders), errors.Is(err, context.DeadlineExceeded), errors.Is(err, nats.ErrTimeout):
 		err = fmt.Errorf("%w: %w", ErrNoNode, err)
 	case err == nil:
-		data, err = decodeAnswer(m)
+		data, err = decodeResponse(m)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("node %s: %s request: %w", node, r.Op, err)

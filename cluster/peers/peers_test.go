@@ -47,7 +47,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
+func discardLogger() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
 // startServers starts three servers of one cluster in this process.
 func startServers(t *testing.T) []*jetstream.Server {
@@ -57,7 +57,7 @@ func startServers(t *testing.T) []*jetstream.Server {
 	for i := range ports {
 		s, err := jetstream.StartServer(jetstream.ServerOptions{
 			Name: fmt.Sprint("s", i), Cluster: "test", Dir: t.TempDir(), Listen: ports[i], Routes: ports,
-			Secret: "secret", MaxBytes: 256 << 20, Logger: quiet(),
+			Secret: "secret", MaxBytes: 256 << 20, Logger: discardLogger(),
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -84,25 +84,25 @@ func within(t *testing.T, d time.Duration) context.Context {
 	return ctx
 }
 
-func patient(t *testing.T) context.Context { return within(t, time.Minute) }
+func testContext(t *testing.T) context.Context { return within(t, time.Minute) }
 
 // testCluster is three NATS servers with one connection each.
-type world struct {
+type testCluster struct {
 	t     *testing.T
 	conns []*nats.Conn
 	peers *Peers // client on the first connection
 }
 
-func newWorld(t *testing.T) *world {
-	w := &world{t: t}
+func newTestCluster(t *testing.T) *testCluster {
+	w := &testCluster{t: t}
 	for _, s := range startServers(t) {
 		w.conns = append(w.conns, connect(t, s))
 	}
-	w.peers = w.ask(0, AskOptions{})
+	w.peers = w.client(0, ClientOptions{})
 	return w
 }
 
-func (w *world) ask(i int, o AskOptions) *Peers {
+func (w *testCluster) client(i int, o ClientOptions) *Peers {
 	w.t.Helper()
 	o.Cluster = "test"
 	p, err := New(w.conns[i], o)
@@ -113,9 +113,9 @@ func (w *world) ask(i int, o AskOptions) *Peers {
 }
 
 // serve starts a Server as node i and waits until the first node can reach it.
-func (w *world) serve(i int, o Options) *Server {
+func (w *testCluster) serve(i int, o Options) *Server {
 	w.t.Helper()
-	o.Cluster, o.Node, o.Logger = "test", fmt.Sprint("n", i), quiet()
+	o.Cluster, o.Node, o.Logger = "test", fmt.Sprint("n", i), discardLogger()
 	if o.Status == nil {
 		o.Status = func() Status { return Status{Role: RoleStandby, Applied: uint64(i)} }
 	}
@@ -129,7 +129,7 @@ func (w *world) serve(i int, o Options) *Server {
 		}
 	})
 	for range 500 {
-		if _, err = w.peers.Status(patient(w.t), o.Node); err == nil {
+		if _, err = w.peers.Status(testContext(w.t), o.Node); err == nil {
 			return s
 		}
 		if !errors.Is(err, ErrNoNode) {
@@ -149,22 +149,22 @@ func names(all []Status) (out []string) {
 }
 
 func TestStatusOfAll(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCluster(t)
 	want := Status{
 		Role: RolePrimary, Durable: 3, Version: "1.2", Relay: "n0:7000", Clients: map[string]string{"sqs": "http://n0:9324"},
-		LogLast: 9, HeardMS: 4, TimeMS: 77, Degraded: "disk is slow",
+		LogLast: 9, SinceRecordMS: 4, TimeMS: 77, Degraded: "disk is slow",
 	}
 	want.SetApplied(change.LogPosition{Generation: 2, Epoch: 4, Seq: 8, Hash: [16]byte{1, 2}})
-	if all, err := w.peers.All(patient(t)); err != nil || len(all) != 0 {
+	if all, err := w.peers.All(testContext(t)); err != nil || len(all) != 0 {
 		t.Errorf("without nodes: %v, %v", all, err)
 	}
-	if _, err := w.peers.Status(patient(t), "n0"); !errors.Is(err, ErrNoNode) {
+	if _, err := w.peers.Status(testContext(t), "n0"); !errors.Is(err, ErrNoNode) {
 		t.Errorf("status of a missing node: %v", err)
 	}
 	w.serve(0, Options{Status: func() Status { return want }})
 	w.serve(1, Options{})
 	last := w.serve(2, Options{})
-	all, err := w.peers.All(patient(t))
+	all, err := w.peers.All(testContext(t))
 	if err != nil || fmt.Sprint(names(all)) != "[n0 n1 n2]" {
 		t.Fatalf("All returned %v, %v", names(all), err)
 	}
@@ -172,39 +172,39 @@ func TestStatusOfAll(t *testing.T) {
 	if !reflect.DeepEqual(all[0], want) {
 		t.Errorf("status %+v, want %+v", all[0], want)
 	}
-	if got, err := w.peers.Status(patient(t), "n0"); err != nil || !reflect.DeepEqual(got, want) {
+	if got, err := w.peers.Status(testContext(t), "n0"); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("status %+v, %v, want %+v", got, err, want)
 	}
 	if at := all[0].Position(); at != (change.LogPosition{Generation: 2, Epoch: 4, Seq: 8, Hash: [16]byte{1, 2}}) {
 		t.Errorf("position %+v", at)
 	}
 	// One of the expected nodes does not respond.
-	waiting := w.ask(0, AskOptions{Nodes: func() []string { return []string{"n0", "n1", "n2"} }, Wait: time.Second})
+	waiting := w.client(0, ClientOptions{Nodes: func() []string { return []string{"n0", "n1", "n2"} }, Wait: time.Second})
 	if err := last.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if all, err := waiting.All(patient(t)); err != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
+	if all, err := waiting.All(testContext(t)); err != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
 		t.Errorf("without n2: %v, %v", names(all), err)
 	}
 	// All returns as soon as every expected node has responded.
-	exact := w.ask(0, AskOptions{Nodes: func() []string { return []string{"n0", "n1"} }, Wait: time.Hour, Quiet: time.Hour})
-	if all, err := exact.All(patient(t)); err != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
+	exact := w.client(0, ClientOptions{Nodes: func() []string { return []string{"n0", "n1"} }, Wait: time.Hour, Quiet: time.Hour})
+	if all, err := exact.All(testContext(t)); err != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
 		t.Errorf("with n0 and n1: %v, %v", names(all), err)
 	}
 	// Without expected nodes, All returns after the quiet period.
-	quick := w.ask(0, AskOptions{Wait: time.Hour, Quiet: 500 * time.Millisecond})
-	ctx := patient(t)
+	quick := w.client(0, ClientOptions{Wait: time.Hour, Quiet: 500 * time.Millisecond})
+	ctx := testContext(t)
 	if all, err := quick.All(ctx); err != nil || ctx.Err() != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
 		t.Errorf("without expected nodes: %v, %v", names(all), err)
 	}
 	w.conns[0].Close()
-	if _, err := w.peers.All(patient(t)); err == nil {
+	if _, err := w.peers.All(testContext(t)); err == nil {
 		t.Error("without a connection: no error")
 	}
 }
 
 func TestHandoverByAnotherNode(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCluster(t)
 	asked := make(chan string, 10)
 	w.serve(1, Options{Handover: func(_ context.Context, node string) error {
 		asked <- node
@@ -228,7 +228,7 @@ func TestHandoverByAnotherNode(t *testing.T) {
 		{"n1.>", "", change.ErrInvalidArgument},
 		{"", "", change.ErrInvalidArgument},
 	} {
-		if err := w.peers.Handover(patient(t), c.node, c.to); !errors.Is(err, c.want) || (err == nil) != (c.want == nil) {
+		if err := w.peers.Handover(testContext(t), c.node, c.to); !errors.Is(err, c.want) || (err == nil) != (c.want == nil) {
 			t.Errorf("hand over from %q to %q: %v, want %v", c.node, c.to, err, c.want)
 		}
 	}
@@ -241,7 +241,7 @@ func TestHandoverByAnotherNode(t *testing.T) {
 
 // This covers concurrent handover requests, a panicking handler and Close.
 func TestHandlersAreBounded(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCluster(t)
 	entered, leave := make(chan struct{}), make(chan struct{})
 	s := w.serve(1, Options{
 		Handover: func(ctx context.Context, _ string) error {
@@ -255,12 +255,12 @@ func TestHandlersAreBounded(t *testing.T) {
 		},
 	})
 	first := make(chan error, 1)
-	go func() { first <- w.peers.Handover(patient(t), "n1", "") }()
+	go func() { first <- w.peers.Handover(testContext(t), "n1", "") }()
 	<-entered
-	if err := w.peers.Handover(patient(t), "n1", ""); !errors.Is(err, ErrBusy) {
+	if err := w.peers.Handover(testContext(t), "n1", ""); !errors.Is(err, ErrBusy) {
 		t.Errorf("concurrent handover: got %v, want ErrBusy", err)
 	}
-	if _, err := w.peers.Status(patient(t), "n1"); err != nil {
+	if _, err := w.peers.Status(testContext(t), "n1"); err != nil {
 		t.Errorf("status during a handover: %v", err)
 	}
 	leave <- struct{}{}
@@ -268,7 +268,7 @@ func TestHandlersAreBounded(t *testing.T) {
 		t.Errorf("panicking handler: got %v, want errInternal", err)
 	}
 	// Close cancels running requests.
-	go func() { first <- w.peers.Handover(patient(t), "n1", "") }()
+	go func() { first <- w.peers.Handover(testContext(t), "n1", "") }()
 	<-entered
 	if err := s.Close(); err != nil {
 		t.Error(err)
@@ -279,8 +279,8 @@ func TestHandlersAreBounded(t *testing.T) {
 }
 
 // The caller's deadline also cancels the handler.
-func TestHandoverEndsWithWhoAsked(t *testing.T) {
-	w := newWorld(t)
+func TestHandoverHonorsCallerDeadline(t *testing.T) {
+	w := newTestCluster(t)
 	ended := make(chan struct{})
 	w.serve(1, Options{Handover: func(ctx context.Context, _ string) error {
 		<-ctx.Done()
@@ -294,8 +294,8 @@ func TestHandoverEndsWithWhoAsked(t *testing.T) {
 }
 
 // Each invalid request must get an error response of the right kind.
-func TestBadRequestsAreAnswered(t *testing.T) {
-	w := newWorld(t)
+func TestInvalidRequestsGetErrors(t *testing.T) {
+	w := newTestCluster(t)
 	w.serve(1, Options{})
 	for _, c := range []struct{ data, want string }{
 		{"", "request"},
@@ -313,7 +313,7 @@ func TestBadRequestsAreAnswered(t *testing.T) {
 		{`{"op":"release"}`, "gone"},
 		{`{"op":"status","later":{"a":[1]},"wait_ms":-5}`, ""},
 	} {
-		m, err := w.conns[0].RequestWithContext(patient(t), "lease.peer.test.node.n1", []byte(c.data))
+		m, err := w.conns[0].RequestWithContext(testContext(t), "lease.peer.test.node.n1", []byte(c.data))
 		if err != nil {
 			t.Fatalf("%.100s: %v", c.data, err)
 		}
@@ -321,15 +321,15 @@ func TestBadRequestsAreAnswered(t *testing.T) {
 			t.Errorf("%.100s: error header %q, want %q", c.data, m.Header.Get(headerError), c.want)
 		}
 	}
-	m, err := w.conns[0].RequestWithContext(patient(t), "lease.peer.test.all", []byte(`{"op":"checkpoint"}`))
+	m, err := w.conns[0].RequestWithContext(testContext(t), "lease.peer.test.all", []byte(`{"op":"checkpoint"}`))
 	if err != nil || !strings.HasPrefix(m.Header.Get(headerError), "request ") {
 		t.Errorf("checkpoint request on the broadcast subject: %v, %v", m, err)
 	}
 }
 
 // A fake node sends malformed responses.
-func TestBadAnswersAreRefused(t *testing.T) {
-	w := newWorld(t)
+func TestInvalidResponsesAreRejected(t *testing.T) {
+	w := newTestCluster(t)
 	w.serve(1, Options{})
 	var data, header atomic.Value
 	say := func(d, h string) {
@@ -364,25 +364,25 @@ func TestBadAnswersAreRefused(t *testing.T) {
 		with(`"x":"` + strings.Repeat("y", maxStatusBytes) + `"`), strings.Repeat("[", 20000),
 	} {
 		say(data, "")
-		if _, err := w.peers.Status(patient(t), "n9"); !errors.Is(err, ErrMalformed) {
+		if _, err := w.peers.Status(testContext(t), "n9"); !errors.Is(err, ErrMalformed) {
 			t.Errorf("status %.60q: %v", data, err)
 		}
-		all, err := w.peers.All(patient(t))
+		all, err := w.peers.All(testContext(t))
 		if !errors.Is(err, ErrMalformed) || fmt.Sprint(names(all)) != "[n1]" {
 			t.Errorf("all, with %.60q: %v, %v", data, names(all), err)
 		}
 	}
 	say(`{"node":"n8","role":"standby"}`, "")
-	if _, err := w.peers.Status(patient(t), "n9"); !errors.Is(err, ErrMalformed) {
+	if _, err := w.peers.Status(testContext(t), "n9"); !errors.Is(err, ErrMalformed) {
 		t.Errorf("status with the wrong node name: %v", err)
 	}
 	say(with(`"later":{"a":[1]}`), "")
-	if _, err := w.peers.Status(patient(t), "n9"); err != nil {
+	if _, err := w.peers.Status(testContext(t), "n9"); err != nil {
 		t.Errorf("status with an unknown field: %v", err)
 	}
 	for header, want := range map[string]error{"busy x": ErrBusy, "surprise x": errInternal, "": ErrMalformed, "busy \x1b[0m": ErrMalformed} {
 		say("", header)
-		if _, err := w.peers.Status(patient(t), "n9"); !errors.Is(err, want) {
+		if _, err := w.peers.Status(testContext(t), "n9"); !errors.Is(err, want) {
 			t.Errorf("error %q: %v, want %v", header, err, want)
 		}
 	}
@@ -390,7 +390,7 @@ func TestBadAnswersAreRefused(t *testing.T) {
 		"{}", "garbage", `{"at":{"hash":"` + strings.Repeat("0", 32) + `"},"sum":"12"}`, `{"at":{"hash":"1"},"sum":"` + strings.Repeat("0", 64) + `"}`,
 	} {
 		say(data, "")
-		if _, err := w.peers.Digest(patient(t), "n9", 0, 0); !errors.Is(err, ErrMalformed) {
+		if _, err := w.peers.Digest(testContext(t), "n9", 0, 0); !errors.Is(err, ErrMalformed) {
 			t.Errorf("digest %q: %v", data, err)
 		}
 	}
@@ -398,10 +398,10 @@ func TestBadAnswersAreRefused(t *testing.T) {
 
 // A node must not send a status that its peers would reject.
 func TestOwnStatusIsChecked(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCluster(t)
 	for i, s := range []Status{{}, {Role: RoleStandby, Hash: "12"}, {Role: RoleStandby, Relay: "nowhere"}} {
 		server := w.serve(1, Options{Status: func() Status { return s }})
-		if _, err := w.peers.Status(patient(t), "n1"); !errors.Is(err, errInternal) {
+		if _, err := w.peers.Status(testContext(t), "n1"); !errors.Is(err, errInternal) {
 			t.Errorf("status %d: %v", i, err)
 		}
 		if err := server.Close(); err != nil {
@@ -411,7 +411,7 @@ func TestOwnStatusIsChecked(t *testing.T) {
 	text := w.serve(1, Options{Status: func() Status {
 		return Status{Role: RoleStandby, Degraded: "disk\n\xff\x1b[31m" + strings.Repeat("é", maxDegradedBytes)}
 	}})
-	got, err := w.peers.Status(patient(t), "n1")
+	got, err := w.peers.Status(testContext(t), "n1")
 	if err != nil || !strings.HasPrefix(got.Degraded, "disk ? [31mé") || len(got.Degraded) < maxDegradedBytes-4 {
 		t.Errorf("unprintable text was not sanitized: %.30q, %v", got.Degraded, err)
 	}
@@ -419,14 +419,14 @@ func TestOwnStatusIsChecked(t *testing.T) {
 		t.Error(err)
 	}
 	panics := w.serve(2, Options{Status: func() Status { panic("a bug") }})
-	if _, err := w.peers.Status(patient(t), "n2"); !errors.Is(err, errInternal) {
+	if _, err := w.peers.Status(testContext(t), "n2"); !errors.Is(err, errInternal) {
 		t.Errorf("a panic: %v", err)
 	}
 	_ = panics
 }
 
 func TestOptionsAreChecked(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCluster(t)
 	status := func() Status { return Status{} }
 	for name, o := range map[string]Options{
 		"no cluster":               {Node: "n", Status: status},
@@ -437,14 +437,14 @@ func TestOptionsAreChecked(t *testing.T) {
 		"long node":                {Cluster: "c", Node: strings.Repeat("n", maxNodeBytes+1), Status: status},
 		"no status":                {Cluster: "c", Node: "n"},
 		"no folder":                {Cluster: "c", Node: "n", Status: status, Checkpoint: func(string) (change.LogPosition, error) { return change.LogPosition{}, nil }},
-		"negative times":           {Cluster: "c", Node: "n", Status: status, IdleMax: -1},
+		"negative times":           {Cluster: "c", Node: "n", Status: status, IdleTimeout: -1},
 	} {
 		if s, err := Serve(w.conns[0], o); err == nil {
 			t.Errorf("%s: invalid options were accepted", name)
 			_ = s.Close()
 		}
 	}
-	for _, o := range []AskOptions{{}, {Cluster: "a b"}, {Cluster: "a", Wait: -1}, {Cluster: "a", Quiet: -1}} {
+	for _, o := range []ClientOptions{{}, {Cluster: "a b"}, {Cluster: "a", Wait: -1}, {Cluster: "a", Quiet: -1}} {
 		if _, err := New(w.conns[0], o); err == nil {
 			t.Errorf("%+v: invalid options were accepted", o)
 		}
@@ -453,7 +453,7 @@ func TestOptionsAreChecked(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, err := w.peers.Status(patient(t), "broker-1..example.com"); err != nil || got.Node != "broker-1..example.com" {
+	if got, err := w.peers.Status(testContext(t), "broker-1..example.com"); err != nil || got.Node != "broker-1..example.com" {
 		t.Errorf("a host name: %v, %v", got.Node, err)
 	}
 	if err := s.Close(); err != nil {
@@ -487,7 +487,7 @@ func FuzzMessages(f *testing.F) {
 		_ = d.decode(b)
 		m := nats.NewMsg("")
 		m.Header.Set(headerError, string(b))
-		if _, err := decodeAnswer(m); err == nil && len(b) > 0 {
+		if _, err := decodeResponse(m); err == nil && len(b) > 0 {
 			t.Errorf("error header %q was decoded as success", b)
 		}
 	})

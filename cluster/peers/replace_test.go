@@ -8,10 +8,10 @@ import (
 	"testing"
 )
 
-var errEnd = errors.New("simulated crash")
+var errCrash = errors.New("simulated crash")
 
 // makeLabeledDir creates a directory tree whose files contain a label.
-func folder(t *testing.T, path, what string) {
+func makeLabeledDir(t *testing.T, path, what string) {
 	t.Helper()
 	if err := os.MkdirAll(filepath.Join(path, "sub"), 0o700); err != nil {
 		t.Fatal(err)
@@ -24,7 +24,7 @@ func folder(t *testing.T, path, what string) {
 }
 
 // readLabel returns the label of the directory at path, or "" if it does not exist.
-func whatIs(t *testing.T, path string) string {
+func readLabel(t *testing.T, path string) string {
 	t.Helper()
 	if _, err := os.Lstat(path); errors.Is(err, os.ErrNotExist) {
 		return ""
@@ -38,7 +38,7 @@ func whatIs(t *testing.T, path string) string {
 }
 
 // This simulates a crash at each step of the replacement, combined with a crash at each step of the recovery.
-func TestReplaceEndsAtEachStep(t *testing.T) {
+func TestReplaceSurvivesCrashAtEachStep(t *testing.T) {
 	for _, old := range []bool{true, false} {
 		var steps []string
 		for first := 0; ; first++ {
@@ -47,10 +47,10 @@ func TestReplaceEndsAtEachStep(t *testing.T) {
 				parent := t.TempDir()
 				dir, with := filepath.Join(parent, "store"), filepath.Join(parent, "fetched")
 				if old {
-					folder(t, dir, "old")
+					makeLabeledDir(t, dir, "old")
 				}
-				folder(t, dir+oldSuffix, "older") // left by an earlier replacement
-				folder(t, with, "new")
+				makeLabeledDir(t, dir+oldSuffix, "older") // left by an earlier replacement
+				makeLabeledDir(t, with, "new")
 				if !old {
 					if err := os.RemoveAll(dir + oldSuffix); err != nil {
 						t.Fatal(err)
@@ -64,19 +64,19 @@ func TestReplaceEndsAtEachStep(t *testing.T) {
 							if !slices.Contains(steps, name) {
 								steps = append(steps, name)
 							}
-							return errEnd
+							return errCrash
 						}
 						return nil
 					}
 				}
 				err := replace(dir, with, endAt(first))
 				ended = err == nil
-				if err != nil && !errors.Is(err, errEnd) {
+				if err != nil && !errors.Is(err, errCrash) {
 					t.Fatalf("crash at step %d: %v", first, err)
 				}
-				decided := whatIs(t, with) == ""
+				decided := readLabel(t, with) == ""
 				err = finishReplace(dir, endAt(second))
-				if err != nil && !errors.Is(err, errEnd) {
+				if err != nil && !errors.Is(err, errCrash) {
 					t.Fatalf("crashes at steps %d and %d: %v", first, second, err)
 				}
 				finished := err == nil
@@ -87,7 +87,7 @@ func TestReplaceEndsAtEachStep(t *testing.T) {
 				if !decided {
 					want = map[bool]string{true: "old", false: ""}[old]
 				}
-				if got := whatIs(t, dir); got != want {
+				if got := readLabel(t, dir); got != want {
 					t.Errorf("crashes at steps %d and %d: directory is %q, want %q", first, second, got, want)
 				}
 				if !isEmpty(t, dir+nextSuffix) || !isEmpty(t, dir+oldSuffix) {
@@ -111,38 +111,38 @@ func TestReplaceEndsAtEachStep(t *testing.T) {
 	}
 }
 
-func TestReplaceTakesTheNewest(t *testing.T) {
+func TestReplaceSupersedesPendingReplacement(t *testing.T) {
 	parent := t.TempDir()
 	dir := filepath.Join(parent, "store")
-	folder(t, dir, "old")
-	folder(t, dir+nextSuffix, "decided before")
-	folder(t, dir+oldSuffix, "older")
-	folder(t, filepath.Join(parent, "fetched"), "new")
+	makeLabeledDir(t, dir, "old")
+	makeLabeledDir(t, dir+nextSuffix, "decided before")
+	makeLabeledDir(t, dir+oldSuffix, "older")
+	makeLabeledDir(t, filepath.Join(parent, "fetched"), "new")
 	if err := Replace(dir, filepath.Join(parent, "fetched")); err != nil {
 		t.Fatal(err)
 	}
-	if got := whatIs(t, dir); got != "new" || !isEmpty(t, dir+nextSuffix) || !isEmpty(t, dir+oldSuffix) {
+	if got := readLabel(t, dir); got != "new" || !isEmpty(t, dir+nextSuffix) || !isEmpty(t, dir+oldSuffix) {
 		t.Errorf("directory is %q, want the new one and no leftovers", got)
 	}
 }
 
-func TestReplaceRefuses(t *testing.T) {
+func TestReplaceRejectsInvalidPaths(t *testing.T) {
 	parent := t.TempDir()
 	dir := filepath.Join(parent, "store")
-	folder(t, dir, "old")
+	makeLabeledDir(t, dir, "old")
 	file := filepath.Join(parent, "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for _, with := range []string{filepath.Join(parent, "nothing"), file, dir, dir + nextSuffix} {
-		if err := Replace(dir, with); err == nil || whatIs(t, dir) != "old" {
+		if err := Replace(dir, with); err == nil || readLabel(t, dir) != "old" {
 			t.Errorf("replaced by %s: %v", with, err)
 		}
 	}
 	if err := os.Rename(dir, dir+oldSuffix); err != nil {
 		t.Fatal(err)
 	}
-	if err := FinishReplace(dir); err == nil || whatIs(t, dir+oldSuffix) != "old" {
+	if err := FinishReplace(dir); err == nil || readLabel(t, dir+oldSuffix) != "old" {
 		t.Errorf("FinishReplace after a manual move: %v", err)
 	}
 	if err := FinishReplace(filepath.Join(parent, "other")); err != nil {

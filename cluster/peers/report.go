@@ -18,8 +18,8 @@ type report struct {
 	Epoch      uint32  `json:"epoch"`
 	Applied    uint64  `json:"applied"`
 	Durable    uint64  `json:"durable"`
-	Held       *uint64 `json:"held,omitempty"`
-	Ends       bool    `json:"ends,omitempty"`
+	Pinned     *uint64 `json:"held,omitempty"`
+	Stopping   bool    `json:"ends,omitempty"`
 	Degraded   bool    `json:"hindered,omitempty"`
 }
 
@@ -48,10 +48,10 @@ func (p *Peers) Broadcast(r cluster.Report) {
 
 // SubscribeReports calls handle with each report from any node, one at a time, until stop is called. Invalid
 // reports are dropped.
-func (p *Peers) SubscribeReports(heard func(cluster.Report)) (stop func() error, err error) {
+func (p *Peers) SubscribeReports(handle func(cluster.Report)) (stop func() error, err error) {
 	sub, err := p.nc.Subscribe(subjectPrefix+p.o.Cluster+subjectReports, func(m *nats.Msg) {
 		if r, err := decodeReport(m.Data); err == nil {
-			heard(r)
+			handle(r)
 		}
 	})
 	if err != nil {

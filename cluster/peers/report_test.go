@@ -7,17 +7,17 @@ import (
 	"github.com/leasemq/broker/cluster"
 )
 
-func TestReportsAreHeard(t *testing.T) {
-	w := newWorld(t)
+func TestReportsAreDelivered(t *testing.T) {
+	w := newTestCluster(t)
 	got := make(chan cluster.Report, 10)
-	stop, err := w.ask(0, AskOptions{}).SubscribeReports(func(r cluster.Report) { got <- r })
+	stop, err := w.client(0, ClientOptions{}).SubscribeReports(func(r cluster.Report) { got <- r })
 	if err != nil {
 		t.Fatal(err)
 	}
-	held := uint64(3)
-	want := cluster.Report{Node: "n1", Generation: 2, Applied: 9, Durable: 7, Held: &held, Degraded: true}
+	pinned := uint64(3)
+	want := cluster.Report{Node: "n1", Generation: 2, Applied: 9, Durable: 7, Pinned: &pinned, Degraded: true}
 	// Retry, because subscriptions take a moment to propagate between servers.
-	other := w.ask(1, AskOptions{})
+	other := w.client(1, ClientOptions{})
 	eventually(t, "a report is received", func() bool {
 		other.Broadcast(cluster.Report{Node: "n1", Durable: 1}) // invalid: Durable exceeds Applied
 		other.Broadcast(want)

@@ -19,19 +19,19 @@ import (
 
 // Server limits and subjects.
 const (
-	maxClusterBytes = 64
-	maxStatuses     = 16 // concurrent status requests
-	maxRequests     = 16
-	maxDigests      = 1
-	maxHandovers    = 1
-	maxCheckpoints  = 2 // checkpoints that may exist at once
-	maxBacklog      = 1024
-	maxBacklogBytes = 8 << 20
-	IdleMaxDefault  = 2 * time.Minute
-	holdAfterwards  = time.Minute // how long a released checkpoint still pins the log
-	maxDrain        = 300 * time.Millisecond
-	subjectPrefix   = "lease.peer."
-	subjectAll      = ".all"
+	maxClusterBytes    = 64
+	maxStatuses        = 16 // concurrent status requests
+	maxRequests        = 16
+	maxDigests         = 1
+	maxHandovers       = 1
+	maxCheckpoints     = 2 // checkpoints that may exist at once
+	maxBacklog         = 1024
+	maxBacklogBytes    = 8 << 20
+	DefaultIdleTimeout = 2 * time.Minute
+	pinAfterRelease    = time.Minute // how long a released checkpoint still pins the log
+	maxDrain           = 300 * time.Millisecond
+	subjectPrefix      = "lease.peer."
+	subjectAll         = ".all"
 )
 
 // Options configures a Server. Callbacks for operations that the node does not support are nil.
@@ -51,14 +51,14 @@ type Options struct {
 
 	// Dir is a dedicated directory for checkpoints, which Serve empties. It should be on the store's file
 	// system, so that checkpoints can use hard links.
-	Dir     string
-	IdleMax time.Duration // unread checkpoints are deleted after this; defaults to DefaultIdleTimeout
+	Dir         string
+	IdleTimeout time.Duration // unread checkpoints are deleted after this; defaults to DefaultIdleTimeout
 
 	Logger *slog.Logger // defaults to slog.Default()
 }
 
 func (o Options) check() (Options, error) {
-	o.IdleMax = cmp.Or(o.IdleMax, IdleMaxDefault)
+	o.IdleTimeout = cmp.Or(o.IdleTimeout, DefaultIdleTimeout)
 	if o.Logger == nil {
 		o.Logger = slog.Default()
 	}
@@ -71,19 +71,19 @@ func (o Options) check() (Options, error) {
 		return o, errors.New("peers need Status")
 	case o.Checkpoint != nil && o.Dir == "":
 		return o, errors.New("peers need Dir for checkpoints")
-	case o.IdleMax < 0:
-		return o, fmt.Errorf("checkpoint idle timeout %v is negative", o.IdleMax)
+	case o.IdleTimeout < 0:
+		return o, fmt.Errorf("checkpoint idle timeout %v is negative", o.IdleTimeout)
 	}
 	return o, nil
 }
 
 // Server handles requests from other nodes.
 type Server struct {
-	o     Options
-	shelf *checkpointStore
-	ctx   context.Context // parent context of all handlers
-	end   context.CancelFunc
-	subs  []*nats.Subscription
+	o           Options
+	checkpoints *checkpointStore
+	ctx         context.Context // parent context of all handlers
+	cancel      context.CancelFunc
+	subs        []*nats.Subscription
 	// Semaphores that limit concurrent requests by type.
 	statuses, requests, digests, handovers chan struct{}
 
@@ -111,11 +111,11 @@ func Serve(nc *nats.Conn, o Options) (*Server, error) {
 			return nil, fmt.Errorf("create checkpoint directory: %w", err)
 		}
 	}
-	s.shelf = newShelf(&s.o)
-	s.ctx, s.end = context.WithCancel(context.Background())
+	s.checkpoints = newCheckpointStore(&s.o)
+	s.ctx, s.cancel = context.WithCancel(context.Background())
 	all := subjectPrefix + o.Cluster + subjectAll
 	for _, subject := range []string{all, subjectOf(o.Cluster, o.Node)} {
-		sub, err := nc.Subscribe(subject, s.take(subject == all))
+		sub, err := nc.Subscribe(subject, s.dispatcher(subject == all))
 		if err == nil {
 			s.subs = append(s.subs, sub)
 			err = sub.SetPendingLimits(maxBacklog, maxBacklogBytes)
@@ -136,15 +136,15 @@ func (s *Server) Close() error {
 	s.mu.Lock()
 	s.closed = true
 	s.mu.Unlock()
-	s.end()
+	s.cancel()
 	s.drain()
 	s.running.Wait()
-	return s.shelf.close()
+	return s.checkpoints.close()
 }
 
 // drain responds to requests that are already queued, so that their callers do not wait for a timeout.
 func (s *Server) drain() {
-	most := time.After(maxDrain)
+	limit := time.After(maxDrain)
 	var ends []chan struct{}
 	for _, sub := range s.subs {
 		end := make(chan struct{})
@@ -157,7 +157,7 @@ func (s *Server) drain() {
 	for _, end := range ends {
 		select {
 		case <-end:
-		case <-most:
+		case <-limit:
 			return
 		}
 	}
@@ -165,17 +165,17 @@ func (s *Server) drain() {
 
 // Pinned returns the position of the oldest checkpoint that another node may still be restoring, or nil. It
 // is for cluster.Options.Pinned.
-func (s *Server) Held() *uint64 { return s.shelf.held() }
+func (s *Server) Pinned() *uint64 { return s.checkpoints.pinned() }
 
 // dispatcher returns the message handler for the node's subject or, if all is set, the broadcast subject.
-func (s *Server) take(all bool) nats.MsgHandler {
+func (s *Server) dispatcher(all bool) nats.MsgHandler {
 	return func(m *nats.Msg) {
 		r, err := decodeRequest(m.Data)
 		if err == nil && all && r.Op != opStatus {
 			err = fmt.Errorf("%w: %q cannot be sent to all nodes", errRequest, r.Op)
 		}
 		if err != nil {
-			s.answer(m, nil, err)
+			s.respond(m, nil, err)
 			return
 		}
 		slots := s.requests
@@ -188,7 +188,7 @@ func (s *Server) take(all bool) nats.MsgHandler {
 			slots = s.handovers
 		}
 		if err := s.begin(slots, m, r); err != nil {
-			s.answer(m, nil, err)
+			s.respond(m, nil, err)
 		}
 	}
 }
@@ -211,13 +211,13 @@ func (s *Server) begin(slots chan struct{}, m *nats.Msg, r *request) error {
 		if errors.Is(err, context.Canceled) && s.ctx.Err() != nil {
 			err = change.ErrStopped
 		}
-		s.answer(m, data, err)
+		s.respond(m, data, err)
 	})
 	return nil
 }
 
 // respond sends data or err to the caller. If sending fails, it is up to the caller to retry.
-func (s *Server) answer(m *nats.Msg, data []byte, err error) {
+func (s *Server) respond(m *nats.Msg, data []byte, err error) {
 	if m.Reply == "" {
 		return
 	}
@@ -250,15 +250,15 @@ func (s *Server) handle(r *request) (data []byte, err error) {
 	case opDigest:
 		return s.digest(ctx, r)
 	case opCheckpoint:
-		return s.shelf.make()
+		return s.checkpoints.create()
 	case opFiles:
-		return s.shelf.files(r)
+		return s.checkpoints.files(r)
 	case opChunk:
-		return s.shelf.chunk(r)
+		return s.checkpoints.chunk(r)
 	case opSum:
-		return s.shelf.sum(ctx, r)
+		return s.checkpoints.sum(ctx, r)
 	case opRelease:
-		return nil, s.shelf.release(r.Checkpoint)
+		return nil, s.checkpoints.release(r.Checkpoint)
 	}
 	return nil, fmt.Errorf("%w: unknown operation %.50q", errRequest, r.Op)
 }
@@ -289,7 +289,7 @@ func (s *Server) handover(ctx context.Context, r *request) error {
 }
 
 // digestResponse is the wire format of a Digest.
-type digestAnswer struct {
+type digestResponse struct {
 	At  position `json:"at"`
 	Sum string   `json:"sum"`
 }
@@ -302,5 +302,5 @@ func (s *Server) digest(ctx context.Context, r *request) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return json.Marshal(digestAnswer{At: newPosition(at), Sum: hex.EncodeToString(sum[:])})
+	return json.Marshal(digestResponse{At: newPosition(at), Sum: hex.EncodeToString(sum[:])})
 }

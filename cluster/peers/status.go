@@ -37,10 +37,10 @@ type Status struct {
 	Relay   string            `json:"relay,omitempty"`   // address for relayed connections, host:port
 	Clients map[string]string `json:"clients,omitempty"` // client addresses by listener name
 
-	LogLast  uint64 `json:"log_last,omitempty"` // last known sequence number of the log
-	HeardMS  int64  `json:"heard_ms,omitempty"` // time since the last valid record
-	TimeMS   int64  `json:"time_ms"`            // the node's clock, in Unix milliseconds
-	Degraded string `json:"degraded,omitempty"` // why the node is degraded; empty if it is healthy
+	LogLast       uint64 `json:"log_last,omitempty"` // last known sequence number of the log
+	SinceRecordMS int64  `json:"heard_ms,omitempty"` // time since the last valid record
+	TimeMS        int64  `json:"time_ms"`            // the node's clock, in Unix milliseconds
+	Degraded      string `json:"degraded,omitempty"` // why the node is degraded; empty if it is healthy
 }
 
 // Size limits of a Status.
@@ -92,7 +92,7 @@ func (s *Status) check() error {
 		return fmt.Errorf("relay: %w", errField)
 	case len(s.Clients) > maxClients:
 		return fmt.Errorf("too many client addresses (%d): %w", len(s.Clients), errField)
-	case s.HeardMS < 0 || s.TimeMS < 0:
+	case s.SinceRecordMS < 0 || s.TimeMS < 0:
 		return fmt.Errorf("time: %w", errField)
 	case !isText(s.Degraded, maxDegradedBytes):
 		return fmt.Errorf("degraded: %w", errField)
@@ -135,18 +135,18 @@ func isWordByte(c byte) bool {
 }
 
 // isWord reports whether s is at most limit bytes of letters, digits, - and _.
-func isWord(s string, most int) bool {
+func isWord(s string, limit int) bool {
 	for i := range len(s) {
 		if !isWordByte(s[i]) {
 			return false
 		}
 	}
-	return len(s) <= most
+	return len(s) <= limit
 }
 
 // isText reports whether s is at most limit bytes of printable UTF-8.
-func isText(s string, most int) bool {
-	if len(s) > most || !utf8.ValidString(s) {
+func isText(s string, limit int) bool {
+	if len(s) > limit || !utf8.ValidString(s) {
 		return false
 	}
 	for _, r := range s {

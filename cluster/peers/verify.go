@@ -10,8 +10,8 @@ import (
 
 // Errors returned by Verify.
 var (
-	ErrDiffer  = errors.New("states differ at the same log position")
-	ErrNeverAt = errors.New("nodes did not reach a common log position")
+	ErrStateMismatch    = errors.New("states differ at the same log position")
+	ErrNoCommonPosition = errors.New("nodes did not reach a common log position")
 )
 
 // Limits of Verify.
@@ -30,38 +30,38 @@ func (p *Peers) Verify(ctx context.Context, nodes []string) ([]Digest, error) {
 	}
 	var digests []Digest
 	for try, ahead := 0, uint64(verifyAhead); try < verifyTries; try, ahead = try+1, ahead*8 {
-		at, err := p.meetingPoint(ctx, nodes, ahead)
+		at, err := p.targetPosition(ctx, nodes, ahead)
 		if err != nil {
 			return nil, err
 		}
 		if digests, err = each(nodes, func(node string) (Digest, error) { return p.Digest(ctx, node, at, p.settle) }); err != nil {
 			return nil, err
 		}
-		if !together(digests) {
+		if !samePosition(digests) {
 			continue
 		}
 		for _, d := range digests {
 			if d.Sum != digests[0].Sum {
-				return digests, fmt.Errorf("nodes %s and %s: %w", digests[0].Node, d.Node, ErrDiffer)
+				return digests, fmt.Errorf("nodes %s and %s: %w", digests[0].Node, d.Node, ErrStateMismatch)
 			}
 		}
 		return digests, nil
 	}
-	return digests, ErrNeverAt
+	return digests, ErrNoCommonPosition
 }
 
 // targetPosition returns a sequence number that no node has reached yet, so that all can hash their state
 // there. It returns 0 on the first attempt if the nodes are already at the same position.
-func (p *Peers) meetingPoint(ctx context.Context, nodes []string, ahead uint64) (uint64, error) {
+func (p *Peers) targetPosition(ctx context.Context, nodes []string, ahead uint64) (uint64, error) {
 	all, err := each(nodes, func(node string) (Status, error) { return p.Status(ctx, node) })
 	if err != nil {
 		return 0, err
 	}
-	last, still := uint64(0), true
+	last, aligned := uint64(0), true
 	for _, s := range all {
-		last, still = max(last, s.Applied), still && s.Hash == all[0].Hash && s.Generation == all[0].Generation
+		last, aligned = max(last, s.Applied), aligned && s.Hash == all[0].Hash && s.Generation == all[0].Generation
 	}
-	if still && ahead == verifyAhead {
+	if aligned && ahead == verifyAhead {
 		return 0, nil
 	}
 	return last + ahead, nil
@@ -70,7 +70,7 @@ func (p *Peers) meetingPoint(ctx context.Context, nodes []string, ahead uint64) 
 // samePosition reports whether all digests were taken at the same position. It compares record hashes instead
 // of sequence numbers, because heartbeats and pads change no state and nodes do not always store their
 // positions.
-func together(digests []Digest) bool {
+func samePosition(digests []Digest) bool {
 	for _, d := range digests {
 		if d.At.Generation != digests[0].At.Generation || d.At.Hash != digests[0].At.Hash {
 			return false

@@ -14,7 +14,7 @@ import (
 
 // Two nodes apply the same records continuously, at different paces.
 func TestVerifyUnderLoad(t *testing.T) {
-	w := newWorld(t)
+	w := newTestCluster(t)
 	states := []*state{openState(t, t.TempDir()), openState(t, t.TempDir())}
 	var end atomic.Uint64 // last sequence number of the simulated log
 	ctx, cancel := context.WithCancel(t.Context())
@@ -39,21 +39,21 @@ func TestVerifyUnderLoad(t *testing.T) {
 	}
 	end.Add(50)
 	for range 5 {
-		digests, err := w.peers.Verify(patient(t), []string{"n1", "n2"})
+		digests, err := w.peers.Verify(testContext(t), []string{"n1", "n2"})
 		if err != nil || digests[0].At != digests[1].At || digests[0].Sum != digests[1].Sum {
 			t.Errorf("digests %+v: %v", digests, err)
 		}
 	}
 }
 
-func TestVerifyMeetsADifference(t *testing.T) {
-	w := newWorld(t)
+func TestVerifyDetectsMismatch(t *testing.T) {
+	w := newTestCluster(t)
 	a, b, behind := openState(t, t.TempDir()), openState(t, t.TempDir()), openState(t, t.TempDir())
 	for i, s := range []*state{a, b, behind} {
 		s.applyTo(20)
 		s.serve(w, i, Options{})
 	}
-	if _, err := w.peers.Verify(patient(t), []string{"n0", "n1", "n2"}); err != nil {
+	if _, err := w.peers.Verify(testContext(t), []string{"n0", "n1", "n2"}); err != nil {
 		t.Fatal(err)
 	}
 	at, c := record(21)
@@ -64,13 +64,13 @@ func TestVerifyMeetsADifference(t *testing.T) {
 	if err := b.db.Apply(at, []*change.Change{c}); err != nil {
 		t.Fatal(err)
 	}
-	digests, err := w.peers.Verify(patient(t), []string{"n0", "n1"})
-	if !errors.Is(err, ErrDiffer) || len(digests) != 2 || digests[0].Sum == digests[1].Sum {
+	digests, err := w.peers.Verify(testContext(t), []string{"n0", "n1"})
+	if !errors.Is(err, ErrStateMismatch) || len(digests) != 2 || digests[0].Sum == digests[1].Sum {
 		t.Errorf("with one bit that differs: %+v, %v", digests, err)
 	}
 	// The third node has stalled, so there is no common position.
 	w.peers.settle = 20 * time.Millisecond
-	if _, err := w.peers.Verify(patient(t), []string{"n0", "n2"}); !errors.Is(err, ErrNeverAt) {
+	if _, err := w.peers.Verify(testContext(t), []string{"n0", "n2"}); !errors.Is(err, ErrNoCommonPosition) {
 		t.Errorf("with a lagging node: %v", err)
 	}
 	// Heartbeats after the last change must not prevent a comparison.
@@ -79,15 +79,15 @@ func TestVerifyMeetsADifference(t *testing.T) {
 		t.Fatal(err)
 	}
 	behind.applyTo(21)
-	if _, err := w.peers.Verify(patient(t), []string{"n0", "n2"}); err != nil {
+	if _, err := w.peers.Verify(testContext(t), []string{"n0", "n2"}); err != nil {
 		t.Errorf("with records that change nothing: %v", err)
 	}
 	for _, nodes := range [][]string{nil, {"n0"}, make([]string, maxNodes+1), {"n0", "n 1"}} {
-		if _, err := w.peers.Verify(patient(t), nodes); err == nil {
+		if _, err := w.peers.Verify(testContext(t), nodes); err == nil {
 			t.Errorf("an invalid list of %d nodes was accepted", len(nodes))
 		}
 	}
-	if _, err := w.peers.Verify(patient(t), []string{"n0", "n9"}); !errors.Is(err, ErrNoNode) {
+	if _, err := w.peers.Verify(testContext(t), []string{"n0", "n9"}); !errors.Is(err, ErrNoNode) {
 		t.Errorf("with a missing node: %v", err)
 	}
 	w.serve(0, Options{Dir: filepath.Join(t.TempDir(), "x")}) // with duplicate names, the first response wins

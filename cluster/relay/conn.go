@@ -78,11 +78,11 @@ func (s *socket) SyscallConn() (syscall.RawConn, error) {
 	if err != nil {
 		return nil, err
 	}
-	there := true
-	if err := raw.Control(func(fd uintptr) { there = established(int(fd)) }); err != nil {
+	connected := true
+	if err := raw.Control(func(fd uintptr) { connected = established(int(fd)) }); err != nil {
 		return nil, err
 	}
-	if !there {
+	if !connected {
 		return nil, errPeerGone
 	}
 	return raw, nil

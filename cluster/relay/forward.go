@@ -58,25 +58,25 @@ type Forwarder struct {
 	tls     *tls.Config
 	log     *slog.Logger
 	buffers sync.Pool
-	warn    occasional
+	warn    logLimiter
 
 	open                       atomic.Int64
 	relayed, refused, unserved atomic.Uint64
 
-	mu  sync.Mutex
-	era *era
+	mu   sync.Mutex
+	term *term
 }
 
 // term is a period with one primary, or with none. Ending it closes its connections.
-type era struct {
+type term struct {
 	primary Primary
 	ended   context.Context
 	end     context.CancelFunc
 }
 
-func newEra(p Primary) *era {
+func newTerm(p Primary) *term {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &era{primary: p, ended: ctx, end: cancel}
+	return &term{primary: p, ended: ctx, end: cancel}
 }
 
 // NewForwarder validates o and returns a Forwarder with no primary set.
@@ -92,7 +92,7 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 	if o.Connections < 0 || o.PrimaryWait < 0 || o.HandshakeTimeout < 0 || o.StallTimeout < 0 {
 		return nil, errors.New("relay limits and timeouts must not be negative")
 	}
-	f := &Forwarder{o: o, tls: config, log: o.Logger, era: newEra(Primary{})}
+	f := &Forwarder{o: o, tls: config, log: o.Logger, term: newTerm(Primary{})}
 	if f.log == nil {
 		f.log = slog.Default()
 	}
@@ -104,12 +104,12 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 // relayed connections.
 func (f *Forwarder) SetPrimary(p Primary) {
 	f.mu.Lock()
-	before := f.era
+	before := f.term
 	if before.primary == p {
 		f.mu.Unlock()
 		return
 	}
-	f.era = newEra(p)
+	f.term = newTerm(p)
 	f.mu.Unlock()
 	before.end()
 }
@@ -117,16 +117,16 @@ func (f *Forwarder) SetPrimary(p Primary) {
 // CloseConns closes all connections to the primary. Clients that are waiting for a primary keep waiting.
 func (f *Forwarder) CloseConns() {
 	f.mu.Lock()
-	before := f.era
-	f.era = newEra(before.primary)
+	before := f.term
+	f.term = newTerm(before.primary)
 	f.mu.Unlock()
 	before.end()
 }
 
-func (f *Forwarder) current() *era {
+func (f *Forwarder) current() *term {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.era
+	return f.term
 }
 
 // ForwarderCounts holds a Forwarder's connection statistics.
@@ -165,16 +165,16 @@ func (f *Forwarder) Serve(ctx context.Context, listener string, ln net.Listener)
 
 func (f *Forwarder) handle(ctx context.Context, listener string, client net.Conn) {
 	h := header{client: addrPort(client.RemoteAddr()), standby: addrPort(client.LocalAddr()), listener: listener}
-	opening, err := h.append(nil)
+	proxyHeader, err := h.append(nil)
 	if err != nil {
 		f.unserved.Add(1)
 		f.log.Debug("relay", "client", client.RemoteAddr(), "error", err)
 		return
 	}
-	link, e, err := f.connect(ctx, opening)
+	link, e, err := f.connect(ctx, proxyHeader)
 	if err != nil {
 		f.unserved.Add(1)
-		if ctx.Err() == nil && f.warn.now() {
+		if ctx.Err() == nil && f.warn.allow() {
 			f.log.Warn("cannot reach the primary, closing client connection", "listener", listener, "client", client.RemoteAddr(), "error", err)
 		}
 		return
@@ -187,7 +187,7 @@ func (f *Forwarder) handle(ctx context.Context, listener string, client net.Conn
 	err = f.relay(p)
 	// In TLS 1.3, a rejected client certificate is reported only after the handshake.
 	var refused *net.OpError
-	if errors.As(err, &refused) && refused.Op == "remote error" && f.warn.now() {
+	if errors.As(err, &refused) && refused.Op == "remote error" && f.warn.allow() {
 		f.log.Warn("primary rejected the relay connection", "primary", e.primary.Node, "error", err)
 	}
 }
@@ -196,32 +196,32 @@ func (f *Forwarder) handle(ctx context.Context, listener string, client net.Conn
 // changes.
 func (f *Forwarder) Dial(ctx context.Context, listener string) (net.Conn, error) {
 	self := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), 0)
-	opening, err := header{client: self, standby: self, listener: listener}.append(nil)
+	proxyHeader, err := header{client: self, standby: self, listener: listener}.append(nil)
 	if err != nil {
 		return nil, err
 	}
-	link, e, err := f.connect(ctx, opening)
+	link, e, err := f.connect(ctx, proxyHeader)
 	if err != nil {
 		return nil, err
 	}
-	return &dialed{Conn: link, forget: context.AfterFunc(e.ended, func() { _ = link.NetConn().Close() })}, nil
+	return &dialedConn{Conn: link, stopWatching: context.AfterFunc(e.ended, func() { _ = link.NetConn().Close() })}, nil
 }
 
 // dialedConn is a connection returned by Dial.
-type dialed struct {
+type dialedConn struct {
 	net.Conn
-	forget func() bool
+	stopWatching func() bool
 }
 
 // Close implements net.Conn.
-func (d *dialed) Close() error {
-	d.forget()
+func (d *dialedConn) Close() error {
+	d.stopWatching()
 	return d.Conn.Close()
 }
 
 // connect dials the primary and sends the PROXY header, retrying until ctx ends or PrimaryWait passes. It
 // also returns the connection's term, which may already have ended.
-func (f *Forwarder) connect(ctx context.Context, opening []byte) (*tls.Conn, *era, error) {
+func (f *Forwarder) connect(ctx context.Context, proxyHeader []byte) (*tls.Conn, *term, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.o.PrimaryWait)
 	defer cancel()
 	reason := errNoPrimary
@@ -229,7 +229,7 @@ func (f *Forwarder) connect(ctx context.Context, opening []byte) (*tls.Conn, *er
 	for {
 		e := f.current()
 		if e.primary != (Primary{}) {
-			link, err := f.dial(ctx, e, opening)
+			link, err := f.dial(ctx, e, proxyHeader)
 			if err == nil {
 				return link, e, nil
 			}
@@ -253,7 +253,7 @@ func (f *Forwarder) connect(ctx context.Context, opening []byte) (*tls.Conn, *er
 }
 
 // dial makes one connection attempt, which is canceled if the term ends.
-func (f *Forwarder) dial(ctx context.Context, e *era, opening []byte) (*tls.Conn, error) {
+func (f *Forwarder) dial(ctx context.Context, e *term, proxyHeader []byte) (*tls.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.o.HandshakeTimeout)
 	defer cancel()
 	defer context.AfterFunc(e.ended, cancel)()
@@ -266,10 +266,10 @@ func (f *Forwarder) dial(ctx context.Context, e *era, opening []byte) (*tls.Conn
 	link := tls.Client(raw, config)
 	err = link.HandshakeContext(ctx)
 	if err == nil {
-		err = agreed(link)
+		err = checkALPN(link)
 	}
 	if err == nil {
-		_, err = link.Write(opening) // does not block, because the send buffer is empty
+		_, err = link.Write(proxyHeader) // does not block, because the send buffer is empty
 	}
 	if err != nil {
 		_ = raw.Close()

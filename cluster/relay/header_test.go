@@ -18,7 +18,7 @@ func sample(t testing.TB, client, standby, listener string) (header, []byte) {
 	return h, b
 }
 
-func TestHeadersComeBack(t *testing.T) {
+func TestHeaderRoundTrip(t *testing.T) {
 	for _, c := range [][3]string{
 		{"192.0.2.7:51000", "198.51.100.1:61613", "stomp"},
 		{"[2001:db8::7]:51000", "[2001:db8::1]:9324", "sqs"},
@@ -92,7 +92,7 @@ func TestBadHeadersAreRefused(t *testing.T) {
 	}
 }
 
-func TestHeadersThatCannotBeAreNotMade(t *testing.T) {
+func TestInvalidHeadersAreNotEncoded(t *testing.T) {
 	a := netip.MustParseAddrPort("192.0.2.7:1")
 	for _, h := range []header{{a, a, ""}, {a, a, "a b"}, {a, netip.AddrPort{}, "sqs"}, {netip.AddrPort{}, a, "sqs"}} {
 		if b, err := h.append(nil); err == nil {

@@ -33,7 +33,7 @@ type Receiver struct {
 	o    ReceiverOptions
 	tls  *tls.Config
 	log  *slog.Logger
-	warn occasional
+	warn logLimiter
 
 	accepted, refused atomic.Uint64
 
@@ -86,13 +86,13 @@ func (r *Receiver) Listen(name string) (net.Listener, error) {
 func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 	defer r.CloseConns()
 	return serve(ctx, ln, r.log, func(ctx context.Context, c net.Conn) {
-		s := &socket{Conn: c, closed: r.forget}
+		s := &socket{Conn: c, closed: r.untrack}
 		if !r.admit(s) {
 			r.refused.Add(1)
 			_ = c.Close()
 			return
 		}
-		err := r.welcome(ctx, s)
+		err := r.handshake(ctx, s)
 		r.mu.Lock()
 		r.handshakes--
 		r.mu.Unlock()
@@ -101,7 +101,7 @@ func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 		}
 		_ = s.Close()
 		r.refused.Add(1)
-		if ctx.Err() == nil && r.warn.now() {
+		if ctx.Err() == nil && r.warn.allow() {
 			r.log.Warn("relayed connection rejected", "peer", c.RemoteAddr(), "error", err)
 		}
 	})
@@ -119,14 +119,14 @@ func (r *Receiver) admit(s *socket) bool {
 	return true
 }
 
-func (r *Receiver) forget(s *socket) {
+func (r *Receiver) untrack(s *socket) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.sockets, s)
 }
 
 // handshake authenticates the peer, reads the header and passes the connection to the listener named in it.
-func (r *Receiver) welcome(ctx context.Context, s *socket) error {
+func (r *Receiver) handshake(ctx context.Context, s *socket) error {
 	if err := s.SetDeadline(time.Now().Add(r.o.HandshakeTimeout)); err != nil {
 		return err
 	}
@@ -135,7 +135,7 @@ func (r *Receiver) welcome(ctx context.Context, s *socket) error {
 	if err := link.HandshakeContext(ctx); err != nil {
 		return err
 	}
-	if err := agreed(link); err != nil {
+	if err := checkALPN(link); err != nil {
 		return err
 	}
 	h, err := readHeader(link)
@@ -155,7 +155,7 @@ func (r *Receiver) welcome(ctx context.Context, s *socket) error {
 		Conn: link, socket: s,
 		client: net.TCPAddrFromAddrPort(h.client), standby: net.TCPAddrFromAddrPort(h.standby),
 	}
-	return l.give(ctx, c, r.o.HandshakeTimeout)
+	return l.deliver(ctx, c, r.o.HandshakeTimeout)
 }
 
 // CloseConns closes the sockets of all relayed connections immediately.
@@ -196,7 +196,7 @@ type listener struct {
 }
 
 // deliver waits, with a timeout, for the frontend to accept c.
-func (l *listener) give(ctx context.Context, c *conn, within time.Duration) error {
+func (l *listener) deliver(ctx context.Context, c *conn, within time.Duration) error {
 	t := time.NewTimer(within)
 	defer t.Stop()
 	select {

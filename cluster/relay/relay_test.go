@@ -16,10 +16,10 @@ import (
 )
 
 // testTimeout bounds each wait.
-const patience = 10 * time.Second
+const testTimeout = 10 * time.Second
 
 // fixture is a standby's Forwarder and a primary's Receiver.
-type pairing struct {
+type fixture struct {
 	authority *authority
 	forwarder *Forwarder
 	receiver  *Receiver
@@ -28,7 +28,7 @@ type pairing struct {
 	listener  net.Listener
 }
 
-func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
+func discardLogger() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
 // run calls serve with a listener on loopback, until the test ends.
 func run(t testing.TB, serve func(context.Context, net.Listener) error) string {
@@ -47,7 +47,7 @@ func run(t testing.TB, serve func(context.Context, net.Listener) error) string {
 			if err != nil {
 				t.Errorf("serve: %v", err)
 			}
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			t.Error("Serve did not return")
 		}
 	})
@@ -55,11 +55,11 @@ func run(t testing.TB, serve func(context.Context, net.Listener) error) string {
 }
 
 // start starts a fixture. edit, if not nil, adjusts the options.
-func start(t testing.TB, edit func(*ForwarderOptions, *ReceiverOptions)) *pairing {
+func start(t testing.TB, edit func(*ForwarderOptions, *ReceiverOptions)) *fixture {
 	t.Helper()
-	p := &pairing{authority: newAuthority(t)}
-	fo := ForwarderOptions{TLS: p.authority.node(t, "a"), Logger: quiet()}
-	ro := ReceiverOptions{TLS: p.authority.node(t, "b"), Logger: quiet()}
+	p := &fixture{authority: newAuthority(t)}
+	fo := ForwarderOptions{TLS: p.authority.node(t, "a"), Logger: discardLogger()}
+	ro := ReceiverOptions{TLS: p.authority.node(t, "b"), Logger: discardLogger()}
 	if edit != nil {
 		edit(&fo, &ro)
 	}
@@ -80,7 +80,7 @@ func start(t testing.TB, edit func(*ForwarderOptions, *ReceiverOptions)) *pairin
 }
 
 // startRelaying starts a fixture with the primary already set.
-func startRelaying(t testing.TB) *pairing {
+func startRelaying(t testing.TB) *fixture {
 	t.Helper()
 	p := start(t, nil)
 	p.forwarder.SetPrimary(p.primary)
@@ -89,40 +89,40 @@ func startRelaying(t testing.TB) *pairing {
 
 func dial(t testing.TB, address string) *net.TCPConn {
 	t.Helper()
-	c, err := net.DialTimeout("tcp", address, patience)
+	c, err := net.DialTimeout("tcp", address, testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = c.Close() })
-	if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(testTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	return c.(*net.TCPConn)
 }
 
 // accept waits for the connection that the primary's frontend sees.
-func (p *pairing) accept(t testing.TB) net.Conn {
+func (p *fixture) accept(t testing.TB) net.Conn {
 	t.Helper()
 	return accept(t, p.listener)
 }
 
 func accept(t testing.TB, ln net.Listener) net.Conn {
 	t.Helper()
-	stop := time.AfterFunc(patience, func() { _ = ln.Close() })
+	stop := time.AfterFunc(testTimeout, func() { _ = ln.Close() })
 	defer stop.Stop()
 	c, err := ln.Accept()
 	if err != nil {
 		t.Fatalf("accept: %v", err)
 	}
 	t.Cleanup(func() { _ = c.Close() })
-	if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(testTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	return c
 }
 
 // connect returns both ends of a relayed connection.
-func (p *pairing) connect(t testing.TB) (*net.TCPConn, net.Conn) {
+func (p *fixture) connect(t testing.TB) (*net.TCPConn, net.Conn) {
 	t.Helper()
 	client := dial(t, p.address)
 	return client, p.accept(t)
@@ -144,7 +144,7 @@ func receive(t testing.TB, c net.Conn, want string) {
 }
 
 // awaitClosed waits until the peer closes or resets c.
-func closed(t testing.TB, c net.Conn) {
+func awaitClosed(t testing.TB, c net.Conn) {
 	t.Helper()
 	n, err := io.Copy(io.Discard, c)
 	var timeout net.Error
@@ -156,7 +156,7 @@ func closed(t testing.TB, c net.Conn) {
 // eventually polls until the condition holds.
 func eventually(t testing.TB, what string, holds func() bool) {
 	t.Helper()
-	for end := time.Now().Add(patience); !holds(); time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(testTimeout); !holds(); time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("timed out waiting for: %s", what)
 		}
@@ -185,7 +185,7 @@ func TestBytesPassBothWaysWithTheAddressOfTheClient(t *testing.T) {
 	})
 }
 
-func TestHalvesCloseOnTheirOwn(t *testing.T) {
+func TestHalfCloseIsPropagated(t *testing.T) {
 	p := startRelaying(t)
 	t.Run("client first", func(t *testing.T) {
 		client, server := p.connect(t)
@@ -222,7 +222,7 @@ func TestHalvesCloseOnTheirOwn(t *testing.T) {
 
 func TestFrontendsUnderstandRelayedConnections(t *testing.T) {
 	p := startRelaying(t)
-	ln := frontends.NewListener(p.listener, frontends.Limits{PerAddress: 1}, quiet())
+	ln := frontends.NewListener(p.listener, frontends.Limits{PerAddress: 1}, discardLogger())
 	client := dial(t, p.address)
 	server := accept(t, ln)
 	if frontends.IsTLS(server) {
@@ -235,7 +235,7 @@ func TestFrontendsUnderstandRelayedConnections(t *testing.T) {
 	}
 	second := dial(t, p.address) // exceeds the per-address limit
 	go func() { _, _ = ln.Accept() }()
-	closed(t, second)
+	awaitClosed(t, second)
 	_ = client.Close()
 	eventually(t, "the disconnect is detected without a read", func() bool { return !frontends.PeerAlive(server) })
 	_ = server.Close()
@@ -243,7 +243,7 @@ func TestFrontendsUnderstandRelayedConnections(t *testing.T) {
 	client = dial(t, p.address)
 	eventually(t, "a new connection is accepted", func() bool { open, _, _ := ln.Counts(); return open == 1 })
 	ln.CloseConns()
-	closed(t, client)
+	awaitClosed(t, client)
 	eventually(t, "nothing stays open", func() bool { return p.receiver.Counts().Open == 0 })
 	_ = ln.Close()
 }
@@ -270,7 +270,7 @@ func TestTLSOfTheClientPassesThrough(t *testing.T) {
 	eventually(t, "the disconnect is detected without a read", func() bool { return !frontends.PeerAlive(server) })
 }
 
-func TestWhatIsNotTakenIsNotRead(t *testing.T) {
+func TestBackpressureReachesSender(t *testing.T) {
 	p := startRelaying(t)
 	for name, turn := range map[string]func(client, server net.Conn) (from, to net.Conn){
 		"slow primary": func(c, s net.Conn) (net.Conn, net.Conn) { return c, s },
@@ -301,7 +301,7 @@ func TestWhatIsNotTakenIsNotRead(t *testing.T) {
 	}
 }
 
-func TestClientThatTakesNothingIsClosed(t *testing.T) {
+func TestStalledClientIsClosed(t *testing.T) {
 	p := start(t, func(f *ForwarderOptions, _ *ReceiverOptions) { f.StallTimeout = 50 * time.Millisecond })
 	p.forwarder.SetPrimary(p.primary)
 	_, server := p.connect(t)
@@ -318,7 +318,7 @@ func TestClientThatTakesNothingIsClosed(t *testing.T) {
 	eventually(t, "the connection is closed", func() bool { return p.forwarder.Counts().Open == 0 })
 }
 
-func TestAnotherEpochClosesAll(t *testing.T) {
+func TestNewEpochClosesConnections(t *testing.T) {
 	p := startRelaying(t)
 	client, server := p.connect(t)
 	p.forwarder.SetPrimary(p.primary) // unchanged, so the connection stays open
@@ -327,32 +327,32 @@ func TestAnotherEpochClosesAll(t *testing.T) {
 	next := p.primary
 	next.Epoch++
 	p.forwarder.SetPrimary(next)
-	closed(t, client)
-	closed(t, server)
+	awaitClosed(t, client)
+	awaitClosed(t, server)
 
 	client, server = p.connect(t)
 	p.forwarder.CloseConns()
-	closed(t, client)
-	closed(t, server)
+	awaitClosed(t, client)
+	awaitClosed(t, server)
 
 	client, server = p.connect(t)
 	p.receiver.CloseConns()
-	closed(t, client)
+	awaitClosed(t, client)
 	_ = server.Close()
 	eventually(t, "nothing stays open", func() bool { return p.receiver.Counts().Open == 0 })
 }
 
 func TestWithoutAPrimaryAClientWaitsAndIsClosed(t *testing.T) {
 	p := start(t, func(f *ForwarderOptions, _ *ReceiverOptions) { f.PrimaryWait = 30 * time.Millisecond })
-	closed(t, dial(t, p.address))
+	awaitClosed(t, dial(t, p.address))
 	p.forwarder.SetPrimary(Primary{Node: "b", Address: "127.0.0.1:1", Epoch: 1})
-	closed(t, dial(t, p.address))
+	awaitClosed(t, dial(t, p.address))
 	if c := p.forwarder.Counts(); c.Unserved != 2 || c.Relayed != 0 {
 		t.Errorf("counts are %+v", c)
 	}
 }
 
-func TestAPrimaryThatComesServesWhoWaits(t *testing.T) {
+func TestWaitingClientReachesNewPrimary(t *testing.T) {
 	p := start(t, nil)
 	client := dial(t, p.address)
 	send(t, client, "early")
@@ -374,7 +374,7 @@ func TestTooManyConnectionsAreClosed(t *testing.T) {
 		p := start(t, func(f *ForwarderOptions, _ *ReceiverOptions) { f.Connections = 1 })
 		p.forwarder.SetPrimary(p.primary)
 		p.connect(t)
-		closed(t, dial(t, p.address))
+		awaitClosed(t, dial(t, p.address))
 		if c := p.forwarder.Counts(); c.Refused != 1 {
 			t.Errorf("counts are %+v", c)
 		}
@@ -383,13 +383,13 @@ func TestTooManyConnectionsAreClosed(t *testing.T) {
 		p := start(t, func(_ *ForwarderOptions, r *ReceiverOptions) { r.Connections = 1 })
 		p.forwarder.SetPrimary(p.primary)
 		p.connect(t)
-		closed(t, dial(t, p.primary.Address))
+		awaitClosed(t, dial(t, p.primary.Address))
 	})
 	t.Run("handshakes", func(t *testing.T) {
 		p := start(t, func(_ *ForwarderOptions, r *ReceiverOptions) { r.Handshakes = 1 })
 		mute := dial(t, p.primary.Address)
 		eventually(t, "the handshake has started", func() bool { return p.receiver.Counts().Open == 1 })
-		closed(t, dial(t, p.primary.Address))
+		awaitClosed(t, dial(t, p.primary.Address))
 		_ = mute.Close()
 		eventually(t, "the handshake slot is released", func() bool { return p.receiver.Counts().Open == 0 })
 		p.forwarder.SetPrimary(p.primary)
@@ -401,7 +401,7 @@ func TestTooManyConnectionsAreClosed(t *testing.T) {
 func TestNodesWithoutAListenerRefuse(t *testing.T) {
 	p := startRelaying(t)
 	_ = p.listener.Close()
-	closed(t, dial(t, p.address))
+	awaitClosed(t, dial(t, p.address))
 	if _, err := p.listener.Accept(); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("accept of a closed listener: %v", err)
 	}
@@ -426,7 +426,7 @@ func TestOnlyNodesOfTheClusterMayRelay(t *testing.T) {
 	p := start(t, func(f *ForwarderOptions, r *ReceiverOptions) {
 		f.PrimaryWait, r.HandshakeTimeout = 100*time.Millisecond, 500*time.Millisecond
 	})
-	_, opening := sample(t, "192.0.2.7:1", "192.0.2.8:2", "stomp")
+	_, proxyHeader := sample(t, "192.0.2.7:1", "192.0.2.8:2", "stomp")
 	stranger := newAuthority(t).node(t, "a")
 	stranger.RootCAs = p.authority.pool
 	old := p.authority.node(t, "a")
@@ -436,17 +436,17 @@ func TestOnlyNodesOfTheClusterMayRelay(t *testing.T) {
 		protocols []string
 		first     string
 	}{
-		"no TLS":              {nil, nil, string(opening)},
+		"no TLS":              {nil, nil, string(proxyHeader)},
 		"silence":             {nil, nil, ""},
-		"no certificate":      {&tls.Config{RootCAs: p.authority.pool}, []string{protocol}, string(opening)},
-		"another authority":   {stranger, []string{protocol}, string(opening)},
-		"an old TLS":          {old, []string{protocol}, string(opening)},
-		"another protocol":    {p.authority.node(t, "a"), []string{"h2"}, string(opening)},
-		"no protocol":         {p.authority.node(t, "a"), nil, string(opening)},
+		"no certificate":      {&tls.Config{RootCAs: p.authority.pool}, []string{protocol}, string(proxyHeader)},
+		"another authority":   {stranger, []string{protocol}, string(proxyHeader)},
+		"an old TLS":          {old, []string{protocol}, string(proxyHeader)},
+		"another protocol":    {p.authority.node(t, "a"), []string{"h2"}, string(proxyHeader)},
+		"no protocol":         {p.authority.node(t, "a"), nil, string(proxyHeader)},
 		"garbage":             {p.authority.node(t, "a"), []string{protocol}, strings.Repeat("garbage ", 10)},
-		"a header cut off":    {p.authority.node(t, "a"), []string{protocol}, string(opening[:20])},
-		"an unknown listener": {p.authority.node(t, "a"), []string{protocol}, strings.Replace(string(opening), "stomp", "sqsqs", 1)},
-		"an idle listener":    {p.authority.node(t, "a"), []string{protocol}, string(opening)}, // Accept is never called
+		"a header cut off":    {p.authority.node(t, "a"), []string{protocol}, string(proxyHeader[:20])},
+		"an unknown listener": {p.authority.node(t, "a"), []string{protocol}, strings.Replace(string(proxyHeader), "stomp", "sqsqs", 1)},
+		"an idle listener":    {p.authority.node(t, "a"), []string{protocol}, string(proxyHeader)}, // Accept is never called
 	} {
 		t.Run(name, func(t *testing.T) {
 			var client net.Conn = dial(t, p.primary.Address)
@@ -456,7 +456,7 @@ func TestOnlyNodesOfTheClusterMayRelay(t *testing.T) {
 				client = tls.Client(client, config)
 			}
 			_, _ = io.WriteString(client, c.first)
-			closed(t, client)
+			awaitClosed(t, client)
 		})
 	}
 	eventually(t, "all rejections are counted", func() bool { return p.receiver.Counts() == ReceiverCounts{Refused: 11} })
@@ -466,7 +466,7 @@ func TestStandbysRefuseAWrongPrimary(t *testing.T) {
 	p := start(t, func(f *ForwarderOptions, _ *ReceiverOptions) { f.PrimaryWait = 100 * time.Millisecond })
 	p.primary.Node = "c" // the certificate is for b
 	p.forwarder.SetPrimary(p.primary)
-	closed(t, dial(t, p.address))
+	awaitClosed(t, dial(t, p.address))
 	if c := p.forwarder.Counts(); c.Relayed != 0 || c.Unserved != 1 {
 		t.Errorf("counts are %+v", c)
 	}
@@ -479,10 +479,10 @@ func TestStandbyWhoseCertificateIsRefusedClosesItsClient(t *testing.T) {
 		f.TLS.RootCAs = mine
 	})
 	p.forwarder.SetPrimary(p.primary)
-	closed(t, dial(t, p.address))
+	awaitClosed(t, dial(t, p.address))
 }
 
-func TestOptionsThatCannotBeAreRefused(t *testing.T) {
+func TestInvalidOptionsAreRejected(t *testing.T) {
 	a := newAuthority(t)
 	with := func(edit func(*tls.Config)) *tls.Config {
 		c := a.node(t, "a")
@@ -516,7 +516,7 @@ func TestOptionsThatCannotBeAreRefused(t *testing.T) {
 	}
 }
 
-func TestServeEndsWhatIsUnderWay(t *testing.T) {
+func TestShutdownClosesOpenConnections(t *testing.T) {
 	p := start(t, nil)
 	p.forwarder.SetPrimary(p.primary)
 	p.connect(t)               // relayed

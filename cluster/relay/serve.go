@@ -81,11 +81,11 @@ func addrPort(a net.Addr) netip.AddrPort {
 }
 
 // logLimiter limits messages that a peer can trigger to one per second.
-type occasional struct {
+type logLimiter struct {
 	next atomic.Int64 // earliest time of the next message, in Unix nanoseconds
 }
 
-func (o *occasional) now() bool {
+func (o *logLimiter) allow() bool {
 	now, next := time.Now().UnixNano(), o.next.Load()
 	return now >= next && o.next.CompareAndSwap(next, now+int64(time.Second))
 }

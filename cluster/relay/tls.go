@@ -48,7 +48,7 @@ func serverTLS(c *tls.Config) (*tls.Config, error) {
 
 // checkALPN rejects a peer that did not negotiate the relay protocol. crypto/tls alone accepts a peer that
 // offers no protocol.
-func agreed(c *tls.Conn) error {
+func checkALPN(c *tls.Conn) error {
 	if p := c.ConnectionState().NegotiatedProtocol; p != protocol {
 		return fmt.Errorf("peer negotiated protocol %q, expected %q", p, protocol)
 	}

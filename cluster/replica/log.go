@@ -113,7 +113,7 @@ func (l *logClient) open(ctx context.Context, storeGeneration uint32) error {
 	}
 	o := jetstream.Options{
 		Conn: l.conn, System: l.system, Server: l.server.Load(), Name: l.opts.Cluster,
-		Generation: max(newest, storeGeneration), Begins: storeGeneration > newest, MaxBytes: l.opts.LogSize,
+		Generation: max(newest, storeGeneration), ReplaceEarlier: storeGeneration > newest, MaxBytes: l.opts.LogSize,
 		AllowUnsynced: l.opts.AllowUnsyncedLog, AckTimeout: l.opts.Lease, Logger: l.opts.Logger,
 	}
 	for _, member := range l.meta.get().Log {

@@ -122,7 +122,7 @@ func (m *membership) saveRoutes(members []gossip.Member) {
 // setLeading announces that this node is the primary in an epoch; 0 withdraws the claim.
 func (m *membership) setLeading(epoch uint32) {
 	m.leading.Store(epoch)
-	if err := m.gossip.Update(func(n *gossip.Node) { n.Leads = epoch }); err != nil {
+	if err := m.gossip.Update(func(n *gossip.Node) { n.PrimaryEpoch = epoch }); err != nil {
 		m.opts.Logger.Warn("announcing the role change failed", "error", err)
 	}
 }
@@ -153,12 +153,12 @@ func (m *membership) primary() (p relay.Primary) {
 	for _, peer := range members {
 		switch n := peer.Node; {
 		case n.Relay == "":
-		case holder.epoch > 0 && n.Leads <= holder.epoch:
+		case holder.epoch > 0 && n.PrimaryEpoch <= holder.epoch:
 			if n.Name == holder.node {
 				p = relay.Primary{Node: n.Name, Address: n.Relay, Epoch: holder.epoch}
 			}
-		case peer.State == gossip.Alive && n.Leads > p.Epoch:
-			p = relay.Primary{Node: n.Name, Address: n.Relay, Epoch: n.Leads}
+		case peer.State == gossip.Alive && n.PrimaryEpoch > p.Epoch:
+			p = relay.Primary{Node: n.Name, Address: n.Relay, Epoch: n.PrimaryEpoch}
 		}
 	}
 	return p

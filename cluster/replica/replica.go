@@ -122,7 +122,7 @@ func (r *Replica) join(ctx context.Context) error {
 	if err := r.openLog(ctx); err != nil {
 		return err
 	}
-	client, err := peers.New(r.log.conn, peers.AskOptions{Cluster: r.opts.Cluster, Nodes: r.members.alive})
+	client, err := peers.New(r.log.conn, peers.ClientOptions{Cluster: r.opts.Cluster, Nodes: r.members.alive})
 	if err != nil {
 		return err
 	}
@@ -218,7 +218,7 @@ func (r *Replica) follow(ctx context.Context) error {
 	member, err := cluster.New(cluster.Options{
 		Node: o.Node, Rank: r.meta.get().rank(), Log: r.log.current.Load(), Store: store, Sync: mode,
 		Lease: o.Lease, OnEpoch: r.members.observeEpoch, Logger: r.logger,
-		Forget: o.TrimAfter, Broadcast: r.peers.Load().Broadcast, Held: r.peerServer.Held,
+		TrimAfter: o.TrimAfter, Broadcast: r.peers.Load().Broadcast, Pinned: r.peerServer.Pinned,
 		OnFull: o.Storage.SetLogFull, Degraded: o.Storage.DiskFull,
 		Lead: func(termCtx context.Context, lease *cluster.Lease) error { return r.lead(ctx, termCtx, lease) },
 	})
@@ -275,7 +275,7 @@ func (r *Replica) peerStatuses(ctx context.Context) ([]peers.Status, error) {
 // announceHalted tells peers that this node has stopped following the log, and at which position. They then
 // retain the log from there, and a broker with an older store will not become the primary.
 func (r *Replica) announceHalted() {
-	report := cluster.Report{Node: r.opts.Node, Generation: r.meta.get().Generation, Ends: true}
+	report := cluster.Report{Node: r.opts.Node, Generation: r.meta.get().Generation, Stopping: true}
 	if store := r.store(); store != nil {
 		durable, at := store.Durable().Seq, store.Applied()
 		report.Generation, report.Epoch, report.Applied, report.Durable = at.Generation, at.Epoch, at.Seq, durable

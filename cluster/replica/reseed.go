@@ -92,7 +92,7 @@ func (r *Replica) reseed(ctx context.Context, confirm string) error {
 // data, and confirm names every unreachable broker.
 func checkReseed(self, confirm string, brokers []string, all []peers.Status) error {
 	responded := map[string]bool{}
-	var positions []cluster.Standing
+	var positions []cluster.NodePosition
 	for _, s := range all {
 		responded[s.Node] = s.Opened()
 		if followsLog(s) {
@@ -100,7 +100,7 @@ func checkReseed(self, confirm string, brokers []string, all []peers.Status) err
 				"stop %[2]s and restart it while this node is waiting for the log", ErrState, s.Node, s.Generation)
 		}
 		if s.Role != peers.RoleWitness && s.HasState() {
-			positions = append(positions, cluster.Standing{Node: s.Node, At: s.Position()})
+			positions = append(positions, cluster.NodePosition{Node: s.Node, At: s.Position()})
 		}
 	}
 	want := self

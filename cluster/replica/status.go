@@ -115,9 +115,9 @@ func (r *Replica) Ready() (string, error) {
 		return "witness", nil
 	case p.Node == "" || p.Node == r.opts.Node:
 		return "", errors.New("there is no primary")
-	case member != nil && member.Silence() > r.opts.Lease:
+	case member != nil && member.SinceLastRecord() > r.opts.Lease:
 		return "", fmt.Errorf("no contact with primary %s (epoch %d) for %v: it is down, or this node is cut off from it",
-			p.Node, p.Epoch, member.Silence().Round(time.Second))
+			p.Node, p.Epoch, member.SinceLastRecord().Round(time.Second))
 	default:
 		return fmt.Sprintf("standby of %s, primary in epoch %d", p.Node, p.Epoch), nil
 	}

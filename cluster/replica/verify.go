@@ -26,7 +26,7 @@ func (r *Replica) Verify(ctx context.Context) (digests []peers.Digest, equal boo
 		return nil, false, fmt.Errorf("%w: verification needs at least 2 reachable brokers, found %d", ErrState, len(nodes))
 	}
 	digests, err = r.peers.Load().Verify(ctx, nodes)
-	if errors.Is(err, peers.ErrDiffer) {
+	if errors.Is(err, peers.ErrStateMismatch) {
 		return digests, false, nil
 	}
 	return digests, err == nil, err

@@ -119,7 +119,7 @@ func TestUnsyncedLogIsRefused(t *testing.T) {
 	go func() { ended <- node.Wait() }()
 	select {
 	case err := <-ended:
-		if err == nil || !strings.Contains(err.Error(), "do not fsync each write") {
+		if err == nil || !strings.Contains(err.Error(), "do not fsync every write") {
 			t.Errorf("Wait = %v, want an error about fsync", err)
 		}
 	case <-time.After(time.Minute):

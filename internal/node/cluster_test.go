@@ -231,7 +231,7 @@ func TestPrimarySurvivesLogLeaderRestart(t *testing.T) {
 	// A stopping broker must report its durable position, because the log is retained from there.
 	var zeroReports atomic.Int32
 	unsubscribe, err := (*internal.Node)(c.nodes[primary]).Replica().SubscribeReports(func(r cluster.Report) {
-		if r.Ends && r.Node != "c" && r.Durable == 0 {
+		if r.Stopping && r.Node != "c" && r.Durable == 0 {
 			zeroReports.Add(1)
 		}
 	})

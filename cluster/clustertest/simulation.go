@@ -22,7 +22,7 @@ type Sim struct {
 	Seed uint64
 	Tune func(o *cluster.Options) // optionally adjusts each member's options
 	// FaultCount is the number of consecutive faults. It defaults to 3.
-	Troubles int
+	FaultCount int
 	// Stale restricts the faults to stale records: those of a deposed primary that arrive just after the next
 	// epoch record, and forged ones.
 	Stale bool
@@ -32,10 +32,10 @@ type Sim struct {
 	// Vary sets SmallLog for every third seed and SyncAll for every fourth.
 	Vary bool
 	// SyncAll runs the members with cluster.SyncAll.
-	All bool
+	SyncAll bool
 	// SmallLog limits the log's capacity, so that a lagging broker can exhaust it.
-	Small   bool
-	Verbose io.Writer // optionally receives a trace
+	SmallLog bool
+	Verbose  io.Writer // optionally receives a trace
 	// Seen, if set, counts events by name. It can be shared across histories.
 	Seen map[string]int
 }
@@ -46,28 +46,28 @@ const (
 	lease      = time.Second
 	opInterval = lease / 7
 	// recoveryTimeout is the time allowed for a primary to emerge after the last fault.
-	calm = 20 * lease
+	recoveryTimeout = 20 * lease
 	// smallBytes is the capacity of a small log, which fills within a few lease durations.
 	smallBytes = 32 << 10
 )
 
 // simulation is the state of one history.
-type world struct {
+type simulation struct {
 	sim    Sim
 	server *Server
 	nodes  [nodes]*node
 	log    *slog.Logger
 	began  time.Time
 
-	mu     sync.Mutex
-	rng    *rand.Rand
-	ops    uint64
-	events []event
-	sums   map[uint64]uint64 // state checksum by sequence number
-	forged map[uint64]bool   // sequence numbers of forged records
-	bad    []string
+	mu         sync.Mutex
+	rng        *rand.Rand
+	ops        uint64
+	events     []event
+	sums       map[uint64]uint64 // state checksum by sequence number
+	forged     map[uint64]bool   // sequence numbers of forged records
+	violations []string
 
-	calm atomic.Bool // set long after the last fault, when SyncAll must hold for every node
+	stable atomic.Bool // set long after the last fault, when SyncAll must hold for every node
 }
 
 // node is a simulated broker.
@@ -75,7 +75,7 @@ type node struct {
 	name string
 	process
 	member atomic.Pointer[cluster.Member] // nil until the member is created
-	held   atomic.Pointer[uint64]         // position of the snapshot being served, if any
+	pinned atomic.Pointer[uint64]         // position of the snapshot being served, if any
 	full   atomic.Bool                    // producers are being rejected
 	stop   context.CancelFunc
 	exited chan error
@@ -90,7 +90,7 @@ type process struct {
 }
 
 // processOf returns a node's current process.
-func (w *world) processOf(n *node) process {
+func (w *simulation) processOf(n *node) process {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return n.process
@@ -98,31 +98,31 @@ func (w *world) processOf(n *node) process {
 
 // event is a read or an acknowledgement that a client observed.
 type event struct {
-	read    bool
-	node    string
-	epoch   uint32
-	seq     uint64 // position of the acknowledged record or of the state that was read
-	covered bool   // the lease was valid, so the client got a response
-	op      op
+	read       bool
+	node       string
+	epoch      uint32
+	seq        uint64 // position of the acknowledged record or of the state that was read
+	leaseValid bool   // the lease was valid, so the client got a response
+	op         op
 }
 
 // op claims or releases one key.
 type op struct {
-	id    uint64
-	key   string
-	claim bool   // true to claim a free key, false to release it
-	was   string // previous owner, for a release
+	id            uint64
+	key           string
+	claim         bool   // true to claim a free key, false to release it
+	previousOwner string // previous owner, for a release
 }
 
 // Simulate runs one history and returns the invariant violations. It must run in a testing/synctest bubble.
 func Simulate(sim Sim) []string {
-	if sim.Troubles == 0 {
-		sim.Troubles = 3
+	if sim.FaultCount == 0 {
+		sim.FaultCount = 3
 	}
 	if sim.Vary {
-		sim.Small, sim.All = sim.Seed%3 == 0, sim.Seed%4 == 0
+		sim.SmallLog, sim.SyncAll = sim.Seed%3 == 0, sim.Seed%4 == 0
 	}
-	w := &world{
+	w := &simulation{
 		sim: sim, rng: rand.New(rand.NewPCG(sim.Seed, 77)), began: time.Now(),
 		sums: map[uint64]uint64{}, forged: map[uint64]bool{}, log: slog.New(slog.DiscardHandler),
 	}
@@ -130,20 +130,20 @@ func Simulate(sim Sim) []string {
 		w.log = slog.New(slog.NewTextHandler(sim.Verbose, nil))
 	}
 	w.server = NewServer(rand.New(rand.NewPCG(sim.Seed, 78)), lease)
-	w.server.trims = w.trims
-	if sim.Small {
-		w.server.Bound(smallBytes)
+	w.server.onTrim = w.checkTrim
+	if sim.SmallLog {
+		w.server.SetMaxBytes(smallBytes)
 	}
 	for i := range w.nodes {
 		w.nodes[i] = &node{name: fmt.Sprint("n", i)}
 		w.start(i, func(g *Gate) *Store { return NewStore(g, w.applied) })
 	}
-	w.trouble()
+	w.injectFaults()
 	w.server.Heal()
 	for _, n := range w.nodes {
 		n.gate.Resume()
 	}
-	w.settle()
+	w.awaitRecovery()
 	for _, n := range w.nodes {
 		n.stop()
 	}
@@ -151,54 +151,54 @@ func Simulate(sim Sim) []string {
 		w.exited(n, <-n.exited)
 	}
 	for range w.server.fenced {
-		w.saw("stale records refused")
+		w.count("stale records refused")
 	}
 	if w.server.full > 0 {
 		w.report("log capacity: the log was full %d times", w.server.full)
 	}
 	w.check()
-	return w.bad
+	return w.violations
 }
 
 // awaitRecovery waits until a primary commits a change after the last fault and the standbys have had time to
 // apply it.
-func (w *world) settle() {
+func (w *simulation) awaitRecovery() {
 	w.mu.Lock()
 	from, began := len(w.events), time.Now()
 	w.mu.Unlock()
-	for time.Since(began) < calm {
+	for time.Since(began) < recoveryTimeout {
 		time.Sleep(lease / 8)
 		if w.acked(from) && !w.sim.Regress {
 			time.Sleep(lease / 8)
-			if w.sim.All {
+			if w.sim.SyncAll {
 				time.Sleep(3 * lease)
-				w.calm.Store(true)
+				w.stable.Store(true)
 				time.Sleep(lease)
-				w.calm.Store(false)
+				w.stable.Store(false)
 			}
 			return
 		}
 	}
 	if !w.sim.Regress {
-		w.report("no primary %v after the last fault", calm)
+		w.report("no primary %v after the last fault", recoveryTimeout)
 	}
 }
 
 // acked reports whether a client got an acknowledgement at or after event index from.
-func (w *world) acked(from int) bool {
+func (w *simulation) acked(from int) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return slices.ContainsFunc(w.events[from:], func(e event) bool { return !e.read && e.covered })
+	return slices.ContainsFunc(w.events[from:], func(e event) bool { return !e.read && e.leaseValid })
 }
 
-func (w *world) report(format string, args ...any) {
+func (w *simulation) report(format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.bad = append(w.bad, fmt.Sprintf(format, args...))
+	w.violations = append(w.violations, fmt.Sprintf(format, args...))
 }
 
 // count increments an event counter in Sim.Seen.
-func (w *world) saw(what string) {
+func (w *simulation) count(what string) {
 	if w.sim.Seen == nil {
 		return
 	}
@@ -208,21 +208,21 @@ func (w *world) saw(what string) {
 }
 
 // intN returns a seeded random number in [0, n).
-func (w *world) intN(n int) int {
+func (w *simulation) intN(n int) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.rng.IntN(n)
 }
 
 // between returns a seeded random duration in the given range.
-func (w *world) between(least, most time.Duration) time.Duration {
+func (w *simulation) between(least, most time.Duration) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return least + time.Duration(w.rng.Int64N(int64(most-least)))
 }
 
 // start starts a process for node i with the store that disk returns.
-func (w *world) start(i int, disk func(g *Gate) *Store) {
+func (w *simulation) start(i int, disk func(g *Gate) *Store) {
 	n, p := w.nodes[i], process{gate: &Gate{}}
 	p.store = disk(p.gate)
 	p.conn = w.server.Connect(p.gate, w.faults())
@@ -236,15 +236,15 @@ func (w *world) start(i int, disk func(g *Gate) *Store) {
 		Node: n.name, Rank: i, Log: n.conn, Store: n.store, Lease: lease, Depth: 4 + w.intN(5),
 		Clock:     func() time.Duration { return time.Duration(float64(time.Since(began)) * rate) },
 		Logger:    w.log.With("node", n.name),
-		Broadcast: w.tell(i, n.gate, n.conn), Held: n.held.Load,
+		Broadcast: w.broadcast(i, n.gate, n.conn), Pinned: n.pinned.Load,
 		OnFull: func(reason error) {
 			if n.full.Store(reason != nil); reason != nil {
-				w.saw("backpressure")
+				w.count("backpressure")
 			}
 		},
 	}
-	n.held.Store(nil)
-	if w.sim.All {
+	n.pinned.Store(nil)
+	if w.sim.SyncAll {
 		o.Sync = cluster.SyncAll
 	}
 	binary.BigEndian.PutUint64(o.Instance[:], w.sim.Seed)
@@ -260,12 +260,12 @@ func (w *world) start(i int, disk func(g *Gate) *Store) {
 	exited := make(chan error, 1)
 	ctx, stop := context.WithCancel(context.Background())
 	n.stop, n.exited = stop, exited
-	go func() { exited <- w.live(ctx, n, p, o) }()
+	go func() { exited <- w.runProcess(ctx, n, p, o) }()
 }
 
 // runProcess runs a member. Whenever the log is trimmed past its position, it restores a snapshot and starts
 // a new one.
-func (w *world) live(ctx context.Context, n *node, p process, o cluster.Options) error {
+func (w *simulation) runProcess(ctx context.Context, n *node, p process, o cluster.Options) error {
 	for {
 		m, err := cluster.New(o)
 		if err != nil {
@@ -275,8 +275,8 @@ func (w *world) live(ctx context.Context, n *node, p process, o cluster.Options)
 		if err = m.Run(ctx); !errors.Is(err, cluster.ErrTrimmed) {
 			return err
 		}
-		w.saw("snapshots")
-		if !w.copy(ctx, n, p) {
+		w.count("snapshots")
+		if !w.restoreSnapshot(ctx, n, p) {
 			return nil
 		}
 		o.Instance[15]++
@@ -284,36 +284,36 @@ func (w *world) live(ctx context.Context, n *node, p process, o cluster.Options)
 }
 
 // faults returns random request fault rates for a process. Most processes get none.
-func (w *world) faults() Faults {
+func (w *simulation) faults() Faults {
 	if w.intN(3) > 0 || w.sim.Stale {
 		return Faults{}
 	}
 	return Faults{
-		LoseRequest: w.intN(3), LateCommit: w.intN(3), LoseAnswer: w.intN(3),
-		TwiceAnswer: w.intN(20), Refuse: w.intN(2), SlowTail: w.intN(10),
+		LoseRequest: w.intN(3), LateCommit: w.intN(3), LoseResponse: w.intN(3),
+		DuplicateResponse: w.intN(20), Refuse: w.intN(2), SlowTail: w.intN(10),
 	}
 }
 
 // exited checks the exit error of a process that was not killed.
-func (w *world) exited(n *node, err error) {
+func (w *simulation) exited(n *node, err error) {
 	n.failed = err
 	if err == nil {
 		return
 	}
 	w.log.Info("stopped", "node", n.name, "error", err)
 	if w.sim.Regress && errors.Is(err, cluster.ErrDiverged) {
-		w.saw("divergences found")
+		w.count("divergences found")
 		return
 	}
 	w.report("%s stopped: %v", n.name, err)
 }
 
 // applied checks that all nodes have the same state at the same position.
-func (w *world) applied(at change.LogPosition, sum uint64) {
+func (w *simulation) applied(at change.LogPosition, sum uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if other, ok := w.sums[at.Seq]; ok && other != sum && !w.sim.Regress {
-		w.bad = append(w.bad, fmt.Sprintf("convergence: states differ at %d", at.Seq))
+		w.violations = append(w.violations, fmt.Sprintf("convergence: states differ at %d", at.Seq))
 	}
 	w.sums[at.Seq] = sum
 }

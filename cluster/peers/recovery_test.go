@@ -21,19 +21,19 @@ const lifeLease = 1500 * time.Millisecond
 // broker is a node with a store, a log and a member, but no frontends.
 type broker struct {
 	t      *testing.T
-	w      *world
+	w      *testCluster
 	i      int
 	dir    string // store directory
 	server *jetstream.Server
 
-	db      *storage.DB
-	log     *jetstream.Log
-	member  *cluster.Member
-	peers   *Server
-	deaf    func() error
-	stop    context.CancelFunc
-	ended   chan error
-	running sync.WaitGroup
+	db          *storage.DB
+	log         *jetstream.Log
+	member      *cluster.Member
+	peers       *Server
+	unsubscribe func() error
+	stop        context.CancelFunc
+	ended       chan error
+	running     sync.WaitGroup
 }
 
 func (b *broker) name() string { return fmt.Sprint("n", b.i) }
@@ -59,22 +59,22 @@ func (b *broker) start(generation uint32) error {
 		b.t.Fatal(err)
 	}
 	b.t.Cleanup(system.Close)
-	b.log, err = jetstream.Open(patient(b.t), jetstream.Options{
-		Conn: b.w.conns[b.i], System: system, Name: "test", Generation: generation, Begins: b.db.Applied().Generation == generation,
-		MaxBytes: 64 << 20, AckTimeout: time.Second, Logger: quiet(),
+	b.log, err = jetstream.Open(testContext(b.t), jetstream.Options{
+		Conn: b.w.conns[b.i], System: system, Name: "test", Generation: generation, ReplaceEarlier: b.db.Applied().Generation == generation,
+		MaxBytes: 64 << 20, AckTimeout: time.Second, Logger: discardLogger(),
 	})
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	reports := b.w.ask(b.i, AskOptions{})
+	reports := b.w.client(b.i, ClientOptions{})
 	b.member, err = cluster.New(cluster.Options{
-		Node: b.name(), Rank: b.i, Log: b.log, Store: b.db, Lead: b.lead, Lease: lifeLease, Logger: quiet(),
-		Forget: 2 * time.Second, Broadcast: reports.Broadcast, Held: func() *uint64 { return b.peers.Held() },
+		Node: b.name(), Rank: b.i, Log: b.log, Store: b.db, Lead: b.lead, Lease: lifeLease, Logger: discardLogger(),
+		TrimAfter: 2 * time.Second, Broadcast: reports.Broadcast, Pinned: func() *uint64 { return b.peers.Pinned() },
 	})
 	if err != nil {
 		return errors.Join(err, b.log.Close(), b.db.Close())
 	}
-	if b.deaf, err = reports.SubscribeReports(b.member.HandleReport); err != nil {
+	if b.unsubscribe, err = reports.SubscribeReports(b.member.HandleReport); err != nil {
 		b.t.Fatal(err)
 	}
 	member, db := b.member, b.db
@@ -117,11 +117,11 @@ func (b *broker) lead(ctx context.Context, l *cluster.Lease) error {
 }
 
 // shutdown stops the node and returns the member's error.
-func (b *broker) end() error {
+func (b *broker) shutdown() error {
 	b.t.Helper()
 	b.stop()
 	b.running.Wait()
-	if err := errors.Join(b.deaf(), b.peers.Close(), b.log.Close(), b.db.Close()); err != nil {
+	if err := errors.Join(b.unsubscribe(), b.peers.Close(), b.log.Close(), b.db.Close()); err != nil {
 		b.t.Error(err)
 	}
 	return <-b.ended
@@ -131,8 +131,8 @@ func (b *broker) end() error {
 func (b *broker) restart(from string, generation uint32) change.LogPosition {
 	b.t.Helper()
 	fetched := b.dir + ".fetched"
-	p := b.w.ask(b.i, AskOptions{})
-	at, err := p.Fetch(patient(b.t), from, fetched, nil)
+	p := b.w.client(b.i, ClientOptions{})
+	at, err := p.Fetch(testContext(b.t), from, fetched, nil)
 	if err == nil {
 		err = Replace(b.dir, fetched)
 	}
@@ -147,7 +147,7 @@ func (b *broker) restart(from string, generation uint32) change.LogPosition {
 
 // first returns the log's oldest sequence number.
 func (b *broker) first() uint64 {
-	info, err := b.log.Info(patient(b.t))
+	info, err := b.log.Info(testContext(b.t))
 	if err != nil {
 		return 0
 	}
@@ -157,7 +157,7 @@ func (b *broker) first() uint64 {
 // verify compares the states of both brokers.
 func (b *broker) verify(what string) {
 	b.t.Helper()
-	digests, err := b.w.peers.Verify(patient(b.t), []string{"n0", "n1"})
+	digests, err := b.w.peers.Verify(testContext(b.t), []string{"n0", "n1"})
 	if err != nil {
 		b.t.Fatalf("%s: %+v, %v", what, digests, err)
 	}
@@ -165,8 +165,8 @@ func (b *broker) verify(what string) {
 
 // A standby stays offline until the log is trimmed past it, and recovers from a snapshot. Then the log is
 // lost and reseeded.
-func TestLifeOfAStandby(t *testing.T) {
-	w := &world{t: t}
+func TestStandbyRecoversFromTrimAndReseed(t *testing.T) {
+	w := &testCluster{t: t}
 	var brokers []*broker
 	for i, s := range startServers(t) {
 		w.conns = append(w.conns, connect(t, s))
@@ -174,7 +174,7 @@ func TestLifeOfAStandby(t *testing.T) {
 			brokers = append(brokers, &broker{t: t, w: w, i: i, server: s, dir: filepath.Join(t.TempDir(), "store")})
 		}
 	}
-	w.peers = w.ask(0, AskOptions{})
+	w.peers = w.client(0, ClientOptions{})
 	a, b := brokers[0], brokers[1]
 	start := func(n *broker, generation uint32) {
 		t.Helper()
@@ -192,7 +192,7 @@ func TestLifeOfAStandby(t *testing.T) {
 	a.verify("while the log is written")
 
 	away := b.db.Applied().Seq
-	if err := b.end(); err != nil {
+	if err := b.shutdown(); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "the log is trimmed beyond the standby", func() bool { return a.first() > away+100 })
@@ -206,19 +206,19 @@ func TestLifeOfAStandby(t *testing.T) {
 	case <-late.Done():
 		t.Fatal("standby behind the trimmed log is still running")
 	}
-	_ = b.end()
+	_ = b.shutdown()
 	at := b.restart("n0", 1)
 	eventually(t, "the restored standby follows the log", func() bool { return b.db.Applied().Seq > at.Seq+50 })
 	a.verify("after restoring a snapshot")
 
 	for _, n := range []*broker{b, a} { // stop b first, so that a is ahead
-		if err := n.end(); err != nil {
+		if err := n.shutdown(); err != nil {
 			t.Fatal(err)
 		}
 	}
 	a.open()
 	b.open()
-	newest, err := cluster.Newest([]cluster.Standing{{Node: "n0", At: a.db.Applied()}, {Node: "n1", At: b.db.Applied()}})
+	newest, err := cluster.Newest([]cluster.NodePosition{{Node: "n0", At: a.db.Applied()}, {Node: "n1", At: b.db.Applied()}})
 	if err != nil || newest.Node != "n0" {
 		t.Fatalf("the newest is %+v, %v", newest, err)
 	}
@@ -237,7 +237,7 @@ func TestLifeOfAStandby(t *testing.T) {
 	eventually(t, "the restored standby follows the log", func() bool { return b.db.Applied().Seq > a.first()+50 })
 	a.verify("in the new generation")
 	for _, n := range brokers {
-		if err := n.end(); err != nil {
+		if err := n.shutdown(); err != nil {
 			t.Error(err)
 		}
 	}

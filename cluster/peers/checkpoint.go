@@ -25,29 +25,29 @@ const (
 	maxFilesPage  = 1000
 	maxNameBytes  = 255
 	sumSliceBytes = 1 << 20
-	maxHolds      = 64
+	maxPins       = 64
 )
 
 // checkpointStore manages the checkpoints that other nodes download.
 type checkpointStore struct {
 	o *Options
 
-	mu      sync.Mutex
-	closed  bool
-	making  map[*uint64]struct{}  // lower bounds on the positions of checkpoints being created
-	kept    map[string]*keptFiles // by checkpoint ID
-	holding []hold
+	mu       sync.Mutex
+	closed   bool
+	creating map[*uint64]struct{}   // lower bounds on the positions of checkpoints being created
+	byID     map[string]*checkpoint // by checkpoint ID
+	pins     []pin
 }
 
 // pin keeps the log pinned after a checkpoint is released, to give the node that fetched it time to start
 // following.
-type hold struct {
+type pin struct {
 	seq   uint64
 	until time.Time
 }
 
 // checkpoint describes an immutable set of files on disk.
-type keptFiles struct {
+type checkpoint struct {
 	dir   string
 	at    change.LogPosition
 	list  []fileInfo
@@ -63,23 +63,23 @@ type fileInfo struct {
 }
 
 // checkpointResponse describes a checkpoint that is ready for download.
-type checkpointAnswer struct {
+type checkpointResponse struct {
 	ID    string   `json:"id"`
 	At    position `json:"at"`
 	Files int      `json:"files"`
 	Bytes int64    `json:"bytes"`
 }
 
-func newShelf(o *Options) *checkpointStore {
-	return &checkpointStore{o: o, making: map[*uint64]struct{}{}, kept: map[string]*keptFiles{}}
+func newCheckpointStore(o *Options) *checkpointStore {
+	return &checkpointStore{o: o, creating: map[*uint64]struct{}{}, byID: map[string]*checkpoint{}}
 }
 
 // close deletes all checkpoints.
 func (s *checkpointStore) close() error {
 	s.mu.Lock()
 	s.closed = true
-	kept := s.kept
-	s.kept = map[string]*keptFiles{}
+	kept := s.byID
+	s.byID = map[string]*checkpoint{}
 	s.mu.Unlock()
 	var errs []error
 	for _, k := range kept {
@@ -90,7 +90,7 @@ func (s *checkpointStore) close() error {
 }
 
 // pinned returns the lowest position that another node may still restore, or nil.
-func (s *checkpointStore) held() *uint64 {
+func (s *checkpointStore) pinned() *uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var lowest *uint64
@@ -99,14 +99,14 @@ func (s *checkpointStore) held() *uint64 {
 			lowest = &seq
 		}
 	}
-	for seq := range s.making {
+	for seq := range s.creating {
 		take(*seq)
 	}
-	for _, k := range s.kept {
+	for _, k := range s.byID {
 		take(k.at.Seq)
 	}
 	now := time.Now()
-	for _, h := range s.holding {
+	for _, h := range s.pins {
 		if now.Before(h.until) {
 			take(h.seq)
 		}
@@ -115,7 +115,7 @@ func (s *checkpointStore) held() *uint64 {
 }
 
 // create creates and registers a checkpoint, and returns the encoded checkpointResponse.
-func (s *checkpointStore) make() ([]byte, error) {
+func (s *checkpointStore) create() ([]byte, error) {
 	if s.o.Checkpoint == nil {
 		return nil, fmt.Errorf("checkpoint: %w", errors.ErrUnsupported)
 	}
@@ -128,33 +128,33 @@ func (s *checkpointStore) make() ([]byte, error) {
 	kept := false
 	defer func() {
 		s.mu.Lock()
-		delete(s.making, &st.Applied)
+		delete(s.creating, &st.Applied)
 		s.mu.Unlock()
 		if !kept {
 			_ = os.RemoveAll(filepath.Join(s.o.Dir, id)) // on failure, the next start removes it
 		}
 	}()
-	k, err := s.fill(filepath.Join(s.o.Dir, id))
+	k, err := s.write(filepath.Join(s.o.Dir, id))
 	if err == nil {
-		err = s.keep(id, k)
+		err = s.register(id, k)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("checkpoint: %w", err)
 	}
 	kept = true
-	return json.Marshal(checkpointAnswer{ID: id, At: newPosition(k.at), Files: len(k.list), Bytes: k.bytes})
+	return json.Marshal(checkpointResponse{ID: id, At: newPosition(k.at), Files: len(k.list), Bytes: k.bytes})
 }
 
-func (s *checkpointStore) keep(id string, k *keptFiles) error {
+func (s *checkpointStore) register(id string, k *checkpoint) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
 		return change.ErrStopped
 	}
-	s.kept[id] = k
-	k.idle = time.AfterFunc(s.o.IdleMax, func() {
+	s.byID[id] = k
+	k.idle = time.AfterFunc(s.o.IdleTimeout, func() {
 		if s.release(id) == nil {
-			s.o.Logger.Warn("deleted a checkpoint whose download was abandoned", "idle", s.o.IdleMax)
+			s.o.Logger.Warn("deleted a checkpoint whose download was abandoned", "idle", s.o.IdleTimeout)
 		}
 	})
 	return nil
@@ -167,20 +167,20 @@ func (s *checkpointStore) reserve(floor *uint64) error {
 	if s.closed {
 		return change.ErrStopped
 	}
-	if len(s.kept)+len(s.making) >= maxCheckpoints { // a new checkpoint is briefly in both maps
+	if len(s.byID)+len(s.creating) >= maxCheckpoints { // a new checkpoint is briefly in both maps
 		return fmt.Errorf("checkpoint: %w: %d are being fetched", ErrBusy, maxCheckpoints)
 	}
-	s.making[floor] = struct{}{}
+	s.creating[floor] = struct{}{}
 	return nil
 }
 
 // write writes a checkpoint to dir and lists its files.
-func (s *checkpointStore) fill(dir string) (*keptFiles, error) {
+func (s *checkpointStore) write(dir string) (*checkpoint, error) {
 	at, err := s.o.Checkpoint(dir)
 	if err != nil {
 		return nil, err
 	}
-	k := &keptFiles{dir: dir, at: at, sizes: map[string]int64{}}
+	k := &checkpoint{dir: dir, at: at, sizes: map[string]int64{}}
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, err
@@ -218,37 +218,37 @@ func isFile(name string) bool {
 }
 
 // find returns a checkpoint and resets its idle timer.
-func (s *checkpointStore) find(id string) (*keptFiles, error) {
+func (s *checkpointStore) find(id string) (*checkpoint, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	k := s.kept[id]
+	k := s.byID[id]
 	if k == nil {
 		return nil, ErrGone
 	}
-	k.idle.Reset(s.o.IdleMax)
+	k.idle.Reset(s.o.IdleTimeout)
 	return k, nil
 }
 
 // release deletes a checkpoint. Its position stays pinned for pinAfterRelease.
 func (s *checkpointStore) release(id string) error {
 	s.mu.Lock()
-	k := s.kept[id]
+	k := s.byID[id]
 	if k == nil {
 		s.mu.Unlock()
 		return ErrGone
 	}
 	k.idle.Stop()
-	delete(s.kept, id)
+	delete(s.byID, id)
 	now := time.Now()
-	holding := s.holding[:0]
-	for _, h := range s.holding {
+	pins := s.pins[:0]
+	for _, h := range s.pins {
 		if now.Before(h.until) {
-			holding = append(holding, h)
+			pins = append(pins, h)
 		}
 	}
-	s.holding = append(holding, hold{k.at.Seq, now.Add(holdAfterwards)})
-	if len(s.holding) > maxHolds {
-		s.holding = s.holding[1:] // drop the oldest pin, whose node has had the most time
+	s.pins = append(pins, pin{k.at.Seq, now.Add(pinAfterRelease)})
+	if len(s.pins) > maxPins {
+		s.pins = s.pins[1:] // drop the oldest pin, whose node has had the most time
 	}
 	s.mu.Unlock()
 	return os.RemoveAll(k.dir)
@@ -301,7 +301,7 @@ func (s *checkpointStore) chunk(r *request) ([]byte, error) {
 }
 
 // sumResponse holds the hash of a file.
-type sumAnswer struct {
+type sumResponse struct {
 	SHA256 string `json:"sha256"`
 }
 
@@ -316,7 +316,7 @@ func (s *checkpointStore) sum(ctx context.Context, r *request) ([]byte, error) {
 	if err := hashFile(ctx, f, size, h); err != nil {
 		return nil, fmt.Errorf("read checkpoint: %w", err)
 	}
-	return json.Marshal(sumAnswer{hex.EncodeToString(h.Sum(nil))})
+	return json.Marshal(sumResponse{hex.EncodeToString(h.Sum(nil))})
 }
 
 // hashFile writes size bytes of f to h. It stops early if ctx ends.

@@ -1,0 +1,150 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/leasemq/broker/core/change"
+)
+
+// Thresholds, as percentages of the log's capacity.
+const (
+	evictPercent   = 50 // a standby that lags by this much is removed from the trim set
+	rejectPercent  = 70 // producers are rejected at this usage
+	resumePercent  = 60 // producers are accepted again below this usage
+	reservePercent = 5  // reserved for the records needed to recover: epochs, heartbeats and the trim set
+)
+
+// EntryOverhead is an upper bound on the log's storage overhead per record, in bytes.
+const EntryOverhead = 200
+
+// errLogFull is the reason given to rejected producers. It wraps ErrDiskFull, which every protocol can
+// report.
+var errLogFull = fmt.Errorf("replicated log is nearly full: %w", change.ErrDiskFull)
+
+// logUsage is the primary's estimate of the log's size: the last measurement plus the bytes sent since. It
+// may count records that were in flight during the measurement twice, but it never underestimates.
+type logUsage struct {
+	queried        bool   // batches block until the first attempt to measure
+	capacity       uint64 // in bytes; 0 means unlimited
+	measured       uint64 // size at the last measurement
+	sentInMeasured uint64 // the part of sent that the measurement certainly includes
+	sent           uint64 // bytes sent in this epoch
+	acked          uint64
+	rejecting      bool           // producers are being rejected
+	samples        []offsetSample // oldest first
+	sentAtQuery    uint64         // value of sent at the last attempt to measure
+}
+
+// offsetSample records the total bytes sent up to a sequence number.
+type offsetSample struct{ seq, sent uint64 }
+
+// maxSamples is the number of samples per log capacity, which sets the precision of bytesAfter.
+const maxSamples = 128
+
+func (r *logUsage) used() uint64 { return r.measured + r.sent - r.sentInMeasured }
+
+// add accounts for a sent record.
+func (r *logUsage) add(seq uint64, size int) {
+	if n := len(r.samples); n == 0 || r.sent-r.samples[n-1].sent >= r.capacity/maxSamples {
+		if r.samples = append(r.samples, offsetSample{seq - 1, r.sent}); n >= 2*maxSamples {
+			r.samples = r.samples[1:]
+		}
+	}
+	r.sent += uint64(size) + EntryOverhead
+}
+
+// bytesAfter estimates the size of the records after seq.
+func (r *logUsage) bytesAfter(seq uint64) uint64 {
+	for i := len(r.samples) - 1; i >= 0; i-- {
+		if r.samples[i].seq <= seq {
+			return min(r.sent-r.samples[i].sent, r.used())
+		}
+	}
+	return r.used()
+}
+
+// exceeds reports whether bytes reaches the given percentage of the capacity.
+func (r *logUsage) exceeds(bytes uint64, percent uint64) bool {
+	return r.capacity > 0 && bytes >= r.capacity/100*percent
+}
+
+// due reports whether enough has been sent to measure the log again.
+func (r *logUsage) due() bool { return r.capacity > 0 && r.sent-r.sentAtQuery >= r.capacity/16 }
+
+// updateBackpressure reports whether producers must be rejected, with hysteresis.
+func (r *logUsage) updateBackpressure() bool {
+	switch used := r.used(); {
+	case r.exceeds(used, rejectPercent):
+		r.rejecting = true
+	case !r.exceeds(used, resumePercent):
+		r.rejecting = false
+	}
+	return r.rejecting
+}
+
+// awaitCapacity blocks until a batch fits in the log without using the reserve, or the lease ends.
+func (l *Lease) awaitCapacity(bytes int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for l.err == nil && !l.leaving && (!l.usage.queried || l.usage.exceeds(l.usage.used()+uint64(bytes), 100-reservePercent)) {
+		l.spaceFreed.Wait()
+	}
+}
+
+// measure queries the log's size and updates the estimate.
+func (l *Lease) measure(ctx context.Context) (LogInfo, error) {
+	l.mu.Lock()
+	acked, last := l.usage.acked, l.firstUnackedLocked()
+	l.usage.sentAtQuery = l.usage.sent
+	l.mu.Unlock()
+	info, err := l.member.o.Log.Info(ctx)
+	if err == nil && info.Last+1 < last {
+		err = errors.New("log info is stale")
+	}
+	l.mu.Lock()
+	l.usage.queried = true // even after an error, so that writes do not depend on Info
+	if err == nil {
+		l.usage.capacity, l.usage.measured, l.usage.sentInMeasured = info.MaxBytes, info.Bytes, acked
+	}
+	l.spaceFreed.Broadcast()
+	l.mu.Unlock()
+	l.notifyBackpressure()
+	return info, err
+}
+
+// firstUnackedLocked returns the lowest unacknowledged sequence number.
+func (l *Lease) firstUnackedLocked() uint64 {
+	for _, p := range l.queue {
+		if p.seq > 0 && !p.acked {
+			return p.seq
+		}
+	}
+	return l.seq + 1
+}
+
+// notifyBackpressure calls OnFull if the backpressure state has changed.
+func (l *Lease) notifyBackpressure() {
+	l.notifyMu.Lock()
+	defer l.notifyMu.Unlock()
+	l.mu.Lock()
+	rejecting := l.usage.updateBackpressure()
+	l.mu.Unlock()
+	if rejecting == l.notifiedFull {
+		return
+	}
+	l.notifiedFull = rejecting
+	if rejecting {
+		l.member.log.Warn("replicated log is nearly full, rejecting producers", "epoch", l.epoch, "percent", rejectPercent)
+	} else {
+		l.member.log.Info("replicated log has space again, accepting producers", "epoch", l.epoch)
+	}
+	if notify := l.member.o.OnFull; notify != nil {
+		if rejecting {
+			notify(errLogFull)
+		} else {
+			notify(nil)
+		}
+	}
+}
