@@ -64,7 +64,8 @@ func (e *Engine) commitOps(user string, parts []queueOps, extra func(batch *comm
 // write appends the edits of the validated operations.
 func (p *queueOps) write(batch *commitBatch) {
 	q := p.q
-	if !slices.ContainsFunc(p.pending, func(d pendingMessage) bool { return d.skip == skipNone }) && len(p.decisions) == 0 && len(p.settle) == 0 {
+	publishes := slices.ContainsFunc(p.pending, func(d pendingMessage) bool { return d.skip == skipNone })
+	if !publishes && len(p.decisions) == 0 && len(p.settle) == 0 {
 		return
 	}
 	q.putLocked(batch, p.pending)

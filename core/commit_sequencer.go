@@ -349,7 +349,8 @@ func (s *sequencer) recycle(batch *commitBatch) {
 		*delta = queueDelta{drops: delta.drops[:0], lanes: delta.lanes[:0], dedup: delta.dedup[:0]}
 	}
 	*batch = commitBatch{
-		change: change.Change{Edits: batch.change.Edits[:0]}, queues: batch.queues[:0], lanes: batch.lanes[:0], segments: batch.segments[:0], callbacks: batch.callbacks[:0],
+		change: change.Change{Edits: batch.change.Edits[:0]}, queues: batch.queues[:0], lanes: batch.lanes[:0],
+		segments: batch.segments[:0], callbacks: batch.callbacks[:0],
 	}
 	s.mu.Lock()
 	if len(s.spare) < maxBatchesInFlight+1 {

@@ -10,11 +10,11 @@ import (
 // Errors returned by the engine. Frontends translate them into their protocol's errors.
 var (
 	ErrNoQueue         = errors.New("queue does not exist")
-	ErrQueueExists     = errors.New("queue exists with other attributes")
+	ErrQueueExists     = errors.New("queue already exists with different attributes")
 	ErrNoMessage       = errors.New("message does not exist")
-	ErrBadReceipt      = message.ErrBadReceipt                     // malformed or forged
-	ErrForeignReceipt  = errors.New("receipt is of another queue") // includes a deleted queue of the same name
-	ErrReceiptExpired  = errors.New("receipt has expired")         // the lease ended or was superseded
+	ErrBadReceipt      = message.ErrBadReceipt                          // malformed or forged
+	ErrForeignReceipt  = errors.New("receipt belongs to another queue") // includes a deleted queue of the same name
+	ErrReceiptExpired  = errors.New("receipt has expired")              // the lease ended or was superseded
 	ErrNotInFlight     = errors.New("message is not in flight")
 	ErrOverLimit       = errors.New("too many messages in flight")  // also returned for too many selectors
 	ErrQueueFull       = errors.New("queue is full")                // see OverflowReject
@@ -29,7 +29,7 @@ var (
 	ErrInvalidName     = errors.New("queue name is not valid") // empty, over 256 bytes, or not UTF-8
 	ErrInvalidConfig   = errors.New("queue configuration is not valid")
 	ErrInvalidArgument = change.ErrInvalidArgument
-	ErrMoveActive      = errors.New("a move task of the queue is active")
+	ErrMoveActive      = errors.New("queue already has an active move task")
 	ErrTooManyMoves    = errors.New("too many move tasks are active")
 	ErrNoMove          = errors.New("no such move task is running")
 	ErrMoveTarget      = errors.New("destination does not exist") // returned by StartMove

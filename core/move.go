@@ -50,7 +50,7 @@ func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error)
 	var done *commit
 	err := e.withQueue(o.Source, func(q *queue) error {
 		if q.memory != nil {
-			return fmt.Errorf("%w: the source of a move is not stored", ErrInvalidArgument)
+			return fmt.Errorf("%w: the move source cannot be a memory queue", ErrInvalidArgument)
 		}
 		t, c, err := q.startMoveLocked(o)
 		if err == nil {
@@ -78,11 +78,11 @@ func (e *Engine) checkMoveTarget(source, name string) error {
 	case err != nil:
 		return err
 	case name == source:
-		return fmt.Errorf("%w: source and destination of a move are one queue", ErrInvalidArgument)
+		return fmt.Errorf("%w: move source and destination must differ", ErrInvalidArgument)
 	case to.memory != nil:
-		return fmt.Errorf("%w: the destination of a move is not stored", ErrInvalidArgument)
+		return fmt.Errorf("%w: the move destination cannot be a memory queue", ErrInvalidArgument)
 	case !sameOrder(from, to):
-		return fmt.Errorf("%w: only one of source and destination of a move is FIFO", ErrInvalidArgument)
+		return fmt.Errorf("%w: cannot move messages between FIFO and non-FIFO queues", ErrInvalidArgument)
 	}
 	if to.isDeleted() {
 		return ErrMoveTarget

@@ -249,7 +249,7 @@ func checkMessage(m *Message, cfg *QueueConfig) error {
 	switch {
 	case len(m.Body) > MaxBodyBytes || size > MaxAttributeBytes || len(m.Attributes) > MaxAttributes:
 		return ErrTooLarge
-	case len(m.Group) > MaxGroupBytes || len(m.DedupID) > MaxGroupBytes || len(m.ContentType) > MaxGroupBytes || len(m.TraceParent) > MaxGroupBytes:
+	case max(len(m.Group), len(m.DedupID), len(m.ContentType), len(m.TraceParent)) > MaxGroupBytes:
 		return ErrInvalidArgument
 	case m.Priority > MaxPriority || m.Delay > MaxDelay || m.TTL < 0:
 		return ErrInvalidArgument

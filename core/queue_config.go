@@ -162,13 +162,13 @@ func (c *QueueConfig) check(name string) error {
 	case r.InitialDelay < 0 || r.InitialDelay > MaxVisibility:
 		return within("initial redelivery delay", r.InitialDelay, MaxVisibility)
 	case r.MaxDelay < 0 || r.MaxDelay > MaxVisibility:
-		return within("longest redelivery delay", r.MaxDelay, MaxVisibility)
+		return within("maximum redelivery delay", r.MaxDelay, MaxVisibility)
 	}
 	if err := c.Routes.Check(name); err != nil {
 		return err
 	}
 	if c.Kind == KindMemory && !c.Routes.Empty() {
-		return fmt.Errorf("%w: a memory queue has no routes", ErrInvalidConfig)
+		return fmt.Errorf("%w: a memory queue cannot have routes", ErrInvalidConfig)
 	}
 	if c.Kind == KindFIFO {
 		c.Marks = MarksSync

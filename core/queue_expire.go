@@ -92,7 +92,8 @@ func (e *Engine) sweepQueue(name string, qid QID, head int64) int64 {
 		}
 	}
 	q.mu.Lock()
-	over := !q.deleted && !q.evicted && q.journal.state.Messages > 0 && (q.rec.Config.deadLettersExpired() || q.rec.Config.pastRetention(max(q.journal.state.OldestAt, q.headAt), e.clock.Now()))
+	over := !q.deleted && !q.evicted && q.journal.state.Messages > 0 &&
+		(q.rec.Config.deadLettersExpired() || q.rec.Config.pastRetention(max(q.journal.state.OldestAt, q.headAt), e.clock.Now()))
 	q.mu.Unlock()
 	if over {
 		q.expireAll()

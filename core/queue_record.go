@@ -65,7 +65,8 @@ type QueueState struct {
 func (s *QueueState) fields() [queueStateFields]uint64 {
 	return [...]uint64{
 		uint64(s.Messages), uint64(s.Bytes), uint64(s.Received), uint64(s.Delayed), uint64(s.Cursor), s.DueCursor,
-		s.Ordinal, uint64(s.OldestAt), encodeSeqDelta(s.OldState, s.Cursor), encodeSeqDelta(s.Watermark, s.Cursor), encodeSeqDelta(s.DueSeq, s.Cursor),
+		s.Ordinal, uint64(s.OldestAt),
+		encodeSeqDelta(s.OldState, s.Cursor), encodeSeqDelta(s.Watermark, s.Cursor), encodeSeqDelta(s.DueSeq, s.Cursor),
 		uint64(s.Shared),
 	}
 }

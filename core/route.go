@@ -80,7 +80,7 @@ func (r *Routes) publish(m *Message) (p TopicPublish, err error) {
 		case a.Name == AttributeRetain && (value == "true" || value == "false"):
 			p.Retain = value == "true"
 		default:
-			return p, fmt.Errorf("%w: the attribute %q is %.100q, which is none of %s", ErrRoute, a.Name, a.Value, attributeValues(a.Name))
+			return p, fmt.Errorf("%w: the attribute %q is %.100q, but must be %s", ErrRoute, a.Name, a.Value, attributeValues(a.Name))
 		}
 		if value != "false" {
 			out.Attributes = append(slices.Clip(out.Attributes), Attribute{Kind: AttributeProperty, Name: a.Name, Value: []byte(value)})
@@ -92,9 +92,9 @@ func (r *Routes) publish(m *Message) (p TopicPublish, err error) {
 
 func attributeValues(name string) string {
 	if name == AttributeQoS {
-		return "0, 1 and 2"
+		return "0, 1 or 2"
 	}
-	return "true, false, 1 and 0"
+	return "true, false, 1 or 0"
 }
 
 // expand replaces each {name} of a pattern.
@@ -108,7 +108,7 @@ func expand(pattern string, value func(name string) (string, error)) (string, er
 		}
 		name, after, closed := strings.Cut(rest, "}")
 		if !closed || name == "" {
-			return "", fmt.Errorf("%w: in %.100q a { does not begin the name of an attribute", ErrRoute, pattern)
+			return "", fmt.Errorf("%w: topic template %.100q has an empty or unclosed placeholder", ErrRoute, pattern)
 		}
 		v, err := value(name)
 		if err != nil {
@@ -143,11 +143,11 @@ func (r *Routes) Check(name string) error {
 	case r.Empty():
 		return nil
 	case len(r.CopyTo) > MaxCopyTo:
-		return bad("copies go to %d queues, over %d", len(r.CopyTo), MaxCopyTo)
+		return bad("too many copy destinations: %d, the maximum is %d", len(r.CopyTo), MaxCopyTo)
 	case r.MoveTo != "" && r.PublishTopic != "":
 		return bad("messages are moved to a queue or published to a topic, not both")
 	case len(r.PublishTopic) > MaxPublishTopicBytes:
-		return bad("the topic has %d bytes, over %d", len(r.PublishTopic), MaxPublishTopicBytes)
+		return bad("the topic is %d bytes long, the maximum is %d", len(r.PublishTopic), MaxPublishTopicBytes)
 	}
 	targets := slices.Clone(r.CopyTo)
 	if r.MoveTo != "" {
@@ -156,11 +156,11 @@ func (r *Routes) Check(name string) error {
 	for i, to := range targets {
 		switch {
 		case to == name:
-			return bad("a route leads back to %.100q itself", name)
+			return bad("queue %.100q cannot route to itself", name)
 		case !validQueueName(to):
-			return bad("a route leads to %.100q, which is no name of a queue", to)
+			return bad("route destination %.100q is not a valid queue name", to)
 		case slices.Contains(targets[:i], to):
-			return bad("two routes lead to %.100q", to)
+			return bad("duplicate route to %.100q", to)
 		}
 	}
 	if r.PublishTopic == "" {
@@ -168,7 +168,7 @@ func (r *Routes) Check(name string) error {
 	}
 	topic, err := expand(r.PublishTopic, func(string) (string, error) { return "x", nil })
 	if err != nil || match.CheckTopic(topic) != nil {
-		return bad("%.100q is neither a topic nor one with names of attributes in braces", r.PublishTopic)
+		return bad("%.100q is not a valid topic or {attribute} template", r.PublishTopic)
 	}
 	return nil
 }

@@ -121,12 +121,13 @@ func (q *queue) countDelayedLocked() (int64, error) {
 	if q.lanes.fifo() {
 		return q.countFIFODelayedLocked()
 	}
-	n := q.lanes.due.count - int64(q.lanes.due.win.len()-q.lanes.due.win.holes)
-	if !q.lanes.due.unread || n <= 0 {
+	d := q.lanes.due
+	n := d.count - int64(d.win.len()-d.win.holes)
+	if !d.unread || n <= 0 {
 		return max(n, 0), nil
 	}
 	counted := 0
-	err := q.engine.store.Delayed(q.journal.qid, q.lanes.due.due, q.lanes.due.seq, q.lanes.due.end(q.engine.clock.Now()), func(_ uint64, s Seq, _ []byte) bool {
+	err := q.engine.store.Delayed(q.journal.qid, d.due, d.seq, d.end(q.engine.clock.Now()), func(_ uint64, s Seq, _ []byte) bool {
 		if !q.leases.has(s) {
 			counted++
 		}

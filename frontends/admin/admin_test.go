@@ -391,7 +391,7 @@ func TestMistakesAreToldInWordsOfTheAPI(t *testing.T) {
 		`"overflow":"explode"`:                      `queue configuration is not valid: overflow is "explode", not one of reject, drop-oldest`,
 		`"redelivery":{"max_receives":1001}`:        `queue configuration is not valid: max receives 1001 is not between 0 and 1000`,
 		`"redelivery":{"dead_letter_queue":"dead"}`: `queue configuration is not valid: a dead-letter queue needs max receives, from 1 to 1000`,
-		`"redelivery":{"max_delay":"13h"}`:          `queue configuration is not valid: longest redelivery delay 13h0m0s is not between 0 and 12h0m0s`,
+		`"redelivery":{"max_delay":"13h"}`:          `queue configuration is not valid: maximum redelivery delay 13h0m0s is not between 0 and 12h0m0s`,
 	} {
 		var e admin.ErrorResponse
 		n.want(400, "POST", "/api/v1/queues", `{"name":"q","settings":{`+settings+`}}`, &e)
