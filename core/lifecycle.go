@@ -35,7 +35,7 @@ func newLifecycle(log *slog.Logger, leaseValid func() bool) *lifecycle {
 
 func (lc *lifecycle) drain() { lc.drainOnce.Do(func() { close(lc.draining) }) }
 
-// close tells background work to stop and reports whether this was the first call.
+// close signals background work to stop and reports whether this was the first call.
 func (lc *lifecycle) close() bool {
 	lc.workMu.Lock()
 	defer lc.workMu.Unlock()

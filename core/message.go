@@ -41,28 +41,46 @@ type Delivery struct {
 
 // Message types, documented in package message.
 type (
-	MessageID        = message.ID
-	Message          = message.Message
-	Stored           = message.Stored
-	Attribute        = message.Attribute
-	AttributeKind    = message.AttributeKind
-	Origin           = message.Origin
-	DeadLetter       = message.DeadLetter
+	// MessageID is the UUID of a message.
+	MessageID = message.ID
+	// Message is a message to publish.
+	Message = message.Message
+	// Stored is a message read from a queue.
+	Stored = message.Stored
+	// Attribute is a named value attached to a message.
+	Attribute = message.Attribute
+	// AttributeKind classifies an Attribute.
+	AttributeKind = message.AttributeKind
+	// Origin is the protocol that published a message.
+	Origin = message.Origin
+	// DeadLetter records why and from where a message was dead-lettered.
+	DeadLetter = message.DeadLetter
+	// DeadLetterReason is the cause of dead-lettering.
 	DeadLetterReason = message.DeadLetterReason
-	Receipt          = message.Receipt
+	// Receipt identifies one delivery of a message.
+	Receipt = message.Receipt
 )
 
 // Storage types, documented in package change.
 type (
-	Seq          = change.Seq
-	QID          = change.QID
-	Place        = change.Place
-	PlaceKind    = change.PlaceKind
-	Ref          = change.Ref
+	// Seq is a node-wide sequence number.
+	Seq = change.Seq
+	// QID identifies one incarnation of a queue.
+	QID = change.QID
+	// Place is the lane or due time of a message.
+	Place = change.Place
+	// PlaceKind is a type of lane.
+	PlaceKind = change.PlaceKind
+	// Ref identifies a stored message.
+	Ref = change.Ref
+	// MessageState is the delivery record of a message.
 	MessageState = change.MessageState
-	Store        = change.Store
-	Committer    = change.Committer
-	Boot         = change.Boot
+	// Store is the read interface of storage.
+	Store = change.Store
+	// Committer makes changes durable.
+	Committer = change.Committer
+	// Boot describes the state of storage at startup.
+	Boot = change.Boot
 )
 
 // Constants of the aliased types.

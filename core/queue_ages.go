@@ -10,7 +10,7 @@ import (
 
 // ageTracker counts the messages of a FIFO queue that are younger than the queue's delay. Such messages stay
 // in their group's lane, so the delayed lane cannot count them. New messages are counted as they arrive.
-// Those that predate the load or the delay setting are scanned once, on demand.
+// Messages that predate the load or the delay setting are scanned once, on demand.
 type ageTracker struct {
 	spans   []ageSpan // oldest first
 	n       int64     // messages in spans

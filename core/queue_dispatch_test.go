@@ -2,8 +2,14 @@ package core
 
 import (
 	"log/slog"
+	"slices"
+	"sync"
+	"testing"
 
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/selector"
 )
 
 type noTimer struct{}
@@ -19,4 +25,180 @@ func newTestDispatcher(kind QueueKind) *dispatcher {
 	dp.reset(&QueueState{})
 	lanes.tail.atTail = true
 	return dp
+}
+
+// addMessage adds a message to a group without making it durable.
+func addMessage(dp *dispatcher, s Seq, group string) *lane {
+	m, d := Message{Group: group}, pendingMessage{}
+	d.init(&m, dp.lanes.cfg, 0, nil)
+	return dp.add(d.lane, s, d.rec, true)
+}
+
+// addDurable adds one durable message per group, with consecutive sequence numbers.
+func addDurable(dp *dispatcher, groups ...string) {
+	for _, group := range groups {
+		old := dp.lanes.durableTail
+		l := addMessage(dp, old+1, group)
+		dp.lanes.durableTail++
+		dp.selectors.onDurable([]*lane{l}, old)
+		dp.schedule(l)
+	}
+}
+
+// wantTaken takes every message available to a consumer that may claim the given number of groups.
+func wantTaken(t *testing.T, dp *dispatcher, to *Consumer, groups int, want ...Seq) {
+	t.Helper()
+	var got []Seq
+	for {
+		c, result := dp.next(0, to, quota{groups: groups, rest: 1})
+		if result != foundOne {
+			break
+		}
+		got = append(got, dp.lanes.leases.seqOf(&c))
+		dp.take(&c)
+		if dp.rotate(&c, to, true) {
+			groups--
+		}
+	}
+	if !slices.Equal(got, want) {
+		t.Fatalf("took %v, want %v", got, want)
+	}
+}
+
+func TestDispatcherGroupOrder(t *testing.T) {
+	for kind, want := range map[QueueKind][]Seq{KindStandard: {1, 4, 2, 3}, KindFIFO: {1, 2, 3, 4}} {
+		dp := newTestDispatcher(kind)
+		addDurable(dp, "a", "a", "a", "b")
+		wantTaken(t, dp, nil, 0, want...)
+	}
+}
+
+func TestDispatcherHidesUncommittedMessages(t *testing.T) {
+	dp := newTestDispatcher(KindStandard)
+	addDurable(dp, "")
+	addMessage(dp, 2, "")
+	wantTaken(t, dp, nil, 0, 1)
+	dp.lanes.durableTail = 2
+	wantTaken(t, dp, nil, 0, 2)
+}
+
+func TestFIFOGroupUnblocksAfterDurableDelete(t *testing.T) {
+	dp := newTestDispatcher(KindFIFO)
+	addDurable(dp, "a")
+	place := dp.lanes.ring[0].place
+	wantTaken(t, dp, nil, 0, 1)
+	dp.restore(Ref{Place: place, Seq: 1}, MessageState{VisibleAt: 1000}, 0)
+	_, le := dp.lanes.leases.find(1)
+	le.status = leaseDeleting
+	addDurable(dp, "a", "b")
+	wantTaken(t, dp, nil, 0, 3)
+	dp.forget(1)
+	wantTaken(t, dp, nil, 0, 2)
+}
+
+func TestStickyGroupMovesOnlyWhenItsConsumerLeaves(t *testing.T) {
+	dp := newTestDispatcher(KindStandard)
+	first, second := new(Consumer), new(Consumer)
+	dp.joinGroups(first)
+	dp.joinGroups(second)
+	addDurable(dp, "a", "b")
+	wantTaken(t, dp, first, dp.sticky.share(), 1)
+	addDurable(dp, "a")
+	wantTaken(t, dp, second, 10, 2)
+	dp.leaveGroups(first)
+	wantTaken(t, dp, second, 10, 3)
+}
+
+// laneStore serves an empty message for every sequence number up to last.
+type laneStore struct {
+	Store
+	last       Seq
+	duringRead func()
+}
+
+func (s laneStore) Messages(_ QID, _ Place, from, to Seq, visit func(Seq, []byte) bool) error {
+	if s.duringRead != nil {
+		s.duringRead()
+	}
+	rec := message.AppendRecord(nil, &Message{}, MessageID{}, 0, 0, 0)
+	for seq := max(from, 1); seq < to && seq <= s.last && visit(seq, rec); seq++ {
+	}
+	return nil
+}
+
+func newTestPager(dp *dispatcher, store Store) *pager {
+	mu := new(sync.Mutex)
+	mu.Lock()
+	return &pager{store: store, lanes: dp.lanes, dispatch: dp, paged: sync.Cond{L: mu}}
+}
+
+func TestPagerSkipsDeletedAndUncommittedMessages(t *testing.T) {
+	dp := newTestDispatcher(KindStandard)
+	dp.lanes.durableTail = 3
+	dp.reset(&QueueState{})
+	_, le := dp.lanes.leases.restore(Ref{Seq: 2}, dp.lanes.tail, MessageState{})
+	le.status = leaseDeleting
+	pg := newTestPager(dp, laneStore{last: 4, duringRead: func() { dp.forget(2) }})
+	if err := pg.fetch(dp.lanes.tail); err != nil {
+		t.Fatal(err)
+	}
+	wantTaken(t, dp, nil, 0, 1, 3)
+	if n := dp.lanes.budget.windowBytes.Load(); n != 0 {
+		t.Errorf("%d bytes remain cached, want 0", n)
+	}
+}
+
+func TestSelectorCursorLeavesOtherMessagesReady(t *testing.T) {
+	dp := newTestDispatcher(KindStandard)
+	sel, err := selector.Parse("JMSXGroupID = 'b'")
+	if err != nil {
+		t.Fatal(err)
+	}
+	cursor, err := dp.selectors.cursorFor(sel)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cursor.due.behind, cursor.lanes[dp.lanes.tail].behind = false, false // there is no backlog to scan
+	w := parkWaiter(&dp.waiters, &cursor.waiters, 1)
+	if addDurable(dp, "a"); w.woken {
+		t.Fatal("a message that does not match woke the waiter")
+	}
+	addDurable(dp, "b", "a")
+	c, result := dp.selectors.next(cursor, 0)
+	if !w.woken || result != foundOne || c.e.seq != 2 {
+		t.Fatalf("woken = %v, result = %v, message = %d; want a wakeup for message 2", w.woken, result, c.e.seq)
+	}
+	dp.take(&c)
+	wantTaken(t, dp, nil, 0, 1, 3)
+}
+
+func TestJournalCursorWaitsForDeferredRecord(t *testing.T) {
+	dp := newTestDispatcher(KindStandard)
+	addDurable(dp, "")
+	wantTaken(t, dp, nil, 0, 1)
+	_, le := dp.lanes.leases.add(1)
+	le.lane = dp.lanes.tail
+	j, seq := journal{lanes: dp.lanes}, newTestSequencer()
+	j.deferRecord(le, 0)
+	for i, now := range []int64{recordDeferMS - 1, recordDeferMS} {
+		j.flushDeferred(seq, now)
+		j.snapshot(seq.open)
+		if st := j.delta(seq.open).state; st.Cursor != Seq(1+i) || st.Received != int64(i) {
+			t.Errorf("at %d ms: cursor %d with %d records, want %d with %d", now, st.Cursor, st.Received, 1+i, i)
+		}
+	}
+}
+
+func TestJournalUsesSingleDeleteOnlyAfterOneWrite(t *testing.T) {
+	for writes := 1; writes <= 3; writes++ {
+		j := journal{lanes: newTestDispatcher(KindStandard).lanes, ages: new(ageTracker)}
+		batch, le := &commitBatch{n: 1}, &lease{seq: 1}
+		for range writes {
+			j.putState(batch, le, MessageState{})
+		}
+		j.putDrop(batch, le)
+		if e := batch.change.Edits[writes+1]; e.Kind != change.EditDropState || e.Single != (writes == 1) {
+			t.Errorf("after %d writes: unexpected edit %+v", writes, e)
+		}
+	}
 }

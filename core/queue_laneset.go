@@ -10,7 +10,7 @@ import (
 )
 
 // laneSet holds the lanes of one queue and finds the next deliverable message in each. It does no I/O: when
-// the message is not in memory, it tells the caller to read a page.
+// the message is not in memory, it returns needPage.
 type laneSet struct {
 	cfg    *QueueConfig
 	leases *leaseTable

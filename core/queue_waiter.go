@@ -244,7 +244,7 @@ func (dp *dispatcher) wake(n int) {
 	dp.wakeSkipped()
 }
 
-// wakeList wakes the waiters of list, and those that compete with them, for n messages.
+// wakeList wakes the waiters of list and of competing lists for n messages.
 func (dp *dispatcher) wakeList(list *waiterList, n int) {
 	switch {
 	case list == &dp.waiters.plain:

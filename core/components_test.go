@@ -1,0 +1,139 @@
+package core
+
+import (
+	"errors"
+	"log/slog"
+	"slices"
+	"testing"
+
+	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/message"
+)
+
+// newTestSequencer returns a sequencer that is not running, so edits accumulate in its open batch.
+func newTestSequencer() *sequencer {
+	life := newLifecycle(slog.New(slog.DiscardHandler), nil)
+	return newSequencer(life, clock.New(0, life.log), new(eventBus), 1)
+}
+
+func parkWaiter(wq *waitQueue, list *waiterList, want int) *waiter {
+	w := &waiter{ready: func() {}, want: want, options: new(ReceiveOptions)}
+	wq.park(list, w)
+	return w
+}
+
+func TestWaitQueueSharesMessagesOldestFirst(t *testing.T) {
+	for n, want := range map[int][3]int{2: {1, 1, 0}, 8: {1, 4, 3}, 99: {1, 10, 10}} {
+		wq := new(waitQueue)
+		a, b, c := parkWaiter(wq, &wq.plain, 1), parkWaiter(wq, &wq.sticky, 10), parkWaiter(wq, &wq.plain, 10)
+		wq.signal(n, &wq.plain, &wq.sticky)
+		if got := [3]int{a.reserved, b.reserved, c.reserved}; got != want {
+			t.Errorf("%d messages: reserved %v, want %v", n, got, want)
+		}
+	}
+}
+
+func TestLeaseTableExpiresInDeadlineOrder(t *testing.T) {
+	table := newLeaseTable()
+	for s, deadline := range []int64{300, 100, 200, 50, 60} {
+		i, _ := table.add(Seq(s))
+		table.schedule(i, deadline)
+	}
+	table.schedule(3, 1000)
+	table.remove(4)
+	for _, want := range []int32{1, 2, 0, -1} {
+		if got := table.expire(999); got != want {
+			t.Fatalf("expired entry %d, want %d", got, want)
+		}
+	}
+}
+
+func TestDelayedLaneReadsStopAtUncommittedMessage(t *testing.T) {
+	var d delayedLane
+	d.add(1, 50)
+	d.add(2, 70)
+	for batch, want := range []uint64{50, 70, 101} {
+		if d.durable(uint64(batch)); d.end(100) != want {
+			t.Errorf("after batch %d: end = %d, want %d", batch, d.end(100), want)
+		}
+	}
+}
+
+func TestAttemptCacheRejectsExpiredOrChangedAttempts(t *testing.T) {
+	table := newLeaseTable()
+	i, le := table.add(1)
+	table.hold(le, leaseInFlight)
+	var cache attemptCache
+	cache.add(&table, "id", []Delivery{{Stored: Stored{Seq: 1}}}, 0)
+	if end := dedupWindow.Milliseconds(); cache.find(&table, "id", end-1) == nil || cache.find(&table, "id", end) != nil {
+		t.Error("the attempt must be cached for exactly the deduplication window")
+	}
+	if table.schedule(i, 500); cache.find(&table, "id", 0) != nil {
+		t.Error("the attempt is still cached after a visibility change")
+	}
+}
+
+func TestDedupOverlayWaitsForOriginalBatch(t *testing.T) {
+	overlay := dedupOverlay{{1}: {batch: 7}}
+	overlay.durable(6, []dedupKey{{1}}) // an older batch must not drop the entry
+	pending := []pendingMessage{{dedup: dedupKey{1}}, {dedup: dedupKey{2}}, {dedup: dedupKey{2}}}
+	fresh, _, batch, err := overlay.findDuplicates(&dedupIndex{clock: newTestSequencer().clock}, 1, pending)
+	if fresh != 1 || batch != 7 || err != nil {
+		t.Errorf("got %d new messages, batch %d, error %v; want 1, 7, nil", fresh, batch, err)
+	}
+}
+
+func TestMemoryBufferStaysClosedAfterOverflow(t *testing.T) {
+	notified := 0
+	m := memoryBuffer{onOverflow: func() { notified++ }}
+	cfg := &QueueConfig{MaxMessages: 2, Overflow: OverflowClose}
+	for i, n := range []int{2, 3, 1} {
+		if got := m.rejects(cfg, &QueueState{}, n, 0); got != (i > 0) || notified != min(i, 1) {
+			t.Errorf("publish %d: rejected = %v after %d notifications", i, got, notified)
+		}
+	}
+}
+
+func TestBodyStoreReapsOnlyClosedUnreferencedSegments(t *testing.T) {
+	seq := newTestSequencer()
+	bodies := bodyStore{seq: seq, byID: map[QID]*bodySegment{}, maxBytes: 1}
+	for _, refs := range []int64{0, 0, 1, 0, 0} {
+		id, _ := bodies.add(seq.open, []byte("body"))
+		bodies.addRefs(seq.open, id, refs)
+	}
+	bodies.markDead(seq.open)
+	if got, want := bodies.takeDead(10), []Ref{{QID: 1, Seq: 2}, {QID: 4, Seq: 4}}; !slices.Equal(got, want) {
+		t.Errorf("dead ranges = %v, want %v", got, want)
+	}
+}
+
+func TestRetainedExpirySparesReplacedMessage(t *testing.T) {
+	seq := newTestSequencer()
+	store := retainedStore{seq: seq}
+	store.put(seq.open, "topic", message.AppendRecord(nil, &Message{}, MessageID{}, 0, 0, 0), false)
+	for durable, want := range []int{1, 2} {
+		if err := store.drop("topic", uint64(durable)); err != nil || len(seq.open.change.Edits) != want {
+			t.Errorf("scan after batch %d: %d edits, error %v; want %d edits", durable, len(seq.open.change.Edits), err, want)
+		}
+	}
+}
+
+func TestCatalogKeepsRecreatedQueue(t *testing.T) {
+	c := newCatalog()
+	deleted, recreated := &queue{name: "q"}, &queue{name: "q"}
+	c.add(deleted)
+	c.add(recreated)
+	if c.remove(deleted); c.get("q") != recreated {
+		t.Error("removing a deleted queue also removed its replacement")
+	}
+}
+
+func TestLifecycleKeepsFirstFailure(t *testing.T) {
+	life, aborts := newTestSequencer().life, 0
+	for _, cause := range []error{ErrDiskFull, ErrCorrupt} {
+		_ = life.fail(cause, func(error) { aborts++ })
+	}
+	if err := life.checkServing(); !errors.Is(err, ErrStopped) || !errors.Is(err, ErrDiskFull) || aborts != 1 {
+		t.Errorf("got %v after %d aborts, want ErrStopped and ErrDiskFull after 1", err, aborts)
+	}
+}
