@@ -27,7 +27,7 @@ type pick struct {
 // taking only a fair share if other receivers are waiting. Otherwise it blocks until o.Wait elapses or ctx is
 // done.
 func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out []Delivery) ([]Delivery, error) {
-	if o.Max < 1 || o.Visibility > MaxVisibility || o.Watch != nil && o.Selector != nil {
+	if o.Max < 1 || o.Visibility > MaxVisibility {
 		return out, ErrInvalidArgument
 	}
 	if err := c.authorize(access.Read, name); err != nil {
