@@ -1,0 +1,173 @@
+package push
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/plugins/plugintest"
+)
+
+func TestDrainSendsFinalResponses(t *testing.T) {
+	withServer(t, func(t *testing.T, f *fixture) {
+		reading, stalled := f.dial(), f.dial()
+		began := time.Now()
+		go reading.expect("bye<EOF>")
+		if err := f.shutdown(); err != nil || time.Since(began) > frontends.MaxDrain {
+			t.Errorf("shutdown took %v, error %v", time.Since(began), err)
+		}
+		stalled.expect("<EOF>")
+	})
+}
+
+func TestListenerFailureStopsServer(t *testing.T) {
+	broken, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = broken.Close()
+	s := NewServer(Options{Name: "test", Host: plugintest.NewHost()})
+	if err := s.Serve(t.Context(), map[string]net.Listener{"test": broken, "test_ws": frontendtest.NewPipeListener()}); !errors.Is(err, net.ErrClosed) {
+		t.Errorf("Serve returned %v, want the listener's error", err)
+	}
+}
+
+func TestConnectionLimit(t *testing.T) {
+	withServer(t, func(t *testing.T, f *fixture) {
+		for range 3 {
+			f.dial()
+		}
+		if got, err := io.ReadAll(f.listener.Dial(t)); string(got) != "full" {
+			t.Errorf("fourth client read %q, error %v", got, err)
+		}
+		if got, want := f.Stats(), (Stats{Connections: 3, Refused: 1}); got != want {
+			t.Errorf("got %+v, want %+v", got, want)
+		}
+	})
+}
+
+func TestSlowClientSurvivesButStalledClientIsClosed(t *testing.T) {
+	withServer(t, func(t *testing.T, f *fixture) {
+		h := f.dial()
+		h.write(strings.Repeat("x", 4*writeChunk))
+		for range 3 {
+			time.Sleep(f.options.StallTimeout - time.Second)
+			if _, err := io.CopyN(io.Discard, h.peer, writeChunk); err != nil {
+				t.Fatalf("slow client was disconnected: %v", err)
+			}
+		}
+		time.Sleep(f.options.StallTimeout + time.Second)
+		if got := f.Stats(); got.Stalled != 1 || got.Connections != 0 {
+			t.Errorf("after the stall timeout: %+v", got)
+		}
+	})
+}
+
+func TestStopFlushesButAbortDoesNotWait(t *testing.T) {
+	withServer(t, func(t *testing.T, f *fixture) {
+		stopped, aborted := f.dial(), f.dial()
+		for _, h := range []*testHandler{stopped, aborted} {
+			h.write("before")
+			h.Close(nil)
+			h.write("after")
+		}
+		synctest.Wait()
+		aborted.locked(aborted.AbortLocked)
+		time.Sleep(2 * abortTimeout)
+		stopped.expect("before<EOF>")
+		aborted.expect("<EOF>")
+	})
+}
+
+// An expired deadline simulates a process that was paused while the client's data arrived.
+func TestReadByRetriesEachDeadlineOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		socket, peer := net.Pipe()
+		ctx, cancel := context.WithCancel(t.Context())
+		c := &Conn{Socket: socket, server: &Server{}, ctx: ctx, cancel: cancel}
+		go func() { _, _ = io.WriteString(peer, "ab") }()
+		read := func(ago time.Duration, want error) {
+			t.Helper()
+			if _, err := c.ReadBy(make([]byte, 1), time.Now().Add(-ago)); !errors.Is(err, want) {
+				t.Errorf("got %v, want %v", err, want)
+			}
+		}
+		read(3*time.Second, nil)
+		read(3*time.Second, os.ErrDeadlineExceeded) // same deadline
+		read(2*time.Second, nil)
+		read(time.Second, os.ErrDeadlineExceeded) // no more data
+		c.interrupt()
+		read(-time.Hour, context.Canceled)
+	})
+}
+
+func TestPanicClosesOnlyItsConnection(t *testing.T) {
+	withServer(t, func(t *testing.T, f *fixture) {
+		inHandler, inSink, healthy := f.dial(), f.dial(), f.dial()
+		inHandler.consume(1, ConsumeOptions{})
+		f.publish("a")
+		_, _ = io.WriteString(inHandler.peer, "!")
+		inHandler.expect("a<EOF>")
+		s := inSink.consume(2, ConsumeOptions{})
+		f.publish("!")
+		inSink.expect("a<EOF>")
+		if inHandler.err != ErrPanic || s.err != ErrPanic {
+			t.Errorf("Finish got %v and Done got %v, want ErrPanic", inHandler.err, s.err)
+		}
+		f.expectInFlight(0)
+		_, _ = io.WriteString(healthy.peer, "echo")
+		healthy.expect("echo")
+	})
+}
+
+func TestUnsafePanicIsNotRecovered(t *testing.T) {
+	withServer(t, func(t *testing.T, f *fixture) {
+		h := f.dial()
+		propagates := func(bug func()) (propagated bool) {
+			defer func() { propagated = recover() != nil }()
+			defer h.recoverPanic(new(error))
+			bug()
+			return false
+		}
+		if !propagates(func() { _, _ = new(core.Client).Stats(t.Context(), "q") }) {
+			t.Error("recovered from a panic in the core")
+		}
+		if !propagates(func() { h.Lock(); panic("bug") }) {
+			t.Error("recovered from a panic that left the connection locked")
+		}
+		h.Unlock()
+	})
+}
+
+func TestRepliesPopInRequestOrder(t *testing.T) {
+	var r Replies[int]
+	next := 0
+	for size := 1; size < 40; size++ { // the ring grows at various offsets
+		var tickets []uint64
+		for range size {
+			tickets = append(tickets, r.Reserve(next))
+		}
+		for i, ticket := range slices.Backward(tickets) {
+			if _, ok := r.Pop(); ok || r.Len() != size {
+				t.Fatalf("size %d: popped a reply before the oldest was complete", size)
+			}
+			*r.Complete(ticket) += i
+		}
+		for range size {
+			if got, ok := r.Pop(); !ok || got != next {
+				t.Fatalf("Pop() = %d, %v; want %d", got, ok, next)
+			}
+			next++
+		}
+	}
+}

@@ -1,0 +1,134 @@
+package push
+
+import (
+	"context"
+	"io"
+	"net"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/plugintest"
+)
+
+// fixture is a server with an engine and one queue, "q", in fake time.
+type fixture struct {
+	*Server
+	t        *testing.T
+	client   *core.Client
+	listener *frontendtest.PipeListener
+	accepted chan *testHandler
+	shutdown func() error
+}
+
+func withServer(t *testing.T, test func(*testing.T, *fixture)) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fixture{t: t, listener: frontendtest.NewPipeListener(), accepted: make(chan *testHandler)}
+		f.client = frontendtest.NewEngine(t).Client(core.Principal{})
+		if _, _, err := f.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+			t.Fatal(err)
+		}
+		f.Server = NewServer(Options{
+			Name: "test", Host: plugintest.NewHost(), Config: Config{MaxConnections: 3}, Refusal: []byte("full"),
+			NewHandler: func(c *Conn) Handler { return &testHandler{Conn: c, fixture: f} },
+		})
+		ctx, cancel := context.WithCancel(t.Context())
+		served := make(chan error, 1)
+		go func() { served <- f.Serve(ctx, map[string]net.Listener{"test": f.listener}) }()
+		f.shutdown = sync.OnceValue(func() error { cancel(); return <-served })
+		defer func() {
+			if err := f.shutdown(); err != nil {
+				t.Error(err)
+			}
+		}()
+		test(t, f)
+	})
+}
+
+// dial connects a client and returns its handler.
+func (f *fixture) dial() *testHandler {
+	peer := f.listener.Dial(f.t)
+	h := <-f.accepted
+	h.peer = peer
+	return h
+}
+
+// publish sends the bodies to "q" and waits for their delivery.
+func (f *fixture) publish(bodies ...string) {
+	for _, body := range bodies {
+		m := core.Message{Body: []byte(body), Attributes: []core.Attribute{{Name: "first", Value: []byte(body[:1])}}}
+		if _, err := f.client.Publish(f.t.Context(), "q", []core.Message{m}, nil); err != nil {
+			f.t.Fatal(err)
+		}
+	}
+	synctest.Wait()
+}
+
+func (f *fixture) expectInFlight(want int64) {
+	f.t.Helper()
+	synctest.Wait()
+	if stats, err := f.client.Stats(f.t.Context(), "q"); err != nil || stats.InFlight != want {
+		f.t.Errorf("%d messages in flight, error %v; want %d", stats.InFlight, err, want)
+	}
+}
+
+// testHandler echoes its input, panics on "!" and writes "bye" when it finishes.
+type testHandler struct {
+	*Conn
+	fixture *fixture
+	peer    net.Conn // the client's end
+	err     error    // passed to Finish
+}
+
+func (h *testHandler) Info() plugins.ConnInfo { return plugins.ConnInfo{} }
+func (h *testHandler) Close(error)            { h.locked(h.StopLocked) }
+
+func (h *testHandler) Serve() error {
+	h.BeginSession(h.fixture.client)
+	h.fixture.accepted <- h
+	for p := make([]byte, 1); ; h.write(string(p)) {
+		if _, err := h.ReadBy(p, time.Time{}); err != nil {
+			return err
+		}
+		if p[0] == '!' {
+			panic("bug in the handler")
+		}
+	}
+}
+
+func (h *testHandler) Finish(err error) {
+	h.err = err
+	h.write("bye")
+	h.Close(nil)
+	h.WaitConsumers()
+	if err := h.Client.ReleaseOwner(h.Owner, func(core.Seq) bool { return false }); err != nil {
+		h.fixture.t.Error(err)
+	}
+}
+
+func (h *testHandler) locked(f func()) {
+	h.Lock()
+	defer h.Unlock()
+	f()
+}
+
+func (h *testHandler) write(s string) {
+	h.locked(func() { h.WriteLocked(append(h.BufferLocked(), s...)) })
+}
+
+// expect checks the output that the client receives within a second. A closed connection appears as "<EOF>".
+func (h *testHandler) expect(want string) {
+	h.fixture.t.Helper()
+	_ = h.peer.SetReadDeadline(time.Now().Add(time.Second))
+	got, err := io.ReadAll(h.peer)
+	if err == nil {
+		got = append(got, "<EOF>"...)
+	}
+	if string(got) != want {
+		h.fixture.t.Errorf("client received %.40q (%d bytes), want %.40q (%d bytes)", got, len(got), want, len(want))
+	}
+}
