@@ -1,7 +1,6 @@
 package stomp
 
 import (
-	"context"
 	"strconv"
 	"strings"
 
@@ -86,33 +85,33 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 		return c.acknowledgeStale(f, name)
 	}
 	number, seq := id.number, id.seq
-	c.mu.Lock()
+	c.Lock()
 	var tx *transaction
 	if name != "" {
 		if tx = c.txs[name]; tx == nil {
-			c.mu.Unlock()
+			c.Unlock()
 			return noTransaction(name)
 		}
 	}
 	s := c.byNumber[number]
 	if number == 0 || number > c.subCount || s != nil && (seq == 0 || seq > s.lastSeq) {
-		c.mu.Unlock()
+		c.Unlock()
 		return fail("Message not found", "%s names a message that was never delivered on this connection.", f.Command)
 	}
 	if tx != nil {
 		if bad = tx.reserveLocked(s, seq, action); bad == nil {
 			c.sendReceiptLocked(f) // precedes any message sent with the freed credit
 		}
-		c.mu.Unlock()
+		c.Unlock()
 		return bad
 	}
 	batch, settled := s.takeLocked(seq, action)
 	n := uint64(0)
 	if len(batch) > 0 {
-		n = c.answers.push(reply{receipt: f.Get("receipt")})
+		n = c.replies.add(reply{receipt: f.Get("receipt")})
 		c.pruneLocked()
 	}
-	c.mu.Unlock()
+	c.Unlock()
 	if len(batch) == 0 {
 		c.sendReceipt(f) // already settled, or delivered in auto mode
 		return nil
@@ -135,7 +134,7 @@ func (c *conn) acknowledgeStale(f *frame.Frame, transaction string) *fault {
 
 // nackAction returns the settlement that a NACK requests.
 func (c *conn) nackAction(f *frame.Frame) (core.SettleAction, *fault) {
-	deadLetter := c.server.options.NackToDeadLetter
+	deadLetter := c.server.config.Nack == "dead-letter"
 	switch v, ok := f.Lookup("requeue"); {
 	case !ok:
 	case isFalse(v):
@@ -192,7 +191,7 @@ func (s *subscription) takeLocked(seq uint64, action core.SettleAction) (batch [
 		settled = s.withholdCreditLocked(used-s.usedMessages, bytes-s.usedBytes)
 	}
 	s.unacked.compact()
-	s.ready.Signal()
+	s.consumer.WakeLocked()
 	return batch, settled
 }
 
@@ -202,49 +201,26 @@ func (s *subscription) withholdCreditLocked(messages int, bytes int64) (free fun
 	s.usedMessages += messages
 	s.usedBytes += bytes
 	return func() {
-		s.conn.mu.Lock()
-		defer s.conn.mu.Unlock()
+		s.conn.Lock()
+		defer s.conn.Unlock()
 		s.usedMessages -= messages
 		s.usedBytes -= bytes
-		s.ready.Signal()
+		s.consumer.WakeLocked()
 	}
 }
 
 // settleFor settles a batch, then calls settled and completes reply n, also on failure. Messages that were
 // purged or expired in the meantime are not an error.
 func (c *conn) settleFor(n uint64, queue string, batch []core.Settlement, settled func()) {
-	err := c.settleParts(queue, batch, func(_ []error, err error) {
+	err := c.SettleAsync(queue, batch, func(_ []error, err error) {
 		settled()
-		if err != nil {
-			c.completeReply(n, coreFault(err, ""))
-			return
-		}
-		c.completeReply(n, nil)
+		c.completeReply(n, coreFault(err, ""))
 	})
 	if err != nil {
 		settled()
-	}
-	switch {
-	case err == nil:
-	case isNoQueue(err):
-		c.completeReply(n, nil) // the messages were deleted with the queue
-	default:
+		if isNoQueue(err) {
+			err = nil // the messages were deleted with the queue
+		}
 		c.completeReply(n, coreFault(err, ""))
 	}
-}
-
-// maxSettle is how many deliveries one Change settles. One ACK may be for 100,000: all
-// other clients would wait until they are through.
-const maxSettle = 1000
-
-// settleParts is core's SettleAsync, but that it waits for all parts before the last one.
-// No lock may be held.
-func (c *conn) settleParts(queue string, batch []core.Settlement, done func([]error, error)) error {
-	for len(batch) > maxSettle {
-		if _, err := c.client.Settle(context.WithoutCancel(c.ctx), queue, batch[:maxSettle], nil); err != nil {
-			return err
-		}
-		batch = batch[maxSettle:]
-	}
-	return c.client.SettleAsync(queue, batch, done)
 }

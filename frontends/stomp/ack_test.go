@@ -11,7 +11,7 @@ import (
 
 // With a prefetch of 1, a rejected message is redelivered before any later message.
 func TestRedeliveryPrecedesLaterMessages(t *testing.T) {
-	address, _ := listenAndServe(t, Options{})
+	address, _ := listenAndServe(t)
 	for _, destination := range []string{"/queue/q", "/topic/q"} {
 		p, err := dialPeer(address)
 		if err != nil {
@@ -48,7 +48,7 @@ func TestRedeliveryPrecedesLaterMessages(t *testing.T) {
 
 // An ack ID from a previous connection must not match a delivery on the current one.
 func TestStaleAckIsIgnored(t *testing.T) {
-	address, client := listenAndServe(t, Options{})
+	address, client := listenAndServe(t)
 	hold := func(queue string) (p *peer, ack string) {
 		p, err := subscribeTo(address, "id", "s", "destination", "/queue/"+queue, "ack", "client-individual")
 		if err == nil {
@@ -86,8 +86,8 @@ func TestStaleAckIsIgnored(t *testing.T) {
 
 // One cumulative ACK can cover more messages than fit in one commit.
 func TestLargeCumulativeAck(t *testing.T) {
-	address, client := listenAndServe(t, Options{})
-	const count = 2*maxSettle + maxSettle/2
+	address, client := listenAndServe(t)
+	const count = 2500 // a commit settles at most 1000
 	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
@@ -115,7 +115,7 @@ func TestLargeCumulativeAck(t *testing.T) {
 
 // A client prefetches ten messages and repeatedly crashes on the third. Only that message is dead-lettered.
 func TestOnlyPoisonMessageIsDeadLettered(t *testing.T) {
-	address, client := listenAndServe(t, Options{})
+	address, client := listenAndServe(t)
 	config := core.DefaultQueueConfig(core.KindStandard)
 	if _, _, err := client.Declare(t.Context(), "dead", config); err != nil {
 		t.Fatal(err)

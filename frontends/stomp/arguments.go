@@ -107,13 +107,13 @@ func setAttribute(cfg *core.QueueConfig, name, value string) {
 }
 
 // apply applies the arguments to a new queue's configuration.
-func (a *queueArguments) apply(queue string, cfg *core.QueueConfig) error {
+func (a *queueArguments) apply(client *core.Client, queue string, cfg *core.QueueConfig) error {
 	switch {
 	case a == nil:
 		return nil
 	case a.bad != nil:
 		return a.bad
-	case a.deadLettered && (a.exchange != "" || !validName(a.deadLetterKey) || core.ReservedQueue(a.deadLetterKey) || a.deadLetterKey == queue):
+	case a.deadLettered && (a.exchange != "" || !validName(a.deadLetterKey) || client.ReservedQueue(a.deadLetterKey) || a.deadLetterKey == queue):
 		return fail("Unsupported header", "'x-dead-letter-exchange' must be empty, and 'x-dead-letter-routing-key' must name another queue.")
 	case a.priorities && cfg.Kind == core.KindFIFO:
 		return fail("Unsupported header", "FIFO queues do not support priorities.")

@@ -11,7 +11,7 @@ import (
 // BenchmarkRoundTrip measures send, receipt, delivery and ACK over TCP, with one producer, one consumer and
 // up to 100 sends in flight.
 func BenchmarkRoundTrip(b *testing.B) {
-	address, _ := listenAndServe(b, Options{})
+	address, _ := listenAndServe(b)
 	producer, err := dialPeer(address)
 	if err != nil {
 		b.Fatal(err)

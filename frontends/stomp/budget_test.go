@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/frontends"
-	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 	"github.com/leasemq/broker/plugins"
 )
@@ -19,8 +18,8 @@ func TestLargeFramesUseReceiveBudget(t *testing.T) {
 		const capacity = 1 << 20
 		budget := plugins.NewReceiveBudget(capacity)
 		taken := plugins.Reservation{Budget: budget}
-		w := &fixture{t: t, engine: frontendtest.NewEngine(t), options: Options{Arrivals: budget}}
-		w.start()
+		w := &fixture{t: t, engine: newEngine(t)}
+		w.start(func(p *Plugin) { p.host.Budget = budget })
 		defer w.stop()
 		send := func(size int) string {
 			conn := w.ln.Dial(t)
@@ -67,8 +66,8 @@ func TestShutdownCancelsBudgetWait(t *testing.T) {
 		const capacity = 1 << 20
 		budget := plugins.NewReceiveBudget(capacity)
 		taken := plugins.Reservation{Budget: budget}
-		w := &fixture{t: t, engine: frontendtest.NewEngine(t), options: Options{Arrivals: budget}}
-		w.start()
+		w := &fixture{t: t, engine: newEngine(t)}
+		w.start(func(p *Plugin) { p.host.Budget = budget })
 		if err := taken.Resize(t.Context(), capacity); err != nil {
 			t.Fatal(err)
 		}

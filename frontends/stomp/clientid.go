@@ -40,17 +40,17 @@ func (c *conn) claimClientID(id string) error {
 		s.mu.Unlock()
 		switch {
 		case old.stopped():
-		case !frontends.PeerAlive(old.socket):
+		case !frontends.PeerAlive(old.Socket):
 			old.end(nil)
 		case time.Since(began) >= claimGrace:
 			return fail("Client-id in use", "Another connection has the client-id '%.200s'.", id)
 		}
 		select {
-		case <-old.gone:
+		case <-old.released:
 		case <-poll.C:
 		case <-timeout.C:
 			return fail("Client-id in use", "Another connection has the client-id '%.200s'.", id)
-		case <-c.ctx.Done():
+		case <-c.Context().Done():
 			return shuttingDown()
 		}
 	}
@@ -58,13 +58,13 @@ func (c *conn) claimClientID(id string) error {
 
 // stopped reports whether the connection has been stopped.
 func (c *conn) stopped() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.ended
+	c.Lock()
+	defer c.Unlock()
+	return c.StoppedLocked()
 }
 
 // releaseClientID frees the connection's client-id.
-func (s *Server) releaseClientID(c *conn) {
+func (s *server) releaseClientID(c *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if c.clientID != "" && s.clientIDs[c.clientID] == c {

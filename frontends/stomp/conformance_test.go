@@ -8,32 +8,27 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-func TestConformance(t *testing.T) { frontendtest.Run(t, wireAdapter{}) }
-
-type wireAdapter struct{}
-
-func (wireAdapter) Frontend(t testing.TB, e *core.Engine) frontends.Frontend {
-	s, err := NewServer(e, Options{Logger: quiet(), BodyBytesMax: 1 << 20})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return s
-}
-
-func (wireAdapter) MessageBytesMax() int { return 1 << 20 }
-
-func (wireAdapter) Dial(t testing.TB, address string) frontendtest.Peer {
-	p, err := dialPeer(address)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return p
+func TestConformance(t *testing.T) {
+	const maxBody = 1 << 20
+	frontendtest.Suite{
+		New: func() frontendtest.Plugin {
+			p := New()
+			p.config.MaxBody = maxBody
+			return p
+		},
+		Dial: func(t testing.TB, address string) frontendtest.Peer {
+			p, err := dialPeer(address)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return p
+		},
+		MaxMessageBytes: maxBody,
+	}.Run(t)
 }
 
 // peer is a minimal STOMP 1.2 client.
@@ -50,12 +45,17 @@ func dialPeer(address string) (*peer, error) {
 	if err != nil {
 		return nil, err
 	}
+	return connectPeer(conn)
+}
+
+// connectPeer logs in over conn, with additional header names and values.
+func connectPeer(conn net.Conn, extra ...string) (*peer, error) {
 	p := &peer{conn: conn, subs: map[string]bool{}}
 	p.reader = frame.NewReader(conn, frame.Limits{CommandBytes: 32, HeaderBytes: 64 << 10, Headers: 128, BodyBytes: 16 << 20})
-	if err := p.write(&frame.Frame{Command: frame.Connect, Headers: headers("accept-version", "1.2", "host", "localhost")}); err != nil {
+	if err := p.write(&frame.Frame{Command: frame.Connect, Headers: headers(append(extra, "accept-version", "1.2", "host", "localhost")...)}); err != nil {
 		return nil, err
 	}
-	if f, err := p.reader.Read(); err != nil || f.Command != frame.Connected {
+	if f, err := p.read(); err != nil || f.Command != frame.Connected {
 		return nil, fmt.Errorf("connect: %v, error %w", f, err)
 	}
 	p.reader.SetVersion(frame.V12)

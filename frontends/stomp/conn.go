@@ -1,130 +1,77 @@
 package stomp
 
 import (
-	"context"
 	"errors"
-	"net"
+	"os"
 	"sync"
 	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 	"github.com/leasemq/broker/plugins"
 )
 
-// Bounds of what is read before a client has logged in.
-const (
-	maxLoginBytes = 64 << 10
-	maxLoginBody  = 1 << 10 // to tell those who send another frame what is wrong
-)
+// maxLoginBody limits frame bodies before login. CONNECT has none, but accepting a small one gives a clearer error
+// to a client that starts with another frame.
+const maxLoginBody = 1 << 10
 
-// Linger times: how long a connection that we end is read from, so that its peer
-// gets to see the last frame.
-const (
-	lingerTime     = 2 * time.Second
-	lingerDraining = 500 * time.Millisecond
-)
-
-// conn is one connection.
-type conn struct {
-	server  *Server
-	client  *core.Client
-	owner   *core.Owner
-	socket  net.Conn
-	reader  *frame.Reader
-	arrival plugins.Reservation // the reader\'s buffer
-	chunk   int                 // most bytes of one write
-	ctx     context.Context
-	cancel  context.CancelFunc
-	pumps   sync.WaitGroup
-	wrote   chan struct{} // closed when the writer has ended
-	gone    chan struct{} // closed when nothing is left of the session
-
-	// The reader's own.
-	version      frame.Version // written before any other goroutine reads it
-	loggedIn     bool
-	firstBytes   []byte // the first bytes
-	user         string // empty: nobody in particular
-	clientID     string
-	session      string        // tells connections apart
-	readTimeout  time.Duration // longest without a byte of the client; 0: any
-	destinations map[string]destination
-	temps        map[string]string // tokens of temporary destinations
-	attrs        []core.Attribute
-
-	beating bool // the writer's own
-
-	mu                sync.Mutex
-	room              sync.Cond // an answer was told, or the connection has ended
-	out               outbox
-	answers           answers
-	heartBeatInterval time.Duration // between heart-beats of ours; 0: none
-	in                bool          // the client has logged in
-	ended             bool          // nothing more is written
-	clean             bool          // the client said DISCONNECT, or we are shutting down
-	subs              map[string]*subscription
-	byNumber          map[uint64]*subscription // with those that have ended and hold deliveries
-	subCount          uint64
-	autoOpen          int   // deliveries in auto mode that are not written yet
-	taking            int64 // bytes that subscriptions are receiving
-	txs               map[string]*transaction
+func frameLimits(maxBody int) frame.Limits {
+	return frame.Limits{CommandBytes: 32, HeaderBytes: 64 << 10, Headers: 128, BodyBytes: maxBody}
 }
 
-func (s *Server) newConn(ctx context.Context, socket net.Conn) *conn {
+// conn is a STOMP connection. It implements [push.Handler].
+type conn struct {
+	*push.Conn
+	server     *server
+	background sync.WaitGroup // goroutines started by pruneLocked
+	released   chan struct{}  // closed once the session's messages and client-id are released
+
+	// Set during login and constant afterwards.
+	version     frame.Version
+	loggedIn    bool
+	user        string // empty if anonymous
+	clientID    string
+	session     string        // unique ID of this connection
+	readTimeout time.Duration // 0 if the client sends no heart-beats
+
+	// Used only by the reader.
+	reader       *frame.Reader
+	firstBytes   []byte                 // input collected by sniff
+	destinations map[string]destination // cache of parsed destination headers
+	temps        map[string]string      // maps temporary destinations to their tokens
+	attrs        []core.Attribute       // scratch space for SEND
+
+	// Guarded by the connection's lock.
+	replies     replyQueue
+	heartBeat   heartBeat
+	clean       bool                     // the session ended by DISCONNECT or shutdown
+	subs        map[string]*subscription // active subscriptions, by key
+	byNumber    map[uint64]*subscription // also includes ended subscriptions that still hold deliveries
+	subCount    uint64                   // number of the latest subscription
+	autoPending int                      // auto-mode deliveries not yet written to the socket
+	txs         map[string]*transaction
+}
+
+func (s *server) newConn(base *push.Conn) push.Handler {
 	c := &conn{
-		server: s, client: s.clientOf(core.Principal{}), socket: socket, wrote: make(chan struct{}), gone: make(chan struct{}), chunk: outChunk,
+		Conn: base, server: s, released: make(chan struct{}),
 		subs: make(map[string]*subscription), byNumber: make(map[uint64]*subscription), txs: make(map[string]*transaction),
 	}
-	if _, ok := socket.(*frontends.WebSocket); ok {
-		c.chunk = wholeBatches
-	}
-	c.ctx, c.cancel = context.WithCancel(ctx)
-	c.room.L = &c.mu
-	c.out.wake = make(chan struct{}, 1)
-	c.reader = frame.NewReader(c, frame.Limits{
-		CommandBytes: maxCommandBytes, HeaderBytes: min(maxLoginBytes, s.options.HeaderBytesMax),
-		Headers: s.options.HeadersMax, BodyBytes: maxLoginBody,
-	})
-	c.arrival.Budget = s.options.Arrivals
-	c.reader.OnResize(func(size int) error { return c.arrival.Resize(c.ctx, size) })
+	c.OnFlush = c.flushed
+	c.reader = frame.NewReader(c, frameLimits(maxLoginBody))
+	c.reader.OnResize(c.ResizeReadBuffer)
 	return c
 }
 
-// serve reads frames until the connection is over, and cleans up.
-func (c *conn) serve(draining context.Context) {
-	go c.writeLoop()
-	stop := context.AfterFunc(draining, c.drain)
-	err := c.readFrames()
-	stop()
-	if text := plaintextError(err); text != nil {
-		c.tellInClear(text)
-	}
-	if f := readFault(err); f != nil {
-		c.answerNow(reply{fault: f})
-	}
-	// What was read before the peer went is done and answered, as far as it can be.
-	c.waitForAnswers()
-	c.reader.Close()
-	c.end(nil)
-	<-c.wrote
-	c.pumps.Wait()
-	c.release(draining.Err() != nil)
-	c.server.releaseClientID(c)
-	close(c.gone)
-	c.closeSocket(draining)
-}
-
-// readFrames handles frames until one ends the connection.
-func (c *conn) readFrames() error {
-	if err := c.socket.SetReadDeadline(time.Now().Add(c.server.options.LoginTimeout)); err != nil {
-		return err
-	}
-	for c.waitForRoom() {
+// Serve executes frames until the connection ends.
+func (c *conn) Serve() error {
+	for c.Wait(c.replies.hasCapacity) && c.Context().Err() == nil {
 		f, err := c.reader.Read()
 		if err != nil {
-			if !c.loggedIn && isTimeout(err) {
-				return fail("Login timeout", "No CONNECT came in time.")
+			if !c.loggedIn && errors.Is(err, os.ErrDeadlineExceeded) {
+				return fail("Login timeout", "No CONNECT frame was received in time.")
 			}
 			return err
 		}
@@ -133,139 +80,117 @@ func (c *conn) readFrames() error {
 			if err := c.login(f); err != nil {
 				return err
 			}
-			continue
-		}
-		if err := c.handle(f); err != nil {
-			c.answerNow(reply{fault: err, receipt: f.Get("receipt")})
-			return nil
+		} else if bad := c.handle(f); bad != nil {
+			c.completeReply(c.reserveReply(reply{receipt: f.Get("receipt")}), bad)
+			break
 		}
 	}
 	return nil
 }
 
-func isTimeout(err error) bool {
-	var t net.Error
-	return errors.As(err, &t) && t.Timeout()
-}
-
-// Read reads from the socket. Once a client has logged in, each read has its own
-// deadline: while we do not read, silence is not the client's.
+// Read supplies the frame reader. After login, each read gets a new deadline, so time that the server spends not
+// reading does not count as a missed heart-beat.
 func (c *conn) Read(p []byte) (int, error) {
-	if c.loggedIn {
-		var deadline time.Time
-		if c.readTimeout > 0 {
-			deadline = time.Now().Add(c.readTimeout)
-		}
-		if err := c.socket.SetReadDeadline(deadline); err != nil {
-			return 0, err
-		}
-		if c.ctx.Err() != nil {
-			// The deadline may have replaced the one that was to end this read.
-			return 0, c.ctx.Err()
-		}
-	}
-	n, err := c.socket.Read(p)
-	if c.loggedIn && n == 0 && isTimeout(err) {
-		n, err = frontends.ReadLate(c.ctx, c.socket, p)
-	}
-	if !c.loggedIn && n > 0 {
+	if !c.loggedIn {
+		n, err := c.Conn.Read(p)
 		if bad := c.sniff(p[:n]); bad != nil {
 			return 0, bad
 		}
+		return n, err
 	}
-	return n, err
+	var deadline time.Time
+	if c.readTimeout > 0 {
+		deadline = time.Now().Add(c.readTimeout)
+	}
+	return c.ReadBy(p, deadline)
 }
 
-// tellInClear writes below TLS, which was never spoken.
-func (c *conn) tellInClear(text []byte) {
-	below := frontends.Unwrap(c.socket)
-	if below.SetWriteDeadline(time.Now().Add(time.Second)) == nil {
-		_, _ = below.Write(text) // the connection is of no use either way
-	}
-}
-
-// hangUp ends a connection whose socket has failed.
-func (c *conn) hangUp(err error) {
-	if isTimeout(err) {
-		c.server.counters.stalled.Add(1)
-	}
-	c.server.options.Logger.Debug("stomp: connection lost", "peer", c.socket.RemoteAddr(), "error", err)
-	c.end(nil)
-	abort(c.socket)
-}
-
-// drain ends a connection because the node stops: what is owed is still answered.
-func (c *conn) drain() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.ended {
-		return
-	}
-	c.clean = true
-	c.answers.push(reply{done: true, fault: shuttingDown()})
-	c.tellLocked()
-	c.stopLocked()
-}
-
-// closeSocket closes the socket such that the peer gets to see what was written.
-func (c *conn) closeSocket(draining context.Context) {
-	if s, ok := c.socket.(interface{ SetLinger(time.Duration) }); ok && !c.out.broken {
-		s.SetLinger(lingerTime)
-		if draining.Err() != nil {
-			s.SetLinger(lingerDraining)
+// Finish replies to the frames already read, reports err to the client and releases the session.
+func (c *conn) Finish(err error) {
+	if text := plaintextError(err); text != nil {
+		if raw := frontends.Unwrap(c.Socket); raw.SetWriteDeadline(time.Now().Add(time.Second)) == nil {
+			_, _ = raw.Write(text) // best effort
 		}
 	}
-	if err := c.socket.Close(); err != nil {
-		c.server.options.Logger.Debug("stomp: close", "peer", c.socket.RemoteAddr(), "error", err)
+	c.Lock()
+	last := reply{fault: readFault(err), last: true}
+	if c.Draining() {
+		c.clean, last.fault = true, shuttingDown()
 	}
+	c.replyLocked(last)
+	c.WaitLocked(c.StoppedLocked)
+	c.Unlock()
+	c.reader.Close()
+	c.WaitConsumers()
+	c.Lock()
+	c.WaitFlushedLocked() // auto-mode messages are deleted as they are written
+	c.heartBeat.stop()
+	c.Unlock()
+	c.background.Wait()
+	if c.Owner != nil {
+		c.release()
+	}
+	c.server.releaseClientID(c)
+	close(c.released)
 }
 
-// release gives back what the session holds, at its old places. If the client went
-// without a word, that counts as a failure of what it was at: of the oldest message that a
-// subscription was sent and did not answer. The others wait in the client as a rule, and
-// one message that crashes it must not take them to the dead-letter queue. Queues that go
-// with their consumers stay while the node is draining: those come back.
-func (c *conn) release(draining bool) {
-	c.mu.Lock()
-	queues := c.leaveAllLocked()
+// release aborts the open transactions and returns unacknowledged messages to their queues.
+//
+// After an unclean disconnect, only the oldest message written to each subscription counts as a failed delivery.
+// The others were probably just prefetched, and a message that crashes the client must not take them along to the
+// dead-letter queue.
+func (c *conn) release() {
+	c.Lock()
 	for _, tx := range c.txs {
 		c.freeTx(tx)
 	}
-	c.txs = nil
-	var consumers []*core.Consumer
 	failed := make(map[core.Seq]bool)
 	for _, s := range c.byNumber {
-		if s.consumer != nil {
-			consumers = append(consumers, s.consumer)
-		}
-		s.unacked.each(func(d *delivery) bool {
-			if !c.clean && d.end <= c.out.written {
-				failed[d.receipt.Ref.Seq] = true
-			}
-			return false
-		})
-	}
-	c.mu.Unlock()
-	if c.owner != nil {
-		if err := c.client.ReleaseOwner(c.owner, func(s core.Seq) bool { return failed[s] }); err != nil {
-			c.server.complain("release a session", err)
+		if d := s.unacked.oldest(); d != nil && !c.clean && d.end <= c.FlushedLocked() {
+			failed[d.receipt.Ref.Seq] = true
 		}
 	}
-	// What they held is at its old place again: who gets a group, or the queue of an
-	// exclusive consumer, now has all of it.
-	idle := c.server.left(queues)
-	for _, consumer := range consumers {
-		consumer.Close()
+	active, all := c.subs, c.byNumber
+	c.subs, c.byNumber, c.txs = nil, nil, nil
+	c.Unlock()
+	if err := c.Client.ReleaseOwner(c.Owner, func(s core.Seq) bool { return failed[s] }); err != nil {
+		c.server.LogError("releasing a session failed", err)
 	}
-	if !draining {
-		c.deleteIdle(idle)
+	// Hand over groups and exclusive queues only now, so that the successor receives the released messages first.
+	for _, s := range all {
+		if s.options.Sticky != nil {
+			s.options.Sticky.Close()
+		}
+	}
+	for _, s := range active {
+		if s.consumer.Unrank() && !c.Draining() { // after a shutdown, the consumers will reconnect
+			c.server.deleteIfAutoDelete(s.queue)
+		}
 	}
 }
 
-// settle settles without anybody waiting for it.
-func (c *conn) settle(queue string, batch []core.Settlement) {
-	err := c.settleParts(queue, batch, func([]error, error) {})
-	if err != nil && !errors.Is(err, core.ErrNoQueue) {
-		c.server.complain("settle deliveries", err)
+// flushed runs after each write to the socket. It deletes the auto-mode messages that were written.
+func (c *conn) flushed() {
+	c.Lock()
+	c.replies.flushed(c.BufferedLocked())
+	c.heartBeat.restart(c.Conn)
+	written := c.takeAutoAckedLocked()
+	c.Unlock()
+	for _, w := range written {
+		c.Settle(w.queue, w.batch)
 	}
 }
+
+// Info implements [plugins.Conn].
+func (c *conn) Info() plugins.ConnInfo {
+	c.Lock()
+	defer c.Unlock()
+	info := plugins.ConnInfo{User: c.user, ClientID: c.clientID, Remote: c.Socket.RemoteAddr().String(), Subscriptions: len(c.subs)}
+	for _, s := range c.byNumber {
+		info.Unacked += s.unacked.len()
+	}
+	return info
+}
+
+// Close implements [plugins.Conn].
+func (c *conn) Close(reason error) { c.end(fail("Connection closed", "%v", reason)) }

@@ -2,7 +2,10 @@ package stomp
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"net"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -13,44 +16,46 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/stomp/frame"
+	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/plugintest"
 )
 
-// listenAndServe serves a fresh core on a free port until the test ends.
-func listenAndServe(t testing.TB, o Options) (address string, client *core.Client) {
+// newPlugin returns an initialized plugin. The tune functions may change its config and host.
+func newPlugin(t testing.TB, tune ...func(*Plugin)) *Plugin {
 	t.Helper()
-	o.Logger = quiet()
-	e := frontendtest.NewEngine(t)
-	s, err := NewServer(e, o)
-	if err != nil {
+	p := New()
+	p.host = plugintest.NewHost()
+	for _, f := range tune {
+		f(p)
+	}
+	if err := p.Init(p.host); err != nil {
 		t.Fatal(err)
 	}
-	return serveTCP(t, s), e.Client(core.Principal{})
+	return p
 }
 
-// serveTCP has s serve a free port until the test ends.
-func serveTCP(t testing.TB, s *Server) (address string) {
+func newEngine(t testing.TB, tune ...func(*core.Options)) *core.Engine {
+	return frontendtest.NewEngine(t, append(tune, frontendtest.WithPlugins(New()))...)
+}
+
+// listenAndServe serves a new engine on a free port until the test ends.
+func listenAndServe(t testing.TB, tune ...func(*Plugin)) (address string, client *core.Client) {
 	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	served := make(chan error, 1)
-	go func() { served <- s.Serve(ctx, ln) }()
-	t.Cleanup(func() {
-		cancel()
-		if err := <-served; err != nil {
-			t.Errorf("serve: %v", err)
-		}
-	})
-	return ln.Addr().String()
+	e := newEngine(t)
+	return serveTCP(t, newPlugin(t, tune...), e), e.Client(core.Principal{})
+}
+
+func serveTCP(t testing.TB, p *Plugin, e *core.Engine) (address string) {
+	t.Helper()
+	addresses, _ := frontendtest.Serve(t, p, e)
+	return addresses["stomp"]
 }
 
 // The go-stomp client can send, receive, acknowledge and commit.
 func TestGoStomp(t *testing.T) {
 	for _, version := range []gostomp.Version{gostomp.V10, gostomp.V11, gostomp.V12} {
 		t.Run(version.String(), func(t *testing.T) {
-			address, core := listenAndServe(t, Options{})
+			address, core := listenAndServe(t)
 			// With a timeout, go-stomp can miss the receipt for UNSUBSCRIBE.
 			conn, err := gostomp.Dial("tcp", address, gostomp.ConnOpt.AcceptVersion(version), gostomp.ConnOpt.UnsubscribeReceiptTimeout(0),
 				gostomp.ConnOpt.HeartBeat(5*time.Second, 5*time.Second), gostomp.ConnOpt.Login("user", "p:w"))
@@ -107,7 +112,7 @@ func TestGoStomp(t *testing.T) {
 
 // A client that keeps sending after a bad frame still receives the ERROR.
 func TestErrorReachesClientThatKeepsSending(t *testing.T) {
-	address, _ := listenAndServe(t, Options{})
+	address, _ := listenAndServe(t)
 	p, err := dialPeer(address)
 	if err != nil {
 		t.Fatal(err)
@@ -129,7 +134,7 @@ func TestErrorReachesClientThatKeepsSending(t *testing.T) {
 
 // A client that half-closes right after sending still receives all receipts.
 func TestReceiptsAfterHalfClose(t *testing.T) {
-	address, _ := listenAndServe(t, Options{})
+	address, _ := listenAndServe(t)
 	p, err := dialPeer(address)
 	if err != nil {
 		t.Fatal(err)
@@ -155,7 +160,7 @@ func TestReceiptsAfterHalfClose(t *testing.T) {
 
 // A subscriber that stops reading leases little more than its socket buffers hold.
 func TestStalledSubscriberLeasesFewMessages(t *testing.T) {
-	address, client := listenAndServe(t, Options{Prefetch: 100_000, PrefetchBytes: 1 << 40})
+	address, client := listenAndServe(t, func(p *Plugin) { p.config.Prefetch, p.config.PrefetchSize = 100_000, 1<<40 })
 	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
@@ -217,7 +222,7 @@ func TestStalledSubscriberLeasesFewMessages(t *testing.T) {
 
 // A high-priority consumer whose write buffer is full yields to consumers with a lower priority.
 func TestAFullConnectionYieldsItsPriority(t *testing.T) {
-	address, client := listenAndServe(t, Options{})
+	address, client := listenAndServe(t)
 	subscriber := func(subscriptions ...[]frame.Header) *peer {
 		p, err := dialPeer(address)
 		if err != nil {
@@ -260,7 +265,7 @@ func TestAFullConnectionYieldsItsPriority(t *testing.T) {
 
 // The write buffer limit applies to all subscriptions of a connection together.
 func TestSubscriptionsShareWriteBufferLimit(t *testing.T) {
-	address, client := listenAndServe(t, Options{})
+	address, client := listenAndServe(t)
 	p, err := dialPeer(address)
 	if err != nil {
 		t.Fatal(err)
@@ -310,12 +315,9 @@ func TestSubscriptionsShareWriteBufferLimit(t *testing.T) {
 
 // Queue browsers respect the write buffer limit.
 func TestBrowsersRespectWriteBufferLimit(t *testing.T) {
-	e := frontendtest.NewEngine(t)
-	s, err := NewServer(e, Options{Logger: quiet()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	p, err := dialPeer(serveTCP(t, s))
+	e := newEngine(t)
+	plugin := newPlugin(t)
+	p, err := dialPeer(serveTCP(t, plugin, e))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -338,14 +340,10 @@ func TestBrowsersRespectWriteBufferLimit(t *testing.T) {
 	}
 	// queued returns the total bytes queued for the client and the bytes still buffered.
 	queued := func() (all, waiting int64) {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		for c := range s.conns {
-			c.mu.Lock()
-			all, waiting = c.out.queued, c.out.pending()
-			c.mu.Unlock()
-		}
-		return all, waiting
+		c := plugin.server.Load().Conns()[0]
+		c.Lock()
+		defer c.Unlock()
+		return c.FlushedLocked() + c.BufferedLocked(), c.BufferedLocked()
 	}
 	before, waiting := int64(-1), int64(0)
 	for all, _ := queued(); all != before || all < 1<<20; all, waiting = queued() { // until delivery stalls
@@ -358,6 +356,80 @@ func TestBrowsersRespectWriteBufferLimit(t *testing.T) {
 	for range 4 * (count + 1) { // every message, plus one end marker per browser
 		if m, err := p.read(); err != nil || m.Command != frame.Message {
 			t.Fatalf("got %v, error %v", m, err)
+		}
+	}
+}
+
+func TestConnectionRegistry(t *testing.T) {
+	tracked, untracked := make(chan plugins.Conn, 1), make(chan struct{})
+	address, _ := listenAndServe(t, func(p *Plugin) {
+		p.host.Track = func(c plugins.Conn) func() {
+			tracked <- c
+			return func() { close(untracked) }
+		}
+	})
+	p, err := dialPeer(address)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.HangUp()
+	if err := p.Send("q", nil); err != nil {
+		t.Fatal(err)
+	}
+	if _, ok, err := p.Receive("q", 10*time.Second); !ok {
+		t.Fatalf("no message: %v", err)
+	}
+	c := <-tracked
+	if got, want := c.Info(), (plugins.ConnInfo{Remote: p.conn.LocalAddr().String(), Subscriptions: 1, Unacked: 1}); got != want {
+		t.Errorf("Info() = %+v, want %+v", got, want)
+	}
+	c.Close(errors.New("maintenance"))
+	if _, err := p.read(); err == nil || !strings.Contains(err.Error(), "Connection closed: maintenance") {
+		t.Errorf("after Close: %v", err)
+	}
+	<-untracked
+}
+
+// failingInterceptor panics on the body "panic" and rejects all other messages.
+type failingInterceptor struct{}
+
+func (failingInterceptor) BeforePublish(_ context.Context, _ core.Principal, _ *core.Target, m *core.Message) error {
+	if string(m.Body) == "panic" {
+		panic("bug")
+	}
+	return errors.New("invalid order")
+}
+
+func TestInterceptorFailures(t *testing.T) {
+	address := serveTCP(t, newPlugin(t), newEngine(t, frontendtest.WithPlugins(failingInterceptor{})))
+	for body, want := range map[string]string{"x": "Message rejected: .*invalid order", "panic": "Server error"} {
+		for _, format := range []string{
+			"SEND\ndestination:/queue/q\nreceipt:r\n\n%s\x00",
+			"SEND\ndestination:/topic/t\nreceipt:r\n\n%s\x00",
+			"SEND\ndestination:/queue/q,/topic/t\nreceipt:r\n\n%s\x00",
+			"BEGIN\ntransaction:t\n\n\x00SEND\ndestination:/queue/q\ntransaction:t\n\n%s\x00COMMIT\ntransaction:t\nreceipt:r\n\n\x00",
+		} {
+			p, err := dialPeer(address)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if _, err = fmt.Fprintf(p.conn, format, body); err == nil {
+				_, err = p.read()
+			}
+			if err == nil || !regexp.MustCompile(want).MatchString(err.Error()) {
+				t.Errorf("%q with body %q: got %v, want %q", format, body, err, want)
+			}
+			p.HangUp()
+		}
+	}
+}
+
+func TestValidateChecksOrigins(t *testing.T) {
+	for origin, valid := range map[string]bool{"*.example.org": true, "localhost:8080": true, "https://example.org": false, "[": false} {
+		c := defaultConfig()
+		c.WSOrigins = []string{origin}
+		if err := c.Validate(); (err == nil) != valid || !valid && !strings.HasPrefix(err.Error(), "stomp.ws_origins: ") {
+			t.Errorf("origin %q: %v", origin, err)
 		}
 	}
 }

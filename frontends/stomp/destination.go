@@ -45,11 +45,11 @@ func (c *conn) resolve(text string) (destination, *fault) {
 	if d, ok := c.destinations[text]; ok {
 		return d, nil
 	}
-	d, f := parseDestination(text)
+	d, f := parseDestination(c.Client, text)
 	if f != nil {
 		return d, f
 	}
-	if c.server.options.NoAutoCreate {
+	if !c.server.config.AutoCreate {
 		d.create = false
 		for i := range d.parts {
 			d.parts[i].create = false
@@ -82,9 +82,9 @@ const (
 
 // parseDestination parses a destination in ActiveMQ or RabbitMQ syntax. A composite destination is split at
 // ",/", because a name may contain a comma.
-func parseDestination(text string) (destination, *fault) {
+func parseDestination(client *core.Client, text string) (destination, *fault) {
 	if !strings.HasPrefix(text, "/") || !strings.Contains(text, ",/") {
-		return parseOne(text)
+		return parseOne(client, text)
 	}
 	d := destination{kind: toMany, text: text}
 	for rest := text; rest != ""; {
@@ -94,7 +94,7 @@ func parseDestination(text string) (destination, *fault) {
 		} else {
 			rest = ""
 		}
-		part, bad := parseOne(one)
+		part, bad := parseOne(client, one)
 		if bad != nil {
 			return d, bad
 		}
@@ -105,10 +105,10 @@ func parseDestination(text string) (destination, *fault) {
 	return d, nil
 }
 
-func parseOne(text string) (destination, *fault) {
+func parseOne(client *core.Client, text string) (destination, *fault) {
 	// ActiveMQ accepts consumer options after the name, but ignores them for STOMP clients.
 	named, _, _ := strings.Cut(text, "?consumer.")
-	d, bad := parseKind(named)
+	d, bad := parseKind(client, named)
 	d.text = text
 	switch {
 	case bad != nil:
@@ -120,9 +120,9 @@ func parseOne(text string) (destination, *fault) {
 	return d, bad
 }
 
-func parseKind(text string) (destination, *fault) {
+func parseKind(client *core.Client, text string) (destination, *fault) {
 	if !strings.HasPrefix(text, "/") { // a bare name is a queue
-		return queueDestination(text, text)
+		return queueDestination(client, text, text)
 	}
 	kind, rest, ok := strings.Cut(text[1:], "/")
 	if !ok {
@@ -130,14 +130,14 @@ func parseKind(text string) (destination, *fault) {
 	}
 	switch kind {
 	case "queue":
-		return queueDestination(text, rest)
+		return queueDestination(client, text, rest)
 	case "topic":
 		return topicDestination(text, rest)
 	case "exchange":
 		return exchangeDestination(text, rest)
 	case "amq":
 		if name, ok := strings.CutPrefix(rest, "queue/"); ok {
-			d, bad := queueDestination(text, name)
+			d, bad := queueDestination(client, text, name)
 			d.create = false
 			return d, bad
 		}
@@ -183,9 +183,9 @@ func validName(name string) bool {
 	return name != "" && len(name) <= core.MaxQueueNameBytes && utf8.ValidString(name) && strings.IndexByte(name, 0) < 0
 }
 
-func queueDestination(text, name string) (destination, *fault) {
+func queueDestination(client *core.Client, text, name string) (destination, *fault) {
 	d := destination{text: text, queue: unescapePath(name), create: true}
-	if !validName(d.queue) || core.ReservedQueue(d.queue) {
+	if !validName(d.queue) || client.ReservedQueue(d.queue) {
 		return d, invalidDestination(name, "queue")
 	}
 	return d, rejectQueueWildcards(text, name)
@@ -261,12 +261,12 @@ func (c *conn) authorizeDurable(v access.Verb, d destination) error {
 	if d.kind != toQueue || !strings.HasPrefix(d.queue, durablePrefix) {
 		return nil
 	}
-	return c.client.AuthorizeQueue(v, d.queue)
+	return c.Client.AuthorizeQueue(v, d.queue)
 }
 
-// DefaultNewQueue returns the base configuration of an auto-created queue. A name ending in .fifo selects a
+// defaultQueueConfig returns the base configuration of an auto-created queue. A name ending in .fifo selects a
 // FIFO queue. Messages never expire by default, as in other STOMP brokers.
-func DefaultNewQueue(name string) core.QueueConfig {
+func defaultQueueConfig(name string) core.QueueConfig {
 	kind := core.KindStandard
 	if strings.HasSuffix(name, ".fifo") {
 		kind = core.KindFIFO
@@ -288,21 +288,22 @@ func (c *conn) declare(d destination) error {
 
 // declareNamed creates a queue together with its bindings and reports whether it is new.
 func (c *conn) declareNamed(name string, args *queueArguments, bindings ...core.Binding) (created bool, err error) {
-	cfg := c.server.options.NewQueue(name)
-	if err := args.apply(name, &cfg); err != nil {
+	cfg := defaultQueueConfig(name)
+	c.server.host.NewQueue(name, &cfg)
+	if err := args.apply(c.Client, name, &cfg); err != nil {
 		return false, err
 	}
 	if c.user != "" && strings.HasPrefix(name, durablePrefix) {
 		setAttribute(&cfg, ownerAttribute, c.user)
 	}
 	if args != nil && args.deadLettered {
-		if err := c.ensureQueue(destination{queue: args.deadLetterKey, create: !c.server.options.NoAutoCreate}); err != nil {
+		if err := c.ensureQueue(destination{queue: args.deadLetterKey, create: c.server.config.AutoCreate}); err != nil {
 			return false, err
 		}
 	}
-	_, created, err = c.client.DeclareBound(c.ctx, name, cfg, bindings...)
+	_, created, err = c.Client.DeclareBound(c.Context(), name, cfg, bindings...)
 	if created && err == nil {
-		c.server.options.Logger.Info("queue created", "queue", name, "by", c.server.Name())
+		c.server.host.Logger.Info("queue created", "queue", name, "by", "stomp")
 	}
 	return created, err
 }

@@ -1,9 +1,9 @@
 package stomp
 
 import (
+	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"strings"
 
@@ -35,14 +35,19 @@ func invalidHeader(name, value, wants string) *fault {
 	return fail("Invalid header", "'%s' is '%.100s', but must be %s.", name, value, wants)
 }
 
-// coreFault converts a core error to a fault. The destination may be empty.
+// coreFault converts a core error to a fault, and nil to nil. The destination may be empty.
 func coreFault(err error, destination string) *fault {
+	if err == nil {
+		return nil
+	}
 	var f *fault
 	if errors.As(err, &f) {
 		return f
 	}
 	message, detail := "Server error", "The request failed because of an internal error."
 	switch {
+	case errors.Is(err, core.ErrRejected): // first, because it may wrap any other error
+		message, detail = "Message rejected", err.Error()
 	case errors.Is(err, core.ErrNoQueue):
 		message, detail = "not_found", "the queue does not exist"
 	case errors.Is(err, core.ErrForbidden):
@@ -71,7 +76,7 @@ func coreFault(err error, destination string) *fault {
 		message, detail = "Invalid header", "a header value is out of range"
 	case errors.Is(err, core.ErrReceiptExpired), errors.Is(err, core.ErrNoMessage), errors.Is(err, core.ErrNotInFlight), errors.Is(err, core.ErrBadReceipt), errors.Is(err, core.ErrForeignReceipt):
 		message, detail = "Message not found", "an acknowledged message is no longer leased to this connection"
-	case errors.Is(err, core.ErrDraining), errors.Is(err, core.ErrStopped):
+	case errors.Is(err, core.ErrDraining), errors.Is(err, core.ErrStopped), errors.Is(err, context.Canceled):
 		return shuttingDown()
 	case errors.Is(err, core.ErrNotPrimary):
 		message, detail = "Not primary", "this node is no longer the primary"
@@ -100,7 +105,6 @@ func readFault(err error) *fault {
 		return fail("Server busy", "Too many large messages are being received. Try again later.")
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return fail("Heart-beat missed", "No data was received within the heart-beat timeout.")
-	case err == io.EOF, errors.Is(err, io.ErrUnexpectedEOF):
 	}
 	return nil
 }
@@ -109,4 +113,21 @@ func readFault(err error) *fault {
 func reason(err error) string {
 	_, text, _ := strings.Cut(err.Error(), ": ")
 	return text
+}
+
+// appendError appends an ERROR frame.
+func appendError(b []byte, v frame.Version, f *fault, receipt string) []byte {
+	if f.http {
+		return f.appendHTTP(b)
+	}
+	b = frame.AppendCommand(b, frame.Error)
+	b = frame.AppendHeader(b, v, "message", f.message)
+	b = frame.AppendHeader(b, v, "content-type", "text/plain")
+	if f.version {
+		b = append(b, "version:"+versions+"\n"...)
+	}
+	if receipt != "" {
+		b = frame.AppendHeader(b, v, "receipt-id", receipt)
+	}
+	return frame.AppendBody(b, append([]byte(f.detail), '\n'))
 }

@@ -60,7 +60,7 @@ func (b *groupChecker) delivered(s *groupSession, body string) (*groupEntry, int
 // Sessions with various prefetch limits acknowledge some messages and disconnect. Each group must have one
 // owner at a time, resume after its last acknowledged message, and eventually drain.
 func TestGroupsWhileSessionsComeAndGo(t *testing.T) {
-	address, _ := listenAndServe(t, Options{})
+	address, _ := listenAndServe(t)
 	const groupsOf, each, sessions = 20, 60, 6
 	b := &groupChecker{t: t, held: make(map[string]*groupEntry)}
 	b.left.Store(groupsOf * each)

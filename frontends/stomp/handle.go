@@ -33,28 +33,24 @@ func (c *conn) handle(f *frame.Frame) *fault {
 
 // sendReceipt queues the RECEIPT for a completed frame, if it requested one.
 func (c *conn) sendReceipt(f *frame.Frame) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.Lock()
+	defer c.Unlock()
 	c.sendReceiptLocked(f)
 }
 
 func (c *conn) sendReceiptLocked(f *frame.Frame) {
 	if r := f.Get("receipt"); r != "" {
-		c.answers.push(reply{receipt: r, done: true})
-		c.tellLocked()
+		c.replyLocked(reply{receipt: r})
 	}
 }
 
 // disconnect ends the session once all earlier replies have been sent. Later frames are ignored.
 func (c *conn) disconnect(f *frame.Frame) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.Lock()
+	defer c.Unlock()
 	for _, s := range c.subs {
-		s.stopped = true
+		s.consumer.StopLocked()
 	}
-	c.answers.push(reply{receipt: f.Get("receipt"), done: true, ends: true})
-	c.tellLocked()
-	for !c.ended {
-		c.room.Wait()
-	}
+	c.replyLocked(reply{receipt: f.Get("receipt"), last: true, clean: true})
+	c.WaitLocked(c.StoppedLocked)
 }

@@ -27,7 +27,7 @@ func eventually(ok func() bool) bool {
 
 // Repeated SUBSCRIBE and UNSUBSCRIBE leaks neither waiters nor goroutines.
 func TestUnsubscribeLeavesNoWaiters(t *testing.T) {
-	address, client := listenAndServe(t, Options{})
+	address, client := listenAndServe(t)
 	p, err := dialPeer(address)
 	if err != nil {
 		t.Fatal(err)
@@ -55,7 +55,7 @@ func TestUnsubscribeLeavesNoWaiters(t *testing.T) {
 // Hundreds of selectors on one queue each receive their own message once. Exceeding the core's selector limit
 // is reported.
 func TestHundredsOfSelectors(t *testing.T) {
-	address, _ := listenAndServe(t, Options{})
+	address, _ := listenAndServe(t)
 	const each = 400
 	p, err := dialPeer(address)
 	if err != nil {
@@ -111,7 +111,7 @@ func TestHundredsOfSelectors(t *testing.T) {
 
 // When consumers reject everything, individually or cumulatively, each message is dead-lettered exactly once.
 func TestRejectionStorm(t *testing.T) {
-	address, client := listenAndServe(t, Options{})
+	address, client := listenAndServe(t)
 	cfg := core.DefaultQueueConfig(core.KindStandard)
 	if _, _, err := client.Declare(t.Context(), "dead", cfg); err != nil {
 		t.Fatal(err)
@@ -169,7 +169,7 @@ func TestRejectionStorm(t *testing.T) {
 // Open transactions share one memory budget across connections, and free their share when they end.
 func TestTransactionMemoryIsBounded(t *testing.T) {
 	const limit = 1 << 20
-	address, client := listenAndServe(t, Options{TransactionBytes: limit})
+	address, client := listenAndServe(t, func(p *Plugin) { p.config.maxTxMemory = limit })
 	body := make([]byte, 100<<10)
 	send := func(p *peer) error {
 		return p.do(&frame.Frame{Command: frame.Send, Headers: headers("destination", "/queue/q", "transaction", "t"), Body: body})
@@ -234,7 +234,7 @@ func TestTransactionMemoryIsBounded(t *testing.T) {
 
 // The size limit applies to the sum of the copies for a composite destination.
 func TestCompositeSendSizeIsBounded(t *testing.T) {
-	address, client := listenAndServe(t, Options{})
+	address, client := listenAndServe(t)
 	var many []string
 	for i := range 64 {
 		many = append(many, fmt.Sprintf("/queue/q%d", i))
@@ -257,7 +257,7 @@ func TestCompositeSendSizeIsBounded(t *testing.T) {
 
 // A client that stops reading does not block others: they receive all messages not already leased to it.
 func TestSlowReaderDoesNotBlockOthers(t *testing.T) {
-	address, client := listenAndServe(t, Options{})
+	address, client := listenAndServe(t)
 	slow, err := subscribeTo(address, "id", "s", "destination", "/queue/q", "ack", "auto")
 	if err != nil {
 		t.Fatal(err)

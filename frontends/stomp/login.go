@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -37,19 +38,17 @@ func (c *conn) login(f *frame.Frame) error {
 			return ""
 		}
 	}
-	if may := c.server.options.Authenticate; may != nil {
-		if !may(get("login"), get("passcode")) {
-			c.server.refusals.Warn(c.socket.RemoteAddr(), "user", get("login"))
-			return fail("Access refused", "Invalid login or passcode.")
-		}
-		c.user = get("login")
-		c.client = c.server.clientOf(core.Principal{Name: c.user})
+	principal, err := c.Login(get("login"), get("passcode"), get("client-id"))
+	if err != nil {
+		return fail("Access refused", "Invalid login or passcode.")
 	}
+	principal.ClientID = "" // a STOMP client-id must not match the ACL's client ID patterns
+	c.user = principal.Name
 	sends, wants, err := parseHeartBeat(get("heart-beat"))
 	if err != nil {
 		return err
 	}
-	minimum := c.server.options.HeartBeatMin
+	minimum := c.server.config.HeartBeatMin
 	ours, theirs := negotiateInterval(wants, minimum), negotiateInterval(sends, minimum)
 
 	c.session = core.NewMessageID().String()
@@ -57,23 +56,19 @@ func (c *conn) login(f *frame.Frame) error {
 		return err
 	}
 	c.reader.SetVersion(version)
-	o := &c.server.options
-	c.reader.SetLimits(frame.Limits{
-		CommandBytes: maxCommandBytes, HeaderBytes: o.HeaderBytesMax, Headers: o.HeadersMax, BodyBytes: o.BodyBytesMax,
-	})
+	c.reader.SetLimits(frameLimits(int(c.server.config.MaxBody)))
 	if theirs > 0 {
 		c.readTimeout = 2*theirs + time.Second
 	}
-	c.owner = c.client.NewOwner()
-	c.loggedIn = true
+	c.BeginSession(c.server.broker.Client(principal))
 
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.version, c.in = version, true
+	c.Lock()
+	defer c.Unlock()
+	c.version, c.loggedIn = version, true
 	c.server.counters.connected.Add(1)
 	// Send heart-beats early to allow for network delay.
-	c.heartBeatInterval = ours * 6 / 10
-	b := frame.AppendCommand(c.out.begin(), frame.Connected)
+	c.heartBeat.interval = ours * 6 / 10
+	b := frame.AppendCommand(c.BufferLocked(), frame.Connected)
 	b = append(b, "version:"+version.String()+"\nheart-beat:"...)
 	b = strconv.AppendInt(b, ours.Milliseconds(), 10)
 	b = append(b, ',')
@@ -82,8 +77,7 @@ func (c *conn) login(f *frame.Frame) error {
 	if id := get("request-id"); id != "" && !strings.ContainsAny(id, ":\\") {
 		b = append(b, "response-id:"+id+"\n"...)
 	}
-	c.out.put(frame.AppendEnd(b))
-	c.out.poke()
+	c.WriteLocked(frame.AppendEnd(b))
 	return nil
 }
 
@@ -126,4 +120,32 @@ func negotiateInterval(requested, minimum time.Duration) time.Duration {
 		return 0
 	}
 	return max(requested, minimum)
+}
+
+// heartBeat writes a newline whenever a connection has sent nothing for the interval. The connection's lock
+// guards it.
+type heartBeat struct {
+	interval time.Duration // 0 disables heart-beats
+	timer    *time.Timer
+}
+
+// restart schedules the next heart-beat after a write. The first one is sent after half the interval.
+func (h *heartBeat) restart(c *push.Conn) {
+	if h.timer != nil {
+		h.timer.Reset(h.interval)
+	} else if h.interval > 0 {
+		h.timer = time.AfterFunc(h.interval/2, func() {
+			c.Lock()
+			defer c.Unlock()
+			if c.BufferedLocked() == 0 {
+				c.WriteLocked(append(c.BufferLocked(), '\n'))
+			}
+		})
+	}
+}
+
+func (h *heartBeat) stop() {
+	if h.timer != nil {
+		h.timer.Stop()
+	}
 }

@@ -7,14 +7,13 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
 // The server stops reading from a client that does not read its receipts, to bound memory.
 func TestUnreadReceiptsPauseReading(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := &fixture{t: t, engine: frontendtest.NewEngine(t)}
+		w := &fixture{t: t, engine: newEngine(t)}
 		w.start()
 		defer w.stop()
 		conn := w.ln.Dial(t)
@@ -46,7 +45,7 @@ func TestUnreadReceiptsPauseReading(t *testing.T) {
 
 // The transaction budget counts the memory overhead of small headers copied to many destinations.
 func TestSmallHeadersOfATransactionAreCounted(t *testing.T) {
-	address, _ := listenAndServe(t, Options{TransactionBytes: 2 << 20})
+	address, _ := listenAndServe(t, func(p *Plugin) { p.config.maxTxMemory = 2 << 20 })
 	p, err := dialPeer(address)
 	if err != nil {
 		t.Fatal(err)

@@ -1,44 +1,33 @@
 package stomp
 
 import (
-	"context"
 	"maps"
-	"net"
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
 // The counters reflect client activity, and the gauges return to zero after the clients disconnect.
-func TestStats(t *testing.T) {
-	e := frontendtest.NewEngine(t)
-	s, err := NewServer(e, Options{Logger: quiet(), MaxConnections: 1})
-	if err != nil {
-		t.Fatal(err)
-	}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	served := make(chan error, 1)
-	go func() { served <- s.Serve(ctx, ln) }()
-
+func TestMetrics(t *testing.T) {
+	e := newEngine(t)
+	plugin := newPlugin(t, func(p *Plugin) { p.config.MaxConnections = 1 })
+	address := serveTCP(t, plugin, e)
 	client := e.Client(core.Principal{})
 	full := core.DefaultQueueConfig(core.KindStandard)
 	full.MaxMessages, full.Overflow = 1, core.OverflowReject
 	if _, _, err := client.DeclareBound(t.Context(), "full", full, core.Binding{Filter: "t"}); err != nil {
 		t.Fatal(err)
 	}
-	p, err := dialPeer(ln.Addr().String())
+	p, err := dialPeer(address)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer p.HangUp()
-	if _, err := dialPeer(ln.Addr().String()); err == nil {
+	if _, err := dialPeer(address); err == nil {
 		t.Error("a connection over the limit was accepted")
 	}
 	do := func(command string, body string, pairs ...string) {
@@ -63,8 +52,11 @@ func TestStats(t *testing.T) {
 	do(frame.Subscribe, "", "id", "s", "destination", "/queue/q", "ack", "client-individual", "prefetch-count", "1")
 	do(frame.Nack, "", "id", take())
 	token := take()
-	if got := s.Stats(); got.Connections != 1 || got.Sessions != 1 || got.Subscriptions != 1 || got.Unacked != 1 || got.OutOfCredit != 1 {
-		t.Errorf("while a message is held: %+v", got)
+	got := gather(t, plugin)
+	for _, name := range []string{"connections", "sessions", "subscriptions", "unacknowledged_messages", "subscriptions_out_of_credit"} {
+		if got[name] != 1 {
+			t.Errorf("with one unacknowledged message, %s = %v, want 1", name, got[name])
+		}
 	}
 	do(frame.Ack, "", "id", token)
 	_ = p.write(&frame.Frame{Command: "FOO"})
@@ -72,22 +64,34 @@ func TestStats(t *testing.T) {
 		t.Error("unknown command FOO was accepted")
 	}
 	p.HangUp()
-	for deadline := time.Now().Add(10 * time.Second); s.Stats().Connections > 0 && time.Now().Before(deadline); {
-		time.Sleep(time.Millisecond)
+	want := map[string]float64{
+		"connections_refused_total": 1, "delivered_messages_total": 2, "acked_messages_total": 1, "nacked_messages_total": 1,
+		"topic_copies_refused_total": 1, "frames_total CONNECT in": 1, "frames_total SEND in": 3, "frames_total SUBSCRIBE in": 1,
+		"frames_total ACK in": 1, "frames_total NACK in": 1, "frames_total other in": 1, "frames_total CONNECTED out": 1,
+		"frames_total MESSAGE out": 2, "frames_total RECEIPT out": 6, "frames_total ERROR out": 1,
 	}
-	cancel()
-	if err := <-served; err != nil {
-		t.Error(err)
+	if !eventually(func() bool { return maps.Equal(gather(t, plugin), want) }) {
+		t.Errorf("after disconnect: got %v, want %v", gather(t, plugin), want)
 	}
-	got := s.Stats()
-	if got.Connections != 0 || got.Subscriptions != 0 || got.Unacked != 0 || got.Refused != 1 || got.Delivered != 2 || got.Acked != 1 ||
-		got.Nacked != 1 || got.TopicFull != 1 {
-		t.Errorf("after disconnect: %+v", got)
+}
+
+// gather returns the plugin's nonzero metrics, keyed by name and label values.
+func gather(t *testing.T, p *Plugin) map[string]float64 {
+	families, err := p.host.Metrics.(prometheus.Gatherer).Gather()
+	if err != nil {
+		t.Fatal(err)
 	}
-	maps.DeleteFunc(got.FramesIn, func(_ string, n int64) bool { return n == 0 })
-	in := map[string]int64{frame.Connect: 1, frame.Send: 3, frame.Subscribe: 1, frame.Ack: 1, frame.Nack: 1, otherCommand: 1}
-	out := map[string]int64{frame.Connected: 1, frame.Message: 2, frame.Receipt: 6, frame.Error: 1}
-	if !maps.Equal(got.FramesIn, in) || !maps.Equal(got.FramesOut, out) {
-		t.Errorf("frames %v and %v, want %v and %v", got.FramesIn, got.FramesOut, in, out)
+	values := map[string]float64{}
+	for _, family := range families {
+		for _, m := range family.Metric {
+			key := family.GetName()
+			for _, label := range m.Label {
+				key += " " + label.GetValue()
+			}
+			if v := m.GetGauge().GetValue() + m.GetCounter().GetValue(); v != 0 {
+				values[key] = v
+			}
+		}
 	}
+	return values
 }

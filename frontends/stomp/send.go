@@ -65,7 +65,7 @@ type outgoing struct {
 func (c *conn) publish(o *outgoing, done func(error)) error {
 	switch o.to.kind {
 	case toTopic:
-		return c.client.PublishTopicAsync(c.topicPublish(o), func(results []core.TopicResult, err error) {
+		return c.Client.PublishTopicAsync(c.topicPublish(o), func(results []core.TopicResult, err error) {
 			c.server.counters.published(results)
 			done(err)
 		})
@@ -74,10 +74,10 @@ func (c *conn) publish(o *outgoing, done func(error)) error {
 	}
 	msgs := []core.Message{o.msg}
 	published := func(_ []core.Published, err error) { done(err) }
-	err := c.client.PublishAsync(o.to.queue, msgs, published)
+	err := c.Client.PublishAsync(o.to.queue, msgs, published)
 	if errors.Is(err, core.ErrNoQueue) {
 		if err = c.declare(o.to); err == nil {
-			err = c.client.PublishAsync(o.to.queue, msgs, published)
+			err = c.Client.PublishAsync(o.to.queue, msgs, published)
 		}
 	}
 	return err
@@ -85,7 +85,7 @@ func (c *conn) publish(o *outgoing, done func(error)) error {
 
 // publishMany publishes atomically to all parts of a composite destination.
 func (c *conn) publishMany(o *outgoing, done func(error)) error {
-	tx := c.client.Begin()
+	tx := c.Client.Begin()
 	for _, part := range o.parts() {
 		if err := c.ensureQueue(part.to); err != nil {
 			return err
@@ -120,7 +120,7 @@ func (c *conn) ensureQueue(d destination) error {
 	if d.kind != toQueue {
 		return nil
 	}
-	_, err := c.client.Queue(c.ctx, d.queue)
+	_, err := c.Client.Queue(c.Context(), d.queue)
 	if errors.Is(err, core.ErrNoQueue) {
 		err = c.declare(d)
 	}
@@ -133,7 +133,7 @@ func (c *conn) stage(tx *core.Tx, o *outgoing) error {
 		return tx.PublishTopic(c.topicPublish(o))
 	}
 	if o.to.kind == toReply {
-		if _, err := c.client.Queue(c.ctx, o.to.queue); isNoQueue(err) {
+		if _, err := c.Client.Queue(c.Context(), o.to.queue); isNoQueue(err) {
 			return nil
 		}
 	}
@@ -268,7 +268,7 @@ func (c *conn) setExpiry(m *core.Message, h *frame.Header) *fault {
 		if ms == 0 {
 			return nil
 		}
-		ms = max(ms-c.server.now(), 1)
+		ms = max(ms-c.server.broker.Now(), 1)
 	}
 	if ms == 0 {
 		// RabbitMQ drops such a message unless a consumer is waiting. A minimal TTL approximates that.
@@ -285,7 +285,7 @@ func (c *conn) setExpiry(m *core.Message, h *frame.Header) *fault {
 func (c *conn) setDelay(m *core.Message, h *frame.Header) *fault {
 	ms, err := strconv.ParseInt(h.Value, 10, 64)
 	if err == nil && h.Name == "AMQ_SCHEDULED_TIME" {
-		ms = max(ms-c.server.now(), 0)
+		ms = max(ms-c.server.broker.Now(), 0)
 	}
 	if err != nil || ms < 0 || milliseconds(ms) > core.MaxDelay {
 		return invalidHeader(h.Name, h.Value, "milliseconds, at most a year from now")

@@ -1,16 +1,14 @@
 package stomp
 
 import (
-	"context"
 	"strconv"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -31,48 +29,40 @@ const (
 // unsubscribeGrace is how long ACKs are still accepted after UNSUBSCRIBE.
 const unsubscribeGrace = 5 * time.Second
 
-// subscription is one of a connection. conn.mu guards what changes.
+// subscription is a STOMP subscription. It implements [push.Sink].
 type subscription struct {
 	conn        *conn
-	id          string // as the client names it; in 1.0 it may be empty
-	key         string // in conn.subs
-	number      uint64 // names it in ack ids
+	consumer    *push.Consumer
+	options     push.ConsumeOptions
+	id          string // chosen by the client; optional in STOMP 1.0
+	key         string // key in conn.subs
+	number      uint64 // identifies the subscription in ack IDs
 	queue       string
 	kind        subscriptionKind
-	destination string // destination of its messages; empty: as they were sent
-	filter      string // of topics, that queue is bound by
+	destination string // if set, replaces the destination header of every MESSAGE
 	mode        ackMode
-	maxMessages int   // messages that may be unacknowledged
-	maxBytes    int64 // and bytes
-	ackTimeout  int64 // milliseconds; 0: for ever
+	maxMessages int   // prefetch limit in messages
+	maxBytes    int64 // prefetch limit in body bytes
+	ackTimeout  int64 // milliseconds; 0 disables it
 
-	selector      *selector.Selector // what is received of a queue
-	topicSelector *selector.Selector // what its binding selects of topics
-	exclusive     bool               // no other consumer of STOMP receives beside it
-	priority      int                // those with less wait until it is busy
-	busy          atomic.Bool        // it has no credit or room
-	private       bool               // its queue is to be its own, and gone with it
-	browse        bool               // it looks, and takes nothing
-	noEndMarker   bool               // it is not told when it has seen all
-	noLocal       bool               // what its own client publishes is left out
-	args          *queueArguments    // what its queue is to be like if it is new
-	implicit      bool               // the client has not asked for it, but for replies
+	filter        string             // topic filter of the queue's binding
+	topicSelector *selector.Selector // selector of the queue's binding
+	args          *queueArguments    // applied if the subscription creates its queue
+	private       bool               // RabbitMQ's 'exclusive' header; see makePrivate
+	noEndMarker   bool               // a browser gets no final "browser:end" message
+	noLocal       bool               // skip messages published by this client
+	implicit      bool               // created for a reply-to header instead of by SUBSCRIBE
 
-	ctx      context.Context
-	cancel   context.CancelFunc
-	consumer *core.Consumer // has message groups to itself; nil: it may have none
-	pumping  bool           // its goroutine runs
+	batchTime int64 // time of the batch being delivered, in Unix milliseconds
 
-	ready   sync.Cond // there may be credit and room
-	stopped bool      // nothing more is delivered
-	// stoppedAt is when, in milliseconds: the client may acknowledge for
-	// unsubscribeGrace.
-	stoppedAt    int64
+	// Guarded by the connection's lock.
+	unsubscribed bool
+	done         bool  // the consumer has finished
+	graceStart   int64 // start of unsubscribeGrace, in Unix milliseconds
 	unacked      unackedList
-	lastSeq      uint64 // sequence of the newest delivery
-	usedMessages int    // of limit
-	usedBytes    int64  // bytes of used
-	taking       int64  // bytes that are being received
+	lastSeq      uint64 // sequence number of the latest delivery
+	usedMessages int    // part of maxMessages in use
+	usedBytes    int64  // part of maxBytes in use
 }
 
 // subscribe handles SUBSCRIBE. Delivery starts after all earlier replies have been sent.
@@ -86,7 +76,6 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 		return bad
 	}
 	s := &subscription{conn: c}
-	s.ready.L = &c.mu
 	s.id, ok = f.Lookup("id")
 	s.key = s.id
 	switch {
@@ -114,7 +103,7 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 // open finds or creates the subscription's queue.
 func (s *subscription) open(f *frame.Frame, d destination) *fault {
 	c := s.conn
-	if s.browse && d.kind != toQueue {
+	if s.options.Browse && d.kind != toQueue {
 		return fail("Unsupported header", "'browser' is supported only for queues.")
 	}
 	if d.kind != toTopic && subscriptionName(f) != "" {
@@ -146,7 +135,7 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 		return fail("Access refused", "'%.200s' is a send-only destination.", d.text)
 	}
 	s.queue, d.args = d.queue, s.args
-	err := c.client.AuthorizeQueue(access.Read, d.queue)
+	err := c.Client.AuthorizeQueue(access.Read, d.queue)
 	if err == nil {
 		err = c.ensureQueue(d)
 	}
@@ -162,14 +151,14 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 // makePrivate applies RabbitMQ's 'exclusive' header: s is the only consumer, and a queue that it creates is
 // auto-deleted.
 func (s *subscription) makePrivate() {
-	s.exclusive = true
+	s.options.Exclusive = true
 	s.args = s.args.with("auto-delete", "true")
 }
 
 // checkNewSubscription rejects a duplicate ID or an excess subscription, before any queue is created.
 func (c *conn) checkNewSubscription(s *subscription) *fault {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.Lock()
+	defer c.Unlock()
 	if _, exists := c.subs[s.key]; exists {
 		return fail("Duplicated subscription identifier", "A subscription identified by '%.200s' already exists.", s.key)
 	}
@@ -180,29 +169,27 @@ func (c *conn) checkNewSubscription(s *subscription) *fault {
 }
 
 func (c *conn) addSubscription(s *subscription, receipt string) {
-	s.ctx, s.cancel = context.WithCancel(c.ctx)
-	if !s.browse && s.kind != kindTransient && s.kind != kindTemporary {
-		if s.selector == nil && !c.server.options.LooseGroups {
-			s.consumer = c.client.NewConsumer()
+	o := &s.options
+	o.Reserve = true
+	if !o.Browse && s.kind != kindTransient && s.kind != kindTemporary {
+		o.Shared, o.Ranked = true, true
+		if o.Selector == nil && c.server.config.StickyGroups {
+			o.Sticky = c.Client.NewConsumer()
 		}
-		c.server.lines.enter(s)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	s.consumer = c.Consume(s.queue, *o, s)
+	c.Lock()
+	defer c.Unlock()
 	c.subCount++
 	s.number = c.subCount
 	c.subs[s.key], c.byNumber[s.number] = s, s
-	c.answers.push(reply{receipt: receipt, done: true, starts: s})
-	c.tellLocked()
+	c.replyLocked(reply{receipt: receipt, starts: s})
 }
 
 // parseOptions parses the headers of SUBSCRIBE.
 func (s *subscription) parseOptions(f *frame.Frame) *fault {
-	o := &s.conn.server.options
-	s.maxMessages, s.maxBytes = o.Prefetch, o.PrefetchBytes
-	if o.Hold > 0 {
-		s.ackTimeout = o.Hold.Milliseconds()
-	}
+	config := s.conn.server.config
+	s.maxMessages, s.maxBytes, s.ackTimeout = config.Prefetch, config.PrefetchSize, config.Hold.Milliseconds()
 	switch mode, ok := f.Lookup("ack"); {
 	case !ok || mode == "auto":
 	case mode == "client":
@@ -217,14 +204,14 @@ func (s *subscription) parseOptions(f *frame.Frame) *fault {
 		if err != nil {
 			return fail("Invalid selector", "%v.", err)
 		}
-		s.selector = sel
+		s.options.Selector = sel
 	}
 	for _, h := range f.Headers {
 		if bad := s.parseOption(h.Name, strings.TrimSpace(h.Value)); bad != nil {
 			return bad
 		}
 	}
-	if s.browse {
+	if s.options.Browse {
 		s.mode = ackAuto
 	}
 	if s.mode == ackAuto {
@@ -281,13 +268,13 @@ func (s *subscription) parseOption(name, value string) *fault {
 		if err != nil {
 			return invalidHeader(name, value, "a number")
 		}
-		s.priority = n
+		s.options.Priority = n
 	case "activemq.exclusive", "x-single-active-consumer":
-		return parseBool(&s.exclusive, name, value)
+		return parseBool(&s.options.Exclusive, name, value)
 	case "exclusive":
 		return parseBool(&s.private, name, value)
 	case "browser":
-		return parseBool(&s.browse, name, value)
+		return parseBool(&s.options.Browse, name, value)
 	case "browser-end":
 		end := true
 		bad := parseBool(&end, name, value)
@@ -331,22 +318,23 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 		}
 		key = "/" + text
 	}
-	c.mu.Lock()
+	c.Lock()
 	s := c.subs[key]
 	if s == nil && name != "" {
 		s = c.durableLocked(c.durableQueue(name))
 	}
 	if s == nil {
-		c.mu.Unlock()
+		c.Unlock()
 		if name != "" {
 			return c.deleteDurable(f, name)
 		}
 		return fail("Subscription not found", "There is no subscription identified by '%.200s'.", key)
 	}
 	s.stopLocked()
-	c.pruneLocked()
-	c.mu.Unlock()
-	c.deleteIdle(c.server.left([]*subscription{s}))
+	c.Unlock()
+	if s.consumer.Unrank() {
+		c.server.deleteIfAutoDelete(s.queue)
+	}
 	if bad := s.cleanUp(f, name); bad != nil {
 		return bad
 	}
@@ -357,7 +345,6 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 // stopLocked ends the subscription. Its deliveries can still be acknowledged during unsubscribeGrace.
 func (s *subscription) stopLocked() {
 	delete(s.conn.subs, s.key)
-	s.stopped, s.stoppedAt = true, s.conn.server.now()
-	s.cancel()
-	s.ready.Broadcast()
+	s.unsubscribed, s.graceStart = true, s.conn.server.broker.Now()
+	s.consumer.StopLocked()
 }

@@ -109,19 +109,18 @@ func (c *conn) replyTo(h *frame.Header) *fault {
 
 // subscribeImplicitly subscribes to a temporary queue unless a subscription already exists.
 func (c *conn) subscribeImplicitly(d destination) *fault {
-	c.mu.Lock()
+	c.Lock()
 	for _, s := range c.subs {
 		if s.queue == d.queue {
-			c.mu.Unlock()
+			c.Unlock()
 			return nil
 		}
 	}
-	c.mu.Unlock()
+	c.Unlock()
 	s := &subscription{
 		conn: c, id: d.text, key: d.text, queue: d.queue, kind: kindTemporary, destination: d.text, implicit: true,
 		maxMessages: core.MaxInFlight, maxBytes: 1 << 62,
 	}
-	s.ready.L = &c.mu
 	if bad := c.checkNewSubscription(s); bad != nil {
 		return bad
 	}
@@ -131,8 +130,8 @@ func (c *conn) subscribeImplicitly(d destination) *fault {
 
 // dropImplicit ends the implicit subscription to queue, when the client subscribes explicitly.
 func (c *conn) dropImplicit(queue string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.Lock()
+	defer c.Unlock()
 	for _, s := range c.subs {
 		if s.queue == queue && s.implicit {
 			s.stopLocked()

@@ -1,54 +1,122 @@
 package stomp
 
 import (
-	"context"
+	"crypto/ed25519"
+	"crypto/rand"
 	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
 	"io"
 	"net"
-	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/plugintest"
 )
+
+// serveTLS serves p over TLS until the test ends. It returns a client configuration with a trusted certificate
+// whose common name is "device".
+func serveTLS(t *testing.T, p *Plugin, e *core.Engine) (address string, client *tls.Config) {
+	t.Helper()
+	public, key, err := ed25519.GenerateKey(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cert := &x509.Certificate{Subject: pkix.Name{CommonName: "device"}, NotAfter: time.Now().Add(time.Hour), IPAddresses: []net.IP{{127, 0, 0, 1}}}
+	der, err := x509.CreateCertificate(rand.Reader, cert, cert, public, key)
+	if err == nil {
+		cert, err = x509.ParseCertificate(der)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	roots := x509.NewCertPool()
+	roots.AddCert(cert)
+	certificates := []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}
+	ln, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: certificates, ClientCAs: roots, ClientAuth: tls.VerifyClientCertIfGiven})
+	if err != nil {
+		t.Fatal(err)
+	}
+	served := make(chan error, 1)
+	go func() { served <- p.Serve(t.Context(), e, map[string]net.Listener{"stomp_tls": ln}) }()
+	t.Cleanup(func() {
+		if err := <-served; err != nil {
+			t.Error(err)
+		}
+	})
+	return ln.Addr().String(), &tls.Config{Certificates: certificates, RootCAs: roots}
+}
+
+// A client without a login is identified by its certificate's common name. Each user may write only to the queue
+// of the same name, which reveals the identity that the ACL sees.
+func TestClientCertificateIdentity(t *testing.T) {
+	policy, err := access.Parse(strings.NewReader("user device\nqueue all device\nuser ann\nqueue all ann\n"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	users := plugins.Chain{passwordAuth{}}
+	for name, c := range map[string]struct {
+		auth   plugins.Chain
+		noCert bool
+		login  []string
+		want   string // empty if the login must fail
+	}{
+		"certificate only":            {auth: users, want: "device"},
+		"login takes precedence":      {auth: users, login: []string{"login", "ann", "passcode", "of-ann"}, want: "ann"},
+		"wrong passcode":              {auth: users, login: []string{"login", "ann", "passcode", "x"}},
+		"no credentials":              {auth: users, noCert: true},
+		"unverified login is ignored": {login: []string{"login", "ann"}, want: "device"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			e := newEngine(t, func(o *core.Options) { o.Access = func() *access.Policy { return policy } })
+			address, config := serveTLS(t, newPlugin(t, func(p *Plugin) { p.host = plugintest.NewHost(c.auth...) }), e)
+			if c.noCert {
+				config.Certificates = nil
+			}
+			for _, queue := range []string{"device", "ann"} {
+				conn, err := tls.Dial("tcp", address, config)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer conn.Close()
+				p, err := connectPeer(conn, c.login...)
+				if (err == nil) != (c.want != "") {
+					t.Fatalf("login: %v", err)
+				}
+				if err == nil {
+					err = p.Send(queue, nil)
+				}
+				if (err == nil) != (queue == c.want) || err != nil && !strings.Contains(err.Error(), "Access refused") {
+					t.Errorf("send to %s as %q: %v", queue, c.want, err)
+				}
+			}
+		})
+	}
+}
 
 // A plaintext client on a TLS port receives a plaintext error.
 func TestNoTLSOnATLSPort(t *testing.T) {
-	web := httptest.NewTLSServer(nil) // for its certificate
-	certificates := web.TLS.Certificates
-	web.Close()
-	s, err := NewServer(frontendtest.NewEngine(t), Options{Logger: quiet()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	ln, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: certificates})
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	served := make(chan error, 1)
-	go func() { served <- s.Serve(ctx, ln) }()
-	for wire, want := range map[string]string{
+	address, _ := serveTLS(t, newPlugin(t), newEngine(t))
+	for request, want := range map[string]string{
 		"CONNECT\naccept-version:1.2\nhost:x\n\n\x00": "ERROR\nmessage:No TLS on a TLS port",
 		"GET / HTTP/1.1\r\nHost: x\r\n\r\n":           "HTTP/1.1 400 Bad Request",
 	} {
-		conn, err := net.Dial("tcp", ln.Addr().String())
+		conn, err := net.Dial("tcp", address)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer conn.Close()
 		_ = conn.SetDeadline(time.Now().Add(10 * time.Second))
-		if _, err := io.WriteString(conn, wire); err != nil {
+		if _, err := io.WriteString(conn, request); err != nil {
 			t.Fatal(err)
 		}
 		got := make([]byte, len(want))
 		if _, err := io.ReadFull(conn, got); err != nil || !strings.HasPrefix(string(got), want) {
-			t.Errorf("%.10q: got %q, error %v", wire, got, err)
+			t.Errorf("%.10q: got %q, error %v", request, got, err)
 		}
-	}
-	cancel()
-	if err := <-served; err != nil {
-		t.Error(err)
 	}
 }

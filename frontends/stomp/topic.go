@@ -86,7 +86,7 @@ func virtualBindings(queue string) []core.Binding {
 // bindVirtual binds an existing queue to its virtual topic.
 func (c *conn) bindVirtual(queue string) error {
 	for _, b := range virtualBindings(queue) {
-		if err := c.client.Bind(c.ctx, b); err != nil {
+		if err := c.Client.Bind(c.Context(), b); err != nil {
 			return err
 		}
 	}

@@ -26,7 +26,7 @@ func subscribeTo(address string, heads ...string) (*peer, error) {
 // While other subscribers come and go, durable subscriptions receive each message once and in order.
 // Non-durable subscriptions are removed with their connections.
 func TestTopicsWhileSubscribersComeAndGo(t *testing.T) {
-	address, client := listenAndServe(t, Options{TopicMessages: 100})
+	address, client := listenAndServe(t, func(p *Plugin) { p.config.TopicMessages = 100 })
 	const count, durable, churners = 300, 3, 4
 	var all sync.WaitGroup
 	for i := range durable {
@@ -102,7 +102,7 @@ func TestTopicsWhileSubscribersComeAndGo(t *testing.T) {
 // If a crash interrupts the creation of a durable subscription, the next SUBSCRIBE replays the retained
 // messages, and UNSUBSCRIBE still deletes the queue.
 func TestDurableSubscriptionIsCompleted(t *testing.T) {
-	address, client := listenAndServe(t, Options{})
+	address, client := listenAndServe(t)
 	retained := core.TopicPublish{Topic: "t", Retain: true, Messages: []core.Message{{Body: []byte("kept"), Delay: -1}}}
 	if _, err := client.PublishTopic(t.Context(), retained, nil); err != nil {
 		t.Fatal(err)

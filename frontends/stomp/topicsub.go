@@ -58,22 +58,22 @@ func escapeName(s string) string {
 // openTopic subscribes to a topic.
 func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	c, name, given := s.conn, subscriptionName(f), f.Get("x-queue-name")
-	if err := c.client.AuthorizeTopic(access.Read, d.topic); err != nil {
+	if err := c.Client.AuthorizeTopic(access.Read, d.topic); err != nil {
 		return coreFault(err, d.text) // before an existing durable subscription is modified
 	}
 	switch {
 	case s.private && name != "":
 		return fail("Unsupported header", "'exclusive' cannot be combined with a durable subscription name.")
 	case s.private && given == "":
-		return s.openTransient(c.client, d)
+		return s.openTransient(c.Client, d)
 	case given != "":
 		if s.private {
 			s.makePrivate()
 		}
-		if !validName(given) || core.ReservedQueue(given) {
+		if !validName(given) || c.Client.ReservedQueue(given) {
 			return invalidHeader("x-queue-name", given, "a valid queue name")
 		}
-		if err := c.client.AuthorizeQueue(access.Read, given); err != nil {
+		if err := c.Client.AuthorizeQueue(access.Read, given); err != nil {
 			return coreFault(err, given)
 		}
 		s.kind, s.queue = kindNamed, given
@@ -88,17 +88,17 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 		}
 		s.kind, s.queue = kindDurable, sharedPrefix+escapeName(string(appendTopic(nil, d.topic)))+"/"+escapeName(s.id)
 	default:
-		return s.openTransient(c.client, d)
+		return s.openTransient(c.Client, d)
 	}
-	s.topicSelector = s.selector
+	s.topicSelector = s.options.Selector
 	if s.kind == kindDurable {
-		s.selector = nil // the binding has already filtered the queue's messages
+		s.options.Selector = nil // the binding has already filtered the queue's messages
 	}
 	s.filter = d.topic
 	if len(s.queue) > core.MaxQueueNameBytes {
 		return fail("Invalid destination", "The durable subscription's queue name exceeds %d bytes.", core.MaxQueueNameBytes)
 	}
-	if err := s.bindDurable(s.kind == kindDurable || !c.server.options.NoAutoCreate); err != nil {
+	if err := s.bindDurable(s.kind == kindDurable || c.server.config.AutoCreate); err != nil {
 		return coreFault(err, d.text)
 	}
 	return nil
@@ -108,11 +108,11 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 func (s *subscription) openTransient(client *core.Client, d destination) *fault {
 	c := s.conn
 	s.kind, s.filter = kindTransient, d.topic
-	s.topicSelector, s.selector = s.selector, nil
+	s.topicSelector, s.options.Selector = s.options.Selector, nil
 	s.queue = temporaryPrefix + c.session + "/" + strconv.FormatUint(c.subCount+1, 10)
 	err := c.declareMemory(s.queue, d.text)
 	if err == nil {
-		err = client.Bind(c.ctx, s.binding(nil))
+		err = client.Bind(c.Context(), s.binding(nil))
 	}
 	if err == nil {
 		err = s.replay(client)
@@ -134,14 +134,14 @@ func (s *subscription) binding(data []byte) core.Binding {
 
 // declareMemory creates a memory queue that is deleted when the connection ends.
 func (c *conn) declareMemory(name, text string) error {
-	o := &c.server.options
+	o := c.server.config
 	cfg := core.QueueConfig{
-		Kind: core.KindMemory, MaxMessages: int64(o.TopicMessages), MaxBytes: o.TopicBytes, Overflow: core.OverflowDropOldest,
+		Kind: core.KindMemory, MaxMessages: int64(o.TopicMessages), MaxBytes: o.TopicSize, Overflow: core.OverflowDropOldest,
 	}
-	if o.CloseSlow {
+	if o.SlowSubscriber == "close" {
 		cfg.Overflow = core.OverflowClose
 	}
-	_, err := c.client.DeclareMemory(name, cfg, c.owner, func() {
+	_, err := c.Client.DeclareMemory(name, cfg, c.Owner, func() {
 		c.server.counters.slow.Add(1)
 		c.end(fail("Slow consumer", "Messages for '%.200s' arrived faster than the client consumed them.", text))
 	})
@@ -166,7 +166,7 @@ func (s *subscription) bindDurable(create bool) error {
 			return err
 		}
 	}
-	bindings, err := c.client.Bindings(c.ctx, s.queue, "", core.MaxQueueBindings)
+	bindings, err := c.Client.Bindings(c.Context(), s.queue, "", core.MaxQueueBindings)
 	if err != nil {
 		return err
 	}
@@ -177,9 +177,9 @@ func (s *subscription) bindDurable(create bool) error {
 	case i >= 0 && !changed && string(bindings[i].Options.Data) == freshMark:
 		return s.initDurable() // a crash interrupted the creation before it was confirmed
 	case i >= 0 && !changed:
-		return c.client.Bind(c.ctx, s.binding(bindings[i].Options.Data))
+		return c.Client.Bind(c.Context(), s.binding(bindings[i].Options.Data))
 	case len(bindings) > 0 && s.kind == kindDurable:
-		if err := c.client.Delete(c.ctx, s.queue); err != nil && !isNoQueue(err) {
+		if err := c.Client.Delete(c.Context(), s.queue); err != nil && !isNoQueue(err) {
 			return err
 		}
 		if _, err := c.declareNamed(s.queue, s.args, s.binding([]byte(freshMark))); err != nil {
@@ -187,7 +187,7 @@ func (s *subscription) bindDurable(create bool) error {
 		}
 		return s.initDurable()
 	}
-	return c.client.Bind(c.ctx, s.binding(nil))
+	return c.Client.Bind(c.Context(), s.binding(nil))
 }
 
 // ownerAttribute is the queue attribute that names the user who created a durable subscription.
@@ -196,11 +196,11 @@ const ownerAttribute = "stomp.user"
 // authorizeResume checks that the client may resume or delete an existing durable subscription. Anyone can
 // claim any client-id, so another user's subscription requires read and manage permission on its queue.
 func (c *conn) authorizeResume(queue string) error {
-	refused := c.client.AuthorizeQueue(access.Read|access.Manage, queue)
+	refused := c.Client.AuthorizeQueue(access.Read|access.Manage, queue)
 	if refused == nil {
 		return nil
 	}
-	q, err := c.client.Queue(c.ctx, queue)
+	q, err := c.Client.Queue(c.Context(), queue)
 	if owner, known := q.Config.Attributes[ownerAttribute]; known && owner != c.user {
 		return refused
 	}
@@ -209,10 +209,10 @@ func (c *conn) authorizeResume(queue string) error {
 
 // initDurable replays retained messages to a new durable subscription, then marks it as complete.
 func (s *subscription) initDurable() error {
-	if err := s.replay(s.conn.client); err != nil {
+	if err := s.replay(s.conn.Client); err != nil {
 		return err
 	}
-	return s.conn.client.Bind(s.conn.ctx, s.binding([]byte(createdMark)))
+	return s.conn.Client.Bind(s.conn.Context(), s.binding([]byte(createdMark)))
 }
 
 // These values of a binding's Data mark a queue that was created by a subscription and is deleted with it.
@@ -231,8 +231,8 @@ const (
 func (s *subscription) replay(client *core.Client) error {
 	c := s.conn
 	var msgs []core.Message
-	now := c.server.now()
-	err := client.Retained(c.ctx, s.filter, func(topic string, m *core.Stored) bool {
+	now := c.server.broker.Now()
+	err := client.Retained(c.Context(), s.filter, func(topic string, m *core.Stored) bool {
 		if m.Selected(s.topicSelector) {
 			msgs = append(msgs, copyRetained(s.queue, topic, m, now))
 		}
@@ -242,7 +242,7 @@ func (s *subscription) replay(client *core.Client) error {
 		if err != nil {
 			return err
 		}
-		_, err = c.client.Publish(c.ctx, s.queue, chunk, nil)
+		_, err = c.Client.Publish(c.Context(), s.queue, chunk, nil)
 	}
 	return err
 }
@@ -285,9 +285,9 @@ func (s *subscription) cleanUp(f *frame.Frame, name string) *fault {
 	var err error
 	switch {
 	case s.kind == kindTransient:
-		err = c.client.Delete(c.ctx, s.queue)
+		err = c.Client.Delete(c.Context(), s.queue)
 	case s.kind == kindDurable && (name != "" || wantsDurable(f)):
-		err = c.client.Delete(c.ctx, s.queue)
+		err = c.Client.Delete(c.Context(), s.queue)
 	case s.kind == kindNamed && wantsDurable(f):
 		err = s.unbind()
 	}
@@ -301,7 +301,7 @@ func (s *subscription) cleanUp(f *frame.Frame, name string) *fault {
 // no other binding.
 func (s *subscription) unbind() error {
 	c := s.conn
-	bindings, err := c.client.Bindings(c.ctx, s.queue, "", core.MaxQueueBindings)
+	bindings, err := c.Client.Bindings(c.Context(), s.queue, "", core.MaxQueueBindings)
 	if err != nil {
 		return err
 	}
@@ -310,9 +310,9 @@ func (s *subscription) unbind() error {
 		mark = string(bindings[0].Options.Data)
 	}
 	if mark == createdMark || mark == freshMark {
-		return c.client.Delete(c.ctx, s.queue)
+		return c.Client.Delete(c.Context(), s.queue)
 	}
-	if err = c.client.Unbind(c.ctx, s.filter, s.queue); errors.Is(err, core.ErrNoBinding) {
+	if err = c.Client.Unbind(c.Context(), s.filter, s.queue); errors.Is(err, core.ErrNoBinding) {
 		return nil
 	}
 	return err
@@ -326,7 +326,7 @@ func (c *conn) deleteDurable(f *frame.Frame, name string) *fault {
 	queue := c.durableQueue(name)
 	err := c.authorizeResume(queue)
 	if err == nil {
-		err = c.client.Delete(c.ctx, queue)
+		err = c.Client.Delete(c.Context(), queue)
 	}
 	switch {
 	case isNoQueue(err):

@@ -2,6 +2,7 @@ package stomp
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"strings"
 	"unsafe"
@@ -16,6 +17,9 @@ const (
 	maxTxOps   = core.MaxTxOps // total operations
 	maxTxBytes = 16 << 20      // total message bytes
 )
+
+// defaultMaxTxMemory limits the memory of open transactions across all connections, in bytes.
+const defaultMaxTxMemory = 256 << 20
 
 // transaction buffers operations until COMMIT. The connection's lock guards it.
 type transaction struct {
@@ -46,10 +50,10 @@ func (c *conn) transact(f *frame.Frame) *fault {
 	if f.Command == frame.Begin {
 		return c.begin(f, name)
 	}
-	c.mu.Lock()
+	c.Lock()
 	tx := c.txs[name]
 	delete(c.txs, name)
-	c.mu.Unlock()
+	c.Unlock()
 	if tx == nil {
 		return noTransaction(name)
 	}
@@ -58,9 +62,9 @@ func (c *conn) transact(f *frame.Frame) *fault {
 		return c.commit(f, tx)
 	}
 	c.freeTx(tx)
-	c.mu.Lock()
-	tx.abortLocked(c.server.now())
-	c.mu.Unlock()
+	c.Lock()
+	tx.abortLocked(c.server.broker.Now())
+	c.Unlock()
 	c.sendReceipt(f)
 	return nil
 }
@@ -69,13 +73,13 @@ func (c *conn) transact(f *frame.Frame) *fault {
 func (c *conn) freeTx(tx *transaction) { c.server.txBytes.Add(-int64(tx.memory)) }
 
 func (c *conn) begin(f *frame.Frame, name string) *fault {
-	c.mu.Lock()
+	c.Lock()
 	_, exists := c.txs[name]
 	full := len(c.txs) >= maxTxs
 	if !exists && !full {
 		c.txs[name] = &transaction{queues: make(map[string]destination)}
 	}
-	c.mu.Unlock()
+	c.Unlock()
 	switch {
 	case exists:
 		return fail("Transaction exists", "Transaction '%.200s' is already open.", name)
@@ -92,14 +96,14 @@ func (c *conn) sendInTx(f *frame.Frame, name string, o outgoing) *fault {
 	o.msg, size = cloneMessage(o.msg)
 	parts := o.parts()
 	memory := size + overheadOf(parts)
-	c.mu.Lock()
+	c.Lock()
 	tx := c.txs[name]
 	if tx == nil {
-		c.mu.Unlock()
+		c.Unlock()
 		return noTransaction(name)
 	}
 	bad := c.checkTxLimitsLocked(len(parts), size)
-	if limit := c.server.options.TransactionBytes; bad == nil && c.server.txBytes.Add(int64(memory)) > limit {
+	if limit := cmp.Or(c.server.config.maxTxMemory, defaultMaxTxMemory); bad == nil && c.server.txBytes.Add(int64(memory)) > limit {
 		c.server.txBytes.Add(-int64(memory))
 		bad = fail("Too many transactions", "Open transactions are limited to %d bytes across all connections.", limit)
 	}
@@ -113,7 +117,7 @@ func (c *conn) sendInTx(f *frame.Frame, name string, o outgoing) *fault {
 			}
 		}
 	}
-	c.mu.Unlock()
+	c.Unlock()
 	if bad == nil {
 		c.sendReceipt(f)
 	}
@@ -175,7 +179,7 @@ func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.Se
 		s.usedBytes -= d.size
 		tx.acks = append(tx.acks, txAck{sub: s, seq: d.seq, action: action})
 	})
-	s.ready.Signal()
+	s.consumer.WakeLocked()
 	return nil
 }
 
@@ -188,9 +192,7 @@ func (tx *transaction) abortLocked(now int64) {
 			m.sub.usedMessages++
 			m.sub.usedBytes += d.size
 		}
-		if m.sub.stopped {
-			m.sub.stoppedAt = now
-		}
+		m.sub.graceStart = now
 	}
 }
 
@@ -201,34 +203,30 @@ func (c *conn) commit(f *frame.Frame, t *transaction) *fault {
 			return coreFault(err, d.text)
 		}
 	}
-	tx := c.client.Begin()
+	tx := c.Client.Begin()
 	var err error
 	for i := range t.sends {
 		err = errors.Join(err, c.stage(tx, &t.sends[i]))
 	}
-	c.mu.Lock()
+	c.Lock()
 	for _, m := range t.acks {
 		if d := m.sub.unacked.find(m.seq); d != nil {
 			err = errors.Join(err, tx.Settle(m.sub.queue, d.settlement(m.action)))
 		}
 	}
-	n := c.answers.push(reply{receipt: f.Get("receipt"), size: t.bytes})
-	c.mu.Unlock()
+	n := c.replies.add(reply{receipt: f.Get("receipt"), size: t.bytes})
+	c.Unlock()
 	if err == nil {
 		err = tx.CommitAsync(func(_ []core.Published, err error) {
 			c.server.counters.published(tx.Topics())
-			if err != nil {
-				c.completeReply(n, coreFault(err, ""))
-				return
-			}
-			c.completeReply(n, nil)
+			c.completeReply(n, coreFault(err, ""))
 		})
 	}
 	if err != nil {
 		c.completeReply(n, coreFault(err, ""))
 		return nil
 	}
-	c.mu.Lock()
+	c.Lock()
 	for _, m := range t.acks {
 		if d := m.sub.unacked.find(m.seq); d != nil {
 			c.server.counters.settled(m.action, 1)
@@ -237,7 +235,7 @@ func (c *conn) commit(f *frame.Frame, t *transaction) *fault {
 		}
 	}
 	c.pruneLocked()
-	c.mu.Unlock()
+	c.Unlock()
 	return nil
 }
 

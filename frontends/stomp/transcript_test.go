@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"path/filepath"
 	"regexp"
@@ -24,9 +23,19 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/plugintest"
 )
 
-func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
+// passwordAuth accepts any user with the password "of-USER".
+type passwordAuth struct{}
+
+func (passwordAuth) Authenticate(_ context.Context, c plugins.Credentials) (core.Principal, error) {
+	if c.Password != "of-"+c.User {
+		return core.Principal{}, plugins.ErrSkip
+	}
+	return core.Principal{Name: c.User}, nil
+}
 
 // TestTranscripts runs the scripts in testdata against a real frontend and engine, in fake time. After each
 // command it prints the frames that each client received, one per line, and "closed" on disconnect.
@@ -55,7 +64,7 @@ func TestTranscripts(t *testing.T) {
 		t.Run(strings.TrimSuffix(filepath.Base(path), ".txt"), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := &fixture{t: t, clients: map[string]*client{}}
-				w.engine = frontendtest.NewEngine(t, func(o *core.Options) { o.Access = w.access.Load })
+				w.engine = newEngine(t, func(o *core.Options) { o.Access = w.access.Load })
 				w.client = w.engine.Client(core.Principal{Broker: true})
 				defer w.stop()
 				datadriven.RunTest(t, path, w.run)
@@ -67,7 +76,6 @@ func TestTranscripts(t *testing.T) {
 // fixture is a server and its clients.
 type fixture struct {
 	t       *testing.T
-	options Options
 	access  atomic.Pointer[access.Policy]
 	engine  *core.Engine
 	client  *core.Client
@@ -76,17 +84,17 @@ type fixture struct {
 	served  chan error
 	clients map[string]*client
 	ids     []string
+	options []datadriven.CmdArg // arguments of the last server command
 }
 
-func (w *fixture) start() {
-	w.options.Logger = quiet()
-	s, err := NewServer(w.engine, w.options)
-	if err != nil {
-		w.t.Fatal(err)
+func (w *fixture) start(tune ...func(*Plugin)) {
+	for _, a := range w.options {
+		tune = append(tune, func(p *Plugin) { setOption(w.t, p, a) })
 	}
+	p := newPlugin(w.t, tune...)
 	ctx, cancel := context.WithCancel(context.Background())
 	w.ln, w.cancel, w.served = frontendtest.NewPipeListener(), cancel, make(chan error, 1)
-	go func() { w.served <- s.Serve(ctx, w.ln) }()
+	go func() { w.served <- p.Serve(ctx, w.engine, map[string]net.Listener{"stomp": w.ln}) }()
 }
 
 // stop drains the server and returns how long that took.
@@ -133,10 +141,7 @@ func (w *fixture) command(t *testing.T, d *datadriven.TestData) string {
 		w.stop()
 		synctest.Wait()
 		clear(w.clients)
-		w.options = Options{}
-		for _, a := range d.CmdArgs {
-			w.setOption(t, a)
-		}
+		w.options = d.CmdArgs
 		w.start()
 	case "advance":
 		span, err := time.ParseDuration(d.CmdArgs[0].Key)
@@ -195,22 +200,22 @@ func (w *fixture) command(t *testing.T, d *datadriven.TestData) string {
 	return ""
 }
 
-func (w *fixture) setOption(t *testing.T, a datadriven.CmdArg) {
+func setOption(t *testing.T, p *Plugin, a datadriven.CmdArg) {
 	switch a.Key {
 	case "no-auto-create":
-		w.options.NoAutoCreate = true
+		p.config.AutoCreate = false
 	case "hold":
-		w.options.Hold, _ = time.ParseDuration(a.Vals[0])
+		p.config.Hold, _ = time.ParseDuration(a.Vals[0])
 	case "prefetch":
-		w.options.Prefetch, _ = strconv.Atoi(a.Vals[0])
+		p.config.Prefetch, _ = strconv.Atoi(a.Vals[0])
 	case "topic-messages":
-		w.options.TopicMessages, _ = strconv.Atoi(a.Vals[0])
+		p.config.TopicMessages, _ = strconv.Atoi(a.Vals[0])
 	case "close-slow":
-		w.options.CloseSlow = true
+		p.config.SlowSubscriber = "close"
 	case "users":
-		w.options.Authenticate = func(user, password string) bool { return password == "of-"+user }
+		p.host = plugintest.NewHost(passwordAuth{})
 	case "nack-dead":
-		w.options.NackToDeadLetter = true
+		p.config.Nack = "dead-letter"
 	default:
 		t.Fatalf("unknown option %s", a.Key)
 	}

@@ -71,6 +71,14 @@ func (l *unackedList) add(d delivery) { l.list = append(l.list, d) }
 // len returns the number of unsettled deliveries.
 func (l *unackedList) len() int { return len(l.list) - l.head - l.settled }
 
+// oldest returns the oldest unsettled delivery, or nil. The list must be compacted.
+func (l *unackedList) oldest() *delivery {
+	if l.len() == 0 {
+		return nil
+	}
+	return &l.list[l.head]
+}
+
 // find returns the unsettled delivery with the given sequence number, or nil.
 func (l *unackedList) find(seq uint64) *delivery {
 	rest := l.list[l.head:]

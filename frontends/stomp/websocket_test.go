@@ -3,7 +3,6 @@ package stomp
 import (
 	"cmp"
 	"context"
-	"net"
 	"net/http"
 	"strings"
 	"testing"
@@ -15,52 +14,28 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-// serveWebSocket is listenAndServe for WebSocket.
-func serveWebSocket(t *testing.T, o Options) string {
+// serveWebSocket serves p until the test ends and returns the address of its WebSocket listener.
+func serveWebSocket(t *testing.T, p *Plugin) string {
 	t.Helper()
-	_, address := newWebSocketServer(t, o)
-	return address
-}
-
-func newWebSocketServer(t *testing.T, o Options) (*Server, string) {
-	t.Helper()
-	o.Logger = quiet()
-	s, err := NewServer(frontendtest.NewEngine(t), o)
-	if err != nil {
-		t.Fatal(err)
-	}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	served := make(chan error, 1)
-	go func() { served <- s.ServeWebSocket(ctx, ln) }()
+	addresses, stop := frontendtest.Serve(t, p, newEngine(t))
 	t.Cleanup(func() {
 		began := time.Now()
-		cancel()
-		if err := <-served; err != nil {
-			t.Errorf("serve: %v", err)
-		}
+		stop()
 		if took := time.Since(began); took > 3*time.Second {
 			t.Errorf("draining took %v", took)
 		}
 	})
-	return s, ln.Addr().String()
+	return addresses["stomp_ws"]
 }
 
 // The liveness check sees the TCP socket beneath a WebSocket.
 func TestWebSocketPeerLiveness(t *testing.T) {
-	s, address := newWebSocketServer(t, Options{})
+	plugin := newPlugin(t)
+	address := serveWebSocket(t, plugin)
 	peer := dialWebSocket(t, address, "/ws")
 	peer.write(websocket.MessageBinary, "CONNECT\naccept-version:1.2\n\n\x00")
 	peer.expect(websocket.MessageBinary, "CONNECTED")
-	s.mu.Lock()
-	var socket net.Conn
-	for c := range s.conns {
-		socket = c.socket
-	}
-	s.mu.Unlock()
+	socket := plugin.server.Load().Conns()[0].Socket
 	if !frontends.PeerAlive(socket) {
 		t.Error("connected peer reported as dead")
 	}
@@ -120,7 +95,7 @@ func (p wsPeer) expect(kind websocket.MessageType, texts ...string) {
 
 func TestWebSocket(t *testing.T) {
 	const text, binary = websocket.MessageText, websocket.MessageBinary
-	address := serveWebSocket(t, Options{})
+	address := serveWebSocket(t, newPlugin(t))
 	a := dialWebSocket(t, address, "/ws")
 	a.write(text, "CONNECT\naccept-version:1.2\nheart-beat:0,1000\n\n\x00")
 	a.expect(text, "CONNECTED\nversion:1.2\n")
@@ -163,7 +138,7 @@ func TestWebSocket(t *testing.T) {
 }
 
 func TestWebSocketChecksPathAndOrigin(t *testing.T) {
-	address := serveWebSocket(t, Options{Origins: []string{"*.example.org"}})
+	address := serveWebSocket(t, newPlugin(t, func(p *Plugin) { p.config.WSOrigins = []string{"*.example.org"} }))
 	for _, c := range []struct {
 		path, origin, host string
 		status             int
