@@ -206,6 +206,7 @@ func TestLeavingNodeIsMarkedLeft(t *testing.T) {
 }
 
 func TestDeadNodeRejoinsFromNewAddress(t *testing.T) {
+	t.Parallel()
 	all := startThree(t)
 	if err := all[2].Close(); err != nil {
 		t.Fatal(err)
@@ -251,6 +252,7 @@ func TestMetadataPropagates(t *testing.T) {
 }
 
 func TestDuplicateIDIsAConflict(t *testing.T) {
+	t.Parallel()
 	a := start(t, options("a"))
 	o := options("b", address(a))
 	o.ID = "id-a"

@@ -43,6 +43,13 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
+func skipIfShort(t *testing.T) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("waits for NATS elections in real time")
+	}
+}
+
 func discardLogger() *slog.Logger {
 	return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError + 1}))
 }
@@ -130,6 +137,8 @@ func (s *servers) open(i int) *Log {
 // Open must retry while the servers cannot place the stream. Here they lack space, which gives the same error
 // as servers that have not found each other yet.
 func TestOpenWaitsForSpace(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
 	s := startServers(t, nil)
 	nc, system := s.connect(0)
 	open := func(name string) error {
@@ -163,6 +172,8 @@ func TestOpenWaitsForSpace(t *testing.T) {
 
 // A node that still looks for a deleted generation must not recreate its stream.
 func TestEarlierGenerationIsNotRecreated(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
 	s := startServers(t, nil)
 	nc, system := s.connect(0)
 	open := func(generation uint32) error {
@@ -182,6 +193,8 @@ func TestEarlierGenerationIsNotRecreated(t *testing.T) {
 
 // A server that was offline during Open has its fsync setting verified when it returns.
 func TestReturningServerIsVerified(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
 	s := startServers(t, nil)
 	s.open(0)
 	s.stop(2)
@@ -200,6 +213,8 @@ func TestReturningServerIsVerified(t *testing.T) {
 // The servers have space for only one generation. An earlier one can exist because a node without data
 // recreated it or because a reseed was interrupted.
 func TestNewGenerationReplacesEarlierOne(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
 	s := startServers(t, nil)
 	nc, system := s.connect(0)
 	open := func(ctx context.Context, generation uint32, begins bool) (*Log, error) {
@@ -232,6 +247,7 @@ func TestNewGenerationReplacesEarlierOne(t *testing.T) {
 }
 
 func TestLogConforms(t *testing.T) {
+	t.Parallel()
 	s := startServers(t, nil)
 	i := 0
 	clustertest.Conform(t, func() cluster.Log {
@@ -246,6 +262,7 @@ func TestLogConforms(t *testing.T) {
 
 // The new leader must accept an append as soon as MoveLeader returns.
 func TestAppendSucceedsAfterMoveLeader(t *testing.T) {
+	skipIfShort(t)
 	s := startServers(t, nil)
 	var logs []*Log
 	for i := range replicas {

@@ -43,6 +43,7 @@ func TestShouldCampaign(t *testing.T) {
 
 // This guards the go:linkname declarations, whose targets may change in a new NATS version.
 func TestRaftLinknames(t *testing.T) {
+	t.Parallel()
 	s := startServers(t, nil)
 	info, err := s.open(0).stream.Info(testContext(t))
 	if err != nil {
@@ -63,6 +64,7 @@ func TestRaftLinknames(t *testing.T) {
 // The leader steps down repeatedly while records are in flight. Each must be stored exactly once, at its
 // expected sequence number.
 func TestAppendsSurviveLeaderChanges(t *testing.T) {
+	skipIfShort(t)
 	const records, window = 600, 8
 	s := startServers(t, nil)
 	l := s.open(0)

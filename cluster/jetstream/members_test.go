@@ -190,6 +190,7 @@ func awaitConvergence(t *testing.T, brokers []*broker) {
 
 // This restarts the log leader's server, then the primary's server, and then moves the log leader under load.
 func TestMembersSurviveServerRestarts(t *testing.T) {
+	skipIfShort(t)
 	s := startServers(t, nil)
 	led := newHistory()
 	var brokers []*broker
@@ -268,6 +269,7 @@ func leaderOf(ctx context.Context, l *Log) string {
 
 // This connects over TCP, as to external servers, and then disconnects the primary.
 func TestMembersOnExternalServers(t *testing.T) {
+	skipIfShort(t)
 	s := startServers(t, func(_ int, o *ServerOptions) { o.listen = "127.0.0.1:0" })
 	led := newHistory()
 	var brokers []*broker
@@ -310,6 +312,8 @@ func TestMembersOnExternalServers(t *testing.T) {
 }
 
 func TestUnsafeServerSettingsAreRejected(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
 	s := startServers(t, func(i int, o *ServerOptions) { o.unsynced = i == 1 })
 	nc, system := s.connect(0)
 	good := Options{Conn: nc, System: system, Name: "test", MaxBytes: 64 << 20, Logger: discardLogger()}

@@ -13,6 +13,7 @@ import (
 
 // Reading the log at startup must not count toward the startup timeout. A named pipe simulates a slow disk.
 func TestSlowLogRecoveryDoesNotTimeOut(t *testing.T) {
+	skipIfShort(t)
 	const limit = time.Second
 	s := startServers(t, func(_ int, o *ServerOptions) { o.startWait = limit })
 	s.open(0)

@@ -173,6 +173,7 @@ func TestFetchedSnapshotCanCatchUp(t *testing.T) {
 
 // The fetch is canceled after different numbers of chunks.
 func TestAbortedFetchLeavesNothing(t *testing.T) {
+	t.Parallel()
 	w := newTestCluster(t)
 	origin := openState(t, t.TempDir())
 	origin.applyTo(400)

@@ -149,6 +149,7 @@ func names(all []Status) (out []string) {
 }
 
 func TestStatusOfAll(t *testing.T) {
+	t.Parallel()
 	w := newTestCluster(t)
 	want := Status{
 		Role: RolePrimary, Durable: 3, Version: "1.2", Relay: "n0:7000", Clients: map[string]string{"sqs": "http://n0:9324"},
@@ -329,6 +330,7 @@ func TestInvalidRequestsGetErrors(t *testing.T) {
 
 // A fake node sends malformed responses.
 func TestInvalidResponsesAreRejected(t *testing.T) {
+	t.Parallel()
 	w := newTestCluster(t)
 	w.serve(1, Options{})
 	var data, header atomic.Value

@@ -166,6 +166,9 @@ func (b *broker) verify(what string) {
 // A standby stays offline until the log is trimmed past it, and recovers from a snapshot. Then the log is
 // lost and reseeded.
 func TestStandbyRecoversFromTrimAndReseed(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for NATS elections in real time")
+	}
 	w := &testCluster{t: t}
 	var brokers []*broker
 	for i, s := range startServers(t) {
