@@ -43,7 +43,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	}
 	code := exitUsage // Any error before the benchmark starts is a usage error.
 	for _, protocol := range []func(*options) (*cobra.Command, driver){coreCommand, sqsCommand, stompCommand, mqttCommand} {
-		o := &options{Batch: 1, Window: 1}
+		o := &options{Batch: 1, Window: 1, Ahead: 1000}
 		cmd, d := protocol(o)
 		o.addCommonFlags(cmd)
 		cmd.Args = cobra.NoArgs
@@ -87,7 +87,12 @@ func benchmark(ctx context.Context, o *options, d driver) (res *result, err erro
 		if b, err = spawnBroker(ctx, o); err != nil {
 			return nil, err
 		}
-		defer func() { err = errors.Join(err, b.stop()) }()
+		defer func() {
+			// Ctrl-C also reaches the broker, so its exit status means nothing then.
+			if stopErr := b.stop(); ctx.Err() == nil {
+				err = errors.Join(err, stopErr)
+			}
+		}()
 		o.address, o.pids = b.address, []int{b.cmd.Process.Pid}
 	}
 	if o.cpuProfile != "" {

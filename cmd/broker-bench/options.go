@@ -68,7 +68,7 @@ func (o *options) addCommonFlags(cmd *cobra.Command) {
 	f.IntVar(&o.Size, "size", 200, "body size in bytes")
 	f.Float64Var(&o.Rate, "rate", 0, "total messages per second, sent on a fixed schedule (default: as fast as possible)")
 	f.Int64Var(&o.Count, "count", 0, "send this many messages in total instead of running for --duration")
-	f.IntVar(&o.Ahead, "ahead", 1000, "maximum unconsumed messages per queue or topic; 0 for no limit")
+	f.IntVar(&o.Ahead, "ahead", o.Ahead, "maximum unconsumed messages per queue or topic; 0 for no limit")
 	f.DurationVar(&o.Warmup, "warmup", time.Second, "time to run before measuring")
 	f.DurationVar(&o.Duration, "duration", 10*time.Second, "time to measure")
 	f.DurationVar(&o.drain, "drain", time.Minute, "report outstanding messages as lost after this long without progress")

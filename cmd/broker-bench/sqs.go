@@ -46,6 +46,7 @@ func sqsCommand(o *options) (*cobra.Command, driver) {
 	}
 	o.addServerFlags(cmd, "http://127.0.0.1:9324")
 	o.addQueueFlags(cmd, 1)
+	o.Ahead = 250
 	f := cmd.Flags()
 	f.IntVar(&o.Producers, "senders", 16, "number of sender connections")
 	f.IntVar(&o.Consumers, "receivers", 16, "number of receiver connections; 0 to only send")
