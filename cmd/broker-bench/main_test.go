@@ -15,13 +15,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/cmd/cli"
 )
 
 // TestMain lets the test binary stand in for the broker binary.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "serve" {
-		cli.Main()
+		cli.Main(broker.Standard()...)
 	}
 	os.Setenv("GORACE", os.Getenv("GORACE")+" atexit_sleep_ms=0") // Saves a second per spawned broker.
 	os.Exit(m.Run())
