@@ -134,7 +134,7 @@ func (m *mixedTest) run(r *rand.Rand) {
 	for line := range strings.Lines(m.n.Log.String()) {
 		// A client may be back before the broker knows that it was gone.
 		fine := strings.Contains(line, "another connection took over the client identifier") ||
-			m.deletes && strings.Contains(line, "a queue of the session can not be received from")
+			m.deletes && strings.Contains(line, "cannot receive from the subscription's queue")
 		if strings.Contains(line, "level=") && !fine {
 			m.t.Errorf("the broker complains: %s", line)
 		}

@@ -20,7 +20,7 @@ func TestIdleConnectionsHaveOneGoroutine(t *testing.T) {
 	before := runtime.NumGoroutine()
 	connectSubscribers(t, address, connections)
 	deadline := time.Now().Add(testTimeout)
-	for n := 0; ; runtime.Gosched() {
+	for n := 0; ; time.Sleep(time.Millisecond) {
 		if n = runtime.NumGoroutine() - before; n <= connections+slack {
 			break
 		}

@@ -3,7 +3,6 @@ package mqtt
 import (
 	"bytes"
 	"log/slog"
-	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -39,12 +38,13 @@ func TestDisconnectReasonIsLogged(t *testing.T) {
 	if err := odd.write("CONNECT v=5 id=odd"); err != nil {
 		t.Fatal(err)
 	}
+	odd.HangUp() // avoids the linger time
 	for range 2 {
 		if err := dialPeer(t, address).connect("v=5 id=twin clean"); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for deadline := time.Now().Add(testTimeout); s.push.Stats().Connections > 1; runtime.Gosched() {
+	for deadline := time.Now().Add(testTimeout); s.push.Stats().Connections > 1; time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("connections are still open")
 		}

@@ -19,7 +19,11 @@ import (
 // must arrive exactly once and QoS 1 messages at least once. First deliveries must be in order and respect
 // the subscriber's Receive Maximum.
 func TestNothingIsLostOrRepeated(t *testing.T) {
-	for round := range 4 {
+	rounds := 4
+	if testing.Short() {
+		rounds = 1
+	}
+	for round := range rounds {
 		seed := rand.Uint64()
 		t.Run(strconv.Itoa(round), func(t *testing.T) {
 			r := &faultSimulation{t: t, rng: rand.New(rand.NewPCG(seed, 2)), total: 400, ids: map[uint16]bool{}, seen: map[int]int{}, inFlight: map[uint16]int{}}

@@ -2,7 +2,6 @@ package mqtt
 
 import (
 	"context"
-	"runtime"
 	"testing"
 	"time"
 
@@ -91,7 +90,7 @@ func TestTakeoverOfStalledWebSocket(t *testing.T) {
 		t.Fatal(err)
 	}
 	connect(dialWebSocket(t, address), "a")
-	for deadline := time.Now().Add(testTimeout); s.push.Stats().Connections > 2; runtime.Gosched() {
+	for deadline := time.Now().Add(testTimeout); s.push.Stats().Connections > 2; time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("the replaced connection is still open")
 		}
