@@ -7,7 +7,6 @@ import (
 
 	"github.com/valyala/fasthttp"
 
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/sqs/sigv4"
 )
@@ -22,48 +21,15 @@ const unauthenticated = "Unauthenticated"
 // keyring is an immutable set of access keys.
 type keyring struct {
 	verifier *sigv4.Verifier
-	clients  map[string]door // keyed by access key ID
+	clients  map[string]*backend // keyed by access key ID
 }
 
-func (s *Server) setKeys(keys []AccessKey, verifier *sigv4.Verifier) {
-	ring := &keyring{verifier: verifier, clients: make(map[string]door, len(keys))}
+func (s *server) setKeys(keys []AccessKey, verifier *sigv4.Verifier) {
+	ring := &keyring{verifier: verifier, clients: make(map[string]*backend, len(keys))}
 	for _, k := range keys {
-		ring.clients[k.ID] = s.doorOf(core.Principal{Name: k.ID})
+		ring.clients[k.ID] = newBackend(s.broker, k.ID)
 	}
 	s.keys.Store(ring)
-}
-
-// SetAccessKeys replaces the access keys. Requests that have been let in are
-// served. It fails, and changes nothing, if a key cannot be used, or if none is
-// left where there were some: that would let anybody in.
-func (s *Server) SetAccessKeys(keys []AccessKey) error {
-	if len(keys) == 0 {
-		if s.keys.Load() != nil {
-			return errors.New("without access keys everybody would be let in")
-		}
-		return nil
-	}
-	ring := &keyring{clients: make(map[string]door, len(keys))}
-	secrets := make(map[string]string, len(keys))
-	for _, k := range keys {
-		if _, twice := secrets[k.ID]; twice {
-			return errors.New("access key " + k.ID + " is there twice")
-		}
-		secrets[k.ID] = string(k.Secret)
-		ring.clients[k.ID] = s.doorOf(core.Principal{Name: k.ID})
-	}
-	var err error
-	ring.verifier, err = sigv4.New(sigv4.Options{
-		Secrets:      secrets,
-		Service:      "sqs",
-		Region:       s.options.SigningRegion,
-		Covered:      []string{"x-amz-target"},
-		RefuseTokens: s.options.RefuseSessionTokens,
-	})
-	if err == nil {
-		s.keys.Store(ring)
-	}
-	return err
 }
 
 // authenticate reads the body, verifies the signature and sets req.client to the signer's client. On failure
@@ -77,7 +43,7 @@ func (req *request) authenticate() (action string, err error) {
 		return "", req.checkSameSite()
 	}
 	uri, h := req.http.URI(), &req.http.Request.Header
-	request := sigv4.Request{
+	signed := sigv4.Request{
 		Method: req.http.Method(),
 		Path:   uri.PathOriginal(),
 		Query:  uri.QueryString(),
@@ -85,7 +51,7 @@ func (req *request) authenticate() (action string, err error) {
 		TLS:    frontends.IsTLS(req.http.Conn()),
 	}
 	// Use the wall clock, not the core's: clients correct their skew from the Date response header.
-	if err := keys.verifier.Open(&req.claim, request, time.Now()); err != nil {
+	if err := keys.verifier.Open(&req.claim, signed, time.Now()); err != nil {
 		req.skipBody()
 		return unauthenticated, req.authFailure(err)
 	}
@@ -97,6 +63,9 @@ func (req *request) authenticate() (action string, err error) {
 		return unauthenticated, req.authFailure(err)
 	}
 	req.client = keys.clients[id]
+	if c, ok := req.http.Conn().(*conn); ok && c.signer.Load() != req.client {
+		c.signer.Store(req.client)
+	}
 	return "", nil
 }
 
@@ -118,7 +87,7 @@ func fromBrowser(h *fasthttp.RequestHeader) bool {
 
 // isOwnHost reports whether host is a legitimate name for this server, as a defense against DNS rebinding.
 func (req *request) isOwnHost(host string) bool {
-	return frontends.IsOwnName(host, req.http.LocalAddr()) || strings.HasSuffix(req.server.options.URLBase, "://"+host)
+	return frontends.IsOwnName(host, req.http.LocalAddr()) || strings.HasSuffix(req.server.config.URLBase, "://"+host)
 }
 
 // skipBody discards a short body so that the connection can be reused. For a long one, it closes the

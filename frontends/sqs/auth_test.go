@@ -9,13 +9,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"net"
 	"net/http"
 	"net/url"
-	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -34,8 +31,8 @@ const (
 )
 
 // guarded are options with access keys.
-func guarded() Options {
-	return Options{AutoCreate: true, AccessKeys: []AccessKey{{ID: keyID, Secret: keySecret}, {ID: "other", Secret: "x"}}}
+func guarded() Config {
+	return Config{AutoCreate: "messages", AccessKeys: []AccessKey{{ID: keyID, Secret: keySecret}, {ID: "other", Secret: "x"}}}
 }
 
 // signedCall is a request to be signed. Its fields may be changed before.
@@ -364,7 +361,7 @@ func TestHealthNeedsNoSignature(t *testing.T) {
 func TestOptionsOfSignatures(t *testing.T) {
 	defer ranCases.note(t)
 	o := guarded()
-	o.RefuseSessionTokens, o.SigningRegion = true, "eu-west-3"
+	o.SessionTokens, o.SigningRegion = "refuse", "eu-west-3"
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), o))
 	for name, tc := range map[string]struct {
 		edit func(*signedCall)
@@ -397,86 +394,12 @@ func TestOptionsOfSignatures(t *testing.T) {
 	}
 }
 
-func TestAccessKeysAreChecked(t *testing.T) {
-	for name, keys := range map[string][]AccessKey{
-		"twice":     {{ID: "a", Secret: "x"}, {ID: "a", Secret: "y"}},
-		"no secret": {{ID: "a"}},
-		"no id":     {{Secret: "x"}},
-		"a slash":   {{ID: "a/b", Secret: "x"}},
-	} {
-		if _, err := newServer(sameDoor(door{}), time.Now().UnixMilli, Options{AccessKeys: keys}); err == nil {
-			t.Errorf("%s: taken", name)
-		}
-	}
+func TestSecretsAreNotPrinted(t *testing.T) {
 	key := AccessKey{ID: keyID, Secret: keySecret}
 	for _, form := range []string{"%v", "%+v", "%#v", "%s"} {
-		if got := fmt.Sprintf(form, []any{key, Options{AccessKeys: []AccessKey{key}}}); strings.Contains(got, keySecret) {
+		if got := fmt.Sprintf(form, []any{key, Config{AccessKeys: []AccessKey{key}}}); strings.Contains(got, keySecret) {
 			t.Errorf("%s shows the secret: %s", form, got)
 		}
-	}
-}
-
-// The core knows a request by its access key.
-func TestPrincipalIsTheAccessKey(t *testing.T) {
-	s := newTestServer(t, frontendtest.NewEngine(t), guarded())
-	for _, k := range s.options.AccessKeys {
-		if got := fmt.Sprintf("%+v", s.keys.Load().clients[k.ID].messages); !strings.Contains(got, "principal:{Name:"+k.ID+" ") {
-			t.Errorf("the client of %s is %s", k.ID, got)
-		}
-	}
-}
-
-func TestObserveHearsOfStrangers(t *testing.T) {
-	var mu sync.Mutex
-	got := map[string]string{}
-	o := guarded()
-	o.Observe = func(action, code string, _ time.Duration) {
-		mu.Lock()
-		defer mu.Unlock()
-		got[code] = action
-	}
-	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), o))
-	conn, err := net.Dial("tcp", address)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	br := bufio.NewReader(conn)
-	for _, c := range []struct{ id, secret string }{{keyID, keySecret}, {keyID, "wrong"}, {"nobody", "x"}} {
-		r := callJSON()
-		r.id, r.secret = c.id, c.secret
-		exchange(t, conn, br, r.signed(t, address))
-	}
-	mu.Lock()
-	defer mu.Unlock()
-	want := map[string]string{"": "SendMessage", "SignatureDoesNotMatch": unauthenticated, "InvalidClientTokenId": unauthenticated}
-	if !maps.Equal(got, want) {
-		t.Errorf("got %v, want %v", got, want)
-	}
-}
-
-func TestRequestsUseTheClientOfTheirKey(t *testing.T) {
-	s := newTestServer(t, frontendtest.NewEngine(t), guarded())
-	var asked []string
-	for id := range s.keys.Load().clients {
-		s.keys.Load().clients[id] = door{messages: &cannedCore{publish: func() { asked = append(asked, id) }}, queues: &cannedCore{}}
-	}
-	address := listen(t, s)
-	conn, err := net.Dial("tcp", address)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	br := bufio.NewReader(conn)
-	for _, k := range s.options.AccessKeys {
-		c := callJSON()
-		c.id, c.secret = k.ID, string(k.Secret)
-		if a, body := exchange(t, conn, br, c.signed(t, address)); a.StatusCode != 200 {
-			t.Errorf("%s got %d %s", k.ID, a.StatusCode, body)
-		}
-	}
-	if want := []string{keyID, "other"}; !slices.Equal(asked, want) {
-		t.Errorf("the clients of %v were asked, want %v", asked, want)
 	}
 }
 
@@ -518,7 +441,7 @@ func TestSDKSigns(t *testing.T) {
 // TestPagesOfOtherSitesAreRefused: a page needs no script for such a request.
 func TestPagesOfOtherSitesAreRefused(t *testing.T) {
 	defer ranCases.note(t)
-	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Options{}))
+	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{}))
 	for site, want := range map[string]int{"cross-site": 403, "same-site": 403, "same-origin": 200, "none": 200} {
 		conn, err := net.Dial("tcp", address)
 		if err != nil {
@@ -540,7 +463,7 @@ func TestPagesOfOtherSitesAreRefused(t *testing.T) {
 // origin. What is no browser may call the broker as it likes.
 func TestPagesWithANameForLoopbackAreRefused(t *testing.T) {
 	defer ranCases.note(t)
-	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Options{URLBase: "http://queues.example.org"}))
+	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{URLBase: "http://queues.example.org"}))
 	for _, c := range []struct {
 		host, header string
 		want         int

@@ -96,10 +96,7 @@ func benchDeliveries(b testing.TB, n int) []core.Delivery {
 }
 
 func BenchmarkEncodeReceive10(b *testing.B) {
-	s, err := newServer(sameDoor(door{messages: &cannedCore{}}), time.Now().UnixMilli, Options{Logger: quiet()})
-	if err != nil {
-		b.Fatal(err)
-	}
+	s := newTestServer(b, frontendtest.NewEngine(b), Config{})
 	deliveries := benchDeliveries(b, 10)
 	for _, bc := range []struct {
 		name   string
@@ -109,7 +106,7 @@ func BenchmarkEncodeReceive10(b *testing.B) {
 	}{{"JSON", false, 0, false}, {"JSONAllAttributes", false, nameAll, true}, {"XML", true, 0, false}} {
 		b.Run(bc.name, func(b *testing.B) {
 			c := newRequest(s)
-			c.client = s.client
+			c.client = s.anonymous
 			if bc.all {
 				c.params.messageNames = []text{text("All")}
 			}
@@ -139,12 +136,9 @@ func (nullConn) LocalAddr() net.Addr              { return &net.TCPAddr{} }
 // BenchmarkHandler is what the frontend costs a request, without fasthttp, the
 // network and the core.
 func BenchmarkHandler(b *testing.B) {
-	canned := &cannedCore{deliveries: benchDeliveries(b, 10)}
-	s, err := newServer(sameDoor(door{messages: canned, queues: canned}), time.Now().UnixMilli, Options{Logger: quiet()})
-	if err != nil {
-		b.Fatal(err)
-	}
-	handle := string(canned.AppendHandle(nil, core.Receipt{}))
+	stub := &stubMessages{deliveries: benchDeliveries(b, 10)}
+	s := stub.install(b, newTestServer(b, frontendtest.NewEngine(b), Config{}), "orders")
+	handle := string(s.anonymous.AppendHandle(nil, core.Receipt{}))
 	for _, bc := range []struct{ name, action, body string }{
 		{"Send", "SendMessage", fmt.Sprintf(`{"QueueUrl": %q, "MessageBody": %q}`, benchURL, benchBody)},
 		{"Receive", "ReceiveMessage", fmt.Sprintf(`{"QueueUrl": %q}`, benchURL)},
@@ -177,34 +171,23 @@ func BenchmarkHandler(b *testing.B) {
 // BenchmarkWire is a request over loopback, by one client: the no-op server, and
 // this frontend on a core that answers at once.
 func BenchmarkWire(b *testing.B) {
-	canned := &cannedCore{}
-	whole, err := newServer(sameDoor(door{messages: canned, queues: canned}), time.Now().UnixMilli, Options{Logger: quiet()})
-	if err != nil {
-		b.Fatal(err)
-	}
-	noop, err := NewNoop(Options{Logger: quiet()}, nil)
-	if err != nil {
-		b.Fatal(err)
-	}
+	stub := &stubMessages{}
+	s := stub.install(b, newTestServer(b, frontendtest.NewEngine(b), Config{}), "orders")
 	request := []byte(jsonRequest("SendMessage", fmt.Sprintf(`{"QueueUrl": %q, "MessageBody": %q}`, benchURL, benchBody)))
-	for name, s := range map[string]*Server{"Noop": noop, "Send": whole} {
-		b.Run(name, func(b *testing.B) {
-			conn, err := net.Dial("tcp", listen(b, s))
-			if err != nil {
-				b.Fatal(err)
-			}
-			defer conn.Close()
-			br := bufio.NewReader(conn)
-			b.ReportAllocs()
-			for b.Loop() {
-				if _, err := conn.Write(request); err != nil {
-					b.Fatal(err)
-				}
-				if err := discardAnswer(br); err != nil {
-					b.Fatal(err)
-				}
-			}
-		})
+	conn, err := net.Dial("tcp", listen(b, s))
+	if err != nil {
+		b.Fatal(err)
+	}
+	defer conn.Close()
+	br := bufio.NewReader(conn)
+	b.ReportAllocs()
+	for b.Loop() {
+		if _, err := conn.Write(request); err != nil {
+			b.Fatal(err)
+		}
+		if err := discardAnswer(br); err != nil {
+			b.Fatal(err)
+		}
 	}
 }
 

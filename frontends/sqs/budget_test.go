@@ -13,14 +13,15 @@ import (
 )
 
 // TestLargeRequestsWaitForRoom: beside too many others one is refused, small ones are not,
-// and what is answered leaves its room to others.
+// and what is answered leaves its capacity to others.
 func TestLargeRequestsWaitForRoom(t *testing.T) {
 	startServerDate()
 	synctest.Test(t, func(t *testing.T) {
-		const room = 1 << 20
-		arrivals := plugins.NewReceiveBudget(room)
-		taken := plugins.Reservation{Budget: arrivals}
-		w := &world{t: t, engine: frontendtest.NewEngine(t), options: Options{Arrivals: arrivals, AutoCreate: true, Logger: quiet()}}
+		const capacity = 1 << 20
+		budget := plugins.NewReceiveBudget(capacity)
+		taken := plugins.Reservation{Budget: budget}
+		w := &world{t: t, engine: frontendtest.NewEngine(t), options: Config{AutoCreate: "messages"}}
+		w.hostEdits = append(w.hostEdits, func(h *plugins.Host) { h.Budget = budget })
 		w.start()
 		defer func() {
 			w.stop()
@@ -45,7 +46,7 @@ func TestLargeRequestsWaitForRoom(t *testing.T) {
 				t.Errorf("a request with %d bytes is answered with %s, want %d", size, a.Status, want)
 			}
 		}
-		if err := taken.Resize(t.Context(), room); err != nil {
+		if err := taken.Resize(t.Context(), capacity); err != nil {
 			t.Fatal(err)
 		}
 		send(200<<10, 503)
@@ -55,8 +56,8 @@ func TestLargeRequestsWaitForRoom(t *testing.T) {
 		}
 		send(200<<10, 200)
 		synctest.Wait()
-		if began := time.Now(); taken.Resize(t.Context(), room) != nil || time.Since(began) > 0 {
-			t.Error("requests that are answered keep room")
+		if began := time.Now(); taken.Resize(t.Context(), capacity) != nil || time.Since(began) > 0 {
+			t.Error("requests that are answered keep capacity")
 		}
 	})
 }

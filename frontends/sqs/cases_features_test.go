@@ -98,7 +98,7 @@ func featureCases() []rawCase {
 			then: []string{`ReceiveMessage {"QueueUrl":"q"} => {}`, "advance 11s", `ReceiveMessage {"QueueUrl":"q"} => "Body":"x"`},
 		},
 		{
-			name: "feature/handle of an earlier queue", options: Options{RelaxedLimits: true}, given: []string{makeQ, sendX, receiveX, `DeleteQueue {"QueueUrl":"q"}`, makeQ, sendX}, action: "DeleteMessage", in: `{"QueueUrl":"q","ReceiptHandle":"[handle 1]"}`,
+			name: "feature/handle of an earlier queue", options: Config{Limits: "relaxed"}, given: []string{makeQ, sendX, receiveX, `DeleteQueue {"QueueUrl":"q"}`, makeQ, sendX}, action: "DeleteMessage", in: `{"QueueUrl":"q","ReceiptHandle":"[handle 1]"}`,
 			code: "ReceiptHandleIsInvalid", text: `The receipt handle "[handle 1]" is not valid for this queue.`, then: []string{`ReceiveMessage {"QueueUrl":"q"} => "Body":"x"`},
 		},
 		{
@@ -146,13 +146,13 @@ func featureCases() []rawCase {
 // firstUseCases has queues that are created when they are used.
 func firstUseCases() []rawCase {
 	return []rawCase{
-		{name: "feature/created on first use", options: Options{AutoCreate: true}, action: "SendMessage", in: `{"QueueUrl":"q","MessageBody":"x"}`},
+		{name: "feature/created on first use", options: Config{AutoCreate: "messages"}, action: "SendMessage", in: `{"QueueUrl":"q","MessageBody":"x"}`},
 		{
-			name: "feature/created on first use by a delete", options: Options{AutoCreate: true}, action: "DeleteMessage", in: `{"QueueUrl":"q","ReceiptHandle":"old"}`,
+			name: "feature/created on first use by a delete", options: Config{AutoCreate: "messages"}, action: "DeleteMessage", in: `{"QueueUrl":"q","ReceiptHandle":"old"}`,
 			code: "ReceiptHandleIsInvalid", text: "The input receipt handle is invalid.", then: []string{`ListQueues {} => /q`},
 		},
 		{
-			name: "feature/created on first use by a batch of changes", options: Options{AutoCreate: true}, action: "ChangeMessageVisibilityBatch", in: `{"QueueUrl":"q","Entries":[{"Id":"1","ReceiptHandle":"old","VisibilityTimeout":1}]}`, only: awsJSON,
+			name: "feature/created on first use by a batch of changes", options: Config{AutoCreate: "messages"}, action: "ChangeMessageVisibilityBatch", in: `{"QueueUrl":"q","Entries":[{"Id":"1","ReceiptHandle":"old","VisibilityTimeout":1}]}`, only: awsJSON,
 			json: `{"Failed":[{"Id":"1","SenderFault":true,"Code":"ReceiptHandleIsInvalid","Message":"The input receipt handle is invalid."}]}`,
 		},
 	}

@@ -32,7 +32,7 @@ const (
 // begins with what it is a case of: action/, error/, limit/, url/, feature/, wish/.
 type rawCase struct {
 	name    string
-	options Options
+	options Config
 	core    error    // what a canned core answers; nil: a whole core
 	given   []string // steps before, in AWS JSON: see rawRun.step
 	action  string
@@ -162,11 +162,7 @@ func (rc *rawCase) run(t *testing.T) {
 		t.Run(string(p), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := &world{t: t, options: rc.options, started: map[string]chan string{}}
-				w.options.Logger = quiet()
-				if rc.core == nil {
-					w.engine = frontendtest.NewEngine(t)
-				}
-				w.fails = rc.core
+				w.engine, w.fails = frontendtest.NewEngine(t), rc.core
 				defer func() {
 					w.stop()
 					time.Sleep(11 * time.Second) // see runTranscript

@@ -53,7 +53,7 @@ func urlPathCases() []rawCase {
 			awsJSON: "POST / HTTP/1.1\r\nHost: queues.example:8080\r\nX-Amz-Target: AmazonSQS.GetQueueUrl\r\nContent-Length: 17\r\n\r\n{\"QueueName\":\"q\"}",
 		}, json: `{"QueueUrl":"http://queues.example:8080/000000000000/q"}`},
 		{
-			name: "url/fixed base", options: Options{URLBase: "https://sqs.example.org/base/"}, given: []string{makeQ}, action: "GetQueueUrl", in: `{"QueueName":"q"}`,
+			name: "url/fixed base", options: Config{URLBase: "https://sqs.example.org/base/"}, given: []string{makeQ}, action: "GetQueueUrl", in: `{"QueueName":"q"}`,
 			json: `{"QueueUrl":"https://sqs.example.org/base/000000000000/q"}`, xml: "<QueueUrl>https://sqs.example.org/base/000000000000/q</QueueUrl>",
 			then: []string{`SendMessage {"QueueUrl":"https://sqs.example.org/base/000000000000/q","MessageBody":"x"}`},
 		},

@@ -26,6 +26,8 @@ type Config struct {
 	SigningRegion string      `yaml:"signing_region" doc:"Region that requests must be signed for. If empty, any region is accepted."`
 
 	MQTTPayload string `yaml:"mqtt_payload" oneof:"auto|base64" doc:"Encoding of MQTT payloads received through SQS. With auto, only payloads that are not valid SQS text are base64-encoded; with base64, all are."`
+
+	maxBodyBytes, maxConnections int // changed only by tests
 }
 
 // An AccessKey is a credential for signing requests.
@@ -40,6 +42,17 @@ const (
 	maxAccessKeyBytes = 128 // applies to both the ID and the secret
 	maxRegionBytes    = 64
 )
+
+// resolve returns a copy of c with URLBase normalized and the mode-dependent defaults filled in.
+func (c Config) resolve(dev bool) Config {
+	limits, create := "strict", "never"
+	if dev {
+		limits, create = "relaxed", "messages"
+	}
+	c.Limits, c.AutoCreate = cmp.Or(c.Limits, limits), cmp.Or(c.AutoCreate, create)
+	c.URLBase = strings.TrimRight(c.URLBase, "/")
+	return c
+}
 
 // Listeners returns the HTTP and HTTPS listeners.
 func (c *Config) Listeners() []plugins.Listener {

@@ -10,22 +10,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-func TestConformance(t *testing.T) { frontendtest.Run(t, wireAdapter{}) }
-
-type wireAdapter struct{}
-
-func (wireAdapter) Frontend(t testing.TB, e *core.Engine) frontends.Frontend {
-	return newTestServer(t, e, Options{})
+func TestConformance(t *testing.T) {
+	frontendtest.Suite{New: func() frontendtest.Plugin { return New() }, Dial: dialPeer, MaxMessageBytes: maxMessageBytes}.Run(t)
 }
 
-func (wireAdapter) MessageBytesMax() int { return defaultMaxMessageBytes }
-
-func (wireAdapter) Dial(t testing.TB, address string) frontendtest.Peer {
+func dialPeer(t testing.TB, address string) frontendtest.Peer {
 	c, err := net.Dial("tcp", address)
 	if err != nil {
 		t.Fatal(err)

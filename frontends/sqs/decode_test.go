@@ -188,7 +188,7 @@ func TestValidNumber(t *testing.T) {
 func TestDigestsOfAWS(t *testing.T) {
 	defer ranCases.note(t)
 	// Recorded from AWS, and computed by its SDKs.
-	c := newRequest(&Server{})
+	c := newRequest(&server{})
 	c.params.one.attributes = []attribute{
 		{name: text("test_attribute_name_2"), dataType: text("String"), str: text("test_attribute_value_2")},
 		{name: text("test_attribute_name_1"), dataType: text("String"), str: text("test_attribute_value_1")},

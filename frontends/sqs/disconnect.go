@@ -27,7 +27,7 @@ func (req *request) releaseIfUnsent(queue string) {
 	}
 	release := func() {
 		// On error, the messages reappear after their visibility timeout.
-		_, _ = client.Settle(context.Background(), queue, held, nil)
+		_, _ = client.messages.Settle(context.Background(), queue, held, nil)
 	}
 	if !req.peerAlive() {
 		release()
@@ -35,7 +35,7 @@ func (req *request) releaseIfUnsent(queue string) {
 		req.http.SetConnectionClose()
 		return
 	}
-	if conn, ok := req.http.Conn().(*frontends.Conn); ok {
-		conn.OnUnsent(release)
+	if c, ok := req.http.Conn().(*conn); ok {
+		c.OnUnsent(release)
 	}
 }

@@ -154,6 +154,8 @@ const (
 	noQueueXML  = "The specified queue does not exist for this wsdl version."
 )
 
+const textInternal = "The request could not be processed because of an internal error."
+
 // failure is an error to be returned to the client.
 type failure struct {
 	fault      fault
@@ -221,7 +223,7 @@ func coreFaults() []coreFault {
 		{err: core.ErrNotInFlight, fault: faultNotInFlight, message: "The message is not in flight."},
 		{err: core.ErrOverLimit, fault: faultOverLimit, message: "Too many messages are in flight."},
 		{err: core.ErrQueueFull, fault: faultUnavailable, message: "The queue is full.", retryAfter: retrySeconds},
-		{err: core.ErrMissingGroup, fault: faultMissingParameter, message: "The request must contain the parameter MessageGroupId."},
+		{err: core.ErrMissingGroup, fault: faultMissingParameter, message: textNoGroup},
 		{err: core.ErrMissingDedupID, fault: faultInvalidParameter, message: textNoDedupID},
 		{err: core.ErrDiskFull, fault: faultUnavailable, message: "The node is low on disk space. Sends are rejected, but messages can still be received and deleted.", retryAfter: retrySeconds},
 		{err: core.ErrStopped, fault: faultUnavailable, message: "The node has stopped.", retryAfter: retrySeconds},
@@ -238,6 +240,7 @@ func coreFaults() []coreFault {
 		{err: core.ErrMoveTarget, fault: faultNotFound, message: "The resource that you specified for the DestinationArn parameter doesn't exist."},
 		{err: core.ErrDeadLetterQueue, fault: faultInvalidParameter},
 		{err: core.ErrRoute, fault: faultInvalidAttributeValue},
+		{err: core.ErrRejected, fault: faultInvalidParameter},
 		// SQS has no dedicated errors for topics and bindings.
 		{err: core.ErrInvalidTopic, fault: faultInvalidParameter},
 		{err: core.ErrNoBinding, fault: faultNotFound},
@@ -257,6 +260,9 @@ func asFailure(err error) *failure {
 	if errors.Is(err, errSyntax) {
 		return &failure{fault: faultMalformed, message: err.Error(), cause: err}
 	}
+	if errors.Is(err, core.ErrInterceptorPanic) {
+		return fail(faultInternal, textInternal) // no cause: the core already logs panics, with sampling
+	}
 	for _, c := range coreFaults() {
 		if !errors.Is(err, c.err) {
 			continue
@@ -267,7 +273,7 @@ func asFailure(err error) *failure {
 		}
 		return &failure{fault: c.fault, message: message, retryAfter: c.retryAfter, cause: err}
 	}
-	return &failure{fault: faultInternal, message: "The request could not be processed because of an internal error.", cause: err}
+	return &failure{fault: faultInternal, message: textInternal, cause: err}
 }
 
 // settleFailure is like asFailure for a failed delete or visibility change of entry e.

@@ -1,9 +1,11 @@
 package sqs
 
 import (
+	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
@@ -11,9 +13,9 @@ import (
 
 // coreSentinels reads the names and texts of the core's errors from its source,
 // so that a new one cannot be forgotten here.
-func coreSentinels(t *testing.T) map[string]string {
+func sentinels(t *testing.T, path string) map[string]string {
 	t.Helper()
-	f, err := parser.ParseFile(token.NewFileSet(), "../../core/errors.go", nil, 0)
+	f, err := parser.ParseFile(token.NewFileSet(), path, nil, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -22,6 +24,15 @@ func coreSentinels(t *testing.T) map[string]string {
 		spec, ok := n.(*ast.ValueSpec)
 		if !ok || len(spec.Names) != 1 || !strings.HasPrefix(spec.Names[0].Name, "Err") {
 			return true
+		}
+		if alias, ok := spec.Values[0].(*ast.SelectorExpr); ok {
+			paths, _ := filepath.Glob(fmt.Sprintf("../../core/%s/*.go", alias.X))
+			for _, p := range paths {
+				if text, ok := sentinels(t, p)[alias.Sel.Name]; ok {
+					found[spec.Names[0].Name] = text
+					return true
+				}
+			}
 		}
 		call, ok := spec.Values[0].(*ast.CallExpr)
 		if !ok || len(call.Args) != 1 {
@@ -34,9 +45,6 @@ func coreSentinels(t *testing.T) map[string]string {
 		found[spec.Names[0].Name] = text
 		return true
 	})
-	if len(found) < 10 {
-		t.Fatalf("found only %d errors in core/errors.go", len(found))
-	}
 	return found
 }
 
@@ -48,7 +56,11 @@ func TestEveryErrorOfTheCoreIsMapped(t *testing.T) {
 		}
 		mapped[c.err.Error()] = true
 	}
-	for name, text := range coreSentinels(t) {
+	found := sentinels(t, "../../core/errors.go")
+	if len(found) < 10 {
+		t.Fatalf("found only %d errors in core/errors.go", len(found))
+	}
+	for name, text := range found {
 		if !mapped[text] {
 			t.Errorf("core.%s (%q) is not mapped", name, text)
 		}

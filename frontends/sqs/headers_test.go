@@ -20,7 +20,7 @@ import (
 // protocols have their own ways to tell it.
 func TestContentTypeOfSTOMP(t *testing.T) {
 	e := frontendtest.NewEngine(t)
-	c := newSDKOf(t, e, Options{})
+	c := newSDKOf(t, e, Config{})
 	url := createSDK(t, c, "q", nil)
 	attributes := []core.Attribute{{Name: "k", Value: []byte("v")}}
 	for _, m := range []core.Message{
@@ -66,7 +66,7 @@ func TestDigestOfANameThatCannotBeShown(t *testing.T) {
 	}
 	sum := md5.Sum([]byte("\x00\x00\x00\x07a\uFFFD\uFFFD\x00\x00\x00\x06String\x01\x00\x00\x00\x01v"))
 	want := hex.EncodeToString(sum[:])
-	address := listen(t, newTestServer(t, e, Options{}))
+	address := listen(t, newTestServer(t, e, Config{}))
 	for _, request := range []string{
 		jsonRequest("ReceiveMessage", `{"QueueUrl":"q","VisibilityTimeout":0,"MessageAttributeNames":["All"]}`),
 		"GET /000000000000/q?Action=ReceiveMessage&VisibilityTimeout=0&MessageAttributeName.1=All HTTP/1.1\r\nHost: h\r\n\r\n",

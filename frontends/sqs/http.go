@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"github.com/valyala/fasthttp"
-
-	"github.com/leasemq/broker/frontends"
 )
 
 // tooLargeMark is an internal header that flags oversized requests. Clients cannot forge it, because header
@@ -18,8 +16,8 @@ const tooLargeMark = "too:large"
 
 // refuseLarge flags an oversized request so that the handler rejects it immediately. Otherwise fasthttp would
 // wait for the first 8 KiB of the body.
-func (s *Server) refuseLarge(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
-	if h.ContentLength() > s.options.BodyBytesMax {
+func (s *server) refuseLarge(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
+	if h.ContentLength() > s.config.maxBodyBytes {
 		h.Del("Expect") // suppress 100 Continue
 		h.SetContentLength(0)
 		h.SetCanonical([]byte(tooLargeMark), []byte{'1'})
@@ -33,14 +31,14 @@ const maxLinger = 500 * time.Millisecond
 // closeAfter closes the connection after the response, without processing the rest of the request.
 func closeAfter(rc *fasthttp.RequestCtx) {
 	rc.SetConnectionClose()
-	if c, ok := rc.Conn().(*frontends.Conn); ok {
+	if c, ok := rc.Conn().(*conn); ok {
 		c.SetLinger(maxLinger)
 	}
 }
 
 // badHTTP responds to a request that fasthttp could not parse. The protocol is usually unknown, so it uses
 // XML, as AWS does.
-func (s *Server) badHTTP(rc *fasthttp.RequestCtx, err error) {
+func (s *server) badHTTP(rc *fasthttp.RequestCtx, err error) {
 	var f *failure
 	var small *fasthttp.ErrSmallBuffer
 	switch {

@@ -3,12 +3,14 @@ package sqs
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -24,17 +26,19 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/plugintest"
 )
 
 // quiet is a log that goes nowhere.
 func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
 // serve runs s on ln until the test ends, and fails it if the drain fails.
-func serve(t testing.TB, s *Server, ln net.Listener) {
+func serve(t testing.TB, s *server, ln net.Listener) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	served := make(chan error, 1)
-	go func() { served <- s.Serve(ctx, ln) }()
+	go func() { served <- s.serve(ctx, ln) }()
 	t.Cleanup(func() {
 		cancel()
 		if err := <-served; err != nil {
@@ -44,7 +48,7 @@ func serve(t testing.TB, s *Server, ln net.Listener) {
 }
 
 // listen serves a whole frontend on a loopback port.
-func listen(t testing.TB, s *Server) (address string) {
+func listen(t testing.TB, s *server) (address string) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -54,16 +58,32 @@ func listen(t testing.TB, s *Server) (address string) {
 	return ln.Addr().String()
 }
 
-func newTestServer(t testing.TB, engine *core.Engine, o Options) *Server {
+// newTestPlugin returns an initialized plugin. Zero fields of c get their defaults.
+func newTestPlugin(t testing.TB, c Config, edits ...func(*plugins.Host)) *Plugin {
 	t.Helper()
-	if o.Logger == nil {
-		o.Logger = quiet()
+	p, host := New(), plugintest.NewHost()
+	c.Listen, c.Region, c.Account = p.config.Listen, cmp.Or(c.Region, p.config.Region), cmp.Or(c.Account, p.config.Account)
+	c.maxBodyBytes, c.maxConnections = cmp.Or(c.maxBodyBytes, p.config.maxBodyBytes), cmp.Or(c.maxConnections, p.config.maxConnections)
+	p.config = c
+	for _, edit := range edits {
+		edit(&host)
 	}
-	s, err := NewServer(engine, o)
-	if err != nil {
+	if err := errors.Join(c.Validate(), p.Init(host)); err != nil {
 		t.Fatal(err)
 	}
+	return p
+}
+
+func newTestServer(t testing.TB, engine *core.Engine, c Config, edits ...func(*plugins.Host)) *server {
+	t.Helper()
+	p := newTestPlugin(t, c, edits...)
+	s := p.newServer(engine)
+	p.setServer(s)
 	return s
+}
+
+func withLogger(log *slog.Logger) func(*plugins.Host) {
+	return func(h *plugins.Host) { h.Logger = log }
 }
 
 func jsonRequest(action, body string) string {
@@ -85,7 +105,7 @@ func readAnswer(t testing.TB, br *bufio.Reader) (*http.Response, string) {
 }
 
 // inBubble runs f against a server on pipes, in fake time.
-func inBubble(t *testing.T, o Options, f func(t *testing.T, dial func() net.Conn)) {
+func inBubble(t *testing.T, o Config, f func(t *testing.T, dial func() net.Conn)) {
 	startServerDate()
 	synctest.Test(t, func(t *testing.T) {
 		s := newTestServer(t, frontendtest.NewEngine(t), o)
@@ -118,7 +138,7 @@ func TestOddHTTPIsServed(t *testing.T) {
 	}
 	for _, tc := range cases {
 		t.Run(tc.name, func(t *testing.T) {
-			inBubble(t, Options{}, func(t *testing.T, dial func() net.Conn) {
+			inBubble(t, Config{}, func(t *testing.T, dial func() net.Conn) {
 				conn := dial()
 				go func() { _, _ = io.WriteString(conn, tc.request) }()
 				method := "POST"
@@ -161,7 +181,7 @@ func TestSlowPeersTimeOut(t *testing.T) {
 	}
 	for _, tc := range cases {
 		t.Run(tc.name, func(t *testing.T) {
-			inBubble(t, Options{}, func(t *testing.T, dial func() net.Conn) {
+			inBubble(t, Config{}, func(t *testing.T, dial func() net.Conn) {
 				conn := dial()
 				start := time.Now()
 				go func() {
@@ -185,7 +205,7 @@ func TestSlowPeersTimeOut(t *testing.T) {
 }
 
 func TestIdleConnectionIsClosed(t *testing.T) {
-	inBubble(t, Options{}, func(t *testing.T, dial func() net.Conn) {
+	inBubble(t, Config{}, func(t *testing.T, dial func() net.Conn) {
 		conn := dial()
 		br := bufio.NewReader(conn)
 		go func() { _, _ = io.WriteString(conn, jsonRequest("ListQueues", "{}")) }()
@@ -194,8 +214,8 @@ func TestIdleConnectionIsClosed(t *testing.T) {
 		if b, err := br.ReadByte(); err == nil {
 			t.Fatalf("got byte %q of an answer to nothing", b)
 		}
-		if took := time.Since(start); took != defaultIdleTimeout {
-			t.Errorf("closed after %v, want %v", took, defaultIdleTimeout)
+		if took := time.Since(start); took != idleTimeout {
+			t.Errorf("closed after %v, want %v", took, idleTimeout)
 		}
 	})
 }
@@ -204,7 +224,7 @@ func TestIdleConnectionIsClosed(t *testing.T) {
 // wait for a long poll.
 func TestPipelinedAnswerDoesNotWaitForALongPoll(t *testing.T) {
 	defer ranCases.note(t)
-	inBubble(t, Options{AutoCreate: true}, func(t *testing.T, dial func() net.Conn) {
+	inBubble(t, Config{AutoCreate: "messages"}, func(t *testing.T, dial func() net.Conn) {
 		conn := dial()
 		br := bufio.NewReader(conn)
 		start := time.Now()
@@ -234,7 +254,7 @@ func TestPipelinedAnswerDoesNotWaitForALongPoll(t *testing.T) {
 // Announcing a body reserves nothing; sending one reserves twice as much at most.
 func TestAnnouncedBodiesReserveNothing(t *testing.T) {
 	const connections, announced = 64, 8 << 20
-	s := newTestServer(t, frontendtest.NewEngine(t), Options{})
+	s := newTestServer(t, frontendtest.NewEngine(t), Config{})
 	address := listen(t, s)
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -265,7 +285,7 @@ func TestAnnouncedBodiesReserveNothing(t *testing.T) {
 }
 
 func TestLargestBatchFits(t *testing.T) {
-	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Options{AutoCreate: true}))
+	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{AutoCreate: "messages"}))
 	send := func(size int) (int, string) {
 		var entries []string
 		for i := range 10 {
@@ -288,10 +308,10 @@ func TestLargestBatchFits(t *testing.T) {
 		a, answer := readAnswer(t, bufio.NewReader(c))
 		return a.StatusCode, answer
 	}
-	if status, body := send(defaultMaxMessageBytes); status != 200 || strings.Contains(body, "Failed") {
+	if status, body := send(maxMessageBytes); status != 200 || strings.Contains(body, "Failed") {
 		t.Errorf("a batch of the limit: %d %.300s", status, body)
 	}
-	status, body := send(defaultMaxMessageBytes + 1)
+	status, body := send(maxMessageBytes + 1)
 	if want := "Batch requests cannot be longer than 1048576 bytes. You have sent 1048577 bytes."; status != 400 || !strings.Contains(body, want) {
 		t.Errorf("a batch of one byte more: %d %.300s\nwant %s", status, body, want)
 	}
@@ -322,7 +342,7 @@ func testVanished(t *testing.T, overTLS, reset bool) {
 	if overTLS {
 		ln = tls.NewListener(ln, serverTLS)
 	}
-	serve(t, newTestServer(t, engine, Options{}), ln)
+	serve(t, newTestServer(t, engine, Config{}), ln)
 	tcp, err := net.Dial("tcp", address)
 	if err != nil {
 		t.Fatal(err)
@@ -364,7 +384,7 @@ func TestPipelinedBytesAreAlive(t *testing.T) {
 	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
-	conn, err := net.Dial("tcp", listen(t, newTestServer(t, engine, Options{})))
+	conn, err := net.Dial("tcp", listen(t, newTestServer(t, engine, Config{})))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -437,7 +457,7 @@ func TestQueueURLSaysHTTPSOverTLS(t *testing.T) {
 		t.Fatal(err)
 	}
 	serverTLS, clientTLS := testCertificate(t)
-	serve(t, newTestServer(t, frontendtest.NewEngine(t), Options{AlwaysCreate: true}), tls.NewListener(ln, serverTLS))
+	serve(t, newTestServer(t, frontendtest.NewEngine(t), Config{AutoCreate: "always"}), tls.NewListener(ln, serverTLS))
 	transport := &http.Transport{TLSClientConfig: clientTLS}
 	defer transport.CloseIdleConnections()
 	url := "https://" + ln.Addr().String()
@@ -453,7 +473,7 @@ func TestQueueURLSaysHTTPSOverTLS(t *testing.T) {
 }
 
 func TestConnectionAboveTheLimitIsRefusedKindly(t *testing.T) {
-	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Options{MaxConnections: 2}))
+	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{maxConnections: 2}))
 	var conns []net.Conn
 	for range 2 {
 		c, err := net.Dial("tcp", address)
@@ -496,17 +516,15 @@ func TestConnectionAboveTheLimitIsRefusedKindly(t *testing.T) {
 func TestDrainAnswersWhatIsInFlight(t *testing.T) {
 	release := make(chan struct{})
 	entered := make(chan struct{}, 16)
-	s, err := newServer(sameDoor(door{messages: &cannedCore{publish: func() { entered <- struct{}{}; <-release }}, queues: &cannedCore{}}), time.Now().UnixMilli, Options{Logger: quiet()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	stub := &stubMessages{publish: func() { entered <- struct{}{}; <-release }}
+	s := stub.install(t, newTestServer(t, frontendtest.NewEngine(t), Config{}), "q")
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	served := make(chan error, 1)
-	go func() { served <- s.Serve(ctx, ln) }()
+	go func() { served <- s.serve(ctx, ln) }()
 	conn, err := net.Dial("tcp", ln.Addr().String())
 	if err != nil {
 		t.Fatal(err)
@@ -545,10 +563,8 @@ func TestPanicIsAnInternalFailure(t *testing.T) {
 	var log bytes.Buffer
 	var mu sync.Mutex
 	logger := slog.New(slog.NewTextHandler(&lockedWriter{w: &log, mu: &mu}, nil))
-	s, err := newServer(sameDoor(door{messages: &cannedCore{publish: func() { panic("a bug") }}, queues: &cannedCore{}}), time.Now().UnixMilli, Options{Logger: logger})
-	if err != nil {
-		t.Fatal(err)
-	}
+	stub := &stubMessages{publish: func() { panic("a bug") }}
+	s := stub.install(t, newTestServer(t, frontendtest.NewEngine(t), Config{}, withLogger(logger)), "q")
 	conn, err := net.Dial("tcp", listen(t, s))
 	if err != nil {
 		t.Fatal(err)
@@ -605,7 +621,7 @@ func TestMessagesOfOtherWires(t *testing.T) {
 		jsonRequest("ReceiveMessage", `{"QueueUrl":"q","VisibilityTimeout":0,"WaitTimeSeconds":20,"MessageAttributeNames":["All"]}`),
 		"GET /000000000000/q?Action=ReceiveMessage&MessageAttributeName.1=All HTTP/1.1\r\nHost: h\r\n\r\n",
 	} {
-		conn, err := net.Dial("tcp", listen(t, newTestServer(t, engine, Options{})))
+		conn, err := net.Dial("tcp", listen(t, newTestServer(t, engine, Config{})))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -628,7 +644,7 @@ func TestMessagesOfOtherWires(t *testing.T) {
 }
 
 func TestSenderOfALargeBodyReadsTheRefusal(t *testing.T) {
-	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Options{BodyBytesMax: 1 << 20}))
+	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{maxBodyBytes: 1 << 20}))
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
 		t.Fatal(err)
@@ -651,7 +667,7 @@ type zeros struct{}
 func (zeros) Read(b []byte) (int, error) { return len(b), nil }
 
 func TestChunkedBodyIsBounded(t *testing.T) {
-	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Options{BodyBytesMax: 64 << 10}))
+	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{maxBodyBytes: 64 << 10}))
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
 		t.Fatal(err)
@@ -672,7 +688,7 @@ func TestChunkedBodyIsBounded(t *testing.T) {
 }
 
 func TestLongValuesAreNotEchoed(t *testing.T) {
-	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Options{AutoCreate: true}))
+	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{AutoCreate: "messages"}))
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
 		t.Fatal(err)
@@ -691,7 +707,7 @@ func TestLongValuesAreNotEchoed(t *testing.T) {
 // is kept as it was sent stays in memory while its queue is in use.
 func TestPoliciesAreBounded(t *testing.T) {
 	defer ranCases.note(t)
-	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Options{}))
+	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{}))
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
 		t.Fatal(err)
@@ -731,7 +747,7 @@ func TestLogTellsOfAnotherAccount(t *testing.T) {
 	var log bytes.Buffer
 	var mu sync.Mutex
 	logger := slog.New(slog.NewTextHandler(&lockedWriter{w: &log, mu: &mu}, nil))
-	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Options{Logger: logger, AutoCreate: true}))
+	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{AutoCreate: "messages"}, withLogger(logger)))
 	for range 2 {
 		a, err := http.Get("http://" + address + "/?Action=SendMessage&MessageBody=x&QueueUrl=https://sqs.us-east-1.amazonaws.com/123456789012/q")
 		if err != nil {

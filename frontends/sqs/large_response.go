@@ -10,9 +10,6 @@ import (
 // exhaust memory.
 const maxBufferedBytes = 128 << 20
 
-// unread counts the bytes of the large answers that are being built or written.
-type unread struct{ bytes atomic.Int64 }
-
 // grantBytes reports whether the response can include another message of n bytes, and accounts for it if so.
 // The first message is always granted so that consumers make progress. It is called with the queue locked and
 // must not block.
@@ -22,7 +19,7 @@ func (req *request) grantBytes(n int64) bool {
 		req.granted = size // small responses are exempt from the limit
 		return true
 	}
-	if !first && req.server.unread.bytes.Load()+size-req.held > maxBufferedBytes {
+	if !first && req.server.buffered.Load()+size-req.held > maxBufferedBytes {
 		return false
 	}
 	req.granted = size
@@ -34,13 +31,13 @@ func (req *request) grantBytes(n int64) bool {
 // succeeds or fails.
 type largeResponse struct {
 	bytes.Reader
-	unread *unread
-	held   int64
+	buffered *atomic.Int64
+	held     int64
 }
 
 // Close releases the buffer and subtracts it from the total.
 func (l *largeResponse) Close() error {
-	l.unread.bytes.Add(-l.held)
+	l.buffered.Add(-l.held)
 	l.held = 0
 	l.Reset(nil)
 	return nil
@@ -49,7 +46,7 @@ func (l *largeResponse) Close() error {
 // hold adds n bytes to the buffered total on behalf of this request.
 func (req *request) hold(n int64) {
 	req.held += n
-	req.server.unread.bytes.Add(n)
+	req.server.buffered.Add(n)
 }
 
 // largeBody converts the response to a largeResponse.
@@ -57,7 +54,7 @@ func (req *request) largeBody() *largeResponse {
 	if size := int64(cap(req.response.b)); size > req.held {
 		req.hold(size - req.held)
 	}
-	l := &largeResponse{unread: &req.server.unread, held: req.held}
+	l := &largeResponse{buffered: &req.server.buffered, held: req.held}
 	l.Reset(req.response.b)
 	req.held = 0 // l now owns these bytes
 	return l

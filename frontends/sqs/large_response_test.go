@@ -12,19 +12,19 @@ import (
 )
 
 // unreadEnds waits until no large answer is counted.
-func unreadEnds(t *testing.T, s *Server) {
+func unreadEnds(t *testing.T, s *server) {
 	t.Helper()
-	for end := time.Now().Add(time.Minute); s.unread.bytes.Load() != 0; time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(time.Minute); s.buffered.Load() != 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("%d bytes are counted, and nothing is left to read", s.unread.bytes.Load())
+			t.Fatalf("%d bytes are counted, and nothing is left to read", s.buffered.Load())
 		}
 	}
 }
 
 // largeMessages serves a queue q with n messages of size bytes, and returns a
 // function that does one request on a connection of its own.
-func largeMessages(t *testing.T, n, size int) (s *Server, ask func(action, body string) string, address string) {
-	s = newTestServer(t, frontendtest.NewEngine(t), Options{})
+func largeMessages(t *testing.T, n, size int) (s *server, ask func(action, body string) string, address string) {
+	s = newTestServer(t, frontendtest.NewEngine(t), Config{})
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -76,11 +76,11 @@ func TestUnreadAnswersBoundReceives(t *testing.T) {
 		t.Errorf("a receive gave %d messages, want 10", n)
 	}
 	unreadEnds(t, s)
-	s.unread.bytes.Add(maxBufferedBytes)
+	s.buffered.Add(maxBufferedBytes)
 	if n := messagesOf(ask("ReceiveMessage", receiveTen)); n != 1 {
 		t.Errorf("without room a receive gave %d messages, want 1", n)
 	}
-	s.unread.bytes.Add(-maxBufferedBytes)
+	s.buffered.Add(-maxBufferedBytes)
 	unreadEnds(t, s)
 	if n := messagesOf(ask("ReceiveMessage", receiveTen)); n != 10 {
 		t.Errorf("with room again a receive gave %d messages, want 10", n)
@@ -92,11 +92,11 @@ func TestUnreadAnswersBoundReceives(t *testing.T) {
 // answers there are.
 func TestSmallAnswersAreNotBounded(t *testing.T) {
 	s, ask, _ := largeMessages(t, 10, 1000)
-	s.unread.bytes.Add(maxBufferedBytes)
+	s.buffered.Add(maxBufferedBytes)
 	if n := messagesOf(ask("ReceiveMessage", receiveTen)); n != 10 {
 		t.Errorf("a receive of small messages gave %d, want 10", n)
 	}
-	s.unread.bytes.Add(-maxBufferedBytes)
+	s.buffered.Add(-maxBufferedBytes)
 	unreadEnds(t, s)
 }
 
@@ -124,9 +124,9 @@ func TestAnswersThatNobodyReadsAreLetGo(t *testing.T) {
 		}
 		conns = append(conns, conn)
 	}
-	for end := time.Now().Add(time.Minute); s.unread.bytes.Load() < 4*4_000_000; time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(time.Minute); s.buffered.Load() < 4*4_000_000; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("%d bytes are counted while four answers wait", s.unread.bytes.Load())
+			t.Fatalf("%d bytes are counted while four answers wait", s.buffered.Load())
 		}
 	}
 	for _, conn := range conns {

@@ -1,7 +1,6 @@
 package sqs
 
 import (
-	"context"
 	"encoding/base64"
 	"encoding/binary"
 	"encoding/hex"
@@ -14,13 +13,6 @@ import (
 
 	"github.com/leasemq/broker/core"
 )
-
-// moves is what the frontend asks of core.Client about move tasks.
-type moves interface {
-	StartMove(ctx context.Context, o core.MoveOptions) (core.MoveTask, error)
-	CancelMove(ctx context.Context, source string, id core.Seq) (moved int64, err error)
-	MoveTasks(ctx context.Context, source string, limit int) ([]core.MoveTask, error)
-}
 
 // moveParams holds the parameters of the message move task actions.
 type moveParams struct {
@@ -57,7 +49,7 @@ func (p *moveParams) set(name string, value text) bool {
 	case "TaskHandle":
 		p.handle = value
 	case "MaxNumberOfMessagesPerSecond":
-		p.rate, _ = parseInteger(value)
+		p.rate = parseInteger(value)
 	default:
 		return false
 	}
@@ -104,7 +96,7 @@ func startMessageMoveTask(req *request) error {
 	}
 	o := core.MoveOptions{Source: source.Name, Rate: int(p.rate.n)}
 	// Bypass the ACL, which may hide the source queues from this user. Only their existence is revealed.
-	sources, err := req.server.broker.Sources(uncancelable(), source.Name, "", 1)
+	sources, err := req.server.broker.Client(core.Principal{Broker: true}).Sources(uncancelable(), source.Name, "", 1)
 	if err != nil {
 		return err
 	}
@@ -143,9 +135,9 @@ func checkMove(source, destination *core.Queue) error {
 }
 
 // moveHandle returns the TaskHandle for t: a base64-encoded JSON object, as on AWS.
-func (s *Server) moveHandle(t *core.MoveTask) string {
+func (s *server) moveHandle(t *core.MoveTask) string {
 	b := append([]byte(nil), `{"taskId":"`+taskID(t.ID)+`","sourceArn":`...)
-	b = appendQuoted(b, bytesOf(s.arn(t.Source)))
+	b = appendQuoted(b, bytesOf(s.config.arn(t.Source)))
 	return base64.StdEncoding.EncodeToString(append(b, '}'))
 }
 
@@ -260,9 +252,9 @@ func (req *request) writeMoveTask(t *core.MoveTask) {
 		w.plainField("TaskHandle", req.server.moveHandle(t))
 	}
 	w.plainField("Status", moveStatus(t.State))
-	w.field("SourceArn", bytesOf(req.server.arn(t.Source)))
+	w.field("SourceArn", bytesOf(req.server.config.arn(t.Source)))
 	if t.Destination != "" {
-		w.field("DestinationArn", bytesOf(req.server.arn(t.Destination)))
+		w.field("DestinationArn", bytesOf(req.server.config.arn(t.Destination)))
 	}
 	if t.Rate > 0 {
 		w.intField("MaxNumberOfMessagesPerSecond", int64(t.Rate))

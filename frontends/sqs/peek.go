@@ -85,7 +85,7 @@ func peekMessages(req *request) error {
 
 // peekIncludes reports whether p passes the peek request's filters.
 func (req *request) peekIncludes(q *core.Queue, p *core.Peeked) bool {
-	now := req.server.now()
+	now := req.server.broker.Now()
 	expires := p.EnqueuedAt + q.Config.Retention.Milliseconds()
 	switch {
 	case p.ExpiresAt > 0 && p.ExpiresAt <= now, q.Config.Retention > 0 && expires <= now:

@@ -100,7 +100,7 @@ func addPermission(req *request) error {
 		return err
 	}
 	s := req.statement(q.Name)
-	_, err = req.client.Configure(uncancelable(), q.Name, func(cfg *core.QueueConfig) error {
+	return req.configure("AddPermission", q.Name, func(cfg *core.QueueConfig) error {
 		p, err := req.policyOf(cfg, q.Name)
 		if err != nil {
 			return err
@@ -119,11 +119,6 @@ func addPermission(req *request) error {
 		storeAttribute(cfg, attrPolicy, document)
 		return nil
 	})
-	if err != nil {
-		return err
-	}
-	req.response.void("AddPermission", req.id())
-	return nil
 }
 
 // removePermission removes the statement with the given label, and the policy itself if it becomes empty.
@@ -135,7 +130,7 @@ func removePermission(req *request) error {
 	if len(req.params.label) == 0 {
 		return missing("Label")
 	}
-	_, err = req.client.Configure(uncancelable(), q.Name, func(cfg *core.QueueConfig) error {
+	return req.configure("RemovePermission", q.Name, func(cfg *core.QueueConfig) error {
 		p, err := req.policyOf(cfg, q.Name)
 		if err != nil {
 			return err
@@ -154,11 +149,6 @@ func removePermission(req *request) error {
 		}
 		return nil
 	})
-	if err != nil {
-		return err
-	}
-	req.response.void("RemovePermission", req.id())
-	return nil
 }
 
 // checkPermission checks the parameters of AddPermission.
@@ -221,7 +211,7 @@ func (req *request) statement(queue string) jsontext.Value {
 	b = append(b, `},"Action":`...)
 	b = appendOneOrMore(b, grants)
 	b = append(b, `,"Resource":`...)
-	b = appendQuoted(b, bytesOf(req.server.arn(queue)))
+	b = appendQuoted(b, bytesOf(req.server.config.arn(queue)))
 	return append(b, '}')
 }
 
@@ -268,7 +258,7 @@ type policyMember struct {
 func (req *request) policyOf(cfg *core.QueueConfig, name string) (*policy, error) {
 	document := cfg.Attributes[attrPolicy]
 	if document == "" {
-		id := appendQuoted(nil, bytesOf(req.server.arn(name)+"/SQSDefaultPolicy"))
+		id := appendQuoted(nil, bytesOf(req.server.config.arn(name)+"/SQSDefaultPolicy"))
 		return &policy{head: []policyMember{{"Version", jsontext.Value(`"2008-10-17"`)}, {"Id", id}}}, nil
 	}
 	p, err := parsePolicy(document)

@@ -7,12 +7,10 @@ import (
 	"fmt"
 	"net"
 	"sync"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/sqs/sigv4"
 	"github.com/leasemq/broker/plugins"
 )
@@ -26,13 +24,14 @@ type Plugin struct {
 	mu       sync.Mutex
 	keys     []AccessKey     // current keys, which Reload replaces
 	verifier *sigv4.Verifier // nil if there are no keys
-	server   *Server         // nil unless this node is the primary
+	server   *server         // nil unless this node is the primary
 }
 
 // New returns the SQS frontend with its default configuration.
 func New() *Plugin {
 	return &Plugin{config: Config{
-		Listen: ":9324", Region: defaultRegion, Account: defaultAccount, SessionTokens: "accept", MQTTPayload: "auto",
+		Listen: ":9324", Region: "us-east-1", Account: "000000000000", SessionTokens: "accept", MQTTPayload: "auto",
+		maxBodyBytes: defaultMaxBodyBytes, maxConnections: defaultMaxConnections,
 	}}
 }
 
@@ -94,40 +93,19 @@ func (p *Plugin) Reload(config any) error {
 
 // Serve implements [plugins.Frontend].
 func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[string]net.Listener) error {
-	c := &p.config
-	limits, create := "strict", "never"
-	if p.host.Dev {
-		limits, create = "relaxed", "messages"
-	}
-	create = cmp.Or(c.AutoCreate, create)
-	s, err := NewServer(b, Options{
-		Region: c.Region, Account: c.Account, URLBase: c.URLBase, RelaxedLimits: cmp.Or(c.Limits, limits) == "relaxed",
-		AutoCreate: create != "never", AlwaysCreate: create == "always", EncodePayloads: c.MQTTPayload == "base64",
-		Logger: p.host.Logger, Arrivals: p.host.Budget,
-		NewQueue: func(name string) core.QueueConfig {
-			q := DefaultNewQueue(name)
-			p.host.NewQueue(name, &q)
-			return q
-		},
-		Observe: func(action, code string, took time.Duration) {
-			p.latency.WithLabelValues(action, code).Observe(took.Seconds())
-		},
-	})
-	if err != nil {
-		return err
-	}
+	s := p.newServer(b)
 	p.setServer(s)
 	defer p.setServer(nil)
 	group, ctx := errgroup.WithContext(ctx)
 	for _, ln := range listeners {
-		group.Go(func() error { return s.Serve(ctx, ln) })
+		group.Go(func() error { return s.serve(ctx, ln) })
 	}
 	<-ctx.Done()
 	return group.Wait()
 }
 
 // setServer gives s the current access keys and makes it the target of later reloads.
-func (p *Plugin) setServer(s *Server) {
+func (p *Plugin) setServer(s *server) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.server = s
@@ -153,14 +131,4 @@ func (p *Plugin) Describe() any {
 		URLBase: c.URLBase, Account: c.Account, Region: cmp.Or(c.SigningRegion, c.Region),
 		Signed: len(c.AccessKeys) > 0 || len(p.keys) > 0,
 	}
-}
-
-// SetAttributes implements [plugins.QueuePolicy].
-func (*Plugin) SetAttributes(cfg *core.QueueConfig, attributes map[string]string) error {
-	return SetAttributes(cfg, attributes)
-}
-
-// AllowDeadLetter implements [plugins.QueuePolicy].
-func (p *Plugin) AllowDeadLetter(dlq *core.QueueConfig, source string) bool {
-	return AllowDeadLetter(p.config.Region, p.config.Account)(dlq, source)
 }

@@ -2,110 +2,241 @@ package sqs
 
 import (
 	"bufio"
+	"context"
+	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"regexp"
+	"slices"
+	"strconv"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/plugins"
 )
 
-func TestOptionsAreChecked(t *testing.T) {
-	for name, o := range map[string]Options{
-		"account":       {Account: "1234"},
-		"letters":       {Account: "12345678901x"},
-		"message limit": {MessageBytesMax: 17 << 20},
-		"tiny messages": {MessageBytesMax: 1},
-		"no scheme":     {URLBase: "example.org"},
-		"other scheme":  {URLBase: "ftp://example.org"},
+func TestValidate(t *testing.T) {
+	keys := func(k ...AccessKey) func(*Config) { return func(c *Config) { c.AccessKeys = k } }
+	for _, tc := range []struct {
+		edit func(*Config)
+		want string
+	}{
+		{func(c *Config) { c.Account = "1234" }, "sqs.account: "},
+		{func(c *Config) { c.Account = "12345678901x" }, "sqs.account: "},
+		{func(c *Config) { c.Region = "" }, "sqs.region: "},
+		{func(c *Config) { c.Region = "EU west" }, "sqs.region: "},
+		{func(c *Config) { c.SigningRegion = "EU west" }, "sqs.signing_region: "},
+		{func(c *Config) { c.URLBase = "broker:9324" }, "sqs.url_base: "},
+		{func(c *Config) { c.URLBase = "ftp://example.org" }, "sqs.url_base: "},
+		{func(c *Config) { c.URLBase = "http://example.org?a" }, "sqs.url_base: "},
+		{keys(AccessKey{ID: "a", Secret: keySecret}, AccessKey{ID: "a", Secret: "y"}), `sqs.access_keys: duplicate ID "a"`},
+		{keys(AccessKey{ID: "a"}), "has no secret"},
+		{keys(AccessKey{Secret: keySecret}), "invalid ID"},
+		{keys(AccessKey{ID: "a/b", Secret: keySecret}), "invalid ID"},
+		{keys(AccessKey{ID: "a", Secret: keySecret + " "}), "invalid secret"},
+		{keys(AccessKey{ID: "a", Secret: keySecret + keySecret + keySecret + keySecret}), "invalid secret"},
+		{keys(make([]AccessKey, maxAccessKeys+1)...), "exceed the limit"},
 	} {
-		if _, err := newServer(sameDoor(door{}), time.Now().UnixMilli, o); err == nil {
-			t.Errorf("%s: %+v was taken", name, o)
+		c := New().config
+		tc.edit(&c)
+		if got := fmt.Sprint(c.Validate()); !strings.Contains(got, tc.want) || strings.Contains(got, keySecret) {
+			t.Errorf("got %.200s, want %q and no secret", got, tc.want)
 		}
 	}
 }
 
-func TestObserveHearsOfEachAction(t *testing.T) {
-	type seen struct{ action, code string }
-	var mu sync.Mutex
-	var got []seen
-	s := newTestServer(t, frontendtest.NewEngine(t), Options{Observe: func(action, code string, took time.Duration) {
-		mu.Lock()
-		defer mu.Unlock()
-		if took <= 0 {
-			t.Errorf("%s took %v", action, took)
-		}
-		got = append(got, seen{action, code})
-	}})
-	conn, err := net.Dial("tcp", listen(t, s))
-	if err != nil {
-		t.Fatal(err)
+func connect(t *testing.T, address string) *peer {
+	p := dialPeer(t, address).(*peer)
+	t.Cleanup(p.HangUp)
+	return p
+}
+
+// sendSigned sends a message with the given credentials and checks the HTTP status.
+func (p *peer) sendSigned(t *testing.T, id, secret string, want int) {
+	t.Helper()
+	c := callJSON()
+	c.id, c.secret = id, secret
+	if res, body := exchange(t, p.conn, p.br, c.signed(t, p.conn.RemoteAddr().String())); res.StatusCode != want {
+		t.Errorf("key %s: got %d %s, want %d", id, res.StatusCode, body, want)
 	}
-	defer conn.Close()
-	br := bufio.NewReader(conn)
-	for _, r := range []string{jsonRequest("ListQueues", "{}"), jsonRequest("FooBar", "{}"), jsonRequest("SendMessage", "{}"), "GET /health HTTP/1.1\r\nHost: h\r\n\r\n"} {
-		if _, err := io.WriteString(conn, r); err != nil {
+}
+
+func TestReloadAppliesAcrossTerms(t *testing.T) {
+	p, engine := newTestPlugin(t, guarded()), frontendtest.NewEngine(t)
+	reload := func(id string) {
+		if err := p.Reload(&Config{AccessKeys: []AccessKey{{ID: id, Secret: "x"}}}); err != nil {
 			t.Fatal(err)
 		}
-		readAnswer(t, br)
 	}
-	mu.Lock()
-	defer mu.Unlock()
-	want := []seen{{"ListQueues", ""}, {"SendMessage", "AWS.SimpleQueueService.NonExistentQueue"}}
-	if len(got) != len(want) || got[0] != want[0] || got[1] != want[1] {
-		t.Errorf("got %v, want %v", got, want)
+	reload("set-on-standby")
+	addresses, stop := frontendtest.Serve(t, p, engine)
+	client := connect(t, addresses["sqs"])
+	client.sendSigned(t, keyID, keySecret, 403)
+	client.sendSigned(t, "set-on-standby", "x", 200)
+	reload("set-on-primary")
+	client.sendSigned(t, "set-on-standby", "x", 403)
+	client.sendSigned(t, "set-on-primary", "x", 200)
+	stop()
+
+	if p.Reload(&Config{}) == nil {
+		t.Error("removing all keys succeeded")
+	}
+	addresses, _ = frontendtest.Serve(t, p, engine)
+	client = connect(t, addresses["sqs"])
+	client.sendSigned(t, keyID, keySecret, 403)
+	client.sendSigned(t, "set-on-primary", "x", 200)
+}
+
+func TestDescribeReflectsReload(t *testing.T) {
+	p, signed := newTestPlugin(t, Config{SigningRegion: "eu-west-3"}), guarded()
+	for _, want := range []bool{false, true} {
+		if got := p.Describe(); got != (Description{Account: "000000000000", Region: "eu-west-3", Signed: want}) {
+			t.Errorf("got %+v, want Signed=%v", got, want)
+		}
+		if err := p.Reload(&signed); err != nil {
+			t.Fatal(err)
+		}
 	}
 }
 
-func TestNoopAnswersTheHotActions(t *testing.T) {
-	s, err := NewNoop(Options{Logger: quiet()}, nil)
-	if err != nil {
-		t.Fatal(err)
+func TestRequestMetrics(t *testing.T) {
+	start := func(c Config) (*peer, *prometheus.Registry) {
+		registry := prometheus.NewRegistry()
+		s := newTestServer(t, frontendtest.NewEngine(t), c, func(h *plugins.Host) { h.Metrics = registry })
+		return connect(t, listen(t, s)), registry
 	}
-	conn, err := net.Dial("tcp", listen(t, s))
-	if err != nil {
-		t.Fatal(err)
-	}
-	p := &peer{conn: conn, br: bufio.NewReader(conn)}
-	defer p.HangUp()
-	var sent struct{ MessageId, MD5OfMessageBody string }
-	if err := p.do("SendMessage", map[string]string{"QueueUrl": "q", "MessageBody": "x"}, &sent); err != nil || sent.MessageId == "" || len(sent.MD5OfMessageBody) != 32 {
-		t.Errorf("SendMessage: %+v %v", sent, err)
-	}
-	for _, n := range []int{1, 10} {
-		var got struct {
-			Messages []struct{ Body, MD5OfBody, ReceiptHandle string }
+	check := func(registry *prometheus.Registry, want ...string) {
+		t.Helper()
+		families, err := registry.Gather()
+		if err != nil || len(families) != 1 || families[0].GetName() != "request_seconds" {
+			t.Fatalf("Gather = %v, %v", families, err)
 		}
-		if err := p.do("ReceiveMessage", map[string]any{"QueueUrl": "q", "MaxNumberOfMessages": n}, &got); err != nil || len(got.Messages) != n {
-			t.Fatalf("ReceiveMessage of %d: %+v %v", n, got, err)
+		var got []string
+		for _, m := range families[0].Metric {
+			got = append(got, m.Label[0].GetValue()+"/"+m.Label[1].GetValue())
+			if m.Histogram.GetSampleCount() != 1 || m.Histogram.GetSampleSum() <= 0 {
+				t.Errorf("got %v, want one positive sample", m)
+			}
 		}
-		var d digest
-		if d.set([]byte(got.Messages[0].Body)); string(d[:]) != got.Messages[0].MD5OfBody {
-			t.Errorf("the digest of the canned body is %s", got.Messages[0].MD5OfBody)
+		if !slices.Equal(got, want) {
+			t.Errorf("got labels %v, want %v", got, want)
 		}
 	}
-	var created struct{ QueueUrl string }
-	if err := p.do("CreateQueue", map[string]string{"QueueName": "x"}, &created); err != nil || !strings.HasPrefix(created.QueueUrl, "http://") {
-		t.Errorf("CreateQueue: %+v %v", created, err)
+	client, registry := start(Config{})
+	for _, r := range []string{jsonRequest("ListQueues", "{}"), jsonRequest("FooBar", "{}"), jsonRequest("SendMessage", "{}"), "GET /health HTTP/1.1\r\nHost: h\r\n\r\n"} {
+		if _, err := io.WriteString(client.conn, r); err != nil {
+			t.Fatal(err)
+		}
+		readAnswer(t, client.br)
 	}
-	if err := p.do("DeleteMessage", map[string]string{"QueueUrl": "q", "ReceiptHandle": "x"}, nil); err != nil {
-		t.Errorf("DeleteMessage: %v", err)
+	check(registry, "ListQueues/", "SendMessage/AWS.SimpleQueueService.NonExistentQueue")
+
+	client, registry = start(guarded())
+	client.sendSigned(t, keyID, keySecret, 200)
+	client.sendSigned(t, keyID, "wrong", 403)
+	client.sendSigned(t, "unknown", "x", 403)
+	check(registry, "SendMessage/", "Unauthenticated/InvalidClientTokenId", "Unauthenticated/SignatureDoesNotMatch")
+}
+
+func TestConnectionsAreTracked(t *testing.T) {
+	tracked, untracked := make(chan plugins.Conn, 1), make(chan struct{})
+	client := connect(t, listen(t, newTestServer(t, frontendtest.NewEngine(t), guarded(), func(h *plugins.Host) {
+		h.Track = func(c plugins.Conn) func() {
+			tracked <- c
+			return func() { close(untracked) }
+		}
+	})))
+	client.sendSigned(t, keyID, keySecret, 200)
+	client.sendSigned(t, "other", "wrong", 403)
+	c := <-tracked
+	if got, want := c.Info(), (plugins.ConnInfo{User: keyID, Remote: client.conn.LocalAddr().String()}); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
-	for _, batch := range []string{"SendMessageBatch", "DeleteMessageBatch"} {
-		var done struct{ Successful []struct{ Id string } }
-		if err := p.do(batch, map[string]string{}, &done); err != nil || len(done.Successful) != 10 {
-			t.Errorf("%s: %+v %v", batch, done, err)
+	c.Close(errors.New("closed by the test"))
+	select {
+	case <-untracked:
+	case <-time.After(10 * time.Second):
+		t.Fatal("the closed connection is still tracked")
+	}
+	if _, err := client.br.ReadByte(); err == nil {
+		t.Error("the connection is still open")
+	}
+}
+
+type interceptorFunc func(core.Principal, *core.Message) error
+
+func (f interceptorFunc) BeforePublish(_ context.Context, p core.Principal, _ *core.Target, m *core.Message) error {
+	return f(p, m)
+}
+
+func TestPrincipalIsTheAccessKey(t *testing.T) {
+	var user atomic.Value
+	engine := frontendtest.NewEngine(t, frontendtest.WithPlugins(interceptorFunc(func(p core.Principal, _ *core.Message) error {
+		user.Store(p.Name)
+		return nil
+	})))
+	client := connect(t, listen(t, newTestServer(t, engine, guarded())))
+	for _, k := range guarded().AccessKeys {
+		if client.sendSigned(t, k.ID, string(k.Secret), 200); user.Load() != k.ID {
+			t.Errorf("got principal %v, want %s", user.Load(), k.ID)
 		}
 	}
-	if err := p.do("TagQueue", map[string]string{}, nil); err == nil || !strings.Contains(err.Error(), "UnknownOperation") {
-		t.Errorf("TagQueue: %v", err)
+}
+
+func TestInterceptorErrors(t *testing.T) {
+	engine := frontendtest.NewEngine(t, frontendtest.WithPlugins(interceptorFunc(func(_ core.Principal, m *core.Message) error {
+		switch string(m.Body) {
+		case "bad":
+			return errors.New("schema mismatch")
+		case "panic":
+			panic("a bug")
+		}
+		return nil
+	})))
+	client := connect(t, listen(t, newTestServer(t, engine, Config{AutoCreate: "messages"})))
+	for body, want := range map[string]string{"bad": "^400 .*InvalidParameterValue.*schema mismatch", "panic": "^500 .*InternalFailure"} {
+		if err := client.Send("q", []byte(body)); !regexp.MustCompile(want).MatchString(fmt.Sprint(err)) {
+			t.Errorf("send %s: got %v, want %s", body, err, want)
+		}
 	}
-	if _, err := http.ReadResponse(bufio.NewReader(strings.NewReader(string(refusal()))), nil); err != nil {
-		t.Errorf("the refusal is no HTTP: %v", err)
+	// Empty bodies fail validation, so entry and message indexes differ.
+	for _, bodies := range [][]string{{"", "bad", "ok1", "bad", "bad", "", "ok2", "bad"}, {"bad", "bad"}} {
+		var entries []map[string]string
+		for i, body := range bodies {
+			entries = append(entries, map[string]string{"Id": strconv.Itoa(i), "MessageBody": body})
+		}
+		var out struct {
+			Successful, Failed []struct {
+				ID              int `json:"Id,string"`
+				MessageID, Code string
+				SenderFault     bool
+			}
+			Messages []struct{ MessageID, Body string }
+		}
+		if err := errors.Join(
+			client.do("SendMessageBatch", map[string]any{"QueueUrl": "q", "Entries": entries}, &out),
+			client.do("ReceiveMessage", map[string]any{"QueueUrl": "q", "MaxNumberOfMessages": 10}, &out),
+		); err != nil || len(out.Successful)+len(out.Failed) != len(bodies) || len(out.Messages) != len(out.Successful) {
+			t.Fatalf("got %+v, %v", out, err)
+		}
+		for i, e := range out.Successful {
+			if m := out.Messages[i]; m.MessageID != e.MessageID || m.Body != bodies[e.ID] || !strings.HasPrefix(m.Body, "ok") {
+				t.Errorf("entry %+v was stored as %+v", e, m)
+			}
+		}
+		for _, e := range out.Failed {
+			if want := map[string]string{"": "EmptyValue", "bad": "InvalidParameterValue"}[bodies[e.ID]]; e.Code != want || !e.SenderFault {
+				t.Errorf("got %+v, want sender fault %q", e, want)
+			}
+		}
 	}
 }
 
@@ -117,7 +248,7 @@ func TestCreateSeesQueuesOfTheOtherKind(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	address := listen(t, newTestServer(t, engine, Options{}))
+	address := listen(t, newTestServer(t, engine, Config{}))
 	for _, in := range []string{`{"QueueName":"a"}`, `{"QueueName":"a.fifo","Attributes":{"FifoQueue":"true"}}`} {
 		conn, err := net.Dial("tcp", address)
 		if err != nil {

@@ -17,12 +17,7 @@ const propertyPrefix = "mqtt."
 // Attribute names for messages published with [message.StyleProperties].
 const (
 	propertyTopic       = "mqtt.topic"
-	mqttQoS             = message.PropertyQoS
-	mqttRetain          = message.PropertyRetain
-	mqttClientID        = message.PropertyClientID
 	propertyContentType = "mqtt.contentType"
-	mqttResponseTopic   = message.PropertyReplyTo
-	mqttCorrelationData = message.PropertyCorrelationID
 	propertyEncoding    = "mqtt.encoding"       // "base64" if the body is encoded
 	propertyUserList    = "mqtt.userProperties" // all user properties, in order: [{"name":"n","value":"v"}]
 )
@@ -30,9 +25,9 @@ const (
 // encodeBody returns the body to send for d and whether it is base64-encoded. Bodies that are not valid SQS
 // text are always encoded. A property-style message is also encoded if the configuration requires it, or if
 // it is empty, so that consumers can distinguish an empty body from a missing one.
-func (s *Server) encodeBody(d *core.Delivery) (body []byte, encoded bool) {
+func (s *server) encodeBody(d *core.Delivery) (body []byte, encoded bool) {
 	propertyStyle := d.Style() == message.StyleProperties
-	if validText(d.Body) && !(propertyStyle && (s.options.EncodePayloads || len(d.Body) == 0)) {
+	if validText(d.Body) && !(propertyStyle && (s.config.MQTTPayload == "base64" || len(d.Body) == 0)) {
 		return d.Body, false
 	}
 	return base64.StdEncoding.AppendEncode(nil, d.Body), true
@@ -58,11 +53,11 @@ func (req *request) loadProperties(d *core.Delivery, encoded bool) {
 			req.attributes = append(req.attributes, a)
 		case a.Kind == core.AttributeUser:
 			all = appendUserProperty(all, &a)
-		case a.Name == mqttQoS:
+		case a.Name == message.PropertyQoS:
 			add(a.Name, "Number", a.Value)
-		case a.Name == mqttCorrelationData:
+		case a.Name == message.PropertyCorrelationID:
 			add(a.Name, "Binary", a.Value)
-		case a.Name == mqttRetain || a.Name == mqttClientID || a.Name == mqttResponseTopic:
+		case a.Name == message.PropertyRetain || a.Name == message.PropertyClientID || a.Name == message.PropertyReplyTo:
 			add(a.Name, "", a.Value)
 		}
 		return true

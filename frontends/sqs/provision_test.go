@@ -63,7 +63,7 @@ func with(a, b map[string]string) map[string]string {
 // second apply finds nothing to do.
 func TestProvisioningSettlesAfterOneApply(t *testing.T) {
 	defer ranCases.note(t)
-	c := newSDK(t, Options{})
+	c := newSDK(t, Config{})
 	createSDK(t, c, "dlq", nil)
 	for name, tc := range provisioned() {
 		t.Run(name, func(t *testing.T) {

@@ -156,11 +156,11 @@ func (p *params) setScalar(name string, value text) bool {
 	case "ShowDelayed":
 		p.showDelayed = value.view() == "true"
 	case "MaxResults":
-		p.maxResults, _ = parseInteger(value)
+		p.maxResults = parseInteger(value)
 	case "MaxNumberOfMessages":
-		p.max, _ = parseInteger(value)
+		p.max = parseInteger(value)
 	case "WaitTimeSeconds":
-		p.wait, _ = parseInteger(value)
+		p.wait = parseInteger(value)
 	case "DefaultVisibilityTimeout": // from the 2008 API; kombu still sends it
 		p.attributes = append(p.attributes, pair{name: text("VisibilityTimeout"), value: value, index: -1})
 		p.attributesSent = true
@@ -185,9 +185,9 @@ func (e *entry) set(key, value text) {
 	case "ReceiptHandle":
 		e.handle = value
 	case "DelaySeconds":
-		e.delay, _ = parseInteger(value)
+		e.delay = parseInteger(value)
 	case "VisibilityTimeout":
-		e.visibility, _ = parseInteger(value)
+		e.visibility = parseInteger(value)
 	case "MessageAttribute", "MessageSystemAttribute":
 		list := &e.attributes
 		if name == "MessageSystemAttribute" {

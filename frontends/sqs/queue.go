@@ -23,7 +23,7 @@ func (req *request) queue() (core.Queue, error) {
 	if err != nil {
 		return core.Queue{}, err
 	}
-	return req.queueNamed(name, req.server.options.AlwaysCreate)
+	return req.queueNamed(name, req.server.config.AutoCreate == "always")
 }
 
 // sendQueue looks up the destination of a send, creating it if auto-creation is enabled.
@@ -32,7 +32,7 @@ func (req *request) sendQueue() (core.Queue, error) {
 	if err != nil {
 		return core.Queue{}, err
 	}
-	return req.queueNamed(name, req.server.options.AutoCreate)
+	return req.queueNamed(name, req.server.config.AutoCreate != "never")
 }
 
 // consumeQueue returns the queue name for a receive, delete or visibility change, creating the queue if
@@ -40,7 +40,7 @@ func (req *request) sendQueue() (core.Queue, error) {
 // can continue.
 func (req *request) consumeQueue() (string, error) {
 	name, err := req.queueName()
-	if err == nil && req.server.options.AutoCreate {
+	if err == nil && req.server.config.AutoCreate != "never" {
 		// Create it up front instead of after a failure, so that a queue deleted during a long poll stays
 		// deleted.
 		_, err = req.queueNamed(name, true)
@@ -60,27 +60,16 @@ func (req *request) queueNamed(name string, create bool) (core.Queue, error) {
 // autoCreate creates a queue on first use. DeleteQueue, peeks and actions that take an ARN never do this,
 // because they are pointless on a new queue.
 func (req *request) autoCreate(name string) (core.Queue, error) {
-	var cfg core.QueueConfig
-	if req.server.options.NewQueue != nil {
-		cfg = req.server.options.NewQueue(name)
-	} else {
-		cfg = DefaultNewQueue(name)
-	}
-	q, _, err := req.client.Declare(uncancelable(), name, cfg)
-	return q, err
-}
-
-// DefaultNewQueue is what AutoCreate creates if nothing else is asked for.
-func DefaultNewQueue(name string) core.QueueConfig {
 	kind := core.KindStandard
 	if strings.HasSuffix(name, fifoSuffix) {
 		kind = core.KindFIFO
 	}
 	cfg := core.DefaultQueueConfig(kind)
-	// A producer that expects the queue to be there cannot be asked what it
-	// wants; this way ids are not required of it.
+	// The producer had no chance to configure the queue, so do not require deduplication IDs.
 	cfg.ContentDedup = kind == core.KindFIFO
-	return cfg
+	req.server.host.NewQueue(name, &cfg)
+	q, _, err := req.client.Declare(uncancelable(), name, cfg)
+	return q, err
 }
 
 func createQueue(req *request) error {
@@ -95,7 +84,7 @@ func createQueue(req *request) error {
 	q, err := req.client.Queue(uncancelable(), name)
 	switch {
 	case errors.Is(err, core.ErrNoQueue):
-		if !req.server.options.RelaxedLimits && req.server.deleted.active(name, req.server.now()) {
+		if req.server.config.Limits == "strict" && req.server.deleted.active(name, req.server.broker.Now()) {
 			return fail(faultQueueDeletedRecently, "You must wait 60 seconds after deleting a queue before you can create another with the same name.")
 		}
 		var created bool
@@ -226,7 +215,7 @@ func getQueueURL(req *request) error {
 	if !validQueueName(name) || !req.matchesAccount(p.owner) {
 		return core.ErrNoQueue
 	}
-	if _, err := req.queueNamed(name, req.server.options.AlwaysCreate); err != nil {
+	if _, err := req.queueNamed(name, req.server.config.AutoCreate == "always"); err != nil {
 		return err
 	}
 	return req.writeQueueURL("GetQueueUrl", name)
@@ -241,8 +230,8 @@ func deleteQueue(req *request) error {
 		return err
 	}
 	req.server.purged.forget(name)
-	if !req.server.options.RelaxedLimits {
-		req.server.deleted.start(name, req.server.now())
+	if req.server.config.Limits == "strict" {
+		req.server.deleted.start(name, req.server.broker.Now())
 	}
 	req.response.void("DeleteQueue", req.id())
 	return nil
@@ -253,7 +242,7 @@ func purgeQueue(req *request) error {
 	if err != nil {
 		return err
 	}
-	if !req.server.options.RelaxedLimits && !req.server.purged.start(q.Name, req.server.now()) {
+	if req.server.config.Limits == "strict" && !req.server.purged.start(q.Name, req.server.broker.Now()) {
 		return fail(faultPurgeInProgress, "Only one PurgeQueue operation on %s is allowed every 60 seconds.", q.Name)
 	}
 	if err := req.client.Purge(uncancelable(), q.Name); err != nil {
@@ -308,7 +297,7 @@ func (req *request) attributeNames() ([]string, error) {
 			}
 		}
 		if !known {
-			return nil, fail(faultInvalidAttributeName, "Unknown Attribute %s.", n)
+			return nil, unknownAttribute(n.view())
 		}
 	}
 	names := all[:0]
@@ -337,12 +326,16 @@ func setQueueAttributes(req *request) error {
 	if err := req.applyAttributes(&cfg, q.Name, false); err != nil {
 		return err
 	}
-	_, err = req.client.Configure(uncancelable(), q.Name, func(cfg *core.QueueConfig) error {
+	return req.configure("SetQueueAttributes", q.Name, func(cfg *core.QueueConfig) error {
 		return req.setAttributes(cfg, false)
 	})
-	if err != nil {
+}
+
+// configure edits a queue's configuration and writes the empty response to action.
+func (req *request) configure(action, queue string, edit func(*core.QueueConfig) error) error {
+	if _, err := req.client.Configure(uncancelable(), queue, edit); err != nil {
 		return err
 	}
-	req.response.void("SetQueueAttributes", req.id())
+	req.response.void(action, req.id())
 	return nil
 }

@@ -62,11 +62,11 @@ const (
 
 // attribute returns an attribute's value for GetQueueAttributes and whether it is set. stats is needed only
 // for message counts.
-func (s *Server) attribute(q *core.Queue, stats *core.QueueStats, name string) (value string, ok bool) {
+func (s *server) attribute(q *core.Queue, stats *core.QueueStats, name string) (value string, ok bool) {
 	c := &q.Config
 	switch name {
 	case attrARN:
-		return s.arn(q.Name), true
+		return s.config.arn(q.Name), true
 	case attrCreated:
 		return strconv.FormatInt(q.CreatedAt/1000, 10), true
 	case attrModified:
@@ -81,7 +81,7 @@ func (s *Server) attribute(q *core.Queue, stats *core.QueueStats, name string) (
 		return seconds(c.ReceiveWait), true
 	case attrMaxMessageSize:
 		if c.MaxMessageBytes == 0 {
-			return strconv.Itoa(s.options.MessageBytesMax), true
+			return strconv.Itoa(maxMessageBytes), true
 		}
 		return strconv.FormatInt(c.MaxMessageBytes, 10), true
 	case attrRedrive:
@@ -227,7 +227,7 @@ func (req *request) setAttribute(cfg *core.QueueConfig, name, value string, crea
 		return setSeconds(&cfg.ReceiveWait, name, value, 0, maxWaitSeconds)
 	case attrMaxMessageSize:
 		n, err := strconv.ParseInt(value, 10, 64)
-		if err != nil || n < 1024 || n > int64(req.server.options.MessageBytesMax) {
+		if err != nil || n < 1024 || n > maxMessageBytes {
 			return invalidAttribute(name)
 		}
 		cfg.MaxMessageBytes = n
@@ -235,7 +235,7 @@ func (req *request) setAttribute(cfg *core.QueueConfig, name, value string, crea
 	case attrRedrive:
 		return req.setRedrivePolicy(cfg, value)
 	case attrRedriveAllow:
-		return setRedriveAllow(cfg, value, req.server.options.Region)
+		return setRedriveAllow(cfg, value, req.server.config.Region)
 	case attrFIFOQueue, attrContentDedup, attrDedupScope, attrThroughput:
 		return setFIFOAttribute(cfg, name, value, create)
 	case attrPublishTopic:

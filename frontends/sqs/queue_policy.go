@@ -8,11 +8,16 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
+// AllowDeadLetter implements [plugins.QueuePolicy] by applying dlq's RedriveAllowPolicy.
+func (p *Plugin) AllowDeadLetter(dlq *core.QueueConfig, source string) bool {
+	return allowsDeadLetter(dlq, p.config.arn(source))
+}
+
 // SetAttributes implements [plugins.QueuePolicy]. It replaces the SQS-specific attributes in cfg, validating
 // them as SetQueueAttributes does: Policy, RedriveAllowPolicy, KmsMasterKeyId, KmsDataKeyReusePeriodSeconds,
 // SqsManagedSseEnabled and, for FIFO queues, FifoThroughputLimit. Errors wrap [core.ErrInvalidConfig] and
 // leave cfg unchanged.
-func SetAttributes(cfg *core.QueueConfig, attributes map[string]string) error {
+func (*Plugin) SetAttributes(cfg *core.QueueConfig, attributes map[string]string) error {
 	next := *cfg
 	next.Attributes = nil
 	var sse encryption

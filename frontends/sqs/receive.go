@@ -30,11 +30,8 @@ func receiveMessage(req *request) error {
 	if err != nil {
 		return err
 	}
-	wanted, err := req.systemNames()
-	if err != nil {
-		return err
-	}
-	req.deliveries, err = req.client.Receive(req.ctx, name, o, req.deliveries[:0])
+	wanted := req.systemNames()
+	req.deliveries, err = req.client.messages.Receive(req.ctx, name, o, req.deliveries[:0])
 	switch {
 	case errors.Is(err, context.Canceled):
 		// The server is draining or the client disconnected. An empty response is valid in both cases.
@@ -124,7 +121,7 @@ const (
 )
 
 // systemNames returns the requested system attributes, ignoring unknown names.
-func (req *request) systemNames() (wanted systemName, err error) {
+func (req *request) systemNames() (wanted systemName) {
 	for _, n := range req.params.names {
 		switch n.view() {
 		case "All":
@@ -149,7 +146,7 @@ func (req *request) systemNames() (wanted systemName, err error) {
 			wanted |= nameSourceARN
 		}
 	}
-	return wanted, nil
+	return wanted
 }
 
 // writeMessage writes one received message.
@@ -213,7 +210,7 @@ func (req *request) loadAttributes(d *core.Delivery, encoded bool) {
 func (req *request) writeSystem(d *core.Delivery, wanted systemName, isFIFO bool) {
 	w := &req.response
 	if wanted&nameSenderID != 0 {
-		w.member("Attribute", "SenderId", bytesOf(req.server.options.Account))
+		w.member("Attribute", "SenderId", bytesOf(req.server.config.Account))
 	}
 	if wanted&nameSentTimestamp != 0 {
 		w.number("SentTimestamp", d.EnqueuedAt)
@@ -243,7 +240,7 @@ func (req *request) writeSystem(d *core.Delivery, wanted systemName, isFIFO bool
 		}
 	}
 	if wanted&nameSourceARN != 0 && d.DeadLetter.Source != "" {
-		w.member("Attribute", "DeadLetterQueueSourceArn", bytesOf(req.server.arn(d.DeadLetter.Source)))
+		w.member("Attribute", "DeadLetterQueueSourceArn", bytesOf(req.server.config.arn(d.DeadLetter.Source)))
 	}
 }
 

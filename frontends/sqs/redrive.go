@@ -14,12 +14,12 @@ import (
 )
 
 // redrivePolicy returns the RedrivePolicy in AWS's canonical form, which Terraform compares with its state.
-func (s *Server) redrivePolicy(c *core.QueueConfig) (string, bool) {
+func (s *server) redrivePolicy(c *core.QueueConfig) (string, bool) {
 	if c.Redelivery.DeadLetterQueue == "" {
 		return "", false
 	}
 	b := append([]byte(nil), `{"deadLetterTargetArn":`...)
-	b = appendQuoted(b, bytesOf(s.arn(c.Redelivery.DeadLetterQueue)))
+	b = appendQuoted(b, bytesOf(s.config.arn(c.Redelivery.DeadLetterQueue)))
 	b = append(b, `,"maxReceiveCount":`...)
 	b = strconv.AppendInt(b, int64(c.Redelivery.MaxReceives), 10)
 	return string(append(b, '}')), true
@@ -61,7 +61,7 @@ func (req *request) setRedrivePolicy(cfg *core.QueueConfig, value string) error 
 	}
 	name, ok := req.server.parseARN(target)
 	switch {
-	case !ok && isQueueARN(target) && regionOf(target) != req.server.options.Region:
+	case !ok && isQueueARN(target) && regionOf(target) != req.server.config.Region:
 		return wrong("Dead-letter target must be in same region as the source.")
 	case !ok:
 		return wrong("Dead letter target does not exist.")
@@ -90,20 +90,11 @@ func (req *request) checkDeadLetterQueue(cfg *core.QueueConfig, name string, val
 	case (dlq.Config.Kind == core.KindFIFO) != (cfg.Kind == core.KindFIFO):
 		return invalid(value, attrRedrive, "Dead-letter queue must be same type of queue as the source.")
 	}
-	if !allowsDeadLetter(&dlq.Config, req.server.arn(name)) {
-		policy := fmt.Sprintf("RedrivePolicy(maxReceiveCount=%d, deadLetterTargetArn=%s)", cfg.Redelivery.MaxReceives, req.server.arn(dlq.Name))
+	if !allowsDeadLetter(&dlq.Config, req.server.config.arn(name)) {
+		policy := fmt.Sprintf("RedrivePolicy(maxReceiveCount=%d, deadLetterTargetArn=%s)", cfg.Redelivery.MaxReceives, req.server.config.arn(dlq.Name))
 		return invalid(text(policy), attrRedrive, "The value for the dead-letter queue's RedriveAllowPolicy attribute prevents you from completing this request.")
 	}
 	return nil
-}
-
-// AllowDeadLetter returns core.Options.AllowDeadLetter by the RedriveAllowPolicy of
-// queues whose ARNs have that region and account.
-func AllowDeadLetter(region, account string) func(deadLetter *core.QueueConfig, source string) bool {
-	o := Options{Region: region, Account: account}
-	return func(deadLetter *core.QueueConfig, source string) bool {
-		return allowsDeadLetter(deadLetter, o.arn(source))
-	}
 }
 
 // allowsDeadLetter reports whether deadLetter's RedriveAllowPolicy allows the source ARN.

@@ -2,6 +2,7 @@ package sqs
 
 import (
 	"context"
+	"encoding/binary"
 	"encoding/hex"
 	"io"
 	"math/rand/v2"
@@ -18,8 +19,8 @@ import (
 
 // request holds the state and buffers of one HTTP request. Requests are pooled.
 type request struct {
-	server *Server
-	client door
+	server *server
+	client *backend
 	ctx    context.Context // canceled when the server drains
 	http   *fasthttp.RequestCtx
 	alive  func() bool      // peerAlive, cached to avoid an allocation
@@ -54,8 +55,8 @@ type result struct {
 	digests digests
 }
 
-func newRequest(s *Server) *request {
-	req := &request{server: s, reservation: plugins.Reservation{Budget: s.options.Arrivals}}
+func newRequest(s *server) *request {
+	req := &request{server: s, reservation: plugins.Reservation{Budget: s.host.Budget}}
 	req.alive, req.grant = req.peerAlive, req.grantBytes
 	return req
 }
@@ -63,7 +64,7 @@ func newRequest(s *Server) *request {
 // reset clears the request for reuse, keeping buffers that are not too large.
 func (req *request) reset() {
 	req.releaseHeld()
-	req.ctx, req.http, req.client, req.waited = nil, nil, door{}, false
+	req.ctx, req.http, req.client, req.waited = nil, nil, nil, false
 	if req.server.keys.Load() != nil {
 		req.claim.Close()
 	}
@@ -89,21 +90,18 @@ func (req *request) reset() {
 }
 
 // handle serves one request.
-func (s *Server) handle(ctx context.Context, rc *fasthttp.RequestCtx) {
+func (s *server) handle(ctx context.Context, rc *fasthttp.RequestCtx) {
 	req := s.requests.Get().(*request)
-	req.server, req.ctx, req.http, req.client = s, ctx, rc, s.client
+	req.server, req.ctx, req.http, req.client = s, ctx, rc, s.anonymous
 	req.beginResponse()
-	var start time.Time
-	if s.options.Observe != nil {
-		start = time.Now()
-	}
+	start := time.Now()
 	name, code := req.serve()
 	if ctx.Err() != nil {
 		rc.SetConnectionClose() // draining
 	}
 	req.finish()
-	if s.options.Observe != nil && name != "" {
-		s.options.Observe(name, code, time.Since(start))
+	if name != "" {
+		s.latency.WithLabelValues(name, code).Observe(time.Since(start).Seconds())
 	}
 	req.reset()
 	s.requests.Put(req)
@@ -114,9 +112,9 @@ func (s *Server) handle(ctx context.Context, rc *fasthttp.RequestCtx) {
 func (req *request) serve() (name, code string) {
 	defer func() {
 		if r := recover(); r != nil {
-			req.server.options.Logger.Error("request handler panicked", "frontend", "sqs", "action", name,
+			req.server.host.Logger.Error("request handler panicked", "frontend", "sqs", "action", name,
 				"request_id", req.id(), "panic", r, "stack", string(debug.Stack()))
-			code = req.fail(&failure{fault: faultInternal, message: "The request could not be processed because of an internal error."})
+			code = req.fail(fail(faultInternal, textInternal))
 		}
 	}()
 	if req.health() {
@@ -152,7 +150,7 @@ func (req *request) health() bool {
 func (req *request) fail(f *failure) string {
 	info := f.fault.info()
 	if info.status == fasthttp.StatusInternalServerError && f.cause != nil {
-		req.server.options.Logger.Error("request failed", "frontend", "sqs", "request_id", req.id(), "error", f.cause)
+		req.server.host.Logger.Error("request failed", "frontend", "sqs", "request_id", req.id(), "error", f.cause)
 	}
 	req.response.fail(f, req.id())
 	req.http.SetStatusCode(info.status)
@@ -189,16 +187,14 @@ func (req *request) finish() {
 	}
 	// Setting a deadline makes fasthttp flush each response. Otherwise a pipelined response could be held
 	// back until the next request, possibly a long poll, completes.
-	_ = req.http.SetWriteDeadline(time.Now().Add(req.server.options.WriteTimeout))
+	_ = req.http.SetWriteDeadline(time.Now().Add(writeTimeout))
 }
 
 // beginResponse generates the request ID, sets its header and takes over the connection's response buffer.
 func (req *request) beginResponse() {
 	var b [16]byte
-	high, low := rand.Uint64(), rand.Uint64()
-	for i := range 8 {
-		b[i], b[8+i] = byte(high>>(8*i)), byte(low>>(8*i))
-	}
+	binary.LittleEndian.PutUint64(b[:8], rand.Uint64())
+	binary.LittleEndian.PutUint64(b[8:], rand.Uint64())
 	b[6] = b[6]&0x0F | 0x40 // version 4
 	b[8] = b[8]&0x3F | 0x80 // RFC 9562 variant
 	id := req.requestID[:]
@@ -222,7 +218,7 @@ func (req *request) readBody() error {
 	req.body = req.body[:0]
 	stream := req.http.RequestBodyStream()
 	length := req.http.Request.Header.ContentLength() // -1 if chunked
-	limit := req.server.options.BodyBytesMax
+	limit := req.server.config.maxBodyBytes
 	if stream == nil || length == 0 {
 		if req.http.Request.Header.Peek(tooLargeMark) != nil {
 			return req.tooLarge()
@@ -230,7 +226,7 @@ func (req *request) readBody() error {
 		return nil
 	}
 	if length < 0 || length > readBufferBytes {
-		_ = req.http.SetReadDeadline(time.Now().Add(req.server.options.BodyTimeout))
+		_ = req.http.SetReadDeadline(time.Now().Add(bodyTimeout))
 	}
 	for {
 		if len(req.body) == cap(req.body) {
@@ -270,5 +266,5 @@ func (req *request) growBody(length int) error {
 }
 
 func (req *request) tooLarge() error {
-	return fail(faultTooLarge, "The request body is larger than %d bytes.", req.server.options.BodyBytesMax)
+	return fail(faultTooLarge, "The request body is larger than %d bytes.", req.server.config.maxBodyBytes)
 }

@@ -241,18 +241,17 @@ func (s *scanner) integer() (integer, error) {
 	if !whole {
 		return integer{}, s.fail("expected an integer")
 	}
-	i, _ := parseInteger(text(s.b[start:s.i:s.i]))
-	return i, nil
+	return parseInteger(text(s.b[start:s.i:s.i])), nil
 }
 
 // parseInteger parses t, clamping it to the int64 range. Malformed input yields MinInt64, which fails every
 // range check.
-func parseInteger(t text) (integer, bool) {
+func parseInteger(t text) integer {
 	n, err := strconv.ParseInt(t.view(), 10, 64)
 	if err != nil && !errors.Is(err, strconv.ErrRange) {
-		return integer{n: math.MinInt64, raw: t}, false
+		return integer{n: math.MinInt64, raw: t}
 	}
-	return integer{n: n, raw: t}, true
+	return integer{n: n, raw: t}
 }
 
 // number skips a number and reports whether it has neither fraction nor exponent.

@@ -14,7 +14,7 @@ import (
 
 func TestSDKTags(t *testing.T) {
 	ctx := t.Context()
-	c := newSDK(t, Options{})
+	c := newSDK(t, Config{})
 	url := createSDK(t, c, "q", nil)
 	must[*sdk.TagQueueOutput](t)(c.TagQueue(ctx, &sdk.TagQueueInput{QueueUrl: url, Tags: map[string]string{"stage": "test", "owner": "x@example.org"}}))
 	must[*sdk.UntagQueueOutput](t)(c.UntagQueue(ctx, &sdk.UntagQueueInput{QueueUrl: url, TagKeys: []string{"stage", "absent"}}))
@@ -30,7 +30,7 @@ func TestSDKTags(t *testing.T) {
 
 func TestSDKPermissions(t *testing.T) {
 	ctx := t.Context()
-	c := newSDK(t, Options{})
+	c := newSDK(t, Config{})
 	url := createSDK(t, c, "q", nil)
 	policyNow := func() string {
 		return must[*sdk.GetQueueAttributesOutput](t)(c.GetQueueAttributes(ctx, &sdk.GetQueueAttributesInput{
@@ -70,7 +70,7 @@ func TestSDKPermissions(t *testing.T) {
 // A policy grows up to its bound, and no further.
 func TestPermissionsAreBounded(t *testing.T) {
 	ctx := t.Context()
-	c := newSDK(t, Options{})
+	c := newSDK(t, Config{})
 	url := createSDK(t, c, "q", nil)
 	add := &sdk.AddPermissionInput{QueueUrl: url, AWSAccountIds: []string{"111122223333"}, Actions: []string{"SendMessage"}}
 	for i := range maxPolicyStatements {
@@ -91,7 +91,7 @@ func TestPermissionsAreBounded(t *testing.T) {
 
 func TestSDKDeadLetterSources(t *testing.T) {
 	ctx := t.Context()
-	c := newSDK(t, Options{})
+	c := newSDK(t, Config{})
 	dlq := createSDK(t, c, "dlq", nil)
 	var urls []string
 	for i := range 5 {
@@ -114,7 +114,7 @@ func TestSDKDeadLetterSources(t *testing.T) {
 // A client that puts LocalStack's path into its endpoint looks without receiving.
 func TestSDKPeeks(t *testing.T) {
 	ctx := t.Context()
-	c := newSDK(t, Options{})
+	c := newSDK(t, Config{})
 	url := createSDK(t, c, "q", nil)
 	sent := must[*sdk.SendMessageOutput](t)(c.SendMessage(ctx, &sdk.SendMessageInput{QueueUrl: url, MessageBody: aws.String("x")}))
 	peeking := func(o *sdk.Options) { o.BaseEndpoint = aws.String(*o.BaseEndpoint + "/_aws/sqs/messages") }

@@ -37,7 +37,7 @@ func newestTask(t *testing.T, c *sdk.Client, source string, states ...string) ty
 // actions as what it is.
 func TestSDKMoveTasks(t *testing.T) {
 	ctx := t.Context()
-	c := newSDK(t, Options{})
+	c := newSDK(t, Config{})
 	dlq := createSDK(t, c, "dlq", nil)
 	q := createSDK(t, c, "q", map[string]string{
 		"VisibilityTimeout": "0",

@@ -22,12 +22,12 @@ import (
 
 // newSDK returns AWS's own client of a server on a real core. It checks the
 // digests of what it receives by itself.
-func newSDK(t *testing.T, o Options) *sdk.Client {
+func newSDK(t *testing.T, o Config) *sdk.Client {
 	t.Helper()
 	return newSDKOf(t, frontendtest.NewEngine(t), o)
 }
 
-func newSDKOf(t *testing.T, e *core.Engine, o Options) *sdk.Client {
+func newSDKOf(t *testing.T, e *core.Engine, o Config) *sdk.Client {
 	t.Helper()
 	address := listen(t, newTestServer(t, e, o))
 	transport := &http.Transport{}
@@ -70,7 +70,7 @@ func createSDK(t *testing.T, c *sdk.Client, name string, attributes map[string]s
 
 func TestSDKQueues(t *testing.T) {
 	ctx := t.Context()
-	c := newSDK(t, Options{RelaxedLimits: true})
+	c := newSDK(t, Config{Limits: "relaxed"})
 	var urls []string
 	for i := range 5 {
 		urls = append(urls, *createSDK(t, c, fmt.Sprint("q", i), map[string]string{"DelaySeconds": "3"}))
@@ -107,7 +107,7 @@ func TestSDKQueues(t *testing.T) {
 
 func TestSDKMessages(t *testing.T) {
 	ctx := t.Context()
-	c := newSDK(t, Options{})
+	c := newSDK(t, Config{})
 	url := createSDK(t, c, "q", nil)
 	sent := must[*sdk.SendMessageOutput](t)(c.SendMessage(ctx, &sdk.SendMessageInput{
 		QueueUrl: url, MessageBody: aws.String("hällo <&> \"x\" \\ 😀\r\n"),
@@ -141,7 +141,7 @@ func TestSDKMessages(t *testing.T) {
 	if !errors.As(err, &invalid) {
 		t.Errorf("deleting by garbage: %v", err)
 	}
-	_, err = c.SendMessage(ctx, &sdk.SendMessageInput{QueueUrl: url, MessageBody: aws.String(strings.Repeat("x", defaultMaxMessageBytes+1))})
+	_, err = c.SendMessage(ctx, &sdk.SendMessageInput{QueueUrl: url, MessageBody: aws.String(strings.Repeat("x", maxMessageBytes+1))})
 	var api smithy.APIError
 	if !errors.As(err, &api) || api.ErrorCode() != "InvalidParameterValue" {
 		t.Errorf("sending too much: %v", err)
@@ -150,7 +150,7 @@ func TestSDKMessages(t *testing.T) {
 
 func TestSDKBatches(t *testing.T) {
 	ctx := t.Context()
-	c := newSDK(t, Options{})
+	c := newSDK(t, Config{})
 	url := createSDK(t, c, "q.fifo", map[string]string{"FifoQueue": "true", "ContentBasedDeduplication": "true"})
 	var entries []types.SendMessageBatchRequestEntry
 	for i := range 10 {
@@ -186,7 +186,7 @@ func TestSDKBatches(t *testing.T) {
 
 func TestSDKTypedErrors(t *testing.T) {
 	ctx := t.Context()
-	c := newSDK(t, Options{})
+	c := newSDK(t, Config{})
 	url := createSDK(t, c, "q", nil)
 	_, err := c.SendMessageBatch(ctx, &sdk.SendMessageBatchInput{QueueUrl: url, Entries: []types.SendMessageBatchRequestEntry{}})
 	var empty *types.EmptyBatchRequest
@@ -213,7 +213,7 @@ func TestSDKTypedErrors(t *testing.T) {
 
 // A client that cancels its long poll loses no message to it.
 func TestSDKCancelledPollLosesNothing(t *testing.T) {
-	c := newSDK(t, Options{})
+	c := newSDK(t, Config{})
 	url := createSDK(t, c, "q", nil)
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()

@@ -1,6 +1,8 @@
 package sqs
 
 import (
+	"errors"
+	"slices"
 	"strconv"
 	"time"
 
@@ -36,14 +38,14 @@ func sendMessage(req *request) error {
 	if q.Config.Kind == core.KindFIFO && e.group == nil {
 		return missing("MessageGroupId")
 	}
-	if limit := req.messageLimit(&q); messageBytes(e) > limit {
+	if limit := messageLimit(&q); messageBytes(e) > limit {
 		return fail(faultInvalidParameter, "One or more parameters are invalid. Reason: Message must be shorter than %d bytes.", limit)
 	}
 	d, err := req.addMessage(&q, e)
 	if err != nil {
 		return err
 	}
-	req.published, err = req.client.Publish(uncancelable(), q.Name, req.messages, req.published[:0])
+	req.published, err = req.client.messages.Publish(uncancelable(), q.Name, req.messages, req.published[:0])
 	if err != nil {
 		return err
 	}
@@ -101,12 +103,35 @@ func sendMessageBatch(req *request) error {
 		}
 		req.results = append(req.results, r)
 	}
-	if len(req.messages) > 0 {
-		if req.published, err = req.client.Publish(uncancelable(), q.Name, req.messages, req.published[:0]); err != nil {
-			return err
-		}
+	if err := req.publishBatch(q.Name); err != nil {
+		return err
 	}
 	req.writeBatch(action, func(r *result) { req.writeSent(&q, &req.published[r.index], &r.digests) })
+	return nil
+}
+
+// publishBatch publishes req.messages. If an interceptor rejects one, the core stores nothing, so publishBatch
+// marks that entry as failed and retries the rest.
+func (req *request) publishBatch(queue string) (err error) {
+	for len(req.messages) > 0 {
+		req.published, err = req.client.messages.Publish(uncancelable(), queue, req.messages, req.published[:0])
+		if !errors.Is(err, core.ErrRejected) {
+			return err
+		}
+		var rejected *core.InterceptError
+		if !errors.As(err, &rejected) {
+			return err
+		}
+		req.messages = slices.Delete(req.messages, rejected.Index, rejected.Index+1)
+		for i := range req.results {
+			switch r := &req.results[i]; {
+			case r.index > rejected.Index:
+				r.index--
+			case r.index == rejected.Index && r.failure == nil:
+				r.failure = asFailure(err)
+			}
+		}
+	}
 	return nil
 }
 
@@ -120,7 +145,7 @@ func (req *request) addEntry(q *core.Queue, i int) (digests, error) {
 	if len(e.body) == 0 {
 		return digests{}, fail(empty, "No Value Found for SendMessageBatchRequestEntry.%d.MessageBody.", i+1)
 	}
-	if limit := req.messageLimit(q); messageBytes(e) > limit {
+	if limit := messageLimit(q); messageBytes(e) > limit {
 		return digests{}, fail(faultInvalidParameter, "One or more parameters %s. Reason: Message must be shorter than %d bytes.", what, limit)
 	}
 	return req.addMessage(q, e)
@@ -139,18 +164,18 @@ func (req *request) checkSendBatch(q *core.Queue) error {
 		}
 		total += messageBytes(e)
 	}
-	if limit := req.server.options.MessageBytesMax; total > limit {
-		return fail(faultBatchTooLong, "Batch requests cannot be longer than %d bytes. You have sent %d bytes.", limit, total)
+	if total > maxMessageBytes {
+		return fail(faultBatchTooLong, "Batch requests cannot be longer than %d bytes. You have sent %d bytes.", maxMessageBytes, total)
 	}
 	return nil
 }
 
 // messageLimit returns the maximum message size for q in bytes.
-func (req *request) messageLimit(q *core.Queue) int {
-	if n := q.Config.MaxMessageBytes; n > 0 && n < int64(req.server.options.MessageBytesMax) {
+func messageLimit(q *core.Queue) int {
+	if n := q.Config.MaxMessageBytes; n > 0 && n < maxMessageBytes {
 		return int(n)
 	}
-	return req.server.options.MessageBytesMax
+	return maxMessageBytes
 }
 
 // messageBytes returns the size that counts toward limits: the body plus the name, type and value of each

@@ -40,7 +40,7 @@ func (req *request) settleOne(name string, do core.SettleAction) error {
 		return err
 	}
 	req.settlements = append(req.settlements, s)
-	if req.errs, err = req.client.Settle(uncancelable(), queue, req.settlements, req.errs[:0]); err != nil {
+	if req.errs, err = req.client.messages.Settle(uncancelable(), queue, req.settlements, req.errs[:0]); err != nil {
 		return err
 	}
 	if err := req.errs[0]; err != nil {
@@ -69,7 +69,7 @@ func (req *request) settleBatch(name string, do core.SettleAction) error {
 		}
 		req.results = append(req.results, r)
 	}
-	if req.errs, err = req.client.Settle(uncancelable(), queue, req.settlements, req.errs[:0]); err != nil {
+	if req.errs, err = req.client.messages.Settle(uncancelable(), queue, req.settlements, req.errs[:0]); err != nil {
 		return err
 	}
 	for i := range req.results {

@@ -27,14 +27,9 @@ func tagQueue(req *request) error {
 	if req.params.tagCount == 0 {
 		return missing("Tags")
 	}
-	_, err = req.client.Configure(uncancelable(), q.Name, func(cfg *core.QueueConfig) error {
+	return req.configure("TagQueue", q.Name, func(cfg *core.QueueConfig) error {
 		return req.addTags(cfg, q.Name)
 	})
-	if err != nil {
-		return err
-	}
-	req.response.void("TagQueue", req.id())
-	return nil
 }
 
 func untagQueue(req *request) error {
@@ -50,17 +45,12 @@ func untagQueue(req *request) error {
 			return err
 		}
 	}
-	_, err = req.client.Configure(uncancelable(), q.Name, func(cfg *core.QueueConfig) error {
+	return req.configure("UntagQueue", q.Name, func(cfg *core.QueueConfig) error {
 		for _, key := range req.params.tagKeys {
 			delete(cfg.Tags, key.view())
 		}
 		return nil
 	})
-	if err != nil {
-		return err
-	}
-	req.response.void("UntagQueue", req.id())
-	return nil
 }
 
 func listQueueTags(req *request) error {

@@ -23,6 +23,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/plugins"
 )
 
 // TestTranscripts runs the conversations in testdata against a whole frontend on
@@ -65,7 +66,7 @@ func runTranscript(t *testing.T, path string) {
 		t.Fatal(err)
 	}
 	w := &world{t: t, engine: frontendtest.NewEngine(t), started: map[string]chan string{}}
-	w.options.Logger = slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelError}))
+	w.hostEdits = append(w.hostEdits, withLogger(slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelError}))))
 	defer func() {
 		w.stop()
 		time.Sleep(11 * time.Second) // fasthttp's worker pool looks every 10 s whether it was stopped
@@ -79,35 +80,30 @@ func runTranscript(t *testing.T, path string) {
 
 // world is a server with its clients.
 type world struct {
-	t       *testing.T
-	options Options
-	engine  *core.Engine
-	fails   error // what a canned core answers, in the place of engine
-	ln      *frontendtest.PipeListener
-	cancel  context.CancelFunc
-	served  chan error
-	conn    net.Conn
-	reader  *bufio.Reader
-	started map[string]chan string
-	ids     names
-	handles names
-	tasks   names
+	t         *testing.T
+	options   Config
+	hostEdits []func(*plugins.Host)
+	engine    *core.Engine
+	fails     error // what a canned core answers, in the place of engine
+	ln        *frontendtest.PipeListener
+	cancel    context.CancelFunc
+	served    chan error
+	conn      net.Conn
+	reader    *bufio.Reader
+	started   map[string]chan string
+	ids       names
+	handles   names
+	tasks     names
 }
 
 func (w *world) start() {
-	var s *Server
-	var err error
+	s := newTestServer(w.t, w.engine, w.options, w.hostEdits...)
 	if w.fails != nil {
-		s, err = newServer(sameDoor(door{messages: &cannedCore{err: w.fails}, queues: &cannedCore{}}), time.Now().UnixMilli, w.options)
-	} else {
-		s, err = NewServer(w.engine, w.options)
-	}
-	if err != nil {
-		w.t.Fatal(err)
+		(&stubMessages{err: w.fails}).install(w.t, s, "q")
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	w.ln, w.cancel, w.served = frontendtest.NewPipeListener(), cancel, make(chan error, 1)
-	go func() { w.served <- s.Serve(ctx, w.ln) }()
+	go func() { w.served <- s.serve(ctx, w.ln) }()
 }
 
 // stop drains the server and returns how long that took.
@@ -238,15 +234,15 @@ func keys(args []datadriven.CmdArg) (out []string) {
 func (w *world) setOption(t *testing.T, a datadriven.CmdArg) {
 	switch a.Key {
 	case "relaxed":
-		w.options.RelaxedLimits = true
+		w.options.Limits = "relaxed"
 	case "strict":
-		w.options.RelaxedLimits = false
+		w.options.Limits = "strict"
 	case "encode-payloads":
-		w.options.EncodePayloads = true
+		w.options.MQTTPayload = "base64"
 	case "auto-create":
-		w.options.AutoCreate = true
+		w.options.AutoCreate = "messages"
 	case "always-create":
-		w.options.AutoCreate, w.options.AlwaysCreate = true, true
+		w.options.AutoCreate = "always"
 	case "url-base":
 		w.options.URLBase = a.Vals[0]
 	default:

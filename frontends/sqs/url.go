@@ -33,6 +33,11 @@ func isNameByte(c byte) bool {
 	return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '_'
 }
 
+// isAccount reports whether s is a 12-digit account ID.
+func isAccount(s string) bool {
+	return len(s) == 12 && !strings.ContainsFunc(s, func(r rune) bool { return r < '0' || r > '9' })
+}
+
 // queueName extracts the queue name from QueueUrl. It accepts a bare name and any host or path prefix,
 // because clients may use proxies and aliases. An account ID before the name must match the configured one.
 func (req *request) queueName() (string, error) {
@@ -47,12 +52,12 @@ func (req *request) queueName() (string, error) {
 // matchesAccount reports whether account is nil or the configured account. It logs the first mismatch,
 // because a client that still uses its AWS queue URLs sees only QueueDoesNotExist.
 func (req *request) matchesAccount(account text) bool {
-	o := &req.server.options
+	o := &req.server.config
 	if account == nil || account.view() == o.Account {
 		return true
 	}
 	req.server.accountWarning.Do(func() {
-		o.Logger.Warn("queue not found: requested account differs from sqs.account", "account", string(account[:min(len(account), 12)]), "sqs.account", o.Account)
+		req.server.host.Logger.Warn("queue not found: requested account differs from sqs.account", "account", string(account[:min(len(account), 12)]), "sqs.account", o.Account)
 	})
 	return false
 }
@@ -88,11 +93,11 @@ func isQueuePath(path []byte) bool {
 
 // queueURL returns a URL at which the requesting client can reach the queue.
 func (req *request) queueURL(name string) string {
-	return req.urlBase() + "/" + req.server.options.Account + "/" + name
+	return req.urlBase() + "/" + req.server.config.Account + "/" + name
 }
 
 func (req *request) urlBase() string {
-	if base := req.server.options.URLBase; base != "" {
+	if base := req.server.config.URLBase; base != "" {
 		return base
 	}
 	scheme := "http://"
@@ -107,14 +112,12 @@ func (req *request) urlBase() string {
 }
 
 // arn returns the ARN of a queue.
-func (s *Server) arn(name string) string { return s.options.arn(name) }
-
-func (o *Options) arn(name string) string {
-	return "arn:aws:sqs:" + o.Region + ":" + o.Account + ":" + name
+func (c *Config) arn(name string) string {
+	return "arn:aws:sqs:" + c.Region + ":" + c.Account + ":" + name
 }
 
 // parseARN returns the queue name in arn and whether the ARN is valid for the configured region and account.
-func (s *Server) parseARN(arn string) (name string, ok bool) {
+func (s *server) parseARN(arn string) (name string, ok bool) {
 	parts := strings.Split(arn, ":")
-	return parts[len(parts)-1], isQueueARN(arn) && parts[3] == s.options.Region && parts[4] == s.options.Account
+	return parts[len(parts)-1], isQueueARN(arn) && parts[3] == s.config.Region && parts[4] == s.config.Account
 }

@@ -25,7 +25,7 @@ import (
 // clients at once, restarts, deep queues. The rest is in testdata/wishes.txt.
 
 // dialer has a connection for each of its peers.
-func dialer(t *testing.T, s *Server) func() *peer {
+func dialer(t *testing.T, s *server) func() *peer {
 	address := listen(t, s)
 	return func() *peer {
 		conn, err := net.Dial("tcp", address)
@@ -52,7 +52,7 @@ func (p *peer) mustDo(t *testing.T, action string, in, out any) {
 func TestOneGroupIsGivenToOneReceiverAtATime(t *testing.T) {
 	defer ranCases.note(t)
 	const messages, receivers = 40, 8
-	dial := dialer(t, newTestServer(t, frontendtest.NewEngine(t), Options{}))
+	dial := dialer(t, newTestServer(t, frontendtest.NewEngine(t), Config{}))
 	p := dial()
 	p.mustDo(t, "CreateQueue", map[string]any{"QueueName": "q.fifo", "Attributes": map[string]string{"FifoQueue": "true"}}, nil)
 	for i := range messages {
@@ -102,7 +102,7 @@ func TestOneGroupIsGivenToOneReceiverAtATime(t *testing.T) {
 // Any number of long polls holds up nobody else, on their queue or another.
 func TestParkedPollsHoldNobodyUp(t *testing.T) {
 	defer ranCases.note(t)
-	inBubble(t, Options{}, func(t *testing.T, dial func() net.Conn) {
+	inBubble(t, Config{}, func(t *testing.T, dial func() net.Conn) {
 		newPeer := func() *peer {
 			c := dial()
 			return &peer{conn: c, br: bufio.NewReader(c)}
@@ -140,7 +140,7 @@ func TestParkedPollsHoldNobodyUp(t *testing.T) {
 // receivers costs them no more than an error that says so.
 func TestQueuesComeAndGoUnderTheirUsers(t *testing.T) {
 	defer ranCases.note(t)
-	dial := dialer(t, newTestServer(t, frontendtest.NewEngine(t), Options{RelaxedLimits: true}))
+	dial := dialer(t, newTestServer(t, frontendtest.NewEngine(t), Config{Limits: "relaxed"}))
 	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 	defer cancel()
 	allowed := func(what string, err error) {
@@ -199,7 +199,7 @@ func TestDeepGroupIsReadInSteps(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	p := dialer(t, newTestServer(t, engine, Options{}))()
+	p := dialer(t, newTestServer(t, engine, Config{}))()
 	start := time.Now()
 	for range 200 {
 		var got struct {
@@ -243,8 +243,8 @@ func (r *restartable) start() *peer {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	served := make(chan error, 1)
-	s := newTestServer(r.t, engine, Options{})
-	go func() { served <- s.Serve(ctx, ln) }()
+	s := newTestServer(r.t, engine, Config{})
+	go func() { served <- s.serve(ctx, ln) }()
 	conn, err := net.Dial("tcp", ln.Addr().String())
 	if err != nil {
 		r.t.Fatal(err)
@@ -328,7 +328,7 @@ func TestRestartForgetsAndRevivesNothing(t *testing.T) {
 // Both protocols are understood on one connection, whatever a client sends next.
 func TestProtocolsShareAConnection(t *testing.T) {
 	defer ranCases.note(t)
-	p := dialer(t, newTestServer(t, frontendtest.NewEngine(t), Options{}))()
+	p := dialer(t, newTestServer(t, frontendtest.NewEngine(t), Config{}))()
 	for range 3 {
 		p.mustDo(t, "CreateQueue", map[string]any{"QueueName": "q"}, nil)
 		for accept, want := range map[string]string{"*/*": "<GetQueueUrlResponse", "application/json": `{"GetQueueUrlResponse"`} {
@@ -401,7 +401,7 @@ func TestInFlightLimit(t *testing.T) {
 		n += len(got)
 		last = got[0].Receipt
 	}
-	p := dialer(t, newTestServer(t, engine, Options{}))()
+	p := dialer(t, newTestServer(t, engine, Config{}))()
 	if _, ok, err := p.Receive("q", 0); ok || err == nil || !strings.Contains(err.Error(), "403") || !strings.Contains(err.Error(), "OverLimit") {
 		t.Errorf("a receive that does not wait: %v, %v", ok, err)
 	}

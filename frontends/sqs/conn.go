@@ -1,0 +1,59 @@
+package sqs
+
+import (
+	"net"
+	"sync/atomic"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/plugins"
+)
+
+// conn is a client connection that is listed in the node's registry.
+type conn struct {
+	*frontends.Conn
+	signer  atomic.Pointer[backend] // user of the most recent signed request
+	untrack func()
+}
+
+// trackingListener registers each accepted connection. connState unregisters it.
+type trackingListener struct {
+	*frontends.Listener
+	track func(plugins.Conn) (untrack func())
+}
+
+// Accept returns a *conn.
+func (l trackingListener) Accept() (net.Conn, error) {
+	inner, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	c := &conn{Conn: inner.(*frontends.Conn)}
+	c.untrack = l.track(connHandle{c})
+	return c, nil
+}
+
+// connState records whether a connection has a request in flight, and unregisters it once it is closed.
+func connState(nc net.Conn, state fasthttp.ConnState) {
+	c := nc.(*conn)
+	c.SetBusy(state == fasthttp.StateActive)
+	if state == fasthttp.StateClosed {
+		c.untrack()
+	}
+}
+
+// connHandle implements [plugins.Conn], whose Close method conflicts with that of net.Conn.
+type connHandle struct{ conn *conn }
+
+// Info reports no unacknowledged messages, because SQS receipts are not tied to a connection.
+func (h connHandle) Info() plugins.ConnInfo {
+	info := plugins.ConnInfo{Remote: h.conn.RemoteAddr().String()}
+	if signer := h.conn.signer.Load(); signer != nil {
+		info.User = signer.user
+	}
+	return info
+}
+
+// Close closes the underlying socket, because a TLS shutdown could block.
+func (h connHandle) Close(error) { _ = frontends.Unwrap(h.conn).Close() }

@@ -1,0 +1,61 @@
+package sqs
+
+import (
+	"sync"
+	"time"
+)
+
+// maxCooldowns limits the size of a cooldowns set. Further queues are simply not rate-limited.
+const maxCooldowns = 10_000
+
+// cooldownMillis is the waiting period behind PurgeQueueInProgress and QueueDeletedRecently.
+const cooldownMillis = int64(time.Minute / time.Millisecond)
+
+// cooldowns tracks queues that were purged or deleted in the last minute. It is not persisted, because these
+// limits exist only for compatibility with AWS.
+type cooldowns struct {
+	mu sync.Mutex
+	at map[string]int64 // start times, in Unix milliseconds
+}
+
+// start begins a cooldown for name. It returns false if one is already active.
+func (r *cooldowns) start(name string, now int64) (fresh bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.activeLocked(name, now) {
+		return false
+	}
+	if r.at == nil {
+		r.at = make(map[string]int64)
+	}
+	if len(r.at) >= maxCooldowns {
+		for n := range r.at {
+			if !r.activeLocked(n, now) {
+				delete(r.at, n)
+			}
+		}
+	}
+	if len(r.at) < maxCooldowns {
+		r.at[name] = now
+	}
+	return true
+}
+
+// active reports whether name is in its cooldown period.
+func (r *cooldowns) active(name string, now int64) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.activeLocked(name, now)
+}
+
+func (r *cooldowns) activeLocked(name string, now int64) bool {
+	at, ok := r.at[name]
+	return ok && now-at < cooldownMillis
+}
+
+// forget ends the cooldown for name.
+func (r *cooldowns) forget(name string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.at, name)
+}
