@@ -13,10 +13,9 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-// TestActionsTakeTheirRights does all that the API has with queues of which one may be
-// read, one written to, one managed, and one used for everything, and with one that is
-// hidden. An action that is not AccessDenied may still fail.
-func TestActionsTakeTheirRights(t *testing.T) {
+// Runs every action against queues with read, write, manage, all and no permissions. Any result other than
+// AccessDenied counts as allowed.
+func TestActionsRequirePermissions(t *testing.T) {
 	policy, err := access.Parse(strings.NewReader("queue read r\nqueue write w\nqueue manage m\nqueue all a\n"))
 	if err != nil {
 		t.Fatal(err)
@@ -34,7 +33,7 @@ func TestActionsTakeTheirRights(t *testing.T) {
 		}
 	}
 	url := "http://" + listen(t, newTestServer(t, e, Config{Limits: "relaxed"}))
-	ask := func(method, path, action, queue string) string {
+	roundTrip := func(method, path, action, queue string) string {
 		const all = `{"QueueUrl":%[1]q,"QueueName":%[1]q,"MessageBody":"x","ReceiptHandle":"x","VisibilityTimeout":1,"Label":"l",
 			"Entries":[{"Id":"1","MessageBody":"x","ReceiptHandle":"x","VisibilityTimeout":1}],"AWSAccountIds":["000000000000"],
 			"Actions":["*"],"Attributes":{"VisibilityTimeout":"30"},"Tags":{"a":"b"},"TagKeys":["a"],"SourceArn":"%[2]s%[1]s","TaskHandle":%[3]q}`
@@ -46,14 +45,14 @@ func TestActionsTakeTheirRights(t *testing.T) {
 		if action != "" {
 			r.Header.Set("X-Amz-Target", targetPrefix+action)
 		}
-		answer := must[*http.Response](t)(http.DefaultClient.Do(r))
-		defer answer.Body.Close()
-		return string(must[[]byte](t)(io.ReadAll(answer.Body)))
+		response := must[*http.Response](t)(http.DefaultClient.Do(r))
+		defer response.Body.Close()
+		return string(must[[]byte](t)(io.ReadAll(response.Body)))
 	}
 	may := func(method, path, action string) string {
 		var allowed []string
 		for _, name := range names {
-			if !strings.Contains(ask(method, strings.ReplaceAll(path, "NAME", name), action, name), "AccessDenied") {
+			if !strings.Contains(roundTrip(method, strings.ReplaceAll(path, "NAME", name), action, name), "AccessDenied") {
 				allowed = append(allowed, name)
 			}
 		}
@@ -64,11 +63,11 @@ func TestActionsTakeTheirRights(t *testing.T) {
 		"ChangeMessageVisibility": reads, "ChangeMessageVisibilityBatch": reads, "DeleteMessage": reads, "DeleteMessageBatch": reads,
 		"ReceiveMessage": reads, "SendMessage": writes, "SendMessageBatch": writes, "GetQueueAttributes": any, "GetQueueUrl": any,
 		"ListDeadLetterSourceQueues": any, "ListMessageMoveTasks": any, "ListQueueTags": any, "CreateQueue": any,
-		"StartMessageMoveTask": "a m w", // of which none is a dead-letter queue
+		"StartMessageMoveTask": "a m w", // none of these is a dead-letter queue
 	}
 	for _, a := range actions() {
 		if a.name == "ListQueues" || a.name == "DeleteQueue" {
-			continue // below
+			continue // tested below
 		}
 		w, ok := want[a.name]
 		if !ok {
@@ -81,8 +80,8 @@ func TestActionsTakeTheirRights(t *testing.T) {
 	if got := may("GET", peekPath+"/us-east-1/000000000000/NAME", ""); got != reads {
 		t.Errorf("a peek is allowed with %q, want %q", got, reads)
 	}
-	if list := ask("POST", "/", "ListQueues", "") + ask("POST", "/", "ListDeadLetterSourceQueues", "r"); strings.Contains(list, "hidden") || strings.Count(list, "000000000000/a") != 2 {
-		t.Errorf("the lists of queues and of sources are %s", list)
+	if list := roundTrip("POST", "/", "ListQueues", "") + roundTrip("POST", "/", "ListDeadLetterSourceQueues", "r"); strings.Contains(list, "hidden") || strings.Count(list, "000000000000/a") != 2 {
+		t.Errorf("unexpected queue and source lists: %s", list)
 	}
 	if got := may("POST", "/", "DeleteQueue"); got != manages {
 		t.Errorf("DeleteQueue is allowed with %q, want %q", got, manages)

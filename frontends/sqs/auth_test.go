@@ -30,21 +30,21 @@ const (
 	keySecret = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY"
 )
 
-// guarded are options with access keys.
-func guarded() Config {
+// signedConfig returns a configuration with two access keys.
+func signedConfig() Config {
 	return Config{AutoCreate: "messages", AccessKeys: []AccessKey{{ID: keyID, Secret: keySecret}, {ID: "other", Secret: "x"}}}
 }
 
-// signedCall is a request to be signed. Its fields may be changed before.
+// signedCall describes a request before signing.
 type signedCall struct {
 	method, path, contentType, target, body string
 
 	id, secret, token, service string
-	hash                       string // of the body; computed if empty
+	hash                       string // body hash; computed if empty
 	at                         time.Time
 }
 
-// callJSON and callQuery are the same request in either protocol.
+// callJSON and callQuery return the same request in each protocol.
 func callJSON() signedCall {
 	return signedCall{
 		method: "POST", path: "/", contentType: contentJSON, target: "AmazonSQS.SendMessage", body: `{"QueueUrl":"q","MessageBody":"x"}`,
@@ -72,7 +72,7 @@ func (c signedCall) request(t testing.TB, address string) *http.Request {
 	return r
 }
 
-// bodyHash returns what the signature says of the body.
+// bodyHash returns the payload hash to sign.
 func (c signedCall) bodyHash() string {
 	if c.hash != "" {
 		return c.hash
@@ -85,7 +85,7 @@ func (c signedCall) credentials() aws.Credentials {
 	return aws.Credentials{AccessKeyID: c.id, SecretAccessKey: c.secret, SessionToken: c.token}
 }
 
-// signed returns the request signed in its header by AWS's own signer.
+// signed returns the request with an Authorization header from the AWS SDK's signer.
 func (c signedCall) signed(t testing.TB, address string) *http.Request {
 	t.Helper()
 	r := c.request(t, address)
@@ -98,7 +98,7 @@ func (c signedCall) signed(t testing.TB, address string) *http.Request {
 	return r
 }
 
-// presigned returns a GET whose URL is signed, with the parameters of c in it.
+// presigned returns c as a GET request with a presigned URL.
 func (c signedCall) presigned(t testing.TB, address string) *http.Request {
 	t.Helper()
 	r, err := http.NewRequest("GET", "http://"+address+c.path+"?"+c.body+"&X-Amz-Expires=60", nil)
@@ -121,41 +121,41 @@ func (c signedCall) presigned(t testing.TB, address string) *http.Request {
 	return r
 }
 
-// exchange sends r on conn as it is, and reads the answer.
+// exchange writes r to conn unmodified and reads the response.
 func exchange(t testing.TB, conn net.Conn, br *bufio.Reader, r *http.Request) (*http.Response, string) {
 	t.Helper()
 	if err := r.Write(conn); err != nil {
 		t.Fatal(err)
 	}
-	return readAnswer(t, br)
+	return readResponse(t, br)
 }
 
-// wireAnswer is what a request gets, in either protocol.
-type wireAnswer struct {
+// authResult is the expected response in either protocol.
+type authResult struct {
 	status            int
 	code, shape, text string
 }
 
-// wireCase is a request, changed before or after it was signed.
-type wireCase struct {
+// authCase modifies a request before or after signing.
+type authCase struct {
 	name   string
 	before func(*signedCall)
 	after  func(*http.Request)
-	want   wireAnswer
+	want   authResult
 }
 
-func wireCases() []wireCase {
+func authCases() []authCase {
 	const hashHeader = "X-Amz-Content-Sha256"
 	var (
-		good       = wireAnswer{status: 200}
-		denied     = wireAnswer{403, "AccessDenied", "AccessDeniedException", "Access to the resource http://"}
-		unknown    = wireAnswer{403, "InvalidClientTokenId", "UnrecognizedClientException", "The security token included in the request is invalid."}
-		mismatch   = wireAnswer{403, "SignatureDoesNotMatch", "InvalidSignatureException", "The request signature we calculated does not match the signature you provided."}
-		incomplete = wireAnswer{400, "IncompleteSignature", "IncompleteSignatureException", "Authorization header requires"}
-		expired    = wireAnswer{403, "SignatureDoesNotMatch", "InvalidSignatureException", "Signature expired: "}
-		early      = wireAnswer{403, "SignatureDoesNotMatch", "InvalidSignatureException", "Signature not yet current: "}
+		good       = authResult{status: 200}
+		denied     = authResult{403, "AccessDenied", "AccessDeniedException", "Access to the resource http://"}
+		unknown    = authResult{403, "InvalidClientTokenId", "UnrecognizedClientException", "The security token included in the request is invalid."}
+		mismatch   = authResult{403, "SignatureDoesNotMatch", "InvalidSignatureException", "The request signature we calculated does not match the signature you provided."}
+		incomplete = authResult{400, "IncompleteSignature", "IncompleteSignatureException", "Authorization header requires"}
+		expired    = authResult{403, "SignatureDoesNotMatch", "InvalidSignatureException", "Signature expired: "}
+		early      = authResult{403, "SignatureDoesNotMatch", "InvalidSignatureException", "Signature not yet current: "}
 	)
-	telling := func(a wireAnswer, text string) wireAnswer { a.text = text; return a }
+	telling := func(a authResult, text string) authResult { a.text = text; return a }
 	header := func(name, value string) func(*http.Request) {
 		return func(r *http.Request) { r.Header.Set(name, value) }
 	}
@@ -164,7 +164,7 @@ func wireCases() []wireCase {
 			r.Header.Set("Authorization", strings.Replace(r.Header.Get("Authorization"), from, to, 1))
 		}
 	}
-	return []wireCase{
+	return []authCase{
 		{name: "good", want: good},
 		{name: "another key", before: func(c *signedCall) { c.id, c.secret = "other", "x" }, want: good},
 		{name: "session token", before: func(c *signedCall) { c.token = "temporary" }, want: good},
@@ -200,11 +200,11 @@ func wireCases() []wireCase {
 	}
 }
 
-func TestSignaturesOnTheWire(t *testing.T) {
+func TestSignatureVerification(t *testing.T) {
 	defer ranCases.note(t)
-	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), guarded()))
+	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), signedConfig()))
 	for protocol, start := range map[string]func() signedCall{"json": callJSON, "query": callQuery} {
-		for _, tc := range wireCases() {
+		for _, tc := range authCases() {
 			t.Run(protocol+" "+tc.name, func(t *testing.T) {
 				conn, err := net.Dial("tcp", address)
 				if err != nil {
@@ -236,9 +236,9 @@ func TestSignaturesOnTheWire(t *testing.T) {
 					t.Errorf("got %d %q %s\nwant %+v", a.StatusCode, a.Header.Get("x-amzn-query-error"), body, tc.want)
 				}
 				if strings.Contains(body, keySecret) {
-					t.Errorf("the answer shows a secret: %s", body)
+					t.Errorf("the response leaks a secret: %s", body)
 				}
-				// The connection goes on, and takes a good request.
+				// The connection remains usable.
 				if a, body := exchange(t, conn, br, start().signed(t, address)); a.StatusCode != 200 {
 					t.Errorf("the next request got %d %s", a.StatusCode, body)
 				}
@@ -247,10 +247,10 @@ func TestSignaturesOnTheWire(t *testing.T) {
 	}
 }
 
-// The action of a JSON request is in a header: it must be signed.
+// X-Amz-Target selects the action, so it must be signed.
 func TestUnsignedActionIsRefused(t *testing.T) {
 	defer ranCases.note(t)
-	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), guarded()))
+	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), signedConfig()))
 	c := callJSON()
 	c.target = ""
 	r := c.signed(t, address)
@@ -268,27 +268,27 @@ func TestUnsignedActionIsRefused(t *testing.T) {
 
 func TestPresignedGET(t *testing.T) {
 	defer ranCases.note(t)
-	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), guarded()))
+	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), signedConfig()))
 	for name, tc := range map[string]struct {
-		before func(*signedCall)
-		after  func(url.Values)
-		status int
-		holds  string
+		before   func(*signedCall)
+		after    func(url.Values)
+		status   int
+		contains string
 	}{
-		"good":             {status: 200, holds: "<MessageId>"},
-		"50 seconds ago":   {before: func(c *signedCall) { c.at = c.at.Add(-50 * time.Second) }, status: 200, holds: "<MessageId>"},
-		"session token":    {before: func(c *signedCall) { c.token = "a/b+c==" }, status: 200, holds: "<MessageId>"},
-		"odd characters":   {before: func(c *signedCall) { c.body = "Action=SendMessage&MessageBody=a%20b%2Bc%2F%C3%BC%26~%2A" }, status: 200, holds: "<MessageId>"},
-		"spaces as plus":   {before: func(c *signedCall) { c.body = "Action=SendMessage&MessageBody=a%20b%2Bc" }, after: func(url.Values) {}, status: 200, holds: "<MessageId>"},
-		"61 seconds ago":   {before: func(c *signedCall) { c.at = c.at.Add(-61 * time.Second) }, status: 403, holds: "Signature expired"},
-		"wrong secret":     {before: func(c *signedCall) { c.secret = "y" }, status: 403, holds: "<Code>SignatureDoesNotMatch</Code>"},
-		"unknown key":      {before: func(c *signedCall) { c.id = "AKIDUNKNOWN" }, status: 403, holds: "<Code>InvalidClientTokenId</Code>"},
-		"another message":  {after: func(v url.Values) { v.Set("MessageBody", "y") }, status: 403, holds: "<Code>SignatureDoesNotMatch</Code>"},
-		"a longer life":    {after: func(v url.Values) { v.Set("X-Amz-Expires", "600") }, status: 403, holds: "<Code>SignatureDoesNotMatch</Code>"},
-		"no expiry in it":  {after: func(v url.Values) { v.Set("X-Amz-Expires", "x") }, status: 400, holds: "<Code>IncompleteSignature</Code>"},
-		"no signature":     {after: func(v url.Values) { v.Del("X-Amz-Signature") }, status: 400, holds: "<Code>IncompleteSignature</Code>"},
-		"no part of it":    {after: func(v url.Values) { clear(v) }, status: 403, holds: "<Code>AccessDenied</Code>"},
-		"more than a week": {after: func(v url.Values) { v.Set("X-Amz-Expires", "604801") }, status: 400, holds: "604800"},
+		"good":                    {status: 200, contains: "<MessageId>"},
+		"50 seconds ago":          {before: func(c *signedCall) { c.at = c.at.Add(-50 * time.Second) }, status: 200, contains: "<MessageId>"},
+		"session token":           {before: func(c *signedCall) { c.token = "a/b+c==" }, status: 200, contains: "<MessageId>"},
+		"odd characters":          {before: func(c *signedCall) { c.body = "Action=SendMessage&MessageBody=a%20b%2Bc%2F%C3%BC%26~%2A" }, status: 200, contains: "<MessageId>"},
+		"spaces as plus":          {before: func(c *signedCall) { c.body = "Action=SendMessage&MessageBody=a%20b%2Bc" }, after: func(url.Values) {}, status: 200, contains: "<MessageId>"},
+		"61 seconds ago":          {before: func(c *signedCall) { c.at = c.at.Add(-61 * time.Second) }, status: 403, contains: "Signature expired"},
+		"wrong secret":            {before: func(c *signedCall) { c.secret = "y" }, status: 403, contains: "<Code>SignatureDoesNotMatch</Code>"},
+		"unknown key":             {before: func(c *signedCall) { c.id = "AKIDUNKNOWN" }, status: 403, contains: "<Code>InvalidClientTokenId</Code>"},
+		"another message":         {after: func(v url.Values) { v.Set("MessageBody", "y") }, status: 403, contains: "<Code>SignatureDoesNotMatch</Code>"},
+		"extended expiry":         {after: func(v url.Values) { v.Set("X-Amz-Expires", "600") }, status: 403, contains: "<Code>SignatureDoesNotMatch</Code>"},
+		"missing expiry":          {after: func(v url.Values) { v.Set("X-Amz-Expires", "x") }, status: 400, contains: "<Code>IncompleteSignature</Code>"},
+		"no signature":            {after: func(v url.Values) { v.Del("X-Amz-Signature") }, status: 400, contains: "<Code>IncompleteSignature</Code>"},
+		"no signature parameters": {after: func(v url.Values) { clear(v) }, status: 403, contains: "<Code>AccessDenied</Code>"},
+		"more than a week":        {after: func(v url.Values) { v.Set("X-Amz-Expires", "604801") }, status: 400, contains: "604800"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := callQuery()
@@ -307,19 +307,19 @@ func TestPresignedGET(t *testing.T) {
 			}
 			defer conn.Close()
 			br := bufio.NewReader(conn)
-			for range 2 { // a URL may be used again
+			for range 2 { // presigned URLs are reusable
 				a, body := exchange(t, conn, br, r)
-				if a.StatusCode != tc.status || !strings.Contains(body, tc.holds) {
-					t.Errorf("got %d %s\nwant %d with %s", a.StatusCode, body, tc.status, tc.holds)
+				if a.StatusCode != tc.status || !strings.Contains(body, tc.contains) {
+					t.Errorf("got %d %s\nwant %d with %s", a.StatusCode, body, tc.status, tc.contains)
 				}
 			}
 		})
 	}
 }
 
-// Strangers cannot make the node read and keep what they send.
-func TestLargeBodyOfAStrangerIsNotRead(t *testing.T) {
-	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), guarded()))
+// Unauthenticated clients must not be able to make the server buffer large bodies.
+func TestLargeUnauthenticatedBodyIsNotRead(t *testing.T) {
+	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), signedConfig()))
 	for name, head := range map[string]string{
 		"announced": fmt.Sprintf("Content-Length: %d\r\n\r\n", maxDiscardBytes+1),
 		"chunked":   "Transfer-Encoding: chunked\r\n\r\n",
@@ -330,7 +330,7 @@ func TestLargeBodyOfAStrangerIsNotRead(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		// The handler runs once 8 KiB are there, or less for chunks.
+		// fasthttp calls the handler after 8 KiB of the body, or earlier if it is chunked.
 		body := strings.Repeat("x", 9<<10)
 		if name == "chunked" {
 			body = "2000\r\n" + strings.Repeat("x", 0x2000) + "\r\n"
@@ -338,16 +338,16 @@ func TestLargeBodyOfAStrangerIsNotRead(t *testing.T) {
 		if _, err := io.WriteString(conn, "POST / HTTP/1.1\r\nHost: h\r\n"+head+body); err != nil {
 			t.Fatal(err)
 		}
-		a, answer := readAnswer(t, bufio.NewReader(conn))
-		if a.StatusCode != 403 || !a.Close || !strings.Contains(answer, "<Code>AccessDenied</Code>") {
-			t.Errorf("%s: got %d closes=%v %s", name, a.StatusCode, a.Close, answer)
+		a, response := readResponse(t, bufio.NewReader(conn))
+		if a.StatusCode != 403 || !a.Close || !strings.Contains(response, "<Code>AccessDenied</Code>") {
+			t.Errorf("%s: got %d closes=%v %s", name, a.StatusCode, a.Close, response)
 		}
 	}
 }
 
 func TestHealthNeedsNoSignature(t *testing.T) {
 	defer ranCases.note(t)
-	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), guarded()))
+	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), signedConfig()))
 	a, err := http.Get("http://" + address + "/health")
 	if err != nil {
 		t.Fatal(err)
@@ -358,9 +358,9 @@ func TestHealthNeedsNoSignature(t *testing.T) {
 	}
 }
 
-func TestOptionsOfSignatures(t *testing.T) {
+func TestSignatureSettings(t *testing.T) {
 	defer ranCases.note(t)
-	o := guarded()
+	o := signedConfig()
 	o.SessionTokens, o.SigningRegion = "refuse", "eu-west-3"
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), o))
 	for name, tc := range map[string]struct {
@@ -410,7 +410,7 @@ func TestSDKSigns(t *testing.T) {
 		t.Fatal(err)
 	}
 	serverTLS, clientTLS := testCertificate(t)
-	s := newTestServer(t, frontendtest.NewEngine(t), guarded())
+	s := newTestServer(t, frontendtest.NewEngine(t), signedConfig())
 	serve(t, s, tls.NewListener(ln, serverTLS))
 	for scheme, address := range map[string]string{"http": listen(t, s), "https": ln.Addr().String()} {
 		transport := &http.Transport{TLSClientConfig: clientTLS}
@@ -438,8 +438,8 @@ func TestSDKSigns(t *testing.T) {
 	}
 }
 
-// TestPagesOfOtherSitesAreRefused: a page needs no script for such a request.
-func TestPagesOfOtherSitesAreRefused(t *testing.T) {
+// Any web page can send such a request, even without JavaScript.
+func TestCrossSiteRequestsAreRejected(t *testing.T) {
 	defer ranCases.note(t)
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{}))
 	for site, want := range map[string]int{"cross-site": 403, "same-site": 403, "same-origin": 200, "none": 200} {
@@ -459,9 +459,9 @@ func TestPagesOfOtherSitesAreRefused(t *testing.T) {
 	}
 }
 
-// TestPagesWithANameForLoopbackAreRefused: by the DNS of another site they are of the same
-// origin. What is no browser may call the broker as it likes.
-func TestPagesWithANameForLoopbackAreRefused(t *testing.T) {
+// DNS rebinding makes an attacker's page appear same-origin, so browsers must use a known host name. Other
+// clients may use any name.
+func TestDNSRebindingIsRejected(t *testing.T) {
 	defer ranCases.note(t)
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{URLBase: "http://queues.example.org"}))
 	for _, c := range []struct {
@@ -490,15 +490,15 @@ func TestPagesWithANameForLoopbackAreRefused(t *testing.T) {
 	}
 }
 
-// TestUnsignedBodyIsTakenOverTLS: the connection keeps the body as it was sent.
-func TestUnsignedBodyIsTakenOverTLS(t *testing.T) {
+// TLS already protects the body from tampering.
+func TestUnsignedBodyIsAcceptedOverTLS(t *testing.T) {
 	defer ranCases.note(t)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	serverTLS, clientTLS := testCertificate(t)
-	s := newTestServer(t, frontendtest.NewEngine(t), guarded())
+	s := newTestServer(t, frontendtest.NewEngine(t), signedConfig())
 	serve(t, s, tls.NewListener(ln, serverTLS))
 	conn, err := tls.Dial("tcp", ln.Addr().String(), clientTLS)
 	if err != nil {

@@ -75,7 +75,7 @@ func BenchmarkDecode(b *testing.B) {
 	}
 }
 
-// benchDeliveries returns messages as a real core gives them.
+// benchDeliveries returns n deliveries from a real engine.
 func benchDeliveries(b testing.TB, n int) []core.Delivery {
 	client := frontendtest.NewEngine(b).Client(core.Principal{})
 	ctx := context.Background()
@@ -125,7 +125,7 @@ func BenchmarkEncodeReceive10(b *testing.B) {
 	}
 }
 
-// nullConn is a connection that nobody uses.
+// nullConn is a placeholder connection that performs no I/O.
 type nullConn struct{ net.Conn }
 
 func (nullConn) SetWriteDeadline(time.Time) error { return nil }
@@ -133,8 +133,7 @@ func (nullConn) SetReadDeadline(time.Time) error  { return nil }
 func (nullConn) RemoteAddr() net.Addr             { return &net.TCPAddr{} }
 func (nullConn) LocalAddr() net.Addr              { return &net.TCPAddr{} }
 
-// BenchmarkHandler is what the frontend costs a request, without fasthttp, the
-// network and the core.
+// BenchmarkHandler measures the handler alone, excluding HTTP parsing, the network and message storage.
 func BenchmarkHandler(b *testing.B) {
 	stub := &stubMessages{deliveries: benchDeliveries(b, 10)}
 	s := stub.install(b, newTestServer(b, frontendtest.NewEngine(b), Config{}), "orders")
@@ -168,9 +167,8 @@ func BenchmarkHandler(b *testing.B) {
 	}
 }
 
-// BenchmarkWire is a request over loopback, by one client: the no-op server, and
-// this frontend on a core that answers at once.
-func BenchmarkWire(b *testing.B) {
+// BenchmarkLoopback measures one client's round trips with message storage stubbed out.
+func BenchmarkLoopback(b *testing.B) {
 	stub := &stubMessages{}
 	s := stub.install(b, newTestServer(b, frontendtest.NewEngine(b), Config{}), "orders")
 	request := []byte(jsonRequest("SendMessage", fmt.Sprintf(`{"QueueUrl": %q, "MessageBody": %q}`, benchURL, benchBody)))
@@ -185,14 +183,14 @@ func BenchmarkWire(b *testing.B) {
 		if _, err := conn.Write(request); err != nil {
 			b.Fatal(err)
 		}
-		if err := discardAnswer(br); err != nil {
+		if err := discardResponse(br); err != nil {
 			b.Fatal(err)
 		}
 	}
 }
 
-// discardAnswer reads an answer with little cost of its own.
-func discardAnswer(br *bufio.Reader) error {
+// discardResponse skips a response with minimal overhead.
+func discardResponse(br *bufio.Reader) error {
 	length := 0
 	for {
 		line, err := br.ReadSlice('\n')

@@ -12,15 +12,15 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// TestLargeRequestsWaitForRoom: beside too many others one is refused, small ones are not,
-// and what is answered leaves its capacity to others.
-func TestLargeRequestsWaitForRoom(t *testing.T) {
+// An exhausted receive budget rejects large requests but not small ones. Completed requests release their
+// share.
+func TestLargeRequestsUseReceiveBudget(t *testing.T) {
 	startServerDate()
 	synctest.Test(t, func(t *testing.T) {
 		const capacity = 1 << 20
 		budget := plugins.NewReceiveBudget(capacity)
 		taken := plugins.Reservation{Budget: budget}
-		w := &world{t: t, engine: frontendtest.NewEngine(t), options: Config{AutoCreate: "messages"}}
+		w := &fixture{t: t, engine: frontendtest.NewEngine(t), config: Config{AutoCreate: "messages"}}
 		w.hostEdits = append(w.hostEdits, func(h *plugins.Host) { h.Budget = budget })
 		w.start()
 		defer func() {
@@ -43,7 +43,7 @@ func TestLargeRequestsWaitForRoom(t *testing.T) {
 				t.Fatal(err)
 			}
 			if _ = a.Body.Close(); a.StatusCode != want {
-				t.Errorf("a request with %d bytes is answered with %s, want %d", size, a.Status, want)
+				t.Errorf("request of %d bytes: got %s, want %d", size, a.Status, want)
 			}
 		}
 		if err := taken.Resize(t.Context(), capacity); err != nil {
@@ -57,7 +57,7 @@ func TestLargeRequestsWaitForRoom(t *testing.T) {
 		send(200<<10, 200)
 		synctest.Wait()
 		if began := time.Now(); taken.Resize(t.Context(), capacity) != nil || time.Since(began) > 0 {
-			t.Error("requests that are answered keep capacity")
+			t.Error("a completed request did not release its reservation")
 		}
 	})
 }

@@ -1,6 +1,6 @@
 package sqs
 
-// Steps that most cases begin with, and what they are about.
+// Setup steps and values shared by many cases.
 const (
 	makeQ     = `CreateQueue {"QueueName":"q"}`
 	makeFIFO  = `CreateQueue {"QueueName":"q.fifo","Attributes":{"FifoQueue":"true"}}`
@@ -16,7 +16,7 @@ const (
 	md5Y      = "415290769594460e2e485922904f345d"
 )
 
-// actionCases has a success of each action on queues.
+// actionCases returns a successful case for each queue action.
 func actionCases() []rawCase {
 	return []rawCase{
 		{
@@ -75,7 +75,7 @@ func actionCases() []rawCase {
 	}
 }
 
-// messageActionCases has a success of each action on messages.
+// messageActionCases returns a successful case for each message action.
 func messageActionCases() []rawCase {
 	return []rawCase{
 		{
@@ -111,7 +111,7 @@ func messageActionCases() []rawCase {
 				"<Attribute><Name>SenderId</Name><Value>000000000000</Value></Attribute><Attribute><Name>ApproximateReceiveCount</Name><Value>1</Value></Attribute>" +
 				"<MD5OfMessageAttributes>a18cbb58171ebf4ce88d9fb787f9210b</MD5OfMessageAttributes><MessageAttribute><Name>a</Name><Value><StringValue>v</StringValue><DataType>String</DataType></Value></MessageAttribute></Message>",
 		},
-		{name: "action/ReceiveMessage of nothing", given: []string{makeQ}, action: "ReceiveMessage", in: `{"QueueUrl":"q"}`, json: "{}"},
+		{name: "action/ReceiveMessage from an empty queue", given: []string{makeQ}, action: "ReceiveMessage", in: `{"QueueUrl":"q"}`, json: "{}"},
 		{
 			name: "action/SendMessage", given: []string{makeQ}, action: "SendMessage",
 			in: `{"QueueUrl":"q","MessageBody":"x","DelaySeconds":0,"MessageAttributes":{"a":{"DataType":"String","StringValue":"v"}},` +
@@ -137,10 +137,10 @@ func messageActionCases() []rawCase {
 	}
 }
 
-// textCharacters is what AWS says of a character that a body may not have.
+// textCharacters is AWS's error text for a forbidden character in a body.
 const textCharacters = "Invalid binary character '#x0' was found in the message body, the set of allowed characters is #x9 | #xA | #xD | [#x20-#xD7FF] | [#xE000-#xFFFD] | [#x10000-#x10FFFF]."
 
-// deadLettered are steps that leave n messages in a dead-letter queue.
+// deadLettered returns steps that put the given messages in a dead-letter queue.
 func deadLettered(bodies ...string) []string {
 	steps := []string{makeDLQ, makeDQ}
 	for _, b := range bodies {
@@ -150,7 +150,7 @@ func deadLettered(bodies ...string) []string {
 		`ReceiveMessage {"QueueUrl":"q","MaxNumberOfMessages":10} => {}`, "advance 1s")
 }
 
-// moveActionCases has a success of each action on move tasks.
+// moveActionCases returns a successful case for each move task action.
 func moveActionCases() []rawCase {
 	start := `StartMessageMoveTask {"SourceArn":"` + arnDLQ + `","MaxNumberOfMessagesPerSecond":1} => [task 1]`
 	return []rawCase{

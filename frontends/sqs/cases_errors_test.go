@@ -8,7 +8,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Codes and texts of AWS that several cases want.
+// AWS error codes and messages shared by several cases.
 const (
 	codeNoQueue   = "AWS.SimpleQueueService.NonExistentQueue"
 	codeParameter = "InvalidParameterValue"
@@ -16,7 +16,7 @@ const (
 	textNoQueue   = "The specified queue does not exist."
 )
 
-// errorCases has the errors on queues and handles.
+// errorCases covers queue and receipt handle errors.
 func errorCases() []rawCase {
 	cases := []rawCase{
 		{name: "error/unknown queue", action: "SendMessage", in: `{"QueueUrl":"http://sqs.test:9324/000000000000/nope","MessageBody":"x"}`, code: codeNoQueue, text: textNoQueue},
@@ -48,9 +48,9 @@ func errorCases() []rawCase {
 			name: "error/handle of another queue", given: []string{makeQ, makeDLQ, sendX, receiveX}, action: "DeleteMessage", in: `{"QueueUrl":"dlq","ReceiptHandle":"[handle 1]"}`,
 			code: "ReceiptHandleIsInvalid", text: `The receipt handle "[handle 1]" is not valid for this queue.`,
 		},
-		{name: "error/source of a move", action: "StartMessageMoveTask", in: `{"SourceArn":"` + arnDLQ + `"}`, code: "ResourceNotFoundException", text: "The resource that you specified for the SourceArn parameter doesn't exist."},
+		{name: "error/unknown move source", action: "StartMessageMoveTask", in: `{"SourceArn":"` + arnDLQ + `"}`, code: "ResourceNotFoundException", text: "The resource that you specified for the SourceArn parameter doesn't exist."},
 		{
-			name: "error/destination of a move", given: deadLettered("x"), action: "StartMessageMoveTask", in: `{"SourceArn":"` + arnDLQ + `","DestinationArn":"arn:aws:sqs:us-east-1:000000000000:nope"}`,
+			name: "error/unknown move destination", given: deadLettered("x"), action: "StartMessageMoveTask", in: `{"SourceArn":"` + arnDLQ + `","DestinationArn":"arn:aws:sqs:us-east-1:000000000000:nope"}`,
 			code: "ResourceNotFoundException", text: "The resource that you specified for the DestinationArn parameter doesn't exist.",
 		},
 		{
@@ -61,8 +61,8 @@ func errorCases() []rawCase {
 			name: "error/second move of a source", given: append(deadLettered("x", "y"), `StartMessageMoveTask {"SourceArn":"`+arnDLQ+`","MaxNumberOfMessagesPerSecond":1}`), action: "StartMessageMoveTask", in: `{"SourceArn":"` + arnDLQ + `"}`,
 			code: codeParameter, text: "There is already a task running. Only one active task is allowed for a source queue arn at a given time.",
 		},
-		{name: "error/move from a queue that is no DLQ", given: []string{makeDLQ}, action: "StartMessageMoveTask", in: `{"SourceArn":"` + arnDLQ + `"}`, code: codeParameter, text: "Source queue must be configured as a Dead Letter Queue."},
-		{name: "error/handle of a move", action: "CancelMessageMoveTask", in: `{"TaskHandle":"garbage"}`, code: codeParameter, text: "Value for parameter TaskHandle is invalid."},
+		{name: "error/move from a queue that is not a DLQ", given: []string{makeDLQ}, action: "StartMessageMoveTask", in: `{"SourceArn":"` + arnDLQ + `"}`, code: codeParameter, text: "Source queue must be configured as a Dead Letter Queue."},
+		{name: "error/invalid task handle", action: "CancelMessageMoveTask", in: `{"TaskHandle":"garbage"}`, code: codeParameter, text: "Value for parameter TaskHandle is invalid."},
 		{name: "error/unknown action", action: "FooBar", in: `{}`, code: "InvalidAction", text: "The action FooBar is not valid for this endpoint."},
 		{name: "error/ListQueues at a queue", given: []string{makeQ}, action: "ListQueues", path: "/000000000000/q", only: query, code: "InvalidAction", text: "The action ListQueues is not valid for this endpoint."},
 		{name: "error/CreateQueue at a queue", given: []string{makeQ}, action: "CreateQueue", in: `{"QueueName":"new"}`, path: "/000000000000/q", only: query, code: "InvalidAction", text: "The action CreateQueue is not valid for this endpoint."},
@@ -86,7 +86,7 @@ func errorCases() []rawCase {
 	return cases
 }
 
-// batchErrorCases has what fails a whole batch.
+// batchErrorCases covers errors that fail an entire batch.
 func batchErrorCases() []rawCase {
 	var cases []rawCase
 	for action, member := range map[string]string{"SendMessageBatch": `"MessageBody":"x"`, "DeleteMessageBatch": `"ReceiptHandle":"h"`, "ChangeMessageVisibilityBatch": `"ReceiptHandle":"h","VisibilityTimeout":1`} {
@@ -127,8 +127,7 @@ func batchErrorCases() []rawCase {
 	)
 }
 
-// parameterErrorCases has what is wrong with single parameters: the texts that
-// clients compare.
+// parameterErrorCases covers invalid parameters, whose messages some clients match exactly.
 func parameterErrorCases() []rawCase {
 	missing := func(name string) string { return "The request must contain the parameter " + name + "." }
 	cases := []rawCase{
@@ -191,27 +190,27 @@ func parameterErrorCases() []rawCase {
 	return cases
 }
 
-// coreErrorCases has errors that a whole core gives only in bad times.
+// coreErrorCases injects core errors that are hard to trigger on a real engine.
 func coreErrorCases() []rawCase {
 	in := `{"QueueUrl":"q","MessageBody":"x"}`
 	return []rawCase{
-		{name: "error/too many in flight", core: core.ErrOverLimit, action: "ReceiveMessage", in: `{"QueueUrl":"q"}`, code: "OverLimit", text: "Too many messages are in flight."},
-		{name: "error/not in flight", core: core.ErrNotInFlight, action: "ChangeMessageVisibility", in: `{"QueueUrl":"q","ReceiptHandle":"h","VisibilityTimeout":1}`, code: "AWS.SimpleQueueService.MessageNotInflight", text: "The message is not in flight."},
-		{name: "error/disk full", core: fmt.Errorf("queue 7: %w", core.ErrDiskFull), action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The node is low on disk space. Sends are rejected, but messages can still be received and deleted."},
-		{name: "error/queue full", core: core.ErrQueueFull, action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The queue is full."},
-		{name: "error/node stopped", core: core.ErrStopped, action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The node has stopped."},
-		{name: "error/not primary", core: core.ErrNotPrimary, action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The node is not the primary of its cluster."},
-		{name: "error/node drains", core: core.ErrDraining, action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The node is shutting down."},
-		{name: "error/cut off", core: context.Canceled, action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The node is shutting down."},
-		{name: "error/too large for the core", core: core.ErrTooLarge, action: "SendMessage", in: in, code: codeParameter, text: "One or more parameters are invalid. Reason: Message is too large."},
-		{name: "error/no queue any more", core: core.ErrNoQueue, action: "SendMessage", in: in, code: codeNoQueue, text: textNoQueue},
-		{name: "error/no group for the core", core: core.ErrMissingGroup, action: "SendMessage", in: in, code: codeMissing, text: "The request must contain the parameter MessageGroupId."},
-		{name: "error/unreadable data", core: core.ErrCorrupt, action: "SendMessage", in: in, code: "InternalFailure", text: "The stored queue data is corrupt."},
-		{name: "error/unheard of", core: fmt.Errorf("unheard of"), action: "SendMessage", in: in, code: "InternalFailure", text: "The request could not be processed because of an internal error."},
+		{name: "error/too many in flight", injectedErr: core.ErrOverLimit, action: "ReceiveMessage", in: `{"QueueUrl":"q"}`, code: "OverLimit", text: "Too many messages are in flight."},
+		{name: "error/not in flight", injectedErr: core.ErrNotInFlight, action: "ChangeMessageVisibility", in: `{"QueueUrl":"q","ReceiptHandle":"h","VisibilityTimeout":1}`, code: "AWS.SimpleQueueService.MessageNotInflight", text: "The message is not in flight."},
+		{name: "error/disk full", injectedErr: fmt.Errorf("queue 7: %w", core.ErrDiskFull), action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The node is low on disk space. Sends are rejected, but messages can still be received and deleted."},
+		{name: "error/queue full", injectedErr: core.ErrQueueFull, action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The queue is full."},
+		{name: "error/node stopped", injectedErr: core.ErrStopped, action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The node has stopped."},
+		{name: "error/not primary", injectedErr: core.ErrNotPrimary, action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The node is not the primary of its cluster."},
+		{name: "error/node drains", injectedErr: core.ErrDraining, action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The node is shutting down."},
+		{name: "error/canceled", injectedErr: context.Canceled, action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The node is shutting down."},
+		{name: "error/too large for the core", injectedErr: core.ErrTooLarge, action: "SendMessage", in: in, code: codeParameter, text: "One or more parameters are invalid. Reason: Message is too large."},
+		{name: "error/queue deleted during send", injectedErr: core.ErrNoQueue, action: "SendMessage", in: in, code: codeNoQueue, text: textNoQueue},
+		{name: "error/core requires a group", injectedErr: core.ErrMissingGroup, action: "SendMessage", in: in, code: codeMissing, text: "The request must contain the parameter MessageGroupId."},
+		{name: "error/unreadable data", injectedErr: core.ErrCorrupt, action: "SendMessage", in: in, code: "InternalFailure", text: "The stored queue data is corrupt."},
+		{name: "error/unknown error", injectedErr: fmt.Errorf("unknown error"), action: "SendMessage", in: in, code: "InternalFailure", text: "The request could not be processed because of an internal error."},
 	}
 }
 
-// httpErrorCases has requests that are no requests of SQS, or no HTTP.
+// httpErrorCases covers malformed HTTP and non-SQS requests.
 func httpErrorCases() []rawCase {
 	const head, target = "POST / HTTP/1.1\r\nHost: h\r\n", "X-Amz-Target: AmazonSQS.SendMessage\r\n"
 	both := func(rest string) map[protocol]string {
@@ -232,14 +231,14 @@ func httpErrorCases() []rawCase {
 		{name: "error/no target", only: awsJSON, raw: map[protocol]string{awsJSON: head + "Content-Type: application/x-amz-json-1.0\r\nContent-Length: 2\r\n\r\n{}"}, code: "InvalidAction", text: "The action  is not valid for this endpoint."},
 		{name: "error/other service", only: awsJSON, raw: map[protocol]string{awsJSON: head + "X-Amz-Target: DynamoDB_20120810.ListTables\r\nContent-Length: 2\r\n\r\n{}"}, code: "InvalidAction", text: "The action DynamoDB_20120810.ListTables is not valid for this endpoint."},
 		{name: "error/GET with a target", only: awsJSON, raw: map[protocol]string{awsJSON: "GET / HTTP/1.1\r\nHost: h\r\nX-Amz-Target: AmazonSQS.ListQueues\r\n\r\n"}, code: "InvalidAction", text: "The action ListQueues is not valid for this endpoint."},
-		{name: "error/page of another site", raw: both("Sec-Fetch-Site: cross-site\r\nContent-Length: 0\r\n\r\n"), code: "AccessDenied", text: "Cross-site browser requests must be signed."},
+		{name: "error/cross-site request", raw: both("Sec-Fetch-Site: cross-site\r\nContent-Length: 0\r\n\r\n"), code: "AccessDenied", text: "Cross-site browser requests must be signed."},
 		{name: "error/http/1 GB announced", raw: both("Content-Length: 1073741824\r\n\r\n"), code: "RequestEntityTooLarge", text: "The request body is larger than 8388608 bytes.", closes: true},
-		{name: "error/http/1 GB announced, to be asked for", raw: both("Expect: 100-continue\r\nContent-Length: 1073741824\r\n\r\n"), code: "RequestEntityTooLarge", text: "The request body is larger than 8388608 bytes.", closes: true},
-		{name: "error/http/body that does not come", raw: both("Content-Length: 100000\r\n\r\n" + strings.Repeat("x", 8192)), code: "RequestTimeout", text: "Timed out reading the request body.", closes: true},
-		{name: "error/http/header that does not end", only: query, raw: map[protocol]string{query: head}, code: "RequestTimeout", text: "Timed out reading the request.", closes: true},
+		{name: "error/http/1 GB announced with Expect", raw: both("Expect: 100-continue\r\nContent-Length: 1073741824\r\n\r\n"), code: "RequestEntityTooLarge", text: "The request body is larger than 8388608 bytes.", closes: true},
+		{name: "error/http/body timeout", raw: both("Content-Length: 100000\r\n\r\n" + strings.Repeat("x", 8192)), code: "RequestTimeout", text: "Timed out reading the request body.", closes: true},
+		{name: "error/http/header timeout", only: query, raw: map[protocol]string{query: head}, code: "RequestTimeout", text: "Timed out reading the request.", closes: true},
 		{name: "error/http/long header", only: query, raw: map[protocol]string{query: head + "X: " + strings.Repeat("x", readBufferBytes) + "\r\n\r\n"}, code: "RequestHeadersTooLarge", text: "The request header is larger than 16384 bytes.", closes: true},
 		{name: "error/http/broken chunks", raw: both("Transfer-Encoding: chunked\r\n\r\nzz\r\n"), code: "MalformedHttpRequest", text: "The body could not be read.", closes: true},
-		{name: "error/http/the mark of a large body", only: query, raw: map[protocol]string{query: head + "too large: 1\r\ntoo:large: 1\r\n\r\n"}, code: "MissingAction", text: "The request is missing an action or a required parameter."},
+		{name: "error/http/forged size marker", only: query, raw: map[protocol]string{query: head + "too large: 1\r\ntoo:large: 1\r\n\r\n"}, code: "MissingAction", text: "The request is missing an action or a required parameter."},
 		bad("garbage", "\x00\x01\x02\r\n\r\n"),
 		bad("words", "HELO sqs\r\n\r\n"),
 		bad("a TLS hello", "\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n"),

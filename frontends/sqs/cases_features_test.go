@@ -6,8 +6,7 @@ import (
 	"strings"
 )
 
-// settingCases has each attribute of a queue: read as it was set, and as it is if
-// it was not.
+// settingCases checks each queue attribute's default and that a set value can be read back.
 func settingCases() []rawCase {
 	const get = `{"QueueUrl":"%s","AttributeNames":["%s"]}`
 	read := func(queue, name, value string, given ...string) rawCase {
@@ -62,7 +61,7 @@ func settingCases() []rawCase {
 	}
 }
 
-// featureCases has what messages and queues do beyond one action.
+// featureCases covers behavior that spans several actions.
 func featureCases() []rawCase {
 	denied := `SetQueueAttributes {"QueueUrl":"q","Attributes":{"Policy":"{\"Version\":\"2012-10-17\",\"Statement\":[{\"Effect\":\"Deny\",\"Principal\":\"*\",\"Action\":\"*\",\"Resource\":\"*\"}]}"}}`
 	attributes := `SendMessage {"QueueUrl":"q","MessageBody":"x","MessageAttributes":{"col":{"DataType":"String","StringValue":"1"},"color":{"DataType":"String","StringValue":"2"},"b":{"DataType":"Binary.png","BinaryValue":"AAE="},"n":{"DataType":"Number.int","StringValue":"3"}}}`
@@ -75,7 +74,7 @@ func featureCases() []rawCase {
 		{name: "feature/policy is not enforced", given: []string{makeQ, denied}, action: "SendMessage", in: `{"QueueUrl":"q","MessageBody":"x"}`},
 		{name: "feature/encryption is echoed", given: []string{makeQ, `SetQueueAttributes {"QueueUrl":"q","Attributes":{"KmsMasterKeyId":"no-such-key"}}`}, action: "SendMessage", in: `{"QueueUrl":"q","MessageBody":"x"}`, then: []string{receiveX}},
 		{
-			name: "feature/names: a prefix is plain text", given: []string{makeQ, attributes}, action: "ReceiveMessage", in: take("col.*"), only: awsJSON,
+			name: "feature/names: literal prefix", given: []string{makeQ, attributes}, action: "ReceiveMessage", in: take("col.*"), only: awsJSON,
 			json: `{"Messages":[{"MessageId":"[id 1]","ReceiptHandle":"[handle 1]","MD5OfBody":"` + md5X + `","Body":"x","MD5OfMessageAttributes":"d02889e25aba5b5214b1888540814294","MessageAttributes":{"col":{"StringValue":"1","DataType":"String"},"color":{"StringValue":"2","DataType":"String"}}}]}`,
 		},
 		{name: "feature/types with labels", given: []string{makeQ}, action: "SendMessage", in: strings.SplitN(attributes, " ", 2)[1]},
@@ -98,11 +97,11 @@ func featureCases() []rawCase {
 			then: []string{`ReceiveMessage {"QueueUrl":"q"} => {}`, "advance 11s", `ReceiveMessage {"QueueUrl":"q"} => "Body":"x"`},
 		},
 		{
-			name: "feature/handle of an earlier queue", options: Config{Limits: "relaxed"}, given: []string{makeQ, sendX, receiveX, `DeleteQueue {"QueueUrl":"q"}`, makeQ, sendX}, action: "DeleteMessage", in: `{"QueueUrl":"q","ReceiptHandle":"[handle 1]"}`,
+			name: "feature/handle of an earlier queue", config: Config{Limits: "relaxed"}, given: []string{makeQ, sendX, receiveX, `DeleteQueue {"QueueUrl":"q"}`, makeQ, sendX}, action: "DeleteMessage", in: `{"QueueUrl":"q","ReceiptHandle":"[handle 1]"}`,
 			code: "ReceiptHandleIsInvalid", text: `The receipt handle "[handle 1]" is not valid for this queue.`, then: []string{`ReceiveMessage {"QueueUrl":"q"} => "Body":"x"`},
 		},
 		{
-			name: "feature/purge takes all", given: []string{makeQ, sendTwo, `SendMessage {"QueueUrl":"q","MessageBody":"late","DelaySeconds":5}`, receiveX}, action: "PurgeQueue", in: `{"QueueUrl":"q"}`, void: true,
+			name: "feature/purge removes all messages", given: []string{makeQ, sendTwo, `SendMessage {"QueueUrl":"q","MessageBody":"late","DelaySeconds":5}`, receiveX}, action: "PurgeQueue", in: `{"QueueUrl":"q"}`, void: true,
 			then: []string{"advance 40s", `ReceiveMessage {"QueueUrl":"q"} => {}`},
 		},
 		{
@@ -143,28 +142,28 @@ func featureCases() []rawCase {
 	}
 }
 
-// firstUseCases has queues that are created when they are used.
+// firstUseCases covers queue auto-creation.
 func firstUseCases() []rawCase {
 	return []rawCase{
-		{name: "feature/created on first use", options: Config{AutoCreate: "messages"}, action: "SendMessage", in: `{"QueueUrl":"q","MessageBody":"x"}`},
+		{name: "feature/created on first use", config: Config{AutoCreate: "messages"}, action: "SendMessage", in: `{"QueueUrl":"q","MessageBody":"x"}`},
 		{
-			name: "feature/created on first use by a delete", options: Config{AutoCreate: "messages"}, action: "DeleteMessage", in: `{"QueueUrl":"q","ReceiptHandle":"old"}`,
+			name: "feature/created on first use by a delete", config: Config{AutoCreate: "messages"}, action: "DeleteMessage", in: `{"QueueUrl":"q","ReceiptHandle":"old"}`,
 			code: "ReceiptHandleIsInvalid", text: "The input receipt handle is invalid.", then: []string{`ListQueues {} => /q`},
 		},
 		{
-			name: "feature/created on first use by a batch of changes", options: Config{AutoCreate: "messages"}, action: "ChangeMessageVisibilityBatch", in: `{"QueueUrl":"q","Entries":[{"Id":"1","ReceiptHandle":"old","VisibilityTimeout":1}]}`, only: awsJSON,
+			name: "feature/created on first use by a batch of changes", config: Config{AutoCreate: "messages"}, action: "ChangeMessageVisibilityBatch", in: `{"QueueUrl":"q","Entries":[{"Id":"1","ReceiptHandle":"old","VisibilityTimeout":1}]}`, only: awsJSON,
 			json: `{"Failed":[{"Id":"1","SenderFault":true,"Code":"ReceiptHandleIsInvalid","Message":"The input receipt handle is invalid."}]}`,
 		},
 	}
 }
 
-// orderCases has what order, groups and delays do on FIFO queues.
+// orderCases covers ordering, groups and delays on FIFO queues.
 func orderCases() []rawCase {
 	one := func(group, body string) string {
 		return `SendMessage {"QueueUrl":"q.fifo","MessageBody":"` + body + `","MessageGroupId":"` + group + `","MessageDeduplicationId":"` + body + `"}`
 	}
 	five := []string{makeFIFO, one("g1", "a"), one("g1", "b"), one("g2", "c"), one("g2", "d"), one("g3", "e")}
-	shown := func(bodies string) string { // of a receive with VisibilityTimeout 0
+	shown := func(bodies string) string { // expected result of a receive with VisibilityTimeout 0
 		digests := map[rune]string{'a': "0cc175b9c0f1b6a831c399e269772661", 'b': "92eb5ffee6ae2fec3ad71c777531578f", 'c': "4a8a08f09d37b73795649038408b5f33"}
 		var list []string
 		for i, b := range bodies {
@@ -187,15 +186,15 @@ func orderCases() []rawCase {
 			},
 		},
 		{
-			name: "feature/first message of a group comes again alone", given: both, action: "ChangeMessageVisibility", in: `{"QueueUrl":"q.fifo","ReceiptHandle":"[handle 1]","VisibilityTimeout":0}`, void: true,
+			name: "feature/released group head is redelivered alone", given: both, action: "ChangeMessageVisibility", in: `{"QueueUrl":"q.fifo","ReceiptHandle":"[handle 1]","VisibilityTimeout":0}`, void: true,
 			then: []string{`ReceiveMessage {"QueueUrl":"q.fifo","MaxNumberOfMessages":10} => "Body":"a"}]}`},
 		},
 		{
-			name: "feature/changed DelaySeconds counts at once on FIFO", given: []string{`CreateQueue {"QueueName":"q.fifo","Attributes":{"FifoQueue":"true","DelaySeconds":"100"}}`, one("g", "a"), `ReceiveMessage {"QueueUrl":"q.fifo"} => {}`},
+			name: "feature/changed DelaySeconds is retroactive on FIFO", given: []string{`CreateQueue {"QueueName":"q.fifo","Attributes":{"FifoQueue":"true","DelaySeconds":"100"}}`, one("g", "a"), `ReceiveMessage {"QueueUrl":"q.fifo"} => {}`},
 			action: "SetQueueAttributes", in: `{"QueueUrl":"q.fifo","Attributes":{"DelaySeconds":"0"}}`, void: true, then: []string{`ReceiveMessage {"QueueUrl":"q.fifo"} => "Body":"a"`},
 		},
 		{
-			name: "feature/changed DelaySeconds leaves sent messages on standard", given: []string{`CreateQueue {"QueueName":"q","Attributes":{"DelaySeconds":"100"}}`, sendX},
+			name: "feature/changed DelaySeconds is not retroactive on standard", given: []string{`CreateQueue {"QueueName":"q","Attributes":{"DelaySeconds":"100"}}`, sendX},
 			action: "SetQueueAttributes", in: `{"QueueUrl":"q","Attributes":{"DelaySeconds":"0"}}`, void: true, then: []string{"advance 1s", `ReceiveMessage {"QueueUrl":"q"} => {}`, "advance 100s", `ReceiveMessage {"QueueUrl":"q"} => "Body":"x"`},
 		},
 		{
@@ -226,7 +225,7 @@ func orderCases() []rawCase {
 	}
 }
 
-// movesActive are steps that leave n move tasks active.
+// movesActive returns steps that start n move tasks.
 func movesActive(n int) []string {
 	steps := []string{makeQ}
 	for i := range n {
@@ -240,7 +239,7 @@ func movesActive(n int) []string {
 	return steps
 }
 
-// activeMoveCases has how many move tasks may be active.
+// activeMoveCases covers the limit on active move tasks.
 func activeMoveCases() []rawCase {
 	const in = `{"SourceArn":"arn:aws:sqs:us-east-1:000000000000:d%d","DestinationArn":"arn:aws:sqs:us-east-1:000000000000:q"}`
 	return []rawCase{
@@ -249,34 +248,34 @@ func activeMoveCases() []rawCase {
 	}
 }
 
-// wishCases has what users of other servers suffered from, where no other case
-// or transcript shows it.
-func wishCases() []rawCase {
+// regressionCases covers bugs reported against other SQS implementations that no other case or transcript
+// covers.
+func regressionCases() []rawCase {
 	return []rawCase{
 		{
-			name: "wish/empty MessageAttributes leave no digest", given: []string{makeQ}, action: "SendMessage", in: `{"QueueUrl":"q","MessageBody":"x","MessageAttributes":{}}`,
+			name: "regression/empty MessageAttributes leave no digest", given: []string{makeQ}, action: "SendMessage", in: `{"QueueUrl":"q","MessageBody":"x","MessageAttributes":{}}`,
 			json: `{"MD5OfMessageBody":"` + md5X + `","MessageId":"[id 1]"}`, xml: "<MD5OfMessageBody>" + md5X + "</MD5OfMessageBody><MessageId>[id 1]</MessageId>",
 			then: []string{`ReceiveMessage {"QueueUrl":"q","AttributeNames":["SequenceNumber"],"MessageAttributeNames":["All"]} => {"Messages":[{"MessageId":"[id 1]","ReceiptHandle":"[handle 1]","MD5OfBody":"` + md5X + `","Body":"x"}]}`},
 		},
 		{
-			name: "wish/digest of a type with a label", given: []string{makeQ}, action: "SendMessage", in: `{"QueueUrl":"q","MessageBody":"x","MessageAttributes":{"a":{"DataType":"Number.x","StringValue":"1"}}}`,
+			name: "regression/digest of a type with a label", given: []string{makeQ}, action: "SendMessage", in: `{"QueueUrl":"q","MessageBody":"x","MessageAttributes":{"a":{"DataType":"Number.x","StringValue":"1"}}}`,
 			json: `{"MD5OfMessageBody":"` + md5X + `","MD5OfMessageAttributes":"dce4b6e41af571003b9337426c745ca5","MessageId":"[id 1]"}`, xml: "<MD5OfMessageBody>" + md5X + "</MD5OfMessageBody><MD5OfMessageAttributes>dce4b6e41af571003b9337426c745ca5</MD5OfMessageAttributes><MessageId>[id 1]</MessageId>",
 		},
-		{name: "wish/GetQueueUrl of a queue that is not there", action: "GetQueueUrl", in: `{"QueueName":"nope"}`, code: codeNoQueue, text: textNoQueue},
+		{name: "regression/GetQueueUrl of a missing queue", action: "GetQueueUrl", in: `{"QueueName":"nope"}`, code: codeNoQueue, text: textNoQueue},
 		{
-			name: "wish/unreadable RedrivePolicy", given: []string{makeQ}, action: "SetQueueAttributes", in: `{"QueueUrl":"q","Attributes":{"RedrivePolicy":"{\"deadLetterTargetArn\":\"arn:aws:sqs:us-east-1:000000000000:nope\",\"maxReceiveCount\":3}"}}`,
+			name: "regression/unreadable RedrivePolicy", given: []string{makeQ}, action: "SetQueueAttributes", in: `{"QueueUrl":"q","Attributes":{"RedrivePolicy":"{\"deadLetterTargetArn\":\"arn:aws:sqs:us-east-1:000000000000:nope\",\"maxReceiveCount\":3}"}}`,
 			code: codeParameter, text: `Value {"deadLetterTargetArn":"arn:aws:sqs:us-east-1:000000000000:nope","maxReceiveCount":3} for parameter RedrivePolicy is invalid. Reason: Dead letter target does not exist.`,
 		},
 		{
-			name: "wish/expired message wakes a poll", given: []string{makeQ, sendX, receiveX}, action: "ReceiveMessage", in: `{"QueueUrl":"q","WaitTimeSeconds":20}`, json: "{}",
+			name: "regression/expired message wakes a poll", given: []string{makeQ, sendX, receiveX}, action: "ReceiveMessage", in: `{"QueueUrl":"q","WaitTimeSeconds":20}`, json: "{}",
 			then: []string{`ReceiveMessage {"QueueUrl":"q","WaitTimeSeconds":20} => "Body":"x"`},
 		},
 		{
-			name: "wish/delayed message wakes a poll", given: []string{makeQ, `SendMessage {"QueueUrl":"q","MessageBody":"x","DelaySeconds":5}`}, action: "ReceiveMessage", in: `{"QueueUrl":"q","WaitTimeSeconds":4}`, json: "{}",
+			name: "regression/delayed message wakes a poll", given: []string{makeQ, `SendMessage {"QueueUrl":"q","MessageBody":"x","DelaySeconds":5}`}, action: "ReceiveMessage", in: `{"QueueUrl":"q","WaitTimeSeconds":4}`, json: "{}",
 			then: []string{`ReceiveMessage {"QueueUrl":"q","WaitTimeSeconds":2} => "Body":"x"`},
 		},
 		{
-			name: "wish/created again with equal attributes", given: []string{`CreateQueue {"QueueName":"q","Attributes":{"DelaySeconds":"3","KmsMasterKeyId":"k"},"tags":{"a":"1","b":"2"}}`}, action: "CreateQueue", in: `{"QueueName":"q","Attributes":{"DelaySeconds":"3","VisibilityTimeout":"30","KmsMasterKeyId":"k"},"tags":{"a":"1"}}`,
+			name: "regression/created again with equal attributes", given: []string{`CreateQueue {"QueueName":"q","Attributes":{"DelaySeconds":"3","KmsMasterKeyId":"k"},"tags":{"a":"1","b":"2"}}`}, action: "CreateQueue", in: `{"QueueName":"q","Attributes":{"DelaySeconds":"3","VisibilityTimeout":"30","KmsMasterKeyId":"k"},"tags":{"a":"1"}}`,
 			json: `{"QueueUrl":"` + urlQ + `"}`, xml: "<QueueUrl>" + urlQ + "</QueueUrl>",
 		},
 	}

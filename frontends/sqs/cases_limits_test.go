@@ -6,16 +6,15 @@ import (
 	"strings"
 )
 
-// edge is a limit: what is still taken, and what is not. $ stands in the input
-// for either.
-type edge struct {
+// boundary lists accepted and rejected values around a limit. Each value replaces $ in the input.
+type boundary struct {
 	name, action, in string
 	given            []string
 	taken, refused   []string
-	code, text       string // $ stands for what was refused
+	code, text       string // $ is replaced by the rejected value
 }
 
-func edges(list []edge) []rawCase {
+func boundaryCases(list []boundary) []rawCase {
 	var cases []rawCase
 	for _, e := range list {
 		for i, v := range append(slices.Clone(e.taken), e.refused...) {
@@ -29,7 +28,7 @@ func edges(list []edge) []rawCase {
 	return cases
 }
 
-// label makes a name of a value, short if it is long.
+// label returns a subtest name for v, abbreviating long values.
 func label(v string) string {
 	if len(v) > 30 {
 		return fmt.Sprintf("%.5s... of %d", v, len([]rune(v)))
@@ -37,7 +36,7 @@ func label(v string) string {
 	return v
 }
 
-// limitCases has the limits of queues.
+// limitCases covers queue limits.
 func limitCases() []rawCase {
 	const (
 		set       = `{"QueueUrl":"q","Attributes":{"%s":"$"}}`
@@ -49,11 +48,11 @@ func limitCases() []rawCase {
 		badTag    = "Tag %s must be between %d and %d characters in length."
 		permitted = `{"QueueUrl":"q","Label":"$","AWSAccountIds":["111122223333"],"Actions":["*"]}`
 	)
-	attribute := func(name string, taken, refused []string) edge {
-		return edge{name: name, given: []string{makeQ}, action: "SetQueueAttributes", in: fmt.Sprintf(set, name), taken: taken, refused: refused, code: value, text: "Invalid value for the parameter " + name + "."}
+	attribute := func(name string, taken, refused []string) boundary {
+		return boundary{name: name, given: []string{makeQ}, action: "SetQueueAttributes", in: fmt.Sprintf(set, name), taken: taken, refused: refused, code: value, text: "Invalid value for the parameter " + name + "."}
 	}
 	a := func(n int) string { return strings.Repeat("a", n) }
-	list := []edge{
+	list := []boundary{
 		attribute("DelaySeconds", []string{"0", "900"}, []string{"-1", "901", "1.5", "99999999999999999999"}),
 		attribute("MessageRetentionPeriod", []string{"60", "1209600"}, []string{"59", "1209601"}),
 		attribute("VisibilityTimeout", []string{"0", "43200"}, []string{"-1", "43201"}),
@@ -80,7 +79,7 @@ func limitCases() []rawCase {
 			text: "Value for parameter MaxNumberOfMessagesPerSecond is invalid. Reason: You must enter a number that's between 1 and 500.",
 		},
 	}
-	cases := edges(list)
+	cases := boundaryCases(list)
 	numbered := func(n int, form, separator string) string {
 		var items []string
 		for i := range n {
@@ -103,12 +102,12 @@ func limitCases() []rawCase {
 			name: "limit/sources of RedriveAllowPolicy/11", given: []string{makeQ}, action: "SetQueueAttributes", in: allow(11), code: codeParameter,
 			text: `Value {"redrivePermission":"byQueue","sourceQueueArns":[` + numbered(11, `"arn:aws:sqs:us-east-1:000000000000:s%d"`, ",") + `]} for parameter RedriveAllowPolicy is invalid. Reason: Amazon SQS can't create the redrive allow policy. The maximum number of source queue ARNs you can specify is 10.`,
 		},
-		rawCase{name: "limit/relaxed/purge at once", options: Config{Limits: "relaxed"}, given: []string{makeQ, `PurgeQueue {"QueueUrl":"q"}`}, action: "PurgeQueue", in: `{"QueueUrl":"q"}`, void: true},
-		rawCase{name: "limit/relaxed/create at once", options: Config{Limits: "relaxed"}, given: []string{makeQ, `DeleteQueue {"QueueUrl":"q"}`}, action: "CreateQueue", in: `{"QueueName":"q"}`},
+		rawCase{name: "limit/relaxed/purge at once", config: Config{Limits: "relaxed"}, given: []string{makeQ, `PurgeQueue {"QueueUrl":"q"}`}, action: "PurgeQueue", in: `{"QueueUrl":"q"}`, void: true},
+		rawCase{name: "limit/relaxed/create at once", config: Config{Limits: "relaxed"}, given: []string{makeQ, `DeleteQueue {"QueueUrl":"q"}`}, action: "CreateQueue", in: `{"QueueName":"q"}`},
 	)
 }
 
-// messageLimitCases has the limits of what is sent: sizes, batches, characters.
+// messageLimitCases covers limits on message size, batches and characters.
 func messageLimitCases() []rawCase {
 	const mib = 1 << 20
 	a := func(n int) string { return strings.Repeat("a", n) }
@@ -154,7 +153,7 @@ func messageLimitCases() []rawCase {
 			name: "limit/characters/" + sign, given: []string{makeQ}, action: "SendMessage", in: send("a" + sign), code: "InvalidMessageContents", text: strings.Replace(textCharacters, "#x0", shown, 1),
 		})
 	}
-	return append(cases, edges([]edge{
+	return append(cases, boundaryCases([]boundary{
 		{
 			name: "characters", given: []string{makeQ}, action: "SendMessage", in: send("$"), taken: []string{`\u0009\u000a\u000d\u0020\ud7ff`, `\ue000\ufffd`, `\ud800\udc00\udbff\udfff`},
 			refused: []string{`\u0000`}, code: "InvalidMessageContents", text: textCharacters,
@@ -166,7 +165,7 @@ func messageLimitCases() []rawCase {
 	})...)
 }
 
-// attributeLimitCases has the limits of message attributes.
+// attributeLimitCases covers message attribute limits.
 func attributeLimitCases() []rawCase {
 	send := func(attributes string) string {
 		return `{"QueueUrl":"q","MessageBody":"x","MessageAttributes":{` + attributes + `}}`
@@ -184,14 +183,14 @@ func attributeLimitCases() []rawCase {
 		reserved = "You can't use message attribute names beginning with 'AWS.' or 'Amazon'. These strings are reserved for internal use."
 		badSign  = "Message (user) attribute name contains invalid non-alphanumeric character '#x%X'. You can use only alphanumeric characters, hyphens (-), underscores (_), or periods (.)."
 	)
-	cases := edges([]edge{
+	cases := boundaryCases([]boundary{
 		{name: "attribute name", given: []string{makeQ}, action: "SendMessage", in: named, taken: []string{"a", a(256), "A.b-c_9"}, refused: []string{a(257)}, code: codeParameter, text: "Message (user) attribute name must be shorter than 256 bytes."},
 		{name: "reserved attribute name", given: []string{makeQ}, action: "SendMessage", in: named, taken: []string{"awsome", "amazonas"}, refused: []string{"AWS.x", "aws.x", "Amazon.x", "AMAZON.x"}, code: codeParameter, text: reserved},
-		{name: "dots of an attribute name", given: []string{makeQ}, action: "SendMessage", in: named, taken: []string{"a.b.c"}, refused: []string{".a"}, code: codeParameter, text: "Message (user) attribute name must not begin with character '.'."},
-		{name: "dots of an attribute name", given: []string{makeQ}, action: "SendMessage", in: named, refused: []string{"a."}, code: codeParameter, text: "Message (user) attribute name must not end with character '.'."},
-		{name: "dots of an attribute name", given: []string{makeQ}, action: "SendMessage", in: named, refused: []string{"a..b"}, code: codeParameter, text: "Message (user) attribute name must not have successive '.' characters."},
-		{name: "signs of an attribute name", given: []string{makeQ}, action: "SendMessage", in: named, taken: []string{"é", "名"}, refused: []string{"a b"}, code: codeParameter, text: fmt.Sprintf(badSign, ' ')},
-		{name: "signs of an attribute name", given: []string{makeQ}, action: "SendMessage", in: named, refused: []string{"a/b"}, code: codeParameter, text: fmt.Sprintf(badSign, '/')},
+		{name: "dots in an attribute name", given: []string{makeQ}, action: "SendMessage", in: named, taken: []string{"a.b.c"}, refused: []string{".a"}, code: codeParameter, text: "Message (user) attribute name must not begin with character '.'."},
+		{name: "dots in an attribute name", given: []string{makeQ}, action: "SendMessage", in: named, refused: []string{"a."}, code: codeParameter, text: "Message (user) attribute name must not end with character '.'."},
+		{name: "dots in an attribute name", given: []string{makeQ}, action: "SendMessage", in: named, refused: []string{"a..b"}, code: codeParameter, text: "Message (user) attribute name must not have successive '.' characters."},
+		{name: "characters in an attribute name", given: []string{makeQ}, action: "SendMessage", in: named, taken: []string{"é", "名"}, refused: []string{"a b"}, code: codeParameter, text: fmt.Sprintf(badSign, ' ')},
+		{name: "characters in an attribute name", given: []string{makeQ}, action: "SendMessage", in: named, refused: []string{"a/b"}, code: codeParameter, text: fmt.Sprintf(badSign, '/')},
 		{
 			name: "attribute type", given: []string{makeQ}, action: "SendMessage", in: send(`"a":{"DataType":"$","StringValue":"1"}`), taken: []string{"String", "Number", "String.x", "Number.int", "String." + a(249)}, refused: []string{"string", "Strings", "x"},
 			code: codeParameter, text: "The type of message (user) attribute 'a' is invalid. You must use only the following supported type prefixes: Binary, Number, String.",
@@ -211,18 +210,18 @@ func attributeLimitCases() []rawCase {
 	)
 }
 
-// idLimitCases has the limits of groups, deduplication and attempt ids.
+// idLimitCases covers limits on group, deduplication and attempt IDs.
 func idLimitCases() []rawCase {
-	of := func(parameter, action, in string, given ...string) edge {
+	of := func(parameter, action, in string, given ...string) boundary {
 		const punctuation = `!#%&'()*+,-./:;<=>?@[]^_{|}~`
-		return edge{
+		return boundary{
 			name: parameter, given: given, action: action, in: in, taken: []string{"a", strings.Repeat("a", 128), punctuation}, refused: []string{strings.Repeat("a", 129), "a b", "é", ""}, code: codeParameter,
 			text: "Value $ for parameter " + parameter + " is invalid. Reason: " + parameter + " can only include alphanumeric and punctuation characters. 1 to 128 in length.",
 		}
 	}
 	standard := of("MessageGroupId", "SendMessage", `{"QueueUrl":"q","MessageBody":"x","MessageGroupId":"$"}`, makeQ)
 	standard.name += " on standard"
-	return edges([]edge{
+	return boundaryCases([]boundary{
 		standard,
 		of("MessageGroupId", "SendMessage", `{"QueueUrl":"q.fifo","MessageBody":"x","MessageGroupId":"$","MessageDeduplicationId":"d"}`, makeFIFO),
 		of("MessageDeduplicationId", "SendMessage", `{"QueueUrl":"q.fifo","MessageBody":"x","MessageGroupId":"g","MessageDeduplicationId":"$"}`, makeFIFO),
@@ -230,11 +229,11 @@ func idLimitCases() []rawCase {
 	})
 }
 
-// waitLimitCases has the limits of receives and of visibility.
+// waitLimitCases covers receive and visibility timeout limits.
 func waitLimitCases() []rawCase {
 	received := []string{makeQ, sendX, receiveX}
 	const visibility = "Value $ for parameter VisibilityTimeout is invalid. Reason: Must be between 0 and 43200, if provided."
-	cases := edges([]edge{
+	cases := boundaryCases([]boundary{
 		{
 			name: "MaxNumberOfMessages", given: []string{makeQ}, action: "ReceiveMessage", in: `{"QueueUrl":"q","MaxNumberOfMessages":$}`, taken: []string{"1", "10"}, refused: []string{"0", "11"}, code: codeParameter,
 			text: "Value $ for parameter MaxNumberOfMessages is invalid. Reason: Must be between 1 and 10, if provided.",
@@ -249,9 +248,9 @@ func waitLimitCases() []rawCase {
 	long := []string{makeQ, sendX, `ReceiveMessage {"QueueUrl":"q","VisibilityTimeout":7200} => [handle 1]`, "advance 1h"}
 	return append(
 		cases,
-		rawCase{name: "limit/12 hours in all/11 more", given: long, action: "ChangeMessageVisibility", in: `{"QueueUrl":"q","ReceiptHandle":"[handle 1]","VisibilityTimeout":39600}`, void: true},
+		rawCase{name: "limit/12 hours in total/11 more", given: long, action: "ChangeMessageVisibility", in: `{"QueueUrl":"q","ReceiptHandle":"[handle 1]","VisibilityTimeout":39600}`, void: true},
 		rawCase{
-			name: "limit/12 hours in all/12 more", given: long, action: "ChangeMessageVisibility", in: `{"QueueUrl":"q","ReceiptHandle":"[handle 1]","VisibilityTimeout":43200}`,
+			name: "limit/12 hours in total/12 more", given: long, action: "ChangeMessageVisibility", in: `{"QueueUrl":"q","ReceiptHandle":"[handle 1]","VisibilityTimeout":43200}`,
 			code: codeParameter, text: "Value 43200 for parameter VisibilityTimeout is invalid. Reason: Total VisibilityTimeout for the message is beyond the limit [43200 seconds].",
 		},
 		rawCase{

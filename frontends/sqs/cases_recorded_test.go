@@ -5,8 +5,7 @@ import (
 	"strings"
 )
 
-// recordedCases has what AWS was seen to do where its documentation is silent or
-// says otherwise.
+// recordedCases covers observed AWS behavior that is undocumented or contradicts the documentation.
 func recordedCases() []rawCase {
 	const (
 		setPolicy = `{"QueueUrl":"q","Attributes":{"Policy":"{\"Statement\":%s}"}}`
@@ -40,11 +39,11 @@ func recordedCases() []rawCase {
 			code: codeParameter, text: "Value [handle 1] for parameter ReceiptHandle is invalid. Reason: The receipt handle has expired.", then: []string{`ReceiveMessage {"QueueUrl":"q"} => {}`},
 		},
 		{
-			name: "feature/attempt id that is over", given: []string{makeFIFO, send("a"), send("b"), `ReceiveMessage {"QueueUrl":"q.fifo","ReceiveRequestAttemptId":"x"} => [handle 1]`, `DeleteMessage {"QueueUrl":"q.fifo","ReceiptHandle":"[handle 1]"}`},
+			name: "feature/invalidated attempt id", given: []string{makeFIFO, send("a"), send("b"), `ReceiveMessage {"QueueUrl":"q.fifo","ReceiveRequestAttemptId":"x"} => [handle 1]`, `DeleteMessage {"QueueUrl":"q.fifo","ReceiptHandle":"[handle 1]"}`},
 			action: "ReceiveMessage", in: `{"QueueUrl":"q.fifo","ReceiveRequestAttemptId":"x"}`, only: awsJSON, json: `{"Messages":[{"MessageId":"[id 2]","ReceiptHandle":"[handle 2]","MD5OfBody":"` + md5X + `","Body":"x"}]}`,
 		},
 		{
-			name: "feature/odd trace header", given: []string{makeQ, `SendMessage {"QueueUrl":"q","MessageBody":"x","MessageSystemAttributes":{"AWSTraceHeader":{"DataType":"String","StringValue":"odd"}}}`}, action: "ReceiveMessage", in: `{"QueueUrl":"q","MessageSystemAttributeNames":["AWSTraceHeader"]}`, only: awsJSON,
+			name: "feature/malformed trace header", given: []string{makeQ, `SendMessage {"QueueUrl":"q","MessageBody":"x","MessageSystemAttributes":{"AWSTraceHeader":{"DataType":"String","StringValue":"odd"}}}`}, action: "ReceiveMessage", in: `{"QueueUrl":"q","MessageSystemAttributeNames":["AWSTraceHeader"]}`, only: awsJSON,
 			json: `{"Messages":[{"MessageId":"[id 1]","ReceiptHandle":"[handle 1]","MD5OfBody":"` + md5X + `","Body":"x","Attributes":{"AWSTraceHeader":"odd"}}]}`,
 		},
 		{
@@ -65,7 +64,7 @@ func recordedCases() []rawCase {
 		{name: "limit/policy/51 principals", given: []string{makeQ}, action: "SetQueueAttributes", in: principals(51), code: "InvalidAttributeValue", text: "Invalid value for the parameter 51 principals" + found + "50."},
 		{name: "limit/policy/11 conditions", given: []string{makeQ}, action: "SetQueueAttributes", in: conditions(11), code: "OverLimit", text: "11 conditions" + found + "10"},
 		{
-			name: "feature/names: a star is all", given: []string{makeQ, `SendMessage {"QueueUrl":"q","MessageBody":"x","MessageAttributes":{"a":{"DataType":"String","StringValue":"1"}}}`}, action: "ReceiveMessage", in: `{"QueueUrl":"q","MessageAttributeNames":["*"]}`, only: awsJSON,
+			name: "feature/names: wildcard", given: []string{makeQ, `SendMessage {"QueueUrl":"q","MessageBody":"x","MessageAttributes":{"a":{"DataType":"String","StringValue":"1"}}}`}, action: "ReceiveMessage", in: `{"QueueUrl":"q","MessageAttributeNames":["*"]}`, only: awsJSON,
 			json: `{"Messages":[{"MessageId":"[id 1]","ReceiptHandle":"[handle 1]","MD5OfBody":"` + md5X + `","Body":"x","MD5OfMessageAttributes":"314c77b249893c6b3c765a42cc08b245","MessageAttributes":{"a":{"StringValue":"1","DataType":"String"}}}]}`,
 		},
 		{

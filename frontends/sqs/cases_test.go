@@ -20,7 +20,7 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-// protocol is a form that requests and answers have.
+// protocol is a request and response encoding.
 type protocol string
 
 const (
@@ -28,38 +28,38 @@ const (
 	query   protocol = "query"
 )
 
-// rawCase is a request and its answer, byte for byte, in both protocols. The name
-// begins with what it is a case of: action/, error/, limit/, url/, feature/, wish/.
+// rawCase is a request and its exact expected response in both protocols. Its name starts with a category,
+// such as action/, error/ or limit/.
 type rawCase struct {
-	name    string
-	options Config
-	core    error    // what a canned core answers; nil: a whole core
-	given   []string // steps before, in AWS JSON: see rawRun.step
-	action  string
-	in      string              // the input in AWS JSON; Query sends the same parameters
-	form    string              // what Query sends instead
-	path    string              // of Query
-	raw     map[protocol]string // the whole request instead
-	only    protocol            // the one protocol that can say it
-	then    []string            // steps after
+	name        string
+	config      Config
+	injectedErr error    // error to inject into publish, receive and settle
+	given       []string // setup steps; see rawRun.step
+	action      string
+	in          string              // the input in AWS JSON; Query sends the same parameters
+	form        string              // overrides the Query form derived from in
+	path        string              // path of the Query request
+	raw         map[protocol]string // overrides the entire HTTP request
+	only        protocol            // restricts the case to one protocol
+	then        []string            // steps to run after the request
 
-	code   string // of an error, which documentedErrors describes
-	text   string // of an error
-	json   string // a success, "" if it does not matter
-	xml    string // the same in Query: what the result holds
-	void   bool   // a success without a result
-	closes bool   // the connection ends
+	code   string // expected error code, listed in documentedErrors
+	text   string // expected error message
+	json   string // expected JSON response; not checked if empty
+	xml    string // expected content of the XML result element
+	void   bool   // the action succeeds without a result
+	closes bool   // the server closes the connection
 }
 
-// wireError is what reference pages say of an error.
+// wireError is the documented representation of an error.
 type wireError struct {
 	code, shape string
 	status      int
 	receiver    bool
 }
 
-// documentedErrors lists the errors as clients have to see them. It repeats what
-// errors.go says, so that a slip there is found.
+// documentedErrors returns the errors that clients expect. It deliberately duplicates errors.go to catch
+// mistakes there.
 func documentedErrors() []wireError {
 	const old, of, coral = "AWS.SimpleQueueService.", "com.amazonaws.sqs#", "com.amazon.coral.service#"
 	return []wireError{
@@ -110,13 +110,13 @@ func documentedError(code string) (wireError, bool) {
 	return wireError{}, false
 }
 
-// rawCases is the one table.
+// rawCases returns all cases.
 func rawCases() []rawCase {
 	return slices.Concat(actionCases(), messageActionCases(), moveActionCases(), errorCases(), batchErrorCases(), parameterErrorCases(), coreErrorCases(), httpErrorCases(),
-		limitCases(), messageLimitCases(), attributeLimitCases(), idLimitCases(), waitLimitCases(), urlCases(), urlPathCases(), settingCases(), featureCases(), firstUseCases(), orderCases(), activeMoveCases(), recordedCases(), wishCases())
+		limitCases(), messageLimitCases(), attributeLimitCases(), idLimitCases(), waitLimitCases(), urlCases(), urlPathCases(), settingCases(), featureCases(), firstUseCases(), orderCases(), activeMoveCases(), recordedCases(), regressionCases())
 }
 
-// protocols returns those that have the case.
+// protocols returns the protocols that the case applies to.
 func (rc *rawCase) protocols() []protocol {
 	if rc.only != "" {
 		return []protocol{rc.only}
@@ -124,18 +124,17 @@ func (rc *rawCase) protocols() []protocol {
 	return []protocol{awsJSON, query}
 }
 
-func TestEveryCaseOnTheWire(t *testing.T) {
+func TestRequestCases(t *testing.T) {
 	startServerDate()
 	for _, rc := range rawCases() {
 		ranCases.run(t, rc.name, rc.name, func(t *testing.T) { rc.run(t) })
 	}
 }
 
-// results remembers which tests have passed, so that docs/sqs.md need not run
-// them again.
+// results caches test outcomes so that generating docs/sqs.md does not rerun the tests.
 type results struct {
 	mu     sync.Mutex
-	passed map[string]bool // by name; whether it passed
+	passed map[string]bool // keyed by test name
 }
 
 var ranCases = &results{passed: map[string]bool{}}
@@ -150,19 +149,19 @@ func (r *results) run(t *testing.T, name, subtest string, f func(t *testing.T)) 
 	}
 	ran := false
 	passed := t.Run(subtest, func(t *testing.T) { ran = true; f(t) })
-	if ran { // and was not left out by -run
+	if ran { // false if filtered out by -run
 		r.passed[name] = passed
 	}
 	return passed
 }
 
-// run does the case in each protocol, on a server of its own.
+// run runs the case on a new server for each protocol.
 func (rc *rawCase) run(t *testing.T) {
 	for _, p := range rc.protocols() {
 		t.Run(string(p), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := &world{t: t, options: rc.options, started: map[string]chan string{}}
-				w.engine, w.fails = frontendtest.NewEngine(t), rc.core
+				w := &fixture{t: t, config: rc.config, started: map[string]chan string{}}
+				w.engine, w.injectedErr = frontendtest.NewEngine(t), rc.injectedErr
 				defer func() {
 					w.stop()
 					time.Sleep(11 * time.Second) // see runTranscript
@@ -172,8 +171,8 @@ func (rc *rawCase) run(t *testing.T) {
 				for _, s := range rc.given {
 					r.step(s)
 				}
-				a, body := r.ask(rc, p)
-				rc.check(t, p, a, w.anonymous(body), body)
+				a, body := r.roundTrip(rc, p)
+				rc.check(t, p, a, w.normalize(body), body)
 				if a.Close {
 					r.hangUp()
 				}
@@ -185,8 +184,7 @@ func (rc *rawCase) run(t *testing.T) {
 	}
 }
 
-// note remembers what became of a test that is no subtest. It is deferred by
-// those that docs/sqs.md names, which come before it.
+// note records the outcome of a top-level test. Tests cited by docs/sqs.md defer it.
 func (r *results) note(t *testing.T) {
 	if t.Skipped() || strings.Contains(t.Name(), "/") {
 		return
@@ -196,10 +194,10 @@ func (r *results) note(t *testing.T) {
 	r.passed[t.Name()] = !t.Failed()
 }
 
-// rawRun is a case being run.
+// rawRun holds the state of a running case.
 type rawRun struct {
 	t *testing.T
-	w *world
+	w *fixture
 }
 
 func (r *rawRun) hangUp() {
@@ -216,8 +214,8 @@ func (r *rawRun) dial() {
 	}
 }
 
-// step does "advance DURATION" or "ACTION INPUT", which must succeed. What stands
-// after " => " must be in the answer, after " =/> " must not.
+// step runs "advance DURATION" or "ACTION JSON", which must succeed. Text after " => " must appear in the
+// response, and text after " =/> " must not.
 func (r *rawRun) step(s string) {
 	r.t.Helper()
 	s, unwanted, _ := strings.Cut(s, " =/> ")
@@ -234,19 +232,19 @@ func (r *rawRun) step(s string) {
 	}
 	r.dial()
 	a, body := exchange(r.t, r.w.conn, r.w.reader, r.w.request("json", []string{verb}, in))
-	body = r.w.anonymous(body)
+	body = r.w.normalize(body)
 	if a.StatusCode != 200 || !strings.Contains(body, wanted) || unwanted != "" && strings.Contains(body, unwanted) {
-		r.t.Errorf("%.200s answers %d %.400s\nwant %q, not %q", s, a.StatusCode, body, wanted, unwanted)
+		r.t.Errorf("%.200s returned %d %.400s\nwant %q, not %q", s, a.StatusCode, body, wanted, unwanted)
 	}
 }
 
-// ask sends the request of the case.
-func (r *rawRun) ask(rc *rawCase, p protocol) (*http.Response, string) {
+// roundTrip sends the case's request and returns the response.
+func (r *rawRun) roundTrip(rc *rawCase, p protocol) (*http.Response, string) {
 	r.t.Helper()
 	r.dial()
 	if raw, ok := rc.raw[p]; ok {
-		go func() { _, _ = r.w.conn.Write([]byte(raw)) }() // a pipe has no buffer, and the peer may not read all
-		return readAnswer(r.t, r.w.reader)
+		go func() { _, _ = r.w.conn.Write([]byte(raw)) }() // the pipe is unbuffered and the server may stop reading
+		return readResponse(r.t, r.w.reader)
 	}
 	if p == awsJSON {
 		return exchange(r.t, r.w.conn, r.w.reader, r.w.request("json", []string{rc.action}, rc.in))
@@ -267,7 +265,7 @@ func (r *rawRun) ask(rc *rawCase, p protocol) (*http.Response, string) {
 	return exchange(r.t, r.w.conn, r.w.reader, r.w.request("post", []string{path, "Content-Type=application/x-www-form-urlencoded"}, form))
 }
 
-// flatten adds the parameters of a JSON object to form as Query has them.
+// flatten converts a JSON object to Query parameters and adds them to form.
 func flatten(t *testing.T, form url.Values, action, prefix, object string) {
 	t.Helper()
 	var members map[string]json.RawMessage
@@ -327,8 +325,8 @@ func flattenValue(t *testing.T, form url.Values, name string, value json.RawMess
 	}
 }
 
-// check compares the answer. plain is the body, body the same with names for what
-// is different in each run.
+// check verifies the response. plain is the original body; body has placeholders for values that vary between
+// runs.
 func (rc *rawCase) check(t *testing.T, p protocol, a *http.Response, body, plain string) {
 	t.Helper()
 	want := wireError{status: 200}
@@ -339,7 +337,7 @@ func (rc *rawCase) check(t *testing.T, p protocol, a *http.Response, body, plain
 		}
 	}
 	if a.StatusCode != want.status {
-		t.Fatalf("answered %d %.600s\nwant %d", a.StatusCode, body, want.status)
+		t.Fatalf("got %d %.600s\nwant %d", a.StatusCode, body, want.status)
 	}
 	if a.Close != rc.closes {
 		t.Errorf("the connection closes: %v, want %v", a.Close, rc.closes)
@@ -401,10 +399,10 @@ func (rc *rawCase) checkXMLError(t *testing.T, side, body string) {
 	}
 	m := regexp.MustCompile(`(?s)^<\?xml version="1\.0"\?><ErrorResponse xmlns="http://queue\.amazonaws\.com/doc/2012-11-05/"><Error><Type>(.*)</Type><Code>(.*)</Code><Message>(.*)</Message><Detail/></Error><RequestId>request</RequestId></ErrorResponse>$`).FindStringSubmatch(body)
 	if m == nil {
-		t.Fatalf("not the form of an error: %s", body)
+		t.Fatalf("malformed error response: %s", body)
 	}
 	text := rc.text
-	if rc.code == "AWS.SimpleQueueService.NonExistentQueue" { // the one that differs
+	if rc.code == "AWS.SimpleQueueService.NonExistentQueue" { // its message differs between the protocols
 		text = "The specified queue does not exist for this wsdl version."
 	}
 	if m[1] != side || m[2] != rc.code || html.UnescapeString(m[3]) != text {

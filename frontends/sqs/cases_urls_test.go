@@ -1,6 +1,6 @@
 package sqs
 
-// urlCases has each form of a queue URL that is taken, and what is not.
+// urlCases covers accepted and rejected queue URL formats.
 func urlCases() []rawCase {
 	const in, arn = `{"QueueUrl":"$","AttributeNames":["QueueArn"]}`, "arn:aws:sqs:us-east-1:000000000000:q"
 	var cases []rawCase
@@ -44,8 +44,7 @@ func urlCases() []rawCase {
 	return cases
 }
 
-// urlPathCases has the paths that Query takes a queue from, and where the URLs
-// that are given out begin.
+// urlPathCases covers queues named by the request path, and the prefix of returned URLs.
 func urlPathCases() []rawCase {
 	const arn = "<Attribute><Name>QueueArn</Name><Value>arn:aws:sqs:us-east-1:000000000000:q</Value></Attribute>"
 	cases := []rawCase{
@@ -53,7 +52,7 @@ func urlPathCases() []rawCase {
 			awsJSON: "POST / HTTP/1.1\r\nHost: queues.example:8080\r\nX-Amz-Target: AmazonSQS.GetQueueUrl\r\nContent-Length: 17\r\n\r\n{\"QueueName\":\"q\"}",
 		}, json: `{"QueueUrl":"http://queues.example:8080/000000000000/q"}`},
 		{
-			name: "url/fixed base", options: Config{URLBase: "https://sqs.example.org/base/"}, given: []string{makeQ}, action: "GetQueueUrl", in: `{"QueueName":"q"}`,
+			name: "url/fixed base", config: Config{URLBase: "https://sqs.example.org/base/"}, given: []string{makeQ}, action: "GetQueueUrl", in: `{"QueueName":"q"}`,
 			json: `{"QueueUrl":"https://sqs.example.org/base/000000000000/q"}`, xml: "<QueueUrl>https://sqs.example.org/base/000000000000/q</QueueUrl>",
 			then: []string{`SendMessage {"QueueUrl":"https://sqs.example.org/base/000000000000/q","MessageBody":"x"}`},
 		},

@@ -25,7 +25,7 @@ func dialPeer(t testing.TB, address string) frontendtest.Peer {
 	return &peer{conn: c, br: bufio.NewReader(c)}
 }
 
-// peer speaks AWS JSON on one connection.
+// peer is an AWS JSON client with a single connection.
 type peer struct {
 	conn net.Conn
 	br   *bufio.Reader
@@ -45,17 +45,17 @@ func (p *peer) do(action string, in, out any) error {
 	if err != nil {
 		return err
 	}
-	answer, err := io.ReadAll(a.Body)
+	response, err := io.ReadAll(a.Body)
 	if err != nil {
 		return err
 	}
 	if a.StatusCode != 200 {
-		return fmt.Errorf("%d %s", a.StatusCode, answer)
+		return fmt.Errorf("%d %s", a.StatusCode, response)
 	}
-	if len(answer) == 0 {
+	if len(response) == 0 {
 		return nil
 	}
-	return json.Unmarshal(answer, out)
+	return json.Unmarshal(response, out)
 }
 
 func (p *peer) Send(queue string, body []byte) error {

@@ -78,8 +78,8 @@ func TestJSONParameters(t *testing.T) {
 	check("huge number as sent", string(p.entries[0].visibility.raw), "-9223372036854775809")
 }
 
-// What a peer may make the decoder keep is bounded, whatever it sends.
-func TestJSONKeepsNoMoreThanItNeeds(t *testing.T) {
+// The decoder must store a bounded amount of data for any input.
+func TestJSONDecoderLimits(t *testing.T) {
 	var p params
 	many := func(item string) string { return strings.TrimSuffix(strings.Repeat(item+",", 100_000), ",") }
 	body := `{"Entries":[` + many(`{}`) + `],"MessageAttributes":{` + many(`"a":{}`) + `},"tags":{` + many(`"a":""`) + `}}`
@@ -134,7 +134,7 @@ func TestQueryParameters(t *testing.T) {
 	check("entry order", string(p.entries[0].id)+string(p.entries[1].id), "firstsecond")
 }
 
-func TestQueryRefusesTooMuch(t *testing.T) {
+func TestQueryDecoderLimits(t *testing.T) {
 	for _, form := range []string{strings.Repeat("a=b&", maxQueryPairs+1), strings.Repeat("AttributeName.1=x&", maxNames+1)} {
 		if _, err := decodeQuery([]byte(form), new(arena), new(params), nil); !errors.Is(err, errQueryPairs) {
 			t.Errorf("%.20s...: got %v", form, err)
@@ -153,7 +153,7 @@ func TestValidText(t *testing.T) {
 			continue
 		}
 		if 0x10000 < r && r < utf8.MaxRune {
-			r += 0x100 // beyond the first plane all are alike
+			r += 0x100 // a sample is enough outside the Basic Multilingual Plane
 		}
 		want := r == 9 || r == 0xA || r == 0xD || 0x20 <= r && r <= 0xD7FF || 0xE000 <= r && r <= 0xFFFD || 0x10000 <= r
 		if got := validText([]byte("12345678" + string(r) + "é")); got != want {
@@ -165,7 +165,7 @@ func TestValidText(t *testing.T) {
 	}
 	for _, s := range []string{"\xff", "12345678\xc0\x80", "\xed\xa0\x80", "é\xe2\x82"} {
 		if validText([]byte(s)) {
-			t.Errorf("%q is not UTF-8", s)
+			t.Errorf("invalid UTF-8 %q was accepted", s)
 		}
 	}
 }
@@ -174,18 +174,18 @@ func TestValidNumber(t *testing.T) {
 	good := []string{"0", "-0", "1", "+1", "1.5", ".5", "5.", "-12.5e3", "1e126", "9.9e126", "1e-128", "0e999", "000000000000000000000000000000000000000000000001", strings.Repeat("9", 38), "0." + strings.Repeat("1", 38)}
 	for _, s := range good {
 		if !validNumber([]byte(s)) {
-			t.Errorf("%s is a number", s)
+			t.Errorf("valid number %s was rejected", s)
 		}
 	}
 	bad := []string{"", "-", ".", "e1", "1e", "1e1.5", "1x", "0x1", "1 ", " 1", "1..2", "1e127", "10e126", "1e-129", "0.1e-128", strings.Repeat("9", 39), "NaN", "Inf", "1e99999999999999999999", "--1"}
 	for _, s := range bad {
 		if validNumber([]byte(s)) {
-			t.Errorf("%s is no number", s)
+			t.Errorf("invalid number %s was accepted", s)
 		}
 	}
 }
 
-func TestDigestsOfAWS(t *testing.T) {
+func TestDigestsMatchAWS(t *testing.T) {
 	defer ranCases.note(t)
 	// Recorded from AWS, and computed by its SDKs.
 	c := newRequest(&server{})
@@ -200,8 +200,8 @@ func TestDigestsOfAWS(t *testing.T) {
 	}
 }
 
-// FuzzDecodeJSON compares the scanner with another decoder: it takes the same
-// texts, and finds the same strings in them.
+// FuzzDecodeJSON checks that the scanner accepts only valid JSON and decodes the same strings as a reference
+// decoder.
 func FuzzDecodeJSON(f *testing.F) {
 	for _, s := range []string{
 		`{"QueueUrl":"q","MessageBody":"x"}`, `{"MessageBody":"\u00e9\ud83d\ude00\"\\\/\b\f\n\r\t"}`, `{"DelaySeconds":-1e5,"Entries":[{"Id":"a","MessageAttributes":{"k":{"DataType":"String","StringValue":"v"}}},null]}`,
@@ -221,7 +221,7 @@ func FuzzDecodeJSON(f *testing.F) {
 		v := jsontext.Value(body)
 		valid := v.IsValid(jsontext.AllowDuplicateNames(true)) && v.Kind() == '{'
 		if err == nil && !valid {
-			t.Fatalf("took what is no JSON object: %q", body)
+			t.Fatalf("accepted an invalid JSON object: %q", body)
 		}
 		if err != nil {
 			if !errors.Is(err, errSyntax) {
@@ -234,26 +234,25 @@ func FuzzDecodeJSON(f *testing.F) {
 			QueueURL    *string `json:"QueueUrl"`
 		}
 		if err := jsonv2.Unmarshal(body, &other, jsontext.AllowDuplicateNames(true)); err != nil {
-			t.Fatalf("took %q: %v", body, err)
+			t.Fatalf("accepted %q, but the reference decoder failed: %v", body, err)
 		}
-		same(t, "MessageBody", p.one.body, other.MessageBody)
-		same(t, "QueueUrl", p.queueURL, other.QueueURL)
+		checkText(t, "MessageBody", p.one.body, other.MessageBody)
+		checkText(t, "QueueUrl", p.queueURL, other.QueueURL)
 		if len(p.entries) > maxBatchEntries || len(p.one.attributes) > maxMessageAttributes+1 {
-			t.Fatal("kept too much")
+			t.Fatal("the decoder exceeded its storage limits")
 		}
 		p.reset()
 	})
 }
 
-func same(t *testing.T, what string, got text, want *string) {
+func checkText(t *testing.T, what string, got text, want *string) {
 	t.Helper()
 	if (got == nil) != (want == nil) || want != nil && string(got) != *want {
 		t.Fatalf("%s: got %q, want %v", what, got, want)
 	}
 }
 
-// FuzzDecodeQuery compares the decoder with net/url, and looks that it never
-// panics or keeps too much.
+// FuzzDecodeQuery compares the decoder with net/url and checks its storage limits.
 func FuzzDecodeQuery(f *testing.F) {
 	for _, s := range []string{
 		"Action=SendMessage&QueueUrl=q&MessageBody=a+b%20c", "MessageAttribute.1.Name=a&MessageAttribute.1.Value.StringValue=b", "SendMessageBatchRequestEntry.1.MessageAttribute.2.Value.DataType=String",
@@ -271,10 +270,10 @@ func FuzzDecodeQuery(f *testing.F) {
 			return
 		}
 		p.sortQuery()
-		if bytes.IndexByte(form, ';') < 0 { // which net/url refuses
+		if bytes.IndexByte(form, ';') < 0 { // net/url rejects semicolons
 			values, err := url.ParseQuery(string(form))
 			if err != nil {
-				t.Fatalf("took %q: %v", form, err)
+				t.Fatalf("accepted %q, but net/url failed: %v", form, err)
 			}
 			if v := values["Action"]; len(v) > 0 && v[len(v)-1] != string(action) {
 				t.Fatalf("action %q, want %q", action, v[len(v)-1])
@@ -284,15 +283,14 @@ func FuzzDecodeQuery(f *testing.F) {
 			}
 		}
 		if len(p.entries) > maxQueryPairs || len(p.names) > maxNames {
-			t.Fatal("kept too much")
+			t.Fatal("the decoder exceeded its storage limits")
 		}
 		p.reset()
 	})
 }
 
-// FuzzAnswer writes any text into answers of both protocols, and of Query in
-// JSON: parsers find it there again.
-func FuzzAnswer(f *testing.F) {
+// FuzzResponse checks that arbitrary text survives a round trip through JSON, wrapped JSON and XML responses.
+func FuzzResponse(f *testing.F) {
 	for _, s := range []string{"", "x", "<&>\"'", "a\tb\nc\rd", "é😀", "\x00\x1f\x7f", "\xff\xfe", "\xef\xbf\xbe\xef\xbf\xbf", "12345678\"", "12345678<", "]]>", "&#xD;", "\\u0000"} {
 		f.Add([]byte(s))
 	}

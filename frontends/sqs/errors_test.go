@@ -11,8 +11,8 @@ import (
 	"testing"
 )
 
-// coreSentinels reads the names and texts of the core's errors from its source,
-// so that a new one cannot be forgotten here.
+// sentinels parses the names and messages of the sentinel errors in a source file, so that a new core error
+// cannot go unmapped.
 func sentinels(t *testing.T, path string) map[string]string {
 	t.Helper()
 	f, err := parser.ParseFile(token.NewFileSet(), path, nil, 0)
@@ -48,7 +48,7 @@ func sentinels(t *testing.T, path string) map[string]string {
 	return found
 }
 
-func TestEveryErrorOfTheCoreIsMapped(t *testing.T) {
+func TestEveryCoreErrorIsMapped(t *testing.T) {
 	mapped := map[string]bool{}
 	for _, c := range coreFaults() {
 		if mapped[c.err.Error()] {
@@ -67,15 +67,15 @@ func TestEveryErrorOfTheCoreIsMapped(t *testing.T) {
 	}
 }
 
-func TestEveryFaultHasItsWire(t *testing.T) {
+func TestEveryFaultHasACode(t *testing.T) {
 	internal := faultInternal.info()
 	for f := faultUnavailable; f < faultEnd; f++ {
 		w := f.info()
 		if w == internal {
-			t.Errorf("fault %d has no wire of its own", f)
+			t.Errorf("fault %d falls back to InternalFailure", f)
 		}
 		if w.code == "" || w.shape == "" || w.status < 400 {
-			t.Errorf("fault %d is told as %+v", f, w)
+			t.Errorf("fault %d is incomplete: %+v", f, w)
 		}
 	}
 }

@@ -16,11 +16,10 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-// The content type of a message from STOMP is a message attribute. Other
-// protocols have their own ways to tell it.
-func TestContentTypeOfSTOMP(t *testing.T) {
+// Only header-style messages expose their content type as the content-type attribute.
+func TestContentTypeAttribute(t *testing.T) {
 	e := frontendtest.NewEngine(t)
-	c := newSDKOf(t, e, Config{})
+	c := newSDKForEngine(t, e, Config{})
 	url := createSDK(t, c, "q", nil)
 	attributes := []core.Attribute{{Name: "k", Value: []byte("v")}}
 	for _, m := range []core.Message{
@@ -44,14 +43,14 @@ func TestContentTypeOfSTOMP(t *testing.T) {
 		}
 		v, there := shown["content-type"]
 		if want := string(m.Body) == "stomp"; there != want || want && aws.ToString(v.StringValue) != "text/plain" {
-			t.Errorf("%s: content-type is %q, there: %v", m.Body, aws.ToString(v.StringValue), there)
+			t.Errorf("%s: content-type = %q, present = %v", m.Body, aws.ToString(v.StringValue), there)
 		}
 	}
 }
 
-// A header whose name no answer can say does not spoil the digest: clients that
-// check it would never get past the message.
-func TestDigestOfANameThatCannotBeShown(t *testing.T) {
+// The digest must match a sanitized header name. Otherwise clients that verify it would fail on the message
+// forever.
+func TestDigestUsesSanitizedNames(t *testing.T) {
 	e := frontendtest.NewEngine(t)
 	client := e.Client(core.Principal{})
 	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
@@ -79,8 +78,8 @@ func TestDigestOfANameThatCannotBeShown(t *testing.T) {
 		if _, err := io.WriteString(conn, request); err != nil {
 			t.Fatal(err)
 		}
-		if _, body := readAnswer(t, bufio.NewReader(conn)); !strings.Contains(body, "a\uFFFD\uFFFD") || !strings.Contains(body, want) {
-			t.Errorf("%s\nis without the name, or without the digest %s", body, want)
+		if _, body := readResponse(t, bufio.NewReader(conn)); !strings.Contains(body, "a\uFFFD\uFFFD") || !strings.Contains(body, want) {
+			t.Errorf("%s\nlacks the attribute name or the digest %s", body, want)
 		}
 	}
 }

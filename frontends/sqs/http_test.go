@@ -30,7 +30,7 @@ import (
 	"github.com/leasemq/broker/plugins/plugintest"
 )
 
-// quiet is a log that goes nowhere.
+// quiet returns a logger that discards its output.
 func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
 // serve runs s on ln until the test ends, and fails it if the drain fails.
@@ -47,7 +47,7 @@ func serve(t testing.TB, s *server, ln net.Listener) {
 	})
 }
 
-// listen serves a whole frontend on a loopback port.
+// listen serves s on a loopback port.
 func listen(t testing.TB, s *server) (address string) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -90,16 +90,16 @@ func jsonRequest(action, body string) string {
 	return fmt.Sprintf("POST / HTTP/1.1\r\nHost: h\r\nX-Amz-Target: AmazonSQS.%s\r\nContent-Type: application/x-amz-json-1.0\r\nContent-Length: %d\r\n\r\n%s", action, len(body), body)
 }
 
-// answer reads one answer; the connection may have more.
-func readAnswer(t testing.TB, br *bufio.Reader) (*http.Response, string) {
+// readResponse reads the next response from br.
+func readResponse(t testing.TB, br *bufio.Reader) (*http.Response, string) {
 	t.Helper()
 	a, err := http.ReadResponse(br, nil)
 	if err != nil {
-		t.Fatalf("no answer: %v", err)
+		t.Fatalf("no response: %v", err)
 	}
 	body, err := io.ReadAll(a.Body)
 	if err != nil {
-		t.Fatalf("answer %d: %v", a.StatusCode, err)
+		t.Fatalf("response %d: %v", a.StatusCode, err)
 	}
 	return a, string(body)
 }
@@ -123,12 +123,12 @@ func inBubble(t *testing.T, o Config, f func(t *testing.T, dial func() net.Conn)
 	})
 }
 
-// TestOddHTTPIsServed: what is refused is in httpErrorCases.
-func TestOddHTTPIsServed(t *testing.T) {
+// Covers unusual but valid requests. See httpErrorCases for invalid ones.
+func TestUnusualHTTPIsServed(t *testing.T) {
 	cases := []struct {
 		name, request string
 		status        int
-		holds         string // in the body
+		contains      string // expected substring of the body
 		closes        bool
 	}{
 		{"chunks", "POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n11\r\nAction=ListQueues\r\n0\r\n\r\n", 200, "<ListQueuesResult/>", false},
@@ -147,14 +147,14 @@ func TestOddHTTPIsServed(t *testing.T) {
 				}
 				a, err := http.ReadResponse(bufio.NewReader(conn), &http.Request{Method: method})
 				if err != nil {
-					t.Fatalf("no answer: %v", err)
+					t.Fatalf("no response: %v", err)
 				}
 				body, err := io.ReadAll(a.Body)
 				if err != nil {
 					t.Fatal(err)
 				}
-				if a.StatusCode != tc.status || !strings.Contains(string(body), tc.holds) {
-					t.Errorf("got %d %s\nwant %d with %s", a.StatusCode, body, tc.status, tc.holds)
+				if a.StatusCode != tc.status || !strings.Contains(string(body), tc.contains) {
+					t.Errorf("got %d %s\nwant %d with %s", a.StatusCode, body, tc.status, tc.contains)
 				}
 				if a.Close != tc.closes {
 					t.Errorf("the connection closes: %v, want %v", a.Close, tc.closes)
@@ -169,10 +169,10 @@ func TestOddHTTPIsServed(t *testing.T) {
 
 func TestSlowPeersTimeOut(t *testing.T) {
 	cases := []struct {
-		name  string
-		sends []string // with a second between them, for ever at the last
-		after time.Duration
-		holds string
+		name     string
+		sends    []string // sent one second apart; the last is repeated forever
+		after    time.Duration
+		contains string
 	}{
 		{"nothing", nil, 10 * time.Second, "<Code>RequestTimeout</Code>"},
 		{"a header that does not end", []string{"POST / HTTP/1.1\r\nHost: h\r\n", "X-A: b\r\n"}, 10 * time.Second, "<Code>RequestTimeout</Code>"},
@@ -192,11 +192,11 @@ func TestSlowPeersTimeOut(t *testing.T) {
 						time.Sleep(time.Second)
 					}
 				}()
-				a, body := readAnswer(t, bufio.NewReader(conn))
+				a, body := readResponse(t, bufio.NewReader(conn))
 				if took := time.Since(start); took < tc.after || took > tc.after+time.Second {
 					t.Errorf("timed out after %v, want %v", took, tc.after)
 				}
-				if a.StatusCode != 408 || !a.Close || !strings.Contains(body, tc.holds) {
+				if a.StatusCode != 408 || !a.Close || !strings.Contains(body, tc.contains) {
 					t.Errorf("got %d closes=%v %s", a.StatusCode, a.Close, body)
 				}
 			})
@@ -209,10 +209,10 @@ func TestIdleConnectionIsClosed(t *testing.T) {
 		conn := dial()
 		br := bufio.NewReader(conn)
 		go func() { _, _ = io.WriteString(conn, jsonRequest("ListQueues", "{}")) }()
-		readAnswer(t, br)
+		readResponse(t, br)
 		start := time.Now()
 		if b, err := br.ReadByte(); err == nil {
-			t.Fatalf("got byte %q of an answer to nothing", b)
+			t.Fatalf("got unexpected byte %q on an idle connection", b)
 		}
 		if took := time.Since(start); took != idleTimeout {
 			t.Errorf("closed after %v, want %v", took, idleTimeout)
@@ -222,7 +222,7 @@ func TestIdleConnectionIsClosed(t *testing.T) {
 
 // A response that fasthttp holds back for the next pipelined request must not
 // wait for a long poll.
-func TestPipelinedAnswerDoesNotWaitForALongPoll(t *testing.T) {
+func TestPipelinedResponseDoesNotWaitForLongPoll(t *testing.T) {
 	defer ranCases.note(t)
 	inBubble(t, Config{AutoCreate: "messages"}, func(t *testing.T, dial func() net.Conn) {
 		conn := dial()
@@ -233,26 +233,26 @@ func TestPipelinedAnswerDoesNotWaitForALongPoll(t *testing.T) {
 				jsonRequest("ReceiveMessage", `{"QueueUrl":"b","WaitTimeSeconds":20}`)+
 				jsonRequest("ReceiveMessage", `{"QueueUrl":"a"}`))
 		}()
-		if _, body := readAnswer(t, br); !strings.Contains(body, "MD5OfMessageBody") {
-			t.Errorf("first answer: %s", body)
+		if _, body := readResponse(t, br); !strings.Contains(body, "MD5OfMessageBody") {
+			t.Errorf("first response: %s", body)
 		}
 		if took := time.Since(start); took > time.Second {
-			t.Errorf("the answer to the send took %v", took)
+			t.Errorf("the response to the send took %v", took)
 		}
-		if _, body := readAnswer(t, br); body != "{}" {
-			t.Errorf("second answer: %s", body)
+		if _, body := readResponse(t, br); body != "{}" {
+			t.Errorf("second response: %s", body)
 		}
 		if took := time.Since(start); took != 20*time.Second {
 			t.Errorf("the long poll took %v", took)
 		}
-		if _, body := readAnswer(t, br); !strings.Contains(body, `"Body":"x"`) {
-			t.Errorf("third answer: %s", body)
+		if _, body := readResponse(t, br); !strings.Contains(body, `"Body":"x"`) {
+			t.Errorf("third response: %s", body)
 		}
 	})
 }
 
-// Announcing a body reserves nothing; sending one reserves twice as much at most.
-func TestAnnouncedBodiesReserveNothing(t *testing.T) {
+// Memory use must depend on the bytes received, not on Content-Length.
+func TestContentLengthIsNotPreallocated(t *testing.T) {
 	const connections, announced = 64, 8 << 20
 	s := newTestServer(t, frontendtest.NewEngine(t), Config{})
 	address := listen(t, s)
@@ -265,22 +265,22 @@ func TestAnnouncedBodiesReserveNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		// The handler runs once 8 KiB are there.
+		// fasthttp calls the handler after 8 KiB of the body.
 		if _, err := fmt.Fprintf(c, "POST / HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n%s", announced, strings.Repeat("x", 9<<10)); err != nil {
 			t.Fatal(err)
 		}
 		conns = append(conns, c)
 	}
-	// Half-closing makes each give its answer, so that all have been handled.
+	// Half-close each connection and read its response, to be sure that all were handled.
 	for _, c := range conns {
 		_ = c.(*net.TCPConn).CloseWrite()
-		if a, body := readAnswer(t, bufio.NewReader(c)); a.StatusCode != 400 {
+		if a, body := readResponse(t, bufio.NewReader(c)); a.StatusCode != 400 {
 			t.Errorf("got %d %s", a.StatusCode, body)
 		}
 	}
 	runtime.ReadMemStats(&after)
-	if got, most := after.TotalAlloc-before.TotalAlloc, uint64(connections*256<<10); got > most {
-		t.Errorf("%d connections that announced %d bytes each made the server allocate %d bytes, want at most %d", connections, announced, got, most)
+	if got, limit := after.TotalAlloc-before.TotalAlloc, uint64(connections*256<<10); got > limit {
+		t.Errorf("%d connections that announced %d bytes each made the server allocate %d bytes, want at most %d", connections, announced, got, limit)
 	}
 }
 
@@ -293,7 +293,7 @@ func TestLargestBatchFits(t *testing.T) {
 			if i == 9 {
 				n = size - 9*(size/10)
 			}
-			// Sixfold in JSON: the worst that a client can make of it.
+			// Worst case: JSON escapes make the body six times as large.
 			entries = append(entries, fmt.Sprintf(`{"Id":"%d","MessageBody":"%s"}`, i, strings.Repeat(`\u0009`, n)))
 		}
 		body := `{"QueueUrl":"q","Entries":[` + strings.Join(entries, ",") + `]}`
@@ -305,28 +305,28 @@ func TestLargestBatchFits(t *testing.T) {
 		if _, err := io.WriteString(c, jsonRequest("SendMessageBatch", body)); err != nil {
 			t.Fatal(err)
 		}
-		a, answer := readAnswer(t, bufio.NewReader(c))
-		return a.StatusCode, answer
+		a, response := readResponse(t, bufio.NewReader(c))
+		return a.StatusCode, response
 	}
 	if status, body := send(maxMessageBytes); status != 200 || strings.Contains(body, "Failed") {
-		t.Errorf("a batch of the limit: %d %.300s", status, body)
+		t.Errorf("batch at the limit: %d %.300s", status, body)
 	}
 	status, body := send(maxMessageBytes + 1)
 	if want := "Batch requests cannot be longer than 1048576 bytes. You have sent 1048577 bytes."; status != 400 || !strings.Contains(body, want) {
-		t.Errorf("a batch of one byte more: %d %.300s\nwant %s", status, body, want)
+		t.Errorf("batch one byte over the limit: %d %.300s\nwant %s", status, body, want)
 	}
 }
 
-func TestVanishedLongPollTakesNoLease(t *testing.T) {
+func TestDisconnectedLongPollTakesNoMessage(t *testing.T) {
 	defer ranCases.note(t)
 	for _, over := range []string{"tcp", "tls"} {
 		for _, how := range []string{"close", "reset"} {
-			t.Run(over+" "+how, func(t *testing.T) { testVanished(t, over == "tls", how == "reset") })
+			t.Run(over+" "+how, func(t *testing.T) { testDisconnectedPoll(t, over == "tls", how == "reset") })
 		}
 	}
 }
 
-func testVanished(t *testing.T, overTLS, reset bool) {
+func testDisconnectedPoll(t *testing.T, overTLS, reset bool) {
 	engine := frontendtest.NewEngine(t)
 	client := engine.Client(core.Principal{})
 	ctx := t.Context()
@@ -367,18 +367,18 @@ func testVanished(t *testing.T, overTLS, reset bool) {
 	if _, err := client.Publish(ctx, "q", []core.Message{{Body: []byte("x"), Delay: -1}}, nil); err != nil {
 		t.Fatal(err)
 	}
-	// The waiter that has gone is asked, found dead, and its turn passes on.
+	// The core finds the first waiter disconnected and delivers to the next one.
 	got, err := client.Receive(ctx, "q", core.ReceiveOptions{Max: 1, Visibility: -1, Wait: 20 * time.Second}, nil)
 	if err != nil || len(got) != 1 {
 		t.Fatalf("another receive got %d messages, error %v", len(got), err)
 	}
 	if got[0].State.Receives != 1 {
-		t.Errorf("the message was received %d times before: the vanished poll took a lease", got[0].State.Receives-1)
+		t.Errorf("got %d earlier receives: the disconnected poll took the message", got[0].State.Receives-1)
 	}
 }
 
-// A poll whose client has only sent its next request is alive.
-func TestPipelinedBytesAreAlive(t *testing.T) {
+// Unread pipelined bytes must not be mistaken for a disconnect.
+func TestPipeliningIsNotADisconnect(t *testing.T) {
 	engine := frontendtest.NewEngine(t)
 	client := engine.Client(core.Principal{})
 	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
@@ -403,16 +403,15 @@ func TestPipelinedBytesAreAlive(t *testing.T) {
 		t.Fatal(err)
 	}
 	br := bufio.NewReader(conn)
-	if _, body := readAnswer(t, br); !strings.Contains(body, `"Body":"x"`) {
+	if _, body := readResponse(t, br); !strings.Contains(body, `"Body":"x"`) {
 		t.Errorf("the poll got %s", body)
 	}
-	if _, body := readAnswer(t, br); !strings.Contains(body, "QueueUrls") {
+	if _, body := readResponse(t, br); !strings.Contains(body, "QueueUrls") {
 		t.Errorf("the pipelined request got %s", body)
 	}
 }
 
-// eventually waits until something that the code under test does by itself has
-// happened.
+// eventually polls until the condition is true and fails the test on timeout.
 func eventually(t testing.TB, what string, happened func() bool) {
 	t.Helper()
 	deadline := time.After(30 * time.Second)
@@ -420,12 +419,12 @@ func eventually(t testing.TB, what string, happened func() bool) {
 		select {
 		case <-tick.C:
 		case <-deadline:
-			t.Fatalf("never: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }
 
-// testCertificate makes a key pair of this test alone.
+// testCertificate generates a self-signed certificate and returns TLS configurations that use it.
 func testCertificate(t testing.TB) (server, client *tls.Config) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -450,7 +449,7 @@ func testCertificate(t testing.TB) (server, client *tls.Config) {
 		&tls.Config{RootCAs: pool, ServerName: "127.0.0.1"}
 }
 
-func TestQueueURLSaysHTTPSOverTLS(t *testing.T) {
+func TestQueueURLUsesHTTPSOverTLS(t *testing.T) {
 	defer ranCases.note(t)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -472,7 +471,7 @@ func TestQueueURLSaysHTTPSOverTLS(t *testing.T) {
 	}
 }
 
-func TestConnectionAboveTheLimitIsRefusedKindly(t *testing.T) {
+func TestConnectionLimitReturns503(t *testing.T) {
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{maxConnections: 2}))
 	var conns []net.Conn
 	for range 2 {
@@ -484,7 +483,7 @@ func TestConnectionAboveTheLimitIsRefusedKindly(t *testing.T) {
 		if _, err := io.WriteString(c, jsonRequest("ListQueues", "{}")); err != nil {
 			t.Fatal(err)
 		}
-		readAnswer(t, bufio.NewReader(c))
+		readResponse(t, bufio.NewReader(c))
 		conns = append(conns, c)
 	}
 	third, err := net.Dial("tcp", address)
@@ -492,11 +491,11 @@ func TestConnectionAboveTheLimitIsRefusedKindly(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer third.Close()
-	a, body := readAnswer(t, bufio.NewReader(third))
+	a, body := readResponse(t, bufio.NewReader(third))
 	if a.StatusCode != 503 || a.Header.Get("Retry-After") == "" || !strings.Contains(body, "<Code>ServiceUnavailable</Code>") {
 		t.Errorf("the third connection got %d %s", a.StatusCode, body)
 	}
-	// A place that is given up is taken.
+	// Closing a connection frees a slot.
 	_ = conns[0].Close()
 	eventually(t, "a new connection is served", func() bool {
 		c, err := net.Dial("tcp", address)
@@ -512,8 +511,8 @@ func TestConnectionAboveTheLimitIsRefusedKindly(t *testing.T) {
 	})
 }
 
-// A node that drains answers what it has accepted.
-func TestDrainAnswersWhatIsInFlight(t *testing.T) {
+// A draining server responds to the requests it has already accepted.
+func TestDrainCompletesInFlightRequests(t *testing.T) {
 	release := make(chan struct{})
 	entered := make(chan struct{}, 16)
 	stub := &stubMessages{publish: func() { entered <- struct{}{}; <-release }}
@@ -539,18 +538,18 @@ func TestDrainAnswersWhatIsInFlight(t *testing.T) {
 		t.Fatal(err)
 	}
 	idleReader := bufio.NewReader(idle)
-	readAnswer(t, idleReader)
+	readResponse(t, idleReader)
 	if _, err := io.WriteString(conn, jsonRequest("SendMessage", `{"QueueUrl":"q","MessageBody":"x"}`)); err != nil {
 		t.Fatal(err)
 	}
 	<-entered
 	cancel()
-	// The idle connection goes first: it owes nothing.
+	// The idle connection is closed first.
 	if _, err := idleReader.ReadByte(); err == nil {
-		t.Error("the idle connection got an answer to nothing")
+		t.Error("got unexpected data on the idle connection")
 	}
 	close(release)
-	a, body := readAnswer(t, bufio.NewReader(conn))
+	a, body := readResponse(t, bufio.NewReader(conn))
 	if a.StatusCode != 200 || !a.Close || !strings.Contains(body, "MessageId") {
 		t.Errorf("the send in flight got %d closes=%v %s", a.StatusCode, a.Close, body)
 	}
@@ -571,11 +570,11 @@ func TestPanicIsAnInternalFailure(t *testing.T) {
 	}
 	defer conn.Close()
 	br := bufio.NewReader(conn)
-	for range 2 { // on one connection: it survives
+	for range 2 { // the connection survives the panic
 		if _, err := io.WriteString(conn, jsonRequest("SendMessage", `{"QueueUrl":"q","MessageBody":"x"}`)); err != nil {
 			t.Fatal(err)
 		}
-		a, body := readAnswer(t, br)
+		a, body := readResponse(t, br)
 		if a.StatusCode != 500 || a.Header.Get("x-amzn-query-error") != "InternalFailure;Receiver" || !strings.Contains(body, "InternalFailure") {
 			t.Errorf("got %d %v %s", a.StatusCode, a.Header, body)
 		}
@@ -598,8 +597,8 @@ func (l *lockedWriter) Write(b []byte) (int, error) {
 	return l.w.Write(b)
 }
 
-// What came by another wire, or through the core, is shown as SQS can show it.
-func TestMessagesOfOtherWires(t *testing.T) {
+// Messages published through other protocols are converted to valid SQS messages.
+func TestMessagesFromOtherProtocols(t *testing.T) {
 	defer ranCases.note(t)
 	engine := frontendtest.NewEngine(t)
 	client := engine.Client(core.Principal{})
@@ -629,10 +628,10 @@ func TestMessagesOfOtherWires(t *testing.T) {
 		if _, err := io.WriteString(conn, request); err != nil {
 			t.Fatal(err)
 		}
-		_, body := readAnswer(t, bufio.NewReader(conn))
+		_, body := readResponse(t, bufio.NewReader(conn))
 		for _, want := range []string{"AP8=", "LeaseMQ.BodyEncoding", "base64", "second", "/w==", "Binary"} {
 			if !strings.Contains(body, want) {
-				t.Errorf("%s\nis without %s", body, want)
+				t.Errorf("%s\ndoes not contain %s", body, want)
 			}
 		}
 		for _, unwanted := range []string{"first", "hidden"} {
@@ -643,7 +642,7 @@ func TestMessagesOfOtherWires(t *testing.T) {
 	}
 }
 
-func TestSenderOfALargeBodyReadsTheRefusal(t *testing.T) {
+func TestOversizedRequestReceivesError(t *testing.T) {
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{maxBodyBytes: 1 << 20}))
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
@@ -655,13 +654,13 @@ func TestSenderOfALargeBodyReadsTheRefusal(t *testing.T) {
 		_, _ = fmt.Fprintf(conn, "POST / HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n", size)
 		_, _ = io.CopyN(conn, zeros{}, size)
 	}()
-	a, body := readAnswer(t, bufio.NewReader(conn))
+	a, body := readResponse(t, bufio.NewReader(conn))
 	if a.StatusCode != 413 || !strings.Contains(body, "RequestEntityTooLarge") {
 		t.Errorf("got %d %s", a.StatusCode, body)
 	}
 }
 
-// zeros never ends.
+// zeros is an endless reader.
 type zeros struct{}
 
 func (zeros) Read(b []byte) (int, error) { return len(b), nil }
@@ -681,7 +680,7 @@ func TestChunkedBodyIsBounded(t *testing.T) {
 			}
 		}
 	}()
-	a, body := readAnswer(t, bufio.NewReader(conn))
+	a, body := readResponse(t, bufio.NewReader(conn))
 	if a.StatusCode != 413 || !strings.Contains(body, "RequestEntityTooLargeException") {
 		t.Errorf("got %d %s", a.StatusCode, body)
 	}
@@ -698,13 +697,13 @@ func TestLongValuesAreNotEchoed(t *testing.T) {
 	if _, err := io.WriteString(conn, request); err != nil {
 		t.Fatal(err)
 	}
-	if a, body := readAnswer(t, bufio.NewReader(conn)); a.StatusCode != 400 || len(body) > 4<<10 {
+	if a, body := readResponse(t, bufio.NewReader(conn)); a.StatusCode != 400 || len(body) > 4<<10 {
 		t.Errorf("got %d and %d bytes", a.StatusCode, len(body))
 	}
 }
 
-// TestPoliciesAreBounded sends policies at the limit of AWS and one beyond. What
-// is kept as it was sent stays in memory while its queue is in use.
+// Sends policies at AWS's size limit and one byte over. The limit matters because policies stay in memory
+// while the queue is in use.
 func TestPoliciesAreBounded(t *testing.T) {
 	defer ranCases.note(t)
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{}))
@@ -714,36 +713,35 @@ func TestPoliciesAreBounded(t *testing.T) {
 	}
 	defer conn.Close()
 	br := bufio.NewReader(conn)
-	ask := func(action, body string) (status int, answer string) {
+	roundTrip := func(action, body string) (status int, response string) {
 		t.Helper()
 		if _, err := conn.Write([]byte(jsonRequest(action, body))); err != nil {
 			t.Fatal(err)
 		}
-		a, answer := readAnswer(t, br)
-		return a.StatusCode, answer
+		a, response := readResponse(t, br)
+		return a.StatusCode, response
 	}
-	ask("CreateQueue", `{"QueueName":"q"}`)
+	roundTrip("CreateQueue", `{"QueueName":"q"}`)
 	for name, tooLong := range map[string]string{attrPolicy: "#OverLimit", attrRedriveAllow: "#InvalidAttributeValue"} {
 		policy := `{}`
 		if name == attrRedriveAllow {
 			policy = `{\"redrivePermission\":\"allowAll\"}`
 		}
-		padded := func(n int) string { // spaces are part of what is kept
+		padded := func(n int) string { // whitespace is stored too
 			length := len(strings.ReplaceAll(policy, `\`, ""))
 			return fmt.Sprintf(`{"QueueUrl":"q","Attributes":{"%s":"%s%s"}}`, name, policy, strings.Repeat(" ", n-length))
 		}
-		if status, answer := ask("SetQueueAttributes", padded(maxPolicyBytes)); status != 200 {
-			t.Errorf("%s of %d bytes: %d %s", name, maxPolicyBytes, status, answer)
+		if status, response := roundTrip("SetQueueAttributes", padded(maxPolicyBytes)); status != 200 {
+			t.Errorf("%s of %d bytes: %d %s", name, maxPolicyBytes, status, response)
 		}
-		if status, answer := ask("SetQueueAttributes", padded(maxPolicyBytes+1)); !strings.Contains(answer, tooLong) {
-			t.Errorf("%s of %d bytes: %d %s, want %s", name, maxPolicyBytes+1, status, answer, tooLong)
+		if status, response := roundTrip("SetQueueAttributes", padded(maxPolicyBytes+1)); !strings.Contains(response, tooLong) {
+			t.Errorf("%s of %d bytes: %d %s, want %s", name, maxPolicyBytes+1, status, response, tooLong)
 		}
 	}
 }
 
-// TestLogTellsOfAnotherAccount: who comes from AWS with queue URLs of there hears that
-// there is no such queue, and finds out why in the log, where it stands once.
-func TestLogTellsOfAnotherAccount(t *testing.T) {
+// A queue URL with the wrong account returns QueueDoesNotExist, and the reason is logged once.
+func TestAccountMismatchIsLoggedOnce(t *testing.T) {
 	var log bytes.Buffer
 	var mu sync.Mutex
 	logger := slog.New(slog.NewTextHandler(&lockedWriter{w: &log, mu: &mu}, nil))

@@ -11,19 +11,19 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-// unreadEnds waits until no large answer is counted.
-func unreadEnds(t *testing.T, s *server) {
+// waitUnbuffered waits until all large responses have been released.
+func waitUnbuffered(t *testing.T, s *server) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); s.buffered.Load() != 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("%d bytes are counted, and nothing is left to read", s.buffered.Load())
+			t.Fatalf("%d bytes are still buffered, want 0", s.buffered.Load())
 		}
 	}
 }
 
-// largeMessages serves a queue q with n messages of size bytes, and returns a
-// function that does one request on a connection of its own.
-func largeMessages(t *testing.T, n, size int) (s *server, ask func(action, body string) string, address string) {
+// largeMessages serves a queue q with n messages of the given size. The returned function sends a request on
+// a new connection.
+func largeMessages(t *testing.T, n, size int) (s *server, roundTrip func(action, body string) string, address string) {
 	s = newTestServer(t, frontendtest.NewEngine(t), Config{})
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -37,25 +37,25 @@ func largeMessages(t *testing.T, n, size int) (s *server, ask func(action, body 
 	}
 	t.Cleanup(func() { _ = conn.Close() })
 	br := bufio.NewReader(conn)
-	ask = func(action, body string) string {
+	roundTrip = func(action, body string) string {
 		t.Helper()
 		if _, err := conn.Write([]byte(jsonRequest(action, body))); err != nil {
 			t.Fatal(err)
 		}
-		a, got := readAnswer(t, br)
+		a, got := readResponse(t, br)
 		if a.StatusCode != 200 {
 			t.Fatalf("%s: %d %s", action, a.StatusCode, got)
 		}
 		return got
 	}
-	ask("CreateQueue", `{"QueueName":"q"}`)
+	roundTrip("CreateQueue", `{"QueueName":"q"}`)
 	for range n {
-		ask("SendMessage", fmt.Sprintf(`{"QueueUrl":"q","MessageBody":"%s"}`, strings.Repeat("x", size)))
+		roundTrip("SendMessage", fmt.Sprintf(`{"QueueUrl":"q","MessageBody":"%s"}`, strings.Repeat("x", size)))
 	}
-	return s, ask, address
+	return s, roundTrip, address
 }
 
-// unbuffered has the system take little of an answer that the peer does not read.
+// unbuffered shrinks the kernel's send buffers, so that writes block when the client does not read.
 type unbuffered struct{ net.Listener }
 
 func (l unbuffered) Accept() (net.Conn, error) {
@@ -68,45 +68,44 @@ func (l unbuffered) Accept() (net.Conn, error) {
 
 const receiveTen = `{"QueueUrl":"q","MaxNumberOfMessages":10,"VisibilityTimeout":0}`
 
-func messagesOf(answer string) int { return strings.Count(answer, `"MessageId"`) }
+func countMessages(response string) int { return strings.Count(response, `"MessageId"`) }
 
-func TestUnreadAnswersBoundReceives(t *testing.T) {
-	s, ask, _ := largeMessages(t, 10, 100_000)
-	if n := messagesOf(ask("ReceiveMessage", receiveTen)); n != 10 {
+func TestBufferLimitShrinksReceives(t *testing.T) {
+	s, roundTrip, _ := largeMessages(t, 10, 100_000)
+	if n := countMessages(roundTrip("ReceiveMessage", receiveTen)); n != 10 {
 		t.Errorf("a receive gave %d messages, want 10", n)
 	}
-	unreadEnds(t, s)
+	waitUnbuffered(t, s)
 	s.buffered.Add(maxBufferedBytes)
-	if n := messagesOf(ask("ReceiveMessage", receiveTen)); n != 1 {
-		t.Errorf("without room a receive gave %d messages, want 1", n)
+	if n := countMessages(roundTrip("ReceiveMessage", receiveTen)); n != 1 {
+		t.Errorf("at the buffer limit: got %d messages, want 1", n)
 	}
 	s.buffered.Add(-maxBufferedBytes)
-	unreadEnds(t, s)
-	if n := messagesOf(ask("ReceiveMessage", receiveTen)); n != 10 {
-		t.Errorf("with room again a receive gave %d messages, want 10", n)
+	waitUnbuffered(t, s)
+	if n := countMessages(roundTrip("ReceiveMessage", receiveTen)); n != 10 {
+		t.Errorf("below the buffer limit: got %d messages, want 10", n)
 	}
-	unreadEnds(t, s)
+	waitUnbuffered(t, s)
 }
 
-// TestSmallAnswersAreNotBounded wants the usual receive to go on whatever large
-// answers there are.
-func TestSmallAnswersAreNotBounded(t *testing.T) {
-	s, ask, _ := largeMessages(t, 10, 1000)
+// Small receives are unaffected when large responses have reached the buffer limit.
+func TestSmallResponsesIgnoreBufferLimit(t *testing.T) {
+	s, roundTrip, _ := largeMessages(t, 10, 1000)
 	s.buffered.Add(maxBufferedBytes)
-	if n := messagesOf(ask("ReceiveMessage", receiveTen)); n != 10 {
+	if n := countMessages(roundTrip("ReceiveMessage", receiveTen)); n != 10 {
 		t.Errorf("a receive of small messages gave %d, want 10", n)
 	}
 	s.buffered.Add(-maxBufferedBytes)
-	unreadEnds(t, s)
+	waitUnbuffered(t, s)
 }
 
-// TestAnswersThatNobodyReadsAreLetGo closes connections over large answers.
-func TestAnswersThatNobodyReadsAreLetGo(t *testing.T) {
-	s, ask, address := largeMessages(t, 10, 800_000)
-	// The tail is read in pages of fewer bytes; what has come back is not.
-	for tries := 0; messagesOf(ask("ReceiveMessage", receiveTen)) < 10; tries++ {
+// Closing a connection releases its unread response.
+func TestUnreadResponsesAreFreed(t *testing.T) {
+	s, roundTrip, address := largeMessages(t, 10, 800_000)
+	// A first delivery is limited by the store's page size, but a redelivery is not.
+	for tries := 0; countMessages(roundTrip("ReceiveMessage", receiveTen)) < 10; tries++ {
 		if tries == 100 {
-			t.Fatal("no receive gives all messages")
+			t.Fatal("no receive returned all messages")
 		}
 	}
 	var conns []net.Conn
@@ -115,7 +114,7 @@ func TestAnswersThatNobodyReadsAreLetGo(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// The system must not take the whole answer.
+		// Keep the kernel from buffering the whole response.
 		if err := conn.(*net.TCPConn).SetReadBuffer(4 << 10); err != nil {
 			t.Fatal(err)
 		}
@@ -126,19 +125,18 @@ func TestAnswersThatNobodyReadsAreLetGo(t *testing.T) {
 	}
 	for end := time.Now().Add(time.Minute); s.buffered.Load() < 4*4_000_000; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("%d bytes are counted while four answers wait", s.buffered.Load())
+			t.Fatalf("only %d bytes are buffered with four responses pending", s.buffered.Load())
 		}
 	}
 	for _, conn := range conns {
 		_ = conn.Close()
 	}
-	unreadEnds(t, s)
+	waitUnbuffered(t, s)
 }
 
-// TestAnswersThatBreakOffAreGivenBack has a client go while it reads a large answer to
-// a short poll: it cannot have the messages, which are there for the next one.
-func TestAnswersThatBreakOffAreGivenBack(t *testing.T) {
-	_, ask, address := largeMessages(t, 5, 800_000)
+// If a client disconnects while reading a large short-poll response, its messages become visible again.
+func TestInterruptedResponseReleasesMessages(t *testing.T) {
+	_, roundTrip, address := largeMessages(t, 5, 800_000)
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
 		t.Fatal(err)
@@ -155,9 +153,9 @@ func TestAnswersThatBreakOffAreGivenBack(t *testing.T) {
 	if err := conn.Close(); err != nil {
 		t.Fatal(err)
 	}
-	for range 5 { // each within less than the visibility timeout
-		if n := messagesOf(ask("ReceiveMessage", `{"QueueUrl":"q","WaitTimeSeconds":20}`)); n != 1 {
-			t.Fatal("what a client did not read is still in flight")
+	for range 5 { // each attempt is shorter than the visibility timeout
+		if n := countMessages(roundTrip("ReceiveMessage", `{"QueueUrl":"q","WaitTimeSeconds":20}`)); n != 1 {
+			t.Fatal("the undelivered messages are still in flight")
 		}
 	}
 }

@@ -70,7 +70,7 @@ func (p *peer) sendSigned(t *testing.T, id, secret string, want int) {
 }
 
 func TestReloadAppliesAcrossTerms(t *testing.T) {
-	p, engine := newTestPlugin(t, guarded()), frontendtest.NewEngine(t)
+	p, engine := newTestPlugin(t, signedConfig()), frontendtest.NewEngine(t)
 	reload := func(id string) {
 		if err := p.Reload(&Config{AccessKeys: []AccessKey{{ID: id, Secret: "x"}}}); err != nil {
 			t.Fatal(err)
@@ -96,7 +96,7 @@ func TestReloadAppliesAcrossTerms(t *testing.T) {
 }
 
 func TestDescribeReflectsReload(t *testing.T) {
-	p, signed := newTestPlugin(t, Config{SigningRegion: "eu-west-3"}), guarded()
+	p, signed := newTestPlugin(t, Config{SigningRegion: "eu-west-3"}), signedConfig()
 	for _, want := range []bool{false, true} {
 		if got := p.Describe(); got != (Description{Account: "000000000000", Region: "eu-west-3", Signed: want}) {
 			t.Errorf("got %+v, want Signed=%v", got, want)
@@ -135,11 +135,11 @@ func TestRequestMetrics(t *testing.T) {
 		if _, err := io.WriteString(client.conn, r); err != nil {
 			t.Fatal(err)
 		}
-		readAnswer(t, client.br)
+		readResponse(t, client.br)
 	}
 	check(registry, "ListQueues/", "SendMessage/AWS.SimpleQueueService.NonExistentQueue")
 
-	client, registry = start(guarded())
+	client, registry = start(signedConfig())
 	client.sendSigned(t, keyID, keySecret, 200)
 	client.sendSigned(t, keyID, "wrong", 403)
 	client.sendSigned(t, "unknown", "x", 403)
@@ -148,7 +148,7 @@ func TestRequestMetrics(t *testing.T) {
 
 func TestConnectionsAreTracked(t *testing.T) {
 	tracked, untracked := make(chan plugins.Conn, 1), make(chan struct{})
-	client := connect(t, listen(t, newTestServer(t, frontendtest.NewEngine(t), guarded(), func(h *plugins.Host) {
+	client := connect(t, listen(t, newTestServer(t, frontendtest.NewEngine(t), signedConfig(), func(h *plugins.Host) {
 		h.Track = func(c plugins.Conn) func() {
 			tracked <- c
 			return func() { close(untracked) }
@@ -183,8 +183,8 @@ func TestPrincipalIsTheAccessKey(t *testing.T) {
 		user.Store(p.Name)
 		return nil
 	})))
-	client := connect(t, listen(t, newTestServer(t, engine, guarded())))
-	for _, k := range guarded().AccessKeys {
+	client := connect(t, listen(t, newTestServer(t, engine, signedConfig())))
+	for _, k := range signedConfig().AccessKeys {
 		if client.sendSigned(t, k.ID, string(k.Secret), 200); user.Load() != k.ID {
 			t.Errorf("got principal %v, want %s", user.Load(), k.ID)
 		}
@@ -240,7 +240,7 @@ func TestInterceptorErrors(t *testing.T) {
 	}
 }
 
-func TestCreateSeesQueuesOfTheOtherKind(t *testing.T) {
+func TestCreateQueueRejectsKindMismatch(t *testing.T) {
 	engine := frontendtest.NewEngine(t)
 	client := engine.Client(core.Principal{})
 	for name, kind := range map[string]core.QueueKind{"a": core.KindFIFO, "a.fifo": core.KindStandard} {
@@ -258,9 +258,9 @@ func TestCreateSeesQueuesOfTheOtherKind(t *testing.T) {
 		if _, err := io.WriteString(conn, jsonRequest("CreateQueue", in)); err != nil {
 			t.Fatal(err)
 		}
-		res, body := readAnswer(t, bufio.NewReader(conn))
+		res, body := readResponse(t, bufio.NewReader(conn))
 		if res.StatusCode != http.StatusBadRequest || !strings.Contains(body, "different value for attribute FifoQueue") {
-			t.Errorf("CreateQueue %s answers %d %s, want a refusal", in, res.StatusCode, body)
+			t.Errorf("CreateQueue %s returned %d %s, want an error", in, res.StatusCode, body)
 		}
 	}
 }

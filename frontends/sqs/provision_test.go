@@ -16,52 +16,50 @@ const (
 	provisionedPolicy = `{"Statement":[{"Action":"sqs:SendMessage","Effect":"Allow","Principal":{"Service":"sns.amazonaws.com"},"Resource":"*"}],"Version":"2012-10-17"}`
 )
 
-// provisioned are queues as Terraform's aws_sqs_queue sends them: each attribute
-// that has a default or a value, JSON with its keys sorted, numbers as text.
-// change is what a later apply changes.
+// provisioned returns attributes as Terraform's aws_sqs_queue sends them: defaults included, JSON keys sorted
+// and numbers as strings. change holds the updates of a later apply.
 func provisioned() map[string]struct{ create, change map[string]string } {
 	standard := map[string]string{
 		"DelaySeconds": "0", "MaximumMessageSize": "262144", "MessageRetentionPeriod": "345600",
 		"ReceiveMessageWaitTimeSeconds": "0", "VisibilityTimeout": "30",
 	}
-	fifo := with(standard, map[string]string{"FifoQueue": "true", "ContentBasedDeduplication": "false"})
+	fifo := mergeMaps(standard, map[string]string{"FifoQueue": "true", "ContentBasedDeduplication": "false"})
 	return map[string]struct{ create, change map[string]string }{
 		"plain":      {create: standard, change: map[string]string{"DelaySeconds": "5", "VisibilityTimeout": "0", "ReceiveMessageWaitTimeSeconds": "20"}},
-		"largest":    {create: with(standard, map[string]string{"MaximumMessageSize": "1048576"}), change: map[string]string{"MaximumMessageSize": "1024"}},
+		"largest":    {create: mergeMaps(standard, map[string]string{"MaximumMessageSize": "1048576"}), change: map[string]string{"MaximumMessageSize": "1024"}},
 		"plain.fifo": {create: fifo, change: map[string]string{"ContentBasedDeduplication": "true"}},
 		"fast.fifo": {
-			create: with(fifo, map[string]string{"DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessageGroupId"}),
+			create: mergeMaps(fifo, map[string]string{"DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessageGroupId"}),
 			change: map[string]string{"DeduplicationScope": "queue", "FifoThroughputLimit": "perQueue"},
 		},
 		"kms": {
-			create: with(standard, map[string]string{"KmsMasterKeyId": "alias/aws/sqs", "KmsDataKeyReusePeriodSeconds": "600"}),
+			create: mergeMaps(standard, map[string]string{"KmsMasterKeyId": "alias/aws/sqs", "KmsDataKeyReusePeriodSeconds": "600"}),
 			change: map[string]string{"KmsMasterKeyId": ""},
 		},
-		"kms-only":  {create: with(standard, map[string]string{"KmsMasterKeyId": "alias/x"}), change: map[string]string{"KmsMasterKeyId": "", "SqsManagedSseEnabled": "true"}},
-		"reuse":     {create: with(standard, map[string]string{"KmsDataKeyReusePeriodSeconds": "300"}), change: map[string]string{"KmsDataKeyReusePeriodSeconds": "86400"}},
-		"managed":   {create: with(standard, map[string]string{"SqsManagedSseEnabled": "true"}), change: map[string]string{"SqsManagedSseEnabled": "false"}},
-		"unmanaged": {create: with(standard, map[string]string{"SqsManagedSseEnabled": "false"}), change: map[string]string{"KmsMasterKeyId": "alias/x"}},
-		"policy":    {create: with(standard, map[string]string{"Policy": provisionedPolicy}), change: map[string]string{"Policy": ""}},
+		"kms-only":  {create: mergeMaps(standard, map[string]string{"KmsMasterKeyId": "alias/x"}), change: map[string]string{"KmsMasterKeyId": "", "SqsManagedSseEnabled": "true"}},
+		"reuse":     {create: mergeMaps(standard, map[string]string{"KmsDataKeyReusePeriodSeconds": "300"}), change: map[string]string{"KmsDataKeyReusePeriodSeconds": "86400"}},
+		"managed":   {create: mergeMaps(standard, map[string]string{"SqsManagedSseEnabled": "true"}), change: map[string]string{"SqsManagedSseEnabled": "false"}},
+		"unmanaged": {create: mergeMaps(standard, map[string]string{"SqsManagedSseEnabled": "false"}), change: map[string]string{"KmsMasterKeyId": "alias/x"}},
+		"policy":    {create: mergeMaps(standard, map[string]string{"Policy": provisionedPolicy}), change: map[string]string{"Policy": ""}},
 		"source": {
-			create: with(standard, map[string]string{"RedrivePolicy": `{"deadLetterTargetArn":"` + provisionedARN + `dlq","maxReceiveCount":4}`}),
+			create: mergeMaps(standard, map[string]string{"RedrivePolicy": `{"deadLetterTargetArn":"` + provisionedARN + `dlq","maxReceiveCount":4}`}),
 			change: map[string]string{"RedrivePolicy": ""},
 		},
-		"guarded": {
-			create: with(standard, map[string]string{"RedriveAllowPolicy": `{"redrivePermission":"byQueue","sourceQueueArns":["` + provisionedARN + `source"]}`}),
+		"signedConfig": {
+			create: mergeMaps(standard, map[string]string{"RedriveAllowPolicy": `{"redrivePermission":"byQueue","sourceQueueArns":["` + provisionedARN + `source"]}`}),
 			change: map[string]string{"RedriveAllowPolicy": `{"redrivePermission":"denyAll"}`},
 		},
 	}
 }
 
-func with(a, b map[string]string) map[string]string {
+func mergeMaps(a, b map[string]string) map[string]string {
 	out := maps.Clone(a)
 	maps.Copy(out, b)
 	return out
 }
 
-// What a tool that provisions queues has set reads back as it was sent, so that a
-// second apply finds nothing to do.
-func TestProvisioningSettlesAfterOneApply(t *testing.T) {
+// Attributes must read back as they were sent, so that a second Terraform apply finds no differences.
+func TestProvisioningIsIdempotent(t *testing.T) {
 	defer ranCases.note(t)
 	c := newSDK(t, Config{})
 	createSDK(t, c, "dlq", nil)
@@ -75,7 +73,7 @@ func TestProvisioningSettlesAfterOneApply(t *testing.T) {
 			if got := must[*sdk.ListQueueTagsOutput](t)(c.ListQueueTags(t.Context(), &sdk.ListQueueTagsInput{QueueUrl: url})).Tags; !maps.Equal(got, tags) {
 				t.Errorf("tags: %v, want %v", got, tags)
 			}
-			// Again, whole: whether by creating it, or by setting what it has.
+			// Reapplying all attributes with CreateQueue or SetQueueAttributes changes nothing.
 			must[*sdk.CreateQueueOutput](t)(c.CreateQueue(t.Context(), create))
 			set := maps.Clone(tc.create)
 			delete(set, "FifoQueue")
@@ -89,7 +87,7 @@ func TestProvisioningSettlesAfterOneApply(t *testing.T) {
 	}
 }
 
-// readQueue returns all attributes but the time of the last change.
+// readQueue returns all attributes except LastModifiedTimestamp.
 func readQueue(t *testing.T, c *sdk.Client, url *string) map[string]string {
 	t.Helper()
 	got := must[*sdk.GetQueueAttributesOutput](t)(c.GetQueueAttributes(t.Context(), &sdk.GetQueueAttributesInput{
@@ -99,9 +97,8 @@ func readQueue(t *testing.T, c *sdk.Client, url *string) map[string]string {
 	return got
 }
 
-// wantEchoed checks that each attribute in sent is in got: the same text, an
-// equal document, or absent if it was sent empty. Like AWS, the broker does not show
-// the default reuse period of a queue without a KMS key, and tools know that.
+// wantEchoed checks that each sent attribute is returned as the same text or equivalent JSON, or is absent if
+// it was empty. As on AWS, the default key reuse period is omitted when there is no KMS key.
 func wantEchoed(t *testing.T, got, sent map[string]string) {
 	t.Helper()
 	for name, want := range sent {

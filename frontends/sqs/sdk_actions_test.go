@@ -67,7 +67,7 @@ func TestSDKPermissions(t *testing.T) {
 	wantCode(t, err, "InvalidParameterValue")
 }
 
-// A policy grows up to its bound, and no further.
+// AddPermission fails once the policy reaches its limit.
 func TestPermissionsAreBounded(t *testing.T) {
 	ctx := t.Context()
 	c := newSDK(t, Config{})
@@ -111,7 +111,7 @@ func TestSDKDeadLetterSources(t *testing.T) {
 	wantCode(t, err, "AWS.SimpleQueueService.NonExistentQueue")
 }
 
-// A client that puts LocalStack's path into its endpoint looks without receiving.
+// An SDK client can peek by using LocalStack's path as its endpoint.
 func TestSDKPeeks(t *testing.T) {
 	ctx := t.Context()
 	c := newSDK(t, Config{})

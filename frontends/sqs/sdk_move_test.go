@@ -33,8 +33,7 @@ func newestTask(t *testing.T, c *sdk.Client, source string, states ...string) ty
 	}
 }
 
-// TestSDKMoveTasks: AWS's own client reads every answer and error of the three
-// actions as what it is.
+// The AWS SDK must decode the responses and errors of all three move task actions.
 func TestSDKMoveTasks(t *testing.T) {
 	ctx := t.Context()
 	c := newSDK(t, Config{})
@@ -46,7 +45,7 @@ func TestSDKMoveTasks(t *testing.T) {
 	for _, body := range []string{"a", "b", "c"} {
 		must[*sdk.SendMessageOutput](t)(c.SendMessage(ctx, &sdk.SendMessageInput{QueueUrl: q, MessageBody: &body}))
 	}
-	for range 2 { // the second receive finds none: it moves them
+	for range 2 { // the second receive dead-letters the messages
 		must[*sdk.ReceiveMessageOutput](t)(c.ReceiveMessage(ctx, &sdk.ReceiveMessageInput{QueueUrl: q, MaxNumberOfMessages: 10}))
 	}
 	source := testARN + "dlq"
@@ -58,7 +57,7 @@ func TestSDKMoveTasks(t *testing.T) {
 		t.Errorf("running: %+v", running)
 	}
 	if _, err := c.StartMessageMoveTask(ctx, slow); err == nil {
-		t.Error("a second task of the source may start")
+		t.Error("a second task started for the same source")
 	}
 	must[*sdk.CancelMessageMoveTaskOutput](t)(c.CancelMessageMoveTask(ctx, &sdk.CancelMessageMoveTaskInput{TaskHandle: started.TaskHandle}))
 	cancelled := newestTask(t, c, source, "CANCELLED")
@@ -89,7 +88,7 @@ func TestTaskIDsAreUUIDs(t *testing.T) {
 	for _, want := range []core.Seq{1, 1<<48 - 1, 1 << 48, 1<<64 - 1} {
 		s := taskID(want)
 		if got, ok := parseTaskID(s); got != want || !ok || len(s) != 36 {
-			t.Errorf("%d is %s, which is %d (%t)", want, s, got, ok)
+			t.Errorf("task %d: formatted as %s, parsed as %d (ok=%t)", want, s, got, ok)
 		}
 	}
 }

@@ -20,14 +20,13 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-// newSDK returns AWS's own client of a server on a real core. It checks the
-// digests of what it receives by itself.
+// newSDK starts a server and returns an AWS SDK client for it. The SDK verifies MD5 digests itself.
 func newSDK(t *testing.T, o Config) *sdk.Client {
 	t.Helper()
-	return newSDKOf(t, frontendtest.NewEngine(t), o)
+	return newSDKForEngine(t, frontendtest.NewEngine(t), o)
 }
 
-func newSDKOf(t *testing.T, e *core.Engine, o Config) *sdk.Client {
+func newSDKForEngine(t *testing.T, e *core.Engine, o Config) *sdk.Client {
 	t.Helper()
 	address := listen(t, newTestServer(t, e, o))
 	transport := &http.Transport{}
@@ -52,7 +51,7 @@ func must[T any](t *testing.T) func(T, error) T {
 	}
 }
 
-// wantCode checks the code of an answer's error as clients see it.
+// wantCode checks the error code that the SDK reports.
 func wantCode(t *testing.T, err error, code string) {
 	t.Helper()
 	var api smithy.APIError
@@ -139,12 +138,12 @@ func TestSDKMessages(t *testing.T) {
 	_, err := c.DeleteMessage(ctx, &sdk.DeleteMessageInput{QueueUrl: url, ReceiptHandle: aws.String("garbage")})
 	var invalid *types.ReceiptHandleIsInvalid
 	if !errors.As(err, &invalid) {
-		t.Errorf("deleting by garbage: %v", err)
+		t.Errorf("delete with a malformed handle: %v", err)
 	}
 	_, err = c.SendMessage(ctx, &sdk.SendMessageInput{QueueUrl: url, MessageBody: aws.String(strings.Repeat("x", maxMessageBytes+1))})
 	var api smithy.APIError
 	if !errors.As(err, &api) || api.ErrorCode() != "InvalidParameterValue" {
-		t.Errorf("sending too much: %v", err)
+		t.Errorf("oversized send: %v", err)
 	}
 }
 
@@ -211,7 +210,7 @@ func TestSDKTypedErrors(t *testing.T) {
 	}
 }
 
-// A client that cancels its long poll loses no message to it.
+// A canceled long poll must not consume a message.
 func TestSDKCancelledPollLosesNothing(t *testing.T) {
 	c := newSDK(t, Config{})
 	url := createSDK(t, c, "q", nil)
@@ -225,6 +224,6 @@ func TestSDKCancelledPollLosesNothing(t *testing.T) {
 		QueueUrl: url, WaitTimeSeconds: 20, MessageSystemAttributeNames: []types.MessageSystemAttributeName{types.MessageSystemAttributeNameApproximateReceiveCount},
 	}))
 	if len(got.Messages) != 1 || got.Messages[0].Attributes["ApproximateReceiveCount"] != "1" {
-		t.Errorf("received %+v, want the message for the first time", got.Messages)
+		t.Errorf("received %+v, want a first delivery", got.Messages)
 	}
 }

@@ -26,26 +26,23 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// TestTranscripts runs the conversations in testdata against a whole frontend on
-// a whole core, in fake time.
+// TestTranscripts runs the scripts in testdata against a real server and engine in fake time.
 //
-// The commands, whose answers are the status, some headers and the body:
+// Request commands print the status, selected headers and the body:
 //
-//	json ACTION            AWS JSON; the input is the body
-//	query ACTION [PATH]    a Query form; the input has a parameter a line
-//	get PATH               a GET; the input has a parameter a line
-//	post PATH              a POST; the input is the body
-//	start NAME COMMAND     does it on a connection of its own, and does not wait
-//	finish NAME            waits for its answer
-//	publish TOPIC QUEUE    as a device does, to a queue that it binds to the topic: the
-//	                       input is the payload, and options are of the message
-//	advance DURATION       lets time pass
-//	server [OPTION ...]    stops the server, and starts one with these options too
+//	json ACTION            AWS JSON request; the input is the body
+//	query ACTION [PATH]    Query request; the input has one parameter per line
+//	get PATH               GET request; the input has one parameter per line
+//	post PATH              POST request; the input is the body
+//	start NAME COMMAND     sends a request on a new connection without waiting
+//	finish NAME            waits for the response to a started request
+//	publish TOPIC QUEUE    binds the queue to the topic and publishes the input with MQTT properties
+//	advance DURATION       advances the clock
+//	server [OPTION ...]    restarts the server with additional options
 //	drain                  stops the server
 //
-// A further argument NAME=VALUE of a request is a header. Message ids and receipt
-// handles are shown, and may be written, as [id N] and [handle N], handles of move
-// tasks as [task N].
+// Extra NAME=VALUE arguments set request headers or message properties. In both input and output, [id N],
+// [handle N] and [task N] stand for message IDs, receipt handles and move task handles.
 func TestTranscripts(t *testing.T) {
 	startServerDate()
 	paths, err := filepath.Glob("testdata/*.txt")
@@ -65,11 +62,11 @@ func runTranscript(t *testing.T, path string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &world{t: t, engine: frontendtest.NewEngine(t), started: map[string]chan string{}}
+	w := &fixture{t: t, engine: frontendtest.NewEngine(t), started: map[string]chan string{}}
 	w.hostEdits = append(w.hostEdits, withLogger(slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelError}))))
 	defer func() {
 		w.stop()
-		time.Sleep(11 * time.Second) // fasthttp's worker pool looks every 10 s whether it was stopped
+		time.Sleep(11 * time.Second) // fasthttp's worker pool checks for shutdown every 10 s
 		if b, _ := os.ReadFile(log.Name()); len(b) > 0 {
 			t.Errorf("the server logged errors:\n%s", b)
 		}
@@ -78,28 +75,28 @@ func runTranscript(t *testing.T, path string) {
 	datadriven.RunTest(t, path, w.run)
 }
 
-// world is a server with its clients.
-type world struct {
-	t         *testing.T
-	options   Config
-	hostEdits []func(*plugins.Host)
-	engine    *core.Engine
-	fails     error // what a canned core answers, in the place of engine
-	ln        *frontendtest.PipeListener
-	cancel    context.CancelFunc
-	served    chan error
-	conn      net.Conn
-	reader    *bufio.Reader
-	started   map[string]chan string
-	ids       names
-	handles   names
-	tasks     names
+// fixture holds a server and its client connections.
+type fixture struct {
+	t           *testing.T
+	config      Config
+	hostEdits   []func(*plugins.Host)
+	engine      *core.Engine
+	injectedErr error // error to inject into publish, receive and settle
+	ln          *frontendtest.PipeListener
+	cancel      context.CancelFunc
+	served      chan error
+	conn        net.Conn
+	reader      *bufio.Reader
+	started     map[string]chan string
+	ids         placeholders
+	handles     placeholders
+	tasks       placeholders
 }
 
-func (w *world) start() {
-	s := newTestServer(w.t, w.engine, w.options, w.hostEdits...)
-	if w.fails != nil {
-		(&stubMessages{err: w.fails}).install(w.t, s, "q")
+func (w *fixture) start() {
+	s := newTestServer(w.t, w.engine, w.config, w.hostEdits...)
+	if w.injectedErr != nil {
+		(&stubMessages{err: w.injectedErr}).install(w.t, s, "q")
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	w.ln, w.cancel, w.served = frontendtest.NewPipeListener(), cancel, make(chan error, 1)
@@ -107,7 +104,7 @@ func (w *world) start() {
 }
 
 // stop drains the server and returns how long that took.
-func (w *world) stop() time.Duration {
+func (w *fixture) stop() time.Duration {
 	if w.cancel == nil {
 		return 0
 	}
@@ -123,7 +120,7 @@ func (w *world) stop() time.Duration {
 	return time.Since(start)
 }
 
-func (w *world) run(t *testing.T, d *datadriven.TestData) string {
+func (w *fixture) run(t *testing.T, d *datadriven.TestData) string {
 	if d.Cmd == "server" {
 		w.stop()
 		for _, a := range d.CmdArgs {
@@ -145,7 +142,7 @@ func (w *world) run(t *testing.T, d *datadriven.TestData) string {
 			_ = w.conn.Close()
 			w.conn = nil
 		}
-		time.Sleep(span) // of the bubble's clock
+		time.Sleep(span) // fake time
 		return ""
 	case "start":
 		name := d.CmdArgs[0].Key
@@ -155,17 +152,17 @@ func (w *world) run(t *testing.T, d *datadriven.TestData) string {
 		conn := w.ln.Dial(t)
 		go func() {
 			defer conn.Close()
-			done <- w.ask(conn, bufio.NewReader(conn), r)
+			done <- w.roundTrip(conn, bufio.NewReader(conn), r)
 		}()
 		synctest.Wait()
 		return ""
 	case "finish":
 		start := time.Now()
-		answer := w.anonymous(<-w.started[d.CmdArgs[0].Key])
+		response := w.normalize(<-w.started[d.CmdArgs[0].Key])
 		if took := time.Since(start); took > 0 {
-			answer = fmt.Sprintf("after %v\n%s", took.Round(time.Second), answer)
+			response = fmt.Sprintf("after %v\n%s", took.Round(time.Second), response)
 		}
-		return answer
+		return response
 	case "publish":
 		return w.publish(d)
 	case "bind":
@@ -188,11 +185,11 @@ func (w *world) run(t *testing.T, d *datadriven.TestData) string {
 		w.conn = w.ln.Dial(t)
 		w.reader = bufio.NewReader(w.conn)
 	}
-	return w.anonymous(w.ask(w.conn, w.reader, w.request(d.Cmd, keys(d.CmdArgs), d.Input)))
+	return w.normalize(w.roundTrip(w.conn, w.reader, w.request(d.Cmd, keys(d.CmdArgs), d.Input)))
 }
 
-// publish publishes a message of MQTT. \xNN is a byte, and so are the like of Go.
-func (w *world) publish(d *datadriven.TestData) string {
+// publish publishes a message as the MQTT frontend would. Go string escapes such as \xNN are decoded.
+func (w *fixture) publish(d *datadriven.TestData) string {
 	m := core.Message{Body: unquote(w.t, d.Input), Origin: core.OriginMQTT, Delay: -1}
 	for _, a := range d.CmdArgs[2:] {
 		value := unquote(w.t, strings.Join(a.Vals, ","))
@@ -231,20 +228,20 @@ func keys(args []datadriven.CmdArg) (out []string) {
 	return out
 }
 
-func (w *world) setOption(t *testing.T, a datadriven.CmdArg) {
+func (w *fixture) setOption(t *testing.T, a datadriven.CmdArg) {
 	switch a.Key {
 	case "relaxed":
-		w.options.Limits = "relaxed"
+		w.config.Limits = "relaxed"
 	case "strict":
-		w.options.Limits = "strict"
+		w.config.Limits = "strict"
 	case "encode-payloads":
-		w.options.MQTTPayload = "base64"
+		w.config.MQTTPayload = "base64"
 	case "auto-create":
-		w.options.AutoCreate = "messages"
+		w.config.AutoCreate = "messages"
 	case "always-create":
-		w.options.AutoCreate = "always"
+		w.config.AutoCreate = "always"
 	case "url-base":
-		w.options.URLBase = a.Vals[0]
+		w.config.URLBase = a.Vals[0]
 	default:
 		t.Fatalf("unknown option %s", a.Key)
 	}
@@ -252,7 +249,7 @@ func (w *world) setOption(t *testing.T, a datadriven.CmdArg) {
 
 // request builds a request: "json Action", "query Action [path]", "get path" or
 // "post path".
-func (w *world) request(kind string, args []string, input string) *http.Request {
+func (w *fixture) request(kind string, args []string, input string) *http.Request {
 	input = w.tasks.resolve(w.handles.resolve(w.ids.resolve(input)))
 	method, path, body, header := "POST", "/", input, http.Header{}
 	switch kind {
@@ -299,8 +296,8 @@ func form(input string) string {
 	return b.String()
 }
 
-// ask sends r and writes down the answer.
-func (w *world) ask(conn net.Conn, br *bufio.Reader, r *http.Request) string {
+// roundTrip sends r and formats the response for the transcript.
+func (w *fixture) roundTrip(conn net.Conn, br *bufio.Reader, r *http.Request) string {
 	if err := r.Write(conn); err != nil {
 		return "write: " + err.Error()
 	}
@@ -313,7 +310,7 @@ func (w *world) ask(conn net.Conn, br *bufio.Reader, r *http.Request) string {
 		return "read: " + err.Error()
 	}
 	if a.Header.Get("x-amzn-RequestId") == "" {
-		w.t.Errorf("an answer without x-amzn-RequestId: %v", a.Header)
+		w.t.Errorf("a response without x-amzn-RequestId: %v", a.Header)
 	}
 	out := strconv.Itoa(a.StatusCode)
 	for _, h := range []string{"x-amzn-query-error", "Retry-After", "Connection"} {
@@ -342,8 +339,8 @@ var (
 	taskText   = regexp.MustCompile(`eyJ0YXNrSWQi[A-Za-z0-9+/]{40,}=*`) // {"taskId"
 )
 
-// anonymous gives names to what is different in each run.
-func (w *world) anonymous(s string) string {
+// normalize replaces values that vary between runs with placeholders.
+func (w *fixture) normalize(s string) string {
 	s = requestIDs.ReplaceAllString(s, "<RequestId>request</RequestId>")
 	s = uuids.ReplaceAllStringFunc(s, func(id string) string { return w.ids.name("id", id) })
 	s = taskText.ReplaceAllStringFunc(s, func(h string) string { return w.tasks.name("task", h) })
@@ -351,10 +348,10 @@ func (w *world) anonymous(s string) string {
 	return sequences.ReplaceAllString(s, "[sequence]")
 }
 
-// names numbers values by when they were first seen.
-type names struct{ seen []string }
+// placeholders numbers values in order of first appearance.
+type placeholders struct{ seen []string }
 
-func (n *names) name(kind, value string) string {
+func (n *placeholders) name(kind, value string) string {
 	for i, s := range n.seen {
 		if s == value {
 			return fmt.Sprintf("[%s %d]", kind, i+1)
@@ -366,8 +363,8 @@ func (n *names) name(kind, value string) string {
 
 var placeholder = regexp.MustCompile(`\[(id|handle|task) (\d+)\]`)
 
-// resolve puts values back in the place of their names.
-func (n *names) resolve(s string) string {
+// resolve replaces placeholders with their values.
+func (n *placeholders) resolve(s string) string {
 	return placeholder.ReplaceAllStringFunc(s, func(p string) string {
 		m := placeholder.FindStringSubmatch(p)
 		i, err := strconv.Atoi(m[2])
@@ -388,8 +385,8 @@ func kindOf(value string) string {
 	return "handle"
 }
 
-// startServerDate makes fasthttp start the goroutine of its Date header, which
-// lives as long as the process, outside of any bubble.
+// startServerDate starts fasthttp's Date header goroutine. It never exits, so it must start outside any
+// synctest bubble.
 func startServerDate() {
 	near, far := net.Pipe()
 	go func() {

@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// FuzzAuthorization: what is accepted can be put together again, and says the
-// same then.
+// FuzzAuthorization checks that an accepted header parses identically after being reformatted.
 func FuzzAuthorization(f *testing.F) {
 	for _, s := range []string{
 		"", "AWS4-HMAC-SHA256", "AWS4-HMAC-SHA256 Credential=", "Basic eDp5", "AWS4-HMAC-SHA256 ,,,===",
@@ -28,13 +27,12 @@ func FuzzAuthorization(f *testing.F) {
 		}, nil)
 		b, err := parseAuthorization(again)
 		if err != nil || !bytes.Equal(a.credential, b.credential) || !bytes.Equal(a.signed, b.signed) || !bytes.Equal(a.signature, b.signature) {
-			t.Errorf("%q was read as %q, and that as %q, %v", sent, a, b, err)
+			t.Errorf("%q parsed as %q, but after reformatting as %q, %v", sent, a, b, err)
 		}
 	})
 }
 
-// FuzzRequest: no request makes the verifier panic, or is accepted without the
-// secret.
+// FuzzRequest checks that the verifier never panics or accepts a forged request.
 func FuzzRequest(f *testing.F) {
 	for _, v := range vectors()[:4] {
 		f.Add(v.path, v.query, "AWS4-HMAC-SHA256 Credential="+suiteID+"/"+suiteScope+", SignedHeaders=host;x-amz-date, Signature="+v.inHeader, suiteStamp)

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// header is a Header of field lines.
+// header implements Header for a list of header lines.
 type header []string
 
 func (h header) PeekAll(name string) (values [][]byte) {
@@ -44,13 +44,13 @@ const suiteToken = "AQoDYXdzEPT//////////wEXAMPLEtc764bNrC9SAPBSM22wDOk4x4HIZ8j4
 
 const unreserved = "-._~0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 
-// vector is a request and the signatures that AWS says it has: in a header, and
-// in a URL that lasts an hour.
+// vector is an AWS test vector: a request with its header signature and the signature of a URL presigned for
+// one hour.
 type vector struct {
 	name, method, path, query string
-	headers                   header // besides the host
+	headers                   header // excluding Host
 	body                      string
-	signed                    string // headers, besides host
+	signed                    string // signed header names, excluding host
 	token                     string
 	inHeader, inQuery         string
 }
@@ -110,7 +110,7 @@ func order(names ...string) string {
 	return strings.Join(all, ";")
 }
 
-// signedHeader is v with its signature in the Authorization header.
+// signedHeader returns the request with an Authorization header.
 func (v vector) signedHeader() Request {
 	signed := order("host", "x-amz-date", v.signed)
 	h := append(header{suiteHost, "X-Amz-Date:" + suiteStamp}, v.headers...)
@@ -122,7 +122,7 @@ func (v vector) signedHeader() Request {
 	return Request{Method: []byte(v.method), Path: []byte(v.path), Query: []byte(v.query), Header: h}
 }
 
-// presigned is v with its signature in the query.
+// presigned returns the request with the signature in the query string.
 func (v vector) presigned() Request {
 	q := "X-Amz-Signature=" + v.inQuery + "&X-Amz-Expires=3600&X-Amz-Date=" + suiteStamp + "&X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential=" +
 		strings.ReplaceAll(suiteID+"/"+suiteScope, "/", "%2F") + "&X-Amz-SignedHeaders=" + strings.ReplaceAll(order("host", v.signed), ";", "%3B")
@@ -137,7 +137,7 @@ func (v vector) presigned() Request {
 
 func TestPublishedSignatures(t *testing.T) {
 	verifier := suiteVerifier(t)
-	var c Claim // used for all: nothing of one request may show in the next
+	var c Claim // reused, to detect state leaking between requests
 	for _, v := range vectors() {
 		for form, r := range map[string]Request{"header": v.signedHeader(), "query": v.presigned()} {
 			if form == "header" && v.inHeader == "" || form == "query" && v.inQuery == "" {
@@ -152,14 +152,14 @@ func TestPublishedSignatures(t *testing.T) {
 					t.Errorf("got %q %v\ncanonical request:\n%s", id, err, c.appendCanonical(nil, false))
 				}
 				if _, err := verifier.Verify(&c, []byte(v.body+"x")); err == nil {
-					t.Error("another body was accepted")
+					t.Error("a modified body was accepted")
 				}
 				r.Method = []byte("PUT")
 				if err := verifier.Open(&c, r, suiteTime()); err != nil {
 					t.Fatal(err)
 				}
 				if _, err := verifier.Verify(&c, []byte(v.body)); err == nil {
-					t.Error("another method was accepted")
+					t.Error("a modified method was accepted")
 				}
 			})
 		}

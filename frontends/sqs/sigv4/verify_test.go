@@ -17,7 +17,7 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// signSDK signs with AWS's own signer.
+// signSDK signs r with the AWS SDK's signer.
 func signSDK(t testing.TB, r *http.Request, body, service, region string, at time.Time) *fasthttp.RequestHeader {
 	t.Helper()
 	sum := sha256.Sum256([]byte(body))
@@ -39,7 +39,7 @@ func signSDK(t testing.TB, r *http.Request, body, service, region string, at tim
 	return h
 }
 
-// sendSDK is a SendMessage of AWS JSON as Go's SDK signs it.
+// sendSDK returns a JSON SendMessage request signed by the AWS SDK.
 func sendSDK(t testing.TB, body, service, region string, at time.Time) Request {
 	t.Helper()
 	r, err := http.NewRequest("POST", "http://127.0.0.1:9324/", strings.NewReader(body))
@@ -65,7 +65,7 @@ func sqsVerifier(t testing.TB, edit func(*Options)) *Verifier {
 	return v
 }
 
-// check opens and verifies.
+// check calls Open and then Verify.
 func check(v *Verifier, r Request, body string, now time.Time) (string, error) {
 	var c Claim
 	if err := v.Open(&c, r, now); err != nil {
@@ -79,13 +79,13 @@ func kindOf(t testing.TB, err error) Kind {
 	t.Helper()
 	var e *Error
 	if err != nil && !errors.As(err, &e) {
-		t.Fatalf("error %v is no *Error", err)
+		t.Fatalf("error %v is not an *Error", err)
 	}
 	if e == nil {
 		return 0
 	}
 	if e.Kind == 0 || e.Text == "" {
-		t.Errorf("error %+v says nothing", e)
+		t.Errorf("error %+v has no kind or text", e)
 	}
 	return e.Kind
 }
@@ -94,24 +94,24 @@ func TestScopeAndTime(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 5, 0, 0, time.UTC)
 	for name, tc := range map[string]struct {
 		service, region string
-		at              time.Duration // from now
+		at              time.Duration // signing time relative to now
 		edit            func(*Options)
 		want            Kind
 		text            string
 	}{
-		"now":                 {service: "sqs", region: "us-east-1"},
-		"any region":          {service: "sqs", region: "mars-north-7"},
-		"yesterday":           {service: "sqs", region: "us-east-1", at: -10 * time.Minute},
-		"15 minutes ago":      {service: "sqs", region: "us-east-1", at: -MaxSkew},
-		"in 15 minutes":       {service: "sqs", region: "us-east-1", at: MaxSkew},
-		"older":               {service: "sqs", region: "us-east-1", at: -MaxSkew - time.Second, want: Mismatch, text: "Signature expired: 20260228T234959Z is now earlier than 20260228T235000Z (20260301T000500Z - 15 min.)"},
-		"later":               {service: "sqs", region: "us-east-1", at: MaxSkew + time.Second, want: Mismatch, text: "Signature not yet current: 20260301T002001Z is still later than 20260301T002000Z (20260301T000500Z + 15 min.)"},
-		"another service":     {service: "s3", region: "us-east-1", want: Mismatch, text: "correct service: 'sqs'"},
-		"the region asked":    {service: "sqs", region: "eu-west-1", edit: func(o *Options) { o.Region = "eu-west-1" }},
-		"not that region":     {service: "sqs", region: "us-east-1", edit: func(o *Options) { o.Region = "eu-west-1" }, want: Mismatch, text: "us-east-1"},
-		"unknown key":         {service: "sqs", region: "us-east-1", edit: func(o *Options) { o.Secrets = map[string]string{"other": suiteSecret} }, want: UnknownKey, text: "security token"},
-		"wrong secret":        {service: "sqs", region: "us-east-1", edit: func(o *Options) { o.Secrets = map[string]string{suiteID: "x"} }, want: Mismatch, text: "does not match"},
-		"a region that is no": {service: "sqs", region: strings.Repeat("r", maxRegionBytes+1), want: Incomplete, text: "5 slash-delimited"},
+		"now":             {service: "sqs", region: "us-east-1"},
+		"any region":      {service: "sqs", region: "mars-north-7"},
+		"yesterday":       {service: "sqs", region: "us-east-1", at: -10 * time.Minute},
+		"15 minutes ago":  {service: "sqs", region: "us-east-1", at: -MaxSkew},
+		"in 15 minutes":   {service: "sqs", region: "us-east-1", at: MaxSkew},
+		"older":           {service: "sqs", region: "us-east-1", at: -MaxSkew - time.Second, want: Mismatch, text: "Signature expired: 20260228T234959Z is now earlier than 20260228T235000Z (20260301T000500Z - 15 min.)"},
+		"later":           {service: "sqs", region: "us-east-1", at: MaxSkew + time.Second, want: Mismatch, text: "Signature not yet current: 20260301T002001Z is still later than 20260301T002000Z (20260301T000500Z + 15 min.)"},
+		"another service": {service: "s3", region: "us-east-1", want: Mismatch, text: "correct service: 'sqs'"},
+		"required region": {service: "sqs", region: "eu-west-1", edit: func(o *Options) { o.Region = "eu-west-1" }},
+		"wrong region":    {service: "sqs", region: "us-east-1", edit: func(o *Options) { o.Region = "eu-west-1" }, want: Mismatch, text: "us-east-1"},
+		"unknown key":     {service: "sqs", region: "us-east-1", edit: func(o *Options) { o.Secrets = map[string]string{"other": suiteSecret} }, want: UnknownKey, text: "security token"},
+		"wrong secret":    {service: "sqs", region: "us-east-1", edit: func(o *Options) { o.Secrets = map[string]string{suiteID: "x"} }, want: Mismatch, text: "does not match"},
+		"invalid region":  {service: "sqs", region: strings.Repeat("r", maxRegionBytes+1), want: Incomplete, text: "5 slash-delimited"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := sendSDK(t, "{}", tc.service, tc.region, now.Add(tc.at))
@@ -123,7 +123,7 @@ func TestScopeAndTime(t *testing.T) {
 	}
 }
 
-// TestAlteredRequests changes one thing of a request that is good.
+// Each case modifies one part of a valid request.
 func TestAlteredRequests(t *testing.T) {
 	now := time.Now()
 	set := func(name, value string) func(*Request) {
@@ -154,10 +154,10 @@ func TestAlteredRequests(t *testing.T) {
 		"fraction in date":     {set("X-Amz-Date", now.UTC().Format("20060102T150405.000Z")), Incomplete, "ISO-8601"},
 		"unsigned host":        {replace("Authorization", ";host", ""), Mismatch, "'Host' or ':authority'"},
 		"unsigned action":      {replace("Authorization", ";x-amz-target", ""), Mismatch, "'x-amz-target' must be a 'SignedHeader'"},
-		"signed less":          {replace("Authorization", ";x-amzn-query-mode", ""), Mismatch, "does not match"},
+		"fewer signed headers": {replace("Authorization", ";x-amzn-query-mode", ""), Mismatch, "does not match"},
 		"signature":            {replace("Authorization", "Signature=", "Signature=0"), Mismatch, "does not match"},
-		"signature of letters": {replace("Authorization", "Signature=", "Signature="+strings.Repeat("z", 64)), Mismatch, "does not match"},
-		"scope's end":          {replace("Authorization", "aws4_request", "aws5_request"), Mismatch, "terminator"},
+		"non-hex signature":    {replace("Authorization", "Signature=", "Signature="+strings.Repeat("z", 64)), Mismatch, "does not match"},
+		"scope terminator":     {replace("Authorization", "aws4_request", "aws5_request"), Mismatch, "terminator"},
 		"scope's date":         {replace("Authorization", suiteID+"/2", suiteID+"/1"), Mismatch, "Date in Credential scope"},
 		"scope's region":       {replace("Authorization", "us-east-1", "us-east-2"), Mismatch, "does not match"},
 		"short scope":          {replace("Authorization", "/us-east-1", ""), Incomplete, "5 slash-delimited"},
@@ -168,7 +168,7 @@ func TestAlteredRequests(t *testing.T) {
 		"token, unsigned":      {set("X-Amz-Security-Token", "t"), 0, ""},
 		"hash in the header":   {set(hash, "44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a"), 0, ""},
 		"another hash":         {set(hash, strings.Repeat("0", 64)), Mismatch, "hash of the body"},
-		"a hash that is none":  {set(hash, "x"), Mismatch, "hash of the body"},
+		"malformed hash":       {set(hash, "x"), Mismatch, "hash of the body"},
 		"unsigned body":        {set(hash, unsignedPayload), Mismatch, "must be signed"},
 		"streaming":            {set(hash, "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"), Incomplete, "Streaming"},
 		"presigned too":        {func(r *Request) { r.Query = []byte("X-Amz-Signature=1") }, Incomplete, "more than once"},
@@ -193,8 +193,8 @@ func TestAlteredRequests(t *testing.T) {
 	}
 }
 
-func TestDateHeaderStandsIn(t *testing.T) {
-	// The signature of the plain GET is over X-Amz-Date, so both are sent first.
+func TestDateHeaderFallback(t *testing.T) {
+	// The plain GET vector signs X-Amz-Date, so start by sending both headers.
 	v := suiteVerifier(t)
 	for name, date := range map[string]string{"HTTP": "Sun, 30 Aug 2015 12:36:00 GMT", "basic": suiteStamp} {
 		r := vectors()[0].signedHeader()
@@ -218,27 +218,27 @@ func TestPresignedParameters(t *testing.T) {
 		want     Kind
 		text     string
 	}{
-		"good":               {want: 0},
-		"at its end":         {after: time.Hour},
-		"after its end":      {after: time.Hour + time.Second, want: Mismatch, text: "Signature expired: 20150830T133600Z is now earlier than 20150830T133601Z"},
-		"before its begin":   {after: -MaxSkew - time.Second, want: Mismatch, text: "not yet current"},
-		"other end":          {from: "Expires=3600", to: "Expires=7200", want: Mismatch, text: "does not match"},
-		"no end":             {from: "X-Amz-Expires=3600&", want: Mismatch, text: "does not match"},
-		"no end, later":      {from: "X-Amz-Expires=3600&", after: 16 * time.Minute, want: Mismatch, text: "expired"},
-		"an end of 0":        {from: "Expires=3600", to: "Expires=0", want: Incomplete, text: "from 1 to 604800"},
-		"beyond a week":      {from: "Expires=3600", to: "Expires=604801", want: Incomplete, text: "from 1 to 604800"},
-		"an end in words":    {from: "Expires=3600", to: "Expires=soon", want: Incomplete, text: "from 1 to 604800"},
-		"two ends":           {from: "Expires=3600", to: "Expires=3600&X-Amz-Expires=3600", want: Incomplete, text: "from 1 to 604800"},
-		"no signature":       {from: "X-Amz-Signature=" + vectors()[0].inQuery + "&", want: Incomplete, text: "'X-Amz-Signature'"},
-		"two signatures":     {from: "X-Amz-Expires", to: "X-Amz-Signature=1&X-Amz-Expires", want: Incomplete, text: "'X-Amz-Signature' once"},
-		"no date":            {from: "X-Amz-Date=" + suiteStamp + "&", want: Incomplete, text: "'X-Amz-Date'"},
-		"no algorithm":       {from: "X-Amz-Algorithm=AWS4-HMAC-SHA256&", want: Incomplete, text: "'X-Amz-Algorithm'"},
-		"another algorithm":  {from: "HMAC", to: "ECDSA", want: Incomplete, text: Algorithm},
-		"no signed headers":  {from: "&X-Amz-SignedHeaders=host", want: Incomplete, text: "'X-Amz-SignedHeaders'"},
-		"bad signed headers": {from: "=host", to: "=host%3B", want: Incomplete, text: "lower case"},
-		"unsigned host":      {from: "=host", to: "=date", want: Mismatch, text: "'Host'"},
-		"unknown key":        {from: suiteID, to: "someone", want: UnknownKey, text: "security token"},
-		"one more parameter": {from: "X-Amz-Expires", to: "Action=PurgeQueue&X-Amz-Expires", want: Mismatch, text: "does not match"},
+		"good":                {want: 0},
+		"at expiry":           {after: time.Hour},
+		"after expiry":        {after: time.Hour + time.Second, want: Mismatch, text: "Signature expired: 20150830T133600Z is now earlier than 20150830T133601Z"},
+		"before signing time": {after: -MaxSkew - time.Second, want: Mismatch, text: "not yet current"},
+		"modified expiry":     {from: "Expires=3600", to: "Expires=7200", want: Mismatch, text: "does not match"},
+		"no expiry":           {from: "X-Amz-Expires=3600&", want: Mismatch, text: "does not match"},
+		"no expiry, later":    {from: "X-Amz-Expires=3600&", after: 16 * time.Minute, want: Mismatch, text: "expired"},
+		"zero expiry":         {from: "Expires=3600", to: "Expires=0", want: Incomplete, text: "from 1 to 604800"},
+		"beyond a week":       {from: "Expires=3600", to: "Expires=604801", want: Incomplete, text: "from 1 to 604800"},
+		"non-numeric expiry":  {from: "Expires=3600", to: "Expires=soon", want: Incomplete, text: "from 1 to 604800"},
+		"duplicate expiry":    {from: "Expires=3600", to: "Expires=3600&X-Amz-Expires=3600", want: Incomplete, text: "from 1 to 604800"},
+		"no signature":        {from: "X-Amz-Signature=" + vectors()[0].inQuery + "&", want: Incomplete, text: "'X-Amz-Signature'"},
+		"two signatures":      {from: "X-Amz-Expires", to: "X-Amz-Signature=1&X-Amz-Expires", want: Incomplete, text: "'X-Amz-Signature' once"},
+		"no date":             {from: "X-Amz-Date=" + suiteStamp + "&", want: Incomplete, text: "'X-Amz-Date'"},
+		"no algorithm":        {from: "X-Amz-Algorithm=AWS4-HMAC-SHA256&", want: Incomplete, text: "'X-Amz-Algorithm'"},
+		"another algorithm":   {from: "HMAC", to: "ECDSA", want: Incomplete, text: Algorithm},
+		"no signed headers":   {from: "&X-Amz-SignedHeaders=host", want: Incomplete, text: "'X-Amz-SignedHeaders'"},
+		"bad signed headers":  {from: "=host", to: "=host%3B", want: Incomplete, text: "lower case"},
+		"unsigned host":       {from: "=host", to: "=date", want: Mismatch, text: "'Host'"},
+		"unknown key":         {from: suiteID, to: "someone", want: UnknownKey, text: "security token"},
+		"one more parameter":  {from: "X-Amz-Expires", to: "Action=PurgeQueue&X-Amz-Expires", want: Mismatch, text: "does not match"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := vectors()[0].presigned()
@@ -251,7 +251,7 @@ func TestPresignedParameters(t *testing.T) {
 	}
 }
 
-func TestSessionTokensAreRefusedIfSoSet(t *testing.T) {
+func TestRefuseTokens(t *testing.T) {
 	v := suiteVerifier(t)
 	v.options.RefuseTokens = true
 	for _, vector := range vectors() {
@@ -264,7 +264,7 @@ func TestSessionTokensAreRefusedIfSoSet(t *testing.T) {
 	}
 }
 
-// An unsigned body is taken where nobody can alter it, or where there is none.
+// UNSIGNED-PAYLOAD is accepted over TLS or with an empty body.
 func TestUnsignedPayload(t *testing.T) {
 	now := time.Now()
 	for name, tc := range map[string]struct {
@@ -306,12 +306,12 @@ func TestNewChecksItsOptions(t *testing.T) {
 		"no secret":  {Service: "sqs", Secrets: map[string]string{"a": ""}},
 	} {
 		if _, err := New(o); err == nil {
-			t.Errorf("%s: taken", name)
+			t.Errorf("%s: New succeeded, want an error", name)
 		}
 	}
 }
 
-// The cache is bounded, and holds only what a right signature asked for.
+// The cache is bounded and only stores keys after successful verification.
 func TestSigningKeysAreBounded(t *testing.T) {
 	v := sqsVerifier(t, nil)
 	now := time.Now()
@@ -320,14 +320,14 @@ func TestSigningKeysAreBounded(t *testing.T) {
 		t.Fatal("a wrong body was accepted")
 	}
 	if n := len(v.signers.m); n != 0 {
-		t.Errorf("%d keys are kept after a wrong signature", n)
+		t.Errorf("%d keys are cached after an invalid signature", n)
 	}
 	for i := range maxSigners + 10 {
 		if _, err := check(v, sendSDK(t, "{}", "sqs", fmt.Sprint("region-", i), now), "{}", now); err != nil {
 			t.Fatal(err)
 		}
 		if n := len(v.signers.m); n < 1 || n > maxSigners {
-			t.Fatalf("%d keys are kept, at most %d may be", n, maxSigners)
+			t.Fatalf("%d keys are cached, want at most %d", n, maxSigners)
 		}
 	}
 }
@@ -371,14 +371,14 @@ func TestVerifyAllocatesLittle(t *testing.T) {
 				t.Fatal(err)
 			}
 		})
-		// There is none, but that a pool may forget, which it does at random under the race detector.
+		// Normally there are no allocations, but sync.Pool drops items at random under the race detector.
 		if allocs > 8 {
 			t.Errorf("%s: %v allocations", name, allocs)
 		}
 	}
 }
 
-// BenchmarkVerify is what signatures add to a request.
+// BenchmarkVerify measures the per-request cost of verification.
 func BenchmarkVerify(b *testing.B) {
 	now := time.Now()
 	body := fmt.Sprintf(`{"QueueUrl":"http://127.0.0.1:9324/000000000000/orders","MessageBody":"%s"}`, strings.Repeat("x", 200))

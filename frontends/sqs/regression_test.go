@@ -21,10 +21,10 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// What users of other servers suffered from and a transcript cannot show: many
-// clients at once, restarts, deep queues. The rest is in testdata/wishes.txt.
+// These tests cover bugs reported against other SQS implementations that involve concurrency, restarts or
+// large backlogs. The rest are in testdata/regressions.txt.
 
-// dialer has a connection for each of its peers.
+// dialer serves s and returns a function that connects a new client.
 func dialer(t *testing.T, s *server) func() *peer {
 	address := listen(t, s)
 	return func() *peer {
@@ -47,9 +47,8 @@ func (p *peer) mustDo(t *testing.T, action string, in, out any) {
 	}
 }
 
-// Receivers that ask at the same time are never given one group at once, and its
-// messages come in order.
-func TestOneGroupIsGivenToOneReceiverAtATime(t *testing.T) {
+// Concurrent receivers never hold messages of the same group at once, and the group's order is preserved.
+func TestGroupHasOneReceiverAtATime(t *testing.T) {
 	defer ranCases.note(t)
 	const messages, receivers = 40, 8
 	dial := dialer(t, newTestServer(t, frontendtest.NewEngine(t), Config{}))
@@ -74,7 +73,7 @@ func TestOneGroupIsGivenToOneReceiverAtATime(t *testing.T) {
 				}
 				mu.Lock()
 				if held = append(held, string(m.Body)); len(held) > 1 {
-					t.Errorf("held at once: %v", held)
+					t.Errorf("messages in flight at the same time: %v", held)
 				}
 				got = append(got, string(m.Body))
 				mu.Unlock()
@@ -99,8 +98,8 @@ func TestOneGroupIsGivenToOneReceiverAtATime(t *testing.T) {
 	}
 }
 
-// Any number of long polls holds up nobody else, on their queue or another.
-func TestParkedPollsHoldNobodyUp(t *testing.T) {
+// Waiting long polls must not delay requests on any queue.
+func TestLongPollsDoNotBlockOtherRequests(t *testing.T) {
 	defer ranCases.note(t)
 	inBubble(t, Config{}, func(t *testing.T, dial func() net.Conn) {
 		newPeer := func() *peer {
@@ -130,15 +129,14 @@ func TestParkedPollsHoldNobodyUp(t *testing.T) {
 			p.mustDo(t, "GetQueueAttributes", map[string]any{"QueueUrl": "polled", "AttributeNames": []string{"All"}}, nil)
 		}
 		if took := time.Since(start); took > time.Second {
-			t.Errorf("it took %v beside parked polls", took)
+			t.Errorf("requests took %v while long polls were waiting", took)
 		}
 		polls.Wait()
 	})
 }
 
-// A queue that is deleted, purged and created again under its senders and
-// receivers costs them no more than an error that says so.
-func TestQueuesComeAndGoUnderTheirUsers(t *testing.T) {
+// Deleting, purging and recreating a queue in use causes only the expected client errors.
+func TestQueueRecreationUnderLoad(t *testing.T) {
 	defer ranCases.note(t)
 	dial := dialer(t, newTestServer(t, frontendtest.NewEngine(t), Config{Limits: "relaxed"}))
 	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
@@ -159,7 +157,7 @@ func TestQueuesComeAndGoUnderTheirUsers(t *testing.T) {
 				}
 				m, ok, err := p.Receive("q", time.Second)
 				if allowed("receive", err); ok {
-					// Its queue may be another incarnation by now.
+					// The queue may have been recreated since the receive.
 					if err := p.Ack(m); err != nil && !strings.Contains(err.Error(), "ReceiptHandleIsInvalid") {
 						allowed("delete", err)
 					}
@@ -181,8 +179,8 @@ func TestQueuesComeAndGoUnderTheirUsers(t *testing.T) {
 	users.Wait()
 }
 
-// A group with a deep backlog is read as any other: nothing walks through it.
-func TestDeepGroupIsReadInSteps(t *testing.T) {
+// Receiving from a group must not scan its entire backlog.
+func TestLargeGroupBacklogIsNotScanned(t *testing.T) {
 	defer ranCases.note(t)
 	const backlog, batch = 20_000, 100
 	engine := frontendtest.NewEngine(t)
@@ -220,7 +218,7 @@ func TestDeepGroupIsReadInSteps(t *testing.T) {
 	}
 }
 
-// restartable is a node that is stopped and started on the same files.
+// restartable is a server that keeps its storage across restarts.
 type restartable struct {
 	t    *testing.T
 	fs   vfs.FS
@@ -259,9 +257,8 @@ func (r *restartable) start() *peer {
 	return &peer{conn: conn, br: bufio.NewReader(conn)}
 }
 
-// What was deleted from a dead-letter queue stays deleted, and what was set stays
-// set, when the node starts again.
-func TestRestartForgetsAndRevivesNothing(t *testing.T) {
+// Deletes from a dead-letter queue and configuration changes survive a restart.
+func TestRestartPreservesState(t *testing.T) {
 	defer ranCases.note(t)
 	r := &restartable{t: t, fs: vfs.NewMem()}
 	p := r.start()
@@ -276,7 +273,7 @@ func TestRestartForgetsAndRevivesNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for range 3 { // the receives that are one too many move them
+	for range 3 { // exceeding maxReceiveCount dead-letters the messages
 		if _, _, err := p.Receive("q", 0); err != nil {
 			t.Fatal(err)
 		}
@@ -304,7 +301,7 @@ func TestRestartForgetsAndRevivesNothing(t *testing.T) {
 		t.Fatalf("received %q, %v, %v", m.Body, ok, err)
 	}
 	if m, ok, err := p.Receive("dlq", 0); err != nil || ok {
-		t.Errorf("%q is back, %v", m.Body, err)
+		t.Errorf("deleted message %q reappeared, %v", m.Body, err)
 	}
 	var got struct {
 		QueueURLs  []string          `json:"queueUrls"`
@@ -325,7 +322,7 @@ func TestRestartForgetsAndRevivesNothing(t *testing.T) {
 	}
 }
 
-// Both protocols are understood on one connection, whatever a client sends next.
+// A client can alternate between the protocols on one connection.
 func TestProtocolsShareAConnection(t *testing.T) {
 	defer ranCases.note(t)
 	p := dialer(t, newTestServer(t, frontendtest.NewEngine(t), Config{}))()
@@ -341,14 +338,14 @@ func TestProtocolsShareAConnection(t *testing.T) {
 			}
 			body, err := io.ReadAll(a.Body)
 			if err != nil || a.StatusCode != http.StatusOK || !strings.Contains(string(body), want) {
-				t.Errorf("answered %d %s, %v", a.StatusCode, body, err)
+				t.Errorf("got %d %s, %v", a.StatusCode, body, err)
 			}
 		}
 	}
 }
 
-// A receipt handle that was given before a restart deletes its message after it.
-func TestHandlesOutliveARestart(t *testing.T) {
+// A receipt handle remains valid after a restart.
+func TestHandlesSurviveRestart(t *testing.T) {
 	defer ranCases.note(t)
 	r := &restartable{t: t, fs: vfs.NewMem()}
 	p := r.start()
@@ -373,8 +370,7 @@ func TestHandlesOutliveARestart(t *testing.T) {
 	}
 }
 
-// A standard queue has so many messages in flight and no more: a receive that does
-// not wait is told so, one that waits finds nothing.
+// At a standard queue's in-flight limit, short polls fail with OverLimit and long polls return no messages.
 func TestInFlightLimit(t *testing.T) {
 	defer ranCases.note(t)
 	const batch = 1000
@@ -403,10 +399,10 @@ func TestInFlightLimit(t *testing.T) {
 	}
 	p := dialer(t, newTestServer(t, engine, Config{}))()
 	if _, ok, err := p.Receive("q", 0); ok || err == nil || !strings.Contains(err.Error(), "403") || !strings.Contains(err.Error(), "OverLimit") {
-		t.Errorf("a receive that does not wait: %v, %v", ok, err)
+		t.Errorf("short poll: %v, %v", ok, err)
 	}
 	if _, ok, err := p.Receive("q", time.Second); ok || err != nil {
-		t.Errorf("a receive that waits: %v, %v", ok, err)
+		t.Errorf("long poll: %v, %v", ok, err)
 	}
 	if _, err := client.Settle(t.Context(), "q", []core.Settlement{{Receipt: last, Action: core.SettleDelete}}, nil); err != nil {
 		t.Fatal(err)

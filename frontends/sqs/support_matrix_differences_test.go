@@ -1,0 +1,94 @@
+package sqs
+
+// docRegressions returns known problems of other SQS implementations. Their numbers match the comments in
+// testdata/regressions.txt.
+func docRegressions() []docRow {
+	regression := func(feature, elasticMQ string, tests ...string) docRow {
+		return docRow{feature, "yes", elasticMQ, "", tests}
+	}
+	rows := []docRow{
+		regression("1. `__type` names the error, not Sender or Receiver", reported, "error/*"),
+		regression("2. every error has `x-amzn-query-error`", reported, "error/*"),
+		regression("3. empty maps and MD5s are left out", reported, "regression/empty MessageAttributes leave no digest"),
+		regression("4. MD5 of custom types hashes the whole type", reported, "regression/digest of a type with a label", "TestDigestsMatchAWS"),
+		regression("5. MD5OfMessageSystemAttributes is returned", reported, "action/SendMessage"),
+		regression("6. both protocols on one port, by request", unknown, "TestProtocolsShareAConnection"),
+		regression("7. legacy codes appear in the header", unknown, "error/unknown queue"),
+		regression("8. MD5OfMessageAttributes is returned", unknown, "action/SendMessage", "action/ReceiveMessage"),
+		regression("9. an unknown action is 400 InvalidAction", reported, "error/unknown action"),
+		regression("10. GetQueueUrl of an unknown queue is an error", reported, "regression/GetQueueUrl of a missing queue"),
+		regression("11. NextToken only if MaxResults was given", unknown, "action/ListQueues in pages"),
+		regression("12. URLs begin with the Host header, or a fixed base", reported, "url/Host header", "url/fixed base"),
+		regression("13. returned URLs are reachable, over TLS too", unknown, "url/Host header", "TestQueueURLUsesHTTPSOverTLS"),
+		regression("14. any path and host are accepted", unknown, "url/other host", "url/context path"),
+		regression("15. concurrent receives never get the same group", unknown, "TestGroupHasOneReceiverAtATime"),
+		regression("16. a send does not unlock a group", unknown, "transcript regressions"),
+		regression("17. a group stops at its first invisible message", unknown, "transcript regressions"),
+		regression("18. a delayed message does not hold up its group", unknown, "transcript regressions"),
+		regression("19. deduplication in each group", unknown, "transcript regressions"),
+		regression("20. deduplication survives the delete", reported, "feature/deduplication for 5 min"),
+		regression("21. a move to the dead-letter queue unlocks the group", unknown, "transcript regressions"),
+		regression("22. a garbage handle is ReceiptHandleIsInvalid", reported, "error/malformed handle/*"),
+		regression("23. a delete after the timeout succeeds", unknown, "feature/delete after expiry"),
+		regression("24. the queue's visibility timeout applies unless the request overrides it", unknown, "transcript regressions"),
+		regression("25. a huge timeout is refused before arithmetic", unknown, "limit/VisibilityTimeout of a receive/*", "transcript regressions"),
+		regression("26. an expired visibility timeout wakes a long poll", unknown, "regression/expired message wakes a poll", "transcript longpoll"),
+		regression("27. dead letters move on the next receive", unknown, "transcript dead_letter", "transcript regressions"),
+		regression("28. a move without DestinationArn goes back to each source", unknown, "action/StartMessageMoveTask"),
+		regression("29. a bad RedrivePolicy is refused", unknown, "regression/unreadable RedrivePolicy", "limit/maxReceiveCount/*"),
+		regression("30. deleted dead letters stay deleted over a restart", reported, "TestRestartPreservesState"),
+		regression("31. a long poll does not block other requests", unknown, "TestLongPollsDoNotBlockOtherRequests"),
+		regression("32. idle long polls cost no CPU (measured in `e2e`)", unknown, "TestLongPollsDoNotBlockOtherRequests"),
+		regression("33. a delayed message wakes a long poll when due", reported, "regression/delayed message wakes a poll", "transcript longpoll"),
+		regression("34. a receive returns at the first message", unknown, "transcript regressions"),
+		regression("35. retention counts from the send", unknown, "feature/retention"),
+		regression("36. CreateQueue is idempotent, Terraform finds no drift", reported, "regression/created again with equal attributes", "TestProvisioningIsIdempotent"),
+		regression("37. 1 MiB messages and fair queues", reported, "limit/body/*", "transcript regressions"),
+		regression("38. queues, messages and deletes are durable", reported, "TestRestartPreservesState"),
+		regression("39. deep FIFO queues and many consumers, queues deleted while in use", reported, "TestLargeGroupBacklogIsNotScanned", "TestQueueRecreationUnderLoad"),
+		{"40. HTTPS, peek, access keys, deduplication cleared at purge", "HTTPS and keys, no peek", reported, "yes", []string{"TestQueueURLUsesHTTPSOverTLS", "transcript peek", "TestSignatureVerification", "feature/purge clears deduplication"}},
+	}
+	rows[11].aws, rows[12].aws, rows[13].aws = "AWS hosts only", "AWS hosts only", "AWS hosts only"
+	rows[17].aws, rows[31].aws, rows[38].aws = "sources disagree", unknown, unknown
+	return rows
+}
+
+// docDifferences returns the deliberate differences from AWS, with reasons.
+func docDifferences() []docRow {
+	differs := func(feature, why string, tests ...string) docRow {
+		return docRow{feature: feature, ours: why, tests: tests}
+	}
+	return []docRow{
+		differs("Counters are exact", "The Approximate… attributes are always current, so tests need not wait for them to converge.",
+			"setting/ApproximateNumberOfMessages", "setting/ApproximateNumberOfMessagesNotVisible", "setting/ApproximateNumberOfMessagesDelayed"),
+		differs("Queue changes are immediate", "Deletes and purges take effect before the response; on AWS a deletion can take 60 seconds. The 60-second waits between purges and before reusing a name do not survive a restart, and `sqs.limits: relaxed` disables them.",
+			"action/DeleteQueue", "feature/purge removes all messages", "limit/relaxed/*"),
+		differs("Policies are not enforced", "Policies, including AddPermission statements, are validated, stored and returned so that Terraform finds no drift, but have no effect. Use [`acl_file`](operations.md#permissions) for authorization; without it, all clients have full access.", "feature/policy is not enforced"),
+		differs("Encryption attributes have no effect", "KmsMasterKeyId and SqsManagedSseEnabled are stored and returned, and the latter defaults to true as on AWS. Data is not encrypted at rest: use disk encryption.", "feature/encryption is echoed", "setting/SqsManagedSseEnabled"),
+		differs("UNSIGNED-PAYLOAD is accepted over TLS", "TLS already protects the body from tampering. Without TLS, the body must be signed. Streaming signatures are always rejected.", "TestUnsignedBodyIsAcceptedOverTLS", "TestSignatureVerification"),
+		differs("Session tokens are ignored", "The broker cannot verify session tokens, so it checks only the access key. Set `sqs.session_tokens: refuse` to reject requests that include one.", "TestSignatureSettings"),
+		differs("Signatures may use any region", "Clients are often configured with an arbitrary region. Set `sqs.signing_region` to require a specific one.", "TestSignatureSettings"),
+		differs("Any queue URL that ends in the name works", "Clients may connect through proxies and port mappings, so the scheme, host and path prefix are ignored. An account ID before the name must match.", "url/other host", "url/context path", "url/other account"),
+		differs("Fair queues serve groups in turn", "AWS detects noisy groups from their share of in-flight messages. LeaseMQ uses round-robin: a group waits for at most one receive from each other group.", "transcript regressions"),
+		differs("Stale handles have no effect", "On AWS, a delete with a stale handle may or may not take effect, and a visibility change does. On LeaseMQ's standard queues, only the most recent handle affects the message.", "feature/delete by an older handle", "feature/change by an older handle"),
+		differs("A handle belongs to one queue", "A handle is invalid on any other queue, including a recreated queue with the same name. It remains valid after a restart.", "error/handle of another queue", "feature/handle of an earlier queue", "TestHandlesSurviveRestart"),
+		differs("Visibility may be changed after the timeout", "The message becomes invisible again, as observed on AWS. The AWS documentation specifies MessageNotInflight instead.", "feature/change after expiry hides again"),
+		differs("An invalidated attempt ID starts a new receive", "AWS rejects a ReceiveRequestAttemptId after one of its messages was deleted or had its visibility changed. LeaseMQ treats it as a new receive.", "feature/invalidated attempt id"),
+		differs("A trace header is kept as it was sent", "AWS drops an AWSTraceHeader that X-Ray could not read.", "feature/malformed trace header"),
+		differs("A second move task is InvalidParameterValue", "This matches observed AWS behavior; the documentation specifies UnsupportedOperation. Exceeding 100 active tasks returns OverLimit.", "error/second move of a source", "limit/active moves/101"),
+		differs("Rates are not limited", "AWS limits FIFO queues to 300 calls per second per action. FifoThroughputLimit is stored and returned but has no effect.", "setting/FifoThroughputLimit"),
+		differs("Cross-site requests are rejected", "Cross-site browser requests must be signed. Otherwise any web page could purge the queues of a broker without access keys.", "TestCrossSiteRequestsAreRejected"),
+		differs("Temporary failures return 503", "Low disk space, a full queue or a shutdown returns ServiceUnavailable with Retry-After, which SDKs retry. Consumers keep working where possible.", "error/disk full", "error/queue full", "error/node drains"),
+	}
+}
+
+const docTail = `
+## Not supported
+
+- IAM, and enforcement of policies; KMS and encryption at rest; CloudWatch (there are Prometheus metrics on the admin port).
+- Integrations with SNS, EventBridge, S3 notifications and Lambda.
+- Multiple accounts or regions in one broker.
+- Preserving deduplication IDs across a purge.
+
+See [guarantees.md](guarantees.md) for the delivery guarantees and the settings that weaken them.
+`

@@ -1,0 +1,208 @@
+package sqs
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+)
+
+var update = flag.Bool("update", false, "write docs/sqs.md")
+
+// docRow is a row of docs/sqs.md. It claims support only if all its tests pass. A test is a rawCase name (a
+// trailing * matches any suffix), "transcript NAME" or a test function name.
+type docRow struct {
+	feature, aws, elasticMQ string
+	ours                    string // empty means "yes"
+	tests                   []string
+}
+
+type docSection struct {
+	title, intro string
+	rows         []docRow
+}
+
+// Common cell values.
+const (
+	unknown  = "not documented"
+	reported = "bug reported"
+)
+
+// docTests returns the test functions that rows can cite.
+func docTests() map[string]func(*testing.T) {
+	return map[string]func(*testing.T){
+		"TestLargeGroupBacklogIsNotScanned":           TestLargeGroupBacklogIsNotScanned,
+		"TestDigestsMatchAWS":                         TestDigestsMatchAWS,
+		"TestHandlesSurviveRestart":                   TestHandlesSurviveRestart,
+		"TestHealthNeedsNoSignature":                  TestHealthNeedsNoSignature,
+		"TestInFlightLimit":                           TestInFlightLimit,
+		"TestMessagesFromOtherProtocols":              TestMessagesFromOtherProtocols,
+		"TestGroupHasOneReceiverAtATime":              TestGroupHasOneReceiverAtATime,
+		"TestSignatureSettings":                       TestSignatureSettings,
+		"TestEveryMoveFailureHasACode":                TestEveryMoveFailureHasACode,
+		"TestCrossSiteRequestsAreRejected":            TestCrossSiteRequestsAreRejected,
+		"TestLongPollsDoNotBlockOtherRequests":        TestLongPollsDoNotBlockOtherRequests,
+		"TestPoliciesAreBounded":                      TestPoliciesAreBounded,
+		"TestPresignedGET":                            TestPresignedGET,
+		"TestProtocolsShareAConnection":               TestProtocolsShareAConnection,
+		"TestProvisioningIsIdempotent":                TestProvisioningIsIdempotent,
+		"TestQueueURLUsesHTTPSOverTLS":                TestQueueURLUsesHTTPSOverTLS,
+		"TestQueueRecreationUnderLoad":                TestQueueRecreationUnderLoad,
+		"TestRestartPreservesState":                   TestRestartPreservesState,
+		"TestSDKSigns":                                TestSDKSigns,
+		"TestSignatureVerification":                   TestSignatureVerification,
+		"TestUnsignedActionIsRefused":                 TestUnsignedActionIsRefused,
+		"TestUnsignedBodyIsAcceptedOverTLS":           TestUnsignedBodyIsAcceptedOverTLS,
+		"TestDisconnectedLongPollTakesNoMessage":      TestDisconnectedLongPollTakesNoMessage,
+		"TestPipelinedResponseDoesNotWaitForLongPoll": TestPipelinedResponseDoesNotWaitForLongPoll,
+	}
+}
+
+// TestReferencePage checks that docs/sqs.md matches the test results.
+func TestReferencePage(t *testing.T) {
+	const path = "../../docs/sqs.md"
+	startServerDate()
+	want := (&docWriter{t: t, tests: docTests(), cases: rawCases()}).page()
+	if *update {
+		if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		return
+	}
+	got, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if string(got) != want {
+		t.Errorf("%s is out of date; run go test ./frontends/sqs -run Reference -update", path)
+	}
+}
+
+// docWriter writes the page.
+type docWriter struct {
+	t     *testing.T
+	tests map[string]func(*testing.T)
+	cases []rawCase
+	b     strings.Builder
+}
+
+func (d *docWriter) page() string {
+	d.b.WriteString(docHead)
+	sections := docSections()
+	for _, s := range sections {
+		fmt.Fprintf(&d.b, "\n## %s\n\n", s.title)
+		if s.intro != "" {
+			d.b.WriteString(s.intro + "\n\n")
+		}
+		d.b.WriteString("| Feature | AWS | ElasticMQ | LeaseMQ | Tests |\n| --- | --- | --- | --- | --- |\n")
+		for _, r := range s.rows {
+			fmt.Fprintf(&d.b, "| %s | %s | %s | %s | %s |\n", cell(r.feature), cell(r.aws), cell(r.elasticMQ), cell(d.ours(r)), "`"+cell(strings.Join(r.tests, "`, `"))+"`")
+		}
+	}
+	d.b.WriteString("\n## Deliberate differences\n\n")
+	for _, r := range docDifferences() {
+		result := d.ours(r)
+		if len(r.tests) > 0 {
+			result += " (`" + strings.Join(r.tests, "`, `") + "`)"
+		}
+		fmt.Fprintf(&d.b, "- **%s.** %s\n", r.feature, result)
+	}
+	d.b.WriteString(docTail)
+	return d.b.String()
+}
+
+// cell escapes s for a Markdown table.
+func cell(s string) string { return strings.ReplaceAll(s, "|", `\|`) }
+
+// ours runs a row's tests and returns the text for the LeaseMQ column.
+func (d *docWriter) ours(r docRow) string {
+	passed := true
+	for _, name := range r.tests {
+		if !d.run(name) {
+			passed = false
+		}
+	}
+	switch {
+	case !passed:
+		return "**no**: a test fails"
+	case r.ours == "":
+		return "yes"
+	}
+	return r.ours
+}
+
+// run runs the tests that match name and reports whether all passed.
+func (d *docWriter) run(name string) bool {
+	if f, ok := d.tests[name]; ok {
+		return ranCases.run(d.t, name, name, f)
+	}
+	if transcript, ok := strings.CutPrefix(name, "transcript "); ok {
+		return ranCases.run(d.t, name, name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { runTranscript(t, "testdata/"+transcript+".txt") })
+		})
+	}
+	prefix, many := strings.CutSuffix(name, "*")
+	found, passed := false, true
+	for _, rc := range d.cases {
+		if rc.name == name || many && strings.HasPrefix(rc.name, prefix) {
+			found = true
+			if !ranCases.run(d.t, rc.name, rc.name, rc.run) {
+				passed = false
+			}
+		}
+	}
+	if !found {
+		d.t.Errorf("no test is called %q", name)
+	}
+	return found && passed
+}
+
+// Every action, attribute and error needs a row, and regressions must be numbered consistently.
+func TestReferencePageIsComplete(t *testing.T) {
+	rows := map[string]bool{}
+	for _, s := range docSections() {
+		for _, r := range s.rows {
+			if rows[s.title+r.feature] {
+				t.Errorf("section %s has duplicate row %s", s.title, r.feature)
+			}
+			if rows[s.title+r.feature], rows[r.feature] = true, true; len(r.tests) == 0 || r.aws == "" || r.elasticMQ == "" {
+				t.Errorf("row %q is incomplete", r.feature)
+			}
+		}
+	}
+	var wanted []string
+	for _, a := range actions() {
+		wanted = append(wanted, a.name)
+	}
+	for _, e := range documentedErrors() {
+		wanted = append(wanted, "`"+e.code+"`")
+	}
+	for _, name := range slices.Concat(attributeList(), wanted) {
+		if !rows[name] {
+			t.Errorf("%s has no row", name)
+		}
+	}
+	transcript, err := os.ReadFile("testdata/regressions.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	regressions := docRegressions()
+	if len(regressions) != 40 {
+		t.Errorf("got %d regressions, want 40", len(regressions))
+	}
+	for i, r := range regressions {
+		number := strconv.Itoa(i + 1)
+		if !strings.HasPrefix(r.feature, number+". ") {
+			t.Errorf("regression %s is %q", number, r.feature)
+		}
+		numbered := regexp.MustCompile(`(?m)^# (\d+, )?` + number + `(, \d+)?: `).Match(transcript)
+		if slices.Contains(r.tests, "transcript regressions") && !numbered {
+			t.Errorf("regression %s is not in regressions.txt", number)
+		}
+	}
+}
