@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/sqs"
+	"github.com/leasemq/broker/plugins/plugintest"
 )
 
 // The admin API and SQS must accept exactly the same message attributes.
@@ -27,11 +28,11 @@ func TestAdminAttributeRulesMatchSQS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	queues, err := sqs.NewServer(engine, sqs.Options{Logger: log, AutoCreate: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	bySQS, byAPI := serveFrontend(t, queues), serveFrontend(t, api)
+	queues := sqs.New()
+	queues.Config().(*sqs.Config).AutoCreate = "messages"
+	plugintest.Init(t, queues)
+	addresses, _ := frontendtest.Serve(t, queues, engine)
+	bySQS, byAPI := "http://"+addresses["sqs"], serveFrontend(t, api)
 	takes := func(url, contentType string, body []byte) bool {
 		res, err := http.Post(url, contentType, bytes.NewReader(body))
 		if err != nil {

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/plugins"
 )
 
 // Config is the "sqs" configuration section.
@@ -52,15 +51,6 @@ func (c Config) resolve(dev bool) Config {
 	c.Limits, c.AutoCreate = cmp.Or(c.Limits, limits), cmp.Or(c.AutoCreate, create)
 	c.URLBase = strings.TrimRight(c.URLBase, "/")
 	return c
-}
-
-// Listeners returns the HTTP and HTTPS listeners.
-func (c *Config) Listeners() []plugins.Listener {
-	signed := len(c.AccessKeys) > 0
-	return []plugins.Listener{
-		{Name: "sqs", Address: c.Listen, OwnAuth: signed, AuthKey: "sqs.access_keys"},
-		{Name: "sqs_tls", Address: c.TLSListen, OwnAuth: signed, AuthKey: "sqs.access_keys", TLS: true},
-	}
 }
 
 // Validate reports all invalid settings that the struct tags do not cover.

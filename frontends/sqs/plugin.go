@@ -41,8 +41,14 @@ func (*Plugin) Name() string { return "sqs" }
 // Config returns a pointer to the plugin's [Config].
 func (p *Plugin) Config() any { return &p.config }
 
-// Listeners implements [plugins.Frontend].
-func (p *Plugin) Listeners() []plugins.Listener { return p.config.Listeners() }
+// Listeners returns the HTTP and HTTPS listeners.
+func (p *Plugin) Listeners() []plugins.Listener {
+	signed := len(p.config.AccessKeys) > 0
+	return []plugins.Listener{
+		{Name: "sqs", Address: p.config.Listen, OwnAuth: signed, AuthKey: "sqs.access_keys"},
+		{Name: "sqs_tls", Address: p.config.TLSListen, OwnAuth: signed, AuthKey: "sqs.access_keys", TLS: true},
+	}
+}
 
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(host plugins.Host) error {

@@ -174,7 +174,7 @@ func TestQueueRecreationUnderLoad(t *testing.T) {
 	}
 	owner.mustDo(t, "CreateQueue", map[string]any{"QueueName": "q"}, nil)
 	for range 6 {
-		_ = owner.Send("q", []byte("for who still polls"))
+		_ = owner.Send("q", []byte("wakes remaining polls"))
 	}
 	users.Wait()
 }
