@@ -2,6 +2,7 @@ package frontends
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"io"
 	"net"
 	"net/netip"
@@ -87,15 +88,25 @@ func Unwrap(c net.Conn) net.Conn {
 }
 
 // IsTLS reports whether c is or wraps a TLS connection.
-func IsTLS(c net.Conn) bool {
-	for {
-		if _, ok := c.(*tls.Conn); ok {
-			return true
+func IsTLS(c net.Conn) bool { return findTLS(c) != nil }
+
+// PeerCertificate returns the verified client certificate of c, or nil if there is none. Call it after the
+// first read, which completes the TLS handshake.
+func PeerCertificate(c net.Conn) *x509.Certificate {
+	if t := findTLS(c); t != nil {
+		if chains := t.ConnectionState().VerifiedChains; len(chains) > 0 {
+			return chains[0][0]
 		}
-		w, ok := c.(interface{ NetConn() net.Conn })
-		if !ok {
-			return false
-		}
-		c = w.NetConn()
 	}
+	return nil
+}
+
+func findTLS(c net.Conn) *tls.Conn {
+	switch c := c.(type) {
+	case *tls.Conn:
+		return c
+	case interface{ NetConn() net.Conn }:
+		return findTLS(c.NetConn())
+	}
+	return nil
 }

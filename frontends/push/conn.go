@@ -14,16 +14,16 @@ import (
 )
 
 const (
-	// Before closing a socket, the server discards input for up to this long. Closing with unread input resets
-	// the connection, and the client could miss the last response.
+	// Before closing a socket, the server discards input for up to this long. Closing with unread input
+	// resets the connection, and the client could miss the last response.
 	lingerTime         = 2 * time.Second
 	drainingLingerTime = 500 * time.Millisecond
 
 	// readGrace is the timeout of the extra read after a missed deadline; see [Conn.ReadBy].
 	readGrace = 100 * time.Millisecond
 
-	// maxSettleBatch limits the deliveries settled in one commit. A cumulative acknowledgement can cover 100,000
-	// messages, and a commit of that size would delay all other clients.
+	// maxSettleBatch limits the deliveries settled in one commit. A cumulative acknowledgement can cover
+	// 100,000 messages, and a commit of that size would delay all other clients.
 	maxSettleBatch = 1000
 )
 
@@ -58,7 +58,7 @@ func (s *Server) newConn(socket net.Conn) *Conn {
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.changed.L = &c.Mutex
 	c.Handler = s.options.NewHandler(c)
-	_ = socket.SetReadDeadline(time.Now().Add(s.options.LoginTimeout)) // on failure, the first read fails too
+	_ = socket.SetReadDeadline(time.Now().Add(s.options.loginTimeout)) // on failure, the first read fails too
 	s.mu.Lock()
 	s.conns[c] = struct{}{}
 	s.mu.Unlock()
@@ -105,7 +105,8 @@ func (c *Conn) Context() context.Context { return c.ctx }
 // Draining reports whether the server is shutting down.
 func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
 
-// Login authenticates the client with the given credentials and its TLS certificate, if any. It logs failures.
+// Login authenticates the client with the given credentials and its TLS certificate, if any. It logs
+// failures.
 func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	o := &c.server.options
 	p, err := o.Host.Auth.Authenticate(c.ctx, plugins.Credentials{
@@ -163,8 +164,8 @@ func (c *Conn) interrupt() {
 	_ = c.Socket.SetReadDeadline(time.Unix(1, 0))
 }
 
-// StopLocked ends reads and deliveries and discards later writes. Output that is already buffered is still sent.
-// A failed write also stops the connection.
+// StopLocked ends reads and deliveries and discards later writes. Output that is already buffered is still
+// sent. A failed write also stops the connection.
 func (c *Conn) StopLocked() {
 	if !c.out.closed {
 		c.out.closed = true
@@ -176,8 +177,8 @@ func (c *Conn) StopLocked() {
 // StoppedLocked reports whether the connection has been stopped.
 func (c *Conn) StoppedLocked() bool { return c.out.closed }
 
-// WaitLocked releases the lock until done returns true. It calls done with the lock held, and again after every
-// flush, StopLocked and NotifyLocked.
+// WaitLocked releases the lock until done returns true. It calls done with the lock held, and again after
+// every flush, StopLocked and NotifyLocked.
 func (c *Conn) WaitLocked(done func() bool) {
 	for !done() {
 		c.changed.Wait()
@@ -195,8 +196,8 @@ func (c *Conn) Wait(done func() bool) bool {
 // NotifyLocked makes Wait and WaitLocked check their conditions again. It is cheap if there is no waiter.
 func (c *Conn) NotifyLocked() { c.changed.Broadcast() }
 
-// SettleAsync is like [core.Client.SettleAsync], but splits a large batch into several commits and blocks on all
-// but the last.
+// SettleAsync is like [core.Client.SettleAsync], but splits a large batch into several commits and blocks on
+// all but the last.
 func (c *Conn) SettleAsync(queue string, batch []core.Settlement, done func([]error, error)) error {
 	for ; len(batch) > maxSettleBatch; batch = batch[maxSettleBatch:] {
 		if _, err := c.Client.Settle(context.Background(), queue, batch[:maxSettleBatch], nil); err != nil {

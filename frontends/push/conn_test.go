@@ -61,12 +61,12 @@ func TestSlowClientSurvivesButStalledClientIsClosed(t *testing.T) {
 		h := f.dial()
 		h.write(strings.Repeat("x", 4*writeChunk))
 		for range 3 {
-			time.Sleep(f.options.StallTimeout - time.Second)
+			time.Sleep(f.options.stallTimeout - time.Second)
 			if _, err := io.CopyN(io.Discard, h.peer, writeChunk); err != nil {
 				t.Fatalf("slow client was disconnected: %v", err)
 			}
 		}
-		time.Sleep(f.options.StallTimeout + time.Second)
+		time.Sleep(f.options.stallTimeout + time.Second)
 		if got := f.Stats(); got.Stalled != 1 || got.Connections != 0 {
 			t.Errorf("after the stall timeout: %+v", got)
 		}

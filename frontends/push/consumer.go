@@ -22,16 +22,17 @@ const (
 	deadPeerPause = 10 * time.Millisecond
 )
 
-// A Sink is the protocol's side of a [Consumer]. Its methods are never called concurrently. Those whose names end
-// in Locked run under the connection's lock; only the others may call the core. A Sink must not retain a batch.
+// A Sink is the protocol's side of a [Consumer]. Its methods are never called concurrently. Those whose names
+// end in Locked run under the connection's lock; only the others may call the core. A Sink must not retain a
+// batch.
 type Sink interface {
 	// CreditLocked returns how many more messages and body bytes the client accepts. If either is zero or
 	// negative, the consumer blocks until it is woken. One message may exceed the byte credit.
 	CreditLocked() (messages int, bytes int64)
 	// BeforeDeliver may modify a batch before it is offered to DeliverLocked.
 	BeforeDeliver(batch []core.Delivery)
-	// DeliverLocked writes a prefix of the batch and returns its length. If it leaves any messages, the consumer
-	// blocks until it is woken.
+	// DeliverLocked writes a prefix of the batch and returns its length. If it leaves any messages, the
+	// consumer blocks until it is woken.
 	DeliverLocked(batch []core.Delivery) (taken int)
 	// AfterDeliver follows every DeliverLocked.
 	AfterDeliver(taken []core.Delivery)
@@ -50,13 +51,15 @@ type ConsumeOptions struct {
 	// Exclusive apply only among ranked consumers.
 	Ranked    bool
 	Exclusive bool // if a queue has exclusive consumers, only the oldest of them receives
-	// Shared means that other connections may consume the queue. The consumer then checks that the client is still
-	// connected before each receive, and releases messages that the Sink leaves instead of offering them again.
+	// Shared means that other connections may consume the queue. The consumer then checks that the client is
+	// still connected before each receive, and releases messages that the Sink leaves instead of offering
+	// them again.
 	Shared bool
-	// Reserve claims write buffer space for each message before leasing it. This costs a lock per message, but
-	// keeps the connection near HighWater however many of its consumers receive at once.
+	// Reserve claims write buffer space for each message before leasing it. This costs a lock per message,
+	// but keeps the connection near HighWater however many of its consumers receive at once.
 	Reserve bool
-	// Browse delivers copies of the queue's messages once, without leasing them.
+	// Browse delivers copies of the queue's messages once, without leasing them. Do not combine it with
+	// Shared.
 	Browse bool
 	// Priority makes the consumer wait while one with a higher priority and no selector can receive.
 	Priority int
@@ -71,8 +74,8 @@ const (
 	consumerSignaled                      // running, and must check the queue again before going idle
 )
 
-// A Consumer delivers messages from one queue to a [Sink]. It leases messages only while the Sink has credit and
-// the write buffer has space, so a client that stops reading holds few of them.
+// A Consumer delivers messages from one queue to a [Sink]. It leases messages only while the Sink has credit
+// and the write buffer has space, so a client that stops reading holds few of them.
 type Consumer struct {
 	conn    *Conn
 	queue   string
@@ -124,8 +127,8 @@ func (c *Conn) WakeLocked() {
 	}
 }
 
-// WaitConsumers stops all consumers and waits for them to finish. Call it after StopLocked and before releasing
-// the Owner, which returns their undelivered messages.
+// WaitConsumers stops all consumers and waits for them to finish. Call it after StopLocked and before
+// releasing the Owner, which returns their undelivered messages.
 func (c *Conn) WaitConsumers() {
 	c.Lock()
 	defer c.Unlock()
@@ -146,8 +149,8 @@ func (k *Consumer) WakeLocked() {
 	}
 }
 
-// StopLocked ends delivery without blocking: DeliverLocked is not called again, and Done follows. Messages that
-// were already delivered remain leased.
+// StopLocked ends delivery without blocking: DeliverLocked is not called again, and Done follows. Messages
+// that were already delivered remain leased.
 func (k *Consumer) StopLocked() {
 	k.stopped = true
 	k.scheduleLocked()
@@ -196,7 +199,8 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 	for {
 		messages, bytes, err := k.capacity(false)
 		if messages == 0 && err == nil {
-			// Pass any wake-up on to other consumers. This needs the lock released, so check again afterwards.
+			// Pass any wake-up on to other consumers. This needs the lock released, so check again
+			// afterwards.
 			k.watch.Cancel()
 			c.server.ranking.yield(k)
 			messages, bytes, err = k.capacity(true)
@@ -233,8 +237,8 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 	}
 }
 
-// capacity returns the limits of the next receive. If there is no capacity and block is set, the consumer becomes
-// blocked, and the calling goroutine no longer owns it.
+// capacity returns the limits of the next receive. If there is no capacity and block is set, the consumer
+// becomes blocked, and the calling goroutine no longer owns it.
 func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	c := k.conn
 	c.Lock()
@@ -270,8 +274,8 @@ func (k *Consumer) goIdle() bool {
 	return true
 }
 
-// reserve claims write buffer space for a message that is about to be leased. The first message of a batch may
-// exceed the free space.
+// reserve claims write buffer space for a message that is about to be leased. The first message of a batch
+// may exceed the free space.
 func (k *Consumer) reserve(bytes int64) bool {
 	if bytes == 0 {
 		bytes = assumedMessageSize
@@ -330,8 +334,8 @@ func (k *Consumer) finish(err error) {
 	c.Lock()
 	stopped := k.stopped
 	c.Unlock()
-	// If the connection is ending, its Owner releases all leases at once. Releasing these first would let them
-	// overtake older, unacknowledged messages.
+	// If the connection is ending, its Owner releases all leases at once. Releasing these first would let
+	// them overtake older, unacknowledged messages.
 	if c.ctx.Err() == nil {
 		k.Release(k.held)
 	}

@@ -16,8 +16,8 @@ var ErrPanic = errors.New("connection handler panicked")
 // recoverPanic, when deferred, confines a panic to this connection: it stops the connection and sets *err.
 //
 // Two kinds of panic still crash the process, because recovering would affect other clients. A panic that
-// unwound through the core may have left a queue locked or half updated. A panic that left the connection locked
-// would block the core's callbacks forever.
+// unwound through the core may have left a queue locked or half updated. A panic that left the connection
+// locked would block the core's callbacks forever.
 func (c *Conn) recoverPanic(err *error) {
 	value := recover()
 	if value == nil {

@@ -49,9 +49,9 @@ func (r *consumerRanking) add(k *Consumer) {
 	}
 }
 
-// Unrank removes a stopped consumer from the ranking, so that the next one can take over, and reports whether it
-// was the last ranked consumer of its queue. Call it once, without the lock. When a connection ends, release the
-// Owner first, so that the successor receives the messages in order.
+// Unrank removes a stopped consumer from the ranking, so that the next one can take over, and reports whether
+// it was the last ranked consumer of its queue. Call it once, without the lock. When a connection ends,
+// release the Owner first, so that the successor receives the messages in order.
 func (k *Consumer) Unrank() (last bool) {
 	if !k.options.Ranked {
 		return false

@@ -1,7 +1,7 @@
 package push
 
-// Replies is a queue of responses that complete in any order but must be sent in request order. The zero value
-// is empty. The caller provides locking and bounds the length.
+// Replies is a queue of responses that complete in any order but must be sent in request order. The zero
+// value is empty. The caller provides locking and bounds the length.
 type Replies[T any] struct {
 	ring       []replySlot[T] // the length is zero or a power of two
 	head, tail uint64         // tickets of the oldest reply and of the next one to be reserved
@@ -31,8 +31,8 @@ func (r *Replies[T]) Reserve(reply T) (ticket uint64) {
 	return r.tail - 1
 }
 
-// Complete marks a reserved reply as ready and returns it, so the caller can fill in the result. The pointer is
-// valid until the next Reserve or Pop.
+// Complete marks a reserved reply as ready and returns it, so the caller can fill in the result. The pointer
+// is valid until the next Reserve or Pop.
 func (r *Replies[T]) Complete(ticket uint64) *T {
 	s := r.slot(ticket)
 	s.complete = true

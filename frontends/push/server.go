@@ -32,8 +32,8 @@ type Options struct {
 	Subprotocols []string // WebSocket subprotocols, in order of preference
 	BinaryOnly   bool     // reject WebSocket text messages
 
-	LoginTimeout time.Duration // time allowed from accept to login; default 10 seconds
-	StallTimeout time.Duration // time allowed for one write to the socket; default 1 minute
+	loginTimeout time.Duration // time allowed from accept to login; default 10 seconds
+	stallTimeout time.Duration // time allowed for one write to the socket; default 1 minute
 }
 
 // A Handler implements the protocol for one connection.
@@ -68,8 +68,8 @@ type Server struct {
 
 // NewServer returns a server for the given protocol.
 func NewServer(o Options) *Server {
-	o.LoginTimeout = cmp.Or(o.LoginTimeout, 10*time.Second)
-	o.StallTimeout = cmp.Or(o.StallTimeout, time.Minute)
+	o.loginTimeout = cmp.Or(o.loginTimeout, 10*time.Second)
+	o.stallTimeout = cmp.Or(o.stallTimeout, time.Minute)
 	return &Server{
 		options:      o,
 		workers:      workerPool{tasks: make(chan task)},
@@ -121,20 +121,8 @@ func (s *Server) acceptTCP(l *frontends.Listener) error {
 	}
 }
 
-func (s *Server) acceptWebSocket(l *frontends.Listener) error {
-	o := &s.options
-	web := frontends.WebSockets{
-		Paths: o.Paths, Subprotocols: o.Subprotocols, BinaryOnly: o.BinaryOnly, Origins: o.Config.WSOrigins,
-		UsesAuth: o.Host.AuthRequired, Timeout: o.LoginTimeout, Logger: o.Host.Logger,
-		Conn: func(socket *frontends.WebSocket) { s.newConn(socket).serve() },
-	}
-	upgraded, err := web.Serve(s.ctx, l)
-	s.handlers.Go(upgraded.Wait)
-	return err
-}
-
-// drain interrupts every handler and waits for it to send its pending responses. Connections that take too long
-// are closed.
+// drain interrupts every handler and waits for it to send its pending responses. Connections that take too
+// long are closed.
 func (s *Server) drain() {
 	for _, c := range s.Conns() {
 		c.interrupt()

@@ -5,12 +5,10 @@ import (
 	"os"
 	"slices"
 	"time"
-
-	"github.com/leasemq/broker/frontends"
 )
 
-// HighWater is the number of buffered bytes at which deliveries pause. Writes never block, so the protocol must
-// bound its other output by pausing its reader.
+// HighWater is the number of buffered bytes at which deliveries pause. Writes never block, so the protocol
+// must bound its other output by pausing its reader.
 const HighWater = 256 << 10
 
 const (
@@ -42,9 +40,8 @@ func (c *Conn) BufferLocked() []byte {
 	return *c.out.buf
 }
 
-// WriteLocked queues the bytes appended to the result of BufferLocked. It returns the stream offset of their end,
-// for comparison with FlushedLocked.
-func (c *Conn) WriteLocked(b []byte) (offset int64) {
+// WriteLocked queues the bytes appended to the result of BufferLocked.
+func (c *Conn) WriteLocked(b []byte) {
 	w := &c.out
 	if !w.closed {
 		w.queued += int64(len(b) - len(*w.buf))
@@ -57,7 +54,6 @@ func (c *Conn) WriteLocked(b []byte) (offset int64) {
 		w.writing = true
 		c.server.workers.submit((*writer)(c))
 	}
-	return w.queued
 }
 
 // BufferedLocked returns the number of queued bytes not yet written to the socket.
@@ -66,11 +62,12 @@ func (c *Conn) BufferedLocked() int64 { return c.out.queued - c.out.flushed }
 // FlushedLocked returns the total number of bytes written to the socket.
 func (c *Conn) FlushedLocked() int64 { return c.out.flushed }
 
-// WaitFlushedLocked releases the lock until all output is written and OnFlush has returned, or the socket fails.
+// WaitFlushedLocked releases the lock until all output is written and OnFlush has returned, or the socket
+// fails.
 func (c *Conn) WaitFlushedLocked() { c.WaitLocked(func() bool { return !c.out.writing }) }
 
-// AbortLocked stops waiting for a slow client: current and later writes time out almost at once, and the socket
-// is closed without lingering. The caller may write a final response and must then call StopLocked.
+// AbortLocked stops waiting for a slow client: current and later writes time out almost at once, and the
+// socket is closed without lingering. The caller may write a final response and must then call StopLocked.
 func (c *Conn) AbortLocked() {
 	c.out.aborted = true
 	_ = c.Socket.SetWriteDeadline(time.Now().Add(abortTimeout))
@@ -116,11 +113,11 @@ func (w *writer) run() {
 // flushLocked writes b to the socket, releasing the lock during each write.
 func (c *Conn) flushLocked(b []byte) error {
 	size := writeChunk
-	if _, ok := c.Socket.(*frontends.WebSocket); ok && !c.server.options.BinaryOnly {
+	if _, ok := c.Socket.(*webSocket); ok && !c.server.options.BinaryOnly {
 		size = max(size, len(b)) // splitting a text message could split a character
 	}
 	for chunk := range slices.Chunk(b, size) {
-		timeout := c.server.options.StallTimeout
+		timeout := c.server.options.stallTimeout
 		if c.out.aborted {
 			timeout = abortTimeout
 		}

@@ -13,8 +13,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// maxLoginBody limits frame bodies before login. CONNECT has none, but accepting a small one gives a clearer error
-// to a client that starts with another frame.
+// maxLoginBody limits frame bodies before login. CONNECT has none, but accepting a small one gives a clearer
+// error to a client that starts with another frame.
 const maxLoginBody = 1 << 10
 
 func frameLimits(maxBody int) frame.Limits {
@@ -88,8 +88,8 @@ func (c *conn) Serve() error {
 	return nil
 }
 
-// Read supplies the frame reader. After login, each read gets a new deadline, so time that the server spends not
-// reading does not count as a missed heart-beat.
+// Read supplies the frame reader. After login, each read gets a new deadline, so time that the server spends
+// not reading does not count as a missed heart-beat.
 func (c *conn) Read(p []byte) (int, error) {
 	if !c.loggedIn {
 		n, err := c.Conn.Read(p)
@@ -136,9 +136,9 @@ func (c *conn) Finish(err error) {
 
 // release aborts the open transactions and returns unacknowledged messages to their queues.
 //
-// After an unclean disconnect, only the oldest message written to each subscription counts as a failed delivery.
-// The others were probably just prefetched, and a message that crashes the client must not take them along to the
-// dead-letter queue.
+// After an unclean disconnect, only the oldest message written to each subscription counts as a failed
+// delivery. The others were probably just prefetched, and a message that crashes the client must not take
+// them along to the dead-letter queue.
 func (c *conn) release() {
 	c.Lock()
 	for _, tx := range c.txs {
@@ -156,7 +156,8 @@ func (c *conn) release() {
 	if err := c.Client.ReleaseOwner(c.Owner, func(s core.Seq) bool { return failed[s] }); err != nil {
 		c.server.LogError("releasing a session failed", err)
 	}
-	// Hand over groups and exclusive queues only now, so that the successor receives the released messages first.
+	// Hand over groups and exclusive queues only now, so that the successor receives the released messages
+	// first.
 	for _, s := range all {
 		if s.options.Sticky != nil {
 			s.options.Sticky.Close()

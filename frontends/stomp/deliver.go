@@ -109,7 +109,8 @@ type queueSettlements struct {
 	batch []core.Settlement
 }
 
-// takeAutoAckedLocked removes the auto-mode deliveries that have reached the socket and returns their deletions.
+// takeAutoAckedLocked removes the auto-mode deliveries that have reached the socket and returns their
+// deletions.
 func (c *conn) takeAutoAckedLocked() (written []queueSettlements) {
 	if c.autoPending == 0 {
 		return nil
@@ -138,7 +139,8 @@ func (c *conn) takeAutoAckedLocked() (written []queueSettlements) {
 	return written
 }
 
-// settleLocked marks a delivery as settled and frees its credit. The caller must compact s.unacked afterwards.
+// settleLocked marks a delivery as settled and frees its credit. The caller must compact s.unacked
+// afterwards.
 func (s *subscription) settleLocked(d *delivery) {
 	if d.state != deliveryReserved { // a transaction has already freed the credit
 		s.usedMessages--
@@ -164,7 +166,8 @@ func (c *conn) pruneLocked() {
 }
 
 // checkAckTimeout closes the connection if a message has been unacknowledged for too long; an ACK in an open
-// transaction does not count. It also releases the messages of subscriptions whose unsubscribeGrace has passed.
+// transaction does not count. It also releases the messages of subscriptions whose unsubscribeGrace has
+// passed.
 func (c *conn) checkAckTimeout(now int64) {
 	c.Lock()
 	defer c.Unlock()
@@ -188,8 +191,9 @@ func (c *conn) checkAckTimeout(now int64) {
 	c.pruneLocked()
 }
 
-// releaseUnackedLocked releases the deliveries that no transaction has reserved. It unlocks while calling the core.
-// The deliveries stay listed meanwhile, so that their groups are not reassigned before they are back in the queue.
+// releaseUnackedLocked releases the deliveries that no transaction has reserved. It unlocks while calling the
+// core. The deliveries stay listed meanwhile, so that their groups are not reassigned before they are back in
+// the queue.
 func (s *subscription) releaseUnackedLocked() {
 	c := s.conn
 	var seqs []uint64

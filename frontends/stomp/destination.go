@@ -264,8 +264,8 @@ func (c *conn) authorizeDurable(v access.Verb, d destination) error {
 	return c.Client.AuthorizeQueue(v, d.queue)
 }
 
-// defaultQueueConfig returns the base configuration of an auto-created queue. A name ending in .fifo selects a
-// FIFO queue. Messages never expire by default, as in other STOMP brokers.
+// defaultQueueConfig returns the base configuration of an auto-created queue. A name ending in .fifo selects
+// a FIFO queue. Messages never expire by default, as in other STOMP brokers.
 func defaultQueueConfig(name string) core.QueueConfig {
 	kind := core.KindStandard
 	if strings.HasSuffix(name, ".fifo") {

@@ -14,8 +14,8 @@ const (
 	maxReceiptBytes = 1 << 20
 )
 
-// reply is the pending RECEIPT or ERROR for a frame. A frame that requests no receipt and cannot fail later needs
-// no reply.
+// reply is the pending RECEIPT or ERROR for a frame. A frame that requests no receipt and cannot fail later
+// needs no reply.
 type reply struct {
 	receipt string
 	fault   *fault
@@ -48,7 +48,8 @@ func (q *replyQueue) flushed(buffered int64) {
 	q.oldReceiptBytes, q.newReceiptBytes = min(q.newReceiptBytes, buffered), 0
 }
 
-// reserveReply reserves the current frame's position in the reply order and returns a ticket for completeReply.
+// reserveReply reserves the current frame's position in the reply order and returns a ticket for
+// completeReply.
 func (c *conn) reserveReply(r reply) uint64 {
 	c.Lock()
 	defer c.Unlock()
@@ -95,7 +96,8 @@ func (c *conn) flushRepliesLocked() {
 	}
 }
 
-// end stops the connection without waiting for pending replies. If f is not nil, it is sent as the last frame.
+// end stops the connection without waiting for pending replies. If f is not nil, it is sent as the last
+// frame.
 func (c *conn) end(f *fault) {
 	c.Lock()
 	defer c.Unlock()

@@ -18,8 +18,8 @@ import (
 	"github.com/leasemq/broker/plugins/plugintest"
 )
 
-// serveTLS serves p over TLS until the test ends. It returns a client configuration with a trusted certificate
-// whose common name is "device".
+// serveTLS serves p over TLS until the test ends. It returns a client configuration with a trusted
+// certificate whose common name is "device".
 func serveTLS(t *testing.T, p *Plugin, e *core.Engine) (address string, client *tls.Config) {
 	t.Helper()
 	public, key, err := ed25519.GenerateKey(nil)
@@ -51,8 +51,8 @@ func serveTLS(t *testing.T, p *Plugin, e *core.Engine) (address string, client *
 	return ln.Addr().String(), &tls.Config{Certificates: certificates, RootCAs: roots}
 }
 
-// A client without a login is identified by its certificate's common name. Each user may write only to the queue
-// of the same name, which reveals the identity that the ACL sees.
+// A client without a login is identified by its certificate's common name. Each user may write only to the
+// queue of the same name, which reveals the identity that the ACL sees.
 func TestClientCertificateIdentity(t *testing.T) {
 	policy, err := access.Parse(strings.NewReader("user device\nqueue all device\nuser ann\nqueue all ann\n"))
 	if err != nil {

@@ -1,4 +1,4 @@
-package frontends
+package push
 
 import (
 	"bufio"
@@ -6,35 +6,44 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/coder/websocket"
+
+	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/plugintest"
 )
 
 // testTimeout bounds waits for events that should happen immediately.
 const testTimeout = 30 * time.Second
 
-// serveWebSockets serves o until the test ends.
-func serveWebSockets(t *testing.T, o WebSockets) *Listener {
+// socketHandler runs a function in place of a protocol.
+type socketHandler struct {
+	plugins.Conn
+	serve func()
+}
+
+func (h socketHandler) Serve() error { h.serve(); return nil }
+func (h socketHandler) Finish(error) {}
+
+// serveWebSockets calls serve for each WebSocket connection until the test ends.
+func serveWebSockets(t *testing.T, timeout time.Duration, serve func(net.Conn)) net.Listener {
 	t.Helper()
-	l := listen(t, Limits{Connections: 10})
-	o.Paths, o.Subprotocols, o.Logger = []string{"/ws"}, []string{"known", "other"}, quiet()
-	if o.Timeout == 0 {
-		o.Timeout = testTimeout
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
 	}
-	ctx, cancel := context.WithCancel(context.Background())
+	s := NewServer(Options{
+		Name: "test", Host: plugintest.NewHost(), Paths: []string{"/ws"}, Subprotocols: []string{"known", "other"}, loginTimeout: timeout,
+		NewHandler: func(c *Conn) Handler { return socketHandler{serve: func() { serve(c.Socket) }} },
+	})
 	served := make(chan error, 1)
-	go func() {
-		serving, err := o.Serve(ctx, l)
-		serving.Wait()
-		served <- err
-	}()
+	go func() { served <- s.Serve(t.Context(), map[string]net.Listener{"test_ws": l}) }()
 	t.Cleanup(func() {
-		cancel()
-		l.CloseConns()
 		if err := <-served; err != nil {
 			t.Errorf("serve: %v", err)
 		}
@@ -42,9 +51,19 @@ func serveWebSockets(t *testing.T, o WebSockets) *Listener {
 	return l
 }
 
+func dial(t *testing.T, l net.Listener) net.Conn {
+	t.Helper()
+	c, err := net.Dial("tcp", l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = c.Close() })
+	return c
+}
+
 // A request whose body never arrives times out, whatever its response status.
 func TestWebSocketRequestsThatNeverEndAreClosed(t *testing.T) {
-	l := serveWebSockets(t, WebSockets{Timeout: 50 * time.Millisecond, Conn: func(s *WebSocket) { _ = s.Close() }})
+	l := serveWebSockets(t, 50*time.Millisecond, func(s net.Conn) { _ = s.Close() })
 	for _, path := range []string{"/ws", "/"} {
 		c := dial(t, l)
 		if _, err := io.WriteString(c, "POST "+path+" HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\nx"); err != nil {
@@ -62,10 +81,11 @@ func TestWebSocketRequestsThatNeverEndAreClosed(t *testing.T) {
 // The HTTP request timeout does not apply after the upgrade.
 func TestRequestTimeoutEndsAtUpgrade(t *testing.T) {
 	const timeout = 50 * time.Millisecond
-	l := serveWebSockets(t, WebSockets{Timeout: timeout, Conn: func(s *WebSocket) {
+	l := serveWebSockets(t, timeout, func(s net.Conn) {
+		_ = s.SetReadDeadline(time.Time{}) // clear the login timeout
 		_, _ = io.Copy(s, s)
 		_ = s.Close()
-	}})
+	})
 	ws, _, err := websocket.Dial(t.Context(), "ws://"+l.Addr().String()+"/ws", nil)
 	if err != nil {
 		t.Fatal(err)
@@ -82,7 +102,7 @@ func TestRequestTimeoutEndsAtUpgrade(t *testing.T) {
 }
 
 func TestWebSocketSubprotocols(t *testing.T) {
-	l := serveWebSockets(t, WebSockets{Conn: func(s *WebSocket) { _ = s.Close() }})
+	l := serveWebSockets(t, testTimeout, func(s net.Conn) { _ = s.Close() })
 	for _, c := range []struct {
 		offered string
 		status  int
@@ -120,7 +140,7 @@ func TestWebSocketSubprotocols(t *testing.T) {
 // A new deadline interrupts a write that is already blocked.
 func TestWebSocketDeadlineInterruptsWrite(t *testing.T) {
 	begun, over := make(chan struct{}), make(chan struct{})
-	l := serveWebSockets(t, WebSockets{Conn: func(s *WebSocket) {
+	l := serveWebSockets(t, testTimeout, func(s net.Conn) {
 		defer close(over)
 		ended := make(chan error, 1)
 		go func() {
@@ -133,7 +153,7 @@ func TestWebSocketDeadlineInterruptsWrite(t *testing.T) {
 			t.Errorf("the write ended with %v", err)
 		}
 		_ = s.Close()
-	}})
+	})
 	ws, _, err := websocket.Dial(t.Context(), "ws://"+l.Addr().String()+"/ws", nil)
 	if err != nil {
 		t.Fatal(err)

@@ -1,0 +1,251 @@
+package push
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/url"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+	"unicode/utf8"
+
+	"github.com/coder/websocket"
+
+	"github.com/leasemq/broker/frontends"
+)
+
+// maxUpgradeHeaderBytes limits the HTTP headers of an upgrade request.
+const maxUpgradeHeaderBytes = 16 << 10
+
+// connKey is the context key for a request's underlying connection.
+type connKey struct{}
+
+func (s *Server) acceptWebSocket(l *frontends.Listener) error {
+	timeout := s.options.loginTimeout // the HTTP timeouts no longer apply after the upgrade
+	web := &http.Server{
+		Handler:        http.HandlerFunc(s.upgrade),
+		ReadTimeout:    timeout,
+		WriteTimeout:   timeout,
+		IdleTimeout:    timeout,
+		MaxHeaderBytes: maxUpgradeHeaderBytes,
+		ConnContext:    func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
+		ErrorLog:       slog.NewLogLogger(s.options.Host.Logger.Handler(), slog.LevelDebug),
+	}
+	defer func() { _ = web.Close() }() // leaves upgraded connections open to drain
+	return web.Serve(l)
+}
+
+// addHandler counts a handler started by net/http, unless the server is draining. The lock orders the call
+// before the wait in drain.
+func (s *Server) addHandler() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ctx.Err() != nil {
+		return false
+	}
+	s.handlers.Add(1)
+	return true
+}
+
+// upgrade turns an HTTP request into a WebSocket connection and serves it until it ends.
+func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) {
+	o := &s.options
+	switch offered := r.Header.Values("Sec-WebSocket-Protocol"); {
+	case !slices.Contains(o.Paths, r.URL.Path):
+		http.Error(w, "WebSocket is served at "+strings.Join(o.Paths, " and ")+".", http.StatusNotFound)
+	case !o.allowsOrigin(r):
+		http.Error(w, "This origin is not allowed. Add it to "+o.Name+".ws_origins.", http.StatusForbidden)
+	case len(offered) > 0 && !o.supportsAny(offered):
+		http.Error(w, "The supported subprotocols are "+strings.Join(o.Subprotocols, " and ")+".", http.StatusBadRequest)
+	case !s.addHandler():
+		http.Error(w, "The server is shutting down.", http.StatusServiceUnavailable)
+	default:
+		defer s.handlers.Done()
+		// InsecureSkipVerify disables the library's origin check, which allowsOrigin replaces.
+		ws, err := websocket.Accept(w, r, &websocket.AcceptOptions{Subprotocols: o.Subprotocols, InsecureSkipVerify: true})
+		if err != nil {
+			return // Accept has written the response
+		}
+		ws.SetReadLimit(-1) // the protocol enforces its own limits
+		socket := &webSocket{ws: ws, conn: r.Context().Value(connKey{}).(net.Conn), binary: o.BinaryOnly}
+		socket.pipeReader, socket.pipeWriter = net.Pipe()
+		// Leave net/http's goroutine, which would also recover the panics that recoverPanic considers unsafe.
+		s.handlers.Go(func() { s.newConn(socket).serve() })
+		s.handlers.Go(socket.receive)
+	}
+}
+
+// supportsAny reports whether the Sec-WebSocket-Protocol headers offer a supported subprotocol.
+func (o *Options) supportsAny(offered []string) bool {
+	for _, list := range offered {
+		for one := range strings.SplitSeq(list, ",") {
+			if slices.ContainsFunc(o.Subprotocols, func(known string) bool { return strings.EqualFold(known, strings.TrimSpace(one)) }) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// allowsOrigin accepts requests without an Origin header, from the broker's own host on any port, and from
+// the configured origins. Without authentication, the same-host rule excludes names that DNS rebinding could
+// forge.
+func (o *Options) allowsOrigin(r *http.Request) bool {
+	origin := r.Header.Get("Origin")
+	if origin == "" {
+		return true // not a browser
+	}
+	u, err := url.Parse(origin)
+	if err != nil {
+		return false
+	}
+	requested := &url.URL{Host: r.Host}
+	local, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
+	if u.Hostname() != "" && strings.EqualFold(u.Hostname(), requested.Hostname()) && (o.Host.AuthRequired || frontends.IsOwnName(r.Host, local)) {
+		return true
+	}
+	for _, pattern := range o.Config.WSOrigins {
+		if ok, err := path.Match(strings.ToLower(pattern), strings.ToLower(u.Host)); ok && err == nil {
+			return true
+		}
+	}
+	return false
+}
+
+// webSocket adapts a WebSocket connection to net.Conn. A goroutine copies incoming messages into a pipe,
+// because canceling a read in package websocket would close the connection.
+type webSocket struct {
+	ws         *websocket.Conn
+	conn       net.Conn // underlying connection
+	pipeReader net.Conn // read end of the pipe
+	pipeWriter net.Conn
+	binary     bool         // a text message closes the connection
+	text       atomic.Bool  // the client's first message was text
+	linger     atomic.Int64 // nanoseconds
+	once       sync.Once
+	err        error
+
+	mu            sync.Mutex
+	writeDeadline time.Time          // zero means none
+	writeTimer    *time.Timer        // cancels the current Write at the deadline
+	cancelWrite   context.CancelFunc // nil unless a Write is in progress
+}
+
+// receive copies the client's messages into the pipe until the connection ends.
+func (s *webSocket) receive() {
+	defer func() { _ = s.pipeWriter.Close() }()
+	first := true
+	for {
+		kind, message, err := s.ws.Reader(context.Background())
+		if err != nil {
+			return
+		}
+		if s.binary && kind != websocket.MessageBinary {
+			_ = s.ws.Close(websocket.StatusUnsupportedData, "only binary messages are supported")
+			return
+		}
+		if first {
+			s.text.Store(kind == websocket.MessageText)
+			first = false
+		}
+		if _, err := io.Copy(s.pipeWriter, message); err != nil {
+			if s.pipeReader.SetReadDeadline(time.Time{}) == nil { // the pipe is open, so the connection failed
+				return
+			}
+			// Close is in progress: discard input until the client's close frame.
+			if _, err := io.Copy(io.Discard, message); err != nil {
+				return
+			}
+		}
+	}
+}
+
+// NetConn returns the underlying connection.
+func (s *webSocket) NetConn() net.Conn { return s.conn }
+
+// Read reads the client's messages as a byte stream.
+func (s *webSocket) Read(p []byte) (int, error) { return s.pipeReader.Read(p) }
+
+// Write sends p as one message. It uses text if the client's first message was text and p is valid UTF-8.
+func (s *webSocket) Write(p []byte) (int, error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	s.setCancelWrite(cancel)
+	defer s.setCancelWrite(nil)
+	kind := websocket.MessageBinary
+	if s.text.Load() && utf8.Valid(p) {
+		kind = websocket.MessageText
+	}
+	if err := s.ws.Write(ctx, kind, p); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+// SetLinger sets how long Close waits for the client's close frame.
+func (s *webSocket) SetLinger(d time.Duration) { s.linger.Store(int64(d)) }
+
+// Close closes the connection, with a closing handshake if a linger time is set.
+func (s *webSocket) Close() error {
+	s.once.Do(func() {
+		_ = s.pipeReader.Close() // closing a pipe never fails
+		if d := time.Duration(s.linger.Load()); d > 0 {
+			timeout := time.AfterFunc(d, func() { _ = s.ws.CloseNow() })
+			s.err = s.ws.Close(websocket.StatusNormalClosure, "")
+			timeout.Stop()
+		}
+		_ = s.ws.CloseNow() // fails if already closed
+	})
+	return s.err
+}
+
+// LocalAddr returns the server's address.
+func (s *webSocket) LocalAddr() net.Addr { return s.conn.LocalAddr() }
+
+// RemoteAddr returns the client's address.
+func (s *webSocket) RemoteAddr() net.Addr { return s.conn.RemoteAddr() }
+
+// SetDeadline sets both deadlines.
+func (s *webSocket) SetDeadline(t time.Time) error {
+	if err := s.SetWriteDeadline(t); err != nil {
+		return err
+	}
+	return s.SetReadDeadline(t)
+}
+
+// SetReadDeadline sets the read deadline. The connection remains usable after it expires.
+func (s *webSocket) SetReadDeadline(t time.Time) error { return s.pipeReader.SetReadDeadline(t) }
+
+// SetWriteDeadline sets the deadline of current and future writes. A write that times out closes the
+// connection.
+func (s *webSocket) SetWriteDeadline(t time.Time) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.writeDeadline = t
+	s.watchWriteLocked()
+	return nil
+}
+
+// setCancelWrite records the current Write's cancel function, or nil when the Write has ended.
+func (s *webSocket) setCancelWrite(f context.CancelFunc) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.cancelWrite = f
+	s.watchWriteLocked()
+}
+
+func (s *webSocket) watchWriteLocked() {
+	if s.writeTimer != nil {
+		s.writeTimer.Stop()
+		s.writeTimer = nil
+	}
+	if s.cancelWrite != nil && !s.writeDeadline.IsZero() {
+		s.writeTimer = time.AfterFunc(time.Until(s.writeDeadline), s.cancelWrite)
+	}
+}
