@@ -32,7 +32,7 @@ type ReceiveOptions struct {
 	// If it returns false, the receive fails with context.Canceled and the next waiter gets the message.
 	Alive func() bool
 	// Watch, if set, makes an empty receive register a callback instead of blocking; Wait is ignored. Do not
-	// reuse the Watch until it has fired. It cannot be combined with Selector.
+	// reuse the Watch until it has fired.
 	Watch *Watch
 	// Grant, if set, reports whether the caller has capacity for the next message (bytes is 0 if the size is
 	// unknown). Returning false ends the receive. The first message is delivered regardless, unless Owner is
