@@ -8,14 +8,14 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// benchBody is incompressible.
+// benchBody returns n incompressible bytes.
 func benchBody(n int) []byte {
 	b := make([]byte, n)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(b)
 	return b
 }
 
-// BenchmarkEncode is what Submit costs its caller.
+// BenchmarkEncode measures the work that Submit does on the caller's goroutine.
 func BenchmarkEncode(b *testing.B) {
 	d := openForTest(b, Options{Memory: true})
 	c := tenMessages(1, benchBody(200))
@@ -31,7 +31,7 @@ func BenchmarkEncode(b *testing.B) {
 	}
 }
 
-// tenMessages is a Change of ten messages and their queue's state.
+// tenMessages returns a change that stores ten messages and the queue state.
 func tenMessages(from change.Seq, body []byte) *change.Change {
 	c := changeOf()
 	for i := range change.Seq(10) {
@@ -41,8 +41,7 @@ func tenMessages(from change.Seq, body []byte) *change.Change {
 	return c
 }
 
-// BenchmarkSubmit commits Changes of ten messages of 200 bytes, as many at a
-// time as the pipeline takes.
+// BenchmarkSubmit keeps the pipeline full with changes of ten 200-byte messages.
 func BenchmarkSubmit(b *testing.B) {
 	for name, o := range map[string]Options{
 		"commit": {Sync: SyncCommit},
@@ -80,8 +79,8 @@ func BenchmarkSubmit(b *testing.B) {
 	}
 }
 
-// BenchmarkSubmitAlone waits for each Change of one message.
-func BenchmarkSubmitAlone(b *testing.B) {
+// BenchmarkSubmitSerial commits one message at a time and waits for each commit.
+func BenchmarkSubmitSerial(b *testing.B) {
 	for name, o := range map[string]Options{
 		"commit": {Sync: SyncCommit},
 		"never":  {Sync: SyncNever},
@@ -93,12 +92,12 @@ func BenchmarkSubmitAlone(b *testing.B) {
 			}
 			d := openForTest(b, o)
 			c := changeOf(put(ref(1, 0), benchBody(200)))
-			answered := make(chan error)
+			completed := make(chan error)
 			b.ReportAllocs()
 			for b.Loop() {
 				c.Edits[0].Seq++
-				d.Submit(c, func(_ change.Pos, err error) { answered <- err })
-				if err := <-answered; err != nil {
+				d.Submit(c, func(_ change.Pos, err error) { completed <- err })
+				if err := <-completed; err != nil {
 					b.Fatal(err)
 				}
 			}
@@ -106,7 +105,7 @@ func BenchmarkSubmitAlone(b *testing.B) {
 	}
 }
 
-// filled returns a database with n messages in tables.
+// filled returns a database with n messages flushed to tables.
 func filled(b *testing.B, n change.Seq) *DB {
 	b.Helper()
 	d := openForTest(b, Options{Dir: b.TempDir(), Sync: SyncNever})

@@ -11,43 +11,41 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Checkpoint writes a copy of the database as it is now into dir, which must not
-// exist, while it is in use, and returns the position of what was applied last,
-// which the copy goes on from. On the same file system tables are hard links.
-// Commits wait while the links are made and the log is copied. A database opened
-// from the copy counts as not cleanly closed. On a full disk, or one that becomes
-// full meanwhile, the error is change.ErrDiskFull.
+// Checkpoint copies the open database to dir, which must not exist, and returns the last position applied to
+// the copy. Tables are hard-linked if dir is on the same file system. Commits are paused while the links are
+// created and the WAL is copied. The copy counts as not cleanly closed. If the disk is or becomes full, the
+// error wraps change.ErrDiskFull.
 func (d *DB) Checkpoint(dir string) (change.LogPosition, error) {
 	if d.opts.Memory {
-		return change.LogPosition{}, fmt.Errorf("checkpoint: %w: a database in memory has none", errors.ErrUnsupported)
+		return change.LogPosition{}, fmt.Errorf("checkpoint: %w: the database is in memory", errors.ErrUnsupported)
 	}
-	if !d.enter() {
+	if !d.beginRead() {
 		return change.LogPosition{}, change.ErrStopped
 	}
-	type made struct {
+	type result struct {
 		at  change.LogPosition
 		err error
 	}
-	ended := make(chan made, 1)
+	done := make(chan result, 1)
 	go func() {
-		defer d.leave()
+		defer d.endRead()
 		at, err := d.checkpoint(dir)
-		ended <- made{at, err}
+		done <- result{at, err}
 	}()
 	select {
-	case m := <-ended:
+	case m := <-done:
 		if m.err != nil {
 			m.err = fmt.Errorf("checkpoint: %w", m.err)
 		}
 		return m.at, m.err
 	case <-d.failed:
-		// Pebble may be held for good by what failed.
+		// The failure may have blocked Pebble permanently.
 		return change.LogPosition{}, d.failure
 	}
 }
 
 func (d *DB) checkpoint(dir string) (change.LogPosition, error) {
-	// What is flushed now need not be copied under the pause below.
+	// Flush first, so that less of the WAL has to be copied while writes are paused.
 	if err := d.flush(); err != nil {
 		return change.LogPosition{}, err
 	}
@@ -55,18 +53,17 @@ func (d *DB) checkpoint(dir string) (change.LogPosition, error) {
 		return change.LogPosition{}, err
 	}
 	defer d.resumeWrites()
-	// From here on Pebble waits for space, if it needs some, and commits with it.
+	// Last chance to give up: after this, a full disk would block Pebble and therefore all commits.
 	if d.watch.isFull() {
 		return change.LogPosition{}, change.ErrDiskFull
 	}
-	// A batch may be in although who applied it does not know yet.
+	// Read the position from Pebble, because d.applied can lag behind the latest batch.
 	at, err := d.positionIn(d.pebble)
 	if err != nil {
 		return change.LogPosition{}, err
 	}
-	// Pebble copies the live log to its end, block by block. A block that is
-	// written meanwhile would be in the copy in part, with whole ones behind it,
-	// which the open of the copy refuses as damage.
+	// Writes must stay paused while Pebble copies the WAL. A concurrent write could leave a partial block
+	// followed by complete ones, which would be reported as corruption when the copy is opened.
 	err = d.pebble.Checkpoint(dir, pebble.WithFlushedWAL())
 	switch {
 	case isNoSpace(err):
@@ -77,8 +74,8 @@ func (d *DB) checkpoint(dir string) (change.LogPosition, error) {
 	return at, nil
 }
 
-// flush writes the memtables to tables and waits for it, but not for an earlier flush
-// that takes long, nor on a full disk.
+// flush flushes the memtables and waits for completion. It does nothing if an earlier flush stays pending for
+// too long, and returns change.ErrDiskFull if the disk is full.
 func (d *DB) flush() error {
 	if d.watch.isFull() {
 		return change.ErrDiskFull
@@ -110,8 +107,8 @@ func (d *DB) flush() error {
 	}
 }
 
-// pauseWrites keeps everybody else from writing to Pebble's log. It fails when
-// the database has failed: who held the log then may never give it back.
+// pauseWrites acquires exclusive access to the WAL. It returns an error if the database fails, because the
+// current holder may then never release it.
 func (d *DB) pauseWrites() error {
 	select {
 	case d.writing <- struct{}{}:

@@ -11,7 +11,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-func TestCheckpointEqualsTheDatabaseOfItsMoment(t *testing.T) {
+func TestCheckpointIsPointInTime(t *testing.T) {
 	dir := t.TempDir()
 	rng := rand.New(rand.NewPCG(1, 1))
 	w := newWorkload(func(n int, _ string) int { return rng.IntN(n) })
@@ -33,10 +33,10 @@ func TestCheckpointEqualsTheDatabaseOfItsMoment(t *testing.T) {
 		t.Fatalf("checkpoint at %d: %v", at.Seq, err)
 	}
 	run()
-	w.model.check(t, d, ownKeys)
+	w.model.check(t, d, metadataKeys)
 
 	copied, boot := mustOpen(t, small(Options{Dir: filepath.Join(dir, "copy")}))
-	then.check(t, copied, ownKeys)
+	then.check(t, copied, metadataKeys)
 	if boot.Clean || boot.Term != 2 || copied.pos != 100 {
 		t.Errorf("the copy opens with %+v at position %d", boot, copied.pos)
 	}
@@ -45,12 +45,11 @@ func TestCheckpointEqualsTheDatabaseOfItsMoment(t *testing.T) {
 	}
 }
 
-// TestCheckpointDuringCommitsHoldsAPrefix takes copies beside a stream of
-// commits.
+// Checkpoints taken during a stream of commits contain a prefix of them.
 func TestCheckpointDuringCommitsHoldsAPrefix(t *testing.T) {
 	fs := vfs.NewMem()
 	d := openForTest(t, small(Options{FS: fs}))
-	var a answers
+	var a commitResults
 	stop, stopped := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(stopped)
@@ -80,7 +79,7 @@ func TestCheckpointDuringCommitsHoldsAPrefix(t *testing.T) {
 		copied, _ := mustOpen(t, small(Options{FS: fs, Dir: name}))
 		got := seqs(t, copied, 1)
 		if len(got) < committed || len(got) != int(copied.pos) || at.Seq != uint64(copied.pos) {
-			t.Errorf("copy %s, said to be at %d: %d messages at position %d, %d were committed", name, at.Seq, len(got), copied.pos, committed)
+			t.Errorf("checkpoint %s at %d: has %d messages at position %d, %d were committed", name, at.Seq, len(got), copied.pos, committed)
 		}
 		if err := copied.Close(); err != nil {
 			t.Error(err)
@@ -91,7 +90,7 @@ func TestCheckpointDuringCommitsHoldsAPrefix(t *testing.T) {
 	a.all.Wait()
 }
 
-func TestCheckpointIsRefusedWhereThereIsNone(t *testing.T) {
+func TestCheckpointErrors(t *testing.T) {
 	d := openForTest(t, Options{Memory: true})
 	if _, err := d.Checkpoint("copy"); !errors.Is(err, errors.ErrUnsupported) {
 		t.Errorf("in memory: %v", err)

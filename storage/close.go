@@ -8,8 +8,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Stalled returns for how long the oldest Change has been waiting to be committed; 0 if
-// none is. On a disk without any space that may be as long as there is none.
+// Stalled returns how long the oldest uncommitted change has been waiting, or 0 if there is none. On a
+// completely full disk, commits stall until space is freed.
 func (d *DB) Stalled() time.Duration {
 	if began := d.applied.began.Load(); began > 0 {
 		return time.Since(d.openedAt) - time.Duration(began)
@@ -17,15 +17,14 @@ func (d *DB) Stalled() time.Duration {
 	return d.pipe.waiting()
 }
 
-// BeginShutdown says that the process is about to end. From now on the database fails when a
-// Change has to wait for closeDrainWait: who waits for it would else keep the process
-// from ending. It may be called at any time.
+// BeginShutdown signals that the process is about to exit. From then on, a commit that stalls for
+// closeDrainWait fails the database, so that it cannot block the exit. It may be called at any time.
 func (d *DB) BeginShutdown() {
-	d.ending.Store(true)
-	go d.endStalls()
+	d.shuttingDown.Store(true)
+	go d.failOnStall()
 }
 
-func (d *DB) endStalls() {
+func (d *DB) failOnStall() {
 	began := time.Now()
 	for {
 		select {
@@ -33,51 +32,50 @@ func (d *DB) endStalls() {
 		case <-d.failed:
 			return
 		case <-d.guard.closed:
-			return // Close has a bound of its own
+			return // Close has its own timeout
 		}
 		if min(d.Stalled(), time.Since(began)) >= d.drainWait {
-			d.guard.abandon(fmt.Errorf("end: commits are stalled since %v", d.drainWait))
+			d.guard.abandon(fmt.Errorf("shutdown: commits stalled for %v", d.drainWait))
 		}
 	}
 }
 
-// Close waits for what was submitted, marks the database as cleanly closed and
-// closes it. It is called once, when nobody submits any more. After a failure,
-// or if commits stay stalled for closeDrainWait, it returns the failure; see the
-// package comment for what it then leaves behind. After BeginShutdown it leaves the same
-// behind, without an error, if only compactions take long.
+// Close waits for submitted changes, marks the database as cleanly closed and closes it. Call it once, after
+// the last Submit. It returns an error if the database has failed or commits stall for closeDrainWait; the
+// directory may then stay locked until the process exits. After BeginShutdown, Close does not wait for slow
+// compactions: it returns nil and likewise leaves the directory locked.
 func (d *DB) Close() error {
 	close(d.guard.closed)
-	drained, ended := make(chan struct{}), make(chan error, 1)
+	drained, done := make(chan struct{}), make(chan error, 1)
 	go func() {
 		d.pipe.drain()
 		close(drained)
-		ended <- d.finish()
+		done <- d.finish()
 	}()
-	late := time.NewTimer(d.drainWait)
-	defer late.Stop()
+	deadline := time.NewTimer(d.drainWait)
+	defer deadline.Stop()
 	select {
 	case <-drained:
-	case <-late.C:
-		d.guard.abandon(fmt.Errorf("close: commits are stalled since %v", d.drainWait))
+	case <-deadline.C:
+		d.guard.abandon(fmt.Errorf("close: commits stalled for %v", d.drainWait))
 	}
 	var overdue <-chan time.Time
-	if d.ending.Load() {
-		overdue = time.After(closeEndWait)
+	if d.shuttingDown.Load() {
+		overdue = time.After(closeShutdownWait)
 	}
 	select {
-	case err := <-ended:
+	case err := <-done:
 		return err
 	case <-overdue:
-		if d.marked.Load() {
-			d.log.Warn("storage is closed but for a compaction, which the end of the process interrupts")
+		if d.markedClean.Load() {
+			d.log.Warn("storage closed without waiting for a running compaction")
 			return nil
 		}
-		d.guard.abandon(fmt.Errorf("close: still busy after %v", closeEndWait))
+		d.guard.abandon(fmt.Errorf("close: still busy after %v", closeShutdownWait))
 		<-d.failed
 		return d.failure
 	case <-d.guard.wedged:
-		// finish may be held for good by what was wedged.
+		// The wedged goroutine may block finish forever.
 		<-d.failed
 		return d.failure
 	}
@@ -89,23 +87,23 @@ func (d *DB) finish() error {
 	d.interval.close()
 	d.watch.close()
 	d.reclaim.close()
-	err := d.pauseWrites() // a checkpoint may be under way
+	err := d.pauseWrites() // waits for a running checkpoint
 	if err == nil {
 		d.flushForClose()
 		if !d.unclean {
-			err = d.pebble.Set([]byte(keyClean), []byte{cleanVersion}, d.durably())
+			err = d.pebble.Set([]byte(keyClean), []byte{cleanVersion}, d.syncOptions())
 		}
 		if err != nil {
 			err = fmt.Errorf("mark database as closed: %w", err)
 		}
-		d.marked.Store(err == nil)
+		d.markedClean.Store(err == nil)
 		d.resumeWrites()
 	}
 	d.readers.Lock()
 	return errors.Join(err, d.pebble.Close(), d.lock.Close())
 }
 
-// flushForClose spares the next open a long replay, if it can be done quickly.
+// flushForClose flushes the memtables, if that is quick, to shorten WAL replay at the next open.
 func (d *DB) flushForClose() {
 	if d.opts.Memory || d.watch.isFull() || !d.mayRotate() || d.pebble.Metrics().WAL.Size < minFlushOnCloseBytes {
 		return
@@ -114,10 +112,10 @@ func (d *DB) flushForClose() {
 	if err != nil {
 		return
 	}
-	late := time.NewTimer(flushOnCloseWait)
-	defer late.Stop()
+	deadline := time.NewTimer(flushOnCloseWait)
+	defer deadline.Stop()
 	select {
 	case <-flushed:
-	case <-late.C:
+	case <-deadline.C:
 	}
 }

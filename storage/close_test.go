@@ -15,15 +15,15 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// TestStallsEndWithTheProcess: who waits for a commit would keep it from ending.
-func TestStallsEndWithTheProcess(t *testing.T) {
+// A stalled commit must not keep the process from exiting.
+func TestShutdownFailsStalledCommits(t *testing.T) {
 	full := fullDisk(syscall.ENOSPC, ".log", errorfs.OpFileWrite)
 	fs := vfs.NewCrashableMem()
 	d, _ := mustOpen(t, small(Options{FS: faulty(fs, full)}))
 	d.drainWait = 10 * time.Millisecond
 	mustCommit(t, d, put(ref(1, 1), body(1)))
 	full.set(true)
-	var a answers
+	var a commitResults
 	a.submit(d, changeOf(put(ref(1, 2), body(2))))
 	time.Sleep(5 * d.drainWait)
 	if d.Err() != nil || d.Stalled() < 5*d.drainWait {
@@ -32,19 +32,19 @@ func TestStallsEndWithTheProcess(t *testing.T) {
 	d.BeginShutdown()
 	a.all.Wait()
 	if !errors.Is(a.errs[0], change.ErrStopped) {
-		t.Errorf("answer %v", a.errs[0])
+		t.Errorf("unexpected commit result: %v", a.errs[0])
 	}
 	if err := d.Close(); !errors.Is(err, change.ErrStopped) {
-		t.Errorf("close gives %v", err)
+		t.Errorf("close returned %v", err)
 	}
 	d = openForTest(t, Options{FS: fs.CrashClone(vfs.CrashCloneCfg{})})
 	if got := seqs(t, d, 1); !slices.Equal(got, []change.Seq{1}) {
-		t.Errorf("messages %v", got)
+		t.Errorf("unexpected messages: %v", got)
 	}
 }
 
-// TestCompactionDoesNotKeepTheProcess has one take longer than the end of a process may.
-func TestCompactionDoesNotKeepTheProcess(t *testing.T) {
+// After BeginShutdown, Close does not wait for a slow compaction.
+func TestShutdownDoesNotWaitForCompaction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var held atomic.Bool
 		release := make(chan struct{})

@@ -10,15 +10,14 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Submit implements change.Committer. It takes one caller at a time, blocks while
-// pipelineDepth Changes are unanswered, and does not use c after it returns.
-// What a Change reads as is visible to the Store before done is called. After a
-// failure, and after Close, done gets an error that wraps change.ErrStopped.
+// Submit implements change.Committer. It must not be called concurrently. It blocks while pipelineDepth
+// changes are pending and does not retain c. The change is visible to readers before done is called. After a
+// failure or Close, done receives an error that wraps change.ErrStopped.
 func (d *DB) Submit(c *change.Change, done func(pos change.Pos, err error)) {
 	item := pending{done: done, at: time.Now()}
 	switch {
 	case d.opts.Replicated:
-		// It would be in this copy alone.
+		// The change would exist only on this replica.
 		d.fail(fmt.Errorf("submit: %w", ErrReplicated))
 	case !d.pipe.isStopped():
 		var err error
@@ -30,8 +29,7 @@ func (d *DB) Submit(c *change.Change, done func(pos change.Pos, err error)) {
 	d.pipe.push(item)
 }
 
-// encode makes the batch of c. The position rises by one a Change; it belongs
-// to the goroutine that submits.
+// encode builds the batch for c and assigns it the next position. It runs on Submit's goroutine.
 func (d *DB) encode(c *change.Change) (*pebble.Batch, change.Pos, error) {
 	size := batchOverhead
 	for i := range c.Edits {
@@ -42,7 +40,7 @@ func (d *DB) encode(c *change.Change) (*pebble.Batch, change.Pos, error) {
 	if err := d.encoder.change(c); err != nil {
 		return nil, 0, err
 	}
-	d.reclaim.note(c)
+	d.reclaim.record(c)
 	d.pos++
 	if err := d.encoder.position(position{pos: d.pos, time: c.Time}); err != nil {
 		return nil, 0, err
@@ -50,42 +48,41 @@ func (d *DB) encode(c *change.Change) (*pebble.Batch, change.Pos, error) {
 	return b, d.pos, nil
 }
 
-// pending is a Change between Submit and its answer.
+// pending is a submitted change whose callback has not completed.
 type pending struct {
 	batch  *pebble.Batch
-	ranges bool // are dropped by it
+	ranges bool // the batch contains range deletions
 	pos    change.Pos
 	done   func(change.Pos, error)
 	at     time.Time // when it was submitted
 }
 
-// pipeline takes batches through apply, fsync and answer, in order.
+// pipeline applies, syncs and completes batches in submission order.
 type pipeline struct {
 	db      *DB
 	running sync.WaitGroup // applier and syncer
 
-	// answering is held over each callback, so that the refuser takes over
-	// between two of them.
-	answering sync.Mutex
+	// callbackMu is held during each callback, so that rejectPending can take over only between callbacks.
+	callbackMu sync.Mutex
 
 	mu        sync.Mutex
-	room      sync.Cond // an item was answered
-	submit    sync.Cond // an item was submitted, or err was set
-	apply     sync.Cond // an item was applied, or err was set
+	notFull   sync.Cond // signaled when an item completes
+	submit    sync.Cond // signaled when an item is submitted or err is set
+	apply     sync.Cond // signaled when an item is applied or err is set
 	ring      [pipelineDepth]pending
-	submitted uint64 // counts of items; they only rise
+	submitted uint64 // cumulative item count, as are applied and completed
 	applied   uint64
-	answered  uint64
-	err       error // why nothing more is committed
-	refusing  bool  // the refuser runs
+	completed uint64
+	err       error // set once the pipeline has stopped
+	rejecting bool  // rejectPending is running
 }
 
 func (p *pipeline) init(d *DB) {
 	p.db = d
-	p.room.L, p.submit.L, p.apply.L = &p.mu, &p.mu, &p.mu
+	p.notFull.L, p.submit.L, p.apply.L = &p.mu, &p.mu, &p.mu
 }
 
-// start starts the goroutines.
+// start starts the applier and, if commits wait for fsync, the syncer.
 func (p *pipeline) start() {
 	p.running.Go(p.runApplier)
 	if p.db.waitsForSync() {
@@ -96,49 +93,48 @@ func (p *pipeline) start() {
 func (p *pipeline) push(item pending) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for p.submitted-p.answered == pipelineDepth {
-		p.room.Wait()
+	for p.submitted-p.completed == pipelineDepth {
+		p.notFull.Wait()
 	}
 	p.ring[p.submitted%pipelineDepth] = item
 	p.submitted++
 	if p.err != nil {
-		p.refuseLocked()
+		p.rejectLocked()
 		return
 	}
 	p.submit.Signal()
 }
 
-// stop makes all that is not answered yet, and all that comes, answer err.
+// stop fails all pending and future changes with err.
 func (p *pipeline) stop(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.err == nil {
 		p.err = err
 	}
-	p.refuseLocked()
+	p.rejectLocked()
 	p.submit.Broadcast()
 	p.apply.Broadcast()
-	p.room.Broadcast()
+	p.notFull.Broadcast()
 }
 
-// drain waits until all that was submitted has been answered.
+// drain waits until all submitted changes have completed.
 func (p *pipeline) drain() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for p.answered < p.submitted {
-		p.room.Wait()
+	for p.completed < p.submitted {
+		p.notFull.Wait()
 	}
 }
 
-// waiting returns for how long the oldest Change has been waiting for its answer; 0:
-// there is none.
+// waiting returns the age of the oldest pending change, or 0 if there is none.
 func (p *pipeline) waiting() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.answered == p.submitted {
+	if p.completed == p.submitted {
 		return 0
 	}
-	return time.Since(p.ring[p.answered%pipelineDepth].at)
+	return time.Since(p.ring[p.completed%pipelineDepth].at)
 }
 
 func (p *pipeline) isStopped() bool {
@@ -166,7 +162,7 @@ func (p *pipeline) runApplier() {
 		p.applied++
 		p.apply.Signal()
 		p.mu.Unlock()
-		if !p.db.waitsForSync() && !p.answer(item) {
+		if !p.db.waitsForSync() && !p.complete(item) {
 			return
 		}
 	}
@@ -183,30 +179,30 @@ func (p *pipeline) runSyncer() {
 		if stopped {
 			return
 		}
-		// Apply hides an error of the log until here.
+		// WAL errors are reported here, not by ApplyNoSyncWait.
 		if err := item.batch.SyncWait(); err != nil {
 			p.db.fail(err)
 			return
 		}
-		if !p.answer(item) {
+		if !p.complete(item) {
 			return
 		}
 	}
 }
 
-// answer reports the oldest item as committed, unless the database has failed
-// meanwhile: then the refuser answers it.
-func (p *pipeline) answer(item pending) bool {
-	p.answering.Lock()
-	defer p.answering.Unlock()
+// complete reports the oldest item as committed. If the pipeline has stopped, it returns false and leaves the
+// item to rejectPending.
+func (p *pipeline) complete(item pending) bool {
+	p.callbackMu.Lock()
+	defer p.callbackMu.Unlock()
 	if p.isStopped() {
 		return false
 	}
 	item.done(item.pos, nil)
 	p.mu.Lock()
-	p.answeredLocked()
+	p.popLocked()
 	p.mu.Unlock()
-	// The batch goes back to Pebble's pool, unless it is larger than most.
+	// Close returns the batch to Pebble's pool, discarding oversized buffers.
 	if err := item.batch.Close(); err != nil {
 		p.db.fail(fmt.Errorf("close batch: %w", err))
 		return false
@@ -214,44 +210,44 @@ func (p *pipeline) answer(item pending) bool {
 	return true
 }
 
-func (p *pipeline) answeredLocked() {
-	p.ring[p.answered%pipelineDepth] = pending{}
-	p.answered++
-	p.room.Broadcast()
+func (p *pipeline) popLocked() {
+	p.ring[p.completed%pipelineDepth] = pending{}
+	p.completed++
+	p.notFull.Broadcast()
 }
 
-// refuseLocked starts the refuser if there is something for it to do.
-func (p *pipeline) refuseLocked() {
-	if !p.refusing && p.answered < p.submitted {
-		p.refusing = true
-		go p.refuse()
+// rejectLocked starts rejectPending if there are pending items and it is not already running.
+func (p *pipeline) rejectLocked() {
+	if !p.rejecting && p.completed < p.submitted {
+		p.rejecting = true
+		go p.rejectPending()
 	}
 }
 
-// refuse answers with the error until nothing is left. Batches are not used
-// again: a goroutine that will never return may still hold them.
-func (p *pipeline) refuse() {
-	p.answering.Lock()
-	defer p.answering.Unlock()
+// rejectPending completes all pending items with p.err. Their batches are not reused, because a wedged
+// goroutine may still hold them.
+func (p *pipeline) rejectPending() {
+	p.callbackMu.Lock()
+	defer p.callbackMu.Unlock()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	err := p.err
-	for p.answered < p.submitted {
-		done := p.ring[p.answered%pipelineDepth].done
+	for p.completed < p.submitted {
+		done := p.ring[p.completed%pipelineDepth].done
 		p.mu.Unlock()
 		done(0, err)
 		p.mu.Lock()
-		p.answeredLocked()
+		p.popLocked()
 	}
-	p.refusing = false
+	p.rejecting = false
 }
 
-// waitsForSync tells whether a Change is reported only when it is fsynced.
+// waitsForSync reports whether commits are acknowledged only after fsync.
 func (d *DB) waitsForSync() bool { return !d.opts.Memory && d.opts.Sync == SyncCommit }
 
-// apply writes b to the log and makes it visible.
+// apply writes b to the WAL and makes it visible to readers.
 func (d *DB) apply(b *pebble.Batch, ranges bool) error {
-	n := b.Len() // a large batch is taken over by Apply
+	n := b.Len() // read first: Apply takes ownership of a large batch's data
 	if err := d.pauseWrites(); err != nil {
 		return err
 	}
@@ -275,11 +271,11 @@ func (d *DB) apply(b *pebble.Batch, ranges bool) error {
 	return nil
 }
 
-// intervalSync fsyncs the log a while after the first Change that was reported
-// without it. Nothing runs while nothing is committed.
+// intervalSync fsyncs the WAL one interval after the first unsynced write. No timer runs while the database
+// is idle.
 type intervalSync struct {
-	db    *DB
-	every time.Duration // 0: off
+	db       *DB
+	interval time.Duration // 0 disables syncing
 
 	mu      sync.Mutex
 	armed   bool
@@ -288,9 +284,9 @@ type intervalSync struct {
 	running sync.WaitGroup
 }
 
-// dirty notes that there is something to sync.
+// dirty schedules a sync unless one is already scheduled.
 func (s *intervalSync) dirty() {
-	if s.every == 0 {
+	if s.interval == 0 {
 		return
 	}
 	s.mu.Lock()
@@ -300,7 +296,7 @@ func (s *intervalSync) dirty() {
 	}
 	s.armed = true
 	s.running.Add(1)
-	s.timer = time.AfterFunc(s.every, s.sync)
+	s.timer = time.AfterFunc(s.interval, s.sync)
 }
 
 func (s *intervalSync) sync() {
@@ -311,7 +307,7 @@ func (s *intervalSync) sync() {
 	_ = s.db.syncLog() // a failure stops the database
 }
 
-// close ends the syncs; what is not synced yet is left to the caller.
+// close cancels a scheduled sync and waits for a running one. The caller performs the final sync.
 func (s *intervalSync) close() {
 	s.mu.Lock()
 	s.closed = true

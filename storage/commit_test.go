@@ -17,7 +17,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-func TestAnswersComeInOrderUnderEachPolicy(t *testing.T) {
+func TestCallbacksRunInOrder(t *testing.T) {
 	for name, o := range map[string]Options{
 		"commit":   {Sync: SyncCommit},
 		"interval": {Sync: SyncInterval},
@@ -29,7 +29,7 @@ func TestAnswersComeInOrderUnderEachPolicy(t *testing.T) {
 				o.FS = vfs.NewMem()
 			}
 			d := openForTest(t, small(o))
-			var a answers
+			var a commitResults
 			const n = 500
 			for i := range change.Seq(n) {
 				a.submit(d, changeOf(put(ref(1, i+1), make([]byte, 1000))))
@@ -37,7 +37,7 @@ func TestAnswersComeInOrderUnderEachPolicy(t *testing.T) {
 			a.all.Wait()
 			for i := range n {
 				if a.pos[i] != change.Pos(i+1) || a.errs[i] != nil {
-					t.Fatalf("answer %d: position %d, %v", i, a.pos[i], a.errs[i])
+					t.Fatalf("result %d: position %d, %v", i, a.pos[i], a.errs[i])
 				}
 			}
 			if got := seqs(t, d, 1); len(got) != n {
@@ -50,7 +50,7 @@ func TestAnswersComeInOrderUnderEachPolicy(t *testing.T) {
 	}
 }
 
-func TestCommittedChangeIsVisibleWhenAnswered(t *testing.T) {
+func TestChangeIsVisibleInCallback(t *testing.T) {
 	d := openForTest(t, onMem())
 	seen := make(chan error, 1)
 	d.Submit(changeOf(put(ref(1, 1), body(1))), func(change.Pos, error) {
@@ -65,9 +65,9 @@ func TestCommittedChangeIsVisibleWhenAnswered(t *testing.T) {
 	}
 }
 
-func TestSubmitTakesNoHoldOfTheChange(t *testing.T) {
+func TestSubmitDoesNotRetainChange(t *testing.T) {
 	d := openForTest(t, onMem())
-	var a answers
+	var a commitResults
 	record := make([]byte, 10)
 	c := changeOf()
 	for i := range change.Seq(100) {
@@ -89,7 +89,7 @@ func TestSubmitTakesNoHoldOfTheChange(t *testing.T) {
 	}
 }
 
-// TestChangeLargerThanAMemTable takes Pebble's path for large batches.
+// Exercises Pebble's separate code path for large batches.
 func TestChangeLargerThanAMemTable(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	d, _ := mustOpen(t, small(Options{FS: fs}))
@@ -111,25 +111,25 @@ func TestChangeLargerThanAMemTable(t *testing.T) {
 func TestSubmitBlocksWhenThePipelineIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d, _ := mustOpen(t, onMem())
-		hold, answered := make(chan struct{}), 0
+		hold, completed := make(chan struct{}), 0
 		submitted := 0
 		go func() {
 			for i := range change.Seq(2 * pipelineDepth) {
 				d.Submit(changeOf(put(ref(1, i+1), nil)), func(change.Pos, error) {
 					<-hold
-					answered++
+					completed++
 				})
 				submitted++
 			}
 		}()
 		synctest.Wait()
 		if submitted != pipelineDepth {
-			t.Errorf("%d changes taken without an answer, want %d", submitted, pipelineDepth)
+			t.Errorf("%d changes are pending, want %d", submitted, pipelineDepth)
 		}
 		close(hold)
 		synctest.Wait()
-		if submitted != 2*pipelineDepth || answered != submitted {
-			t.Errorf("%d changes taken, %d answered", submitted, answered)
+		if submitted != 2*pipelineDepth || completed != submitted {
+			t.Errorf("%d changes submitted, %d completed", submitted, completed)
 		}
 		if err := d.Close(); err != nil {
 			t.Error(err)
@@ -137,7 +137,7 @@ func TestSubmitBlocksWhenThePipelineIsFull(t *testing.T) {
 	})
 }
 
-func TestIntervalSyncsOnlyWhatWasCommitted(t *testing.T) {
+func TestIntervalSyncRunsOnlyAfterWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewCrashableMem()
 		d, _ := mustOpen(t, Options{FS: fs, Sync: SyncInterval, SyncInterval: time.Minute})
@@ -151,7 +151,7 @@ func TestIntervalSyncsOnlyWhatWasCommitted(t *testing.T) {
 		early := fs.CrashClone(vfs.CrashCloneCfg{})
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		late := fs.CrashClone(vfs.CrashCloneCfg{})
+		deadline := fs.CrashClone(vfs.CrashCloneCfg{})
 		if got := d.Metrics().Syncs; got != before+1 {
 			t.Errorf("%d fsyncs for one interval", got-before)
 		}
@@ -161,7 +161,7 @@ func TestIntervalSyncsOnlyWhatWasCommitted(t *testing.T) {
 		for _, c := range []struct {
 			fs   vfs.FS
 			want int
-		}{{early, 0}, {late, 2}} {
+		}{{early, 0}, {deadline, 2}} {
 			d, _ := mustOpen(t, Options{FS: c.fs})
 			if got := len(seqs(t, d, 1)); got != c.want {
 				t.Errorf("%d messages after a crash, want %d", got, c.want)
@@ -173,7 +173,7 @@ func TestIntervalSyncsOnlyWhatWasCommitted(t *testing.T) {
 	})
 }
 
-func TestBrokenChangeStopsTheNode(t *testing.T) {
+func TestInvalidChangeFailsDatabase(t *testing.T) {
 	d, _ := mustOpen(t, onMem())
 	mustCommit(t, d, put(ref(1, 1), body(1)))
 	_, err := commit(d, changeOf(change.Edit{Kind: 99}))
@@ -185,21 +185,20 @@ func TestBrokenChangeStopsTheNode(t *testing.T) {
 		t.Errorf("later change got %v, want the first error", again)
 	}
 	if got := seqs(t, d, 1); !slices.Equal(got, []change.Seq{1}) {
-		t.Errorf("messages %v: reads go on, and show what was committed", got)
+		t.Errorf("got messages %v, want the committed ones to remain readable", got)
 	}
 	if got := d.Close(); !errors.Is(got, change.ErrStopped) {
 		t.Errorf("close: %v", got)
 	}
-	// Nothing was wedged, so the directory is free again.
+	// No goroutine was wedged, so Close released the directory lock.
 	d, boot := mustOpen(t, d.opts)
 	defer d.Close()
 	if boot.Clean {
-		t.Error("clean after a failure")
+		t.Error("Boot.Clean is true after a failure")
 	}
 }
 
-// failNth fails the n-th write operation (from 1) that match takes, and all
-// later ones, once it is armed.
+// failNth, once armed, fails the nth matching write operation (counting from 1) and all later ones.
 type failNth struct {
 	match func(errorfs.Op) bool
 	n     int
@@ -222,7 +221,7 @@ func (f *failNth) set(on bool) {
 	f.on = on
 }
 
-// failing tells whether an error has been injected.
+// failing reports whether an error has been injected.
 func (f *failNth) failing() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -249,33 +248,36 @@ func logOrManifest(op errorfs.Op) bool {
 		strings.Contains(op.Path, "marker.") || op.Path == "data"
 }
 
-// TestFailedLogNeverReportsACommit fails each write operation on log and
-// manifest in turn: creations, writes, fsyncs, closes, rotations.
+// Fails each WAL and manifest operation in turn: create, write, fsync, close and rotate. With -short, it
+// tests a sample.
 func TestFailedLogNeverReportsACommit(t *testing.T) {
-	for name, c := range map[string]struct{ together, failuresMin int }{
+	for name, c := range map[string]struct{ together, minFailures int }{
 		"one at a time": {1, 190},
 		"pipelined":     {pipelineDepth, 40},
 	} {
 		t.Run(name, func(t *testing.T) {
-			failures := 0
-			for n := 1; failsAt(t, n, c.together); n++ {
+			failures, step := 0, 1
+			if testing.Short() {
+				step = 5 // odd, to hit both writes and fsyncs
+			}
+			for n := 1; failsAt(t, n, c.together); n += step {
 				failures++
 			}
-			if failures < c.failuresMin {
-				t.Errorf("only %d failures stopped the node: the test does not test", failures)
+			if failures < c.minFailures/step {
+				t.Errorf("only %d failures were injected, too few for a meaningful test", failures)
 			}
 		})
 	}
 }
 
-// failsAt runs a node whose n-th operation on log or manifest fails, and tells
-// whether it came as far.
+// failsAt injects a failure into the nth WAL or manifest operation and reports whether that operation was
+// reached.
 func failsAt(t *testing.T, n, together int) bool {
 	fs := vfs.NewCrashableMem()
 	inject := newFailNth(n, errors.New("injected"), logOrManifest)
 	d, _ := mustOpen(t, small(Options{FS: faulty(fs, inject)}))
 	inject.set(true)
-	var a answers
+	var a commitResults
 	for i := range change.Seq(100) {
 		a.submit(d, changeOf(put(ref(1, i+1), make([]byte, 2000))))
 		if (int(i)+1)%together == 0 {
@@ -286,20 +288,19 @@ func failsAt(t *testing.T, n, together int) bool {
 	failed := d.Err() != nil
 	_, err := commit(d, changeOf())
 	if failed && !errors.Is(err, change.ErrStopped) {
-		t.Errorf("n=%d: failed, and a later commit gives %v", n, err)
+		t.Errorf("n=%d: commit after the failure returned %v, want ErrStopped", n, err)
 	}
-	good := checkFailedAnswers(t, n, &a)
+	good := checkFailedResults(t, n, &a)
 	crashed := fs.CrashClone(vfs.CrashCloneCfg{})
 	if err := d.Close(); failed && err == nil {
-		t.Errorf("n=%d: close hides the failure", n)
+		t.Errorf("n=%d: Close did not report the failure", n)
 	}
 	checkSurvivors(t, n, crashed, good)
 	return inject.failing()
 }
 
-// checkFailedAnswers checks that no success comes after an error, and returns
-// how many came before.
-func checkFailedAnswers(t *testing.T, n int, a *answers) int {
+// checkFailedResults checks that no success follows an error, and returns the number of successes.
+func checkFailedResults(t *testing.T, n int, a *commitResults) int {
 	t.Helper()
 	good := len(a.errs)
 	for i, err := range a.errs {
@@ -323,7 +324,7 @@ func checkSurvivors(t *testing.T, n int, fs vfs.FS, committed int) {
 	}
 	for i, s := range got {
 		if s != change.Seq(i+1) {
-			t.Errorf("n=%d: message %d is %d: a hole", n, i, s)
+			t.Errorf("n=%d: gap in the sequence: message %d is %d", n, i, s)
 			return
 		}
 	}
@@ -343,7 +344,7 @@ func TestFailedFsyncStopsTheNodeUnderEachPolicy(t *testing.T) {
 		}
 		<-d.Failed()
 		if err := d.Close(); !errors.Is(err, change.ErrStopped) || !strings.Contains(err.Error(), "fsync") {
-			t.Errorf("policy %d: close gives %v", policy, err)
+			t.Errorf("policy %d: close returned %v", policy, err)
 		}
 	}
 }
@@ -364,10 +365,10 @@ func TestFailedTableWriteStopsTheNode(t *testing.T) {
 	}
 }
 
-// TestNothingRunsAfterClose looks for goroutines that are left.
+// Close must not leak goroutines.
 func TestNothingRunsAfterClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		// The bubble fails if a goroutine is left when the test ends.
+		// synctest fails the test if any goroutine remains.
 		d, _ := mustOpen(t, small(Options{FS: vfs.NewMem(), Sync: SyncInterval}))
 		for i := range change.Seq(200) {
 			mustCommit(t, d, put(ref(1, i+1), make([]byte, 2000)))

@@ -12,8 +12,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// TestUnreadableTableIsCorrupt flips a bit in the middle of a table: what lies
-// in that block is lost, what lies elsewhere is not.
+// A bit flip in a table affects only the block that contains it.
 func TestUnreadableTableIsCorrupt(t *testing.T) {
 	dir := t.TempDir()
 	d, _ := mustOpen(t, Options{Dir: dir, Sync: SyncNever})
@@ -45,10 +44,10 @@ func TestUnreadableTableIsCorrupt(t *testing.T) {
 	walked := 0
 	err = d.Messages(1, change.Place{}, 0, change.MaxSeq, func(change.Seq, []byte) bool { walked++; return true })
 	if !errors.Is(err, change.ErrCorrupt) || walked == 0 {
-		t.Errorf("walk of %d: %v, want ErrCorrupt", walked, err)
+		t.Errorf("scan ended after %d messages with %v, want ErrCorrupt", walked, err)
 	}
 	lost := 0
-	// Not each message: Pebble takes its time to tell what is wrong with a block.
+	// Read only a sample, because Pebble is slow to diagnose a corrupt block.
 	for i := change.Seq(1); i <= n; i += 20 {
 		v, err := d.Message(ref(1, i))
 		switch {
@@ -59,13 +58,13 @@ func TestUnreadableTableIsCorrupt(t *testing.T) {
 		}
 	}
 	if lost == 0 || lost > 3 {
-		t.Errorf("%d of %d messages are lost, want those of one block", lost, n/20)
+		t.Errorf("%d of %d messages are lost, want only one block's worth", lost, n/20)
 	}
 	if got := d.Metrics().Corruptions; got <= before {
 		t.Errorf("%d corruptions counted", got-before)
 	}
 	if d.Err() != nil {
-		t.Errorf("a read stopped the node: %v", d.Err())
+		t.Errorf("a read failed the database: %v", d.Err())
 	}
 	mustCommit(t, d, put(ref(2, n+1), body(1)))
 }
@@ -82,7 +81,7 @@ func flipByte(t *testing.T, name string, at int) {
 	}
 }
 
-// TestUnreadableRecordsAreCorrupt puts values and keys that nobody makes.
+// Malformed keys and values are reported as ErrCorrupt.
 func TestUnreadableRecordsAreCorrupt(t *testing.T) {
 	d := openForTest(t, onMem())
 	for key, value := range map[string]string{
@@ -119,8 +118,7 @@ func TestUnreadableRecordsAreCorrupt(t *testing.T) {
 	}
 }
 
-// TestDamagedLogIsRefused: damage before data that was synced is not a torn
-// tail.
+// Corruption that precedes synced data must not be mistaken for a torn tail.
 func TestDamagedLogIsRefused(t *testing.T) {
 	dir := t.TempDir()
 	d, _ := mustOpen(t, Options{Dir: dir})

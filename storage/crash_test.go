@@ -18,13 +18,14 @@ var (
 	crashSeeds = flag.Int("crash.seeds", 50, "run this many seeds of the crash test (a fifth under -race)")
 )
 
-// TestCommittedChangesSurviveACrash crashes a node at random points, keeps a
-// random part of what was not synced, and checks that a prefix of the Changes is
-// there, whole, and with it all that was committed.
+// Crashes at random points, keeping a random part of the unsynced data. The recovered state must be a prefix
+// of whole changes that includes every acknowledged one.
 func TestCommittedChangesSurviveACrash(t *testing.T) {
 	first, n := uint64(1), *crashSeeds
 	if *crashSeed != 0 {
 		first, n = *crashSeed, 1
+	} else if testing.Short() {
+		n /= 5
 	}
 	n = max(1, n/slowdown)
 	for seed := first; seed < first+uint64(n); seed++ {
@@ -34,8 +35,7 @@ func TestCommittedChangesSurviveACrash(t *testing.T) {
 	}
 }
 
-// TestCrashTestSeesLostCommits guards the test above: without fsync it must
-// fail.
+// Validates the crash test itself: without fsync, it must detect lost commits.
 func TestCrashTestSeesLostCommits(t *testing.T) {
 	for _, policy := range []SyncPolicy{SyncNever, SyncInterval} {
 		for seed := uint64(1); ; seed++ {
@@ -50,14 +50,14 @@ func TestCrashTestSeesLostCommits(t *testing.T) {
 	}
 }
 
-// crashRun runs one node through a few crashes. The error tells of a committed
-// Change that was lost; all else that goes wrong fails t.
+// crashRun crashes and recovers a database several times. It returns an error if an acknowledged change was
+// lost; any other problem fails t.
 func crashRun(t *testing.T, seed uint64, policy SyncPolicy) error {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 0))
 	w := newWorkload(func(n int, _ string) int { return rng.IntN(n) })
 	fs := vfs.NewCrashableMem()
-	history := []*change.Change{nil} // by position
+	history := []*change.Change{nil} // indexed by position
 	for range 4 {
 		o := small(Options{FS: fs, Sync: policy})
 		d, boot := mustOpen(t, o)
@@ -79,7 +79,7 @@ func crashRun(t *testing.T, seed uint64, policy SyncPolicy) error {
 	return nil
 }
 
-// crashNode is a node between two crashes.
+// crashNode is one run of a database, from open to crash.
 type crashNode struct {
 	t       *testing.T
 	rng     *rand.Rand
@@ -89,8 +89,8 @@ type crashNode struct {
 	history []*change.Change
 }
 
-// run submits Changes and clones the file system at a random point. It returns
-// the clone, and the position up to which all was committed before.
+// run submits changes and clones the file system at a random point. It returns the clone and the last
+// position acknowledged before cloning.
 func (n *crashNode) run() (*vfs.MemFS, change.Pos) {
 	var committed atomic.Uint64
 	committed.Store(uint64(len(n.history) - 1))
@@ -103,7 +103,7 @@ func (n *crashNode) run() (*vfs.MemFS, change.Pos) {
 	var crashed, pending sync.WaitGroup
 	for i := range changes {
 		if i == crashAt {
-			// Beside the commits that follow.
+			// Clone concurrently with the following commits.
 			crashed.Go(func() {
 				survivors = change.Pos(committed.Load())
 				clone = n.fs.CrashClone(vfs.CrashCloneCfg{
@@ -135,8 +135,8 @@ func (n *crashNode) run() (*vfs.MemFS, change.Pos) {
 	return clone, survivors
 }
 
-// recover opens the clone, compares it with the prefix of the history that it
-// says it holds, and makes that prefix the truth.
+// recover opens the clone, checks it against the history up to its stored position, and returns that part of
+// the history.
 func (n *crashNode) recover(o Options, clone *vfs.MemFS, survivors change.Pos) ([]*change.Change, error) {
 	o.FS = clone
 	d, boot := mustOpen(n.t, o)
@@ -146,22 +146,22 @@ func (n *crashNode) recover(o Options, clone *vfs.MemFS, survivors change.Pos) (
 		}
 	}()
 	if boot.Clean {
-		n.t.Error("clean after a crash")
+		n.t.Error("Boot.Clean is true after a crash")
 	}
 	if d.pos < survivors {
-		return nil, fmt.Errorf("changes up to %d were committed, %d are there", survivors, d.pos)
+		return nil, fmt.Errorf("%d changes were committed, but only %d survived", survivors, d.pos)
 	}
 	if int(d.pos) >= len(n.history) {
-		n.t.Fatalf("position %d of %d changes", d.pos, len(n.history)-1)
+		n.t.Fatalf("position %d is beyond the %d submitted changes", d.pos, len(n.history)-1)
 	}
 	history := n.history[:d.pos+1]
 	truth := newModel()
 	for _, c := range history[1:] {
 		truth.apply(c)
 	}
-	own := ownKeys
+	own := metadataKeys
 	if d.pos == 0 {
-		own-- // no position yet
+		own-- // the position key has not been written yet
 	}
 	truth.check(n.t, d, own)
 	if d.pos > 0 && boot.LastTime != history[d.pos].Time {

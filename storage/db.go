@@ -17,21 +17,21 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// What callers of Open decide on.
+// Errors returned by Open.
 var (
-	ErrLocked      = errors.New("directory is in use by another process, or by another database of this one")
+	ErrLocked      = errors.New("directory is in use by another process or already open in this one")
 	ErrNewerFormat = errors.New("database was written by a newer version")
 	ErrOlderFormat = errors.New("database was written before the first release")
-	ErrForeign     = errors.New("directory holds a database of another program")
-	ErrReplicated  = errors.New("database is fed from a replicated log")
-	ErrStandalone  = errors.New("database is not fed from a replicated log")
+	ErrForeign     = errors.New("directory contains another program's database")
+	ErrReplicated  = errors.New("database belongs to a cluster")
+	ErrStandalone  = errors.New("database belongs to a standalone node")
 )
 
-// maxTerm is the last term that fits the 24 bits of a sequence.
+// maxTerm is the largest term that fits in the top 24 bits of a sequence number.
 const maxTerm = 1<<24 - 1
 
-// DB is the state of one node. It implements change.Store and change.Committer; all
-// methods but Submit, Apply and Close may be called from any goroutine.
+// DB stores one node's state. It implements change.Store and change.Committer. All methods except Submit,
+// Apply and Close are safe for concurrent use.
 type DB struct {
 	opts      Options
 	log       *slog.Logger
@@ -39,27 +39,27 @@ type DB struct {
 	guard     *guardFS
 	lock      *pebble.Lock
 	openedAt  time.Time
-	drainWait time.Duration // closeDrainWait, but for a test
+	drainWait time.Duration // closeDrainWait, except in tests
 
-	pipe     pipeline
-	interval intervalSync
-	watch    *watcher
-	reclaim  reclaimer
-	events   events
-	ending   atomic.Bool  // see BeginShutdown
-	marked   atomic.Bool  // as cleanly closed
-	readers  sync.RWMutex // read-locked during a read; Close locks it for good
-	scans    sync.Pool    // *scan
+	pipe         pipeline
+	interval     intervalSync
+	watch        *watcher
+	reclaim      reclaimer
+	events       events
+	shuttingDown atomic.Bool  // see BeginShutdown
+	markedClean  atomic.Bool  // the clean-shutdown marker has been written
+	readers      sync.RWMutex // read-locked during reads; Close write-locks it permanently
+	scans        sync.Pool    // holds *scan values
 
-	// These belong to the goroutine that submits.
+	// Owned by the goroutine that calls Submit or Apply.
 	encoder      encoder
 	pos          change.Pos
 	batchOptions []pebble.BatchOption
 
-	applied applied // what came from the log
-	unclean bool    // Close does not mark it as cleanly closed: see MakeStandalone
+	applied applied // progress in the replicated log
+	unclean bool    // Close omits the clean-shutdown marker; see MakeStandalone
 
-	// writing is held, by a value in it, over each write to Pebble's log.
+	// writing is a semaphore held during each write to the WAL.
 	writing chan struct{}
 
 	commits        atomic.Uint64
@@ -67,7 +67,7 @@ type DB struct {
 
 	failOnce sync.Once
 	failed   chan struct{}
-	failure  error // set before failed is closed, as cause is
+	failure  error // failure and cause are set before failed is closed
 	cause    error
 }
 
@@ -76,10 +76,9 @@ var (
 	_ change.Committer = (*DB)(nil)
 )
 
-// Open opens the database in o.Dir, or makes one. When it returns, the term of
-// Boot is durable, and until Close the database counts as not cleanly closed.
-// Errors wrap ErrLocked, ErrNewerFormat, ErrOlderFormat, ErrForeign,
-// ErrReplicated, ErrStandalone or change.ErrCorrupt where that is the reason.
+// Open opens or creates the database in o.Dir. On return, the new Boot.Term is durable, and the database
+// counts as not cleanly closed until Close. Where applicable, errors wrap ErrLocked, ErrNewerFormat,
+// ErrOlderFormat, ErrForeign, ErrReplicated, ErrStandalone or change.ErrCorrupt.
 func Open(o Options) (*DB, change.Boot, error) {
 	o = o.withDefaults()
 	if err := o.check(); err != nil {
@@ -87,7 +86,7 @@ func Open(o Options) (*DB, change.Boot, error) {
 	}
 	o.Dir = filepath.Clean(o.Dir)
 	if err := makeDir(o.FS, o.Dir); err != nil {
-		return nil, change.Boot{}, fmt.Errorf("make data directory: %w", err)
+		return nil, change.Boot{}, fmt.Errorf("create data directory: %w", err)
 	}
 	if usage, err := o.FS.GetDiskUsage(o.Dir); err == nil {
 		o.Profile.fitDisk(usage.TotalBytes)
@@ -107,17 +106,17 @@ func Open(o Options) (*DB, change.Boot, error) {
 		boot change.Boot
 		err  error
 	}
-	ended := make(chan opened, 1)
+	done := make(chan opened, 1)
 	go func() {
 		boot, err := d.open()
 		if err != nil {
 			err = errors.Join(err, lock.Close())
 		}
-		ended <- opened{boot, err}
+		done <- opened{boot, err}
 	}()
 	var r opened
 	select {
-	case r = <-ended:
+	case r = <-done:
 	case <-d.guard.wedged:
 		<-d.failed
 		r.err = d.cause
@@ -128,7 +127,7 @@ func Open(o Options) (*DB, change.Boot, error) {
 	return d, r.boot, nil
 }
 
-// makeDir makes dir and the parents that it lacks, durably.
+// makeDir creates dir and any missing parents, and syncs the new directory entries.
 func makeDir(fs vfs.FS, dir string) error {
 	var parents []string
 	for at := dir; ; at = fs.PathDir(at) {
@@ -152,7 +151,7 @@ func makeDir(fs vfs.FS, dir string) error {
 	return nil
 }
 
-// isLocked tells whether err says that somebody else holds the lock.
+// isLocked reports whether err means that the directory lock is already held.
 func isLocked(err error) bool {
 	return errors.Is(err, syscall.EAGAIN) || strings.Contains(err.Error(), "lock held by current process")
 }
@@ -161,20 +160,20 @@ func newDB(o Options, lock *pebble.Lock) *DB {
 	d := &DB{
 		opts: o, log: o.Logger, lock: lock, openedAt: time.Now(), drainWait: closeDrainWait,
 		failed: make(chan struct{}), writing: make(chan struct{}, 1),
-		batchOptions: []pebble.BatchOption{pebble.WithMaxRetainedSizeBytes(batchBytesKept)},
+		batchOptions: []pebble.BatchOption{pebble.WithMaxRetainedSizeBytes(maxPooledBatchBytes)},
 	}
 	d.watch = newWatcher(d)
 	d.reclaim.db = d
 	d.guard = &guardFS{
 		FS: o.FS, dir: o.Dir, log: o.Logger,
-		fail: d.fail, scarce: d.watch.lacking, spare: d.watch.spare, onSync: o.OnSync,
+		fail: d.fail, onExhausted: d.watch.onExhausted, allowCompaction: d.watch.allowCompaction, onSync: o.OnSync,
 		zeros:  make([]byte, logAheadBytes),
-		closed: make(chan struct{}), fresh: make(chan struct{}, 1), wedged: make(chan struct{}),
+		closed: make(chan struct{}), flushDone: make(chan struct{}, 1), wedged: make(chan struct{}),
 	}
 	d.pipe.init(d)
 	d.interval.db = d
 	if o.Sync == SyncInterval && !o.Memory {
-		d.interval.every = o.SyncInterval
+		d.interval.interval = o.SyncInterval
 	}
 	d.scans.New = func() any { return &scan{db: d} }
 	return d
@@ -203,8 +202,7 @@ func (d *DB) open() (change.Boot, error) {
 	return boot, nil
 }
 
-// boot checks the format, reads where the last process stopped, and begins a
-// new term.
+// boot checks the format, reads the last committed position and begins a new term.
 func (d *DB) boot() (change.Boot, error) {
 	fresh, err := d.checkFormat()
 	if err != nil {
@@ -221,14 +219,14 @@ func (d *DB) boot() (change.Boot, error) {
 		{keyTerm, func(v []byte) (err error) { term, err = decodeNumber(v, "term record", termVersion); return err }},
 		{keyClean, func([]byte) error { boot.Clean = true; return nil }},
 	} {
-		if err := d.readOwn(r.key, r.read); err != nil {
+		if err := d.readMetadata(r.key, r.read); err != nil {
 			return change.Boot{}, err
 		}
 	}
 	if term >= maxTerm {
-		return change.Boot{}, fmt.Errorf("all %d terms are used up: dump the queues into a new database", maxTerm)
+		return change.Boot{}, fmt.Errorf("all %d terms are exhausted: migrate the queues to a new database", maxTerm)
 	}
-	if err := d.checkOrigin(last); err != nil {
+	if err := d.checkMode(last); err != nil {
 		return change.Boot{}, err
 	}
 	d.pos, boot.LastTime, boot.Term = last.pos, last.time, term+1
@@ -240,7 +238,7 @@ func (d *DB) boot() (change.Boot, error) {
 		b.Delete([]byte(keyClean), nil),
 	)
 	if err == nil {
-		err = d.pebble.Apply(b, d.durably())
+		err = d.pebble.Apply(b, d.syncOptions())
 	}
 	if err != nil {
 		return change.Boot{}, fmt.Errorf("begin term %d: %w", boot.Term, err)
@@ -248,12 +246,11 @@ func (d *DB) boot() (change.Boot, error) {
 	return boot, b.Close()
 }
 
-// checkFormat tells whether the database is empty, and refuses one that this
-// binary does not know.
+// checkFormat reports whether the database is empty, and returns an error if its format is unsupported.
 func (d *DB) checkFormat() (fresh bool, err error) {
 	var version uint32
-	err = d.readOwn(keyFormat, func(v []byte) (err error) {
-		// Only the number: a later version may say more behind it.
+	err = d.readMetadata(keyFormat, func(v []byte) (err error) {
+		// Decode only the number, because later versions may append fields.
 		if len(v) < 5 {
 			return fmt.Errorf("format record of %d bytes: %w", len(v), change.ErrCorrupt)
 		}
@@ -264,9 +261,9 @@ func (d *DB) checkFormat() (fresh bool, err error) {
 	case err != nil || version >= minFormatVersion && version <= FormatVersion:
 		return false, err
 	case version > FormatVersion:
-		return false, fmt.Errorf("%w: its format is %d, this binary knows up to %d", ErrNewerFormat, version, FormatVersion)
+		return false, fmt.Errorf("%w: found format %d, but this binary supports up to %d", ErrNewerFormat, version, FormatVersion)
 	case version > 0:
-		return false, fmt.Errorf("%w: its format is %d, this binary knows %d and later", ErrOlderFormat, version, minFormatVersion)
+		return false, fmt.Errorf("%w: found format %d, but this binary requires %d or later", ErrOlderFormat, version, minFormatVersion)
 	}
 	it, err := d.pebble.NewIter(nil)
 	if err != nil {
@@ -282,8 +279,8 @@ func (d *DB) checkFormat() (fresh bool, err error) {
 	return true, nil
 }
 
-// readOwn reads one of the engine's own records, if it is there.
-func (d *DB) readOwn(key string, read func(v []byte) error) error {
+// readMetadata calls read with the value of a metadata key, if it exists.
+func (d *DB) readMetadata(key string, read func(v []byte) error) error {
 	v, closer, err := d.pebble.Get([]byte(key))
 	if errors.Is(err, pebble.ErrNotFound) {
 		return nil
@@ -294,33 +291,33 @@ func (d *DB) readOwn(key string, read func(v []byte) error) error {
 	return errors.Join(read(v), closer.Close())
 }
 
-// durably are the options of a write that must be durable when it returns.
-func (d *DB) durably() *pebble.WriteOptions {
+// syncOptions returns the options for a write that must be durable on return.
+func (d *DB) syncOptions() *pebble.WriteOptions {
 	if d.opts.Memory {
 		return pebble.NoSync
 	}
 	return pebble.Sync
 }
 
-// fail marks the database failed: nothing is reported as committed any more.
-// Only the first call counts.
+// fail marks the database as failed, after which no change is reported as committed. Only the first call has
+// an effect.
 func (d *DB) fail(err error) {
 	d.failOnce.Do(func() {
 		d.cause = err
 		d.failure = fmt.Errorf("storage: %w: %w", change.ErrStopped, err)
-		if d.guard.armed.Load() { // else Open returns it
-			d.log.Error("storage has failed: nothing is committed any more", "error", err.Error())
+		if d.guard.armed.Load() { // otherwise Open returns the error
+			d.log.Error("storage has failed; rejecting all commits", "error", err.Error())
 		}
 		close(d.failed)
 		d.pipe.stop(d.failure)
 	})
 }
 
-// Failed is closed when the database has failed; Err then says why. The node
-// must stop.
+// Failed returns a channel that is closed when the database fails. The node must then stop; Err gives the
+// reason.
 func (d *DB) Failed() <-chan struct{} { return d.failed }
 
-// Err returns why the database has failed, nil if it has not.
+// Err returns the reason the database failed, or nil.
 func (d *DB) Err() error {
 	select {
 	case <-d.failed:
@@ -330,8 +327,8 @@ func (d *DB) Err() error {
 	}
 }
 
-// enter begins a read; leave ends it. It fails when the database is closed, and
-// never waits, so that a callback of a read may read.
-func (d *DB) enter() bool { return d.readers.TryRLock() }
+// beginRead keeps the database open until endRead. It returns false if the database is closing. It never
+// blocks, so reads can be nested in visitor callbacks.
+func (d *DB) beginRead() bool { return d.readers.TryRLock() }
 
-func (d *DB) leave() { d.readers.RUnlock() }
+func (d *DB) endRead() { d.readers.RUnlock() }

@@ -22,8 +22,7 @@ func compactAll(t tb, d *DB) {
 	}
 }
 
-// TestDeletedMessagesStayGone takes the SET and the SINGLEDEL of messages apart
-// by flushes and compactions in each combination.
+// Separates each message's SET from its SINGLEDEL by every combination of flushes and compactions.
 func TestDeletedMessagesStayGone(t *testing.T) {
 	settle := []struct {
 		name string
@@ -70,8 +69,7 @@ func TestDeletedMessagesStayGone(t *testing.T) {
 	}
 }
 
-// TestSingleDeleteOfARewrittenStateIsWrong shows why Edit.Single must be true
-// only of a record that was put once: the older one comes back.
+// Shows why Edit.Single is only valid for a record written once: otherwise the older value reappears.
 func TestSingleDeleteOfARewrittenStateIsWrong(t *testing.T) {
 	for _, single := range []bool{false, true} {
 		d := openForTest(t, small(onMem()))
@@ -83,7 +81,7 @@ func TestSingleDeleteOfARewrittenStateIsWrong(t *testing.T) {
 		mustCommit(t, d, change.Edit{Kind: change.EditDropState, Ref: ref(1, 1), Single: single})
 		flush(t, d)
 		if _, there, err := d.State(ref(1, 1)); there != single || err != nil {
-			t.Errorf("single=%v: the old record is there: %v, %v", single, there, err)
+			t.Errorf("single=%v: old record present=%v, err=%v", single, there, err)
 		}
 	}
 }
@@ -106,7 +104,7 @@ func TestReapRemovesOneIncarnationAndNoOther(t *testing.T) {
 		w.apply(c)
 		mustCommit(t, d, c.Edits...)
 		flush(t, d)
-		if got, want := countKeys(t, d.pebble), w.size(ownKeys); got != want {
+		if got, want := countKeys(t, d.pebble), w.size(metadataKeys); got != want {
 			t.Errorf("after %d: %d keys, want %d", q, got, want)
 		}
 	}
@@ -117,7 +115,7 @@ func TestReapRemovesOneIncarnationAndNoOther(t *testing.T) {
 	}
 }
 
-func TestDroppedMinutesAreGone(t *testing.T) {
+func TestExpiredDedupEntriesAreRemoved(t *testing.T) {
 	d := openForTest(t, onMem())
 	for minute := uint32(1); minute <= 5; minute++ {
 		mustCommit(t, d, change.Edit{Kind: change.EditPutDedup, Ref: change.Ref{QID: 1}, Minute: minute, Key: make([]byte, 16), Value: []byte{byte(minute)}})

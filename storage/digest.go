@@ -15,39 +15,38 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Bounds of a digest.
+// Digest parameters.
 const (
-	digestVersion    = 1         // of what is hashed
-	digestSliceBytes = 256 << 10 // between two pauses
+	digestVersion    = 1         // version of the hash input format
+	digestSliceBytes = 256 << 10 // bytes hashed between pauses
 	maxDigestPause   = 10 * time.Millisecond
-	maxDigests       = 4 // at once: each keeps what is deleted meanwhile from being given free
+	maxDigests       = 4 // concurrent digests; each snapshot keeps deleted data from being reclaimed
 )
 
-var errDigests = fmt.Errorf("%d digests are under way", maxDigests)
+var errTooManyDigests = fmt.Errorf("%d digests are already in progress", maxDigests)
 
-// digests are those under way.
+// digests tracks the digests in progress.
 type digests struct {
 	running int
-	waiting []*boundary
+	waiting []*digestWaiter
 }
 
-// boundary is a digest that waits for a batch.
-type boundary struct {
+// digestWaiter is a digest waiting for the batch at seq to be applied.
+type digestWaiter struct {
 	seq uint64
-	got chan *pebble.Snapshot // of right after the batch; capacity 1
+	got chan *pebble.Snapshot // receives a snapshot taken right after the batch; capacity 1
 }
 
-// Digest hashes all keys and values that replicas share, as they are now, and
-// returns the position of what was applied last. It is equal on two databases
-// that have applied the same records, in whatever batches. It takes as much time
-// for pauses as for work.
+// Digest hashes all replicated keys and values and returns the last applied position. Databases that applied
+// the same records have the same digest, regardless of batching. It pauses about half the time to limit its
+// load.
 func (d *DB) Digest(ctx context.Context) (change.LogPosition, [sha256.Size]byte, error) {
 	return d.DigestAt(ctx, 0, 0)
 }
 
-// DigestAt is Digest of the state right after the first batch at or above seq. If
-// that does not come within wait, or has passed, it is of the state as it is then:
-// the position tells.
+// DigestAt is like Digest for the state right after the first batch at or above seq. If that batch was
+// already applied or does not arrive within wait, the current state is hashed instead, so callers must check
+// the returned position.
 func (d *DB) DigestAt(ctx context.Context, seq uint64, wait time.Duration) (change.LogPosition, [sha256.Size]byte, error) {
 	at, sum, err := d.digest(ctx, seq, wait)
 	if err != nil {
@@ -57,10 +56,10 @@ func (d *DB) DigestAt(ctx context.Context, seq uint64, wait time.Duration) (chan
 }
 
 func (d *DB) digest(ctx context.Context, seq uint64, wait time.Duration) (at change.LogPosition, sum [sha256.Size]byte, err error) {
-	if !d.enter() {
+	if !d.beginRead() {
 		return at, sum, change.ErrStopped
 	}
-	defer d.leave()
+	defer d.endRead()
 	b, err := d.awaitBatch(seq)
 	if err != nil {
 		return at, sum, err
@@ -83,20 +82,20 @@ func (d *DB) digest(ctx context.Context, seq uint64, wait time.Duration) (at cha
 	return at, sum, nil
 }
 
-// awaitBatch counts a digest, and has Apply take its snapshot. It returns nil if
-// the batch is in already.
-func (d *DB) awaitBatch(seq uint64) (*boundary, error) {
+// awaitBatch registers a digest and arranges for Apply to take its snapshot. It returns nil if seq has
+// already been applied.
+func (d *DB) awaitBatch(seq uint64) (*digestWaiter, error) {
 	d.applied.mu.Lock()
 	defer d.applied.mu.Unlock()
 	w := &d.applied.digests
 	if w.running >= maxDigests {
-		return nil, errDigests
+		return nil, errTooManyDigests
 	}
 	w.running++
 	if !d.opts.Replicated || d.applied.at.Seq >= seq {
 		return nil, nil
 	}
-	b := &boundary{seq: seq, got: make(chan *pebble.Snapshot, 1)}
+	b := &digestWaiter{seq: seq, got: make(chan *pebble.Snapshot, 1)}
 	w.waiting = append(w.waiting, b)
 	return b, nil
 }
@@ -107,18 +106,18 @@ func (d *DB) digestEnded() {
 	d.applied.digests.running--
 }
 
-// snapshotAt waits for the snapshot of b, or takes one now.
-func (d *DB) snapshotAt(ctx context.Context, b *boundary, wait time.Duration) (*pebble.Snapshot, error) {
+// snapshotAt waits for b's snapshot. If b is nil or the wait times out, it takes one immediately.
+func (d *DB) snapshotAt(ctx context.Context, b *digestWaiter, wait time.Duration) (*pebble.Snapshot, error) {
 	if b == nil {
 		return d.pebble.NewSnapshot(), nil
 	}
 	err := d.pauseDigest(ctx, wait, b.got)
 	d.applied.mu.Lock()
 	w := &d.applied.digests
-	w.waiting = slices.DeleteFunc(w.waiting, func(other *boundary) bool { return other == b })
+	w.waiting = slices.DeleteFunc(w.waiting, func(other *digestWaiter) bool { return other == b })
 	d.applied.mu.Unlock()
 	var snapshot *pebble.Snapshot
-	select { // nobody else sends to it any more
+	select { // b is unregistered, so nothing more can arrive
 	case snapshot = <-b.got:
 	default:
 	}
@@ -133,8 +132,8 @@ func (d *DB) snapshotAt(ctx context.Context, b *boundary, wait time.Duration) (*
 	return snapshot, nil
 }
 
-// pauseDigest waits, until there is something in got, and fails when the digest
-// is to end.
+// pauseDigest sleeps for wait or until got holds a snapshot. It returns an error if ctx is canceled or the
+// database stops.
 func (d *DB) pauseDigest(ctx context.Context, wait time.Duration, got chan *pebble.Snapshot) error {
 	t := time.NewTimer(wait)
 	defer t.Stop()
@@ -153,11 +152,11 @@ func (d *DB) pauseDigest(ctx context.Context, wait time.Duration, got chan *pebb
 	}
 }
 
-// snapshotForDigestsLocked takes the snapshots of those that wait for what was just
-// applied. Nothing else is applied meanwhile.
+// snapshotForDigestsLocked takes a snapshot for each digest whose batch was just applied. Apply calls it, so
+// no other batch can intervene.
 func (d *DB) snapshotForDigestsLocked() {
 	w := &d.applied.digests
-	w.waiting = slices.DeleteFunc(w.waiting, func(b *boundary) bool {
+	w.waiting = slices.DeleteFunc(w.waiting, func(b *digestWaiter) bool {
 		if d.applied.at.Seq < b.seq {
 			return false
 		}
@@ -166,15 +165,15 @@ func (d *DB) snapshotForDigestsLocked() {
 	})
 }
 
-// hashAll hashes what replicas share: all spaces but that of the engine.
+// hashAll hashes every key space except the node-local metadata.
 func (d *DB) hashAll(ctx context.Context, from pebble.Reader, h hash.Hash) (err error) {
-	it, err := from.NewIter(&pebble.IterOptions{LowerBound: []byte{spaceEngine + 1}, UpperBound: []byte{0xff}})
+	it, err := from.NewIter(&pebble.IterOptions{LowerBound: []byte{spaceMetadata + 1}, UpperBound: []byte{0xff}})
 	if err != nil {
 		return d.readError(err)
 	}
 	defer func() {
 		if closeErr := it.Close(); err == nil {
-			err = d.readError(closeErr) // it repeats Error
+			err = d.readError(closeErr) // Close also returns any iteration error
 		}
 	}()
 	var lengths [2 * binary.MaxVarintLen64]byte
@@ -199,7 +198,7 @@ func (d *DB) hashAll(ctx context.Context, from pebble.Reader, h hash.Hash) (err 
 	return d.readError(it.Error())
 }
 
-// positionIn reads what was applied last to what from sees.
+// positionIn returns the last applied position visible to the reader.
 func (d *DB) positionIn(from pebble.Reader) (change.LogPosition, error) {
 	v, closer, err := from.Get([]byte(keyPosition))
 	if errors.Is(err, pebble.ErrNotFound) {

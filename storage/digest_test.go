@@ -19,9 +19,8 @@ func mustDigest(t tb, d *DB) (change.LogPosition, [32]byte) {
 	return p, sum
 }
 
-// TestDigestIsOfTheStateAlone applies the same Changes one at a time, several at
-// a time, and to a database that was opened more often and flushed.
-func TestDigestIsOfTheStateAlone(t *testing.T) {
+// The digest is independent of batching, flushes and restarts.
+func TestDigestDependsOnlyOnState(t *testing.T) {
 	rng := rand.New(rand.NewPCG(5, 5))
 	w := newWorkload(func(n int, _ string) int { return rng.IntN(n) })
 	one, many := openForTest(t, replicated(small(onMem()))), openForTest(t, replicated(small(onMem())))
@@ -53,20 +52,20 @@ func TestDigestIsOfTheStateAlone(t *testing.T) {
 	defer other.Close()
 	_, a := mustDigest(t, one)
 	if _, b := mustDigest(t, other); a != b || len(seen) < 5 {
-		t.Errorf("digest %x, after restarts %x; %d digests in all", a, b, len(seen))
+		t.Errorf("digest %x, after restarts %x; %d distinct digests", a, b, len(seen))
 	}
 	mustApply(t, other, at(301), changeOf(put(ref(1<<40, 1), body(1))))
 	if _, b := mustDigest(t, other); a == b {
-		t.Error("one message more, and the digest is the same")
+		t.Error("adding a message did not change the digest")
 	}
-	mustApply(t, one, at(301)) // the position is no part of it
+	mustApply(t, one, at(301)) // the position is not hashed
 	if _, b := mustDigest(t, one); a != b {
 		t.Error("the position alone changed the digest")
 	}
 }
 
-// TestDigestTellsKeysFromValues moves a byte from a value to its key.
-func TestDigestTellsKeysFromValues(t *testing.T) {
+// Moving a byte from a value to its key must change the digest.
+func TestDigestSeparatesKeysFromValues(t *testing.T) {
 	record := func(key, value string) *change.Change {
 		return changeOf(change.Edit{Kind: change.EditPutRecord, Key: []byte(key), Value: []byte(value)})
 	}
@@ -79,8 +78,7 @@ func TestDigestTellsKeysFromValues(t *testing.T) {
 	}
 }
 
-// TestDigestAtABatchUnderLoad asks two databases, which apply the same records at
-// different times, for the state at one of them.
+// Two databases that apply the same records at different times agree on the digest at a given position.
 func TestDigestAtABatchUnderLoad(t *testing.T) {
 	a, b := openForTest(t, replicated(small(onMem()))), openForTest(t, replicated(small(onMem())))
 	type digest struct {
@@ -108,10 +106,10 @@ func TestDigestAtABatchUnderLoad(t *testing.T) {
 		t.Errorf("digests %+v and %+v, want equal ones at 205", x, y)
 	}
 	if p, sum, err := a.DigestAt(context.Background(), 100, time.Hour); err != nil || p != at(last) || sum == x.sum {
-		t.Errorf("of a batch that has passed: %+v, %v", p, err)
+		t.Errorf("digest at a past position: %+v, %v", p, err)
 	}
 	if p, _, err := a.DigestAt(context.Background(), 1000, time.Millisecond); err != nil || p != at(last) || waiting(a) != 0 {
-		t.Errorf("of a batch that does not come: %+v, %v", p, err)
+		t.Errorf("digest at a position that is never reached: %+v, %v", p, err)
 	}
 }
 
@@ -129,10 +127,10 @@ func waitFor(t *testing.T, cond func() bool) {
 		}
 		time.Sleep(time.Millisecond)
 	}
-	t.Fatal("it does not happen")
+	t.Fatal("timed out waiting for the condition")
 }
 
-func TestDigestEnds(t *testing.T) {
+func TestDigestCancellationAndLimit(t *testing.T) {
 	d, _ := mustOpen(t, replicated(onMem()))
 	for seq := uint64(1); seq <= 20; seq++ {
 		mustApply(t, d, at(seq), changeOf(put(ref(1, change.Seq(seq)), make([]byte, digestSliceBytes))))
@@ -140,39 +138,39 @@ func TestDigestEnds(t *testing.T) {
 	gone, cancel := context.WithCancel(context.Background())
 	cancel()
 	if _, _, err := d.Digest(gone); !errors.Is(err, context.Canceled) {
-		t.Errorf("without a context: %v", err)
+		t.Errorf("with a canceled context: %v", err)
 	}
 	if _, _, err := d.DigestAt(gone, 100, time.Hour); !errors.Is(err, context.Canceled) {
-		t.Errorf("while it waits, without a context: %v", err)
+		t.Errorf("canceled while waiting: %v", err)
 	}
-	ended := make(chan error)
+	done := make(chan error)
 	for range maxDigests {
 		go func() {
 			_, _, err := d.DigestAt(context.Background(), 100, time.Hour)
-			ended <- err
+			done <- err
 		}()
 	}
 	waitFor(t, func() bool { return waiting(d) == maxDigests })
-	if _, _, err := d.Digest(context.Background()); !errors.Is(err, errDigests) {
-		t.Errorf("beside %d others: %v", maxDigests, err)
+	if _, _, err := d.Digest(context.Background()); !errors.Is(err, errTooManyDigests) {
+		t.Errorf("with %d digests already running: %v", maxDigests, err)
 	}
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
 	for range maxDigests {
-		if err := <-ended; !errors.Is(err, change.ErrStopped) {
-			t.Errorf("when the database was closed: %v", err)
+		if err := <-done; !errors.Is(err, change.ErrStopped) {
+			t.Errorf("closed while waiting: %v", err)
 		}
 	}
 	if _, _, err := d.Digest(context.Background()); !errors.Is(err, change.ErrStopped) {
-		t.Errorf("of a closed database: %v", err)
+		t.Errorf("after Close: %v", err)
 	}
 }
 
-func TestDigestMeetsDamage(t *testing.T) {
+func TestDigestReportsCorruption(t *testing.T) {
 	d := openForTest(t, replicated(onMem()))
 	mustApply(t, d, at(1), changeOf(put(ref(1, 1), body(1))))
-	// What no encoder writes.
+	// Write a malformed record.
 	if err := d.pebble.Set([]byte(keyPosition), []byte{99}, nil); err != nil {
 		t.Fatal(err)
 	}

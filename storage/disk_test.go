@@ -19,8 +19,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// fullDisk is a disk that lacks space for files that end in suffix while it is
-// armed.
+// fullDisk returns an injector that, while armed, fails operations on files with the given suffix.
 func fullDisk(err error, suffix string, kinds ...errorfs.OpKind) *failNth {
 	return newFailNth(1, err, func(op errorfs.Op) bool {
 		return strings.HasSuffix(op.Path, suffix) && (len(kinds) == 0 || slices.Contains(kinds, op.Kind))
@@ -35,22 +34,22 @@ func TestLogWaitsForSpace(t *testing.T) {
 			d, _ := mustOpen(t, small(Options{FS: faulty(fs, full)}))
 			mustCommit(t, d, put(ref(1, 1), body(1)))
 			full.set(true)
-			var a answers
+			var a commitResults
 			for i := change.Seq(2); i <= 4; i++ {
 				a.submit(d, changeOf(put(ref(1, i), body(i))))
 			}
 			time.Sleep(10 * time.Second)
 			if len(a.pos) != 0 || d.Err() != nil {
-				t.Errorf("%d answers without space, %v", len(a.pos), d.Err())
+				t.Errorf("%d commits completed on a full disk, err=%v", len(a.pos), d.Err())
 			}
 			if n := d.Metrics().SpaceWaits; n < 90 || n > 110 {
-				t.Errorf("%d tries in 10 s, want about 100", n)
+				t.Errorf("%d retries in 10 s, want about 100", n)
 			}
 			full.set(false)
 			a.all.Wait()
 			for i, err := range a.errs {
 				if err != nil {
-					t.Errorf("answer %d: %v", i, err)
+					t.Errorf("result %d: %v", i, err)
 				}
 			}
 			crashed := fs.CrashClone(vfs.CrashCloneCfg{})
@@ -59,7 +58,7 @@ func TestLogWaitsForSpace(t *testing.T) {
 			}
 			d, _ = mustOpen(t, Options{FS: crashed})
 			if got := seqs(t, d, 1); !slices.Equal(got, []change.Seq{1, 2, 3, 4}) {
-				t.Errorf("messages %v", got)
+				t.Errorf("unexpected messages: %v", got)
 			}
 			if err := d.Close(); err != nil {
 				t.Fatal(err)
@@ -68,16 +67,15 @@ func TestLogWaitsForSpace(t *testing.T) {
 	}
 }
 
-// TestFlushWithoutSpaceStallsAndGoesOn also covers rotations, which close and
-// create log files meanwhile.
-func TestFlushWithoutSpaceStallsAndGoesOn(t *testing.T) {
+// Also covers WAL rotation while the flush is failing.
+func TestFlushWithoutSpaceStallsAndResumes(t *testing.T) {
 	for _, kind := range []errorfs.OpKind{errorfs.OpCreate, errorfs.OpFileWrite, errorfs.OpFileSync} {
 		synctest.Test(t, func(t *testing.T) {
 			full := fullDisk(syscall.ENOSPC, ".sst", kind, kind+1)
 			d, _ := mustOpen(t, small(Options{FS: faulty(vfs.NewMem(), full)}))
 			full.set(true)
 			const n = 400
-			var a answers
+			var a commitResults
 			go func() {
 				for i := range change.Seq(n) {
 					a.submit(d, changeOf(put(ref(1, i+1), make([]byte, 2000))))
@@ -88,10 +86,10 @@ func TestFlushWithoutSpaceStallsAndGoesOn(t *testing.T) {
 			stalledAt := len(a.errs)
 			a.mu.Unlock()
 			if stalledAt == 0 || stalledAt == n {
-				t.Errorf("%d answers, want some: writes go on until the memtables are full", stalledAt)
+				t.Errorf("%d commits completed, want writes to continue until the memtables are full", stalledAt)
 			}
 			if e := d.Metrics().BackgroundErrors; e == 0 || e > 201 {
-				t.Errorf("%d tries in 20 s: a busy loop, or none", e)
+				t.Errorf("%d retries in 20 s, want periodic retries without a busy loop", e)
 			}
 			full.set(false)
 			time.Sleep(10 * time.Second)
@@ -106,30 +104,29 @@ func TestFlushWithoutSpaceStallsAndGoesOn(t *testing.T) {
 	}
 }
 
-// TestCloseDoesNotWaitForSpace: what is not committed by then never is.
+// Close fails commits that are still waiting for space.
 func TestCloseDoesNotWaitForSpace(t *testing.T) {
 	full := fullDisk(syscall.ENOSPC, ".log", errorfs.OpFileWrite)
 	d, _ := mustOpen(t, small(Options{FS: faulty(vfs.NewMem(), full)}))
 	full.set(true)
-	var a answers
+	var a commitResults
 	a.submit(d, changeOf(put(ref(1, 1), body(1))))
 	if err := d.Close(); !errors.Is(err, change.ErrStopped) || !errors.Is(err, syscall.ENOSPC) {
-		t.Errorf("close gives %v", err)
+		t.Errorf("close returned %v", err)
 	}
 	a.all.Wait()
 	if !errors.Is(a.errs[0], change.ErrStopped) {
-		t.Errorf("answer %v", a.errs[0])
+		t.Errorf("unexpected commit result: %v", a.errs[0])
 	}
 }
 
-// TestCloseOfAStalledNodeIsBounded: the memtables are full and cannot be
-// flushed.
+// Close returns even if the memtables are full and cannot be flushed.
 func TestCloseOfAStalledNodeIsBounded(t *testing.T) {
 	full := fullDisk(syscall.ENOSPC, ".sst")
 	d, _ := mustOpen(t, small(Options{FS: faulty(vfs.NewMem(), full)}))
 	d.drainWait = 10 * time.Millisecond
 	full.set(true)
-	var a answers
+	var a commitResults
 	go func() {
 		for i := change.Seq(1); d.Err() == nil; i++ {
 			a.submit(d, changeOf(put(ref(1, i), make([]byte, 2000))))
@@ -139,32 +136,32 @@ func TestCloseOfAStalledNodeIsBounded(t *testing.T) {
 		runtime.Gosched()
 	}
 	if err := d.Close(); !errors.Is(err, change.ErrStopped) || !strings.Contains(err.Error(), "stalled") {
-		t.Errorf("close gives %v", err)
+		t.Errorf("close returned %v", err)
 	}
 }
 
-func TestWatermarkCrossingsAreTold(t *testing.T) {
+func TestWatermarkCrossingsAreReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const total = 1 << 30
 		fs := vfs.NewMem()
 		free := func(n uint64) {
 			fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: n, TotalBytes: total, UsedBytes: total - n})
 		}
-		var told []string
+		var reported []string
 		var mu sync.Mutex
 		free(500 << 20)
 		d, _ := mustOpen(t, Options{FS: fs, MinFreeBytes: 10 << 20, OnDisk: func(full bool, n uint64) {
 			mu.Lock()
 			defer mu.Unlock()
-			told = append(told, fmt.Sprint(full, n>>20))
+			reported = append(reported, fmt.Sprint(full, n>>20))
 		}})
 		expect := func(step string, want ...string) {
 			t.Helper()
 			synctest.Wait()
 			mu.Lock()
 			defer mu.Unlock()
-			if !slices.Equal(told, want) {
-				t.Errorf("%s: told %v, want %v", step, told, want)
+			if !slices.Equal(reported, want) {
+				t.Errorf("%s: OnDisk reported %v, want %v", step, reported, want)
 			}
 		}
 		expect("plenty")
@@ -174,7 +171,7 @@ func TestWatermarkCrossingsAreTold(t *testing.T) {
 		mustCommit(t, d, put(ref(1, 1), body(1)))
 		expect("full", "true 9")
 		if !d.Metrics().DiskFull {
-			t.Error("metrics do not say so")
+			t.Error("the metrics do not reflect the disk state")
 		}
 		free(11 << 20)
 		time.Sleep(time.Minute)
@@ -207,14 +204,14 @@ func TestLiveLogIsBounded(t *testing.T) {
 		o := onMem()
 		o.Profile = Profile{MemTableBytes: 16 << 20, MaxLiveLogBytes: 1 << 20}
 		d, _ := mustOpen(t, o)
-		most := uint64(0)
+		limit := uint64(0)
 		for i := range change.Seq(400) {
 			mustCommit(t, d, put(ref(1, i+1), make([]byte, 20_000)))
 			synctest.Wait()
-			most = max(most, d.Metrics().LiveLogBytes)
+			limit = max(limit, d.Metrics().LiveLogBytes)
 		}
-		if most > 1<<20+1<<19 {
-			t.Errorf("live log of %d bytes", most)
+		if limit > 1<<20+1<<19 {
+			t.Errorf("the live WAL grew to %d bytes", limit)
 		}
 		if d.Metrics().Flushes == 0 {
 			t.Error("nothing was flushed")
@@ -225,15 +222,14 @@ func TestLiveLogIsBounded(t *testing.T) {
 	})
 }
 
-func TestGivenWatermarkIsTaken(t *testing.T) {
+func TestExplicitWatermarkIsUsed(t *testing.T) {
 	o := Options{MinFreeBytes: 1 << 20}.withDefaults()
 	if got := o.watermark(64 << 20); got != 1<<20 {
 		t.Errorf("%d, want 1 MiB", got)
 	}
 }
 
-// TestDiskIsFullWhileWritesFindNoSpace: failed compactions give back what they
-// took, and take it again.
+// Free space alone is unreliable, because failed compactions repeatedly release and consume it.
 func TestDiskIsFullWhileWritesFindNoSpace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
@@ -241,20 +237,20 @@ func TestDiskIsFullWhileWritesFindNoSpace(t *testing.T) {
 		full := fullDisk(syscall.ENOSPC, ".log", errorfs.OpFileWrite)
 		d, _ := mustOpen(t, small(Options{FS: faulty(fs, full)}))
 		full.set(true)
-		var a answers
+		var a commitResults
 		a.submit(d, changeOf(put(ref(1, 1), body(1))))
 		time.Sleep(10 * time.Second)
 		if !d.Metrics().DiskFull {
-			t.Error("the log waits for space, and the disk is not called full")
+			t.Error("the disk is not reported full while the WAL waits for space")
 		}
 		full.set(false)
 		time.Sleep(time.Second)
 		if !d.Metrics().DiskFull {
-			t.Error("the disk is not called full any more at once")
+			t.Error("the disk-full state cleared too early")
 		}
 		time.Sleep(5 * time.Second)
 		if d.Metrics().DiskFull {
-			t.Error("the disk is called full for ever")
+			t.Error("the disk-full state never cleared")
 		}
 		a.all.Wait()
 		if err := d.Close(); err != nil {
@@ -263,8 +259,7 @@ func TestDiskIsFullWhileWritesFindNoSpace(t *testing.T) {
 	})
 }
 
-// TestCompactionsLeaveSpaceForLogAndFlushes: with little left they wait, but for
-// a try now and then.
+// When space is low, compactions pause except for an occasional attempt.
 func TestCompactionsLeaveSpaceForLogAndFlushes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
@@ -284,21 +279,21 @@ func TestCompactionsLeaveSpaceForLogAndFlushes(t *testing.T) {
 		}
 		mu.Lock()
 		if outputs > 2 {
-			t.Errorf("%d tables were compacted into the last space", outputs)
+			t.Errorf("compactions wrote %d tables despite low disk space", outputs)
 		}
 		before := outputs
 		mu.Unlock()
 		if d.Metrics().Flushes < 20 {
-			t.Errorf("%d flushes: they should go on", d.Metrics().Flushes)
+			t.Errorf("got %d flushes, want flushing to continue", d.Metrics().Flushes)
 		}
 		free(1 << 30)
-		for i := range change.Seq(500) { // the one that was let through may have left nothing to do
+		for i := range change.Seq(500) { // create more work, in case the allowed compaction finished it all
 			mustCommit(t, d, put(ref(change.QID(i%7), 2001+i), make([]byte, 2000)))
 		}
 		time.Sleep(10 * time.Second)
 		mu.Lock()
 		if outputs == before {
-			t.Error("no compaction when there is space again")
+			t.Error("compactions did not resume after space was freed")
 		}
 		mu.Unlock()
 		if err := d.Close(); err != nil {
@@ -307,7 +302,7 @@ func TestCompactionsLeaveSpaceForLogAndFlushes(t *testing.T) {
 	})
 }
 
-// countingFS tells of each file that is created.
+// countingFS reports each file creation.
 type countingFS struct {
 	vfs.FS
 	create func(vfs.DiskWriteCategory)
@@ -318,7 +313,7 @@ func (f *countingFS) Create(name string, category vfs.DiskWriteCategory) (vfs.Fi
 	return f.FS.Create(name, category)
 }
 
-// TestFullDiskFlushesEarly: deletes give space back only once they are flushed.
+// Deletes free space only after they are flushed.
 func TestFullDiskFlushesEarly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
@@ -337,8 +332,7 @@ func TestFullDiskFlushesEarly(t *testing.T) {
 	})
 }
 
-// TestFullDiskFlushesTheLastDeletes: consumers have emptied all queues, producers are
-// refused, and nothing more is written that would have it flushed.
+// The last deletes must be flushed even though no further writes arrive to trigger a flush.
 func TestFullDiskFlushesTheLastDeletes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
@@ -357,9 +351,8 @@ func TestFullDiskFlushesTheLastDeletes(t *testing.T) {
 	})
 }
 
-// TestFullDiskGetsTheSpaceOfWhatIsDeleted: no table comes that would have Pebble compact
-// those that are there.
-func TestFullDiskGetsTheSpaceOfWhatIsDeleted(t *testing.T) {
+// Deleted data must be compacted even though no new tables arrive to trigger a compaction.
+func TestFullDiskReclaimsDeletedData(t *testing.T) {
 	record := make([]byte, 100<<10)
 	one := func(i int) change.Ref { return ref(change.QID(1+i%3), change.Seq(i+1)) }
 	delayed := func(i int) change.Ref {
@@ -389,8 +382,8 @@ func emptyOnFullDisk(t *testing.T, put, drop func(i int) change.Edit) {
 		mustCommit(t, d, put(i))
 	}
 	fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 50 << 20, TotalBytes: 1 << 30})
-	d.watch.look()
-	time.Sleep(2 * fullFlushDelay) // so that the messages are in a table
+	d.watch.wake()
+	time.Sleep(2 * fullFlushDelay) // wait for the messages to be flushed
 	if !d.Metrics().DiskFull {
 		t.Fatal("the disk is not full")
 	}
@@ -400,34 +393,34 @@ func emptyOnFullDisk(t *testing.T, put, drop func(i int) change.Edit) {
 	time.Sleep(4 * reclaimDelay)
 	synctest.Wait()
 	if m := d.Metrics(); m.TombstoneCount > 0 || m.Compactions == 0 {
-		t.Errorf("after %d compactions there are %d deletes", m.Compactions, m.TombstoneCount)
+		t.Errorf("after %d compactions, %d tombstones remain", m.Compactions, m.TombstoneCount)
 	}
 	if err := d.Close(); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestSpansOfManyQueuesAreFew has neighbours share a span when there are too many.
-func TestSpansOfManyQueuesAreFew(t *testing.T) {
+// Neighboring spans are merged when there are too many.
+func TestReclaimSpansAreBounded(t *testing.T) {
 	const queues = 5 * maxReclaimSpans
 	var s keySpans
 	key := func(q int) []byte { return appendMessageKey(nil, ref(change.QID(q), 1)) }
 	for q := range queues {
 		s.add(uint64(q), keySpan{key(q), key(q)})
 	}
-	if n := len(s.of); n > maxReclaimSpans || n < maxReclaimSpans/4 {
+	if n := len(s.spans); n > maxReclaimSpans || n < maxReclaimSpans/4 {
 		t.Errorf("%d spans", n)
 	}
 	for q := range queues {
-		span := s.of[spanID{spaceMessage, uint64(q) >> s.shift}]
+		span := s.spans[spanID{spaceMessage, uint64(q) >> s.shift}]
 		if bytes.Compare(span.first, key(q)) > 0 || bytes.Compare(key(q), span.last) > 0 {
 			t.Fatalf("queue %d is not in its span", q)
 		}
 	}
 }
 
-// TestLogGrowsAheadOfItsData: then an fsync writes data alone.
-func TestLogGrowsAheadOfItsData(t *testing.T) {
+// Zero-filling the WAL in advance lets fsync skip metadata updates.
+func TestWALIsPreallocated(t *testing.T) {
 	fs := vfs.NewMem()
 	d, _ := mustOpen(t, Options{FS: fs})
 	sizes := func() (out []int64) {
@@ -457,7 +450,7 @@ func TestLogGrowsAheadOfItsData(t *testing.T) {
 		mustCommit(t, d, put(ref(1, i), body(i)))
 	}
 	if after := sizes(); !slices.Equal(after, before) {
-		t.Errorf("log files of %d bytes grew to %d within what was ahead", before, after)
+		t.Errorf("WAL files grew from %d to %d bytes although the writes fit in preallocated space", before, after)
 	}
 	mustCommit(t, d, put(ref(1, 101), make([]byte, 3*logAheadBytes)))
 	large := false

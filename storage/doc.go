@@ -1,60 +1,47 @@
-// Package storage keeps the core's state in Pebble: a Change is stored whole or
-// not at all, and durable before it is reported. In memory it is the same
-// engine on a memory file system without a log. FORMAT.md describes each key
-// and value.
+// Package storage persists the core's state in Pebble. Each change is stored atomically and, by default, is
+// durable before it is acknowledged. Memory mode uses the same engine on an in-memory file system, without a
+// write-ahead log (WAL). FORMAT.md describes every key and value.
 //
 // # Invariants
 //
-//   - [Encode] is a pure function of the Change: no read, no clock, no random.
-//     Two databases that took the same Changes are equal key for key.
-//   - A message key is SET once and removed once, by SINGLEDEL. A Change is
-//     therefore applied exactly once: each batch carries its position.
-//   - Callbacks of Submit run in the order of Submit, one at a time. Under
-//     SyncCommit none reports success before the batch is fsynced.
-//   - After the first failure nothing is reported as committed, and nothing more
-//     reaches the log: the log stays as it was when it failed.
-//   - A replicated database takes Changes from the log alone ([DB.Apply]), each
-//     batch with its position there. It waits for no fsync: what a crash takes is
-//     in the log. What is left is a prefix.
-//   - A read has a lower and an upper bound, so that it never walks through the
-//     tombstones of what lies before or behind.
-//   - Nothing runs while nothing is written, but for Pebble's own scheduler.
+//   - [Encode] is a pure function of the change, so databases that applied the same changes are identical.
+//   - A message key is written once (SET) and deleted once (SINGLEDEL). Each change must therefore be applied
+//     exactly once, which is why every batch records its position.
+//   - Submit callbacks run one at a time, in submission order. With SyncCommit, success implies fsync.
+//   - After the first failure, no change is reported as committed and nothing more is written to the WAL.
+//   - A replicated database accepts changes only through [DB.Apply], which does not wait for fsync. A crash
+//     leaves a prefix of the changes; the rest are recovered from the replicated log.
+//   - Every scan has lower and upper bounds, so it never iterates over unrelated tombstones.
+//   - An idle database does no background work, apart from Pebble's scheduler.
 //
 // # Goroutines
 //
-// Submit encodes on the caller's goroutine and hands the batch to the applier,
-// which writes it to Pebble's log and memtable; the syncer waits for the fsync
-// and calls back. Under the other policies the applier calls back itself. The
-// applier is a goroutine of its own so that a log that cannot be written never
-// holds the caller of Submit for good. After a failure, or after Close, the
-// refuser answers what was not answered yet; it lives only as long as there is
-// something to answer. The watcher looks at the disk and at the size of the
-// live log when writes or Pebble's events ask it to, and twice a second while
-// the disk is full, which it also is for a while after a write found no space.
-// BeginShutdown starts one that looks for stalled commits until the failure, or Close.
+// Submit encodes a batch on the caller's goroutine. The applier writes it to the WAL and memtable, and the
+// syncer waits for the fsync and runs the callback. With other sync policies, the applier runs the callback.
+// Having a separate applier means that a stuck WAL write cannot block Submit forever. After a failure or
+// Close, a temporary goroutine fails the remaining callbacks.
+//
+// The watcher checks free space and WAL size when woken by writes or Pebble events, and twice per second
+// while the disk is full. The disk also counts as full for a short time after any write runs out of space.
+// [DB.BeginShutdown] starts a goroutine that polls for stalled commits until the database fails or closes.
 //
 // # Failures
 //
-// Pebble panics, or exits, when its log or its manifest cannot be written. The
-// guard between Pebble and the file system lets no such error through: it marks
-// the database failed and stops the goroutine that saw the error for good, so
-// that the files stay as they are and the process can end in order. Lack of
-// space (or of file descriptors) is not a failure: log and manifest writes wait
-// for it, flushes are retried by Pebble ten times a second and compactions once.
-// Compactions leave the last of the space to log and flushes, so that deletes
-// can still be taken. What these free is flushed and compacted every few seconds
-// while the disk is full: Pebble would wait for more to be written. But nobody asks
-// for a flush while another one is pending: see rotate.go. So what memtables and log
-// have room for is left to deletes on a disk without any space. A process that is
-// to end does not wait for space: [DB.BeginShutdown].
-// A database that stopped in this way keeps its directory locked until the
-// process ends.
+// Pebble panics or exits if it cannot write its WAL or manifest. guardFS intercepts these errors, marks the
+// database as failed and "wedges" the calling goroutine by blocking it forever. The files then stay unchanged
+// and the process can shut down cleanly. The directory remains locked until the process exits.
+//
+// Running out of space or file descriptors is not a failure. WAL and manifest writes wait, and Pebble retries
+// flushes and compactions after a delay. Compactions leave the last free space to the WAL and flushes, so
+// that deletes can still commit. While the disk is full, deleted data is flushed and compacted every few
+// seconds, because Pebble would otherwise wait for more writes. No flush is requested while another is
+// pending (see rotate.go), which preserves the remaining memtable and WAL capacity for deletes. After
+// BeginShutdown, the wait for space is bounded.
 //
 // # Lock order
 //
-// DB.writing is held over each write to Pebble's log, so that a checkpoint can
-// keep writers out; nothing else is taken under it but what Pebble takes.
-// pipeline.answering, then pipeline.mu. Neither is held over a call into
-// Pebble. Callbacks run under answering alone. Pebble's event listeners and the
-// guard may take pipeline.mu, never answering.
+// DB.writing is held during each WAL write so that a checkpoint can exclude writers. Only Pebble acquires
+// further locks under it. pipeline.callbackMu is acquired before pipeline.mu, and neither is held during
+// Pebble I/O. Callbacks run with only callbackMu held. Pebble's event listeners and guardFS may acquire
+// pipeline.mu, but never callbackMu.
 package storage

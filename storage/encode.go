@@ -8,8 +8,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Batch is what Encode writes to. A pebble.Batch is one. It copies what it is
-// given.
+// Batch is the subset of *pebble.Batch that Encode uses. Implementations must copy their arguments.
 type Batch interface {
 	Set(key, value []byte, _ *pebble.WriteOptions) error
 	Delete(key []byte, _ *pebble.WriteOptions) error
@@ -17,22 +16,21 @@ type Batch interface {
 	DeleteRange(start, end []byte, _ *pebble.WriteOptions) error
 }
 
-// Encode appends to b what c does to the database. It is a pure function of c:
-// no read, no clock, no random. An error says that c breaks the contract of
-// its edits; b is then of no use.
+// Encode appends c's writes to b. It is a pure function of c. It returns an error if an edit is invalid, in
+// which case b must be discarded.
 func Encode(c *change.Change, b Batch) error {
 	e := encoder{batch: b}
 	return e.change(c)
 }
 
-// encoder holds the buffers of one Encode, so that a DB can use them again.
+// encoder holds scratch buffers that a DB reuses between changes.
 type encoder struct {
 	batch           Batch
 	key, end, value []byte
-	ranges          bool // were dropped
+	ranges          bool // the batch contains range deletions
 }
 
-// begin has what follows written to b.
+// begin directs subsequent writes to b.
 func (e *encoder) begin(b Batch) { e.batch, e.ranges = b, false }
 
 func (e *encoder) change(c *change.Change) error {
@@ -45,7 +43,7 @@ func (e *encoder) change(c *change.Change) error {
 	return nil
 }
 
-// edit dispatches: what concerns one message first, since there is most of it.
+// edit encodes one edit.
 func (e *encoder) edit(edit *change.Edit) error {
 	switch edit.Kind {
 	case change.EditPutMessage, change.EditDropMessage, change.EditPutState, change.EditDropState:
@@ -161,10 +159,10 @@ func (e *encoder) bodyEdit(edit *change.Edit) error {
 		e.key = appendSeq(appendQID(e.key[:0], spaceBody, edit.QID), edit.Seq)
 		return e.batch.Set(e.key, edit.Value, nil)
 	case change.EditPutSegment:
-		e.key = appendQID(e.key[:0], spaceEpoch, edit.QID)
+		e.key = appendQID(e.key[:0], spaceSegment, edit.QID)
 		return e.batch.Set(e.key, edit.Value, nil)
 	}
-	for _, space := range [...]byte{spaceBody, spaceEpoch} {
+	for _, space := range [...]byte{spaceBody, spaceSegment} {
 		e.key = appendQID(e.key[:0], space, edit.QID)
 		e.end = successor(appendQID(e.end[:0], space, change.QID(edit.Seq)))
 		if err := e.dropRange(); err != nil {

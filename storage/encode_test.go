@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// TestEncode prints what each kind of edit does to the database.
+// TestEncode checks the Pebble operations produced by each kind of edit.
 func TestEncode(t *testing.T) {
 	datadriven.RunTest(t, "testdata/encode", func(t *testing.T, td *datadriven.TestData) string {
 		if td.Cmd != "encode" {
@@ -92,7 +92,7 @@ func editKind(t *testing.T, td *datadriven.TestData, name string) change.EditKin
 		"put-dedup": change.EditPutDedup, "drop-dedup": change.EditDropDedup,
 		"put-reap": change.EditPutReap, "drop-reap": change.EditDropReap, "reap-queue": change.EditReapQueue,
 		"put-record": change.EditPutRecord, "drop-record": change.EditDropRecord,
-		"put-body": change.EditPutBody, "put-epoch": change.EditPutSegment, "reap-epochs": change.EditReapSegments,
+		"put-body": change.EditPutBody, "put-epoch": change.EditPutSegment, "reap-segments": change.EditReapSegments,
 		"unknown": 200,
 	}
 	k, ok := kinds[name]
@@ -114,7 +114,7 @@ func number(t *testing.T, td *datadriven.TestData, s string, base int) uint64 {
 	return n
 }
 
-// formatBatch prints operations: the space of a key, then hexadecimal.
+// formatBatch lists b's operations, showing each key as its key space followed by hex.
 func formatBatch(t *testing.T, b *pebble.Batch) string {
 	t.Helper()
 	var out strings.Builder
@@ -150,7 +150,7 @@ func TestEveryKnownKindOfEditIsEncoded(t *testing.T) {
 	}
 }
 
-func TestEncodeIsDeterministicAndLeavesTheChangeAlone(t *testing.T) {
+func TestEncodeIsPure(t *testing.T) {
 	c := &change.Change{Time: 5, Edits: []change.Edit{
 		{Kind: change.EditPutMessage, Ref: change.Ref{QID: 1, Seq: 1}, Value: []byte("a")},
 		{Kind: change.EditPutName, Ref: change.Ref{QID: 1}, Key: []byte("orders")},
@@ -166,6 +166,6 @@ func TestEncodeIsDeterministicAndLeavesTheChangeAlone(t *testing.T) {
 		t.Errorf("two encodings differ:\n%x\n%x", a.Repr(), b.Repr())
 	}
 	if string(c.Edits[1].Key) != "orders" || string(c.Edits[0].Value) != "a" {
-		t.Error("the Change was written to")
+		t.Error("Encode modified the change")
 	}
 }

@@ -10,14 +10,13 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// pebbleLogger is Pebble's logger.
+// pebbleLogger adapts slog to pebble.Logger.
 type pebbleLogger struct {
 	log   *slog.Logger
 	guard *guardFS
 }
 
-// Infof implements pebble.Logger. What Pebble finds worth telling is detail to
-// an operator.
+// Infof logs at debug level, because Pebble's informational messages are too detailed for operators.
 func (l pebbleLogger) Infof(format string, args ...any) {
 	if l.log.Enabled(context.Background(), slog.LevelDebug) {
 		l.log.Debug(fmt.Sprintf(format, args...), "source", "pebble")
@@ -38,56 +37,56 @@ func (l pebbleLogger) Fatalf(format string, args ...any) {
 // events counts what Pebble reports.
 type events struct {
 	backgroundErrors atomic.Uint64
-	corruptions      atomic.Uint64 // unreadable blocks or records that were met
-	misusedDeletes   atomic.Uint64 // SINGLEDELs that did not meet exactly one SET
+	corruptions      atomic.Uint64 // corrupt blocks or records encountered
+	misusedDeletes   atomic.Uint64 // SINGLEDELs that did not match exactly one SET
 	stalls           atomic.Uint64
-	flushing         atomic.Bool  // a flush is under way, or has failed and is tried again
-	logged           atomic.Int64 // when the last background error was logged, since the open
+	flushing         atomic.Bool  // a flush is running or waiting to be retried
+	logged           atomic.Int64 // time of the last logged background error, relative to openedAt
 }
 
-// listener returns the listener for Pebble's events. It is called under
-// Pebble's locks: nothing in it blocks or calls Pebble.
+// listener returns the Pebble event handlers. They run under Pebble's locks, so they must not block or call
+// Pebble.
 func (d *DB) listener() *pebble.EventListener {
-	look := d.watch.look
+	wake := d.watch.wake
 	return &pebble.EventListener{
 		BackgroundError: d.backgroundError,
 		DataCorruption: func(info pebble.DataCorruptionInfo) {
 			d.events.corruptions.Add(1)
-			d.log.Error("storage found unreadable data", "path", info.Path, "error", info.Details.Error())
+			d.log.Error("storage corruption detected", "path", info.Path, "error", info.Details.Error())
 		},
 		WriteStallBegin: func(info pebble.WriteStallBeginInfo) {
 			d.events.stalls.Add(1)
-			d.log.Debug("storage stalls writes", "reason", info.Reason)
+			d.log.Debug("storage write stall", "reason", info.Reason)
 		},
 		PossibleAPIMisuse: func(info pebble.PossibleAPIMisuseInfo) {
-			// A range deletion that was carried out early makes this a false alarm.
+			// This can be a false alarm if a range deletion already removed the key.
 			d.events.misusedDeletes.Add(1)
-			d.log.Warn("storage saw a delete that met no record, or more than one", "kind", info.Kind, "key", fmt.Sprintf("%x", info.UserKey))
+			d.log.Warn("storage delete did not match exactly one record", "kind", info.Kind, "key", fmt.Sprintf("%x", info.UserKey))
 		},
 		FlushBegin: func(pebble.FlushInfo) { d.events.flushing.Store(true) },
 		FlushEnd: func(info pebble.FlushInfo) {
-			d.events.flushing.Store(isScarcity(info.Err)) // an empty one ends with an error as well
+			d.events.flushing.Store(isExhausted(info.Err)) // an empty flush also reports an error, but is not retried
 			if info.Err == nil {
 				d.guard.flushed()
 			}
-			look()
+			wake()
 		},
-		CompactionEnd: func(pebble.CompactionInfo) { look() },
-		TableDeleted:  func(pebble.TableDeleteInfo) { look() },
-		WALDeleted:    func(pebble.WALDeleteInfo) { look() },
+		CompactionEnd: func(pebble.CompactionInfo) { wake() },
+		TableDeleted:  func(pebble.TableDeleteInfo) { wake() },
+		WALDeleted:    func(pebble.WALDeleteInfo) { wake() },
 	}
 }
 
 func (d *DB) backgroundError(err error) {
 	d.guard.pauseFlush.Store(true)
 	select {
-	case <-d.guard.fresh:
+	case <-d.guard.flushDone:
 	default:
 	}
 	d.guard.pauseCompaction.Store(true)
 	d.events.backgroundErrors.Add(1)
 	now, last := int64(time.Since(d.openedAt)), d.events.logged.Load()
 	if (last == 0 || now-last >= int64(backgroundErrorLogDelay)) && d.events.logged.CompareAndSwap(last, now) {
-		d.log.Error("storage could not flush or compact, and tries again", "error", err.Error())
+		d.log.Error("storage flush or compaction failed; retrying", "error", err.Error())
 	}
 }

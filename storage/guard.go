@@ -13,51 +13,50 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// guardFS stands between Pebble and the file system and decides what becomes of
-// an error before Pebble, which would panic or exit, sees it. See Failures in
+// guardFS wraps the file system to intercept errors that would make Pebble panic or exit. See "Failures" in
 // the package comment.
 type guardFS struct {
 	vfs.FS
-	dir    string
-	log    *slog.Logger
-	fail   func(error)         // marks the database failed; never blocks
-	scarce func(error)         // tells the watcher what is lacking; never blocks
-	spare  func() bool         // whether the disk has room for a compaction
-	onSync func(time.Duration) // may be nil
+	dir             string
+	log             *slog.Logger
+	fail            func(error)         // marks the database failed; never blocks
+	onExhausted     func(error)         // reports exhausted space or descriptors to the watcher; never blocks
+	allowCompaction func() bool         // reports whether there is enough space for a compaction
+	onSync          func(time.Duration) // may be nil
 
-	// armed is set when Open is through. Until then nothing waits for space, and a
-	// flush that finds none is one of the replay, without which there is no open.
-	armed  atomic.Bool
-	closed chan struct{} // closed by Close: nothing waits for space any more
-	fresh  chan struct{} // capacity 1; has a word if there was a flush since a compaction failed
-	wedged chan struct{} // closed when a goroutine has been stopped for good
-	once   sync.Once     // closes wedged
+	// armed is set when Open completes. Before that, writes do not wait for space, and a flush that runs out
+	// of space fails Open because it is part of WAL replay.
+	armed     atomic.Bool
+	closed    chan struct{} // closed by Close to end all waits for space
+	flushDone chan struct{} // capacity 1; holds a value if a flush succeeded since the last background error
+	wedged    chan struct{} // closed when a goroutine may be blocked forever
+	once      sync.Once     // closes wedged
 
-	zeros    []byte // logAheadBytes of them
+	zeros    []byte // logAheadBytes zero bytes
 	logSyncs atomic.Uint64
-	waits    atomic.Uint64 // writes that lacked space
+	waits    atomic.Uint64 // writes that ran out of space
 
-	// A flush or compaction failed: the next one begins with a pause, since
-	// Pebble tries again at once and would do nothing else.
+	// Set after a failed flush or compaction to delay the next one, because Pebble would retry in a busy
+	// loop.
 	pauseFlush, pauseCompaction atomic.Bool
 }
 
-// fileKind says what a file is to Pebble.
+// fileKind classifies Pebble's files.
 type fileKind uint8
 
 const (
 	fileOther      fileKind = iota
 	fileLog                 // the write-ahead log
 	fileManifest            // a manifest, or the marker that names it
-	fileFlush               // output of a flush, which can be made again
-	fileCompaction          // output of a compaction, the same
+	fileFlush               // flush output
+	fileCompaction          // compaction output
 	fileDir                 // the directory itself
 )
 
-// vital files are those that Pebble cannot do without.
-func (k fileKind) vital() bool { return k == fileLog || k == fileManifest || k == fileDir }
+// critical reports whether Pebble treats a write error on this kind of file as fatal.
+func (k fileKind) critical() bool { return k == fileLog || k == fileManifest || k == fileDir }
 
-// isTable tells whether k is what Pebble makes again when it fails.
+// isTable reports whether k is a table, which Pebble can rebuild after a failed write.
 func (k fileKind) isTable() bool { return k == fileFlush || k == fileCompaction }
 
 func (g *guardFS) kind(name string, category vfs.DiskWriteCategory) fileKind {
@@ -78,30 +77,28 @@ func (g *guardFS) kind(name string, category vfs.DiskWriteCategory) fileKind {
 	return fileFlush
 }
 
-// errNoSpare keeps the last space for log and flushes, without which no delete
-// could be taken any more.
-var errNoSpare = fmt.Errorf("kept for log and flushes: %w", syscall.ENOSPC)
+// errSpaceReserved denies a compaction the last free space, which the WAL and flushes need to commit deletes.
+var errSpaceReserved = fmt.Errorf("remaining space is reserved for the WAL and flushes: %w", syscall.ENOSPC)
 
-// isScarcity tells whether err is a lack of something that may come back.
-func isScarcity(err error) bool {
+// isExhausted reports whether err indicates a possibly temporary shortage of disk space or file descriptors.
+func isExhausted(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) ||
 		errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
 }
 
-// retry waits a while for space if err is worth it, and tells whether to try
-// again.
+// retry reports whether a failed operation should be retried, sleeping first if so.
 func (g *guardFS) retry(kind fileKind, name string, err error) bool {
-	if !kind.vital() || !isScarcity(err) || !g.armed.Load() {
+	if !kind.critical() || !isExhausted(err) || !g.armed.Load() {
 		return false
 	}
 	if g.waits.Add(1)%100 == 1 {
-		g.log.Warn("storage waits for space", "file", name, "error", err.Error())
+		g.log.Warn("storage is waiting for disk space or file descriptors", "file", name, "error", err.Error())
 	}
-	g.scarce(err)
+	g.onExhausted(err)
 	return g.pause(spaceRetryDelay)
 }
 
-// pause waits, and tells whether the database is still open.
+// pause sleeps for delay. It returns false early if the database is closed.
 func (g *guardFS) pause(delay time.Duration) bool {
 	t := time.NewTimer(delay)
 	defer t.Stop()
@@ -113,34 +110,35 @@ func (g *guardFS) pause(delay time.Duration) bool {
 	}
 }
 
-// pauseUntilFlush waits before the next compaction: one that lacked space would
-// write all it can and fail again, until deletes have been flushed that it can use.
-func (g *guardFS) pauseUntilFlush(most time.Duration) {
-	t := time.NewTimer(most)
+// pauseUntilFlush waits for the next flush, up to limit. Until more deletes have been flushed, a compaction
+// that ran out of space would only fill the disk and fail again.
+func (g *guardFS) pauseUntilFlush(limit time.Duration) {
+	t := time.NewTimer(limit)
 	defer t.Stop()
 	select {
 	case <-t.C:
-	case <-g.fresh:
+	case <-g.flushDone:
 	case <-g.closed:
 	}
 }
 
-// flushed says that there was a flush. It never blocks.
+// flushed signals that a flush succeeded. It never blocks.
 func (g *guardFS) flushed() {
 	select {
-	case g.fresh <- struct{}{}:
+	case g.flushDone <- struct{}{}:
 	default:
 	}
 }
 
-// failed decides about an error for good and returns what Pebble gets to see.
+// failed handles an error that will not be retried. It returns err if Pebble can recover from it, and wedges
+// otherwise.
 func (g *guardFS) failed(kind fileKind, op, name string, err error) error {
 	switch {
 	case kind == fileOther:
 		return err
-	case isScarcity(err) && (kind == fileCompaction || kind.isTable() && g.armed.Load()):
+	case isExhausted(err) && (kind == fileCompaction || kind.isTable() && g.armed.Load()):
 		g.waits.Add(1)
-		g.scarce(err)
+		g.onExhausted(err)
 		return err
 	}
 	g.wedge(fmt.Errorf("%s %s: %w", op, name, err))
@@ -153,7 +151,7 @@ func (g *guardFS) wedge(err error) {
 	select {}
 }
 
-// abandon marks the database failed, with a goroutine that may never return.
+// abandon marks the database as failed and signals that a goroutine may never return.
 func (g *guardFS) abandon(err error) {
 	g.once.Do(func() { close(g.wedged) })
 	g.fail(err)
@@ -164,14 +162,14 @@ func (g *guardFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File,
 	kind := g.kind(name, category)
 	switch {
 	case kind == fileFlush && g.pauseFlush.CompareAndSwap(true, false):
-		// Not cut short by Close: Pebble would be busy until its own.
+		// Sleep even during Close, or Pebble would spin until it is closed itself.
 		time.Sleep(spaceRetryDelay)
 	case kind == fileCompaction:
 		if g.pauseCompaction.CompareAndSwap(true, false) {
 			g.pauseUntilFlush(compactionRetryDelay)
 		}
-		if !g.spare() { // an open begins compactions as well
-			return nil, g.failed(kind, "create", name, errNoSpare)
+		if !g.allowCompaction() { // also applies to compactions started during Open
+			return nil, g.failed(kind, "create", name, errSpaceReserved)
 		}
 	}
 	for {
@@ -196,9 +194,8 @@ func (g *guardFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteC
 		}
 		return w, nil
 	}
-	// The rename may have been done, so that a second try finds no old file; a
-	// new one serves as well.
-	g.log.Warn("storage could not use a log file again", "file", oldname, "error", err.Error())
+	// Do not retry, because the rename may have succeeded. A new file works just as well.
+	g.log.Warn("failed to recycle WAL file", "file", oldname, "error", err.Error())
 	return g.Create(newname, category)
 }
 
@@ -221,25 +218,24 @@ func (g *guardFS) wrap(f vfs.File, kind fileKind, name string) vfs.File {
 	return &guardedFile{File: f, guard: g, kind: kind, name: name}
 }
 
-// guardedFile is a file that is being written.
+// guardedFile applies guardFS's error handling to a writable file.
 type guardedFile struct {
 	vfs.File
 	guard *guardFS
 	kind  fileKind
 	name  string
 
-	// Of a log file; both belong to the goroutine that writes.
+	// Used only for WAL files, by the writing goroutine.
 	offset int64
 	size   int64
 }
 
-// logAheadBytes is how much a log file that is not used again grows at a time.
+// logAheadBytes is the increment by which a new WAL file is extended.
 const logAheadBytes = 256 << 10
 
-// extend writes zeros ahead of the next n bytes of a log file, which ends with
-// zeros as one that is used again ends with old records. Then an fsync writes
-// data alone, and no size and no extents of the file system: it takes two thirds
-// of the time. An error is left to the write that needs the space.
+// extend zero-fills a WAL file ahead of the next n bytes. Replay stops at zeros, as it does at stale records
+// in a recycled file. Most fsyncs then need no file system metadata update, which saves a third of their
+// time. Errors are ignored here and reported by the write that needs the space.
 func (f *guardedFile) extend(n int) {
 	for f.size < f.offset+int64(n) {
 		_, _ = f.File.WriteAt(f.guard.zeros, f.size)

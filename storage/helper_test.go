@@ -13,10 +13,10 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// quiet is the logger of tests that make storage complain.
+// quiet returns a logger that discards its output.
 func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
-// tb is what helpers need of testing.TB and of rapid.T.
+// tb is the subset of testing.TB that rapid.T also implements.
 type tb interface {
 	Helper()
 	Errorf(format string, args ...any)
@@ -51,7 +51,7 @@ func openForTest(t testing.TB, o Options) *DB {
 	return d
 }
 
-// memory options: the engine with a log on a memory file system.
+// onMem returns options for a database with a WAL on an in-memory file system.
 func onMem() Options { return Options{FS: vfs.NewMem()} }
 
 // small shrinks the memtables so that flushes and compactions happen.
@@ -72,14 +72,14 @@ func drop(r change.Ref) change.Edit { return change.Edit{Kind: change.EditDropMe
 
 func changeOf(edits ...change.Edit) *change.Change { return &change.Change{Time: 1, Edits: edits} }
 
-// commit submits c and waits for its answer.
+// commit submits c and waits for the result.
 func commit(d *DB, c *change.Change) (change.Pos, error) {
-	type answer struct {
+	type result struct {
 		pos change.Pos
 		err error
 	}
-	got := make(chan answer, 1)
-	d.Submit(c, func(pos change.Pos, err error) { got <- answer{pos, err} })
+	got := make(chan result, 1)
+	d.Submit(c, func(pos change.Pos, err error) { got <- result{pos, err} })
 	a := <-got
 	return a.pos, a.err
 }
@@ -107,16 +107,16 @@ func seqs(t tb, d *DB, q change.QID) []change.Seq {
 	return out
 }
 
-// answers collects what done was called with.
-type answers struct {
+// commitResults collects the results of Submit callbacks.
+type commitResults struct {
 	mu   sync.Mutex
 	pos  []change.Pos
 	errs []error
 	all  sync.WaitGroup
 }
 
-// submit submits c and counts its answer.
-func (a *answers) submit(d *DB, c *change.Change) {
+// submit submits c and records its result asynchronously.
+func (a *commitResults) submit(d *DB, c *change.Change) {
 	a.all.Add(1)
 	d.Submit(c, func(pos change.Pos, err error) {
 		a.mu.Lock()
@@ -126,8 +126,7 @@ func (a *answers) submit(d *DB, c *change.Change) {
 	})
 }
 
-// faulty wraps fs like errorfs.Wrap, and its recycled files too, which
-// errorfs leaves as they are.
+// faulty is like errorfs.Wrap but also injects errors into recycled files.
 func faulty(fs vfs.FS, inject errorfs.Injector) vfs.FS {
 	return &faultyFS{FS: errorfs.Wrap(fs, inject), inject: inject}
 }

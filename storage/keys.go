@@ -9,24 +9,24 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// The first byte of a key is its space. FORMAT.md lists them, with those that
-// are reserved; none is ever used for something else.
+// The first byte of a key selects its key space. FORMAT.md lists these and the reserved ones. Never reassign
+// a value.
 const (
-	spaceEngine  = '!'
-	spaceRecord  = 'a'
-	spaceBody    = 'b'
-	spaceDelayed = 'd'
-	spaceEpoch   = 'e'
-	spaceLane    = 'g'
-	spaceMessage = 'm'
-	spaceName    = 'n'
-	spaceQueue   = 'q'
-	spaceState   = 's'
-	spaceReap    = 't'
-	spaceDedup   = 'x'
+	spaceMetadata = '!'
+	spaceRecord   = 'a'
+	spaceBody     = 'b'
+	spaceDelayed  = 'd'
+	spaceSegment  = 'e'
+	spaceLane     = 'g'
+	spaceMessage  = 'm'
+	spaceName     = 'n'
+	spaceQueue    = 'q'
+	spaceState    = 's'
+	spaceReap     = 't'
+	spaceDedup    = 'x'
 )
 
-// The keys of the engine's own records.
+// Node-local metadata keys.
 const (
 	keyFormat   = "!v"
 	keyTerm     = "!t"
@@ -35,17 +35,17 @@ const (
 )
 
 const (
-	queueStateMark = 0xff // in the place of the kind of a place
+	queueStateMark = 0xff // replaces the place kind byte in a queue state key
 	dueBytes       = 6
 	maxDue         = 1<<(8*dueBytes) - 1
 	dedupHashBytes = 16
-	// maxKeyBytes bounds the keys without a name: a state record of a group lane.
+	// maxKeyBytes is the maximum length of a state record key, reached in a group lane.
 	maxKeyBytes = 1 + maxNumberBytes + 1 + 8 + maxNumberBytes
 )
 
 var errKey = errors.New("malformed key")
 
-// placeNumberBytes is the width of Place.N by kind, -1 for an unknown kind.
+// placeNumberBytes returns the encoded width of Place.N, or -1 for an unknown kind.
 func placeNumberBytes(k change.PlaceKind) int {
 	switch k {
 	case change.PlaceTail:
@@ -60,43 +60,42 @@ func placeNumberBytes(k change.PlaceKind) int {
 	return -1
 }
 
-// checkPlace tells whether p has a key.
+// checkPlace returns an error if p cannot be encoded in a key.
 func checkPlace(p change.Place) error {
 	n := placeNumberBytes(p.Kind)
 	if n < 0 || n < 8 && p.N>>(8*n) != 0 {
-		return fmt.Errorf("place %d.%x has no key", p.Kind, p.N)
+		return fmt.Errorf("invalid place %d.%x", p.Kind, p.N)
 	}
 	return nil
 }
 
-// maxNumberBytes bounds a number of a term and a counter, as appendNumberKey
-// appends it. Nearly all take 2 to 6 bytes.
+// maxNumberBytes is the maximum length written by appendNumberKey. Most values take 2 to 6 bytes.
 const maxNumberBytes = 4 + 6
 
-// appendNumberKey appends what a QID and a Seq are: a term and a counter in it.
-// They stand in each key, and most are small.
+// appendNumberKey appends a QID or Seq as a term followed by a counter. Both are usually small, so encoding
+// them separately keeps keys short.
 func appendNumberKey(b []byte, n uint64) []byte {
 	term := change.Seq(n).Term()
 	return appendOrdered(appendOrdered(b, uint64(term)), n-uint64(change.MakeSeq(term)))
 }
 
-// takeNumber takes a number off the front of b.
+// takeNumber decodes a value written by appendNumberKey from the start of b.
 func takeNumber(b []byte) (n uint64, rest []byte, err error) {
 	term, b, err := takeOrdered(b)
 	if err != nil {
 		return 0, nil, err
 	}
 	counter, b, err := takeOrdered(b)
-	end := uint64(change.MakeSeq(1)) // of a counter
+	end := uint64(change.MakeSeq(1)) // exclusive upper bound of a counter
 	if err != nil || term > maxTerm || counter >= end {
 		return 0, nil, errKey
 	}
 	return term*end + counter, b, nil
 }
 
-// appendOrdered appends v, below 1<<42, in 1 to 6 bytes, 7 bits in each. The order
-// of bytes is that of numbers, and no number begins as another one does: the ones at
-// the front of the first byte say how many bytes follow.
+// appendOrdered appends v, which must be below 1<<42, in 1 to 6 bytes with 7 value bits per byte. The
+// encoding preserves order and is prefix-free: the leading one bits of the first byte count the bytes that
+// follow.
 func appendOrdered(b []byte, v uint64) []byte {
 	more := max(bits.Len64(v)-1, 0) / 7
 	b = append(b, byte(uint16(0xff00)>>more)|byte(v>>(8*more)))
@@ -107,7 +106,7 @@ func appendOrdered(b []byte, v uint64) []byte {
 	return b
 }
 
-// takeOrdered takes such a number off the front of b, if it is in its only form.
+// takeOrdered decodes a value written by appendOrdered. It rejects non-minimal encodings.
 func takeOrdered(b []byte) (v uint64, rest []byte, err error) {
 	if len(b) == 0 {
 		return 0, nil, errKey
@@ -130,8 +129,7 @@ func appendQID(b []byte, space byte, q change.QID) []byte {
 	return appendNumberKey(append(b, space), uint64(q))
 }
 
-// appendPlace appends the kind and, in the width of its kind, the number: the
-// order of keys is that of kind and number.
+// appendPlace appends p's kind and fixed-width number, so that keys sort by kind and then number.
 func appendPlace(b []byte, p change.Place) []byte {
 	return appendPlaceNumber(append(b, byte(p.Kind)), p)
 }
@@ -142,8 +140,8 @@ func appendPlaceNumber(b []byte, p change.Place) []byte {
 	return append(b, n[8-placeNumberBytes(p.Kind):]...)
 }
 
-// appendLanePrefix appends what the message keys of one place have in common.
-// Delayed messages have a space of their own, without the kind.
+// appendLanePrefix appends the common prefix of all message keys in a place. Delayed messages have their own
+// key space and omit the kind.
 func appendLanePrefix(b []byte, q change.QID, p change.Place) []byte {
 	if p.Kind == change.PlaceDelayed {
 		return appendPlaceNumber(appendQID(b, spaceDelayed, q), p)
@@ -151,8 +149,8 @@ func appendLanePrefix(b []byte, q change.QID, p change.Place) []byte {
 	return appendPlace(appendQID(b, spaceMessage, q), p)
 }
 
-// appendQueueStateKey appends the key of a queue's state, behind its messages: it is
-// written with the newest one, and found in the memtable next to it without a search.
+// appendQueueStateKey appends the queue state key. It sorts right after the queue's messages, so a batch can
+// insert it into the memtable next to the newest message without another search.
 func appendQueueStateKey(b []byte, q change.QID) []byte {
 	return append(appendQID(b, spaceMessage, q), queueStateMark)
 }
@@ -179,8 +177,8 @@ func appendDedupKey(b []byte, minute uint32, q change.QID, hash []byte) []byte {
 	return append(appendNumberKey(appendDedupMinute(b, minute), uint64(q)), hash...)
 }
 
-// successor turns prefix, in place, into the first key after all that begin
-// with it. The space byte is never 0xff, so there always is one.
+// successor modifies prefix in place into the smallest key greater than all keys with that prefix. One always
+// exists, because no key starts with 0xff.
 func successor(prefix []byte) []byte {
 	for i := len(prefix) - 1; ; i-- {
 		if prefix[i]++; prefix[i] != 0 {
@@ -189,7 +187,7 @@ func successor(prefix []byte) []byte {
 	}
 }
 
-// takeQID takes the space and the incarnation off the front of a key.
+// takeQID checks the key space and decodes the QID that follows it.
 func takeQID(key []byte, space byte) (change.QID, []byte, error) {
 	if len(key) == 0 || key[0] != space {
 		return 0, nil, errKey
@@ -198,7 +196,7 @@ func takeQID(key []byte, space byte) (change.QID, []byte, error) {
 	return change.QID(n), rest, err
 }
 
-// parseQID reads a key that is a space and an incarnation.
+// parseQID parses a key that consists only of a key space and a QID.
 func parseQID(key []byte, space byte) (change.QID, error) {
 	q, rest, err := takeQID(key, space)
 	if err != nil || len(rest) != 0 {
@@ -207,7 +205,7 @@ func parseQID(key []byte, space byte) (change.QID, error) {
 	return q, nil
 }
 
-// parseSeq reads a sequence that is all of b.
+// parseSeq parses b as exactly one sequence number.
 func parseSeq(b []byte) (change.Seq, error) {
 	n, rest, err := takeNumber(b)
 	if err != nil || len(rest) != 0 {
@@ -216,7 +214,7 @@ func parseSeq(b []byte) (change.Seq, error) {
 	return change.Seq(n), nil
 }
 
-// parsePlace takes a place off the front of b.
+// parsePlace decodes a place from the start of b.
 func parsePlace(b []byte) (p change.Place, rest []byte, err error) {
 	if len(b) == 0 {
 		return p, nil, errKey

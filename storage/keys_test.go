@@ -10,25 +10,25 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// drawPlace draws a place that has a key, often one at an edge.
+// drawPlace draws a valid place, favoring boundary values.
 func drawPlace(t *rapid.T, label string) change.Place {
 	kind := change.PlaceKind(rapid.IntRange(0, 3).Draw(t, label+" kind"))
-	most := uint64(0)
+	limit := uint64(0)
 	switch kind {
 	case change.PlacePriority:
-		most = 255
+		limit = 255
 	case change.PlaceGroup:
-		most = 1<<64 - 1
+		limit = 1<<64 - 1
 	case change.PlaceDelayed:
-		most = maxDue
+		limit = maxDue
 	}
-	n := rapid.OneOf(rapid.SampledFrom([]uint64{0, most}), rapid.Uint64Range(0, most)).Draw(t, label+" number")
+	n := rapid.OneOf(rapid.SampledFrom([]uint64{0, limit}), rapid.Uint64Range(0, limit)).Draw(t, label+" number")
 	return change.Place{Kind: kind, N: n}
 }
 
 func drawUint64(t *rapid.T, label string) uint64 {
 	edge := rapid.Custom(func(t *rapid.T) uint64 {
-		// Where the number, or the counter in its term, gets another byte.
+		// Values at which the encoding grows by one byte.
 		n := uint64(1) << rapid.IntRange(0, 63).Draw(t, "bit")
 		return n + rapid.SampledFrom([]uint64{0, 1<<64 - 1}).Draw(t, "off by")
 	})
@@ -61,8 +61,7 @@ func TestKeyOrderIsTupleOrder(t *testing.T) {
 		if got := bytes.Compare(appendStateKey(nil, a), appendStateKey(nil, b)); got != want {
 			t.Errorf("state keys of %v and %v compare %d, want %d", a, b, got, want)
 		}
-		// Delayed messages have a space of their own, so that only messages of
-		// one space have an order.
+		// Delayed messages use a separate key space, so only compare keys within one space.
 		if (a.Place.Kind == change.PlaceDelayed) != (b.Place.Kind == change.PlaceDelayed) {
 			return
 		}
@@ -80,28 +79,28 @@ func TestKeysRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r := drawRef(t, "ref")
 		if got, err := parseRef(appendMessageKey(nil, r)); got != r || err != nil {
-			t.Errorf("message key of %v reads as %v, %v", r, got, err)
+			t.Errorf("message key of %v decodes as %v, %v", r, got, err)
 		}
 		if got, err := parseRef(appendStateKey(nil, r)); got != r || err != nil {
-			t.Errorf("state key of %v reads as %v, %v", r, got, err)
+			t.Errorf("state key of %v decodes as %v, %v", r, got, err)
 		}
 		if q, p, err := parseLane(appendLaneKey(nil, r.QID, r.Place)); q != r.QID || p != r.Place || err != nil {
-			t.Errorf("lane key of %v reads as %v %v, %v", r, q, p, err)
+			t.Errorf("lane key of %v decodes as %v %v, %v", r, q, p, err)
 		}
 		if len(appendStateKey(nil, r)) > maxKeyBytes {
-			t.Errorf("state key of %v is longer than keyBytesMax", r)
+			t.Errorf("state key of %v is longer than maxKeyBytes", r)
 		}
 		minute := rapid.Uint32().Draw(t, "minute")
 		hash := [16]byte(rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, "hash"))
 		m, q, h, err := parseDedup(appendDedupKey(nil, minute, r.QID, hash[:]))
 		if m != minute || q != r.QID || h != hash || err != nil {
-			t.Errorf("deduplication key reads as %d %d %x, %v", m, q, h, err)
+			t.Errorf("deduplication key decodes as %d %d %x, %v", m, q, h, err)
 		}
 	})
 }
 
-// TestStandardMessageKeyIsShort holds for the first hundred million messages of a
-// term: the key stands in the log up to four times a message.
+// Keys stay short for the first 100 million messages of a term. Each message writes up to four keys to the
+// WAL.
 func TestStandardMessageKeyIsShort(t *testing.T) {
 	r := change.Ref{QID: change.QID(change.MakeSeq(1) + 7), Seq: change.MakeSeq(3) + 100_000_000}
 	if got := len(appendMessageKey(nil, r)); got != 9 {
@@ -109,7 +108,7 @@ func TestStandardMessageKeyIsShort(t *testing.T) {
 	}
 }
 
-func TestSuccessorIsTheFirstKeyBehindThePrefix(t *testing.T) {
+func TestSuccessorBoundsPrefix(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		prefix := append([]byte{'m'}, rapid.SliceOfN(rapid.SampledFrom([]byte{0, 1, 254, 255}), 0, 9).Draw(t, "prefix")...)
 		other := append([]byte{'m'}, rapid.SliceOfN(rapid.SampledFrom([]byte{0, 1, 254, 255}), 0, 12).Draw(t, "other")...)
@@ -121,7 +120,7 @@ func TestSuccessorIsTheFirstKeyBehindThePrefix(t *testing.T) {
 	})
 }
 
-func TestPlacesWithoutAKeyAreRefused(t *testing.T) {
+func TestInvalidPlacesAreRejected(t *testing.T) {
 	for _, p := range []change.Place{
 		{Kind: change.PlaceTail, N: 1},
 		{Kind: change.PlacePriority, N: 256},
@@ -130,13 +129,12 @@ func TestPlacesWithoutAKeyAreRefused(t *testing.T) {
 		{Kind: 255, N: 1},
 	} {
 		if checkPlace(p) == nil {
-			t.Errorf("place %+v was taken", p)
+			t.Errorf("invalid place %+v was accepted", p)
 		}
 	}
 }
 
-// FuzzParseKey checks that no key makes the parsers panic, and that each key
-// they take is the one that they would have made.
+// FuzzParseKey checks that the parsers never panic and that every accepted key re-encodes to the same bytes.
 func FuzzParseKey(f *testing.F) {
 	r := change.Ref{QID: 1, Seq: change.MakeSeq(1) + 1}
 	f.Add(appendMessageKey(nil, r))
@@ -154,17 +152,17 @@ func FuzzParseKey(f *testing.F) {
 				made = appendStateKey(nil, r)
 			}
 			if !bytes.Equal(made, key) {
-				t.Errorf("%x reads as %v, whose key is %x", key, r, made)
+				t.Errorf("%x decodes as %v, whose key is %x", key, r, made)
 			}
 		}
 		if q, p, err := parseLane(key); err == nil && !bytes.Equal(appendLaneKey(nil, q, p), key) {
-			t.Errorf("%x reads as lane %v of %d", key, p, q)
+			t.Errorf("%x decodes as lane %v of %d", key, p, q)
 		}
 		if m, q, h, err := parseDedup(key); err == nil && !bytes.Equal(appendDedupKey(nil, m, q, h[:]), key) {
-			t.Errorf("%x reads as entry %d %d %x", key, m, q, h)
+			t.Errorf("%x decodes as entry %d %d %x", key, m, q, h)
 		}
 		if q, err := parseQID(key, spaceReap); err == nil && !bytes.Equal(appendQID(nil, spaceReap, q), key) {
-			t.Errorf("%x reads as mark of %d", key, q)
+			t.Errorf("%x decodes as the removal marker of %d", key, q)
 		}
 	})
 }

@@ -1,21 +1,20 @@
 package storage
 
-// Metrics is a view of the engine. Counts begin with the open.
+// Metrics is a snapshot of storage statistics. Counters start at zero on Open.
 type Metrics struct {
 	Failed bool // see DB.Err
 
-	Commits        uint64 // Changes applied
-	CommittedBytes uint64 // of their batches
-	Syncs          uint64 // fsyncs of the log
+	Commits        uint64 // changes applied
+	CommittedBytes uint64 // total size of their batches
+	Syncs          uint64 // WAL fsyncs
 
-	// Bytes written to each kind of file. Their sum over CommittedBytes is the
-	// total write amplification.
+	// Bytes written to each kind of file. Their sum divided by CommittedBytes is the write amplification.
 	LogBytesWritten        uint64
 	FlushBytesWritten      uint64
 	CompactionBytesWritten uint64
 
-	DiskBytes     uint64 // used by the database, with log files kept for use again
-	LiveLogBytes  uint64 // what a restart would replay
+	DiskBytes     uint64 // disk usage, including WAL files kept for recycling
+	LiveLogBytes  uint64 // WAL bytes that a restart would replay
 	MemTableBytes uint64
 	CacheBytes    uint64
 	CacheHits     int64
@@ -24,23 +23,22 @@ type Metrics struct {
 	Flushes             int64
 	Compactions         int64
 	CompactionDebtBytes uint64
-	ReadAmplification   int // tables that a read may have to look at
+	ReadAmplification   int // tables that a read may have to check
 	Tables              int64
 	TombstoneCount      uint64 // an estimate
 
-	DiskFreeBytes  uint64 // 0 if the file system does not tell
+	DiskFreeBytes  uint64 // 0 if unknown
 	DiskTotalBytes uint64
 	DiskFull       bool // free space is below the watermark
 
-	SpaceWaits       uint64 // writes that found no space
+	SpaceWaits       uint64 // writes that ran out of space
 	WriteStalls      uint64
-	BackgroundErrors uint64 // flushes and compactions that failed and were tried again
-	Corruptions      uint64 // unreadable blocks or records that were met
-	MisusedDeletes   uint64 // SINGLEDELs that Pebble found suspicious; should stay 0
+	BackgroundErrors uint64 // failed flush and compaction attempts
+	Corruptions      uint64 // corrupt blocks or records encountered
+	MisusedDeletes   uint64 // SINGLEDELs that Pebble reported as possible misuse; should stay 0
 }
 
-// Metrics returns the figures of now. After a failure those of the engine may be
-// missing.
+// Metrics returns the current statistics. Pebble's own values are zero after a failure or Close.
 func (d *DB) Metrics() Metrics {
 	m := Metrics{
 		Commits:          d.commits.Load(),
@@ -55,14 +53,14 @@ func (d *DB) Metrics() Metrics {
 		Corruptions:      d.events.corruptions.Load(),
 		MisusedDeletes:   d.events.misusedDeletes.Load(),
 	}
-	if m.Failed = d.Err() != nil; m.Failed || !d.enter() {
+	if m.Failed = d.Err() != nil; m.Failed || !d.beginRead() {
 		return m
 	}
-	defer d.leave()
+	defer d.endRead()
 	p := d.pebble.Metrics()
 	total := p.Total()
 	m.LogBytesWritten = p.WAL.BytesWritten
-	for i := range p.Levels { // the total counts the log as flushed
+	for i := range p.Levels { // not total, which counts WAL bytes as flushed
 		l := &p.Levels[i]
 		m.FlushBytesWritten += l.TableBytesFlushed + l.BlobBytesFlushed
 		m.CompactionBytesWritten += l.TableBytesCompacted + l.BlobBytesCompacted

@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// model is what a Store should show, as plain maps.
+// model holds the expected contents of a Store in plain maps.
 type model struct {
 	messages map[change.Ref]string
 	states   map[change.Ref]change.MessageState
@@ -25,8 +25,8 @@ type model struct {
 	dedup    map[dedupID]string
 	reaps    map[change.QID]bool
 	records  map[string]string
-	bodies   map[change.Ref]string // QID is the epoch
-	epochs   map[change.QID]string
+	bodies   map[change.Ref]string // QID holds the segment ID
+	segments map[change.QID]string
 }
 
 type dedupID struct {
@@ -40,7 +40,7 @@ func newModel() *model {
 		messages: map[change.Ref]string{}, states: map[change.Ref]change.MessageState{}, queues: map[change.QID]string{},
 		counts: map[change.QID]string{}, names: map[string]change.QID{}, lanes: map[change.Ref]string{},
 		dedup: map[dedupID]string{}, reaps: map[change.QID]bool{}, records: map[string]string{},
-		bodies: map[change.Ref]string{}, epochs: map[change.QID]string{},
+		bodies: map[change.Ref]string{}, segments: map[change.QID]string{},
 	}
 }
 
@@ -91,22 +91,22 @@ func (m *model) apply(c *change.Change) {
 		case change.EditPutBody:
 			m.bodies[e.Ref] = string(e.Value)
 		case change.EditPutSegment:
-			m.epochs[e.QID] = string(e.Value)
+			m.segments[e.QID] = string(e.Value)
 		case change.EditReapSegments:
 			in := func(q change.QID) bool { return q >= e.QID && q <= change.QID(e.Seq) }
 			maps.DeleteFunc(m.bodies, func(r change.Ref, _ string) bool { return in(r.QID) })
-			maps.DeleteFunc(m.epochs, func(q change.QID, _ string) bool { return in(q) })
+			maps.DeleteFunc(m.segments, func(q change.QID, _ string) bool { return in(q) })
 		}
 	}
 }
 
-// size counts the keys, with the engine's own.
+// size returns the expected number of keys, including the given number of metadata keys.
 func (m *model) size(own int) int {
 	return len(m.messages) + len(m.states) + len(m.queues) + len(m.counts) + len(m.names) + len(m.lanes) +
-		len(m.dedup) + len(m.reaps) + len(m.records) + len(m.bodies) + len(m.epochs) + own
+		len(m.dedup) + len(m.reaps) + len(m.records) + len(m.bodies) + len(m.segments) + own
 }
 
-// incarnations are those with any record.
+// incarnations returns the QIDs that have any record.
 func (m *model) incarnations() map[change.QID]bool {
 	out := map[change.QID]bool{}
 	for r := range m.messages {
@@ -127,7 +127,7 @@ func (m *model) incarnations() map[change.QID]bool {
 	return out
 }
 
-// selectRefs returns the references of refs that keep takes, in order.
+// selectRefs returns the sorted keys of refs for which keep is true.
 func selectRefs[V any](refs map[change.Ref]V, keep func(change.Ref) bool) []change.Ref {
 	var out []change.Ref
 	for r := range refs {
@@ -139,24 +139,24 @@ func selectRefs[V any](refs map[change.Ref]V, keep func(change.Ref) bool) []chan
 	return out
 }
 
-// workload makes Changes that keep the contract of their edits: a message is
-// put once, Single is said only of a state that this process put once.
+// workload generates valid changes: each message is written once, and Single is set only for state records
+// written exactly once since the last restart.
 type workload struct {
-	pick  func(n int, what string) int // a number below n
-	model *model                       // after all that was made
-	seq   change.Seq
-	qid   change.QID
-	once  map[change.Ref]bool // states put exactly once by this process
-	epoch change.QID
+	pick    func(n int, what string) int // returns a random number in [0, n)
+	model   *model                       // expected state after all generated changes
+	seq     change.Seq
+	qid     change.QID
+	once    map[change.Ref]bool // states put exactly once by this process
+	segment change.QID
 }
 
 func newWorkload(pick func(n int, what string) int) *workload {
 	return &workload{pick: pick, model: newModel(), qid: 3, once: map[change.Ref]bool{}}
 }
 
-// restart says that the process has restarted and found what m holds.
+// restart simulates a restart that recovered the state in m.
 func (w *workload) restart(m *model, term uint32) {
-	w.model, w.once, w.epoch = m, map[change.Ref]bool{}, 0
+	w.model, w.once, w.segment = m, map[change.Ref]bool{}, 0
 	w.seq = change.MakeSeq(term)
 }
 
@@ -175,7 +175,7 @@ func (w *workload) place() change.Place {
 // queue picks one of the incarnations that are not reaped.
 func (w *workload) queue() change.QID { return w.qid - change.QID(w.pick(3, "queue")) }
 
-// one picks one of refs, if there is any.
+// one picks a random element of refs, or returns false if it is empty.
 func (w *workload) one(refs []change.Ref) (change.Ref, bool) {
 	if len(refs) == 0 {
 		return change.Ref{}, false
@@ -185,7 +185,7 @@ func (w *workload) one(refs []change.Ref) (change.Ref, bool) {
 
 func (w *workload) live(change.Ref) bool { return true }
 
-// change makes a Change of up to n operations.
+// change generates a change with up to n operations.
 func (w *workload) change(n int) *change.Change {
 	c := &change.Change{Time: int64(w.seq)}
 	for range 1 + w.pick(n, "operations") {
@@ -224,25 +224,24 @@ func (w *workload) operation() []change.Edit {
 	}
 }
 
-// bodyOperation puts a body into the newest epoch or into one of its own, or
-// removes some of the oldest epochs.
+// bodyOperation adds a body to the latest or a new segment, or removes some of the oldest segments.
 func (w *workload) bodyOperation() []change.Edit {
 	w.seq++
 	k := w.pick(6, "body operation")
-	if epochs := slices.Sorted(maps.Keys(w.model.epochs)); k == 0 && len(epochs) > 0 {
-		from := w.pick(len(epochs), "first epoch")
-		last := epochs[from+w.pick(min(len(epochs)-from, 3), "epochs")]
-		if last >= w.epoch {
-			w.epoch = 0
+	if segments := slices.Sorted(maps.Keys(w.model.segments)); k == 0 && len(segments) > 0 {
+		from := w.pick(len(segments), "first segment")
+		last := segments[from+w.pick(min(len(segments)-from, 3), "segments")]
+		if last >= w.segment {
+			w.segment = 0
 		}
-		return []change.Edit{{Kind: change.EditReapSegments, Ref: change.Ref{QID: epochs[from], Seq: change.Seq(last)}}}
+		return []change.Edit{{Kind: change.EditReapSegments, Ref: change.Ref{QID: segments[from], Seq: change.Seq(last)}}}
 	}
-	if k <= 2 || w.epoch == 0 {
-		w.epoch = change.QID(w.seq)
+	if k <= 2 || w.segment == 0 {
+		w.segment = change.QID(w.seq)
 	}
 	return []change.Edit{
-		{Kind: change.EditPutBody, Ref: change.Ref{QID: w.epoch, Seq: w.seq}, Value: fmt.Appendf(nil, "body %d", w.seq)},
-		{Kind: change.EditPutSegment, Ref: change.Ref{QID: w.epoch}, Value: fmt.Append(nil, w.seq)},
+		{Kind: change.EditPutBody, Ref: change.Ref{QID: w.segment, Seq: w.seq}, Value: fmt.Appendf(nil, "body %d", w.seq)},
+		{Kind: change.EditPutSegment, Ref: change.Ref{QID: w.segment}, Value: fmt.Append(nil, w.seq)},
 	}
 }
 
@@ -309,12 +308,12 @@ func (w *workload) reapOperation() []change.Edit {
 	return []change.Edit{{Kind: change.EditPutReap, Ref: change.Ref{QID: w.qid - 3}}}
 }
 
-// check compares all that d shows with m.
+// check compares d's entire contents with m.
 func (m *model) check(t tb, d *DB, own int) {
 	t.Helper()
 	shown := newModel()
-	fill := &filler{t: t, d: d, shown: shown}
-	// A queue that the model does not know shows in the count of keys.
+	fill := &modelLoader{t: t, d: d, shown: shown}
+	// Unexpected queues are detected by the total key count.
 	for q := range m.incarnations() {
 		fill.queue(q)
 	}
@@ -335,7 +334,7 @@ func (m *model) check(t tb, d *DB, own int) {
 	compareMaps(t, "dedup", shown.dedup, m.dedup)
 	compareMaps(t, "reaps", shown.reaps, m.reaps)
 	compareMaps(t, "records", shown.records, m.records)
-	compareMaps(t, "epochs", shown.epochs, m.epochs)
+	compareMaps(t, "segments", shown.segments, m.segments)
 	for r, want := range m.bodies {
 		if v, err := d.Body(r.QID, r.Seq); string(v) != want || err != nil {
 			t.Errorf("body %v is %q, %v; want %q", r, v, err, want)
@@ -366,33 +365,33 @@ func compareMaps[K comparable, V comparable](t tb, what string, got, want map[K]
 	t.Helper()
 	for k, v := range want {
 		if g, ok := got[k]; !ok || g != v {
-			t.Errorf("%s: %v is %v (there: %v), want %v", what, k, g, ok, v)
+			t.Errorf("%s: %v is %v (present=%v), want %v", what, k, g, ok, v)
 			return
 		}
 	}
 	for k, v := range got {
 		if _, ok := want[k]; !ok {
-			t.Errorf("%s: %v is there (%v), and should not be", what, k, v)
+			t.Errorf("%s: unexpected key %v with value %v", what, k, v)
 			return
 		}
 	}
 }
 
-// filler reads a Store into a model.
-type filler struct {
+// modelLoader reads a Store into a model.
+type modelLoader struct {
 	t     tb
 	d     *DB
 	shown *model
 }
 
-func (f *filler) must(err error) {
+func (f *modelLoader) must(err error) {
 	f.t.Helper()
 	if err != nil {
 		f.t.Fatal(err)
 	}
 }
 
-func (f *filler) queue(q change.QID) {
+func (f *modelLoader) queue(q change.QID) {
 	f.t.Helper()
 	lanes := []change.Place{{}}
 	for n := range uint64(3) {
@@ -426,18 +425,18 @@ func (f *filler) queue(q change.QID) {
 	}
 }
 
-func (f *filler) node() {
+func (f *modelLoader) node() {
 	f.t.Helper()
 	f.must(f.d.Names("", "", func(name string, q change.QID) bool { f.shown.names[name] = q; return true }))
-	f.must(f.d.Segments(func(q change.QID, v []byte) bool { f.shown.epochs[q] = string(v); return true }))
+	f.must(f.d.Segments(func(q change.QID, v []byte) bool { f.shown.segments[q] = string(v); return true }))
 	f.must(f.d.Reaps(func(q change.QID) bool { f.shown.reaps[q] = true; return true }))
 	f.must(f.d.Records("", "", func(name string, v []byte) bool { f.shown.records[name] = string(v); return true }))
 }
 
-// ownKeys are the engine's own keys of an open database: format, term, position.
-const ownKeys = 3
+// metadataKeys is the number of metadata keys in an open database: format, term and position.
+const metadataKeys = 3
 
-func TestStoreShowsWhatTheModelHolds(t *testing.T) {
+func TestStoreMatchesModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d, _ := mustOpen(t, small(onMem()))
 		defer func() {
@@ -455,17 +454,17 @@ func TestStoreShowsWhatTheModelHolds(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			readAround(t, d, w)
+			readRanges(t, d, w)
 		}
-		w.model.check(t, d, ownKeys)
+		w.model.check(t, d, metadataKeys)
 		if n := d.Metrics().MisusedDeletes; n != 0 {
 			t.Errorf("%d suspicious deletes", n)
 		}
 	})
 }
 
-// readAround makes one read of each kind with drawn bounds.
-func readAround(t *rapid.T, d *DB, w *workload) {
+// readRanges performs each kind of scan with random bounds.
+func readRanges(t *rapid.T, d *DB, w *workload) {
 	limit := rapid.IntRange(1, 20).Draw(t, "limit")
 	q, lane := w.queue(), w.place()
 	from, to := change.Seq(rapid.Uint64Range(0, uint64(w.seq)+2).Draw(t, "from")), change.Seq(rapid.Uint64Range(0, uint64(w.seq)+2).Draw(t, "to"))

@@ -15,7 +15,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-func TestOpenMakesTheDirectoryForItsOwnerAlone(t *testing.T) {
+func TestOpenCreatesPrivateDirectory(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "a", "b")
 	openForTest(t, Options{Dir: dir})
 	info, err := os.Stat(dir)
@@ -54,8 +54,7 @@ func TestTermIsDurableWhenOpenReturns(t *testing.T) {
 	}
 }
 
-// TestOpenNeverHidesAFailure fails each write operation of an open in turn, of a
-// new database and of one with a log to replay.
+// Fails each write operation of Open in turn, both for a new database and for one with a WAL to replay.
 func TestOpenNeverHidesAFailure(t *testing.T) {
 	used := vfs.NewCrashableMem()
 	d, _ := mustOpen(t, small(Options{FS: used}))
@@ -77,14 +76,14 @@ func TestOpenNeverHidesAFailure(t *testing.T) {
 			} else if err := d.Close(); err != nil && !errors.Is(err, change.ErrStopped) {
 				t.Errorf("%s, n=%d: close: %v", name, n, err)
 			}
-			// A first open that failed may have left half a database.
+			// A failed first Open may leave a partially created database.
 			again, next, openErr := Open(small(Options{FS: crashed, Dir: "data", Logger: quiet()}))
 			if openErr != nil {
-				t.Errorf("%s, n=%d: after %v the next open gives %v", name, n, err, openErr)
+				t.Errorf("%s, n=%d: after %v the next open returned %v", name, n, err, openErr)
 				continue
 			}
 			if err == nil && next.Term <= boot.Term {
-				t.Errorf("%s, n=%d: term %d was given out twice", name, n, boot.Term)
+				t.Errorf("%s, n=%d: term %d was reused", name, n, boot.Term)
 			}
 			if got := len(seqs(t, again, 1)); name == "used" && got != 50 {
 				t.Errorf("%s, n=%d: %d messages", name, n, got)
@@ -105,7 +104,7 @@ func TestOpenNeverHidesAFailure(t *testing.T) {
 	}
 }
 
-func TestTermsEndWithTheirBits(t *testing.T) {
+func TestOpenFailsWhenTermsAreExhausted(t *testing.T) {
 	fs := vfs.NewMem()
 	d, _ := mustOpen(t, Options{FS: fs})
 	if err := d.pebble.Set([]byte(keyTerm), appendNumber(nil, termVersion, maxTerm), pebble.Sync); err != nil {
@@ -114,16 +113,16 @@ func TestTermsEndWithTheirBits(t *testing.T) {
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := Open(Options{FS: fs, Dir: "data", Logger: quiet()}); err == nil || !strings.Contains(err.Error(), "terms are used up") {
+	if _, _, err := Open(Options{FS: fs, Dir: "data", Logger: quiet()}); err == nil || !strings.Contains(err.Error(), "terms are exhausted") {
 		t.Errorf("got %v", err)
 	}
 }
 
-func TestCleanIsToldOnlyAfterAClose(t *testing.T) {
+func TestCleanOnlyAfterClose(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	d, boot := mustOpen(t, Options{FS: fs})
 	if !boot.Clean {
-		t.Error("a new database is not clean")
+		t.Error("Boot.Clean is false for a new database")
 	}
 	running := fs.CrashClone(vfs.CrashCloneCfg{})
 	if err := d.Close(); err != nil {
@@ -133,14 +132,14 @@ func TestCleanIsToldOnlyAfterAClose(t *testing.T) {
 
 	d, boot = mustOpen(t, Options{FS: running})
 	if boot.Clean {
-		t.Error("clean after a crash")
+		t.Error("Boot.Clean is true after a crash")
 	}
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
 	d, boot = mustOpen(t, Options{FS: closed})
 	if !boot.Clean {
-		t.Error("not clean after a close")
+		t.Error("Boot.Clean is false after Close")
 	}
 	reopened := closed.CrashClone(vfs.CrashCloneCfg{})
 	if err := d.Close(); err != nil {
@@ -149,11 +148,11 @@ func TestCleanIsToldOnlyAfterAClose(t *testing.T) {
 	d, boot = mustOpen(t, Options{FS: reopened})
 	defer d.Close()
 	if boot.Clean {
-		t.Error("the mark of the close before last was still there")
+		t.Error("Open did not remove the previous clean-shutdown marker")
 	}
 }
 
-func TestPositionAndTimeGoOnAfterAReopen(t *testing.T) {
+func TestPositionAndTimeSurviveReopen(t *testing.T) {
 	fs := vfs.NewMem()
 	d, boot := mustOpen(t, Options{FS: fs})
 	if boot.LastTime != 0 {
@@ -184,8 +183,8 @@ func TestUnknownFormatIsRefusedAndLeftAlone(t *testing.T) {
 		err    error
 		says   string
 	}{
-		{FormatVersion + 1, ErrNewerFormat, "its format is 6, this binary knows up to 5"},
-		{minFormatVersion - 1, ErrOlderFormat, "its format is 4, this binary knows 5 and later"},
+		{FormatVersion + 1, ErrNewerFormat, "found format 6, but this binary supports up to 5"},
+		{minFormatVersion - 1, ErrOlderFormat, "found format 4, but this binary requires 5 or later"},
 	} {
 		fs := vfs.NewMem()
 		d, _ := mustOpen(t, Options{FS: fs})
@@ -236,8 +235,7 @@ func TestDirectoryInUseIsRefused(t *testing.T) {
 	}
 }
 
-// TestDirectoryInUseByAnotherProcessIsRefused runs this test again as the other
-// process.
+// The test re-executes itself as the second process.
 func TestDirectoryInUseByAnotherProcessIsRefused(t *testing.T) {
 	const variable = "STORAGE_TEST_LOCKED_DIR"
 	if dir := os.Getenv(variable); dir != "" {
@@ -266,7 +264,7 @@ func TestOptionsOutOfRangeAreRefused(t *testing.T) {
 	} {
 		o.FS = vfs.NewMem()
 		if d, _, err := Open(o); err == nil {
-			t.Errorf("%+v was taken", o)
+			t.Errorf("invalid options %+v were accepted", o)
 			d.Close()
 		}
 	}
@@ -310,7 +308,7 @@ func TestReadsAfterCloseAreRefused(t *testing.T) {
 	_ = d.Metrics()
 }
 
-func TestCloseWaitsForReadsThatMayReadOn(t *testing.T) {
+func TestCloseWaitsForActiveReads(t *testing.T) {
 	d, _ := mustOpen(t, onMem())
 	mustCommit(t, d, put(ref(1, 1), body(1)), put(ref(1, 2), body(2)))
 	closed := make(chan error, 1)
@@ -318,7 +316,7 @@ func TestCloseWaitsForReadsThatMayReadOn(t *testing.T) {
 	err := d.Messages(1, change.Place{}, 0, change.MaxSeq, func(s change.Seq, record []byte) bool {
 		if n++; n == 1 {
 			go func() { closed <- d.Close() }()
-			// Reads are refused only once Close has come as far as to wait for this one.
+			// New reads fail only once Close is waiting for this one.
 			for {
 				if _, err := d.Message(ref(1, 1)); errors.Is(err, change.ErrStopped) {
 					break

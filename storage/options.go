@@ -12,56 +12,52 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// SyncPolicy says when a Change counts as committed.
+// SyncPolicy determines when a change is acknowledged.
 type SyncPolicy uint8
 
-// The policies.
+// Sync policies.
 const (
-	// SyncCommit reports a Change when it is fsynced. Nothing reported is lost.
+	// SyncCommit acknowledges a change after fsync, so acknowledged changes are never lost.
 	SyncCommit SyncPolicy = iota
-	// SyncInterval reports a Change when it is applied and fsyncs within
-	// Options.SyncInterval. A crash of the process or the machine loses what
-	// came since.
+	// SyncInterval acknowledges a change once it is applied and fsyncs within Options.SyncInterval. A process
+	// or machine crash can lose changes since the last fsync.
 	SyncInterval
-	// SyncNever reports a Change when it is applied. A crash of the process
-	// loses up to the last 32 KiB of log, a crash of the machine more.
+	// SyncNever acknowledges a change once it is applied. A process crash can lose the last 32 KiB of the
+	// WAL, and a machine crash more.
 	SyncNever
 )
 
-// Defaults of Options.
+// Default values for Options.
 const (
-	DefaultSyncInterval    = 10 * time.Millisecond
-	SyncIntervalReplicated = time.Second
-	FreeBytesMinDefault    = 5 << 30
-	FreeFractionMinDefault = 0.05
+	DefaultSyncInterval           = 10 * time.Millisecond
+	DefaultReplicatedSyncInterval = time.Second
+	DefaultMinFreeBytes           = 5 << 30
+	DefaultMinFreeFraction        = 0.05
 )
 
-// What is set on Pebble.
+// Pebble tuning.
 const (
-	// The format is raised only when each member of a cluster runs the binary:
-	// there is no way back.
+	// Raising the format version is irreversible, so every node in a cluster must support it first.
 	formatMajorVersion     = pebble.FormatValueSeparation
 	blockBytes             = 32 << 10
 	bloomBitsPerKey        = 10
 	maxBaseLevelBytes      = 256 << 20
 	maxCompactions         = 4
 	compactionL0StopWrites = 1000
-	// Level 0 is compacted at eight layers (Pebble counts twice what it has). Each
-	// compaction writes again what lives just then, and drops what has died since
-	// the one before: with four layers total write amplification of messages that
-	// live five seconds is 3.7 instead of 3.2.
+	// Compact L0 at eight sublevels (Pebble doubles the count). Each compaction rewrites the live messages,
+	// so waiting lets more of them be deleted first. For messages that live five seconds, write amplification
+	// is 3.2, versus 3.7 with four sublevels.
 	compactionL0Threshold = 16
-	// Messages at rest stay in level 0, where a busy queue's tables are stacked
-	// higher. Their number must not start compactions, which would be those of
-	// the busy queue, one after each flush: with Pebble's 500 tables of 2 MiB,
-	// level 5 is written 3.4 times beside 5 million messages, else 1.3 times.
+	// An idle backlog stays in L0, because Pebble prefers the key ranges of busy queues. Its table count must
+	// not trigger compactions, or a busy queue would be compacted after every flush. With a backlog of 5
+	// million messages, L5 write amplification is 1.3, versus 3.4 with Pebble's default of 500 tables of 2
+	// MiB.
 	compactionL0Tables = 4000
 	tableBytesL0       = 8 << 20
 	tableBytesLBase    = 4 << 20
-	// A table of a busy queue always has deletes among its messages: only one
-	// that holds little else is worth a compaction of its own. With Pebble's
-	// defaults each flush is, and total write amplification beside 2 million
-	// messages at rest 4.9 instead of 3.1.
+	// A busy queue's tables always contain tombstones, so compact a table for that reason only if it holds
+	// little else. Pebble's defaults compact after every flush, which raises write amplification from 3.1 to
+	// 4.9 with a backlog of 2 million messages.
 	minTombstoneTables     = 0.5
 	tombstonesPerBlock     = 1000
 	rangeDeleteFlushDelay  = 10 * time.Second
@@ -70,56 +66,55 @@ const (
 	maxOpenFiles           = 4096
 )
 
-// Bounds of the commit pipeline.
+// Commit pipeline limits.
 const (
-	pipelineDepth        = 4       // Changes submitted and not yet answered
-	batchBytesKept       = 5 << 20 // of a batch in the pool; the core's groups have 4 MiB
-	batchOverhead        = 64      // estimates of a batch's size
+	pipelineDepth        = 4       // maximum pending changes
+	maxPooledBatchBytes  = 5 << 20 // largest pooled batch buffer; the core's batches hold up to 4 MiB
+	batchOverhead        = 64      // used with batchOverheadPerEdit to estimate a batch's size
 	batchOverheadPerEdit = 48
 )
 
-// Bounds of what is done about a disk that fills up, and of a close.
+// Thresholds and timeouts for low disk space and for Close.
 const (
 	minMemTableBytes        = 1 << 20
-	memTablesPerDisk        = 64       // a memtable is at most this fraction of the disk
-	minWatchBytes           = 64 << 10 // written between two looks at the disk
+	memTablesPerDisk        = 64       // a memtable uses at most 1/64 of the disk
+	minWatchBytes           = 64 << 10 // minimum bytes written between disk checks
 	maxWatchBytes           = 16 << 20
-	watchDelay              = time.Second // between two looks while there are writes
+	watchDelay              = time.Second // maximum time between checks while writing
 	fullCheckDelay          = 500 * time.Millisecond
-	fullClearFactor         = 1.25            // free space must exceed the watermark by this to end "full"
-	lackMemory              = 2 * time.Second // a write without space counts as a full disk for so long
-	smallDiskReserve        = 64 << 20        // of the watermark, at least, with two memtables, but at most a quarter
-	sparedDiskShare         = 4               // no compaction when less than this fraction of the watermark is free
-	sparedTryDelay          = 5 * time.Second // but for one
+	fullClearFactor         = 1.25            // the full state ends at this multiple of the watermark
+	noSpaceHold             = 2 * time.Second // how long the disk counts as full after ENOSPC
+	smallDiskReserve        = 64 << 20        // minimum watermark, excluding memtables
+	compactionDiskShare     = 4               // compactions pause below 1/4 of the watermark
+	compactionProbeDelay    = 5 * time.Second // while paused, one compaction is allowed this often
 	minFullLiveLogBytes     = 1 << 20
-	fullFlushDelay          = 5 * time.Second // while full whatever is in the live log is flushed after so long
-	reclaimDelay            = 5 * time.Second // while full, between compactions of what has been deleted
-	maxReclaimSpans         = 1000            // spans of keys that these are of
-	maxLiveLogDiskShare     = 4               // while full the live log is flushed at this fraction of what is free
-	rotateLogShare          = 4               // this fraction of the live log must be free for a flush that is asked for
+	fullFlushDelay          = 5 * time.Second // flush interval while the disk is full
+	reclaimDelay            = 5 * time.Second // compaction interval while the disk is full
+	maxReclaimSpans         = 1000            // maximum key spans tracked by the reclaimer
+	maxLiveLogDiskShare     = 4               // when full, flush once the WAL is 1/4 of free space
+	rotateLogShare          = 4               // a manual flush needs 1/4 of the WAL's size free
 	rotateWait              = 3 * time.Second
 	rotatePollDelay         = 20 * time.Millisecond
 	spaceRetryDelay         = 100 * time.Millisecond
-	compactionRetryDelay    = 5 * time.Second // after one that failed, if nothing is flushed meanwhile
+	compactionRetryDelay    = 5 * time.Second // after a failure, unless a flush comes first
 	backgroundErrorLogDelay = time.Second
 	closeDrainWait          = 3 * time.Second
 	stallPollDelay          = 100 * time.Millisecond
-	closeEndWait            = 4 * time.Second // of a process that ends, for compactions and flushes
-	minFlushOnCloseBytes    = 1 << 20         // less than this is replayed faster than it is flushed
-	flushOnCloseWait        = 3 * time.Second // then the rest is left to the replay
+	closeShutdownWait       = 4 * time.Second // Close timeout after BeginShutdown
+	minFlushOnCloseBytes    = 1 << 20         // a smaller WAL is faster to replay than to flush
+	flushOnCloseWait        = 3 * time.Second // anything still unflushed is replayed on open
 )
 
-// Profile sizes the engine.
+// Profile sets Pebble's memory and WAL sizes.
 type Profile struct {
-	MemTableBytes   int // of one memtable; they grow up to it from 256 KiB
-	MaxMemTables    int // writes stall at this many full ones
+	MemTableBytes   int // maximum size of a memtable; they start at 256 KiB
+	MaxMemTables    int // writes stall when this many memtables are full
 	CacheBytes      int // block cache; memtables are charged to it
-	MaxLiveLogBytes int // a flush is forced beyond this, so that a replay takes about a second at most
+	MaxLiveLogBytes int // WAL size that forces a flush, to keep replay under about a second
 }
 
-// DefaultProfile keeps a process that sets GOMEMLIMIT to 250 MiB under 300 MiB
-// (the cache is Go heap: a larger one leaves the collector no room), and a
-// replay at about a second.
+// DefaultProfile keeps memory under 300 MiB with a GOMEMLIMIT of 250 MiB, and WAL replay to about a second.
+// The cache is on the Go heap, so a larger one would leave the garbage collector no headroom.
 func DefaultProfile() Profile {
 	return Profile{MemTableBytes: 40 << 20, MaxMemTables: 3, CacheBytes: 128 << 20, MaxLiveLogBytes: 64 << 20}
 }
@@ -129,41 +124,38 @@ func LargeProfile() Profile {
 	return Profile{MemTableBytes: 64 << 20, MaxMemTables: 3, CacheBytes: 384 << 20, MaxLiveLogBytes: 128 << 20}
 }
 
-// Options configures Open. The zero value of each field is its default.
+// Options configures Open. Zero fields select the defaults.
 type Options struct {
 	Dir    string // created with mode 0700 if absent
-	FS     vfs.FS // nil: the operating system's, or with Memory a new memory file system
-	Memory bool   // no log: a Change is committed when applied, and gone when the process ends
+	FS     vfs.FS // defaults to the operating system's, or to an in-memory one with Memory
+	Memory bool   // disables the WAL; all data is lost when the process exits
 
 	Sync         SyncPolicy
-	SyncInterval time.Duration // SyncInterval only; 0: DefaultSyncInterval
+	SyncInterval time.Duration // for the SyncInterval policy; defaults to DefaultSyncInterval
 
-	Profile Profile // zero fields: DefaultProfile's
+	Profile Profile // zero fields are taken from DefaultProfile
 
-	// Replicated makes the database one that is fed from the replicated log, by
-	// Apply: Submit refuses, and the log of Pebble is fsynced in the background,
-	// each SyncInterval (0: SyncIntervalReplicated). A database is one or the
-	// other for good. Sync is not looked at.
+	// Replicated makes the database accept changes through Apply instead of Submit. Sync is ignored: the WAL
+	// is fsynced in the background every SyncInterval (default DefaultReplicatedSyncInterval). An existing
+	// database changes mode only through Adopt or MakeStandalone.
 	Replicated bool
 
-	Logger *slog.Logger // nil: slog.Default
+	Logger *slog.Logger // defaults to slog.Default()
 
-	// OnDisk is called when free space falls below the watermark (full) and when
-	// it is back above it. Calls come one at a time from a goroutine of the DB,
-	// the first one possibly before Open returns. It must not call Close.
+	// OnDisk is called when free space falls below the watermark and when it recovers. Calls are serialized
+	// on a background goroutine and may start before Open returns. It must not call Close.
 	OnDisk func(full bool, freeBytes uint64)
-	// The watermark is the smaller of the two. 0: FreeBytesMinDefault and
-	// FreeFractionMinDefault, but on a disk of less than 2 GiB or so what flushes
-	// and compactions need.
+	// The free-space watermark is the smaller of MinFreeBytes and MinFreeFraction of the disk. With the
+	// defaults, it is raised on disks under about 2 GiB to leave enough space for flushes and compactions.
 	MinFreeBytes    uint64
 	MinFreeFraction float64
 
-	// OnLock is called when Open has the directory for itself, and before it reads the
-	// log, which may need space; nil: nothing is.
+	// OnLock, if set, is called after Open locks the directory and before WAL replay, which may need free
+	// space.
 	OnLock func()
 
-	// OnSync is called after each fsync of the log with what it took, by the
-	// goroutine that waited for it: it must be quick.
+	// OnSync, if set, receives the duration of each WAL fsync. It runs on the syncing goroutine and must be
+	// fast.
 	OnSync func(time.Duration)
 }
 
@@ -178,7 +170,7 @@ func (o Options) withDefaults() Options {
 		o.Dir = "memory"
 	}
 	if o.Replicated {
-		o.Sync, o.SyncInterval = SyncInterval, cmp.Or(o.SyncInterval, SyncIntervalReplicated)
+		o.Sync, o.SyncInterval = SyncInterval, cmp.Or(o.SyncInterval, DefaultReplicatedSyncInterval)
 	}
 	o.SyncInterval = cmp.Or(o.SyncInterval, DefaultSyncInterval)
 	p, d := &o.Profile, DefaultProfile()
@@ -189,8 +181,8 @@ func (o Options) withDefaults() Options {
 	if o.Logger == nil {
 		o.Logger = slog.Default()
 	}
-	o.MinFreeBytes = cmp.Or(o.MinFreeBytes, FreeBytesMinDefault)
-	o.MinFreeFraction = cmp.Or(o.MinFreeFraction, FreeFractionMinDefault)
+	o.MinFreeBytes = cmp.Or(o.MinFreeBytes, DefaultMinFreeBytes)
+	o.MinFreeFraction = cmp.Or(o.MinFreeFraction, DefaultMinFreeFraction)
 	return o
 }
 
@@ -207,15 +199,15 @@ func (o *Options) check() error {
 	return nil
 }
 
-// fitDisk shrinks the memtables, and with them the log files, on a small disk:
-// flushes and compactions need room beside what they replace.
+// fitDisk shrinks the memtables, and therefore the WAL files, on a small disk. Flushes and compactions need
+// space for both their input and their output.
 func (p *Profile) fitDisk(total uint64) {
-	if most := total / memTablesPerDisk; uint64(p.MemTableBytes) > most {
-		p.MemTableBytes = int(max(most, min(minMemTableBytes, uint64(p.MemTableBytes))))
+	if limit := total / memTablesPerDisk; uint64(p.MemTableBytes) > limit {
+		p.MemTableBytes = int(max(limit, min(minMemTableBytes, uint64(p.MemTableBytes))))
 	}
 }
 
-// pebbleOptions are the options but for file system, lock and listeners.
+// pebbleOptions returns the Pebble options, except for the file system, lock and listeners.
 func (o *Options) pebbleOptions() *pebble.Options {
 	p := &pebble.Options{
 		FormatMajorVersion:          formatMajorVersion,
@@ -235,7 +227,7 @@ func (o *Options) pebbleOptions() *pebble.Options {
 			return 1, min(max(1, runtime.GOMAXPROCS(0)/2), maxCompactions)
 		},
 	}
-	if o.Memory { // else the watcher sees to it, which knows when a flush does harm
+	if o.Memory { // on disk, the watcher schedules this flush when it is safe
 		p.FlushDelayDeleteRange = rangeDeleteFlushDelay
 	}
 	if o.Sync != SyncCommit {
@@ -247,7 +239,7 @@ func (o *Options) pebbleOptions() *pebble.Options {
 	}
 	p.Experimental.TombstoneDenseCompactionThreshold = minTombstoneTables
 	p.Experimental.NumDeletionsThreshold = tombstonesPerBlock
-	p.Experimental.ReadSamplingMultiplier = -1 // most is read once: no compaction for readers' sake
+	p.Experimental.ReadSamplingMultiplier = -1 // disable read-triggered compactions: most data is read once
 	p.Experimental.EnableColumnarBlocks = func() bool { return true }
 	return p
 }

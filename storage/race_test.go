@@ -2,6 +2,6 @@
 
 package storage
 
-// slowdown divides the amount of random testing: under the race detector Pebble
-// also checks its invariants.
+// slowdown divides the number of random test runs. Race builds are much slower because they also enable
+// Pebble's invariant checks.
 const slowdown = 5

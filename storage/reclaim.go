@@ -9,40 +9,39 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// reclaimer compacts where messages were deleted while the disk is full. Pebble finds
-// no reason to: it waits for more tables, which do not come while producers are refused.
+// reclaimer compacts the key ranges of deleted messages while the disk is full. Pebble would wait for new
+// tables first, but none are written while publishes are rejected.
 type reclaimer struct {
 	db *DB
 
 	mu      sync.Mutex
 	dropped keySpans
 
-	// Of the watcher.
-	ripe   keySpans      // dropped before the last look: that is in the tables, or the log
-	tookAt time.Duration // when that was, since the open
-	ended  chan struct{} // closed when the last run is over; nil: none is under way
-	cancel context.CancelFunc
+	// Owned by the watcher goroutine.
+	ready       keySpans      // spans collected in the previous round, which have been applied by now
+	collectedAt time.Duration // time of the previous round, relative to openedAt
+	done        chan struct{} // closed when the current compaction run ends; nil if there is none
+	cancel      context.CancelFunc
 }
 
-// keySpans are of keys that were deleted, by what they belong to, in maxReclaimSpans
-// spans at most: where there are more, neighbours share one.
+// keySpans tracks deleted key ranges per queue or body segment. Above maxReclaimSpans, neighboring ranges are
+// merged.
 type keySpans struct {
-	shift uint // numbers that differ in so many of their last bits share a span
-	of    map[spanID]keySpan
+	shift uint // IDs that differ only in this many low bits share a span
+	spans map[spanID]keySpan
 }
 
-// spanID names a span: the space of its keys, and the number of a queue or of an epoch
-// without its last bits.
+// spanID identifies a span by key space and by queue or segment ID, shifted right by keySpans.shift.
 type spanID struct {
 	space  byte
 	number uint64
 }
 
-// keySpan is from the first to the last of some keys.
+// keySpan is an inclusive key range.
 type keySpan struct{ first, last []byte }
 
-// note remembers what c deletes.
-func (r *reclaimer) note(c *change.Change) {
+// record remembers the keys that c deletes, if the disk is full.
+func (r *reclaimer) record(c *change.Change) {
 	if !r.db.watch.full.Load() {
 		return
 	}
@@ -63,19 +62,19 @@ func (r *reclaimer) note(c *change.Change) {
 	}
 }
 
-// wholeSpan is of all keys of a space from one number to another.
+// wholeSpan covers all keys in a key space whose IDs are in [from, to].
 func wholeSpan(space byte, from, to change.QID) keySpan {
 	return keySpan{appendQID(nil, space, from), successor(appendQID(nil, space, to))}
 }
 
 func (s *keySpans) add(number uint64, span keySpan) {
-	if s.of == nil {
-		s.of = make(map[spanID]keySpan)
+	if s.spans == nil {
+		s.spans = make(map[spanID]keySpan)
 	}
 	s.join(spanID{span.first[0], number >> s.shift}, span)
-	for len(s.of) > maxReclaimSpans {
-		narrow := s.of
-		s.shift, s.of = s.shift+1, make(map[spanID]keySpan)
+	for len(s.spans) > maxReclaimSpans {
+		narrow := s.spans
+		s.shift, s.spans = s.shift+1, make(map[spanID]keySpan)
 		for id, span := range narrow {
 			s.join(spanID{id.space, id.number >> 1}, span)
 		}
@@ -83,7 +82,7 @@ func (s *keySpans) add(number uint64, span keySpan) {
 }
 
 func (s *keySpans) join(id spanID, span keySpan) {
-	if has, ok := s.of[id]; ok {
+	if has, ok := s.spans[id]; ok {
 		if bytes.Compare(has.first, span.first) < 0 {
 			span.first = has.first
 		}
@@ -91,10 +90,10 @@ func (s *keySpans) join(id spanID, span keySpan) {
 			span.last = has.last
 		}
 	}
-	s.of[id] = span
+	s.spans[id] = span
 }
 
-// take returns what was dropped up to now, and forgets it.
+// take returns and clears the recorded spans.
 func (r *reclaimer) take() keySpans {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -103,39 +102,38 @@ func (r *reclaimer) take() keySpans {
 	return dropped
 }
 
-// look begins a run if one is due. The watcher calls it.
-func (r *reclaimer) look() {
-	if r.ended != nil {
+// maybeStart starts a compaction run if one is due. The watcher calls it.
+func (r *reclaimer) maybeStart() {
+	if r.done != nil {
 		select {
-		case <-r.ended:
-			r.ended = nil
+		case <-r.done:
+			r.done = nil
 		default:
 			return
 		}
 	}
 	full, now := r.db.watch.full.Load(), time.Since(r.db.openedAt)
-	if full && now-r.tookAt < reclaimDelay {
+	if full && now-r.collectedAt < reclaimDelay {
 		return
 	}
-	due := r.ripe
-	r.ripe, r.tookAt = r.take(), now
-	if !full || len(due.of) == 0 {
+	due := r.ready
+	r.ready, r.collectedAt = r.take(), now
+	if !full || len(due.spans) == 0 {
 		return
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	r.ended, r.cancel = make(chan struct{}), cancel
-	go func(ended chan struct{}) {
-		defer close(ended)
+	r.done, r.cancel = make(chan struct{}), cancel
+	go func(done chan struct{}) {
+		defer close(done)
 		defer cancel()
 		r.compact(ctx, due)
-	}(r.ended)
+	}(r.done)
 }
 
-// compact compacts each span. What fails, for want of space as a rule, is tried again
-// in the next run.
+// compact compacts each span. Spans that fail, usually for lack of space, are retried in a later run.
 func (r *reclaimer) compact(ctx context.Context, due keySpans) {
 	may := true
-	for id, span := range due.of {
+	for id, span := range due.spans {
 		may = may && r.db.awaitRotation(ctx)
 		if may && r.db.pebble.Compact(ctx, span.first, append(span.last, 0), false) == nil {
 			continue
@@ -146,10 +144,11 @@ func (r *reclaimer) compact(ctx context.Context, due keySpans) {
 	}
 }
 
-// close ends the run, but for a compaction that has begun: Pebble's close waits for it.
+// close cancels the current run. A compaction that has already started continues, and Pebble's Close waits
+// for it.
 func (r *reclaimer) close() {
-	if r.ended != nil {
+	if r.done != nil {
 		r.cancel()
-		<-r.ended
+		<-r.done
 	}
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// applied says what came from the log.
+// applied tracks progress through the replicated log.
 type applied struct {
-	began atomic.Int64 // the Apply that is under way, since the open; 0: none is
+	began atomic.Int64 // start of the running Apply, relative to openedAt; 0 if none
 
 	mu      sync.Mutex
 	at      change.LogPosition
@@ -23,9 +23,9 @@ type applied struct {
 	digests digests
 }
 
-// checkOrigin refuses a database that was fed the other way: its copies, or its
-// own history, would no longer be what the log says.
-func (d *DB) checkOrigin(last position) error {
+// checkMode rejects opening a replicated database as standalone or the reverse, because its state would
+// diverge from the replicated log.
+func (d *DB) checkMode(last position) error {
 	switch {
 	case last.log != nil && !d.opts.Replicated:
 		return ErrReplicated
@@ -37,11 +37,10 @@ func (d *DB) checkOrigin(last position) error {
 	return nil
 }
 
-// Apply applies changes as one batch, whole or not at all, and with it the
-// position at, which is above that of the batch before. It does not wait for an
-// fsync. There may be no changes: the position alone moves. It takes one caller
-// at a time, and does not use changes after it returns. After an error that is
-// not change.ErrInvalidArgument the database has failed.
+// Apply atomically applies changes and records the position at, which must be greater than the previous one.
+// With no changes, it only advances the position. It does not wait for fsync, does not retain changes, and
+// must not be called concurrently. Any error other than change.ErrInvalidArgument or ErrStandalone means that
+// the database has failed.
 func (d *DB) Apply(at change.LogPosition, changes []*change.Change) error {
 	if !d.opts.Replicated {
 		return fmt.Errorf("apply: %w", ErrStandalone)
@@ -50,7 +49,7 @@ func (d *DB) Apply(at change.LogPosition, changes []*change.Change) error {
 		return err
 	}
 	if last := d.Applied(); at.Generation < last.Generation || at.Generation == last.Generation && at.Seq <= last.Seq {
-		return fmt.Errorf("apply %d.%d: %d.%d is applied: %w", at.Generation, at.Seq, last.Generation, last.Seq, change.ErrInvalidArgument)
+		return fmt.Errorf("apply %d.%d: already at position %d.%d: %w", at.Generation, at.Seq, last.Generation, last.Seq, change.ErrInvalidArgument)
 	}
 	b, err := d.encodeAt(at, changes)
 	if err != nil {
@@ -59,12 +58,12 @@ func (d *DB) Apply(at change.LogPosition, changes []*change.Change) error {
 	}
 	d.applied.began.Store(max(int64(time.Since(d.openedAt)), 1))
 	defer d.applied.began.Store(0)
-	// A log that cannot be written holds that goroutine for good.
-	ended := make(chan error, 1)
+	// Use a separate goroutine, because a WAL error blocks the writer forever.
+	done := make(chan error, 1)
 	ranges := d.encoder.ranges
-	go func() { ended <- d.apply(b, ranges) }()
+	go func() { done <- d.apply(b, ranges) }()
 	select {
-	case err = <-ended:
+	case err = <-done:
 	case <-d.failed:
 		return d.failure
 	}
@@ -96,40 +95,40 @@ func (d *DB) encodeAt(at change.LogPosition, changes []*change.Change) (*pebble.
 		if err := d.encoder.change(c); err != nil {
 			return nil, err
 		}
-		d.reclaim.note(c)
+		d.reclaim.record(c)
 	}
 	return b, d.encoder.position(position{pos: change.Pos(at.Seq), time: at.Time, log: &at})
 }
 
-// Applied returns the position of the newest batch, which readers see.
+// Applied returns the position of the latest applied batch.
 func (d *DB) Applied() change.LogPosition {
 	d.applied.mu.Lock()
 	defer d.applied.mu.Unlock()
 	return d.applied.at
 }
 
-// Durable returns a position up to which a loss of power takes nothing.
+// Durable returns the latest position known to survive a power failure.
 func (d *DB) Durable() change.LogPosition {
 	d.applied.mu.Lock()
 	defer d.applied.mu.Unlock()
 	return d.applied.durable
 }
 
-// SyncApplied makes all that is applied durable, and returns its position. In
-// memory, where nothing is, it only returns it.
+// SyncApplied makes all applied changes durable and returns their position. In memory mode it only returns
+// the position.
 func (d *DB) SyncApplied() (change.LogPosition, error) {
 	if !d.opts.Replicated {
 		return change.LogPosition{}, fmt.Errorf("sync: %w", ErrStandalone)
 	}
-	if !d.enter() {
+	if !d.beginRead() {
 		return change.LogPosition{}, change.ErrStopped
 	}
-	defer d.leave()
+	defer d.endRead()
 	at := d.Applied()
-	ended := make(chan error, 1)
-	go func() { ended <- d.syncLog() }()
+	done := make(chan error, 1)
+	go func() { done <- d.syncLog() }()
 	select {
-	case err := <-ended:
+	case err := <-done:
 		if err != nil {
 			return change.LogPosition{}, err
 		}
@@ -144,7 +143,7 @@ func (d *DB) SyncApplied() (change.LogPosition, error) {
 	return at, nil
 }
 
-// syncLog fsyncs all that was written to the log of Pebble.
+// syncLog fsyncs the WAL.
 func (d *DB) syncLog() error {
 	if d.opts.Memory {
 		return nil
@@ -153,7 +152,7 @@ func (d *DB) syncLog() error {
 		return err
 	}
 	defer d.resumeWrites()
-	// A record without data is not stored, and syncs all that was written before.
+	// An empty LogData record stores nothing but syncs all earlier writes.
 	if err := d.pebble.LogData(nil, pebble.Sync); err != nil {
 		d.fail(err)
 		return d.Err()
@@ -161,9 +160,9 @@ func (d *DB) syncLog() error {
 	return nil
 }
 
-// Adopt makes a database that has stood alone one that is fed from a replicated log
-// from its next open on. It is at generation 0, which no log has: one has to begin with its
-// state. It is durable when Adopt returns, and nothing may be committed afterwards.
+// Adopt durably converts a standalone database to a replicated one, effective at the next Open. It is placed
+// at generation 0, which no log uses, so a new log must be seeded from its state. Nothing may be committed
+// afterward.
 func (d *DB) Adopt(term uint32) error {
 	if d.opts.Replicated {
 		return fmt.Errorf("adopt: %w", ErrReplicated)
@@ -172,38 +171,37 @@ func (d *DB) Adopt(term uint32) error {
 	if err != nil {
 		return fmt.Errorf("adopt: %w", err)
 	}
-	// Epochs go on from the terms, which stand in the sequences of messages.
+	// Epochs continue from the last term, because both are embedded in sequence numbers.
 	log := change.LogPosition{Epoch: term, Seq: max(at.Seq, 1), Time: at.Time}
 	if _, err := rand.Read(log.Hash[:]); err != nil {
 		return fmt.Errorf("adopt: %w", err)
 	}
 	p := position{pos: change.Pos(log.Seq), time: log.Time, log: &log}
-	if err := d.pebble.Set([]byte(keyPosition), p.append(nil), d.durably()); err != nil {
+	if err := d.pebble.Set([]byte(keyPosition), p.append(nil), d.syncOptions()); err != nil {
 		return fmt.Errorf("adopt: %w", err)
 	}
 	return nil
 }
 
-// MakeStandalone makes a database that was fed from a replicated log one that stands alone
-// from its next open on, which goes on from what is applied. It is durable when
-// MakeStandalone returns, and nothing may be applied afterwards. The database does not count
-// as cleanly closed: nobody has ended the core that fed the log.
+// MakeStandalone durably converts a replicated database to a standalone one, effective at the next Open.
+// Nothing may be applied afterward. The database counts as not cleanly closed, because the engine that wrote
+// the log was not shut down.
 func (d *DB) MakeStandalone(term uint32) error {
 	if !d.opts.Replicated {
-		return fmt.Errorf("stand alone: %w", ErrStandalone)
+		return fmt.Errorf("convert to standalone: %w", ErrStandalone)
 	}
 	at := d.Applied()
 	b := d.pebble.NewBatch()
 	err := errors.Join(
-		// Terms go on from the epochs, which stand in the sequences of messages.
+		// Terms continue from the last epoch, because both are embedded in sequence numbers.
 		b.Set([]byte(keyTerm), appendNumber(nil, termVersion, max(term, at.Epoch)), nil),
 		b.Set([]byte(keyPosition), position{pos: change.Pos(max(at.Seq, 1)), time: at.Time}.append(nil), nil),
 	)
 	if err == nil {
-		err = d.pebble.Apply(b, d.durably())
+		err = d.pebble.Apply(b, d.syncOptions())
 	}
 	if err != nil {
-		return fmt.Errorf("stand alone: %w", err)
+		return fmt.Errorf("convert to standalone: %w", err)
 	}
 	d.unclean = true
 	return b.Close()

@@ -27,7 +27,7 @@ func mustApply(t tb, d *DB, p change.LogPosition, changes ...*change.Change) {
 	}
 }
 
-func TestPositionOfTheLogOutlivesARestart(t *testing.T) {
+func TestLogPositionSurvivesRestart(t *testing.T) {
 	o := replicated(onMem())
 	d, _ := mustOpen(t, o)
 	mustApply(t, d, at(2), changeOf(put(ref(1, 1), body(1))), changeOf(put(ref(1, 2), body(2))))
@@ -44,10 +44,10 @@ func TestPositionOfTheLogOutlivesARestart(t *testing.T) {
 		t.Errorf("after a restart %+v, durable %+v, want %+v", got, d.Durable(), at(9))
 	}
 	if boot.LastTime != at(9).Time {
-		t.Errorf("last time %d, want that of the log, %d", boot.LastTime, at(9).Time)
+		t.Errorf("LastTime = %d, want the log's time %d", boot.LastTime, at(9).Time)
 	}
 	if got := seqs(t, d, 1); fmt.Sprint(got) != fmt.Sprint([]change.Seq{1, 2}) {
-		t.Errorf("messages %v", got)
+		t.Errorf("unexpected messages: %v", got)
 	}
 }
 
@@ -62,19 +62,19 @@ func TestRecordIsAppliedOnce(t *testing.T) {
 		}
 	}
 	if got := seqs(t, d, 1); len(got) != 1 {
-		t.Errorf("messages %v, want the one", got)
+		t.Errorf("got messages %v, want exactly one", got)
 	}
 	next := at(1)
 	next.Generation = 2
 	mustApply(t, d, next)
 }
 
-func TestDatabaseIsFedOneWay(t *testing.T) {
+func TestReplicatedAndStandaloneModesDoNotMix(t *testing.T) {
 	o := onMem()
 	d, _ := mustOpen(t, o)
 	mustCommit(t, d, put(ref(1, 1), body(1)))
 	if err := d.Apply(at(9), nil); !errors.Is(err, ErrStandalone) {
-		t.Errorf("apply to a database of its own: %v", err)
+		t.Errorf("Apply on a standalone database: %v", err)
 	}
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
@@ -91,9 +91,9 @@ func TestDatabaseIsFedOneWay(t *testing.T) {
 		t.Errorf("submit to a replicated database: %v", err)
 	}
 	if got := seqs(t, d, 1); len(got) != 0 {
-		t.Errorf("messages %v of a refused Change", got)
+		t.Errorf("a rejected change stored messages %v", got)
 	}
-	_ = d.Close() // it has failed
+	_ = d.Close() // returns the expected failure
 	o.FS = o.FS.(*vfs.MemFS)
 	o.Dir, o.Logger = "other", quiet()
 	d, _ = mustOpen(t, replicated(o))
@@ -102,13 +102,12 @@ func TestDatabaseIsFedOneWay(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := Open(o); !errors.Is(err, ErrReplicated) {
-		t.Errorf("opened as one of its own: %v", err)
+		t.Errorf("opened as standalone: %v", err)
 	}
 }
 
-// TestDatabaseOfALogStandsAlone goes on from what was applied, with a term above the
-// epochs, as after a crash.
-func TestDatabaseOfALogStandsAlone(t *testing.T) {
+// A converted database keeps its state, starts a term above the last epoch and counts as not cleanly closed.
+func TestMakeStandalone(t *testing.T) {
 	o := onMem()
 	d, boot := mustOpen(t, replicated(o))
 	mustApply(t, d, at(7), changeOf(put(ref(1, 1), body(1))))
@@ -122,15 +121,15 @@ func TestDatabaseOfALogStandsAlone(t *testing.T) {
 	}
 	mustCommit(t, d, put(ref(1, 2), body(2)))
 	if got := seqs(t, d, 1); fmt.Sprint(got) != fmt.Sprint([]change.Seq{1, 2}) {
-		t.Errorf("messages %v", got)
+		t.Errorf("unexpected messages: %v", got)
 	}
 	if err := d.MakeStandalone(boot.Term); !errors.Is(err, ErrStandalone) {
-		t.Errorf("one that stands alone already: %v", err)
+		t.Errorf("MakeStandalone on a standalone database: %v", err)
 	}
 }
 
-// TestCrashLeavesAPrefixOfTheLog loses power at random points: what is left is
-// what the stored position says, and reaches to what was synced.
+// After a power failure at a random point, the data matches the stored position and includes everything
+// synced.
 func TestCrashLeavesAPrefixOfTheLog(t *testing.T) {
 	for seed := range uint64(20 / slowdown) {
 		rng := rand.New(rand.NewPCG(seed, 1))

@@ -14,21 +14,21 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// smallDisk is a file system with room for total bytes.
+// smallDisk is a file system with a capacity of total bytes.
 type smallDisk struct {
 	vfs.FS
 	total atomic.Int64
 
 	mu    sync.Mutex
 	used  int64
-	files map[string]*smallDiskFile // by name; the newest that was opened to write
+	files map[string]*smallDiskFile // most recent writable handle for each name
 }
 
 func newSmallDisk(t *testing.T, fs vfs.FS, total int64) *smallDisk {
 	t.Helper()
 	s := &smallDisk{FS: fs, files: make(map[string]*smallDiskFile)}
 	s.total.Store(total)
-	names, _ := fs.List("data") // there may be none yet
+	names, _ := fs.List("data") // the directory may not exist yet
 	for _, name := range names {
 		name = fs.PathJoin("data", name)
 		info, err := fs.Stat(name)
@@ -48,7 +48,7 @@ func (s *smallDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{AvailBytes: uint64(total - s.used), TotalBytes: uint64(total), UsedBytes: uint64(s.used)}, nil
 }
 
-// forget takes a name off the disk; what it had is free, unless it goes on as another.
+// forget stops tracking a file, frees its space and returns its handle.
 func (s *smallDisk) forget(name string) *smallDiskFile {
 	f := s.files[name]
 	delete(s.files, name)
@@ -103,7 +103,7 @@ type smallDiskFile struct {
 	at, size int64
 }
 
-// grow makes room up to end.
+// grow allocates space up to offset end.
 func (f *smallDiskFile) grow(end int64) error {
 	f.disk.mu.Lock()
 	defer f.disk.mu.Unlock()
@@ -132,9 +132,8 @@ func (f *smallDiskFile) WriteAt(p []byte, at int64) (int, error) {
 	return f.File.WriteAt(p, at)
 }
 
-// TestFullDiskOpensAgain fills a disk until nothing more can be written, and kills
-// the process. What was acknowledged is there after that, and can be deleted, until
-// there is space again.
+// After a crash on a completely full disk, the database opens with all acknowledged messages, and deleting
+// them frees space.
 func TestFullDiskOpensAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const total = 64 << 20
@@ -142,13 +141,13 @@ func TestFullDiskOpensAgain(t *testing.T) {
 		d, _ := mustOpen(t, Options{FS: newSmallDisk(t, killed, total)})
 		got := seqs(t, d, 1)
 		if len(got) < acknowledged || got[0] != 1 {
-			t.Errorf("%d messages from %d on, %d were acknowledged", len(got), got[0], acknowledged)
+			t.Errorf("got %d messages starting at %d, but %d were acknowledged", len(got), got[0], acknowledged)
 		}
 		for _, s := range got {
 			mustCommit(t, d, drop(ref(1, s)))
 		}
 		full := func() bool { return d.Metrics().DiskFull }
-		for s := change.Seq(1); full() && s < 500; s++ { // deletes give space back once they are flushed
+		for s := change.Seq(1); full() && s < 500; s++ { // deletes free space only after a flush
 			mustCommit(t, d, put(ref(2, s), make([]byte, 20_000)))
 			mustCommit(t, d, drop(ref(2, s)))
 			time.Sleep(time.Second)
@@ -162,8 +161,8 @@ func TestFullDiskOpensAgain(t *testing.T) {
 	})
 }
 
-// fillAndKill sends messages until all stands still. It returns what a kill leaves
-// and how many messages were acknowledged.
+// fillAndKill writes messages until commits stall. It returns the file system as after a kill, and the number
+// of acknowledged messages.
 func fillAndKill(t *testing.T, disk *smallDisk) (*vfs.MemFS, int) {
 	t.Helper()
 	d, _ := mustOpen(t, Options{FS: disk})
@@ -171,10 +170,10 @@ func fillAndKill(t *testing.T, disk *smallDisk) (*vfs.MemFS, int) {
 	if _, err := disk.Stat(d.opts.reservePath()); err != nil {
 		t.Fatalf("no space is reserved on a small disk: %v", err)
 	}
-	var a answers
+	var a commitResults
 	var producer sync.WaitGroup
 	var stop atomic.Bool
-	random := rand.NewChaCha8([32]byte{}) // tables are compressed
+	random := rand.NewChaCha8([32]byte{}) // incompressible data
 	producer.Go(func() {
 		for s := change.Seq(1); !stop.Load(); s++ {
 			body := make([]byte, 100_000)
@@ -183,7 +182,7 @@ func fillAndKill(t *testing.T, disk *smallDisk) (*vfs.MemFS, int) {
 		}
 	})
 	acknowledged := -1
-	for before := -2; acknowledged > before; { // until nothing moves any more
+	for before := -2; acknowledged > before; { // until commits stall
 		time.Sleep(15 * time.Second)
 		synctest.Wait()
 		a.mu.Lock()
@@ -198,7 +197,7 @@ func fillAndKill(t *testing.T, disk *smallDisk) (*vfs.MemFS, int) {
 		t.Error(err)
 	}
 	stop.Store(true)
-	disk.total.Store(1 << 40) // so that this process can end
+	disk.total.Store(1 << 40) // add space so that the database can close
 	producer.Wait()
 	a.all.Wait()
 	if err := d.Close(); err != nil {

@@ -7,24 +7,23 @@ import (
 	"time"
 )
 
-// Each flush and each compaction that is asked for begins a new memtable and a new log.
-// Full memtables that cannot be flushed take the room of commits, which stall when there
-// is none left, deletes too. So nobody here asks while a flush is pending, as it is for as
-// long as the disk is full, nor when a new log would find no space.
+// A manual flush or compaction rotates the memtable and the WAL. Unflushed memtables count toward
+// MaxMemTables, at which all commits stall, including deletes. Rotation is therefore avoided while a flush is
+// pending, which can last as long as the disk is full, and when there is no space for a new WAL.
 
-// mayRotate tells whether a flush or a compaction may be asked for.
+// mayRotate reports whether it is safe to request a flush or compaction.
 func (d *DB) mayRotate() bool {
 	if d.events.flushing.Load() {
 		return false
 	}
 	usage, err := d.opts.FS.GetDiskUsage(d.opts.Dir)
-	// Tables are compressed, and lack what was deleted meanwhile.
+	// The flushed tables are smaller than the WAL: they are compressed and omit deleted data.
 	return err != nil || usage.AvailBytes >= logAheadBytes+d.pebble.Metrics().WAL.Size/rotateLogShare
 }
 
-// awaitRotation waits until mayRotate, for rotateWait at most, and returns what it says.
+// awaitRotation waits up to rotateWait for mayRotate to become true, and reports whether it did.
 func (d *DB) awaitRotation(ctx context.Context) bool {
-	late := time.Now().Add(rotateWait)
+	deadline := time.Now().Add(rotateWait)
 	for !d.mayRotate() {
 		select {
 		case <-time.After(rotatePollDelay):
@@ -35,14 +34,14 @@ func (d *DB) awaitRotation(ctx context.Context) bool {
 		case <-d.failed:
 			return false
 		}
-		if time.Now().After(late) {
+		if time.Now().After(deadline) {
 			return false
 		}
 	}
 	return true
 }
 
-// isNoSpace tells whether err is the lack of space on a disk.
+// isNoSpace reports whether err indicates a full disk or an exceeded quota.
 func isNoSpace(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }

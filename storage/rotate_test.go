@@ -13,9 +13,9 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// stuck is a database whose disk gets full, with one memtable that cannot be flushed
-// and the messages 1 to 20 of queue 1.
-func stuck(t *testing.T) (d *DB, room func()) {
+// openUnflushable returns a database on a full disk with one memtable that cannot be flushed. Queue 1 holds
+// messages 1 to 20.
+func openUnflushable(t *testing.T) (d *DB, freeSpace func()) {
 	t.Helper()
 	fs := vfs.NewMem()
 	full := fullDisk(syscall.ENOSPC, ".sst")
@@ -34,24 +34,24 @@ func stuck(t *testing.T) (d *DB, room func()) {
 	}
 }
 
-// TestDeletesHaveTheRoomOfMemtables has deletes taken for long though nothing can be
-// flushed: nobody uses up the memtables that they go into.
-func TestDeletesHaveTheRoomOfMemtables(t *testing.T) {
+// Deletes keep committing while flushes fail, because background work does not use up the remaining
+// memtables.
+func TestDeletesCommitWhileFlushesFail(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d, room := stuck(t)
+		d, freeSpace := openUnflushable(t)
 		for i := range change.Seq(20) {
-			var a answers
-			a.submit(d, changeOf(drop(ref(1, 7*i%20+1)))) // in another order than they lie
+			var a commitResults
+			a.submit(d, changeOf(drop(ref(1, 7*i%20+1)))) // not in key order
 			time.Sleep(3 * time.Second)
 			a.mu.Lock()
-			answered := len(a.errs)
+			completed := len(a.errs)
 			a.mu.Unlock()
-			if answered == 0 {
+			if completed == 0 {
 				t.Errorf("delete %d waits for space", i+1)
 				break
 			}
 		}
-		room()
+		freeSpace()
 		time.Sleep(10 * time.Second)
 		if n := len(seqs(t, d, 1)); n > 0 {
 			t.Errorf("%d messages are left", n)
@@ -62,12 +62,12 @@ func TestDeletesHaveTheRoomOfMemtables(t *testing.T) {
 	})
 }
 
-// TestDroppedRangesLeaveRoomForDeletes has queues purged while nothing can be flushed.
-func TestDroppedRangesLeaveRoomForDeletes(t *testing.T) {
+// Purging queues while flushes fail must not stall writes.
+func TestRangeDeletionsDoNotStallWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d, room := stuck(t)
+		d, freeSpace := openUnflushable(t)
 		for i := range change.QID(5) {
-			var a answers
+			var a commitResults
 			a.submit(d, changeOf(change.Edit{Kind: change.EditReapQueue, Ref: ref(2+i, 0)}))
 			time.Sleep(2 * rangeDeleteFlushDelay)
 			if n := d.Metrics().WriteStalls; n > 0 {
@@ -75,7 +75,7 @@ func TestDroppedRangesLeaveRoomForDeletes(t *testing.T) {
 				break
 			}
 		}
-		room()
+		freeSpace()
 		time.Sleep(10 * time.Second)
 		if err := d.Close(); err != nil {
 			t.Error(err)
@@ -83,7 +83,7 @@ func TestDroppedRangesLeaveRoomForDeletes(t *testing.T) {
 	})
 }
 
-// TestDroppedRangeIsFlushed has its space come back though nothing more is written.
+// A range deletion is flushed even if nothing else is written.
 func TestDroppedRangeIsFlushed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d, _ := mustOpen(t, onMem())
@@ -102,15 +102,14 @@ func TestDroppedRangeIsFlushed(t *testing.T) {
 	})
 }
 
-// TestLogOfAFullDiskIsKept has no new log begun while there is no space for it, and what
-// was deleted flushed when there is.
-func TestLogOfAFullDiskIsKept(t *testing.T) {
+// The WAL is not rotated while there is no space for a new one. Deletes are flushed once there is.
+func TestWALIsNotRotatedOnFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
 		d, _ := mustOpen(t, Options{FS: fs})
 		mustCommit(t, d, put(ref(1, 1), body(1)))
 		fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 1000, TotalBytes: 1 << 30})
-		time.Sleep(2 * watchDelay) // a write is noticed then
+		time.Sleep(2 * watchDelay) // so that the next write triggers a disk check
 		mustCommit(t, d, drop(ref(1, 1)))
 		time.Sleep(4 * fullFlushDelay)
 		if n := d.Metrics().Flushes; n > 0 {
@@ -119,7 +118,7 @@ func TestLogOfAFullDiskIsKept(t *testing.T) {
 		fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 1 << 20, TotalBytes: 1 << 30})
 		time.Sleep(2 * fullFlushDelay)
 		if d.Metrics().Flushes == 0 {
-			t.Error("no flush though there is some space again")
+			t.Error("no flush after space was freed")
 		}
 		if err := d.Close(); err != nil {
 			t.Error(err)
@@ -127,7 +126,7 @@ func TestLogOfAFullDiskIsKept(t *testing.T) {
 	})
 }
 
-func TestCheckpointOnAFullDiskEnds(t *testing.T) {
+func TestCheckpointFailsOnFullDisk(t *testing.T) {
 	for name, fill := range map[string]func(fs *vfs.MemFS, full *failNth){
 		"before":        func(fs *vfs.MemFS, _ *failNth) { fs.TestingSetDiskUsage(vfs.DiskUsage{TotalBytes: 1 << 30}) },
 		"in the flush":  func(_ *vfs.MemFS, full *failNth) { full.set(true) },
@@ -140,7 +139,7 @@ func TestCheckpointOnAFullDiskEnds(t *testing.T) {
 				full := fullDisk(syscall.ENOSPC, ".sst")
 				d, _ := mustOpen(t, small(Options{FS: faulty(fs, full)}))
 				mustCommit(t, d, put(ref(1, 1), body(1)))
-				time.Sleep(time.Minute) // nobody has looked at the disk since
+				time.Sleep(time.Minute) // the idle watcher has not noticed the full disk
 				fill(fs, full)
 				began := time.Now()
 				if _, err := d.Checkpoint("copy"); !errors.Is(err, change.ErrDiskFull) || time.Since(began) > 2*time.Second {

@@ -9,7 +9,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// scan holds the buffers of one read. A point read has its key in lower.
+// scan holds the reusable buffers of one read. A point lookup stores its key in lower.
 type scan struct {
 	db           *DB
 	lower, upper []byte
@@ -22,8 +22,7 @@ func (d *DB) scan() *scan {
 	return s
 }
 
-// within bounds a walk to the keys of a space that have prefix and sort after
-// the given one.
+// within limits the scan to names in a key space that start with prefix and are greater than after.
 func (s *scan) within(space byte, prefix, after string) {
 	s.lower = append(append(s.lower, space), prefix...)
 	s.upper = successor(append(s.upper, s.lower...))
@@ -34,17 +33,17 @@ func (s *scan) within(space byte, prefix, after string) {
 
 func (s *scan) release() { s.db.scans.Put(s) }
 
-// walk visits the records with lower <= key < upper, in order, until visit
-// answers false or fails. Key and value are valid during the call.
+// walk visits the records in [lower, upper) in order, until visit returns false or an error. The key and
+// value are valid only during the call.
 func (s *scan) walk(what string, visit func(key, value []byte) (more bool, err error)) error {
 	d := s.db
 	if string(s.lower) >= string(s.upper) {
 		return nil
 	}
-	if !d.enter() {
+	if !d.beginRead() {
 		return change.ErrStopped
 	}
-	defer d.leave()
+	defer d.endRead()
 	s.options.LowerBound, s.options.UpperBound = s.lower, s.upper
 	it, err := d.pebble.NewIter(&s.options)
 	if err != nil {
@@ -52,7 +51,7 @@ func (s *scan) walk(what string, visit func(key, value []byte) (more bool, err e
 	}
 	err = visitAll(it, visit)
 	if closeErr := it.Close(); err == nil {
-		err = closeErr // it repeats Error
+		err = closeErr // Close also returns any iteration error
 	}
 	if err != nil {
 		if errors.Is(err, errKey) {

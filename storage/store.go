@@ -10,8 +10,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// readError marks what Pebble calls corruption as change.ErrCorrupt. Pebble's mark
-// is invisible to the standard library's errors.Is.
+// readError wraps Pebble's corruption errors in change.ErrCorrupt, because errors.Is cannot detect Pebble's
+// marker.
 func (d *DB) readError(err error) error {
 	switch {
 	case err == nil:
@@ -25,13 +25,13 @@ func (d *DB) readError(err error) error {
 	return err
 }
 
-// get passes the value at s.lower to use, if there is one.
+// get calls use with the value of the key s.lower, if it exists.
 func (s *scan) get(use func(v []byte) error) (found bool, err error) {
 	d := s.db
-	if !d.enter() {
+	if !d.beginRead() {
 		return false, change.ErrStopped
 	}
-	defer d.leave()
+	defer d.endRead()
 	v, closer, err := d.pebble.Get(s.lower)
 	if errors.Is(err, pebble.ErrNotFound) {
 		return false, nil
@@ -42,7 +42,7 @@ func (s *scan) get(use func(v []byte) error) (found bool, err error) {
 	return true, err
 }
 
-// copyOf returns a copy of the value at s.lower, nil if there is none.
+// copyOf returns a copy of the value of the key s.lower, or nil if it does not exist.
 func (s *scan) copyOf(what string) ([]byte, error) {
 	var out []byte
 	_, err := s.get(func(v []byte) error {
@@ -98,25 +98,25 @@ func (d *DB) Message(r change.Ref) ([]byte, error) {
 }
 
 // Body implements change.Bodies.
-func (d *DB) Body(epoch change.QID, seq change.Seq) ([]byte, error) {
+func (d *DB) Body(segment change.QID, seq change.Seq) ([]byte, error) {
 	s := d.scan()
 	defer s.release()
-	s.lower = appendSeq(appendQID(s.lower, spaceBody, epoch), seq)
+	s.lower = appendSeq(appendQID(s.lower, spaceBody, segment), seq)
 	return s.copyOf("body")
 }
 
 // Segments implements change.Bodies.
-func (d *DB) Segments(visit func(epoch change.QID, value []byte) bool) error {
+func (d *DB) Segments(visit func(segment change.QID, value []byte) bool) error {
 	s := d.scan()
 	defer s.release()
-	s.lower = append(s.lower, spaceEpoch)
-	s.upper = append(s.upper, spaceEpoch+1)
-	return s.walk("epochs", func(key, v []byte) (bool, error) {
-		epoch, err := parseQID(key, spaceEpoch)
+	s.lower = append(s.lower, spaceSegment)
+	s.upper = append(s.upper, spaceSegment+1)
+	return s.walk("body segments", func(key, v []byte) (bool, error) {
+		segment, err := parseQID(key, spaceSegment)
 		if err != nil {
 			return false, err
 		}
-		return visit(epoch, v), nil
+		return visit(segment, v), nil
 	})
 }
 
@@ -138,7 +138,7 @@ func (d *DB) State(r change.Ref) (st change.MessageState, ok bool, err error) {
 	return st, ok, nil
 }
 
-// Dedup implements change.Catalog. Nearly always the answer is no.
+// Dedup implements change.Catalog. Most lookups find nothing.
 func (d *DB) Dedup(minute uint32, q change.QID, hash [16]byte) ([]byte, error) {
 	s := d.scan()
 	defer s.release()
@@ -169,7 +169,7 @@ func (d *DB) Messages(q change.QID, lane change.Place, from, to change.Seq, visi
 	s.lower = appendSeq(s.lower, from)
 	s.upper = appendSeq(appendLanePrefix(s.upper, q, lane), to)
 	return s.walk("messages", func(key, v []byte) (bool, error) {
-		seq, err := parseSeq(key[prefix:]) // all between the bounds begins so
+		seq, err := parseSeq(key[prefix:]) // the bounds guarantee the prefix
 		if err != nil {
 			return false, err
 		}
@@ -221,8 +221,8 @@ func (d *DB) States(from change.Ref, visit func(r change.Ref, st change.MessageS
 	})
 }
 
-// Lanes implements change.Store. The zero place starts at the first lane, even if
-// that is the zero place itself.
+// Lanes implements change.Store. If after is the zero Place, the scan includes every lane, even the zero
+// Place itself.
 func (d *DB) Lanes(q change.QID, after change.Place, visit func(p change.Place, value []byte) bool) error {
 	if err := checkPlace(after); err != nil {
 		return err
@@ -231,7 +231,7 @@ func (d *DB) Lanes(q change.QID, after change.Place, visit func(p change.Place, 
 	defer s.release()
 	s.lower = appendLaneKey(s.lower, q, after)
 	if after != (change.Place{}) {
-		s.lower = append(s.lower, 0) // no lane key goes on behind another one
+		s.lower = append(s.lower, 0) // skips exactly one key, because lane keys are prefix-free
 	}
 	s.upper = successor(appendQID(s.upper, spaceLane, q))
 	return s.walk("lanes", func(key, v []byte) (bool, error) {

@@ -7,37 +7,36 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// FormatVersion is the version of what FORMAT.md describes. A database with a
-// higher one is refused, and so is one below minFormatVersion, which no release
-// has written.
+// FormatVersion is the version of the format in FORMAT.md. Open rejects newer versions, and versions below
+// minFormatVersion, which were never released.
 const (
 	FormatVersion    = 5
 	minFormatVersion = 5
 )
 
-// Each value opens with a version byte. Those of messages, queues, lanes and
-// deduplication entries are the core's.
+// Every value starts with a version byte. The core defines the versions of message, queue, lane and
+// deduplication records.
 const (
-	stateVersion    = 1
-	stateVersionOne = 2 // received and failed once: neither is written
-	nameVersion     = 1
-	reapVersion     = 1
-	formatVersion   = 1
-	termVersion     = 1
-	positionVersion = 1
-	// positionVersionLog is that of a database that is fed from the log.
+	stateVersion        = 1
+	stateVersionCompact = 2 // compact form that implies one receive and one failure
+	nameVersion         = 1
+	reapVersion         = 1
+	formatVersion       = 1
+	termVersion         = 1
+	positionVersion     = 1
+	// positionVersionLog is used by replicated databases.
 	positionVersionLog = 2
 	cleanVersion       = 1
 )
 
-// maxStateBytes bounds an encoded state record.
+// maxStateBytes is the maximum size of an encoded state record.
 const maxStateBytes = 1 + 1 + 2*binary.MaxVarintLen64 + 2*binary.MaxVarintLen32 + 4
 
-// appendState appends a state record; 15 bytes for most messages.
+// appendState appends a state record, typically 15 bytes long.
 func appendState(b []byte, s *change.MessageState) []byte {
 	version := byte(stateVersion)
 	if s.Receives == 1 && s.Failures == 1 {
-		version = stateVersionOne
+		version = stateVersionCompact
 	}
 	b = append(b, version, byte(s.Flags))
 	b = binary.AppendVarint(b, s.VisibleAt)
@@ -50,12 +49,12 @@ func appendState(b []byte, s *change.MessageState) []byte {
 }
 
 func decodeState(v []byte) (change.MessageState, error) {
-	f := fields{b: v}
+	f := fieldReader{b: v}
 	version := f.byte()
 	s := change.MessageState{Flags: change.StateFlags(f.byte())}
 	s.VisibleAt = f.varint()
 	s.FirstReceived = s.VisibleAt - f.varint()
-	if version == stateVersionOne {
+	if version == stateVersionCompact {
 		s.Receives, s.Failures, version = 1, 1, stateVersion
 	} else {
 		s.Receives, s.Failures = f.uvarint32(), f.uvarint32()
@@ -72,7 +71,7 @@ func appendName(b []byte, q change.QID) []byte {
 }
 
 func decodeName(v []byte) (change.QID, error) {
-	f := fields{b: v}
+	f := fieldReader{b: v}
 	version := f.byte()
 	q := change.QID(f.uint64())
 	return q, f.end("name record", version, nameVersion)
@@ -81,9 +80,8 @@ func decodeName(v []byte) (change.QID, error) {
 // position is stored with each batch.
 type position struct {
 	pos  change.Pos
-	time int64 // of the Change, milliseconds since the epoch
-	// log is set when the batch came from the replicated log; pos and time are
-	// its sequence and time then.
+	time int64 // time of the change, in Unix milliseconds
+	// log is set for batches from the replicated log. pos and time then equal log.Seq and log.Time.
 	log *change.LogPosition
 }
 
@@ -103,7 +101,7 @@ func (p position) append(b []byte) []byte {
 }
 
 func decodePosition(v []byte) (position, error) {
-	f := fields{b: v}
+	f := fieldReader{b: v}
 	version := f.byte()
 	p := position{pos: change.Pos(f.uint64()), time: int64(f.uint64())}
 	if version != positionVersionLog {
@@ -119,33 +117,33 @@ func appendNumber(b []byte, version byte, n uint32) []byte {
 }
 
 func decodeNumber(v []byte, what string, want byte) (uint32, error) {
-	f := fields{b: v}
+	f := fieldReader{b: v}
 	version := f.byte()
 	n := f.uint32()
 	return n, f.end(what, version, want)
 }
 
-// fields takes fields off the front of b. After one that is not there it gives
-// zeroes, and bad is set.
-type fields struct {
+// fieldReader decodes fields from b. After a missing or invalid field, bad is set and further results are
+// meaningless.
+type fieldReader struct {
 	b   []byte
 	bad bool
 }
 
-// end tells whether all was read, to the last byte, in the wanted version.
-func (f *fields) end(what string, got, want byte) error {
+// end returns an error unless the value had the wanted version and was consumed exactly.
+func (f *fieldReader) end(what string, got, want byte) error {
 	switch {
 	case f.bad:
-		return fmt.Errorf("%s: cut short: %w", what, change.ErrCorrupt)
+		return fmt.Errorf("%s: truncated: %w", what, change.ErrCorrupt)
 	case got != want:
-		return fmt.Errorf("%s: version %d, this binary knows %d: %w", what, got, want, change.ErrCorrupt)
+		return fmt.Errorf("%s: unsupported version %d, want %d: %w", what, got, want, change.ErrCorrupt)
 	case len(f.b) != 0:
-		return fmt.Errorf("%s: %d bytes too many: %w", what, len(f.b), change.ErrCorrupt)
+		return fmt.Errorf("%s: %d trailing bytes: %w", what, len(f.b), change.ErrCorrupt)
 	}
 	return nil
 }
 
-func (f *fields) take(n int) []byte {
+func (f *fieldReader) take(n int) []byte {
 	if f.bad || len(f.b) < n {
 		f.bad = true
 		return nil
@@ -155,34 +153,34 @@ func (f *fields) take(n int) []byte {
 	return b
 }
 
-func (f *fields) byte() byte {
+func (f *fieldReader) byte() byte {
 	if b := f.take(1); b != nil {
 		return b[0]
 	}
 	return 0
 }
 
-func (f *fields) uint32() uint32 {
+func (f *fieldReader) uint32() uint32 {
 	if b := f.take(4); b != nil {
 		return binary.BigEndian.Uint32(b)
 	}
 	return 0
 }
 
-func (f *fields) uint64() uint64 {
+func (f *fieldReader) uint64() uint64 {
 	if b := f.take(8); b != nil {
 		return binary.BigEndian.Uint64(b)
 	}
 	return 0
 }
 
-func (f *fields) varint() int64 {
+func (f *fieldReader) varint() int64 {
 	v, n := binary.Varint(f.b)
 	f.skip(n)
 	return v
 }
 
-func (f *fields) uvarint32() uint32 {
+func (f *fieldReader) uvarint32() uint32 {
 	v, n := binary.Uvarint(f.b)
 	if v>>32 != 0 {
 		f.bad = true
@@ -192,8 +190,8 @@ func (f *fields) uvarint32() uint32 {
 	return uint32(v)
 }
 
-// skip goes past a varint of n bytes; n <= 0 says that there was none.
-func (f *fields) skip(n int) {
+// skip consumes a varint of n bytes. If n <= 0, the varint was invalid.
+func (f *fieldReader) skip(n int) {
 	if n <= 0 {
 		f.bad = true
 		return

@@ -25,10 +25,10 @@ func TestStateRoundTrips(t *testing.T) {
 		want := drawState(t)
 		v := appendState(nil, &want)
 		if got, err := decodeState(v); got != want || err != nil {
-			t.Errorf("%+v reads as %+v, %v", want, got, err)
+			t.Errorf("%+v decodes as %+v, %v", want, got, err)
 		}
 		if len(v) > maxStateBytes {
-			t.Errorf("%+v takes %d bytes, over stateBytesMax", want, len(v))
+			t.Errorf("%+v takes %d bytes, more than maxStateBytes", want, len(v))
 		}
 	})
 }
@@ -66,7 +66,7 @@ func TestValuesOfOtherVersionsAndLengthsAreCorrupt(t *testing.T) {
 		other := append([]byte{2}, d.value[1:]...)
 		for _, bad := range [][]byte{nil, other, d.value[:len(d.value)-1], append(d.value[:len(d.value):len(d.value)], 0)} {
 			if err := d.decode(bad); !errors.Is(err, change.ErrCorrupt) {
-				t.Errorf("%s: %x gives %v, want ErrCorrupt", d.name, bad, err)
+				t.Errorf("%s: %x returned %v, want ErrCorrupt", d.name, bad, err)
 			}
 		}
 	}
@@ -79,29 +79,29 @@ func FuzzDecodeState(f *testing.F) {
 		s, err := decodeState(v)
 		if err != nil {
 			if !errors.Is(err, change.ErrCorrupt) {
-				t.Errorf("%x gives %v, want ErrCorrupt", v, err)
+				t.Errorf("%x returned %v, want ErrCorrupt", v, err)
 			}
 			return
 		}
 		if got, err := decodeState(appendState(nil, &s)); got != s || err != nil {
-			t.Errorf("%+v reads as %+v, %v", s, got, err)
+			t.Errorf("%+v decodes as %+v, %v", s, got, err)
 		}
 	})
 }
 
-func FuzzDecodeOwnRecords(f *testing.F) {
+func FuzzDecodeMetadata(f *testing.F) {
 	f.Add(appendName(nil, 1))
 	f.Add(position{pos: 1, time: 2}.append(nil))
 	f.Add(appendNumber(nil, termVersion, 1))
 	f.Fuzz(func(t *testing.T, v []byte) {
 		if q, err := decodeName(v); err == nil && string(appendName(nil, q)) != string(v) {
-			t.Errorf("%x reads as name of %d", v, q)
+			t.Errorf("%x decodes as name of %d", v, q)
 		}
 		if p, err := decodePosition(v); err == nil && string(p.append(nil)) != string(v) {
-			t.Errorf("%x reads as position %+v", v, p)
+			t.Errorf("%x decodes as position %+v", v, p)
 		}
 		if n, err := decodeNumber(v, "term", termVersion); err == nil && string(appendNumber(nil, termVersion, n)) != string(v) {
-			t.Errorf("%x reads as term %d", v, n)
+			t.Errorf("%x decodes as term %d", v, n)
 		}
 	})
 }

@@ -6,61 +6,61 @@ import (
 	"time"
 )
 
-// watcher looks at free space and at the size of the live log, when asked to.
+// watcher checks free disk space and the size of the live WAL whenever it is woken.
 type watcher struct {
-	db    *DB
-	asked chan struct{} // capacity 1
-	stop  chan struct{}
-	done  chan struct{}
+	db     *DB
+	wakeup chan struct{} // capacity 1
+	stop   chan struct{}
+	done   chan struct{}
 
-	written   atomic.Int64 // since the last look
-	writtenAt atomic.Int64 // a look is due at this much written
-	lookedAt  atomic.Int64 // time.Duration since the open
+	written    atomic.Int64 // bytes written since the last check
+	checkAfter atomic.Int64 // value of written that triggers the next check
+	checkedAt  atomic.Int64 // time of the last check; all times here are relative to DB.openedAt
 
 	free, total atomic.Uint64
 	full        atomic.Bool
-	lackedAt    atomic.Int64 // when a write found no space last, since the open; 0: never
-	sparedAt    atomic.Int64 // when a compaction was allowed last
+	noSpaceAt   atomic.Int64 // when a write last ran out of space; 0 if never
+	compactedAt atomic.Int64 // when a compaction was last allowed
 
-	rangeDropped atomic.Bool // since the last flush that was asked for
-	rangeDue     atomic.Bool // that was rangeDeleteFlushDelay ago
+	rangeDropped atomic.Bool // a range was deleted since the last requested flush
+	rangeDue     atomic.Bool // that deletion is older than rangeDeleteFlushDelay
 
-	reserved bool // there is a reserve, or it could not be made; of run, once that has begun
+	reserved bool // the reserve exists or could not be created; owned by run once it starts
 
-	flushed   <-chan struct{} // of the flush that was asked for last; nil: none is running
-	flushedAt time.Duration   // when that was, since the open
+	flushed   <-chan struct{} // closed when the requested flush completes; nil if there is none
+	flushedAt time.Duration   // when the last flush was requested
 }
 
 func newWatcher(d *DB) *watcher {
-	w := &watcher{db: d, asked: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{})}
-	w.writtenAt.Store(minWatchBytes)
+	w := &watcher{db: d, wakeup: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{})}
+	w.checkAfter.Store(minWatchBytes)
 	return w
 }
 
-// wrote notes that n bytes have been written.
+// wrote records a write of n bytes and wakes the watcher if a check is due.
 func (w *watcher) wrote(n int) {
-	if w.written.Add(int64(n)) >= w.writtenAt.Load() ||
-		time.Since(w.db.openedAt)-time.Duration(w.lookedAt.Load()) >= watchDelay {
-		w.look()
+	if w.written.Add(int64(n)) >= w.checkAfter.Load() ||
+		time.Since(w.db.openedAt)-time.Duration(w.checkedAt.Load()) >= watchDelay {
+		w.wake()
 	}
 }
 
-// droppedRange notes that a range is being dropped. Its space comes back when that is
-// flushed. It is called with DB.writing held.
+// droppedRange schedules a flush after a range deletion, which frees no space until it is flushed. The caller
+// holds DB.writing.
 func (w *watcher) droppedRange() {
 	if w.db.opts.Memory || !w.rangeDropped.CompareAndSwap(false, true) {
 		return
 	}
 	time.AfterFunc(rangeDeleteFlushDelay, func() {
 		w.rangeDue.Store(true)
-		w.look()
+		w.wake()
 	})
 }
 
-// look asks for a look. It never blocks.
-func (w *watcher) look() {
+// wake requests a check. It never blocks.
+func (w *watcher) wake() {
 	select {
-	case w.asked <- struct{}{}:
+	case w.wakeup <- struct{}{}:
 	default:
 	}
 }
@@ -68,14 +68,14 @@ func (w *watcher) look() {
 func (w *watcher) run() {
 	defer close(w.done)
 	for {
-		w.examine()
+		w.check()
 		var again <-chan time.Time
 		if w.full.Load() {
-			// Space may come back by somebody else's doing.
+			// Poll, because another process may free space.
 			again = time.After(fullCheckDelay)
 		}
 		select {
-		case <-w.asked:
+		case <-w.wakeup:
 		case <-again:
 		case <-w.stop:
 			return
@@ -83,52 +83,50 @@ func (w *watcher) run() {
 	}
 }
 
-func (w *watcher) examine() {
+func (w *watcher) check() {
 	w.written.Store(0)
-	w.lookedAt.Store(int64(time.Since(w.db.openedAt)))
-	left := w.examineDisk()
-	w.writtenAt.Store(min(max(left/8, minWatchBytes), maxWatchBytes, int64(w.db.opts.Profile.MaxLiveLogBytes)/4))
-	w.examineLog()
-	w.db.reclaim.look()
+	w.checkedAt.Store(int64(time.Since(w.db.openedAt)))
+	left := w.checkDisk()
+	w.checkAfter.Store(min(max(left/8, minWatchBytes), maxWatchBytes, int64(w.db.opts.Profile.MaxLiveLogBytes)/4))
+	w.checkLog()
+	w.db.reclaim.maybeStart()
 }
 
-// lacking notes that a write failed for want of something. It never blocks.
-func (w *watcher) lacking(err error) {
+// onExhausted records that a write ran out of space or file descriptors. It never blocks.
+func (w *watcher) onExhausted(err error) {
 	if isNoSpace(err) {
-		w.lackedAt.Store(max(int64(time.Since(w.db.openedAt)), 1))
+		w.noSpaceAt.Store(max(int64(time.Since(w.db.openedAt)), 1))
 	}
-	w.look()
+	w.wake()
 }
 
-// spare tells whether a compaction may take space: the last of it is kept for
-// the log and for flushes. Now and then one is let through all the same: it may
-// be one that frees space.
-func (w *watcher) spare() bool {
+// allowCompaction reports whether a compaction may start. The last free space is reserved for the WAL and
+// flushes, but an occasional compaction is still allowed because it might free space.
+func (w *watcher) allowCompaction() bool {
 	usage, err := w.db.opts.FS.GetDiskUsage(w.db.opts.Dir)
 	if err != nil {
 		return true
 	}
-	now, last := int64(time.Since(w.db.openedAt)), w.sparedAt.Load()
-	if usage.AvailBytes < w.db.opts.watermark(usage.TotalBytes)/sparedDiskShare && now-last < int64(sparedTryDelay) {
+	now, last := int64(time.Since(w.db.openedAt)), w.compactedAt.Load()
+	if usage.AvailBytes < w.db.opts.watermark(usage.TotalBytes)/compactionDiskShare && now-last < int64(compactionProbeDelay) {
 		return false
 	}
-	w.sparedAt.Store(now)
+	w.compactedAt.Store(now)
 	return true
 }
 
-// watermark is the free space below which the disk counts as full. On a small
-// disk a share of it is less than flushes and compactions need beside what they
-// replace.
+// watermark returns the free space below which the disk counts as full. The default is raised on small disks,
+// where a percentage would not leave enough for flushes and compactions.
 func (o *Options) watermark(total uint64) uint64 {
 	mark := min(o.MinFreeBytes, uint64(float64(total)*o.MinFreeFraction))
-	if o.MinFreeBytes == FreeBytesMinDefault && o.MinFreeFraction == FreeFractionMinDefault {
+	if o.MinFreeBytes == DefaultMinFreeBytes && o.MinFreeFraction == DefaultMinFreeFraction {
 		mark = max(mark, min(smallDiskReserve+2*uint64(o.Profile.MemTableBytes), total/4))
 	}
 	return mark
 }
 
-// isFull tells whether the disk is full now: somebody else may have filled it since the
-// last look.
+// isFull reports whether the disk is full. It queries the file system, because another process may have
+// filled it since the last check.
 func (w *watcher) isFull() bool {
 	if w.full.Load() {
 		return true
@@ -137,12 +135,12 @@ func (w *watcher) isFull() bool {
 	if err != nil || usage.AvailBytes >= w.db.opts.watermark(usage.TotalBytes) {
 		return false
 	}
-	w.look()
+	w.wake()
 	return true
 }
 
-// examineDisk returns how many bytes may be written until the disk is full.
-func (w *watcher) examineDisk() int64 {
+// checkDisk updates the disk-full state and returns the free bytes above the watermark.
+func (w *watcher) checkDisk() int64 {
 	usage, err := w.db.opts.FS.GetDiskUsage(w.db.opts.Dir)
 	if err != nil {
 		return math.MaxInt64
@@ -153,15 +151,15 @@ func (w *watcher) examineDisk() int64 {
 	w.total.Store(usage.TotalBytes)
 	left := int64(usage.AvailBytes) - int64(mark)
 	full := w.full.Load()
-	// What a failed compaction gives back is gone with the next one: a write
-	// that found no space says more than the figure of now.
-	lackedAt := w.lackedAt.Load()
-	lacked := lackedAt > 0 && w.lookedAt.Load()-lackedAt < int64(lackMemory)
+	// A recent ENOSPC overrides the measured free space, because the space released by a failed compaction is
+	// consumed again by its retry.
+	noSpaceAt := w.noSpaceAt.Load()
+	ranOut := noSpaceAt > 0 && w.checkedAt.Load()-noSpaceAt < int64(noSpaceHold)
 	switch {
-	case !full && (usage.AvailBytes < mark || lacked):
+	case !full && (usage.AvailBytes < mark || ranOut):
 		full = true
-		w.db.log.Warn("disk is nearly full: producers are refused", "free_bytes", usage.AvailBytes, "watermark_bytes", mark)
-	case full && !lacked && float64(usage.AvailBytes) >= float64(mark)*fullClearFactor:
+		w.db.log.Warn("disk is nearly full; rejecting publishes", "free_bytes", usage.AvailBytes, "watermark_bytes", mark)
+	case full && !ranOut && float64(usage.AvailBytes) >= float64(mark)*fullClearFactor:
 		full = false
 		w.db.log.Info("disk has space again", "free_bytes", usage.AvailBytes)
 	default:
@@ -174,11 +172,10 @@ func (w *watcher) examineDisk() int64 {
 	return left
 }
 
-// examineLog flushes when the live log is too long for a quick replay. While
-// the disk is full it flushes early: deletes free space only once they are
-// flushed and compacted. Few bytes may delete all there is, and no more may come,
-// since producers are refused: so it does not wait for more.
-func (w *watcher) examineLog() {
+// checkLog flushes when the live WAL is too large to replay quickly. While the disk is full it also flushes
+// small amounts periodically: deletes free space only after a flush and compaction, and with publishes
+// rejected the WAL may never grow.
+func (w *watcher) checkLog() {
 	if w.db.opts.Memory || w.db.Err() != nil {
 		return
 	}
@@ -190,24 +187,24 @@ func (w *watcher) examineLog() {
 			return
 		}
 	}
-	most := uint64(w.db.opts.Profile.MaxLiveLogBytes)
+	limit := uint64(w.db.opts.Profile.MaxLiveLogBytes)
 	if w.full.Load() {
-		most = min(most, max(w.free.Load()/maxLiveLogDiskShare, minFullLiveLogBytes))
+		limit = min(limit, max(w.free.Load()/maxLiveLogDiskShare, minFullLiveLogBytes))
 		if time.Since(w.db.openedAt)-w.flushedAt >= fullFlushDelay {
-			most = 0
+			limit = 0
 		}
 	}
 	if w.rangeDue.Load() {
-		most = 0
+		limit = 0
 	}
-	if w.db.pebble.Metrics().WAL.Size <= most || !w.db.mayRotate() {
+	if w.db.pebble.Metrics().WAL.Size <= limit || !w.db.mayRotate() {
 		return
 	}
-	// A writer may be stalled for long.
+	// Do not wait for the lock: its holder may be stalled.
 	select {
 	case w.db.writing <- struct{}{}:
 	default:
-		time.AfterFunc(fullCheckDelay, w.look)
+		time.AfterFunc(fullCheckDelay, w.wake)
 		return
 	}
 	w.rangeDue.Store(false)
@@ -221,7 +218,7 @@ func (w *watcher) examineLog() {
 	w.flushed, w.flushedAt = flushed, time.Since(w.db.openedAt)
 }
 
-// close ends run and waits for it.
+// close stops the watcher goroutine and waits for it.
 func (w *watcher) close() {
 	close(w.stop)
 	<-w.done
