@@ -14,8 +14,8 @@ import (
 )
 
 var (
-	crashSeed  = flag.Uint64("crash.seed", 0, "run this seed of the crash test alone")
-	crashSeeds = flag.Int("crash.seeds", 50, "run this many seeds of the crash test (a fifth under -race)")
+	crashSeed  = flag.Uint64("crash.seed", 0, "run only this seed of the crash test")
+	crashSeeds = flag.Int("crash.seeds", 50, "run this many seeds of the crash test (fewer with -race or -short)")
 )
 
 // Crashes at random points, keeping a random part of the unsynced data. The recovered state must be a prefix

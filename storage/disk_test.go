@@ -178,7 +178,7 @@ func TestWatermarkCrossingsAreReported(t *testing.T) {
 		expect("hardly more", "true 9")
 		free(20 << 20)
 		time.Sleep(time.Second)
-		expect("space came back by itself", "true 9", "false 20")
+		expect("space freed externally", "true 9", "false 20")
 		free(1 << 20)
 		mustCommit(t, d, put(ref(1, 2), body(2)))
 		time.Sleep(2 * time.Second)

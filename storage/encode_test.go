@@ -92,7 +92,7 @@ func editKind(t *testing.T, td *datadriven.TestData, name string) change.EditKin
 		"put-dedup": change.EditPutDedup, "drop-dedup": change.EditDropDedup,
 		"put-reap": change.EditPutReap, "drop-reap": change.EditDropReap, "reap-queue": change.EditReapQueue,
 		"put-record": change.EditPutRecord, "drop-record": change.EditDropRecord,
-		"put-body": change.EditPutBody, "put-epoch": change.EditPutSegment, "reap-segments": change.EditReapSegments,
+		"put-body": change.EditPutBody, "put-segment": change.EditPutSegment, "reap-segments": change.EditReapSegments,
 		"unknown": 200,
 	}
 	k, ok := kinds[name]

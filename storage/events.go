@@ -34,7 +34,7 @@ func (l pebbleLogger) Fatalf(format string, args ...any) {
 	l.guard.wedge(fmt.Errorf("pebble: "+format, args...))
 }
 
-// events counts what Pebble reports.
+// events holds counters updated by Pebble event handlers.
 type events struct {
 	backgroundErrors atomic.Uint64
 	corruptions      atomic.Uint64 // corrupt blocks or records encountered
