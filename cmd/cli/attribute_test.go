@@ -13,7 +13,6 @@ import (
 
 	"github.com/go-json-experiment/json"
 
-	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/sqs"
@@ -32,7 +31,7 @@ func TestAdminAttributeRulesMatchSQS(t *testing.T) {
 	queues.Config().(*sqs.Config).AutoCreate = "messages"
 	plugintest.Init(t, queues)
 	addresses, _ := frontendtest.Serve(t, queues, engine)
-	bySQS, byAPI := "http://"+addresses["sqs"], serveFrontend(t, api)
+	bySQS, byAPI := "http://"+addresses["sqs"], serveAdmin(t, api)
 	takes := func(url, contentType string, body []byte) bool {
 		res, err := http.Post(url, contentType, bytes.NewReader(body))
 		if err != nil {
@@ -90,8 +89,8 @@ func TestAdminAttributeRulesMatchSQS(t *testing.T) {
 	}
 }
 
-// serveFrontend serves f on loopback until the test ends, and returns its URL.
-func serveFrontend(t *testing.T, f frontends.Frontend) string {
+// serveAdmin serves f on loopback until the test ends, and returns its URL.
+func serveAdmin(t *testing.T, f *admin.Server) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
