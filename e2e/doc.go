@@ -1,35 +1,42 @@
-// Package e2e tests the built binary from outside: with the clients that users
-// have, unmodified, and with what goes wrong around a broker: SIGKILL under
-// load, SIGTERM, clients that vanish, garbage, and a full disk.
+// Package e2e documents the end-to-end tests, which live in one subpackage per topic:
 //
-// Tests of a cluster start two brokers and a witness as processes, and kill, freeze
-// and restart them under load. The clients write down each op with its call, its
-// return and its outcome, by one monotonic clock. The history is then searched for
-// what must not be: acknowledged messages that are lost, deleted ones that come
-// back, receipts and groups that do not hold, two primaries of one epoch. With
-// -artifacts, go test keeps the history and the logs of the nodes of a test that
-// failed.
+//   - clients: unmodified third-party clients, and the console in a browser
+//   - cluster: two brokers and a witness under process, network and disk faults
+//   - crossprotocol: messages sent over one protocol and received over another
+//   - docs: the examples in the documentation
+//   - durability: a standalone broker through crashes, shutdowns and full disks
+//   - limits: malformed input, slow clients and many connections
+//   - lint: repository layout, import rules, size limits and documentation links
+//   - mqttspec: conformance to the MQTT specifications
+//   - plugins: the plugin API
+//   - upgrade: data written by earlier revisions
 //
-// TestMain builds the binary once, without cgo, as a release is built.
-// LEASEMQ_BROKER names another binary to test instead. Every node listens on
-// free ports of loopback and keeps its data in a directory of its own.
+// Package harness starts broker processes and provides protocol clients. Packages that use harness.Main
+// build the binary once, without cgo like a release, and run nothing with -short. Each broker listens on free
+// ports and has its own data directory.
 //
-// Environment:
+// Cluster tests record the call time, return time and outcome of every operation on one monotonic clock. They
+// check that history for lost messages, redelivery after deletion, receipt and FIFO order violations, and two
+// primaries in one epoch. With -artifacts, go test keeps the history and node logs of a failed test.
 //
-//   - LEASEMQ_BROKER: path of the binary to test; empty: build it
-//   - LEASEMQ_KILLS: how often each kill test kills (10, of STOMP 5, of a cluster 4)
-//   - LEASEMQ_POLLS: how many long polls TestAMessageWakesOnePoll parks (1,000)
-//   - LEASEMQ_SOAK=1: tests that have a long form run it, and those of slow, full and
-//     damaged disks of a cluster run at all
-//   - LEASEMQ_SEED: seed of the random tests; they print theirs
-//   - LEASEMQ_CLIENTS=optional: a client that is not installed skips its test
+// # Environment
+//
+// Defaults are in parentheses.
+//
+//   - CI=true: fail, rather than skip, tests that lack root, network namespaces or a browser
+//   - LEASEMQ_BROKER: binary to test instead of building one
+//   - LEASEMQ_KILLS: kills or faults per crash test (3 to 10, depending on the test)
+//   - LEASEMQ_POLLS: concurrent long polls in the scale test (1,000)
+//   - LEASEMQ_SOAK=1: run more iterations, and enable slow tests such as cluster disk faults
+//   - LEASEMQ_SEED: seed for randomized tests, which log the seed they use
+//   - LEASEMQ_CLIENTS=optional: skip, rather than fail, tests whose client is not installed
 //   - LEASEMQ_PYTHON_OLD: interpreter with an old boto3 (/usr/bin/python3)
 //   - LEASEMQ_PYTHON_NEW: interpreter with a new boto3 (.cache/venv/bin/python)
 //   - LEASEMQ_PYTHON_STOMP: interpreter with stomp.py (/usr/bin/python3)
 //   - LEASEMQ_PYTHON_MQTT: interpreter with paho-mqtt (/usr/bin/python3)
-//   - LEASEMQ_MOSQUITTO_PUB, _SUB, _RR: clients of Mosquitto (mosquitto_pub, ...)
-//   - LEASEMQ_RUBY: interpreter with the gem stomp (/usr/bin/ruby)
+//   - LEASEMQ_MOSQUITTO_PUB, _SUB, _RR: Mosquitto clients (mosquitto_pub, mosquitto_sub, mosquitto_rr)
+//   - LEASEMQ_RUBY: interpreter with the stomp gem (/usr/bin/ruby)
 //   - LEASEMQ_AWS: the AWS CLI (.cache/venv/bin/aws)
-//   - LEASEMQ_NODE: Node.js (node); packages from node_modules of the module
-//   - LEASEMQ_CHROMIUM: Chromium, with or without windows (chromium-headless-shell)
+//   - LEASEMQ_NODE: Node.js (node), which loads packages from e2e/node_modules
+//   - LEASEMQ_CHROMIUM: headless or full Chromium (chromium-headless-shell)
 package e2e

@@ -13,24 +13,25 @@ import (
 	"time"
 )
 
-// NeedModule wants an interpreter to have a module.
+// NeedModule calls Missing unless the Python interpreter can import module.
 func NeedModule(t *testing.T, python, module string) {
 	t.Helper()
 	if out, err := exec.CommandContext(t.Context(), python, "-c", "import "+module).CombinedOutput(); err != nil {
-		Missing(t, "%s has no %s: %v\n%s", python, module, err, out)
+		Missing(t, "%s cannot import %s: %v\n%s", python, module, err, out)
 	}
 }
 
-// NeedPackage wants an npm package to be installed at the module's root.
+// NeedPackage calls Missing unless the npm package is installed in e2e/node_modules.
 func NeedPackage(t *testing.T, name string) {
 	t.Helper()
 	file := filepath.Join("..", "node_modules", filepath.FromSlash(name), "package.json")
 	if _, err := os.Stat(file); err != nil {
-		Missing(t, "npm package %s is not there: %v", name, err)
+		Missing(t, "npm package %s is not installed: %v", name, err)
 	}
 }
 
-// Program returns the path of a client that tests need.
+// Program returns the absolute path of an external client, or calls Missing. The named environment variable
+// overrides the default path.
 func Program(t *testing.T, variable, path string) string {
 	t.Helper()
 	if p := os.Getenv(variable); p != "" {
@@ -41,12 +42,12 @@ func Program(t *testing.T, variable, path string) string {
 		found, err = filepath.Abs(found)
 	}
 	if err != nil {
-		Missing(t, "%s is not there (%v); %s names another one", path, err, variable)
+		Missing(t, "%s not found (%v); set %s to its path", path, err, variable)
 	}
 	return found
 }
 
-// Missing ends a test whose client is not installed.
+// Missing fails a test whose client is not installed. With LEASEMQ_CLIENTS=optional it skips instead.
 func Missing(t *testing.T, format string, args ...any) {
 	t.Helper()
 	text := fmt.Sprintf(format, args...)
@@ -56,8 +57,8 @@ func Missing(t *testing.T, format string, args ...any) {
 	t.Fatalf("%s\nRun 'make test', which installs what the tests need, or set LEASEMQ_CLIENTS=optional.", text)
 }
 
-// ClientEnv is the environment of a client of n: no settings of the user's, and
-// credentials that stand for any.
+// ClientEnv returns the environment for a client of n, with dummy credentials replacing the user's AWS
+// settings.
 func ClientEnv(n *Node) []string {
 	env := []string{
 		"AWS_ACCESS_KEY_ID=test", "AWS_SECRET_ACCESS_KEY=test", "AWS_REGION=us-east-1", "AWS_DEFAULT_REGION=us-east-1",
@@ -72,8 +73,7 @@ func ClientEnv(n *Node) []string {
 	return env
 }
 
-// RunScript runs a client to its end and wants success. What it prints goes to
-// the test's log.
+// RunScript runs an external client against n, logs its output and fails the test if the client fails.
 func RunScript(t *testing.T, n *Node, name string, args ...string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)

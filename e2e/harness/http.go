@@ -64,6 +64,7 @@ func SQSRequest(host, action string, payload []byte) []byte {
 		"X-Amz-Target: AmazonSQS.%s\r\nContent-Length: %d\r\n\r\n%s", host, action, len(payload), payload)
 }
 
+// Get sends a GET request and returns the response status and body.
 func Get(t *testing.T, url string) (status int, body []byte, err error) {
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url, nil)
 	if err != nil {

@@ -9,37 +9,33 @@ import (
 	"time"
 )
 
-const DefaultKills = 10
+// Parameters shared by the crash tests.
+const (
+	DefaultKills    = 10                     // kills per test unless LEASEMQ_KILLS is set
+	UnsyncedKills   = 3                      // kills in tests that expect data loss with --sync never
+	MinCrashRun     = 30 * time.Millisecond  // shortest time under load before a kill
+	MaxCrashRun     = 500 * time.Millisecond // longest time under load before a kill
+	CrashDrainPolls = 3                      // consecutive empty receives that end the final drain
+	MaxViolations   = 20                     // violations printed per test
 
-const UnsyncedKills = 3
+	// LeaseSlack is how early a lease may expire. A restarted broker's clock need not resume exactly
+	// where the previous one stopped.
+	LeaseSlack = 200 * time.Millisecond
+)
 
-const MinCrashRun = 30 * time.Millisecond
-
-const MaxCrashRun = 500 * time.Millisecond
-
-const CrashDrainPolls = 3 // empty ones in a row end the last drain
-
-const MaxViolations = 20 // shown
-
-// LeaseSlack is how much earlier than promised a lease may end: the clock of a
-// new process need not go on to the millisecond where that of the last one
-// stopped.
-const LeaseSlack = 200 * time.Millisecond
-
-// IsDisconnect tells whether err is the end of a connection, and no more.
+// IsDisconnect reports whether err indicates a closed or broken connection. Timeouts do not count.
 func IsDisconnect(err error) bool {
 	var op *net.OpError
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, &op) && !errors.Is(err, os.ErrDeadlineExceeded)
 }
 
-// Spin waits as exactly as a timer cannot.
+// Spin busy-waits for d, which is more precise than a timer.
 func Spin(d time.Duration) {
 	for end := time.Now().Add(d); time.Now().Before(end); {
 	}
 }
 
-const mqttDialers = 50
-
+// SoakOr returns long if LEASEMQ_SOAK is set, and short otherwise.
 func SoakOr(short, long int) int {
 	if os.Getenv("LEASEMQ_SOAK") != "" {
 		return long
@@ -47,11 +43,12 @@ func SoakOr(short, long int) int {
 	return short
 }
 
-// Concurrently calls f with 0 to n-1, some at a time.
+// Concurrently calls f with 0 to n-1 on a bounded number of goroutines and waits for all calls.
 func Concurrently(n int, f func(i int)) {
+	const concurrency = 50
 	next := make(chan int)
 	var workers sync.WaitGroup
-	for range mqttDialers {
+	for range concurrency {
 		workers.Go(func() {
 			for i := range next {
 				f(i)

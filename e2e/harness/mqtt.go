@@ -12,25 +12,25 @@ import (
 	"github.com/eclipse/paho.golang/packets"
 )
 
-// MQTTClient is an MQTT 5 client on one connection that does no more than it is
-// told: what was acknowledged and what was not stays exact. It belongs to one
-// goroutine.
+// MQTTClient is a single-connection MQTT 5 client that never retries or acknowledges in the background, so
+// tests know exactly which packets were acknowledged. It is not safe for concurrent use.
 type MQTTClient struct {
 	Conn    net.Conn
 	r       *bufio.Reader
-	Present bool   // the server had the session
-	count   uint16 // of packet ids that next gave out
-	Waiting []*packets.Publish
+	Present bool               // Session Present flag from CONNACK
+	count   uint16             // last allocated packet ID
+	Waiting []*packets.Publish // messages read while waiting for another packet
 }
 
-// MQTTSession says as whom to connect.
+// MQTTSession holds the client ID and session options for CONNECT.
 type MQTTSession struct {
 	ID         string
-	Fresh      bool   // away with what the server has
+	Fresh      bool   // discard any existing session
 	Expiry     uint32 // seconds; 0: the session ends with the connection
-	ReceiveMax uint16 // 0: as many as there are
+	ReceiveMax uint16 // Receive Maximum; 0 omits the property
 }
 
+// DialMQTT connects to addr and waits for a successful CONNACK. Test cleanup closes the connection.
 func DialMQTT(t *testing.T, addr string, s MQTTSession) *MQTTClient {
 	t.Helper()
 	p, err := TryDialMQTT(t, addr, s)
@@ -40,6 +40,7 @@ func DialMQTT(t *testing.T, addr string, s MQTTSession) *MQTTClient {
 	return p
 }
 
+// TryDialMQTT is like DialMQTT but returns an error instead of failing the test.
 func TryDialMQTT(t *testing.T, addr string, s MQTTSession) (*MQTTClient, error) {
 	conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", addr)
 	if err != nil {
@@ -63,12 +64,13 @@ func TryDialMQTT(t *testing.T, addr string, s MQTTSession) (*MQTTClient, error) 
 	}
 	ack, ok := got.Content.(*packets.Connack)
 	if !ok || ack.ReasonCode != 0 {
-		return nil, fmt.Errorf("CONNECT was answered by %v", got)
+		return nil, fmt.Errorf("unexpected response to CONNECT: %v", got)
 	}
 	p.Present = ack.SessionPresent
 	return p, nil
 }
 
+// Write sends packets without waiting for responses.
 func (p *MQTTClient) Write(all ...*packets.ControlPacket) error {
 	for _, c := range all {
 		if _, err := c.WriteTo(p.Conn); err != nil {
@@ -78,9 +80,10 @@ func (p *MQTTClient) Write(all ...*packets.ControlPacket) error {
 	return nil
 }
 
-// ErrMQTTDisconnect wraps a DISCONNECT of the server.
+// ErrMQTTDisconnect is wrapped by the error that Read returns when the server sends DISCONNECT.
 var ErrMQTTDisconnect = errors.New("DISCONNECT")
 
+// Read reads the next packet, waiting up to MQTTTimeout.
 func (p *MQTTClient) Read() (*packets.ControlPacket, error) {
 	if err := p.Conn.SetReadDeadline(time.Now().Add(MQTTTimeout)); err != nil {
 		return nil, err
@@ -92,7 +95,7 @@ func (p *MQTTClient) Read() (*packets.ControlPacket, error) {
 	return c, err
 }
 
-// Await reads up to a packet of that type. Messages that come before wait for next.
+// Await reads until a packet of the given type arrives. It buffers earlier messages for Next.
 func (p *MQTTClient) Await(kind byte) (*packets.ControlPacket, error) {
 	for {
 		c, err := p.Read()
@@ -101,12 +104,13 @@ func (p *MQTTClient) Await(kind byte) (*packets.ControlPacket, error) {
 		}
 		m, ok := c.Content.(*packets.Publish)
 		if !ok {
-			return nil, fmt.Errorf("%v, where type %d is expected", c, kind)
+			return nil, fmt.Errorf("got %v, want packet type %d", c, kind)
 		}
 		p.Waiting = append(p.Waiting, m)
 	}
 }
 
+// NextPacketID allocates a nonzero packet ID.
 func (p *MQTTClient) ID() uint16 {
 	if p.count++; p.count == 0 {
 		p.count = 1
@@ -114,6 +118,7 @@ func (p *MQTTClient) ID() uint16 {
 	return p.count
 }
 
+// Subscribe subscribes to filter and fails the test unless the requested QoS is granted.
 func (p *MQTTClient) Subscribe(t *testing.T, filter string, qos byte) {
 	t.Helper()
 	c := packets.NewControlPacket(packets.SUBSCRIBE)
@@ -131,16 +136,17 @@ func (p *MQTTClient) Subscribe(t *testing.T, filter string, qos byte) {
 	}
 }
 
-// Publication is a PUBLISH on its way.
+// Publication describes a PUBLISH packet to send.
 type Publication struct {
 	Topic, Body string
 	QoS         byte
 	ID          uint16
-	Again       bool // DUP
+	Again       bool // DUP flag
 	Retain      bool
-	Edit        func(p *packets.Properties)
+	Edit        func(p *packets.Properties) // optionally sets properties
 }
 
+// Packet builds the PUBLISH packet.
 func (m Publication) Packet() *packets.ControlPacket {
 	c := packets.NewControlPacket(packets.PUBLISH)
 	p := c.Content.(*packets.Publish)
@@ -158,7 +164,7 @@ func (m Publication) Packet() *packets.ControlPacket {
 	return c
 }
 
-// MQTTAck is a packet that has an id alone.
+// MQTTAck returns a PUBACK, PUBREC, PUBREL or PUBCOMP with the given packet ID.
 func MQTTAck(kind byte, id uint16) *packets.ControlPacket {
 	c := packets.NewControlPacket(kind)
 	switch a := c.Content.(type) {
@@ -174,7 +180,7 @@ func MQTTAck(kind byte, id uint16) *packets.ControlPacket {
 	return c
 }
 
-// Must publishes with QoS 1 and wants the PUBACK.
+// MustPublish publishes m at QoS 1 and fails the test unless the PUBACK reports success.
 func (p *MQTTClient) Must(t *testing.T, m Publication) {
 	t.Helper()
 	m.QoS, m.ID = 1, p.ID()
@@ -184,14 +190,14 @@ func (p *MQTTClient) Must(t *testing.T, m Publication) {
 		c, err = p.Await(packets.PUBACK)
 	}
 	if err == nil && (c.PacketID() != m.ID || c.Content.(*packets.Puback).ReasonCode >= 0x80) {
-		err = fmt.Errorf("answered by %v", c)
+		err = fmt.Errorf("unexpected response: %v", c)
 	}
 	if err != nil {
 		t.Fatalf("PUBLISH to %s: %v", m.Topic, err)
 	}
 }
 
-// Next returns the next message, and acknowledges one of QoS 1.
+// Next returns the next message, acknowledging it if its QoS is 1.
 func (p *MQTTClient) Next(t *testing.T) *packets.Publish {
 	t.Helper()
 	m := p.Take(t)
@@ -199,7 +205,7 @@ func (p *MQTTClient) Next(t *testing.T) *packets.Publish {
 	return m
 }
 
-// Take returns the next message.
+// NextUnacked returns the next message without acknowledging it.
 func (p *MQTTClient) Take(t *testing.T) *packets.Publish {
 	t.Helper()
 	var m *packets.Publish
@@ -215,7 +221,7 @@ func (p *MQTTClient) Take(t *testing.T) *packets.Publish {
 	return m
 }
 
-// Acknowledge says PUBACK to a message of QoS 1.
+// Acknowledge sends PUBACK if m has QoS 1.
 func (p *MQTTClient) Acknowledge(t *testing.T, m *packets.Publish) {
 	t.Helper()
 	if m.QoS != 1 {
@@ -226,12 +232,9 @@ func (p *MQTTClient) Acknowledge(t *testing.T, m *packets.Publish) {
 	}
 }
 
-// MQTTTimeout bounds what a client of MQTT waits for.
-const MQTTTimeout = 20 * time.Second
-
-// Ready tells whether something can be read soon.
-func (p *MQTTClient) Ready(soon time.Duration) (bool, error) {
-	if err := p.Conn.SetReadDeadline(time.Now().Add(soon)); err != nil {
+// Ready reports whether data arrives within the timeout. It consumes nothing.
+func (p *MQTTClient) Ready(timeout time.Duration) (bool, error) {
+	if err := p.Conn.SetReadDeadline(time.Now().Add(timeout)); err != nil {
 		return false, err
 	}
 	_, err := p.r.Peek(1)

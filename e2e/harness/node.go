@@ -21,13 +21,15 @@ import (
 	"time"
 )
 
-// BrokerVariable names the binary to test.
+// BrokerVariable is the environment variable that holds the path of the binary under test.
 const BrokerVariable = "LEASEMQ_BROKER"
 
-// Bounds of what a test waits for. They are generous: they end a hang.
+// Timeouts are generous because they only guard against hangs.
 const (
 	StartTimeout = 30 * time.Second
 	StopTimeout  = 20 * time.Second
+	MQTTTimeout  = 20 * time.Second
+	STOMPTimeout = 20 * time.Second
 )
 
 // Main runs a package's tests and returns the exit code. It builds the broker unless LEASEMQ_BROKER names a
@@ -58,7 +60,7 @@ func Main(m *testing.M) int {
 	return m.Run()
 }
 
-// Node is one process of the binary.
+// Node is a broker process.
 type Node struct {
 	T      *testing.T
 	Cmd    *exec.Cmd
@@ -70,11 +72,10 @@ type Node struct {
 	Admin  string // address of the admin listener
 	Log    *LogBuffer
 	Exited chan struct{}
-	Err    error // of Wait; valid once exited is closed
+	Err    error // result of Cmd.Wait; valid once Exited is closed
 }
 
-// StartNode starts a node and waits until its listeners are up. The node is
-// killed at the end of the test if it still runs then.
+// StartNode starts a broker on free loopback ports and waits for its listeners. Test cleanup kills it.
 func StartNode(t *testing.T, args ...string) *Node {
 	t.Helper()
 	ports := filepath.Join(t.TempDir(), "ports.json")
@@ -96,7 +97,8 @@ func spawn(t *testing.T, args ...string) *Node {
 	return SpawnWithPrefix(t, nil, args...)
 }
 
-// SpawnWithPrefix is spawn by a command that ends as the broker.
+// SpawnWithPrefix starts a broker without waiting for it. The optional prefix is a wrapper command, such as
+// "ip netns exec NAME", that must exec the broker.
 func SpawnWithPrefix(t *testing.T, prefix []string, args ...string) *Node {
 	t.Helper()
 	n := &Node{T: t, Log: new(LogBuffer), Exited: make(chan struct{})}
@@ -111,14 +113,14 @@ func SpawnWithPrefix(t *testing.T, prefix []string, args ...string) *Node {
 	return n
 }
 
-// AwaitListeners waits until the listeners of n are up, which its ports file tells.
+// AwaitListeners waits for the broker to write its ports file and stores the addresses in n.
 func (n *Node) AwaitListeners(ports string) {
 	n.T.Helper()
 	var listeners map[string]string
 	err := Eventually(StartTimeout, func() (bool, error) {
 		select {
 		case <-n.Exited:
-			return false, fmt.Errorf("the broker ended: %v\n%s", n.Err, n.Log)
+			return false, fmt.Errorf("the broker exited: %v\n%s", n.Err, n.Log)
 		default:
 		}
 		b, err := os.ReadFile(ports)
@@ -134,27 +136,29 @@ func (n *Node) AwaitListeners(ports string) {
 	n.MQTT, n.MQTTWS = listeners["mqtt"], listeners["mqtt_ws"]
 }
 
+// URL returns the SQS endpoint.
 func (n *Node) URL() string { return "http://" + n.SQS }
 
+// PID returns the process ID.
 func (n *Node) PID() int { return n.Cmd.Process.Pid }
 
-// RequireAlive fails the test if the process has ended.
+// RequireAlive fails the test if the process has exited.
 func (n *Node) RequireAlive() {
 	n.T.Helper()
 	select {
 	case <-n.Exited:
-		n.T.Fatalf("the broker has ended: %v\n%s", n.Err, n.Log)
+		n.T.Fatalf("the broker exited: %v\n%s", n.Err, n.Log)
 	default:
 	}
 }
 
-// Kill ends the process with SIGKILL and waits for its end.
+// Kill sends SIGKILL and waits for the process to exit.
 func (n *Node) Kill() {
 	_ = n.Cmd.Process.Kill()
 	<-n.Exited
 }
 
-// Stop asks the process to end and returns its exit code.
+// Stop sends SIGTERM, waits for the process and returns its exit code.
 func (n *Node) Stop() int {
 	n.T.Helper()
 	if err := n.Cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
@@ -163,33 +167,34 @@ func (n *Node) Stop() int {
 	select {
 	case <-n.Exited:
 	case <-time.After(StopTimeout):
-		n.T.Fatalf("the broker still runs %v after SIGTERM\n%s", StopTimeout, n.Log)
+		n.T.Fatalf("the broker is still running %v after SIGTERM\n%s", StopTimeout, n.Log)
 	}
 	return n.Cmd.ProcessState.ExitCode()
 }
 
-// LogBuffer keeps what a process writes.
+// LogBuffer captures process output. It is safe for concurrent use.
 type LogBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
 }
 
+// Write appends p to the buffer.
 func (l *LogBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.Write(p)
 }
 
+// String returns the output captured so far.
 func (l *LogBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.String()
 }
 
-// Eventually asks f again and again until it says yes, fails, or most has
-// passed.
-func Eventually(most time.Duration, f func() (bool, error)) error {
-	late := time.NewTimer(most)
+// Eventually polls f until it returns true or an error, or the timeout expires.
+func Eventually(timeout time.Duration, f func() (bool, error)) error {
+	late := time.NewTimer(timeout)
 	defer late.Stop()
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
@@ -200,13 +205,12 @@ func Eventually(most time.Duration, f func() (bool, error)) error {
 		select {
 		case <-tick.C:
 		case <-late.C:
-			return fmt.Errorf("not within %v: %w", most, context.DeadlineExceeded)
+			return fmt.Errorf("condition not met within %v: %w", timeout, context.DeadlineExceeded)
 		}
 	}
 }
 
-// NewRand returns the source of a random test. Its seed is printed, and taken
-// from LEASEMQ_SEED.
+// NewRand returns a random generator and logs its seed. LEASEMQ_SEED overrides the seed.
 func NewRand(t *testing.T) *rand.Rand {
 	t.Helper()
 	seed := rand.Uint64()
@@ -229,7 +233,7 @@ func RandomText(r *rand.Rand, n int) string {
 	return string(b)
 }
 
-// CLI runs the binary as a client of n and wants success.
+// CLI runs a broker subcommand against n's admin API and returns its output. An error fails the test.
 func CLI(t *testing.T, n *Node, args ...string) string {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), os.Getenv(BrokerVariable), append(args, "--admin", "http://"+n.Admin)...)
@@ -240,7 +244,7 @@ func CLI(t *testing.T, n *Node, args ...string) string {
 	return string(out)
 }
 
-// Waiters asks the admin listener how many receives are parked.
+// Waiters returns the number of receivers waiting on queue, as reported by the admin API.
 func Waiters(t *testing.T, n *Node, queue string) (int, error) {
 	var q struct{ Stats struct{ Waiters int } }
 	status, body, err := Get(t, "http://"+n.Admin+"/api/v1/queues/"+queue)

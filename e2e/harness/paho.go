@@ -15,12 +15,13 @@ import (
 	"github.com/eclipse/paho.golang/paho"
 )
 
-// Arrivals collects what a subscriber gets.
+// Collector records the messages a subscriber receives. It is safe for concurrent use.
 type Arrivals struct {
 	mu  sync.Mutex
 	got map[string][]string // bodies by topic
 }
 
+// Add records a received message.
 func (a *Arrivals) Add(topic, body string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -30,22 +31,22 @@ func (a *Arrivals) Add(topic, body string) {
 	a.got[topic] = append(a.got[topic], body)
 }
 
+// Has reports whether body was received on topic.
 func (a *Arrivals) Has(topic, body string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return slices.Contains(a.got[topic], body)
 }
 
-// AwaitOne waits until a topic has that body.
+// AwaitOne waits until body is received on topic.
 func (a *Arrivals) AwaitOne(t *testing.T, topic, body string) {
 	t.Helper()
 	if err := Eventually(MQTTTimeout, func() (bool, error) { return a.Has(topic, body), nil }); err != nil {
-		t.Fatalf("%s of %s has not come: %v", body, topic, err)
+		t.Fatalf("did not receive %s on %s: %v", body, topic, err)
 	}
 }
 
-// Await waits until each topic has that many different bodies, and returns all that
-// have come by then.
+// Await waits for n distinct bodies on each topic and returns all received bodies by topic.
 func (a *Arrivals) Await(t *testing.T, topics []string, n int) map[string][]string {
 	t.Helper()
 	different := func(bodies []string) int {
@@ -65,7 +66,7 @@ func (a *Arrivals) Await(t *testing.T, topics []string, n int) map[string][]stri
 	defer a.mu.Unlock()
 	if err != nil {
 		for _, topic := range topics {
-			t.Errorf("%s has %d of %d", topic, different(a.got[topic]), n)
+			t.Errorf("%s: received %d of %d messages", topic, different(a.got[topic]), n)
 		}
 	}
 	all := make(map[string][]string)
@@ -75,8 +76,8 @@ func (a *Arrivals) Await(t *testing.T, topics []string, n int) map[string][]stri
 	return all
 }
 
-// Check wants the bodies 0 to n-1 of each topic: in order, and those of QoS 2
-// once.
+// Check verifies that each topic receives the bodies 0 to n-1 in order. Topics whose names end in "2" use QoS
+// 2 and must have no duplicates.
 func (a *Arrivals) Check(t *testing.T, topics []string, n int) {
 	t.Helper()
 	for topic, bodies := range a.Await(t, topics, n) {
@@ -84,18 +85,17 @@ func (a *Arrivals) Check(t *testing.T, topics []string, n int) {
 		for _, body := range bodies {
 			switch i, err := strconv.Atoi(body); {
 			case err != nil || i > seen:
-				t.Fatalf("%s: %s came where %d is due, of %v", topic, body, seen, bodies)
+				t.Fatalf("%s: got message %s, want %d; received %v", topic, body, seen, bodies)
 			case i == seen:
 				seen++
 			case strings.HasSuffix(topic, "2"):
-				t.Errorf("%s: %s came again", topic, body)
+				t.Errorf("%s: duplicate message %s", topic, body)
 			}
 		}
 	}
 }
 
-// DialPaho connects a client with a session that stays to the first of hosts
-// that takes it.
+// DialPaho connects a reconnecting Paho client with a persistent session to the first available host.
 func DialPaho(ctx context.Context, t *testing.T, id string, hosts []string, received func(topic, body string)) *autopaho.ConnectionManager {
 	t.Helper()
 	var urls []*url.URL

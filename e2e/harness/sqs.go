@@ -8,11 +8,11 @@ import (
 	"time"
 )
 
-// rawTimeout bounds one raw request, over the longest long poll.
+// sqsTimeout bounds one request. It exceeds the longest long poll.
 const rawTimeout = 40 * time.Second
 
-// SQSClient is an SQS client on one connection that never repeats a request: what was
-// answered and what was not stays exact. It belongs to one goroutine.
+// SQSClient is a single-connection SQS client that never retries, so tests know exactly which requests got a
+// response. It is not safe for concurrent use.
 type SQSClient struct {
 	Conn *HTTPConn
 	host string
@@ -55,16 +55,17 @@ func (r *SQSClient) Write(action string, in any) error {
 	return r.Conn.Write(SQSRequest(r.host, action, payload))
 }
 
-// StatusError is an answer other than 200.
+// StatusError is an HTTP response with a status other than 200.
 type StatusError struct {
 	Status int
 	Body   string
 }
 
+// Error returns the status and response body.
 func (e *StatusError) Error() string { return fmt.Sprintf("status %d: %s", e.Status, e.Body) }
 
-// Call makes one request. An answer other than 200 is a *refusedError; any
-// other error means that there was no answer.
+// Call sends a request and decodes the response into out, which may be nil. A status other than 200 returns a
+// *StatusError; after any other error the outcome is unknown.
 func (r *SQSClient) Call(action string, in, out any) error {
 	if err := r.Write(action, in); err != nil {
 		return err
@@ -80,19 +81,19 @@ func (r *SQSClient) Call(action string, in, out any) error {
 		return nil
 	}
 	if err := json.Unmarshal(a.Body, out); err != nil {
-		return fmt.Errorf("answer %q to %s: %w", a.Body, action, err)
+		return fmt.Errorf("decode response %q to %s: %w", a.Body, action, err)
 	}
 	return nil
 }
 
-// SQSAttribute is a message attribute on the wire.
+// SQSAttribute is the JSON form of a message attribute.
 type SQSAttribute struct {
 	DataType    string
 	StringValue string `json:",omitempty"`
 	BinaryValue []byte `json:",omitempty"`
 }
 
-// SQSSend is SendMessage, and an entry of its batch form.
+// SQSSend is a SendMessage request or a SendMessageBatch entry.
 type SQSSend struct {
 	QueueUrl               string `json:",omitempty"`
 	Id                     string `json:",omitempty"`
@@ -103,7 +104,7 @@ type SQSSend struct {
 	MessageDeduplicationId string                  `json:",omitempty"`
 }
 
-// SQSSent is the answer to SendMessage.
+// SQSSendResult is a SendMessage response.
 type SQSSent struct {
 	MessageId        string
 	MD5OfMessageBody string
@@ -119,7 +120,7 @@ type SQSMessage struct {
 	MessageAttributes map[string]SQSAttribute
 }
 
-// CreateQueue makes a queue and returns its URL.
+// CreateQueue creates a queue and returns its URL.
 func (r *SQSClient) CreateQueue(t *testing.T, name string, attributes map[string]string) string {
 	t.Helper()
 	var out struct{ QueueUrl string }
@@ -133,30 +134,34 @@ func (r *SQSClient) CreateQueue(t *testing.T, name string, attributes map[string
 	return out.QueueUrl
 }
 
+// Send calls SendMessage.
 func (r *SQSClient) Send(in SQSSend) (SQSSent, error) {
 	var out SQSSent
 	err := r.Call("SendMessage", in, &out)
 	return out, err
 }
 
-// Receive asks for up to most messages with all that belongs to them.
-func (r *SQSClient) Receive(queue string, most, wait int) ([]SQSMessage, error) {
+// Receive requests up to limit messages with all attributes, waiting up to wait seconds.
+func (r *SQSClient) Receive(queue string, limit, wait int) ([]SQSMessage, error) {
 	var out struct{ Messages []SQSMessage }
-	err := r.Call("ReceiveMessage", ReceiveInput(queue, most, wait), &out)
+	err := r.Call("ReceiveMessage", ReceiveInput(queue, limit, wait), &out)
 	return out.Messages, err
 }
 
-func ReceiveInput(queue string, most, wait int) map[string]any {
+// ReceiveInput builds a ReceiveMessage request that asks for all attributes.
+func ReceiveInput(queue string, limit, wait int) map[string]any {
 	return map[string]any{
-		"QueueUrl": queue, "MaxNumberOfMessages": most, "WaitTimeSeconds": wait,
+		"QueueUrl": queue, "MaxNumberOfMessages": limit, "WaitTimeSeconds": wait,
 		"MessageSystemAttributeNames": []string{"All"}, "MessageAttributeNames": []string{"All"},
 	}
 }
 
+// Delete calls DeleteMessage.
 func (r *SQSClient) Delete(queue, handle string) error {
 	return r.Call("DeleteMessage", map[string]any{"QueueUrl": queue, "ReceiptHandle": handle}, nil)
 }
 
+// SetVisibility calls ChangeMessageVisibility.
 func (r *SQSClient) SetVisibility(queue, handle string, seconds int) error {
 	return r.Call("ChangeMessageVisibility",
 		map[string]any{"QueueUrl": queue, "ReceiptHandle": handle, "VisibilityTimeout": seconds}, nil)
@@ -172,7 +177,7 @@ func (r *SQSClient) Attributes(t *testing.T, queue string) map[string]string {
 	return out.Attributes
 }
 
-// post sends a request and does not wait for the answer, which conn.Read reads.
+// post is like Write but fails the test on error.
 func (r *SQSClient) post(t *testing.T, action string, in any) {
 	t.Helper()
 	if err := r.Write(action, in); err != nil {
@@ -180,8 +185,7 @@ func (r *SQSClient) post(t *testing.T, action string, in any) {
 	}
 }
 
-// ParkPolls sends long polls on connections of their own and leaves them
-// waiting.
+// StartLongPolls starts count long polls on separate connections without reading their responses.
 func ParkPolls(t *testing.T, n *Node, queue string, count int) []*SQSClient {
 	t.Helper()
 	polls := make([]*SQSClient, count)

@@ -12,27 +12,23 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// STOMPTimeout bounds each read of a stompPeer.
-const STOMPTimeout = 20 * time.Second
-
-// STOMPClient is a STOMP 1.2 client on one connection that does no more than it is
-// told: what was answered and what was not stays exact. It belongs to one
-// goroutine.
+// STOMPClient is a single-connection STOMP 1.2 client that never retries or acknowledges on its own, so tests
+// know exactly which frames were confirmed. It is not safe for concurrent use.
 type STOMPClient struct {
 	Conn    net.Conn
 	reader  *frame.Reader
-	count   int // of receipts asked for by do
-	Waiting []STOMPFrame
+	count   int          // number of receipts requested by Do
+	Waiting []STOMPFrame // messages read while waiting for a RECEIPT
 }
 
-// STOMPFrame is a frame that came.
+// STOMPFrame is a received frame.
 type STOMPFrame struct {
 	Command string
-	Headers map[string]string // the first of each name
+	Headers map[string]string // first value of each header
 	Body    string
 }
 
-// DialSTOMP connects to a broker and logs in.
+// DialSTOMP connects to addr and sends CONNECT with the given extra header name-value pairs.
 func DialSTOMP(t *testing.T, addr string, pairs ...string) *STOMPClient {
 	t.Helper()
 	p, err := TryDialSTOMP(t, addr, pairs...)
@@ -42,6 +38,7 @@ func DialSTOMP(t *testing.T, addr string, pairs ...string) *STOMPClient {
 	return p
 }
 
+// TryDialSTOMP is like DialSTOMP but returns an error instead of failing the test.
 func TryDialSTOMP(t *testing.T, addr string, pairs ...string) (*STOMPClient, error) {
 	conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", addr)
 	if err != nil {
@@ -56,12 +53,12 @@ func TryDialSTOMP(t *testing.T, addr string, pairs ...string) (*STOMPClient, err
 	}
 	got, err := p.Read()
 	if err == nil && got.Command != frame.Connected {
-		err = fmt.Errorf("CONNECT was answered by %+v", got)
+		err = fmt.Errorf("unexpected response to CONNECT: %+v", got)
 	}
 	return p, err
 }
 
-// EncodeSTOMP makes the wire of a frame with headers in pairs.
+// EncodeSTOMP encodes a frame. Headers are given as name-value pairs.
 func EncodeSTOMP(command, body string, pairs ...string) []byte {
 	f := &frame.Frame{Command: command, Body: []byte(body)}
 	for i := 0; i < len(pairs); i += 2 {
@@ -70,6 +67,7 @@ func EncodeSTOMP(command, body string, pairs ...string) []byte {
 	return frame.Append(nil, frame.V12, f)
 }
 
+// Write sends encoded frames in a single write.
 func (p *STOMPClient) Write(frames ...[]byte) error {
 	var all []byte
 	for _, f := range frames {
@@ -79,7 +77,7 @@ func (p *STOMPClient) Write(frames ...[]byte) error {
 	return err
 }
 
-// Read reads the next frame. An ERROR is a *stompError.
+// Read reads the next frame. For an ERROR frame it also returns a *STOMPError.
 func (p *STOMPClient) Read() (STOMPFrame, error) {
 	if err := p.Conn.SetReadDeadline(time.Now().Add(STOMPTimeout)); err != nil {
 		return STOMPFrame{}, err
@@ -103,10 +101,10 @@ func (p *STOMPClient) Read() (STOMPFrame, error) {
 // STOMPError is an ERROR frame.
 type STOMPError struct{ Message, receipt, body string }
 
+// Error returns the frame's message header and body.
 func (e *STOMPError) Error() string { return fmt.Sprintf("ERROR %s: %s", e.Message, e.body) }
 
-// Do sends a frame and waits for its RECEIPT. Messages that come before it wait
-// for next.
+// Do sends a frame and waits for its RECEIPT. It buffers earlier messages for Next.
 func (p *STOMPClient) Do(command, body string, pairs ...string) error {
 	p.count++
 	receipt := "r" + strconv.Itoa(p.count)
@@ -121,14 +119,14 @@ func (p *STOMPClient) Do(command, body string, pairs ...string) error {
 		case got.Command == frame.Message:
 			p.Waiting = append(p.Waiting, got)
 		case got.Headers["receipt-id"] != receipt:
-			return fmt.Errorf("%s with receipt %s was answered by %+v", command, receipt, got)
+			return fmt.Errorf("%s with receipt %s: unexpected response %+v", command, receipt, got)
 		default:
 			return nil
 		}
 	}
 }
 
-// Must is do, and ends the test if it fails.
+// Must is like Do but fails the test on error.
 func (p *STOMPClient) Must(t *testing.T, command, body string, pairs ...string) {
 	t.Helper()
 	if err := p.Do(command, body, pairs...); err != nil {
@@ -136,7 +134,7 @@ func (p *STOMPClient) Must(t *testing.T, command, body string, pairs ...string) 
 	}
 }
 
-// Subscribe subscribes to a queue; its name is the id.
+// Subscribe subscribes to a queue, using its name as the subscription ID.
 func (p *STOMPClient) Subscribe(t *testing.T, queue, ack string, pairs ...string) {
 	t.Helper()
 	p.Must(t, "SUBSCRIBE", "", append([]string{"id", queue, "destination", "/queue/" + queue, "ack", ack}, pairs...)...)
