@@ -22,7 +22,7 @@ func TestMQTTClientGo3(t *testing.T) {
 		t.Run(fmt.Sprint(version), func(t *testing.T) {
 			t.Parallel()
 			w := newKilled(t)
-			var all harness.Arrivals
+			var all harness.Collector
 			dial := func(id string, received func(topic, body string)) mqtt3.Client {
 				o := mqtt3.NewClientOptions().AddBroker("tcp://" + w.relay.address()).SetClientID(id).SetCleanSession(false).
 					SetProtocolVersion(version).SetMaxReconnectInterval(100 * time.Millisecond).SetConnectRetryInterval(50 * time.Millisecond).
@@ -76,7 +76,7 @@ func TestMQTTClientGo5(t *testing.T) {
 	w := newKilled(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*harness.MQTTTimeout)
 	defer cancel()
-	var all harness.Arrivals
+	var all harness.Collector
 	sub := harness.DialPaho(ctx, t, "go5-sub", []string{w.relay.address()}, all.Add)
 	if _, err := sub.Subscribe(ctx, &paho.Subscribe{Subscriptions: []paho.SubscribeOptions{{Topic: "go5/+", QoS: 2}}}); err != nil {
 		t.Fatal(err)

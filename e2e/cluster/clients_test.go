@@ -90,7 +90,7 @@ func TestPahoOutlivesThePrimary(t *testing.T) {
 	defer cancel()
 	// Of each two one client begins at the standby, and knows that alone.
 	both, one := []string{primary.process.MQTT, standby.process.MQTT}, []string{standby.process.MQTT}
-	var got harness.Arrivals
+	var got harness.Collector
 	var topics []string
 	var publishers []*autopaho.ConnectionManager
 	for i, known := range [][]string{both, one} {

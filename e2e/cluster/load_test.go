@@ -163,7 +163,7 @@ func (l *clusterLoad) produce(c *caller) {
 	}
 	id := "s" + strconv.FormatInt(l.sends.Add(1), 10)
 	o := op{Kind: opSend, Queue: loadStandard, ID: id, Call: l.journal.now()}
-	var out harness.SQSSent
+	var out harness.SQSSendResult
 	o.Outcome, o.Refusal = c.once("SendMessage", harness.SQSSend{QueueUrl: l.urls[loadStandard], MessageBody: id}, &out)
 	o.MessageID = out.MessageId
 	c.book(o)
@@ -178,7 +178,7 @@ func (l *clusterLoad) produceOrdered(c *caller) {
 	id := "f" + strconv.FormatInt(l.sends.Add(1), 10)
 	o := op{Kind: opSend, Queue: loadFIFO, ID: id, Group: l.group(c.r), Call: l.journal.now()}
 	in := harness.SQSSend{QueueUrl: l.urls[loadFIFO], MessageBody: id + " " + o.Group, MessageGroupId: o.Group, MessageDeduplicationId: id}
-	var out harness.SQSSent
+	var out harness.SQSSendResult
 	o.Outcome, o.Refusal = c.repeat("SendMessage", in, &out)
 	o.MessageID = out.MessageId
 	if o.Outcome == outcomeOK {

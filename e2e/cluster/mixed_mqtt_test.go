@@ -41,17 +41,17 @@ func (s *mixedMQTT) open() error { return s.connect(true, true) }
 
 // connect goes on with the session, or begins another.
 func (s *mixedMQTT) connect(fresh, keep bool) (err error) {
-	session := harness.MQTTSession{ID: s.name, Fresh: fresh, ReceiveMax: uint16(1 + s.next%20)}
+	session := harness.MQTTSession{ID: s.name, CleanStart: fresh, ReceiveMax: uint16(1 + s.next%20)}
 	if keep {
 		session.Expiry = 300
 	}
 	if s.peer, err = harness.TryDialMQTT(s.t, s.n.MQTT, session); err != nil {
 		return fmt.Errorf("%s: connect: %w", s.name, err)
 	}
-	if want := s.keeps && !fresh; s.peer.Present != want {
-		return fmt.Errorf("%s: the broker has the session: %v, want %v", s.name, s.peer.Present, want)
+	if want := s.keeps && !fresh; s.peer.SessionPresent != want {
+		return fmt.Errorf("%s: the broker has the session: %v, want %v", s.name, s.peer.SessionPresent, want)
 	}
-	if !s.peer.Present {
+	if !s.peer.SessionPresent {
 		s.subs = nil
 	}
 	had := s.subs
@@ -108,7 +108,7 @@ func (s *mixedMQTT) read(most int) error {
 		if !ok {
 			return fmt.Errorf("%s: %v came", s.name, c)
 		}
-		s.peer.Waiting = append(s.peer.Waiting, m)
+		s.peer.Buffered = append(s.peer.Buffered, m)
 		if err := s.take(); err != nil {
 			return err
 		}
@@ -146,7 +146,7 @@ func (s *mixedMQTT) ask(c *packets.ControlPacket, kind byte) (*packets.ControlPa
 
 // take books the messages that came.
 func (s *mixedMQTT) take() error {
-	for _, m := range s.peer.Waiting {
+	for _, m := range s.peer.Buffered {
 		queue := mixedDoomed
 		if id := m.Properties.SubscriptionIdentifier; id != nil && *id <= len(s.from) {
 			queue = s.from[*id-1]
@@ -169,7 +169,7 @@ func (s *mixedMQTT) take() error {
 			s.unread = append(s.unread, mixedPublish{h, m.PacketID})
 		}
 	}
-	s.peer.Waiting = nil
+	s.peer.Buffered = nil
 	return nil
 }
 
@@ -182,7 +182,7 @@ func (s *mixedMQTT) publish(r *rand.Rand) error {
 		keys = append(keys, mixedKey{queue, topic, s.next})
 	}
 	s.book.sending(keys...)
-	m := harness.Publication{Topic: topic, Body: s.body(topic, s.next), QoS: byte(1 + r.IntN(2)), ID: s.peer.ID(), Edit: func(p *packets.Properties) {
+	m := harness.Publication{Topic: topic, Body: s.body(topic, s.next), QoS: byte(1 + r.IntN(2)), ID: s.peer.NextPacketID(), Edit: func(p *packets.Properties) {
 		p.User = []packets.User{{Key: mixedName, Value: fmt.Sprint(topic, s.next)}, {Key: mixedColour, Value: colourOf(s.next)}}
 	}}
 	kind := byte(packets.PUBACK)
@@ -214,7 +214,7 @@ func (s *mixedMQTT) subscribe(queue string) error {
 	if id == 0 {
 		id = len(s.from) + 1 // mixedDoomed
 	}
-	p.PacketID, p.Properties.SubscriptionIdentifier = s.peer.ID(), &id
+	p.PacketID, p.Properties.SubscriptionIdentifier = s.peer.NextPacketID(), &id
 	p.Subscriptions = []packets.SubOptions{{Topic: "$queue/" + queue, QoS: 1}}
 	c, err := s.ask(c, packets.SUBACK)
 	if err == nil && queue == mixedDoomed && c.Content.(*packets.Suback).Reasons[0] >= 0x80 {
@@ -234,7 +234,7 @@ func (s *mixedMQTT) unsubscribe(queue string) error {
 	}
 	c := packets.NewControlPacket(packets.UNSUBSCRIBE)
 	p := c.Content.(*packets.Unsubscribe)
-	p.PacketID, p.Topics = s.peer.ID(), []string{"$queue/" + queue}
+	p.PacketID, p.Topics = s.peer.NextPacketID(), []string{"$queue/" + queue}
 	_, err := s.ask(c, packets.UNSUBACK)
 	delete(s.subs, queue)
 	return err

@@ -137,7 +137,7 @@ func (s *mixedSTOMP) sync() error {
 
 // take books the messages that came.
 func (s *mixedSTOMP) take() error {
-	for _, f := range s.peer.Waiting {
+	for _, f := range s.peer.Buffered {
 		i := slices.IndexFunc(s.subs, func(sub *mixedSub) bool { return sub.id == f.Headers["subscription"] })
 		if i < 0 {
 			return fmt.Errorf("%s: %+v came for no subscription", s.name, f)
@@ -162,7 +162,7 @@ func (s *mixedSTOMP) take() error {
 			sub.open = append(sub.open, &mixedDelivery{mixedHold: h, ack: f.Headers["ack"], count: a.count})
 		}
 	}
-	s.peer.Waiting = nil
+	s.peer.Buffered = nil
 	return nil
 }
 
@@ -362,7 +362,7 @@ func (s *mixedSTOMP) again(err error) error {
 	for harness.IsDisconnect(err) {
 		f, e := s.peer.Read()
 		if e == nil {
-			s.peer.Waiting = append(s.peer.Waiting, f)
+			s.peer.Buffered = append(s.peer.Buffered, f)
 		} else if err = e; !errors.As(err, &refused) {
 			return fmt.Errorf("%s: no ERROR before the end: %w", s.name, err)
 		}
@@ -403,7 +403,7 @@ func (s *mixedSTOMP) close(r *rand.Rand) error {
 		if err != nil {
 			return fmt.Errorf("%s: after DISCONNECT: %w", s.name, err)
 		}
-		s.peer.Waiting = append(s.peer.Waiting, f)
+		s.peer.Buffered = append(s.peer.Buffered, f)
 	}
 	err := s.take()
 	s.confirm()

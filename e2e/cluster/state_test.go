@@ -125,10 +125,10 @@ func TestTakeOverOfALargeState(t *testing.T) {
 	}
 	received := time.Since(began)
 	p := harness.DialMQTT(t, primary.process.MQTT, harness.MQTTSession{ID: "device-7", Expiry: 3600})
-	if !p.Present {
+	if !p.SessionPresent {
 		t.Error("a session is not there")
 	}
-	p.Must(t, harness.Publication{Topic: "devices/7/x", Body: "x"})
+	p.MustPublish(t, harness.Publication{Topic: "devices/7/x", Body: "x"})
 	if m := p.Next(t); string(m.Payload) != "x" {
 		t.Errorf("got %v", m)
 	}

@@ -16,7 +16,7 @@ func TestFromMQTTToSQS(t *testing.T) {
 	sqs, device := harness.DialSQS(t, n), harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "dev-7"})
 	queue := sqs.CreateQueue(t, "orders", nil)
 	harness.CLI(t, n, "topic", "bind", "devices/+/up", "orders")
-	device.Must(t, harness.Publication{Topic: "devices/7/up", Body: "21.5", Edit: func(p *packets.Properties) {
+	device.MustPublish(t, harness.Publication{Topic: "devices/7/up", Body: "21.5", Edit: func(p *packets.Properties) {
 		p.ContentType, p.ResponseTopic, p.CorrelationData = "text/plain", "devices/7/down", []byte{0, 255}
 		p.User = []packets.User{{Key: "unit", Value: "C"}, {Key: "unit", Value: "K"}, {Key: "städt", Value: "x"}}
 	}})
@@ -43,7 +43,7 @@ func TestFromMQTTToSQS(t *testing.T) {
 	if err := sqs.Delete(queue, got[0].ReceiptHandle); err != nil {
 		t.Fatal(err)
 	}
-	device.Must(t, harness.Publication{Topic: "devices/7/up", Body: "\x00\xff"})
+	device.MustPublish(t, harness.Publication{Topic: "devices/7/up", Body: "\x00\xff"})
 	got, err = sqs.Receive(queue, 1, 5)
 	if err != nil || len(got) != 1 || got[0].Body != "AP8=" || got[0].MessageAttributes["mqtt.encoding"].StringValue != "base64" {
 		t.Errorf("bytes came as %+v, %v", got, err)
@@ -72,11 +72,11 @@ func TestFromSQSToMQTT(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		p.Waiting = append(p.Waiting, c.Content.(*packets.Publish))
+		p.Buffered = append(p.Buffered, c.Content.(*packets.Publish))
 	}
 	bodies := map[string]bool{}
 	// Each has room for one: who said PUBACK early could get both.
-	taken := []*packets.Publish{first.Take(t), second.Take(t)}
+	taken := []*packets.Publish{first.NextUnacked(t), second.NextUnacked(t)}
 	first.Acknowledge(t, taken[0])
 	second.Acknowledge(t, taken[1])
 	for _, m := range taken {

@@ -14,7 +14,7 @@ func TestFromMQTTToSTOMPAndBack(t *testing.T) {
 	stomp, device := harness.DialSTOMP(t, n.STOMP), harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "dev"})
 	device.Subscribe(t, "devices/v1.2/down/#", 2)
 	stomp.Must(t, "SUBSCRIBE", "", "id", "s", "destination", "/topic/devices.*.up", "ack", "auto")
-	device.Must(t, harness.Publication{Topic: "devices/v1.2/up", Body: "ask", Edit: func(p *packets.Properties) {
+	device.MustPublish(t, harness.Publication{Topic: "devices/v1.2/up", Body: "ask", Edit: func(p *packets.Properties) {
 		p.ContentType, p.ResponseTopic, p.CorrelationData = "text/plain", "devices/v1.2/down", []byte("c-1")
 		p.User = []packets.User{{Key: "k", Value: "1"}, {Key: "k", Value: "2"}}
 	}})

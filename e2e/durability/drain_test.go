@@ -21,7 +21,7 @@ func TestTermDrains(t *testing.T) {
 	n := harness.StartNode(t, "--data", data)
 	client := c.meet(n)
 	empty := client.CreateQueue(t, "empty", nil)
-	polls := harness.ParkPolls(t, n, empty, 20)
+	polls := harness.StartLongPolls(t, n, empty, 20)
 
 	var stop atomic.Bool
 	var load sync.WaitGroup

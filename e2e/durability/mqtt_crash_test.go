@@ -39,10 +39,10 @@ func (c *mqttCrash) life(last, acks int) {
 	if err1 != nil || err2 != nil {
 		c.t.Fatalf("connect: %v, %v\n%s", err1, err2, n.Log)
 	}
-	if c.known && !(giver.Present && taker.Present) {
+	if c.known && !(giver.SessionPresent && taker.SessionPresent) {
 		c.taker.violate("a session is gone")
 	}
-	if !taker.Present {
+	if !taker.SessionPresent {
 		taker.Subscribe(c.t, "k/#", 2)
 	}
 	c.known = true
@@ -180,7 +180,7 @@ func TestMQTTRandomAcksAndDisconnects(t *testing.T) {
 			}
 		}
 		_ = p.Conn.Close()
-		if p = harness.DialMQTT(t, n.MQTT, session); !p.Present {
+		if p = harness.DialMQTT(t, n.MQTT, session); !p.SessionPresent {
 			t.Fatal("the session is gone")
 		}
 	}

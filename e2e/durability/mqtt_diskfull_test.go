@@ -62,7 +62,7 @@ func TestMQTTFullDisk(t *testing.T) {
 	n = harness.StartNode(t, "--data", data)
 	harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "new", Expiry: 60}).Subscribe(t, "other", 1)
 	p = harness.DialMQTT(t, n.MQTT, away)
-	if !p.Present {
+	if !p.SessionPresent {
 		t.Error("the session is not there after the restart")
 	}
 	for i := range sent {

@@ -201,7 +201,7 @@ func (g *mqttGiver) packet(m *mqttGiven, again bool) *packets.ControlPacket {
 	if m.received {
 		return harness.MQTTAck(packets.PUBREL, m.id)
 	}
-	return harness.Publication{Topic: "k/x", Body: strconv.Itoa(m.body), QoS: m.qos, ID: m.id, Again: again}.Packet()
+	return harness.Publication{Topic: "k/x", Body: strconv.Itoa(m.body), QoS: m.qos, ID: m.id, Duplicate: again}.Packet()
 }
 
 // serve sends again what is under way, and new messages up to last, until that

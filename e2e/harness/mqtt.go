@@ -15,17 +15,17 @@ import (
 // MQTTClient is a single-connection MQTT 5 client that never retries or acknowledges in the background, so
 // tests know exactly which packets were acknowledged. It is not safe for concurrent use.
 type MQTTClient struct {
-	Conn    net.Conn
-	r       *bufio.Reader
-	Present bool               // Session Present flag from CONNACK
-	count   uint16             // last allocated packet ID
-	Waiting []*packets.Publish // messages read while waiting for another packet
+	Conn           net.Conn
+	r              *bufio.Reader
+	SessionPresent bool               // Session Present flag from CONNACK
+	lastID         uint16             // last allocated packet ID
+	Buffered       []*packets.Publish // messages read while waiting for another packet
 }
 
 // MQTTSession holds the client ID and session options for CONNECT.
 type MQTTSession struct {
 	ID         string
-	Fresh      bool   // discard any existing session
+	CleanStart bool   // discard any existing session
 	Expiry     uint32 // seconds; 0: the session ends with the connection
 	ReceiveMax uint16 // Receive Maximum; 0 omits the property
 }
@@ -50,7 +50,7 @@ func TryDialMQTT(t *testing.T, addr string, s MQTTSession) (*MQTTClient, error) 
 	p := &MQTTClient{Conn: conn, r: bufio.NewReader(conn)}
 	connect := packets.NewControlPacket(packets.CONNECT)
 	c := connect.Content.(*packets.Connect)
-	c.ClientID, c.CleanStart, c.KeepAlive = s.ID, s.Fresh, 60
+	c.ClientID, c.CleanStart, c.KeepAlive = s.ID, s.CleanStart, 60
 	c.Properties.SessionExpiryInterval = &s.Expiry
 	if s.ReceiveMax > 0 {
 		c.Properties.ReceiveMaximum = &s.ReceiveMax
@@ -66,7 +66,7 @@ func TryDialMQTT(t *testing.T, addr string, s MQTTSession) (*MQTTClient, error) 
 	if !ok || ack.ReasonCode != 0 {
 		return nil, fmt.Errorf("unexpected response to CONNECT: %v", got)
 	}
-	p.Present = ack.SessionPresent
+	p.SessionPresent = ack.SessionPresent
 	return p, nil
 }
 
@@ -106,16 +106,16 @@ func (p *MQTTClient) Await(kind byte) (*packets.ControlPacket, error) {
 		if !ok {
 			return nil, fmt.Errorf("got %v, want packet type %d", c, kind)
 		}
-		p.Waiting = append(p.Waiting, m)
+		p.Buffered = append(p.Buffered, m)
 	}
 }
 
 // NextPacketID allocates a nonzero packet ID.
-func (p *MQTTClient) ID() uint16 {
-	if p.count++; p.count == 0 {
-		p.count = 1
+func (p *MQTTClient) NextPacketID() uint16 {
+	if p.lastID++; p.lastID == 0 {
+		p.lastID = 1
 	}
-	return p.count
+	return p.lastID
 }
 
 // Subscribe subscribes to filter and fails the test unless the requested QoS is granted.
@@ -123,7 +123,7 @@ func (p *MQTTClient) Subscribe(t *testing.T, filter string, qos byte) {
 	t.Helper()
 	c := packets.NewControlPacket(packets.SUBSCRIBE)
 	s := c.Content.(*packets.Subscribe)
-	s.PacketID, s.Subscriptions = p.ID(), []packets.SubOptions{{Topic: filter, QoS: qos}}
+	s.PacketID, s.Subscriptions = p.NextPacketID(), []packets.SubOptions{{Topic: filter, QoS: qos}}
 	err := p.Write(c)
 	if err == nil {
 		c, err = p.Await(packets.SUBACK)
@@ -141,7 +141,7 @@ type Publication struct {
 	Topic, Body string
 	QoS         byte
 	ID          uint16
-	Again       bool // DUP flag
+	Duplicate   bool // DUP flag
 	Retain      bool
 	Edit        func(p *packets.Properties) // optionally sets properties
 }
@@ -150,7 +150,7 @@ type Publication struct {
 func (m Publication) Packet() *packets.ControlPacket {
 	c := packets.NewControlPacket(packets.PUBLISH)
 	p := c.Content.(*packets.Publish)
-	p.Topic, p.Payload, p.QoS, p.PacketID, p.Duplicate, p.Retain = m.Topic, []byte(m.Body), m.QoS, m.ID, m.Again, m.Retain
+	p.Topic, p.Payload, p.QoS, p.PacketID, p.Duplicate, p.Retain = m.Topic, []byte(m.Body), m.QoS, m.ID, m.Duplicate, m.Retain
 	if m.Edit != nil {
 		m.Edit(p.Properties)
 	}
@@ -181,9 +181,9 @@ func MQTTAck(kind byte, id uint16) *packets.ControlPacket {
 }
 
 // MustPublish publishes m at QoS 1 and fails the test unless the PUBACK reports success.
-func (p *MQTTClient) Must(t *testing.T, m Publication) {
+func (p *MQTTClient) MustPublish(t *testing.T, m Publication) {
 	t.Helper()
-	m.QoS, m.ID = 1, p.ID()
+	m.QoS, m.ID = 1, p.NextPacketID()
 	err := p.Write(m.Packet())
 	var c *packets.ControlPacket
 	if err == nil {
@@ -200,17 +200,17 @@ func (p *MQTTClient) Must(t *testing.T, m Publication) {
 // Next returns the next message, acknowledging it if its QoS is 1.
 func (p *MQTTClient) Next(t *testing.T) *packets.Publish {
 	t.Helper()
-	m := p.Take(t)
+	m := p.NextUnacked(t)
 	p.Acknowledge(t, m)
 	return m
 }
 
 // NextUnacked returns the next message without acknowledging it.
-func (p *MQTTClient) Take(t *testing.T) *packets.Publish {
+func (p *MQTTClient) NextUnacked(t *testing.T) *packets.Publish {
 	t.Helper()
 	var m *packets.Publish
-	if len(p.Waiting) > 0 {
-		m, p.Waiting = p.Waiting[0], p.Waiting[1:]
+	if len(p.Buffered) > 0 {
+		m, p.Buffered = p.Buffered[0], p.Buffered[1:]
 	} else {
 		c, err := p.Read()
 		if err != nil || c.Type != packets.PUBLISH {

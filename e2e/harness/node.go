@@ -194,8 +194,8 @@ func (l *LogBuffer) String() string {
 
 // Eventually polls f until it returns true or an error, or the timeout expires.
 func Eventually(timeout time.Duration, f func() (bool, error)) error {
-	late := time.NewTimer(timeout)
-	defer late.Stop()
+	deadline := time.NewTimer(timeout)
+	defer deadline.Stop()
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -204,7 +204,7 @@ func Eventually(timeout time.Duration, f func() (bool, error)) error {
 		}
 		select {
 		case <-tick.C:
-		case <-late.C:
+		case <-deadline.C:
 			return fmt.Errorf("condition not met within %v: %w", timeout, context.DeadlineExceeded)
 		}
 	}

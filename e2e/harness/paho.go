@@ -16,13 +16,13 @@ import (
 )
 
 // Collector records the messages a subscriber receives. It is safe for concurrent use.
-type Arrivals struct {
+type Collector struct {
 	mu  sync.Mutex
 	got map[string][]string // bodies by topic
 }
 
 // Add records a received message.
-func (a *Arrivals) Add(topic, body string) {
+func (a *Collector) Add(topic, body string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.got == nil {
@@ -32,14 +32,14 @@ func (a *Arrivals) Add(topic, body string) {
 }
 
 // Has reports whether body was received on topic.
-func (a *Arrivals) Has(topic, body string) bool {
+func (a *Collector) Has(topic, body string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return slices.Contains(a.got[topic], body)
 }
 
 // AwaitOne waits until body is received on topic.
-func (a *Arrivals) AwaitOne(t *testing.T, topic, body string) {
+func (a *Collector) AwaitOne(t *testing.T, topic, body string) {
 	t.Helper()
 	if err := Eventually(MQTTTimeout, func() (bool, error) { return a.Has(topic, body), nil }); err != nil {
 		t.Fatalf("did not receive %s on %s: %v", body, topic, err)
@@ -47,16 +47,16 @@ func (a *Arrivals) AwaitOne(t *testing.T, topic, body string) {
 }
 
 // Await waits for n distinct bodies on each topic and returns all received bodies by topic.
-func (a *Arrivals) Await(t *testing.T, topics []string, n int) map[string][]string {
+func (a *Collector) Await(t *testing.T, topics []string, n int) map[string][]string {
 	t.Helper()
-	different := func(bodies []string) int {
+	distinct := func(bodies []string) int {
 		return len(slices.Compact(slices.Sorted(slices.Values(bodies))))
 	}
 	err := Eventually(MQTTTimeout, func() (bool, error) {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		for _, topic := range topics {
-			if different(a.got[topic]) < n {
+			if distinct(a.got[topic]) < n {
 				return false, nil
 			}
 		}
@@ -66,7 +66,7 @@ func (a *Arrivals) Await(t *testing.T, topics []string, n int) map[string][]stri
 	defer a.mu.Unlock()
 	if err != nil {
 		for _, topic := range topics {
-			t.Errorf("%s: received %d of %d messages", topic, different(a.got[topic]), n)
+			t.Errorf("%s: received %d of %d messages", topic, distinct(a.got[topic]), n)
 		}
 	}
 	all := make(map[string][]string)
@@ -78,7 +78,7 @@ func (a *Arrivals) Await(t *testing.T, topics []string, n int) map[string][]stri
 
 // Check verifies that each topic receives the bodies 0 to n-1 in order. Topics whose names end in "2" use QoS
 // 2 and must have no duplicates.
-func (a *Arrivals) Check(t *testing.T, topics []string, n int) {
+func (a *Collector) Check(t *testing.T, topics []string, n int) {
 	t.Helper()
 	for topic, bodies := range a.Await(t, topics, n) {
 		seen := 0

@@ -9,7 +9,7 @@ import (
 )
 
 // sqsTimeout bounds one request. It exceeds the longest long poll.
-const rawTimeout = 40 * time.Second
+const sqsTimeout = 40 * time.Second
 
 // SQSClient is a single-connection SQS client that never retries, so tests know exactly which requests got a
 // response. It is not safe for concurrent use.
@@ -30,7 +30,7 @@ func DialSQS(t *testing.T, n *Node) *SQSClient {
 
 // TryDialSQS is like DialSQS but returns a connection error.
 func TryDialSQS(t *testing.T, addr string) (*SQSClient, error) {
-	r, err := NewSQSClient(addr, rawTimeout)
+	r, err := NewSQSClient(addr, sqsTimeout)
 	if err == nil {
 		t.Cleanup(func() { _ = r.Conn.Close() })
 	}
@@ -105,7 +105,7 @@ type SQSSend struct {
 }
 
 // SQSSendResult is a SendMessage response.
-type SQSSent struct {
+type SQSSendResult struct {
 	MessageId        string
 	MD5OfMessageBody string
 	SequenceNumber   string
@@ -135,8 +135,8 @@ func (r *SQSClient) CreateQueue(t *testing.T, name string, attributes map[string
 }
 
 // Send calls SendMessage.
-func (r *SQSClient) Send(in SQSSend) (SQSSent, error) {
-	var out SQSSent
+func (r *SQSClient) Send(in SQSSend) (SQSSendResult, error) {
+	var out SQSSendResult
 	err := r.Call("SendMessage", in, &out)
 	return out, err
 }
@@ -186,7 +186,7 @@ func (r *SQSClient) post(t *testing.T, action string, in any) {
 }
 
 // StartLongPolls starts count long polls on separate connections without reading their responses.
-func ParkPolls(t *testing.T, n *Node, queue string, count int) []*SQSClient {
+func StartLongPolls(t *testing.T, n *Node, queue string, count int) []*SQSClient {
 	t.Helper()
 	polls := make([]*SQSClient, count)
 	for i := range polls {

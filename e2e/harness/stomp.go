@@ -15,10 +15,10 @@ import (
 // STOMPClient is a single-connection STOMP 1.2 client that never retries or acknowledges on its own, so tests
 // know exactly which frames were confirmed. It is not safe for concurrent use.
 type STOMPClient struct {
-	Conn    net.Conn
-	reader  *frame.Reader
-	count   int          // number of receipts requested by Do
-	Waiting []STOMPFrame // messages read while waiting for a RECEIPT
+	Conn     net.Conn
+	reader   *frame.Reader
+	count    int          // number of receipts requested by Do
+	Buffered []STOMPFrame // messages read while waiting for a RECEIPT
 }
 
 // STOMPFrame is a received frame.
@@ -88,7 +88,7 @@ func (p *STOMPClient) Read() (STOMPFrame, error) {
 	}
 	got := STOMPFrame{Command: f.Command, Headers: map[string]string{}, Body: string(f.Body)}
 	for _, h := range f.Headers {
-		if _, there := got.Headers[h.Name]; !there {
+		if _, ok := got.Headers[h.Name]; !ok {
 			got.Headers[h.Name] = h.Value
 		}
 	}
@@ -117,7 +117,7 @@ func (p *STOMPClient) Do(command, body string, pairs ...string) error {
 		case err != nil:
 			return err
 		case got.Command == frame.Message:
-			p.Waiting = append(p.Waiting, got)
+			p.Buffered = append(p.Buffered, got)
 		case got.Headers["receipt-id"] != receipt:
 			return fmt.Errorf("%s with receipt %s: unexpected response %+v", command, receipt, got)
 		default:
@@ -143,9 +143,9 @@ func (p *STOMPClient) Subscribe(t *testing.T, queue, ack string, pairs ...string
 // Next returns the next MESSAGE.
 func (p *STOMPClient) Next(t *testing.T) STOMPFrame {
 	t.Helper()
-	if len(p.Waiting) > 0 {
-		m := p.Waiting[0]
-		p.Waiting = p.Waiting[1:]
+	if len(p.Buffered) > 0 {
+		m := p.Buffered[0]
+		p.Buffered = p.Buffered[1:]
 		return m
 	}
 	got, err := p.Read()

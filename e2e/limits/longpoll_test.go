@@ -95,7 +95,7 @@ func TestParkedPollsCostNoCPU(t *testing.T) {
 	n := harness.StartNode(t, "--memory")
 	client := harness.DialSQS(t, n)
 	queue := client.CreateQueue(t, "q", nil)
-	polls := harness.ParkPolls(t, n, queue, parkedPolls)
+	polls := harness.StartLongPolls(t, n, queue, parkedPolls)
 	if err := awaitWaiters(t, n, "q", parkedPolls); err != nil {
 		t.Fatal(err)
 	}

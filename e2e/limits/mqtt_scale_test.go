@@ -62,7 +62,7 @@ func TestMQTTIdleConnections(t *testing.T) {
 	resident(t, n, fmt.Sprint(count, " idle connections"), mqttIdleRSS)
 	// They live: one of them gets what is for it.
 	if p := peers[count/2]; p != nil {
-		harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "publisher"}).Must(t, harness.Publication{Topic: fmt.Sprint("idle/", count/2), Body: "x"})
+		harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "publisher"}).MustPublish(t, harness.Publication{Topic: fmt.Sprint("idle/", count/2), Body: "x"})
 		p.Next(t)
 	}
 	n.RequireAlive()
@@ -90,7 +90,7 @@ func TestMQTTSessionsThatAreAway(t *testing.T) {
 	for i := range count / group {
 		for body := range mqttAwayBodies {
 			began := time.Now()
-			publisher.Must(t, harness.Publication{Topic: fmt.Sprintf("away/%d/x", i), Body: strconv.Itoa(body)})
+			publisher.MustPublish(t, harness.Publication{Topic: fmt.Sprintf("away/%d/x", i), Body: strconv.Itoa(body)})
 			if took := time.Since(began); body == 0 {
 				first = append(first, took) // the queues may have to be read
 			} else {
@@ -118,8 +118,8 @@ func TestMQTTSessionsThatAreAway(t *testing.T) {
 		began := time.Now()
 		p := harness.DialMQTT(t, n.MQTT, session(i))
 		for body := range mqttAwayBodies {
-			if m := p.Next(t); string(m.Payload) != strconv.Itoa(body) || !p.Present {
-				t.Fatalf("session %d: got %v, want %d; present: %v", i, m, body, p.Present)
+			if m := p.Next(t); string(m.Payload) != strconv.Itoa(body) || !p.SessionPresent {
+				t.Fatalf("session %d: got %v, want %d; present: %v", i, m, body, p.SessionPresent)
 			}
 		}
 		took = append(took, time.Since(began))
@@ -162,8 +162,8 @@ func TestMQTTRetainedOutliveKills(t *testing.T) {
 	session := harness.MQTTSession{ID: "all", Expiry: 3600, ReceiveMax: 100}
 	for life, most := range []int{0, 1, 1000, 2500, count} {
 		p := harness.DialMQTT(t, n.MQTT, session)
-		if p.Present != (life > 0) {
-			t.Fatalf("life %d: the session is present: %v", life, p.Present)
+		if p.SessionPresent != (life > 0) {
+			t.Fatalf("life %d: the session is present: %v", life, p.SessionPresent)
 		}
 		if life == 0 {
 			p.Subscribe(t, "kept/#", 1)

@@ -37,7 +37,7 @@ func TestMQTTStuckClientHoldsUpNobody(t *testing.T) {
 	publisher := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "publisher"})
 	bulk := strings.Repeat("x", 256<<10)
 	for range mqttStuckBytes / len(bulk) {
-		publisher.Must(t, harness.Publication{Topic: "bulk", Body: bulk})
+		publisher.MustPublish(t, harness.Publication{Topic: "bulk", Body: bulk})
 	}
 
 	began := time.Now()
@@ -64,7 +64,7 @@ func TestMQTTStuckClientHoldsUpNobody(t *testing.T) {
 		})
 	}
 	for range mqttLiveMessages {
-		publisher.Must(t, harness.Publication{Topic: "live", Body: strconv.FormatInt(int64(time.Since(began)), 10)})
+		publisher.MustPublish(t, harness.Publication{Topic: "live", Body: strconv.FormatInt(int64(time.Since(began)), 10)})
 	}
 	live.Wait()
 	all := slices.Sorted(slices.Values(slices.Concat(late...)))
@@ -77,8 +77,8 @@ func TestMQTTStuckClientHoldsUpNobody(t *testing.T) {
 
 	asked := time.Now()
 	next := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "stuck", Expiry: 60})
-	if took := time.Since(asked); took > maxMQTTTakeover || !next.Present {
-		t.Errorf("CONNACK of a takeover came after %v, session present: %v", took, next.Present)
+	if took := time.Since(asked); took > maxMQTTTakeover || !next.SessionPresent {
+		t.Errorf("CONNACK of a takeover came after %v, session present: %v", took, next.SessionPresent)
 	} else {
 		t.Logf("CONNACK of a takeover came after %v", took)
 	}

@@ -56,7 +56,7 @@ func TestMQTTTakeoverStorm(t *testing.T) {
 	}
 	publisher := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "publisher"})
 	for i := range stormMessages {
-		publisher.Must(t, harness.Publication{Topic: "storm/x", Body: strconv.Itoa(i)})
+		publisher.MustPublish(t, harness.Publication{Topic: "storm/x", Body: strconv.Itoa(i)})
 		if m := witness.Next(t); string(m.Payload) != strconv.Itoa(i) {
 			t.Fatalf("the witness got %s, want %d", m.Payload, i)
 		}
@@ -67,7 +67,7 @@ func TestMQTTTakeoverStorm(t *testing.T) {
 		p := harness.DialMQTT(t, n.MQTT, session(i))
 		topic := fmt.Sprint("after/", i)
 		p.Subscribe(t, topic, 1)
-		publisher.Must(t, harness.Publication{Topic: topic, Body: "after"})
+		publisher.MustPublish(t, harness.Publication{Topic: topic, Body: "after"})
 		last := -1
 		for {
 			m := p.Next(t)

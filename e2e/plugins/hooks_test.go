@@ -127,7 +127,7 @@ func viaSTOMPTransaction(t *testing.T, n *broker.Node, body string) error {
 
 func viaMQTT5(qos byte) publisher {
 	return func(t *testing.T, n *broker.Node, body string) error {
-		c := harness.DialMQTT(t, n.Addr("mqtt"), harness.MQTTSession{ID: "v5", Fresh: true, Expiry: 60})
+		c := harness.DialMQTT(t, n.Addr("mqtt"), harness.MQTTSession{ID: "v5", CleanStart: true, Expiry: 60})
 		check(t, c.Write(harness.Publication{Topic: "orders", Body: body, QoS: qos, ID: 1}.Packet()))
 		response, err := c.Read()
 		if err != nil {
@@ -250,8 +250,8 @@ func TestSchemaRulesReload(t *testing.T) {
 func TestRetainedAndSystemMessagesAreNotInterceptedOnReplay(t *testing.T) {
 	n := startNode(t)
 	c := harness.DialMQTT(t, n.Addr("mqtt"), harness.MQTTSession{ID: "device", Expiry: 60})
-	c.Must(t, harness.Publication{Topic: "orders", Retain: true}) // clearing is exempt from the schema
-	c.Must(t, harness.Publication{Topic: "state", Body: "stamp", Retain: true})
+	c.MustPublish(t, harness.Publication{Topic: "orders", Retain: true}) // clearing is exempt from the schema
+	c.MustPublish(t, harness.Publication{Topic: "state", Body: "stamp", Retain: true})
 	c.Subscribe(t, "state", 1)
 	s := harness.DialSTOMP(t, n.Addr("stomp"))
 	s.Must(t, "SUBSCRIBE", "", "id", "1", "destination", "/topic/state")

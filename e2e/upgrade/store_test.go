@@ -48,7 +48,7 @@ func writeFixture(t *testing.T, dir string) {
 
 	n = harness.StartNode(t, "--data", dir)
 	harness.DialMQTT(t, n.MQTT, deviceSession).Subscribe(t, "sensors/#", 1)
-	harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "sensor"}).Must(t, harness.Publication{
+	harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "sensor"}).MustPublish(t, harness.Publication{
 		Topic: "sensors/7", Body: "21.5", QoS: 1, Retain: true,
 		Edit: func(p *packets.Properties) { p.CorrelationData = []byte("c-1") },
 	})
@@ -108,6 +108,6 @@ func TestOldDataDirectoryOpens(t *testing.T) {
 	}
 
 	// The stored binding still routes new messages.
-	late.Must(t, harness.Publication{Topic: "sensors/8", Body: "19.0", QoS: 1})
+	late.MustPublish(t, harness.Publication{Topic: "sensors/8", Body: "19.0", QoS: 1})
 	receive(t, n, "readings", 10, "21.5", "19.0")
 }
