@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker"
 )
@@ -28,7 +29,7 @@ func TestSIGHUPReloadsConfiguration(t *testing.T) {
 		t.Setenv("BROKER_"+name, ":0")
 	}
 	write("{id: a, secret: x}")
-	ctx, stop := context.WithCancel(t.Context())
+	ctx, stop := context.WithTimeout(t.Context(), time.Minute)
 	r, w := io.Pipe()
 	ended := make(chan int, 1)
 	go func() {
@@ -66,11 +67,12 @@ func TestSIGHUPReloadsConfiguration(t *testing.T) {
 		t.Errorf("log after a change that needs a restart: %s", got)
 	}
 	// A key that is removed from the file returns to its default, not to its value at startup.
-	if err := os.WriteFile(file, []byte("admin: { listen: ':0' }"), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte("sqs: { access_keys: [{id: a, secret: y}] }\nadmin: { listen: ':0' }"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	hangup()
-	if got := next("need a restart"); !strings.HasSuffix(got, "keys=sqs.listen") {
+	next("configuration")
+	if got := next("configuration"); !strings.HasSuffix(got, "keys=sqs.listen") {
 		t.Errorf("log after removing keys: %s", got)
 	}
 	write("{id: a}")
