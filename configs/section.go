@@ -61,7 +61,7 @@ func (c Config) With(sections ...Section) Config {
 func newSection(name string, defaults any) section {
 	v := reflect.ValueOf(defaults)
 	if v.Kind() != reflect.Pointer || v.Elem().Kind() != reflect.Struct {
-		return section{name: name, err: fmt.Errorf("Config must return a non-nil pointer to a struct, not %T", defaults)}
+		return section{name: name, err: fmt.Errorf("the Config method must return a non-nil pointer to a struct, not %T", defaults)}
 	}
 	if !validName(name, "_") {
 		return section{name: name, err: errors.New("the name must consist of lowercase letters, digits and underscores")}

@@ -25,15 +25,12 @@ func TestSIGHUPReloadsConfiguration(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, name := range []string{"STOMP_LISTEN", "STOMP_WS_LISTEN", "MQTT_LISTEN", "MQTT_WS_LISTEN"} {
-		t.Setenv("BROKER_"+name, ":0")
-	}
 	write("{id: a, secret: x}")
 	ctx, stop := context.WithTimeout(t.Context(), time.Minute)
 	r, w := io.Pipe()
 	ended := make(chan int, 1)
 	go func() {
-		code := run(ctx, []string{"serve", "--memory", "--config", file}, streams{strings.NewReader(""), io.Discard, w}, broker.Standard()...)
+		code := run(ctx, []string{"serve", "--memory", "--frontends", "sqs", "--config", file}, streams{strings.NewReader(""), io.Discard, w}, broker.Standard()...)
 		_ = w.Close()
 		ended <- code
 	}()

@@ -70,7 +70,8 @@ func (s *stompSource) receive(ctx context.Context, limit int, wait time.Duration
 	s.conn.close(ctx)
 	s.conn = nil
 	// A standby drops relayed connections during a failover. Have the caller retry, unless the node is down.
-	if _, down := errors.AsType[*net.OpError](err); s.sub != nil && !down && hasExitCode(err, exitCannotConnect) {
+	op, ok := errors.AsType[*net.OpError](err)
+	if down := ok && op.Op == "dial"; s.sub != nil && !down && hasExitCode(err, exitCannotConnect) {
 		err = fail(exitNotPrimary, err)
 	}
 	return nil, err
@@ -109,7 +110,7 @@ func (s *stompSource) ack(ctx context.Context, n int) error {
 	conn, sub, incoming, batch := s.conn, s.sub, s.incoming, s.batch[:n]
 	s.remaining -= n
 	last := s.remaining == 0
-	return conn.call(ctx, func() error {
+	err := conn.call(ctx, func() error {
 		if last {
 			// Unsubscribe first, or the ACK would trigger another delivery. Unsubscribe itself can miss its
 			// wakeup, so wait for the channel to close instead.
@@ -123,6 +124,15 @@ func (s *stompSource) ack(ctx context.Context, n int) error {
 		}
 		return cmp.Or(err, tx.CommitWithReceipt())
 	})
+	if !hasExitCode(err, exitCannotConnect) && !hasExitCode(err, exitNotPrimary) {
+		return err
+	}
+	if last {
+		return failf(exitCannotConnect, "the last message was not acknowledged and may be redelivered: %w", err)
+	}
+	// The next receive reconnects, and the broker redelivers the batch.
+	s.conn = nil
+	return nil
 }
 
 func (s *stompSource) close(ctx context.Context) error {

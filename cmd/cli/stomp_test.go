@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
@@ -42,9 +43,9 @@ func TestSTOMPSubAcknowledgesOnlyPrintedMessages(t *testing.T) {
 	}
 }
 
-// fakeSTOMP serves connections one at a time. It completes each handshake, then writes the response that
-// respond returns for each frame, and disconnects if that is nil.
-func fakeSTOMP(t *testing.T, respond func(*frame.Frame) *frame.Frame) string {
+// fakeSTOMP serves connections one at a time, and resets the connection at each of the given commands in
+// turn. Each subscription gets one message, whose ID counts the remaining resets.
+func fakeSTOMP(t *testing.T, resetAt ...string) string {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -54,11 +55,19 @@ func fakeSTOMP(t *testing.T, respond func(*frame.Frame) *frame.Frame) string {
 		for conn, err := ln.Accept(); err == nil; conn, err = ln.Accept() {
 			r, w := frame.NewReader(conn), frame.NewWriter(conn)
 			for f, err := r.Read(); err == nil; f, err = r.Read() {
-				response := frame.New(frame.CONNECTED, "version", "1.2")
-				if f.Command != frame.CONNECT {
-					response = respond(f)
+				response := frame.New(frame.RECEIPT, "receipt-id", f.Header.Get("receipt"))
+				switch f.Command {
+				case frame.CONNECT:
+					response = frame.New(frame.CONNECTED, "version", "1.2")
+				case frame.SUBSCRIBE:
+					response = frame.New(frame.MESSAGE, "subscription", f.Header.Get("id"), "ack", "1", "message-id", fmt.Sprint("m", len(resetAt)))
 				}
-				if response == nil || w.Write(response) != nil {
+				if len(resetAt) > 0 && resetAt[0] == f.Command {
+					resetAt = resetAt[1:]
+					_ = conn.(*net.TCPConn).SetLinger(0)
+					break
+				}
+				if w.Write(response) != nil {
 					break
 				}
 			}
@@ -69,28 +78,19 @@ func fakeSTOMP(t *testing.T, respond func(*frame.Frame) *frame.Frame) string {
 }
 
 func TestSTOMPPubFailsWithoutReceipt(t *testing.T) {
-	address := fakeSTOMP(t, func(*frame.Frame) *frame.Frame { return nil })
+	address := fakeSTOMP(t, frame.SEND)
 	if code := run(t.Context(), []string{"pub", "q", "x", "--admin", address}, streams{out: io.Discard, err: t.Output()}); code != exitCannotConnect {
 		t.Errorf("exit code %d, want %d", code, exitCannotConnect)
 	}
 }
 
 func TestSTOMPSubReconnectsAndStopsOnInterrupt(t *testing.T) {
-	frames := 0
-	address := fakeSTOMP(t, func(f *frame.Frame) *frame.Frame {
-		if f.Command != frame.SUBSCRIBE {
-			return frame.New(frame.RECEIPT, "receipt-id", f.Header.Get("receipt"))
-		}
-		if frames++; frames == 1 {
-			return nil
-		}
-		return frame.New(frame.MESSAGE, "subscription", f.Header.Get("id"), "ack", "1", "message-id", "m1")
-	})
+	address := fakeSTOMP(t, frame.SUBSCRIBE, frame.COMMIT, frame.CONNECT)
 	ctx, stop := context.WithCancel(t.Context())
-	out := &stopAt{word: "m1", stop: stop}
+	out := &stopAt{word: "m0", stop: stop}
 	code := run(ctx, []string{"sub", "q", "-o", "name", "--admin", address}, streams{out: out, err: t.Output()})
-	if code != exitOK || out.text.String() != "m1\n" {
-		t.Errorf("exit code %d, output %q; want 0 and m1", code, &out.text)
+	if code != exitOK || out.text.String() != "m2\nm0\n" {
+		t.Errorf("exit code %d, output %q; want 0 and a message from each subscription", code, &out.text)
 	}
 }
 
@@ -105,4 +105,11 @@ func TestSTOMPCallTimesOut(t *testing.T) {
 			t.Errorf("got %v, want a connection error", err)
 		}
 	})
+}
+
+func TestSTOMPSubReportsLostFinalAcknowledgement(t *testing.T) {
+	args := []string{"sub", "q", "--count", "1", "--admin", fakeSTOMP(t, frame.COMMIT)}
+	if code := run(t.Context(), args, streams{out: io.Discard, err: t.Output()}); code != exitCannotConnect {
+		t.Errorf("exit code %d, want %d", code, exitCannotConnect)
+	}
 }

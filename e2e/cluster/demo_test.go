@@ -194,7 +194,7 @@ func TestADemoOutlivesItsPrimary(t *testing.T) {
 	}
 	drainThrough(t, standby.SQS, queue, wanted)
 	err = harness.Eventually(harness.StopTimeout, func() (bool, error) {
-		return strings.Contains(d.log.String(), "node "+primary.Node+" has ended: signal: killed"), nil
+		return strings.Contains(d.log.String(), "node "+primary.Node+" exited: signal: killed"), nil
 	})
 	if err != nil {
 		t.Errorf("the demo does not say that the node was killed: %v\n%s", err, d.log)
