@@ -1,0 +1,100 @@
+package replica
+
+import (
+	"errors"
+	"reflect"
+	"testing"
+
+	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
+)
+
+func TestMetadataPersistsAndGuardsTheDirectory(t *testing.T) {
+	dir := t.TempDir()
+	if err := CheckStandalone(dir); err != nil {
+		t.Errorf("empty directory: %v", err)
+	}
+	f, err := openMetadata(dir, "c", "a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	before := f.get()
+	if err := f.update(func(md *metadata) { md.Generation, md.Log = 2, []logMember{{"w", "host:1", true}} }); err != nil {
+		t.Fatal(err)
+	}
+	if before.Generation != 1 {
+		t.Error("update modified a value that a reader holds")
+	}
+	if reopened, err := openMetadata(dir, "c", "a"); err != nil || !reflect.DeepEqual(reopened.get(), f.get()) {
+		t.Errorf("metadata did not survive reopening (error %v)", err)
+	}
+	for _, names := range [][2]string{{"c", "b"}, {"other", "a"}} {
+		if _, err := openMetadata(dir, names[0], names[1]); err == nil {
+			t.Errorf("%v opened another node's directory", names)
+		}
+	}
+	if CheckStandalone(dir) == nil {
+		t.Error("CheckStandalone accepted a cluster directory")
+	}
+	if err := f.update(func(md *metadata) { md.Version++ }); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := openMetadata(dir, "c", "a"); err == nil {
+		t.Error("opened a newer format version")
+	}
+}
+
+func TestReseedForgetsTheLeaseHolder(t *testing.T) {
+	meta, err := openMetadata(t.TempDir(), "c", "a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	m := &membership{meta: meta}
+	m.observeEpoch(7, cluster.Epoch{Node: "b"})
+	if h := m.leaseHolder(); h.node != "b" || h.epoch != 7 {
+		t.Errorf("holder = %+v, want b in epoch 7", h)
+	}
+	if err := meta.update(func(md *metadata) { md.Generation++ }); err != nil || m.leaseHolder() != (leaseHolder{}) {
+		t.Errorf("holder in the next generation = %+v, error %v", m.leaseHolder(), err)
+	}
+}
+
+func peerAt(node string, role peers.Role, seq uint64) peers.Status {
+	s := peers.Status{Node: node, Role: role}
+	s.SetApplied(change.LogPosition{Generation: 1, Epoch: 1, Seq: seq})
+	return s
+}
+
+func TestSnapshotSource(t *testing.T) {
+	all := []peers.Status{
+		peerAt("self", peers.RoleStandby, 9), peerAt("halted", peers.RoleStarting, 9), peerAt("b", peers.RoleStandby, 2),
+		peerAt("c", peers.RoleStandby, 4), peerAt("primary", peers.RolePrimary, 3), peerAt("d", peers.RoleStandby, 5),
+	}
+	for i, want := range []string{"", "", "b", "c", "primary", "primary"} {
+		if got := snapshotSource(all[:i+1], "self"); got != want {
+			t.Errorf("source among the first %d nodes = %q, want %q", i+1, got, want)
+		}
+	}
+}
+
+func TestReseedPreconditions(t *testing.T) {
+	witness := peers.Status{Node: "w", Role: peers.RoleWitness}
+	for name, c := range map[string]struct {
+		other   peers.Status
+		confirm string
+		want    error
+	}{
+		"older peer":               {peerAt("b", peers.RoleStarting, 4), "a", nil},
+		"newer peer":               {peerAt("b", peers.RoleStarting, 6), "a", ErrState},
+		"peer follows the log":     {peerAt("b", peers.RoleStandby, 4), "a", ErrState},
+		"absent peer, unconfirmed": {witness, "a", core.ErrInvalidArgument},
+		"absent peer, confirmed":   {witness, "a without b", nil},
+	} {
+		all := []peers.Status{peerAt("a", peers.RoleStarting, 5), c.other}
+		if err := checkReseed("a", c.confirm, []string{"a", "b"}, all); !errors.Is(err, c.want) {
+			t.Errorf("%s: error = %v, want %v", name, err, c.want)
+		}
+	}
+}
