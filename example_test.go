@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker"
 )
 
-// A whole broker within a test or a program, and an unmodified AWS client.
+// This example embeds a broker and uses it through the unmodified AWS SDK.
 func Example() {
 	ctx := context.Background()
 	node, err := broker.Run(ctx) // in memory, on free loopback ports

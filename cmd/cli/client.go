@@ -129,7 +129,7 @@ func exitCodeOf(status int, code string) int {
 		return exitTimeout
 	}
 	switch status {
-	case http.StatusBadRequest, http.StatusRequestEntityTooLarge:
+	case http.StatusBadRequest, http.StatusRequestEntityTooLarge, http.StatusUnprocessableEntity:
 		return exitUsage
 	case http.StatusNotFound:
 		return exitNotFound

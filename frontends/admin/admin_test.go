@@ -27,10 +27,10 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// node is the admin frontend on loopback, over a real engine in memory or none.
+// node is an admin server on loopback, optionally with an in-memory engine.
 type node struct {
 	t      *testing.T
-	engine *core.Engine // nil: none
+	engine *core.Engine // may be nil
 	server *admin.Server
 	base   string
 	stop   context.CancelFunc
@@ -43,14 +43,14 @@ func start(t *testing.T, edit ...func(*admin.Options)) *node {
 }
 
 // openEngine returns an engine that is closed at the end of the test.
-func openEngine(t *testing.T) *core.Engine {
+func openEngine(t *testing.T, interceptors ...core.Interceptor) *core.Engine {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
 	db, boot, err := storage.Open(storage.Options{Memory: true, Logger: log})
 	if err != nil {
 		t.Fatalf("open storage: %v", err)
 	}
-	engine, err := core.Open(core.Options{Store: db, Committer: db, Boot: boot, Logger: log})
+	engine, err := core.Open(core.Options{Store: db, Committer: db, Boot: boot, Logger: log, Interceptors: interceptors})
 	if err != nil {
 		t.Fatalf("open core: %v", err)
 	}
@@ -94,7 +94,7 @@ func serve(t *testing.T, engine *core.Engine, edit ...func(*admin.Options)) *nod
 	return n
 }
 
-// call sends in and returns the status and the answer.
+// call sends a request with the body in, and returns the response's status and body.
 func (n *node) call(method, path, in string) (int, string) {
 	n.t.Helper()
 	req, err := http.NewRequest(method, n.base+path, strings.NewReader(in))
@@ -121,28 +121,28 @@ func (n *node) send(req *http.Request) (int, string) {
 	return res.StatusCode, string(b)
 }
 
-// want calls, checks the status, and decodes the answer into out.
+// want sends a request, checks the status, and decodes the response into out.
 func (n *node) want(status int, method, path, in string, out any) {
 	n.t.Helper()
 	got, body := n.call(method, path, in)
 	if got != status {
-		n.t.Fatalf("%s %s answers %d %s, want %d", method, path, got, body, status)
+		n.t.Fatalf("%s %s = %d %s, want %d", method, path, got, body, status)
 	}
 	if out == nil {
 		return
 	}
 	if err := json.Unmarshal([]byte(body), out, json.RejectUnknownMembers(true)); err != nil {
-		n.t.Fatalf("%s %s answers %s: %v", method, path, body, err)
+		n.t.Fatalf("%s %s = %s: %v", method, path, body, err)
 	}
 }
 
-// refuse calls and checks the error code.
-func (n *node) refuse(status int, code, method, path, in string) {
+// wantError sends a request and checks the status and error code.
+func (n *node) wantError(status int, code, method, path, in string) {
 	n.t.Helper()
 	var e admin.ErrorResponse
 	n.want(status, method, path, in, &e)
 	if e.Error.Code != code || e.Error.Message == "" {
-		n.t.Errorf("%s %s %s answers %+v, want code %s and a message", method, path, in, e, code)
+		n.t.Errorf("%s %s %s = %+v, want code %s and a message", method, path, in, e, code)
 	}
 }
 
@@ -153,7 +153,7 @@ func (n *node) create(name, settings string) admin.Queue {
 	return q
 }
 
-func TestMessageGoesThroughItsLife(t *testing.T) {
+func TestMessageLifecycle(t *testing.T) {
 	n := start(t)
 	n.create("orders", `"visibility_timeout":"1h"`)
 	path := admin.QueuePath("orders")
@@ -162,7 +162,7 @@ func TestMessageGoesThroughItsLife(t *testing.T) {
 	n.want(200, "POST", path+"/messages",
 		`{"messages":[{"body":"a","attributes":[{"name":"k","value":"v"}],"group":"g","content_type":"text/plain"},{"body_base64":"/w=="}]}`, &sent)
 	if len(sent.Messages) != 2 || sent.Messages[0].ID == "" {
-		t.Fatalf("publish answers %+v", sent)
+		t.Fatalf("publish = %+v", sent)
 	}
 
 	var got admin.MessageList
@@ -176,13 +176,13 @@ func TestMessageGoesThroughItsLife(t *testing.T) {
 	}
 	first, second := byID[sent.Messages[0].ID], byID[sent.Messages[1].ID]
 	if first.Body != "a" || first.Group != "g" || first.ContentType != "text/plain" || first.Receives != 1 || first.Priority != 4 {
-		t.Errorf("the first message came as %+v", first)
+		t.Errorf("first message = %+v", first)
 	}
 	if len(first.Attributes) != 1 || first.Attributes[0].Name != "k" || first.Attributes[0].Value != "v" || first.Attributes[0].Type != "String" {
-		t.Errorf("the attributes came as %+v", first.Attributes)
+		t.Errorf("attributes = %+v", first.Attributes)
 	}
 	if !bytes.Equal(second.BodyBase64, []byte{0xff}) {
-		t.Errorf("the body that is not UTF-8 came as %q", second.BodyBase64)
+		t.Errorf("binary body = %q", second.BodyBase64)
 	}
 
 	var settled admin.SettleResponse
@@ -190,7 +190,7 @@ func TestMessageGoesThroughItsLife(t *testing.T) {
 		`{"settlements":[{"receipt":%q,"action":"delete"},{"receipt":%q,"action":"release"},{"receipt":"x","action":"delete"}]}`,
 		first.Receipt, second.Receipt), &settled)
 	if r := settled.Results; len(r) != 3 || r[0].Error != nil || r[1].Error != nil || r[2].Error == nil || r[2].Error.Code != "bad_receipt" {
-		t.Fatalf("settle answers %+v", settled)
+		t.Fatalf("settle = %+v", settled)
 	}
 
 	var left admin.MessageList
@@ -205,10 +205,10 @@ func TestMessageGoesThroughItsLife(t *testing.T) {
 		t.Errorf("after a purge there are %d messages", q.Stats.Messages)
 	}
 	n.want(204, "DELETE", path, "", nil)
-	n.refuse(404, "no_queue", "GET", path, "")
+	n.wantError(404, "no_queue", "GET", path, "")
 }
 
-func TestPeekGoesOnAndTellsStates(t *testing.T) {
+func TestPeekPaginatesAndReportsStates(t *testing.T) {
 	n := start(t)
 	n.create("q", `"visibility_timeout":"1h"`)
 	path := admin.QueuePath("q")
@@ -220,7 +220,7 @@ func TestPeekGoesOnAndTellsStates(t *testing.T) {
 	states, after := map[string]string{}, ""
 	for pages := 0; ; pages++ {
 		if pages > 10 {
-			t.Fatal("peek does not end")
+			t.Fatal("peek pagination does not terminate")
 		}
 		var page admin.MessageList
 		n.want(200, "GET", path+"/messages?limit=1"+after, "", &page)
@@ -240,20 +240,19 @@ func TestPeekGoesOnAndTellsStates(t *testing.T) {
 	}
 }
 
-// TestMadeUpCursors: a cursor that no answer has given is refused or shows a page; it
-// is no internal error.
-func TestMadeUpCursors(t *testing.T) {
+// A forged cursor must yield a page or status 400, never an internal error.
+func TestForgedCursors(t *testing.T) {
 	n := start(t)
-	var made []string // as peek has them
+	var cursors []string // in the format of peek cursors
 	for _, kind := range []byte{0, 1, 2, 3, 4, 255} {
 		for _, number := range []uint64{0, 9, 10, 255, 256, 1<<48 - 1, 1 << 48, math.MaxUint64} {
 			for _, seq := range []uint64{0, 1, 1 << 40, math.MaxInt64, math.MaxUint64} {
 				b := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64([]byte{kind}, number), seq)
-				made = append(made, base64.RawURLEncoding.EncodeToString(b))
+				cursors = append(cursors, base64.RawURLEncoding.EncodeToString(b))
 			}
 		}
 	}
-	made = append(made, "\x00", "\xff\xff", "a", "a/b", "#", "a\x00", "\x00a", "é", strings.Repeat("a", 40_000))
+	cursors = append(cursors, "\x00", "\xff\xff", "a", "a/b", "#", "a\x00", "\x00a", "é", strings.Repeat("a", 40_000))
 	paths := []string{"/api/v1/queues?", "/api/v1/dead-letters?", bindingsPath + "?", bindingsPath + "?queue=standard", retainedPath + "?", retainedPath + "?filter=a/%23"}
 	for _, kind := range []string{"standard", "priority", "fifo"} {
 		name := strings.Replace(kind, "fifo", "q.fifo", 1)
@@ -264,16 +263,16 @@ func TestMadeUpCursors(t *testing.T) {
 	}
 	n.want(200, "POST", topicsPath, `{"topic":"a/b","retain":true,"messages":[{"body":"a","group":"g","dedup_id":"b"}]}`, nil)
 	for _, path := range paths {
-		for _, after := range made {
+		for _, after := range cursors {
 			if status, body := n.call("GET", path+"&after="+url.QueryEscape(after), ""); status != 200 && status != 400 {
-				t.Errorf("%s after %.60q answers %d %s", path, after, status, body)
-				break // the others are alike
+				t.Errorf("%s after %.60q = %d %s", path, after, status, body)
+				break // one failure per path is enough
 			}
 		}
 	}
-	// Kind 3 with a time that is too late, and a place of a priority that there is not.
-	n.refuse(400, "bad_request", "GET", admin.QueuePath("standard")+"/messages?after=AwABAAAAAAAAAAAAAAAAAAA", "")
-	n.refuse(400, "bad_request", "GET", admin.QueuePath("priority")+"/messages?after=AQAAAAAAAAAKAAAAAAAAAAA", "")
+	// Cursors with an out-of-range due time and an out-of-range priority.
+	n.wantError(400, "bad_request", "GET", admin.QueuePath("standard")+"/messages?after=AwABAAAAAAAAAAAAAAAAAAA", "")
+	n.wantError(400, "bad_request", "GET", admin.QueuePath("priority")+"/messages?after=AQAAAAAAAAAKAAAAAAAAAAA", "")
 }
 
 func TestQueuesAreListedInPages(t *testing.T) {
@@ -309,21 +308,21 @@ func TestQueuesAreListedInPages(t *testing.T) {
 	}
 }
 
-func TestPathsReachEveryName(t *testing.T) {
+func TestQueuePathEscapesNames(t *testing.T) {
 	n := start(t)
 	for _, name := range []string{".", "..", "a/b", "a b", "%2E", "?", "ü"} {
 		n.create(name, "")
 		var q admin.Queue
 		n.want(200, "GET", admin.QueuePath(name), "", &q)
 		if q.Name != name {
-			t.Errorf("the path of %q shows %q", name, q.Name)
+			t.Errorf("GET of queue %q returned queue %q", name, q.Name)
 		}
 		n.want(200, "POST", admin.QueuePath(name, "messages"), `{"messages":[{"body":"a"}]}`, nil)
 		n.want(204, "DELETE", admin.QueuePath(name), "", nil)
 	}
 }
 
-func TestSettingsComeBackAsTheyWereSet(t *testing.T) {
+func TestSettingsRoundTrip(t *testing.T) {
 	n := start(t)
 	n.create("dead.fifo", "")
 	all := `"kind":"fifo","visibility_timeout":"7s","delay":"8s","retention":"9h","receive_wait":"3s","max_message_bytes":2048,` +
@@ -340,7 +339,7 @@ func TestSettingsComeBackAsTheyWereSet(t *testing.T) {
 	}
 }
 
-func TestPatchChangesWhatItNames(t *testing.T) {
+func TestPatchChangesOnlyGivenFields(t *testing.T) {
 	n := start(t)
 	n.create("q", `"delay":"8s","tags":{"a":"1","b":"2"},"attributes":{"x":"y"}`)
 	var q admin.Queue
@@ -351,13 +350,13 @@ func TestPatchChangesWhatItNames(t *testing.T) {
 	if len(q.Settings.Tags) != 1 || q.Settings.Tags["c"] != "3" || q.Settings.Attributes["x"] != "y" {
 		t.Errorf("tags are %v, attributes %v: tags are replaced whole, attributes kept", q.Settings.Tags, q.Settings.Attributes)
 	}
-	n.refuse(400, "bad_request", "PATCH", admin.QueuePath("q"), `{"visibilty_timeout":"5s"}`)
-	n.refuse(400, "bad_request", "PATCH", admin.QueuePath("q"), `{"visibility_timeout":"soon"}`)
-	n.refuse(400, "invalid_settings", "PATCH", admin.QueuePath("q"), `{"overflow":"explode"}`)
-	n.refuse(404, "no_queue", "PATCH", admin.QueuePath("none"), `{}`)
+	n.wantError(400, "bad_request", "PATCH", admin.QueuePath("q"), `{"visibilty_timeout":"5s"}`)
+	n.wantError(400, "bad_request", "PATCH", admin.QueuePath("q"), `{"visibility_timeout":"soon"}`)
+	n.wantError(400, "invalid_settings", "PATCH", admin.QueuePath("q"), `{"overflow":"explode"}`)
+	n.wantError(404, "no_queue", "PATCH", admin.QueuePath("none"), `{}`)
 }
 
-func TestDeadLetterQueueMustBeThere(t *testing.T) {
+func TestDeadLetterQueueMustExist(t *testing.T) {
 	n := start(t)
 	n.create("dead", "")
 	n.create("dead.fifo", "")
@@ -366,29 +365,29 @@ func TestDeadLetterQueueMustBeThere(t *testing.T) {
 		return fmt.Sprintf(`"redelivery":{"dead_letter_queue":%q,"max_receives":2}`, name)
 	}
 	for _, name := range []string{"none", "dead.fifo"} {
-		n.refuse(400, "invalid_dead_letter_queue", "POST", "/api/v1/queues", `{"name":"q","settings":{`+policy(name)+`}}`)
-		n.refuse(400, "invalid_dead_letter_queue", "PATCH", admin.QueuePath("plain"), `{`+policy(name)+`}`)
+		n.wantError(400, "invalid_dead_letter_queue", "POST", "/api/v1/queues", `{"name":"q","settings":{`+policy(name)+`}}`)
+		n.wantError(400, "invalid_dead_letter_queue", "PATCH", admin.QueuePath("plain"), `{`+policy(name)+`}`)
 	}
 	n.create("q", policy("dead"))
 	n.want(200, "PATCH", admin.QueuePath("plain"), `{`+policy("dead")+`}`, nil)
-	// What was set stays changeable when the dead-letter queue is gone.
+	// A queue can still be updated after its dead-letter queue is deleted.
 	n.want(204, "DELETE", admin.QueuePath("dead"), "", nil)
 	n.want(200, "POST", "/api/v1/queues", `{"name":"q","settings":{`+policy("dead")+`}}`, nil)
 	n.want(200, "PATCH", admin.QueuePath("plain"), `{"delay":"1s"}`, nil)
 	n.want(200, "PATCH", admin.QueuePath("plain"), `{"redelivery":{"dead_letter_queue":""}}`, nil)
 }
 
-func TestMistakesAreToldInWordsOfTheAPI(t *testing.T) {
+func TestValidationMessages(t *testing.T) {
 	n := start(t)
 	n.create("dead", "")
 	for settings, want := range map[string]string{
 		`"visibility_timeot":"30s"`:                 `bad request: unknown object member name at /settings/visibility_timeot`,
-		`"visibility_timeout":"soon"`:               `bad request: "soon" is not a duration such as 30s at /settings/visibility_timeout`,
+		`"visibility_timeout":"soon"`:               `bad request: invalid duration "soon" (use a form such as 30s) at /settings/visibility_timeout`,
 		`"visibility_timeout":30`:                   `bad request: JSON value must be string type at /settings/visibility_timeout`,
 		`"visibility_timeout":"13h"`:                `queue configuration is not valid: visibility timeout 13h0m0s is not between 0 and 12h0m0s`,
-		`"kind":{}`:                                 `bad request: a JSON object is not expected at /settings/kind`,
-		`"max_bytes":"1"`:                           `bad request: a JSON string is not expected at /settings/max_bytes`,
-		`"overflow":"explode"`:                      `queue configuration is not valid: overflow is "explode", not one of reject, drop-oldest`,
+		`"kind":{}`:                                 `bad request: unexpected JSON object at /settings/kind`,
+		`"max_bytes":"1"`:                           `bad request: unexpected JSON string at /settings/max_bytes`,
+		`"overflow":"explode"`:                      `queue configuration is not valid: invalid overflow "explode": use one of reject, drop-oldest`,
 		`"redelivery":{"max_receives":1001}`:        `queue configuration is not valid: max receives 1001 is not between 0 and 1000`,
 		`"redelivery":{"dead_letter_queue":"dead"}`: `queue configuration is not valid: a dead-letter queue needs max receives, from 1 to 1000`,
 		`"redelivery":{"max_delay":"13h"}`:          `queue configuration is not valid: maximum redelivery delay 13h0m0s is not between 0 and 12h0m0s`,
@@ -401,19 +400,19 @@ func TestMistakesAreToldInWordsOfTheAPI(t *testing.T) {
 	}
 }
 
-func TestCreateAgainIsTheSameOrAConflict(t *testing.T) {
+func TestCreateIsIdempotentUnlessSettingsDiffer(t *testing.T) {
 	n := start(t)
 	n.create("q", `"delay":"8s","tags":{"a":"1"}`)
 	var q admin.Queue
 	n.want(200, "POST", "/api/v1/queues", `{"name":"q"}`, &q)
 	n.want(200, "POST", "/api/v1/queues", `{"name":"q","settings":{"delay":"8s"}}`, &q)
-	n.refuse(409, "queue_exists", "POST", "/api/v1/queues", `{"name":"q","settings":{"delay":"9s"}}`)
-	n.refuse(409, "queue_exists", "POST", "/api/v1/queues", `{"name":"q","settings":{"tags":{"a":"2"}}}`)
-	n.refuse(409, "queue_exists", "POST", "/api/v1/queues", `{"name":"q","settings":{"kind":"priority"}}`)
-	n.refuse(400, "invalid_settings", "POST", "/api/v1/queues", `{"name":"q","settings":{"kind":"fifo"}}`)
-	n.refuse(400, "invalid_settings", "POST", "/api/v1/queues", `{"name":"q.fifo","settings":{"kind":"standard"}}`)
-	n.refuse(400, "invalid_name", "POST", "/api/v1/queues", `{"name":""}`)
-	n.refuse(400, "invalid_settings", "POST", "/api/v1/queues", `{"name":"x","settings":{"kind":"heap"}}`)
+	n.wantError(409, "queue_exists", "POST", "/api/v1/queues", `{"name":"q","settings":{"delay":"9s"}}`)
+	n.wantError(409, "queue_exists", "POST", "/api/v1/queues", `{"name":"q","settings":{"tags":{"a":"2"}}}`)
+	n.wantError(409, "queue_exists", "POST", "/api/v1/queues", `{"name":"q","settings":{"kind":"priority"}}`)
+	n.wantError(400, "invalid_settings", "POST", "/api/v1/queues", `{"name":"q","settings":{"kind":"fifo"}}`)
+	n.wantError(400, "invalid_settings", "POST", "/api/v1/queues", `{"name":"q.fifo","settings":{"kind":"standard"}}`)
+	n.wantError(400, "invalid_name", "POST", "/api/v1/queues", `{"name":""}`)
+	n.wantError(400, "invalid_settings", "POST", "/api/v1/queues", `{"name":"x","settings":{"kind":"heap"}}`)
 }
 
 func TestFIFOByName(t *testing.T) {
@@ -421,11 +420,11 @@ func TestFIFOByName(t *testing.T) {
 	if q := n.create("q.fifo", ""); q.Settings.Kind != "fifo" || q.Settings.Marks != "sync" {
 		t.Errorf("settings are %+v, want a FIFO queue", q.Settings)
 	}
-	n.refuse(400, "missing_group", "POST", admin.QueuePath("q.fifo")+"/messages", `{"messages":[{"body":"a"}]}`)
-	n.refuse(400, "missing_dedup_id", "POST", admin.QueuePath("q.fifo")+"/messages", `{"messages":[{"body":"a","group":"g"}]}`)
+	n.wantError(400, "missing_group", "POST", admin.QueuePath("q.fifo")+"/messages", `{"messages":[{"body":"a"}]}`)
+	n.wantError(400, "missing_dedup_id", "POST", admin.QueuePath("q.fifo")+"/messages", `{"messages":[{"body":"a","group":"g"}]}`)
 }
 
-func TestRequestsThatAreRefused(t *testing.T) {
+func TestInvalidRequests(t *testing.T) {
 	n := start(t)
 	n.create("q", "")
 	path := admin.QueuePath("q")
@@ -453,25 +452,25 @@ func TestRequestsThatAreRefused(t *testing.T) {
 		{413, "too_large", "/settle", `{"settlements":[{"receipt":"` + strings.Repeat("x", 1<<20) + `"}]}`},
 		{404, "no_route", "/nothing", `{}`},
 	} {
-		n.refuse(c.status, c.code, "POST", path+c.path, c.body)
+		n.wantError(c.status, c.code, "POST", path+c.path, c.body)
 	}
-	n.refuse(404, "no_route", "GET", "/api/v2/queues", "")
-	n.refuse(400, "bad_request", "GET", path+"/messages?after=%21", "")
-	n.refuse(400, "bad_request", "GET", path+"/messages?limit=0", "")
-	n.refuse(400, "bad_request", "GET", "/api/v1/queues?limit=1001", "")
-	n.refuse(404, "no_queue", "POST", admin.QueuePath("none")+"/receive", `{}`)
+	n.wantError(404, "no_route", "GET", "/api/v2/queues", "")
+	n.wantError(400, "bad_request", "GET", path+"/messages?after=%21", "")
+	n.wantError(400, "bad_request", "GET", path+"/messages?limit=0", "")
+	n.wantError(400, "bad_request", "GET", "/api/v1/queues?limit=1001", "")
+	n.wantError(404, "no_queue", "POST", admin.QueuePath("none")+"/receive", `{}`)
 	for body, want := range map[string]string{
-		"{":  "bad request: the body is not JSON: unexpected EOF after offset 1",
+		"{":  "bad request: invalid JSON: unexpected EOF after offset 1",
 		"{}": "queue does not exist: none",
 	} {
 		var e admin.ErrorResponse
 		if _, got := n.call("POST", admin.QueuePath("none")+"/receive", body); json.Unmarshal([]byte(got), &e) != nil || e.Error.Message != want {
-			t.Errorf("%s is answered with %s, want the message %q", body, got, want)
+			t.Errorf("body %s: got %s, want message %q", body, got, want)
 		}
 	}
 }
 
-func TestPagesOfOtherSitesAreRefused(t *testing.T) {
+func TestCrossOriginRequestsAreRejected(t *testing.T) {
 	n := start(t)
 	body := `{"name":"q"}`
 	request := func(edit func(*http.Request)) (int, string) {
@@ -492,12 +491,12 @@ func TestPagesOfOtherSitesAreRefused(t *testing.T) {
 		"foreign host":   {func(r *http.Request) { r.Host = "example.org" }, 403},
 		"form":           {func(r *http.Request) { r.Header.Set("Content-Type", "text/plain") }, 400},
 	} {
-		if status, answer := request(c.edit); status != c.want || !strings.HasPrefix(answer, `{"error":{"code":"`) {
-			t.Errorf("%s: answer %d %s, want %d", name, status, answer, c.want)
+		if status, response := request(c.edit); status != c.want || !strings.HasPrefix(response, `{"error":{"code":"`) {
+			t.Errorf("%s: response %d %s, want %d", name, status, response, c.want)
 		}
 	}
-	if status, answer := request(func(r *http.Request) { r.Host = "localhost:9325" }); status != 201 {
-		t.Errorf("localhost: answer %d %s, want 201", status, answer)
+	if status, response := request(func(r *http.Request) { r.Host = "localhost:9325" }); status != 201 {
+		t.Errorf("localhost: response %d %s, want 201", status, response)
 	}
 }
 
@@ -505,15 +504,15 @@ func TestReceiveWaitsForAMessage(t *testing.T) {
 	n := start(t)
 	n.create("q", "")
 	path := admin.QueuePath("q")
-	answer := make(chan admin.MessageList, 1)
+	response := make(chan admin.MessageList, 1)
 	go func() {
 		var list admin.MessageList
 		n.want(200, "POST", path+"/receive", `{"wait":"20s"}`, &list)
-		answer <- list
+		response <- list
 	}()
 	n.awaitWaiter("q")
 	n.want(200, "POST", path+"/messages", `{"messages":[{"body":"a"}]}`, nil)
-	if list := <-answer; len(list.Messages) != 1 || list.Messages[0].Body != "a" {
+	if list := <-response; len(list.Messages) != 1 || list.Messages[0].Body != "a" {
 		t.Errorf("the waiting receive got %+v", list)
 	}
 }
@@ -533,19 +532,19 @@ func (n *node) awaitWaiter(queue string) {
 	}
 }
 
-func TestDrainAnswersWaitingReceives(t *testing.T) {
+func TestDrainEndsLongPolls(t *testing.T) {
 	n := start(t)
 	n.create("q", "")
-	answer := make(chan admin.MessageList, 1)
+	response := make(chan admin.MessageList, 1)
 	go func() {
 		var list admin.MessageList
 		n.want(200, "POST", admin.QueuePath("q")+"/receive", `{"wait":"20s"}`, &list)
-		answer <- list
+		response <- list
 	}()
 	n.awaitWaiter("q")
 	n.engine.Drain()
 	n.stop()
-	if list := <-answer; len(list.Messages) != 0 {
+	if list := <-response; len(list.Messages) != 0 {
 		t.Errorf("the waiting receive got %+v", list)
 	}
 	if err := <-n.served; err != nil {
@@ -558,7 +557,7 @@ func TestDrainAnswersWaitingReceives(t *testing.T) {
 	}
 }
 
-func TestAGoneReceiverTakesNoMessage(t *testing.T) {
+func TestDisconnectCancelsReceive(t *testing.T) {
 	n := start(t)
 	n.create("q", "")
 	path := admin.QueuePath("q")
@@ -597,22 +596,22 @@ func TestAGoneReceiverTakesNoMessage(t *testing.T) {
 func TestHealth(t *testing.T) {
 	var failure error
 	n := start(t, func(o *admin.Options) {
-		o.Checks = []admin.Check{{Name: "disk", Run: func() (string, error) { return "room enough", failure }}}
+		o.Checks = []admin.Check{{Name: "disk", Run: func() (string, error) { return "enough free space", failure }}}
 	})
 	for _, path := range []string{"/livez", "/readyz", "/healthz", "/health"} {
 		if status, body := n.call("GET", path, ""); status != 200 || body != "ok\n" {
-			t.Errorf("%s answers %d %q", path, status, body)
+			t.Errorf("%s = %d %q", path, status, body)
 		}
 	}
-	if _, body := n.call("GET", "/readyz?verbose", ""); body != "[+] engine: no commit has failed\n[+] disk: room enough\nok\n" {
+	if _, body := n.call("GET", "/readyz?verbose", ""); body != "[+] engine: no commit has failed\n[+] disk: enough free space\nok\n" {
 		t.Errorf("verbose form: %q", body)
 	}
-	failure = fmt.Errorf("out of paper")
-	if status, body := n.call("GET", "/readyz", ""); status != 503 || body != "[-] disk: out of paper\nfailed\n" {
-		t.Errorf("/readyz answers %d %q", status, body)
+	failure = fmt.Errorf("disk failed")
+	if status, body := n.call("GET", "/readyz", ""); status != 503 || body != "[-] disk: disk failed\nfailed\n" {
+		t.Errorf("/readyz = %d %q", status, body)
 	}
 	if status, _ := n.call("GET", "/livez", ""); status != 200 {
-		t.Errorf("/livez answers %d when the node is only not ready", status)
+		t.Errorf("/livez = %d on a node that is merely not ready", status)
 	}
 }
 
@@ -641,7 +640,7 @@ func TestMetricsShowQueuesUpToTheLimit(t *testing.T) {
 	if strings.Contains(body, `queue="c"`) {
 		t.Error("metrics show a third queue")
 	}
-	// The limit is for those with the least to tell.
+	// The limit drops the queues with the fewest messages.
 	n.want(200, "POST", admin.QueuePath("c")+"/messages", `{"messages":[{"body":"x"},{"body":"y"},{"body":"z"}]}`, nil)
 	_, body = n.call("GET", "/metrics", "")
 	for queue, want := range map[string]bool{"a": true, "b": false, "c": true} {
@@ -651,17 +650,17 @@ func TestMetricsShowQueuesUpToTheLimit(t *testing.T) {
 	}
 }
 
-func TestProfilesOnlyWhenAsked(t *testing.T) {
+func TestProfilesAreOptIn(t *testing.T) {
 	if status, _ := start(t).call("GET", "/debug/pprof/", ""); status != 404 {
-		t.Errorf("without being asked: %d", status)
+		t.Errorf("profiles disabled: status %d", status)
 	}
 	n := start(t, func(o *admin.Options) { o.Profiles = true })
 	if status, _ := n.call("GET", "/debug/pprof/", ""); status != 200 {
-		t.Errorf("when asked: %d", status)
+		t.Errorf("profiles enabled: status %d", status)
 	}
 }
 
-func TestProducersAreTurnedAwayWithAHint(t *testing.T) {
+func TestBlockedProducersGetRetryAfter(t *testing.T) {
 	n := start(t)
 	n.create("q", "")
 	n.engine.BlockProducers(core.ErrDiskFull)
@@ -676,7 +675,7 @@ func TestProducersAreTurnedAwayWithAHint(t *testing.T) {
 	}
 	defer res.Body.Close()
 	if res.StatusCode != 503 || res.Header.Get("Retry-After") == "" {
-		t.Errorf("answer %d, Retry-After %q", res.StatusCode, res.Header.Get("Retry-After"))
+		t.Errorf("response %d, Retry-After %q", res.StatusCode, res.Header.Get("Retry-After"))
 	}
 }
 
@@ -689,12 +688,12 @@ func TestLargeBodiesFit(t *testing.T) {
 	var got admin.MessageList
 	n.want(200, "POST", admin.QueuePath("q")+"/receive", `{}`, &got)
 	if len(got.Messages) != 1 || !bytes.Equal(got.Messages[0].BodyBase64, body) {
-		t.Error("the body did not come back as it was")
+		t.Error("the received body differs from the one sent")
 	}
-	n.refuse(413, "too_large", "POST", admin.QueuePath("q")+"/messages", `{"messages":[{"body":"`+strings.Repeat("a", 24<<20)+`"}]}`)
+	n.wantError(413, "too_large", "POST", admin.QueuePath("q")+"/messages", `{"messages":[{"body":"`+strings.Repeat("a", 24<<20)+`"}]}`)
 }
 
-func TestLargestMessageOfAQueue(t *testing.T) {
+func TestQueueMessageSizeLimit(t *testing.T) {
 	n := start(t)
 	n.create("q", `"max_message_bytes":20`)
 	path := admin.QueuePath("q") + "/messages"
@@ -705,23 +704,22 @@ func TestLargestMessageOfAQueue(t *testing.T) {
 		`{"body":"aaaaaa",` + attribute + `}`,
 		`{"body":"a"},{"body_base64":"` + base64.StdEncoding.EncodeToString(make([]byte, 21)) + `"}`,
 	} {
-		n.refuse(413, "too_large", "POST", path, `{"messages":[`+body+`]}`)
+		n.wantError(413, "too_large", "POST", path, `{"messages":[`+body+`]}`)
 	}
 	var q admin.Queue
 	if n.want(200, "GET", admin.QueuePath("q"), "", &q); q.Stats.Messages != 2 {
-		t.Errorf("%d messages are there, want 2", q.Stats.Messages)
+		t.Errorf("got %d messages, want 2", q.Stats.Messages)
 	}
 }
 
-// TestEveryCoreErrorIsExplained reads the errors of the core from its source,
-// so that a new one cannot be forgotten here.
-func TestEveryCoreErrorIsExplained(t *testing.T) {
+// The test parses the core's source, so that a new error cannot be forgotten.
+func TestEveryCoreErrorIsMapped(t *testing.T) {
 	file, err := parser.ParseFile(token.NewFileSet(), "../../core/errors.go", nil, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	known := map[string]bool{}
-	for _, err := range admin.ExplainedErrors() {
+	for _, err := range admin.MappedErrors() {
 		known[err.Error()] = true
 	}
 	found := 0
@@ -741,4 +739,52 @@ func TestEveryCoreErrorIsExplained(t *testing.T) {
 	if found == 0 {
 		t.Error("found no errors in core/errors.go")
 	}
+}
+
+// bodyInterceptor rejects the body "bad" and panics on the body "panic".
+type bodyInterceptor struct{}
+
+func (bodyInterceptor) BeforePublish(_ context.Context, _ core.Principal, _ *core.Target, m *core.Message) error {
+	switch string(m.Body) {
+	case "bad":
+		return fmt.Errorf("bad body: %w", core.ErrNoQueue) // the wrapped error must not determine the status
+	case "panic":
+		panic("boom")
+	}
+	return nil
+}
+
+func TestInterceptorFailuresFailThePublish(t *testing.T) {
+	n := serve(t, openEngine(t, bodyInterceptor{}))
+	n.create("q", "")
+	n.bind("t", "q")
+	for path, format := range map[string]string{
+		admin.QueuePath("q", "messages"): `{"messages":[{"body":"good"},{"body":%q}]}`,
+		topicsPath:                       `{"topic":"t","messages":[{"body":"good"},{"body":%q}]}`,
+	} {
+		var e admin.ErrorResponse
+		if n.want(422, "POST", path, fmt.Sprintf(format, "bad"), &e); e.Error.Code != "rejected" || !strings.Contains(e.Error.Message, "bad body") {
+			t.Errorf("%s: error = %+v, want the interceptor's reason", path, e)
+		}
+		n.wantError(500, "internal", "POST", path, fmt.Sprintf(format, "panic"))
+		n.want(200, "POST", path, fmt.Sprintf(format, "good"), nil)
+	}
+	var q admin.Queue
+	if n.want(200, "GET", admin.QueuePath("q"), "", &q); q.Stats.Messages != 4 {
+		t.Errorf("got %d messages, want only the 4 from accepted requests", q.Stats.Messages)
+	}
+}
+
+func TestPluginPanicAbortsAPartialResponse(t *testing.T) {
+	n := start(t, func(o *admin.Options) {
+		o.Plugins = map[string]http.Handler{"p": http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprint(w, "partial")
+			panic("boom")
+		})}
+	})
+	if res, err := http.Get(n.base + "/api/v1/plugins/p/x"); err == nil {
+		res.Body.Close()
+		t.Errorf("got %s, want a dropped connection", res.Status)
+	}
+	n.want(200, "GET", "/livez", "", nil)
 }

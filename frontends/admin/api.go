@@ -17,117 +17,111 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Bounds of the API.
+// API limits.
 const (
-	maxSettingsBytes = 1 << 20  // body of a request about a queue
-	maxPublishBytes  = 24 << 20 // body of a publish: core.BodyBytesMax in base64, and room
-	maxAnswerBytes   = 16 << 20 // bodies of messages in one answer; at least one is given
-	maxQueues        = 1000     // queues in one answer
-	maxMessages      = 100      // messages in one request or answer
-	maxLarge         = 8        // bodies over maxSettingsBytes in memory at a time
+	maxSettingsBytes = 1 << 20  // request body, except for a publish
+	maxPublishBytes  = 24 << 20 // publish request body: core.MaxBodyBytes in base64, plus overhead
+	maxResponseBytes = 16 << 20 // message bodies per response; the first message is always included
+	maxQueues        = 1000     // queues per response
+	maxMessages      = 100      // messages per request or response
+	maxLargeBodies   = 8        // concurrent request bodies larger than maxSettingsBytes
 
-	largeWait = 10 * time.Second // for others to be done with
+	largeBodyWait = 10 * time.Second // how long a large request waits for a slot
 )
 
-// The largest body fits into a publish in base64: the constant would not
-// compile otherwise.
+// Compile-time check that the largest message body fits in a publish request as base64.
 const _ = uint(maxPublishBytes - maxSettingsBytes - (core.MaxBodyBytes+2)/3*4)
 
-// errNoRoute answers a path or a method that the API does not have.
 var errNoRoute = errors.New("no such resource or method")
 
-// errBusy answers a large request beside too many others.
-var errBusy = errors.New("too many large requests are under way: try again")
+var errBusy = errors.New("too many large requests in progress; try again")
 
-// errBadRequest wraps what is wrong with the form of a request.
+// errBadRequest marks a malformed request.
 var errBadRequest = errors.New("bad request")
 
-// handler answers one API request with a status and a body, or an error. It is
-// given the body of the request, if there is one to read.
-type handler func(a *access, r *http.Request, body []byte) (status int, answer any, err error)
+// handler serves one API request. body is nil for routes that take none.
+type handler func(a *backend, r *http.Request, body []byte) (status int, response any, err error)
 
-// api answers with h over the node's engine, or relays the request if the node has
-// none. A body of up to bodyMax bytes is read first, so that the engine is not
-// held while a slow peer sends; 0: there is none.
-func (s *Server) api(bodyMax int64, h handler) http.Handler {
+// api runs h on the node's engine, or relays the request if there is none. It first reads a body of up to
+// maxBody bytes (none if 0), so that a slow client cannot hold a reference to the engine.
+func (s *Server) api(maxBody int64, h handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if s.access.Load() == nil {
+		if s.backend.Load() == nil {
 			s.relay(w, r)
 			return
 		}
 		var body []byte
-		if bodyMax > 0 {
-			leave, err := s.roomFor(r)
+		if maxBody > 0 {
+			release, err := s.reserveBody(r)
 			if err == nil {
-				defer leave()
-				body, err = readBody(r, bodyMax)
+				defer release()
+				body, err = readBody(r, maxBody)
 			}
 			if err != nil {
-				s.answer(w, r, 0, nil, err)
+				s.respond(w, r, 0, nil, err)
 				return
 			}
 		}
-		status, answer, err := s.call(h, r, body)
-		s.answer(w, r, status, answer, err)
+		status, response, err := s.call(h, r, body)
+		s.respond(w, r, status, response, err)
 	})
 }
 
-// roomFor waits until the body of r may be in memory, beside other large ones. leave gives
-// its place back.
-func (s *Server) roomFor(r *http.Request) (leave func(), err error) {
+// reserveBody waits for a slot if r's body is large or of unknown size. The caller must call release.
+func (s *Server) reserveBody(r *http.Request) (release func(), err error) {
 	if r.ContentLength >= 0 && r.ContentLength <= maxSettingsBytes {
 		return func() {}, nil
 	}
-	late := time.NewTimer(largeWait)
-	defer late.Stop()
+	timeout := time.NewTimer(largeBodyWait)
+	defer timeout.Stop()
 	select {
 	case s.large <- struct{}{}:
 		return func() { <-s.large }, nil
-	case <-late.C:
+	case <-timeout.C:
 	case <-r.Context().Done():
 	}
 	return nil, errBusy
 }
 
-// call asks h within the engine's time.
+// call runs h while holding a reference to the current engine.
 func (s *Server) call(h handler, r *http.Request, body []byte) (int, any, error) {
-	a := s.enter()
+	a := s.acquire()
 	if a == nil {
-		return 0, nil, fmt.Errorf("%w any more", core.ErrNotPrimary)
+		return 0, nil, fmt.Errorf("%w: its term has ended", core.ErrNotPrimary)
 	}
-	defer a.leave()
-	status, answer, err := h(a, r, body)
-	if isStop(err) && (s.clustered() || s.access.Load() != a) {
-		// Whoever asks again is served by the next primary.
-		err = fmt.Errorf("%w any more: whether the request was carried out is unknown", core.ErrNotPrimary)
+	defer a.release()
+	status, response, err := h(a, r, body)
+	if isStop(err) && (s.clustered() || s.backend.Load() != a) {
+		// A retry will be served by the next primary.
+		err = fmt.Errorf("%w: its term has ended, and the request may or may not have been applied", core.ErrNotPrimary)
 	}
-	return status, answer, err
+	return status, response, err
 }
 
-// isStop tells whether an engine gave err because it ends.
+// isStop reports whether err means that the engine has stopped.
 func isStop(err error) bool {
 	return errors.Is(err, core.ErrStopped) || errors.Is(err, core.ErrNotPrimary)
 }
 
-// clustered tells whether the node is a member of a cluster.
+// clustered reports whether the node is a cluster member.
 func (s *Server) clustered() bool { return s.options.Primary != nil || s.options.Cluster != nil }
 
-// own answers with h, which needs no engine.
-func (s *Server) own(h func(w http.ResponseWriter, r *http.Request) (int, any, error)) http.Handler {
+// local adapts a handler that needs no engine and is never relayed.
+func (s *Server) local(h func(w http.ResponseWriter, r *http.Request) (int, any, error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		status, answer, err := h(w, r)
-		s.answer(w, r, status, answer, err)
+		status, response, err := h(w, r)
+		s.respond(w, r, status, response, err)
 	})
 }
 
-func (s *Server) answer(w http.ResponseWriter, r *http.Request, status int, body any, err error) {
+func (s *Server) respond(w http.ResponseWriter, r *http.Request, status int, body any, err error) {
 	if err == nil {
 		writeJSON(w, status, body)
 		return
 	}
-	status, e := explain(ofQueue(err, r.PathValue("queue")))
+	status, e := mapError(withQueueName(err, r.PathValue("queue")))
 	if status == http.StatusInternalServerError {
-		s.log.Error("admin request", "method", r.Method, "path", r.URL.Path, "error", err)
+		s.log.Error("admin request failed", "method", r.Method, "path", r.URL.Path, "error", err)
 	}
 	if status == http.StatusServiceUnavailable {
 		w.Header().Set("Retry-After", "1")
@@ -140,16 +134,16 @@ func writeJSON(w http.ResponseWriter, status int, body any) {
 		w.WriteHeader(status)
 		return
 	}
-	// Names may be any bytes: STOMP does not ask for UTF-8 in old versions.
+	// Names may contain arbitrary bytes, because STOMP 1.0 does not require UTF-8.
 	b, err := json.Marshal(body, json.Deterministic(true), json.FormatNilSliceAsNull(false), jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
 	if err != nil {
-		panic(fmt.Sprintf("admin: an answer of type %T has no JSON form: %v", body, err))
+		panic(fmt.Sprintf("admin: cannot encode response of type %T: %v", body, err))
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.WriteHeader(status)
-	// A peer that is gone cannot be told.
+	// A write error means that the client has disconnected.
 	_, _ = w.Write(append(b, '\n'))
 }
 
@@ -157,15 +151,15 @@ func writeError(w http.ResponseWriter, status int, e Error) {
 	writeJSON(w, status, ErrorResponse{Error: e})
 }
 
-// readBody reads the body of a request, of at most limit bytes. The content
-// type must be JSON, which a page of another site cannot send unasked.
+// readBody reads a request body of at most limit bytes. Requiring the JSON content type forces a CORS
+// preflight for cross-site requests.
 func readBody(r *http.Request, limit int64) ([]byte, error) {
 	if t, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || t != "application/json" {
-		return nil, fmt.Errorf("%w: the Content-Type is not application/json", errBadRequest)
+		return nil, fmt.Errorf("%w: Content-Type must be application/json", errBadRequest)
 	}
 	b, err := io.ReadAll(http.MaxBytesReader(nil, r.Body, limit))
 	if tooLarge := (*http.MaxBytesError)(nil); errors.As(err, &tooLarge) {
-		return nil, fmt.Errorf("%w: a request of this kind has at most %d bytes", core.ErrTooLarge, limit)
+		return nil, fmt.Errorf("%w: the request body exceeds %d bytes", core.ErrTooLarge, limit)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errBadRequest, err)
@@ -173,7 +167,7 @@ func readBody(r *http.Request, limit int64) ([]byte, error) {
 	return b, nil
 }
 
-// decode reads JSON into v; what b does not name stays as it was.
+// decode unmarshals b into v. Fields that are absent from b keep their values.
 func decode(b []byte, v any) error {
 	if err := json.Unmarshal(b, v, json.RejectUnknownMembers(true)); err != nil {
 		return badJSON(err)
@@ -181,12 +175,11 @@ func decode(b []byte, v any) error {
 	return nil
 }
 
-// badJSON tells what is wrong with a body, and where, without the Go types that
-// it was meant for.
+// badJSON describes a decoding error and its location without mentioning Go types.
 func badJSON(err error) error {
 	semantic := (*json.SemanticError)(nil)
 	if !errors.As(err, &semantic) {
-		return fmt.Errorf("%w: the body is not JSON: %s", errBadRequest, strings.TrimPrefix(err.Error(), "jsontext: "))
+		return fmt.Errorf("%w: invalid JSON: %s", errBadRequest, strings.TrimPrefix(err.Error(), "jsontext: "))
 	}
 	where := ""
 	if p := string(semantic.JSONPointer); p != "" {
@@ -194,34 +187,35 @@ func badJSON(err error) error {
 	}
 	if semantic.Err == nil {
 		kind := strings.NewReplacer("{", "object", "[", "array").Replace(semantic.JSONKind.String())
-		return fmt.Errorf("%w: a JSON %s is not expected%s", errBadRequest, kind, where)
+		return fmt.Errorf("%w: unexpected JSON %s%s", errBadRequest, kind, where)
 	}
 	return fmt.Errorf("%w: %w%s", errBadRequest, semantic.Err, where)
 }
 
-// number reads a query parameter from 1 to most; absent, it is standard.
-func number(r *http.Request, name string, standard, most int) (int, error) {
+// queryInt parses a query parameter in the range 1 to limit. It returns fallback if the parameter is absent.
+func queryInt(r *http.Request, name string, fallback, limit int) (int, error) {
 	text := r.URL.Query().Get(name)
 	if text == "" {
-		return standard, nil
+		return fallback, nil
 	}
 	n, err := strconv.Atoi(text)
-	if err != nil || n < 1 || n > most {
-		return 0, fmt.Errorf("%w: %s is not a number from 1 to %d", errBadRequest, name, most)
+	if err != nil || n < 1 || n > limit {
+		return 0, fmt.Errorf("%w: %s must be a number from 1 to %d", errBadRequest, name, limit)
 	}
 	return n, nil
 }
 
-// explained says how an error is told to a client.
-type explained struct {
+// errorMapping gives the HTTP status and API code of an error.
+type errorMapping struct {
 	err    error
 	status int
 	code   string
 }
 
-// errorTable maps each error of the core once.
-func errorTable() []explained {
-	return []explained{
+// errorTable covers every core error. The first match wins.
+func errorTable() []errorMapping {
+	return []errorMapping{
+		{core.ErrRejected, http.StatusUnprocessableEntity, "rejected"},
 		{core.ErrNoQueue, http.StatusNotFound, "no_queue"},
 		{core.ErrQueueExists, http.StatusConflict, "queue_exists"},
 		{core.ErrNoMessage, http.StatusNotFound, "no_message"},
@@ -234,7 +228,7 @@ func errorTable() []explained {
 		{core.ErrMissingGroup, http.StatusBadRequest, "missing_group"},
 		{core.ErrMissingDedupID, http.StatusBadRequest, "missing_dedup_id"},
 		{core.ErrDiskFull, http.StatusServiceUnavailable, "disk_full"},
-		// An engine stops with ErrStopped, also for the reason of the next.
+		// ErrNotPrimary comes first, because an engine that lost its lease also reports ErrStopped.
 		{core.ErrNotPrimary, http.StatusServiceUnavailable, "not_primary"},
 		{core.ErrStopped, http.StatusServiceUnavailable, "stopped"},
 		{errBusy, http.StatusServiceUnavailable, "busy"},
@@ -261,19 +255,18 @@ func errorTable() []explained {
 		{errNoStore, http.StatusConflict, "no_store"},
 		{ErrClusterState, http.StatusConflict, "cluster_state"},
 		{errBadRequest, http.StatusBadRequest, "bad_request"},
-		// The peer is gone: nobody reads this.
+		// The client has disconnected and will not see this response.
 		{context.Canceled, http.StatusServiceUnavailable, "canceled"},
 		{context.DeadlineExceeded, http.StatusServiceUnavailable, "timed_out"},
 	}
 }
 
-// explain returns the status and the body for err. What the table does not know
-// is an internal error, whose text stays in the log.
-func explain(err error) (int, Error) {
+// mapError returns the status and body for err. Unknown errors are reported as internal, without their text.
+func mapError(err error) (int, Error) {
 	for _, e := range errorTable() {
 		if errors.Is(err, e.err) {
 			return e.status, Error{Code: e.code, Message: err.Error()}
 		}
 	}
-	return http.StatusInternalServerError, Error{Code: "internal", Message: "internal error; the broker's log has the reason"}
+	return http.StatusInternalServerError, Error{Code: "internal", Message: "internal error; see the broker's log"}
 }

@@ -6,43 +6,40 @@ import (
 	"time"
 )
 
-// What Backups answer with, besides the errors of core.
+// Errors returned by [Backups], in addition to core errors.
 var (
-	ErrBackupExists = errors.New("there is a backup of that name")
-	ErrNoBackup     = errors.New("there is no such backup")
+	ErrBackupExists = errors.New("backup already exists")
+	ErrNoBackup     = errors.New("backup does not exist")
 )
 
-// errNoStore answers for a node that has nothing to back up.
 var errNoStore = errors.New("this node stores no messages on disk")
 
-// maxBackup is how long a backup may take: a flush, links, and a copy of the log.
-const maxBackup = 10 * time.Minute
+// backupTimeout allows for a flush, hard links to the tables, and a copy of the write-ahead log.
+const backupTimeout = 10 * time.Minute
 
-// Backups are copies of what this node stores. The methods may be called from any
-// goroutine.
+// Backups manages snapshots of the node's store. Its methods must be safe for concurrent use.
 type Backups interface {
-	// Create makes a copy of the state as it is now, with all that was acknowledged.
+	// Create takes a snapshot that includes every acknowledged write.
 	Create(name string) (Backup, error)
-	// List returns them by name.
+	// List returns the backups sorted by name.
 	List() ([]Backup, error)
 	Delete(name string) error
 }
 
-// Backup is a copy of the state of the node. A broker that stands alone can be started on
-// a copy of it.
+// Backup describes a snapshot. A copy of it can be used as a standalone broker's data directory.
 type Backup struct {
 	Name      string    `json:"name"`
-	Path      string    `json:"path"` // on the machine of the node
+	Path      string    `json:"path"` // directory on the node's machine
 	CreatedAt time.Time `json:"created_at"`
-	Bytes     int64     `json:"bytes"` // of all files, those too that the node has as well
+	Bytes     int64     `json:"bytes"` // total file size, including hard links shared with the store
 }
 
-// BackupRequest asks for a backup.
+// BackupRequest names a backup to create.
 type BackupRequest struct {
 	Name string `json:"name"`
 }
 
-// BackupList has all backups of a node.
+// BackupList lists a node's backups.
 type BackupList struct {
 	Backups []Backup `json:"backups"`
 }
@@ -65,20 +62,20 @@ func (s *Server) createBackup(w http.ResponseWriter, r *http.Request) (int, any,
 		err = decode(b, &req)
 	}
 	if err == nil {
-		err = extendDeadlines(w, maxBackup)
+		err = extendDeadlines(w, backupTimeout)
 	}
 	if err != nil {
 		return 0, nil, err
 	}
-	made, err := s.options.Backups.Create(req.Name)
-	return http.StatusCreated, made, err
+	backup, err := s.options.Backups.Create(req.Name)
+	return http.StatusCreated, backup, err
 }
 
 func (s *Server) deleteBackup(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	if s.options.Backups == nil {
 		return 0, nil, errNoStore
 	}
-	if err := extendDeadlines(w, maxBackup); err != nil {
+	if err := extendDeadlines(w, backupTimeout); err != nil {
 		return 0, nil, err
 	}
 	return http.StatusNoContent, nil, s.options.Backups.Delete(r.PathValue("backup"))

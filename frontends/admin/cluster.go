@@ -10,55 +10,50 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// ErrClusterState is what a Cluster answers with when it will not do what it is
-// asked in the state that it is in. The text that it is wrapped in says why.
-var ErrClusterState = errors.New("not in this state of the cluster")
+// ErrClusterState marks an operation that the cluster's current state does not allow.
+var ErrClusterState = errors.New("invalid cluster state")
 
-// errNoCluster answers for a node that is no member of a cluster.
 var errNoCluster = errors.New("this node is not a member of a cluster")
 
-// How long a cluster may take for an answer.
+// Timeouts of cluster operations.
 const (
-	maxStatus   = 10 * time.Second
-	maxHandover = time.Minute
-	maxVerify   = 10 * time.Minute // every node reads all that it has
-	maxReseed   = 10 * time.Minute
-	maxAnswer   = 10 * time.Second // for sending it then
+	statusTimeout   = 10 * time.Second
+	handoverTimeout = time.Minute
+	verifyTimeout   = 10 * time.Minute // every broker reads its whole store
+	reseedTimeout   = 10 * time.Minute
+	responseTimeout = 10 * time.Second // extra time for sending the response
 )
 
-// Cluster is a node's view of its cluster. Its methods may be called at any time
-// and from any goroutine, on every node. Apart from the errors of core, they
-// answer with [ErrClusterState].
+// Cluster is a node's view of its cluster. Its methods must be safe for concurrent use on a node of any role.
+// They report expected failures with core errors or [ErrClusterState].
 type Cluster interface {
-	// Status tells what the node knows. A node that cannot be reached is part of
-	// it, and no error.
+	// Status describes the cluster. Unreachable nodes are listed and are not an error.
 	Status(ctx context.Context) (ClusterStatus, error)
-	// Handover makes the node called to the primary; "" lets any standby. It
-	// returns when this node has ceased to be primary.
+	// Handover makes the named node the primary, or any standby if to is empty. It returns once the current
+	// primary has stepped down.
 	Handover(ctx context.Context, to string) error
-	// Verify compares what the nodes store at one position of the log.
+	// Verify compares the brokers' stores at one log position.
 	Verify(ctx context.Context) (ClusterVerify, error)
-	// Reseed starts a new generation of the log from what this node stores.
-	// confirm is the name of this node, as a person has typed it.
+	// Reseed starts a new log generation from this node's store. The operator confirms with the node's name.
 	Reseed(ctx context.Context, confirm string) error
 }
 
-// ClusterStatus is what a node knows of its cluster.
+// ClusterStatus is one node's view of the cluster.
 type ClusterStatus struct {
-	Node       string        `json:"node"` // that answers
-	Role       string        `json:"role"` // its own: primary, standby, witness or starting
+	Node       string        `json:"node"` // the reporting node
+	Role       string        `json:"role"` // its role: primary, standby, witness or starting
 	Epoch      uint64        `json:"epoch"`
-	Generation uint64        `json:"generation"`        // of the log
-	Primary    string        `json:"primary,omitempty"` // empty: none is known
+	Generation uint64        `json:"generation"`        // log generation; increases with each reseed
+	Primary    string        `json:"primary,omitempty"` // empty if unknown
 	Log        ClusterLog    `json:"log"`
-	Nodes      []ClusterNode `json:"nodes"` // by name
-	// Troubles says what keeps the cluster from being sound; empty: nothing does.
+	Nodes      []ClusterNode `json:"nodes"` // sorted by name
+	// Troubles lists current problems. It is empty if the cluster is healthy.
 	Troubles []string `json:"troubles"`
 }
 
 // ClusterLog is the state of the replicated log.
 type ClusterLog struct {
-	Leader     string `json:"leader,omitempty"` // the node that orders its records
+	Leader     string `json:"leader,omitempty"` // the log's Raft leader
 	Durability string `json:"durability"`       // synced, unsynced or unverified
 	First      uint64 `json:"first"`
 	Last       uint64 `json:"last"`
@@ -66,51 +61,50 @@ type ClusterLog struct {
 	MaxBytes   int64  `json:"max_bytes"`
 }
 
-// ClusterNode is what is known of one node.
+// ClusterNode is the status of one node.
 type ClusterNode struct {
 	Node      string            `json:"node"`
 	Role      string            `json:"role"`
 	Epoch     uint64            `json:"epoch"`
-	Applied   uint64            `json:"applied"` // the last record of the log that its state has
-	Durable   uint64            `json:"durable"` // the last one whose effects are on its disk
+	Applied   uint64            `json:"applied"` // last log record applied to its store
+	Durable   uint64            `json:"durable"` // last applied record that is synced to disk
 	Lag       uint64            `json:"lag"`     // records behind the primary
 	Reachable bool              `json:"reachable"`
-	KeepsLog  bool              `json:"keeps_log"` // clients wait while a majority of those that do is gone
+	KeepsLog  bool              `json:"keeps_log"` // stores the log; writes need a majority of these nodes
 	Version   string            `json:"version,omitempty"`
-	Addresses map[string]string `json:"addresses,omitempty"` // by listener
-	Clients   map[string]int    `json:"clients,omitempty"`   // connections, by listener
-	Warning   string            `json:"warning,omitempty"`   // what is wrong with it
+	Addresses map[string]string `json:"addresses,omitempty"` // by listener name
+	Clients   map[string]int    `json:"clients,omitempty"`   // connection counts by listener name
+	Warning   string            `json:"warning,omitempty"`   // the node's timeout severe problem
 }
 
-// ClusterVerify is the outcome of a comparison.
+// ClusterVerify is the result of comparing the brokers' stores.
 type ClusterVerify struct {
-	Sequence uint64          `json:"sequence"` // of the log, at which the nodes were compared
+	Sequence uint64          `json:"sequence"` // log position of the comparison
 	Equal    bool            `json:"equal"`
 	Nodes    []ClusterDigest `json:"nodes"`
 }
 
-// ClusterDigest stands for all that a node stores at a position of the log.
+// ClusterDigest is the hash of one node's store at a log position.
 type ClusterDigest struct {
 	Node     string `json:"node"`
 	Sequence uint64 `json:"sequence"`
 	SHA256   string `json:"sha256,omitempty"` // in hexadecimal
-	Error    string `json:"error,omitempty"`  // why there is none
+	Error    string `json:"error,omitempty"`  // set if the hash could not be computed
 }
 
-// HandoverRequest asks for another primary; an empty To lets any standby be it.
+// HandoverRequest names the next primary. An empty To allows any standby.
 type HandoverRequest struct {
 	To string `json:"to,omitempty"`
 }
 
-// ReseedRequest asks for a new generation of the log. Confirm is the name of the
-// node that it is asked of.
+// ReseedRequest starts a new log generation. Confirm is the name of the node that receives the request.
 type ReseedRequest struct {
 	Confirm string `json:"confirm"`
 }
 
 func (s *Server) clusterStatus(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	var st ClusterStatus
-	err := s.ofCluster(w, r, maxStatus, nil, func(ctx context.Context, c Cluster) (err error) {
+	err := s.callCluster(w, r, statusTimeout, nil, func(ctx context.Context, c Cluster) (err error) {
 		st, err = c.Status(ctx)
 		return err
 	})
@@ -119,14 +113,14 @@ func (s *Server) clusterStatus(w http.ResponseWriter, r *http.Request) (int, any
 
 func (s *Server) clusterHandover(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	var req HandoverRequest
-	return http.StatusNoContent, nil, s.ofCluster(w, r, maxHandover, &req, func(ctx context.Context, c Cluster) error {
+	return http.StatusNoContent, nil, s.callCluster(w, r, handoverTimeout, &req, func(ctx context.Context, c Cluster) error {
 		return c.Handover(ctx, req.To)
 	})
 }
 
 func (s *Server) clusterVerify(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	var v ClusterVerify
-	err := s.ofCluster(w, r, maxVerify, nil, func(ctx context.Context, c Cluster) (err error) {
+	err := s.callCluster(w, r, verifyTimeout, nil, func(ctx context.Context, c Cluster) (err error) {
 		v, err = c.Verify(ctx)
 		return err
 	})
@@ -135,17 +129,16 @@ func (s *Server) clusterVerify(w http.ResponseWriter, r *http.Request) (int, any
 
 func (s *Server) clusterReseed(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	var req ReseedRequest
-	return http.StatusNoContent, nil, s.ofCluster(w, r, maxReseed, &req, func(ctx context.Context, c Cluster) error {
+	return http.StatusNoContent, nil, s.callCluster(w, r, reseedTimeout, &req, func(ctx context.Context, c Cluster) error {
 		if req.Confirm == "" {
-			return fmt.Errorf("%w: confirm is empty, and not the name of the node", core.ErrInvalidArgument)
+			return fmt.Errorf("%w: confirm must be the node's name", core.ErrInvalidArgument)
 		}
 		return c.Reseed(ctx, req.Confirm)
 	})
 }
 
-// ofCluster asks the node's cluster, for at most as long as given. A body is read
-// into req, if that is not nil.
-func (s *Server) ofCluster(w http.ResponseWriter, r *http.Request, most time.Duration, req any, ask func(context.Context, Cluster) error) error {
+// callCluster runs a cluster operation with a timeout, after decoding the body into req unless req is nil.
+func (s *Server) callCluster(w http.ResponseWriter, r *http.Request, timeout time.Duration, req any, op func(context.Context, Cluster) error) error {
 	if s.options.Cluster == nil {
 		return errNoCluster
 	}
@@ -158,20 +151,19 @@ func (s *Server) ofCluster(w http.ResponseWriter, r *http.Request, most time.Dur
 			return err
 		}
 	}
-	if err := extendDeadlines(w, most); err != nil {
+	if err := extendDeadlines(w, timeout); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), most)
+	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
-	return ask(ctx, s.options.Cluster)
+	return op(ctx, s.options.Cluster)
 }
 
-// extendDeadlines lets an answer take that long: the server's own deadlines are for
-// those that come sooner.
-func extendDeadlines(w http.ResponseWriter, most time.Duration) error {
-	control, end := http.NewResponseController(w), time.Now().Add(most+maxAnswer)
+// extendDeadlines overrides the server's read and write timeouts for a long operation.
+func extendDeadlines(w http.ResponseWriter, timeout time.Duration) error {
+	control, end := http.NewResponseController(w), time.Now().Add(timeout+responseTimeout)
 	if err := errors.Join(control.SetReadDeadline(end), control.SetWriteDeadline(end)); err != nil {
-		return fmt.Errorf("extend the deadlines of a request: %w", err)
+		return fmt.Errorf("extend request deadlines: %w", err)
 	}
 	return nil
 }

@@ -12,35 +12,35 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// fakeCluster answers what it holds and keeps what it was asked for.
+// fakeCluster returns canned results and records its calls.
 type fakeCluster struct {
-	status  admin.ClusterStatus
-	verify  admin.ClusterVerify
-	err     error
-	asked   []string
-	bounded bool
+	status      admin.ClusterStatus
+	verify      admin.ClusterVerify
+	err         error
+	calls       []string
+	hasDeadline bool
 }
 
-func (f *fakeCluster) ask(ctx context.Context, what string) error {
-	f.asked = append(f.asked, what)
-	_, f.bounded = ctx.Deadline()
+func (f *fakeCluster) record(ctx context.Context, what string) error {
+	f.calls = append(f.calls, what)
+	_, f.hasDeadline = ctx.Deadline()
 	return f.err
 }
 
 func (f *fakeCluster) Status(ctx context.Context) (admin.ClusterStatus, error) {
-	return f.status, f.ask(ctx, "status")
+	return f.status, f.record(ctx, "status")
 }
 
 func (f *fakeCluster) Handover(ctx context.Context, to string) error {
-	return f.ask(ctx, "handover "+to)
+	return f.record(ctx, "handover "+to)
 }
 
 func (f *fakeCluster) Verify(ctx context.Context) (admin.ClusterVerify, error) {
-	return f.verify, f.ask(ctx, "verify")
+	return f.verify, f.record(ctx, "verify")
 }
 
 func (f *fakeCluster) Reseed(ctx context.Context, confirm string) error {
-	return f.ask(ctx, "reseed "+confirm)
+	return f.record(ctx, "reseed "+confirm)
 }
 
 func (f *fakeCluster) option(o *admin.Options) { o.Cluster = f }
@@ -60,7 +60,7 @@ func exampleStatus() admin.ClusterStatus {
 	}
 }
 
-func TestClusterStatusIsToldByTheNodeItself(t *testing.T) {
+func TestClusterStatusIsNotRelayed(t *testing.T) {
 	primary := start(t)
 	c := &fakeCluster{status: exampleStatus()}
 	n := serve(t, nil, follows(primary.base), c.option)
@@ -68,8 +68,8 @@ func TestClusterStatusIsToldByTheNodeItself(t *testing.T) {
 	if n.want(200, "GET", "/api/v1/cluster", "", &got); !reflect.DeepEqual(got, c.status) {
 		t.Errorf("the status is %+v, want %+v", got, c.status)
 	}
-	if !c.bounded {
-		t.Error("the cluster may take for ever")
+	if !c.hasDeadline {
+		t.Error("the context has no deadline")
 	}
 	_, body := n.call("GET", "/api/v1/cluster", "")
 	for _, want := range []string{
@@ -84,7 +84,7 @@ func TestClusterStatusIsToldByTheNodeItself(t *testing.T) {
 	}
 }
 
-func TestClusterDoesWhatItIsAsked(t *testing.T) {
+func TestClusterOperations(t *testing.T) {
 	c := &fakeCluster{verify: admin.ClusterVerify{Sequence: 7, Nodes: []admin.ClusterDigest{
 		{Node: "a", Sequence: 7, SHA256: "ab"}, {Node: "b", Sequence: 7, Error: "gone"},
 	}}}
@@ -94,25 +94,25 @@ func TestClusterDoesWhatItIsAsked(t *testing.T) {
 	n.want(204, "POST", "/api/v1/cluster/reseed", `{"confirm":"a"}`, nil)
 	var got admin.ClusterVerify
 	if n.want(200, "POST", "/api/v1/cluster/verify", "", &got); !reflect.DeepEqual(got, c.verify) {
-		t.Errorf("the comparison is %+v, want %+v", got, c.verify)
+		t.Errorf("verify = %+v, want %+v", got, c.verify)
 	}
-	if want := []string{"handover b", "handover ", "reseed a", "verify"}; !reflect.DeepEqual(c.asked, want) {
-		t.Errorf("the cluster was asked for %q, want %q", c.asked, want)
+	if want := []string{"handover b", "handover ", "reseed a", "verify"}; !reflect.DeepEqual(c.calls, want) {
+		t.Errorf("calls = %q, want %q", c.calls, want)
 	}
-	if !c.bounded {
-		t.Error("the cluster may take for ever")
+	if !c.hasDeadline {
+		t.Error("the context has no deadline")
 	}
 }
 
-func TestClusterRequestsThatAreRefused(t *testing.T) {
+func TestClusterErrors(t *testing.T) {
 	c := &fakeCluster{}
 	n := serve(t, nil, leaderless, c.option)
-	n.refuse(400, "bad_request", "POST", "/api/v1/cluster/handover", "")
-	n.refuse(400, "bad_request", "POST", "/api/v1/cluster/handover", `{"two":"b"}`)
-	n.refuse(400, "invalid_argument", "POST", "/api/v1/cluster/reseed", `{}`)
-	n.refuse(404, "no_route", "GET", "/api/v1/cluster/handover", "")
-	if len(c.asked) > 0 {
-		t.Errorf("the cluster was asked for %q", c.asked)
+	n.wantError(400, "bad_request", "POST", "/api/v1/cluster/handover", "")
+	n.wantError(400, "bad_request", "POST", "/api/v1/cluster/handover", `{"two":"b"}`)
+	n.wantError(400, "invalid_argument", "POST", "/api/v1/cluster/reseed", `{}`)
+	n.wantError(404, "no_route", "GET", "/api/v1/cluster/handover", "")
+	if len(c.calls) > 0 {
+		t.Errorf("unexpected calls %q", c.calls)
 	}
 	for _, e := range []struct {
 		err    error
@@ -126,18 +126,18 @@ func TestClusterRequestsThatAreRefused(t *testing.T) {
 		{errors.New("broken"), 500, "internal"},
 	} {
 		c.err = e.err
-		n.refuse(e.status, e.code, "POST", "/api/v1/cluster/handover", `{"to":"x"}`)
-		n.refuse(e.status, e.code, "GET", "/api/v1/cluster", "")
+		n.wantError(e.status, e.code, "POST", "/api/v1/cluster/handover", `{"to":"x"}`)
+		n.wantError(e.status, e.code, "GET", "/api/v1/cluster", "")
 	}
 }
 
-func TestWithoutAClusterThereIsNoStatus(t *testing.T) {
+func TestStandaloneNodeRejectsClusterRequests(t *testing.T) {
 	n := start(t)
-	n.refuse(404, "no_cluster", "GET", "/api/v1/cluster", "")
-	n.refuse(404, "no_cluster", "POST", "/api/v1/cluster/handover", `{}`)
-	n.refuse(404, "no_cluster", "POST", "/api/v1/cluster/verify", "")
-	n.refuse(404, "no_cluster", "POST", "/api/v1/cluster/reseed", `{"confirm":"a"}`)
+	n.wantError(404, "no_cluster", "GET", "/api/v1/cluster", "")
+	n.wantError(404, "no_cluster", "POST", "/api/v1/cluster/handover", `{}`)
+	n.wantError(404, "no_cluster", "POST", "/api/v1/cluster/verify", "")
+	n.wantError(404, "no_cluster", "POST", "/api/v1/cluster/reseed", `{"confirm":"a"}`)
 	if _, body := n.call("GET", "/api/v1/cluster", ""); !strings.Contains(body, "not a member of a cluster") {
-		t.Errorf("the answer does not say why: %s", body)
+		t.Errorf("the response lacks the reason: %s", body)
 	}
 }

@@ -31,8 +31,8 @@ type Connection struct {
 	Unacked       int    `json:"unacked"`
 }
 
-func (s *Server) listConnections(_ *access, r *http.Request) (int, any, error) {
-	limit, err := number(r, "limit", defaultConnectionPage, maxConnectionPage)
+func (s *Server) listConnections(_ *backend, r *http.Request) (int, any, error) {
+	limit, err := queryInt(r, "limit", defaultConnectionPage, maxConnectionPage)
 	if err != nil {
 		return 0, nil, err
 	}

@@ -1,25 +1,18 @@
-// Package admin is the frontend for operators: health, metrics, and the REST API
-// under /api/v1 that the command line and the web console use.
+// Package admin serves health checks, metrics, the web console and the REST API under /api/v1.
 //
-// It speaks plain HTTP by net/http. Nothing here is on the path of a message of
-// another frontend. A [Server] is safe for concurrent use; [Server.Serve] may be
-// called once per listener and returns when the context ends and the requests
-// that were being answered are done.
+// It uses net/http and is not on the message path of any other frontend. A [Server] is safe for concurrent
+// use; call [Server.Serve] once per listener.
 //
-// # Nodes of a cluster
+// # Clusters
 //
-// The listener is up for the whole life of a node, the engine only while the node
-// is primary, and a new one each time: [Server.SetEngine]. A request keeps to the
-// engine that was there when it came. Without one, what needs it is relayed to the
-// primary's admin listener, once: a request that another node has relayed is
-// answered here or refused. What /api/v1/cluster says is this node's own view.
+// The server runs as long as the node, but has an engine only while the node is the primary; see
+// [Server.SetEngine]. Without an engine, requests that need one are relayed to the primary, at most one hop.
+// Node, backup, cluster and plugin routes are always served locally.
 //
-// # What a peer can make it do
+// # Limits and security
 //
-// Every request is bounded: headers in size and time, bodies in size, answers in
-// number of messages, waits in time, connections in number. A slow peer does not
-// hold an engine that is to end: bodies are read before it is asked, answers are
-// sent after. Requests that a browser sends from a page of another site are
-// refused, and a listener on loopback answers only to names of loopback, so that a
-// page cannot reach it by way of a name of its own.
+// Headers, bodies, response sizes, waits and connections are all bounded. A slow client cannot delay the end
+// of a term: request bodies are read before the engine is used, and responses are sent afterward.
+// Cross-origin writes are rejected, and a loopback listener checks the Host header to prevent DNS rebinding.
+// The API has no authentication of its own.
 package admin

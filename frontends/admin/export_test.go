@@ -1,7 +1,7 @@
 package admin
 
-// ExplainedErrors returns the errors that the table knows.
-func ExplainedErrors() []error {
+// MappedErrors returns the errors in errorTable.
+func MappedErrors() []error {
 	var out []error
 	for _, e := range errorTable() {
 		out = append(out, e.err)

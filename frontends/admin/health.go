@@ -9,55 +9,53 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Check is one condition of readiness.
+// Check is a readiness check.
 type Check struct {
 	Name string
-	// Run returns an error if clients cannot be served, and otherwise a remark
-	// for the verbose form. It answers at once.
-	Run func() (remark string, err error)
+	// Run returns an error if clients cannot be served, and otherwise a detail for verbose output. It must
+	// not block.
+	Run func() (detail string, err error)
 }
 
-// engineCheck tells whether a commit has failed. A node without an engine lacks
-// nothing here, and one that is losing it to the next primary neither: whether
-// clients are served all the same is for another check to say.
+// engineCheck fails after a failed commit. It passes on a standby and during a demotion, where another check
+// decides whether clients can be served.
 func (s *Server) engineCheck() Check {
 	return Check{Name: "engine", Run: func() (string, error) {
-		a := s.access.Load()
+		a := s.backend.Load()
 		if a == nil {
-			return "none, since this node is not primary", nil
+			return "not running: this node is not the primary", nil
 		}
 		err := a.engine.Err()
 		if errors.Is(err, core.ErrNotPrimary) {
-			return "ends, since this node is not primary any more", nil
+			return "stopping: this node is no longer the primary", nil
 		}
 		return "no commit has failed", err
 	}}
 }
 
-// livez tells whether the process is of use: restarting it would help if not.
+// livez fails if the process needs a restart.
 func (s *Server) livez(w http.ResponseWriter, r *http.Request) {
-	answerChecks(w, r, []Check{s.engineCheck()})
+	writeChecks(w, r, []Check{s.engineCheck()})
 }
 
-// readyz tells whether clients can be served here.
+// readyz fails if this node cannot serve clients.
 func (s *Server) readyz(w http.ResponseWriter, r *http.Request) {
-	answerChecks(w, r, append([]Check{s.engineCheck()}, s.options.Checks...))
+	writeChecks(w, r, append([]Check{s.engineCheck()}, s.options.Checks...))
 }
 
-// answerChecks writes one line for each check that failed, or for every check
-// if the query has "verbose", and a last line with the outcome.
-func answerChecks(w http.ResponseWriter, r *http.Request, checks []Check) {
+// writeChecks writes a line for each failed check, or for every check with ?verbose, followed by the outcome.
+func writeChecks(w http.ResponseWriter, r *http.Request, checks []Check) {
 	verbose := r.URL.Query().Has("verbose")
 	status, outcome := http.StatusOK, "ok"
 	var b strings.Builder
 	for _, c := range checks {
-		remark, err := c.Run()
+		detail, err := c.Run()
 		switch {
 		case err != nil:
 			status, outcome = http.StatusServiceUnavailable, "failed"
 			fmt.Fprintf(&b, "[-] %s: %v\n", c.Name, err)
 		case verbose:
-			fmt.Fprintf(&b, "[+] %s: %s\n", c.Name, remark)
+			fmt.Fprintf(&b, "[+] %s: %s\n", c.Name, detail)
 		}
 	}
 	b.WriteString(outcome + "\n")

@@ -17,15 +17,15 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// maxReceiveWait bounds the wait of one receive; clients ask again.
+// maxReceiveWait limits one long poll. Clients repeat the request to wait longer.
 const maxReceiveWait = 20 * time.Second
 
-func (a *access) publish(r *http.Request, b []byte) (int, any, error) {
+func (a *backend) publish(r *http.Request, b []byte) (int, any, error) {
 	var req PublishRequest
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
-	msgs, err := messagesOf(req.Messages)
+	msgs, err := coreMessages(req.Messages)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -34,8 +34,8 @@ func (a *access) publish(r *http.Request, b []byte) (int, any, error) {
 		return 0, nil, err
 	}
 	for i := range msgs {
-		if n, most := messageBytes(&msgs[i]), q.Config.MaxMessageBytes; most > 0 && n > most {
-			return 0, nil, fmt.Errorf("%w: it has %d bytes, and the queue takes up to %d", core.ErrTooLarge, n, most)
+		if n, limit := messageBytes(&msgs[i]), q.Config.MaxMessageBytes; limit > 0 && n > limit {
+			return 0, nil, fmt.Errorf("%w: %d bytes exceeds the queue's limit of %d", core.ErrTooLarge, n, limit)
 		}
 	}
 	out, err := a.client.Publish(r.Context(), r.PathValue("queue"), msgs, nil)
@@ -49,10 +49,10 @@ func (a *access) publish(r *http.Request, b []byte) (int, any, error) {
 	return http.StatusOK, res, nil
 }
 
-// messagesOf returns what the core is given for the messages of a request.
-func messagesOf(list []NewMessage) ([]core.Message, error) {
+// coreMessages validates and converts the messages of a request.
+func coreMessages(list []NewMessage) ([]core.Message, error) {
 	if n := len(list); n < 1 || n > maxMessages {
-		return nil, fmt.Errorf("%w: %d messages, not 1 to %d", errBadRequest, n, maxMessages)
+		return nil, fmt.Errorf("%w: got %d messages, want 1 to %d", errBadRequest, n, maxMessages)
 	}
 	msgs := make([]core.Message, len(list))
 	for i, m := range list {
@@ -64,8 +64,8 @@ func messagesOf(list []NewMessage) ([]core.Message, error) {
 	return msgs, nil
 }
 
-// messageBytes is the size of a message as the queue's limit counts it: body, and
-// name, type and value of its attributes.
+// messageBytes returns the size that counts toward a queue's limit: the body plus each attribute's name, type
+// and value.
 func messageBytes(m *core.Message) int64 {
 	n := len(m.Body)
 	for _, a := range m.Attributes {
@@ -74,33 +74,33 @@ func messageBytes(m *core.Message) int64 {
 	return int64(n)
 }
 
-// message returns what the core is given for m.
+// message validates m and converts it to a core message.
 func (m NewMessage) message() (core.Message, error) {
 	out := core.Message{
 		Body:        m.BodyBase64,
 		Group:       m.Group,
 		DedupID:     m.DedupID,
 		ContentType: m.ContentType,
-		Priority:    4, // the default of JMS
+		Priority:    4, // the JMS default
 		Delay:       -1,
 		TTL:         time.Duration(m.TTL),
 		Origin:      core.OriginAdmin,
 	}
 	if m.Body != "" {
 		if m.BodyBase64 != nil {
-			return out, fmt.Errorf("%w: a message has body or body_base64, not both", errBadRequest)
+			return out, fmt.Errorf("%w: set either body or body_base64, not both", errBadRequest)
 		}
 		out.Body = []byte(m.Body)
 	}
 	if m.Priority != nil {
 		if *m.Priority < 0 || *m.Priority > core.MaxPriority {
-			return out, fmt.Errorf("%w: priority %d is not from 0 to %d", core.ErrInvalidArgument, *m.Priority, core.MaxPriority)
+			return out, fmt.Errorf("%w: invalid priority %d: use 0 to %d", core.ErrInvalidArgument, *m.Priority, core.MaxPriority)
 		}
 		out.Priority = uint8(*m.Priority)
 	}
 	if m.Delay != nil {
 		if *m.Delay < 0 {
-			return out, fmt.Errorf("%w: a delay is not negative", core.ErrInvalidArgument)
+			return out, fmt.Errorf("%w: delay must not be negative", core.ErrInvalidArgument)
 		}
 		out.Delay = time.Duration(*m.Delay)
 	}
@@ -110,68 +110,68 @@ func (m NewMessage) message() (core.Message, error) {
 			return out, err
 		}
 		if slices.ContainsFunc(out.Attributes, func(o core.Attribute) bool { return o.Name == a.Name }) {
-			return out, fmt.Errorf("%w: attribute %q is given twice", core.ErrInvalidArgument, a.Name)
+			return out, fmt.Errorf("%w: duplicate attribute %q", core.ErrInvalidArgument, a.Name)
 		}
 		out.Attributes = append(out.Attributes, attribute)
 	}
 	return out, nil
 }
 
-// Bounds of an attribute, as SQS has them.
+// Attribute limits, the same as in SQS.
 const (
-	maxAttributeName  = 256 // bytes, as of its type
+	maxAttributeName  = 256 // bytes; also applies to the type
 	maxNumberDigits   = 38
 	minNumberExponent = -128
 	maxNumberExponent = 126
 )
 
-// attribute returns what the core is given for a. What SQS refuses of an attribute is
-// refused here too: its clients would get what none of them can send.
+// attribute validates and converts a. It applies the SQS rules, so that SQS clients never receive an
+// attribute that they could not have sent.
 func (a Attribute) attribute() (core.Attribute, error) {
 	out := core.Attribute{Name: a.Name, Type: cmp.Or(a.Type, "String"), Value: a.ValueBase64}
 	if out.Value == nil {
 		out.Value = []byte(a.Value)
 	}
-	wrong := func(format string, args ...any) (core.Attribute, error) {
+	invalid := func(format string, args ...any) (core.Attribute, error) {
 		return out, fmt.Errorf("%w: attribute %.100q %s", core.ErrInvalidArgument, a.Name, fmt.Sprintf(format, args...))
 	}
 	lower := strings.ToLower(a.Name)
 	base, _, _ := strings.Cut(out.Type, ".")
 	switch {
 	case a.Name == "":
-		return out, fmt.Errorf("%w: an attribute has no name", core.ErrInvalidArgument)
+		return out, fmt.Errorf("%w: attribute name is required", core.ErrInvalidArgument)
 	case len(a.Name) > maxAttributeName || len(out.Type) > maxAttributeName:
-		return wrong("has a name or a type of more than %d bytes", maxAttributeName)
+		return invalid("has a name or type longer than %d bytes", maxAttributeName)
 	case strings.ContainsFunc(a.Name, func(r rune) bool {
 		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("._-", r)
 	}):
-		return wrong("has a name that is not of letters, digits and . _ -")
+		return invalid("has an invalid name: use letters, digits, '.', '_' or '-'")
 	case strings.HasPrefix(a.Name, ".") || strings.HasSuffix(a.Name, ".") || strings.Contains(a.Name, ".."):
-		return wrong("has a name with a dot at an end, or two in a row")
+		return invalid("must not start or end with a dot, or contain consecutive dots")
 	case strings.HasPrefix(lower, "aws.") || strings.HasPrefix(lower, "amazon."):
-		return wrong("has a name that is reserved: it begins with AWS. or Amazon.")
+		return invalid("has a reserved name prefix (AWS. or Amazon.)")
 	case base != "String" && base != "Number" && base != "Binary" || !isText(out.Type):
-		return wrong("has the type %.100q, not String, Number or Binary", out.Type)
+		return invalid("has invalid type %.100q: use String, Number or Binary", out.Type)
 	case a.Value != "" && a.ValueBase64 != nil:
-		return wrong("has value and value_base64, not one of them")
+		return invalid("must not have both value and value_base64")
 	case len(out.Value) == 0:
-		return wrong("has no value")
+		return invalid("has no value")
 	case base == "Number" && !isNumber(string(out.Value)):
-		return wrong("is a Number, and its value is none: %.100q", out.Value)
+		return invalid("has invalid Number value %.100q", out.Value)
 	case base == "String" && !isText(string(out.Value)):
-		return wrong("is a String, and its value has control characters or is not UTF-8")
+		return invalid("has an invalid String value: use UTF-8 without control characters")
 	}
 	return out, nil
 }
 
-// isText tells whether s is UTF-8 that XML can hold.
+// isText reports whether s is valid UTF-8 with only characters that XML allows.
 func isText(s string) bool {
 	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool {
 		return r < ' ' && r != '\t' && r != '\n' && r != '\r' || r == 0xFFFE || r == 0xFFFF
 	})
 }
 
-// isNumber tells whether s is a decimal number within the bounds of SQS.
+// isNumber reports whether s is a decimal number within the SQS limits.
 func isNumber(s string) bool {
 	parts := regexp.MustCompile(`^[+-]?([0-9]*)\.?([0-9]*)(?:[eE]([+-]?[0-9]+))?$`).FindStringSubmatch(s)
 	if parts == nil || parts[1]+parts[2] == "" {
@@ -182,24 +182,24 @@ func isNumber(s string) bool {
 	if err != nil || digits == "" {
 		return err == nil
 	}
-	exponent += len(digits) - len(parts[2]) - 1 // of the first digit
+	exponent += len(digits) - len(parts[2]) - 1 // exponent of the leading digit
 	return len(digits) <= maxNumberDigits && minNumberExponent <= exponent && exponent <= maxNumberExponent
 }
 
-func (a *access) receive(r *http.Request, b []byte) (int, any, error) {
+func (a *backend) receive(r *http.Request, b []byte) (int, any, error) {
 	req := ReceiveRequest{Max: 1}
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
 	if req.Max < 1 || req.Max > maxMessages {
-		return 0, nil, fmt.Errorf("%w: max is %d, not 1 to %d", core.ErrInvalidArgument, req.Max, maxMessages)
+		return 0, nil, fmt.Errorf("%w: invalid max %d: use 1 to %d", core.ErrInvalidArgument, req.Max, maxMessages)
 	}
 	if wait := time.Duration(req.Wait); wait < 0 || wait > maxReceiveWait {
-		return 0, nil, fmt.Errorf("%w: wait is %v, not 0s to %v", core.ErrInvalidArgument, wait, maxReceiveWait)
+		return 0, nil, fmt.Errorf("%w: invalid wait %v: use 0s to %v", core.ErrInvalidArgument, wait, maxReceiveWait)
 	}
 	o := core.ReceiveOptions{
 		Max:        req.Max,
-		MaxBytes:   maxAnswerBytes,
+		MaxBytes:   maxResponseBytes,
 		Visibility: -1,
 		Wait:       time.Duration(req.Wait),
 		AttemptID:  req.AttemptID,
@@ -207,7 +207,7 @@ func (a *access) receive(r *http.Request, b []byte) (int, any, error) {
 	}
 	if req.Visibility != nil {
 		if o.Visibility = time.Duration(*req.Visibility); o.Visibility < 0 {
-			return 0, nil, fmt.Errorf("%w: a visibility timeout is not negative", core.ErrInvalidArgument)
+			return 0, nil, fmt.Errorf("%w: visibility must not be negative", core.ErrInvalidArgument)
 		}
 	}
 	got, err := a.client.Receive(r.Context(), r.PathValue("queue"), o, nil)
@@ -217,7 +217,7 @@ func (a *access) receive(r *http.Request, b []byte) (int, any, error) {
 	list := MessageList{Messages: make([]Message, len(got))}
 	for i := range got {
 		d := &got[i]
-		m := showMessage(&d.Stored, d.State)
+		m := apiMessage(&d.Stored, d.State)
 		m.Receipt = string(a.client.AppendHandle(nil, d.Receipt))
 		m.Redelivered = d.Redelivered
 		list.Messages[i] = m
@@ -225,22 +225,22 @@ func (a *access) receive(r *http.Request, b []byte) (int, any, error) {
 	return http.StatusOK, list, nil
 }
 
-func (a *access) settle(r *http.Request, b []byte) (int, any, error) {
+func (a *backend) settle(r *http.Request, b []byte) (int, any, error) {
 	var req SettleRequest
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
 	if n := len(req.Settlements); n < 1 || n > maxMessages {
-		return 0, nil, fmt.Errorf("%w: %d settlements, not 1 to %d", errBadRequest, n, maxMessages)
+		return 0, nil, fmt.Errorf("%w: got %d settlements, want 1 to %d", errBadRequest, n, maxMessages)
 	}
 	settlements := make([]core.Settlement, len(req.Settlements))
 	for i, x := range req.Settlements {
-		action, err := valueOf[core.SettleAction]("action", x.Action, namesOfAction())
+		action, err := parseEnum[core.SettleAction]("action", x.Action, actionNames())
 		if err != nil {
 			return 0, nil, fmt.Errorf("%w: %w", core.ErrInvalidArgument, err)
 		}
 		if x.Delay < 0 {
-			return 0, nil, fmt.Errorf("%w: a delay is not negative", core.ErrInvalidArgument)
+			return 0, nil, fmt.Errorf("%w: delay must not be negative", core.ErrInvalidArgument)
 		}
 		settlements[i] = core.Settlement{Handle: x.Receipt, Action: action, Delay: time.Duration(x.Delay)}
 	}
@@ -251,20 +251,20 @@ func (a *access) settle(r *http.Request, b []byte) (int, any, error) {
 	res := SettleResponse{Results: make([]SettleResult, len(settlements))}
 	for i, err := range errs {
 		if err != nil {
-			_, e := explain(err)
+			_, e := mapError(err)
 			res.Results[i].Error = &e
 		}
 	}
 	return http.StatusOK, res, nil
 }
 
-// namesOfAction are the spellings of core.SettleAction, by number.
-func namesOfAction() []string {
+// actionNames lists the API names of core.SettleAction, indexed by value.
+func actionNames() []string {
 	return []string{"delete", "extend", "release", "reject", "dead_letter"}
 }
 
-func (a *access) peek(r *http.Request) (int, any, error) {
-	limit, err := number(r, "limit", 10, maxMessages)
+func (a *backend) peek(r *http.Request) (int, any, error) {
+	limit, err := queryInt(r, "limit", 10, maxMessages)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -282,7 +282,7 @@ func (a *access) peek(r *http.Request) (int, any, error) {
 	for i := range got {
 		p := &got[i]
 		size += len(p.Body)
-		m := showMessage(&p.Stored, p.State)
+		m := apiMessage(&p.Stored, p.State)
 		if p.Receipt != (core.Receipt{}) {
 			m.Receipt = string(a.client.AppendHandle(nil, p.Receipt))
 		}
@@ -292,7 +292,7 @@ func (a *access) peek(r *http.Request) (int, any, error) {
 			visibleAt = max(visibleAt, int64(p.Place.N))
 		}
 		if visibleAt > now {
-			m.State, m.VisibleAt = "delayed", when(visibleAt)
+			m.State, m.VisibleAt = "delayed", fromMillis(visibleAt)
 		}
 		if p.InFlight {
 			m.State = "in_flight"
@@ -319,20 +319,20 @@ func parseCursor(s string) (core.PeekPos, error) {
 	if s == "" {
 		return core.PeekPos{}, nil
 	}
-	made := fmt.Errorf("%w: after is not a cursor of an earlier answer", errBadRequest)
+	errInvalid := fmt.Errorf("%w: after must be a cursor from a previous response", errBadRequest)
 	b, err := base64.RawURLEncoding.DecodeString(s)
 	if err != nil || len(b) != cursorBytes {
-		return core.PeekPos{}, made
+		return core.PeekPos{}, errInvalid
 	}
 	p := core.Place{Kind: core.PlaceKind(b[0]), N: binary.BigEndian.Uint64(b[1:])}
-	if !isPlace(p) {
-		return core.PeekPos{}, made
+	if !validPlace(p) {
+		return core.PeekPos{}, errInvalid
 	}
 	return core.PeekPos{Place: p, Seq: core.Seq(binary.BigEndian.Uint64(b[9:]))}, nil
 }
 
-// isPlace tells whether a message can lie at p.
-func isPlace(p core.Place) bool {
+// validPlace reports whether a message can be stored at p.
+func validPlace(p core.Place) bool {
 	switch p.Kind {
 	case core.PlaceTail:
 		return p.N == 0
@@ -346,8 +346,8 @@ func isPlace(p core.Place) bool {
 	return false
 }
 
-// showMessage returns a message as the API shows it.
-func showMessage(m *core.Stored, st core.MessageState) Message {
+// apiMessage converts a stored message to its API form.
+func apiMessage(m *core.Stored, st core.MessageState) Message {
 	out := Message{
 		ID:            m.ID.String(),
 		Sequence:      uint64(m.Seq),
@@ -356,10 +356,10 @@ func showMessage(m *core.Stored, st core.MessageState) Message {
 		DedupID:       text(m.DedupID),
 		ContentType:   text(m.ContentType),
 		Priority:      m.Priority,
-		EnqueuedAt:    when(m.EnqueuedAt),
-		ExpiresAt:     when(m.ExpiresAt),
+		EnqueuedAt:    fromMillis(m.EnqueuedAt),
+		ExpiresAt:     fromMillis(m.ExpiresAt),
 		Receives:      m.PriorReceives + st.Receives,
-		FirstReceived: when(st.FirstReceived),
+		FirstReceived: fromMillis(st.FirstReceived),
 	}
 	out.Body, out.BodyBase64 = textOrBytes(m.Body)
 	m.Attributes(func(a core.Attribute) bool {
@@ -373,14 +373,14 @@ func showMessage(m *core.Stored, st core.MessageState) Message {
 	if m.DeadLetter.Reason != core.DeadLetterNone {
 		out.DeadLetter = &DeadLetter{
 			Source: m.DeadLetter.Source,
-			Reason: nameOf(m.DeadLetter.Reason, namesOfReason()),
-			At:     when(m.DeadLetter.FirstAt),
+			Reason: enumName(m.DeadLetter.Reason, reasonNames()),
+			At:     fromMillis(m.DeadLetter.FirstAt),
 		}
 	}
 	return out
 }
 
-// textOrBytes returns b as text if it is UTF-8, else as it is.
+// textOrBytes returns b as a string if it is valid UTF-8, and as bytes otherwise.
 func textOrBytes(b []byte) (string, []byte) {
 	if utf8.Valid(b) {
 		return string(b), nil
@@ -388,7 +388,7 @@ func textOrBytes(b []byte) (string, []byte) {
 	return "", b
 }
 
-// text returns b with what is not UTF-8 replaced: JSON has no other form.
+// text converts b to a string, replacing invalid UTF-8, which JSON cannot represent.
 func text(b []byte) string {
 	if utf8.Valid(b) {
 		return string(b)

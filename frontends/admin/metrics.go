@@ -12,14 +12,14 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// maxScrapes bounds the scrapes that are served at once.
+// maxScrapes limits concurrent scrapes.
 const maxScrapes = 4
 
-// scrapeWait bounds the reading of queues for one scrape.
+// scrapeWait limits the time that one scrape spends reading queues.
 const scrapeWait = 5 * time.Second
 
-// metrics returns the handler of /metrics, over a registry of its own: two
-// nodes in one process do not share counters.
+// metrics returns the handler for /metrics. It uses a private registry, so that nodes in one process stay
+// separate.
 func (s *Server) metrics() (http.Handler, error) {
 	registry := prometheus.NewRegistry()
 	all := append([]prometheus.Collector{
@@ -39,12 +39,11 @@ func (s *Server) metrics() (http.Handler, error) {
 	}), nil
 }
 
-// queueCollector reads the counts of queues when it is scraped, so that nothing
-// is kept up to date for nobody.
+// queueCollector reads queue statistics at scrape time, so they cost nothing between scrapes.
 type queueCollector struct {
-	enter func() *access
-	most  int
-	log   *slog.Logger
+	acquire func() *backend
+	limit   int
+	log     *slog.Logger
 
 	messages, bytes, oldest, waiters, total, refused *prometheus.Desc
 	dropped                                          prometheus.Counter
@@ -55,13 +54,13 @@ func newQueueCollector(s *Server) *queueCollector {
 		return prometheus.NewDesc(name, help, labels, nil)
 	}
 	return &queueCollector{
-		enter: s.enter, most: s.options.MetricQueues, log: s.log,
+		acquire: s.acquire, limit: s.options.MetricQueues, log: s.log,
 		messages: desc("broker_queue_messages", "Messages in a queue, by state.", "queue", "state"),
 		bytes:    desc("broker_queue_bytes", "Bytes of bodies and attributes in a queue.", "queue"),
-		oldest:   desc("broker_queue_oldest_message_age_seconds", "Age of the oldest message of a queue; 0 if it is empty.", "queue"),
-		waiters:  desc("broker_queue_waiting_receives", "Receives that wait for a message.", "queue"),
-		total:    desc("broker_queues", "Queues of the node."),
-		refused:  desc("broker_copies_refused_total", "Copies, of topics and routes, that a queue did not get, by reason.", "reason"),
+		oldest:   desc("broker_queue_oldest_message_age_seconds", "Age of the oldest message in a queue; 0 if it is empty.", "queue"),
+		waiters:  desc("broker_queue_waiting_receives", "Receive calls waiting for a message.", "queue"),
+		total:    desc("broker_queues", "Number of queues."),
+		refused:  desc("broker_copies_refused_total", "Copies from topics and routes that the destination queue refused, by reason.", "reason"),
 		dropped: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "broker_series_dropped_total",
 			Help: "Queues left out of scrapes because there were more than admin.metric_queues.",
@@ -69,7 +68,7 @@ func newQueueCollector(s *Server) *queueCollector {
 	}
 }
 
-// Describe tells the registry which metrics to expect.
+// Describe implements prometheus.Collector.
 func (c *queueCollector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{c.messages, c.bytes, c.oldest, c.waiters, c.total, c.refused} {
 		ch <- d
@@ -77,26 +76,25 @@ func (c *queueCollector) Describe(ch chan<- *prometheus.Desc) {
 	c.dropped.Describe(ch)
 }
 
-// Collect reads the queues, if the node has an engine. What cannot be read is left
-// out and logged.
+// Collect reports queue metrics if the node has an engine. Unreadable queues are logged and skipped.
 func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	defer c.dropped.Collect(ch)
-	a := c.enter()
+	a := c.acquire()
 	if a == nil {
 		return
 	}
-	defer a.leave()
+	defer a.release()
 	ctx, cancel := context.WithTimeout(context.Background(), scrapeWait)
 	defer cancel()
-	// Queues that are not shown are not loaded.
-	largest, all, err := a.largest(ctx, c.most)
+	// Only the reported queues are loaded into memory.
+	largest, all, err := a.largest(ctx, c.limit)
 	if err != nil {
-		c.log.Warn("list queues for metrics", "error", err)
+		c.log.Warn("listing queues for metrics failed", "error", err)
 	}
 	for _, b := range largest {
 		c.queue(ctx, ch, a, b.Name)
 	}
-	c.dropped.Add(float64(max(0, all.queues-max(0, c.most))))
+	c.dropped.Add(float64(max(0, all.queues-max(0, c.limit))))
 	ch <- prometheus.MustNewConstMetric(c.total, prometheus.GaugeValue, float64(all.queues))
 	n := a.engine.Refused()
 	for reason, v := range map[string]int64{"full": n.Full, "too_large": n.TooLarge, "no_queue": n.NoQueue} {
@@ -104,10 +102,10 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-func (c *queueCollector) queue(ctx context.Context, ch chan<- prometheus.Metric, a *access, name string) {
+func (c *queueCollector) queue(ctx context.Context, ch chan<- prometheus.Metric, a *backend, name string) {
 	st, err := a.client.Stats(ctx, name)
 	if err != nil {
-		c.log.Debug("read queue for metrics", "queue", name, "error", err)
+		c.log.Debug("reading queue metrics failed", "queue", name, "error", err)
 		return
 	}
 	gauge := func(d *prometheus.Desc, v float64, labels ...string) {

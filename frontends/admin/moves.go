@@ -8,13 +8,13 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-func (a *access) startMove(r *http.Request, b []byte) (int, any, error) {
+func (a *backend) startMove(r *http.Request, b []byte) (int, any, error) {
 	var req MoveRequest
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
 	if req.Rate < 0 || req.Rate > core.MaxMoveRate {
-		return 0, nil, fmt.Errorf("%w: rate is %d, not 0 to %d", core.ErrInvalidArgument, req.Rate, core.MaxMoveRate)
+		return 0, nil, fmt.Errorf("%w: invalid rate %d: use 0 to %d", core.ErrInvalidArgument, req.Rate, core.MaxMoveRate)
 	}
 	source := r.PathValue("queue")
 	if req.Destination == "" {
@@ -26,24 +26,24 @@ func (a *access) startMove(r *http.Request, b []byte) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	return http.StatusCreated, showMove(&t), nil
+	return http.StatusCreated, apiMove(&t), nil
 }
 
-// checkDeadLetters refuses, as SQS does, to send messages back out of a queue that is the
-// dead-letter queue of none.
-func (a *access) checkDeadLetters(r *http.Request, name string) error {
+// checkDeadLetters fails unless some queue uses the named queue as its dead-letter queue. As in SQS, only
+// then may a move omit its destination.
+func (a *backend) checkDeadLetters(r *http.Request, name string) error {
 	if _, err := a.client.Queue(r.Context(), name); err != nil {
 		return err
 	}
 	sources, err := a.client.Sources(r.Context(), name, "", 1)
 	if err == nil && len(sources) == 0 {
-		err = fmt.Errorf("%w: %s is the dead-letter queue of no queue, and its messages can only be moved to one that is named", core.ErrInvalidArgument, name)
+		err = fmt.Errorf("%w: %s is not a dead-letter queue, so a destination is required", core.ErrInvalidArgument, name)
 	}
 	return err
 }
 
-func (a *access) listMoves(r *http.Request) (int, any, error) {
-	limit, err := number(r, "limit", core.MoveTasksKept, core.MoveTasksKept)
+func (a *backend) listMoves(r *http.Request) (int, any, error) {
+	limit, err := queryInt(r, "limit", core.MoveTasksKept, core.MoveTasksKept)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -53,12 +53,12 @@ func (a *access) listMoves(r *http.Request) (int, any, error) {
 	}
 	list := MoveList{Moves: make([]Move, len(tasks))}
 	for i := range tasks {
-		list.Moves[i] = showMove(&tasks[i])
+		list.Moves[i] = apiMove(&tasks[i])
 	}
 	return http.StatusOK, list, nil
 }
 
-func (a *access) cancelMove(r *http.Request) (int, any, error) {
+func (a *backend) cancelMove(r *http.Request) (int, any, error) {
 	id, err := strconv.ParseUint(r.PathValue("move"), 16, 64)
 	if err != nil {
 		return 0, nil, core.ErrNoMove
@@ -70,28 +70,27 @@ func (a *access) cancelMove(r *http.Request) (int, any, error) {
 	return http.StatusOK, MoveCancelled{Moved: moved}, nil
 }
 
-// showMove returns t as the API shows it.
-func showMove(t *core.MoveTask) Move {
+func apiMove(t *core.MoveTask) Move {
 	return Move{
 		ID:          strconv.FormatUint(uint64(t.ID), 16),
 		Source:      t.Source,
 		Destination: t.Destination,
 		Rate:        t.Rate,
-		State:       nameOf(t.State, namesOfMoveState()),
-		Failure:     nameOf(t.Failure, namesOfMoveFailure()),
-		StartedAt:   when(t.StartedAt),
+		State:       enumName(t.State, moveStateNames()),
+		Failure:     enumName(t.Failure, moveFailureNames()),
+		StartedAt:   fromMillis(t.StartedAt),
 		ToMove:      t.ToMove,
 		Moved:       t.Moved,
 		Expired:     t.Expired,
 	}
 }
 
-// namesOfMoveState are the spellings of core.MoveState, by number.
-func namesOfMoveState() []string {
+// moveStateNames lists the API names of core.MoveState, indexed by value.
+func moveStateNames() []string {
 	return []string{"running", "completed", "cancelling", "cancelled", "failed"}
 }
 
-// namesOfMoveFailure are the spellings of core.MoveFailure, by number.
-func namesOfMoveFailure() []string {
+// moveFailureNames lists the API names of core.MoveFailure, indexed by value.
+func moveFailureNames() []string {
 	return []string{"", "no_destination", "no_origin", "other_kind", "destination_full", "unreadable", "time_over"}
 }

@@ -16,18 +16,18 @@ func TestMovesAreStartedListedAndCancelled(t *testing.T) {
 	moves := admin.QueuePath("from", "moves")
 	var list admin.MoveList
 	if n.want(200, "GET", moves, "", &list); len(list.Moves) != 0 {
-		t.Errorf("moves are %+v before the first", list.Moves)
+		t.Errorf("initial moves = %+v, want none", list.Moves)
 	}
 	var started admin.Move
 	n.want(201, "POST", moves, `{"destination":"to","rate":1}`, &started)
 	if started.ID == "" || started.Source != "from" || started.Destination != "to" || started.Rate != 1 || started.State != "running" || started.ToMove != 3 || started.StartedAt.IsZero() {
 		t.Errorf("the move is %+v", started)
 	}
-	n.refuse(409, "move_active", "POST", moves, `{"destination":"to"}`)
+	n.wantError(409, "move_active", "POST", moves, `{"destination":"to"}`)
 	var cancelled admin.MoveCancelled
 	n.want(200, "DELETE", moves+"/"+started.ID, "", &cancelled)
 	if cancelled.Moved > 1 {
-		t.Errorf("%d messages were moved at 1 a second", cancelled.Moved)
+		t.Errorf("moved %d messages at a rate of 1 per second", cancelled.Moved)
 	}
 	n.want(200, "GET", moves+"?limit=1", "", &list)
 	if len(list.Moves) != 1 || list.Moves[0].ID != started.ID || list.Moves[0].State != "cancelled" && list.Moves[0].State != "cancelling" {
@@ -35,7 +35,7 @@ func TestMovesAreStartedListedAndCancelled(t *testing.T) {
 	}
 }
 
-func TestMovesThatAreRefused(t *testing.T) {
+func TestInvalidMoveRequests(t *testing.T) {
 	n := start(t)
 	n.create("from", "")
 	n.create("to.fifo", "")
@@ -48,7 +48,7 @@ func TestMovesThatAreRefused(t *testing.T) {
 		{404, "no_queue", "POST", admin.QueuePath("none", "moves"), `{}`},
 		{404, "no_queue", "GET", admin.QueuePath("none", "moves"), ""},
 		{404, "no_queue", "DELETE", admin.QueuePath("none", "moves", "1"), ""},
-		{400, "invalid_argument", "POST", moves, `{}`}, // it is no dead-letter queue
+		{400, "invalid_argument", "POST", moves, `{}`}, // not a dead-letter queue
 		{404, "no_move_target", "POST", moves, `{"destination":"none"}`},
 		{400, "invalid_argument", "POST", moves, `{"destination":"from"}`},
 		{400, "invalid_argument", "POST", moves, `{"destination":"to.fifo"}`},
@@ -60,6 +60,6 @@ func TestMovesThatAreRefused(t *testing.T) {
 		{404, "no_move", "DELETE", moves + "/nothing", ""},
 		{404, "no_route", "PUT", moves, `{}`},
 	} {
-		n.refuse(c.status, c.code, c.method, c.path, c.body)
+		n.wantError(c.status, c.code, c.method, c.path, c.body)
 	}
 }

@@ -12,60 +12,59 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Bounds of what is told of many queues at once.
+// Limits for responses that summarize many queues.
 const (
-	maxLargest      = 100 // queues that an overview shows one by one
-	maxDeadLetters  = 100 // dead-letter queues in one answer
-	maxDeadSources  = 10  // names of sources of each
-	maxDeadMessages = 100 // messages of each that are looked at for the reasons
+	maxLargest      = 100 // queues listed in an overview
+	maxDeadLetters  = 100 // dead-letter queues per response
+	maxDeadSources  = 10  // source names per dead-letter queue
+	maxDeadMessages = 100 // messages sampled per dead-letter queue
 )
 
-// Overview tells what all queues hold. States are counted of the largest queues alone:
-// to count those of a queue loads it.
+// Overview summarizes all queues. Only the largest have counts by state, because counting loads the queue.
 type Overview struct {
 	Queues   int         `json:"queues"`
 	Messages int64       `json:"messages"`
-	Arrived  uint64      `json:"arrived"` // messages that came into these queues since they were created
-	Largest  []QueueLoad `json:"largest"` // those with the most messages, among equals those that got the most
-	Others   int64       `json:"others"`  // messages of the queues that are not among them
-	// DeadLetters are the dead-letter queues that hold something, of the first hundred.
+	Arrived  uint64      `json:"arrived"` // messages enqueued since the queues were created
+	Largest  []QueueLoad `json:"largest"` // ordered by message count, then by arrivals
+	Others   int64       `json:"others"`  // messages in queues not listed in Largest
+	// DeadLetters lists the non-empty queues among the first 100 dead-letter queues.
 	DeadLetters []QueueLoad `json:"dead_letters"`
 }
 
-// QueueLoad is a queue with its counts alone.
+// QueueLoad is a queue's name and statistics.
 type QueueLoad struct {
 	Name  string `json:"name"`
 	Stats Stats  `json:"stats"`
 }
 
-// DeadLetters are the queues that others name as their dead-letter queue.
+// DeadLetters is a page of dead-letter queues.
 type DeadLetters struct {
 	Queues []DeadLetterQueue `json:"queues"`
-	Next   string            `json:"next,omitempty"` // pass as after; empty: this was the last page
+	Next   string            `json:"next,omitempty"` // "after" parameter for the next page; empty on the last page
 }
 
-// DeadLetterQueue tells what is in a dead-letter queue, and why.
+// DeadLetterQueue summarizes the contents of a dead-letter queue.
 type DeadLetterQueue struct {
 	Name        string       `json:"name"`
-	Missing     bool         `json:"missing,omitzero"` // there is no such queue
+	Missing     bool         `json:"missing,omitzero"` // the queue is referenced but does not exist
 	Stats       Stats        `json:"stats"`
-	Sources     []string     `json:"sources"`               // up to ten of the queues that name it
-	MoreSources bool         `json:"more_sources,omitzero"` // there are others
-	Looked      int          `json:"looked"`                // messages that the reasons are of, the first ones; 0 if those before it were large
+	Sources     []string     `json:"sources"`               // up to ten queues that dead-letter to it
+	MoreSources bool         `json:"more_sources,omitzero"` // Sources is truncated
+	Sampled     int          `json:"looked"`                // messages sampled from the head; 0 once the byte budget is spent
 	Reasons     []DeadReason `json:"reasons"`               // the most frequent first
 }
 
-// DeadReason counts the dead letters of one source and one reason. Both are empty for
-// messages that were sent to the queue itself.
+// DeadReason counts the sampled messages with one source and reason. Both are empty for messages sent
+// directly to the queue.
 type DeadReason struct {
 	Source   string    `json:"source"`
 	Reason   string    `json:"reason"`
 	Messages int       `json:"messages"`
-	Last     time.Time `json:"last,omitzero"` // when the last of them was dead-lettered
+	Last     time.Time `json:"last,omitzero"` // most recent dead-letter time
 }
 
-func (a *access) overview(r *http.Request) (int, any, error) {
-	limit, err := number(r, "limit", 10, maxLargest)
+func (a *backend) overview(r *http.Request) (int, any, error) {
+	limit, err := queryInt(r, "limit", 10, maxLargest)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -90,8 +89,8 @@ func (a *access) overview(r *http.Request) (int, any, error) {
 	return http.StatusOK, out, err
 }
 
-// loads counts the messages of the queues that there are of these.
-func (a *access) loads(ctx context.Context, names []string) ([]QueueLoad, error) {
+// loads returns the statistics of the named queues, skipping those that do not exist.
+func (a *backend) loads(ctx context.Context, names []string) ([]QueueLoad, error) {
 	out := make([]QueueLoad, 0, len(names))
 	for _, name := range names {
 		st, err := a.client.Stats(ctx, name)
@@ -101,21 +100,21 @@ func (a *access) loads(ctx context.Context, names []string) ([]QueueLoad, error)
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, QueueLoad{Name: name, Stats: showStats(st)})
+		out = append(out, QueueLoad{Name: name, Stats: apiStats(st)})
 	}
 	return out, nil
 }
 
-// sums are over all queues.
-type sums struct {
+// totals are summed over all queues.
+type totals struct {
 	queues   int
 	messages int64
 	arrived  uint64
 }
 
-// largest returns the queues with the most messages, up to most of them, and the sums of
-// all. No queue is loaded. After an error it returns what it has seen.
-func (a *access) largest(ctx context.Context, most int) (kept []core.Backlog, all sums, err error) {
+// largest returns up to limit queues with the most messages, and the totals, without loading any queue. On
+// error, the result is partial.
+func (a *backend) largest(ctx context.Context, limit int) (kept []core.Backlog, all totals, err error) {
 	bySize := func(x, y core.Backlog) int {
 		return cmp.Or(cmp.Compare(y.Messages, x.Messages), cmp.Compare(y.Arrived, x.Arrived), strings.Compare(x.Name, y.Name))
 	}
@@ -131,7 +130,7 @@ func (a *access) largest(ctx context.Context, most int) (kept []core.Backlog, al
 		}
 		kept = append(kept, page...)
 		slices.SortFunc(kept, bySize)
-		kept = kept[:min(len(kept), max(0, most))]
+		kept = kept[:min(len(kept), max(0, limit))]
 		if len(page) < maxQueues {
 			return kept, all, nil
 		}
@@ -139,8 +138,8 @@ func (a *access) largest(ctx context.Context, most int) (kept []core.Backlog, al
 	}
 }
 
-func (a *access) deadLetters(r *http.Request) (int, any, error) {
-	limit, err := number(r, "limit", 10, maxDeadLetters)
+func (a *backend) deadLetters(r *http.Request) (int, any, error) {
+	limit, err := queryInt(r, "limit", 10, maxDeadLetters)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -149,9 +148,9 @@ func (a *access) deadLetters(r *http.Request) (int, any, error) {
 		return 0, nil, err
 	}
 	list := DeadLetters{Queues: make([]DeadLetterQueue, len(names))}
-	room := maxAnswerBytes // of the bodies that are read on the way to the reasons
+	budget := maxResponseBytes // body bytes that sampling may still read
 	for i, name := range names {
-		if list.Queues[i], err = a.deadLetterQueue(r.Context(), name, &room); err != nil {
+		if list.Queues[i], err = a.deadLetterQueue(r.Context(), name, &budget); err != nil {
 			return 0, nil, err
 		}
 	}
@@ -161,7 +160,7 @@ func (a *access) deadLetters(r *http.Request) (int, any, error) {
 	return http.StatusOK, list, nil
 }
 
-func (a *access) deadLetterQueue(ctx context.Context, name string, room *int) (DeadLetterQueue, error) {
+func (a *backend) deadLetterQueue(ctx context.Context, name string, budget *int) (DeadLetterQueue, error) {
 	out := DeadLetterQueue{Name: name, Reasons: []DeadReason{}}
 	sources, err := a.client.Sources(ctx, name, "", maxDeadSources+1)
 	if err != nil {
@@ -171,33 +170,32 @@ func (a *access) deadLetterQueue(ctx context.Context, name string, room *int) (D
 	out.Sources = append([]string{}, sources[:min(len(sources), maxDeadSources)]...)
 	st, err := a.client.Stats(ctx, name)
 	var letters []core.Peeked
-	if err == nil && st.Messages > 0 && *room > 0 {
+	if err == nil && st.Messages > 0 && *budget > 0 {
 		letters, _, err = a.client.Peek(ctx, name, core.PeekPos{}, maxDeadMessages)
 	}
 	if errors.Is(err, core.ErrNoQueue) {
 		out.Missing = true
 		return out, nil
 	}
-	out.Stats = showStats(st)
-	out.Looked, out.Reasons = len(letters), reasonsOf(letters, room)
+	out.Stats = apiStats(st)
+	out.Sampled, out.Reasons = len(letters), countReasons(letters, budget)
 	return out, err
 }
 
-// reasonsOf counts dead letters by source and reason. It takes the size of their bodies
-// from room.
-func reasonsOf(letters []core.Peeked, room *int) []DeadReason {
+// countReasons groups dead letters by source and reason, and subtracts their body sizes from budget.
+func countReasons(letters []core.Peeked, budget *int) []DeadReason {
 	out := []DeadReason{}
 	for i := range letters {
-		*room -= len(letters[i].Body)
+		*budget -= len(letters[i].Body)
 		d := &letters[i].DeadLetter
-		reason := nameOf(d.Reason, namesOfReason())
+		reason := enumName(d.Reason, reasonNames())
 		j := slices.IndexFunc(out, func(x DeadReason) bool { return x.Source == d.Source && x.Reason == reason })
 		if j < 0 {
 			j = len(out)
 			out = append(out, DeadReason{Source: d.Source, Reason: reason})
 		}
 		out[j].Messages++
-		if at := when(d.FirstAt); at.After(out[j].Last) {
+		if at := fromMillis(d.FirstAt); at.After(out[j].Last) {
 			out[j].Last = at
 		}
 	}

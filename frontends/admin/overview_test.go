@@ -13,8 +13,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// TestOverviewTellsTheLargest: states of the largest queues, and a sum of the rest.
-func TestOverviewTellsTheLargest(t *testing.T) {
+func TestOverviewListsLargestQueues(t *testing.T) {
 	n := start(t)
 	for name, messages := range map[string]string{
 		"a": `{"body":"1"}`, "b": `{"body":"1"},{"body":"2"},{"body":"3","delay":"1h"}`, "c": `{"body":"1"},{"body":"2"}`, "d": "",
@@ -33,19 +32,19 @@ func TestOverviewTellsTheLargest(t *testing.T) {
 		t.Errorf("b has %+v", st)
 	}
 	if len(o.DeadLetters) != 0 {
-		t.Errorf("dead letters in %+v, which no queue has", o.DeadLetters)
+		t.Errorf("dead-letter queues = %+v, want none", o.DeadLetters)
 	}
 	n.want(http.StatusOK, "PATCH", admin.QueuePath("a"), `{"redelivery":{"dead_letter_queue":"b","max_receives":1}}`, nil)
 	n.want(http.StatusOK, "PATCH", admin.QueuePath("b"), `{"redelivery":{"dead_letter_queue":"d","max_receives":1}}`, nil)
 	n.want(http.StatusOK, "GET", "/api/v1/overview", "", &o)
 	if len(o.DeadLetters) != 1 || o.DeadLetters[0].Name != "b" || o.DeadLetters[0].Stats.Messages != 3 {
-		t.Errorf("dead letters in %+v, want those of b", o.DeadLetters)
+		t.Errorf("dead-letter queues = %+v, want b", o.DeadLetters)
 	}
-	n.refuse(http.StatusBadRequest, "bad_request", "GET", "/api/v1/overview?limit=101", "")
+	n.wantError(http.StatusBadRequest, "bad_request", "GET", "/api/v1/overview?limit=101", "")
 }
 
-// TestDeadLettersTellWhy: by source and reason, also of queues that are not there.
-func TestDeadLettersTellWhy(t *testing.T) {
+// The list also includes dead-letter queues that have been deleted.
+func TestDeadLettersAreGroupedByReason(t *testing.T) {
 	n := start(t)
 	n.want(http.StatusCreated, "POST", "/api/v1/queues", `{"name":"dead"}`, nil)
 	n.want(http.StatusCreated, "POST", "/api/v1/queues", `{"name":"gone"}`, nil)
@@ -68,27 +67,26 @@ func TestDeadLettersTellWhy(t *testing.T) {
 		t.Fatalf("dead letters are %+v", list)
 	}
 	dead := list.Queues[0]
-	if dead.Name != "dead" || dead.Missing || dead.Stats.Ready != 3 || dead.Looked != 3 || len(dead.Sources) != 2 || len(dead.Reasons) != 2 {
-		t.Fatalf("dead is %+v", dead)
+	if dead.Name != "dead" || dead.Missing || dead.Stats.Ready != 3 || dead.Sampled != 3 || len(dead.Sources) != 2 || len(dead.Reasons) != 2 {
+		t.Fatalf("dead-letter queue = %+v", dead)
 	}
 	if r := dead.Reasons[0]; r.Source != "orders" || r.Reason != "rejected" || r.Messages != 2 || r.Last.IsZero() {
-		t.Errorf("most are there for %+v", r)
+		t.Errorf("first reason = %+v", r)
 	}
 	if r := dead.Reasons[1]; r.Source != "" || r.Reason != "" || r.Messages != 1 {
-		t.Errorf("the other one is there for %+v", r)
+		t.Errorf("second reason = %+v", r)
 	}
 	n.want(http.StatusOK, "GET", "/api/v1/dead-letters?limit=1", "", &list)
 	if list.Next != "dead" {
-		t.Errorf("the first page goes on after %q", list.Next)
+		t.Errorf("next = %q, want dead", list.Next)
 	}
 }
 
-// TestPeekTellsWhenAMessageIsVisible: of one that is delayed, and of one that is received.
-func TestPeekTellsWhenAMessageIsVisible(t *testing.T) {
+func TestPeekReportsVisibleAt(t *testing.T) {
 	n := start(t)
 	n.want(http.StatusCreated, "POST", "/api/v1/queues", `{"name":"q"}`, nil)
 	n.want(http.StatusOK, "POST", admin.QueuePath("q", "messages"), `{"messages":[{"body":"1"},{"body":"2","delay":"1h"}]}`, nil)
-	look := func(states ...string) {
+	wantStates := func(states ...string) {
 		t.Helper()
 		var list admin.MessageList
 		n.want(http.StatusOK, "GET", admin.QueuePath("q", "messages"), "", &list)
@@ -98,19 +96,19 @@ func TestPeekTellsWhenAMessageIsVisible(t *testing.T) {
 			}
 		}
 	}
-	look("ready", "delayed")
+	wantStates("ready", "delayed")
 	n.want(http.StatusOK, "POST", admin.QueuePath("q", "receive"), `{}`, nil)
-	look("in_flight", "delayed")
+	wantStates("in_flight", "delayed")
 }
 
-// TestBytesThatAreNoTextHaveAnAnswer: names in paths, and what a client of old STOMP calls
-// its headers. The process would end at an answer that cannot be written.
-func TestBytesThatAreNoTextHaveAnAnswer(t *testing.T) {
+// Paths and STOMP 1.0 header names may contain invalid UTF-8. A response that cannot be encoded would crash
+// the process.
+func TestInvalidUTF8IsEncodable(t *testing.T) {
 	n := start(t)
 	for _, path := range []string{"/api/v1/queues/%ff", "/api/v1/queues/%ff/messages", "/api/v1/queues/%ff/moves", "/api/v1/%ff"} {
 		for _, method := range []string{"GET", "DELETE", "PATCH", "POST"} {
 			if status, body := n.call(method, path, "{}"); status < 400 || status > 499 || !strings.HasPrefix(body, `{"error":{"code":"`) {
-				t.Errorf("%s %s is answered with %d %s", method, path, status, body)
+				t.Errorf("%s %s = %d %s", method, path, status, body)
 			}
 		}
 	}
@@ -123,14 +121,13 @@ func TestBytesThatAreNoTextHaveAnAnswer(t *testing.T) {
 	var list admin.MessageList
 	n.want(http.StatusOK, "GET", admin.QueuePath("q", "messages"), "", &list)
 	if len(list.Messages) != 1 || len(list.Messages[0].Attributes) != 2 || list.Messages[0].Attributes[0].Name != "Gr\ufffd\ufffde" {
-		t.Errorf("the queue shows %+v", list)
+		t.Errorf("peek = %+v", list)
 	}
 	n.want(http.StatusOK, "POST", admin.QueuePath("q", "receive"), "{}", &list)
 }
 
-// TestLargeBodiesWaitForEachOther: those that do not end hold up no small request, and when
-// their clients have gone others have their turn.
-func TestLargeBodiesWaitForEachOther(t *testing.T) {
+// Stalled large uploads do not block small requests, and free their slots when the client disconnects.
+func TestStalledUploadsDoNotBlockOthers(t *testing.T) {
 	n := start(t)
 	n.create("q", "")
 	path := admin.QueuePath("q", "messages")
@@ -148,31 +145,29 @@ func TestLargeBodiesWaitForEachOther(t *testing.T) {
 	n.want(http.StatusOK, "POST", path, `{"messages":[{"body":"`+strings.Repeat("x", 2<<20)+`"}]}`, nil)
 }
 
-// TestNodeDescribesItself also on one that has no engine.
-func TestNodeDescribesItself(t *testing.T) {
-	says := admin.Node{Version: "1.2.3", Listeners: map[string]string{"sqs": "127.0.0.1:9324"}, Plugins: map[string]any{"sqs": map[string]any{"account": "000000000000"}}}
-	n := serve(t, nil, func(o *admin.Options) { o.Node = func() (admin.Node, error) { return says, nil } })
+func TestNodeInfoNeedsNoEngine(t *testing.T) {
+	want := admin.Node{Version: "1.2.3", Listeners: map[string]string{"sqs": "127.0.0.1:9324"}, Plugins: map[string]any{"sqs": map[string]any{"account": "000000000000"}}}
+	n := serve(t, nil, func(o *admin.Options) { o.Node = func() (admin.Node, error) { return want, nil } })
 	var got admin.Node
 	n.want(http.StatusOK, "GET", "/api/v1/node", "", &got)
-	if got.Version != says.Version || got.Listeners["sqs"] != says.Listeners["sqs"] || !reflect.DeepEqual(got.Plugins, says.Plugins) {
-		t.Errorf("the node says %+v, want %+v", got, says)
+	if got.Version != want.Version || got.Listeners["sqs"] != want.Listeners["sqs"] || !reflect.DeepEqual(got.Plugins, want.Plugins) {
+		t.Errorf("node = %+v, want %+v", got, want)
 	}
 }
 
-// TestConsoleIsThereIfAskedFor: at its path, and / leads to it.
-func TestConsoleIsThereIfAskedFor(t *testing.T) {
+func TestConsoleIsOptIn(t *testing.T) {
 	off := start(t)
 	for _, path := range []string{"/", "/console/", "/console/app.js"} {
 		off.want(http.StatusNotFound, "GET", path, "", nil)
 	}
-	on := serve(t, nil, func(o *admin.Options) { o.Console = true }) // a standby has it, too
+	on := serve(t, nil, func(o *admin.Options) { o.Console = true }) // no engine, as on a standby
 	res, err := http.Get(on.base)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusOK || res.Request.URL.Path != "/console/" {
-		t.Errorf("/ leads to %s with %s", res.Request.URL, res.Status)
+		t.Errorf("/ redirects to %s with %s", res.Request.URL, res.Status)
 	}
 	on.want(http.StatusNotFound, "GET", "/no/such", "", nil)
 }

@@ -13,17 +13,16 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// fifoSuffix ends the names of FIFO queues.
 const fifoSuffix = ".fifo"
 
-// createRequest is Settings with the name beside them.
+// createRequest is the body of POST /api/v1/queues.
 type createRequest struct {
 	Name     string   `json:"name"`
 	Settings Settings `json:"settings"`
 }
 
-func (a *access) listQueues(r *http.Request) (int, any, error) {
-	limit, err := number(r, "limit", maxMessages, maxQueues)
+func (a *backend) listQueues(r *http.Request) (int, any, error) {
+	limit, err := queryInt(r, "limit", maxMessages, maxQueues)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -34,8 +33,8 @@ func (a *access) listQueues(r *http.Request) (int, any, error) {
 	}
 	list := QueueList{Queues: make([]Queue, 0, len(names))}
 	for _, name := range names {
-		queue, err := a.look(r, name)
-		if status, _ := explain(err); err != nil && status == http.StatusNotFound {
+		queue, err := a.describeQueue(r, name)
+		if status, _ := mapError(err); err != nil && status == http.StatusNotFound {
 			continue // deleted since it was listed
 		}
 		if err != nil {
@@ -49,8 +48,8 @@ func (a *access) listQueues(r *http.Request) (int, any, error) {
 	return http.StatusOK, list, nil
 }
 
-// look returns the queue with its counts.
-func (a *access) look(r *http.Request, name string) (Queue, error) {
+// describeQueue returns a queue's settings and statistics.
+func (a *backend) describeQueue(r *http.Request, name string) (Queue, error) {
 	q, err := a.client.Queue(r.Context(), name)
 	if err != nil {
 		return Queue{}, err
@@ -59,42 +58,42 @@ func (a *access) look(r *http.Request, name string) (Queue, error) {
 	if err != nil {
 		return Queue{}, err
 	}
-	return showQueue(q, st), nil
+	return apiQueue(q, st), nil
 }
 
-func (a *access) createQueue(r *http.Request, b []byte) (int, any, error) {
-	// The defaults depend on the kind, so that it is read first.
-	var kinded struct {
+func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
+	// Read the kind first, because the defaults depend on it.
+	var head struct {
 		Name     string `json:"name"`
 		Settings struct {
 			Kind string `json:"kind"`
 		} `json:"settings"`
 	}
-	if err := json.Unmarshal(b, &kinded); err != nil {
+	if err := json.Unmarshal(b, &head); err != nil {
 		return 0, nil, badJSON(err)
 	}
 	kind := core.KindStandard
 	switch {
-	case kinded.Settings.Kind != "":
+	case head.Settings.Kind != "":
 		var err error
-		if kind, err = valueOf[core.QueueKind]("kind", kinded.Settings.Kind, namesOfKind()); err != nil {
+		if kind, err = parseEnum[core.QueueKind]("kind", head.Settings.Kind, kindNames()); err != nil {
 			return 0, nil, fmt.Errorf("%w: %w", core.ErrInvalidConfig, err)
 		}
-	case strings.HasSuffix(kinded.Name, fifoSuffix):
+	case strings.HasSuffix(head.Name, fifoSuffix):
 		kind = core.KindFIFO
 	}
-	if err := checkSuffix(kinded.Name, kind); err != nil {
+	if err := checkSuffix(head.Name, kind); err != nil {
 		return 0, nil, err
 	}
-	req := createRequest{Settings: showSettings(core.DefaultQueueConfig(kind))}
+	req := createRequest{Settings: apiSettings(core.DefaultQueueConfig(kind))}
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
-	cfg, err := a.configOf(req.Settings, nil)
+	cfg, err := a.queueConfig(req.Settings, nil)
 	if err != nil {
 		return 0, nil, err
 	}
-	// A queue that is there keeps the dead-letter queue it has.
+	// An existing queue may refer to a dead-letter queue that has since been deleted.
 	if _, err := a.client.Queue(r.Context(), req.Name); errors.Is(err, core.ErrNoQueue) {
 		if err := a.checkDeadLetterQueue(r, cfg); err != nil {
 			return 0, nil, err
@@ -111,27 +110,26 @@ func (a *access) createQueue(r *http.Request, b []byte) (int, any, error) {
 			return 0, nil, err
 		}
 	}
-	queue, err := a.look(r, req.Name)
+	queue, err := a.describeQueue(r, req.Name)
 	return status, queue, err
 }
 
-// checkSuffix refuses a name that clients of SQS take for that of another kind.
+// checkSuffix requires the name to match the kind, because SQS clients infer the kind from the suffix.
 func checkSuffix(name string, kind core.QueueKind) error {
 	switch isFIFO := kind == core.KindFIFO; {
 	case isFIFO && !strings.HasSuffix(name, fifoSuffix):
-		return fmt.Errorf("%w: the name of a FIFO queue ends in %s", core.ErrInvalidConfig, fifoSuffix)
+		return fmt.Errorf("%w: FIFO queue names must end in %s", core.ErrInvalidConfig, fifoSuffix)
 	case !isFIFO && strings.HasSuffix(name, fifoSuffix):
-		return fmt.Errorf("%w: only the name of a FIFO queue ends in %s", core.ErrInvalidConfig, fifoSuffix)
+		return fmt.Errorf("%w: only FIFO queue names may end in %s", core.ErrInvalidConfig, fifoSuffix)
 	}
 	return nil
 }
 
-// sameSettings fails if the settings that a request names are not those of the
-// queue that is there already. What it does not name may differ. attributes are
-// those that the request names in the form in which they are kept.
+// sameSettings fails if a setting in the request differs from the existing queue's. Omitted settings are not
+// compared. attributes holds the request's attributes in canonical form.
 func sameSettings(c core.QueueConfig, request []byte, attributes map[string]string) error {
-	have := showSettings(c)
-	want := createRequest{Settings: showSettings(c)}
+	have := apiSettings(c)
+	want := createRequest{Settings: apiSettings(c)}
 	want.Settings.Tags, want.Settings.Attributes, want.Settings.CopyTo = nil, nil, nil
 	if err := decode(request, &want); err != nil {
 		return err
@@ -149,8 +147,8 @@ func sameSettings(c core.QueueConfig, request []byte, attributes map[string]stri
 	return nil
 }
 
-// keepAbsent takes from old the maps and lists that s lacks: they are replaced whole or
-// kept, since merging could never remove a tag.
+// keepAbsent copies from old the maps and lists that s omits. They are replaced rather than merged, so that a
+// request can remove a tag.
 func (s *Settings) keepAbsent(old Settings) {
 	if s.Tags == nil {
 		s.Tags = old.Tags
@@ -163,29 +161,29 @@ func (s *Settings) keepAbsent(old Settings) {
 	}
 }
 
-func (a *access) getQueue(r *http.Request) (int, any, error) {
-	queue, err := a.look(r, r.PathValue("queue"))
+func (a *backend) getQueue(r *http.Request) (int, any, error) {
+	queue, err := a.describeQueue(r, r.PathValue("queue"))
 	return http.StatusOK, queue, err
 }
 
-func (a *access) patchQueue(r *http.Request, b []byte) (int, any, error) {
+func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 	name := r.PathValue("queue")
 	edit := func(c *core.QueueConfig) error {
-		old := showSettings(*c)
+		old := apiSettings(*c)
 		settings := old
-		// The maps and lists of a queue are shared, hence must not be decoded into.
+		// The queue's maps and lists are shared, so do not decode into them.
 		settings.Tags, settings.Attributes, settings.CopyTo = nil, nil, nil
 		if err := decode(b, &settings); err != nil {
 			return err
 		}
 		settings.keepAbsent(old)
-		next, err := a.configOf(settings, c.Attributes)
+		next, err := a.queueConfig(settings, c.Attributes)
 		if err == nil {
 			*c = next
 		}
 		return err
 	}
-	// Other queues are looked at before the lock of this one is taken.
+	// Check the dead-letter queue now: Configure calls edit with this queue's lock held.
 	q, err := a.client.Queue(r.Context(), name)
 	if err != nil {
 		return 0, nil, err
@@ -202,13 +200,13 @@ func (a *access) patchQueue(r *http.Request, b []byte) (int, any, error) {
 	if _, err := a.client.Configure(r.Context(), name, edit); err != nil {
 		return 0, nil, err
 	}
-	queue, err := a.look(r, name)
+	queue, err := a.describeQueue(r, name)
 	return http.StatusOK, queue, err
 }
 
-// checkDeadLetterQueue refuses a dead-letter queue that is not there, or that
-// orders its messages differently: messages would stay where they are.
-func (a *access) checkDeadLetterQueue(r *http.Request, cfg core.QueueConfig) error {
+// checkDeadLetterQueue rejects a dead-letter queue that is missing or of an incompatible kind, because
+// messages could not be moved to it.
+func (a *backend) checkDeadLetterQueue(r *http.Request, cfg core.QueueConfig) error {
 	name := cfg.Redelivery.DeadLetterQueue
 	if name == "" {
 		return nil
@@ -216,28 +214,28 @@ func (a *access) checkDeadLetterQueue(r *http.Request, cfg core.QueueConfig) err
 	dlq, err := a.client.Queue(r.Context(), name)
 	switch {
 	case errors.Is(err, core.ErrNoQueue):
-		return fmt.Errorf("%w: there is no queue %s", core.ErrDeadLetterQueue, name)
+		return fmt.Errorf("%w: queue %s does not exist", core.ErrDeadLetterQueue, name)
 	case err != nil:
 		return err
 	case (dlq.Config.Kind == core.KindFIFO) != (cfg.Kind == core.KindFIFO):
-		return fmt.Errorf("%w: of %s and its source, one is a FIFO queue and one is not", core.ErrDeadLetterQueue, name)
+		return fmt.Errorf("%w: %s and its source must both be FIFO queues, or neither", core.ErrDeadLetterQueue, name)
 	}
 	return nil
 }
 
-func (a *access) deleteQueue(r *http.Request) (int, any, error) {
+func (a *backend) deleteQueue(r *http.Request) (int, any, error) {
 	return http.StatusNoContent, nil, a.client.Delete(r.Context(), r.PathValue("queue"))
 }
 
-func (a *access) purgeQueue(r *http.Request) (int, any, error) {
+func (a *backend) purgeQueue(r *http.Request) (int, any, error) {
 	return http.StatusNoContent, nil, a.client.Purge(r.Context(), r.PathValue("queue"))
 }
 
-// QueuePath returns the path of a queue in the API, or of what follows it.
+// QueuePath returns the API path of a queue, followed by any further segments.
 func QueuePath(name string, more ...string) string {
 	escaped := url.PathEscape(name)
 	if name == "." || name == ".." {
-		escaped = strings.ReplaceAll(name, ".", "%2E") // else they are steps of the path
+		escaped = strings.ReplaceAll(name, ".", "%2E") // otherwise path cleaning would remove them
 	}
 	return "/api/v1/queues/" + strings.Join(append([]string{escaped}, more...), "/")
 }

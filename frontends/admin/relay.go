@@ -13,25 +13,25 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// relayedHeader marks a request that another node has relayed. It is not relayed
-// again: two nodes that take each other for the primary would pass it on for ever.
+// relayedHeader marks a relayed request. It is never relayed again, because two nodes that each consider the
+// other the primary would loop.
 const relayedHeader = "Leasemq-Relayed"
 
-// Bounds of a relayed request.
+// Limits for relayed requests.
 const (
-	relayDialWait   = 3 * time.Second
-	relayAnswerWait = readWait // until the answer begins; a receive waits less
-	maxRelayIdle    = 32       // connections kept to the primary
+	relayDialWait     = 3 * time.Second
+	relayResponseWait = readWait // wait for response headers; longer than any long poll
+	maxRelayIdle      = 32       // idle connections to the primary
 )
 
-// primaryKey is the key of the primary's URL in the context of a request.
+// primaryKey is the context key for the primary's URL.
 type primaryKey struct{}
 
-// relay has the primary answer a request, as it comes and without keeping it.
+// relay streams the request to the primary.
 func (s *Server) relay(w http.ResponseWriter, r *http.Request) {
 	to, err := s.primary(r)
 	if err != nil {
-		s.answer(w, r, 0, nil, err)
+		s.respond(w, r, 0, nil, err)
 		return
 	}
 	s.proxy.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), primaryKey{}, to)))
@@ -40,18 +40,18 @@ func (s *Server) relay(w http.ResponseWriter, r *http.Request) {
 // primary returns where to relay r.
 func (s *Server) primary(r *http.Request) (*url.URL, error) {
 	if r.Header.Get(relayedHeader) != "" {
-		return nil, fmt.Errorf("%w, though another node took it for that", core.ErrNotPrimary)
+		return nil, fmt.Errorf("%w, but another node relayed the request here", core.ErrNotPrimary)
 	}
 	if s.options.Primary == nil {
 		return nil, core.ErrNotPrimary
 	}
 	to, ok := s.options.Primary()
 	if !ok {
-		return nil, fmt.Errorf("%w, and none is known", core.ErrNotPrimary)
+		return nil, fmt.Errorf("%w, and no primary is known", core.ErrNotPrimary)
 	}
 	u, err := url.Parse(to)
 	if err != nil || u.Host == "" {
-		return nil, fmt.Errorf("%w, and where the one that is can be asked has no URL but %q", core.ErrNotPrimary, to)
+		return nil, fmt.Errorf("%w, and the primary's URL %q is invalid", core.ErrNotPrimary, to)
 	}
 	return u, nil
 }
@@ -68,17 +68,17 @@ func (s *Server) newProxy() http.Handler {
 			return dial(ctx, network, address)
 		},
 		TLSHandshakeTimeout:   relayDialWait,
-		ResponseHeaderTimeout: relayAnswerWait,
+		ResponseHeaderTimeout: relayResponseWait,
 		IdleConnTimeout:       idleWait,
 		MaxIdleConnsPerHost:   maxRelayIdle,
-		DisableCompression:    true, // the answer passes as it is
+		DisableCompression:    true, // pass the response through unchanged
 	}
 	return &httputil.ReverseProxy{
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(p.In.Context().Value(primaryKey{}).(*url.URL))
 			p.SetXForwarded()
 			p.Out.Header.Set(relayedHeader, "1")
-			// What a browser says of its page was judged here, where it holds, as was the Host.
+			// The Host and origin headers refer to this node and have already been checked here.
 			p.Out.Host = "localhost"
 			p.Out.Header.Del("Origin")
 			p.Out.Header.Del("Sec-Fetch-Site")
@@ -87,7 +87,7 @@ func (s *Server) newProxy() http.Handler {
 		FlushInterval: -1,
 		ErrorLog:      slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
-			s.answer(w, r, 0, nil, fmt.Errorf("%w, and the one that is does not answer: %w", core.ErrNotPrimary, err))
+			s.respond(w, r, 0, nil, fmt.Errorf("%w, and the primary is unreachable: %w", core.ErrNotPrimary, err))
 		},
 	}
 }

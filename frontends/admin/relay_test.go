@@ -20,34 +20,34 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// follows makes a node take the one at base for the primary.
+// follows makes a node treat the server at base as its primary.
 func follows(base string) func(*admin.Options) {
 	return func(o *admin.Options) { o.Primary = func() (string, bool) { return base, true } }
 }
 
-// leaderless makes a node one of a cluster that knows no primary.
+// leaderless makes a node a cluster member with no known primary.
 func leaderless(o *admin.Options) { o.Primary = func() (string, bool) { return "", false } }
 
-func TestWithoutEngineHealthGoesByTheChecks(t *testing.T) {
+func TestHealthWithoutEngine(t *testing.T) {
 	failure := error(nil)
 	n := serve(t, nil, leaderless, func(o *admin.Options) {
 		o.Checks = []admin.Check{{Name: "relay", Run: func() (string, error) { return "to a", failure }}}
 	})
 	for _, path := range []string{"/livez", "/readyz", "/healthz"} {
 		if status, body := n.call("GET", path, ""); status != 200 || body != "ok\n" {
-			t.Errorf("%s answers %d %q", path, status, body)
+			t.Errorf("%s = %d %q", path, status, body)
 		}
 	}
 	failure = errors.New("no primary")
 	if status, body := n.call("GET", "/readyz", ""); status != 503 || body != "[-] relay: no primary\nfailed\n" {
-		t.Errorf("/readyz answers %d %q", status, body)
+		t.Errorf("/readyz = %d %q", status, body)
 	}
 	if status, _ := n.call("GET", "/livez", ""); status != 200 {
-		t.Errorf("/livez answers %d when nobody is primary", status)
+		t.Errorf("/livez = %d without a primary", status)
 	}
 	status, body := n.call("GET", "/metrics", "")
 	if status != 200 || !strings.Contains(body, "\ngo_goroutines ") || strings.Contains(body, "broker_queues") {
-		t.Errorf("/metrics answers %d %s", status, body)
+		t.Errorf("/metrics = %d %s", status, body)
 	}
 }
 
@@ -72,9 +72,9 @@ func TestWithoutEngineAndPrimaryRequestsAreRefused(t *testing.T) {
 				t.Fatal(err)
 			}
 			if res.StatusCode != 503 || res.Header.Get("Retry-After") != "1" || !strings.Contains(string(b), `"code":"not_primary"`) {
-				t.Errorf("answer %d, Retry-After %q, %s", res.StatusCode, res.Header.Get("Retry-After"), b)
+				t.Errorf("response %d, Retry-After %q, %s", res.StatusCode, res.Header.Get("Retry-After"), b)
 			}
-			n.refuse(404, "no_route", "GET", "/api/v1/nothing", "")
+			n.wantError(404, "no_route", "GET", "/api/v1/nothing", "")
 		})
 	}
 }
@@ -82,14 +82,14 @@ func TestWithoutEngineAndPrimaryRequestsAreRefused(t *testing.T) {
 func TestRequestsAreRelayedToThePrimary(t *testing.T) {
 	primary := start(t)
 	n := serve(t, nil, follows(primary.base))
-	// Names that a path must carry as they are.
+	// The relay must preserve the escaping of these names.
 	for _, name := range []string{"orders", "a/b", "..", "50% off?", "mqtt/é"} {
 		n.create(name, "")
 		path := admin.QueuePath(name)
 		n.want(200, "POST", path+"/messages", `{"messages":[{"body":"a"},{"body":"b"}]}`, nil)
 		var got admin.MessageList
 		if n.want(200, "POST", path+"/receive", `{"max":2}`, &got); len(got.Messages) != 2 {
-			t.Fatalf("received %+v of %s", got, name)
+			t.Fatalf("received %+v from %s", got, name)
 		}
 		n.want(200, "POST", path+"/settle", fmt.Sprintf(`{"settlements":[{"receipt":%q,"action":"delete"}]}`, got.Messages[0].Receipt), nil)
 		var q admin.Queue
@@ -101,9 +101,9 @@ func TestRequestsAreRelayedToThePrimary(t *testing.T) {
 	if n.want(200, "GET", "/api/v1/queues?prefix=o&limit=1", "", &list); len(list.Queues) != 1 || list.Queues[0].Name != "orders" {
 		t.Errorf("queues are %+v", list)
 	}
-	n.refuse(404, "no_queue", "GET", admin.QueuePath("none"), "")
-	n.refuse(400, "bad_request", "POST", "/api/v1/queues", "{")
-	n.refuse(413, "too_large", "POST", admin.QueuePath("orders")+"/messages", `{"messages":[{"body":"`+strings.Repeat("a", 24<<20)+`"}]}`)
+	n.wantError(404, "no_queue", "GET", admin.QueuePath("none"), "")
+	n.wantError(400, "bad_request", "POST", "/api/v1/queues", "{")
+	n.wantError(413, "too_large", "POST", admin.QueuePath("orders")+"/messages", `{"messages":[{"body":"`+strings.Repeat("a", 24<<20)+`"}]}`)
 
 	body := bytes.Repeat([]byte{0xff}, 1<<20)
 	n.create("large", "")
@@ -111,25 +111,25 @@ func TestRequestsAreRelayedToThePrimary(t *testing.T) {
 	var got admin.MessageList
 	n.want(200, "POST", admin.QueuePath("large")+"/receive", `{}`, &got)
 	if len(got.Messages) != 1 || !bytes.Equal(got.Messages[0].BodyBase64, body) {
-		t.Error("the large body did not come back as it was")
+		t.Error("the received body differs from the one sent")
 	}
 	n.want(204, "DELETE", admin.QueuePath("orders"), "", nil)
 }
 
 func TestARelayedRequestIsNotRelayedAgain(t *testing.T) {
-	// Two nodes take each other for the primary.
-	other, asked := "", atomic.Int64{}
-	a := serve(t, nil, func(o *admin.Options) { o.Primary = func() (string, bool) { asked.Add(1); return other, true } })
+	// Each node considers the other the primary.
+	other, calls := "", atomic.Int64{}
+	a := serve(t, nil, func(o *admin.Options) { o.Primary = func() (string, bool) { calls.Add(1); return other, true } })
 	b := serve(t, nil, follows(a.base))
 	other = b.base
-	a.refuse(503, "not_primary", "GET", "/api/v1/queues", "")
-	b.refuse(503, "not_primary", "POST", "/api/v1/queues", `{"name":"q"}`)
-	if n := asked.Load(); n != 1 {
-		t.Errorf("one node was asked twice and relayed %d times, want once", n)
+	a.wantError(503, "not_primary", "GET", "/api/v1/queues", "")
+	b.wantError(503, "not_primary", "POST", "/api/v1/queues", `{"name":"q"}`)
+	if n := calls.Load(); n != 1 {
+		t.Errorf("node a relayed %d of its 2 requests, want 1", n)
 	}
 }
 
-func TestAPageOfTheNodeItselfIsRelayed(t *testing.T) {
+func TestOnlySameOriginRequestsAreRelayed(t *testing.T) {
 	primary := start(t)
 	n := serve(t, nil, follows(primary.base))
 	for origin, want := range map[string]int{n.base: 201, "http://example.org": 403} {
@@ -140,12 +140,12 @@ func TestAPageOfTheNodeItselfIsRelayed(t *testing.T) {
 		req.Header.Set("Content-Type", "application/json")
 		req.Header.Set("Origin", origin)
 		if got, body := n.send(req); got != want {
-			t.Errorf("from a page of %s: %d %s, want %d", origin, got, body, want)
+			t.Errorf("origin %s: %d %s, want %d", origin, got, body, want)
 		}
 	}
 }
 
-func TestAReceiverThatIsGoneIsGoneAtThePrimary(t *testing.T) {
+func TestDisconnectCancelsRelayedReceive(t *testing.T) {
 	primary := start(t)
 	n := serve(t, nil, follows(primary.base))
 	primary.create("q", "")
@@ -173,9 +173,9 @@ func TestAReceiverThatIsGoneIsGoneAtThePrimary(t *testing.T) {
 	}
 }
 
-func TestTheEngineComesAndGoes(t *testing.T) {
+func TestSetEngine(t *testing.T) {
 	n := serve(t, nil, leaderless)
-	n.refuse(503, "not_primary", "GET", "/api/v1/queues", "")
+	n.wantError(503, "not_primary", "GET", "/api/v1/queues", "")
 	first := openEngine(t)
 	n.server.SetEngine(first)
 	n.create("q", "")
@@ -183,49 +183,49 @@ func TestTheEngineComesAndGoes(t *testing.T) {
 		t.Errorf("metrics lack the queue: %s", body)
 	}
 	<-n.server.SetEngine(nil)
-	n.refuse(503, "not_primary", "GET", "/api/v1/queues", "")
+	n.wantError(503, "not_primary", "GET", "/api/v1/queues", "")
 	if err := first.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if status, body := n.call("GET", "/readyz?verbose", ""); status != 200 {
-		t.Errorf("/readyz answers %d %s", status, body)
+		t.Errorf("/readyz = %d %s", status, body)
 	}
-	n.server.SetEngine(openEngine(t)) // of another store: the queue is not there
-	n.refuse(404, "no_queue", "GET", admin.QueuePath("q"), "")
+	n.server.SetEngine(openEngine(t)) // a different store, without the queue
+	n.wantError(404, "no_queue", "GET", admin.QueuePath("q"), "")
 	n.server.SetEngine(nil)
 }
 
-func TestCallsUnderWayEndWithTheEngine(t *testing.T) {
+func TestEngineIsIdleAfterActiveRequests(t *testing.T) {
 	n := start(t, leaderless)
 	n.create("q", "")
-	answer := make(chan admin.MessageList, 1)
+	response := make(chan admin.MessageList, 1)
 	go func() {
 		var list admin.MessageList
 		n.want(200, "POST", admin.QueuePath("q")+"/receive", `{"wait":"20s"}`, &list)
-		answer <- list
+		response <- list
 	}()
 	n.awaitWaiter("q")
 	idle := n.server.SetEngine(nil)
 	select {
 	case <-idle:
-		t.Error("the engine is said to be unused while a receive waits in it")
+		t.Error("the engine was reported idle during a long poll")
 	default:
 	}
 	n.engine.Drain()
-	if list := <-answer; len(list.Messages) != 0 {
+	if list := <-response; len(list.Messages) != 0 {
 		t.Errorf("the receive got %+v", list)
 	}
 	<-idle
 }
 
-func TestARequestThatMeetsAStoppedEngineMayTryAgain(t *testing.T) {
+func TestStoppedEngineIsRetryableInACluster(t *testing.T) {
 	n := start(t, leaderless)
 	n.create("q", "")
-	// The node loses the engine while the body is on its way.
+	// The node loses its engine while the body is being uploaded.
 	body, sent := io.Pipe()
 	awaited := &httptrace.ClientTrace{Got100Continue: func() {
 		go func() {
-			<-n.server.SetEngine(nil) // a slow peer does not hold the engine
+			<-n.server.SetEngine(nil) // must not wait for the slow client
 			io.WriteString(sent, `{"messages":[{"body":"a"}]}`)
 			sent.Close()
 		}()
@@ -243,26 +243,26 @@ func TestARequestThatMeetsAStoppedEngineMayTryAgain(t *testing.T) {
 	}
 	defer client.CloseIdleConnections()
 	defer res.Body.Close()
-	if b, _ := io.ReadAll(res.Body); res.StatusCode != 503 || !strings.Contains(string(b), "not primary any more") {
-		t.Errorf("answer %d %s", res.StatusCode, b)
+	if b, _ := io.ReadAll(res.Body); res.StatusCode != 503 || !strings.Contains(string(b), "its term has ended") {
+		t.Errorf("response %d %s", res.StatusCode, b)
 	}
-	// It has it still, but that has ended.
+	// The engine is still attached, but has stopped.
 	n.server.SetEngine(n.engine)
 	if err := n.engine.Close(); err != nil {
 		t.Fatal(err)
 	}
-	n.refuse(503, "not_primary", "POST", admin.QueuePath("q")+"/messages", `{"messages":[{"body":"a"}]}`)
+	n.wantError(503, "not_primary", "POST", admin.QueuePath("q")+"/messages", `{"messages":[{"body":"a"}]}`)
 }
 
-func TestAStoppedEngineOfALoneNodeIsNamed(t *testing.T) {
+func TestStoppedEngineOnStandaloneNode(t *testing.T) {
 	n := start(t)
 	if err := n.engine.Close(); err != nil {
 		t.Fatal(err)
 	}
-	n.refuse(503, "stopped", "POST", "/api/v1/queues", `{"name":"q"}`)
+	n.wantError(503, "stopped", "POST", "/api/v1/queues", `{"name":"q"}`)
 }
 
-func TestEnginesAreExchangedUnderLoad(t *testing.T) {
+func TestEngineSwapUnderLoad(t *testing.T) {
 	engines := []*core.Engine{openEngine(t), openEngine(t)}
 	n := serve(t, engines[0], leaderless)
 	var clients sync.WaitGroup
@@ -274,7 +274,7 @@ func TestEnginesAreExchangedUnderLoad(t *testing.T) {
 					method, path, in = "GET", "/metrics", ""
 				}
 				if status, body := n.call(method, path, in); status >= 300 && status != 503 {
-					t.Errorf("%s %s answers %d %s", method, path, status, body)
+					t.Errorf("%s %s = %d %s", method, path, status, body)
 				}
 			}
 		})

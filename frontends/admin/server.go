@@ -19,75 +19,73 @@ import (
 	"github.com/leasemq/broker/frontends/admin/console"
 )
 
-// Bounds of a request.
+// HTTP server limits.
 const (
-	maxHeaderBytes   = 64 << 10
-	headerWait       = 10 * time.Second
-	readWait         = 60 * time.Second
-	writeWait        = 90 * time.Second
-	idleWait         = 2 * time.Minute
-	maxConnections   = 256
-	metricQueuesMost = 200 // when Options names none
+	maxHeaderBytes      = 64 << 10
+	headerWait          = 10 * time.Second
+	readWait            = 60 * time.Second
+	writeWait           = 90 * time.Second
+	idleWait            = 2 * time.Minute
+	maxConnections      = 256
+	defaultMetricQueues = 200 // default for Options.MetricQueues
 )
 
 // Options configures a Server. The zero value serves health, metrics and API.
 type Options struct {
-	Logger *slog.Logger // nil: slog.Default
-	// Checks are what /readyz and /healthz ask, besides the engine.
+	Logger *slog.Logger // defaults to slog.Default()
+	// Checks are run by /readyz and /healthz, in addition to the engine check.
 	Checks []Check
-	// Collectors add to /metrics.
+	// Collectors and Gatherers add metrics to /metrics.
 	Collectors []prometheus.Collector
 	Gatherers  prometheus.Gatherers
-	// MetricQueues is how many queues /metrics shows one by one. 0: 200;
-	// negative: none.
+	// MetricQueues limits the number of queues with their own series. Zero means 200; negative means none.
 	MetricQueues int
-	// SetAttributes replaces the attributes of a queue that belong to one
-	// frontend, or says what is wrong with them. nil: they are taken as they are.
+	// SetAttributes validates and replaces a queue's protocol-specific attributes. If nil, they are stored
+	// without validation.
 	SetAttributes func(cfg *core.QueueConfig, attributes map[string]string) error
-	// Profiles serves /debug/pprof. It is for development: a profile shows what
-	// the process does and slows it.
+	// Profiles enables /debug/pprof. It is meant for development: profiling exposes internals and slows the
+	// process.
 	Profiles bool
-	// Primary returns the URL of the primary's admin listener, without a path, if
-	// it is known and not this node. While the node has no engine, requests that
-	// need one are relayed there. nil: the node is no member of a cluster. It
-	// answers at once.
+	// Primary returns the base URL of the primary's admin API, if the primary is known and is another node.
+	// Requests that need an engine are relayed there while this node has none. It must not block, and is nil
+	// on a standalone node.
 	Primary func() (url string, ok bool)
-	// DialPrimary connects to the host of that URL. nil: by its address.
+	// DialPrimary connects to the host in Primary's URL. If nil, the host is dialed directly.
 	DialPrimary func(ctx context.Context, network, address string) (net.Conn, error)
-	// Cluster answers /api/v1/cluster. nil: the node is no member of one.
+	// Cluster serves /api/v1/cluster. It is nil on a standalone node.
 	Cluster Cluster
-	// Backups answers /api/v1/backups. nil: the node stores nothing on disk.
+	// Backups serves /api/v1/backups. It is nil if the node stores no messages on disk.
 	Backups Backups
-	// Node answers /api/v1/node. nil: it tells nothing.
+	// Node serves /api/v1/node. If nil, the response has only zero values.
 	Node func() (Node, error)
 	// Connections lists up to limit client connections with IDs greater than after. It may be nil.
 	Connections func(after uint64, limit int) (ConnectionList, error)
 	// Plugins maps plugin names to the handlers for /api/v1/plugins/NAME.
 	Plugins map[string]http.Handler
-	// Console serves the web console at /console/, and sends / there.
+	// Console serves the web console at /console/ and redirects / to it.
 	Console bool
 }
 
 // Server is the admin frontend of one node.
 type Server struct {
-	access  atomic.Pointer[access] // nil: the node has no engine
+	backend atomic.Pointer[backend] // nil while the node has no engine
 	log     *slog.Logger
 	options Options
 	proxy   http.Handler
 	handler http.Handler
-	large   chan struct{} // has a token for each large body that is in memory
+	large   chan struct{} // semaphore for large request bodies
 }
 
-// New returns a Server over engine, which may be nil: see SetEngine. It fails
-// when two collectors claim the same metric.
+// New returns a Server for engine, which may be nil; see [Server.SetEngine]. It fails if two collectors
+// register the same metric.
 func New(engine *core.Engine, o Options) (*Server, error) {
 	if o.Logger == nil {
 		o.Logger = slog.Default()
 	}
 	if o.MetricQueues == 0 {
-		o.MetricQueues = metricQueuesMost
+		o.MetricQueues = defaultMetricQueues
 	}
-	s := &Server{log: o.Logger, options: o, large: make(chan struct{}, maxLarge)}
+	s := &Server{log: o.Logger, options: o, large: make(chan struct{}, maxLargeBodies)}
 	s.SetEngine(engine)
 	s.proxy = s.newProxy()
 	metrics, err := s.metrics()
@@ -124,58 +122,55 @@ func (s *Server) routes(metrics http.Handler) http.Handler {
 	return mux
 }
 
-// apiRoutes adds what is below /api.
+// apiRoutes registers the routes below /api.
 func (s *Server) apiRoutes(mux *http.ServeMux) {
-	without := func(pattern string, h func(*access, *http.Request) (int, any, error)) {
-		mux.Handle(pattern, s.api(0, func(a *access, r *http.Request, _ []byte) (int, any, error) { return h(a, r) }))
+	noBody := func(pattern string, h func(*backend, *http.Request) (int, any, error)) {
+		mux.Handle(pattern, s.api(0, func(a *backend, r *http.Request, _ []byte) (int, any, error) { return h(a, r) }))
 	}
-	with := func(pattern string, bodyMax int64, h handler) { mux.Handle(pattern, s.api(bodyMax, h)) }
+	withBody := func(pattern string, maxBody int64, h handler) { mux.Handle(pattern, s.api(maxBody, h)) }
 
-	without("GET /api/v1/overview", (*access).overview)
-	without("GET /api/v1/connections", s.listConnections)
-	without("GET /api/v1/dead-letters", (*access).deadLetters)
-	without("GET /api/v1/queues", (*access).listQueues)
-	with("POST /api/v1/queues", maxSettingsBytes, (*access).createQueue)
-	without("GET /api/v1/queues/{queue}", (*access).getQueue)
-	with("PATCH /api/v1/queues/{queue}", maxSettingsBytes, (*access).patchQueue)
-	without("DELETE /api/v1/queues/{queue}", (*access).deleteQueue)
-	without("POST /api/v1/queues/{queue}/purge", (*access).purgeQueue)
-	without("GET /api/v1/queues/{queue}/messages", (*access).peek)
-	with("POST /api/v1/queues/{queue}/messages", maxPublishBytes, (*access).publish)
-	with("POST /api/v1/queues/{queue}/receive", maxSettingsBytes, (*access).receive)
-	with("POST /api/v1/queues/{queue}/settle", maxSettingsBytes, (*access).settle)
-	without("GET /api/v1/queues/{queue}/moves", (*access).listMoves)
-	with("POST /api/v1/queues/{queue}/moves", maxSettingsBytes, (*access).startMove)
-	without("DELETE /api/v1/queues/{queue}/moves/{move}", (*access).cancelMove)
-	without("GET /api/v1/topics/bindings", (*access).listBindings)
-	with("POST /api/v1/topics/bindings", maxSettingsBytes, (*access).bind)
-	without("DELETE /api/v1/topics/bindings", (*access).unbind)
-	with("POST /api/v1/topics/messages", maxPublishBytes, (*access).publishTopic)
-	without("GET /api/v1/topics/retained", (*access).listRetained)
+	noBody("GET /api/v1/overview", (*backend).overview)
+	noBody("GET /api/v1/connections", s.listConnections)
+	noBody("GET /api/v1/dead-letters", (*backend).deadLetters)
+	noBody("GET /api/v1/queues", (*backend).listQueues)
+	withBody("POST /api/v1/queues", maxSettingsBytes, (*backend).createQueue)
+	noBody("GET /api/v1/queues/{queue}", (*backend).getQueue)
+	withBody("PATCH /api/v1/queues/{queue}", maxSettingsBytes, (*backend).patchQueue)
+	noBody("DELETE /api/v1/queues/{queue}", (*backend).deleteQueue)
+	noBody("POST /api/v1/queues/{queue}/purge", (*backend).purgeQueue)
+	noBody("GET /api/v1/queues/{queue}/messages", (*backend).peek)
+	withBody("POST /api/v1/queues/{queue}/messages", maxPublishBytes, (*backend).publish)
+	withBody("POST /api/v1/queues/{queue}/receive", maxSettingsBytes, (*backend).receive)
+	withBody("POST /api/v1/queues/{queue}/settle", maxSettingsBytes, (*backend).settle)
+	noBody("GET /api/v1/queues/{queue}/moves", (*backend).listMoves)
+	withBody("POST /api/v1/queues/{queue}/moves", maxSettingsBytes, (*backend).startMove)
+	noBody("DELETE /api/v1/queues/{queue}/moves/{move}", (*backend).cancelMove)
+	noBody("GET /api/v1/topics/bindings", (*backend).listBindings)
+	withBody("POST /api/v1/topics/bindings", maxSettingsBytes, (*backend).bind)
+	noBody("DELETE /api/v1/topics/bindings", (*backend).unbind)
+	withBody("POST /api/v1/topics/messages", maxPublishBytes, (*backend).publishTopic)
+	noBody("GET /api/v1/topics/retained", (*backend).listRetained)
 
-	mux.Handle("GET /api/v1/node", s.own(s.node))
-	mux.Handle("GET /api/v1/backups", s.own(s.listBackups))
-	mux.Handle("POST /api/v1/backups", s.own(s.createBackup))
-	mux.Handle("DELETE /api/v1/backups/{backup}", s.own(s.deleteBackup))
-	mux.Handle("GET /api/v1/cluster", s.own(s.clusterStatus))
-	mux.Handle("POST /api/v1/cluster/handover", s.own(s.clusterHandover))
-	mux.Handle("POST /api/v1/cluster/verify", s.own(s.clusterVerify))
-	mux.Handle("POST /api/v1/cluster/reseed", s.own(s.clusterReseed))
-	mux.Handle("/api/", s.own(func(http.ResponseWriter, *http.Request) (int, any, error) { return 0, nil, errNoRoute }))
+	mux.Handle("GET /api/v1/node", s.local(s.node))
+	mux.Handle("GET /api/v1/backups", s.local(s.listBackups))
+	mux.Handle("POST /api/v1/backups", s.local(s.createBackup))
+	mux.Handle("DELETE /api/v1/backups/{backup}", s.local(s.deleteBackup))
+	mux.Handle("GET /api/v1/cluster", s.local(s.clusterStatus))
+	mux.Handle("POST /api/v1/cluster/handover", s.local(s.clusterHandover))
+	mux.Handle("POST /api/v1/cluster/verify", s.local(s.clusterVerify))
+	mux.Handle("POST /api/v1/cluster/reseed", s.local(s.clusterReseed))
+	mux.Handle("/api/", s.local(func(http.ResponseWriter, *http.Request) (int, any, error) { return 0, nil, errNoRoute }))
 }
 
-// Name is what the node calls this frontend.
-func (s *Server) Name() string { return "admin" }
-
-// Serve answers on ln until ctx ends, then stops accepting, lets the requests
-// that are being answered finish, and returns nil. It closes ln.
+// Serve handles requests on ln until ctx is canceled. It then closes ln, lets active requests finish, and
+// returns nil.
 func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
-	// Requests end with the server, not with ctx: an answer that is being sent
-	// when the node stops is still sent. Waits end by Engine.Drain.
+	// Request contexts outlive ctx, so that pending responses are still sent during shutdown. Engine.Drain
+	// ends long polls.
 	requests, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	srv := &http.Server{
-		Handler:           ownHostsOnly(s.handler),
+		Handler:           checkHost(s.handler),
 		ReadHeaderTimeout: headerWait,
 		ReadTimeout:       readWait,
 		WriteTimeout:      writeWait,
@@ -198,7 +193,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 		return err
 	case <-ctx.Done():
 	}
-	// Shutdown alone would wait for connections that have not asked yet.
+	// Shutdown alone would wait for connections that have not sent a request yet.
 	_ = limited.Close()
 	limited.CloseIdle()
 	wait, done := context.WithTimeout(context.WithoutCancel(ctx), frontends.MaxDrain)
@@ -206,7 +201,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	if err := srv.Shutdown(wait); err != nil {
 		cancel()
 		if err := srv.Close(); err != nil {
-			s.log.Warn("close admin listener", "error", err)
+			s.log.Warn("closing the admin listener failed", "error", err)
 		}
 	}
 	if err := <-served; !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
@@ -215,8 +210,8 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	return nil
 }
 
-// crashOnPanic ends the process when a handler panics. net/http would go on
-// with whatever lock the panic left held.
+// crashOnPanic terminates the process if a handler panics. net/http would recover and keep running, possibly
+// with an engine lock still held.
 func crashOnPanic(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer func() {
@@ -226,7 +221,7 @@ func crashOnPanic(next http.Handler) http.Handler {
 			}
 			if p != nil {
 				stack := debug.Stack()
-				// In a goroutine of its own, which nobody recovers.
+				// Panic in a new goroutine, where net/http cannot recover.
 				go func() { panic(fmt.Sprintf("admin: %s %s: %v\n\n%s", r.Method, r.URL.Path, p, stack)) }()
 				select {}
 			}

@@ -9,27 +9,26 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// showQueue returns q as the API shows it.
-func showQueue(q core.Queue, st core.QueueStats) Queue {
+func apiQueue(q core.Queue, st core.QueueStats) Queue {
 	return Queue{
 		Name:       q.Name,
-		CreatedAt:  when(q.CreatedAt),
-		ModifiedAt: when(q.ModifiedAt),
-		Stats:      showStats(st),
-		Settings:   showSettings(q.Config),
+		CreatedAt:  fromMillis(q.CreatedAt),
+		ModifiedAt: fromMillis(q.ModifiedAt),
+		Stats:      apiStats(st),
+		Settings:   apiSettings(q.Config),
 	}
 }
 
-func showStats(st core.QueueStats) Stats {
+func apiStats(st core.QueueStats) Stats {
 	return Stats{
 		Messages: st.Messages, Ready: st.Ready, InFlight: st.InFlight, Delayed: st.Delayed,
-		Bytes: st.Bytes, Oldest: when(st.OldestAt), Waiters: st.Waiters, Arrived: st.Arrived,
+		Bytes: st.Bytes, Oldest: fromMillis(st.OldestAt), Waiters: st.Waiters, Arrived: st.Arrived,
 	}
 }
 
-func showSettings(c core.QueueConfig) Settings {
+func apiSettings(c core.QueueConfig) Settings {
 	return Settings{
-		Kind:              nameOf(c.Kind, append(namesOfKind(), "memory")), // sessions make those
+		Kind:              enumName(c.Kind, append(kindNames(), "memory")), // only sessions create memory queues
 		VisibilityTimeout: Duration(c.VisibilityTimeout),
 		Delay:             Duration(c.Delay),
 		Retention:         Duration(c.Retention),
@@ -37,10 +36,10 @@ func showSettings(c core.QueueConfig) Settings {
 		MaxMessageBytes:   c.MaxMessageBytes,
 		MaxMessages:       c.MaxMessages,
 		MaxBytes:          c.MaxBytes,
-		Overflow:          nameOf(c.Overflow, append(namesOfOverflow(), "close")),
-		Marks:             nameOf(c.Marks, namesOfMarks()),
+		Overflow:          enumName(c.Overflow, append(overflowNames(), "close")),
+		Marks:             enumName(c.Marks, marksNames()),
 		ContentDedup:      c.ContentDedup,
-		DedupScope:        nameOf(c.DedupScope, namesOfScope()),
+		DedupScope:        enumName(c.DedupScope, scopeNames()),
 		Redelivery: Redelivery{
 			DeadLetterQueue: c.Redelivery.DeadLetterQueue,
 			MaxReceives:     c.Redelivery.MaxReceives,
@@ -57,10 +56,9 @@ func showSettings(c core.QueueConfig) Settings {
 	}
 }
 
-// configOf returns the configuration that a request asks for with s. Attributes
-// are checked by who owns them, but for those of old, which may be of a time or a
-// frontend with other rules.
-func (a *access) configOf(settings Settings, old map[string]string) (core.QueueConfig, error) {
+// queueConfig validates and converts settings. Attributes equal to old are not validated again, because they
+// may have been stored by a version or frontend with different rules.
+func (a *backend) queueConfig(settings Settings, old map[string]string) (core.QueueConfig, error) {
 	c, err := settings.config()
 	if err == nil && a.setAttributes != nil && !maps.Equal(c.Attributes, old) {
 		err = a.setAttributes(&c, c.Attributes)
@@ -68,17 +66,17 @@ func (a *access) configOf(settings Settings, old map[string]string) (core.QueueC
 	return c, err
 }
 
-// config returns the configuration that s spells.
+// config converts s to the engine's representation.
 func (s Settings) config() (core.QueueConfig, error) {
-	kind, errKind := valueOf[core.QueueKind]("kind", s.Kind, namesOfKind())
-	overflow, errOverflow := valueOf[core.Overflow]("overflow", s.Overflow, namesOfOverflow())
-	marks, errMarks := valueOf[core.Marks]("marks", s.Marks, namesOfMarks())
-	scope, errScope := valueOf[core.DedupScope]("dedup_scope", s.DedupScope, namesOfScope())
+	kind, errKind := parseEnum[core.QueueKind]("kind", s.Kind, kindNames())
+	overflow, errOverflow := parseEnum[core.Overflow]("overflow", s.Overflow, overflowNames())
+	marks, errMarks := parseEnum[core.Marks]("marks", s.Marks, marksNames())
+	scope, errScope := parseEnum[core.DedupScope]("dedup_scope", s.DedupScope, scopeNames())
 	if err := errors.Join(errKind, errOverflow, errMarks, errScope); err != nil {
 		return core.QueueConfig{}, fmt.Errorf("%w: %w", core.ErrInvalidConfig, err)
 	}
 	if kind != core.KindFIFO && (s.ContentDedup || scope != core.DedupQueue) {
-		return core.QueueConfig{}, fmt.Errorf("%w: only FIFO queues deduplicate: content_dedup and dedup_scope are for them", core.ErrInvalidConfig)
+		return core.QueueConfig{}, fmt.Errorf("%w: content_dedup and dedup_scope require a FIFO queue", core.ErrInvalidConfig)
 	}
 	return core.QueueConfig{
 		Kind:              kind,

@@ -9,23 +9,23 @@ import (
 )
 
 const (
-	maxBindings = 1000 // bindings in one answer
-	maxRetained = 100  // retained values in one answer
+	maxBindings = 1000 // bindings per response
+	maxRetained = 100  // retained messages per response
 )
 
-func (a *access) listBindings(r *http.Request) (int, any, error) {
-	limit, err := number(r, "limit", maxMessages, maxBindings)
+func (a *backend) listBindings(r *http.Request) (int, any, error) {
+	limit, err := queryInt(r, "limit", maxMessages, maxBindings)
 	if err != nil {
 		return 0, nil, err
 	}
 	q := r.URL.Query()
 	got, err := a.client.Bindings(r.Context(), q.Get("queue"), q.Get("after"), limit)
 	if err != nil {
-		return 0, nil, ofQueue(err, q.Get("queue"))
+		return 0, nil, withQueueName(err, q.Get("queue"))
 	}
 	list := BindingList{Bindings: make([]Binding, len(got))}
 	for i := range got {
-		list.Bindings[i] = showBinding(&got[i])
+		list.Bindings[i] = apiBinding(&got[i])
 	}
 	if n := len(got); n == limit {
 		if list.Next = got[n-1].Filter; q.Get("queue") == "" {
@@ -35,7 +35,7 @@ func (a *access) listBindings(r *http.Request) (int, any, error) {
 	return http.StatusOK, list, nil
 }
 
-func (a *access) bind(r *http.Request, b []byte) (int, any, error) {
+func (a *backend) bind(r *http.Request, b []byte) (int, any, error) {
 	var req BindRequest
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
@@ -43,23 +43,23 @@ func (a *access) bind(r *http.Request, b []byte) (int, any, error) {
 	binding := core.Binding{Filter: req.Filter, Queue: req.Queue, Origin: core.OriginAdmin}
 	binding.Options.Selector = req.Selector
 	if err := a.client.Bind(r.Context(), binding); err != nil {
-		return 0, nil, ofTopic(ofQueue(err, req.Queue), req.Filter)
+		return 0, nil, withTopicName(withQueueName(err, req.Queue), req.Filter)
 	}
-	return http.StatusCreated, showBinding(&binding), nil
+	return http.StatusCreated, apiBinding(&binding), nil
 }
 
-func (a *access) unbind(r *http.Request) (int, any, error) {
+func (a *backend) unbind(r *http.Request) (int, any, error) {
 	q := r.URL.Query()
 	err := a.client.Unbind(r.Context(), q.Get("filter"), q.Get("queue"))
-	return http.StatusNoContent, nil, ofQueue(err, q.Get("queue"))
+	return http.StatusNoContent, nil, withQueueName(err, q.Get("queue"))
 }
 
-func (a *access) publishTopic(r *http.Request, b []byte) (int, any, error) {
+func (a *backend) publishTopic(r *http.Request, b []byte) (int, any, error) {
 	var req TopicRequest
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
-	msgs, err := messagesOf(req.Messages)
+	msgs, err := coreMessages(req.Messages)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -68,7 +68,7 @@ func (a *access) publishTopic(r *http.Request, b []byte) (int, any, error) {
 	}
 	out, err := a.client.PublishTopic(r.Context(), core.TopicPublish{Topic: req.Topic, Messages: msgs, Retain: req.Retain}, nil)
 	if err != nil {
-		return 0, nil, ofTopic(err, req.Topic)
+		return 0, nil, withTopicName(err, req.Topic)
 	}
 	res := TopicResponse{Messages: make([]TopicPublished, len(out))}
 	for i, p := range out {
@@ -77,8 +77,8 @@ func (a *access) publishTopic(r *http.Request, b []byte) (int, any, error) {
 	return http.StatusOK, res, nil
 }
 
-func (a *access) listRetained(r *http.Request) (int, any, error) {
-	limit, err := number(r, "limit", 10, maxRetained)
+func (a *backend) listRetained(r *http.Request) (int, any, error) {
+	limit, err := queryInt(r, "limit", 10, maxRetained)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -90,16 +90,16 @@ func (a *access) listRetained(r *http.Request) (int, any, error) {
 	list := RetainedList{Retained: []Retained{}}
 	size, more := 0, false
 	err = a.client.RetainedAfter(r.Context(), filter, after, func(topic string, m *core.Stored) bool {
-		if n := len(list.Retained); n == limit || n > 0 && size+len(m.Body) > maxAnswerBytes {
+		if n := len(list.Retained); n == limit || n > 0 && size+len(m.Body) > maxResponseBytes {
 			more = true
 			return false
 		}
 		size += len(m.Body)
-		list.Retained = append(list.Retained, Retained{Topic: topic, Message: showMessage(m, core.MessageState{})})
+		list.Retained = append(list.Retained, Retained{Topic: topic, Message: apiMessage(m, core.MessageState{})})
 		return true
 	})
 	if err != nil {
-		return 0, nil, ofTopic(err, filter)
+		return 0, nil, withTopicName(err, filter)
 	}
 	if more {
 		list.Next = list.Retained[len(list.Retained)-1].Topic
@@ -107,29 +107,28 @@ func (a *access) listRetained(r *http.Request) (int, any, error) {
 	return http.StatusOK, list, nil
 }
 
-// showBinding returns b as the API shows it.
-func showBinding(b *core.Binding) Binding {
+func apiBinding(b *core.Binding) Binding {
 	return Binding{
-		Filter: b.Filter, Queue: b.Queue, Origin: nameOf(b.Origin, namesOfOrigin()),
+		Filter: b.Filter, Queue: b.Queue, Origin: enumName(b.Origin, originNames()),
 		NoLocal: b.Options.NoLocal, Selector: b.Options.Selector,
 	}
 }
 
-// namesOfOrigin are the spellings of core.Origin, by number.
-func namesOfOrigin() []string {
+// originNames lists the API names of core.Origin, indexed by value.
+func originNames() []string {
 	return []string{"core", "sqs", "stomp", "mqtt", "admin", core.OriginPlugin: "plugin"}
 }
 
-// ofQueue adds the name of a queue that is not there.
-func ofQueue(err error, name string) error {
+// withQueueName adds the queue's name to ErrNoQueue.
+func withQueueName(err error, name string) error {
 	if name != "" && errors.Is(err, core.ErrNoQueue) {
 		return fmt.Errorf("%w: %s", err, name)
 	}
 	return err
 }
 
-// ofTopic adds the topic or filter that is not valid.
-func ofTopic(err error, name string) error {
+// withTopicName adds the topic or filter to ErrInvalidTopic.
+func withTopicName(err error, name string) error {
 	if errors.Is(err, core.ErrInvalidTopic) {
 		return fmt.Errorf("%w: %.100q", err, name)
 	}

@@ -20,7 +20,7 @@ func (n *node) bind(filter, queue string) {
 	n.want(201, "POST", bindingsPath, fmt.Sprintf(`{"filter":%q,"queue":%q}`, filter, queue), nil)
 }
 
-// bindings follows the pages of a list of bindings.
+// bindings collects all pages of a binding list.
 func (n *node) bindings(query string) []string {
 	out := []string{}
 	for after := ""; ; {
@@ -43,7 +43,7 @@ func TestTopicReachesBoundQueues(t *testing.T) {
 	n.create("a", "")
 	n.create("b/c", "")
 	n.bind("orders/#", "a")
-	n.bind("orders/#", "a") // again: the same
+	n.bind("orders/#", "a") // binding is idempotent
 	n.bind("+/new", "a")
 	n.bind("orders/new", "b/c")
 	if got, want := n.bindings("limit=1"), []string{"+/new a", "orders/# a", "orders/new b/c"}; !slices.Equal(got, want) {
@@ -55,7 +55,7 @@ func TestTopicReachesBoundQueues(t *testing.T) {
 	var res admin.TopicResponse
 	n.want(200, "POST", topicsPath, `{"topic":"orders/new","messages":[{"body":"one"},{"body":"two"}]}`, &res)
 	if len(res.Messages) != 2 || res.Messages[0].Queues != 2 || res.Messages[1].Queues != 2 {
-		t.Fatalf("the publish is answered with %+v", res)
+		t.Fatalf("publish = %+v", res)
 	}
 	for _, queue := range []string{"a", "b/c"} {
 		var list admin.MessageList
@@ -66,10 +66,10 @@ func TestTopicReachesBoundQueues(t *testing.T) {
 	}
 	unbind := bindingsPath + "?queue=a&filter=" + url.QueryEscape("+/new")
 	n.want(204, "DELETE", unbind, "", nil)
-	n.refuse(404, "no_binding", "DELETE", unbind, "")
+	n.wantError(404, "no_binding", "DELETE", unbind, "")
 	n.want(200, "POST", topicsPath, `{"topic":"x/new","messages":[{"body":"lost"}]}`, &res)
 	if res.Messages[0].Queues != 0 {
-		t.Errorf("%d queues got what none is bound to", res.Messages[0].Queues)
+		t.Errorf("an unbound topic matched %d queues", res.Messages[0].Queues)
 	}
 }
 
@@ -81,7 +81,7 @@ func TestFullQueuesAreCounted(t *testing.T) {
 	n.want(200, "POST", topicsPath, `{"topic":"t","messages":[{"body":"one"}]}`, &res)
 	n.want(200, "POST", topicsPath, `{"topic":"t","messages":[{"body":"two"}]}`, &res)
 	if got := res.Messages[0]; got.Queues != 0 || got.Full != 1 {
-		t.Errorf("a publish to a full queue is answered with %+v", got)
+		t.Errorf("publish to a full queue = %+v", got)
 	}
 }
 
@@ -109,13 +109,12 @@ func TestRetainedValues(t *testing.T) {
 	n.want(200, "POST", topicsPath, `{"topic":"a/c","retain":true,"messages":[{}]}`, nil)
 	for query, want := range map[string]string{"": "a a/b d", "filter=a/%23": "a a/b", "filter=d": "d", "filter=%2B/b": "a/b", "filter=a/c": ""} {
 		if got := strings.Join(read(query), " "); got != want {
-			t.Errorf("retained of %q are %q, want %q", query, got, want)
+			t.Errorf("retained topics for %q = %q, want %q", query, got, want)
 		}
 	}
 }
 
-// TestRetainedAnswersAreBounded: a page ends before its bodies are too many bytes.
-func TestRetainedAnswersAreBounded(t *testing.T) {
+func TestRetainedPageHasByteLimit(t *testing.T) {
 	n := start(t)
 	body := strings.Repeat("x", 9<<20)
 	for _, topic := range []string{"a", "b"} {
@@ -124,11 +123,11 @@ func TestRetainedAnswersAreBounded(t *testing.T) {
 	var list admin.RetainedList
 	n.want(200, "GET", retainedPath, "", &list)
 	if len(list.Retained) != 1 || list.Next != "a" {
-		t.Errorf("the answer has %d values and goes on after %q", len(list.Retained), list.Next)
+		t.Errorf("got %d messages with next %q, want 1 with next a", len(list.Retained), list.Next)
 	}
 }
 
-func TestTopicRequestsThatAreRefused(t *testing.T) {
+func TestInvalidTopicRequests(t *testing.T) {
 	n := start(t)
 	n.create("q", "")
 	for _, c := range []struct {
@@ -155,7 +154,7 @@ func TestTopicRequestsThatAreRefused(t *testing.T) {
 		{400, "bad_request", "GET", retainedPath + "?limit=101", ""},
 		{404, "no_route", "GET", topicsPath, ""},
 	} {
-		n.refuse(c.status, c.code, c.method, c.path, c.body)
+		n.wantError(c.status, c.code, c.method, c.path, c.body)
 	}
 	var e admin.ErrorResponse
 	n.want(400, "POST", topicsPath, `{"topic":"a/+","messages":[{"body":"x"}]}`, &e)

@@ -10,14 +10,14 @@ import (
 // Duration is a time.Duration written as "30s" or "1h30m".
 type Duration time.Duration
 
-// MarshalText writes d as time.Duration does.
+// MarshalText formats d like [time.Duration.String].
 func (d Duration) MarshalText() ([]byte, error) { return []byte(time.Duration(d).String()), nil }
 
-// UnmarshalText reads what time.ParseDuration reads.
+// UnmarshalText parses b with [time.ParseDuration].
 func (d *Duration) UnmarshalText(b []byte) error {
 	v, err := time.ParseDuration(string(b))
 	if err != nil {
-		return fmt.Errorf("%q is not a duration such as 30s", b)
+		return fmt.Errorf("invalid duration %q (use a form such as 30s)", b)
 	}
 	*d = Duration(v)
 	return nil
@@ -28,7 +28,7 @@ var (
 	_ encoding.TextUnmarshaler = (*Duration)(nil)
 )
 
-// Queue is a queue as the API shows it.
+// Queue holds a queue's settings and statistics.
 type Queue struct {
 	Name       string    `json:"name"`
 	CreatedAt  time.Time `json:"created_at,omitzero"`
@@ -37,7 +37,7 @@ type Queue struct {
 	Settings   Settings  `json:"settings"`
 }
 
-// Stats counts the messages of a queue.
+// Stats holds a queue's message counts.
 type Stats struct {
 	Messages int64     `json:"messages"`
 	Ready    int64     `json:"ready"`
@@ -46,34 +46,34 @@ type Stats struct {
 	Bytes    int64     `json:"bytes"`
 	Oldest   time.Time `json:"oldest,omitzero"`
 	Waiters  int       `json:"waiters"`
-	Arrived  uint64    `json:"arrived"` // messages that came in since the queue was created
+	Arrived  uint64    `json:"arrived"` // messages enqueued since the queue was created
 }
 
-// Settings are what may be set on a queue. A request names those that it
-// changes; tags, attributes and copy_to are replaced whole.
+// Settings configures a queue. A request includes only the fields to change; tags, attributes and copy_to are
+// replaced, not merged.
 type Settings struct {
 	Kind              string            `json:"kind"` // standard, fifo, priority or memory; fixed once created
 	VisibilityTimeout Duration          `json:"visibility_timeout"`
 	Delay             Duration          `json:"delay"`
-	Retention         Duration          `json:"retention"` // 0s: for ever
+	Retention         Duration          `json:"retention"` // 0s means unlimited
 	ReceiveWait       Duration          `json:"receive_wait"`
 	MaxMessageBytes   int64             `json:"max_message_bytes"`
 	MaxMessages       int64             `json:"max_messages"`
 	MaxBytes          int64             `json:"max_bytes"`
 	Overflow          string            `json:"overflow"` // reject or drop-oldest
-	Marks             string            `json:"marks"`    // async or sync
+	Marks             string            `json:"marks"`    // how delivery records are committed: async or sync
 	ContentDedup      bool              `json:"content_dedup"`
 	DedupScope        string            `json:"dedup_scope"` // queue or group
 	Redelivery        Redelivery        `json:"redelivery"`
 	ExpiredToDLQ      bool              `json:"expired_to_dlq"`
-	CopyTo            []string          `json:"copy_to,omitempty"`       // queues that get a copy of each message; replaced whole
-	MoveTo            string            `json:"move_to,omitempty"`       // the queue that gets them in the place of this one
-	PublishTopic      string            `json:"publish_topic,omitempty"` // the topic that they go to, with {attribute}
+	CopyTo            []string          `json:"copy_to,omitempty"`       // queues that get a copy of each message
+	MoveTo            string            `json:"move_to,omitempty"`       // queue that gets the messages instead of this one
+	PublishTopic      string            `json:"publish_topic,omitempty"` // topic to publish messages to; may contain {attribute}
 	Attributes        map[string]string `json:"attributes,omitempty"`
 	Tags              map[string]string `json:"tags,omitempty"`
 }
 
-// Redelivery is what happens to messages that come back.
+// Redelivery is a queue's retry and dead-letter policy.
 type Redelivery struct {
 	DeadLetterQueue string   `json:"dead_letter_queue"`
 	MaxReceives     int      `json:"max_receives"`
@@ -85,11 +85,10 @@ type Redelivery struct {
 // QueueList is a page of queues.
 type QueueList struct {
 	Queues []Queue `json:"queues"`
-	Next   string  `json:"next,omitempty"` // pass as after; empty: this was the last page
+	Next   string  `json:"next,omitempty"` // "after" parameter for the next page; empty on the last page
 }
 
-// Attribute is an attribute of a message. Value is its text; what is not UTF-8
-// stands in ValueBase64.
+// Attribute is a message attribute. UTF-8 text is in Value, and any other value in ValueBase64.
 type Attribute struct {
 	Name        string `json:"name"`
 	Type        string `json:"type,omitempty"`
@@ -105,12 +104,12 @@ type NewMessage struct {
 	Group       string      `json:"group,omitempty"`
 	DedupID     string      `json:"dedup_id,omitempty"`
 	ContentType string      `json:"content_type,omitempty"`
-	Priority    *int        `json:"priority,omitempty"` // 0 to 9; absent: 4
+	Priority    *int        `json:"priority,omitempty"` // 0 to 9; default 4
 	Delay       *Duration   `json:"delay,omitempty"`
 	TTL         Duration    `json:"ttl,omitzero"`
 }
 
-// PublishRequest sends messages, all or none.
+// PublishRequest sends messages atomically.
 type PublishRequest struct {
 	Messages []NewMessage `json:"messages"`
 }
@@ -120,21 +119,21 @@ type PublishResponse struct {
 	Messages []Published `json:"messages"`
 }
 
-// Published tells what became of a message.
+// Published is the result of sending one message.
 type Published struct {
 	ID        string `json:"id"`
 	Sequence  uint64 `json:"sequence"`
 	Duplicate bool   `json:"duplicate,omitzero"`
 }
 
-// Message is a message as it lies in a queue or is delivered.
+// Message is a peeked or delivered message.
 type Message struct {
 	ID            string      `json:"id"`
 	Sequence      uint64      `json:"sequence"`
 	Body          string      `json:"body,omitempty"`
 	BodyBase64    []byte      `json:"body_base64,omitempty"`
 	Attributes    []Attribute `json:"attributes,omitempty"`
-	Topic         string      `json:"topic,omitempty"` // that it was published to
+	Topic         string      `json:"topic,omitempty"` // set if the message was published to a topic
 	Group         string      `json:"group,omitempty"`
 	DedupID       string      `json:"dedup_id,omitempty"`
 	ContentType   string      `json:"content_type,omitempty"`
@@ -145,15 +144,15 @@ type Message struct {
 	FirstReceived time.Time   `json:"first_received,omitzero"`
 	DeadLetter    *DeadLetter `json:"dead_letter,omitempty"`
 
-	Receipt     string `json:"receipt,omitempty"`     // of a delivery; of a peek, to delete the message
-	Redelivered bool   `json:"redelivered,omitempty"` // of a delivery
-	State       string `json:"state,omitempty"`       // of a peek: ready, in_flight or delayed
-	// VisibleAt is when a message that is not ready will be, unless its consumer settles
-	// it before. Of a peek; absent if that has no time.
+	Receipt     string `json:"receipt,omitempty"`     // settles a delivery, or deletes a peeked message
+	Redelivered bool   `json:"redelivered,omitempty"` // receive only
+	State       string `json:"state,omitempty"`       // peek only: ready, in_flight or delayed
+	// VisibleAt is when a delayed or in-flight message becomes ready, unless it is settled first. Only peek
+	// sets it, and only if the message has a deadline.
 	VisibleAt time.Time `json:"visible_at,omitzero"`
 }
 
-// DeadLetter tells why and from where a message was dead-lettered.
+// DeadLetter records why and from which queue a message was dead-lettered.
 type DeadLetter struct {
 	Source string    `json:"source"`
 	Reason string    `json:"reason"`
@@ -163,13 +162,13 @@ type DeadLetter struct {
 // MessageList is a page of messages.
 type MessageList struct {
 	Messages []Message `json:"messages"`
-	Next     string    `json:"next,omitempty"` // pass as after; empty: this was the last page
+	Next     string    `json:"next,omitempty"` // "after" parameter for the next page; empty on the last page
 }
 
-// ReceiveRequest asks for messages under lease.
+// ReceiveRequest receives messages and hides them for a visibility timeout.
 type ReceiveRequest struct {
-	Max        int       `json:"max,omitzero"`         // 1 to 100; absent: 1
-	Visibility *Duration `json:"visibility,omitempty"` // absent: the queue's
+	Max        int       `json:"max,omitzero"`         // 1 to 100; default 1
+	Visibility *Duration `json:"visibility,omitempty"` // defaults to the queue's visibility timeout
 	Wait       Duration  `json:"wait,omitzero"`        // up to 20s
 	AttemptID  string    `json:"attempt_id,omitempty"`
 }
@@ -192,16 +191,16 @@ type SettleResponse struct {
 	Results []SettleResult `json:"results"`
 }
 
-// SettleResult is empty for a settlement that was done.
+// SettleResult is empty if the settlement succeeded.
 type SettleResult struct {
 	Error *Error `json:"error,omitempty"`
 }
 
-// MoveRequest starts a move task. An empty destination sends each message back to
-// the queue that it was dead-lettered from; those that have none to go to stay.
+// MoveRequest starts a move task. Without a destination, each message returns to the queue that it was
+// dead-lettered from, and messages without such a queue are skipped.
 type MoveRequest struct {
 	Destination string `json:"destination,omitempty"`
-	Rate        int    `json:"rate,omitzero"` // messages a second, up to 500; 0: no limit
+	Rate        int    `json:"rate,omitzero"` // messages per second, up to 500; 0 means unlimited
 }
 
 // Move is a move task.
@@ -211,19 +210,19 @@ type Move struct {
 	Destination string    `json:"destination,omitempty"`
 	Rate        int       `json:"rate,omitzero"`
 	State       string    `json:"state"`             // running, completed, cancelling, cancelled or failed
-	Failure     string    `json:"failure,omitempty"` // why it has failed
+	Failure     string    `json:"failure,omitempty"` // reason, if the state is failed
 	StartedAt   time.Time `json:"started_at"`
-	ToMove      int64     `json:"to_move"` // messages that were ready when it began
+	ToMove      int64     `json:"to_move"` // ready messages when the task started
 	Moved       int64     `json:"moved"`
-	Expired     int64     `json:"expired,omitzero"` // dropped or dead-lettered instead
+	Expired     int64     `json:"expired,omitzero"` // messages that expired instead of being moved
 }
 
-// MoveList has the last tasks of a source, newest first.
+// MoveList lists a queue's recent move tasks, newest first.
 type MoveList struct {
 	Moves []Move `json:"moves"`
 }
 
-// MoveCancelled tells how many messages a cancelled task had moved.
+// MoveCancelled reports how many messages a task moved before it was canceled.
 type MoveCancelled struct {
 	Moved int64 `json:"moved"`
 }
@@ -232,29 +231,29 @@ type MoveCancelled struct {
 type BindRequest struct {
 	Filter   string `json:"filter"`
 	Queue    string `json:"queue"`
-	Selector string `json:"selector,omitempty"` // as in JMS: of these topics, what it selects
+	Selector string `json:"selector,omitempty"` // JMS selector that messages must also match
 }
 
-// Binding is a binding as the API shows it.
+// Binding routes the topics that match a filter to a queue.
 type Binding struct {
 	Filter   string `json:"filter"`
 	Queue    string `json:"queue"`
-	Origin   string `json:"origin"`             // core, sqs, stomp, mqtt or admin
-	NoLocal  string `json:"no_local,omitempty"` // the publisher whose messages are passed over
+	Origin   string `json:"origin"`             // creator: core, sqs, stomp, mqtt, admin or plugin
+	NoLocal  string `json:"no_local,omitempty"` // publisher whose own messages are skipped
 	Selector string `json:"selector,omitempty"`
 }
 
 // BindingList is a page of bindings.
 type BindingList struct {
 	Bindings []Binding `json:"bindings"`
-	Next     string    `json:"next,omitempty"` // pass as after; empty: this was the last page
+	Next     string    `json:"next,omitempty"` // "after" parameter for the next page; empty on the last page
 }
 
 // TopicRequest publishes messages to a topic: each bound queue gets all of them.
 type TopicRequest struct {
 	Topic    string       `json:"topic"`
 	Messages []NewMessage `json:"messages"`
-	Retain   bool         `json:"retain,omitzero"` // keep the last; one without a body removes what is kept
+	Retain   bool         `json:"retain,omitzero"` // retain the last message; an empty body clears the retained one
 }
 
 // TopicResponse has one entry for each message of the request.
@@ -262,66 +261,66 @@ type TopicResponse struct {
 	Messages []TopicPublished `json:"messages"`
 }
 
-// TopicPublished tells what became of a message.
+// TopicPublished is the result of publishing one message.
 type TopicPublished struct {
 	ID       string `json:"id"`
-	Queues   int    `json:"queues"`             // that got a copy
-	Full     int    `json:"full,omitzero"`      // queues that got none, since they are full
-	TooLarge int    `json:"too_large,omitzero"` // queues that got none, since they take no message of that size
+	Queues   int    `json:"queues"`             // queues that got a copy
+	Full     int    `json:"full,omitzero"`      // queues skipped because they are full
+	TooLarge int    `json:"too_large,omitzero"` // queues skipped because of their message size limit
 }
 
-// Retained is the retained value of a topic.
+// Retained is a topic's retained message.
 type Retained struct {
 	Topic   string  `json:"topic"`
 	Message Message `json:"message"`
 }
 
-// RetainedList is a page of retained values, in the order of their topics.
+// RetainedList is a page of retained messages, sorted by topic.
 type RetainedList struct {
 	Retained []Retained `json:"retained"`
-	Next     string     `json:"next,omitempty"` // pass as after; empty: this was the last page
+	Next     string     `json:"next,omitempty"` // "after" parameter for the next page; empty on the last page
 }
 
-// Error says what went wrong: Code is stable, Message is for people.
+// Error describes a failure. Code is stable; Message is human-readable and may change.
 type Error struct {
 	Code    string `json:"code"`
 	Message string `json:"message"`
 }
 
-// ErrorResponse is the body of every answer with a status of 400 or more.
+// ErrorResponse is the body of every API response with status 400 or higher.
 type ErrorResponse struct {
 	Error Error `json:"error"`
 }
 
-// namesOfKind are the spellings of core.QueueKind, by number; the others alike.
-func namesOfKind() []string     { return []string{"standard", "fifo", "priority"} }
-func namesOfOverflow() []string { return []string{"reject", "drop-oldest"} }
-func namesOfMarks() []string    { return []string{"async", "sync"} }
-func namesOfScope() []string    { return []string{"queue", "group"} }
-func namesOfReason() []string {
+// These functions list the API names of the core's enums, indexed by value.
+func kindNames() []string     { return []string{"standard", "fifo", "priority"} }
+func overflowNames() []string { return []string{"reject", "drop-oldest"} }
+func marksNames() []string    { return []string{"async", "sync"} }
+func scopeNames() []string    { return []string{"queue", "group"} }
+func reasonNames() []string {
 	return []string{"", "max_receives", "expired", "rejected"}
 }
 
-// nameOf spells the value n.
-func nameOf[T ~uint8](n T, names []string) string {
+// enumName returns the name of n, or its number if it has none.
+func enumName[T ~uint8](n T, names []string) string {
 	if int(n) < len(names) {
 		return names[n]
 	}
 	return fmt.Sprint(uint8(n))
 }
 
-// valueOf reads the spelling s of the setting key.
-func valueOf[T ~uint8](key, s string, names []string) (T, error) {
+// parseEnum returns the value named s. key identifies the field in the error.
+func parseEnum[T ~uint8](key, s string, names []string) (T, error) {
 	for i, name := range names {
 		if s == name {
 			return T(i), nil
 		}
 	}
-	return 0, fmt.Errorf("%s is %q, not one of %s", key, s, strings.Join(names, ", "))
+	return 0, fmt.Errorf("invalid %s %q: use one of %s", key, s, strings.Join(names, ", "))
 }
 
-// when turns milliseconds since the epoch into a time; 0 is the zero time.
-func when(ms int64) time.Time {
+// fromMillis converts Unix milliseconds to a UTC time; 0 becomes the zero time.
+func fromMillis(ms int64) time.Time {
 	if ms == 0 {
 		return time.Time{}
 	}

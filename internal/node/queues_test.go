@@ -107,7 +107,7 @@ func TestSQSAttributesAreValidated(t *testing.T) {
 	}{
 		"invalid JSON":       {configs.Queue{Name: "a", SQSAttributes: map[string]string{"Policy": "x"}}, "Policy"},
 		"unknown":            {configs.Queue{Name: "a", SQSAttributes: map[string]string{"Policies": "{}"}}, "Unknown Attribute Policies"},
-		"dedicated setting":  {configs.Queue{Name: "a", SQSAttributes: map[string]string{"VisibilityTimeout": "1"}}, "setting of its own"},
+		"dedicated setting":  {configs.Queue{Name: "a", SQSAttributes: map[string]string{"VisibilityTimeout": "1"}}, "dedicated queue setting"},
 		"not FIFO":           {configs.Queue{Name: "a", SQSAttributes: map[string]string{"FifoThroughputLimit": "perQueue"}}, "FifoQueue"},
 		"wrong dedup scope":  {configs.Queue{Name: "a.fifo", SQSAttributes: map[string]string{"FifoThroughputLimit": "perMessageGroupId"}}, "DeduplicationScope"},
 		"two encryptions":    {configs.Queue{Name: "a", SQSAttributes: map[string]string{"KmsMasterKeyId": "x", "SqsManagedSseEnabled": "true"}}, "one type of server-side encryption"},

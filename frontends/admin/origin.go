@@ -7,13 +7,13 @@ import (
 	"github.com/leasemq/broker/frontends"
 )
 
-// ownHostsOnly refuses requests whose Host cannot be a name of this machine.
-func ownHostsOnly(next http.Handler) http.Handler {
+// checkHost prevents DNS rebinding: it rejects requests whose Host header cannot name this machine.
+func checkHost(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if local, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr); !frontends.IsOwnName(r.Host, local) {
 			writeError(w, http.StatusForbidden, Error{
 				Code:    "foreign_host",
-				Message: "on this machine the listener answers to its addresses, localhost and names without a dot, and not to " + r.Host,
+				Message: "Host " + r.Host + " is not allowed: use an IP address, localhost or a name without a dot",
 			})
 			return
 		}
@@ -21,14 +21,13 @@ func ownHostsOnly(next http.Handler) http.Handler {
 	})
 }
 
-// sameOriginOnly refuses requests that change something and that a browser sends
-// from a page of another site.
+// sameOriginOnly prevents CSRF: it rejects state-changing requests from other origins.
 func sameOriginOnly(next http.Handler) http.Handler {
 	p := http.NewCrossOriginProtection()
 	p.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		writeError(w, http.StatusForbidden, Error{
 			Code:    "foreign_origin",
-			Message: "requests from pages of other sites are refused",
+			Message: "cross-origin requests are not allowed",
 		})
 	}))
 	return p.Handler(next)

@@ -1,0 +1,83 @@
+package admin
+
+import (
+	"sync/atomic"
+
+	"github.com/leasemq/broker/core"
+)
+
+// backend is a reference-counted handle to one engine. A request uses the same backend from start to finish.
+type backend struct {
+	engine        *core.Engine
+	client        *core.Client
+	setAttributes func(cfg *core.QueueConfig, attributes map[string]string) error
+
+	// calls counts the requests that use the engine. detach adds detachedFlag to it.
+	calls atomic.Int64
+	idle  chan struct{} // closed once the backend is detached and unused
+}
+
+// detachedFlag exceeds any possible number of calls.
+const detachedFlag = 1 << 32
+
+// acquire takes a reference. It fails if the backend has been detached.
+func (a *backend) acquire() (ok bool) {
+	for {
+		n := a.calls.Load()
+		if n >= detachedFlag {
+			return false
+		}
+		if a.calls.CompareAndSwap(n, n+1) {
+			return true
+		}
+	}
+}
+
+// release drops a reference.
+func (a *backend) release() {
+	if a.calls.Add(-1) == detachedFlag {
+		close(a.idle)
+	}
+}
+
+// detach makes all later calls to acquire fail.
+func (a *backend) detach() {
+	if a.calls.Add(detachedFlag) == detachedFlag {
+		close(a.idle)
+	}
+}
+
+// SetEngine directs new requests to engine, or to the primary if engine is nil; see Options.Primary. Active
+// requests keep the previous engine, and the returned channel is closed when they have finished.
+//
+// SetEngine does not block and is safe for concurrent use.
+func (s *Server) SetEngine(engine *core.Engine) <-chan struct{} {
+	var next *backend
+	if engine != nil {
+		next = &backend{
+			engine:        engine,
+			client:        engine.Client(core.Principal{Broker: true}),
+			setAttributes: s.options.SetAttributes,
+			idle:          make(chan struct{}),
+		}
+	}
+	before := s.backend.Swap(next)
+	if before == nil {
+		none := make(chan struct{})
+		close(none)
+		return none
+	}
+	before.detach()
+	return before.idle
+}
+
+// acquire returns the current backend, which the caller must release, or nil if there is no engine.
+func (s *Server) acquire() *backend {
+	for {
+		a := s.backend.Load()
+		if a == nil || a.acquire() {
+			return a
+		}
+		// The backend was replaced after the load; retry.
+	}
+}
