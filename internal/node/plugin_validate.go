@@ -74,7 +74,7 @@ func checkPluginMethods(p plugins.Plugin) error {
 	}
 	extras := []reflect.Type{
 		reflect.TypeFor[plugins.Reloader](), reflect.TypeFor[plugins.Enabler](), reflect.TypeFor[plugins.QueueReserver](),
-		reflect.TypeFor[plugins.FileChecker](), reflect.TypeFor[io.Closer](),
+		reflect.TypeFor[plugins.FileChecker](), reflect.TypeFor[plugins.BannerProvider](), reflect.TypeFor[io.Closer](),
 	}
 	if _, ok := p.(prometheus.Collector); !ok { // a collector has an unrelated Describe method
 		extras = append(extras, reflect.TypeFor[plugins.Describer]())
