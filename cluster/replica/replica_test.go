@@ -63,7 +63,7 @@ func TestReseedForgetsTheLeaseHolder(t *testing.T) {
 
 func peerAt(node string, role peers.Role, seq uint64) peers.Status {
 	s := peers.Status{Node: node, Role: role}
-	s.SetApplied(change.LogPosition{Generation: 1, Epoch: 1, Seq: seq})
+	s.SetApplied(change.LogPosition{Generation: 1, Epoch: 1, Seq: seq, Hash: [len(change.LogPosition{}.Hash)]byte{1}})
 	return s
 }
 
