@@ -74,7 +74,6 @@ func allowed() map[string]string {
 	return map[string]string{
 		"cmd/cli/version.go: package-level var version":         "the linker sets it: -ldflags -X needs a variable",
 		"cmd/cli/version.go: package-level var revision":        "the linker sets it: -ldflags -X needs a variable",
-		"broker.go: package-level var ErrFile":                  "re-exports an error from an internal package",
 		"frontends/admin/console/console.go: package-level var": "go:embed needs a variable",
 		"cmd/cli/serve.go: package-level var spareThreads":      "a process has threads to spare once, however many servers it runs",
 	}
