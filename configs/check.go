@@ -8,11 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 )
-
-// MaxDrainTimeout is the upper bound of drain.timeout.
-const MaxDrainTimeout = 4 * time.Second
 
 const maxHostnameBytes = 253
 

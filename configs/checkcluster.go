@@ -6,14 +6,6 @@ import (
 	"net/url"
 	"regexp"
 	"strings"
-	"time"
-)
-
-// Bounds of cluster.log_size and cluster.trim_after.
-const (
-	MinLogSize   = 64 << 20
-	MaxLogSize   = 1 << 40
-	MinTrimAfter = time.Second
 )
 
 // cluster validates the cluster settings.

@@ -110,7 +110,7 @@ func TestUnsyncedLogIsRefused(t *testing.T) {
 		broker.Edit(func(s *configs.Config) {
 			s.Cluster.Node, s.Cluster.GossipListen, s.Cluster.Join = "a", at[0], at
 			s.Cluster.NATS, s.Cluster.NATSUserFile, s.Cluster.NATSSystemUserFile = urls, user, system
-			s.Cluster.LogSize = configs.MinLogSize
+			s.Cluster.LogSize = 64 << 20
 		}))
 	if err != nil {
 		t.Fatal(err)

@@ -88,7 +88,7 @@ func (c *testCluster) start(i int) {
 			s.Cluster.Node, s.Cluster.Witness = name, i == 2
 			s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = c.log[i], c.gossip[i], c.gossip
 			s.Cluster.NATS, s.Cluster.NATSUserFile, s.Cluster.NATSSystemUserFile = c.nats, c.natsUser, c.natsSystem
-			s.Cluster.LogSize, s.Cluster.TrimAfter = configs.MinLogSize, configs.MinTrimAfter
+			s.Cluster.LogSize, s.Cluster.TrimAfter = 64<<20, time.Second
 		}))
 	if err != nil {
 		c.t.Fatal(err)
@@ -475,7 +475,7 @@ func TestReseedResumesAfterCrash(t *testing.T) {
 
 // The test assumes that the maximum log size exceeds the free disk space.
 func TestOversizedLogWarns(t *testing.T) {
-	for size, want := range map[int64]bool{configs.MinLogSize: false, configs.MaxLogSize: true} {
+	for size, want := range map[int64]bool{64 << 20: false, 1 << 40: true} {
 		var logged bytes.Buffer
 		addr := clustertest.FreeAddresses(t, 2)
 		node, err := broker.Run(t.Context(), broker.Data(t.TempDir()), broker.WithLogger(slog.New(slog.NewTextHandler(&logged, nil))),

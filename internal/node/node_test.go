@@ -199,8 +199,8 @@ func TestPerQueueMetricsCanBeDisabled(t *testing.T) {
 }
 
 func TestDrainLimitMatchesFrontends(t *testing.T) {
-	if configs.MaxDrainTimeout != frontends.MaxDrain {
-		t.Errorf("drain.timeout allows %v, but frontends drain for %v", configs.MaxDrainTimeout, frontends.MaxDrain)
+	if configs.Default().Drain.Timeout != frontends.MaxDrain {
+		t.Errorf("drain.timeout allows %v, but frontends drain for %v", configs.Default().Drain.Timeout, frontends.MaxDrain)
 	}
 }
 
