@@ -22,38 +22,37 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// maxOutlive is how long clients may take in all when their primary is killed.
-const maxOutlive = 90 * time.Second
+// clientFailoverTimeout bounds a client's whole workload, including the failover.
+const clientFailoverTimeout = 90 * time.Second
 
-// settled waits until one broker is the primary, the other one follows, and the
-// log's leader is elsewhere, as it is kept, and returns both.
-func (f *fleet) settled() (primary, standby *member) {
-	f.t.Helper()
-	f.awaitBoth()
-	err := harness.Eventually(maxCluster, func() (bool, error) {
-		primary, standby = f.awaitPrimary("")
-		if f.logLeader() != primary {
+// awaitStable waits for a primary and a standby, and for log leadership to move off the primary.
+func (tc *testCluster) awaitStable() (primary, standby *member) {
+	tc.t.Helper()
+	tc.awaitStandby()
+	err := harness.Eventually(clusterTimeout, func() (bool, error) {
+		primary, standby = tc.awaitPrimary("")
+		if tc.logLeader() != primary {
 			return true, nil
 		}
-		time.Sleep(watchPause)
+		time.Sleep(pollInterval)
 		return false, nil
 	})
 	if err != nil {
-		f.t.Fatalf("the log's leader stays on the primary: %v", err)
+		tc.t.Fatalf("log leadership did not move off the primary: %v", err)
 	}
 	return primary, standby
 }
 
-// TestStompJSOutlivesThePrimary has @stomp/stompjs connect again by itself: what has
-// a RECEIPT is there, and what was acknowledged does not come again.
-func TestStompJSOutlivesThePrimary(t *testing.T) {
+// TestStompJSSurvivesFailover relies on the automatic reconnect of @stomp/stompjs. Sends confirmed by a
+// RECEIPT must survive, and acknowledged messages must not be redelivered.
+func TestStompJSSurvivesFailover(t *testing.T) {
 	t.Parallel()
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
 	harness.NeedPackage(t, "@stomp/stompjs")
 	harness.NeedPackage(t, "ws")
-	f := startFleet(t)
-	primary, standby := f.settled()
-	ctx, cancel := context.WithTimeout(t.Context(), maxOutlive)
+	tc := startCluster(t)
+	primary, standby := tc.awaitStable()
+	ctx, cancel := context.WithTimeout(t.Context(), clientFailoverTimeout)
 	defer cancel()
 	ws := func(m *member) string { return "ws://" + m.process.WS + "/ws" }
 	cmd := exec.CommandContext(ctx, node, filepath.Join("testdata", "js", "stompjs_failover.mjs"), ws(standby), ws(primary))
@@ -70,7 +69,7 @@ func TestStompJSOutlivesThePrimary(t *testing.T) {
 	for lines := bufio.NewScanner(stdout); lines.Scan(); {
 		if killed = killed || lines.Text() == "KILL"; lines.Text() == "KILL" {
 			primary.kill()
-			f.did("killed the primary, " + primary.name)
+			tc.logEvent("killed the primary, " + primary.name)
 			continue
 		}
 		t.Log(lines.Text())
@@ -80,15 +79,15 @@ func TestStompJSOutlivesThePrimary(t *testing.T) {
 	}
 }
 
-// TestPahoOutlivesThePrimary has autopaho publish and receive with QoS 2, in sessions
-// that go on: on each topic all messages come once, in order.
-func TestPahoOutlivesThePrimary(t *testing.T) {
+// TestPahoSurvivesFailover uses autopaho with QoS 2 and persistent sessions. Each topic's messages must
+// arrive exactly once, in order.
+func TestPahoSurvivesFailover(t *testing.T) {
 	t.Parallel()
-	f := startFleet(t)
-	primary, standby := f.settled()
-	ctx, cancel := context.WithTimeout(t.Context(), maxOutlive)
+	tc := startCluster(t)
+	primary, standby := tc.awaitStable()
+	ctx, cancel := context.WithTimeout(t.Context(), clientFailoverTimeout)
 	defer cancel()
-	// Of each two one client begins at the standby, and knows that alone.
+	// One publisher and one subscriber know only the standby's address.
 	both, one := []string{primary.process.MQTT, standby.process.MQTT}, []string{standby.process.MQTT}
 	var got harness.Collector
 	var topics []string
@@ -104,7 +103,7 @@ func TestPahoOutlivesThePrimary(t *testing.T) {
 	const messages = 300
 	for i := range messages {
 		for p, pub := range publishers {
-			for to := range publishers { // a 2 at the end is the QoS, to arrivals.check
+			for to := range publishers { // a trailing 2 in the topic makes Collector.Check reject duplicates
 				topic := fmt.Sprintf("t%d/%d-qos2", to, p)
 				if i == 0 {
 					topics = append(topics, topic)
@@ -118,7 +117,7 @@ func TestPahoOutlivesThePrimary(t *testing.T) {
 		}
 		if i == messages/2 {
 			primary.kill()
-			f.did("killed the primary, " + primary.name)
+			tc.logEvent("killed the primary, " + primary.name)
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
@@ -126,20 +125,19 @@ func TestPahoOutlivesThePrimary(t *testing.T) {
 	all := got.Await(t, topics, messages)
 	for _, topic := range topics {
 		if n := len(all[topic]); n != messages {
-			t.Errorf("%s: %d messages came, want %d", topic, n, messages)
+			t.Errorf("%s: received %d messages, want %d", topic, n, messages)
 		}
 	}
 }
 
-// TestAWSSDKOutlivesThePrimary has aws-sdk-go-v2 with the retries that it has by
-// itself: by way of the standby no call fails, at the address of the primary that is
-// gone calls do, and the other one is asked. On a FIFO queue each message comes once,
-// in order.
-func TestAWSSDKOutlivesThePrimary(t *testing.T) {
+// TestAWSSDKSurvivesFailover uses aws-sdk-go-v2 with its default retries. Calls through the standby must not
+// fail; calls to the dead primary fail and move to the other node. FIFO messages must arrive exactly once, in
+// order.
+func TestAWSSDKSurvivesFailover(t *testing.T) {
 	t.Parallel()
-	f := startFleet(t)
-	primary, standby := f.settled()
-	ctx, cancel := context.WithTimeout(t.Context(), maxOutlive)
+	tc := startCluster(t)
+	primary, standby := tc.awaitStable()
+	ctx, cancel := context.WithTimeout(t.Context(), clientFailoverTimeout)
 	defer cancel()
 	first := &retryingSDK{t: t, ctx: ctx, clients: []*sqs.Client{defaultSDK(standby)}}
 	queue, err := first.clients[0].CreateQueue(ctx, &sqs.CreateQueueInput{
@@ -164,11 +162,11 @@ func TestAWSSDKOutlivesThePrimary(t *testing.T) {
 			}
 		})
 	}
-	var taken orderedTaken
+	var taken consumedGroups
 	for c := range 2 {
 		load.Go(func() {
 			for taken.count() < groups*messages && ctx.Err() == nil {
-				[]*retryingSDK{first, second}[c].take(&taken)
+				[]*retryingSDK{first, second}[c].receiveAndDelete(&taken)
 			}
 		})
 	}
@@ -176,20 +174,20 @@ func TestAWSSDKOutlivesThePrimary(t *testing.T) {
 		select {
 		case <-half:
 		case <-ctx.Done():
-			t.Fatal("the clients do not get on")
+			t.Fatal("timed out before half of the messages were sent")
 		}
 	}
 	primary.kill()
-	f.did("killed the primary, " + primary.name)
+	tc.logEvent("killed the primary, " + primary.name)
 	load.Wait()
 	taken.check(t, groups, messages)
 	if first.failed > 0 {
-		t.Errorf("%d calls by way of the standby failed in spite of retries", first.failed)
+		t.Errorf("%d calls through the standby failed despite retries", first.failed)
 	}
-	t.Logf("%d calls at the primary failed", second.failed)
+	t.Logf("%d calls to the primary failed", second.failed)
 }
 
-// defaultSDK is a client of the AWS SDK with nothing changed but the endpoint.
+// defaultSDK returns an AWS SDK client for m with default retry settings.
 func defaultSDK(m *member) *sqs.Client {
 	return sqs.New(sqs.Options{
 		BaseEndpoint: aws.String("http://" + m.sqs), Region: "us-east-1",
@@ -197,24 +195,23 @@ func defaultSDK(m *member) *sqs.Client {
 	})
 }
 
-// retryingSDK is an application with clients for one or more addresses: a call that
-// fails is made by the next one.
+// retryingSDK models an application that retries a failed call on its next endpoint.
 type retryingSDK struct {
 	t       *testing.T
 	ctx     context.Context
 	queue   *string
 	clients []*sqs.Client
 
-	mu     sync.Mutex
-	at     int
-	failed int
+	mu      sync.Mutex
+	current int
+	failed  int
 }
 
-// call makes a call until it works.
+// call retries f until it succeeds or the context ends.
 func (s *retryingSDK) call(what string, f func(c *sqs.Client) error) {
 	for s.ctx.Err() == nil {
 		s.mu.Lock()
-		at := s.at
+		at := s.current
 		s.mu.Unlock()
 		err := f(s.clients[at%len(s.clients)])
 		if err == nil {
@@ -225,8 +222,8 @@ func (s *retryingSDK) call(what string, f func(c *sqs.Client) error) {
 		}
 		s.mu.Lock()
 		s.failed++
-		if s.at == at {
-			s.at++ // and not another caller already
+		if s.current == at {
+			s.current++ // no other caller has switched endpoints yet
 		}
 		s.mu.Unlock()
 	}
@@ -242,8 +239,8 @@ func (s *retryingSDK) send(group string, i int) {
 	})
 }
 
-// take receives once and deletes what came.
-func (s *retryingSDK) take(taken *orderedTaken) {
+// receiveAndDelete receives one batch and deletes its messages.
+func (s *retryingSDK) receiveAndDelete(taken *consumedGroups) {
 	var got []types.Message
 	s.call("receive", func(c *sqs.Client) error {
 		out, err := c.ReceiveMessage(s.ctx, &sqs.ReceiveMessageInput{
@@ -264,14 +261,14 @@ func (s *retryingSDK) take(taken *orderedTaken) {
 	}
 }
 
-// orderedTaken is what was received and deleted, by group.
-type orderedTaken struct {
+// consumedGroups records the bodies that were received and deleted, by message group.
+type consumedGroups struct {
 	mu     sync.Mutex
 	bodies map[string][]string
 	total  int
 }
 
-func (o *orderedTaken) add(group, body string) {
+func (o *consumedGroups) add(group, body string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.bodies == nil {
@@ -281,23 +278,23 @@ func (o *orderedTaken) add(group, body string) {
 	o.total++
 }
 
-func (o *orderedTaken) count() int {
+func (o *consumedGroups) count() int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.total
 }
 
-// check wants the numbers from 0 on of each group, once and in order.
-func (o *orderedTaken) check(t *testing.T, groups, messages int) {
+// check verifies that each group has the bodies 0 to messages-1 exactly once, in order.
+func (o *consumedGroups) check(t *testing.T, groups, messages int) {
 	t.Helper()
 	for g := range groups {
 		bodies := o.bodies[fmt.Sprint("g", g)]
 		if len(bodies) != messages {
-			t.Errorf("group %d: %d messages came, want %d", g, len(bodies), messages)
+			t.Errorf("group %d: received %d messages, want %d", g, len(bodies), messages)
 		}
 		for i, body := range bodies {
 			if body != strconv.Itoa(i) {
-				t.Errorf("group %d: message %s came where %d is due", g, body, i)
+				t.Errorf("group %d: got message %s, want %d", g, body, i)
 				break
 			}
 		}

@@ -20,14 +20,14 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// Bounds of what a test waits for at a demo.
+// Timeouts and message count for the demo tests.
 const (
-	maxDemoStart    = 90 * time.Second
-	maxDemoTakeOver = time.Minute
-	demoMessages    = 50
+	demoStartTimeout    = 90 * time.Second
+	demoFailoverTimeout = time.Minute
+	demoMessages        = 50
 )
 
-// demo is a process that runs a cluster of three.
+// demo is a "broker cluster demo" process, which runs three nodes.
 type demo struct {
 	t      *testing.T
 	cmd    *exec.Cmd
@@ -36,7 +36,7 @@ type demo struct {
 	exited chan struct{}
 }
 
-// demoNode is a node in the ports file of a demo.
+// demoNode is an entry in the demo's ports file.
 type demoNode struct {
 	Node, Role, SQS, STOMP, MQTT, Admin string
 	PID                                 int
@@ -55,10 +55,10 @@ func startDemo(t *testing.T, dir string) *demo {
 	go func() { _ = d.cmd.Wait(); close(d.exited) }()
 	t.Cleanup(func() { d.stop() })
 	var nodes []demoNode
-	err := harness.Eventually(maxDemoStart, func() (bool, error) {
+	err := harness.Eventually(demoStartTimeout, func() (bool, error) {
 		select {
 		case <-d.exited:
-			return false, errors.New("the demo has ended")
+			return false, errors.New("the demo exited")
 		default:
 		}
 		b, err := os.ReadFile(ports)
@@ -72,17 +72,17 @@ func startDemo(t *testing.T, dir string) *demo {
 	}
 	for _, n := range nodes {
 		if _, known := d.nodes[n.Role]; known || n.PID == 0 || n.Admin == "" {
-			t.Fatalf("the ports file has %+v", nodes)
+			t.Fatalf("invalid ports file: %+v", nodes)
 		}
 		d.nodes[n.Role] = n
 	}
 	if got := slices.Sorted(maps.Keys(d.nodes)); !slices.Equal(got, []string{"primary", "standby", "witness"}) {
-		t.Fatalf("the roles are %q", got)
+		t.Fatalf("roles = %q, want primary, standby and witness", got)
 	}
 	return d
 }
 
-// stop asks the demo to end, and returns its exit code.
+// stop sends SIGTERM to the demo and returns its exit code.
 func (d *demo) stop() int {
 	if err := d.cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		d.t.Errorf("signal the demo: %v", err)
@@ -90,15 +90,15 @@ func (d *demo) stop() int {
 	select {
 	case <-d.exited:
 	case <-time.After(harness.StopTimeout):
-		d.t.Errorf("the demo still runs %v after SIGTERM\n%s", harness.StopTimeout, d.log)
+		d.t.Errorf("the demo is still running %v after SIGTERM\n%s", harness.StopTimeout, d.log)
 		_ = d.cmd.Process.Kill()
 		<-d.exited
 	}
 	return d.cmd.ProcessState.ExitCode()
 }
 
-// awaitGone waits until nobody serves at addr any more.
-func awaitGone(t *testing.T, addr string) {
+// awaitPortClosed waits until addr refuses connections.
+func awaitPortClosed(t *testing.T, addr string) {
 	t.Helper()
 	err := harness.Eventually(harness.StopTimeout, func() (bool, error) {
 		c, err := net.Dial("tcp", addr)
@@ -108,11 +108,11 @@ func awaitGone(t *testing.T, addr string) {
 		return err != nil, nil
 	})
 	if err != nil {
-		t.Errorf("%s is still served: %v", addr, err)
+		t.Errorf("%s still accepts connections: %v", addr, err)
 	}
 }
 
-// clusterCommand runs a command and returns its exit code and what it wrote.
+// clusterCommand runs a "broker cluster" subcommand and returns its exit code and output.
 func clusterCommand(t *testing.T, admin string, args ...string) (int, string) {
 	t.Helper()
 	cmd := exec.Command(os.Getenv(harness.BrokerVariable), append([]string{"cluster", "--admin", admin}, args...)...)
@@ -123,13 +123,13 @@ func clusterCommand(t *testing.T, admin string, args ...string) (int, string) {
 	return cmd.ProcessState.ExitCode(), string(out)
 }
 
-// drainThrough receives and deletes through a node that may not have a primary for
-// a while, until all that is wanted has come.
+// drainThrough consumes messages through addr until it has seen all wanted bodies. It retries errors because
+// the cluster may temporarily have no primary.
 func drainThrough(t *testing.T, addr, queue string, wanted map[string]bool) {
 	t.Helper()
 	var client *harness.SQSClient
 	var last error
-	err := harness.Eventually(maxDemoTakeOver, func() (bool, error) {
+	err := harness.Eventually(demoFailoverTimeout, func() (bool, error) {
 		if client == nil {
 			if client, last = harness.TryDialSQS(t, addr); last != nil {
 				client = nil
@@ -149,42 +149,42 @@ func drainThrough(t *testing.T, addr, queue string, wanted map[string]bool) {
 		return len(wanted) == 0, nil
 	})
 	if err != nil {
-		t.Fatalf("%d messages that were acknowledged did not come: %v; the last error is %v", len(wanted), err, last)
+		t.Fatalf("%d acknowledged messages were not received: %v; last error: %v", len(wanted), err, last)
 	}
 }
 
-func TestADemoOutlivesItsPrimary(t *testing.T) {
+func TestDemoSurvivesFailover(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "demo")
 	d := startDemo(t, dir)
 	primary, standby, witness := d.nodes["primary"], d.nodes["standby"], d.nodes["witness"]
 	if witness.SQS+witness.STOMP+witness.MQTT != "" || standby.SQS == "" || standby.STOMP == "" || standby.MQTT == "" {
-		t.Errorf("the listeners are those of %+v", d.nodes)
+		t.Errorf("want client listeners on the standby and none on the witness, got %+v", d.nodes)
 	}
 	if info, err := os.Stat(filepath.Join(dir, "secret")); err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("the secret: %v, %v", info, err)
+		t.Errorf("secret file: %v, %v; want mode 0600", info, err)
 	}
 	if code, out := clusterCommand(t, witness.Admin, "status"); code != 0 || !strings.Contains(out, "primary "+primary.Node+", ") {
-		t.Errorf("status exits with %d: %s", code, out)
+		t.Errorf("status exited with %d: %s", code, out)
 	}
 
-	// Sent to one node, received from the other.
-	there, here := harness.DialSQS(t, &harness.Node{T: t, SQS: standby.SQS}), harness.DialSQS(t, &harness.Node{T: t, SQS: primary.SQS})
-	queue := there.CreateQueue(t, "orders", map[string]string{"VisibilityTimeout": "5"})
-	if _, err := there.Send(harness.SQSSend{QueueUrl: queue, MessageBody: "first"}); err != nil {
+	// Send through the standby and receive from the primary.
+	viaStandby, viaPrimary := harness.DialSQS(t, &harness.Node{T: t, SQS: standby.SQS}), harness.DialSQS(t, &harness.Node{T: t, SQS: primary.SQS})
+	queue := viaStandby.CreateQueue(t, "orders", map[string]string{"VisibilityTimeout": "5"})
+	if _, err := viaStandby.Send(harness.SQSSend{QueueUrl: queue, MessageBody: "first"}); err != nil {
 		t.Fatal(err)
 	}
-	got, err := here.Receive(queue, 1, 10)
+	got, err := viaPrimary.Receive(queue, 1, 10)
 	if err != nil || len(got) != 1 || got[0].Body != "first" {
-		t.Fatalf("the primary gives %+v: %v", got, err)
+		t.Fatalf("receive from the primary: got %+v, error %v", got, err)
 	}
-	if err := there.Delete(queue, got[0].ReceiptHandle); err != nil {
+	if err := viaStandby.Delete(queue, got[0].ReceiptHandle); err != nil {
 		t.Fatal(err)
 	}
 
 	wanted := map[string]bool{}
 	for i := range demoMessages {
 		body := fmt.Sprint("message ", i)
-		if _, err := here.Send(harness.SQSSend{QueueUrl: queue, MessageBody: body}); err != nil {
+		if _, err := viaPrimary.Send(harness.SQSSend{QueueUrl: queue, MessageBody: body}); err != nil {
 			t.Fatal(err)
 		}
 		wanted[body] = true
@@ -197,17 +197,17 @@ func TestADemoOutlivesItsPrimary(t *testing.T) {
 		return strings.Contains(d.log.String(), "node "+primary.Node+" exited: signal: killed"), nil
 	})
 	if err != nil {
-		t.Errorf("the demo does not say that the node was killed: %v\n%s", err, d.log)
+		t.Errorf("the demo did not report the killed node: %v\n%s", err, d.log)
 	}
 	code, out := clusterCommand(t, standby.Admin, "status")
 	if code != 1 || !strings.Contains(out, "primary "+standby.Node+", ") || !strings.Contains(out, "degraded: "+primary.Node+" cannot be reached") {
-		t.Errorf("status exits with %d: %s", code, out)
+		t.Errorf("status exited with %d: %s", code, out)
 	}
-	demoGoesOn(t, d, dir, queue)
+	checkDemoRestart(t, d, dir, queue)
 }
 
-// demoGoesOn stops a demo that has lost its primary, and runs it again.
-func demoGoesOn(t *testing.T, d *demo, dir, queue string) {
+// checkDemoRestart restarts a demo that lost its primary and verifies its addresses, data and handover.
+func checkDemoRestart(t *testing.T, d *demo, dir, queue string) {
 	t.Helper()
 	standby := d.nodes["standby"]
 	client, err := harness.TryDialSQS(t, standby.SQS)
@@ -218,10 +218,10 @@ func demoGoesOn(t *testing.T, d *demo, dir, queue string) {
 		t.Fatal(err)
 	}
 	if code := d.stop(); code != 0 {
-		t.Errorf("the demo exits with %d\n%s", code, d.log)
+		t.Errorf("the demo exited with %d\n%s", code, d.log)
 	}
 	for _, n := range d.nodes {
-		awaitGone(t, n.Admin)
+		awaitPortClosed(t, n.Admin)
 	}
 	again := startDemo(t, dir)
 	addrs := func(d *demo) map[string]string {
@@ -232,7 +232,7 @@ func demoGoesOn(t *testing.T, d *demo, dir, queue string) {
 		return m
 	}
 	if got, want := addrs(again), addrs(d); !maps.Equal(got, want) {
-		t.Errorf("the addresses are %v, and were %v", got, want)
+		t.Errorf("addresses after restart = %v, want %v", got, want)
 	}
 	for _, n := range []demoNode{again.nodes["primary"], again.nodes["standby"]} {
 		res, err := http.Get("http://" + n.Admin + "/api/v1/queues/orders")
@@ -249,11 +249,11 @@ func demoGoesOn(t *testing.T, d *demo, dir, queue string) {
 	drainThrough(t, again.nodes["standby"].SQS, queue, map[string]bool{"kept": true})
 	code, out := clusterCommand(t, again.nodes["standby"].Admin, "handover", "-o", "name")
 	if code != 0 || !strings.Contains(out, again.nodes["standby"].Node+"\n") {
-		t.Errorf("handover exits with %d: %s", code, out)
+		t.Errorf("handover exited with %d: %s", code, out)
 	}
 }
 
-func TestNodesOfADemoDieWithIt(t *testing.T) {
+func TestDemoNodesExitWithParent(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("only Linux kills the children of a process that is killed")
 	}
@@ -263,6 +263,6 @@ func TestNodesOfADemoDieWithIt(t *testing.T) {
 	}
 	<-d.exited
 	for _, n := range d.nodes {
-		awaitGone(t, n.Admin)
+		awaitPortClosed(t, n.Admin)
 	}
 }

@@ -17,12 +17,12 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// clusterDiskBytes is the size of a disk that a node has for itself.
+// clusterDiskBytes is the size of a node's dedicated disk.
 const clusterDiskBytes = 384 << 20
 
-// ownDisks gives some nodes of a cluster a disk each, and returns where they are by the
-// names of the nodes. They are files with ext4 on them, since that can be frozen.
-func ownDisks(t *testing.T, names ...string) map[string]string {
+// mountDisks mounts a loop device for each named node and returns the mount points by name. It uses ext4,
+// which supports freezing.
+func mountDisks(t *testing.T, names ...string) map[string]string {
 	t.Helper()
 	disks := make(map[string]string)
 	for _, name := range names {
@@ -38,7 +38,7 @@ func ownDisks(t *testing.T, names ...string) map[string]string {
 		}
 		for _, command := range [][]string{{"mkfs.ext4", "-q", image}, {"mount", "-o", "loop", image, dir}} {
 			if out, err := exec.Command(command[0], command[1:]...).CombinedOutput(); err != nil {
-				harness.Unavailable(t, "a disk of its own needs root and %s: %v: %s", command[0], err, out)
+				harness.Unavailable(t, "mounting a loop device requires root and %s: %v: %s", command[0], err, out)
 			}
 		}
 		t.Cleanup(func() {
@@ -51,23 +51,23 @@ func ownDisks(t *testing.T, names ...string) map[string]string {
 	return disks
 }
 
-// Requests to a file system, of linux/fs.h.
+// The FIFREEZE and FITHAW ioctl requests from linux/fs.h.
 const (
 	requestFreeze = 0xC0045877
 	requestThaw   = 0xC0045878
 )
 
-// freezeDisk lets all that is written to a disk wait, fsyncs too, until thawDisk.
+// freezeDisk blocks all writes and fsyncs on a file system until thawDisk is called.
 func freezeDisk(t *testing.T, dir string) {
 	t.Helper()
-	if err := onDisk(dir, requestFreeze); err != nil {
+	if err := diskIoctl(dir, requestFreeze); err != nil {
 		t.Fatalf("freeze %s: %v", dir, err)
 	}
 }
 
-func thawDisk(dir string) error { return onDisk(dir, requestThaw) }
+func thawDisk(dir string) error { return diskIoctl(dir, requestThaw) }
 
-func onDisk(dir string, request uint) error {
+func diskIoctl(dir string, request uint) error {
 	d, err := os.Open(dir)
 	if err != nil {
 		return err
@@ -76,30 +76,30 @@ func onDisk(dir string, request uint) error {
 	return unix.IoctlSetInt(int(d.Fd()), request, 0)
 }
 
-// longAlone skips a test that takes long, and that only the long run has.
-func longAlone(t *testing.T) {
+// requireSoak skips the test unless LEASEMQ_SOAK is set.
+func requireSoak(t *testing.T) {
 	t.Helper()
 	if os.Getenv("LEASEMQ_SOAK") == "" {
-		t.Skip("a part of LEASEMQ_SOAK=1")
+		t.Skip("requires LEASEMQ_SOAK=1")
 	}
 }
 
-// TestClusterSurvivesASlowDisk has the disk of the primary take long for everything, and
-// then stand still for three leases: another one leads, as the lease needs what is written.
+// TestClusterSurvivesASlowDisk slows the primary's disk, then freezes it for three lease periods. The standby
+// must be promoted, because keeping the lease requires disk writes.
 func TestClusterSurvivesASlowDisk(t *testing.T) {
-	longAlone(t)
+	requireSoak(t)
 	t.Parallel()
-	disks := ownDisks(t, "a", "b")
-	f := startFleetAt(t, func(name string) place { return place{dir: disks[name]} }, "--cluster-log-size", diskLogSize)
-	t.Cleanup(func() { // before the nodes are killed, which a frozen disk would hold up
+	disks := mountDisks(t, "a", "b")
+	tc := startClusterAt(t, func(name string) placement { return placement{dir: disks[name]} }, "--cluster-log-size", diskLogSize)
+	t.Cleanup(func() { // thaw first: a frozen disk would block killing the nodes
 		for _, dir := range disks {
 			_ = thawDisk(dir) // it may not be frozen
 		}
 	})
-	l := startLoad(t, f.journal, f.a.sqs, f.b.sqs)
-	l.more(loadStep)
-	primary, _ := f.awaitPrimary("")
-	f.did("slowed down the disk of the primary, " + primary.name)
+	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
+	l.awaitProgress(loadStep)
+	primary, _ := tc.awaitPrimary("")
+	tc.logEvent("slowed down the disk of the primary, " + primary.name)
 	for range slowDiskTimes {
 		freezeDisk(t, disks[primary.name])
 		time.Sleep(slowDisk)
@@ -108,61 +108,60 @@ func TestClusterSurvivesASlowDisk(t *testing.T) {
 		}
 		time.Sleep(slowDisk)
 	}
-	l.more(loadStep)
-	primary, _ = f.awaitPrimary("")
+	l.awaitProgress(loadStep)
+	primary, _ = tc.awaitPrimary("")
 	freezeDisk(t, disks[primary.name])
-	f.did("froze the disk of the primary, " + primary.name)
-	f.awaitPrimary(primary.name)
-	l.more(loadStep)
+	tc.logEvent("froze the disk of the primary, " + primary.name)
+	tc.awaitPrimary(primary.name)
+	l.awaitProgress(loadStep)
 	time.Sleep(3 * clusterLease)
 	if err := thawDisk(disks[primary.name]); err != nil {
 		t.Fatal(err)
 	}
-	f.did("thawed it")
-	f.awaitBoth()
-	l.more(loadStep)
+	tc.logEvent("thawed the disk")
+	tc.awaitStandby()
+	l.awaitProgress(loadStep)
 	l.finish()
-	f.wantEqual(f.a)
+	tc.verifyReplicas(tc.a)
 }
 
 const (
 	diskLogSize   = "64MiB"
-	slowDisk      = 50 * time.Millisecond // that a slow disk does nothing, of twice as long
+	slowDisk      = 50 * time.Millisecond // duration of each freeze, and of the gap between freezes
 	slowDiskTimes = 100
-	flips         = 3 // nodes that are damaged, one after the other
+	corruptions   = 3 // number of times a node's log is corrupted
 )
 
-// TestClusterSurvivesAFullDisk has somebody else take all space of the standby, and then
-// of the primary, which hands over. When there is space again, a restart is all that may
-// be needed.
+// TestClusterSurvivesAFullDisk fills the standby's disk with an unrelated file, then the primary's, which
+// causes a handover. Once space is freed, a restart must be enough to recover.
 func TestClusterSurvivesAFullDisk(t *testing.T) {
-	longAlone(t)
+	requireSoak(t)
 	t.Parallel()
-	disks := ownDisks(t, "a", "b")
-	f := startFleetAt(t, func(name string) place { return place{dir: disks[name]} }, "--cluster-log-size", diskLogSize)
-	l := startLoad(t, f.journal, f.a.sqs, f.b.sqs)
-	l.more(loadStep)
+	disks := mountDisks(t, "a", "b")
+	tc := startClusterAt(t, func(name string) placement { return placement{dir: disks[name]} }, "--cluster-log-size", diskLogSize)
+	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
+	l.awaitProgress(loadStep)
 	for _, which := range []string{"standby", "primary"} {
-		m, standby := f.awaitPrimary("")
+		m, standby := tc.awaitPrimary("")
 		if which == "standby" {
 			m = standby
 		}
-		ballast := filepath.Join(disks[m.name], "ballast")
-		fillDisk(t, ballast)
-		f.did("filled the disk of the " + which + ", " + m.name)
-		f.awaitPrimary(m.name)
-		l.more(loadStep)
-		if err := os.Remove(ballast); err != nil {
+		filler := filepath.Join(disks[m.name], "ballast")
+		fillDisk(t, filler)
+		tc.logEvent("filled the disk of the " + which + ", " + m.name)
+		tc.awaitPrimary(m.name)
+		l.awaitProgress(loadStep)
+		if err := os.Remove(filler); err != nil {
 			t.Fatal(err)
 		}
 		m.kill()
 		m.start()
-		f.did("made room, and restarted " + m.name)
-		f.awaitBoth()
-		l.more(loadStep)
+		tc.logEvent("freed disk space and restarted " + m.name)
+		tc.awaitStandby()
+		l.awaitProgress(loadStep)
 	}
 	l.finish()
-	f.wantEqual(f.a)
+	tc.verifyReplicas(tc.a)
 }
 
 // fillDisk writes a file until there is no space left.
@@ -182,35 +181,35 @@ func fillDisk(t *testing.T, path string) {
 	}
 }
 
-// TestClusterSurvivesFlippedBytes damages what a node has of the log while it is down.
-// It must not spread: the node gets the log from the others, or says that it cannot go on.
+// TestClusterSurvivesFlippedBytes corrupts a stopped node's log. The corruption must not spread: the node
+// must recover the log from its peers or report a failure.
 func TestClusterSurvivesFlippedBytes(t *testing.T) {
-	longAlone(t)
+	requireSoak(t)
 	t.Parallel()
 	r := harness.NewRand(t)
-	f := startFleet(t)
-	l := startLoad(t, f.journal, f.a.sqs, f.b.sqs)
-	for range flips {
-		l.more(loadStep)
-		primary, m := f.awaitPrimary("")
+	tc := startCluster(t)
+	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
+	for range corruptions {
+		l.awaitProgress(loadStep)
+		primary, m := tc.awaitPrimary("")
 		m.stop()
 		flipped := flipBytes(t, r, filepath.Join(m.dir, "data", "log"))
-		f.did("flipped bytes in " + strings.Join(flipped, ", ") + " of " + m.name)
+		tc.logEvent("flipped bytes in " + strings.Join(flipped, ", ") + " of " + m.name)
 		m.start()
-		f.awaitBoth()
-		l.more(loadStep)
+		tc.awaitStandby()
+		l.awaitProgress(loadStep)
 		primary.kill()
-		f.did("killed the primary, " + primary.name)
-		f.awaitPrimary(primary.name)
-		l.more(loadStep)
+		tc.logEvent("killed the primary, " + primary.name)
+		tc.awaitPrimary(primary.name)
+		l.awaitProgress(loadStep)
 		primary.start()
-		f.awaitBoth()
+		tc.awaitStandby()
 	}
 	l.finish()
-	f.wantEqual(f.a)
+	tc.verifyReplicas(tc.a)
 }
 
-// flipBytes changes a byte in each file of records below dir, and names the files.
+// flipBytes corrupts one byte in each log block file under dir and returns the file names.
 func flipBytes(t *testing.T, r *rand.Rand, dir string) (flipped []string) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
@@ -226,7 +225,7 @@ func flipBytes(t *testing.T, r *rand.Rand, dir string) (flipped []string) {
 		return os.WriteFile(path, b, 0o600)
 	})
 	if err != nil || len(flipped) == 0 {
-		t.Fatalf("%d files were damaged, %v", len(flipped), err)
+		t.Fatalf("corrupted %d files, error %v", len(flipped), err)
 	}
 	slices.Sort(flipped)
 	return flipped

@@ -13,136 +13,134 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// loadStep is how many sends and deletes must go well before and after each fault.
+// loadStep is the number of sends and deletes that must succeed before and after each fault.
 const loadStep = 200
 
-// TestClusterSurvivesTheKillOfItsPrimary kills the primary twice, so that each broker
-// takes over once.
-func TestClusterSurvivesTheKillOfItsPrimary(t *testing.T) {
+// TestClusterSurvivesPrimaryKill kills the primary twice, so that each broker is promoted once.
+func TestClusterSurvivesPrimaryKill(t *testing.T) {
 	t.Parallel()
-	f := startFleet(t)
-	l := startLoad(t, f.journal, f.a.sqs, f.b.sqs)
+	tc := startCluster(t)
+	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
 	for range 2 {
-		l.more(loadStep)
-		primary, _ := f.awaitPrimary("")
+		l.awaitProgress(loadStep)
+		primary, _ := tc.awaitPrimary("")
 		primary.kill()
-		f.did("killed the primary, " + primary.name)
-		f.awaitPrimary(primary.name)
-		l.more(loadStep)
+		tc.logEvent("killed the primary, " + primary.name)
+		tc.awaitPrimary(primary.name)
+		l.awaitProgress(loadStep)
 		primary.start()
-		f.awaitBoth()
+		tc.awaitStandby()
 	}
 	l.finish()
-	f.wantEqual(f.a)
+	tc.verifyReplicas(tc.a)
 }
 
-// TestClusterSurvivesTheKillOfItsLogLeader kills the node that orders the records. The
-// others have a new one before the primary's lease is over: it stays. Without their help
-// the servers of the log would take longer.
-func TestClusterSurvivesTheKillOfItsLogLeader(t *testing.T) {
+// TestClusterSurvivesLogLeaderKill kills the leader of the replicated log. The other nodes must elect a new
+// one before the primary's lease expires, so there is no failover. That requires them to trigger the
+// election, because the log's own timeout is longer.
+func TestClusterSurvivesLogLeaderKill(t *testing.T) {
 	t.Parallel()
-	f := startFleet(t, "--cluster-lease", "6s")
-	l := startLoad(t, f.journal, f.a.sqs, f.b.sqs)
-	l.more(loadStep)
-	primary, _ := f.settled()
-	before, err := f.status(primary)
+	tc := startCluster(t, "--cluster-lease", "6s")
+	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
+	l.awaitProgress(loadStep)
+	primary, _ := tc.awaitStable()
+	before, err := tc.status(primary)
 	if err != nil {
 		t.Fatal(err)
 	}
-	leader := f.logLeader()
+	leader := tc.logLeader()
 	leader.kill()
-	f.did("killed the log's leader, " + leader.name)
-	l.more(loadStep)
+	tc.logEvent("killed the log's leader, " + leader.name)
+	l.awaitProgress(loadStep)
 	leader.start()
-	f.did("restarted " + leader.name)
-	l.more(loadStep)
-	if after, err := f.status(primary); err != nil || after.Role != "primary" || after.Epoch != before.Epoch {
-		t.Errorf("%s, the primary of epoch %d, is %s of epoch %d, %v", primary.name, before.Epoch, after.Role, after.Epoch, err)
+	tc.logEvent("restarted " + leader.name)
+	l.awaitProgress(loadStep)
+	if after, err := tc.status(primary); err != nil || after.Role != "primary" || after.Epoch != before.Epoch {
+		t.Errorf("%s was primary in epoch %d but is now %s in epoch %d, error %v", primary.name, before.Epoch, after.Role, after.Epoch, err)
 	}
 	l.finish()
-	f.wantEqual(f.a)
+	tc.verifyReplicas(tc.a)
 }
 
-// TestClusterSurvivesAPauseOfItsPrimary stops the primary for three leases: it wakes
-// when another one has long taken over.
-func TestClusterSurvivesAPauseOfItsPrimary(t *testing.T) {
+// TestClusterSurvivesPrimaryPause suspends the primary for three lease periods and resumes it after failover.
+func TestClusterSurvivesPrimaryPause(t *testing.T) {
 	t.Parallel()
-	f := startFleet(t)
-	l := startLoad(t, f.journal, f.a.sqs, f.b.sqs)
-	l.more(loadStep)
-	primary, _ := f.awaitPrimary("")
+	tc := startCluster(t)
+	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
+	l.awaitProgress(loadStep)
+	primary, _ := tc.awaitPrimary("")
 	primary.freeze()
-	f.did("froze the primary, " + primary.name)
+	tc.logEvent("froze the primary, " + primary.name)
 	time.Sleep(3 * clusterLease)
-	f.awaitPrimary(primary.name)
+	tc.awaitPrimary(primary.name)
 	primary.thaw()
-	f.did("thawed " + primary.name)
-	l.more(loadStep)
-	f.awaitBoth()
+	tc.logEvent("thawed " + primary.name)
+	l.awaitProgress(loadStep)
+	tc.awaitStandby()
 	l.finish()
-	f.wantEqual(f.a)
+	tc.verifyReplicas(tc.a)
 }
 
-// TestClusterSurvivesTheKillOfItsStandby kills the standby, and has it take over when
-// it has come back: it must have what it missed.
-func TestClusterSurvivesTheKillOfItsStandby(t *testing.T) {
+// TestClusterSurvivesStandbyKill kills and restarts the standby, then fails over to it. It must have caught
+// up on the changes it missed.
+func TestClusterSurvivesStandbyKill(t *testing.T) {
 	t.Parallel()
-	f := startFleet(t)
-	l := startLoad(t, f.journal, f.a.sqs, f.b.sqs)
-	l.more(loadStep)
-	primary, standby := f.awaitPrimary("")
+	tc := startCluster(t)
+	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
+	l.awaitProgress(loadStep)
+	primary, standby := tc.awaitPrimary("")
 	standby.kill()
-	f.did("killed the standby, " + standby.name)
-	l.more(loadStep)
+	tc.logEvent("killed the standby, " + standby.name)
+	l.awaitProgress(loadStep)
 	standby.start()
-	f.awaitBoth()
-	l.more(loadStep)
+	tc.awaitStandby()
+	l.awaitProgress(loadStep)
 	primary.kill()
-	f.did("killed the primary, " + primary.name)
-	f.awaitPrimary(primary.name)
-	l.more(loadStep)
+	tc.logEvent("killed the primary, " + primary.name)
+	tc.awaitPrimary(primary.name)
+	l.awaitProgress(loadStep)
 	primary.start()
-	f.awaitBoth()
+	tc.awaitStandby()
 	l.finish()
-	f.wantEqual(f.a)
+	tc.verifyReplicas(tc.a)
 }
 
-// TestAFrozenStandbyDoesNotFillTheLog stops the standby where it is, while more is sent
-// than the log can hold. It goes on from a copy.
-func TestAFrozenStandbyDoesNotFillTheLog(t *testing.T) {
+// TestFrozenStandbyDoesNotFillLog suspends the standby while clients send more than the log can hold. The
+// standby must recover from a snapshot.
+func TestFrozenStandbyDoesNotFillLog(t *testing.T) {
 	if os.Getenv("LEASEMQ_SOAK") == "" {
-		t.Skip("a part of LEASEMQ_SOAK=1")
+		t.Skip("requires LEASEMQ_SOAK=1")
 	}
 	t.Parallel()
 	const size, body = 64 << 20, 200 << 10
-	f := startFleet(t, "--cluster-log-size", strconv.Itoa(size))
-	primary, standby := f.awaitPrimary("")
-	f.awaitBoth()
-	l := &clusterLoad{t: t, journal: f.journal, addrs: []string{primary.sqs}}
-	c := l.caller(maxDrainCall, 1)
+	tc := startCluster(t, "--cluster-log-size", strconv.Itoa(size))
+	primary, standby := tc.awaitPrimary("")
+	tc.awaitStandby()
+	l := &clusterLoad{t: t, recorder: tc.recorder, addrs: []string{primary.sqs}}
+	c := l.newClient(drainCallTimeout, 1)
 	defer c.close()
 	var q struct{ QueueUrl string }
-	if o, refusal := c.repeat("CreateQueue", map[string]any{"QueueName": "large"}, &q); o != outcomeOK {
-		t.Fatalf("create queue: %s", refusal)
+	if o, rejection := c.callWithRetry("CreateQueue", map[string]any{"QueueName": "large"}, &q); o != outcomeOK {
+		t.Fatalf("create queue: %s", rejection)
 	}
 	standby.freeze()
-	f.did("froze the standby, " + standby.name)
+	tc.logEvent("froze the standby, " + standby.name)
 	text := strings.Repeat("x", body)
 	for sent := 0; sent < 2*size; sent += body {
-		// What is refused for want of room is sent again.
-		if o, refusal := c.repeat("SendMessage", harness.SQSSend{QueueUrl: q.QueueUrl, MessageBody: text}, nil); o != outcomeOK {
-			t.Fatalf("send after %d MiB: %s", sent>>20, refusal)
+		// Retry sends that fail because the log is full.
+		if o, rejection := c.callWithRetry("SendMessage", harness.SQSSend{QueueUrl: q.QueueUrl, MessageBody: text}, nil); o != outcomeOK {
+			t.Fatalf("send after %d MiB: %s", sent>>20, rejection)
 		}
 	}
-	s, err := f.status(primary)
+	s, err := tc.status(primary)
 	if err != nil || s.Role != "primary" || s.Log.Bytes > s.Log.MaxBytes*95/100 {
 		t.Errorf("after %d MiB: %+v, %v", 2*size>>20, s, err)
 	}
 	standby.thaw()
-	f.did("thawed " + standby.name)
-	err = harness.Eventually(maxCluster, func() (bool, error) {
-		time.Sleep(watchPause)
-		s, err := f.status(primary)
+	tc.logEvent("thawed " + standby.name)
+	err = harness.Eventually(clusterTimeout, func() (bool, error) {
+		time.Sleep(pollInterval)
+		s, err := tc.status(primary)
 		if err != nil {
 			return false, nil
 		}
@@ -150,81 +148,80 @@ func TestAFrozenStandbyDoesNotFillTheLog(t *testing.T) {
 		return i >= 0 && s.Nodes[i].Role == "standby" && s.Nodes[i].Reachable && s.Nodes[i].Applied > 0 && s.Nodes[i].Lag == 0, nil
 	})
 	if err != nil {
-		t.Fatalf("%s does not go on from a copy: %v", standby.name, err)
+		t.Fatalf("%s did not recover from a snapshot: %v", standby.name, err)
 	}
-	f.wantEqual(primary)
+	tc.verifyReplicas(primary)
 }
 
-// TestClusterIsRestartedNodeByNode stops each node in turn, and starts it again.
-func TestClusterIsRestartedNodeByNode(t *testing.T) {
+// TestClusterRollingRestart restarts each node in turn under load.
+func TestClusterRollingRestart(t *testing.T) {
 	t.Parallel()
-	f := startFleet(t)
-	l := startLoad(t, f.journal, f.a.sqs, f.b.sqs)
-	for _, m := range f.members() {
-		l.more(loadStep)
+	tc := startCluster(t)
+	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
+	for _, m := range tc.members() {
+		l.awaitProgress(loadStep)
 		m.stop()
-		f.did("stopped " + m.name)
-		l.more(loadStep)
+		tc.logEvent("stopped " + m.name)
+		l.awaitProgress(loadStep)
 		m.start()
-		f.did("restarted " + m.name)
-		if m != f.w {
-			f.awaitBoth()
+		tc.logEvent("restarted " + m.name)
+		if m != tc.w {
+			tc.awaitStandby()
 		}
 	}
-	l.more(loadStep)
+	l.awaitProgress(loadStep)
 	l.finish()
-	f.wantEqual(f.a)
+	tc.verifyReplicas(tc.a)
 }
 
-// TestAStandbyServesItsClients has clients that know the standby alone: by way of it
-// they reach the primary, and it itself when it is that.
-func TestAStandbyServesItsClients(t *testing.T) {
+// TestStandbyServesClients connects clients only to the standby, which relays them to the primary until it is
+// promoted itself.
+func TestStandbyServesClients(t *testing.T) {
 	t.Parallel()
-	f := startFleet(t)
-	primary, standby := f.awaitPrimary("")
-	l := startLoad(t, f.journal, standby.sqs)
-	l.more(loadStep)
+	tc := startCluster(t)
+	primary, standby := tc.awaitPrimary("")
+	l := startLoad(t, tc.recorder, standby.sqs)
+	l.awaitProgress(loadStep)
 	primary.kill()
-	f.did("killed the primary, " + primary.name)
-	f.awaitPrimary(primary.name)
-	l.more(loadStep)
+	tc.logEvent("killed the primary, " + primary.name)
+	tc.awaitPrimary(primary.name)
+	l.awaitProgress(loadStep)
 	primary.start()
-	f.awaitBoth()
+	tc.awaitStandby()
 	l.finish()
-	f.wantEqual(standby)
+	tc.verifyReplicas(standby)
 }
 
-// TestAStandbyThatIsAloneIsNotReady kills both others: a load balancer is told that the one
-// that is left serves nobody, until there is a majority again.
-func TestAStandbyThatIsAloneIsNotReady(t *testing.T) {
+// TestStandbyWithoutQuorumIsNotReady kills the other two nodes. /readyz must fail until quorum is restored.
+func TestStandbyWithoutQuorumIsNotReady(t *testing.T) {
 	t.Parallel()
-	f := startFleet(t)
-	primary, standby := f.awaitPrimary("")
+	tc := startCluster(t)
+	primary, standby := tc.awaitPrimary("")
 	ready := func(want bool) {
 		t.Helper()
 		var last error
-		err := harness.Eventually(maxCluster, func() (bool, error) {
-			time.Sleep(watchPause)
-			last = standby.ask(http.MethodGet, "/readyz", maxStatus, nil)
+		err := harness.Eventually(clusterTimeout, func() (bool, error) {
+			time.Sleep(pollInterval)
+			last = standby.adminRequest(http.MethodGet, "/readyz", statusTimeout, nil)
 			return (last == nil) == want, nil
 		})
 		if err != nil {
-			t.Fatalf("ready: want %t, the last answer is %v", want, last)
+			t.Fatalf("want ready = %t; last result: %v", want, last)
 		}
 	}
 	ready(true)
-	f.w.kill()
+	tc.w.kill()
 	primary.kill()
-	f.did("killed the witness and the primary, " + primary.name)
+	tc.logEvent("killed the witness and the primary, " + primary.name)
 	ready(false)
-	f.w.start()
-	f.did("restarted the witness")
+	tc.w.start()
+	tc.logEvent("restarted the witness")
 	ready(true)
 }
 
-// TestClusterSurvivesFaultsByChance kills, stops or freezes any node, again and again.
-// LEASEMQ_KILLS says how often.
-func TestClusterSurvivesFaultsByChance(t *testing.T) {
+// TestClusterSurvivesRandomFaults repeatedly kills, stops or suspends a random node. LEASEMQ_KILLS sets the
+// number of faults.
+func TestClusterSurvivesRandomFaults(t *testing.T) {
 	t.Parallel()
 	faults := defaultFaults
 	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
@@ -234,51 +231,50 @@ func TestClusterSurvivesFaultsByChance(t *testing.T) {
 		}
 	}
 	r := harness.NewRand(t)
-	f := startFleet(t)
-	l := startLoad(t, f.journal, f.a.sqs, f.b.sqs)
+	tc := startCluster(t)
+	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
 	for range faults {
-		m := f.members()[r.IntN(3)]
+		m := tc.members()[r.IntN(3)]
 		time.Sleep(time.Duration(r.Int64N(int64(time.Second))))
-		f.fault(m, r)
-		l.more(loadStep)
-		f.awaitBoth()
+		tc.injectFault(m, r)
+		l.awaitProgress(loadStep)
+		tc.awaitStandby()
 	}
 	l.finish()
-	f.wantEqual(f.a)
+	tc.verifyReplicas(tc.a)
 }
 
-// defaultFaults is how many faults there are by chance if nothing else is said.
+// defaultFaults is the number of random faults unless LEASEMQ_KILLS is set.
 const defaultFaults = 4
 
-// fault does something to m and undoes it after a while.
-func (f *fleet) fault(m *member, r *rand.Rand) {
-	f.t.Helper()
+// injectFault kills, stops or suspends m and restores it after a random delay.
+func (tc *testCluster) injectFault(m *member, r *rand.Rand) {
+	tc.t.Helper()
 	pause := time.Duration(r.Int64N(int64(3 * clusterLease)))
 	switch r.IntN(3) {
 	case 0:
 		m.kill()
-		f.did("killed " + m.name + " for " + pause.String())
+		tc.logEvent("killed " + m.name + " for " + pause.String())
 		time.Sleep(pause)
 		m.start()
 	case 1:
 		m.stop()
-		f.did("stopped " + m.name + " for " + pause.String())
+		tc.logEvent("stopped " + m.name + " for " + pause.String())
 		time.Sleep(pause)
 		m.start()
 	default:
 		m.freeze()
-		f.did("froze " + m.name + " for " + pause.String())
+		tc.logEvent("froze " + m.name + " for " + pause.String())
 		time.Sleep(pause)
 		m.thaw()
 	}
 }
 
-// TestClusterChecksFindLoss is the proof that the tests above can fail: clients of a
-// broker that answers before anything has left its process, and is killed, must be
-// told something that does not fit.
+// TestClusterChecksFindLoss shows that the checks can fail: killing a broker that acknowledges writes before
+// they are durable must produce violations.
 func TestClusterChecksFindLoss(t *testing.T) {
 	t.Parallel()
-	j := newJournal()
+	j := newRecorder()
 	args := []string{"--data", t.TempDir(), "--sync", "never", "--frontends", "sqs", "--log-level", "warn"}
 	for _, listener := range []string{"--sqs-listen", "--admin-listen"} {
 		args = append(args, listener, "127.0.0.1:"+freePorts(t, 1)[0])
@@ -288,7 +284,7 @@ func TestClusterChecksFindLoss(t *testing.T) {
 	m.start()
 	l := startLoad(t, j, m.process.SQS)
 	for range 3 {
-		l.more(loadStep)
+		l.awaitProgress(loadStep)
 		fault := op{Kind: opFault, Outcome: outcomeOK, Node: "kill", Call: j.now()}
 		m.kill()
 		m.start()
@@ -297,7 +293,7 @@ func TestClusterChecksFindLoss(t *testing.T) {
 	l.drain()
 	found := violations(j.all())
 	if len(found) == 0 {
-		t.Fatal("kills without fsync went unnoticed")
+		t.Fatal("kills without fsync caused no detected loss")
 	}
 	t.Logf("%d violations, the first: %s", len(found), found[0])
 }

@@ -13,53 +13,52 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// The shape of the load on a cluster. It is bounded, so that two cores suffice for
-// three nodes and the searches of the checks for what comes.
+// Workload parameters, sized so that two cores can run three nodes and the linearizability checks.
 const (
-	loadStandard   = "plain"
-	loadFIFO       = "ordered.fifo"
-	loadVisibility = 4 * time.Second
-	loadProducers  = 3 // of each queue
-	loadConsumers  = 3 // of each queue
-	loadPause      = 6 * time.Millisecond
-	loadGroups     = 8   // at a time
-	loadGroupSends = 40  // then another group takes its place
-	loadKeeps      = 3   // of a hundred messages that are received and let be
-	loadAhead      = 500 // messages of a queue that are not deleted yet: more would take long to drain
-	maxCall        = 4 * time.Second
-	maxDrainCall   = 20 * time.Second
-	refusedPause   = 50 * time.Millisecond // after an answer that did not come
+	loadStandard     = "plain"
+	loadFIFO         = "ordered.fifo"
+	loadVisibility   = 4 * time.Second
+	loadProducers    = 3 // per queue
+	loadConsumers    = 3 // per queue
+	loadPause        = 6 * time.Millisecond
+	loadGroups       = 8   // concurrently active message groups
+	loadGroupSends   = 40  // sends before a group is replaced
+	loadSkipPercent  = 3   // percentage of received messages that are not deleted
+	loadMaxBacklog   = 500 // per queue; keeps the final drain short
+	callTimeout      = 4 * time.Second
+	drainCallTimeout = 20 * time.Second
+	retryDelay       = 50 * time.Millisecond // delay after a failed request
 )
 
-// clusterLoad is clients of a cluster that write down what they are told.
+// clusterLoad runs SQS clients against a cluster and records their operations.
 type clusterLoad struct {
-	t       *testing.T
-	journal *journal
-	addrs   []string // of SQS listeners, any of which a client asks
-	urls    map[string]string
+	t        *testing.T
+	recorder *recorder
+	addrs    []string // SQS addresses that clients rotate through
+	urls     map[string]string
 
 	stopped atomic.Bool
 	wg      sync.WaitGroup
 	clients atomic.Int64
-	sends   atomic.Int64             // numbers them
-	waiting map[string]*atomic.Int64 // by queue: sent and not deleted, about
+	sends   atomic.Int64             // counter for unique message bodies
+	backlog map[string]*atomic.Int64 // approximate number of undeleted messages, by queue
 
-	mu     sync.Mutex
-	groups [loadGroups]loadGroup
-	made   int // groups so far
+	mu      sync.Mutex
+	groups  [loadGroups]loadGroup
+	created int // number of groups created
 }
 
-// loadGroup is a message group that is sent to.
+// loadGroup is an active FIFO message group.
 type loadGroup struct {
 	name string
-	left int // sends until it is full
+	left int // sends remaining before it is replaced
 }
 
-// startLoad makes the queues and begins. It ends with finish.
-func startLoad(t *testing.T, j *journal, addrs ...string) *clusterLoad {
+// startLoad creates the queues and starts the clients. Call finish to stop them and check the history.
+func startLoad(t *testing.T, j *recorder, addrs ...string) *clusterLoad {
 	t.Helper()
-	l := &clusterLoad{t: t, journal: j, addrs: addrs, urls: make(map[string]string), waiting: make(map[string]*atomic.Int64)}
-	c := l.caller(maxCall, rand.Uint64())
+	l := &clusterLoad{t: t, recorder: j, addrs: addrs, urls: make(map[string]string), backlog: make(map[string]*atomic.Int64)}
+	c := l.newClient(callTimeout, rand.Uint64())
 	defer c.close()
 	visibility := strconv.Itoa(int(loadVisibility / time.Second))
 	for name, attributes := range map[string]map[string]string{
@@ -67,32 +66,32 @@ func startLoad(t *testing.T, j *journal, addrs ...string) *clusterLoad {
 		loadFIFO:     {"VisibilityTimeout": visibility, "FifoQueue": "true"},
 	} {
 		var out struct{ QueueUrl string }
-		err := harness.Eventually(maxCluster, func() (bool, error) {
-			o, refusal := c.once("CreateQueue", map[string]any{"QueueName": name, "Attributes": attributes}, &out)
-			if refusal != "" {
-				return false, errors.New(refusal)
+		err := harness.Eventually(clusterTimeout, func() (bool, error) {
+			o, rejection := c.callOnce("CreateQueue", map[string]any{"QueueName": name, "Attributes": attributes}, &out)
+			if rejection != "" {
+				return false, errors.New(rejection)
 			}
 			return o == outcomeOK, nil
 		})
 		if err != nil {
 			t.Fatalf("create queue %s: %v", name, err)
 		}
-		l.urls[name], l.waiting[name] = out.QueueUrl, new(atomic.Int64)
+		l.urls[name], l.backlog[name] = out.QueueUrl, new(atomic.Int64)
 	}
 	for range loadProducers {
 		l.start(l.produce)
-		l.start(l.produceOrdered)
+		l.start(l.produceFIFO)
 	}
 	for range loadConsumers {
-		l.start(func(c *caller) { l.consume(c, loadStandard, 5) })
-		l.start(func(c *caller) { l.consume(c, loadFIFO, 1) }) // the model knows one at a time
+		l.start(func(c *loadClient) { l.consume(c, loadStandard, 5) })
+		l.start(func(c *loadClient) { l.consume(c, loadFIFO, 1) }) // the FIFO model assumes single-message receives
 	}
 	t.Cleanup(l.stop)
 	return l
 }
 
-func (l *clusterLoad) start(f func(*caller)) {
-	c := l.caller(maxCall, rand.Uint64())
+func (l *clusterLoad) start(f func(*loadClient)) {
+	c := l.newClient(callTimeout, rand.Uint64())
 	l.wg.Go(func() {
 		defer c.close()
 		for !l.stopped.Load() {
@@ -102,43 +101,43 @@ func (l *clusterLoad) start(f func(*caller)) {
 	})
 }
 
-// stop ends the clients.
+// stop stops the clients and waits for them.
 func (l *clusterLoad) stop() {
 	l.stopped.Store(true)
 	l.wg.Wait()
 }
 
-// more waits until clients were told often enough that a send and a delete went well.
-func (l *clusterLoad) more(n int) {
+// awaitProgress waits for n more successful sends and n more successful deletes.
+func (l *clusterLoad) awaitProgress(n int) {
 	l.t.Helper()
-	sends, deletes := l.journal.count(opSend)+n, l.journal.count(opDelete)+n
-	err := harness.Eventually(maxCluster, func() (bool, error) {
-		time.Sleep(watchPause)
-		return l.journal.count(opSend) >= sends && l.journal.count(opDelete) >= deletes, nil
+	sends, deletes := l.recorder.count(opSend)+n, l.recorder.count(opDelete)+n
+	err := harness.Eventually(clusterTimeout, func() (bool, error) {
+		time.Sleep(pollInterval)
+		return l.recorder.count(opSend) >= sends && l.recorder.count(opDelete) >= deletes, nil
 	})
 	if err != nil {
-		l.t.Fatalf("no %d more sends and deletes: %v; %s", n, err, l.journal.totals())
+		l.t.Fatalf("waiting for %d more sends and deletes: %v; %s", n, err, l.recorder.totals())
 	}
 }
 
-// finish ends the load and judges the history.
+// finish drains the queues and checks the history.
 func (l *clusterLoad) finish() {
 	l.t.Helper()
 	l.drain()
-	l.journal.judge(l.t)
+	l.recorder.verify(l.t)
 }
 
-// drain ends the load, then receives and deletes all that is left.
+// drain stops the clients, then receives and deletes all remaining messages.
 func (l *clusterLoad) drain() {
 	l.t.Helper()
 	l.stop()
-	c := l.caller(maxDrainCall, 0)
+	c := l.newClient(drainCallTimeout, 0)
 	defer c.close()
 	wait := int(loadVisibility/time.Second) + 1 // outlasts the leases of both queues
 	for _, queue := range []string{loadStandard, loadFIFO} {
 		empty := 0
-		err := harness.Eventually(maxCluster, func() (bool, error) {
-			switch n, ok := l.take(c, queue, 1, wait, 0); {
+		err := harness.Eventually(clusterTimeout, func() (bool, error) {
+			switch n, ok := l.receiveAndDelete(c, queue, 1, wait, 0); {
 			case !ok:
 				return false, nil
 			case n > 0:
@@ -155,64 +154,62 @@ func (l *clusterLoad) drain() {
 	}
 }
 
-// produce sends one message to the standard queue. What was not answered is not sent
-// again: it would be another message.
-func (l *clusterLoad) produce(c *caller) {
-	if l.waiting[loadStandard].Load() > loadAhead {
+// produce sends one message to the standard queue. It never retries, which could create a duplicate.
+func (l *clusterLoad) produce(c *loadClient) {
+	if l.backlog[loadStandard].Load() > loadMaxBacklog {
 		return
 	}
 	id := "s" + strconv.FormatInt(l.sends.Add(1), 10)
-	o := op{Kind: opSend, Queue: loadStandard, ID: id, Call: l.journal.now()}
+	o := op{Kind: opSend, Queue: loadStandard, ID: id, Call: l.recorder.now()}
 	var out harness.SQSSendResult
-	o.Outcome, o.Refusal = c.once("SendMessage", harness.SQSSend{QueueUrl: l.urls[loadStandard], MessageBody: id}, &out)
+	o.Outcome, o.Rejection = c.callOnce("SendMessage", harness.SQSSend{QueueUrl: l.urls[loadStandard], MessageBody: id}, &out)
 	o.MessageID = out.MessageId
-	c.book(o)
+	c.record(o)
 }
 
-// produceOrdered sends one message to a group, again and again under one
-// deduplication id until there is an answer.
-func (l *clusterLoad) produceOrdered(c *caller) {
-	if l.waiting[loadFIFO].Load() > loadAhead {
+// produceFIFO sends one FIFO message, retrying with the same deduplication ID until it gets a response.
+func (l *clusterLoad) produceFIFO(c *loadClient) {
+	if l.backlog[loadFIFO].Load() > loadMaxBacklog {
 		return
 	}
 	id := "f" + strconv.FormatInt(l.sends.Add(1), 10)
-	o := op{Kind: opSend, Queue: loadFIFO, ID: id, Group: l.group(c.r), Call: l.journal.now()}
+	o := op{Kind: opSend, Queue: loadFIFO, ID: id, Group: l.group(c.r), Call: l.recorder.now()}
 	in := harness.SQSSend{QueueUrl: l.urls[loadFIFO], MessageBody: id + " " + o.Group, MessageGroupId: o.Group, MessageDeduplicationId: id}
 	var out harness.SQSSendResult
-	o.Outcome, o.Refusal = c.repeat("SendMessage", in, &out)
+	o.Outcome, o.Rejection = c.callWithRetry("SendMessage", in, &out)
 	o.MessageID = out.MessageId
 	if o.Outcome == outcomeOK {
-		o.sequence(out.SequenceNumber)
+		o.setSequence(out.SequenceNumber)
 	}
-	c.book(o)
+	c.record(o)
 }
 
-// group returns one of the groups of this time.
+// group picks a random active message group.
 func (l *clusterLoad) group(r *rand.Rand) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	g := &l.groups[r.IntN(loadGroups)]
 	if g.left == 0 {
-		l.made++
-		*g = loadGroup{"g" + strconv.Itoa(l.made), loadGroupSends}
+		l.created++
+		*g = loadGroup{"g" + strconv.Itoa(l.created), loadGroupSends}
 	}
 	g.left--
 	return g.name
 }
 
-// consume receives, and deletes most of it.
-func (l *clusterLoad) consume(c *caller, queue string, most int) {
-	l.take(c, queue, most, 1, loadKeeps)
+// consume receives one batch and deletes most of its messages.
+func (l *clusterLoad) consume(c *loadClient, queue string, limit int) {
+	l.receiveAndDelete(c, queue, limit, 1, loadSkipPercent)
 }
 
-// take receives once and deletes all but keeps of a hundred. It returns how many
-// messages came, and whether there was an answer.
-func (l *clusterLoad) take(c *caller, queue string, most, wait, keeps int) (int, bool) {
-	o := op{Kind: opReceive, Queue: queue, Visibility: loadVisibility, Call: l.journal.now()}
+// receiveAndDelete receives one batch and deletes all but about skipPercent of its messages. It returns the
+// batch size and whether the receive succeeded.
+func (l *clusterLoad) receiveAndDelete(c *loadClient, queue string, limit, wait, skipPercent int) (int, bool) {
+	o := op{Kind: opReceive, Queue: queue, Visibility: loadVisibility, Call: l.recorder.now()}
 	var out struct{ Messages []harness.SQSMessage }
-	o.Outcome, o.Refusal = c.once("ReceiveMessage", harness.ReceiveInput(l.urls[queue], most, wait), &out)
+	o.Outcome, o.Rejection = c.callOnce("ReceiveMessage", harness.ReceiveInput(l.urls[queue], limit, wait), &out)
 	if o.Outcome != outcomeOK {
-		c.book(o)
+		c.record(o)
 		return 0, false
 	}
 	took := make([]op, 0, len(out.Messages))
@@ -220,44 +217,44 @@ func (l *clusterLoad) take(c *caller, queue string, most, wait, keeps int) (int,
 		got := o
 		got.ID, got.MessageID, got.Receipt = m.Body, m.MessageId, m.ReceiptHandle
 		if n, err := fmt.Sscan(m.Body, &got.ID, &got.Group); n < 1 {
-			got.Refusal = fmt.Sprintf("body %q: %v", m.Body, err)
+			got.Rejection = fmt.Sprintf("body %q: %v", m.Body, err)
 		}
 		if got.fifo() {
-			got.sequence(m.Attributes["SequenceNumber"])
+			got.setSequence(m.Attributes["SequenceNumber"])
 		}
-		c.book(got)
+		c.record(got)
 		took = append(took, got)
 	}
 	for _, got := range took {
-		if c.r.IntN(100) < keeps {
+		if c.r.IntN(100) < skipPercent {
 			continue
 		}
-		d := op{Kind: opDelete, Queue: queue, Group: got.Group, ID: got.ID, Receipt: got.Receipt, Call: l.journal.now()}
-		d.Outcome, d.Refusal = c.repeat("DeleteMessage", map[string]any{"QueueUrl": l.urls[queue], "ReceiptHandle": got.Receipt}, nil)
-		c.book(d)
+		d := op{Kind: opDelete, Queue: queue, Group: got.Group, ID: got.ID, Receipt: got.Receipt, Call: l.recorder.now()}
+		d.Outcome, d.Rejection = c.callWithRetry("DeleteMessage", map[string]any{"QueueUrl": l.urls[queue], "ReceiptHandle": got.Receipt}, nil)
+		c.record(d)
 	}
 	return len(took), true
 }
 
-// caller is one client, with one connection at a time.
-type caller struct {
-	load  *clusterLoad
-	id    int
-	r     *rand.Rand
-	most  time.Duration      // of a call
-	at    int                // in the addresses
-	asked string             // the last one
-	conn  *harness.SQSClient // nil: none
+// loadClient is an SQS client with at timeout one open connection.
+type loadClient struct {
+	load     *clusterLoad
+	id       int
+	r        *rand.Rand
+	timeout  time.Duration      // per request
+	current  int                // index into load.addrs
+	lastAddr string             // target of the last request
+	conn     *harness.SQSClient // nil when disconnected
 }
 
-func (l *clusterLoad) caller(most time.Duration, seed uint64) *caller {
+func (l *clusterLoad) newClient(timeout time.Duration, seed uint64) *loadClient {
 	id := int(l.clients.Add(1))
 	r := rand.New(rand.NewPCG(seed, uint64(id)))
-	return &caller{load: l, id: id, r: r, most: most, at: r.IntN(len(l.addrs))}
+	return &loadClient{load: l, id: id, r: r, timeout: timeout, current: r.IntN(len(l.addrs))}
 }
 
-func (c *caller) book(o op) {
-	if waiting := c.load.waiting[o.Queue]; waiting != nil && o.Outcome == outcomeOK {
+func (c *loadClient) record(o op) {
+	if waiting := c.load.backlog[o.Queue]; waiting != nil && o.Outcome == outcomeOK {
 		switch o.Kind {
 		case opSend:
 			waiting.Add(1)
@@ -265,68 +262,67 @@ func (c *caller) book(o op) {
 			waiting.Add(-1)
 		}
 	}
-	o.Client, o.Node = c.id, c.asked
-	c.load.journal.add(o)
+	o.Client, o.Node = c.id, c.lastAddr
+	c.load.recorder.add(o)
 }
 
-func (c *caller) close() {
+func (c *loadClient) close() {
 	if c.conn != nil {
 		_ = c.conn.Conn.Close()
 		c.conn = nil
 	}
 }
 
-// turn has the next call go to the next address.
-func (c *caller) turn() {
+// nextAddress disconnects and selects the next address.
+func (c *loadClient) nextAddress() {
 	c.close()
-	c.at = (c.at + 1) % len(c.load.addrs)
-	time.Sleep(refusedPause)
+	c.current = (c.current + 1) % len(c.load.addrs)
+	time.Sleep(retryDelay)
 }
 
-// once makes one call. What was refused is told in the server's words; what was not
-// answered well is unknown, unless nothing was sent.
-func (c *caller) once(action string, in, out any) (o outcome, refusal string) {
-	c.asked = c.load.addrs[c.at]
+// callOnce sends one request. A 4xx response is returned as the rejection. Any other error makes the outcome
+// unknown, unless the request was never sent.
+func (c *loadClient) callOnce(action string, in, out any) (o outcome, rejection string) {
+	c.lastAddr = c.load.addrs[c.current]
 	if c.conn == nil {
-		conn, err := harness.NewSQSClient(c.asked, c.most)
+		conn, err := harness.NewSQSClient(c.lastAddr, c.timeout)
 		if err != nil {
-			c.turn()
+			c.nextAddress()
 			return outcomeFailed, ""
 		}
 		c.conn = conn
 	}
 	err := c.conn.Call(action, in, out)
-	var refused *harness.StatusError
+	var rejected *harness.StatusError
 	switch {
 	case err == nil:
 		if c.conn.Conn.Closing() {
 			c.close()
 		}
 		return outcomeOK, ""
-	case errors.As(err, &refused) && refused.Status < 500:
-		return outcomeFailed, refused.Error()
+	case errors.As(err, &rejected) && rejected.Status < 500:
+		return outcomeFailed, rejected.Error()
 	}
-	c.turn()
+	c.nextAddress()
 	return outcomeUnknown, ""
 }
 
-// repeat makes a call that may be made twice until it is answered, or the load has
-// ended for long.
-func (c *caller) repeat(action string, in, out any) (outcome, string) {
+// callWithRetry retries an idempotent request until it succeeds, is rejected or clusterTimeout passes.
+func (c *loadClient) callWithRetry(action string, in, out any) (outcome, string) {
 	started := time.Now()
 	unknown := false
 	for {
-		o, refusal := c.once(action, in, out)
+		o, rejection := c.callOnce(action, in, out)
 		switch {
 		case o == outcomeOK:
 			return o, ""
-		case refusal != "" && unknown:
-			return outcomeUnknown, "" // an earlier one may have worked
-		case refusal != "":
-			return o, refusal
+		case rejection != "" && unknown:
+			return outcomeUnknown, "" // an earlier attempt may have succeeded
+		case rejection != "":
+			return o, rejection
 		}
 		unknown = unknown || o == outcomeUnknown
-		if time.Since(started) > maxCluster {
+		if time.Since(started) > clusterTimeout {
 			if unknown {
 				return outcomeUnknown, ""
 			}

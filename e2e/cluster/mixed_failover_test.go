@@ -10,72 +10,72 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// defaultTakeOvers is how many there are if LEASEMQ_KILLS does not say.
-const defaultTakeOvers = 3
+// defaultFailovers is the number of failovers unless LEASEMQ_KILLS is set.
+const defaultFailovers = 3
 
-// TestTakeOversWhileProtocolsShareQueues has clients of all protocols use either broker of
-// a cluster, whose roles change again and again in whatever way. To clients it is as when
-// a single broker is killed.
-func TestTakeOversWhileProtocolsShareQueues(t *testing.T) {
+// TestFailoverWhileProtocolsShareQueues runs the mixed-protocol workload against either broker through
+// repeated failovers and handovers. Clients get the same guarantees as when a standalone broker is killed.
+func TestFailoverWhileProtocolsShareQueues(t *testing.T) {
 	t.Parallel()
-	takeOvers := defaultTakeOvers
+	failovers := defaultFailovers
 	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
 		var err error
-		if takeOvers, err = strconv.Atoi(s); err != nil {
+		if failovers, err = strconv.Atoi(s); err != nil {
 			t.Fatalf("LEASEMQ_KILLS: %v", err)
 		}
 	}
 	r := harness.NewRand(t)
-	f := startFleet(t)
-	f.awaitBoth()
-	m := &mixedTest{t: t, n: f.a.process, kills: takeOvers, sizes: oneOf(r, []int{1000, 10_000})}
+	tc := startCluster(t)
+	tc.awaitStandby()
+	m := &mixedTest{t: t, n: tc.a.process, kills: failovers, maxPadding: oneOf(r, []int{1000, 10_000})}
 	m.createQueues(r)
-	for ; m.life < m.kills && m.book.troubles() == 0; m.life++ {
-		m.n = oneOf(r, []*member{f.a, f.b}).process
-		m.live(r, harness.MinCrashRun+time.Duration(r.Int64N(int64(harness.MaxCrashRun))), func() {
+	for ; m.restarts < m.kills && m.checker.violationCount() == 0; m.restarts++ {
+		m.n = oneOf(r, []*member{tc.a, tc.b}).process
+		m.runClients(r, harness.MinCrashRun+time.Duration(r.Int64N(int64(harness.MaxCrashRun))), func() {
 			m.killed.Store(true)
-			f.changeRoles(r)
+			tc.changeRoles(r)
 		})
-		m.book.crashed()
-		f.awaitBoth()
+		m.checker.crashed()
+		tc.awaitStandby()
 	}
-	m.n = f.b.process
-	m.live(r, mixedTime, func() { m.drain(harness.DialSQS(t, m.n)) })
-	m.book.finish()
-	t.Log(m.book.totals())
+	m.n = tc.b.process
+	m.runClients(r, mixedTime, func() { m.drain(harness.DialSQS(t, m.n)) })
+	m.checker.finish()
+	t.Log(m.checker.totals())
 	m.report()
-	f.wantEqual(f.a)
+	tc.verifyReplicas(tc.a)
 }
 
-// changeRoles has the other broker become the primary, and brings back who was that.
-func (f *fleet) changeRoles(r *rand.Rand) {
-	f.t.Helper()
-	primary, standby := f.awaitPrimary("")
+// changeRoles forces a failover, a handover or a restart of both brokers, then restores the old primary's
+// process.
+func (tc *testCluster) changeRoles(r *rand.Rand) {
+	tc.t.Helper()
+	primary, standby := tc.awaitPrimary("")
 	undo := func() {}
 	switch r.IntN(5) {
 	case 0:
-		f.did("kills " + primary.name)
+		tc.logEvent("killing " + primary.name)
 		primary.kill()
 		undo = primary.start
 	case 1:
-		f.did("stops " + primary.name)
+		tc.logEvent("stopping " + primary.name)
 		primary.stop()
 		undo = primary.start
 	case 2:
-		f.did("freezes " + primary.name)
+		tc.logEvent("freezing " + primary.name)
 		primary.freeze()
 		undo = primary.thaw
 	case 3:
-		f.did("kills both")
+		tc.logEvent("killing both")
 		primary.kill()
 		standby.kill()
 		primary.start()
 		standby.start()
 		return
 	default:
-		f.did("hands over from " + primary.name)
-		harness.CLI(f.t, primary.process, "cluster", "handover")
+		tc.logEvent("handing over from " + primary.name)
+		harness.CLI(tc.t, primary.process, "cluster", "handover")
 	}
-	f.awaitPrimary(primary.name)
+	tc.awaitPrimary(primary.name)
 	undo()
 }

@@ -13,65 +13,65 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// mixedMQTT is a client of MQTT in TestProtocolsShareQueues.
+// mixedMQTT is an MQTT client in the mixed-protocol workload.
 type mixedMQTT struct {
 	*mixedTest
 	mixedConn
-	name   string
-	peer   *harness.MQTTClient
-	keeps  bool                    // its session outlives the connection
-	next   int                     // number of its next message
-	subs   map[string]*mixedHolder // by queue
-	unread []mixedPublish          // that are not acknowledged
+	name       string
+	client     *harness.MQTTClient
+	persistent bool                    // the session survives a disconnect
+	next       int                     // number of its next message
+	subs       map[string]*mixedHolder // by queue
+	unacked    []mixedPublish          // deliveries awaiting PUBACK
 
-	// What the answer to a later packet confirms.
+	// unconfirmed holds callbacks to run once a later response confirms the acknowledgements sent so far.
 	unconfirmed []func()
 }
 
 // mixedPublish is a message that was delivered.
 type mixedPublish struct {
-	*mixedHold
+	*mixedLease
 	id uint16
 }
 
-// mixedUnfit is the reason of a PUBACK that rejects a message.
-const mixedUnfit = packets.PubackImplementationSpecificError
+// mixedRejectCode is the PUBACK reason code used to reject a message.
+const mixedRejectCode = packets.PubackImplementationSpecificError
 
 func (s *mixedMQTT) open() error { return s.connect(true, true) }
 
-// connect goes on with the session, or begins another.
-func (s *mixedMQTT) connect(fresh, keep bool) (err error) {
-	session := harness.MQTTSession{ID: s.name, CleanStart: fresh, ReceiveMax: uint16(1 + s.next%20)}
+// connect resumes the session or starts a new one.
+func (s *mixedMQTT) connect(cleanStart, keep bool) (err error) {
+	session := harness.MQTTSession{ID: s.name, CleanStart: cleanStart, ReceiveMax: uint16(1 + s.next%20)}
 	if keep {
 		session.Expiry = 300
 	}
-	if s.peer, err = harness.TryDialMQTT(s.t, s.n.MQTT, session); err != nil {
+	if s.client, err = harness.TryDialMQTT(s.t, s.n.MQTT, session); err != nil {
 		return fmt.Errorf("%s: connect: %w", s.name, err)
 	}
-	if want := s.keeps && !fresh; s.peer.SessionPresent != want {
-		return fmt.Errorf("%s: the broker has the session: %v, want %v", s.name, s.peer.SessionPresent, want)
+	if want := s.persistent && !cleanStart; s.client.SessionPresent != want {
+		return fmt.Errorf("%s: session present = %v, want %v", s.name, s.client.SessionPresent, want)
 	}
-	if !s.peer.SessionPresent {
+	if !s.client.SessionPresent {
 		s.subs = nil
 	}
 	had := s.subs
-	s.mixedConn, s.subs, s.keeps, s.unread, s.unconfirmed = mixedConn{}, make(map[string]*mixedHolder), keep, nil, nil
+	s.mixedConn, s.subs, s.persistent, s.unacked, s.unconfirmed = mixedConn{}, make(map[string]*mixedHolder), keep, nil, nil
 	for queue := range had {
-		s.hold(queue)
+		s.trackSubscription(queue)
 	}
 	return nil
 }
 
-// hold notes that messages of a queue will come.
-func (s *mixedMQTT) hold(queue string) {
+// trackSubscription registers a lease holder for messages from queue.
+func (s *mixedMQTT) trackSubscription(queue string) {
 	s.subs[queue] = &mixedHolder{name: s.name}
-	s.holds(s.book, queue, s.subs[queue])
+	s.addHolder(s.checker, queue, s.subs[queue])
 }
 
 func (s *mixedMQTT) step(r *rand.Rand) error {
 	queue := oneOf(r, s.from)
-	if s.deletes && some(r, 10) {
-		queue = mixedDoomed
+	if s.deletes && chance(r, 10) {
+		queue = mixedTransient
 	}
 	switch n := r.IntN(100); {
 	case n < 15:
@@ -84,92 +84,92 @@ func (s *mixedMQTT) step(r *rand.Rand) error {
 		if err := s.close(r); err != nil {
 			return err
 		}
-		return s.connect(some(r, 20), some(r, 80))
+		return s.connect(chance(r, 20), chance(r, 80))
 	case n < 40:
 		return s.ping()
-	case n < 60 && len(s.unread) > 0:
+	case n < 60 && len(s.unacked) > 0:
 		return s.settle(r)
 	}
 	return s.read(r.IntN(10))
 }
 
-// read takes some messages, if they are there soon.
-func (s *mixedMQTT) read(most int) error {
-	for range most {
-		there, err := s.peer.Ready(5 * time.Millisecond)
-		if err != nil || !there {
+// read reads up to limit messages, waiting only briefly for each.
+func (s *mixedMQTT) read(limit int) error {
+	for range limit {
+		ready, err := s.client.Ready(5 * time.Millisecond)
+		if err != nil || !ready {
 			return err
 		}
-		c, err := s.peer.Read()
+		c, err := s.client.Read()
 		if err != nil {
 			return fmt.Errorf("%s: %w", s.name, err)
 		}
 		m, ok := c.Content.(*packets.Publish)
 		if !ok {
-			return fmt.Errorf("%s: %v came", s.name, c)
+			return fmt.Errorf("%s: unexpected packet %v", s.name, c)
 		}
-		s.peer.Buffered = append(s.peer.Buffered, m)
-		if err := s.take(); err != nil {
+		s.client.Buffered = append(s.client.Buffered, m)
+		if err := s.recordDeliveries(); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// stay consumes a queue, and is slow.
-func (s *mixedMQTT) stay(r *rand.Rand, queue string) error {
-	s.next = r.IntN(5) // the receive maximum follows from it
+// consume slowly consumes queue until the test is done.
+func (s *mixedMQTT) consume(r *rand.Rand, queue string) error {
+	s.next = r.IntN(5) // connect derives Receive Maximum from next
 	err := s.open()
 	if err == nil {
 		err = s.subscribe(queue)
 	}
 	for err == nil && !s.done.Load() {
 		time.Sleep(time.Duration(r.IntN(10)) * time.Millisecond)
-		if err = s.read(1); err == nil && len(s.unread) > 0 {
+		if err = s.read(1); err == nil && len(s.unacked) > 0 {
 			err = s.settle(r)
 		}
 	}
 	return err
 }
 
-// ask sends a packet, waits for the answer, and books the messages that came before.
-func (s *mixedMQTT) ask(c *packets.ControlPacket, kind byte) (*packets.ControlPacket, error) {
-	err := s.peer.Write(c)
+// roundTrip sends a packet, waits for the response and records any messages that arrived first.
+func (s *mixedMQTT) roundTrip(c *packets.ControlPacket, kind byte) (*packets.ControlPacket, error) {
+	err := s.client.Write(c)
 	if err == nil {
-		c, err = s.peer.Await(kind)
+		c, err = s.client.Await(kind)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s: an answer of type %d: %w", s.name, kind, err)
+		return nil, fmt.Errorf("%s: waiting for packet type %d: %w", s.name, kind, err)
 	}
-	return c, s.take()
+	return c, s.recordDeliveries()
 }
 
-// take books the messages that came.
-func (s *mixedMQTT) take() error {
-	for _, m := range s.peer.Buffered {
-		queue := mixedDoomed
+// recordDeliveries passes buffered messages to the checker.
+func (s *mixedMQTT) recordDeliveries() error {
+	for _, m := range s.client.Buffered {
+		queue := mixedTransient
 		if id := m.Properties.SubscriptionIdentifier; id != nil && *id <= len(s.from) {
 			queue = s.from[*id-1]
 		}
 		if s.subs[queue] == nil || m.QoS != 1 {
-			return fmt.Errorf("%s: %v came for no subscription", s.name, m)
+			return fmt.Errorf("%s: %v matches no subscription", s.name, m)
 		}
-		var name, colour string
+		var name, color string
 		for _, u := range m.Properties.User {
 			switch u.Key {
 			case mixedName:
 				name = u.Value
-			case mixedColour:
-				colour = u.Value
+			case mixedColor:
+				color = u.Value
 			}
 		}
-		a := s.mixedTest.read(queue, string(m.Payload), name, colour)
-		a.by = s.subs[queue]
-		if h := s.book.arrived(a); h != nil {
-			s.unread = append(s.unread, mixedPublish{h, m.PacketID})
+		a := s.mixedTest.parseMessage(queue, string(m.Payload), name, color)
+		a.holder = s.subs[queue]
+		if h := s.checker.arrived(a); h != nil {
+			s.unacked = append(s.unacked, mixedPublish{h, m.PacketID})
 		}
 	}
-	s.peer.Buffered = nil
+	s.client.Buffered = nil
 	return nil
 }
 
@@ -181,24 +181,24 @@ func (s *mixedMQTT) publish(r *rand.Rand) error {
 	for _, queue := range s.to {
 		keys = append(keys, mixedKey{queue, topic, s.next})
 	}
-	s.book.sending(keys...)
-	m := harness.Publication{Topic: topic, Body: s.body(topic, s.next), QoS: byte(1 + r.IntN(2)), ID: s.peer.NextPacketID(), Edit: func(p *packets.Properties) {
-		p.User = []packets.User{{Key: mixedName, Value: fmt.Sprint(topic, s.next)}, {Key: mixedColour, Value: colourOf(s.next)}}
+	s.checker.sending(keys...)
+	m := harness.Publication{Topic: topic, Body: s.body(topic, s.next), QoS: byte(1 + r.IntN(2)), ID: s.client.NextPacketID(), Edit: func(p *packets.Properties) {
+		p.User = []packets.User{{Key: mixedName, Value: fmt.Sprint(topic, s.next)}, {Key: mixedColor, Value: colorOf(s.next)}}
 	}}
 	kind := byte(packets.PUBACK)
 	if m.QoS == 2 {
 		kind = packets.PUBREC
 	}
-	c, err := s.ask(m.Packet(), kind)
+	c, err := s.roundTrip(m.Packet(), kind)
 	if err != nil {
 		return err
 	}
 	if c.PacketID() != m.ID {
-		return fmt.Errorf("%s: PUBLISH %d was answered by %v", s.name, m.ID, c)
+		return fmt.Errorf("%s: PUBLISH %d: unexpected response %v", s.name, m.ID, c)
 	}
-	s.book.sent("", keys...)
+	s.checker.sent("", keys...)
 	if m.QoS == 2 {
-		_, err = s.ask(harness.MQTTAck(packets.PUBREL, m.ID), packets.PUBCOMP)
+		_, err = s.roundTrip(harness.MQTTAck(packets.PUBREL, m.ID), packets.PUBCOMP)
 	}
 	return err
 }
@@ -207,17 +207,17 @@ func (s *mixedMQTT) subscribe(queue string) error {
 	if s.subs[queue] != nil {
 		return nil
 	}
-	s.hold(queue)
+	s.trackSubscription(queue)
 	c := packets.NewControlPacket(packets.SUBSCRIBE)
 	p := c.Content.(*packets.Subscribe)
 	id := slices.Index(s.from, queue) + 1
 	if id == 0 {
-		id = len(s.from) + 1 // mixedDoomed
+		id = len(s.from) + 1 // mixedTransient
 	}
-	p.PacketID, p.Properties.SubscriptionIdentifier = s.peer.NextPacketID(), &id
+	p.PacketID, p.Properties.SubscriptionIdentifier = s.client.NextPacketID(), &id
 	p.Subscriptions = []packets.SubOptions{{Topic: "$queue/" + queue, QoS: 1}}
-	c, err := s.ask(c, packets.SUBACK)
-	if err == nil && queue == mixedDoomed && c.Content.(*packets.Suback).Reasons[0] >= 0x80 {
+	c, err := s.roundTrip(c, packets.SUBACK)
+	if err == nil && queue == mixedTransient && c.Content.(*packets.Suback).Reasons[0] >= 0x80 {
 		delete(s.subs, queue)
 		return nil
 	}
@@ -227,22 +227,22 @@ func (s *mixedMQTT) subscribe(queue string) error {
 	return err
 }
 
-// unsubscribe ends a subscription. What came by it can still be acknowledged.
+// unsubscribe ends a subscription. Its deliveries can still be acknowledged.
 func (s *mixedMQTT) unsubscribe(queue string) error {
 	if s.subs[queue] == nil {
 		return nil
 	}
 	c := packets.NewControlPacket(packets.UNSUBSCRIBE)
 	p := c.Content.(*packets.Unsubscribe)
-	p.PacketID, p.Topics = s.peer.NextPacketID(), []string{"$queue/" + queue}
-	_, err := s.ask(c, packets.UNSUBACK)
+	p.PacketID, p.Topics = s.client.NextPacketID(), []string{"$queue/" + queue}
+	_, err := s.roundTrip(c, packets.UNSUBACK)
 	delete(s.subs, queue)
 	return err
 }
 
-// ping confirms the acknowledgements before it.
+// ping uses a PINGREQ round trip to confirm earlier acknowledgements.
 func (s *mixedMQTT) ping() error {
-	if _, err := s.ask(packets.NewControlPacket(packets.PINGREQ), packets.PINGRESP); err != nil {
+	if _, err := s.roundTrip(packets.NewControlPacket(packets.PINGREQ), packets.PINGRESP); err != nil {
 		return err
 	}
 	for _, f := range s.unconfirmed {
@@ -254,50 +254,50 @@ func (s *mixedMQTT) ping() error {
 
 // settle acknowledges a message, or rejects it.
 func (s *mixedMQTT) settle(r *rand.Rand) error {
-	i := r.IntN(len(s.unread))
-	m := s.unread[i]
-	s.unread = slices.Delete(s.unread, i, i+1)
+	i := r.IntN(len(s.unacked))
+	m := s.unacked[i]
+	s.unacked = slices.Delete(s.unacked, i, i+1)
 	c := harness.MQTTAck(packets.PUBACK, m.id)
 	switch {
-	case some(r, 5):
-		c.Content.(*packets.Puback).ReasonCode = mixedUnfit
-		s.book.letGo(m.mixedHold)
-		s.unconfirmed = append(s.unconfirmed, func() { s.book.failed(m.mixedHold) })
+	case chance(r, 5):
+		c.Content.(*packets.Puback).ReasonCode = mixedRejectCode
+		s.checker.releasing(m.mixedLease)
+		s.unconfirmed = append(s.unconfirmed, func() { s.checker.failed(m.mixedLease) })
 	case s.kills == 0:
-		s.book.settling(m.mixedHold)
-		s.unconfirmed = append(s.unconfirmed, func() { s.book.settled(m.mixedHold) })
+		s.checker.settling(m.mixedLease)
+		s.unconfirmed = append(s.unconfirmed, func() { s.checker.settled(m.mixedLease) })
 	default:
-		s.book.settling(m.mixedHold) // no answer tells that it is on disk
+		s.checker.settling(m.mixedLease) // no MQTT response confirms that a PUBACK is durable
 	}
-	return s.peer.Write(c)
+	return s.client.Write(c)
 }
 
-// again reads up to the DISCONNECT that comes when a queue has gone.
-func (s *mixedMQTT) again(err error) error {
+// handleQueueDeleted reads up to the DISCONNECT caused by a queue deletion, then reconnects.
+func (s *mixedMQTT) handleQueueDeleted(err error) error {
 	for harness.IsDisconnect(err) {
-		_, e := s.peer.Read()
+		_, e := s.client.Read()
 		switch {
 		case errors.Is(e, harness.ErrMQTTDisconnect):
 			err = e
 		case e != nil:
-			return fmt.Errorf("%s: no DISCONNECT before the end: %w", s.name, e)
+			return fmt.Errorf("%s: connection closed without DISCONNECT: %w", s.name, e)
 		}
 	}
-	if !errors.Is(err, harness.ErrMQTTDisconnect) || s.subs[mixedDoomed] == nil {
+	if !errors.Is(err, harness.ErrMQTTDisconnect) || s.subs[mixedTransient] == nil {
 		return err
 	}
-	s.ended(s.book)
-	return errors.Join(s.peer.Conn.Close(), s.connect(true, true))
+	s.ended(s.checker)
+	return errors.Join(s.client.Conn.Close(), s.connect(true, true))
 }
 
-// close says DISCONNECT, or nothing.
+// close closes the connection, randomly with or without DISCONNECT.
 func (s *mixedMQTT) close(r *rand.Rand) (err error) {
-	s.ended(s.book)
+	s.ended(s.checker)
 	switch r.IntN(3) {
 	case 0:
-		err = s.peer.Write(packets.NewControlPacket(packets.DISCONNECT))
+		err = s.client.Write(packets.NewControlPacket(packets.DISCONNECT))
 	case 1:
-		err = s.peer.Conn.(*net.TCPConn).SetLinger(0) // a RST instead of a FIN
+		err = s.client.Conn.(*net.TCPConn).SetLinger(0) // a RST instead of a FIN
 	}
-	return errors.Join(err, s.peer.Conn.Close())
+	return errors.Join(err, s.client.Conn.Close())
 }

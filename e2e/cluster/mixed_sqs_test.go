@@ -12,22 +12,22 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// mixedSQS is a client of SQS in TestProtocolsShareQueues.
+// mixedSQS is an SQS client in the mixed-protocol workload.
 type mixedSQS struct {
 	*mixedTest
-	name   string
-	client *harness.SQSClient
-	next   int // number of its next message
-	got    []mixedReceipt
+	name     string
+	client   *harness.SQSClient
+	next     int // number of its next message
+	receipts []mixedReceipt
 }
 
-// mixedReceipt is a message that was received, and may be deleted, even late.
+// mixedReceipt is a receipt handle that the client may use later, even after its lease expires.
 type mixedReceipt struct {
-	*mixedHold
+	*mixedLease
 	handle string
 }
 
-const maxMixedReceipts = 50 // that a client keeps
+const maxMixedReceipts = 50 // receipts retained per client
 
 func (s *mixedSQS) open() (err error) {
 	s.client, err = harness.TryDialSQS(s.t, s.n.SQS)
@@ -36,7 +36,7 @@ func (s *mixedSQS) open() (err error) {
 
 func (s *mixedSQS) close(*rand.Rand) error { return s.client.Conn.Close() }
 
-func (s *mixedSQS) again(err error) error {
+func (s *mixedSQS) handleQueueDeleted(err error) error {
 	if strings.Contains(err.Error(), "QueueDoesNotExist") {
 		return nil
 	}
@@ -45,39 +45,39 @@ func (s *mixedSQS) again(err error) error {
 
 func (s *mixedSQS) step(r *rand.Rand) error {
 	queue, to := oneOf(r, s.from), oneOf(r, s.to)
-	if s.deletes && some(r, 10) {
-		queue, to = mixedDoomed, mixedDoomed
+	if s.deletes && chance(r, 10) {
+		queue, to = mixedTransient, mixedTransient
 	}
 	switch n := r.IntN(100); {
 	case n < 30:
 		return s.send(to, r)
 	case n < 60:
 		got, err := s.receive(queue, 1+r.IntN(10), r.IntN(20)/19, r.IntN(3))
-		s.got = append(s.got, got...)
+		s.receipts = append(s.receipts, got...)
 		return err
 	case n < 62:
-		return s.vanish(queue, r)
+		return s.abandonPoll(queue, r)
 	case n < 63:
-		return s.clear(r)
-	case len(s.got) == 0:
+		return s.administer(r)
+	case len(s.receipts) == 0:
 		return nil
 	case n < 70:
-		return s.change(r)
+		return s.changeVisibility(r)
 	}
-	i := r.IntN(len(s.got))
-	queue = s.got[i].queue
-	var some []mixedReceipt
-	for j := i; j < len(s.got) && len(some) < 10; j++ {
-		if s.got[j].queue == queue {
-			some = append(some, s.got[j])
+	i := r.IntN(len(s.receipts))
+	queue = s.receipts[i].queue
+	var batch []mixedReceipt
+	for j := i; j < len(s.receipts) && len(batch) < 10; j++ {
+		if s.receipts[j].queue == queue {
+			batch = append(batch, s.receipts[j])
 		}
 	}
-	some = some[:1+r.IntN(len(some))]
-	s.got = slices.DeleteFunc(s.got, func(have mixedReceipt) bool { return slices.Contains(some, have) })
-	if n := len(s.got) - maxMixedReceipts; n > 0 {
-		s.got = slices.Delete(s.got, 0, n)
+	batch = batch[:1+r.IntN(len(batch))]
+	s.receipts = slices.DeleteFunc(s.receipts, func(have mixedReceipt) bool { return slices.Contains(batch, have) })
+	if n := len(s.receipts) - maxMixedReceipts; n > 0 {
+		s.receipts = slices.Delete(s.receipts, 0, n)
 	}
-	return s.deleteAll(queue, some)
+	return s.deleteAll(queue, batch)
 }
 
 // send sends one message, or a batch.
@@ -86,16 +86,16 @@ func (s *mixedSQS) send(queue string, r *rand.Rand) error {
 	first := s.next + 1
 	for i := range entries {
 		s.next++
-		s.book.sending(keysOf(s.name, s.next, queue)...)
+		s.checker.sending(keysOf(s.name, s.next, queue)...)
 		entries[i] = harness.SQSSend{Id: strconv.Itoa(i), MessageBody: s.body(s.name, s.next), MessageAttributes: map[string]harness.SQSAttribute{
-			mixedName: {DataType: "String", StringValue: fmt.Sprint(s.name, s.next)}, mixedColour: {DataType: "String", StringValue: colourOf(s.next)},
+			mixedName: {DataType: "String", StringValue: fmt.Sprint(s.name, s.next)}, mixedColor: {DataType: "String", StringValue: colorOf(s.next)},
 		}}
 		if isFIFO(queue) {
 			entries[i].MessageDeduplicationId = fmt.Sprint(s.name, "-", s.next)
-		} else if some(r, 10) {
+		} else if chance(r, 10) {
 			entries[i].DelaySeconds = 1
 		}
-		if isFIFO(queue) || some(r, 30) {
+		if isFIFO(queue) || chance(r, 30) {
 			entries[i].MessageGroupId = s.name
 		}
 	}
@@ -105,7 +105,7 @@ func (s *mixedSQS) send(queue string, r *rand.Rand) error {
 		if err != nil {
 			return fmt.Errorf("%s: send to %s: %w", s.name, queue, err)
 		}
-		s.book.sent(out.MessageId, keysOf(s.name, first, queue)...)
+		s.checker.sent(out.MessageId, keysOf(s.name, first, queue)...)
 		return nil
 	}
 	var out struct {
@@ -117,35 +117,35 @@ func (s *mixedSQS) send(queue string, r *rand.Rand) error {
 	}
 	for _, e := range out.Successful {
 		i, _ := strconv.Atoi(e.Id)
-		s.book.sent(e.MessageId, keysOf(s.name, first+i, queue)...)
+		s.checker.sent(e.MessageId, keysOf(s.name, first+i, queue)...)
 	}
 	return nil
 }
 
-// receive books what it gets.
-func (s *mixedSQS) receive(queue string, most, wait, visibility int) ([]mixedReceipt, error) {
-	in := harness.ReceiveInput(s.url(queue), most, wait)
+// receive calls ReceiveMessage and records the deliveries.
+func (s *mixedSQS) receive(queue string, limit, wait, visibility int) ([]mixedReceipt, error) {
+	in := harness.ReceiveInput(s.url(queue), limit, wait)
 	in["VisibilityTimeout"] = visibility
 	var out struct{ Messages []harness.SQSMessage }
-	asked := time.Now()
+	requestedAt := time.Now()
 	if err := s.client.Call("ReceiveMessage", in, &out); err != nil {
 		return nil, fmt.Errorf("%s: receive from %s: %w", s.name, queue, err)
 	}
-	by := &mixedHolder{name: s.name}
+	holder := &mixedHolder{name: s.name}
 	var got []mixedReceipt
 	for _, m := range out.Messages {
-		a := s.mixedTest.read(queue, m.Body, m.MessageAttributes[mixedName].StringValue, m.MessageAttributes[mixedColour].StringValue)
-		a.id, a.asked, a.lease, a.by = m.MessageId, asked, max(time.Duration(visibility)*time.Second, 1), by
+		a := s.mixedTest.parseMessage(queue, m.Body, m.MessageAttributes[mixedName].StringValue, m.MessageAttributes[mixedColor].StringValue)
+		a.id, a.requestedAt, a.lease, a.holder = m.MessageId, requestedAt, max(time.Duration(visibility)*time.Second, 1), holder
 		a.count, _ = strconv.Atoi(m.Attributes["ApproximateReceiveCount"])
-		if h := s.book.arrived(a); h != nil {
+		if h := s.checker.arrived(a); h != nil {
 			got = append(got, mixedReceipt{h, m.ReceiptHandle})
 		}
 	}
 	return got, nil
 }
 
-// vanish sends a long poll and goes, at about the time when it is answered.
-func (s *mixedSQS) vanish(queue string, r *rand.Rand) error {
+// abandonPoll starts a long poll and disconnects at about the time the broker responds.
+func (s *mixedSQS) abandonPoll(queue string, r *rand.Rand) error {
 	if err := s.client.Write("ReceiveMessage", harness.ReceiveInput(s.url(queue), 1+r.IntN(10), 1)); err != nil {
 		return fmt.Errorf("%s: receive from %s: %w", s.name, queue, err)
 	}
@@ -156,75 +156,75 @@ func (s *mixedSQS) vanish(queue string, r *rand.Rand) error {
 	return s.open()
 }
 
-// clear purges a queue, or has dead letters moved back.
-func (s *mixedSQS) clear(r *rand.Rand) error {
+// administer randomly purges a queue, deletes one or redrives dead letters.
+func (s *mixedSQS) administer(r *rand.Rand) error {
 	action, in := "PurgeQueue", map[string]any{}
 	queue := oneOf(r, []string{mixedPlain, "plain.fifo"})
 	switch {
-	case s.deletes && some(r, 50):
-		return s.remove()
-	case s.book.moves && some(r, 50):
+	case s.deletes && chance(r, 50):
+		return s.deleteQueue()
+	case s.checker.redrives && chance(r, 50):
 		action, queue = "StartMessageMoveTask", ""
-		in["SourceArn"] = "arn:aws:sqs:us-east-1:000000000000:" + deadQueue(oneOf(r, []string{"limited", mixedRanked}))
-	case s.purges && some(r, 20):
+		in["SourceArn"] = "arn:aws:sqs:us-east-1:000000000000:" + deadLetterQueue(oneOf(r, []string{"limited", mixedPriority}))
+	case s.purges && chance(r, 20):
 		in["QueueUrl"] = s.url(queue)
 	default:
 		return nil
 	}
-	there := s.book.purging(queue)
+	queued := s.checker.purging(queue)
 	err := s.client.Call(action, in, nil)
-	if refused := new(harness.StatusError); errors.As(err, &refused) && refused.Status < 500 {
-		return nil // one is under way
+	if rejected := new(harness.StatusError); errors.As(err, &rejected) && rejected.Status < 500 {
+		return nil // a purge or redrive is already in progress
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %s %v: %w", s.name, action, in, err)
 	}
-	s.book.purged(queue, there)
+	s.checker.purged(queue, queued)
 	return nil
 }
 
-// remove deletes a queue, which STOMP's clients make again.
-func (s *mixedSQS) remove() error {
-	there := s.book.purging(mixedDoomed)
-	err := s.client.Call("DeleteQueue", map[string]any{"QueueUrl": s.url(mixedDoomed)}, nil)
+// deleteQueue deletes mixedTransient, which the STOMP clients recreate automatically.
+func (s *mixedSQS) deleteQueue() error {
+	queued := s.checker.purging(mixedTransient)
+	err := s.client.Call("DeleteQueue", map[string]any{"QueueUrl": s.url(mixedTransient)}, nil)
 	if err != nil {
 		return fmt.Errorf("%s: delete a queue: %w", s.name, err)
 	}
-	s.book.purged(mixedDoomed, there)
+	s.checker.purged(mixedTransient, queued)
 	return nil
 }
 
-// change ends a lease, or has it go on.
-func (s *mixedSQS) change(r *rand.Rand) error {
-	m := oneOf(r, s.got)
+// changeVisibility releases or extends a random lease.
+func (s *mixedSQS) changeVisibility(r *rand.Rand) error {
+	m := oneOf(r, s.receipts)
 	seconds := r.IntN(4)
-	ran := s.book.owed(m.mixedHold)
+	ran := s.checker.receiptValid(m.mixedLease)
 	if seconds == 0 {
-		s.book.letGo(m.mixedHold)
+		s.checker.releasing(m.mixedLease)
 	}
-	asked := time.Now()
+	requestedAt := time.Now()
 	err := s.client.SetVisibility(s.url(m.queue), m.handle, seconds)
-	refused := new(harness.StatusError)
+	rejected := new(harness.StatusError)
 	switch {
 	case err == nil && seconds > 0:
-		s.book.extended(m.mixedHold, asked, time.Duration(seconds)*time.Second)
+		s.checker.extended(m.mixedLease, requestedAt, time.Duration(seconds)*time.Second)
 	case err == nil:
-	case !errors.As(err, &refused) || refused.Status >= 500 || ran && seconds > 0 && s.book.owed(m.mixedHold):
+	case !errors.As(err, &rejected) || rejected.Status >= 500 || ran && seconds > 0 && s.checker.receiptValid(m.mixedLease):
 		return fmt.Errorf("%s: change the visibility of %s in %s to %d s: %w", s.name, m.entry.key, m.queue, seconds, err)
 	}
 	return nil
 }
 
-// deleteAll deletes messages of one queue.
-func (s *mixedSQS) deleteAll(queue string, some []mixedReceipt) error {
-	entries := make([]map[string]string, len(some))
-	for i, m := range some {
+// deleteAll deletes messages from one queue.
+func (s *mixedSQS) deleteAll(queue string, batch []mixedReceipt) error {
+	entries := make([]map[string]string, len(batch))
+	for i, m := range batch {
 		entries[i] = map[string]string{"Id": strconv.Itoa(i), "ReceiptHandle": m.handle}
-		s.book.settling(m.mixedHold)
+		s.checker.settling(m.mixedLease)
 	}
-	if len(some) == 1 {
-		err := s.client.Delete(s.url(queue), some[0].handle)
-		return s.deleted(some[0], err)
+	if len(batch) == 1 {
+		err := s.client.Delete(s.url(queue), batch[0].handle)
+		return s.deleted(batch[0], err)
 	}
 	var out struct {
 		Successful []struct{ Id string }
@@ -235,24 +235,24 @@ func (s *mixedSQS) deleteAll(queue string, some []mixedReceipt) error {
 	}
 	for _, e := range out.Successful {
 		i, _ := strconv.Atoi(e.Id)
-		s.book.settled(some[i].mixedHold)
+		s.checker.settled(batch[i].mixedLease)
 	}
 	for _, e := range out.Failed {
 		i, _ := strconv.Atoi(e.Id)
-		if err := s.deleted(some[i], &harness.StatusError{400, e.Code + ": " + e.Message}); err != nil {
+		if err := s.deleted(batch[i], &harness.StatusError{Status: 400, Body: e.Code + ": " + e.Message}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// deleted books the answer to a delete. One whose lease has ended may be refused.
+// deleted records the result of a delete. The broker may reject it if the lease has expired.
 func (s *mixedSQS) deleted(m mixedReceipt, err error) error {
-	refused := new(harness.StatusError)
+	rejected := new(harness.StatusError)
 	switch {
 	case err == nil:
-		s.book.settled(m.mixedHold)
-	case !errors.As(err, &refused) || refused.Status >= 500 || s.book.owed(m.mixedHold):
+		s.checker.settled(m.mixedLease)
+	case !errors.As(err, &rejected) || rejected.Status >= 500 || s.checker.receiptValid(m.mixedLease):
 		return fmt.Errorf("%s: delete %s from %s: %w", s.name, m.entry.key, m.queue, err)
 	}
 	return nil

@@ -14,67 +14,68 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// mixedSTOMP is a client of STOMP in TestProtocolsShareQueues.
+// mixedSTOMP is a STOMP client in the mixed-protocol workload.
 type mixedSTOMP struct {
 	*mixedTest
 	mixedConn
-	name  string
-	group string // of what it sends on this connection
-	peer  *harness.STOMPClient
-	conns int
-	names int // of subscriptions and transactions
-	next  int // number of its next message
-	subs  []*mixedSub
+	name   string
+	group  string // message group for sends on this connection
+	client *harness.STOMPClient
+	conns  int
+	lastID int // counter for subscription and transaction IDs
+	next   int // number of its next message
+	subs   []*mixedSub
 
-	auto bool // a subscription of this connection was in auto mode
+	auto bool // this connection has had an auto-ack subscription
 
-	// What a receipt of a later frame confirms, in order.
+	// unconfirmed holds callbacks to run, in order, when the next RECEIPT arrives.
 	unconfirmed []func()
-	// What came in auto mode: the broker deletes it before it writes anything else.
-	written, writing []*mixedHold
+	// Auto-ack deliveries, which the broker deletes before its next write. Each RECEIPT confirms those in
+	// written and moves writing to written.
+	written, writing []*mixedLease
 }
 
-// mixedSub is a subscription. One that has ended stays while it has messages.
+// mixedSub is a subscription. It is kept after UNSUBSCRIBE while it has unacknowledged messages.
 type mixedSub struct {
 	*mixedHolder
 	id, queue, mode string
-	colour          string // its selector's; empty: it has none
+	color           string // value matched by the selector; empty for no selector
 	ended           bool
-	browses         time.Time        // since when it looks, and takes nothing; zero: it takes
-	open            []*mixedDelivery // that are not acknowledged, in order
+	browseStart     time.Time        // zero unless the subscription is a queue browser
+	unacked         []*mixedDelivery // in delivery order
 }
 
-// mixedDelivery is a MESSAGE.
+// mixedDelivery is a received MESSAGE frame.
 type mixedDelivery struct {
-	*mixedHold
+	*mixedLease
 	ack      string
 	count    int
-	reserved bool // a transaction has an ACK or NACK of it
+	reserved bool // an open transaction contains its ACK or NACK
 }
 
 // mixedTx is a transaction.
 type mixedTx struct {
-	name            string
-	keys            []mixedKey
-	commit          []func() // before COMMIT is sent
-	committed, back []func() // when that is confirmed, or ABORT
+	name               string
+	keys               []mixedKey
+	commit             []func() // run before sending COMMIT
+	committed, aborted []func() // run once COMMIT or ABORT, respectively, is confirmed
 }
 
-// Bounds of a mixedSTOMP.
+// Limits for mixedSTOMP.
 const (
 	maxMixedSubs = 3
-	// mixedNacks is how often a message may have come that is rejected: those that come
-	// back too often wait longer and longer.
-	mixedNacks = 3
-	// mixedTrail is less than the time in which an ACK may trail behind an UNSUBSCRIBE.
-	mixedTrail = 4 * time.Second
+	// maxMixedNacks is the highest delivery count at which a message is still NACKed, because the redelivery
+	// backoff keeps growing.
+	maxMixedNacks = 3
+	// mixedAckGrace is shorter than the period for which the broker accepts an ACK after UNSUBSCRIBE.
+	mixedAckGrace = 4 * time.Second
 )
 
 func (s *mixedSTOMP) open() (err error) {
 	s.conns++
 	s.group = fmt.Sprint(s.name, ".", s.conns)
 	s.mixedConn, s.subs, s.auto, s.unconfirmed, s.written, s.writing = mixedConn{}, nil, false, nil, nil, nil
-	s.peer, err = harness.TryDialSTOMP(s.t, s.n.STOMP)
+	s.client, err = harness.TryDialSTOMP(s.t, s.n.STOMP)
 	return err
 }
 
@@ -89,7 +90,7 @@ func (s *mixedSTOMP) step(r *rand.Rand) error {
 	case n < 50:
 		return s.unsubscribe(r)
 	case n < 52:
-		return s.leave(r)
+		return s.reconnect(r)
 	case n < 65:
 		time.Sleep(time.Duration(r.IntN(5)) * time.Millisecond)
 		return s.sync()
@@ -99,70 +100,69 @@ func (s *mixedSTOMP) step(r *rand.Rand) error {
 
 // do sends a frame, and waits for its receipt.
 func (s *mixedSTOMP) do(command, body string, pairs ...string) error {
-	if err := s.peer.Do(command, body, pairs...); err != nil {
+	if err := s.client.Do(command, body, pairs...); err != nil {
 		return fmt.Errorf("%s: %s %q: %w", s.name, command, pairs, err)
 	}
 	s.confirm()
-	return s.take()
+	return s.recordDeliveries()
 }
 
-// confirm books that all that was sent is done.
+// confirm records that the broker has processed all frames sent so far.
 func (s *mixedSTOMP) confirm() {
 	for _, f := range s.unconfirmed {
 		f()
 	}
-	s.book.settled(s.written...)
+	s.checker.settled(s.written...)
 	s.unconfirmed, s.written, s.writing = nil, s.writing, nil
 }
 
-// tell sends a frame, and waits for its receipt or does not. then is called when it
-// is confirmed.
-func (s *mixedSTOMP) tell(r *rand.Rand, then func(), command, body string, pairs ...string) error {
-	s.unconfirmed = append(s.unconfirmed, then)
-	if some(r, 50) {
+// sendFrame sends a frame, randomly with or without a receipt. onConfirm runs once the frame is confirmed.
+func (s *mixedSTOMP) sendFrame(r *rand.Rand, onConfirm func(), command, body string, pairs ...string) error {
+	s.unconfirmed = append(s.unconfirmed, onConfirm)
+	if chance(r, 50) {
 		return s.do(command, body, pairs...)
 	}
-	return s.peer.Write(harness.EncodeSTOMP(command, body, pairs...))
+	return s.client.Write(harness.EncodeSTOMP(command, body, pairs...))
 }
 
-// sync waits until all that was sent is done.
+// sync waits until the broker has processed all frames sent so far.
 func (s *mixedSTOMP) sync() error {
-	s.names++
-	name := strconv.Itoa(s.names)
+	s.lastID++
+	name := strconv.Itoa(s.lastID)
 	if err := s.do("BEGIN", "", "transaction", name); err != nil {
 		return err
 	}
 	return s.do("ABORT", "", "transaction", name)
 }
 
-// take books the messages that came.
-func (s *mixedSTOMP) take() error {
-	for _, f := range s.peer.Buffered {
+// recordDeliveries passes buffered messages to the checker.
+func (s *mixedSTOMP) recordDeliveries() error {
+	for _, f := range s.client.Buffered {
 		i := slices.IndexFunc(s.subs, func(sub *mixedSub) bool { return sub.id == f.Headers["subscription"] })
 		if i < 0 {
-			return fmt.Errorf("%s: %+v came for no subscription", s.name, f)
+			return fmt.Errorf("%s: %+v matches no subscription", s.name, f)
 		}
 		sub := s.subs[i]
-		a := s.mixedTest.read(sub.queue, f.Body, f.Headers[mixedName], f.Headers[mixedColour])
-		a.by, a.id = sub.mixedHolder, f.Headers["message-id"]
+		a := s.mixedTest.parseMessage(sub.queue, f.Body, f.Headers[mixedName], f.Headers[mixedColor])
+		a.holder, a.id = sub.mixedHolder, f.Headers["message-id"]
 		a.count, _ = strconv.Atoi(f.Headers["JMSXDeliveryCount"])
-		a.whole = a.whole && (sub.colour == "" || sub.colour == colourOf(a.number))
-		if !sub.browses.IsZero() {
-			if a.asked = sub.browses; f.Headers["browser"] == "" { // else it is the end
-				s.book.shown(a)
+		a.intact = a.intact && (sub.color == "" || sub.color == colorOf(a.number))
+		if !sub.browseStart.IsZero() {
+			if a.requestedAt = sub.browseStart; f.Headers["browser"] == "" { // a browser header marks the end of the queue
+				s.checker.browsed(a)
 			}
 			continue
 		}
-		h := s.book.arrived(a)
+		h := s.checker.arrived(a)
 		switch {
 		case h == nil:
 		case sub.auto:
 			s.writing = append(s.writing, h)
 		default:
-			sub.open = append(sub.open, &mixedDelivery{mixedHold: h, ack: f.Headers["ack"], count: a.count})
+			sub.unacked = append(sub.unacked, &mixedDelivery{mixedLease: h, ack: f.Headers["ack"], count: a.count})
 		}
 	}
-	s.peer.Buffered = nil
+	s.client.Buffered = nil
 	return nil
 }
 
@@ -175,37 +175,37 @@ func (s *mixedSTOMP) send(r *rand.Rand, tx *mixedTx) error {
 		destinations = append(destinations, "/queue/"+s.to[i])
 	}
 	headers := []string{
-		"destination", strings.Join(destinations, ","), mixedName, fmt.Sprint(s.group, s.next), mixedColour, colourOf(s.next),
+		"destination", strings.Join(destinations, ","), mixedName, fmt.Sprint(s.group, s.next), mixedColor, colorOf(s.next),
 		"priority", strconv.Itoa(r.IntN(10)),
 	}
 	switch {
-	case slices.ContainsFunc(queues, isFIFO) || some(r, 30):
+	case slices.ContainsFunc(queues, isFIFO) || chance(r, 30):
 		headers = append(headers, "JMSXGroupID", s.group, "_AMQ_DUPL_ID", fmt.Sprint(s.group, "-", s.next))
-	case some(r, 10):
+	case chance(r, 10):
 		headers = append(headers, "AMQ_SCHEDULED_DELAY", strconv.Itoa(r.IntN(500)))
 	}
-	if s.deletes && some(r, 10) {
-		queues, destinations = append(queues, mixedDoomed), append(destinations, "/queue/"+mixedDoomed)
+	if s.deletes && chance(r, 10) {
+		queues, destinations = append(queues, mixedTransient), append(destinations, "/queue/"+mixedTransient)
 		headers[1] = strings.Join(destinations, ",")
-		s.uses(s.book, mixedDoomed)
+		s.uses(s.checker, mixedTransient)
 	}
 	keys := keysOf(s.group, s.next, queues...)
-	s.book.sending(keys...)
-	sent := func() { s.book.sent("", keys...) }
+	s.checker.sending(keys...)
+	sent := func() { s.checker.sent("", keys...) }
 	if tx == nil {
-		return s.tell(r, sent, "SEND", s.body(s.group, s.next), headers...)
+		return s.sendFrame(r, sent, "SEND", s.body(s.group, s.next), headers...)
 	}
 	tx.keys, tx.committed = append(tx.keys, keys...), append(tx.committed, sent)
-	return s.peer.Write(harness.EncodeSTOMP("SEND", s.body(s.group, s.next), append(headers, "transaction", tx.name)...))
+	return s.client.Write(harness.EncodeSTOMP("SEND", s.body(s.group, s.next), append(headers, "transaction", tx.name)...))
 }
 
-// transact sends, acknowledges and rejects, all or nothing.
+// transact runs random sends, ACKs and NACKs in a transaction, then commits or aborts it.
 func (s *mixedSTOMP) transact(r *rand.Rand) error {
-	s.names++
-	tx := &mixedTx{name: strconv.Itoa(s.names)}
-	err := s.peer.Write(harness.EncodeSTOMP("BEGIN", "", "transaction", tx.name))
+	s.lastID++
+	tx := &mixedTx{name: strconv.Itoa(s.lastID)}
+	err := s.client.Write(harness.EncodeSTOMP("BEGIN", "", "transaction", tx.name))
 	for range r.IntN(5) {
-		if err == nil && some(r, 50) {
+		if err == nil && chance(r, 50) {
 			err = s.send(r, tx)
 		} else if err == nil {
 			err = s.settle(r, tx)
@@ -214,9 +214,9 @@ func (s *mixedSTOMP) transact(r *rand.Rand) error {
 	if err != nil {
 		return err
 	}
-	if some(r, 30) {
-		s.book.void(tx.keys...)
-		s.unconfirmed = append(s.unconfirmed, tx.back...)
+	if chance(r, 30) {
+		s.checker.aborting(tx.keys...)
+		s.unconfirmed = append(s.unconfirmed, tx.aborted...)
 		return s.do("ABORT", "", "transaction", tx.name)
 	}
 	for _, f := range tx.commit {
@@ -228,53 +228,53 @@ func (s *mixedSTOMP) transact(r *rand.Rand) error {
 
 func (s *mixedSTOMP) subscribe(r *rand.Rand) error {
 	queue := oneOf(r, s.from)
-	if s.deletes && some(r, 10) {
-		queue = mixedDoomed
+	if s.deletes && chance(r, 10) {
+		queue = mixedTransient
 	}
-	mode := oneOf(r, []string{"client", "client-individual", "auto"}[:3-min(s.kills, 1)]) // a kill loses what auto has sent
+	mode := oneOf(r, []string{"client", "client-individual", "auto"}[:3-min(s.kills, 1)]) // no auto-ack with kills, which would lose messages
 	prefetch := []string{"prefetch-count", strconv.Itoa(1 + r.IntN(20))}
 	switch n := r.IntN(20); {
 	case n < 4:
-		return s.add(queue, mode, colourOf(n), prefetch...)
+		return s.addSubscription(queue, mode, colorOf(n), prefetch...)
 	case n == 4:
-		return s.add(queue, mode, "", append(prefetch, "activemq.exclusive", "true")...)
+		return s.addSubscription(queue, mode, "", append(prefetch, "activemq.exclusive", "true")...)
 	case n == 5:
-		return s.add(queue, mode, "", append(prefetch, "activemq.priority", "1")...)
+		return s.addSubscription(queue, mode, "", append(prefetch, "activemq.priority", "1")...)
 	case n == 6:
-		return s.add(queue, browser, "", "browser", "true")
+		return s.addSubscription(queue, browser, "", "browser", "true")
 	}
-	return s.add(queue, mode, "", prefetch...)
+	return s.addSubscription(queue, mode, "", prefetch...)
 }
 
-// browser is the mode of a mixedSub that takes nothing.
+// browser is the mode of a subscription that reads messages without consuming them.
 const browser = "browser"
 
-// add subscribes to a queue, or to what has that colour.
-func (s *mixedSTOMP) add(queue, mode, colour string, headers ...string) error {
-	s.names++
-	sub := &mixedSub{id: strconv.Itoa(s.names), queue: queue, mode: mode, colour: colour}
+// addSubscription subscribes to a queue, with a selector if color is not empty.
+func (s *mixedSTOMP) addSubscription(queue, mode, color string, headers ...string) error {
+	s.lastID++
+	sub := &mixedSub{id: strconv.Itoa(s.lastID), queue: queue, mode: mode, color: color}
 	sub.mixedHolder = &mixedHolder{name: s.group + "/" + sub.id, auto: mode == "auto"}
 	if mode == browser {
-		mode, sub.browses = "auto", time.Now()
+		mode, sub.browseStart = "auto", time.Now()
 	}
-	if colour != "" {
-		headers = append(headers, "selector", fmt.Sprintf("%s = '%s'", mixedColour, colour))
+	if color != "" {
+		headers = append(headers, "selector", fmt.Sprintf("%s = '%s'", mixedColor, color))
 	}
 	s.subs, s.auto = append(s.subs, sub), s.auto || sub.auto
-	s.holds(s.book, queue, sub.mixedHolder)
+	s.addHolder(s.checker, queue, sub.mixedHolder)
 	return s.do("SUBSCRIBE", "", append(headers, "id", sub.id, "destination", "/queue/"+queue, "ack", mode)...)
 }
 
-// stay consumes a queue, with one subscription or one for each colour, and is slow.
-func (s *mixedSTOMP) stay(r *rand.Rand, queue string) error {
+// consume slowly consumes queue until the test is done, using one subscription or one per color.
+func (s *mixedSTOMP) consume(r *rand.Rand, queue string) error {
 	err := s.open()
-	colours := []string{""}
-	if !isFIFO(queue) && some(r, 50) {
-		colours = []string{colourOf(0), colourOf(1), colourOf(2)}
+	colors := []string{""}
+	if !isFIFO(queue) && chance(r, 50) {
+		colors = []string{colorOf(0), colorOf(1), colorOf(2)}
 	}
-	for _, colour := range colours {
+	for _, color := range colors {
 		if err == nil {
-			err = s.add(queue, "client-individual", colour, "prefetch-count", strconv.Itoa(1+r.IntN(5)))
+			err = s.addSubscription(queue, "client-individual", color, "prefetch-count", strconv.Itoa(1+r.IntN(5)))
 		}
 	}
 	for err == nil && !s.done.Load() {
@@ -286,9 +286,9 @@ func (s *mixedSTOMP) stay(r *rand.Rand, queue string) error {
 	return err
 }
 
-// unsubscribe ends a subscription. What it has may still be acknowledged for a while.
+// unsubscribe ends a subscription. Its deliveries can still be acknowledged during a grace period.
 func (s *mixedSTOMP) unsubscribe(r *rand.Rand) error {
-	s.subs = slices.DeleteFunc(s.subs, func(sub *mixedSub) bool { return sub.ended && len(sub.open) == 0 })
+	s.subs = slices.DeleteFunc(s.subs, func(sub *mixedSub) bool { return sub.ended && len(sub.unacked) == 0 })
 	if len(s.subs) == 0 {
 		return nil
 	}
@@ -297,53 +297,53 @@ func (s *mixedSTOMP) unsubscribe(r *rand.Rand) error {
 		return nil
 	}
 	sub.ended = true
-	s.book.ended(time.Now().Add(mixedTrail), sub.mixedHolder)
+	s.checker.ended(time.Now().Add(mixedAckGrace), sub.mixedHolder)
 	return s.do("UNSUBSCRIBE", "", "id", sub.id)
 }
 
-// settle acknowledges a message, or rejects it, or all up to it.
+// settle sends ACK or NACK for a random delivery. In client mode that also covers all earlier deliveries.
 func (s *mixedSTOMP) settle(r *rand.Rand, tx *mixedTx) error {
 	if len(s.subs) == 0 {
 		return nil
 	}
 	sub := oneOf(r, s.subs)
-	if len(sub.open) == 0 {
+	if len(sub.unacked) == 0 {
 		return nil
 	}
-	last := r.IntN(len(sub.open))
-	if sub.open[last].reserved {
+	last := r.IntN(len(sub.unacked))
+	if sub.unacked[last].reserved {
 		return nil
 	}
 	var covered []*mixedDelivery
-	var holds []*mixedHold
-	often := false
-	for i, d := range sub.open {
+	var leases []*mixedLease
+	overLimit := false
+	for i, d := range sub.unacked {
 		if i == last || i < last && sub.mode == "client" && !d.reserved {
-			covered, holds = append(covered, d), append(holds, d.mixedHold)
-			often = often || d.count > mixedNacks
+			covered, leases = append(covered, d), append(leases, d.mixedLease)
+			overLimit = overLimit || d.count > maxMixedNacks
 		}
 	}
-	headers := []string{"id", sub.open[last].ack}
-	command, begin, done := "ACK", func() { s.book.settling(holds...) }, func() { s.book.settled(holds...) }
+	headers := []string{"id", sub.unacked[last].ack}
+	command, begin, done := "ACK", func() { s.checker.settling(leases...) }, func() { s.checker.settled(leases...) }
 	switch n := r.IntN(20); {
-	case often || n > 4:
+	case overLimit || n > 4:
 	case n == 0:
 		command, headers = "NACK", append(headers, "requeue", "false")
-		begin, done = func() { s.book.rejecting(holds...) }, func() { s.book.rejected(holds...) }
+		begin, done = func() { s.checker.rejecting(leases...) }, func() { s.checker.rejected(leases...) }
 	default:
 		command = "NACK"
-		begin, done = func() { s.book.letGo(holds...) }, func() { s.book.failed(holds...) }
+		begin, done = func() { s.checker.releasing(leases...) }, func() { s.checker.failed(leases...) }
 	}
 	if sub.ended && command == "NACK" {
-		done = func() {} // it may have come too late
+		done = func() {} // the NACK may arrive after the grace period
 	}
 	drop := func() {
-		sub.open = slices.DeleteFunc(sub.open, func(d *mixedDelivery) bool { return slices.Contains(covered, d) })
+		sub.unacked = slices.DeleteFunc(sub.unacked, func(d *mixedDelivery) bool { return slices.Contains(covered, d) })
 	}
 	if tx == nil {
 		drop()
 		begin()
-		return s.tell(r, done, command, "", headers...)
+		return s.sendFrame(r, done, command, "", headers...)
 	}
 	reserve := func(yes bool) {
 		for _, d := range covered {
@@ -352,61 +352,61 @@ func (s *mixedSTOMP) settle(r *rand.Rand, tx *mixedTx) error {
 	}
 	reserve(true)
 	tx.commit, tx.committed = append(tx.commit, drop, begin), append(tx.committed, done)
-	tx.back = append(tx.back, func() { reserve(false) })
-	return s.peer.Write(harness.EncodeSTOMP(command, "", append(headers, "transaction", tx.name)...))
+	tx.aborted = append(tx.aborted, func() { reserve(false) })
+	return s.client.Write(harness.EncodeSTOMP(command, "", append(headers, "transaction", tx.name)...))
 }
 
-// again reads up to the ERROR that says that a queue has gone.
-func (s *mixedSTOMP) again(err error) error {
-	refused := new(harness.STOMPError)
+// handleQueueDeleted reads up to the ERROR caused by a queue deletion, then reconnects.
+func (s *mixedSTOMP) handleQueueDeleted(err error) error {
+	rejected := new(harness.STOMPError)
 	for harness.IsDisconnect(err) {
-		f, e := s.peer.Read()
+		f, e := s.client.Read()
 		if e == nil {
-			s.peer.Buffered = append(s.peer.Buffered, f)
-		} else if err = e; !errors.As(err, &refused) {
-			return fmt.Errorf("%s: no ERROR before the end: %w", s.name, err)
+			s.client.Buffered = append(s.client.Buffered, f)
+		} else if err = e; !errors.As(err, &rejected) {
+			return fmt.Errorf("%s: connection closed without ERROR: %w", s.name, err)
 		}
 	}
-	if !errors.As(err, &refused) || refused.Message != "Queue was deleted" && refused.Message != "not_found" {
+	if !errors.As(err, &rejected) || rejected.Message != "Queue was deleted" && rejected.Message != "not_found" {
 		return err
 	}
-	err = s.take()
-	s.ended(s.book)
-	return errors.Join(err, s.peer.Conn.Close(), s.open())
+	err = s.recordDeliveries()
+	s.ended(s.checker)
+	return errors.Join(err, s.client.Conn.Close(), s.open())
 }
 
-// leave ends the connection, and begins another.
-func (s *mixedSTOMP) leave(r *rand.Rand) error {
+// reconnect closes the connection and opens a new one.
+func (s *mixedSTOMP) reconnect(r *rand.Rand) error {
 	if err := s.close(r); err != nil {
 		return err
 	}
 	return s.open()
 }
 
-// close says DISCONNECT, or, if nothing can get lost by that, nothing.
+// close closes the connection. It randomly omits DISCONNECT unless that could lose auto-ack messages.
 func (s *mixedSTOMP) close(r *rand.Rand) error {
-	s.ended(s.book)
-	if !s.auto && some(r, 50) {
-		if some(r, 50) {
-			_ = s.peer.Conn.(*net.TCPConn).SetLinger(0) // a RST instead of a FIN
+	s.ended(s.checker)
+	if !s.auto && chance(r, 50) {
+		if chance(r, 50) {
+			_ = s.client.Conn.(*net.TCPConn).SetLinger(0) // a RST instead of a FIN
 		}
-		return s.peer.Conn.Close()
+		return s.client.Conn.Close()
 	}
 	if err := s.do("DISCONNECT", ""); err != nil {
 		return err
 	}
 	for {
-		f, err := s.peer.Read()
+		f, err := s.client.Read()
 		if errors.Is(err, io.EOF) {
 			break
 		}
 		if err != nil {
 			return fmt.Errorf("%s: after DISCONNECT: %w", s.name, err)
 		}
-		s.peer.Buffered = append(s.peer.Buffered, f)
+		s.client.Buffered = append(s.client.Buffered, f)
 	}
-	err := s.take()
+	err := s.recordDeliveries()
 	s.confirm()
 	s.confirm()
-	return errors.Join(err, s.peer.Conn.Close())
+	return errors.Join(err, s.client.Conn.Close())
 }

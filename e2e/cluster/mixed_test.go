@@ -17,43 +17,41 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// The shape of TestProtocolsShareQueues.
+// Parameters of the mixed-protocol workload.
 const (
-	mixedRounds     = 3
-	mixedRoundsSoak = 20
-	mixedTime       = 1500 * time.Millisecond // of a round, before its queues are drained
-	mixedTimeSoak   = 10 * time.Second
-	mixedClients    = 4 // of each protocol
-	maxMixedDrain   = time.Minute
-	mixedSpare      = 40      // goroutines that may be left of those that served the clients: they wait for others
-	mixedTopic      = "mix/+" // all queues are bound to it
+	mixedRounds       = 3
+	mixedRoundsSoak   = 20
+	mixedTime         = 1500 * time.Millisecond // duration of a round, excluding the drain
+	mixedTimeSoak     = 10 * time.Second
+	mixedClients      = 4 // per protocol
+	maxMixedDrain     = time.Minute
+	maxIdleGoroutines = 40      // idle pooled goroutines allowed after clients disconnect
+	mixedTopic        = "mix/+" // all queues are bound to it
 )
 
-// mixedTest is one broker, and what its clients were told.
+// mixedTest runs the mixed-protocol workload against one broker and checks the results.
 type mixedTest struct {
-	t       *testing.T
-	n       *harness.Node
-	args    []string
-	kills   int // so many of its lives end with a kill; the last does not
-	life    int
-	book    *mixedBook
-	from    []string // the queues to receive from
-	to      []string // the queues to send to
-	purges  bool
-	deletes bool // mixedDoomed is there, sometimes
-	// sizes is what bodies are smaller than. With large ones most messages are in
-	// storage alone.
-	sizes int
+	t        *testing.T
+	n        *harness.Node
+	args     []string
+	kills    int // number of broker runs that end in a kill; one more run follows
+	restarts int
+	checker  *mixedChecker
+	from     []string // the queues to receive from
+	to       []string // the queues to send to
+	purges   bool
+	deletes  bool // clients use and delete mixedTransient
+	// maxPadding bounds the padding in message bodies. With large bodies most messages are only on disk.
+	maxPadding int
 
-	over   atomic.Bool // clients leave
-	killed atomic.Bool // it does not matter what happens to them
-	done   atomic.Bool // those who stay leave, too
+	stopping atomic.Bool // stops the random clients
+	killed   atomic.Bool // client errors are expected because the broker was killed
+	done     atomic.Bool // stops the background consumers
 }
 
-// TestProtocolsShareQueues has clients of all protocols do at random what they can
-// with the same few queues, standard and FIFO, with dead-letter queues and without.
-// What each is told has to fit what all others are; see mixedBook. The seed repeats
-// what clients choose to do, not how that falls together.
+// TestProtocolsShareQueues runs random operations over all protocols on shared standard and FIFO queues, with
+// and without dead-letter queues. mixedChecker verifies that the results are consistent. The seed reproduces
+// the clients' choices but not their interleaving.
 func TestProtocolsShareQueues(t *testing.T) {
 	t.Parallel()
 	r := harness.NewRand(t)
@@ -70,8 +68,7 @@ func TestProtocolsShareQueues(t *testing.T) {
 	}
 }
 
-// TestKillWhileProtocolsShareQueues does the same with a broker that is killed again
-// and again.
+// TestKillWhileProtocolsShareQueues runs the mixed-protocol workload while repeatedly killing the broker.
 func TestKillWhileProtocolsShareQueues(t *testing.T) {
 	kills := harness.DefaultKills
 	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
@@ -85,76 +82,76 @@ func TestKillWhileProtocolsShareQueues(t *testing.T) {
 	m.report()
 }
 
-// TestKillWhileProtocolsShareQueuesFindsLoss is the proof that the tests above can
-// fail: a broker that answers before anything has left the process must be caught.
+// TestKillWhileProtocolsShareQueuesFindsLoss shows that the checker can fail: it must catch a broker that
+// acknowledges writes before they are durable.
 func TestKillWhileProtocolsShareQueuesFindsLoss(t *testing.T) {
-	m := &mixedTest{t: t, kills: harness.UnsyncedKills, args: []string{"--sync", "never"}, sizes: 100}
+	m := &mixedTest{t: t, kills: harness.UnsyncedKills, args: []string{"--sync", "never"}, maxPadding: 100}
 	m.run(harness.NewRand(t))
-	if len(m.book.violations) == 0 {
-		t.Errorf("%d kills without fsync went unnoticed", m.kills)
+	if len(m.checker.violations) == 0 {
+		t.Errorf("%d kills without fsync caused no detected loss", m.kills)
 	}
 }
 
-// run has a broker live as often as it is to, and drains it in the end.
+// run runs the workload through m.kills crashes, then drains the queues and checks the final state.
 func (m *mixedTest) run(r *rand.Rand) {
-	if m.sizes == 0 {
-		m.sizes = oneOf(r, []int{1000, 10_000, 50_000})
+	if m.maxPadding == 0 {
+		m.maxPadding = oneOf(r, []int{1000, 10_000, 50_000})
 	}
 	m.args = append(m.args, "--data", m.t.TempDir())
 	m.n = harness.StartNode(m.t, m.args...)
 	m.createQueues(r)
-	if m.kills > 0 { // the queues are on disk, whatever is lost later
+	if m.kills > 0 { // a clean restart makes the queues durable even with --sync never
 		m.n.Stop()
 		m.n = harness.StartNode(m.t, m.args...)
 	}
-	for ; m.life < m.kills && m.book.troubles() == 0; m.life++ {
-		m.live(r, harness.MinCrashRun+time.Duration(r.Int64N(int64(harness.MaxCrashRun))), func() {
+	for ; m.restarts < m.kills && m.checker.violationCount() == 0; m.restarts++ {
+		m.runClients(r, harness.MinCrashRun+time.Duration(r.Int64N(int64(harness.MaxCrashRun))), func() {
 			m.killed.Store(true)
 			m.n.Kill()
 		})
-		m.book.crashed()
+		m.checker.crashed()
 		m.n = harness.StartNode(m.t, m.args...)
 	}
 	before := goroutines(m.t, m.n)
 	var client *harness.SQSClient
-	m.live(r, time.Duration(harness.SoakOr(int(mixedTime), int(mixedTimeSoak))), func() {
-		client = harness.DialSQS(m.t, m.n) // it has to ask for something soon
+	m.runClients(r, time.Duration(harness.SoakOr(int(mixedTime), int(mixedTimeSoak))), func() {
+		client = harness.DialSQS(m.t, m.n) // connect only now, because an unused connection times out
 		m.drain(client)
 	})
 	m.n.RequireAlive()
-	m.book.finish()
-	m.t.Log(m.book.totals())
-	if m.book.troubles() > 0 {
-		return // what is left follows from that
+	m.checker.finish()
+	m.t.Log(m.checker.totals())
+	if m.checker.violationCount() > 0 {
+		return // further failures would only be side effects
 	}
-	m.wantQuiet(client, before)
+	m.checkNoLeaks(client, before)
 	if code := m.n.Stop(); code != 0 {
 		m.t.Errorf("exit code %d\n%s", code, m.n.Log)
 	}
 	for line := range strings.Lines(m.n.Log.String()) {
-		// A client may be back before the broker knows that it was gone.
-		fine := strings.Contains(line, "another connection took over the client identifier") ||
+		// A client may reconnect before the broker notices that it disconnected.
+		expected := strings.Contains(line, "another connection took over the client identifier") ||
 			m.deletes && strings.Contains(line, "cannot receive from the subscription's queue")
-		if strings.Contains(line, "level=") && !fine {
-			m.t.Errorf("the broker complains: %s", line)
+		if strings.Contains(line, "level=") && !expected {
+			m.t.Errorf("unexpected broker log line: %s", line)
 		}
 	}
 	m.n = harness.StartNode(m.t, m.args...)
-	m.wantEmpty(harness.DialSQS(m.t, m.n), "after a restart")
+	m.checkEmpty(harness.DialSQS(m.t, m.n), "after a restart")
 }
 
-// live has clients use the broker for a while. Then it is ended, while some stay.
-func (m *mixedTest) live(r *rand.Rand, span time.Duration, end func()) {
-	m.over.Store(false)
+// runClients runs the workload for span, then calls end while the background consumers are still running.
+func (m *mixedTest) runClients(r *rand.Rand, span time.Duration, end func()) {
+	m.stopping.Store(false)
 	m.killed.Store(false)
 	m.done.Store(false)
-	var clients, stayers sync.WaitGroup
+	var clients, consumers sync.WaitGroup
 	for _, queue := range m.from {
 		r := rand.New(rand.NewPCG(r.Uint64(), 2))
-		stayers.Go(func() { m.stay(queue, r) })
+		consumers.Go(func() { m.runConsumer(queue, r) })
 	}
 	for i := range mixedClients {
-		name := fmt.Sprint(i, ".", m.life)
+		name := fmt.Sprint(i, ".", m.restarts)
 		for _, c := range []mixedClient{
 			&mixedSQS{mixedTest: m, name: "sqs" + name}, &mixedSTOMP{mixedTest: m, name: "stomp" + name}, &mixedMQTT{mixedTest: m, name: "mqtt" + name},
 		} {
@@ -163,42 +160,42 @@ func (m *mixedTest) live(r *rand.Rand, span time.Duration, end func()) {
 		}
 	}
 	time.Sleep(span)
-	if m.life == m.kills {
-		m.over.Store(true)
+	if m.restarts == m.kills {
+		m.stopping.Store(true)
 		clients.Wait()
 	}
 	end()
-	m.over.Store(true)
+	m.stopping.Store(true)
 	m.done.Store(true)
 	clients.Wait()
-	stayers.Wait()
+	consumers.Wait()
 }
 
-// report tells what was wrong.
+// report fails the test with the recorded violations.
 func (m *mixedTest) report() {
 	m.t.Helper()
-	for i, v := range m.book.violations {
+	for i, v := range m.checker.violations {
 		if i == harness.MaxViolations {
-			m.t.Errorf("and %d more", len(m.book.violations)-i)
+			m.t.Errorf("and %d more", len(m.checker.violations)-i)
 			return
 		}
 		m.t.Error(v)
 	}
 }
 
-// Queues of TestProtocolsShareQueues.
+// Queues used by the mixed-protocol workload.
 const (
-	mixedPlain  = "plain"
-	mixedRanked = "ranked"
-	mixedCopies = "copies" // gets a copy of what is sent to mixedPlain, and nothing else
-	mixedDoomed = "doomed" // is deleted again and again
+	mixedPlain     = "plain"
+	mixedPriority  = "ranked"
+	mixedCopies    = "copies"    // receives only copies of messages sent to mixedPlain
+	mixedTransient = "transient" // repeatedly deleted and recreated
 )
 
-// createQueues makes a queue of each kind, and some with a dead-letter queue. What else
-// can be set is left to chance.
+// createQueues creates queues of each kind, some with a dead-letter queue, and randomizes their other
+// settings.
 func (m *mixedTest) createQueues(r *rand.Rand) {
 	m.t.Helper()
-	m.to = []string{mixedPlain, "plain.fifo", "limited", "limited.fifo", mixedRanked}
+	m.to = []string{mixedPlain, "plain.fifo", "limited", "limited.fifo", mixedPriority}
 	m.from = append(slices.Clone(m.to), mixedCopies)
 	receives := make(map[string]int)
 	create := func(name string, flags ...string) {
@@ -207,23 +204,23 @@ func (m *mixedTest) createQueues(r *rand.Rand) {
 	create(mixedCopies)
 	for _, name := range m.to {
 		var flags []string
-		chance := func(percent int, more ...string) {
-			if some(r, percent) {
+		maybeAdd := func(percent int, more ...string) {
+			if chance(r, percent) {
 				flags = append(flags, more...)
 			}
 		}
-		chance(30, "--marks", "sync")
-		chance(10, "--delay", "1s")
+		maybeAdd(30, "--marks", "sync")
+		maybeAdd(10, "--delay", "1s")
 		switch {
 		case isFIFO(name):
-			chance(50, "--dedup-scope", "group")
+			maybeAdd(50, "--dedup-scope", "group")
 		case name == mixedPlain:
 			flags = append(flags, "--copy-to", mixedCopies)
-		case name == mixedRanked:
+		case name == mixedPriority:
 			flags = append(flags, "--kind", "priority")
 		}
 		if name != mixedPlain && name != "plain.fifo" {
-			dead := deadQueue(name)
+			dead := deadLetterQueue(name)
 			create(dead)
 			m.from = append(m.from, dead)
 			receives[name] = 1 + r.IntN(4)
@@ -232,11 +229,11 @@ func (m *mixedTest) createQueues(r *rand.Rand) {
 		create(name, flags...)
 		harness.CLI(m.t, m.n, "topic", "bind", mixedTopic, name)
 	}
-	m.book = newMixedBook(receives)
-	m.book.moves, m.purges, m.deletes = some(r, 30), some(r, 30), m.kills == 0 && some(r, 50)
+	m.checker = newMixedChecker(receives)
+	m.checker.redrives, m.purges, m.deletes = chance(r, 30), chance(r, 30), m.kills == 0 && chance(r, 50)
 }
 
-// keysOf returns what a message becomes that is sent to queues, not by a topic.
+// keysOf returns the keys, including copies, of a message sent directly to queues.
 func keysOf(group string, number int, queues ...string) (keys []mixedKey) {
 	for _, queue := range queues {
 		keys = append(keys, mixedKey{queue, group, number})
@@ -247,98 +244,97 @@ func keysOf(group string, number int, queues ...string) (keys []mixedKey) {
 	return keys
 }
 
-// mixedClient does one thing after the other.
+// mixedClient performs one random operation per step.
 type mixedClient interface {
 	open() error
 	step(r *rand.Rand) error
-	// again goes on after an error that comes of the deletion of a queue, or returns it.
-	again(err error) error
+	// handleQueueDeleted recovers from an error caused by a queue deletion and returns any other error.
+	handleQueueDeleted(err error) error
 	close(r *rand.Rand) error
 }
 
-// mixedConn is what a client's connection is given messages by.
+// mixedConn tracks the lease holders of one connection.
 type mixedConn struct {
-	holders []*mixedHolder
-	frail   bool // the broker may end it at any time, and give what it has to others
+	holders  []*mixedHolder
+	mayClose bool // the broker may close the connection and release its leases at any time
 }
 
-// holds books who is given messages of a queue from now on. A connection ends with a
-// queue that it uses.
-func (c *mixedConn) holds(b *mixedBook, queue string, by *mixedHolder) {
-	c.holders = append(c.holders, by)
+// addHolder registers a lease holder for queue. Deleting that queue closes the connection.
+func (c *mixedConn) addHolder(b *mixedChecker, queue string, holder *mixedHolder) {
+	c.holders = append(c.holders, holder)
 	c.uses(b, queue)
 }
 
-func (c *mixedConn) uses(b *mixedBook, queue string) {
-	if c.frail = c.frail || queue == mixedDoomed; c.frail {
+func (c *mixedConn) uses(b *mixedChecker, queue string) {
+	if c.mayClose = c.mayClose || queue == mixedTransient; c.mayClose {
 		c.ended(b)
 	}
 }
 
-// ended books that the broker may have given to others what the connection has.
-func (c *mixedConn) ended(b *mixedBook) { b.ended(time.Now(), c.holders...) }
+// ended records that the broker may have released the connection's leases.
+func (c *mixedConn) ended(b *mixedChecker) { b.ended(time.Now(), c.holders...) }
 
-// drive has a client do what it likes until the time is over, or something is wrong.
+// drive runs random client operations until the round ends or a violation is found.
 func (m *mixedTest) drive(c mixedClient, r *rand.Rand) {
 	err := c.open()
-	for err == nil && !m.over.Load() && m.book.troubles() == 0 {
+	for err == nil && !m.stopping.Load() && m.checker.violationCount() == 0 {
 		if err = c.step(r); err != nil && m.deletes {
-			err = c.again(err)
+			err = c.handleQueueDeleted(err)
 		}
 	}
 	if err == nil {
 		err = c.close(r)
 	}
-	m.judge(err)
+	m.recordError(err)
 }
 
-// judge books an error of a client, unless the broker was killed.
-func (m *mixedTest) judge(err error) {
+// recordError records a client error as a violation unless the broker was killed.
+func (m *mixedTest) recordError(err error) {
 	if err != nil && !m.killed.Load() {
-		m.book.trouble("%v", err)
+		m.checker.errorf("%v", err)
 	}
 }
 
-// url is the URL of a queue.
+// url returns a queue's SQS URL.
 func (m *mixedTest) url(queue string) string { return m.n.URL() + "/000000000000/" + queue }
 
-// mixedStayer consumes one queue from before the others come until they have left
-// and all is done: it waits for messages, and nothing but the broker tells it of them.
-type mixedStayer interface {
-	stay(r *rand.Rand, queue string) error
+// mixedConsumer is a background consumer that stays subscribed to one queue for a whole round, including the
+// drain. It never polls, so it depends on the broker's wakeups.
+type mixedConsumer interface {
+	consume(r *rand.Rand, queue string) error
 	close(r *rand.Rand) error
 }
 
-// stay has a queue consumed until all is done.
-func (m *mixedTest) stay(queue string, r *rand.Rand) {
-	name := fmt.Sprint(queue, ".", m.life)
-	var s mixedStayer = &mixedSTOMP{mixedTest: m, name: "stomp-" + name}
-	if some(r, 40) {
+// runConsumer runs a background consumer on queue until the round is done.
+func (m *mixedTest) runConsumer(queue string, r *rand.Rand) {
+	name := fmt.Sprint(queue, ".", m.restarts)
+	var s mixedConsumer = &mixedSTOMP{mixedTest: m, name: "stomp-" + name}
+	if chance(r, 40) {
 		s = &mixedMQTT{mixedTest: m, name: "mqtt-" + name}
 	}
-	err := s.stay(r, queue)
+	err := s.consume(r, queue)
 	if err == nil {
 		err = s.close(r)
 	}
-	m.judge(err)
+	m.recordError(err)
 }
 
-// drain waits until those who stay have taken all.
+// drain waits until the background consumers have emptied all queues.
 func (m *mixedTest) drain(client *harness.SQSClient) {
 	m.t.Helper()
-	m.book.purging(mixedDoomed) // nobody stays there
+	m.checker.purging(mixedTransient) // it has no background consumer
 	err := harness.Eventually(maxMixedDrain, func() (bool, error) {
 		time.Sleep(10 * time.Millisecond)
-		empty := !slices.ContainsFunc(m.from, func(queue string) bool { return len(m.left(client, queue)) > 0 })
-		return empty || m.book.troubles() > 0, nil
+		empty := !slices.ContainsFunc(m.from, func(queue string) bool { return len(m.nonzeroCounts(client, queue)) > 0 })
+		return empty || m.checker.violationCount() > 0, nil
 	})
 	if err != nil {
-		m.wantEmpty(client, "though somebody consumes it")
+		m.checkEmpty(client, "despite an active consumer")
 	}
 }
 
-// left tells which counters of a queue are not 0.
-func (m *mixedTest) left(client *harness.SQSClient, queue string) (left []string) {
+// nonzeroCounts returns the queue's message counts that are not zero.
+func (m *mixedTest) nonzeroCounts(client *harness.SQSClient, queue string) (left []string) {
 	for name, value := range client.Attributes(m.t, m.url(queue)) {
 		if strings.HasPrefix(name, "ApproximateNumberOfMessages") && value != "0" {
 			left = append(left, name+" "+value)
@@ -347,36 +343,36 @@ func (m *mixedTest) left(client *harness.SQSClient, queue string) (left []string
 	return left
 }
 
-func (m *mixedTest) wantEmpty(client *harness.SQSClient, when string) {
+func (m *mixedTest) checkEmpty(client *harness.SQSClient, when string) {
 	m.t.Helper()
 	for _, queue := range m.from {
-		if left := m.left(client, queue); len(left) > 0 {
+		if left := m.nonzeroCounts(client, queue); len(left) > 0 {
 			m.t.Errorf("%s, %s has %s", when, queue, left)
 		}
 	}
 }
 
-// wantQuiet wants that nothing is left in the broker of clients that have gone.
-func (m *mixedTest) wantQuiet(client *harness.SQSClient, before int) {
+// checkNoLeaks verifies that disconnected clients left no messages, waiters or goroutines behind.
+func (m *mixedTest) checkNoLeaks(client *harness.SQSClient, before int) {
 	m.t.Helper()
-	m.wantEmpty(client, "after the drain")
+	m.checkEmpty(client, "after the drain")
 	for _, queue := range m.from {
 		if n, err := harness.Waiters(m.t, m.n, queue); err != nil || n > 0 {
-			m.t.Errorf("%d receives wait at %s: %v", n, queue, err)
+			m.t.Errorf("%d receivers are still waiting on %s: %v", n, queue, err)
 		}
 	}
 	now := 0
 	if err := harness.Eventually(harness.StartTimeout, func() (bool, error) {
 		now = goroutines(m.t, m.n)
-		return now <= before+mixedSpare, nil
+		return now <= before+maxIdleGoroutines, nil
 	}); err != nil {
-		_ = m.n.Cmd.Process.Signal(syscall.SIGQUIT) // has it tell what they do
+		_ = m.n.Cmd.Process.Signal(syscall.SIGQUIT) // dump goroutine stacks
 		<-m.n.Exited
-		m.t.Fatalf("%d goroutines are left, %d were there before: %v\n%s", now, before, err, m.n.Log)
+		m.t.Fatalf("goroutine leak: %d now, %d before the workload: %v\n%s", now, before, err, m.n.Log)
 	}
 }
 
-// goroutines asks a broker how many it has.
+// goroutines reads the broker's goroutine count from its metrics.
 func goroutines(t *testing.T, n *harness.Node) int {
 	t.Helper()
 	_, body, err := harness.Get(t, "http://"+n.Admin+"/metrics")
@@ -390,30 +386,30 @@ func goroutines(t *testing.T, n *harness.Node) int {
 
 // Names of the two attributes that each message has.
 const (
-	mixedName   = "name"
-	mixedColour = "colour"
+	mixedName  = "name"
+	mixedColor = "color"
 )
 
-// body is the body of a message: its group and number, and then as much as sizes allow.
+// body returns a message body made of the group, the number and deterministic padding.
 func (m *mixedTest) body(group string, number int) string {
-	return fmt.Sprintf("%s %d %s", group, number, strings.Repeat("x", number*7919%m.sizes))
+	return fmt.Sprintf("%s %d %s", group, number, strings.Repeat("x", number*7919%m.maxPadding))
 }
 
-// colourOf is what selectors select by.
-func colourOf(number int) string { return []string{"red", "green", "blue"}[number%3] }
+// colorOf returns the attribute value that selectors match on.
+func colorOf(number int) string { return []string{"red", "green", "blue"}[number%3] }
 
-// read reads what a body says. The name and colour are those that came with it.
-func (m *mixedTest) read(queue, body, name, colour string) mixedArrival {
+// parseMessage decodes a received body and checks it against the name and color attributes.
+func (m *mixedTest) parseMessage(queue, body, name, color string) mixedArrival {
 	a := mixedArrival{queue: queue}
 	group, rest, _ := strings.Cut(body, " ")
 	number, _, _ := strings.Cut(rest, " ")
 	a.group = group
 	a.number, _ = strconv.Atoi(number)
-	a.whole = body == m.body(a.group, a.number) && name == fmt.Sprint(group, number) && colour == colourOf(a.number)
+	a.intact = body == m.body(a.group, a.number) && name == fmt.Sprint(group, number) && color == colorOf(a.number)
 	return a
 }
 
-// some returns whether something of that chance, in percent, happens.
-func some(r *rand.Rand, percent int) bool { return r.IntN(100) < percent }
+// chance returns true with the given probability, in percent.
+func chance(r *rand.Rand, percent int) bool { return r.IntN(100) < percent }
 
 func oneOf[T any](r *rand.Rand, all []T) T { return all[r.IntN(len(all))] }

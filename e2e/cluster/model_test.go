@@ -13,53 +13,50 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// maxModel bounds the search in one partition. Without a verdict by then, the
-// partition counts as wrong. The models leave so little open that it suffices.
-const maxModel = 20 * time.Second
+// modelTimeout bounds the linearizability check of one partition. A timeout counts as a violation; the models
+// are constrained enough to finish well within it.
+const modelTimeout = 20 * time.Second
 
-// step is an op as the models see it.
+// step is an operation annotated for the models.
 type step struct {
 	*op
-	sure      bool  // of a delete: it must have worked
-	disturbed int64 // of a receive: leases from before this time may have been forgotten
-	place     int   // of a message in its group, from 0 on
+	definite bool  // the delete definitely took effect
+	faultEnd int64 // for a receive: leases granted before this time may have been lost
+	position int   // zero-based position of the message in its group
 }
 
-// steps returns the ops of a partition as the search wants them. What had no effect
-// is left out, and an unanswered send that nobody has received: it left no trace.
-// What else may have no effect may take it when all else is over.
-func (s *story) steps(ops []*op) []porcupine.Operation {
+// steps converts a partition's operations for Porcupine. It omits failed operations and unacknowledged sends
+// that were never received. Other operations with an unknown outcome may be linearized last.
+func (s *history) steps(ops []*op) []porcupine.Operation {
 	ops = slices.DeleteFunc(slices.Clone(ops), func(o *op) bool {
 		return o.Outcome == outcomeFailed ||
-			o.Kind == opSend && o.Outcome == outcomeUnknown && len(s.takes[o.ID]) == 0
+			o.Kind == opSend && o.Outcome == outcomeUnknown && len(s.deliveries[o.ID]) == 0
 	})
-	places := places(ops)
+	byID := positions(ops)
 	var out []porcupine.Operation
 	for i, o := range ops {
-		in := step{op: o, sure: s.sure(o), disturbed: s.disturbed(o.Return), place: places[o.ID]}
-		out = append(out, porcupine.Operation{ClientId: i, Input: in, Call: o.Call, Return: o.end()})
+		in := step{op: o, definite: s.mustHaveDeleted(o), faultEnd: s.lastFaultEnd(o.Return), position: byID[o.ID]}
+		out = append(out, porcupine.Operation{ClientId: i, Input: in, Call: o.Call, Return: o.latestEffect()})
 	}
 	return out
 }
 
-// places tells the place of each message of a group: the broker says it, by the
-// sequence, in its answers to sends and receives. Without that the search would have
-// to try all orders of sends that overlap, before the first receive refutes any.
-func places(ops []*op) map[string]int {
+// positions orders a group's messages by the sequence numbers the broker reported. Without it, the search
+// would try every order of overlapping sends before the first receive ruled any out.
+func positions(ops []*op) map[string]int {
 	sequences := make(map[string]uint64)
 	for _, o := range ops {
 		sequences[o.ID] = max(sequences[o.ID], o.Sequence)
 	}
-	places := make(map[string]int, len(sequences))
+	byID := make(map[string]int, len(sequences))
 	for i, id := range slices.SortedFunc(maps.Keys(sequences), func(a, b string) int { return cmp.Compare(sequences[a], sequences[b]) }) {
-		places[id] = i
+		byID[id] = i
 	}
-	return places
+	return byID
 }
 
-// checkMessages searches, for each message of a standard queue, an order of its ops
-// in which each had the answer that it had.
-func (s *story) checkMessages() []string {
+// checkMessages checks linearizability for each message in a standard queue.
+func (s *history) checkMessages() []string {
 	return s.check(messageModel(), func(o *op) string {
 		if o.fifo() {
 			return ""
@@ -68,13 +65,13 @@ func (s *story) checkMessages() []string {
 	})
 }
 
-// checkGroups does so for each group of a FIFO queue.
-func (s *story) checkGroups() []string {
+// checkGroups checks linearizability for each FIFO message group.
+func (s *history) checkGroups() []string {
 	return s.check(groupModel(), func(o *op) string { return o.Group })
 }
 
-// check searches in each partition, but that without a name.
-func (s *story) check(model porcupine.Model, partition func(*op) string) (found []string) {
+// check checks each partition against model. Operations with an empty partition key are ignored.
+func (s *history) check(model porcupine.Model, partition func(*op) string) (found []string) {
 	parts := make(map[string][]*op)
 	for i := range s.ops {
 		o := &s.ops[i]
@@ -84,17 +81,17 @@ func (s *story) check(model porcupine.Model, partition func(*op) string) (found 
 	}
 	for _, name := range slices.Sorted(maps.Keys(parts)) {
 		steps := s.steps(parts[name])
-		switch porcupine.CheckOperationsTimeout(model, steps, maxModel) {
+		switch porcupine.CheckOperationsTimeout(model, steps, modelTimeout) {
 		case porcupine.Illegal:
-			found = append(found, fmt.Sprintf("no order explains the ops of %s:\n%s", name, transcript(parts[name])))
+			found = append(found, fmt.Sprintf("history is not linearizable for %s:\n%s", name, transcript(parts[name])))
 		case porcupine.Unknown:
-			found = append(found, fmt.Sprintf("inconclusive: %d ops of %s", len(steps), name))
+			found = append(found, fmt.Sprintf("linearizability check timed out: %d operations on %s", len(steps), name))
 		}
 	}
 	return found
 }
 
-// transcript is ops, one a line, from when each was called.
+// transcript formats operations one per line, sorted by call time.
 func transcript(ops []*op) string {
 	var b strings.Builder
 	for _, o := range slices.SortedFunc(slices.Values(ops), func(a, b *op) int { return cmp.Compare(a.Call, b.Call) }) {
@@ -103,17 +100,17 @@ func transcript(ops []*op) string {
 	return b.String()
 }
 
-// messageState is a message of a standard queue.
+// messageState is the model state of a message in a standard queue.
 type messageState struct {
-	stored bool
-	gone   bool
-	held   string // the newest receipt
-	since  int64  // when its receive was called
-	until  int64  // when its lease may end at the soonest
+	stored  bool
+	gone    bool
+	receipt string // the newest receipt
+	since   int64  // call time of the newest receive
+	until   int64  // earliest lease expiry
 }
 
-// messageModel is that of one message of a standard queue. A lease may be forgotten
-// in a fault, since its mark is not waited for.
+// messageModel models one message in a standard queue. A fault may lose a lease, because receives do not wait
+// for the delivery record to be durable.
 func messageModel() porcupine.Model {
 	m := porcupine.NondeterministicModel{
 		Init: func() []any { return []any{messageState{}} },
@@ -124,19 +121,19 @@ func messageModel() porcupine.Model {
 				at.stored = true
 				return []any{at}
 			case opReceive:
-				leased := at.held != "" && in.ended() < at.until-int64(harness.LeaseSlack) && in.disturbed < at.since
+				leased := at.receipt != "" && in.wallReturn() < at.until-int64(harness.LeaseSlack) && in.faultEnd < at.since
 				if !at.stored || at.gone || leased {
 					return nil
 				}
-				at.held, at.since, at.until = in.Receipt, in.Call, in.lease()
+				at.receipt, at.since, at.until = in.Receipt, in.Call, in.leaseExpiry()
 				return []any{at}
 			case opDelete:
 				after := at
 				after.gone = true
 				switch {
-				case at.gone || at.held != in.Receipt:
-					return []any{at} // nothing, or an old receipt: success, and nothing happens
-				case in.sure:
+				case at.gone || at.receipt != in.Receipt:
+					return []any{at} // already deleted or stale receipt: a successful no-op
+				case in.definite:
 					return []any{after}
 				}
 				return []any{at, after}
@@ -147,16 +144,14 @@ func messageModel() porcupine.Model {
 	return m.ToModel()
 }
 
-// groupState is a message group of a FIFO queue. Messages are sent, received and
-// deleted in the order of their places.
+// groupState is the model state of a FIFO group. Messages are sent, received and deleted in position order.
 type groupState struct {
 	sent, deleted int
-	held          string // receipt of the first one that is not deleted
-	until         int64  // when its lease may end at the soonest
+	receipt       string // receipt of the first undeleted message
+	until         int64  // earliest lease expiry
 }
 
-// groupModel is that of one group, of which one message is received at a time. No
-// fault forgets a lease.
+// groupModel models a FIFO group that is received one message at a time. Leases survive faults.
 func groupModel() porcupine.Model {
 	return porcupine.Model{
 		Init: func() any { return groupState{} },
@@ -164,21 +159,21 @@ func groupModel() porcupine.Model {
 			at, in := state.(groupState), input.(step)
 			switch in.Kind {
 			case opSend:
-				legal := in.place == at.sent
+				legal := in.position == at.sent
 				at.sent++
 				return legal, at
 			case opReceive:
-				leased := at.held != "" && in.ended() < at.until-int64(harness.LeaseSlack)
-				legal := in.place == at.deleted && at.deleted < at.sent && !leased
-				at.held, at.until = in.Receipt, in.lease()
+				leased := at.receipt != "" && in.wallReturn() < at.until-int64(harness.LeaseSlack)
+				legal := in.position == at.deleted && at.deleted < at.sent && !leased
+				at.receipt, at.until = in.Receipt, in.leaseExpiry()
 				return legal, at
 			case opDelete:
-				if in.place == at.deleted && at.held == in.Receipt {
+				if in.position == at.deleted && at.receipt == in.Receipt {
 					return true, groupState{sent: at.sent, deleted: at.deleted + 1}
 				}
-				// Of what is gone: success, and nothing happens. An old receipt is not
-				// taken before, and a delete that was not answered can as well come then.
-				return in.place < at.deleted, at
+				// Deleting an already deleted message is a successful no-op. Only then is a stale receipt
+				// accepted, and a delete with an unknown outcome can always be linearized there.
+				return in.position < at.deleted, at
 			}
 			return false, at
 		},

@@ -14,31 +14,31 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// lan is a network of this machine, with a namespace for each node of a cluster. This
-// process, with the clients, stands outside, and reaches all.
+// lan is a bridged virtual network with one namespace per node. The test process and its clients stay in the
+// host namespace and can reach every node.
 type lan struct {
 	t     *testing.T
-	names []string // of the namespaces
+	names []string // network namespace names
 }
 
-// lanPrefix is a network that is kept for tests of networks (RFC 2544).
+// lanPrefix is in the address range reserved for network benchmarks (RFC 2544).
 const lanPrefix = "198.18.77."
 
-// newLAN makes a network for n nodes.
+// newLAN creates a network for n nodes.
 func newLAN(t *testing.T, n int) *lan {
 	t.Helper()
 	if os.Getuid() != 0 {
 		harness.Unavailable(t, "network namespaces need root")
 	}
 	if _, err := exec.LookPath("ip"); err != nil {
-		harness.Unavailable(t, "network namespaces need ip of iproute2: %v", err)
+		harness.Unavailable(t, "network namespaces need the ip command from iproute2: %v", err)
 	}
 	l := &lan{t: t}
-	l.sweep()
+	l.removeStale()
 	base := fmt.Sprintf("lq%d", os.Getpid())
 	bridge := base + "b"
 	if out, err := exec.Command("ip", "link", "add", bridge, "type", "bridge").CombinedOutput(); err != nil {
-		harness.Unavailable(t, "no bridge can be made here: %v: %s", err, out)
+		harness.Unavailable(t, "cannot create a network bridge: %v: %s", err, out)
 	}
 	t.Cleanup(func() { l.ip("link del " + bridge) })
 	l.ip("addr add " + lanPrefix + "254/24 dev " + bridge)
@@ -57,8 +57,8 @@ func newLAN(t *testing.T, n int) *lan {
 	return l
 }
 
-// sweep removes what is left of tests that were killed: it has the same addresses.
-func (l *lan) sweep() {
+// removeStale removes namespaces and bridges left by killed test runs, whose addresses would conflict.
+func (l *lan) removeStale() {
 	names, err := filepath.Glob("/run/netns/lq*")
 	if err != nil {
 		l.t.Fatal(err)
@@ -89,44 +89,42 @@ func (l *lan) ip(args string) {
 	}
 }
 
-// nobody is a station that is not there.
-const nobody = "02:00:00:00:00:01"
+// blackholeMAC is a MAC address that no interface uses.
+const blackholeMAC = "02:00:00:00:00:01"
 
-// cut loses all that node i sends to an address, without a word to either. The
-// function that it returns undoes it.
+// cut silently drops all packets from node i to address until heal is called.
 func (l *lan) cut(i int, address string) (heal func()) {
 	l.t.Helper()
-	l.ip(fmt.Sprintf("-n %s neigh replace %s lladdr %s dev eth0 nud permanent", l.names[i], address, nobody))
+	l.ip(fmt.Sprintf("-n %s neigh replace %s lladdr %s dev eth0 nud permanent", l.names[i], address, blackholeMAC))
 	return func() { l.ip(fmt.Sprintf("-n %s neigh del %s dev eth0", l.names[i], address)) }
 }
 
-// TestClusterSurvivesPartitions cuts the primary off from the other nodes, both ways or
-// one way, and then from the clients alone. LEASEMQ_SOAK has it do all of these; else it
-// does the first.
+// TestClusterSurvivesPartitions isolates the primary from its peers. With LEASEMQ_SOAK it also tests one-way
+// partitions and a partition from the clients only.
 func TestClusterSurvivesPartitions(t *testing.T) {
 	t.Parallel()
 	l := newLAN(t, 3)
-	f := startFleetOn(t, l)
-	load := startLoad(t, f.journal, f.a.sqs, f.b.sqs)
+	tc := startClusterOn(t, l)
+	load := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
 	for _, c := range []struct {
 		name         string
-		to, from     bool // what the primary sends to the others is lost, and what they send to it
-		clients      bool // and what it sends to clients
-		anotherLeads bool
+		to, from     bool // drop the primary's packets to and from its peers
+		clients      bool // drop the primary's packets to clients
+		wantFailover bool
 	}{
-		{name: "from the other nodes", to: true, from: true, anotherLeads: true},
-		{name: "one way, so that it hears the others", to: true, anotherLeads: true},
-		{name: "one way, so that it is heard", from: true, anotherLeads: true},
+		{name: "from the other nodes", to: true, from: true, wantFailover: true},
+		{name: "from its peers, outbound only", to: true, wantFailover: true},
+		{name: "from its peers, inbound only", from: true, wantFailover: true},
 		{name: "from clients", clients: true},
 	} {
-		load.more(loadStep)
-		primary, _ := f.awaitPrimary("")
+		load.awaitProgress(loadStep)
+		primary, _ := tc.awaitPrimary("")
 		var heal []func()
-		for i, m := range f.members() {
+		for i, m := range tc.members() {
 			if m == primary {
 				continue
 			}
-			at := f.index(primary)
+			at := tc.index(primary)
 			if c.to {
 				heal = append(heal, l.cut(at, l.address(i)))
 			}
@@ -135,37 +133,37 @@ func TestClusterSurvivesPartitions(t *testing.T) {
 			}
 		}
 		if c.clients {
-			heal = append(heal, l.cut(f.index(primary), lanPrefix+"254"))
+			heal = append(heal, l.cut(tc.index(primary), lanPrefix+"254"))
 		}
-		f.did("cut the primary, " + primary.name + ", off " + c.name)
-		if c.anotherLeads {
-			f.awaitPrimary(primary.name)
+		tc.logEvent("cut the primary, " + primary.name + ", off " + c.name)
+		if c.wantFailover {
+			tc.awaitPrimary(primary.name)
 		}
-		load.more(loadStep)
+		load.awaitProgress(loadStep)
 		time.Sleep(clusterLease)
 		for _, h := range heal {
 			h()
 		}
-		f.did("healed")
-		f.awaitBoth()
+		tc.logEvent("healed")
+		tc.awaitStandby()
 		if os.Getenv("LEASEMQ_SOAK") == "" {
 			break
 		}
 	}
-	load.more(loadStep)
+	load.awaitProgress(loadStep)
 	load.finish()
-	f.wantEqual(f.a)
+	tc.verifyReplicas(tc.a)
 }
 
-// startFleetOn starts a cluster whose nodes are in namespaces of their own.
-func startFleetOn(t *testing.T, l *lan) *fleet {
+// startClusterOn starts a cluster with each node in its own network namespace.
+func startClusterOn(t *testing.T, l *lan) *testCluster {
 	t.Helper()
 	secret := t.TempDir() + "/secret"
-	if err := os.WriteFile(secret, []byte("what the nodes know each other by"), 0o600); err != nil {
+	if err := os.WriteFile(secret, []byte("shared secret for the test cluster"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	return startFleetAt(t, func(name string) place {
+	return startClusterAt(t, func(name string) placement {
 		i := strings.Index("abw", name)
-		return place{host: l.address(i), prefix: []string{"ip", "netns", "exec", l.names[i]}}
+		return placement{host: l.address(i), prefix: []string{"ip", "netns", "exec", l.names[i]}}
 	}, "--cluster-secret-file", secret, "--dev")
 }

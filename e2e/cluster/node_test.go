@@ -21,23 +21,22 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// Bounds of what a test of a cluster waits for, and how often it asks.
+// Timeouts and polling interval for cluster tests.
 const (
-	maxCluster   = 90 * time.Second // until it serves; it ends a hang
-	maxStatus    = 10 * time.Second // one answer of a status: a node asks the others
-	watchPause   = 50 * time.Millisecond
-	clusterLease = 2 * time.Second // that of the primary, as it is by default
+	clusterTimeout = 90 * time.Second // generous; only guards against hangs
+	statusTimeout  = 10 * time.Second // per status request, which also queries the node's peers
+	pollInterval   = 50 * time.Millisecond
+	clusterLease   = 2 * time.Second // default primary lease duration
 )
 
-// member is a node of a cluster over all its processes, which have one directory and
-// one set of addresses.
+// member is a cluster node. Its directory and addresses stay the same across process restarts.
 type member struct {
 	t       *testing.T
 	name    string
-	prefix  []string // what starts the process, such as in another namespace
+	prefix  []string // wrapper command, such as "ip netns exec NAME"
 	args    []string
-	dir     string // what it keeps is in data below it
-	ports   string // its file
+	dir     string // parent of the data directory
+	ports   string // path of the ports file
 	sqs     string
 	admin   string
 	process *harness.Node
@@ -64,7 +63,7 @@ func (m *member) await() {
 // kill ends the process with SIGKILL.
 func (m *member) kill() { m.process.Kill() }
 
-// stop ends the process with SIGTERM, and wants it to end well.
+// stop sends SIGTERM and expects exit code 0.
 func (m *member) stop() {
 	m.t.Helper()
 	if code := m.process.Stop(); code != 0 {
@@ -72,7 +71,7 @@ func (m *member) stop() {
 	}
 }
 
-// freeze stops the process where it is, until thaw.
+// freeze suspends the process until thaw is called.
 func (m *member) freeze() { m.signal(syscall.SIGSTOP) }
 
 func (m *member) thaw() { m.signal(syscall.SIGCONT) }
@@ -84,7 +83,7 @@ func (m *member) signal(s syscall.Signal) {
 	}
 }
 
-// memberStatus is what a node says of its cluster.
+// memberStatus is the response to GET /api/v1/cluster.
 type memberStatus struct {
 	Node    string `json:"node"`
 	Role    string `json:"role"`
@@ -99,7 +98,7 @@ type memberStatus struct {
 	Nodes []memberNode `json:"nodes"`
 }
 
-// memberNode is what it says of one of its nodes.
+// memberNode is one node's entry in memberStatus.
 type memberNode struct {
 	Node      string `json:"node"`
 	Role      string `json:"role"`
@@ -108,19 +107,19 @@ type memberNode struct {
 	Reachable bool   `json:"reachable"`
 }
 
-// status asks the node for what it knows of its cluster.
+// status fetches the node's view of the cluster.
 func (m *member) status() (memberStatus, error) {
 	var s memberStatus
-	return s, m.ask(http.MethodGet, "/api/v1/cluster", maxStatus, &s)
+	return s, m.adminRequest(http.MethodGet, "/api/v1/cluster", statusTimeout, &s)
 }
 
-// ask makes a request to the admin listener. out may be nil.
-func (m *member) ask(method, path string, most time.Duration, out any) error {
+// adminRequest calls the admin API and decodes the response into out, which may be nil.
+func (m *member) adminRequest(method, path string, timeout time.Duration, out any) error {
 	req, err := http.NewRequestWithContext(m.t.Context(), method, "http://"+m.admin+path, http.NoBody)
 	if err != nil {
 		return err
 	}
-	client := http.Client{Timeout: most, Transport: &http.Transport{DisableKeepAlives: true}}
+	client := http.Client{Timeout: timeout, Transport: &http.Transport{DisableKeepAlives: true}}
 	resp, err := client.Do(req)
 	if err != nil {
 		return err
@@ -139,38 +138,38 @@ func (m *member) ask(method, path string, most time.Duration, out any) error {
 	return json.Unmarshal(body, out)
 }
 
-// fleet is a cluster of two brokers and a witness.
-type fleet struct {
-	t       *testing.T
-	a, b, w *member
-	journal *journal
+// testCluster is a cluster of two brokers and a witness.
+type testCluster struct {
+	t        *testing.T
+	a, b, w  *member
+	recorder *recorder
 
 	mu     sync.Mutex
-	epoch  uint64 // the highest that a node claimed
-	leader string // who claimed it
-	seen   int64  // when that node was last asked, by the journal
+	epoch  uint64 // highest epoch claimed so far
+	leader string // node that claimed it
+	seen   int64  // recorder time of the last poll that confirmed the claim
 }
 
-// startFleet starts a cluster and waits until it has a primary.
-func startFleet(t *testing.T, args ...string) *fleet {
+// startCluster starts a cluster and waits until it has a primary.
+func startCluster(t *testing.T, args ...string) *testCluster {
 	t.Helper()
-	return startFleetAt(t, func(string) place { return place{} }, args...)
+	return startClusterAt(t, func(string) placement { return placement{} }, args...)
 }
 
-// place is where a node lives, if not on loopback, and in a directory of the test.
-type place struct {
+// placement overrides a node's defaults, which are the loopback address and a temporary directory.
+type placement struct {
 	host   string
-	prefix []string // what starts the process there
+	prefix []string // wrapper command for the process
 	dir    string
-	begins bool // the cluster is to begin with what is in data of dir
+	seed   bool // seed the cluster from the state in dir/data
 }
 
-// startFleetAt is startFleet with nodes at places of their own.
-func startFleetAt(t *testing.T, where func(name string) place, args ...string) *fleet {
+// startClusterAt is like startCluster but with a placement for each node.
+func startClusterAt(t *testing.T, where func(name string) placement, args ...string) *testCluster {
 	t.Helper()
-	f := &fleet{t: t, journal: newJournal()}
+	tc := &testCluster{t: t, recorder: newRecorder()}
 	var join []string
-	members := []**member{&f.a, &f.b, &f.w}
+	members := []**member{&tc.a, &tc.b, &tc.w}
 	names := []string{"a", "b", "w"}
 	gossip := freePorts(t, len(members))
 	for i, p := range gossip {
@@ -201,27 +200,26 @@ func startFleetAt(t *testing.T, where func(name string) place, args ...string) *
 		*members[i] = m
 		m.launch()
 	}
-	t.Cleanup(f.keepLogs)
-	for _, m := range f.members() {
+	t.Cleanup(tc.saveLogs)
+	for _, m := range tc.members() {
 		m.await()
-		if where(m.name).begins {
-			m.begin()
+		if where(m.name).seed {
+			m.reseed()
 		}
 	}
-	f.watch()
-	f.awaitPrimary("")
-	return f
+	tc.watch()
+	tc.awaitPrimary("")
+	return tc
 }
 
-func (f *fleet) members() []*member { return []*member{f.a, f.b, f.w} }
+func (tc *testCluster) members() []*member { return []*member{tc.a, tc.b, tc.w} }
 
-func (f *fleet) index(m *member) int { return slices.Index(f.members(), m) }
+func (tc *testCluster) index(m *member) int { return slices.Index(tc.members(), m) }
 
-// portsTaken has the ports that a test of this process has been given.
+// portsTaken holds the ports already assigned to tests in this process.
 var portsTaken sync.Map
 
-// freePorts returns ports that are free on loopback, and that no node has which is
-// down just now.
+// freePorts returns free loopback ports, excluding those assigned to nodes that are temporarily down.
 func freePorts(t *testing.T, n int) (ports []string) {
 	t.Helper()
 	for len(ports) < n {
@@ -238,122 +236,119 @@ func freePorts(t *testing.T, n int) (ports []string) {
 	return ports
 }
 
-// keepLogs writes what the nodes wrote to the artifacts of a test that failed.
-func (f *fleet) keepLogs() {
-	if !f.t.Failed() {
+// saveLogs writes the node logs to the artifact directory if the test failed.
+func (tc *testCluster) saveLogs() {
+	if !tc.t.Failed() {
 		return
 	}
-	for _, m := range f.members() {
+	for _, m := range tc.members() {
 		if m == nil || m.process == nil {
 			continue
 		}
-		if err := os.WriteFile(filepath.Join(f.t.ArtifactDir(), m.name+".log"), []byte(m.process.Log.String()), 0o600); err != nil {
-			f.t.Log(err)
+		if err := os.WriteFile(filepath.Join(tc.t.ArtifactDir(), m.name+".log"), []byte(m.process.Log.String()), 0o600); err != nil {
+			tc.t.Log(err)
 		}
 	}
 }
 
-// watch asks both brokers again and again until the test ends, and takes down who
-// claims to be the primary. Each new epoch is booked as a fault, from when the last
-// one was seen to last.
-func (f *fleet) watch() {
+// watch polls both brokers until the test ends and records their claims to be primary. Each new epoch is
+// recorded as a fault that began when the previous epoch was last observed.
+func (tc *testCluster) watch() {
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
-	for _, m := range []*member{f.a, f.b} {
+	for _, m := range []*member{tc.a, tc.b} {
 		wg.Go(func() {
 			for {
-				_, _ = f.status(m)
+				_, _ = tc.status(m)
 				select {
-				case <-time.After(watchPause):
+				case <-time.After(pollInterval):
 				case <-stop:
 					return
 				}
 			}
 		})
 	}
-	f.t.Cleanup(func() { close(stop); wg.Wait() })
+	tc.t.Cleanup(func() { close(stop); wg.Wait() })
 }
 
-// status asks m, and books what it claims.
-func (f *fleet) status(m *member) (memberStatus, error) {
-	called := f.journal.now()
+// status fetches m's status and records any claim to be primary.
+func (tc *testCluster) status(m *member) (memberStatus, error) {
+	called := tc.recorder.now()
 	s, err := m.status()
 	if err == nil && s.Role == "primary" {
-		f.claimed(m.name, s.Epoch, called)
+		tc.recordClaim(m.name, s.Epoch, called)
 	}
 	return s, err
 }
 
-// claimed books that a node, when asked, said that it is the primary.
-func (f *fleet) claimed(name string, epoch uint64, called int64) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if epoch == f.epoch && name == f.leader {
-		f.seen = called
+// recordClaim records that a node reported being the primary.
+func (tc *testCluster) recordClaim(name string, epoch uint64, called int64) {
+	tc.mu.Lock()
+	defer tc.mu.Unlock()
+	if epoch == tc.epoch && name == tc.leader {
+		tc.seen = called
 		return
 	}
-	f.journal.add(op{Kind: opClaim, Outcome: outcomeOK, Node: name, Epoch: epoch, Call: called})
-	if epoch <= f.epoch {
+	tc.recorder.add(op{Kind: opClaim, Outcome: outcomeOK, Node: name, Epoch: epoch, Call: called})
+	if epoch <= tc.epoch {
 		return
 	}
-	if f.epoch > 0 {
-		f.journal.add(op{Kind: opFault, Outcome: outcomeOK, Node: fmt.Sprintf("epoch %d of %s", epoch, name), Call: f.seen})
+	if tc.epoch > 0 {
+		tc.recorder.add(op{Kind: opFault, Outcome: outcomeOK, Node: fmt.Sprintf("epoch %d of %s", epoch, name), Call: tc.seen})
 	}
-	f.epoch, f.leader, f.seen = epoch, name, called
+	tc.epoch, tc.leader, tc.seen = epoch, name, called
 }
 
-// did books what the test did to the cluster.
-func (f *fleet) did(what string) {
-	f.t.Helper()
-	f.t.Logf("%.1f s: %s", time.Duration(f.journal.now()).Seconds(), what)
+// logEvent logs a cluster event with the elapsed time.
+func (tc *testCluster) logEvent(what string) {
+	tc.t.Helper()
+	tc.t.Logf("%.1f s: %s", time.Duration(tc.recorder.now()).Seconds(), what)
 }
 
-// awaitPrimary waits until a broker other than the one of that name is the primary,
-// and returns it and the other one.
-func (f *fleet) awaitPrimary(not string) (primary, standby *member) {
-	f.t.Helper()
+// awaitPrimary waits for a primary other than the named node and returns it and the other broker.
+func (tc *testCluster) awaitPrimary(not string) (primary, standby *member) {
+	tc.t.Helper()
 	var last error
-	err := harness.Eventually(maxCluster, func() (bool, error) {
-		for _, m := range []*member{f.a, f.b} {
+	err := harness.Eventually(clusterTimeout, func() (bool, error) {
+		for _, m := range []*member{tc.a, tc.b} {
 			if m.name == not {
 				continue
 			}
-			s, err := f.status(m)
+			s, err := tc.status(m)
 			if err == nil && s.Role == "primary" {
 				primary = m
 				return true, nil
 			}
 			last = errors.Join(err, fmt.Errorf("node %s: %+v", m.name, s))
 		}
-		time.Sleep(watchPause)
+		time.Sleep(pollInterval)
 		return false, nil
 	})
 	if err != nil {
-		f.t.Fatalf("no primary: %v\nlast: %v", err, last)
+		tc.t.Fatalf("no primary: %v\nlast: %v", err, last)
 	}
-	if standby = f.a; primary == f.a {
-		standby = f.b
+	if standby = tc.a; primary == tc.a {
+		standby = tc.b
 	}
-	f.did("the primary is " + primary.name)
+	tc.logEvent("the primary is " + primary.name)
 	return primary, standby
 }
 
-// awaitBoth waits until one broker is the primary, whichever, and sees the other one
-// follow.
-func (f *fleet) awaitBoth() {
-	f.t.Helper()
+// awaitStandby waits until either broker is primary and reports the other as a replicating standby.
+func (tc *testCluster) awaitStandby() {
+	tc.t.Helper()
 	var last memberStatus
-	err := harness.Eventually(maxCluster, func() (bool, error) {
-		time.Sleep(watchPause)
-		for _, m := range []*member{f.a, f.b} {
-			s, err := f.status(m)
+	err := harness.Eventually(clusterTimeout, func() (bool, error) {
+		time.Sleep(pollInterval)
+		for _, m := range []*member{tc.a, tc.b} {
+			s, err := tc.status(m)
 			if err != nil || s.Role != "primary" {
 				continue
 			}
 			last = s
 			for _, n := range s.Nodes {
 				if n.Node != m.name && n.Role == "standby" && n.Reachable && n.Applied > 0 {
-					f.did(m.name + " is the primary, " + n.Node + " follows")
+					tc.logEvent(m.name + " is the primary, " + n.Node + " is the standby")
 					return true, nil
 				}
 			}
@@ -361,39 +356,39 @@ func (f *fleet) awaitBoth() {
 		return false, nil
 	})
 	if err != nil {
-		f.t.Fatalf("no primary that is followed: %v\nlast: %+v", err, last)
+		tc.t.Fatalf("no primary with a replicating standby: %v\nlast: %+v", err, last)
 	}
 }
 
-// logLeader returns the node that orders the records of the log.
-func (f *fleet) logLeader() *member {
-	f.t.Helper()
+// logLeader returns the leader of the replicated log.
+func (tc *testCluster) logLeader() *member {
+	tc.t.Helper()
 	var found *member
-	err := harness.Eventually(maxCluster, func() (bool, error) {
-		for _, m := range f.members() {
-			s, err := f.status(m)
+	err := harness.Eventually(clusterTimeout, func() (bool, error) {
+		for _, m := range tc.members() {
+			s, err := tc.status(m)
 			if err != nil {
 				continue
 			}
-			for _, other := range f.members() {
+			for _, other := range tc.members() {
 				if other.name == s.Log.Leader {
 					found = other
 					return true, nil
 				}
 			}
 		}
-		time.Sleep(watchPause)
+		time.Sleep(pollInterval)
 		return false, nil
 	})
 	if err != nil {
-		f.t.Fatalf("nobody names the leader of the log: %v", err)
+		tc.t.Fatalf("no node reports a log leader: %v", err)
 	}
 	return found
 }
 
-// wantEqual wants the states of both brokers to be the same.
-func (f *fleet) wantEqual(m *member) {
-	f.t.Helper()
+// verifyReplicas asks m to compare both brokers' state and fails the test if it differs.
+func (tc *testCluster) verifyReplicas(m *member) {
+	tc.t.Helper()
 	var v struct {
 		Equal bool `json:"equal"`
 		Nodes []struct {
@@ -403,17 +398,17 @@ func (f *fleet) wantEqual(m *member) {
 			Error    string `json:"error"`
 		} `json:"nodes"`
 	}
-	// A node that starts from a copy just then has no state to compare.
+	// Retry, because a node that is restoring a snapshot has no state to compare.
 	var last error
-	err := harness.Eventually(maxCluster, func() (bool, error) {
-		if last = m.ask(http.MethodPost, "/api/v1/cluster/verify", maxCluster, &v); last != nil {
-			time.Sleep(watchPause)
+	err := harness.Eventually(clusterTimeout, func() (bool, error) {
+		if last = m.adminRequest(http.MethodPost, "/api/v1/cluster/verify", clusterTimeout, &v); last != nil {
+			time.Sleep(pollInterval)
 		}
 		return last == nil, nil
 	})
 	if err != nil {
-		f.t.Errorf("compare the states of the nodes: %v, %v", err, last)
+		tc.t.Errorf("verify replicas: %v, %v", err, last)
 	} else if !v.Equal || len(v.Nodes) < 2 {
-		f.t.Errorf("the states of the nodes differ: %+v", v)
+		tc.t.Errorf("replica states differ: %+v", v)
 	}
 }

@@ -54,7 +54,7 @@ func Missing(t *testing.T, format string, args ...any) {
 	if os.Getenv("LEASEMQ_CLIENTS") == "optional" {
 		t.Skip(text)
 	}
-	t.Fatalf("%s\nRun 'make test', which installs what the tests need, or set LEASEMQ_CLIENTS=optional.", text)
+	t.Fatalf("%s\nRun 'make test', which installs the test dependencies, or set LEASEMQ_CLIENTS=optional.", text)
 }
 
 // ClientEnv returns the environment for a client of n, with dummy credentials replacing the user's AWS

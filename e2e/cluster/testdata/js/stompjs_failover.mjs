@@ -1,9 +1,9 @@
-// Has unmodified @stomp/stompjs clients go on by their own reconnect when the
-// primary of a cluster is killed, and checks that what has a RECEIPT holds.
+// Checks that unmodified @stomp/stompjs clients reconnect after the primary is killed, and that operations
+// confirmed by a RECEIPT survive.
 //
-// usage: stompjs_failover.mjs URL-OF-THE-STANDBY URL-OF-THE-PRIMARY
+// usage: stompjs_failover.mjs STANDBY-URL PRIMARY-URL
 //
-// It prints KILL when the primary is to be killed.
+// The script prints KILL when the test should kill the primary.
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "@stomp/stompjs";
@@ -11,13 +11,12 @@ import WebSocket from "ws";
 
 globalThis.WebSocket = WebSocket;
 const [standby, primary] = process.argv.slice(2);
-const COUNT = 400; // messages of each pair
-const WINDOW = 10; // under way at a time
+const COUNT = 400; // messages per producer-consumer pair
+const WINDOW = 10; // maximum messages in flight
 const KILL_AT = 150;
 const late = 80_000;
 
-// activate starts a client that begins at the first of urls, and goes on to the
-// next one with each connection that it makes.
+// activate starts a client that connects to the first URL and moves to the next on every reconnect.
 function activate(urls, onConnect) {
   let connects = 0;
   const client = new Client({
@@ -31,8 +30,7 @@ function activate(urls, onConnect) {
   return client;
 }
 
-// produce sends until each message has its RECEIPT. What has none when a connection
-// is lost is sent again on the next one.
+// produce sends until every message has a RECEIPT. It resends unconfirmed messages after reconnecting.
 function produce(urls, queue, progress) {
   const receipts = new Set();
   let connections = 0;
@@ -58,8 +56,8 @@ function produce(urls, queue, progress) {
   });
 }
 
-// consume acknowledges each message, with a RECEIPT, until all have come. Of an ACK
-// that a lost connection has left without one it is not known whether it counts.
+// consume acknowledges messages, requesting receipts, until all have arrived. An ACK's outcome is unknown if
+// the connection drops before its RECEIPT.
 async function consume(urls, queue) {
   const settled = new Set(); // ids of messages whose ACK has a RECEIPT
   const bodies = new Set();
@@ -72,7 +70,7 @@ async function consume(urls, queue) {
     open = 0;
     c.subscribe(queue, (m) => {
       const id = m.headers["message-id"];
-      assert.ok(!settled.has(id), `${queue}: ${id} came again after the RECEIPT of its ACK`);
+      assert.ok(!settled.has(id), `${queue}: ${id} was redelivered after the RECEIPT of its ACK`);
       if (bodies.has(m.body)) again++;
       bodies.add(m.body);
       const receipt = `ack-${connection}-${m.headers.ack}`;
@@ -92,7 +90,7 @@ async function consume(urls, queue) {
 }
 
 setTimeout(() => {
-  console.log("not all messages came in time");
+  console.log("timed out waiting for messages");
   process.exit(1);
 }, late).unref();
 
@@ -112,7 +110,7 @@ const [one, oneTaken, two, twoTaken] = await Promise.all([
   consume([primary, standby], "/queue/two"),
 ]);
 for (const connections of [one, oneTaken[0], two, twoTaken[0]]) {
-  assert.ok(connections > 1, "a client was not cut off");
+  assert.ok(connections > 1, "a client never reconnected");
 }
 console.log(`connections ${one}, ${oneTaken}; ${two}, ${twoTaken}`);
 process.exit(0);

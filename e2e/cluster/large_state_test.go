@@ -18,7 +18,7 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// The state of TestTakeOverOfALargeState.
+// Size of the state in TestFailoverWithLargeState.
 const (
 	stateMessages = 10_000_000
 	stateSessions = 100_000
@@ -26,8 +26,8 @@ const (
 	stateBatch    = 100
 )
 
-// fillStore makes the data of a broker that has stood alone: messages, and sessions of
-// MQTT whose clients are away, with a subscription each.
+// fillStore creates a standalone data directory with messages and offline MQTT sessions that have one
+// subscription each.
 func fillStore(t *testing.T, dir string) {
 	t.Helper()
 	quiet := slog.New(slog.DiscardHandler)
@@ -95,11 +95,11 @@ func fillStore(t *testing.T, dir string) {
 	}
 }
 
-// TestTakeOverOfALargeState has a cluster begin with the data of a broker that has stood
-// alone, and kills its primary: the other goes on with the messages and the sessions.
-func TestTakeOverOfALargeState(t *testing.T) {
+// TestFailoverWithLargeState seeds a cluster from a standalone broker's data and kills the primary. The new
+// primary must serve the messages and sessions.
+func TestFailoverWithLargeState(t *testing.T) {
 	if os.Getenv("LEASEMQ_SOAK") == "" {
-		t.Skip("a part of LEASEMQ_SOAK=1")
+		t.Skip("requires LEASEMQ_SOAK=1")
 	}
 	t.Parallel()
 	dir := t.TempDir()
@@ -107,16 +107,16 @@ func TestTakeOverOfALargeState(t *testing.T) {
 	if err := internal.Adopt(filepath.Join(dir, "alone"), filepath.Join(dir, "data"), slog.New(slog.DiscardHandler)); err != nil {
 		t.Fatal(err)
 	}
-	f := startFleetAt(t, func(name string) place {
+	tc := startClusterAt(t, func(name string) placement {
 		if name == "a" {
-			return place{dir: dir, begins: true}
+			return placement{dir: dir, seed: true}
 		}
-		return place{}
+		return placement{}
 	})
-	f.awaitBoth()
+	tc.awaitStandby()
 	began := time.Now()
-	f.a.kill()
-	primary, _ := f.awaitPrimary("a")
+	tc.a.kill()
+	primary, _ := tc.awaitPrimary("a")
 	ahead := time.Since(began)
 	client := harness.DialSQS(t, primary.process)
 	var got struct{ Messages []struct{ MessageId string } }
@@ -126,7 +126,7 @@ func TestTakeOverOfALargeState(t *testing.T) {
 	received := time.Since(began)
 	p := harness.DialMQTT(t, primary.process.MQTT, harness.MQTTSession{ID: "device-7", Expiry: 3600})
 	if !p.SessionPresent {
-		t.Error("a session is not there")
+		t.Error("MQTT session was lost in the failover")
 	}
 	p.MustPublish(t, harness.Publication{Topic: "devices/7/x", Body: "x"})
 	if m := p.Next(t); string(m.Payload) != "x" {
@@ -135,19 +135,19 @@ func TestTakeOverOfALargeState(t *testing.T) {
 	t.Logf("with %d messages and %d sessions: primary after %v, a message by SQS after %v, by MQTT after %v", stateMessages, stateSessions, ahead, received, time.Since(began))
 }
 
-// begin has a cluster begin with the state of this node.
-func (m *member) begin() {
+// reseed seeds the cluster from this node's state.
+func (m *member) reseed() {
 	m.t.Helper()
 	var last []byte
-	err := harness.Eventually(maxCluster, func() (bool, error) {
+	err := harness.Eventually(clusterTimeout, func() (bool, error) {
 		cmd := exec.CommandContext(m.t.Context(), os.Getenv(harness.BrokerVariable), "cluster", "reseed", "--confirm", m.name, "--admin", "http://"+m.admin)
-		var refused error
-		if last, refused = cmd.CombinedOutput(); refused != nil {
-			time.Sleep(watchPause)
+		var rejected error
+		if last, rejected = cmd.CombinedOutput(); rejected != nil {
+			time.Sleep(pollInterval)
 		}
-		return refused == nil, nil
+		return rejected == nil, nil
 	})
 	if err != nil {
-		m.t.Fatalf("the log does not begin with what %s has: %s", m.name, last)
+		m.t.Fatalf("reseed from %s failed: %s", m.name, last)
 	}
 }

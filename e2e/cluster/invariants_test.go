@@ -1,0 +1,225 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// expiredReceipt appears in the error for an expired or superseded receipt, the only permitted rejection.
+const expiredReceipt = "receipt handle has expired"
+
+// violations runs all checks on a history and returns their findings.
+func violations(ops []op) []string {
+	s := newHistory(ops)
+	return slices.Concat(
+		s.checkSends(), s.checkDeletes(), s.checkReceipts(), s.checkIdentity(), s.checkRejections(),
+		s.checkEpochs(), s.checkSequences(), s.checkMessages(), s.checkGroups(),
+	)
+}
+
+// checkSends verifies that every acknowledged message was received and has a delete that may have taken
+// effect. The history must end by draining all queues.
+func (s *history) checkSends() (found []string) {
+	deleted := make(map[string]bool)
+	for i := range s.ops {
+		if o := &s.ops[i]; o.Kind == opDelete && s.mayHaveDeleted(o) {
+			deleted[o.ID] = true
+		}
+	}
+	for i := range s.ops {
+		o := &s.ops[i]
+		switch {
+		case o.Kind != opSend || o.Outcome != outcomeOK:
+		case len(s.deliveries[o.ID]) == 0:
+			found = append(found, fmt.Sprintf("lost: never received: %v", o))
+		case !deleted[o.ID]:
+			found = append(found, fmt.Sprintf("lost: not deleted, but missing from the final drain: %v", o))
+		}
+	}
+	return found
+}
+
+// mayHaveDeleted reports whether delete d may have taken effect. A failed delete cannot, nor can one with a
+// superseded receipt, unless a fault made the broker forget the newer lease.
+func (s *history) mayHaveDeleted(d *op) bool {
+	r := s.receives[d.Receipt]
+	if d.Outcome == outcomeFailed || r == nil {
+		return false
+	}
+	return s.supersedes(r, d) == nil || !d.fifo() && s.lastFaultEnd(d.latestEffect()) >= r.Call
+}
+
+// checkDeletes verifies that no receive returns a message that was definitely deleted before the receive
+// began.
+func (s *history) checkDeletes() (found []string) {
+	gone := make(map[string]*op)
+	for i := range s.ops {
+		o := &s.ops[i]
+		if o.Kind != opDelete || !s.mustHaveDeleted(o) {
+			continue
+		}
+		if first := gone[o.ID]; first == nil || o.Return < first.Return {
+			gone[o.ID] = o
+		}
+	}
+	for id, d := range gone {
+		for _, r := range s.deliveries[id] {
+			if r.Call > d.Return {
+				found = append(found, fmt.Sprintf("received after its delete: %v, then %v", d, r))
+			}
+		}
+	}
+	return found
+}
+
+// checkReceipts verifies that receipts are unique, that the receipt of an active lease is accepted, and that
+// FIFO queues reject superseded receipts.
+func (s *history) checkReceipts() (found []string) {
+	first := make(map[string]*op)
+	for i := range s.ops {
+		o := &s.ops[i]
+		if o.Kind != opReceive || o.Outcome != outcomeOK {
+			continue
+		}
+		if other := first[o.Receipt]; other != nil {
+			found = append(found, fmt.Sprintf("duplicate receipt: %v and %v", other, o))
+		}
+		first[o.Receipt] = o
+	}
+	deletes := make(map[string][]*op)
+	for i := range s.ops {
+		if o := &s.ops[i]; o.Kind == opDelete {
+			deletes[o.ID] = append(deletes[o.ID], o)
+		}
+	}
+	for i := range s.ops {
+		d := &s.ops[i]
+		r := s.receives[d.Receipt]
+		switch {
+		case d.Kind != opDelete || r == nil:
+		case d.Outcome == outcomeFailed && d.Rejection != "" && d.wallReturn() < r.leaseExpiry() && s.soleReceiver(r, d):
+			found = append(found, fmt.Sprintf("receipt of an active lease was rejected: %v, then %v", r, d))
+		case d.Outcome == outcomeOK && d.fifo():
+			if newer := s.supersedes(r, d); newer != nil && !deletedBefore(deletes[d.ID], d) {
+				found = append(found, fmt.Sprintf("stale receipt was accepted: %v, then %v, then %v", r, newer, d))
+			}
+		}
+	}
+	return found
+}
+
+// soleReceiver reports whether r is the only receive of its message that overlaps the period from r to d.
+func (s *history) soleReceiver(r, d *op) bool {
+	return !slices.ContainsFunc(s.deliveries[d.ID], func(other *op) bool {
+		return other != r && other.Return > r.Call && other.Call < d.Return
+	})
+}
+
+// supersedes returns a receive of the same message that ran entirely between r and d, or nil.
+func (s *history) supersedes(r, d *op) *op {
+	for _, other := range s.deliveries[d.ID] {
+		if other.Call > r.Return && other.Return < d.Call {
+			return other
+		}
+	}
+	return nil
+}
+
+// deletedBefore reports whether another receipt may have deleted d's message before d returned, in which case
+// d succeeds as a no-op.
+func deletedBefore(deletes []*op, d *op) bool {
+	return slices.ContainsFunc(deletes, func(other *op) bool {
+		return other.Receipt != d.Receipt && other.Outcome != outcomeFailed && other.Call < d.Return
+	})
+}
+
+// checkIdentity verifies that every received message was sent and has a single message ID and sequence
+// number, so a deduplicated retry is stored once. A long poll may begin before the send.
+func (s *history) checkIdentity() (found []string) {
+	sends := make(map[string]*op)
+	for i := range s.ops {
+		o := &s.ops[i]
+		switch {
+		case o.Kind != opSend || o.Outcome == outcomeFailed:
+		case sends[o.ID] != nil:
+			found = append(found, fmt.Sprintf("test bug: sent twice: %v", o))
+		default:
+			sends[o.ID] = o
+		}
+	}
+	for id, deliveries := range s.deliveries {
+		sent := sends[id]
+		for _, r := range deliveries {
+			if sent == nil || r.Return < sent.Call {
+				found = append(found, fmt.Sprintf("received before it was sent: %v", r))
+			} else if want := cmp.Or(sent.MessageID, deliveries[0].MessageID); r.MessageID != want {
+				found = append(found, fmt.Sprintf("send was stored twice: %s and %v", want, r))
+			} else if want := cmp.Or(sent.Sequence, deliveries[0].Sequence); r.Sequence != want {
+				found = append(found, fmt.Sprintf("message has two sequence numbers: %d and %v", want, r))
+			}
+		}
+	}
+	return found
+}
+
+// checkRejections verifies that only FIFO deletes with expired receipts were rejected.
+func (s *history) checkRejections() (found []string) {
+	for i := range s.ops {
+		o := &s.ops[i]
+		if o.Rejection != "" && (o.Kind != opDelete || !o.fifo() || !strings.Contains(o.Rejection, expiredReceipt)) {
+			found = append(found, fmt.Sprintf("unexpected rejection: %v", o))
+		}
+	}
+	return found
+}
+
+// checkEpochs verifies that each epoch has at most one primary.
+func (s *history) checkEpochs() (found []string) {
+	primaries := make(map[uint64]string)
+	for i := range s.ops {
+		o := &s.ops[i]
+		if o.Kind != opClaim {
+			continue
+		}
+		if other, ok := primaries[o.Epoch]; ok && other != o.Node {
+			found = append(found, fmt.Sprintf("two primaries in one epoch: %s and %v", other, o))
+		}
+		primaries[o.Epoch] = o.Node
+	}
+	return found
+}
+
+// checkSequences verifies that acknowledged FIFO sends have unique sequence numbers that increase in
+// real-time order. The high bits hold the epoch, so this detects two nodes acknowledging concurrently.
+func (s *history) checkSequences() (found []string) {
+	var called []*op
+	seen := make(map[uint64]*op)
+	for i := range s.ops {
+		o := &s.ops[i]
+		if o.Kind != opSend || o.Outcome != outcomeOK || !o.fifo() {
+			continue
+		}
+		if other := seen[o.Sequence]; other != nil {
+			found = append(found, fmt.Sprintf("duplicate sequence number: %v and %v", other, o))
+		}
+		seen[o.Sequence] = o
+		called = append(called, o)
+	}
+	returned := slices.Clone(called)
+	slices.SortFunc(returned, func(a, b *op) int { return cmp.Compare(a.Return, b.Return) })
+	var highest *op // highest sequence number among sends that have already returned
+	for _, o := range called {
+		for len(returned) > 0 && returned[0].Return < o.Call {
+			if highest == nil || returned[0].Sequence > highest.Sequence {
+				highest = returned[0]
+			}
+			returned = returned[1:]
+		}
+		if highest != nil && o.Sequence < highest.Sequence {
+			found = append(found, fmt.Sprintf("sequence number decreased: %v, then %v", highest, o))
+		}
+	}
+	return found
+}

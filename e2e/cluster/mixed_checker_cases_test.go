@@ -1,0 +1,188 @@
+package cluster
+
+import (
+	"strings"
+	"testing"
+	"time"
+)
+
+// mixedHistory feeds synthetic events to a mixedChecker, using a manual clock.
+type mixedHistory struct {
+	*mixedChecker
+	clock time.Time
+}
+
+func newMixedHistory() *mixedHistory {
+	h := &mixedHistory{newMixedChecker(map[string]int{"l": 2, "l.fifo": 2}), time.Unix(1_000_000, 0)}
+	h.now = func() time.Time { return h.clock }
+	return h
+}
+
+func (h *mixedHistory) advance(d time.Duration) { h.clock = h.clock.Add(d) }
+
+func (h *mixedHistory) send(queue string, numbers ...int) {
+	for _, n := range numbers {
+		k := mixedKey{queue, "g", n}
+		h.sending(k)
+		h.sent("", k)
+	}
+}
+
+// push records a STOMP or MQTT delivery.
+func (h *mixedHistory) push(holder *mixedHolder, queue string, number int) *mixedLease {
+	return h.arrived(mixedArrival{queue: queue, group: "g", number: number, intact: true, holder: holder})
+}
+
+// receive records an SQS receive with a 10-second lease.
+func (h *mixedHistory) receive(queue string, count int, numbers ...int) (got []*mixedLease) {
+	holder := &mixedHolder{name: "sqs"}
+	for _, n := range numbers {
+		got = append(got, h.arrived(mixedArrival{
+			queue: queue, group: "g", number: n, count: count, intact: true, requestedAt: h.clock, lease: 10 * time.Second, holder: holder,
+		}))
+	}
+	return got
+}
+
+// delete records confirmed deletions.
+func (h *mixedHistory) delete(leases ...*mixedLease) {
+	h.settling(leases...)
+	h.settled(leases...)
+}
+
+func TestMixedCheckerAcceptsValidHistories(t *testing.T) {
+	for name, build := range map[string]func(h *mixedHistory, a, b *mixedHolder){
+		"from SQS to STOMP and back": func(h *mixedHistory, a, _ *mixedHolder) {
+			h.send("q", 1)
+			h.releasing(h.push(a, "q", 1))
+			h.delete(h.receive("q", 2, 1)...)
+		},
+		"lease expires": func(h *mixedHistory, a, _ *mixedHolder) {
+			h.send("q", 1)
+			h.receive("q", 1, 1)
+			h.advance(10 * time.Second)
+			h.delete(h.push(a, "q", 1))
+		},
+		"delete after lease expiry may have no effect": func(h *mixedHistory, a, _ *mixedHolder) {
+			h.send("q", 1)
+			late := h.receive("q", 1, 1)
+			h.advance(10 * time.Second)
+			h.delete(late...)
+			h.delete(h.push(a, "q", 1))
+		},
+		"response read late": func(h *mixedHistory, a, _ *mixedHolder) {
+			h.send("q", 1)
+			requestedAt := h.clock
+			h.advance(20 * time.Second)
+			h.delete(h.push(a, "q", 1))
+			h.arrived(mixedArrival{queue: "q", group: "g", number: 1, count: 1, intact: true, requestedAt: requestedAt, lease: 10 * time.Second, holder: &mixedHolder{}})
+		},
+		"dead letters": func(h *mixedHistory, a, _ *mixedHolder) {
+			h.send("l.fifo", 1, 2)
+			for count := range 2 {
+				h.receive("l.fifo", count+1, 1, 2)
+				h.advance(10 * time.Second)
+			}
+			h.delete(h.receive("l-dead.fifo", 3, 1)...)
+			h.delete(h.push(a, "l-dead.fifo", 2))
+		},
+		"FIFO message seen by a subscription may be redelivered": func(h *mixedHistory, a, b *mixedHolder) {
+			h.send("q.fifo", 1, 2)
+			h.releasing(h.push(a, "q.fifo", 1))
+			h.releasing(h.push(b, "q.fifo", 1))
+			h.delete(h.push(a, "q.fifo", 2))
+			h.delete(h.push(b, "q.fifo", 1))
+		},
+		"an aborted send": func(h *mixedHistory, _, _ *mixedHolder) {
+			k := mixedKey{"q", "g", 1}
+			h.sending(k)
+			h.aborting(k)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newMixedHistory()
+			build(h, &mixedHolder{name: "a"}, &mixedHolder{name: "b"})
+			if v := h.finish(); len(v) > 0 {
+				t.Errorf("violations: %q", v)
+			}
+		})
+	}
+}
+
+func TestMixedCheckerRejectsInvalidHistories(t *testing.T) {
+	for want, build := range map[string]func(h *mixedHistory, a, b *mixedHolder){
+		"never arrived": func(h *mixedHistory, _, _ *mixedHolder) { h.send("q", 1) },
+		"missing from the final drain": func(h *mixedHistory, a, _ *mixedHolder) {
+			h.send("q", 1)
+			h.push(a, "q", 1)
+		},
+		"was never sent": func(h *mixedHistory, a, _ *mixedHolder) {
+			k := mixedKey{"q", "g", 1}
+			h.sending(k)
+			h.aborting(k)
+			h.push(a, "q", 1)
+		},
+		"altered body": func(h *mixedHistory, a, _ *mixedHolder) {
+			h.send("q", 1)
+			h.arrived(mixedArrival{queue: "q", group: "g", number: 1, holder: a})
+		},
+		"after its deletion was confirmed": func(h *mixedHistory, a, b *mixedHolder) {
+			h.send("q", 1)
+			h.delete(h.push(a, "q", 1))
+			h.push(b, "q", 1)
+		},
+		"while a had it": func(h *mixedHistory, a, b *mixedHolder) {
+			h.send("q", 1)
+			h.push(a, "q", 1)
+			h.push(b, "q", 1)
+		},
+		"while sqs had it": func(h *mixedHistory, a, _ *mixedHolder) {
+			h.send("q", 1)
+			h.receive("q", 1, 1)
+			h.advance(9 * time.Second)
+			h.push(a, "q", 1)
+		},
+		"from the same group arrived": func(h *mixedHistory, a, b *mixedHolder) {
+			h.send("q.fifo", 1, 2)
+			h.delete(h.push(a, "q.fifo", 2))
+			h.delete(h.push(b, "q.fifo", 1))
+		},
+		"g/1 from the same group": func(h *mixedHistory, a, b *mixedHolder) {
+			h.send("q.fifo", 1, 2)
+			h.push(a, "q.fifo", 1)
+			h.push(b, "q.fifo", 2)
+		},
+		"the limit is 2": func(h *mixedHistory, _, _ *mixedHolder) {
+			h.send("l", 1)
+			for count := range 3 {
+				h.receive("l", count+1, 1)
+				h.advance(10 * time.Second)
+			}
+		},
+		"after 1 receives": func(h *mixedHistory, _, _ *mixedHolder) {
+			h.send("l", 1)
+			h.delete(h.receive("l-dead", 2, 1)...)
+		},
+		"it was dead-lettered": func(h *mixedHistory, a, b *mixedHolder) {
+			h.send("l", 1)
+			m := h.push(a, "l", 1)
+			h.rejecting(m)
+			h.rejected(m)
+			h.push(b, "l", 1)
+		},
+		"twice with receive count 1": func(h *mixedHistory, _, _ *mixedHolder) {
+			h.send("q", 1)
+			h.receive("q", 1, 1)
+			h.advance(10 * time.Second)
+			h.receive("q", 1, 1)
+		},
+	} {
+		t.Run(want, func(t *testing.T) {
+			h := newMixedHistory()
+			build(h, &mixedHolder{name: "a"}, &mixedHolder{name: "b"})
+			if v := strings.Join(h.finish(), "\n"); !strings.Contains(v, want) {
+				t.Errorf("violations %q do not contain %q", v, want)
+			}
+		})
+	}
+}

@@ -1,0 +1,471 @@
+package cluster
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+// mixedKey identifies a message in the mixed-protocol workload by its destination queue and the group and
+// number in its body. Numbers increase within a group.
+type mixedKey struct {
+	queue  string
+	group  string
+	number int
+}
+
+func (k mixedKey) String() string { return fmt.Sprintf("%s/%s/%d", k.queue, k.group, k.number) }
+
+// mixedHolder is a lease holder that receives messages in order: a subscription or a single SQS response. It
+// is guarded by mixedChecker.mu.
+type mixedHolder struct {
+	name  string
+	auto  bool      // auto-ack: messages are deleted on delivery
+	until time.Time // time from which all its leases may have expired; zero means no deadline
+}
+
+// mixedLease is the lease created by one delivery.
+type mixedLease struct {
+	entry    *mixedEntry
+	holder   *mixedHolder
+	queue    string    // queue that delivered the message
+	until    time.Time // earliest expiry; zero for an untimed lease
+	released bool      // the holder gave up the lease
+}
+
+// active reports whether the lease is guaranteed to be exclusive at the given time.
+func (h *mixedLease) active(now time.Time) bool {
+	return !h.released && !h.holder.auto && (h.until.IsZero() || now.Before(h.until)) && (h.holder.until.IsZero() || now.Before(h.holder.until))
+}
+
+// mixedArrival is a delivery as observed by a client.
+type mixedArrival struct {
+	queue       string // queue that delivered the message
+	group       string
+	number      int
+	id          string        // message ID; empty if the protocol has none
+	count       int           // receive count; 0 if the protocol has none
+	intact      bool          // body and attributes match the sent message
+	requestedAt time.Time     // zero for a pushed message, whose lease is still active
+	lease       time.Duration // 0 means until released
+	holder      *mixedHolder
+}
+
+// mixedEntry is the tracked state of one message.
+type mixedEntry struct {
+	key        mixedKey
+	id         string
+	sent       bool // the send was confirmed
+	aborted    bool // it was sent in a transaction that was aborted
+	arrivals   int
+	counts     map[int]bool // receive counts seen in the source queue
+	failures   int          // lower bound on deliveries that count toward maxReceiveCount
+	rejected   bool         // a client requested dead-lettering
+	settling   bool         // a client requested deletion
+	deletedAt  time.Time    // when deletion was confirmed, or zero
+	purged     time.Time    // when a source queue purge that began after the send was confirmed, or zero
+	leftAt     time.Time    // time by which it must have left the source queue; zero if unknown
+	leftReason string       // event that set leftAt, for violation messages
+	leases     []*mixedLease
+	seen       map[*mixedHolder]bool
+}
+
+// mixedChecker records the responses and deliveries seen by clients of all protocols and detects violations.
+// Confirmed operations must take effect; unconfirmed ones may. It is safe for concurrent use.
+type mixedChecker struct {
+	now         func() time.Time
+	maxReceives map[string]int  // maxReceiveCount of each queue that has a dead-letter queue
+	cleared     map[string]bool // purged or deleted queues, whose receipts may be rejected
+	redrives    bool            // dead letters may be redriven to standard queues as new messages
+	mu          sync.Mutex
+	entries     map[mixedKey]*mixedEntry
+	groups      map[mixedKey][]*mixedEntry // FIFO messages that may still be queued, by group, in order
+	violations  []string
+}
+
+func newMixedChecker(receives map[string]int) *mixedChecker {
+	return &mixedChecker{now: time.Now, maxReceives: receives, entries: make(map[mixedKey]*mixedEntry), groups: make(map[mixedKey][]*mixedEntry), cleared: make(map[string]bool)}
+}
+
+// violateLocked records a violation. The caller holds mu.
+func (b *mixedChecker) violateLocked(format string, args ...any) {
+	b.violations = append(b.violations, fmt.Sprintf(format, args...))
+}
+
+// errorf records an unexpected response as a violation.
+func (b *mixedChecker) errorf(format string, args ...any) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.violateLocked(format, args...)
+}
+
+// violationCount returns the number of violations so far.
+func (b *mixedChecker) violationCount() int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return len(b.violations)
+}
+
+// sending records that messages are about to be sent.
+func (b *mixedChecker) sending(keys ...mixedKey) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, k := range keys {
+		e := &mixedEntry{key: k, counts: make(map[int]bool), seen: make(map[*mixedHolder]bool)}
+		b.entries[k] = e
+		if isFIFO(k.queue) {
+			groupKey := mixedKey{queue: k.queue, group: k.group}
+			b.groups[groupKey] = append(b.groups[groupKey], e)
+		}
+	}
+}
+
+func isFIFO(queue string) bool { return strings.HasSuffix(queue, ".fifo") }
+
+// sent records a confirmed send. id is the first message's ID, or empty if the protocol has none.
+func (b *mixedChecker) sent(id string, keys ...mixedKey) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for i, k := range keys {
+		e := b.entries[k]
+		e.sent = true
+		if i > 0 || id == "" {
+			continue
+		}
+		if e.id != "" && e.id != id {
+			b.violateLocked("%s was confirmed with id %s, but arrived with id %s", k, id, e.id)
+		}
+		b.rememberID(e, id)
+	}
+}
+
+func (b *mixedChecker) rememberID(e *mixedEntry, id string) {
+	if e.id == "" {
+		e.id = id
+	}
+}
+
+// aborting records that the transaction containing these sends is about to be aborted.
+func (b *mixedChecker) aborting(keys ...mixedKey) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, k := range keys {
+		b.entries[k].aborted = true
+	}
+}
+
+// deadLetterQueue returns the name of queue's dead-letter queue.
+func deadLetterQueue(queue string) string {
+	if name, fifo := strings.CutSuffix(queue, ".fifo"); fifo {
+		return name + "-dead.fifo"
+	}
+	return queue + "-dead"
+}
+
+// sourceQueue returns the source of a dead-letter queue. Other names are returned unchanged.
+func sourceQueue(queue string) string { return strings.Replace(queue, "-dead", "", 1) }
+
+// arrived checks and records a delivery. It returns nil if the message was never sent.
+func (b *mixedChecker) arrived(a mixedArrival) *mixedLease {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	now := b.now()
+	k := mixedKey{sourceQueue(a.queue), a.group, a.number}
+	e := b.entries[k]
+	if e == nil || e.aborted {
+		b.violateLocked("%s got %s from %s, which was never sent", a.holder.name, k, a.queue)
+		return nil
+	}
+	h := &mixedLease{entry: e, holder: a.holder, queue: a.queue}
+	if a.lease > 0 {
+		h.until = a.requestedAt.Add(a.lease - harness.LeaseSlack)
+	}
+	e.arrivals++
+	b.checkContent(e, &a)
+	if !e.purged.IsZero() && a.queue == k.queue && a.requestedAt.After(e.purged) && !b.mayRedrive(k.queue) {
+		b.violateLocked("%s got %s after its queue was purged", a.holder.name, k)
+	}
+	// A message leased before t but read by the client after t is not a violation.
+	after := func(t time.Time) bool { return !t.IsZero() && (h.active(now) || a.requestedAt.After(t)) }
+	if after(e.deletedAt) || a.holder.auto && !e.deletedAt.IsZero() {
+		b.violateLocked("%s got %s from %s after its deletion was confirmed", a.holder.name, k, a.queue)
+	}
+	if a.queue == k.queue && after(e.leftAt) {
+		b.violateLocked("%s got %s after %s", a.holder.name, k, e.leftReason)
+	}
+	for _, other := range e.leases {
+		if other.active(now) && (h.active(now) || a.holder.auto) {
+			b.violateLocked("%s got %s from %s while %s had it from %s", a.holder.name, k, a.queue, other.holder.name, other.queue)
+		}
+	}
+	if a.queue == k.queue && isFIFO(a.queue) {
+		b.checkOrder(e, a.holder, now)
+	}
+	b.checkCounts(e, &a)
+	e.seen[a.holder] = true
+	e.leases = append(e.leases, h)
+	e.settling = e.settling || a.holder.auto
+	return h
+}
+
+func (b *mixedChecker) checkContent(e *mixedEntry, a *mixedArrival) {
+	if !a.intact {
+		b.violateLocked("%s got %s from %s with an altered body or attributes", a.holder.name, e.key, a.queue)
+	}
+	if a.id != "" && e.id != "" && a.id != e.id && !b.mayRedrive(e.key.queue) {
+		b.violateLocked("%s got %s from %s with id %s, not %s", a.holder.name, e.key, a.queue, a.id, e.id)
+	}
+	b.rememberID(e, a.id)
+}
+
+// checkOrder infers that e's predecessors in its group were deleted or dead-lettered. Those already delivered
+// to the same holder are exempt and may be redelivered to any consumer.
+func (b *mixedChecker) checkOrder(e *mixedEntry, holder *mixedHolder, now time.Time) {
+	groupKey := mixedKey{queue: e.key.queue, group: e.key.group}
+	kept := b.groups[groupKey][:0]
+	for _, before := range b.groups[groupKey] {
+		if before.key.number >= e.key.number || before.seen[holder] {
+			kept = append(kept, before)
+			continue
+		}
+		before.leftAt, before.leftReason = now, e.key.String()+" from the same group arrived"
+		for _, h := range before.leases {
+			if h.queue == e.key.queue && h.active(now) && !before.settling {
+				b.violateLocked("%s got %s while %s had %s from the same group", holder.name, e.key, h.holder.name, before.key)
+			}
+		}
+	}
+	b.groups[groupKey] = kept
+}
+
+// checkCounts verifies receive counts and that dead-lettering happens at the configured limit.
+func (b *mixedChecker) checkCounts(e *mixedEntry, a *mixedArrival) {
+	if b.mayRedrive(e.key.queue) {
+		return
+	}
+	limit, limited := b.maxReceives[e.key.queue]
+	if a.queue != e.key.queue {
+		// Only SQS reports a receive count that includes receives from the source queue.
+		if a.lease > 0 && a.count <= limit && !e.rejected {
+			b.violateLocked("%s is in %s after %d receives; the limit is %d", e.key, a.queue, a.count-1, limit)
+		}
+		return
+	}
+	if a.count > 0 && e.counts[a.count] {
+		b.violateLocked("%s arrived twice with receive count %d", e.key, a.count)
+	}
+	e.counts[a.count] = true
+	if a.lease > 0 {
+		b.fail(e, limit, limited)
+	}
+}
+
+// mayRedrive reports whether dead letters may return to queue as new messages.
+func (b *mixedChecker) mayRedrive(queue string) bool {
+	_, limited := b.maxReceives[queue]
+	return b.redrives && limited && !isFIFO(queue)
+}
+
+func (b *mixedChecker) fail(e *mixedEntry, limit int, limited bool) {
+	if e.failures++; limited && e.failures > limit {
+		b.violateLocked("%s has failed %d times in its queue; the limit is %d", e.key, e.failures, limit)
+	}
+}
+
+// releasing records that leases are about to be released.
+func (b *mixedChecker) releasing(leases ...*mixedLease) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, h := range leases {
+		h.released = true
+	}
+}
+
+// settling records that messages are about to be deleted.
+func (b *mixedChecker) settling(leases ...*mixedLease) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, h := range leases {
+		h.entry.settling = true
+	}
+}
+
+// settled records confirmed deletions. Only those with an active lease or auto-ack are certain to have taken
+// effect; it reports whether all were.
+func (b *mixedChecker) settled(leases ...*mixedLease) (definite bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	now := b.now()
+	definite = true
+	for _, h := range leases {
+		if !h.active(now) && !h.holder.auto {
+			definite = false
+			continue
+		}
+		h.released, h.entry.deletedAt = true, now
+	}
+	return definite
+}
+
+// receiptValid reports whether the broker must accept requests for the lease.
+func (b *mixedChecker) receiptValid(h *mixedLease) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return h.active(b.now()) && !b.cleared[h.queue]
+}
+
+// extended records a visibility timeout change requested at the given time.
+func (b *mixedChecker) extended(h *mixedLease, requestedAt time.Time, lease time.Duration) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	h.released, h.until = false, requestedAt.Add(lease-harness.LeaseSlack)
+}
+
+// rejecting records that messages are about to be dead-lettered, or deleted if there is no dead-letter queue.
+func (b *mixedChecker) rejecting(leases ...*mixedLease) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, h := range leases {
+		h.released, h.entry.rejected = true, true
+		if _, dead := b.maxReceives[h.queue]; !dead {
+			h.entry.settling = true
+		}
+	}
+}
+
+// rejected records confirmed rejections.
+func (b *mixedChecker) rejected(leases ...*mixedLease) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, h := range leases {
+		if _, dead := b.maxReceives[h.queue]; !dead {
+			h.entry.deletedAt = b.now()
+		} else if !b.mayRedrive(h.queue) {
+			h.entry.leftAt, h.entry.leftReason = b.now(), "it was dead-lettered"
+		}
+	}
+}
+
+// failed records confirmed delivery failures.
+func (b *mixedChecker) failed(leases ...*mixedLease) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, h := range leases {
+		if h.queue == h.entry.key.queue && !b.mayRedrive(h.queue) {
+			limit, limited := b.maxReceives[h.queue]
+			b.fail(h.entry, limit, limited)
+		}
+	}
+}
+
+// ended records that holders receive no more messages and may lose their leases from the given time.
+func (b *mixedChecker) ended(until time.Time, holders ...*mixedHolder) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, holder := range holders {
+		if holder.until.IsZero() || until.Before(holder.until) {
+			holder.until = until
+		}
+	}
+}
+
+// purging records that a purge may remove any message in queue. It returns the confirmed sends, which the
+// caller passes to purged if the purge succeeds.
+func (b *mixedChecker) purging(queue string) (queued []*mixedEntry) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.cleared[queue] = true
+	for k, e := range b.entries {
+		if k.queue == queue {
+			e.settling = true
+			if e.sent {
+				queued = append(queued, e)
+			}
+		}
+	}
+	return queued
+}
+
+func (b *mixedChecker) purged(queue string, queued []*mixedEntry) {
+	b.purging(queue)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, e := range queued {
+		e.purged = b.now()
+	}
+}
+
+// browsed checks a message returned by a queue browser.
+func (b *mixedChecker) browsed(a mixedArrival) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	e := b.entries[mixedKey{sourceQueue(a.queue), a.group, a.number}]
+	switch {
+	case e == nil || e.aborted:
+		b.violateLocked("%s was shown %s/%d in %s, which was never sent", a.holder.name, a.group, a.number, a.queue)
+	case !e.deletedAt.IsZero() && a.requestedAt.After(e.deletedAt):
+		b.violateLocked("%s was shown %s in %s after its deletion was confirmed", a.holder.name, e.key, a.queue)
+	default:
+		b.checkContent(e, &a)
+	}
+}
+
+// crashed records a broker kill, after all clients have stopped. Connection leases have ended, and timed
+// leases and receive counts may be lost.
+func (b *mixedChecker) crashed() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, e := range b.entries {
+		e.leases, e.counts, e.failures = nil, make(map[int]bool), 0
+	}
+}
+
+// finish returns all violations once the queues are drained. If there were none so far, it also checks that
+// no confirmed message is missing.
+func (b *mixedChecker) finish() []string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if len(b.violations) > 0 {
+		return b.violations
+	}
+	for k, e := range b.entries {
+		switch {
+		case !e.sent || e.aborted || e.settling:
+		case e.arrivals == 0:
+			b.violateLocked("%s was confirmed but never arrived", k)
+		default:
+			b.violateLocked("%s was confirmed and never deleted, but is missing from the final drain", k)
+		}
+	}
+	return b.violations
+}
+
+// totals summarizes the messages for the test log.
+func (b *mixedChecker) totals() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	sent, arrivals, again, gone, dead := 0, 0, 0, 0, 0
+	for _, e := range b.entries {
+		arrivals += e.arrivals
+		if e.sent {
+			sent++
+		}
+		if e.arrivals > 1 {
+			again++
+		}
+		if !e.deletedAt.IsZero() {
+			gone++
+		}
+		for _, h := range e.leases {
+			if h.queue != e.key.queue {
+				dead++
+				break
+			}
+		}
+	}
+	return fmt.Sprintf("%d messages, %d confirmed; %d deliveries, %d redelivered, %d dead-lettered, %d confirmed deletions",
+		len(b.entries), sent, arrivals, again, dead, gone)
+}
