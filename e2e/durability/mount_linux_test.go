@@ -7,7 +7,7 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// mountDisk mounts a tmpfs of that size at dir for the time of the test.
+// mountDisk mounts a tmpfs of the given size at dir until the test ends.
 func mountDisk(t *testing.T, dir, size string) {
 	t.Helper()
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size="+size); err != nil {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// mountDisk skips: this system has no tmpfs to mount.
+// mountDisk skips the test, because it requires Linux.
 func mountDisk(t *testing.T, _, _ string) {
 	t.Helper()
 	t.Skip("needs Linux's tmpfs")

@@ -14,108 +14,108 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// How often the kill test of MQTT kills.
+// Number of kills in the MQTT crash test.
 const (
 	defaultMQTTKills = 5
 	mqttKillsSoak    = 500
 )
 
-// mqttCrash is a publisher and a subscriber that live through kills of the broker.
+// mqttCrash holds a publisher and a subscriber that keep their state across broker kills.
 type mqttCrash struct {
-	t     *testing.T
-	r     *rand.Rand
-	args  []string
-	giver *mqttGiver
-	taker *mqttTaker
-	known bool // the sessions were made
+	t           *testing.T
+	r           *rand.Rand
+	args        []string
+	publisher   *mqttPublisher
+	subscriber  *mqttSubscriber
+	hasSessions bool // both sessions have been created
 }
 
-// life starts the broker, which kill kills right after that many messages were
-// acknowledged; 0: it lives until all is done.
-func (c *mqttCrash) life(last, acks int) {
+// runBroker starts the broker and kills it right after acks publishes are acknowledged. If acks is 0, it runs
+// until all messages up to last are delivered.
+func (c *mqttCrash) runBroker(last, acks int) {
 	n := harness.StartNode(c.t, c.args...)
-	giver, err1 := harness.TryDialMQTT(c.t, n.MQTT, harness.MQTTSession{ID: "giver", Expiry: 3600})
-	taker, err2 := harness.TryDialMQTT(c.t, n.MQTT, harness.MQTTSession{ID: "taker", Expiry: 3600, ReceiveMax: uint16(c.taker.window)})
+	publisher, err1 := harness.TryDialMQTT(c.t, n.MQTT, harness.MQTTSession{ID: "publisher", Expiry: 3600})
+	subscriber, err2 := harness.TryDialMQTT(c.t, n.MQTT, harness.MQTTSession{ID: "subscriber", Expiry: 3600, ReceiveMax: uint16(c.subscriber.window)})
 	if err1 != nil || err2 != nil {
 		c.t.Fatalf("connect: %v, %v\n%s", err1, err2, n.Log)
 	}
-	if c.known && !(giver.SessionPresent && taker.SessionPresent) {
-		c.taker.violate("a session is gone")
+	if c.hasSessions && !(publisher.SessionPresent && subscriber.SessionPresent) {
+		c.subscriber.violate("a session is gone")
 	}
-	if !taker.SessionPresent {
-		taker.Subscribe(c.t, "k/#", 2)
+	if !subscriber.SessionPresent {
+		subscriber.Subscribe(c.t, "k/#", 2)
 	}
-	c.known = true
-	var taking sync.WaitGroup
+	c.hasSessions = true
+	var receiving sync.WaitGroup
 	quiet := time.Now()
 	done := func() bool {
-		if len(c.taker.counts) >= last {
+		if len(c.subscriber.counts) >= last {
 			return true
 		}
 		if acks > 0 {
 			return false
 		}
-		// At the end what is lost does not come.
-		if len(c.taker.open) > 0 {
+		// Lost messages never arrive, so end the final run after a quiet period.
+		if len(c.subscriber.unacked) > 0 {
 			quiet = time.Now()
 		}
 		return time.Since(quiet) > 5*time.Second
 	}
-	taking.Go(func() {
-		if err := c.taker.serve(taker, 1<<30, done); err != nil && (acks == 0 || !harness.IsDisconnect(err)) {
+	receiving.Go(func() {
+		if err := c.subscriber.serve(subscriber, 1<<30, done); err != nil && (acks == 0 || !harness.IsDisconnect(err)) {
 			c.t.Errorf("subscriber: %v\n%s", err, n.Log)
 		}
 	})
-	most := acks
-	if most == 0 {
-		most = 1 << 30
+	limit := acks
+	if limit == 0 {
+		limit = 1 << 30
 	}
-	if err := c.giver.serve(giver, last, most); err != nil {
+	if err := c.publisher.serve(publisher, last, limit); err != nil {
 		c.t.Errorf("publisher: %v\n%s", err, n.Log)
 	}
 	if acks > 0 {
 		n.Kill()
-		taking.Wait()
+		receiving.Wait()
 		return
 	}
-	taking.Wait()
+	receiving.Wait()
 	n.RequireAlive()
 	n.Kill()
 }
 
-// killMQTT kills the broker again and again and returns what was wrong.
+// killMQTT repeatedly kills the broker under MQTT load and returns the violations.
 func killMQTT(t *testing.T, kills int, args ...string) []string {
 	t.Helper()
 	r := harness.NewRand(t)
 	c := &mqttCrash{
-		t: t, r: r, args: append(args, "--data", t.TempDir()), taker: newMQTTTaker(r, 20),
-		giver: &mqttGiver{window: 30, next: 1, acked: map[int]bool{}},
+		t: t, r: r, args: append(args, "--data", t.TempDir()), subscriber: newMQTTSubscriber(r, 20),
+		publisher: &mqttPublisher{window: 30, next: 1, acked: map[int]bool{}},
 	}
-	c.taker.twice = true
+	c.subscriber.allowDuplicates = true
 	for range kills {
 		acks := 1 + r.IntN(100)
-		c.life(c.giver.next+10*acks, acks)
+		c.runBroker(c.publisher.next+10*acks, acks)
 	}
-	c.life(c.giver.next-1, 0)
+	c.runBroker(c.publisher.next-1, 0)
 	lost := 0
-	for body := range c.giver.acked {
-		if c.taker.counts[body] == 0 {
+	for body := range c.publisher.acked {
+		if c.subscriber.counts[body] == 0 {
 			lost++
 		}
 	}
-	violations := append(c.giver.violations, c.taker.violations...)
+	violations := append(c.publisher.violations, c.subscriber.violations...)
 	if lost > 0 {
-		violations = append(violations, strconv.Itoa(lost)+" messages were acknowledged and are lost")
+		violations = append(violations, strconv.Itoa(lost)+" acknowledged messages were lost")
 	}
-	if n := c.giver.next - 1; len(c.giver.acked) != n {
-		violations = append(violations, strconv.Itoa(n-len(c.giver.acked))+" messages are not acknowledged in the end")
+	if n := c.publisher.next - 1; len(c.publisher.acked) != n {
+		violations = append(violations, strconv.Itoa(n-len(c.publisher.acked))+" messages were never acknowledged")
 	}
-	t.Logf("%d kills, %d messages", kills, c.giver.next-1)
+	t.Logf("%d kills, %d messages", kills, c.publisher.next-1)
 	return violations
 }
 
-// TestMQTTKillRightAfterAcks kills the broker right after a PUBACK or PUBREC:
-// nothing acknowledged is lost, and nothing of QoS 2 comes twice.
+// TestMQTTKillRightAfterAcks kills the broker right after a PUBACK or PUBREC. No acknowledged message may be
+// lost, and no QoS 2 message duplicated.
 func TestMQTTKillRightAfterAcks(t *testing.T) {
 	kills := defaultMQTTKills
 	if os.Getenv("LEASEMQ_SOAK") != "" {
@@ -133,16 +133,16 @@ func TestMQTTKillRightAfterAcks(t *testing.T) {
 	}
 }
 
-// TestMQTTKillFindsLossWithoutSync is the proof that the test above can fail.
+// TestMQTTKillFindsLossWithoutSync shows that the checks detect data loss when fsync is disabled.
 func TestMQTTKillFindsLossWithoutSync(t *testing.T) {
 	violations := strings.Join(killMQTT(t, harness.UnsyncedKills, "--sync", "never"), "\n")
 	if !strings.Contains(violations, "lost") && !strings.Contains(violations, "gone") {
-		t.Errorf("%d kills without fsync went unnoticed: %q", harness.UnsyncedKills, violations)
+		t.Errorf("%d kills without fsync caused no detected loss: %q", harness.UnsyncedKills, violations)
 	}
 }
 
-// TestMQTTRandomAcksAndDisconnects has a subscriber acknowledge in random order and
-// lose its connection again and again.
+// TestMQTTRandomAcksAndDisconnects runs a subscriber that acknowledges in random order and keeps
+// reconnecting.
 func TestMQTTRandomAcksAndDisconnects(t *testing.T) {
 	r := harness.NewRand(t)
 	last := 1500
@@ -150,14 +150,14 @@ func TestMQTTRandomAcksAndDisconnects(t *testing.T) {
 		last = 100_000
 	}
 	n := harness.StartNode(t, "--data", t.TempDir())
-	k := newMQTTTaker(r, 15)
-	session := harness.MQTTSession{ID: "taker", Expiry: 3600, ReceiveMax: 15}
+	k := newMQTTSubscriber(r, 15)
+	session := harness.MQTTSession{ID: "subscriber", Expiry: 3600, ReceiveMax: 15}
 	first := harness.DialMQTT(t, n.MQTT, session)
 	first.Subscribe(t, "k/#", 2)
-	g := &mqttGiver{window: 50, next: 1, acked: map[int]bool{}}
-	var giving sync.WaitGroup
-	giving.Go(func() {
-		p, err := harness.TryDialMQTT(t, n.MQTT, harness.MQTTSession{ID: "giver", Expiry: 3600})
+	g := &mqttPublisher{window: 50, next: 1, acked: map[int]bool{}}
+	var publishing sync.WaitGroup
+	publishing.Go(func() {
+		p, err := harness.TryDialMQTT(t, n.MQTT, harness.MQTTSession{ID: "publisher", Expiry: 3600})
 		if err == nil {
 			err = g.serve(p, last, 1<<30)
 		}
@@ -165,7 +165,7 @@ func TestMQTTRandomAcksAndDisconnects(t *testing.T) {
 			t.Errorf("publisher: %v", err)
 		}
 	})
-	p, lives := first, 0
+	p, reconnects := first, 0
 	limit := time.Now().Add(time.Minute + time.Duration(last)*10*time.Millisecond)
 	for len(k.counts) < last && time.Now().Before(limit) {
 		if err := k.serve(p, 1+r.IntN(400), func() bool { return len(k.counts) >= last }); err != nil {
@@ -174,7 +174,7 @@ func TestMQTTRandomAcksAndDisconnects(t *testing.T) {
 		if len(k.counts) >= last {
 			break
 		}
-		if lives++; r.IntN(2) == 0 {
+		if reconnects++; r.IntN(2) == 0 {
 			if err := p.Write(packets.NewControlPacket(packets.DISCONNECT)); err != nil {
 				t.Fatal(err)
 			}
@@ -184,13 +184,13 @@ func TestMQTTRandomAcksAndDisconnects(t *testing.T) {
 			t.Fatal("the session is gone")
 		}
 	}
-	giving.Wait()
+	publishing.Wait()
 	for _, v := range append(k.violations, g.violations...)[:min(len(k.violations)+len(g.violations), harness.MaxViolations)] {
 		t.Error(v)
 	}
 	if len(k.counts) != last {
-		t.Errorf("%d of %d messages came", len(k.counts), last)
+		t.Errorf("received %d of %d messages", len(k.counts), last)
 	}
-	t.Logf("%d connections", lives+1)
+	t.Logf("%d connections", reconnects+1)
 	n.RequireAlive()
 }

@@ -11,49 +11,48 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// mqttDiskBody is large, so that a small disk is full soon.
+// mqttDiskBody is the body size in bytes, chosen to fill a small disk quickly.
 const mqttDiskBody = 50_000
 
-// TestMQTTFullDisk fills a small disk by publishes for a session that is away. They
-// are refused then, and nobody is disconnected; sessions go on, also on the full
-// disk after a restart, and get what was acknowledged, in order. Then there is room
-// again.
+// TestMQTTFullDisk fills a disk with messages for an offline session. Further publishes must be rejected
+// without disconnecting clients. After a restart on the full disk, the session must resume and receive all
+// acknowledged messages in order, which frees space for publishers.
 func TestMQTTFullDisk(t *testing.T) {
 	data := smallDisk(t, diskSize)
 	n := harness.StartNode(t, "--data", data)
-	away := harness.MQTTSession{ID: "away", Expiry: 3600, ReceiveMax: 20}
-	p := harness.DialMQTT(t, n.MQTT, away)
+	offline := harness.MQTTSession{ID: "offline", Expiry: 3600, ReceiveMax: 20}
+	p := harness.DialMQTT(t, n.MQTT, offline)
 	p.Subscribe(t, "disk/#", 1)
 	_ = p.Write(packets.NewControlPacket(packets.DISCONNECT))
 
 	publisher := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "publisher", Expiry: 3600})
-	filling := harness.RandomText(harness.NewRand(t), mqttDiskBody)
-	publish := func(p *harness.MQTTClient, body string, qos byte) byte { return publishOnDisk(t, p, body, qos) }
+	padding := harness.RandomText(harness.NewRand(t), mqttDiskBody)
+	publish := func(p *harness.MQTTClient, body string, qos byte) byte { return publishForReasonCode(t, p, body, qos) }
 	sent := 0
-	// A flush may give back some of what the log had taken.
-	for refused := 0; sent < maxDiskSends && refused < 5; {
+	// Keep trying, because a flush may free space used by the write-ahead log.
+	for rejected := 0; sent < maxDiskSends && rejected < 5; {
 		at := sent % mqttDiskBody
-		switch code := publish(publisher, strconv.Itoa(sent)+" "+filling[at:]+filling[:at], byte(1+sent%2)); code {
+		switch code := publish(publisher, strconv.Itoa(sent)+" "+padding[at:]+padding[:at], byte(1+sent%2)); code {
 		case 0:
-			sent, refused = sent+1, 0
+			sent, rejected = sent+1, 0
 		case 0x97:
-			refused++
+			rejected++
 			time.Sleep(200 * time.Millisecond)
 		default:
-			t.Fatalf("message %d was answered 0x%02X", sent, code)
+			t.Fatalf("message %d: unexpected reason code 0x%02X", sent, code)
 		}
 	}
 	t.Logf("%d messages fit", sent)
 	for qos := range byte(2) {
 		if code := publish(publisher, "no", qos+1); code != 0x97 {
-			t.Errorf("a publish with QoS %d on a full disk was answered 0x%02X", qos+1, code)
+			t.Errorf("QoS %d publish on a full disk: reason code 0x%02X, want 0x97", qos+1, code)
 		}
 	}
 	if err := publisher.Write(harness.Publication{Topic: "disk/x", Body: "lost"}.Packet()); err != nil {
 		t.Fatal(err)
 	}
 	if code := publish(publisher, "no", 1); code != 0x97 {
-		t.Errorf("after a publish with QoS 0 the answer is 0x%02X", code)
+		t.Errorf("publish after a dropped QoS 0 message: reason code 0x%02X, want 0x97", code)
 	}
 	if code := n.Stop(); code != 0 {
 		t.Errorf("exit code %d on a full disk\n%s", code, n.Log)
@@ -61,9 +60,9 @@ func TestMQTTFullDisk(t *testing.T) {
 
 	n = harness.StartNode(t, "--data", data)
 	harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "new", Expiry: 60}).Subscribe(t, "other", 1)
-	p = harness.DialMQTT(t, n.MQTT, away)
+	p = harness.DialMQTT(t, n.MQTT, offline)
 	if !p.SessionPresent {
-		t.Error("the session is not there after the restart")
+		t.Error("the session was lost in the restart")
 	}
 	for i := range sent {
 		m := p.Next(t)
@@ -72,18 +71,18 @@ func TestMQTTFullDisk(t *testing.T) {
 		}
 	}
 	publisher = harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "publisher", Expiry: 3600})
-	err := harness.Eventually(diskSpaceReturn, func() (bool, error) { return publish(publisher, "after", 1) == 0, nil })
+	err := harness.Eventually(diskReclaimTimeout, func() (bool, error) { return publish(publisher, "after", 1) == 0, nil })
 	if err != nil {
-		t.Fatalf("publishers do not go on though the session has taken everything: %v\n%s", err, n.Log)
+		t.Fatalf("publishes are still rejected after the session was drained: %v\n%s", err, n.Log)
 	}
 	if m := p.Next(t); string(m.Payload) != "after" {
-		t.Errorf("got %.20q, want the one after", m.Payload)
+		t.Errorf("got %.20q, want the message published after space was freed", m.Payload)
 	}
 	n.RequireAlive()
 }
 
-// publishOnDisk publishes and returns the reason code of the answer.
-func publishOnDisk(t *testing.T, p *harness.MQTTClient, body string, qos byte) byte {
+// publishForReasonCode publishes a message and returns the reason code from PUBACK or PUBREC.
+func publishForReasonCode(t *testing.T, p *harness.MQTTClient, body string, qos byte) byte {
 	t.Helper()
 	if err := p.Write(harness.Publication{Topic: "disk/x", Body: body, QoS: qos, ID: 1}.Packet()); err != nil {
 		t.Fatal(err)

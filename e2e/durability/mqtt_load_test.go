@@ -12,56 +12,56 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// mqttTaker is a subscriber that acknowledges in random order, and outlives its
-// connections: it knows what it has had. Bodies are numbers that rise.
-type mqttTaker struct {
-	r      *rand.Rand
-	window int  // its receive maximum
-	twice  bool // publishers may send those of QoS 1 again
+// mqttSubscriber acknowledges in random order and checks deliveries across reconnects. Bodies are increasing
+// numbers.
+type mqttSubscriber struct {
+	r               *rand.Rand
+	window          int  // Receive Maximum
+	allowDuplicates bool // publishers may resend QoS 1 messages
 
-	newest     int // of the bodies that came
+	newest     int // highest body received
 	counts     map[int]int
-	sent       map[int]uint16 // ids of the bodies that came, and were not acknowledged for certain
-	firsts     map[int]uint16 // ids that the bodies came with at first
-	taken      map[uint16]int // QoS 2: bodies by id, whose PUBREL has not come
+	packetIDs  map[int]uint16 // packet IDs of deliveries that the broker may resend, by body
+	firstIDs   map[int]uint16 // packet ID of each body's first delivery
+	unreleased map[uint16]int // QoS 2 bodies awaiting PUBREL, by packet ID
 	violations []string
 
-	// Of the connection.
-	open    []mqttOpen
-	awaited map[uint16]bool // PUBREC went out, PUBCOMP has not
-	resent  int             // the last body that came again
-	fresh   bool            // one came for the first time
+	// Per-connection state.
+	unacked    []mqttDelivery
+	pubrecSent map[uint16]bool // PUBREC sent, PUBCOMP not yet
+	resent     int             // last redelivered body
+	sawNew     bool            // a first-time delivery has arrived
 }
 
-// mqttOpen is a message that is not acknowledged.
-type mqttOpen struct {
+// mqttDelivery is an unacknowledged delivery.
+type mqttDelivery struct {
 	body int
 	id   uint16
 	qos  byte
 }
 
-func newMQTTTaker(r *rand.Rand, window int) *mqttTaker {
-	return &mqttTaker{r: r, window: window, counts: map[int]int{}, sent: map[int]uint16{}, firsts: map[int]uint16{}, taken: map[uint16]int{}}
+func newMQTTSubscriber(r *rand.Rand, window int) *mqttSubscriber {
+	return &mqttSubscriber{r: r, window: window, counts: map[int]int{}, packetIDs: map[int]uint16{}, firstIDs: map[int]uint16{}, unreleased: map[uint16]int{}}
 }
 
-func (k *mqttTaker) violate(format string, args ...any) {
+func (k *mqttSubscriber) violate(format string, args ...any) {
 	k.violations = append(k.violations, fmt.Sprintf(format, args...))
 }
 
-// begin begins a connection.
-func (k *mqttTaker) begin() {
-	k.open, k.awaited, k.resent, k.fresh = nil, map[uint16]bool{}, 0, false
+// resetConnection clears the per-connection state.
+func (k *mqttSubscriber) resetConnection() {
+	k.unacked, k.pubrecSent, k.resent, k.sawNew = nil, map[uint16]bool{}, 0, false
 }
 
-// serve takes that many packets, or acknowledges; it stops early when done says so,
-// or when nothing comes and nothing is owed.
-func (k *mqttTaker) serve(p *harness.MQTTClient, steps int, done func() bool) error {
-	k.begin()
+// serve reads or acknowledges up to steps packets. It stops early once done returns true and no
+// acknowledgement is outstanding.
+func (k *mqttSubscriber) serve(p *harness.MQTTClient, steps int, done func() bool) error {
+	k.resetConnection()
 	for range steps {
-		if done() && len(k.open) == 0 && len(k.awaited) == 0 {
+		if done() && len(k.unacked) == 0 && len(k.pubrecSent) == 0 {
 			return nil
 		}
-		if len(k.open) >= k.window || len(k.open) > 0 && k.r.IntN(2) == 0 {
+		if len(k.unacked) >= k.window || len(k.unacked) > 0 && k.r.IntN(2) == 0 {
 			if err := k.ack(p); err != nil {
 				return err
 			}
@@ -72,7 +72,7 @@ func (k *mqttTaker) serve(p *harness.MQTTClient, steps int, done func() bool) er
 			return err
 		}
 		if !ok {
-			if len(k.open) > 0 {
+			if len(k.unacked) > 0 {
 				err = k.ack(p)
 			}
 			if err != nil {
@@ -82,7 +82,7 @@ func (k *mqttTaker) serve(p *harness.MQTTClient, steps int, done func() bool) er
 		}
 		c, err := p.Read()
 		if err == nil {
-			err = k.take(p, c)
+			err = k.handlePacket(p, c)
 		}
 		if err != nil {
 			return err
@@ -91,122 +91,121 @@ func (k *mqttTaker) serve(p *harness.MQTTClient, steps int, done func() bool) er
 	return nil
 }
 
-// ack acknowledges a message that came, whichever.
-func (k *mqttTaker) ack(p *harness.MQTTClient) error {
-	i := k.r.IntN(len(k.open))
-	o := k.open[i]
-	k.open = slices.Delete(k.open, i, i+1)
+// ack acknowledges a random outstanding delivery.
+func (k *mqttSubscriber) ack(p *harness.MQTTClient) error {
+	i := k.r.IntN(len(k.unacked))
+	o := k.unacked[i]
+	k.unacked = slices.Delete(k.unacked, i, i+1)
 	if o.qos == 1 {
-		delete(k.sent, o.body) // it may come again, under any id
+		delete(k.packetIDs, o.body) // it may now be redelivered with any packet ID
 		return p.Write(harness.MQTTAck(packets.PUBACK, o.id))
 	}
-	k.awaited[o.id] = true
+	k.pubrecSent[o.id] = true
 	return p.Write(harness.MQTTAck(packets.PUBREC, o.id))
 }
 
-func (k *mqttTaker) take(p *harness.MQTTClient, c *packets.ControlPacket) error {
+func (k *mqttSubscriber) handlePacket(p *harness.MQTTClient, c *packets.ControlPacket) error {
 	switch m := c.Content.(type) {
 	case *packets.Publish:
-		k.message(m)
+		k.handlePublish(m)
 	case *packets.Pubrel:
-		if body, there := k.taken[m.PacketID]; there {
-			delete(k.taken, m.PacketID)
-			delete(k.sent, body)
+		if body, ok := k.unreleased[m.PacketID]; ok {
+			delete(k.unreleased, m.PacketID)
+			delete(k.packetIDs, body)
 		}
-		delete(k.awaited, m.PacketID)
+		delete(k.pubrecSent, m.PacketID)
 		return p.Write(harness.MQTTAck(packets.PUBCOMP, m.PacketID))
 	default:
-		k.violate("%v came", c)
+		k.violate("unexpected packet %v", c)
 	}
 	return nil
 }
 
-func (k *mqttTaker) message(m *packets.Publish) {
+func (k *mqttSubscriber) handlePublish(m *packets.Publish) {
 	body, err := strconv.Atoi(string(m.Payload))
 	if err != nil || m.QoS == 0 {
-		k.violate("%.100q with QoS %d came", m.Payload, m.QoS)
+		k.violate("unexpected message %.100q with QoS %d", m.Payload, m.QoS)
 		return
 	}
-	for _, o := range k.open {
+	for _, o := range k.unacked {
 		if o.id == m.PacketID {
-			k.violate("%d came with id %d, which %d has", body, m.PacketID, o.body)
+			k.violate("message %d has packet ID %d, which message %d still uses", body, m.PacketID, o.body)
 		}
 	}
-	k.open = append(k.open, mqttOpen{body, m.PacketID, m.QoS})
-	if n := len(k.open) + len(k.awaited); n > k.window {
-		k.violate("%d messages are unacknowledged, over %d", n, k.window)
+	k.unacked = append(k.unacked, mqttDelivery{body, m.PacketID, m.QoS})
+	if n := len(k.unacked) + len(k.pubrecSent); n > k.window {
+		k.violate("%d unacknowledged messages exceed Receive Maximum %d", n, k.window)
 	}
 	if m.QoS == 2 {
-		if had, there := k.taken[m.PacketID]; there {
+		if had, ok := k.unreleased[m.PacketID]; ok {
 			if had != body {
-				k.violate("%d came with id %d, which %d has until its PUBREL", body, m.PacketID, had)
+				k.violate("message %d has packet ID %d, which message %d uses until its PUBREL", body, m.PacketID, had)
 			}
-			k.again(m, body)
-			return // it is known: not handed on
+			k.checkRedelivery(m, body)
+			return // a QoS 2 retransmission does not count as a delivery
 		}
-		k.taken[m.PacketID] = body
+		k.unreleased[m.PacketID] = body
 	}
 	if k.counts[body]++; k.counts[body] > 1 {
 		if m.QoS == 2 {
-			k.violate("%d of QoS 2 came again: id %d, DUP %v, with id %d at first", body, m.PacketID, m.Duplicate, k.firsts[body])
+			k.violate("QoS 2 message %d was duplicated: packet ID %d, DUP %v, original packet ID %d", body, m.PacketID, m.Duplicate, k.firstIDs[body])
 		}
-		k.again(m, body)
+		k.checkRedelivery(m, body)
 		return
 	}
 	if body < k.newest {
-		k.violate("%d came behind %d", body, k.newest)
+		k.violate("message %d arrived after message %d", body, k.newest)
 	}
-	k.newest, k.fresh = max(k.newest, body), true
-	k.sent[body], k.firsts[body] = m.PacketID, m.PacketID
+	k.newest, k.sawNew = max(k.newest, body), true
+	k.packetIDs[body], k.firstIDs[body] = m.PacketID, m.PacketID
 }
 
-// again checks a message that came before.
-func (k *mqttTaker) again(m *packets.Publish, body int) {
-	id, open := k.sent[body]
+// checkRedelivery verifies the packet ID, DUP flag and order of a redelivered message.
+func (k *mqttSubscriber) checkRedelivery(m *packets.Publish, body int) {
+	id, open := k.packetIDs[body]
 	if !open {
 		return // QoS 1: its PUBACK got lost, or its publisher sent it twice
 	}
 	switch {
-	case id != m.PacketID && m.QoS == 1 && k.twice:
+	case id != m.PacketID && m.QoS == 1 && k.allowDuplicates:
 		return
 	case id != m.PacketID:
-		k.violate("%d came again with id %d, not %d", body, m.PacketID, id)
+		k.violate("message %d was redelivered with packet ID %d, want %d", body, m.PacketID, id)
 	case !m.Duplicate:
-		k.violate("%d came again without DUP", body)
-	case k.fresh || body < k.resent:
-		k.violate("%d came again behind later ones", body)
+		k.violate("message %d was redelivered without DUP", body)
+	case k.sawNew || body < k.resent:
+		k.violate("message %d was redelivered after later messages", body)
 	}
 	k.resent = body
 }
 
-// mqttGiver is a publisher whose session outlives its connections. It numbers its
-// messages from 1 on, of QoS 1 and 2 in turn.
-type mqttGiver struct {
+// mqttPublisher publishes on a persistent session. It numbers messages from 1 and alternates QoS 1 and 2.
+type mqttPublisher struct {
 	window     int
 	next       int // number of the next message
-	inflight   []mqttGiven
-	acked      map[int]bool // those whose PUBACK or PUBREC came
+	inflight   []mqttPublish
+	acked      map[int]bool // messages confirmed by PUBACK or PUBREC
 	violations []string
 }
 
-// mqttGiven is a message that was sent.
-type mqttGiven struct {
+// mqttPublish is an in-flight publish.
+type mqttPublish struct {
 	body     int
 	id       uint16
 	qos      byte
-	received bool // its PUBREC came
+	received bool // PUBREC received
 }
 
-func (g *mqttGiver) packet(m *mqttGiven, again bool) *packets.ControlPacket {
+func (g *mqttPublisher) packet(m *mqttPublish, duplicate bool) *packets.ControlPacket {
 	if m.received {
 		return harness.MQTTAck(packets.PUBREL, m.id)
 	}
-	return harness.Publication{Topic: "k/x", Body: strconv.Itoa(m.body), QoS: m.qos, ID: m.id, Duplicate: again}.Packet()
+	return harness.Publication{Topic: "k/x", Body: strconv.Itoa(m.body), QoS: m.qos, ID: m.id, Duplicate: duplicate}.Packet()
 }
 
-// serve sends again what is under way, and new messages up to last, until that
-// many are acknowledged.
-func (g *mqttGiver) serve(p *harness.MQTTClient, last, acks int) error {
+// serve retransmits in-flight packets, then publishes messages up to last. It returns after acks
+// acknowledgements or when all messages are complete.
+func (g *mqttPublisher) serve(p *harness.MQTTClient, last, acks int) error {
 	for i := range g.inflight {
 		if err := p.Write(g.packet(&g.inflight[i], true)); err != nil {
 			return err
@@ -214,7 +213,7 @@ func (g *mqttGiver) serve(p *harness.MQTTClient, last, acks int) error {
 	}
 	for acks > 0 && (g.next <= last || len(g.inflight) > 0) {
 		for g.next <= last && len(g.inflight) < g.window {
-			m := mqttGiven{body: g.next, id: g.freeID(), qos: byte(1 + g.next%2)}
+			m := mqttPublish{body: g.next, id: g.freeID(), qos: byte(1 + g.next%2)}
 			g.inflight = append(g.inflight, m)
 			g.next++
 			if err := p.Write(g.packet(&m, false)); err != nil {
@@ -225,7 +224,7 @@ func (g *mqttGiver) serve(p *harness.MQTTClient, last, acks int) error {
 		if err != nil {
 			return err
 		}
-		counts, err := g.answer(p, c)
+		counts, err := g.handleAck(p, c)
 		if err != nil {
 			return err
 		}
@@ -236,35 +235,34 @@ func (g *mqttGiver) serve(p *harness.MQTTClient, last, acks int) error {
 	return nil
 }
 
-// freeID returns an id that no message under way has.
-func (g *mqttGiver) freeID() uint16 {
+// freeID returns a packet ID that is not in flight.
+func (g *mqttPublisher) freeID() uint16 {
 	for id := uint16(g.next%1000 + 1); ; id++ {
-		if !slices.ContainsFunc(g.inflight, func(m mqttGiven) bool { return m.id == id }) {
+		if !slices.ContainsFunc(g.inflight, func(m mqttPublish) bool { return m.id == id }) {
 			return id
 		}
 	}
 }
 
-// answer books an acknowledgement, and tells whether it says that a message is
-// stored.
-func (g *mqttGiver) answer(p *harness.MQTTClient, c *packets.ControlPacket) (bool, error) {
-	i := slices.IndexFunc(g.inflight, func(m mqttGiven) bool { return m.id == c.PacketID() })
+// handleAck records an acknowledgement and reports whether it confirms that a message was stored.
+func (g *mqttPublisher) handleAck(p *harness.MQTTClient, c *packets.ControlPacket) (bool, error) {
+	i := slices.IndexFunc(g.inflight, func(m mqttPublish) bool { return m.id == c.PacketID() })
 	if i < 0 {
-		g.violations = append(g.violations, fmt.Sprintf("%v for no message", c))
+		g.violations = append(g.violations, fmt.Sprintf("%v matches no in-flight message", c))
 		return false, nil
 	}
 	m := &g.inflight[i]
 	switch a := c.Content.(type) {
 	case *packets.Puback:
 		if m.qos != 1 || a.ReasonCode >= 0x80 {
-			g.violations = append(g.violations, fmt.Sprintf("%v for %+v", c, *m))
+			g.violations = append(g.violations, fmt.Sprintf("unexpected %v for %+v", c, *m))
 		}
 		g.acked[m.body] = true
 		g.inflight = slices.Delete(g.inflight, i, i+1)
 		return true, nil
 	case *packets.Pubrec:
 		if m.qos != 2 || a.ReasonCode >= 0x80 {
-			g.violations = append(g.violations, fmt.Sprintf("%v for %+v", c, *m))
+			g.violations = append(g.violations, fmt.Sprintf("unexpected %v for %+v", c, *m))
 		}
 		m.received, g.acked[m.body] = true, true
 		return true, p.Write(g.packet(m, false))

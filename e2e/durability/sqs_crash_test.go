@@ -16,12 +16,12 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// The shape of the load of the kill test.
+// Workload parameters for the SQS crash test.
 const (
 	crashVisibility  = 5 * time.Second
-	crashProducers   = 4  // of each queue; on the FIFO queue each has groups of its own
-	crashConsumers   = 4  // of each queue
-	crashGroups      = 16 // a producer
+	crashProducers   = 4  // per queue; FIFO producers do not share groups
+	crashConsumers   = 4  // per queue
+	crashGroups      = 16 // per producer
 	maxCrashBody     = 2000
 	standardQueue    = "plain"
 	fifoQueue        = "ordered.fifo"
@@ -30,18 +30,17 @@ const (
 	crashMessageSalt = 0x9e3779b97f4a7c15
 )
 
-// crashMessage makes the message of k. All of it follows from the key, so that
-// every arrival can be compared as a whole.
+// crashMessage derives a message entirely from k, so that every delivery can be verified in full.
 func crashMessage(k key) harness.SQSSend {
 	r := rand.New(rand.NewPCG(crashMessageSalt, uint64(k.group)<<32|uint64(k.number)))
 	head := k.queue + " " + strconv.Itoa(k.group) + " " + strconv.Itoa(k.number) + " "
-	filling := make([]byte, r.IntN(maxCrashBody))
-	for i := range filling {
-		filling[i] = byte('!' + r.IntN(94))
+	padding := make([]byte, r.IntN(maxCrashBody))
+	for i := range padding {
+		padding[i] = byte('!' + r.IntN(94))
 	}
 	binary := []byte{0, 255, byte(k.number)}
 	m := harness.SQSSend{
-		MessageBody: head + string(filling) + " äöü€😀 <&>\"'\\",
+		MessageBody: head + string(padding) + " äöü€😀 <&>\"'\\",
 		MessageAttributes: map[string]harness.SQSAttribute{
 			crashAttribute: {DataType: "Number.int", StringValue: strconv.Itoa(k.number)},
 			crashBinary:    {DataType: "Binary", BinaryValue: binary},
@@ -54,95 +53,94 @@ func crashMessage(k key) harness.SQSSend {
 	return m
 }
 
-// arrivalOf reads a received message back.
-func arrivalOf(m harness.SQSMessage) (arrival, error) {
+// parseDelivery decodes a received message and compares it with the message that was sent.
+func parseDelivery(m harness.SQSMessage) (delivery, error) {
 	parts := strings.SplitN(m.Body, " ", 4)
 	if len(parts) < 4 {
-		return arrival{}, fmt.Errorf("body %q names no message", m.Body)
+		return delivery{}, fmt.Errorf("body %q contains no message key", m.Body)
 	}
 	group, err1 := strconv.Atoi(parts[1])
 	number, err2 := strconv.Atoi(parts[2])
 	count, err3 := strconv.Atoi(m.Attributes["ApproximateReceiveCount"])
 	if err := errors.Join(err1, err2, err3); err != nil {
-		return arrival{}, fmt.Errorf("message %+v: %w", m, err)
+		return delivery{}, fmt.Errorf("message %+v: %w", m, err)
 	}
 	k := key{parts[0], group, number}
 	want := crashMessage(k)
-	whole := m.Body == want.MessageBody && len(m.MessageAttributes) == len(want.MessageAttributes) &&
+	intact := m.Body == want.MessageBody && len(m.MessageAttributes) == len(want.MessageAttributes) &&
 		m.Attributes["MessageGroupId"] == want.MessageGroupId
 	for name, a := range want.MessageAttributes {
 		got := m.MessageAttributes[name]
-		whole = whole && got.DataType == a.DataType && got.StringValue == a.StringValue &&
+		intact = intact && got.DataType == a.DataType && got.StringValue == a.StringValue &&
 			base64.StdEncoding.EncodeToString(got.BinaryValue) == base64.StdEncoding.EncodeToString(a.BinaryValue)
 	}
-	return arrival{k, m.MessageId, m.ReceiptHandle, count, whole}, nil
+	return delivery{k, m.MessageId, m.ReceiptHandle, count, intact}, nil
 }
 
-// heldHandle is a lease that a consumer takes with it over a crash.
+// heldHandle is a receipt handle that a consumer keeps across a crash.
 type heldHandle struct {
 	key    key
 	handle string
 }
 
-// crashLoad is the load of one test over all lives of the broker.
+// crashLoad is an SQS workload that keeps its state across broker restarts.
 type crashLoad struct {
-	t      *testing.T
-	ledger *ledger
-	urls   map[string]string
-	next   map[lane]int  // number of the next message; each lane has one producer
-	again  map[lane]bool // the last send of the lane was not answered: send it again
+	t       *testing.T
+	checker *sqsChecker
+	urls    map[string]string
+	next    map[groupKey]int  // next message number; each group has one producer
+	retry   map[groupKey]bool // the group's last send got no response and may be retried
 
 	mu   sync.Mutex
 	held []heldHandle
 }
 
-// killed tells whether err is what a client sees when the broker is killed.
-func killed(err error) bool {
-	var refused *harness.StatusError
-	return err != nil && !errors.As(err, &refused)
+// isTransportError reports whether a request failed without a response, as it does when the broker is killed.
+func isTransportError(err error) bool {
+	var rejected *harness.StatusError
+	return err != nil && !errors.As(err, &rejected)
 }
 
-// produce sends until the broker is gone.
+// produce sends until the broker is killed.
 func (c *crashLoad) produce(addr string, queue string, producer int, r *rand.Rand, stop *atomic.Bool) {
 	client, err := harness.TryDialSQS(c.t, addr)
 	if err != nil {
-		return // killed before it began
+		return // the broker was already killed
 	}
 	for !stop.Load() {
 		group := producer
 		if queue == fifoQueue {
 			group = producer*crashGroups + r.IntN(crashGroups)
 		}
-		at := lane{queue, group}
+		at := groupKey{queue, group}
 		c.mu.Lock()
 		n := c.next[at]
-		// What was not answered is sent again under the same deduplication id,
-		// or given up.
-		if c.again[at] && queue == fifoQueue && r.IntN(2) == 0 {
+		// An unacknowledged send is either retried with the same deduplication ID or abandoned.
+		if c.retry[at] && queue == fifoQueue && r.IntN(2) == 0 {
 			n--
 		}
-		c.next[at], c.again[at] = n+1, false
+		c.next[at], c.retry[at] = n+1, false
 		c.mu.Unlock()
 		k := key{queue, group, n}
 		m := crashMessage(k)
 		m.QueueUrl = c.urls[queue]
-		c.ledger.sending(k)
+		c.checker.sending(k)
 		out, err := client.Send(m)
 		if err != nil {
 			c.mu.Lock()
-			c.again[at] = true
+			c.retry[at] = true
 			c.mu.Unlock()
-			if !killed(err) {
-				c.ledger.trouble("send of %s: %v", k, err)
+			if !isTransportError(err) {
+				c.checker.errorf("send of %s: %v", k, err)
 			}
 			return
 		}
-		c.ledger.sent(k, out.MessageId)
+		c.checker.sent(k, out.MessageId)
 	}
 }
 
-// consume receives until the broker is gone. It deletes most, gives some back,
-// lets some be, and keeps some handles over the crash.
+// consume receives until the broker is killed. It deletes most messages; the rest are released, left to
+// expire or held across the crash.
 func (c *crashLoad) consume(addr, queue string, r *rand.Rand, stop *atomic.Bool) {
 	client, err := harness.TryDialSQS(c.t, addr)
 	if err != nil {
@@ -158,7 +156,7 @@ func (c *crashLoad) consume(addr, queue string, r *rand.Rand, stop *atomic.Bool)
 			case x < 85:
 				err = c.deleteOnce(client, a.key, a.handle)
 			case x < 90:
-				err = c.giveBack(client, a)
+				err = c.release(client, a)
 			case x < 97:
 				c.mu.Lock()
 				c.held = append(c.held, heldHandle{a.key, a.handle})
@@ -171,71 +169,71 @@ func (c *crashLoad) consume(addr, queue string, r *rand.Rand, stop *atomic.Bool)
 	}
 }
 
-// receiveOnce makes one receive and books it.
-func (c *crashLoad) receiveOnce(client *harness.SQSClient, queue string, most, wait int) ([]arrival, error) {
-	asked := time.Now()
-	got, err := client.Receive(c.urls[queue], most, wait)
+// receiveOnce calls ReceiveMessage and records the result.
+func (c *crashLoad) receiveOnce(client *harness.SQSClient, queue string, limit, wait int) ([]delivery, error) {
+	requestedAt := time.Now()
+	got, err := client.Receive(c.urls[queue], limit, wait)
 	now := time.Now()
 	if err != nil {
-		if !killed(err) {
-			c.ledger.trouble("receive from %s: %v", queue, err)
+		if !isTransportError(err) {
+			c.checker.errorf("receive from %s: %v", queue, err)
 		}
 		return nil, err
 	}
-	batch := make([]arrival, 0, len(got))
+	batch := make([]delivery, 0, len(got))
 	for _, m := range got {
-		a, err := arrivalOf(m)
+		a, err := parseDelivery(m)
 		if err != nil {
-			c.ledger.trouble("%v", err)
+			c.checker.errorf("%v", err)
 			return nil, err
 		}
 		batch = append(batch, a)
 	}
-	c.ledger.received(asked, now, batch)
+	c.checker.received(requestedAt, now, batch)
 	return batch, nil
 }
 
-// deleteOnce makes one delete and books it. On a FIFO queue a handle whose
-// lease has ended is refused, which the ledger judges.
+// deleteOnce calls DeleteMessage and records the result. FIFO queues reject expired handles, so the checker
+// decides whether a rejection is a violation.
 func (c *crashLoad) deleteOnce(client *harness.SQSClient, k key, handle string) error {
-	c.ledger.deleting(k)
+	c.checker.deleting(k)
 	err := client.Delete(c.urls[k.queue], handle)
 	switch {
 	case err == nil:
-		c.ledger.deleted(k, handle, time.Now())
-	case killed(err):
+		c.checker.deleted(k, handle, time.Now())
+	case isTransportError(err):
 		return err
 	default:
-		c.ledger.refused(k, handle, time.Now(), err)
+		c.checker.deleteRejected(k, handle, time.Now(), err)
 	}
 	return nil
 }
 
-// giveBack makes a message visible at once.
-func (c *crashLoad) giveBack(client *harness.SQSClient, a arrival) error {
-	leased := c.ledger.released(a.key, a.handle, time.Now())
+// release makes a message visible immediately.
+func (c *crashLoad) release(client *harness.SQSClient, a delivery) error {
+	leased := c.checker.released(a.key, a.handle, time.Now())
 	err := client.SetVisibility(c.urls[a.key.queue], a.handle, 0)
 	switch {
-	case killed(err):
+	case isTransportError(err):
 		return err
 	case err != nil && leased:
-		c.ledger.trouble("visibility of %s: %v", a.key, err)
+		c.checker.errorf("change visibility of %s: %v", a.key, err)
 	}
 	return nil
 }
 
-// settleHeld deletes, with nothing else going on, by handles of the life before.
-func (c *crashLoad) settleHeld(client *harness.SQSClient) {
+// deleteHeld deletes messages using handles from before the crash. No other client may be running.
+func (c *crashLoad) deleteHeld(client *harness.SQSClient) {
 	held := c.held
 	c.held = nil
 	for _, h := range held {
 		if err := c.deleteOnce(client, h.key, h.handle); err != nil {
-			c.t.Fatalf("delete of %s by a handle from before the crash: %v", h.key, err)
+			c.t.Fatalf("delete %s with a pre-crash handle: %v", h.key, err)
 		}
 	}
 }
 
-// run loads the broker for a while and kills it in the middle of it.
+// run starts the workload and kills the broker after a random delay.
 func (c *crashLoad) run(n *harness.Node, r *rand.Rand) {
 	var stop atomic.Bool
 	var wg sync.WaitGroup
@@ -253,17 +251,16 @@ func (c *crashLoad) run(n *harness.Node, r *rand.Rand) {
 	select {
 	case <-timer.C:
 	case <-n.Exited:
-		c.t.Errorf("the broker ended by itself: %v\n%s", n.Err, n.Log)
+		c.t.Errorf("the broker exited unexpectedly: %v\n%s", n.Err, n.Log)
 	}
 	n.Kill()
 	stop.Store(true)
 	wg.Wait()
 }
 
-// drain receives and deletes what is left, until leases of the past have run
-// out too.
+// drain receives and deletes all remaining messages, waiting for old leases to expire.
 func (c *crashLoad) drain(client *harness.SQSClient) {
-	// The first long wait that brings nothing outlasts the leases of both queues.
+	// The first empty long poll outlasts the leases in both queues.
 	wait := int(crashVisibility/time.Second) + 1
 	for _, queue := range []string{standardQueue, fifoQueue} {
 		for empty := 0; empty < harness.CrashDrainPolls; {
@@ -286,8 +283,8 @@ func (c *crashLoad) drain(client *harness.SQSClient) {
 	}
 }
 
-// TestKillLosesAndRepeatsNothing kills the broker again and again under load and
-// holds everything that clients were told against what comes after.
+// TestKillLosesAndRepeatsNothing repeatedly kills the broker under SQS load and checks that every
+// acknowledged operation survives.
 func TestKillLosesAndRepeatsNothing(t *testing.T) {
 	kills := harness.DefaultKills
 	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
@@ -296,7 +293,7 @@ func TestKillLosesAndRepeatsNothing(t *testing.T) {
 			t.Fatalf("LEASEMQ_KILLS: %v", err)
 		}
 	}
-	violations := killAgainAndAgain(t, kills)
+	violations := killSQS(t, kills)
 	for i, v := range violations {
 		if i == harness.MaxViolations {
 			t.Errorf("and %d more", len(violations)-i)
@@ -306,61 +303,59 @@ func TestKillLosesAndRepeatsNothing(t *testing.T) {
 	}
 }
 
-// TestKillFindsLossWithoutSync is the proof that the test above can fail: a
-// broker that answers before anything has left the process must be caught.
+// TestKillFindsLossWithoutSync shows that the checks detect data loss when fsync is disabled.
 func TestKillFindsLossWithoutSync(t *testing.T) {
-	violations := killAgainAndAgain(t, harness.UnsyncedKills, "--sync", "never")
+	violations := killSQS(t, harness.UnsyncedKills, "--sync", "never")
 	if len(violations) == 0 {
-		t.Errorf("%d kills without fsync went unnoticed", harness.UnsyncedKills)
+		t.Errorf("%d kills without fsync caused no detected loss", harness.UnsyncedKills)
 	} else {
 		t.Logf("%d violations, the first: %s", len(violations), violations[0])
 	}
 }
 
-// killAgainAndAgain loads and kills a broker with those further arguments, drains
-// it, and returns what was wrong.
-func killAgainAndAgain(t *testing.T, kills int, args ...string) []string {
+// killSQS repeatedly kills a broker, started with args, under SQS load. It then drains the queues and returns
+// the violations.
+func killSQS(t *testing.T, kills int, args ...string) []string {
 	t.Helper()
 	r := harness.NewRand(t)
 	args = append(args, "--data", t.TempDir())
 	c := &crashLoad{
-		t: t, ledger: newLedger(crashVisibility, fifoQueue),
-		urls: make(map[string]string), next: make(map[lane]int), again: make(map[lane]bool),
+		t: t, checker: newSQSChecker(crashVisibility, fifoQueue),
+		urls: make(map[string]string), next: make(map[groupKey]int), retry: make(map[groupKey]bool),
 	}
 	for range kills {
 		n := harness.StartNode(t, args...)
-		c.meet(n)
+		c.connect(n)
 		c.run(n, r)
-		c.ledger.restarted()
+		c.checker.restarted()
 	}
 	n := harness.StartNode(t, args...)
-	client := c.meet(n)
+	client := c.connect(n)
 	c.drain(client)
-	c.wantEmpty(n, client)
+	c.checkEmpty(n, client)
 	if code := n.Stop(); code != 0 {
 		t.Errorf("exit code %d after SIGTERM\n%s", code, n.Log)
 	}
-	c.ledger.restarted()
+	c.checker.restarted()
 	n = harness.StartNode(t, args...)
-	c.wantEmpty(n, c.meet(n))
-	violations := c.ledger.finish()
-	t.Logf("%d kills: %s", kills, c.ledger.totals())
+	c.checkEmpty(n, c.connect(n))
+	violations := c.checker.finish()
+	t.Logf("%d kills: %s", kills, c.checker.totals())
 	return violations
 }
 
-// meet connects to a fresh process, makes or finds the queues, and settles what
-// the life before has left.
-func (c *crashLoad) meet(n *harness.Node) *harness.SQSClient {
+// connect connects to a newly started broker, creates the queues if needed and deletes the held messages.
+func (c *crashLoad) connect(n *harness.Node) *harness.SQSClient {
 	client := harness.DialSQS(c.t, n)
 	visibility := strconv.Itoa(int(crashVisibility / time.Second))
 	c.urls[standardQueue] = client.CreateQueue(c.t, standardQueue, map[string]string{"VisibilityTimeout": visibility})
 	c.urls[fifoQueue] = client.CreateQueue(c.t, fifoQueue, map[string]string{"VisibilityTimeout": visibility, "FifoQueue": "true"})
-	c.settleHeld(client)
+	c.deleteHeld(client)
 	return client
 }
 
-// wantEmpty wants both queues to hold nothing.
-func (c *crashLoad) wantEmpty(n *harness.Node, client *harness.SQSClient) {
+// checkEmpty verifies that both queues are empty.
+func (c *crashLoad) checkEmpty(n *harness.Node, client *harness.SQSClient) {
 	for _, queue := range []string{standardQueue, fifoQueue} {
 		a := client.Attributes(c.t, c.urls[queue])
 		for _, name := range []string{"ApproximateNumberOfMessages", "ApproximateNumberOfMessagesNotVisible", "ApproximateNumberOfMessagesDelayed"} {

@@ -15,19 +15,18 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// The shape of the full disk.
+// Parameters for the full-disk tests.
 const (
-	diskSize        = "96m"
-	diskBodyBytes   = 50_000
-	maxDiskSends    = 20_000 // far more than fit
-	diskVisibility  = "43200"
-	diskSpaceReturn = 60 * time.Second
-	diskRefusals    = 2000
+	diskSize           = "96m"
+	diskBodyBytes      = 50_000
+	maxDiskSends       = 20_000 // far more than fit
+	diskVisibility     = "43200"
+	diskReclaimTimeout = 60 * time.Second
+	diskRejections     = 2000
 )
 
-// TestFullDiskRefusesProducersOnly fills a small disk: producers get 503 and a
-// reason, consumers go on, space returns, and so do the producers. Nothing that
-// was acknowledged is missing, also not after a restart on the full disk.
+// TestFullDiskRefusesProducersOnly fills a small disk. Producers must get 503 with a reason until consumers
+// free space. No acknowledged message may be lost, even across a restart on the full disk.
 func TestFullDiskRefusesProducersOnly(t *testing.T) {
 	data := smallDisk(t, diskSize)
 	n := harness.StartNode(t, "--data", data)
@@ -35,7 +34,7 @@ func TestFullDiskRefusesProducersOnly(t *testing.T) {
 	attributes := map[string]string{"VisibilityTimeout": diskVisibility}
 	queue := client.CreateQueue(t, "q", attributes)
 	sent := make(map[string]bool)
-	fill(t, client, queue, sent)
+	fillQueue(t, client, queue, sent)
 	t.Logf("%d messages of %d bytes fit on %s", len(sent), diskBodyBytes, diskSize)
 
 	if code := n.Stop(); code != 0 {
@@ -45,17 +44,17 @@ func TestFullDiskRefusesProducersOnly(t *testing.T) {
 	client = harness.DialSQS(t, n)
 	queue = client.CreateQueue(t, "q", attributes)
 
-	empty(t, client, queue, sent)
+	drainQueue(t, client, queue, sent)
 	n.RequireAlive()
-	err := harness.Eventually(diskSpaceReturn, func() (bool, error) {
+	err := harness.Eventually(diskReclaimTimeout, func() (bool, error) {
 		_, err := client.Send(harness.SQSSend{QueueUrl: queue, MessageBody: "after"})
-		if refused := (*harness.StatusError)(nil); errors.As(err, &refused) && refused.Status == 503 {
+		if rejected := (*harness.StatusError)(nil); errors.As(err, &rejected) && rejected.Status == 503 {
 			return false, nil
 		}
 		return err == nil, err
 	})
 	if err != nil {
-		t.Fatalf("producers do not go on though the queue is empty: %v\n%s", err, n.Log)
+		t.Fatalf("sends are still rejected after the queue was drained: %v\n%s", err, n.Log)
 	}
 	got, err := client.Receive(queue, 10, 1)
 	if err != nil || len(got) != 1 || got[0].Body != "after" {
@@ -64,31 +63,31 @@ func TestFullDiskRefusesProducersOnly(t *testing.T) {
 	n.RequireAlive()
 }
 
-// fill sends until the broker refuses, and wants the refusal to be clear.
-func fill(t *testing.T, client *harness.SQSClient, queue string, sent map[string]bool) {
+// fillQueue sends until the broker rejects a message, and verifies that the error mentions the disk.
+func fillQueue(t *testing.T, client *harness.SQSClient, queue string, sent map[string]bool) {
 	t.Helper()
-	filling := harness.RandomText(harness.NewRand(t), diskBodyBytes)
+	padding := harness.RandomText(harness.NewRand(t), diskBodyBytes)
 	for i := range maxDiskSends {
 		at := i % (diskBodyBytes / 2)
-		out, err := client.Send(harness.SQSSend{QueueUrl: queue, MessageBody: filling[at:] + filling[:at]})
+		out, err := client.Send(harness.SQSSend{QueueUrl: queue, MessageBody: padding[at:] + padding[:at]})
 		if err == nil {
 			sent[out.MessageId] = true
 			continue
 		}
-		refused := (*harness.StatusError)(nil)
-		if !errors.As(err, &refused) || refused.Status != 503 || !strings.Contains(strings.ToLower(refused.Body), "disk") {
+		rejected := (*harness.StatusError)(nil)
+		if !errors.As(err, &rejected) || rejected.Status != 503 || !strings.Contains(strings.ToLower(rejected.Body), "disk") {
 			t.Fatalf("send %d: %v; want status 503 that names the disk", i, err)
 		}
 		if len(sent) == 0 {
-			t.Fatal("refused before anything was sent")
+			t.Fatal("the first send was rejected")
 		}
 		return
 	}
 	t.Fatalf("%d sends of %d bytes were accepted on %s", maxDiskSends, diskBodyBytes, diskSize)
 }
 
-// empty receives and deletes everything and wants it to be what was sent.
-func empty(t *testing.T, client *harness.SQSClient, queue string, sent map[string]bool) {
+// drainQueue receives and deletes messages and verifies that each one in sent arrives exactly once.
+func drainQueue(t *testing.T, client *harness.SQSClient, queue string, sent map[string]bool) {
 	t.Helper()
 	missing := len(sent)
 	for missing > 0 {
@@ -104,8 +103,8 @@ func empty(t *testing.T, client *harness.SQSClient, queue string, sent map[strin
 				sent[m.MessageId] = false
 				missing--
 			} else if known {
-				t.Errorf("message %s came twice", m.MessageId)
-			} // else: a send that was refused or unanswered may be there
+				t.Errorf("message %s was delivered twice", m.MessageId)
+			} // other IDs are allowed: a rejected or unacknowledged send may have been stored
 			if err := client.Delete(queue, m.ReceiptHandle); err != nil {
 				t.Fatalf("delete on a full disk: %v", err)
 			}
@@ -113,7 +112,7 @@ func empty(t *testing.T, client *harness.SQSClient, queue string, sent map[strin
 	}
 }
 
-// smallDisk mounts a file system of that size.
+// smallDisk mounts a file system of the given size and returns its path.
 func smallDisk(t *testing.T, size string) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "disk")
@@ -124,18 +123,17 @@ func smallDisk(t *testing.T, size string) string {
 	return dir
 }
 
-// TestStolenSpaceIsSurvived lets somebody else take all of the disk's space
-// under load, so that the log itself cannot be written: nothing is acknowledged
-// that is not kept, and when space is back the broker goes on.
-func TestStolenSpaceIsSurvived(t *testing.T) {
+// TestDiskFilledByAnotherProcess fills the disk under load, so that even the write-ahead log cannot be
+// written. Every acknowledged message must be kept, and the broker must recover once space is freed.
+func TestDiskFilledByAnotherProcess(t *testing.T) {
 	data := smallDisk(t, diskSize)
 	n := harness.StartNode(t, "--data", data)
 	client := harness.DialSQS(t, n)
 	queue := client.CreateQueue(t, "q", map[string]string{"VisibilityTimeout": diskVisibility})
-	filling := harness.RandomText(harness.NewRand(t), diskBodyBytes)
+	padding := harness.RandomText(harness.NewRand(t), diskBodyBytes)
 
 	var stop atomic.Bool
-	var refused atomic.Int64
+	var rejected atomic.Int64
 	var load sync.WaitGroup
 	acked := make([]map[string]bool, crashProducers)
 	for i := range acked {
@@ -143,13 +141,13 @@ func TestStolenSpaceIsSurvived(t *testing.T) {
 		client := harness.DialSQS(t, n)
 		load.Go(func() {
 			for !stop.Load() {
-				out, err := client.Send(harness.SQSSend{QueueUrl: queue, MessageBody: filling})
-				var no *harness.StatusError
+				out, err := client.Send(harness.SQSSend{QueueUrl: queue, MessageBody: padding})
+				var statusErr *harness.StatusError
 				switch {
 				case err == nil:
 					acked[i][out.MessageId] = true
-				case errors.As(err, &no) && no.Status == 503:
-					refused.Add(1)
+				case errors.As(err, &statusErr) && statusErr.Status == 503:
+					rejected.Add(1)
 				default:
 					t.Errorf("send: %v", err)
 					return
@@ -157,20 +155,20 @@ func TestStolenSpaceIsSurvived(t *testing.T) {
 			}
 		})
 	}
-	hog := filepath.Join(data, "hog")
-	takeSpace(t, hog)
-	if err := harness.Eventually(harness.StartTimeout, func() (bool, error) { return refused.Load() > 0, nil }); err != nil {
+	filler := filepath.Join(data, "hog")
+	fillDisk(t, filler)
+	if err := harness.Eventually(harness.StartTimeout, func() (bool, error) { return rejected.Load() > 0, nil }); err != nil {
 		t.Errorf("no producer was refused on a disk without space: %v", err)
 	}
 	n.RequireAlive()
-	// A consumer may have to wait for space, but loses nothing by it.
+	// A consumer may block until space is freed, but must not fail.
 	consumer := harness.DialSQS(t, n)
 	var consumed []harness.SQSMessage
 	load.Go(func() { consumed = consumeSome(t, consumer, queue) })
-	if err := harness.Eventually(harness.StartTimeout, func() (bool, error) { return refused.Load() > diskRefusals, nil }); err != nil {
-		t.Errorf("producers are not refused for long: %v", err)
+	if err := harness.Eventually(harness.StartTimeout, func() (bool, error) { return rejected.Load() > diskRejections, nil }); err != nil {
+		t.Errorf("producers did not keep getting rejections: %v", err)
 	}
-	if err := os.Remove(hog); err != nil {
+	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
 	stop.Store(true)
@@ -179,11 +177,11 @@ func TestStolenSpaceIsSurvived(t *testing.T) {
 	for _, ids := range acked {
 		maps.Copy(sent, ids)
 	}
-	t.Logf("%d messages acknowledged, %d refused, %d consumed without space", len(sent), refused.Load(), len(consumed))
+	t.Logf("%d messages acknowledged, %d refused, %d consumed without space", len(sent), rejected.Load(), len(consumed))
 	for _, m := range consumed {
 		delete(sent, m.MessageId)
 	}
-	empty(t, client, queue, sent)
+	drainQueue(t, client, queue, sent)
 	n.RequireAlive()
 }
 
@@ -202,8 +200,8 @@ func consumeSome(t *testing.T, client *harness.SQSClient, queue string) []harnes
 	return got
 }
 
-// takeSpace writes a file until there is no room left.
-func takeSpace(t *testing.T, file string) {
+// fillDisk writes to file until the disk is full.
+func fillDisk(t *testing.T, file string) {
 	t.Helper()
 	f, err := os.Create(file)
 	if err != nil {

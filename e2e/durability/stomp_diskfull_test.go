@@ -12,43 +12,42 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// diskWindow is how many SENDs are under way when the disk is full.
+// diskWindow is the number of SEND frames pipelined while filling the disk.
 const diskWindow = 50
 
-// stompDisk is a broker on a small disk, and what it said of which message.
+// stompDisk tracks the messages confirmed by a broker on a small disk.
 type stompDisk struct {
 	t       *testing.T
 	n       *harness.Node
-	filling string
-	stored  map[string]bool // by number: a RECEIPT was there; false: it was consumed since
+	padding string
+	stored  map[string]bool // confirmed message numbers; false once consumed
 	next    int
 }
 
-// TestFullDiskRefusesSTOMPProducersOnly fills a small disk over STOMP alone. A SEND
-// or COMMIT has a RECEIPT, and is there, or an ERROR that names the disk; consumers
-// go on, also after a restart on the full disk; space returns, and so do the
-// producers.
+// TestFullDiskRefusesSTOMPProducersOnly fills a small disk over STOMP. Each SEND or COMMIT must be stored and
+// confirmed, or fail with an ERROR that mentions the disk. Consumers must keep working, even after a restart,
+// and producers must recover once space is freed.
 func TestFullDiskRefusesSTOMPProducersOnly(t *testing.T) {
 	data := smallDisk(t, diskSize)
-	d := &stompDisk{t: t, n: harness.StartNode(t, "--data", data), filling: harness.RandomText(harness.NewRand(t), diskBodyBytes), stored: make(map[string]bool)}
-	for d.fills() {
+	d := &stompDisk{t: t, n: harness.StartNode(t, "--data", data), padding: harness.RandomText(harness.NewRand(t), diskBodyBytes), stored: make(map[string]bool)}
+	for d.sendWindow() {
 	}
 	t.Logf("%d messages of %d bytes fit on %s", len(d.stored), diskBodyBytes, diskSize)
-	// A flush may give back some of what the log had taken.
-	for refused := 0; refused < 5; refused++ {
+	// Keep trying, because a flush may free space used by the write-ahead log.
+	for rejected := 0; rejected < 5; rejected++ {
 		time.Sleep(200 * time.Millisecond)
-		if d.fills() {
-			refused = 0
+		if d.sendWindow() {
+			rejected = 0
 		}
 	}
-	d.transaction()
+	d.checkCommitRejected()
 	if code := d.n.Stop(); code != 0 {
 		t.Errorf("exit code %d after SIGTERM on a full disk\n%s", code, d.n.Log)
 	}
 	d.n = harness.StartNode(t, "--data", data)
-	d.empties()
+	d.drain()
 	d.n.RequireAlive()
-	err := harness.Eventually(diskSpaceReturn, func() (bool, error) {
+	err := harness.Eventually(diskReclaimTimeout, func() (bool, error) {
 		p := harness.DialSTOMP(t, d.n.STOMP)
 		err := p.Do("SEND", "after", "destination", "/queue/q")
 		if isDiskFull(err) {
@@ -57,7 +56,7 @@ func TestFullDiskRefusesSTOMPProducersOnly(t *testing.T) {
 		return err == nil, err
 	})
 	if err != nil {
-		t.Fatalf("producers do not go on though the queue is empty: %v\n%s", err, d.n.Log)
+		t.Fatalf("sends are still rejected after the queue was drained: %v\n%s", err, d.n.Log)
 	}
 	p := harness.DialSTOMP(t, d.n.STOMP)
 	p.Subscribe(t, "q", "client")
@@ -68,13 +67,13 @@ func TestFullDiskRefusesSTOMPProducersOnly(t *testing.T) {
 }
 
 func isDiskFull(err error) bool {
-	var refused *harness.STOMPError
-	return errors.As(err, &refused) && strings.Contains(refused.Message, "Disk")
+	var rejected *harness.STOMPError
+	return errors.As(err, &rejected) && strings.Contains(rejected.Message, "Disk")
 }
 
-// fills sends a window of messages on a connection of its own, and tells whether
-// all were taken. Answers come in order: behind the first ERROR there is none.
-func (d *stompDisk) fills() bool {
+// sendWindow pipelines diskWindow messages on a new connection and reports whether all were accepted.
+// Responses must be in order, with none after the first ERROR.
+func (d *stompDisk) sendWindow() bool {
 	d.t.Helper()
 	if d.next > maxDiskSends {
 		d.t.Fatalf("%d sends of %d bytes were accepted on %s", d.next, diskBodyBytes, diskSize)
@@ -101,15 +100,15 @@ func (d *stompDisk) fills() bool {
 				d.t.Errorf("the ERROR is for %q, want %s", got.Headers["receipt-id"], want)
 			}
 			if next, err := p.Read(); err == nil {
-				d.t.Errorf("a %s stands behind the ERROR", next.Command)
+				d.t.Errorf("unexpected %s frame after ERROR", next.Command)
 			}
 			if len(d.stored) == 0 {
-				d.t.Fatal("refused before anything was sent")
+				d.t.Fatal("the first send was rejected")
 			}
 			return false
 		}
 		if err != nil || got.Command != frame.Receipt || got.Headers["receipt-id"] != strconv.Itoa(first+i) {
-			d.t.Fatalf("SEND %d was answered by %.200v, error %v", first+i, got, err)
+			d.t.Fatalf("SEND %d: got %.200v, error %v; want its RECEIPT", first+i, got, err)
 		}
 		d.stored[strconv.Itoa(first+i)] = true
 	}
@@ -122,11 +121,11 @@ func (d *stompDisk) fills() bool {
 func (d *stompDisk) body(number string) string {
 	n, _ := strconv.Atoi(number)
 	at := n % (diskBodyBytes / 2)
-	return number + " " + d.filling[at:] + d.filling[:at]
+	return number + " " + d.padding[at:] + d.padding[:at]
 }
 
-// transaction wants a COMMIT to be refused as a whole.
-func (d *stompDisk) transaction() {
+// checkCommitRejected verifies that COMMIT fails on the full disk.
+func (d *stompDisk) checkCommitRejected() {
 	p := harness.DialSTOMP(d.t, d.n.STOMP)
 	p.Must(d.t, "BEGIN", "", "transaction", "t")
 	for _, queue := range []string{"q", "other"} {
@@ -137,9 +136,8 @@ func (d *stompDisk) transaction() {
 	}
 }
 
-// empties acknowledges all there is, one by one and in a transaction, and wants it
-// to be what was stored.
-func (d *stompDisk) empties() {
+// drain acknowledges all messages, some in transactions, and verifies that they match the confirmed sends.
+func (d *stompDisk) drain() {
 	d.t.Helper()
 	p := harness.DialSTOMP(d.t, d.n.STOMP)
 	defer p.Conn.Close()
@@ -150,13 +148,13 @@ func (d *stompDisk) empties() {
 		left, known := d.stored[number]
 		switch {
 		case number == "in-transaction":
-			d.t.Error("a message of a transaction that was refused is there")
+			d.t.Error("received a message from a rejected transaction")
 		case known && !left:
-			d.t.Errorf("message %s came twice", number)
+			d.t.Errorf("message %s was delivered twice", number)
 		case !known:
-			missing++ // its answer was lost behind an ERROR
+			missing++ // stored, but an earlier ERROR suppressed its RECEIPT
 		case m.Body != d.body(number):
-			d.t.Errorf("message %s has another body", number)
+			d.t.Errorf("message %s has an altered body", number)
 		}
 		if known {
 			d.stored[number] = false

@@ -10,16 +10,16 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// TestTermDrains stops a loaded broker with SIGTERM: it ends with exit code 0 in
-// time, parked long polls are answered, and nothing acknowledged is lost.
-func TestTermDrains(t *testing.T) {
+// TestGracefulShutdown sends SIGTERM to a broker under load. It must exit promptly with code 0, respond to
+// pending long polls and lose no acknowledged message.
+func TestGracefulShutdown(t *testing.T) {
 	r, data := harness.NewRand(t), t.TempDir()
 	c := &crashLoad{
-		t: t, ledger: newLedger(crashVisibility, fifoQueue),
-		urls: make(map[string]string), next: make(map[lane]int), again: make(map[lane]bool),
+		t: t, checker: newSQSChecker(crashVisibility, fifoQueue),
+		urls: make(map[string]string), next: make(map[groupKey]int), retry: make(map[groupKey]bool),
 	}
 	n := harness.StartNode(t, "--data", data)
-	client := c.meet(n)
+	client := c.connect(n)
 	empty := client.CreateQueue(t, "empty", nil)
 	polls := harness.StartLongPolls(t, n, empty, 20)
 
@@ -27,44 +27,43 @@ func TestTermDrains(t *testing.T) {
 	var load sync.WaitGroup
 	for i := range crashProducers {
 		r := rand.New(rand.NewPCG(r.Uint64(), 1))
-		load.Go(func() { c.drainProduce(n.SQS, i, r, &stop) })
+		load.Go(func() { c.produceUntilShutdown(n.SQS, i, r, &stop) })
 	}
 	if err := harness.Eventually(harness.StartTimeout, func() (bool, error) { return c.acknowledged() > 200, nil }); err != nil {
-		t.Fatalf("the load did not get under way: %v", err)
+		t.Fatalf("the producers made too little progress: %v", err)
 	}
 	began := time.Now()
 	if code := n.Stop(); code != 0 {
 		t.Errorf("exit code %d after SIGTERM, want 0\n%s", code, n.Log)
 	}
 	if took := time.Since(began); took > 10*time.Second {
-		t.Errorf("the end took %v", took)
+		t.Errorf("shutdown took %v, want at most 10s", took)
 	} else {
-		t.Logf("SIGTERM to the end of the process: %v", took)
+		t.Logf("shutdown took %v", took)
 	}
 	stop.Store(true)
 	load.Wait()
 	for i, p := range polls {
 		a, err := p.Conn.Read()
 		if err != nil || a.Status != 200 || string(a.Body) != "{}" {
-			t.Errorf("parked long poll %d: status %d, %q, %v; want 200 and {}", i, a.Status, a.Body, err)
+			t.Errorf("pending long poll %d: status %d, %q, %v; want 200 and {}", i, a.Status, a.Body, err)
 		}
 	}
-	c.ledger.restarted()
+	c.checker.restarted()
 
 	n = harness.StartNode(t, "--data", data)
-	c.drain(c.meet(n))
-	t.Log(c.ledger.totals())
-	for _, v := range c.ledger.finish() {
+	c.drain(c.connect(n))
+	t.Log(c.checker.totals())
+	for _, v := range c.checker.finish() {
 		t.Error(v)
 	}
 }
 
-// drainProduce sends until the broker refuses or is gone; a refusal while it
-// drains is no trouble.
-func (c *crashLoad) drainProduce(addr string, producer int, r *rand.Rand, stop *atomic.Bool) {
+// produceUntilShutdown sends until the first error. Rejections are expected during shutdown.
+func (c *crashLoad) produceUntilShutdown(addr string, producer int, r *rand.Rand, stop *atomic.Bool) {
 	client, err := harness.TryDialSQS(c.t, addr)
 	if err != nil {
-		c.ledger.trouble("connect: %v", err)
+		c.checker.errorf("connect: %v", err)
 		return
 	}
 	for number := 0; !stop.Load(); number++ {
@@ -74,21 +73,21 @@ func (c *crashLoad) drainProduce(addr string, producer int, r *rand.Rand, stop *
 		}
 		m := crashMessage(k)
 		m.QueueUrl = c.urls[k.queue]
-		c.ledger.sending(k)
+		c.checker.sending(k)
 		out, err := client.Send(m)
 		if err != nil {
 			return
 		}
-		c.ledger.sent(k, out.MessageId)
+		c.checker.sent(k, out.MessageId)
 	}
 }
 
-// acknowledged counts the sends that were answered.
+// acknowledged returns the number of acknowledged sends.
 func (c *crashLoad) acknowledged() int {
-	c.ledger.mu.Lock()
-	defer c.ledger.mu.Unlock()
+	c.checker.mu.Lock()
+	defer c.checker.mu.Unlock()
 	n := 0
-	for _, e := range c.ledger.entries {
+	for _, e := range c.checker.entries {
 		if e.acked {
 			n++
 		}

@@ -1,0 +1,284 @@
+package durability
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+// key identifies a test message and is encoded in its body. Numbers increase within a FIFO group.
+type key struct {
+	queue  string
+	group  int
+	number int
+}
+
+func (k key) String() string { return fmt.Sprintf("%s/%d/%d", k.queue, k.group, k.number) }
+
+// groupKey identifies a message group, the scope of FIFO ordering.
+type groupKey struct {
+	queue string
+	group int
+}
+
+// delivery is a received message as observed by the client.
+type delivery struct {
+	key    key
+	id     string
+	handle string
+	count  int  // ApproximateReceiveCount
+	intact bool // body and attributes match the sent message
+}
+
+// entry is the tracked state of one message.
+type entry struct {
+	id          string // message ID from the send response; empty if unacknowledged
+	seenID      string // message ID seen on delivery
+	acked       bool
+	deliveries  int
+	count       int       // receive count of the last delivery
+	run         int       // broker run that made the last delivery
+	handle      string    // receipt handle of the last delivery
+	requestedAt time.Time // when the last delivery was requested
+	visible     time.Time // earliest lease expiry
+	deleting    bool      // a delete was sent
+	deletedAt   time.Time // when a delete that definitely took effect returned, or zero
+	skippedBy   key       // later FIFO message that was delivered ahead of this one
+	skippedSet  bool
+}
+
+// sqsChecker records the responses SQS clients receive and detects violations. Acknowledged operations must
+// take effect; unacknowledged ones may. It is safe for concurrent use. Clients take requestedAt before
+// sending and now after reading the response, so the two bracket the server's processing.
+type sqsChecker struct {
+	mu         sync.Mutex
+	visibility time.Duration
+	fifo       map[string]bool // by queue
+	run        int             // current broker run; incremented on restart
+	entries    map[key]*entry
+	pending    map[groupKey][]key // FIFO messages sent but neither deleted nor skipped, in order
+	violations []string
+}
+
+// newSQSChecker returns a checker for queues with the given visibility timeout. fifo names the FIFO queues.
+func newSQSChecker(visibility time.Duration, fifo ...string) *sqsChecker {
+	l := &sqsChecker{
+		visibility: visibility, fifo: make(map[string]bool),
+		entries: make(map[key]*entry), pending: make(map[groupKey][]key),
+	}
+	for _, q := range fifo {
+		l.fifo[q] = true
+	}
+	return l
+}
+
+func (l *sqsChecker) violateLocked(format string, args ...any) {
+	l.violations = append(l.violations, fmt.Sprintf("run %d: ", l.run)+fmt.Sprintf(format, args...))
+}
+
+// restarted records a broker restart. No request may be in flight.
+func (l *sqsChecker) restarted() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.run++
+}
+
+// sending records that a send is about to start. An unacknowledged send may be retried with the same key if
+// the queue deduplicates.
+func (l *sqsChecker) sending(k key) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.entries[k] != nil {
+		return
+	}
+	l.entries[k] = &entry{}
+	if l.fifo[k.queue] {
+		l.pending[k.groupKey()] = append(l.pending[k.groupKey()], k)
+	}
+}
+
+func (k key) groupKey() groupKey { return groupKey{k.queue, k.group} }
+
+// sent records an acknowledged send.
+func (l *sqsChecker) sent(k key, id string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	e := l.entries[k]
+	e.acked, e.id = true, id
+	if e.seenID != "" && e.seenID != id {
+		l.violateLocked("%s was acknowledged with id %s, but arrived with id %s", k, id, e.seenID)
+	}
+}
+
+// received checks and records one ReceiveMessage response, in order.
+func (l *sqsChecker) received(requestedAt, now time.Time, batch []delivery) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for i, a := range batch {
+		e := l.entries[a.key]
+		if e == nil {
+			l.violateLocked("%s arrived, but was never sent", a.key)
+			continue
+		}
+		l.checkContent(e, a)
+		l.checkLease(e, a, requestedAt, now)
+		if l.fifo[a.key.queue] {
+			l.checkOrder(e, a, batch[:i])
+		}
+		e.deliveries++
+		e.count, e.run, e.handle, e.requestedAt = a.count, l.run, a.handle, requestedAt
+		e.visible = requestedAt.Add(l.visibility)
+	}
+}
+
+func (l *sqsChecker) checkContent(e *entry, a delivery) {
+	if !a.intact {
+		l.violateLocked("%s arrived with an altered body or attributes", a.key)
+	}
+	if e.acked && e.id != a.id {
+		l.violateLocked("%s arrived with id %s, but was acknowledged with id %s", a.key, a.id, e.id)
+	}
+	if e.seenID != "" && e.seenID != a.id {
+		l.violateLocked("%s arrived with id %s, but previously with id %s", a.key, a.id, e.seenID)
+	}
+	e.seenID = a.id
+}
+
+func (l *sqsChecker) checkLease(e *entry, a delivery, requestedAt, now time.Time) {
+	if !e.deletedAt.IsZero() && requestedAt.After(e.deletedAt) {
+		l.violateLocked("%s arrived after its delete was acknowledged", a.key)
+	}
+	if e.deliveries == 0 {
+		return
+	}
+	// A standard queue may lose its latest delivery records in a crash. A FIFO queue must not.
+	exact := e.run == l.run || l.fifo[a.key.queue]
+	if exact && a.count <= e.count {
+		l.violateLocked("%s arrived with receive count %d, after %d", a.key, a.count, e.count)
+	}
+	if exact && now.Before(e.visible.Add(-harness.LeaseSlack)) {
+		l.violateLocked("%s arrived again while it was leased", a.key)
+	}
+}
+
+// checkOrder verifies that each predecessor of a in its group was deleted or appears earlier in the batch. An
+// unacknowledged send may be skipped, but must then never be delivered.
+func (l *sqsChecker) checkOrder(e *entry, a delivery, before []delivery) {
+	if e.skippedSet {
+		l.violateLocked("%s arrived after %s of the same group", a.key, e.skippedBy)
+	}
+	open := l.pending[a.key.groupKey()]
+	for i := 0; i < len(open) && open[i].number < a.key.number; i++ {
+		k := open[i]
+		if slices.ContainsFunc(before, func(b delivery) bool { return b.key == k }) {
+			continue
+		}
+		earlier := l.entries[k]
+		if earlier.acked {
+			l.violateLocked("%s arrived while %s of the same group was neither deleted nor in the same batch", a.key, k)
+			continue
+		}
+		earlier.skippedBy, earlier.skippedSet = a.key, true
+		open = slices.Delete(open, i, i+1)
+		i--
+	}
+	l.pending[a.key.groupKey()] = open
+	// Messages within a batch must also be in order.
+	for _, b := range before {
+		if b.key.groupKey() == a.key.groupKey() && b.key.number > a.key.number {
+			l.violateLocked("%s arrived after %s in one batch", a.key, b.key)
+		}
+	}
+}
+
+// released records an early lease release, after which any consumer may receive the message. It reports
+// whether handle's lease was still active.
+func (l *sqsChecker) released(k key, handle string, now time.Time) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	e := l.entries[k]
+	leased := e.handle == handle && now.Before(e.visible.Add(-time.Second))
+	if e.handle == handle {
+		e.visible = time.Time{}
+	}
+	return leased
+}
+
+// deleting records that a delete is about to be sent.
+func (l *sqsChecker) deleting(k key) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.entries[k].deleting = true
+	open := l.pending[k.groupKey()]
+	if i := slices.Index(open, k); i >= 0 {
+		l.pending[k.groupKey()] = slices.Delete(open, i, i+1)
+	}
+}
+
+// deleted records a successful delete. It definitely took effect only if the handle was the newest and its
+// lease was active. Otherwise a receive whose response was lost may have superseded the handle.
+func (l *sqsChecker) deleted(k key, handle string, now time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	e := l.entries[k]
+	if e.handle == handle && now.Before(e.visible) && l.run-e.run <= 1 && e.deletedAt.IsZero() {
+		e.deletedAt = now
+	}
+}
+
+// deleteRejected records a rejected delete, which is a violation if the handle's lease is active.
+func (l *sqsChecker) deleteRejected(k key, handle string, now time.Time, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	e := l.entries[k]
+	if e.handle == handle && now.Before(e.visible) && l.run-e.run <= 1 {
+		l.violateLocked("the delete of %s with a valid handle was rejected: %v", k, err)
+	}
+}
+
+// errorf records an unexpected response as a violation.
+func (l *sqsChecker) errorf(format string, args ...any) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.violateLocked(format, args...)
+}
+
+// finish checks that no acknowledged message is missing and returns all violations. Drain the queues first.
+func (l *sqsChecker) finish() []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for k, e := range l.entries {
+		if e.acked && e.deliveries == 0 {
+			l.violateLocked("%s was acknowledged, but never arrived", k)
+		} else if e.acked && !e.deleting {
+			l.violateLocked("%s was acknowledged and never deleted, but is missing from the final drain", k)
+		}
+	}
+	return l.violations
+}
+
+// totals summarizes the messages for the test log.
+func (l *sqsChecker) totals() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	var acked, unknown, deliveries, gone, deleting int
+	for _, e := range l.entries {
+		deliveries += e.deliveries
+		if e.acked {
+			acked++
+		} else {
+			unknown++
+		}
+		if e.deleting {
+			deleting++
+		}
+		if !e.deletedAt.IsZero() {
+			gone++
+		}
+	}
+	return fmt.Sprintf("%d sends acknowledged, %d unacknowledged, %d deliveries, %d deletes sent, %d definitely applied",
+		acked, unknown, deliveries, deleting, gone)
+}
