@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// TestLinksOfTheDocsLeadSomewhere follows the relative links of all pages.
-func TestLinksOfTheDocsLeadSomewhere(t *testing.T) {
+// TestDocumentationLinksResolve checks that the target of every relative link exists.
+func TestDocumentationLinksResolve(t *testing.T) {
 	var pages []string
 	for _, pattern := range []string{"*.md", "docs/*.md", "docs/adr/*.md", "storage/*.md"} {
 		found, err := filepath.Glob("../../" + pattern)

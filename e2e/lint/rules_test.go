@@ -1,3 +1,4 @@
+// Package lint enforces the repository layout, import rules and size limits, and checks documentation links.
 package lint
 
 import (
@@ -17,30 +18,38 @@ import (
 	"testing/fstest"
 )
 
-// module is the path that imports of this module start with.
+// module is this module's import path.
 const module = "github.com/leasemq/broker"
 
-// The limits of the house.
+// Size limits.
 const (
 	maxFileLines        = 600
 	maxTestFileLines    = 1000
 	maxFunctionLines    = 80
 	maxInterfaceMethods = 8
+	maxTypeMethods      = 100 // across all non-test files of a package
+	maxRootGoFiles      = 5   // including tests
 )
 
-// room says what the packages below a folder may import of this module. Each
-// entry is a folder; "x/..." takes its subfolders in. Standard library and
-// other modules are open to all.
-type room struct {
-	folder  string
-	imports []string
-	tests   []string // what its test files may import besides
+// topLevelFolders returns the folders allowed in the repository root. Hidden and ignored folders are exempt.
+func topLevelFolders() []string {
+	return []string{
+		"cluster", "cmd", "configs", "core", "deploy", "docs", "e2e", "frontends", "internal", "plugins", "storage",
+	}
 }
 
-// rooms are ordered from the most particular: the first that fits rules.
-func rooms() []room {
+// importRule lists the packages of this module that a folder and its subfolders may import. The pattern
+// "x/..." includes x's subfolders. Imports from outside the module are unrestricted.
+type importRule struct {
+	folder  string
+	imports []string
+	tests   []string // additional imports allowed in test files
+}
+
+// importRules returns the rules from most to least specific. The first match applies.
+func importRules() []importRule {
 	anything := []string{"..."}
-	return []room{
+	return []importRule{
 		{"core/selector", nil, nil},
 		{"core", []string{"core/..."}, []string{"storage"}},
 		{"storage", []string{"core/change"}, []string{"core/..."}},
@@ -68,102 +77,105 @@ func rooms() []room {
 	}
 }
 
-// allowed lists the exceptions: what a finding starts with, and why it stands.
-// One that excuses nothing is a finding itself.
-func allowed() map[string]string {
+// exceptions maps the prefix of each permitted finding to its justification. An unused exception fails the
+// test.
+func exceptions() map[string]string {
 	return map[string]string{
 		"cmd/cli/version.go: package-level var version":         "the linker sets it: -ldflags -X needs a variable",
 		"cmd/cli/version.go: package-level var revision":        "the linker sets it: -ldflags -X needs a variable",
 		"frontends/admin/console/console.go: package-level var": "go:embed needs a variable",
-		"cmd/cli/serve.go: package-level var spareThreads":      "a process has threads to spare once, however many servers it runs",
+		"cmd/cli/serve.go: package-level var spareThreads":      "GOMAXPROCS must be raised only once per process",
 	}
 }
 
-func TestHouseRules(t *testing.T) {
+func TestRepositoryFollowsRules(t *testing.T) {
 	findings := inspect(os.DirFS("../.."))
-	excused := map[string]bool{}
+	used := map[string]bool{}
 	for _, f := range findings {
 		ok := false
-		for prefix := range allowed() {
+		for prefix := range exceptions() {
 			if strings.HasPrefix(f, prefix) {
-				ok, excused[prefix] = true, true
+				ok, used[prefix] = true, true
 			}
 		}
 		if !ok {
 			t.Error(f)
 		}
 	}
-	for prefix := range allowed() {
-		if !excused[prefix] {
-			t.Errorf("the exception %q excuses nothing: remove it", prefix)
+	for prefix := range exceptions() {
+		if !used[prefix] {
+			t.Errorf("unused exception %q: remove it", prefix)
 		}
 	}
 }
 
-// TestHouseRulesCanFail breaks each rule once.
-func TestHouseRulesCanFail(t *testing.T) {
+// TestRulesDetectViolations breaks each rule once.
+func TestRulesDetectViolations(t *testing.T) {
 	lines := func(n int, line string) string { return strings.Repeat(line+"\n", n) }
 	const doc = "// Package x is here.\npackage x\n"
 	imports := func(p string) string { return doc + fmt.Sprintf("import _ %q\n", module+p) }
 	for name, c := range map[string]struct{ file, source, want string }{
-		"core imports storage":          {"core/a.go", imports("/storage"), "core/a.go: imports storage"},
-		"core imports the root":         {"core/a.go", imports(""), "core/a.go: imports ."},
-		"storage imports a frontend":    {"storage/a.go", imports("/frontends/sqs"), "storage/a.go: imports frontends/sqs"},
-		"cluster imports storage":       {"cluster/a.go", imports("/storage"), "cluster/a.go: imports storage"},
-		"the relay imports frontends":   {"cluster/relay/a.go", imports("/frontends"), "cluster/relay/a.go: imports frontends"},
-		"a frontend imports another":    {"frontends/sqs/a.go", imports("/frontends/stomp"), "frontends/sqs/a.go: imports frontends/stomp"},
-		"a frontend imports storage":    {"frontends/sqs/a.go", imports("/storage"), "frontends/sqs/a.go: imports storage"},
-		"the node imports a protocol":   {"internal/node/a.go", imports("/frontends/sqs"), "internal/node/a.go: imports frontends/sqs"},
-		"a frontend imports the node":   {"frontends/sqs/a.go", imports("/internal/node"), "frontends/sqs/a.go: imports internal/node"},
-		"shared imports one":            {"frontends/a.go", imports("/frontends/sqs"), "frontends/a.go: imports frontends/sqs"},
-		"a plugin imports a frontend":   {"plugins/p/a.go", imports("/frontends"), "plugins/p/a.go: imports frontends"},
-		"configs imports core":          {"configs/a.go", imports("/core"), "configs/a.go: imports core"},
-		"a selector imports core":       {"core/selector/a.go", imports("/core"), "core/selector/a.go: imports core"},
-		"hocon imports configs":         {"configs/hocon/a.go", imports("/configs"), "configs/hocon/a.go: imports configs"},
-		"the root imports cmd":          {"a.go", imports("/cmd/broker/bench"), "a.go: imports cmd/broker/bench"},
-		"a folder without a rule":       {"util/a.go", doc, "util: no rule"},
-		"a test imports across":         {"frontends/sqs/a_test.go", imports("/frontends/stomp"), "frontends/sqs/a_test.go: imports frontends/stomp"},
-		"no package comment":            {"core/selector/a.go", "package selector\n", "core/selector: no package comment"},
-		"a comment that names no one":   {"core/selector/a.go", "// This is.\npackage selector\n", "core/selector: no package comment"},
-		"a long file":                   {"core/a.go", doc + lines(maxFileLines, ""), "core/a.go: 602 lines"},
-		"a long test":                   {"core/a_test.go", doc + lines(maxTestFileLines, ""), "core/a_test.go: 1002 lines"},
-		"a long function":               {"core/a.go", doc + "func f() {\n" + lines(maxFunctionLines, "") + "}\n", "core/a.go: function f has 82 lines"},
-		"a long method":                 {"core/a.go", doc + "type T int\nfunc (T) f() {\n" + lines(maxFunctionLines, "") + "}\n", "core/a.go: function f has 82 lines"},
-		"a wide interface":              {"core/a.go", doc + "type I interface { A(); B(); C(); D(); E(); F(); G(); H(); J() }\n", "core/a.go: an interface has 9 methods"},
-		"a wide interface in a literal": {"core/a.go", doc + "func f(interface { A(); B(); C(); D(); E(); F(); G(); H(); J() }) {}\n", "core/a.go: an interface has 9 methods"},
-		"init":                          {"core/a.go", doc + "func init() {}\n", "core/a.go: func init"},
-		"a variable":                    {"core/a.go", doc + "var count int\n", "core/a.go: package-level var count"},
-		"a variable in a group":         {"core/a.go", doc + "import \"errors\"\nvar (\n\tErrA = errors.New(\"a\")\n\ttable = map[int]int{}\n)\n", "core/a.go: package-level var table"},
-		"an error that is not":          {"core/a.go", doc + "var ErrCount = 1\n", "core/a.go: package-level var ErrCount"},
-		"undocumented function":         {"core/a.go", doc + "func Open() {}\n", "core/a.go: Open has no comment"},
-		"undocumented type":             {"core/a.go", doc + "type Queue struct{}\n", "core/a.go: Queue has no comment"},
-		"undocumented method":           {"core/a.go", doc + "// T is.\ntype T int\nfunc (T) Close() {}\n", "core/a.go: Close has no comment"},
-		"a comment on something else":   {"core/a.go", doc + "// Opens it.\nfunc Open() {}\n", "core/a.go: Open has no comment"},
-		"an empty name":                 {"common/a.go", doc, "common: a package called common"},
-		"not Go":                        {"core/a.go", "package\n", "core/a.go: "},
+		"core imports storage":            {"core/a.go", imports("/storage"), "core/a.go: imports storage"},
+		"core imports the root":           {"core/a.go", imports(""), "core/a.go: imports ."},
+		"storage imports a frontend":      {"storage/a.go", imports("/frontends/sqs"), "storage/a.go: imports frontends/sqs"},
+		"cluster imports storage":         {"cluster/a.go", imports("/storage"), "cluster/a.go: imports storage"},
+		"the relay imports frontends":     {"cluster/relay/a.go", imports("/frontends"), "cluster/relay/a.go: imports frontends"},
+		"a frontend imports another":      {"frontends/sqs/a.go", imports("/frontends/stomp"), "frontends/sqs/a.go: imports frontends/stomp"},
+		"a frontend imports storage":      {"frontends/sqs/a.go", imports("/storage"), "frontends/sqs/a.go: imports storage"},
+		"the node imports a protocol":     {"internal/node/a.go", imports("/frontends/sqs"), "internal/node/a.go: imports frontends/sqs"},
+		"a frontend imports the node":     {"frontends/sqs/a.go", imports("/internal/node"), "frontends/sqs/a.go: imports internal/node"},
+		"shared code imports a frontend":  {"frontends/a.go", imports("/frontends/sqs"), "frontends/a.go: imports frontends/sqs"},
+		"a plugin imports a frontend":     {"plugins/p/a.go", imports("/frontends"), "plugins/p/a.go: imports frontends"},
+		"configs imports core":            {"configs/a.go", imports("/core"), "configs/a.go: imports core"},
+		"a selector imports core":         {"core/selector/a.go", imports("/core"), "core/selector/a.go: imports core"},
+		"hocon imports configs":           {"configs/hocon/a.go", imports("/configs"), "configs/hocon/a.go: imports configs"},
+		"the root imports cmd":            {"a.go", imports("/cmd/cli"), "a.go: imports cmd/cli"},
+		"a folder without a rule":         {"util/a.go", doc, "util: no import rule"},
+		"a test imports another frontend": {"frontends/sqs/a_test.go", imports("/frontends/stomp"), "frontends/sqs/a_test.go: imports frontends/stomp"},
+		"no package comment":              {"core/selector/a.go", "package selector\n", "core/selector: no package comment"},
+		"a malformed package comment":     {"core/selector/a.go", "// This is.\npackage selector\n", "core/selector: no package comment"},
+		"a long file":                     {"core/a.go", doc + lines(maxFileLines, ""), "core/a.go: 602 lines"},
+		"a long test":                     {"core/a_test.go", doc + lines(maxTestFileLines, ""), "core/a_test.go: 1002 lines"},
+		"a long function":                 {"core/a.go", doc + "func f() {\n" + lines(maxFunctionLines, "") + "}\n", "core/a.go: function f has 82 lines"},
+		"a long method":                   {"core/a.go", doc + "type T int\nfunc (T) f() {\n" + lines(maxFunctionLines, "") + "}\n", "core/a.go: function f has 82 lines"},
+		"a wide interface":                {"core/a.go", doc + "type I interface { A(); B(); C(); D(); E(); F(); G(); H(); J() }\n", "core/a.go: an interface has 9 methods"},
+		"a wide interface in a literal":   {"core/a.go", doc + "func f(interface { A(); B(); C(); D(); E(); F(); G(); H(); J() }) {}\n", "core/a.go: an interface has 9 methods"},
+		"init":                            {"core/a.go", doc + "func init() {}\n", "core/a.go: func init"},
+		"a variable":                      {"core/a.go", doc + "var count int\n", "core/a.go: package-level var count"},
+		"a variable in a group":           {"core/a.go", doc + "import \"errors\"\nvar (\n\tErrA = errors.New(\"a\")\n\ttable = map[int]int{}\n)\n", "core/a.go: package-level var table"},
+		"a non-error named Err":           {"core/a.go", doc + "var ErrCount = 1\n", "core/a.go: package-level var ErrCount"},
+		"undocumented function":           {"core/a.go", doc + "func Open() {}\n", "core/a.go: Open has no comment"},
+		"undocumented type":               {"core/a.go", doc + "type Queue struct{}\n", "core/a.go: Queue has no comment"},
+		"undocumented method":             {"core/a.go", doc + "// T is.\ntype T int\nfunc (T) Close() {}\n", "core/a.go: Close has no comment"},
+		"a comment without the name":      {"core/a.go", doc + "// Opens it.\nfunc Open() {}\n", "core/a.go: Open has no comment"},
+		"a vague package name":            {"common/a.go", doc, "common: vague package name common"},
+		"too many methods across files":   {"core/a.go", doc + "func (large[T]) extra() {}\n", "core: type large has 101 methods"},
+		"too many Go files in the root":   {"a_test.go", doc, ".: 6 Go files"},
+		"an unknown top-level folder":     {"scripts/run.sh", "", "scripts: top-level folder"},
+		"not Go":                          {"core/a.go", "package\n", "core/a.go: "},
 	} {
 		t.Run(name, func(t *testing.T) {
-			house := soundHouse()
-			house[c.file] = &fstest.MapFile{Data: []byte(c.source)}
-			findings := inspect(house)
+			repo := validRepository()
+			repo[c.file] = &fstest.MapFile{Data: []byte(c.source)}
+			findings := inspect(repo)
 			if !slices.ContainsFunc(findings, func(f string) bool { return strings.HasPrefix(f, c.want) }) {
-				t.Errorf("findings %q lack %q", findings, c.want)
+				t.Errorf("findings %q do not contain %q", findings, c.want)
 			}
 		})
 	}
 }
 
-func TestHouseRulesCanPass(t *testing.T) {
-	if findings := inspect(soundHouse()); len(findings) > 0 {
-		t.Errorf("findings in a sound house: %q", findings)
+func TestRulesAcceptValidRepository(t *testing.T) {
+	if findings := inspect(validRepository()); len(findings) > 0 {
+		t.Errorf("findings in a valid repository: %q", findings)
 	}
 }
 
-// soundHouse breaks no rule. It uses what the rules allow.
-func soundHouse() fstest.MapFS {
+// validRepository returns a tree that passes all rules and exercises their exemptions and limits.
+func validRepository() fstest.MapFS {
 	file := func(s string) *fstest.MapFile { return &fstest.MapFile{Data: []byte(s)} }
-	return fstest.MapFS{
-		"doc.go": file("// Package broker is the door.\npackage broker\nimport _ \"" + module + "/frontends/sqs\"\n"),
+	repo := fstest.MapFS{
+		"doc.go": file("// Package broker is the entry point.\npackage broker\nimport _ \"" + module + "/frontends/sqs\"\n"),
 		"core/doc.go": file("// Package core is the domain.\npackage core\nimport (\n\t\"errors\"\n\t\"fmt\"\n\t_ \"" + module + "/core/match\"\n)\n" +
 			"// Errors.\nvar (\n\tErrA = errors.New(\"a\")\n\tErrB = fmt.Errorf(\"b: %w\", ErrA)\n)\n" +
 			"var _ fmt.Stringer = Kind(0)\n// Kind is a kind.\ntype Kind int\n// String names it.\nfunc (Kind) String() string { return \"\" }\n" +
@@ -180,25 +192,46 @@ func soundHouse() fstest.MapFS {
 		"core/testdata/broken.go":          file("package\n"),
 		"core/generated.go":                file("// Code generated by stringer. DO NOT EDIT.\n\npackage core\n"),
 		"node_modules/x/x.go":              file("package\n"),
+		".gitignore":                       file("/bin/\n"),
+		"bin/broker":                       file(""),
 		".cache/x/x.go":                    file("package\n"),
 		"core/match/with_blank_test.go":    file("package match\n"),
 		"frontends/frontendtest/x_test.go": file("package frontendtest\n"),
 	}
+	for i := range maxRootGoFiles - 1 { // doc.go also counts
+		repo[fmt.Sprintf("file%d.go", i)] = file("package broker\n")
+	}
+	// Types with the same name in different packages are counted separately.
+	for _, pkg := range []string{"core", "storage"} {
+		source := "package " + pkg + "\ntype large[T any] struct{}\n"
+		for i := range maxTypeMethods {
+			source += fmt.Sprintf("func (*large[T]) m%d() {}\n", i)
+		}
+		repo[pkg+"/large.go"] = file(source)
+	}
+	return repo
 }
 
-// inspector collects what breaks the rules.
+// inspector collects rule violations.
 type inspector struct {
 	findings   []string
-	documented map[string]bool // package folders, whether one file has the comment
+	documented map[string]bool // whether each package folder has a package comment
+	methods    map[typeName]int
+	rootFiles  int
 }
 
-func (in *inspector) find(format string, args ...any) {
+// typeName identifies a type within the module.
+type typeName struct{ folder, name string }
+
+func (in *inspector) reportf(format string, args ...any) {
 	in.findings = append(in.findings, fmt.Sprintf(format, args...))
 }
 
-// inspect returns what breaks the rules of the house in fsys, sorted.
+// inspect returns the sorted rule violations in fsys.
 func inspect(fsys fs.FS) []string {
-	in := &inspector{documented: map[string]bool{}}
+	in := &inspector{documented: map[string]bool{}, methods: map[typeName]int{}}
+	gitignore, _ := fs.ReadFile(fsys, ".gitignore") // without it, nothing is ignored
+	ignored := strings.Fields(string(gitignore))
 	err := fs.WalkDir(fsys, ".", func(p string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -208,6 +241,12 @@ func inspect(fsys fs.FS) []string {
 			if name == "testdata" || name == "node_modules" || name != "." && strings.HasPrefix(name, ".") {
 				return fs.SkipDir
 			}
+			if slices.Contains(ignored, "/"+p+"/") || slices.Contains(ignored, name+"/") {
+				return fs.SkipDir
+			}
+			if p != "." && path.Dir(p) == "." && !slices.Contains(topLevelFolders(), name) {
+				in.reportf("%s: top-level folder is not listed in topLevelFolders", p)
+			}
 			return nil
 		}
 		if strings.HasSuffix(name, ".go") {
@@ -215,67 +254,78 @@ func inspect(fsys fs.FS) []string {
 			if err != nil {
 				return err
 			}
-			in.file(p, source)
+			in.checkFile(p, source)
+			if path.Dir(p) == "." {
+				in.rootFiles++
+			}
 		}
 		return nil
 	})
 	if err != nil {
-		in.find("%v", err)
+		in.reportf("%v", err)
+	}
+	if in.rootFiles > maxRootGoFiles {
+		in.reportf(".: %d Go files in the root, limit is %d", in.rootFiles, maxRootGoFiles)
+	}
+	for typ, n := range in.methods {
+		if n > maxTypeMethods {
+			in.reportf("%s: type %s has %d methods, limit is %d", typ.folder, typ.name, n, maxTypeMethods)
+		}
 	}
 	for folder, ok := range in.documented {
 		if !ok {
-			in.find("%s: no package comment that starts with its name", folder)
+			in.reportf("%s: no package comment that starts with its name", folder)
 		}
-		if _, ok := roomOf(folder); !ok {
-			in.find("%s: no rule says what it may import", folder)
+		if _, ok := importRuleFor(folder); !ok {
+			in.reportf("%s: no import rule; add one to importRules", folder)
 		}
 		if slices.Contains([]string{"util", "utils", "common", "helpers", "models", "types", "manager"}, path.Base(folder)) {
-			in.find("%s: a package called %s", folder, path.Base(folder))
+			in.reportf("%s: vague package name %s", folder, path.Base(folder))
 		}
 	}
 	slices.Sort(in.findings)
 	return in.findings
 }
 
-func (in *inspector) file(p string, source []byte) {
+func (in *inspector) checkFile(p string, source []byte) {
 	tokens := token.NewFileSet()
 	f, err := parser.ParseFile(tokens, p, source, parser.ParseComments)
 	if err != nil {
-		in.find("%s: %v", p, err)
+		in.reportf("%s: %v", p, err)
 		return
 	}
 	test := strings.HasSuffix(p, "_test.go")
-	in.imports(p, f, test)
+	in.checkImports(p, f, test)
 	if ast.IsGenerated(f) {
 		return
 	}
-	most := maxFileLines
+	limit := maxFileLines
 	if test {
-		most = maxTestFileLines
+		limit = maxTestFileLines
 	}
-	if n := bytes.Count(source, []byte("\n")); n > most {
-		in.find("%s: %d lines, over %d", p, n, most)
+	if n := bytes.Count(source, []byte("\n")); n > limit {
+		in.reportf("%s: %d lines, limit is %d", p, n, limit)
 	}
 	if !test {
 		folder := path.Dir(p)
-		in.documented[folder] = in.documented[folder] || introduces(f)
-		in.declarations(p, f)
+		in.documented[folder] = in.documented[folder] || hasPackageComment(f)
+		in.checkDeclarations(p, f)
 	}
-	in.sizes(p, f, tokens)
+	in.checkSizes(p, f, tokens)
 }
 
-// introduces tells whether f has a package comment in the usual form.
-func introduces(f *ast.File) bool {
+// hasPackageComment reports whether f has a package comment in the standard form.
+func hasPackageComment(f *ast.File) bool {
 	text := f.Doc.Text()
 	return strings.HasPrefix(text, "Package "+f.Name.Name+" ") || f.Name.Name == "main" && strings.HasPrefix(text, "Command ")
 }
 
-// roomOf returns the room that rules folder.
-func roomOf(folder string) (room, bool) {
-	for _, r := range rooms() {
+// importRuleFor returns the rule that applies to folder.
+func importRuleFor(folder string) (importRule, bool) {
+	for _, r := range importRules() {
 		base, below := r.folder, folder
 		if strings.HasSuffix(base, "/*") {
-			// The room is the folder right below base.
+			// Each direct child of base may also import its own subpackages.
 			base = strings.TrimSuffix(base, "/*")
 			rest, ok := strings.CutPrefix(below, base+"/")
 			if !ok {
@@ -289,15 +339,15 @@ func roomOf(folder string) (room, bool) {
 			return r, true
 		}
 	}
-	return room{}, false
+	return importRule{}, false
 }
 
-func (in *inspector) imports(p string, f *ast.File, test bool) {
-	r, _ := roomOf(path.Dir(p))
-	may := r.imports
+func (in *inspector) checkImports(p string, f *ast.File, test bool) {
+	r, _ := importRuleFor(path.Dir(p))
+	permitted := r.imports
 	if test {
-		// A test outside of its package imports that package.
-		may = slices.Concat(r.imports, r.tests, []string{path.Dir(p)})
+		// An external test package imports the package under test.
+		permitted = slices.Concat(r.imports, r.tests, []string{path.Dir(p)})
 	}
 	for _, spec := range f.Imports {
 		imported, err := strconv.Unquote(spec.Path.Value)
@@ -308,13 +358,13 @@ func (in *inspector) imports(p string, f *ast.File, test bool) {
 		if folder == "" {
 			folder = "."
 		}
-		if !slices.ContainsFunc(may, func(pattern string) bool { return covers(pattern, folder) }) {
-			in.find("%s: imports %s, which it must not know", p, folder)
+		if !slices.ContainsFunc(permitted, func(pattern string) bool { return matchesPattern(pattern, folder) }) {
+			in.reportf("%s: imports %s, which importRules forbids", p, folder)
 		}
 	}
 }
 
-func covers(pattern, folder string) bool {
+func matchesPattern(pattern, folder string) bool {
 	base, deep := strings.CutSuffix(pattern, "...")
 	if !deep {
 		return pattern == folder
@@ -323,40 +373,44 @@ func covers(pattern, folder string) bool {
 	return base == "" || folder == base || strings.HasPrefix(folder, base+"/")
 }
 
-// sizes checks functions and interfaces, wherever they stand.
-func (in *inspector) sizes(p string, f *ast.File, tokens *token.FileSet) {
+// checkSizes checks function lengths and interface sizes, including interface literals.
+func (in *inspector) checkSizes(p string, f *ast.File, tokens *token.FileSet) {
 	ast.Inspect(f, func(n ast.Node) bool {
 		switch n := n.(type) {
 		case *ast.FuncDecl:
 			if lines := tokens.Position(n.End()).Line - tokens.Position(n.Pos()).Line + 1; lines > maxFunctionLines {
-				in.find("%s: function %s has %d lines, over %d", p, n.Name.Name, lines, maxFunctionLines)
+				in.reportf("%s: function %s has %d lines, limit is %d", p, n.Name.Name, lines, maxFunctionLines)
 			}
 		case *ast.InterfaceType:
 			if methods := n.Methods.NumFields(); methods > maxInterfaceMethods {
-				in.find("%s: an interface has %d methods, over %d", p, methods, maxInterfaceMethods)
+				in.reportf("%s: an interface has %d methods, limit is %d", p, methods, maxInterfaceMethods)
 			}
 		}
 		return true
 	})
 }
 
-// declarations checks what a file that is not a test declares.
-func (in *inspector) declarations(p string, f *ast.File) {
+// checkDeclarations checks the top-level declarations of a non-test file.
+func (in *inspector) checkDeclarations(p string, f *ast.File) {
 	for _, d := range f.Decls {
 		switch d := d.(type) {
 		case *ast.FuncDecl:
 			if d.Recv == nil && d.Name.Name == "init" {
-				in.find("%s: func init", p)
+				in.reportf("%s: func init", p)
 			}
-			if d.Name.IsExported() && exportedReceiver(d.Recv) {
-				in.comment(p, d.Name.Name, d.Doc)
+			receiver := receiverType(d.Recv)
+			if receiver != "" {
+				in.methods[typeName{path.Dir(p), receiver}]++
+			}
+			if d.Name.IsExported() && (receiver == "" || ast.IsExported(receiver)) {
+				in.checkComment(p, d.Name.Name, d.Doc)
 			}
 		case *ast.GenDecl:
 			for _, spec := range d.Specs {
 				switch spec := spec.(type) {
 				case *ast.ValueSpec:
 					if d.Tok == token.VAR {
-						in.variables(p, spec)
+						in.checkVariables(p, spec)
 					}
 				case *ast.TypeSpec:
 					doc := spec.Doc
@@ -364,7 +418,7 @@ func (in *inspector) declarations(p string, f *ast.File) {
 						doc = d.Doc
 					}
 					if spec.Name.IsExported() {
-						in.comment(p, spec.Name.Name, doc)
+						in.checkComment(p, spec.Name.Name, doc)
 					}
 				}
 			}
@@ -372,9 +426,10 @@ func (in *inspector) declarations(p string, f *ast.File) {
 	}
 }
 
-func exportedReceiver(recv *ast.FieldList) bool {
+// receiverType returns the name of a method's receiver type, or "" for a function.
+func receiverType(recv *ast.FieldList) string {
 	if recv == nil {
-		return true
+		return ""
 	}
 	t := recv.List[0].Type
 	for {
@@ -386,25 +441,25 @@ func exportedReceiver(recv *ast.FieldList) bool {
 		case *ast.IndexListExpr:
 			t = x.X
 		case *ast.Ident:
-			return x.IsExported()
+			return x.Name
 		default:
-			return true
+			return ""
 		}
 	}
 }
 
-func (in *inspector) comment(p, name string, doc *ast.CommentGroup) {
+func (in *inspector) checkComment(p, name string, doc *ast.CommentGroup) {
 	text := strings.TrimSpace(doc.Text())
 	for _, article := range []string{"A ", "An ", "The "} {
 		text = strings.TrimPrefix(text, article)
 	}
 	if !regexp.MustCompile(`^` + regexp.QuoteMeta(name) + `\b`).MatchString(text) {
-		in.find("%s: %s has no comment that starts with its name", p, name)
+		in.reportf("%s: %s has no comment that starts with its name", p, name)
 	}
 }
 
-// variables allows errors, and the blank name that proves an interface.
-func (in *inspector) variables(p string, spec *ast.ValueSpec) {
+// checkVariables permits only sentinel errors and blank interface assertions at package level.
+func (in *inspector) checkVariables(p string, spec *ast.ValueSpec) {
 	for i, name := range spec.Names {
 		if name.Name == "_" {
 			continue
@@ -412,11 +467,11 @@ func (in *inspector) variables(p string, spec *ast.ValueSpec) {
 		if i < len(spec.Values) && isError(name.Name, spec.Values[i]) {
 			continue
 		}
-		in.find("%s: package-level var %s", p, name.Name)
+		in.reportf("%s: package-level var %s", p, name.Name)
 	}
 }
 
-// isError tells whether a variable is an error by its name and its value.
+// isError reports whether a variable's name and initializer make it a sentinel error.
 func isError(name string, value ast.Expr) bool {
 	if alias, ok := value.(*ast.SelectorExpr); ok {
 		return strings.HasPrefix(name, "Err") && alias.Sel.Name == name // re-exported from another package
