@@ -29,7 +29,10 @@ type InterceptError struct {
 	Err   error // wraps ErrRejected or ErrInterceptorPanic
 }
 
+// Error returns the text of the underlying error.
 func (e *InterceptError) Error() string { return e.Err.Error() }
+
+// Unwrap returns the underlying error.
 func (e *InterceptError) Unwrap() error { return e.Err }
 
 // Target is the destination of a publish: either a queue or a topic.
