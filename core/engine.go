@@ -199,9 +199,6 @@ func (e *Engine) Now() int64 { return e.clock.Now() }
 // most this number, from all later ones. The queue need not exist yet.
 func (c *Client) LastSeq(queue string) Seq { return c.engine.seq.lastSeq() }
 
-// LastSeq returns the newest sequence that a message has.
-func (e *Engine) LastSeq() Seq { return e.seq.lastSeq() }
-
 // BlockProducers makes every publish fail with reason, until it is called with nil. Consumers are unaffected.
 func (e *Engine) BlockProducers(reason error) {
 	if reason == nil {

@@ -10,22 +10,10 @@ import (
 	"github.com/leasemq/broker/core/access"
 )
 
-// ReservedQueue tells whether a name is that of a queue that a frontend keeps for its
-// sessions and subscriptions. No client can write one as the name of its own, and what
-// is done with one is for its frontend to allow.
-func ReservedQueue(name string) bool {
-	for _, prefix := range [...]string{"mqtt/", "share/", "dsub/", "temp/"} {
-		if strings.HasPrefix(name, prefix) {
-			return true
-		}
-	}
-	return false
-}
-
 // ReservedQueue reports whether name belongs to a frontend's internal queue, such as that of a session. The
 // ACL does not apply to these queues, so a frontend must reject such names from its clients.
 func (c *Client) ReservedQueue(name string) bool {
-	return ReservedQueue(name) || slices.ContainsFunc(c.engine.reservedPrefixes, func(p string) bool { return strings.HasPrefix(name, p) })
+	return slices.ContainsFunc(c.engine.reservedPrefixes, func(p string) bool { return strings.HasPrefix(name, p) })
 }
 
 // reservedTopics is the prefix of temporary reply topics. Any client that knows such a topic may publish to
