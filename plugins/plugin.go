@@ -2,7 +2,7 @@
 //
 // A plugin implements [Plugin] and at least one of [Frontend], [Authenticator], [Runner], [QueuePolicy],
 // [core.Interceptor] and [core.Observer]. It may also implement [Reloader], [Enabler], [QueueReserver],
-// [FileChecker], [Describer] and [io.Closer]. The built-in protocols use this API and nothing private.
+// [FileChecker], [Describer], [BannerProvider] and [io.Closer]. The built-in protocols use only this API.
 package plugins
 
 import (

@@ -247,6 +247,19 @@ func TestSchemaRulesReload(t *testing.T) {
 	expectOrders(t, n, "unchecked")
 }
 
+func TestReloadWarnsThatTheFirstRuleNeedsARestart(t *testing.T) {
+	var log harness.LogBuffer
+	n, err := broker.Run(t.Context(), broker.WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+	check(t, err)
+	defer n.Close()
+	config := n.Config()
+	config.Section("jsonschema").(*jsonschema.Config).Rules = []jsonschema.Rule{{Queue: "q", SchemaFile: "q.json"}}
+	check(t, n.Reload(config))
+	if got := log.String(); strings.Count(got, "needs a restart") != 1 || !strings.Contains(got, "plugin=jsonschema") {
+		t.Errorf("want one restart warning, for jsonschema:\n%s", got)
+	}
+}
+
 func TestRetainedAndSystemMessagesAreNotInterceptedOnReplay(t *testing.T) {
 	n := startNode(t)
 	c := harness.DialMQTT(t, n.Addr("mqtt"), harness.MQTTSession{ID: "device", Expiry: 60})

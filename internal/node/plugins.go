@@ -137,8 +137,12 @@ func (s *pluginSet) reload(c configs.Config) (err error) {
 	s.mu.Lock()
 	running := slices.Clone(s.running)
 	s.mu.Unlock() // a reload that hangs on a file must not block shutdown
-	for p, r := range implementing[plugins.Reloader](running) {
-		err = errors.Join(err, p.run("Reload", func() error { return r.Reload(c.Section(p.name)) }))
+	for p, r := range implementing[plugins.Reloader](s.all) {
+		if slices.Contains(running, p) {
+			err = errors.Join(err, p.run("Reload", func() error { return r.Reload(c.Section(p.name)) }))
+		} else if !reflect.DeepEqual(p.impl.Config(), c.Section(p.name)) {
+			p.log.Warn("settings of a disabled plugin changed; enabling it needs a restart", "plugin", p.name)
+		}
 	}
 	return err
 }
