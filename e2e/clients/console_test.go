@@ -8,14 +8,14 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// TestConsoleInABrowser works through the web console as a person does, with names and
-// bodies that are markup. No page breaks a rule of accessibility, or logs an error.
+// TestConsoleInABrowser drives the web console using names and bodies that contain markup. It fails on
+// accessibility violations and browser errors.
 func TestConsoleInABrowser(t *testing.T) {
-	t.Parallel() // it waits most of the time
+	t.Parallel() // mostly idle
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
 	chromium := os.Getenv("LEASEMQ_CHROMIUM")
 	if chromium == "" {
-		harness.Unavailable(t, "there is no browser; LEASEMQ_CHROMIUM names one")
+		harness.Unavailable(t, "no browser found; set LEASEMQ_CHROMIUM")
 	}
 	harness.NeedPackage(t, "playwright-core")
 	harness.NeedPackage(t, "@axe-core/playwright")

@@ -12,24 +12,24 @@ import (
 	"time"
 )
 
-// Path is where the console is served.
+// Path is the URL prefix of the console.
 const Path = "/console/"
 
-// policy lets the browser run and load what is served here, and nothing else.
+// policy is the Content-Security-Policy. It allows only same-origin resources and no inline code.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"frame-ancestors 'none'; base-uri 'none'; form-action 'none'"
 
 //go:embed static
 var static embed.FS
 
-// file is a file of the console as it is sent.
+// file is an embedded file with its response headers.
 type file struct {
-	body []byte
-	kind string
-	tag  string
+	body        []byte
+	contentType string
+	etag        string
 }
 
-// New returns the handler of everything below Path.
+// New returns a handler for all URLs under Path.
 func New() http.Handler {
 	files := readFiles()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -43,9 +43,9 @@ func New() http.Handler {
 			return
 		}
 		h := w.Header()
-		h.Set("Content-Type", f.kind)
-		h.Set("ETag", f.tag)
-		h.Set("Cache-Control", "no-cache") // kept, and asked for: a new version shows at once
+		h.Set("Content-Type", f.contentType)
+		h.Set("ETag", f.etag)
+		h.Set("Cache-Control", "no-cache") // always revalidate, so upgrades take effect immediately
 		h.Set("Content-Security-Policy", policy)
 		h.Set("Cross-Origin-Opener-Policy", "same-origin")
 		h.Set("Referrer-Policy", "no-referrer")
@@ -54,8 +54,8 @@ func New() http.Handler {
 	})
 }
 
-// readFiles returns the files by name. Those that are compiled in can be read, and have
-// a known type: a test opens each.
+// readFiles returns the embedded files by name. It panics if a file is unreadable or has an unknown
+// extension; the tests request every file to rule that out.
 func readFiles() map[string]file {
 	const folder = "static"
 	entries, err := static.ReadDir(folder)
@@ -69,13 +69,13 @@ func readFiles() map[string]file {
 			panic(fmt.Sprintf("console: %v", err))
 		}
 		sum := sha256.Sum256(body)
-		files[e.Name()] = file{body: body, kind: kindOf(e.Name()), tag: `"` + hex.EncodeToString(sum[:16]) + `"`}
+		files[e.Name()] = file{body: body, contentType: contentTypeOf(e.Name()), etag: `"` + hex.EncodeToString(sum[:16]) + `"`}
 	}
 	return files
 }
 
-// kindOf returns the type of a file. The system's own table may lack some.
-func kindOf(name string) string {
+// contentTypeOf returns a file's MIME type. It avoids the system MIME table, which may be incomplete.
+func contentTypeOf(name string) string {
 	switch path.Ext(name) {
 	case ".html":
 		return "text/html; charset=utf-8"
@@ -86,5 +86,5 @@ func kindOf(name string) string {
 	case ".svg":
 		return "image/svg+xml"
 	}
-	panic("console: " + name + " is of no type that a browser is told")
+	panic("console: unknown content type for " + name)
 }

@@ -24,7 +24,7 @@ func get(t *testing.T, name string, header ...string) *httptest.ResponseRecorder
 	return w
 }
 
-// sources are the files as they stand in the folder, by name.
+// sources returns the contents of the static directory by file name.
 func sources(t *testing.T) map[string]string {
 	t.Helper()
 	files := map[string]string{}
@@ -43,8 +43,7 @@ func sources(t *testing.T) map[string]string {
 	return files
 }
 
-// TestFilesAreServedAsTheyStand: with their type, and a policy that lets nothing else run.
-func TestFilesAreServedAsTheyStand(t *testing.T) {
+func TestServesFilesWithSecurityHeaders(t *testing.T) {
 	kinds := map[string]string{".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 	for name, want := range sources(t) {
 		w := get(t, name)
@@ -53,41 +52,40 @@ func TestFilesAreServedAsTheyStand(t *testing.T) {
 		}
 		h := w.Header()
 		if kind := kinds[path.Ext(name)]; kind == "" || !strings.HasPrefix(h.Get("Content-Type"), kind) {
-			t.Errorf("%s is sent as %q, want %q", name, h.Get("Content-Type"), kind)
+			t.Errorf("%s: Content-Type = %q, want %q", name, h.Get("Content-Type"), kind)
 		}
 		if p := h.Get("Content-Security-Policy"); !strings.HasPrefix(p, "default-src 'none'; script-src 'self'; style-src 'self';") || strings.Contains(p, "unsafe") {
-			t.Errorf("%s has the policy %q", name, p)
+			t.Errorf("%s: unexpected Content-Security-Policy %q", name, p)
 		}
 		if h.Get("X-Content-Type-Options") != "nosniff" || h.Get("Cache-Control") != "no-cache" {
-			t.Errorf("%s has the headers %v", name, h)
+			t.Errorf("%s: headers = %v, want nosniff and no-cache", name, h)
 		}
 	}
 	if w := get(t, ""); w.Body.String() != get(t, "index.html").Body.String() {
-		t.Error("the folder does not show index.html")
+		t.Error("the console root does not serve index.html")
 	}
 	for _, name := range []string{"none.js", "../console.go", "static/app.js"} {
 		if w := get(t, name); w.Code != http.StatusNotFound {
-			t.Errorf("%s answers %d", name, w.Code)
+			t.Errorf("%s: status = %d, want 404", name, w.Code)
 		}
 	}
 }
 
-// TestFilesThatABrowserHasAreNotSentAgain: it asks by the hash of their contents.
-func TestFilesThatABrowserHasAreNotSentAgain(t *testing.T) {
+func TestETagRevalidation(t *testing.T) {
 	tag := get(t, "app.js").Header().Get("ETag")
 	if tag == "" || tag == get(t, "api.js").Header().Get("ETag") {
-		t.Fatalf("the tag of app.js is %q", tag)
+		t.Fatalf("app.js: ETag %q is empty or not unique", tag)
 	}
 	if w := get(t, "app.js", "If-None-Match", tag); w.Code != http.StatusNotModified || w.Body.Len() > 0 {
-		t.Errorf("asked with its tag, app.js answers %d with %d bytes", w.Code, w.Body.Len())
+		t.Errorf("matching ETag: got status %d and %d bytes, want 304 and no body", w.Code, w.Body.Len())
 	}
 	if w := get(t, "app.js", "If-None-Match", `"old"`); w.Code != http.StatusOK {
-		t.Errorf("asked with an old tag, app.js answers %d", w.Code)
+		t.Errorf("stale ETag: status = %d, want 200", w.Code)
 	}
 }
 
-// TestFilesReferToEachOther: to files that are there, to all of them, and to none elsewhere.
-func TestFilesReferToEachOther(t *testing.T) {
+// TestFileReferences checks that there are no broken references, unused files or external URLs.
+func TestFileReferences(t *testing.T) {
 	files := sources(t)
 	refers := regexp.MustCompile(`(?:from |import |import\(|src=|href=|url\()["']?([^"'#>)\s]+\.(?:js|css|svg))["']?`)
 	used := map[string]bool{"index.html": true}
@@ -95,11 +93,11 @@ func TestFilesReferToEachOther(t *testing.T) {
 		for _, m := range refers.FindAllStringSubmatch(text, -1) {
 			target := strings.TrimPrefix(m[1], "./")
 			if _, ok := files[target]; !ok {
-				t.Errorf("%s refers to %s, which is not there", name, m[1])
+				t.Errorf("%s refers to missing file %s", name, m[1])
 			}
 			used[target] = true
 		}
-		text = strings.ReplaceAll(text, "http://www.w3.org/2000/svg", "") // a name, not an address
+		text = strings.ReplaceAll(text, "http://www.w3.org/2000/svg", "") // an XML namespace, never fetched
 		if found := regexp.MustCompile(`["'(]https?://[^$"']+`).FindString(text); found != "" && found != "'http://127.0.0.1:9325" {
 			t.Errorf("%s refers to %s", name, found)
 		}
@@ -111,8 +109,9 @@ func TestFilesReferToEachOther(t *testing.T) {
 	}
 }
 
-// TestNothingIsInline: the policy would stop it, and text would become markup.
-func TestNothingIsInline(t *testing.T) {
+// TestNoInlineCodeOrHTMLInjection forbids inline code, which the Content-Security-Policy would block, and DOM
+// APIs that parse text as markup.
+func TestNoInlineCodeOrHTMLInjection(t *testing.T) {
 	page := regexp.MustCompile(`(?i)<script(?:[^>]*src=)?[^>]*>[^<]|<style|\son\w+=|\sstyle=|javascript:`)
 	module := regexp.MustCompile(`HTML|createContextualFragment|document\.write|DOMParser|srcdoc|\beval\(|new Function|setAttribute\('style'`)
 	for name, text := range sources(t) {
@@ -121,14 +120,13 @@ func TestNothingIsInline(t *testing.T) {
 			forbidden = page
 		}
 		if found := forbidden.FindString(text); found != "" {
-			t.Errorf("%s has %q", name, found)
+			t.Errorf("%s contains forbidden text %q", name, found)
 		}
 	}
 }
 
-// TestCommandsAreThoseOfTheReference: what the console shows as the same from the command
-// line can be run.
-func TestCommandsAreThoseOfTheReference(t *testing.T) {
+// TestCommandsMatchCLIReference checks that the commands and flags shown in the console exist.
+func TestCommandsMatchCLIReference(t *testing.T) {
 	b, err := os.ReadFile("../../../docs/cli.md")
 	if err != nil {
 		t.Fatal(err)
@@ -141,17 +139,17 @@ func TestCommandsAreThoseOfTheReference(t *testing.T) {
 		for _, m := range regexp.MustCompile(`cli\('([^']+)'`).FindAllStringSubmatch(text, -1) {
 			commands++
 			if !strings.Contains(reference, "\n## broker "+m[1]+"\n") {
-				t.Errorf("%s shows broker %s, which is no command", name, m[1])
+				t.Errorf("%s shows unknown command broker %s", name, m[1])
 			}
 		}
 		for _, m := range regexp.MustCompile(` flag: '([^']+)'`).FindAllStringSubmatch(text, -1) {
 			flags++
 			if !strings.Contains(set, " --"+m[1]+" ") {
-				t.Errorf("%s shows broker queue set --%s, which is no flag", name, m[1])
+				t.Errorf("%s shows unknown flag broker queue set --%s", name, m[1])
 			}
 		}
 	}
 	if commands < 15 || flags < 8 {
-		t.Errorf("found %d commands and %d flags: the console writes them in another way", commands, flags)
+		t.Errorf("found only %d commands and %d flags; update the patterns in this test", commands, flags)
 	}
 }

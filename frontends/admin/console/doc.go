@@ -1,23 +1,22 @@
-// Package console is the web console of a broker: files that the admin listener
-// serves, and that a browser runs.
+// Package console implements the web console, a set of static files served by the admin listener.
 //
-// The files are plain HTML, CSS and ES modules. They are compiled in as they stand:
-// there is no build step, and no page loads anything from elsewhere. The browser is
-// told to run nothing but them (Content-Security-Policy), so that a body or a name
-// with markup in it stays text.
+// The files are plain HTML, CSS and ES modules embedded in the binary. There is no build step and no external
+// resource. A Content-Security-Policy blocks all other scripts, as a second defense against markup in queue
+// names and message bodies.
 //
-// The console has no way of its own to the broker. It asks /api/v1 of the listener that
-// it came from, as the command line does: the same rules hold, and on a standby the
-// requests are relayed to the primary.
+// Like the CLI, the console is a client of the admin API at /api/v1. The same access rules apply, and a
+// standby forwards its requests to the primary.
 //
-// # The modules
+// # Modules
 //
-//	app.js          the frame: which page is open, and the one loop that asks for it
-//	api.js          requests, and their errors in the words of the API
-//	dom.js          the only place where elements are made; text is never markup
-//	chart.js        lines of what a page has seen since it was opened
-//	parts.js        what pages share: tables, dialogs, fields, commands to copy
-//	*page.js        one page each: it draws once, and then updates what it drew
+//	app.js          routing and the polling loop
+//	api.js          admin API client
+//	dom.js          element creation; never parses text as markup
+//	chart.js        charts of samples collected in the browser
+//	components.js   shared tables, dialogs, form fields and code blocks
+//	format.js       formatting of numbers, times and CLI commands
+//	*page.js        one page each, rendered once and updated in place
+//	*tab.js         tabs of the queue page
 //
-// [New] may be called from any goroutine, and its handler serves any number at once.
+// The handler returned by [New] is safe for concurrent use.
 package console

@@ -1,10 +1,10 @@
-// Requests to the API of the listener that this page came from.
+// Client for the admin API of the node that served this page.
 
 const base = new URL('../', document.baseURI);
-const answerWait = 15_000;
-let skew = 0; // of the broker's clock, in milliseconds
+const readTimeout = 15_000;
+let skew = 0; // broker clock minus browser clock, in milliseconds
 
-// APIError is an answer that is an error, in the words of the API.
+// APIError is an error response from the API.
 export class APIError extends Error {
   constructor(status, code, message) {
     super(message);
@@ -13,50 +13,50 @@ export class APIError extends Error {
   }
 }
 
-// now is the time by the broker's clock, which the ages of messages are told by.
+// now returns the broker's current time, so that clock skew does not distort message ages.
 export const now = () => Date.now() + skew;
 
-// path escapes the parts of a path: a name may have any sign in it.
+// path escapes and joins URL path segments. Names may contain any character.
 export const path = (...parts) => parts.map(encodeURIComponent).join('/');
 
-// get asks for api/v1/what, with those parameters that have a value.
-export function get(what, query = {}, signal = undefined) {
+// get fetches an endpoint under api/v1, omitting empty query parameters.
+export function get(endpoint, query = {}, signal = undefined) {
   const given = Object.entries(query).filter(([, v]) => v !== '' && v !== undefined && v !== null);
   const search = given.length ? `?${new URLSearchParams(given)}` : '';
-  return send('GET', what + search, undefined, signal, answerWait);
+  return send('GET', endpoint + search, undefined, signal, readTimeout);
 }
 
-// ask has the broker do something. What may take long is waited for.
-export const ask = (method, what, body) => send(method, what, body, undefined, 11 * 60_000);
+// request sends a modifying request. The timeout is long enough for slow operations such as backups.
+export const request = (method, endpoint, body) => send(method, endpoint, body, undefined, 11 * 60_000);
 
-// ready returns the checks of readiness.
+// ready returns the results of the readiness checks.
 export async function ready(signal) {
-  const answer = await fetch(new URL('readyz?verbose', base), { signal: limited(signal, answerWait), cache: 'no-store' });
-  const checks = [...(await answer.text()).matchAll(/^\[([+-])\] ([^:\n]+): (.*)$/gm)];
-  return { ok: answer.ok, checks: checks.map(([, sign, name, remark]) => ({ ok: sign === '+', name, remark })) };
+  const response = await fetch(new URL('readyz?verbose', base), { signal: withTimeout(signal, readTimeout), cache: 'no-store' });
+  const checks = [...(await response.text()).matchAll(/^\[([+-])\] ([^:\n]+): (.*)$/gm)];
+  return { ok: response.ok, checks: checks.map(([, sign, name, detail]) => ({ ok: sign === '+', name, detail })) };
 }
 
-async function send(method, what, body, signal, wait) {
-  const answer = await fetch(new URL(`api/v1/${what}`, base), {
+async function send(method, endpoint, body, signal, wait) {
+  const response = await fetch(new URL(`api/v1/${endpoint}`, base), {
     method,
     cache: 'no-store',
-    signal: limited(signal, wait),
+    signal: withTimeout(signal, wait),
     headers: body === undefined ? {} : { 'Content-Type': 'application/json' },
     body: body === undefined ? undefined : JSON.stringify(body),
   });
-  const date = Date.parse(answer.headers.get('Date') ?? '');
-  // The header has whole seconds, and a request takes its time.
+  const date = Date.parse(response.headers.get('Date') ?? '');
+  // Ignore small differences: the Date header has one-second resolution and includes network latency.
   if (date && Math.abs(date - Date.now()) > 2000) skew = date - Date.now();
   else if (date) skew = 0;
-  const text = await answer.text();
-  if (answer.ok) return text ? JSON.parse(text) : null;
+  const text = await response.text();
+  if (response.ok) return text ? JSON.parse(text) : null;
   let error = {};
   try {
     ({ error } = JSON.parse(text));
   } catch {
-    // A proxy in front has answered.
+    // The response is not JSON, so it probably came from a reverse proxy.
   }
-  throw new APIError(answer.status, error.code ?? '', error.message ?? `the answer is ${answer.status} ${answer.statusText}`);
+  throw new APIError(response.status, error.code ?? '', error.message ?? `HTTP ${response.status} ${response.statusText}`);
 }
 
-const limited = (signal, wait) => AbortSignal.any([AbortSignal.timeout(wait), ...(signal ? [signal] : [])]);
+const withTimeout = (signal, wait) => AbortSignal.any([AbortSignal.timeout(wait), ...(signal ? [signal] : [])]);

@@ -1,12 +1,11 @@
-// The frame: which page is open, and the one loop that asks for what it shows.
+// Routing and the polling loop.
 //
-// A page is a function of the parts of its address. It returns a title, a node that it
-// draws once, and poll, which asks the broker and updates the node. poll is given a
-// signal that ends with the page.
+// A page is a function that takes the URL's path segments and returns a title, a DOM node and a poll
+// function. poll fetches data and updates the node. Its signal is aborted when the user navigates away.
 
 import { APIError, get } from './api.js';
-import { el, fill, say } from './dom.js';
-import { reason } from './parts.js';
+import { el, fill, setText } from './dom.js';
+import { reason } from './components.js';
 import { backupsPage } from './backupspage.js';
 import { clusterPage } from './clusterpage.js';
 import { deadLettersPage } from './deadletterspage.js';
@@ -15,15 +14,15 @@ import { queuePage } from './queuepage.js';
 import { queuesPage } from './queuespage.js';
 import { topicsPage } from './topicspage.js';
 
-const pollEvery = 2000; // milliseconds
-const pollRarely = 20_000; // while the node does not answer
-const share = 10; // a poll that takes long is made so much more seldom
-const patience = 400; // for which the page before stays
+const pollInterval = 2000; // milliseconds
+const maxPollInterval = 20_000; // backoff limit while the broker is unreachable
+const slowPollFactor = 10; // wait at least this multiple of the last poll's duration
+const renderDelay = 400; // milliseconds to keep showing the previous page while the next one loads
 
 const pages = [
   { at: '', name: 'Overview', open: overviewPage },
-  { at: 'queues', name: 'Queues', open: ([queue, part], query, frame) => (queue ? queuePage(queue, part, query, frame) : queuesPage(query, frame)) },
-  { at: 'dead-letters', name: 'Dead letters', open: (_, query, frame) => deadLettersPage(query, frame) },
+  { at: 'queues', name: 'Queues', open: ([queue, part], query, app) => (queue ? queuePage(queue, part, query, app) : queuesPage(query, app)) },
+  { at: 'dead-letters', name: 'Dead letters', open: (_, query, app) => deadLettersPage(query, app) },
   { at: 'topics', name: 'Topics', open: topicsPage },
   { at: 'cluster', name: 'Cluster', open: clusterPage, clustered: true },
   { at: 'backups', name: 'Backups', open: backupsPage },
@@ -31,44 +30,43 @@ const pages = [
 
 const main = document.getElementById('main');
 const link = document.getElementById('link');
-const node = {}; // what the node says of itself, from the first answer on
+const node = {}; // response of GET /node; empty until it has loaded
 let open = { end: new AbortController() };
-let due = false; // somebody has asked for a poll since the last one began
-let ring = () => {};
-const wake = () => { due = true; ring(); };
+let due = false; // an immediate poll was requested since the last one started
+let cancelPause = () => {};
+const wake = () => { due = true; cancelPause(); };
 
-// show opens the page that the address names.
+// show opens the page for the current URL fragment.
 function show() {
   const [where, query] = location.hash.replace(/^#\/?/, '').split('?');
   let parts;
   try {
     parts = where.split('/').map(decodeURIComponent);
   } catch {
-    parts = ['?']; // an address that was cut off
+    parts = ['?']; // invalid percent-encoding
   }
   const page = pages.find((p) => p.at === parts[0]);
   open.end.abort();
   open = { end: new AbortController() };
   document.getElementById('notice')?.remove();
-  document.querySelector('dialog')?.close(); // it was of the page before
-  if (page) Object.assign(open, page.open(parts.slice(1), new URLSearchParams(query), { node, again: wake }));
-  else Object.assign(open, { title: 'No such page', node: el('p', {}, 'Nothing is at this address. ', el('a', { href: '#/' }, 'Go to the overview')) });
+  document.querySelector('dialog')?.close(); // it belongs to the previous page
+  if (page) Object.assign(open, page.open(parts.slice(1), new URLSearchParams(query), { node, refresh: wake }));
+  else Object.assign(open, { title: 'Page not found', node: el('p', {}, 'This page does not exist. ', el('a', { href: '#/' }, 'Go to the overview')) });
   document.title = `${open.title} – LeaseMQ`;
-  open.trouble = el('p', { class: 'problem', role: 'alert', hidden: true });
+  open.errorBanner = el('p', { class: 'problem', role: 'alert', hidden: true });
   drawNav(page);
-  open.node.hidden = !!open.poll; // an empty table would say that there is nothing
-  if (open.poll) setTimeout(draw, patience, open);
+  open.node.hidden = !!open.poll; // avoid showing empty tables before the data has loaded
+  if (open.poll) setTimeout(draw, renderDelay, open);
   else draw(open);
   wake();
 }
 
-// draw puts a page in the place of the one before: when it has something to show, so that
-// nothing jumps, or when that takes long.
+// draw replaces the previous page. To avoid flicker, it runs after the first poll or after renderDelay.
 function draw(page) {
-  if (page !== open || page.trouble.isConnected) return;
+  if (page !== open || page.errorBanner.isConnected) return;
   const first = !main.querySelector('h1');
-  fill(main, el('h1', {}, page.title), page.trouble, page.node);
-  for (const a of document.querySelectorAll('nav [aria-current]')) { // which a phone may have no room for
+  fill(main, el('h1', {}, page.title), page.errorBanner, page.node);
+  for (const a of document.querySelectorAll('nav [aria-current]')) { // scroll into view on narrow screens
     const nav = a.parentNode;
     nav.scrollLeft = a.offsetLeft + a.offsetWidth - nav.offsetLeft - nav.offsetWidth;
   }
@@ -83,59 +81,59 @@ function drawNav(page) {
   }, p.name)));
 }
 
-// loop asks for what the open page shows, for as long as somebody can see it.
+// loop polls the current page while the browser tab is visible.
 async function loop() {
-  let lost = null; // since when the node does not answer
-  for (let wait = pollEvery; ;) {
+  let offlineSince = null; // time of the first connection failure, or null if connected
+  for (let wait = pollInterval; ;) {
     const page = open;
     due = false;
     const began = performance.now();
     try {
       if (!node.version) await describe(page.end.signal);
       await page.poll?.(page.end.signal);
-      lost = null;
-      page.trouble.hidden = true;
+      offlineSince = null;
+      page.errorBanner.hidden = true;
       page.node.hidden = false;
     } catch (err) {
-      if (page !== open) continue; // it was left meanwhile
+      if (page !== open) continue; // the user navigated away
       if (err instanceof APIError) {
-        lost = null;
-        page.trouble.hidden = false;
-        say(page.trouble, reason(err));
-        // What is not there has no buttons. What was asked for in a wrong way can be put right.
+        offlineSince = null;
+        page.errorBanner.hidden = false;
+        setText(page.errorBanner, reason(err));
+        // Hide the controls of a missing resource, but keep them after a 400 so the user can fix the input.
         if (err.status === 404) page.node.hidden = true;
         if (err.status === 400) page.node.hidden = false;
       } else if (err instanceof TypeError || err.name === 'TimeoutError') {
-        lost ??= new Date();
+        offlineSince ??= new Date();
       } else {
         console.error(err);
       }
     }
     draw(page);
-    link.hidden = !lost;
-    if (lost) say(link, `Not connected since ${lost.toLocaleTimeString('sv')}.${page.node.hidden ? '' : ' What you see is as it was then.'}`);
+    link.hidden = !offlineSince;
+    if (offlineSince) setText(link, `Not connected since ${offlineSince.toLocaleTimeString('sv')}.${page.node.hidden ? '' : ' The data shown may be out of date.'}`);
     const took = performance.now() - began;
-    wait = lost ? Math.min(pollRarely, wait * 1.5) : Math.max(pollEvery, share * took);
+    wait = offlineSince ? Math.min(maxPollInterval, wait * 1.5) : Math.max(pollInterval, slowPollFactor * took);
     if (page === open) await pause(wait);
     while (document.hidden) {
       due = false;
-      await pause(pollRarely);
+      await pause(maxPollInterval);
     }
   }
 }
 
-// pause waits, or until wake is called.
+// pause sleeps for wait milliseconds or until wake is called.
 async function pause(wait) {
   if (due) return;
   await new Promise((resolve) => {
     const timer = setTimeout(resolve, wait);
-    ring = () => { clearTimeout(timer); resolve(); };
+    cancelPause = () => { clearTimeout(timer); resolve(); };
   });
 }
 
 async function describe(signal) {
   Object.assign(node, await get('node', {}, signal));
-  say(document.getElementById('node'), [node.name, node.version].filter(Boolean).join(' · '));
+  setText(document.getElementById('node'), [node.name, node.version].filter(Boolean).join(' · '));
   drawNav(pages.find((p) => p.at === location.hash.replace(/^#\/?/, '').split(/[/?]/)[0]));
 }
 

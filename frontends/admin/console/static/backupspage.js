@@ -1,48 +1,48 @@
-// The backups that this node keeps.
+// The Backups page lists the backups stored on this node.
 
-import { ask, get, path } from './api.js';
+import { request, get, path } from './api.js';
 import { el, sync } from './dom.js';
-import { button, dialog, empty, field, row, table, text } from './parts.js';
-import { bytes, cli, moment } from './words.js';
+import { button, dialog, empty, field, row, table, text } from './components.js';
+import { bytes, cli, timestamp } from './format.js';
 
-const columns = ['Backup', 'Made', '#Size', 'Path on the node', ''];
+const columns = ['Backup', 'Created', '#Size', 'Path', ''];
 
-export function backupsPage(_, __, { again }) {
+export function backupsPage(_, __, { refresh }) {
   const list = table('Backups', columns);
-  const none = empty('This node keeps no backup. One is made while the broker goes on, and has all that was acknowledged before.');
+  const none = empty('No backups on this node. Backups run online and include every write acknowledged before they start.');
   none.hidden = true;
   list.node.hidden = true;
   return {
     title: 'Backups',
-    node: el('div', {}, el('div', { class: 'tools' }, button('Make a backup', () => create(again), 'main')), list.node, none,
-      el('p', { class: 'about' }, 'A backup shares files with the broker. Copy it to another disk, and delete it here, since messages that are deleted later keep their space as long as it is there.')),
+    node: el('div', {}, el('div', { class: 'tools' }, button('Create backup', () => create(refresh), 'main')), list.node, none,
+      el('p', { class: 'about' }, 'A backup shares files with the live database, so it prevents the space of deleted messages from being reclaimed. Copy it to another disk, then delete it here.')),
     async poll(signal) {
       const backups = (await get('backups', {}, signal)).backups ?? [];
       list.node.hidden = !backups.length;
       none.hidden = !list.node.hidden;
-      sync(list.body, backups, (b) => b.name + b.created_at, (b) => row([b.name, el('time', {}, moment(b.created_at)), bytes(b.bytes), el('code', {}, b.path), button('Delete', () => remove(b.name, again))], columns));
+      sync(list.body, backups, (b) => b.name + b.created_at, (b) => row([b.name, el('time', {}, timestamp(b.created_at)), bytes(b.bytes), el('code', {}, b.path), button('Delete', () => remove(b.name, refresh))], columns));
     },
   };
 }
 
-function create(again) {
+function create(refresh) {
   const name = text({ required: true, value: new Date().toISOString().slice(0, 10) });
   dialog({
-    title: 'Make a backup', label: 'Make it', fields: [field('Name', name)],
+    title: 'Create backup', label: 'Create', fields: [field('Name', name)],
     command: () => name.value && cli('backup create', [name.value]),
     async run() {
-      const made = await ask('POST', 'backups', { name: name.value });
-      again();
-      return `${made.name} is made: ${bytes(made.bytes)} in ${made.path}.`;
+      const made = await request('POST', 'backups', { name: name.value });
+      refresh();
+      return `Created backup ${made.name}: ${bytes(made.bytes)} in ${made.path}.`;
     },
   });
 }
 
-const remove = (name, again) => dialog({
-  title: `Delete the backup ${name}`, label: 'Delete the backup', danger: true, typed: name,
+const remove = (name, refresh) => dialog({
+  title: `Delete backup ${name}`, label: 'Delete backup', danger: true, typed: name,
   command: () => cli('backup rm', [name]),
   async run() {
-    await ask('DELETE', path('backups', name));
-    again();
+    await request('DELETE', path('backups', name));
+    refresh();
   },
 });

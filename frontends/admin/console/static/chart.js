@@ -1,43 +1,42 @@
-// Lines of what was polled since the console was opened.
+// Line charts of the samples collected since the console was opened.
 
-import { el, say, set } from './dom.js';
+import { el, setText, set } from './dom.js';
 
-const most = 5 * 60_000; // milliseconds from edge to edge, once there are so many
-const least = 60_000;
-const kept = 20; // things that have a history
+const maxWindow = 5 * 60_000; // milliseconds
+const minWindow = 60_000;
+const maxHistories = 20;
 const width = 600;
 const height = 120;
 
 const histories = new Map();
 
-// history returns the samples of a thing, the oldest first. Those of the things that were
-// looked at last are kept.
+// history returns the samples stored under a key, oldest first. It evicts the least recently used key.
 export function history(of) {
   const samples = histories.get(of) ?? [];
   histories.delete(of);
   histories.set(of, samples);
-  if (histories.size > kept) histories.delete(histories.keys().next().value);
+  if (histories.size > maxHistories) histories.delete(histories.keys().next().value);
   return samples;
 }
 
-// sample adds counters to a history: messages there are, and messages that have arrived.
-// What has left is what arrived and is not there.
+// sample records the current depth and the cumulative number of enqueued messages. The outgoing rate is
+// derived from the two.
 export function sample(samples, messages, arrived) {
   const time = performance.now();
   const last = samples.at(-1);
   const next = { time, messages, arrived, in: null, out: null };
-  // A count that falls behind is that of another queue with the same name.
+  // A decreasing counter means that the queue was deleted and recreated.
   if (last && arrived >= last.arrived && time > last.time && time - last.time < 60_000) {
     const seconds = (time - last.time) / 1000;
     next.in = (arrived - last.arrived) / seconds;
     next.out = Math.max(0, arrived - last.arrived - (messages - last.messages)) / seconds;
   }
   samples.push(next);
-  while (samples[0].time < time - most) samples.shift();
+  while (samples[0].time < time - maxWindow) samples.shift();
   return next;
 }
 
-// chart draws up to three lines: each has a name, and takes its value from a sample.
+// chart draws a line chart. Each line has a name and a function that extracts its value from a sample.
 export function chart(title, lines, write) {
   const top = el('span', { class: 'top' });
   const values = lines.map((line, i) => {
@@ -48,15 +47,15 @@ export function chart(title, lines, write) {
   const svg = el('svg', { viewBox: `0 0 ${width} ${height}`, preserveAspectRatio: 'none', 'aria-hidden': 'true' }, cursor, values.map((v) => v.path));
   const when = el('span');
   let samples = [];
-  let at = null; // where the pointer is, from 0 to 1
-  let shown = least;
+  let at = null; // horizontal pointer position, from 0 to 1
+  let shown = minWindow;
   const since = el('span');
 
   const x = (s, end) => width * (1 - (end - s.time) / shown);
   function draw() {
     const end = samples.at(-1)?.time ?? 0;
-    shown = Math.max(least, end - (samples[0]?.time ?? end));
-    say(since, `${Math.round(shown / 60_000)} min ago`);
+    shown = Math.max(minWindow, end - (samples[0]?.time ?? end));
+    setText(since, `${Math.round(shown / 60_000)} min ago`);
     const high = ceiling(Math.max(0, ...samples.flatMap((s) => lines.map((l) => l.of(s) ?? 0))));
     const chosen = at === null ? samples.at(-1) : nearest(end - (1 - at) * shown);
     for (const v of values) {
@@ -68,10 +67,10 @@ export function chart(title, lines, write) {
       }
       set(v.path, 'd', points === 1 ? `${d}h-1` : d || null);
       const value = chosen && v.of(chosen);
-      say(v.value, value === null || value === undefined ? '–' : write(value));
+      setText(v.value, value === null || value === undefined ? '–' : write(value));
     }
-    say(top, write(high));
-    say(when, at === null || !chosen ? 'now' : `${Math.round((end - chosen.time) / 1000)} s ago`);
+    setText(top, write(high));
+    setText(when, at === null || !chosen ? 'now' : `${Math.round((end - chosen.time) / 1000)} s ago`);
     set(cursor, 'class', at === null ? 'cursor' : 'cursor on');
     if (chosen) for (const side of ['x1', 'x2']) set(cursor, side, x(chosen, end).toFixed(1));
   }
@@ -90,7 +89,7 @@ export function chart(title, lines, write) {
   return { node, update(next) { samples = next; draw(); } };
 }
 
-// ceiling returns the next of 1, 2, 5, 10, 20 and so on.
+// ceiling rounds n up to 1, 2, 5, 10, 20 and so on.
 function ceiling(n) {
   if (n <= 1) return 1;
   const power = 10 ** Math.floor(Math.log10(n));
@@ -98,14 +97,14 @@ function ceiling(n) {
 }
 
 const perSecond = [
-  { name: 'in', of: (s) => s.in },
-  { name: 'out', of: (s) => s.out },
+  { name: 'Incoming', of: (s) => s.in },
+  { name: 'Outgoing', of: (s) => s.out },
 ];
 
-// charts are those of a history: how many messages there are, and how fast they go.
+// charts returns the queue depth and message rate charts.
 export function charts(write, writeRate) {
-  const depth = chart('Messages', [{ name: '', of: (s) => s.messages }], write);
-  const rates = chart('Messages a second', perSecond, writeRate);
+  const depth = chart('Queued messages', [{ name: '', of: (s) => s.messages }], write);
+  const rates = chart('Message rates (msg/s)', perSecond, writeRate);
   return {
     node: el('div', { class: 'charts' }, depth.node, rates.node),
     update(samples) { depth.update(samples); rates.update(samples); },

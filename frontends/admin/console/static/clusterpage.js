@@ -1,103 +1,103 @@
-// The nodes of a cluster: who leads, how far each is, and what a fail-over would cost.
+// The Cluster page shows node roles, replication lag and failover readiness.
 
-import { ask, get } from './api.js';
-import { el, fill, say, set, sync } from './dom.js';
-import { button, code, dialog, empty, field, problem, row, table } from './parts.js';
-import { bytes, cli, count } from './words.js';
+import { request, get } from './api.js';
+import { el, fill, setText, set, sync } from './dom.js';
+import { button, code, dialog, empty, field, problem, row, table } from './components.js';
+import { bytes, cli, count } from './format.js';
 
-const columns = ['Node', 'Role', '#Behind', '#Applied', '#Clients', 'Version', 'Remark'];
+const columns = ['Node', 'Role', '#Lag', '#Applied', '#Clients', 'Version', 'Warning'];
 
-export function clusterPage(_, __, { node, again }) {
-  const figures = el('dl', { class: 'figures' });
+export function clusterPage(_, __, { node, refresh }) {
+  const metrics = el('dl', { class: 'metrics' });
   const loss = el('p', { class: 'about' });
   const list = table('Nodes', columns);
   const compared = el('div');
   const failed = problem();
-  const verify = button('Compare the nodes', async () => {
+  const verify = button('Verify replicas', async () => {
     verify.disabled = true;
-    failed.say(null);
-    fill(compared, el('p', { role: 'status' }, 'Each node reads all that it stores. That takes a while.'));
+    failed.setText(null);
+    fill(compared, el('p', { role: 'status' }, 'Computing a checksum of the data on each node. This may take a while.'));
     try {
-      fill(compared, outcome(await ask('POST', 'cluster/verify')));
+      fill(compared, outcome(await request('POST', 'cluster/verify')));
     } catch (err) {
       fill(compared);
-      failed.say(err);
+      failed.setText(err);
     }
     verify.disabled = false;
   });
-  const alone = empty('This node stands alone. Two brokers and a witness, or three brokers, keep one state:');
-  alone.append(' ', el('code', {}, 'broker cluster demo'), ' shows it on this machine.');
+  const standalone = empty('This node is standalone. A cluster needs two brokers and a witness, or three brokers. Run');
+  standalone.append(' ', el('code', {}, 'broker cluster demo'), ' to try one locally.');
   const rest = el('div', { class: 'stack', hidden: true },
-    el('div', { class: 'tools' }, button('Hand over', () => handover(again)), verify), failed.node, compared,
-    figures, loss, list.node, el('h2', {}, 'The same from the command line'), code(`${cli('cluster status')}\n${cli('cluster verify')}`).node);
+    el('div', { class: 'tools' }, button('Hand over', () => handover(refresh)), verify), failed.node, compared,
+    metrics, loss, list.node, el('h2', {}, 'CLI equivalent'), code(`${cli('cluster status')}\n${cli('cluster verify')}`).node);
   return {
     title: 'Cluster',
-    node: el('div', {}, alone, rest),
+    node: el('div', {}, standalone, rest),
     async poll(signal) {
-      alone.hidden = !!node.name;
+      standalone.hidden = !!node.name;
       rest.hidden = !node.name;
       if (!node.name) return;
       const st = await get('cluster', {}, signal);
-      sync(figures, [
+      sync(metrics, [
         ['Primary', st.primary || 'none'], ['This node', `${st.node}, ${st.role}`], ['Epoch', count(st.epoch)],
-        ['Leader of the log', st.log.leader || 'none'], ['Log', st.log.max_bytes ? `${bytes(st.log.bytes)} of ${bytes(st.log.max_bytes)}` : '–'],
-      ], (f) => f[0], figure);
-      const [how, what] = whatIsLost(st, node.sync);
+        ['Log leader', st.log.leader || 'none'], ['Log size', st.log.max_bytes ? `${bytes(st.log.bytes)} of ${bytes(st.log.max_bytes)}` : '–'],
+      ], (f) => f[0], metric);
+      const [how, what] = failoverRisk(st, node.sync);
       set(loss, 'class', how);
-      say(loss, what);
+      setText(loss, what);
       sync(list.body, st.nodes, (n) => n.node, nodeRow);
     },
   };
 }
 
-function figure([label]) {
+function metric([label]) {
   const value = el('dd');
-  return { node: el('div', {}, el('dt', {}, label), value), update: ([, text]) => say(value, text) };
+  return { node: el('div', {}, el('dt', {}, label), value), update: ([, text]) => setText(value, text) };
 }
 
-// whatIsLost tells what the loss of the primary would cost, and how that is shown.
-function whatIsLost(st, waits) {
+// failoverRisk returns a CSS class and a description of the impact of losing the primary.
+function failoverRisk(st, syncMode) {
   const standbys = st.nodes.filter((n) => n.role === 'standby' && n.reachable && !n.warning);
-  if (!st.primary) return ['problem', 'There is no primary: clients wait until there is one.'];
-  if (!st.log.leader) return ['problem', 'The log has no leader: clients wait until most of the nodes reach each other.'];
-  if (!standbys.length) return ['warning', 'No standby could take over: if the primary is lost now, clients wait until it is back.'];
-  const keepers = st.nodes.filter((n) => n.keeps_log);
-  const others = keepers.filter((n) => n.reachable && n.node !== st.primary);
-  if (keepers.length && others.length <= keepers.length / 2) {
-    const gone = keepers.filter((n) => !n.reachable).map((n) => n.node).join(' and ');
-    return ['warning', `The log is also kept by ${gone}, not reached now. If the primary is lost as well, clients wait until one of them is back.`];
+  if (!st.primary) return ['problem', 'No primary. The cluster is unavailable until one is elected.'];
+  if (!st.log.leader) return ['problem', 'The replication log has no leader. The cluster is unavailable until a quorum is restored.'];
+  if (!standbys.length) return ['warning', 'No standby is ready for failover. If the primary fails, the cluster is unavailable until it recovers.'];
+  const logReplicas = st.nodes.filter((n) => n.keeps_log);
+  const others = logReplicas.filter((n) => n.reachable && n.node !== st.primary);
+  if (logReplicas.length && others.length <= logReplicas.length / 2) {
+    const gone = logReplicas.filter((n) => !n.reachable).map((n) => n.node).join(' and ');
+    return ['warning', `Unreachable log replicas: ${gone}. If the primary also fails, the cluster is unavailable until one of these nodes recovers.`];
   }
-  if (waits === 'async') return ['about', 'Answers do not wait for the log (cluster.sync: async): what was acknowledged last may be lost with the primary.'];
-  const kept = 'If the primary is lost now, nothing is lost that was acknowledged.';
+  if (syncMode === 'async') return ['about', 'Replication is asynchronous (cluster.sync: async). Recently acknowledged writes may be lost if the primary fails.'];
+  const kept = 'No acknowledged writes will be lost if the primary fails.';
   if (st.log.durability !== 'unsynced') return ['about', kept];
-  return ['about', `${kept} The log acknowledges before it is on disk: the last moments may be lost if a majority of the machines loses power at once.`];
+  return ['about', `${kept} The log acknowledges writes before syncing them to disk, so recent writes may be lost if a majority of nodes lose power at once.`];
 }
 
 function nodeRow(n) {
   const r = row([el('code', {}, n.node), '', '', '', '', '', ''], columns);
   return { node: r.node, update(next) {
     const clients = Object.values(next.clients ?? {}).reduce((a, b) => a + b, 0);
-    const known = next.reachable && next.role !== 'witness'; // which keeps the log, and no state
-    [next.role, known ? count(next.lag) : '', known ? count(next.applied) : '', known ? count(clients) : '', next.version ?? '', next.reachable ? next.warning ?? '' : next.warning ?? 'cannot be reached']
-      .forEach((t, i) => r.say(i + 1, t));
+    const known = next.reachable && next.role !== 'witness'; // a witness stores the log but no queue state
+    [next.role, known ? count(next.lag) : '', known ? count(next.applied) : '', known ? count(clients) : '', next.version ?? '', next.reachable ? next.warning ?? '' : next.warning ?? 'unreachable']
+      .forEach((t, i) => r.setText(i + 1, t));
   } };
 }
 
 const outcome = (v) => [
-  el('p', { role: 'status' }, v.equal ? `All nodes store the same at position ${count(v.sequence)} of the log.` : `The nodes differ, or not all have answered, at position ${count(v.sequence)} of the log.`),
-  el('dl', { class: 'facts' }, v.nodes.map((n) => [el('dt', {}, n.node), el('dd', {}, n.error ?? n.sha256)])),
+  el('p', { role: 'status' }, v.equal ? `All replicas match at position ${count(v.sequence)} of the log.` : `Replicas differ or did not respond at position ${count(v.sequence)} of the log.`),
+  el('dl', { class: 'properties' }, v.nodes.map((n) => [el('dt', {}, n.node), el('dd', {}, n.error ?? n.sha256)])),
 ];
 
-async function handover(again) {
+async function handover(refresh) {
   const to = el('select', {}, el('option', { value: '' }, 'any standby'));
   dialog({
-    title: 'Hand over', about: 'The primary commits what it has accepted, and another node takes its place. Clients are served again within moments.',
-    label: 'Hand over', fields: [field('To', to)],
+    title: 'Hand over', about: 'The primary commits its pending writes and a standby is promoted. Clients are briefly interrupted.',
+    label: 'Hand over', fields: [field('New primary', to)],
     command: () => cli('cluster handover', [], { to: to.value }),
     async run() {
-      await ask('POST', 'cluster/handover', to.value ? { to: to.value } : {});
-      again();
-      return 'The primary has handed over.';
+      await request('POST', 'cluster/handover', to.value ? { to: to.value } : {});
+      refresh();
+      return 'Handover complete.';
     },
   });
   const { nodes } = await get('cluster').catch(() => ({ nodes: [] }));

@@ -1,10 +1,10 @@
-// The only place where elements are made. Children that are not nodes become text, and
-// nothing is ever read as markup: names, bodies and headers come from anybody.
+// DOM helpers. All elements are created here. Names, bodies and headers are untrusted, so strings always
+// become text nodes and are never parsed as markup.
 
 const svgNames = new Set(['svg', 'path', 'line']);
 
-// el makes an element. Properties whose name begins with "on" are listeners; of the rest
-// null and false are left out, true is an attribute without a value.
+// el creates an element. Properties starting with "on" become event listeners and the rest attributes. null
+// and false omit an attribute; true sets it without a value.
 export function el(name, properties = {}, ...children) {
   const node = svgNames.has(name)
     ? document.createElementNS('http://www.w3.org/2000/svg', name)
@@ -17,18 +17,18 @@ export function el(name, properties = {}, ...children) {
   return node;
 }
 
-// set gives an attribute a value, if it has another one.
+// set updates an attribute if its value has changed.
 export function set(node, key, value) {
   if (value === null || value === undefined || value === false) node.removeAttribute(key);
   else if (node.getAttribute(key) !== String(value)) node.setAttribute(key, value === true ? '' : value);
 }
 
-// say gives a node a text, if it has another one: a selection in it survives a poll.
-export function say(node, text) {
+// setText updates a node's text only if it has changed, which preserves the user's selection across polls.
+export function setText(node, text) {
   if (node.textContent !== String(text)) node.textContent = text;
 }
 
-// fill replaces what is in a node.
+// fill replaces a node's children.
 export function fill(node, ...children) {
   node.replaceChildren(...nodes(children));
   return node;
@@ -39,12 +39,12 @@ function nodes(children) {
     .map((c) => (c instanceof Node ? c : document.createTextNode(String(c))));
 }
 
-// sync has parent show one child for each item, in their order. A child is made once for
-// each key, and then updated, so that focus and selection stay where they are.
+// sync renders one child of parent per item, in order. Children are reused by key to preserve focus and
+// selection.
 export function sync(parent, items, key, make) {
-  const had = parent.made ?? new Map();
+  const had = parent.entries ?? new Map();
   const has = new Map(items.map((item) => [key(item), item]));
-  // What has gone goes first: a node that is put elsewhere loses the focus.
+  // Remove stale children first so the others need not move; moving a node drops its focus.
   for (const [k, entry] of had) if (!has.has(k)) entry.node.remove();
   let at = parent.firstChild;
   for (const [k, item] of has) {
@@ -54,5 +54,5 @@ export function sync(parent, items, key, make) {
     if (entry.node === at) at = at.nextSibling;
     else parent.insertBefore(entry.node, at);
   }
-  parent.made = has;
+  parent.entries = has;
 }

@@ -1,64 +1,64 @@
-// The overview: is the node well, what is waiting, where does it come and go.
+// The Overview page shows node health, message totals and rates.
 
 import { get, ready } from './api.js';
 import { charts, history, sample } from './chart.js';
-import { el, fill, say, set, sync } from './dom.js';
-import { link, queueLink, row, table } from './parts.js';
-import { age, count, plural, rate } from './words.js';
+import { el, fill, setText, set, sync } from './dom.js';
+import { link, queueLink, row, table } from './components.js';
+import { age, count, plural, rate } from './format.js';
 import { snippets } from './snippets.js';
 
-const looked = 100; // queues whose states are counted
-const listed = 8;
-const named = 5; // dead-letter queues
+const maxSampled = 100; // message states are summed over this many of the largest queues
+const maxListed = 8;
+const maxNamed = 5; // dead-letter queues named in the warning
 
 export function overviewPage(_, __, { node }) {
   const checks = el('ul');
   const verdict = el('summary');
   const health = el('details', { class: 'health' }, verdict, checks);
-  const figures = el('dl', { class: 'figures' });
+  const metrics = el('dl', { class: 'metrics' });
   const lines = charts(count, rate);
-  const deepest = queueTable('Deepest queues', 'Messages', (q) => count(q.stats.messages));
-  const busiest = queueTable('Busiest queues', 'In a second', (q) => rate(q.rate));
+  const deepest = queueTable('Largest queues', 'Messages', (q) => count(q.stats.messages));
+  const busiest = queueTable('Busiest queues', 'Incoming (msg/s)', (q) => rate(q.rate));
   const letters = el('span', { class: 'list' });
   const more = el('span');
-  const dead = el('p', { class: 'warning', hidden: true }, 'Dead letters wait in ', letters, more, '. ', link('#/dead-letters', 'See why'));
+  const dead = el('p', { class: 'warning', hidden: true }, 'Dead-lettered messages in ', letters, more, '. ', link('#/dead-letters', 'View details'));
   const troubles = el('span');
-  const degraded = el('p', { class: 'warning', hidden: true }, 'The cluster is not whole: ', troubles, '. ', link('#/cluster', 'See what that means'));
+  const degraded = el('p', { class: 'warning', hidden: true }, 'The cluster is degraded: ', troubles, '. ', link('#/cluster', 'View details'));
   const lists = el('div', { class: 'columns' }, deepest.node, busiest.node);
   const start = el('section', { hidden: true });
-  const rest = el('div', { class: 'stack' }, degraded, dead, figures, lines.node, lists, start);
-  const before = new Map(); // of each queue, what had arrived when
+  const rest = el('div', { class: 'stack' }, degraded, dead, metrics, lines.node, lists, start);
+  const before = new Map(); // previous enqueue counter and sample time, by queue name
 
   async function poll(signal) {
     const state = await ready(signal);
     const failed = state.checks.filter((c) => !c.ok);
-    say(verdict, failed.length ? `Clients cannot be served: ${failed.map((c) => c.name).join(', ')}` : 'Clients are served');
+    setText(verdict, failed.length ? `Node is not ready: ${failed.map((c) => c.name).join(', ')}` : 'Node is ready');
     if (health.className !== (failed.length ? 'health bad' : 'health')) health.open = failed.length > 0;
     set(health, 'class', failed.length ? 'health bad' : 'health');
     sync(checks, state.checks, (c) => c.name, check);
     if (!state.ok) {
-      rest.hidden = true; // the checks say why
+      rest.hidden = true; // show only the readiness checks
       return;
     }
     const [all, cluster] = await Promise.all([
-      get('overview', { limit: looked }, signal), node.name ? get('cluster', {}, signal) : { troubles: [] },
+      get('overview', { limit: maxSampled }, signal), node.name ? get('cluster', {}, signal) : { troubles: [] },
     ]);
     draw(all);
     degraded.hidden = !cluster.troubles.length;
-    say(troubles, cluster.troubles.join('; '));
+    setText(troubles, cluster.troubles.join('; '));
     rest.hidden = false;
   }
   function draw(all) {
-    const dying = all.dead_letters;
+    const deadLetterQueues = all.dead_letters;
     const sum = (of) => all.largest.reduce((n, q) => n + q.stats[of], 0);
-    const less = all.others > 0 ? `, in the ${looked} largest queues` : '';
-    sync(figures, [
+    const less = all.others > 0 ? `, in the ${maxSampled} largest queues` : '';
+    sync(metrics, [
       ['Ready', sum('ready'), less], ['In flight', sum('in_flight'), less], ['Delayed', sum('delayed'), less],
-      ['Queues', all.queues, ''], ['Dead letters', dying.reduce((n, q) => n + q.stats.messages, 0), ''],
-    ], (f) => f[0], figure);
-    dead.hidden = !dying.length;
-    sync(letters, dying.slice(0, named), (q) => q.name, letterCount);
-    say(more, dying.length > named ? ` and ${plural(dying.length - named, 'other queue')}` : '');
+      ['Queues', all.queues, ''], ['Dead letters', deadLetterQueues.reduce((n, q) => n + q.stats.messages, 0), ''],
+    ], (f) => f[0], metric);
+    dead.hidden = !deadLetterQueues.length;
+    sync(letters, deadLetterQueues.slice(0, maxNamed), (q) => q.name, deadLetterCount);
+    setText(more, deadLetterQueues.length > maxNamed ? ` and ${plural(deadLetterQueues.length - maxNamed, 'other queue')}` : '');
 
     const samples = history('all');
     sample(samples, all.messages, all.arrived);
@@ -70,32 +70,32 @@ export function overviewPage(_, __, { node }) {
     }
     before.clear();
     for (const q of all.largest) before.set(q.name, { arrived: q.stats.arrived, time });
-    deepest.update(all.largest.filter((q) => q.stats.messages > 0).slice(0, listed), 'Every queue is empty.');
-    busiest.update(all.largest.filter((q) => q.rate > 0).sort((a, b) => b.rate - a.rate).slice(0, listed), 'Nothing comes in at the moment.');
+    deepest.update(all.largest.filter((q) => q.stats.messages > 0).slice(0, maxListed), 'All queues are empty.');
+    busiest.update(all.largest.filter((q) => q.rate > 0).sort((a, b) => b.rate - a.rate).slice(0, maxListed), 'No incoming messages.');
     if (start.hidden && node.listeners) {
-      fill(start, el('h2', {}, 'Start here'), snippets(node, 'orders', true));
+      fill(start, el('h2', {}, 'Getting started'), snippets(node, 'orders', true));
       start.hidden = false;
-      // Who has no queue yet looks for how to begin.
-      if (!all.queues) figures.before(start);
+      // Show the examples first if there are no queues yet.
+      if (!all.queues) metrics.before(start);
     }
   }
   return { title: 'Overview', node: el('div', {}, health, rest), poll };
 }
 
 function check(c) {
-  const remark = el('span');
-  return { node: el('li', {}, el('b', {}, c.name), ' ', remark), update: (next) => say(remark, next.ok ? next.remark : `failed: ${next.remark}`) };
+  const detail = el('span');
+  return { node: el('li', {}, el('b', {}, c.name), ' ', detail), update: (next) => setText(detail, next.ok ? next.detail : `failed: ${next.detail}`) };
 }
 
-function letterCount({ name }) {
+function deadLetterCount({ name }) {
   const n = el('span');
-  return { node: el('span', {}, queueLink(name), ' ', n), update: (q) => say(n, `(${count(q.stats.messages)})`) };
+  return { node: el('span', {}, queueLink(name), ' ', n), update: (q) => setText(n, `(${count(q.stats.messages)})`) };
 }
 
-function figure(f) {
+function metric(f) {
   const value = el('dd');
   const label = el('dt', {}, f[0]);
-  return { node: el('div', {}, label, value), update([name, n, remark]) { say(value, count(n)); say(label, name + remark); } };
+  return { node: el('div', {}, label, value), update([name, n, detail]) { setText(value, count(n)); setText(label, name + detail); } };
 }
 
 function queueTable(title, column, value) {
@@ -105,10 +105,10 @@ function queueTable(title, column, value) {
   return { node: el('section', {}, el('h2', {}, title), t.node, none), update(queues, otherwise) {
     t.node.hidden = !queues.length;
     none.hidden = queues.length > 0;
-    say(none, otherwise);
+    setText(none, otherwise);
     sync(t.body, queues, (q) => q.name, (q) => {
       const r = row([queueLink(q.name), '', ''], columns);
-      return { node: r.node, update(next) { r.say(1, value(next)); r.say(2, age(next.stats.oldest)); } };
+      return { node: r.node, update(next) { r.setText(1, value(next)); r.setText(2, age(next.stats.oldest)); } };
     });
   } };
 }

@@ -1,9 +1,9 @@
-// The queues, in pages, and how to create one.
+// The Queues page lists and creates queues.
 
-import { ask, get } from './api.js';
-import { el, say, set, sync } from './dom.js';
-import { button, choice, dialog, empty, field, link, queueHash, queueLink, row, table, text } from './parts.js';
-import { age, bytes, cli, count } from './words.js';
+import { request, get } from './api.js';
+import { el, setText, set, sync } from './dom.js';
+import { button, choice, dialog, empty, field, link, queueHash, queueLink, row, table, text } from './components.js';
+import { age, bytes, cli, count } from './format.js';
 
 const perPage = 50;
 const columns = ['Queue', 'Kind', '#Ready', '#In flight', '#Delayed', '#Size', '#Oldest', 'Dead-letter queue'];
@@ -16,36 +16,36 @@ export function queuesPage(query) {
   const first = link('', 'First page');
   const none = empty();
   const filter = text({
-    type: 'search', value: prefix, 'data-filter': true, placeholder: 'Names that begin with …', 'aria-label': 'Names that begin with', title: 'Press / to come here',
+    type: 'search', value: prefix, 'data-filter': true, placeholder: 'Filter by name prefix', 'aria-label': 'Filter by name prefix', title: 'Press / to focus',
     oninput() {
       prefix = filter.value;
       after = '';
-      // The address keeps the filter, without a step for each letter.
+      // Store the filter in the URL without adding a history entry per keystroke.
       history.replaceState(null, '', hash(''));
       refresh();
     },
   });
   const hash = (from) => `#/queues${from || prefix ? `?${new URLSearchParams({ ...(prefix && { prefix }), ...(from && { after: from }) })}` : ''}`;
 
-  let asked = 0;
+  let lastRequest = 0;
   async function poll(signal) {
-    const mine = ++asked;
+    const requestID = ++lastRequest;
     const page = await get('queues', { prefix, after, limit: perPage }, signal);
-    if (mine !== asked) return; // what is typed has changed since
+    if (requestID !== lastRequest) return; // superseded by a newer request
     sync(list.body, page.queues, (q) => q.name, queueRow);
     list.node.hidden = !page.queues.length;
     none.hidden = !list.node.hidden;
-    say(none, prefix || after ? 'No queue has such a name.' : 'There is no queue yet. Create one, or send to one from a client: see the overview for how.');
+    setText(none, prefix || after ? 'No matching queues.' : 'No queues yet. Add one here, or see the Overview page for client examples.');
     next.hidden = !page.next;
     first.hidden = !after;
     if (page.next) set(next, 'href', hash(page.next));
     set(first, 'href', hash(''));
   }
-  const refresh = () => poll().catch(() => {}); // the loop says what is wrong
+  const refresh = () => poll().catch(() => {}); // the polling loop reports errors
 
   return {
     title: 'Queues', poll,
-    node: el('div', {}, el('div', { class: 'tools' }, filter, button('Create a queue', () => create(prefix), 'main')),
+    node: el('div', {}, el('div', { class: 'tools' }, filter, button('Add a new queue', () => create(prefix), 'main')),
       list.node, none, el('p', { class: 'pages' }, first, next)),
   };
 }
@@ -54,7 +54,7 @@ function queueRow(q) {
   const dead = el('span');
   const r = row([queueLink(q.name), '', '', '', '', '', '', dead], columns);
   return { node: r.node, update({ stats, settings }) {
-    [settings.kind, count(stats.ready), count(stats.in_flight), count(stats.delayed), bytes(stats.bytes), age(stats.oldest)].forEach((t, i) => r.say(i + 1, t));
+    [settings.kind, count(stats.ready), count(stats.in_flight), count(stats.delayed), bytes(stats.bytes), age(stats.oldest)].forEach((t, i) => r.setText(i + 1, t));
     const name = settings.redelivery.dead_letter_queue;
     if (dead.textContent !== name) dead.replaceChildren(...(name ? [queueLink(name)] : []));
   } };
@@ -64,16 +64,16 @@ function create(prefix) {
   const name = text({ required: true, value: prefix, oninput() {
     if (name.value.endsWith('.fifo') !== (kind.value === 'fifo')) kind.value = name.value.endsWith('.fifo') ? 'fifo' : 'standard';
   } });
-  const kind = choice([['standard', 'standard'], ['fifo', 'FIFO: in order, without duplicates'], ['priority', 'priority: 0 to 9']]);
+  const kind = choice([['standard', 'standard'], ['fifo', 'FIFO: ordered and deduplicated'], ['priority', 'priority: 0 to 9']]);
   const dead = text();
-  const most = el('input', { type: 'number', min: 1, max: 1000, value: 5 });
-  const receives = field('Most receives', most, 'Then a message goes there.');
-  const flags = () => ({ kind: kind.value === 'priority' && 'priority', 'dead-letter-queue': dead.value, 'max-receives': dead.value && most.value });
+  const maxReceives = el('input', { type: 'number', min: 1, max: 1000, value: 5 });
+  const receives = field('Max receives', maxReceives, 'Receives allowed before a message is dead-lettered.');
+  const flags = () => ({ kind: kind.value === 'priority' && 'priority', 'dead-letter-queue': dead.value, 'max-receives': dead.value && maxReceives.value });
   dialog({
-    title: 'Create a queue', label: 'Create',
+    title: 'Add a new queue', label: 'Add queue',
     fields: [
-      field('Name', name, 'That of a FIFO queue ends in .fifo.'), field('Kind', kind),
-      field('Dead-letter queue', dead, 'Gets the messages that were received too often. It has to be there. Empty: none.'),
+      field('Name', name, 'FIFO queue names must end in .fifo.'), field('Kind', kind),
+      field('Dead-letter queue', dead, 'Optional. An existing queue for messages that exceed the receive limit.'),
       receives,
     ],
     command() {
@@ -82,8 +82,8 @@ function create(prefix) {
     },
     async run() {
       const settings = { kind: kind.value };
-      if (dead.value) settings.redelivery = { dead_letter_queue: dead.value, max_receives: Number(most.value) };
-      await ask('POST', 'queues', { name: name.value, settings });
+      if (dead.value) settings.redelivery = { dead_letter_queue: dead.value, max_receives: Number(maxReceives.value) };
+      await request('POST', 'queues', { name: name.value, settings });
       location.hash = queueHash(name.value);
     },
   });

@@ -1,11 +1,11 @@
-// How clients reach a queue at this node, to be copied.
+// Example client commands that use this node's addresses.
 
 import { el } from './dom.js';
-import { code } from './parts.js';
-import { cli, shell } from './words.js';
+import { code } from './components.js';
+import { cli, shell } from './format.js';
 
-// snippets shows a text for each way that there is. create begins with a queue that is not
-// there yet.
+// snippets renders examples for the CLI and each enabled protocol. If create is true, they create the queue
+// first.
 export function snippets(node, queue, create = false) {
   const at = node.listeners ?? {};
   const all = [{ name: 'Command line', text: broker(queue, create) }];
@@ -15,8 +15,7 @@ export function snippets(node, queue, create = false) {
   return el('div', { class: 'snippets' }, all.map((s) => el('section', {}, el('h3', {}, s.name), code(lines(s.text), s.name).node)));
 }
 
-// lines lets a line that has no room go on further in, so that one can tell where the next
-// begins.
+// lines wraps each line in a span, which gives long commands a hanging indent.
 const lines = (text) => text.split('\n').map((line, i, all) => el('span', { class: 'line' }, line, i < all.length - 1 && '\n'));
 
 const broker = (queue, create) => [
@@ -27,7 +26,7 @@ const broker = (queue, create) => [
 
 function sqs(node, queue, create) {
   const { url_base: base, account, region, signed } = node.sqs;
-  const endpoint = base || `http://${reached(node.listeners.sqs)}`;
+  const endpoint = base || `http://${clientAddress(node.listeners.sqs)}`;
   const url = `${endpoint}/${account}/${encodeURIComponent(queue)}`;
   const key = signed ? 'KEY' : 'x';
   const fifo = queue.endsWith('.fifo');
@@ -46,7 +45,7 @@ function stomp(node, queue) {
   return `echo ${shell(`send /queue/${queue} hello`)} | python3 -m stomp -H ${host} -P ${port}${user} -F /dev/stdin`;
 }
 
-// A queue gets what is published to the topics that it is bound to.
+// MQTT clients publish to topics, so the example binds the queue first.
 function mqtt(node, queue) {
   const [host, port] = parts(node.listeners.mqtt);
   const user = node.users ? ' -u USER -P PASSWORD' : '';
@@ -57,9 +56,8 @@ function mqtt(node, queue) {
   ].join('\n');
 }
 
-// reached is an address as it is reached from here: a node that listens everywhere does
-// not say at which of its names.
-const reached = (address) => parts(address).join(':');
+// clientAddress replaces a wildcard listen host with the host name that the browser used.
+const clientAddress = (address) => parts(address).join(':');
 
 function parts(address) {
   const at = address.lastIndexOf(':');

@@ -1,20 +1,20 @@
-// What pages share.
+// UI components shared by the pages.
 
 import { APIError } from './api.js';
-import { el, fill, say } from './dom.js';
+import { el, fill, setText } from './dom.js';
 
 let names = 0;
 
-// name returns an id that no other element has.
+// name returns a unique element ID.
 const name = () => `x${++names}`;
 
 export const link = (to, ...text) => el('a', { href: to }, ...text);
 
-// queueLink leads to the page of a queue, or to a part of it.
+// queueLink returns a link to a queue's page.
 export const queueLink = (queue, ...text) => link(queueHash(queue), ...(text.length ? text : [queue]));
 export const queueHash = (queue, part = '') => `#/queues/${encodeURIComponent(queue)}${part && `/${part}`}`;
 
-// code shows what can be copied: a command line, or a text of several lines.
+// code renders a code block with a Copy button.
 export function code(text, label = 'Command line') {
   const pre = el('pre', { tabindex: 0, role: 'region', 'aria-label': label }, text);
   const copy = el('button', {
@@ -22,42 +22,40 @@ export function code(text, label = 'Command line') {
     async onclick() {
       try {
         await navigator.clipboard.writeText(pre.textContent);
-        say(copy, 'Copied');
+        setText(copy, 'Copied');
       } catch {
-        // Not every page may: it has to come by HTTPS, or from this machine.
+        // The clipboard API requires HTTPS or localhost. Select the text instead.
         getSelection().selectAllChildren(pre);
-        say(copy, 'Selected');
+        setText(copy, 'Selected');
       }
-      setTimeout(() => say(copy, 'Copy'), 1500);
+      setTimeout(() => setText(copy, 'Copy'), 1500);
     },
   }, 'Copy');
-  return { node: el('div', { class: 'code' }, pre, copy), say: (next) => say(pre, next) };
+  return { node: el('div', { class: 'code' }, pre, copy), setText: (next) => setText(pre, next) };
 }
 
-// kind tells columns apart: one that begins with "#" has numbers, one without a name has
-// what can be done with the row.
-const kind = (column) => (column.startsWith('#') ? 'number' : column ? null : 'acts');
+// kind returns a column's CSS class. A "#" prefix marks a numeric column; an unnamed column holds actions.
+const kind = (column) => (column.startsWith('#') ? 'number' : column ? null : 'actions');
 
-// table has a head, and a body whose rows dom.sync makes.
+// table creates a table with a header and an empty body for dom.sync to fill.
 export function table(label, columns) {
   const body = el('tbody');
   const head = columns.map((c) => el('th', { scope: 'col', class: kind(c) }, c.replace('#', '') || el('span', { class: 'hidden' }, 'Actions')));
   return { body, node: el('div', { class: 'scroll', tabindex: 0, role: 'region', 'aria-label': label }, el('table', {}, el('thead', {}, el('tr', {}, head)), body)) };
 }
 
-// row makes a row whose cells are texts that change, or nodes that stay. cells returns
-// them for an item: a text for each column that write has, a node where it has none.
+// row creates a table row from strings or nodes. setText(i, text) updates cell i.
 export function row(cells, columns) {
   const made = cells.map((cell, i) => el('td', { class: kind(columns[i]) }, cell));
-  return { node: el('tr', {}, made), say: (i, text) => say(made[i], text) };
+  return { node: el('tr', {}, made), setText: (i, text) => setText(made[i], text) };
 }
 
-// field is an input with a label and, if it needs one, a remark.
-export function field(label, input, remark = '') {
+// field wraps an input with a label and optional help text.
+export function field(label, input, detail = '') {
   const id = name();
   input.id = id;
-  if (remark) input.setAttribute('aria-describedby', `${id}r`);
-  return el('div', { class: 'field' }, el('label', { for: id }, label), input, remark && el('small', { id: `${id}r` }, remark));
+  if (detail) input.setAttribute('aria-describedby', `${id}r`);
+  return el('div', { class: 'field' }, el('label', { for: id }, label), input, detail && el('small', { id: `${id}r` }, detail));
 }
 
 export const text = (properties = {}) => el('input', { type: 'text', autocomplete: 'off', spellcheck: 'false', autocapitalize: 'off', ...properties });
@@ -68,13 +66,13 @@ export function choice(options, chosen) {
 
 export const button = (label, onclick, kind = '') => el('button', { type: 'button', class: kind || null, onclick }, label);
 
-// problem shows what went wrong, in the words of the API.
+// problem creates an error message area, which is hidden while there is no error.
 export function problem() {
   const node = el('p', { class: 'problem', role: 'alert' });
   node.hidden = true;
   return {
     node,
-    say(err) {
+    setText(err) {
       node.hidden = !err;
       if (err) fill(node, reason(err));
     },
@@ -83,13 +81,13 @@ export function problem() {
 
 export function reason(err) {
   if (err instanceof APIError) return err.message;
-  if (err.name === 'TimeoutError') return 'the broker did not answer in time: whether it was done is unknown';
-  if (err instanceof TypeError) return 'the broker cannot be reached: whether it was done is unknown';
+  if (err.name === 'TimeoutError') return 'the request timed out; the operation may or may not have completed';
+  if (err instanceof TypeError) return 'the broker is unreachable; the operation may or may not have completed';
   return err.message;
 }
 
-// form has fields, shows the command line that does the same as they stand, and does it.
-// command may return '' while there is none.
+// form renders fields with the equivalent CLI command and calls run on submit. command returns '' if there is
+// no equivalent for the current input.
 export function form({ fields, command, label, danger, run, cancel, typed }) {
   const failed = problem();
   const line = code('');
@@ -102,11 +100,11 @@ export function form({ fields, command, label, danger, run, cancel, typed }) {
       e.preventDefault();
       if (submit.disabled) return;
       submit.disabled = true;
-      failed.say(null);
+      failed.setText(null);
       try {
         await run();
       } catch (err) {
-        failed.say(err);
+        failed.setText(err);
       } finally {
         submit.disabled = false;
         draw();
@@ -114,7 +112,7 @@ export function form({ fields, command, label, danger, run, cancel, typed }) {
     },
   },
   fields, confirm && field(['Type ', el('code', {}, typed), ' to confirm'], confirm),
-  el('div', { class: 'same' }, el('span', {}, 'The same from the command line'), line.node),
+  el('div', { class: 'same' }, el('span', {}, 'CLI equivalent'), line.node),
   failed.node,
   el('div', { class: 'buttons' }, submit, cancel && button('Cancel', cancel)));
   function draw() {
@@ -122,18 +120,18 @@ export function form({ fields, command, label, danger, run, cancel, typed }) {
     try {
       said = command();
     } catch {
-      // What is typed is not complete yet; run says what is wrong with it.
+      // The input is incomplete; run reports the error on submit.
     }
     line.node.parentNode.hidden = !said;
-    line.say(said);
+    line.setText(said);
     if (confirm) submit.disabled = confirm.value !== typed;
   }
   draw();
   return node;
 }
 
-// dialog asks for what an action needs, and closes when it is done. run may return a text
-// that says what became of it, which stays until the next page.
+// dialog shows a modal form that closes on success. If run returns a string, it is shown as a notice until
+// the user navigates away.
 export function dialog({ title, about = [], run, ...rest }) {
   const id = name();
   const box = el('dialog', { 'aria-labelledby': id, onclose: () => box.remove() });
@@ -150,17 +148,17 @@ export function dialog({ title, about = [], run, ...rest }) {
   box.showModal();
 }
 
-// notice says what was done, for those who look and those who listen.
+// notice shows a status message, which screen readers also announce.
 export function notice(...said) {
   const node = document.getElementById('notice') ?? el('p', { id: 'notice', role: 'status' });
   if (!node.isConnected) document.getElementById('main').before(node);
   fill(node, ...said, button('Close', () => node.remove()));
 }
 
-// empty says what to do where nothing is.
+// empty renders the placeholder for an empty list.
 export const empty = (...said) => el('p', { class: 'empty' }, ...said);
 
-// lines reads NAME=VALUE from each line of a text.
+// pairs parses one NAME=VALUE pair per line.
 export function pairs(text) {
   return text.split('\n').filter((line) => line.trim()).map((line) => {
     const at = line.indexOf('=');

@@ -1,4 +1,4 @@
-// How numbers, times and command lines are written.
+// Formatting of numbers, times and CLI commands.
 
 import { now } from './api.js';
 
@@ -6,7 +6,7 @@ const whole = new Intl.NumberFormat('en');
 
 export const count = (n) => whole.format(n);
 
-// rate writes a number a second.
+// rate formats a per-second rate.
 export const rate = (n) => (n >= 10 || Number.isInteger(n) ? whole.format(Math.round(n)) : n.toFixed(1));
 
 export function bytes(n) {
@@ -16,7 +16,7 @@ export function bytes(n) {
   return `${i > 0 && n < 10 ? n.toFixed(1) : Math.round(n)} ${units[i]}`;
 }
 
-// age tells how long ago a time of the API was, and until how long until it is.
+// age formats the time since an API timestamp; until formats the time remaining before one.
 export const age = (time) => (time ? span(now() - Date.parse(time)) : '');
 export const until = (time) => span(Date.parse(time) - now());
 
@@ -28,18 +28,17 @@ function span(ms) {
   return `${Math.floor(s / 86400)} d`;
 }
 
-export const moment = (time) => (time ? new Date(time).toLocaleString('sv') : '');
+export const timestamp = (time) => (time ? new Date(time).toLocaleString('sv') : '');
 
-// short leaves out the zeros that Go writes at the end of a duration: 96h0m0s is 96h.
+// short trims trailing zero units from a Go duration: 96h0m0s becomes 96h.
 export const short = (duration) => duration.replace(/(\d+h)0m0s$/, '$1').replace(/(\d+m)0s$/, '$1');
 
 export const plural = (n, one, more = `${one}s`) => `${count(n)} ${n === 1 ? one : more}`;
 
-// shell quotes what a shell would not take as it is.
+// shell quotes a word for a POSIX shell if necessary.
 export const shell = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${String(word).replaceAll("'", "'\\''")}'`);
 
-// pretty breaks JSON into lines, and leaves its numbers and strings as they are written:
-// they may be longer than a number of JavaScript.
+// pretty indents JSON without parsing it, because parsing would round large numbers.
 export function pretty(json) {
   let depth = 0;
   const line = () => `\n${'  '.repeat(depth)}`;
@@ -54,8 +53,8 @@ export function pretty(json) {
   });
 }
 
-// cli writes the command line of the broker that does the same: a command, its names, and
-// its flags: those that are '', false or undefined are left out, null is an empty value.
+// cli formats a broker command with its arguments and flags. Flags that are '', false or undefined are
+// omitted; null produces an empty value.
 export function cli(command, names = [], flags = {}) {
   const words = ['broker', command];
   if (location.origin !== 'http://127.0.0.1:9325') words.push('--admin', location.origin);

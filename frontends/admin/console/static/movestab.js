@@ -1,0 +1,76 @@
+// The Moves tab lists tasks that move messages to another queue or redrive them to their source queues.
+
+import { request, get, path } from './api.js';
+import { el, set, sync } from './dom.js';
+import { button, choice, dialog, empty, field, notice, problem, queueHash, queueLink, row, table, text } from './components.js';
+import { age, cli, count } from './format.js';
+
+const columns = ['Started', 'Destination', 'State', 'Progress', '#Moved', ''];
+const failures = {
+  no_destination: 'the destination queue does not exist', no_origin: 'a message has no source queue', other_kind: 'cannot move between FIFO and non-FIFO queues',
+  destination_full: 'the destination queue is full', unreadable: 'a message cannot be read', time_over: 'timed out after 36 hours',
+};
+
+export function movesTab(name, app) {
+  const list = table('Moves', columns);
+  const none = empty('No move tasks for this queue. ', button('Move messages', () => moveDialog(name), 'plain'));
+  const failed = problem();
+  return {
+    node: el('section', {}, el('h2', { class: 'hidden' }, 'Moves'), failed.node, list.node, none),
+    async poll(signal) {
+      const { moves } = await get(path('queues', name, 'moves'), {}, signal);
+      list.node.hidden = !moves.length;
+      none.hidden = !list.node.hidden;
+      sync(list.body, moves, (m) => m.id, (m) => moveRow(name, m, app, failed));
+    },
+  };
+}
+
+function moveRow(queue, m, app, failed) {
+  const bar = el('progress', { 'aria-label': 'Progress' });
+  const cancel = button('Cancel', async () => {
+    cancel.disabled = true;
+    try {
+      const { moved } = await request('DELETE', path('queues', queue, 'moves', m.id));
+      notice(`Move canceled; ${count(moved)} messages were moved. CLI equivalent: ${cli('queue cancel-move', [queue, m.id])}`);
+      app.refresh();
+    } catch (err) {
+      cancel.disabled = false;
+      failed.setText(err);
+    }
+  });
+  const r = row(['', m.destination ? queueLink(m.destination) : 'source queues', '', bar, '', cancel], columns);
+  return { node: r.node, update(next) {
+    r.setText(0, `${age(next.started_at)} ago`);
+    const done = next.state === 'completed';
+    const left = done && !next.destination && next.to_move > next.moved + (next.expired ?? 0);
+    r.setText(2, next.failure ? `failed: ${failures[next.failure] ?? next.failure}` : left ? 'completed; messages without a source queue were skipped' : next.state);
+    set(bar, 'max', Math.max(next.to_move, next.moved, 1));
+    set(bar, 'value', done ? Math.max(next.to_move, next.moved, 1) : next.moved);
+    r.setText(4, `${count(next.moved)} of ${count(Math.max(next.to_move, next.moved))}`);
+    cancel.hidden = next.state !== 'running';
+  } };
+}
+
+// moveDialog opens the dialog that starts a move task. If back is true, redrive is preselected.
+export function moveDialog(name, back = false) {
+  const way = choice([['to', 'Another queue'], ['back', 'Source queues (redrive)']], back ? 'back' : 'to');
+  const to = text();
+  const rate = el('input', { type: 'number', min: 0, max: 500, value: 0 });
+  const target = field('Queue', to, 'A FIFO queue accepts messages only from other FIFO queues.');
+  const flags = () => ({ rate: rate.value === '0' ? '' : rate.value });
+  dialog({
+    title: `Move messages out of ${name}`, about: 'Ready messages are moved in the background and enqueued as new messages. The task continues if you close this page.',
+    label: 'Start', fields: [field('Destination', way), target, field('Rate limit (msg/s)', rate, 'Up to 500; 0: no limit.')],
+    command() {
+      target.hidden = way.value === 'back';
+      to.required = !target.hidden;
+      if (target.hidden) return cli('queue redrive', [name], flags());
+      return to.value && cli('queue move', [name, to.value], flags());
+    },
+    async run() {
+      await request('POST', path('queues', name, 'moves'), { ...(way.value === 'to' && { destination: to.value }), rate: Number(rate.value) });
+      location.hash = queueHash(name, 'moves');
+    },
+  });
+}

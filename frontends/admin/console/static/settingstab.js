@@ -1,0 +1,78 @@
+// The Settings tab has a form for common queue settings and a read-only list of all settings.
+
+import { request, path } from './api.js';
+import { el, fill } from './dom.js';
+import { choice, empty, field, form, notice, pairs, text } from './components.js';
+import { cli, timestamp, short } from './format.js';
+
+// Editable settings, with their API keys and CLI flags.
+const edited = [
+  { key: 'visibility_timeout', flag: 'visibility-timeout', label: 'Visibility timeout', detail: 'How long a received message is hidden.', duration: true },
+  { key: 'delay', flag: 'delay', label: 'Delay', detail: 'How long a new message is hidden.', duration: true },
+  { key: 'retention', flag: 'retention', label: 'Retention', detail: 'How long a message is kept, such as 96h; 0s: forever.', duration: true },
+  { key: 'receive_wait', flag: 'receive-wait', label: 'Receive wait', detail: 'Default long-polling wait time.', duration: true },
+  { key: 'redelivery.dead_letter_queue', flag: 'dead-letter-queue', label: 'Dead-letter queue', detail: 'Optional.' },
+  { key: 'redelivery.max_receives', flag: 'max-receives', label: 'Max receives', detail: 'Receives allowed before a message is dead-lettered.', number: true },
+  { key: 'max_message_bytes', flag: 'max-message-bytes', label: 'Max message size (bytes)', detail: '0: use the protocol limit.', number: true },
+  { key: 'max_messages', flag: 'max-messages', label: 'Max length (messages)', detail: '0: no limit.', number: true },
+  { key: 'max_bytes', flag: 'max-bytes', label: 'Max length (bytes)', detail: '0: no limit.', number: true },
+  { key: 'overflow', flag: 'overflow', label: 'Overflow behavior', options: [['reject', 'reject new messages'], ['drop-oldest', 'drop the oldest messages']] },
+];
+
+export function settingsTab(name, app) {
+  const node = el('section', {}, el('h2', { class: 'hidden' }, 'Settings'));
+  let drawn = '';
+  return { node, poll(_, q) {
+    // Redraw only if the queue was modified, so that polling does not discard the user's edits.
+    if (drawn === q.modified_at + q.created_at) return;
+    drawn = q.modified_at + q.created_at;
+    fill(node, el('h2', { class: 'hidden' }, 'Settings'), edit(q, app), all(q));
+  } };
+}
+
+const valueAt = (settings, key) => key.split('.').reduce((v, part) => v?.[part], settings);
+
+function edit(q, app) {
+  const inputs = edited.map((e) => {
+    const value = String(valueAt(q.settings, e.key) ?? '');
+    const was = e.duration ? short(value) : value;
+    if (e.options) return { ...e, was, input: choice(e.options, was) };
+    return { ...e, was, input: e.number ? el('input', { type: 'number', min: 0, value: was }) : text({ value: was }) };
+  });
+  const tags = Object.entries(q.settings.tags ?? {}).map((t) => t.join('=')).join('\n');
+  const tagged = el('textarea', { rows: 2, spellcheck: 'false' });
+  tagged.value = tags;
+  const changed = () => inputs.filter((e) => e.input.value !== e.was);
+  return form({
+    label: 'Save',
+    fields: [el('div', { class: 'grid' }, inputs.map((e) => field(e.label, e.input, e.detail)), field('Tags', tagged, 'One NAME=VALUE per line.'))],
+    command() {
+      const flags = Object.fromEntries(changed().map((e) => [e.flag, e.input.value || null]));
+      if (tagged.value !== tags) flags.tag = pairs(tagged.value).map((p) => p.join('='));
+      return Object.keys(flags).length ? cli('queue set', [q.name], flags) : '';
+    },
+    async run() {
+      const next = {};
+      for (const e of changed()) {
+        const value = e.number ? Number(e.input.value) : e.input.value;
+        const [outer, inner] = e.key.split('.');
+        if (inner) next[outer] = { ...next[outer], [inner]: value };
+        else next[outer] = value;
+      }
+      if (tagged.value !== tags) next.tags = Object.fromEntries(pairs(tagged.value));
+      if (!Object.keys(next).length) return;
+      await request('PATCH', path('queues', q.name), next);
+      notice(`Saved the settings of ${q.name}.`);
+      app.refresh();
+    },
+  });
+}
+
+function all(q) {
+  const flat = (value, at) => (value && typeof value === 'object' && !Array.isArray(value)
+    ? Object.entries(value).flatMap(([k, v]) => flat(v, at ? `${at}.${k}` : k))
+    : [[at, value]]);
+  const rows = [['created', timestamp(q.created_at)], ['modified', timestamp(q.modified_at)], ...flat(q.settings, '')];
+  return el('details', {}, el('summary', {}, 'All settings'),
+    rows.length ? el('dl', { class: 'properties' }, rows.map(([k, v]) => [el('dt', {}, k), el('dd', {}, Array.isArray(v) ? v.join(', ') : String(v))])) : empty('None.'));
+}
