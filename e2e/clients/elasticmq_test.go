@@ -13,10 +13,10 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// elasticMQFile is a configuration of ElasticMQ.
+// elasticMQFile returns the path of a sample ElasticMQ configuration file.
 func elasticMQFile() string { return filepath.Join("testdata", "elasticmq", "elasticmq.conf") }
 
-// url returns the URL of a queue that is there.
+// url returns the URL of an existing queue.
 func (s *sdk) url(name string) *string {
 	s.t.Helper()
 	out, err := s.GetQueueUrl(s.t.Context(), &sqs.GetQueueUrlInput{QueueName: &name})
@@ -26,7 +26,7 @@ func (s *sdk) url(name string) *string {
 	return out.QueueUrl
 }
 
-// wantImported wants the queues of elasticMQFile with their attributes.
+// wantImported checks that the queues in elasticMQFile exist with the configured attributes.
 func (s *sdk) wantImported() {
 	s.t.Helper()
 	for name, want := range map[string]map[string]string{
@@ -48,9 +48,9 @@ func (s *sdk) wantImported() {
 	}
 }
 
-// TestElasticMQFileIsServed starts the broker with a file of ElasticMQ, uses its
-// queues, and finds them again after a stop and after a kill.
-func TestElasticMQFileIsServed(t *testing.T) {
+// TestElasticMQImport imports an ElasticMQ configuration, uses its queues, and checks that they survive
+// both a graceful restart and a crash.
+func TestElasticMQImport(t *testing.T) {
 	data := t.TempDir()
 	n := harness.StartNode(t, "--data", data, "--import", elasticMQFile())
 	s := newSDK(t, n)
@@ -60,22 +60,22 @@ func TestElasticMQFileIsServed(t *testing.T) {
 		t.Errorf("the URL is %s, want %s", *orders, want)
 	}
 	s.sendText(orders, "one")
-	if got := s.takeAll(s.url("audit"), 1); *got[0].Body != "one" {
-		t.Errorf("the copy is %q", *got[0].Body)
+	if got := s.receiveAll(s.url("audit"), 1); *got[0].Body != "one" {
+		t.Errorf("unexpected body %q in the copied message", *got[0].Body)
 	}
 	for range 2 {
-		// Not deleted: received once more than it may be, it is dead.
-		m := s.takeAll(orders, 1)[0]
+		// The message is never deleted, so it is dead-lettered once it exceeds maxReceiveCount.
+		m := s.receiveAll(orders, 1)[0]
 		_, err := s.ChangeMessageVisibility(t.Context(), &sqs.ChangeMessageVisibilityInput{QueueUrl: orders, ReceiptHandle: m.ReceiptHandle})
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	if got := s.take(orders, 1); len(got) > 0 {
-		t.Errorf("received %d times what may be received twice", len(got)+2)
+	if got := s.receive(orders, 1); len(got) > 0 {
+		t.Errorf("message was received %d times, want 2", len(got)+2)
 	}
-	if got := s.takeAll(s.url("orders-dead"), 1)[0]; *got.Body != "one" {
-		t.Errorf("the dead letter is %q", *got.Body)
+	if got := s.receiveAll(s.url("orders-dead"), 1)[0]; *got.Body != "one" {
+		t.Errorf("unexpected dead letter %q", *got.Body)
 	}
 	for range 2 {
 		_, err := s.SendMessage(t.Context(), &sqs.SendMessageInput{QueueUrl: s.url("jobs.fifo"), MessageBody: aws.String("two"), MessageGroupId: aws.String("g")})
@@ -84,17 +84,17 @@ func TestElasticMQFileIsServed(t *testing.T) {
 		}
 	}
 	if got := s.attributes(s.url("made-by-use"), types.QueueAttributeNameVisibilityTimeout); got["VisibilityTimeout"] != "45" {
-		t.Errorf("a queue made on first use has %v", got)
+		t.Errorf("unexpected attributes on an auto-created queue: %v", got)
 	}
 	_, err := s.SetQueueAttributes(t.Context(), &sqs.SetQueueAttributesInput{QueueUrl: s.url("audit"), Attributes: map[string]string{"DelaySeconds": "7"}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if code := n.Stop(); code != 0 {
-		t.Fatalf("the broker ends with %d\n%s", code, n.Log)
+		t.Fatalf("broker exited with code %d\n%s", code, n.Log)
 	}
 
-	// With the file, and after a kill without it.
+	// Restart with --import, then kill the broker and restart without it.
 	n = harness.StartNode(t, "--data", data, "--import", elasticMQFile())
 	s = newSDK(t, n)
 	s.wantImported()
@@ -103,15 +103,15 @@ func TestElasticMQFileIsServed(t *testing.T) {
 	s = newSDK(t, n)
 	s.wantImported()
 	if got := s.attributes(s.url("audit"), types.QueueAttributeNameDelaySeconds); got["DelaySeconds"] != "7" {
-		t.Errorf("what was set on a queue was lost: %v", got)
+		t.Errorf("queue attributes were lost on restart: %v", got)
 	}
-	if got := s.takeAll(s.url("jobs.fifo"), 1); len(got) != 1 || *got[0].Body != "two" {
-		t.Errorf("got %d messages, want the one that was sent twice", len(got))
+	if got := s.receiveAll(s.url("jobs.fifo"), 1); len(got) != 1 || *got[0].Body != "two" {
+		t.Errorf("got %d messages, want 1 after deduplication", len(got))
 	}
 	s.url("made-by-use")
 }
 
-// TestElasticMQFileWithBoto3 uses the queues as ElasticMQ's own page shows it.
+// TestElasticMQFileWithBoto3 follows the boto3 example in ElasticMQ's documentation.
 func TestElasticMQFileWithBoto3(t *testing.T) {
 	python := harness.Program(t, "LEASEMQ_PYTHON_NEW", filepath.Join("..", "..", ".cache", "venv", "bin", "python"))
 	harness.NeedModule(t, python, "boto3")
@@ -121,7 +121,7 @@ func TestElasticMQFileWithBoto3(t *testing.T) {
 		n := harness.StartNode(t, "--data", data, "--import", elasticMQFile())
 		harness.RunScript(t, n, python, script, step)
 		if code := n.Stop(); code != 0 {
-			t.Fatalf("the broker ends with %d\n%s", code, n.Log)
+			t.Fatalf("broker exited with code %d\n%s", code, n.Log)
 		}
 	}
 }

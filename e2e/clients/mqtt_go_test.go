@@ -14,20 +14,19 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// TestMQTTClientGo3 has paho.mqtt.golang publish and receive while the broker is
-// killed and started again.
+// TestMQTTClientGo3 publishes and receives with paho.mqtt.golang while the broker is killed and restarted.
 func TestMQTTClientGo3(t *testing.T) {
 	t.Parallel()
 	for _, version := range []uint{3, 4} {
 		t.Run(fmt.Sprint(version), func(t *testing.T) {
 			t.Parallel()
-			w := newKilled(t)
+			w := newCrashingBroker(t)
 			var all harness.Collector
 			dial := func(id string, received func(topic, body string)) mqtt3.Client {
 				o := mqtt3.NewClientOptions().AddBroker("tcp://" + w.relay.address()).SetClientID(id).SetCleanSession(false).
 					SetProtocolVersion(version).SetMaxReconnectInterval(100 * time.Millisecond).SetConnectRetryInterval(50 * time.Millisecond).
 					SetStore(mqtt3.NewMemoryStore()).SetDefaultPublishHandler(func(_ mqtt3.Client, m mqtt3.Message) {
-					// This client leaves it to the application to tell a repetition of QoS 2.
+					// This client leaves QoS 2 deduplication to the application.
 					if m.Qos() < 2 || !m.Duplicate() || !all.Has(m.Topic(), string(m.Payload())) {
 						received(m.Topic(), string(m.Payload()))
 					}
@@ -55,8 +54,8 @@ func TestMQTTClientGo3(t *testing.T) {
 					}
 				}
 				if killed {
-					// When it connects again, this client says that a message is acknowledged just
-					// before it is sent again: the next one could overtake it within the client.
+					// After reconnecting, this client reports a message as acknowledged just before resending
+					// it, so the next message could overtake it inside the client.
 					for qos := 1; qos <= 2; qos++ {
 						all.AwaitOne(t, fmt.Sprintf("go/%d", qos), strconv.Itoa(i))
 					}
@@ -70,10 +69,10 @@ func TestMQTTClientGo3(t *testing.T) {
 	}
 }
 
-// TestMQTTClientGo5 does the same with autopaho, which speaks MQTT 5.
+// TestMQTTClientGo5 repeats TestMQTTClientGo3 with autopaho, an MQTT 5 client.
 func TestMQTTClientGo5(t *testing.T) {
 	t.Parallel()
-	w := newKilled(t)
+	w := newCrashingBroker(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*harness.MQTTTimeout)
 	defer cancel()
 	var all harness.Collector
@@ -91,7 +90,7 @@ func TestMQTTClientGo5(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		time.Sleep(time.Millisecond) // so that kills fall among them
+		time.Sleep(time.Millisecond) // spread the publishes out so that the kills interleave with them
 	}
 	all.Check(t, []string{"go5/1", "go5/2"}, w.messages)
 	for _, cm := range []*autopaho.ConnectionManager{pub, sub} {
@@ -102,24 +101,25 @@ func TestMQTTClientGo5(t *testing.T) {
 	w.n.RequireAlive()
 }
 
-// killedBroker is a broker that is killed and started again behind a relay.
-type killedBroker struct {
+// crashingBroker is a broker that is killed and restarted behind a TCP proxy.
+type crashingBroker struct {
 	t        *testing.T
 	data     string
 	n        *harness.Node
 	relay    *relay
-	messages int // to send
+	messages int // number of messages to publish
 }
 
-func newKilled(t *testing.T) *killedBroker {
-	k := &killedBroker{t: t, data: t.TempDir(), messages: 300}
+func newCrashingBroker(t *testing.T) *crashingBroker {
+	k := &crashingBroker{t: t, data: t.TempDir(), messages: 300}
 	k.n = harness.StartNode(t, "--data", k.data)
 	k.relay = newRelay(t, k.n.MQTT)
 	return k
 }
 
-// maybeKill kills the broker before three of the messages.
-func (k *killedBroker) maybeKill(i int) bool {
+// maybeKill kills and restarts the broker at three points in the run, and reports whether it did so for
+// message i.
+func (k *crashingBroker) maybeKill(i int) bool {
 	if i%100 != 50 {
 		return false
 	}

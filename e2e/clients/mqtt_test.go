@@ -15,24 +15,24 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-func mqttWire() wire {
-	return wire{"MQTT", func(n *harness.Node) string { return n.MQTT }, func(n *harness.Node) string { return n.MQTTWS }, "/mqtt", "/mqtt"}
+func mqttEndpoints() endpoints {
+	return endpoints{"MQTT", func(n *harness.Node) string { return n.MQTT }, func(n *harness.Node) string { return n.MQTTWS }, "/mqtt", "/mqtt"}
 }
 
 // TestMQTTClientPython drives the broker with paho-mqtt in each version of MQTT.
 func TestMQTTClientPython(t *testing.T) {
-	t.Parallel() // they wait most of the time
+	t.Parallel() // mostly idle
 	python := harness.Program(t, "LEASEMQ_PYTHON_MQTT", "/usr/bin/python3")
 	harness.NeedModule(t, python, "paho.mqtt.client")
 	for _, version := range []string{"3.1", "3.1.1", "5"} {
 		t.Run(version, func(t *testing.T) {
 			t.Parallel()
-			runAcrossRestart(t, mqttWire(), python, filepath.Join("testdata", "python", "mqtt_client.py"), version)
+			runAcrossRestart(t, mqttEndpoints(), python, filepath.Join("testdata", "python", "mqtt_client.py"), version)
 		})
 	}
 }
 
-// TestMQTTClientMQTTJS drives it with MQTT.js, over TCP and over WebSocket.
+// TestMQTTClientMQTTJS runs MQTT.js over TCP and WebSocket.
 func TestMQTTClientMQTTJS(t *testing.T) {
 	t.Parallel()
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
@@ -41,13 +41,13 @@ func TestMQTTClientMQTTJS(t *testing.T) {
 		for _, version := range []string{"4", "5"} {
 			t.Run(kind+version, func(t *testing.T) {
 				t.Parallel()
-				runAcrossRestart(t, mqttWire(), node, filepath.Join("testdata", "js", "mqttjs.mjs"), kind, version)
+				runAcrossRestart(t, mqttEndpoints(), node, filepath.Join("testdata", "js", "mqttjs.mjs"), kind, version)
 			})
 		}
 	}
 }
 
-// mosquitto is the pair of Mosquitto's clients at a broker.
+// mosquitto runs mosquitto_pub and mosquitto_sub against a broker.
 type mosquitto struct {
 	t        *testing.T
 	n        *harness.Node
@@ -70,12 +70,12 @@ func (m *mosquitto) publish(args ...string) {
 	}
 }
 
-// subscribe starts a subscriber and returns what waits for its end, and for what
-// it prints. Unless it ends by itself before, begun waits until it has subscribed.
-func (m *mosquitto) subscribe(args ...string) (begun func(), ended func() string) {
+// subscribe starts mosquitto_sub. waitSubscribed blocks until it has subscribed. waitOutput blocks until it
+// exits and returns the messages it printed.
+func (m *mosquitto) subscribe(args ...string) (waitSubscribed func(), waitOutput func() string) {
 	m.t.Helper()
 	ctx, cancel := context.WithTimeout(m.t.Context(), 20*time.Second)
-	// With -d it tells what it does, and with stdbuf at once.
+	// -d logs protocol events, and stdbuf flushes them line by line.
 	cmd := exec.CommandContext(ctx, "stdbuf", append([]string{"-oL", m.sub}, m.args(append([]string{"-d"}, args...))...)...)
 	out := new(harness.LogBuffer)
 	cmd.Stdout, cmd.Stderr = out, out
@@ -84,14 +84,14 @@ func (m *mosquitto) subscribe(args ...string) (begun func(), ended func() string
 	}
 	done := make(chan error, 1)
 	go func() { done <- cmd.Wait() }()
-	begun = func() {
+	waitSubscribed = func() {
 		m.t.Helper()
 		err := harness.Eventually(10*time.Second, func() (bool, error) { return strings.Contains(out.String(), "Subscribed (mid"), nil })
 		if err != nil {
 			m.t.Fatalf("mosquitto_sub %q has not subscribed: %v\n%s", args, err, out)
 		}
 	}
-	return begun, func() string {
+	return waitSubscribed, func() string {
 		m.t.Helper()
 		defer cancel()
 		if err := <-done; err != nil {
@@ -107,7 +107,7 @@ func (m *mosquitto) subscribe(args ...string) (begun func(), ended func() string
 	}
 }
 
-// TestMQTTClientMosquitto drives it with mosquitto_pub and mosquitto_sub.
+// TestMQTTClientMosquitto runs mosquitto_pub and mosquitto_sub.
 func TestMQTTClientMosquitto(t *testing.T) {
 	t.Parallel()
 	pub, sub := harness.Program(t, "LEASEMQ_MOSQUITTO_PUB", "mosquitto_pub"), harness.Program(t, "LEASEMQ_MOSQUITTO_SUB", "mosquitto_sub")
@@ -118,47 +118,47 @@ func TestMQTTClientMosquitto(t *testing.T) {
 			topic := "mosquitto/" + version
 			for qos := range 3 {
 				q := strconv.Itoa(qos)
-				begun, ended := m.subscribe("-t", topic+"/+", "-q", q, "-C", "2", "-F", "> %t %q %r %p")
-				begun()
+				waitSubscribed, waitOutput := m.subscribe("-t", topic+"/+", "-q", q, "-C", "2", "-F", "> %t %q %r %p")
+				waitSubscribed()
 				m.publish("-t", topic+"/a", "-q", q, "-m", "hello")
 				m.publish("-t", topic+"/b", "-q", q, "-m", "Zürich")
-				if got, want := ended(), fmt.Sprintf("%[1]s/a %[2]s 0 hello, %[1]s/b %[2]s 0 Zürich", topic, q); got != want {
+				if got, want := waitOutput(), fmt.Sprintf("%[1]s/a %[2]s 0 hello, %[1]s/b %[2]s 0 Zürich", topic, q); got != want {
 					t.Errorf("QoS %d: got %q, want %q", qos, got, want)
 				}
 			}
 			m.publish("-t", topic, "-q", "1", "-r", "-m", "kept")
-			if _, ended := m.subscribe("-t", topic+"/#", "-q", "1", "-C", "1", "-F", "> %t %r %p"); ended() != topic+" 1 kept" {
-				t.Error("the retained message did not come")
+			if _, waitOutput := m.subscribe("-t", topic+"/#", "-q", "1", "-C", "1", "-F", "> %t %r %p"); waitOutput() != topic+" 1 kept" {
+				t.Error("the retained message was not delivered")
 			}
-			// A session that is kept: subscribe, leave, and come again. -c is that of
-			// 3.1, -x of 5.
+			// Persistent session: subscribe, disconnect and reconnect. -c disables clean session, and -x sets
+			// the MQTT 5 session expiry.
 			kept := []string{"-i", "m-" + version, "-c", "-t", topic + "/s", "-q", "2"}
 			if version == "mqttv5" {
 				kept = append(kept, "-x", "3600")
 			}
-			_, ended := m.subscribe(append(kept, "-E")...)
-			ended()
+			_, waitOutput := m.subscribe(append(kept, "-E")...)
+			waitOutput()
 			m.publish("-t", topic+"/s", "-q", "1", "-m", "1")
 			m.publish("-t", topic+"/s", "-q", "2", "-m", "2")
-			_, ended = m.subscribe(append(kept, "-C", "2", "-F", "> %q %p")...)
-			if got := ended(); got != "1 1, 2 2" {
-				t.Errorf("the session got %q", got)
+			_, waitOutput = m.subscribe(append(kept, "-C", "2", "-F", "> %q %p")...)
+			if got := waitOutput(); got != "1 1, 2 2" {
+				t.Errorf("unexpected messages after resuming the session: %q", got)
 			}
 		})
 	}
 	n.RequireAlive()
 }
 
-// TestMQTTClientMosquittoAnswers has mosquitto_rr ask, and mosquitto_pub answer.
-func TestMQTTClientMosquittoAnswers(t *testing.T) {
+// TestMQTTClientMosquittoRequestResponse sends a request with mosquitto_rr and responds with mosquitto_pub.
+func TestMQTTClientMosquittoRequestResponse(t *testing.T) {
 	t.Parallel()
 	m := &mosquitto{
 		t: t, n: harness.StartNode(t, "--memory"), version: "mqttv5",
 		pub: harness.Program(t, "LEASEMQ_MOSQUITTO_PUB", "mosquitto_pub"), sub: harness.Program(t, "LEASEMQ_MOSQUITTO_SUB", "mosquitto_sub"),
 	}
 	rr := harness.Program(t, "LEASEMQ_MOSQUITTO_RR", "mosquitto_rr")
-	begun, ended := m.subscribe("-t", "ask", "-q", "1", "-C", "1", "-F", "> %R %D %p")
-	begun()
+	waitSubscribed, waitOutput := m.subscribe("-t", "ask", "-q", "1", "-C", "1", "-F", "> %R %D %p")
+	waitSubscribed()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, rr, m.args([]string{"-t", "ask", "-e", "answer", "-q", "1", "-m", "question", "-D", "publish", "correlation-data", "c1"})...)
@@ -167,8 +167,8 @@ func TestMQTTClientMosquittoAnswers(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	if got := ended(); got != "answer c1 question" {
-		t.Errorf("asked %q", got)
+	if got := waitOutput(); got != "answer c1 question" {
+		t.Errorf("unexpected request %q", got)
 	}
 	m.publish("-t", "answer", "-q", "1", "-m", "42", "-D", "publish", "correlation-data", "c1")
 	if err := cmd.Wait(); err != nil || strings.TrimSpace(out.String()) != "42" {

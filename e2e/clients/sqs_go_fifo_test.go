@@ -13,7 +13,7 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// sendTo sends to a group of a FIFO queue.
+// sendTo sends a message with a group ID to a FIFO queue.
 func (s *sdk) sendTo(queue *string, group, dedup, body string) *sqs.SendMessageOutput {
 	s.t.Helper()
 	in := &sqs.SendMessageInput{QueueUrl: queue, MessageBody: &body, MessageGroupId: &group}
@@ -59,19 +59,19 @@ func TestGoSDKFIFOKeepsOrderAndLocksGroups(t *testing.T) {
 	if a := first[0].Attributes; a["MessageGroupId"] != "g" || a["MessageDeduplicationId"] == "" || a["SequenceNumber"] == "" {
 		t.Errorf("attributes %v", a)
 	}
-	if got := s.take(queue, 0); len(got) > 0 {
-		t.Errorf("a locked group gave %v", bodiesOf(got))
+	if got := s.receive(queue, 0); len(got) > 0 {
+		t.Errorf("received %v from a locked group", bodiesOf(got))
 	}
 	s.sendTo(queue, "h", "", "h0")
-	if got := bodiesOf(s.take(queue, 0)); !slices.Equal(got, []string{"h0"}) {
-		t.Errorf("the other group gave %v", got)
+	if got := bodiesOf(s.receive(queue, 0)); !slices.Equal(got, []string{"h0"}) {
+		t.Errorf("unexpected messages from the unlocked group: %v", got)
 	}
-	s.drop(queue, first[0])
-	if got := s.take(queue, 0); len(got) > 0 {
-		t.Errorf("a group with one message still in flight gave %v", bodiesOf(got))
+	s.deleteMessage(queue, first[0])
+	if got := s.receive(queue, 0); len(got) > 0 {
+		t.Errorf("received %v from a group with a message in flight", bodiesOf(got))
 	}
-	s.drop(queue, first[1])
-	if got := bodiesOf(s.take(queue, 2)); !slices.Equal(got, []string{"g2", "g3", "g4"}) {
+	s.deleteMessage(queue, first[1])
+	if got := bodiesOf(s.receive(queue, 2)); !slices.Equal(got, []string{"g2", "g3", "g4"}) {
 		t.Errorf("got %v, want g2, g3, g4", got)
 	}
 }
@@ -82,17 +82,17 @@ func TestGoSDKFIFODeduplicates(t *testing.T) {
 	first := s.sendTo(queue, "g", "d", "one")
 	second := s.sendTo(queue, "g", "d", "two")
 	if *first.MessageId != *second.MessageId || *first.SequenceNumber != *second.SequenceNumber {
-		t.Errorf("a duplicate was answered with %s, %s; want %s, %s", *second.MessageId, *second.SequenceNumber, *first.MessageId, *first.SequenceNumber)
+		t.Errorf("duplicate send returned %s, %s; want %s, %s", *second.MessageId, *second.SequenceNumber, *first.MessageId, *first.SequenceNumber)
 	}
-	got := s.take(queue, 2)
+	got := s.receive(queue, 2)
 	if len(got) != 1 || *got[0].Body != "one" {
 		t.Fatalf("got %v", bodiesOf(got))
 	}
-	s.drop(queue, got[0])
+	s.deleteMessage(queue, got[0])
 	if third := s.sendTo(queue, "g", "d", "three"); *third.MessageId != *first.MessageId {
-		t.Error("the deletion made the broker forget the deduplication id")
+		t.Error("deleting the message cleared its deduplication ID")
 	}
-	if got := s.take(queue, 0); len(got) > 0 {
+	if got := s.receive(queue, 0); len(got) > 0 {
 		t.Errorf("a duplicate arrived: %v", bodiesOf(got))
 	}
 	_, err := s.SendMessage(t.Context(), &sqs.SendMessageInput{QueueUrl: queue, MessageBody: aws.String("x"), MessageGroupId: aws.String("g")})
@@ -121,13 +121,13 @@ func TestGoSDKFIFOBatchKeepsOrder(t *testing.T) {
 	}
 	var got []string
 	for len(got) < len(want) {
-		messages := s.take(queue, 2)
+		messages := s.receive(queue, 2)
 		if len(messages) == 0 {
 			t.Fatalf("got only %v", got)
 		}
 		got = append(got, bodiesOf(messages)...)
 		for _, m := range messages {
-			s.drop(queue, m)
+			s.deleteMessage(queue, m)
 		}
 	}
 	if !slices.Equal(got, want) {
@@ -150,7 +150,7 @@ func TestGoSDKDeadLetters(t *testing.T) {
 			queue := s.create("q"+suffix, attributes)
 			policy := s.attributes(queue, types.QueueAttributeNameRedrivePolicy)["RedrivePolicy"]
 			if want := fmt.Sprintf(`{"deadLetterTargetArn":%q,"maxReceiveCount":2}`, arn); policy != want {
-				t.Errorf("the policy reads %s, want %s", policy, want)
+				t.Errorf("RedrivePolicy = %s, want %s", policy, want)
 			}
 			in := &sqs.SendMessageInput{QueueUrl: queue, MessageBody: aws.String("poison")}
 			if suffix != "" {
@@ -161,20 +161,20 @@ func TestGoSDKDeadLetters(t *testing.T) {
 				t.Fatal(err)
 			}
 			for want := 1; want <= 2; want++ {
-				got := s.take(queue, 2)
+				got := s.receive(queue, 2)
 				if len(got) != 1 || got[0].Attributes["ApproximateReceiveCount"] != fmt.Sprint(want) {
 					t.Fatalf("receive %d: %+v", want, got)
 				}
 			}
-			if got := s.take(dead, 0); len(got) > 0 {
-				t.Errorf("moved before the receive that exceeds the count: %v", bodiesOf(got))
+			if got := s.receive(dead, 0); len(got) > 0 {
+				t.Errorf("dead-lettered before maxReceiveCount was exceeded: %v", bodiesOf(got))
 			}
-			if got := s.take(queue, 0); len(got) > 0 {
-				t.Fatalf("the third receive gave %v", bodiesOf(got))
+			if got := s.receive(queue, 0); len(got) > 0 {
+				t.Fatalf("third receive returned %v, want nothing", bodiesOf(got))
 			}
-			got := s.take(dead, 2)
+			got := s.receive(dead, 2)
 			if len(got) != 1 || *got[0].Body != "poison" || *got[0].MessageId != *sent.MessageId {
-				t.Fatalf("the dead-letter queue gave %+v", got)
+				t.Fatalf("unexpected messages in the dead-letter queue: %+v", got)
 			}
 			a := got[0].Attributes
 			if a["ApproximateReceiveCount"] != "3" || a["DeadLetterQueueSourceArn"] != "arn:aws:sqs:us-east-1:000000000000:q"+suffix {
@@ -222,9 +222,9 @@ func TestGoSDKErrorsAreExact(t *testing.T) {
 	}{
 		{"no entries", batch([]types.SendMessageBatchRequestEntry{}...), queryPrefix + "EmptyBatchRequest"},
 		{"11 entries", batch(many...), queryPrefix + "TooManyEntriesInBatchRequest"},
-		{"equal ids", batch(entry("a"), entry("a")), queryPrefix + "BatchEntryIdsNotDistinct"},
+		{"duplicate IDs", batch(entry("a"), entry("a")), queryPrefix + "BatchEntryIdsNotDistinct"},
 		{"a bad id", batch(entry("a b")), queryPrefix + "InvalidBatchEntryId"},
-		{"too long together", batch(large, other), queryPrefix + "BatchRequestTooLong"},
+		{"batch too large", batch(large, other), queryPrefix + "BatchRequestTooLong"},
 		{"an empty body", send(sqs.SendMessageInput{QueueUrl: queue, MessageBody: aws.String("")}), "MissingParameter"},
 		{"bad characters", send(sqs.SendMessageInput{QueueUrl: queue, MessageBody: aws.String("\x00")}), "InvalidMessageContents"},
 		{"a long delay", send(sqs.SendMessageInput{QueueUrl: queue, MessageBody: aws.String("x"), DelaySeconds: 901}), "InvalidParameterValue"},

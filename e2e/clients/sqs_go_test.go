@@ -26,8 +26,7 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// sdk is aws-sdk-go-v2 with the one thing changed that users change: the
-// endpoint.
+// sdk wraps an aws-sdk-go-v2 client whose endpoint points to the broker.
 type sdk struct {
 	*sqs.Client
 	t *testing.T
@@ -39,19 +38,18 @@ func newSDK(t *testing.T, n *harness.Node) *sdk {
 		BaseEndpoint: aws.String(n.URL()),
 		Region:       "us-east-1",
 		Credentials:  credentials.NewStaticCredentialsProvider("test", "test", ""),
-		Retryer:      aws.NopRetryer{}, // what the first answer says is what is tested
-		HTTPClient:   &http.Client{Transport: wholeRequests{&http.Transport{}}},
+		Retryer:      aws.NopRetryer{}, // retries would hide errors in the first response
+		HTTPClient:   &http.Client{Transport: bufferedTransport{&http.Transport{}}},
 	})
 	return &sdk{client, t}
 }
 
-// wholeRequests sends requests from memory. The SDK closes the body of a request as soon
-// as there is an answer. The transport may just be looking whether that body has ended:
-// then it takes the connection for broken, and an answer of more than 4 KB with it. Only a
-// server that answers at once, on the same machine, is ever that fast.
-type wholeRequests struct{ http.RoundTripper }
+// bufferedTransport buffers request bodies to avoid a race in the SDK, which closes the request body as soon
+// as a response arrives. If the transport is still checking that body for EOF, it treats the connection as
+// broken and truncates responses over 4 KB. Only a local server responds fast enough to trigger this.
+type bufferedTransport struct{ http.RoundTripper }
 
-func (w wholeRequests) RoundTrip(r *http.Request) (*http.Response, error) {
+func (w bufferedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if r.Body != nil {
 		b, err := io.ReadAll(r.Body)
 		if err := errors.Join(err, r.Body.Close()); err != nil {
@@ -73,7 +71,7 @@ func (s *sdk) create(name string, attributes map[string]string) *string {
 	return out.QueueUrl
 }
 
-// sendText sends a body alone.
+// sendText sends a message without attributes.
 func (s *sdk) sendText(queue *string, body string) *sqs.SendMessageOutput {
 	s.t.Helper()
 	out, err := s.SendMessage(s.t.Context(), &sqs.SendMessageInput{QueueUrl: queue, MessageBody: &body})
@@ -83,8 +81,8 @@ func (s *sdk) sendText(queue *string, body string) *sqs.SendMessageOutput {
 	return out
 }
 
-// take receives up to ten messages with all that belongs to them.
-func (s *sdk) take(queue *string, wait int32) []types.Message {
+// receive returns up to ten messages with all their attributes.
+func (s *sdk) receive(queue *string, wait int32) []types.Message {
 	s.t.Helper()
 	out, err := s.ReceiveMessage(s.t.Context(), &sqs.ReceiveMessageInput{
 		QueueUrl: queue, MaxNumberOfMessages: 10, WaitTimeSeconds: wait,
@@ -97,12 +95,12 @@ func (s *sdk) take(queue *string, wait int32) []types.Message {
 	return out.Messages
 }
 
-// takeAll receives until it has count messages.
-func (s *sdk) takeAll(queue *string, count int) []types.Message {
+// receiveAll receives until it has count messages.
+func (s *sdk) receiveAll(queue *string, count int) []types.Message {
 	s.t.Helper()
 	var all []types.Message
 	for len(all) < count {
-		got := s.take(queue, 2)
+		got := s.receive(queue, 2)
 		if len(got) == 0 {
 			s.t.Fatalf("got %d messages, want %d", len(all), count)
 		}
@@ -111,7 +109,7 @@ func (s *sdk) takeAll(queue *string, count int) []types.Message {
 	return all
 }
 
-func (s *sdk) drop(queue *string, m types.Message) {
+func (s *sdk) deleteMessage(queue *string, m types.Message) {
 	s.t.Helper()
 	if _, err := s.DeleteMessage(s.t.Context(), &sqs.DeleteMessageInput{QueueUrl: queue, ReceiptHandle: m.ReceiptHandle}); err != nil {
 		s.t.Fatalf("delete: %v", err)
@@ -127,11 +125,11 @@ func (s *sdk) attributes(queue *string, names ...types.QueueAttributeName) map[s
 	return out.Attributes
 }
 
-// queryPrefix begins many codes of the old protocol. SDKs that speak JSON show
-// these codes, out of the x-amzn-query-error header.
+// queryPrefix is the prefix of many Query protocol error codes. JSON SDKs read these codes from the
+// x-amzn-query-error header.
 const queryPrefix = "AWS.SimpleQueueService."
 
-// wantCode wants err to be an API error with that code and status.
+// wantCode checks that err is an API error with the given status and code.
 func wantCode(t *testing.T, what string, err error, status int, code string) {
 	t.Helper()
 	var api smithy.APIError
@@ -146,13 +144,13 @@ func wantCode(t *testing.T, what string, err error, status int, code string) {
 	}
 }
 
-// md5Of is MD5 in hex.
+// md5Of returns the hex-encoded MD5 digest of b.
 func md5Of(b []byte) string {
 	sum := md5.Sum(b)
 	return hex.EncodeToString(sum[:])
 }
 
-// md5OfAttributes is computed from the rule, not from the broker's code.
+// md5OfAttributes implements the algorithm in the SQS documentation, independently of the broker's code.
 func md5OfAttributes(attributes map[string]types.MessageAttributeValue) string {
 	var b []byte
 	add := func(v []byte) {
@@ -182,13 +180,13 @@ func TestGoSDKQueues(t *testing.T) {
 		t.Errorf("queue URL %s, want %s", *url, want)
 	}
 	if again := s.create("jobs", map[string]string{"VisibilityTimeout": "7"}); *again != *url {
-		t.Errorf("a repeat of the creation gave %s", *again)
+		t.Errorf("repeated CreateQueue returned a different URL: %s", *again)
 	}
 	_, err := s.CreateQueue(t.Context(), &sqs.CreateQueueInput{
 		QueueName: aws.String("jobs"), Attributes: map[string]string{"VisibilityTimeout": "8"},
 	})
 	if exists := (*types.QueueNameExists)(nil); !errors.As(err, &exists) {
-		t.Errorf("creation with another attribute: got %v, want QueueNameExists", err)
+		t.Errorf("CreateQueue with different attributes: got %v, want QueueNameExists", err)
 	}
 	got, err := s.GetQueueUrl(t.Context(), &sqs.GetQueueUrlInput{QueueName: aws.String("jobs")})
 	if err != nil || *got.QueueUrl != *url {
@@ -196,7 +194,7 @@ func TestGoSDKQueues(t *testing.T) {
 	}
 	_, err = s.GetQueueUrl(t.Context(), &sqs.GetQueueUrlInput{QueueName: aws.String("none")})
 	if gone := (*types.QueueDoesNotExist)(nil); !errors.As(err, &gone) {
-		t.Errorf("URL of no queue: got %v, want QueueDoesNotExist", err)
+		t.Errorf("URL of a missing queue: got %v, want QueueDoesNotExist", err)
 	}
 	if _, err := s.SetQueueAttributes(t.Context(), &sqs.SetQueueAttributesInput{
 		QueueUrl: url, Attributes: map[string]string{"ReceiveMessageWaitTimeSeconds": "3", "MaximumMessageSize": "2048"},
@@ -252,7 +250,7 @@ func TestGoSDKListsQueuesInPages(t *testing.T) {
 	}
 }
 
-func TestGoSDKMessagesComeWhole(t *testing.T) {
+func TestGoSDKMessageRoundTrip(t *testing.T) {
 	s := newSDK(t, harness.StartNode(t, "--memory"))
 	queue := s.create("q", nil)
 	body := "äöü€😀 <a href=\"x\">&amp;</a> \\ \t\r\n \u2028 end"
@@ -284,7 +282,7 @@ func TestGoSDKMessagesComeWhole(t *testing.T) {
 	if sent.MD5OfMessageSystemAttributes == nil || sent.SequenceNumber != nil {
 		t.Errorf("system MD5 %v, sequence number %v", sent.MD5OfMessageSystemAttributes, sent.SequenceNumber)
 	}
-	m := s.takeAll(queue, 1)[0]
+	m := s.receiveAll(queue, 1)[0]
 	if *m.Body != body || *m.MessageId != *sent.MessageId || *m.MD5OfBody != *sent.MD5OfMessageBody {
 		t.Errorf("got %+v", m)
 	}
@@ -307,7 +305,7 @@ func TestGoSDKMessagesComeWhole(t *testing.T) {
 	}
 }
 
-func TestGoSDKChoosesAttributes(t *testing.T) {
+func TestGoSDKFiltersAttributes(t *testing.T) {
 	s := newSDK(t, harness.StartNode(t, "--memory"))
 	queue := s.create("q", map[string]string{"VisibilityTimeout": "0"})
 	value := func(v string) types.MessageAttributeValue {
@@ -330,11 +328,11 @@ func TestGoSDKChoosesAttributes(t *testing.T) {
 		}
 		m := out.Messages[0]
 		if got := slices.Sorted(maps.Keys(m.MessageAttributes)); !slices.Equal(got, c.want) {
-			t.Errorf("asking for %v gave %v, want %v", c.ask, got, c.want)
+			t.Errorf("requested %v: got %v, want %v", c.ask, got, c.want)
 		}
 		if len(c.want) == 0 {
 			if m.MD5OfMessageAttributes != nil {
-				t.Errorf("asking for %v gave an MD5 of no attributes", c.ask)
+				t.Errorf("requested %v: got an attribute MD5 without attributes", c.ask)
 			}
 		} else if got, want := aws.ToString(m.MD5OfMessageAttributes), md5OfAttributes(m.MessageAttributes); got != want {
 			t.Errorf("asking for %v: MD5 %s, want %s", c.ask, got, want)
@@ -357,7 +355,7 @@ func TestGoSDKBatches(t *testing.T) {
 	if len(sent.Successful) != 9 || len(sent.Failed) != 1 || *sent.Failed[0].Id != "e_3" || *sent.Failed[0].Code != "InvalidMessageContents" || !sent.Failed[0].SenderFault {
 		t.Errorf("got %d sent, failed %+v", len(sent.Successful), sent.Failed)
 	}
-	got := s.takeAll(queue, 9)
+	got := s.receiveAll(queue, 9)
 	var change []types.ChangeMessageVisibilityBatchRequestEntry
 	var remove []types.DeleteMessageBatchRequestEntry
 	for i, m := range got {
@@ -371,9 +369,9 @@ func TestGoSDKBatches(t *testing.T) {
 	if err != nil || len(changed.Successful) != 9 || len(changed.Failed) != 1 || *changed.Failed[0].Code != "ReceiptHandleIsInvalid" {
 		t.Fatalf("change visibility: %+v, %v", changed, err)
 	}
-	again := s.takeAll(queue, 1)
+	again := s.receiveAll(queue, 1)
 	if *again[0].MessageId != *got[0].MessageId || again[0].Attributes["ApproximateReceiveCount"] != "2" {
-		t.Errorf("the message set to 0 came back as %+v", again[0])
+		t.Errorf("unexpected redelivery after setting the visibility timeout to 0: %+v", again[0])
 	}
 	remove[0].ReceiptHandle = again[0].ReceiptHandle
 	removed, err := s.DeleteMessageBatch(t.Context(), &sqs.DeleteMessageBatchInput{QueueUrl: queue, Entries: remove})
@@ -393,17 +391,17 @@ func TestGoSDKDelaysAndLongPolls(t *testing.T) {
 	if _, err := s.SendMessage(t.Context(), &sqs.SendMessageInput{QueueUrl: queue, MessageBody: aws.String("late"), DelaySeconds: 1}); err != nil {
 		t.Fatal(err)
 	}
-	if got := s.take(queue, 0); len(got) > 0 && time.Since(began) < time.Second {
-		t.Errorf("a delayed message came at once: %+v", got)
+	if got := s.receive(queue, 0); len(got) > 0 && time.Since(began) < time.Second {
+		t.Errorf("delayed message was delivered early: %+v", got)
 	}
 	if a := s.attributes(queue, types.QueueAttributeNameApproximateNumberOfMessagesDelayed); a["ApproximateNumberOfMessagesDelayed"] != "1" && time.Since(began) < time.Second {
 		t.Errorf("delayed messages: %v", a)
 	}
-	got := s.take(queue, 20) // woken when it is due
+	got := s.receive(queue, 20) // returns when the delay expires
 	if len(got) != 1 || *got[0].Body != "late" || time.Since(began) < time.Second {
 		t.Fatalf("after %v: %+v", time.Since(began), got)
 	}
-	s.drop(queue, got[0])
+	s.deleteMessage(queue, got[0])
 
 	woken := make(chan []types.Message, 1)
 	go func() {
@@ -424,26 +422,26 @@ func TestGoSDKVisibility(t *testing.T) {
 	s := newSDK(t, harness.StartNode(t, "--memory"))
 	queue := s.create("q", map[string]string{"VisibilityTimeout": "1"})
 	s.sendText(queue, "x")
-	first := s.takeAll(queue, 1)[0]
-	second := s.takeAll(queue, 1)[0] // after its visibility timeout
+	first := s.receiveAll(queue, 1)[0]
+	second := s.receiveAll(queue, 1)[0] // after its visibility timeout
 	if *first.MessageId != *second.MessageId || *first.ReceiptHandle == *second.ReceiptHandle || second.Attributes["ApproximateReceiveCount"] != "2" {
 		t.Errorf("first %+v, second %+v", first, second)
 	}
 	if second.Attributes["ApproximateFirstReceiveTimestamp"] != first.Attributes["ApproximateFirstReceiveTimestamp"] {
-		t.Error("the time of the first receive has changed")
+		t.Error("ApproximateFirstReceiveTimestamp changed on redelivery")
 	}
 	if _, err := s.ChangeMessageVisibility(t.Context(), &sqs.ChangeMessageVisibilityInput{
 		QueueUrl: queue, ReceiptHandle: second.ReceiptHandle, VisibilityTimeout: 43200,
 	}); err != nil {
 		t.Errorf("change visibility: %v", err)
 	}
-	if got := s.take(queue, 2); len(got) > 0 {
-		t.Errorf("a message that is hidden for 12 hours came: %+v", got)
+	if got := s.receive(queue, 2); len(got) > 0 {
+		t.Errorf("message was redelivered during its 12-hour visibility timeout: %+v", got)
 	}
-	s.drop(queue, second)
-	s.drop(queue, second) // again: success
+	s.deleteMessage(queue, second)
+	s.deleteMessage(queue, second) // deleting twice succeeds
 	_, err := s.DeleteMessage(t.Context(), &sqs.DeleteMessageInput{QueueUrl: queue, ReceiptHandle: aws.String("garbage")})
-	wantCode(t, "delete by garbage", err, http.StatusNotFound, "ReceiptHandleIsInvalid")
+	wantCode(t, "delete with an invalid receipt handle", err, http.StatusNotFound, "ReceiptHandleIsInvalid")
 	_, err = s.ChangeMessageVisibility(t.Context(), &sqs.ChangeMessageVisibilityInput{QueueUrl: queue, ReceiptHandle: second.ReceiptHandle, VisibilityTimeout: 43201})
 	wantCode(t, "13 hours", err, http.StatusBadRequest, "InvalidParameterValue")
 }
@@ -454,7 +452,7 @@ func TestGoSDKPurges(t *testing.T) {
 	for range 5 {
 		s.sendText(queue, "x")
 	}
-	s.take(queue, 0)
+	s.receive(queue, 0)
 	if _, err := s.PurgeQueue(t.Context(), &sqs.PurgeQueueInput{QueueUrl: queue}); err != nil {
 		t.Fatal(err)
 	}
@@ -467,7 +465,7 @@ func TestGoSDKPurges(t *testing.T) {
 		t.Errorf("second purge: got %v, want PurgeQueueInProgress", err)
 	}
 	s.sendText(queue, "after")
-	if got := s.takeAll(queue, 1); *got[0].Body != "after" {
+	if got := s.receiveAll(queue, 1); *got[0].Body != "after" {
 		t.Errorf("got %q", *got[0].Body)
 	}
 }

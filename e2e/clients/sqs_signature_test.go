@@ -9,9 +9,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// startGuarded starts a node that knows the access key of clientEnv, and takes
-// no other.
-func startGuarded(t *testing.T) *harness.Node {
+// startWithAccessKey starts a node that accepts only the test clients' access key.
+func startWithAccessKey(t *testing.T) *harness.Node {
 	t.Helper()
 	secret := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(secret, []byte("test\n"), 0o600); err != nil {
@@ -20,44 +19,43 @@ func startGuarded(t *testing.T) *harness.Node {
 	return harness.StartNode(t, "--memory", "--set", "sqs.access_keys=[{id: test, secret_file: "+secret+"}]")
 }
 
-// TestSignedOldBoto3 has signatures of Query requests checked.
+// TestSignedOldBoto3 tests signature verification of Query requests.
 func TestSignedOldBoto3(t *testing.T) {
 	python := harness.Program(t, "LEASEMQ_PYTHON_OLD", "/usr/bin/python3")
 	harness.NeedModule(t, python, "boto3")
-	harness.RunScript(t, startGuarded(t), python, filepath.Join("testdata", "python", "signed.py"))
+	harness.RunScript(t, startWithAccessKey(t), python, filepath.Join("testdata", "python", "signed.py"))
 }
 
-// TestSignedNewBoto3 has signatures of JSON requests checked.
+// TestSignedNewBoto3 tests signature verification of JSON requests.
 func TestSignedNewBoto3(t *testing.T) {
 	python := harness.Program(t, "LEASEMQ_PYTHON_NEW", filepath.Join("..", "..", ".cache", "venv", "bin", "python"))
 	harness.NeedModule(t, python, "boto3")
-	harness.RunScript(t, startGuarded(t), python, filepath.Join("testdata", "python", "signed.py"))
+	harness.RunScript(t, startWithAccessKey(t), python, filepath.Join("testdata", "python", "signed.py"))
 }
 
-// TestSignedOldCelery has the signatures of Celery checked: those of boto3, and
-// those that kombu makes itself.
+// TestSignedOldCelery tests signature verification with Celery, which signs through both boto3 and kombu.
 func TestSignedOldCelery(t *testing.T) {
 	t.Parallel()
-	runCelery(t, startGuarded(t), oldCelery(t), "predefined")
+	runCelery(t, startWithAccessKey(t), oldCelery(t), "predefined")
 }
 
-// TestSignedNewCelery does so for one that speaks JSON.
+// TestSignedNewCelery repeats TestSignedOldCelery with a Celery version that uses the JSON protocol.
 func TestSignedNewCelery(t *testing.T) {
 	t.Parallel()
-	runCelery(t, startGuarded(t), newCelery(t), "predefined")
+	runCelery(t, startWithAccessKey(t), newCelery(t), "predefined")
 }
 
-// TestSignedJavaScriptSDK has the signatures of @aws-sdk/client-sqs checked.
+// TestSignedJavaScriptSDK tests signature verification with @aws-sdk/client-sqs.
 func TestSignedJavaScriptSDK(t *testing.T) {
 	javascript := harness.Program(t, "LEASEMQ_NODE", "node")
 	harness.NeedPackage(t, "@aws-sdk/client-sqs")
-	harness.RunScript(t, startGuarded(t), javascript, filepath.Join("testdata", "js", "client_sqs.mjs"))
+	harness.RunScript(t, startWithAccessKey(t), javascript, filepath.Join("testdata", "js", "client_sqs.mjs"))
 }
 
-// TestSignedCommandLine has the signatures of the AWS CLI checked.
+// TestSignedCommandLine tests signature verification with the AWS CLI.
 func TestSignedCommandLine(t *testing.T) {
 	binary := harness.Program(t, "LEASEMQ_AWS", filepath.Join("..", "..", ".cache", "venv", "bin", "aws"))
-	c := &awsCLI{t: t, binary: binary, n: startGuarded(t)}
+	c := &awsCLI{t: t, binary: binary, n: startWithAccessKey(t)}
 	c.run(nil, "create-queue", "--queue-name", "orders")
 	c.run(nil, "list-queues", "--region", "eu-west-3")
 	if _, stderr, err := c.try("list-queues", "--no-sign-request"); err == nil || !strings.Contains(string(stderr), "AccessDenied") {

@@ -27,14 +27,13 @@ func TestNewBoto3(t *testing.T) {
 	harness.RunScript(t, harness.StartNode(t, "--memory"), python, filepath.Join("testdata", "python", "client.py"), "json")
 }
 
-// TestOldCelery runs a Celery that receives over Query and XML, with pycurl, and
-// creates its queue.
+// TestOldCelery runs a Celery version that uses the Query protocol through pycurl and creates its own queue.
 func TestOldCelery(t *testing.T) {
-	t.Parallel() // they wait most of the time
+	t.Parallel() // mostly idle
 	runCelery(t, harness.StartNode(t, "--memory"), oldCelery(t), "auto")
 }
 
-// TestNewCelery runs one that receives over JSON.
+// TestNewCelery runs a Celery version that uses the JSON protocol.
 func TestNewCelery(t *testing.T) {
 	t.Parallel()
 	runCelery(t, harness.StartNode(t, "--memory"), newCelery(t), "auto")
@@ -50,7 +49,7 @@ func newCelery(t *testing.T) string {
 	return needCelery(t, harness.Program(t, "LEASEMQ_PYTHON_NEW", filepath.Join("..", "..", ".cache", "venv", "bin", "python")))
 }
 
-// needCelery wants an interpreter to have Celery and what it needs for SQS.
+// needCelery requires Celery and its SQS dependencies to be installed for the given interpreter.
 func needCelery(t *testing.T, python string) string {
 	t.Helper()
 	harness.NeedModule(t, python, "celery.app, kombu.transport.SQS, pycurl")
@@ -78,14 +77,14 @@ func TestSQSConsumer(t *testing.T) {
 	harness.RunScript(t, harness.StartNode(t, "--memory"), node, filepath.Join("testdata", "js", "sqs_consumer.mjs"))
 }
 
-// awsCLI is the AWS command line interface at a broker.
+// awsCLI runs the AWS CLI against a broker.
 type awsCLI struct {
 	t      *testing.T
 	n      *harness.Node
 	binary string
 }
 
-// run makes one call and decodes what it prints.
+// run executes a command and decodes its JSON output into out.
 func (c *awsCLI) run(out any, args ...string) {
 	c.t.Helper()
 	stdout, stderr, err := c.try(args...)
@@ -145,7 +144,7 @@ func TestAWSCommandLine(t *testing.T) {
 		t.Errorf("attributes %v", a.Attributes)
 	}
 	if _, stderr, err := c.try("get-queue-url", "--queue-name", "none"); err == nil || !strings.Contains(string(stderr), "NonExistentQueue") {
-		t.Errorf("URL of no queue: %v, %s", err, stderr)
+		t.Errorf("URL of a missing queue: %v, %s", err, stderr)
 	}
 	c.run(nil, "purge-queue", "--queue-url", queue.QueueUrl)
 	c.run(nil, "delete-queue", "--queue-url", queue.QueueUrl)

@@ -19,7 +19,7 @@ import (
 
 // TestSTOMPClientPython drives the broker with stomp.py in each version of STOMP.
 func TestSTOMPClientPython(t *testing.T) {
-	t.Parallel() // they wait most of the time
+	t.Parallel() // mostly idle
 	python := harness.Program(t, "LEASEMQ_PYTHON_STOMP", "/usr/bin/python3")
 	harness.NeedModule(t, python, "stomp")
 	for _, version := range []string{"1.0", "1.1", "1.2"} {
@@ -30,12 +30,12 @@ func TestSTOMPClientPython(t *testing.T) {
 	}
 }
 
-// TestSTOMPClientRuby drives it with the gem stomp.
+// TestSTOMPClientRuby runs the Ruby stomp gem.
 func TestSTOMPClientRuby(t *testing.T) {
 	t.Parallel()
 	ruby := harness.Program(t, "LEASEMQ_RUBY", "/usr/bin/ruby")
 	if out, err := exec.CommandContext(t.Context(), ruby, "-e", "require 'stomp'").CombinedOutput(); err != nil {
-		harness.Missing(t, "%s has no gem stomp: %v\n%s", ruby, err, out)
+		harness.Missing(t, "%s cannot load the stomp gem: %v\n%s", ruby, err, out)
 	}
 	for _, version := range []string{"1.0", "1.1", "1.2"} {
 		t.Run(version, func(t *testing.T) {
@@ -45,8 +45,7 @@ func TestSTOMPClientRuby(t *testing.T) {
 	}
 }
 
-// TestSTOMPClientStompJS drives it with @stomp/stompjs over WebSocket, with frames
-// in text and in binary.
+// TestSTOMPClientStompJS runs @stomp/stompjs over WebSocket with text and binary frames.
 func TestSTOMPClientStompJS(t *testing.T) {
 	t.Parallel()
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
@@ -60,7 +59,7 @@ func TestSTOMPClientStompJS(t *testing.T) {
 	}
 }
 
-// TestSTOMPClientStompit drives it with stompit over TCP.
+// TestSTOMPClientStompit runs stompit over TCP.
 func TestSTOMPClientStompit(t *testing.T) {
 	t.Parallel()
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
@@ -68,28 +67,26 @@ func TestSTOMPClientStompit(t *testing.T) {
 	runSTOMPScript(t, node, filepath.Join("testdata", "js", "stompit.mjs"))
 }
 
-// wire is a protocol as a client sees it: where it is spoken over TCP and over
-// WebSocket.
-type wire struct {
-	name                string // that variables begin with
+// endpoints describes a protocol's TCP and WebSocket endpoints.
+type endpoints struct {
+	name                string // environment variable prefix
 	tcp, ws             func(n *harness.Node) string
-	directPath, relayed string // of WebSocket
+	directPath, relayed string // WebSocket URL paths
 }
 
-func stompWire() wire {
-	return wire{"STOMP", func(n *harness.Node) string { return n.STOMP }, func(n *harness.Node) string { return n.WS }, "/ws", "/stomp"}
+func stompEndpoints() endpoints {
+	return endpoints{"STOMP", func(n *harness.Node) string { return n.STOMP }, func(n *harness.Node) string { return n.WS }, "/ws", "/stomp"}
 }
 
 func runSTOMPScript(t *testing.T, name string, args ...string) {
 	t.Helper()
-	runAcrossRestart(t, stompWire(), name, args...)
+	runAcrossRestart(t, stompEndpoints(), name, args...)
 }
 
-// runAcrossRestart runs a client to its end and wants success. When it prints
-// RESTART, the broker is killed and started again, and a line is written back to
-// the client. NAME_PORT and NAME_WS are the broker of the beginning;
-// NAME_RELAY_PORT and NAME_RELAY_WS lead to the one of the moment.
-func runAcrossRestart(t *testing.T, w wire, name string, args ...string) {
+// runAcrossRestart runs a client script and checks that it succeeds. When the script prints RESTART, it kills
+// and restarts the broker, then writes a newline to the script's stdin. NAME_PORT and NAME_WS address the
+// original broker process; NAME_RELAY_PORT and NAME_RELAY_WS always reach the current one.
+func runAcrossRestart(t *testing.T, w endpoints, name string, args ...string) {
 	t.Helper()
 	data := t.TempDir()
 	n := harness.StartNode(t, "--data", data)
@@ -120,7 +117,7 @@ func runAcrossRestart(t *testing.T, w wire, name string, args ...string) {
 			n = harness.StartNode(t, "--data", data)
 			tcp.target.Store(w.tcp(n))
 			ws.target.Store(w.ws(n))
-			_, _ = io.WriteString(stdin, "\n") // it may have ended
+			_, _ = io.WriteString(stdin, "\n") // the script may have exited
 		}
 	}
 	err := cmd.Wait()
@@ -131,7 +128,7 @@ func runAcrossRestart(t *testing.T, w wire, name string, args ...string) {
 	n.RequireAlive()
 }
 
-// relay takes connections at an address that stays, to one that changes.
+// relay is a TCP proxy that provides a stable address across broker restarts.
 type relay struct {
 	ln     net.Listener
 	target atomic.Value // string
@@ -152,7 +149,7 @@ func newRelay(t *testing.T, target string) *relay {
 			if err != nil {
 				return
 			}
-			serving.Go(func() { r.pass(t.Context(), client) })
+			serving.Go(func() { r.forward(t.Context(), client) })
 		}
 	})
 	t.Cleanup(func() {
@@ -164,12 +161,12 @@ func newRelay(t *testing.T, target string) *relay {
 
 func (r *relay) address() string { return r.ln.Addr().String() }
 
-// pass passes bytes on until one side has ended, then ends the other.
-func (r *relay) pass(ctx context.Context, client net.Conn) {
+// forward copies bytes in both directions until one side closes, then closes the other.
+func (r *relay) forward(ctx context.Context, client net.Conn) {
 	defer client.Close()
 	server, err := new(net.Dialer).DialContext(ctx, "tcp", r.target.Load().(string))
 	if err != nil {
-		return // it is down
+		return // the broker is down
 	}
 	defer server.Close()
 	stop := context.AfterFunc(ctx, func() {

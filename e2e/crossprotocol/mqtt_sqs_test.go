@@ -46,11 +46,11 @@ func TestFromMQTTToSQS(t *testing.T) {
 	device.MustPublish(t, harness.Publication{Topic: "devices/7/up", Body: "\x00\xff"})
 	got, err = sqs.Receive(queue, 1, 5)
 	if err != nil || len(got) != 1 || got[0].Body != "AP8=" || got[0].MessageAttributes["mqtt.encoding"].StringValue != "base64" {
-		t.Errorf("bytes came as %+v, %v", got, err)
+		t.Errorf("binary payload: got %+v, %v", got, err)
 	}
 }
 
-// TestFromSQSToMQTT consumes a queue of SQS with MQTT: several members share it.
+// TestFromSQSToMQTT consumes an SQS queue with competing MQTT subscribers.
 func TestFromSQSToMQTT(t *testing.T) {
 	n := harness.StartNode(t, "--memory")
 	sqs := harness.DialSQS(t, n)
@@ -66,7 +66,7 @@ func TestFromSQSToMQTT(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// Who acknowledges before both have one may be given the other, too.
+	// Wait until both clients have a message.
 	for _, p := range []*harness.MQTTClient{first, second} {
 		c, err := p.Await(packets.PUBLISH)
 		if err != nil {
@@ -75,7 +75,7 @@ func TestFromSQSToMQTT(t *testing.T) {
 		p.Buffered = append(p.Buffered, c.Content.(*packets.Publish))
 	}
 	bodies := map[string]bool{}
-	// Each has room for one: who said PUBACK early could get both.
+	// Each client allows one message in flight. Read both before acknowledging, or one client could get both.
 	taken := []*packets.Publish{first.NextUnacked(t), second.NextUnacked(t)}
 	first.Acknowledge(t, taken[0])
 	second.Acknowledge(t, taken[1])
@@ -92,6 +92,6 @@ func TestFromSQSToMQTT(t *testing.T) {
 		a := sqs.Attributes(t, queue)
 		return a["ApproximateNumberOfMessages"] == "0" && a["ApproximateNumberOfMessagesNotVisible"] == "0", nil
 	}); err != nil {
-		t.Errorf("acknowledged messages are left: %v", err)
+		t.Errorf("acknowledged messages remain in the queue: %v", err)
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// TestFromMQTTToSTOMPAndBack has a STOMP client answer what a device asks.
+// TestFromMQTTToSTOMPAndBack sends a request over MQTT and the response over STOMP.
 func TestFromMQTTToSTOMPAndBack(t *testing.T) {
 	n := harness.StartNode(t, "--memory")
 	stomp, device := harness.DialSTOMP(t, n.STOMP), harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "dev"})
@@ -36,9 +36,9 @@ func TestFromMQTTToSTOMPAndBack(t *testing.T) {
 		own = own || u == packets.User{Key: "own", Value: "a:b"}
 	}
 	if !own {
-		t.Errorf("user properties %v lack own", p.User)
+		t.Errorf("user properties %v do not include \"own\"", p.User)
 	}
-	// persistent:false is QoS 0, and retain:true keeps.
+	// persistent:false maps to QoS 0, and retain:true retains the message.
 	stomp.Must(t, "SEND", "loose", "destination", "/topic/devices.v1%2E2.down.state", "persistent", "false", "retain", "true")
 	if got = device.Next(t); got.QoS != 0 || string(got.Payload) != "loose" {
 		t.Errorf("got %v, want QoS 0", got)

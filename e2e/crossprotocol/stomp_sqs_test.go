@@ -58,8 +58,8 @@ func (g *goClient) send(conn *gostomp.Conn, body string) {
 	}
 }
 
-// take subscribes and takes messages with those bodies.
-func (g *goClient) take(conn *gostomp.Conn, mode gostomp.AckMode, bodies ...string) []*gostomp.Message {
+// expect subscribes and checks that messages with the given bodies arrive in order.
+func (g *goClient) expect(conn *gostomp.Conn, mode gostomp.AckMode, bodies ...string) []*gostomp.Message {
 	g.t.Helper()
 	sub, err := conn.Subscribe(g.queue, mode)
 	if err != nil {
@@ -74,7 +74,7 @@ func (g *goClient) take(conn *gostomp.Conn, mode gostomp.AckMode, bodies ...stri
 			}
 			all = append(all, m)
 		case <-time.After(harness.STOMPTimeout):
-			g.t.Fatalf("%.100q did not come", body)
+			g.t.Fatalf("timed out waiting for %.100q", body)
 		}
 	}
 	return all
@@ -86,7 +86,7 @@ func (g *goClient) contents() {
 	for _, body := range bodies {
 		g.send(conn, body)
 	}
-	g.take(conn, gostomp.AckAuto, bodies...)
+	g.expect(conn, gostomp.AckAuto, bodies...)
 	g.close(conn)
 }
 
@@ -95,26 +95,26 @@ func (g *goClient) ackModes() {
 	for _, body := range []string{"0", "1", "2", "3"} {
 		g.send(conn, body)
 	}
-	got := g.take(conn, gostomp.AckClientIndividual, "0", "1", "2", "3")
+	got := g.expect(conn, gostomp.AckClientIndividual, "0", "1", "2", "3")
 	if err := conn.Ack(got[2]); err != nil {
 		g.t.Fatal(err)
 	}
 	g.close(conn)
 	conn = g.open()
-	got = g.take(conn, gostomp.AckClient, "0", "1", "3")
-	if err := conn.Ack(got[1]); err != nil { // and 0
+	got = g.expect(conn, gostomp.AckClient, "0", "1", "3")
+	if err := conn.Ack(got[1]); err != nil { // cumulative: also acknowledges message 0
 		g.t.Fatal(err)
 	}
 	g.close(conn)
 	conn = g.open()
-	g.take(conn, gostomp.AckAuto, "3")
+	g.expect(conn, gostomp.AckAuto, "3")
 	g.close(conn)
 }
 
 func (g *goClient) nackAndTransactions() {
 	conn := g.open()
 	g.send(conn, "a")
-	m := g.take(conn, gostomp.AckClientIndividual, "a")[0]
+	m := g.expect(conn, gostomp.AckClientIndividual, "a")[0]
 	for _, keep := range []bool{false, true} {
 		tx := conn.Begin()
 		err := tx.Send(g.queue+"-out", "text/plain", fmt.Append(nil, keep), gostomp.SendOpt.Header("umlaut", "Zürich"))
@@ -130,7 +130,7 @@ func (g *goClient) nackAndTransactions() {
 			g.t.Fatal(err)
 		}
 	}
-	if g.version != gostomp.V10 { // the client has no NACK there
+	if g.version != gostomp.V10 { // STOMP 1.0 has no NACK
 		g.send(conn, "b")
 		m = <-m.Subscription.C
 		if err := conn.Nack(m); err != nil {
@@ -147,7 +147,7 @@ func (g *goClient) nackAndTransactions() {
 	g.close(conn)
 	conn = g.open()
 	g.queue += "-out"
-	g.take(conn, gostomp.AckAuto, "true")
+	g.expect(conn, gostomp.AckAuto, "true")
 	g.close(conn)
 }
 
@@ -176,13 +176,13 @@ func TestFromSQSToSTOMP(t *testing.T) {
 	if a := sqs.Attributes(t, plain); a["ApproximateNumberOfMessages"] != "0" || a["ApproximateNumberOfMessagesNotVisible"] != "0" {
 		t.Errorf("after the ACK: %v", a)
 	}
-	// A delay, and a group.
+	// Delays and message groups also apply to STOMP consumers.
 	began := time.Now()
 	if _, err := sqs.Send(harness.SQSSend{QueueUrl: plain, MessageBody: "late", DelaySeconds: 1}); err != nil {
 		t.Fatal(err)
 	}
 	if m = stomp.Next(t); m.Body != "late" || time.Since(began) < 900*time.Millisecond {
-		t.Errorf("%q came after %v", m.Body, time.Since(began))
+		t.Errorf("%q was delivered after %v", m.Body, time.Since(began))
 	}
 	fifo := sqs.CreateQueue(t, "f.fifo", map[string]string{"FifoQueue": "true"})
 	for _, body := range []string{"1", "2"} {
@@ -221,7 +221,7 @@ func TestFromSTOMPToSQS(t *testing.T) {
 		got[0].Attributes["ApproximateReceiveCount"] != "1" {
 		t.Fatalf("got %+v, %v", got, err)
 	}
-	// What SQS holds, STOMP does not get; what SQS gives back, it gets.
+	// A message in flight over SQS is hidden from STOMP until it is released.
 	stomp.Subscribe(t, "plain", "client-individual")
 	if err := sqs.SetVisibility(queue, got[0].ReceiptHandle, 0); err != nil {
 		t.Fatal(err)
@@ -247,15 +247,15 @@ func TestFromSTOMPToSQS(t *testing.T) {
 	got, err = sqs.Receive(n.URL()+"/000000000000/g.fifo", 10, 2)
 	if err != nil || len(got) != 2 || got[0].Body != "1" || got[1].Body != "2" || got[0].Attributes["MessageGroupId"] != "g" ||
 		got[0].Attributes["MessageDeduplicationId"] != "1" {
-		t.Errorf("got %+v, %v; want both of the group in order", got, err)
+		t.Errorf("got %+v, %v; want both messages of the group in order", got, err)
 	}
 	if bytes.Contains([]byte(n.Log.String()), []byte("panic")) {
 		t.Error(n.Log)
 	}
 }
 
-// TestDeadLettersCrossProtocols has messages of SQS end in a dead-letter queue by
-// NACK, and some of STOMP by receives of SQS.
+// TestDeadLettersCrossProtocols dead-letters SQS messages with STOMP NACKs, and STOMP messages with repeated
+// SQS receives.
 func TestDeadLettersCrossProtocols(t *testing.T) {
 	n := harness.StartNode(t, "--memory")
 	sqs, stomp := harness.DialSQS(t, n), harness.DialSTOMP(t, n.STOMP)
@@ -312,8 +312,7 @@ func TestDeadLettersCrossProtocols(t *testing.T) {
 	})
 }
 
-// TestSQSDrainsADurableSubscription subscribes to a topic durably, and has an SQS
-// client receive what is published.
+// TestSQSDrainsADurableSubscription reads the queue of a durable STOMP subscription over SQS.
 func TestSQSDrainsADurableSubscription(t *testing.T) {
 	n := harness.StartNode(t, "--memory")
 	sqs, stomp := harness.DialSQS(t, n), harness.DialSTOMP(t, n.STOMP)
@@ -335,6 +334,6 @@ func TestSQSDrainsADurableSubscription(t *testing.T) {
 		}
 	}
 	if got, err := sqs.Receive(queue, 1, 0); err != nil || len(got) != 0 {
-		t.Errorf("one too many: %+v, %v", got, err)
+		t.Errorf("unexpected extra message: %+v, %v", got, err)
 	}
 }

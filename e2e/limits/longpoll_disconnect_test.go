@@ -13,75 +13,74 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// The shape of TestClientsThatVanishDuringASend.
+// Parameters of TestLongPollDisconnectRacesWithSend.
 const (
 	raceTries      = 100
 	raceTriesSoak  = 1000
-	raceSpread     = 700 * time.Microsecond // between the send and the end of the client, either way
+	raceSpread     = 700 * time.Microsecond // maximum gap between the send and the disconnect
 	raceVisibility = 5                      // seconds
 )
 
-// vanishing is a way in which a client goes.
-type vanishing struct {
+// disconnectMode is one way for a client to close its connection.
+type disconnectMode struct {
 	name string
-	gone bool // it reads no answer any more
+	gone bool // the client can no longer read a response
 	end  func(c *net.TCPConn) error
 }
 
-func vanishings() []vanishing {
-	return []vanishing{
+func disconnectModes() []disconnectMode {
+	return []disconnectMode{
 		{"FIN", true, func(c *net.TCPConn) error { return c.Close() }},
 		{"RST", true, func(c *net.TCPConn) error { return errors.Join(c.SetLinger(0), c.Close()) }},
 		{"half-close", false, func(c *net.TCPConn) error { return c.CloseWrite() }},
 	}
 }
 
-// TestClientsThatVanishDuringASend has clients of long polls vanish at about the
-// time when a message is sent. One that has gone before the send never keeps the
-// message from the next client. Where both race, the broker may have answered
-// before it could know: how often stands in the log, and each such message comes
-// back, at the latest when its visibility ends.
-func TestClientsThatVanishDuringASend(t *testing.T) {
+// TestLongPollDisconnectRacesWithSend disconnects long-polling clients while a message is being sent. A client
+// that disconnected before the send must never lease the message. If the two race, the broker may respond
+// before it notices the disconnect; the message must then be redelivered when its visibility timeout expires,
+// at the latest. The test logs how often each outcome occurs.
+func TestLongPollDisconnectRacesWithSend(t *testing.T) {
 	tries := raceTries
 	if os.Getenv("LEASEMQ_SOAK") != "" {
 		tries = raceTriesSoak
 	}
 	n := harness.StartNode(t, "--data", t.TempDir())
-	v := &vanishTest{t: t, n: n, client: harness.DialSQS(t, n), sender: harness.DialSQS(t, n), r: harness.NewRand(t), count: make(map[string]int)}
+	v := &disconnectTest{t: t, n: n, client: harness.DialSQS(t, n), sender: harness.DialSQS(t, n), r: harness.NewRand(t), count: make(map[string]int)}
 	v.newQueue()
 	for try := range tries {
-		v.try(fmt.Sprintf("body-%d.", try), vanishings()[try%3])
+		v.try(fmt.Sprintf("body-%d.", try), disconnectModes()[try%3])
 	}
 	for _, queue := range v.stuck {
 		got, err := v.client.Receive(queue, 1, raceVisibility+5)
 		if err != nil || len(got) != 1 || got[0].Attributes["ApproximateReceiveCount"] != "2" {
-			t.Errorf("%s: got %+v, %v; want the message that a vanished client held, received twice", queue, got, err)
+			t.Errorf("%s: got %+v, %v; want the disconnected client's message with receive count 2", queue, got, err)
 		}
 	}
 	t.Logf("%d tries: %v", tries, v.count)
 }
 
-// vanishTest is what clients vanish from.
-type vanishTest struct {
+// disconnectTest holds the state shared by all attempts.
+type disconnectTest struct {
 	t              *testing.T
 	n              *harness.Node
 	client, sender *harness.SQSClient
 	r              *rand.Rand
 	name, queue    string
-	stuck          []string       // queues whose message is held by a client that has gone
-	count          map[string]int // of what became of the tries
+	stuck          []string       // queues whose message is leased to a disconnected client
+	count          map[string]int // number of attempts per outcome
 }
 
-func (v *vanishTest) newQueue() {
+func (v *disconnectTest) newQueue() {
 	v.t.Helper()
 	v.name = fmt.Sprint("q", len(v.stuck))
 	v.queue = v.client.CreateQueue(v.t, v.name, map[string]string{"VisibilityTimeout": fmt.Sprint(raceVisibility)})
 }
 
-// try has one client vanish while one message is sent.
-func (v *vanishTest) try(body string, how vanishing) {
+// try races one disconnect against one send.
+func (v *disconnectTest) try(body string, how disconnectMode) {
 	v.t.Helper()
-	ghost := parkGhost(v.t, v.n, v.queue).(*net.TCPConn)
+	abandoned := startRawPoll(v.t, v.n, v.queue).(*net.TCPConn)
 	if err := awaitWaiters(v.t, v.n, v.name, 1); err != nil {
 		v.t.Fatalf("%s: %v", body, err)
 	}
@@ -90,7 +89,7 @@ func (v *vanishTest) try(body string, how vanishing) {
 	pause := time.Duration(v.r.Int64N(int64(3 * raceSpread)))
 	go func() {
 		harness.Spin(raceSpread)
-		err := how.end(ghost)
+		err := how.end(abandoned)
 		ended = time.Now()
 		done <- err
 	}()
@@ -104,29 +103,29 @@ func (v *vanishTest) try(body string, how vanishing) {
 	}
 	first := "raced"
 	if ended.Before(sent) {
-		first = "gone first"
+		first = "disconnected first"
 	}
-	v.count[how.name+", "+first+": "+v.settle(body, how, ended.Before(sent), ghost)]++
+	v.count[how.name+", "+first+": "+v.settle(body, how, ended.Before(sent), abandoned)]++
 }
 
-// settle tells who has the message, and deletes it if that is the next client.
-func (v *vanishTest) settle(body string, how vanishing, goneFirst bool, ghost net.Conn) string {
+// settle tries to receive and delete the message with another client, and returns the outcome.
+func (v *disconnectTest) settle(body string, how disconnectMode, goneFirst bool, abandoned net.Conn) string {
 	v.t.Helper()
 	wait := 1
 	if goneFirst {
-		wait = raceVisibility - 2 // a lease would show
+		wait = raceVisibility - 2 // shorter than the visibility timeout, so a leaked lease is detected
 	}
 	got, err := v.client.Receive(v.queue, 1, wait)
 	if err != nil {
 		v.t.Fatalf("%s: receive: %v", body, err)
 	}
 	if len(got) == 0 && goneFirst {
-		v.t.Fatalf("%s: %s came before the send, and the message is held", body, how.name)
+		v.t.Fatalf("%s: message is leased although the client disconnected (%s) before the send", body, how.name)
 	}
 	if len(got) == 0 {
-		what := "held"
-		if !how.gone && readsMessage(ghost, body) {
-			what = "answered"
+		what := "leased"
+		if !how.gone && readsMessage(abandoned, body) {
+			what = "delivered"
 		}
 		v.stuck = append(v.stuck, v.queue)
 		v.newQueue()
@@ -140,12 +139,12 @@ func (v *vanishTest) settle(body string, how vanishing, goneFirst bool, ghost ne
 		v.t.Fatalf("%s: delete: %v", body, err)
 	}
 	if count != "1" {
-		return "came back at once"
+		return "requeued immediately"
 	}
-	return "never held"
+	return "never leased"
 }
 
-// readsMessage tells whether an answer with the message waits on a connection.
+// readsMessage reports whether conn has an unread response containing body.
 func readsMessage(conn net.Conn, body string) bool {
 	b := make([]byte, 4096)
 	if err := conn.SetReadDeadline(time.Now().Add(time.Second)); err != nil {

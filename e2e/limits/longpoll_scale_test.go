@@ -13,18 +13,17 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// The shape of TestAMessageWakesOnePoll.
+// Parameters of TestAMessageWakesOnePoll.
 const (
 	wakePolls         = 1000
 	wakePollsSoak     = 10_000
 	wakePollsPerQueue = 10
-	wakeRSSBytes      = 400 << 20 // with wakePollsSoak
-	wakeWait          = 20        // seconds, of each poll
+	wakeRSSBytes      = 400 << 20 // memory limit for wakePollsSoak polls
+	wakeWait          = 20        // long-poll wait time in seconds
 )
 
-// TestAMessageWakesOnePoll parks ten long polls at each of many queues and sends
-// one message to each queue: one poll has it, the others stay. The memory of the
-// parked polls, and the time from a send to its arrival, stand in the log.
+// TestAMessageWakesOnePoll starts ten long polls on each of many queues and sends one message per queue.
+// Exactly one poll per queue must return. The test logs memory use and delivery latency.
 func TestAMessageWakesOnePoll(t *testing.T) {
 	count := wakePolls
 	if os.Getenv("LEASEMQ_SOAK") != "" {
@@ -38,71 +37,71 @@ func TestAMessageWakesOnePoll(t *testing.T) {
 	}
 	n := harness.StartNode(t, "--data", t.TempDir())
 	client := harness.DialSQS(t, n)
-	w := &wakeTest{t: t, n: n, arrivals: make(chan pollAnswer, count)}
+	w := &wakeTest{t: t, n: n, arrivals: make(chan pollResult, count)}
 	for i := range count / wakePollsPerQueue {
 		w.queues = append(w.queues, client.CreateQueue(t, fmt.Sprint("q", i), nil))
 	}
 	idle, _ := harness.ProcessMemory(n.PID())
-	w.park()
-	w.awaitParked(wakePollsPerQueue)
+	w.startPolls()
+	w.awaitPending(wakePollsPerQueue)
 	if mem, err := harness.ProcessMemory(n.PID()); err == nil {
-		t.Logf("%d parked long polls on %d queues: %d MiB resident, %d before", count, len(w.queues), mem.RSS>>20, idle.RSS>>20)
+		t.Logf("%d pending long polls on %d queues: %d MiB resident, %d before", count, len(w.queues), mem.RSS>>20, idle.RSS>>20)
 		if mem.RSS > wakeRSSBytes {
-			t.Errorf("parked long polls keep %d MiB resident", mem.RSS>>20)
+			t.Errorf("pending long polls keep %d MiB resident", mem.RSS>>20)
 		}
 	}
 	var took []time.Duration
 	for i := range w.queues {
 		took = append(took, w.wakeOne(client, i))
 	}
-	w.awaitParked(wakePollsPerQueue - 1)
+	w.awaitPending(wakePollsPerQueue - 1)
 	select {
 	case a := <-w.arrivals:
-		t.Errorf("a poll of queue %d was answered too: %q, %v", a.queue, a.answer, a.err)
+		t.Errorf("a second poll on queue %d returned: %q, %v", a.queue, a.response, a.err)
 	default:
 	}
 	slices.Sort(took)
-	t.Logf("from send to arrival: median %v, 99 %% within %v, at most %v", took[len(took)/2], took[len(took)*99/100], took[len(took)-1])
+	t.Logf("delivery latency: p50 %v, p99 %v, max %v", took[len(took)/2], took[len(took)*99/100], took[len(took)-1])
 }
 
-// wakeTest is what parks and is woken.
+// wakeTest holds the queues and their pending long polls.
 type wakeTest struct {
 	t        *testing.T
 	n        *harness.Node
 	queues   []string
-	arrivals chan pollAnswer
-	parked   time.Time // when the first poll was
+	arrivals chan pollResult
+	parked   time.Time // start time of the first poll
 }
 
-// pollAnswer is the answer to a poll.
-type pollAnswer struct {
-	queue  int
-	at     time.Time
-	answer []byte
-	err    error
+// pollResult is the result of one long poll.
+type pollResult struct {
+	queue    int
+	at       time.Time
+	response []byte
+	err      error
 }
 
-// park sends the polls and starts to wait for their answers.
-func (w *wakeTest) park() {
+// startPolls starts the long polls and reads their responses in the background.
+func (w *wakeTest) startPolls() {
 	w.t.Helper()
 	w.parked = time.Now()
 	for range wakePollsPerQueue {
 		for i, queue := range w.queues {
-			conn := parkGhost(w.t, w.n, queue)
-			go func() { w.arrivals <- readAnswer(i, conn) }()
+			conn := startRawPoll(w.t, w.n, queue)
+			go func() { w.arrivals <- readPollResult(i, conn) }()
 		}
 	}
 }
 
-// readAnswer reads one answer, which is small, and no more of the connection.
-func readAnswer(queue int, conn net.Conn) pollAnswer {
+// readPollResult reads one small response from conn.
+func readPollResult(queue int, conn net.Conn) pollResult {
 	b := make([]byte, 2048)
 	n, err := conn.Read(b)
-	return pollAnswer{queue: queue, at: time.Now(), answer: b[:n], err: err}
+	return pollResult{queue: queue, at: time.Now(), response: b[:n], err: err}
 }
 
-// awaitParked wants that many polls to be parked at each queue.
-func (w *wakeTest) awaitParked(count int) {
+// awaitPending waits until each queue has count pending polls.
+func (w *wakeTest) awaitPending(count int) {
 	w.t.Helper()
 	for i := range w.queues {
 		if err := awaitWaiters(w.t, w.n, fmt.Sprint("q", i), count); err != nil {
@@ -110,12 +109,11 @@ func (w *wakeTest) awaitParked(count int) {
 		}
 	}
 	if over := time.Since(w.parked); over > wakeWait*time.Second {
-		w.t.Skipf("this machine took %v: the polls are over", over)
+		w.t.Skipf("setup took %v, too long for the polls to remain pending", over)
 	}
 }
 
-// wakeOne sends one message to a queue, wants one poll of that queue to get it,
-// and returns what that took.
+// wakeOne sends a message, checks that a poll on that queue receives it, and returns the latency.
 func (w *wakeTest) wakeOne(client *harness.SQSClient, queue int) time.Duration {
 	w.t.Helper()
 	body := fmt.Sprintf("for-%d.", queue)
@@ -125,12 +123,12 @@ func (w *wakeTest) wakeOne(client *harness.SQSClient, queue int) time.Duration {
 	}
 	select {
 	case a := <-w.arrivals:
-		if a.err != nil || a.queue != queue || !bytes.HasPrefix(a.answer, []byte("HTTP/1.1 200")) || !bytes.Contains(a.answer, []byte(body)) {
-			w.t.Fatalf("a poll of queue %d was answered %q, %v; want one of queue %d with its message", a.queue, a.answer, a.err, queue)
+		if a.err != nil || a.queue != queue || !bytes.HasPrefix(a.response, []byte("HTTP/1.1 200")) || !bytes.Contains(a.response, []byte(body)) {
+			w.t.Fatalf("poll on queue %d returned %q, %v; want the message sent to queue %d", a.queue, a.response, a.err, queue)
 		}
 		return a.at.Sub(sent)
 	case <-time.After(wakeWait * time.Second):
-		w.t.Fatalf("nobody got the message of queue %d", queue)
+		w.t.Fatalf("no poll received the message sent to queue %d", queue)
 	}
 	return 0
 }

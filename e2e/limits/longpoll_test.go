@@ -11,31 +11,30 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// The shape of the tests of long polls.
+// Parameters of the long-poll tests.
 const (
 	vanishTries  = 300
 	parkedPolls  = 1000
 	idleWatch    = 5 * time.Second
-	idleCPUMax   = 0.20 // of a core: generous, since the machine is shared
+	maxIdleCPU   = 0.20 // fraction of a core; generous to tolerate busy machines
 	idleRSSBytes = 256 << 20
 )
 
-// TestVanishedClientsSwallowNoMessage parks long polls, lets their clients
-// vanish, and sends: the message is there at once, for the first time, for
-// whoever is left.
-func TestVanishedClientsSwallowNoMessage(t *testing.T) {
+// TestDisconnectedPollsLeaseNoMessages disconnects long-polling clients and then sends a message. Another
+// client must receive it immediately, with a receive count of 1.
+func TestDisconnectedPollsLeaseNoMessages(t *testing.T) {
 	n := harness.StartNode(t, "--memory")
 	client := harness.DialSQS(t, n)
 	queue := client.CreateQueue(t, "q", nil)
 	for try := range vanishTries {
-		var ghosts []net.Conn
+		var abandonedConns []net.Conn
 		for range 1 + try%4 {
-			ghosts = append(ghosts, parkGhost(t, n, queue))
+			abandonedConns = append(abandonedConns, startRawPoll(t, n, queue))
 		}
-		if err := awaitWaiters(t, n, "q", len(ghosts)); err != nil {
+		if err := awaitWaiters(t, n, "q", len(abandonedConns)); err != nil {
 			t.Fatalf("try %d: %v", try, err)
 		}
-		for _, g := range ghosts {
+		for _, g := range abandonedConns {
 			if try%2 == 0 {
 				_ = g.(*net.TCPConn).SetLinger(0) // a RST instead of a FIN
 			}
@@ -58,8 +57,8 @@ func TestVanishedClientsSwallowNoMessage(t *testing.T) {
 	}
 }
 
-// parkGhost sends a long poll on a bare connection.
-func parkGhost(t *testing.T, n *harness.Node, queue string) net.Conn {
+// startRawPoll starts a long poll on a raw TCP connection.
+func startRawPoll(t *testing.T, n *harness.Node, queue string) net.Conn {
 	t.Helper()
 	conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", n.SQS)
 	if err != nil {
@@ -73,8 +72,7 @@ func parkGhost(t *testing.T, n *harness.Node, queue string) net.Conn {
 	return conn
 }
 
-// awaitWaiters waits until that many receives are parked at the queue, or, for
-// a broker that notices the end of their connections, until they have been.
+// awaitWaiters waits until the queue has at least count pending receives.
 func awaitWaiters(t *testing.T, n *harness.Node, queue string, count int) error {
 	t.Helper()
 	var seen int
@@ -84,14 +82,14 @@ func awaitWaiters(t *testing.T, n *harness.Node, queue string, count int) error 
 		return seen >= count, err
 	})
 	if err != nil {
-		return fmt.Errorf("%d receives are parked, want %d: %w", seen, count, err)
+		return fmt.Errorf("%d receives are pending, want %d: %w", seen, count, err)
 	}
 	return nil
 }
 
-// TestParkedPollsCostNoCPU parks a thousand long polls, measures what the broker
-// uses meanwhile, and then wakes each with one message.
-func TestParkedPollsCostNoCPU(t *testing.T) {
+// TestIdleLongPollResourceUsage measures the broker's CPU and memory use with 1,000 pending long polls, then
+// completes each with one message.
+func TestIdleLongPollResourceUsage(t *testing.T) {
 	n := harness.StartNode(t, "--memory")
 	client := harness.DialSQS(t, n)
 	queue := client.CreateQueue(t, "q", nil)
@@ -101,7 +99,7 @@ func TestParkedPollsCostNoCPU(t *testing.T) {
 	}
 	before, err := harness.ProcessCPU(n.PID())
 	if err != nil {
-		t.Skipf("no CPU times of processes here: %v", err)
+		t.Skipf("process CPU time is unavailable: %v", err)
 	}
 	timer := time.NewTimer(idleWatch)
 	<-timer.C
@@ -114,18 +112,17 @@ func TestParkedPollsCostNoCPU(t *testing.T) {
 		t.Fatal(err)
 	}
 	share := (after - before).Seconds() / idleWatch.Seconds()
-	t.Logf("%d parked long polls: %.2f %% of a core, %d MiB resident", parkedPolls, 100*share, mem.RSS>>20)
-	if share > idleCPUMax {
-		t.Errorf("parked long polls cost %.1f %% of a core", 100*share)
+	t.Logf("%d pending long polls: %.2f %% of a core, %d MiB resident", parkedPolls, 100*share, mem.RSS>>20)
+	if share > maxIdleCPU {
+		t.Errorf("pending long polls cost %.1f %% of a core", 100*share)
 	}
 	if mem.RSS > idleRSSBytes {
-		t.Errorf("parked long polls keep %d MiB resident", mem.RSS>>20)
+		t.Errorf("pending long polls keep %d MiB resident", mem.RSS>>20)
 	}
 	wakeEach(t, client, queue, polls)
 }
 
-// wakeEach sends as many messages as there are polls and wants each poll to get
-// one.
+// wakeEach sends one message per poll and checks that each poll receives exactly one.
 func wakeEach(t *testing.T, client *harness.SQSClient, queue string, polls []*harness.SQSClient) {
 	t.Helper()
 	for i := 0; i < len(polls); i += 10 {
@@ -148,7 +145,7 @@ func wakeEach(t *testing.T, client *harness.SQSClient, queue string, polls []*ha
 			t.Fatalf("poll %d: got %q, %v; want one message", i, a.Body, err)
 		}
 		if b := out.Messages[0].Body; seen[b] {
-			t.Errorf("message %s came twice", b)
+			t.Errorf("message %s was delivered twice", b)
 		} else {
 			seen[b] = true
 		}

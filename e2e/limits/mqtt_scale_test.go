@@ -12,35 +12,33 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// The shape of the tests of many devices: small, and in the long form as large as
-// what is asked of the broker then.
+// Parameters of the MQTT scale tests. The Soak values apply when LEASEMQ_SOAK=1.
 const (
-	mqttIdle        = 500
-	mqttIdleSoak    = 10_000
-	mqttIdleRSS     = 300 << 20
-	mqttAway        = 300
-	mqttAwaySoak    = 100_000
-	mqttGroupSoak   = 1_000 // of them have a subscription in common
-	mqttAwayRSS     = 500 << 20
-	mqttAwayStart   = 2 * time.Second
-	mqttKept        = 3_000
-	mqttKeptSoak    = 1_000_000
-	mqttKeptRSS     = 500 << 20
-	mqttAwayBodies  = 10
-	mqttScaleWindow = 500
+	mqttIdle          = 500
+	mqttIdleSoak      = 10_000
+	mqttIdleRSS       = 300 << 20
+	mqttOffline       = 300
+	mqttOfflineSoak   = 100_000
+	mqttGroupSoak     = 1_000 // sessions subscribed to the same filter
+	mqttOfflineRSS    = 500 << 20
+	mqttOfflineStart  = 2 * time.Second
+	mqttRetained      = 3_000
+	mqttRetainedSoak  = 1_000_000
+	mqttRetainedRSS   = 500 << 20
+	mqttOfflineBodies = 10
+	mqttScaleWindow   = 500
 )
 
-// resident returns the resident memory of n, and wants it to be below most in the
-// long form.
-func resident(t *testing.T, n *harness.Node, what string, most int64) {
+// checkRSS logs the node's resident memory and, in soak runs, checks it against the limit.
+func checkRSS(t *testing.T, n *harness.Node, what string, limit int64) {
 	t.Helper()
 	mem, err := harness.ProcessMemory(n.PID())
 	if err != nil {
 		return // there is no /proc
 	}
 	t.Logf("%s: %d MiB resident", what, mem.RSS>>20)
-	if mem.RSS > most {
-		t.Errorf("%s: %d MiB resident, over %d", what, mem.RSS>>20, most>>20)
+	if mem.RSS > limit {
+		t.Errorf("%s: %d MiB resident, over %d", what, mem.RSS>>20, limit>>20)
 	}
 }
 
@@ -48,7 +46,7 @@ func resident(t *testing.T, n *harness.Node, what string, most int64) {
 func TestMQTTIdleConnections(t *testing.T) {
 	count := harness.SoakOr(mqttIdle, mqttIdleSoak)
 	n := harness.StartNode(t, "--data", t.TempDir())
-	resident(t, n, "no connections", mqttIdleRSS)
+	checkRSS(t, n, "no connections", mqttIdleRSS)
 	peers := make([]*harness.MQTTClient, count)
 	harness.Concurrently(count, func(i int) {
 		p, err := harness.TryDialMQTT(t, n.MQTT, harness.MQTTSession{ID: fmt.Sprint("idle-", i), Expiry: 60})
@@ -59,8 +57,8 @@ func TestMQTTIdleConnections(t *testing.T) {
 		p.Subscribe(t, fmt.Sprint("idle/", i), 1)
 		peers[i] = p
 	})
-	resident(t, n, fmt.Sprint(count, " idle connections"), mqttIdleRSS)
-	// They live: one of them gets what is for it.
+	checkRSS(t, n, fmt.Sprint(count, " idle connections"), mqttIdleRSS)
+	// Check that an idle connection still receives messages.
 	if p := peers[count/2]; p != nil {
 		harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "publisher"}).MustPublish(t, harness.Publication{Topic: fmt.Sprint("idle/", count/2), Body: "x"})
 		p.Next(t)
@@ -68,10 +66,10 @@ func TestMQTTIdleConnections(t *testing.T) {
 	n.RequireAlive()
 }
 
-// TestMQTTSessionsThatAreAway has many devices go away, and publishes to all of
-// them. After a kill the broker is there at once, and so is each session.
-func TestMQTTSessionsThatAreAway(t *testing.T) {
-	count, group := harness.SoakOr(mqttAway, mqttAwaySoak), harness.SoakOr(mqttAway, mqttGroupSoak)
+// TestMQTTManyOfflineSessions publishes to many offline sessions and kills the broker. It must restart
+// quickly with the sessions intact.
+func TestMQTTManyOfflineSessions(t *testing.T) {
+	count, group := harness.SoakOr(mqttOffline, mqttOfflineSoak), harness.SoakOr(mqttOffline, mqttGroupSoak)
 	data := t.TempDir()
 	n := harness.StartNode(t, "--data", data)
 	session := func(i int) harness.MQTTSession { return harness.MQTTSession{ID: fmt.Sprint("away-", i), Expiry: 3600} }
@@ -88,11 +86,11 @@ func TestMQTTSessionsThatAreAway(t *testing.T) {
 	publisher := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "publisher"})
 	var first, later []time.Duration
 	for i := range count / group {
-		for body := range mqttAwayBodies {
+		for body := range mqttOfflineBodies {
 			began := time.Now()
 			publisher.MustPublish(t, harness.Publication{Topic: fmt.Sprintf("away/%d/x", i), Body: strconv.Itoa(body)})
 			if took := time.Since(began); body == 0 {
-				first = append(first, took) // the queues may have to be read
+				first = append(first, took) // may include loading the queues from disk
 			} else {
 				later = append(later, took)
 			}
@@ -100,16 +98,16 @@ func TestMQTTSessionsThatAreAway(t *testing.T) {
 	}
 	slices.Sort(first)
 	slices.Sort(later)
-	t.Logf("of %d messages for %d sessions each, half were acknowledged within %v, and 9 in 10 within %v; the first for each %d within %v",
+	t.Logf("ack latency of %d messages to %d sessions each: p50 %v, p90 %v; first message to each group of %d: p50 %v",
 		len(later), group, later[len(later)/2], later[len(later)*9/10], group, first[len(first)/2])
-	resident(t, n, fmt.Sprintf("%d sessions away with %d messages each", count, mqttAwayBodies), mqttAwayRSS)
+	checkRSS(t, n, fmt.Sprintf("%d offline sessions with %d messages each", count, mqttOfflineBodies), mqttOfflineRSS)
 	n.Kill()
 	began := time.Now()
 	n = harness.StartNode(t, "--data", data)
 	started := time.Since(began)
-	t.Logf("started again after %v", started)
-	if started > mqttAwayStart {
-		t.Errorf("the start took %v, over %v", started, mqttAwayStart)
+	t.Logf("restarted in %v", started)
+	if started > mqttOfflineStart {
+		t.Errorf("restart took %v, want at most %v", started, mqttOfflineStart)
 	}
 	var took []time.Duration
 	resumes := harness.SoakOr(3, 300)
@@ -117,7 +115,7 @@ func TestMQTTSessionsThatAreAway(t *testing.T) {
 		i := k * (count - 1) / (resumes - 1)
 		began := time.Now()
 		p := harness.DialMQTT(t, n.MQTT, session(i))
-		for body := range mqttAwayBodies {
+		for body := range mqttOfflineBodies {
 			if m := p.Next(t); string(m.Payload) != strconv.Itoa(body) || !p.SessionPresent {
 				t.Fatalf("session %d: got %v, want %d; present: %v", i, m, body, p.SessionPresent)
 			}
@@ -125,13 +123,13 @@ func TestMQTTSessionsThatAreAway(t *testing.T) {
 		took = append(took, time.Since(began))
 	}
 	slices.Sort(took)
-	t.Logf("of %d sessions that came back, half had their messages within %v, and 9 in 10 within %v", resumes, took[resumes/2], took[resumes*9/10])
-	resident(t, n, "after the start", mqttAwayRSS)
+	t.Logf("time to resume and drain each of %d sessions: p50 %v, p90 %v", resumes, took[resumes/2], took[resumes*9/10])
+	checkRSS(t, n, "after restart", mqttOfflineRSS)
 	n.RequireAlive()
 }
 
-// keepMany has n retain that many messages, 0 and up, below kept/.
-func keepMany(t *testing.T, n *harness.Node, count int) {
+// publishRetained publishes count retained messages under kept/, numbered from 0.
+func publishRetained(t *testing.T, n *harness.Node, count int) {
 	t.Helper()
 	p := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "keeper"})
 	for first := 0; first < count; first += mqttScaleWindow {
@@ -150,29 +148,29 @@ func keepMany(t *testing.T, n *harness.Node, count int) {
 	}
 }
 
-// TestMQTTRetainedOutliveKills kills the broker as soon as it has accepted a subscription
-// to many retained messages, and while it sends them: the session goes on and gets the rest.
-func TestMQTTRetainedOutliveKills(t *testing.T) {
-	const count = 3 * mqttKept
+// TestMQTTRetainedReplaySurvivesKills kills the broker right after SUBACK and again during the replay of many
+// retained messages. The resumed session must receive the rest.
+func TestMQTTRetainedReplaySurvivesKills(t *testing.T) {
+	const count = 3 * mqttRetained
 	args := []string{"--data", t.TempDir()}
 	n := harness.StartNode(t, args...)
-	keepMany(t, n, count)
+	publishRetained(t, n, count)
 	seen := make([]bool, count)
 	missing := count
 	session := harness.MQTTSession{ID: "all", Expiry: 3600, ReceiveMax: 100}
-	for life, most := range []int{0, 1, 1000, 2500, count} {
+	for life, limit := range []int{0, 1, 1000, 2500, count} {
 		p := harness.DialMQTT(t, n.MQTT, session)
 		if p.SessionPresent != (life > 0) {
-			t.Fatalf("life %d: the session is present: %v", life, p.SessionPresent)
+			t.Fatalf("run %d: unexpected Session Present = %v", life, p.SessionPresent)
 		}
 		if life == 0 {
 			p.Subscribe(t, "kept/#", 1)
 		}
-		for taken := 0; taken < most && missing > 0; taken++ {
+		for taken := 0; taken < limit && missing > 0; taken++ {
 			m := p.Next(t)
 			i, err := strconv.Atoi(string(m.Payload))
 			if err != nil || i >= count || !m.Retain {
-				t.Fatalf("got %v, which is no retained message", m)
+				t.Fatalf("got %v, want a retained message", m)
 			}
 			if !seen[i] {
 				seen[i], missing = true, missing-1
@@ -184,17 +182,16 @@ func TestMQTTRetainedOutliveKills(t *testing.T) {
 		}
 	}
 	if missing > 0 {
-		t.Errorf("%d of %d retained messages have not come", missing, count)
+		t.Errorf("%d of %d retained messages were not delivered", missing, count)
 	}
 	n.RequireAlive()
 }
 
-// TestMQTTRetainedReachASubscriberOfAll keeps many messages, and has one client
-// subscribe to all.
-func TestMQTTRetainedReachASubscriberOfAll(t *testing.T) {
-	count := harness.SoakOr(mqttKept, mqttKeptSoak)
+// TestMQTTLargeRetainedReplay replays many retained messages to one wildcard subscriber.
+func TestMQTTLargeRetainedReplay(t *testing.T) {
+	count := harness.SoakOr(mqttRetained, mqttRetainedSoak)
 	n := harness.StartNode(t, "--data", t.TempDir())
-	keepMany(t, n, count)
+	publishRetained(t, n, count)
 	all := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "all"})
 	began := time.Now()
 	all.Subscribe(t, "kept/#", 1)
@@ -203,11 +200,11 @@ func TestMQTTRetainedReachASubscriberOfAll(t *testing.T) {
 		m := all.Next(t)
 		i, err := strconv.Atoi(string(m.Payload))
 		if err != nil || i >= count || seen[i] || !m.Retain {
-			t.Fatalf("got %v, which is no retained message, or came before", m)
+			t.Fatalf("got %v, want a retained message that is not a duplicate", m)
 		}
 		seen[i] = true
 	}
-	t.Logf("%d retained messages came within %v", count, time.Since(began))
-	resident(t, n, "after the replay", mqttKeptRSS)
+	t.Logf("received %d retained messages in %v", count, time.Since(began))
+	checkRSS(t, n, "after the replay", mqttRetainedRSS)
 	n.RequireAlive()
 }

@@ -14,19 +14,18 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// The shape of the load beside a client that is stuck.
+// Parameters of the stalled-client test.
 const (
 	mqttLiveClients  = 100
 	mqttLiveMessages = 50
-	mqttStuckBytes   = 24 << 20 // more than the buffers of a connection hold
-	maxMQTTLate      = 2 * time.Second
-	maxMQTTTakeover  = time.Second // 100 ms on a machine that has nothing else to do
+	mqttStuckBytes   = 24 << 20 // enough to fill the connection's buffers
+	maxMQTTLatency   = 2 * time.Second
+	maxMQTTTakeover  = time.Second // 100 ms suffices on an idle machine
 )
 
-// TestMQTTStuckClientHoldsUpNobody has one client that does not read any more
-// beside many that do: they get what is published in time, and the next who
-// connects by its name is answered at once.
-func TestMQTTStuckClientHoldsUpNobody(t *testing.T) {
+// TestMQTTStalledClientDoesNotBlockOthers checks that a client that stops reading delays neither other
+// subscribers nor the takeover of its own session.
+func TestMQTTStalledClientDoesNotBlockOthers(t *testing.T) {
 	n := harness.StartNode(t, "--memory")
 	stuck := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "stuck", Expiry: 60})
 	if err := stuck.Conn.(*net.TCPConn).SetReadBuffer(4096); err != nil {
@@ -69,18 +68,18 @@ func TestMQTTStuckClientHoldsUpNobody(t *testing.T) {
 	live.Wait()
 	all := slices.Sorted(slices.Values(slices.Concat(late...)))
 	if len(all) == mqttLiveClients*mqttLiveMessages {
-		t.Logf("half of the messages came within %v, 99 %% within %v, all within %v", all[len(all)/2], all[len(all)*99/100], all[len(all)-1])
-		if p99 := all[len(all)*99/100]; p99 > maxMQTTLate {
-			t.Errorf("99 %% of the messages took up to %v, over %v", p99, maxMQTTLate)
+		t.Logf("delivery latency: p50 %v, p99 %v, max %v", all[len(all)/2], all[len(all)*99/100], all[len(all)-1])
+		if p99 := all[len(all)*99/100]; p99 > maxMQTTLatency {
+			t.Errorf("p99 latency = %v, want at most %v", p99, maxMQTTLatency)
 		}
 	}
 
 	asked := time.Now()
 	next := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "stuck", Expiry: 60})
 	if took := time.Since(asked); took > maxMQTTTakeover || !next.SessionPresent {
-		t.Errorf("CONNACK of a takeover came after %v, session present: %v", took, next.SessionPresent)
+		t.Errorf("session takeover took %v, session present: %v", took, next.SessionPresent)
 	} else {
-		t.Logf("CONNACK of a takeover came after %v", took)
+		t.Logf("session takeover took %v", took)
 	}
 	bodies := 0
 	for bodies < mqttLiveMessages {

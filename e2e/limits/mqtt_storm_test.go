@@ -11,17 +11,17 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// The shape of a storm of takeovers.
+// Parameters of TestMQTTTakeoverStorm.
 const (
 	stormClients  = 24
 	stormIDs      = 3
-	stormLogins   = 40 // of each client
+	stormLogins   = 40 // per client
 	stormMessages = 500
 )
 
-// TestMQTTTakeoverStorm has many clients fight for few identifiers, hang up without
-// a word, and send half packets and garbage, while messages are published. A session
-// that stands aside gets all in order; those that were fought for go on afterwards.
+// TestMQTTTakeoverStorm publishes while many clients compete for a few client IDs, disconnect abruptly and
+// send malformed packets. An unrelated session must receive every message in order, and the contested
+// sessions must still work afterward.
 func TestMQTTTakeoverStorm(t *testing.T) {
 	n := harness.StartNode(t, "--data", t.TempDir())
 	witness := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "witness", Expiry: 60})
@@ -36,7 +36,7 @@ func TestMQTTTakeoverStorm(t *testing.T) {
 			for k := range stormLogins {
 				p, err := harness.TryDialMQTT(t, n.MQTT, session(i))
 				if err != nil {
-					continue // another one came meanwhile
+					continue // another client took over the session
 				}
 				logins.Add(1)
 				switch k % 4 {
@@ -58,11 +58,11 @@ func TestMQTTTakeoverStorm(t *testing.T) {
 	for i := range stormMessages {
 		publisher.MustPublish(t, harness.Publication{Topic: "storm/x", Body: strconv.Itoa(i)})
 		if m := witness.Next(t); string(m.Payload) != strconv.Itoa(i) {
-			t.Fatalf("the witness got %s, want %d", m.Payload, i)
+			t.Fatalf("the unrelated session got %s, want %d", m.Payload, i)
 		}
 	}
 	storm.Wait()
-	t.Logf("%d of %d logins won", logins.Load(), stormClients*stormLogins)
+	t.Logf("%d of %d logins succeeded", logins.Load(), stormClients*stormLogins)
 	for i := range stormIDs {
 		p := harness.DialMQTT(t, n.MQTT, session(i))
 		topic := fmt.Sprint("after/", i)

@@ -16,19 +16,19 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// The shape of the abuse.
+// Parameters of the SQS abuse tests.
 const (
-	abuseRSSGrowth  = 128 << 20 // bytes: how much of memory abuse may leave behind
+	abuseRSSGrowth  = 128 << 20 // maximum memory growth in bytes
 	abuseConns      = 200
 	abuseMutations  = 2000
-	maxAbuseAnswer  = 25 * time.Second // over the broker's limit for a header
+	abuseTimeout    = 25 * time.Second // longer than the broker's header read timeout
 	abuseAnnounced  = 1 << 30
 	abuseHeaderSize = 1 << 20
 	nestingDepth    = 100_000
 )
 
-// abused is a broker under abuse.
-type abused struct {
+// abuseFixture wraps a broker that receives malformed or hostile traffic.
+type abuseFixture struct {
 	t      *testing.T
 	n      *harness.Node
 	client *harness.SQSClient
@@ -36,16 +36,16 @@ type abused struct {
 	before harness.MemoryUsage
 }
 
-func newAbused(t *testing.T) *abused {
+func newAbuseFixture(t *testing.T) *abuseFixture {
 	n := harness.StartNode(t, "--memory")
-	a := &abused{t: t, n: n, client: harness.DialSQS(t, n)}
+	a := &abuseFixture{t: t, n: n, client: harness.DialSQS(t, n)}
 	a.queue = a.client.CreateQueue(t, "q", nil)
 	a.before, _ = harness.ProcessMemory(n.PID())
 	return a
 }
 
-// stillWell wants the broker to be there, to work, and not to have kept memory.
-func (a *abused) stillWell() {
+// checkHealthy checks that the broker still works, has not panicked and stayed within the memory limit.
+func (a *abuseFixture) checkHealthy() {
 	a.t.Helper()
 	a.n.RequireAlive()
 	client := harness.DialSQS(a.t, a.n)
@@ -56,30 +56,30 @@ func (a *abused) stillWell() {
 		a.t.Errorf("receive after the abuse: %d messages, %v", len(got), err)
 	}
 	if mem, err := harness.ProcessMemory(a.n.PID()); err == nil && mem.Peak > a.before.RSS+abuseRSSGrowth {
-		a.t.Errorf("the abuse took %d MiB of memory", (mem.Peak-a.before.RSS)>>20)
+		a.t.Errorf("peak memory grew by %d MiB", (mem.Peak-a.before.RSS)>>20)
 	}
 	if log := a.n.Log.String(); strings.Contains(log, "panic") || strings.Contains(log, "goroutine ") {
 		a.t.Errorf("the log shows a panic:\n%s", log)
 	}
 }
 
-// dial opens a bare connection.
-func (a *abused) dial() net.Conn {
+// dial opens a raw TCP connection.
+func (a *abuseFixture) dial() net.Conn {
 	a.t.Helper()
 	conn, err := new(net.Dialer).DialContext(a.t.Context(), "tcp", a.n.SQS)
 	if err != nil {
 		a.t.Fatal(err)
 	}
 	a.t.Cleanup(func() { _ = conn.Close() })
-	if err := conn.SetDeadline(time.Now().Add(maxAbuseAnswer)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(abuseTimeout)); err != nil {
 		a.t.Fatal(err)
 	}
 	return conn
 }
 
-// exchange writes wire and reads until the broker closes, or the first answer
-// is whole. A broker that has closed before all is written is no error.
-func (a *abused) exchange(wire []byte, halfClose bool) (status int, body string) {
+// exchange writes raw bytes and reads one response or until EOF. The broker may close the connection before
+// the write completes.
+func (a *abuseFixture) exchange(wire []byte, halfClose bool) (status int, body string) {
 	a.t.Helper()
 	conn := a.dial()
 	if _, err := conn.Write(wire); err != nil && !closedByPeer(err) {
@@ -88,14 +88,14 @@ func (a *abused) exchange(wire []byte, halfClose bool) (status int, body string)
 	if halfClose {
 		_ = conn.(*net.TCPConn).CloseWrite()
 	}
-	answer, err := harness.NewHTTPConn(conn, maxAbuseAnswer).Read()
+	response, err := harness.NewHTTPConn(conn, abuseTimeout).Read()
 	switch {
 	case err == nil:
-		return answer.Status, string(answer.Body)
+		return response.Status, string(response.Body)
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		a.t.Errorf("%.60q was neither answered nor closed within %v", wire, maxAbuseAnswer)
+		a.t.Errorf("%.60q: no response or close within %v", wire, abuseTimeout)
 	case !errors.Is(err, io.EOF) && !closedByPeer(err):
-		a.t.Errorf("%.60q: answer %v", wire, err)
+		a.t.Errorf("%.60q: read response: %v", wire, err)
 	}
 	return 0, ""
 }
@@ -104,17 +104,17 @@ func closedByPeer(err error) bool {
 	return errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }
 
-// post is a whole JSON request with that body.
-func (a *abused) post(action, body string) []byte {
+// post encodes a complete HTTP request with a JSON body.
+func (a *abuseFixture) post(action, body string) []byte {
 	return harness.SQSRequest(a.n.SQS, action, []byte(body))
 }
 
 func TestGarbageIsRefused(t *testing.T) {
-	a := newAbused(t)
+	a := newAbuseFixture(t)
 	long := strings.Repeat("x", abuseHeaderSize)
 	for name, c := range map[string]struct {
 		wire []byte
-		want []int // 0: closed without an answer
+		want []int // acceptable statuses; 0 means closed without a response
 	}{
 		"not HTTP":            {[]byte("\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03garbage\r\n\r\n"), []int{0, 400}},
 		"no end of line":      {[]byte(strings.Repeat("A", 100_000)), []int{0, 400, 431}},
@@ -126,10 +126,10 @@ func TestGarbageIsRefused(t *testing.T) {
 		"a length of 1 GB":    {fmt.Appendf(nil, "POST / HTTP/1.1\r\nHost: x\r\nX-Amz-Target: AmazonSQS.SendMessage\r\nContent-Length: %d\r\n\r\n{}", abuseAnnounced), []int{0, 400, 413}},
 		"a huge length":       {[]byte("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 99999999999999999999\r\n\r\n"), []int{0, 400, 413}},
 		"broken JSON":         {a.post("SendMessage", `{"QueueUrl":`), []int{400}},
-		"JSON of no object":   {a.post("SendMessage", `[]`), []int{400}},
+		"JSON array":          {a.post("SendMessage", `[]`), []int{400}},
 		"no JSON":             {a.post("SendMessage", "\x00\xff"), []int{400}},
 		"deep JSON":           {a.post("SendMessage", `{"QueueUrl":`+strings.Repeat("[", nestingDepth)+strings.Repeat("]", nestingDepth)+`}`), []int{400}},
-		"deep unknown":        {a.post("SendMessage", `{"X":`+strings.Repeat(`{"a":`, nestingDepth)+"1"+strings.Repeat("}", nestingDepth)+`}`), []int{400}},
+		"deep unknown field":  {a.post("SendMessage", `{"X":`+strings.Repeat(`{"a":`, nestingDepth)+"1"+strings.Repeat("}", nestingDepth)+`}`), []int{400}},
 		"wrong types":         {a.post("ReceiveMessage", `{"QueueUrl":7,"MaxNumberOfMessages":"x"}`), []int{400}},
 		"no action":           {a.post("", `{}`), []int{400, 404}},
 		"unknown action":      {a.post("DropTables", `{}`), []int{400}},
@@ -148,28 +148,28 @@ func TestGarbageIsRefused(t *testing.T) {
 			t.Errorf("status %d %.200q, want one of %v", status, body, c.want)
 		})
 	}
-	a.stillWell()
+	a.checkHealthy()
 }
 
-// TestTruncatedRequestsAreClosed cuts a good request at every so many bytes.
+// TestTruncatedRequestsAreClosed truncates a valid request at regular offsets.
 func TestTruncatedRequestsAreClosed(t *testing.T) {
-	a := newAbused(t)
+	a := newAbuseFixture(t)
 	whole := a.post("SendMessage", `{"QueueUrl":"`+a.queue+`","MessageBody":"cut"}`)
 	for cut := 1; cut < len(whole); cut += 7 {
 		if status, body := a.exchange(whole[:cut], true); status == 200 {
-			t.Errorf("a request cut at %d of %d bytes was answered with 200 %s", cut, len(whole), body)
+			t.Errorf("request truncated at %d of %d bytes returned 200 %s", cut, len(whole), body)
 		}
 	}
 	if got, err := a.client.Receive(a.queue, 10, 0); err != nil || len(got) > 0 {
-		t.Errorf("%d messages came out of cut requests, %v", len(got), err)
+		t.Errorf("truncated requests enqueued %d messages, error %v", len(got), err)
 	}
-	a.stillWell()
+	a.checkHealthy()
 }
 
-// TestSlowHeadersHoldNobodyUp opens many connections that never finish their
-// header: others are served meanwhile, and the broker closes the slow ones.
-func TestSlowHeadersHoldNobodyUp(t *testing.T) {
-	a := newAbused(t)
+// TestSlowHeadersDoNotBlockOthers runs a Slowloris attack. The broker must keep serving other clients
+// and close the connections that never finish their headers.
+func TestSlowHeadersDoNotBlockOthers(t *testing.T) {
+	a := newAbuseFixture(t)
 	var slow []net.Conn
 	for range abuseConns {
 		conn := a.dial()
@@ -178,19 +178,19 @@ func TestSlowHeadersHoldNobodyUp(t *testing.T) {
 		}
 		slow = append(slow, conn)
 	}
-	a.stillWell()
+	a.checkHealthy()
 	for i, conn := range slow {
 		if _, err := io.Copy(io.Discard, conn); errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Fatalf("slow connection %d was not closed within %v", i, maxAbuseAnswer)
+			t.Fatalf("slow connection %d was not closed within %v", i, abuseTimeout)
 		}
 	}
-	a.stillWell()
+	a.checkHealthy()
 }
 
-// TestSlowBodiesReserveNothing announces large bodies on many connections and
-// sends nothing of them.
-func TestSlowBodiesReserveNothing(t *testing.T) {
-	a := newAbused(t)
+// TestSlowBodiesDoNotReserveMemory declares a large Content-Length on many connections but never sends the
+// bodies.
+func TestSlowBodiesDoNotReserveMemory(t *testing.T) {
+	a := newAbuseFixture(t)
 	for range abuseConns {
 		conn := a.dial()
 		head := fmt.Sprintf("POST / HTTP/1.1\r\nHost: x\r\nX-Amz-Target: AmazonSQS.SendMessage\r\n"+
@@ -199,13 +199,13 @@ func TestSlowBodiesReserveNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	a.stillWell()
+	a.checkHealthy()
 }
 
-// TestMutatedRequestsAreAnswered changes good requests at random places. What
-// comes back may be anything but silence and the end of the broker.
-func TestMutatedRequestsAreAnswered(t *testing.T) {
-	a, r := newAbused(t), harness.NewRand(t)
+// TestSurvivesMutatedRequests randomly mutates valid requests. Any response is acceptable as long as the
+// broker neither hangs nor crashes.
+func TestSurvivesMutatedRequests(t *testing.T) {
+	a, r := newAbuseFixture(t), harness.NewRand(t)
 	form := "Action=SendMessage&Version=2012-11-05&QueueUrl=" + a.queue + "&MessageBody=abc" +
 		"&MessageAttribute.1.Name=n&MessageAttribute.1.Value.StringValue=v&MessageAttribute.1.Value.DataType=String"
 	seeds := [][]byte{
@@ -216,7 +216,7 @@ func TestMutatedRequestsAreAnswered(t *testing.T) {
 		fmt.Appendf(nil, "POST / HTTP/1.1\r\nHost: x\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: %d\r\n\r\n%s", len(form), form),
 	}
 	for i := range seeds {
-		seeds[i] = bytes.Clone(seeds[i]) // post uses one buffer a writer
+		seeds[i] = bytes.Clone(seeds[i]) // post reuses its buffer
 	}
 	for range abuseMutations {
 		wire := mutate(r, bytes.Clone(seeds[r.IntN(len(seeds))]))
@@ -226,11 +226,11 @@ func TestMutatedRequestsAreAnswered(t *testing.T) {
 	if err := a.client.Call("PurgeQueue", map[string]any{"QueueUrl": a.queue}, nil); err != nil {
 		t.Errorf("purge: %v", err)
 	}
-	a.stillWell()
+	a.checkHealthy()
 }
 
-// mutate changes one to four places of b. Waits stay short: "20" would be a
-// long poll.
+// mutate makes one to four random edits to b. It avoids wait times such as "20", which would start a long
+// poll.
 func mutate(r *rand.Rand, b []byte) []byte {
 	for range 1 + r.IntN(4) {
 		i := r.IntN(len(b))

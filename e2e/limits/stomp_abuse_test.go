@@ -15,11 +15,11 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// The shape of the abuse of STOMP.
+// Parameters of the STOMP abuse tests.
 const (
 	stompIdleConns      = 1000
-	stompIdlePerConn    = 64 << 10 // bytes: how much of memory an idle subscriber may take
-	maxSTOMPGoroutines  = 3        // a subscriber: one reads, one writes, one receives
+	stompIdlePerConn    = 64 << 10 // maximum bytes of memory per idle subscriber
+	maxSTOMPGoroutines  = 3        // per subscriber: reader, writer and consumer
 	stompSlowConns      = 200
 	stompMutations      = 500
 	maxSTOMPHandOver    = 2 * time.Second
@@ -27,15 +27,17 @@ const (
 	stompHeaderTooLarge = 1 << 20
 )
 
-// stompAbused is a broker under abuse by STOMP.
-type stompAbused struct {
-	abused
+// stompAbuseFixture adds STOMP helpers to abuseFixture.
+type stompAbuseFixture struct {
+	abuseFixture
 }
 
-func newSTOMPAbused(t *testing.T) *stompAbused { return &stompAbused{*newAbused(t)} }
+func newSTOMPAbuseFixture(t *testing.T) *stompAbuseFixture {
+	return &stompAbuseFixture{*newAbuseFixture(t)}
+}
 
-// exchange writes wire and returns all that comes back until the broker closes.
-func (a *stompAbused) exchange(wire []byte, halfClose bool) string {
+// exchange writes raw bytes and reads until the broker closes the connection.
+func (a *stompAbuseFixture) exchange(wire []byte, halfClose bool) string {
 	a.t.Helper()
 	conn := a.dialSTOMP()
 	defer conn.Close()
@@ -45,31 +47,31 @@ func (a *stompAbused) exchange(wire []byte, halfClose bool) string {
 	if halfClose {
 		_ = conn.CloseWrite()
 	}
-	answer, err := io.ReadAll(conn)
+	response, err := io.ReadAll(conn)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		a.t.Errorf("%.60q was not closed within %v; answer %.200q", wire, maxAbuseAnswer, answer)
+		a.t.Errorf("%.60q was not closed within %v; response %.200q", wire, abuseTimeout, response)
 	} else if err != nil && !closedByPeer(err) {
-		a.t.Errorf("%.60q: answer %v", wire, err)
+		a.t.Errorf("%.60q: read response: %v", wire, err)
 	}
-	return string(answer)
+	return string(response)
 }
 
-// dialSTOMP opens a bare connection.
-func (a *stompAbused) dialSTOMP() *net.TCPConn {
+// dialSTOMP opens a raw TCP connection to the STOMP listener.
+func (a *stompAbuseFixture) dialSTOMP() *net.TCPConn {
 	a.t.Helper()
 	conn, err := new(net.Dialer).DialContext(a.t.Context(), "tcp", a.n.STOMP)
 	if err != nil {
 		a.t.Fatal(err)
 	}
 	a.t.Cleanup(func() { _ = conn.Close() })
-	if err := conn.SetDeadline(time.Now().Add(maxAbuseAnswer)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(abuseTimeout)); err != nil {
 		a.t.Fatal(err)
 	}
 	return conn.(*net.TCPConn)
 }
 
-// stillWell wants STOMP to work, too.
-func (a *stompAbused) stillWell() {
+// checkHealthy extends the SQS health check with a STOMP round trip.
+func (a *stompAbuseFixture) checkHealthy() {
 	a.t.Helper()
 	p := harness.DialSTOMP(a.t, a.n.STOMP)
 	p.Must(a.t, "SEND", "x", "destination", "/queue/well")
@@ -78,18 +80,18 @@ func (a *stompAbused) stillWell() {
 		a.t.Errorf("got %+v after the abuse", m)
 	}
 	p.Must(a.t, "DISCONNECT", "")
-	a.abused.stillWell()
+	a.abuseFixture.checkHealthy()
 }
 
 func TestSTOMPGarbageIsRefused(t *testing.T) {
-	t.Parallel() // what has no end is waited for
-	a := newSTOMPAbused(t)
-	t.Run("of", func(t *testing.T) { a.refuses(t) })
-	a.stillWell()
+	t.Parallel() // unterminated frames wait for a timeout
+	a := newSTOMPAbuseFixture(t)
+	t.Run("of", func(t *testing.T) { a.checkRejections(t) })
+	a.checkHealthy()
 }
 
-// refuses wants each kind of garbage to be answered with an ERROR.
-func (a *stompAbused) refuses(t *testing.T) {
+// checkRejections checks that each malformed input produces an ERROR frame.
+func (a *stompAbuseFixture) checkRejections(t *testing.T) {
 	const login = "CONNECT\naccept-version:1.2\nhost:x\n\n\x00"
 	const subscribed = "SUBSCRIBE\nid:s\ndestination:/queue/acks\nack:client\n\n\x00"
 	const open = "BEGIN\ntransaction:t\n\n\x00"
@@ -118,31 +120,31 @@ func (a *stompAbused) refuses(t *testing.T) {
 		"a body too large":          {login + "SEND\ndestination:/queue/q\n\n" + strings.Repeat("x", 20<<20), "ERROR"},
 		"no destination":            {login + "SEND\nreceipt:r8\n\nx\x00", "receipt-id:r8"},
 		"an unknown destination":    {login + "SEND\ndestination:/nothing/q\n\nx\x00", "ERROR"},
-		"an ACK of nothing":         {login + "ACK\nid:1-1\n\n\x00", "ERROR"},
-		"an ACK of number 0":        {login + subscribed + "ACK\nid:0-0\n\n\x00", "Message not found"},
+		"ACK without subscription":  {login + "ACK\nid:1-1\n\n\x00", "ERROR"},
+		"ACK with subscription 0":   {login + subscribed + "ACK\nid:0-0\n\n\x00", "Message not found"},
 		"an ACK of sequence 0":      {login + subscribed + "ACK\nid:1-0\n\n\x00", "Message not found"},
-		"an ACK of the future":      {login + subscribed + "ACK\nid:1-18446744073709551615\n\n\x00", "Message not found"},
-		"an ACK out of numbers":     {login + subscribed + "NACK\nid:1-99999999999999999999\n\n\x00", "Message not found"},
-		"an ACK of a negative":      {login + subscribed + "ACK\nid:-1--1\n\n\x00", "Message not found"},
-		"an ACK of no id":           {login + subscribed + "ACK\nid:\n\n\x00", "Message not found"},
+		"ACK with future sequence":  {login + subscribed + "ACK\nid:1-18446744073709551615\n\n\x00", "Message not found"},
+		"NACK sequence overflow":    {login + subscribed + "NACK\nid:1-99999999999999999999\n\n\x00", "Message not found"},
+		"ACK with negative ID":      {login + subscribed + "ACK\nid:-1--1\n\n\x00", "Message not found"},
+		"ACK with empty ID":         {login + subscribed + "ACK\nid:\n\n\x00", "Message not found"},
 		"1001 subscriptions":        {login + numbered(1001, "SUBSCRIBE\nid:%d\ndestination:/topic/t\n\n\x00"), "Too many subscriptions"},
 		"65 transactions":           {login + numbered(65, "BEGIN\ntransaction:%d\n\n\x00"), "Too many transactions"},
 		"a large transaction":       {login + open + strings.Repeat("SEND\ntransaction:t\ndestination:/queue/q\n\n"+long+"\x00", 17), "too large"},
 		"a long transaction":        {login + open + strings.Repeat("SEND\ntransaction:t\ndestination:/queue/q\n\nx\x00", 10_001), "Transaction too large"},
-		"a COMMIT of nothing":       {login + "COMMIT\ntransaction:t\n\n\x00", "ERROR"},
+		"COMMIT without BEGIN":      {login + "COMMIT\ntransaction:t\n\n\x00", "ERROR"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			in := *a
 			in.t = t
-			if answer := in.exchange([]byte(c.wire), false); !strings.Contains(answer, c.want) || !strings.Contains(answer, "message:") && name != "HTTP" {
-				t.Errorf("answer %.300q, want %q in an ERROR with a message", answer, c.want)
+			if response := in.exchange([]byte(c.wire), false); !strings.Contains(response, c.want) || !strings.Contains(response, "message:") && name != "HTTP" {
+				t.Errorf("response %.300q, want %q in an ERROR with a message", response, c.want)
 			}
 		})
 	}
 }
 
-// numbered repeats a frame with numbers from 1 on.
+// numbered formats frame with each number from 1 to n and concatenates the results.
 func numbered(n int, frame string) string {
 	var b strings.Builder
 	for i := range n {
@@ -151,10 +153,10 @@ func numbered(n int, frame string) string {
 	return b.String()
 }
 
-// TestSTOMPMutatedFramesAreAnswered changes good frames at random places. What
-// comes back may be anything but silence and the end of the broker.
-func TestSTOMPMutatedFramesAreAnswered(t *testing.T) {
-	a, r := newSTOMPAbused(t), harness.NewRand(t)
+// TestSTOMPSurvivesMutatedFrames randomly mutates valid frames. Any response is acceptable as long as the
+// broker neither hangs nor crashes.
+func TestSTOMPSurvivesMutatedFrames(t *testing.T) {
+	a, r := newSTOMPAbuseFixture(t), harness.NewRand(t)
 	seed := bytes.Join([][]byte{
 		harness.EncodeSTOMP("CONNECT", "", "accept-version", "1.0,1.1,1.2", "host", "x", "heart-beat", "0,0"),
 		harness.EncodeSTOMP("SUBSCRIBE", "", "id", "1", "destination", "/queue/q", "ack", "client"),
@@ -168,15 +170,14 @@ func TestSTOMPMutatedFramesAreAnswered(t *testing.T) {
 		a.exchange(mutate(r, bytes.Clone(seed)), true)
 		a.n.RequireAlive()
 	}
-	a.stillWell()
+	a.checkHealthy()
 }
 
-// TestSTOMPSlowWritersHoldNobodyUp opens connections that never finish their first
-// frame, and some that never finish a large one: others are served meanwhile, the
-// former are closed in time, and none of them has much memory.
-func TestSTOMPSlowWritersHoldNobodyUp(t *testing.T) {
+// TestSTOMPSlowWritersDoNotBlockOthers stalls connections in their first frame or in a large frame. The broker
+// must keep serving other clients, bound its memory use and time out the incomplete first frames.
+func TestSTOMPSlowWritersDoNotBlockOthers(t *testing.T) {
 	t.Parallel()
-	a := newSTOMPAbused(t)
+	a := newSTOMPAbuseFixture(t)
 	var slow []*net.TCPConn
 	for range stompSlowConns {
 		conn := a.dialSTOMP()
@@ -189,38 +190,38 @@ func TestSTOMPSlowWritersHoldNobodyUp(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	a.stillWell()
+	a.checkHealthy()
 	for i, conn := range slow {
-		answer, err := io.ReadAll(conn)
+		response, err := io.ReadAll(conn)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Fatalf("slow connection %d was not closed within %v", i, maxAbuseAnswer)
+			t.Fatalf("slow connection %d was not closed within %v", i, abuseTimeout)
 		}
-		if !strings.Contains(string(answer), "ERROR") {
-			t.Errorf("slow connection %d was told %q, %v", i, answer, err)
+		if !strings.Contains(string(response), "ERROR") {
+			t.Errorf("slow connection %d received %q, %v", i, response, err)
 		}
 	}
-	a.stillWell()
+	a.checkHealthy()
 }
 
-// TestSTOMPVanishedConsumersHandOver has consumers vanish that hold messages: the
-// next consumer gets them at once, in order.
-func TestSTOMPVanishedConsumersHandOver(t *testing.T) {
+// TestSTOMPRedeliversAfterDisconnect checks that a disconnected consumer's unacknowledged messages are
+// redelivered immediately and in order.
+func TestSTOMPRedeliversAfterDisconnect(t *testing.T) {
 	n := harness.StartNode(t, "--memory")
 	for try := range stompGhosts {
 		queue := fmt.Sprint("q", try)
 		sender := harness.DialSTOMP(t, n.STOMP)
-		ghost := harness.DialSTOMP(t, n.STOMP)
+		abandoned := harness.DialSTOMP(t, n.STOMP)
 		for i := range 3 {
 			sender.Must(t, "SEND", fmt.Sprint(i), "destination", "/queue/"+queue)
 		}
-		ghost.Subscribe(t, queue, "client-individual")
+		abandoned.Subscribe(t, queue, "client-individual")
 		for i := range 3 {
-			if m := ghost.Next(t); m.Body != fmt.Sprint(i) {
+			if m := abandoned.Next(t); m.Body != fmt.Sprint(i) {
 				t.Fatalf("got %+v, want %d", m, i)
 			}
 		}
 		sender.Subscribe(t, queue, "client-individual")
-		conn := ghost.Conn.(*net.TCPConn)
+		conn := abandoned.Conn.(*net.TCPConn)
 		if try%2 == 0 {
 			_ = conn.SetLinger(0) // a RST instead of a FIN
 		}
@@ -228,7 +229,7 @@ func TestSTOMPVanishedConsumersHandOver(t *testing.T) {
 		_ = conn.Close()
 		for i := range 3 {
 			if m := sender.Next(t); m.Body != fmt.Sprint(i) || m.Headers["redelivered"] != "true" {
-				t.Fatalf("try %d: got %+v, want %d once more", try, m, i)
+				t.Fatalf("try %d: got %+v, want %d redelivered", try, m, i)
 			}
 		}
 		if took := time.Since(began); took > maxSTOMPHandOver {
@@ -260,17 +261,17 @@ func TestSTOMPIdleConnectionsAreCheap(t *testing.T) {
 	held := goroutinesOf(t, n) - goroutines
 	t.Logf("%d idle subscribers: %d KiB and %.1f goroutines each", stompIdleConns, (mem.RSS-before.RSS)>>10/stompIdleConns, float64(held)/stompIdleConns)
 	if mem.RSS > before.RSS+stompIdleConns*stompIdlePerConn {
-		t.Errorf("they take %d MiB", (mem.RSS-before.RSS)>>20)
+		t.Errorf("idle subscribers use %d MiB", (mem.RSS-before.RSS)>>20)
 	}
 	if held > stompIdleConns*maxSTOMPGoroutines+50 {
-		t.Errorf("they take %d goroutines", held)
+		t.Errorf("idle subscribers use %d goroutines", held)
 	}
 	for _, p := range conns {
 		_ = p.Conn.Close()
 	}
 	err = harness.Eventually(harness.StartTimeout, func() (bool, error) { return goroutinesOf(t, n) < goroutines+50, nil })
 	if err != nil {
-		t.Errorf("%d goroutines are left of them: %v", goroutinesOf(t, n)-goroutines, err)
+		t.Errorf("%d goroutines leaked: %v", goroutinesOf(t, n)-goroutines, err)
 	}
 }
 
@@ -289,7 +290,7 @@ func goroutinesOf(t *testing.T, n *harness.Node) int {
 	_, rest, found := strings.Cut(string(text), "\ngo_goroutines ")
 	var count int
 	if _, err := fmt.Sscan(rest, &count); !found || err != nil {
-		t.Fatalf("the metrics name no goroutines: %v", err)
+		t.Fatalf("cannot read the go_goroutines metric: %v", err)
 	}
 	return count
 }

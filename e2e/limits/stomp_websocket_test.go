@@ -13,10 +13,10 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// stompWSQuiet is how long a raw connection is listened to.
-const stompWSQuiet = 4 * time.Second
+// stompWSReadTimeout is the read timeout for raw connections.
+const stompWSReadTimeout = 4 * time.Second
 
-// wsFrame is one masked frame of WebSocket.
+// wsFrame encodes a masked WebSocket frame.
 func wsFrame(first byte, payload string) []byte {
 	b := []byte{first}
 	if len(payload) < 126 {
@@ -32,7 +32,7 @@ func wsFrame(first byte, payload string) []byte {
 	return b
 }
 
-// upgradeRaw opens a WebSocket connection whose frames are the test's own.
+// upgradeRaw performs the WebSocket handshake and returns the raw connection.
 func upgradeRaw(t *testing.T, addr string) net.Conn {
 	t.Helper()
 	conn, err := net.DialTimeout("tcp", addr, harness.StartTimeout)
@@ -57,8 +57,8 @@ func upgradeRaw(t *testing.T, addr string) net.Conn {
 	return conn
 }
 
-// TestSTOMPOverOddWebSocketFrames sends frames of STOMP in fragments of a byte, with
-// pings in between, and what WebSocket does not allow.
+// TestSTOMPOverOddWebSocketFrames sends one-byte fragments interleaved with pings, and invalid WebSocket
+// frames.
 func TestSTOMPOverOddWebSocketFrames(t *testing.T) {
 	n := harness.StartNode(t, "--memory")
 	session := "CONNECT\naccept-version:1.2\nhost:x\n\n\x00SEND\ndestination:/queue/q\nreceipt:r\n\nhi\x00DISCONNECT\nreceipt:end\n\n\x00"
@@ -95,7 +95,7 @@ func TestSTOMPOverOddWebSocketFrames(t *testing.T) {
 			if _, err := conn.Write(c.wire); err != nil && !closedByPeer(err) {
 				t.Fatal(err)
 			}
-			_ = conn.SetReadDeadline(time.Now().Add(stompWSQuiet))
+			_ = conn.SetReadDeadline(time.Now().Add(stompWSReadTimeout))
 			got, err := io.ReadAll(conn)
 			if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) && !closedByPeer(err) {
 				t.Error(err)
@@ -105,7 +105,7 @@ func TestSTOMPOverOddWebSocketFrames(t *testing.T) {
 			}
 		})
 	}
-	t.Run("still well", func(t *testing.T) {
+	t.Run("still healthy", func(t *testing.T) {
 		p := harness.DialSTOMP(t, n.STOMP)
 		p.Must(t, "SEND", "x", "destination", "/queue/q")
 	})

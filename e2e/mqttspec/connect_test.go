@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// specConnects are the tests of CONNECT and CONNACK.
+// specConnects returns the test cases for CONNECT and CONNACK.
 func specConnects() []specCase {
 	return []specCase{
 		{"3.1.0-1 3.14.0-1", "3.1.0-1", (*spec).firstIsConnect},
@@ -13,7 +13,7 @@ func specConnects() []specCase {
 		{"3.1.2-1", "3.1.2-1 3.2.2-6", (*spec).protocolName},
 		{"3.1.2-2", "3.1.2-2", (*spec).protocolVersion},
 		{"3.1.2-3", "3.1.2-3", (*spec).reservedConnectFlag},
-		{"3.1.2-9", "3.1.2-9", (*spec).willIsNotThere},
+		{"3.1.2-9", "3.1.2-9", (*spec).missingWillFields},
 		{"3.1.2-11", "3.1.2-11 3.1.2-13", (*spec).willQoSWithoutWill},
 		{"3.1.2-13", "3.1.2-15", (*spec).willRetainWithoutWill},
 		{"3.1.2-12", "3.1.2-14", (*spec).willQoS3},
@@ -43,8 +43,8 @@ func specConnects() []specCase {
 		{"3.2.2-1 4.12.0-6", "", (*spec).plainConnack},
 		{"3.2.2-9 3.2.2-10 3.2.2-12 3.2.2-13", "", (*spec).everythingIsSupported},
 		{"3.2.2-19 3.2.2-20", "", (*spec).connackFits},
-		{"3.4.2-2 3.4.2-3 3.5.2-2 3.5.2-3 3.6.2-2 3.6.2-3 3.7.2-2 3.7.2-3 3.9.2-1 3.9.2-2 3.11.2-1 3.11.2-2 3.14.2-3 3.14.2-4", "", (*spec).answersFit},
-		{"3.12.4-1", "3.12.4-1", func(s *spec) { s.connect(specConnect{}).alive() }},
+		{"3.4.2-2 3.4.2-3 3.5.2-2 3.5.2-3 3.6.2-2 3.6.2-3 3.7.2-2 3.7.2-3 3.9.2-1 3.9.2-2 3.11.2-1 3.11.2-2 3.14.2-3 3.14.2-4", "", (*spec).acksFitMaxPacketSize},
+		{"3.12.4-1", "3.12.4-1", func(s *spec) { s.connect(specConnect{}).ping() }},
 		{"3.14.2-1 3.14.2-2", "", (*spec).noExpiryFromServer},
 		{"4.12.0-1", "", (*spec).unknownAuthMethod},
 	}
@@ -57,8 +57,8 @@ func (s *spec) firstIsConnect() {
 	} {
 		c := s.dial()
 		c.send(p)
-		if got, err := c.read(maxSpecAnswer); err == nil {
-			s.Errorf("%q was answered by %#x %x", p, got.head, got.body)
+		if got, err := c.read(responseTimeout); err == nil {
+			s.Errorf("%q: unexpected response %#x %x", p, got.head, got.body)
 		}
 	}
 }
@@ -67,15 +67,15 @@ func (s *spec) secondConnect() {
 	id := s.id("twice")
 	c := s.connect(specConnect{id: id})
 	c.send(s.connectPacket(specConnect{id: id}))
-	c.closed(mqProtocolError)
+	c.expectClosed(mqProtocolError)
 }
 
 func (s *spec) protocolName() {
 	for _, name := range []string{"MQTX", "mqtt", "", "MQTTT"} {
 		c := s.dial()
 		c.send(mqRaw(mqCONNECT<<4, mqString(name), string([]byte{s.v, 2}), mq16(0), s.block(), mqString(s.id("a"))))
-		if p, err := c.read(maxSpecAnswer); err == nil && (p.kind() != mqCONNACK || s.v < 5 || p.body[1] != mqBadVersion) {
-			s.Errorf("the protocol name %q was answered by %#x %x", name, p.head, p.body)
+		if p, err := c.read(responseTimeout); err == nil && (p.kind() != mqCONNACK || s.v < 5 || p.body[1] != mqBadVersion) {
+			s.Errorf("the protocol name %q: unexpected response %#x %x", name, p.head, p.body)
 		}
 	}
 }
@@ -85,17 +85,17 @@ func (s *spec) protocolVersion() {
 		c := s.dial()
 		c.send(mqRaw(mqCONNECT<<4, mqString("MQTT"), string([]byte{v, 2}), mq16(0), s.block(), mqString(s.id("a"))))
 		p := c.packet()
-		// What the client speaks is not known: the answer may be of either version.
+		// The client's version is unknown, so the broker may respond in either format.
 		if p.kind() != mqCONNACK || len(p.body) < 2 || p.body[0] != 0 || p.body[1] != 1 && p.body[1] != mqBadVersion {
-			s.Errorf("version %d was answered by %#x %x", v, p.head, p.body)
+			s.Errorf("version %d: unexpected response %#x %x", v, p.head, p.body)
 		}
-		if p, err := c.read(maxSpecAnswer); err == nil {
-			s.Errorf("packet %#x %x came after the refusal", p.head, p.body)
+		if p, err := c.read(responseTimeout); err == nil {
+			s.Errorf("unexpected packet %#x %x after the refusal", p.head, p.body)
 		}
 	}
 }
 
-// refusedConnects wants each CONNECT to be refused: before MQTT 5 without a word.
+// refusedConnects checks that each CONNECT is rejected. Before MQTT 5, the broker must not send a CONNACK.
 func (s *spec) refusedConnects(packets ...string) {
 	s.Helper()
 	for _, p := range packets {
@@ -103,7 +103,7 @@ func (s *spec) refusedConnects(packets ...string) {
 		c.send(p)
 		before := s.Failed()
 		if s.v < 5 {
-			c.closed()
+			c.expectClosed()
 		} else {
 			s.notConnected(c, 0, mqMalformed, mqProtocolError)
 		}
@@ -114,23 +114,23 @@ func (s *spec) refusedConnects(packets ...string) {
 }
 
 func (s *spec) reservedConnectFlag() {
-	s.refusedConnects(s.connectOf(3, 0, s.block()+mqString(s.id("a"))))
+	s.refusedConnects(s.rawConnect(3, 0, s.block()+mqString(s.id("a"))))
 }
 
-func (s *spec) willIsNotThere() {
+func (s *spec) missingWillFields() {
 	s.refusedConnects(
-		s.connectOf(6, 0, s.block()+mqString(s.id("a"))),
-		s.connectOf(6, 0, s.block()+mqString(s.id("a"))+s.block()+mqString("topic")),
+		s.rawConnect(6, 0, s.block()+mqString(s.id("a"))),
+		s.rawConnect(6, 0, s.block()+mqString(s.id("a"))+s.block()+mqString("topic")),
 	)
 }
 
 func (s *spec) willQoSWithoutWill() {
 	rest := s.block() + mqString(s.id("a"))
-	s.refusedConnects(s.connectOf(0x0a, 0, rest), s.connectOf(0x12, 0, rest))
+	s.refusedConnects(s.rawConnect(0x0a, 0, rest), s.rawConnect(0x12, 0, rest))
 }
 
 func (s *spec) willRetainWithoutWill() {
-	s.refusedConnects(s.connectOf(0x22, 0, s.block()+mqString(s.id("a"))))
+	s.refusedConnects(s.rawConnect(0x22, 0, s.block()+mqString(s.id("a"))))
 }
 
 func (s *spec) willQoS3() {
@@ -141,43 +141,43 @@ func (s *spec) willQoS3() {
 }
 
 func (s *spec) userWithoutFlag() {
-	s.refusedConnects(s.connectOf(2, 0, s.block()+mqString(s.id("a"))+mqString("user")))
+	s.refusedConnects(s.rawConnect(2, 0, s.block()+mqString(s.id("a"))+mqString("user")))
 }
 
 func (s *spec) flagWithoutUser() {
-	s.refusedConnects(s.connectOf(0x82, 0, s.block()+mqString(s.id("a"))))
+	s.refusedConnects(s.rawConnect(0x82, 0, s.block()+mqString(s.id("a"))))
 }
 
 func (s *spec) passwordWithoutFlag() {
-	s.refusedConnects(s.connectOf(0x82, 0, s.block()+mqString(s.id("a"))+mqString("user")+mqString("password")))
+	s.refusedConnects(s.rawConnect(0x82, 0, s.block()+mqString(s.id("a"))+mqString("user")+mqString("password")))
 }
 
 func (s *spec) flagWithoutPassword() {
-	s.refusedConnects(s.connectOf(0xc2, 0, s.block()+mqString(s.id("a"))+mqString("user")))
+	s.refusedConnects(s.rawConnect(0xc2, 0, s.block()+mqString(s.id("a"))+mqString("user")))
 }
 
 func (s *spec) passwordWithoutUser() {
-	s.refusedConnects(s.connectOf(0x42, 0, s.block()+mqString(s.id("a"))+mqString("password")))
+	s.refusedConnects(s.rawConnect(0x42, 0, s.block()+mqString(s.id("a"))+mqString("password")))
 }
 
 func (s *spec) keepAlive() {
-	watch := s.listener(s.topic("will"), 0)
-	c := s.connect(specConnect{alive: 1, will: &mqMessage{topic: s.topic("will"), payload: "gone"}})
-	other := s.connect(specConnect{alive: 1})
+	watch := s.subscriber(s.topic("will"), 0)
+	c := s.connect(specConnect{keepAlive: 1, will: &mqMessage{topic: s.topic("will"), payload: "gone"}})
+	other := s.connect(specConnect{keepAlive: 1})
 	begin := time.Now()
 	go func() {
 		time.Sleep(time.Second)
 		other.send(mqRaw(mqPINGREQ << 4))
 	}()
-	c.closed(mqKeepAliveTimeout)
+	c.expectClosed(mqKeepAliveTimeout)
 	if took := time.Since(begin); took < 1400*time.Millisecond || took > 4*time.Second {
 		s.Errorf("the connection ended after %v", took)
 	}
-	watch.expect("gone") // it ended as if the network had failed
+	watch.expect("gone") // a keep-alive timeout publishes the will, like a network failure
 	other.want(mqPINGRESP)
 }
 
-// maximumPacketSize has what is too large passed over, and still counted as sent.
+// maximumPacketSize checks that oversized messages are discarded and treated as delivered.
 func (s *spec) maximumPacketSize() {
 	c := s.connect(specConnect{props: []string{mqLong(mqMaxPacket, 100), mqShort(mqReceiveMax, 1)}})
 	c.max = 100
@@ -187,21 +187,21 @@ func (s *spec) maximumPacketSize() {
 			mqMessage{topic: s.topic("x"), qos: qos, payload: "small"})
 		c.expect("small")
 	}
-	c.silent()
+	c.expectSilence()
 }
 
 func (s *spec) aliasesOfServer() {
-	c := s.connect(specConnect{props: []string{mqShort(maxMqAlias, 2)}})
+	c := s.connect(specConnect{props: []string{mqShort(mqAliasMaximum, 2)}})
 	c.subscribe(s.topic("#"), 0)
 	names := make(map[string]string)
 	for i := range 12 {
 		topic := s.topic(string(rune('a' + i%4)))
 		s.put(mqMessage{topic: topic, payload: "x"})
-		m := c.take()
+		m := c.receive()
 		if n := m.props.number(mqAlias, -1); n >= 0 {
 			alias, _ := m.props.value(mqAlias)
 			if n < 1 || n > 2 {
-				s.Fatalf("topic alias %d", n)
+				s.Fatalf("unexpected topic alias %d", n)
 			}
 			if m.topic != "" {
 				names[alias] = m.topic
@@ -209,17 +209,17 @@ func (s *spec) aliasesOfServer() {
 			m.topic = names[alias]
 		}
 		if m.topic != topic {
-			s.Errorf("a message of %s came as one of %q", topic, m.topic)
+			s.Errorf("message published to %s arrived with topic %q", topic, m.topic)
 		}
 	}
 }
 
 func (s *spec) noAliasesOfServer() {
-	c := s.listener(s.topic("x"), 0)
+	c := s.subscriber(s.topic("x"), 0)
 	for range 3 {
 		s.put(mqMessage{topic: s.topic("x")})
-		if m := c.take(); m.topic != s.topic("x") || len(m.props.all(mqAlias)) > 0 {
-			s.Errorf("message %+v", m)
+		if m := c.receive(); m.topic != s.topic("x") || len(m.props.all(mqAlias)) > 0 {
+			s.Errorf("unexpected message %+v", m)
 		}
 	}
 }
@@ -227,20 +227,20 @@ func (s *spec) noAliasesOfServer() {
 func (s *spec) responseInformation() {
 	for _, props := range [][]string{nil, {mqByte(mqRequestResponse, 0)}} {
 		if c := s.connect(specConnect{props: props}); len(c.props.all(mqResponseInfo)) > 0 {
-			s.Errorf("CONNACK has %q", c.props)
+			s.Errorf("unexpected CONNACK properties %q", c.props)
 		}
 	}
 }
 
-// problemInformation has everything fail that a client can have fail, and wants no
-// reasons in words.
+// problemInformation triggers errors with Request Problem Information off and checks that the responses have
+// no reason strings.
 func (s *spec) problemInformation() {
 	c := s.connect(specConnect{props: []string{mqByte(mqRequestProblem, 0)}})
 	bare := func(p mqPacket, at int) {
 		if len(p.body) <= at {
 			return
 		}
-		props, _ := s.takeProps(string(p.body[at:]))
+		props, _ := s.decodeProps(string(p.body[at:]))
 		if len(props.all(mqReasonString)) > 0 || len(props.all(mqUserProperty)) > 0 {
 			s.Errorf("packet %#x has %q", p.head, props)
 		}
@@ -249,7 +249,7 @@ func (s *spec) problemInformation() {
 	bare(c.want(mqPUBACK), 3)
 	c.publish(mqMessage{topic: s.topic("nobody"), qos: 2})
 	bare(c.want(mqPUBREC), 3)
-	c.send(mqAnswer(mqPUBREL, 999))
+	c.send(mqAck(mqPUBREL, 999))
 	bare(c.want(mqPUBCOMP), 3)
 	c.send(s.unsubscribe(7, s.topic("none")))
 	bare(c.want(mqUNSUBACK), 2)
@@ -259,15 +259,15 @@ func (s *spec) problemInformation() {
 
 // orderOfPayload uses every field of a CONNECT.
 func (s *spec) orderOfPayload() {
-	watch := s.listener(s.topic("will"), 1)
+	watch := s.subscriber(s.topic("will"), 1)
 	pairs := mqProps{mqPair("b", "1"), mqPair("a", "2"), mqPair("b", "3")}
 	id := s.id("full")
-	c := s.connect(specConnect{id: id, user: "user", pass: "password", stay: true, will: &mqMessage{
+	c := s.connect(specConnect{id: id, user: "user", pass: "password", persistent: true, will: &mqMessage{
 		topic: s.topic("will"), payload: "bytes\x00\xff", qos: 1,
 		props: append(mqProps{mqText(mqContentType, "text"), mqText(mqResponseTopic, "answer")}, pairs...),
 	}})
 	c.drop()
-	m := watch.take()
+	m := watch.receive()
 	if m.topic != s.topic("will") || m.payload != "bytes\x00\xff" || m.qos != 1 {
 		s.Errorf("the will is %+v", m)
 	}
@@ -279,13 +279,13 @@ func (s *spec) orderOfPayload() {
 			s.Errorf("the will has the content type %q", v)
 		}
 	}
-	if c := s.connect(specConnect{id: id, user: "user", pass: "password", stay: true}); !c.present {
+	if c := s.connect(specConnect{id: id, user: "user", pass: "password", persistent: true}); !c.present {
 		s.Error("the session is not found under its identifier")
 	}
 }
 
 func (s *spec) noClientIDField() {
-	s.refusedConnects(s.connectOf(2, 0, s.block()))
+	s.refusedConnects(s.rawConnect(2, 0, s.block()))
 }
 
 func (s *spec) clientIDIsNotUTF8() {
@@ -297,12 +297,12 @@ func (s *spec) clientIDIsNotUTF8() {
 func (s *spec) clientIDs() {
 	const all = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 	for _, id := range []string{"z", all[:23], all[23:46], all[39:]} {
-		c := s.connect(specConnect{id: id, stay: true})
-		c.alive()
+		c := s.connect(specConnect{id: id, persistent: true})
+		c.ping()
 		if c.props.number(mqAssignedID, 0) != 0 {
 			s.Errorf("the client identifier %q was changed", id)
 		}
-		c.leave()
+		c.disconnect()
 		s.connect(specConnect{id: id})
 	}
 }
@@ -310,10 +310,10 @@ func (s *spec) clientIDs() {
 func (s *spec) assignedClientID() {
 	a, b := s.connect(specConnect{noID: true}), s.connect(specConnect{noID: true})
 	a.subscribe(s.topic("x"), 0)
-	b.alive()
+	b.ping()
 	s.put(mqMessage{topic: s.topic("x"), payload: "a"})
 	a.expect("a")
-	b.silent()
+	b.expectSilence()
 	if s.v < 5 {
 		return
 	}
@@ -321,34 +321,34 @@ func (s *spec) assignedClientID() {
 	if second, _ := b.props.value(mqAssignedID); !ok || len(first) < 3 || first == second {
 		s.Fatalf("the assigned client identifiers are %q and %q", first, second)
 	}
-	c := s.connect(specConnect{noID: true, stay: true})
+	c := s.connect(specConnect{noID: true, persistent: true})
 	assigned, _ := c.props.value(mqAssignedID)
-	c.leave()
-	if c = s.connect(specConnect{id: assigned[2:], stay: true}); !c.present {
+	c.disconnect()
+	if c = s.connect(specConnect{id: assigned[2:], persistent: true}); !c.present {
 		s.Error("the session is not found under the assigned identifier")
 	}
 }
 
 func (s *spec) refusedClientID() {
 	if s.v < 5 {
-		c, code := s.knock(specConnect{noID: true, stay: true})
+		c, code := s.tryConnect(specConnect{noID: true, persistent: true})
 		if code != 2 || c.present {
-			s.Errorf("CONNACK has the code %#x", code)
+			s.Errorf("unexpected CONNACK reason code %#x", code)
 		}
-		c.closed()
+		c.expectClosed()
 		return
 	}
 	c := s.dial()
 	c.send(s.connectPacket(specConnect{id: strings.Repeat("x", 65535)}))
-	p, err := c.read(maxSpecAnswer)
+	p, err := c.read(responseTimeout)
 	if err == nil && (p.kind() != mqCONNACK || len(p.body) < 2) {
-		s.Fatalf("packet %#x %x came", p.head, p.body)
+		s.Fatalf("unexpected packet %#x %x", p.head, p.body)
 	}
-	if err == nil && p.body[1] != 0 { // a broker may take it
+	if err == nil && p.body[1] != 0 { // a broker may accept this client ID
 		if p.body[1] != mqBadClientID && p.body[1] != mqTooLarge {
-			s.Errorf("CONNACK has the reason %#x", p.body[1])
+			s.Errorf("unexpected CONNACK reason code %#x", p.body[1])
 		}
-		c.closed()
+		c.expectClosed()
 	}
 }
 
@@ -369,13 +369,13 @@ func (s *spec) brokenConnect() {
 	packets := []string{
 		"\x10\x00", "\x10\x02\x00\x04", mqRaw(0x11, mqString("MQTT"), string([]byte{s.v, 2}), mq16(0), s.block(), id),
 		mqRaw(0x10, mqString("MQTT"), string([]byte{s.v, 2}), "\x00"),
-		s.connectOf(2, 0, s.block()+"\x00\x40a"), s.connectOf(2, 0, s.block()+id+"x"),
+		s.rawConnect(2, 0, s.block()+"\x00\x40a"), s.rawConnect(2, 0, s.block()+id+"x"),
 	}
 	for _, p := range packets {
 		c := s.dial()
 		c.send(p)
 		if s.v < 5 || len(p) < 10 {
-			c.closed()
+			c.expectClosed()
 		} else {
 			s.notConnected(c, 0, mqMalformed, mqProtocolError)
 		}
@@ -383,15 +383,15 @@ func (s *spec) brokenConnect() {
 	if s.v < 5 {
 		return
 	}
-	twice := func(p string) string { return s.connectOf(2, 0, s.block(p, p)+id) }
+	twice := func(p string) string { return s.rawConnect(2, 0, s.block(p, p)+id) }
 	s.refusedConnects(
-		twice(mqLong(mqSessionExpiry, 1)), twice(mqShort(mqReceiveMax, 1)), twice(mqLong(mqMaxPacket, 100)), twice(mqShort(maxMqAlias, 1)),
+		twice(mqLong(mqSessionExpiry, 1)), twice(mqShort(mqReceiveMax, 1)), twice(mqLong(mqMaxPacket, 100)), twice(mqShort(mqAliasMaximum, 1)),
 		twice(mqByte(mqRequestResponse, 1)), twice(mqByte(mqRequestProblem, 1)),
-		s.connectOf(2, 0, s.block(mqShort(mqReceiveMax, 0))+id), s.connectOf(2, 0, s.block(mqLong(mqMaxPacket, 0))+id),
-		s.connectOf(2, 0, s.block(mqByte(mqRequestResponse, 2))+id), s.connectOf(2, 0, s.block(mqByte(mqRequestProblem, 2))+id),
-		s.connectOf(2, 0, s.block(mqText(mqContentType, "a"))+id), s.connectOf(2, 0, s.block(mqShort(mqAlias, 1))+id),
-		s.connectOf(2, 0, s.block(mqText(mqAuthData, "a"))+id), // without a method
-		s.connectOf(2, 0, "\x05"+id[:4]),
+		s.rawConnect(2, 0, s.block(mqShort(mqReceiveMax, 0))+id), s.rawConnect(2, 0, s.block(mqLong(mqMaxPacket, 0))+id),
+		s.rawConnect(2, 0, s.block(mqByte(mqRequestResponse, 2))+id), s.rawConnect(2, 0, s.block(mqByte(mqRequestProblem, 2))+id),
+		s.rawConnect(2, 0, s.block(mqText(mqContentType, "a"))+id), s.rawConnect(2, 0, s.block(mqShort(mqAlias, 1))+id),
+		s.rawConnect(2, 0, s.block(mqText(mqAuthData, "a"))+id), // without a method
+		s.rawConnect(2, 0, "\x05"+id[:4]),
 	)
 }
 
@@ -400,59 +400,59 @@ func (s *spec) takeover() {
 	first := s.connect(specConnect{id: id})
 	first.subscribe(s.topic("x"), 0)
 	begin := time.Now()
-	second := s.connect(specConnect{id: id, stay: true})
+	second := s.connect(specConnect{id: id, persistent: true})
 	if took := time.Since(begin); took > 2*time.Second {
 		s.Errorf("the takeover took %v", took)
 	}
-	first.closed(mqTakenOver)
-	second.alive()
+	first.expectClosed(mqTakenOver)
+	second.ping()
 }
 
-// nothingAfterRefusal sends a PUBLISH with a CONNECT that is refused.
+// nothingAfterRefusal checks that a PUBLISH pipelined after a rejected CONNECT is ignored.
 func (s *spec) nothingAfterRefusal() {
 	c := s.dial()
-	refused := s.connectPacket(specConnect{noID: true, stay: true})
+	refused := s.connectPacket(specConnect{noID: true, persistent: true})
 	if s.v == 5 {
 		refused = s.connectPacket(specConnect{id: s.id("a"), props: []string{mqText(mqAuthMethod, "none such")}})
 	}
 	c.send(refused, s.publish(mqMessage{topic: s.topic("x"), payload: "a", retain: true}))
 	s.notConnected(c, 2, mqBadAuthMethod, mqNotAuthorized)
-	s.listener(s.topic("x"), 0).silent()
+	s.subscriber(s.topic("x"), 0).expectSilence()
 }
 
-// connackIsFirst resumes a session that has a message, and subscribes to a retained
-// one in the same segment.
+// connackIsFirst checks that CONNACK precedes both a resumed session's queued message and the retained
+// message for a pipelined SUBSCRIBE.
 func (s *spec) connackIsFirst() {
 	id := s.id("same")
-	c := s.connect(specConnect{id: id, stay: true})
+	c := s.connect(specConnect{id: id, persistent: true})
 	c.subscribe(s.topic("x"), 1)
-	c.leave()
+	c.disconnect()
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 1}, mqMessage{topic: s.topic("y"), payload: "b", retain: true})
 	c = s.dial()
-	c.send(s.connectPacket(specConnect{id: id, stay: true}), s.subscribe(1, "", mqFilter(s.topic("y"), 0)), mqRaw(mqPINGREQ<<4))
+	c.send(s.connectPacket(specConnect{id: id, persistent: true}), s.subscribe(1, "", mqFilter(s.topic("y"), 0)), mqRaw(mqPINGREQ<<4))
 	if code := c.connack(); code != 0 || !c.present {
-		s.Fatalf("CONNACK has the code %#x, a session: %v", code, c.present)
+		s.Fatalf("unexpected CONNACK reason code %#x, session present: %v", code, c.present)
 	}
 	c.suback(1)
 	c.want(mqPINGRESP)
-	got := []string{c.take().payload, c.take().payload}
+	got := []string{c.receive().payload, c.receive().payload}
 	if strings.Join(got, "") != "ab" && strings.Join(got, "") != "ba" {
-		s.Errorf("messages %q", got)
+		s.Errorf("unexpected messages %q", got)
 	}
 }
 
 func (s *spec) plainConnack() {
 	c := s.connect(specConnect{})
 	if len(c.props.all(mqAuthMethod)) > 0 || c.present {
-		s.Errorf("CONNACK has %q", c.props)
+		s.Errorf("unexpected CONNACK properties %q", c.props)
 	}
-	c.silent()
+	c.expectSilence()
 }
 
 func (s *spec) everythingIsSupported() {
 	c := s.connect(specConnect{will: &mqMessage{topic: s.topic("will"), qos: 2, retain: true}})
 	if len(c.props.all(mqMaximumQoS)) > 0 || c.props.number(mqRetainAvailable, 1) != 1 {
-		s.Errorf("CONNACK has %q", c.props)
+		s.Errorf("unexpected CONNACK properties %q", c.props)
 	}
 	for qos := range byte(3) {
 		c.subscribe(s.topic("x"), qos)
@@ -466,36 +466,36 @@ func (s *spec) connackFits() {
 	s.notConnected(c, 0, mqBadAuthMethod, mqNotAuthorized)
 }
 
-// answersFit has everything fail, for a client that takes small packets only.
-func (s *spec) answersFit() {
-	const most = 30 // its CONNACK has to fit
-	c, reason := s.knock(specConnect{props: []string{mqLong(mqMaxPacket, most)}})
+// acksFitMaxPacketSize checks that error responses respect a small Maximum Packet Size.
+func (s *spec) acksFitMaxPacketSize() {
+	const limit = 30 // large enough for CONNACK
+	c, reason := s.tryConnect(specConnect{props: []string{mqLong(mqMaxPacket, limit)}})
 	if reason != 0 {
-		s.Fatalf("CONNACK has the reason %#x", reason)
+		s.Fatalf("unexpected CONNACK reason code %#x", reason)
 	}
-	c.max = most
+	c.max = limit
 	c.publish(mqMessage{topic: s.topic("nobody"), qos: 1})
 	c.want(mqPUBACK)
 	c.publish(mqMessage{topic: s.topic("nobody"), qos: 2})
 	c.want(mqPUBREC)
-	c.send(mqAnswer(mqPUBREL, 999))
-	if r := c.answered(mqPUBCOMP, 999); r != mqNoIdentifier {
-		s.Errorf("PUBCOMP has the reason %#x", r)
+	c.send(mqAck(mqPUBREL, 999))
+	if r := c.expectAck(mqPUBCOMP, 999); r != mqNoIdentifier {
+		s.Errorf("unexpected PUBCOMP reason code %#x", r)
 	}
-	c.send(mqAnswer(mqPUBREC, 31999))
-	c.answered(mqPUBREL, 31999)
+	c.send(mqAck(mqPUBREC, 31999))
+	c.expectAck(mqPUBREL, 31999)
 	c.unsubscribe(s.topic("none"))
 	c.send(s.subscribe(8, "", mqFilter(s.topic("x"), 0)))
 	c.suback(8)
 	c.send(mqRaw(0x60, mq16(1)))
-	c.closed(mqMalformed)
+	c.expectClosed(mqMalformed)
 }
 
 func (s *spec) noExpiryFromServer() {
 	id := s.id("same")
-	first := s.connect(specConnect{id: id, stay: true})
-	s.connect(specConnect{id: id, stay: true})
-	first.closed(mqTakenOver) // it looks
+	first := s.connect(specConnect{id: id, persistent: true})
+	s.connect(specConnect{id: id, persistent: true})
+	first.expectClosed(mqTakenOver) // also checks that DISCONNECT has no session expiry
 }
 
 func (s *spec) unknownAuthMethod() {

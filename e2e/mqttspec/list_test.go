@@ -9,11 +9,11 @@ import (
 	"testing"
 )
 
-// statementList is the document that lists the statements of the specifications.
+// statementList is the path of the page that lists the normative statements.
 const statementList = "../../docs/mqtt-conformance.md"
 
-// specStatements are the numbers of all normative statements, by section of MQTT 5 and
-// of MQTT 3.1.1: the first, if that is not 1, and the last.
+// specStatements returns the normative statement numbers of MQTT 5 and MQTT 3.1.1. Each entry is
+// SECTION:FIRST-LAST, or SECTION:LAST if the numbers start at 1.
 func specStatements() [2]string {
 	return [2]string{
 		"1.5.4:3 1.5.5:1 1.5.7:1 2.1.3:1 2.2.1:2-6 2.2.2:1 3.1.0:2 3.1.2:30 3.1.3:12 3.1.4:6 3.2.0:2 3.2.2:22 3.3.1:13 3.3.2:20 " +
@@ -26,7 +26,7 @@ func specStatements() [2]string {
 	}
 }
 
-// numbersOf writes out what specStatements says.
+// numbersOf expands the ranges from specStatements into individual statement numbers.
 func numbersOf(t *testing.T, sections string) (all []string) {
 	t.Helper()
 	for part := range strings.FieldsSeq(sections) {
@@ -38,7 +38,7 @@ func numbersOf(t *testing.T, sections string) (all []string) {
 		from, err1 := strconv.Atoi(first)
 		to, err2 := strconv.Atoi(last)
 		if err1 != nil || err2 != nil {
-			t.Fatalf("%q is no section", part)
+			t.Fatalf("invalid statement range %q", part)
 		}
 		for n := from; n <= to; n++ {
 			all = append(all, section+"-"+strconv.Itoa(n))
@@ -47,8 +47,8 @@ func numbersOf(t *testing.T, sections string) (all []string) {
 	return all
 }
 
-// TestMQTTStatementsAreListed: every statement is listed, once; what is listed as tested
-// has a test, and the other way round.
+// TestMQTTStatementsAreListed checks that the conformance page lists every statement once, and lists it as
+// tested exactly when it has a test.
 func TestMQTTStatementsAreListed(t *testing.T) {
 	document, err := os.ReadFile(statementList)
 	if err != nil {
@@ -56,7 +56,7 @@ func TestMQTTStatementsAreListed(t *testing.T) {
 	}
 	tested, untested, ok := strings.Cut(string(document), "## Not tested")
 	if !ok {
-		t.Fatal("the document has no list of what is not tested")
+		t.Fatal("the page has no \"Not tested\" section")
 	}
 	has := [2]map[string]bool{{}, {}}
 	for _, c := range specCases() {
@@ -96,12 +96,12 @@ func TestMQTTStatementsAreListed(t *testing.T) {
 			}
 		}
 		if len(listed)+len(others) != len(all) {
-			t.Errorf("%s: %d statements are listed, and there are %d", name, len(listed)+len(others), len(all))
+			t.Errorf("%s: %d statements are listed, want %d", name, len(listed)+len(others), len(all))
 		}
 	}
 }
 
-// statements returns the numbers in a column of the tables of text.
+// statements returns the statement numbers in one column of the Markdown tables in text.
 func statements(t *testing.T, name, text string, column int) []string {
 	t.Helper()
 	seen := map[string]bool{}
@@ -112,7 +112,7 @@ func statements(t *testing.T, name, text string, column int) []string {
 		}
 		for _, n := range strings.Fields(cells[1+column]) {
 			if seen[n] {
-				t.Errorf("%s: %s stands twice", name, n)
+				t.Errorf("%s: %s is listed twice", name, n)
 			}
 			seen[n] = true
 		}

@@ -6,20 +6,20 @@ import (
 	"strings"
 )
 
-// specMalformed are the tests of packets that are none.
+// specMalformed returns the test cases for malformed packets.
 func specMalformed() []specCase {
 	return []specCase{
 		{"1.5.4-1 3.3.2-1 4.13.1-1", "1.5.3-1 3.3.2-1 4.8.0-1", (*spec).topicIsNotUTF8},
 		{"1.5.4-2 4.7.3-2", "1.5.3-2 4.7.3-2", (*spec).nullCharacter},
 		{"1.5.4-3", "1.5.3-3", (*spec).byteOrderMarkStays},
-		{"1.5.5-1", "", (*spec).integersAreShort},
+		{"1.5.5-1", "", (*spec).minimalVarints},
 		{"1.5.7-1", "", (*spec).userPropertyIsNotUTF8},
 		{"2.1.3-1 3.14.1-1 3.15.1-1", "2.2.2-1 2.2.2-2 3.14.1-1", (*spec).reservedFlags},
 		{"3.6.1-1", "3.6.1-1", (*spec).flagsOfPubrel},
 		{"3.8.1-1", "3.8.1-1", (*spec).flagsOfSubscribe},
 		{"3.10.1-1", "3.10.1-1", (*spec).flagsOfUnsubscribe},
 		{"2.2.1-3", "2.3.1-1", (*spec).identifierZero},
-		{"3.3.1-2", "3.3.1-2", (*spec).againWithQoS0},
+		{"3.3.1-2", "3.3.1-2", (*spec).dupWithQoS0},
 		{"3.3.1-4", "3.3.1-4", (*spec).qos3},
 		{"3.3.2-2 4.7.0-1", "3.3.2-2 4.7.1-1", (*spec).wildcardInTopic},
 		{"3.3.2-8", "", (*spec).aliasZero},
@@ -64,14 +64,14 @@ const (
 	mqTooLarge         = 0x95
 )
 
-// refused wants each packet, sent on a connection of its own, to end it.
+// refused sends each packet on a new connection and checks that the broker closes it.
 func (s *spec) refused(packets []string, reasons ...byte) {
 	s.Helper()
 	for _, p := range packets {
 		c := s.connect(specConnect{})
 		c.send(p)
 		before := s.Failed()
-		if c.closed(reasons...); s.Failed() && !before {
+		if c.expectClosed(reasons...); s.Failed() && !before {
 			s.Logf("the packet was %q", p)
 		}
 	}
@@ -81,7 +81,7 @@ func notUTF8() []string {
 	return []string{"a\xff", "a\xc0\xaf", "\xed\xa0\x80", "\xed\xbf\xbf/a", "\xf4\x90\x80\x80", "a\xc3"}
 }
 
-// each makes a packet of each string.
+// each builds one packet per value.
 func each(values []string, packet func(string) string) []string {
 	var all []string
 	for _, v := range values {
@@ -107,22 +107,22 @@ func (s *spec) nullCharacter() {
 
 func (s *spec) byteOrderMarkStays() {
 	const mark = "\ufeff"
-	c := s.listener(mark+s.topic("x"), 0)
-	plain := s.listener(s.topic("x"), 0)
+	c := s.subscriber(mark+s.topic("x"), 0)
+	plain := s.subscriber(s.topic("x"), 0)
 	s.put(mqMessage{topic: mark + s.topic("x"), payload: mark})
-	if m := c.take(); m.topic != mark+s.topic("x") || m.payload != mark {
-		s.Errorf("%q came to %q", m.payload, m.topic)
+	if m := c.receive(); m.topic != mark+s.topic("x") || m.payload != mark {
+		s.Errorf("unexpected message %q on %q", m.payload, m.topic)
 	}
-	plain.silent()
+	plain.expectSilence()
 }
 
-func (s *spec) integersAreShort() {
+func (s *spec) minimalVarints() {
 	s.refused([]string{
-		"\xc0\x80\x00",                 // a length of zero
-		"\x30\x84\x00\x00\x01a\x00",    // a length of four
-		"\x30\x05\x00\x01a\x80\x00",    // properties of zero bytes
-		"\xc0\x80\x80\x80\x80\x00",     // five bytes
-		"\x30\xff\xff\xff\xff\x01\x00", // five bytes
+		"\xc0\x80\x00",                 // overlong encoding of length 0
+		"\x30\x84\x00\x00\x01a\x00",    // overlong encoding of length 4
+		"\x30\x05\x00\x01a\x80\x00",    // overlong encoding of property length 0
+		"\xc0\x80\x80\x80\x80\x00",     // five-byte length
+		"\x30\xff\xff\xff\xff\x01\x00", // five-byte length
 	}, mqMalformed, mqProtocolError, mqTooLarge)
 }
 
@@ -169,12 +169,12 @@ func (s *spec) identifierZero() {
 	}, mqMalformed, mqProtocolError)
 }
 
-func (s *spec) againWithQoS0() {
+func (s *spec) dupWithQoS0() {
 	s.refused([]string{s.publish(mqMessage{topic: s.topic("x"), dup: true})}, mqMalformed, mqProtocolError)
-	c := s.listener(s.topic("x"), 2)
+	c := s.subscriber(s.topic("x"), 2)
 	s.put(mqMessage{topic: s.topic("x"), payload: "a"})
-	if m := c.take(); m.dup || m.qos != 0 {
-		s.Errorf("message %+v", m)
+	if m := c.receive(); m.dup || m.qos != 0 {
+		s.Errorf("unexpected message %+v", m)
 	}
 }
 
@@ -194,20 +194,20 @@ func (s *spec) aliasZero() {
 
 func (s *spec) aliasTooHigh() {
 	c := s.connect(specConnect{})
-	most := c.props.number(maxMqAlias, 0)
-	c.send(s.publish(mqMessage{topic: s.topic("x"), props: mqProps{mqShort(mqAlias, uint16(most+1))}}))
-	c.closed(mqBadAlias, mqProtocolError)
+	limit := c.props.number(mqAliasMaximum, 0)
+	c.send(s.publish(mqMessage{topic: s.topic("x"), props: mqProps{mqShort(mqAlias, uint16(limit+1))}}))
+	c.expectClosed(mqBadAlias, mqProtocolError)
 }
 
 func (s *spec) aliasOfAnotherConnection() {
 	id := s.id("same")
-	c := s.connect(specConnect{id: id, stay: true})
-	c.deliver(mqMessage{topic: s.topic("x"), props: mqProps{mqShort(mqAlias, 1)}})
-	c.deliver(mqMessage{props: mqProps{mqShort(mqAlias, 1)}})
-	c.leave()
-	c = s.connect(specConnect{id: id, stay: true})
+	c := s.connect(specConnect{id: id, persistent: true})
+	c.publishSync(mqMessage{topic: s.topic("x"), props: mqProps{mqShort(mqAlias, 1)}})
+	c.publishSync(mqMessage{props: mqProps{mqShort(mqAlias, 1)}})
+	c.disconnect()
+	c = s.connect(specConnect{id: id, persistent: true})
 	c.send(s.publish(mqMessage{props: mqProps{mqShort(mqAlias, 1)}}))
-	c.closed(mqBadAlias, mqProtocolError)
+	c.expectClosed(mqBadAlias, mqProtocolError)
 }
 
 func (s *spec) responseTopicIsNotUTF8() {
@@ -232,33 +232,33 @@ func (s *spec) subscriptionIDOfClient() {
 	s.refused([]string{s.publish(mqMessage{topic: "a", props: mqProps{mqSubID(1)}})}, mqMalformed, mqProtocolError)
 }
 
-// receiveMaximumOfServer sends what the broker takes, and one more. None of it is
-// released, so that each counts.
+// receiveMaximumOfServer exceeds the broker's Receive Maximum by one. It sends no PUBREL, so every message
+// stays in flight.
 func (s *spec) receiveMaximumOfServer() {
 	c := s.connect(specConnect{})
-	most := c.props.number(mqReceiveMax, 65535)
-	if most > 5000 {
-		s.Skipf("a receive maximum of %d is not tested", most)
+	limit := c.props.number(mqReceiveMax, 65535)
+	if limit > 5000 {
+		s.Skipf("a receive maximum of %d is not tested", limit)
 	}
 	m := mqMessage{topic: s.topic("x"), qos: 2}
-	for range most {
+	for range limit {
 		c.publish(m)
 	}
-	for range most {
+	for range limit {
 		c.want(mqPUBREC)
 	}
 	c.publish(m)
-	c.closed(mqReceiveExceeded, mqProtocolError)
+	c.expectClosed(mqReceiveExceeded, mqProtocolError)
 }
 
 func (s *spec) packetTooLarge() {
 	c := s.connect(specConnect{})
-	most := c.props.number(mqMaxPacket, 0)
-	if most == 0 || most > 8<<20 {
-		s.Skipf("a maximum packet size of %d is not tested", most)
+	limit := c.props.number(mqMaxPacket, 0)
+	if limit == 0 || limit > 8<<20 {
+		s.Skipf("a maximum packet size of %d is not tested", limit)
 	}
-	c.send(string([]byte{mqPUBLISH << 4}), mqVar(most+1))
-	c.closed(mqTooLarge)
+	c.send(string([]byte{mqPUBLISH << 4}), mqVar(limit+1))
+	c.expectClosed(mqTooLarge)
 }
 
 func (s *spec) filterIsNotUTF8() {
@@ -295,19 +295,19 @@ func (s *spec) authWithoutMethod() {
 	s.refused([]string{"\xf0\x00", mqRaw(mqAUTH<<4, "\x19", s.block(mqText(mqAuthMethod, "x"))), mqRaw(mqAUTH<<4, "\x18", s.block())}, mqMalformed, mqProtocolError, mqBadAuthMethod, mqNotAuthorized)
 }
 
-// brokenPackets are packets whose parts do not fit into them.
+// brokenPackets sends packets whose fields do not match the remaining length.
 func (s *spec) brokenPackets() {
 	s.refused([]string{
-		"\x30\x00",              // a PUBLISH of nothing
-		"\x30\x01\x00",          // half the length of a topic
-		"\x30\x03\x00\x05a",     // a topic beyond the end
-		"\x32\x04\x00\x01a\x00", // half a packet identifier
-		"\x40\x01\x00",          // half a packet identifier
+		"\x30\x00",              // empty PUBLISH
+		"\x30\x01\x00",          // truncated topic length
+		"\x30\x03\x00\x05a",     // truncated topic
+		"\x32\x04\x00\x01a\x00", // truncated packet identifier
+		"\x40\x01\x00",          // truncated packet identifier
 		"\x40\x00", "\x50\x00", "\x62\x00", "\x70\x00",
 		"\x82\x02\x00\x01", // a SUBSCRIBE without a filter
 		mqRaw(0x82, mq16(1), s.block(), mqString("a")),   // no options
-		mqRaw(0x82, mq16(1), s.block(), "\x00\x05a\x00"), // a filter beyond the end
-		mqRaw(0xa2, mq16(1), s.block(), "\x00\x05a"),     // the same
+		mqRaw(0x82, mq16(1), s.block(), "\x00\x05a\x00"), // truncated SUBSCRIBE filter
+		mqRaw(0xa2, mq16(1), s.block(), "\x00\x05a"),     // truncated UNSUBSCRIBE filter
 		"\xc0\x01\x00",             // a PINGREQ with a body
 		"\xff\xff\xff\xff\xff\xff", // noise
 	}, mqMalformed, mqProtocolError, mqTooLarge, mqBadTopic)
@@ -317,8 +317,7 @@ func (s *spec) brokenPackets() {
 	s.refused([]string{mqRaw(0xe0, "\x00"), mqRaw(0x40, mq16(1), "\x00"), mqRaw(0x62, mq16(1), "\x00")})
 }
 
-// brokenProperties are properties that are not whole, not known, of another
-// packet, or there twice.
+// brokenProperties sends truncated, unknown, misplaced and duplicate properties.
 func (s *spec) brokenProperties() {
 	publish := func(props ...string) string { return s.publish(mqMessage{topic: s.topic("x"), props: props}) }
 	once := []string{
@@ -327,7 +326,7 @@ func (s *spec) brokenProperties() {
 	}
 	packets := each(once, func(p string) string { return publish(p, p) })
 	packets = append(packets,
-		mqRaw(0x30, mqString("a"), "\x7f\x00"), // beyond the end
+		mqRaw(0x30, mqString("a"), "\x7f\x00"), // property length exceeds the packet
 		mqRaw(0x30, mqString("a"), "\x02\x03\x00"),
 		publish("\x00\x00"), publish("\x7f\x00"), publish(mqLong(mqSessionExpiry, 1)), publish(mqByte(mqPayloadFormat, 2)),
 		s.publish(mqMessage{}), // neither a topic nor an alias
@@ -335,7 +334,7 @@ func (s *spec) brokenProperties() {
 		s.subscribe(1, mqSubID(1)+mqSubID(2), mqFilter("a", 0)),
 		s.subscribe(1, mqByte(mqPayloadFormat, 0), mqFilter("a", 0)),
 		s.subscribe(1, "\x0b\xff\xff\xff\xff\x7f", mqFilter("a", 0)),
-		mqRaw(mqDISCONNECT<<4, "\x00", s.block(mqLong(mqSessionExpiry, 1))), // it was zero
+		mqRaw(mqDISCONNECT<<4, "\x00", s.block(mqLong(mqSessionExpiry, 1))), // not allowed if the expiry in CONNECT was zero
 		mqRaw(mqDISCONNECT<<4, "\x00", s.block(mqShort(mqReceiveMax, 1))),
 		mqRaw(mqPUBREL<<4|2, mq16(1), "\x00", s.block(mqText(mqReasonString, "a"), mqText(mqReasonString, "b"))),
 		mqRaw(mqPUBACK<<4, mq16(1), "\x55"), // no such reason
@@ -343,23 +342,23 @@ func (s *spec) brokenProperties() {
 	s.refused(packets, mqMalformed, mqProtocolError, mqBadAlias)
 }
 
-// notConnected wants a CONNECT to be refused, with a CONNACK or without, of a code
-// of MQTT 3.1.1 or of a reason of MQTT 5.
+// notConnected checks that the broker rejects a CONNECT and closes the connection. If it sends a CONNACK, the
+// code must be v3 in MQTT 3.1.1 or one of reasons in MQTT 5.
 func (s *spec) notConnected(c *specClient, v3 byte, reasons ...byte) {
 	s.Helper()
-	p, err := c.read(maxSpecAnswer)
+	p, err := c.read(responseTimeout)
 	if err == nil {
 		if p.kind() != mqCONNACK || len(p.body) < 2 || p.body[0] != 0 {
-			s.Fatalf("packet %#x %x came instead of a CONNACK that refuses", p.head, p.body)
+			s.Fatalf("got packet %#x %x, want a CONNACK with an error code", p.head, p.body)
 		}
 		allowed := pick(s, string(reasons), string([]byte{v3}))
 		if code := p.body[1]; code == 0 || !strings.Contains(allowed, string([]byte{code})) {
-			s.Errorf("CONNACK has the code %#x, want one of %#x", code, allowed)
+			s.Errorf("unexpected CONNACK reason code %#x, want one of %#x", code, allowed)
 		}
-		p, err = c.read(maxSpecAnswer)
+		p, err = c.read(responseTimeout)
 	}
 	if err == nil {
-		s.Fatalf("packet %#x %x came after the refusal", p.head, p.body)
+		s.Fatalf("unexpected packet %#x %x after the refusal", p.head, p.body)
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		s.Fatal("the connection is open after the refusal")

@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// specPublishes are the tests of PUBLISH.
+// specPublishes returns the test cases for PUBLISH.
 func specPublishes() []specCase {
 	return []specCase{
 		{"2.2.1-2 4.3.1-1", "2.3.1-5 4.3.1-1", (*spec).qos0},
-		{"2.2.1-4 4.3.2-1 4.3.2-2 4.3.3-1 4.3.3-2", "2.3.1-4", (*spec).identifiersOfServer},
-		{"2.2.1-5 3.3.4-1 4.3.2-4 4.3.3-8 4.3.3-11", "2.3.1-6 3.3.4-1 4.3.2-2 4.3.3-2", (*spec).answersByQoS},
+		{"2.2.1-4 4.3.2-1 4.3.2-2 4.3.3-1 4.3.3-2", "2.3.1-4", (*spec).serverPacketIDs},
+		{"2.2.1-5 3.3.4-1 4.3.2-4 4.3.3-8 4.3.3-11", "2.3.1-6 3.3.4-1 4.3.2-2 4.3.3-2", (*spec).acksByQoS},
 		{"2.2.2-1", "", (*spec).noProperties},
 		{"3.3.1-3", "3.3.1-3", (*spec).dupIsNotPassedOn},
 		{"3.3.2-3", "3.3.2-3", (*spec).topicIsPassedOn},
@@ -21,13 +21,13 @@ func specPublishes() []specCase {
 		{"3.3.2-12", "", (*spec).aliasesOfClient},
 		{"3.3.4-2 3.3.4-3 3.3.4-4", "3.3.5-1", (*spec).overlap},
 		{"3.3.4-9 3.3.4-10 4.9.0-2 4.9.0-3", "", (*spec).receiveMaximumOfClient},
-		{"4.9.0-1 4.9.0-2", "", (*spec).quotaComesBack},
-		{"3.4.2-1 3.5.2-1 3.6.2-1 3.7.2-1", "", (*spec).reasonsOfAnswers},
-		{"", "3.3.5-2", (*spec).publishThatIsNotAllowed},
+		{"4.9.0-1 4.9.0-2", "", (*spec).quotaIsRestored},
+		{"3.4.2-1 3.5.2-1 3.6.2-1 3.7.2-1", "", (*spec).ackReasonCodes},
+		{"", "3.3.5-2", (*spec).unauthorizedPublish},
 	}
 }
 
-// specRetained are the tests of retained messages.
+// specRetained returns the test cases for retained messages.
 func specRetained() []specCase {
 	return []specCase{
 		{"3.3.1-5", "3.3.1-5 3.3.1-6 3.3.1-8", (*spec).retained},
@@ -44,18 +44,18 @@ func specRetained() []specCase {
 
 func (s *spec) qos0() {
 	for options := range byte(3) {
-		c := s.listener(s.topic("x"), options)
+		c := s.subscriber(s.topic("x"), options)
 		s.put(mqMessage{topic: s.topic("x"), payload: "\x00\x01payload"})
-		if m := c.take(); m.payload != "\x00\x01payload" || m.qos != 0 || m.dup || m.pid != 0 {
-			s.Errorf("message %+v", m)
+		if m := c.receive(); m.payload != "\x00\x01payload" || m.qos != 0 || m.dup || m.pid != 0 {
+			s.Errorf("unexpected message %+v", m)
 		}
-		c.silent()
+		c.expectSilence()
 	}
 }
 
-// identifiersOfServer holds back the answers to twenty messages.
-func (s *spec) identifiersOfServer() {
-	c := s.listener(s.topic("x"), 2)
+// serverPacketIDs checks that twenty unacknowledged messages have distinct packet identifiers.
+func (s *spec) serverPacketIDs() {
+	c := s.subscriber(s.topic("x"), 2)
 	var seen []uint16
 	for i := range 20 {
 		s.put(mqMessage{topic: s.topic("x"), qos: byte(1 + i%2)})
@@ -63,27 +63,27 @@ func (s *spec) identifiersOfServer() {
 	for i := range 20 {
 		m := c.message()
 		if m.pid == 0 || slices.Contains(seen, m.pid) || m.dup || m.qos != byte(1+i%2) {
-			s.Errorf("message %+v after %d", m, seen)
+			s.Errorf("unexpected message %+v after %d", m, seen)
 		}
 		seen = append(seen, m.pid)
 	}
 }
 
-func (s *spec) answersByQoS() {
+func (s *spec) acksByQoS() {
 	c := s.connect(specConnect{})
 	for _, pid := range []uint16{1, 2, 255, 256, 40000, 65535} {
 		c.publish(mqMessage{topic: s.topic("x"), qos: 1, pid: pid})
-		c.answered(mqPUBACK, pid)
+		c.expectAck(mqPUBACK, pid)
 		c.publish(mqMessage{topic: s.topic("x"), qos: 2, pid: pid})
-		c.answered(mqPUBREC, pid)
-		c.send(mqAnswer(mqPUBREL, pid))
-		c.answered(mqPUBCOMP, pid)
+		c.expectAck(mqPUBREC, pid)
+		c.send(mqAck(mqPUBREL, pid))
+		c.expectAck(mqPUBCOMP, pid)
 	}
 	c.publish(mqMessage{topic: s.topic("x")})
-	c.silent()
+	c.expectSilence()
 }
 
-// noProperties reads packets that have no properties: each has their length.
+// noProperties checks that packets without properties still carry a property length of zero.
 func (s *spec) noProperties() {
 	c := s.connect(specConnect{})
 	c.send(s.subscribe(1, "", mqFilter(s.topic("x"), 0)))
@@ -91,8 +91,8 @@ func (s *spec) noProperties() {
 		s.Errorf("SUBACK %x", p.body)
 	}
 	s.put(mqMessage{topic: s.topic("x"), payload: "a"})
-	if m := c.take(); len(m.props) > 0 || m.payload != "a" {
-		s.Errorf("message %+v", m)
+	if m := c.receive(); len(m.props) > 0 || m.payload != "a" {
+		s.Errorf("unexpected message %+v", m)
 	}
 	c.send(s.unsubscribe(2, s.topic("x")))
 	if p := c.want(mqUNSUBACK); len(p.body) != 4 || p.body[2] != 0 {
@@ -101,26 +101,26 @@ func (s *spec) noProperties() {
 }
 
 func (s *spec) dupIsNotPassedOn() {
-	c := s.listener(s.topic("x"), 2)
+	c := s.subscriber(s.topic("x"), 2)
 	p := s.connect(specConnect{})
 	for _, qos := range []byte{1, 2} {
-		p.deliver(mqMessage{topic: s.topic("x"), qos: qos, dup: true, payload: "a"})
-		if m := c.take(); m.dup || m.qos != qos {
-			s.Errorf("message %+v", m)
+		p.publishSync(mqMessage{topic: s.topic("x"), qos: qos, dup: true, payload: "a"})
+		if m := c.receive(); m.dup || m.qos != qos {
+			s.Errorf("unexpected message %+v", m)
 		}
 	}
 }
 
 func (s *spec) topicIsPassedOn() {
-	c := s.listener(s.topic("a/+/#"), 0)
+	c := s.subscriber(s.topic("a/+/#"), 0)
 	for _, rest := range []string{"a/b", "a/b/c", "a//c", "a/b/", "a/ b/é", "a/.*>%2E/$x"} {
 		s.put(mqMessage{topic: s.topic(rest)})
-		if m := c.take(); m.topic != s.topic(rest) {
-			s.Errorf("a message of %s came as one of %s", s.topic(rest), m.topic)
+		if m := c.receive(); m.topic != s.topic(rest) {
+			s.Errorf("message published to %s arrived with topic %s", s.topic(rest), m.topic)
 		}
 	}
 	s.put(mqMessage{topic: s.topic("b/b")})
-	c.silent()
+	c.expectSilence()
 }
 
 func (s *spec) propertiesArePassedOn() {
@@ -129,73 +129,73 @@ func (s *spec) propertiesArePassedOn() {
 		mqPair("b", "1"), mqPair("a", "2"), mqPair("b", "3"), mqPair("", ""), mqPair("b", "1"),
 	}
 	id := s.id("away")
-	away := s.connect(specConnect{id: id, stay: true})
+	away := s.connect(specConnect{id: id, persistent: true})
 	away.subscribe(s.topic("x"), 2)
-	away.leave()
-	here, loose := s.listener(s.topic("x"), 2), s.listener(s.topic("x"), 0)
+	away.disconnect()
+	here, loose := s.subscriber(s.topic("x"), 2), s.subscriber(s.topic("x"), 0)
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 1, props: sent, retain: true})
-	for _, c := range []*specClient{here, loose, s.connect(specConnect{id: id, stay: true}), s.listener(s.topic("x"), 1)} {
-		m := c.take()
+	for _, c := range []*specClient{here, loose, s.connect(specConnect{id: id, persistent: true}), s.subscriber(s.topic("x"), 1)} {
+		m := c.receive()
 		if got := m.props.all(mqUserProperty); !slices.Equal(got, sent.all(mqUserProperty)) {
-			s.Errorf("user properties %q came", got)
+			s.Errorf("unexpected user properties %q", got)
 		}
 		got, want := slices.Sorted(slices.Values(m.props)), slices.Sorted(slices.Values(sent))
 		if !slices.Equal(got, want) {
-			s.Errorf("properties %q came, not %q", got, want)
+			s.Errorf("got properties %q, want %q", got, want)
 		}
 	}
 }
 
 func (s *spec) messageExpires() {
 	id := s.id("away")
-	c := s.connect(specConnect{id: id, stay: true})
+	c := s.connect(specConnect{id: id, persistent: true})
 	c.subscribe(s.topic("x"), 1)
-	c.leave()
+	c.disconnect()
 	s.put(mqMessage{topic: s.topic("x"), payload: "short", qos: 1, props: mqProps{mqLong(mqMessageExpiry, 1)}},
 		mqMessage{topic: s.topic("x"), payload: "long", qos: 1, props: mqProps{mqLong(mqMessageExpiry, 100)}})
 	time.Sleep(2100 * time.Millisecond)
-	c = s.connect(specConnect{id: id, stay: true})
-	m := c.take()
+	c = s.connect(specConnect{id: id, persistent: true})
+	m := c.receive()
 	if left := m.props.number(mqMessageExpiry, 0); m.payload != "long" || left < 90 || left > 98 {
-		s.Errorf("message %q came, with %d s left", m.payload, left)
+		s.Errorf("unexpected message %q with expiry %d s", m.payload, left)
 	}
-	c.silent()
+	c.expectSilence()
 	s.put(mqMessage{topic: s.topic("x"), qos: 1, props: mqProps{mqLong(mqMessageExpiry, 100)}})
-	if left := c.take().props.number(mqMessageExpiry, 0); left < 99 || left > 100 {
-		s.Errorf("a message that did not wait has %d s left", left)
+	if left := c.receive().props.number(mqMessageExpiry, 0); left < 99 || left > 100 {
+		s.Errorf("unexpected expiry %d s on a message delivered immediately", left)
 	}
 }
 
 func (s *spec) aliasesOfClient() {
 	c := s.connect(specConnect{})
-	most := c.props.number(maxMqAlias, 0)
-	if most == 0 {
-		s.Skip("the broker takes no topic aliases")
+	limit := c.props.number(mqAliasMaximum, 0)
+	if limit == 0 {
+		s.Skip("the broker does not support topic aliases")
 	}
-	watch := s.listener(s.topic("#"), 1)
+	watch := s.subscriber(s.topic("#"), 1)
 	for round := range 2 {
-		for alias := 1; alias <= most; alias++ {
+		for alias := 1; alias <= limit; alias++ {
 			m := mqMessage{qos: 1, props: mqProps{mqShort(mqAlias, uint16(alias))}}
 			if round == 0 {
 				m.topic = s.topic(fmt.Sprint(alias))
 			}
-			c.deliver(m)
-			if m := watch.take(); m.topic != s.topic(fmt.Sprint(alias)) || len(m.props) > 0 {
-				s.Errorf("message %+v of alias %d", m, alias)
+			c.publishSync(m)
+			if m := watch.receive(); m.topic != s.topic(fmt.Sprint(alias)) || len(m.props) > 0 {
+				s.Errorf("unexpected message %+v of alias %d", m, alias)
 			}
 		}
 	}
-	c.deliver(mqMessage{qos: 1, topic: s.topic("new"), props: mqProps{mqShort(mqAlias, 1)}})
-	c.deliver(mqMessage{qos: 1, props: mqProps{mqShort(mqAlias, 1)}})
+	c.publishSync(mqMessage{qos: 1, topic: s.topic("new"), props: mqProps{mqShort(mqAlias, 1)}})
+	c.publishSync(mqMessage{qos: 1, props: mqProps{mqShort(mqAlias, 1)}})
 	for range 2 {
-		if m := watch.take(); m.topic != s.topic("new") {
-			s.Errorf("message %+v of an alias that was given anew", m)
+		if m := watch.receive(); m.topic != s.topic("new") {
+			s.Errorf("unexpected message %+v after reassigning the alias", m)
 		}
 	}
 }
 
-// overlap has one client subscribed four times, to which one message is sent with
-// all identifiers: others send one for each subscription.
+// overlap checks that four overlapping subscriptions produce one message with all subscription identifiers.
+// Other brokers may send one copy per subscription.
 func (s *spec) overlap() {
 	c := s.connect(specConnect{})
 	c.subscribe(s.topic("x"), 0, pick(s, mqSubID(1), ""))
@@ -203,20 +203,20 @@ func (s *spec) overlap() {
 	c.subscribe(s.topic("#"), 1)
 	c.subscribe(s.topic("x/#"), 0, pick(s, mqSubID(268435455), ""))
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 2})
-	m := c.take()
+	m := c.receive()
 	if m.qos != 2 || m.payload != "a" {
-		s.Errorf("message %+v", m)
+		s.Errorf("unexpected message %+v", m)
 	}
 	want := []string{mqSubID(1), mqSubID(200), mqSubID(268435455)}
 	if got := slices.Sorted(slices.Values(m.props.all(mqSubscriptionID))); s.v == 5 && !slices.Equal(got, slices.Sorted(slices.Values(want))) {
-		s.Errorf("subscription identifiers %q", got)
+		s.Errorf("unexpected subscription identifiers %q", got)
 	}
-	c.silent()
+	c.expectSilence()
 	s.put(mqMessage{topic: s.topic("x"), payload: "b"})
-	if m := c.take(); m.qos != 0 || m.payload != "b" || s.v == 5 && len(m.props.all(mqSubscriptionID)) != 3 {
-		s.Errorf("message %+v", m)
+	if m := c.receive(); m.qos != 0 || m.payload != "b" || s.v == 5 && len(m.props.all(mqSubscriptionID)) != 3 {
+		s.Errorf("unexpected message %+v", m)
 	}
-	c.silent()
+	c.expectSilence()
 }
 
 func (s *spec) receiveMaximumOfClient() {
@@ -226,58 +226,58 @@ func (s *spec) receiveMaximumOfClient() {
 		s.put(mqMessage{topic: s.topic("x"), payload: fmt.Sprint(i), qos: byte(1 + i%2)})
 	}
 	a, b, _ := c.message(), c.message(), c.message()
-	c.silent()
-	c.alive()
+	c.expectSilence()
+	c.ping()
 	c.subscribe(s.topic("y"), 0)
-	c.deliver(mqMessage{topic: s.topic("z"), qos: 2})
+	c.publishSync(mqMessage{topic: s.topic("z"), qos: 2})
 	s.put(mqMessage{topic: s.topic("y"), payload: "loose"})
 	if m := c.message(); m.payload != "loose" {
-		s.Errorf("message %+v", m)
+		s.Errorf("unexpected message %+v", m)
 	}
-	c.send(mqAnswer(mqPUBACK, a.pid))
+	c.send(mqAck(mqPUBACK, a.pid))
 	if m := c.message(); m.payload != "3" {
-		s.Errorf("message %+v", m)
+		s.Errorf("unexpected message %+v", m)
 	}
-	c.send(mqAnswer(mqPUBREC, b.pid))
-	c.answered(mqPUBREL, b.pid)
-	c.silent() // until PUBCOMP
-	c.send(mqAnswer(mqPUBCOMP, b.pid))
+	c.send(mqAck(mqPUBREC, b.pid))
+	c.expectAck(mqPUBREL, b.pid)
+	c.expectSilence() // until PUBCOMP
+	c.send(mqAck(mqPUBCOMP, b.pid))
 	if m := c.message(); m.payload != "4" {
-		s.Errorf("message %+v", m)
+		s.Errorf("unexpected message %+v", m)
 	}
-	c.silent()
+	c.expectSilence()
 }
 
-// quotaComesBack has answers that refuse give quota back, and a new connection
-// start with the quota that it asks for.
-func (s *spec) quotaComesBack() {
+// quotaIsRestored checks that negative acknowledgements restore the send quota, and that a new connection
+// starts with its own Receive Maximum.
+func (s *spec) quotaIsRestored() {
 	id := s.id("same")
-	c := s.connect(specConnect{id: id, stay: true, props: []string{mqShort(mqReceiveMax, 2)}})
+	c := s.connect(specConnect{id: id, persistent: true, props: []string{mqShort(mqReceiveMax, 2)}})
 	c.subscribe(s.topic("x"), 2)
 	for i := range 10 {
 		s.put(mqMessage{topic: s.topic("x"), payload: fmt.Sprint(i), qos: byte(1 + i%2)})
 	}
 	a, b := c.message(), c.message()
-	c.send(mqAnswer(mqPUBACK, a.pid, 0x80), mqAnswer(mqPUBREC, b.pid, 0x80))
+	c.send(mqAck(mqPUBACK, a.pid, 0x80), mqAck(mqPUBREC, b.pid, 0x80))
 	if c.message().payload+c.message().payload != "23" {
-		s.Error("other messages came")
+		s.Error("received the wrong messages")
 	}
-	c.silent()
+	c.expectSilence()
 	c.drop()
-	c = s.connect(specConnect{id: id, stay: true, props: []string{mqShort(mqReceiveMax, 4)}})
+	c = s.connect(specConnect{id: id, persistent: true, props: []string{mqShort(mqReceiveMax, 4)}})
 	for i := range 4 {
 		if m := c.message(); m.payload != fmt.Sprint(i+2) || m.dup != (i < 2) {
-			s.Errorf("message %+v", m)
+			s.Errorf("unexpected message %+v", m)
 		}
 	}
-	c.silent()
+	c.expectSilence()
 	c.drop()
-	c = s.connect(specConnect{id: id, stay: true, props: []string{mqShort(mqReceiveMax, 1)}})
+	c = s.connect(specConnect{id: id, persistent: true, props: []string{mqShort(mqReceiveMax, 1)}})
 	c.message()
-	c.silent()
+	c.expectSilence()
 }
 
-func (s *spec) reasonsOfAnswers() {
+func (s *spec) ackReasonCodes() {
 	c := s.connect(specConnect{})
 	check := func(got byte, allowed ...byte) {
 		s.Helper()
@@ -286,100 +286,100 @@ func (s *spec) reasonsOfAnswers() {
 		}
 	}
 	pid := c.publish(mqMessage{topic: s.topic("nobody"), qos: 1})
-	check(c.answered(mqPUBACK, pid), 0, mqNoMatch)
+	check(c.expectAck(mqPUBACK, pid), 0, mqNoMatch)
 	pid = c.publish(mqMessage{topic: s.topic("nobody"), qos: 2})
-	check(c.answered(mqPUBREC, pid), 0, mqNoMatch)
-	c.send(mqAnswer(mqPUBREL, pid))
-	check(c.answered(mqPUBCOMP, pid), 0)
-	c.send(mqAnswer(mqPUBREL, pid))
-	check(c.answered(mqPUBCOMP, pid), mqNoIdentifier)
+	check(c.expectAck(mqPUBREC, pid), 0, mqNoMatch)
+	c.send(mqAck(mqPUBREL, pid))
+	check(c.expectAck(mqPUBCOMP, pid), 0)
+	c.send(mqAck(mqPUBREL, pid))
+	check(c.expectAck(mqPUBCOMP, pid), mqNoIdentifier)
 	c.subscribe(s.topic("x"), 2)
 	s.put(mqMessage{topic: s.topic("x"), qos: 2})
 	m := c.message()
-	c.send(mqAnswer(mqPUBREC, m.pid))
-	check(c.answered(mqPUBREL, m.pid), 0)
-	c.send(mqAnswer(mqPUBCOMP, m.pid))
-	c.send(mqAnswer(mqPUBREC, 31999)) // was never sent
-	check(c.answered(mqPUBREL, 31999), mqNoIdentifier)
+	c.send(mqAck(mqPUBREC, m.pid))
+	check(c.expectAck(mqPUBREL, m.pid), 0)
+	c.send(mqAck(mqPUBCOMP, m.pid))
+	c.send(mqAck(mqPUBREC, 31999)) // unknown packet identifier
+	check(c.expectAck(mqPUBREL, 31999), mqNoIdentifier)
 }
 
-// publishThatIsNotAllowed may be acknowledged, or end the connection.
-func (s *spec) publishThatIsNotAllowed() {
+// unauthorizedPublish checks that the broker either acknowledges the PUBLISH or closes the connection.
+func (s *spec) unauthorizedPublish() {
 	watch := s.connect(specConnect{})
 	watch.subscribe("$SYS/"+s.topic("x"), 0)
 	c := s.connect(specConnect{})
 	c.publish(mqMessage{topic: "$SYS/" + s.topic("x"), qos: 1, pid: 5})
-	p, err := c.read(maxSpecAnswer)
+	p, err := c.read(responseTimeout)
 	if err == nil && (p.kind() != mqPUBACK || p.pid() != 5) {
-		s.Errorf("packet %#x %x came", p.head, p.body)
+		s.Errorf("unexpected packet %#x %x", p.head, p.body)
 	}
-	watch.silent()
+	watch.expectSilence()
 }
 
 func (s *spec) retained() {
 	for qos := range byte(3) {
 		topic := s.topic(fmt.Sprint(qos))
 		s.put(mqMessage{topic: topic, payload: "old", qos: qos, retain: true}, mqMessage{topic: topic, payload: "new", qos: qos, retain: true})
-		c := s.listener(topic, 2)
-		if m := c.take(); m.payload != "new" || m.qos != qos || !m.retain || m.dup {
-			s.Errorf("message %+v", m)
+		c := s.subscriber(topic, 2)
+		if m := c.receive(); m.payload != "new" || m.qos != qos || !m.retain || m.dup {
+			s.Errorf("unexpected message %+v", m)
 		}
-		c.silent()
+		c.expectSilence()
 	}
-	all := s.listener(s.topic("#"), 1)
+	all := s.subscriber(s.topic("#"), 1)
 	got := []string{}
 	for range 3 {
-		m := all.take()
+		m := all.receive()
 		got = append(got, fmt.Sprint(m.topic[len(m.topic)-1:], m.qos))
 	}
 	if slices.Sort(got); strings.Join(got, " ") != "00 11 21" {
 		s.Errorf("topics and QoS: %q", got)
 	}
-	all.silent()
+	all.expectSilence()
 }
 
 func (s *spec) retainedByQoS0() {
 	s.put(mqMessage{topic: s.topic("x"), payload: "old", qos: 2, retain: true}, mqMessage{topic: s.topic("x"), payload: "new", retain: true})
-	if m := s.listener(s.topic("x"), 2).take(); m.payload != "new" || m.qos != 0 || !m.retain {
-		s.Errorf("message %+v", m)
+	if m := s.subscriber(s.topic("x"), 2).receive(); m.payload != "new" || m.qos != 0 || !m.retain {
+		s.Errorf("unexpected message %+v", m)
 	}
 }
 
 func (s *spec) retainedIsRemoved() {
-	c := s.listener(s.topic("x"), 1)
+	c := s.subscriber(s.topic("x"), 1)
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 1, retain: true})
 	c.expect("a")
 	s.put(mqMessage{topic: s.topic("x"), qos: 1, retain: true})
-	if m := c.take(); m.payload != "" || m.retain {
-		s.Errorf("message %+v", m)
+	if m := c.receive(); m.payload != "" || m.retain {
+		s.Errorf("unexpected message %+v", m)
 	}
-	s.listener(s.topic("x"), 1).silent()
-	s.put(mqMessage{topic: s.topic("x"), qos: 1, retain: true}) // there is none
-	s.listener(s.topic("x"), 1).silent()
+	s.subscriber(s.topic("x"), 1).expectSilence()
+	s.put(mqMessage{topic: s.topic("x"), qos: 1, retain: true}) // clearing again is a no-op
+	s.subscriber(s.topic("x"), 1).expectSilence()
 }
 
 func (s *spec) notRetained() {
 	s.put(mqMessage{topic: s.topic("x"), payload: "a"}, mqMessage{topic: s.topic("y"), payload: "kept", retain: true},
 		mqMessage{topic: s.topic("y"), payload: "b", qos: 1}, mqMessage{topic: s.topic("y"), qos: 1})
-	s.listener(s.topic("x"), 1).silent()
-	s.listener(s.topic("y"), 1).expect("kept")
+	s.subscriber(s.topic("x"), 1).expectSilence()
+	s.subscriber(s.topic("y"), 1).expect("kept")
 }
 
 func (s *spec) retainHandling0() {
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", retain: true, qos: 1})
-	c := s.listener(s.topic("x"), 1)
+	c := s.subscriber(s.topic("x"), 1)
 	c.expect("a")
 	c.subscribe(s.topic("x"), 1)
 	c.expect("a")
-	c.silent()
+	c.expectSilence()
 }
 
 func (s *spec) retainHandling1() {
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", retain: true, qos: 1})
-	c := s.listener(s.topic("x"), 0x11)
+	c := s.subscriber(s.topic("x"), 0x11)
 	c.expect("a")
 	c.subscribe(s.topic("x"), 0x11)
-	c.silent()
+	c.expectSilence()
 	c.unsubscribe(s.topic("x"))
 	c.subscribe(s.topic("x"), 0x11)
 	c.expect("a")
@@ -387,37 +387,37 @@ func (s *spec) retainHandling1() {
 
 func (s *spec) retainHandling2() {
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", retain: true, qos: 1})
-	c := s.listener(s.topic("x"), 0x21)
-	c.silent()
+	c := s.subscriber(s.topic("x"), 0x21)
+	c.expectSilence()
 	c.subscribe(s.topic("x"), 0x21)
-	c.silent()
+	c.expectSilence()
 	s.put(mqMessage{topic: s.topic("x"), payload: "b", qos: 1})
 	c.expect("b")
 }
 
 func (s *spec) retainFlagIsCleared() {
 	for qos := range byte(3) {
-		c := s.listener(s.topic("x"), qos|pick[byte](s, 0x20, 0))
+		c := s.subscriber(s.topic("x"), qos|pick[byte](s, 0x20, 0))
 		if s.v < 5 && qos > 0 {
-			c.expect("a") // what the round before left
+			c.expect("a") // retained by the previous iteration
 		}
 		s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 2, retain: true})
-		if m := c.take(); m.retain {
-			s.Errorf("message %+v", m)
+		if m := c.receive(); m.retain {
+			s.Errorf("unexpected message %+v", m)
 		}
 	}
 }
 
 func (s *spec) retainAsPublished() {
-	c := s.listener(s.topic("x"), 8|1)
+	c := s.subscriber(s.topic("x"), 8|1)
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 1, retain: true}, mqMessage{topic: s.topic("x"), payload: "b", qos: 1},
 		mqMessage{topic: s.topic("x"), payload: "c", retain: true})
 	for range 3 {
-		if m := c.take(); m.retain == (m.payload == "b") {
-			s.Errorf("message %+v", m)
+		if m := c.receive(); m.retain == (m.payload == "b") {
+			s.Errorf("unexpected message %+v", m)
 		}
 	}
-	if m := s.listener(s.topic("x"), 8|1).take(); !m.retain {
-		s.Errorf("message %+v", m)
+	if m := s.subscriber(s.topic("x"), 8|1).receive(); !m.retain {
+		s.Errorf("unexpected message %+v", m)
 	}
 }

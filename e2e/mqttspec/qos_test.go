@@ -10,10 +10,10 @@ import (
 	"github.com/coder/websocket"
 )
 
-// specQoS are the tests of delivery: acknowledgements, resends and order.
+// specQoS returns the test cases for delivery: acknowledgements, resends and order.
 func specQoS() []specCase {
 	return []specCase{
-		{"3.3.1-1 4.3.2-3 4.3.3-3 4.4.0-1", "3.3.1-1 4.3.2-1 4.4.0-1", (*spec).sentAgain},
+		{"3.3.1-1 4.3.2-3 4.3.3-3 4.4.0-1", "3.3.1-1 4.3.2-1 4.4.0-1", (*spec).resendOnReconnect},
 		{"4.4.0-1", "4.4.0-1", (*spec).notSentAgainWhileConnected},
 		{"4.4.0-2", "", (*spec).refusedIsNotSentAgain},
 		{"4.3.2-5", "4.3.2-2", (*spec).identifierIsFreeAfterPuback},
@@ -23,14 +23,14 @@ func specQoS() []specCase {
 		{"4.3.3-10", "4.3.3-2", (*spec).qos2Twice},
 		{"4.3.3-10", "4.3.3-2", (*spec).qos2TwiceAfterResume},
 		{"4.3.3-12", "4.3.3-2", (*spec).identifierIsFreeAfterPubcomp},
-		{"4.3.3-13", "", (*spec).qos2GoesOnAfterExpiry},
-		{"4.6.0-2 4.6.0-3", "4.6.0-2 4.6.0-3", (*spec).answersInOrder},
+		{"4.3.3-13", "", (*spec).qos2CompletesAfterExpiry},
+		{"4.6.0-2 4.6.0-3", "4.6.0-2 4.6.0-3", (*spec).acksInOrder},
 		{"4.6.0-1 4.6.0-4", "4.6.0-1 4.6.0-4", (*spec).resendsInOrder},
 		{"4.6.0-5 4.6.0-6", "4.6.0-5 4.6.0-6", (*spec).messagesInOrder},
 	}
 }
 
-// specTransport are the tests of what MQTT is carried by.
+// specTransport returns the test cases for the TCP and WebSocket transports.
 func specTransport() []specCase {
 	return []specCase{
 		{"4.2-1", "7.1.1-1", (*spec).anySegments},
@@ -43,49 +43,49 @@ func specTransport() []specCase {
 // persistent connects a session that is subscribed to x with QoS 2.
 func (s *spec) persistent(id string) *specClient {
 	s.Helper()
-	c := s.connect(specConnect{id: s.id(id), stay: true})
+	c := s.connect(specConnect{id: s.id(id), persistent: true})
 	c.subscribe(s.topic("x"), 2)
 	return c
 }
 
-// again resumes a session.
-func (s *spec) again(id string) *specClient {
+// reconnect resumes a session.
+func (s *spec) reconnect(id string) *specClient {
 	s.Helper()
-	c := s.connect(specConnect{id: s.id(id), stay: true})
+	c := s.connect(specConnect{id: s.id(id), persistent: true})
 	if !c.present {
-		s.Error("the session is not there")
+		s.Error("the session was not resumed")
 	}
 	return c
 }
 
-func (s *spec) sentAgain() {
+func (s *spec) resendOnReconnect() {
 	c := s.persistent("same")
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 1}, mqMessage{topic: s.topic("x"), payload: "b", qos: 2})
 	for round := range 4 {
 		for i, want := range []string{"a", "b"} {
 			m := c.message()
 			if m.payload != want || m.qos != byte(i+1) || m.dup != (round > 0) {
-				s.Errorf("message %+v in round %d", m, round)
+				s.Errorf("unexpected message %+v in round %d", m, round)
 			}
 			if round == 0 {
 				c.last = m.pid
 			}
 			if i == 1 && m.pid != c.last {
-				s.Errorf("message %+v had the identifier %d", m, c.last)
+				s.Errorf("resent message %+v, want original identifier %d", m, c.last)
 			}
 		}
 		last := c.last
 		c.drop()
-		if round == 2 { // never sent yet
+		if round == 2 { // add a message that has never been delivered
 			s.put(mqMessage{topic: s.topic("x"), payload: "c", qos: 1})
 		}
-		c = s.again("same")
+		c = s.reconnect("same")
 		c.last = last
 	}
 	c.expect("a", "b", "c")
-	c.alive()
+	c.ping()
 	c.drop()
-	s.again("same").silent()
+	s.reconnect("same").expectSilence()
 }
 
 func (s *spec) notSentAgainWhileConnected() {
@@ -94,56 +94,56 @@ func (s *spec) notSentAgainWhileConnected() {
 	c.message()
 	m := c.message()
 	time.Sleep(time.Second)
-	c.silent()
-	c.send(mqAnswer(mqPUBREC, m.pid))
-	c.answered(mqPUBREL, m.pid)
-	c.silent()
+	c.expectSilence()
+	c.send(mqAck(mqPUBREC, m.pid))
+	c.expectAck(mqPUBREL, m.pid)
+	c.expectSilence()
 }
 
 func (s *spec) refusedIsNotSentAgain() {
 	c := s.persistent("same")
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 1}, mqMessage{topic: s.topic("x"), payload: "b", qos: 2})
 	a, b := c.message(), c.message()
-	c.send(mqAnswer(mqPUBACK, a.pid, 0x80), mqAnswer(mqPUBREC, b.pid, 0x99))
-	c.alive()
-	c.leave()
-	s.again("same").silent()
+	c.send(mqAck(mqPUBACK, a.pid, 0x80), mqAck(mqPUBREC, b.pid, 0x99))
+	c.ping()
+	c.disconnect()
+	s.reconnect("same").expectSilence()
 }
 
 func (s *spec) identifierIsFreeAfterPuback() {
-	watch := s.listener(s.topic("x"), 1)
+	watch := s.subscriber(s.topic("x"), 1)
 	c := s.connect(specConnect{})
 	for _, dup := range []bool{false, true, true} {
-		c.deliver(mqMessage{topic: s.topic("x"), payload: "a", qos: 1, pid: 7, dup: dup})
+		c.publishSync(mqMessage{topic: s.topic("x"), payload: "a", qos: 1, pid: 7, dup: dup})
 	}
 	watch.expect("a", "a", "a")
-	watch.silent()
+	watch.expectSilence()
 }
 
 func (s *spec) pubrelIsSentAgain() {
 	c := s.persistent("same")
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 2}, mqMessage{topic: s.topic("x"), payload: "b", qos: 2})
 	a, b := c.message(), c.message()
-	c.send(mqAnswer(mqPUBREC, a.pid), mqAnswer(mqPUBREC, b.pid))
-	c.answered(mqPUBREL, a.pid)
-	c.answered(mqPUBREL, b.pid)
+	c.send(mqAck(mqPUBREC, a.pid), mqAck(mqPUBREC, b.pid))
+	c.expectAck(mqPUBREL, a.pid)
+	c.expectAck(mqPUBREL, b.pid)
 	for range 2 {
 		c.drop()
-		c = s.again("same")
-		c.answered(mqPUBREL, a.pid)
-		c.answered(mqPUBREL, b.pid)
-		c.silent()
+		c = s.reconnect("same")
+		c.expectAck(mqPUBREL, a.pid)
+		c.expectAck(mqPUBREL, b.pid)
+		c.expectSilence()
 	}
-	c.send(mqAnswer(mqPUBREC, a.pid)) // a client may say it once more
-	c.answered(mqPUBREL, a.pid)
-	c.send(mqAnswer(mqPUBCOMP, a.pid), mqAnswer(mqPUBCOMP, b.pid))
-	c.alive()
-	c.leave()
-	s.again("same").silent()
+	c.send(mqAck(mqPUBREC, a.pid)) // a client may repeat PUBREC
+	c.expectAck(mqPUBREL, a.pid)
+	c.send(mqAck(mqPUBCOMP, a.pid), mqAck(mqPUBCOMP, b.pid))
+	c.ping()
+	c.disconnect()
+	s.reconnect("same").expectSilence()
 }
 
-// sentDoesNotExpire waits for longer than the expiry of messages that were sent.
-// After a resume the broker may send PUBREL where it has no message any more.
+// sentDoesNotExpire lets the expiry of in-flight messages pass. After a reconnect, the broker may send PUBREL
+// for a message that it no longer stores.
 func (s *spec) sentDoesNotExpire() {
 	c := s.persistent("same")
 	for _, payload := range []string{"a", "b"} {
@@ -151,131 +151,131 @@ func (s *spec) sentDoesNotExpire() {
 	}
 	a, b := c.message(), c.message()
 	time.Sleep(1500 * time.Millisecond)
-	c.send(mqAnswer(mqPUBREC, a.pid))
-	c.answered(mqPUBREL, a.pid)
-	c.send(mqAnswer(mqPUBCOMP, a.pid))
-	c.alive()
+	c.send(mqAck(mqPUBREC, a.pid))
+	c.expectAck(mqPUBREL, a.pid)
+	c.send(mqAck(mqPUBCOMP, a.pid))
+	c.ping()
 	c.drop()
-	c = s.again("same")
+	c = s.reconnect("same")
 	p := c.packet()
 	if p.kind() == mqPUBLISH {
-		if m := s.takeMessage(p); m.pid != b.pid || m.payload != "b" || !m.dup {
-			s.Errorf("message %+v", m)
+		if m := s.decodeMessage(p); m.pid != b.pid || m.payload != "b" || !m.dup {
+			s.Errorf("unexpected message %+v", m)
 		}
-		c.send(mqAnswer(mqPUBREC, b.pid))
+		c.send(mqAck(mqPUBREC, b.pid))
 		p = c.packet()
 	}
 	if p.kind() != mqPUBREL || p.pid() != b.pid {
-		s.Errorf("packet %#x %x came instead of PUBREL", p.head, p.body)
+		s.Errorf("got packet %#x %x, want PUBREL", p.head, p.body)
 	}
-	c.send(mqAnswer(mqPUBCOMP, b.pid))
-	c.silent()
+	c.send(mqAck(mqPUBCOMP, b.pid))
+	c.expectSilence()
 }
 
-// identifierIsFreeAfterRefusal has a message refused, if the broker refuses what is
-// published about itself.
+// identifierIsFreeAfterRefusal reuses the packet identifier of a rejected message. It requires a broker that
+// rejects publishes to $SYS.
 func (s *spec) identifierIsFreeAfterRefusal() {
-	watch := s.listener(s.topic("x"), 2)
+	watch := s.subscriber(s.topic("x"), 2)
 	c := s.connect(specConnect{})
 	c.publish(mqMessage{topic: "$SYS/" + s.topic("x"), qos: 2, pid: 9})
-	if reason := c.answered(mqPUBREC, 9); reason < 0x80 {
-		s.Skip("the broker refuses no message")
+	if reason := c.expectAck(mqPUBREC, 9); reason < 0x80 {
+		s.Skip("the broker did not reject the message")
 	}
-	c.deliver(mqMessage{topic: s.topic("x"), payload: "a", qos: 2, pid: 9})
+	c.publishSync(mqMessage{topic: s.topic("x"), payload: "a", qos: 2, pid: 9})
 	watch.expect("a")
-	watch.silent()
+	watch.expectSilence()
 }
 
 func (s *spec) qos2Twice() {
-	watch := s.listener(s.topic("x"), 2)
+	watch := s.subscriber(s.topic("x"), 2)
 	c := s.connect(specConnect{})
 	m := mqMessage{topic: s.topic("x"), payload: "a", qos: 2, pid: 3}
 	for range 4 {
 		c.publish(m)
-		if reason := c.answered(mqPUBREC, 3); reason >= 0x80 {
-			s.Errorf("PUBREC has the reason %#x", reason)
+		if reason := c.expectAck(mqPUBREC, 3); reason >= 0x80 {
+			s.Errorf("unexpected PUBREC reason code %#x", reason)
 		}
 		m.dup = true
 	}
 	watch.expect("a")
-	watch.silent()
+	watch.expectSilence()
 	for range 2 {
-		c.send(mqAnswer(mqPUBREL, 3))
-		c.answered(mqPUBCOMP, 3)
+		c.send(mqAck(mqPUBREL, 3))
+		c.expectAck(mqPUBCOMP, 3)
 	}
-	watch.silent()
+	watch.expectSilence()
 }
 
 func (s *spec) qos2TwiceAfterResume() {
-	watch := s.listener(s.topic("x"), 2)
-	c := s.connect(specConnect{id: s.id("same"), stay: true})
+	watch := s.subscriber(s.topic("x"), 2)
+	c := s.connect(specConnect{id: s.id("same"), persistent: true})
 	m := mqMessage{topic: s.topic("x"), payload: "a", qos: 2, pid: 3}
 	for range 3 {
 		c.publish(m)
-		c.answered(mqPUBREC, 3)
+		c.expectAck(mqPUBREC, 3)
 		c.drop()
-		c = s.again("same")
+		c = s.reconnect("same")
 		m.dup = true
 	}
-	c.send(mqAnswer(mqPUBREL, 3))
-	c.answered(mqPUBCOMP, 3)
+	c.send(mqAck(mqPUBREL, 3))
+	c.expectAck(mqPUBCOMP, 3)
 	watch.expect("a")
 	m.payload = "b"
-	c.deliver(m) // the identifier is free, whatever DUP says
+	c.publishSync(m) // the identifier is free, whatever DUP says
 	watch.expect("b")
-	watch.silent()
+	watch.expectSilence()
 }
 
 func (s *spec) identifierIsFreeAfterPubcomp() {
-	watch := s.listener(s.topic("x"), 2)
+	watch := s.subscriber(s.topic("x"), 2)
 	c := s.connect(specConnect{})
 	for _, payload := range []string{"a", "b", "b"} {
-		c.deliver(mqMessage{topic: s.topic("x"), payload: payload, qos: 2, pid: 3})
+		c.publishSync(mqMessage{topic: s.topic("x"), payload: payload, qos: 2, pid: 3})
 	}
 	watch.expect("a", "b", "b")
-	watch.silent()
+	watch.expectSilence()
 }
 
-func (s *spec) qos2GoesOnAfterExpiry() {
+func (s *spec) qos2CompletesAfterExpiry() {
 	id := s.id("away")
-	away := s.connect(specConnect{id: id, stay: true})
+	away := s.connect(specConnect{id: id, persistent: true})
 	away.subscribe(s.topic("x"), 2)
-	away.leave()
+	away.disconnect()
 	c := s.connect(specConnect{})
 	m := mqMessage{topic: s.topic("x"), qos: 2, pid: 3, props: mqProps{mqLong(mqMessageExpiry, 1)}}
 	c.publish(m)
-	c.answered(mqPUBREC, 3)
+	c.expectAck(mqPUBREC, 3)
 	time.Sleep(1500 * time.Millisecond)
 	m.dup = true
 	c.publish(m)
-	c.answered(mqPUBREC, 3)
-	c.send(mqAnswer(mqPUBREL, 3))
-	if reason := c.answered(mqPUBCOMP, 3); reason != 0 {
-		s.Errorf("PUBCOMP has the reason %#x", reason)
+	c.expectAck(mqPUBREC, 3)
+	c.send(mqAck(mqPUBREL, 3))
+	if reason := c.expectAck(mqPUBCOMP, 3); reason != 0 {
+		s.Errorf("unexpected PUBCOMP reason code %#x", reason)
 	}
 }
 
-// answersInOrder publishes without waiting.
-func (s *spec) answersInOrder() {
+// acksInOrder checks that pipelined publishes are acknowledged in order.
+func (s *spec) acksInOrder() {
 	const messages = 100
 	c := s.connect(specConnect{})
 	for i := range messages {
 		c.publish(mqMessage{topic: s.topic("x"), qos: 1, pid: uint16(i*7 + 1)})
 	}
 	for i := range messages {
-		c.answered(mqPUBACK, uint16(i*7+1))
+		c.expectAck(mqPUBACK, uint16(i*7+1))
 	}
 	for i := range messages / 10 {
 		c.publish(mqMessage{topic: s.topic("x"), qos: 2, pid: uint16(i*7 + 1)})
 	}
 	for i := range messages / 10 {
-		c.answered(mqPUBREC, uint16(i*7+1))
+		c.expectAck(mqPUBREC, uint16(i*7+1))
 	}
 	for i := range messages / 10 {
-		c.send(mqAnswer(mqPUBREL, uint16(i*7+1)))
+		c.send(mqAck(mqPUBREL, uint16(i*7+1)))
 	}
 	for i := range messages / 10 {
-		c.answered(mqPUBCOMP, uint16(i*7+1))
+		c.expectAck(mqPUBCOMP, uint16(i*7+1))
 	}
 }
 
@@ -289,42 +289,42 @@ func (s *spec) resendsInOrder() {
 	for range messages {
 		sent = append(sent, c.message())
 	}
-	c.send(mqAnswer(mqPUBREC, sent[1].pid), mqAnswer(mqPUBREC, sent[3].pid), mqAnswer(mqPUBACK, sent[4].pid))
-	c.answered(mqPUBREL, sent[1].pid)
-	c.answered(mqPUBREL, sent[3].pid)
-	c.alive()
+	c.send(mqAck(mqPUBREC, sent[1].pid), mqAck(mqPUBREC, sent[3].pid), mqAck(mqPUBACK, sent[4].pid))
+	c.expectAck(mqPUBREL, sent[1].pid)
+	c.expectAck(mqPUBREL, sent[3].pid)
+	c.ping()
 	c.drop()
-	c = s.again("same")
-	c.answered(mqPUBREL, sent[1].pid)
-	c.answered(mqPUBREL, sent[3].pid)
+	c = s.reconnect("same")
+	c.expectAck(mqPUBREL, sent[1].pid)
+	c.expectAck(mqPUBREL, sent[3].pid)
 	for i, want := range sent {
 		if i == 1 || i == 3 || i == 4 {
 			continue
 		}
 		if m := c.message(); m.payload != want.payload || m.pid != want.pid || m.qos != want.qos || !m.dup {
-			s.Errorf("message %+v came, not %+v again", m, want)
+			s.Errorf("got message %+v, want %+v again", m, want)
 		}
 	}
-	c.silent()
+	c.expectSilence()
 }
 
 func (s *spec) messagesInOrder() {
 	const messages = 100
-	all := []*specClient{s.listener(s.topic("+"), 0), s.listener(s.topic("x"), 1), s.listener(s.topic("#"), 2)}
+	all := []*specClient{s.subscriber(s.topic("+"), 0), s.subscriber(s.topic("x"), 1), s.subscriber(s.topic("#"), 2)}
 	for qos := range byte(3) {
 		p := s.connect(specConnect{})
 		for i := range messages {
 			m := mqMessage{topic: s.topic("x"), payload: fmt.Sprint(i), qos: qos}
 			if qos == 2 {
-				p.deliver(m)
+				p.publishSync(m)
 			} else {
 				p.publish(m)
 			}
 		}
 		for _, c := range all {
 			for i := range messages {
-				if m := c.take(); m.payload != fmt.Sprint(i) {
-					s.Fatalf("message %q of QoS %d came instead of %d", m.payload, qos, i)
+				if m := c.receive(); m.payload != fmt.Sprint(i) {
+					s.Fatalf("got message %q at QoS %d, want %d", m.payload, qos, i)
 				}
 			}
 		}
@@ -368,12 +368,12 @@ func (s *spec) webClient() (*websocket.Conn, *specClient) {
 	if err != nil {
 		s.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(s.Context(), 4*maxSpecAnswer)
+	ctx, cancel := context.WithTimeout(s.Context(), 4*responseTimeout)
 	s.Cleanup(cancel)
 	c := s.over(websocket.NetConn(ctx, ws, websocket.MessageBinary))
 	c.send(s.connectPacket(specConnect{id: s.id("web")}))
 	if code := c.connack(); code != 0 {
-		s.Fatalf("CONNACK has the code %#x", code)
+		s.Fatalf("unexpected CONNACK reason code %#x", code)
 	}
 	return ws, c
 }

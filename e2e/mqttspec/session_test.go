@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker"
 )
 
-// specSessions are the tests of session state.
+// specSessions returns the test cases for session state.
 func specSessions() []specCase {
 	return []specCase{
 		{"3.1.2-4 3.1.4-4 3.2.2-2", "3.1.2-6 3.1.4-3 3.2.2-1", (*spec).cleanStart},
@@ -26,7 +26,7 @@ func specSessions() []specCase {
 	}
 }
 
-// specWills are the tests of wills.
+// specWills returns the test cases for wills.
 func specWills() []specCase {
 	return []specCase{
 		{"3.1.2-7 3.1.2-8", "3.1.2-8", (*spec).will},
@@ -46,79 +46,79 @@ func specWills() []specCase {
 
 func (s *spec) cleanStart() {
 	id := s.id("same")
-	c := s.connect(specConnect{id: id, stay: true})
+	c := s.connect(specConnect{id: id, persistent: true})
 	c.subscribe(s.topic("x"), 1)
 	s.put(mqMessage{topic: s.topic("x"), payload: "before", qos: 1})
 	c.message()
-	c.leave()
+	c.disconnect()
 	s.put(mqMessage{topic: s.topic("x"), payload: "while", qos: 1})
 	c = s.connect(specConnect{id: id})
 	if c.present {
-		s.Error("CONNACK says that there is a session")
+		s.Error("Session Present = true, want false")
 	}
 	s.put(mqMessage{topic: s.topic("x"), payload: "after", qos: 1})
-	c.silent()
-	c.leave()
-	if c = s.connect(specConnect{id: id, stay: true}); c.present {
-		s.Error("a session that was to end with its connection is there")
+	c.expectSilence()
+	c.disconnect()
+	if c = s.connect(specConnect{id: id, persistent: true}); c.present {
+		s.Error("a non-persistent session survived a disconnect")
 	}
-	c.silent()
+	c.expectSilence()
 }
 
 func (s *spec) resume() {
 	id := s.id("same")
-	c := s.connect(specConnect{id: id, stay: true})
+	c := s.connect(specConnect{id: id, persistent: true})
 	c.subscribe(s.topic("one"), 1)
 	c.subscribe(s.topic("two"), 2)
-	c.leave()
+	c.disconnect()
 	s.put(mqMessage{topic: s.topic("one"), payload: "a", qos: 2}, mqMessage{topic: s.topic("two"), payload: "b", qos: 2},
 		mqMessage{topic: s.topic("one"), payload: "c", qos: 1})
-	other := s.connect(specConnect{id: id + "2", stay: true})
+	other := s.connect(specConnect{id: id + "2", persistent: true})
 	if other.present {
 		s.Error("another client has the session")
 	}
-	c = s.connect(specConnect{id: id, stay: true})
+	c = s.connect(specConnect{id: id, persistent: true})
 	if !c.present {
-		s.Error("CONNACK says that there is no session")
+		s.Error("Session Present = false, want true")
 	}
 	c.expect("a", "b", "c")
 	s.put(mqMessage{topic: s.topic("two"), payload: "d", qos: 1})
 	c.expect("d")
-	other.silent()
+	other.expectSilence()
 }
 
 func (s *spec) newSession() {
 	id := s.id("same")
-	c := s.connect(specConnect{id: id, stay: true})
+	c := s.connect(specConnect{id: id, persistent: true})
 	if c.present {
-		s.Error("CONNACK says that there is a session")
+		s.Error("Session Present = true, want false")
 	}
 	c.drop()
-	c = s.connect(specConnect{id: id, stay: true})
+	c = s.connect(specConnect{id: id, persistent: true})
 	if !c.present {
-		s.Error("CONNACK says that there is no session")
+		s.Error("Session Present = false, want true")
 	}
 }
 
-// expiryOfDisconnect ends a session with the DISCONNECT that says so.
+// expiryOfDisconnect checks that DISCONNECT can override the Session Expiry Interval.
 func (s *spec) expiryOfDisconnect() {
 	id := s.id("same")
-	c := s.connect(specConnect{id: id, stay: true})
+	c := s.connect(specConnect{id: id, persistent: true})
 	c.send(mqRaw(mqDISCONNECT<<4, "\x00", s.block(mqLong(mqSessionExpiry, 0))))
-	c.closed()
-	if c = s.connect(specConnect{id: id, stay: true, life: 1}); c.present {
-		s.Error("the session outlived its DISCONNECT")
+	c.expectClosed()
+	if c = s.connect(specConnect{id: id, persistent: true, expiry: 1}); c.present {
+		s.Error("the session survived a DISCONNECT with expiry 0")
 	}
 	c.send(mqRaw(mqDISCONNECT<<4, "\x00", s.block(mqLong(mqSessionExpiry, 100))))
-	c.closed()
+	c.expectClosed()
 	time.Sleep(1500 * time.Millisecond)
-	if c = s.connect(specConnect{id: id, stay: true}); !c.present {
-		s.Error("the session ended before the time of its DISCONNECT")
+	if c = s.connect(specConnect{id: id, persistent: true}); !c.present {
+		s.Error("the session expired before the interval set in DISCONNECT")
 	}
 }
 
 func (s *spec) sessionWhileConnected() {
-	c := s.listener(s.topic("x"), 1) // it ends with the connection
+	c := s.subscriber(s.topic("x"), 1) // non-persistent session
 	time.Sleep(300 * time.Millisecond)
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 1})
 	c.expect("a")
@@ -126,37 +126,37 @@ func (s *spec) sessionWhileConnected() {
 
 func (s *spec) sessionExpires() {
 	id := s.id("same")
-	c := s.connect(specConnect{id: id, stay: true, life: 1})
+	c := s.connect(specConnect{id: id, persistent: true, expiry: 1})
 	c.subscribe(s.topic("x"), 1)
-	time.Sleep(1300 * time.Millisecond) // while it is connected
+	time.Sleep(1300 * time.Millisecond) // the session must not expire while connected
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 1})
 	c.expect("a")
 	c.drop()
 	time.Sleep(100 * time.Millisecond)
-	c = s.connect(specConnect{id: id, stay: true, life: 1})
+	c = s.connect(specConnect{id: id, persistent: true, expiry: 1})
 	if !c.present {
-		s.Error("the session has ended before its time")
+		s.Error("the session expired early")
 	}
 	c.drop()
 	s.put(mqMessage{topic: s.topic("x"), payload: "b", qos: 1})
 	time.Sleep(2300 * time.Millisecond)
-	if c = s.connect(specConnect{id: id, stay: true}); c.present {
-		s.Error("the session outlived its time")
+	if c = s.connect(specConnect{id: id, persistent: true}); c.present {
+		s.Error("the session did not expire")
 	}
-	c.silent()
+	c.expectSilence()
 }
 
 func (s *spec) addedToEverySession() {
 	id := s.id("away")
-	away := s.connect(specConnect{id: id, stay: true})
+	away := s.connect(specConnect{id: id, persistent: true})
 	away.subscribe(s.topic("+"), 1)
 	away.drop()
 	var all []*specClient
 	for range 5 {
-		all = append(all, s.listener(s.topic("x"), 1))
+		all = append(all, s.subscriber(s.topic("x"), 1))
 	}
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 1})
-	all = append(all, s.connect(specConnect{id: id, stay: true}))
+	all = append(all, s.connect(specConnect{id: id, persistent: true}))
 	for _, c := range all {
 		c.expect("a")
 	}
@@ -164,13 +164,13 @@ func (s *spec) addedToEverySession() {
 
 func (s *spec) retainedOutlivesSession() {
 	c := s.connect(specConnect{})
-	c.deliver(mqMessage{topic: s.topic("x"), payload: "a", qos: 1, retain: true})
-	c.leave()
-	s.listener(s.topic("x"), 0).expect("a")
+	c.publishSync(mqMessage{topic: s.topic("x"), payload: "a", qos: 1, retain: true})
+	c.disconnect()
+	s.subscriber(s.topic("x"), 0).expect("a")
 }
 
-// doomed connects with a will.
-func (s *spec) doomed(o specConnect) *specClient {
+// connectWithWill connects with a will.
+func (s *spec) connectWithWill(o specConnect) *specClient {
 	s.Helper()
 	if o.will == nil {
 		o.will = &mqMessage{topic: s.topic("will"), payload: "will", qos: 1}
@@ -179,133 +179,134 @@ func (s *spec) doomed(o specConnect) *specClient {
 }
 
 func (s *spec) will() {
-	watch := s.listener(s.topic("will"), 2)
+	watch := s.subscriber(s.topic("will"), 2)
 	for qos := range byte(3) {
-		c := s.doomed(specConnect{will: &mqMessage{topic: s.topic("will"), payload: "will", qos: qos}})
-		watch.silent()
+		c := s.connectWithWill(specConnect{will: &mqMessage{topic: s.topic("will"), payload: "will", qos: qos}})
+		watch.expectSilence()
 		c.drop()
-		if m := watch.take(); m.payload != "will" || m.qos != qos || m.retain {
-			s.Errorf("the will with QoS %d came as %+v", qos, m)
+		if m := watch.receive(); m.payload != "will" || m.qos != qos || m.retain {
+			s.Errorf("the will with QoS %d was delivered as %+v", qos, m)
 		}
 	}
 }
 
 func (s *spec) willOfDisconnect() {
-	watch := s.listener(s.topic("will"), 1)
-	c := s.doomed(specConnect{})
+	watch := s.subscriber(s.topic("will"), 1)
+	c := s.connectWithWill(specConnect{})
 	c.send(mqRaw(mqDISCONNECT<<4, "\x04"))
-	c.closed()
+	c.expectClosed()
 	watch.expect("will")
 }
 
 func (s *spec) willAfterDelay() {
-	watch := s.listener(s.topic("will"), 1)
-	c := s.doomed(specConnect{stay: true, delay: 1})
+	watch := s.subscriber(s.topic("will"), 1)
+	c := s.connectWithWill(specConnect{persistent: true, delay: 1})
 	begin := time.Now()
 	c.drop()
-	watch.silent()
+	watch.expectSilence()
 	watch.expect("will")
 	if took := time.Since(begin); took < 900*time.Millisecond || took > 4*time.Second {
-		s.Errorf("the will came after %v", took)
+		s.Errorf("the will arrived after %v", took)
 	}
 }
 
-// willAtEndOfSession has sessions that end before the delay of their wills is over.
+// willAtEndOfSession checks that a will is published when the session ends, even if its delay has not
+// elapsed.
 func (s *spec) willAtEndOfSession() {
-	watch := s.listener(s.topic("will"), 1)
-	s.doomed(specConnect{delay: 100}).drop()
+	watch := s.subscriber(s.topic("will"), 1)
+	s.connectWithWill(specConnect{delay: 100}).drop()
 	watch.expect("will")
-	s.doomed(specConnect{delay: 100, stay: true, life: 1}).drop()
+	s.connectWithWill(specConnect{delay: 100, persistent: true, expiry: 1}).drop()
 	watch.expect("will")
 	id := s.id("same")
-	s.doomed(specConnect{id: id, delay: 100, stay: true}).drop()
-	watch.silent()
+	s.connectWithWill(specConnect{id: id, delay: 100, persistent: true}).drop()
+	watch.expectSilence()
 	s.connect(specConnect{id: id}) // a clean start ends the session
 	watch.expect("will")
 }
 
 func (s *spec) willAtTakeover() {
-	watch := s.listener(s.topic("will"), 1)
+	watch := s.subscriber(s.topic("will"), 1)
 	id := s.id("same")
-	s.doomed(specConnect{id: id, stay: true})
-	s.connect(specConnect{id: id, stay: true})
+	s.connectWithWill(specConnect{id: id, persistent: true})
+	s.connect(specConnect{id: id, persistent: true})
 	watch.expect("will")
 }
 
 func (s *spec) willAtProtocolError() {
-	watch := s.listener(s.topic("will"), 1)
-	c := s.doomed(specConnect{})
+	watch := s.subscriber(s.topic("will"), 1)
+	c := s.connectWithWill(specConnect{})
 	c.send("\xc1\x00")
-	c.closed(mqMalformed)
+	c.expectClosed(mqMalformed)
 	watch.expect("will")
 }
 
 func (s *spec) willOnce() {
-	watch := s.listener(s.topic("will"), 1)
+	watch := s.subscriber(s.topic("will"), 1)
 	id := s.id("same")
-	s.doomed(specConnect{id: id, stay: true}).drop()
+	s.connectWithWill(specConnect{id: id, persistent: true}).drop()
 	watch.expect("will")
-	c := s.connect(specConnect{id: id, stay: true})
+	c := s.connect(specConnect{id: id, persistent: true})
 	c.drop()
-	watch.silent()
-	s.doomed(specConnect{id: id, stay: true}).leave()
-	c = s.connect(specConnect{id: id, stay: true})
+	watch.expectSilence()
+	s.connectWithWill(specConnect{id: id, persistent: true}).disconnect()
+	c = s.connect(specConnect{id: id, persistent: true})
 	c.drop()
-	watch.silent()
+	watch.expectSilence()
 }
 
 func (s *spec) willIsNotRetained() {
-	watch := s.listener(s.topic("will"), 1)
-	s.doomed(specConnect{}).drop()
+	watch := s.subscriber(s.topic("will"), 1)
+	s.connectWithWill(specConnect{}).drop()
 	watch.expect("will")
-	s.listener(s.topic("will"), 1).silent()
+	s.subscriber(s.topic("will"), 1).expectSilence()
 }
 
 func (s *spec) willIsRetained() {
-	watch := s.listener(s.topic("will"), 1)
-	s.doomed(specConnect{will: &mqMessage{topic: s.topic("will"), payload: "will", qos: 1, retain: true}}).drop()
-	if m := watch.take(); m.retain {
-		s.Errorf("the will came as %+v", m)
+	watch := s.subscriber(s.topic("will"), 1)
+	s.connectWithWill(specConnect{will: &mqMessage{topic: s.topic("will"), payload: "will", qos: 1, retain: true}}).drop()
+	if m := watch.receive(); m.retain {
+		s.Errorf("the will was delivered as %+v", m)
 	}
-	if m := s.listener(s.topic("will"), 1).take(); m.payload != "will" || !m.retain {
+	if m := s.subscriber(s.topic("will"), 1).receive(); m.payload != "will" || !m.retain {
 		s.Errorf("the retained will is %+v", m)
 	}
 }
 
 func (s *spec) noWill() {
-	watch := s.listener(s.topic("#"), 1)
+	watch := s.subscriber(s.topic("#"), 1)
 	s.connect(specConnect{}).drop()
-	watch.silent()
+	watch.expectSilence()
 }
 
 func (s *spec) noWillAfterResume() {
-	watch := s.listener(s.topic("will"), 1)
+	watch := s.subscriber(s.topic("will"), 1)
 	id := s.id("same")
-	s.doomed(specConnect{id: id, stay: true, delay: 1}).drop()
-	s.connect(specConnect{id: id, stay: true})
+	s.connectWithWill(specConnect{id: id, persistent: true, delay: 1}).drop()
+	s.connect(specConnect{id: id, persistent: true})
 	time.Sleep(1500 * time.Millisecond)
-	watch.silent()
+	watch.expectSilence()
 }
 
 func (s *spec) noWillAfterDisconnect() {
-	watch := s.listener(s.topic("will"), 1)
-	s.doomed(specConnect{}).leave()
+	watch := s.subscriber(s.topic("will"), 1)
+	s.connectWithWill(specConnect{}).disconnect()
 	if s.v == 5 {
-		c := s.doomed(specConnect{stay: true, delay: 1})
+		c := s.connectWithWill(specConnect{persistent: true, delay: 1})
 		c.send(mqRaw(mqDISCONNECT<<4, "\x00", s.block()))
-		c.closed()
+		c.expectClosed()
 		time.Sleep(1200 * time.Millisecond)
 	}
-	watch.silent()
+	watch.expectSilence()
 }
 
-// specLogins are the numbers of the statements on logins, of MQTT 5 and of 3.1.1.
+// specLogins returns the authentication statement numbers for MQTT 5 and MQTT 3.1.1.
 func specLogins() [2]string { return [2]string{"3.1.4-2 3.2.2-6 3.2.2-7", "3.2.2-4 3.2.2-5"} }
 
-// TestMQTTConformanceOfLogins runs the statements on clients that are refused.
-func TestMQTTConformanceOfLogins(t *testing.T) {
+// TestMQTTConformanceAuthentication covers the statements about failed authentication.
+func TestMQTTConformanceAuthentication(t *testing.T) {
 	if os.Getenv(targetVariable) != "" {
-		t.Skip("it needs a broker with users")
+		t.Skip("requires the embedded broker, to configure users")
 	}
 	hash, err := bcrypt.GenerateFromPassword([]byte("secret"), bcrypt.MinCost)
 	if err != nil {
@@ -320,19 +321,19 @@ func TestMQTTConformanceOfLogins(t *testing.T) {
 		v := byte(5 - i)
 		name := []string{"v5", "v3.1.1"}[i]
 		t.Run(name+"/MQTT-"+strings.ReplaceAll(numbers, " ", "+MQTT-"), func(t *testing.T) {
-			s := &spec{T: t, v: v, server: server, mark: name}
-			good := specConnect{id: "same", stay: true, user: "device", pass: "secret"}
-			s.connect(good).leave()
+			s := &spec{T: t, v: v, server: server, prefix: name}
+			good := specConnect{id: "same", persistent: true, user: "device", pass: "secret"}
+			s.connect(good).disconnect()
 			for _, bad := range []specConnect{
-				{id: "same", stay: true},
-				{id: "same", stay: true, user: "device", pass: "wrong"},
-				{id: "same", stay: true, user: "nobody", pass: "secret"},
+				{id: "same", persistent: true},
+				{id: "same", persistent: true, user: "device", pass: "wrong"},
+				{id: "same", persistent: true, user: "nobody", pass: "secret"},
 			} {
-				c, code := s.knock(bad)
+				c, code := s.tryConnect(bad)
 				if allowed := pick(s, []byte{mqBadUser, mqNotAuthorized}, []byte{4, 5}); code != allowed[0] && code != allowed[1] || c.present {
-					t.Errorf("CONNACK has the code %#x, a session: %v", code, c.present)
+					t.Errorf("unexpected CONNACK reason code %#x, session present: %v", code, c.present)
 				}
-				c.closed()
+				c.expectClosed()
 			}
 			if c := s.connect(good); !c.present {
 				t.Error("a refused client ended the session")

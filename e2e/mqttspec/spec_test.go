@@ -17,31 +17,30 @@ import (
 	"github.com/leasemq/broker"
 )
 
-// targetVariable names the address of another broker to run the tests of the
-// specification against.
+// targetVariable is the environment variable that points the suite at an external broker.
 const targetVariable = "MQTT_TARGET"
 
-// Bounds of the tests of the specification.
+// Timeouts and limits of the conformance suite.
 const (
-	maxSpecAnswer  = 5 * time.Second        // for what has to come
-	specSilence    = 100 * time.Millisecond // in which what must not come would
-	specAtOnceMost = 24                     // tests that run at a time
+	responseTimeout  = 5 * time.Second        // wait for an expected packet
+	specSilence      = 100 * time.Millisecond // wait to confirm that no packet arrives
+	maxParallelCases = 24                     // maximum concurrent test cases
 )
 
-// specCase tests statements of the specifications.
+// specCase maps a test to the normative statements it covers.
 type specCase struct {
-	v5, v3 string // the numbers of the statements, by version; empty: it has none
+	v5, v3 string // space-separated statement numbers; empty skips that version
 	run    func(*spec)
 }
 
-// specCases are all tests of the specification.
+// specCases returns all conformance test cases.
 func specCases() []specCase {
 	return slices.Concat(specMalformed(), specConnects(), specSessions(), specWills(), specPublishes(),
 		specRetained(), specSubscribes(), specQoS(), specShared(), specTopics(), specTransport())
 }
 
-// TestMQTTConformance runs the tests of the specification, each under the numbers
-// of its statements in both versions, against one broker.
+// TestMQTTConformance runs every case against one broker in both protocol versions. Subtests are named after
+// the statements they cover.
 func TestMQTTConformance(t *testing.T) {
 	server := newSpecServer(t)
 	for _, version := range []struct {
@@ -50,7 +49,7 @@ func TestMQTTConformance(t *testing.T) {
 	}{{"v5", 5}, {"v3.1.1", 4}} {
 		t.Run(version.name, func(t *testing.T) {
 			var all sync.WaitGroup
-			slots := make(chan struct{}, specAtOnceMost)
+			slots := make(chan struct{}, maxParallelCases)
 			for i, c := range specCases() {
 				numbers := c.v5
 				if version.v < 5 {
@@ -63,7 +62,7 @@ func TestMQTTConformance(t *testing.T) {
 				all.Go(func() {
 					defer func() { <-slots }()
 					t.Run("MQTT-"+strings.ReplaceAll(numbers, " ", "+MQTT-"), func(t *testing.T) {
-						c.run(&spec{T: t, v: version.v, server: server, mark: fmt.Sprintf("s%d-%d-%d", os.Getpid(), version.v, i)})
+						c.run(&spec{T: t, v: version.v, server: server, prefix: fmt.Sprintf("s%d-%d-%d", os.Getpid(), version.v, i)})
 					})
 				})
 			}
@@ -72,10 +71,10 @@ func TestMQTTConformance(t *testing.T) {
 	}
 }
 
-// specServer is the broker that is tested.
+// specServer is the broker under test.
 type specServer struct {
 	addr, web string
-	ours      bool
+	embedded  bool
 }
 
 func newSpecServer(t *testing.T, options ...broker.Option) specServer {
@@ -95,7 +94,7 @@ func newSpecServer(t *testing.T, options ...broker.Option) specServer {
 			t.Error(err)
 		}
 	})
-	return specServer{addr: node.Addr("mqtt"), web: node.Addr("mqtt_ws"), ours: true}
+	return specServer{addr: node.Addr("mqtt"), web: node.Addr("mqtt_ws"), embedded: true}
 }
 
 // spec is one test in one version of the protocol.
@@ -103,18 +102,18 @@ type spec struct {
 	*testing.T
 	v         byte // protocol version: 4 or 5
 	server    specServer
-	mark      string // of the topics and client identifiers of this test
+	prefix    string // unique prefix for this test's topics and client IDs
 	publisher *specClient
-	count     int // of client identifiers chosen
+	count     int // number of client IDs generated
 }
 
-// topic returns a topic or filter of this test alone.
-func (s *spec) topic(rest string) string { return s.mark + "/" + rest }
+// topic returns a topic or filter unique to this test.
+func (s *spec) topic(rest string) string { return s.prefix + "/" + rest }
 
-// id returns a client identifier of this test alone.
-func (s *spec) id(name string) string { return s.mark + name }
+// id returns a client ID unique to this test.
+func (s *spec) id(name string) string { return s.prefix + name }
 
-// pick returns what holds in this version.
+// pick returns the value for the protocol version under test.
 func pick[T any](s *spec, v5, v3 T) T {
 	if s.v < 5 {
 		return v3
@@ -122,18 +121,17 @@ func pick[T any](s *spec, v5, v3 T) T {
 	return v5
 }
 
-// specClient does what it is told on one connection. It belongs to one
-// goroutine.
+// specClient is a raw MQTT client with no automatic behavior. It is not safe for concurrent use.
 type specClient struct {
-	s       *spec
-	conn    net.Conn
-	r       *bufio.Reader
-	held    []mqPacket // PUBLISHes that came while something else was awaited
-	last    uint16     // packet identifier
-	max     int        // bytes of a packet that it takes; 0: any
-	id      string
-	present bool    // Session Present of the CONNACK
-	props   mqProps // of the CONNACK
+	s        *spec
+	conn     net.Conn
+	r        *bufio.Reader
+	buffered []mqPacket // PUBLISH packets buffered while waiting for another packet type
+	last     uint16     // most recent packet identifier
+	max      int        // maximum accepted packet size in bytes; 0 means unlimited
+	id       string
+	present  bool    // Session Present of the CONNACK
+	props    mqProps // CONNACK properties
 }
 
 // dial connects and sends nothing.
@@ -151,18 +149,18 @@ func (s *spec) over(conn net.Conn) *specClient {
 	return &specClient{s: s, conn: conn, r: bufio.NewReader(conn)}
 }
 
-// connect opens a connection and wants to be accepted.
+// connect connects and requires a successful CONNACK.
 func (s *spec) connect(o specConnect) *specClient {
 	s.Helper()
-	c, reason := s.knock(o)
+	c, reason := s.tryConnect(o)
 	if reason != 0 {
-		s.Fatalf("CONNACK has the code %#x", reason)
+		s.Fatalf("unexpected CONNACK reason code %#x", reason)
 	}
 	return c
 }
 
-// knock opens a connection and returns the code of the CONNACK.
-func (s *spec) knock(o specConnect) (*specClient, byte) {
+// tryConnect connects and returns the client and the CONNACK reason code.
+func (s *spec) tryConnect(o specConnect) (*specClient, byte) {
 	s.Helper()
 	if o.id == "" && !o.noID {
 		s.count++
@@ -179,36 +177,35 @@ func (c *specClient) connack() byte {
 	c.s.Helper()
 	p := c.packet()
 	if p.head != mqCONNACK<<4 || len(p.body) < 2 {
-		c.s.Fatalf("packet %#x %x is no CONNACK", p.head, p.body)
+		c.s.Fatalf("packet %#x %x is not a CONNACK", p.head, p.body)
 	}
 	if p.body[0] > 1 {
-		c.s.Errorf("the flags of CONNACK are %#x", p.body[0])
+		c.s.Errorf("invalid CONNACK flags %#x", p.body[0])
 	}
 	c.present = p.body[0] == 1
 	var rest string
-	if c.props, rest = c.s.takeProps(string(p.body[2:])); rest != "" {
-		c.s.Errorf("%x follows a CONNACK", rest)
+	if c.props, rest = c.s.decodeProps(string(p.body[2:])); rest != "" {
+		c.s.Errorf("trailing bytes in CONNACK: %x", rest)
 	}
 	return p.body[1]
 }
 
-// send writes packets. A connection that is closed meanwhile is found at the next
-// read.
+// send writes packets. It ignores errors because the next read detects a closed connection.
 func (c *specClient) send(packets ...string) {
 	_, _ = io.WriteString(c.conn, strings.Join(packets, ""))
 }
 
-// drop ends the connection as a failing network does.
+// drop closes the connection without DISCONNECT, simulating a network failure.
 func (c *specClient) drop() { _ = c.conn.Close() }
 
-// leave ends the connection as a client should.
-func (c *specClient) leave() {
+// disconnect sends DISCONNECT and waits for the broker to close the connection.
+func (c *specClient) disconnect() {
 	c.s.Helper()
 	c.send(mqRaw(mqDISCONNECT << 4))
-	c.closed()
+	c.expectClosed()
 }
 
-// read reads the next packet within a time.
+// read reads the next packet with a timeout.
 func (c *specClient) read(within time.Duration) (mqPacket, error) {
 	if err := c.conn.SetReadDeadline(time.Now().Add(within)); err != nil {
 		return mqPacket{}, err
@@ -216,7 +213,7 @@ func (c *specClient) read(within time.Duration) (mqPacket, error) {
 	if _, err := c.r.Peek(1); err != nil {
 		return mqPacket{}, err
 	}
-	_ = c.conn.SetReadDeadline(time.Now().Add(maxSpecAnswer))
+	_ = c.conn.SetReadDeadline(time.Now().Add(responseTimeout))
 	head, err := c.r.ReadByte()
 	if err != nil {
 		return mqPacket{}, err
@@ -233,13 +230,13 @@ func (c *specClient) read(within time.Duration) (mqPacket, error) {
 			break
 		}
 		if shift > 21 {
-			return mqPacket{}, errors.New("the length of a packet has no end")
+			return mqPacket{}, errors.New("remaining length exceeds four bytes")
 		}
 	}
 	body := make([]byte, n)
 	_, err = io.ReadFull(c.r, body)
 	if size += n; c.max > 0 && size > c.max {
-		c.s.Errorf("packet %#x of %d bytes came, over the maximum of %d", head, size, c.max)
+		c.s.Errorf("packet %#x is %d bytes, want at most %d", head, size, c.max)
 	}
 	return mqPacket{head, body, size}, err
 }
@@ -247,15 +244,15 @@ func (c *specClient) read(within time.Duration) (mqPacket, error) {
 // packet returns the next packet.
 func (c *specClient) packet() mqPacket {
 	c.s.Helper()
-	p, err := c.read(maxSpecAnswer)
+	p, err := c.read(responseTimeout)
 	if err != nil {
-		c.s.Fatalf("no packet came: %v", err)
+		c.s.Fatalf("read packet: %v", err)
 	}
 	return p
 }
 
-// want returns the next packet, which has to be of a kind. PUBLISHes before it
-// wait for message.
+// want returns the next packet, which must have the given type. It buffers any PUBLISH packets that precede
+// it.
 func (c *specClient) want(kind byte) mqPacket {
 	c.s.Helper()
 	for {
@@ -264,83 +261,81 @@ func (c *specClient) want(kind byte) mqPacket {
 		case p.kind() == kind:
 			return p
 		case p.kind() != mqPUBLISH:
-			c.s.Fatalf("packet %#x %x came instead of one of type %d", p.head, p.body, kind)
+			c.s.Fatalf("got packet %#x %x, want type %d", p.head, p.body, kind)
 		}
-		c.held = append(c.held, p)
+		c.buffered = append(c.buffered, p)
 	}
 }
 
-// answered wants a packet of a kind for a packet identifier, and returns its
-// reason code.
-func (c *specClient) answered(kind byte, pid uint16) byte {
+// expectAck reads an acknowledgement with the given type and packet identifier and returns its reason code.
+func (c *specClient) expectAck(kind byte, pid uint16) byte {
 	c.s.Helper()
 	p := c.want(kind)
 	if p.pid() != pid {
-		c.s.Fatalf("packet %#x %x is for another identifier than %d", p.head, p.body, pid)
+		c.s.Fatalf("got packet %#x %x, want identifier %d", p.head, p.body, pid)
 	}
 	if kind == mqPUBREL && p.head != mqPUBREL<<4|2 || kind != mqPUBREL && p.head&15 != 0 {
 		c.s.Errorf("the flags of packet %#x are wrong", p.head)
 	}
 	if c.s.v < 5 && len(p.body) != 2 {
-		c.s.Errorf("packet %#x %x is not one of MQTT 3.1.1", p.head, p.body)
+		c.s.Errorf("packet %#x %x is not valid in MQTT 3.1.1", p.head, p.body)
 	}
 	return p.reason()
 }
 
-// message returns the next message, which is not acknowledged.
+// message returns the next message without acknowledging it.
 func (c *specClient) message() mqMessage {
 	c.s.Helper()
-	if len(c.held) > 0 {
-		p := c.held[0]
-		c.held = c.held[1:]
-		return c.s.takeMessage(p)
+	if len(c.buffered) > 0 {
+		p := c.buffered[0]
+		c.buffered = c.buffered[1:]
+		return c.s.decodeMessage(p)
 	}
-	return c.s.takeMessage(c.packet())
+	return c.s.decodeMessage(c.packet())
 }
 
-// take returns the next message and acknowledges it.
-func (c *specClient) take() mqMessage {
+// receive returns the next message and acknowledges it.
+func (c *specClient) receive() mqMessage {
 	c.s.Helper()
 	m := c.message()
 	switch m.qos {
 	case 1:
-		c.send(mqAnswer(mqPUBACK, m.pid))
+		c.send(mqAck(mqPUBACK, m.pid))
 	case 2:
-		c.send(mqAnswer(mqPUBREC, m.pid))
-		c.answered(mqPUBREL, m.pid)
-		c.send(mqAnswer(mqPUBCOMP, m.pid))
+		c.send(mqAck(mqPUBREC, m.pid))
+		c.expectAck(mqPUBREL, m.pid)
+		c.send(mqAck(mqPUBCOMP, m.pid))
 	}
 	return m
 }
 
-// expect takes messages with these payloads, in this order.
+// expect receives messages and checks that they have the given payloads, in order.
 func (c *specClient) expect(payloads ...string) {
 	c.s.Helper()
 	for _, want := range payloads {
-		if m := c.take(); m.payload != want {
-			c.s.Fatalf("message %q of %s came, not %q", m.payload, m.topic, want)
+		if m := c.receive(); m.payload != want {
+			c.s.Fatalf("got message %q on %s, want %q", m.payload, m.topic, want)
 		}
 	}
 }
 
-// silent fails if anything comes.
-func (c *specClient) silent() {
+// expectSilence fails the test if a packet arrives or the connection closes.
+func (c *specClient) expectSilence() {
 	c.s.Helper()
-	for _, p := range c.held {
-		c.s.Errorf("message %+v came", c.s.takeMessage(p))
+	for _, p := range c.buffered {
+		c.s.Errorf("unexpected message %+v", c.s.decodeMessage(p))
 	}
 	p, err := c.read(specSilence)
 	switch {
 	case err == nil:
-		c.s.Errorf("packet %#x %q came", p.head, p.body)
+		c.s.Errorf("unexpected packet %#x %q", p.head, p.body)
 	case !errors.Is(err, os.ErrDeadlineExceeded):
 		c.s.Errorf("the connection ended: %v", err)
 	}
 }
 
-// alive fails if the broker does not answer a ping. PUBLISHes before the answer
-// wait for message.
-func (c *specClient) alive() {
+// ping sends PINGREQ and waits for PINGRESP, buffering any PUBLISH packets.
+func (c *specClient) ping() {
 	c.s.Helper()
 	c.send(mqRaw(mqPINGREQ << 4))
 	if p := c.want(mqPINGRESP); p.head != mqPINGRESP<<4 || len(p.body) > 0 {
@@ -348,28 +343,28 @@ func (c *specClient) alive() {
 	}
 }
 
-// closed wants the broker to close the connection, in MQTT 5 after a DISCONNECT
-// with one of the reasons, or without it.
-func (c *specClient) closed(reasons ...byte) {
+// expectClosed waits for the broker to close the connection. In MQTT 5, the broker may first send DISCONNECT
+// with one of the given reason codes.
+func (c *specClient) expectClosed(reasons ...byte) {
 	c.s.Helper()
-	p, err := c.read(maxSpecAnswer)
+	p, err := c.read(responseTimeout)
 	if err == nil {
 		if c.s.v < 5 || p.head != mqDISCONNECT<<4 {
-			c.s.Fatalf("packet %#x %x came instead of the end", p.head, p.body)
+			c.s.Fatalf("got packet %#x %x, want the connection closed", p.head, p.body)
 		}
 		if !slices.Contains(reasons, p.reason()) {
-			c.s.Errorf("DISCONNECT has the reason %#x, want one of %#x", p.reason(), reasons)
+			c.s.Errorf("unexpected DISCONNECT reason code %#x, want one of %#x", p.reason(), reasons)
 		}
 		if len(p.body) > 1 {
-			if props, _ := c.s.takeProps(string(p.body[1:])); len(props.all(mqSessionExpiry)) > 0 {
-				c.s.Error("DISCONNECT of a server has a session expiry")
+			if props, _ := c.s.decodeProps(string(p.body[1:])); len(props.all(mqSessionExpiry)) > 0 {
+				c.s.Error("server DISCONNECT contains a Session Expiry Interval")
 			}
 		}
-		p, err = c.read(maxSpecAnswer)
+		p, err = c.read(responseTimeout)
 	}
 	switch {
 	case err == nil:
-		c.s.Fatalf("packet %#x %x came after the last", p.head, p.body)
+		c.s.Fatalf("got packet %#x %x after DISCONNECT", p.head, p.body)
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		c.s.Fatal("the connection is not closed")
 	}
@@ -390,48 +385,48 @@ func (c *specClient) publish(m mqMessage) uint16 {
 	return m.pid
 }
 
-// deliver publishes and waits until the broker has it.
-func (c *specClient) deliver(m mqMessage) {
+// publishSync publishes a message and waits until the broker has accepted it.
+func (c *specClient) publishSync(m mqMessage) {
 	c.s.Helper()
 	pid := c.publish(m)
 	reason := byte(0)
 	switch m.qos {
 	case 0:
-		c.alive()
+		c.ping()
 	case 1:
-		reason = c.answered(mqPUBACK, pid)
+		reason = c.expectAck(mqPUBACK, pid)
 	case 2:
-		reason = c.answered(mqPUBREC, pid)
-		c.send(mqAnswer(mqPUBREL, pid))
-		c.answered(mqPUBCOMP, pid)
+		reason = c.expectAck(mqPUBREC, pid)
+		c.send(mqAck(mqPUBREL, pid))
+		c.expectAck(mqPUBCOMP, pid)
 	}
 	if reason >= 0x80 {
 		c.s.Fatalf("the message was refused with %#x", reason)
 	}
 }
 
-// put publishes from a connection that does nothing else.
+// put publishes messages on a dedicated publisher connection.
 func (s *spec) put(messages ...mqMessage) {
 	s.Helper()
 	if s.publisher == nil {
 		s.publisher = s.connect(specConnect{id: s.id("publisher")})
 	}
 	for _, m := range messages {
-		s.publisher.deliver(m)
+		s.publisher.publishSync(m)
 	}
 }
 
-// subscribe subscribes to one filter and wants it to be granted as asked for.
+// subscribe subscribes to a filter and checks that the requested QoS is granted.
 func (c *specClient) subscribe(filter string, options byte, props ...string) {
 	c.s.Helper()
 	pid := c.next()
 	c.send(c.s.subscribe(pid, strings.Join(props, ""), mqFilter(filter, options)))
 	if got := c.suback(pid); got != string([]byte{options & 3}) {
-		c.s.Fatalf("SUBACK of %q with %#x has %x", filter, options, got)
+		c.s.Fatalf("subscribe to %q with options %#x: unexpected SUBACK codes %x", filter, options, got)
 	}
 }
 
-// suback wants a SUBACK and returns its codes.
+// suback reads a SUBACK and returns its reason codes.
 func (c *specClient) suback(pid uint16) string {
 	c.s.Helper()
 	return c.codes(mqSUBACK, pid)
@@ -443,7 +438,7 @@ func (c *specClient) codes(kind byte, pid uint16) string {
 	if p.pid() != pid || p.head&15 != 0 {
 		c.s.Fatalf("packet %#x %x is not for identifier %d", p.head, p.body, pid)
 	}
-	_, codes := c.s.takeProps(string(p.body[2:]))
+	_, codes := c.s.decodeProps(string(p.body[2:]))
 	return codes
 }
 
@@ -456,8 +451,8 @@ func (c *specClient) unsubscribe(filters ...string) string {
 	return c.codes(mqUNSUBACK, pid)
 }
 
-// listener returns a connection that is subscribed to a topic of this test.
-func (s *spec) listener(filter string, options byte, props ...string) *specClient {
+// subscriber returns a new client subscribed to filter.
+func (s *spec) subscriber(filter string, options byte, props ...string) *specClient {
 	s.Helper()
 	c := s.connect(specConnect{})
 	c.subscribe(filter, options, props...)

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Types of packets.
+// Control packet types.
 const (
 	mqCONNECT     = 1
 	mqCONNACK     = 2
@@ -25,7 +25,7 @@ const (
 	mqAUTH        = 15
 )
 
-// Properties of MQTT 5.
+// MQTT 5 property identifiers.
 const (
 	mqPayloadFormat   = 0x01
 	mqMessageExpiry   = 0x02
@@ -44,7 +44,7 @@ const (
 	mqResponseInfo    = 0x1a
 	mqReasonString    = 0x1f
 	mqReceiveMax      = 0x21
-	maxMqAlias        = 0x22
+	mqAliasMaximum    = 0x22
 	mqAlias           = 0x23
 	mqMaximumQoS      = 0x24
 	mqRetainAvailable = 0x25
@@ -52,11 +52,11 @@ const (
 	mqMaxPacket       = 0x27
 )
 
-// mqPacket is a packet that came.
+// mqPacket is a received packet.
 type mqPacket struct {
 	head byte
 	body []byte
-	size int // of the whole packet, bytes
+	size int // total bytes, including the fixed header
 }
 
 func (p mqPacket) kind() byte { return p.head >> 4 }
@@ -82,11 +82,10 @@ func (p mqPacket) reason() byte {
 	return p.body[at]
 }
 
-// mqProps are properties, each with its identifier, as they stand on the wire.
+// mqProps is a list of encoded properties, each starting with its identifier.
 type mqProps []string
 
-// value returns the bytes behind the identifier of the first property of that
-// kind.
+// value returns the encoded value of the first property with the given identifier.
 func (ps mqProps) value(id byte) (string, bool) {
 	for _, p := range ps {
 		if p[0] == id {
@@ -122,7 +121,7 @@ type mqMessage struct {
 	props          mqProps
 }
 
-// Parts of packets.
+// Encoders for packet fields and properties.
 func mq16(n uint16) string             { return string(binary.BigEndian.AppendUint16(nil, n)) }
 func mq32(n uint32) string             { return string(binary.BigEndian.AppendUint32(nil, n)) }
 func mqString(s string) string         { return mq16(uint16(len(s))) + s }
@@ -142,13 +141,13 @@ func mqVar(n int) string {
 	return string(append(b, byte(n)))
 }
 
-// mqRaw makes a packet of its first byte and what follows the length.
+// mqRaw encodes a packet from its first byte and body, inserting the remaining length.
 func mqRaw(head byte, parts ...string) string {
 	body := strings.Join(parts, "")
 	return string([]byte{head}) + mqVar(len(body)) + body
 }
 
-// block writes properties, which MQTT 3.1.1 does not have.
+// block encodes a property block. It returns "" in MQTT 3.1.1, which has no properties.
 func (s *spec) block(props ...string) string {
 	if s.v < 5 {
 		return ""
@@ -157,7 +156,7 @@ func (s *spec) block(props ...string) string {
 	return mqVar(len(all)) + all
 }
 
-// publish makes a PUBLISH.
+// publish encodes a PUBLISH packet.
 func (s *spec) publish(m mqMessage) string {
 	head := byte(mqPUBLISH<<4) | m.qos<<1
 	if m.retain {
@@ -173,12 +172,12 @@ func (s *spec) publish(m mqMessage) string {
 	return mqRaw(head, mqString(m.topic), id, s.block(m.props...), m.payload)
 }
 
-// subscribe makes a SUBSCRIBE of filters with their options in pairs.
+// subscribe encodes a SUBSCRIBE packet from entries built by mqFilter.
 func (s *spec) subscribe(pid uint16, props string, filters ...string) string {
 	return mqRaw(mqSUBSCRIBE<<4|2, mq16(pid), s.block(props), strings.Join(filters, ""))
 }
 
-// mqFilter is an entry of a SUBSCRIBE.
+// mqFilter encodes a topic filter and its subscription options.
 func mqFilter(filter string, options byte) string { return mqString(filter) + string([]byte{options}) }
 
 func (s *spec) unsubscribe(pid uint16, filters ...string) string {
@@ -189,9 +188,8 @@ func (s *spec) unsubscribe(pid uint16, filters ...string) string {
 	return mqRaw(mqUNSUBSCRIBE<<4|2, mq16(pid), s.block(), body)
 }
 
-// answer makes a PUBACK, PUBREC, PUBREL or PUBCOMP, with a reason code if there
-// is one.
-func mqAnswer(kind byte, pid uint16, reason ...byte) string {
+// mqAck encodes a PUBACK, PUBREC, PUBREL or PUBCOMP with an optional reason code.
+func mqAck(kind byte, pid uint16, reason ...byte) string {
 	head := kind << 4
 	if kind == mqPUBREL {
 		head |= 2
@@ -199,34 +197,33 @@ func mqAnswer(kind byte, pid uint16, reason ...byte) string {
 	return mqRaw(head, mq16(pid), string(reason))
 }
 
-// specConnect is what a CONNECT asks for. The zero value is a session that ends
-// with its connection.
+// specConnect holds CONNECT options. The zero value requests a clean, non-persistent session.
 type specConnect struct {
-	id    string // chosen if empty
-	noID  bool
-	stay  bool // the session outlives the connection and is resumed
-	fresh bool // of MQTT 5: the session outlives the connection, and is new
-	alive uint16
-	will  *mqMessage
-	delay uint32 // of the will, seconds
-	user  string
-	pass  string
-	props []string // of MQTT 5
-	life  uint32   // of the session in MQTT 5, seconds; 0: 300, if it stays
+	id         string // generated if empty
+	noID       bool
+	persistent bool // resume or create a persistent session
+	fresh      bool // MQTT 5: start a new persistent session with Clean Start
+	keepAlive  uint16
+	will       *mqMessage
+	delay      uint32 // will delay in seconds
+	user       string
+	pass       string
+	props      []string // MQTT 5 only
+	expiry     uint32   // MQTT 5 expiry of a persistent session in seconds; default 300
 }
 
-// connectPacket makes a CONNECT.
+// connectPacket encodes a CONNECT packet.
 func (s *spec) connectPacket(o specConnect) string {
 	var flags byte
-	if !o.stay {
+	if !o.persistent {
 		flags |= 2
 	}
 	props := slices.Clone(o.props)
-	if o.life == 0 {
-		o.life = 300
+	if o.expiry == 0 {
+		o.expiry = 300
 	}
-	if o.stay || o.fresh {
-		props = append(props, mqLong(mqSessionExpiry, o.life))
+	if o.persistent || o.fresh {
+		props = append(props, mqLong(mqSessionExpiry, o.expiry))
 	}
 	payload := mqString(o.id)
 	if w := o.will; w != nil {
@@ -248,16 +245,16 @@ func (s *spec) connectPacket(o specConnect) string {
 		flags |= 0x40
 		payload += mqString(o.pass)
 	}
-	return s.connectOf(flags, o.alive, s.block(props...)+payload)
+	return s.rawConnect(flags, o.keepAlive, s.block(props...)+payload)
 }
 
-// connectOf makes a CONNECT of its flags and what follows the keep alive.
-func (s *spec) connectOf(flags byte, alive uint16, rest string) string {
+// rawConnect encodes a CONNECT packet from raw flags, the keep-alive and the remaining bytes.
+func (s *spec) rawConnect(flags byte, alive uint16, rest string) string {
 	return mqRaw(mqCONNECT<<4, mqString("MQTT"), string([]byte{s.v, flags}), mq16(alive), rest)
 }
 
-// mqTakeVar takes a variable byte integer off b.
-func mqTakeVar(b string) (n int, rest string, ok bool) {
+// mqDecodeVar decodes the variable byte integer at the start of b.
+func mqDecodeVar(b string) (n int, rest string, ok bool) {
 	for i := 0; i < len(b) && i < 4; i++ {
 		n |= int(b[i]&0x7f) << (7 * i)
 		if b[i] < 0x80 {
@@ -267,22 +264,22 @@ func mqTakeVar(b string) (n int, rest string, ok bool) {
 	return 0, b, false
 }
 
-// takeProps takes properties off b.
-func (s *spec) takeProps(b string) (mqProps, string) {
+// decodeProps decodes the property block at the start of b and returns the remaining bytes.
+func (s *spec) decodeProps(b string) (mqProps, string) {
 	s.Helper()
 	if s.v < 5 {
 		return nil, b
 	}
-	n, rest, ok := mqTakeVar(b)
+	n, rest, ok := mqDecodeVar(b)
 	if !ok || n > len(rest) {
-		s.Fatalf("the properties in %x are not whole", b)
+		s.Fatalf("truncated property block %x", b)
 	}
 	b, rest = rest[:n], rest[n:]
 	var props mqProps
 	for b != "" {
 		size := mqPropSize(b)
 		if size > len(b) {
-			s.Fatalf("the property %x is not whole", b)
+			s.Fatalf("truncated property %x", b)
 		}
 		props = append(props, b[:size])
 		b = b[size:]
@@ -301,12 +298,12 @@ func mqPropSize(b string) int {
 	switch b[0] {
 	case mqPayloadFormat, mqRequestProblem, mqRequestResponse, mqMaximumQoS, mqRetainAvailable, 0x28, 0x29, 0x2a:
 		return 2
-	case mqServerKeepAlive, mqReceiveMax, maxMqAlias, mqAlias:
+	case mqServerKeepAlive, mqReceiveMax, mqAliasMaximum, mqAlias:
 		return 3
 	case mqMessageExpiry, mqSessionExpiry, mqWillDelay, mqMaxPacket:
 		return 5
 	case mqSubscriptionID:
-		_, rest, _ := mqTakeVar(b[1:])
+		_, rest, _ := mqDecodeVar(b[1:])
 		return len(b) - len(rest)
 	case mqUserProperty:
 		return text(text(1))
@@ -314,17 +311,17 @@ func mqPropSize(b string) int {
 	return text(1)
 }
 
-// takeMessage reads a PUBLISH.
-func (s *spec) takeMessage(p mqPacket) mqMessage {
+// decodeMessage reads a PUBLISH.
+func (s *spec) decodeMessage(p mqPacket) mqMessage {
 	s.Helper()
 	m := mqMessage{qos: p.head >> 1 & 3, retain: p.head&1 > 0, dup: p.head&8 > 0}
 	if p.kind() != mqPUBLISH || len(p.body) < 2 {
-		s.Fatalf("packet %x %x is no PUBLISH", p.head, p.body)
+		s.Fatalf("packet %x %x is not a PUBLISH", p.head, p.body)
 	}
 	b := string(p.body)
 	n := 2 + int(p.pid())
 	if len(b) < n {
-		s.Fatalf("PUBLISH %x has no whole topic", b)
+		s.Fatalf("PUBLISH %x has a truncated topic", b)
 	}
 	m.topic, b = b[2:n], b[n:]
 	if m.qos > 0 {
@@ -333,6 +330,6 @@ func (s *spec) takeMessage(p mqPacket) mqMessage {
 		}
 		m.pid, b = binary.BigEndian.Uint16([]byte(b)), b[2:]
 	}
-	m.props, m.payload = s.takeProps(b)
+	m.props, m.payload = s.decodeProps(b)
 	return m
 }

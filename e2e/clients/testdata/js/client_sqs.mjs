@@ -29,7 +29,7 @@ const sqs = new SQSClient({ endpoint, maxAttempts: 1 });
 const send = (Command, input) => sqs.send(new Command(input));
 const md5 = (data) => createHash("md5").update(data).digest("hex");
 
-// The rule of the SQS documentation.
+// Implements the algorithm in the SQS documentation.
 function md5OfAttributes(attributes) {
   const parts = [];
   const add = (value) => {

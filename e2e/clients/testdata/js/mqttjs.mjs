@@ -9,9 +9,9 @@ const [wire, version] = [process.argv[2], Number(process.argv[3])];
 const [first, relay] = wire === "ws" ? [process.env.MQTT_WS, process.env.MQTT_RELAY_WS]
   : [`mqtt://127.0.0.1:${process.env.MQTT_PORT}`, `mqtt://127.0.0.1:${process.env.MQTT_RELAY_PORT}`];
 
-// within fails if promise does not come in time.
+// within rejects if promise does not settle in 10 seconds.
 function within(promise, what) {
-  const late = new Promise((_, reject) => setTimeout(reject, 10_000, new Error(`no ${what} in time`)).unref());
+  const late = new Promise((_, reject) => setTimeout(reject, 10_000, new Error(`timed out waiting for ${what}`)).unref());
   return Promise.race([promise, late]);
 }
 
@@ -94,7 +94,7 @@ async function sessions() {
   await new Promise((resolve) => createInterface(process.stdin).once("line", resolve));
   b = await new Session("js-device", { ...options, clean: false }).open();
   assert.equal(b.connack.sessionPresent, true);
-  // The client hands out a message of QoS 2 at its PUBREL: behind later ones of QoS 1.
+  // The client delivers a QoS 2 message on PUBREL, so later QoS 1 messages can overtake it.
   const got = { "s/0": [], "s/1": [] };
   for (let n = 0; n < 40; n++) {
     const m = await b.next("message");

@@ -1,6 +1,5 @@
-// Runs an unmodified sqs-consumer: it receives what was sent, hands back what its
-// handler refuses, deletes the rest, and stops. It wants queue URLs of the form
-// http://host:port/000000000000/name.
+// Checks that an unmodified sqs-consumer receives every message, retries those whose handler fails, deletes
+// the rest and stops. It requires queue URLs of the form http://host:port/000000000000/name.
 import assert from "node:assert/strict";
 import { CreateQueueCommand, GetQueueAttributesCommand, SendMessageBatchCommand, SQSClient } from "@aws-sdk/client-sqs";
 import { Consumer } from "sqs-consumer";
@@ -31,7 +30,7 @@ async function run(queueName, attributes, group) {
       suppressFifoWarning: true,
       attributeNames: ["All"],
       handleMessage: async (m) => {
-        // On the standard queue every tenth message fails once and comes again.
+        // On the standard queue every tenth message fails once and is redelivered.
         if (!group && Number(m.Body) % 10 === 3 && !refused.has(m.Body)) {
           refused.add(m.Body);
           throw new Error("not now");
@@ -52,13 +51,13 @@ async function run(queueName, attributes, group) {
   const want = Array.from({ length: count }, (_, i) => String(i));
   assert.deepEqual(group ? handled : [...handled].sort((a, b) => a - b), want);
   assert.equal(refused.size, group ? 0 : count / 10);
-  // "stopped" comes when polling ends; the delete of the last batch may still be under way.
+  // "stopped" fires when polling ends; the last batch delete may still be in flight.
   for (let tries = 0; ; tries++) {
     const { Attributes } = await sqs.send(new GetQueueAttributesCommand({ QueueUrl: queueUrl, AttributeNames: ["All"] }));
     if (Attributes.ApproximateNumberOfMessages === "0" && Attributes.ApproximateNumberOfMessagesNotVisible === "0") {
       break;
     }
-    assert.ok(tries < 100, `left behind: ${JSON.stringify(Attributes)}`);
+    assert.ok(tries < 100, `queue is not empty: ${JSON.stringify(Attributes)}`);
     await new Promise((resolve) => setTimeout(resolve, 20));
   }
   console.log(queueName, "passed");

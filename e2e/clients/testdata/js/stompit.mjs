@@ -5,7 +5,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import stompit from "stompit";
 
 function within(promise, what) {
-  const late = new Promise((_, reject) => setTimeout(reject, 10_000, new Error(`no ${what} in time`)).unref());
+  const late = new Promise((_, reject) => setTimeout(reject, 10_000, new Error(`timed out waiting for ${what}`)).unref());
   return Promise.race([promise, late]);
 }
 
@@ -33,7 +33,7 @@ class Session {
     return this.receipt((r) => this.client.send({ destination, "content-length": Buffer.byteLength(body), ...headers }, r).end(body));
   }
 
-  // subscribe gives no receipt with this client: its frames are in order.
+  // stompit offers no receipt for SUBSCRIBE, so this relies on frames being processed in order.
   subscribe(destination, ack, headers = {}) {
     this.client.subscribe({ destination, ack, ...headers }, (err, message) => {
       if (err) return;

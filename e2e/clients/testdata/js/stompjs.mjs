@@ -11,9 +11,9 @@ import WebSocket from "ws";
 globalThis.WebSocket = WebSocket;
 const binary = process.argv[2] === "binary";
 
-// within fails if promise does not come in time.
+// within rejects if promise does not settle in 10 seconds.
 function within(promise, what) {
-  const late = new Promise((_, reject) => setTimeout(reject, 10_000, new Error(`no ${what} in time`)).unref());
+  const late = new Promise((_, reject) => setTimeout(reject, 10_000, new Error(`timed out waiting for ${what}`)).unref());
   return Promise.race([promise, late]);
 }
 
@@ -44,7 +44,7 @@ class Session {
     return this;
   }
 
-  // receipt waits for the RECEIPT of what send asks for.
+  // receipt calls send with a receipt header and waits for the matching RECEIPT.
   async receipt(send) {
     const receipt = randomUUID();
     const told = new Promise((resolve) => this.client.watchForReceipt(receipt, resolve));
@@ -195,7 +195,7 @@ const tests = {
     await s.close();
   },
 
-  // The client connects again by itself.
+  // The client reconnects automatically.
   async restart() {
     const s = new Session({
       brokerURL: process.env.STOMP_RELAY_WS, reconnectDelay: 50,

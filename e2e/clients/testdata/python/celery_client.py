@@ -2,8 +2,8 @@
 
 usage: celery_client.py auto|predefined
 
-The endpoint comes from SQS_ENDPOINT. With auto, Celery creates its queue. What
-the tasks have done stands in a file.
+The endpoint comes from SQS_ENDPOINT. With auto, Celery creates its queue. The
+tasks record their runs in a log file.
 """
 
 import collections
@@ -17,19 +17,19 @@ import time
 import boto3
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-PATIENCE = 50  # seconds
+TIMEOUT = 50  # seconds
 sqs = boto3.client("sqs", endpoint_url=os.environ["SQS_ENDPOINT"], region_name="us-east-1")
 
 
 def wait_for(what, f):
-    end = time.time() + PATIENCE
+    end = time.time() + TIMEOUT
     while not f():
-        assert time.time() < end, f"{what}: not within {PATIENCE} s; {lines()}"
+        assert time.time() < end, f"{what}: timed out after {TIMEOUT} s; {lines()}"
         time.sleep(0.05)
 
 
 def lines():
-    """What the tasks have written, counted."""
+    """Counts the occurrences of each line in the task log."""
     try:
         with open(os.environ["CELERY_LOG"]) as f:
             return collections.Counter(f.read().splitlines())
@@ -44,7 +44,7 @@ def start_worker(started):
 
 
 def all_run():
-    """Sends tasks of every kind, and waits until each has run as often as it must."""
+    """Sends tasks of every kind, and waits until each has run the expected number of times."""
     import celery_tasks as tasks
 
     want = collections.Counter()
@@ -52,7 +52,7 @@ def all_run():
         tasks.quick.delay(i)
         want[f"quick {i}"] += 1
     for i in range(10):
-        size = 1 + i * 15_000  # in base64 and its envelope a third more
+        size = 1 + i * 15_000  # base64 and the envelope add about a third
         tasks.late.delay(i, "x" * size)
         want[f"late {i} {size}"] += 1
     tasks.flaky.delay()
@@ -64,7 +64,7 @@ def all_run():
 
 
 def killed_worker(started, want):
-    """A worker that is killed in a task with acks_late leaves it to the next."""
+    """Checks that an acks_late task is redelivered after its worker is killed."""
     import celery_tasks as tasks
 
     tasks.slow.delay(os.environ["CELERY_LOG"] + ".marker")
@@ -99,7 +99,7 @@ def main(folder):
         killed_worker(started, want)
         wait_for("an empty queue", lambda: empty(url))
         started[-1].send_signal(signal.SIGTERM)
-        code = started[-1].wait(PATIENCE)
+        code = started[-1].wait(TIMEOUT)
         assert code == 0, f"exit code {code} after SIGTERM"
     finally:
         for worker in started:

@@ -1,4 +1,4 @@
-"""The tasks of celery_client.py, and where their broker is.
+"""Tasks and broker settings for celery_client.py.
 
 Each task appends a line to the file named by CELERY_LOG.
 """
@@ -54,7 +54,7 @@ def timed(due):
 
 @app.task(acks_late=True)
 def slow(marker):
-    """Never ends the first time."""
+    """Hangs on the first run."""
     if os.path.exists(marker):
         note("slow", "again")
         return

@@ -2,7 +2,7 @@
 
 usage: client.py PROTOCOL
 
-PROTOCOL is what this boto3 must speak: query (XML answers) or json. The
+PROTOCOL is the protocol boto3 must use: query (XML responses) or json. The
 endpoint comes from SQS_ENDPOINT, everything else from boto3's own defaults.
 """
 
@@ -23,7 +23,7 @@ ENDPOINT = os.environ["SQS_ENDPOINT"]
 
 
 def new_client():
-    # One try: what the first answer says is what is tested.
+    # Retries would hide errors in the first response.
     config = Config(retries={"max_attempts": 0}, read_timeout=30)
     return boto3.client("sqs", endpoint_url=ENDPOINT, config=config)
 
@@ -33,7 +33,7 @@ def md5(data):
 
 
 def md5_of_attributes(attributes):
-    """The rule of the SQS documentation."""
+    """Implements the algorithm in the SQS documentation."""
     out = b""
 
     def add(value):
@@ -171,7 +171,7 @@ def check_fifo(sqs):
     repeat = sqs.send_message(QueueUrl=url, MessageBody="m0", MessageGroupId="g")
     assert repeat["MessageId"] == sent[0]["MessageId"] and repeat["SequenceNumber"] == numbers[0], repeat
     got = receive_all(sqs, url, 1)
-    assert receive(sqs, url, WaitTimeSeconds=0) == [], "a locked group gave a message"
+    assert receive(sqs, url, WaitTimeSeconds=0) == [], "received a message from a locked group"
     bodies = []
     while got:
         bodies += [m["Body"] for m in got]

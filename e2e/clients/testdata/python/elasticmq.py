@@ -1,4 +1,4 @@
-"""Uses the queues of a configuration of ElasticMQ with boto3's resources.
+"""Uses queues imported from an ElasticMQ configuration through boto3's resource API.
 
 usage: elasticmq.py send|receive
 """

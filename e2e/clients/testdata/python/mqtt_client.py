@@ -28,7 +28,7 @@ def properties(kind, **values):
 
 
 class Session:
-    """One client, whose name is its id."""
+    """An MQTT client that uses its name as the client ID."""
 
     def __init__(self, name, kept=False, port=PORT, will=None):
         options = {"client_id": name, "protocol": PROTOCOL}
@@ -89,7 +89,7 @@ class Session:
         self.client.loop_stop()
 
     def vanish(self):
-        """Ends the connection without a word."""
+        """Closes the socket without sending DISCONNECT."""
         self.client.loop_stop()
         self.client.socket().shutdown(2)
         self.client.socket().close()
@@ -104,7 +104,7 @@ def contents():
             a.publish(f"c/{n}/x", body, qos)
         for n, body in enumerate(bodies):
             b.take(f"c/{n}/x", body, qos)
-    # The lower of both levels holds; a filter that does not match brings nothing.
+    # Delivery uses the lower of the publish and subscription QoS. Other filters receive nothing.
     assert b.subscribe("low/#", 0) == [0]
     a.publish("other", "no", 1)
     a.publish("low/a/b", "low", 2)
@@ -151,8 +151,8 @@ def sessions():
     print("RESTART", flush=True)
     assert sys.stdin.readline() == "\n"
     b = Session(name, kept=True, port=RELAY).open(clean=False)
-    assert b.present or VERSION == "3.1", "the session is not there"
-    # The client hands out a message of QoS 2 at its PUBREL: behind later ones of QoS 1.
+    assert b.present or VERSION == "3.1", "the session was not resumed"
+    # The client delivers a QoS 2 message on PUBREL, so later QoS 1 messages can overtake it.
     got = [[], []]
     for _ in range(40):
         m = b.messages.get(timeout=WAIT)
@@ -160,7 +160,7 @@ def sessions():
     assert got == [[(f"s/{n}", i) for i in range(n, 40, 2)] for n in (0, 1)], got
     assert b.messages.empty()
     b.close()
-    # A clean start does away with it.
+    # A clean start discards the session.
     b = Session(name, port=RELAY).open()
     assert not b.present
     b.close()
@@ -188,7 +188,7 @@ def takeover():
     lost = threading.Event()
     first.client.on_disconnect = lambda *a: lost.set()
     second = Session("twin", port=RELAY).open()
-    assert lost.wait(WAIT), "the first connection lives on"
+    assert lost.wait(WAIT), "the first connection was not closed"
     second.subscribe("t", 1)
     second.publish("t", "self", 1)
     second.take("t", "self", 1)
@@ -206,7 +206,7 @@ def five():
     p = b.take("v/p", "x", 1).properties
     assert p.ContentType == "text/plain" and p.ResponseTopic == "v/answer" and p.CorrelationData == b"\0\xff", p
     assert p.UserProperty == pairs and p.PayloadFormatIndicator == 1 and 0 < p.MessageExpiryInterval <= 60, p
-    # Not to oneself, and RETAIN as it was published.
+    # The No Local and Retain As Published options.
     a.subscribe("v/#", 1, noLocal=True, retainAsPublished=True)
     a.publish("v/local", "x", 1)
     b.take("v/local", "x", 1)
@@ -215,7 +215,7 @@ def five():
     a.take("v/other", "y", 1, True)
     b.publish("v/other", "", 1, retain=True)
     a.take("v/other", "", 1, True)
-    # A group shares its messages.
+    # A shared subscription distributes messages among its members.
     group = [Session(f"member-{n}", port=RELAY).open() for n in range(3)]
     for m in group:
         m.subscribe("$share/g/work", 1)

@@ -1,5 +1,4 @@
-"""Signs with boto3, old or new, at a node that knows the access key of the
-environment, and with credentials that it does not know.
+"""Tests signature verification with valid and invalid credentials, using any boto3 version.
 
 usage: signed.py
 
@@ -28,7 +27,7 @@ def client(key=KEY, secret=SECRET, token=None, region="us-east-1"):
 
 
 def kombu(sqs, method, url, **params):
-    """One request as kombu's own SQS connection makes it."""
+    """Sends a request the way kombu's SQS connection does."""
     params["Version"] = "2012-11-05"
     if method == "GET":
         request, kind = AWSRequest(method=method, url=url, params=params), "presign-url"

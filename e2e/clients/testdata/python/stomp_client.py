@@ -16,7 +16,7 @@ CLASS = {"1.0": stomp.Connection10, "1.1": stomp.Connection11, "1.2": stomp.Conn
 
 
 class Frames(stomp.ConnectionListener):
-    """Keeps what arrives."""
+    """Collects incoming frames."""
 
     def __init__(self):
         self.messages, self.receipts, self.errors = queue.Queue(), queue.Queue(), queue.Queue()
@@ -101,7 +101,7 @@ def test_ack_modes():
     s.subscribe("/queue/client", "client")
     got = [s.next() for _ in range(4)]
     assert [m.headers["redelivered"] for m in got] == ["false"] * 4
-    s.settle("ack", got[2])  # 0, 1 and 2
+    s.settle("ack", got[2])  # cumulative: acknowledges 0, 1 and 2
     s.close()
     s = Session()
     s.subscribe("/queue/client-individual", "client-individual")
@@ -120,7 +120,7 @@ def test_ack_modes():
 
 def test_nack():
     if VERSION == "1.0":
-        return  # its class has none
+        return  # STOMP 1.0 has no NACK
     s = Session()
     s.send("/queue/nack", "again")
     s.subscribe("/queue/nack", "client-individual")

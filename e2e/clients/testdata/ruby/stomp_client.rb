@@ -1,4 +1,4 @@
-# Drives the STOMP frontend with an unmodified gem stomp.
+# Drives the STOMP frontend with an unmodified stomp gem.
 #
 # usage: stomp_client.rb VERSION
 require "securerandom"
@@ -7,7 +7,7 @@ require "timeout"
 
 VERSION = ARGV[0]
 
-def check(ok, text = "not so")
+def check(ok, text = "check failed")
   raise "#{text} (#{caller(1..1).first})" unless ok
 end
 
@@ -26,7 +26,7 @@ class Session
     @messages = Queue.new
   end
 
-  # Waits for the RECEIPT of what the block sends with the lambda that it gets.
+  # Yields a receipt callback and waits for the RECEIPT of the frame that the block sends.
   def receipt
     told = Queue.new
     yield ->(r) { told << r }
@@ -53,7 +53,7 @@ class Session
 
   def nothing(seconds = 0.3)
     sleep(seconds)
-    check(@messages.empty?, "a message too many")
+    check(@messages.empty?, "unexpected extra message")
   end
 
   def ack(message, headers = {})
@@ -91,7 +91,7 @@ def test_ack_modes
 end
 
 def test_nack
-  return if VERSION == "1.0" # the gem refuses it
+  return if VERSION == "1.0" # STOMP 1.0 has no NACK
 
   s = Session.new
   s.send("/queue/nack", "again")
@@ -113,7 +113,7 @@ def test_transactions
   s.send("/queue/out", "dropped", transaction: "t1")
   s.ack(m, transaction: "t1")
   s.client.abort("t1")
-  check(s.next.body == "a") # the gem plays it again
+  check(s.next.body == "a") # the gem replays the message locally
   s.client.begin("t2")
   s.send("/queue/out", "kept", transaction: "t2")
   s.ack(m, transaction: "t2")
@@ -130,7 +130,7 @@ end
 def test_contents
   s = Session.new
   headers = { "plain" => "x", "umlaut" => "Zürich €" }
-  # What the gem makes of backslashes and ends of lines is not what was sent.
+  # The gem does not round-trip backslashes or newlines in headers.
   headers.update("colon:name" => "a:b", "empty" => "") unless VERSION == "1.0"
   bodies = ["", "ascii", "Zürich € 😀", "with\0null", "\n\nlines\r\n", "x" * 1_000_000, (0..255).to_a.pack("C*")]
   s.subscribe("/queue/contents", "auto")
@@ -170,7 +170,7 @@ def test_heart_beats
   s.close
 end
 
-# The gem connects and subscribes again by itself.
+# The gem reconnects and resubscribes automatically.
 def test_restart
   s = Session.new(port: ENV["STOMP_RELAY_PORT"], reliable: true)
   3.times { |i| s.send("/queue/restart", i.to_s) }
