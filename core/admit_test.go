@@ -11,7 +11,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// largestChange notes the size of the largest Change.
+// largestChange is a Committer that records the size of the largest Change.
 type largestChange struct {
 	core.Committer
 	bytes int
@@ -26,10 +26,10 @@ func (l *largestChange) Submit(c *change.Change, done func(change.Pos, error)) {
 	l.Committer.Submit(c, done)
 }
 
-// Clients that all send large messages while a commit is under way do not make one
-// Change of them: a cluster ends the lease of a primary whose Change is too large.
+// Large messages sent during a commit must be split across Changes, because an oversized Change can cost a
+// cluster's primary its lease.
 func TestLargeMessagesOfManyClientsShareNoChange(t *testing.T) {
-	const clients, size, most = 64, 1 << 20, 4<<20 + 1<<20 + 1<<16 // the target, one more message, and what is beside it
+	const clients, size, most = 64, 1 << 20, 4<<20 + 1<<20 + 1<<16 // batch size target + one message + overhead
 	synctest.Test(t, func(t *testing.T) {
 		largest, held := new(largestChange), newGate()
 		n := &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) {

@@ -10,11 +10,11 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// watchedStore tells of each record that is read from a lane of q.
+// watchedStore is a Store that counts the message records read from lanes.
 type watchedStore struct {
 	core.Store
 	records atomic.Int64
-	reading atomic.Pointer[func()] // called once for each walk of a lane
+	reading atomic.Pointer[func()] // called once per lane scan
 }
 
 // Messages implements core.Store.
@@ -28,9 +28,8 @@ func (s *watchedStore) Messages(q core.QID, lane core.Place, from, to core.Seq, 
 	})
 }
 
-// TestCountOfADelayHoldsNobodyUp: what a delay holds of an old backlog is counted
-// without the lock of the queue and without reading the backlog, and is exact,
-// whatever comes and goes meanwhile.
+// Counting delayed messages must not hold the queue lock or read the old backlog, and must stay exact while
+// messages are added and dropped.
 func TestCountOfADelayHoldsNobodyUp(t *testing.T) {
 	const lanes, old, young = 3, 1000, 7
 	store := new(watchedStore)
@@ -60,8 +59,8 @@ func TestCountOfADelayHoldsNobodyUp(t *testing.T) {
 		n.open()
 		store.records.Store(0)
 		var sent atomic.Int64
-		reading := func() { // also by the trimming that a send starts
-			if i := sent.Add(1); i <= young { // beside the count, which would wait for ever
+		reading := func() { // also called when a send triggers overflow trimming
+			if i := sent.Add(1); i <= young { // this send would deadlock if the count held the queue lock
 				sendDelayed(t, n, 0, 2*old+int(i))
 			}
 		}
@@ -70,7 +69,7 @@ func TestCountOfADelayHoldsNobodyUp(t *testing.T) {
 			t.Error(err)
 		}
 		store.reading.Store(nil)
-		synctest.Wait() // for what trimming had sent
+		synctest.Wait() // wait for the sends made during trimming
 		st, err := n.client.Stats(t.Context(), "d")
 		if want := int64(lanes*young + young); err != nil || st.Delayed != want || sent.Load() < young {
 			t.Errorf("%d are delayed, %v; want %d, %d of them sent meanwhile", st.Delayed, err, want, young)

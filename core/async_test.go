@@ -9,8 +9,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// What is settled without waiting is told of in the order of commits, and not
-// before it is durable.
+// Asynchronous settlements and transactions complete in commit order, and only once they are durable.
 func TestSettlesAndTransactionsWithoutWaiting(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
 	n.open()
@@ -59,13 +58,13 @@ func TestSettlesAndTransactionsWithoutWaiting(t *testing.T) {
 	}
 	select {
 	case what := <-told:
-		t.Errorf("%s was told of before it was durable", what)
+		t.Errorf("%s completed before it was durable", what)
 	default:
 	}
 	n.gate.release()
 	for _, want := range []string{"first", "first again", "transaction"} {
 		if what := <-told; what != want {
-			t.Errorf("told of %q, want %q", what, want)
+			t.Errorf("%q completed, want %q", what, want)
 		}
 	}
 	if err := n.client.SettleAsync("q", del(got[0]), ok("nothing to do")); err != nil || <-told != "nothing to do" {

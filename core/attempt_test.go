@@ -9,8 +9,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// A purge that overtakes a receive leaves nothing under its attempt id: the same
-// attempt is a new receive.
+// A purge during a pending receive discards its attempt ID, so a retry counts as a new receive.
 func TestAnAttemptThatAPurgeOvertookIsForgotten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewCrashableMem()}
@@ -46,7 +45,7 @@ func TestAnAttemptThatAPurgeOvertookIsForgotten(t *testing.T) {
 		synctest.Wait()
 		send("b")
 		if receive() != 1 {
-			t.Error("the attempt found nothing again")
+			t.Error("the retried attempt returned no message")
 		}
 	})
 }

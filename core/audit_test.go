@@ -6,11 +6,10 @@ import (
 	"slices"
 )
 
-// SetReturnedMax bounds how many returned messages a lane keeps in memory. It is
-// called before the engine is used.
+// SetMaxReturned limits the returned messages a lane keeps in memory. Call it before using the engine.
 func SetReturnedMax(e *Engine, n int) { e.budget.returnedMax.Store(int64(n)) }
 
-// Trim has the queues leave memory that are idle.
+// Trim evicts idle queues from memory.
 func Trim(e *Engine) {
 	for range evictAfter {
 		e.trim()
@@ -24,8 +23,7 @@ func Loaded(e *Engine) int {
 	return len(e.queues.byName)
 }
 
-// Audit compares what memory says of each loaded queue with what memory says
-// elsewhere. Nothing may be in progress.
+// Audit checks the in-memory invariants of every loaded queue. The engine must be idle.
 func Audit(e *Engine) error {
 	e.queues.mu.RLock()
 	defer e.queues.mu.RUnlock()
@@ -53,7 +51,7 @@ func Audit(e *Engine) error {
 		q.mu.Unlock()
 	}
 	if n := e.budget.windowBytes.Load(); n != kept {
-		errs = append(errs, fmt.Errorf("windows hold %d bytes, counted are %d", kept, n))
+		errs = append(errs, fmt.Errorf("windows hold %d bytes, but the budget counts %d", kept, n))
 	}
 	return errors.Join(errs...)
 }
@@ -66,7 +64,7 @@ func (q *queue) audit() (errs []error) {
 	}
 	lanes := []*lane{q.lanes.tail}
 	for p, l := range q.lanes.byPlace {
-		bad(l.place == p, "lane of %v is at %v", l.place, p)
+		bad(l.place == p, "lane %v is indexed under %v", l.place, p)
 		bad(l.count > 0 || l.inRing || l.inStickyRing || l.asleep, "lane %v is empty and stays in memory", p)
 		lanes = append(lanes, l)
 	}
@@ -75,25 +73,25 @@ func (q *queue) audit() (errs []error) {
 	inFlight, hidden, buckets := 0, 0, 0
 	for s, i := range q.leases.bySeq.each() {
 		le := &q.leases.slab[i]
-		bad(le.seq == s, "entry %d of %d is for %d", i, s, le.seq)
-		bad(le.lane == q.lanes.get(le.place), "lease %d points to a lane that is not there", s)
-		bad(!le.decided, "lease %d is left decided", s)
+		bad(le.seq == s, "slab entry %d for sequence %d holds sequence %d", i, s, le.seq)
+		bad(le.lane == q.lanes.get(le.place), "lease %d points to an unknown lane", s)
+		bad(!le.decided, "lease %d still has its decided flag set", s)
 		bad(le.status != leaseDead && le.status != leaseDeleting && le.status != leaseFree, "lease %d is left with status %d", s, le.status)
-		bad(le.recorded || le.owner != nil || slices.Contains(le.lane.unrecorded, s), "lease %d has neither a state record nor an owner, and holds no cursor back", s)
+		bad(le.recorded || le.owner != nil || slices.Contains(le.lane.unrecorded, s), "lease %d has no delivery record or owner and does not hold back the cursor", s)
 		switch le.status {
 		case leaseInFlight:
 			inFlight++
 			bad((le.owner == nil) == (le.bucket != nil), "lease %d: owner %v, deadline %d", s, le.owner, le.deadline)
 		case leaseHidden:
 			hidden++
-			bad(le.bucket != nil, "lease %d is hidden for ever", s)
+			bad(le.bucket != nil, "lease %d is hidden without a deadline", s)
 		case leaseReturned:
 			back[le.lane]++
-			bad(le.bucket == nil && le.owner == nil, "lease %d is returned and held", s)
+			bad(le.bucket == nil && le.owner == nil, "returned lease %d still has a deadline or owner", s)
 			if le.lane != nil {
-				bad(slices.Contains(le.lane.returned, s), "lease %d is returned and in no heap", s)
+				bad(slices.Contains(le.lane.returned, s), "lease %d is missing from the returned heap", s)
 			} else {
-				bad(slices.Contains(q.lanes.due.returned, s), "lease %d is returned and in no heap", s)
+				bad(slices.Contains(q.lanes.due.returned, s), "lease %d is missing from the returned heap", s)
 			}
 		}
 		if q.lanes.fifo() && le.lane != nil && (le.status == leaseInFlight || le.status == leaseHidden) {
@@ -103,19 +101,19 @@ func (q *queue) audit() (errs []error) {
 	for _, b := range q.leases.buckets {
 		buckets += b.n
 	}
-	bad(inFlight == q.leases.inFlight && hidden == q.leases.hidden, "%d in flight, %d hidden, counted are %d and %d", inFlight, hidden, q.leases.inFlight, q.leases.hidden)
-	bad(back[nil] == q.lanes.due.numReturned, "%d delayed came back, counted are %d", back[nil], q.lanes.due.numReturned)
+	bad(inFlight == q.leases.inFlight && hidden == q.leases.hidden, "%d in flight and %d hidden, but the counters are %d and %d", inFlight, hidden, q.leases.inFlight, q.leases.hidden)
+	bad(back[nil] == q.lanes.due.numReturned, "delayed lane: %d returned messages, but the counter is %d", back[nil], q.lanes.due.numReturned)
 	for _, l := range lanes {
-		bad(back[l] == l.numReturned, "lane %v: %d came back, counted are %d", l.place, back[l], l.numReturned)
+		bad(back[l] == l.numReturned, "lane %v: %d returned messages, but the counter is %d", l.place, back[l], l.numReturned)
 		slices.Sort(flying[l])
-		bad(slices.Equal(flying[l], l.inFlight), "lane %v: %v block it, noted are %v", l.place, flying[l], l.inFlight)
-		bad(slices.Contains(q.lanes.ring, l) == l.inRing, "lane %v: in the ring %v", l.place, l.inRing)
+		bad(slices.Equal(flying[l], l.inFlight), "lane %v: blocked by %v, but inFlight is %v", l.place, flying[l], l.inFlight)
+		bad(slices.Contains(q.lanes.ring, l) == l.inRing, "lane %v: inRing=%v disagrees with the ring", l.place, l.inRing)
 		sure := l.atTail || l.win.len() > 0 || l.numReturned > 0
-		bad(l.inRing || l == q.lanes.tail || !sure || !q.lanes.ready(l) || l.asleep, "lane %v has something to give and no turn: %+v, durable to %d", l.place, *l, q.lanes.durableTail)
+		bad(l.inRing || l == q.lanes.tail || !sure || !q.lanes.ready(l) || l.asleep, "ready lane %v is not in the ring: %+v, durable tail %d", l.place, *l, q.lanes.durableTail)
 		bad(len(l.deleted) == 0 && !l.paging, "lane %v is being paged", l.place)
 		for _, s := range l.unrecorded {
 			_, le := q.leases.find(s)
-			bad(le != nil && !le.recorded, "lane %v waits for the mark of %d", l.place, s)
+			bad(le != nil && !le.recorded, "lane %v: stale unrecorded entry %d", l.place, s)
 		}
 		holes := 0
 		for i := l.win.head; i < len(l.win.buf); i++ {
@@ -126,15 +124,15 @@ func (q *queue) audit() (errs []error) {
 			bad(e.rec == nil || !q.leases.has(e.seq), "lane %v: %d is in the window and leased", l.place, e.seq)
 			bad(i == l.win.head || l.win.buf[i-1].seq < e.seq, "lane %v: its window is out of order", l.place)
 		}
-		bad(holes == l.win.holes, "lane %v: its window has %d holes, counted are %d", l.place, holes, l.win.holes)
+		bad(holes == l.win.holes, "lane %v: window has %d holes, but the counter is %d", l.place, holes, l.win.holes)
 	}
 	for _, l := range q.lanes.ring {
-		bad(slices.Contains(lanes, l), "lane %v is in the ring and not there", l.place)
+		bad(slices.Contains(lanes, l), "unknown lane %v is in the ring", l.place)
 	}
 	return append(append(errs, q.auditViews()...), q.auditGroups(lanes)...)
 }
 
-// auditGroups checks who has groups to themselves.
+// auditGroups checks the assignment of message groups to sticky consumers.
 func (q *queue) auditGroups(lanes []*lane) (errs []error) {
 	bad := func(ok bool, format string, args ...any) {
 		if !ok {
@@ -144,7 +142,7 @@ func (q *queue) auditGroups(lanes []*lane) (errs []error) {
 	g := q.dispatch.sticky
 	if g == nil {
 		for _, l := range lanes {
-			bad(!l.inStickyRing && l.holder == nil, "lane %v: its group is somebody's, and there is nobody", l.place)
+			bad(!l.inStickyRing && l.holder == nil, "lane %v is assigned, but there are no sticky consumers", l.place)
 		}
 		return errs
 	}
@@ -154,14 +152,14 @@ func (q *queue) auditGroups(lanes []*lane) (errs []error) {
 		if c := l.holder; c != nil {
 			_, in := g.consumers[c]
 			_, has := c.held[l]
-			bad(in && has, "lane %v: its holder is there: %v, and knows of it: %v", l.place, in, has)
-			bad(g.idle[l.place] == nil, "lane %v: its group is remembered twice", l.place)
+			bad(in && has, "lane %v: holder registered=%v, holder lists the lane=%v", l.place, in, has)
+			bad(g.idle[l.place] == nil, "lane %v: group is both held and idle", l.place)
 			ring = c.ring
 			held++
 		}
-		bad(slices.Contains(ring, l) == l.inStickyRing, "lane %v: has a turn %v", l.place, l.inStickyRing)
+		bad(slices.Contains(ring, l) == l.inStickyRing, "lane %v: inStickyRing=%v disagrees with the ring", l.place, l.inStickyRing)
 		sure := l.atTail || l.win.len() > 0 || l.numReturned > 0
-		bad(l.inStickyRing || l == q.lanes.tail || !sure || !q.lanes.ready(l), "lane %v has something to give a consumer and no turn", l.place)
+		bad(l.inStickyRing || l == q.lanes.tail || !sure || !q.lanes.ready(l), "ready lane %v is not in a sticky ring", l.place)
 		if l.inStickyRing {
 			turns++
 		}
@@ -170,15 +168,15 @@ func (q *queue) auditGroups(lanes []*lane) (errs []error) {
 	for c := range g.consumers {
 		inRings += len(c.ring)
 		held -= len(c.held)
-		bad(c.waiter == nil || c.waiter.list == &q.dispatch.waiters.sticky && !c.waiter.woken, "a consumer waits elsewhere")
+		bad(c.waiter == nil || c.waiter.list == &q.dispatch.waiters.sticky && !c.waiter.woken, "a sticky consumer is in the wrong waiter list")
 	}
-	bad(turns == g.scheduled && turns == inRings, "%d lanes have turns, counted are %d, and in rings %d", turns, g.scheduled, inRings)
-	bad(held == 0, "consumers hold %d lanes less than there are", held)
-	bad(g.order.Len() == len(g.idle) && len(g.idle) <= maxIdleGroups, "%d groups are remembered in order, %d by place", g.order.Len(), len(g.idle))
+	bad(turns == g.scheduled && turns == inRings, "%d lanes are scheduled, but the counter is %d and the rings hold %d", turns, g.scheduled, inRings)
+	bad(held == 0, "%d assigned lanes are not listed by their consumers", held)
+	bad(g.order.Len() == len(g.idle) && len(g.idle) <= maxIdleGroups, "idle groups: %d in the list, %d in the map", g.order.Len(), len(g.idle))
 	return errs
 }
 
-// Groups counts the groups that the loaded queues know consumers of.
+// Groups counts the sticky group assignments in all loaded queues.
 func Groups(e *Engine) int {
 	e.queues.mu.RLock()
 	defer e.queues.mu.RUnlock()
@@ -196,7 +194,7 @@ func Groups(e *Engine) int {
 	return n
 }
 
-// auditViews checks what views know against what is there.
+// auditSelectors checks the waiter lists and selector cursors against the queue's state.
 func (q *queue) auditViews() (errs []error) {
 	bad := func(ok bool, format string, args ...any) {
 		if !ok {
@@ -208,19 +206,19 @@ func (q *queue) auditViews() (errs []error) {
 		n++
 		bad(!w.woken, "a waiter that was woken is in the list")
 	}
-	bad(n == q.dispatch.waiters.plain.n, "%d wait, counted are %d", n, q.dispatch.waiters.plain.n)
+	bad(n == q.dispatch.waiters.plain.n, "%d waiters, but the counter is %d", n, q.dispatch.waiters.plain.n)
 	c := &q.dispatch.waiters.wakeups
-	bad(c.waiters+c.reserved+c.withSelector+c.deferred+c.deferredGroups == 0, "waiters were woken and have not looked: %+v", *c)
-	bad(q.dispatch.selectors.scans == 0 && q.dispatch.selectors.deleted == nil, "%d pages are being judged", q.dispatch.selectors.scans)
+	bad(c.waiters+c.reserved+c.withSelector+c.deferred+c.deferredGroups == 0, "wake-ups are still pending: %+v", *c)
+	bad(q.dispatch.selectors.scans == 0 && q.dispatch.selectors.deleted == nil, "%d selector scans are still running", q.dispatch.selectors.scans)
 	for s, cursors := range q.dispatch.selectors.matches {
 		for _, v := range cursors {
-			bad(q.dispatch.selectors.cursors[v.sel.Text()] == v, "%d matches %q, which is forgotten", s, v.sel.Text())
+			bad(q.dispatch.selectors.cursors[v.sel.Text()] == v, "message %d matches evicted selector %q", s, v.sel.Text())
 		}
-		// Known by its lease or still to be received: never gone.
-		bad(len(cursors) > 0, "%d is kept as a match of nothing", s)
+		// An entry must be removed along with its last match.
+		bad(len(cursors) > 0, "message %d has an empty match list", s)
 	}
 	for text, v := range q.dispatch.selectors.cursors {
-		bad(v.sel.Text() == text, "the view of %q is found by %q", v.sel.Text(), text)
+		bad(v.sel.Text() == text, "the cursor for %q is indexed under %q", v.sel.Text(), text)
 		for w := v.waiters.first; w != nil; w = w.next {
 			bad(!w.woken && w.list == &v.waiters, "a waiter for %q is in a wrong list", text)
 		}
@@ -231,9 +229,9 @@ func (q *queue) auditViews() (errs []error) {
 			bad(cl.inRing && !slices.Contains(v.ring[:i], cl), "%q has a lane twice in its ring", text)
 		}
 		for l, cl := range v.lanes {
-			bad(q.lanes.get(l.place) == l, "%q knows a lane that is not there", text)
+			bad(q.lanes.get(l.place) == l, "%q references an unknown lane", text)
 			bad(!cl.paging && cl.l == l, "%q: lane %v is being paged", text, l.place)
-			bad(cl.inRing || !cl.behind && (q.lanes.fifo() || len(cl.ready)+len(cl.poison) == 0), "%q: lane %v has something to give and no turn", text, l.place)
+			bad(cl.inRing || !cl.behind && (q.lanes.fifo() || len(cl.ready)+len(cl.poison) == 0), "%q: ready lane %v is not in the ring", text, l.place)
 		}
 		for s, i := range q.leases.bySeq.each() {
 			le := &q.leases.slab[i]
@@ -244,13 +242,13 @@ func (q *queue) auditViews() (errs []error) {
 			if q.lanes.fifo() || le.status != leaseReturned || !slices.Contains(q.dispatch.selectors.matches[s], v) {
 				continue
 			}
-			bad(cl != nil && (slices.Contains(cl.ready, posOf(le)) || slices.Contains(cl.poison, posOf(le))), "%q: %d came back and is not known to be ready", text, s)
+			bad(cl != nil && (slices.Contains(cl.ready, posOf(le)) || slices.Contains(cl.poison, posOf(le))), "%q: returned message %d is not listed as ready", text, s)
 		}
 	}
 	return errs
 }
 
-// Views counts the selectors that the loaded queues know.
+// SelectorCursors counts the selector cursors in all loaded queues.
 func Views(e *Engine) int {
 	e.queues.mu.RLock()
 	defer e.queues.mu.RUnlock()

@@ -25,7 +25,7 @@ func openBench(b *testing.B, o storage.Options) *core.Client {
 	return client
 }
 
-// openNode opens an engine that stop closes.
+// openNode opens an engine and returns a client and a function that closes the engine.
 func openNode(b *testing.B, o storage.Options) (client *core.Client, stop func()) {
 	b.Helper()
 	db, boot, err := storage.Open(o)
@@ -105,7 +105,7 @@ func benchCycle(b *testing.B, c *core.Client, batch int) {
 					settle = append(settle, core.Settlement{Receipt: got[j].Receipt})
 				}
 				if errs, err = c.Settle(ctx, names[i%queues], settle, errs[:0]); err != nil {
-					if ctx.Err() == nil { // else others have settled enough
+					if ctx.Err() == nil { // cancellation means the benchmark is done
 						b.Error(err)
 					}
 					return
@@ -150,13 +150,11 @@ func BenchmarkPublishPipelined(b *testing.B) {
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "msg/s")
 }
 
-// deepMessages is how many messages lie in the queue of BenchmarkFIFODeep at the
-// start of each drain.
+// deepMessages is the queue depth at the start of each drain in BenchmarkFIFODeep.
 const deepMessages = 216_000
 
-// BenchmarkFIFODeep receives and deletes, ten by ten, from one deep FIFO queue
-// until it is empty. One operation is one message; -benchtime 216000x is one
-// drain.
+// BenchmarkFIFODeep drains a deep FIFO queue in batches of ten. One operation is one message, so -benchtime
+// 216000x is one drain.
 func BenchmarkFIFODeep(b *testing.B) {
 	for _, d := range []deepQueue{
 		{name: "groups=1", groups: 1},
@@ -190,8 +188,8 @@ func BenchmarkFIFODeep(b *testing.B) {
 type deepQueue struct {
 	name    string
 	groups  int
-	held    int  // messages that stay in flight until nothing else comes
-	restart bool // before it is drained
+	held    int  // messages kept in flight until no others are ready
+	restart bool // restart the engine before draining
 
 	b      *testing.B
 	dir    string
@@ -199,8 +197,8 @@ type deepQueue struct {
 	stop   func()
 
 	sent, left int
-	toKeep     int               // of the next messages, how many are not deleted yet
-	kept       []core.Settlement // those
+	toKeep     int               // number of upcoming messages to keep in flight
+	kept       []core.Settlement // postponed deletes of the messages kept in flight
 	got        []core.Delivery
 	errs       []error
 }
@@ -234,8 +232,7 @@ func (d *deepQueue) fill() {
 	}
 }
 
-// receive takes up to ten and deletes them. The first ones it keeps until there
-// is nothing else.
+// receive receives and deletes up to ten messages. The first d.held messages are deleted last.
 func (d *deepQueue) receive() int {
 	var err error
 	d.got, err = d.client.Receive(d.b.Context(), "q", core.ReceiveOptions{Max: 10, Visibility: time.Hour}, d.got[:0])

@@ -8,7 +8,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// slowBindings is a store that takes its time to show all bindings.
+// slowBindings is a Store that blocks a scan of all bindings until gate is closed.
 type slowBindings struct {
 	core.Store
 	gate chan struct{}
@@ -21,8 +21,8 @@ func (s *slowBindings) Records(prefix, after string, visit func(name string, val
 	return s.Store.Records(prefix, after, visit)
 }
 
-// A session goes on while the bindings of others are being read: its own are shown,
-// and its memory queue is bound. A publish waits, and reaches both.
+// While the binding table loads, a session can list its own bindings and bind a memory queue. A publish waits
+// for the load and then reaches both queues.
 func TestSessionGoesOnWhileBindingsAreRead(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
 	n.open()
@@ -51,7 +51,7 @@ func TestSessionGoesOnWhileBindingsAreRead(t *testing.T) {
 		t.Errorf("bindings %v, %v", got, err)
 	}
 	if got, err = n.client.Bindings(ctx, "s", "a/#", 10); err != nil || len(got) != 1 || got[0].Filter != "b" {
-		t.Errorf("bindings behind the first %v, %v", got, err)
+		t.Errorf("bindings after the first: %v, %v", got, err)
 	}
 	owner := n.client.NewOwner()
 	if _, err := n.client.DeclareMemory("m", core.QueueConfig{Kind: core.KindMemory}, owner, nil); err != nil {

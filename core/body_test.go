@@ -17,10 +17,10 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// large is a body that is shared by many copies.
+// largeBody returns a body large enough to be shared between copies.
 func large(name string) []byte { return append([]byte(name+" "), bytes.Repeat([]byte("x"), 1000)...) }
 
-// fanned opens a node with standard queues that are bound to "a/#".
+// openFanOut opens a node with standard queues bound to "a/#".
 func fanned(t *testing.T, n *node, queues ...string) {
 	t.Helper()
 	if n.fs == nil {
@@ -44,7 +44,7 @@ func publishTo(t *testing.T, n *node, p core.TopicPublish) core.TopicResult {
 	return out[0]
 }
 
-// epochs returns the counts of the epochs that storage has.
+// segmentCounts returns the reference counts of the stored body segments.
 func epochs(t *testing.T, n *node) (counts []uint64) {
 	t.Helper()
 	err := n.db.Segments(func(_ core.QID, v []byte) bool {
@@ -61,7 +61,7 @@ func epochs(t *testing.T, n *node) (counts []uint64) {
 	return counts
 }
 
-// takeBody receives one message, whose body is wanted, and settles it.
+// takeBody receives one message, checks its body and settles it.
 func takeBody(t *testing.T, n *node, queue string, want []byte, action core.SettleAction) {
 	t.Helper()
 	got, err := n.client.Receive(t.Context(), queue, core.ReceiveOptions{Max: 1, Visibility: time.Minute}, nil)
@@ -74,7 +74,7 @@ func takeBody(t *testing.T, n *node, queue string, want []byte, action core.Sett
 	}
 }
 
-// putsOf counts the bodies that a Change puts, and the bytes of its edits.
+// putCounter counts the shared bodies and value bytes written by Changes.
 type putsOf struct{ bodies, bytes atomic.Int64 }
 
 func (p *putsOf) watch(n *node) {
@@ -104,15 +104,15 @@ func TestLargeBodyOfAFanOutIsStoredOnce(t *testing.T) {
 		if got := epochs(t, n); !slices.Equal(got, []uint64{6}) {
 			t.Errorf("references are %v, want 6", got)
 		}
-		takeBody(t, n, "q0", body, core.SettleDelete) // from the window
+		takeBody(t, n, "q0", body, core.SettleDelete) // served from the window
 		takeBody(t, n, "q1", body, core.SettleRelease)
-		takeBody(t, n, "q1", body, core.SettleDelete) // read again
+		takeBody(t, n, "q1", body, core.SettleDelete) // reread from storage
 		n.close()
 		n.open()
-		takeBody(t, n, "q2", body, core.SettleDelete) // from a page
+		takeBody(t, n, "q2", body, core.SettleDelete) // served by a page read
 		got, _, err := n.client.Peek(t.Context(), "q3", core.PeekPos{}, 10)
 		if err != nil || len(got) != 1 || !bytes.Equal(got[0].Body, body) {
-			t.Errorf("q3 shows %v, %v", got, err)
+			t.Errorf("peek q3 = %v, %v", got, err)
 		}
 		if err := n.client.Purge(t.Context(), "q3"); err != nil {
 			t.Fatal(err)
@@ -127,7 +127,7 @@ func TestLargeBodyOfAFanOutIsStoredOnce(t *testing.T) {
 		takeBody(t, n, "q5", body, core.SettleDelete)
 		time.Sleep(time.Minute)
 		if got := epochs(t, n); len(got) != 0 {
-			t.Errorf("references are %v where there are no messages", got)
+			t.Errorf("reference counts are %v, want none", got)
 		}
 	})
 }
@@ -175,7 +175,7 @@ func TestQueueThatGetsNoCopyDoesNotShare(t *testing.T) {
 	var puts putsOf
 	puts.watch(n)
 	if got := publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: body}}}); got.Matched != 4 || got.Full != 1 {
-		t.Errorf("publish came to %+v", got)
+		t.Errorf("publish result = %+v", got)
 	}
 	if got := puts.bodies.Load(); got != 0 {
 		t.Errorf("%d bodies are shared by three stored queues", got)
@@ -222,7 +222,7 @@ func TestMovesCarrySharedBodiesOver(t *testing.T) {
 		}
 		got, _, err := n.client.Peek(t.Context(), "other", core.PeekPos{}, 1)
 		if err != nil || len(got) != 1 || got[0].AttributeCount() != 1 || !bytes.Equal(got[0].Body, body) {
-			t.Fatalf("other shows %v, %v", got, err)
+			t.Fatalf("peek other = %v, %v", got, err)
 		}
 		takeBody(t, n, "other", body, core.SettleRelease)
 		n.close()
@@ -248,12 +248,12 @@ func TestRetainedValueHasItsBody(t *testing.T) {
 	shown := 0
 	err := n.client.Retained(t.Context(), "a/b", func(_ string, m *core.Stored) bool {
 		if shown++; !bytes.Equal(m.Body, body) {
-			t.Errorf("kept is %.40q", m.Body)
+			t.Errorf("retained body = %.40q", m.Body)
 		}
 		return true
 	})
 	if err != nil || shown != 1 {
-		t.Errorf("%d values are kept, %v", shown, err)
+		t.Errorf("%d retained messages, %v; want 1", shown, err)
 	}
 }
 
@@ -289,7 +289,7 @@ func TestFIFOAndTransactionsShare(t *testing.T) {
 	takeBody(t, n, "b.fifo", second, core.SettleDelete)
 }
 
-// damaged is a Store with other bodies.
+// damaged is a Store that corrupts shared bodies on read.
 type damaged struct {
 	core.Store
 	body func(v []byte) []byte
@@ -315,11 +315,11 @@ func TestDamagedBodyIsNotGiven(t *testing.T) {
 		n.open()
 		got, err := n.client.Receive(t.Context(), "q0", core.ReceiveOptions{Max: 1, Visibility: time.Minute}, nil)
 		if len(got) != 0 || err != nil {
-			t.Errorf("%s: gives %v, %v", name, got, err)
+			t.Errorf("%s: receive = %v, %v", name, got, err)
 		}
 		shown, _, err := n.client.Peek(t.Context(), "q1", core.PeekPos{}, 1)
 		if len(shown) != 0 || err != nil {
-			t.Errorf("%s: shows %v, %v", name, shown, err)
+			t.Errorf("%s: peek = %v, %v", name, shown, err)
 		}
 		if st, err := n.client.Stats(t.Context(), "q0"); err != nil || st.Messages != 1 {
 			t.Errorf("%s: %+v, %v", name, st, err)
@@ -328,7 +328,7 @@ func TestDamagedBodyIsNotGiven(t *testing.T) {
 	}
 }
 
-// lateAnswers is a Committer whose answers can be held back.
+// delayedAcks is a Committer that can hold back its completion callbacks.
 type lateAnswers struct {
 	core.Committer
 	mu      sync.Mutex
@@ -365,8 +365,8 @@ func (l *lateAnswers) release() {
 	l.waiting = nil
 }
 
-// TestEpochThatClosesEmptyIsRemovedOnce: the last reference goes in one Change, and
-// before that is answered the next one closes the epoch.
+// One Change drops a segment's last reference, and the next closes the segment before the first is
+// acknowledged.
 func TestEpochThatClosesEmptyIsRemovedOnce(t *testing.T) {
 	for range 10 {
 		synctest.Test(t, func(t *testing.T) {
@@ -407,8 +407,7 @@ func TestEpochThatClosesEmptyIsRemovedOnce(t *testing.T) {
 	}
 }
 
-// TestReceiptOfAnUnknownMessageDropsItsReference: memory has no lease for the
-// message, only storage knows that it was received.
+// Deleting a message releases its body reference even if its lease exists only in storage.
 func TestReceiptOfAnUnknownMessageDropsItsReference(t *testing.T) {
 	n := &node{t: t, opened: func(e *core.Engine) { core.SetReturnedMax(e, 1) }}
 	fanned(t, n, "q0", "q1", "q2", "q3")

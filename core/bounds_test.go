@@ -8,8 +8,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// TestConfigurationsAreBounded declares and configures queues at the bound of
-// what is kept verbatim, and one byte beyond.
+// Declare and Configure accept tags and attributes of exactly MaxConfigBytes and reject one byte more.
 func TestConfigurationsAreBounded(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		cfg := core.DefaultQueueConfig(core.KindStandard)
@@ -32,13 +31,12 @@ func TestConfigurationsAreBounded(t *testing.T) {
 		cfg = core.DefaultQueueConfig(core.KindStandard)
 		cfg.Redelivery = core.Redelivery{DeadLetterQueue: strings.Repeat("d", core.MaxQueueNameBytes+1), MaxReceives: 1}
 		if _, _, err := n.client.Declare(t.Context(), "s", cfg); !errors.Is(err, core.ErrInvalidConfig) {
-			t.Errorf("declare with a dead-letter queue that no name can have: %v, want ErrInvalidConfig", err)
+			t.Errorf("declare with an overlong dead-letter queue name: %v, want ErrInvalidConfig", err)
 		}
 	})
 }
 
-// TestGrantBoundsAReceive wants a receive to end where the caller has no room,
-// with one message at least, and to leave the others ready.
+// A receive stops when Grant denies more bytes. It returns at least one message and leaves the rest ready.
 func TestGrantBoundsAReceive(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		hundred := text(strings.Repeat("x", 100))
@@ -53,13 +51,13 @@ func TestGrantBoundsAReceive(t *testing.T) {
 				return left >= 0
 			}})
 			if len(got) != c.want {
-				t.Errorf("room for %d bytes: %d messages, want %d", c.room, len(got), c.want)
+				t.Errorf("grant of %d bytes: %d messages, want %d", c.room, len(got), c.want)
 			}
 		}
 	})
 }
 
-// TestRecordsAreBounded puts records at the bounds of names and values, and beyond.
+// Record names and values are accepted up to their size limits and rejected beyond them.
 func TestRecordsAreBounded(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		long, large := strings.Repeat("n", core.MaxRecordNameBytes), make([]byte, core.MaxRecordValueBytes)

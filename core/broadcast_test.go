@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// What many queues get is bounded by what is stored of it, and a memory queue that holds
-// nothing takes a message however much the others hold.
+// The fan-out size limit applies to the bytes actually stored, and an empty memory queue accepts a message
+// regardless of how much the other memory queues hold.
 func TestLargeMessagesReachManyQueues(t *testing.T) {
 	const stored, inMemory = 70, 300
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
@@ -47,7 +47,7 @@ func TestLargeMessagesReachManyQueues(t *testing.T) {
 	for range 10 {
 		got, err := n.client.PublishTopic(ctx, core.TopicPublish{Topic: "t", Messages: []core.Message{{Body: []byte("small")}}}, nil)
 		if err != nil || got[0].Full != inMemory || got[0].Matched != stored+1 {
-			t.Errorf("published beside what is full: %+v, %v", got, err)
+			t.Errorf("publish with full memory queues: %+v, %v", got, err)
 		}
 	}
 	tx := n.client.Begin()

@@ -12,33 +12,27 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// Shared bodies in the ledger of the crash model. At the end of each Change the
-// count of an epoch is the number of records that refer to it, those of removed
-// queues too, and each record has its body.
+// This file models shared bodies in the crash model's ledger. After every Change, a body segment's count must
+// equal the records that reference it, including those of deleted queues, and every referenced body must
+// exist.
 //
-// What was broken once, to see it found: a drop that counts nothing, a dead letter
-// that counts nothing or twice; a record that is read from storage, of which the lease
-// does not learn the epoch; a removed queue whose references are not counted, stay, or
-// stay after a restart; a count that is not written when drops alone touch the epoch; a
-// record that names the body before; a body that is put for each queue, or not read; an
-// epoch that is removed while it takes bodies, with one reference left, or in one run
-// with those around it; one that is never removed, in its process, after a restart, or
-// (by seed 51, others below 20) when it closes empty; a process that goes on with the
-// epoch of another; a queue state that does not count; bodies that are shared from 3
-// copies, 5 copies or 511 bytes on. Tests of body_test.go find what the model does not
-// meet: an epoch that is removed while a later group touches it, a lease that a receipt
-// makes and that does not learn the epoch, and copies that are counted though their
-// queue is full.
+// The model was validated by injecting bugs into reference counting (deletes, dead-lettering, leases loaded
+// from storage, deleted queues, restarts), body reads and writes, segment removal (too early, too wide or
+// never), segment reuse after a restart, and the sharing thresholds. It found a leaked segment that closes
+// empty by seed 51, and the others within 20 seeds.
+//
+// body_test.go covers the cases the model does not reach: removing a segment that a later commit batch
+// touches, a lease rebuilt from a receipt, and copies rejected by a full queue.
 
-// box is an epoch.
+// ledgerSegment models a body segment.
 type box struct {
-	stored bool // its count is
+	stored bool // the reference count has been written
 	count  uint64
-	refs   uint64 // records that refer to it
+	refs   uint64 // number of records that reference the segment
 	bodies map[core.Seq][]byte
 }
 
-// Bounds of what is shared, as FORMAT.md and the package say.
+// Thresholds for sharing a body, as documented in FORMAT.md.
 const (
 	minSharedBytes  = 512
 	minSharedCopies = 4
@@ -63,7 +57,7 @@ func cloneBoxes(of map[core.QID]*box) map[core.QID]*box {
 	return out
 }
 
-// bodyEdit applies an edit of shared bodies.
+// bodyEdit applies an edit to a shared body or body segment.
 func (l *ledger) bodyEdit(e *change.Edit) (err error) {
 	switch e.Kind {
 	case change.EditPutBody:
@@ -72,7 +66,7 @@ func (l *ledger) bodyEdit(e *change.Edit) (err error) {
 			return errors.New("puts a body twice")
 		}
 		if last := slices.Max(append(slices.Collect(maps.Keys(l.boxes)), 0)); last > e.QID {
-			return fmt.Errorf("puts a body behind the begin of epoch %d", last)
+			return fmt.Errorf("writes a body to an old segment after segment %d was opened", last)
 		}
 		b.bodies[e.Seq] = bytes.Clone(e.Value)
 	case change.EditPutSegment:
@@ -81,7 +75,7 @@ func (l *ledger) bodyEdit(e *change.Edit) (err error) {
 		b.count, err = core.DecodeEpoch(e.Value)
 	case change.EditReapSegments:
 		if e.QID > core.QID(e.Seq) {
-			return errors.New("reaps no epoch")
+			return errors.New("reaps an empty segment range")
 		}
 		for epoch, b := range l.boxes {
 			if epoch < e.QID || epoch > core.QID(e.Seq) {
@@ -99,7 +93,7 @@ func (l *ledger) bodyEdit(e *change.Edit) (err error) {
 	return err
 }
 
-// refer takes the reference of a letter that comes, or goes.
+// updateRefs updates the reference count for a message that is added or removed.
 func (l *ledger) refer(m *letter, comes bool) error {
 	if !m.shares {
 		return nil
@@ -116,7 +110,7 @@ func (l *ledger) refer(m *letter, comes bool) error {
 	return nil
 }
 
-// checkBoxes compares the counts with the references.
+// checkSegments compares the stored reference counts with the actual references.
 func (l *ledger) checkBoxes() error {
 	for epoch, b := range l.boxes {
 		if !b.stored || b.count != b.refs {
@@ -126,7 +120,7 @@ func (l *ledger) checkBoxes() error {
 	return nil
 }
 
-// whole returns a record with its body.
+// whole returns the record with its shared body appended, if it has one.
 func (l *ledger) whole(record []byte) ([]byte, error) {
 	epoch, s, ok := core.RecordRef(record)
 	if !ok {
@@ -139,7 +133,7 @@ func (l *ledger) whole(record []byte) ([]byte, error) {
 	return slices.Concat(record, b.bodies[s]), nil
 }
 
-// withBodies returns c with whole records. l has not applied it yet.
+// withBodies returns a copy of c with shared bodies inlined. Call it before applying c.
 func (l *ledger) withBodies(c *change.Change) (*change.Change, error) {
 	var after *ledger
 	shown := &change.Change{Time: c.Time, Edits: slices.Clone(c.Edits)}
@@ -165,8 +159,7 @@ func (l *ledger) withBodies(c *change.Change) (*change.Change, error) {
 	return shown, nil
 }
 
-// checkShared checks that the copies of a publish that c puts share one body if, and
-// only if, it is large and they are many.
+// checkShared checks that the copies of a publish share one body exactly when both thresholds are met.
 func (b *book) checkShared(c *change.Change) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -222,7 +215,7 @@ func (b *book) checkShared(c *change.Change) error {
 	return nil
 }
 
-// readBoxes reads the epochs that storage has, with the bodies that are known.
+// readSegments reads the stored body segments and the bodies listed in known.
 func readBoxes(db *storage.DB, known *ledger) (map[core.QID]*box, error) {
 	found := map[core.QID]*box{}
 	var bad error
@@ -243,21 +236,20 @@ func readBoxes(db *storage.DB, known *ledger) (map[core.QID]*box, error) {
 	for _, r := range known.reaped[max(0, len(known.reaped)-20):] {
 		v, e := db.Body(r.QID, r.Seq)
 		if err = errors.Join(err, e); v != nil {
-			err = errors.Join(err, fmt.Errorf("body %v has come back", r))
+			err = errors.Join(err, fmt.Errorf("deleted body %v reappeared", r))
 		}
 	}
 	return found, errors.Join(err, bad)
 }
 
-// sameBoxes tells whether storage has what the ledger has.
+// sameSegments reports whether the stored segments match the ledger's.
 func sameBoxes(found, want map[core.QID]*box) bool {
 	return maps.EqualFunc(found, want, func(a, b *box) bool {
 		return a.stored == b.stored && a.count == b.count && maps.EqualFunc(a.bodies, b.bodies, bytes.Equal)
 	})
 }
 
-// checkReaped checks that nothing is left of bodies that nobody has but what the
-// open epoch holds. All queues are empty.
+// checkReaped checks that only the open body segment remains. All queues must be empty.
 func (w *world) checkReaped() {
 	w.tap.durably(func(_, l *ledger) {
 		if len(l.boxes) > 1 {

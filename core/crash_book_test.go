@@ -11,54 +11,54 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// book is what the driver of the crash model has done: it justifies what the
-// engine decides. The tap reads it while the driver goes on.
+// history records the crash driver's operations, which must explain every edit the engine makes. The tap
+// reads it concurrently with the driver.
 type book struct {
 	mu       sync.Mutex
-	parcels  map[core.MessageID]*parcel // by each id that it has had
+	parcels  map[core.MessageID]*parcel // indexed by every ID the message has had
 	order    []*parcel
-	endTried map[string]bool // queues that were purged or deleted, or may have been
+	endTried map[string]bool // queues for which a purge or delete was requested
 	txs      map[int]*txPlan
-	sessions map[core.Ref]bool // what was given to sessions
+	sessions map[core.Ref]bool // messages delivered to sessions
 
-	posts      map[core.MessageID]*post // what was published to topics
+	posts      map[core.MessageID]*post // messages published to topics
 	unreliable map[core.MessageID]bool
 	shared     int // publishes whose body was stored once
 }
 
-// parcel is one message of the driver.
+// sentMessage tracks a message sent by the driver.
 type parcel struct {
 	msg    core.Message
-	ids    []core.MessageID // that move tasks have given it
+	ids    []core.MessageID // new IDs assigned by move tasks
 	sentAt int64            // milliseconds
-	queue  string           // that it was sent to
-	tx     int              // 0: none
-	dropOK bool             // its deletion has been asked for
-	lost   bool             // it was refused, a duplicate, or cut off by a crash, or is gone: it must not come
-	buried core.Ref         // where its deletion was answered
+	queue  string           // original destination
+	tx     int              // transaction number, or 0 for none
+	dropOK bool             // a delete was requested
+	lost   bool             // rejected, duplicate, lost in a crash or deleted; must not be stored again
+	buried core.Ref         // location at which its delete was acknowledged
 
-	at          core.Ref // where it was last delivered
-	floor       uint32   // receives there
+	at          core.Ref // location of the last delivery
+	floor       uint32   // highest known receive count at that location
 	leases      []*held  // deliveries, oldest first
-	superseded  bool     // the newest has been followed by one whose answer was cut off
-	sessionLife int      // the life in which a session was given it at p.at, plus one; 0: never
+	superseded  bool     // a delivery the driver did not see may have followed the newest one
+	sessionLife int      // 1 + the restart count when a session received it at that location; 0 if never
 }
 
-// held is one delivery as the driver knows it.
+// heldLease is the driver's record of one delivery.
 type held struct {
 	parcel   *parcel
 	queue    string
 	receipt  core.Receipt
 	handle   string
-	deadline int64 // timed leases, milliseconds
+	deadline int64 // in milliseconds; timed leases only
 	owner    *core.Owner
-	batch    *received // that gave it
-	at       int64     // when it was given, milliseconds, at the latest
+	batch    *received // the receive that delivered it
+	at       int64     // upper bound of the delivery time, in milliseconds
 	over     bool      // settled, released, or lost in a crash
 	pending  bool      // being settled
 }
 
-// txPlan is what a transaction must do together.
+// txPlan lists the operations that a transaction must commit atomically.
 type txPlan struct {
 	sends   []core.MessageID
 	deletes []core.Ref
@@ -71,14 +71,14 @@ func newBook() *book {
 	}
 }
 
-// parcel returns the parcel of an id, nil if the driver has not sent it.
+// message returns the message with the given ID, or nil if the driver did not send it.
 func (b *book) parcel(id core.MessageID) *parcel {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.parcels[id]
 }
 
-// add notes sends that are about to be made.
+// add records messages that are about to be sent.
 func (b *book) add(at int64, ps ...*parcel) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -89,14 +89,14 @@ func (b *book) add(at int64, ps ...*parcel) {
 	}
 }
 
-// toSession notes that r was given to a session.
+// toSession records that r was delivered to a session.
 func (b *book) toSession(r core.Ref) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.sessions[r] = true
 }
 
-// wasInSession tells whether r was ever given to a session.
+// wasInSession reports whether r was ever delivered to a session.
 func (b *book) wasInSession(r core.Ref) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -115,8 +115,7 @@ func (b *book) mayEnd(queue string) {
 	b.endTried[queue] = true
 }
 
-// justify tells whether each message that c puts was sent, and each that it
-// drops has a reason to go: nothing is ever lost.
+// justify checks that every message c stores was sent, and that every deletion has a valid reason.
 func (b *book) justify(c *change.Change, before *ledger) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -135,7 +134,7 @@ func (b *book) justify(c *change.Change, before *ledger) error {
 			err = b.justifyDrop(c, i, before, moved)
 		case change.EditDropQueue:
 			if s := before.shelf(e.QID); s.record != nil && !b.endTried[s.name] {
-				err = errors.New("nobody has asked for it")
+				err = errors.New("queue dropped without a purge or delete request")
 			}
 		}
 		if err != nil {
@@ -165,13 +164,13 @@ func (b *book) justifyPut(c *change.Change, i int, before *ledger, moved map[*pa
 		p = b.ofBody(&s)
 	}
 	if p == nil || p.lost || isNew && moved[p] == nil {
-		return fmt.Errorf("message %v must not come: sent %t", s.ID, p != nil)
+		return fmt.Errorf("unexpected message %v (sent=%t)", s.ID, p != nil)
 	}
 	if err := p.sameAs(&s); err != nil {
 		return err
 	}
 	from := moved[p]
-	delete(moved, p) // it may be put once
+	delete(moved, p) // a moved message may be stored only once
 	if isNew {
 		return b.justifyMoved(p, &s, e, from, before, tasks)
 	}
@@ -186,12 +185,12 @@ func (b *book) justifyPut(c *change.Change, i int, before *ledger, moved map[*pa
 	case target.name != "" && source.cfg.Redelivery.DeadLetterQueue != target.name:
 		return fmt.Errorf("moved from %s to %s, its dead-letter queue is %q", source.name, target.name, source.cfg.Redelivery.DeadLetterQueue)
 	case !sameMessage(source.bodies[from.Ref].whole, e.Value):
-		return errors.New("changed by its move")
+		return errors.New("dead-lettering changed the message")
 	case s.DeadLetter.Source != source.name || s.DeadLetter.Reason == core.DeadLetterNone || s.DeadLetter.FirstAt == 0:
-		return fmt.Errorf("moved with the note %+v", s.DeadLetter)
+		return fmt.Errorf("wrong dead-letter metadata %+v", s.DeadLetter)
 	case s.PriorReceives < source.states[from.Ref].Receives && s.DeadLetter.Reason != core.DeadLetterExpired:
-		// A receive that finds its message expired gives it to nobody, and does not count.
-		return fmt.Errorf("moved after %d receives, the note says %d", source.states[from.Ref].Receives, s.PriorReceives)
+		// A receive that finds the message expired does not deliver it and is not counted.
+		return fmt.Errorf("dead-lettered after %d receives, but PriorReceives is %d", source.states[from.Ref].Receives, s.PriorReceives)
 	}
 	return nil
 }
@@ -201,7 +200,7 @@ func (b *book) justifyDrop(c *change.Change, i int, before *ledger, moved map[*p
 	s := before.shelf(e.QID)
 	m := s.bodies[e.Ref]
 	if m == nil || s.record == nil {
-		return nil // the ledger objects, or it is the reaper
+		return nil // either a reaper deletion or an error that the ledger reports
 	}
 	if m.copy {
 		return b.justifyLoss(m, c, i, s)
@@ -228,7 +227,7 @@ func (b *book) justifyDrop(c *change.Change, i int, before *ledger, moved map[*p
 	return nil
 }
 
-// checkWhole checks that a transaction is in one Change, all of it.
+// checkAtomic checks that each transaction is entirely contained in one Change.
 func (b *book) checkWhole(c *change.Change, after *ledger) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -252,14 +251,14 @@ func (b *book) checkWhole(c *change.Change, after *ledger) error {
 		}
 		for _, r := range plan.deletes {
 			if after.shelf(r.QID).bodies[r] != nil {
-				return fmt.Errorf("transaction %d leaves %v, which it deletes", tx, r)
+				return fmt.Errorf("transaction %d did not delete %v", tx, r)
 			}
 		}
 	}
 	return nil
 }
 
-// sameAs tells whether s is what was sent.
+// sameAs returns an error if s differs from the sent message.
 func (p *parcel) sameAs(s *core.Stored) error {
 	m := &p.msg
 	i, bad := 0, false
@@ -271,7 +270,7 @@ func (p *parcel) sameAs(s *core.Stored) error {
 	})
 	if bad || i != len(m.Attributes) || !bytes.Equal(s.Body, m.Body) || string(s.Group) != m.Group || s.Priority != m.Priority ||
 		s.Origin != m.Origin || string(s.TraceParent) != m.TraceParent || string(s.ContentType) != m.ContentType {
-		return fmt.Errorf("message %v is not as it was sent", s.ID)
+		return fmt.Errorf("message %v differs from the one sent", s.ID)
 	}
 	return nil
 }

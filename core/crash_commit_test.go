@@ -9,14 +9,13 @@ import (
 	"github.com/leasemq/broker/core/clock"
 )
 
-// failing is a committer that commits nothing.
+// failing is a Committer that fails every commit.
 type failing struct{ err error }
 
 func (f failing) Submit(_ *change.Change, done func(change.Pos, error)) { go done(0, f.err) }
 
-// TestCommitOfAFailedGroupIsNoSuccess: an operation that waits for what an
-// earlier one has decided, such as a duplicate send, may ask for it only after it
-// has failed.
+// An operation that depends on an earlier commit batch, such as a duplicate send, must see the failure even
+// if it looks up the batch after it has failed.
 func TestCommitOfAFailedGroupIsNoSuccess(t *testing.T) {
 	life := newLifecycle(slog.New(slog.DiscardHandler), nil)
 	seq := newSequencer(life, clock.New(0, life.log), new(eventBus), MakeSeq(1))
@@ -29,14 +28,14 @@ func TestCommitOfAFailedGroupIsNoSuccess(t *testing.T) {
 	n, done := g.n, g.done
 	seq.end()
 	if err := done.wait(); !errors.Is(err, ErrStopped) {
-		t.Errorf("the group ended with %v, want ErrStopped", err)
+		t.Errorf("batch error = %v, want ErrStopped", err)
 	}
 	life.work.Wait()
 	late := seq.commitOf(n)
 	if late == nil {
-		t.Fatal("the group counts as durable")
+		t.Fatal("the failed batch is reported as durable")
 	}
 	if err := late.wait(); !errors.Is(err, ErrStopped) {
-		t.Errorf("asked for later it ended with %v, want ErrStopped", err)
+		t.Errorf("late lookup error = %v, want ErrStopped", err)
 	}
 }

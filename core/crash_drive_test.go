@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// step does one thing at random.
+// step performs one random action.
 func (w *world) step() {
 	switch n := w.rng.IntN(1000); {
 	case n < 12:
@@ -40,7 +40,7 @@ func (w *world) step() {
 	w.harvest()
 }
 
-// operate does one operation on messages.
+// operate performs one random queue operation.
 func (w *world) operate(awaited bool) {
 	switch n := w.rng.IntN(100); {
 	case n < 38:
@@ -73,7 +73,7 @@ func (w *world) sleep() {
 	time.Sleep(d)
 }
 
-// newParcel makes a message that tells its id in its body.
+// newMessage returns a random message whose body starts with its ID.
 func (w *world) newParcel(y *yard) *parcel {
 	var id core.MessageID
 	binary.BigEndian.PutUint64(id[:], w.rng.Uint64())
@@ -108,8 +108,7 @@ func (w *world) newParcel(y *yard) *parcel {
 	return &parcel{msg: m, queue: y.name}
 }
 
-// dedupKey is what the deduplication id of m is unique by, empty on queues
-// without.
+// dedupKey returns the deduplication key of m, or "" if the queue does not deduplicate.
 func (y *yard) dedupKey(m *core.Message) string {
 	if y.cfg.Kind != core.KindFIFO {
 		return ""
@@ -144,7 +143,7 @@ func (w *world) send(y *yard, n int, awaited bool) {
 	})
 }
 
-// together notes that sends and deletes are one Change.
+// expectAtomic records that the sends and deletes must commit in one Change.
 func (w *world) together(ps []*parcel, deletes []core.Ref) {
 	w.txs++
 	plan := &txPlan{deletes: deletes}
@@ -157,7 +156,7 @@ func (w *world) together(ps []*parcel, deletes []core.Ref) {
 	w.book.mu.Unlock()
 }
 
-// sent takes the answer to sends that were decided at the given time.
+// sent checks the result of sends issued at the given time.
 func (w *world) sent(y *yard, ps []*parcel, out []core.Published, err error, at int64) {
 	switch {
 	case errors.Is(err, core.ErrStopped):
@@ -193,7 +192,7 @@ func (w *world) sentOne(y *yard, p *parcel, pub *core.Published, at int64, durab
 	if pub.Duplicate {
 		p.lost = true
 		if first == nil || first.id != pub.ID {
-			return fmt.Errorf("called a duplicate of %v, the first send was %+v", pub.ID, first)
+			return fmt.Errorf("reported as a duplicate of %v, but the first send was %+v", pub.ID, first)
 		}
 		return isDurable(durable, head, first.id)
 	}
@@ -204,7 +203,7 @@ func (w *world) sentOne(y *yard, p *parcel, pub *core.Published, at int64, durab
 		y.dedup = append(y.dedup, dedupSend{key: key, id: p.msg.ID, at: at})
 	}
 	if pub.ID != p.msg.ID {
-		return fmt.Errorf("answered with id %v", pub.ID)
+		return fmt.Errorf("acknowledged with ID %v", pub.ID)
 	}
 	if ref, ok := durable.where[pub.ID]; ok && ref.Seq != pub.Seq && durable.shelf(ref.QID).name == y.name {
 		return fmt.Errorf("answered with sequence %d, stored at %v", pub.Seq, ref)
@@ -212,8 +211,7 @@ func (w *world) sentOne(y *yard, p *parcel, pub *core.Published, at int64, durab
 	return isDurable(durable, head, p.msg.ID)
 }
 
-// isDurable tells whether a message is stored for good, or has been and is being
-// dropped again.
+// isDurable returns an error if the message has been submitted but is not yet durable.
 func isDurable(durable, head *ledger, id core.MessageID) error {
 	_, stored := durable.where[id]
 	ref, submitted := head.where[id]
@@ -223,8 +221,7 @@ func isDurable(durable, head *ledger, id core.MessageID) error {
 	return nil
 }
 
-// churn takes many messages through a queue, so that it is read by pages and its
-// hints move.
+// churn passes enough messages through a queue to cause page reads and advance its scan hints.
 func (w *world) churn(y *yard) {
 	for range 20 {
 		w.send(y, 90, w.chance(50))
@@ -233,7 +230,7 @@ func (w *world) churn(y *yard) {
 	}
 }
 
-// receive receives with timed leases, or for an owner.
+// receive receives with timed leases, or with session leases if owner is set.
 func (w *world) receive(y *yard, most int, awaited bool, owner *core.Owner) {
 	o := core.ReceiveOptions{Max: most, Owner: owner}
 	o.Visibility = pick(w.rng, -1, -1, 200*time.Millisecond, 5*time.Second, 20*time.Second)
@@ -280,25 +277,24 @@ func (w *world) receive(y *yard, most int, awaited bool, owner *core.Owner) {
 	})
 }
 
-// selectsPriority tells whether a selector takes a priority, which is all that those
-// of this test ask for.
+// selectsPriority reports whether s matches the priority, the only field this test's selectors use.
 func selectsPriority(s *selector.Selector, priority uint8) bool {
 	return s.Match(func(string) (selector.Value, bool) { return selector.Int(int64(priority)), true })
 }
 
-// received is the circumstances of a receive.
+// received holds the context of a receive call.
 type received struct {
 	yard     *yard
 	o        *core.ReceiveOptions
 	launched int64
-	racy     bool // other receives may have been decided since it was launched
+	racy     bool // other receives may have run concurrently
 }
 
-// received checks a delivery and notes the lease.
+// received checks a delivery and records its lease.
 func (w *world) received(r *received, d *core.Delivery) error {
 	p := w.book.parcel(d.ID)
 	if p == nil {
-		return errors.New("nobody has sent it")
+		return errors.New("message was never sent")
 	}
 	if err := p.sameAs(&d.Stored); err != nil {
 		return err
@@ -307,7 +303,7 @@ func (w *world) received(r *received, d *core.Delivery) error {
 	w.note("  got %v of %s, receive %d, until %d", ref, d.Body[:8], d.State.Receives, d.State.VisibleAt)
 	switch {
 	case p.buried == ref:
-		return errors.New("its deletion was answered")
+		return errors.New("delivered after its delete was acknowledged")
 	case r.o.Selector != nil && !selectsPriority(r.o.Selector, d.Priority):
 		return fmt.Errorf("priority %d is not selected by %q", d.Priority, r.o.Selector.Text())
 	case d.ExpiresAt != 0 && d.ExpiresAt <= r.launched:
@@ -315,13 +311,13 @@ func (w *world) received(r *received, d *core.Delivery) error {
 	case ref.Place.Kind == core.PlaceDelayed && int64(ref.Place.N) > w.engine.Now():
 		return fmt.Errorf("it is not due before %d", ref.Place.N)
 	case d.State.Receives > 1 && !d.Redelivered:
-		return fmt.Errorf("receive %d is not called a redelivery", d.State.Receives)
+		return fmt.Errorf("receive %d is not flagged as redelivered", d.State.Receives)
 	}
 	if p.at != ref {
 		p.at, p.floor, p.sessionLife = ref, 0, 0
 	}
 	if p.sessionLife != 0 && p.sessionLife != w.life+1 && !d.Redelivered {
-		return errors.New("a session had it before the crash, and this is not called a redelivery")
+		return errors.New("delivered to a session before the crash, but not flagged as redelivered")
 	}
 	if d.State.Receives <= p.floor && !r.racy {
 		return fmt.Errorf("receive %d after receive %d", d.State.Receives, p.floor)
@@ -335,12 +331,12 @@ func (w *world) received(r *received, d *core.Delivery) error {
 	}
 	p.superseded = p.superseded && r.racy
 	if d.State.Receives < p.floor {
-		h.over = true // an older one, whose answer came late
+		h.over = true // an older delivery whose response arrived late
 		p.leases = slices.Insert(p.leases, 0, h)
 		return nil
 	}
 	if h.owner != nil && !slices.Contains(w.owners, h.owner) {
-		h.over = true // released while the answer was on its way
+		h.over = true // the session ended while the response was in flight
 	}
 	p.floor = d.State.Receives
 	p.leases = append(p.leases, h)
@@ -351,25 +347,25 @@ func (w *world) received(r *received, d *core.Delivery) error {
 	return nil
 }
 
-// checkLease checks what must be durable before a delivery is shown, and that
-// no live session holds the message or, on FIFO queues, its group.
+// checkLease checks that the state a delivery depends on is durable, and that no live session holds the
+// message or, on a FIFO queue, its group.
 func (w *world) checkLease(r *received, p *parcel, d *core.Delivery) (err error) {
 	ref, cfg := d.Receipt.Ref, &r.yard.cfg
 	w.tap.durably(func(durable, head *ledger) {
 		if head.where[d.ID] == ref && durable.where[d.ID] != ref {
-			err = errors.New("it is shown before it is durable")
+			err = errors.New("delivered before it was durable")
 			return
 		}
 		s := durable.shelf(ref.QID)
 		if s.bodies[ref] == nil || s.state == nil {
-			return // dropped since
+			return // deleted since the delivery
 		}
 		if st := s.states[ref]; r.o.Owner == nil && (cfg.Marks == core.MarksSync || cfg.Kind == core.KindFIFO) && st.Receives < d.State.Receives {
-			err = fmt.Errorf("receive %d is shown before its mark is durable", d.State.Receives)
+			err = fmt.Errorf("receive %d returned before its delivery record was durable", d.State.Receives)
 		}
 		st, bad := core.DecodeQueueState(s.state)
 		if bad != nil || r.o.Owner != nil && st.Watermark <= ref.Seq {
-			err = fmt.Errorf("a session is given it, the durable watermark is %d, %w", st.Watermark, bad)
+			err = fmt.Errorf("delivered to a session beyond the durable watermark %d: %w", st.Watermark, bad)
 		}
 	})
 	if err != nil {
@@ -434,7 +430,7 @@ func (w *world) endQueue(y *yard, purge, awaited bool) {
 	})
 }
 
-// ended takes the answer to a purge or deletion.
+// ended checks the state after an acknowledged purge or delete.
 func (w *world) ended(y *yard, purge bool) {
 	y.exists, y.dedup = purge, nil
 	w.book.mu.Lock()
@@ -443,7 +439,7 @@ func (w *world) ended(y *yard, purge bool) {
 	w.tap.durably(func(l, _ *ledger) {
 		qid, ok := l.names[y.name]
 		if ok != purge {
-			w.failf("end %s: after it was answered its name stands for %d", y.name, qid)
+			w.failf("purge or delete %s: name maps to incarnation %d afterward", y.name, qid)
 		}
 		for _, p := range w.book.order {
 			if h := p.newest(); h != nil && h.queue == y.name && h.receipt.Ref.QID != qid {
@@ -453,7 +449,7 @@ func (w *world) ended(y *yard, purge bool) {
 	})
 }
 
-// revive creates what was deleted.
+// recreateQueue declares one deleted queue again.
 func (w *world) revive() {
 	for _, y := range w.yards {
 		if !y.exists {
@@ -463,7 +459,7 @@ func (w *world) revive() {
 	}
 }
 
-// configure changes what may be changed at any time.
+// configure randomly changes the visibility timeout and receive limit.
 func (w *world) configure(y *yard, awaited bool) {
 	if !y.exists {
 		return
@@ -492,7 +488,7 @@ func (w *world) configure(y *yard, awaited bool) {
 			return
 		}
 		if n != y.configs {
-			return // changed again since
+			return // superseded by a later Configure
 		}
 		y.cfg = q.Config
 		w.tap.durably(func(l, _ *ledger) {

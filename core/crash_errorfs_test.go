@@ -21,18 +21,18 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// faultsVariable makes the test process be the one that fails.
+// faultsVariable is the environment variable that marks the fault-injection subprocess.
 const faultsVariable = "CORE_TEST_FAULTS"
 
-// patience bounds what must not take for ever.
+// hangTimeout is how long an operation may take before it counts as hung.
 const patience = 30 * time.Second
 
-// mishap fails the n-th operation that match takes, and all later ones.
+// faultCase fails the nth matching file operation and all later ones.
 type mishap struct {
 	name  string
 	match func(op errorfs.Op) bool
-	step  int // between two n that are tried
-	least int // so many of them must stop a node
+	step  int // increment of n between runs
+	least int // minimum number of runs that must stop the engine
 }
 
 func mishaps() []mishap {
@@ -55,9 +55,8 @@ func mishaps() []mishap {
 	}
 }
 
-// TestFailedStorageStopsTheEngine fails writes and fsyncs under a busy engine.
-// Storage stops goroutines for good when that happens: hence a process of its
-// own.
+// TestFailedStorageStopsTheEngine fails writes and fsyncs under load. It runs in a subprocess because storage
+// blocks goroutines permanently after such a failure.
 func TestFailedStorageStopsTheEngine(t *testing.T) {
 	if os.Getenv(faultsVariable) == "" {
 		cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=5m")
@@ -70,14 +69,14 @@ func TestFailedStorageStopsTheEngine(t *testing.T) {
 	for _, f := range mishaps() {
 		stopped := 0
 		if (raceEnabled || testing.Short()) && f.step > 1 {
-			f.step, f.least = 3*f.step, max(f.least/3, 1) // each takes long there
+			f.step, f.least = 3*f.step, max(f.least/3, 1) // fewer runs, to save time
 		}
 		for n := 1; failsAt(t, f, n); n += f.step {
 			stopped++
 		}
 		t.Logf("%s: stopped %d nodes", f.name, stopped)
 		if stopped < f.least {
-			t.Errorf("%s: only %d nodes were stopped: the test does not test", f.name, stopped)
+			t.Errorf("%s: only %d runs stopped the engine, too few for coverage", f.name, stopped)
 		}
 	}
 	if t.Failed() {
@@ -87,7 +86,7 @@ func TestFailedStorageStopsTheEngine(t *testing.T) {
 	os.Exit(0)
 }
 
-// injector fails operations once it is on.
+// injector fails file operations while enabled.
 type injector struct {
 	mishap
 	n int
@@ -114,7 +113,7 @@ func (i *injector) MaybeError(op errorfs.Op) error {
 	return nil
 }
 
-// failing tells whether anything has been made to fail.
+// failing reports whether a fault has been injected.
 func (i *injector) failing() bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -127,8 +126,7 @@ func (i *injector) set(on bool) {
 	i.on = on
 }
 
-// faulty wraps fs like errorfs.Wrap, and the log files that are used again, which
-// errorfs leaves as they are.
+// faulty extends errorfs.Wrap to recycled log files, which errorfs does not wrap.
 type faulty struct {
 	*errorfs.FS
 	inject errorfs.Injector
@@ -145,24 +143,23 @@ func (f *faulty) ReuseForWrite(oldname, newname string, category vfs.DiskWriteCa
 	})), nil
 }
 
-// load is what producers and consumers were answered.
+// load runs producers and consumers and records their results.
 type load struct {
 	client *core.Client
 	failed <-chan struct{}
 
 	mu       sync.Mutex
-	sent     map[string]bool // body: answered
-	deleted  map[string]bool // body: answered
-	accepted int             // asynchronous sends
-	called   int             // their answers
-	unasked  error           // an answer that there should not be
-	lease    core.Settlement // a deletion without a success
-	queue    string          // of lease
-	dedup    core.Message    // a send to the FIFO queue without a success
+	sent     map[string]bool // by body: whether the send was acknowledged
+	deleted  map[string]bool // by body: whether the delete was acknowledged
+	accepted int             // asynchronous sends accepted
+	called   int             // asynchronous send callbacks invoked
+	unasked  error           // first unexpected error
+	lease    core.Settlement // a delete that failed
+	queue    string          // queue of the failed delete
+	dedup    core.Message    // a FIFO send that failed
 }
 
-// failsAt runs a node whose n-th matching operation fails, and tells whether it
-// came as far.
+// failsAt runs a node whose nth matching operation fails, and reports whether the engine stopped.
 func failsAt(t *testing.T, f mishap, n int) bool {
 	fs := vfs.NewCrashableMem()
 	inject := &injector{mishap: f, n: n}
@@ -208,13 +205,13 @@ func failsAt(t *testing.T, f mishap, n int) bool {
 	})
 	noneLeft(t)
 	if l.called != l.accepted {
-		t.Errorf("%s, n=%d: %d asynchronous sends were accepted, %d answered", f.name, n, l.accepted, l.called)
+		t.Errorf("%s, n=%d: %d asynchronous sends were accepted, %d completed", f.name, n, l.accepted, l.called)
 	}
 	l.survivors(t, n, crashed, quiet)
 	return stopped
 }
 
-// within runs f, which must end.
+// within runs f. If f hangs, it dumps all stacks and exits.
 func within(t *testing.T, what string, f func()) {
 	t.Helper()
 	done := make(chan struct{})
@@ -226,12 +223,12 @@ func within(t *testing.T, what string, f func()) {
 	case <-done:
 	case <-time.After(patience):
 		stacks := make([]byte, 1<<20)
-		fmt.Printf("%s does not end\n%s\n", what, stacks[:runtime.Stack(stacks, true)])
+		fmt.Printf("%s timed out\n%s\n", what, stacks[:runtime.Stack(stacks, true)])
 		os.Exit(1)
 	}
 }
 
-// noneLeft checks that no goroutine of the engine is left.
+// checkNoLeaks checks that all engine goroutines have exited.
 func noneLeft(t *testing.T) {
 	t.Helper()
 	var left string
@@ -247,10 +244,10 @@ func noneLeft(t *testing.T) {
 			return
 		}
 	}
-	t.Errorf("a goroutine is left:\n%s", left)
+	t.Errorf("leaked goroutine:\n%s", left)
 }
 
-// run works until the node fails, or long enough to come by all faults.
+// run generates load until the node fails, or long enough to reach every fault.
 func (l *load) run() {
 	const rounds = 100
 	var work sync.WaitGroup
@@ -282,7 +279,7 @@ func (l *load) run() {
 	consumers.Go(func() {
 		_, err := l.client.Receive(ctx, "idle", core.ReceiveOptions{Max: 1, Wait: 12 * time.Hour}, nil)
 		if !errors.Is(err, core.ErrStopped) && !errors.Is(err, context.Canceled) {
-			l.complain(fmt.Errorf("a parked receive was answered with %w", err))
+			l.complain(fmt.Errorf("a waiting receive returned %w", err))
 		}
 	})
 	work.Wait()
@@ -304,7 +301,7 @@ func (l *load) complain(err error) {
 	}
 }
 
-// send sends a message and tells whether the node goes on.
+// send sends a message and reports whether it succeeded.
 func (l *load) send(id string, fifo bool) bool {
 	queue, m := "std", core.Message{Body: []byte(id + strings.Repeat(" ", 600)), Delay: -1}
 	if fifo {
@@ -320,7 +317,7 @@ func (l *load) send(id string, fifo bool) bool {
 	return l.goesOn(err)
 }
 
-// shouldContinue tells whether err is none. l.mu is held.
+// succeeded reports whether err is nil, and records unexpected errors. The caller holds l.mu.
 func (l *load) goesOn(err error) bool {
 	if err != nil && !errors.Is(err, core.ErrStopped) && l.unasked == nil {
 		l.unasked = fmt.Errorf("got %w, want ErrStopped", err)
@@ -349,7 +346,7 @@ func (l *load) sendAsync(id string) bool {
 	return l.goesOn(err)
 }
 
-// consume takes messages of a queue and deletes most of them.
+// consume receives messages and deletes most of them.
 func (l *load) consume(queue string, ended <-chan struct{}) bool {
 	ds, err := l.client.Receive(context.Background(), queue, core.ReceiveOptions{Max: 5, Visibility: time.Hour, Wait: 5 * time.Millisecond}, nil)
 	for i := range ds {
@@ -360,7 +357,7 @@ func (l *load) consume(queue string, ended <-chan struct{}) bool {
 		s := core.Settlement{Receipt: ds[i].Receipt}
 		l.mu.Lock()
 		if !l.deleted[id] {
-			l.deleted[id] = false // asked for
+			l.deleted[id] = false // requested but not yet acknowledged
 		}
 		l.mu.Unlock()
 		var errs []error
@@ -389,7 +386,7 @@ func (l *load) consume(queue string, ended <-chan struct{}) bool {
 	}
 }
 
-// later checks that a node that has failed answers nothing but that.
+// checkStopped checks that every operation on a failed node returns ErrStopped.
 func (l *load) later(t *testing.T, n int, e *core.Engine) {
 	ctx, c := context.Background(), l.client
 	cfg := core.DefaultQueueConfig(core.KindStandard)
@@ -440,7 +437,7 @@ func (l *load) later(t *testing.T, n int, e *core.Engine) {
 	}
 }
 
-// survivors opens what a crash leaves of the files: no answer was false.
+// checkRecovery reopens the crashed files and checks that every acknowledged operation survived.
 func (l *load) survivors(t *testing.T, n int, fs vfs.FS, quiet *slog.Logger) {
 	t.Helper()
 	db, boot, err := storage.Open(storage.Options{Dir: "data", FS: fs, Logger: quiet})
@@ -472,11 +469,11 @@ func (l *load) survivors(t *testing.T, n int, fs vfs.FS, quiet *slog.Logger) {
 		gone, asked := l.deleted[id]
 		switch {
 		case answered && !asked && found[id] != 1:
-			t.Errorf("n=%d: message %s was sent and is there %d times", n, id, found[id])
+			t.Errorf("n=%d: acknowledged message %s is stored %d times", n, id, found[id])
 		case gone && found[id] != 0:
-			t.Errorf("n=%d: message %s was deleted and is there", n, id)
+			t.Errorf("n=%d: deleted message %s is still stored", n, id)
 		case found[id] > 1:
-			t.Errorf("n=%d: message %s is there %d times", n, id, found[id])
+			t.Errorf("n=%d: message %s is stored %d times", n, id, found[id])
 		}
 	}
 	if err := errors.Join(e.Close(), db.Close()); err != nil {

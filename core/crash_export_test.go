@@ -1,7 +1,6 @@
 package core
 
-// What the crash model, which stands outside with storage, needs to see of the
-// stored forms.
+// This file exports stored-value decoders to the crash model in package core_test.
 
 // DecodeStoredDedup reads a deduplication entry.
 func DecodeStoredDedup(b []byte) (MessageID, error) {
@@ -27,8 +26,8 @@ func DecodeStoredBinding(name string, v []byte) (Binding, QID, error) {
 	return b.Binding, b.id, nil
 }
 
-// LeaseGrainMS is how late a lease may end.
+// LeaseTickMS is the maximum delay of a lease's expiry.
 const LeaseGrainMS = leaseTickMS
 
-// MarkDeferMS is how long a session lease may lack its state record.
+// RecordDeferMS is how long a session lease may go without a delivery record.
 const MarkDeferMS = recordDeferMS

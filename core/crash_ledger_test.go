@@ -11,23 +11,22 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// ledger is the reference of the crash model: what storage must hold after a
-// number of Changes. It applies their edits to maps and knows nothing else.
+// ledger is the crash model's reference storage. It applies the edits of each Change to plain maps.
 type ledger struct {
-	queues  map[core.QID]*shelf // with what awaits removal
+	queues  map[core.QID]*shelf // includes incarnations awaiting the reaper
 	names   map[string]core.QID
 	reaps   map[core.QID]bool
 	dedup   map[dedupRow][]byte
 	records map[string][]byte
-	where   map[core.MessageID]core.Ref // each message, in the one queue that it lies in
+	where   map[core.MessageID]core.Ref // location of each message, except topic copies
 	boxes   map[core.QID]*box
-	reaped  []core.Ref // bodies that have gone; QID is the epoch
+	reaped  []core.Ref // deleted shared bodies; QID identifies the segment
 	time    int64
 }
 
-// shelf is what lies in one incarnation of a queue.
+// ledgerQueue holds the contents of one queue incarnation.
 type shelf struct {
-	record []byte // nil: the incarnation has ended
+	record []byte // nil once the queue is purged or deleted
 	name   string
 	id     core.QID
 	cfg    core.QueueConfig
@@ -37,26 +36,26 @@ type shelf struct {
 	states map[core.Ref]mark
 }
 
-// letter is one stored message.
+// ledgerMessage is a stored message.
 type letter struct {
 	record  []byte
 	id      core.MessageID
 	at      int64
 	expires int64
 	counted int64
-	copy    bool // of what was published to a topic; others lie in one queue alone
+	copy    bool // a topic copy, whose ID may appear in several queues
 
-	shares bool   // its body lies elsewhere
+	shares bool   // the body is stored in a body segment
 	whole  []byte // the record with the body
 	epoch  core.QID
 	body   core.Seq
 }
 
-// mark is a state record, with what rule 4 asks about it.
+// ledgerDelivery is a delivery record plus the write history needed to check the SingleDelete invariant.
 type mark struct {
 	core.MessageState
 	sets int
-	term uint32 // of the process that made the first SET
+	term uint32 // term of the process that first wrote the record
 }
 
 type dedupRow struct {
@@ -95,8 +94,8 @@ func (l *ledger) shelf(q core.QID) *shelf {
 	return s
 }
 
-// apply applies one Change of the process that has the given term. An error is
-// an edit that breaks the contract.
+// apply applies a Change made in the given term. It returns an error if an edit violates the storage
+// contract.
 func (l *ledger) apply(c *change.Change, term uint32) error {
 	if c.Time < l.time {
 		return fmt.Errorf("time goes back from %d to %d", l.time, c.Time)
@@ -167,7 +166,7 @@ func (l *ledger) putMessage(s *shelf, e *change.Edit) error {
 		return err
 	}
 	if at, ok := l.where[stored.ID]; ok && len(stored.Topic) == 0 {
-		return fmt.Errorf("message %v lies in %v as well", stored.ID, at)
+		return fmt.Errorf("message %v is already stored at %v", stored.ID, at)
 	}
 	m := &letter{record: bytes.Clone(e.Value), whole: bytes.Clone(whole), id: stored.ID, at: stored.EnqueuedAt, expires: stored.ExpiresAt, counted: int64(len(stored.Body)), copy: len(stored.Topic) > 0}
 	stored.Attributes(func(a core.Attribute) bool {
@@ -220,7 +219,7 @@ func (l *ledger) catalogEdit(s *shelf, e *change.Edit) (err error) {
 		delete(l.reaps, e.QID)
 	case change.EditReapQueue:
 		if s.record != nil {
-			return errors.New("reaps a queue that lives")
+			return errors.New("reaps a live queue")
 		}
 		for r, m := range s.bodies {
 			if m.shares {
@@ -240,8 +239,8 @@ func (l *ledger) catalogEdit(s *shelf, e *change.Edit) (err error) {
 	return err
 }
 
-// check checks what must be true of each queue that c touches, at the end of
-// any Change: a crash may come right behind it.
+// check verifies the invariants of every queue that c touches. They must hold after every Change, because a
+// crash can follow any of them.
 func (l *ledger) check(c *change.Change) error {
 	touched := map[core.QID]bool{}
 	for i := range c.Edits {
@@ -264,12 +263,12 @@ func (l *ledger) checkQueue(qid core.QID) error {
 	s := l.shelf(qid)
 	if s.record == nil {
 		if n := len(s.bodies) + len(s.states) + len(s.lanes); n > 0 && !l.reaps[qid] {
-			return fmt.Errorf("keys of an ended incarnation await no removal: %d messages, states %v, lanes %v", len(s.bodies), s.states, s.lanes)
+			return fmt.Errorf("ended incarnation is not marked for reaping: %d messages, states %v, lanes %v", len(s.bodies), s.states, s.lanes)
 		}
 		return nil
 	}
 	if l.names[s.name] != qid {
-		return fmt.Errorf("its name stands for %d", l.names[s.name])
+		return fmt.Errorf("name maps to incarnation %d", l.names[s.name])
 	}
 	for r := range s.states {
 		if s.bodies[r] == nil {
@@ -295,7 +294,7 @@ func (l *ledger) checkQueue(qid core.QID) error {
 	return s.checkLanes()
 }
 
-// checkCounts recounts what the queue state counts.
+// checkCounts compares the queue state's counters with a recount.
 func (s *shelf) checkCounts(st *core.QueueState) error {
 	var want core.QueueState
 	oldest := int64(0)
@@ -321,12 +320,12 @@ func (s *shelf) checkCounts(st *core.QueueState) error {
 			st.Messages, st.Bytes, st.Received, st.Delayed, st.Shared, want.Messages, want.Bytes, want.Received, want.Delayed, want.Shared)
 	}
 	if oldest != 0 && (st.OldestAt == 0 || st.OldestAt > oldest) || oldest == 0 && st.OldestAt != 0 {
-		return fmt.Errorf("state says that the oldest is of %d, it is of %d", st.OldestAt, oldest)
+		return fmt.Errorf("OldestAt is %d, but the oldest message was enqueued at %d", st.OldestAt, oldest)
 	}
 	return nil
 }
 
-// checkCursors checks rule 1: below a cursor all messages have a state record.
+// checkCursors checks that every message below a cursor has a delivery record.
 func (s *shelf) checkCursors(st *core.QueueState) error {
 	for r := range s.bodies {
 		if _, ok := s.states[r]; ok {
@@ -359,8 +358,7 @@ func (s *shelf) checkCursors(st *core.QueueState) error {
 	return nil
 }
 
-// checkLanes checks that a lane has a record exactly as long as it holds
-// messages, with their number.
+// checkLanes checks that every non-empty lane has a record and that each record's count is correct.
 func (s *shelf) checkLanes() error {
 	counts := map[core.Place]int64{}
 	for r := range s.bodies {
@@ -385,7 +383,7 @@ func (s *shelf) checkLanes() error {
 	return nil
 }
 
-// leaving tells whether the next receive of r drops or dead-letters it.
+// leaving reports whether the next receive would drop or dead-letter r.
 func (s *shelf) leaving(r core.Ref, now int64) bool {
 	m, p := s.bodies[r], &s.cfg.Redelivery
 	keep := s.cfg.Retention.Milliseconds()
@@ -393,7 +391,7 @@ func (s *shelf) leaving(r core.Ref, now int64) bool {
 		p.DeadLetterQueue != "" && p.MaxReceives > 0 && int(s.states[r].Failures) >= p.MaxReceives
 }
 
-// given returns what c receives from FIFO queues. l has not applied it yet.
+// delivered returns the FIFO messages that c leases. Call it before applying c.
 func (l *ledger) given(c *change.Change) map[core.Ref]bool {
 	given := map[core.Ref]bool{}
 	for i := range c.Edits {
@@ -408,9 +406,8 @@ func (l *ledger) given(c *change.Change) map[core.Ref]bool {
 	return given
 }
 
-// checkTurns checks that what is received from a FIFO queue is the head of its
-// group: nothing that lies before it is left, or held by an earlier receive.
-// Session leases write their records later, which says nothing about turns.
+// checkFIFOOrder checks that no delivered FIFO message skipped an earlier message of its group. Session
+// leases are exempt because their delivery records are written late.
 func (l *ledger) checkTurns(given map[core.Ref]bool, b *book) error {
 	for r := range given {
 		if b.wasInSession(r) {
@@ -419,7 +416,7 @@ func (l *ledger) checkTurns(given map[core.Ref]bool, b *book) error {
 		s := l.shelf(r.QID)
 		for other := range s.bodies {
 			if other.Place == r.Place && other.Seq < r.Seq && !given[other] && !s.leaving(other, l.time) {
-				return fmt.Errorf("%v is received (%+v) while %v (%+v) of its group is not gone", r, s.states[r], other, s.states[other])
+				return fmt.Errorf("%v (%+v) was delivered ahead of %v (%+v) in the same group", r, s.states[r], other, s.states[other])
 			}
 		}
 	}

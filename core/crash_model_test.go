@@ -12,8 +12,8 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// TestCrashModel runs the crash model on many seeds. LEASEMQ_SEED runs one of
-// them, LEASEMQ_SEEDS another number, or new ones until a time is over.
+// TestCrashModel runs the crash model with many seeds. LEASEMQ_SEED selects a single seed. LEASEMQ_SEEDS sets
+// the number of seeds, or a duration for which to run random ones.
 func TestCrashModel(t *testing.T) {
 	trace := 60
 	if os.Getenv("LEASEMQ_SEED") != "" {
@@ -28,8 +28,7 @@ func TestCrashModel(t *testing.T) {
 	}
 }
 
-// TestCrashModelFindsMissingFsyncs: a model that finds nothing in a store that
-// does not fsync would find nothing at all.
+// This validates the model itself: it must detect data loss in a store that never calls fsync.
 func TestCrashModelFindsMissingFsyncs(t *testing.T) {
 	const seeds = 5
 	for seed := range uint64(seeds) {

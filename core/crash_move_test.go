@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// movesPrefix begins the names of the records of move tasks.
+// movesPrefix is the name prefix of move task records.
 const movesPrefix = "move/"
 
 // move starts a move task, most often out of a dead-letter queue, or cancels the
@@ -37,7 +37,7 @@ func (w *world) move(awaited bool) {
 	var t core.MoveTask
 	var err error
 	w.note("move %+v awaited=%t", o, awaited)
-	w.tap.paced.Store(false) // it counts what is delayed under the source's lock
+	w.tap.paced.Store(false) // StartMove counts delayed messages under the source's lock
 	defer w.tap.paced.Store(true)
 	w.launch(awaited, func() { t, err = c.StartMove(context.Background(), o) }, func() {
 		switch {
@@ -77,8 +77,7 @@ func (w *world) cancelMove(y *yard, awaited bool) {
 	})
 }
 
-// checkMovesEnd checks that each task comes to its end, whatever process began
-// it. There is nothing left to move.
+// checkMovesEnd checks that every move task finishes, even across restarts. All queues must be empty.
 func (w *world) checkMovesEnd() {
 	time.Sleep(time.Minute)
 	for _, y := range w.yards {
@@ -88,19 +87,19 @@ func (w *world) checkMovesEnd() {
 		}
 		for _, t := range tasks {
 			if t.State == core.MoveRunning || t.State == core.MoveCancelling || t.Moved+t.Expired > t.ToMove {
-				w.failf("a move does not end as it should: %+v", t)
+				w.failf("move task is unfinished or miscounted: %+v", t)
 			}
 		}
 	}
 }
 
-// sourceMoves is what a Change says about the move tasks of one source.
+// sourceMoves summarizes a Change's effect on the move tasks of one source queue.
 type sourceMoves struct {
-	tasks map[string]core.MoveTask // as the Change leaves them, by name of the record
+	tasks map[string]core.MoveTask // state after the Change, by record name
 	moved int64                    // messages that the Change moves
 }
 
-// movesOf reads the records of move tasks that c puts, by Queue.ID of the source.
+// movesOf decodes the move task records that c writes, keyed by the source's Queue.ID.
 func movesOf(c *change.Change) (map[core.QID]*sourceMoves, error) {
 	out := map[core.QID]*sourceMoves{}
 	for i := range c.Edits {
@@ -127,8 +126,7 @@ func movesOf(c *change.Change) (map[core.QID]*sourceMoves, error) {
 	return out, nil
 }
 
-// goesTo tells whether a message that came from origin goes to target by one of
-// the tasks.
+// goesTo reports whether a task would move a message dead-lettered from origin to target.
 func (m *sourceMoves) goesTo(target, origin string) bool {
 	for _, t := range m.tasks {
 		if t.Destination == target || t.Destination == "" && origin == target {
@@ -138,7 +136,7 @@ func (m *sourceMoves) goesTo(target, origin string) bool {
 	return false
 }
 
-// checkCount checks that the tasks count what is moved, in the same Change.
+// checkCount checks that task progress is updated in the Change that moves the messages.
 func (m *sourceMoves) checkCount(before *ledger) error {
 	counted := int64(0)
 	for name, t := range m.tasks {
@@ -157,9 +155,8 @@ func (m *sourceMoves) checkCount(before *ledger) error {
 	return nil
 }
 
-// justifyMoved tells whether a message under a new id is the one that the same
-// Change takes out of the source of a task, otherwise as it was. The book is
-// locked.
+// justifyMoved checks that a message with a new ID matches one that the same Change removes from a task's
+// source. The caller holds b.mu.
 func (b *book) justifyMoved(p *parcel, s *core.Stored, e, from *change.Edit, before *ledger, moves map[core.QID]*sourceMoves) error {
 	source, target := before.shelf(from.QID), before.shelf(e.QID)
 	m := moves[source.id]
@@ -168,11 +165,11 @@ func (b *book) justifyMoved(p *parcel, s *core.Stored, e, from *change.Edit, bef
 	case err != nil:
 		return err
 	case m == nil:
-		return fmt.Errorf("taken out of %s by no task", source.name)
+		return fmt.Errorf("moved from %s without a task", source.name)
 	case target.name != "" && !m.goesTo(target.name, was.DeadLetter.Source):
 		return fmt.Errorf("moved to %s, it came from %q, the tasks are %+v", target.name, was.DeadLetter.Source, m.tasks)
 	case s.DeadLetter != core.DeadLetter{} || s.PriorReceives != 0 || s.EnqueuedAt < was.EnqueuedAt || s.ExpiresAt != was.ExpiresAt:
-		return fmt.Errorf("it is not new where it was moved to: %+v, was %+v", s, was)
+		return fmt.Errorf("moved message has wrong metadata: %+v, was %+v", s, was)
 	}
 	m.moved++
 	b.parcels[s.ID] = p
@@ -180,8 +177,7 @@ func (b *book) justifyMoved(p *parcel, s *core.Stored, e, from *change.Edit, bef
 	return nil
 }
 
-// ofBody returns the parcel whose id the body of a message tells, nil if there is
-// none. The book is locked.
+// byBody returns the sent message whose ID starts the body of s, or nil. The caller holds b.mu.
 func (b *book) ofBody(s *core.Stored) *parcel {
 	const idText = 36
 	if len(s.Body) < idText {
@@ -194,7 +190,7 @@ func (b *book) ofBody(s *core.Stored) *parcel {
 	return b.parcels[core.MessageID(raw)]
 }
 
-// where returns the place where l holds p, under whichever of its ids.
+// where returns the location of p in l, under any of its IDs.
 func (p *parcel) where(l *ledger) (core.Ref, bool) {
 	for _, id := range append([]core.MessageID{p.msg.ID}, p.ids...) {
 		if ref, ok := l.where[id]; ok {

@@ -13,9 +13,9 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// What the crash model has found, each alone.
+// This file holds regression tests for bugs found by the crash model.
 
-// onNode runs f in a bubble, on a node with a queue called q.
+// onNode runs f in a synctest bubble, on a node with a queue named "q".
 func onNode(t *testing.T, n *node, f func(t *testing.T, n *node)) {
 	synctest.Test(t, func(t *testing.T) {
 		n.t, n.fs = t, vfs.NewCrashableMem()
@@ -46,8 +46,7 @@ func take(t *testing.T, n *node, o core.ReceiveOptions) []core.Delivery {
 	return ds
 }
 
-// TestReleaseOwnerLeavesAQueueAloneThatLeftMemory: the owner remembered a queue
-// that it had settled everything of, and stored the state that this had then.
+// An owner can still reference an evicted queue. Releasing the owner must not store that queue's stale state.
 func TestReleaseOwnerLeavesAQueueAloneThatLeftMemory(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		publish(t, n, text("first"))
@@ -56,7 +55,7 @@ func TestReleaseOwnerLeavesAQueueAloneThatLeftMemory(t *testing.T) {
 		if _, err := n.client.Settle(t.Context(), "q", []core.Settlement{{Receipt: ds[0].Receipt}}, nil); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(10 * time.Minute) // idle queues leave memory
+		time.Sleep(10 * time.Minute) // long enough to evict the idle queue
 		publish(t, n, text("a"), text("b"), text("c"))
 		if err := n.client.ReleaseOwner(o, nil); err != nil {
 			t.Fatal(err)
@@ -70,8 +69,7 @@ func TestReleaseOwnerLeavesAQueueAloneThatLeftMemory(t *testing.T) {
 	})
 }
 
-// TestRedeliveredOutlivesAnOrderlyRestart: a message that a session was given
-// before a crash is in doubt until it is given again.
+// A message delivered to a session before a crash stays flagged as redelivered across a later clean restart.
 func TestRedeliveredOutlivesAnOrderlyRestart(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		publish(t, n, text("a"))
@@ -87,8 +85,7 @@ func TestRedeliveredOutlivesAnOrderlyRestart(t *testing.T) {
 	})
 }
 
-// TestSessionsWaitForTheWatermarkOfOthers: the watermark that the first delivery
-// has raised covers the second one only once it is durable.
+// A second session delivery must wait until the watermark raised by the first is durable.
 func TestSessionsWaitForTheWatermarkOfOthers(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		publish(t, n, text("a"), text("b"))
@@ -117,8 +114,7 @@ func TestSessionsWaitForTheWatermarkOfOthers(t *testing.T) {
 	})
 }
 
-// TestPurgeReapsALaneThatItsOwnChangeHasBegun: the reaper finds messages by the
-// records of their lanes.
+// The reaper finds messages through lane records, so a lane created in the same Change as a purge needs one.
 func TestPurgeReapsALaneThatItsOwnChangeHasBegun(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		var mu sync.Mutex
@@ -137,7 +133,7 @@ func TestPurgeReapsALaneThatItsOwnChangeHasBegun(t *testing.T) {
 		grouped := text("b")
 		grouped.Group = "g"
 		n.gate.hold()
-		for _, m := range []core.Message{text("a"), grouped} { // the second waits for the Change of the first
+		for _, m := range []core.Message{text("a"), grouped} { // the second send is batched while the first commits
 			if err := n.client.PublishAsync("q", []core.Message{m}, func([]core.Published, error) {}); err != nil {
 				t.Fatal(err)
 			}
@@ -164,7 +160,7 @@ func TestPurgeReapsALaneThatItsOwnChangeHasBegun(t *testing.T) {
 	})
 }
 
-// slowPages is a store whose pages of delayed messages take a while to come.
+// slowPages is a Store with slow page reads of the delayed lane.
 type slowPages struct {
 	core.Store
 	take time.Duration
@@ -177,8 +173,8 @@ func (s slowPages) Delayed(q core.QID, due uint64, seq core.Seq, dueEnd uint64, 
 	return err
 }
 
-// TestMessageThatIsDueDuringAPageIsNotLost: the page lacks it, and the queue's
-// timer, which a lease has set, has come by already.
+// A message that becomes due during a page read must be delivered, although the page lacks it and the queue's
+// timer has already fired for a lease.
 func TestMessageThatIsDueDuringAPageIsNotLost(t *testing.T) {
 	slow := &node{tune: func(o *core.Options) { o.Store = slowPages{o.Store, 50 * time.Millisecond} }}
 	onNode(t, slow, func(t *testing.T, n *node) {
@@ -200,21 +196,20 @@ func TestMessageThatIsDueDuringAPageIsNotLost(t *testing.T) {
 		}
 		var reading sync.WaitGroup
 		reading.Go(receive)
-		synctest.Wait() // it reads the page
+		synctest.Wait() // the receive is now reading the page
 		publish(t, n, b)
 		reading.Wait()
 		time.Sleep(time.Second)
-		for range 3 { // what is in memory is given first
+		for range 3 { // cached messages are delivered first
 			receive()
 		}
 		if !got["a"] || !got["b"] || !got["leased"] {
-			t.Errorf("got %v, want what was leased, a, and b, which has been due", got)
+			t.Errorf("got %v, want leased, a and b", got)
 		}
 	})
 }
 
-// TestASelectorGetsWhatIsDueDuringAPage: the page lacks it, and nothing else would
-// have the selector look again.
+// A selector must rescan for a message that becomes due during its page read; no other event would wake it.
 func TestASelectorGetsWhatIsDueDuringAPage(t *testing.T) {
 	slow := &node{tune: func(o *core.Options) { o.Store = slowPages{o.Store, 50 * time.Millisecond} }}
 	onNode(t, slow, func(t *testing.T, n *node) {
@@ -230,9 +225,8 @@ func TestASelectorGetsWhatIsDueDuringAPage(t *testing.T) {
 	})
 }
 
-// TestReturnedBeyondTheCursorKeepsItsCount: after a crash messages behind an
-// unmarked one lie beyond the cursor, and have state records. Left to storage,
-// one would be taken for new.
+// After a crash, messages that follow an unrecorded lease have delivery records but are beyond the cursor.
+// Spilling their leases would make them look undelivered.
 func TestReturnedBeyondTheCursorKeepsItsCount(t *testing.T) {
 	few := &node{opened: func(e *core.Engine) { core.SetReturnedMax(e, 1) }}
 	onNode(t, few, func(t *testing.T, n *node) {
@@ -242,14 +236,14 @@ func TestReturnedBeyondTheCursorKeepsItsCount(t *testing.T) {
 		if len(ds) != 3 {
 			t.Fatalf("got %+v", ds)
 		}
-		for _, d := range ds { // a new deadline is marked at once
+		for _, d := range ds { // extending writes the delivery record immediately
 			extend := core.Settlement{Receipt: d.Receipt, Action: core.SettleExtend, Delay: time.Second}
 			if errs, err := n.client.Settle(t.Context(), "q", []core.Settlement{extend}, nil); err != nil || errs[0] != nil {
 				t.Fatal(errs, err)
 			}
 		}
 		n.crash()
-		if _, err := n.client.Stats(t.Context(), "q"); err != nil { // loads it
+		if _, err := n.client.Stats(t.Context(), "q"); err != nil { // loads the queue
 			t.Fatal(err)
 		}
 		time.Sleep(2 * time.Second)
@@ -264,7 +258,7 @@ func TestReturnedBeyondTheCursorKeepsItsCount(t *testing.T) {
 			}
 		}
 		if len(want) > 0 {
-			t.Errorf("%v did not come", want)
+			t.Errorf("not delivered: %v", want)
 		}
 	})
 }

@@ -11,18 +11,17 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// settling is one settlement under way.
+// settling is a pending settlement.
 type settling struct {
 	h      *held
 	action core.SettleAction
 	delay  time.Duration
-	newest bool // nobody has been given the message since
-	alive  bool // and the lease has not ended
-	toDead bool // its dead-letter queue is there
+	newest bool // the message has not been redelivered
+	alive  bool // newest is set and the lease has not ended
+	toDead bool // the dead-letter queue exists
 }
 
-// choose picks up to n deliveries from y: those that are held, and a few that
-// are not any more.
+// choose picks up to n deliveries from y: mostly active leases, and a few ended ones.
 func (w *world) choose(y *yard, n int) []*held {
 	var live, old []*held
 	for _, p := range w.book.order {
@@ -51,7 +50,7 @@ func (w *world) choose(y *yard, n int) []*held {
 	return out
 }
 
-// settlement decides what to do with h.
+// settlement picks a random settlement for h.
 func (w *world) settlement(y *yard, h *held, actions ...core.SettleAction) (*settling, core.Settlement) {
 	s := &settling{h: h, action: pick(w.rng, actions...)}
 	if h.owner != nil && s.action == core.SettleExtend {
@@ -115,7 +114,7 @@ func (w *world) settle(y *yard, n int, awaited bool) {
 	})
 }
 
-// settled takes the answer to one settlement.
+// settled checks the result of one settlement.
 func (w *world) settled(y *yard, s *settling, err error, at int64) {
 	h, ref := s.h, s.h.receipt.Ref
 	h.pending = false
@@ -124,14 +123,14 @@ func (w *world) settled(y *yard, s *settling, err error, at int64) {
 		case err == nil:
 			err = w.settledWell(y, s, at, durable)
 		case s.alive:
-			err = fmt.Errorf("the lease lives, and the answer is %w", err)
+			err = fmt.Errorf("settling an active lease returned %w", err)
 		case errors.Is(err, core.ErrForeignReceipt):
 			if s := durable.shelf(durable.names[y.name]); s.id == h.receipt.Queue {
 				break
 			}
 			err = nil
 		case y.cfg.Kind != core.KindFIFO && s.action == core.SettleDelete && y.exists:
-			err = fmt.Errorf("a delete by an old receipt is answered with %w", err)
+			err = fmt.Errorf("delete with an old receipt returned %w", err)
 		case errors.Is(err, core.ErrNoMessage), errors.Is(err, core.ErrReceiptExpired), errors.Is(err, core.ErrNotInFlight):
 			err = nil
 		}
@@ -141,10 +140,10 @@ func (w *world) settled(y *yard, s *settling, err error, at int64) {
 	}
 }
 
-// settledWell checks that what was answered is durable.
+// checkSettled checks that an acknowledged settlement is durable.
 func (w *world) settledWell(y *yard, s *settling, at int64, durable *ledger) error {
 	if !s.newest {
-		s.h.parcel.superseded = true // what came of it depends on what others were given
+		s.h.parcel.superseded = true // the outcome depends on later deliveries
 		return nil
 	}
 	h, ref := s.h, s.h.receipt.Ref
@@ -155,7 +154,7 @@ func (w *world) settledWell(y *yard, s *settling, at int64, durable *ledger) err
 		h.over = true
 		h.parcel.buried = ref
 		if stored && shelf.record != nil {
-			return errors.New("deletion is answered, and it is still stored")
+			return errors.New("still stored after an acknowledged delete")
 		}
 	case core.SettleExtend:
 		h.deadline, h.over = at+s.delay.Milliseconds(), false
@@ -172,13 +171,13 @@ func (w *world) settledWell(y *yard, s *settling, at int64, durable *ledger) err
 	case core.SettleDeadLetter:
 		h.over = true
 		if stored && shelf.record != nil && s.toDead && s.alive {
-			return errors.New("it is dead-lettered, and still stored where it was")
+			return errors.New("still in the source queue after dead-lettering")
 		}
 	}
 	return nil
 }
 
-// transact sends and settles as one Change.
+// transact commits random sends and settlements in one transaction.
 func (w *world) transact(awaited bool) {
 	tx := w.client.Begin()
 	var ps []*parcel
@@ -217,7 +216,7 @@ func (w *world) transact(awaited bool) {
 	}
 	if w.chance(20) {
 		sure = false
-		w.note("  settle with a receipt that is none")
+		w.note("  settle with an invalid receipt")
 		if err := tx.Settle(w.anyYard().name, core.Settlement{Handle: "none"}); err != nil {
 			w.failf("transaction: %w", err)
 		}
@@ -240,7 +239,7 @@ func (w *world) transact(awaited bool) {
 	})
 }
 
-// transacted takes the answers to the sends of a transaction.
+// transacted checks the results of a transaction's sends.
 func (w *world) transacted(ps []*parcel, yards []*yard, out []core.Published, err error, at int64) {
 	switch {
 	case errors.Is(err, core.ErrStopped):
@@ -256,14 +255,13 @@ func (w *world) transacted(ps []*parcel, yards []*yard, out []core.Published, er
 		for i, p := range ps {
 			w.sent(yards[i], ps[i:i+1], out[i:i+1], nil, at)
 			if p.lost {
-				w.failf("transaction: send %d is called a duplicate", i)
+				w.failf("transaction: send %d was reported as a duplicate", i)
 			}
 		}
 	}
 }
 
-// checkIdle compares what the engine tells with the ledger, if nothing is under
-// way.
+// checkIdle compares Stats and Peek with the ledger, unless operations are pending.
 func (w *world) checkIdle(yards ...*yard) {
 	synctest.Wait()
 	w.harvest()
@@ -276,9 +274,9 @@ func (w *world) checkIdle(yards ...*yard) {
 		if !y.exists {
 			continue
 		}
-		w.note("look at %s", y.name)
+		w.note("verify %s", y.name)
 		if err := w.look(y); err != nil {
-			w.failf("look at %s: %w", y.name, err)
+			w.failf("verify %s: %w", y.name, err)
 		}
 	}
 }
@@ -295,7 +293,7 @@ func (w *world) look(y *yard) error {
 	}
 	synctest.Wait()
 	if !w.tap.idle() || w.tap.submitted() != before {
-		return nil // a timer or a move has made a Change meanwhile
+		return nil // a timer or move task changed the state during the check
 	}
 	now := w.engine.Now()
 	w.tap.durably(func(l, _ *ledger) { err = w.compare(y, &st, seen, l, now) })
@@ -312,7 +310,7 @@ func (w *world) peekAll(y *yard) (map[core.Seq]bool, error) {
 		}
 		for i := range page {
 			if seen[page[i].Seq] {
-				return nil, fmt.Errorf("message %v is peeked at twice", page[i].ID)
+				return nil, fmt.Errorf("peek returned message %v twice", page[i].ID)
 			}
 			seen[page[i].Seq] = true
 		}
@@ -330,7 +328,7 @@ func (w *world) compare(y *yard, st *core.QueueStats, seen map[core.Seq]bool, l 
 	var bytes, leased, leasedMost, delayed, delayedMost int64
 	for r, m := range s.bodies {
 		if !seen[r.Seq] {
-			return fmt.Errorf("%v is stored, and not peeked at", r)
+			return fmt.Errorf("peek omitted stored message %v", r)
 		}
 		bytes += m.counted
 		mark, received := s.states[r]
@@ -373,18 +371,18 @@ func (w *world) compare(y *yard, st *core.QueueStats, seen map[core.Seq]bool, l 
 	}
 	switch {
 	case len(seen) != len(s.bodies):
-		return fmt.Errorf("%d messages are peeked at, %d are stored", len(seen), len(s.bodies))
+		return fmt.Errorf("peek returned %d messages, want %d", len(seen), len(s.bodies))
 	case st.Messages != int64(len(s.bodies)) || st.Bytes != bytes:
-		return fmt.Errorf("stats tell of %d messages and %d bytes, stored are %d and %d", st.Messages, st.Bytes, len(s.bodies), bytes)
+		return fmt.Errorf("stats report %d messages and %d bytes, want %d and %d", st.Messages, st.Bytes, len(s.bodies), bytes)
 	case st.InFlight < leased || st.InFlight > leasedMost:
-		return fmt.Errorf("stats tell of %d in flight, the ledger of %d to %d", st.InFlight, leased, leasedMost)
+		return fmt.Errorf("stats report %d in flight, want %d to %d", st.InFlight, leased, leasedMost)
 	case st.Delayed < delayed || st.Delayed > delayedMost:
-		return fmt.Errorf("stats tell of %d delayed, the ledger of %d to %d", st.Delayed, delayed, delayedMost)
+		return fmt.Errorf("stats report %d delayed, want %d to %d", st.Delayed, delayed, delayedMost)
 	}
 	return nil
 }
 
-// drainAll receives and deletes all that is left: nothing may be out of reach.
+// drainAll checks that every remaining message can be received and deleted.
 func (w *world) drainAll() {
 	w.note("drain")
 	for _, o := range slices.Clone(w.owners) {
@@ -402,7 +400,7 @@ func (w *world) drainAll() {
 		w.tap.durably(func(_, l *ledger) { left = len(l.where) })
 		if left == 0 || w.failed() != nil {
 			w.drainSubs()
-			time.Sleep(2 * time.Minute) // range deletions are spaced
+			time.Sleep(2 * time.Minute) // range deletions are rate-limited
 			w.checkReaped()
 			w.checkIdle(w.yards...)
 			w.checkTopics()

@@ -21,32 +21,30 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// tap stands between engine and storage. It sees each Change, keeps the ledger
-// of what is submitted and of what is durable, and checks that each Change
-// leaves a state that a crash may find.
+// tap is a Committer that intercepts every Change. It maintains ledgers of the submitted and the durable
+// state, and checks that each Change leaves a consistent state.
 type tap struct {
 	db     *storage.DB
 	term   uint32
 	book   *book
 	report func(error)
-	pace   *pace // how long a page takes
+	pace   *pace // source of page read delays
 
-	// paced lets pages take time. It is off while the engine reads them under a
-	// queue's lock: whoever waits for a mutex stops the bubble's clock.
+	// paced enables page read delays. It must be off while the engine reads under a queue lock, because a
+	// goroutine blocked on a mutex stops the synctest clock.
 	paced atomic.Bool
 
 	mu       sync.Mutex
-	head     *ledger          // with all that was submitted
-	durable  *ledger          // with all that was answered
-	log      []*change.Change // of this process
-	answered int              // of log
-	basePos  change.Pos       // before the first of log, or up to
-	doubt    change.Pos       // so many more
+	head     *ledger          // state after all submitted Changes
+	durable  *ledger          // state after all acknowledged Changes
+	log      []*change.Change // Changes submitted since the node opened
+	answered int              // number of acknowledged entries in log
+	basePos  change.Pos       // position before log[0]
+	doubt    change.Pos       // how much higher than basePos the true position may be
 	reaped   bool             // a range deletion was submitted
 }
 
-// Submit implements core.Committer. What storage gets has been through the
-// binary form.
+// Submit implements core.Committer. It round-trips c through the binary encoding before storing it.
 func (t *tap) Submit(c *change.Change, done func(change.Pos, error)) {
 	b, err := c.AppendBinary(nil)
 	if err != nil {
@@ -115,7 +113,7 @@ func (t *tap) commit(n int, pos change.Pos) {
 		t.basePos = pos - 1
 	}
 	if n != t.answered+1 || pos != t.basePos+change.Pos(n) {
-		t.report(fmt.Errorf("change %d was answered as the %d-th, at position %d, want %d", n, t.answered+1, pos, t.basePos+change.Pos(n)))
+		t.report(fmt.Errorf("change %d was acknowledged as number %d at position %d, want position %d", n, t.answered+1, pos, t.basePos+change.Pos(n)))
 	}
 	t.answered++
 	if err := t.durable.apply(t.log[n-1], t.term); err != nil {
@@ -123,21 +121,21 @@ func (t *tap) commit(n int, pos change.Pos) {
 	}
 }
 
-// idle tells whether all that was submitted is durable.
+// idle reports whether all submitted Changes are durable.
 func (t *tap) idle() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.answered == len(t.log)
 }
 
-// submitted counts the Changes of this process.
+// submitted returns the number of Changes submitted since the node opened.
 func (t *tap) submitted() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return len(t.log)
 }
 
-// durably looks at what is durable, and at what is submitted besides.
+// withLedgers calls verify with the durable and submitted ledgers while holding t.mu.
 func (t *tap) durably(look func(durable, head *ledger)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -158,8 +156,7 @@ func (t *tap) since(n int) []*change.Change {
 	return t.log[n:len(t.log):len(t.log)]
 }
 
-// pages is the Store of a tap: reading a page takes a while, so that much can
-// happen between the read and its use.
+// pages is a Store that delays page reads, so that other operations run between a read and its use.
 type pages struct {
 	*storage.DB
 	tap *tap
@@ -185,8 +182,7 @@ func (p pages) Delayed(q core.QID, due uint64, seq core.Seq, dueEnd uint64, visi
 	return err
 }
 
-// slowFS makes fsyncs of logs and tables take a while, half of it before and
-// half after the data is safe.
+// slowFS delays fsyncs of logs and tables, half before and half after the data becomes durable.
 type slowFS struct {
 	vfs.FS
 	delay func() time.Duration
@@ -227,27 +223,26 @@ func (f *slowFile) around(sync func() error) error {
 func (f *slowFile) SyncData() error { return f.around(f.File.SyncData) }
 func (f *slowFile) Sync() error     { return f.around(f.File.Sync) }
 
-// pace gives random delays to any goroutine. It gives none while Pebble may sync
-// under a lock that another goroutine waits for: in a bubble whoever waits for a
-// mutex stops the clock.
+// latency generates random delays and is safe for concurrent use. It returns zero while Pebble may sync under
+// a contended lock, because a goroutine blocked on a mutex stops the synctest clock.
 type pace struct {
 	max time.Duration
 
 	mu      sync.Mutex
 	rng     *rand.Rand
-	hurry   bool        // Pebble opens or closes
-	flushes []time.Time // about when it flushes for range deletions, from a goroutine of its own
+	hurry   bool        // set while Pebble opens or closes
+	flushes []time.Time // expected times of background flushes triggered by range deletions
 }
 
-// rangeDeletes notes that a range deletion is submitted.
+// rangeDeletes records that a range deletion was submitted.
 func (p *pace) rangeDeletes() {
-	const flushDelay = 10 * time.Second // storage's
+	const flushDelay = 10 * time.Second // must match the storage package
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.flushes = append(p.flushes, time.Now().Add(flushDelay))
 }
 
-// flushing tells whether a flush for range deletions may be near.
+// flushing reports whether a range deletion flush may be imminent or running.
 func (p *pace) flushing() bool {
 	for len(p.flushes) > 0 {
 		early := time.Until(p.flushes[0])
@@ -259,7 +254,7 @@ func (p *pace) flushing() bool {
 	return false
 }
 
-// hurried runs f without any delay.
+// withoutDelay runs f with delays disabled.
 func (p *pace) hurried(f func()) {
 	set := func(hurry bool) {
 		p.mu.Lock()
@@ -280,8 +275,7 @@ func (p *pace) delay() time.Duration {
 	return time.Duration(p.rng.Int64N(int64(p.max)))
 }
 
-// strict is a log handler that reports errors: an engine on sound storage has
-// none.
+// errorLogHandler reports every error-level log record as a failure. A healthy engine logs none.
 type strict struct{ report func(error) }
 
 func (s strict) Enabled(_ context.Context, l slog.Level) bool { return l >= slog.LevelError }
@@ -298,8 +292,7 @@ func (s strict) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// difference compares what storage holds with l, and returns the first
-// difference that it finds.
+// difference returns the first difference between db and l.
 func (l *ledger) difference(db *storage.DB) error {
 	found, err := readLedger(db, l)
 	if err != nil {
@@ -313,9 +306,9 @@ func (l *ledger) difference(db *storage.DB) error {
 	case !maps.EqualFunc(found.records, l.records, bytes.Equal):
 		return fmt.Errorf("records are %q, want %q", found.records, l.records)
 	case !maps.EqualFunc(found.dedup, l.dedup, bytes.Equal):
-		return fmt.Errorf("%d deduplication entries, want %d, or others", len(found.dedup), len(l.dedup))
+		return fmt.Errorf("deduplication entries differ: got %d, want %d", len(found.dedup), len(l.dedup))
 	case !sameBoxes(found.boxes, l.boxes):
-		return fmt.Errorf("%d epochs of shared bodies, want %d, or others", len(found.boxes), len(l.boxes))
+		return fmt.Errorf("body segments differ: got %d, want %d", len(found.boxes), len(l.boxes))
 	}
 	for qid, want := range l.queues {
 		if err := want.difference(found.shelf(qid)); err != nil {
@@ -336,12 +329,12 @@ func (s *shelf) difference(found *shelf) error {
 	}
 	for r, m := range s.bodies {
 		if f := found.bodies[r]; f == nil || !bytes.Equal(f.record, m.record) {
-			return fmt.Errorf("message %v is lost, or another", r)
+			return fmt.Errorf("message %v is missing or changed", r)
 		}
 	}
 	for r := range found.bodies {
 		if s.bodies[r] == nil {
-			return fmt.Errorf("message %v has come back", r)
+			return fmt.Errorf("deleted message %v reappeared", r)
 		}
 	}
 	for r, m := range s.states {
@@ -351,14 +344,14 @@ func (s *shelf) difference(found *shelf) error {
 	}
 	for r := range found.states {
 		if _, ok := s.states[r]; !ok {
-			return fmt.Errorf("state of %v has come back", r)
+			return fmt.Errorf("deleted delivery record %v reappeared", r)
 		}
 	}
 	return nil
 }
 
-// readLedger reads all that storage holds of the queues in known and in the
-// names, and of the deduplication entries in known.
+// readLedger builds a ledger from db. It reads all named queues, plus the queues and deduplication entries
+// listed in known.
 func readLedger(db *storage.DB, known *ledger) (*ledger, error) {
 	l := newLedger()
 	err := errors.Join(
@@ -376,7 +369,7 @@ func readLedger(db *storage.DB, known *ledger) (*ledger, error) {
 		ours = ours || row.minute == first
 	}
 	if some && !ours {
-		return nil, fmt.Errorf("deduplication entries of minute %d have come back", first)
+		return nil, fmt.Errorf("deduplication entries of minute %d reappeared", first)
 	}
 	for row := range known.dedup {
 		v, e := db.Dedup(row.minute, row.qid, row.hash)
@@ -430,8 +423,7 @@ func readShelf(db *storage.DB, qid core.QID, s, known *shelf) (err error) {
 	return errors.Join(err, errors.Join(errs[:]...))
 }
 
-// sameMessage tells whether two records are of one message, but for what a move
-// to a dead-letter queue changes.
+// sameMessage reports whether two records are equal, ignoring the fields that dead-lettering changes.
 func sameMessage(a, b []byte) bool {
 	x, errX := core.DecodeRecord(a)
 	y, errY := core.DecodeRecord(b)

@@ -17,28 +17,28 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// Topics have queues of their own in the crash model: copies share an id, and all
-// else of the model knows a message by it.
+// The crash model uses separate queues for topics, because topic copies share an ID and the rest of the model
+// assumes that IDs are unique.
 
-// Names of records begin so.
+// Record name prefixes.
 const (
 	bindingsPrefix = "binding/"
 	retainedPrefix = "retained/"
 )
 
-// post is one message that is published to a topic.
+// topicMessage tracks a message published to a topic.
 type post struct {
 	msg     core.Message
 	topic   string
 	retain  bool
 	queues  []core.QID
-	change  int // that has it, from 1; 0: none
+	change  int // 1-based index of the Change that stored it, or 0
 	term    uint32
-	dropped map[core.Ref]bool // its deletion has been asked for
-	buried  map[core.Ref]bool // and answered
+	dropped map[core.Ref]bool // copies for which a delete was requested
+	buried  map[core.Ref]bool // copies whose delete was acknowledged
 }
 
-// newSubs are the queues of topics.
+// newSubs returns the queues that subscribe to topics.
 func newSubs() []*yard {
 	config := func(kind core.QueueKind) core.QueueConfig {
 		c := core.DefaultQueueConfig(kind)
@@ -59,7 +59,7 @@ func newSubs() []*yard {
 	}
 }
 
-// topical does something with topics.
+// operateTopics performs one random topic operation.
 func (w *world) topical(awaited bool) {
 	y := pick(w.rng, w.subs...)
 	switch n := w.rng.IntN(100); {
@@ -69,7 +69,7 @@ func (w *world) topical(awaited bool) {
 		w.bind(y, awaited)
 	case n < 66:
 		w.unbind(y, awaited)
-	case n < 72: // whatever is shared goes, as far as nobody holds it
+	case n < 72: // delete all ready copies to release shared bodies
 		for _, y := range w.subs {
 			w.take(y, 100)
 		}
@@ -90,7 +90,7 @@ func (w *world) publish(awaited bool) {
 		m := core.Message{Delay: -1, Priority: uint8(w.rng.IntN(10)), Topic: p.Topic}
 		binary.BigEndian.PutUint64(m.ID[:], w.rng.Uint64())
 		binary.BigEndian.PutUint64(m.ID[8:], uint64(len(w.book.posts)+1)<<32)
-		if !p.Retain || w.chance(80) { // none removes what is kept
+		if !p.Retain || w.chance(80) { // an empty body clears the retained message
 			m.Body = append([]byte(m.ID.String()), make([]byte, pick(w.rng, 0, 100, minSharedBytes-37, minSharedBytes-36, minSharedBytes-36, 1500, 1500))...)
 		}
 		if w.chance(10) {
@@ -119,7 +119,7 @@ func (w *world) publish(awaited bool) {
 	w.launch(awaited, run, func() { w.published(posts, out, err) })
 }
 
-// published takes the answer to a publish.
+// published checks the result of a publish.
 func (w *world) published(posts []*post, out []core.TopicResult, err error) {
 	switch {
 	case errors.Is(err, core.ErrStopped):
@@ -138,7 +138,7 @@ func (w *world) published(posts []*post, out []core.TopicResult, err error) {
 			w.failf("publish to %s was answered before it was durable", p.topic)
 		}
 		if p.retain && p.change == 0 {
-			w.failf("publish to %s was answered, and what it keeps is not stored", p.topic)
+			w.failf("publish to %s was acknowledged, but its retained message is not stored", p.topic)
 		}
 	}
 }
@@ -231,12 +231,12 @@ func (w *world) take(y *yard, most int) (n int) {
 	return len(got)
 }
 
-// drainSubs takes all copies.
+// drainSubs receives and deletes all topic copies.
 func (w *world) drainSubs() {
 	for _, y := range w.subs {
 		for w.take(y, 100) > 0 && w.failed() == nil {
 		}
-		time.Sleep(time.Second) // what had expired is dropped by a receive that gives nothing
+		time.Sleep(time.Second) // let the last receive's deletions of expired messages commit
 		w.tap.durably(func(_, l *ledger) {
 			if n := len(l.shelf(l.names[y.name]).bodies); n > 0 {
 				w.failf("%d copies cannot be received from %s", n, y.name)
@@ -245,8 +245,7 @@ func (w *world) drainSubs() {
 	}
 }
 
-// checkTopics compares what the engine tells of topics with the ledger, if nothing
-// is under way.
+// checkTopics compares bindings and retained messages with the ledger, unless operations are pending.
 func (w *world) checkTopics() {
 	if !w.tap.idle() || len(w.tasks) > 0 {
 		return
@@ -259,7 +258,7 @@ func (w *world) checkTopics() {
 		return true
 	}))
 	if err != nil {
-		w.failf("look at topics: %w", err)
+		w.failf("list bindings and retained messages: %w", err)
 	}
 	var indexed []core.Binding
 	for _, y := range w.subs {
@@ -291,22 +290,22 @@ func (w *world) checkTopics() {
 			delete(kept, topic)
 			expired := s.ExpiresAt != 0 && s.ExpiresAt <= now
 			if err != nil || !there && !expired || there && id != s.ID {
-				w.failf("%s keeps %v, told is %v, %t: %v", topic, s.ID, id, there, err)
+				w.failf("%s: stored retained message %v, got %v (found=%t): %v", topic, s.ID, id, there, err)
 			}
 		}
 		if len(kept) > 0 {
-			w.failf("values are told that are not stored: %v", kept)
+			w.failf("retained messages returned but not stored: %v", kept)
 		}
 	})
 }
 
-// storedBinding is what the record of a binding says.
+// storedBinding is a decoded binding record.
 type storedBinding struct {
 	core.Binding
 	id core.QID // Queue.ID
 }
 
-// bindings returns the stored bindings by the end of their records' names.
+// bindings returns the stored bindings, keyed by record name without the prefix.
 func (l *ledger) bindings() map[string]*storedBinding {
 	out := map[string]*storedBinding{}
 	for name, v := range l.records {
@@ -325,19 +324,19 @@ func decodeBinding(name string, v []byte) *storedBinding {
 	return &storedBinding{Binding: b, id: id}
 }
 
-// selects tells whether a binding lets a post through.
+// selects reports whether the binding accepts p.
 func (b *storedBinding) selects(p *post, unreliable bool) bool {
 	sel, err := selector.Parse(b.Options.Selector)
 	return err == nil && match.Matches(b.Filter, p.topic) && (sel == nil || selectsPriority(sel, p.msg.Priority)) &&
 		(b.Options.Accept == core.AcceptAll || (b.Options.Accept == core.AcceptUnreliable) == unreliable)
 }
 
-// justifyCopy tells whether a copy is of what was published, and, if it is a dead
-// letter, of what edits drop. The book is locked.
+// justifyCopy checks that a copy matches a published message and, if it is a dead letter, that edits remove
+// it from its source. The caller holds b.mu.
 func (b *book) justifyCopy(s *core.Stored, edits []change.Edit, before *ledger) error {
 	p := b.posts[s.ID]
 	if p == nil || p.topic != string(s.Topic) || !bytes.Equal(p.msg.Body, s.Body) {
-		return fmt.Errorf("copy %v is not of what was published", s.ID)
+		return fmt.Errorf("copy %v matches no published message", s.ID)
 	}
 	if s.DeadLetter.Reason == core.DeadLetterNone {
 		return nil
@@ -351,11 +350,11 @@ func (b *book) justifyCopy(s *core.Stored, edits []change.Edit, before *ledger) 
 			return nil
 		}
 	}
-	return fmt.Errorf("copy %v is a dead letter of none", s.ID)
+	return fmt.Errorf("dead-lettered copy %v was not removed from its source", s.ID)
 }
 
-// justifyLoss tells whether a copy may go with edit i of c, or be moved to the
-// dead-letter queue. The book is locked.
+// justifyLoss checks that edit i of c has a valid reason to delete or dead-letter a copy. The caller holds
+// b.mu.
 func (b *book) justifyLoss(m *letter, c *change.Change, i int, s *shelf) error {
 	now, keep := c.Time, s.cfg.Retention.Milliseconds()
 	if b.posts[m.id].dropped[c.Edits[i].Ref] || m.expires != 0 && m.expires <= now || keep > 0 && m.at+keep <= now {
@@ -369,9 +368,8 @@ func (b *book) justifyLoss(m *letter, c *change.Change, i int, s *shelf) error {
 	return fmt.Errorf("copy %v is dropped without a reason", m.id)
 }
 
-// checkFans checks that each publish is in one Change, in all queues that are bound
-// at that moment and in no other, with the value that it keeps. before is the
-// ledger without c, which is the n-th Change of its process.
+// checkFanOuts checks that one Change stores each publish in exactly the bound queues, along with its
+// retained message. c is the nth Change of its term, and before is the ledger without it.
 func (b *book) checkFans(c *change.Change, before *ledger, n int, term uint32) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -403,7 +401,7 @@ func (b *book) checkFans(c *change.Change, before *ledger, n int, term uint32) e
 				return err
 			}
 			if p := b.posts[s.ID]; p == nil || !p.retain || retainedPrefix+p.topic != string(e.Key) {
-				return fmt.Errorf("%s keeps %v", e.Key, s.ID)
+				return fmt.Errorf("%s retains unexpected message %v", e.Key, s.ID)
 			}
 			kept[s.ID] = true
 			b.posts[s.ID].change, b.posts[s.ID].term = n, term
@@ -434,19 +432,19 @@ func (b *book) checkFans(c *change.Change, before *ledger, n int, term uint32) e
 		slices.Sort(want[id])
 		switch {
 		case !slices.Equal(queues, want[id]):
-			return fmt.Errorf("publish to %s is put into %v, bound are %v", p.topic, queues, want[id])
+			return fmt.Errorf("publish to %s is stored in %v, want %v", p.topic, queues, want[id])
 		case p.change != 0 && (p.change != n || p.term != term):
 			return fmt.Errorf("publish to %s is in two changes", p.topic)
 		case p.retain && len(p.msg.Body) > 0 && !kept[id]:
-			return fmt.Errorf("publish to %s is not kept in the change of its copies", p.topic)
+			return fmt.Errorf("publish to %s is not retained in the same change as its copies", p.topic)
 		}
 		p.queues, p.change, p.term = queues, n, term
 	}
 	return nil
 }
 
-// unkept notes the Change of a publish that removes what its topic keeps: any that
-// waits for one may be it.
+// retainedCleared attributes Change n to every pending publish that clears the topic's retained message,
+// since any of them may have caused it.
 func (b *book) unkept(topic string, n int, term uint32) {
 	for _, p := range b.posts {
 		if p.topic == topic && p.retain && len(p.msg.Body) == 0 && p.change == 0 {

@@ -20,23 +20,23 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// crashOptions is what one run of the crash model depends on.
+// crashOptions configures one run of the crash model.
 type crashOptions struct {
 	seed  uint64
 	ops   int
 	sync  storage.SyncPolicy
-	trace int   // operations that a failure prints
-	keep  []int // percent of unsynced data that survives a crash, one at random
+	trace int   // number of recent operations printed on failure
+	keep  []int // percentages of unsynced data that survive; each crash picks one
 }
 
-// world is one run: a node that is driven, crashed and opened again.
+// crashDriver runs random operations on a node that it repeatedly crashes and reopens.
 type world struct {
 	o         crashOptions
 	rng       *rand.Rand
 	pace      *pace
 	window    int64 // core.Options.WindowBytes
-	returned  int   // returned messages of a lane in memory; 0: as many as ever
-	epoch     int   // bytes of shared bodies that close an epoch; 0: as many as ever
+	returned  int   // limit on returned messages in memory per lane; 0 means the default
+	epoch     int   // body segment size in bytes; 0 means the default
 	fs        *vfs.MemFS
 	db        *storage.DB
 	tap       *tap
@@ -44,46 +44,45 @@ type world struct {
 	client    *core.Client
 	book      *book
 	yards     []*yard
-	subs      []*yard // queues of topics
+	subs      []*yard // queues bound to topics
 	owners    []*core.Owner
 	selectors []*selector.Selector
 	tasks     []*task
 	life      int
-	ranged    bool // a range deletion was made: suspicious SINGLEDELs may be false alarms
+	ranged    bool // a range deletion occurred, so SINGLEDEL misuse reports may be false positives
 	txs       int
 
 	mu      sync.Mutex
 	failure error
-	trace   []string // of the last operations
+	trace   []string // recent operations
 }
 
-// yard is a queue as the driver knows it.
+// driverQueue is the driver's record of a queue.
 type yard struct {
 	name     string
 	cfg      core.QueueConfig
 	exists   bool
-	parked   int // receives without an answer yet
+	parked   int // pending receives
 	received int // receives launched
-	configs  int // changes of its configuration
+	configs  int // Configure calls started
 	dedup    []dedupSend
 	lastID   string // the last deduplication id that was sent
 }
 
-// dedupSend is a first send of a deduplication id.
+// dedupSend records the first send with a deduplication ID.
 type dedupSend struct {
 	key string
 	id  core.MessageID
 	at  int64
 }
 
-// task is an operation whose answer is not waited for.
+// task is an operation running in the background.
 type task struct {
 	done   chan struct{}
-	finish func() // by the driver, once done is closed
+	finish func() // called by the driver after done is closed
 }
 
-// runCrash runs one seed. It is called in a bubble. What it returns names the
-// first broken promise, or nil.
+// runCrash runs one seed and returns the first violated invariant. It must run in a synctest bubble.
 func runCrash(o crashOptions) error {
 	rng := rand.New(rand.NewPCG(o.seed, 0x6c656173656d71))
 	w := &world{o: o, rng: rng, fs: vfs.NewCrashableMem(), book: newBook()}
@@ -124,7 +123,7 @@ func pick[T any](rng *rand.Rand, of ...T) T { return of[rng.IntN(len(of))] }
 
 func (w *world) chance(percent int) bool { return w.rng.IntN(100) < percent }
 
-// newYards are the queues of a run: one of each kind, and dead-letter queues.
+// newDriverQueues returns queues of every kind, followed by two dead-letter queues.
 func newYards(rng *rand.Rand) []*yard {
 	base := func(kind core.QueueKind) core.QueueConfig {
 		c := core.DefaultQueueConfig(kind)
@@ -174,7 +173,7 @@ func (w *world) failed() error {
 
 func (w *world) failf(format string, args ...any) { w.report(fmt.Errorf(format, args...)) }
 
-// note remembers the last operations for the report.
+// note adds an operation to the trace printed on failure.
 func (w *world) note(format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -187,7 +186,7 @@ func (w *world) note(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf("%s ", time.Now().Format("15:04:05.000"))+fmt.Sprintf(format, args...))
 }
 
-// open opens the node. Storage must hold base, with all or the first of later.
+// open opens the node. Storage must equal base plus some prefix of later.
 func (w *world) open(base *ledger, pos change.Pos, later []*change.Change) error {
 	term := uint32(w.life) + 1
 	quiet := slog.New(strict{w.report})
@@ -227,10 +226,8 @@ func (w *world) open(base *ledger, pos change.Pos, later []*change.Change) error
 	return nil
 }
 
-// recovered finds out how many of the unanswered Changes have survived. It must
-// be a number of the first ones, each whole.
-// idle counts those behind them that change nothing but the position, and may
-// have survived or not.
+// recovered finds the length n of the prefix of unacknowledged Changes that survived. idle counts the
+// following Changes that affect only the log position, whose survival cannot be determined.
 func (w *world) recovered(base *ledger, later []*change.Change, boot core.Boot) (found *ledger, n, idle int) {
 	var first error
 	for ; ; n++ {
@@ -255,13 +252,13 @@ func (w *world) recovered(base *ledger, later []*change.Change, boot core.Boot) 
 		}
 	}
 	if found == nil {
-		w.failf("storage holds neither what was answered nor that and some of the next %d changes: %w", len(later), first)
+		w.failf("storage does not match the acknowledged state plus any prefix of the next %d changes: %w", len(later), first)
 		return base, n, 0
 	}
 	return found, n + 1 - idle, idle - 1
 }
 
-// stop closes the node in order.
+// stop shuts the node down cleanly.
 func (w *world) stop() {
 	w.engine.Drain()
 	if err := w.engine.Close(); err != nil {
@@ -281,7 +278,7 @@ func (w *world) stop() {
 	})
 }
 
-// restart closes the node and opens it again: nothing is lost, answered or not.
+// restart closes and reopens the node. Even unacknowledged Changes must survive.
 func (w *world) restart() {
 	w.note("restart")
 	for _, o := range w.owners {
@@ -302,7 +299,7 @@ func (w *world) restart() {
 	w.afterOpen()
 }
 
-// crash makes the node go on from what a crash at this moment leaves.
+// crash simulates a power failure and reopens the node.
 func (w *world) crash() {
 	if w.chance(70) {
 		w.lastWords()
@@ -315,7 +312,7 @@ func (w *world) crash() {
 	}
 	clone := w.fs.CrashClone(cfg)
 	later := w.tap.since(n)
-	w.note("crash, %d%% of what is not synced is kept, %d changes unanswered, %d tasks", cfg.UnsyncedDataPercent, len(later), len(w.tasks))
+	w.note("crash: keeping %d%% of unsynced data, %d changes unacknowledged, %d tasks", cfg.UnsyncedDataPercent, len(later), len(w.tasks))
 	w.stop()
 	w.tasks = nil
 	w.fs = clone
@@ -328,7 +325,7 @@ func (w *world) crash() {
 	w.afterOpen()
 }
 
-// lastWords starts operations that a crash may cut off.
+// startPendingOps starts operations for a crash to interrupt.
 func (w *world) lastWords() {
 	if w.chance(30) {
 		w.move(false)
@@ -347,7 +344,7 @@ func (w *world) lastWords() {
 	}
 }
 
-// afterOpen takes what is stored for the truth about what was not answered.
+// afterOpen resolves the outcome of unacknowledged operations from the recovered state.
 func (w *world) afterOpen() {
 	w.tap.durably(func(l, _ *ledger) {
 		w.book.mu.Lock()
@@ -359,7 +356,7 @@ func (w *world) afterOpen() {
 			if ok {
 				y.cfg = l.shelf(qid).cfg
 			}
-			if !slices.Contains(w.subs, y) { // ids of copies are new
+			if !slices.Contains(w.subs, y) { // topic copies get generated deduplication IDs
 				y.keepDedup(w.book, l, qid)
 			}
 		}
@@ -370,8 +367,8 @@ func (w *world) afterOpen() {
 	})
 }
 
-// keepDedup forgets the ids whose first send did not survive, and learns those
-// of unanswered sends that did. The book is locked.
+// keepDedup drops deduplication IDs whose first send was lost, and adds those of unacknowledged sends that
+// survived. The caller holds b.mu.
 func (y *yard) keepDedup(b *book, l *ledger, qid core.QID) {
 	stored := map[core.MessageID]bool{}
 	for row, v := range l.dedup {
@@ -387,17 +384,17 @@ func (y *yard) keepDedup(b *book, l *ledger, qid core.QID) {
 		}
 	}
 	y.dedup = kept
-	for id := range stored { // sends without an answer
+	for id := range stored { // unacknowledged sends
 		p := b.parcels[id]
 		y.dedup = append(y.dedup, dedupSend{key: y.dedupKey(&p.msg), id: id, at: p.sentAt})
 	}
 }
 
-// afterOpen takes the stored state for the truth about p's lease.
+// afterOpen updates p's lease from the recovered state.
 func (p *parcel) afterOpen(l *ledger) {
 	ref, ok := p.where(l)
 	if !ok {
-		p.lost = true // or gone: it must not come, or come back
+		p.lost = true // lost or deleted; either way it must not reappear
 		for _, h := range p.leases {
 			h.over, h.pending = true, false
 		}
@@ -414,7 +411,7 @@ func (p *parcel) afterOpen(l *ledger) {
 	}
 	same := st.Receives == h.receipt.Receives && st.Nonce == h.receipt.Nonce
 	if st.Receives >= h.receipt.Receives && !same {
-		p.superseded = true // by a receive without an answer
+		p.superseded = true // redelivered by a receive that the crash interrupted
 	}
 	h.pending = false
 	h.deadline = st.VisibleAt
@@ -423,9 +420,8 @@ func (p *parcel) afterOpen(l *ledger) {
 	}
 }
 
-// launch starts an operation. finish takes its answer, in the driver: at once if
-// it is awaited, else when there is one. Operations are decided in the order of
-// their launches.
+// launch starts run and calls finish on the driver's goroutine: before returning if awaited, otherwise from a
+// later collectTasks. Operations take effect in launch order.
 func (w *world) launch(awaited bool, run, finish func()) {
 	t := &task{done: make(chan struct{}), finish: finish}
 	go func() {
@@ -438,12 +434,12 @@ func (w *world) launch(awaited bool, run, finish func()) {
 		return
 	}
 	<-t.done
-	synctest.Wait() // whoever was answered before has taken it
+	synctest.Wait() // let operations that completed earlier return
 	w.harvest()
 	finish()
 }
 
-// harvest takes the answers that are there.
+// collectTasks processes the results of completed background operations.
 func (w *world) harvest() {
 	left := w.tasks[:0]
 	for _, t := range w.tasks {
@@ -457,7 +453,7 @@ func (w *world) harvest() {
 	w.tasks = left
 }
 
-// declareAll makes sure that each queue is there.
+// declareAll creates any missing queues.
 func (w *world) declareAll() {
 	for _, y := range slices.Concat(w.yards, w.subs) {
 		w.declare(y, true)

@@ -9,8 +9,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// A receive that finds a message to be a dead letter returns when the dead-letter
-// queue has it.
+// A receive that dead-letters a message returns only after the message is in the dead-letter queue.
 func TestADeadLetterIsThereOnceItsReceiveReturns(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewCrashableMem(), gate: newGate()}
 	n.open()
@@ -36,6 +35,6 @@ func TestADeadLetterIsThereOnceItsReceiveReturns(t *testing.T) {
 	}
 	n.gate.slow(50 * time.Millisecond)
 	if receive("q") != 1 || receive("q") != 0 || receive("dead") != 1 {
-		t.Error("the message is not where it has been moved to")
+		t.Error("the message is not in the dead-letter queue")
 	}
 }

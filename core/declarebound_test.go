@@ -14,11 +14,11 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// changeTap sees the Changes that are committed.
+// changeTap is a Committer that records queue and binding writes.
 type changeTap struct {
 	core.Committer
 	mu   sync.Mutex
-	seen [][]change.EditKind // the edits of a queue and of records, by Change
+	seen [][]change.EditKind // edit kinds, one slice per Change
 }
 
 func (c *changeTap) Submit(ch *change.Change, done func(change.Pos, error)) {
@@ -36,7 +36,7 @@ func (c *changeTap) Submit(ch *change.Change, done func(change.Pos, error)) {
 	c.Committer.Submit(ch, done)
 }
 
-// A queue and its bindings are one Change: no crash leaves one without the other.
+// A queue and its bindings are written in one Change, so a crash cannot separate them.
 func TestDeclareBound(t *testing.T) {
 	fs := vfs.NewMem()
 	open := func() (*core.Client, *changeTap, func()) {

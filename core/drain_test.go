@@ -8,8 +8,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// What a session hands back when the node drains does not go to the next one, which
-// is about to end as well.
+// During a drain, a message released by one session is not delivered to another, which is also about to end.
 func TestSessionsAreGivenNothingByANodeThatDrains(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
 	n.open()
@@ -40,6 +39,6 @@ func TestSessionsAreGivenNothingByANodeThatDrains(t *testing.T) {
 		t.Error("the next session was given the message")
 	}
 	if receive(nil) != 1 {
-		t.Error("a receive that takes its answer with it was refused")
+		t.Error("a receive with a timed lease returned no message")
 	}
 }

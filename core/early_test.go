@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// slowCommitter takes Changes at once, and commits them when it is released.
+// slowCommitter accepts Changes immediately but buffers them while it is held.
 type slowCommitter struct {
 	to      core.Committer
 	mu      sync.Mutex
@@ -40,7 +40,7 @@ func (s *slowCommitter) hold(held bool) {
 	s.waiting = nil
 }
 
-// With early answers a client is told before the commit, and sees nothing before it.
+// With AsyncCommit, a publish is acknowledged before the commit but delivered only after it.
 func TestEarlyAnswersDoNotWaitForTheCommit(t *testing.T) {
 	covered, slow := true, &slowCommitter{}
 	n := &node{t: t, fs: vfs.NewCrashableMem(), tune: func(o *core.Options) {
@@ -72,7 +72,7 @@ func TestEarlyAnswersDoNotWaitForTheCommit(t *testing.T) {
 	}
 	covered = false
 	if _, err := n.client.Publish(ctx, "q", msgs, nil); !errors.Is(err, core.ErrNotPrimary) {
-		t.Errorf("answered without a lease: %v", err)
+		t.Errorf("publish without a primary lease: %v, want ErrNotPrimary", err)
 	}
 	covered = true
 	slow.hold(false)

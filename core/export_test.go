@@ -2,12 +2,12 @@ package core
 
 import "github.com/leasemq/broker/core/message"
 
-// What the tests of package core_test need to see of the inside.
+// This file exports internals to package core_test.
 
-// DecodeQueueState reads what storage keeps as the state of a queue.
+// DecodeQueueState decodes a stored queue state.
 func DecodeQueueState(b []byte) (QueueState, error) { return decodeQueueState(b) }
 
-// DecodeLaneState reads what storage keeps of a lane.
+// DecodeLaneState decodes a stored lane state.
 func DecodeLaneState(b []byte) (cursor Seq, count int64, err error) {
 	s, err := decodeLaneState(b)
 	return s.Cursor, s.Count, err
@@ -20,10 +20,10 @@ func DecodeRecord(rec []byte) (Stored, error) {
 	return s, err
 }
 
-// CountedBytes is what a stored message counts in its queue's bytes.
+// CountedBytes returns a message record's contribution to its queue's byte count.
 func CountedBytes(rec []byte) int64 { return message.CountedBytes(rec) }
 
-// DecodeMoveTask reads what storage keeps of a move task.
+// DecodeMoveTask decodes a stored move task.
 func DecodeMoveTask(b []byte) (MoveTask, error) {
 	t, err := decodeMoveTask(b)
 	if err != nil {
@@ -32,7 +32,7 @@ func DecodeMoveTask(b []byte) (MoveTask, error) {
 	return t.MoveTask, nil
 }
 
-// RecordRef returns what a message record refers to, if its body is shared.
+// RecordRef returns the location of a record's shared body, if it has one.
 func RecordRef(rec []byte) (epoch QID, body Seq, ok bool) {
 	ref := message.RecordRef(rec)
 	if ref == nil {
@@ -41,20 +41,20 @@ func RecordRef(rec []byte) (epoch QID, body Seq, ok bool) {
 	return ref.Segment(), ref.Seq(), true
 }
 
-// DecodeEpoch reads what storage keeps of an epoch.
+// DecodeSegment decodes the reference count of a body segment.
 func DecodeEpoch(b []byte) (uint64, error) {
 	n, err := decodeSegment(b)
 	return uint64(n), err
 }
 
-// SetEpochBytes bounds the bodies of an epoch. It is called before the engine is used.
+// SetSegmentBytes sets the size limit of a body segment. Call it before using the engine.
 func SetEpochBytes(e *Engine, n int) {
 	e.seq.mu.Lock()
 	defer e.seq.mu.Unlock()
 	e.bodies.maxBytes = n
 }
 
-// StickInHalves is Stick, but for its second half, which it returns.
+// StickInHalves runs the first half of Stick and returns a function that runs the second.
 func StickInHalves(c *Consumer, on bool) (rest func()) {
 	q := c.detach(func() { c.disabled = !on })
 	return func() { q.removeConsumer(c) }

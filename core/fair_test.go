@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// floodTenant sends n messages of one tenant, "" for none.
+// floodTenant sends n messages with tenant as their group, which may be empty.
 func floodTenant(t testing.TB, c *core.Client, tenant string, n int, delay time.Duration) {
 	t.Helper()
 	batch := make([]core.Message, 0, 1000)
@@ -25,8 +25,7 @@ func floodTenant(t testing.TB, c *core.Client, tenant string, n int, delay time.
 	}
 }
 
-// receivesUntil receives until a message of that body comes, and returns how many
-// receives came before it.
+// receivesUntil returns the number of receives before the one that delivers body.
 func receivesUntil(t testing.TB, c *core.Client, body string, batch int) int {
 	t.Helper()
 	for n := range 100 {
@@ -43,9 +42,9 @@ func receivesUntil(t testing.TB, c *core.Client, body string, batch int) int {
 	return 100
 }
 
-// TestAQuietTenantIsNotDelayed: whatever a noisy tenant has on a standard queue,
-// the next message of a quiet one waits for one receive at most. Messages that
-// were delayed take every other turn, so that a tenant with both has three.
+// On a standard queue, a quiet tenant's message waits for at most one receive, regardless of a noisy tenant's
+// backlog. The delayed lane gets every other turn, so the limit is three if the backlog has both delayed and
+// ordinary messages.
 func TestAQuietTenantIsNotDelayed(t *testing.T) {
 	noisy := 100_000
 	if raceEnabled || testing.Short() {
@@ -54,7 +53,7 @@ func TestAQuietTenantIsNotDelayed(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		setup func(t *testing.T, n *node)
-		most  int // receives that the quiet tenant waits for
+		most  int // maximum number of receives the quiet tenant may wait
 	}{
 		{name: "backlog", setup: func(t *testing.T, n *node) { floodTenant(t, n.client, "noisy", noisy, -1) }},
 		{name: "without groups", setup: func(t *testing.T, n *node) { floodTenant(t, n.client, "", noisy/10, -1) }},
@@ -100,8 +99,8 @@ func TestAQuietTenantIsNotDelayed(t *testing.T) {
 	}
 }
 
-// BenchmarkFairQueue is a quiet tenant's send and receive beside a noisy one's
-// backlog, with fsync.
+// BenchmarkFairQueue measures a quiet tenant's send and receive, with fsync, while a noisy tenant has a
+// backlog.
 func BenchmarkFairQueue(b *testing.B) {
 	for _, noisy := range []int{0, 100_000} {
 		b.Run(fmt.Sprint("noisy=", noisy), func(b *testing.B) {

@@ -8,8 +8,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// FuzzStoredValues: queue state, lane state, deduplication entry, queue record and
-// move task.
+// FuzzStoredValues round-trips queue states, lane states, deduplication entries, queue records and move
+// tasks.
 func FuzzStoredValues(f *testing.F) {
 	full := QueueState{
 		Messages: 1, Bytes: 2, Received: 3, Delayed: 4, Cursor: 5 << 40, DueCursor: 1 << 47, DueSeq: 7,
@@ -65,8 +65,7 @@ func FuzzStoredValues(f *testing.F) {
 	})
 }
 
-// FuzzQueueState: the state of a queue reads as it was written, and what does not
-// decode says that it is corrupt.
+// FuzzQueueState checks that a queue state survives a round trip and that decoding errors wrap ErrCorrupt.
 func FuzzQueueState(f *testing.F) {
 	const term = 7 << 40
 	f.Add([]byte{}, int64(0), int64(0), int64(0), int64(0), uint64(0), uint64(0), uint64(0), uint64(0), uint64(0), uint64(0), int64(0))
@@ -81,7 +80,7 @@ func FuzzQueueState(f *testing.F) {
 			DueSeq: Seq(dueSeq & maxSeq), OldState: Seq(oldState & maxSeq), Ordinal: ordinal, Watermark: Seq(watermark & maxSeq), OldestAt: oldest,
 		}
 		if got, err := decodeQueueState(s.append(nil)); got != s || err != nil {
-			t.Fatalf("written and read\n%+v, %v\nand was\n%+v", got, err, s)
+			t.Fatalf("round trip returned\n%+v, %v\nwant\n%+v", got, err, s)
 		}
 		if _, err := decodeQueueState(stored); err != nil && !errors.Is(err, ErrCorrupt) {
 			t.Fatalf("error does not wrap ErrCorrupt: %v", err)

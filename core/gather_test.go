@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// tollCommitter takes its time for each Change, and counts the messages in it.
+// latencyCommitter delays each Change and counts its messages.
 type tollCommitter struct {
 	core.Committer
 	toll     time.Duration
@@ -31,12 +31,12 @@ func (c *tollCommitter) Submit(ch *change.Change, done func(change.Pos, error)) 
 	c.Committer.Submit(ch, done)
 }
 
-// TestBusyClientsShareCommits has clients that send again soon after each answer: with
-// Gather all of them are in each commit, and one client alone does not wait.
+// With CommitDelay, clients that send again soon after each acknowledgement share a commit, and a single
+// client is not delayed.
 func TestBusyClientsShareCommits(t *testing.T) {
 	const (
 		clients, rounds = 50, 20
-		think           = 150 * time.Microsecond // from an answer to the next message
+		think           = 150 * time.Microsecond // pause between an acknowledgement and the next send
 	)
 	synctest.Test(t, func(t *testing.T) {
 		toll := &tollCommitter{toll: time.Millisecond}
@@ -56,7 +56,7 @@ func TestBusyClientsShareCommits(t *testing.T) {
 		}
 		began := time.Now()
 		if send(); time.Since(began) != toll.toll {
-			t.Errorf("a send alone takes %v, and its commit %v", time.Since(began), toll.toll)
+			t.Errorf("a single send took %v, want the commit latency %v", time.Since(began), toll.toll)
 		}
 		var wg sync.WaitGroup
 		for range clients {

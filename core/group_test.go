@@ -17,13 +17,13 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// grouped is a standard queue and who consumes it.
+// groupFixture is a node with one standard queue, for sticky group tests.
 type grouped struct {
 	t *testing.T
 	n *node
 }
 
-// member is a consumer that has groups to itself, and its session.
+// member is a sticky consumer and its session.
 type member struct {
 	*core.Consumer
 	owner *core.Owner
@@ -51,7 +51,7 @@ func (g *grouped) member() *member {
 	return &member{Consumer: g.n.client.NewConsumer(), owner: g.n.client.NewOwner()}
 }
 
-// send sends messages "group number", or without a group.
+// send publishes the bodies. A body of the form "group number" is sent in that group.
 func (g *grouped) send(bodies ...string) {
 	g.t.Helper()
 	var batch []core.Message
@@ -67,7 +67,7 @@ func (g *grouped) send(bodies ...string) {
 	}
 }
 
-// take receives, without a consumer for nil.
+// take receives as m, or without a consumer if m is nil.
 func (g *grouped) take(m *member, most int) []core.Delivery {
 	g.t.Helper()
 	o := core.ReceiveOptions{Max: most, Visibility: time.Hour}
@@ -109,8 +109,8 @@ func (g *grouped) expect(got []core.Delivery, want string) []core.Delivery {
 	return got
 }
 
-// TestAGroupStaysWithItsConsumer: whoever is given the first message of a group has
-// those that follow, also when none had been left in between, until it closes.
+// The consumer that receives a group's first message keeps the group until it closes, even if the group
+// becomes empty in between.
 func TestAGroupStaysWithItsConsumer(t *testing.T) {
 	withGroups(t, func(g *grouped) {
 		one, two := g.member(), g.member()
@@ -119,7 +119,7 @@ func TestAGroupStaysWithItsConsumer(t *testing.T) {
 		g.send("a 1", "a 2", "b 1", "b 2")
 		first := g.expect(g.take(one, 10), "a 1, a 2")
 		if !first[0].FirstOfGroup || first[1].FirstOfGroup {
-			t.Errorf("first of their group: %v, %v; want the first alone", first[0].FirstOfGroup, first[1].FirstOfGroup)
+			t.Errorf("FirstOfGroup = %v, %v; want true, false", first[0].FirstOfGroup, first[1].FirstOfGroup)
 		}
 		second := g.expect(g.take(two, 10), "b 1, b 2")
 		g.settle(first, core.SettleDelete)
@@ -138,20 +138,19 @@ func TestAGroupStaysWithItsConsumer(t *testing.T) {
 		for range 2 {
 			for _, d := range g.take(one, 10) {
 				if first := string(d.Body) == "b 1" || string(d.Body) == "c 1"; d.FirstOfGroup != first {
-					t.Errorf("%s: first of its group %v", d.Body, d.FirstOfGroup)
+					t.Errorf("%s: FirstOfGroup = %v", d.Body, d.FirstOfGroup)
 				}
 				rest = append(rest, string(d.Body))
 			}
 		}
 		slices.Sort(rest)
 		if want := []string{"b 1", "b 2", "b 3", "c 1"}; !slices.Equal(rest, want) {
-			t.Errorf("after the other has gone: %v, want %v", rest, want)
+			t.Errorf("after the other consumer closed: %v, want %v", rest, want)
 		}
 	})
 }
 
-// TestReceivesWithoutAConsumerTakeFromAllGroups: fair queues are as they are
-// without consumers that keep groups.
+// A receive without a consumer ignores sticky assignments and serves groups round-robin.
 func TestReceivesWithoutAConsumerTakeFromAllGroups(t *testing.T) {
 	withGroups(t, func(g *grouped) {
 		one := g.member()
@@ -163,8 +162,7 @@ func TestReceivesWithoutAConsumerTakeFromAllGroups(t *testing.T) {
 	})
 }
 
-// TestGroupsAreShared: one receive takes its share of the groups that nobody has,
-// so that others that ask get some too.
+// A receive claims only its share of the unassigned groups, leaving some for other consumers.
 func TestGroupsAreShared(t *testing.T) {
 	withGroups(t, func(g *grouped) {
 		members := []*member{g.member(), g.member(), g.member()}
@@ -182,7 +180,7 @@ func TestGroupsAreShared(t *testing.T) {
 	})
 }
 
-// TestAClosedGroupIsFree: a consumer may give up one group.
+// CloseGroup releases a single group to other consumers.
 func TestAClosedGroupIsFree(t *testing.T) {
 	withGroups(t, func(g *grouped) {
 		one, two := g.member(), g.member()
@@ -196,14 +194,14 @@ func TestAClosedGroupIsFree(t *testing.T) {
 		g.expect(g.take(two, 10), "a 2")
 		one.CloseGroup(b[0].Receipt)
 		g.expect(g.take(two, 10), "b 2")
-		one.CloseGroup(b[0].Receipt) // which is another's now
+		one.CloseGroup(b[0].Receipt) // no effect: the group now belongs to the other consumer
 		g.send("b 3")
 		g.expect(g.take(one, 10), "")
 		g.expect(g.take(two, 10), "b 3")
 	})
 }
 
-// TestALooseConsumerHasNoGroups: it takes what is there, and gives up what it had.
+// After Stick(false), a consumer releases its groups and receives from any group.
 func TestALooseConsumerHasNoGroups(t *testing.T) {
 	withGroups(t, func(g *grouped) {
 		one, two := g.member(), g.member()
@@ -221,7 +219,7 @@ func TestALooseConsumerHasNoGroups(t *testing.T) {
 	})
 }
 
-// TestWaitingConsumersAreWoken: each for what it may have.
+// A waiting consumer is woken for messages in its own groups and in unassigned ones.
 func TestWaitingConsumersAreWoken(t *testing.T) {
 	withGroups(t, func(g *grouped) {
 		t := g.t
@@ -245,7 +243,7 @@ func TestWaitingConsumersAreWoken(t *testing.T) {
 		one, two := g.member(), g.member()
 		g.send("a 1")
 		g.take(one, 1)
-		// The one that has waited for longer may not have it.
+		// The longest-waiting consumer does not own the group.
 		second, first := waits(two), waits(one)
 		began := time.Now()
 		g.send("a 2")
@@ -263,19 +261,18 @@ func TestWaitingConsumersAreWoken(t *testing.T) {
 		}
 		one.Close()
 		if got := second(); got != "a 1, a 2" {
-			t.Errorf("when the holder has gone the other got %q", got)
+			t.Errorf("after the holder closed, the other consumer got %q", got)
 		}
 		if took := time.Since(began); took != 0 {
-			t.Errorf("somebody was not woken, but ran out of time: %v", took)
+			t.Errorf("missed wake-up: a receive timed out after %v", took)
 		}
 		if got := first(); got != "" { // its session has ended
-			t.Errorf("one that has closed got %q", got)
+			t.Errorf("the closed consumer got %q", got)
 		}
 	})
 }
 
-// TestAGroupThatIsFreeWakesOthers: one that is closed, and one whose consumer has
-// gone without its having been asked for more.
+// Every way of releasing a group wakes other waiting consumers.
 func TestAGroupThatIsFreeWakesOthers(t *testing.T) {
 	for name, leave := range map[string]func(one *member, r core.Receipt){
 		"closed": func(one *member, r core.Receipt) { one.CloseGroup(r) },
@@ -310,8 +307,7 @@ func TestAGroupThatIsFreeWakesOthers(t *testing.T) {
 	}
 }
 
-// TestAGroupIsInOrderHoweverOftenItComesBack: what keeps coming back holds up its
-// group, and nothing else.
+// A repeatedly redelivered message blocks its own group and no other.
 func TestAGroupIsInOrderHoweverOftenItComesBack(t *testing.T) {
 	withGroups(t, func(g *grouped) {
 		one := g.member()
@@ -326,7 +322,7 @@ func TestAGroupIsInOrderHoweverOftenItComesBack(t *testing.T) {
 	})
 }
 
-// TestGroupsInMemoryAreBounded: of those without messages the latest are known.
+// Only the most recent assignments of empty groups are kept.
 func TestGroupsInMemoryAreBounded(t *testing.T) {
 	withGroups(t, func(g *grouped) {
 		one := g.member()
@@ -352,21 +348,20 @@ func TestGroupsInMemoryAreBounded(t *testing.T) {
 	})
 }
 
-// crew is many consumers that come and go on a queue with groups.
+// consumerPool runs many short-lived consumers on a queue with message groups.
 type crew struct {
 	*grouped
-	plain bool // some receive without a consumer
+	plain bool // some workers receive without a consumer
 	want  int
 	ctx   context.Context
 	done  context.CancelFunc
 
 	mu      sync.Mutex
 	deleted map[string]bool
-	held    map[string]map[int]*member // by group and number; nil: without a consumer
+	held    map[string]map[int]*member // current holder, by group and message number
 }
 
-// TestConsumerIsBackBeforeItHasLeft has a consumer receive again while it is being taken
-// out of its queue.
+// A consumer keeps its group if it receives again while it is being removed from the queue.
 func TestConsumerIsBackBeforeItHasLeft(t *testing.T) {
 	withGroups(t, func(g *grouped) {
 		g.send("a 1", "a 2", "a 3")
@@ -377,20 +372,18 @@ func TestConsumerIsBackBeforeItHasLeft(t *testing.T) {
 		second := g.take(m, 1)
 		leave()
 		if len(first) != 1 || len(second) != 1 || len(g.take(other, 1)) != 0 {
-			t.Errorf("got %d and %d messages, want one each, and the group for itself", len(first), len(second))
+			t.Errorf("got %d and %d messages, want one each and none for the other consumer", len(first), len(second))
 		}
 		m.Close()
 		if got := g.take(other, 1); len(got) != 1 {
-			t.Errorf("another consumer gets %d messages of a group that is nobody's", len(got))
+			t.Errorf("got %d messages from the released group, want 1", len(got))
 		}
 		other.Close()
 	})
 }
 
-// TestConsumersComeAndGo has consumers with small and large receives, which settle,
-// hand back, go away in the midst of it, lose their groups and take them again. The
-// messages of a group are with one of them at a time and come in order; each is
-// deleted once, and none waits for a wake-up that does not come.
+// Consumers randomly receive, settle, release, disconnect and toggle stickiness. Each group must be delivered
+// in order to one consumer at a time, each message deleted once, and no wake-up lost.
 func TestConsumersComeAndGo(t *testing.T) {
 	for name, plain := range map[string]bool{"consumers alone": false, "beside others": true} {
 		t.Run(name, func(t *testing.T) {
@@ -413,7 +406,7 @@ func TestConsumersComeAndGo(t *testing.T) {
 				}
 				wg.Wait()
 				if took := time.Since(began); took > 10*time.Minute {
-					t.Errorf("it took %v: somebody was not woken", took)
+					t.Errorf("missed wake-up: the run took %v", took)
 				}
 				if n := core.Groups(g.n.engine); n != 0 {
 					t.Errorf("%d groups are left", n)
@@ -435,7 +428,7 @@ func (c *crew) sends(group string, rng *rand.Rand) {
 	}
 }
 
-// works is the life of one consumer.
+// runConsumer runs one consumer from creation to close.
 func (c *crew) works(rng *rand.Rand, plain bool) {
 	m := c.member()
 	o := core.ReceiveOptions{Owner: m.owner, Consumer: m.Consumer}
@@ -447,7 +440,7 @@ func (c *crew) works(rng *rand.Rand, plain bool) {
 		o.Max, o.Wait = 1+rng.IntN(10), time.Duration(rng.IntN(2))*time.Hour
 		patience := time.Duration(1+rng.IntN(200)) * time.Millisecond
 		if len(open) == 0 && rng.IntN(8) > 0 {
-			patience = time.Hour // others wait for nothing that it has
+			patience = time.Hour // a long wait is safe because this consumer holds no messages
 		}
 		ctx, cancel := context.WithTimeout(c.ctx, patience)
 		if c.plain && rng.IntN(4) == 0 {
@@ -492,7 +485,7 @@ func (c *crew) number(d *core.Delivery) (group string, n int) {
 	return group, n
 }
 
-// given checks a delivery against what others hold and what came before it.
+// checkDelivery checks that a delivery is exclusive and in order.
 func (c *crew) given(m *member, d *core.Delivery) {
 	group, n := c.number(d)
 	c.mu.Lock()
@@ -512,7 +505,7 @@ func (c *crew) given(m *member, d *core.Delivery) {
 	}
 	for k, other := range c.held[group] {
 		if other != m {
-			c.t.Errorf("%q is given to one while %d of its group is with another", d.Body, k)
+			c.t.Errorf("%q was delivered while another consumer holds message %d of its group", d.Body, k)
 		}
 	}
 	for k := range n {

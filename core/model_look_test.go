@@ -9,11 +9,11 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// look compares all that Peek shows with the model. What has expired may be gone
-// or not; what was dead-lettered turns up elsewhere.
+// verify compares Peek with the model. Expired messages may be missing, and dead-lettered ones appear in
+// another queue.
 func (r *rig) look() {
 	for _, q := range r.queues {
-		_, _ = r.n.client.Stats(r.t.Context(), q.name) // loads it: then it looks for dead letters
+		_, _ = r.n.client.Stats(r.t.Context(), q.name) // loading a queue starts its check for dead letters
 	}
 	synctest.Wait()
 	now := r.now()
@@ -53,13 +53,13 @@ func (r *rig) peekAll(q *mQueue) []core.Peeked {
 		}
 		all = append(all, got...)
 		if next == pos || len(got) == 0 || len(got) < most && r.steps%4 != 0 {
-			return all // most often without a call that shows nothing, to save time
+			return all // usually skip the final empty page, to save time
 		}
 		pos = next
 	}
 }
 
-// missing checks that a message which is not there any more may be gone.
+// missing checks that there is a valid reason for a message's absence.
 func (r *rig) missing(m *mMessage, now int64) {
 	q := m.q
 	switch {
@@ -78,14 +78,13 @@ func (r *rig) missing(m *mMessage, now int64) {
 	r.remove(m)
 }
 
-// overIn tells whether m, moved to d since the last look, may have been dropped
-// from there already.
+// mayBeDroppedFrom reports whether d may already have dropped m, which moved there after the last verify.
 func (r *rig) overIn(d *mQueue, m *mMessage, now int64) bool {
 	keep := d.cfg().Retention.Milliseconds()
 	return d.cfg().Overflow == core.OverflowDropOldest || m.expires != 0 && m.expires <= now || keep > 0 && (m.sentAt+keep <= now && !d.fifo() || r.lookedAt+keep <= now)
 }
 
-// sameState compares the state that Peek shows.
+// sameState compares a peeked message's delivery state with the model.
 func (r *rig) sameState(m *mMessage, p *core.Peeked, now int64) {
 	got, want := p.State, m.state
 	if !m.received {
@@ -112,7 +111,7 @@ func (r *rig) sameState(m *mMessage, p *core.Peeked, now int64) {
 	}
 }
 
-// checkStats compares the counters.
+// checkStats compares Stats with the model.
 func (r *rig) checkStats() {
 	now := r.now()
 	for _, q := range r.queues {
@@ -131,7 +130,7 @@ func (r *rig) checkStats() {
 		for _, m := range q.msgs {
 			switch {
 			case m.expired(now), m.seq == 0, q.cfg().Overflow == core.OverflowDropOldest, r.exhausted(m, now):
-				loose = true // it may be gone
+				loose = true // the message may already have been removed
 				continue
 			case m.unsure(now):
 				loose = true
@@ -162,11 +161,10 @@ func (r *rig) checkStats() {
 	}
 }
 
-// recount compares what storage holds with its own counters and with the model,
-// and the engine's memory with itself.
+// recount compares stored data with the stored counters and the model, then audits the engine.
 func (r *rig) recount() {
 	r.look()
-	time.Sleep(150 * time.Millisecond) // the marks of session leases
+	time.Sleep(150 * time.Millisecond) // wait for the deferred delivery records of session leases
 	r.settleDown()
 	r.look()
 	refs := make(map[core.QID]uint64)
@@ -186,8 +184,8 @@ func (r *rig) recount() {
 	}
 }
 
-// recountEpochs compares the counts of shared bodies with the references of the
-// queues. Those of removed ones are not known.
+// recountSegments compares segment counts with refs. A count may be higher while deleted queues await the
+// reaper.
 func (r *rig) recountEpochs(refs map[core.QID]uint64) {
 	removed := false
 	err := r.n.db.Reaps(func(core.QID) bool {
@@ -203,11 +201,11 @@ func (r *rig) recountEpochs(refs map[core.QID]uint64) {
 		return true
 	}))
 	if err != nil || len(refs) > 0 {
-		r.failf("epochs %v are referred to, and not there: %v", refs, err)
+		r.failf("referenced segments %v are missing: %v", refs, err)
 	}
 }
 
-// refers tells whether a record refers to a shared body, and counts that.
+// refers reports whether rec references a shared body, and counts the reference in refs.
 func (r *rig) refers(q *mQueue, rec []byte, refs map[core.QID]uint64) bool {
 	epoch, body, ok := core.RecordRef(rec)
 	if !ok {

@@ -2,5 +2,5 @@
 
 package core_test
 
-// raceEnabled tells whether the race detector watches, which costs tenfold.
+// raceEnabled reports whether the race detector is on, which slows tests about tenfold.
 const raceEnabled = false

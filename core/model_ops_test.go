@@ -14,8 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// actions are what a step may be. Names with a number only make an action more
-// frequent.
+// actions returns the possible steps. Numbered duplicates make an action more frequent.
 func (r *rig) actions() map[string]func(*rapid.T) {
 	return map[string]func(*rapid.T){
 		"send": r.opSend, "send 2": r.opSend, "send 3": r.opSend,
@@ -29,14 +28,14 @@ func (r *rig) actions() map[string]func(*rapid.T) {
 		"trim": func(*rapid.T) {
 			core.Trim(r.n.engine)
 			for _, q := range r.queues {
-				q.cold = true // it may have left memory
+				q.cold = true // the queue may have been evicted
 			}
 		},
 	}
 }
 
-// Times that leases end at are never whole seconds, and steps of the clock are:
-// so that nothing is just ending when the model looks.
+// halves draws a whole number of seconds plus one half. The clock advances by whole seconds, so no lease
+// expires just as the model is verified.
 func halves(t *rapid.T, label string, most int) time.Duration {
 	return time.Duration(rapid.IntRange(0, most).Draw(t, label))*time.Second + 500*time.Millisecond
 }
@@ -212,7 +211,7 @@ func (r *rig) opSend(t *rapid.T) {
 	}
 }
 
-// dedupKeyOf is what a message is unique by.
+// dedupKeyOf returns the deduplication key of m.
 func dedupKeyOf(q *mQueue, m *core.Message) string {
 	id := m.DedupID
 	if id == "" {
@@ -225,8 +224,7 @@ func dedupKeyOf(q *mQueue, m *core.Message) string {
 	return "queue " + id
 }
 
-// sendResult tells what a send has to be answered with, and which of the
-// messages are no duplicates.
+// sendResult returns which messages are not duplicates, and the expected error of the send.
 func (r *rig) sendResult(q *mQueue, msgs []core.Message) (fresh []bool, err error) {
 	if !q.exists {
 		return nil, core.ErrNoQueue
@@ -251,7 +249,7 @@ func (r *rig) sendResult(q *mQueue, msgs []core.Message) (fresh []bool, err erro
 		}
 	}
 	if most := q.cfg().MaxMessages; most > 0 && n > 0 && q.cfg().Overflow == core.OverflowReject {
-		r.look() // what has expired may still count
+		r.look() // expired messages may still count toward the limit
 		if int64(len(q.msgs)+n) > most {
 			return nil, core.ErrQueueFull
 		}
@@ -259,7 +257,7 @@ func (r *rig) sendResult(q *mQueue, msgs []core.Message) (fresh []bool, err erro
 	return fresh, nil
 }
 
-// sent takes over what was sent.
+// sent checks the results of a send and adds the messages to the model.
 func (r *rig) sent(q *mQueue, msgs []core.Message, fresh []bool, out []core.Published) {
 	if len(out) != len(msgs) {
 		r.failf("send of %d messages has %d results", len(msgs), len(out))
@@ -352,7 +350,7 @@ func bodies(got []core.Delivery) []string {
 	return out
 }
 
-// opWait parks a receive.
+// opWait starts a long-polling receive.
 func (r *rig) opWait(t *rapid.T) {
 	q := r.queue(t)
 	if len(r.waiters) >= 6 || !q.exists {
@@ -360,7 +358,7 @@ func (r *rig) opWait(t *rapid.T) {
 	}
 	o, owner := r.options(t)
 	if o.Visibility == 0 {
-		o.Visibility = -1 // others that wake at the same moment would be given the same
+		o.Visibility = -1 // otherwise waiters woken together would receive the same message
 	}
 	o.Wait = rapid.SampledFrom([]time.Duration{250 * time.Millisecond, 3 * time.Second, 20 * time.Second}).Draw(t, "wait")
 	ctx, cancel := context.WithCancel(context.Background())
@@ -384,8 +382,8 @@ func (r *rig) opCancel(t *rapid.T) {
 	w.cancel()
 }
 
-// endWaits looks at the parked receives: those that have ended, and those that
-// ought to have.
+// endWaits checks the results of finished long polls, and that none is still waiting while a message is
+// available.
 func (r *rig) endWaits() {
 	var ended []*mWaiter
 	r.waiters = slices.DeleteFunc(r.waiters, func(w *mWaiter) bool {
@@ -432,7 +430,7 @@ func (r *rig) endWait(w *mWaiter, alone bool) {
 	}
 }
 
-// opAdvance lets some seconds pass, in steps that are shorter than any lease.
+// opAdvance advances the clock by a few seconds, in steps shorter than any lease.
 func (r *rig) opAdvance(t *rapid.T) {
 	r.passing = true
 	defer func() { r.passing = false }()
@@ -442,8 +440,8 @@ func (r *rig) opAdvance(t *rapid.T) {
 	}
 }
 
-// opAdvanceFar lets minutes pass: sweeps come, deduplication ends, queues leave
-// memory. Nobody waits then.
+// opAdvanceFar advances the clock by minutes to trigger sweeps, deduplication expiry and queue eviction. It
+// runs only when there are no waiters.
 func (r *rig) opAdvanceFar(t *rapid.T) {
 	if len(r.waiters) > 0 || rapid.IntRange(0, 3).Draw(t, "really") != 0 {
 		return

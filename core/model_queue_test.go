@@ -8,50 +8,49 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// mQueue is the model of a queue: a list of messages in the order of their
-// sequences.
+// mQueue models a queue as a list of messages in sequence order.
 type mQueue struct {
 	name   string
 	exists bool
 	info   core.Queue
 	msgs   []*mMessage
 	dedup  map[string]mDedup
-	bound  map[string]*mSelector // by filter; nil: all
-	lanes  bool                  // a message of a group was sent to it, or may have been
-	cold   bool                  // it was read from storage: receives may stop where a page ends
+	bound  map[string]*mSelector // selectors by topic filter; nil matches every message
+	lanes  bool                  // the queue may have group lanes
+	cold   bool                  // loaded from storage, so a receive may stop at a page boundary
 }
 
 func (q *mQueue) cfg() *core.QueueConfig { return &q.info.Config }
 func (q *mQueue) fifo() bool             { return q.info.Config.Kind == core.KindFIFO }
 
-// mDedup is the first send of a deduplication id.
+// mDedup records the first send with a deduplication ID.
 type mDedup struct {
 	id     core.MessageID
 	seq    core.Seq
 	sentAt int64
 }
 
-// mStatus is where a message stands.
+// mStatus is a message's delivery status.
 type mStatus string
 
 const (
 	mReady  mStatus = "ready"
-	mLeased mStatus = "leased" // until a time, or by an owner
-	mHidden mStatus = "hidden" // handed back, until a time
+	mLeased mStatus = "leased" // under a timed or session lease
+	mHidden mStatus = "hidden" // released with a delay
 )
 
 // mMessage is the model of a message.
 type mMessage struct {
 	q    *mQueue
 	id   core.MessageID
-	seq  core.Seq // 0: not known yet, it was just dead-lettered
+	seq  core.Seq // 0 after dead-lettering, until the new sequence is observed
 	body string
 	size int64
 
 	group    string
 	dedupID  string
 	priority uint8
-	due      int64 // of the delayed space; 0: it is in a lane
+	due      int64 // due time in the delayed lane; 0 in other lanes
 	sentAt   int64
 	expires  int64
 	prior    uint32
@@ -61,29 +60,29 @@ type mMessage struct {
 	until    int64
 	owner    *mOwner
 	leasedAt int64
-	received bool // memory or storage knows of a receive
-	picked   bool // a selector has taken it, maybe before others of its lane
+	received bool // the engine has a lease or delivery record for the message
+	picked   bool // received through a selector, possibly out of lane order
 	state    core.MessageState
-	mark     core.MessageState // what is sure to be stored
-	receipts []core.Receipt    // all that were given, oldest first
+	mark     core.MessageState // last state known to be stored
+	receipts []core.Receipt    // all issued receipts, oldest first
 }
 
-// String describes the message for the report of a failure.
+// String describes the message for failure reports.
 func (m *mMessage) String() string {
 	return fmt.Sprintf("%s(seq %d %s %s until %d due %d sent %d expires %d receives %d failures %d)",
 		m.body, m.seq&0xffffff, m.lane(), m.status, m.until, m.due, m.sentAt, m.expires, m.state.Receives, m.state.Failures)
 }
 
-// String describes the queue for the report of a failure.
+// String describes the queue for failure reports.
 func (q *mQueue) String() string {
 	return fmt.Sprintf("%s exists=%v cold=%v lanes=%v %+v: %v", q.name, q.exists, q.cold, q.lanes, q.info.Config, q.msgs)
 }
 
-// mReceipt is a receipt and what it is for.
+// mReceipt is a receipt with its queue and message.
 type mReceipt struct {
 	r core.Receipt
 	q *mQueue
-	m *mMessage // nil: of a message that is gone
+	m *mMessage // nil if the message was removed
 }
 
 // mOwner is a session.
@@ -92,7 +91,7 @@ type mOwner struct {
 	name string
 }
 
-// mWaiter is a parked receive.
+// mWaiter is a long-polling receive.
 type mWaiter struct {
 	q       *mQueue
 	o       core.ReceiveOptions
@@ -106,10 +105,10 @@ type mWaiter struct {
 	err     error
 }
 
-// leaseGrainMS is how late a lease may end.
+// leaseTickMS is the maximum delay of a lease's expiry.
 const leaseGrainMS = 17
 
-// lane names what orders a message: those of a lane are given in order.
+// lane returns the name of the message's lane. Each lane is delivered in order.
 func (m *mMessage) lane() string {
 	switch {
 	case m.due != 0:
@@ -122,7 +121,7 @@ func (m *mMessage) lane() string {
 	return "tail"
 }
 
-// before is the order within a lane among those that nobody has received.
+// before orders undelivered messages within a lane.
 func (m *mMessage) before(n *mMessage) bool {
 	if m.due != n.due {
 		return m.due < n.due
@@ -135,7 +134,7 @@ func (m *mMessage) expired(now int64) bool {
 	return m.expires != 0 && m.expires <= now || keep > 0 && m.sentAt+keep <= now
 }
 
-// mayBeReady and mustBeReady differ while a lease's grain runs.
+// mayBeReady and mustBeReady differ for leaseTickMS after a lease's deadline.
 func (m *mMessage) mayBeReady(now int64) bool  { return m.isReady(now, 0) }
 func (m *mMessage) mustBeReady(now int64) bool { return m.isReady(now, leaseGrainMS) }
 
@@ -153,10 +152,10 @@ func (m *mMessage) isReady(now, grain int64) bool {
 	return m.due <= now
 }
 
-// unsure tells whether the message's lease is just ending.
+// unsure reports whether the lease is past its deadline but may not have been expired yet.
 func (m *mMessage) unsure(now int64) bool { return m.mayBeReady(now) != m.mustBeReady(now) }
 
-// exhausted tells whether a receive dead-letters it instead.
+// exhausted reports whether the next receive would dead-letter m.
 func (r *rig) exhausted(m *mMessage, now int64) bool {
 	if m.expired(now) {
 		return false
@@ -165,7 +164,7 @@ func (r *rig) exhausted(m *mMessage, now int64) bool {
 	return r.dlqOf(m.q) != nil && m.received && most > 0 && int(m.state.Failures) >= most
 }
 
-// dlqOf returns the dead-letter queue of q if it is there.
+// dlqOf returns the dead-letter queue of q, or nil if none exists.
 func (r *rig) dlqOf(q *mQueue) *mQueue {
 	for _, d := range r.queues {
 		if d.exists && d.name == q.cfg().Redelivery.DeadLetterQueue {
@@ -175,8 +174,8 @@ func (r *rig) dlqOf(q *mQueue) *mQueue {
 	return nil
 }
 
-// blocked tells whether a message of a FIFO group has to wait for one before it.
-// given are those that the same receive gives.
+// blocked reports whether an earlier message blocks m's FIFO group. Messages delivered by the same receive do
+// not.
 func (m *mMessage) blocked(given []*mMessage, now int64) bool {
 	if !m.q.fifo() {
 		return false
@@ -189,7 +188,7 @@ func (m *mMessage) blocked(given []*mMessage, now int64) bool {
 	return false
 }
 
-// overflows tells whether q has more than its bounds, and drops messages.
+// overflows reports whether q is a drop-oldest queue that exceeds its limits.
 func (q *mQueue) overflows() bool {
 	c := q.cfg()
 	if !q.exists || c.Overflow != core.OverflowDropOldest {
@@ -202,11 +201,11 @@ func (q *mQueue) overflows() bool {
 	return c.MaxMessages > 0 && int64(len(q.msgs)) > c.MaxMessages || c.MaxBytes > 0 && size > c.MaxBytes
 }
 
-// deliverable lists what a receive must find at now.
+// deliverable returns the messages that must be available at now.
 func (r *rig) deliverable(q *mQueue, sel *mSelector, now int64) []*mMessage {
 	var out []*mMessage
 	if q.overflows() {
-		return nil // any of them may be gone
+		return nil // any message may have been dropped
 	}
 	for _, m := range q.msgs {
 		if !sel.selects(m) || m.seq == 0 || !m.mustBeReady(now) || m.expired(now) || r.exhausted(m, now) {
@@ -219,8 +218,7 @@ func (r *rig) deliverable(q *mQueue, sel *mSelector, now int64) []*mMessage {
 	return out
 }
 
-// heldBack tells whether a message of its group before m may still be hidden, or is
-// not selected.
+// heldBack reports whether an earlier message in m's group may be invisible or does not match sel.
 func (r *rig) heldBack(m *mMessage, now int64, sel *mSelector) bool {
 	for _, n := range m.q.msgs {
 		if n.group == m.group && n.seq < m.seq && (!n.mustBeReady(now) || !sel.selects(n)) {
@@ -256,7 +254,7 @@ func (r *rig) unlearn(m *mMessage) {
 	}
 }
 
-// insert puts m at its place in the order of sequences.
+// insert adds m in sequence order.
 func (q *mQueue) insert(m *mMessage) {
 	m.q = q
 	if m.group != "" {
@@ -274,7 +272,7 @@ func (q *mQueue) insert(m *mMessage) {
 	q.msgs = slices.Insert(q.msgs, i, m)
 }
 
-// lose forgets a queue's messages: it was purged or deleted.
+// clearQueue removes the messages of a purged or deleted queue from the model.
 func (r *rig) lose(q *mQueue) {
 	for _, m := range q.msgs {
 		r.unlearn(m)

@@ -7,17 +7,16 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// received checks what a receive gave at now against the model, and takes it
-// over. inOrder is false when others received at the same moment, so that their
-// order is not known; alone says that nothing else happened then.
+// received checks the result of a receive and applies it to the model. inOrder is false if concurrent
+// receives make the order unknown. alone means that no other operation ran at the same time.
 func (r *rig) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, got []core.Delivery, now int64, inOrder, alone bool) {
 	if len(got) > o.Max {
 		r.failf("receive of %d from %s gave %d messages", o.Max, q.name, len(got))
 	}
 	sel := selectorOf(o)
 	due := r.deliverable(q, sel, now)
-	// A receive may stop where it would have to read on, as for what is due, or
-	// behind what came back, which goes first and may have expired.
+	// A receive may return a partial batch when it needs another page, as for due messages, or after returned
+	// messages, which go first and may have expired.
 	whole := alone && sel == nil && !q.cold && !r.p.paged && !slices.ContainsFunc(q.msgs, func(m *mMessage) bool {
 		return m.mayBeReady(now) && (m.due != 0 || m.received)
 	})
@@ -52,11 +51,11 @@ func (r *rig) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, got []c
 		r.lease(m, o, owner, &got[i], now)
 	}
 	if missing := min(o.Max, len(due)) - len(given); missing > 0 && (len(given) == 0 || whole) {
-		r.failf("receive of %d from %s gave %d messages, %d are there: %s; %+v", o.Max, q.name, len(given), len(due), due, q)
+		r.failf("receive of %d from %s returned %d messages, but %d are available: %s; %+v", o.Max, q.name, len(given), len(due), due, q)
 	}
 }
 
-// lease takes a delivery over.
+// lease checks a delivery's state and records its lease in the model.
 func (r *rig) lease(m *mMessage, o *core.ReceiveOptions, owner *mOwner, d *core.Delivery, now int64) {
 	want := m.state
 	want.Receives++
@@ -92,15 +91,15 @@ func (r *rig) lease(m *mMessage, o *core.ReceiveOptions, owner *mOwner, d *core.
 	}
 	receipt := d.Receipt
 	if h := string(r.n.client.AppendHandle(nil, receipt)); len(h) != core.ReceiptHandleBytes {
-		r.failf("receipt handle of %d signs, want %d", len(h), core.ReceiptHandleBytes)
+		r.failf("receipt handle has %d characters, want %d", len(h), core.ReceiptHandleBytes)
 	}
 	m.receipts = append(m.receipts, receipt)
 }
 
-// checkOrder checks that m may be given next, after given.
+// checkOrder checks that m may follow the messages already delivered.
 func (r *rig) checkOrder(q *mQueue, sel *mSelector, m *mMessage, given []*mMessage, now int64) {
 	if q.overflows() {
-		return // any of them may be gone
+		return // any message may have been dropped
 	}
 	var ready []*mMessage
 	for _, n := range q.msgs {
@@ -112,17 +111,17 @@ func (r *rig) checkOrder(q *mQueue, sel *mSelector, m *mMessage, given []*mMessa
 		if n.lane() != m.lane() {
 			continue
 		}
-		// Of what is due, that which came back goes before the rest, by sequence;
-		// a selector, and any other lane, has one order for all.
+		// The delayed lane serves returned messages first, by sequence. Selectors and all other lanes use a
+		// single order for returned and new messages.
 		mixed := sel != nil || m.due == 0
 		starves := q.starved(n.lane(), given, now) || sel != nil && n.state.Receives > 3
 		switch {
 		case !m.received && !n.received && n.before(m), m.received && n.received && n.older(m, sel) && !(sel != nil && starves):
 			r.failf("%s gave %s before %s of the same lane", q.name, m.body, n.body)
 		case m.received && !n.received && mixed && n.before(m):
-			r.failf("%s gave %s, which came back, before %s, which lies before it: %v", q.name, m.body, n.body, q)
+			r.failf("%s redelivered %s before the earlier message %s: %v", q.name, m.body, n.body, q)
 		case !m.received && n.received && !starves && (!mixed || n.before(m)):
-			r.failf("%s gave %s, which is new, before %s, which came back: %v", q.name, m.body, n.body, q)
+			r.failf("%s delivered new message %s before returned message %s: %v", q.name, m.body, n.body, q)
 		case q.fifo() && n.seq < m.seq:
 			r.failf("%s gave %s before %s of the same group", q.name, m.body, n.body)
 		}
@@ -142,8 +141,8 @@ func (r *rig) checkOrder(q *mQueue, sel *mSelector, m *mMessage, given []*mMessa
 	}
 }
 
-// starved tells whether the first message of the lane that came back keeps
-// coming back, so that new ones take turns with it.
+// starved reports whether the lane's first returned message has been redelivered so often that new messages
+// alternate with it.
 func (q *mQueue) starved(lane string, given []*mMessage, now int64) bool {
 	if q.cfg().Kind != core.KindStandard {
 		return false
@@ -156,8 +155,8 @@ func (q *mQueue) starved(lane string, given []*mMessage, now int64) bool {
 	return false
 }
 
-// step is where a message of a plain queue stands in the order of deliveries:
-// what came back, then what is due, then the tail.
+// rank returns the delivery precedence in an ungrouped standard queue: returned messages, then due ones, then
+// the tail lane.
 func (m *mMessage) step() int {
 	switch {
 	case m.received && m.due == 0:
@@ -170,14 +169,14 @@ func (m *mMessage) step() int {
 	return 3
 }
 
-// checkSteps checks m against what stands before it, other than in its lane.
+// checkRank checks that m did not overtake a message with higher precedence in another lane.
 func (r *rig) checkSteps(q *mQueue, sel *mSelector, m *mMessage, ready, given []*mMessage, now int64) {
 	for _, n := range ready {
 		if n.step() >= m.step() || n.lane() == m.lane() {
 			continue
 		}
 		if n.picked && n.due == 0 || sel != nil && n.state.Receives > 3 {
-			continue // others of its lane may go before it, and what is due before these
+			continue // other messages in its lane may precede it, and due messages precede those
 		}
 		if n.received && !(m.received && m.state.Receives > 3) && q.starved(n.lane(), given, now) {
 			continue
@@ -186,7 +185,7 @@ func (r *rig) checkSteps(q *mQueue, sel *mSelector, m *mMessage, ready, given []
 	}
 }
 
-// sameContent compares what a message says with what was sent.
+// sameContent compares a stored message with the model.
 func (r *rig) sameContent(m *mMessage, s *core.Stored) {
 	switch {
 	case string(s.Body) != m.body || s.ID != m.id:
@@ -202,8 +201,8 @@ func (r *rig) sameContent(m *mMessage, s *core.Stored) {
 	}
 }
 
-// movable finds the message that a dead-letter queue shows: of copies, which have
-// one id, the one that came from where it says.
+// movable finds the model message for a dead letter. Topic copies share an ID, so it also matches the source
+// queue.
 func (r *rig) movable(to *mQueue, s *core.Stored) *mMessage {
 	fits := []func(m *mMessage) bool{
 		func(m *mMessage) bool {
@@ -212,7 +211,7 @@ func (r *rig) movable(to *mQueue, s *core.Stored) *mMessage {
 		func(m *mMessage) bool {
 			return m.q.name == s.DeadLetter.Source && m.prior+m.state.Receives == s.PriorReceives && r.dlqOf(m.q) == to
 		},
-		// It came by way of another one, in which nobody received it.
+		// The message passed through another dead-letter queue without being received there.
 		func(m *mMessage) bool {
 			hop := r.dlqOf(m.q)
 			return hop != nil && hop.name == s.DeadLetter.Source && m.prior+m.state.Receives == s.PriorReceives && r.exhausted(m, r.lookedAt)
@@ -220,7 +219,7 @@ func (r *rig) movable(to *mQueue, s *core.Stored) *mMessage {
 		func(m *mMessage) bool { hop := r.dlqOf(m.q); return hop != nil && hop.name == s.DeadLetter.Source },
 		func(*mMessage) bool { return true },
 	}
-	// One that was dead-lettered before says since when; another was since the last look.
+	// FirstAt must match an earlier dead-lettering, or else be no older than the last verify.
 	known := func(m *mMessage) bool {
 		return m.dead.FirstAt == s.DeadLetter.FirstAt || m.dead.FirstAt == 0 && s.DeadLetter.FirstAt >= r.lookedAt
 	}
@@ -232,15 +231,15 @@ func (r *rig) movable(to *mQueue, s *core.Stored) *mMessage {
 	return nil
 }
 
-// moved finds the message that turned up in a dead-letter queue.
+// moved validates a message that appeared in a dead-letter queue and moves it in the model.
 func (r *rig) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *mMessage {
 	m := r.movable(to, s)
 	if m == nil {
-		r.failf("%s has %q, which nobody sent or which is gone", to.name, s.Body)
+		r.failf("%s holds %q, which was never sent or was removed", to.name, s.Body)
 	}
 	if m.seq != 0 || m.q != to {
 		if hop := r.dlqOf(m.q); hop != to {
-			// It may have expired in the dead-letter queue in between.
+			// The message may have expired in an intermediate dead-letter queue.
 			if m.seq == 0 || hop == nil || r.dlqOf(hop) != to || !r.exhausted(m, r.lookedAt) {
 				r.failf("%s has %s of queue %s: %+v, was %+v of %+v; looked at %d, now is %d", to.name, m.body, m.q.name, s.DeadLetter, m, m.q, r.lookedAt, now)
 			}
@@ -258,9 +257,9 @@ func (r *rig) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *mMessa
 			r.failf("%s was moved from %s to %s for no reason: %+v", m.body, m.q.name, to.name, m)
 		}
 	} else if s.DeadLetter.Reason == core.DeadLetterExpired && m.dead.Reason != core.DeadLetterExpired && r.dlqOf(to) == to {
-		r.deadLetter(m, to, core.DeadLetterExpired, now) // it had expired when it came, and went round
+		r.deadLetter(m, to, core.DeadLetterExpired, now) // expired on arrival and was dead-lettered again
 	}
-	// When it was moved is known to the step only.
+	// The model knows only the step in which the move happened, not the exact time.
 	at := s.DeadLetter.FirstAt
 	if m.dead.FirstAt == 0 {
 		m.dead.FirstAt = at
@@ -271,7 +270,7 @@ func (r *rig) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *mMessa
 	if to.fifo() {
 		m.sentAt = s.EnqueuedAt
 		if m.sentAt > now || m.sentAt < r.lookedAt {
-			r.failf("%s was sent anew at %d, now is %d", m.body, m.sentAt, now)
+			r.failf("%s was re-enqueued at %d, now is %d", m.body, m.sentAt, now)
 		}
 	}
 	to.msgs = slices.DeleteFunc(to.msgs, func(n *mMessage) bool { return n == m })
@@ -300,8 +299,7 @@ func (r *rig) deadLetter(m *mMessage, to *mQueue, reason core.DeadLetterReason, 
 	to.insert(m)
 }
 
-// forgetReceipts keeps the receipts of a message that goes: they must do nothing
-// from now on.
+// forgetReceipts saves a removed message's receipts so that later steps can check that they have no effect.
 func (r *rig) forgetReceipts(m *mMessage) {
 	for _, receipt := range m.receipts {
 		r.gone = append(r.gone, mReceipt{r: receipt, q: m.q})

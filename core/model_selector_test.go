@@ -7,7 +7,7 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// mSelector is the model of a selector. nil selects all.
+// mSelector models a selector. A nil selector matches every message.
 type mSelector struct {
 	text string
 	want func(m *mMessage) bool
@@ -26,7 +26,7 @@ func selectors() []*mSelector {
 	}
 }
 
-// selectorOf returns the model of the selector of a receive.
+// selectorOf returns the model of o.Selector.
 func selectorOf(o *core.ReceiveOptions) *mSelector {
 	for _, s := range selectors() {
 		if o.Selector != nil && s.text == o.Selector.Text() {
@@ -36,7 +36,7 @@ func selectorOf(o *core.ReceiveOptions) *mSelector {
 	return nil
 }
 
-// selecting gives a receive a selector, or none.
+// drawSelector sometimes adds a random selector to o.
 func (r *rig) selecting(t *rapid.T, o *core.ReceiveOptions) {
 	if rapid.IntRange(0, 2).Draw(t, "selects") != 0 {
 		return
@@ -48,7 +48,7 @@ func (r *rig) selecting(t *rapid.T, o *core.ReceiveOptions) {
 	o.Selector = s
 }
 
-// older is the order within a lane among those that came back.
+// older orders returned messages within a lane.
 func (m *mMessage) older(n *mMessage, sel *mSelector) bool {
 	if sel != nil {
 		return m.before(n)

@@ -9,7 +9,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// receipt draws a receipt: of a message that is there, or of one that is gone.
+// receipt draws a receipt of an existing or removed message.
 func (r *rig) receipt(t *rapid.T) (mReceipt, bool) {
 	var all []mReceipt
 	for _, q := range r.queues {
@@ -28,7 +28,7 @@ func (r *rig) receipt(t *rapid.T) (mReceipt, bool) {
 	return rapid.SampledFrom(all).Draw(t, "receipt"), true
 }
 
-// settlement draws what to do with it.
+// drawSettlement draws a settlement action and delay for m.
 func (r *rig) drawSettlement(t *rapid.T, m *mMessage, most core.SettleAction) core.Settlement {
 	s := core.Settlement{Action: rapid.SampledFrom([]core.SettleAction{
 		core.SettleDelete, core.SettleDelete, core.SettleDelete, core.SettleExtend, core.SettleRelease, core.SettleReject, core.SettleDeadLetter,
@@ -47,7 +47,7 @@ func (r *rig) drawSettlement(t *rapid.T, m *mMessage, most core.SettleAction) co
 
 // opSettle settles up to three messages of one queue in one call.
 func (r *rig) opSettle(t *rapid.T) {
-	r.look() // what has expired is there or not
+	r.look() // find out which expired messages have been removed
 	first, ok := r.receipt(t)
 	if !ok {
 		return
@@ -83,7 +83,7 @@ func (r *rig) opSettle(t *rapid.T) {
 		s := &batch[i]
 		r.note("  %s action %d by %v on %v: %v", q.name, s.Action, s.Delay, x.m, errs[i])
 		if x.m != nil && (x.m.q != q || !slices.Contains(q.msgs, x.m) || x.m.seq == 0) {
-			x.m = nil // gone by what came before in the batch
+			x.m = nil // removed by an earlier entry in the batch
 		}
 		want := r.settleResult(x, s, now)
 		if errs[i] != want {
@@ -95,13 +95,13 @@ func (r *rig) opSettle(t *rapid.T) {
 	}
 }
 
-// newest tells whether no later receive has taken the message from the receipt's
-// holder. A receipt with a higher count is of a receive whose mark was lost.
+// newest reports whether the receipt is from the latest delivery. A higher receive count means that its
+// delivery record was lost.
 func (m *mMessage) newest(receipt core.Receipt) bool {
 	return receipt.Receives > m.state.Receives || receipt.Receives == m.state.Receives && receipt.Nonce == m.state.Nonce
 }
 
-// settleResult tells what a settlement has to be answered with.
+// settleResult returns the expected error of a settlement.
 func (r *rig) settleResult(x mReceipt, s *core.Settlement, now int64) error {
 	if x.r.Queue != x.q.info.ID {
 		return core.ErrForeignReceipt
@@ -128,14 +128,14 @@ func (r *rig) settleResult(x mReceipt, s *core.Settlement, now int64) error {
 	return nil
 }
 
-// settled takes a settlement over.
+// settled applies a settlement to the model.
 func (r *rig) settled(x mReceipt, s *core.Settlement, now int64) {
 	m := x.m
 	if !m.newest(x.r) {
-		return // an older receipt: nothing happens
+		return // a stale receipt has no effect
 	}
 	if !m.received {
-		// Its mark was lost: the receipt tells of it.
+		// The delivery record was lost, so rebuild it from the receipt.
 		m.received = true
 		m.state = core.MessageState{FirstReceived: now, Receives: x.r.Receives, Failures: x.r.Receives, Nonce: x.r.Nonce}
 	}
@@ -168,7 +168,7 @@ func (r *rig) settled(x mReceipt, s *core.Settlement, now int64) {
 	}
 }
 
-// back hands m back, for a time to come or at once.
+// requeue ends m's lease and makes it visible at until.
 func (m *mMessage) back(until int64) {
 	m.owner, m.status, m.until = nil, mReady, until
 	m.state.VisibleAt = until
@@ -176,7 +176,7 @@ func (m *mMessage) back(until int64) {
 	m.mark = m.state
 }
 
-// rejected follows the queue's policy.
+// rejected applies the queue's redelivery policy to m.
 func (r *rig) rejected(m *mMessage, now int64) {
 	p := &m.q.cfg().Redelivery
 	failures := m.state.Failures
@@ -210,7 +210,7 @@ func (r *rig) rejected(m *mMessage, now int64) {
 	}
 }
 
-// opTx commits sends and settlements of several queues, or finds that it cannot.
+// opTx commits a transaction across several queues and checks that it succeeds or fails as expected.
 func (r *rig) opTx(t *rapid.T) {
 	r.look()
 	tx := r.n.client.Begin()
@@ -251,7 +251,7 @@ func (r *rig) opTx(t *rapid.T) {
 		}
 		err := r.settleResult(x, &s, r.now())
 		gone := x.r.Queue != x.q.info.ID || err == core.ErrNoMessage && s.Action >= core.SettleRelease
-		if err != nil && !gone { // what has gone with an earlier queue of that name is nothing to do
+		if err != nil && !gone { // settling a message of a deleted queue with the same name is a no-op
 			want = err
 		}
 		done, settlements = append(done, x), append(settlements, s)
@@ -275,8 +275,8 @@ func (r *rig) opTx(t *rapid.T) {
 	}
 }
 
-// adopted allows for what a transaction that failed may leave behind: a message
-// whose mark was lost gets it back by its receipt.
+// adopted models a side effect of a failed transaction: a lost delivery record may be rebuilt from its
+// receipt.
 func (r *rig) adopted(done []mReceipt) {
 	for _, x := range done {
 		if x.m == nil || x.m.received {
@@ -292,7 +292,7 @@ func (r *rig) adopted(done []mReceipt) {
 	}
 }
 
-// opSession starts a session or ends one, orderly or not.
+// opSession starts a session, or ends one normally or abnormally.
 func (r *rig) opSession(t *rapid.T) {
 	if len(r.owners) < 2 || len(r.owners) < 4 && rapid.Bool().Draw(t, "start") {
 		r.bodies++
@@ -323,7 +323,7 @@ func (r *rig) endOwner(owner *mOwner, abnormal bool) {
 	r.settleDown()
 }
 
-// opRestart closes the node in order and opens it again on the same files.
+// opRestart shuts the node down cleanly and reopens it.
 func (r *rig) opRestart(t *rapid.T) {
 	if rapid.IntRange(0, 2).Draw(t, "really") != 0 {
 		return
@@ -338,7 +338,7 @@ func (r *rig) opRestart(t *rapid.T) {
 	r.n.engine.Drain()
 	r.settleDown()
 	if len(r.waiters) > 0 {
-		r.failf("%d receives wait though the node drains", len(r.waiters))
+		r.failf("%d receives are still waiting after Drain", len(r.waiters))
 	}
 	r.note("  closed and opened again")
 	r.n.close()
@@ -349,8 +349,8 @@ func (r *rig) opRestart(t *rapid.T) {
 	r.reopened()
 }
 
-// reopened looks at what sessions held: it is ready again, with the count that
-// was stored last.
+// reopened checks that messages held by sessions are ready after a restart, with their last stored receive
+// count.
 func (r *rig) reopened() {
 	now := r.now()
 	for _, q := range r.queues {
@@ -360,7 +360,7 @@ func (r *rig) reopened() {
 		q.cold = true
 		for _, m := range q.msgs {
 			if m.status == mHidden {
-				m.status = mLeased // the state record does not tell them apart
+				m.status = mLeased // a delivery record does not distinguish hidden from leased
 			}
 		}
 		for _, p := range r.peekAll(q) {
@@ -381,7 +381,7 @@ func (r *rig) reopened() {
 	r.look()
 }
 
-// drainAll ends the run: all that is left is received once and deleted.
+// drainAll ends the run by receiving and deleting every remaining message.
 func (r *rig) drainAll() {
 	r.look()
 	for len(r.owners) > 0 {
@@ -423,7 +423,7 @@ func (r *rig) drainAll() {
 	}
 }
 
-// freeze makes a queue keep and give all that it has.
+// disablePolicies turns off a queue's delay, retention, redelivery policy and limits.
 func (r *rig) freeze(q *mQueue) {
 	info, err := r.n.client.Configure(r.t.Context(), q.name, func(c *core.QueueConfig) error {
 		c.Delay, c.Retention, c.Redelivery = 0, 0, core.Redelivery{}

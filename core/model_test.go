@@ -15,12 +15,10 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// TestModel plays random operations on an engine over real storage, in fake time,
-// beside a model that is simple enough to be believed (model_queue_test.go), and
-// compares all that can be seen after each. It prints how to repeat a failure.
+// TestModel runs random operations on an engine with real storage and fake time, and compares the observable
+// state with a simple reference model (model_queue_test.go). On failure it prints how to reproduce the run.
 //
-// LEASEMQ_SEEDS is the number of runs of each profile, or the time for all; a run has
-// some hundred steps.
+// LEASEMQ_SEEDS sets the number of runs per profile, or a total duration. A run has a few hundred steps.
 func TestModel(t *testing.T) {
 	profiles := []profile{
 		{name: "small", runs: 110, steps: 700},
@@ -33,10 +31,10 @@ func TestModel(t *testing.T) {
 			much := amountOf(t, p.runs)
 			setRapid(t, "rapid.checks", max(much.runs, 1))
 			if much.time == 0 {
-				setRapid(t, "rapid.seed", 1) // long runs look elsewhere each time
+				setRapid(t, "rapid.seed", 1) // only timed runs use random seeds
 			}
 			if raceEnabled {
-				p.steps /= 3 // with each step there is more to look at after it
+				p.steps /= 3 // verification gets slower with every step
 			}
 			setRapid(t, "rapid.steps", p.steps)
 			for began := time.Now(); ; {
@@ -51,16 +49,16 @@ func TestModel(t *testing.T) {
 	}
 }
 
-// profile is a way to run the model.
+// profile configures a model run.
 type profile struct {
 	name      string
 	runs      int
 	steps     int
-	paged     bool // messages are read from storage: a receive may stop where a page ends
-	pad       int  // bytes that each message is made larger by
-	lookEvery int  // steps from one look at all messages to the next; 0: 1
+	paged     bool // messages are read from storage, so a receive may stop at a page boundary
+	pad       int  // padding bytes per message
+	lookEvery int  // steps between full verifications; 0 means every step
 	tune      func(o *core.Options)
-	// maxReturned bounds the returned messages of a lane in memory; 0: as it is.
+	// maxReturned limits the returned messages in memory per lane; 0 means the default.
 	returnedMax int
 }
 
@@ -112,22 +110,22 @@ func runModel(t *rapid.T, p profile) {
 	r.drainAll()
 }
 
-// rig is a run: an engine and the model of it.
+// modelRun holds an engine and its reference model.
 type rig struct {
 	t        *rapid.T
 	p        profile
 	n        *node
 	start    time.Time
 	steps    int
-	passing  bool  // nothing happens but the passing of time
+	passing  bool  // the current step only advances the clock
 	lookedAt int64 // when all messages were last compared
 	bodies   int
 	queues   []*mQueue
-	byID     map[core.MessageID][]*mMessage // copies have one id
-	kept     map[string]mKept               // by topic
+	byID     map[core.MessageID][]*mMessage // topic copies share an ID
+	kept     map[string]mKept               // retained messages by topic
 	owners   []*mOwner
 	waiters  []*mWaiter
-	gone     []mReceipt // receipts of messages that are no more, or of other queues
+	gone     []mReceipt // receipts of deleted or moved messages
 	log      []string
 	ended    bool
 }
@@ -150,7 +148,7 @@ func newRig(t *rapid.T, p profile) *rig {
 	return r
 }
 
-// note keeps the last operations for the report of a failure.
+// note adds an operation to the trace printed on failure.
 func (r *rig) note(format string, args ...any) {
 	r.log = append(r.log, fmt.Sprintf("%8v %s", time.Since(r.start), fmt.Sprintf(format, args...)))
 	if len(r.log) > 60 {
@@ -168,8 +166,7 @@ func (r *rig) failf(format string, args ...any) {
 
 func (r *rig) now() int64 { return r.n.engine.Now() }
 
-// settleDown lets everything that is on its way arrive, and looks at the receives
-// that have ended.
+// quiesce waits for pending work and checks the receives that have finished.
 func (r *rig) settleDown() {
 	synctest.Wait()
 	r.endWaits()

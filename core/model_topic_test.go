@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/core/match"
 )
 
-// mKept is the model of a retained value.
+// mRetained models a retained message.
 type mKept struct {
 	id      core.MessageID
 	expires int64
@@ -71,7 +71,7 @@ func (r *rig) opUnbind(t *rapid.T) {
 	delete(q.bound, filter)
 }
 
-// wants tells whether a queue gets a copy.
+// wants reports whether any of q's bindings matches the message.
 func (q *mQueue) wants(topic string, m *core.Message) bool {
 	for filter, sel := range q.bound {
 		if match.Matches(filter, topic) && sel.selects(&mMessage{group: m.Group, priority: m.Priority}) {
@@ -94,7 +94,7 @@ func (r *rig) opPublish(t *rapid.T) {
 		if m.Group == "" {
 			m.Group = "x"
 		}
-		if m.DedupID == "" { // it would get one that nobody knows
+		if m.DedupID == "" { // the model cannot predict a generated ID
 			m.DedupID = "9"
 		}
 	}
@@ -105,7 +105,7 @@ func (r *rig) opPublish(t *rapid.T) {
 			continue
 		}
 		if q.fifo() && q.cfg().MaxMessages > 0 && q.cfg().Overflow == core.OverflowDropOldest {
-			return // what is dropped at once would not be known as a duplicate
+			return // the model cannot track deduplication IDs of copies that are dropped immediately
 		}
 		stored[q] = r.copies(q, &p, want)
 	}
@@ -127,8 +127,7 @@ func (r *rig) opPublish(t *rapid.T) {
 	}
 }
 
-// copies lists which of the messages a queue stores, and counts what it is told of
-// them.
+// copies returns the indexes of the messages q should store, and adds the expected results to count.
 func (r *rig) copies(q *mQueue, p *core.TopicPublish, count []core.TopicResult) (stored []int) {
 	seen := make(map[string]bool)
 	for i := range p.Messages {
@@ -155,7 +154,7 @@ func (r *rig) copies(q *mQueue, p *core.TopicPublish, count []core.TopicResult) 
 	return stored
 }
 
-// takeCopies takes over what a queue has got. Where it lies is not told.
+// takeCopies adds q's copies to the model. It peeks for their sequences, which a publish does not return.
 func (r *rig) takeCopies(q *mQueue, p *core.TopicPublish, stored []int, now int64) {
 	if len(stored) == 0 {
 		return
@@ -178,7 +177,7 @@ func (r *rig) takeCopies(q *mQueue, p *core.TopicPublish, stored []int, now int6
 	}
 }
 
-// checkTopics compares bindings and retained values.
+// checkTopics compares bindings and retained messages with the model.
 func (r *rig) checkTopics() {
 	for _, q := range r.queues {
 		if !q.exists {
@@ -198,14 +197,14 @@ func (r *rig) checkTopics() {
 	left, now := maps.Clone(r.kept), r.now()
 	err := r.n.client.Retained(r.t.Context(), "#", func(topic string, m *core.Stored) bool {
 		if k := left[topic]; k.id != m.ID || k.expires != 0 && k.expires <= now {
-			r.failf("%s keeps %s, want %+v, now is %d", topic, m.Body, k, now)
+			r.failf("%s retains %s, want %+v, now is %d", topic, m.Body, k, now)
 		}
 		delete(left, topic)
 		return true
 	})
 	for topic, k := range left {
 		if err != nil || k.expires == 0 || k.expires > now {
-			r.failf("%s keeps nothing, want %+v: %v", topic, k, err)
+			r.failf("%s has no retained message, want %+v: %v", topic, k, err)
 		}
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// sampleMoveTask has a value of its own in each field.
+// sampleMoveTask returns a task with a distinct value in each field.
 func sampleMoveTask() *moveTask {
 	return &moveTask{
 		source: 1<<40 + 1, incarnation: 1<<40 + 2,
@@ -39,8 +39,8 @@ func TestUnknownMoveTasksAreRefused(t *testing.T) {
 		"a newer version": with(func(b []byte) []byte { b[0] = 3; return b }),
 		"a newer state":   with(func(b []byte) []byte { b[1] = byte(MoveFailed) + 1; return b }),
 		"a newer failure": with(func(b []byte) []byte { b[2] = byte(MoveFailureTime) + 1; return b }),
-		"bytes too many":  with(func(b []byte) []byte { return append(b, 0) }),
-		"a rate":          tooFast.append(nil),
+		"trailing bytes":  with(func(b []byte) []byte { return append(b, 0) }),
+		"rate too high":          tooFast.append(nil),
 	} {
 		if _, err := decodeMoveTask(b); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%s: %v, want ErrCorrupt", name, err)
@@ -48,8 +48,7 @@ func TestUnknownMoveTasksAreRefused(t *testing.T) {
 	}
 }
 
-// TestMoveTaskKeysOrderByAge: storage walks the tasks of a source from the oldest
-// to the newest, whatever the term.
+// The task keys of a source sort from oldest to newest, even across terms.
 func TestMoveTaskKeysOrderByAge(t *testing.T) {
 	last := ""
 	for _, c := range []struct {

@@ -54,7 +54,7 @@ func newestMove(t *testing.T, n *node, source string) core.MoveTask {
 	return tasks[0]
 }
 
-// count adds the messages that a queue holds to seen.
+// count tallies a queue's message bodies in seen and returns the number of messages.
 func count(t *testing.T, n *node, queue string, seen map[string]int) (messages int) {
 	t.Helper()
 	var pos core.PeekPos
@@ -73,9 +73,8 @@ func count(t *testing.T, n *node, queue string, seen map[string]int) (messages i
 	}
 }
 
-// TestMoveSurvivesACrashAfterEachChange: wherever a move is cut off, and however
-// much of what was not synced is kept, each message is in one place, as often as
-// the task says, and the next process ends the task.
+// Wherever a crash interrupts a move, and however much unsynced data survives, each message is in exactly one
+// queue, and the task finishes with the right count after the restart.
 func TestMoveSurvivesACrashAfterEachChange(t *testing.T) {
 	const total = 300
 	for _, rate := range []int{0, core.MaxMoveRate} {
@@ -95,7 +94,7 @@ func TestMoveSurvivesACrashAfterEachChange(t *testing.T) {
 	}
 }
 
-// startMoveCutOff starts a move of which so many Changes get through.
+// startMoveCutOff starts a move and lets only the given number of Changes commit.
 func startMoveCutOff(t *testing.T, n *node, o core.MoveOptions, changes int) {
 	t.Helper()
 	synctest.Wait()
@@ -107,7 +106,7 @@ func startMoveCutOff(t *testing.T, n *node, o core.MoveOptions, changes int) {
 	synctest.Wait()
 }
 
-// crashKeeping is node.crash with some of what was not synced.
+// crashKeeping is like node.crash but keeps a percentage of the unsynced data.
 func crashKeeping(t *testing.T, n *node, percent int) {
 	t.Helper()
 	after := n.fs.(*vfs.MemFS).CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: percent, RNG: rand.New(rand.NewPCG(1, uint64(percent)))})
@@ -117,8 +116,7 @@ func crashKeeping(t *testing.T, n *node, percent int) {
 	n.open()
 }
 
-// checkMoved checks what a crash left, and how the task ends. durable says that
-// the task must be there.
+// checkMoved checks the queues and the task's outcome after a crash. If durable is set, the task must exist.
 func checkMoved(t *testing.T, n *node, total int, durable bool) {
 	t.Helper()
 	time.Sleep(time.Minute)
@@ -138,8 +136,7 @@ func checkMoved(t *testing.T, n *node, total int, durable bool) {
 	}
 }
 
-// TestMoveBesideProducersAndConsumers: every message is consumed once, from the
-// source or from where it was moved to.
+// Every message is consumed exactly once, from either the source or the destination.
 func TestMoveBesideProducersAndConsumers(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")
@@ -156,7 +153,7 @@ func TestMoveBesideProducersAndConsumers(t *testing.T) {
 				time.Sleep(time.Millisecond)
 			}
 		})
-		work.Go(func() { // one move after the other, until all is consumed
+		work.Go(func() { // keep starting moves until every message is consumed
 			for {
 				mu.Lock()
 				over := len(seen) == total
@@ -206,8 +203,7 @@ func TestMoveBesideProducersAndConsumers(t *testing.T) {
 	})
 }
 
-// TestACancellationHoldsThroughACrash: what is stored of a task that was cancelled
-// and had not ended says so.
+// A task stored as MoveCancelling is canceled after a restart instead of resuming.
 func TestACancellationHoldsThroughACrash(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")
@@ -241,22 +237,21 @@ func TestACancellationHoldsThroughACrash(t *testing.T) {
 	})
 }
 
-// TestATaskEndsAfterItsTime: it counts from the start of the task, whatever
-// processes have worked on it.
+// MaxMoveTime is measured from the start of the task, across restarts.
 func TestATaskEndsAfterItsTime(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")
 		publish(t, n, numbered(0, 10)...)
 		startMoveOf(t, n, core.MoveOptions{Source: "q", Destination: "to", Rate: 1})
 		time.Sleep(1500 * time.Millisecond)
-		n.engine.BlockProducers(core.ErrDiskFull) // moves wait for room
+		n.engine.BlockProducers(core.ErrDiskFull) // this also pauses move tasks
 		time.Sleep(core.MaxMoveTime / 2)
 		n.close()
 		n.open()
 		n.engine.BlockProducers(core.ErrDiskFull)
 		time.Sleep(core.MaxMoveTime/2 - 10*time.Second)
 		if got := newestMove(t, n, "q"); got.State != core.MoveRunning {
-			t.Errorf("before its time is over the task is %+v", got)
+			t.Errorf("task before its timeout: %+v", got)
 		}
 		time.Sleep(20 * time.Second)
 		n.engine.BlockProducers(nil)
@@ -272,8 +267,7 @@ func TestATaskEndsAfterItsTime(t *testing.T) {
 	})
 }
 
-// TestActiveMoveTasksAreLimited: tasks that have ended make room, those of a
-// deleted source too, and a restart counts the same.
+// The limit on active tasks holds across a restart. Finishing a task or deleting its source frees a slot.
 func TestActiveMoveTasksAreLimited(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")
@@ -293,29 +287,28 @@ func TestActiveMoveTasksAreLimited(t *testing.T) {
 		}
 		synctest.Wait()
 		if err := start(1000); !errors.Is(err, core.ErrTooManyMoves) {
-			t.Errorf("one more: %v, want ErrTooManyMoves", err)
+			t.Errorf("task over the limit: %v, want ErrTooManyMoves", err)
 		}
 		n.close()
 		n.open()
 		synctest.Wait()
 		if err := start(1000); !errors.Is(err, core.ErrTooManyMoves) {
-			t.Errorf("one more after a restart: %v, want ErrTooManyMoves", err)
+			t.Errorf("task over the limit after a restart: %v, want ErrTooManyMoves", err)
 		}
 		if err := n.client.Delete(t.Context(), "d0"); err != nil {
 			t.Fatal(err)
 		}
 		if err := start(1000); err != nil {
-			t.Errorf("one less: %v", err)
+			t.Errorf("start after deleting a source: %v", err)
 		}
 		time.Sleep(time.Minute)
 		if err := start(1001); err != nil {
-			t.Errorf("all have ended: %v", err)
+			t.Errorf("start after all tasks finished: %v", err)
 		}
 	})
 }
 
-// TestAnIdleMoveTaskDoesNothing: between the moves of a slow task nothing is
-// committed.
+// A rate-limited task commits nothing between moves.
 func TestAnIdleMoveTaskDoesNothing(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")
@@ -331,13 +324,12 @@ func TestAnIdleMoveTaskDoesNothing(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		if commits != 10 {
-			t.Errorf("%d commits in 10 seconds at 1 message a second", commits)
+			t.Errorf("%d commits in 10 seconds at 1 message per second, want 10", commits)
 		}
 	})
 }
 
-// TestAMovedMessageIsNew: its id, times and counts are; body, attributes, group
-// and expiry are kept.
+// A move resets a message's ID, timestamps and counts, and keeps its body, attributes, group and expiry.
 func TestAMovedMessageIsNew(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")
@@ -362,11 +354,11 @@ func TestAMovedMessageIsNew(t *testing.T) {
 		}
 		d, b := &got[0], &before[0].Stored
 		if d.ID == pub[0].ID || d.Seq == pub[0].Seq || d.EnqueuedAt != b.EnqueuedAt+60_000 || d.State.Receives != 1 || d.PriorReceives != 0 || d.Redelivered {
-			t.Errorf("it is not new: %+v", d)
+			t.Errorf("metadata was not reset: %+v", d)
 		}
 		if string(d.Body) != "body" || string(d.Group) != "g" || d.Priority != 7 || d.ExpiresAt != b.ExpiresAt || string(d.ContentType) != "text/plain" ||
 			string(d.TraceParent) != "trace" || d.Origin != core.OriginSTOMP || d.AttributeCount() != 1 {
-			t.Errorf("it is %+v, was %+v", d.Stored, b)
+			t.Errorf("moved message = %+v, original = %+v", d.Stored, b)
 		}
 	})
 }

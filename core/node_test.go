@@ -14,14 +14,14 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// failer is what a node needs of a test; rapid's T has it too.
+// failer is the subset of testing.T and rapid.T that node uses.
 type failer interface {
 	Helper()
 	Errorf(format string, args ...any)
 	Fatalf(format string, args ...any)
 }
 
-// node is an engine on storage, on a file system that outlives both.
+// node is an engine and its storage, on a file system that persists across restarts.
 type node struct {
 	t      failer
 	fs     vfs.FS
@@ -34,7 +34,7 @@ type node struct {
 	opened func(e *core.Engine)
 }
 
-// open opens storage and engine anew.
+// open opens the storage and the engine.
 func (n *node) open() {
 	n.t.Helper()
 	quiet := slog.New(slog.NewTextHandler(io.Discard, nil))
@@ -63,7 +63,7 @@ func (n *node) open() {
 	n.client = n.engine.Client(core.Principal{})
 }
 
-// close closes both in order. After a failed commit neither is clean.
+// close closes the engine and then the storage. It tolerates an injected commit failure.
 func (n *node) close() {
 	n.t.Helper()
 	n.gate.release()
@@ -75,7 +75,7 @@ func (n *node) close() {
 	}
 }
 
-// crash goes on with what had been synced. What was held back never commits.
+// crash reopens the node with only the synced data. Changes held at the gate are lost.
 func (n *node) crash() {
 	n.t.Helper()
 	after := n.fs.(*vfs.MemFS).CrashClone(vfs.CrashCloneCfg{})
@@ -85,14 +85,13 @@ func (n *node) crash() {
 	n.open()
 }
 
-// gate stands before the committer: it shows what goes through, and can hold it
-// back or make it fail.
+// gate wraps a Committer so that tests can observe, block or fail commits.
 type gate struct {
 	mu      sync.Mutex
 	cond    sync.Cond
 	to      core.Committer
 	held    bool
-	allowed int // Changes that go through though it is held
+	allowed int // number of Changes that may pass while held
 	err     error
 	seen    func(c *change.Change)
 }
@@ -105,7 +104,7 @@ func newGate() *gate {
 	return g
 }
 
-// again returns a gate for the next process.
+// again returns a new gate with the same observer, for use after a restart.
 func (g *gate) again() *gate {
 	next := newGate()
 	next.seen = g.seen
@@ -145,14 +144,14 @@ func (g *gate) hold() {
 	g.held = true
 }
 
-// slow makes each Change from now on take that long.
+// slow delays every later Change by the given duration.
 func (g *gate) slow(by time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.seen = func(*change.Change) { time.Sleep(by) }
 }
 
-// let lets n Changes through.
+// allow lets n Changes through a held gate.
 func (g *gate) let(n int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -174,5 +173,5 @@ func (g *gate) fail() {
 	g.err = errNoDisk
 }
 
-// allFailed has all that an owner held count as failed, or nothing.
+// allFailed returns a ReleaseOwner callback that counts either all or none of the leases as failed.
 func allFailed(is bool) func(core.Seq) bool { return func(core.Seq) bool { return is } }

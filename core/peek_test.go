@@ -9,8 +9,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// TestPeekEndsAPageWithManyBytes looks at messages of a megabyte, of which some are
-// delayed.
+// Peek limits a page to MaxPeekBytes, for both ready and delayed messages.
 func TestPeekEndsAPageWithManyBytes(t *testing.T) {
 	const each = 1 << 20
 	onNode(t, new(node), func(t *testing.T, n *node) {
@@ -40,13 +39,13 @@ func TestPeekEndsAPageWithManyBytes(t *testing.T) {
 			pos = next
 		}
 		if len(seen) != 12 {
-			t.Errorf("%d messages are shown, want 12", len(seen))
+			t.Errorf("peek returned %d messages, want 12", len(seen))
 		}
 	})
 }
 
-// TestWhatIsPeekedCanBeDeleted deletes messages in all states, of which most lie far
-// behind the first, and finds the others, also after a crash.
+// Receipts from Peek delete messages in any state, even deep in the backlog. The other messages remain,
+// including after a crash.
 func TestWhatIsPeekedCanBeDeleted(t *testing.T) {
 	for _, kind := range []core.QueueKind{core.KindStandard, core.KindPriority} {
 		for _, crash := range []bool{false, true} {
@@ -109,7 +108,7 @@ func deletePeeked(t *testing.T, n *node, cfg core.QueueConfig, crash bool) {
 	never := settle[len(settle)-1]
 	never.Action, never.Delay = core.SettleExtend, time.Hour
 	if errs, err := n.client.Settle(t.Context(), "many", []core.Settlement{never}, nil); err != nil || !errors.Is(errs[0], core.ErrNotInFlight) {
-		t.Errorf("a message that nobody has received is extended: %v, %v", errs, err)
+		t.Errorf("extending an undelivered message: %v, %v; want ErrNotInFlight", errs, err)
 	}
 	errs, err := n.client.Settle(t.Context(), "many", settle, nil)
 	if err := errors.Join(append(errs, err)...); err != nil {
@@ -119,13 +118,13 @@ func deletePeeked(t *testing.T, n *node, cfg core.QueueConfig, crash bool) {
 		n.crash()
 	}
 	if st, err := n.client.Stats(t.Context(), "many"); err != nil || st.Messages != int64(total-len(settle)) {
-		t.Errorf("%d messages are left of %d without %d: %v", st.Messages, total, len(settle), err)
+		t.Errorf("%d messages left, want %d - %d: %v", st.Messages, total, len(settle), err)
 	}
-	time.Sleep(time.Minute) // of the bubble: what was delayed is due
+	time.Sleep(time.Minute) // delayed messages become due
 	for got := receive(100, 30*time.Minute); len(got) > 0; got = receive(100, 30*time.Minute) {
 		for i := range got {
 			if deleted[string(got[i].Body)] {
-				t.Errorf("%s is received, and was deleted", got[i].Body)
+				t.Errorf("deleted message %s was delivered", got[i].Body)
 			}
 			delete(left, string(got[i].Body))
 		}

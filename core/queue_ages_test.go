@@ -5,10 +5,9 @@ import (
 	"time"
 )
 
-// TestAgesAreBounded: however many messages come, what is kept of them is a part
-// of the delay each, and the count is late by no more than that.
+// The age tracker keeps a bounded number of spans, and its count lags by at most one span.
 func TestAgesAreBounded(t *testing.T) {
-	const every, messages = 3, 400_000 // milliseconds; beyond the delay
+	const every, messages = 3, 400_000 // one message every 3 ms, for longer than the delay
 	delay := (15 * time.Minute).Milliseconds()
 	var a ageTracker
 	for i := range int64(messages) {
@@ -24,7 +23,7 @@ func TestAgesAreBounded(t *testing.T) {
 		a.prune(now+passed.Milliseconds(), delay)
 		exact := max(0, (delay-passed.Milliseconds())/every)
 		if late := a.n - exact; late < 0 || late > delay/maxAgeSpans/every+1 {
-			t.Errorf("after %v %d messages are counted, %d are held", passed, a.n, exact)
+			t.Errorf("after %v: counted %d delayed messages, exact count is %d", passed, a.n, exact)
 		}
 	}
 	if len(a.spans) != 0 || a.n != 0 {

@@ -5,9 +5,8 @@ import (
 	"time"
 )
 
-// A great many groups whose delays end at once, or in another order than they were
-// met, keep the lock of their queue for a moment only: commits of all queues wait for
-// it.
+// Waking many delayed groups must be fast in any order, because it holds the queue lock and so blocks the
+// commits of all queues.
 func TestManyGroupsWakeAtOnce(t *testing.T) {
 	const groups = 300_000
 	dp := newTestDispatcher(KindFIFO)
@@ -21,10 +20,10 @@ func TestManyGroupsWakeAtOnce(t *testing.T) {
 	}()
 	select {
 	case <-awake:
-	case <-time.After(20 * time.Second): // it takes a fraction of a second
+	case <-time.After(20 * time.Second): // normally takes under a second
 		t.Fatal("the groups are still being woken")
 	}
 	if n := len(dp.lanes.sleeping); n != 0 {
-		t.Errorf("%d groups sleep on", n)
+		t.Errorf("%d groups are still sleeping", n)
 	}
 }

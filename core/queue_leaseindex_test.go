@@ -7,8 +7,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestLeaseIndexIsAMap compares it with one, for sequences that are neighbours and
-// such that are not.
+// leaseIndex must behave like a map for both adjacent and sparse sequences.
 func TestLeaseIndexIsAMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var x leaseIndex

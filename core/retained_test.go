@@ -17,8 +17,7 @@ func retain(t *testing.T, n *node, topics ...string) {
 	}
 }
 
-// TestRetainedPageReadsNothingBeforeIt: whoever goes through the values page by page
-// reads each once.
+// RetainedAfter seeks to its start position, so paging reads each message once.
 func TestRetainedPageReadsNothingBeforeIt(t *testing.T) {
 	n, s := openCounted(t)
 	for i := range 1000 {
@@ -31,14 +30,14 @@ func TestRetainedPageReadsNothingBeforeIt(t *testing.T) {
 		return true
 	})
 	if err != nil || fmt.Sprint(got) != "[a/998 a/999]" {
-		t.Errorf("after a/997 come %q, %v", got, err)
+		t.Errorf("topics after a/997 = %q, %v", got, err)
 	}
 	if n := s.records.Load(); n != 2 {
-		t.Errorf("%d values were read for 2", n)
+		t.Errorf("read %d records, want 2", n)
 	}
 }
 
-// TestRetainedOfAnEmptyLevel: "a/" is a topic of its own.
+// Empty topic levels are significant: "a/" differs from "a".
 func TestRetainedOfAnEmptyLevel(t *testing.T) {
 	n, _ := openCounted(t)
 	retain(t, n, "a", "a/", "/", "/b")

@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 )
 
-// TestRightsOfClients has users do all that a Client can, and wants to know who may.
+// TestClientAuthorization checks which users may perform each Client operation.
 func TestRightsOfClients(t *testing.T) {
 	policy, err := access.Parse(strings.NewReader(`
 user reader
@@ -54,7 +54,7 @@ topic read t/a
 			}
 		}
 		if got := strings.Join(who, " "); got != op.who {
-			t.Errorf("%s: %q may, want %q", op.name, got, op.who)
+			t.Errorf("%s: allowed users = %q, want %q", op.name, got, op.who)
 		}
 	}
 	cfg.Redelivery = core.Redelivery{DeadLetterQueue: "dlq", MaxReceives: 3}
@@ -65,7 +65,7 @@ topic read t/a
 	}
 	names, err := n.engine.Client(core.Principal{Name: "owner"}).Sources(ctx, "dlq", "", 10)
 	if err != nil || !slices.Equal(names, []string{"q"}) {
-		t.Errorf("of the sources an owner sees %q, %v", names, err)
+		t.Errorf("sources visible to owner = %q, %v", names, err)
 	}
 	seen := map[string]bool{}
 	for _, user := range []string{"manager", "reader"} {
@@ -78,14 +78,14 @@ topic read t/a
 		}
 	}
 	if got := slices.Sorted(maps.Keys(seen)); !slices.Equal(got, []string{"manager dlq", "manager q", "reader q"}) {
-		t.Errorf("users see %q", got)
+		t.Errorf("visible queues = %q", got)
 	}
 }
 
-// rightsOp is something that a Client can do.
+// authorizationCase is a Client operation and the users allowed to perform it.
 type rightsOp struct {
 	name string
-	who  string // may do it, in order
+	who  string // allowed users, sorted and space-separated
 	do   func(c *core.Client) error
 }
 
@@ -93,7 +93,7 @@ func opsOfMessages(ctx context.Context) []rightsOp {
 	msgs := []core.Message{{Body: []byte("x"), Delay: -1}}
 	return []rightsOp{
 		{"publish", "owner writer", func(c *core.Client) error { _, err := c.Publish(ctx, "q", msgs, nil); return err }},
-		{"publish later", "owner writer", func(c *core.Client) error {
+		{"publish asynchronously", "owner writer", func(c *core.Client) error {
 			return c.PublishAsync("q", msgs, func([]core.Published, error) {})
 		}},
 		{"publish in a transaction", "owner writer", func(c *core.Client) error { return c.Begin().Publish("q", msgs[0]) }},
@@ -144,11 +144,11 @@ func opsOfQueues(ctx context.Context) []rightsOp {
 		{"declare another", "", func(c *core.Client) error { _, _, err := c.Declare(ctx, "new", cfg); return err }},
 		{"purge", "manager owner", func(c *core.Client) error { return c.Purge(ctx, "q") }},
 		{"bind", "owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/a", Queue: "q"}) }},
-		// The reader has found it bound, which is enough.
+		// Repeating an existing binding needs fewer permissions than creating it.
 		{"bind what is bound", "manager owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/a", Queue: "q"}) }},
 		{"bind to more", "", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/#", Queue: "q"}) }},
 		{"configure", "manager owner", func(c *core.Client) error { return configure(c, func(cfg *core.QueueConfig) { cfg.MaxMessages++ }) }},
-		{"dead-letter to what one may send to", "owner", func(c *core.Client) error {
+		{"dead-letter to a writable queue", "owner", func(c *core.Client) error {
 			return configure(c, func(cfg *core.QueueConfig) { cfg.Redelivery = core.Redelivery{DeadLetterQueue: "dlq", MaxReceives: 3} })
 		}},
 		{"dead-letter elsewhere", "", func(c *core.Client) error {

@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// amount is how many random runs a test makes, or for how long it makes them.
+// runBudget limits a randomized test to a number of runs or a duration.
 type amount struct {
 	runs int
-	time time.Duration // 0: runs counts
+	time time.Duration // if 0, runs applies
 }
 
 // amountOf returns n runs if LEASEMQ_SOAK=1, and a small fraction of n otherwise. LEASEMQ_SEEDS overrides
@@ -40,7 +40,7 @@ func amountOf(t *testing.T, n int) amount {
 	return amount{time: d}
 }
 
-// seeds yields a seed for each run: 1 and on, or others each time if a time counts.
+// seeds yields consecutive seeds, starting at 1, or at a random value for a timed budget.
 func (a amount) seeds() iter.Seq[uint64] {
 	first := uint64(1)
 	if a.time > 0 {

@@ -27,7 +27,7 @@ func parse(t testing.TB, text string) *selector.Selector {
 	return s
 }
 
-// readsCounted counts the messages that a store is asked for.
+// countingStore is a Store that counts reads.
 type readsCounted struct {
 	core.Store
 	walked, read, records atomic.Int64
@@ -52,7 +52,7 @@ func (s *readsCounted) Message(r core.Ref) ([]byte, error) {
 	return s.Store.Message(r)
 }
 
-// colored returns n messages of a colour.
+// colored returns n messages with the given color attribute.
 func colored(n int, color string) []core.Message {
 	msgs := make([]core.Message, n)
 	for i := range msgs {
@@ -73,7 +73,7 @@ func sendAll(t testing.TB, c *core.Client, queue string, msgs ...core.Message) {
 	}
 }
 
-// openCounted opens a node whose reads of storage are counted, with one queue "q".
+// openCounted opens a node with a countingStore and a queue named "q".
 func openCounted(t *testing.T) (*node, *readsCounted) {
 	t.Helper()
 	s := new(readsCounted)
@@ -99,8 +99,7 @@ func receiveOne(t testing.TB, c *core.Client, o core.ReceiveOptions) string {
 	return string(got[0].Body)
 }
 
-// TestSelectorLooksAtNothingTwice has a thousand times more messages that do not
-// match than such that do.
+// A selector scans a large non-matching backlog only once.
 func TestSelectorLooksAtNothingTwice(t *testing.T) {
 	const backlog = 20_000
 	n, s := openCounted(t)
@@ -120,22 +119,22 @@ func TestSelectorLooksAtNothingTwice(t *testing.T) {
 	if got := receiveOne(t, n.client, blue); got != "" {
 		t.Fatalf("got %q, want none", got)
 	}
-	// Others start at the front, and do not meet what has been taken.
+	// Receives without a selector still start at the head of the queue.
 	for i := range 100 {
 		if got, want := receiveOne(t, n.client, core.ReceiveOptions{}), fmt.Sprint("red", i); got != want {
 			t.Fatalf("got %q, want %q", got, want)
 		}
 	}
-	// Once by the selector, and the pages of the window.
+	// Allow for one selector scan plus the window's page reads.
 	if walked := s.walked.Load(); walked > backlog+5000 {
-		t.Errorf("%d messages were walked, there are %d", walked, backlog)
+		t.Errorf("scanned %d messages in a backlog of %d", walked, backlog)
 	}
 	if read := s.read.Load(); read > 20 {
 		t.Errorf("%d messages were read one by one", read)
 	}
 }
 
-// TestSelectorIsWokenByMatchesAlone asks Alive, which every wake-up does.
+// The test counts wake-ups through Alive, which is called on each one.
 func TestSelectorIsWokenByMatchesAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewMem()}
@@ -158,9 +157,9 @@ func TestSelectorIsWokenByMatchesAlone(t *testing.T) {
 		if err != nil || len(d) != 10 {
 			t.Fatalf("%d messages, %v", len(d), err)
 		}
-		time.Sleep(time.Minute) // they come back
+		time.Sleep(time.Minute) // the leases expire
 		if woken != 0 || len(got) != 0 {
-			t.Errorf("woken %d times for nothing", woken)
+			t.Errorf("%d spurious wake-ups", woken)
 		}
 		sendAll(t, n.client, "q", colored(1, "blue")...)
 		if body := <-got; body != "blue0" || woken != 1 {
@@ -169,8 +168,7 @@ func TestSelectorIsWokenByMatchesAlone(t *testing.T) {
 	})
 }
 
-// TestSelectorsInUseAreBounded parks a receive for each of as many selectors as one
-// queue knows.
+// A queue limits the number of distinct selectors that have waiting receives.
 func TestSelectorsInUseAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewMem()}
@@ -188,7 +186,7 @@ func TestSelectorsInUseAreBounded(t *testing.T) {
 			}
 			return err
 		}
-		// Those that nobody waits for make room.
+		// Selectors without waiters are evicted when the limit is reached.
 		for i := range 3000 {
 			if err := receive(i, 0); err != nil {
 				t.Fatal(err)
@@ -200,10 +198,10 @@ func TestSelectorsInUseAreBounded(t *testing.T) {
 		}
 		synctest.Wait()
 		if err := receive(5000, 0); !errors.Is(err, core.ErrOverLimit) {
-			t.Errorf("one more: %v", err)
+			t.Errorf("selector over the limit: %v, want ErrOverLimit", err)
 		}
 		if err := receive(7, 0); err != nil {
-			t.Errorf("one that is in use: %v", err)
+			t.Errorf("selector already in use: %v", err)
 		}
 		for i := range 100 {
 			sendAll(t, n.client, "q", core.Message{Body: fmt.Append(nil, i), Delay: -1, Attributes: []core.Attribute{{Name: "n", Type: "Number", Value: fmt.Append(nil, i)}}})
@@ -218,7 +216,7 @@ func TestSelectorsInUseAreBounded(t *testing.T) {
 		if err := core.Audit(n.engine); err != nil {
 			t.Error(err)
 		}
-		// What nobody uses is forgotten.
+		// Idle selectors expire.
 		time.Sleep(10 * time.Minute)
 		if got := core.Views(n.engine); got != 0 {
 			t.Errorf("%d selectors are kept", got)
@@ -253,7 +251,7 @@ func TestSelectorsSeeHeaders(t *testing.T) {
 		"hyphenated_props:correlation-id = 'c1'":                 true,
 		"n = 12 AND s = 12 AND s = '12' AND n BETWEEN 11 AND 13": true,
 		"s LIKE '1_'":         true,
-		"n LIKE '1_'":         false, // a number is no string
+		"n LIKE '1_'":         false, // LIKE does not match numbers
 		"b IS NULL":           true,
 		"hidden IS NOT NULL":  false,
 		"shown = 'x'":         true,
@@ -267,8 +265,7 @@ func TestSelectorsSeeHeaders(t *testing.T) {
 	}
 }
 
-// TestEachSelectorGetsItsValue parks receives with many selectors, and sends what
-// one of them waits for, and some who demand no value.
+// Each message wakes the waiter whose selector matches it, whether or not that selector tests for equality.
 func TestEachSelectorGetsItsValue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, _ := openCounted(t)
@@ -308,7 +305,7 @@ func TestEachSelectorGetsItsValue(t *testing.T) {
 				}
 			default:
 				if c.want != "" {
-					t.Errorf("%s: nobody got it", c.color)
+					t.Errorf("%s: not delivered", c.color)
 				}
 			}
 		}
@@ -317,8 +314,7 @@ func TestEachSelectorGetsItsValue(t *testing.T) {
 	})
 }
 
-// BenchmarkManySelectors sends to a queue on which 500 receives wait, each for a
-// value that does not come.
+// BenchmarkManySelectors publishes to a queue with 500 waiting receives whose selectors never match.
 func BenchmarkManySelectors(b *testing.B) {
 	c := openBench(b, storage.Options{Memory: true})
 	if _, _, err := c.Declare(b.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
@@ -352,8 +348,8 @@ func BenchmarkManySelectors(b *testing.B) {
 	waiting.Wait()
 }
 
-// BenchmarkSelectiveReceive receives and deletes what a selector selects behind
-// 100,000 messages that it does not, and what others receive at the front.
+// BenchmarkSelectiveReceive compares receiving a match behind 100,000 non-matching messages with a plain
+// receive.
 func BenchmarkSelectiveReceive(b *testing.B) {
 	for name, text := range map[string]string{"selective": "color = 'blue'", "plain": ""} {
 		b.Run(name, func(b *testing.B) {
@@ -383,9 +379,8 @@ func BenchmarkSelectiveReceive(b *testing.B) {
 	}
 }
 
-// BenchmarkSendBesideSelector has a selector look for the first time at the heads of
-// 100,000 groups, of which none matches, and reports the longest that a send to the
-// same queue waits meanwhile.
+// BenchmarkSendDuringSelectorScan reports the maximum send latency while a new selector scans the heads of
+// 100,000 non-matching groups.
 func BenchmarkSendBesideSelector(b *testing.B) {
 	c := openBench(b, storage.Options{Memory: true})
 	if _, _, err := c.Declare(b.Context(), "q", core.DefaultQueueConfig(core.KindFIFO)); err != nil {

@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// workforce is workers that receive from a queue again and again, and what each got.
+// workerPool runs workers that receive in a loop and records their messages.
 type workforce struct {
 	t    *testing.T
 	n    *node
@@ -22,12 +22,12 @@ type workforce struct {
 	got  [][]string
 	work sync.WaitGroup
 	ctx  context.Context
-	done func(d *core.Delivery) core.SettleAction // nil: they keep what they get
+	done func(d *core.Delivery) core.SettleAction // chooses the settlement; if nil, messages stay in flight
 }
 
-// withWorkers has workers wait for the queue "q", one for each kind: "poll" receives up to
-// 10 as SQS does, "push" up to 64 with groups of its own, as STOMP does, "watch" the
-// same without a goroutine that waits, as MQTT does, and anything else is a selector.
+// withWorkers starts one worker on queue "q" per entry. "poll" receives up to 10 messages, like SQS; "push"
+// receives up to 64 with sticky groups, like STOMP; "watch" receives up to 64 through a Watch, like MQTT. Any
+// other entry is a selector.
 func withWorkers(t *testing.T, kind core.QueueKind, workers []string, do func(t *testing.T, c *workforce)) {
 	t.Helper()
 	onNode(t, new(node), func(t *testing.T, n *node) {
@@ -105,7 +105,7 @@ func (c *workforce) settle(got []core.Delivery) {
 	}
 }
 
-// counts returns how many messages each worker has got that begin with a prefix.
+// counts returns the number of bodies with the prefix that each worker has received.
 func (c *workforce) counts(prefix string) (n []int) {
 	synctest.Wait()
 	c.mu.Lock()
@@ -122,8 +122,7 @@ func (c *workforce) counts(prefix string) (n []int) {
 	return n
 }
 
-// TestWorkersThatWaitShareWhatComes: however it comes, and by whatever protocol they
-// receive.
+// Waiting workers get equal shares, regardless of batch size and receive style.
 func TestWorkersThatWaitShareWhatComes(t *testing.T) {
 	for _, workers := range [][]string{
 		{"push", "push", "push", "push"},
@@ -138,7 +137,7 @@ func TestWorkersThatWaitShareWhatComes(t *testing.T) {
 						synctest.Wait()
 					}
 					if got := c.counts(""); !slices.Equal(got, []int{10, 10, 10, 10}) {
-						t.Errorf("they got %v", got)
+						t.Errorf("messages per worker = %v", got)
 					}
 				})
 			})
@@ -146,18 +145,17 @@ func TestWorkersThatWaitShareWhatComes(t *testing.T) {
 	}
 }
 
-// TestWorkersThatWaitShareByPriority: of a priority queue, too.
+// Waiting workers also get equal shares of a priority queue.
 func TestWorkersThatWaitShareByPriority(t *testing.T) {
 	withWorkers(t, core.KindPriority, []string{"watch", "watch", "watch", "watch"}, func(t *testing.T, c *workforce) {
 		publish(t, c.n, colored(40, "red")...)
 		if got := c.counts(""); !slices.Equal(got, []int{10, 10, 10, 10}) {
-			t.Errorf("they got %v", got)
+			t.Errorf("messages per worker = %v", got)
 		}
 	})
 }
 
-// TestWorkersThatWaitShareGroups: of a FIFO queue each gets as many groups as others,
-// with all that is in them.
+// On a FIFO queue, waiting workers get equal numbers of whole groups.
 func TestWorkersThatWaitShareGroups(t *testing.T) {
 	withWorkers(t, core.KindFIFO, []string{"watch", "watch", "watch", "watch"}, func(t *testing.T, c *workforce) {
 		var msgs []core.Message
@@ -166,13 +164,13 @@ func TestWorkersThatWaitShareGroups(t *testing.T) {
 		}
 		publish(t, c.n, msgs...)
 		if got := c.counts(""); !slices.Equal(got, []int{10, 10, 10, 10}) {
-			t.Errorf("they got %v", got)
+			t.Errorf("messages per worker = %v", got)
 		}
 	})
 }
 
-// TestASelectorSharesWithOthers: what it selects goes to a worker with it and to one
-// without in turn, and neither takes anything else from the other.
+// Matching messages alternate between workers with and without the selector. The rest go to the worker
+// without it.
 func TestASelectorSharesWithOthers(t *testing.T) {
 	for _, kind := range []string{"push", "watch", "poll"} {
 		for _, batch := range []int{1, 2, 20} {
@@ -193,8 +191,7 @@ func TestASelectorSharesWithOthers(t *testing.T) {
 	}
 }
 
-// TestASelectorSharesHeadsWithOthers: the same on a FIFO queue, where the next of a group
-// comes once the one before it is deleted.
+// Workers with and without a selector also take turns at the head of a FIFO group.
 func TestASelectorSharesHeadsWithOthers(t *testing.T) {
 	withWorkers(t, core.KindFIFO, []string{"color = 'red'", "watch", "poll"}, func(t *testing.T, c *workforce) {
 		c.done = func(*core.Delivery) core.SettleAction { return core.SettleDelete }
@@ -205,18 +202,18 @@ func TestASelectorSharesHeadsWithOthers(t *testing.T) {
 			synctest.Wait()
 		}
 		if got := c.counts(""); !slices.Equal(got, []int{20, 20, 20}) {
-			t.Errorf("they got %v", got)
+			t.Errorf("messages per worker = %v", got)
 		}
 	})
 }
 
-// TestNobodyWaitsBesideAMessage: whoever is woken for a message, and whatever comes of
-// that, one that nobody took wakes others. Nothing else would: no lease ends here.
+// If a woken worker does not take a message, another must be woken. No lease expires in this test, so a lost
+// wake-up leaves a message behind.
 func TestNobodyWaitsBesideAMessage(t *testing.T) {
 	kinds := []string{"poll", "push", "watch", "color = 'red'", "color = 'blue'", "color <> 'green'"}
 	for seed := range uint64(amountOf(t, 200).runs) {
 		rng := rand.New(rand.NewPCG(seed, 1))
-		workers := []string{kinds[rng.IntN(3)]} // takes all
+		workers := []string{kinds[rng.IntN(3)]} // at least one worker has no selector
 		for range rng.IntN(6) {
 			workers = append(workers, kinds[rng.IntN(len(kinds))])
 		}

@@ -7,12 +7,11 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// TestBacklogsTellOfQueuesThatAreNotLoaded: the counts are those of Stats, in
-// memory and in storage.
+// Backlogs returns the same counts for loaded and unloaded queues.
 func TestBacklogsTellOfQueuesThatAreNotLoaded(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "a", "b", "c")
-		publish(t, n, numbered(0, 3)...) // to q
+		publish(t, n, numbered(0, 3)...) // publishes to "q"
 		if _, err := n.client.Publish(t.Context(), "b", numbered(0, 2), nil); err != nil {
 			t.Fatal(err)
 		}
@@ -34,7 +33,7 @@ func TestBacklogsTellOfQueuesThatAreNotLoaded(t *testing.T) {
 	})
 }
 
-// TestArrivedCountsWhatCameIn: neither a receive, nor a purge, nor a restart changes it.
+// Arrived counts every enqueued message and survives purges and restarts.
 func TestArrivedCountsWhatCameIn(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		want := func(when string, want uint64) {
@@ -57,8 +56,7 @@ func TestArrivedCountsWhatCameIn(t *testing.T) {
 	})
 }
 
-// TestDeadLetterQueuesAreListed: each once, however many sources it has, and none that has
-// no source any more.
+// DeadLetterQueues lists each dead-letter queue once, as long as it has a source.
 func TestDeadLetterQueuesAreListed(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "dead", "a/dead", "none")

@@ -10,8 +10,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// deadLetters fills the queue dead: a, from q; stray, which was sent to it; b, from a queue
-// that is gone; and c, from q.
+// deadLetters puts four messages in queue "dead": a and c from queue "from", b from a deleted queue, and
+// "stray", which is sent directly.
 func deadLetters(t *testing.T, n *node, kind core.QueueKind) {
 	t.Helper()
 	send := func(queue, body string) {
@@ -47,7 +47,7 @@ func deadLetters(t *testing.T, n *node, kind core.QueueKind) {
 	}
 }
 
-// readyIn receives all that is ready in a queue, for the first time.
+// readyIn receives all ready messages and checks that each is a first delivery.
 func readyIn(t *testing.T, n *node, queue string) []string {
 	t.Helper()
 	var list []string
@@ -62,15 +62,15 @@ func readyIn(t *testing.T, n *node, queue string) []string {
 		}
 		for i := range got {
 			if st := got[i].State; st.Receives != 1 || st.FirstReceived != n.engine.Now() {
-				t.Errorf("%s is not as one that nobody has received: %+v", got[i].Body, st)
+				t.Errorf("%s is not a first delivery: %+v", got[i].Body, st)
 			}
 			list = append(list, string(got[i].Body))
 		}
 	}
 }
 
-// TestMoveLeavesStrays that have no queue to go back to: they are ready again when it has
-// ended, also after a crash.
+// With SkipUnroutable, messages without a source queue are ready again once the task ends, even after a
+// crash.
 func TestMoveLeavesStrays(t *testing.T) {
 	for _, kind := range []core.QueueKind{core.KindStandard, core.KindFIFO} {
 		for _, crash := range []bool{false, true} {
@@ -86,10 +86,10 @@ func TestMoveLeavesStrays(t *testing.T) {
 						n.crash()
 					}
 					if got := readyIn(t, n, "from"); fmt.Sprint(got) != "[a c]" {
-						t.Errorf("moved are %v", got)
+						t.Errorf("moved messages = %v", got)
 					}
 					if got := readyIn(t, n, "dead"); fmt.Sprint(got) != "[b stray]" {
-						t.Errorf("left are %v", got)
+						t.Errorf("remaining messages = %v", got)
 					}
 				})
 			})
@@ -97,7 +97,7 @@ func TestMoveLeavesStrays(t *testing.T) {
 	}
 }
 
-// TestMoveEndsAtAStray unless it is told to leave it.
+// Without SkipUnroutable, a task fails at the first unroutable message.
 func TestMoveEndsAtAStray(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		deadLetters(t, n, core.KindStandard)
@@ -109,8 +109,7 @@ func TestMoveEndsAtAStray(t *testing.T) {
 	})
 }
 
-// TestManyStraysEndAMove which would keep all of them in memory; few may be met again and
-// again.
+// Skipped messages are held in memory, so too many fail the task. Skipping the same ones repeatedly does not.
 func TestManyStraysEndAMove(t *testing.T) {
 	for _, c := range []struct {
 		strays, letters, rate int

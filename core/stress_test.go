@@ -17,32 +17,28 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// stress is many goroutines on one queue: what is sent, and what of it is settled
-// for good.
+// stress runs many goroutines on one queue and tracks the deleted messages.
 type stress struct {
 	t    *testing.T
 	n    *node
 	name string
 	fifo bool
-	sels []*selector.Selector // receives have one of these, if there are any; together they select all
+	sels []*selector.Selector // optional selectors that together match every message
 	want int
-	ctx  context.Context // done when all that was sent has been deleted
+	ctx  context.Context // canceled once every message is deleted
 	done context.CancelFunc
 
 	mu      sync.Mutex
-	deleted map[string]int // by which delete
-	next    map[string]int // FIFO: the number that a group has to go on with
+	deleted map[string]int // deletion order, by body
+	next    map[string]int // next expected message number per FIFO group
 }
 
-// TestConcurrentUseLosesNothing lets senders and waiting receivers of all sorts
-// loose on a queue of each kind. Receivers give up, go away while they are being
-// woken, and hand messages back. Each message is deleted once, those of a group in
-// order, and none waits for a wake-up that does not come: then the fake clock
-// would run on.
+// TestConcurrentUseLosesNothing runs concurrent senders and receivers on each kind of queue. Receivers
+// cancel, disconnect during wake-up and release messages. Every message must be deleted once, and FIFO groups
+// in order. A lost wake-up shows as a jump of the fake clock.
 func TestConcurrentUseLosesNothing(t *testing.T) { concurrentUse(t) }
 
-// TestConcurrentSelectorsLoseNothing has all receivers use selectors: there is none
-// to take what one of them forgets.
+// Every receiver uses a selector, so no plain receiver can mask a missed message.
 func TestConcurrentSelectorsLoseNothing(t *testing.T) {
 	concurrentUse(t, "JMSPriority < 3", "JMSPriority BETWEEN 3 AND 6", "JMSPriority > 6", "JMSTimestamp > 0")
 }
@@ -85,7 +81,7 @@ func (s *stress) run() {
 	}
 	wg.Wait()
 	if took := time.Since(began); took > 10*time.Minute {
-		s.t.Errorf("it took %v: somebody was not woken", took)
+		s.t.Errorf("missed wake-up: the run took %v", took)
 	}
 	st, err := s.n.client.Stats(s.t.Context(), s.name)
 	if err != nil || st.Messages != 0 || st.InFlight != 0 || st.Waiters != 0 {
@@ -116,7 +112,7 @@ func (s *stress) send(group int) {
 	}
 }
 
-// receive takes messages until all are gone.
+// receive consumes messages until all are deleted.
 func (s *stress) receive(i int, rng *rand.Rand) {
 	for {
 		if s.ctx.Err() != nil {
@@ -125,13 +121,13 @@ func (s *stress) receive(i int, rng *rand.Rand) {
 		ctx, cancel := context.WithCancel(s.ctx)
 		o := core.ReceiveOptions{Max: 1 + rng.IntN(4), Visibility: 30 * time.Second, Wait: time.Hour}
 		if len(s.sels) > 0 {
-			o.Selector = s.sels[i%len(s.sels)] // each is always waited for
+			o.Selector = s.sels[i%len(s.sels)] // every selector always has a receiver
 		}
 		var owner *core.Owner
 		switch rng.IntN(4) {
-		case 0: // it gives up while it may be woken
+		case 0: // cancel, racing with a wake-up
 			time.AfterFunc(time.Duration(rng.IntN(30))*time.Millisecond, cancel)
-		case 1: // its peer goes away
+		case 1: // simulate a disconnected client
 			o.Alive = func() bool { return rng.IntN(3) > 0 }
 		case 2:
 			owner = s.n.client.NewOwner()
@@ -163,8 +159,8 @@ func (s *stress) receive(i int, rng *rand.Rand) {
 	}
 }
 
-// settle deletes most messages, and hands some back, or all when those before it
-// in the group were. It tells whether it deleted.
+// settle deletes most messages and returns the rest to the queue. It always releases if kept is false,
+// meaning that an earlier FIFO message was not deleted. It reports whether it deleted.
 func (s *stress) settle(rng *rand.Rand, d *core.Delivery, kept bool) bool {
 	x := core.Settlement{Receipt: d.Receipt, Action: core.SettleDelete}
 	switch n := rng.IntN(8); {
@@ -184,19 +180,19 @@ func (s *stress) settle(rng *rand.Rand, d *core.Delivery, kept bool) bool {
 		return false
 	}
 	if errs[0] != nil || x.Action != core.SettleDelete {
-		return false // a session that has ended holds nothing
+		return false // requeued, or the session has ended
 	}
 	if owned := d.State.Flags&change.StateSession != 0; owned && s.given(d) {
 		return false
 	}
 	if _, ok := s.deleted[body]; ok {
-		return false // its session had ended, and another deleted it
+		return false // the session ended and another receiver deleted the message
 	}
 	s.deleted[body] = len(s.deleted)
 	if s.fifo {
 		var g, n int
 		if _, err := fmt.Sscan(body, &g, &n); err != nil || s.next[group] != n {
-			s.t.Errorf("%q is deleted, the group is at %d, %v", body, s.next[group], err)
+			s.t.Errorf("deleted %q, want message %d of its group: %v", body, s.next[group], err)
 		}
 		s.next[group]++
 	}
@@ -206,8 +202,7 @@ func (s *stress) settle(rng *rand.Rand, d *core.Delivery, kept bool) bool {
 	return true
 }
 
-// given tells whether a message that a session had is there still: its delete did
-// nothing, since another has received it.
+// stillStored reports whether a message survived its delete, which happens if it was redelivered first.
 func (s *stress) given(d *core.Delivery) bool {
 	var pos core.PeekPos
 	for {
@@ -228,8 +223,7 @@ func (s *stress) given(d *core.Delivery) bool {
 	}
 }
 
-// TestQueuesComeAndGo declares, purges and deletes queues under those who use
-// them. Nothing panics or hangs, and nothing is left behind.
+// Declaring, purging and deleting queues that are in use must not panic, hang or leak.
 func TestQueuesComeAndGo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) { o.WindowBytes = 200 }}
@@ -262,7 +256,7 @@ func TestQueuesComeAndGo(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		time.Sleep(10 * time.Minute) // the reaper takes its time
+		time.Sleep(10 * time.Minute) // wait for the reaper
 		synctest.Wait()
 		if err := n.db.Reaps(func(q core.QID) bool {
 			t.Errorf("incarnation %d awaits removal", q)
@@ -277,7 +271,7 @@ func TestQueuesComeAndGo(t *testing.T) {
 	})
 }
 
-// comeAndGo does one thing to a queue that may not be there.
+// randomQueueOp performs a random operation on a queue that may not exist.
 func comeAndGo(ctx context.Context, c *core.Client, rng *rand.Rand, owner *core.Owner) error {
 	name := []string{"standard", "fifo", "priority"}[rng.IntN(3)]
 	switch n := rng.IntN(100); {

@@ -44,8 +44,7 @@ func BenchmarkFanOut(b *testing.B) {
 	}
 }
 
-// BenchmarkFanOutAnswer is one publish after the other to a topic that 1,000 queues
-// are bound to: how long a producer waits.
+// BenchmarkFanOutLatency measures sequential publishes to a topic with 1,000 bound queues.
 func BenchmarkFanOutAnswer(b *testing.B) {
 	const queues = 1000
 	c := openBench(b, storage.Options{})
@@ -71,9 +70,8 @@ func bindMany(b *testing.B, c *core.Client, queues int) {
 	}
 }
 
-// BenchmarkFanOutDelivered is BenchmarkFanOut with a consumer a queue, which
-// receives up to 50 at a time and deletes them. At most 200 publishes are ahead of
-// the slowest.
+// BenchmarkFanOutDelivered is BenchmarkFanOut with one consumer per queue, deleting in batches of up to 50.
+// The producer stays within 200 publishes of the slowest consumer.
 func BenchmarkFanOutDelivered(b *testing.B) {
 	const queues, ahead = 100, 200
 	db, boot, err := storage.Open(storage.Options{Dir: b.TempDir()})
@@ -135,8 +133,7 @@ func BenchmarkFanOutDelivered(b *testing.B) {
 	b.ReportMetric(float64(db.Metrics().LogBytesWritten-before)/float64(b.N*queues), "log-bytes/entry")
 }
 
-// BenchmarkOpenWithBindings opens a node that has 100,000 bindings, and waits
-// until they are known.
+// BenchmarkOpenWithBindings measures opening a node and loading 100,000 bindings.
 func BenchmarkOpenWithBindings(b *testing.B) {
 	const bindings = 100_000
 	o := storage.Options{Dir: b.TempDir()}

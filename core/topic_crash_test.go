@@ -21,10 +21,9 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// TestFanOutIsAllOrNothing publishes to topics on a node that crashes now and
-// then, in the middle of what it does. Whatever survives: each publish is in all
-// of its queues or in none, what was answered is in all, each queue has the order
-// of the publishes, and what is retained is the last that survived.
+// TestFanOutIsAllOrNothing crashes a node at random while publishing to topics. After recovery, each publish
+// must be in all of its queues or none, and in all if it was acknowledged. Queues keep publish order, and
+// each topic retains the last surviving retained message.
 func TestFanOutIsAllOrNothing(t *testing.T) {
 	for seed := range amountOf(t, 40).seeds() {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
@@ -33,7 +32,7 @@ func TestFanOutIsAllOrNothing(t *testing.T) {
 	}
 }
 
-// fanWorld is one run. Topics and queues stay what they are.
+// fanOutDriver holds one run, with a fixed set of topics and queues.
 type fanWorld struct {
 	t       *testing.T
 	rng     *rand.Rand
@@ -44,10 +43,10 @@ type fanWorld struct {
 	client  *core.Client
 	owner   *core.Owner
 	sent    []*fanSent
-	pending int // publishes of this process without an answer
+	pending int // publishes started since the node opened
 }
 
-// fanSent is a publish; its number is its body.
+// fanSent records a publish. Its body starts with its index.
 type fanSent struct {
 	topic    string
 	also     string // a queue that the same transaction sends to
@@ -56,7 +55,7 @@ type fanSent struct {
 	deleted  []string // queues that it was deleted from
 }
 
-// fanQueues are the filters of each queue.
+// fanQueues returns the topic filters of each queue.
 func fanQueues() map[string][]string {
 	return map[string][]string{
 		"all": {"#"}, "some": {"t/0", "t/1"}, "plus": {"+/0", "t/+"}, "fifo": {"t/0", "t/2"}, "priority": {"t/#"}, "plain": nil,
@@ -64,7 +63,7 @@ func fanQueues() map[string][]string {
 	}
 }
 
-// fanRoutes are the routes of those that keep nothing.
+// fanRoutes returns the routes of the queues that only forward messages.
 func fanRoutes() map[string]core.Routes {
 	return map[string]core.Routes{
 		"door": {CopyTo: []string{"plain"}, PublishTopic: "{a}/{b}"}, "gate": {CopyTo: []string{"plain"}, MoveTo: "some"},
@@ -111,7 +110,7 @@ func (w *fanWorld) open() {
 	w.pending = 0
 }
 
-// openMemory binds a queue to everything that no crash must bring back.
+// openMemory binds a memory queue to all topics. It must not survive a crash.
 func (w *fanWorld) openMemory() {
 	cfg := core.QueueConfig{Kind: core.KindMemory, MaxMessages: 5, Overflow: core.OverflowDropOldest}
 	if _, err := w.client.DeclareMemory("memory", cfg, w.owner, nil); err != nil {
@@ -156,7 +155,7 @@ func (w *fanWorld) run() {
 	w.stop()
 }
 
-// publish sends the next number, most times without waiting for the answer.
+// publish sends the next numbered message, usually asynchronously.
 func (w *fanWorld) publish() {
 	n := len(w.sent)
 	s := &fanSent{topic: pick(w.rng, "t/0", "t/1", "t/2", "u/0"), retain: w.rng.IntN(3) == 0}
@@ -212,7 +211,7 @@ func (w *fanWorld) send(queue string, m core.Message, answer func(error)) {
 	}
 }
 
-// consume deletes some of what a queue has.
+// consume deletes some messages from a random queue.
 func (w *fanWorld) consume() {
 	name := pick(w.rng, "all", "some", "plus", "fifo", "priority", "plain", "memory")
 	got, err := w.client.Receive(w.t.Context(), name, core.ReceiveOptions{Max: 1 + w.rng.IntN(5), Visibility: time.Minute}, nil)
@@ -240,7 +239,7 @@ func number(t *testing.T, m *core.Stored) int {
 	return n
 }
 
-// crash goes on from what is on disk at this moment.
+// crash simulates a power failure and reopens the node.
 func (w *fanWorld) crash() {
 	cfg := vfs.CrashCloneCfg{UnsyncedDataPercent: pick(w.rng, 0, 30, 70, 100)}
 	if cfg.UnsyncedDataPercent > 0 {
@@ -253,7 +252,7 @@ func (w *fanWorld) crash() {
 	clone := w.fs.CrashClone(cfg)
 	w.stop()
 	for i, s := range w.sent {
-		s.answered.Store(answered[i]) // what came after does not count
+		s.answered.Store(answered[i]) // ignore acknowledgements after the crash point
 	}
 	w.fs = clone
 	w.open()
@@ -261,8 +260,7 @@ func (w *fanWorld) crash() {
 	w.openMemory()
 }
 
-// check compares what the queues hold with what was published, and takes it for
-// what was answered.
+// check compares the queues with the publishes, and treats surviving publishes as acknowledged from then on.
 func (w *fanWorld) check() {
 	found := make([][]string, len(w.sent))
 	for name := range fanQueues() {
@@ -275,8 +273,8 @@ func (w *fanWorld) check() {
 			}
 			for i := range got {
 				n := number(w.t, &got[i].Stored)
-				if name != "fifo" && n <= last { // which has a lane a topic
-					w.t.Errorf("%s has %d behind %d", name, n, last)
+				if name != "fifo" && n <= last { // the FIFO queue has one lane per topic
+					w.t.Errorf("%s has %d after %d", name, n, last)
 				}
 				last = n
 				found[n] = append(found[n], name)
@@ -306,7 +304,7 @@ func (w *fanWorld) check() {
 	}
 	err := w.client.Retained(w.t.Context(), "#", func(topic string, m *core.Stored) bool {
 		if n := number(w.t, m); kept[topic] != n {
-			w.t.Errorf("%s keeps %d, want %d", topic, n, kept[topic])
+			w.t.Errorf("%s retains %d, want %d", topic, n, kept[topic])
 		}
 		delete(kept, topic)
 		return true
@@ -316,7 +314,7 @@ func (w *fanWorld) check() {
 	}
 }
 
-// queues are those that get a publish.
+// queues returns the queues that should receive the publish.
 func (s *fanSent) queues() []string {
 	of := map[string][]string{
 		"t/0": {"all", "fifo", "plus", "priority", "some"}, "t/1": {"all", "plus", "priority", "some"},

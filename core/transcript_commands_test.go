@@ -11,8 +11,7 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// commands are the verbs of a transcript. They are quiet when there is nothing
-// but success to tell.
+// commands returns the transcript commands. Plain success produces no output.
 func commands() map[string]func(*call) string {
 	return map[string]func(*call) string{
 		"declare": declare, "declare-memory": declareMemory, "configure": configure, "drop": drop, "purge": purge, "queues": queues, "queue": describe, "sources": sources,
@@ -49,7 +48,7 @@ func declare(c *call) string {
 	return fault(err)
 }
 
-// configure takes the settings of a queue out of the call.
+// configure applies the call's queue settings to cfg.
 func (c *call) configure(cfg *core.QueueConfig) {
 	cfg.VisibilityTimeout = c.duration("visibility", cfg.VisibilityTimeout)
 	cfg.Delay = c.duration("delay", cfg.Delay)
@@ -126,7 +125,7 @@ func describe(c *call) string {
 	return fmt.Sprintf("created=%v modified=%v visibility=%v", c.s.since(q.CreatedAt), c.s.since(q.ModifiedAt), q.Config.VisibilityTimeout)
 }
 
-// messages makes what a send sends: "body" or "body@group" a message.
+// messages builds one message per "body" or "body@group" argument.
 func (c *call) messages(bodies []string) []core.Message {
 	m := core.Message{
 		Delay: c.duration("delay", -1), TTL: c.duration("ttl", 0), Priority: uint8(c.number("priority", 4)),
@@ -183,8 +182,7 @@ func flood(c *call) string {
 	return fault(err)
 }
 
-// consume receives and deletes up to so many messages, and tells the runs of
-// numbers that it saw: "consume q 5000".
+// consume receives and deletes up to n messages and prints their numbers as ranges: "consume q 5000".
 func consume(c *call) string {
 	most, err := strconv.Atoi(c.arg(1))
 	if err != nil {
@@ -227,7 +225,7 @@ func consume(c *call) string {
 	return strings.Join(out, " ")
 }
 
-// published tells which of the messages sent were duplicates.
+// published prints which of the sent messages were duplicates.
 func (s *script) published(bodies []string, pub []core.Published) string {
 	var out []string
 	for i, p := range pub {
@@ -326,8 +324,8 @@ func stats(c *call) string {
 	return out
 }
 
-// settler settles messages by the newest receipt given for each; "a#1" is the
-// first receipt of a, "a!" the newest with one sign changed.
+// settler returns a command that settles messages. "a" means the newest receipt of message a, "a#1" its first
+// receipt, and "a!" the newest with one character corrupted.
 func settler(action core.SettleAction) func(*call) string {
 	return func(c *call) string {
 		var batch []core.Settlement
@@ -421,14 +419,14 @@ func advance(c *call) string {
 	return ""
 }
 
-// since is a time of the core's clock as seen from the scenario's start.
+// since converts an engine timestamp to an offset from the start of the scenario.
 func (s *script) since(ms int64) time.Duration {
 	return time.UnixMilli(ms).Sub(s.start.Truncate(time.Millisecond))
 }
 
 func clock(c *call) string { return c.s.since(c.s.n.engine.Now()).String() }
 
-// wall is the machine's clock, which the core follows.
+// wall prints the wall-clock time elapsed in the scenario.
 func wall(c *call) string { return time.Since(c.s.start).String() }
 
 func restart(c *call) string {
@@ -524,7 +522,7 @@ func rollback(c *call) string {
 	return ""
 }
 
-// background runs the rest of the line beside the script: "bg w receive q wait=20s".
+// background runs the rest of the line as a background job: "bg w receive q wait=20s".
 func background(c *call) string {
 	c.s.spawn(c.arg(0), strings.Join(c.args[1:], " "))
 	return ""
@@ -540,7 +538,7 @@ func cancel(c *call) string {
 	return "no such job"
 }
 
-// waiting names the commands that run beside the script.
+// waiting lists the running background jobs.
 func waiting(c *call) string {
 	var names []string
 	for _, j := range c.s.jobs {
@@ -556,13 +554,13 @@ func drain(c *call) string {
 
 func closeEngine(c *call) string { return fault(c.s.n.engine.Close()) }
 
-// hold keeps Changes from the committer until "go": nothing becomes durable.
+// hold blocks all commits until the "go" command.
 func hold(c *call) string {
 	c.s.n.gate.hold()
 	return ""
 }
 
-// resume lets all Changes go, or as many as it is told: "go 1".
+// resume unblocks all commits, or the given number: "go 1".
 func resume(c *call) string {
 	if len(c.args) == 0 {
 		c.s.n.gate.release()

@@ -8,7 +8,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// startMoveLocked starts a move task: "move d", "move d to=q rate=10".
+// startMove starts a move task: "move d", "move d to=q rate=10".
 func startMove(c *call) string {
 	o := core.MoveOptions{Source: c.arg(0), Rate: c.number("rate", 0)}
 	o.Destination, _ = c.take("to")
@@ -65,8 +65,7 @@ func cancelMove(c *call) string {
 	return fmt.Sprintf("moved=%d", moved)
 }
 
-// bury sends messages to a queue with dlq= set to d and max-receives=1, and has
-// them dead-lettered: "bury q a b". They are at d when it ends.
+// bury sends messages to a queue and immediately dead-letters them: "bury q a b".
 func bury(c *call) string {
 	q := c.arg(0)
 	if res := send(c); res != "" {

@@ -10,14 +10,13 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// printer gives messages and queues the names that the script uses, and prints
-// Changes.
+// printer formats Changes, using the script's names for messages and queues.
 type printer struct {
 	mu     sync.Mutex
 	byID   map[core.MessageID]string
 	bySeq  map[core.Seq]string
 	queues map[core.QID]string
-	times  map[string]int // incarnations by name
+	times  map[string]int // number of incarnations per queue name
 	lines  []string
 }
 
@@ -28,7 +27,7 @@ func newPrinter() *printer {
 	}
 }
 
-// take returns the edits since the last take, those of a Change in a paragraph.
+// take returns the edits printed since the last call. A "--" line ends each Change.
 func (p *printer) take() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -49,11 +48,10 @@ func (p *printer) sent(pub core.Published) string {
 	if body, ok := p.byID[pub.ID]; ok && p.bySeq[pub.Seq] == body {
 		return body
 	}
-	return fmt.Sprintf("what was never sent: %v", pub)
+	return fmt.Sprintf("unknown message: %v", pub)
 }
 
-// change notes what a Change does. It is called before the commit, by one
-// goroutine at a time.
+// change records the edits of c. It is called before the commit, by one goroutine at a time.
 func (p *printer) change(c *change.Change) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -165,7 +163,7 @@ func state(st core.MessageState, now int64) string {
 	return out
 }
 
-// cursor tells which is the newest known message that a cursor has passed.
+// cursor names the newest known message that c has passed.
 func (p *printer) cursor(c core.Seq) string {
 	newest, name := core.Seq(0), "start"
 	for s, n := range p.bySeq {
@@ -189,7 +187,7 @@ func (p *printer) queueState(st core.QueueState) string {
 	return out + " cursor=" + p.cursor(st.Cursor)
 }
 
-// deliveries prints what a receive gave and keeps the receipts.
+// deliveries prints received messages and saves their receipts.
 func (s *script) deliveries(got []core.Delivery) string {
 	var out []string
 	for i := range got {
@@ -222,7 +220,7 @@ func counts(st core.MessageState) string {
 	return out
 }
 
-// dead prints what dead-lettering left on a message.
+// dead prints a message's dead-letter metadata.
 func dead(m *core.Stored) string {
 	if m.DeadLetter.Reason == core.DeadLetterNone {
 		return ""
@@ -255,7 +253,7 @@ func (s *script) peeked(got []core.Peeked) string {
 	return strings.Join(out, ", ")
 }
 
-// stored prints what storage has of a queue, in the order of its keys.
+// stored prints a queue's stored records in key order.
 func stored(c *call) string {
 	db, p := c.s.n.db, c.s.print
 	qid, err := db.QueueID(c.arg(0))

@@ -15,10 +15,9 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// TestCoreTranscripts plays the files in testdata/transcripts. Each block "run" is a
-// scenario of its own: a fresh node on an empty file system, in fake time. A line
-// is a command; what it came to, if that is worth a word, stands below the dashes
-// behind an arrow. Commands stand in transcript_commands_test.go.
+// TestCoreTranscripts runs the files in testdata/transcripts. Each "run" block is an independent scenario on
+// a fresh node with fake time. Each input line is a command from transcript_commands_test.go, and any output
+// appears below the dashes as "command -> result".
 func TestCoreTranscripts(t *testing.T) {
 	datadriven.Walk(t, "testdata/transcripts", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
@@ -32,7 +31,7 @@ func TestCoreTranscripts(t *testing.T) {
 	})
 }
 
-// script is a scenario being played.
+// script is a running scenario.
 type script struct {
 	t       *testing.T
 	n       *node
@@ -47,16 +46,16 @@ type script struct {
 	print    *printer
 	given    map[string][]given // receipts by message, oldest first
 	lastPeek map[string]core.PeekPos
-	news     []string // memory queues that have ended
+	news     []string // closed memory queues that have not been reported yet
 }
 
-// given is a receipt that a receive gave.
+// issuedReceipt is a receipt returned by a receive.
 type given struct {
 	receipt core.Receipt
 	handle  string
 }
 
-// job is a command that runs beside the others.
+// job is a command running in the background.
 type job struct {
 	name   string
 	ended  time.Duration // since the scenario's start
@@ -89,7 +88,7 @@ func play(t *testing.T, input string) string {
 	}
 	s.finish()
 	if len(s.out) == 0 {
-		return "" // nothing is shown: nothing is tested
+		return "" // the scenario produced no output
 	}
 	return strings.Join(s.out, "\n") + "\n"
 }
@@ -103,14 +102,13 @@ func (s *script) say(what, res string) {
 	s.out = append(s.out, what+" ->"+res)
 }
 
-// finish ends what is still waiting, looks whether the engine's memory is in order, and
-// ends the node.
+// finish cancels background jobs, audits the engine and closes the node.
 func (s *script) finish() {
 	s.n.gate.release()
 	for _, j := range s.jobs {
 		j.cancel()
 	}
-	time.Sleep(150 * time.Millisecond) // the marks of session leases
+	time.Sleep(150 * time.Millisecond) // wait for the deferred delivery records of session leases
 	synctest.Wait()
 	if err := core.Audit(s.n.engine); err != nil && s.n.engine.Err() == nil {
 		s.t.Errorf("%v, after\n%s", err, strings.Join(s.out, "\n"))
@@ -121,7 +119,7 @@ func (s *script) finish() {
 		select {
 		case <-j.result:
 		default:
-			s.t.Errorf("job %s never ends", j.name)
+			s.t.Errorf("job %s did not finish", j.name)
 		}
 	}
 }
@@ -150,7 +148,7 @@ func (s *script) reap() {
 	s.jobs = kept
 }
 
-// spawn runs a command beside the others: it is reported when it ends.
+// spawn runs a command in the background. Its result is printed when it finishes.
 func (s *script) spawn(name, line string) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	j := &job{name: name, result: make(chan string, 1), cancel: cancel}
@@ -165,7 +163,7 @@ func (s *script) spawn(name, line string) {
 	}()
 }
 
-// call is a command with its arguments: words, and settings "key=value".
+// call is a command with its positional arguments and "key=value" settings.
 type call struct {
 	ctx  context.Context
 	s    *script
@@ -209,7 +207,7 @@ func (s *script) run(ctx context.Context, line string) (res string) {
 	return res
 }
 
-// misuse is a mistake in the script itself. It shows in the transcript.
+// misuse is an error in the script itself. It is printed in the transcript.
 type misuse string
 
 func (c *call) misuse(format string, args ...any) { panic(misuse(fmt.Sprintf(format, args...))) }
@@ -222,7 +220,7 @@ func (c *call) arg(i int) string {
 	return c.args[i]
 }
 
-// take returns a setting, which then counts as known.
+// take removes and returns a setting. Leftover settings are reported as unknown.
 func (c *call) take(key string) (string, bool) {
 	v, ok := c.set[key]
 	delete(c.set, key)

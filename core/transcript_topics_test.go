@@ -9,7 +9,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// bind is "bind filter queue": with qos= and no-local= its options.
+// bind implements "bind filter queue", with options such as qos= and no-local=.
 func bind(c *call) string {
 	b := core.Binding{Filter: c.arg(0), Queue: c.arg(1), Origin: core.OriginAdmin}
 	b.Options.QoS = uint8(c.number("qos", 0))
@@ -24,7 +24,7 @@ func bind(c *call) string {
 
 func unbind(c *call) string { return fault(c.s.n.client.Unbind(c.ctx, c.arg(0), c.arg(1))) }
 
-// bindings is "bindings [queue]", with a line for each; max= reads them in pages.
+// bindings implements "bindings [queue]", printing one per line. max= sets the page size.
 func bindings(c *call) string {
 	queue, after := "", ""
 	if len(c.args) > 0 {
@@ -76,7 +76,7 @@ func matched(r core.TopicResult) string {
 	return fmt.Sprint(r.Matched)
 }
 
-// publish is "pub topic body...": it tells to how many queues each went.
+// publish parses the arguments of "pub topic body...".
 func (c *call) publish() core.TopicPublish {
 	p := core.TopicPublish{Topic: c.arg(0)}
 	p.From, _ = c.take("from")
@@ -109,13 +109,13 @@ func matches(out []core.TopicResult, err error) string {
 	return strings.Join(words, " ")
 }
 
-// retained is "retained filter": what is kept for it; max= ends it after so many.
+// retained implements "retained filter", listing matching retained messages. max= limits the count.
 func retained(c *call) string {
 	var out []string
 	most := c.number("max", 1000)
 	err := c.s.n.client.Retained(c.ctx, c.arg(0), func(topic string, m *core.Stored) bool {
 		if topic != string(m.Topic) {
-			out = append(out, "another's: "+string(m.Topic))
+			out = append(out, "wrong topic: "+string(m.Topic))
 		}
 		out = append(out, fmt.Sprintf("%s %s", topic, m.Body))
 		return len(out) < most
@@ -129,7 +129,7 @@ func retained(c *call) string {
 	return strings.Join(out, "\n")
 }
 
-// publishTopicAsync reports when it is answered.
+// publishTopicAsync publishes in the background and prints the result on completion.
 func publishTopicAsync(c *call) string {
 	j := &job{name: "pub-async " + c.arg(0), result: make(chan string, 1), cancel: func() {}}
 	c.s.jobs = append(c.s.jobs, j)
@@ -140,15 +140,15 @@ func publishTopicAsync(c *call) string {
 	return ""
 }
 
-// closed reports, from any goroutine, that a memory queue has ended.
+// closed records that a memory queue was closed. It is safe for concurrent use.
 func (s *script) closed(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.news = append(s.news, name)
 }
 
-// declareMemory is "declare-memory q session", with the settings of declare. What
-// ends by an overflow is told as a job of the queue's name.
+// declareMemory implements "declare-memory q session", with the settings of declare. If an overflow closes
+// the queue, that is printed under the queue's name.
 func declareMemory(c *call) string {
 	cfg := core.QueueConfig{Kind: core.KindMemory, VisibilityTimeout: 30 * time.Second}
 	c.configure(&cfg)
@@ -156,13 +156,13 @@ func declareMemory(c *call) string {
 	return fault(err)
 }
 
-// refused tells which copies did not come into their queues.
+// refused prints the counts of rejected copies by reason.
 func refused(c *call) string {
 	n := c.s.n.engine.Refused()
 	return fmt.Sprintf("full=%d too-large=%d no-queue=%d", n.Full, n.TooLarge, n.NoQueue)
 }
 
-// record is "record name".
+// record implements "record name".
 func record(c *call) string {
 	v, err := c.s.n.client.Record(c.ctx, c.arg(0))
 	switch {
@@ -174,8 +174,7 @@ func record(c *call) string {
 	return string(v)
 }
 
-// records is "records prefix": after= goes on behind a name, max= ends it after so
-// many.
+// records implements "records prefix". after= resumes after a name, and max= limits the count.
 func records(c *call) string {
 	after, _ := c.take("after")
 	most := c.number("max", 100)

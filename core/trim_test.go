@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Queues that nobody uses leave memory, with what they hold, and are there again
-// when they are used; those that somebody waits at stay.
+// Idle queues are evicted from memory and reloaded on use. Queues with waiters or in-flight messages stay
+// loaded.
 func TestIdleQueuesLeaveMemory(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
 	n.open()

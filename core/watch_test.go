@@ -11,7 +11,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// watcher receives from a queue by a Watch.
+// watcher receives from a queue through a Watch.
 type watcher struct {
 	t      *testing.T
 	client *core.Client
@@ -53,8 +53,8 @@ func sendOne(t *testing.T, c *core.Client) {
 	}
 }
 
-// A message calls one watch of those that are parked, the oldest; one that leaves
-// hands it on, and a queue that goes calls all.
+// A message notifies only the oldest waiting watch. Canceling a watch passes its notification on, and
+// deleting the queue notifies all watches.
 func TestWatchesStandInLine(t *testing.T) {
 	n := watchedQueue(t)
 	a, b := newWatcher(t, n.client), newWatcher(t, n.client)
@@ -63,7 +63,7 @@ func TestWatchesStandInLine(t *testing.T) {
 	sendOne(t, n.client)
 	<-a.called
 	if len(b.called) != 0 {
-		t.Error("one message has called two watches")
+		t.Error("one message notified two watches")
 	}
 	a.watch.Cancel()
 	<-b.called
@@ -74,7 +74,7 @@ func TestWatchesStandInLine(t *testing.T) {
 	sendOne(t, n.client)
 	<-a.called
 	if len(b.called) != 0 {
-		t.Error("a watch was called that has left")
+		t.Error("a canceled watch was notified")
 	}
 	a.wants(1)
 	a.wants(0)
@@ -83,11 +83,11 @@ func TestWatchesStandInLine(t *testing.T) {
 	}
 	<-a.called
 	if _, err := a.receive("q"); !errors.Is(err, core.ErrNoQueue) {
-		t.Errorf("a receive from a queue that has gone says %v", err)
+		t.Errorf("receive from a deleted queue: %v, want ErrNoQueue", err)
 	}
 }
 
-// Watches that come and go lose no message: each is received by one of them.
+// Every message is delivered even when watches are repeatedly canceled and registered again.
 func TestWatchesLoseNothing(t *testing.T) {
 	const watchers, messages = 8, 2000
 	n := watchedQueue(t)

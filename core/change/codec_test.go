@@ -53,7 +53,7 @@ func everyEdit() *change.Change {
 	}}
 }
 
-// sharedEdits has an edit of each kind that came with version 2.
+// sharedEdits has one edit of each kind added in version 2.
 func sharedEdits() *change.Change {
 	epoch := change.QID(change.MakeSeq(3) + 2000)
 	return &change.Change{Time: 1_700_000_000_000, Edits: []change.Edit{
@@ -66,8 +66,8 @@ func sharedEdits() *change.Change {
 // sharedEditsHex is the stored form of sharedEdits.
 const sharedEditsHex = "0280a0abfef9620313a09f808080c001b29f808080c0010501626f6479140002010415f70ac109"
 
-// everyEditHex is the stored form of everyEdit. A difference means that logs
-// written so far cannot be read any more: raise the version instead.
+// everyEditHex is the golden encoding of everyEdit. Changing it makes existing logs unreadable, so increase
+// the format version instead.
 const everyEditHex = "0180a0abfef96214018e80808080c00100d08f808080c001067265636f7264010003e0a499ffbc31020101028b80808080c0" +
 	"010109d38f808080c001039680808080c00102fedcba9876543210cc8f808080c00101e0d403d00f0302deadbeef040002fe" +
 	"dcba987654321000010409000600050003017b7d06000700066f7264657273080b6f72646572732e6669666f090003010203" +
@@ -89,7 +89,7 @@ func TestChangeFormIsStable(t *testing.T) {
 		form   string
 	}{{everyEdit(), everyEditHex}, {sharedEdits(), sharedEditsHex}} {
 		if got := hex.EncodeToString(mustAppend(t, want.change)); got != want.form {
-			t.Errorf("a Change is now written as\n%s\nand was as\n%s", got, want.form)
+			t.Errorf("encoding changed: got\n%s\nwant\n%s", got, want.form)
 		}
 		b, err := hex.DecodeString(want.form)
 		if err != nil {
@@ -192,7 +192,7 @@ func TestBrokenEditIsNotWritten(t *testing.T) {
 	}
 }
 
-// randomChange makes a Change of any edits, with values at the bounds.
+// randomChange returns a Change with random edits, biased toward boundary values.
 func randomChange(rng *rand.Rand) *change.Change {
 	number := func(bits int) uint64 {
 		switch rng.IntN(4) {
@@ -235,16 +235,16 @@ func randomChange(rng *rand.Rand) *change.Change {
 	return c
 }
 
-// checkSameBatch checks that storage makes the same of two Changes.
+// checkSameBatch checks that two Changes produce the same storage batch.
 func checkSameBatch(t *testing.T, a, b *change.Change) {
 	t.Helper()
 	var x, y pebble.Batch
 	errA, errB := storage.Encode(a, &x), storage.Encode(b, &y)
 	if errA != nil || errB != nil {
-		t.Fatalf("storage refuses: %v, %v", errA, errB)
+		t.Fatalf("storage.Encode: %v, %v", errA, errB)
 	}
 	if !bytes.Equal(x.Repr(), y.Repr()) {
-		t.Errorf("storage would write\n%x\nand after a trip through the binary form\n%x", x.Repr(), y.Repr())
+		t.Errorf("batch before the round trip:\n%x\nafter:\n%x", x.Repr(), y.Repr())
 	}
 }
 
@@ -261,7 +261,7 @@ func TestStorageMakesTheSameOfADecodedChange(t *testing.T) {
 		}
 		checkSameBatch(t, c, decoded)
 		if again := mustAppend(t, decoded); !bytes.Equal(b, again) {
-			t.Errorf("written again it is\n%x\nand was\n%x", again, b)
+			t.Errorf("re-encoded as\n%x\nwant\n%x", again, b)
 		}
 	}
 	checkSameBatchAfterTrip(everyEdit())
@@ -273,13 +273,13 @@ func TestStorageMakesTheSameOfADecodedChange(t *testing.T) {
 }
 
 func TestFalseCountsDoNotAllocate(t *testing.T) {
-	// Two bytes an edit would fit; none is there.
+	// The claimed count fits the input at two bytes per edit, but there are no valid edits.
 	b := append([]byte{1, 0, 0x80, 0x80, 0x40}, make([]byte, 2<<20)...)
 	const maxEditBytes = 200
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	if _, err := change.DecodeChange(b); err == nil {
-		t.Fatal("zeroes were taken for a Change")
+		t.Fatal("zero bytes decoded as a Change")
 	}
 	runtime.ReadMemStats(&after)
 	got := after.TotalAlloc - before.TotalAlloc
@@ -315,8 +315,7 @@ func BenchmarkChangeCodec(b *testing.B) {
 	})
 }
 
-// FuzzDecodeChange: what decodes is written again as something that decodes to
-// the same, and storage makes the same of both.
+// FuzzDecodeChange checks that a decoded Change survives a round trip and produces the same storage batch.
 func FuzzDecodeChange(f *testing.F) {
 	f.Add([]byte{})
 	f.Add(mustAppend(f, &change.Change{}))
@@ -336,10 +335,10 @@ func FuzzDecodeChange(f *testing.F) {
 		}
 		again, err := change.DecodeChange(mustAppend(t, c))
 		if err != nil {
-			t.Fatalf("what was decoded does not decode when written again: %v", err)
+			t.Fatalf("decode after re-encoding: %v", err)
 		}
 		if diff := cmp.Diff(c, again); diff != "" {
-			t.Fatalf("two trips differ:\n%s", diff)
+			t.Fatalf("round trip mismatch:\n%s", diff)
 		}
 		checkSameBatch(t, c, again)
 	})

@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// sampleRecords are records of messages with everything and with nothing.
+// sampleRecords returns full, empty, dead-lettered and shared-body records.
 func sampleRecords() [][]byte {
 	full := Message{
 		Body: []byte("body"), Group: "g", DedupID: "d", ContentType: "text/plain", TraceParent: "00-0af7-b7ad-01", Priority: 9, Origin: OriginMQTT,
@@ -45,14 +45,14 @@ func attributesOf(s *Stored) []Attribute {
 	return out
 }
 
-// FuzzDecodeRecord: what decodes is the same when it is written and read again;
-// nothing panics; the views lie within the record.
+// FuzzDecodeRecord checks that decoding never panics, that decoded fields fit in the record, and that a
+// decoded record survives a round trip.
 func FuzzDecodeRecord(f *testing.F) {
 	for _, rec := range sampleRecords() {
 		f.Add(rec)
 		f.Add(rec[:len(rec)-5])
 		liar := bytes.Clone(rec)
-		copy(liar[min(recordHeaderBytes, len(liar)):], "\xff\xff\xff\xff") // what it counts in bytes, if that is there
+		copy(liar[min(recordHeaderBytes, len(liar)):], "\xff\xff\xff\xff") // corrupt the counted size, if present
 		f.Add(liar)
 	}
 	f.Fuzz(func(t *testing.T, rec []byte) {
@@ -72,20 +72,19 @@ func FuzzDecodeRecord(f *testing.F) {
 			t.Fatalf("fields of %d bytes out of a record of %d", n, len(rec))
 		}
 		if s.DeadLetter.Reason == DeadLetterNone {
-			s.DeadLetter, s.PriorReceives = DeadLetter{}, 0 // a flag without a reason is not written again
+			s.DeadLetter, s.PriorReceives = DeadLetter{}, 0 // dead-letter metadata without a reason is not re-encoded
 		}
 		if s.ref != nil {
-			s.Body = nil // a shared body stays where it is
+			s.Body = nil // a shared body is not re-encoded
 		}
 		var again Stored
 		if err := Decode(Reencode(&s, int(CountedBytes(rec))), &again); err != nil {
-			t.Fatalf("written again it does not decode: %v", err)
+			t.Fatalf("decode after re-encoding: %v", err)
 		}
 		if got := attributesOf(&again); !reflect.DeepEqual(got, attributes) {
 			t.Fatalf("attributes %v, were %v", got, attributes)
 		}
-		// The encoding of a length may be longer than needed, and a name may be empty
-		// instead of not there.
+		// Ignore non-minimal length encodings and the difference between empty and nil fields.
 		s.attributes, again.attributes = nil, nil
 		for _, name := range []*[]byte{&s.Group, &s.DedupID, &s.ContentType, &s.TraceParent, &s.Topic, &again.Group, &again.DedupID, &again.ContentType, &again.TraceParent, &again.Topic} {
 			if len(*name) == 0 {
@@ -93,15 +92,15 @@ func FuzzDecodeRecord(f *testing.F) {
 			}
 		}
 		if !reflect.DeepEqual(again, s) {
-			t.Fatalf("written again it is\n%+v\nand was\n%+v", again, s)
+			t.Fatalf("round trip returned\n%+v\nwant\n%+v", again, s)
 		}
 		if !bytes.Equal(rec, kept) {
-			t.Fatal("the record was written to")
+			t.Fatal("the input record was modified")
 		}
 	})
 }
 
-// FuzzMessageRecord: a message reads as it was sent.
+// FuzzMessageRecord checks that a message survives encoding and decoding.
 func FuzzMessageRecord(f *testing.F) {
 	f.Add([]byte("body"), "group", "dedup", "text/plain", "name", "String", []byte("value"), byte(4), int64(1), int64(2))
 	f.Add([]byte{}, "", "", "", "", "", []byte{}, byte(0), int64(0), int64(MaxTime))
@@ -115,7 +114,7 @@ func FuzzMessageRecord(f *testing.F) {
 		at, expires = min(max(at, 0), MaxTime), min(max(expires, 0), MaxTime)
 		rec := AppendRecord(nil, &m, id, m.CountedBytes(), at, expires)
 		if len(rec) > m.MaxRecordBytes(m.CountedBytes()) {
-			t.Errorf("record of %d bytes, room was made for %d", len(rec), m.MaxRecordBytes(m.CountedBytes()))
+			t.Errorf("record has %d bytes, but MaxRecordBytes is %d", len(rec), m.MaxRecordBytes(m.CountedBytes()))
 		}
 		var s Stored
 		if err := Decode(rec, &s); err != nil {
@@ -144,7 +143,7 @@ func TestRecordWithTooManyAttributesIsRefused(t *testing.T) {
 	var s Stored
 	err := Decode(AppendRecord(nil, &m, ID{1}, 0, 0, 0), &s)
 	if !errors.Is(err, change.ErrCorrupt) {
-		t.Errorf("got %v and body %q, want ErrCorrupt: what follows would be taken for the body", err, s.Body)
+		t.Errorf("got %v and body %q, want ErrCorrupt", err, s.Body)
 	}
 }
 
@@ -155,9 +154,8 @@ func sampleReceipt() Receipt {
 	}
 }
 
-// FuzzParseHandle: a handle that is accepted is one that this key makes, to the
-// last sign. The fuzzer does not know the key: it must find none but those that
-// it was given.
+// FuzzParseHandle checks that handles cannot be forged: only the seed handles signed with the key are
+// accepted.
 func FuzzParseHandle(f *testing.F) {
 	key := ReceiptKey{K0: 0x0123456789abcdef, K1: 0xfedcba9876543210}
 	other := ReceiptKey{K0: 0x0123456789abcdef, K1: 0xfedcba9876543211}
@@ -186,8 +184,8 @@ func FuzzParseHandle(f *testing.F) {
 	})
 }
 
-// FuzzReceipt: each receipt survives its text form, and no other handle of the
-// same length that is near to it is accepted.
+// FuzzReceipt checks that a receipt survives conversion to a handle, and that a flipped bit invalidates the
+// handle.
 func FuzzReceipt(f *testing.F) {
 	r := sampleReceipt()
 	f.Add(uint64(r.Queue), uint64(r.Ref.QID), byte(r.Ref.Place.Kind), r.Ref.Place.N, uint64(r.Ref.Seq), r.Receives, r.Nonce, uint64(5), uint64(6), uint16(7))
