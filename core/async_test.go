@@ -10,7 +10,7 @@ import (
 )
 
 // Asynchronous settlements and transactions complete in commit order, and only once they are durable.
-func TestSettlesAndTransactionsWithoutWaiting(t *testing.T) {
+func TestAsyncOperationsCompleteInCommitOrder(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
 	n.open()
 	defer n.close()
@@ -27,16 +27,16 @@ func TestSettlesAndTransactionsWithoutWaiting(t *testing.T) {
 		t.Fatalf("received %d, %v", len(got), err)
 	}
 
-	told := make(chan string, 10)
-	tell := func(what string) func([]error, error) {
-		return func(errs []error, err error) { told <- what + " " + errors.Join(append(errs, err)...).Error() }
+	completed := make(chan string, 10)
+	report := func(what string) func([]error, error) {
+		return func(errs []error, err error) { completed <- what + " " + errors.Join(append(errs, err)...).Error() }
 	}
 	ok := func(what string) func([]error, error) {
 		return func(errs []error, err error) {
 			if err = errors.Join(append(errs, err)...); err != nil {
 				t.Errorf("%s: %v", what, err)
 			}
-			told <- what
+			completed <- what
 		}
 	}
 	del := func(d core.Delivery) []core.Settlement {
@@ -57,28 +57,28 @@ func TestSettlesAndTransactionsWithoutWaiting(t *testing.T) {
 		t.Fatal(err)
 	}
 	select {
-	case what := <-told:
+	case what := <-completed:
 		t.Errorf("%s completed before it was durable", what)
 	default:
 	}
 	n.gate.release()
 	for _, want := range []string{"first", "first again", "transaction"} {
-		if what := <-told; what != want {
+		if what := <-completed; what != want {
 			t.Errorf("%q completed, want %q", what, want)
 		}
 	}
-	if err := n.client.SettleAsync("q", del(got[0]), ok("nothing to do")); err != nil || <-told != "nothing to do" {
+	if err := n.client.SettleAsync("q", del(got[0]), ok("nothing to do")); err != nil || <-completed != "nothing to do" {
 		t.Errorf("a settled message: %v", err)
 	}
 	release := del(got[0])
 	release[0].Action = core.SettleRelease
-	if err := n.client.SettleAsync("q", release, tell("gone:")); err != nil || <-told != "gone: "+core.ErrNoMessage.Error() {
+	if err := n.client.SettleAsync("q", release, report("gone:")); err != nil || <-completed != "gone: "+core.ErrNoMessage.Error() {
 		t.Errorf("a message that is gone: %v", err)
 	}
-	if err := n.client.SettleAsync("none", release, tell("no queue")); !errors.Is(err, core.ErrNoQueue) {
+	if err := n.client.SettleAsync("none", release, report("no queue")); !errors.Is(err, core.ErrNoQueue) {
 		t.Errorf("no queue: %v", err)
 	}
-	if err := n.client.Begin().CommitAsync(func([]core.Published, error) { told <- "empty" }); err != nil || <-told != "empty" {
+	if err := n.client.Begin().CommitAsync(func([]core.Published, error) { completed <- "empty" }); err != nil || <-completed != "empty" {
 		t.Errorf("an empty transaction: %v", err)
 	}
 }

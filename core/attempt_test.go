@@ -10,7 +10,7 @@ import (
 )
 
 // A purge during a pending receive discards its attempt ID, so a retry counts as a new receive.
-func TestAnAttemptThatAPurgeOvertookIsForgotten(t *testing.T) {
+func TestPurgeDiscardsPendingReceiveAttempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewCrashableMem()}
 		n.open()

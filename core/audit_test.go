@@ -7,7 +7,7 @@ import (
 )
 
 // SetMaxReturned limits the returned messages a lane keeps in memory. Call it before using the engine.
-func SetReturnedMax(e *Engine, n int) { e.budget.returnedMax.Store(int64(n)) }
+func SetMaxReturned(e *Engine, n int) { e.budget.returnedMax.Store(int64(n)) }
 
 // Trim evicts idle queues from memory.
 func Trim(e *Engine) {
@@ -57,63 +57,63 @@ func Audit(e *Engine) error {
 }
 
 func (q *queue) audit() (errs []error) {
-	bad := func(ok bool, format string, args ...any) {
+	check := func(ok bool, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
 	lanes := []*lane{q.lanes.tail}
 	for p, l := range q.lanes.byPlace {
-		bad(l.place == p, "lane %v is indexed under %v", l.place, p)
-		bad(l.count > 0 || l.inRing || l.inStickyRing || l.asleep, "lane %v is empty and stays in memory", p)
+		check(l.place == p, "lane %v is indexed under %v", l.place, p)
+		check(l.count > 0 || l.inRing || l.inStickyRing || l.asleep, "lane %v is empty and stays in memory", p)
 		lanes = append(lanes, l)
 	}
-	back := make(map[*lane]int)
-	flying := make(map[*lane][]Seq)
+	returned := make(map[*lane]int)
+	blocking := make(map[*lane][]Seq)
 	inFlight, hidden, buckets := 0, 0, 0
 	for s, i := range q.leases.bySeq.each() {
 		le := &q.leases.slab[i]
-		bad(le.seq == s, "slab entry %d for sequence %d holds sequence %d", i, s, le.seq)
-		bad(le.lane == q.lanes.get(le.place), "lease %d points to an unknown lane", s)
-		bad(!le.decided, "lease %d still has its decided flag set", s)
-		bad(le.status != leaseDead && le.status != leaseDeleting && le.status != leaseFree, "lease %d is left with status %d", s, le.status)
-		bad(le.recorded || le.owner != nil || slices.Contains(le.lane.unrecorded, s), "lease %d has no delivery record or owner and does not hold back the cursor", s)
+		check(le.seq == s, "slab entry %d for sequence %d holds sequence %d", i, s, le.seq)
+		check(le.lane == q.lanes.get(le.place), "lease %d points to an unknown lane", s)
+		check(!le.decided, "lease %d still has its decided flag set", s)
+		check(le.status != leaseDead && le.status != leaseDeleting && le.status != leaseFree, "lease %d is left with status %d", s, le.status)
+		check(le.recorded || le.owner != nil || slices.Contains(le.lane.unrecorded, s), "lease %d has no delivery record or owner and does not hold back the cursor", s)
 		switch le.status {
 		case leaseInFlight:
 			inFlight++
-			bad((le.owner == nil) == (le.bucket != nil), "lease %d: owner %v, deadline %d", s, le.owner, le.deadline)
+			check((le.owner == nil) == (le.bucket != nil), "lease %d: owner %v, deadline %d", s, le.owner, le.deadline)
 		case leaseHidden:
 			hidden++
-			bad(le.bucket != nil, "lease %d is hidden without a deadline", s)
+			check(le.bucket != nil, "lease %d is hidden without a deadline", s)
 		case leaseReturned:
-			back[le.lane]++
-			bad(le.bucket == nil && le.owner == nil, "returned lease %d still has a deadline or owner", s)
+			returned[le.lane]++
+			check(le.bucket == nil && le.owner == nil, "returned lease %d still has a deadline or owner", s)
 			if le.lane != nil {
-				bad(slices.Contains(le.lane.returned, s), "lease %d is missing from the returned heap", s)
+				check(slices.Contains(le.lane.returned, s), "lease %d is missing from the returned heap", s)
 			} else {
-				bad(slices.Contains(q.lanes.due.returned, s), "lease %d is missing from the returned heap", s)
+				check(slices.Contains(q.lanes.due.returned, s), "lease %d is missing from the returned heap", s)
 			}
 		}
 		if q.lanes.fifo() && le.lane != nil && (le.status == leaseInFlight || le.status == leaseHidden) {
-			flying[le.lane] = append(flying[le.lane], s)
+			blocking[le.lane] = append(blocking[le.lane], s)
 		}
 	}
 	for _, b := range q.leases.buckets {
 		buckets += b.n
 	}
-	bad(inFlight == q.leases.inFlight && hidden == q.leases.hidden, "%d in flight and %d hidden, but the counters are %d and %d", inFlight, hidden, q.leases.inFlight, q.leases.hidden)
-	bad(back[nil] == q.lanes.due.numReturned, "delayed lane: %d returned messages, but the counter is %d", back[nil], q.lanes.due.numReturned)
+	check(inFlight == q.leases.inFlight && hidden == q.leases.hidden, "%d in flight and %d hidden, but the counters are %d and %d", inFlight, hidden, q.leases.inFlight, q.leases.hidden)
+	check(returned[nil] == q.lanes.due.numReturned, "delayed lane: %d returned messages, but the counter is %d", returned[nil], q.lanes.due.numReturned)
 	for _, l := range lanes {
-		bad(back[l] == l.numReturned, "lane %v: %d returned messages, but the counter is %d", l.place, back[l], l.numReturned)
-		slices.Sort(flying[l])
-		bad(slices.Equal(flying[l], l.inFlight), "lane %v: blocked by %v, but inFlight is %v", l.place, flying[l], l.inFlight)
-		bad(slices.Contains(q.lanes.ring, l) == l.inRing, "lane %v: inRing=%v disagrees with the ring", l.place, l.inRing)
+		check(returned[l] == l.numReturned, "lane %v: %d returned messages, but the counter is %d", l.place, returned[l], l.numReturned)
+		slices.Sort(blocking[l])
+		check(slices.Equal(blocking[l], l.inFlight), "lane %v: blocked by %v, but inFlight is %v", l.place, blocking[l], l.inFlight)
+		check(slices.Contains(q.lanes.ring, l) == l.inRing, "lane %v: inRing=%v disagrees with the ring", l.place, l.inRing)
 		sure := l.atTail || l.win.len() > 0 || l.numReturned > 0
-		bad(l.inRing || l == q.lanes.tail || !sure || !q.lanes.ready(l) || l.asleep, "ready lane %v is not in the ring: %+v, durable tail %d", l.place, *l, q.lanes.durableTail)
-		bad(len(l.deleted) == 0 && !l.paging, "lane %v is being paged", l.place)
+		check(l.inRing || l == q.lanes.tail || !sure || !q.lanes.ready(l) || l.asleep, "ready lane %v is not in the ring: %+v, durable tail %d", l.place, *l, q.lanes.durableTail)
+		check(len(l.deleted) == 0 && !l.paging, "lane %v is being paged", l.place)
 		for _, s := range l.unrecorded {
 			_, le := q.leases.find(s)
-			bad(le != nil && !le.recorded, "lane %v: stale unrecorded entry %d", l.place, s)
+			check(le != nil && !le.recorded, "lane %v: stale unrecorded entry %d", l.place, s)
 		}
 		holes := 0
 		for i := l.win.head; i < len(l.win.buf); i++ {
@@ -121,20 +121,20 @@ func (q *queue) audit() (errs []error) {
 			if e.rec == nil {
 				holes++
 			}
-			bad(e.rec == nil || !q.leases.has(e.seq), "lane %v: %d is in the window and leased", l.place, e.seq)
-			bad(i == l.win.head || l.win.buf[i-1].seq < e.seq, "lane %v: its window is out of order", l.place)
+			check(e.rec == nil || !q.leases.has(e.seq), "lane %v: %d is in the window and leased", l.place, e.seq)
+			check(i == l.win.head || l.win.buf[i-1].seq < e.seq, "lane %v: its window is out of order", l.place)
 		}
-		bad(holes == l.win.holes, "lane %v: window has %d holes, but the counter is %d", l.place, holes, l.win.holes)
+		check(holes == l.win.holes, "lane %v: window has %d holes, but the counter is %d", l.place, holes, l.win.holes)
 	}
 	for _, l := range q.lanes.ring {
-		bad(slices.Contains(lanes, l), "unknown lane %v is in the ring", l.place)
+		check(slices.Contains(lanes, l), "unknown lane %v is in the ring", l.place)
 	}
-	return append(append(errs, q.auditViews()...), q.auditGroups(lanes)...)
+	return append(append(errs, q.auditSelectors()...), q.auditGroups(lanes)...)
 }
 
 // auditGroups checks the assignment of message groups to sticky consumers.
 func (q *queue) auditGroups(lanes []*lane) (errs []error) {
-	bad := func(ok bool, format string, args ...any) {
+	check := func(ok bool, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
@@ -142,7 +142,7 @@ func (q *queue) auditGroups(lanes []*lane) (errs []error) {
 	g := q.dispatch.sticky
 	if g == nil {
 		for _, l := range lanes {
-			bad(!l.inStickyRing && l.holder == nil, "lane %v is assigned, but there are no sticky consumers", l.place)
+			check(!l.inStickyRing && l.holder == nil, "lane %v is assigned, but there are no sticky consumers", l.place)
 		}
 		return errs
 	}
@@ -152,14 +152,14 @@ func (q *queue) auditGroups(lanes []*lane) (errs []error) {
 		if c := l.holder; c != nil {
 			_, in := g.consumers[c]
 			_, has := c.held[l]
-			bad(in && has, "lane %v: holder registered=%v, holder lists the lane=%v", l.place, in, has)
-			bad(g.idle[l.place] == nil, "lane %v: group is both held and idle", l.place)
+			check(in && has, "lane %v: holder registered=%v, holder lists the lane=%v", l.place, in, has)
+			check(g.idle[l.place] == nil, "lane %v: group is both held and idle", l.place)
 			ring = c.ring
 			held++
 		}
-		bad(slices.Contains(ring, l) == l.inStickyRing, "lane %v: inStickyRing=%v disagrees with the ring", l.place, l.inStickyRing)
+		check(slices.Contains(ring, l) == l.inStickyRing, "lane %v: inStickyRing=%v disagrees with the ring", l.place, l.inStickyRing)
 		sure := l.atTail || l.win.len() > 0 || l.numReturned > 0
-		bad(l.inStickyRing || l == q.lanes.tail || !sure || !q.lanes.ready(l), "ready lane %v is not in a sticky ring", l.place)
+		check(l.inStickyRing || l == q.lanes.tail || !sure || !q.lanes.ready(l), "ready lane %v is not in a sticky ring", l.place)
 		if l.inStickyRing {
 			turns++
 		}
@@ -168,11 +168,11 @@ func (q *queue) auditGroups(lanes []*lane) (errs []error) {
 	for c := range g.consumers {
 		inRings += len(c.ring)
 		held -= len(c.held)
-		bad(c.waiter == nil || c.waiter.list == &q.dispatch.waiters.sticky && !c.waiter.woken, "a sticky consumer is in the wrong waiter list")
+		check(c.waiter == nil || c.waiter.list == &q.dispatch.waiters.sticky && !c.waiter.woken, "a sticky consumer is in the wrong waiter list")
 	}
-	bad(turns == g.scheduled && turns == inRings, "%d lanes are scheduled, but the counter is %d and the rings hold %d", turns, g.scheduled, inRings)
-	bad(held == 0, "%d assigned lanes are not listed by their consumers", held)
-	bad(g.order.Len() == len(g.idle) && len(g.idle) <= maxIdleGroups, "idle groups: %d in the list, %d in the map", g.order.Len(), len(g.idle))
+	check(turns == g.scheduled && turns == inRings, "%d lanes are scheduled, but the counter is %d and the rings hold %d", turns, g.scheduled, inRings)
+	check(held == 0, "%d assigned lanes are not listed by their consumers", held)
+	check(g.order.Len() == len(g.idle) && len(g.idle) <= maxIdleGroups, "idle groups: %d in the list, %d in the map", g.order.Len(), len(g.idle))
 	return errs
 }
 
@@ -195,8 +195,8 @@ func Groups(e *Engine) int {
 }
 
 // auditSelectors checks the waiter lists and selector cursors against the queue's state.
-func (q *queue) auditViews() (errs []error) {
-	bad := func(ok bool, format string, args ...any) {
+func (q *queue) auditSelectors() (errs []error) {
+	check := func(ok bool, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
@@ -204,34 +204,34 @@ func (q *queue) auditViews() (errs []error) {
 	n := 0
 	for w := q.dispatch.waiters.plain.first; w != nil; w = w.next {
 		n++
-		bad(!w.woken, "a waiter that was woken is in the list")
+		check(!w.woken, "a waiter that was woken is in the list")
 	}
-	bad(n == q.dispatch.waiters.plain.n, "%d waiters, but the counter is %d", n, q.dispatch.waiters.plain.n)
+	check(n == q.dispatch.waiters.plain.n, "%d waiters, but the counter is %d", n, q.dispatch.waiters.plain.n)
 	c := &q.dispatch.waiters.wakeups
-	bad(c.waiters+c.reserved+c.withSelector+c.deferred+c.deferredGroups == 0, "wake-ups are still pending: %+v", *c)
-	bad(q.dispatch.selectors.scans == 0 && q.dispatch.selectors.deleted == nil, "%d selector scans are still running", q.dispatch.selectors.scans)
+	check(c.waiters+c.reserved+c.withSelector+c.deferred+c.deferredGroups == 0, "wake-ups are still pending: %+v", *c)
+	check(q.dispatch.selectors.scans == 0 && q.dispatch.selectors.deleted == nil, "%d selector scans are still running", q.dispatch.selectors.scans)
 	for s, cursors := range q.dispatch.selectors.matches {
 		for _, v := range cursors {
-			bad(q.dispatch.selectors.cursors[v.sel.Text()] == v, "message %d matches evicted selector %q", s, v.sel.Text())
+			check(q.dispatch.selectors.cursors[v.sel.Text()] == v, "message %d matches evicted selector %q", s, v.sel.Text())
 		}
 		// An entry must be removed along with its last match.
-		bad(len(cursors) > 0, "message %d has an empty match list", s)
+		check(len(cursors) > 0, "message %d has an empty match list", s)
 	}
 	for text, v := range q.dispatch.selectors.cursors {
-		bad(v.sel.Text() == text, "the cursor for %q is indexed under %q", v.sel.Text(), text)
+		check(v.sel.Text() == text, "the cursor for %q is indexed under %q", v.sel.Text(), text)
 		for w := v.waiters.first; w != nil; w = w.next {
-			bad(!w.woken && w.list == &v.waiters, "a waiter for %q is in a wrong list", text)
+			check(!w.woken && w.list == &v.waiters, "a waiter for %q is in a wrong list", text)
 		}
 		if !v.started {
 			continue
 		}
 		for i, cl := range v.ring {
-			bad(cl.inRing && !slices.Contains(v.ring[:i], cl), "%q has a lane twice in its ring", text)
+			check(cl.inRing && !slices.Contains(v.ring[:i], cl), "%q has a lane twice in its ring", text)
 		}
 		for l, cl := range v.lanes {
-			bad(q.lanes.get(l.place) == l, "%q references an unknown lane", text)
-			bad(!cl.paging && cl.l == l, "%q: lane %v is being paged", text, l.place)
-			bad(cl.inRing || !cl.behind && (q.lanes.fifo() || len(cl.ready)+len(cl.poison) == 0), "%q: ready lane %v is not in the ring", text, l.place)
+			check(q.lanes.get(l.place) == l, "%q references an unknown lane", text)
+			check(!cl.paging && cl.l == l, "%q: lane %v is being paged", text, l.place)
+			check(cl.inRing || !cl.behind && (q.lanes.fifo() || len(cl.ready)+len(cl.poison) == 0), "%q: ready lane %v is not in the ring", text, l.place)
 		}
 		for s, i := range q.leases.bySeq.each() {
 			le := &q.leases.slab[i]
@@ -242,14 +242,14 @@ func (q *queue) auditViews() (errs []error) {
 			if q.lanes.fifo() || le.status != leaseReturned || !slices.Contains(q.dispatch.selectors.matches[s], v) {
 				continue
 			}
-			bad(cl != nil && (slices.Contains(cl.ready, posOf(le)) || slices.Contains(cl.poison, posOf(le))), "%q: returned message %d is not listed as ready", text, s)
+			check(cl != nil && (slices.Contains(cl.ready, posOf(le)) || slices.Contains(cl.poison, posOf(le))), "%q: returned message %d is not listed as ready", text, s)
 		}
 	}
 	return errs
 }
 
 // SelectorCursors counts the selector cursors in all loaded queues.
-func Views(e *Engine) int {
+func SelectorCursors(e *Engine) int {
 	e.queues.mu.RLock()
 	defer e.queues.mu.RUnlock()
 	n := 0

@@ -15,7 +15,7 @@ import (
 )
 
 // TestClientAuthorization checks which users may perform each Client operation.
-func TestRightsOfClients(t *testing.T) {
+func TestClientAuthorization(t *testing.T) {
 	policy, err := access.Parse(strings.NewReader(`
 user reader
 queue read q
@@ -46,15 +46,15 @@ topic read t/a
 			t.Fatal(err)
 		}
 	}
-	for _, op := range append(opsOfMessages(ctx), opsOfQueues(ctx)...) {
-		var who []string
+	for _, op := range append(messageOps(ctx), queueOps(ctx)...) {
+		var allowed []string
 		for _, user := range []string{"", "manager", "owner", "reader", "writer"} {
 			if err := op.do(n.engine.Client(core.Principal{Name: user})); !errors.Is(err, core.ErrForbidden) {
-				who = append(who, user)
+				allowed = append(allowed, user)
 			}
 		}
-		if got := strings.Join(who, " "); got != op.who {
-			t.Errorf("%s: allowed users = %q, want %q", op.name, got, op.who)
+		if got := strings.Join(allowed, " "); got != op.allowed {
+			t.Errorf("%s: allowed users = %q, want %q", op.name, got, op.allowed)
 		}
 	}
 	cfg.Redelivery = core.Redelivery{DeadLetterQueue: "dlq", MaxReceives: 3}
@@ -83,15 +83,15 @@ topic read t/a
 }
 
 // authorizationCase is a Client operation and the users allowed to perform it.
-type rightsOp struct {
-	name string
-	who  string // allowed users, sorted and space-separated
-	do   func(c *core.Client) error
+type authorizationCase struct {
+	name    string
+	allowed string // allowed users, sorted and space-separated
+	do      func(c *core.Client) error
 }
 
-func opsOfMessages(ctx context.Context) []rightsOp {
+func messageOps(ctx context.Context) []authorizationCase {
 	msgs := []core.Message{{Body: []byte("x"), Delay: -1}}
-	return []rightsOp{
+	return []authorizationCase{
 		{"publish", "owner writer", func(c *core.Client) error { _, err := c.Publish(ctx, "q", msgs, nil); return err }},
 		{"publish asynchronously", "owner writer", func(c *core.Client) error {
 			return c.PublishAsync("q", msgs, func([]core.Published, error) {})
@@ -109,7 +109,7 @@ func opsOfMessages(ctx context.Context) []rightsOp {
 			return err
 		}},
 		{"settle", "owner reader", func(c *core.Client) error { _, err := c.Settle(ctx, "q", nil, nil); return err }},
-		{"settle later", "owner reader", func(c *core.Client) error { return c.SettleAsync("q", nil, func([]error, error) {}) }},
+		{"settle async", "owner reader", func(c *core.Client) error { return c.SettleAsync("q", nil, func([]error, error) {}) }},
 		{"settle in a transaction", "owner reader", func(c *core.Client) error { return c.Begin().Settle("q", core.Settlement{}) }},
 		{"peek", "owner reader", func(c *core.Client) error { _, _, err := c.Peek(ctx, "q", core.PeekPos{}, 1); return err }},
 		{"publish a reply", " manager owner reader writer", func(c *core.Client) error {
@@ -125,7 +125,7 @@ func opsOfMessages(ctx context.Context) []rightsOp {
 	}
 }
 
-func opsOfQueues(ctx context.Context) []rightsOp {
+func queueOps(ctx context.Context) []authorizationCase {
 	cfg := core.DefaultQueueConfig(core.KindStandard)
 	configure := func(c *core.Client, edit func(*core.QueueConfig)) error {
 		_, err := c.Configure(ctx, "q", func(cfg *core.QueueConfig) error {
@@ -134,19 +134,19 @@ func opsOfQueues(ctx context.Context) []rightsOp {
 		})
 		return err
 	}
-	return []rightsOp{
-		{"ask", "manager owner reader writer", func(c *core.Client) error { _, err := c.Queue(ctx, "q"); return err }},
+	return []authorizationCase{
+		{"describe", "manager owner reader writer", func(c *core.Client) error { _, err := c.Queue(ctx, "q"); return err }},
 		{"count", "manager owner reader writer", func(c *core.Client) error { _, err := c.Stats(ctx, "q"); return err }},
 		{"sources", "manager owner reader writer", func(c *core.Client) error { _, err := c.Sources(ctx, "q", "", 1); return err }},
 		{"bindings", "manager owner reader writer", func(c *core.Client) error { _, err := c.Bindings(ctx, "q", "", 1); return err }},
 		{"moves", "manager owner reader writer", func(c *core.Client) error { _, err := c.MoveTasks(ctx, "q", 1); return err }},
-		{"declare what is there", "manager owner reader writer", func(c *core.Client) error { _, _, err := c.Declare(ctx, "q", cfg); return err }},
+		{"declare existing", "manager owner reader writer", func(c *core.Client) error { _, _, err := c.Declare(ctx, "q", cfg); return err }},
 		{"declare another", "", func(c *core.Client) error { _, _, err := c.Declare(ctx, "new", cfg); return err }},
 		{"purge", "manager owner", func(c *core.Client) error { return c.Purge(ctx, "q") }},
 		{"bind", "owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/a", Queue: "q"}) }},
 		// Repeating an existing binding needs fewer permissions than creating it.
-		{"bind what is bound", "manager owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/a", Queue: "q"}) }},
-		{"bind to more", "", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/#", Queue: "q"}) }},
+		{"repeat a binding", "manager owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/a", Queue: "q"}) }},
+		{"bind a wider filter", "", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/#", Queue: "q"}) }},
 		{"configure", "manager owner", func(c *core.Client) error { return configure(c, func(cfg *core.QueueConfig) { cfg.MaxMessages++ }) }},
 		{"dead-letter to a writable queue", "owner", func(c *core.Client) error {
 			return configure(c, func(cfg *core.QueueConfig) { cfg.Redelivery = core.Redelivery{DeadLetterQueue: "dlq", MaxReceives: 3} })

@@ -23,7 +23,7 @@ func (s *slowBindings) Records(prefix, after string, visit func(name string, val
 
 // While the binding table loads, a session can list its own bindings and bind a memory queue. A publish waits
 // for the load and then reaches both queues.
-func TestSessionGoesOnWhileBindingsAreRead(t *testing.T) {
+func TestSessionResumesWhileBindingsLoad(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
 	n.open()
 	ctx := t.Context()

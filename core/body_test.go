@@ -18,10 +18,12 @@ import (
 )
 
 // largeBody returns a body large enough to be shared between copies.
-func large(name string) []byte { return append([]byte(name+" "), bytes.Repeat([]byte("x"), 1000)...) }
+func largeBody(name string) []byte {
+	return append([]byte(name+" "), bytes.Repeat([]byte("x"), 1000)...)
+}
 
 // openFanOut opens a node with standard queues bound to "a/#".
-func fanned(t *testing.T, n *node, queues ...string) {
+func openFanOut(t *testing.T, n *node, queues ...string) {
 	t.Helper()
 	if n.fs == nil {
 		n.fs = vfs.NewMem()
@@ -45,10 +47,10 @@ func publishTo(t *testing.T, n *node, p core.TopicPublish) core.TopicResult {
 }
 
 // segmentCounts returns the reference counts of the stored body segments.
-func epochs(t *testing.T, n *node) (counts []uint64) {
+func segmentCounts(t *testing.T, n *node) (counts []uint64) {
 	t.Helper()
 	err := n.db.Segments(func(_ core.QID, v []byte) bool {
-		count, err := core.DecodeEpoch(v)
+		count, err := core.DecodeSegment(v)
 		if err != nil {
 			t.Error(err)
 		}
@@ -66,7 +68,7 @@ func takeBody(t *testing.T, n *node, queue string, want []byte, action core.Sett
 	t.Helper()
 	got, err := n.client.Receive(t.Context(), queue, core.ReceiveOptions{Max: 1, Visibility: time.Minute}, nil)
 	if err != nil || len(got) != 1 || !bytes.Equal(got[0].Body, want) {
-		t.Fatalf("%s gives %d messages, %v, want one of %d bytes: %v", queue, len(got), err, len(want), got)
+		t.Fatalf("%s delivered %d messages, %v, want one of %d bytes: %v", queue, len(got), err, len(want), got)
 	}
 	errs, err := n.client.Settle(t.Context(), queue, []core.Settlement{{Receipt: got[0].Receipt, Action: action}}, nil)
 	if err != nil || errs[0] != nil {
@@ -75,9 +77,9 @@ func takeBody(t *testing.T, n *node, queue string, want []byte, action core.Sett
 }
 
 // putCounter counts the shared bodies and value bytes written by Changes.
-type putsOf struct{ bodies, bytes atomic.Int64 }
+type putCounter struct{ bodies, bytes atomic.Int64 }
 
-func (p *putsOf) watch(n *node) {
+func (p *putCounter) watch(n *node) {
 	n.gate.seen = func(c *change.Change) {
 		for i := range c.Edits {
 			if c.Edits[i].Kind == change.EditPutBody {
@@ -88,21 +90,21 @@ func (p *putsOf) watch(n *node) {
 	}
 }
 
-func TestLargeBodyOfAFanOutIsStoredOnce(t *testing.T) {
+func TestLargeFanOutBodyIsStoredOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t}
-		fanned(t, n, "q0", "q1", "q2", "q3", "q4", "q5")
+		openFanOut(t, n, "q0", "q1", "q2", "q3", "q4", "q5")
 		defer func() { n.close() }()
-		var puts putsOf
+		var puts putCounter
 		puts.watch(n)
-		body := large("once")
+		body := largeBody("once")
 		publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: body}}})
 		synctest.Wait()
 		if bodies, size := puts.bodies.Load(), puts.bytes.Load(); bodies != 1 || size > int64(len(body)+6*150) {
 			t.Errorf("%d bodies in %d bytes for 6 copies of %d", bodies, size, len(body))
 		}
-		if got := epochs(t, n); !slices.Equal(got, []uint64{6}) {
-			t.Errorf("references are %v, want 6", got)
+		if got := segmentCounts(t, n); !slices.Equal(got, []uint64{6}) {
+			t.Errorf("reference counts are %v, want 6", got)
 		}
 		takeBody(t, n, "q0", body, core.SettleDelete) // served from the window
 		takeBody(t, n, "q1", body, core.SettleRelease)
@@ -121,12 +123,12 @@ func TestLargeBodyOfAFanOutIsStoredOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 		synctest.Wait()
-		if got := epochs(t, n); !slices.Equal(got, []uint64{1}) {
-			t.Errorf("references are %v, want 1", got)
+		if got := segmentCounts(t, n); !slices.Equal(got, []uint64{1}) {
+			t.Errorf("reference counts are %v, want 1", got)
 		}
 		takeBody(t, n, "q5", body, core.SettleDelete)
 		time.Sleep(time.Minute)
-		if got := epochs(t, n); len(got) != 0 {
+		if got := segmentCounts(t, n); len(got) != 0 {
 			t.Errorf("reference counts are %v, want none", got)
 		}
 	})
@@ -142,8 +144,8 @@ func TestSmallFanOutsAndSmallBodiesAreCopied(t *testing.T) {
 		for i := range c.queues {
 			queues = append(queues, fmt.Sprint("q", i))
 		}
-		fanned(t, n, queues...)
-		var puts putsOf
+		openFanOut(t, n, queues...)
+		var puts putCounter
 		puts.watch(n)
 		publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: make([]byte, c.bytes)}}})
 		if got := puts.bodies.Load(); got != c.bodies {
@@ -153,9 +155,9 @@ func TestSmallFanOutsAndSmallBodiesAreCopied(t *testing.T) {
 	}
 }
 
-func TestQueueThatGetsNoCopyDoesNotShare(t *testing.T) {
+func TestOnlyStoredCopiesShareBodies(t *testing.T) {
 	n := &node{t: t}
-	fanned(t, n, "q0", "q1", "q2", "full")
+	openFanOut(t, n, "q0", "q1", "q2", "full")
 	defer n.close()
 	if _, err := n.client.Configure(t.Context(), "full", func(c *core.QueueConfig) error {
 		c.MaxMessages, c.Overflow = 1, core.OverflowReject
@@ -170,9 +172,9 @@ func TestQueueThatGetsNoCopyDoesNotShare(t *testing.T) {
 	if err := n.client.Bind(t.Context(), core.Binding{Filter: "a/#", Queue: "memory"}); err != nil {
 		t.Fatal(err)
 	}
-	body := large("memory")
+	body := largeBody("memory")
 	sendAll(t, n.client, "full", text("there is no room for more"))
-	var puts putsOf
+	var puts putCounter
 	puts.watch(n)
 	if got := publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: body}}}); got.Matched != 4 || got.Full != 1 {
 		t.Errorf("publish result = %+v", got)
@@ -193,15 +195,15 @@ func TestQueueThatGetsNoCopyDoesNotShare(t *testing.T) {
 	if err := n.client.ReleaseOwner(owner, nil); err != nil {
 		t.Fatal(err)
 	}
-	if got := epochs(t, n); !slices.Equal(got, []uint64{4}) {
-		t.Errorf("references are %v, want 4", got)
+	if got := segmentCounts(t, n); !slices.Equal(got, []uint64{4}) {
+		t.Errorf("reference counts are %v, want 4", got)
 	}
 }
 
-func TestMovesCarrySharedBodiesOver(t *testing.T) {
+func TestMovesPreserveSharedBodies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t}
-		fanned(t, n, "q0", "q1", "q2", "q3")
+		openFanOut(t, n, "q0", "q1", "q2", "q3")
 		defer func() { n.close() }()
 		declareAll(t, n, "dead", "other")
 		if _, err := n.client.Configure(t.Context(), "q0", func(c *core.QueueConfig) error {
@@ -210,15 +212,15 @@ func TestMovesCarrySharedBodiesOver(t *testing.T) {
 		}); err != nil {
 			t.Fatal(err)
 		}
-		var puts putsOf
+		var puts putCounter
 		puts.watch(n)
-		body := large("moved")
+		body := largeBody("moved")
 		publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: body, Attributes: []core.Attribute{{Name: "k", Value: []byte("v")}}}}})
 		takeBody(t, n, "q0", body, core.SettleDeadLetter)
-		startMoveOf(t, n, core.MoveOptions{Source: "dead", Destination: "other"})
+		mustStartMove(t, n, core.MoveOptions{Source: "dead", Destination: "other"})
 		time.Sleep(time.Second)
-		if got := epochs(t, n); !slices.Equal(got, []uint64{4}) || puts.bodies.Load() != 1 {
-			t.Errorf("references are %v to %d bodies, want 4 to one", got, puts.bodies.Load())
+		if got := segmentCounts(t, n); !slices.Equal(got, []uint64{4}) || puts.bodies.Load() != 1 {
+			t.Errorf("reference counts are %v to %d bodies, want 4 to one", got, puts.bodies.Load())
 		}
 		got, _, err := n.client.Peek(t.Context(), "other", core.PeekPos{}, 1)
 		if err != nil || len(got) != 1 || got[0].AttributeCount() != 1 || !bytes.Equal(got[0].Body, body) {
@@ -228,17 +230,17 @@ func TestMovesCarrySharedBodiesOver(t *testing.T) {
 		n.close()
 		n.open()
 		takeBody(t, n, "other", body, core.SettleDelete)
-		if got := epochs(t, n); !slices.Equal(got, []uint64{3}) {
-			t.Errorf("references are %v, want 3", got)
+		if got := segmentCounts(t, n); !slices.Equal(got, []uint64{3}) {
+			t.Errorf("reference counts are %v, want 3", got)
 		}
 	})
 }
 
-func TestRetainedValueHasItsBody(t *testing.T) {
+func TestRetainedMessageOutlivesSharedBody(t *testing.T) {
 	n := &node{t: t}
-	fanned(t, n, "q0", "q1", "q2", "q3")
+	openFanOut(t, n, "q0", "q1", "q2", "q3")
 	defer func() { n.close() }()
-	body := large("kept")
+	body := largeBody("kept")
 	publishTo(t, n, core.TopicPublish{Topic: "a/b", Retain: true, Messages: []core.Message{{Body: body}}})
 	n.close()
 	n.open()
@@ -257,18 +259,18 @@ func TestRetainedValueHasItsBody(t *testing.T) {
 	}
 }
 
-func TestFIFOAndTransactionsShare(t *testing.T) {
+func TestFIFOAndTransactionsShareBodies(t *testing.T) {
 	n := &node{t: t}
-	fanned(t, n, "q0", "q1", "q2")
+	openFanOut(t, n, "q0", "q1", "q2")
 	defer func() { n.close() }()
 	for _, name := range []string{"a.fifo", "b.fifo"} {
 		if _, _, err := n.client.DeclareBound(t.Context(), name, core.DefaultQueueConfig(core.KindFIFO), core.Binding{Filter: "a/#"}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	var puts putsOf
+	var puts putCounter
 	puts.watch(n)
-	first, second := large("first"), large("second")
+	first, second := largeBody("first"), largeBody("second")
 	tx := n.client.Begin()
 	for _, body := range [][]byte{first, second} {
 		if err := tx.PublishTopic(core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: body, TTL: time.Hour}}}); err != nil {
@@ -278,8 +280,8 @@ func TestFIFOAndTransactionsShare(t *testing.T) {
 	if _, err := tx.Commit(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if got := epochs(t, n); !slices.Equal(got, []uint64{10}) || puts.bodies.Load() != 2 {
-		t.Errorf("references are %v to %d bodies, want 10 to two", got, puts.bodies.Load())
+	if got := segmentCounts(t, n); !slices.Equal(got, []uint64{10}) || puts.bodies.Load() != 2 {
+		t.Errorf("reference counts are %v to %d bodies, want 10 to two", got, puts.bodies.Load())
 	}
 	takeBody(t, n, "a.fifo", first, core.SettleDelete)
 	n.close()
@@ -295,12 +297,12 @@ type damaged struct {
 	body func(v []byte) []byte
 }
 
-func (d *damaged) Body(epoch core.QID, s core.Seq) ([]byte, error) {
-	v, err := d.Store.Body(epoch, s)
+func (d *damaged) Body(segment core.QID, s core.Seq) ([]byte, error) {
+	v, err := d.Store.Body(segment, s)
 	return d.body(v), err
 }
 
-func TestDamagedBodyIsNotGiven(t *testing.T) {
+func TestCorruptBodyIsNotDelivered(t *testing.T) {
 	for name, damage := range map[string]func(v []byte) []byte{
 		"missing":       func([]byte) []byte { return nil },
 		"empty":         func([]byte) []byte { return []byte{} },
@@ -308,8 +310,8 @@ func TestDamagedBodyIsNotGiven(t *testing.T) {
 		"other version": func(v []byte) []byte { return append([]byte{2}, v[1:]...) },
 	} {
 		n := &node{t: t}
-		fanned(t, n, "q0", "q1", "q2", "q3")
-		publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: large("lost")}}})
+		openFanOut(t, n, "q0", "q1", "q2", "q3")
+		publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: largeBody("lost")}}})
 		n.close()
 		n.tune = func(o *core.Options) { o.Store = &damaged{o.Store, damage} }
 		n.open()
@@ -329,7 +331,7 @@ func TestDamagedBodyIsNotGiven(t *testing.T) {
 }
 
 // delayedAcks is a Committer that can hold back its completion callbacks.
-type lateAnswers struct {
+type delayedAcks struct {
 	core.Committer
 	mu      sync.Mutex
 	held    bool
@@ -337,7 +339,7 @@ type lateAnswers struct {
 }
 
 // Submit implements core.Committer.
-func (l *lateAnswers) Submit(c *change.Change, done func(change.Pos, error)) {
+func (l *delayedAcks) Submit(c *change.Change, done func(change.Pos, error)) {
 	l.Committer.Submit(c, func(pos change.Pos, err error) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -349,43 +351,43 @@ func (l *lateAnswers) Submit(c *change.Change, done func(change.Pos, error)) {
 	})
 }
 
-func (l *lateAnswers) hold() {
+func (l *delayedAcks) hold() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.held = true
 }
 
-func (l *lateAnswers) release() {
+func (l *delayedAcks) release() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.held = false
-	for _, answer := range l.waiting {
-		answer()
+	for _, ack := range l.waiting {
+		ack()
 	}
 	l.waiting = nil
 }
 
 // One Change drops a segment's last reference, and the next closes the segment before the first is
 // acknowledged.
-func TestEpochThatClosesEmptyIsRemovedOnce(t *testing.T) {
+func TestEmptySegmentIsRemovedOnce(t *testing.T) {
 	for range 10 {
 		synctest.Test(t, func(t *testing.T) {
-			late := new(lateAnswers)
+			late := new(delayedAcks)
 			n := &node{
 				t: t, tune: func(o *core.Options) { late.Committer, o.Committer = o.Committer, late },
-				opened: func(e *core.Engine) { core.SetEpochBytes(e, 1) },
+				opened: func(e *core.Engine) { core.SetSegmentBytes(e, 1) },
 			}
 			queues := []string{"q0", "q1", "q2", "q3"}
-			fanned(t, n, queues...)
+			openFanOut(t, n, queues...)
 			defer n.close()
-			first, second := large("first"), large("second")
+			first, second := largeBody("first"), largeBody("second")
 			publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: first}}})
 			for _, q := range queues[:3] {
 				takeBody(t, n, q, first, core.SettleDelete)
 			}
 			got, err := n.client.Receive(t.Context(), "q3", core.ReceiveOptions{Max: 1, Visibility: time.Minute}, nil)
 			if err != nil || len(got) != 1 {
-				t.Fatalf("q3 gives %v, %v", got, err)
+				t.Fatalf("q3 delivered %v, %v", got, err)
 			}
 			synctest.Wait()
 			late.hold()
@@ -400,28 +402,28 @@ func TestEpochThatClosesEmptyIsRemovedOnce(t *testing.T) {
 			}
 			late.release()
 			time.Sleep(time.Minute)
-			if got := epochs(t, n); !slices.Equal(got, []uint64{4}) {
-				t.Errorf("references are %v, want those of the second publish", got)
+			if got := segmentCounts(t, n); !slices.Equal(got, []uint64{4}) {
+				t.Errorf("reference counts are %v, want those of the second publish", got)
 			}
 		})
 	}
 }
 
 // Deleting a message releases its body reference even if its lease exists only in storage.
-func TestReceiptOfAnUnknownMessageDropsItsReference(t *testing.T) {
-	n := &node{t: t, opened: func(e *core.Engine) { core.SetReturnedMax(e, 1) }}
-	fanned(t, n, "q0", "q1", "q2", "q3")
+func TestDeletingSpilledLeaseReleasesBody(t *testing.T) {
+	n := &node{t: t, opened: func(e *core.Engine) { core.SetMaxReturned(e, 1) }}
+	openFanOut(t, n, "q0", "q1", "q2", "q3")
 	defer func() { n.close() }()
 	msgs := make([]core.Message, 5)
 	for i := range msgs {
-		msgs[i].Body = large(strconv.Itoa(i))
+		msgs[i].Body = largeBody(strconv.Itoa(i))
 	}
 	if _, err := n.client.PublishTopic(t.Context(), core.TopicPublish{Topic: "a/b", Messages: msgs}, nil); err != nil {
 		t.Fatal(err)
 	}
 	got, err := n.client.Receive(t.Context(), "q0", core.ReceiveOptions{Max: 10}, nil)
 	if err != nil || len(got) != len(msgs) {
-		t.Fatalf("q0 gives %d messages, %v", len(got), err)
+		t.Fatalf("q0 delivered %d messages, %v", len(got), err)
 	}
 	n.close()
 	n.open()
@@ -431,7 +433,7 @@ func TestReceiptOfAnUnknownMessageDropsItsReference(t *testing.T) {
 			t.Fatalf("delete: %v, %v", errs, err)
 		}
 	}
-	if got := epochs(t, n); !slices.Equal(got, []uint64{15}) {
-		t.Errorf("references are %v, want 15", got)
+	if got := segmentCounts(t, n); !slices.Equal(got, []uint64{15}) {
+		t.Errorf("reference counts are %v, want 15", got)
 	}
 }

@@ -41,11 +41,11 @@ func (s *slowCommitter) hold(held bool) {
 }
 
 // With AsyncCommit, a publish is acknowledged before the commit but delivered only after it.
-func TestEarlyAnswersDoNotWaitForTheCommit(t *testing.T) {
-	covered, slow := true, &slowCommitter{}
+func TestAsyncCommitAcknowledgesBeforeCommit(t *testing.T) {
+	leaseValid, slow := true, &slowCommitter{}
 	n := &node{t: t, fs: vfs.NewCrashableMem(), tune: func(o *core.Options) {
 		slow.to = o.Committer
-		o.Committer, o.AsyncCommit, o.LeaseValid = slow, true, func() bool { return covered }
+		o.Committer, o.AsyncCommit, o.LeaseValid = slow, true, func() bool { return leaseValid }
 	}}
 	n.open()
 	defer n.close()
@@ -58,23 +58,23 @@ func TestEarlyAnswersDoNotWaitForTheCommit(t *testing.T) {
 	if _, err := n.client.Publish(ctx, "q", msgs, nil); err != nil {
 		t.Fatal(err)
 	}
-	told := make(chan error, 2)
+	acks := make(chan error, 2)
 	for range 2 {
-		if err := n.client.PublishAsync("q", msgs, func(_ []core.Published, err error) { told <- err }); err != nil {
+		if err := n.client.PublishAsync("q", msgs, func(_ []core.Published, err error) { acks <- err }); err != nil {
 			t.Fatal(err)
 		}
-		if err := <-told; err != nil {
+		if err := <-acks; err != nil {
 			t.Error(err)
 		}
 	}
 	if got, err := n.client.Receive(ctx, "q", core.ReceiveOptions{Max: 1}, nil); err != nil || len(got) > 0 {
 		t.Errorf("received %d before the commit, %v", len(got), err)
 	}
-	covered = false
+	leaseValid = false
 	if _, err := n.client.Publish(ctx, "q", msgs, nil); !errors.Is(err, core.ErrNotPrimary) {
 		t.Errorf("publish without a primary lease: %v, want ErrNotPrimary", err)
 	}
-	covered = true
+	leaseValid = true
 	slow.hold(false)
 	for got := 0; got < 3; {
 		d, err := n.client.Receive(ctx, "q", core.ReceiveOptions{Max: 10, Wait: time.Minute}, nil)

@@ -13,13 +13,13 @@ import (
 )
 
 // latencyCommitter delays each Change and counts its messages.
-type tollCommitter struct {
+type latencyCommitter struct {
 	core.Committer
-	toll     time.Duration
+	delay    time.Duration
 	messages []int
 }
 
-func (c *tollCommitter) Submit(ch *change.Change, done func(change.Pos, error)) {
+func (c *latencyCommitter) Submit(ch *change.Change, done func(change.Pos, error)) {
 	n := 0
 	for i := range ch.Edits {
 		if ch.Edits[i].Kind == change.EditPutMessage {
@@ -27,7 +27,7 @@ func (c *tollCommitter) Submit(ch *change.Change, done func(change.Pos, error)) 
 		}
 	}
 	c.messages = append(c.messages, n)
-	time.Sleep(c.toll)
+	time.Sleep(c.delay)
 	c.Committer.Submit(ch, done)
 }
 
@@ -39,10 +39,10 @@ func TestBusyClientsShareCommits(t *testing.T) {
 		think           = 150 * time.Microsecond // pause between an acknowledgement and the next send
 	)
 	synctest.Test(t, func(t *testing.T) {
-		toll := &tollCommitter{toll: time.Millisecond}
+		slow := &latencyCommitter{delay: time.Millisecond}
 		n := &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) {
-			toll.Committer = o.Committer
-			o.Committer, o.CommitDelay = toll, 3*time.Millisecond
+			slow.Committer = o.Committer
+			o.Committer, o.CommitDelay = slow, 3*time.Millisecond
 		}}
 		n.open()
 		defer n.close()
@@ -55,8 +55,8 @@ func TestBusyClientsShareCommits(t *testing.T) {
 			}
 		}
 		began := time.Now()
-		if send(); time.Since(began) != toll.toll {
-			t.Errorf("a single send took %v, want the commit latency %v", time.Since(began), toll.toll)
+		if send(); time.Since(began) != slow.delay {
+			t.Errorf("a single send took %v, want the commit latency %v", time.Since(began), slow.delay)
 		}
 		var wg sync.WaitGroup
 		for range clients {
@@ -69,13 +69,13 @@ func TestBusyClientsShareCommits(t *testing.T) {
 		}
 		wg.Wait()
 		full := 0
-		for _, m := range toll.messages {
+		for _, m := range slow.messages {
 			if m == clients {
 				full++
 			}
 		}
 		if full < rounds-2 {
-			t.Errorf("%d commits have a message of each client, want about %d: %v", full, rounds, toll.messages)
+			t.Errorf("%d commits have a message of each client, want about %d: %v", full, rounds, slow.messages)
 		}
 	})
 }

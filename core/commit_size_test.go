@@ -28,8 +28,8 @@ func (l *largestChange) Submit(c *change.Change, done func(change.Pos, error)) {
 
 // Large messages sent during a commit must be split across Changes, because an oversized Change can cost a
 // cluster's primary its lease.
-func TestLargeMessagesOfManyClientsShareNoChange(t *testing.T) {
-	const clients, size, most = 64, 1 << 20, 4<<20 + 1<<20 + 1<<16 // batch size target + one message + overhead
+func TestConcurrentLargeMessagesAreSplitAcrossChanges(t *testing.T) {
+	const clients, size, limit = 64, 1 << 20, 4<<20 + 1<<20 + 1<<16 // batch size target + one message + overhead
 	synctest.Test(t, func(t *testing.T) {
 		largest, held := new(largestChange), newGate()
 		n := &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) {
@@ -54,8 +54,8 @@ func TestLargeMessagesOfManyClientsShareNoChange(t *testing.T) {
 		synctest.Wait()
 		held.release()
 		all.Wait()
-		if largest.bytes > most {
-			t.Errorf("a Change has %d bytes, want %d at most", largest.bytes, most)
+		if largest.bytes > limit {
+			t.Errorf("a Change has %d bytes, want %d at most", largest.bytes, limit)
 		}
 	})
 }

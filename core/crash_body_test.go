@@ -25,7 +25,7 @@ import (
 // touches, a lease rebuilt from a receipt, and copies rejected by a full queue.
 
 // ledgerSegment models a body segment.
-type box struct {
+type ledgerSegment struct {
 	stored bool // the reference count has been written
 	count  uint64
 	refs   uint64 // number of records that reference the segment
@@ -38,21 +38,21 @@ const (
 	minSharedCopies = 4
 )
 
-func (l *ledger) box(epoch core.QID) *box {
-	b := l.boxes[epoch]
+func (l *ledger) segment(segment core.QID) *ledgerSegment {
+	b := l.segments[segment]
 	if b == nil {
-		b = &box{bodies: map[core.Seq][]byte{}}
-		l.boxes[epoch] = b
+		b = &ledgerSegment{bodies: map[core.Seq][]byte{}}
+		l.segments[segment] = b
 	}
 	return b
 }
 
-func cloneBoxes(of map[core.QID]*box) map[core.QID]*box {
-	out := make(map[core.QID]*box, len(of))
-	for epoch, b := range of {
+func cloneSegments(of map[core.QID]*ledgerSegment) map[core.QID]*ledgerSegment {
+	out := make(map[core.QID]*ledgerSegment, len(of))
+	for segment, b := range of {
 		c := *b
 		c.bodies = maps.Clone(b.bodies)
-		out[epoch] = &c
+		out[segment] = &c
 	}
 	return out
 }
@@ -61,48 +61,48 @@ func cloneBoxes(of map[core.QID]*box) map[core.QID]*box {
 func (l *ledger) bodyEdit(e *change.Edit) (err error) {
 	switch e.Kind {
 	case change.EditPutBody:
-		b := l.box(e.QID)
+		b := l.segment(e.QID)
 		if b.bodies[e.Seq] != nil {
 			return errors.New("puts a body twice")
 		}
-		if last := slices.Max(append(slices.Collect(maps.Keys(l.boxes)), 0)); last > e.QID {
+		if last := slices.Max(append(slices.Collect(maps.Keys(l.segments)), 0)); last > e.QID {
 			return fmt.Errorf("writes a body to an old segment after segment %d was opened", last)
 		}
 		b.bodies[e.Seq] = bytes.Clone(e.Value)
 	case change.EditPutSegment:
-		b := l.box(e.QID)
+		b := l.segment(e.QID)
 		b.stored = true
-		b.count, err = core.DecodeEpoch(e.Value)
+		b.count, err = core.DecodeSegment(e.Value)
 	case change.EditReapSegments:
 		if e.QID > core.QID(e.Seq) {
 			return errors.New("reaps an empty segment range")
 		}
-		for epoch, b := range l.boxes {
-			if epoch < e.QID || epoch > core.QID(e.Seq) {
+		for segment, b := range l.segments {
+			if segment < e.QID || segment > core.QID(e.Seq) {
 				continue
 			}
 			if b.refs > 0 {
-				return fmt.Errorf("reaps epoch %d, to which %d records refer", epoch, b.refs)
+				return fmt.Errorf("reaps segment %d, to which %d records refer", segment, b.refs)
 			}
 			for s := range b.bodies {
-				l.reaped = append(l.reaped, core.Ref{QID: epoch, Seq: s})
+				l.reaped = append(l.reaped, core.Ref{QID: segment, Seq: s})
 			}
-			delete(l.boxes, epoch)
+			delete(l.segments, segment)
 		}
 	}
 	return err
 }
 
 // updateRefs updates the reference count for a message that is added or removed.
-func (l *ledger) refer(m *letter, comes bool) error {
+func (l *ledger) updateRefs(m *ledgerMessage, added bool) error {
 	if !m.shares {
 		return nil
 	}
-	b := l.boxes[m.epoch]
+	b := l.segments[m.segment]
 	switch {
 	case b == nil || b.bodies[m.body] == nil:
-		return fmt.Errorf("refers to body %d of epoch %d, which is not there", m.body, m.epoch)
-	case comes:
+		return fmt.Errorf("refers to body %d of segment %d, which does not exist", m.body, m.segment)
+	case added:
 		b.refs++
 	default:
 		b.refs--
@@ -111,10 +111,10 @@ func (l *ledger) refer(m *letter, comes bool) error {
 }
 
 // checkSegments compares the stored reference counts with the actual references.
-func (l *ledger) checkBoxes() error {
-	for epoch, b := range l.boxes {
+func (l *ledger) checkSegments() error {
+	for segment, b := range l.segments {
 		if !b.stored || b.count != b.refs {
-			return fmt.Errorf("epoch %d counts %d references (stored %t), there are %d", epoch, b.count, b.stored, b.refs)
+			return fmt.Errorf("segment %d counts %d references (stored %t), there are %d", segment, b.count, b.stored, b.refs)
 		}
 	}
 	return nil
@@ -122,13 +122,13 @@ func (l *ledger) checkBoxes() error {
 
 // whole returns the record with its shared body appended, if it has one.
 func (l *ledger) whole(record []byte) ([]byte, error) {
-	epoch, s, ok := core.RecordRef(record)
+	segment, s, ok := core.RecordRef(record)
 	if !ok {
 		return record, nil
 	}
-	b := l.boxes[epoch]
+	b := l.segments[segment]
 	if b == nil || b.bodies[s] == nil {
-		return nil, fmt.Errorf("body %d of epoch %d is not there", s, epoch)
+		return nil, fmt.Errorf("body %d of segment %d does not exist", s, segment)
 	}
 	return slices.Concat(record, b.bodies[s]), nil
 }
@@ -142,9 +142,9 @@ func (l *ledger) withBodies(c *change.Change) (*change.Change, error) {
 		switch e.Kind {
 		case change.EditPutBody:
 			if after == nil {
-				after = &ledger{boxes: cloneBoxes(l.boxes)}
+				after = &ledger{segments: cloneSegments(l.segments)}
 			}
-			after.box(e.QID).bodies[e.Seq] = e.Value
+			after.segment(e.QID).bodies[e.Seq] = e.Value
 		case change.EditPutMessage:
 			from := l
 			if after != nil {
@@ -160,7 +160,7 @@ func (l *ledger) withBodies(c *change.Change) (*change.Change, error) {
 }
 
 // checkShared checks that the copies of a publish share one body exactly when both thresholds are met.
-func (b *book) checkShared(c *change.Change) error {
+func (b *history) checkShared(c *change.Change) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	type shares struct {
@@ -180,7 +180,7 @@ func (b *book) checkShared(c *change.Change) error {
 			if err != nil {
 				return err
 			}
-			p := b.posts[s.ID]
+			p := b.publishes[s.ID]
 			if p == nil || s.DeadLetter.Reason != core.DeadLetterNone {
 				continue
 			}
@@ -216,20 +216,20 @@ func (b *book) checkShared(c *change.Change) error {
 }
 
 // readSegments reads the stored body segments and the bodies listed in known.
-func readBoxes(db *storage.DB, known *ledger) (map[core.QID]*box, error) {
-	found := map[core.QID]*box{}
+func readSegments(db *storage.DB, known *ledger) (map[core.QID]*ledgerSegment, error) {
+	found := map[core.QID]*ledgerSegment{}
 	var bad error
-	err := db.Segments(func(epoch core.QID, v []byte) bool {
-		b := &box{stored: true, bodies: map[core.Seq][]byte{}}
-		b.count, bad = core.DecodeEpoch(v)
-		found[epoch] = b
+	err := db.Segments(func(segment core.QID, v []byte) bool {
+		b := &ledgerSegment{stored: true, bodies: map[core.Seq][]byte{}}
+		b.count, bad = core.DecodeSegment(v)
+		found[segment] = b
 		return bad == nil
 	})
-	for epoch, b := range known.boxes {
+	for segment, b := range known.segments {
 		for s := range b.bodies {
-			v, e := db.Body(epoch, s)
-			if err = errors.Join(err, e); v != nil && found[epoch] != nil {
-				found[epoch].bodies[s] = v
+			v, e := db.Body(segment, s)
+			if err = errors.Join(err, e); v != nil && found[segment] != nil {
+				found[segment].bodies[s] = v
 			}
 		}
 	}
@@ -243,21 +243,21 @@ func readBoxes(db *storage.DB, known *ledger) (map[core.QID]*box, error) {
 }
 
 // sameSegments reports whether the stored segments match the ledger's.
-func sameBoxes(found, want map[core.QID]*box) bool {
-	return maps.EqualFunc(found, want, func(a, b *box) bool {
+func sameSegments(found, want map[core.QID]*ledgerSegment) bool {
+	return maps.EqualFunc(found, want, func(a, b *ledgerSegment) bool {
 		return a.stored == b.stored && a.count == b.count && maps.EqualFunc(a.bodies, b.bodies, bytes.Equal)
 	})
 }
 
 // checkReaped checks that only the open body segment remains. All queues must be empty.
-func (w *world) checkReaped() {
-	w.tap.durably(func(_, l *ledger) {
-		if len(l.boxes) > 1 {
-			w.failf("%d epochs are left where there are no messages", len(l.boxes))
+func (w *crashDriver) checkReaped() {
+	w.tap.withLedgers(func(_, l *ledger) {
+		if len(l.segments) > 1 {
+			w.failf("%d segments are left where there are no messages", len(l.segments))
 		}
-		for epoch, b := range l.boxes {
-			if core.Seq(epoch).Term() != w.tap.term {
-				w.failf("epoch %d of an earlier process is left: %d references, %d bodies", epoch, b.refs, len(b.bodies))
+		for segment, b := range l.segments {
+			if core.Seq(segment).Term() != w.tap.term {
+				w.failf("segment %d of an earlier process is left: %d references, %d bodies", segment, b.refs, len(b.bodies))
 			}
 		}
 	})

@@ -16,7 +16,7 @@ func (f failing) Submit(_ *change.Change, done func(change.Pos, error)) { go don
 
 // An operation that depends on an earlier commit batch, such as a duplicate send, must see the failure even
 // if it looks up the batch after it has failed.
-func TestCommitOfAFailedGroupIsNoSuccess(t *testing.T) {
+func TestFailedBatchIsNeverReportedDurable(t *testing.T) {
 	life := newLifecycle(slog.New(slog.DiscardHandler), nil)
 	seq := newSequencer(life, clock.New(0, life.log), new(eventBus), MakeSeq(1))
 	life.background(func() { seq.run(failing{errors.New("no disk")}) })

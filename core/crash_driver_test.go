@@ -30,25 +30,25 @@ type crashOptions struct {
 }
 
 // crashDriver runs random operations on a node that it repeatedly crashes and reopens.
-type world struct {
+type crashDriver struct {
 	o         crashOptions
 	rng       *rand.Rand
-	pace      *pace
+	latency   *latency
 	window    int64 // core.Options.WindowBytes
 	returned  int   // limit on returned messages in memory per lane; 0 means the default
-	epoch     int   // body segment size in bytes; 0 means the default
+	segment   int   // body segment size in bytes; 0 means the default
 	fs        *vfs.MemFS
 	db        *storage.DB
 	tap       *tap
 	engine    *core.Engine
 	client    *core.Client
-	book      *book
-	yards     []*yard
-	subs      []*yard // queues bound to topics
+	history   *history
+	queues    []*driverQueue
+	subs      []*driverQueue // queues bound to topics
 	owners    []*core.Owner
 	selectors []*selector.Selector
 	tasks     []*task
-	life      int
+	restarts  int
 	ranged    bool // a range deletion occurred, so SINGLEDEL misuse reports may be false positives
 	txs       int
 
@@ -58,7 +58,7 @@ type world struct {
 }
 
 // driverQueue is the driver's record of a queue.
-type yard struct {
+type driverQueue struct {
 	name     string
 	cfg      core.QueueConfig
 	exists   bool
@@ -85,11 +85,11 @@ type task struct {
 // runCrash runs one seed and returns the first violated invariant. It must run in a synctest bubble.
 func runCrash(o crashOptions) error {
 	rng := rand.New(rand.NewPCG(o.seed, 0x6c656173656d71))
-	w := &world{o: o, rng: rng, fs: vfs.NewCrashableMem(), book: newBook()}
-	w.pace = &pace{rng: rand.New(rand.NewPCG(o.seed, 1)), max: pick(rng, 0, time.Millisecond, 4*time.Millisecond, 30*time.Millisecond, 150*time.Millisecond)}
+	w := &crashDriver{o: o, rng: rng, fs: vfs.NewCrashableMem(), history: newHistory()}
+	w.latency = &latency{rng: rand.New(rand.NewPCG(o.seed, 1)), max: pick(rng, 0, time.Millisecond, 4*time.Millisecond, 30*time.Millisecond, 150*time.Millisecond)}
 	w.window = pick[int64](rng, 0, 0, 1, 2<<10)
-	w.returned, w.epoch = pick(rng, 0, 0, 1, 5), pick(rng, 0, 1, 2000, 10_000)
-	w.yards, w.subs = newYards(rng), newSubs()
+	w.returned, w.segment = pick(rng, 0, 0, 1, 5), pick(rng, 0, 1, 2000, 10_000)
+	w.queues, w.subs = newDriverQueues(rng), newSubs()
 	for _, text := range []string{"JMSPriority > 4", "JMSPriority = 0", "JMSPriority < 8"} {
 		sel, err := selector.Parse(text)
 		if err != nil {
@@ -121,10 +121,10 @@ func runCrash(o crashOptions) error {
 
 func pick[T any](rng *rand.Rand, of ...T) T { return of[rng.IntN(len(of))] }
 
-func (w *world) chance(percent int) bool { return w.rng.IntN(100) < percent }
+func (w *crashDriver) chance(percent int) bool { return w.rng.IntN(100) < percent }
 
 // newDriverQueues returns queues of every kind, followed by two dead-letter queues.
-func newYards(rng *rand.Rand) []*yard {
+func newDriverQueues(rng *rand.Rand) []*driverQueue {
 	base := func(kind core.QueueKind) core.QueueConfig {
 		c := core.DefaultQueueConfig(kind)
 		c.VisibilityTimeout = pick(rng, time.Second, 5*time.Second, 30*time.Second)
@@ -143,7 +143,7 @@ func newYards(rng *rand.Rand) []*yard {
 	grouped := fifo
 	grouped.DedupScope, grouped.Delay = core.DedupGroup, pick(rng, 0, 0, 2*time.Second)
 	fifo.ContentDedup = true
-	return []*yard{
+	return []*driverQueue{
 		{name: "std", cfg: dead(std, "dead")},
 		{name: "strict", cfg: dead(strictMarks, "dead")},
 		{name: "fifo", cfg: dead(fifo, "dead.fifo")},
@@ -156,25 +156,25 @@ func newYards(rng *rand.Rand) []*yard {
 	}
 }
 
-func (w *world) report(err error) {
+func (w *crashDriver) report(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.failure == nil {
-		w.failure = fmt.Errorf("seed %d, life %d: %w", w.o.seed, w.life, err)
+		w.failure = fmt.Errorf("seed %d, restart %d: %w", w.o.seed, w.restarts, err)
 		w.trace = append(w.trace, "-> "+err.Error())
 	}
 }
 
-func (w *world) failed() error {
+func (w *crashDriver) failed() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.failure
 }
 
-func (w *world) failf(format string, args ...any) { w.report(fmt.Errorf(format, args...)) }
+func (w *crashDriver) failf(format string, args ...any) { w.report(fmt.Errorf(format, args...)) }
 
 // note adds an operation to the trace printed on failure.
-func (w *world) note(format string, args ...any) {
+func (w *crashDriver) note(format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.failure != nil {
@@ -187,39 +187,39 @@ func (w *world) note(format string, args ...any) {
 }
 
 // open opens the node. Storage must equal base plus some prefix of later.
-func (w *world) open(base *ledger, pos change.Pos, later []*change.Change) error {
-	term := uint32(w.life) + 1
-	quiet := slog.New(strict{w.report})
+func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change) error {
+	term := uint32(w.restarts) + 1
+	quiet := slog.New(errorLogHandler{w.report})
 	var db *storage.DB
 	var boot core.Boot
 	var err error
-	w.pace.hurried(func() {
+	w.latency.withoutDelay(func() {
 		db, boot, err = storage.Open(storage.Options{
-			Dir: "data", FS: &slowFS{FS: w.fs, delay: w.pace.delay}, Sync: w.o.sync, Logger: quiet,
+			Dir: "data", FS: &slowFS{FS: w.fs, delay: w.latency.delay}, Sync: w.o.sync, Logger: quiet,
 			Profile: storage.Profile{MemTableBytes: 64 << 10, CacheBytes: 1 << 20},
 		})
 	})
 	if err != nil {
-		return fmt.Errorf("seed %d, life %d: %w", w.o.seed, w.life, err)
+		return fmt.Errorf("seed %d, restart %d: %w", w.o.seed, w.restarts, err)
 	}
 	w.db = db
 	if boot.Term != term {
 		w.failf("term %d, want %d", boot.Term, term)
 	}
 	found, n, idle := w.recovered(base, later, boot)
-	w.tap = &tap{db: db, term: term, book: w.book, report: w.report, pace: w.pace, head: found.clone(), durable: found, basePos: pos + change.Pos(n), doubt: change.Pos(idle)}
+	w.tap = &tap{db: db, term: term, history: w.history, report: w.report, latency: w.latency, head: found.clone(), durable: found, basePos: pos + change.Pos(n), posSlack: change.Pos(idle)}
 	w.tap.paced.Store(true)
 	w.engine, err = core.Open(core.Options{
 		Store: pages{db, w.tap}, Committer: w.tap, Boot: boot, Logger: quiet, WindowBytes: w.window,
 	})
 	if err != nil {
-		return errors.Join(fmt.Errorf("seed %d, life %d: %w", w.o.seed, w.life, err), db.Close())
+		return errors.Join(fmt.Errorf("seed %d, restart %d: %w", w.o.seed, w.restarts, err), db.Close())
 	}
 	if w.returned > 0 {
-		core.SetReturnedMax(w.engine, w.returned)
+		core.SetMaxReturned(w.engine, w.returned)
 	}
-	if w.epoch > 0 {
-		core.SetEpochBytes(w.engine, w.epoch)
+	if w.segment > 0 {
+		core.SetSegmentBytes(w.engine, w.segment)
 	}
 	w.client = w.engine.Client(core.Principal{})
 	w.owners = []*core.Owner{w.client.NewOwner(), w.client.NewOwner()}
@@ -228,7 +228,7 @@ func (w *world) open(base *ledger, pos change.Pos, later []*change.Change) error
 
 // recovered finds the length n of the prefix of unacknowledged Changes that survived. idle counts the
 // following Changes that affect only the log position, whose survival cannot be determined.
-func (w *world) recovered(base *ledger, later []*change.Change, boot core.Boot) (found *ledger, n, idle int) {
+func (w *crashDriver) recovered(base *ledger, later []*change.Change, boot core.Boot) (found *ledger, n, idle int) {
 	var first error
 	for ; ; n++ {
 		err := base.difference(w.db)
@@ -247,8 +247,8 @@ func (w *world) recovered(base *ledger, later []*change.Change, boot core.Boot) 
 		if n == len(later) {
 			break
 		}
-		if err := base.apply(later[n], uint32(w.life)); err != nil {
-			w.failf("unanswered change: %w", err)
+		if err := base.apply(later[n], uint32(w.restarts)); err != nil {
+			w.failf("unacknowledged change: %w", err)
 		}
 	}
 	if found == nil {
@@ -259,7 +259,7 @@ func (w *world) recovered(base *ledger, later []*change.Change, boot core.Boot) 
 }
 
 // stop shuts the node down cleanly.
-func (w *world) stop() {
+func (w *crashDriver) stop() {
 	w.engine.Drain()
 	if err := w.engine.Close(); err != nil {
 		w.failf("close engine: %w", err)
@@ -271,7 +271,7 @@ func (w *world) stop() {
 	if n := w.db.Metrics().MisusedDeletes; n > 0 && !w.ranged {
 		w.failf("%d SINGLEDELs did not meet exactly one SET", n)
 	}
-	w.pace.hurried(func() {
+	w.latency.withoutDelay(func() {
 		if err := w.db.Close(); err != nil {
 			w.failf("close storage: %w", err)
 		}
@@ -279,18 +279,18 @@ func (w *world) stop() {
 }
 
 // restart closes and reopens the node. Even unacknowledged Changes must survive.
-func (w *world) restart() {
+func (w *crashDriver) restart() {
 	w.note("restart")
 	for _, o := range w.owners {
 		w.releaseOwner(o, false)
 	}
 	w.stop()
-	w.harvest()
+	w.collectTasks()
 	if !w.tap.idle() {
-		w.failf("changes are not answered after an orderly stop")
+		w.failf("changes are not acknowledged after a clean shutdown")
 	}
 	base, n := w.tap.snapshot()
-	w.life++
+	w.restarts++
 	if err := w.open(base, w.tap.basePos+change.Pos(n), nil); err != nil {
 		w.report(err)
 		w.db = nil
@@ -300,11 +300,11 @@ func (w *world) restart() {
 }
 
 // crash simulates a power failure and reopens the node.
-func (w *world) crash() {
+func (w *crashDriver) crash() {
 	if w.chance(70) {
-		w.lastWords()
+		w.startPendingOps()
 	}
-	w.harvest()
+	w.collectTasks()
 	base, n := w.tap.snapshot()
 	cfg := vfs.CrashCloneCfg{UnsyncedDataPercent: pick(w.rng, w.o.keep...)}
 	if cfg.UnsyncedDataPercent > 0 {
@@ -316,7 +316,7 @@ func (w *world) crash() {
 	w.stop()
 	w.tasks = nil
 	w.fs = clone
-	w.life++
+	w.restarts++
 	if err := w.open(base, w.tap.basePos+change.Pos(n), later); err != nil {
 		w.report(err)
 		w.db = nil
@@ -326,42 +326,42 @@ func (w *world) crash() {
 }
 
 // startPendingOps starts operations for a crash to interrupt.
-func (w *world) lastWords() {
+func (w *crashDriver) startPendingOps() {
 	if w.chance(30) {
 		w.move(false)
 	}
 	for range w.rng.IntN(6) {
 		w.operate(false)
 		if w.chance(40) {
-			w.topical(false)
+			w.operateTopics(false)
 		}
 	}
 	if w.chance(15) {
-		w.endQueue(pick(w.rng, slices.Concat(w.yards, w.subs)...), w.chance(50), false)
+		w.endQueue(pick(w.rng, slices.Concat(w.queues, w.subs)...), w.chance(50), false)
 	}
-	if w.pace.max > 0 && w.chance(60) {
-		time.Sleep(time.Duration(w.rng.Int64N(int64(w.pace.max))))
+	if w.latency.max > 0 && w.chance(60) {
+		time.Sleep(time.Duration(w.rng.Int64N(int64(w.latency.max))))
 	}
 }
 
 // afterOpen resolves the outcome of unacknowledged operations from the recovered state.
-func (w *world) afterOpen() {
-	w.tap.durably(func(l, _ *ledger) {
-		w.book.mu.Lock()
-		defer w.book.mu.Unlock()
-		for _, y := range slices.Concat(w.yards, w.subs) {
+func (w *crashDriver) afterOpen() {
+	w.tap.withLedgers(func(l, _ *ledger) {
+		w.history.mu.Lock()
+		defer w.history.mu.Unlock()
+		for _, y := range slices.Concat(w.queues, w.subs) {
 			y.parked = 0
 			qid, ok := l.names[y.name]
 			y.exists = ok
 			if ok {
-				y.cfg = l.shelf(qid).cfg
+				y.cfg = l.queue(qid).cfg
 			}
 			if !slices.Contains(w.subs, y) { // topic copies get generated deduplication IDs
-				y.keepDedup(w.book, l, qid)
+				y.keepDedup(w.history, l, qid)
 			}
 		}
-		clear(w.book.endTried)
-		for _, p := range w.book.order {
+		clear(w.history.endRequested)
+		for _, p := range w.history.order {
 			p.afterOpen(l)
 		}
 	})
@@ -369,7 +369,7 @@ func (w *world) afterOpen() {
 
 // keepDedup drops deduplication IDs whose first send was lost, and adds those of unacknowledged sends that
 // survived. The caller holds b.mu.
-func (y *yard) keepDedup(b *book, l *ledger, qid core.QID) {
+func (y *driverQueue) keepDedup(b *history, l *ledger, qid core.QID) {
 	stored := map[core.MessageID]bool{}
 	for row, v := range l.dedup {
 		if id, err := core.DecodeStoredDedup(v); err == nil && row.qid == qid {
@@ -385,25 +385,25 @@ func (y *yard) keepDedup(b *book, l *ledger, qid core.QID) {
 	}
 	y.dedup = kept
 	for id := range stored { // unacknowledged sends
-		p := b.parcels[id]
+		p := b.messages[id]
 		y.dedup = append(y.dedup, dedupSend{key: y.dedupKey(&p.msg), id: id, at: p.sentAt})
 	}
 }
 
 // afterOpen updates p's lease from the recovered state.
-func (p *parcel) afterOpen(l *ledger) {
+func (p *sentMessage) afterOpen(l *ledger) {
 	ref, ok := p.where(l)
 	if !ok {
 		p.lost = true // lost or deleted; either way it must not reappear
 		for _, h := range p.leases {
-			h.over, h.pending = true, false
+			h.ended, h.pending = true, false
 		}
 		return
 	}
-	st := l.shelf(ref.QID).states[ref]
-	p.floor = 0
+	st := l.queue(ref.QID).states[ref]
+	p.minReceives = 0
 	if ref == p.at {
-		p.floor = st.Receives
+		p.minReceives = st.Receives
 	}
 	h := p.newest()
 	if h == nil || h.receipt.Ref != ref {
@@ -416,13 +416,13 @@ func (p *parcel) afterOpen(l *ledger) {
 	h.pending = false
 	h.deadline = st.VisibleAt
 	if !same || st.Flags&change.StateSession != 0 || h.owner != nil {
-		h.over = true
+		h.ended = true
 	}
 }
 
 // launch starts run and calls finish on the driver's goroutine: before returning if awaited, otherwise from a
 // later collectTasks. Operations take effect in launch order.
-func (w *world) launch(awaited bool, run, finish func()) {
+func (w *crashDriver) launch(awaited bool, run, finish func()) {
 	t := &task{done: make(chan struct{}), finish: finish}
 	go func() {
 		defer close(t.done)
@@ -435,12 +435,12 @@ func (w *world) launch(awaited bool, run, finish func()) {
 	}
 	<-t.done
 	synctest.Wait() // let operations that completed earlier return
-	w.harvest()
+	w.collectTasks()
 	finish()
 }
 
 // collectTasks processes the results of completed background operations.
-func (w *world) harvest() {
+func (w *crashDriver) collectTasks() {
 	left := w.tasks[:0]
 	for _, t := range w.tasks {
 		select {
@@ -454,13 +454,13 @@ func (w *world) harvest() {
 }
 
 // declareAll creates any missing queues.
-func (w *world) declareAll() {
-	for _, y := range slices.Concat(w.yards, w.subs) {
+func (w *crashDriver) declareAll() {
+	for _, y := range slices.Concat(w.queues, w.subs) {
 		w.declare(y, true)
 	}
 }
 
-func (w *world) declare(y *yard, awaited bool) {
+func (w *crashDriver) declare(y *driverQueue, awaited bool) {
 	var created bool
 	var err error
 	cfg := y.cfg
@@ -473,7 +473,7 @@ func (w *world) declare(y *yard, awaited bool) {
 			w.failf("declare %s: created=%t, %v", y.name, created, err)
 		}
 		y.exists = true
-		w.tap.durably(func(l, _ *ledger) {
+		w.tap.withLedgers(func(l, _ *ledger) {
 			if l.names[y.name] == 0 {
 				w.failf("queue %s was declared and is not stored", y.name)
 			}

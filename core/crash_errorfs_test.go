@@ -25,17 +25,17 @@ import (
 const faultsVariable = "CORE_TEST_FAULTS"
 
 // hangTimeout is how long an operation may take before it counts as hung.
-const patience = 30 * time.Second
+const hangTimeout = 30 * time.Second
 
 // faultCase fails the nth matching file operation and all later ones.
-type mishap struct {
-	name  string
-	match func(op errorfs.Op) bool
-	step  int // increment of n between runs
-	least int // minimum number of runs that must stop the engine
+type faultCase struct {
+	name     string
+	match    func(op errorfs.Op) bool
+	step     int // increment of n between runs
+	minStops int // minimum number of runs that must stop the engine
 }
 
-func mishaps() []mishap {
+func faultCases() []faultCase {
 	is := func(suffix string, kinds ...errorfs.OpKind) func(errorfs.Op) bool {
 		return func(op errorfs.Op) bool {
 			for _, k := range kinds {
@@ -46,7 +46,7 @@ func mishaps() []mishap {
 			return false
 		}
 	}
-	return []mishap{
+	return []faultCase{
 		{"fsync of the log", is(".log", errorfs.OpFileSyncData, errorfs.OpFileSync), 5, 8},
 		{"write to the log", is(".log", errorfs.OpFileWrite), 7, 8},
 		{"a new log", is(".log", errorfs.OpCreate, errorfs.OpReuseForWrite, errorfs.OpRename), 1, 2},
@@ -66,16 +66,16 @@ func TestFailedStorageStopsTheEngine(t *testing.T) {
 		}
 		return
 	}
-	for _, f := range mishaps() {
+	for _, f := range faultCases() {
 		stopped := 0
 		if (raceEnabled || testing.Short()) && f.step > 1 {
-			f.step, f.least = 3*f.step, max(f.least/3, 1) // fewer runs, to save time
+			f.step, f.minStops = 3*f.step, max(f.minStops/3, 1) // fewer runs, to save time
 		}
 		for n := 1; failsAt(t, f, n); n += f.step {
 			stopped++
 		}
 		t.Logf("%s: stopped %d nodes", f.name, stopped)
-		if stopped < f.least {
+		if stopped < f.minStops {
 			t.Errorf("%s: only %d runs stopped the engine, too few for coverage", f.name, stopped)
 		}
 	}
@@ -88,7 +88,7 @@ func TestFailedStorageStopsTheEngine(t *testing.T) {
 
 // injector fails file operations while enabled.
 type injector struct {
-	mishap
+	faultCase
 	n int
 
 	mu   sync.Mutex
@@ -148,21 +148,21 @@ type load struct {
 	client *core.Client
 	failed <-chan struct{}
 
-	mu       sync.Mutex
-	sent     map[string]bool // by body: whether the send was acknowledged
-	deleted  map[string]bool // by body: whether the delete was acknowledged
-	accepted int             // asynchronous sends accepted
-	called   int             // asynchronous send callbacks invoked
-	unasked  error           // first unexpected error
-	lease    core.Settlement // a delete that failed
-	queue    string          // queue of the failed delete
-	dedup    core.Message    // a FIFO send that failed
+	mu         sync.Mutex
+	sent       map[string]bool // by body: whether the send was acknowledged
+	deleted    map[string]bool // by body: whether the delete was acknowledged
+	accepted   int             // asynchronous sends accepted
+	called     int             // asynchronous send callbacks invoked
+	unexpected error           // first unexpected error
+	lease      core.Settlement // a delete that failed
+	queue      string          // queue of the failed delete
+	dedup      core.Message    // a FIFO send that failed
 }
 
 // failsAt runs a node whose nth matching operation fails, and reports whether the engine stopped.
-func failsAt(t *testing.T, f mishap, n int) bool {
+func failsAt(t *testing.T, f faultCase, n int) bool {
 	fs := vfs.NewCrashableMem()
-	inject := &injector{mishap: f, n: n}
+	inject := &injector{faultCase: f, n: n}
 	quiet := slog.New(slog.NewTextHandler(io.Discard, nil))
 	small := storage.Profile{MemTableBytes: 64 << 10, CacheBytes: 1 << 20}
 	db, boot, err := storage.Open(storage.Options{Dir: "data", FS: &faulty{errorfs.Wrap(fs, inject), inject}, Logger: quiet, Profile: small})
@@ -190,11 +190,11 @@ func failsAt(t *testing.T, f mishap, n int) bool {
 		stopped = true
 	default:
 	}
-	if l.unasked != nil {
-		t.Errorf("%s, n=%d: %v", f.name, n, l.unasked)
+	if l.unexpected != nil {
+		t.Errorf("%s, n=%d: %v", f.name, n, l.unexpected)
 	}
 	if stopped {
-		within(t, "a later operation", func() { l.later(t, n, e) })
+		within(t, "a later operation", func() { l.checkStopped(t, n, e) })
 	}
 	crashed := fs.CrashClone(vfs.CrashCloneCfg{})
 	within(t, "close", func() {
@@ -203,11 +203,11 @@ func failsAt(t *testing.T, f mishap, n int) bool {
 			t.Errorf("%s, n=%d: close: %v", f.name, n, err)
 		}
 	})
-	noneLeft(t)
+	checkNoLeaks(t)
 	if l.called != l.accepted {
 		t.Errorf("%s, n=%d: %d asynchronous sends were accepted, %d completed", f.name, n, l.accepted, l.called)
 	}
-	l.survivors(t, n, crashed, quiet)
+	l.checkRecovery(t, n, crashed, quiet)
 	return stopped
 }
 
@@ -221,7 +221,7 @@ func within(t *testing.T, what string, f func()) {
 	}()
 	select {
 	case <-done:
-	case <-time.After(patience):
+	case <-time.After(hangTimeout):
 		stacks := make([]byte, 1<<20)
 		fmt.Printf("%s timed out\n%s\n", what, stacks[:runtime.Stack(stacks, true)])
 		os.Exit(1)
@@ -229,10 +229,10 @@ func within(t *testing.T, what string, f func()) {
 }
 
 // checkNoLeaks checks that all engine goroutines have exited.
-func noneLeft(t *testing.T) {
+func checkNoLeaks(t *testing.T) {
 	t.Helper()
 	var left string
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); runtime.Gosched() {
+	for deadline := time.Now().Add(hangTimeout); time.Now().Before(deadline); runtime.Gosched() {
 		stacks := make([]byte, 1<<20)
 		left = ""
 		for g := range strings.SplitSeq(string(stacks[:runtime.Stack(stacks, true)]), "\n\n") {
@@ -279,7 +279,7 @@ func (l *load) run() {
 	consumers.Go(func() {
 		_, err := l.client.Receive(ctx, "idle", core.ReceiveOptions{Max: 1, Wait: 12 * time.Hour}, nil)
 		if !errors.Is(err, core.ErrStopped) && !errors.Is(err, context.Canceled) {
-			l.complain(fmt.Errorf("a waiting receive returned %w", err))
+			l.recordError(fmt.Errorf("a waiting receive returned %w", err))
 		}
 	})
 	work.Wait()
@@ -293,11 +293,11 @@ func (l *load) run() {
 	cancel()
 }
 
-func (l *load) complain(err error) {
+func (l *load) recordError(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.unasked == nil {
-		l.unasked = err
+	if l.unexpected == nil {
+		l.unexpected = err
 	}
 }
 
@@ -314,36 +314,36 @@ func (l *load) send(id string, fifo bool) bool {
 	if err != nil && fifo {
 		l.dedup = m
 	}
-	return l.goesOn(err)
+	return l.succeeded(err)
 }
 
 // succeeded reports whether err is nil, and records unexpected errors. The caller holds l.mu.
-func (l *load) goesOn(err error) bool {
-	if err != nil && !errors.Is(err, core.ErrStopped) && l.unasked == nil {
-		l.unasked = fmt.Errorf("got %w, want ErrStopped", err)
+func (l *load) succeeded(err error) bool {
+	if err != nil && !errors.Is(err, core.ErrStopped) && l.unexpected == nil {
+		l.unexpected = fmt.Errorf("got %w, want ErrStopped", err)
 	}
 	return err == nil
 }
 
 func (l *load) sendAsync(id string) bool {
 	m := core.Message{Body: []byte(id + strings.Repeat(" ", 300)), Delay: -1}
-	answered := make(chan error, 1)
+	acked := make(chan error, 1)
 	err := l.client.PublishAsync("std", []core.Message{m}, func(_ []core.Published, err error) {
 		l.mu.Lock()
 		l.called++
 		l.sent[id] = err == nil
 		l.mu.Unlock()
-		answered <- err
+		acked <- err
 	})
 	if err == nil {
 		l.mu.Lock()
 		l.accepted++
 		l.mu.Unlock()
-		err = <-answered
+		err = <-acked
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.goesOn(err)
+	return l.succeeded(err)
 }
 
 // consume receives messages and deletes most of them.
@@ -375,7 +375,7 @@ func (l *load) consume(queue string, ended <-chan struct{}) bool {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.goesOn(err) {
+	if !l.succeeded(err) {
 		return false
 	}
 	select {
@@ -387,7 +387,7 @@ func (l *load) consume(queue string, ended <-chan struct{}) bool {
 }
 
 // checkStopped checks that every operation on a failed node returns ErrStopped.
-func (l *load) later(t *testing.T, n int, e *core.Engine) {
+func (l *load) checkStopped(t *testing.T, n int, e *core.Engine) {
 	ctx, c := context.Background(), l.client
 	cfg := core.DefaultQueueConfig(core.KindStandard)
 	one := []core.Message{{Body: []byte("late"), Delay: -1}}
@@ -438,7 +438,7 @@ func (l *load) later(t *testing.T, n int, e *core.Engine) {
 }
 
 // checkRecovery reopens the crashed files and checks that every acknowledged operation survived.
-func (l *load) survivors(t *testing.T, n int, fs vfs.FS, quiet *slog.Logger) {
+func (l *load) checkRecovery(t *testing.T, n int, fs vfs.FS, quiet *slog.Logger) {
 	t.Helper()
 	db, boot, err := storage.Open(storage.Options{Dir: "data", FS: fs, Logger: quiet})
 	if err != nil {
@@ -465,10 +465,10 @@ func (l *load) survivors(t *testing.T, n int, fs vfs.FS, quiet *slog.Logger) {
 			pos = next
 		}
 	}
-	for id, answered := range l.sent {
+	for id, acked := range l.sent {
 		gone, asked := l.deleted[id]
 		switch {
-		case answered && !asked && found[id] != 1:
+		case acked && !asked && found[id] != 1:
 			t.Errorf("n=%d: acknowledged message %s is stored %d times", n, id, found[id])
 		case gone && found[id] != 0:
 			t.Errorf("n=%d: deleted message %s is still stored", n, id)

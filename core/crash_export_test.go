@@ -27,7 +27,7 @@ func DecodeStoredBinding(name string, v []byte) (Binding, QID, error) {
 }
 
 // LeaseTickMS is the maximum delay of a lease's expiry.
-const LeaseGrainMS = leaseTickMS
+const LeaseTickMS = leaseTickMS
 
 // RecordDeferMS is how long a session lease may go without a delivery record.
-const MarkDeferMS = recordDeferMS
+const RecordDeferMS = recordDeferMS

@@ -13,49 +13,49 @@ import (
 
 // history records the crash driver's operations, which must explain every edit the engine makes. The tap
 // reads it concurrently with the driver.
-type book struct {
-	mu       sync.Mutex
-	parcels  map[core.MessageID]*parcel // indexed by every ID the message has had
-	order    []*parcel
-	endTried map[string]bool // queues for which a purge or delete was requested
-	txs      map[int]*txPlan
-	sessions map[core.Ref]bool // messages delivered to sessions
+type history struct {
+	mu           sync.Mutex
+	messages     map[core.MessageID]*sentMessage // indexed by every ID the message has had
+	order        []*sentMessage
+	endRequested map[string]bool // queues for which a purge or delete was requested
+	txs          map[int]*txPlan
+	sessions     map[core.Ref]bool // messages delivered to sessions
 
-	posts      map[core.MessageID]*post // messages published to topics
+	publishes  map[core.MessageID]*topicMessage // messages published to topics
 	unreliable map[core.MessageID]bool
 	shared     int // publishes whose body was stored once
 }
 
 // sentMessage tracks a message sent by the driver.
-type parcel struct {
-	msg    core.Message
-	ids    []core.MessageID // new IDs assigned by move tasks
-	sentAt int64            // milliseconds
-	queue  string           // original destination
-	tx     int              // transaction number, or 0 for none
-	dropOK bool             // a delete was requested
-	lost   bool             // rejected, duplicate, lost in a crash or deleted; must not be stored again
-	buried core.Ref         // location at which its delete was acknowledged
+type sentMessage struct {
+	msg     core.Message
+	ids     []core.MessageID // new IDs assigned by move tasks
+	sentAt  int64            // milliseconds
+	queue   string           // original destination
+	tx      int              // transaction number, or 0 for none
+	dropOK  bool             // a delete was requested
+	lost    bool             // rejected, duplicate, lost in a crash or deleted; must not be stored again
+	deleted core.Ref         // location at which its delete was acknowledged
 
-	at          core.Ref // location of the last delivery
-	floor       uint32   // highest known receive count at that location
-	leases      []*held  // deliveries, oldest first
-	superseded  bool     // a delivery the driver did not see may have followed the newest one
-	sessionLife int      // 1 + the restart count when a session received it at that location; 0 if never
+	at          core.Ref     // location of the last delivery
+	minReceives uint32       // highest known receive count at that location
+	leases      []*heldLease // deliveries, oldest first
+	superseded  bool         // a delivery the driver did not see may have followed the newest one
+	sessionRun  int          // 1 + the restart count when a session received it at that location; 0 if never
 }
 
 // heldLease is the driver's record of one delivery.
-type held struct {
-	parcel   *parcel
-	queue    string
-	receipt  core.Receipt
-	handle   string
-	deadline int64 // in milliseconds; timed leases only
-	owner    *core.Owner
-	batch    *received // the receive that delivered it
-	at       int64     // upper bound of the delivery time, in milliseconds
-	over     bool      // settled, released, or lost in a crash
-	pending  bool      // being settled
+type heldLease struct {
+	sentMessage *sentMessage
+	queue       string
+	receipt     core.Receipt
+	handle      string
+	deadline    int64 // in milliseconds; timed leases only
+	owner       *core.Owner
+	batch       *received // the receive that delivered it
+	at          int64     // upper bound of the delivery time, in milliseconds
+	ended       bool      // settled, released, or lost in a crash
+	pending     bool      // being settled
 }
 
 // txPlan lists the operations that a transaction must commit atomically.
@@ -64,62 +64,62 @@ type txPlan struct {
 	deletes []core.Ref
 }
 
-func newBook() *book {
-	return &book{
-		parcels: map[core.MessageID]*parcel{}, endTried: map[string]bool{}, txs: map[int]*txPlan{}, sessions: map[core.Ref]bool{},
-		posts: map[core.MessageID]*post{}, unreliable: map[core.MessageID]bool{},
+func newHistory() *history {
+	return &history{
+		messages: map[core.MessageID]*sentMessage{}, endRequested: map[string]bool{}, txs: map[int]*txPlan{}, sessions: map[core.Ref]bool{},
+		publishes: map[core.MessageID]*topicMessage{}, unreliable: map[core.MessageID]bool{},
 	}
 }
 
 // message returns the message with the given ID, or nil if the driver did not send it.
-func (b *book) parcel(id core.MessageID) *parcel {
+func (b *history) message(id core.MessageID) *sentMessage {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.parcels[id]
+	return b.messages[id]
 }
 
 // add records messages that are about to be sent.
-func (b *book) add(at int64, ps ...*parcel) {
+func (b *history) add(at int64, ps ...*sentMessage) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, p := range ps {
 		p.sentAt = at
-		b.parcels[p.msg.ID] = p
+		b.messages[p.msg.ID] = p
 		b.order = append(b.order, p)
 	}
 }
 
 // toSession records that r was delivered to a session.
-func (b *book) toSession(r core.Ref) {
+func (b *history) toSession(r core.Ref) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.sessions[r] = true
 }
 
 // wasInSession reports whether r was ever delivered to a session.
-func (b *book) wasInSession(r core.Ref) bool {
+func (b *history) wasInSession(r core.Ref) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.sessions[r]
 }
 
-func (b *book) mayDrop(p *parcel) {
+func (b *history) mayDrop(p *sentMessage) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	p.dropOK = true
 }
 
-func (b *book) mayEnd(queue string) {
+func (b *history) mayEnd(queue string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.endTried[queue] = true
+	b.endRequested[queue] = true
 }
 
 // justify checks that every message c stores was sent, and that every deletion has a valid reason.
-func (b *book) justify(c *change.Change, before *ledger) error {
+func (b *history) justify(c *change.Change, before *ledger) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	moved := map[*parcel]*change.Edit{}
+	moved := map[*sentMessage]*change.Edit{}
 	tasks, err := movesOf(c)
 	if err != nil {
 		return err
@@ -133,7 +133,7 @@ func (b *book) justify(c *change.Change, before *ledger) error {
 		case change.EditDropMessage:
 			err = b.justifyDrop(c, i, before, moved)
 		case change.EditDropQueue:
-			if s := before.shelf(e.QID); s.record != nil && !b.endTried[s.name] {
+			if s := before.queue(e.QID); s.record != nil && !b.endRequested[s.name] {
 				err = errors.New("queue dropped without a purge or delete request")
 			}
 		}
@@ -149,7 +149,7 @@ func (b *book) justify(c *change.Change, before *ledger) error {
 	return nil
 }
 
-func (b *book) justifyPut(c *change.Change, i int, before *ledger, moved map[*parcel]*change.Edit, tasks map[core.QID]*sourceMoves) error {
+func (b *history) justifyPut(c *change.Change, i int, before *ledger, moved map[*sentMessage]*change.Edit, tasks map[core.QID]*sourceMoves) error {
 	e := &c.Edits[i]
 	s, err := core.DecodeRecord(bytes.Clone(e.Value))
 	if err != nil {
@@ -158,10 +158,10 @@ func (b *book) justifyPut(c *change.Change, i int, before *ledger, moved map[*pa
 	if len(s.Topic) > 0 {
 		return b.justifyCopy(&s, c.Edits[:i], before)
 	}
-	p := b.parcels[s.ID]
+	p := b.messages[s.ID]
 	isNew := p == nil
 	if isNew {
-		p = b.ofBody(&s)
+		p = b.byBody(&s)
 	}
 	if p == nil || p.lost || isNew && moved[p] == nil {
 		return fmt.Errorf("unexpected message %v (sent=%t)", s.ID, p != nil)
@@ -175,12 +175,12 @@ func (b *book) justifyPut(c *change.Change, i int, before *ledger, moved map[*pa
 		return b.justifyMoved(p, &s, e, from, before, tasks)
 	}
 	if from == nil {
-		if name := before.shelf(e.QID).name; name != "" && name != p.queue {
+		if name := before.queue(e.QID).name; name != "" && name != p.queue {
 			return fmt.Errorf("sent to %s, stored in %s", p.queue, name)
 		}
 		return nil
 	}
-	source, target := before.shelf(from.QID), before.shelf(e.QID)
+	source, target := before.queue(from.QID), before.queue(e.QID)
 	switch {
 	case target.name != "" && source.cfg.Redelivery.DeadLetterQueue != target.name:
 		return fmt.Errorf("moved from %s to %s, its dead-letter queue is %q", source.name, target.name, source.cfg.Redelivery.DeadLetterQueue)
@@ -195,9 +195,9 @@ func (b *book) justifyPut(c *change.Change, i int, before *ledger, moved map[*pa
 	return nil
 }
 
-func (b *book) justifyDrop(c *change.Change, i int, before *ledger, moved map[*parcel]*change.Edit) error {
+func (b *history) justifyDrop(c *change.Change, i int, before *ledger, moved map[*sentMessage]*change.Edit) error {
 	e := &c.Edits[i]
-	s := before.shelf(e.QID)
+	s := before.queue(e.QID)
 	m := s.bodies[e.Ref]
 	if m == nil || s.record == nil {
 		return nil // either a reaper deletion or an error that the ledger reports
@@ -210,14 +210,14 @@ func (b *book) justifyDrop(c *change.Change, i int, before *ledger, moved map[*p
 			continue
 		}
 		to, err := core.DecodeRecord(bytes.Clone(c.Edits[j].Value))
-		if p := b.parcels[m.id]; err == nil && (to.ID == m.id || b.parcels[to.ID] == nil && b.ofBody(&to) == p) {
+		if p := b.messages[m.id]; err == nil && (to.ID == m.id || b.messages[to.ID] == nil && b.byBody(&to) == p) {
 			moved[p] = e
 			return nil
 		}
 	}
 	keep := s.cfg.Retention.Milliseconds()
 	switch {
-	case b.parcels[m.id].dropOK:
+	case b.messages[m.id].dropOK:
 	case m.expires != 0 && m.expires <= c.Time:
 	case keep > 0 && m.at+keep <= c.Time:
 	case s.cfg.Overflow == core.OverflowDropOldest && (s.cfg.MaxMessages > 0 || s.cfg.MaxBytes > 0):
@@ -228,7 +228,7 @@ func (b *book) justifyDrop(c *change.Change, i int, before *ledger, moved map[*p
 }
 
 // checkAtomic checks that each transaction is entirely contained in one Change.
-func (b *book) checkWhole(c *change.Change, after *ledger) error {
+func (b *history) checkAtomic(c *change.Change, after *ledger) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	count := map[int]int{}
@@ -240,7 +240,7 @@ func (b *book) checkWhole(c *change.Change, after *ledger) error {
 		if err != nil {
 			return err
 		}
-		if p := b.parcels[s.ID]; p != nil && p.tx != 0 && slices.Contains(b.txs[p.tx].sends, s.ID) && s.DeadLetter.Reason == core.DeadLetterNone {
+		if p := b.messages[s.ID]; p != nil && p.tx != 0 && slices.Contains(b.txs[p.tx].sends, s.ID) && s.DeadLetter.Reason == core.DeadLetterNone {
 			count[p.tx]++
 		}
 	}
@@ -250,7 +250,7 @@ func (b *book) checkWhole(c *change.Change, after *ledger) error {
 			return fmt.Errorf("transaction %d stores %d of its %d sends", tx, n, len(plan.sends))
 		}
 		for _, r := range plan.deletes {
-			if after.shelf(r.QID).bodies[r] != nil {
+			if after.queue(r.QID).bodies[r] != nil {
 				return fmt.Errorf("transaction %d did not delete %v", tx, r)
 			}
 		}
@@ -259,7 +259,7 @@ func (b *book) checkWhole(c *change.Change, after *ledger) error {
 }
 
 // sameAs returns an error if s differs from the sent message.
-func (p *parcel) sameAs(s *core.Stored) error {
+func (p *sentMessage) sameAs(s *core.Stored) error {
 	m := &p.msg
 	i, bad := 0, false
 	s.Attributes(func(a core.Attribute) bool {
@@ -276,7 +276,7 @@ func (p *parcel) sameAs(s *core.Stored) error {
 }
 
 // newest returns the last delivery of p, nil if there is none.
-func (p *parcel) newest() *held {
+func (p *sentMessage) newest() *heldLease {
 	if len(p.leases) == 0 {
 		return nil
 	}

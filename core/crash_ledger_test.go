@@ -13,31 +13,31 @@ import (
 
 // ledger is the crash model's reference storage. It applies the edits of each Change to plain maps.
 type ledger struct {
-	queues  map[core.QID]*shelf // includes incarnations awaiting the reaper
-	names   map[string]core.QID
-	reaps   map[core.QID]bool
-	dedup   map[dedupRow][]byte
-	records map[string][]byte
-	where   map[core.MessageID]core.Ref // location of each message, except topic copies
-	boxes   map[core.QID]*box
-	reaped  []core.Ref // deleted shared bodies; QID identifies the segment
-	time    int64
+	queues   map[core.QID]*ledgerQueue // includes incarnations awaiting the reaper
+	names    map[string]core.QID
+	reaps    map[core.QID]bool
+	dedup    map[dedupRow][]byte
+	records  map[string][]byte
+	where    map[core.MessageID]core.Ref // location of each message, except topic copies
+	segments map[core.QID]*ledgerSegment
+	reaped   []core.Ref // deleted shared bodies; QID identifies the segment
+	time     int64
 }
 
 // ledgerQueue holds the contents of one queue incarnation.
-type shelf struct {
+type ledgerQueue struct {
 	record []byte // nil once the queue is purged or deleted
 	name   string
 	id     core.QID
 	cfg    core.QueueConfig
 	state  []byte
 	lanes  map[core.Place][]byte
-	bodies map[core.Ref]*letter
-	states map[core.Ref]mark
+	bodies map[core.Ref]*ledgerMessage
+	states map[core.Ref]ledgerDelivery
 }
 
 // ledgerMessage is a stored message.
-type letter struct {
+type ledgerMessage struct {
 	record  []byte
 	id      core.MessageID
 	at      int64
@@ -45,14 +45,14 @@ type letter struct {
 	counted int64
 	copy    bool // a topic copy, whose ID may appear in several queues
 
-	shares bool   // the body is stored in a body segment
-	whole  []byte // the record with the body
-	epoch  core.QID
-	body   core.Seq
+	shares  bool   // the body is stored in a body segment
+	whole   []byte // the record with the body
+	segment core.QID
+	body    core.Seq
 }
 
 // ledgerDelivery is a delivery record plus the write history needed to check the SingleDelete invariant.
-type mark struct {
+type ledgerDelivery struct {
 	core.MessageState
 	sets int
 	term uint32 // term of the process that first wrote the record
@@ -66,16 +66,16 @@ type dedupRow struct {
 
 func newLedger() *ledger {
 	return &ledger{
-		queues: map[core.QID]*shelf{}, names: map[string]core.QID{}, reaps: map[core.QID]bool{},
-		dedup: map[dedupRow][]byte{}, records: map[string][]byte{}, where: map[core.MessageID]core.Ref{}, boxes: map[core.QID]*box{},
+		queues: map[core.QID]*ledgerQueue{}, names: map[string]core.QID{}, reaps: map[core.QID]bool{},
+		dedup: map[dedupRow][]byte{}, records: map[string][]byte{}, where: map[core.MessageID]core.Ref{}, segments: map[core.QID]*ledgerSegment{},
 	}
 }
 
 func (l *ledger) clone() *ledger {
 	c := &ledger{
-		queues: make(map[core.QID]*shelf, len(l.queues)), names: maps.Clone(l.names), reaps: maps.Clone(l.reaps),
+		queues: make(map[core.QID]*ledgerQueue, len(l.queues)), names: maps.Clone(l.names), reaps: maps.Clone(l.reaps),
 		dedup: maps.Clone(l.dedup), records: maps.Clone(l.records), where: maps.Clone(l.where), time: l.time,
-		boxes: cloneBoxes(l.boxes), reaped: slices.Clone(l.reaped),
+		segments: cloneSegments(l.segments), reaped: slices.Clone(l.reaped),
 	}
 	for qid, s := range l.queues {
 		d := *s
@@ -85,10 +85,10 @@ func (l *ledger) clone() *ledger {
 	return c
 }
 
-func (l *ledger) shelf(q core.QID) *shelf {
+func (l *ledger) queue(q core.QID) *ledgerQueue {
 	s := l.queues[q]
 	if s == nil {
-		s = &shelf{lanes: map[core.Place][]byte{}, bodies: map[core.Ref]*letter{}, states: map[core.Ref]mark{}}
+		s = &ledgerQueue{lanes: map[core.Place][]byte{}, bodies: map[core.Ref]*ledgerMessage{}, states: map[core.Ref]ledgerDelivery{}}
 		l.queues[q] = s
 	}
 	return s
@@ -111,9 +111,9 @@ func (l *ledger) apply(c *change.Change, term uint32) error {
 }
 
 func (l *ledger) edit(e *change.Edit, term uint32) error {
-	var s *shelf
+	var s *ledgerQueue
 	if e.Kind != change.EditPutBody && e.Kind != change.EditPutSegment && e.Kind != change.EditReapSegments {
-		s = l.shelf(e.QID)
+		s = l.queue(e.QID)
 	}
 	switch e.Kind {
 	case change.EditPutMessage:
@@ -121,13 +121,13 @@ func (l *ledger) edit(e *change.Edit, term uint32) error {
 	case change.EditDropMessage:
 		m := s.bodies[e.Ref]
 		if m == nil {
-			return errors.New("drops a message that is not there: SINGLEDEL needs exactly one SET")
+			return errors.New("drops a message that does not exist: SINGLEDEL needs exactly one SET")
 		}
 		delete(s.bodies, e.Ref)
 		if l.where[m.id] == e.Ref {
 			delete(l.where, m.id)
 		}
-		return l.refer(m, false)
+		return l.updateRefs(m, false)
 	case change.EditPutBody, change.EditPutSegment, change.EditReapSegments:
 		return l.bodyEdit(e)
 	case change.EditPutState:
@@ -135,10 +135,10 @@ func (l *ledger) edit(e *change.Edit, term uint32) error {
 	case change.EditDropState:
 		m, ok := s.states[e.Ref]
 		if !ok && s.record != nil {
-			return errors.New("drops a state record that is not there")
+			return errors.New("drops a delivery record that does not exist")
 		}
 		if e.Single && (m.sets != 1 || m.term != term) {
-			return fmt.Errorf("SINGLEDEL of a state record that has %d SETs, the first of term %d", m.sets, m.term)
+			return fmt.Errorf("SINGLEDEL of a delivery record that has %d SETs, the first of term %d", m.sets, m.term)
 		}
 		delete(s.states, e.Ref)
 	case change.EditPutQueueState:
@@ -153,7 +153,7 @@ func (l *ledger) edit(e *change.Edit, term uint32) error {
 	return nil
 }
 
-func (l *ledger) putMessage(s *shelf, e *change.Edit) error {
+func (l *ledger) putMessage(s *ledgerQueue, e *change.Edit) error {
 	if s.bodies[e.Ref] != nil {
 		return errors.New("puts a message twice")
 	}
@@ -168,7 +168,7 @@ func (l *ledger) putMessage(s *shelf, e *change.Edit) error {
 	if at, ok := l.where[stored.ID]; ok && len(stored.Topic) == 0 {
 		return fmt.Errorf("message %v is already stored at %v", stored.ID, at)
 	}
-	m := &letter{record: bytes.Clone(e.Value), whole: bytes.Clone(whole), id: stored.ID, at: stored.EnqueuedAt, expires: stored.ExpiresAt, counted: int64(len(stored.Body)), copy: len(stored.Topic) > 0}
+	m := &ledgerMessage{record: bytes.Clone(e.Value), whole: bytes.Clone(whole), id: stored.ID, at: stored.EnqueuedAt, expires: stored.ExpiresAt, counted: int64(len(stored.Body)), copy: len(stored.Topic) > 0}
 	stored.Attributes(func(a core.Attribute) bool {
 		m.counted += int64(len(a.Name) + len(a.Type) + len(a.Value))
 		return true
@@ -176,11 +176,11 @@ func (l *ledger) putMessage(s *shelf, e *change.Edit) error {
 	if s.bodies[e.Ref] = m; !m.copy {
 		l.where[stored.ID] = e.Ref
 	}
-	m.epoch, m.body, m.shares = core.RecordRef(e.Value)
-	return l.refer(m, true)
+	m.segment, m.body, m.shares = core.RecordRef(e.Value)
+	return l.updateRefs(m, true)
 }
 
-func (s *shelf) putState(e *change.Edit, term uint32) error {
+func (s *ledgerQueue) putState(e *change.Edit, term uint32) error {
 	old, ok := s.states[e.Ref]
 	if !ok {
 		old.term = term
@@ -191,11 +191,11 @@ func (s *shelf) putState(e *change.Edit, term uint32) error {
 	if e.State.Receives > old.Receives+1 && ok {
 		return fmt.Errorf("receives jump from %d to %d", old.Receives, e.State.Receives)
 	}
-	s.states[e.Ref] = mark{MessageState: e.State, sets: old.sets + 1, term: old.term}
+	s.states[e.Ref] = ledgerDelivery{MessageState: e.State, sets: old.sets + 1, term: old.term}
 	return nil
 }
 
-func (l *ledger) catalogEdit(s *shelf, e *change.Edit) (err error) {
+func (l *ledger) catalogEdit(s *ledgerQueue, e *change.Edit) (err error) {
 	switch e.Kind {
 	case change.EditPutQueue:
 		s.record = bytes.Clone(e.Value)
@@ -223,7 +223,7 @@ func (l *ledger) catalogEdit(s *shelf, e *change.Edit) (err error) {
 		}
 		for r, m := range s.bodies {
 			if m.shares {
-				return fmt.Errorf("reaps a queue with %v, which refers to epoch %d", r, m.epoch)
+				return fmt.Errorf("reaps a queue with %v, which refers to segment %d", r, m.segment)
 			}
 		}
 		clear(s.lanes)
@@ -248,19 +248,19 @@ func (l *ledger) check(c *change.Change) error {
 			touched[c.Edits[i].QID] = true
 		}
 	}
-	if err := l.checkBoxes(); err != nil {
+	if err := l.checkSegments(); err != nil {
 		return err
 	}
 	for qid := range touched {
 		if err := l.checkQueue(qid); err != nil {
-			return fmt.Errorf("queue %d (%s): %w", qid, l.shelf(qid).name, err)
+			return fmt.Errorf("queue %d (%s): %w", qid, l.queue(qid).name, err)
 		}
 	}
 	return nil
 }
 
 func (l *ledger) checkQueue(qid core.QID) error {
-	s := l.shelf(qid)
+	s := l.queue(qid)
 	if s.record == nil {
 		if n := len(s.bodies) + len(s.states) + len(s.lanes); n > 0 && !l.reaps[qid] {
 			return fmt.Errorf("ended incarnation is not marked for reaping: %d messages, states %v, lanes %v", len(s.bodies), s.states, s.lanes)
@@ -272,7 +272,7 @@ func (l *ledger) checkQueue(qid core.QID) error {
 	}
 	for r := range s.states {
 		if s.bodies[r] == nil {
-			return fmt.Errorf("state record of %v without a body", r)
+			return fmt.Errorf("delivery record of %v without a body", r)
 		}
 	}
 	if s.state == nil {
@@ -295,7 +295,7 @@ func (l *ledger) checkQueue(qid core.QID) error {
 }
 
 // checkCounts compares the queue state's counters with a recount.
-func (s *shelf) checkCounts(st *core.QueueState) error {
+func (s *ledgerQueue) checkCounts(st *core.QueueState) error {
 	var want core.QueueState
 	oldest := int64(0)
 	for r, m := range s.bodies {
@@ -326,11 +326,11 @@ func (s *shelf) checkCounts(st *core.QueueState) error {
 }
 
 // checkCursors checks that every message below a cursor has a delivery record.
-func (s *shelf) checkCursors(st *core.QueueState) error {
+func (s *ledgerQueue) checkCursors(st *core.QueueState) error {
 	for r := range s.bodies {
 		if _, ok := s.states[r]; ok {
 			if r.Place.Kind == core.PlaceTail && r.Seq < st.OldState {
-				return fmt.Errorf("state record of %v lies below the hint %d", r, st.OldState)
+				return fmt.Errorf("delivery record of %v is below the hint %d", r, st.OldState)
 			}
 			continue
 		}
@@ -338,13 +338,13 @@ func (s *shelf) checkCursors(st *core.QueueState) error {
 		switch r.Place.Kind {
 		case core.PlaceDelayed:
 			if r.Place.N < st.DueCursor || r.Place.N == st.DueCursor && r.Seq < st.DueSeq {
-				return fmt.Errorf("the due cursor (%d, %d) has passed %v, which has no state record", st.DueCursor, st.DueSeq, r)
+				return fmt.Errorf("the due cursor (%d, %d) has passed %v, which has no delivery record", st.DueCursor, st.DueSeq, r)
 			}
 			continue
 		case core.PlacePriority, core.PlaceGroup:
 			b := s.lanes[r.Place]
 			if b == nil {
-				return fmt.Errorf("%v lies in a lane without a record", r)
+				return fmt.Errorf("%v is in a lane without a record", r)
 			}
 			var err error
 			if cursor, _, err = core.DecodeLaneState(b); err != nil {
@@ -352,14 +352,14 @@ func (s *shelf) checkCursors(st *core.QueueState) error {
 			}
 		}
 		if r.Seq < cursor {
-			return fmt.Errorf("the cursor %d has passed %v, which has no state record", cursor, r)
+			return fmt.Errorf("the cursor %d has passed %v, which has no delivery record", cursor, r)
 		}
 	}
 	return nil
 }
 
 // checkLanes checks that every non-empty lane has a record and that each record's count is correct.
-func (s *shelf) checkLanes() error {
+func (s *ledgerQueue) checkLanes() error {
 	counts := map[core.Place]int64{}
 	for r := range s.bodies {
 		if r.Place.Kind == core.PlacePriority || r.Place.Kind == core.PlaceGroup {
@@ -384,7 +384,7 @@ func (s *shelf) checkLanes() error {
 }
 
 // leaving reports whether the next receive would drop or dead-letter r.
-func (s *shelf) leaving(r core.Ref, now int64) bool {
+func (s *ledgerQueue) leaving(r core.Ref, now int64) bool {
 	m, p := s.bodies[r], &s.cfg.Redelivery
 	keep := s.cfg.Retention.Milliseconds()
 	return m.expires != 0 && m.expires <= now || keep > 0 && m.at+keep <= now ||
@@ -392,30 +392,30 @@ func (s *shelf) leaving(r core.Ref, now int64) bool {
 }
 
 // delivered returns the FIFO messages that c leases. Call it before applying c.
-func (l *ledger) given(c *change.Change) map[core.Ref]bool {
-	given := map[core.Ref]bool{}
+func (l *ledger) delivered(c *change.Change) map[core.Ref]bool {
+	delivered := map[core.Ref]bool{}
 	for i := range c.Edits {
 		e := &c.Edits[i]
-		if e.Kind != change.EditPutState || l.shelf(e.QID).cfg.Kind != core.KindFIFO {
+		if e.Kind != change.EditPutState || l.queue(e.QID).cfg.Kind != core.KindFIFO {
 			continue
 		}
-		if e.State.Flags&change.StateSession == 0 && e.State.Receives > l.shelf(e.QID).states[e.Ref].Receives {
-			given[e.Ref] = true
+		if e.State.Flags&change.StateSession == 0 && e.State.Receives > l.queue(e.QID).states[e.Ref].Receives {
+			delivered[e.Ref] = true
 		}
 	}
-	return given
+	return delivered
 }
 
 // checkFIFOOrder checks that no delivered FIFO message skipped an earlier message of its group. Session
 // leases are exempt because their delivery records are written late.
-func (l *ledger) checkTurns(given map[core.Ref]bool, b *book) error {
-	for r := range given {
+func (l *ledger) checkFIFOOrder(delivered map[core.Ref]bool, b *history) error {
+	for r := range delivered {
 		if b.wasInSession(r) {
 			continue
 		}
-		s := l.shelf(r.QID)
+		s := l.queue(r.QID)
 		for other := range s.bodies {
-			if other.Place == r.Place && other.Seq < r.Seq && !given[other] && !s.leaving(other, l.time) {
+			if other.Place == r.Place && other.Seq < r.Seq && !delivered[other] && !s.leaving(other, l.time) {
 				return fmt.Errorf("%v (%+v) was delivered ahead of %v (%+v) in the same group", r, s.states[r], other, s.states[other])
 			}
 		}

@@ -51,5 +51,5 @@ func crashSeeds(t *testing.T) iter.Seq[uint64] {
 		}
 		return slices.Values([]uint64{seed})
 	}
-	return amountOf(t, 400).seeds()
+	return runBudgetOf(t, 400).seeds()
 }

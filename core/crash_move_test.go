@@ -19,17 +19,17 @@ const movesPrefix = "move/"
 
 // move starts a move task, most often out of a dead-letter queue, or cancels the
 // newest one.
-func (w *world) move(awaited bool) {
-	y := w.anyYard()
+func (w *crashDriver) move(awaited bool) {
+	y := w.anyQueue()
 	if w.chance(70) {
-		y = pick(w.rng, w.yards[len(w.yards)-2:]...) // the dead-letter queues
+		y = pick(w.rng, w.queues[len(w.queues)-2:]...) // the dead-letter queues
 	}
 	if w.chance(15) {
 		w.cancelMove(y, awaited)
 		return
 	}
 	o := core.MoveOptions{Source: y.name, Rate: pick(w.rng, 0, 0, 0, 5, 50)}
-	to := w.anyYard()
+	to := w.anyQueue()
 	if w.chance(50) {
 		o.Destination = to.name
 	}
@@ -48,20 +48,20 @@ func (w *world) move(awaited bool) {
 		case err != nil:
 			w.failf("move from %s: %w", y.name, err)
 		case awaited:
-			w.tap.durably(func(l, _ *ledger) {
+			w.tap.withLedgers(func(l, _ *ledger) {
 				suffix := fmt.Sprintf("/%016x", uint64(t.ID))
 				for name := range l.records {
 					if strings.HasPrefix(name, movesPrefix) && strings.HasSuffix(name, suffix) {
 						return
 					}
 				}
-				w.failf("move from %s: the task was answered and is not stored", y.name)
+				w.failf("move from %s: the task was acknowledged and is not stored", y.name)
 			})
 		}
 	})
 }
 
-func (w *world) cancelMove(y *yard, awaited bool) {
+func (w *crashDriver) cancelMove(y *driverQueue, awaited bool) {
 	c := w.client
 	var err error
 	w.note("cancel the move from %s awaited=%t", y.name, awaited)
@@ -78,9 +78,9 @@ func (w *world) cancelMove(y *yard, awaited bool) {
 }
 
 // checkMovesEnd checks that every move task finishes, even across restarts. All queues must be empty.
-func (w *world) checkMovesEnd() {
+func (w *crashDriver) checkMovesEnd() {
 	time.Sleep(time.Minute)
-	for _, y := range w.yards {
+	for _, y := range w.queues {
 		tasks, err := w.client.MoveTasks(context.Background(), y.name, core.MoveTasksKept)
 		if err != nil {
 			w.failf("moves from %s: %w", y.name, err)
@@ -157,8 +157,8 @@ func (m *sourceMoves) checkCount(before *ledger) error {
 
 // justifyMoved checks that a message with a new ID matches one that the same Change removes from a task's
 // source. The caller holds b.mu.
-func (b *book) justifyMoved(p *parcel, s *core.Stored, e, from *change.Edit, before *ledger, moves map[core.QID]*sourceMoves) error {
-	source, target := before.shelf(from.QID), before.shelf(e.QID)
+func (b *history) justifyMoved(p *sentMessage, s *core.Stored, e, from *change.Edit, before *ledger, moves map[core.QID]*sourceMoves) error {
+	source, target := before.queue(from.QID), before.queue(e.QID)
 	m := moves[source.id]
 	was, err := core.DecodeRecord(bytes.Clone(source.bodies[from.Ref].record))
 	switch {
@@ -172,13 +172,13 @@ func (b *book) justifyMoved(p *parcel, s *core.Stored, e, from *change.Edit, bef
 		return fmt.Errorf("moved message has wrong metadata: %+v, was %+v", s, was)
 	}
 	m.moved++
-	b.parcels[s.ID] = p
+	b.messages[s.ID] = p
 	p.ids = append(p.ids, s.ID)
 	return nil
 }
 
 // byBody returns the sent message whose ID starts the body of s, or nil. The caller holds b.mu.
-func (b *book) ofBody(s *core.Stored) *parcel {
+func (b *history) byBody(s *core.Stored) *sentMessage {
 	const idText = 36
 	if len(s.Body) < idText {
 		return nil
@@ -187,11 +187,11 @@ func (b *book) ofBody(s *core.Stored) *parcel {
 	if err != nil || len(raw) != len(core.MessageID{}) {
 		return nil
 	}
-	return b.parcels[core.MessageID(raw)]
+	return b.messages[core.MessageID(raw)]
 }
 
 // where returns the location of p in l, under any of its IDs.
-func (p *parcel) where(l *ledger) (core.Ref, bool) {
+func (p *sentMessage) where(l *ledger) (core.Ref, bool) {
 	for _, id := range append([]core.MessageID{p.msg.ID}, p.ids...) {
 		if ref, ok := l.where[id]; ok {
 			return ref, true

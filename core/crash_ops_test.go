@@ -13,7 +13,7 @@ import (
 )
 
 // step performs one random action.
-func (w *world) step() {
+func (w *crashDriver) step() {
 	switch n := w.rng.IntN(1000); {
 	case n < 12:
 		w.crash()
@@ -22,47 +22,47 @@ func (w *world) step() {
 	case n < 120:
 		w.sleep()
 	case n < 150:
-		w.checkIdle(w.anyYard(), w.anyYard())
+		w.checkIdle(w.anyQueue(), w.anyQueue())
 		w.checkTopics()
 	case n < 154:
-		w.endQueue(w.anyYard(), w.chance(50), true)
+		w.endQueue(w.anyQueue(), w.chance(50), true)
 	case n < 170:
-		w.revive()
+		w.recreateQueue()
 	case n < 171:
-		w.churn(w.anyYard())
+		w.churn(w.anyQueue())
 	case n < 191:
 		w.move(w.chance(60))
 	case n < 420:
-		w.topical(w.chance(60))
+		w.operateTopics(w.chance(60))
 	default:
 		w.operate(w.chance(70))
 	}
-	w.harvest()
+	w.collectTasks()
 }
 
 // operate performs one random queue operation.
-func (w *world) operate(awaited bool) {
+func (w *crashDriver) operate(awaited bool) {
 	switch n := w.rng.IntN(100); {
 	case n < 38:
-		w.send(w.anyYard(), 1+w.rng.IntN(2)*w.rng.IntN(10), awaited)
+		w.send(w.anyQueue(), 1+w.rng.IntN(2)*w.rng.IntN(10), awaited)
 	case n < 62:
-		w.receive(w.anyYard(), pick(w.rng, 1, 1, 3, 10), awaited, nil)
+		w.receive(w.anyQueue(), pick(w.rng, 1, 1, 3, 10), awaited, nil)
 	case n < 70:
-		w.receive(w.anyYard(), pick(w.rng, 1, 1, 3, 10), awaited, pick(w.rng, w.owners...))
+		w.receive(w.anyQueue(), pick(w.rng, 1, 1, 3, 10), awaited, pick(w.rng, w.owners...))
 	case n < 90:
-		w.settle(w.anyYard(), pick(w.rng, 1, 1, 3, 10), awaited)
+		w.settle(w.anyQueue(), pick(w.rng, 1, 1, 3, 10), awaited)
 	case n < 94:
 		w.transact(awaited)
 	case n < 97:
 		w.releaseOwner(pick(w.rng, w.owners...), w.chance(40))
 	default:
-		w.configure(w.anyYard(), awaited)
+		w.configure(w.anyQueue(), awaited)
 	}
 }
 
-func (w *world) anyYard() *yard { return pick(w.rng, w.yards...) }
+func (w *crashDriver) anyQueue() *driverQueue { return pick(w.rng, w.queues...) }
 
-func (w *world) sleep() {
+func (w *crashDriver) sleep() {
 	d := pick(w.rng, time.Millisecond, 5*time.Millisecond, 20*time.Millisecond, 60*time.Millisecond, 120*time.Millisecond,
 		time.Second, 4*time.Second, 35*time.Second)
 	if w.chance(4) {
@@ -74,10 +74,10 @@ func (w *world) sleep() {
 }
 
 // newMessage returns a random message whose body starts with its ID.
-func (w *world) newParcel(y *yard) *parcel {
+func (w *crashDriver) newMessage(y *driverQueue) *sentMessage {
 	var id core.MessageID
 	binary.BigEndian.PutUint64(id[:], w.rng.Uint64())
-	binary.BigEndian.PutUint64(id[8:], uint64(len(w.book.order)+1))
+	binary.BigEndian.PutUint64(id[8:], uint64(len(w.history.order)+1))
 	m := core.Message{ID: id, Delay: -1, Priority: uint8(w.rng.IntN(10)), Origin: core.OriginSQS}
 	m.Body = append([]byte(id.String()), make([]byte, pick(w.rng, 0, 10, 100, 400, 1500))...)
 	for i := 36; i < len(m.Body); i++ {
@@ -105,11 +105,11 @@ func (w *world) newParcel(y *yard) *parcel {
 		}
 		y.lastID = m.DedupID
 	}
-	return &parcel{msg: m, queue: y.name}
+	return &sentMessage{msg: m, queue: y.name}
 }
 
 // dedupKey returns the deduplication key of m, or "" if the queue does not deduplicate.
-func (y *yard) dedupKey(m *core.Message) string {
+func (y *driverQueue) dedupKey(m *core.Message) string {
 	if y.cfg.Kind != core.KindFIFO {
 		return ""
 	}
@@ -123,18 +123,18 @@ func (y *yard) dedupKey(m *core.Message) string {
 	return key
 }
 
-func (w *world) send(y *yard, n int, awaited bool) {
-	ps := make([]*parcel, n)
+func (w *crashDriver) send(y *driverQueue, n int, awaited bool) {
+	ps := make([]*sentMessage, n)
 	msgs := make([]core.Message, len(ps))
 	for i := range ps {
-		ps[i] = w.newParcel(y)
+		ps[i] = w.newMessage(y)
 		msgs[i] = ps[i].msg
 	}
 	if y.cfg.Kind != core.KindFIFO {
-		w.together(ps, nil)
+		w.expectAtomic(ps, nil)
 	}
 	at, c := w.engine.Now(), w.client
-	w.book.add(at, ps...)
+	w.history.add(at, ps...)
 	var out []core.Published
 	var err error
 	w.note("send %s %d messages awaited=%t", y.name, len(ps), awaited)
@@ -144,35 +144,35 @@ func (w *world) send(y *yard, n int, awaited bool) {
 }
 
 // expectAtomic records that the sends and deletes must commit in one Change.
-func (w *world) together(ps []*parcel, deletes []core.Ref) {
+func (w *crashDriver) expectAtomic(ps []*sentMessage, deletes []core.Ref) {
 	w.txs++
 	plan := &txPlan{deletes: deletes}
 	for _, p := range ps {
 		p.tx = w.txs
 		plan.sends = append(plan.sends, p.msg.ID)
 	}
-	w.book.mu.Lock()
-	w.book.txs[w.txs] = plan
-	w.book.mu.Unlock()
+	w.history.mu.Lock()
+	w.history.txs[w.txs] = plan
+	w.history.mu.Unlock()
 }
 
 // sent checks the result of sends issued at the given time.
-func (w *world) sent(y *yard, ps []*parcel, out []core.Published, err error, at int64) {
+func (w *crashDriver) sent(y *driverQueue, ps []*sentMessage, out []core.Published, err error, at int64) {
 	switch {
 	case errors.Is(err, core.ErrStopped):
 		return
 	case errors.Is(err, core.ErrNoQueue) && !y.exists, errors.Is(err, core.ErrQueueFull) && y.cfg.MaxMessages > 0:
-		w.book.mu.Lock()
-		defer w.book.mu.Unlock()
+		w.history.mu.Lock()
+		defer w.history.mu.Unlock()
 		for _, p := range ps {
 			p.lost = true
 		}
 		return
 	case err != nil || len(out) != len(ps):
-		w.failf("send to %s: %d answers, %w", y.name, len(out), err)
+		w.failf("send to %s: %d results, %w", y.name, len(out), err)
 		return
 	}
-	w.tap.durably(func(durable, head *ledger) {
+	w.tap.withLedgers(func(durable, head *ledger) {
 		for i, p := range ps {
 			if err := w.sentOne(y, p, &out[i], at, durable, head); err != nil {
 				w.failf("send of %v to %s: %w", p.msg.ID, y.name, err)
@@ -181,7 +181,7 @@ func (w *world) sent(y *yard, ps []*parcel, out []core.Published, err error, at 
 	})
 }
 
-func (w *world) sentOne(y *yard, p *parcel, pub *core.Published, at int64, durable, head *ledger) error {
+func (w *crashDriver) sentOne(y *driverQueue, p *sentMessage, pub *core.Published, at int64, durable, head *ledger) error {
 	key := y.dedupKey(&p.msg)
 	var first *dedupSend
 	for i := range y.dedup {
@@ -205,8 +205,8 @@ func (w *world) sentOne(y *yard, p *parcel, pub *core.Published, at int64, durab
 	if pub.ID != p.msg.ID {
 		return fmt.Errorf("acknowledged with ID %v", pub.ID)
 	}
-	if ref, ok := durable.where[pub.ID]; ok && ref.Seq != pub.Seq && durable.shelf(ref.QID).name == y.name {
-		return fmt.Errorf("answered with sequence %d, stored at %v", pub.Seq, ref)
+	if ref, ok := durable.where[pub.ID]; ok && ref.Seq != pub.Seq && durable.queue(ref.QID).name == y.name {
+		return fmt.Errorf("acknowledged with sequence %d, stored at %v", pub.Seq, ref)
 	}
 	return isDurable(durable, head, p.msg.ID)
 }
@@ -216,13 +216,13 @@ func isDurable(durable, head *ledger, id core.MessageID) error {
 	_, stored := durable.where[id]
 	ref, submitted := head.where[id]
 	if submitted && !stored {
-		return fmt.Errorf("it was answered before %v was durable", ref)
+		return fmt.Errorf("it was acknowledged before %v was durable", ref)
 	}
 	return nil
 }
 
 // churn passes enough messages through a queue to cause page reads and advance its scan hints.
-func (w *world) churn(y *yard) {
+func (w *crashDriver) churn(y *driverQueue) {
 	for range 20 {
 		w.send(y, 90, w.chance(50))
 		w.receive(y, 100, true, nil)
@@ -231,8 +231,8 @@ func (w *world) churn(y *yard) {
 }
 
 // receive receives with timed leases, or with session leases if owner is set.
-func (w *world) receive(y *yard, most int, awaited bool, owner *core.Owner) {
-	o := core.ReceiveOptions{Max: most, Owner: owner}
+func (w *crashDriver) receive(y *driverQueue, limit int, awaited bool, owner *core.Owner) {
+	o := core.ReceiveOptions{Max: limit, Owner: owner}
 	o.Visibility = pick(w.rng, -1, -1, 200*time.Millisecond, 5*time.Second, 20*time.Second)
 	if w.chance(3) {
 		o.Visibility = 0
@@ -267,7 +267,7 @@ func (w *world) receive(y *yard, most int, awaited bool, owner *core.Owner) {
 		case err != nil:
 			w.failf("receive from %s: %w", y.name, err)
 		default:
-			r := received{yard: y, o: &o, launched: launched, racy: racy || y.parked > 0 || n != y.received}
+			r := received{driverQueue: y, o: &o, launched: launched, racy: racy || y.parked > 0 || n != y.received}
 			for i := range out {
 				if err := w.received(&r, &out[i]); err != nil {
 					w.failf("receive from %s: %v %v: %w", y.name, out[i].ID, out[i].Receipt.Ref, err)
@@ -284,15 +284,15 @@ func selectsPriority(s *selector.Selector, priority uint8) bool {
 
 // received holds the context of a receive call.
 type received struct {
-	yard     *yard
-	o        *core.ReceiveOptions
-	launched int64
-	racy     bool // other receives may have run concurrently
+	driverQueue *driverQueue
+	o           *core.ReceiveOptions
+	launched    int64
+	racy        bool // other receives may have run concurrently
 }
 
 // received checks a delivery and records its lease.
-func (w *world) received(r *received, d *core.Delivery) error {
-	p := w.book.parcel(d.ID)
+func (w *crashDriver) received(r *received, d *core.Delivery) error {
+	p := w.history.message(d.ID)
 	if p == nil {
 		return errors.New("message was never sent")
 	}
@@ -302,7 +302,7 @@ func (w *world) received(r *received, d *core.Delivery) error {
 	ref := d.Receipt.Ref
 	w.note("  got %v of %s, receive %d, until %d", ref, d.Body[:8], d.State.Receives, d.State.VisibleAt)
 	switch {
-	case p.buried == ref:
+	case p.deleted == ref:
 		return errors.New("delivered after its delete was acknowledged")
 	case r.o.Selector != nil && !selectsPriority(r.o.Selector, d.Priority):
 		return fmt.Errorf("priority %d is not selected by %q", d.Priority, r.o.Selector.Text())
@@ -314,49 +314,49 @@ func (w *world) received(r *received, d *core.Delivery) error {
 		return fmt.Errorf("receive %d is not flagged as redelivered", d.State.Receives)
 	}
 	if p.at != ref {
-		p.at, p.floor, p.sessionLife = ref, 0, 0
+		p.at, p.minReceives, p.sessionRun = ref, 0, 0
 	}
-	if p.sessionLife != 0 && p.sessionLife != w.life+1 && !d.Redelivered {
+	if p.sessionRun != 0 && p.sessionRun != w.restarts+1 && !d.Redelivered {
 		return errors.New("delivered to a session before the crash, but not flagged as redelivered")
 	}
-	if d.State.Receives <= p.floor && !r.racy {
-		return fmt.Errorf("receive %d after receive %d", d.State.Receives, p.floor)
+	if d.State.Receives <= p.minReceives && !r.racy {
+		return fmt.Errorf("receive %d after receive %d", d.State.Receives, p.minReceives)
 	}
 	if err := w.checkLease(r, p, d); err != nil {
 		return err
 	}
-	h := &held{
-		parcel: p, queue: r.yard.name, batch: r, receipt: d.Receipt, deadline: d.State.VisibleAt, owner: r.o.Owner, at: w.engine.Now(),
+	h := &heldLease{
+		sentMessage: p, queue: r.driverQueue.name, batch: r, receipt: d.Receipt, deadline: d.State.VisibleAt, owner: r.o.Owner, at: w.engine.Now(),
 		handle: string(w.client.AppendHandle(nil, d.Receipt)),
 	}
 	p.superseded = p.superseded && r.racy
-	if d.State.Receives < p.floor {
-		h.over = true // an older delivery whose response arrived late
+	if d.State.Receives < p.minReceives {
+		h.ended = true // an older delivery whose response arrived late
 		p.leases = slices.Insert(p.leases, 0, h)
 		return nil
 	}
 	if h.owner != nil && !slices.Contains(w.owners, h.owner) {
-		h.over = true // the session ended while the response was in flight
+		h.ended = true // the session ended while the response was in flight
 	}
-	p.floor = d.State.Receives
+	p.minReceives = d.State.Receives
 	p.leases = append(p.leases, h)
 	if h.owner != nil {
-		p.sessionLife = w.life + 1
-		w.book.toSession(ref)
+		p.sessionRun = w.restarts + 1
+		w.history.toSession(ref)
 	}
 	return nil
 }
 
 // checkLease checks that the state a delivery depends on is durable, and that no live session holds the
 // message or, on a FIFO queue, its group.
-func (w *world) checkLease(r *received, p *parcel, d *core.Delivery) (err error) {
-	ref, cfg := d.Receipt.Ref, &r.yard.cfg
-	w.tap.durably(func(durable, head *ledger) {
+func (w *crashDriver) checkLease(r *received, p *sentMessage, d *core.Delivery) (err error) {
+	ref, cfg := d.Receipt.Ref, &r.driverQueue.cfg
+	w.tap.withLedgers(func(durable, head *ledger) {
 		if head.where[d.ID] == ref && durable.where[d.ID] != ref {
 			err = errors.New("delivered before it was durable")
 			return
 		}
-		s := durable.shelf(ref.QID)
+		s := durable.queue(ref.QID)
 		if s.bodies[ref] == nil || s.state == nil {
 			return // deleted since the delivery
 		}
@@ -371,9 +371,9 @@ func (w *world) checkLease(r *received, p *parcel, d *core.Delivery) (err error)
 	if err != nil {
 		return err
 	}
-	for _, other := range w.book.order {
+	for _, other := range w.history.order {
 		h := other.newest()
-		if h == nil || h.owner == nil || h.over || h.pending || other.superseded || h.queue != r.yard.name {
+		if h == nil || h.owner == nil || h.ended || h.pending || other.superseded || h.queue != r.driverQueue.name {
 			continue
 		}
 		if other == p && h.receipt.Ref == ref && d.State.Receives > h.receipt.Receives {
@@ -388,15 +388,15 @@ func (w *world) checkLease(r *received, p *parcel, d *core.Delivery) (err error)
 }
 
 // releaseOwner ends a session and begins another.
-func (w *world) releaseOwner(o *core.Owner, abnormal bool) {
+func (w *crashDriver) releaseOwner(o *core.Owner, abnormal bool) {
 	w.note("release owner abnormal=%t", abnormal)
 	if err := w.client.ReleaseOwner(o, allFailed(abnormal)); err != nil {
 		w.failf("release owner: %w", err)
 	}
-	for _, p := range w.book.order {
+	for _, p := range w.history.order {
 		for _, h := range p.leases {
 			if h.owner == o {
-				h.over = true
+				h.ended = true
 			}
 		}
 	}
@@ -405,11 +405,11 @@ func (w *world) releaseOwner(o *core.Owner, abnormal bool) {
 }
 
 // endQueue purges or deletes a queue.
-func (w *world) endQueue(y *yard, purge, awaited bool) {
+func (w *crashDriver) endQueue(y *driverQueue, purge, awaited bool) {
 	if !y.exists {
 		return
 	}
-	w.book.mayEnd(y.name)
+	w.history.mayEnd(y.name)
 	c := w.client
 	var err error
 	w.note("end %s purge=%t awaited=%t", y.name, purge, awaited)
@@ -431,27 +431,27 @@ func (w *world) endQueue(y *yard, purge, awaited bool) {
 }
 
 // ended checks the state after an acknowledged purge or delete.
-func (w *world) ended(y *yard, purge bool) {
+func (w *crashDriver) ended(y *driverQueue, purge bool) {
 	y.exists, y.dedup = purge, nil
-	w.book.mu.Lock()
-	delete(w.book.endTried, y.name)
-	w.book.mu.Unlock()
-	w.tap.durably(func(l, _ *ledger) {
+	w.history.mu.Lock()
+	delete(w.history.endRequested, y.name)
+	w.history.mu.Unlock()
+	w.tap.withLedgers(func(l, _ *ledger) {
 		qid, ok := l.names[y.name]
 		if ok != purge {
 			w.failf("purge or delete %s: name maps to incarnation %d afterward", y.name, qid)
 		}
-		for _, p := range w.book.order {
+		for _, p := range w.history.order {
 			if h := p.newest(); h != nil && h.queue == y.name && h.receipt.Ref.QID != qid {
-				h.over = true
+				h.ended = true
 			}
 		}
 	})
 }
 
 // recreateQueue declares one deleted queue again.
-func (w *world) revive() {
-	for _, y := range w.yards {
+func (w *crashDriver) recreateQueue() {
+	for _, y := range w.queues {
 		if !y.exists {
 			w.declare(y, true)
 			return
@@ -460,12 +460,12 @@ func (w *world) revive() {
 }
 
 // configure randomly changes the visibility timeout and receive limit.
-func (w *world) configure(y *yard, awaited bool) {
+func (w *crashDriver) configure(y *driverQueue, awaited bool) {
 	if !y.exists {
 		return
 	}
 	visibility := pick(w.rng, time.Second, 10*time.Second, 30*time.Second)
-	most := 1 + w.rng.IntN(4)
+	limit := 1 + w.rng.IntN(4)
 	y.configs++
 	n, c := y.configs, w.client
 	var q core.Queue
@@ -475,7 +475,7 @@ func (w *world) configure(y *yard, awaited bool) {
 		q, err = c.Configure(context.Background(), y.name, func(cfg *core.QueueConfig) error {
 			cfg.VisibilityTimeout = visibility
 			if cfg.Redelivery.MaxReceives > 0 {
-				cfg.Redelivery.MaxReceives = most
+				cfg.Redelivery.MaxReceives = limit
 			}
 			return nil
 		})
@@ -491,8 +491,8 @@ func (w *world) configure(y *yard, awaited bool) {
 			return // superseded by a later Configure
 		}
 		y.cfg = q.Config
-		w.tap.durably(func(l, _ *ledger) {
-			if got := l.shelf(q.QID).cfg.VisibilityTimeout; got != visibility {
+		w.tap.withLedgers(func(l, _ *ledger) {
+			if got := l.queue(q.QID).cfg.VisibilityTimeout; got != visibility {
 				w.failf("configure %s: visibility timeout %v is stored, want %v", y.name, got, visibility)
 			}
 		})

@@ -47,7 +47,7 @@ func take(t *testing.T, n *node, o core.ReceiveOptions) []core.Delivery {
 }
 
 // An owner can still reference an evicted queue. Releasing the owner must not store that queue's stale state.
-func TestReleaseOwnerLeavesAQueueAloneThatLeftMemory(t *testing.T) {
+func TestReleaseOwnerIgnoresEvictedQueue(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		publish(t, n, text("first"))
 		o := n.client.NewOwner()
@@ -70,7 +70,7 @@ func TestReleaseOwnerLeavesAQueueAloneThatLeftMemory(t *testing.T) {
 }
 
 // A message delivered to a session before a crash stays flagged as redelivered across a later clean restart.
-func TestRedeliveredOutlivesAnOrderlyRestart(t *testing.T) {
+func TestRedeliveredFlagSurvivesCleanRestart(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		publish(t, n, text("a"))
 		if ds := take(t, n, core.ReceiveOptions{Max: 1, Owner: n.client.NewOwner()}); len(ds) != 1 || ds[0].Redelivered {
@@ -86,27 +86,27 @@ func TestRedeliveredOutlivesAnOrderlyRestart(t *testing.T) {
 }
 
 // A second session delivery must wait until the watermark raised by the first is durable.
-func TestSessionsWaitForTheWatermarkOfOthers(t *testing.T) {
+func TestSessionsWaitForPendingWatermark(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		publish(t, n, text("a"), text("b"))
 		n.gate.hold()
 		var got sync.WaitGroup
-		answered := 0
+		acked := 0
 		var mu sync.Mutex
 		for range 2 {
 			got.Go(func() {
 				_, err := n.client.Receive(context.Background(), "q", core.ReceiveOptions{Max: 1, Owner: n.client.NewOwner()}, nil)
 				mu.Lock()
 				defer mu.Unlock()
-				if answered++; err != nil {
+				if acked++; err != nil {
 					t.Error(err)
 				}
 			})
 			synctest.Wait()
 		}
 		mu.Lock()
-		if answered > 0 {
-			t.Errorf("%d deliveries before the watermark was durable", answered)
+		if acked > 0 {
+			t.Errorf("%d deliveries before the watermark was durable", acked)
 		}
 		mu.Unlock()
 		n.gate.release()
@@ -115,7 +115,7 @@ func TestSessionsWaitForTheWatermarkOfOthers(t *testing.T) {
 }
 
 // The reaper finds messages through lane records, so a lane created in the same Change as a purge needs one.
-func TestPurgeReapsALaneThatItsOwnChangeHasBegun(t *testing.T) {
+func TestPurgeReapsLaneCreatedInSameChange(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		var mu sync.Mutex
 		var put []core.Ref
@@ -175,7 +175,7 @@ func (s slowPages) Delayed(q core.QID, due uint64, seq core.Seq, dueEnd uint64, 
 
 // A message that becomes due during a page read must be delivered, although the page lacks it and the queue's
 // timer has already fired for a lease.
-func TestMessageThatIsDueDuringAPageIsNotLost(t *testing.T) {
+func TestMessageDueDuringPageReadIsDelivered(t *testing.T) {
 	slow := &node{tune: func(o *core.Options) { o.Store = slowPages{o.Store, 50 * time.Millisecond} }}
 	onNode(t, slow, func(t *testing.T, n *node) {
 		a, b := text("a"), text("b")
@@ -210,7 +210,7 @@ func TestMessageThatIsDueDuringAPageIsNotLost(t *testing.T) {
 }
 
 // A selector must rescan for a message that becomes due during its page read; no other event would wake it.
-func TestASelectorGetsWhatIsDueDuringAPage(t *testing.T) {
+func TestSelectorFindsMessageDueDuringPageRead(t *testing.T) {
 	slow := &node{tune: func(o *core.Options) { o.Store = slowPages{o.Store, 50 * time.Millisecond} }}
 	onNode(t, slow, func(t *testing.T, n *node) {
 		a, b := text("a"), text("b")
@@ -228,7 +228,7 @@ func TestASelectorGetsWhatIsDueDuringAPage(t *testing.T) {
 // After a crash, messages that follow an unrecorded lease have delivery records but are beyond the cursor.
 // Spilling their leases would make them look undelivered.
 func TestReturnedBeyondTheCursorKeepsItsCount(t *testing.T) {
-	few := &node{opened: func(e *core.Engine) { core.SetReturnedMax(e, 1) }}
+	few := &node{opened: func(e *core.Engine) { core.SetMaxReturned(e, 1) }}
 	onNode(t, few, func(t *testing.T, n *node) {
 		publish(t, n, text("a"), text("b"), text("c"), text("d"))
 		take(t, n, core.ReceiveOptions{Max: 1, Owner: n.client.NewOwner()})

@@ -13,7 +13,7 @@ import (
 
 // settling is a pending settlement.
 type settling struct {
-	h      *held
+	h      *heldLease
 	action core.SettleAction
 	delay  time.Duration
 	newest bool // the message has not been redelivered
@@ -22,20 +22,20 @@ type settling struct {
 }
 
 // choose picks up to n deliveries from y: mostly active leases, and a few ended ones.
-func (w *world) choose(y *yard, n int) []*held {
-	var live, old []*held
-	for _, p := range w.book.order {
+func (w *crashDriver) choose(y *driverQueue, n int) []*heldLease {
+	var live, old []*heldLease
+	for _, p := range w.history.order {
 		for _, h := range p.leases {
 			switch {
 			case h.queue != y.name || h.pending:
-			case h.over || h != p.newest():
+			case h.ended || h != p.newest():
 				old = append(old, h)
 			default:
 				live = append(live, h)
 			}
 		}
 	}
-	var out []*held
+	var out []*heldLease
 	for range n {
 		from := &live
 		if w.chance(10) {
@@ -51,7 +51,7 @@ func (w *world) choose(y *yard, n int) []*held {
 }
 
 // settlement picks a random settlement for h.
-func (w *world) settlement(y *yard, h *held, actions ...core.SettleAction) (*settling, core.Settlement) {
+func (w *crashDriver) settlement(y *driverQueue, h *heldLease, actions ...core.SettleAction) (*settling, core.Settlement) {
 	s := &settling{h: h, action: pick(w.rng, actions...)}
 	if h.owner != nil && s.action == core.SettleExtend {
 		s.action = core.SettleDelete // sessions have no deadline to extend
@@ -62,13 +62,13 @@ func (w *world) settlement(y *yard, h *held, actions ...core.SettleAction) (*set
 	case core.SettleRelease:
 		s.delay = pick(w.rng, 0, 0, 3*time.Second)
 	}
-	p, now := h.parcel, w.engine.Now()
+	p, now := h.sentMessage, w.engine.Now()
 	s.newest = p.newest() == h && !p.superseded && y.parked == 0
-	s.alive = s.newest && !h.over && (h.owner != nil || now < h.deadline)
-	s.toDead = slices.ContainsFunc(w.yards, func(d *yard) bool { return d.exists && d.name == y.cfg.Redelivery.DeadLetterQueue })
+	s.alive = s.newest && !h.ended && (h.owner != nil || now < h.deadline)
+	s.toDead = slices.ContainsFunc(w.queues, func(d *driverQueue) bool { return d.exists && d.name == y.cfg.Redelivery.DeadLetterQueue })
 	w.note("  %v of %v receive %d delay %v newest=%t alive=%t", s.action, h.receipt.Ref, h.receipt.Receives, s.delay, s.newest, s.alive)
 	if s.action == core.SettleDelete || s.action == core.SettleDeadLetter && y.cfg.Redelivery.DeadLetterQueue == "" {
-		w.book.mayDrop(p)
+		w.history.mayDrop(p)
 	}
 	h.pending = true
 	if w.chance(50) {
@@ -77,7 +77,7 @@ func (w *world) settlement(y *yard, h *held, actions ...core.SettleAction) (*set
 	return s, core.Settlement{Handle: h.handle, Action: s.action, Delay: s.delay}
 }
 
-func (w *world) settle(y *yard, n int, awaited bool) {
+func (w *crashDriver) settle(y *driverQueue, n int, awaited bool) {
 	chosen := w.choose(y, n)
 	if len(chosen) == 0 {
 		return
@@ -115,17 +115,17 @@ func (w *world) settle(y *yard, n int, awaited bool) {
 }
 
 // settled checks the result of one settlement.
-func (w *world) settled(y *yard, s *settling, err error, at int64) {
+func (w *crashDriver) settled(y *driverQueue, s *settling, err error, at int64) {
 	h, ref := s.h, s.h.receipt.Ref
 	h.pending = false
-	w.tap.durably(func(durable, head *ledger) {
+	w.tap.withLedgers(func(durable, head *ledger) {
 		switch {
 		case err == nil:
-			err = w.settledWell(y, s, at, durable)
+			err = w.checkSettled(y, s, at, durable)
 		case s.alive:
 			err = fmt.Errorf("settling an active lease returned %w", err)
 		case errors.Is(err, core.ErrForeignReceipt):
-			if s := durable.shelf(durable.names[y.name]); s.id == h.receipt.Queue {
+			if s := durable.queue(durable.names[y.name]); s.id == h.receipt.Queue {
 				break
 			}
 			err = nil
@@ -141,36 +141,36 @@ func (w *world) settled(y *yard, s *settling, err error, at int64) {
 }
 
 // checkSettled checks that an acknowledged settlement is durable.
-func (w *world) settledWell(y *yard, s *settling, at int64, durable *ledger) error {
+func (w *crashDriver) checkSettled(y *driverQueue, s *settling, at int64, durable *ledger) error {
 	if !s.newest {
-		s.h.parcel.superseded = true // the outcome depends on later deliveries
+		s.h.sentMessage.superseded = true // the outcome depends on later deliveries
 		return nil
 	}
 	h, ref := s.h, s.h.receipt.Ref
-	shelf := durable.shelf(ref.QID)
-	stored, st := shelf.bodies[ref] != nil, shelf.states[ref]
+	lq := durable.queue(ref.QID)
+	stored, st := lq.bodies[ref] != nil, lq.states[ref]
 	switch s.action {
 	case core.SettleDelete:
-		h.over = true
-		h.parcel.buried = ref
-		if stored && shelf.record != nil {
+		h.ended = true
+		h.sentMessage.deleted = ref
+		if stored && lq.record != nil {
 			return errors.New("still stored after an acknowledged delete")
 		}
 	case core.SettleExtend:
-		h.deadline, h.over = at+s.delay.Milliseconds(), false
+		h.deadline, h.ended = at+s.delay.Milliseconds(), false
 		if stored && st.Receives == h.receipt.Receives && st.VisibleAt != h.deadline {
-			return fmt.Errorf("extended until %d, stored is %d", h.deadline, st.VisibleAt)
+			return fmt.Errorf("extended until %d, but storage has %d", h.deadline, st.VisibleAt)
 		}
 	case core.SettleRelease:
-		h.over = true
+		h.ended = true
 		if until := at + s.delay.Milliseconds(); stored && st.Receives == h.receipt.Receives && st.VisibleAt != until {
-			return fmt.Errorf("released until %d, stored is %d", until, st.VisibleAt)
+			return fmt.Errorf("released until %d, but storage has %d", until, st.VisibleAt)
 		}
 	case core.SettleReject:
-		h.over = true
+		h.ended = true
 	case core.SettleDeadLetter:
-		h.over = true
-		if stored && shelf.record != nil && s.toDead && s.alive {
+		h.ended = true
+		if stored && lq.record != nil && s.toDead && s.alive {
 			return errors.New("still in the source queue after dead-lettering")
 		}
 	}
@@ -178,18 +178,18 @@ func (w *world) settledWell(y *yard, s *settling, at int64, durable *ledger) err
 }
 
 // transact commits random sends and settlements in one transaction.
-func (w *world) transact(awaited bool) {
+func (w *crashDriver) transact(awaited bool) {
 	tx := w.client.Begin()
-	var ps []*parcel
-	var yards []*yard
+	var ps []*sentMessage
+	var queues []*driverQueue
 	var deletes []core.Ref
 	var ss []*settling
-	var settledIn []*yard
+	var settledIn []*driverQueue
 	sure := true
 	w.note("transaction awaited=%t", awaited)
 	for range 1 + w.rng.IntN(4) {
-		y := w.anyYard()
-		p := w.newParcel(y)
+		y := w.anyQueue()
+		p := w.newMessage(y)
 		if y.cfg.Kind == core.KindFIFO {
 			p.msg.DedupID = p.msg.ID.String()
 		}
@@ -198,10 +198,10 @@ func (w *world) transact(awaited bool) {
 		if err := tx.Publish(y.name, p.msg); err != nil {
 			w.failf("transaction: %w", err)
 		}
-		ps, yards = append(ps, p), append(yards, y)
+		ps, queues = append(ps, p), append(queues, y)
 	}
 	for range 1 + w.rng.IntN(2) {
-		y := w.anyYard()
+		y := w.anyQueue()
 		for _, h := range w.choose(y, 3) {
 			s, settlement := w.settlement(y, h, core.SettleDelete, core.SettleDelete, core.SettleExtend, core.SettleRelease)
 			sure = sure && s.alive && y.exists
@@ -217,20 +217,20 @@ func (w *world) transact(awaited bool) {
 	if w.chance(20) {
 		sure = false
 		w.note("  settle with an invalid receipt")
-		if err := tx.Settle(w.anyYard().name, core.Settlement{Handle: "none"}); err != nil {
+		if err := tx.Settle(w.anyQueue().name, core.Settlement{Handle: "none"}); err != nil {
 			w.failf("transaction: %w", err)
 		}
 	}
-	w.together(ps, deletes)
+	w.expectAtomic(ps, deletes)
 	at := w.engine.Now()
-	w.book.add(at, ps...)
+	w.history.add(at, ps...)
 	var out []core.Published
 	var err error
 	w.launch(awaited, func() { out, err = tx.Commit(context.Background()) }, func() {
 		if err != nil && !errors.Is(err, core.ErrStopped) && sure {
 			w.failf("transaction: %w", err)
 		}
-		w.transacted(ps, yards, out, err, at)
+		w.transacted(ps, queues, out, err, at)
 		for i, s := range ss {
 			if s.h.pending = errors.Is(err, core.ErrStopped); err == nil {
 				w.settled(settledIn[i], s, nil, at)
@@ -240,20 +240,20 @@ func (w *world) transact(awaited bool) {
 }
 
 // transacted checks the results of a transaction's sends.
-func (w *world) transacted(ps []*parcel, yards []*yard, out []core.Published, err error, at int64) {
+func (w *crashDriver) transacted(ps []*sentMessage, queues []*driverQueue, out []core.Published, err error, at int64) {
 	switch {
 	case errors.Is(err, core.ErrStopped):
 	case err != nil:
-		w.book.mu.Lock()
-		defer w.book.mu.Unlock()
+		w.history.mu.Lock()
+		defer w.history.mu.Unlock()
 		for _, p := range ps {
 			p.lost = true
 		}
 	case len(out) != len(ps):
-		w.failf("transaction: %d answers to %d sends", len(out), len(ps))
+		w.failf("transaction: %d results to %d sends", len(out), len(ps))
 	default:
 		for i, p := range ps {
-			w.sent(yards[i], ps[i:i+1], out[i:i+1], nil, at)
+			w.sent(queues[i], ps[i:i+1], out[i:i+1], nil, at)
 			if p.lost {
 				w.failf("transaction: send %d was reported as a duplicate", i)
 			}
@@ -262,26 +262,26 @@ func (w *world) transacted(ps []*parcel, yards []*yard, out []core.Published, er
 }
 
 // checkIdle compares Stats and Peek with the ledger, unless operations are pending.
-func (w *world) checkIdle(yards ...*yard) {
+func (w *crashDriver) checkIdle(queues ...*driverQueue) {
 	synctest.Wait()
-	w.harvest()
+	w.collectTasks()
 	if !w.tap.idle() || len(w.tasks) > 0 {
 		return
 	}
 	w.tap.paced.Store(false)
 	defer w.tap.paced.Store(true)
-	for _, y := range yards {
+	for _, y := range queues {
 		if !y.exists {
 			continue
 		}
 		w.note("verify %s", y.name)
-		if err := w.look(y); err != nil {
+		if err := w.verify(y); err != nil {
 			w.failf("verify %s: %w", y.name, err)
 		}
 	}
 }
 
-func (w *world) look(y *yard) error {
+func (w *crashDriver) verify(y *driverQueue) error {
 	before := w.tap.submitted()
 	st, err := w.client.Stats(context.Background(), y.name)
 	if err != nil {
@@ -296,11 +296,11 @@ func (w *world) look(y *yard) error {
 		return nil // a timer or move task changed the state during the check
 	}
 	now := w.engine.Now()
-	w.tap.durably(func(l, _ *ledger) { err = w.compare(y, &st, seen, l, now) })
+	w.tap.withLedgers(func(l, _ *ledger) { err = w.compare(y, &st, seen, l, now) })
 	return err
 }
 
-func (w *world) peekAll(y *yard) (map[core.Seq]bool, error) {
+func (w *crashDriver) peekAll(y *driverQueue) (map[core.Seq]bool, error) {
 	seen := map[core.Seq]bool{}
 	var pos core.PeekPos
 	for {
@@ -321,52 +321,52 @@ func (w *world) peekAll(y *yard) (map[core.Seq]bool, error) {
 	}
 }
 
-func (w *world) compare(y *yard, st *core.QueueStats, seen map[core.Seq]bool, l *ledger, now int64) error {
+func (w *crashDriver) compare(y *driverQueue, st *core.QueueStats, seen map[core.Seq]bool, l *ledger, now int64) error {
 	qid := l.names[y.name]
-	s := l.shelf(qid)
-	const grain = core.LeaseGrainMS + 2
-	var bytes, leased, leasedMost, delayed, delayedMost int64
+	s := l.queue(qid)
+	const grain = core.LeaseTickMS + 2
+	var bytes, leased, maxLeased, delayed, maxDelayed int64
 	for r, m := range s.bodies {
 		if !seen[r.Seq] {
 			return fmt.Errorf("peek omitted stored message %v", r)
 		}
 		bytes += m.counted
-		mark, received := s.states[r]
+		delivery, received := s.states[r]
 		if hold := s.cfg.Delay.Milliseconds(); !received && hold > 0 && s.cfg.Kind == core.KindFIFO {
 			if m.at+hold > now {
 				delayed++
-				delayedMost++
+				maxDelayed++
 			}
 		}
 		if !received && r.Place.Kind == core.PlaceDelayed && int64(r.Place.N) > now-grain {
-			delayedMost++
+			maxDelayed++
 			if int64(r.Place.N) > now {
 				delayed++
 			}
 		}
-		if mark.VisibleAt > now-grain {
-			leasedMost++
-			if mark.VisibleAt > now {
+		if delivery.VisibleAt > now-grain {
+			maxLeased++
+			if delivery.VisibleAt > now {
 				leased++
 			}
 		}
 	}
-	for _, p := range w.book.order {
+	for _, p := range w.history.order {
 		h := p.newest()
-		if h == nil || h.over || h.queue != y.name || s.bodies[h.receipt.Ref] == nil {
+		if h == nil || h.ended || h.queue != y.name || s.bodies[h.receipt.Ref] == nil {
 			continue
 		}
-		_, marked := s.states[h.receipt.Ref]
-		if h.owner == nil && (marked || h.deadline <= now-grain) {
+		_, recorded := s.states[h.receipt.Ref]
+		if h.owner == nil && (recorded || h.deadline <= now-grain) {
 			continue // counted by its state record, or not in flight
 		}
-		leasedMost++
+		maxLeased++
 		if p.superseded || h.owner == nil && h.deadline <= now {
 			continue
 		}
 		leased++
-		if !marked && now > h.at+core.MarkDeferMS+1 {
-			return fmt.Errorf("%v has been held for %d ms without a state record", h.receipt.Ref, now-h.at)
+		if !recorded && now > h.at+core.RecordDeferMS+1 {
+			return fmt.Errorf("%v has been held for %d ms without a delivery record", h.receipt.Ref, now-h.at)
 		}
 	}
 	switch {
@@ -374,16 +374,16 @@ func (w *world) compare(y *yard, st *core.QueueStats, seen map[core.Seq]bool, l 
 		return fmt.Errorf("peek returned %d messages, want %d", len(seen), len(s.bodies))
 	case st.Messages != int64(len(s.bodies)) || st.Bytes != bytes:
 		return fmt.Errorf("stats report %d messages and %d bytes, want %d and %d", st.Messages, st.Bytes, len(s.bodies), bytes)
-	case st.InFlight < leased || st.InFlight > leasedMost:
-		return fmt.Errorf("stats report %d in flight, want %d to %d", st.InFlight, leased, leasedMost)
-	case st.Delayed < delayed || st.Delayed > delayedMost:
-		return fmt.Errorf("stats report %d delayed, want %d to %d", st.Delayed, delayed, delayedMost)
+	case st.InFlight < leased || st.InFlight > maxLeased:
+		return fmt.Errorf("stats report %d in flight, want %d to %d", st.InFlight, leased, maxLeased)
+	case st.Delayed < delayed || st.Delayed > maxDelayed:
+		return fmt.Errorf("stats report %d delayed, want %d to %d", st.Delayed, delayed, maxDelayed)
 	}
 	return nil
 }
 
 // drainAll checks that every remaining message can be received and deleted.
-func (w *world) drainAll() {
+func (w *crashDriver) drainAll() {
 	w.note("drain")
 	for _, o := range slices.Clone(w.owners) {
 		w.releaseOwner(o, false)
@@ -392,32 +392,32 @@ func (w *world) drainAll() {
 	const maxRounds = 200
 	for range maxRounds {
 		time.Sleep(20 * time.Second)
-		w.harvest()
-		for _, y := range w.yards {
+		w.collectTasks()
+		for _, y := range w.queues {
 			w.drain(y)
 		}
 		left := 0
-		w.tap.durably(func(_, l *ledger) { left = len(l.where) })
+		w.tap.withLedgers(func(_, l *ledger) { left = len(l.where) })
 		if left == 0 || w.failed() != nil {
 			w.drainSubs()
 			time.Sleep(2 * time.Minute) // range deletions are rate-limited
 			w.checkReaped()
-			w.checkIdle(w.yards...)
+			w.checkIdle(w.queues...)
 			w.checkTopics()
 			w.checkMovesEnd()
 			return
 		}
 	}
-	w.tap.durably(func(_, l *ledger) {
+	w.tap.withLedgers(func(_, l *ledger) {
 		for id, r := range l.where {
-			w.failf("message %v at %v of %s cannot be received", id, r, l.shelf(r.QID).name)
+			w.failf("message %v at %v of %s cannot be received", id, r, l.queue(r.QID).name)
 		}
 	})
 }
 
-func (w *world) drain(y *yard) {
+func (w *crashDriver) drain(y *driverQueue) {
 	for w.failed() == nil {
-		r := received{yard: y, o: &core.ReceiveOptions{Max: 10, Visibility: time.Minute}, launched: w.engine.Now(), racy: y.parked > 0}
+		r := received{driverQueue: y, o: &core.ReceiveOptions{Max: 10, Visibility: time.Minute}, launched: w.engine.Now(), racy: y.parked > 0}
 		ds, err := w.client.Receive(context.Background(), y.name, *r.o, nil)
 		if err != nil {
 			w.failf("drain %s: %w", y.name, err)
@@ -430,7 +430,7 @@ func (w *world) drain(y *yard) {
 			if err := w.received(&r, &ds[i]); err != nil {
 				w.failf("drain %s: %v: %w", y.name, ds[i].Receipt.Ref, err)
 			}
-			w.book.mayDrop(w.book.parcel(ds[i].ID))
+			w.history.mayDrop(w.history.message(ds[i].ID))
 			list[i].Receipt = ds[i].Receipt
 		}
 		errs, err := w.client.Settle(context.Background(), y.name, list, nil)

@@ -24,11 +24,11 @@ import (
 // tap is a Committer that intercepts every Change. It maintains ledgers of the submitted and the durable
 // state, and checks that each Change leaves a consistent state.
 type tap struct {
-	db     *storage.DB
-	term   uint32
-	book   *book
-	report func(error)
-	pace   *pace // source of page read delays
+	db      *storage.DB
+	term    uint32
+	history *history
+	report  func(error)
+	latency *latency // source of page read delays
 
 	// paced enables page read delays. It must be off while the engine reads under a queue lock, because a
 	// goroutine blocked on a mutex stops the synctest clock.
@@ -38,9 +38,9 @@ type tap struct {
 	head     *ledger          // state after all submitted Changes
 	durable  *ledger          // state after all acknowledged Changes
 	log      []*change.Change // Changes submitted since the node opened
-	answered int              // number of acknowledged entries in log
+	acked    int              // number of acknowledged entries in log
 	basePos  change.Pos       // position before log[0]
-	doubt    change.Pos       // how much higher than basePos the true position may be
+	posSlack change.Pos       // how much higher than basePos the true position may be
 	reaped   bool             // a range deletion was submitted
 }
 
@@ -75,32 +75,32 @@ func (t *tap) take(c *change.Change) error {
 	if err != nil {
 		return err
 	}
-	if err := t.book.justify(shown, t.head); err != nil {
+	if err := t.history.justify(shown, t.head); err != nil {
 		return err
 	}
-	if err := t.book.checkFans(shown, t.head, len(t.log)+1, t.term); err != nil {
+	if err := t.history.checkFanOuts(shown, t.head, len(t.log)+1, t.term); err != nil {
 		return err
 	}
-	if err := t.book.checkShared(c); err != nil {
+	if err := t.history.checkShared(c); err != nil {
 		return err
 	}
-	given := t.head.given(c)
+	delivered := t.head.delivered(c)
 	if err := t.head.apply(c, t.term); err != nil {
 		return err
 	}
-	if err := t.head.checkTurns(given, t.book); err != nil {
+	if err := t.head.checkFIFOOrder(delivered, t.history); err != nil {
 		return err
 	}
 	for i := range c.Edits {
 		switch c.Edits[i].Kind {
 		case change.EditReapQueue:
 			t.reaped = true
-			t.pace.rangeDeletes()
+			t.latency.rangeDeletes()
 		case change.EditDropDedup, change.EditReapSegments:
-			t.pace.rangeDeletes()
+			t.latency.rangeDeletes()
 		}
 	}
-	if err := t.book.checkWhole(shown, t.head); err != nil {
+	if err := t.history.checkAtomic(shown, t.head); err != nil {
 		return err
 	}
 	return t.head.check(c)
@@ -109,15 +109,15 @@ func (t *tap) take(c *change.Change) error {
 func (t *tap) commit(n int, pos change.Pos) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.answered == 0 && pos > t.basePos+1 && pos <= t.basePos+1+t.doubt {
+	if t.acked == 0 && pos > t.basePos+1 && pos <= t.basePos+1+t.posSlack {
 		t.basePos = pos - 1
 	}
-	if n != t.answered+1 || pos != t.basePos+change.Pos(n) {
-		t.report(fmt.Errorf("change %d was acknowledged as number %d at position %d, want position %d", n, t.answered+1, pos, t.basePos+change.Pos(n)))
+	if n != t.acked+1 || pos != t.basePos+change.Pos(n) {
+		t.report(fmt.Errorf("change %d was acknowledged as number %d at position %d, want position %d", n, t.acked+1, pos, t.basePos+change.Pos(n)))
 	}
-	t.answered++
+	t.acked++
 	if err := t.durable.apply(t.log[n-1], t.term); err != nil {
-		t.report(fmt.Errorf("answered change %d: %w", n, err))
+		t.report(fmt.Errorf("acknowledged change %d: %w", n, err))
 	}
 }
 
@@ -125,7 +125,7 @@ func (t *tap) commit(n int, pos change.Pos) {
 func (t *tap) idle() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.answered == len(t.log)
+	return t.acked == len(t.log)
 }
 
 // submitted returns the number of Changes submitted since the node opened.
@@ -136,17 +136,17 @@ func (t *tap) submitted() int {
 }
 
 // withLedgers calls verify with the durable and submitted ledgers while holding t.mu.
-func (t *tap) durably(look func(durable, head *ledger)) {
+func (t *tap) withLedgers(verify func(durable, head *ledger)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	look(t.durable, t.head)
+	verify(t.durable, t.head)
 }
 
 // snapshot returns the durable ledger and how many Changes it has.
 func (t *tap) snapshot() (*ledger, int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.durable.clone(), t.answered
+	return t.durable.clone(), t.acked
 }
 
 // since returns the Changes submitted after the n-th.
@@ -164,7 +164,7 @@ type pages struct {
 
 func (p pages) pause() {
 	if p.tap.paced.Load() {
-		time.Sleep(p.tap.pace.delay())
+		time.Sleep(p.tap.latency.delay())
 	}
 }
 
@@ -225,17 +225,17 @@ func (f *slowFile) Sync() error     { return f.around(f.File.Sync) }
 
 // latency generates random delays and is safe for concurrent use. It returns zero while Pebble may sync under
 // a contended lock, because a goroutine blocked on a mutex stops the synctest clock.
-type pace struct {
+type latency struct {
 	max time.Duration
 
-	mu      sync.Mutex
-	rng     *rand.Rand
-	hurry   bool        // set while Pebble opens or closes
-	flushes []time.Time // expected times of background flushes triggered by range deletions
+	mu       sync.Mutex
+	rng      *rand.Rand
+	disabled bool        // set while Pebble opens or closes
+	flushes  []time.Time // expected times of background flushes triggered by range deletions
 }
 
 // rangeDeletes records that a range deletion was submitted.
-func (p *pace) rangeDeletes() {
+func (p *latency) rangeDeletes() {
 	const flushDelay = 10 * time.Second // must match the storage package
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -243,7 +243,7 @@ func (p *pace) rangeDeletes() {
 }
 
 // flushing reports whether a range deletion flush may be imminent or running.
-func (p *pace) flushing() bool {
+func (p *latency) flushing() bool {
 	for len(p.flushes) > 0 {
 		early := time.Until(p.flushes[0])
 		if early > -(10*p.max + time.Second) {
@@ -255,34 +255,34 @@ func (p *pace) flushing() bool {
 }
 
 // withoutDelay runs f with delays disabled.
-func (p *pace) hurried(f func()) {
-	set := func(hurry bool) {
+func (p *latency) withoutDelay(f func()) {
+	set := func(disabled bool) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.hurry = hurry
+		p.disabled = disabled
 	}
 	set(true)
 	defer set(false)
 	f()
 }
 
-func (p *pace) delay() time.Duration {
+func (p *latency) delay() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.max == 0 || p.hurry || p.rng.IntN(4) == 0 || p.flushing() {
+	if p.max == 0 || p.disabled || p.rng.IntN(4) == 0 || p.flushing() {
 		return 0
 	}
 	return time.Duration(p.rng.Int64N(int64(p.max)))
 }
 
 // errorLogHandler reports every error-level log record as a failure. A healthy engine logs none.
-type strict struct{ report func(error) }
+type errorLogHandler struct{ report func(error) }
 
-func (s strict) Enabled(_ context.Context, l slog.Level) bool { return l >= slog.LevelError }
-func (s strict) WithAttrs([]slog.Attr) slog.Handler           { return s }
-func (s strict) WithGroup(string) slog.Handler                { return s }
+func (s errorLogHandler) Enabled(_ context.Context, l slog.Level) bool { return l >= slog.LevelError }
+func (s errorLogHandler) WithAttrs([]slog.Attr) slog.Handler           { return s }
+func (s errorLogHandler) WithGroup(string) slog.Handler                { return s }
 
-func (s strict) Handle(_ context.Context, r slog.Record) error {
+func (s errorLogHandler) Handle(_ context.Context, r slog.Record) error {
 	text := r.Message
 	r.Attrs(func(a slog.Attr) bool {
 		text += " " + a.String()
@@ -307,18 +307,18 @@ func (l *ledger) difference(db *storage.DB) error {
 		return fmt.Errorf("records are %q, want %q", found.records, l.records)
 	case !maps.EqualFunc(found.dedup, l.dedup, bytes.Equal):
 		return fmt.Errorf("deduplication entries differ: got %d, want %d", len(found.dedup), len(l.dedup))
-	case !sameBoxes(found.boxes, l.boxes):
-		return fmt.Errorf("body segments differ: got %d, want %d", len(found.boxes), len(l.boxes))
+	case !sameSegments(found.segments, l.segments):
+		return fmt.Errorf("body segments differ: got %d, want %d", len(found.segments), len(l.segments))
 	}
 	for qid, want := range l.queues {
-		if err := want.difference(found.shelf(qid)); err != nil {
+		if err := want.difference(found.queue(qid)); err != nil {
 			return fmt.Errorf("queue %d (%s): %w", qid, want.name, err)
 		}
 	}
 	return nil
 }
 
-func (s *shelf) difference(found *shelf) error {
+func (s *ledgerQueue) difference(found *ledgerQueue) error {
 	switch {
 	case !bytes.Equal(found.record, s.record):
 		return fmt.Errorf("queue record is %q, want %q", found.record, s.record)
@@ -359,8 +359,8 @@ func readLedger(db *storage.DB, known *ledger) (*ledger, error) {
 		db.Reaps(func(q core.QID) bool { l.reaps[q] = true; return true }),
 		db.Records("", "", func(name string, v []byte) bool { l.records[name] = bytes.Clone(v); return true }),
 	)
-	boxes, e := readBoxes(db, known)
-	l.boxes = boxes
+	segments, e := readSegments(db, known)
+	l.segments = segments
 	err = errors.Join(err, e)
 	first, some, e := db.DedupFrom()
 	err = errors.Join(err, e)
@@ -378,18 +378,18 @@ func readLedger(db *storage.DB, known *ledger) (*ledger, error) {
 		}
 	}
 	for qid := range known.queues {
-		l.shelf(qid)
+		l.queue(qid)
 	}
 	for _, qid := range l.names {
-		l.shelf(qid)
+		l.queue(qid)
 	}
 	for qid, s := range l.queues {
-		err = errors.Join(err, readShelf(db, qid, s, known.queues[qid]))
+		err = errors.Join(err, readLedgerQueue(db, qid, s, known.queues[qid]))
 	}
 	return l, err
 }
 
-func readShelf(db *storage.DB, qid core.QID, s, known *shelf) (err error) {
+func readLedgerQueue(db *storage.DB, qid core.QID, s, known *ledgerQueue) (err error) {
 	var errs [5]error
 	s.record, errs[0] = db.QueueRecord(qid)
 	s.state, errs[1] = db.QueueState(qid)
@@ -408,16 +408,16 @@ func readShelf(db *storage.DB, qid core.QID, s, known *shelf) (err error) {
 	}
 	for p := range places {
 		err = errors.Join(err, db.Messages(qid, p, 0, change.MaxSeq, func(seq core.Seq, rec []byte) bool {
-			s.bodies[core.Ref{QID: qid, Place: p, Seq: seq}] = &letter{record: bytes.Clone(rec)}
+			s.bodies[core.Ref{QID: qid, Place: p, Seq: seq}] = &ledgerMessage{record: bytes.Clone(rec)}
 			return true
 		}))
 	}
 	errs[3] = db.Delayed(qid, 0, 0, 1<<48-1, func(due uint64, seq core.Seq, rec []byte) bool {
-		s.bodies[core.Ref{QID: qid, Place: core.Place{Kind: core.PlaceDelayed, N: due}, Seq: seq}] = &letter{record: bytes.Clone(rec)}
+		s.bodies[core.Ref{QID: qid, Place: core.Place{Kind: core.PlaceDelayed, N: due}, Seq: seq}] = &ledgerMessage{record: bytes.Clone(rec)}
 		return true
 	})
 	errs[4] = db.States(core.Ref{QID: qid}, func(r core.Ref, st core.MessageState) bool {
-		s.states[r] = mark{MessageState: st}
+		s.states[r] = ledgerDelivery{MessageState: st}
 		return true
 	})
 	return errors.Join(err, errors.Join(errs[:]...))

@@ -27,7 +27,7 @@ const (
 )
 
 // topicMessage tracks a message published to a topic.
-type post struct {
+type topicMessage struct {
 	msg     core.Message
 	topic   string
 	retain  bool
@@ -35,24 +35,24 @@ type post struct {
 	change  int // 1-based index of the Change that stored it, or 0
 	term    uint32
 	dropped map[core.Ref]bool // copies for which a delete was requested
-	buried  map[core.Ref]bool // copies whose delete was acknowledged
+	deleted map[core.Ref]bool // copies whose delete was acknowledged
 }
 
 // newSubs returns the queues that subscribe to topics.
-func newSubs() []*yard {
+func newSubs() []*driverQueue {
 	config := func(kind core.QueueKind) core.QueueConfig {
 		c := core.DefaultQueueConfig(kind)
 		c.VisibilityTimeout = 5 * time.Second
 		return c
 	}
-	mortal := func(c core.QueueConfig) core.QueueConfig {
+	withDLQ := func(c core.QueueConfig) core.QueueConfig {
 		c.Redelivery = core.Redelivery{DeadLetterQueue: "sub.dead", MaxReceives: 2}
 		return c
 	}
-	return []*yard{
-		{name: "sub", cfg: mortal(config(core.KindStandard))},
+	return []*driverQueue{
+		{name: "sub", cfg: withDLQ(config(core.KindStandard))},
 		{name: "sub2", cfg: config(core.KindStandard)},
-		{name: "sub3", cfg: mortal(config(core.KindStandard))},
+		{name: "sub3", cfg: withDLQ(config(core.KindStandard))},
 		{name: "sub.fifo", cfg: config(core.KindFIFO)},
 		{name: "sub.priority", cfg: config(core.KindPriority)},
 		{name: "sub.dead", cfg: config(core.KindStandard)},
@@ -60,7 +60,7 @@ func newSubs() []*yard {
 }
 
 // operateTopics performs one random topic operation.
-func (w *world) topical(awaited bool) {
+func (w *crashDriver) operateTopics(awaited bool) {
 	y := pick(w.rng, w.subs...)
 	switch n := w.rng.IntN(100); {
 	case n < 45:
@@ -82,26 +82,26 @@ func (w *world) topical(awaited bool) {
 	}
 }
 
-func (w *world) publish(awaited bool) {
+func (w *crashDriver) publish(awaited bool) {
 	p := core.TopicPublish{Topic: pick(w.rng, "t/0", "t/1", "u", "u/0"), Retain: w.chance(30), Unreliable: w.chance(20)}
-	posts := make([]*post, 1+w.rng.IntN(3)/2)
-	w.book.mu.Lock()
-	for i := range posts {
+	publishes := make([]*topicMessage, 1+w.rng.IntN(3)/2)
+	w.history.mu.Lock()
+	for i := range publishes {
 		m := core.Message{Delay: -1, Priority: uint8(w.rng.IntN(10)), Topic: p.Topic}
 		binary.BigEndian.PutUint64(m.ID[:], w.rng.Uint64())
-		binary.BigEndian.PutUint64(m.ID[8:], uint64(len(w.book.posts)+1)<<32)
+		binary.BigEndian.PutUint64(m.ID[8:], uint64(len(w.history.publishes)+1)<<32)
 		if !p.Retain || w.chance(80) { // an empty body clears the retained message
 			m.Body = append([]byte(m.ID.String()), make([]byte, pick(w.rng, 0, 100, minSharedBytes-37, minSharedBytes-36, minSharedBytes-36, 1500, 1500))...)
 		}
 		if w.chance(10) {
 			m.TTL = pick(w.rng, time.Second, 30*time.Second)
 		}
-		posts[i] = &post{msg: m, topic: p.Topic, retain: p.Retain && i == len(posts)-1, dropped: map[core.Ref]bool{}, buried: map[core.Ref]bool{}}
-		w.book.posts[m.ID] = posts[i]
-		w.book.unreliable[m.ID] = p.Unreliable
+		publishes[i] = &topicMessage{msg: m, topic: p.Topic, retain: p.Retain && i == len(publishes)-1, dropped: map[core.Ref]bool{}, deleted: map[core.Ref]bool{}}
+		w.history.publishes[m.ID] = publishes[i]
+		w.history.unreliable[m.ID] = p.Unreliable
 		p.Messages = append(p.Messages, m)
 	}
-	w.book.mu.Unlock()
+	w.history.mu.Unlock()
 	c := w.client
 	var out []core.TopicResult
 	var err error
@@ -115,27 +115,27 @@ func (w *world) publish(awaited bool) {
 			out = tx.Topics()
 		}
 	}
-	w.note("publish %d to %s retain=%t awaited=%t", len(posts), p.Topic, p.Retain, awaited)
-	w.launch(awaited, run, func() { w.published(posts, out, err) })
+	w.note("publish %d to %s retain=%t awaited=%t", len(publishes), p.Topic, p.Retain, awaited)
+	w.launch(awaited, run, func() { w.published(publishes, out, err) })
 }
 
 // published checks the result of a publish.
-func (w *world) published(posts []*post, out []core.TopicResult, err error) {
+func (w *crashDriver) published(publishes []*topicMessage, out []core.TopicResult, err error) {
 	switch {
 	case errors.Is(err, core.ErrStopped):
 		return
-	case err != nil || len(out) != len(posts):
-		w.failf("publish to %s: %d answers, %w", posts[0].topic, len(out), err)
+	case err != nil || len(out) != len(publishes):
+		w.failf("publish to %s: %d results, %w", publishes[0].topic, len(out), err)
 		return
 	}
 	w.tap.mu.Lock()
 	defer w.tap.mu.Unlock()
-	for i, p := range posts {
+	for i, p := range publishes {
 		if out[i].Matched != len(p.queues) {
-			w.failf("publish to %s: answered with %d queues, stored in %v", p.topic, out[i].Matched, p.queues)
+			w.failf("publish to %s: acknowledged with %d queues, stored in %v", p.topic, out[i].Matched, p.queues)
 		}
-		if p.change > w.tap.answered && p.term == w.tap.term {
-			w.failf("publish to %s was answered before it was durable", p.topic)
+		if p.change > w.tap.acked && p.term == w.tap.term {
+			w.failf("publish to %s was acknowledged before it was durable", p.topic)
 		}
 		if p.retain && p.change == 0 {
 			w.failf("publish to %s was acknowledged, but its retained message is not stored", p.topic)
@@ -143,7 +143,7 @@ func (w *world) published(posts []*post, out []core.TopicResult, err error) {
 	}
 }
 
-func (w *world) bind(y *yard, awaited bool) {
+func (w *crashDriver) bind(y *driverQueue, awaited bool) {
 	b := core.Binding{Filter: pick(w.rng, "t/0", "t/+", "u/#", "+/0", "#", "#"), Queue: y.name}
 	b.Options.QoS = uint8(w.rng.IntN(2))
 	if w.chance(30) {
@@ -160,19 +160,19 @@ func (w *world) bind(y *yard, awaited bool) {
 			w.failf("bind %s to %s: %w", y.name, b.Filter, err)
 		}
 		if err == nil && awaited {
-			w.tap.durably(func(l, _ *ledger) {
+			w.tap.withLedgers(func(l, _ *ledger) {
 				for _, known := range l.bindings() {
 					if known.Queue == y.name && known.Filter == b.Filter {
 						return
 					}
 				}
-				w.failf("bind %s to %s was answered and is not stored", y.name, b.Filter)
+				w.failf("bind %s to %s was acknowledged and is not stored", y.name, b.Filter)
 			})
 		}
 	})
 }
 
-func (w *world) unbind(y *yard, awaited bool) {
+func (w *crashDriver) unbind(y *driverQueue, awaited bool) {
 	filter := pick(w.rng, "t/0", "t/+", "u/#", "+/0", "#")
 	c := w.client
 	var err error
@@ -185,35 +185,35 @@ func (w *world) unbind(y *yard, awaited bool) {
 }
 
 // take receives copies, and deletes some of them.
-func (w *world) take(y *yard, most int) (n int) {
-	w.harvest()
-	got, err := w.client.Receive(context.Background(), y.name, core.ReceiveOptions{Max: most, Visibility: -1}, nil)
+func (w *crashDriver) take(y *driverQueue, limit int) (n int) {
+	w.collectTasks()
+	got, err := w.client.Receive(context.Background(), y.name, core.ReceiveOptions{Max: limit, Visibility: -1}, nil)
 	if err != nil && !errors.Is(err, core.ErrNoQueue) {
 		w.failf("receive from %s: %w", y.name, err)
 	}
 	w.note("take %d of %s", len(got), y.name)
 	var list []core.Settlement
-	w.book.mu.Lock()
+	w.history.mu.Lock()
 	for i := range got {
 		d := &got[i]
-		p := w.book.posts[d.ID]
+		p := w.history.publishes[d.ID]
 		switch {
 		case p == nil || string(d.Topic) != p.topic || !bytes.Equal(d.Body, p.msg.Body):
-			w.failf("%s gives %v, of %d bytes, which is not what was published", y.name, d.ID, len(d.Body))
+			w.failf("%s delivered %v, of %d bytes, which differs from the published message", y.name, d.ID, len(d.Body))
 			continue
-		case p.buried[d.Receipt.Ref]:
-			w.failf("%s gives %v, whose deletion was answered", y.name, d.ID)
+		case p.deleted[d.Receipt.Ref]:
+			w.failf("%s delivered %v, whose deletion was acknowledged", y.name, d.ID)
 		}
-		if most > 20 || w.chance(70) {
+		if limit > 20 || w.chance(70) {
 			p.dropped[d.Receipt.Ref] = true
 			list = append(list, core.Settlement{Receipt: d.Receipt})
 		}
 	}
-	w.book.mu.Unlock()
-	w.tap.durably(func(durable, head *ledger) {
+	w.history.mu.Unlock()
+	w.tap.withLedgers(func(durable, head *ledger) {
 		for i := range got {
-			if ref := got[i].Receipt.Ref; head.shelf(ref.QID).bodies[ref] != nil && durable.shelf(ref.QID).bodies[ref] == nil {
-				w.failf("%s gives %v before it is durable", y.name, got[i].ID)
+			if ref := got[i].Receipt.Ref; head.queue(ref.QID).bodies[ref] != nil && durable.queue(ref.QID).bodies[ref] == nil {
+				w.failf("%s delivered %v before it is durable", y.name, got[i].ID)
 			}
 		}
 	})
@@ -223,8 +223,8 @@ func (w *world) take(y *yard, most int) (n int) {
 			w.failf("delete from %s: %w", y.name, err)
 		}
 		for i := range got {
-			if p := w.book.posts[got[i].ID]; err == nil && p != nil && p.dropped[got[i].Receipt.Ref] {
-				p.buried[got[i].Receipt.Ref] = true
+			if p := w.history.publishes[got[i].ID]; err == nil && p != nil && p.dropped[got[i].Receipt.Ref] {
+				p.deleted[got[i].Receipt.Ref] = true
 			}
 		}
 	}
@@ -232,13 +232,13 @@ func (w *world) take(y *yard, most int) (n int) {
 }
 
 // drainSubs receives and deletes all topic copies.
-func (w *world) drainSubs() {
+func (w *crashDriver) drainSubs() {
 	for _, y := range w.subs {
 		for w.take(y, 100) > 0 && w.failed() == nil {
 		}
 		time.Sleep(time.Second) // let the last receive's deletions of expired messages commit
-		w.tap.durably(func(_, l *ledger) {
-			if n := len(l.shelf(l.names[y.name]).bodies); n > 0 {
+		w.tap.withLedgers(func(_, l *ledger) {
+			if n := len(l.queue(l.names[y.name]).bodies); n > 0 {
 				w.failf("%d copies cannot be received from %s", n, y.name)
 			}
 		})
@@ -246,12 +246,12 @@ func (w *world) drainSubs() {
 }
 
 // checkTopics compares bindings and retained messages with the ledger, unless operations are pending.
-func (w *world) checkTopics() {
+func (w *crashDriver) checkTopics() {
 	if !w.tap.idle() || len(w.tasks) > 0 {
 		return
 	}
 	before := w.tap.submitted()
-	told, err := w.client.Bindings(context.Background(), "", "", 1000)
+	listed, err := w.client.Bindings(context.Background(), "", "", 1000)
 	kept := map[string]core.MessageID{}
 	err = errors.Join(err, w.client.Retained(context.Background(), "#", func(topic string, m *core.Stored) bool {
 		kept[topic] = m.ID
@@ -270,14 +270,14 @@ func (w *world) checkTopics() {
 		return
 	}
 	now := w.engine.Now()
-	w.tap.durably(func(l, _ *ledger) {
+	w.tap.withLedgers(func(l, _ *ledger) {
 		stored := l.bindings()
-		if len(told) != len(stored) || len(indexed) != len(stored) {
-			w.failf("the bindings are %v, in memory %v, stored are %d", told, indexed, len(stored))
+		if len(listed) != len(stored) || len(indexed) != len(stored) {
+			w.failf("the bindings are %v, in memory %v, but storage has %d", listed, indexed, len(stored))
 		}
-		for i := range told {
-			if b := stored[told[i].After()]; b == nil || b.Filter != told[i].Filter || b.Options.Selector != told[i].Options.Selector {
-				w.failf("binding %+v is not what is stored: %+v", told[i], b)
+		for i := range listed {
+			if b := stored[listed[i].After()]; b == nil || b.Filter != listed[i].Filter || b.Options.Selector != listed[i].Options.Selector {
+				w.failf("binding %+v differs from the stored %+v", listed[i], b)
 			}
 		}
 		for name, v := range l.records {
@@ -325,7 +325,7 @@ func decodeBinding(name string, v []byte) *storedBinding {
 }
 
 // selects reports whether the binding accepts p.
-func (b *storedBinding) selects(p *post, unreliable bool) bool {
+func (b *storedBinding) selects(p *topicMessage, unreliable bool) bool {
 	sel, err := selector.Parse(b.Options.Selector)
 	return err == nil && match.Matches(b.Filter, p.topic) && (sel == nil || selectsPriority(sel, p.msg.Priority)) &&
 		(b.Options.Accept == core.AcceptAll || (b.Options.Accept == core.AcceptUnreliable) == unreliable)
@@ -333,8 +333,8 @@ func (b *storedBinding) selects(p *post, unreliable bool) bool {
 
 // justifyCopy checks that a copy matches a published message and, if it is a dead letter, that edits remove
 // it from its source. The caller holds b.mu.
-func (b *book) justifyCopy(s *core.Stored, edits []change.Edit, before *ledger) error {
-	p := b.posts[s.ID]
+func (b *history) justifyCopy(s *core.Stored, edits []change.Edit, before *ledger) error {
+	p := b.publishes[s.ID]
 	if p == nil || p.topic != string(s.Topic) || !bytes.Equal(p.msg.Body, s.Body) {
 		return fmt.Errorf("copy %v matches no published message", s.ID)
 	}
@@ -355,9 +355,9 @@ func (b *book) justifyCopy(s *core.Stored, edits []change.Edit, before *ledger) 
 
 // justifyLoss checks that edit i of c has a valid reason to delete or dead-letter a copy. The caller holds
 // b.mu.
-func (b *book) justifyLoss(m *letter, c *change.Change, i int, s *shelf) error {
+func (b *history) justifyLoss(m *ledgerMessage, c *change.Change, i int, s *ledgerQueue) error {
 	now, keep := c.Time, s.cfg.Retention.Milliseconds()
-	if b.posts[m.id].dropped[c.Edits[i].Ref] || m.expires != 0 && m.expires <= now || keep > 0 && m.at+keep <= now {
+	if b.publishes[m.id].dropped[c.Edits[i].Ref] || m.expires != 0 && m.expires <= now || keep > 0 && m.at+keep <= now {
 		return nil
 	}
 	for j := i + 1; j < len(c.Edits) && s.cfg.Redelivery.DeadLetterQueue != ""; j++ {
@@ -370,13 +370,13 @@ func (b *book) justifyLoss(m *letter, c *change.Change, i int, s *shelf) error {
 
 // checkFanOuts checks that one Change stores each publish in exactly the bound queues, along with its
 // retained message. c is the nth Change of its term, and before is the ledger without it.
-func (b *book) checkFans(c *change.Change, before *ledger, n int, term uint32) error {
+func (b *history) checkFanOuts(c *change.Change, before *ledger, n int, term uint32) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	bound, names := before.bindings(), maps.Clone(before.names)
 	ids := map[core.QID]core.QID{} // incarnation by Queue.ID
 	for _, qid := range names {
-		ids[before.shelf(qid).id] = qid
+		ids[before.queue(qid).id] = qid
 	}
 	want, got, kept := map[core.MessageID][]core.QID{}, map[core.MessageID][]core.QID{}, map[core.MessageID]bool{}
 	for i := range c.Edits {
@@ -400,19 +400,19 @@ func (b *book) checkFans(c *change.Change, before *ledger, n int, term uint32) e
 			if err != nil {
 				return err
 			}
-			if p := b.posts[s.ID]; p == nil || !p.retain || retainedPrefix+p.topic != string(e.Key) {
+			if p := b.publishes[s.ID]; p == nil || !p.retain || retainedPrefix+p.topic != string(e.Key) {
 				return fmt.Errorf("%s retains unexpected message %v", e.Key, s.ID)
 			}
 			kept[s.ID] = true
-			b.posts[s.ID].change, b.posts[s.ID].term = n, term
+			b.publishes[s.ID].change, b.publishes[s.ID].term = n, term
 		case e.Kind == change.EditDropRecord && strings.HasPrefix(string(e.Key), retainedPrefix):
-			b.unkept(string(e.Key)[len(retainedPrefix):], n, term)
+			b.retainedCleared(string(e.Key)[len(retainedPrefix):], n, term)
 		case e.Kind == change.EditPutMessage:
 			s, err := core.DecodeRecord(bytes.Clone(e.Value))
 			if err != nil {
 				return err
 			}
-			p := b.posts[s.ID]
+			p := b.publishes[s.ID]
 			if len(s.Topic) == 0 || p == nil || s.DeadLetter.Reason != core.DeadLetterNone {
 				continue
 			}
@@ -427,7 +427,7 @@ func (b *book) checkFans(c *change.Change, before *ledger, n int, term uint32) e
 		}
 	}
 	for id, queues := range got {
-		p := b.posts[id]
+		p := b.publishes[id]
 		slices.Sort(queues)
 		slices.Sort(want[id])
 		switch {
@@ -445,8 +445,8 @@ func (b *book) checkFans(c *change.Change, before *ledger, n int, term uint32) e
 
 // retainedCleared attributes Change n to every pending publish that clears the topic's retained message,
 // since any of them may have caused it.
-func (b *book) unkept(topic string, n int, term uint32) {
-	for _, p := range b.posts {
+func (b *history) retainedCleared(topic string, n int, term uint32) {
+	for _, p := range b.publishes {
 		if p.topic == topic && p.retain && len(p.msg.Body) == 0 && p.change == 0 {
 			p.change, p.term = n, term
 		}

@@ -10,7 +10,7 @@ import (
 )
 
 // A receive that dead-letters a message returns only after the message is in the dead-letter queue.
-func TestADeadLetterIsThereOnceItsReceiveReturns(t *testing.T) {
+func TestReceiveWaitsForDeadLettering(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewCrashableMem(), gate: newGate()}
 	n.open()
 	defer n.close()

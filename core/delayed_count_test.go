@@ -30,7 +30,7 @@ func (s *watchedStore) Messages(q core.QID, lane core.Place, from, to core.Seq, 
 
 // Counting delayed messages must not hold the queue lock or read the old backlog, and must stay exact while
 // messages are added and dropped.
-func TestCountOfADelayHoldsNobodyUp(t *testing.T) {
+func TestDelayedCountDoesNotBlockQueue(t *testing.T) {
 	const lanes, old, young = 3, 1000, 7
 	store := new(watchedStore)
 	n := &node{tune: func(o *core.Options) {
@@ -74,8 +74,8 @@ func TestCountOfADelayHoldsNobodyUp(t *testing.T) {
 		if want := int64(lanes*young + young); err != nil || st.Delayed != want || sent.Load() < young {
 			t.Errorf("%d are delayed, %v; want %d, %d of them sent meanwhile", st.Delayed, err, want, young)
 		}
-		if most := int64(lanes * 300); store.records.Load() > most {
-			t.Errorf("%d records were read, over %d", store.records.Load(), most)
+		if limit := int64(lanes * 300); store.records.Load() > limit {
+			t.Errorf("%d records were read, over %d", store.records.Load(), limit)
 		}
 	})
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // During a drain, a message released by one session is not delivered to another, which is also about to end.
-func TestSessionsAreGivenNothingByANodeThatDrains(t *testing.T) {
+func TestDrainStopsSessionDeliveries(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
 	n.open()
 	defer n.close()
@@ -36,7 +36,7 @@ func TestSessionsAreGivenNothingByANodeThatDrains(t *testing.T) {
 		t.Fatal(err)
 	}
 	if receive(n.client.NewOwner()) != 0 {
-		t.Error("the next session was given the message")
+		t.Error("the next session was delivered the message")
 	}
 	if receive(nil) != 1 {
 		t.Error("a receive with a timed lease returned no message")

@@ -11,7 +11,7 @@ import (
 
 // Idle queues are evicted from memory and reloaded on use. Queues with waiters or in-flight messages stay
 // loaded.
-func TestIdleQueuesLeaveMemory(t *testing.T) {
+func TestIdleQueuesAreEvicted(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
 	n.open()
 	defer n.close()

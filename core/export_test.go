@@ -33,7 +33,7 @@ func DecodeMoveTask(b []byte) (MoveTask, error) {
 }
 
 // RecordRef returns the location of a record's shared body, if it has one.
-func RecordRef(rec []byte) (epoch QID, body Seq, ok bool) {
+func RecordRef(rec []byte) (segment QID, body Seq, ok bool) {
 	ref := message.RecordRef(rec)
 	if ref == nil {
 		return 0, 0, false
@@ -42,13 +42,13 @@ func RecordRef(rec []byte) (epoch QID, body Seq, ok bool) {
 }
 
 // DecodeSegment decodes the reference count of a body segment.
-func DecodeEpoch(b []byte) (uint64, error) {
+func DecodeSegment(b []byte) (uint64, error) {
 	n, err := decodeSegment(b)
 	return uint64(n), err
 }
 
 // SetSegmentBytes sets the size limit of a body segment. Call it before using the engine.
-func SetEpochBytes(e *Engine, n int) {
+func SetSegmentBytes(e *Engine, n int) {
 	e.seq.mu.Lock()
 	defer e.seq.mu.Unlock()
 	e.bodies.maxBytes = n

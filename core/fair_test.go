@@ -53,7 +53,7 @@ func TestAQuietTenantIsNotDelayed(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		setup func(t *testing.T, n *node)
-		most  int // maximum number of receives the quiet tenant may wait
+		limit int // maximum number of receives the quiet tenant may wait
 	}{
 		{name: "backlog", setup: func(t *testing.T, n *node) { floodTenant(t, n.client, "noisy", noisy, -1) }},
 		{name: "without groups", setup: func(t *testing.T, n *node) { floodTenant(t, n.client, "", noisy/10, -1) }},
@@ -62,7 +62,7 @@ func TestAQuietTenantIsNotDelayed(t *testing.T) {
 			n.close()
 			n.open()
 		}},
-		{name: "in flight and back", setup: func(t *testing.T, n *node) {
+		{name: "expired leases", setup: func(t *testing.T, n *node) {
 			floodTenant(t, n.client, "noisy", noisy/10, -1)
 			for range noisy / 10 / 100 {
 				take(t, n, core.ReceiveOptions{Max: 100, Visibility: 10 * time.Second})
@@ -73,7 +73,7 @@ func TestAQuietTenantIsNotDelayed(t *testing.T) {
 			floodTenant(t, n.client, "noisy", noisy/10, time.Second)
 			time.Sleep(2 * time.Second)
 		}},
-		{name: "delayed and not", most: 3, setup: func(t *testing.T, n *node) {
+		{name: "delayed and immediate", limit: 3, setup: func(t *testing.T, n *node) {
 			floodTenant(t, n.client, "noisy", noisy/10, time.Second)
 			floodTenant(t, n.client, "noisy", noisy/10, -1)
 			time.Sleep(2 * time.Second)
@@ -89,7 +89,7 @@ func TestAQuietTenantIsNotDelayed(t *testing.T) {
 						m.Group = "quiet"
 						publish(t, n, m)
 						synctest.Wait()
-						if waited := receivesUntil(t, n.client, body, batch); waited > max(c.most, 1) {
+						if waited := receivesUntil(t, n.client, body, batch); waited > max(c.limit, 1) {
 							t.Fatalf("message %d waited for %d receives", i, waited)
 						}
 					}

@@ -29,35 +29,35 @@ func FuzzStoredValues(f *testing.F) {
 		if m, err := decodeMoveTask(b); err == nil {
 			again, err := decodeMoveTask(m.append(nil))
 			if err != nil || again.MoveTask != m.MoveTask || again.source != m.source || again.incarnation != m.incarnation {
-				t.Errorf("move task %+v reads as %+v, %v", m, again, err)
+				t.Errorf("move task %+v decodes as %+v, %v", m, again, err)
 			}
 		} else if !errors.Is(err, ErrCorrupt) {
 			t.Errorf("move task: %v", err)
 		}
 		if s, err := decodeQueueState(b); err == nil {
 			if again, err := decodeQueueState(s.append(nil)); err != nil || again != s {
-				t.Errorf("queue state %+v reads as %+v, %v", s, again, err)
+				t.Errorf("queue state %+v decodes as %+v, %v", s, again, err)
 			}
 		} else if !errors.Is(err, ErrCorrupt) {
 			t.Errorf("queue state: %v", err)
 		}
 		if s, err := decodeLaneState(b); err == nil {
 			if again, err := decodeLaneState(s.append(nil)); err != nil || again != s {
-				t.Errorf("lane state %+v reads as %+v, %v", s, again, err)
+				t.Errorf("lane state %+v decodes as %+v, %v", s, again, err)
 			}
 		} else if !errors.Is(err, ErrCorrupt) {
 			t.Errorf("lane state: %v", err)
 		}
 		if d, err := decodeDedup(b); err == nil {
 			if again, err := decodeDedup(d.append(nil)); err != nil || again != d {
-				t.Errorf("dedup entry %+v reads as %+v, %v", d, again, err)
+				t.Errorf("dedup entry %+v decodes as %+v, %v", d, again, err)
 			}
 		} else if !errors.Is(err, ErrCorrupt) {
 			t.Errorf("dedup entry: %v", err)
 		}
 		if r, err := decodeQueueRecord(b); err == nil {
 			if again, err := decodeQueueRecord(encodeQueueRecord(r)); err != nil || !reflect.DeepEqual(again, r) {
-				t.Errorf("queue record %+v reads as %+v, %v", r, again, err)
+				t.Errorf("queue record %+v decodes as %+v, %v", r, again, err)
 			}
 		} else if !errors.Is(err, ErrCorrupt) {
 			t.Errorf("queue record: %v", err)

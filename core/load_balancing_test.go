@@ -15,7 +15,7 @@ import (
 )
 
 // workerPool runs workers that receive in a loop and records their messages.
-type workforce struct {
+type workerPool struct {
 	t    *testing.T
 	n    *node
 	mu   sync.Mutex
@@ -28,7 +28,7 @@ type workforce struct {
 // withWorkers starts one worker on queue "q" per entry. "poll" receives up to 10 messages, like SQS; "push"
 // receives up to 64 with sticky groups, like STOMP; "watch" receives up to 64 through a Watch, like MQTT. Any
 // other entry is a selector.
-func withWorkers(t *testing.T, kind core.QueueKind, workers []string, do func(t *testing.T, c *workforce)) {
+func withWorkers(t *testing.T, kind core.QueueKind, workers []string, do func(t *testing.T, c *workerPool)) {
 	t.Helper()
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		if err := n.client.Delete(t.Context(), "q"); err != nil {
@@ -38,7 +38,7 @@ func withWorkers(t *testing.T, kind core.QueueKind, workers []string, do func(t 
 			t.Fatal(err)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
-		c := &workforce{t: t, n: n, got: make([][]string, len(workers)), ctx: ctx}
+		c := &workerPool{t: t, n: n, got: make([][]string, len(workers)), ctx: ctx}
 		for i, kind := range workers {
 			c.work.Go(func() { c.receive(i, kind) })
 			synctest.Wait()
@@ -53,7 +53,7 @@ func withWorkers(t *testing.T, kind core.QueueKind, workers []string, do func(t 
 	})
 }
 
-func (c *workforce) receive(i int, kind string) {
+func (c *workerPool) receive(i int, kind string) {
 	o := core.ReceiveOptions{Max: 64, Visibility: time.Hour, Wait: time.Hour}
 	called := make(chan struct{}, 1)
 	switch kind {
@@ -92,7 +92,7 @@ func (c *workforce) receive(i int, kind string) {
 	}
 }
 
-func (c *workforce) settle(got []core.Delivery) {
+func (c *workerPool) settle(got []core.Delivery) {
 	if c.done == nil || len(got) == 0 {
 		return
 	}
@@ -106,7 +106,7 @@ func (c *workforce) settle(got []core.Delivery) {
 }
 
 // counts returns the number of bodies with the prefix that each worker has received.
-func (c *workforce) counts(prefix string) (n []int) {
+func (c *workerPool) counts(prefix string) (n []int) {
 	synctest.Wait()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -123,7 +123,7 @@ func (c *workforce) counts(prefix string) (n []int) {
 }
 
 // Waiting workers get equal shares, regardless of batch size and receive style.
-func TestWorkersThatWaitShareWhatComes(t *testing.T) {
+func TestWaitingWorkersShareMessages(t *testing.T) {
 	for _, workers := range [][]string{
 		{"push", "push", "push", "push"},
 		{"watch", "watch", "watch", "watch"},
@@ -131,7 +131,7 @@ func TestWorkersThatWaitShareWhatComes(t *testing.T) {
 	} {
 		for _, batch := range []int{1, 2, 40} {
 			t.Run(fmt.Sprint(workers, batch), func(t *testing.T) {
-				withWorkers(t, core.KindStandard, workers, func(t *testing.T, c *workforce) {
+				withWorkers(t, core.KindStandard, workers, func(t *testing.T, c *workerPool) {
 					for range 40 / batch {
 						publish(t, c.n, colored(batch, "red")...)
 						synctest.Wait()
@@ -146,8 +146,8 @@ func TestWorkersThatWaitShareWhatComes(t *testing.T) {
 }
 
 // Waiting workers also get equal shares of a priority queue.
-func TestWorkersThatWaitShareByPriority(t *testing.T) {
-	withWorkers(t, core.KindPriority, []string{"watch", "watch", "watch", "watch"}, func(t *testing.T, c *workforce) {
+func TestWaitingWorkersSharePriorityQueue(t *testing.T) {
+	withWorkers(t, core.KindPriority, []string{"watch", "watch", "watch", "watch"}, func(t *testing.T, c *workerPool) {
 		publish(t, c.n, colored(40, "red")...)
 		if got := c.counts(""); !slices.Equal(got, []int{10, 10, 10, 10}) {
 			t.Errorf("messages per worker = %v", got)
@@ -156,8 +156,8 @@ func TestWorkersThatWaitShareByPriority(t *testing.T) {
 }
 
 // On a FIFO queue, waiting workers get equal numbers of whole groups.
-func TestWorkersThatWaitShareGroups(t *testing.T) {
-	withWorkers(t, core.KindFIFO, []string{"watch", "watch", "watch", "watch"}, func(t *testing.T, c *workforce) {
+func TestWaitingWorkersShareGroups(t *testing.T) {
+	withWorkers(t, core.KindFIFO, []string{"watch", "watch", "watch", "watch"}, func(t *testing.T, c *workerPool) {
 		var msgs []core.Message
 		for i := range 40 {
 			msgs = append(msgs, core.Message{Body: fmt.Append(nil, i), Group: fmt.Sprint(i % 8), DedupID: fmt.Sprint(i), Delay: -1})
@@ -171,11 +171,11 @@ func TestWorkersThatWaitShareGroups(t *testing.T) {
 
 // Matching messages alternate between workers with and without the selector. The rest go to the worker
 // without it.
-func TestASelectorSharesWithOthers(t *testing.T) {
+func TestSelectorSharesMatchesWithPlainReceivers(t *testing.T) {
 	for _, kind := range []string{"push", "watch", "poll"} {
 		for _, batch := range []int{1, 2, 20} {
 			t.Run(fmt.Sprint(kind, batch), func(t *testing.T) {
-				withWorkers(t, core.KindStandard, []string{"color = 'red'", kind}, func(t *testing.T, c *workforce) {
+				withWorkers(t, core.KindStandard, []string{"color = 'red'", kind}, func(t *testing.T, c *workerPool) {
 					for range 40 / batch {
 						publish(t, c.n, colored(batch, "red")...)
 						synctest.Wait()
@@ -192,8 +192,8 @@ func TestASelectorSharesWithOthers(t *testing.T) {
 }
 
 // Workers with and without a selector also take turns at the head of a FIFO group.
-func TestASelectorSharesHeadsWithOthers(t *testing.T) {
-	withWorkers(t, core.KindFIFO, []string{"color = 'red'", "watch", "poll"}, func(t *testing.T, c *workforce) {
+func TestSelectorSharesFIFOGroupWithPlainReceivers(t *testing.T) {
+	withWorkers(t, core.KindFIFO, []string{"color = 'red'", "watch", "poll"}, func(t *testing.T, c *workerPool) {
 		c.done = func(*core.Delivery) core.SettleAction { return core.SettleDelete }
 		for i := range 60 {
 			m := colored(1, "red")
@@ -209,9 +209,9 @@ func TestASelectorSharesHeadsWithOthers(t *testing.T) {
 
 // If a woken worker does not take a message, another must be woken. No lease expires in this test, so a lost
 // wake-up leaves a message behind.
-func TestNobodyWaitsBesideAMessage(t *testing.T) {
+func TestWorkerWakeupsAreNotLost(t *testing.T) {
 	kinds := []string{"poll", "push", "watch", "color = 'red'", "color = 'blue'", "color <> 'green'"}
-	for seed := range uint64(amountOf(t, 200).runs) {
+	for seed := range uint64(runBudgetOf(t, 200).runs) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		workers := []string{kinds[rng.IntN(3)]} // at least one worker has no selector
 		for range rng.IntN(6) {
@@ -219,7 +219,7 @@ func TestNobodyWaitsBesideAMessage(t *testing.T) {
 		}
 		kind := []core.QueueKind{core.KindStandard, core.KindFIFO, core.KindPriority}[rng.IntN(3)]
 		t.Run(fmt.Sprint(seed, kind, workers), func(t *testing.T) {
-			withWorkers(t, kind, workers, func(t *testing.T, c *workforce) {
+			withWorkers(t, kind, workers, func(t *testing.T, c *workerPool) {
 				c.done = func(d *core.Delivery) core.SettleAction {
 					if d.State.Receives == 1 && d.Seq%4 == 0 {
 						return core.SettleRelease

@@ -15,7 +15,7 @@ import (
 )
 
 // actions returns the possible steps. Numbered duplicates make an action more frequent.
-func (r *rig) actions() map[string]func(*rapid.T) {
+func (r *modelRun) actions() map[string]func(*rapid.T) {
 	return map[string]func(*rapid.T){
 		"send": r.opSend, "send 2": r.opSend, "send 3": r.opSend,
 		"receive": r.opReceive, "receive 2": r.opReceive, "receive 3": r.opReceive,
@@ -36,12 +36,12 @@ func (r *rig) actions() map[string]func(*rapid.T) {
 
 // halves draws a whole number of seconds plus one half. The clock advances by whole seconds, so no lease
 // expires just as the model is verified.
-func halves(t *rapid.T, label string, most int) time.Duration {
-	return time.Duration(rapid.IntRange(0, most).Draw(t, label))*time.Second + 500*time.Millisecond
+func halves(t *rapid.T, label string, limit int) time.Duration {
+	return time.Duration(rapid.IntRange(0, limit).Draw(t, label))*time.Second + 500*time.Millisecond
 }
 
 // config draws the configuration of a queue.
-func (r *rig) config(t *rapid.T, kind core.QueueKind) core.QueueConfig {
+func (r *modelRun) config(t *rapid.T, kind core.QueueKind) core.QueueConfig {
 	cfg := core.DefaultQueueConfig(kind)
 	cfg.VisibilityTimeout = halves(t, "visibility", 8)
 	cfg.ContentDedup = rapid.Bool().Draw(t, "content dedup")
@@ -75,9 +75,9 @@ func (r *rig) config(t *rapid.T, kind core.QueueKind) core.QueueConfig {
 	return cfg
 }
 
-func (r *rig) queue(t *rapid.T) *mQueue { return rapid.SampledFrom(r.queues).Draw(t, "queue") }
+func (r *modelRun) queue(t *rapid.T) *mQueue { return rapid.SampledFrom(r.queues).Draw(t, "queue") }
 
-func (r *rig) opDeclare(t *rapid.T) {
+func (r *modelRun) opDeclare(t *rapid.T) {
 	q := r.queue(t)
 	kind := rapid.SampledFrom([]core.QueueKind{core.KindStandard, core.KindStandard, core.KindFIFO, core.KindPriority}).Draw(t, "kind")
 	cfg := r.config(t, kind)
@@ -95,12 +95,12 @@ func (r *rig) opDeclare(t *rapid.T) {
 	q.exists, q.info, q.cold = true, info, false
 }
 
-func (r *rig) opConfigure(t *rapid.T) {
+func (r *modelRun) opConfigure(t *rapid.T) {
 	q := r.queue(t)
 	if !q.exists {
 		return
 	}
-	r.look()
+	r.verify()
 	cfg := r.config(t, q.cfg().Kind)
 	info, err := r.n.client.Configure(r.t.Context(), q.name, func(c *core.QueueConfig) error {
 		*c = cfg
@@ -113,7 +113,7 @@ func (r *rig) opConfigure(t *rapid.T) {
 	q.info = info
 }
 
-func (r *rig) opPurge(t *rapid.T) {
+func (r *modelRun) opPurge(t *rapid.T) {
 	q := r.queue(t)
 	if rapid.IntRange(0, 3).Draw(t, "really") != 0 {
 		return
@@ -128,11 +128,11 @@ func (r *rig) opPurge(t *rapid.T) {
 	for _, m := range q.msgs {
 		r.forgetReceipts(m)
 	}
-	r.lose(q)
+	r.clearQueue(q)
 	q.cold = false
 }
 
-func (r *rig) opDrop(t *rapid.T) {
+func (r *modelRun) opDrop(t *rapid.T) {
 	q := r.queue(t)
 	if rapid.IntRange(0, 3).Draw(t, "really") != 0 {
 		return
@@ -148,18 +148,18 @@ func (r *rig) opDrop(t *rapid.T) {
 	for _, m := range q.msgs {
 		r.forgetReceipts(m)
 	}
-	r.lose(q)
+	r.clearQueue(q)
 	q.exists = false
 }
 
-func (r *rig) wantErr(what string, got, want error) {
+func (r *modelRun) wantErr(what string, got, want error) {
 	if !errors.Is(got, want) && got != want {
 		r.failf("%s: error %v, want %v", what, got, want)
 	}
 }
 
 // message draws a message for q.
-func (r *rig) message(t *rapid.T, q *mQueue) core.Message {
+func (r *modelRun) message(t *rapid.T, q *mQueue) core.Message {
 	r.bodies++
 	m := core.Message{Body: fmt.Appendf(nil, "m%d", r.bodies), Delay: -1, Priority: uint8(rapid.IntRange(0, 9).Draw(t, "priority"))}
 	if q.exists && q.fifo() || rapid.IntRange(0, 3).Draw(t, "grouped") == 0 {
@@ -179,7 +179,7 @@ func (r *rig) message(t *rapid.T, q *mQueue) core.Message {
 	return m
 }
 
-func (r *rig) messages(t *rapid.T, q *mQueue) []core.Message {
+func (r *modelRun) messages(t *rapid.T, q *mQueue) []core.Message {
 	msgs := make([]core.Message, rapid.IntRange(1, 5).Draw(t, "messages"))
 	for i := range msgs {
 		msgs[i] = r.message(t, q)
@@ -187,7 +187,7 @@ func (r *rig) messages(t *rapid.T, q *mQueue) []core.Message {
 	return msgs
 }
 
-func (r *rig) opSend(t *rapid.T) {
+func (r *modelRun) opSend(t *rapid.T) {
 	q := r.queue(t)
 	msgs := r.messages(t, q)
 	fresh, want := r.sendResult(q, msgs)
@@ -225,7 +225,7 @@ func dedupKeyOf(q *mQueue, m *core.Message) string {
 }
 
 // sendResult returns which messages are not duplicates, and the expected error of the send.
-func (r *rig) sendResult(q *mQueue, msgs []core.Message) (fresh []bool, err error) {
+func (r *modelRun) sendResult(q *mQueue, msgs []core.Message) (fresh []bool, err error) {
 	if !q.exists {
 		return nil, core.ErrNoQueue
 	}
@@ -248,9 +248,9 @@ func (r *rig) sendResult(q *mQueue, msgs []core.Message) (fresh []bool, err erro
 			n++
 		}
 	}
-	if most := q.cfg().MaxMessages; most > 0 && n > 0 && q.cfg().Overflow == core.OverflowReject {
-		r.look() // expired messages may still count toward the limit
-		if int64(len(q.msgs)+n) > most {
+	if limit := q.cfg().MaxMessages; limit > 0 && n > 0 && q.cfg().Overflow == core.OverflowReject {
+		r.verify() // expired messages may still count toward the limit
+		if int64(len(q.msgs)+n) > limit {
 			return nil, core.ErrQueueFull
 		}
 	}
@@ -258,7 +258,7 @@ func (r *rig) sendResult(q *mQueue, msgs []core.Message) (fresh []bool, err erro
 }
 
 // sent checks the results of a send and adds the messages to the model.
-func (r *rig) sent(q *mQueue, msgs []core.Message, fresh []bool, out []core.Published) {
+func (r *modelRun) sent(q *mQueue, msgs []core.Message, fresh []bool, out []core.Published) {
 	if len(out) != len(msgs) {
 		r.failf("send of %d messages has %d results", len(msgs), len(out))
 	}
@@ -278,7 +278,7 @@ func (r *rig) sent(q *mQueue, msgs []core.Message, fresh []bool, out []core.Publ
 	}
 }
 
-func (r *rig) add(q *mQueue, m *core.Message, p core.Published, now int64) {
+func (r *modelRun) add(q *mQueue, m *core.Message, p core.Published, now int64) {
 	if n := len(q.msgs); n > 0 && q.msgs[n-1].seq >= p.Seq || slices.ContainsFunc(r.byID[p.ID], func(m *mMessage) bool { return m.q == q && m.seq != 0 }) {
 		r.failf("%s has sequence %d and id %v, which is not new", m.Body, p.Seq, p.ID)
 	}
@@ -311,7 +311,7 @@ func (r *rig) add(q *mQueue, m *core.Message, p core.Published, now int64) {
 	r.byID[p.ID] = append(r.byID[p.ID], mm)
 }
 
-func (r *rig) options(t *rapid.T) (core.ReceiveOptions, *mOwner) {
+func (r *modelRun) options(t *rapid.T) (core.ReceiveOptions, *mOwner) {
 	o := core.ReceiveOptions{Max: rapid.IntRange(1, 12).Draw(t, "max"), Visibility: -1}
 	if rapid.Bool().Draw(t, "own visibility") {
 		o.Visibility = halves(t, "visibility", 10)
@@ -322,14 +322,14 @@ func (r *rig) options(t *rapid.T) (core.ReceiveOptions, *mOwner) {
 	if rapid.IntRange(0, 3).Draw(t, "by session") == 0 && len(r.owners) > 0 {
 		owner := rapid.SampledFrom(r.owners).Draw(t, "owner")
 		o.Owner = owner.o
-		r.selecting(t, &o)
+		r.drawSelector(t, &o)
 		return o, owner
 	}
-	r.selecting(t, &o)
+	r.drawSelector(t, &o)
 	return o, nil
 }
 
-func (r *rig) opReceive(t *rapid.T) {
+func (r *modelRun) opReceive(t *rapid.T) {
 	q := r.queue(t)
 	o, owner := r.options(t)
 	got, err := r.n.client.Receive(r.t.Context(), q.name, o, nil)
@@ -338,7 +338,7 @@ func (r *rig) opReceive(t *rapid.T) {
 		return
 	}
 	r.wantErr("receive from "+q.name, err, nil)
-	r.note("  %s max=%d owner=%v selector=%q gave %s", q.name, o.Max, owner, o.Selector.Text(), bodies(got))
+	r.note("  %s max=%d owner=%v selector=%q delivered %s", q.name, o.Max, owner, o.Selector.Text(), bodies(got))
 	r.received(q, &o, owner, got, r.now(), true, true)
 }
 
@@ -351,7 +351,7 @@ func bodies(got []core.Delivery) []string {
 }
 
 // opWait starts a long-polling receive.
-func (r *rig) opWait(t *rapid.T) {
+func (r *modelRun) opWait(t *rapid.T) {
 	q := r.queue(t)
 	if len(r.waiters) >= 6 || !q.exists {
 		return
@@ -373,7 +373,7 @@ func (r *rig) opWait(t *rapid.T) {
 	r.waiters = append(r.waiters, w)
 }
 
-func (r *rig) opCancel(t *rapid.T) {
+func (r *modelRun) opCancel(t *rapid.T) {
 	if len(r.waiters) == 0 {
 		return
 	}
@@ -384,7 +384,7 @@ func (r *rig) opCancel(t *rapid.T) {
 
 // endWaits checks the results of finished long polls, and that none is still waiting while a message is
 // available.
-func (r *rig) endWaits() {
+func (r *modelRun) endWaits() {
 	var ended []*mWaiter
 	r.waiters = slices.DeleteFunc(r.waiters, func(w *mWaiter) bool {
 		select {
@@ -405,12 +405,12 @@ func (r *rig) endWaits() {
 	for _, w := range r.waiters {
 		sel := selectorOf(&w.o)
 		if due := r.deliverable(w.q, sel, now); len(due) > 0 {
-			r.failf("a receive of %d with selector %q waits on %s though %s is there: %v", w.o.Max, w.o.Selector.Text(), w.q.name, due[0].body, w.q)
+			r.failf("a receive of %d with selector %q waits on %s although %s is available: %v", w.o.Max, w.o.Selector.Text(), w.q.name, due[0].body, w.q)
 		}
 	}
 }
 
-func (r *rig) endWait(w *mWaiter, alone bool) {
+func (r *modelRun) endWait(w *mWaiter, alone bool) {
 	r.note("  wait on %s ended at %v with %s %v", w.q.name, time.UnixMilli(w.at).Sub(r.start), bodies(w.got), w.err)
 	switch {
 	case w.err == nil && (len(w.got) > 0 || r.ended):
@@ -431,26 +431,26 @@ func (r *rig) endWait(w *mWaiter, alone bool) {
 }
 
 // opAdvance advances the clock by a few seconds, in steps shorter than any lease.
-func (r *rig) opAdvance(t *rapid.T) {
+func (r *modelRun) opAdvance(t *rapid.T) {
 	r.passing = true
 	defer func() { r.passing = false }()
 	for range rapid.IntRange(1, 8).Draw(t, "seconds") * 4 {
 		time.Sleep(250 * time.Millisecond)
-		r.settleDown()
+		r.quiesce()
 	}
 }
 
 // opAdvanceFar advances the clock by minutes to trigger sweeps, deduplication expiry and queue eviction. It
 // runs only when there are no waiters.
-func (r *rig) opAdvanceFar(t *rapid.T) {
+func (r *modelRun) opAdvanceFar(t *rapid.T) {
 	if len(r.waiters) > 0 || rapid.IntRange(0, 3).Draw(t, "really") != 0 {
 		return
 	}
 	minutes := rapid.IntRange(1, 6).Draw(t, "minutes")
-	r.look()
+	r.verify()
 	time.Sleep(time.Duration(minutes) * time.Minute)
-	r.settleDown()
-	r.look()
+	r.quiesce()
+	r.verify()
 	for _, q := range r.queues {
 		q.cold = true
 	}

@@ -56,15 +56,15 @@ type mMessage struct {
 	prior    uint32
 	dead     core.DeadLetter
 
-	status   mStatus
-	until    int64
-	owner    *mOwner
-	leasedAt int64
-	received bool // the engine has a lease or delivery record for the message
-	picked   bool // received through a selector, possibly out of lane order
-	state    core.MessageState
-	mark     core.MessageState // last state known to be stored
-	receipts []core.Receipt    // all issued receipts, oldest first
+	status      mStatus
+	until       int64
+	owner       *mOwner
+	leasedAt    int64
+	received    bool // the engine has a lease or delivery record for the message
+	picked      bool // received through a selector, possibly out of lane order
+	state       core.MessageState
+	storedState core.MessageState // last state known to be stored
+	receipts    []core.Receipt    // all issued receipts, oldest first
 }
 
 // String describes the message for failure reports.
@@ -106,7 +106,7 @@ type mWaiter struct {
 }
 
 // leaseTickMS is the maximum delay of a lease's expiry.
-const leaseGrainMS = 17
+const leaseTickMS = 17
 
 // lane returns the name of the message's lane. Each lane is delivered in order.
 func (m *mMessage) lane() string {
@@ -136,7 +136,7 @@ func (m *mMessage) expired(now int64) bool {
 
 // mayBeReady and mustBeReady differ for leaseTickMS after a lease's deadline.
 func (m *mMessage) mayBeReady(now int64) bool  { return m.isReady(now, 0) }
-func (m *mMessage) mustBeReady(now int64) bool { return m.isReady(now, leaseGrainMS) }
+func (m *mMessage) mustBeReady(now int64) bool { return m.isReady(now, leaseTickMS) }
 
 func (m *mMessage) isReady(now, grain int64) bool {
 	switch m.status {
@@ -156,16 +156,16 @@ func (m *mMessage) isReady(now, grain int64) bool {
 func (m *mMessage) unsure(now int64) bool { return m.mayBeReady(now) != m.mustBeReady(now) }
 
 // exhausted reports whether the next receive would dead-letter m.
-func (r *rig) exhausted(m *mMessage, now int64) bool {
+func (r *modelRun) exhausted(m *mMessage, now int64) bool {
 	if m.expired(now) {
 		return false
 	}
-	most := m.q.cfg().Redelivery.MaxReceives
-	return r.dlqOf(m.q) != nil && m.received && most > 0 && int(m.state.Failures) >= most
+	limit := m.q.cfg().Redelivery.MaxReceives
+	return r.dlqOf(m.q) != nil && m.received && limit > 0 && int(m.state.Failures) >= limit
 }
 
 // dlqOf returns the dead-letter queue of q, or nil if none exists.
-func (r *rig) dlqOf(q *mQueue) *mQueue {
+func (r *modelRun) dlqOf(q *mQueue) *mQueue {
 	for _, d := range r.queues {
 		if d.exists && d.name == q.cfg().Redelivery.DeadLetterQueue {
 			return d
@@ -176,12 +176,12 @@ func (r *rig) dlqOf(q *mQueue) *mQueue {
 
 // blocked reports whether an earlier message blocks m's FIFO group. Messages delivered by the same receive do
 // not.
-func (m *mMessage) blocked(given []*mMessage, now int64) bool {
+func (m *mMessage) blocked(delivered []*mMessage, now int64) bool {
 	if !m.q.fifo() {
 		return false
 	}
 	for _, n := range m.q.msgs {
-		if n.group == m.group && n.seq < m.seq && !n.expired(now) && !n.mayBeReady(now) && !slices.Contains(given, n) {
+		if n.group == m.group && n.seq < m.seq && !n.expired(now) && !n.mayBeReady(now) && !slices.Contains(delivered, n) {
 			return true
 		}
 	}
@@ -202,7 +202,7 @@ func (q *mQueue) overflows() bool {
 }
 
 // deliverable returns the messages that must be available at now.
-func (r *rig) deliverable(q *mQueue, sel *mSelector, now int64) []*mMessage {
+func (r *modelRun) deliverable(q *mQueue, sel *mSelector, now int64) []*mMessage {
 	var out []*mMessage
 	if q.overflows() {
 		return nil // any message may have been dropped
@@ -219,7 +219,7 @@ func (r *rig) deliverable(q *mQueue, sel *mSelector, now int64) []*mMessage {
 }
 
 // heldBack reports whether an earlier message in m's group may be invisible or does not match sel.
-func (r *rig) heldBack(m *mMessage, now int64, sel *mSelector) bool {
+func (r *modelRun) heldBack(m *mMessage, now int64, sel *mSelector) bool {
 	for _, n := range m.q.msgs {
 		if n.group == m.group && n.seq < m.seq && (!n.mustBeReady(now) || !sel.selects(n)) {
 			return true
@@ -238,16 +238,16 @@ func (q *mQueue) bySeq(s core.Seq) *mMessage {
 }
 
 // remove takes m out of the model.
-func (r *rig) remove(m *mMessage) {
+func (r *modelRun) remove(m *mMessage) {
 	i := slices.Index(m.q.msgs, m)
 	if i < 0 {
 		r.failf("message %s is not in queue %s", m.body, m.q.name)
 	}
 	m.q.msgs = slices.Delete(m.q.msgs, i, i+1)
-	r.unlearn(m)
+	r.unindex(m)
 }
 
-func (r *rig) unlearn(m *mMessage) {
+func (r *modelRun) unindex(m *mMessage) {
 	r.byID[m.id] = slices.DeleteFunc(r.byID[m.id], func(n *mMessage) bool { return n == m })
 	if len(r.byID[m.id]) == 0 {
 		delete(r.byID, m.id)
@@ -273,9 +273,9 @@ func (q *mQueue) insert(m *mMessage) {
 }
 
 // clearQueue removes the messages of a purged or deleted queue from the model.
-func (r *rig) lose(q *mQueue) {
+func (r *modelRun) clearQueue(q *mQueue) {
 	for _, m := range q.msgs {
-		r.unlearn(m)
+		r.unindex(m)
 	}
 	q.msgs, q.lanes = nil, false
 	q.dedup = make(map[string]mDedup)

@@ -9,9 +9,9 @@ import (
 
 // received checks the result of a receive and applies it to the model. inOrder is false if concurrent
 // receives make the order unknown. alone means that no other operation ran at the same time.
-func (r *rig) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, got []core.Delivery, now int64, inOrder, alone bool) {
+func (r *modelRun) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, got []core.Delivery, now int64, inOrder, alone bool) {
 	if len(got) > o.Max {
-		r.failf("receive of %d from %s gave %d messages", o.Max, q.name, len(got))
+		r.failf("receive of %d from %s delivered %d messages", o.Max, q.name, len(got))
 	}
 	sel := selectorOf(o)
 	due := r.deliverable(q, sel, now)
@@ -20,7 +20,7 @@ func (r *rig) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, got []c
 	whole := alone && sel == nil && !q.cold && !r.p.paged && !slices.ContainsFunc(q.msgs, func(m *mMessage) bool {
 		return m.mayBeReady(now) && (m.due != 0 || m.received)
 	})
-	var given []*mMessage
+	var delivered []*mMessage
 	for i := range got {
 		d := &got[i]
 		m := q.bySeq(d.Seq)
@@ -28,35 +28,35 @@ func (r *rig) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, got []c
 			m = r.moved(q, &d.Stored, d.Seq, now)
 		}
 		switch {
-		case slices.Contains(given, m):
-			r.failf("one receive from %s gave %s twice", q.name, m.body)
+		case slices.Contains(delivered, m):
+			r.failf("one receive from %s delivered %s twice", q.name, m.body)
 		case !sel.selects(m):
-			r.failf("%s gave %s, which %s does not select", q.name, m.body, sel.text)
+			r.failf("%s delivered %s, which %s does not select", q.name, m.body, sel.text)
 		case m.expired(now):
-			r.failf("%s gave %s, which expired at %d, now is %d", q.name, m.body, m.expires, now)
+			r.failf("%s delivered %s, which expired at %d, now is %d", q.name, m.body, m.expires, now)
 		case !m.mayBeReady(now):
-			r.failf("%s gave %s, which is %s until %d by %v, now is %d", q.name, m.body, m.status, m.until, m.owner, now)
+			r.failf("%s delivered %s, which is %s until %d by %v, now is %d", q.name, m.body, m.status, m.until, m.owner, now)
 		case r.exhausted(m, now):
-			r.failf("%s gave %s, which has failed %d times", q.name, m.body, m.state.Failures)
-		case m.blocked(given, now):
-			r.failf("%s gave %s before another of its group", q.name, m.body)
+			r.failf("%s delivered %s, which has failed %d times", q.name, m.body, m.state.Failures)
+		case m.blocked(delivered, now):
+			r.failf("%s delivered %s before another of its group", q.name, m.body)
 		}
 		if inOrder {
-			r.checkOrder(q, sel, m, given, now)
+			r.checkOrder(q, sel, m, delivered, now)
 		}
 		r.sameContent(m, &d.Stored)
-		given = append(given, m)
+		delivered = append(delivered, m)
 	}
-	for i, m := range given {
+	for i, m := range delivered {
 		r.lease(m, o, owner, &got[i], now)
 	}
-	if missing := min(o.Max, len(due)) - len(given); missing > 0 && (len(given) == 0 || whole) {
-		r.failf("receive of %d from %s returned %d messages, but %d are available: %s; %+v", o.Max, q.name, len(given), len(due), due, q)
+	if missing := min(o.Max, len(due)) - len(delivered); missing > 0 && (len(delivered) == 0 || whole) {
+		r.failf("receive of %d from %s returned %d messages, but %d are available: %s; %+v", o.Max, q.name, len(delivered), len(due), due, q)
 	}
 }
 
 // lease checks a delivery's state and records its lease in the model.
-func (r *rig) lease(m *mMessage, o *core.ReceiveOptions, owner *mOwner, d *core.Delivery, now int64) {
+func (r *modelRun) lease(m *mMessage, o *core.ReceiveOptions, owner *mOwner, d *core.Delivery, now int64) {
 	want := m.state
 	want.Receives++
 	want.Nonce = d.State.Nonce
@@ -75,7 +75,7 @@ func (r *rig) lease(m *mMessage, o *core.ReceiveOptions, owner *mOwner, d *core.
 		want.Failures++
 	}
 	if d.State != want {
-		r.failf("%s: given with state %+v, want %+v", m.body, d.State, want)
+		r.failf("%s: delivered with state %+v, want %+v", m.body, d.State, want)
 	}
 	if d.Redelivered != (want.Receives > 1) {
 		r.failf("%s: redelivered=%v on receive %d", m.body, d.Redelivered, want.Receives)
@@ -84,7 +84,7 @@ func (r *rig) lease(m *mMessage, o *core.ReceiveOptions, owner *mOwner, d *core.
 	m.picked = m.picked || o.Selector != nil
 	m.status, m.until = mLeased, want.VisibleAt
 	if owner == nil {
-		m.mark = want
+		m.storedState = want
 		if want.VisibleAt <= now {
 			m.status = mReady
 		}
@@ -97,13 +97,13 @@ func (r *rig) lease(m *mMessage, o *core.ReceiveOptions, owner *mOwner, d *core.
 }
 
 // checkOrder checks that m may follow the messages already delivered.
-func (r *rig) checkOrder(q *mQueue, sel *mSelector, m *mMessage, given []*mMessage, now int64) {
+func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered []*mMessage, now int64) {
 	if q.overflows() {
 		return // any message may have been dropped
 	}
 	var ready []*mMessage
 	for _, n := range q.msgs {
-		if n != m && sel.selects(n) && n.seq != 0 && n.mustBeReady(now) && !n.expired(now) && !r.exhausted(n, now) && !slices.Contains(given, n) && !n.blocked(given, now) {
+		if n != m && sel.selects(n) && n.seq != 0 && n.mustBeReady(now) && !n.expired(now) && !r.exhausted(n, now) && !slices.Contains(delivered, n) && !n.blocked(delivered, now) {
 			ready = append(ready, n)
 		}
 	}
@@ -114,28 +114,28 @@ func (r *rig) checkOrder(q *mQueue, sel *mSelector, m *mMessage, given []*mMessa
 		// The delayed lane serves returned messages first, by sequence. Selectors and all other lanes use a
 		// single order for returned and new messages.
 		mixed := sel != nil || m.due == 0
-		starves := q.starved(n.lane(), given, now) || sel != nil && n.state.Receives > 3
+		starves := q.starved(n.lane(), delivered, now) || sel != nil && n.state.Receives > 3
 		switch {
 		case !m.received && !n.received && n.before(m), m.received && n.received && n.older(m, sel) && !(sel != nil && starves):
-			r.failf("%s gave %s before %s of the same lane", q.name, m.body, n.body)
+			r.failf("%s delivered %s before %s of the same lane", q.name, m.body, n.body)
 		case m.received && !n.received && mixed && n.before(m):
 			r.failf("%s redelivered %s before the earlier message %s: %v", q.name, m.body, n.body, q)
 		case !m.received && n.received && !starves && (!mixed || n.before(m)):
 			r.failf("%s delivered new message %s before returned message %s: %v", q.name, m.body, n.body, q)
 		case q.fifo() && n.seq < m.seq:
-			r.failf("%s gave %s before %s of the same group", q.name, m.body, n.body)
+			r.failf("%s delivered %s before %s of the same group", q.name, m.body, n.body)
 		}
 	}
 	if !q.lanes && q.cfg().Kind == core.KindStandard {
-		r.checkSteps(q, sel, m, ready, given, now)
+		r.checkRank(q, sel, m, ready, delivered, now)
 	}
 	if q.cfg().Kind == core.KindPriority && m.due == 0 {
 		for _, n := range ready {
 			if n.due == 0 && n.priority > m.priority {
-				r.failf("%s gave %s of priority %d before %s of %d", q.name, m.body, m.priority, n.body, n.priority)
+				r.failf("%s delivered %s of priority %d before %s of %d", q.name, m.body, m.priority, n.body, n.priority)
 			}
 			if n.due != 0 {
-				r.failf("%s gave %s before %s, which was due", q.name, m.body, n.body)
+				r.failf("%s delivered %s before %s, which was due", q.name, m.body, n.body)
 			}
 		}
 	}
@@ -143,12 +143,12 @@ func (r *rig) checkOrder(q *mQueue, sel *mSelector, m *mMessage, given []*mMessa
 
 // starved reports whether the lane's first returned message has been redelivered so often that new messages
 // alternate with it.
-func (q *mQueue) starved(lane string, given []*mMessage, now int64) bool {
+func (q *mQueue) starved(lane string, delivered []*mMessage, now int64) bool {
 	if q.cfg().Kind != core.KindStandard {
 		return false
 	}
 	for _, n := range q.msgs {
-		if n.lane() == lane && n.received && n.mayBeReady(now) && !slices.Contains(given, n) {
+		if n.lane() == lane && n.received && n.mayBeReady(now) && !slices.Contains(delivered, n) {
 			return n.state.Receives > 3
 		}
 	}
@@ -157,7 +157,7 @@ func (q *mQueue) starved(lane string, given []*mMessage, now int64) bool {
 
 // rank returns the delivery precedence in an ungrouped standard queue: returned messages, then due ones, then
 // the tail lane.
-func (m *mMessage) step() int {
+func (m *mMessage) rank() int {
 	switch {
 	case m.received && m.due == 0:
 		return 0
@@ -170,23 +170,23 @@ func (m *mMessage) step() int {
 }
 
 // checkRank checks that m did not overtake a message with higher precedence in another lane.
-func (r *rig) checkSteps(q *mQueue, sel *mSelector, m *mMessage, ready, given []*mMessage, now int64) {
+func (r *modelRun) checkRank(q *mQueue, sel *mSelector, m *mMessage, ready, delivered []*mMessage, now int64) {
 	for _, n := range ready {
-		if n.step() >= m.step() || n.lane() == m.lane() {
+		if n.rank() >= m.rank() || n.lane() == m.lane() {
 			continue
 		}
 		if n.picked && n.due == 0 || sel != nil && n.state.Receives > 3 {
 			continue // other messages in its lane may precede it, and due messages precede those
 		}
-		if n.received && !(m.received && m.state.Receives > 3) && q.starved(n.lane(), given, now) {
+		if n.received && !(m.received && m.state.Receives > 3) && q.starved(n.lane(), delivered, now) {
 			continue
 		}
-		r.failf("%s gave %s before %s: %v", q.name, m.body, n.body, q)
+		r.failf("%s delivered %s before %s: %v", q.name, m.body, n.body, q)
 	}
 }
 
 // sameContent compares a stored message with the model.
-func (r *rig) sameContent(m *mMessage, s *core.Stored) {
+func (r *modelRun) sameContent(m *mMessage, s *core.Stored) {
 	switch {
 	case string(s.Body) != m.body || s.ID != m.id:
 		r.failf("message %s of id %v: body %q, id %v", m.body, m.id, s.Body, s.ID)
@@ -203,7 +203,7 @@ func (r *rig) sameContent(m *mMessage, s *core.Stored) {
 
 // movable finds the model message for a dead letter. Topic copies share an ID, so it also matches the source
 // queue.
-func (r *rig) movable(to *mQueue, s *core.Stored) *mMessage {
+func (r *modelRun) movable(to *mQueue, s *core.Stored) *mMessage {
 	fits := []func(m *mMessage) bool{
 		func(m *mMessage) bool {
 			return m.q == to && m.seq == 0 && m.dead.Source == s.DeadLetter.Source && m.prior == s.PriorReceives
@@ -214,14 +214,14 @@ func (r *rig) movable(to *mQueue, s *core.Stored) *mMessage {
 		// The message passed through another dead-letter queue without being received there.
 		func(m *mMessage) bool {
 			hop := r.dlqOf(m.q)
-			return hop != nil && hop.name == s.DeadLetter.Source && m.prior+m.state.Receives == s.PriorReceives && r.exhausted(m, r.lookedAt)
+			return hop != nil && hop.name == s.DeadLetter.Source && m.prior+m.state.Receives == s.PriorReceives && r.exhausted(m, r.verifiedAt)
 		},
 		func(m *mMessage) bool { hop := r.dlqOf(m.q); return hop != nil && hop.name == s.DeadLetter.Source },
 		func(*mMessage) bool { return true },
 	}
 	// FirstAt must match an earlier dead-lettering, or else be no older than the last verify.
 	known := func(m *mMessage) bool {
-		return m.dead.FirstAt == s.DeadLetter.FirstAt || m.dead.FirstAt == 0 && s.DeadLetter.FirstAt >= r.lookedAt
+		return m.dead.FirstAt == s.DeadLetter.FirstAt || m.dead.FirstAt == 0 && s.DeadLetter.FirstAt >= r.verifiedAt
 	}
 	for _, fit := range fits {
 		if i := slices.IndexFunc(r.byID[s.ID], func(m *mMessage) bool { return known(m) && fit(m) }); i >= 0 {
@@ -232,7 +232,7 @@ func (r *rig) movable(to *mQueue, s *core.Stored) *mMessage {
 }
 
 // moved validates a message that appeared in a dead-letter queue and moves it in the model.
-func (r *rig) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *mMessage {
+func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *mMessage {
 	m := r.movable(to, s)
 	if m == nil {
 		r.failf("%s holds %q, which was never sent or was removed", to.name, s.Body)
@@ -240,8 +240,8 @@ func (r *rig) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *mMessa
 	if m.seq != 0 || m.q != to {
 		if hop := r.dlqOf(m.q); hop != to {
 			// The message may have expired in an intermediate dead-letter queue.
-			if m.seq == 0 || hop == nil || r.dlqOf(hop) != to || !r.exhausted(m, r.lookedAt) {
-				r.failf("%s has %s of queue %s: %+v, was %+v of %+v; looked at %d, now is %d", to.name, m.body, m.q.name, s.DeadLetter, m, m.q, r.lookedAt, now)
+			if m.seq == 0 || hop == nil || r.dlqOf(hop) != to || !r.exhausted(m, r.verifiedAt) {
+				r.failf("%s has %s of queue %s: %+v, was %+v of %+v; verified at %d, now is %d", to.name, m.body, m.q.name, s.DeadLetter, m, m.q, r.verifiedAt, now)
 			}
 			r.deadLetter(m, hop, core.DeadLetterMaxReceives, now)
 			if hop.fifo() {
@@ -249,7 +249,7 @@ func (r *rig) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *mMessa
 			}
 		}
 		switch reason := s.DeadLetter.Reason; {
-		case reason == core.DeadLetterMaxReceives && r.exhausted(m, r.lookedAt) && m.mayBeReady(now):
+		case reason == core.DeadLetterMaxReceives && r.exhausted(m, r.verifiedAt) && m.mayBeReady(now):
 			r.deadLetter(m, to, core.DeadLetterMaxReceives, now)
 		case reason == core.DeadLetterExpired && m.expired(now) && m.q.cfg().ExpiredToDLQ && m.dead.Reason != core.DeadLetterExpired:
 			r.deadLetter(m, to, core.DeadLetterExpired, now)
@@ -263,13 +263,13 @@ func (r *rig) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *mMessa
 	at := s.DeadLetter.FirstAt
 	if m.dead.FirstAt == 0 {
 		m.dead.FirstAt = at
-		if at > now || at < r.lookedAt {
+		if at > now || at < r.verifiedAt {
 			r.failf("%s was dead-lettered at %d, now is %d", m.body, at, now)
 		}
 	}
 	if to.fifo() {
 		m.sentAt = s.EnqueuedAt
-		if m.sentAt > now || m.sentAt < r.lookedAt {
+		if m.sentAt > now || m.sentAt < r.verifiedAt {
 			r.failf("%s was re-enqueued at %d, now is %d", m.body, m.sentAt, now)
 		}
 	}
@@ -281,7 +281,7 @@ func (r *rig) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *mMessa
 }
 
 // deadLetter moves m in the model; its sequence is not known yet.
-func (r *rig) deadLetter(m *mMessage, to *mQueue, reason core.DeadLetterReason, now int64) {
+func (r *modelRun) deadLetter(m *mMessage, to *mQueue, reason core.DeadLetterReason, now int64) {
 	r.forgetReceipts(m)
 	from := m.q
 	r.remove(m)
@@ -295,12 +295,12 @@ func (r *rig) deadLetter(m *mMessage, to *mQueue, reason core.DeadLetterReason, 
 		m.dedupID = m.id.String()
 	}
 	m.seq, m.due, m.status, m.until, m.owner, m.received = 0, 0, mReady, 0, nil, false
-	m.state, m.mark = core.MessageState{}, core.MessageState{}
+	m.state, m.storedState = core.MessageState{}, core.MessageState{}
 	to.insert(m)
 }
 
 // forgetReceipts saves a removed message's receipts so that later steps can check that they have no effect.
-func (r *rig) forgetReceipts(m *mMessage) {
+func (r *modelRun) forgetReceipts(m *mMessage) {
 	for _, receipt := range m.receipts {
 		r.gone = append(r.gone, mReceipt{r: receipt, q: m.q})
 	}

@@ -37,7 +37,7 @@ func selectorOf(o *core.ReceiveOptions) *mSelector {
 }
 
 // drawSelector sometimes adds a random selector to o.
-func (r *rig) selecting(t *rapid.T, o *core.ReceiveOptions) {
+func (r *modelRun) drawSelector(t *rapid.T, o *core.ReceiveOptions) {
 	if rapid.IntRange(0, 2).Draw(t, "selects") != 0 {
 		return
 	}

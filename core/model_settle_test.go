@@ -10,7 +10,7 @@ import (
 )
 
 // receipt draws a receipt of an existing or removed message.
-func (r *rig) receipt(t *rapid.T) (mReceipt, bool) {
+func (r *modelRun) receipt(t *rapid.T) (mReceipt, bool) {
 	var all []mReceipt
 	for _, q := range r.queues {
 		for _, m := range q.msgs {
@@ -29,11 +29,11 @@ func (r *rig) receipt(t *rapid.T) (mReceipt, bool) {
 }
 
 // drawSettlement draws a settlement action and delay for m.
-func (r *rig) drawSettlement(t *rapid.T, m *mMessage, most core.SettleAction) core.Settlement {
+func (r *modelRun) drawSettlement(t *rapid.T, m *mMessage, limit core.SettleAction) core.Settlement {
 	s := core.Settlement{Action: rapid.SampledFrom([]core.SettleAction{
 		core.SettleDelete, core.SettleDelete, core.SettleDelete, core.SettleExtend, core.SettleRelease, core.SettleReject, core.SettleDeadLetter,
 	}).Draw(t, "action")}
-	if s.Action > most {
+	if s.Action > limit {
 		s.Action = core.SettleDelete
 	}
 	if s.Action == core.SettleExtend && m != nil && m.owner != nil {
@@ -46,8 +46,8 @@ func (r *rig) drawSettlement(t *rapid.T, m *mMessage, most core.SettleAction) co
 }
 
 // opSettle settles up to three messages of one queue in one call.
-func (r *rig) opSettle(t *rapid.T) {
-	r.look() // find out which expired messages have been removed
+func (r *modelRun) opSettle(t *rapid.T) {
+	r.verify() // find out which expired messages have been removed
 	first, ok := r.receipt(t)
 	if !ok {
 		return
@@ -102,7 +102,7 @@ func (m *mMessage) newest(receipt core.Receipt) bool {
 }
 
 // settleResult returns the expected error of a settlement.
-func (r *rig) settleResult(x mReceipt, s *core.Settlement, now int64) error {
+func (r *modelRun) settleResult(x mReceipt, s *core.Settlement, now int64) error {
 	if x.r.Queue != x.q.info.ID {
 		return core.ErrForeignReceipt
 	}
@@ -129,7 +129,7 @@ func (r *rig) settleResult(x mReceipt, s *core.Settlement, now int64) error {
 }
 
 // settled applies a settlement to the model.
-func (r *rig) settled(x mReceipt, s *core.Settlement, now int64) {
+func (r *modelRun) settled(x mReceipt, s *core.Settlement, now int64) {
 	m := x.m
 	if !m.newest(x.r) {
 		return // a stale receipt has no effect
@@ -154,12 +154,12 @@ func (r *rig) settled(x mReceipt, s *core.Settlement, now int64) {
 			r.forgetReceipts(m)
 			r.remove(m)
 		} else {
-			m.back(now)
+			m.requeue(now)
 		}
 		return
 	}
 	until := now + s.Delay.Milliseconds()
-	m.back(until)
+	m.requeue(until)
 	if until > now {
 		m.status = mHidden
 		if s.Action == core.SettleExtend {
@@ -169,15 +169,15 @@ func (r *rig) settled(x mReceipt, s *core.Settlement, now int64) {
 }
 
 // requeue ends m's lease and makes it visible at until.
-func (m *mMessage) back(until int64) {
+func (m *mMessage) requeue(until int64) {
 	m.owner, m.status, m.until = nil, mReady, until
 	m.state.VisibleAt = until
 	m.state.Flags = 0
-	m.mark = m.state
+	m.storedState = m.state
 }
 
 // rejected applies the queue's redelivery policy to m.
-func (r *rig) rejected(m *mMessage, now int64) {
+func (r *modelRun) rejected(m *mMessage, now int64) {
 	p := &m.q.cfg().Redelivery
 	failures := m.state.Failures
 	if m.owner != nil {
@@ -193,7 +193,7 @@ func (r *rig) rejected(m *mMessage, now int64) {
 			r.remove(m)
 		default:
 			m.state.Failures = failures
-			m.back(now)
+			m.requeue(now)
 		}
 		return
 	}
@@ -204,15 +204,15 @@ func (r *rig) rejected(m *mMessage, now int64) {
 			wait = min(time.Duration(float64(wait)*p.Multiplier), core.MaxVisibility)
 		}
 	}
-	m.back(now + wait.Milliseconds())
+	m.requeue(now + wait.Milliseconds())
 	if wait > 0 {
 		m.status = mHidden
 	}
 }
 
 // opTx commits a transaction across several queues and checks that it succeeds or fails as expected.
-func (r *rig) opTx(t *rapid.T) {
-	r.look()
+func (r *modelRun) opTx(t *rapid.T) {
+	r.verify()
 	tx := r.n.client.Begin()
 	type sends struct {
 		q     *mQueue
@@ -277,7 +277,7 @@ func (r *rig) opTx(t *rapid.T) {
 
 // adopted models a side effect of a failed transaction: a lost delivery record may be rebuilt from its
 // receipt.
-func (r *rig) adopted(done []mReceipt) {
+func (r *modelRun) adopted(done []mReceipt) {
 	for _, x := range done {
 		if x.m == nil || x.m.received {
 			continue
@@ -286,14 +286,14 @@ func (r *rig) adopted(done []mReceipt) {
 			if p.Seq == x.m.seq && p.State.Receives > 0 {
 				x.m.received = true
 				x.m.state = core.MessageState{FirstReceived: r.now(), Receives: x.r.Receives, Failures: x.r.Receives, Nonce: x.r.Nonce}
-				x.m.mark = x.m.state
+				x.m.storedState = x.m.state
 			}
 		}
 	}
 }
 
 // opSession starts a session, or ends one normally or abnormally.
-func (r *rig) opSession(t *rapid.T) {
+func (r *modelRun) opSession(t *rapid.T) {
 	if len(r.owners) < 2 || len(r.owners) < 4 && rapid.Bool().Draw(t, "start") {
 		r.bodies++
 		r.owners = append(r.owners, &mOwner{o: r.n.client.NewOwner(), name: "s" + string('0'+rune(r.bodies%10))})
@@ -303,8 +303,8 @@ func (r *rig) opSession(t *rapid.T) {
 	r.endOwner(owner, rapid.Bool().Draw(t, "abnormal"))
 }
 
-func (r *rig) endOwner(owner *mOwner, abnormal bool) {
-	r.look()
+func (r *modelRun) endOwner(owner *mOwner, abnormal bool) {
+	r.verify()
 	if err := r.n.client.ReleaseOwner(owner.o, allFailed(abnormal)); err != nil {
 		r.failf("release owner: %v", err)
 	}
@@ -316,15 +316,15 @@ func (r *rig) endOwner(owner *mOwner, abnormal bool) {
 				if abnormal {
 					m.state.Failures++
 				}
-				m.back(r.now())
+				m.requeue(r.now())
 			}
 		}
 	}
-	r.settleDown()
+	r.quiesce()
 }
 
 // opRestart shuts the node down cleanly and reopens it.
-func (r *rig) opRestart(t *rapid.T) {
+func (r *modelRun) opRestart(t *rapid.T) {
 	if rapid.IntRange(0, 2).Draw(t, "really") != 0 {
 		return
 	}
@@ -333,10 +333,10 @@ func (r *rig) opRestart(t *rapid.T) {
 			r.endOwner(r.owners[0], false)
 		}
 	}
-	r.look()
+	r.verify()
 	r.ended = true
 	r.n.engine.Drain()
-	r.settleDown()
+	r.quiesce()
 	if len(r.waiters) > 0 {
 		r.failf("%d receives are still waiting after Drain", len(r.waiters))
 	}
@@ -351,7 +351,7 @@ func (r *rig) opRestart(t *rapid.T) {
 
 // reopened checks that messages held by sessions are ready after a restart, with their last stored receive
 // count.
-func (r *rig) reopened() {
+func (r *modelRun) reopened() {
 	now := r.now()
 	for _, q := range r.queues {
 		if !q.exists {
@@ -370,20 +370,20 @@ func (r *rig) reopened() {
 			}
 			got := p.State
 			late := now-m.leasedAt > 150
-			if got.Receives > m.state.Receives || got.Receives < m.mark.Receives || late && got.Receives != m.state.Receives {
+			if got.Receives > m.state.Receives || got.Receives < m.storedState.Receives || late && got.Receives != m.state.Receives {
 				r.failf("%s was held by a session, receive %d; after a restart it shows %+v", m.body, m.state.Receives, got)
 			}
 			m.state, m.received = got, got.Receives > 0
 			m.owner, m.status, m.until = nil, mReady, now
-			m.mark = got
+			m.storedState = got
 		}
 	}
-	r.look()
+	r.verify()
 }
 
 // drainAll ends the run by receiving and deleting every remaining message.
-func (r *rig) drainAll() {
-	r.look()
+func (r *modelRun) drainAll() {
+	r.verify()
 	for len(r.owners) > 0 {
 		r.endOwner(r.owners[0], false)
 	}
@@ -391,16 +391,16 @@ func (r *rig) drainAll() {
 		w.stopped = true
 		w.cancel()
 	}
-	r.settleDown()
-	r.look()
+	r.quiesce()
+	r.verify()
 	for _, q := range r.queues {
 		if q.exists {
-			r.freeze(q)
+			r.disablePolicies(q)
 		}
 	}
 	time.Sleep(20 * time.Second) // longer than any lease
-	r.settleDown()
-	r.look()
+	r.quiesce()
+	r.verify()
 	for _, q := range r.queues {
 		for q.exists {
 			o := core.ReceiveOptions{Max: 10, Visibility: time.Hour}
@@ -413,7 +413,7 @@ func (r *rig) drainAll() {
 			r.deleteAll(q, got)
 		}
 	}
-	r.settleDown()
+	r.quiesce()
 	r.checkStats()
 	r.recount()
 	for _, q := range r.queues {
@@ -424,7 +424,7 @@ func (r *rig) drainAll() {
 }
 
 // disablePolicies turns off a queue's delay, retention, redelivery policy and limits.
-func (r *rig) freeze(q *mQueue) {
+func (r *modelRun) disablePolicies(q *mQueue) {
 	info, err := r.n.client.Configure(r.t.Context(), q.name, func(c *core.QueueConfig) error {
 		c.Delay, c.Retention, c.Redelivery = 0, 0, core.Redelivery{}
 		c.MaxMessages, c.MaxBytes = 0, 0
@@ -434,7 +434,7 @@ func (r *rig) freeze(q *mQueue) {
 	q.info = info
 }
 
-func (r *rig) deleteAll(q *mQueue, got []core.Delivery) {
+func (r *modelRun) deleteAll(q *mQueue, got []core.Delivery) {
 	var batch []core.Settlement
 	for i := range got {
 		batch = append(batch, core.Settlement{Receipt: got[i].Receipt})

@@ -22,15 +22,15 @@ import (
 func TestModel(t *testing.T) {
 	profiles := []profile{
 		{name: "small", runs: 110, steps: 700},
-		{name: "nothing-kept", runs: 40, steps: 400, paged: true, tune: func(o *core.Options) { o.WindowBytes = 1 }},
-		{name: "large-bodies", runs: 12, steps: 300, paged: true, pad: 100_000, lookEvery: 10},
-		{name: "spilling", runs: 40, steps: 400, paged: true, returnedMax: 2},
+		{name: "no-window", runs: 40, steps: 400, paged: true, tune: func(o *core.Options) { o.WindowBytes = 1 }},
+		{name: "large-bodies", runs: 12, steps: 300, paged: true, pad: 100_000, verifyEvery: 10},
+		{name: "spilling", runs: 40, steps: 400, paged: true, maxReturned: 2},
 	}
 	for _, p := range profiles {
 		t.Run(p.name, func(t *testing.T) {
-			much := amountOf(t, p.runs)
-			setRapid(t, "rapid.checks", max(much.runs, 1))
-			if much.time == 0 {
+			budget := runBudgetOf(t, p.runs)
+			setRapid(t, "rapid.checks", max(budget.runs, 1))
+			if budget.time == 0 {
 				setRapid(t, "rapid.seed", 1) // only timed runs use random seeds
 			}
 			if raceEnabled {
@@ -41,7 +41,7 @@ func TestModel(t *testing.T) {
 				rapid.Check(t, func(t *rapid.T) {
 					rapid.SyncTest(t, func(t *rapid.T) { runModel(t, p) })
 				})
-				if time.Since(began)*time.Duration(len(profiles)) >= much.time {
+				if time.Since(began)*time.Duration(len(profiles)) >= budget.time {
 					break
 				}
 			}
@@ -51,15 +51,15 @@ func TestModel(t *testing.T) {
 
 // profile configures a model run.
 type profile struct {
-	name      string
-	runs      int
-	steps     int
-	paged     bool // messages are read from storage, so a receive may stop at a page boundary
-	pad       int  // padding bytes per message
-	lookEvery int  // steps between full verifications; 0 means every step
-	tune      func(o *core.Options)
+	name        string
+	runs        int
+	steps       int
+	paged       bool // messages are read from storage, so a receive may stop at a page boundary
+	pad         int  // padding bytes per message
+	verifyEvery int  // steps between full verifications; 0 means every step
+	tune        func(o *core.Options)
 	// maxReturned limits the returned messages in memory per lane; 0 means the default.
-	returnedMax int
+	maxReturned int
 }
 
 // setRapid sets a flag of rapid for this test, unless the command line does.
@@ -82,24 +82,24 @@ func setRapid(t *testing.T, name string, value int) {
 }
 
 func runModel(t *rapid.T, p profile) {
-	r := newRig(t, p)
+	r := newModelRun(t, p)
 	defer r.close()
-	look := max(p.lookEvery, 1)
+	verify := max(p.verifyEvery, 1)
 	actions := r.actions()
 	for name, f := range actions {
 		actions[name] = func(t *rapid.T) {
 			r.note("%s", name)
 			f(t)
-			r.settleDown()
+			r.quiesce()
 			if slices.ContainsFunc(r.queues, (*mQueue).overflows) {
-				r.look()
+				r.verify()
 			}
 		}
 	}
 	actions[""] = func(*rapid.T) {
 		r.steps++
-		if r.steps%look == 0 {
-			r.look()
+		if r.steps%verify == 0 {
+			r.verify()
 		}
 		r.checkStats()
 		if r.steps%25 == 0 {
@@ -111,33 +111,33 @@ func runModel(t *rapid.T, p profile) {
 }
 
 // modelRun holds an engine and its reference model.
-type rig struct {
-	t        *rapid.T
-	p        profile
-	n        *node
-	start    time.Time
-	steps    int
-	passing  bool  // the current step only advances the clock
-	lookedAt int64 // when all messages were last compared
-	bodies   int
-	queues   []*mQueue
-	byID     map[core.MessageID][]*mMessage // topic copies share an ID
-	kept     map[string]mKept               // retained messages by topic
-	owners   []*mOwner
-	waiters  []*mWaiter
-	gone     []mReceipt // receipts of deleted or moved messages
-	log      []string
-	ended    bool
+type modelRun struct {
+	t          *rapid.T
+	p          profile
+	n          *node
+	start      time.Time
+	steps      int
+	passing    bool  // the current step only advances the clock
+	verifiedAt int64 // when all messages were last compared
+	bodies     int
+	queues     []*mQueue
+	byID       map[core.MessageID][]*mMessage // topic copies share an ID
+	retained   map[string]mRetained           // retained messages by topic
+	owners     []*mOwner
+	waiters    []*mWaiter
+	gone       []mReceipt // receipts of deleted or moved messages
+	log        []string
+	ended      bool
 }
 
-func newRig(t *rapid.T, p profile) *rig {
-	r := &rig{t: t, p: p, start: time.Now(), byID: make(map[core.MessageID][]*mMessage), kept: make(map[string]mKept)}
+func newModelRun(t *rapid.T, p profile) *modelRun {
+	r := &modelRun{t: t, p: p, start: time.Now(), byID: make(map[core.MessageID][]*mMessage), retained: make(map[string]mRetained)}
 	r.n = &node{
 		t: t, fs: vfs.NewMem(), tune: p.tune,
 		opened: func(e *core.Engine) {
-			core.SetEpochBytes(e, 3000)
-			if p.returnedMax > 0 {
-				core.SetReturnedMax(e, p.returnedMax)
+			core.SetSegmentBytes(e, 3000)
+			if p.maxReturned > 0 {
+				core.SetMaxReturned(e, p.maxReturned)
 			}
 		},
 	}
@@ -149,14 +149,14 @@ func newRig(t *rapid.T, p profile) *rig {
 }
 
 // note adds an operation to the trace printed on failure.
-func (r *rig) note(format string, args ...any) {
+func (r *modelRun) note(format string, args ...any) {
 	r.log = append(r.log, fmt.Sprintf("%8v %s", time.Since(r.start), fmt.Sprintf(format, args...)))
 	if len(r.log) > 60 {
 		r.log = r.log[1:]
 	}
 }
 
-func (r *rig) failf(format string, args ...any) {
+func (r *modelRun) failf(format string, args ...any) {
 	r.t.Helper()
 	for _, line := range r.log {
 		r.t.Logf("%s", line)
@@ -164,15 +164,15 @@ func (r *rig) failf(format string, args ...any) {
 	r.t.Fatalf(format, args...)
 }
 
-func (r *rig) now() int64 { return r.n.engine.Now() }
+func (r *modelRun) now() int64 { return r.n.engine.Now() }
 
 // quiesce waits for pending work and checks the receives that have finished.
-func (r *rig) settleDown() {
+func (r *modelRun) quiesce() {
 	synctest.Wait()
 	r.endWaits()
 }
 
-func (r *rig) close() {
+func (r *modelRun) close() {
 	for _, w := range r.waiters {
 		w.cancel()
 	}

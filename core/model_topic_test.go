@@ -13,16 +13,16 @@ import (
 )
 
 // mRetained models a retained message.
-type mKept struct {
+type mRetained struct {
 	id      core.MessageID
 	expires int64
 }
 
-func (r *rig) filter(t *rapid.T) string {
+func (r *modelRun) filter(t *rapid.T) string {
 	return rapid.SampledFrom([]string{"t/0", "t/+", "t/#", "#"}).Draw(t, "filter")
 }
 
-func (r *rig) opBind(t *rapid.T) {
+func (r *modelRun) opBind(t *rapid.T) {
 	q := r.queue(t)
 	b := core.Binding{Filter: r.filter(t), Queue: q.name}
 	var sel *mSelector
@@ -44,7 +44,7 @@ func (r *rig) opBind(t *rapid.T) {
 }
 
 // opBindAll binds all queues, so that large bodies are shared.
-func (r *rig) opBindAll(t *rapid.T) {
+func (r *modelRun) opBindAll(t *rapid.T) {
 	filter := r.filter(t)
 	for _, q := range r.queues {
 		if !q.exists {
@@ -58,7 +58,7 @@ func (r *rig) opBindAll(t *rapid.T) {
 	}
 }
 
-func (r *rig) opUnbind(t *rapid.T) {
+func (r *modelRun) opUnbind(t *rapid.T) {
 	q, filter := r.queue(t), r.filter(t)
 	want := error(nil)
 	if _, ok := q.bound[filter]; !ok {
@@ -81,8 +81,8 @@ func (q *mQueue) wants(topic string, m *core.Message) bool {
 	return false
 }
 
-func (r *rig) opPublish(t *rapid.T) {
-	r.look()
+func (r *modelRun) opPublish(t *rapid.T) {
+	r.verify()
 	p := core.TopicPublish{Topic: rapid.SampledFrom([]string{"t", "t/0", "t/1"}).Draw(t, "topic"), Retain: rapid.IntRange(0, 3).Draw(t, "retain") == 0}
 	p.Messages = r.messages(t, r.queues[0])
 	for i := range p.Messages {
@@ -119,16 +119,16 @@ func (r *rig) opPublish(t *rapid.T) {
 		r.takeCopies(q, &p, stored[q], now)
 	}
 	if last := &p.Messages[len(p.Messages)-1]; p.Retain {
-		k := mKept{id: last.ID}
+		k := mRetained{id: last.ID}
 		if last.TTL > 0 {
 			k.expires = now + last.TTL.Milliseconds()
 		}
-		r.kept[p.Topic] = k
+		r.retained[p.Topic] = k
 	}
 }
 
 // copies returns the indexes of the messages q should store, and adds the expected results to count.
-func (r *rig) copies(q *mQueue, p *core.TopicPublish, count []core.TopicResult) (stored []int) {
+func (r *modelRun) copies(q *mQueue, p *core.TopicPublish, count []core.TopicResult) (stored []int) {
 	seen := make(map[string]bool)
 	for i := range p.Messages {
 		m := &p.Messages[i]
@@ -155,7 +155,7 @@ func (r *rig) copies(q *mQueue, p *core.TopicPublish, count []core.TopicResult) 
 }
 
 // takeCopies adds q's copies to the model. It peeks for their sequences, which a publish does not return.
-func (r *rig) takeCopies(q *mQueue, p *core.TopicPublish, stored []int, now int64) {
+func (r *modelRun) takeCopies(q *mQueue, p *core.TopicPublish, stored []int, now int64) {
 	if len(stored) == 0 {
 		return
 	}
@@ -178,7 +178,7 @@ func (r *rig) takeCopies(q *mQueue, p *core.TopicPublish, stored []int, now int6
 }
 
 // checkTopics compares bindings and retained messages with the model.
-func (r *rig) checkTopics() {
+func (r *modelRun) checkTopics() {
 	for _, q := range r.queues {
 		if !q.exists {
 			continue
@@ -194,7 +194,7 @@ func (r *rig) checkTopics() {
 			}
 		}
 	}
-	left, now := maps.Clone(r.kept), r.now()
+	left, now := maps.Clone(r.retained), r.now()
 	err := r.n.client.Retained(r.t.Context(), "#", func(topic string, m *core.Stored) bool {
 		if k := left[topic]; k.id != m.ID || k.expires != 0 && k.expires <= now {
 			r.failf("%s retains %s, want %+v, now is %d", topic, m.Body, k, now)

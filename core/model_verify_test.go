@@ -11,7 +11,7 @@ import (
 
 // verify compares Peek with the model. Expired messages may be missing, and dead-lettered ones appear in
 // another queue.
-func (r *rig) look() {
+func (r *modelRun) verify() {
 	for _, q := range r.queues {
 		_, _ = r.n.client.Stats(r.t.Context(), q.name) // loading a queue starts its check for dead letters
 	}
@@ -39,20 +39,20 @@ func (r *rig) look() {
 			}
 		}
 	}
-	r.lookedAt = now
+	r.verifiedAt = now
 }
 
-func (r *rig) peekAll(q *mQueue) []core.Peeked {
-	const most = 20
+func (r *modelRun) peekAll(q *mQueue) []core.Peeked {
+	const limit = 20
 	var all []core.Peeked
 	pos := core.PeekPos{}
 	for {
-		got, next, err := r.n.client.Peek(r.t.Context(), q.name, pos, most)
+		got, next, err := r.n.client.Peek(r.t.Context(), q.name, pos, limit)
 		if err != nil {
 			r.failf("peek %s: %v", q.name, err)
 		}
 		all = append(all, got...)
-		if next == pos || len(got) == 0 || len(got) < most && r.steps%4 != 0 {
+		if next == pos || len(got) == 0 || len(got) < limit && r.steps%4 != 0 {
 			return all // usually skip the final empty page, to save time
 		}
 		pos = next
@@ -60,15 +60,15 @@ func (r *rig) peekAll(q *mQueue) []core.Peeked {
 }
 
 // missing checks that there is a valid reason for a message's absence.
-func (r *rig) missing(m *mMessage, now int64) {
+func (r *modelRun) missing(m *mMessage, now int64) {
 	q := m.q
 	switch {
 	case q.cfg().Overflow == core.OverflowDropOldest && m.mayBeReady(now):
-	case r.exhausted(m, r.lookedAt) && m.mayBeReady(now) && r.overIn(r.dlqOf(q), m, now):
+	case r.exhausted(m, r.verifiedAt) && m.mayBeReady(now) && r.mayBeDroppedFrom(r.dlqOf(q), m, now):
 	case m.expired(now):
 		if d := r.dlqOf(q); d != nil && q.cfg().ExpiredToDLQ && m.seq != 0 {
-			if !r.overIn(d, m, now) && m.dead.Reason != core.DeadLetterExpired {
-				r.failf("%s expired in %s and is not in %s: %+v, %+v, %+v; looked at %d, now is %d", m.body, q.name, d.name, m, q.cfg(), d.cfg(), r.lookedAt, now)
+			if !r.mayBeDroppedFrom(d, m, now) && m.dead.Reason != core.DeadLetterExpired {
+				r.failf("%s expired in %s and is not in %s: %+v, %+v, %+v; verified at %d, now is %d", m.body, q.name, d.name, m, q.cfg(), d.cfg(), r.verifiedAt, now)
 			}
 		}
 	default:
@@ -79,13 +79,13 @@ func (r *rig) missing(m *mMessage, now int64) {
 }
 
 // mayBeDroppedFrom reports whether d may already have dropped m, which moved there after the last verify.
-func (r *rig) overIn(d *mQueue, m *mMessage, now int64) bool {
+func (r *modelRun) mayBeDroppedFrom(d *mQueue, m *mMessage, now int64) bool {
 	keep := d.cfg().Retention.Milliseconds()
-	return d.cfg().Overflow == core.OverflowDropOldest || m.expires != 0 && m.expires <= now || keep > 0 && (m.sentAt+keep <= now && !d.fifo() || r.lookedAt+keep <= now)
+	return d.cfg().Overflow == core.OverflowDropOldest || m.expires != 0 && m.expires <= now || keep > 0 && (m.sentAt+keep <= now && !d.fifo() || r.verifiedAt+keep <= now)
 }
 
 // sameState compares a peeked message's delivery state with the model.
-func (r *rig) sameState(m *mMessage, p *core.Peeked, now int64) {
+func (r *modelRun) sameState(m *mMessage, p *core.Peeked, now int64) {
 	got, want := p.State, m.state
 	if !m.received {
 		if got != (core.MessageState{}) || p.InFlight {
@@ -112,13 +112,13 @@ func (r *rig) sameState(m *mMessage, p *core.Peeked, now int64) {
 }
 
 // checkStats compares Stats with the model.
-func (r *rig) checkStats() {
+func (r *modelRun) checkStats() {
 	now := r.now()
 	for _, q := range r.queues {
 		st, err := r.n.client.Stats(r.t.Context(), q.name)
 		if !q.exists {
 			if err != core.ErrNoQueue {
-				r.failf("stats of %s, which is not there: %v", q.name, err)
+				r.failf("stats of %s, which does not exist: %v", q.name, err)
 			}
 			continue
 		}
@@ -162,11 +162,11 @@ func (r *rig) checkStats() {
 }
 
 // recount compares stored data with the stored counters and the model, then audits the engine.
-func (r *rig) recount() {
-	r.look()
+func (r *modelRun) recount() {
+	r.verify()
 	time.Sleep(150 * time.Millisecond) // wait for the deferred delivery records of session leases
-	r.settleDown()
-	r.look()
+	r.quiesce()
+	r.verify()
 	refs := make(map[core.QID]uint64)
 	for _, q := range r.queues {
 		qid, err := r.n.db.QueueID(q.name)
@@ -177,7 +177,7 @@ func (r *rig) recount() {
 			r.recountQueue(q, qid, refs)
 		}
 	}
-	r.recountEpochs(refs)
+	r.recountSegments(refs)
 	r.checkTopics()
 	if err := core.Audit(r.n.engine); err != nil {
 		r.failf("engine: %v; %v", err, r.queues)
@@ -186,18 +186,18 @@ func (r *rig) recount() {
 
 // recountSegments compares segment counts with refs. A count may be higher while deleted queues await the
 // reaper.
-func (r *rig) recountEpochs(refs map[core.QID]uint64) {
+func (r *modelRun) recountSegments(refs map[core.QID]uint64) {
 	removed := false
 	err := r.n.db.Reaps(func(core.QID) bool {
 		removed = true
 		return false
 	})
-	err = errors.Join(err, r.n.db.Segments(func(epoch core.QID, v []byte) bool {
-		n, err := core.DecodeEpoch(v)
-		if err != nil || n < refs[epoch] || !removed && n > refs[epoch] {
-			r.failf("epoch %d counts %d references, there are %d: %v", epoch, n, refs[epoch], err)
+	err = errors.Join(err, r.n.db.Segments(func(segment core.QID, v []byte) bool {
+		n, err := core.DecodeSegment(v)
+		if err != nil || n < refs[segment] || !removed && n > refs[segment] {
+			r.failf("segment %d counts %d references, there are %d: %v", segment, n, refs[segment], err)
 		}
-		delete(refs, epoch)
+		delete(refs, segment)
 		return true
 	}))
 	if err != nil || len(refs) > 0 {
@@ -206,19 +206,19 @@ func (r *rig) recountEpochs(refs map[core.QID]uint64) {
 }
 
 // refers reports whether rec references a shared body, and counts the reference in refs.
-func (r *rig) refers(q *mQueue, rec []byte, refs map[core.QID]uint64) bool {
-	epoch, body, ok := core.RecordRef(rec)
+func (r *modelRun) refers(q *mQueue, rec []byte, refs map[core.QID]uint64) bool {
+	segment, body, ok := core.RecordRef(rec)
 	if !ok {
 		return false
 	}
-	refs[epoch]++
-	if v, err := r.n.db.Body(epoch, body); err != nil || v == nil {
-		r.failf("%s: body %d of epoch %d is not there: %v", q.name, body, epoch, err)
+	refs[segment]++
+	if v, err := r.n.db.Body(segment, body); err != nil || v == nil {
+		r.failf("%s: body %d of segment %d does not exist: %v", q.name, body, segment, err)
 	}
 	return true
 }
 
-func (r *rig) recountQueue(q *mQueue, qid core.QID, refs map[core.QID]uint64) {
+func (r *modelRun) recountQueue(q *mQueue, qid core.QID, refs map[core.QID]uint64) {
 	db := r.n.db
 	var st core.QueueState
 	b, err := db.QueueState(qid)
@@ -259,26 +259,26 @@ func (r *rig) recountQueue(q *mQueue, qid core.QID, refs map[core.QID]uint64) {
 		if r.refers(q, rec, refs) {
 			want.Shared++
 		}
-		_, marked := states[ref]
+		_, recorded := states[ref]
 		delete(states, ref)
 		passed := false
 		switch ref.Place.Kind {
 		case core.PlaceTail:
 			passed = ref.Seq < st.Cursor
-			if marked && ref.Seq < st.OldState {
-				r.failf("%s: a state record of %d lies below %d", q.name, ref.Seq, st.OldState)
+			if recorded && ref.Seq < st.OldState {
+				r.failf("%s: a delivery record of %d is below %d", q.name, ref.Seq, st.OldState)
 			}
 		case core.PlaceDelayed:
 			passed = ref.Place.N < st.DueCursor || ref.Place.N == st.DueCursor && ref.Seq < st.DueSeq
-			if !marked {
+			if !recorded {
 				want.Delayed++
 			}
 		default:
 			passed = ref.Seq < lanes[ref.Place]
 			counts[ref.Place]--
 		}
-		if passed && !marked {
-			r.failf("%s: the cursor has passed %v, which has no state record: %+v", q.name, ref, st)
+		if passed && !recorded {
+			r.failf("%s: the cursor has passed %v, which has no delivery record: %+v", q.name, ref, st)
 		}
 		if q.bySeq(ref.Seq) == nil {
 			r.failf("%s: storage has %v, the model has not", q.name, ref)

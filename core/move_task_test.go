@@ -16,12 +16,12 @@ func sampleMoveTask() *moveTask {
 	}
 }
 
-func TestMoveTaskIsReadAsItWasWritten(t *testing.T) {
+func TestMoveTaskRoundTrip(t *testing.T) {
 	for _, want := range []*moveTask{sampleMoveTask(), {}, {MoveTask: MoveTask{ToMove: 1 << 62, Rate: 1, SkipUnroutable: true}}} {
 		b := want.append(nil)
 		got, err := decodeMoveTask(b)
 		if err != nil || got.MoveTask != want.MoveTask || got.source != want.source || got.incarnation != want.incarnation {
-			t.Errorf("%+v reads as %+v, %v", want, got, err)
+			t.Errorf("%+v decodes as %+v, %v", want, got, err)
 		}
 		for n := range b {
 			if _, err := decodeMoveTask(b[:n]); !errors.Is(err, ErrCorrupt) {
@@ -31,7 +31,7 @@ func TestMoveTaskIsReadAsItWasWritten(t *testing.T) {
 	}
 }
 
-func TestUnknownMoveTasksAreRefused(t *testing.T) {
+func TestInvalidMoveTasksAreRejected(t *testing.T) {
 	with := func(edit func(b []byte) []byte) []byte { return edit(sampleMoveTask().append(nil)) }
 	tooFast := sampleMoveTask()
 	tooFast.Rate = MaxMoveRate + 1
@@ -40,7 +40,7 @@ func TestUnknownMoveTasksAreRefused(t *testing.T) {
 		"a newer state":   with(func(b []byte) []byte { b[1] = byte(MoveFailed) + 1; return b }),
 		"a newer failure": with(func(b []byte) []byte { b[2] = byte(MoveFailureTime) + 1; return b }),
 		"trailing bytes":  with(func(b []byte) []byte { return append(b, 0) }),
-		"rate too high":          tooFast.append(nil),
+		"rate too high":   tooFast.append(nil),
 	} {
 		if _, err := decodeMoveTask(b); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%s: %v, want ErrCorrupt", name, err)

@@ -36,7 +36,7 @@ func numbered(from, n int) []core.Message {
 	return msgs
 }
 
-func startMoveOf(t *testing.T, n *node, o core.MoveOptions) core.MoveTask {
+func mustStartMove(t *testing.T, n *node, o core.MoveOptions) core.MoveTask {
 	t.Helper()
 	task, err := n.client.StartMove(t.Context(), o)
 	if err != nil {
@@ -99,7 +99,7 @@ func startMoveCutOff(t *testing.T, n *node, o core.MoveOptions, changes int) {
 	t.Helper()
 	synctest.Wait()
 	n.gate.hold()
-	n.gate.let(changes)
+	n.gate.allow(changes)
 	client := n.client
 	go func() { _, _ = client.StartMove(context.Background(), o) }()
 	time.Sleep(time.Second)
@@ -131,13 +131,13 @@ func checkMoved(t *testing.T, n *node, total int, durable bool) {
 	}
 	for _, task := range tasks {
 		if task.State != core.MoveCompleted || task.Moved != int64(total) || moved != total {
-			t.Errorf("the task ends as %+v with %d messages moved", task, moved)
+			t.Errorf("final task state: %+v with %d messages moved", task, moved)
 		}
 	}
 }
 
 // Every message is consumed exactly once, from either the source or the destination.
-func TestMoveBesideProducersAndConsumers(t *testing.T) {
+func TestMoveWithConcurrentProducersAndConsumers(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")
 		const total = 4000
@@ -204,11 +204,11 @@ func TestMoveBesideProducersAndConsumers(t *testing.T) {
 }
 
 // A task stored as MoveCancelling is canceled after a restart instead of resuming.
-func TestACancellationHoldsThroughACrash(t *testing.T) {
+func TestMoveCancellationSurvivesCrash(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")
 		publish(t, n, numbered(0, 100)...)
-		startMoveOf(t, n, core.MoveOptions{Source: "q", Destination: "to", Rate: 1})
+		mustStartMove(t, n, core.MoveOptions{Source: "q", Destination: "to", Rate: 1})
 		time.Sleep(1500 * time.Millisecond)
 		if err := n.engine.Close(); err != nil {
 			t.Fatal(err)
@@ -232,17 +232,17 @@ func TestACancellationHoldsThroughACrash(t *testing.T) {
 		n.open()
 		time.Sleep(time.Minute)
 		if got := newestMove(t, n, "q"); got.State != core.MoveCancelled || got.Moved != 2 {
-			t.Errorf("the task ends as %+v", got)
+			t.Errorf("final task state: %+v", got)
 		}
 	})
 }
 
 // MaxMoveTime is measured from the start of the task, across restarts.
-func TestATaskEndsAfterItsTime(t *testing.T) {
+func TestMoveTaskTimesOut(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")
 		publish(t, n, numbered(0, 10)...)
-		startMoveOf(t, n, core.MoveOptions{Source: "q", Destination: "to", Rate: 1})
+		mustStartMove(t, n, core.MoveOptions{Source: "q", Destination: "to", Rate: 1})
 		time.Sleep(1500 * time.Millisecond)
 		n.engine.BlockProducers(core.ErrDiskFull) // this also pauses move tasks
 		time.Sleep(core.MaxMoveTime / 2)
@@ -258,7 +258,7 @@ func TestATaskEndsAfterItsTime(t *testing.T) {
 		time.Sleep(time.Minute)
 		got := newestMove(t, n, "q")
 		if got.State != core.MoveFailed || got.Failure != core.MoveFailureTime {
-			t.Errorf("the task ends as %+v", got)
+			t.Errorf("final task state: %+v", got)
 		}
 		seen := map[string]int{}
 		if left, moved := count(t, n, "q", seen), count(t, n, "to", seen); left == 0 || int64(moved) != got.Moved || len(seen) != 10 {
@@ -313,7 +313,7 @@ func TestAnIdleMoveTaskDoesNothing(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")
 		publish(t, n, numbered(0, 100)...)
-		startMoveOf(t, n, core.MoveOptions{Source: "q", Destination: "to", Rate: 1})
+		mustStartMove(t, n, core.MoveOptions{Source: "q", Destination: "to", Rate: 1})
 		synctest.Wait()
 		var mu sync.Mutex
 		commits := 0
@@ -330,7 +330,7 @@ func TestAnIdleMoveTaskDoesNothing(t *testing.T) {
 }
 
 // A move resets a message's ID, timestamps and counts, and keeps its body, attributes, group and expiry.
-func TestAMovedMessageIsNew(t *testing.T) {
+func TestMoveResetsMessageMetadata(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")
 		m := core.Message{
@@ -346,7 +346,7 @@ func TestAMovedMessageIsNew(t *testing.T) {
 			t.Fatal(before, err)
 		}
 		time.Sleep(time.Minute)
-		startMoveOf(t, n, core.MoveOptions{Source: "q", Destination: "to"})
+		mustStartMove(t, n, core.MoveOptions{Source: "q", Destination: "to"})
 		synctest.Wait()
 		got, err := n.client.Receive(t.Context(), "to", core.ReceiveOptions{Max: 1, Visibility: -1}, nil)
 		if err != nil || len(got) != 1 {

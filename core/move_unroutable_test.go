@@ -71,13 +71,13 @@ func readyIn(t *testing.T, n *node, queue string) []string {
 
 // With SkipUnroutable, messages without a source queue are ready again once the task ends, even after a
 // crash.
-func TestMoveLeavesStrays(t *testing.T) {
+func TestMoveSkipsUnroutableMessages(t *testing.T) {
 	for _, kind := range []core.QueueKind{core.KindStandard, core.KindFIFO} {
 		for _, crash := range []bool{false, true} {
 			t.Run(fmt.Sprintf("kind=%d/crash=%t", kind, crash), func(t *testing.T) {
 				onNode(t, new(node), func(t *testing.T, n *node) {
 					deadLetters(t, n, kind)
-					startMoveOf(t, n, core.MoveOptions{Source: "dead", SkipUnroutable: true})
+					mustStartMove(t, n, core.MoveOptions{Source: "dead", SkipUnroutable: true})
 					synctest.Wait()
 					if task := newestMove(t, n, "dead"); task.State != core.MoveCompleted || task.Moved != 2 || task.ToMove != 4 {
 						t.Errorf("the task is %+v", task)
@@ -98,10 +98,10 @@ func TestMoveLeavesStrays(t *testing.T) {
 }
 
 // Without SkipUnroutable, a task fails at the first unroutable message.
-func TestMoveEndsAtAStray(t *testing.T) {
+func TestMoveFailsOnUnroutableMessage(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		deadLetters(t, n, core.KindStandard)
-		startMoveOf(t, n, core.MoveOptions{Source: "dead"})
+		mustStartMove(t, n, core.MoveOptions{Source: "dead"})
 		synctest.Wait()
 		if task := newestMove(t, n, "dead"); task.State != core.MoveFailed || task.Failure != core.MoveFailureNoOrigin || task.Moved != 1 {
 			t.Errorf("the task is %+v", task)
@@ -110,7 +110,7 @@ func TestMoveEndsAtAStray(t *testing.T) {
 }
 
 // Skipped messages are held in memory, so too many fail the task. Skipping the same ones repeatedly does not.
-func TestManyStraysEndAMove(t *testing.T) {
+func TestMoveLimitsSkippedMessages(t *testing.T) {
 	for _, c := range []struct {
 		strays, letters, rate int
 		want                  core.MoveState
@@ -140,7 +140,7 @@ func TestManyStraysEndAMove(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			startMoveOf(t, n, core.MoveOptions{Source: "dead", Rate: c.rate, SkipUnroutable: true})
+			mustStartMove(t, n, core.MoveOptions{Source: "dead", Rate: c.rate, SkipUnroutable: true})
 			time.Sleep(time.Duration(c.letters+60) * time.Second)
 			if task := newestMove(t, n, "dead"); task.State != c.want || task.Moved < int64(c.letters) {
 				t.Errorf("%d strays: the task is %+v", c.strays, task)

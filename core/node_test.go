@@ -152,7 +152,7 @@ func (g *gate) slow(by time.Duration) {
 }
 
 // allow lets n Changes through a held gate.
-func (g *gate) let(n int) {
+func (g *gate) allow(n int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.allowed = n

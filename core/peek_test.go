@@ -10,7 +10,7 @@ import (
 )
 
 // Peek limits a page to MaxPeekBytes, for both ready and delayed messages.
-func TestPeekEndsAPageWithManyBytes(t *testing.T) {
+func TestPeekLimitsPageBytes(t *testing.T) {
 	const each = 1 << 20
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		for i := range 12 {
@@ -46,7 +46,7 @@ func TestPeekEndsAPageWithManyBytes(t *testing.T) {
 
 // Receipts from Peek delete messages in any state, even deep in the backlog. The other messages remain,
 // including after a crash.
-func TestWhatIsPeekedCanBeDeleted(t *testing.T) {
+func TestPeekedMessagesCanBeDeleted(t *testing.T) {
 	for _, kind := range []core.QueueKind{core.KindStandard, core.KindPriority} {
 		for _, crash := range []bool{false, true} {
 			t.Run(fmt.Sprintf("kind=%d/crash=%t", kind, crash), func(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 )
 
 // The age tracker keeps a bounded number of spans, and its count lags by at most one span.
-func TestAgesAreBounded(t *testing.T) {
+func TestAgeTrackerIsBounded(t *testing.T) {
 	const every, messages = 3, 400_000 // one message every 3 ms, for longer than the delay
 	delay := (15 * time.Minute).Milliseconds()
 	var a ageTracker

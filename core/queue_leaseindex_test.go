@@ -8,7 +8,7 @@ import (
 )
 
 // leaseIndex must behave like a map for both adjacent and sparse sequences.
-func TestLeaseIndexIsAMap(t *testing.T) {
+func TestLeaseIndexMatchesMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var x leaseIndex
 		want := make(map[Seq]int32)

@@ -18,7 +18,7 @@ func retain(t *testing.T, n *node, topics ...string) {
 }
 
 // RetainedAfter seeks to its start position, so paging reads each message once.
-func TestRetainedPageReadsNothingBeforeIt(t *testing.T) {
+func TestRetainedPagingSkipsEarlierTopics(t *testing.T) {
 	n, s := openCounted(t)
 	for i := range 1000 {
 		retain(t, n, fmt.Sprintf("a/%03d", i))
@@ -38,7 +38,7 @@ func TestRetainedPageReadsNothingBeforeIt(t *testing.T) {
 }
 
 // Empty topic levels are significant: "a/" differs from "a".
-func TestRetainedOfAnEmptyLevel(t *testing.T) {
+func TestRetainedTopicWithEmptyLevel(t *testing.T) {
 	n, _ := openCounted(t)
 	retain(t, n, "a", "a/", "/", "/b")
 	for filter, want := range map[string]string{

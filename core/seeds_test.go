@@ -10,14 +10,14 @@ import (
 )
 
 // runBudget limits a randomized test to a number of runs or a duration.
-type amount struct {
+type runBudget struct {
 	runs int
 	time time.Duration // if 0, runs applies
 }
 
-// amountOf returns n runs if LEASEMQ_SOAK=1, and a small fraction of n otherwise. LEASEMQ_SEEDS overrides
+// runBudgetOf returns n runs if LEASEMQ_SOAK=1, and a small fraction of n otherwise. LEASEMQ_SEEDS overrides
 // both with a number of runs or a duration, such as 1000 or 5m.
-func amountOf(t *testing.T, n int) amount {
+func runBudgetOf(t *testing.T, n int) runBudget {
 	t.Helper()
 	s := os.Getenv("LEASEMQ_SEEDS")
 	if s == "" {
@@ -28,20 +28,20 @@ func amountOf(t *testing.T, n int) amount {
 		default:
 			n /= 20
 		}
-		return amount{runs: max(n, 1)}
+		return runBudget{runs: max(n, 1)}
 	}
 	if runs, err := strconv.Atoi(s); err == nil && runs > 0 {
-		return amount{runs: runs}
+		return runBudget{runs: runs}
 	}
 	d, err := time.ParseDuration(s)
 	if err != nil || d <= 0 {
 		t.Fatalf("LEASEMQ_SEEDS is %q: want a number of runs or a time", s)
 	}
-	return amount{time: d}
+	return runBudget{time: d}
 }
 
 // seeds yields consecutive seeds, starting at 1, or at a random value for a timed budget.
-func (a amount) seeds() iter.Seq[uint64] {
+func (a runBudget) seeds() iter.Seq[uint64] {
 	first := uint64(1)
 	if a.time > 0 {
 		first = rand.Uint64N(1 << 40)

@@ -28,26 +28,26 @@ func parse(t testing.TB, text string) *selector.Selector {
 }
 
 // countingStore is a Store that counts reads.
-type readsCounted struct {
+type countingStore struct {
 	core.Store
 	walked, read, records atomic.Int64
 }
 
-func (s *readsCounted) Records(prefix, after string, visit func(name string, value []byte) bool) error {
+func (s *countingStore) Records(prefix, after string, visit func(name string, value []byte) bool) error {
 	return s.Store.Records(prefix, after, func(name string, value []byte) bool {
 		s.records.Add(1)
 		return visit(name, value)
 	})
 }
 
-func (s *readsCounted) Messages(q core.QID, lane core.Place, from, to core.Seq, visit func(core.Seq, []byte) bool) error {
+func (s *countingStore) Messages(q core.QID, lane core.Place, from, to core.Seq, visit func(core.Seq, []byte) bool) error {
 	return s.Store.Messages(q, lane, from, to, func(seq core.Seq, rec []byte) bool {
 		s.walked.Add(1)
 		return visit(seq, rec)
 	})
 }
 
-func (s *readsCounted) Message(r core.Ref) ([]byte, error) {
+func (s *countingStore) Message(r core.Ref) ([]byte, error) {
 	s.read.Add(1)
 	return s.Store.Message(r)
 }
@@ -74,9 +74,9 @@ func sendAll(t testing.TB, c *core.Client, queue string, msgs ...core.Message) {
 }
 
 // openCounted opens a node with a countingStore and a queue named "q".
-func openCounted(t *testing.T) (*node, *readsCounted) {
+func openCounted(t *testing.T) (*node, *countingStore) {
 	t.Helper()
-	s := new(readsCounted)
+	s := new(countingStore)
 	n := &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) { s.Store, o.Store = o.Store, s }}
 	n.open()
 	t.Cleanup(n.close)
@@ -100,7 +100,7 @@ func receiveOne(t testing.TB, c *core.Client, o core.ReceiveOptions) string {
 }
 
 // A selector scans a large non-matching backlog only once.
-func TestSelectorLooksAtNothingTwice(t *testing.T) {
+func TestSelectorScansBacklogOnce(t *testing.T) {
 	const backlog = 20_000
 	n, s := openCounted(t)
 	sendAll(t, n.client, "q", colored(backlog, "red")...)
@@ -135,7 +135,7 @@ func TestSelectorLooksAtNothingTwice(t *testing.T) {
 }
 
 // The test counts wake-ups through Alive, which is called on each one.
-func TestSelectorIsWokenByMatchesAlone(t *testing.T) {
+func TestSelectorWakesOnlyForMatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewMem()}
 		n.open()
@@ -218,7 +218,7 @@ func TestSelectorsInUseAreBounded(t *testing.T) {
 		}
 		// Idle selectors expire.
 		time.Sleep(10 * time.Minute)
-		if got := core.Views(n.engine); got != 0 {
+		if got := core.SelectorCursors(n.engine); got != 0 {
 			t.Errorf("%d selectors are kept", got)
 		}
 	})
@@ -266,7 +266,7 @@ func TestSelectorsSeeHeaders(t *testing.T) {
 }
 
 // Each message wakes the waiter whose selector matches it, whether or not that selector tests for equality.
-func TestEachSelectorGetsItsValue(t *testing.T) {
+func TestMessageWakesMatchingSelector(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, _ := openCounted(t)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -381,7 +381,7 @@ func BenchmarkSelectiveReceive(b *testing.B) {
 
 // BenchmarkSendDuringSelectorScan reports the maximum send latency while a new selector scans the heads of
 // 100,000 non-matching groups.
-func BenchmarkSendBesideSelector(b *testing.B) {
+func BenchmarkSendDuringSelectorScan(b *testing.B) {
 	c := openBench(b, storage.Options{Memory: true})
 	if _, _, err := c.Declare(b.Context(), "q", core.DefaultQueueConfig(core.KindFIFO)); err != nil {
 		b.Fatal(err)

@@ -8,7 +8,7 @@ import (
 )
 
 // Backlogs returns the same counts for loaded and unloaded queues.
-func TestBacklogsTellOfQueuesThatAreNotLoaded(t *testing.T) {
+func TestBacklogsIncludeUnloadedQueues(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "a", "b", "c")
 		publish(t, n, numbered(0, 3)...) // publishes to "q"
@@ -16,9 +16,9 @@ func TestBacklogsTellOfQueuesThatAreNotLoaded(t *testing.T) {
 			t.Fatal(err)
 		}
 		all := []core.Backlog{{Name: "a"}, {Name: "b", Messages: 2, Arrived: 2}, {Name: "c"}, {Name: "q", Messages: 3, Arrived: 3}}
-		want := func(when, after string, most int, want []core.Backlog) {
+		want := func(when, after string, limit int, want []core.Backlog) {
 			t.Helper()
-			if got, err := n.client.Backlogs(t.Context(), after, most); err != nil || !slices.Equal(got, want) {
+			if got, err := n.client.Backlogs(t.Context(), after, limit); err != nil || !slices.Equal(got, want) {
 				t.Errorf("%s: %v, %v, want %v", when, got, err, want)
 			}
 		}
@@ -34,7 +34,7 @@ func TestBacklogsTellOfQueuesThatAreNotLoaded(t *testing.T) {
 }
 
 // Arrived counts every enqueued message and survives purges and restarts.
-func TestArrivedCountsWhatCameIn(t *testing.T) {
+func TestArrivedCountsEnqueuedMessages(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		want := func(when string, want uint64) {
 			t.Helper()
@@ -67,9 +67,9 @@ func TestDeadLetterQueuesAreListed(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		want := func(after string, most int, want ...string) {
+		want := func(after string, limit int, want ...string) {
 			t.Helper()
-			if got, err := n.client.DeadLetterQueues(t.Context(), after, most); err != nil || !slices.Equal(got, want) {
+			if got, err := n.client.DeadLetterQueues(t.Context(), after, limit); err != nil || !slices.Equal(got, want) {
 				t.Errorf("after %q: %q, %v, want %q", after, got, err, want)
 			}
 		}

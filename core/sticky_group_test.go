@@ -18,7 +18,7 @@ import (
 )
 
 // groupFixture is a node with one standard queue, for sticky group tests.
-type grouped struct {
+type groupFixture struct {
 	t *testing.T
 	n *node
 }
@@ -29,7 +29,7 @@ type member struct {
 	owner *core.Owner
 }
 
-func withGroups(t *testing.T, do func(g *grouped)) {
+func withGroups(t *testing.T, do func(g *groupFixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewMem()}
@@ -38,7 +38,7 @@ func withGroups(t *testing.T, do func(g *grouped)) {
 		if _, _, err := n.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
 			t.Fatal(err)
 		}
-		g := &grouped{t: t, n: n}
+		g := &groupFixture{t: t, n: n}
 		do(g)
 		synctest.Wait()
 		if err := core.Audit(n.engine); err != nil {
@@ -47,12 +47,12 @@ func withGroups(t *testing.T, do func(g *grouped)) {
 	})
 }
 
-func (g *grouped) member() *member {
+func (g *groupFixture) member() *member {
 	return &member{Consumer: g.n.client.NewConsumer(), owner: g.n.client.NewOwner()}
 }
 
 // send publishes the bodies. A body of the form "group number" is sent in that group.
-func (g *grouped) send(bodies ...string) {
+func (g *groupFixture) send(bodies ...string) {
 	g.t.Helper()
 	var batch []core.Message
 	for _, b := range bodies {
@@ -68,9 +68,9 @@ func (g *grouped) send(bodies ...string) {
 }
 
 // take receives as m, or without a consumer if m is nil.
-func (g *grouped) take(m *member, most int) []core.Delivery {
+func (g *groupFixture) take(m *member, limit int) []core.Delivery {
 	g.t.Helper()
-	o := core.ReceiveOptions{Max: most, Visibility: time.Hour}
+	o := core.ReceiveOptions{Max: limit, Visibility: time.Hour}
 	if m != nil {
 		o.Owner, o.Consumer = m.owner, m.Consumer
 	}
@@ -81,7 +81,7 @@ func (g *grouped) take(m *member, most int) []core.Delivery {
 	return got
 }
 
-func (g *grouped) settle(got []core.Delivery, action core.SettleAction) {
+func (g *groupFixture) settle(got []core.Delivery, action core.SettleAction) {
 	g.t.Helper()
 	batch := make([]core.Settlement, len(got))
 	for i := range got {
@@ -101,7 +101,7 @@ func bodyList(got []core.Delivery) string {
 	return strings.Join(all, ", ")
 }
 
-func (g *grouped) expect(got []core.Delivery, want string) []core.Delivery {
+func (g *groupFixture) expect(got []core.Delivery, want string) []core.Delivery {
 	g.t.Helper()
 	if bodyList(got) != want {
 		g.t.Errorf("got %q, want %q", bodyList(got), want)
@@ -112,7 +112,7 @@ func (g *grouped) expect(got []core.Delivery, want string) []core.Delivery {
 // The consumer that receives a group's first message keeps the group until it closes, even if the group
 // becomes empty in between.
 func TestAGroupStaysWithItsConsumer(t *testing.T) {
-	withGroups(t, func(g *grouped) {
+	withGroups(t, func(g *groupFixture) {
 		one, two := g.member(), g.member()
 		g.expect(g.take(one, 10), "")
 		g.expect(g.take(two, 10), "")
@@ -152,7 +152,7 @@ func TestAGroupStaysWithItsConsumer(t *testing.T) {
 
 // A receive without a consumer ignores sticky assignments and serves groups round-robin.
 func TestReceivesWithoutAConsumerTakeFromAllGroups(t *testing.T) {
-	withGroups(t, func(g *grouped) {
+	withGroups(t, func(g *groupFixture) {
 		one := g.member()
 		g.send("a 1", "b 1", "a 2", "b 2", "plain", "a 3")
 		g.expect(g.take(one, 2), "a 1, b 1")
@@ -164,7 +164,7 @@ func TestReceivesWithoutAConsumerTakeFromAllGroups(t *testing.T) {
 
 // A receive claims only its share of the unassigned groups, leaving some for other consumers.
 func TestGroupsAreShared(t *testing.T) {
-	withGroups(t, func(g *grouped) {
+	withGroups(t, func(g *groupFixture) {
 		members := []*member{g.member(), g.member(), g.member()}
 		for _, m := range members {
 			g.take(m, 1)
@@ -181,8 +181,8 @@ func TestGroupsAreShared(t *testing.T) {
 }
 
 // CloseGroup releases a single group to other consumers.
-func TestAClosedGroupIsFree(t *testing.T) {
-	withGroups(t, func(g *grouped) {
+func TestCloseGroupReleasesGroup(t *testing.T) {
+	withGroups(t, func(g *groupFixture) {
 		one, two := g.member(), g.member()
 		g.take(two, 1)
 		g.send("a 1", "b 1")
@@ -202,8 +202,8 @@ func TestAClosedGroupIsFree(t *testing.T) {
 }
 
 // After Stick(false), a consumer releases its groups and receives from any group.
-func TestALooseConsumerHasNoGroups(t *testing.T) {
-	withGroups(t, func(g *grouped) {
+func TestNonStickyConsumerOwnsNoGroups(t *testing.T) {
+	withGroups(t, func(g *groupFixture) {
 		one, two := g.member(), g.member()
 		g.take(two, 1)
 		g.send("a 1", "a 2", "b 1")
@@ -221,7 +221,7 @@ func TestALooseConsumerHasNoGroups(t *testing.T) {
 
 // A waiting consumer is woken for messages in its own groups and in unassigned ones.
 func TestWaitingConsumersAreWoken(t *testing.T) {
-	withGroups(t, func(g *grouped) {
+	withGroups(t, func(g *groupFixture) {
 		t := g.t
 		waits := func(m *member) func() string {
 			var got []core.Delivery
@@ -273,14 +273,14 @@ func TestWaitingConsumersAreWoken(t *testing.T) {
 }
 
 // Every way of releasing a group wakes other waiting consumers.
-func TestAGroupThatIsFreeWakesOthers(t *testing.T) {
+func TestReleasedGroupWakesConsumers(t *testing.T) {
 	for name, leave := range map[string]func(one *member, r core.Receipt){
-		"closed": func(one *member, r core.Receipt) { one.CloseGroup(r) },
-		"gone":   func(one *member, _ core.Receipt) { one.Close() },
-		"loose":  func(one *member, _ core.Receipt) { one.Stick(false) },
+		"closed":     func(one *member, r core.Receipt) { one.CloseGroup(r) },
+		"gone":       func(one *member, _ core.Receipt) { one.Close() },
+		"non-sticky": func(one *member, _ core.Receipt) { one.Stick(false) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			withGroups(t, func(g *grouped) {
+			withGroups(t, func(g *groupFixture) {
 				one, two := g.member(), g.member()
 				g.send("a 1", "a 2")
 				got := g.take(one, 1)
@@ -308,8 +308,8 @@ func TestAGroupThatIsFreeWakesOthers(t *testing.T) {
 }
 
 // A repeatedly redelivered message blocks its own group and no other.
-func TestAGroupIsInOrderHoweverOftenItComesBack(t *testing.T) {
-	withGroups(t, func(g *grouped) {
+func TestRedeliveryPreservesGroupOrder(t *testing.T) {
+	withGroups(t, func(g *groupFixture) {
 		one := g.member()
 		g.send("a 1", "a 2", "b 1", "b 2")
 		for range 10 {
@@ -324,7 +324,7 @@ func TestAGroupIsInOrderHoweverOftenItComesBack(t *testing.T) {
 
 // Only the most recent assignments of empty groups are kept.
 func TestGroupsInMemoryAreBounded(t *testing.T) {
-	withGroups(t, func(g *grouped) {
+	withGroups(t, func(g *groupFixture) {
 		one := g.member()
 		g.take(one, 1)
 		for i := range 100 {
@@ -349,8 +349,8 @@ func TestGroupsInMemoryAreBounded(t *testing.T) {
 }
 
 // consumerPool runs many short-lived consumers on a queue with message groups.
-type crew struct {
-	*grouped
+type consumerPool struct {
+	*groupFixture
 	plain bool // some workers receive without a consumer
 	want  int
 	ctx   context.Context
@@ -362,8 +362,8 @@ type crew struct {
 }
 
 // A consumer keeps its group if it receives again while it is being removed from the queue.
-func TestConsumerIsBackBeforeItHasLeft(t *testing.T) {
-	withGroups(t, func(g *grouped) {
+func TestConsumerRejoinsDuringRemoval(t *testing.T) {
+	withGroups(t, func(g *groupFixture) {
 		g.send("a 1", "a 2", "a 3")
 		m, other := g.member(), g.member()
 		first := g.take(m, 1)
@@ -384,23 +384,23 @@ func TestConsumerIsBackBeforeItHasLeft(t *testing.T) {
 
 // Consumers randomly receive, settle, release, disconnect and toggle stickiness. Each group must be delivered
 // in order to one consumer at a time, each message deleted once, and no wake-up lost.
-func TestConsumersComeAndGo(t *testing.T) {
-	for name, plain := range map[string]bool{"consumers alone": false, "beside others": true} {
+func TestConsumerChurn(t *testing.T) {
+	for name, plain := range map[string]bool{"sticky only": false, "with plain receivers": true} {
 		t.Run(name, func(t *testing.T) {
-			withGroups(t, func(g *grouped) {
+			withGroups(t, func(g *groupFixture) {
 				t := g.t
-				c := &crew{grouped: g, plain: plain, want: 12 * 100, deleted: make(map[string]bool), held: make(map[string]map[int]*member)}
+				c := &consumerPool{groupFixture: g, plain: plain, want: 12 * 100, deleted: make(map[string]bool), held: make(map[string]map[int]*member)}
 				c.ctx, c.done = context.WithCancel(t.Context())
 				began := time.Now()
 				var wg sync.WaitGroup
 				for i := range 12 {
-					wg.Go(func() { c.sends(fmt.Sprint("g", i), rand.New(rand.NewPCG(uint64(i), 5))) })
+					wg.Go(func() { c.runProducer(fmt.Sprint("g", i), rand.New(rand.NewPCG(uint64(i), 5))) })
 				}
 				for i := range 8 {
 					wg.Go(func() {
 						rng := rand.New(rand.NewPCG(uint64(i), 4))
 						for c.ctx.Err() == nil {
-							c.works(rng, plain && i < 3)
+							c.runConsumer(rng, plain && i < 3)
 						}
 					})
 				}
@@ -416,7 +416,7 @@ func TestConsumersComeAndGo(t *testing.T) {
 	}
 }
 
-func (c *crew) sends(group string, rng *rand.Rand) {
+func (c *consumerPool) runProducer(group string, rng *rand.Rand) {
 	for i := 0; i < 100; {
 		var batch []string
 		for range min(1+rng.IntN(5), 100-i) {
@@ -429,7 +429,7 @@ func (c *crew) sends(group string, rng *rand.Rand) {
 }
 
 // runConsumer runs one consumer from creation to close.
-func (c *crew) works(rng *rand.Rand, plain bool) {
+func (c *consumerPool) runConsumer(rng *rand.Rand, plain bool) {
 	m := c.member()
 	o := core.ReceiveOptions{Owner: m.owner, Consumer: m.Consumer}
 	if plain {
@@ -438,11 +438,11 @@ func (c *crew) works(rng *rand.Rand, plain bool) {
 	var open []core.Delivery
 	for range 1 + rng.IntN(40) {
 		o.Max, o.Wait = 1+rng.IntN(10), time.Duration(rng.IntN(2))*time.Hour
-		patience := time.Duration(1+rng.IntN(200)) * time.Millisecond
+		timeout := time.Duration(1+rng.IntN(200)) * time.Millisecond
 		if len(open) == 0 && rng.IntN(8) > 0 {
-			patience = time.Hour // a long wait is safe because this consumer holds no messages
+			timeout = time.Hour // a long wait is safe because this consumer holds no messages
 		}
-		ctx, cancel := context.WithTimeout(c.ctx, patience)
+		ctx, cancel := context.WithTimeout(c.ctx, timeout)
 		if c.plain && rng.IntN(4) == 0 {
 			stick := rng.IntN(2) == 0
 			time.AfterFunc(time.Duration(rng.IntN(20))*time.Millisecond, func() { m.Stick(stick) })
@@ -454,11 +454,11 @@ func (c *crew) works(rng *rand.Rand, plain bool) {
 			return
 		}
 		for i := range got {
-			c.given(m, &got[i])
+			c.checkDelivery(m, &got[i])
 		}
 		open = append(open, got...)
 		for len(open) > 0 && rng.IntN(4) > 0 {
-			c.settles(rng, &open[0])
+			c.settleRandomly(rng, &open[0])
 			open = open[1:]
 		}
 	}
@@ -478,7 +478,7 @@ func (c *crew) works(rng *rand.Rand, plain bool) {
 	m.Close()
 }
 
-func (c *crew) number(d *core.Delivery) (group string, n int) {
+func (c *consumerPool) number(d *core.Delivery) (group string, n int) {
 	if _, err := fmt.Sscanf(string(d.Body), "%s %d", &group, &n); err != nil {
 		c.t.Error(err)
 	}
@@ -486,18 +486,18 @@ func (c *crew) number(d *core.Delivery) (group string, n int) {
 }
 
 // checkDelivery checks that a delivery is exclusive and in order.
-func (c *crew) given(m *member, d *core.Delivery) {
+func (c *consumerPool) checkDelivery(m *member, d *core.Delivery) {
 	group, n := c.number(d)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.deleted[string(d.Body)] {
-		c.t.Errorf("%q was deleted and is given again", d.Body)
+		c.t.Errorf("%q was deleted and is delivered again", d.Body)
 	}
 	if c.held[group] == nil {
 		c.held[group] = make(map[int]*member)
 	}
 	if other := c.held[group][n]; other != nil {
-		c.t.Errorf("%q is given twice", d.Body)
+		c.t.Errorf("%q is delivered twice", d.Body)
 	}
 	c.held[group][n] = m
 	if c.plain {
@@ -510,12 +510,12 @@ func (c *crew) given(m *member, d *core.Delivery) {
 	}
 	for k := range n {
 		if c.held[group][k] == nil && !c.deleted[fmt.Sprintf("%s %d", group, k)] {
-			c.t.Errorf("%q is given before %d of its group", d.Body, k)
+			c.t.Errorf("%q is delivered before %d of its group", d.Body, k)
 		}
 	}
 }
 
-func (c *crew) settles(rng *rand.Rand, d *core.Delivery) {
+func (c *consumerPool) settleRandomly(rng *rand.Rand, d *core.Delivery) {
 	group, n := c.number(d)
 	c.mu.Lock()
 	defer c.mu.Unlock()

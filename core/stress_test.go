@@ -150,7 +150,7 @@ func (s *stress) receive(i int, rng *rand.Rand) {
 		for i := range got {
 			s.mu.Lock()
 			if n, ok := s.deleted[string(got[i].Body)]; ok && n < before {
-				s.t.Errorf("%q was deleted and is given again", got[i].Body)
+				s.t.Errorf("%q was deleted and is delivered again", got[i].Body)
 			}
 			s.mu.Unlock()
 			kept = s.settle(rng, &got[i], kept || !s.fifo) && kept
@@ -182,7 +182,7 @@ func (s *stress) settle(rng *rand.Rand, d *core.Delivery, kept bool) bool {
 	if errs[0] != nil || x.Action != core.SettleDelete {
 		return false // requeued, or the session has ended
 	}
-	if owned := d.State.Flags&change.StateSession != 0; owned && s.given(d) {
+	if owned := d.State.Flags&change.StateSession != 0; owned && s.stillStored(d) {
 		return false
 	}
 	if _, ok := s.deleted[body]; ok {
@@ -203,7 +203,7 @@ func (s *stress) settle(rng *rand.Rand, d *core.Delivery, kept bool) bool {
 }
 
 // stillStored reports whether a message survived its delete, which happens if it was redelivered first.
-func (s *stress) given(d *core.Delivery) bool {
+func (s *stress) stillStored(d *core.Delivery) bool {
 	var pos core.PeekPos
 	for {
 		got, next, err := s.n.client.Peek(s.t.Context(), s.name, pos, 100)
@@ -224,10 +224,10 @@ func (s *stress) given(d *core.Delivery) bool {
 }
 
 // Declaring, purging and deleting queues that are in use must not panic, hang or leak.
-func TestQueuesComeAndGo(t *testing.T) {
+func TestQueueChurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) { o.WindowBytes = 200 }}
-		n.opened = func(e *core.Engine) { core.SetReturnedMax(e, 2) }
+		n.opened = func(e *core.Engine) { core.SetMaxReturned(e, 2) }
 		n.open()
 		var wg sync.WaitGroup
 		for i := range 8 {
@@ -235,7 +235,7 @@ func TestQueuesComeAndGo(t *testing.T) {
 				rng := rand.New(rand.NewPCG(uint64(i), 3))
 				owner := n.client.NewOwner()
 				for range 150 {
-					if err := comeAndGo(t.Context(), n.client, rng, owner); err != nil && !errors.Is(err, core.ErrNoQueue) {
+					if err := randomQueueOp(t.Context(), n.client, rng, owner); err != nil && !errors.Is(err, core.ErrNoQueue) {
 						t.Error(err)
 						return
 					}
@@ -272,7 +272,7 @@ func TestQueuesComeAndGo(t *testing.T) {
 }
 
 // randomQueueOp performs a random operation on a queue that may not exist.
-func comeAndGo(ctx context.Context, c *core.Client, rng *rand.Rand, owner *core.Owner) error {
+func randomQueueOp(ctx context.Context, c *core.Client, rng *rand.Rand, owner *core.Owner) error {
 	name := []string{"standard", "fifo", "priority"}[rng.IntN(3)]
 	switch n := rng.IntN(100); {
 	case n < 10:

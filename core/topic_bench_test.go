@@ -45,7 +45,7 @@ func BenchmarkFanOut(b *testing.B) {
 }
 
 // BenchmarkFanOutLatency measures sequential publishes to a topic with 1,000 bound queues.
-func BenchmarkFanOutAnswer(b *testing.B) {
+func BenchmarkFanOutLatency(b *testing.B) {
 	const queues = 1000
 	c := openBench(b, storage.Options{})
 	bindMany(b, c, queues)

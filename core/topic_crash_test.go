@@ -25,18 +25,18 @@ import (
 // must be in all of its queues or none, and in all if it was acknowledged. Queues keep publish order, and
 // each topic retains the last surviving retained message.
 func TestFanOutIsAllOrNothing(t *testing.T) {
-	for seed := range amountOf(t, 40).seeds() {
+	for seed := range runBudgetOf(t, 40).seeds() {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { newFanWorld(t, seed).run() })
+			synctest.Test(t, func(t *testing.T) { newFanOutDriver(t, seed).run() })
 		})
 	}
 }
 
 // fanOutDriver holds one run, with a fixed set of topics and queues.
-type fanWorld struct {
+type fanOutDriver struct {
 	t       *testing.T
 	rng     *rand.Rand
-	pace    *pace
+	latency *latency
 	fs      *vfs.MemFS
 	db      *storage.DB
 	engine  *core.Engine
@@ -48,31 +48,31 @@ type fanWorld struct {
 
 // fanSent records a publish. Its body starts with its index.
 type fanSent struct {
-	topic    string
-	also     string // a queue that the same transaction sends to
-	retain   bool
-	answered atomic.Bool
-	deleted  []string // queues that it was deleted from
+	topic   string
+	also    string // a queue that the same transaction sends to
+	retain  bool
+	acked   atomic.Bool
+	deleted []string // queues that it was deleted from
 }
 
 // fanQueues returns the topic filters of each queue.
 func fanQueues() map[string][]string {
 	return map[string][]string{
 		"all": {"#"}, "some": {"t/0", "t/1"}, "plus": {"+/0", "t/+"}, "fifo": {"t/0", "t/2"}, "priority": {"t/#"}, "plain": nil,
-		"door": nil, "gate": nil,
+		"to-topic": nil, "to-queue": nil,
 	}
 }
 
 // fanRoutes returns the routes of the queues that only forward messages.
 func fanRoutes() map[string]core.Routes {
 	return map[string]core.Routes{
-		"door": {CopyTo: []string{"plain"}, PublishTopic: "{a}/{b}"}, "gate": {CopyTo: []string{"plain"}, MoveTo: "some"},
+		"to-topic": {CopyTo: []string{"plain"}, PublishTopic: "{a}/{b}"}, "to-queue": {CopyTo: []string{"plain"}, MoveTo: "some"},
 	}
 }
 
-func newFanWorld(t *testing.T, seed uint64) *fanWorld {
-	w := &fanWorld{t: t, rng: rand.New(rand.NewPCG(seed, 9)), fs: vfs.NewCrashableMem()}
-	w.pace = &pace{rng: rand.New(rand.NewPCG(seed, 1)), max: pick(w.rng, time.Millisecond, 4*time.Millisecond, 30*time.Millisecond)}
+func newFanOutDriver(t *testing.T, seed uint64) *fanOutDriver {
+	w := &fanOutDriver{t: t, rng: rand.New(rand.NewPCG(seed, 9)), fs: vfs.NewCrashableMem()}
+	w.latency = &latency{rng: rand.New(rand.NewPCG(seed, 1)), max: pick(w.rng, time.Millisecond, 4*time.Millisecond, 30*time.Millisecond)}
 	w.open()
 	for name, filters := range fanQueues() {
 		cfg := core.DefaultQueueConfig(map[string]core.QueueKind{"fifo": core.KindFIFO, "priority": core.KindPriority}[name])
@@ -90,11 +90,11 @@ func newFanWorld(t *testing.T, seed uint64) *fanWorld {
 	return w
 }
 
-func (w *fanWorld) open() {
+func (w *fanOutDriver) open() {
 	quiet := slog.New(slog.NewTextHandler(io.Discard, nil))
-	w.pace.hurried(func() {
+	w.latency.withoutDelay(func() {
 		db, boot, err := storage.Open(storage.Options{
-			Dir: "data", FS: &slowFS{FS: w.fs, delay: w.pace.delay}, Logger: quiet,
+			Dir: "data", FS: &slowFS{FS: w.fs, delay: w.latency.delay}, Logger: quiet,
 			Profile: storage.Profile{MemTableBytes: 64 << 10, CacheBytes: 1 << 20},
 		})
 		if err != nil {
@@ -111,7 +111,7 @@ func (w *fanWorld) open() {
 }
 
 // openMemory binds a memory queue to all topics. It must not survive a crash.
-func (w *fanWorld) openMemory() {
+func (w *fanOutDriver) openMemory() {
 	cfg := core.QueueConfig{Kind: core.KindMemory, MaxMessages: 5, Overflow: core.OverflowDropOldest}
 	if _, err := w.client.DeclareMemory("memory", cfg, w.owner, nil); err != nil {
 		w.t.Fatal(err)
@@ -121,19 +121,19 @@ func (w *fanWorld) openMemory() {
 	}
 }
 
-func (w *fanWorld) stop() {
+func (w *fanOutDriver) stop() {
 	if err := w.engine.Close(); err != nil {
 		w.t.Errorf("close engine: %v", err)
 	}
 	synctest.Wait()
-	w.pace.hurried(func() {
+	w.latency.withoutDelay(func() {
 		if err := w.db.Close(); err != nil {
 			w.t.Errorf("close storage: %v", err)
 		}
 	})
 }
 
-func (w *fanWorld) run() {
+func (w *fanOutDriver) run() {
 	for range 300 {
 		switch n := w.rng.IntN(100); {
 		case n < 3:
@@ -156,49 +156,49 @@ func (w *fanWorld) run() {
 }
 
 // publish sends the next numbered message, usually asynchronously.
-func (w *fanWorld) publish() {
+func (w *fanOutDriver) publish() {
 	n := len(w.sent)
 	s := &fanSent{topic: pick(w.rng, "t/0", "t/1", "t/2", "u/0"), retain: w.rng.IntN(3) == 0}
 	w.sent = append(w.sent, s)
 	m := core.Message{Body: fmt.Appendf(nil, "%d %s", n, make([]byte, pick(w.rng, 0, 100, 1000, 5000))), Delay: -1, Priority: 4}
 	p := core.TopicPublish{Topic: s.topic, Messages: []core.Message{m}, Retain: s.retain}
 	w.pending++
-	answer := func(err error) {
+	ack := func(err error) {
 		if !errors.Is(err, core.ErrStopped) {
-			s.answered.Store(err == nil)
+			s.acked.Store(err == nil)
 		}
 	}
 	switch w.rng.IntN(10) {
 	case 0:
 		_, err := w.client.PublishTopic(context.Background(), p, nil)
-		answer(err)
+		ack(err)
 	case 2:
 		s.also, s.retain = "plain", false
 		a, b, _ := strings.Cut(s.topic, "/")
 		m.Attributes = []core.Attribute{{Name: "a", Value: []byte(a)}, {Name: "b", Value: []byte(b)}}
-		w.send("door", m, answer)
+		w.send("to-topic", m, ack)
 	case 3:
 		s.topic, s.also, s.retain = "", "plain", false
-		w.send("gate", m, answer)
+		w.send("to-queue", m, ack)
 	case 1:
 		s.also = "plain"
 		tx := w.client.Begin()
 		if err := errors.Join(tx.PublishTopic(p), tx.Publish("plain", m)); err != nil {
 			w.t.Fatal(err)
 		}
-		if err := tx.CommitAsync(func(_ []core.Published, err error) { answer(err) }); err != nil {
+		if err := tx.CommitAsync(func(_ []core.Published, err error) { ack(err) }); err != nil {
 			w.t.Fatal(err)
 		}
 	default:
-		if err := w.client.PublishTopicAsync(p, func(_ []core.TopicResult, err error) { answer(err) }); err != nil {
+		if err := w.client.PublishTopicAsync(p, func(_ []core.TopicResult, err error) { ack(err) }); err != nil {
 			w.t.Fatal(err)
 		}
 	}
 }
 
 // send sends to a queue with routes, sometimes in a transaction.
-func (w *fanWorld) send(queue string, m core.Message, answer func(error)) {
-	done := func(_ []core.Published, err error) { answer(err) }
+func (w *fanOutDriver) send(queue string, m core.Message, ack func(error)) {
+	done := func(_ []core.Published, err error) { ack(err) }
 	if w.rng.IntN(2) == 0 {
 		if err := w.client.PublishAsync(queue, []core.Message{m}, done); err != nil {
 			w.t.Fatal(err)
@@ -212,7 +212,7 @@ func (w *fanWorld) send(queue string, m core.Message, answer func(error)) {
 }
 
 // consume deletes some messages from a random queue.
-func (w *fanWorld) consume() {
+func (w *fanOutDriver) consume() {
 	name := pick(w.rng, "all", "some", "plus", "fifo", "priority", "plain", "memory")
 	got, err := w.client.Receive(w.t.Context(), name, core.ReceiveOptions{Max: 1 + w.rng.IntN(5), Visibility: time.Minute}, nil)
 	if err != nil {
@@ -240,19 +240,19 @@ func number(t *testing.T, m *core.Stored) int {
 }
 
 // crash simulates a power failure and reopens the node.
-func (w *fanWorld) crash() {
+func (w *fanOutDriver) crash() {
 	cfg := vfs.CrashCloneCfg{UnsyncedDataPercent: pick(w.rng, 0, 30, 70, 100)}
 	if cfg.UnsyncedDataPercent > 0 {
 		cfg.RNG = rand.New(rand.NewPCG(w.rng.Uint64(), 2))
 	}
-	answered := make([]bool, len(w.sent))
+	acked := make([]bool, len(w.sent))
 	for i, s := range w.sent {
-		answered[i] = s.answered.Load()
+		acked[i] = s.acked.Load()
 	}
 	clone := w.fs.CrashClone(cfg)
 	w.stop()
 	for i, s := range w.sent {
-		s.answered.Store(answered[i]) // ignore acknowledgements after the crash point
+		s.acked.Store(acked[i]) // ignore acknowledgements after the crash point
 	}
 	w.fs = clone
 	w.open()
@@ -261,7 +261,7 @@ func (w *fanWorld) crash() {
 }
 
 // check compares the queues with the publishes, and treats surviving publishes as acknowledged from then on.
-func (w *fanWorld) check() {
+func (w *fanOutDriver) check() {
 	found := make([][]string, len(w.sent))
 	for name := range fanQueues() {
 		last := -1
@@ -288,17 +288,17 @@ func (w *fanWorld) check() {
 	kept := map[string]int{}
 	for n, s := range w.sent {
 		want := s.deleted
-		if s.answered.Load() || len(found[n]) > 0 {
+		if s.acked.Load() || len(found[n]) > 0 {
 			want = slices.Clone(s.queues())
-			s.answered.Store(true)
+			s.acked.Store(true)
 		}
 		want = slices.DeleteFunc(slices.Clone(want), func(q string) bool { return slices.Contains(s.deleted, q) })
 		slices.Sort(want)
 		slices.Sort(found[n])
 		if !slices.Equal(found[n], want) {
-			w.t.Errorf("publish %d to %s is in %v, want %v (answered %t)", n, s.topic, found[n], want, s.answered.Load())
+			w.t.Errorf("publish %d to %s is in %v, want %v (acknowledged %t)", n, s.topic, found[n], want, s.acked.Load())
 		}
-		if s.retain && s.answered.Load() {
+		if s.retain && s.acked.Load() {
 			kept[s.topic] = n
 		}
 	}

@@ -45,7 +45,7 @@ func declare(c *call) string {
 	if err == nil && !created {
 		return "exists"
 	}
-	return fault(err)
+	return errorText(err)
 }
 
 // configure applies the call's queue settings to cfg.
@@ -98,29 +98,29 @@ func configure(c *call) string {
 		c.configure(cfg)
 		return nil
 	})
-	return fault(err)
+	return errorText(err)
 }
 
-func drop(c *call) string  { return fault(c.s.n.client.Delete(c.ctx, c.arg(0))) }
-func purge(c *call) string { return fault(c.s.n.client.Purge(c.ctx, c.arg(0))) }
+func drop(c *call) string  { return errorText(c.s.n.client.Delete(c.ctx, c.arg(0))) }
+func purge(c *call) string { return errorText(c.s.n.client.Purge(c.ctx, c.arg(0))) }
 
 func queues(c *call) string {
 	prefix, _ := c.take("prefix")
 	after, _ := c.take("after")
 	names, err := c.s.n.client.Queues(c.ctx, prefix, after, c.number("max", 100))
-	return strings.Join(names, " ") + fault(err)
+	return strings.Join(names, " ") + errorText(err)
 }
 
 func sources(c *call) string {
 	after, _ := c.take("after")
 	names, err := c.s.n.client.Sources(c.ctx, c.arg(0), after, c.number("max", 100))
-	return strings.Join(names, " ") + fault(err)
+	return strings.Join(names, " ") + errorText(err)
 }
 
 func describe(c *call) string {
 	q, err := c.s.n.client.Queue(c.ctx, c.arg(0))
 	if err != nil {
-		return fault(err)
+		return errorText(err)
 	}
 	return fmt.Sprintf("created=%v modified=%v visibility=%v", c.s.since(q.CreatedAt), c.s.since(q.ModifiedAt), q.Config.VisibilityTimeout)
 }
@@ -154,7 +154,7 @@ func (c *call) messages(bodies []string) []core.Message {
 func send(c *call) string {
 	pub, err := c.s.n.client.Publish(c.ctx, c.arg(0), c.messages(c.args[1:]), nil)
 	if err != nil {
-		return fault(err)
+		return errorText(err)
 	}
 	return c.s.published(c.args[1:], pub)
 }
@@ -173,18 +173,18 @@ func flood(c *call) string {
 		m.Body = []byte(strconv.Itoa(c.s.flooded))
 		if batch = append(batch, m); len(batch) == 100 {
 			if _, err := c.s.n.client.Publish(c.ctx, c.arg(0), batch, nil); err != nil {
-				return fault(err)
+				return errorText(err)
 			}
 			batch = batch[:0]
 		}
 	}
 	_, err = c.s.n.client.Publish(c.ctx, c.arg(0), batch, nil)
-	return fault(err)
+	return errorText(err)
 }
 
 // consume receives and deletes up to n messages and prints their numbers as ranges: "consume q 5000".
 func consume(c *call) string {
-	most, err := strconv.Atoi(c.arg(1))
+	limit, err := strconv.Atoi(c.arg(1))
 	if err != nil {
 		c.misuse("%v", err)
 	}
@@ -195,10 +195,10 @@ func consume(c *call) string {
 			out = append(out, fmt.Sprintf("%d-%d", from, last))
 		}
 	}
-	for seen < most {
-		got, err := c.s.n.client.Receive(c.ctx, c.arg(0), core.ReceiveOptions{Max: min(100, most-seen), Visibility: time.Hour}, nil)
+	for seen < limit {
+		got, err := c.s.n.client.Receive(c.ctx, c.arg(0), core.ReceiveOptions{Max: min(100, limit-seen), Visibility: time.Hour}, nil)
 		if err != nil {
-			return fault(err)
+			return errorText(err)
 		}
 		if len(got) == 0 {
 			break
@@ -245,7 +245,7 @@ func sendAsync(c *call) string {
 	err := c.s.n.client.PublishAsync(c.arg(0), c.messages(bodies), func(pub []core.Published, err error) {
 		res := "ok"
 		if err != nil {
-			res = fault(err)
+			res = errorText(err)
 		} else if dup := c.s.published(bodies, pub); dup != "" {
 			res = dup
 		}
@@ -254,7 +254,7 @@ func sendAsync(c *call) string {
 	if err == nil {
 		c.s.jobs = append(c.s.jobs, j)
 	}
-	return fault(err)
+	return errorText(err)
 }
 
 func receive(c *call) string {
@@ -277,7 +277,7 @@ func receive(c *call) string {
 	}
 	got, err := c.s.n.client.Receive(c.ctx, c.arg(0), o, nil)
 	if err != nil {
-		return fault(err)
+		return errorText(err)
 	}
 	return c.s.deliveries(got)
 }
@@ -298,7 +298,7 @@ func peek(c *call) string {
 	}
 	got, next, err := c.s.n.client.Peek(c.ctx, q, pos, c.number("max", 100))
 	if err != nil {
-		return fault(err)
+		return errorText(err)
 	}
 	c.s.lastPeek[q] = next
 	return c.s.peeked(got)
@@ -307,7 +307,7 @@ func peek(c *call) string {
 func stats(c *call) string {
 	st, err := c.s.n.client.Stats(c.ctx, c.arg(0))
 	if err != nil {
-		return fault(err)
+		return errorText(err)
 	}
 	out := fmt.Sprintf("messages=%d bytes=%d", st.Messages, st.Bytes)
 	for _, f := range []struct {
@@ -371,7 +371,7 @@ func (s *script) settlement(word string) core.Settlement {
 func (c *call) settle(batch []core.Settlement, names []string) string {
 	errs, err := c.s.n.client.Settle(c.ctx, c.arg(0), batch, nil)
 	if err != nil {
-		return fault(err)
+		return errorText(err)
 	}
 	var out []string
 	for i, err := range errs {
@@ -379,13 +379,13 @@ func (c *call) settle(batch []core.Settlement, names []string) string {
 		case err != nil && len(errs) > 1:
 			out = append(out, names[i]+": "+err.Error())
 		case err != nil:
-			out = append(out, fault(err))
+			out = append(out, errorText(err))
 		}
 	}
 	return strings.Join(out, ", ")
 }
 
-// handle returns the receipt handle that name stands for.
+// handle returns the receipt handle for name; see settler for the syntax.
 func (s *script) handle(name string) string {
 	if name == "garbage" {
 		return name
@@ -393,7 +393,7 @@ func (s *script) handle(name string) string {
 	body, forged := strings.CutSuffix(name, "!")
 	body, number, old := strings.Cut(body, "#")
 	s.mu.Lock()
-	all := s.given[body]
+	all := s.receipts[body]
 	s.mu.Unlock()
 	n := len(all)
 	if old {
@@ -448,7 +448,7 @@ func session(c *call) string {
 
 func endSession(c *call) string {
 	abnormal := c.flag("abnormal")
-	return fault(c.s.n.client.ReleaseOwner(c.s.owner(c.arg(0)), allFailed(abnormal)))
+	return errorText(c.s.n.client.ReleaseOwner(c.s.owner(c.arg(0)), allFailed(abnormal)))
 }
 
 // tx adds to a transaction: "tx t send q a", "tx t settle q delete:a", "tx t put-record
@@ -465,7 +465,7 @@ func tx(c *call) string {
 	}
 	what, q := c.arg(1), c.arg(2)
 	if what == "drop-record" {
-		return fault(t.DropRecord(q))
+		return errorText(t.DropRecord(q))
 	}
 	inner := &call{ctx: c.ctx, s: s, set: make(map[string]string)}
 	for _, w := range c.args[3:] {
@@ -493,7 +493,7 @@ func tx(c *call) string {
 			err = t.PutRecord(q, []byte(w))
 		}
 		if err != nil {
-			return fault(err)
+			return errorText(err)
 		}
 	}
 	return ""
@@ -502,7 +502,7 @@ func tx(c *call) string {
 func commitTx(c *call) string {
 	pub, err := c.s.txs[c.arg(0)].Commit(c.ctx)
 	if err != nil {
-		return fault(err)
+		return errorText(err)
 	}
 	out := ""
 	for _, p := range pub {
@@ -552,7 +552,7 @@ func drain(c *call) string {
 	return ""
 }
 
-func closeEngine(c *call) string { return fault(c.s.n.engine.Close()) }
+func closeEngine(c *call) string { return errorText(c.s.n.engine.Close()) }
 
 // hold blocks all commits until the "go" command.
 func hold(c *call) string {
@@ -570,7 +570,7 @@ func resume(c *call) string {
 	if err != nil {
 		c.misuse("%v", err)
 	}
-	c.s.n.gate.let(n)
+	c.s.n.gate.allow(n)
 	return ""
 }
 

@@ -13,14 +13,14 @@ func startMove(c *call) string {
 	o := core.MoveOptions{Source: c.arg(0), Rate: c.number("rate", 0)}
 	o.Destination, _ = c.take("to")
 	_, err := c.s.n.client.StartMove(c.ctx, o)
-	return fault(err)
+	return errorText(err)
 }
 
 // moves lists the move tasks of a queue, newest first.
 func moves(c *call) string {
 	tasks, err := c.s.n.client.MoveTasks(c.ctx, c.arg(0), c.number("max", 10))
 	if err != nil {
-		return fault(err)
+		return errorText(err)
 	}
 	var out []string
 	for i := range tasks {
@@ -52,7 +52,7 @@ func moveTask(t *core.MoveTask) string {
 func cancelMove(c *call) string {
 	tasks, err := c.s.n.client.MoveTasks(c.ctx, c.arg(0), 10)
 	if err != nil {
-		return fault(err)
+		return errorText(err)
 	}
 	id, n := core.Seq(0), c.number("nth", 1)
 	if n <= len(tasks) {
@@ -60,7 +60,7 @@ func cancelMove(c *call) string {
 	}
 	moved, err := c.s.n.client.CancelMove(c.ctx, c.arg(0), id)
 	if err != nil {
-		return fault(err)
+		return errorText(err)
 	}
 	return fmt.Sprintf("moved=%d", moved)
 }
@@ -74,7 +74,7 @@ func bury(c *call) string {
 	for range c.args[1:] {
 		got, err := c.s.n.client.Receive(c.ctx, q, core.ReceiveOptions{Max: 1, Visibility: time.Hour}, nil)
 		if err != nil || len(got) == 0 {
-			return "nothing to bury" + fault(err)
+			return "nothing to bury" + errorText(err)
 		}
 		var batch []core.Settlement
 		for i := range got {

@@ -194,7 +194,7 @@ func (s *script) deliveries(got []core.Delivery) string {
 		d := &got[i]
 		body := string(d.Body)
 		s.mu.Lock()
-		s.given[body] = append(s.given[body], given{receipt: d.Receipt, handle: string(s.n.client.AppendHandle(nil, d.Receipt))})
+		s.receipts[body] = append(s.receipts[body], issuedReceipt{receipt: d.Receipt, handle: string(s.n.client.AppendHandle(nil, d.Receipt))})
 		s.mu.Unlock()
 		line := body + counts(d.State)
 		if d.Redelivered {
@@ -267,18 +267,18 @@ func stored(c *call) string {
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	if b, err := db.QueueState(qid); err == nil && b != nil {
 		st, err := core.DecodeQueueState(b)
-		add("state%s%s", p.queueState(st), fault(err))
+		add("state%s%s", p.queueState(st), errorText(err))
 	}
 	if err := walk(db, qid, func(r core.Ref, _ []byte) {
 		add("body %s%s", p.message(r.Seq), lane(r.Place, now))
 	}); err != nil {
-		return fault(err)
+		return errorText(err)
 	}
 	if err := db.States(core.Ref{QID: qid}, func(r core.Ref, st core.MessageState) bool {
 		add("state %s %s", p.message(r.Seq), state(st, now))
 		return true
 	}); err != nil {
-		return fault(err)
+		return errorText(err)
 	}
 	return strings.Join(out, "\n")
 }

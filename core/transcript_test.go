@@ -42,15 +42,15 @@ type script struct {
 	owners  map[string]*core.Owner
 	txs     map[string]*core.Tx
 
-	mu       sync.Mutex
-	print    *printer
-	given    map[string][]given // receipts by message, oldest first
-	lastPeek map[string]core.PeekPos
-	news     []string // closed memory queues that have not been reported yet
+	mu           sync.Mutex
+	print        *printer
+	receipts     map[string][]issuedReceipt // receipts by message, oldest first
+	lastPeek     map[string]core.PeekPos
+	closedQueues []string // closed memory queues that have not been reported yet
 }
 
 // issuedReceipt is a receipt returned by a receive.
-type given struct {
+type issuedReceipt struct {
 	receipt core.Receipt
 	handle  string
 }
@@ -68,7 +68,7 @@ func play(t *testing.T, input string) string {
 	s := &script{
 		t: t, start: time.Now(), print: newPrinter(),
 		owners: make(map[string]*core.Owner), txs: make(map[string]*core.Tx),
-		given: make(map[string][]given), lastPeek: make(map[string]core.PeekPos),
+		receipts: make(map[string][]issuedReceipt), lastPeek: make(map[string]core.PeekPos),
 	}
 	s.n = &node{t: t, fs: vfs.NewCrashableMem(), gate: newGate()}
 	s.n.gate.seen = s.print.change
@@ -81,7 +81,7 @@ func play(t *testing.T, input string) string {
 			continue
 		}
 		if res := s.run(t.Context(), line); res != "" {
-			s.say(line, res)
+			s.emit(line, res)
 		}
 		synctest.Wait()
 		s.reap()
@@ -93,7 +93,7 @@ func play(t *testing.T, input string) string {
 	return strings.Join(s.out, "\n") + "\n"
 }
 
-func (s *script) say(what, res string) {
+func (s *script) emit(what, res string) {
 	if strings.Contains(res, "\n") {
 		res = "\n  " + strings.ReplaceAll(res, "\n", "\n  ")
 	} else {
@@ -127,10 +127,10 @@ func (s *script) finish() {
 // reap reports the jobs that have ended.
 func (s *script) reap() {
 	s.mu.Lock()
-	for _, name := range s.news {
-		s.say(name, "is closed")
+	for _, name := range s.closedQueues {
+		s.emit(name, "is closed")
 	}
-	s.news = nil
+	s.closedQueues = nil
 	s.mu.Unlock()
 	kept := s.jobs[:0]
 	for _, j := range s.jobs {
@@ -140,7 +140,7 @@ func (s *script) reap() {
 			if j.ended != 0 {
 				name += fmt.Sprintf(" after %v", j.ended)
 			}
-			s.say(name, res)
+			s.emit(name, res)
 		default:
 			kept = append(kept, j)
 		}
@@ -261,7 +261,7 @@ func (c *call) number(key string, otherwise int) int {
 	return n
 }
 
-func fault(err error) string {
+func errorText(err error) string {
 	if err == nil {
 		return ""
 	}

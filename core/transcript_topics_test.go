@@ -19,10 +19,10 @@ func bind(c *call) string {
 	if data, ok := c.take("data"); ok {
 		b.Options.Data = []byte(data)
 	}
-	return fault(c.s.n.client.Bind(c.ctx, b))
+	return errorText(c.s.n.client.Bind(c.ctx, b))
 }
 
-func unbind(c *call) string { return fault(c.s.n.client.Unbind(c.ctx, c.arg(0), c.arg(1))) }
+func unbind(c *call) string { return errorText(c.s.n.client.Unbind(c.ctx, c.arg(0), c.arg(1))) }
 
 // bindings implements "bindings [queue]", printing one per line. max= sets the page size.
 func bindings(c *call) string {
@@ -30,12 +30,12 @@ func bindings(c *call) string {
 	if len(c.args) > 0 {
 		queue = c.arg(0)
 	}
-	most := c.number("max", 100)
+	limit := c.number("max", 100)
 	var out []string
 	for {
-		page, err := c.s.n.client.Bindings(c.ctx, queue, after, most)
+		page, err := c.s.n.client.Bindings(c.ctx, queue, after, limit)
 		if err != nil {
-			return fault(err)
+			return errorText(err)
 		}
 		for i := range page {
 			b := &page[i]
@@ -60,7 +60,7 @@ func bindings(c *call) string {
 				after = b.After()
 			}
 		}
-		if len(page) < most {
+		if len(page) < limit {
 			return strings.Join(out, "\n")
 		}
 	}
@@ -100,7 +100,7 @@ func publishTopic(c *call) string {
 
 func matches(out []core.TopicResult, err error) string {
 	if err != nil {
-		return fault(err)
+		return errorText(err)
 	}
 	words := make([]string, len(out))
 	for i, r := range out {
@@ -112,16 +112,16 @@ func matches(out []core.TopicResult, err error) string {
 // retained implements "retained filter", listing matching retained messages. max= limits the count.
 func retained(c *call) string {
 	var out []string
-	most := c.number("max", 1000)
+	limit := c.number("max", 1000)
 	err := c.s.n.client.Retained(c.ctx, c.arg(0), func(topic string, m *core.Stored) bool {
 		if topic != string(m.Topic) {
 			out = append(out, "wrong topic: "+string(m.Topic))
 		}
 		out = append(out, fmt.Sprintf("%s %s", topic, m.Body))
-		return len(out) < most
+		return len(out) < limit
 	})
 	if err != nil {
-		out = append(out, fault(err))
+		out = append(out, errorText(err))
 	}
 	if len(out) == 0 {
 		return "nothing"
@@ -135,7 +135,7 @@ func publishTopicAsync(c *call) string {
 	c.s.jobs = append(c.s.jobs, j)
 	err := c.s.n.client.PublishTopicAsync(c.publish(), func(out []core.TopicResult, err error) { j.result <- matches(out, err) })
 	if err != nil {
-		j.result <- fault(err)
+		j.result <- errorText(err)
 	}
 	return ""
 }
@@ -144,7 +144,7 @@ func publishTopicAsync(c *call) string {
 func (s *script) closed(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.news = append(s.news, name)
+	s.closedQueues = append(s.closedQueues, name)
 }
 
 // declareMemory implements "declare-memory q session", with the settings of declare. If an overflow closes
@@ -153,7 +153,7 @@ func declareMemory(c *call) string {
 	cfg := core.QueueConfig{Kind: core.KindMemory, VisibilityTimeout: 30 * time.Second}
 	c.configure(&cfg)
 	_, err := c.s.n.client.DeclareMemory(c.arg(0), cfg, c.s.owner(c.arg(1)), func() { c.s.closed(c.arg(0)) })
-	return fault(err)
+	return errorText(err)
 }
 
 // refused prints the counts of rejected copies by reason.
@@ -167,7 +167,7 @@ func record(c *call) string {
 	v, err := c.s.n.client.Record(c.ctx, c.arg(0))
 	switch {
 	case err != nil:
-		return fault(err)
+		return errorText(err)
 	case v == nil:
 		return "nothing"
 	}
@@ -177,14 +177,14 @@ func record(c *call) string {
 // records implements "records prefix". after= resumes after a name, and max= limits the count.
 func records(c *call) string {
 	after, _ := c.take("after")
-	most := c.number("max", 100)
+	limit := c.number("max", 100)
 	var out []string
 	err := c.s.n.client.Records(c.ctx, c.arg(0), after, func(name string, value []byte) bool {
 		out = append(out, fmt.Sprintf("%s=%s", name, value))
-		return len(out) < most
+		return len(out) < limit
 	})
 	if err != nil {
-		out = append(out, fault(err))
+		out = append(out, errorText(err))
 	}
 	if len(out) == 0 {
 		return "nothing"

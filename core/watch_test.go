@@ -55,7 +55,7 @@ func sendOne(t *testing.T, c *core.Client) {
 
 // A message notifies only the oldest waiting watch. Canceling a watch passes its notification on, and
 // deleting the queue notifies all watches.
-func TestWatchesStandInLine(t *testing.T) {
+func TestWatchesAreNotifiedInOrder(t *testing.T) {
 	n := watchedQueue(t)
 	a, b := newWatcher(t, n.client), newWatcher(t, n.client)
 	a.wants(0)

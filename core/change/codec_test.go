@@ -55,11 +55,11 @@ func everyEdit() *change.Change {
 
 // sharedEdits has one edit of each kind added in version 2.
 func sharedEdits() *change.Change {
-	epoch := change.QID(change.MakeSeq(3) + 2000)
+	segment := change.QID(change.MakeSeq(3) + 2000)
 	return &change.Change{Time: 1_700_000_000_000, Edits: []change.Edit{
-		{Kind: change.EditPutBody, Ref: change.Ref{QID: epoch, Seq: change.Seq(epoch) + 9}, Value: []byte("\x01body")},
-		{Kind: change.EditPutSegment, Ref: change.Ref{QID: epoch}, Value: []byte{1, 4}},
-		{Kind: change.EditReapSegments, Ref: change.Ref{QID: epoch - 700, Seq: change.Seq(epoch) - 600}},
+		{Kind: change.EditPutBody, Ref: change.Ref{QID: segment, Seq: change.Seq(segment) + 9}, Value: []byte("\x01body")},
+		{Kind: change.EditPutSegment, Ref: change.Ref{QID: segment}, Value: []byte{1, 4}},
+		{Kind: change.EditReapSegments, Ref: change.Ref{QID: segment - 700, Seq: change.Seq(segment) - 600}},
 	}}
 }
 
@@ -83,7 +83,7 @@ func mustAppend(t testing.TB, c *change.Change) []byte {
 	return b
 }
 
-func TestChangeFormIsStable(t *testing.T) {
+func TestChangeEncodingIsStable(t *testing.T) {
 	for _, want := range []struct {
 		change *change.Change
 		form   string
@@ -133,7 +133,7 @@ func TestAppendBinaryAppends(t *testing.T) {
 	}
 }
 
-func TestDecodedChangeIsAView(t *testing.T) {
+func TestDecodedChangeAliasesInput(t *testing.T) {
 	b := mustAppend(t, &change.Change{Edits: []change.Edit{{Kind: change.EditPutMessage, Ref: change.Ref{QID: 1, Seq: 1}, Value: []byte("body")}}})
 	c, err := change.DecodeChange(b)
 	if err != nil {
@@ -146,7 +146,7 @@ func TestDecodedChangeIsAView(t *testing.T) {
 	}
 }
 
-func TestChangeThatIsNotOneIsRefused(t *testing.T) {
+func TestMalformedChangeIsRejected(t *testing.T) {
 	whole := mustAppend(t, everyEdit())
 	broken := map[string][]byte{
 		"nothing":               nil,
@@ -174,7 +174,7 @@ func TestChangeThatIsNotOneIsRefused(t *testing.T) {
 	}
 }
 
-func TestBrokenEditIsNotWritten(t *testing.T) {
+func TestInvalidEditIsNotEncoded(t *testing.T) {
 	for name, e := range map[string]change.Edit{
 		"unknown kind":   {Kind: 22},
 		"no kind":        {},
@@ -248,7 +248,7 @@ func checkSameBatch(t *testing.T, a, b *change.Change) {
 	}
 }
 
-func TestStorageMakesTheSameOfADecodedChange(t *testing.T) {
+func TestRoundTripPreservesStorageBatch(t *testing.T) {
 	checkSameBatchAfterTrip := func(c *change.Change) {
 		t.Helper()
 		b := mustAppend(t, c)
@@ -272,7 +272,7 @@ func TestStorageMakesTheSameOfADecodedChange(t *testing.T) {
 	}
 }
 
-func TestFalseCountsDoNotAllocate(t *testing.T) {
+func TestForgedEditCountHasBoundedAllocation(t *testing.T) {
 	// The claimed count fits the input at two bytes per edit, but there are no valid edits.
 	b := append([]byte{1, 0, 0x80, 0x80, 0x40}, make([]byte, 2<<20)...)
 	const maxEditBytes = 200
@@ -283,8 +283,8 @@ func TestFalseCountsDoNotAllocate(t *testing.T) {
 	}
 	runtime.ReadMemStats(&after)
 	got := after.TotalAlloc - before.TotalAlloc
-	if most := uint64(len(b)/16*maxEditBytes + 1<<16); got > most {
-		t.Errorf("a false count of a million edits in %d bytes made it allocate %d, want at most %d", len(b), got, most)
+	if limit := uint64(len(b)/16*maxEditBytes + 1<<16); got > limit {
+		t.Errorf("a false count of a million edits in %d bytes made it allocate %d, want at most %d", len(b), got, limit)
 	}
 }
 

@@ -51,9 +51,9 @@ func FuzzDecodeRecord(f *testing.F) {
 	for _, rec := range sampleRecords() {
 		f.Add(rec)
 		f.Add(rec[:len(rec)-5])
-		liar := bytes.Clone(rec)
-		copy(liar[min(recordHeaderBytes, len(liar)):], "\xff\xff\xff\xff") // corrupt the counted size, if present
-		f.Add(liar)
+		corrupt := bytes.Clone(rec)
+		copy(corrupt[min(recordHeaderBytes, len(corrupt)):], "\xff\xff\xff\xff") // corrupt the counted size, if present
+		f.Add(corrupt)
 	}
 	f.Fuzz(func(t *testing.T, rec []byte) {
 		kept := bytes.Clone(rec)
