@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,7 +27,7 @@ var (
 // stored; a frontend that reports results per entry can remove this one and publish the rest again.
 type InterceptError struct {
 	Index int   // position in the batch
-	Err   error // wraps ErrRejected or ErrInterceptorPanic
+	Err   error // wraps ErrRejected or ErrInterceptorPanic, unless the call was interrupted
 }
 
 // Error returns the text of the underlying error.
@@ -51,7 +52,8 @@ type Interceptor interface {
 	//
 	// It runs concurrently, on the publishers' goroutines, with no engine lock held. The body, attribute values
 	// and strings may alias network buffers: replace them instead of writing to them, and do not retain them.
-	// The publish can still fail afterwards, and a retry is intercepted again.
+	// The publish can still fail afterwards, and a retry is intercepted again. The context is canceled, at
+	// the latest, when the engine closes.
 	BeforePublish(context.Context, Principal, *Target, *Message) error
 }
 
@@ -75,6 +77,14 @@ func countAndSample(counter *atomic.Int64) bool {
 func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, batch []Message) ([]Message, []txOp, error) {
 	if len(c.engine.interceptors) == 0 || queue == "" && p.Topic == "" {
 		return batch, nil, nil
+	}
+	if hooks := c.engine.life.hooks; ctx == context.Background() {
+		ctx = hooks // avoids allocations for asynchronous publishes
+	} else {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithCancel(ctx)
+		defer cancel()
+		defer context.AfterFunc(hooks, cancel)()
 	}
 	msgs, targets, rerouted := slices.Clone(batch), make([]Target, len(batch)), false
 	for i := range msgs {
@@ -119,7 +129,8 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 	m.Body, m.Attributes = slices.Clip(m.Body), slices.Clone(m.Attributes)
 	for _, interceptor := range e.interceptors {
 		if err := interceptor.BeforePublish(ctx, c.principal, to, m); err != nil {
-			return rejection(err)
+			// An interrupted call is not a rejection, which would tell the client not to retry.
+			return cmp.Or(e.life.checkServing(), ctx.Err(), rejection(err))
 		}
 	}
 	m.Origin = original.Origin

@@ -21,7 +21,7 @@ import (
 // scriptedInterceptor executes the message body as a command.
 type scriptedInterceptor struct{}
 
-func (scriptedInterceptor) BeforePublish(_ context.Context, p core.Principal, to *core.Target, m *core.Message) error {
+func (scriptedInterceptor) BeforePublish(ctx context.Context, p core.Principal, to *core.Target, m *core.Message) error {
 	switch command, arg, _ := strings.Cut(string(m.Body), ":"); command {
 	case "edit":
 		m.Body, m.Attributes[0].Name = []byte("by "+p.Name), "edited"
@@ -33,6 +33,9 @@ func (scriptedInterceptor) BeforePublish(_ context.Context, p core.Principal, to
 		m.Priority = 99
 	case "reject":
 		return fmt.Errorf("%w\n\x00\xff%s", core.ErrNoQueue, strings.Repeat("x", 1e4))
+	case "wait":
+		<-ctx.Done()
+		return ctx.Err()
 	case "panic":
 		panic("test")
 	}
@@ -272,6 +275,25 @@ func TestObserverFailuresAreIsolated(t *testing.T) {
 		// Five queues were created. The stuck observer holds one event and a full backlog.
 		if got, want := n.engine.HookStats(), (core.HookStats{ObserverPanics: 17005, DroppedEvents: 17005 - 1 - 16384}); got != want {
 			t.Errorf("stats = %+v, want %+v", got, want)
+		}
+	})
+}
+
+func TestCloseInterruptsInterceptors(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, msgs, results := openHookNode(t), messagesWithBodies("wait"), make(chan error)
+		go func() { results <- n.client.Begin().Publish("a", msgs[0]) }()
+		go func() { results <- n.client.PublishTopicAsync(core.TopicPublish{Topic: "a", Messages: msgs}, nil) }()
+		go func() {
+			_, err := n.client.Publish(t.Context(), "a", msgs, nil)
+			results <- err
+		}()
+		synctest.Wait()
+		requireOK(t, n.engine.Close())
+		for range 3 {
+			if err := <-results; !errors.Is(err, core.ErrStopped) || errors.Is(err, core.ErrRejected) {
+				t.Errorf("error = %v, want ErrStopped", err)
+			}
 		}
 	})
 }

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -13,6 +14,9 @@ import (
 type lifecycle struct {
 	log        *slog.Logger
 	leaseValid func() bool // Options.LeaseValid; may be nil
+
+	hooks       context.Context // passed to interceptors; canceled by close
+	cancelHooks context.CancelFunc
 
 	draining  chan struct{}
 	drainOnce sync.Once
@@ -27,8 +31,9 @@ type lifecycle struct {
 }
 
 func newLifecycle(log *slog.Logger, leaseValid func() bool) *lifecycle {
+	hooks, cancelHooks := context.WithCancel(context.Background())
 	return &lifecycle{
-		log: log, leaseValid: leaseValid,
+		log: log, leaseValid: leaseValid, hooks: hooks, cancelHooks: cancelHooks,
 		draining: make(chan struct{}), failed: make(chan struct{}), closing: make(chan struct{}),
 	}
 }
@@ -45,6 +50,7 @@ func (lc *lifecycle) close() bool {
 	lc.closed = true
 	close(lc.closing)
 	lc.down.Store(true)
+	lc.cancelHooks()
 	return true
 }
 
