@@ -33,7 +33,8 @@ type Node struct {
 	clientSockets, adminSockets sockets
 	addrs                       map[string]string // by listener name
 
-	term atomic.Pointer[term] // nil unless the node is serving clients
+	term    atomic.Pointer[term] // nil unless the node is serving clients
+	blocked atomic.Bool          // a term was abandoned; see term.awaitPlugins
 
 	ctx    context.Context // canceled when shutdown begins
 	cancel context.CancelFunc
@@ -175,6 +176,9 @@ func (n *Node) serve() {
 	}
 	cause = errors.Join(cause, stopAdmin())
 	n.err = joinCloseError(cause, n.close())
+	if n.blocked.Load() {
+		n.err = errors.Join(n.err, errBlocked)
+	}
 }
 
 func (n *Node) close() (err error) {

@@ -429,3 +429,17 @@ func TestPluginsInitOnceAndServeEachTerm(t *testing.T) {
 		t.Errorf("calls on the witness:\n%s", calls)
 	}
 }
+
+func TestBlockedPluginDoesNotPreventShutdown(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for a ten-second timeout")
+	}
+	t.Parallel()
+	a := newFake("a")
+	a.serve = func(context.Context, plugins.Broker) error { <-t.Context().Done(); return nil }
+	n, err := broker.Run(t.Context(), broker.WithPlugins(a), broker.Set("drain.timeout", "1ms"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	wantError(t, n.Close(), "still blocked")
+}

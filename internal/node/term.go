@@ -13,6 +13,11 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
+// blockedTimeout is how long plugins may keep running after their engine has closed.
+const blockedTimeout = 10 * time.Second
+
+var errBlocked = errors.New("a plugin is still blocked after the end of the term; hooks must return when their context is canceled")
+
 // term is one period in which the node serves clients: an engine, and the frontends and runners that use it.
 // It implements replica.Term.
 type term struct {
@@ -128,7 +133,21 @@ func (t *term) drain(graceful bool) {
 		}
 	}
 	_ = t.engine.Close() // t.close reports the error
-	<-drained
+	t.awaitPlugins(drained)
+}
+
+// awaitPlugins waits until done is closed. After blockedTimeout, it stops the node instead: a blocked plugin
+// would prevent shutdown and handover, and a new term cannot start while the old one is still running.
+func (t *term) awaitPlugins(done <-chan struct{}) {
+	for range blockedTimeout / time.Second { // in steps, so that a pause of the process costs only one
+		select {
+		case <-done:
+			return
+		case <-time.After(time.Second):
+		}
+	}
+	t.node.blocked.Store(true)
+	t.node.cancel()
 }
 
 // close closes the engine, waits for the admin requests that use it, and returns its error.
@@ -137,6 +156,10 @@ func (t *term) close() error {
 	idle := t.node.admin.SetEngine(nil)
 	t.node.store.setEngine(nil)
 	err := t.engine.Close()
-	<-idle
+	select {
+	case <-idle:
+	case <-t.node.ctx.Done(): // give up only during shutdown, because a slow admin client must not stop the node
+		t.awaitPlugins(idle)
+	}
 	return err
 }
