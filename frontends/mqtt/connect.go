@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"time"
 
@@ -69,7 +70,9 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 		return wire.Errorf(wire.BadAuthentication, "enhanced authentication is not supported")
 	}
 	principal, err := c.Login(in.User, in.Password, in.ClientID)
-	if err != nil {
+	if isAny(err, context.Canceled, context.DeadlineExceeded) { // many clients do not retry after a bad password
+		return wire.Errorf(wire.ServerUnavailable, "authentication did not finish in time")
+	} else if err != nil {
 		return wire.Errorf(wire.BadUserOrPassword, "invalid user name or password")
 	}
 	if err := checkWill(in.Will); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 	"testing"
 	"time"
@@ -40,6 +41,15 @@ func TestTrackedConnectionCanBeInspectedAndClosed(t *testing.T) {
 	}
 }
 
+func TestLoginTimeoutIsReportedAsServerUnavailable(t *testing.T) {
+	address, _ := listenAndServe(t, "mqtt", func(p *Plugin) { p.host.Auth = plugins.Chain{testHooks{}} })
+	p := dialPeer(t, address)
+	must(t, p.write("CONNECT v=4 id=a clean user=slow pass=x"))
+	connack, err := io.ReadAll(io.LimitReader(p.conn, 4))
+	must(t, err)
+	equal(t, "CONNACK", fmt.Sprintf("%x", connack), "20020003")
+}
+
 func TestValidateRejectsURLAsOrigin(t *testing.T) {
 	c := defaultConfig()
 	must(t, c.Validate())
@@ -50,9 +60,13 @@ func TestValidateRejectsURLAsOrigin(t *testing.T) {
 }
 
 // testHooks accepts the password "of-USER", and fails messages whose body is "reject" or "panic".
+// The login of the user "slow" times out.
 type testHooks struct{}
 
 func (testHooks) Authenticate(_ context.Context, c plugins.Credentials) (core.Principal, error) {
+	if c.User == "slow" {
+		return core.Principal{}, context.DeadlineExceeded
+	}
 	if c.Password != "of-"+c.User {
 		return core.Principal{}, plugins.ErrUnauthenticated
 	}

@@ -106,15 +106,18 @@ func (c *Conn) Context() context.Context { return c.ctx }
 func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
 
 // Login authenticates the client with the given credentials and its TLS certificate, if any. It logs
-// failures.
+// failures. The authenticators' context ends after the login timeout or when the server drains.
 func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	o := &c.server.options
-	p, err := o.Host.Auth.Authenticate(c.ctx, plugins.Credentials{
+	// A child of c.ctx would leave a map and a channel allocated in every idle connection.
+	ctx, cancel := context.WithTimeout(c.server.ctx, o.loginTimeout)
+	defer cancel()
+	p, err := o.Host.Auth.Authenticate(ctx, plugins.Credentials{
 		Protocol: o.Name, User: user, Password: password, ClientID: clientID,
 		Cert: frontends.PeerCertificate(c.Socket), Remote: c.Socket.RemoteAddr(),
 	})
 	if err != nil {
-		c.server.failedLogins.Warn(c.Socket.RemoteAddr(), "user", user)
+		c.server.failedLogins.Warn(c.Socket.RemoteAddr(), "user", user, "error", err)
 	}
 	return p, err
 }

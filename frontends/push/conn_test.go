@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"log/slog"
 	"net"
 	"os"
 	"slices"
@@ -15,6 +16,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
 
@@ -170,4 +172,24 @@ func TestRepliesPopInRequestOrder(t *testing.T) {
 			next++
 		}
 	}
+}
+
+// stalledAuthenticator blocks until its context ends.
+type stalledAuthenticator struct{}
+
+func (stalledAuthenticator) Authenticate(ctx context.Context, _ plugins.Credentials) (core.Principal, error) {
+	<-ctx.Done()
+	return core.Principal{}, ctx.Err()
+}
+
+func TestStalledLoginTimesOutAndLogsTheCause(t *testing.T) {
+	withServer(t, func(t *testing.T, f *fixture) {
+		var log strings.Builder
+		h := f.dial()
+		f.options.Host.Auth = stalledAuthenticator{}
+		f.failedLogins = frontends.NewSampledLogger("test", "login refused", slog.New(slog.NewTextHandler(&log, nil)))
+		if _, err := h.Login("ann", "", ""); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(log.String(), err.Error()) {
+			t.Errorf("Login = %v with log %q, want a timeout in both", err, &log)
+		}
+	})
 }
