@@ -30,9 +30,7 @@ func (l *Loaded) Check(frontends []string) error {
 	}
 	c.walk(walker{visit: k.tags})
 	for _, s := range c.sections {
-		if v, ok := s.value.(interface{ Validate() error }); ok {
-			k.add(v.Validate())
-		}
+		k.add(s.validate())
 	}
 	k.queues(c)
 	k.cluster(c)

@@ -142,6 +142,20 @@ func (c Config) Sections() (sections []Section) {
 	return sections
 }
 
+// validate calls the settings' Validate method, if any. It recovers a panic, which during a reload would
+// crash a running node.
+func (s section) validate() (err error) {
+	defer func() {
+		if v := recover(); v != nil {
+			err = fmt.Errorf("plugin %s: panic in Validate: %v", s.name, v)
+		}
+	}()
+	if v, ok := s.value.(interface{ Validate() error }); ok {
+		return v.Validate()
+	}
+	return nil
+}
+
 // Name implements [Section].
 func (s section) Name() string { return s.name }
 

@@ -149,3 +149,14 @@ func TestInvalidSectionDeclarations(t *testing.T) {
 		}
 	}
 }
+
+type panickingSettings struct{}
+
+func (*panickingSettings) Validate() error { panic("boom") }
+
+func TestPanicInValidateIsAnError(t *testing.T) {
+	err := configs.Default(plugin{"p", new(panickingSettings)}).Check(nil)
+	if err == nil || !strings.Contains(err.Error(), "plugin p: panic in Validate: boom") {
+		t.Errorf("Check = %v, want the panic as an error", err)
+	}
+}
