@@ -160,3 +160,12 @@ func TestPanicInValidateIsAnError(t *testing.T) {
 		t.Errorf("Check = %v, want the panic as an error", err)
 	}
 }
+
+func TestDiffersDetectsARotatedSecret(t *testing.T) {
+	a, b := configs.Default(plugin{"p", &credentials{Password: "a"}}), configs.Default(plugin{"p", &credentials{Password: "b"}})
+	for _, f := range a.Fields() {
+		if f.Differs(a, a.With()) || f.Differs(a, b) != (f.Key == "p.password") {
+			t.Errorf("wrong result for %s", f.Key)
+		}
+	}
+}

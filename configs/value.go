@@ -26,6 +26,11 @@ func (f Field) in(c *Config) reflect.Value { return f.owner(c).FieldByIndex(f.in
 // the key's section.
 func (f Field) Text(c Config) string { return f.text(f.in(&c)) }
 
+// Differs reports whether the key has different values in a and b. Unlike Text, it takes secrets into account.
+func (f Field) Differs(a, b Config) bool {
+	return f.Text(a) != f.Text(b) || f.holdsSecret(&a) && !reflect.DeepEqual(f.in(&a).Interface(), f.in(&b).Interface())
+}
+
 // Value returns the key's value in c as nil, a scalar, a []any or a [yaml.MapSlice], with secrets hidden.
 func (f Field) Value(c Config) any {
 	if f.secretFile(f.owner(&c)) != "" {

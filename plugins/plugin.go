@@ -110,7 +110,8 @@ type Reloader interface {
 
 // An Enabler is a plugin that is inactive until it is configured.
 type Enabler interface {
-	// Enabled is called once, before Init. A disabled plugin is neither initialized nor called.
+	// Enabled is called before Init, possibly more than once. A disabled plugin is not initialized, and a reload
+	// cannot enable it.
 	Enabled() bool
 }
 

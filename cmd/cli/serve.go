@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -81,7 +82,7 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 			return err
 		}
 	}
-	b := thisBuild()
+	b, fixed := thisBuild(), restartOnlyFields(cfg, list)
 	node, err := broker.Run(ctx,
 		broker.FromConfig(cfg),
 		broker.WithPlugins(list...),
@@ -107,7 +108,7 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 	reloaded := make(chan struct{})
 	go func() {
 		defer close(reloaded)
-		reload(node, cfg, hangups, stopped, load, log)
+		reload(node, fixed, hangups, stopped, load, log)
 	}()
 	err = node.Wait()
 	close(stopped)
@@ -126,8 +127,8 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 const reloadWait = time.Second
 
 // reload reloads the configuration on each signal until stopped is closed. An invalid configuration leaves
-// the current one in effect. cfg is the startup configuration.
-func reload(node *broker.Node, cfg configs.Config, signals <-chan os.Signal, stopped <-chan struct{}, load func() (configs.Config, error), log *slog.Logger) {
+// the current one in effect. Changes to the fixed fields are only logged.
+func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, stopped <-chan struct{}, load func() (configs.Config, error), log *slog.Logger) {
 	for {
 		select {
 		case <-signals:
@@ -143,16 +144,28 @@ func reload(node *broker.Node, cfg configs.Config, signals <-chan os.Signal, sto
 			continue
 		}
 		log.Info("configuration reloaded")
-		if keys := needRestart(cfg, next); len(keys) > 0 {
+		if keys := changedKeys(fixed, node.Config(), next); len(keys) > 0 {
 			log.Warn("configuration changes need a restart", "keys", strings.Join(keys, ", "))
 		}
 	}
 }
 
-// needRestart lists the changed keys that a running node does not apply.
-func needRestart(running, next configs.Config) (keys []string) {
-	for _, f := range running.Fields() {
-		if !f.Reload && f.Text(running) != f.Text(next) {
+// restartOnlyFields lists the settings that a reload does not apply, which include all those of a disabled
+// plugin. The plugins must already hold their settings from cfg.
+func restartOnlyFields(cfg configs.Config, list []plugins.Plugin) []configs.Field {
+	reloads := map[string]bool{}
+	for _, p := range list {
+		if e, ok := p.(plugins.Enabler); !ok || e.Enabled() {
+			_, reloads[p.Name()] = p.(plugins.Reloader)
+		}
+	}
+	return slices.DeleteFunc(cfg.Fields(), func(f configs.Field) bool { return f.Reload && reloads[f.Section] })
+}
+
+// changedKeys returns the keys of the fields that differ between two configurations.
+func changedKeys(fields []configs.Field, running, next configs.Config) (keys []string) {
+	for _, f := range fields {
+		if f.Differs(running, next) {
 			keys = append(keys, f.Key)
 		}
 	}
