@@ -131,7 +131,7 @@ func TestRequestCases(t *testing.T) {
 	}
 }
 
-// results caches test outcomes so that generating docs/sqs.md does not rerun the tests.
+// results caches test outcomes so that generating docs/sqs-reference.md does not rerun the tests.
 type results struct {
 	mu     sync.Mutex
 	passed map[string]bool // keyed by test name
@@ -184,7 +184,7 @@ func (rc *rawCase) run(t *testing.T) {
 	}
 }
 
-// note records the outcome of a top-level test. Tests cited by docs/sqs.md defer it.
+// note records the outcome of a top-level test. Tests cited by docs/sqs-reference.md defer it.
 func (r *results) note(t *testing.T) {
 	if t.Skipped() || strings.Contains(t.Name(), "/") {
 		return

@@ -12,9 +12,9 @@ import (
 	"testing/synctest"
 )
 
-var update = flag.Bool("update", false, "write docs/sqs.md")
+var update = flag.Bool("update", false, "write docs/sqs-reference.md")
 
-// docRow is a row of docs/sqs.md. It claims support only if all its tests pass. A test is a rawCase name (a
+// docRow is a row of docs/sqs-reference.md. It claims support only if all its tests pass. A test is a rawCase name (a
 // trailing * matches any suffix), "transcript NAME" or a test function name.
 type docRow struct {
 	feature, aws, elasticMQ string
@@ -63,9 +63,9 @@ func docTests() map[string]func(*testing.T) {
 	}
 }
 
-// TestReferencePage checks that docs/sqs.md matches the test results.
+// TestReferencePage checks that docs/sqs-reference.md matches the test results.
 func TestReferencePage(t *testing.T) {
-	const path = "../../docs/sqs.md"
+	const path = "../../docs/sqs-reference.md"
 	startServerDate()
 	want := (&docWriter{t: t, tests: docTests(), cases: rawCases()}).page()
 	if *update {
