@@ -1,10 +1,8 @@
 package docs
 
 import (
-	"bytes"
 	"context"
 	"net"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -15,58 +13,95 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// TestWalkThroughOfTheReadme runs the commands that the README gives, with the
-// clients that it names, at the ports of a broker of the test.
-func TestWalkThroughOfTheReadme(t *testing.T) {
-	aws := harness.Program(t, "LEASEMQ_AWS", filepath.Join("..", "..", ".cache", "venv", "bin", "aws"))
-	python := harness.Program(t, "LEASEMQ_PYTHON_STOMP", "/usr/bin/python3")
-	harness.NeedModule(t, python, "stomp")
-	harness.Program(t, "LEASEMQ_MOSQUITTO_SUB", "mosquitto_sub")
-	readme, err := os.ReadFile(filepath.Join("..", "..", "README.md"))
-	if err != nil {
-		t.Fatal(err)
+// prelude starts every script. Commands for make are dry runs, because the test starts the broker itself and
+// "make test" would recurse.
+const prelude = `set -eo pipefail
+trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
+trap 'echo "failed: $BASH_COMMAND"' ERR
+make() { MAKEFLAGS= command make --dry-run -C "$REPOSITORY" "$@" > /dev/null; }
+mkdir bin
+ln -s "$LEASEMQ_BROKER" bin/broker
+PATH=$PWD/bin:$PATH
+echo
+`
+
+// TestCommandsRun runs the shell and Python blocks of each page, in order, against a new broker.
+func TestCommandsRun(t *testing.T) {
+	for page, wants := range map[string][]string{
+		"README.md":                       {"\nhello\n", `"Body": "21.5"`, `"devices/7/up"`, "\nopen\n"},
+		"docs/getting-started.md":         {"\nhello\n", " 100 ", "\norder-42\norder-42\n"},
+		"docs/sqs.md":                     {"\nhello\n", "/000000000000/orders", "\ncharge\nrefund\n"},
+		"docs/stomp.md":                   {"\nhello\n"},
+		"docs/mqtt.md":                    {"\non\n", "mqtt/lamp"},
+		"docs/migrating-from-rabbitmq.md": {"\nhello\n"},
+	} {
+		t.Run(page, func(t *testing.T) {
+			t.Parallel()
+			out := runScript(t, pageScript(t, page))
+			for _, want := range wants {
+				if !strings.Contains(out, want) {
+					t.Errorf("output does not contain %q:\n%s", want, out)
+				}
+			}
+		})
 	}
-	var commands []string
-	for _, part := range strings.Split(string(readme), "```sh\n")[1:] {
-		block, _, _ := strings.Cut(part, "```")
-		if strings.Contains(block, "sqs receive-message") {
-			commands = append(commands, block)
+}
+
+// pageScript joins a page's examples into a shell script that uses the clients installed for the tests.
+func pageScript(t *testing.T, page string) (script string) {
+	_, blocks := parsePage(t, page)
+	for _, b := range blocks {
+		switch b.language {
+		case "sh":
+			script += b.code
+		case "python":
+			script += "python3 <<'EOF'\n" + b.code + "EOF\n"
 		}
 	}
-	if len(commands) != 2 || !strings.Contains(commands[1], "mosquitto_pub") {
-		t.Fatalf("the README has other commands: %q", commands)
+	const venv = root + "/.cache/venv/bin/"
+	for _, client := range []struct{ usage, command, variable, path string }{
+		{"aws --", "aws", "LEASEMQ_AWS", venv + "aws"},
+		{"import boto3", "python3", "LEASEMQ_PYTHON_NEW", venv + "python"},
+		{"-m stomp", "python3", "LEASEMQ_PYTHON_STOMP", "/usr/bin/python3"},
+		{"stomp.Connection", "python3", "LEASEMQ_PYTHON_STOMP", "/usr/bin/python3"},
+		{"mosquitto_sub", "mosquitto_sub", "LEASEMQ_MOSQUITTO_SUB", "mosquitto_sub"},
+	} {
+		if !strings.Contains(script, client.usage) {
+			continue
+		}
+		program := harness.Program(t, client.variable, client.path)
+		if client.variable == "LEASEMQ_PYTHON_STOMP" {
+			harness.NeedModule(t, program, "stomp")
+		}
+		script = strings.ReplaceAll(script, client.command+" ", "'"+program+"' ")
 	}
-	// Who reads slowly has the first message in its queue again by the second part.
-	commands[0] = strings.Replace(commands[0], "receive-message", "receive-message --visibility-timeout 0", 1)
-	n := harness.StartNode(t, "--memory")
+	return script
+}
+
+// runScript starts a broker, substitutes its ports for the default ones in script, and returns the output.
+func runScript(t *testing.T, script string) string {
+	dir := t.TempDir()
+	n := harness.StartNode(t, "--data", filepath.Join(dir, "data"))
 	_, stompPort, _ := net.SplitHostPort(n.STOMP)
 	_, mqttPort, _ := net.SplitHostPort(n.MQTT)
-	script := strings.NewReplacer(
-		"127.0.0.1:9324", n.SQS, "bin/broker", os.Getenv(harness.BrokerVariable), "python3 -m stomp", python+" -m stomp -P "+stompPort,
-	).Replace("set -e\nshopt -s expand_aliases\ntrap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n" + strings.Join(commands, "\n"))
-	// Mosquitto's clients read their port from a file.
-	home := t.TempDir()
-	for _, name := range []string{"mosquitto_pub", "mosquitto_sub"} {
-		if err := os.WriteFile(filepath.Join(home, name), []byte("-p "+mqttPort+"\n"), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	script = strings.NewReplacer("127.0.0.1:9324", n.SQS, "61613", stompPort, "-m stomp", "-m stomp -P "+stompPort).Replace(script)
+	// The Mosquitto clients read default options from files in XDG_CONFIG_HOME.
+	writeFile(t, dir, "mosquitto_pub", "-p "+mqttPort+"\n")
+	writeFile(t, dir, "mosquitto_sub", "-p "+mqttPort+"\n")
+	repository, err := filepath.Abs(root)
+	check(t, err)
+
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "bash", "-c", script)
+	cmd := exec.CommandContext(ctx, "bash", "-c", prelude+script)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.WaitDelay = time.Second
-	cmd.Env = append(harness.ClientEnv(n), "XDG_CONFIG_HOME="+home, "BROKER_ADMIN=http://"+n.Admin,
-		"PATH="+filepath.Dir(aws)+string(os.PathListSeparator)+os.Getenv("PATH"))
-	var out bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &out
-	if err := cmd.Run(); err != nil {
-		t.Fatalf("%v\n%s\nbroker: %s", err, out.Bytes(), n.Log)
-	}
-	for _, want := range []string{`"Body": "hello"`, `"Body": "21.5"`, `"devices/7/up"`, "\nopen\n"} {
-		if !strings.Contains(out.String(), want) {
-			t.Errorf("the output lacks %q:\n%s", want, out.Bytes())
-		}
+	cmd.Dir = dir
+	cmd.Env = append(harness.ClientEnv(n), "XDG_CONFIG_HOME="+dir, "BROKER_ADMIN=http://"+n.Admin, "REPOSITORY="+repository)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v\n%s\nbroker: %s", err, out, n.Log)
 	}
 	n.RequireAlive()
+	return string(out)
 }

@@ -1,42 +1,76 @@
 package docs
 
 import (
+	"fmt"
 	"os"
-	"path/filepath"
+	"path"
 	"regexp"
 	"strings"
 	"testing"
 )
 
-// TestDocumentationLinksResolve checks that the target of every relative link exists.
-func TestDocumentationLinksResolve(t *testing.T) {
-	var pages []string
-	for _, pattern := range []string{"*.md", "docs/*.md", "docs/adr/*.md", "storage/*.md"} {
-		found, err := filepath.Glob("../../" + pattern)
-		if err != nil {
-			t.Fatal(err)
+// linkTargets is the set of all Markdown headings, each in the form "docs/PAGE#ANCHOR".
+type linkTargets map[string]bool
+
+// findTargets derives anchors from headings as GitHub does, including the numbering of duplicates.
+func findTargets(t *testing.T) linkTargets {
+	heading := regexp.MustCompile(`(?m)^#+ (.+)$`)
+	punctuation := regexp.MustCompile(`[^\pL\pN _-]`)
+	targets := linkTargets{}
+	for _, page := range findFiles(t, ".md") {
+		prose, _ := parsePage(t, page)
+		for _, m := range heading.FindAllStringSubmatch(prose, -1) {
+			base := page + "#" + strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-")
+			target := base
+			for i := 1; targets[target]; i++ {
+				target = fmt.Sprintf("%s-%d", base, i)
+			}
+			targets[target] = true
 		}
-		pages = append(pages, found...)
 	}
-	link := regexp.MustCompile(`\]\(([^)\s]+)\)`)
-	checked := 0
-	for _, page := range pages {
-		text, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, m := range link.FindAllStringSubmatch(string(text), -1) {
-			target, _, _ := strings.Cut(m[1], "#")
-			if target == "" || strings.Contains(target, "://") {
-				continue
+	return targets
+}
+
+// verify fails the test unless target, a repository path with an optional anchor, exists.
+func (l linkTargets) verify(t *testing.T, source, target string) {
+	t.Helper()
+	file, _, hasAnchor := strings.Cut(target, "#")
+	if _, err := os.Stat(path.Join(root, file)); err != nil {
+		t.Errorf("%s refers to missing file %s", source, file)
+	} else if hasAnchor && path.Ext(file) == ".md" && !l[target] {
+		t.Errorf("%s refers to missing heading %s", source, target)
+	}
+}
+
+func TestRelativeLinksResolve(t *testing.T) {
+	targets, checked := findTargets(t), 0
+	link := regexp.MustCompile(`\]\(([^):\s]+)\)`) // excluding colons skips absolute URLs
+	for _, page := range findFiles(t, ".md") {
+		prose, _ := parsePage(t, page)
+		for _, m := range link.FindAllStringSubmatch(prose, -1) {
+			target := path.Join(path.Dir(page), m[1])
+			if m[1][0] == '#' {
+				target = page + m[1]
 			}
+			targets.verify(t, page, target)
 			checked++
-			if _, err := os.Stat(filepath.Join(filepath.Dir(page), target)); err != nil {
-				t.Errorf("%s links to %s: %v", page, m[1], err)
-			}
 		}
 	}
 	if checked == 0 {
 		t.Error("found no links")
+	}
+}
+
+func TestPagesMentionedInSourcesExist(t *testing.T) {
+	targets, checked := findTargets(t), 0
+	mention := regexp.MustCompile(`docs/[\w/-]+\.md(#[\w-]+)?`)
+	for _, file := range append(findFiles(t, ".go"), findFiles(t, ".yaml")...) {
+		for _, target := range mention.FindAllString(readFile(t, file), -1) {
+			targets.verify(t, file, target)
+			checked++
+		}
+	}
+	if checked == 0 {
+		t.Error("found no references to documentation pages")
 	}
 }

@@ -1,0 +1,44 @@
+package docs
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"regexp"
+	"testing"
+
+	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/node"
+)
+
+// TestGoExamplesCompile requires each Go code block to be a complete source file.
+func TestGoExamplesCompile(t *testing.T) {
+	for _, b := range findBlocks(t, "go") {
+		if b.page == "docs/plugins.md" {
+			continue // e2e/plugins checks that these are excerpts of compiled code
+		}
+		file := writeFile(t, t.TempDir(), "example.go", b.code)
+		if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", os.DevNull, file).CombinedOutput(); err != nil {
+			t.Errorf("%s:%d: %v\n%s", b.page, b.line, err, out)
+		}
+	}
+}
+
+// TestYAMLExamplesAreValid validates each YAML code block like "broker config check", except that the files
+// it refers to need not exist.
+func TestYAMLExamplesAreValid(t *testing.T) {
+	secretFile := regexp.MustCompile(`secret_file: [^\s,}]+`)
+	for _, b := range findBlocks(t, "yaml") {
+		t.Run(fmt.Sprintf("%s:%d", b.page, b.line), func(t *testing.T) {
+			// The loader itself reads secret files, so point them at a real one.
+			dir := t.TempDir()
+			secret := writeFile(t, dir, "secret", "0123456789abcdef0123456789abcdef")
+			file := writeFile(t, dir, "broker.yaml", secretFile.ReplaceAllLiteralString(b.code, "secret_file: "+secret))
+			plugins := broker.Standard()
+			loaded, err := configs.Load(configs.Sources{File: file}, node.Sections(plugins)...)
+			check(t, err)
+			check(t, node.Check(loaded, plugins))
+		})
+	}
+}
