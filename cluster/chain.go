@@ -65,14 +65,14 @@ func (c *Chain) Step(seq uint64, data []byte) (Step, error) {
 }
 
 // stepOwn is Step for a record that this process wrote, which need not be decoded or hashed again.
-func (c *Chain) stepOwn(seq uint64, r *Record, name Hash) (Step, error) {
+func (c *Chain) stepOwn(seq uint64, r *Record, hash Hash) (Step, error) {
 	if seq != c.at.Seq+1 {
 		return Step{}, fmt.Errorf("record %d follows %d: %w", seq, c.at.Seq, ErrDiverged)
 	}
-	return c.evaluate(seq, r, func() Hash { return name })
+	return c.evaluate(seq, r, func() Hash { return hash })
 }
 
-func (c *Chain) evaluate(seq uint64, r *Record, name func() Hash) (Step, error) {
+func (c *Chain) evaluate(seq uint64, r *Record, hash func() Hash) (Step, error) {
 	var err error
 	c.at.Seq = seq
 	s := Step{Kind: r.Kind, Time: r.Time}
@@ -99,7 +99,7 @@ func (c *Chain) evaluate(seq uint64, r *Record, name func() Hash) (Step, error) 
 	default:
 		return s, nil
 	}
-	c.at.Hash = name()
+	c.at.Hash = hash()
 	return s, nil
 }
 

@@ -29,19 +29,19 @@ const coreLease = time.Second
 // lost, and an acknowledged delete must never be undone. Every fourth history uses AsyncCommit, which may
 // lose acknowledged operations but must still keep the states equal.
 func TestCoreOnThreeNodes(t *testing.T) {
-	answers, deletes := 0, 0
+	acks, deletes := 0, 0
 	began, first := time.Now(), firstSeed()
 	for seed := first; seed < first+uint64(runs(40)) || time.Since(began) < *simTime; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newCoreSim(t, seed)
 				w.run()
-				answers, deletes = answers+w.acks, deletes+len(w.deleted)
+				acks, deletes = acks+w.acks, deletes+len(w.deleted)
 			})
 		})
 	}
-	if answers == 0 || deletes == 0 {
-		t.Errorf("%d sends and %d deletes were acknowledged, want some of each", answers, deletes)
+	if acks == 0 || deletes == 0 {
+		t.Errorf("%d sends and %d deletes were acknowledged, want some of each", acks, deletes)
 	}
 }
 

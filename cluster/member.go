@@ -113,8 +113,8 @@ type Member struct {
 	lease           atomic.Pointer[Lease]
 	handover        chan handover
 
-	applied          atomic.Uint64 // highest sequence number evaluated
-	stored           atomic.Uint64 // sequence number of the store's position
+	applied          atomic.Uint64 // highest log sequence number applied or skipped
+	stored           atomic.Uint64 // highest sequence number written to the store, possibly not yet synced
 	durable          atomic.Uint64 // highest sequence number on stable storage
 	maxUnsyncedBytes int
 	syncNeeded       chan struct{} // wakes syncLoop; capacity 1

@@ -142,12 +142,12 @@ func putRecord(key, value string) *change.Change {
 
 // submit submits c and waits for the result.
 func submit(l *cluster.Lease, c *change.Change) (change.Pos, error) {
-	type answer struct {
+	type response struct {
 		pos change.Pos
 		err error
 	}
-	got := make(chan answer, 1)
-	l.Submit(c, func(pos change.Pos, err error) { got <- answer{pos, err} })
+	got := make(chan response, 1)
+	l.Submit(c, func(pos change.Pos, err error) { got <- response{pos, err} })
 	a := <-got
 	return a.pos, a.err
 }

@@ -263,7 +263,8 @@ func FuzzRecord(f *testing.F) {
 	})
 }
 
-// FuzzChain evaluates well-formed records in arbitrary order.
+// FuzzChain feeds well-formed log records to a Chain in arbitrary order. The epoch must never decrease, and a
+// skipped record must not change the hash.
 func FuzzChain(f *testing.F) {
 	f.Add([]byte{0x10, 0x11, 0x13, 0x23, 0x30, 0x14})
 	f.Fuzz(func(t *testing.T, script []byte) {

@@ -15,7 +15,7 @@ type Report struct {
 	Node       string
 	Generation uint32 // generation of the log that the node follows
 	Epoch      uint32 // epoch of the applied state
-	Applied    uint64 // highest sequence number evaluated
+	Applied    uint64 // highest log sequence number applied or skipped
 	Durable    uint64 // highest sequence number on stable storage
 	// Pinned is the position of the oldest snapshot that the node is serving or recently served, or nil. A
 	// node that restores the snapshot needs all later records.

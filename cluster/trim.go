@@ -31,7 +31,7 @@ func DecodeTrimSet(b []byte) ([]string, error) {
 	for b = b[1:]; len(b) > 0; {
 		n, w := binary.Uvarint(b)
 		if w <= 0 || n == 0 || n > uint64(len(b)-w) || n > maxNodeNameBytes || len(set) >= 2*maxNodes {
-			return nil, fmt.Errorf("trim set: %w", ErrMalformed)
+			return nil, fmt.Errorf("decode trim set record: %w", ErrMalformed)
 		}
 		set, b = append(set, string(b[w:w+int(n)])), b[w+int(n):]
 	}
@@ -99,7 +99,7 @@ func (t *trimmer) round(ctx context.Context) (urgent bool, err error) {
 	}
 	if !slices.Equal(p.set, t.set) {
 		if err := t.commit(ctx, p.set); err != nil {
-			return true, fmt.Errorf("trim set: %w", err)
+			return true, fmt.Errorf("update the list of brokers for which the log is retained: %w", err)
 		}
 	}
 	// Give brokers that started at the same time a chance to report first.
@@ -160,7 +160,7 @@ func (t *trimmer) plan() (trimPlan, error) {
 		if name != m.o.Node {
 			if why := t.evictionReason(name, &h, now); why != "" {
 				if slices.Contains(t.set, name) {
-					m.log.Warn("broker removed from the trim set and may need a snapshot to catch up", "node", name, "position", h.Durable, "reason", why)
+					m.log.Warn("log is no longer retained for a broker, which may need a snapshot to catch up", "node", name, "position", h.Durable, "reason", why)
 				}
 				continue
 			}

@@ -48,7 +48,7 @@ type Redelivery struct {
 	MaxDelay   *time.Duration `yaml:"max_delay" min:"0s" max:"12h" doc:"Maximum delay (default 0s, unlimited)."`
 }
 
-// fifoSuffix ends the name of every FIFO queue, and of no other.
+// fifoSuffix is the name suffix that identifies a FIFO queue.
 const fifoSuffix = ".fifo"
 
 // IsFIFO reports whether q is a FIFO queue, which its name determines.

@@ -42,16 +42,16 @@ func TestGrantBoundsAReceive(t *testing.T) {
 		hundred := text(strings.Repeat("x", 100))
 		publish(t, n, hundred, hundred, hundred, hundred, hundred, hundred)
 		for _, c := range []struct {
-			room int64
-			want int
+			capacity int64
+			want     int
 		}{{0, 1}, {250, 2}, {1000, 3}} {
-			left := c.room
+			left := c.capacity
 			got := take(t, n, core.ReceiveOptions{Max: 10, Visibility: -1, Grant: func(bytes int64) bool {
 				left -= bytes
 				return left >= 0
 			}})
 			if len(got) != c.want {
-				t.Errorf("grant of %d bytes: %d messages, want %d", c.room, len(got), c.want)
+				t.Errorf("grant of %d bytes: %d messages, want %d", c.capacity, len(got), c.want)
 			}
 		}
 	})

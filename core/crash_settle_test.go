@@ -324,7 +324,7 @@ func (w *crashDriver) peekAll(y *driverQueue) (map[core.Seq]bool, error) {
 func (w *crashDriver) compare(y *driverQueue, st *core.QueueStats, seen map[core.Seq]bool, l *ledger, now int64) error {
 	qid := l.names[y.name]
 	s := l.queue(qid)
-	const grain = core.LeaseTickMS + 2
+	const toleranceMS = core.LeaseTickMS + 2
 	var bytes, leased, maxLeased, delayed, maxDelayed int64
 	for r, m := range s.bodies {
 		if !seen[r.Seq] {
@@ -338,13 +338,13 @@ func (w *crashDriver) compare(y *driverQueue, st *core.QueueStats, seen map[core
 				maxDelayed++
 			}
 		}
-		if !received && r.Place.Kind == core.PlaceDelayed && int64(r.Place.N) > now-grain {
+		if !received && r.Place.Kind == core.PlaceDelayed && int64(r.Place.N) > now-toleranceMS {
 			maxDelayed++
 			if int64(r.Place.N) > now {
 				delayed++
 			}
 		}
-		if delivery.VisibleAt > now-grain {
+		if delivery.VisibleAt > now-toleranceMS {
 			maxLeased++
 			if delivery.VisibleAt > now {
 				leased++
@@ -357,7 +357,7 @@ func (w *crashDriver) compare(y *driverQueue, st *core.QueueStats, seen map[core
 			continue
 		}
 		_, recorded := s.states[h.receipt.Ref]
-		if h.owner == nil && (recorded || h.deadline <= now-grain) {
+		if h.owner == nil && (recorded || h.deadline <= now-toleranceMS) {
 			continue // counted by its state record, or not in flight
 		}
 		maxLeased++

@@ -32,7 +32,7 @@
 // Engine.loadMu comes first, then queue.mu (several queues in ID order), then one of catalog.mu, Owner.mu and
 // sequencer.mu. moveTable.mu, bindingTable.mu and Consumer.mu come last. Commit callbacks run without
 // sequencer.mu. Page reads release queue.mu; queue loading and rare point reads, such as for deduplication,
-// do not.
+// keep it locked.
 //
 // # Invariants
 //

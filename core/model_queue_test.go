@@ -174,8 +174,8 @@ func (r *modelRun) dlqOf(q *mQueue) *mQueue {
 	return nil
 }
 
-// blocked reports whether an earlier message blocks m's FIFO group. Messages delivered by the same receive do
-// not.
+// blocked reports whether an earlier message blocks m's FIFO group. It ignores the messages in delivered,
+// which belong to the same receive.
 func (m *mMessage) blocked(delivered []*mMessage, now int64) bool {
 	if !m.q.fifo() {
 		return false

@@ -112,15 +112,15 @@ func TestMoveFailsOnUnroutableMessage(t *testing.T) {
 // Skipped messages are held in memory, so too many fail the task. Skipping the same ones repeatedly does not.
 func TestMoveLimitsSkippedMessages(t *testing.T) {
 	for _, c := range []struct {
-		strays, letters, rate int
-		want                  core.MoveState
+		unroutable, letters, rate int
+		want                      core.MoveState
 	}{{10_001, 0, 0, core.MoveFailed}, {1000, 400, 1, core.MoveCompleted}} {
 		onNode(t, new(node), func(t *testing.T, n *node) {
 			deadLetters(t, n, core.KindStandard)
 			for _, queue := range []struct {
 				name string
 				n    int
-			}{{"dead", c.strays}, {"from", c.letters}} {
+			}{{"dead", c.unroutable}, {"from", c.letters}} {
 				for i := 0; i < queue.n; i += 100 {
 					if _, err := n.client.Publish(t.Context(), queue.name, numbered(i, min(100, queue.n-i)), nil); err != nil {
 						t.Fatal(err)
@@ -143,7 +143,7 @@ func TestMoveLimitsSkippedMessages(t *testing.T) {
 			mustStartMove(t, n, core.MoveOptions{Source: "dead", Rate: c.rate, SkipUnroutable: true})
 			time.Sleep(time.Duration(c.letters+60) * time.Second)
 			if task := newestMove(t, n, "dead"); task.State != c.want || task.Moved < int64(c.letters) {
-				t.Errorf("%d strays: the task is %+v", c.strays, task)
+				t.Errorf("%d unroutable: the task is %+v", c.unroutable, task)
 			}
 		})
 	}

@@ -12,7 +12,7 @@ type delayedLane struct {
 
 	due    uint64 // with seq, the start of the next page
 	seq    Seq
-	unread bool // storage may hold due messages that are not in win
+	unread bool // storage may hold due messages that have not been loaded into the window
 
 	next    uint64       // earliest known future due time; 0 if none
 	pending []pendingDue // publishes that are not durable yet

@@ -258,8 +258,8 @@ func (ls *laneSet) firstByPriority() {
 	}
 }
 
-// blocked reports whether a FIFO lane must wait for an earlier in-flight message or for the queue's delay. In
-// the latter case it schedules a wakeup.
+// blocked reports whether a FIFO lane must wait for an earlier in-flight message or for the queue's delay. It
+// schedules a wakeup for the end of the delay.
 func (ls *laneSet) blocked(l *lane, c *candidate, now int64) bool {
 	if !ls.fifo() {
 		return false

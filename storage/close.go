@@ -74,8 +74,8 @@ func (d *DB) Close() error {
 		d.guard.abandon(fmt.Errorf("close: still busy after %v", closeShutdownWait))
 		<-d.failed
 		return d.failure
-	case <-d.guard.wedged:
-		// The wedged goroutine may block finish forever.
+	case <-d.guard.blocked:
+		// The blocked goroutine may block finish forever.
 		<-d.failed
 		return d.failure
 	}

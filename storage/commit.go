@@ -224,7 +224,7 @@ func (p *pipeline) rejectLocked() {
 	}
 }
 
-// rejectPending completes all pending items with p.err. Their batches are not reused, because a wedged
+// rejectPending completes all pending items with p.err. Their batches are not reused, because a blocked
 // goroutine may still hold them.
 func (p *pipeline) rejectPending() {
 	p.callbackMu.Lock()

@@ -190,7 +190,7 @@ func TestInvalidChangeFailsDatabase(t *testing.T) {
 	if got := d.Close(); !errors.Is(got, change.ErrStopped) {
 		t.Errorf("close: %v", got)
 	}
-	// No goroutine was wedged, so Close released the directory lock.
+	// No goroutine was blocked, so Close released the directory lock.
 	d, boot := mustOpen(t, d.opts)
 	defer d.Close()
 	if boot.Clean {

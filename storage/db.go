@@ -117,7 +117,7 @@ func Open(o Options) (*DB, change.Boot, error) {
 	var r opened
 	select {
 	case r = <-done:
-	case <-d.guard.wedged:
+	case <-d.guard.blocked:
 		<-d.failed
 		r.err = d.cause
 	}
@@ -168,7 +168,7 @@ func newDB(o Options, lock *pebble.Lock) *DB {
 		FS: o.FS, dir: o.Dir, log: o.Logger,
 		fail: d.fail, onExhausted: d.watch.onExhausted, allowCompaction: d.watch.allowCompaction, onSync: o.OnSync,
 		zeros:  make([]byte, logAheadBytes),
-		closed: make(chan struct{}), flushDone: make(chan struct{}, 1), wedged: make(chan struct{}),
+		closed: make(chan struct{}), flushDone: make(chan struct{}, 1), blocked: make(chan struct{}),
 	}
 	d.pipe.init(d)
 	d.interval.db = d

@@ -27,10 +27,10 @@ func fullDisk(err error, suffix string, kinds ...errorfs.OpKind) *failNth {
 }
 
 func TestLogWaitsForSpace(t *testing.T) {
-	for _, scarce := range []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EMFILE} {
+	for _, errno := range []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EMFILE} {
 		synctest.Test(t, func(t *testing.T) {
 			fs := vfs.NewCrashableMem()
-			full := fullDisk(scarce, ".log", errorfs.OpFileWrite, errorfs.OpCreate, errorfs.OpReuseForWrite)
+			full := fullDisk(errno, ".log", errorfs.OpFileWrite, errorfs.OpCreate, errorfs.OpReuseForWrite)
 			d, _ := mustOpen(t, small(Options{FS: faulty(fs, full)}))
 			mustCommit(t, d, put(ref(1, 1), body(1)))
 			full.set(true)

@@ -28,7 +28,7 @@
 // # Failures
 //
 // Pebble panics or exits if it cannot write its WAL or manifest. guardFS intercepts these errors, marks the
-// database as failed and "wedges" the calling goroutine by blocking it forever. The files then stay unchanged
+// database as failed and blocks the calling goroutine forever. The files then stay unchanged
 // and the process can shut down cleanly. The directory remains locked until the process exits.
 //
 // Running out of space or file descriptors is not a failure. WAL and manifest writes wait, and Pebble retries

@@ -31,7 +31,7 @@ func (l pebbleLogger) Errorf(format string, args ...any) {
 // Fatalf implements pebble.Logger. Pebble expects it not to return: its state
 // can no longer be trusted.
 func (l pebbleLogger) Fatalf(format string, args ...any) {
-	l.guard.wedge(fmt.Errorf("pebble: "+format, args...))
+	l.guard.failAndBlock(fmt.Errorf("pebble: "+format, args...))
 }
 
 // events holds counters updated by Pebble event handlers.

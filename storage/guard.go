@@ -29,8 +29,8 @@ type guardFS struct {
 	armed     atomic.Bool
 	closed    chan struct{} // closed by Close to end all waits for space
 	flushDone chan struct{} // capacity 1; holds a value if a flush succeeded since the last background error
-	wedged    chan struct{} // closed when a goroutine may be blocked forever
-	once      sync.Once     // closes wedged
+	blocked   chan struct{} // closed when a goroutine may be blocked forever
+	once      sync.Once     // closes blocked
 
 	zeros    []byte // logAheadBytes zero bytes
 	logSyncs atomic.Uint64
@@ -130,7 +130,7 @@ func (g *guardFS) flushed() {
 	}
 }
 
-// failed handles an error that will not be retried. It returns err if Pebble can recover from it, and wedges
+// failed handles an error that will not be retried. It returns err if Pebble can recover from it, and blocks
 // otherwise.
 func (g *guardFS) failed(kind fileKind, op, name string, err error) error {
 	switch {
@@ -141,19 +141,19 @@ func (g *guardFS) failed(kind fileKind, op, name string, err error) error {
 		g.onExhausted(err)
 		return err
 	}
-	g.wedge(fmt.Errorf("%s %s: %w", op, name, err))
+	g.failAndBlock(fmt.Errorf("%s %s: %w", op, name, err))
 	return err
 }
 
-// wedge marks the database failed and never returns.
-func (g *guardFS) wedge(err error) {
+// failAndBlock marks the database failed and never returns.
+func (g *guardFS) failAndBlock(err error) {
 	g.abandon(err)
 	select {}
 }
 
 // abandon marks the database as failed and signals that a goroutine may never return.
 func (g *guardFS) abandon(err error) {
-	g.once.Do(func() { close(g.wedged) })
+	g.once.Do(func() { close(g.blocked) })
 	g.fail(err)
 }
 

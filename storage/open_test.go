@@ -179,9 +179,9 @@ func TestPositionAndTimeSurviveReopen(t *testing.T) {
 
 func TestUnknownFormatIsRefusedAndLeftAlone(t *testing.T) {
 	for _, c := range []struct {
-		format uint32
-		err    error
-		says   string
+		format   uint32
+		err      error
+		wantText string
 	}{
 		{FormatVersion + 1, ErrNewerFormat, "found format 6, but this binary supports up to 5"},
 		{minFormatVersion - 1, ErrOlderFormat, "found format 4, but this binary requires 5 or later"},
@@ -197,7 +197,7 @@ func TestUnknownFormatIsRefusedAndLeftAlone(t *testing.T) {
 		}
 		for range 2 {
 			_, _, err := Open(Options{FS: fs, Dir: "data", Logger: quiet()})
-			if !errors.Is(err, c.err) || !strings.Contains(err.Error(), c.says) {
+			if !errors.Is(err, c.err) || !strings.Contains(err.Error(), c.wantText) {
 				t.Errorf("format %d: got %v", c.format, err)
 			}
 		}

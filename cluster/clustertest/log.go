@@ -256,14 +256,14 @@ func (c *Conn) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) 
 	if err := c.gate.Pass(); err != nil {
 		return 0, err
 	}
-	type answer struct {
+	type response struct {
 		first uint64
 		err   error
 	}
-	got := make(chan answer, 1)
+	got := make(chan response, 1)
 	c.send(&request{prev: prev, records: records, respond: func(first uint64, err error) {
 		select {
-		case got <- answer{first, err}:
+		case got <- response{first, err}:
 		default: // only the first response counts
 		}
 	}})

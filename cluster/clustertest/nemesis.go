@@ -43,22 +43,22 @@ func (w *simulation) fault(i int) {
 	long := w.between(lease/10, 2*lease)
 	switch w.intN(8) {
 	case 0, 1:
-		w.log.Info("fault: pause", "victim", n.name, "for", long)
+		w.log.Info("fault: pause", "target", n.name, "duration", long)
 		n.gate.Pause()
 		gate := n.gate
 		time.AfterFunc(long, gate.Resume)
 	case 2:
-		w.log.Info("fault: kill", "victim", n.name)
+		w.log.Info("fault: kill", "target", n.name)
 		w.kill(i)
 	case 3:
-		w.log.Info("fault: partition", "victim", n.name, "for", long)
+		w.log.Info("fault: partition", "target", n.name, "duration", long)
 		n.conn.Partition(long)
 	case 4:
-		w.log.Info("fault: leader change", "for", long)
+		w.log.Info("fault: leader change", "duration", long)
 		w.server.Elect(long)
 	case 5:
 		to := w.nodes[w.intN(nodes)].name
-		w.log.Info("handover", "victim", n.name, "to", to)
+		w.log.Info("handover", "target", n.name, "to", to)
 		ctx, cancel := context.WithTimeout(context.Background(), lease)
 		if m := n.member.Load(); m != nil {
 			_ = m.Handover(ctx, to) // the node may not be the primary
@@ -66,7 +66,7 @@ func (w *simulation) fault(i int) {
 		cancel()
 	case 6:
 		long *= 3
-		w.log.Info("fault: frozen", "victim", n.name, "for", long)
+		w.log.Info("fault: frozen", "target", n.name, "duration", long)
 		n.gate.Pause()
 		time.AfterFunc(long, n.gate.Resume)
 		time.Sleep(long)
@@ -97,7 +97,7 @@ func (w *simulation) stale(i int) {
 		w.forge()
 		return
 	}
-	w.log.Info("fault: requests are held", "victim", n.name)
+	w.log.Info("fault: requests are held", "target", n.name)
 	n.conn.Hold()
 	time.Sleep(2 * lease)
 }

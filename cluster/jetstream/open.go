@@ -171,7 +171,7 @@ func (l *Log) openStream(ctx context.Context) (*jetstream.StreamInfo, error) {
 		}
 		if time.Now().After(nextWarning) {
 			l.o.Logger.Warn("waiting for the log servers", "reason", reason)
-			nextWarning = time.Now().Add(openReminder)
+			nextWarning = time.Now().Add(openWarnInterval)
 		}
 		if wait(ctx, readRetry) != nil {
 			return nil, errors.Join(reason, ctx.Err())

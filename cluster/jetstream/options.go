@@ -35,18 +35,18 @@ const (
 	minAckTimeout     = 10 * time.Millisecond
 	duplicateWindow   = 100 * time.Millisecond // the minimum allowed; records have no message IDs
 
-	maxReadRecords = 256     // per direct get
-	maxReadBytes   = 4 << 20 // per direct get
-	readWait       = time.Second
-	readRetry      = 20 * time.Millisecond
-	tailBacklog    = 4096        // buffered republished records; dropped ones are read directly
-	tailPoll       = time.Second // poll the log after this long without a record
-	peersWait      = 2 * time.Second
-	movePoll       = 5 * time.Millisecond
-	moveTryWait    = 100 * time.Millisecond
-	tryWait        = 2 * time.Second // timeout of one stream API request
-	openQuiet      = 5 * time.Second // normal server startup time, during which Open does not warn
-	openReminder   = time.Minute     // interval between warnings while Open waits
+	maxReadRecords   = 256     // per direct get
+	maxReadBytes     = 4 << 20 // per direct get
+	readWait         = time.Second
+	readRetry        = 20 * time.Millisecond
+	tailBacklog      = 4096        // buffered republished records; dropped ones are read directly
+	tailPoll         = time.Second // poll the log after this long without a record
+	peersWait        = 2 * time.Second
+	movePoll         = 5 * time.Millisecond
+	moveTryWait      = 100 * time.Millisecond
+	tryWait          = 2 * time.Second // timeout of one stream API request
+	openQuiet        = 5 * time.Second // normal server startup time, during which Open does not warn
+	openWarnInterval = time.Minute     // interval between warnings while Open waits
 )
 
 // Options configures a Log.

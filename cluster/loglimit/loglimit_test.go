@@ -24,7 +24,7 @@ func TestSimilarMessagesAreSuppressed(t *testing.T) {
 		}
 		log.Error("disk is full")
 		if got := lines(); strings.Count(got, "\n") != 2 || !strings.Contains(got, `"client 0 was refused"`) || !strings.Contains(got, "disk is full") {
-			t.Errorf("want one line per kind, got:\n%s", got)
+			t.Errorf("want one line per message pattern, got:\n%s", got)
 		}
 		time.Sleep(loglimit.Interval)
 		log.Error("client 99 was refused")
@@ -42,13 +42,13 @@ func TestExcessKindsShareOneLimit(t *testing.T) {
 			log.Warn("garbage " + strings.Repeat("x", i))
 		}
 		if n := strings.Count(out.String(), "\n"); n > 110 {
-			t.Errorf("1000 kinds produced %d lines", n)
+			t.Errorf("1000 distinct messages produced %d lines", n)
 		}
 		time.Sleep(loglimit.Interval)
 		out.Reset()
 		log.Warn("something new")
 		if !strings.Contains(out.String(), "something new") {
-			t.Error("a new kind was not logged after the interval")
+			t.Error("a new log message was still suppressed after the rate limit interval")
 		}
 	})
 }

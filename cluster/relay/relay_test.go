@@ -427,8 +427,8 @@ func TestOnlyNodesOfTheClusterMayRelay(t *testing.T) {
 		f.PrimaryWait, r.HandshakeTimeout = 100*time.Millisecond, 500*time.Millisecond
 	})
 	_, proxyHeader := sample(t, "192.0.2.7:1", "192.0.2.8:2", "stomp")
-	stranger := newAuthority(t).node(t, "a")
-	stranger.RootCAs = p.authority.pool
+	untrusted := newAuthority(t).node(t, "a")
+	untrusted.RootCAs = p.authority.pool
 	old := p.authority.node(t, "a")
 	old.MaxVersion = tls.VersionTLS12
 	for name, c := range map[string]struct {
@@ -439,7 +439,7 @@ func TestOnlyNodesOfTheClusterMayRelay(t *testing.T) {
 		"no TLS":              {nil, nil, string(proxyHeader)},
 		"silence":             {nil, nil, ""},
 		"no certificate":      {&tls.Config{RootCAs: p.authority.pool}, []string{protocol}, string(proxyHeader)},
-		"another authority":   {stranger, []string{protocol}, string(proxyHeader)},
+		"another authority":   {untrusted, []string{protocol}, string(proxyHeader)},
 		"an old TLS":          {old, []string{protocol}, string(proxyHeader)},
 		"another protocol":    {p.authority.node(t, "a"), []string{"h2"}, string(proxyHeader)},
 		"no protocol":         {p.authority.node(t, "a"), nil, string(proxyHeader)},

@@ -79,7 +79,7 @@ func (r *Replica) fetchSnapshot(ctx context.Context) error {
 	if err := peers.Replace(store, store+stagingSuffix); err != nil {
 		return err
 	}
-	r.logger.Info("snapshot installed", "from", source, "sequence", at.Seq, "took", time.Since(start).Round(time.Millisecond))
+	r.logger.Info("snapshot installed", "from", source, "seq", at.Seq, "duration", time.Since(start).Round(time.Millisecond))
 	return nil
 }
 

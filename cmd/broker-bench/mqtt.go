@@ -80,7 +80,7 @@ func (d *mqttDriver) cleanup(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(c.write(&c.goodbye), c.conn.Close()); err != nil {
+		if err := errors.Join(c.write(&c.disconnectFrames), c.conn.Close()); err != nil {
 			return err
 		}
 	}
@@ -94,7 +94,7 @@ func (d *mqttDriver) dial(ctx context.Context, role string, index int, persisten
 		return nil, err
 	}
 	c := &mqttConn{
-		stream:  stream{conn: conn, heartbeat: []byte{packets.Pingreq << 4, 0}, goodbye: []byte{packets.Disconnect << 4, 0}},
+		stream:  stream{conn: conn, heartbeat: []byte{packets.Pingreq << 4, 0}, disconnectFrames: []byte{packets.Disconnect << 4, 0}},
 		version: wire.V5, qos: d.QoS, topic: []byte(d.o.destination(index)),
 	}
 	if d.Version != "5" {

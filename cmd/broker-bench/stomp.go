@@ -77,7 +77,7 @@ func (d *stompDriver) dial(ctx context.Context, headers ...string) (*stompConn, 
 		c.version = frame.V11
 	}
 	c.reader.SetVersion(c.version)
-	c.goodbye = c.appendFrame(nil, frame.Disconnect, "receipt", disconnectReceipt)
+	c.disconnectFrames = c.appendFrame(nil, frame.Disconnect, "receipt", disconnectReceipt)
 	return c, nil
 }
 
@@ -117,7 +117,7 @@ func (d *stompDriver) subscribe(ctx context.Context, to *consumer) (func(), erro
 		return nil, err
 	}
 	if d.o.Fanout { // Repeating the headers in UNSUBSCRIBE deletes the durable subscription.
-		c.goodbye = append(c.appendFrame(nil, frame.Unsubscribe, headers...), c.goodbye...)
+		c.disconnectFrames = append(c.appendFrame(nil, frame.Unsubscribe, headers...), c.disconnectFrames...)
 	}
 	if d.o.Subscribed {
 		headers = append(headers, "destination", d.destination(to.index), "ack", "client-individual", "receipt", "subscribe")

@@ -31,14 +31,14 @@ func dial(ctx context.Context, o *options) (net.Conn, error) {
 // stream is a pipelined STOMP or MQTT connection. The sending and reading goroutines each own an output
 // buffer. They write only whole frames, and net.Conn serializes writes, so no lock is needed.
 type stream struct {
-	conn      net.Conn
-	out       []byte    // Output of the sending goroutine.
-	replies   []byte    // Output of the reading goroutine, written before its next read.
-	consumer  *consumer // Settled after replies are written; nil on a producer's connection.
-	heartbeat []byte    // The protocol's keep-alive frame.
-	goodbye   []byte    // The frames that ask the server to close the connection.
-	cancel    context.CancelFunc
-	wg        sync.WaitGroup
+	conn             net.Conn
+	out              []byte    // Output of the sending goroutine.
+	replies          []byte    // Output of the reading goroutine, written before its next read.
+	consumer         *consumer // Settled after replies are written; nil on a producer's connection.
+	heartbeat        []byte    // The protocol's keep-alive frame.
+	disconnectFrames []byte    // The frames that ask the server to close the connection.
+	cancel           context.CancelFunc
+	wg               sync.WaitGroup
 }
 
 // Read writes the pending replies and then reads, so that one write acknowledges all messages of one read.
@@ -98,7 +98,7 @@ func (s *stream) start(ctx context.Context, r *runner, handleNext func() error) 
 func (s *stream) close() {
 	s.cancel()
 	_ = s.conn.SetDeadline(time.Now().Add(requestTimeout))
-	_, _ = s.conn.Write(s.goodbye)
+	_, _ = s.conn.Write(s.disconnectFrames)
 	s.wg.Wait()
 	s.conn.Close()
 }

@@ -75,8 +75,8 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 		if err := out.show(st, t, names...); err != nil {
 			return err
 		}
-		if len(st.Troubles) > 0 {
-			return failf(exitError, "degraded: %s", strings.Join(st.Troubles, "; "))
+		if len(st.Problems) > 0 {
+			return failf(exitError, "degraded: %s", strings.Join(st.Problems, "; "))
 		}
 		return nil
 	})

@@ -232,8 +232,8 @@ func (d *demo) poll(ctx context.Context) (admin.ClusterStatus, string) {
 	if len(st.Nodes) < len(d.nodes) {
 		return st, fmt.Sprintf("node %s has found %d of %d nodes", st.Node, len(st.Nodes), len(d.nodes))
 	}
-	if len(st.Troubles) > 0 {
-		return st, strings.Join(st.Troubles, "; ")
+	if len(st.Problems) > 0 {
+		return st, strings.Join(st.Problems, "; ")
 	}
 	// A new primary needs a moment to open its queues.
 	for _, n := range d.nodes {

@@ -102,7 +102,7 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 		}
 	}
 	printBanner(stderr, cfg, list, node.Addrs())
-	log.Info("ready", append([]any{"version", b.Version, "kept", storageText(cfg)}, listenerAttrs(node)...)...)
+	log.Info("ready", append([]any{"version", b.Version, "storage", storageText(cfg)}, listenerAttrs(node)...)...)
 	context.AfterFunc(ctx, func() { log.Info("draining; a second signal exits immediately") })
 	stopped := make(chan struct{})
 	reloaded := make(chan struct{})

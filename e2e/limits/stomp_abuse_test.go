@@ -23,7 +23,7 @@ const (
 	stompSlowConns      = 200
 	stompMutations      = 500
 	maxSTOMPHandOver    = 2 * time.Second
-	stompGhosts         = 50
+	stompDeadClients    = 50
 	stompHeaderTooLarge = 1 << 20
 )
 
@@ -207,7 +207,7 @@ func TestSTOMPSlowWritersDoNotBlockOthers(t *testing.T) {
 // redelivered immediately and in order.
 func TestSTOMPRedeliversAfterDisconnect(t *testing.T) {
 	n := harness.StartNode(t, "--memory")
-	for try := range stompGhosts {
+	for try := range stompDeadClients {
 		queue := fmt.Sprint("q", try)
 		sender := harness.DialSTOMP(t, n.STOMP)
 		abandoned := harness.DialSTOMP(t, n.STOMP)

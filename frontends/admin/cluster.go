@@ -47,8 +47,8 @@ type ClusterStatus struct {
 	Primary    string        `json:"primary,omitempty"` // empty if unknown
 	Log        ClusterLog    `json:"log"`
 	Nodes      []ClusterNode `json:"nodes"` // sorted by name
-	// Troubles lists current problems. It is empty if the cluster is healthy.
-	Troubles []string `json:"troubles"`
+	// Problems lists current problems. It is empty if the cluster is healthy.
+	Problems []string `json:"troubles"`
 }
 
 // ClusterLog is the state of the replicated log.

@@ -56,7 +56,7 @@ func exampleStatus() admin.ClusterStatus {
 			},
 			{Node: "b", Role: "standby", Epoch: 3, Applied: 80, Durable: 70, Lag: 10, Warning: "behind"},
 		},
-		Troubles: []string{"b cannot be reached"},
+		Problems: []string{"b cannot be reached"},
 	}
 }
 

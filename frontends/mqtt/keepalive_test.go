@@ -47,7 +47,8 @@ func (l pausedListener) Accept() (net.Conn, error) {
 	return &pausedSocket{Conn: conn}, err
 }
 
-// A packet that arrived during a pause is read, but an incomplete packet gets no further extension.
+// If the keep-alive deadline passes while the broker process is paused, a complete packet that arrived in the
+// meantime keeps the connection open. A partial packet does not.
 func TestKeepAliveToleratesProcessPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ln := frontendtest.NewPipeListener()

@@ -137,7 +137,8 @@ func (s *session) putReleased(tx *core.Tx, id uint16, seq core.Seq) error {
 	return tx.PutRecord(state.WithID(s.outPrefix, id), binary.BigEndian.AppendUint64(nil, uint64(seq)))
 }
 
-// packetIDs returns the QoS 2 packet IDs stored under inPrefix or outPrefix, the latter in delivery order.
+// packetIDs returns the QoS 2 packet IDs stored under inPrefix or outPrefix. Outbound IDs are in delivery
+// order.
 func (s *session) packetIDs(ctx context.Context, prefix string) (ids []uint16, err error) {
 	order := make(map[uint16]string)
 	err = s.client.Records(ctx, prefix, "", func(name string, value []byte) bool {

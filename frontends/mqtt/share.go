@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// sharePrefix starts the queue name of every shared subscription group.
+	// sharePrefix is the queue name prefix of every shared subscription group.
 	sharePrefix = "share/"
 	// groupRetention is a group's message retention, and the time that a non-empty group is kept without
 	// members.

@@ -291,7 +291,8 @@ func (k *Consumer) reserve(bytes int64) bool {
 	return true
 }
 
-// offer passes a batch to the Sink and holds or releases the messages that it leaves.
+// offer passes a batch to the Sink. Messages that the Sink does not accept are released to the queue if the
+// consumer is shared, and otherwise kept for the next attempt.
 func (k *Consumer) offer(batch []core.Delivery) {
 	if len(batch) > 0 {
 		k.sink.BeforeDeliver(batch)

@@ -155,7 +155,7 @@ func authCases() []authCase {
 		expired    = authResult{403, "SignatureDoesNotMatch", "InvalidSignatureException", "Signature expired: "}
 		early      = authResult{403, "SignatureDoesNotMatch", "InvalidSignatureException", "Signature not yet current: "}
 	)
-	telling := func(a authResult, text string) authResult { a.text = text; return a }
+	withText := func(a authResult, text string) authResult { a.text = text; return a }
 	header := func(name, value string) func(*http.Request) {
 		return func(r *http.Request) { r.Header.Set(name, value) }
 	}
@@ -176,7 +176,7 @@ func authCases() []authCase {
 		{name: "secret of another key", before: func(c *signedCall) { c.secret = "x" }, want: mismatch},
 		{name: "16 minutes ago", before: func(c *signedCall) { c.at = c.at.Add(-16 * time.Minute) }, want: expired},
 		{name: "in 16 minutes", before: func(c *signedCall) { c.at = c.at.Add(16 * time.Minute) }, want: early},
-		{name: "for another service", before: func(c *signedCall) { c.service = "sns" }, want: telling(mismatch, "correct service: 'sqs'")},
+		{name: "for another service", before: func(c *signedCall) { c.service = "sns" }, want: withText(mismatch, "correct service: 'sqs'")},
 		{name: "another body", after: func(r *http.Request) {
 			r.Body = io.NopCloser(strings.NewReader(strings.Repeat("x", int(r.ContentLength))))
 		}, want: mismatch},
@@ -184,19 +184,19 @@ func authCases() []authCase {
 		{name: "another path", after: func(r *http.Request) { r.URL.Path = "/000000000000/other" }, want: mismatch},
 		{name: "another query", after: func(r *http.Request) { r.URL.RawQuery = "a=b" }, want: mismatch},
 		{name: "another type", after: header("Content-Type", "text/plain"), want: mismatch},
-		{name: "host not signed", after: replace("host;", ""), want: telling(mismatch, "'Host' or ':authority' must be a 'SignedHeader'")},
-		{name: "wrong hash", before: func(c *signedCall) { c.hash = strings.Repeat("0", 64) }, want: telling(mismatch, "x-amz-content-sha256")},
-		{name: "unsigned body", before: func(c *signedCall) { c.hash = "UNSIGNED-PAYLOAD" }, want: telling(mismatch, "not encrypted")},
-		{name: "streaming", before: func(c *signedCall) { c.hash = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD" }, want: telling(incomplete, "Streaming and chunked signatures are not supported")},
-		{name: "streaming, unsigned", after: header(hashHeader, "STREAMING-UNSIGNED-PAYLOAD-TRAILER"), want: telling(incomplete, "not supported")},
-		{name: "no parts", after: header("Authorization", "AWS4-HMAC-SHA256"), want: telling(incomplete, "requires 'Credential' parameter. Authorization header requires 'Signature' parameter.")},
-		{name: "no credential", after: replace("Credential=", "C="), want: telling(incomplete, "key=value")},
-		{name: "short credential", after: replace("/eu-west-3", ""), want: telling(incomplete, "5 slash-delimited elements")},
-		{name: "no date", after: func(r *http.Request) { r.Header.Del("X-Amz-Date") }, want: telling(incomplete, "'X-Amz-Date' or a 'Date'")},
-		{name: "malformed date", after: header("X-Amz-Date", "today"), want: telling(incomplete, "ISO-8601")},
-		{name: "basic", after: header("Authorization", "Basic eDp5"), want: telling(incomplete, "AWS4-HMAC-SHA256")},
-		{name: "SigV4a", after: replace("AWS4-HMAC-SHA256", "AWS4-ECDSA-P256-SHA256"), want: telling(incomplete, "AWS4-HMAC-SHA256")},
-		{name: "two signatures", after: func(r *http.Request) { r.Header.Add("Authorization", "AWS4-HMAC-SHA256") }, want: telling(incomplete, "more than once")},
+		{name: "host not signed", after: replace("host;", ""), want: withText(mismatch, "'Host' or ':authority' must be a 'SignedHeader'")},
+		{name: "wrong hash", before: func(c *signedCall) { c.hash = strings.Repeat("0", 64) }, want: withText(mismatch, "x-amz-content-sha256")},
+		{name: "unsigned body", before: func(c *signedCall) { c.hash = "UNSIGNED-PAYLOAD" }, want: withText(mismatch, "not encrypted")},
+		{name: "streaming", before: func(c *signedCall) { c.hash = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD" }, want: withText(incomplete, "Streaming and chunked signatures are not supported")},
+		{name: "streaming, unsigned", after: header(hashHeader, "STREAMING-UNSIGNED-PAYLOAD-TRAILER"), want: withText(incomplete, "not supported")},
+		{name: "no parts", after: header("Authorization", "AWS4-HMAC-SHA256"), want: withText(incomplete, "requires 'Credential' parameter. Authorization header requires 'Signature' parameter.")},
+		{name: "no credential", after: replace("Credential=", "C="), want: withText(incomplete, "key=value")},
+		{name: "short credential", after: replace("/eu-west-3", ""), want: withText(incomplete, "5 slash-delimited elements")},
+		{name: "no date", after: func(r *http.Request) { r.Header.Del("X-Amz-Date") }, want: withText(incomplete, "'X-Amz-Date' or a 'Date'")},
+		{name: "malformed date", after: header("X-Amz-Date", "today"), want: withText(incomplete, "ISO-8601")},
+		{name: "basic", after: header("Authorization", "Basic eDp5"), want: withText(incomplete, "AWS4-HMAC-SHA256")},
+		{name: "SigV4a", after: replace("AWS4-HMAC-SHA256", "AWS4-ECDSA-P256-SHA256"), want: withText(incomplete, "AWS4-HMAC-SHA256")},
+		{name: "two signatures", after: func(r *http.Request) { r.Header.Add("Authorization", "AWS4-HMAC-SHA256") }, want: withText(incomplete, "more than once")},
 	}
 }
 

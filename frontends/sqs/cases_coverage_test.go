@@ -49,8 +49,8 @@ func TestCasesCoverAllActionsAndErrors(t *testing.T) {
 		}
 		for _, p := range []protocol{awsJSON, query} {
 			key := string(p) + " " + w.code
-			if _, excused := alone[key]; excused == fails[key] {
-				t.Errorf("error %s in %s: covered=%v, exempt=%v; want exactly one", w.code, p, fails[key], excused)
+			if _, exempt := alone[key]; exempt == fails[key] {
+				t.Errorf("error %s in %s: covered=%v, exempt=%v; want exactly one", w.code, p, fails[key], exempt)
 			}
 		}
 	}

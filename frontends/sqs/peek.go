@@ -27,7 +27,8 @@ func isPeekPath(path []byte) bool {
 	return ok && (len(rest) == 0 || rest[0] == '/')
 }
 
-// peekAction returns the action that replaces a at peekPath.
+// peekAction returns the handler for a request to peekPath: ReceiveMessage becomes a peek, and any other action
+// is rejected.
 func peekAction(a action) action {
 	if a.name == peekedAction {
 		return action{name: "PeekMessages", run: peekMessages}

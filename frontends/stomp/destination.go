@@ -303,7 +303,7 @@ func (c *conn) declareNamed(name string, args *queueArguments, bindings ...core.
 	}
 	_, created, err = c.Client.DeclareBound(c.Context(), name, cfg, bindings...)
 	if created && err == nil {
-		c.server.host.Logger.Info("queue created", "queue", name, "by", "stomp")
+		c.server.host.Logger.Info("queue created", "queue", name, "frontend", "stomp")
 	}
 	return created, err
 }

@@ -29,7 +29,8 @@ type reply struct {
 type replyQueue struct {
 	push.Replies[reply]
 	pendingBytes int
-	// Bytes of receipts buffered before and since the last flush. The next flush includes all of the former.
+	// Size of the RECEIPT frames in the write buffer. oldReceiptBytes were left over by the last flush and will
+	// be written by the next one. newReceiptBytes were added since the last flush.
 	oldReceiptBytes, newReceiptBytes int64
 }
 

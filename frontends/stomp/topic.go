@@ -62,7 +62,7 @@ func appendTopic(b []byte, filter string) []byte {
 	return b[:len(b)-1]
 }
 
-// virtualPrefix starts the name of an ActiveMQ virtual topic. The queue Consumer.NAME.VirtualTopic.TOPIC
+// virtualPrefix is the name prefix of an ActiveMQ virtual topic. The queue Consumer.NAME.VirtualTopic.TOPIC
 // receives the topic's messages.
 const virtualPrefix = "VirtualTopic."
 

@@ -44,7 +44,7 @@ func (c *conn) durableQueue(name string) string {
 	return durablePrefix + escapeName(c.clientID) + "/" + escapeName(name)
 }
 
-// sharedPrefix starts the queue names of RabbitMQ-style durable subscriptions, which all connections share.
+// sharedPrefix is the queue name prefix of RabbitMQ-style durable subscriptions, which all connections share.
 const sharedPrefix = durablePrefix + "~/"
 
 // escapeName escapes s for use as one segment of a queue name.

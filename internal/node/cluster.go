@@ -92,7 +92,7 @@ func (a clusterAdmin) Status(ctx context.Context) (admin.ClusterStatus, error) {
 	s := a.node.replica.Status(ctx)
 	out := admin.ClusterStatus{
 		Node: s.Node, Role: s.Role, Epoch: s.Epoch, Generation: s.Generation, Primary: s.Primary,
-		Log: admin.ClusterLog(s.Log), Troubles: s.Problems,
+		Log: admin.ClusterLog(s.Log), Problems: s.Problems,
 	}
 	for _, n := range s.Nodes {
 		out.Nodes = append(out.Nodes, admin.ClusterNode{

@@ -128,7 +128,7 @@ func (p provisioner) createQueue(ctx context.Context, q configs.Queue, fields []
 		return nil
 	}
 	if found := differences(q, present.Config, fields); len(found) > 0 {
-		p.log.Warn("existing queue differs from the configuration; leaving it unchanged", "queue", q.Name, "differs", strings.Join(found, "; "))
+		p.log.Warn("existing queue differs from the configuration; leaving it unchanged", "queue", q.Name, "differences", strings.Join(found, "; "))
 	}
 	return nil
 }

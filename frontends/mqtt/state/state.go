@@ -20,7 +20,7 @@ const (
 	maxNameBytes = 200 // longest escaped client ID that Key does not hash
 )
 
-// Prefix starts the name of every session record.
+// Prefix is the name prefix of every session record.
 const Prefix = "mqtt/session/"
 
 // Key encodes a client ID for use in queue and record names. Letters, digits, "-", "_" and "." are kept and
