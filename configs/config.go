@@ -30,7 +30,9 @@ type Config struct {
 	AutoCreateQueue *Queue  `yaml:"auto_create_queue" doc:"Settings for queues that are created on first use. Accepts the keys of a queue except fifo and priority."`
 	Topics          Topics  `yaml:"topics"`
 
-	sections []section
+	sections  []section
+	fields    []Field // result of mergeFields, cached by With; read-only
+	fieldsErr error
 }
 
 // Topics configures the routing of topic messages to queues.

@@ -47,8 +47,10 @@ func (c Config) With(sections ...Section) Config {
 	for _, s := range sections {
 		if s.Config() != nil && c.Section(s.Name()) == nil {
 			out.sections = append(out.sections, newSection(s.Name(), s.Config()))
+			out.fields = nil
 		}
 	}
+	out.fields, out.fieldsErr = out.mergeFields()
 	for i, s := range out.sections {
 		if s.value != nil {
 			out.sections[i].value = shallowCopy(reflect.ValueOf(s.value)).Interface()
@@ -84,7 +86,7 @@ func (c Config) Section(name string) any {
 // Fields lists the keys of the node and of its sections, omitting those that [Config.CheckSections] rejects.
 func (c Config) Fields() []Field {
 	fields, _ := c.mergeFields()
-	return fields
+	return slices.Clone(fields)
 }
 
 // CheckSections reports errors in the declaration of the sections: unsupported types, invalid tags, and
@@ -95,6 +97,9 @@ func (c Config) CheckSections() error {
 }
 
 func (c Config) mergeFields() ([]Field, error) {
+	if c.fields != nil {
+		return c.fields, c.fieldsErr
+	}
 	fields, err := describe("", reflect.ValueOf(nodeDefaults()))
 	errs := []error{err}
 	// Plugins are listed before the admin section, next to the other settings that concern clients.

@@ -15,18 +15,19 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-func newConfigCommand(std streams, list []plugins.Plugin) *cobra.Command {
+func newConfigCommand(std streams, settings *settingFlags) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "config",
 		Short: "Validate, show and convert configuration files",
 		Args:  onlyCommands,
 		RunE:  action(needSubcommand),
 	}
-	cmd.AddCommand(newConfigCheckCommand(std, list), newConfigShowCommand(std, list), newConfigConvertCommand(std, list), newConfigSchemaCommand(std, list))
+	cmd.AddCommand(newConfigCheckCommand(std, settings), newConfigShowCommand(std, settings),
+		newConfigConvertCommand(std, settings.plugins), newConfigSchemaCommand(std, settings.plugins))
 	return cmd
 }
 
-func newConfigCheckCommand(std streams, list []plugins.Plugin) *cobra.Command {
+func newConfigCheckCommand(std streams, settings *settingFlags) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "check [FILE]",
 		Short: "Validate the configuration and report all errors",
@@ -34,7 +35,7 @@ func newConfigCheckCommand(std streams, list []plugins.Plugin) *cobra.Command {
 			"Run it as the same user and in the same directory as the node.",
 		Args: cobra.MaximumNArgs(1),
 	}
-	settings := addSettingFlags(cmd, list)
+	settings.addTo(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		if len(args) == 1 {
 			settings.file = args[0]
@@ -43,7 +44,7 @@ func newConfigCheckCommand(std streams, list []plugins.Plugin) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		warnings, err := node.CheckFiles(loaded.Config, list)
+		warnings, err := node.CheckFiles(loaded.Config, settings.plugins)
 		if err != nil {
 			return fail(exitUsage, err)
 		}
@@ -79,7 +80,7 @@ type setting struct {
 	Origin string `json:"origin"`
 }
 
-func newConfigShowCommand(std streams, list []plugins.Plugin) *cobra.Command {
+func newConfigShowCommand(std streams, settings *settingFlags) *cobra.Command {
 	var origin bool
 	cmd := &cobra.Command{
 		Use:   "show",
@@ -87,7 +88,7 @@ func newConfigShowCommand(std streams, list []plugins.Plugin) *cobra.Command {
 		Long:  "The default YAML output can be loaded as a configuration file. Secrets are hidden.",
 		Args:  cobra.NoArgs,
 	}
-	settings := addSettingFlags(cmd, list)
+	settings.addTo(cmd)
 	out := addOutput(cmd, std.out, "yaml")
 	cmd.Flags().BoolVar(&origin, "origin", false, "show where each value comes from")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {

@@ -14,7 +14,8 @@ import (
 
 // newRootCommand builds the command tree. Without a subcommand, the root behaves like serve.
 func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
-	root := newServeCommand(std, "broker", list)
+	settings := newSettingFlags(list)
+	root := newServeCommand(std, "broker", settings)
 	root.Short = "LeaseMQ is a durable message broker that serves the same queues over several protocols"
 	root.Long = "Without a command, broker runs a node, like 'broker serve'."
 	root.Example = `  broker --memory                 # run a node without storing anything on disk
@@ -35,7 +36,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 			root.AddCommand(cmd)
 		}
 	}
-	group("Server commands", newServeCommand(std, "serve", list), newConfigCommand(std, list), newPasswdCommand(std),
+	group("Server commands", newServeCommand(std, "serve", settings), newConfigCommand(std, settings), newPasswdCommand(std),
 		newBackupCommand(std), newClusterCommand(std, list))
 	group("Messaging commands", newQueueCommand(std), newTopicCommand(std), newPubCommand(std), newSubCommand(std))
 	group("Other commands", newVersionCommand(std))

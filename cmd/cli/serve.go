@@ -26,7 +26,7 @@ import (
 )
 
 // newServeCommand returns the command that runs a node, under the given name.
-func newServeCommand(std streams, name string, list []plugins.Plugin) *cobra.Command {
+func newServeCommand(std streams, name string, settings *settingFlags) *cobra.Command {
 	var portsFile string
 	cmd := &cobra.Command{
 		Use:   name,
@@ -36,7 +36,7 @@ func newServeCommand(std streams, name string, list []plugins.Plugin) *cobra.Com
 		Example: "  broker serve --data /var/lib/broker\n  broker serve --config broker.yaml --log-level debug",
 		Args:    cobra.NoArgs,
 	}
-	settings := addSettingFlags(cmd, list)
+	settings.addTo(cmd)
 	cmd.Flags().StringVar(&portsFile, "ports-file", "", "write the listener addresses to `FILE` as JSON once all are bound")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		loaded, err := settings.loadAndCheck(cmd, std.err, logWarnings)
@@ -48,7 +48,7 @@ func newServeCommand(std streams, name string, list []plugins.Plugin) *cobra.Com
 			logWarnings(std.err, next)
 			return next.Config, err
 		}
-		return serve(cmd.Context(), loaded.Config, list, load, portsFile, std.err)
+		return serve(cmd.Context(), loaded.Config, settings.plugins, load, portsFile, std.err)
 	})
 	return cmd
 }

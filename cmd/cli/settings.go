@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/configs/elasticmq"
@@ -16,8 +17,9 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// settingFlags holds the flags of a command that loads a node's configuration.
+// settingFlags holds the flags shared by the commands that load a node's configuration.
 type settingFlags struct {
+	flags      *pflag.FlagSet
 	plugins    []plugins.Plugin
 	defaults   configs.Config // saved for reloads, because the node overwrites the defaults in the plugins
 	file       string
@@ -95,10 +97,10 @@ func settingHelp(f configs.Field) string {
 	return f.Help()
 }
 
-// addSettingFlags adds --config, --import, --set and a flag for each key that has one.
-func addSettingFlags(cmd *cobra.Command, list []plugins.Plugin) *settingFlags {
-	s := &settingFlags{plugins: list, defaults: configs.Default(node.Sections(list)...)}
-	flags := cmd.Flags()
+// newSettingFlags defines --config, --import, --set and a flag for each key that has one.
+func newSettingFlags(list []plugins.Plugin) *settingFlags {
+	flags := pflag.NewFlagSet("settings", pflag.ContinueOnError)
+	s := &settingFlags{flags: flags, plugins: list, defaults: configs.Default(node.Sections(list)...)}
 	flags.SortFlags = false
 	flags.StringVar(&s.file, "config", os.Getenv("BROKER_CONFIG"), "YAML configuration `FILE` (environment: BROKER_CONFIG)")
 	flags.StringVar(&s.importFile, "import", os.Getenv("BROKER_IMPORT"), "ElasticMQ configuration `FILE` to import (environment: BROKER_IMPORT)")
@@ -116,6 +118,12 @@ func addSettingFlags(cmd *cobra.Command, list []plugins.Plugin) *settingFlags {
 		}
 	}
 	return s
+}
+
+// addTo adds the flags to a command.
+func (s *settingFlags) addTo(cmd *cobra.Command) {
+	cmd.Flags().SortFlags = false
+	cmd.Flags().AddFlagSet(s.flags)
 }
 
 // load reads the settings from all sources.
