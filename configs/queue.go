@@ -7,7 +7,8 @@ import (
 )
 
 // Queue declares a queue to create at startup. A nil or empty field is unspecified: a new queue gets the
-// default, and an existing queue may have any value.
+// default, and an existing queue may have any value. The REST API and the CLI derive their queue settings
+// from these fields.
 type Queue struct {
 	Name string `yaml:"-"`
 
@@ -24,8 +25,8 @@ type Queue struct {
 	ContentDedup      *bool          `yaml:"content_dedup" doc:"FIFO only: use a hash of the body when a message has no deduplication ID (default false)."`
 	DedupScope        string         `yaml:"dedup_scope" oneof:"queue|group" doc:"FIFO only: scope of deduplication IDs (default queue)."`
 	Marks             string         `yaml:"marks" oneof:"async|sync" doc:"Whether a receive waits until its delivery record is on disk (default async). FIFO queues always wait."`
-	CopyTo            []string       `yaml:"copy_to" doc:"Up to 16 declared queues that receive a copy of each message sent to this queue."`
-	MoveTo            string         `yaml:"move_to" doc:"A declared queue that receives the messages instead of this queue."`
+	CopyTo            []string       `yaml:"copy_to" doc:"Up to 16 queues that receive a copy of each message sent to this queue."`
+	MoveTo            string         `yaml:"move_to" doc:"A queue that receives the messages instead of this queue."`
 	PublishTopic      string         `yaml:"publish_topic" doc:"Topic to publish messages to instead of storing them. {name} is replaced by that message attribute; a send without it fails."`
 	DeadLetter        DeadLetter     `yaml:"dead_letter"`
 	Redelivery        Redelivery     `yaml:"redelivery"`
@@ -36,7 +37,7 @@ type Queue struct {
 
 // DeadLetter configures a queue's dead-letter queue.
 type DeadLetter struct {
-	Queue       string `yaml:"queue" doc:"Name of a declared queue to use as the dead-letter queue. Both queues or neither must be FIFO."`
+	Queue       string `yaml:"queue" doc:"Name of the dead-letter queue. Both queues or neither must be FIFO."`
 	MaxReceives *int   `yaml:"max_receives" min:"1" max:"1000" doc:"Number of failed deliveries before a message is dead-lettered. An SQS receive fails unless the message is deleted; a STOMP or MQTT delivery fails if it is rejected, times out or loses its connection."`
 	Expired     *bool  `yaml:"expired" doc:"Dead-letter expired messages instead of dropping them (default false). This takes about a second, or up to a minute after startup."`
 }

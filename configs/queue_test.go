@@ -87,7 +87,7 @@ func TestQueuesAreReadFromAFile(t *testing.T) {
 		t.Errorf("Check: %v", err)
 	}
 	for _, f := range configs.QueueFields() {
-		if _, ok := f.TextOf(queues[0]); !ok {
+		if _, ok := f.ValueOf(queues[0]); !ok {
 			t.Errorf("the test does not set %s", f.Key)
 		}
 	}

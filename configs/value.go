@@ -39,11 +39,24 @@ func (f Field) Value(c Config) any {
 	return f.export(f.in(&c))
 }
 
-// TextOf returns the value of one of [QueueFields] in q, and whether it is set.
-func (f Field) TextOf(q Queue) (string, bool) {
+// ValueOf returns the value of one of [QueueFields] in q, dereferenced, and whether it is set.
+func (f Field) ValueOf(q Queue) (any, bool) {
 	v := reflect.ValueOf(q).FieldByIndex(f.index)
-	return f.text(v), !v.IsZero()
+	if v.IsZero() {
+		return nil, false
+	}
+	return reflect.Indirect(v).Interface(), true
 }
+
+// Parse converts text to the key's type, which must be a scalar or a list of scalars. It does not check bounds.
+func (f Field) Parse(text string) (any, error) {
+	v := reflect.New(f.typ).Elem()
+	err := f.parse(v, text)
+	return v.Interface(), err
+}
+
+// Format formats a value of the key's type for display. It returns "" for nil.
+func (f Field) Format(value any) string { return f.Readable(f.text(reflect.ValueOf(value))) }
 
 func (f Field) text(v reflect.Value) string {
 	switch v = reflect.Indirect(v); {

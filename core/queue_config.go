@@ -140,29 +140,29 @@ func (c *QueueConfig) check(name string) error {
 	case c.Kind > KindMemory:
 		return bad("kind", c.Kind)
 	case c.VisibilityTimeout < 0 || c.VisibilityTimeout > MaxVisibility:
-		return within("visibility timeout", c.VisibilityTimeout, MaxVisibility)
+		return within("visibility_timeout", c.VisibilityTimeout, MaxVisibility)
 	case c.Delay < 0 || c.Delay > MaxDelay:
 		return within("delay", c.Delay, MaxDelay)
 	case c.Retention < 0:
-		return bad("retention", c.Retention)
+		return bad("retention must not be negative, got", c.Retention)
 	case c.ReceiveWait < 0 || c.ReceiveWait > maxReceiveWait:
-		return within("receive wait", c.ReceiveWait, maxReceiveWait)
+		return within("receive_wait", c.ReceiveWait, maxReceiveWait)
 	case c.MaxMessageBytes < 0 || c.MaxMessages < 0 || c.MaxBytes < 0:
-		return bad("maximum", min(c.MaxMessageBytes, c.MaxMessages, c.MaxBytes))
+		return bad("max_message_size, max_messages and max_size must not be negative, got", min(c.MaxMessageBytes, c.MaxMessages, c.MaxBytes))
 	case c.Marks > MarksSync || c.DedupScope > DedupGroup || c.Overflow > OverflowClose || c.Overflow == OverflowClose && c.Kind != KindMemory:
 		return bad("policy", []any{c.Marks, c.DedupScope, c.Overflow})
 	case r.MaxReceives < 0 || r.MaxReceives > maxReceivesLimit:
-		return within("max receives", r.MaxReceives, maxReceivesLimit)
+		return within("dead_letter.max_receives", r.MaxReceives, maxReceivesLimit)
 	case r.MaxReceives == 0 && r.DeadLetterQueue != "":
-		return fmt.Errorf("%w: a dead-letter queue needs max receives, from 1 to %d", ErrInvalidConfig, maxReceivesLimit)
+		return fmt.Errorf("%w: dead_letter.queue requires dead_letter.max_receives, from 1 to %d", ErrInvalidConfig, maxReceivesLimit)
 	case len(r.DeadLetterQueue) > MaxQueueNameBytes || !utf8.ValidString(r.DeadLetterQueue):
-		return bad("dead-letter queue name must be UTF-8 of at most 256 bytes, got length", len(r.DeadLetterQueue))
+		return bad("dead_letter.queue must be UTF-8 of at most 256 bytes, got length", len(r.DeadLetterQueue))
 	case !(r.Multiplier >= 0 && r.Multiplier <= maxMultiplier): // also rejects NaN
-		return within("redelivery multiplier", r.Multiplier, maxMultiplier)
+		return within("redelivery.multiplier", r.Multiplier, maxMultiplier)
 	case r.InitialDelay < 0 || r.InitialDelay > MaxVisibility:
-		return within("initial redelivery delay", r.InitialDelay, MaxVisibility)
+		return within("redelivery.delay", r.InitialDelay, MaxVisibility)
 	case r.MaxDelay < 0 || r.MaxDelay > MaxVisibility:
-		return within("maximum redelivery delay", r.MaxDelay, MaxVisibility)
+		return within("redelivery.max_delay", r.MaxDelay, MaxVisibility)
 	}
 	if err := c.Routes.Check(name); err != nil {
 		return err

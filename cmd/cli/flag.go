@@ -2,7 +2,6 @@ package cli
 
 import (
 	"errors"
-	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -18,7 +17,7 @@ func addDuration(cmd *cobra.Command, d *time.Duration, name, usage string) {
 	cmd.Flags().VarPF((*durationFlag)(d), name, "", usage).DefValue = "" // the usage text states the default
 }
 
-// String formats the duration for the admin API.
+// String implements pflag.Value.
 func (d *durationFlag) String() string { return time.Duration(*d).String() }
 
 // Set implements pflag.Value.
@@ -33,27 +32,3 @@ func (d *durationFlag) Set(s string) error {
 
 // Type names the argument in the help.
 func (d *durationFlag) Type() string { return "duration" }
-
-// sizeFlag is a flag in the configuration's size syntax, such as 65536 or 64KiB.
-type sizeFlag int64
-
-// addSize adds a size flag.
-func addSize(cmd *cobra.Command, name, usage string) {
-	cmd.Flags().VarPF(new(sizeFlag), name, "", usage).DefValue = ""
-}
-
-// String returns the number of bytes.
-func (n *sizeFlag) String() string { return strconv.FormatInt(int64(*n), 10) }
-
-// Set implements pflag.Value.
-func (n *sizeFlag) Set(s string) error {
-	v, err := configs.ParseSize(s)
-	if err != nil {
-		return errors.New("not a size such as 65536 or 64KiB")
-	}
-	*n = sizeFlag(v)
-	return nil
-}
-
-// Type names the argument in the help.
-func (n *sizeFlag) Type() string { return "size" }

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"bufio"
-	"cmp"
 	"fmt"
 	"maps"
 	"net/http"
@@ -67,7 +66,7 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 		var names []string
 		for _, q := range all {
 			names = append(names, q.Name)
-			t.add(q.Name, q.Settings.Kind, count(q.Stats.Messages), count(q.Stats.Ready), count(q.Stats.InFlight),
+			t.add(q.Name, q.Kind, count(q.Stats.Messages), count(q.Stats.Ready), count(q.Stats.InFlight),
 				count(q.Stats.Delayed), bytesText(q.Stats.Bytes), age(q.Stats.Oldest))
 		}
 		return out.show(all, t, names...)
@@ -87,81 +86,23 @@ func age(t time.Time) string {
 
 // showQueue prints a queue's settings and statistics.
 func showQueue(out *output, q admin.Queue) error {
-	s := q.Settings
 	t := table{}
 	t.add("name", q.Name)
-	t.add("kind", s.Kind)
+	t.add("kind", q.Kind)
 	t.add("created", q.CreatedAt.Format(time.RFC3339))
 	t.add("messages", fmt.Sprintf("%d (%d ready, %d in flight, %d delayed)", q.Stats.Messages, q.Stats.Ready, q.Stats.InFlight, q.Stats.Delayed))
 	t.add("bytes", bytesText(q.Stats.Bytes))
 	t.add("oldest", age(q.Stats.Oldest))
-	t.add("visibility timeout", durationText(s.VisibilityTimeout))
-	t.add("delay", durationText(s.Delay))
-	t.add("receive wait", durationText(s.ReceiveWait))
-	t.add("retention", retentionText(s.Retention))
-	if s.Kind == "fifo" {
-		t.add("content dedup", fmt.Sprint(s.ContentDedup))
-		t.add("dedup scope", s.DedupScope)
-	}
-	if s.Marks == "sync" && s.Kind != "fifo" {
-		t.add("marks", s.Marks)
-	}
-	if d := s.Redelivery; d.DeadLetterQueue != "" {
-		t.add("dead-letter queue", fmt.Sprintf("%s after %d receives%s", d.DeadLetterQueue, d.MaxReceives, orExpired(s)))
-	}
-	if d := s.Redelivery; d.InitialDelay > 0 {
-		t.add("redelivery delay", redeliveryText(d))
-	}
-	if len(s.CopyTo) > 0 {
-		t.add("copies to", strings.Join(s.CopyTo, ", "))
-	}
-	if to := cmp.Or(s.MoveTo, s.PublishTopic); to != "" {
-		t.add("moves to", to)
-	}
-	if s.MaxMessageBytes > 0 {
-		t.add("max message size", bytesText(s.MaxMessageBytes))
-	}
-	if s.MaxMessages > 0 {
-		t.add("max messages", fmt.Sprintf("%d, then %s", s.MaxMessages, s.Overflow))
-	}
-	if s.MaxBytes > 0 {
-		t.add("max bytes", fmt.Sprintf("%s, then %s", bytesText(s.MaxBytes), s.Overflow))
-	}
-	for _, name := range sortedKeys(s.Attributes) {
-		t.add("SQS "+name, s.Attributes[name])
-	}
-	for _, name := range sortedKeys(s.Tags) {
-		t.add("tag", name+"="+s.Tags[name])
-	}
-	return out.show(q, t, q.Name)
-}
-
-func durationText(d admin.Duration) string { return configs.DurationText(time.Duration(d)) }
-
-func retentionText(d admin.Duration) string {
-	if d == 0 {
-		return "unlimited"
-	}
-	return durationText(d)
-}
-
-func redeliveryText(r admin.Redelivery) string {
-	text := durationText(r.InitialDelay)
-	if r.Multiplier > 1 {
-		text += fmt.Sprintf(", multiplied by %v each time", r.Multiplier)
-		if r.MaxDelay > 0 {
-			text += ", up to " + durationText(r.MaxDelay)
+	for _, f := range configs.QueueFields() {
+		if entries, ok := q.Settings[f.Key].(map[string]string); ok {
+			for _, name := range sortedKeys(entries) {
+				t.add(f.Key, name+"="+entries[name])
+			}
+		} else if text := f.Format(q.Settings[f.Key]); text != "" {
+			t.add(f.Key, text)
 		}
 	}
-	return text
-}
-
-// orExpired returns a suffix for queues that also dead-letter expired messages.
-func orExpired(s admin.Settings) string {
-	if s.ExpiredToDLQ {
-		return ", or when expired"
-	}
-	return ""
+	return out.show(q, t, q.Name)
 }
 
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
@@ -173,19 +114,14 @@ func newQueueCreateCommand(std streams, c *client) *cobra.Command {
 		Args:  cobra.ExactArgs(1),
 	}
 	out := addOutput(cmd, std.out, "name")
-	edit := addQueueFlags(cmd)
-	var kind string
-	cmd.Flags().StringVar(&kind, "kind", "", "`KIND` of queue: standard, fifo or priority (default standard, or fifo if the name ends with .fifo)")
+	collect := addQueueFlags(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		settings, err := edit(cmd)
+		settings, err := collect()
 		if err != nil {
 			return err
 		}
-		if f := cmd.Flags(); f.Changed("dead-letter-queue") != f.Changed("max-receives") {
-			return failf(exitUsage, "--dead-letter-queue and --max-receives must be used together")
-		}
-		if kind != "" {
-			settings["kind"] = kind
+		if (settings["dead_letter.queue"] == nil) != (settings["dead_letter.max_receives"] == nil) {
+			return failf(exitUsage, "--dead-letter-queue and --dead-letter-max-receives must be used together")
 		}
 		var q admin.Queue
 		in := map[string]any{"name": args[0], "settings": settings}
@@ -213,9 +149,9 @@ func newQueueShowCommand(std streams, c *client) *cobra.Command {
 func newQueueSetCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "set NAME", Short: "Change a queue's settings", Args: cobra.ExactArgs(1)}
 	out := addOutput(cmd, std.out, "table")
-	edit := addQueueFlags(cmd)
+	collect := addQueueFlags(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		settings, err := edit(cmd)
+		settings, err := collect()
 		if err != nil {
 			return err
 		}
@@ -223,12 +159,12 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 			return failf(exitUsage, "nothing to set; see --help")
 		}
 		var q admin.Queue
-		if f := cmd.Flags(); f.Changed("max-receives") && !f.Changed("dead-letter-queue") {
+		if settings["dead_letter.max_receives"] != nil && settings["dead_letter.queue"] == nil {
 			if err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(args[0]), nil, &q); err != nil {
 				return err
 			}
-			if q.Settings.Redelivery.DeadLetterQueue == "" {
-				return failf(exitConflict, "%s has no dead-letter queue, so --max-receives requires --dead-letter-queue", args[0])
+			if q.Settings["dead_letter.queue"] == "" {
+				return failf(exitConflict, "%s has no dead-letter queue, so --dead-letter-max-receives requires --dead-letter-queue", args[0])
 			}
 		}
 		if err := c.do(cmd.Context(), http.MethodPatch, admin.QueuePath(args[0]), settings, &q); err != nil {
@@ -237,84 +173,6 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 		return showQueue(out, q)
 	})
 	return cmd
-}
-
-// addQueueFlags adds a flag for each queue setting. The returned function collects the flags that were set,
-// keyed by their names in the admin API.
-func addQueueFlags(cmd *cobra.Command) func(*cobra.Command) (map[string]any, error) {
-	f := cmd.Flags()
-	addDuration(cmd, new(time.Duration), "visibility-timeout", "how long a received message is hidden")
-	addDuration(cmd, new(time.Duration), "delay", "delivery delay for new messages")
-	addDuration(cmd, new(time.Duration), "retention", "how long a message is kept, such as 14d; 0s: unlimited")
-	addDuration(cmd, new(time.Duration), "receive-wait", "default long-poll wait time")
-	addSize(cmd, "max-message-bytes", "maximum message size, such as 64KiB; 0: the protocol's limit")
-	f.Int64("max-messages", 0, "maximum number of messages; 0: no limit")
-	addSize(cmd, "max-bytes", "maximum total size of all messages; 0: no limit")
-	f.String("overflow", "", "policy when the queue is full: reject or drop-oldest")
-	f.String("marks", "", "whether a receive waits until its delivery record is on disk: async or sync")
-	f.Bool("content-dedup", false, "FIFO only: use a hash of the body as the deduplication ID")
-	f.String("dedup-scope", "", "FIFO only: scope of deduplication IDs, queue or group")
-	f.Bool("expired-to-dlq", false, "dead-letter expired messages")
-	f.String("dead-letter-queue", "", "`QUEUE` for messages that exceed --max-receives; empty: none")
-	f.Int("max-receives", 0, "receives before a message is dead-lettered")
-	f.StringSlice("copy-to", nil, "`QUEUE` that receives a copy of each message; repeatable or comma-separated; empty: none")
-	f.String("move-to", "", "`QUEUE` that receives the messages instead of this queue; empty: none")
-	f.String("publish-topic", "", "`TOPIC` to publish messages to instead of storing them, such as devices/{device}/cmd; empty: none")
-	f.StringArray("sqs-attribute", nil, "SQS-specific attribute as `NAME=VALUE`, such as Policy or FifoThroughputLimit; replaces all existing ones; repeatable")
-	f.StringArray("tag", nil, "tag as `NAME=VALUE`; replaces all existing tags; repeatable")
-	return func(cmd *cobra.Command) (map[string]any, error) {
-		out, redelivery := map[string]any{}, map[string]any{}
-		for _, name := range []string{
-			"visibility-timeout", "delay", "retention", "receive-wait", "max-message-bytes", "max-messages", "max-bytes",
-			"overflow", "marks", "content-dedup", "dedup-scope", "expired-to-dlq", "dead-letter-queue", "max-receives",
-			"move-to", "publish-topic",
-		} {
-			flag := cmd.Flags().Lookup(name)
-			if !flag.Changed {
-				continue
-			}
-			into := out
-			if name == "dead-letter-queue" || name == "max-receives" {
-				into = redelivery
-			}
-			into[strings.ReplaceAll(name, "-", "_")] = flagValue(flag.Value.Type(), flag.Value.String())
-		}
-		if len(redelivery) > 0 {
-			out["redelivery"] = redelivery
-		}
-		if f := cmd.Flags(); f.Changed("copy-to") {
-			to, err := f.GetStringSlice("copy-to")
-			if err != nil {
-				return nil, err
-			}
-			out["copy_to"] = append([]string{}, to...)
-		}
-		for flag, key := range map[string]string{"tag": "tags", "sqs-attribute": "attributes"} {
-			given, err := cmd.Flags().GetStringArray(flag)
-			if err != nil {
-				return nil, err
-			}
-			if len(given) == 0 {
-				continue
-			}
-			if out[key], err = parsePairs("--"+flag, given); err != nil {
-				return nil, err
-			}
-		}
-		return out, nil
-	}
-}
-
-// flagValue converts a flag's text to the corresponding JSON value.
-func flagValue(kind, text string) any {
-	switch kind {
-	case "bool":
-		return text == "true"
-	case "int", "int64", "size":
-		n, _ := strconv.ParseInt(text, 10, 64) // already validated by pflag
-		return n
-	}
-	return text
 }
 
 // parsePairs parses NAME=VALUE arguments.

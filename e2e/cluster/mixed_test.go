@@ -217,14 +217,14 @@ func (m *mixedTest) createQueues(r *rand.Rand) {
 		case name == mixedPlain:
 			flags = append(flags, "--copy-to", mixedCopies)
 		case name == mixedPriority:
-			flags = append(flags, "--kind", "priority")
+			flags = append(flags, "--priority")
 		}
 		if name != mixedPlain && name != "plain.fifo" {
 			dead := deadLetterQueue(name)
 			create(dead)
 			m.from = append(m.from, dead)
 			receives[name] = 1 + r.IntN(4)
-			flags = append(flags, "--dead-letter-queue", dead, "--max-receives", strconv.Itoa(receives[name]))
+			flags = append(flags, "--dead-letter-queue", dead, "--dead-letter-max-receives", strconv.Itoa(receives[name]))
 		}
 		create(name, flags...)
 		harness.CLI(m.t, m.n, "topic", "bind", mixedTopic, name)

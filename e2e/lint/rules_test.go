@@ -60,7 +60,7 @@ func importRules() []importRule {
 		{"frontends/frontendtest", []string{"core/...", "frontends", "plugins", "plugins/plugintest", "storage"}, nil},
 		{
 			"frontends/*",
-			[]string{"core/...", "configs", "plugins", "frontends", "frontends/push"},
+			[]string{"core/...", "configs", "plugins", "frontends", "frontends/push", "internal/queuesettings"},
 			[]string{"storage", "frontends/frontendtest", "plugins/plugintest"},
 		},
 		{"frontends", []string{"core/...", "configs", "plugins"}, []string{"storage"}},
@@ -68,9 +68,10 @@ func importRules() []importRule {
 		{"plugins", []string{"core/..."}, nil},
 		{
 			"internal/node",
-			[]string{"core/...", "storage", "cluster/...", "configs", "plugins", "frontends", "frontends/admin"},
+			[]string{"core/...", "storage", "cluster/...", "configs", "plugins", "frontends", "frontends/admin", "internal/queuesettings"},
 			anything,
 		},
+		{"internal/queuesettings", []string{"core", "configs"}, nil},
 		{"cmd", anything, nil},
 		{"e2e", anything, nil},
 		{".", []string{"core", "internal/node", "frontends/...", "plugins/...", "configs"}, nil},

@@ -325,17 +325,26 @@ func TestQueuePathEscapesNames(t *testing.T) {
 func TestSettingsRoundTrip(t *testing.T) {
 	n := start(t)
 	n.create("dead.fifo", "")
-	all := `"kind":"fifo","visibility_timeout":"7s","delay":"8s","retention":"9h","receive_wait":"3s","max_message_bytes":2048,` +
+	formerNames := `"kind":"fifo","visibility_timeout":"7s","delay":"8s","retention":"9h","receive_wait":"3s","max_message_bytes":2048,` +
 		`"max_messages":5,"max_bytes":6000,"overflow":"drop-oldest","marks":"sync","content_dedup":true,"dedup_scope":"group",` +
 		`"redelivery":{"dead_letter_queue":"dead.fifo","max_receives":4,"initial_delay":"1s","multiplier":2,"max_delay":"1m"},` +
 		`"expired_to_dlq":true,"attributes":{"Policy":"{}"},"tags":{"team":"shop"}`
-	q := n.create("q.fifo", all)
-	var want admin.Settings
-	if err := json.Unmarshal([]byte("{"+all+"}"), &want); err != nil {
-		t.Fatal(err)
+	n.create("q.fifo", formerNames)
+	want := `"settings":{"content_dedup":true,"copy_to":[],"dead_letter":{"expired":true,"max_receives":4,"queue":"dead.fifo"},` +
+		`"dedup_scope":"group","delay":"8s","fifo":true,"marks":"sync","max_message_size":"2KiB","max_messages":5,"max_size":"6kB",` +
+		`"move_to":"","overflow":"drop-oldest","priority":false,"publish_topic":"","receive_wait":"3s",` +
+		`"redelivery":{"delay":"1s","max_delay":"1m","multiplier":2},"retention":"9h","sqs_attributes":{"Policy":"{}"},` +
+		`"tags":{"team":"shop"},"visibility_timeout":"7s"}`
+	if _, body := n.call("GET", admin.QueuePath("q.fifo"), ""); !strings.Contains(string(body), want) {
+		t.Errorf("GET = %s, want it to contain %s", body, want)
 	}
-	if got := fmt.Sprintf("%+v", q.Settings); got != fmt.Sprintf("%+v", want) {
-		t.Errorf("settings are\n%s, want\n%+v", got, want)
+	// A response is valid as a request.
+	n.want(200, "PATCH", admin.QueuePath("q.fifo"), strings.TrimPrefix(want, `"settings":`), nil)
+	n.create("plain", "")
+	for _, name := range []string{"q.fifo", "plain"} {
+		_, body := n.call("GET", admin.QueuePath(name), "")
+		n.want(200, "POST", "/api/v1/queues", string(body), nil)
+		n.want(201, "POST", "/api/v1/queues", strings.Replace(string(body), name, "copy-"+name, 1), nil)
 	}
 }
 
@@ -344,11 +353,11 @@ func TestPatchChangesOnlyGivenFields(t *testing.T) {
 	n.create("q", `"delay":"8s","tags":{"a":"1","b":"2"},"attributes":{"x":"y"}`)
 	var q admin.Queue
 	n.want(200, "PATCH", admin.QueuePath("q"), `{"visibility_timeout":"5s","tags":{"c":"3"}}`, &q)
-	if time.Duration(q.Settings.VisibilityTimeout) != 5*time.Second || time.Duration(q.Settings.Delay) != 8*time.Second {
+	if q.Settings["visibility_timeout"] != 5*time.Second || q.Settings["delay"] != 8*time.Second {
 		t.Errorf("settings are %+v", q.Settings)
 	}
-	if len(q.Settings.Tags) != 1 || q.Settings.Tags["c"] != "3" || q.Settings.Attributes["x"] != "y" {
-		t.Errorf("tags are %v, attributes %v: tags are replaced whole, attributes kept", q.Settings.Tags, q.Settings.Attributes)
+	if got, want := fmt.Sprint(q.Settings["tags"], q.Settings["sqs_attributes"]), "map[c:3] map[x:y]"; got != want {
+		t.Errorf("tags and attributes = %s, want %s", got, want)
 	}
 	n.wantError(400, "bad_request", "PATCH", admin.QueuePath("q"), `{"visibilty_timeout":"5s"}`)
 	n.wantError(400, "bad_request", "PATCH", admin.QueuePath("q"), `{"visibility_timeout":"soon"}`)
@@ -381,16 +390,16 @@ func TestValidationMessages(t *testing.T) {
 	n := start(t)
 	n.create("dead", "")
 	for settings, want := range map[string]string{
-		`"visibility_timeot":"30s"`:                 `bad request: unknown object member name at /settings/visibility_timeot`,
-		`"visibility_timeout":"soon"`:               `bad request: invalid duration "soon" (use a form such as 30s) at /settings/visibility_timeout`,
-		`"visibility_timeout":30`:                   `bad request: JSON value must be string type at /settings/visibility_timeout`,
-		`"visibility_timeout":"13h"`:                `queue configuration is not valid: visibility timeout 13h0m0s is not between 0 and 12h0m0s`,
-		`"kind":{}`:                                 `bad request: unexpected JSON object at /settings/kind`,
-		`"max_bytes":"1"`:                           `bad request: unexpected JSON string at /settings/max_bytes`,
+		`"visibility_timeot":"30s"`:                 `bad request: unknown queue setting "visibility_timeot"`,
+		`"visibility_timeout":"soon"`:               `bad request: visibility_timeout: "soon" is not a duration such as 100ms or 2s`,
+		`"visibility_timeout":30`:                   `bad request: visibility_timeout: "30" is not a duration such as 100ms or 2s`,
+		`"visibility_timeout":"13h"`:                `queue configuration is not valid: visibility_timeout 13h0m0s is not between 0 and 12h0m0s`,
+		`"kind":{}`:                                 `bad request: kind: expected a string`,
+		`"max_size":"x"`:                            `bad request: max_size: "x" is not a size such as 256KiB`,
 		`"overflow":"explode"`:                      `queue configuration is not valid: invalid overflow "explode": use one of reject, drop-oldest`,
-		`"redelivery":{"max_receives":1001}`:        `queue configuration is not valid: max receives 1001 is not between 0 and 1000`,
-		`"redelivery":{"dead_letter_queue":"dead"}`: `queue configuration is not valid: a dead-letter queue needs max receives, from 1 to 1000`,
-		`"redelivery":{"max_delay":"13h"}`:          `queue configuration is not valid: maximum redelivery delay 13h0m0s is not between 0 and 12h0m0s`,
+		`"redelivery":{"max_receives":1001}`:        `queue configuration is not valid: dead_letter.max_receives 1001 is not between 0 and 1000`,
+		`"redelivery":{"dead_letter_queue":"dead"}`: `queue configuration is not valid: dead_letter.queue requires dead_letter.max_receives, from 1 to 1000`,
+		`"redelivery":{"max_delay":"13h"}`:          `queue configuration is not valid: redelivery.max_delay 13h0m0s is not between 0 and 12h0m0s`,
 	} {
 		var e admin.ErrorResponse
 		n.want(400, "POST", "/api/v1/queues", `{"name":"q","settings":{`+settings+`}}`, &e)
@@ -417,7 +426,7 @@ func TestCreateIsIdempotentUnlessSettingsDiffer(t *testing.T) {
 
 func TestFIFOByName(t *testing.T) {
 	n := start(t)
-	if q := n.create("q.fifo", ""); q.Settings.Kind != "fifo" || q.Settings.Marks != "sync" {
+	if q := n.create("q.fifo", ""); q.Kind != "fifo" || q.Settings["marks"] != "sync" {
 		t.Errorf("settings are %+v, want a FIFO queue", q.Settings)
 	}
 	n.wantError(400, "missing_group", "POST", admin.QueuePath("q.fifo")+"/messages", `{"messages":[{"body":"a"}]}`)

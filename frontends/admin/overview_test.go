@@ -34,8 +34,8 @@ func TestOverviewListsLargestQueues(t *testing.T) {
 	if len(o.DeadLetters) != 0 {
 		t.Errorf("dead-letter queues = %+v, want none", o.DeadLetters)
 	}
-	n.want(http.StatusOK, "PATCH", admin.QueuePath("a"), `{"redelivery":{"dead_letter_queue":"b","max_receives":1}}`, nil)
-	n.want(http.StatusOK, "PATCH", admin.QueuePath("b"), `{"redelivery":{"dead_letter_queue":"d","max_receives":1}}`, nil)
+	n.want(http.StatusOK, "PATCH", admin.QueuePath("a"), `{"dead_letter":{"queue":"b","max_receives":1}}`, nil)
+	n.want(http.StatusOK, "PATCH", admin.QueuePath("b"), `{"dead_letter":{"queue":"d","max_receives":1}}`, nil)
 	n.want(http.StatusOK, "GET", "/api/v1/overview", "", &o)
 	if len(o.DeadLetters) != 1 || o.DeadLetters[0].Name != "b" || o.DeadLetters[0].Stats.Messages != 3 {
 		t.Errorf("dead-letter queues = %+v, want b", o.DeadLetters)
@@ -49,9 +49,9 @@ func TestDeadLettersAreGroupedByReason(t *testing.T) {
 	n.want(http.StatusCreated, "POST", "/api/v1/queues", `{"name":"dead"}`, nil)
 	n.want(http.StatusCreated, "POST", "/api/v1/queues", `{"name":"gone"}`, nil)
 	for _, q := range []string{"orders", "bills"} {
-		n.want(http.StatusCreated, "POST", "/api/v1/queues", `{"name":"`+q+`","settings":{"redelivery":{"dead_letter_queue":"dead","max_receives":1}}}`, nil)
+		n.want(http.StatusCreated, "POST", "/api/v1/queues", `{"name":"`+q+`","settings":{"dead_letter":{"queue":"dead","max_receives":1}}}`, nil)
 	}
-	n.want(http.StatusCreated, "POST", "/api/v1/queues", `{"name":"lost","settings":{"redelivery":{"dead_letter_queue":"gone","max_receives":1}}}`, nil)
+	n.want(http.StatusCreated, "POST", "/api/v1/queues", `{"name":"lost","settings":{"dead_letter":{"queue":"gone","max_receives":1}}}`, nil)
 	n.want(http.StatusNoContent, "DELETE", admin.QueuePath("gone"), "", nil)
 	n.want(http.StatusOK, "POST", admin.QueuePath("dead", "messages"), `{"messages":[{"body":"sent by hand"}]}`, nil)
 	n.want(http.StatusOK, "POST", admin.QueuePath("orders", "messages"), `{"messages":[{"body":"1"},{"body":"2"}]}`, nil)

@@ -5,20 +5,18 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"reflect"
 	"strings"
 
-	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core"
 )
 
-const fifoSuffix = ".fifo"
-
-// createRequest is the body of POST /api/v1/queues.
+// createRequest is the body of POST /api/v1/queues. It embeds Queue so that a GET response is a valid request;
+// only the name and the settings are used.
 type createRequest struct {
-	Name     string   `json:"name"`
-	Settings Settings `json:"settings"`
+	Queue
+	Settings jsontext.Value `json:"settings"`
 }
 
 func (a *backend) listQueues(r *http.Request) (int, any, error) {
@@ -62,34 +60,18 @@ func (a *backend) describeQueue(r *http.Request, name string) (Queue, error) {
 }
 
 func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
-	// Read the kind first, because the defaults depend on it.
-	var head struct {
-		Name     string `json:"name"`
-		Settings struct {
-			Kind string `json:"kind"`
-		} `json:"settings"`
-	}
-	if err := json.Unmarshal(b, &head); err != nil {
-		return 0, nil, badJSON(err)
-	}
-	kind := core.KindStandard
-	switch {
-	case head.Settings.Kind != "":
-		var err error
-		if kind, err = parseEnum[core.QueueKind]("kind", head.Settings.Kind, kindNames()); err != nil {
-			return 0, nil, fmt.Errorf("%w: %w", core.ErrInvalidConfig, err)
-		}
-	case strings.HasSuffix(head.Name, fifoSuffix):
-		kind = core.KindFIFO
-	}
-	if err := checkSuffix(head.Name, kind); err != nil {
-		return 0, nil, err
-	}
-	req := createRequest{Settings: apiSettings(core.DefaultQueueConfig(kind))}
+	var req createRequest
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
-	cfg, err := a.queueConfig(req.Settings, nil)
+	settings, err := parseSettings(req.Settings)
+	if err != nil {
+		return 0, nil, err
+	}
+	cfg, err := settings.NewConfig(req.Name, a.setAttributes)
+	if err == nil {
+		err = checkKind(cfg)
+	}
 	if err != nil {
 		return 0, nil, err
 	}
@@ -106,59 +88,12 @@ func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
 	status := http.StatusCreated
 	if !created {
 		status = http.StatusOK
-		if err := sameSettings(q.Config, b, cfg.Attributes); err != nil {
-			return 0, nil, err
+		if found := settings.Differences(q.Config, cfg); len(found) > 0 {
+			return 0, nil, fmt.Errorf("%w: %s: %s", core.ErrQueueExists, req.Name, strings.Join(found, "; "))
 		}
 	}
 	queue, err := a.describeQueue(r, req.Name)
 	return status, queue, err
-}
-
-// checkSuffix requires the name to match the kind, because SQS clients infer the kind from the suffix.
-func checkSuffix(name string, kind core.QueueKind) error {
-	switch isFIFO := kind == core.KindFIFO; {
-	case isFIFO && !strings.HasSuffix(name, fifoSuffix):
-		return fmt.Errorf("%w: FIFO queue names must end in %s", core.ErrInvalidConfig, fifoSuffix)
-	case !isFIFO && strings.HasSuffix(name, fifoSuffix):
-		return fmt.Errorf("%w: only FIFO queue names may end in %s", core.ErrInvalidConfig, fifoSuffix)
-	}
-	return nil
-}
-
-// sameSettings fails if a setting in the request differs from the existing queue's. Omitted settings are not
-// compared. attributes holds the request's attributes in canonical form.
-func sameSettings(c core.QueueConfig, request []byte, attributes map[string]string) error {
-	have := apiSettings(c)
-	want := createRequest{Settings: apiSettings(c)}
-	want.Settings.Tags, want.Settings.Attributes, want.Settings.CopyTo = nil, nil, nil
-	if err := decode(request, &want); err != nil {
-		return err
-	}
-	if want.Settings.Attributes != nil {
-		want.Settings.Attributes = attributes
-	}
-	want.Settings.keepAbsent(have)
-	if len(want.Settings.CopyTo) == 0 {
-		want.Settings.CopyTo = nil
-	}
-	if !reflect.DeepEqual(have, want.Settings) {
-		return fmt.Errorf("%w: %s", core.ErrQueueExists, want.Name)
-	}
-	return nil
-}
-
-// keepAbsent copies from old the maps and lists that s omits. They are replaced rather than merged, so that a
-// request can remove a tag.
-func (s *Settings) keepAbsent(old Settings) {
-	if s.Tags == nil {
-		s.Tags = old.Tags
-	}
-	if s.Attributes == nil {
-		s.Attributes = old.Attributes
-	}
-	if s.CopyTo == nil {
-		s.CopyTo = old.CopyTo
-	}
 }
 
 func (a *backend) getQueue(r *http.Request) (int, any, error) {
@@ -168,20 +103,18 @@ func (a *backend) getQueue(r *http.Request) (int, any, error) {
 
 func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 	name := r.PathValue("queue")
+	if err := decode(b, new(jsontext.Value)); err != nil { // reports the position of a syntax error
+		return 0, nil, err
+	}
+	settings, err := parseSettings(b)
+	if err != nil {
+		return 0, nil, err
+	}
 	edit := func(c *core.QueueConfig) error {
-		old := apiSettings(*c)
-		settings := old
-		// The queue's maps and lists are shared, so do not decode into them.
-		settings.Tags, settings.Attributes, settings.CopyTo = nil, nil, nil
-		if err := decode(b, &settings); err != nil {
+		if err := settings.Apply(c, a.setAttributes); err != nil {
 			return err
 		}
-		settings.keepAbsent(old)
-		next, err := a.queueConfig(settings, c.Attributes)
-		if err == nil {
-			*c = next
-		}
-		return err
+		return checkKind(*c)
 	}
 	// Check the dead-letter queue now: Configure calls edit with this queue's lock held.
 	q, err := a.client.Queue(r.Context(), name)

@@ -3,19 +3,19 @@ package admin
 import (
 	"errors"
 	"fmt"
-	"maps"
-	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/queuesettings"
 )
 
 func apiQueue(q core.Queue, st core.QueueStats) Queue {
 	return Queue{
 		Name:       q.Name,
+		Kind:       enumName(q.Config.Kind, kindNames()),
 		CreatedAt:  fromMillis(q.CreatedAt),
 		ModifiedAt: fromMillis(q.ModifiedAt),
 		Stats:      apiStats(st),
-		Settings:   apiSettings(q.Config),
+		Settings:   queuesettings.Of(q.Config),
 	}
 }
 
@@ -26,81 +26,22 @@ func apiStats(st core.QueueStats) Stats {
 	}
 }
 
-func apiSettings(c core.QueueConfig) Settings {
-	return Settings{
-		Kind:              enumName(c.Kind, append(kindNames(), "memory")), // only sessions create memory queues
-		VisibilityTimeout: Duration(c.VisibilityTimeout),
-		Delay:             Duration(c.Delay),
-		Retention:         Duration(c.Retention),
-		ReceiveWait:       Duration(c.ReceiveWait),
-		MaxMessageBytes:   c.MaxMessageBytes,
-		MaxMessages:       c.MaxMessages,
-		MaxBytes:          c.MaxBytes,
-		Overflow:          enumName(c.Overflow, append(overflowNames(), "close")),
-		Marks:             enumName(c.Marks, marksNames()),
-		ContentDedup:      c.ContentDedup,
-		DedupScope:        enumName(c.DedupScope, scopeNames()),
-		Redelivery: Redelivery{
-			DeadLetterQueue: c.Redelivery.DeadLetterQueue,
-			MaxReceives:     c.Redelivery.MaxReceives,
-			InitialDelay:    Duration(c.Redelivery.InitialDelay),
-			Multiplier:      c.Redelivery.Multiplier,
-			MaxDelay:        Duration(c.Redelivery.MaxDelay),
-		},
-		ExpiredToDLQ: c.ExpiredToDLQ,
-		CopyTo:       c.Routes.CopyTo,
-		MoveTo:       c.Routes.MoveTo,
-		PublishTopic: c.Routes.PublishTopic,
-		Attributes:   c.Attributes,
-		Tags:         c.Tags,
+// parseSettings decodes the queue settings in a request.
+func parseSettings(b []byte) (Settings, error) {
+	s, err := queuesettings.ParseRequest(b)
+	if err != nil && !errors.Is(err, core.ErrInvalidConfig) {
+		err = fmt.Errorf("%w: %w", errBadRequest, err)
 	}
+	return s, err
 }
 
-// queueConfig validates and converts settings. Attributes equal to old are not validated again, because they
-// may have been stored by a version or frontend with different rules.
-func (a *backend) queueConfig(settings Settings, old map[string]string) (core.QueueConfig, error) {
-	c, err := settings.config()
-	if err == nil && a.setAttributes != nil && !maps.Equal(c.Attributes, old) {
-		err = a.setAttributes(&c, c.Attributes)
+// checkKind rejects configurations that the engine accepts but the API does not allow for the queue's kind.
+func checkKind(c core.QueueConfig) error {
+	switch {
+	case c.Kind == core.KindMemory:
+		return fmt.Errorf("%w: a memory queue belongs to a session and cannot be changed", core.ErrInvalidConfig)
+	case c.Kind != core.KindFIFO && (c.ContentDedup || c.DedupScope != core.DedupQueue):
+		return fmt.Errorf("%w: content_dedup and dedup_scope require a FIFO queue", core.ErrInvalidConfig)
 	}
-	return c, err
-}
-
-// config converts s to the engine's representation.
-func (s Settings) config() (core.QueueConfig, error) {
-	kind, errKind := parseEnum[core.QueueKind]("kind", s.Kind, kindNames())
-	overflow, errOverflow := parseEnum[core.Overflow]("overflow", s.Overflow, overflowNames())
-	marks, errMarks := parseEnum[core.Marks]("marks", s.Marks, marksNames())
-	scope, errScope := parseEnum[core.DedupScope]("dedup_scope", s.DedupScope, scopeNames())
-	if err := errors.Join(errKind, errOverflow, errMarks, errScope); err != nil {
-		return core.QueueConfig{}, fmt.Errorf("%w: %w", core.ErrInvalidConfig, err)
-	}
-	if kind != core.KindFIFO && (s.ContentDedup || scope != core.DedupQueue) {
-		return core.QueueConfig{}, fmt.Errorf("%w: content_dedup and dedup_scope require a FIFO queue", core.ErrInvalidConfig)
-	}
-	return core.QueueConfig{
-		Kind:              kind,
-		VisibilityTimeout: time.Duration(s.VisibilityTimeout),
-		Delay:             time.Duration(s.Delay),
-		Retention:         time.Duration(s.Retention),
-		ReceiveWait:       time.Duration(s.ReceiveWait),
-		MaxMessageBytes:   s.MaxMessageBytes,
-		MaxMessages:       s.MaxMessages,
-		MaxBytes:          s.MaxBytes,
-		Overflow:          overflow,
-		Marks:             marks,
-		ContentDedup:      s.ContentDedup,
-		DedupScope:        scope,
-		Redelivery: core.Redelivery{
-			DeadLetterQueue: s.Redelivery.DeadLetterQueue,
-			MaxReceives:     s.Redelivery.MaxReceives,
-			InitialDelay:    time.Duration(s.Redelivery.InitialDelay),
-			Multiplier:      s.Redelivery.Multiplier,
-			MaxDelay:        time.Duration(s.Redelivery.MaxDelay),
-		},
-		ExpiredToDLQ: s.ExpiredToDLQ,
-		Routes:       core.Routes{CopyTo: s.CopyTo, MoveTo: s.MoveTo, PublishTopic: s.PublishTopic},
-		Attributes:   s.Attributes,
-		Tags:         s.Tags,
-	}, nil
+	return nil
 }

@@ -5,6 +5,9 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/queuesettings"
 )
 
 // Duration is a time.Duration written as "30s" or "1h30m".
@@ -13,9 +16,9 @@ type Duration time.Duration
 // MarshalText formats d like [time.Duration.String].
 func (d Duration) MarshalText() ([]byte, error) { return []byte(time.Duration(d).String()), nil }
 
-// UnmarshalText parses b with [time.ParseDuration].
+// UnmarshalText parses b with [configs.ParseDuration].
 func (d *Duration) UnmarshalText(b []byte) error {
-	v, err := time.ParseDuration(string(b))
+	v, err := configs.ParseDuration(string(b))
 	if err != nil {
 		return fmt.Errorf("invalid duration %q (use a form such as 30s)", b)
 	}
@@ -31,6 +34,7 @@ var (
 // Queue holds a queue's settings and statistics.
 type Queue struct {
 	Name       string    `json:"name"`
+	Kind       string    `json:"kind"` // read-only: standard, fifo, priority or memory
 	CreatedAt  time.Time `json:"created_at,omitzero"`
 	ModifiedAt time.Time `json:"modified_at,omitzero"`
 	Stats      Stats     `json:"stats"`
@@ -49,38 +53,9 @@ type Stats struct {
 	Arrived  uint64    `json:"arrived"` // messages enqueued since the queue was created
 }
 
-// Settings configures a queue. A request includes only the fields to change; tags, attributes and copy_to are
-// replaced, not merged.
-type Settings struct {
-	Kind              string            `json:"kind"` // standard, fifo, priority or memory; fixed once created
-	VisibilityTimeout Duration          `json:"visibility_timeout"`
-	Delay             Duration          `json:"delay"`
-	Retention         Duration          `json:"retention"` // 0s means unlimited
-	ReceiveWait       Duration          `json:"receive_wait"`
-	MaxMessageBytes   int64             `json:"max_message_bytes"`
-	MaxMessages       int64             `json:"max_messages"`
-	MaxBytes          int64             `json:"max_bytes"`
-	Overflow          string            `json:"overflow"` // reject or drop-oldest
-	Marks             string            `json:"marks"`    // how delivery records are committed: async or sync
-	ContentDedup      bool              `json:"content_dedup"`
-	DedupScope        string            `json:"dedup_scope"` // queue or group
-	Redelivery        Redelivery        `json:"redelivery"`
-	ExpiredToDLQ      bool              `json:"expired_to_dlq"`
-	CopyTo            []string          `json:"copy_to,omitempty"`       // queues that get a copy of each message
-	MoveTo            string            `json:"move_to,omitempty"`       // queue that gets the messages instead of this one
-	PublishTopic      string            `json:"publish_topic,omitempty"` // topic to publish messages to; may contain {attribute}
-	Attributes        map[string]string `json:"attributes,omitempty"`
-	Tags              map[string]string `json:"tags,omitempty"`
-}
-
-// Redelivery is a queue's retry and dead-letter policy.
-type Redelivery struct {
-	DeadLetterQueue string   `json:"dead_letter_queue"`
-	MaxReceives     int      `json:"max_receives"`
-	InitialDelay    Duration `json:"initial_delay"`
-	Multiplier      float64  `json:"multiplier"`
-	MaxDelay        Duration `json:"max_delay"`
-}
+// Settings holds queue settings by their configuration keys, such as "dead_letter.queue". A response has all of
+// them; a request includes only those to change.
+type Settings = queuesettings.Settings
 
 // QueueList is a page of queues.
 type QueueList struct {
@@ -293,10 +268,8 @@ type ErrorResponse struct {
 }
 
 // These functions list the API names of the core's enums, indexed by value.
-func kindNames() []string     { return []string{"standard", "fifo", "priority"} }
-func overflowNames() []string { return []string{"reject", "drop-oldest"} }
-func marksNames() []string    { return []string{"async", "sync"} }
-func scopeNames() []string    { return []string{"queue", "group"} }
+func kindNames() []string { return []string{"standard", "fifo", "priority", "memory"} }
+
 func reasonNames() []string {
 	return []string{"", "max_receives", "expired", "rejected"}
 }

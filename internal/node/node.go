@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -155,7 +156,8 @@ func (n *Node) openPlugins() error {
 		Budget: plugins.NewReceiveBudget(n.config.Node.ReceiveBuffers),
 		NewQueue: func(name string, c *core.QueueConfig) {
 			if template := n.config.AutoCreateQueue; template != nil {
-				_ = applySettings(c, template.Instantiate(name), n.plugins.policy()) // validated by checkQueues
+				settings := queuesettings.Declared(template.Instantiate(name))
+				_ = settings.Apply(c, n.plugins.policy().SetAttributes) // validated by checkQueues
 			}
 		},
 	}, &n.conns)

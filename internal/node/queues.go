@@ -1,12 +1,10 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"strings"
 	"sync"
 
@@ -14,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -28,8 +27,7 @@ type provisioner struct {
 }
 
 func (p provisioner) provision(ctx context.Context, c configs.Config) error {
-	fields := configs.QueueFields()
-	if err := concurrently(len(c.Queues), func(i int) error { return p.createQueue(ctx, c.Queues[i], fields) }); err != nil {
+	if err := concurrently(len(c.Queues), func(i int) error { return p.createQueue(ctx, c.Queues[i]) }); err != nil {
 		return err
 	}
 	return concurrently(len(c.Topics.Bindings), func(i int) error { return p.createBinding(ctx, c.Topics.Bindings[i]) })
@@ -57,7 +55,8 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 	var errs []error
 	byName := make(map[string]*core.QueueConfig, len(c.Queues))
 	for _, q := range c.Queues {
-		cfg, err := queueConfig(q, policy)
+		q.FIFO, q.Priority = nil, nil // validated by package configs
+		cfg, err := queuesettings.Declared(q).NewConfig(q.Name, policy.SetAttributes)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("queues.%s.sqs_attributes: %w", q.Name, err))
 		}
@@ -73,8 +72,9 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 	}
 	if q := c.AutoCreateQueue; q != nil {
 		template := *q
+		template.FIFO, template.Priority = nil, nil
 		template.Name = "template.fifo" // a FIFO queue accepts every setting
-		cfg, err := queueConfig(template, policy)
+		cfg, err := queuesettings.Declared(template).NewConfig(template.Name, policy.SetAttributes)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("auto_create_queue.sqs_attributes: %w", err))
 		}
@@ -93,27 +93,13 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 	return errors.Join(errs...)
 }
 
-// queueConfig converts a declared queue to the engine's representation.
-func queueConfig(q configs.Queue, policy plugins.QueuePolicy) (core.QueueConfig, error) {
-	kind := core.KindStandard
-	switch {
-	case q.IsFIFO():
-		kind = core.KindFIFO
-	case q.Priority != nil && *q.Priority:
-		kind = core.KindPriority
-	}
-	cfg := core.DefaultQueueConfig(kind)
-	err := applySettings(&cfg, q, policy)
-	return cfg, err
-}
-
-// createQueue creates q. If the queue exists, it is left unchanged and differences in fields are logged.
-func (p provisioner) createQueue(ctx context.Context, q configs.Queue, fields []configs.Field) error {
-	cfg, err := queueConfig(q, p.policy)
+// createQueue creates q. If the queue exists, it is left unchanged and differences are logged.
+func (p provisioner) createQueue(ctx context.Context, q configs.Queue) error {
+	settings := queuesettings.Declared(q)
+	cfg, err := settings.NewConfig(q.Name, p.policy.SetAttributes)
 	if err != nil {
 		return fmt.Errorf("create queue %s: %w", q.Name, err)
 	}
-	q.SQSAttributes = cfg.Attributes // compare in canonical form
 	present, created, err := p.client.Declare(ctx, q.Name, cfg)
 	if errors.Is(err, core.ErrDeadLetterQueue) {
 		// A client may have set the conflicting policy, and clients must not be able to prevent startup.
@@ -127,7 +113,7 @@ func (p provisioner) createQueue(ctx context.Context, q configs.Queue, fields []
 		p.log.Info("queue created", "queue", q.Name)
 		return nil
 	}
-	if found := differences(q, present.Config, fields); len(found) > 0 {
+	if found := settings.Differences(present.Config, cfg); len(found) > 0 {
 		p.log.Warn("existing queue differs from the configuration; leaving it unchanged", "queue", q.Name, "differences", strings.Join(found, "; "))
 	}
 	return nil
@@ -145,104 +131,4 @@ func (p provisioner) createBinding(ctx context.Context, b configs.Binding) error
 		return fmt.Errorf("bind %s to %s: %w", b.Queue, b.Filter, err)
 	}
 	return nil
-}
-
-// applySettings copies the fields that are set in q to cfg, except for the queue's kind.
-func applySettings(cfg *core.QueueConfig, q configs.Queue, policy plugins.QueuePolicy) error {
-	set(&cfg.VisibilityTimeout, q.VisibilityTimeout)
-	set(&cfg.Delay, q.Delay)
-	set(&cfg.ReceiveWait, q.ReceiveWait)
-	set(&cfg.Retention, q.Retention)
-	set(&cfg.MaxMessageBytes, q.MaxMessageSize)
-	set(&cfg.MaxMessages, q.MaxMessages)
-	set(&cfg.MaxBytes, q.MaxSize)
-	set(&cfg.ContentDedup, q.ContentDedup)
-	set(&cfg.ExpiredToDLQ, q.DeadLetter.Expired)
-	r := &cfg.Redelivery
-	r.DeadLetterQueue = cmp.Or(q.DeadLetter.Queue, r.DeadLetterQueue)
-	set(&r.MaxReceives, q.DeadLetter.MaxReceives)
-	set(&r.InitialDelay, q.Redelivery.Delay)
-	set(&r.Multiplier, q.Redelivery.Multiplier)
-	set(&r.MaxDelay, q.Redelivery.MaxDelay)
-	if q.CopyTo != nil {
-		cfg.Routes.CopyTo = q.CopyTo
-	}
-	cfg.Routes.MoveTo = cmp.Or(q.MoveTo, cfg.Routes.MoveTo)
-	cfg.Routes.PublishTopic = cmp.Or(q.PublishTopic, cfg.Routes.PublishTopic)
-	setEnum(&cfg.Overflow, q.Overflow, overflowNames())
-	setEnum(&cfg.DedupScope, q.DedupScope, scopeNames())
-	setEnum(&cfg.Marks, q.Marks, marksNames())
-	if q.Tags != nil {
-		cfg.Tags = q.Tags
-	}
-	if q.SQSAttributes != nil {
-		return policy.SetAttributes(cfg, q.SQSAttributes)
-	}
-	return nil
-}
-
-func set[T any](field *T, value *T) {
-	if value != nil {
-		*field = *value
-	}
-}
-
-// These functions list the configuration names of the core's enums, indexed by value.
-func overflowNames() []string { return []string{"reject", "drop-oldest"} }
-func scopeNames() []string    { return []string{"queue", "group"} }
-func marksNames() []string    { return []string{"async", "sync"} }
-
-// setEnum sets field to the index of name. An unknown or empty name leaves it unchanged.
-func setEnum[T ~uint8](field *T, name string, names []string) {
-	if i := slices.Index(names, name); i >= 0 {
-		*field = T(i)
-	}
-}
-
-func enumName[T ~uint8](n T, names []string) string {
-	if int(n) < len(names) {
-		return names[n]
-	}
-	return fmt.Sprint(uint8(n))
-}
-
-// differences describes each field that q sets to a different value than cfg.
-func differences(q configs.Queue, cfg core.QueueConfig, fields []configs.Field) []string {
-	have := queueSettings(q.Name, cfg)
-	var out []string
-	for _, f := range fields {
-		want, isSet := f.TextOf(q)
-		if got, _ := f.TextOf(have); isSet && got != want {
-			out = append(out, fmt.Sprintf("%s is %s, not %s", f.Key, cmp.Or(got, "not set"), want))
-		}
-	}
-	return out
-}
-
-// queueSettings is the inverse of queueConfig.
-func queueSettings(name string, cfg core.QueueConfig) configs.Queue {
-	r := cfg.Redelivery
-	return configs.Queue{
-		Name:              name,
-		FIFO:              new(cfg.Kind == core.KindFIFO),
-		Priority:          new(cfg.Kind == core.KindPriority),
-		VisibilityTimeout: &cfg.VisibilityTimeout,
-		Delay:             &cfg.Delay,
-		ReceiveWait:       &cfg.ReceiveWait,
-		Retention:         &cfg.Retention,
-		MaxMessageSize:    &cfg.MaxMessageBytes,
-		MaxMessages:       &cfg.MaxMessages,
-		MaxSize:           &cfg.MaxBytes,
-		Overflow:          enumName(cfg.Overflow, overflowNames()),
-		ContentDedup:      &cfg.ContentDedup,
-		DedupScope:        enumName(cfg.DedupScope, scopeNames()),
-		Marks:             enumName(cfg.Marks, marksNames()),
-		CopyTo:            cfg.Routes.CopyTo,
-		MoveTo:            cfg.Routes.MoveTo,
-		PublishTopic:      cfg.Routes.PublishTopic,
-		DeadLetter:        configs.DeadLetter{Queue: r.DeadLetterQueue, MaxReceives: &r.MaxReceives, Expired: &cfg.ExpiredToDLQ},
-		Redelivery:        configs.Redelivery{Delay: &r.InitialDelay, Multiplier: &r.Multiplier, MaxDelay: &r.MaxDelay},
-		Tags:              cfg.Tags,
-		SQSAttributes:     cfg.Attributes,
-	}
 }

@@ -56,10 +56,10 @@ func TestRedriveAllowPolicyAppliesToAllAPIs(t *testing.T) {
 			t.Errorf("%s %s %s: %d %s, want %d", method, path, body, response.StatusCode, text, want)
 		}
 	}
-	rest("POST", "", `{"name":"out","settings":{"redelivery":{"dead_letter_queue":"some","max_receives":2}}}`, http.StatusBadRequest)
-	rest("POST", "", `{"name":"in","settings":{"redelivery":{"dead_letter_queue":"some","max_receives":2}}}`, http.StatusCreated)
-	rest("PATCH", "/plain", `{"redelivery":{"dead_letter_queue":"none","max_receives":2}}`, http.StatusBadRequest)
-	rest("PATCH", "/in", `{"redelivery":{"dead_letter_queue":"none","max_receives":2}}`, http.StatusBadRequest)
+	rest("POST", "", `{"name":"out","settings":{"dead_letter":{"queue":"some","max_receives":2}}}`, http.StatusBadRequest)
+	rest("POST", "", `{"name":"in","settings":{"dead_letter":{"queue":"some","max_receives":2}}}`, http.StatusCreated)
+	rest("PATCH", "/plain", `{"dead_letter":{"queue":"none","max_receives":2}}`, http.StatusBadRequest)
+	rest("PATCH", "/in", `{"dead_letter":{"queue":"none","max_receives":2}}`, http.StatusBadRequest)
 	rest("PATCH", "/in", `{"delay":"1s"}`, http.StatusOK)
 
 	c := node.Client()

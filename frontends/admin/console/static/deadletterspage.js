@@ -13,7 +13,7 @@ export function deadLettersPage(query) {
   const after = query.get('after') ?? '';
   const list = el('div', { class: 'letters' });
   const none = empty('No dead-letter queues. Configure one to collect messages that cannot be processed:');
-  const how = code(cli('queue set', ['orders'], { 'dead-letter-queue': 'dead', 'max-receives': 5 }));
+  const how = code(cli('queue set', ['orders'], { 'dead-letter-queue': 'dead', 'dead-letter-max-receives': 5 }));
   const next = link('', 'Next page');
   return {
     title: 'Dead letters',

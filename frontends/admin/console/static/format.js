@@ -30,9 +30,6 @@ function span(ms) {
 
 export const timestamp = (time) => (time ? new Date(time).toLocaleString('sv') : '');
 
-// short trims trailing zero units from a Go duration: 96h0m0s becomes 96h.
-export const short = (duration) => duration.replace(/(\d+h)0m0s$/, '$1').replace(/(\d+m)0s$/, '$1');
-
 export const plural = (n, one, more = `${one}s`) => `${count(n)} ${n === 1 ? one : more}`;
 
 // shell quotes a word for a POSIX shell if necessary.

@@ -24,7 +24,7 @@ export function messagesTab(name, app, queue, query) {
     seen = q && fingerprint(q);
     list.body.entries = undefined; // rebuild all rows, because their receipts are stale
     fill(list.body);
-    sync(list.body, page.messages, (m) => `${m.id} ${m.sequence}`, (m) => messageRow({ name, kind: q.settings.kind }, m, refresh));
+    sync(list.body, page.messages, (m) => `${m.id} ${m.sequence}`, (m) => messageRow({ name, kind: q.kind }, m, refresh));
     list.node.hidden = !page.messages.length;
     none.hidden = !list.node.hidden;
     setText(none, after ? 'No more messages.' : 'The queue is empty. Publish a message, or see the Connect tab for client examples.');

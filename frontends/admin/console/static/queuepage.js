@@ -37,11 +37,11 @@ export function queuePage(name, at = '', query, app) {
       ['Ready', count(stats.ready)], ['In flight', count(stats.in_flight)], ['Delayed', count(stats.delayed)],
       ['Size', bytes(stats.bytes)], ['Oldest', age(stats.oldest) || '–'], ['Waiting receives', count(stats.waiters)],
     ], (f) => f[0], metric);
-    const dead = settings.redelivery.dead_letter_queue;
-    const key = settings.kind + dead + settings.redelivery.max_receives;
+    const dead = settings.dead_letter.queue;
+    const key = q.kind + dead + settings.dead_letter.max_receives;
     if (about.key !== key) {
       about.key = key;
-      fill(about, `A ${settings.kind === 'fifo' ? 'FIFO' : settings.kind} queue. `, dead && [`Messages that fail ${settings.redelivery.max_receives === 1 ? 'once' : `${settings.redelivery.max_receives} times`} are dead-lettered to `, queueLink(dead), '.']);
+      fill(about, `A ${q.kind === 'fifo' ? 'FIFO' : q.kind} queue. `, dead && [`Messages that fail ${settings.dead_letter.max_receives === 1 ? 'once' : `${settings.dead_letter.max_receives} times`} are dead-lettered to `, queueLink(dead), '.']);
     }
     const samples = history(`queue ${name}`);
     sample(samples, stats.messages, stats.arrived);
@@ -49,7 +49,7 @@ export function queuePage(name, at = '', query, app) {
     await part.poll?.(signal, q);
   }
   const actions = el('div', { class: 'tools' },
-    button('Publish message', () => sendDialog(name, queue.now?.settings.kind, () => { queue.reload?.(); app.refresh(); }), 'main'),
+    button('Publish message', () => sendDialog(name, queue.now?.kind, () => { queue.reload?.(); app.refresh(); }), 'main'),
     button('Move messages', () => moveDialog(name)),
     button('Purge', () => purge(queue, app.refresh)),
     button('Delete queue', () => deleteQueue(queue)));

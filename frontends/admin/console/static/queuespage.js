@@ -53,9 +53,9 @@ export function queuesPage(query) {
 function queueRow(q) {
   const dead = el('span');
   const r = row([queueLink(q.name), '', '', '', '', '', '', dead], columns);
-  return { node: r.node, update({ stats, settings }) {
-    [settings.kind, count(stats.ready), count(stats.in_flight), count(stats.delayed), bytes(stats.bytes), age(stats.oldest)].forEach((t, i) => r.setText(i + 1, t));
-    const name = settings.redelivery.dead_letter_queue;
+  return { node: r.node, update({ kind, stats, settings }) {
+    [kind, count(stats.ready), count(stats.in_flight), count(stats.delayed), bytes(stats.bytes), age(stats.oldest)].forEach((t, i) => r.setText(i + 1, t));
+    const name = settings.dead_letter.queue;
     if (dead.textContent !== name) dead.replaceChildren(...(name ? [queueLink(name)] : []));
   } };
 }
@@ -68,7 +68,7 @@ function create(prefix) {
   const dead = text();
   const maxReceives = el('input', { type: 'number', min: 1, max: 1000, value: 5 });
   const receives = field('Max receives', maxReceives, 'Receives allowed before a message is dead-lettered.');
-  const flags = () => ({ kind: kind.value === 'priority' && 'priority', 'dead-letter-queue': dead.value, 'max-receives': dead.value && maxReceives.value });
+  const flags = () => ({ priority: kind.value === 'priority', 'dead-letter-queue': dead.value, 'dead-letter-max-receives': dead.value && maxReceives.value });
   dialog({
     title: 'Add a new queue', label: 'Add queue',
     fields: [
@@ -81,8 +81,8 @@ function create(prefix) {
       return name.value && cli('queue create', [name.value], flags());
     },
     async run() {
-      const settings = { kind: kind.value };
-      if (dead.value) settings.redelivery = { dead_letter_queue: dead.value, max_receives: Number(maxReceives.value) };
+      const settings = { fifo: kind.value === 'fifo', priority: kind.value === 'priority' };
+      if (dead.value) settings.dead_letter = { queue: dead.value, max_receives: Number(maxReceives.value) };
       await request('POST', 'queues', { name: name.value, settings });
       location.hash = queueHash(name.value);
     },

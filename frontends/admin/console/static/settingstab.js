@@ -3,19 +3,19 @@
 import { request, path } from './api.js';
 import { el, fill } from './dom.js';
 import { choice, empty, field, form, notice, pairs, text } from './components.js';
-import { cli, timestamp, short } from './format.js';
+import { cli, timestamp } from './format.js';
 
 // Editable settings, with their API keys and CLI flags.
 const edited = [
-  { key: 'visibility_timeout', flag: 'visibility-timeout', label: 'Visibility timeout', detail: 'How long a received message is hidden.', duration: true },
-  { key: 'delay', flag: 'delay', label: 'Delay', detail: 'How long a new message is hidden.', duration: true },
-  { key: 'retention', flag: 'retention', label: 'Retention', detail: 'How long a message is kept, such as 96h; 0s: forever.', duration: true },
-  { key: 'receive_wait', flag: 'receive-wait', label: 'Receive wait', detail: 'Default long-polling wait time.', duration: true },
-  { key: 'redelivery.dead_letter_queue', flag: 'dead-letter-queue', label: 'Dead-letter queue', detail: 'Optional.' },
-  { key: 'redelivery.max_receives', flag: 'max-receives', label: 'Max receives', detail: 'Receives allowed before a message is dead-lettered.', number: true },
-  { key: 'max_message_bytes', flag: 'max-message-bytes', label: 'Max message size (bytes)', detail: '0: use the protocol limit.', number: true },
-  { key: 'max_messages', flag: 'max-messages', label: 'Max length (messages)', detail: '0: no limit.', number: true },
-  { key: 'max_bytes', flag: 'max-bytes', label: 'Max length (bytes)', detail: '0: no limit.', number: true },
+  { key: 'visibility_timeout', flag: 'visibility-timeout', label: 'Visibility timeout', detail: 'How long a received message is hidden.' },
+  { key: 'delay', flag: 'delay', label: 'Delay', detail: 'How long a new message is hidden.' },
+  { key: 'retention', flag: 'retention', label: 'Retention', detail: 'How long a message is kept, such as 4d; 0s: forever.' },
+  { key: 'receive_wait', flag: 'receive-wait', label: 'Receive wait', detail: 'Default long-polling wait time.' },
+  { key: 'dead_letter.queue', flag: 'dead-letter-queue', label: 'Dead-letter queue', detail: 'Optional.' },
+  { key: 'dead_letter.max_receives', flag: 'dead-letter-max-receives', label: 'Max receives', detail: 'Receives allowed before a message is dead-lettered.', number: true },
+  { key: 'max_message_size', flag: 'max-message-size', label: 'Max message size', detail: 'Such as 64KiB; 0: use the protocol limit.' },
+  { key: 'max_messages', flag: 'max-messages', label: 'Max messages', detail: '0: no limit.', number: true },
+  { key: 'max_size', flag: 'max-size', label: 'Max size', detail: 'Total size of all messages, such as 4GiB; 0: no limit.' },
   { key: 'overflow', flag: 'overflow', label: 'Overflow behavior', options: [['reject', 'reject new messages'], ['drop-oldest', 'drop the oldest messages']] },
 ];
 
@@ -34,8 +34,7 @@ const valueAt = (settings, key) => key.split('.').reduce((v, part) => v?.[part],
 
 function edit(q, app) {
   const inputs = edited.map((e) => {
-    const value = String(valueAt(q.settings, e.key) ?? '');
-    const was = e.duration ? short(value) : value;
+    const was = String(valueAt(q.settings, e.key) ?? '');
     if (e.options) return { ...e, was, input: choice(e.options, was) };
     return { ...e, was, input: e.number ? el('input', { type: 'number', min: 0, value: was }) : text({ value: was }) };
   });
@@ -48,7 +47,7 @@ function edit(q, app) {
     fields: [el('div', { class: 'grid' }, inputs.map((e) => field(e.label, e.input, e.detail)), field('Tags', tagged, 'One NAME=VALUE per line.'))],
     command() {
       const flags = Object.fromEntries(changed().map((e) => [e.flag, e.input.value || null]));
-      if (tagged.value !== tags) flags.tag = pairs(tagged.value).map((p) => p.join('='));
+      if (tagged.value !== tags) flags.tags = tagged.value.trim() ? pairs(tagged.value).map((p) => p.join('=')) : null;
       return Object.keys(flags).length ? cli('queue set', [q.name], flags) : '';
     },
     async run() {

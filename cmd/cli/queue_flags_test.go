@@ -1,0 +1,36 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/configs"
+)
+
+func TestEveryQueueSettingHasAFlag(t *testing.T) {
+	samples := map[string]string{
+		"bool": "true", "integer": "3", "number": "1.5", "duration": "7d", "size": "4GiB", "string": "x", "list": "x,y", "map": "k=v",
+	}
+	for _, f := range configs.QueueFields() {
+		text := samples[f.Kind]
+		if f.OneOf != nil {
+			text = f.OneOf[0]
+		}
+		want := strings.Replace(text, "k=v", "{k: v}", 1)
+		for _, name := range []string{strings.NewReplacer(".", "-", "_", "-").Replace(f.Key), formerQueueFlags()[f.Key]} {
+			if name == "" {
+				continue
+			}
+			cmd := new(cobra.Command)
+			collect := addQueueFlags(cmd)
+			if err := cmd.ParseFlags([]string{"--" + name + "=" + text}); err != nil {
+				t.Fatal(err)
+			}
+			if got, err := collect(); err != nil || len(got) != 1 || f.Format(got[f.Key]) != want {
+				t.Errorf("--%s=%s gives %v, %v; want only %s = %s", name, text, got, err, f.Key, want)
+			}
+		}
+	}
+}

@@ -1,0 +1,173 @@
+package queuesettings
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/leasemq/broker/configs"
+)
+
+// formerKeys maps keys to their former names in the REST API, which are still accepted as input.
+func formerKeys() map[string]string {
+	return map[string]string{
+		"max_message_size":         "max_message_bytes",
+		"max_size":                 "max_bytes",
+		"dead_letter.queue":        "redelivery.dead_letter_queue",
+		"dead_letter.max_receives": "redelivery.max_receives",
+		"dead_letter.expired":      "expired_to_dlq",
+		"redelivery.delay":         "redelivery.initial_delay",
+		"sqs_attributes":           "attributes",
+	}
+}
+
+// SetFormer sets key to a value that was given under a former name. It fails if key has a different value.
+func (s Settings) SetFormer(key, former string, value any) error {
+	if current, ok := s[key]; ok && !reflect.DeepEqual(current, value) {
+		return invalid("%s conflicts with its former name %s; set only one of them", key, former)
+	}
+	s[key] = value
+	return nil
+}
+
+// SetKind sets fifo and priority from the former kind setting. An empty kind is ignored.
+func (s Settings) SetKind(kind string) error {
+	switch kind {
+	case "":
+		return nil
+	case "standard", "fifo", "priority":
+		return cmp.Or(s.SetFormer("fifo", "kind", kind == "fifo"), s.SetFormer("priority", "kind", kind == "priority"))
+	}
+	return invalid("invalid kind %q: use one of standard, fifo, priority", kind)
+}
+
+// MarshalJSON uses the nesting and value syntax of the configuration file.
+func (s Settings) MarshalJSON() ([]byte, error) {
+	out := map[string]any{}
+	for _, f := range configs.QueueFields() {
+		value, ok := s[f.Key]
+		if !ok {
+			continue
+		}
+		if f.Kind == "duration" || f.Kind == "size" {
+			value = f.Format(value)
+		}
+		switch section, name, nested := strings.Cut(f.Key, "."); {
+		case !nested:
+			out[f.Key] = value
+		case out[section] == nil:
+			out[section] = map[string]any{name: value}
+		default:
+			out[section].(map[string]any)[name] = value
+		}
+	}
+	return json.Marshal(out, json.Deterministic(true))
+}
+
+// UnmarshalJSON reads settings under their current or former names, and treats null as omitted. It ignores
+// unknown keys, so that a client can read the responses of a newer broker.
+func (s *Settings) UnmarshalJSON(b []byte) error {
+	*s = Settings{}
+	_, err := s.decode(b)
+	return err
+}
+
+// ParseRequest is like UnmarshalJSON, but rejects unknown keys and accepts the former kind setting.
+func ParseRequest(b []byte) (Settings, error) {
+	s := Settings{}
+	rest, err := s.decode(b)
+	if err != nil {
+		return nil, err
+	}
+	var kind string
+	for _, key := range slices.Sorted(maps.Keys(rest)) {
+		if key != "kind" {
+			return nil, fmt.Errorf("unknown queue setting %.100q", key)
+		}
+		if json.Unmarshal(rest[key], &kind) != nil {
+			return nil, errors.New("kind: expected a string")
+		}
+	}
+	return s, s.SetKind(kind)
+}
+
+// decode adds the settings in a JSON object to s and returns the remaining members.
+func (s Settings) decode(b []byte) (map[string]jsontext.Value, error) {
+	fields, former := configs.QueueFields(), formerKeys()
+	members, err := flatten(b, fields)
+	if err != nil {
+		return nil, err
+	}
+	for _, f := range fields {
+		for _, name := range []string{f.Key, cmp.Or(former[f.Key], f.Key)} {
+			raw, ok := members[name]
+			delete(members, name)
+			if !ok || raw.Kind() == 'n' {
+				continue
+			}
+			value, err := decodeValue(f, raw)
+			if err != nil {
+				return nil, fmt.Errorf("%s: %w", name, err)
+			}
+			if err := s.SetFormer(f.Key, name, value); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return members, nil
+}
+
+// flatten returns the members of a JSON object, replacing sections such as dead_letter with dotted keys.
+func flatten(b []byte, fields []configs.Field) (members map[string]jsontext.Value, _ error) {
+	if len(b) > 0 && json.Unmarshal(b, &members) != nil {
+		return nil, errors.New("settings: expected an object")
+	}
+	for _, f := range fields {
+		section, _, nested := strings.Cut(f.Key, ".")
+		if !nested || members[section] == nil {
+			continue
+		}
+		var children map[string]jsontext.Value
+		if json.Unmarshal(members[section], &children) != nil {
+			return nil, fmt.Errorf("%s: expected an object", section)
+		}
+		delete(members, section)
+		for name, raw := range children {
+			if members[section+"."+name] != nil {
+				return nil, fmt.Errorf("%s.%s: set twice", section, name)
+			}
+			members[section+"."+name] = raw
+		}
+	}
+	return members, nil
+}
+
+func decodeValue(f configs.Field, raw jsontext.Value) (any, error) {
+	switch f.Kind {
+	case "list":
+		return decodeAs[[]string](raw, "an array of strings")
+	case "map":
+		return decodeAs[map[string]string](raw, "an object with string values")
+	case "string":
+		return decodeAs[string](raw, "a string")
+	}
+	var text string
+	if json.Unmarshal(raw, &text) != nil {
+		text = string(raw) // an unquoted value, such as a number
+	}
+	return f.Parse(text)
+}
+
+func decodeAs[T any](raw jsontext.Value, expected string) (value T, err error) {
+	if json.Unmarshal(raw, &value) != nil {
+		err = errors.New("expected " + expected)
+	}
+	return value, err
+}

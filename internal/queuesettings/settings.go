@@ -1,0 +1,156 @@
+// Package queuesettings converts queue settings between the configuration file, the REST API, the CLI and
+// the engine. [configs.Queue] defines their names, types and help texts. To add a setting, add a field there
+// and an entry to engineFields.
+package queuesettings
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+)
+
+// Settings holds some or all of a queue's settings by key, such as "dead_letter.queue". A value has the type
+// of its field in [configs.Queue], without the pointer. Map and slice values are shared and must not be modified.
+type Settings map[string]any
+
+// AttributeSetter validates and replaces a queue's protocol-specific attributes. If it is nil, they are stored
+// without validation.
+type AttributeSetter func(*core.QueueConfig, map[string]string) error
+
+// enum is an engine field whose values have names.
+type enum struct {
+	value *uint8
+	names []string // indexed by value
+}
+
+// engineFields maps each key to a pointer into c, or to an enum. It omits fifo and priority, which together
+// determine c.Kind.
+func engineFields(c *core.QueueConfig) map[string]any {
+	overflow := []string{"reject", "drop-oldest"}
+	if c.Kind == core.KindMemory {
+		overflow = append(overflow, "close")
+	}
+	return map[string]any{
+		"visibility_timeout":       &c.VisibilityTimeout,
+		"delay":                    &c.Delay,
+		"receive_wait":             &c.ReceiveWait,
+		"retention":                &c.Retention,
+		"max_message_size":         &c.MaxMessageBytes,
+		"max_messages":             &c.MaxMessages,
+		"max_size":                 &c.MaxBytes,
+		"overflow":                 enum{(*uint8)(&c.Overflow), overflow},
+		"content_dedup":            &c.ContentDedup,
+		"dedup_scope":              enum{(*uint8)(&c.DedupScope), []string{"queue", "group"}},
+		"marks":                    enum{(*uint8)(&c.Marks), []string{"async", "sync"}},
+		"copy_to":                  &c.Routes.CopyTo,
+		"move_to":                  &c.Routes.MoveTo,
+		"publish_topic":            &c.Routes.PublishTopic,
+		"dead_letter.queue":        &c.Redelivery.DeadLetterQueue,
+		"dead_letter.max_receives": &c.Redelivery.MaxReceives,
+		"dead_letter.expired":      &c.ExpiredToDLQ,
+		"redelivery.delay":         &c.Redelivery.InitialDelay,
+		"redelivery.multiplier":    &c.Redelivery.Multiplier,
+		"redelivery.max_delay":     &c.Redelivery.MaxDelay,
+		"tags":                     &c.Tags,
+		"sqs_attributes":           &c.Attributes,
+	}
+}
+
+// Declared returns the settings that q specifies.
+func Declared(q configs.Queue) Settings {
+	s := Settings{}
+	for _, f := range configs.QueueFields() {
+		if value, ok := f.ValueOf(q); ok {
+			s[f.Key] = value
+		}
+	}
+	return s
+}
+
+// Of returns all settings of c.
+func Of(c core.QueueConfig) Settings {
+	s := Settings{"fifo": c.Kind == core.KindFIFO, "priority": c.Kind == core.KindPriority}
+	for key, field := range engineFields(&c) {
+		switch e, isEnum := field.(enum); {
+		case !isEnum:
+			s[key] = reflect.ValueOf(field).Elem().Interface()
+		case int(*e.value) < len(e.names):
+			s[key] = e.names[*e.value]
+		default: // stored by a newer version
+			s[key] = fmt.Sprint(*e.value)
+		}
+	}
+	return s
+}
+
+// NewConfig returns the configuration of a new queue: the defaults for its kind, overridden by s. The name
+// must match the kind, because SQS clients infer the kind from the suffix.
+func (s Settings) NewConfig(name string, setAttributes AttributeSetter) (core.QueueConfig, error) {
+	c := core.DefaultQueueConfig(core.KindStandard)
+	switch isFIFO := (configs.Queue{Name: name}).IsFIFO(); {
+	case !isFIFO && s["fifo"] == true:
+		return c, invalid("FIFO queue names must end in .fifo")
+	case isFIFO && s["fifo"] == false:
+		return c, invalid("only FIFO queue names may end in .fifo")
+	case isFIFO && s["priority"] == true:
+		return c, invalid("priority cannot be set on a FIFO queue")
+	case isFIFO:
+		c = core.DefaultQueueConfig(core.KindFIFO)
+	case s["priority"] == true:
+		c = core.DefaultQueueConfig(core.KindPriority)
+	}
+	err := s.Apply(&c, setAttributes)
+	return c, err
+}
+
+// Apply copies s to c, replacing maps and lists rather than merging them. After an error, c may be partly
+// updated. Ranges are not checked here; the engine checks them when it stores c.
+func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) error {
+	old, fields := *c, engineFields(c)
+	for _, key := range slices.Sorted(maps.Keys(s)) {
+		switch field := fields[key].(type) {
+		case nil: // fifo or priority
+			if s[key] != Of(old)[key] {
+				return invalid("%s cannot be changed after the queue is created", key)
+			}
+		case enum:
+			i := slices.Index(field.names, s[key].(string))
+			if i < 0 {
+				return invalid("invalid %s %q: use one of %s", key, s[key], strings.Join(field.names, ", "))
+			}
+			*field.value = uint8(i)
+		default:
+			reflect.ValueOf(field).Elem().Set(reflect.ValueOf(s[key]))
+		}
+	}
+	// Unchanged attributes are not validated again: a version or frontend with different rules may have stored them.
+	if setAttributes == nil || maps.Equal(c.Attributes, old.Attributes) {
+		return nil
+	}
+	return setAttributes(c, c.Attributes)
+}
+
+// Differences describes how have differs from want, considering only the keys in s. It compares configurations
+// rather than the values in s because applying attributes normalizes them.
+func (s Settings) Differences(have, want core.QueueConfig) (out []string) {
+	haveValues, wantValues := Of(have), Of(want)
+	for _, f := range configs.QueueFields() {
+		if s[f.Key] == nil {
+			continue
+		}
+		if a, b := f.Format(haveValues[f.Key]), f.Format(wantValues[f.Key]); a != b {
+			out = append(out, fmt.Sprintf("%s is %s, not %s", f.Key, cmp.Or(a, "not set"), cmp.Or(b, "empty")))
+		}
+	}
+	return out
+}
+
+func invalid(format string, args ...any) error {
+	return fmt.Errorf("%w: %s", core.ErrInvalidConfig, fmt.Sprintf(format, args...))
+}

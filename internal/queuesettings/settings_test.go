@@ -1,0 +1,72 @@
+package queuesettings
+
+import (
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+)
+
+// TestEverySettingIsMapped fails if configs.Queue or core.QueueConfig has a setting that the other lacks.
+func TestEverySettingIsMapped(t *testing.T) {
+	samples := map[string]string{
+		"bool": "true", "integer": "3", "number": "1.5", "duration": `"7d"`, "size": `"4GiB"`,
+		"string": `"x"`, "list": `["x"]`, "map": `{"a.b":"c"}`,
+	}
+	want := Settings{}
+	for _, f := range configs.QueueFields() {
+		value, err := decodeValue(f, []byte(samples[f.Kind]))
+		if err != nil {
+			t.Fatalf("%s: %v", f.Key, err)
+		}
+		if want[f.Key] = value; f.OneOf != nil {
+			want[f.Key] = f.OneOf[len(f.OneOf)-1]
+		}
+	}
+	want["fifo"] = false // excluded by priority
+	c, err := want.NewConfig("q", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	b, err := Of(c).MarshalJSON()
+	if err != nil {
+		t.Fatal(err)
+	}
+	got, err := ParseRequest(b)
+	if diff := cmp.Diff(want, got); err != nil || diff != "" {
+		t.Errorf("round trip: error %v, settings (-want +got):\n%s", err, diff)
+	}
+	for _, part := range []any{c, c.Redelivery, c.Routes} {
+		for field, value := range reflect.ValueOf(part).Fields() {
+			if value.IsZero() && field.Name != "InOrder" { // only MQTT sessions set InOrder
+				t.Errorf("no setting maps to %T.%s", part, field.Name)
+			}
+		}
+	}
+}
+
+func TestApplyKeepsInternalFields(t *testing.T) {
+	c := core.QueueConfig{InOrder: true}
+	if err := Of(c).Apply(&c, nil); err != nil || !c.InOrder {
+		t.Errorf("Apply = %v with InOrder %v, want nil and true", err, c.InOrder)
+	}
+}
+
+func TestFormerNamesMustAgree(t *testing.T) {
+	for request, conflict := range map[string]bool{
+		`{"max_size":"1KiB","max_bytes":1024}`:                                false,
+		`{"max_size":"1KiB","max_bytes":1000}`:                                true,
+		`{"priority":true,"kind":"priority"}`:                                 false,
+		`{"priority":true,"kind":"standard"}`:                                 true,
+		`{"dead_letter":{"queue":""},"redelivery":{"dead_letter_queue":"d"}}`: true,
+	} {
+		_, err := ParseRequest([]byte(request))
+		if (err != nil) != conflict || conflict && !strings.Contains(err.Error(), "conflicts with its former name") {
+			t.Errorf("ParseRequest(%s) = %v, want conflict: %v", request, err, conflict)
+		}
+	}
+}
