@@ -335,7 +335,7 @@ func TestSettingsRoundTrip(t *testing.T) {
 		`"move_to":"","overflow":"drop-oldest","priority":false,"publish_topic":"","receive_wait":"3s",` +
 		`"redelivery":{"delay":"1s","max_delay":"1m","multiplier":2},"retention":"9h","sqs_attributes":{"Policy":"{}"},` +
 		`"tags":{"team":"shop"},"visibility_timeout":"7s"}`
-	if _, body := n.call("GET", admin.QueuePath("q.fifo"), ""); !strings.Contains(string(body), want) {
+	if _, body := n.call("GET", admin.QueuePath("q.fifo"), ""); !strings.Contains(body, want) {
 		t.Errorf("GET = %s, want it to contain %s", body, want)
 	}
 	// A response is valid as a request.
@@ -343,8 +343,8 @@ func TestSettingsRoundTrip(t *testing.T) {
 	n.create("plain", "")
 	for _, name := range []string{"q.fifo", "plain"} {
 		_, body := n.call("GET", admin.QueuePath(name), "")
-		n.want(200, "POST", "/api/v1/queues", string(body), nil)
-		n.want(201, "POST", "/api/v1/queues", strings.Replace(string(body), name, "copy-"+name, 1), nil)
+		n.want(200, "POST", "/api/v1/queues", body, nil)
+		n.want(201, "POST", "/api/v1/queues", strings.Replace(body, name, "copy-"+name, 1), nil)
 	}
 }
 
