@@ -13,10 +13,10 @@ const maxAckBatch = 64
 
 // qos2Transition is a step of a QoS 2 flow that must be durable before the flow continues.
 type qos2Transition struct {
-	kind     wire.Type // the packet that caused it: PUBREC, PUBREL or PUBCOMP
+	kind     wire.Type // type of the packet received: PUBREC, PUBREL or PUBCOMP
 	id       uint16
-	ticket   uint64   // for PUBREL, the reserved PUBCOMP
-	delivery inFlight // for PUBREC
+	ticket   uint64   // PUBREL only: position of the PUBCOMP in the response order
+	delivery inFlight // PUBREC only: the delivery being acknowledged
 }
 
 // acknowledge handles PUBACK, PUBREC, PUBREL and PUBCOMP.
@@ -54,8 +54,8 @@ func (c *conn) acknowledge(pk *wire.Packet) error {
 	return err
 }
 
-// pubrelLocked frees an inbound packet ID. A persistent session must commit that before PUBCOMP, because the
-// client may then reuse the ID.
+// pubrelLocked frees an inbound QoS 2 packet ID. A persistent session must commit this change before sending
+// PUBCOMP, because the client may then reuse the ID.
 func (c *conn) pubrelLocked(id uint16) (uint64, ackAction) {
 	ticket, held := c.inbound.release(id)
 	switch {
@@ -78,8 +78,8 @@ func deletion(r core.Receipt) core.Settlement {
 	return core.Settlement{Receipt: r, Action: core.SettleDelete}
 }
 
-// settleLater deletes a message at the next flushAcks. A negative acknowledgement on $queue rejects it
-// instead.
+// settleLater schedules a message for deletion by the next flushAcks. If a $queue subscriber sent a negative
+// acknowledgement, the message is rejected instead of deleted.
 func (c *conn) settleLater(d inFlight, r wire.Reason) {
 	s, settlement := d.source, deletion(d.receipt)
 	if r.Failed() && s.kind == sourceShared && !s.shared.isGroup() {
@@ -93,7 +93,7 @@ func (c *conn) settleLater(d inFlight, r wire.Reason) {
 	}
 }
 
-// settleQoS2 commits a single PUBREC that needs no record, by deleting its message.
+// settleQoS2 handles one PUBREC whose QoS 2 state need not be stored. It only deletes the message.
 func (c *conn) settleQoS2(one []qos2Transition) {
 	d := &one[0].delivery
 	c.addCallbacks(1)
@@ -101,7 +101,7 @@ func (c *conn) settleQoS2(one []qos2Transition) {
 		c.transitionsCommitted(one, err)
 	})
 	if err != nil {
-		c.transitionsCommitted(one, nil) // the queue was deleted, and the message with it
+		c.transitionsCommitted(one, nil) // the message was already deleted with its queue
 	}
 }
 
@@ -120,7 +120,8 @@ func (c *conn) storeTransitions(batch []qos2Transition) {
 	if len(batch) == 0 || c.commitTransitions(batch, true) == nil {
 		return
 	}
-	// One of the messages no longer exists, but its flow must still complete. Retry individually.
+	// A message in the batch no longer exists, but its QoS 2 flow must still complete. Retry each transition
+	// in its own transaction.
 	for one := range slices.Chunk(batch, 1) {
 		if c.commitTransitions(one, true) == nil {
 			continue

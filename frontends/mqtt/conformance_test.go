@@ -37,7 +37,7 @@ func TestConformance(t *testing.T) {
 	}.Run(t)
 }
 
-// withBindings binds the suite's queues at the start of each term.
+// withBindings binds the conformance suite's queues to their topics each time Serve is called.
 type withBindings struct{ *Plugin }
 
 func (p withBindings) Serve(ctx context.Context, b plugins.Broker, listeners map[string]net.Listener) error {
@@ -84,7 +84,7 @@ func (p *peer) connect(options string) error {
 	}
 	pk, err := p.await(packets.Connack, testTimeout)
 	if err == nil && pk.ReasonCode != 0 {
-		err = fmt.Errorf("refused: 0x%02X", pk.ReasonCode)
+		err = fmt.Errorf("CONNECT refused with reason code 0x%02X", pk.ReasonCode)
 	}
 	return err
 }
@@ -164,7 +164,7 @@ func (p *peer) Send(queue string, body []byte) error {
 	}
 	ack, err := p.await(packets.Puback, testTimeout)
 	if err == nil && ack.ReasonCode >= 0x80 {
-		err = fmt.Errorf("refused: 0x%02X", ack.ReasonCode)
+		err = fmt.Errorf("PUBLISH refused with reason code 0x%02X", ack.ReasonCode)
 	}
 	return err
 }

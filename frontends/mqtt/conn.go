@@ -37,8 +37,8 @@ type conn struct {
 	decoder                  publishDecoder
 	claim                    *claim           // non-nil while the client ID is held
 	reliableQueue, qos0Queue string           // empty until the queue is needed
-	unsettled                []*source        // sources with acknowledgements for flushAcks
-	transitions              []qos2Transition // awaiting flushAcks
+	unsettled                []*source        // sources with acknowledgements that flushAcks has yet to submit
+	transitions              []qos2Transition // QoS 2 state changes that flushAcks has yet to submit
 	disconnect               *wire.Disconnect // the client's DISCONNECT, if any
 
 	// Guarded by the lock. Only the reader changes loggedIn and shared, so it may read them without the lock.
@@ -58,8 +58,8 @@ func (s *server) newConn(socket *push.Conn) push.Handler {
 	return c
 }
 
-// Serve handles packets until the connection ends. An idle connection blocks below this frame, so keeping the
-// frame small lets the runtime shrink the stack.
+// Serve handles packets until the connection ends. Keep its stack frame small: an idle connection blocks
+// inside this call, and a small frame lets the runtime shrink the goroutine's stack.
 func (c *conn) Serve() error {
 	for {
 		if err := c.handleBuffered(); err != nil {
@@ -230,7 +230,7 @@ func (c *conn) Finish(err error) {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		c.closeLocked(wire.Errorf(wire.KeepAliveTimeout, "timed out waiting for a packet"))
 	case c.version == 0 && err != io.EOF && frontends.IsTLS(c.Socket):
-		c.failure = err // failed handshake, usually because of a certificate
+		c.failure = err // the TLS handshake failed, usually because of a certificate
 	}
 	c.StopLocked()
 	failure := c.failure
@@ -268,7 +268,8 @@ func (c *conn) closeSession(drained bool) {
 			c.server.sessions.groups.leave(s.shared, c.session.key)
 		}
 	}
-	// After a drain the record stays marked as connected, and the next term treats the connection as lost.
+	// On shutdown, the stored session stays marked as connected. The next primary treats the connection as
+	// lost.
 	if !drained {
 		logError(c.server.log, "closing session failed", c.session.close(c.disconnect, c.reliableQueue != "", c.unconfirmed()))
 	}

@@ -16,7 +16,8 @@ import (
 // maxAliases limits the topic aliases in each direction.
 const maxAliases = 64
 
-// maxWillUserProperties leaves some of a message's attributes free for the broker's own properties.
+// maxWillUserProperties limits a will's user properties. The rest of the attribute limit is reserved for
+// properties that the broker adds.
 const maxWillUserProperties = core.MaxAttributes - 16
 
 // connect handles the first packet.
@@ -70,7 +71,7 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 		return wire.Errorf(wire.BadAuthentication, "enhanced authentication is not supported")
 	}
 	principal, err := c.Login(in.User, in.Password, in.ClientID)
-	if isAny(err, context.Canceled, context.DeadlineExceeded) { // many clients do not retry after a bad password
+	if isAny(err, context.Canceled, context.DeadlineExceeded) { // not reported as a bad password, so clients retry
 		return wire.Errorf(wire.ServerUnavailable, "authentication did not finish in time")
 	} else if err != nil {
 		return wire.Errorf(wire.BadUserOrPassword, "invalid user name or password")
@@ -102,7 +103,7 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	if ack.Present, err = c.session.open(principal.Name, in); err != nil {
 		store.registry.release(c.claim)
 		c.claim = nil
-		store.recheck(c.session.key, 0) // a timer may have been skipped while the ID was held
+		store.recheck(c.session.key, 0) // a will or expiry timer may have been skipped while the ID was held
 	}
 	return err
 }
@@ -162,8 +163,8 @@ func (c *conn) resumeQoS2() error {
 	return nil
 }
 
-// resumeSubscriptions restores the stored subscriptions. Delivery from the reliable queue starts last,
-// because it needs all of them to choose each message's QoS.
+// resumeSubscriptions restores the stored subscriptions. Delivery from the reliable (QoS 1 and 2) queue
+// starts last, because choosing a message's QoS requires all subscriptions to be known.
 func (c *conn) resumeSubscriptions() error {
 	ctx := c.Context()
 	subs, hasQueue, err := c.session.subscriptions(ctx)

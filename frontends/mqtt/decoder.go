@@ -65,7 +65,8 @@ func (d *publishDecoder) topic(p *wire.Publish) (string, error) {
 	return topic, nil
 }
 
-// message converts p. The result aliases p and the decoder's buffers, and is valid until the next call.
+// message converts a PUBLISH to a core publish request. The result aliases the packet and the decoder's
+// buffers, and is valid until the next call.
 func (d *publishDecoder) message(topic string, p *wire.Publish) core.TopicPublish {
 	a := append(d.attrs[:0], property(propQoS, []byte{'0' + p.QoS}))
 	if p.Retain {

@@ -48,11 +48,11 @@ func (e *encoder) failure(t wire.Type, id uint16, fault *wire.Error) []byte {
 type outgoing struct {
 	wire.Outgoing
 	publishedRetain bool   // the publisher set RETAIN
-	moved           bool   // see source.moveToSession
+	moved           bool   // the message came from a shared subscription; see source.moveToSession
 	filter          string // if set, the message is for this subscription only
 }
 
-// apply adds a matching subscription's options to p and returns its QoS.
+// apply applies a matching subscription's options to the packet and returns the subscription's QoS.
 func (p *outgoing) apply(sub *state.Sub) (qos byte) {
 	p.Retain = p.Retain || sub.RetainPublished && p.publishedRetain
 	if sub.ID > 0 {
@@ -61,10 +61,11 @@ func (p *outgoing) apply(sub *state.Sub) (qos byte) {
 	return sub.QoS
 }
 
-// convert fills the empty p from a stored message, with the publisher's QoS. p is valid until the next call.
+// convert fills in packet p, which must be empty, from a stored message. The packet has the publisher's QoS
+// and is valid until the next call.
 func (e *encoder) convert(p *outgoing, d *core.Delivery, queue string, now int64) {
 	p.Topic, p.Payload, p.QoS, p.Properties = d.Topic, d.Body, 1, e.properties[:0]
-	if len(p.Topic) == 0 { // sent directly to the queue
+	if len(p.Topic) == 0 { // the message was sent directly to the queue, not to a topic
 		p.Topic = []byte(queue)
 	}
 	v5 := e.version == wire.V5
@@ -114,8 +115,8 @@ func (p *outgoing) addUserProperty(name string, value []byte) {
 	}
 }
 
-// appendPublish encodes o, using a topic alias if possible. It returns false if o is too large for the
-// client.
+// appendPublish encodes a PUBLISH, using a topic alias if possible. It returns false if the packet exceeds
+// the client's maximum packet size.
 func (e *encoder) appendPublish(b []byte, o *wire.Outgoing) ([]byte, bool) {
 	if cap(o.Properties) <= maxIdlePropertyBytes {
 		e.properties = o.Properties
@@ -128,7 +129,7 @@ func (e *encoder) appendPublish(b []byte, o *wire.Outgoing) ([]byte, bool) {
 			e.aliases = make(map[string]uint16)
 		}
 		if o.Alias = uint16(len(e.aliases) + 1); tooLarge() {
-			o.Alias = 0 // it may fit without the alias
+			o.Alias = 0 // the packet may fit without the alias
 		} else {
 			e.aliases[string(o.Topic)] = o.Alias
 		}

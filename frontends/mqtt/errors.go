@@ -51,7 +51,7 @@ func subscribeReason(err error) wire.Reason {
 func reasonOf(err error) wire.Reason {
 	switch {
 	case isAny(err, core.ErrRejected):
-		return wire.ImplementationError // "valid, but the receiver is not willing to accept it"
+		return wire.ImplementationError // MQTT 5 uses this code for a valid packet that the server declines
 	case isAny(err, core.ErrInvalidTopic):
 		return wire.BadTopic
 	case isAny(err, core.ErrQueueFull, core.ErrDiskFull, core.ErrTooLarge, core.ErrInvalidArgument):

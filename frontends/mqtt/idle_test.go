@@ -25,7 +25,7 @@ func TestIdleConnectionsHaveOneGoroutine(t *testing.T) {
 			break
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("%d connections have %d goroutines", connections, n)
+			t.Fatalf("%d idle connections use %d goroutines, want about one each", connections, n)
 		}
 	}
 }
@@ -68,7 +68,7 @@ func TestLargeMessageBuffersAreFreed(t *testing.T) {
 		}
 	}
 	if grown := heapBytes() - before; grown > maxGrowth {
-		t.Errorf("%d publishers of a large payload keep %d bytes", connections, grown)
+		t.Errorf("%d publishers still hold %d bytes after sending a large payload", connections, grown)
 	}
 	if _, err := peers[0].conn.Write(largePublish("u", 1, 240)); err != nil {
 		t.Fatal(err)
@@ -79,7 +79,7 @@ func TestLargeMessageBuffersAreFreed(t *testing.T) {
 		}
 	}
 	if grown := heapBytes() - before; grown > maxGrowth {
-		t.Errorf("%d subscribers keep %d bytes of large properties", connections, grown)
+		t.Errorf("%d subscribers still hold %d bytes after receiving large properties", connections, grown)
 	}
 }
 
@@ -130,6 +130,6 @@ func TestReplaysShareOneGoroutine(t *testing.T) {
 		}
 	}
 	if n := runtime.NumGoroutine() - before; n > slack {
-		t.Errorf("%d subscriptions have %d goroutines", subscriptions, n)
+		t.Errorf("%d SUBSCRIBE packets added %d goroutines, want their retained message replays to share one", subscriptions, n)
 	}
 }

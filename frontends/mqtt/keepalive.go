@@ -2,8 +2,8 @@ package mqtt
 
 import "time"
 
-// progressBytes of an incomplete packet also restart the keep-alive timer, because a large packet on a slow
-// link may take longer than the keep-alive interval.
+// progressBytes is how much of an incomplete packet must arrive to restart the keep-alive timer. A large
+// packet on a slow link may take longer than the keep-alive interval.
 const progressBytes = 16 << 10
 
 // keepAlive computes the read deadline of a logged-in client.
@@ -13,8 +13,8 @@ type keepAlive struct {
 	received int           // bytes read since the last restart
 }
 
-// restart grants a full timeout, counted from the next read: time spent in the broker is not the client's
-// fault.
+// restart resets the timeout. The new timeout starts at the next read, so that the broker's processing time
+// does not count against the client.
 func (k *keepAlive) restart() { k.due, k.received = time.Time{}, 0 }
 
 // progress records that n bytes were read.

@@ -38,7 +38,7 @@ func TestDisconnectReasonIsLogged(t *testing.T) {
 	if err := odd.write("CONNECT v=5 id=odd"); err != nil {
 		t.Fatal(err)
 	}
-	odd.HangUp() // avoids the linger time
+	odd.HangUp() // otherwise the server would linger before closing the socket
 	for range 2 {
 		if err := dialPeer(t, address).connect("v=5 id=twin clean"); err != nil {
 			t.Fatal(err)

@@ -17,7 +17,7 @@ const (
 	propCorrelation   = message.PropertyCorrelationID
 	propFormat        = "mqtt.payloadFormat" // "1" if the payload is UTF-8
 	propRetained      = "mqtt.retained"      // marks a copy of a retained message; holds the subscription's filter
-	propShared        = "mqtt.shared"        // marks a message moved from a group; holds the subscription's filter
+	propShared        = "mqtt.shared"        // marks a message moved from a $share queue; holds the subscription's filter
 )
 
 func property(name string, value []byte) core.Attribute {

@@ -7,7 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// registerMetrics exports the counts of the current primary term.
+// registerMetrics registers the MQTT metrics. They restart from zero each time this node becomes the primary.
 func (p *Plugin) registerMetrics() error {
 	register := func(name, help string, read func(*server) int64) error {
 		value := func() float64 {

@@ -67,7 +67,7 @@ func (c *conn) publishQoS0(m *core.TopicPublish) error {
 	return nil
 }
 
-// publishReliable starts a QoS 1 or 2 publish. Unless it returns an error, the core calls published later.
+// publishReliable starts a QoS 1 or 2 publish. Unless it returns an error, conn.published is called later.
 func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id uint16) error {
 	if reservedTopic(m.Topic) {
 		return errReservedTopic
@@ -92,13 +92,15 @@ func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id
 func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.TopicResult, err error) {
 	switch {
 	case err == nil && len(results) > 0 && results[0].Full+results[0].TooLarge > 0 && c.version == wire.V5:
-		// MQTT 3 is excluded: a full queue has already failed the whole publish, and an oversized message
-		// would be resent forever unless it is acknowledged.
+		// Only MQTT 5 reports that some queues refused the message. In MQTT 3, a full queue has already
+		// failed the whole publish, and an oversized message must be acknowledged or the client would resend
+		// it forever.
 		if qos == 1 || !c.session.persistent {
 			c.finishPublish(ticket, wire.QuotaExceeded, nil)
 			return
 		}
-		// A negative PUBREC frees the packet ID, so delete its record first. Callbacks must not block.
+		// A negative PUBREC frees the packet ID, so delete the ID's record first. Use a goroutine, because
+		// commit callbacks must not block.
 		name := state.WithID(c.session.inPrefix, id)
 		go func() { c.finishPublish(ticket, wire.QuotaExceeded, dropRecords(c.Context(), c.Client, name)) }()
 	case len(results) > 0 && results[0].Matched == 0:
@@ -108,7 +110,7 @@ func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.Topi
 	}
 }
 
-// finishPublish sends the response or, if the commit failed, closes the connection without one.
+// finishPublish sends the PUBACK or PUBREC. If the commit failed, it closes the connection instead.
 func (c *conn) finishPublish(ticket uint64, reason wire.Reason, err error) {
 	c.Lock()
 	defer c.Unlock()
@@ -121,7 +123,8 @@ func (c *conn) finishPublish(ticket uint64, reason wire.Reason, err error) {
 	c.flushRepliesLocked()
 }
 
-// refusePublish reports a publish that had no effect. MQTT 3 can do so only by closing the connection.
+// refusePublish tells the client that its PUBLISH was refused and had no effect. MQTT 3 has no negative
+// acknowledgement, so an MQTT 3 connection is closed.
 func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
 	fault := wire.Errorf(reasonOf(err), "%v", err)
 	var raw []byte

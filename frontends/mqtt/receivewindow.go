@@ -10,7 +10,7 @@ type reply struct {
 	kind      wire.Type
 	id        uint16
 	reason    wire.Reason
-	freesSlot bool   // sending it ends a flow that counts toward the Receive Maximum
+	freesSlot bool   // sending this reply frees one Receive Maximum slot
 	raw       []byte // if non-nil, the encoded packet
 }
 
@@ -19,17 +19,17 @@ type reply struct {
 type receiveWindow struct {
 	limit   int // 0 means unlimited
 	used    int
-	held    map[uint16]bool // QoS 2 packet IDs that await PUBREL; true if counted in used
+	held    map[uint16]bool // QoS 2 packet IDs that await PUBREL; true if the ID counts toward the limit
 	replies push.Replies[reply]
 }
 
 func (w *receiveWindow) pending() int { return w.replies.Len() }
 
-// add queues a response that waits only for earlier ones.
+// add queues a completed response, which is sent after all earlier responses.
 func (w *receiveWindow) add(r reply) { w.replies.Complete(w.replies.Reserve(r)) }
 
-// begin reserves the response to a PUBLISH. A duplicate is acknowledged after the original and must not be
-// published or completed.
+// begin reserves the response to a PUBLISH. For a duplicate, begin queues the acknowledgement itself, after
+// the original's; the caller must neither publish the message nor call complete.
 func (w *receiveWindow) begin(qos byte, id uint16) (ticket uint64, duplicate bool, err error) {
 	if _, held := w.held[id]; held && qos == 2 {
 		w.add(reply{kind: wire.PUBREC, id: id})

@@ -18,8 +18,8 @@ type evictable interface{ evict() }
 // claim is the lock on one client ID.
 type claim struct {
 	id      string
-	token   chan struct{} // full while the ID is held
-	refs    int           // holder and waiters
+	token   chan struct{} // semaphore that contains a value while the ID is held
+	refs    int           // reference count: the holder plus all waiters
 	tickets uint64        // counts login attempts; only the latest succeeds
 	holder  evictable     // nil unless a connection holds the ID
 	user    string        // the holder's user name
@@ -51,7 +51,7 @@ func (r *registry) claim(id, user string, conn evictable) (*claim, error) {
 	return c, nil
 }
 
-// tryClaim acquires a client ID for background work. It returns nil if the ID is held or awaited.
+// tryClaim acquires a client ID for background work. It returns nil if the ID has a holder or waiters.
 func (r *registry) tryClaim(id string) *claim {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -19,7 +19,7 @@ import (
 const (
 	replayBatchMessages = 256       // per commit
 	replayBatchBytes    = 256 << 10 // body bytes per commit
-	replayBacklogBytes  = 4 << 20   // a replay pauses while a session queue holds this much, or two batches
+	replayBacklogBytes  = 4 << 20   // pause while a session queue holds this many bytes or two batches of messages
 	replayPollInterval  = 5 * time.Millisecond
 )
 
@@ -27,7 +27,7 @@ const (
 // record is stored before SUBACK and updated in the same transaction as each batch, so that a crash or
 // takeover neither loses nor repeats a retained message.
 type pendingRetained struct {
-	passes int // one per SUBSCRIBE
+	passes int // number of replays still to run; each SUBSCRIBE adds one
 }
 
 // replayer copies retained messages into a session's queues, where normal flow control applies. It serves one
@@ -36,10 +36,10 @@ type replayer struct {
 	session *session
 	subs    *subscriptions
 	system  func() map[string]string // returns the current $SYS values
-	copied  atomic.Bool              // set before the first copy is queued
+	copied  atomic.Bool              // set just before the first retained message is queued
 	worker  sync.WaitGroup
 
-	mu      sync.Mutex                  // held across the commits that update pending
+	mu      sync.Mutex                  // held during commits that update the pending map
 	pending map[string]*pendingRetained // by filter
 	queue   []*replay
 	running bool
@@ -124,7 +124,7 @@ func (p *replayer) addPendingLocked(filter string) {
 	p.pending[filter].passes++
 }
 
-// isPendingLocked reports whether the progress of r is stored and has not been canceled.
+// isPendingLocked reports whether the replay has stored progress and has not been canceled.
 func (p *replayer) isPendingLocked(r *replay) bool {
 	return r.pending != nil && p.pending[r.sub.Filter] == r.pending
 }
@@ -132,7 +132,7 @@ func (p *replayer) isPendingLocked(r *replay) bool {
 func (p *replayer) saveProgressLocked(tx *core.Tx, filter, after string) error {
 	r := state.Replay{Filter: filter, After: after}
 	if p.pending[filter].passes > 1 {
-		r.After = "" // another full pass follows
+		r.After = "" // the client subscribed again, so the next replay starts from the first topic
 	}
 	return tx.PutRecord(state.ReplayName(p.session.key, filter), r.Append(nil))
 }
@@ -145,7 +145,7 @@ func (p *replayer) dropPendingLocked(ctx context.Context, filter string) error {
 	return dropRecords(ctx, p.session.client, state.ReplayName(p.session.key, filter))
 }
 
-// start schedules a replay of the topics that sort after the given one.
+// start schedules a replay of retained messages. It skips topics up to and including the one named by after.
 func (p *replayer) start(ctx context.Context, sub state.Sub, after, reliableQueue, qos0Queue string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -192,7 +192,8 @@ func (p *replayer) run(ctx context.Context) {
 	p.running = false
 }
 
-// limits returns the batch size, and the capacity of the smaller session queue.
+// limits returns the number of messages per batch, and the lowest message and byte limits among the session's
+// queues.
 func (p *replayer) limits() (batch, messages, size int64) {
 	config := p.session.store.config
 	messages, size = int64(config.QueueMessages), config.QueueSize
@@ -247,7 +248,7 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 	return err
 }
 
-// flush publishes both batches as soon as their queues have capacity.
+// flush publishes the replay's QoS 0 batch and its QoS 1 and 2 batch as soon as their queues have capacity.
 func (p *replayer) flush(ctx context.Context, r *replay) error {
 	r.bytes = 0
 	p.copied.Store(true)
@@ -298,8 +299,8 @@ func (p *replayer) waitForCapacity(ctx context.Context, queue string) error {
 	return ctx.Err()
 }
 
-// expireStale marks copies of retained messages as expired if the original has been replaced or removed. The
-// session also receives the newer publish, possibly before the copy.
+// expireStale marks copies of retained messages as expired if the original has been replaced or removed.
+// Otherwise the client could receive the outdated copy after the newer message.
 func (p *replayer) expireStale(batch []core.Delivery) {
 	for i := range batch {
 		d := &batch[i]

@@ -354,7 +354,7 @@ func (w *testNode) core(what string, words []string) error {
 	case "take":
 		got, err := w.client.Receive(ctx, words[0], core.ReceiveOptions{Max: 1, Visibility: time.Minute}, nil)
 		if err != nil || len(got) == 0 || string(got[0].Body) != words[1] {
-			return fmt.Errorf("got %v, error %v", got, err)
+			return fmt.Errorf("received %v, error %v; want body %q", got, err, words[1])
 		}
 		_, err = w.client.Settle(ctx, words[0], []core.Settlement{{Receipt: got[0].Receipt}}, nil)
 		return err
@@ -365,7 +365,7 @@ func (w *testNode) core(what string, words []string) error {
 		got, err = "none", nil
 	}
 	if err == nil && got != words[1] {
-		err = fmt.Errorf("got %s", got)
+		err = fmt.Errorf("queue message count = %s, want %s", got, words[1])
 	}
 	return err
 }
@@ -468,7 +468,7 @@ func (w *testNode) expect(client, want string) error {
 		got = "closed"
 	}
 	if want == "nothing" && got != want {
-		return fmt.Errorf("got %q", p.got)
+		return fmt.Errorf("got packets %q, want none", p.got)
 	}
 	if !w.matches(got, want) {
 		return fmt.Errorf("got %s; pending packets: %q", got, p.got)
@@ -481,8 +481,8 @@ func (w *testNode) expect(client, want string) error {
 	return nil
 }
 
-// next returns the index of the packet to compare with want. Deliveries and publish acknowledgements are each
-// ordered, but may interleave freely.
+// next returns the index of the packet to compare with want. PUBLISH packets arrive in order, and so do
+// acknowledgements, but the two sequences may interleave freely.
 func (p *scriptPeer) next(want string) int {
 	delivery := func(packet string) bool { return strings.HasPrefix(packet, "PUBLISH ") }
 	ack := func(packet string) bool {
@@ -510,7 +510,7 @@ func (w *testNode) expectAny(client, want string) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("got %q", p.got)
+	return fmt.Errorf("the expected packet is not among those received: %q", p.got)
 }
 
 // matches reports whether got matches want, and binds the variables in want.

@@ -15,12 +15,13 @@ const (
 	firstSharedID = 32768
 )
 
-// termIDOffset separates the packet IDs of consecutive terms. The sequence counter restarts in each term, and
-// new messages should not have to wait for IDs still in use from before a crash. It is coprime to
-// maxDerivedID.
+// termIDOffset shifts the packet IDs each time a node becomes the primary (a new term). The sequence counter
+// restarts in each term, so without the shift new messages would wait for IDs still in use from before a
+// crash. The value is coprime to maxDerivedID.
 const termIDOffset = 20250
 
-// maxStoredUnconfirmed bounds state.Session.Sent. It matters only for very large Receive Maximum values.
+// maxStoredUnconfirmed limits how many QoS 2 deliveries awaiting PUBREC are stored in state.Session.Sent. The
+// limit matters only for very large Receive Maximum values.
 const maxStoredUnconfirmed = 8192
 
 // packetID derives a message's packet ID from its sequence number, so that the ID survives a crash.
@@ -33,7 +34,7 @@ type deliveryState uint8
 
 const (
 	stateSent      deliveryState = iota // awaiting PUBACK or PUBREC
-	stateReceived                       // PUBREC arrived; PUBREL follows the commit
+	stateReceived                       // PUBREC arrived; PUBREL is sent once that is committed
 	stateReleased                       // PUBREL sent; awaiting PUBCOMP
 	stateCompleted                      // PUBCOMP arrived; the commit frees the packet ID
 )
@@ -52,7 +53,7 @@ type ackAction uint8
 
 const (
 	ackNone      ackAction = iota
-	ackDone                // a slot is free: wake the consumers
+	ackDone                // the delivery is complete: wake the consumers to send more
 	ackSettle              // like ackDone, and settle the message in its queue
 	ackCommit              // commit the QoS 2 transition, then call sendWindow.committed
 	ackResend              // send PUBREL again
@@ -64,8 +65,8 @@ const (
 type sendWindow struct {
 	limit      int
 	deliveries map[uint16]inFlight
-	inherited  map[core.Seq]bool // unconfirmed QoS 2 deliveries of earlier connections, not yet resent
-	reserved   int               // slots for shared messages that are moving through the session's queue
+	inherited  map[core.Seq]bool // QoS 2 deliveries of earlier connections that lack a PUBREC and await resending
+	reserved   int               // window slots reserved for messages moved by source.moveToSession
 	blockedID  uint16            // packet ID that the next message in the session's queue is waiting for
 	nextShared uint16
 }
@@ -81,7 +82,8 @@ func newSendWindow(limit int, unconfirmed []uint64) sendWindow {
 	return w
 }
 
-// credit returns how many more messages may be sent from a shared queue, or from the session's own.
+// credit returns how many more messages may be sent from a shared queue or, if shared is false, from the
+// session's own queue.
 func (w *sendWindow) credit(shared bool) int {
 	if shared {
 		return max(0, w.limit-len(w.deliveries)-w.reserved)
@@ -124,7 +126,7 @@ func (w *sendWindow) assignID(seq core.Seq, shared bool) uint16 {
 		w.blockedID = 0
 		return id
 	}
-	for { // terminates because there are more shared IDs than the limit allows in flight
+	for { // a free ID always exists, because the shared ID range is larger than the in-flight limit
 		id := firstSharedID + w.nextShared
 		w.nextShared = (w.nextShared + 1) % firstSharedID
 		if !w.inUse(id) {

@@ -10,10 +10,10 @@ import (
 func TestPacketIDs(t *testing.T) {
 	for seq, want := range map[core.Seq]uint16{0: 1, 1: 2, maxDerivedID - 1: maxDerivedID, maxDerivedID: 1, core.MakeSeq(1): 1 + termIDOffset} {
 		if got := packetID(seq); got != want || got != packetID(seq+maxDerivedID) {
-			t.Errorf("sequence %d: got %d, and %d after wrapping; want %d", seq, got, packetID(seq+maxDerivedID), want)
+			t.Errorf("packetID(%d) = %d, and %d one full ID cycle later; want %d for both", seq, got, packetID(seq+maxDerivedID), want)
 		}
 	}
-	// A term's first ID is far from those of the previous 30 terms.
+	// The first packet ID of a primary term is far from the first IDs of the previous 30 terms.
 	for before := range uint32(30) {
 		was, is := int(packetID(core.MakeSeq(1))), int(packetID(core.MakeSeq(before+2)))
 		if apart := min((is-was+maxDerivedID)%maxDerivedID, (was-is+maxDerivedID)%maxDerivedID); apart < 200 {

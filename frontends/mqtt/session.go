@@ -13,8 +13,8 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
-// maxRecordSubBytes bounds the subscriptions in a session record, leaving space for the will and the list of
-// unconfirmed QoS 2 deliveries.
+// maxRecordSubBytes limits the encoded size of the subscriptions in a session record. This leaves space for
+// the will and the list of QoS 2 deliveries that await PUBREC.
 const maxRecordSubBytes = 80 << 10
 
 // session manages the stored state of a connected client. Only the connection's reader modifies record; the
@@ -23,7 +23,7 @@ type session struct {
 	store      *sessionStore
 	client     *core.Client // acts as the logged-in user
 	id         string       // client ID
-	key        string       // id, escaped for use in names
+	key        string       // client ID, escaped for use in queue and record names
 	inPrefix   string       // see state.In
 	outPrefix  string       // see state.Out
 	openedAt   int64        // Unix milliseconds
@@ -36,8 +36,8 @@ func (s *sessionStore) newSession(client *core.Client, id string) *session {
 	return &session{store: s, client: client, id: id, key: key, inPrefix: state.In(key), outPrefix: state.Out(key)}
 }
 
-// open resumes or replaces the client's previous session. The caller must hold the client ID. It cannot be
-// canceled by a takeover, because a half-opened session would look like one left by a crash.
+// open resumes or replaces the client's previous session. The caller must hold the client ID. A takeover
+// cannot cancel this call, because a half-opened session would look as if the broker had crashed.
 func (s *session) open(user string, in *wire.Connect) (resumed bool, err error) {
 	ctx := context.Background()
 	s.openedAt = s.store.now()
@@ -89,8 +89,8 @@ func (s *session) save() error {
 	})
 }
 
-// saveUnconfirmed stores the result of sendWindow.unconfirmed. It must precede the downgrade or removal of a
-// QoS 2 subscription, so that these messages are still redelivered with QoS 2.
+// saveUnconfirmed stores the sequence numbers of the QoS 2 deliveries that await PUBREC. Call it before
+// downgrading or removing a QoS 2 subscription, so that these messages are still redelivered with QoS 2.
 func (s *session) saveUnconfirmed(seqs []uint64) error {
 	if len(seqs) == 0 {
 		return nil
@@ -99,9 +99,9 @@ func (s *session) saveUnconfirmed(seqs []uint64) error {
 	return s.save()
 }
 
-// recoverUnconfirmed checks the QoS 2 deliveries that the previous connection left without a PUBREC. Messages
-// that are still queued stay in the record for redelivery. For the others it schedules a PUBREL: the client
-// may hold their packet IDs and would discard the next message with such an ID as a duplicate.
+// recoverUnconfirmed checks the QoS 2 deliveries that got no PUBREC on the previous connection. Messages that
+// are still queued stay in the record for redelivery. For each message that is gone, a PUBREL is scheduled.
+// Otherwise the client might keep the packet ID and discard the next message with that ID as a duplicate.
 func (s *session) recoverUnconfirmed(ctx context.Context, old *state.Session) error {
 	if len(old.Sent) == 0 {
 		return nil
@@ -163,8 +163,8 @@ func (s *session) subscriptions(ctx context.Context) (subs []state.Sub, hasQueue
 	return append(subs, s.record.Subs...), err == nil, ignore(err, core.ErrNoQueue)
 }
 
-// reserveSub reports whether the record has space for a subscription. reserved accumulates the bytes claimed
-// by one SUBSCRIBE packet.
+// reserveSub reports whether the session record has space for a subscription. *reserved is the running total
+// of bytes claimed by the current SUBSCRIBE packet.
 func (s *session) reserveSub(filter string, reserved *int) bool {
 	const overhead = 8 // encoded bytes per subscription, excluding the filter
 	total := *reserved + len(filter) + overhead
@@ -243,8 +243,8 @@ func (s *session) updateQueue(ctx context.Context) error {
 	return err
 }
 
-// close takes the session offline, publishing its will and ending it if these are due immediately. d is the
-// client's DISCONNECT, or nil if it sent none.
+// close takes the session offline. It also publishes the will and ends the session if either is due
+// immediately. The argument d is the client's DISCONNECT packet, or nil if there was none.
 func (s *session) close(d *wire.Disconnect, hasQueue bool, unconfirmed []uint64) error {
 	if !s.hasRecord() {
 		return nil

@@ -45,7 +45,7 @@ func newSessionStore(b plugins.Broker, config *Config, log *slog.Logger) *sessio
 
 func (s *sessionStore) now() int64 { return s.broker.Now() }
 
-// transact commits the operations that build adds to a new transaction.
+// transact begins a transaction, calls build to add operations to it, and commits it.
 func transact(ctx context.Context, client *core.Client, build func(*core.Tx) error) error {
 	tx := client.Begin()
 	err := build(tx)
@@ -68,8 +68,8 @@ func (s *sessionStore) load(ctx context.Context, key string) (*state.Session, er
 	return rec, nil
 }
 
-// deadline returns the expiry time of an offline session. A session that was connected when the previous term
-// ended counts as disconnected at the start of this one.
+// deadline returns the expiry time of an offline session. If the session was connected when the previous
+// primary stopped, its expiry interval starts when this node became the primary.
 func (s *sessionStore) deadline(rec *state.Session) int64 {
 	if rec.Connected {
 		return s.startedAt + int64(rec.Expiry)*1000
@@ -108,7 +108,7 @@ func (s *sessionStore) recheck(key string, delay time.Duration) {
 func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, clean bool) (resume bool, err error) {
 	resume = !clean && !s.expired(rec)
 	if resume && rec.HasQueue {
-		// Deleting the queue ends the session, so that the client knows to subscribe again.
+		// If the session's queue was deleted, end the session, so that the client knows to subscribe again.
 		_, err := s.client.Queue(ctx, state.Queue(state.Key(rec.ClientID)))
 		if ignore(err, core.ErrNoQueue) != nil {
 			return false, err
@@ -221,7 +221,7 @@ func dropRecords(ctx context.Context, client *core.Client, names ...string) erro
 	return nil
 }
 
-// run publishes wills and expires sessions and groups until ctx is canceled.
+// run publishes wills and expires sessions and shared subscription groups until ctx is canceled.
 func (s *sessionStore) run(ctx context.Context) {
 	logError(s.log, "loading sessions failed", s.scan(ctx))
 	for {
@@ -234,7 +234,7 @@ func (s *sessionStore) run(ctx context.Context) {
 			check = s.groups.sweep
 		}
 		if err := check(ctx, t.name); err != nil {
-			logError(s.log, "session expiry failed", ignore(err, core.ErrDiskFull)) // the node logs a full disk
+			logError(s.log, "session expiry failed", ignore(err, core.ErrDiskFull)) // a full disk is logged elsewhere
 			t.at = s.now() + retryInterval.Milliseconds()
 			s.timers.add(t)
 		}
@@ -243,7 +243,7 @@ func (s *sessionStore) run(ctx context.Context) {
 
 // scan rebuilds the timers and group memberships from the stored sessions.
 func (s *sessionStore) scan(ctx context.Context) error {
-	// Let the core load its bindings first: publishers wait for that, but not for this scan.
+	// Let the core load its bindings before the scan starts, because publishers are blocked until they load.
 	if _, err := s.client.Bindings(ctx, "", "", 1); err != nil {
 		return err
 	}
@@ -278,7 +278,7 @@ func (s *sessionStore) check(ctx context.Context, key string) error {
 		return nil // the connection schedules a new timer when it closes
 	}
 	defer s.registry.release(claim)
-	// The record may have changed before the claim.
+	// Reload the record, which may have changed before the client ID was claimed.
 	if rec, err = s.load(ctx, key); rec == nil {
 		return err
 	}

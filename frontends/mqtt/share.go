@@ -16,8 +16,8 @@ import (
 const (
 	// sharePrefix is the queue name prefix of every shared subscription group.
 	sharePrefix = "share/"
-	// groupRetention is a group's message retention, and the time that a non-empty group is kept without
-	// members.
+	// groupRetention is how long a $share group keeps a message. It is also how long a group that has
+	// messages but no members is kept.
 	groupRetention     = 24 * time.Hour
 	groupSweepInterval = time.Minute
 	maxGroups          = 1000 // shared subscriptions per session
@@ -29,8 +29,8 @@ type sharedQueue struct {
 	filter string // the group's topic filter; empty for $queue
 }
 
-// parseShared parses "$share/GROUP/FILTER" and "$queue/NAME". It returns false for other filters. Malformed
-// input yields a result that is not valid.
+// parseShared parses "$share/GROUP/FILTER" and "$queue/NAME". It returns false for other filters. Use
+// sharedQueue.valid on the result to detect malformed input.
 func parseShared(filter string) (sharedQueue, bool) {
 	if name, ok := strings.CutPrefix(filter, "$queue/"); ok {
 		return sharedQueue{name: name}, true
@@ -70,7 +70,7 @@ type groups struct {
 	now    func() int64
 	timers *timers
 
-	// lifecycle is write-locked to delete a group's queue and read-locked to create one. It precedes mu.
+	// lifecycle is write-locked to delete a group's queue and read-locked to create one. Lock it before mu.
 	lifecycle sync.RWMutex
 
 	mu        sync.Mutex
@@ -159,7 +159,7 @@ func (g *groups) sweep(ctx context.Context, queue string) error {
 	return nil
 }
 
-// scan marks the stored groups that have no members as abandoned as of now. It runs at startup.
+// scan runs at startup. It finds the stored groups that have no members and marks them as just abandoned.
 func (g *groups) scan(ctx context.Context) error {
 	const pageSize = 1000
 	for after := ""; ; {

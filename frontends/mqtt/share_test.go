@@ -43,7 +43,7 @@ func TestSharedSubscriptionNeverStalls(t *testing.T) {
 		}
 		working.Go(func() {
 			if err := m.work(address); err != nil {
-				t.Errorf("%s: %v, seed %d", m.id, err, seed)
+				t.Errorf("group member %s failed: %v (seed %d)", m.id, err, seed)
 			}
 		})
 	}

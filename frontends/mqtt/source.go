@@ -35,12 +35,12 @@ type source struct {
 	matches  matchCache
 
 	// Work that DeliverLocked leaves for AfterDeliver.
-	finished  []core.Settlement // sent with QoS 0, or discarded
+	finished  []core.Settlement // deletions of messages that were sent with QoS 0 or discarded
 	abandoned []qos2Transition  // discarded QoS 2 redeliveries
 	moves     []core.Delivery   // see moveToSession
 }
 
-// consume starts delivery from s.
+// consume starts delivering the source's messages to the client.
 func (c *conn) consume(s *source) {
 	s.conn, s.consumer = c, c.Consume(s.queue, push.ConsumeOptions{Shared: s.kind == sourceShared}, s)
 	c.Lock()
@@ -100,8 +100,8 @@ func (s *source) AfterDeliver([]core.Delivery) {
 	s.finished, s.abandoned, s.moves = s.finished[:0], nil, s.moves[:0]
 }
 
-// IdleLocked frees the slots reserved for moved messages once the reliable queue is empty. Any such message
-// that was not delivered has expired or been purged.
+// IdleLocked frees the send window slots reserved for moveToSession once the reliable queue is empty. By
+// then, every moved message has been delivered, has expired or has been purged.
 func (s *source) IdleLocked() {
 	if s.kind == sourceReliable {
 		s.conn.outbound.unreserve(math.MaxInt)
@@ -131,7 +131,7 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 		return true
 	}
 	flow := inFlight{source: s, receipt: d.Receipt, qos: p.QoS, persistent: c.session.persistent && s.kind == sourceReliable}
-	// The client may already have a QoS 2 redelivery, and then holds its packet ID until PUBREL.
+	// If the client received this QoS 2 message earlier, it keeps the packet ID until it gets a PUBREL.
 	needsPubrel := p.QoS == 2 && d.Redelivered && flow.persistent
 	if send && p.QoS > 0 || needsPubrel {
 		if p.ID, p.Dup = c.outbound.assignID(d.Seq, s.kind == sourceShared), d.Redelivered; p.ID == 0 {
@@ -177,7 +177,7 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) bool {
 			p.QoS = min(p.QoS, p.apply(sub))
 		}
 	} else if subs := c.subs.match(p.Topic, &s.matches); len(subs) > 0 {
-		granted := byte(1) // even if the subscription was downgraded to QoS 0 after the message was queued
+		granted := byte(1) // allow QoS 1 even if the subscription has since been downgraded to QoS 0
 		for _, sub := range subs {
 			if s.kind == sourceQoS0 && p.QoS > 0 && sub.QoS > 0 && sub.ReliableSince <= uint64(d.Seq) {
 				return false // delivered from the reliable queue instead
@@ -194,8 +194,8 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) bool {
 	return d.EnqueuedAt > c.session.openedAt || len(d.Topic) == 0 || c.Client.AuthorizeTopic(access.Read, string(d.Topic)) == nil
 }
 
-// moveToSession transfers QoS 2 messages from a group to the member's persistent queue, so that no other
-// member receives them even if this one goes offline.
+// moveToSession transfers QoS 2 messages from a $share group's queue to this client's persistent queue, so
+// that no other group member receives them even if this client goes offline.
 func (s *source) moveToSession() {
 	c := s.conn
 	c.Lock()

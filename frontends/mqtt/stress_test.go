@@ -68,7 +68,7 @@ func (r *faultSimulation) run() {
 	}
 	for !r.t.Failed() && (r.next < r.total || len(r.inFlight) > 0 || len(r.seen) < r.total || len(r.ids) > 0) {
 		if time.Now().After(deadline) {
-			r.t.Fatalf("stuck: %d published, %d open, %d seen, %d ids", r.next, len(r.inFlight), len(r.seen), len(r.ids))
+			r.t.Fatalf("timed out: %d messages published, %d in flight, %d received, %d packet IDs awaiting PUBREL", r.next, len(r.inFlight), len(r.seen), len(r.ids))
 		}
 		if r.pub == nil {
 			r.connectPublisher()
@@ -154,7 +154,7 @@ func (r *faultSimulation) publishStep() {
 	}
 	pk, err := r.pub.read(testTimeout)
 	if err != nil {
-		r.t.Fatalf("publisher: %v", err)
+		r.t.Fatalf("reading the publisher's response: %v", err)
 	}
 	r.waiting--
 	switch pk.FixedHeader.Type {

@@ -14,7 +14,8 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
-// maxConcurrentBinds limits how many filters of one packet are bound concurrently in order to share commits.
+// maxConcurrentBinds limits how many filters of one SUBSCRIBE are bound at once. Concurrent binds can share a
+// commit.
 const maxConcurrentBinds = 32
 
 // errDenied is reported as an unspecified error, which does not reveal the deny list.
@@ -37,7 +38,7 @@ func (r *subscribeRequest) wantsRetained() bool {
 // inRecord reports whether the subscription is stored in the session record instead of a queue binding.
 func (r *subscribeRequest) inRecord() bool { return r.shared || r.QoS == 0 }
 
-// check records a failure and reports whether err is nil.
+// check reports whether err is nil. If it is not, check stores the failure's reason code in the request.
 func (r *subscribeRequest) check(err error) bool {
 	if err != nil {
 		r.code = subscribeReason(err)
@@ -106,13 +107,13 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 
 // bindAll applies the requests and records each failure in the request's code.
 func (c *conn) bindAll(requests []subscribeRequest) {
-	var binds errgroup.Group // never fails
+	var binds errgroup.Group // Wait always returns nil; failures are stored in the requests
 	binds.SetLimit(maxConcurrentBinds)
 	reserved, seen := 0, make(map[string]bool, len(requests))
 	for i := range requests {
 		r := &requests[i]
 		if seen[r.Filter] {
-			_ = binds.Wait() // finish the earlier request that this one replaces
+			_ = binds.Wait() // an earlier request for the same filter must finish first
 		}
 		seen[r.Filter] = true
 		if r.inRecord() && !c.session.reserveSub(r.Filter, &reserved) {
@@ -151,7 +152,7 @@ func (c *conn) addSubscription(r *subscribeRequest) error {
 		}
 	}
 	if r.QoS > 0 {
-		r.ReliableSince = math.MaxUint64 // until bindReliable
+		r.ReliableSince = math.MaxUint64 // placeholder until bindReliable sets the real value
 	}
 	if old := c.subs.find(r.Filter); old != nil {
 		r.replaces, r.previousQoS = true, old.QoS
@@ -224,7 +225,7 @@ func (c *conn) unbind(filter, queue string) error {
 	return ignore(c.Client.Unbind(c.Context(), filter, queue), core.ErrNoBinding)
 }
 
-// openReliable creates the reliable queue and starts delivery from it, unless that has been done.
+// openReliable creates the session's QoS 1 and 2 queue and starts delivery from it, if it is not open yet.
 func (c *conn) openReliable() (err error) {
 	if c.reliableQueue != "" {
 		return nil

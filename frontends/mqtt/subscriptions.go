@@ -12,13 +12,14 @@ import (
 // value is empty.
 type subscriptions struct {
 	tree    match.Tree[*state.Sub]
-	changes atomic.Uint64 // invalidates match caches
+	changes atomic.Uint64 // incremented on every change, which invalidates each matchCache
 
 	mu       sync.Mutex
 	byFilter map[string]*state.Sub
 }
 
-// put adds or replaces a subscription. It inserts before it removes, so a concurrent match never sees a gap.
+// put adds or replaces a subscription. It inserts the new entry before removing the old one, so a concurrent
+// lookup always finds the subscription.
 func (s *subscriptions) put(sub state.Sub) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -57,7 +58,7 @@ func (s *subscriptions) len() int {
 	return len(s.byFilter)
 }
 
-// matchCache holds one consumer's most recent match.
+// matchCache holds the subscriptions that matched the last topic that a consumer looked up.
 type matchCache struct {
 	topic   string
 	changes uint64

@@ -18,7 +18,7 @@ func dialWebSocket(t *testing.T, address string) *websocket.Conn {
 		t.Fatal(err)
 	}
 	if got := res.Header.Get("Sec-WebSocket-Protocol"); got != "mqtt" {
-		t.Errorf("[MQTT-6.0.0-4] the subprotocol is %q", got)
+		t.Errorf("negotiated subprotocol = %q, want mqtt (MQTT-6.0.0-4)", got)
 	}
 	t.Cleanup(func() { _ = ws.CloseNow() })
 	return ws
@@ -37,13 +37,13 @@ func TestWebSocket(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i := range b { // [MQTT-6.0.0-2]
+	for i := range b { // send one byte per WebSocket message (MQTT-6.0.0-2)
 		if _, err := p.conn.Write(b[i : i+1]); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if pk, err := p.await(packets.Publish, 30*time.Second); err != nil || string(pk.Payload) != "hello" {
-		t.Errorf("got %q, error %v", pk.Payload, err)
+		t.Errorf("received payload %q, error %v; want hello", pk.Payload, err)
 	}
 }
 

@@ -12,7 +12,8 @@ type browseCursor struct {
 	pageSize int // adapted to the message size, because Peek has no byte limit
 }
 
-// browse offers the next page of at most limit messages. A deleted queue counts as the end.
+// browse offers the Sink the next page of at most limit messages and reports whether it reached the end of
+// the queue. A deleted queue is reported as the end, not as an error.
 func (k *Consumer) browse(limit int) (end bool, err error) {
 	if !k.reserve(HighWater) {
 		return false, nil

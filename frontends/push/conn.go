@@ -58,12 +58,12 @@ func (s *Server) newConn(socket net.Conn) *Conn {
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.changed.L = &c.Mutex
 	c.Handler = s.options.NewHandler(c)
-	_ = socket.SetReadDeadline(time.Now().Add(s.options.loginTimeout)) // on failure, the first read fails too
+	_ = socket.SetReadDeadline(time.Now().Add(s.options.loginTimeout)) // if this fails, so will the first read
 	s.mu.Lock()
 	s.conns[c] = struct{}{}
 	s.mu.Unlock()
 	if c.Draining() {
-		c.interrupt() // drain may have missed this connection
+		c.interrupt() // Server.drain may have listed the connections before this one was added
 	}
 	return c
 }
@@ -109,7 +109,7 @@ func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
 // failures. The authenticators' context ends after the login timeout or when the server drains.
 func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	o := &c.server.options
-	// A child of c.ctx would leave a map and a channel allocated in every idle connection.
+	// Use the server's context: deriving from c.ctx would keep a map and a channel allocated per connection.
 	ctx, cancel := context.WithTimeout(c.server.ctx, o.loginTimeout)
 	defer cancel()
 	p, err := o.Host.Auth.Authenticate(ctx, plugins.Credentials{
@@ -135,7 +135,7 @@ func (c *Conn) ResizeReadBuffer(size int) error { return c.readBuffer.Resize(c.c
 
 // Read reads from the socket under the current deadline, which is initially the login timeout.
 func (c *Conn) Read(p []byte) (int, error) {
-	// A new deadline may have overwritten the one set by interrupt, so check the context too.
+	// A later deadline may have overwritten the deadline set by interrupt, so check the context too.
 	if err := c.ctx.Err(); err != nil {
 		return 0, err
 	}
@@ -163,7 +163,7 @@ func (c *Conn) ReadBy(p []byte, deadline time.Time) (int, error) {
 
 // interrupt ends reads and deliveries. Responses can still be written.
 func (c *Conn) interrupt() {
-	c.cancel() // must precede the deadline; see Read
+	c.cancel() // cancel before setting the deadline, which the reader may overwrite; see Read
 	_ = c.Socket.SetReadDeadline(time.Unix(1, 0))
 }
 
@@ -199,8 +199,8 @@ func (c *Conn) Wait(done func() bool) bool {
 // NotifyLocked makes Wait and WaitLocked check their conditions again. It is cheap if there is no waiter.
 func (c *Conn) NotifyLocked() { c.changed.Broadcast() }
 
-// SettleAsync is like [core.Client.SettleAsync], but splits a large batch into several commits and blocks on
-// all but the last.
+// SettleAsync is like [core.Client.SettleAsync], but splits a large batch into several commits. It waits for
+// each commit except the last.
 func (c *Conn) SettleAsync(queue string, batch []core.Settlement, done func([]error, error)) error {
 	for ; len(batch) > maxSettleBatch; batch = batch[maxSettleBatch:] {
 		if _, err := c.Client.Settle(context.Background(), queue, batch[:maxSettleBatch], nil); err != nil {

@@ -26,7 +26,7 @@ func TestDrainSendsFinalResponses(t *testing.T) {
 		began := time.Now()
 		go reading.expect("bye<EOF>")
 		if err := f.shutdown(); err != nil || time.Since(began) > frontends.MaxDrain {
-			t.Errorf("shutdown took %v, error %v", time.Since(began), err)
+			t.Errorf("shutdown took %v and returned %v, want success within MaxDrain", time.Since(began), err)
 		}
 		stalled.expect("<EOF>")
 	})
@@ -50,7 +50,7 @@ func TestConnectionLimit(t *testing.T) {
 			f.dial()
 		}
 		if got, err := io.ReadAll(f.listener.Dial(t)); string(got) != "full" {
-			t.Errorf("fourth client read %q, error %v", got, err)
+			t.Errorf("client over the connection limit read %q, error %v; want the refusal text", got, err)
 		}
 		if got, want := f.Stats(), (Stats{Connections: 3, Refused: 1}); got != want {
 			t.Errorf("got %+v, want %+v", got, want)
@@ -70,7 +70,7 @@ func TestSlowClientSurvivesButStalledClientIsClosed(t *testing.T) {
 		}
 		time.Sleep(f.options.stallTimeout + time.Second)
 		if got := f.Stats(); got.Stalled != 1 || got.Connections != 0 {
-			t.Errorf("after the stall timeout: %+v", got)
+			t.Errorf("stats after the stall timeout = %+v, want 1 stalled and 0 open connections", got)
 		}
 	})
 }
@@ -105,7 +105,7 @@ func TestReadByRetriesEachDeadlineOnce(t *testing.T) {
 			}
 		}
 		read(3*time.Second, nil)
-		read(3*time.Second, os.ErrDeadlineExceeded) // same deadline
+		read(3*time.Second, os.ErrDeadlineExceeded) // a deadline that was already missed gets no second retry
 		read(2*time.Second, nil)
 		read(time.Second, os.ErrDeadlineExceeded) // no more data
 		c.interrupt()

@@ -16,14 +16,15 @@ import (
 const MaxBatch = 64
 
 const (
-	// assumedMessageSize is reserved for a message whose size is unknown until it is read from disk.
+	// assumedMessageSize is the write buffer space reserved for a message whose size is unknown until the
+	// message is read from disk.
 	assumedMessageSize = HighWater / 16
 	// deadPeerPause is how long a consumer waits for the reader to notice that the client has disconnected.
 	deadPeerPause = 10 * time.Millisecond
 )
 
-// A Sink is the protocol's side of a [Consumer]. Its methods are never called concurrently. Those whose names
-// end in Locked run under the connection's lock; only the others may call the core. A Sink must not retain a
+// A Sink is the protocol's side of a [Consumer]. Its methods are never called concurrently. Methods whose
+// names end in Locked run under the connection's lock and must not call the core. A Sink must not retain a
 // batch.
 type Sink interface {
 	// CreditLocked returns how many more messages and body bytes the client accepts. If either is zero or
@@ -31,14 +32,15 @@ type Sink interface {
 	CreditLocked() (messages int, bytes int64)
 	// BeforeDeliver may modify a batch before it is offered to DeliverLocked.
 	BeforeDeliver(batch []core.Delivery)
-	// DeliverLocked writes a prefix of the batch and returns its length. If it leaves any messages, the
-	// consumer blocks until it is woken.
+	// DeliverLocked writes messages from the start of the batch and returns how many it accepted. If it does
+	// not accept them all, the consumer blocks until it is woken.
 	DeliverLocked(batch []core.Delivery) (taken int)
-	// AfterDeliver follows every DeliverLocked.
+	// AfterDeliver is called after every DeliverLocked, with the accepted messages.
 	AfterDeliver(taken []core.Delivery)
 	// IdleLocked signals that the queue has no more messages for now, or that browsing has reached the end.
 	IdleLocked()
-	// Done is the last call. The error is nil if the consumer or its connection was stopped.
+	// Done is called once, when the consumer ends. The error is nil if the consumer or its connection was
+	// stopped.
 	Done(error)
 }
 
@@ -47,28 +49,28 @@ type ConsumeOptions struct {
 	Selector *selector.Selector // see [core.ReceiveOptions]
 	Sticky   *core.Consumer     // owner of sticky message groups, or nil; the protocol closes it
 
-	// Ranked adds the consumer to the server's ranking for its queue until Unrank is called. Priority and
-	// Exclusive apply only among ranked consumers.
+	// Ranked adds the consumer to its queue's ranking, which decides who may receive, until Unrank is called.
+	// Priority and Exclusive apply only among ranked consumers.
 	Ranked    bool
 	Exclusive bool // if a queue has exclusive consumers, only the oldest of them receives
 	// Shared means that other connections may consume the queue. The consumer then checks that the client is
-	// still connected before each receive, and releases messages that the Sink leaves instead of offering
-	// them again.
+	// still connected before each receive. Messages that the Sink does not accept return to the queue instead
+	// of being offered again.
 	Shared bool
-	// Reserve claims write buffer space for each message before leasing it. This costs a lock per message,
-	// but keeps the connection near HighWater however many of its consumers receive at once.
+	// Reserve claims write buffer space for each message before leasing it. This takes a lock per message,
+	// but keeps the buffer from growing far beyond HighWater when many consumers receive at once.
 	Reserve bool
 	// Browse delivers copies of the queue's messages once, without leasing them. Do not combine it with
 	// Shared.
 	Browse bool
-	// Priority makes the consumer wait while one with a higher priority and no selector can receive.
+	// Priority makes this consumer wait as long as a higher-priority consumer without a selector can receive.
 	Priority int
 }
 
 type consumerState uint8
 
 const (
-	consumerIdle     consumerState = iota // not started, or parked on an empty queue
+	consumerIdle     consumerState = iota // not started, or waiting for messages on an empty queue
 	consumerBlocked                       // waiting for credit, buffer space or its turn in the ranking
 	consumerRunning                       // owned by a goroutine; also the state of a finished consumer
 	consumerSignaled                      // running, and must check the queue again before going idle
@@ -86,12 +88,12 @@ type Consumer struct {
 	// Guarded by the connection's lock.
 	state    consumerState
 	stopped  bool
-	refused  bool  // the Sink left messages and has not been woken since
+	refused  bool  // the Sink did not accept a whole batch; cleared by WakeLocked
 	reserved int64 // this consumer's share of writeBuffer.reserved
 
 	// Used only by the goroutine that runs the consumer.
 	watch  *core.Watch
-	grant  func(bytes int64) bool // reserve, bound once to avoid an allocation per receive
+	grant  func(bytes int64) bool // cached method value k.reserve; avoids an allocation per receive
 	held   []core.Delivery        // leased, but not yet taken by the Sink
 	cursor *browseCursor
 }
@@ -199,8 +201,8 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 	for {
 		messages, bytes, err := k.capacity(false)
 		if messages == 0 && err == nil {
-			// Pass any wake-up on to other consumers. This needs the lock released, so check again
-			// afterwards.
+			// This consumer cannot receive, so let others take the messages. These calls run without the
+			// lock, so check the capacity again afterward.
 			k.watch.Cancel()
 			c.server.ranking.yield(k)
 			messages, bytes, err = k.capacity(true)
@@ -228,7 +230,7 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			k.offer(*scratch)
 			clear(*scratch) // do not keep message bodies alive
 		}
-		if err != nil && !errors.Is(err, context.Canceled) { // a refused reservation also reports Canceled
+		if err != nil && !errors.Is(err, context.Canceled) { // Receive also returns Canceled if k.reserve refuses
 			return err
 		}
 		if empty && k.goIdle() {
@@ -256,13 +258,13 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	if block {
 		k.state = consumerBlocked
 		if busy && !wasBusy {
-			k.scheduleLocked() // it became busy only after yielding, so it must yield again
+			k.scheduleLocked() // the consumer became busy after ranking.yield ran, so run that again
 		}
 	}
 	return 0, 0, nil
 }
 
-// goIdle gives up the goroutine, unless the consumer was signaled during the last receive.
+// goIdle marks the consumer idle and returns true, unless it was signaled during the last receive.
 func (k *Consumer) goIdle() bool {
 	k.conn.Lock()
 	defer k.conn.Unlock()
@@ -335,8 +337,8 @@ func (k *Consumer) finish(err error) {
 	c.Lock()
 	stopped := k.stopped
 	c.Unlock()
-	// If the connection is ending, its Owner releases all leases at once. Releasing these first would let
-	// them overtake older, unacknowledged messages.
+	// If the connection is ending, its Owner releases all leases at once. Releasing the undelivered messages
+	// here would let them overtake older, unacknowledged messages.
 	if c.ctx.Err() == nil {
 		k.Release(k.held)
 	}

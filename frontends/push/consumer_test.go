@@ -16,8 +16,8 @@ type testSink struct {
 	*Consumer
 	handler *testHandler
 	credit  int
-	refuse  string // body that DeliverLocked does not take
-	idle    int    // calls of IdleLocked
+	refuse  string // DeliverLocked refuses messages with this body
+	idle    int    // number of IdleLocked calls
 	done    bool
 	err     error
 }
@@ -72,7 +72,7 @@ func TestDeliveryFollowsCredit(t *testing.T) {
 		f.publish("d")
 		f.expectInFlight(3)
 		if !s.done || s.err != nil {
-			t.Errorf("after stop: done %v, error %v", s.done, s.err)
+			t.Errorf("stopped consumer: Done called = %v, error %v; want Done(nil)", s.done, s.err)
 		}
 	})
 }

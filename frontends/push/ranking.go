@@ -8,17 +8,18 @@ import (
 
 // consumerRanking orders each queue's exclusive and priority consumers.
 type consumerRanking struct {
-	// membership serializes changes together with their calls to Stick. It is taken before the core's locks.
+	// membership serializes adding and removing consumers, including the resulting calls to setSticky. Lock
+	// it before any of the core's locks.
 	membership sync.Mutex
-	special    atomic.Int32 // exclusive or priority consumers on all queues; usually zero, which avoids mu
+	special    atomic.Int32 // number of exclusive or priority consumers; while it is 0, checks skip mu
 
 	mu     sync.Mutex // innermost lock: may be taken under a connection's lock
 	queues map[string]*queueConsumers
 }
 
 type queueConsumers struct {
-	all     []*Consumer // oldest first; changed only under both locks
-	special int32       // number that are exclusive or have a priority
+	all     []*Consumer // oldest first; changes require both consumerRanking locks
+	special int32       // number of exclusive or priority consumers
 }
 
 // special returns 1 for an exclusive or priority consumer and 0 for any other.
@@ -49,8 +50,8 @@ func (r *consumerRanking) add(k *Consumer) {
 	}
 }
 
-// Unrank removes a stopped consumer from the ranking, so that the next one can take over, and reports whether
-// it was the last ranked consumer of its queue. Call it once, without the lock. When a connection ends,
+// Unrank removes a stopped consumer from the ranking, so that another consumer can take over. It reports
+// whether the queue has no ranked consumers left. Call it once, without the lock. When a connection ends,
 // release the Owner first, so that the successor receives the messages in order.
 func (k *Consumer) Unrank() (last bool) {
 	if !k.options.Ranked {
@@ -88,7 +89,7 @@ func setSticky(on bool, consumers ...*Consumer) {
 	}
 }
 
-// admits reports whether it is k's turn to receive; see [ConsumeOptions].
+// admits reports whether the Exclusive and Priority rules of [ConsumeOptions] let the consumer receive now.
 func (r *consumerRanking) admits(k *Consumer) bool {
 	if r.special.Load() == 0 || !k.options.Ranked {
 		return true
@@ -110,7 +111,7 @@ func (r *consumerRanking) admits(k *Consumer) bool {
 	return !outranked
 }
 
-// yield wakes the consumers with a lower priority than k, if k is busy.
+// yield wakes the lower-priority consumers if consumer k is out of credit or buffer space.
 func (r *consumerRanking) yield(k *Consumer) {
 	if r.special.Load() == 0 || !k.busy.Load() {
 		return

@@ -48,7 +48,7 @@ type Handler interface {
 	Finish(error)
 }
 
-// Server serves one protocol for one primary term.
+// Server serves one protocol until this node stops being the primary.
 type Server struct {
 	options      Options
 	ctx          context.Context // set by Serve; canceled when draining begins

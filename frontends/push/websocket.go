@@ -37,12 +37,12 @@ func (s *Server) acceptWebSocket(l *frontends.Listener) error {
 		ConnContext:    func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
 		ErrorLog:       slog.NewLogLogger(s.options.Host.Logger.Handler(), slog.LevelDebug),
 	}
-	defer func() { _ = web.Close() }() // leaves upgraded connections open to drain
+	defer func() { _ = web.Close() }() // WebSocket connections stay open until Server.drain ends them
 	return web.Serve(l)
 }
 
-// addHandler counts a handler started by net/http, unless the server is draining. The lock orders the call
-// before the wait in drain.
+// addHandler registers a handler started by net/http, or returns false if the server is draining. The lock
+// ensures that no handler is added after drain has started waiting.
 func (s *Server) addHandler() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -75,7 +75,7 @@ func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) {
 		ws.SetReadLimit(-1) // the protocol enforces its own limits
 		socket := &webSocket{ws: ws, conn: r.Context().Value(connKey{}).(net.Conn), binary: o.BinaryOnly}
 		socket.pipeReader, socket.pipeWriter = net.Pipe()
-		// Leave net/http's goroutine, which would also recover the panics that recoverPanic considers unsafe.
+		// Use a new goroutine, because net/http would recover panics that must be fatal; see recoverPanic.
 		s.handlers.Go(func() { s.newConn(socket).serve() })
 		s.handlers.Go(socket.receive)
 	}
@@ -93,13 +93,13 @@ func (o *Options) supportsAny(offered []string) bool {
 	return false
 }
 
-// allowsOrigin accepts requests without an Origin header, from the broker's own host on any port, and from
-// the configured origins. Without authentication, the same-host rule excludes names that DNS rebinding could
-// forge.
+// allowsOrigin accepts a request if its Origin header is absent, names the broker's own host on any port, or
+// matches a configured origin. If authentication is disabled, a host name that DNS rebinding could forge does
+// not count as the broker's own host.
 func (o *Options) allowsOrigin(r *http.Request) bool {
 	origin := r.Header.Get("Origin")
 	if origin == "" {
-		return true // not a browser
+		return true // browsers always send an Origin header
 	}
 	u, err := url.Parse(origin)
 	if err != nil {
@@ -125,9 +125,9 @@ type webSocket struct {
 	conn       net.Conn // underlying connection
 	pipeReader net.Conn // read end of the pipe
 	pipeWriter net.Conn
-	binary     bool         // a text message closes the connection
+	binary     bool         // if set, a text message closes the connection
 	text       atomic.Bool  // the client's first message was text
-	linger     atomic.Int64 // nanoseconds
+	linger     atomic.Int64 // how long Close waits for the client's close frame, in nanoseconds
 	once       sync.Once
 	err        error
 
@@ -155,7 +155,7 @@ func (s *webSocket) receive() {
 			first = false
 		}
 		if _, err := io.Copy(s.pipeWriter, message); err != nil {
-			if s.pipeReader.SetReadDeadline(time.Time{}) == nil { // the pipe is open, so the connection failed
+			if s.pipeReader.SetReadDeadline(time.Time{}) == nil { // Close was not called, so the connection failed
 				return
 			}
 			// Close is in progress: discard input until the client's close frame.

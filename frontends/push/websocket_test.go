@@ -73,7 +73,7 @@ func TestWebSocketRequestsThatNeverEndAreClosed(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := io.Copy(io.Discard, c); err != nil {
-			t.Errorf("%s: the connection stays open: %v", path, err)
+			t.Errorf("POST %s: the server did not close the connection: %v", path, err)
 		}
 	}
 }
@@ -150,7 +150,7 @@ func TestWebSocketDeadlineInterruptsWrite(t *testing.T) {
 		<-begun
 		_ = s.SetWriteDeadline(time.Now())
 		if err := <-ended; !errors.Is(err, context.Canceled) {
-			t.Errorf("the write ended with %v", err)
+			t.Errorf("blocked Write returned %v, want context.Canceled", err)
 		}
 		_ = s.Close()
 	})

@@ -114,14 +114,14 @@ func (w *writer) run() {
 func (c *Conn) flushLocked(b []byte) error {
 	size := writeChunk
 	if _, ok := c.Socket.(*webSocket); ok && !c.server.options.BinaryOnly {
-		size = max(size, len(b)) // splitting a text message could split a character
+		size = max(size, len(b)) // write it all at once: splitting WebSocket text could split a character
 	}
 	for chunk := range slices.Chunk(b, size) {
 		timeout := c.server.options.stallTimeout
 		if c.out.aborted {
 			timeout = abortTimeout
 		}
-		// The lock keeps this from overwriting the deadline set by AbortLocked.
+		// Set the deadline under the lock, so that it cannot overwrite the deadline set by AbortLocked.
 		if err := c.Socket.SetWriteDeadline(time.Now().Add(timeout)); err != nil {
 			return err
 		}

@@ -8,9 +8,9 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// ackID identifies a delivery by session, subscription number and sequence number. The session keeps an ACK
-// left over from a previous connection from matching another message. The text form has no colon, so it needs
-// no escaping.
+// ackID identifies a delivery by session, subscription number and sequence number. Including the session
+// ensures that an ACK meant for an earlier connection matches no message. The text form has no colon, so it
+// needs no escaping.
 type ackID struct {
 	session     string // the first sessionBytes of conn.session
 	number, seq uint64
@@ -100,7 +100,7 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 	}
 	if tx != nil {
 		if bad = tx.reserveLocked(s, seq, action); bad == nil {
-			c.sendReceiptLocked(f) // precedes any message sent with the freed credit
+			c.sendReceiptLocked(f) // send the RECEIPT before any message that this acknowledgement unblocks
 		}
 		c.Unlock()
 		return bad
@@ -113,7 +113,7 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 	}
 	c.Unlock()
 	if len(batch) == 0 {
-		c.sendReceipt(f) // already settled, or delivered in auto mode
+		c.sendReceipt(f) // the message is already settled, or was delivered in auto mode
 		return nil
 	}
 	c.server.counters.settled(action, len(batch))
@@ -121,9 +121,9 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 	return nil
 }
 
-// acknowledgeStale ignores an ACK or NACK for an earlier connection's delivery, which was released when that
-// connection ended. An ERROR would close this connection too and make its deliveries stale in turn. In a
-// transaction it is still an error, because the commit must be atomic.
+// acknowledgeStale ignores an ACK or NACK for a message that was delivered on an earlier connection and has
+// since been requeued. Sending an ERROR would close this connection too and cause more stale ACKs. Inside a
+// transaction, a stale ACK or NACK is an error, because the commit must be atomic.
 func (c *conn) acknowledgeStale(f *frame.Frame, transaction string) *fault {
 	if transaction != "" {
 		return fail("Message not found", "%s in a transaction refers to a message delivered on another connection.", f.Command)
@@ -150,7 +150,8 @@ func (c *conn) nackAction(f *frame.Frame) (core.SettleAction, *fault) {
 	return core.SettleReject, nil
 }
 
-// coveredLocked visits the open deliveries that an ACK of seq covers. s may be nil.
+// coveredLocked visits the unacknowledged deliveries that an ACK of delivery seq covers. The receiver may be
+// nil.
 func (s *subscription) coveredLocked(seq uint64, visit func(d *delivery)) {
 	if s == nil || s.mode == ackAuto {
 		return
@@ -195,8 +196,8 @@ func (s *subscription) takeLocked(seq uint64, action core.SettleAction) (batch [
 	return batch, settled
 }
 
-// withholdCreditLocked withholds the credit of rejected messages until free is called. Otherwise later
-// messages would use that credit and overtake the redelivery.
+// withholdCreditLocked keeps rejected messages counted against the prefetch limits until free is called.
+// Otherwise later messages would be sent first and overtake the redelivery.
 func (s *subscription) withholdCreditLocked(messages int, bytes int64) (free func()) {
 	s.usedMessages += messages
 	s.usedBytes += bytes
@@ -209,8 +210,8 @@ func (s *subscription) withholdCreditLocked(messages int, bytes int64) (free fun
 	}
 }
 
-// settleFor settles a batch, then calls settled and completes reply n, also on failure. Messages that were
-// purged or expired in the meantime are not an error.
+// settleFor settles a batch. Whether or not that succeeds, it then calls settled and completes the reply with
+// ticket n. Messages that were purged or expired in the meantime are not an error.
 func (c *conn) settleFor(n uint64, queue string, batch []core.Settlement, settled func()) {
 	err := c.SettleAsync(queue, batch, func(_ []error, err error) {
 		settled()

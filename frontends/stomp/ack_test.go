@@ -69,25 +69,25 @@ func TestStaleAckIsIgnored(t *testing.T) {
 	defer p.HangUp()
 	for _, command := range []string{frame.Ack, frame.Nack} {
 		if err := p.do(&frame.Frame{Command: command, Headers: headers("id", old)}); err != nil {
-			t.Errorf("%s: %v", command, err)
+			t.Errorf("%s with a stale ID failed, want it ignored: %v", command, err)
 		}
 	}
 	if st, err := client.Stats(t.Context(), "b"); err != nil || st.InFlight != 1 {
-		t.Errorf("%+v, error %v; want the message still held", st, err)
+		t.Errorf("queue stats = %+v, error %v; want the message still in flight", st, err)
 	}
 	err := p.do(&frame.Frame{Command: frame.Begin, Headers: headers("transaction", "t")})
 	if err == nil {
 		err = p.do(&frame.Frame{Command: frame.Ack, Headers: headers("id", old, "transaction", "t")})
 	}
 	if err == nil || !strings.Contains(err.Error(), "Message not found") {
-		t.Errorf("in a transaction: %v", err)
+		t.Errorf("stale ID in a transaction: got %v, want a 'Message not found' error", err)
 	}
 }
 
 // One cumulative ACK can cover more messages than fit in one commit.
 func TestLargeCumulativeAck(t *testing.T) {
 	address, client := listenAndServe(t)
-	const count = 2500 // a commit settles at most 1000
+	const count = 2500 // more than the 1000 messages that one commit can settle
 	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
 		t.Fatal(err)
 	}
@@ -109,7 +109,7 @@ func TestLargeCumulativeAck(t *testing.T) {
 		t.Fatal(err)
 	}
 	if st, err := client.Stats(t.Context(), "q"); err != nil || st.Messages != 0 || st.InFlight != 0 {
-		t.Errorf("%+v, error %v; want an empty queue", st, err)
+		t.Errorf("queue stats = %+v, error %v; want an empty queue", st, err)
 	}
 }
 

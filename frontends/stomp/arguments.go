@@ -42,7 +42,7 @@ func isArgument(name string) bool {
 	return false
 }
 
-// with sets an argument and returns a, allocating it if it is nil.
+// with sets one argument and returns the receiver, or a new queueArguments if the receiver is nil.
 func (a *queueArguments) with(name, value string) *queueArguments {
 	if a == nil {
 		a = new(queueArguments)

@@ -42,16 +42,16 @@ func TestLargeFramesUseReceiveBudget(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := send(300 << 10); got != "ERROR Server busy" {
-			t.Errorf("budget exhausted, large frame: got %q", got)
+			t.Errorf("large frame with the budget exhausted: got %q, want ERROR Server busy", got)
 		}
 		if got := send(1 << 10); got != "RECEIPT r" {
-			t.Errorf("budget exhausted, small frame: got %q", got)
+			t.Errorf("small frame with the budget exhausted: got %q, want a RECEIPT", got)
 		}
 		if err := taken.Resize(t.Context(), 0); err != nil {
 			t.Fatal(err)
 		}
 		if got := send(300 << 10); got != "RECEIPT r" {
-			t.Errorf("budget available, large frame: got %q", got)
+			t.Errorf("large frame with budget available: got %q, want a RECEIPT", got)
 		}
 		synctest.Wait()
 		if began := time.Now(); taken.Resize(t.Context(), capacity) != nil || time.Since(began) > 0 {

@@ -6,15 +6,16 @@ import (
 	"github.com/leasemq/broker/frontends"
 )
 
-// A client may reconnect before its previous connection has been cleaned up.
+// Timing of the wait for a client-id that is in use. A client may reconnect before its previous connection
+// has been cleaned up.
 const (
-	claimTimeout      = 5 * time.Second // wait for a stopped connection's cleanup
-	claimGrace        = time.Second     // wait for a live connection, which may have an unread DISCONNECT
+	claimTimeout      = 5 * time.Second // how long to wait for a stopped connection's cleanup
+	claimGrace        = time.Second     // how long to wait for a live connection, which may be about to disconnect
 	claimPollInterval = 50 * time.Millisecond
 )
 
-// claimClientID takes exclusive use of a client-id. If the current holder's peer has disconnected, that
-// connection is closed first.
+// claimClientID takes exclusive use of a client-id. If the ID belongs to a connection whose client has
+// already disconnected, that connection is closed first.
 func (c *conn) claimClientID(id string) error {
 	if id == "" {
 		return nil

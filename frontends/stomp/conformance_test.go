@@ -56,7 +56,7 @@ func connectPeer(conn net.Conn, extra ...string) (*peer, error) {
 		return nil, err
 	}
 	if f, err := p.read(); err != nil || f.Command != frame.Connected {
-		return nil, fmt.Errorf("connect: %v, error %w", f, err)
+		return nil, fmt.Errorf("want CONNECTED, got frame %v, error %w", f, err)
 	}
 	p.reader.SetVersion(frame.V12)
 	return p, nil

@@ -13,8 +13,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// maxLoginBody limits frame bodies before login. CONNECT has none, but accepting a small one gives a clearer
-// error to a client that starts with another frame.
+// maxLoginBody limits frame bodies before login. CONNECT has no body, but allowing a small body gives a
+// clearer error to a client that starts with another frame.
 const maxLoginBody = 1 << 10
 
 func frameLimits(maxBody int) frame.Limits {
@@ -38,7 +38,7 @@ type conn struct {
 
 	// Used only by the reader.
 	reader       *frame.Reader
-	firstBytes   []byte                 // input collected by sniff
+	firstBytes   []byte                 // start of the input, used to detect other protocols
 	destinations map[string]destination // cache of parsed destination headers
 	temps        map[string]string      // maps temporary destinations to their tokens
 	attrs        []core.Attribute       // scratch space for SEND
@@ -88,8 +88,8 @@ func (c *conn) Serve() error {
 	return nil
 }
 
-// Read supplies the frame reader. After login, each read gets a new deadline, so time that the server spends
-// not reading does not count as a missed heart-beat.
+// Read reads from the socket for the frame reader. After login, each read gets a new deadline, so time that
+// the server spends not reading does not count as a missed heart-beat.
 func (c *conn) Read(p []byte) (int, error) {
 	if !c.loggedIn {
 		n, err := c.Conn.Read(p)
@@ -137,8 +137,8 @@ func (c *conn) Finish(err error) {
 // release aborts the open transactions and returns unacknowledged messages to their queues.
 //
 // After an unclean disconnect, only the oldest message written to each subscription counts as a failed
-// delivery. The others were probably just prefetched, and a message that crashes the client must not take
-// them along to the dead-letter queue.
+// delivery. Later messages were probably only prefetched, and must not be dead-lettered because an earlier
+// message crashes the client.
 func (c *conn) release() {
 	c.Lock()
 	for _, tx := range c.txs {
@@ -156,15 +156,15 @@ func (c *conn) release() {
 	if err := c.Client.ReleaseOwner(c.Owner, func(s core.Seq) bool { return failed[s] }); err != nil {
 		c.server.LogError("releasing a session failed", err)
 	}
-	// Hand over groups and exclusive queues only now, so that the successor receives the released messages
-	// first.
+	// Give up message groups and exclusive queues only after releasing the messages, so that the next
+	// consumer receives those messages first.
 	for _, s := range all {
 		if s.options.Sticky != nil {
 			s.options.Sticky.Close()
 		}
 	}
 	for _, s := range active {
-		if s.consumer.Unrank() && !c.Draining() { // after a shutdown, the consumers will reconnect
+		if s.consumer.Unrank() && !c.Draining() { // keep auto-delete queues on shutdown: clients will reconnect
 			c.server.deleteIfAutoDelete(s.queue)
 		}
 	}

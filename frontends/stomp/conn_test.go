@@ -128,7 +128,7 @@ func TestErrorReachesClientThatKeepsSending(t *testing.T) {
 		_ = p.conn.(*net.TCPConn).CloseWrite()
 	}()
 	if _, err := p.read(); err == nil || !strings.Contains(err.Error(), "Bad command") {
-		t.Errorf("got %v", err)
+		t.Errorf("read returned %v, want a 'Bad command' error", err)
 	}
 }
 
@@ -153,7 +153,7 @@ func TestReceiptsAfterHalfClose(t *testing.T) {
 	for i := range 100 {
 		f, err := p.read()
 		if err != nil || f.Get("receipt-id") != strconv.Itoa(i) {
-			t.Fatalf("receipt %d: %v, error %v", i, f, err)
+			t.Fatalf("want receipt %d, got frame %v, error %v", i, f, err)
 		}
 	}
 }
@@ -216,7 +216,7 @@ func TestStalledSubscriberLeasesFewMessages(t *testing.T) {
 		time.Sleep(10 * time.Millisecond)
 	}
 	if m, ok, err := other.Receive("q", 10*time.Second); !ok || err != nil || !m.Redelivered {
-		t.Errorf("after the disconnect: redelivered %v, received %v, error %v", m.Redelivered, ok, err)
+		t.Errorf("Receive after the disconnect: redelivered=%v, ok=%v, error %v; want a redelivered message", m.Redelivered, ok, err)
 	}
 }
 
@@ -259,7 +259,7 @@ func TestAFullConnectionYieldsItsPriority(t *testing.T) {
 		t.Fatal(err)
 	}
 	if f, err := other.read(); err != nil || string(f.Body) != "m" {
-		t.Errorf("got %v, error %v", f, err)
+		t.Errorf("low-priority consumer read %v, error %v; want message m", f, err)
 	}
 }
 
@@ -308,7 +308,7 @@ func TestSubscriptionsShareWriteBufferLimit(t *testing.T) {
 	}
 	for range count { // delivery resumes when the client reads
 		if m, err := p.read(); err != nil || m.Command != frame.Message {
-			t.Fatalf("got %v, error %v", m, err)
+			t.Fatalf("read frame %v, error %v; want a MESSAGE", m, err)
 		}
 	}
 }
@@ -355,7 +355,7 @@ func TestBrowsersRespectWriteBufferLimit(t *testing.T) {
 	}
 	for range 4 * (count + 1) { // every message, plus one end marker per browser
 		if m, err := p.read(); err != nil || m.Command != frame.Message {
-			t.Fatalf("got %v, error %v", m, err)
+			t.Fatalf("read frame %v, error %v; want a MESSAGE", m, err)
 		}
 	}
 }
@@ -377,7 +377,7 @@ func TestConnectionRegistry(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, ok, err := p.Receive("q", 10*time.Second); !ok {
-		t.Fatalf("no message: %v", err)
+		t.Fatalf("Receive returned no message: %v", err)
 	}
 	c := <-tracked
 	if got, want := c.Info(), (plugins.ConnInfo{Remote: p.conn.LocalAddr().String(), Subscriptions: 1, Unacked: 1}); got != want {
@@ -385,7 +385,7 @@ func TestConnectionRegistry(t *testing.T) {
 	}
 	c.Close(errors.New("maintenance"))
 	if _, err := p.read(); err == nil || !strings.Contains(err.Error(), "Connection closed: maintenance") {
-		t.Errorf("after Close: %v", err)
+		t.Errorf("read after Close returned %v, want an ERROR with the close reason", err)
 	}
 	<-untracked
 }
@@ -429,7 +429,7 @@ func TestValidateChecksOrigins(t *testing.T) {
 		c := defaultConfig()
 		c.WSOrigins = []string{origin}
 		if err := c.Validate(); (err == nil) != valid || !valid && !strings.HasPrefix(err.Error(), "stomp.ws_origins: ") {
-			t.Errorf("origin %q: %v", origin, err)
+			t.Errorf("Validate with origin %q returned %v, want valid=%v", origin, err, valid)
 		}
 	}
 }

@@ -44,7 +44,8 @@ func (s *subscription) DeliverLocked(batch []core.Delivery) int {
 	return len(batch)
 }
 
-// AfterDeliver gives up the sticky groups that the delivered messages have closed.
+// AfterDeliver unassigns a message group from this subscription once the group's final message has been
+// delivered; see endsGroup.
 func (s *subscription) AfterDeliver(batch []core.Delivery) {
 	if s.options.Sticky == nil {
 		return
@@ -73,7 +74,7 @@ func endsGroup(d *core.Delivery) (ends bool) {
 	return ends
 }
 
-// IdleLocked sends a queue browser the MESSAGE that marks the end of the queue.
+// IdleLocked sends the MESSAGE that marks the end of the queue, if the subscription is a queue browser.
 func (s *subscription) IdleLocked() {
 	if !s.options.Browse || s.noEndMarker {
 		return
@@ -109,8 +110,8 @@ type queueSettlements struct {
 	batch []core.Settlement
 }
 
-// takeAutoAckedLocked removes the auto-mode deliveries that have reached the socket and returns their
-// deletions.
+// takeAutoAckedLocked removes the auto-mode deliveries that have been written to the socket. It returns the
+// settlements that delete those messages from their queues.
 func (c *conn) takeAutoAckedLocked() (written []queueSettlements) {
 	if c.autoPending == 0 {
 		return nil
@@ -142,15 +143,15 @@ func (c *conn) takeAutoAckedLocked() (written []queueSettlements) {
 // settleLocked marks a delivery as settled and frees its credit. The caller must compact s.unacked
 // afterwards.
 func (s *subscription) settleLocked(d *delivery) {
-	if d.state != deliveryReserved { // a transaction has already freed the credit
+	if d.state != deliveryReserved { // an ACK in a transaction frees the credit when it reserves the delivery
 		s.usedMessages--
 		s.usedBytes -= d.size
 	}
 	s.unacked.settle(d)
 }
 
-// pruneLocked removes ended subscriptions that hold no more messages, and frees their sticky groups. Once the
-// connection is ending, release does this instead.
+// pruneLocked removes ended subscriptions that hold no more messages, and unassigns their message groups. If
+// the connection is ending, conn.release does this work instead.
 func (c *conn) pruneLocked() {
 	if len(c.byNumber) == len(c.subs) || c.Context().Err() != nil {
 		return
@@ -191,9 +192,9 @@ func (c *conn) checkAckTimeout(now int64) {
 	c.pruneLocked()
 }
 
-// releaseUnackedLocked releases the deliveries that no transaction has reserved. It unlocks while calling the
-// core. The deliveries stay listed meanwhile, so that their groups are not reassigned before they are back in
-// the queue.
+// releaseUnackedLocked requeues the deliveries that are not part of a transaction. It unlocks while calling
+// the core. The deliveries stay in s.unacked during that call, so that no message group is reassigned before
+// its messages are back in the queue.
 func (s *subscription) releaseUnackedLocked() {
 	c := s.conn
 	var seqs []uint64

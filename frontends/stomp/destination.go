@@ -28,7 +28,7 @@ type destination struct {
 	text      string          // as the client wrote it
 	queue     string          // name in the core
 	topic     string          // topic or filter in the core's syntax
-	canonical bool            // text is the broker's own spelling
+	canonical bool            // the text field already has the form that the broker would write
 	wild      bool            // topic has wildcards
 	create    bool            // create the queue if it is missing
 	parts     []destination   // members of a composite destination
@@ -277,7 +277,7 @@ func defaultQueueConfig(name string) core.QueueConfig {
 	return cfg
 }
 
-// declare creates d's queue if auto-creation applies to it.
+// declare creates the destination's queue if auto-creation is allowed for that destination.
 func (c *conn) declare(d destination) error {
 	if !d.create {
 		return core.ErrNoQueue

@@ -35,7 +35,7 @@ func invalidHeader(name, value, wants string) *fault {
 	return fail("Invalid header", "'%s' is '%.100s', but must be %s.", name, value, wants)
 }
 
-// coreFault converts a core error to a fault, and nil to nil. The destination may be empty.
+// coreFault converts a core error to a fault. It returns nil if err is nil. The destination may be empty.
 func coreFault(err error, destination string) *fault {
 	if err == nil {
 		return nil
@@ -46,7 +46,7 @@ func coreFault(err error, destination string) *fault {
 	}
 	message, detail := "Server error", "The request failed because of an internal error."
 	switch {
-	case errors.Is(err, core.ErrRejected): // first, because it may wrap any other error
+	case errors.Is(err, core.ErrRejected): // checked first, because a rejection may wrap any other error
 		message, detail = "Message rejected", err.Error()
 	case errors.Is(err, core.ErrNoQueue):
 		message, detail = "not_found", "the queue does not exist"

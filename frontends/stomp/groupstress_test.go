@@ -28,7 +28,7 @@ type groupEntry struct {
 
 type groupSession struct {
 	peer *peer
-	gone bool // it has hung up, or is about to
+	gone bool // the client has disconnected or is about to
 }
 
 // delivered checks and records a delivery. The body is "GROUP NUMBER".

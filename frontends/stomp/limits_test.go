@@ -48,7 +48,7 @@ func TestUnsubscribeLeavesNoWaiters(t *testing.T) {
 		return err == nil && st.Waiters == 0 && runtime.NumGoroutine() < before+20
 	}) {
 		st, err := client.Stats(t.Context(), "idle")
-		t.Errorf("%d waiters, error %v; %d goroutines, %d before", st.Waiters, err, runtime.NumGoroutine(), before)
+		t.Errorf("leak after unsubscribing: %d queue waiters (error %v) and %d goroutines, compared with %d at the start", st.Waiters, err, runtime.NumGoroutine(), before)
 	}
 }
 
@@ -100,10 +100,10 @@ func TestHundredsOfSelectors(t *testing.T) {
 			}
 		}
 		if err == nil && i < 5 {
-			continue // the last receives may not have begun
+			continue // the newest subscriptions may not have started receiving yet
 		}
 		if err == nil || !strings.Contains(err.Error(), "Too many selectors") {
-			t.Errorf("over 1,024 selectors: %v", err)
+			t.Errorf("subscribing with over 1,024 selectors returned %v, want a 'Too many selectors' error", err)
 		}
 		return
 	}
@@ -162,7 +162,7 @@ func TestRejectionStorm(t *testing.T) {
 	}
 	all.Wait()
 	if st, err := client.Stats(t.Context(), "q"); err != nil || st.Messages != 0 {
-		t.Errorf("left in the queue: %+v, error %v", st, err)
+		t.Errorf("source queue stats = %+v, error %v; want an empty queue", st, err)
 	}
 }
 
@@ -225,7 +225,7 @@ func TestTransactionMemoryIsBounded(t *testing.T) {
 		t.Error("disconnecting did not free the transaction's memory")
 	}
 	if st, err := client.Stats(t.Context(), "q"); err != nil || st.Messages != 1 {
-		t.Errorf("%+v, error %v; want only the committed message", st, err)
+		t.Errorf("queue stats = %+v, error %v; want only the committed message", st, err)
 	}
 	for _, p := range peers {
 		p.HangUp()
@@ -247,15 +247,16 @@ func TestCompositeSendSizeIsBounded(t *testing.T) {
 		defer p.HangUp()
 		err = p.do(&frame.Frame{Command: frame.Send, Headers: headers("destination", strings.Join(many, ",")), Body: make([]byte, size)})
 		if want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
-			t.Errorf("%d bytes to 64 queues: %v, want %q", size, err, want)
+			t.Errorf("sending %d bytes to 64 queues: got error %v, want %q", size, err, want)
 		}
 	}
 	if st, err := client.Stats(t.Context(), "q63"); err != nil || st.Messages != 1 {
-		t.Errorf("%+v, error %v; want one message", st, err)
+		t.Errorf("queue stats = %+v, error %v; want one message", st, err)
 	}
 }
 
-// A client that stops reading does not block others: they receive all messages not already leased to it.
+// A client that stops reading does not block other consumers. They receive every message that is not already
+// leased to the slow client.
 func TestSlowReaderDoesNotBlockOthers(t *testing.T) {
 	address, client := listenAndServe(t)
 	slow, err := subscribeTo(address, "id", "s", "destination", "/queue/q", "ack", "auto")
@@ -288,6 +289,6 @@ func TestSlowReaderDoesNotBlockOthers(t *testing.T) {
 		return err == nil && st.Messages < count/2 && st.Messages == int64(st.InFlight)
 	}) {
 		st, err := client.Stats(t.Context(), "q")
-		t.Errorf("left: %+v, error %v; want only messages in flight to the slow client", st, err)
+		t.Errorf("queue stats = %+v, error %v; want only messages in flight to the slow client", st, err)
 	}
 }

@@ -129,7 +129,8 @@ type heartBeat struct {
 	timer    *time.Timer
 }
 
-// restart schedules the next heart-beat after a write. The first one is sent after half the interval.
+// restart schedules the next heart-beat after a write. A connection's first heart-beat is sent after half the
+// interval.
 func (h *heartBeat) restart(c *push.Conn) {
 	if h.timer != nil {
 		h.timer.Reset(h.interval)

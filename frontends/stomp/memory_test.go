@@ -30,14 +30,14 @@ func TestUnreadReceiptsPauseReading(t *testing.T) {
 			}
 		}()
 		synctest.Wait()
-		// Beyond the limit, one frame is being handled and one receipt is being written.
+		// Allow slack above the limit for the frame being handled and the receipt being written.
 		if n := taken.Load(); n*size < maxReceiptBytes/2 || n*size > maxReceiptBytes+4*size {
 			t.Errorf("server read %d frames from a client that reads no receipts, want about %d", n, maxReceiptBytes/size)
 		}
 		r := frame.NewReader(conn, frame.Limits{CommandBytes: 32, HeaderBytes: 64 << 10, Headers: 8, BodyBytes: 1})
 		for i := range 1 + count {
 			if f, err := r.Read(); err != nil || i > 0 && len(f.Get("receipt-id")) != size {
-				t.Fatalf("response %d: %v, error %v", i, f, err)
+				t.Fatalf("response %d is missing or has the wrong receipt-id: frame %v, error %v", i, f, err)
 			}
 		}
 	})
@@ -68,6 +68,6 @@ func TestSmallHeadersOfATransactionAreCounted(t *testing.T) {
 		}
 	}
 	if err == nil || !strings.Contains(err.Error(), "Too many transactions") {
-		t.Errorf("4 MB of headers with a budget of 2 MiB: %v", err)
+		t.Errorf("4 MB of headers with a 2 MiB budget: got %v, want a 'Too many transactions' error", err)
 	}
 }

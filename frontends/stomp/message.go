@@ -12,7 +12,7 @@ import (
 
 // MESSAGE headers that describe the delivery history.
 const (
-	deliveryCountName = "x-delivery-count" // earlier deliveries, as on RabbitMQ
+	deliveryCountName = "x-delivery-count" // number of earlier deliveries, as in RabbitMQ
 	jmsCountName      = "JMSXDeliveryCount"
 	originalName      = "original-destination"
 	deathQueueName    = "x-first-death-queue"
@@ -51,8 +51,8 @@ func (s *subscription) appendMessage(b []byte, d *core.Delivery, seq uint64) []b
 	return frame.AppendBody(b, d.Body)
 }
 
-// appendMessageID appends the message-id header. Before STOMP 1.2, clients acknowledge by this header, so it
-// includes the ack ID. It does so in auto mode too, because some clients send ACK regardless.
+// appendMessageID appends the message-id header. Before STOMP 1.2, clients acknowledge by message-id, so the
+// value includes the ack ID. This also applies in auto mode, because some clients send ACK regardless.
 func (s *subscription) appendMessageID(b []byte, id core.MessageID, seq uint64) []byte {
 	b, _ = id.AppendText(append(b, "message-id:"...)) // never fails
 	if s.conn.version < frame.V12 {
@@ -80,7 +80,7 @@ func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Deli
 			if a.Kind == core.AttributeProperty && a.Name == destinationName {
 				sent = a.Value
 			}
-			return false // if present, it is the first attribute
+			return false // a stored destination is always the first attribute
 		})
 	}
 	if sent != nil {
@@ -112,7 +112,7 @@ func appendQueue(b []byte, v frame.Version, name string) []byte {
 	return append(frame.AppendValue(b, v, name), '\n')
 }
 
-// deathReason returns RabbitMQ's name for r.
+// deathReason returns RabbitMQ's name for a dead-letter reason.
 func deathReason(r core.DeadLetterReason) string {
 	switch r {
 	case core.DeadLetterExpired:

@@ -20,7 +20,7 @@ func commands() []string {
 
 const otherCommand = "other"
 
-// counters holds the event counts of one primary term.
+// counters holds the event counts since this node became the primary.
 type counters struct {
 	in                                    [12]atomic.Int64 // received frames, indexed like commands
 	connected, messages, receipts, faults atomic.Int64     // sent frames
@@ -56,7 +56,7 @@ func (c *counters) settled(action core.SettleAction, n int) {
 	}
 }
 
-// published counts the copies of a publish that full queues refused.
+// published counts the copies of a topic message that were refused because a queue was full.
 func (c *counters) published(results []core.TopicResult) {
 	for i := range results {
 		if results[i].Full > 0 {

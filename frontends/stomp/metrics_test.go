@@ -41,12 +41,12 @@ func TestMetrics(t *testing.T) {
 		p.subs["s"] = true // keep Receive from subscribing
 		m, ok, err := p.Receive("s", 10*time.Second)
 		if !ok || err != nil {
-			t.Fatalf("no message: %v", err)
+			t.Fatalf("Receive returned no message: %v", err)
 		}
 		return m.Token
 	}
 	for range 2 {
-		do(frame.Send, "x", "destination", "/topic/t") // the second finds the queue full
+		do(frame.Send, "x", "destination", "/topic/t") // the second message is refused because the queue is full
 	}
 	do(frame.Send, "x", "destination", "/queue/q")
 	do(frame.Subscribe, "", "id", "s", "destination", "/queue/q", "ack", "client-individual", "prefetch-count", "1")

@@ -20,7 +20,7 @@ type reply struct {
 	receipt string
 	fault   *fault
 	size    int           // bytes held until the reply is sent: the frame's body and receipt ID
-	starts  *subscription // starts delivering after this reply
+	starts  *subscription // subscription to start once this reply is sent
 	last    bool          // the connection closes after this reply
 	clean   bool          // the reply confirms a DISCONNECT
 }
@@ -29,8 +29,9 @@ type reply struct {
 type replyQueue struct {
 	push.Replies[reply]
 	pendingBytes int
-	// Size of the RECEIPT frames in the write buffer. oldReceiptBytes were left over by the last flush and will
-	// be written by the next one. newReceiptBytes were added since the last flush.
+	// These fields count the bytes of RECEIPT frames in the write buffer. The old bytes were already buffered
+	// when the last flush ended, and the next flush writes them. The new bytes were added after the last
+	// flush.
 	oldReceiptBytes, newReceiptBytes int64
 }
 
@@ -65,7 +66,7 @@ func (c *conn) completeReply(ticket uint64, f *fault) {
 	c.flushRepliesLocked()
 }
 
-// replyLocked queues a reply that waits only for the earlier ones.
+// replyLocked queues a completed reply, which is sent as soon as all earlier replies have been sent.
 func (c *conn) replyLocked(r reply) {
 	c.replies.Complete(c.replies.add(r))
 	c.flushRepliesLocked()

@@ -61,7 +61,8 @@ type outgoing struct {
 	transient bool // non-persistent: subscribers may receive it at QoS 0
 }
 
-// publish publishes o, creating its queue if necessary. It calls done later unless it returns an error.
+// publish publishes the message, creating its queue if necessary. Unless publish returns an error, done is
+// called later with the result.
 func (c *conn) publish(o *outgoing, done func(error)) error {
 	switch o.to.kind {
 	case toTopic:
@@ -100,7 +101,7 @@ func (c *conn) publishMany(o *outgoing, done func(error)) error {
 	})
 }
 
-// parts returns one copy of o per destination.
+// parts returns one copy of the message per destination.
 func (o *outgoing) parts() []outgoing {
 	if o.to.kind != toMany {
 		return []outgoing{*o}
@@ -115,7 +116,7 @@ func (o *outgoing) parts() []outgoing {
 	return all
 }
 
-// ensureQueue creates d's queue if it does not exist.
+// ensureQueue creates the destination's queue if it does not exist.
 func (c *conn) ensureQueue(d destination) error {
 	if d.kind != toQueue {
 		return nil
@@ -127,7 +128,7 @@ func (c *conn) ensureQueue(d destination) error {
 	return err
 }
 
-// stage adds o to a core transaction.
+// stage adds the message to a core transaction.
 func (c *conn) stage(tx *core.Tx, o *outgoing) error {
 	if o.to.kind == toTopic {
 		return tx.PublishTopic(c.topicPublish(o))
@@ -191,7 +192,7 @@ const (
 // destinationName is the property that holds the destination as the sender spelled it.
 const destinationName = "destination"
 
-// applyHeader applies a SEND header to o and classifies it.
+// applyHeader applies a SEND header to the message and returns how the header should be stored.
 func (c *conn) applyHeader(o *outgoing, h *frame.Header) (headerKind, *fault) {
 	m := &o.msg
 	switch h.Name {
@@ -225,7 +226,7 @@ func (c *conn) applyHeader(o *outgoing, h *frame.Header) (headerKind, *fault) {
 	return headerUser, nil
 }
 
-// setShort sets a field that the core limits to MaxGroupBytes.
+// setShort stores the header's value in *to. It rejects values longer than core.MaxGroupBytes.
 func setShort(to *string, h *frame.Header) *fault {
 	if len(h.Value) > core.MaxGroupBytes {
 		return invalidHeader(h.Name, h.Value, fmt.Sprintf("at most %d bytes long", core.MaxGroupBytes))
@@ -271,7 +272,7 @@ func (c *conn) setExpiry(m *core.Message, h *frame.Header) *fault {
 		ms = max(ms-c.server.broker.Now(), 1)
 	}
 	if ms == 0 {
-		// RabbitMQ drops such a message unless a consumer is waiting. A minimal TTL approximates that.
+		// RabbitMQ drops a message with expiration 0 unless a consumer is waiting. A minimal TTL is similar.
 		if h.Name == "expiration" {
 			m.TTL = time.Millisecond
 		}

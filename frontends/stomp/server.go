@@ -57,8 +57,8 @@ func (s *server) sweep(ctx context.Context) {
 	}
 }
 
-// deleteIfAutoDelete is called when a queue has lost its last consumer. A consumer that subscribes
-// concurrently receives a "Queue was deleted" error.
+// deleteIfAutoDelete deletes a queue that has lost its last consumer, if the queue is marked auto-delete. A
+// consumer that subscribes concurrently receives a "Queue was deleted" error.
 func (s *server) deleteIfAutoDelete(queue string) {
 	ctx := context.Background()
 	q, err := s.client.Queue(ctx, queue)

@@ -18,9 +18,9 @@ func wrongProtocol(first []byte) *fault {
 		return nil
 	}
 	switch first[0] {
-	case 0x16: // a handshake record
+	case 0x16: // a TLS handshake record
 		return fail("TLS on a plain port", "This port serves STOMP without TLS. Disable TLS or connect to stomp.tls_listen.")
-	case 0x10: // a CONNECT packet
+	case 0x10: // an MQTT CONNECT packet
 		return fail("MQTT on a STOMP port", "This port speaks STOMP, not MQTT.")
 	}
 	switch {

@@ -23,7 +23,7 @@ const (
 
 const (
 	maxSubscriptions = 1000 // per connection
-	maxIDBytes       = 1024 // subscription ID or client-id
+	maxIDBytes       = 1024 // maximum length of a subscription ID or client-id
 )
 
 // unsubscribeGrace is how long ACKs are still accepted after UNSUBSCRIBE.
@@ -148,14 +148,15 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 	return nil
 }
 
-// makePrivate applies RabbitMQ's 'exclusive' header: s is the only consumer, and a queue that it creates is
-// auto-deleted.
+// makePrivate applies RabbitMQ's 'exclusive' header. The subscription becomes the queue's only consumer. If
+// the subscription creates the queue, the queue is marked auto-delete.
 func (s *subscription) makePrivate() {
 	s.options.Exclusive = true
 	s.args = s.args.with("auto-delete", "true")
 }
 
-// checkNewSubscription rejects a duplicate ID or an excess subscription, before any queue is created.
+// checkNewSubscription rejects a subscription that has a duplicate ID or exceeds the connection's limit. It
+// runs before any queue is created.
 func (c *conn) checkNewSubscription(s *subscription) *fault {
 	c.Lock()
 	defer c.Unlock()

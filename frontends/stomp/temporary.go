@@ -52,7 +52,8 @@ func (c *conn) temporaryQueue(text string) (string, *fault) {
 	return queue, nil
 }
 
-// sendTarget checks that d accepts messages and resolves temporary names to their queue or topic.
+// sendTarget checks that the destination accepts messages, and resolves a temporary destination to its queue
+// or topic.
 func (c *conn) sendTarget(d destination) (destination, *fault) {
 	switch d.kind {
 	case toTopic:

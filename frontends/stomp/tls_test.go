@@ -85,13 +85,13 @@ func TestClientCertificateIdentity(t *testing.T) {
 				defer conn.Close()
 				p, err := connectPeer(conn, c.login...)
 				if (err == nil) != (c.want != "") {
-					t.Fatalf("login: %v", err)
+					t.Fatalf("login returned %v, want success=%v", err, c.want != "")
 				}
 				if err == nil {
 					err = p.Send(queue, nil)
 				}
 				if (err == nil) != (queue == c.want) || err != nil && !strings.Contains(err.Error(), "Access refused") {
-					t.Errorf("send to %s as %q: %v", queue, c.want, err)
+					t.Errorf("send to queue %s as user %q returned %v; want access to the user's own queue only", queue, c.want, err)
 				}
 			}
 		})
@@ -116,7 +116,7 @@ func TestNoTLSOnATLSPort(t *testing.T) {
 		}
 		got := make([]byte, len(want))
 		if _, err := io.ReadFull(conn, got); err != nil || !strings.HasPrefix(string(got), want) {
-			t.Errorf("%.10q: got %q, error %v", request, got, err)
+			t.Errorf("response to %.10q = %q, error %v; want %q", request, got, err, want)
 		}
 	}
 }

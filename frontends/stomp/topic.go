@@ -93,7 +93,7 @@ func (c *conn) bindVirtual(queue string) error {
 	return nil
 }
 
-// topicPublish converts o to a topic publish request.
+// topicPublish converts the message to a topic publish request.
 func (c *conn) topicPublish(o *outgoing) core.TopicPublish {
 	return core.TopicPublish{
 		Topic: o.to.topic, Messages: []core.Message{o.msg}, Retain: o.retain, From: c.publisher(), Unreliable: o.transient,

@@ -42,7 +42,7 @@ func TestTopicFilter(t *testing.T) {
 	for _, c := range cases {
 		filter, wild, ok := topicFilter(c.text)
 		if ok != (c.filter != "") || ok && (filter != c.filter || wild != c.wild) {
-			t.Errorf("%q is %q, wild %v, ok %v; want %q", c.text, filter, wild, ok, c.filter)
+			t.Errorf("topicFilter(%q) = %q, wild=%v, ok=%v; want %q", c.text, filter, wild, ok, c.filter)
 			continue
 		}
 		if !ok {
@@ -53,7 +53,7 @@ func TestTopicFilter(t *testing.T) {
 			want = c.text
 		}
 		if back := string(appendTopic(nil, filter)); back != want {
-			t.Errorf("%q is written %q, want %q", filter, back, want)
+			t.Errorf("appendTopic(%q) = %q, want %q", filter, back, want)
 		}
 	}
 }

@@ -39,7 +39,7 @@ func TestTopicsWhileSubscribersComeAndGo(t *testing.T) {
 			for n := range count {
 				f, err := p.read()
 				if err != nil || string(f.Body) != strconv.Itoa(n) {
-					t.Errorf("subscription %d, message %d: %v, error %v", i, n, f, err)
+					t.Errorf("subscription %d: want message %d, got frame %v, error %v", i, n, f, err)
 					return
 				}
 			}
@@ -78,7 +78,7 @@ func TestTopicsWhileSubscribersComeAndGo(t *testing.T) {
 			t.Fatal(err)
 		}
 		if f, err := p.read(); err != nil || f.Get("receipt-id") != strconv.Itoa(n) {
-			t.Fatalf("receipt %d: %v, error %v", n, f, err)
+			t.Fatalf("want receipt %d, got frame %v, error %v", n, f, err)
 		}
 	}
 	all.Wait()
@@ -125,11 +125,11 @@ func TestDurableSubscriptionIsCompleted(t *testing.T) {
 			t.Fatal(err)
 		}
 		if m, ok, err := p.Receive("s", 10*time.Second); !ok || err != nil || string(m.Body) != "kept" {
-			t.Errorf("%s: got %q, %v, error %v", queue, m.Body, ok, err)
+			t.Errorf("%s: Receive = %q, ok=%v, error %v; want the retained message", queue, m.Body, ok, err)
 		}
 		got, err := client.Bindings(t.Context(), queue, "", 10)
 		if err != nil || len(got) != 1 || string(got[0].Options.Data) != createdMark {
-			t.Errorf("%s: bindings %+v, error %v", queue, got, err)
+			t.Errorf("%s: got bindings %+v, error %v; want one binding with createdMark", queue, got, err)
 		}
 		if err := p.do(&frame.Frame{Command: frame.Unsubscribe, Headers: headers("id", "s", "durable", "true")}); err != nil {
 			t.Fatal(err)

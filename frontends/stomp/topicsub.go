@@ -59,7 +59,7 @@ func escapeName(s string) string {
 func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	c, name, given := s.conn, subscriptionName(f), f.Get("x-queue-name")
 	if err := c.Client.AuthorizeTopic(access.Read, d.topic); err != nil {
-		return coreFault(err, d.text) // before an existing durable subscription is modified
+		return coreFault(err, d.text) // fail before modifying an existing durable subscription
 	}
 	switch {
 	case s.private && name != "":
@@ -175,7 +175,7 @@ func (s *subscription) bindDurable(create bool) error {
 	changed := i >= 0 && own && bindings[i].Options.Selector != s.topicSelector.Text()
 	switch {
 	case i >= 0 && !changed && string(bindings[i].Options.Data) == freshMark:
-		return s.initDurable() // a crash interrupted the creation before it was confirmed
+		return s.initDurable() // a crash interrupted the creation of this subscription, so finish it
 	case i >= 0 && !changed:
 		return c.Client.Bind(c.Context(), s.binding(bindings[i].Options.Data))
 	case len(bindings) > 0 && s.kind == kindDurable:
@@ -194,7 +194,8 @@ func (s *subscription) bindDurable(create bool) error {
 const ownerAttribute = "stomp.user"
 
 // authorizeResume checks that the client may resume or delete an existing durable subscription. Anyone can
-// claim any client-id, so another user's subscription requires read and manage permission on its queue.
+// claim any client-id, so access to another user's subscription requires read and manage permission on the
+// subscription's queue.
 func (c *conn) authorizeResume(queue string) error {
 	refused := c.Client.AuthorizeQueue(access.Read|access.Manage, queue)
 	if refused == nil {
@@ -215,7 +216,8 @@ func (s *subscription) initDurable() error {
 	return s.conn.Client.Bind(s.conn.Context(), s.binding([]byte(createdMark)))
 }
 
-// These values of a binding's Data mark a queue that was created by a subscription and is deleted with it.
+// These markers are stored in a binding's Data. Both mean that the subscription created the queue, so
+// removing the subscription also deletes the queue.
 const (
 	freshMark   = "fresh" // retained messages have not been replayed yet
 	createdMark = "created"
@@ -297,8 +299,8 @@ func (s *subscription) cleanUp(f *frame.Frame, name string) *fault {
 	return nil
 }
 
-// unbind detaches a named queue from the topic. It deletes the queue if a subscription created it and it has
-// no other binding.
+// unbind detaches an x-queue-name queue from the topic. The queue is deleted if it was created by a
+// subscription and has no other binding.
 func (s *subscription) unbind() error {
 	c := s.conn
 	bindings, err := c.Client.Bindings(c.Context(), s.queue, "", core.MaxQueueBindings)

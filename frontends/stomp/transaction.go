@@ -124,8 +124,8 @@ func (c *conn) sendInTx(f *frame.Frame, name string, o outgoing) *fault {
 	return bad
 }
 
-// overheadOf returns the memory used by the structs of the messages. It exceeds the payload when a frame has
-// many small headers or many destinations.
+// overheadOf returns the memory used by the messages' Go structs. This overhead can exceed the payload size
+// when a frame has many small headers or many destinations.
 func overheadOf(parts []outgoing) int {
 	n := len(parts) * int(unsafe.Sizeof(outgoing{}))
 	for i := range parts {
@@ -134,7 +134,7 @@ func overheadOf(parts []outgoing) int {
 	return n
 }
 
-// cloneMessage copies the parts of m that alias the frame, and returns their size.
+// cloneMessage returns a copy of the message that does not alias the frame, and the number of bytes copied.
 func cloneMessage(m core.Message) (core.Message, int) {
 	size := len(m.Body)
 	for i := range m.Attributes {
@@ -183,8 +183,8 @@ func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.Se
 	return nil
 }
 
-// abortLocked makes the reserved deliveries unacknowledged again. It restarts the grace period of
-// subscriptions that have ended in the meantime.
+// abortLocked undoes the transaction's ACKs and NACKs, so its deliveries are unacknowledged again. It
+// restarts unsubscribeGrace for subscriptions that have ended in the meantime.
 func (tx *transaction) abortLocked(now int64) {
 	for _, m := range tx.acks {
 		if d := m.sub.unacked.find(m.seq); d != nil {

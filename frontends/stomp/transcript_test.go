@@ -160,7 +160,7 @@ func (w *fixture) command(t *testing.T, d *datadriven.TestData) string {
 		}
 	case "drain":
 		if took := w.stop(); took > time.Second {
-			t.Fatalf("draining took %v", took)
+			t.Fatalf("server shutdown took %v, want at most 1s", took)
 		}
 	case "acl":
 		p, err := access.Parse(strings.NewReader(d.Input))
@@ -267,7 +267,7 @@ func (w *fixture) publish(d *datadriven.TestData) string {
 	for _, a := range d.CmdArgs[1:] {
 		value, err := strconv.Unquote(`"` + a.Vals[0] + `"`)
 		if err != nil {
-			w.t.Fatalf("%s: %v", a, err)
+			w.t.Fatalf("invalid publish option %s: %v", a, err)
 		}
 		switch name, isProperty := strings.CutPrefix(a.Key, "+"); {
 		case name == "content-type":
@@ -324,7 +324,7 @@ func (w *fixture) resolve(s string) string {
 	return placeholder.ReplaceAllStringFunc(s, func(p string) string {
 		n, _ := strconv.Atoi(placeholder.FindStringSubmatch(p)[1])
 		if n > len(w.ids) {
-			return p // not seen yet
+			return p // the server has not sent this ID yet
 		}
 		return w.ids[n-1]
 	})

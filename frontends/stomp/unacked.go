@@ -71,7 +71,7 @@ func (l *unackedList) add(d delivery) { l.list = append(l.list, d) }
 // len returns the number of unsettled deliveries.
 func (l *unackedList) len() int { return len(l.list) - l.head - l.settled }
 
-// oldest returns the oldest unsettled delivery, or nil. The list must be compacted.
+// oldest returns the oldest unsettled delivery, or nil. After settling entries, call compact first.
 func (l *unackedList) oldest() *delivery {
 	if l.len() == 0 {
 		return nil

@@ -22,7 +22,7 @@ func serveWebSocket(t *testing.T, p *Plugin) string {
 		began := time.Now()
 		stop()
 		if took := time.Since(began); took > 3*time.Second {
-			t.Errorf("draining took %v", took)
+			t.Errorf("server shutdown took %v, want at most 3s", took)
 		}
 	})
 	return addresses["stomp_ws"]
@@ -65,7 +65,7 @@ func dialWebSocket(t *testing.T, address, path string) wsPeer {
 	}
 	t.Cleanup(func() { _ = conn.CloseNow() })
 	if conn.Subprotocol() != "v12.stomp" {
-		t.Errorf("subprotocol %q", conn.Subprotocol())
+		t.Errorf("negotiated subprotocol = %q, want v12.stomp", conn.Subprotocol())
 	}
 	return wsPeer{t: t, ctx: ctx, conn: conn}
 }
@@ -116,7 +116,7 @@ func TestWebSocket(t *testing.T) {
 	b.write(binary, "FOO\n\n\x00")
 	b.expect(binary, "ERROR\nmessage:Bad command\n")
 	if _, _, err := b.conn.Read(b.ctx); websocket.CloseStatus(err) != websocket.StatusNormalClosure {
-		t.Errorf("after ERROR: %v", err)
+		t.Errorf("read after ERROR returned %v, want a normal WebSocket closure", err)
 	}
 
 	// A text client receives a body that is not UTF-8 in a binary message.
@@ -130,7 +130,7 @@ func TestWebSocket(t *testing.T) {
 			continue
 		}
 		if kind != binary || !strings.Contains(string(m), "\x00\xff\x00") {
-			t.Errorf("read %v %q", kind, m)
+			t.Errorf("read %v %q, want a binary message with the original body", kind, m)
 		}
 		break
 	}

@@ -92,8 +92,8 @@ func ParseConnect(pk *Packet) (*Connect, error) {
 	return c, nil
 }
 
-// decode runs a mochi-mqtt decoder on a copy of body, because its results alias the input. These decoders can
-// panic on malformed input.
+// decode runs a mochi-mqtt decoder on a copy of body, because the decoded values alias the input. The
+// decoders can panic on malformed input, so decode converts a panic to an error.
 func decode(f func([]byte) error, body []byte) (err error) {
 	defer func() {
 		if recover() != nil {

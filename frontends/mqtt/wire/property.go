@@ -92,7 +92,7 @@ type scanner struct {
 
 	// The current property, set by next.
 	id     byte
-	at     int // offset in all
+	at     int // offset of the property in scanner.all
 	number uint32
 	value  []byte
 	second []byte // second string of a pair

@@ -18,7 +18,7 @@ type Reader struct {
 	r   int
 	w   int
 	max int
-	// first is set while only CONNECT is accepted.
+	// first is true until SetMax is called. During that time, only CONNECT is accepted.
 	first  bool
 	resize func(size int) error
 }

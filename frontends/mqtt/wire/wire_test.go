@@ -96,7 +96,7 @@ func TestPublishRoundTrip(t *testing.T) {
 				t.Fatal(err)
 			}
 			if p.ID != 7 || p.QoS != 2 || !p.Dup || !p.Retain || p.Alias != 3 || p.Expiry != 9 || string(p.Topic) != "a/b" || len(p.Payload) != size || p.Users != 1 {
-				t.Errorf("size %d: got %+v", size, p)
+				t.Errorf("PUBLISH with a %d-byte payload changed in the round trip: decoded %+v", size, p)
 			}
 			break
 		}

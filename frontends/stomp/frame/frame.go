@@ -45,7 +45,7 @@ const (
 // ContentLength is the header that gives the body size in bytes.
 const ContentLength = "content-length"
 
-// Errors wrapped by Read. The stream is unusable after either.
+// Errors that Read wraps. The stream is unusable after either error.
 var (
 	ErrMalformed = errors.New("malformed frame")
 	ErrTooLarge  = errors.New("frame too large")
@@ -76,8 +76,8 @@ func (f *Frame) Lookup(name string) (string, bool) {
 	return "", false
 }
 
-// Repeats reports whether an earlier header has the same name as header i. Only the first counts (STOMP 1.2,
-// "Repeated Header Entries").
+// Repeats reports whether an earlier header has the same name as the header at index i. Only the first
+// occurrence of a header applies (STOMP 1.2, "Repeated Header Entries").
 func (f *Frame) Repeats(i int) bool {
 	name := f.Headers[i].Name
 	for j := range i {

@@ -110,7 +110,7 @@ func TestRead(t *testing.T) {
 					want = io.EOF
 				}
 				if !slices.Equal(got, c.want) || !errors.Is(err, want) || !strings.Contains(err.Error(), c.errorText) {
-					t.Errorf("%s: got %q and %v, want %q and %v about %q", how, got, err, c.want, want, c.errorText)
+					t.Errorf("reading %s: got frames %q, error %v; want frames %q, error %v containing %q", how, got, err, c.want, want, c.errorText)
 				}
 			}
 		})
@@ -122,11 +122,11 @@ func TestVersionChangesBetweenFrames(t *testing.T) {
 	r := NewReader(strings.NewReader("CONNECT\na:\\c\n\n\x00SEND\na:\\c\n\n\x00"), testLimits())
 	f, err := r.Read()
 	if err != nil || show(f) != `CONNECT "a"="\\c" ""` {
-		t.Fatalf("first: %v, %v", f, err)
+		t.Fatalf("first Read = %v, %v; want CONNECT with its escape sequence unchanged", f, err)
 	}
 	r.SetVersion(V12)
 	if f, err = r.Read(); err != nil || show(f) != `SEND "a"=":" ""` {
-		t.Errorf("second: %v, %v", show(f), err)
+		t.Errorf("second Read = %v, %v; want SEND with its escape sequence decoded", show(f), err)
 	}
 }
 
@@ -136,10 +136,10 @@ func TestBufferGrowsOnlyWithInput(t *testing.T) {
 	sent := "SEND\ncontent-length:1000000000\n\n" + strings.Repeat("x", 100_000)
 	r := NewReader(strings.NewReader(sent), limits)
 	if _, err := r.Read(); !errors.Is(err, io.ErrUnexpectedEOF) {
-		t.Fatalf("got %v", err)
+		t.Fatalf("Read returned %v, want io.ErrUnexpectedEOF", err)
 	}
 	if len(r.buf) > 3*len(sent) {
-		t.Errorf("%d bytes were sent, the buffer has %d", len(sent), len(r.buf))
+		t.Errorf("%d bytes of input grew the buffer to %d bytes, want at most three times the input", len(sent), len(r.buf))
 	}
 }
 
@@ -156,13 +156,13 @@ func TestBufferShrinks(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(r.buf) < len(large) {
-		t.Fatalf("the buffer has %d bytes, the frame %d", len(r.buf), len(large))
+		t.Fatalf("the buffer has %d bytes, want at least the frame size of %d", len(r.buf), len(large))
 	}
 	if _, err := r.Read(); err != io.EOF {
 		t.Fatal(err)
 	}
 	if len(r.buf) > minBuffer {
-		t.Errorf("the buffer has %d bytes", len(r.buf))
+		t.Errorf("the buffer still has %d bytes, want it to shrink to minBuffer", len(r.buf))
 	}
 }
 
@@ -179,10 +179,10 @@ func TestAppendHeader(t *testing.T) {
 		{V12, "ä", "ö\t~", "ä:ö\t~\n"},
 	} {
 		if got := string(AppendHeader(nil, c.version, c.name, c.value)); got != c.want {
-			t.Errorf("%s: %q:%q is %q, want %q", c.version, c.name, c.value, got, c.want)
+			t.Errorf("STOMP %s: AppendHeader(%q, %q) = %q, want %q", c.version, c.name, c.value, got, c.want)
 		}
 		if got := string(AppendHeader(nil, c.version, c.name, []byte(c.value))); got != c.want {
-			t.Errorf("%s, bytes: %q:%q is %q, want %q", c.version, c.name, c.value, got, c.want)
+			t.Errorf("STOMP %s: AppendHeader(%q, []byte(%q)) = %q, want %q", c.version, c.name, c.value, got, c.want)
 		}
 	}
 }
@@ -194,11 +194,11 @@ func TestAllocations(t *testing.T) {
 	r.SetVersion(V12)
 	var f *Frame
 	if n := testing.AllocsPerRun(1000, func() { f, _ = r.Read() }); n > 2 {
-		t.Errorf("%v allocations to read a frame", n)
+		t.Errorf("reading a frame made %v allocations, want at most 2", n)
 	}
 	var out []byte
 	if n := testing.AllocsPerRun(1000, func() { out = Append(out[:0], V12, f) }); n > 0 {
-		t.Errorf("%v allocations to write a frame", n)
+		t.Errorf("writing a frame made %v allocations, want 0", n)
 	}
 	if !bytes.Equal(out, sent) {
 		t.Errorf("wrote %q, want %q", out, sent)
@@ -224,7 +224,7 @@ func TestRetainedHeadersPinLittleMemory(t *testing.T) {
 	runtime.GC()
 	runtime.ReadMemStats(&after)
 	if grown := int64(after.HeapAlloc) - int64(before.HeapAlloc); grown > count*size/4 {
-		t.Errorf("%d names of %d bytes retain %d bytes", count, len(kept[0]), grown)
+		t.Errorf("keeping %d header strings of %d bytes each holds too much memory: %d bytes", count, len(kept[0]), grown)
 	}
 	runtime.KeepAlive(kept)
 }

@@ -24,7 +24,7 @@ func FuzzRead(f *testing.F) {
 			r.SetVersion(Version(version % 3))
 			out, err := readAll(r)
 			if len(r.buf) > busyBuffer {
-				t.Errorf("a buffer of %d bytes for %d", len(r.buf), len(in))
+				t.Errorf("the buffer grew to %d bytes for %d bytes of input, want at most busyBuffer", len(r.buf), len(in))
 			}
 			return out, err
 		}
@@ -34,7 +34,7 @@ func FuzzRead(f *testing.F) {
 		}
 		for _, source := range []io.Reader{iotest.OneByteReader(bytes.NewReader(in)), &chunks{b: in, n: int(chunk)%61 + 1}} {
 			if parts, perr := read(source); !slices.Equal(parts, whole) || perr.Error() != err.Error() {
-				t.Errorf("in parts: %q, %v; whole: %q, %v", parts, perr, whole, err)
+				t.Errorf("reading in chunks gave %q, error %v, but reading all at once gave %q, error %v", parts, perr, whole, err)
 			}
 		}
 	})
@@ -77,10 +77,10 @@ func FuzzRoundTrip(f *testing.F) {
 		headers := slices.DeleteFunc(slices.Clone(out.Headers), func(h Header) bool { return h.Name == ContentLength })
 		got := Frame{Command: out.Command, Headers: headers, Body: out.Body}
 		if show(&got) != show(&in) {
-			t.Errorf("in %s, out %s", show(&in), show(&got))
+			t.Errorf("encoded frame %s was decoded as %s", show(&in), show(&got))
 		}
 		if _, err := r.Read(); err != io.EOF {
-			t.Errorf("after the frame: %v", err)
+			t.Errorf("Read after the only frame returned %v, want io.EOF", err)
 		}
 	})
 }

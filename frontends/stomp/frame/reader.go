@@ -116,7 +116,7 @@ func (r *Reader) parse() (bool, error) {
 // skip discards line endings between frames, and the extra NULs that some clients send.
 func (r *Reader) skip() {
 	if r.scanned > 0 {
-		return // within a line
+		return // a frame has already started
 	}
 	for r.start < r.end {
 		if c := r.buf[r.start]; c != '\n' && c != '\r' && c != 0 {
@@ -204,7 +204,7 @@ func (r *Reader) parseLine(b, line []byte) error {
 		if err != nil {
 			return err
 		}
-	case !connect: // 1.0
+	case !connect: // STOMP 1.0
 		s.name, s.nameEnd = trim(b, s.name, s.nameEnd)
 		s.value, s.valueEnd = trim(b, s.value, s.valueEnd)
 	}
@@ -330,7 +330,7 @@ func (r *Reader) parseBody() (bool, error) {
 	return true, nil
 }
 
-// complete fills the frame whose body ends at end.
+// complete fills in the current frame, given the offset at which its body ends.
 func (r *Reader) complete(b []byte, end int) {
 	f := &r.frame
 	f.Headers = f.Headers[:0]
