@@ -24,7 +24,7 @@ func TestAsyncOperationsCompleteInCommitOrder(t *testing.T) {
 	}
 	got, err := n.client.Receive(ctx, "q", core.ReceiveOptions{Max: 2, Owner: n.client.NewOwner()}, nil)
 	if err != nil || len(got) != 2 {
-		t.Fatalf("received %d, %v", len(got), err)
+		t.Fatalf("Receive returned %d messages, error %v; want 2 messages", len(got), err)
 	}
 
 	completed := make(chan string, 10)
@@ -68,17 +68,17 @@ func TestAsyncOperationsCompleteInCommitOrder(t *testing.T) {
 		}
 	}
 	if err := n.client.SettleAsync("q", del(got[0]), ok("nothing to do")); err != nil || <-completed != "nothing to do" {
-		t.Errorf("a settled message: %v", err)
+		t.Errorf("deleting an already deleted message did not complete successfully (error %v)", err)
 	}
 	release := del(got[0])
 	release[0].Action = core.SettleRelease
 	if err := n.client.SettleAsync("q", release, report("gone:")); err != nil || <-completed != "gone: "+core.ErrNoMessage.Error() {
-		t.Errorf("a message that is gone: %v", err)
+		t.Errorf("releasing a deleted message did not complete with ErrNoMessage (error %v)", err)
 	}
 	if err := n.client.SettleAsync("none", release, report("no queue")); !errors.Is(err, core.ErrNoQueue) {
-		t.Errorf("no queue: %v", err)
+		t.Errorf("SettleAsync on a missing queue returned %v, want ErrNoQueue", err)
 	}
 	if err := n.client.Begin().CommitAsync(func([]core.Published, error) { completed <- "empty" }); err != nil || <-completed != "empty" {
-		t.Errorf("an empty transaction: %v", err)
+		t.Errorf("an empty transaction did not complete (error %v)", err)
 	}
 }

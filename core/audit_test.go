@@ -81,7 +81,7 @@ func (q *queue) audit() (errs []error) {
 		switch le.status {
 		case leaseInFlight:
 			inFlight++
-			check((le.owner == nil) == (le.bucket != nil), "lease %d: owner %v, deadline %d", s, le.owner, le.deadline)
+			check((le.owner == nil) == (le.bucket != nil), "lease %d has owner %v and deadline %d, want exactly one of the two", s, le.owner, le.deadline)
 		case leaseHidden:
 			hidden++
 			check(le.bucket != nil, "lease %d is hidden without a deadline", s)

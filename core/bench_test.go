@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// openBench opens an engine on a real disk, fsync on each commit.
+// openBench opens an engine on a real disk that is fsynced on each commit.
 func openBench(b *testing.B, o storage.Options) *core.Client {
 	b.Helper()
 	if !o.Memory {
@@ -163,7 +163,7 @@ func BenchmarkFIFODeep(b *testing.B) {
 		{name: "groups=100000/restarted", groups: 100_000, restart: true},
 	} {
 		b.Run(d.name, func(b *testing.B) {
-			d := d // a new queue each time
+			d := d // copy the settings, so that each run starts with a new queue
 			d.b, d.dir = b, b.TempDir()
 			d.open()
 			defer func() { d.stop() }()

@@ -48,10 +48,10 @@ func TestSessionResumesWhileBindingsLoad(t *testing.T) {
 	defer n.close()
 	got, err := n.client.Bindings(ctx, "s", "", 10)
 	if err != nil || len(got) != 2 || got[0].Filter != "a/#" || got[1].Filter != "b" {
-		t.Errorf("bindings %v, %v", got, err)
+		t.Errorf("Bindings = %v, %v; want a/# and b", got, err)
 	}
 	if got, err = n.client.Bindings(ctx, "s", "a/#", 10); err != nil || len(got) != 1 || got[0].Filter != "b" {
-		t.Errorf("bindings after the first: %v, %v", got, err)
+		t.Errorf("Bindings after a/# = %v, %v; want only b", got, err)
 	}
 	owner := n.client.NewOwner()
 	if _, err := n.client.DeclareMemory("m", core.QueueConfig{Kind: core.KindMemory}, owner, nil); err != nil {
@@ -61,7 +61,7 @@ func TestSessionResumesWhileBindingsLoad(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err = n.client.Bindings(ctx, "m", "", 10); err != nil || len(got) != 1 {
-		t.Errorf("bindings of the memory queue %v, %v", got, err)
+		t.Errorf("Bindings of the memory queue = %v, %v; want one binding", got, err)
 	}
 	published := make(chan error, 1)
 	go func() {
@@ -81,7 +81,7 @@ func TestSessionResumesWhileBindingsLoad(t *testing.T) {
 		t.Error(err)
 	}
 	if got, err = n.client.Bindings(ctx, "s", "", 10); err != nil || len(got) != 2 {
-		t.Errorf("bindings afterwards %v, %v", got, err)
+		t.Errorf("Bindings after the load = %v, %v; want two bindings", got, err)
 	}
 	if err := n.client.ReleaseOwner(owner, nil); err != nil {
 		t.Error(err)

@@ -41,7 +41,7 @@ func publishTo(t *testing.T, n *node, p core.TopicPublish) core.TopicResult {
 	t.Helper()
 	out, err := n.client.PublishTopic(t.Context(), p, nil)
 	if err != nil || len(out) != len(p.Messages) {
-		t.Fatalf("publish: %v, %v", out, err)
+		t.Fatalf("publish returned %v, %v; want one result per message", out, err)
 	}
 	return out[0]
 }
@@ -101,12 +101,12 @@ func TestLargeFanOutBodyIsStoredOnce(t *testing.T) {
 		publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: body}}})
 		synctest.Wait()
 		if bodies, size := puts.bodies.Load(), puts.bytes.Load(); bodies != 1 || size > int64(len(body)+6*150) {
-			t.Errorf("%d bodies in %d bytes for 6 copies of %d", bodies, size, len(body))
+			t.Errorf("stored %d bodies and %d bytes for 6 copies of a %d-byte body, want the body stored once", bodies, size, len(body))
 		}
 		if got := segmentCounts(t, n); !slices.Equal(got, []uint64{6}) {
 			t.Errorf("reference counts are %v, want 6", got)
 		}
-		takeBody(t, n, "q0", body, core.SettleDelete) // served from the window
+		takeBody(t, n, "q0", body, core.SettleDelete) // served from the in-memory window
 		takeBody(t, n, "q1", body, core.SettleRelease)
 		takeBody(t, n, "q1", body, core.SettleDelete) // reread from storage
 		n.close()
@@ -114,7 +114,7 @@ func TestLargeFanOutBodyIsStoredOnce(t *testing.T) {
 		takeBody(t, n, "q2", body, core.SettleDelete) // served by a page read
 		got, _, err := n.client.Peek(t.Context(), "q3", core.PeekPos{}, 10)
 		if err != nil || len(got) != 1 || !bytes.Equal(got[0].Body, body) {
-			t.Errorf("peek q3 = %v, %v", got, err)
+			t.Errorf("peek q3 = %v, %v; want one message with the published body", got, err)
 		}
 		if err := n.client.Purge(t.Context(), "q3"); err != nil {
 			t.Fatal(err)
@@ -149,7 +149,7 @@ func TestSmallFanOutsAndSmallBodiesAreCopied(t *testing.T) {
 		puts.watch(n)
 		publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: make([]byte, c.bytes)}}})
 		if got := puts.bodies.Load(); got != c.bodies {
-			t.Errorf("%d bytes for %d queues are put as %d shared bodies, want %d", c.bytes, c.queues, got, c.bodies)
+			t.Errorf("publishing %d bytes to %d queues stored %d shared bodies, want %d", c.bytes, c.queues, got, c.bodies)
 		}
 		n.close()
 	}
@@ -177,7 +177,7 @@ func TestOnlyStoredCopiesShareBodies(t *testing.T) {
 	var puts putCounter
 	puts.watch(n)
 	if got := publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: body}}}); got.Matched != 4 || got.Full != 1 {
-		t.Errorf("publish result = %+v", got)
+		t.Errorf("publish result = %+v, want 4 matched queues and 1 full queue", got)
 	}
 	if got := puts.bodies.Load(); got != 0 {
 		t.Errorf("%d bodies are shared by three stored queues", got)
@@ -220,11 +220,11 @@ func TestMovesPreserveSharedBodies(t *testing.T) {
 		mustStartMove(t, n, core.MoveOptions{Source: "dead", Destination: "other"})
 		time.Sleep(time.Second)
 		if got := segmentCounts(t, n); !slices.Equal(got, []uint64{4}) || puts.bodies.Load() != 1 {
-			t.Errorf("reference counts are %v to %d bodies, want 4 to one", got, puts.bodies.Load())
+			t.Errorf("reference counts are %v for %d bodies, want 4 references to one body", got, puts.bodies.Load())
 		}
 		got, _, err := n.client.Peek(t.Context(), "other", core.PeekPos{}, 1)
 		if err != nil || len(got) != 1 || got[0].AttributeCount() != 1 || !bytes.Equal(got[0].Body, body) {
-			t.Fatalf("peek other = %v, %v", got, err)
+			t.Fatalf("peek other = %v, %v; want one message with its body and attribute", got, err)
 		}
 		takeBody(t, n, "other", body, core.SettleRelease)
 		n.close()
@@ -250,7 +250,7 @@ func TestRetainedMessageOutlivesSharedBody(t *testing.T) {
 	shown := 0
 	err := n.client.Retained(t.Context(), "a/b", func(_ string, m *core.Stored) bool {
 		if shown++; !bytes.Equal(m.Body, body) {
-			t.Errorf("retained body = %.40q", m.Body)
+			t.Errorf("retained body = %.40q, want the published body", m.Body)
 		}
 		return true
 	})
@@ -281,7 +281,7 @@ func TestFIFOAndTransactionsShareBodies(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := segmentCounts(t, n); !slices.Equal(got, []uint64{10}) || puts.bodies.Load() != 2 {
-		t.Errorf("reference counts are %v to %d bodies, want 10 to two", got, puts.bodies.Load())
+		t.Errorf("reference counts are %v for %d bodies, want 10 references to two bodies", got, puts.bodies.Load())
 	}
 	takeBody(t, n, "a.fifo", first, core.SettleDelete)
 	n.close()
@@ -317,14 +317,14 @@ func TestCorruptBodyIsNotDelivered(t *testing.T) {
 		n.open()
 		got, err := n.client.Receive(t.Context(), "q0", core.ReceiveOptions{Max: 1, Visibility: time.Minute}, nil)
 		if len(got) != 0 || err != nil {
-			t.Errorf("%s: receive = %v, %v", name, got, err)
+			t.Errorf("%s: receive = %v, %v; want no messages", name, got, err)
 		}
 		shown, _, err := n.client.Peek(t.Context(), "q1", core.PeekPos{}, 1)
 		if len(shown) != 0 || err != nil {
-			t.Errorf("%s: peek = %v, %v", name, shown, err)
+			t.Errorf("%s: peek = %v, %v; want no messages", name, shown, err)
 		}
 		if st, err := n.client.Stats(t.Context(), "q0"); err != nil || st.Messages != 1 {
-			t.Errorf("%s: %+v, %v", name, st, err)
+			t.Errorf("%s: Stats = %+v, %v; want the corrupt message to stay in the queue", name, st, err)
 		}
 		n.close()
 	}
@@ -387,7 +387,7 @@ func TestEmptySegmentIsRemovedOnce(t *testing.T) {
 			}
 			got, err := n.client.Receive(t.Context(), "q3", core.ReceiveOptions{Max: 1, Visibility: time.Minute}, nil)
 			if err != nil || len(got) != 1 {
-				t.Fatalf("q3 delivered %v, %v", got, err)
+				t.Fatalf("q3 delivered %v, %v; want one message", got, err)
 			}
 			synctest.Wait()
 			late.hold()
@@ -423,7 +423,7 @@ func TestDeletingSpilledLeaseReleasesBody(t *testing.T) {
 	}
 	got, err := n.client.Receive(t.Context(), "q0", core.ReceiveOptions{Max: 10}, nil)
 	if err != nil || len(got) != len(msgs) {
-		t.Fatalf("q0 delivered %d messages, %v", len(got), err)
+		t.Fatalf("q0 delivered %d messages, %v; want all published messages", len(got), err)
 	}
 	n.close()
 	n.open()

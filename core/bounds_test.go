@@ -22,7 +22,7 @@ func TestConfigurationsAreBounded(t *testing.T) {
 			t.Errorf("configure with %d bytes: %v, want ErrInvalidConfig", core.MaxConfigBytes+1, err)
 		}
 		if q, err := n.client.Queue(t.Context(), "r"); err != nil || q.Config.Tags["t"] != "" {
-			t.Errorf("after a refusal the tag is %q, %v", q.Config.Tags["t"], err)
+			t.Errorf("after a rejected Configure, the tag is %q (error %v), want it unset", q.Config.Tags["t"], err)
 		}
 		cfg.Tags = map[string]string{"tt": ""}
 		if _, _, err := n.client.Declare(t.Context(), "s", cfg); !errors.Is(err, core.ErrInvalidConfig) {
@@ -71,7 +71,7 @@ func TestRecordsAreBounded(t *testing.T) {
 			}
 		}
 		if err := errors.Join(tx.PutRecord(long, large), tx.PutRecord("empty", nil)); err != nil {
-			t.Fatalf("records at the bounds: %v", err)
+			t.Fatalf("PutRecord within the size limits failed: %v", err)
 		}
 		for range core.MaxTxOps - 2 {
 			if err := tx.DropRecord("none"); err != nil {
@@ -85,10 +85,10 @@ func TestRecordsAreBounded(t *testing.T) {
 			t.Fatal(err)
 		}
 		if v, err := n.client.Record(t.Context(), long); err != nil || len(v) != len(large) {
-			t.Errorf("a record at the bounds: %d bytes, %v", len(v), err)
+			t.Errorf("reading the largest allowed record returned %d bytes, error %v; want the whole value", len(v), err)
 		}
 		if v, err := n.client.Record(t.Context(), "empty"); err != nil || v == nil || len(v) != 0 {
-			t.Errorf("an empty record: %v, %v", v, err)
+			t.Errorf("reading an empty record returned %v, %v; want an empty, non-nil value", v, err)
 		}
 	})
 }

@@ -40,7 +40,7 @@ func TestLargeMessagesReachManyQueues(t *testing.T) {
 	p := core.TopicPublish{Topic: "t", Messages: []core.Message{{Body: make([]byte, 1<<20)}}}
 	got, err := n.client.PublishTopic(ctx, p, nil)
 	if err != nil || got[0] != (core.TopicResult{Matched: stored + inMemory}) {
-		t.Errorf("published: %+v, %v", got, err)
+		t.Errorf("publish returned %+v, %v; want every queue to accept the message", got, err)
 	}
 	_, err = n.client.DeclareMemory("reader", core.QueueConfig{Kind: core.KindMemory, Overflow: core.OverflowClose}, owner, nil)
 	bind("reader", err)
@@ -55,7 +55,7 @@ func TestLargeMessagesReachManyQueues(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := tx.Commit(ctx); err != nil {
-		t.Errorf("published in a transaction: %v", err)
+		t.Errorf("commit of a transactional publish failed: %v", err)
 	}
 	if err := n.client.ReleaseOwner(owner, nil); err != nil {
 		t.Error(err)

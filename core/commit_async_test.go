@@ -68,7 +68,7 @@ func TestAsyncCommitAcknowledgesBeforeCommit(t *testing.T) {
 		}
 	}
 	if got, err := n.client.Receive(ctx, "q", core.ReceiveOptions{Max: 1}, nil); err != nil || len(got) > 0 {
-		t.Errorf("received %d before the commit, %v", len(got), err)
+		t.Errorf("received %d messages before the commit (error %v), want none", len(got), err)
 	}
 	leaseValid = false
 	if _, err := n.client.Publish(ctx, "q", msgs, nil); !errors.Is(err, core.ErrNotPrimary) {

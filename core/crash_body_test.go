@@ -63,7 +63,7 @@ func (l *ledger) bodyEdit(e *change.Edit) (err error) {
 	case change.EditPutBody:
 		b := l.segment(e.QID)
 		if b.bodies[e.Seq] != nil {
-			return errors.New("puts a body twice")
+			return errors.New("edit writes a shared body that already exists")
 		}
 		if last := slices.Max(append(slices.Collect(maps.Keys(l.segments)), 0)); last > e.QID {
 			return fmt.Errorf("writes a body to an old segment after segment %d was opened", last)
@@ -114,7 +114,7 @@ func (l *ledger) updateRefs(m *ledgerMessage, added bool) error {
 func (l *ledger) checkSegments() error {
 	for segment, b := range l.segments {
 		if !b.stored || b.count != b.refs {
-			return fmt.Errorf("segment %d counts %d references (stored %t), there are %d", segment, b.count, b.stored, b.refs)
+			return fmt.Errorf("segment %d has reference count %d (stored=%t), but %d records refer to it", segment, b.count, b.stored, b.refs)
 		}
 	}
 	return nil
@@ -204,12 +204,12 @@ func (b *history) checkShared(c *change.Change) error {
 			b.shared++
 		}
 		if sh.shared != want || len(sh.bodies) > 1 {
-			return fmt.Errorf("%v, of %d bytes, is put into %d queues, %d of them share %d bodies", id, sh.bytes, sh.queues, sh.shared, len(sh.bodies))
+			return fmt.Errorf("wrong body sharing for message %v (%d bytes): stored in %d queues, of which %d share %d bodies", id, sh.bytes, sh.queues, sh.shared, len(sh.bodies))
 		}
 	}
 	for at, n := range puts {
 		if n < minSharedCopies {
-			return fmt.Errorf("body %d is put for %d copies", at, n)
+			return fmt.Errorf("shared body %d was written for an unexpected number of copies: %d", at, n)
 		}
 	}
 	return nil
@@ -253,7 +253,7 @@ func sameSegments(found, want map[core.QID]*ledgerSegment) bool {
 func (w *crashDriver) checkReaped() {
 	w.tap.withLedgers(func(_, l *ledger) {
 		if len(l.segments) > 1 {
-			w.failf("%d segments are left where there are no messages", len(l.segments))
+			w.failf("%d body segments remain although all queues are empty", len(l.segments))
 		}
 		for segment, b := range l.segments {
 			if core.Seq(segment).Term() != w.tap.term {

@@ -186,7 +186,7 @@ func (w *crashDriver) note(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf("%s ", time.Now().Format("15:04:05.000"))+fmt.Sprintf(format, args...))
 }
 
-// open opens the node. Storage must equal base plus some prefix of later.
+// open opens the node. Storage must hold the base ledger plus zero or more of the later Changes, in order.
 func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change) error {
 	term := uint32(w.restarts) + 1
 	quiet := slog.New(errorLogHandler{w.report})
@@ -226,8 +226,8 @@ func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change)
 	return nil
 }
 
-// recovered finds the length n of the prefix of unacknowledged Changes that survived. idle counts the
-// following Changes that affect only the log position, whose survival cannot be determined.
+// recovered determines which unacknowledged Changes survived a crash: the first n did. The idle result counts
+// the Changes right after those that alter only the log position, so that their survival cannot be detected.
 func (w *crashDriver) recovered(base *ledger, later []*change.Change, boot core.Boot) (found *ledger, n, idle int) {
 	var first error
 	for ; ; n++ {
@@ -269,7 +269,7 @@ func (w *crashDriver) stop() {
 	}
 	w.ranged = w.ranged || w.tap.reaped
 	if n := w.db.Metrics().MisusedDeletes; n > 0 && !w.ranged {
-		w.failf("%d SINGLEDELs did not meet exactly one SET", n)
+		w.failf("%d SINGLEDELs did not match exactly one SET", n)
 	}
 	w.latency.withoutDelay(func() {
 		if err := w.db.Close(); err != nil {
@@ -390,7 +390,7 @@ func (y *driverQueue) keepDedup(b *history, l *ledger, qid core.QID) {
 	}
 }
 
-// afterOpen updates p's lease from the recovered state.
+// afterOpen updates the message's lease from the recovered state.
 func (p *sentMessage) afterOpen(l *ledger) {
 	ref, ok := p.where(l)
 	if !ok {
@@ -420,8 +420,8 @@ func (p *sentMessage) afterOpen(l *ledger) {
 	}
 }
 
-// launch starts run and calls finish on the driver's goroutine: before returning if awaited, otherwise from a
-// later collectTasks. Operations take effect in launch order.
+// launch calls run in the background, and then finish on the driver's goroutine. If awaited is set, launch
+// waits for both; otherwise a later collectTasks calls finish. Operations take effect in launch order.
 func (w *crashDriver) launch(awaited bool, run, finish func()) {
 	t := &task{done: make(chan struct{}), finish: finish}
 	go func() {

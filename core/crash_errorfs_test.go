@@ -31,7 +31,7 @@ const hangTimeout = 30 * time.Second
 type faultCase struct {
 	name     string
 	match    func(op errorfs.Op) bool
-	step     int // increment of n between runs
+	step     int // how far the failing operation's index advances between runs
 	minStops int // minimum number of runs that must stop the engine
 }
 
@@ -62,7 +62,7 @@ func TestFailedStorageStopsTheEngine(t *testing.T) {
 		cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=5m")
 		cmd.Env = append(os.Environ(), faultsVariable+"=1")
 		if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), "all faults done") {
-			t.Errorf("%v\n%s", err, out)
+			t.Errorf("fault-injection subprocess failed: %v\n%s", err, out)
 		}
 		return
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// history records the crash driver's operations, which must explain every edit the engine makes. The tap
-// reads it concurrently with the driver.
+// history records the crash driver's operations, which must explain every edit the engine makes. The
+// Committer wrapper (see tap) reads the history concurrently with the driver.
 type history struct {
 	mu           sync.Mutex
 	messages     map[core.MessageID]*sentMessage // indexed by every ID the message has had
@@ -41,7 +41,7 @@ type sentMessage struct {
 	minReceives uint32       // highest known receive count at that location
 	leases      []*heldLease // deliveries, oldest first
 	superseded  bool         // a delivery the driver did not see may have followed the newest one
-	sessionRun  int          // 1 + the restart count when a session received it at that location; 0 if never
+	sessionRun  int          // 1 + the restart count when a session received the message there; 0 if none did
 }
 
 // heldLease is the driver's record of one delivery.
@@ -89,14 +89,14 @@ func (b *history) add(at int64, ps ...*sentMessage) {
 	}
 }
 
-// toSession records that r was delivered to a session.
+// toSession records that the message was delivered to a session.
 func (b *history) toSession(r core.Ref) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.sessions[r] = true
 }
 
-// wasInSession reports whether r was ever delivered to a session.
+// wasInSession reports whether the message was ever delivered to a session.
 func (b *history) wasInSession(r core.Ref) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -115,7 +115,8 @@ func (b *history) mayEnd(queue string) {
 	b.endRequested[queue] = true
 }
 
-// justify checks that every message c stores was sent, and that every deletion has a valid reason.
+// justify checks that the Change stores only messages that were sent, and has a valid reason for each
+// deletion.
 func (b *history) justify(c *change.Change, before *ledger) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -176,14 +177,14 @@ func (b *history) justifyPut(c *change.Change, i int, before *ledger, moved map[
 	}
 	if from == nil {
 		if name := before.queue(e.QID).name; name != "" && name != p.queue {
-			return fmt.Errorf("sent to %s, stored in %s", p.queue, name)
+			return fmt.Errorf("message was sent to %s but stored in %s", p.queue, name)
 		}
 		return nil
 	}
 	source, target := before.queue(from.QID), before.queue(e.QID)
 	switch {
 	case target.name != "" && source.cfg.Redelivery.DeadLetterQueue != target.name:
-		return fmt.Errorf("moved from %s to %s, its dead-letter queue is %q", source.name, target.name, source.cfg.Redelivery.DeadLetterQueue)
+		return fmt.Errorf("message moved from %s to %s, but the source's dead-letter queue is %q", source.name, target.name, source.cfg.Redelivery.DeadLetterQueue)
 	case !sameMessage(source.bodies[from.Ref].whole, e.Value):
 		return errors.New("dead-lettering changed the message")
 	case s.DeadLetter.Source != source.name || s.DeadLetter.Reason == core.DeadLetterNone || s.DeadLetter.FirstAt == 0:
@@ -275,7 +276,7 @@ func (p *sentMessage) sameAs(s *core.Stored) error {
 	return nil
 }
 
-// newest returns the last delivery of p, nil if there is none.
+// newest returns the message's last delivery, or nil if there is none.
 func (p *sentMessage) newest() *heldLease {
 	if len(p.leases) == 0 {
 		return nil

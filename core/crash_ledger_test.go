@@ -155,7 +155,7 @@ func (l *ledger) edit(e *change.Edit, term uint32) error {
 
 func (l *ledger) putMessage(s *ledgerQueue, e *change.Edit) error {
 	if s.bodies[e.Ref] != nil {
-		return errors.New("puts a message twice")
+		return errors.New("edit writes a message that already exists")
 	}
 	whole, err := l.whole(e.Value)
 	if err != nil {
@@ -186,10 +186,10 @@ func (s *ledgerQueue) putState(e *change.Edit, term uint32) error {
 		old.term = term
 	}
 	if e.State.Receives < old.Receives {
-		return fmt.Errorf("receives fall from %d to %d", old.Receives, e.State.Receives)
+		return fmt.Errorf("receive count decreased from %d to %d", old.Receives, e.State.Receives)
 	}
 	if e.State.Receives > old.Receives+1 && ok {
-		return fmt.Errorf("receives jump from %d to %d", old.Receives, e.State.Receives)
+		return fmt.Errorf("receive count jumped from %d to %d", old.Receives, e.State.Receives)
 	}
 	s.states[e.Ref] = ledgerDelivery{MessageState: e.State, sets: old.sets + 1, term: old.term}
 	return nil
@@ -219,7 +219,7 @@ func (l *ledger) catalogEdit(s *ledgerQueue, e *change.Edit) (err error) {
 		delete(l.reaps, e.QID)
 	case change.EditReapQueue:
 		if s.record != nil {
-			return errors.New("reaps a live queue")
+			return errors.New("edit removes the data of a queue that still exists")
 		}
 		for r, m := range s.bodies {
 			if m.shares {
@@ -316,7 +316,7 @@ func (s *ledgerQueue) checkCounts(st *core.QueueState) error {
 		}
 	}
 	if st.Messages != want.Messages || st.Bytes != want.Bytes || st.Received != want.Received || st.Delayed != want.Delayed || st.Shared != want.Shared {
-		return fmt.Errorf("state says messages=%d bytes=%d received=%d delayed=%d shared=%d, a recount %d, %d, %d, %d, %d",
+		return fmt.Errorf("queue state has messages=%d bytes=%d received=%d delayed=%d shared=%d, but a recount gives %d, %d, %d, %d, %d",
 			st.Messages, st.Bytes, st.Received, st.Delayed, st.Shared, want.Messages, want.Bytes, want.Received, want.Delayed, want.Shared)
 	}
 	if oldest != 0 && (st.OldestAt == 0 || st.OldestAt > oldest) || oldest == 0 && st.OldestAt != 0 {
@@ -330,7 +330,7 @@ func (s *ledgerQueue) checkCursors(st *core.QueueState) error {
 	for r := range s.bodies {
 		if _, ok := s.states[r]; ok {
 			if r.Place.Kind == core.PlaceTail && r.Seq < st.OldState {
-				return fmt.Errorf("delivery record of %v is below the hint %d", r, st.OldState)
+				return fmt.Errorf("delivery record of %v is below the stored lower bound OldState=%d", r, st.OldState)
 			}
 			continue
 		}
@@ -372,7 +372,7 @@ func (s *ledgerQueue) checkLanes() error {
 			return err
 		}
 		if n != counts[p] {
-			return fmt.Errorf("lane %v counts %d messages, it has %d", p, n, counts[p])
+			return fmt.Errorf("lane %v has a stored count of %d, but holds %d messages", p, n, counts[p])
 		}
 	}
 	for p := range counts {
@@ -383,7 +383,7 @@ func (s *ledgerQueue) checkLanes() error {
 	return nil
 }
 
-// leaving reports whether the next receive would drop or dead-letter r.
+// leaving reports whether the next receive would drop or dead-letter the message.
 func (s *ledgerQueue) leaving(r core.Ref, now int64) bool {
 	m, p := s.bodies[r], &s.cfg.Redelivery
 	keep := s.cfg.Retention.Milliseconds()

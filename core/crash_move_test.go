@@ -150,7 +150,7 @@ func (m *sourceMoves) checkCount(before *ledger) error {
 		}
 	}
 	if counted != m.moved {
-		return fmt.Errorf("%d messages are moved, and the tasks %+v count %d", m.moved, m.tasks, counted)
+		return fmt.Errorf("the Change moves %d messages, but the progress of tasks %+v accounts for %d", m.moved, m.tasks, counted)
 	}
 	return nil
 }
@@ -167,7 +167,7 @@ func (b *history) justifyMoved(p *sentMessage, s *core.Stored, e, from *change.E
 	case m == nil:
 		return fmt.Errorf("moved from %s without a task", source.name)
 	case target.name != "" && !m.goesTo(target.name, was.DeadLetter.Source):
-		return fmt.Errorf("moved to %s, it came from %q, the tasks are %+v", target.name, was.DeadLetter.Source, m.tasks)
+		return fmt.Errorf("message moved to %s with dead-letter source %q, which matches none of the tasks %+v", target.name, was.DeadLetter.Source, m.tasks)
 	case s.DeadLetter != core.DeadLetter{} || s.PriorReceives != 0 || s.EnqueuedAt < was.EnqueuedAt || s.ExpiresAt != was.ExpiresAt:
 		return fmt.Errorf("moved message has wrong metadata: %+v, was %+v", s, was)
 	}
@@ -177,7 +177,7 @@ func (b *history) justifyMoved(p *sentMessage, s *core.Stored, e, from *change.E
 	return nil
 }
 
-// byBody returns the sent message whose ID starts the body of s, or nil. The caller holds b.mu.
+// byBody returns the sent message whose ID is the prefix of the stored body, or nil. The caller holds b.mu.
 func (b *history) byBody(s *core.Stored) *sentMessage {
 	const idText = 36
 	if len(s.Body) < idText {
@@ -190,7 +190,7 @@ func (b *history) byBody(s *core.Stored) *sentMessage {
 	return b.messages[core.MessageID(raw)]
 }
 
-// where returns the location of p in l, under any of its IDs.
+// where returns the message's location in the ledger, trying every ID that the message has had.
 func (p *sentMessage) where(l *ledger) (core.Ref, bool) {
 	for _, id := range append([]core.MessageID{p.msg.ID}, p.ids...) {
 		if ref, ok := l.where[id]; ok {

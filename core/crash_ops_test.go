@@ -101,7 +101,7 @@ func (w *crashDriver) newMessage(y *driverQueue) *sentMessage {
 		case n < 4:
 			m.DedupID = id.String()
 		case n < 7 && y.lastID != "":
-			m.DedupID = y.lastID // most likely not durable yet
+			m.DedupID = y.lastID // duplicate the previous send, which is probably not durable yet
 		}
 		y.lastID = m.DedupID
 	}
@@ -197,7 +197,7 @@ func (w *crashDriver) sentOne(y *driverQueue, p *sentMessage, pub *core.Publishe
 		return isDurable(durable, head, first.id)
 	}
 	if key != "" && first != nil {
-		return fmt.Errorf("it was stored, and is a duplicate of %v, sent %d ms before", first.id, at-first.at)
+		return fmt.Errorf("message was stored although it duplicates %v, sent %d ms earlier", first.id, at-first.at)
 	}
 	if key != "" {
 		y.dedup = append(y.dedup, dedupSend{key: key, id: p.msg.ID, at: at})
@@ -216,7 +216,7 @@ func isDurable(durable, head *ledger, id core.MessageID) error {
 	_, stored := durable.where[id]
 	ref, submitted := head.where[id]
 	if submitted && !stored {
-		return fmt.Errorf("it was acknowledged before %v was durable", ref)
+		return fmt.Errorf("send was acknowledged before %v was durable", ref)
 	}
 	return nil
 }
@@ -307,9 +307,9 @@ func (w *crashDriver) received(r *received, d *core.Delivery) error {
 	case r.o.Selector != nil && !selectsPriority(r.o.Selector, d.Priority):
 		return fmt.Errorf("priority %d is not selected by %q", d.Priority, r.o.Selector.Text())
 	case d.ExpiresAt != 0 && d.ExpiresAt <= r.launched:
-		return fmt.Errorf("it expired at %d, now it is %d", d.ExpiresAt, r.launched)
+		return fmt.Errorf("message expired at %d but was delivered at %d", d.ExpiresAt, r.launched)
 	case ref.Place.Kind == core.PlaceDelayed && int64(ref.Place.N) > w.engine.Now():
-		return fmt.Errorf("it is not due before %d", ref.Place.N)
+		return fmt.Errorf("message was delivered before its due time %d", ref.Place.N)
 	case d.State.Receives > 1 && !d.Redelivered:
 		return fmt.Errorf("receive %d is not flagged as redelivered", d.State.Receives)
 	}
@@ -320,7 +320,7 @@ func (w *crashDriver) received(r *received, d *core.Delivery) error {
 		return errors.New("delivered to a session before the crash, but not flagged as redelivered")
 	}
 	if d.State.Receives <= p.minReceives && !r.racy {
-		return fmt.Errorf("receive %d after receive %d", d.State.Receives, p.minReceives)
+		return fmt.Errorf("delivered with receive count %d after an earlier delivery with count %d", d.State.Receives, p.minReceives)
 	}
 	if err := w.checkLease(r, p, d); err != nil {
 		return err
@@ -377,11 +377,11 @@ func (w *crashDriver) checkLease(r *received, p *sentMessage, d *core.Delivery) 
 			continue
 		}
 		if other == p && h.receipt.Ref == ref && d.State.Receives > h.receipt.Receives {
-			return fmt.Errorf("a live session holds it since receive %d", h.receipt.Receives)
+			return fmt.Errorf("delivered although a live session has held the message since receive %d", h.receipt.Receives)
 		}
 		if cfg.Kind == core.KindFIFO && other.msg.Group == p.msg.Group && h.receipt.Ref.QID == ref.QID &&
 			h.batch != r && h.receipt.Ref.Seq < ref.Seq && !r.racy {
-			return fmt.Errorf("a live session holds %v of its group", h.receipt.Ref)
+			return fmt.Errorf("delivered although a live session holds message %v of the same group", h.receipt.Ref)
 		}
 	}
 	return nil
@@ -424,7 +424,7 @@ func (w *crashDriver) endQueue(y *driverQueue, purge, awaited bool) {
 			return
 		}
 		if err != nil {
-			w.failf("end %s: %w", y.name, err)
+			w.failf("purge or delete %s: %w", y.name, err)
 		}
 		w.ended(y, purge)
 	})

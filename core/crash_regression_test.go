@@ -74,7 +74,7 @@ func TestRedeliveredFlagSurvivesCleanRestart(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		publish(t, n, text("a"))
 		if ds := take(t, n, core.ReceiveOptions{Max: 1, Owner: n.client.NewOwner()}); len(ds) != 1 || ds[0].Redelivered {
-			t.Fatalf("got %+v", ds)
+			t.Fatalf("received %+v, want one message that is not flagged as redelivered", ds)
 		}
 		n.crash()
 		n.close()
@@ -85,7 +85,8 @@ func TestRedeliveredFlagSurvivesCleanRestart(t *testing.T) {
 	})
 }
 
-// A second session delivery must wait until the watermark raised by the first is durable.
+// A second session delivery must wait until the first delivery's update of the queue's watermark is durable.
+// After a crash, messages below the watermark are flagged as redelivered.
 func TestSessionsWaitForPendingWatermark(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		publish(t, n, text("a"), text("b"))
@@ -114,7 +115,8 @@ func TestSessionsWaitForPendingWatermark(t *testing.T) {
 	})
 }
 
-// The reaper finds messages through lane records, so a lane created in the same Change as a purge needs one.
+// The reaper finds messages through lane records, so a lane record must be written even for a lane that is
+// created in the same Change as a purge.
 func TestPurgeReapsLaneCreatedInSameChange(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		var mu sync.Mutex
@@ -173,8 +175,8 @@ func (s slowPages) Delayed(q core.QID, due uint64, seq core.Seq, dueEnd uint64, 
 	return err
 }
 
-// A message that becomes due during a page read must be delivered, although the page lacks it and the queue's
-// timer has already fired for a lease.
+// A message that becomes due while a page is being read from storage must still be delivered. The page does
+// not contain the message, and the queue's timer has already fired for a lease.
 func TestMessageDueDuringPageReadIsDelivered(t *testing.T) {
 	slow := &node{tune: func(o *core.Options) { o.Store = slowPages{o.Store, 50 * time.Millisecond} }}
 	onNode(t, slow, func(t *testing.T, n *node) {
@@ -225,8 +227,8 @@ func TestSelectorFindsMessageDueDuringPageRead(t *testing.T) {
 	})
 }
 
-// After a crash, messages that follow an unrecorded lease have delivery records but are beyond the cursor.
-// Spilling their leases would make them look undelivered.
+// After a crash, messages that follow a lease without a delivery record can have their own records and still
+// be beyond the cursor. Evicting their leases from memory would make them look undelivered.
 func TestReturnedBeyondTheCursorKeepsItsCount(t *testing.T) {
 	few := &node{opened: func(e *core.Engine) { core.SetMaxReturned(e, 1) }}
 	onNode(t, few, func(t *testing.T, n *node) {
@@ -234,7 +236,7 @@ func TestReturnedBeyondTheCursorKeepsItsCount(t *testing.T) {
 		take(t, n, core.ReceiveOptions{Max: 1, Owner: n.client.NewOwner()})
 		ds := take(t, n, core.ReceiveOptions{Max: 3, Visibility: time.Second})
 		if len(ds) != 3 {
-			t.Fatalf("got %+v", ds)
+			t.Fatalf("received %+v, want 3 messages", ds)
 		}
 		for _, d := range ds { // extending writes the delivery record immediately
 			extend := core.Settlement{Receipt: d.Receipt, Action: core.SettleExtend, Delay: time.Second}
@@ -252,7 +254,7 @@ func TestReturnedBeyondTheCursorKeepsItsCount(t *testing.T) {
 			for _, d := range take(t, n, core.ReceiveOptions{Max: 10, Visibility: time.Minute}) {
 				body := string(d.Body)
 				if d.State.Receives != want[body] {
-					t.Errorf("%s: receive %d, want %d", body, d.State.Receives, want[body])
+					t.Errorf("%s: receive count = %d, want %d", body, d.State.Receives, want[body])
 				}
 				delete(want, body)
 			}

@@ -17,11 +17,11 @@ type settling struct {
 	action core.SettleAction
 	delay  time.Duration
 	newest bool // the message has not been redelivered
-	alive  bool // newest is set and the lease has not ended
+	alive  bool // this is the latest delivery, and its lease has not ended
 	toDead bool // the dead-letter queue exists
 }
 
-// choose picks up to n deliveries from y: mostly active leases, and a few ended ones.
+// choose picks up to n deliveries from the queue. Most have active leases, and a few have ended.
 func (w *crashDriver) choose(y *driverQueue, n int) []*heldLease {
 	var live, old []*heldLease
 	for _, p := range w.history.order {
@@ -50,7 +50,7 @@ func (w *crashDriver) choose(y *driverQueue, n int) []*heldLease {
 	return out
 }
 
-// settlement picks a random settlement for h.
+// settlement picks a random settlement for the lease.
 func (w *crashDriver) settlement(y *driverQueue, h *heldLease, actions ...core.SettleAction) (*settling, core.Settlement) {
 	s := &settling{h: h, action: pick(w.rng, actions...)}
 	if h.owner != nil && s.action == core.SettleExtend {
@@ -250,7 +250,7 @@ func (w *crashDriver) transacted(ps []*sentMessage, queues []*driverQueue, out [
 			p.lost = true
 		}
 	case len(out) != len(ps):
-		w.failf("transaction: %d results to %d sends", len(out), len(ps))
+		w.failf("transaction returned %d results for %d sends", len(out), len(ps))
 	default:
 		for i, p := range ps {
 			w.sent(queues[i], ps[i:i+1], out[i:i+1], nil, at)

@@ -182,7 +182,8 @@ func (p pages) Delayed(q core.QID, due uint64, seq core.Seq, dueEnd uint64, visi
 	return err
 }
 
-// slowFS delays fsyncs of logs and tables, half before and half after the data becomes durable.
+// slowFS slows down fsyncs of WAL files and tables. Half of the delay comes before the fsync and half after
+// it.
 type slowFS struct {
 	vfs.FS
 	delay func() time.Duration
@@ -292,7 +293,7 @@ func (s errorLogHandler) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// difference returns the first difference between db and l.
+// difference returns an error that describes the first difference between the database and the ledger.
 func (l *ledger) difference(db *storage.DB) error {
 	found, err := readLedger(db, l)
 	if err != nil {

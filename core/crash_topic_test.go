@@ -324,7 +324,7 @@ func decodeBinding(name string, v []byte) *storedBinding {
 	return &storedBinding{Binding: b, id: id}
 }
 
-// selects reports whether the binding accepts p.
+// selects reports whether the binding accepts the published message.
 func (b *storedBinding) selects(p *topicMessage, unreliable bool) bool {
 	sel, err := selector.Parse(b.Options.Selector)
 	return err == nil && match.Matches(b.Filter, p.topic) && (sel == nil || selectsPriority(sel, p.msg.Priority)) &&
@@ -369,7 +369,7 @@ func (b *history) justifyLoss(m *ledgerMessage, c *change.Change, i int, s *ledg
 }
 
 // checkFanOuts checks that one Change stores each publish in exactly the bound queues, along with its
-// retained message. c is the nth Change of its term, and before is the ledger without it.
+// retained message. The Change is the nth of its term and has not yet been applied to the given ledger.
 func (b *history) checkFanOuts(c *change.Change, before *ledger, n int, term uint32) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()

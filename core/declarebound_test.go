@@ -62,7 +62,7 @@ func TestDeclareBound(t *testing.T) {
 	cfg := core.DefaultQueueConfig(core.KindStandard)
 	b := core.Binding{Filter: "a/+", Options: core.BindingOptions{Data: []byte("x")}}
 	if _, created, err := c.DeclareBound(t.Context(), "q", cfg, b); !created || err != nil {
-		t.Fatalf("created %v, error %v", created, err)
+		t.Fatalf("DeclareBound returned created=%v, error %v; want a new queue", created, err)
 	}
 	want := [][]change.EditKind{{change.EditPutQueue, change.EditPutRecord}}
 	if !slices.EqualFunc(tap.seen, want, slices.Equal) {
@@ -70,22 +70,22 @@ func TestDeclareBound(t *testing.T) {
 	}
 	b.Filter = "b"
 	if _, created, err := c.DeclareBound(t.Context(), "q", cfg, b); created || err != nil {
-		t.Errorf("again: created %v, error %v", created, err)
+		t.Errorf("second DeclareBound returned created=%v, error %v; want the existing queue", created, err)
 	}
 	if _, _, err := c.DeclareBound(t.Context(), "r", cfg, core.Binding{Filter: "a/#/b"}); err != core.ErrInvalidTopic {
-		t.Errorf("a bad filter: %v", err)
+		t.Errorf("DeclareBound with an invalid filter returned %v, want ErrInvalidTopic", err)
 	}
 	if _, err := c.Queue(t.Context(), "r"); err != core.ErrNoQueue {
-		t.Errorf("a queue with a bad filter: %v", err)
+		t.Errorf("Queue after a failed DeclareBound returned %v, want ErrNoQueue", err)
 	}
 	for range 2 {
 		got, err := c.Bindings(t.Context(), "q", "", 10)
 		if err != nil || len(got) != 1 || got[0].Filter != "a/+" || string(got[0].Options.Data) != "x" {
-			t.Errorf("bindings %+v, error %v", got, err)
+			t.Errorf("Bindings = %+v, %v; want one binding for a/+ with data x", got, err)
 		}
 		out, err := c.PublishTopic(t.Context(), core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: []byte("m")}}}, nil)
 		if err != nil || out[0].Matched != 1 {
-			t.Errorf("published to %+v, error %v", out, err)
+			t.Errorf("publish returned %+v, %v; want one matched queue", out, err)
 		}
 		end()
 		c, _, end = open()

@@ -72,10 +72,10 @@ func TestDelayedCountDoesNotBlockQueue(t *testing.T) {
 		synctest.Wait() // wait for the sends made during trimming
 		st, err := n.client.Stats(t.Context(), "d")
 		if want := int64(lanes*young + young); err != nil || st.Delayed != want || sent.Load() < young {
-			t.Errorf("%d are delayed, %v; want %d, %d of them sent meanwhile", st.Delayed, err, want, young)
+			t.Errorf("delayed count = %d (error %v), want %d, including %d messages sent during the count", st.Delayed, err, want, young)
 		}
 		if limit := int64(lanes * 300); store.records.Load() > limit {
-			t.Errorf("%d records were read, over %d", store.records.Load(), limit)
+			t.Errorf("read %d records, want at most %d", store.records.Load(), limit)
 		}
 	})
 }

@@ -8,7 +8,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// During a drain, a message released by one session is not delivered to another, which is also about to end.
+// While the engine drains for shutdown, a message released by one session is not delivered to another
+// session, because that session is about to end too.
 func TestDrainStopsSessionDeliveries(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
 	n.open()

@@ -272,7 +272,8 @@ func TestObserverFailuresAreIsolated(t *testing.T) {
 			synctest.Wait()
 		}
 		requireOK(t, n.engine.Close())
-		// Five queues were created. The stuck observer holds one event and a full backlog.
+		// The total includes five queue-created events. The blocked observer holds one event and a full
+		// buffer of 16384; the remaining events are dropped.
 		if got, want := n.engine.HookStats(), (core.HookStats{ObserverPanics: 17005, DroppedEvents: 17005 - 1 - 16384}); got != want {
 			t.Errorf("stats = %+v, want %+v", got, want)
 		}

@@ -137,7 +137,7 @@ func TestWaitingWorkersShareMessages(t *testing.T) {
 						synctest.Wait()
 					}
 					if got := c.counts(""); !slices.Equal(got, []int{10, 10, 10, 10}) {
-						t.Errorf("messages per worker = %v", got)
+						t.Errorf("messages per worker = %v, want 10 each", got)
 					}
 				})
 			})
@@ -150,7 +150,7 @@ func TestWaitingWorkersSharePriorityQueue(t *testing.T) {
 	withWorkers(t, core.KindPriority, []string{"watch", "watch", "watch", "watch"}, func(t *testing.T, c *workerPool) {
 		publish(t, c.n, colored(40, "red")...)
 		if got := c.counts(""); !slices.Equal(got, []int{10, 10, 10, 10}) {
-			t.Errorf("messages per worker = %v", got)
+			t.Errorf("messages per worker = %v, want 10 each", got)
 		}
 	})
 }
@@ -164,7 +164,7 @@ func TestWaitingWorkersShareGroups(t *testing.T) {
 		}
 		publish(t, c.n, msgs...)
 		if got := c.counts(""); !slices.Equal(got, []int{10, 10, 10, 10}) {
-			t.Errorf("messages per worker = %v", got)
+			t.Errorf("messages per worker = %v, want 10 each", got)
 		}
 	})
 }
@@ -183,7 +183,7 @@ func TestSelectorSharesMatchesWithPlainReceivers(t *testing.T) {
 						synctest.Wait()
 					}
 					if red, blue := c.counts("red"), c.counts("blue"); !slices.Equal(red, []int{20, 20}) || !slices.Equal(blue, []int{0, 40}) {
-						t.Errorf("red: %v, blue: %v", red, blue)
+						t.Errorf("messages per worker: red %v, blue %v; want [20 20] and [0 40]", red, blue)
 					}
 				})
 			})
@@ -202,7 +202,7 @@ func TestSelectorSharesFIFOGroupWithPlainReceivers(t *testing.T) {
 			synctest.Wait()
 		}
 		if got := c.counts(""); !slices.Equal(got, []int{20, 20, 20}) {
-			t.Errorf("messages per worker = %v", got)
+			t.Errorf("messages per worker = %v, want 20 each", got)
 		}
 	})
 }
@@ -246,7 +246,7 @@ func TestWorkerWakeupsAreNotLost(t *testing.T) {
 				senders.Wait()
 				synctest.Wait()
 				if st, err := c.n.client.Stats(t.Context(), "q"); err != nil || st.Messages != 0 || st.Waiters != len(workers) {
-					t.Errorf("%+v, %v", st, err)
+					t.Errorf("Stats = %+v, %v; want no messages and every worker waiting", st, err)
 				}
 			})
 		})

@@ -266,7 +266,7 @@ func (r *modelRun) sent(q *mQueue, msgs []core.Message, fresh []bool, out []core
 	for i := range msgs {
 		m, p := &msgs[i], out[i]
 		if p.Duplicate == fresh[i] {
-			r.failf("%s sent to %s: duplicate %v", m.Body, q.name, p.Duplicate)
+			r.failf("send of %s to %s returned Duplicate=%v, want the opposite", m.Body, q.name, p.Duplicate)
 		}
 		if p.Duplicate {
 			if d := q.dedup[dedupKeyOf(q, m)]; p.ID != d.id || p.Seq != d.seq {
@@ -423,7 +423,7 @@ func (r *modelRun) endWait(w *mWaiter, alone bool) {
 	case w.err == core.ErrNoQueue && !w.q.exists:
 		return
 	default:
-		r.failf("a wait on %s ended with %v", w.q.name, w.err)
+		r.failf("a waiting receive on %s returned unexpected error %v", w.q.name, w.err)
 	}
 	if w.q.exists {
 		r.received(w.q, &w.o, w.owner, w.got, w.at, alone && r.passing && len(w.got) > 0, false)

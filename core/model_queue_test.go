@@ -134,7 +134,8 @@ func (m *mMessage) expired(now int64) bool {
 	return m.expires != 0 && m.expires <= now || keep > 0 && m.sentAt+keep <= now
 }
 
-// mayBeReady and mustBeReady differ for leaseTickMS after a lease's deadline.
+// mayBeReady reports whether the message could be ready. It differs from mustBeReady only during the
+// leaseTickMS after a lease's deadline, when the engine may not have expired the lease yet.
 func (m *mMessage) mayBeReady(now int64) bool  { return m.isReady(now, 0) }
 func (m *mMessage) mustBeReady(now int64) bool { return m.isReady(now, leaseTickMS) }
 
@@ -174,8 +175,8 @@ func (r *modelRun) dlqOf(q *mQueue) *mQueue {
 	return nil
 }
 
-// blocked reports whether an earlier message blocks m's FIFO group. It ignores the messages in delivered,
-// which belong to the same receive.
+// blocked reports whether an earlier message blocks this message's FIFO group. Messages already delivered by
+// the same receive do not count.
 func (m *mMessage) blocked(delivered []*mMessage, now int64) bool {
 	if !m.q.fifo() {
 		return false
@@ -201,7 +202,7 @@ func (q *mQueue) overflows() bool {
 	return c.MaxMessages > 0 && int64(len(q.msgs)) > c.MaxMessages || c.MaxBytes > 0 && size > c.MaxBytes
 }
 
-// deliverable returns the messages that must be available at now.
+// deliverable returns the messages that must be available at the given time.
 func (r *modelRun) deliverable(q *mQueue, sel *mSelector, now int64) []*mMessage {
 	var out []*mMessage
 	if q.overflows() {

@@ -11,12 +11,12 @@ import (
 // receives make the order unknown. alone means that no other operation ran at the same time.
 func (r *modelRun) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, got []core.Delivery, now int64, inOrder, alone bool) {
 	if len(got) > o.Max {
-		r.failf("receive of %d from %s delivered %d messages", o.Max, q.name, len(got))
+		r.failf("receive with Max=%d from %s delivered %d messages", o.Max, q.name, len(got))
 	}
 	sel := selectorOf(o)
 	due := r.deliverable(q, sel, now)
-	// A receive may return a partial batch when it needs another page, as for due messages, or after returned
-	// messages, which go first and may have expired.
+	// A receive may return a partial batch in two cases: it needs another page from storage, as for due
+	// messages, or it starts with messages that were returned to the queue, which may have expired.
 	whole := alone && sel == nil && !q.cold && !r.p.paged && !slices.ContainsFunc(q.msgs, func(m *mMessage) bool {
 		return m.mayBeReady(now) && (m.due != 0 || m.received)
 	})
@@ -39,7 +39,7 @@ func (r *modelRun) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, go
 		case r.exhausted(m, now):
 			r.failf("%s delivered %s, which has failed %d times", q.name, m.body, m.state.Failures)
 		case m.blocked(delivered, now):
-			r.failf("%s delivered %s before another of its group", q.name, m.body)
+			r.failf("%s delivered %s although an earlier message blocks its group", q.name, m.body)
 		}
 		if inOrder {
 			r.checkOrder(q, sel, m, delivered, now)
@@ -189,7 +189,7 @@ func (r *modelRun) checkRank(q *mQueue, sel *mSelector, m *mMessage, ready, deli
 func (r *modelRun) sameContent(m *mMessage, s *core.Stored) {
 	switch {
 	case string(s.Body) != m.body || s.ID != m.id:
-		r.failf("message %s of id %v: body %q, id %v", m.body, m.id, s.Body, s.ID)
+		r.failf("message %s with ID %v was stored with body %q and ID %v", m.body, m.id, s.Body, s.ID)
 	case string(s.Group) != m.group || string(s.DedupID) != m.dedupID || s.Priority != m.priority:
 		r.failf("message %s: group %q id %q priority %d, want %q %q %d", m.body, s.Group, s.DedupID, s.Priority, m.group, m.dedupID, m.priority)
 	case s.EnqueuedAt != m.sentAt || s.ExpiresAt != m.expires:
@@ -241,7 +241,7 @@ func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *m
 		if hop := r.dlqOf(m.q); hop != to {
 			// The message may have expired in an intermediate dead-letter queue.
 			if m.seq == 0 || hop == nil || r.dlqOf(hop) != to || !r.exhausted(m, r.verifiedAt) {
-				r.failf("%s has %s of queue %s: %+v, was %+v of %+v; verified at %d, now is %d", to.name, m.body, m.q.name, s.DeadLetter, m, m.q, r.verifiedAt, now)
+				r.failf("%s unexpectedly holds %s from queue %s: metadata %+v, model message %+v in %+v; verified at %d, now is %d", to.name, m.body, m.q.name, s.DeadLetter, m, m.q, r.verifiedAt, now)
 			}
 			r.deadLetter(m, hop, core.DeadLetterMaxReceives, now)
 			if hop.fifo() {

@@ -87,7 +87,7 @@ func (r *modelRun) opSettle(t *rapid.T) {
 		}
 		want := r.settleResult(x, s, now)
 		if errs[i] != want {
-			r.failf("settle %d of %s by %d of %d: error %v, want %v; message %+v", s.Action, q.name, i, len(batch), errs[i], want, x.m)
+			r.failf("settle action %d on %s (entry %d of %d): error %v, want %v; message %+v", s.Action, q.name, i, len(batch), errs[i], want, x.m)
 		}
 		if want == nil && x.m != nil {
 			r.settled(x, s, now)
@@ -95,8 +95,8 @@ func (r *modelRun) opSettle(t *rapid.T) {
 	}
 }
 
-// newest reports whether the receipt is from the latest delivery. A higher receive count means that its
-// delivery record was lost.
+// newest reports whether the receipt is from the latest delivery. The receipt's receive count can exceed the
+// message's if the delivery record was lost.
 func (m *mMessage) newest(receipt core.Receipt) bool {
 	return receipt.Receives > m.state.Receives || receipt.Receives == m.state.Receives && receipt.Nonce == m.state.Nonce
 }
@@ -168,7 +168,7 @@ func (r *modelRun) settled(x mReceipt, s *core.Settlement, now int64) {
 	}
 }
 
-// requeue ends m's lease and makes it visible at until.
+// requeue ends the message's lease and makes the message visible at the given time.
 func (m *mMessage) requeue(until int64) {
 	m.owner, m.status, m.until = nil, mReady, until
 	m.state.VisibleAt = until

@@ -62,7 +62,7 @@ type profile struct {
 	maxReturned int
 }
 
-// setRapid sets a flag of rapid for this test, unless the command line does.
+// setRapid sets a flag of the rapid package for this test, unless the flag was given on the command line.
 func setRapid(t *testing.T, name string, value int) {
 	set := false
 	flag.Visit(func(f *flag.Flag) { set = set || f.Name == name })

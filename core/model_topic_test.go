@@ -190,7 +190,7 @@ func (r *modelRun) checkTopics() {
 		for _, b := range got {
 			sel, ok := q.bound[b.Filter]
 			if text := b.Options.Selector; !ok || sel == nil && text != "" || sel != nil && sel.text != text {
-				r.failf("bindings of %s: %+v", q.name, b)
+				r.failf("queue %s has binding %+v, which differs from the model", q.name, b)
 			}
 		}
 	}

@@ -72,13 +72,14 @@ func (r *modelRun) missing(m *mMessage, now int64) {
 			}
 		}
 	default:
-		r.failf("%s is gone, now is %d: %v", m.body, now, q)
+		r.failf("message %s disappeared without a reason at time %d: %v", m.body, now, q)
 	}
 	r.forgetReceipts(m)
 	r.remove(m)
 }
 
-// mayBeDroppedFrom reports whether d may already have dropped m, which moved there after the last verify.
+// mayBeDroppedFrom reports whether the dead-letter queue may already have dropped a message that moved there
+// after the last verification.
 func (r *modelRun) mayBeDroppedFrom(d *mQueue, m *mMessage, now int64) bool {
 	keep := d.cfg().Retention.Milliseconds()
 	return d.cfg().Overflow == core.OverflowDropOldest || m.expires != 0 && m.expires <= now || keep > 0 && (m.sentAt+keep <= now && !d.fifo() || r.verifiedAt+keep <= now)
@@ -98,7 +99,7 @@ func (r *modelRun) sameState(m *mMessage, p *core.Peeked, now int64) {
 	}
 	held := m.status == mLeased && !m.mayBeReady(now)
 	if p.InFlight != !m.mayBeReady(now) {
-		r.failf("%s shows in flight %v: %+v, now is %d", m.body, p.InFlight, m, now)
+		r.failf("peek of %s reports InFlight=%v, which contradicts the model %+v at time %d", m.body, p.InFlight, m, now)
 	}
 	if !held || m.owner != nil {
 		got.VisibleAt, want.VisibleAt = 0, 0
@@ -107,7 +108,7 @@ func (r *modelRun) sameState(m *mMessage, p *core.Peeked, now int64) {
 		got.Flags, want.Flags = 0, 0
 	}
 	if got != want {
-		r.failf("%s shows %+v, want %+v", m.body, got, want)
+		r.failf("peek of %s reports state %+v, want %+v", m.body, got, want)
 	}
 }
 
@@ -171,7 +172,7 @@ func (r *modelRun) recount() {
 	for _, q := range r.queues {
 		qid, err := r.n.db.QueueID(q.name)
 		if err != nil || (qid != 0) != q.exists {
-			r.failf("queue %s has id %d, %v", q.name, qid, err)
+			r.failf("queue %s has stored ID %d (error %v), want a nonzero ID only if the queue exists", q.name, qid, err)
 		}
 		if qid != 0 {
 			r.recountQueue(q, qid, refs)
@@ -180,7 +181,7 @@ func (r *modelRun) recount() {
 	r.recountSegments(refs)
 	r.checkTopics()
 	if err := core.Audit(r.n.engine); err != nil {
-		r.failf("engine: %v; %v", err, r.queues)
+		r.failf("engine audit failed: %v; model queues: %v", err, r.queues)
 	}
 }
 
@@ -195,7 +196,7 @@ func (r *modelRun) recountSegments(refs map[core.QID]uint64) {
 	err = errors.Join(err, r.n.db.Segments(func(segment core.QID, v []byte) bool {
 		n, err := core.DecodeSegment(v)
 		if err != nil || n < refs[segment] || !removed && n > refs[segment] {
-			r.failf("segment %d counts %d references, there are %d: %v", segment, n, refs[segment], err)
+			r.failf("segment %d has reference count %d, but %d records refer to it (error %v)", segment, n, refs[segment], err)
 		}
 		delete(refs, segment)
 		return true
@@ -226,26 +227,26 @@ func (r *modelRun) recountQueue(q *mQueue, qid core.QID, refs map[core.QID]uint6
 		st, err = core.DecodeQueueState(b)
 	}
 	if err != nil {
-		r.failf("state of %s: %v", q.name, err)
+		r.failf("read the queue state of %s: %v", q.name, err)
 	}
 	states := make(map[core.Ref]core.MessageState)
 	if err := db.States(core.Ref{QID: qid}, func(ref core.Ref, st core.MessageState) bool {
 		states[ref] = st
 		return true
 	}); err != nil {
-		r.failf("states of %s: %v", q.name, err)
+		r.failf("read the delivery records of %s: %v", q.name, err)
 	}
 	lanes := make(map[core.Place]core.Seq)
 	counts := make(map[core.Place]int64)
 	if err := db.Lanes(qid, core.Place{}, func(p core.Place, v []byte) bool {
 		cursor, n, err := core.DecodeLaneState(v)
 		if err != nil || n <= 0 {
-			r.failf("lane %v of %s: count %d, %v", p, q.name, n, err)
+			r.failf("lane %v of %s: count %d, %v; want a positive count", p, q.name, n, err)
 		}
 		lanes[p], counts[p] = cursor, n
 		return true
 	}); err != nil {
-		r.failf("lanes of %s: %v", q.name, err)
+		r.failf("read the lanes of %s: %v", q.name, err)
 	}
 	want := core.QueueState{
 		Cursor: st.Cursor, DueCursor: st.DueCursor, DueSeq: st.DueSeq, OldState: st.OldState,
@@ -266,7 +267,7 @@ func (r *modelRun) recountQueue(q *mQueue, qid core.QID, refs map[core.QID]uint6
 		case core.PlaceTail:
 			passed = ref.Seq < st.Cursor
 			if recorded && ref.Seq < st.OldState {
-				r.failf("%s: a delivery record of %d is below %d", q.name, ref.Seq, st.OldState)
+				r.failf("%s: the delivery record of message %d is below the stored lower bound OldState=%d", q.name, ref.Seq, st.OldState)
 			}
 		case core.PlaceDelayed:
 			passed = ref.Place.N < st.DueCursor || ref.Place.N == st.DueCursor && ref.Seq < st.DueSeq
@@ -281,10 +282,10 @@ func (r *modelRun) recountQueue(q *mQueue, qid core.QID, refs map[core.QID]uint6
 			r.failf("%s: the cursor has passed %v, which has no delivery record: %+v", q.name, ref, st)
 		}
 		if q.bySeq(ref.Seq) == nil {
-			r.failf("%s: storage has %v, the model has not", q.name, ref)
+			r.failf("%s: message %v is in storage but not in the model", q.name, ref)
 		}
 	}); err != nil {
-		r.failf("bodies of %s: %v", q.name, err)
+		r.failf("read the messages of %s: %v", q.name, err)
 	}
 	for p, n := range counts {
 		if n != 0 {

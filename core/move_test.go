@@ -49,7 +49,7 @@ func newestMove(t *testing.T, n *node, source string) core.MoveTask {
 	t.Helper()
 	tasks, err := n.client.MoveTasks(t.Context(), source, 1)
 	if err != nil || len(tasks) != 1 {
-		t.Fatalf("tasks of %s: %v, %v", source, tasks, err)
+		t.Fatalf("move tasks of %s = %v, %v; want one task", source, tasks, err)
 	}
 	return tasks[0]
 }
@@ -127,11 +127,11 @@ func checkMoved(t *testing.T, n *node, total int, durable bool) {
 	}
 	tasks, err := n.client.MoveTasks(t.Context(), "q", 10)
 	if err != nil || durable && len(tasks) != 1 {
-		t.Fatalf("tasks %+v, %v", tasks, err)
+		t.Fatalf("move tasks = %+v, %v; want a durable task to survive the crash", tasks, err)
 	}
 	for _, task := range tasks {
 		if task.State != core.MoveCompleted || task.Moved != int64(total) || moved != total {
-			t.Errorf("final task state: %+v with %d messages moved", task, moved)
+			t.Errorf("final task state: %+v with %d messages moved, want a completed task that moved all messages", task, moved)
 		}
 	}
 }
@@ -221,7 +221,7 @@ func TestMoveCancellationSurvivesCrash(t *testing.T) {
 			return true
 		})
 		if err != nil || len(ch.Edits) != 1 {
-			t.Fatalf("%d tasks are stored, %v", len(ch.Edits), err)
+			t.Fatalf("%d tasks are stored, %v; want 1 task", len(ch.Edits), err)
 		}
 		stored := make(chan error, 1)
 		n.db.Submit(&ch, func(_ change.Pos, err error) { stored <- err })
@@ -232,7 +232,7 @@ func TestMoveCancellationSurvivesCrash(t *testing.T) {
 		n.open()
 		time.Sleep(time.Minute)
 		if got := newestMove(t, n, "q"); got.State != core.MoveCancelled || got.Moved != 2 {
-			t.Errorf("final task state: %+v", got)
+			t.Errorf("final task state: %+v, want canceled after 2 moves", got)
 		}
 	})
 }
@@ -251,14 +251,14 @@ func TestMoveTaskTimesOut(t *testing.T) {
 		n.engine.BlockProducers(core.ErrDiskFull)
 		time.Sleep(core.MaxMoveTime/2 - 10*time.Second)
 		if got := newestMove(t, n, "q"); got.State != core.MoveRunning {
-			t.Errorf("task before its timeout: %+v", got)
+			t.Errorf("task before its timeout: %+v, want it to be running", got)
 		}
 		time.Sleep(20 * time.Second)
 		n.engine.BlockProducers(nil)
 		time.Sleep(time.Minute)
 		got := newestMove(t, n, "q")
 		if got.State != core.MoveFailed || got.Failure != core.MoveFailureTime {
-			t.Errorf("final task state: %+v", got)
+			t.Errorf("final task state: %+v, want MoveFailureTime", got)
 		}
 		seen := map[string]int{}
 		if left, moved := count(t, n, "q", seen), count(t, n, "to", seen); left == 0 || int64(moved) != got.Moved || len(seen) != 10 {
@@ -282,7 +282,7 @@ func TestActiveMoveTasksAreLimited(t *testing.T) {
 		}
 		for i := range core.MaxMoveTasks {
 			if err := start(i); err != nil {
-				t.Fatalf("task %d: %v", i, err)
+				t.Fatalf("start move task %d: %v", i, err)
 			}
 		}
 		synctest.Wait()

@@ -80,16 +80,16 @@ func TestMoveSkipsUnroutableMessages(t *testing.T) {
 					mustStartMove(t, n, core.MoveOptions{Source: "dead", SkipUnroutable: true})
 					synctest.Wait()
 					if task := newestMove(t, n, "dead"); task.State != core.MoveCompleted || task.Moved != 2 || task.ToMove != 4 {
-						t.Errorf("the task is %+v", task)
+						t.Errorf("the task is %+v, want it completed with 2 of 4 messages moved", task)
 					}
 					if crash {
 						n.crash()
 					}
 					if got := readyIn(t, n, "from"); fmt.Sprint(got) != "[a c]" {
-						t.Errorf("moved messages = %v", got)
+						t.Errorf("moved messages = %v, want [a c]", got)
 					}
 					if got := readyIn(t, n, "dead"); fmt.Sprint(got) != "[b stray]" {
-						t.Errorf("remaining messages = %v", got)
+						t.Errorf("remaining messages = %v, want [b stray]", got)
 					}
 				})
 			})
@@ -104,12 +104,13 @@ func TestMoveFailsOnUnroutableMessage(t *testing.T) {
 		mustStartMove(t, n, core.MoveOptions{Source: "dead"})
 		synctest.Wait()
 		if task := newestMove(t, n, "dead"); task.State != core.MoveFailed || task.Failure != core.MoveFailureNoOrigin || task.Moved != 1 {
-			t.Errorf("the task is %+v", task)
+			t.Errorf("the task is %+v, want MoveFailureNoOrigin after 1 move", task)
 		}
 	})
 }
 
-// Skipped messages are held in memory, so too many fail the task. Skipping the same ones repeatedly does not.
+// Skipped messages are held in memory, so a task fails if it skips too many. Skipping the same messages
+// repeatedly does not fail the task.
 func TestMoveLimitsSkippedMessages(t *testing.T) {
 	for _, c := range []struct {
 		unroutable, letters, rate int
@@ -143,7 +144,7 @@ func TestMoveLimitsSkippedMessages(t *testing.T) {
 			mustStartMove(t, n, core.MoveOptions{Source: "dead", Rate: c.rate, SkipUnroutable: true})
 			time.Sleep(time.Duration(c.letters+60) * time.Second)
 			if task := newestMove(t, n, "dead"); task.State != c.want || task.Moved < int64(c.letters) {
-				t.Errorf("%d unroutable: the task is %+v", c.unroutable, task)
+				t.Errorf("with %d unroutable messages, the task has the wrong state or count: %+v", c.unroutable, task)
 			}
 		})
 	}

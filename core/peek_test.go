@@ -28,7 +28,7 @@ func TestPeekLimitsPageBytes(t *testing.T) {
 				t.Fatal(err)
 			}
 			if len(got) > core.MaxPeekBytes/each {
-				t.Errorf("a page has %d messages", len(got))
+				t.Errorf("a page has %d messages, more than fit in MaxPeekBytes", len(got))
 			}
 			for i := range got {
 				seen[got[i].Seq] = true

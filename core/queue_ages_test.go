@@ -16,7 +16,7 @@ func TestAgeTrackerIsBounded(t *testing.T) {
 		a.add(Seq(i)+1, now, delay)
 	}
 	if n := len(a.spans); n > 2*maxAgeSpans {
-		t.Errorf("%d spans are kept", n)
+		t.Errorf("%d spans are kept, want at most 2*maxAgeSpans", n)
 	}
 	now := int64(messages-1) * every
 	for _, passed := range []time.Duration{0, time.Minute, 10 * time.Minute, 15 * time.Minute} {
@@ -27,6 +27,6 @@ func TestAgeTrackerIsBounded(t *testing.T) {
 		}
 	}
 	if len(a.spans) != 0 || a.n != 0 {
-		t.Errorf("%d spans are left, of %d messages", len(a.spans), a.n)
+		t.Errorf("%d spans with %d messages remain, want none", len(a.spans), a.n)
 	}
 }

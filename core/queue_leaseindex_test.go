@@ -19,7 +19,7 @@ func TestLeaseIndexMatchesMap(t *testing.T) {
 				s = base + s*1000
 			}
 			if got, ok := want[s]; ok != (x.get(s) >= 0) || ok && x.get(s) != got {
-				t.Fatalf("%d is at %d, want %d, %v", s, x.get(s), got, ok)
+				t.Fatalf("index of sequence %d = %d, want %d (present=%v)", s, x.get(s), got, ok)
 			}
 			if _, ok := want[s]; ok {
 				x.remove(s)
@@ -33,7 +33,7 @@ func TestLeaseIndexMatchesMap(t *testing.T) {
 			}
 		}
 		if len(x.all) > len(want)+40 {
-			t.Errorf("%d runs for %d sequences", len(x.all), len(want))
+			t.Errorf("the index keeps %d runs, too many for %d sequence numbers", len(x.all), len(want))
 		}
 	})
 }

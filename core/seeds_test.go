@@ -12,7 +12,7 @@ import (
 // runBudget limits a randomized test to a number of runs or a duration.
 type runBudget struct {
 	runs int
-	time time.Duration // if 0, runs applies
+	time time.Duration // how long to run; if 0, the number of runs is the limit
 }
 
 // runBudgetOf returns n runs if LEASEMQ_SOAK=1, and a small fraction of n otherwise. LEASEMQ_SEEDS overrides

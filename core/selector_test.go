@@ -114,7 +114,7 @@ func TestSelectorScansBacklogOnce(t *testing.T) {
 	sendAll(t, n.client, "q", colored(5, "red")...)
 	sendAll(t, n.client, "q", colored(1, "blue")...)
 	if got := receiveOne(t, n.client, blue); got != "blue0" {
-		t.Fatalf("got %q, want the new one", got)
+		t.Fatalf("received %q, want the newly sent message", got)
 	}
 	if got := receiveOne(t, n.client, blue); got != "" {
 		t.Fatalf("got %q, want none", got)
@@ -130,11 +130,11 @@ func TestSelectorScansBacklogOnce(t *testing.T) {
 		t.Errorf("scanned %d messages in a backlog of %d", walked, backlog)
 	}
 	if read := s.read.Load(); read > 20 {
-		t.Errorf("%d messages were read one by one", read)
+		t.Errorf("%d messages were read one by one, want at most 20", read)
 	}
 }
 
-// The test counts wake-ups through Alive, which is called on each one.
+// The test counts wake-ups through the Alive callback, which runs each time the receive is woken.
 func TestSelectorWakesOnlyForMatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewMem()}
@@ -155,7 +155,7 @@ func TestSelectorWakesOnlyForMatches(t *testing.T) {
 		sendAll(t, n.client, "q", colored(1000, "red")...)
 		d, err := n.client.Receive(t.Context(), "q", core.ReceiveOptions{Max: 10, Visibility: time.Second}, nil)
 		if err != nil || len(d) != 10 {
-			t.Fatalf("%d messages, %v", len(d), err)
+			t.Fatalf("received %d messages (error %v), want 10", len(d), err)
 		}
 		time.Sleep(time.Minute) // the leases expire
 		if woken != 0 || len(got) != 0 {
@@ -163,7 +163,7 @@ func TestSelectorWakesOnlyForMatches(t *testing.T) {
 		}
 		sendAll(t, n.client, "q", colored(1, "blue")...)
 		if body := <-got; body != "blue0" || woken != 1 {
-			t.Errorf("got %q after %d wake-ups", body, woken)
+			t.Errorf("got %q after %d wake-ups, want blue0 after 1", body, woken)
 		}
 	})
 }
@@ -182,7 +182,7 @@ func TestSelectorsInUseAreBounded(t *testing.T) {
 			o := core.ReceiveOptions{Max: 1, Wait: wait, Visibility: time.Hour, Selector: parse(t, fmt.Sprint("n = ", i))}
 			got, err := n.client.Receive(ctx, "q", o, nil)
 			if err == nil && len(got) == 1 && string(got[0].Body) != fmt.Sprint(i) {
-				t.Errorf("selector %d got %s", i, got[0].Body)
+				t.Errorf("selector %d received non-matching message %s", i, got[0].Body)
 			}
 			return err
 		}
@@ -201,7 +201,7 @@ func TestSelectorsInUseAreBounded(t *testing.T) {
 			t.Errorf("selector over the limit: %v, want ErrOverLimit", err)
 		}
 		if err := receive(7, 0); err != nil {
-			t.Errorf("selector already in use: %v", err)
+			t.Errorf("receive with a selector that is already in use failed: %v", err)
 		}
 		for i := range 100 {
 			sendAll(t, n.client, "q", core.Message{Body: fmt.Append(nil, i), Delay: -1, Attributes: []core.Attribute{{Name: "n", Type: "Number", Value: fmt.Append(nil, i)}}})
@@ -219,7 +219,7 @@ func TestSelectorsInUseAreBounded(t *testing.T) {
 		// Idle selectors expire.
 		time.Sleep(10 * time.Minute)
 		if got := core.SelectorCursors(n.engine); got != 0 {
-			t.Errorf("%d selectors are kept", got)
+			t.Errorf("%d idle selectors remain in memory, want 0", got)
 		}
 	})
 }
@@ -260,7 +260,7 @@ func TestSelectorsSeeHeaders(t *testing.T) {
 	} {
 		got, err := n.client.Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Selector: parse(t, text)}, nil)
 		if err != nil || (len(got) == 1) != want {
-			t.Errorf("%s: %d messages, %v", text, len(got), err)
+			t.Errorf("selector %s matched the wrong number of messages: %d (error %v)", text, len(got), err)
 		}
 	}
 }
@@ -369,7 +369,7 @@ func BenchmarkSelectiveReceive(b *testing.B) {
 				}
 				got, err := c.Receive(b.Context(), "q", o, nil)
 				if err != nil || len(got) != 1 {
-					b.Fatalf("%d messages, %v", len(got), err)
+					b.Fatalf("received %d messages (error %v), want 1", len(got), err)
 				}
 				if _, err := c.Settle(b.Context(), "q", []core.Settlement{{Receipt: got[0].Receipt}}, nil); err != nil {
 					b.Fatal(err)

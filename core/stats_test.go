@@ -19,7 +19,7 @@ func TestBacklogsIncludeUnloadedQueues(t *testing.T) {
 		want := func(when, after string, limit int, want []core.Backlog) {
 			t.Helper()
 			if got, err := n.client.Backlogs(t.Context(), after, limit); err != nil || !slices.Equal(got, want) {
-				t.Errorf("%s: %v, %v, want %v", when, got, err, want)
+				t.Errorf("%s: Backlogs = %v, %v; want %v", when, got, err, want)
 			}
 		}
 		want("in memory", "", 10, all)
@@ -39,7 +39,7 @@ func TestArrivedCountsEnqueuedMessages(t *testing.T) {
 		want := func(when string, want uint64) {
 			t.Helper()
 			if st, err := n.client.Stats(t.Context(), "q"); err != nil || st.Arrived != want {
-				t.Errorf("%s: %d have arrived (%v), want %d", when, st.Arrived, err, want)
+				t.Errorf("%s: Arrived = %d (error %v), want %d", when, st.Arrived, err, want)
 			}
 		}
 		want("new", 0)
@@ -70,7 +70,7 @@ func TestDeadLetterQueuesAreListed(t *testing.T) {
 		want := func(after string, limit int, want ...string) {
 			t.Helper()
 			if got, err := n.client.DeadLetterQueues(t.Context(), after, limit); err != nil || !slices.Equal(got, want) {
-				t.Errorf("after %q: %q, %v, want %q", after, got, err, want)
+				t.Errorf("DeadLetterQueues after %q = %q, %v; want %q", after, got, err, want)
 			}
 		}
 		want("", 10, "dead", "gone", "a/dead")

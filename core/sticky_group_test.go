@@ -67,7 +67,7 @@ func (g *groupFixture) send(bodies ...string) {
 	}
 }
 
-// take receives as m, or without a consumer if m is nil.
+// take receives messages for the given sticky consumer, or without a consumer if m is nil.
 func (g *groupFixture) take(m *member, limit int) []core.Delivery {
 	g.t.Helper()
 	o := core.ReceiveOptions{Max: limit, Visibility: time.Hour}
@@ -248,12 +248,12 @@ func TestWaitingConsumersAreWoken(t *testing.T) {
 		began := time.Now()
 		g.send("a 2")
 		if got := first(); got != "a 2" {
-			t.Errorf("the holder got %q", got)
+			t.Errorf("the consumer that holds group a got %q, want \"a 2\"", got)
 		}
 		first = waits(one)
 		g.send("b 1")
 		if got := second(); got != "b 1" {
-			t.Errorf("the other got %q", got)
+			t.Errorf("the second consumer got %q, want \"b 1\"", got)
 		}
 		second = waits(two)
 		if err := g.n.client.ReleaseOwner(one.owner, nil); err != nil {
@@ -267,7 +267,7 @@ func TestWaitingConsumersAreWoken(t *testing.T) {
 			t.Errorf("missed wake-up: a receive timed out after %v", took)
 		}
 		if got := first(); got != "" { // its session has ended
-			t.Errorf("the closed consumer got %q", got)
+			t.Errorf("the closed consumer got %q, want nothing", got)
 		}
 	})
 }
@@ -296,10 +296,10 @@ func TestReleasedGroupWakesConsumers(t *testing.T) {
 				select {
 				case got := <-done:
 					if got != "a 2<nil>" {
-						g.t.Errorf("the other got %s", got)
+						g.t.Errorf("the waiting consumer got %s, want \"a 2\" and no error", got)
 					}
 				default:
-					g.t.Errorf("the other was not woken")
+					g.t.Errorf("the waiting consumer was not woken")
 					<-done
 				}
 			})
@@ -510,7 +510,7 @@ func (c *consumerPool) checkDelivery(m *member, d *core.Delivery) {
 	}
 	for k := range n {
 		if c.held[group][k] == nil && !c.deleted[fmt.Sprintf("%s %d", group, k)] {
-			c.t.Errorf("%q is delivered before %d of its group", d.Body, k)
+			c.t.Errorf("%q was delivered before message %d of its group", d.Body, k)
 		}
 	}
 }

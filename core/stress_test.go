@@ -85,7 +85,7 @@ func (s *stress) run() {
 	}
 	st, err := s.n.client.Stats(s.t.Context(), s.name)
 	if err != nil || st.Messages != 0 || st.InFlight != 0 || st.Waiters != 0 {
-		s.t.Errorf("left over: %+v, %v", st, err)
+		s.t.Errorf("Stats = %+v, %v; want no messages, leases or waiters", st, err)
 	}
 	if err := core.Audit(s.n.engine); err != nil {
 		s.t.Error(err)
@@ -259,7 +259,7 @@ func TestQueueChurn(t *testing.T) {
 		time.Sleep(10 * time.Minute) // wait for the reaper
 		synctest.Wait()
 		if err := n.db.Reaps(func(q core.QID) bool {
-			t.Errorf("incarnation %d awaits removal", q)
+			t.Errorf("queue incarnation %d was not removed by the reaper", q)
 			return true
 		}); err != nil {
 			t.Error(err)

@@ -52,7 +52,7 @@ type fanSent struct {
 	also    string // a queue that the same transaction sends to
 	retain  bool
 	acked   atomic.Bool
-	deleted []string // queues that it was deleted from
+	deleted []string // queues from which the message was deleted
 }
 
 // fanQueues returns the topic filters of each queue.
@@ -234,7 +234,7 @@ func number(t *testing.T, m *core.Stored) int {
 	digits, _, _ := strings.Cut(string(m.Body), " ")
 	n, err := strconv.Atoi(digits)
 	if err != nil {
-		t.Fatalf("body %.20q", m.Body)
+		t.Fatalf("body %.20q does not start with a message number", m.Body)
 	}
 	return n
 }
@@ -274,7 +274,7 @@ func (w *fanOutDriver) check() {
 			for i := range got {
 				n := number(w.t, &got[i].Stored)
 				if name != "fifo" && n <= last { // the FIFO queue has one lane per topic
-					w.t.Errorf("%s has %d after %d", name, n, last)
+					w.t.Errorf("queue %s is out of order: message %d follows message %d", name, n, last)
 				}
 				last = n
 				found[n] = append(found[n], name)
@@ -310,7 +310,7 @@ func (w *fanOutDriver) check() {
 		return true
 	})
 	if err != nil || len(kept) > 0 {
-		w.t.Errorf("retained: %v, missing %v", err, kept)
+		w.t.Errorf("listing retained messages returned error %v and omitted %v", err, kept)
 	}
 }
 

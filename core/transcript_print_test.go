@@ -163,7 +163,7 @@ func state(st core.MessageState, now int64) string {
 	return out
 }
 
-// cursor names the newest known message that c has passed.
+// cursor describes a cursor position by the name of the newest known message before it.
 func (p *printer) cursor(c core.Seq) string {
 	newest, name := core.Seq(0), "start"
 	for s, n := range p.bySeq {

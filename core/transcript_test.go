@@ -111,7 +111,7 @@ func (s *script) finish() {
 	time.Sleep(150 * time.Millisecond) // wait for the deferred delivery records of session leases
 	synctest.Wait()
 	if err := core.Audit(s.n.engine); err != nil && s.n.engine.Err() == nil {
-		s.t.Errorf("%v, after\n%s", err, strings.Join(s.out, "\n"))
+		s.t.Errorf("engine audit failed: %v; output so far:\n%s", err, strings.Join(s.out, "\n"))
 	}
 	s.n.close()
 	synctest.Wait()

@@ -53,7 +53,7 @@ func (d *DB) checkpoint(dir string) (change.LogPosition, error) {
 		return change.LogPosition{}, err
 	}
 	defer d.resumeWrites()
-	// Last chance to give up: after this, a full disk would block Pebble and therefore all commits.
+	// Check for space once more. From here on, a full disk would block Pebble and therefore all commits.
 	if d.watch.isFull() {
 		return change.LogPosition{}, change.ErrDiskFull
 	}

@@ -30,7 +30,7 @@ func TestCheckpointIsPointInTime(t *testing.T) {
 	}
 	run(then)
 	if at, err := d.Checkpoint(filepath.Join(dir, "copy")); err != nil || at.Seq != 100 {
-		t.Fatalf("checkpoint at %d: %v", at.Seq, err)
+		t.Fatalf("Checkpoint returned position %d, error %v; want position 100", at.Seq, err)
 	}
 	run()
 	w.model.check(t, d, metadataKeys)
@@ -38,14 +38,14 @@ func TestCheckpointIsPointInTime(t *testing.T) {
 	copied, boot := mustOpen(t, small(Options{Dir: filepath.Join(dir, "copy")}))
 	then.check(t, copied, metadataKeys)
 	if boot.Clean || boot.Term != 2 || copied.pos != 100 {
-		t.Errorf("the copy opens with %+v at position %d", boot, copied.pos)
+		t.Errorf("the copy opened with %+v at position %d, want an unclean start in term 2 at position 100", boot, copied.pos)
 	}
 	if err := copied.Close(); err != nil {
 		t.Error(err)
 	}
 }
 
-// Checkpoints taken during a stream of commits contain a prefix of them.
+// A checkpoint taken while changes are being committed contains every change up to some point, with no gaps.
 func TestCheckpointDuringCommitsHoldsAPrefix(t *testing.T) {
 	fs := vfs.NewMem()
 	d := openForTest(t, small(Options{FS: fs}))
@@ -93,12 +93,12 @@ func TestCheckpointDuringCommitsHoldsAPrefix(t *testing.T) {
 func TestCheckpointErrors(t *testing.T) {
 	d := openForTest(t, Options{Memory: true})
 	if _, err := d.Checkpoint("copy"); !errors.Is(err, errors.ErrUnsupported) {
-		t.Errorf("in memory: %v", err)
+		t.Errorf("Checkpoint of an in-memory database returned %v, want ErrUnsupported", err)
 	}
 	d = openForTest(t, onMem())
 	for i, want := range []bool{true, false} {
 		if _, err := d.Checkpoint("copy"); (err == nil) != want {
-			t.Errorf("checkpoint %d into the same directory: %v", i, err)
+			t.Errorf("checkpoint %d into the same directory returned %v, want only the first to succeed", i, err)
 		}
 	}
 }

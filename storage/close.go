@@ -71,11 +71,11 @@ func (d *DB) Close() error {
 			d.log.Warn("storage closed without waiting for a running compaction")
 			return nil
 		}
-		d.guard.abandon(fmt.Errorf("close: still busy after %v", closeShutdownWait))
+		d.guard.abandon(fmt.Errorf("close: database did not finish closing within %v", closeShutdownWait))
 		<-d.failed
 		return d.failure
 	case <-d.guard.blocked:
-		// The blocked goroutine may block finish forever.
+		// Do not wait for d.finish: it may never return, because a storage goroutine is blocked.
 		<-d.failed
 		return d.failure
 	}

@@ -27,7 +27,7 @@ func TestShutdownFailsStalledCommits(t *testing.T) {
 	a.submit(d, changeOf(put(ref(1, 2), body(2))))
 	time.Sleep(5 * d.drainWait)
 	if d.Err() != nil || d.Stalled() < 5*d.drainWait {
-		t.Errorf("stalled for %v: %v", d.Stalled(), d.Err())
+		t.Errorf("commits stalled for %v with error %v, want a long stall and no error before shutdown", d.Stalled(), d.Err())
 	}
 	d.BeginShutdown()
 	a.all.Wait()
@@ -35,7 +35,7 @@ func TestShutdownFailsStalledCommits(t *testing.T) {
 		t.Errorf("unexpected commit result: %v", a.errs[0])
 	}
 	if err := d.Close(); !errors.Is(err, change.ErrStopped) {
-		t.Errorf("close returned %v", err)
+		t.Errorf("close returned %v, want ErrStopped", err)
 	}
 	d = openForTest(t, Options{FS: fs.CrashClone(vfs.CrashCloneCfg{})})
 	if got := seqs(t, d, 1); !slices.Equal(got, []change.Seq{1}) {
@@ -60,7 +60,7 @@ func TestShutdownDoesNotWaitForCompaction(t *testing.T) {
 		d.BeginShutdown()
 		began := time.Now()
 		if err := d.Close(); err != nil || time.Since(began) > 5*time.Second {
-			t.Errorf("close took %v: %v", time.Since(began), err)
+			t.Errorf("Close took %v and returned %v, want success within 5s", time.Since(began), err)
 		}
 		close(release)
 	})

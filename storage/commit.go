@@ -17,7 +17,7 @@ func (d *DB) Submit(c *change.Change, done func(pos change.Pos, err error)) {
 	item := pending{done: done, at: time.Now()}
 	switch {
 	case d.opts.Replicated:
-		// The change would exist only on this replica.
+		// Submit bypasses the replicated log, so the change would exist only on this replica.
 		d.fail(fmt.Errorf("submit: %w", ErrReplicated))
 	case !d.pipe.isStopped():
 		var err error
@@ -54,13 +54,13 @@ type pending struct {
 	ranges bool // the batch contains range deletions
 	pos    change.Pos
 	done   func(change.Pos, error)
-	at     time.Time // when it was submitted
+	at     time.Time // when the change was submitted
 }
 
 // pipeline applies, syncs and completes batches in submission order.
 type pipeline struct {
 	db      *DB
-	running sync.WaitGroup // applier and syncer
+	running sync.WaitGroup // tracks the applier and syncer goroutines
 
 	// callbackMu is held during each callback, so that rejectPending can take over only between callbacks.
 	callbackMu sync.Mutex
@@ -70,7 +70,7 @@ type pipeline struct {
 	submit    sync.Cond // signaled when an item is submitted or err is set
 	apply     sync.Cond // signaled when an item is applied or err is set
 	ring      [pipelineDepth]pending
-	submitted uint64 // cumulative item count, as are applied and completed
+	submitted uint64 // submitted, applied and completed count items since Open
 	applied   uint64
 	completed uint64
 	err       error // set once the pipeline has stopped
@@ -247,7 +247,7 @@ func (d *DB) waitsForSync() bool { return !d.opts.Memory && d.opts.Sync == SyncC
 
 // apply writes b to the WAL and makes it visible to readers.
 func (d *DB) apply(b *pebble.Batch, ranges bool) error {
-	n := b.Len() // read first: Apply takes ownership of a large batch's data
+	n := b.Len() // read the size first, because Apply takes ownership of a large batch's data
 	if err := d.pauseWrites(); err != nil {
 		return err
 	}
@@ -304,7 +304,7 @@ func (s *intervalSync) sync() {
 	s.mu.Lock()
 	s.armed = false
 	s.mu.Unlock()
-	_ = s.db.syncLog() // a failure stops the database
+	_ = s.db.syncLog() // syncLog handles errors by marking the database as failed
 }
 
 // close cancels a scheduled sync and waits for a running one. The caller performs the final sync.

@@ -37,14 +37,14 @@ func TestCallbacksRunInOrder(t *testing.T) {
 			a.all.Wait()
 			for i := range n {
 				if a.pos[i] != change.Pos(i+1) || a.errs[i] != nil {
-					t.Fatalf("result %d: position %d, %v", i, a.pos[i], a.errs[i])
+					t.Fatalf("commit %d returned position %d, error %v; want consecutive positions and no error", i, a.pos[i], a.errs[i])
 				}
 			}
 			if got := seqs(t, d, 1); len(got) != n {
 				t.Errorf("%d messages, want %d", len(got), n)
 			}
 			if m := d.Metrics(); m.Commits != n || (m.Syncs > 0) == o.Memory {
-				t.Errorf("%d commits, %d syncs", m.Commits, m.Syncs)
+				t.Errorf("metrics report %d commits and %d fsyncs, want every commit counted and fsyncs only on disk", m.Commits, m.Syncs)
 			}
 		})
 	}
@@ -79,13 +79,13 @@ func TestSubmitDoesNotRetainChange(t *testing.T) {
 	var n change.Seq
 	err := d.Messages(1, change.Place{}, 0, change.MaxSeq, func(s change.Seq, v []byte) bool {
 		if string(v) != fmt.Sprintf("%010d", n) {
-			t.Errorf("record %d is %q", s, v)
+			t.Errorf("record %d is %q, want the value at the time of Submit", s, v)
 		}
 		n++
 		return true
 	})
 	if n != 100 || err != nil {
-		t.Errorf("%d records, %v", n, err)
+		t.Errorf("read %d records with error %v, want 100 records", n, err)
 	}
 }
 
@@ -153,7 +153,7 @@ func TestIntervalSyncRunsOnlyAfterWrites(t *testing.T) {
 		synctest.Wait()
 		deadline := fs.CrashClone(vfs.CrashCloneCfg{})
 		if got := d.Metrics().Syncs; got != before+1 {
-			t.Errorf("%d fsyncs for one interval", got-before)
+			t.Errorf("%d fsyncs for one interval, want 1", got-before)
 		}
 		if err := d.Close(); err != nil {
 			t.Fatal(err)
@@ -178,7 +178,7 @@ func TestInvalidChangeFailsDatabase(t *testing.T) {
 	mustCommit(t, d, put(ref(1, 1), body(1)))
 	_, err := commit(d, changeOf(change.Edit{Kind: 99}))
 	if !errors.Is(err, change.ErrStopped) || !strings.Contains(err.Error(), "unknown kind") {
-		t.Errorf("got %v", err)
+		t.Errorf("commit of an invalid change returned %v, want ErrStopped for an unknown edit kind", err)
 	}
 	<-d.Failed()
 	if _, again := commit(d, changeOf(put(ref(1, 2), body(2)))); again != err {
@@ -188,7 +188,7 @@ func TestInvalidChangeFailsDatabase(t *testing.T) {
 		t.Errorf("got messages %v, want the committed ones to remain readable", got)
 	}
 	if got := d.Close(); !errors.Is(got, change.ErrStopped) {
-		t.Errorf("close: %v", got)
+		t.Errorf("Close returned %v, want ErrStopped", got)
 	}
 	// No goroutine was blocked, so Close released the directory lock.
 	d, boot := mustOpen(t, d.opts)
@@ -344,7 +344,7 @@ func TestFailedFsyncStopsTheNodeUnderEachPolicy(t *testing.T) {
 		}
 		<-d.Failed()
 		if err := d.Close(); !errors.Is(err, change.ErrStopped) || !strings.Contains(err.Error(), "fsync") {
-			t.Errorf("policy %d: close returned %v", policy, err)
+			t.Errorf("policy %d: close returned %v, want ErrStopped caused by fsync", policy, err)
 		}
 	}
 }
@@ -358,10 +358,10 @@ func TestFailedTableWriteStopsTheNode(t *testing.T) {
 		_, last = commit(d, changeOf(put(ref(1, i), make([]byte, 2000))))
 	}
 	if !errors.Is(last, change.ErrStopped) || !strings.Contains(last.Error(), ".sst") {
-		t.Errorf("got %v", last)
+		t.Errorf("the last commit returned %v, want ErrStopped naming the table file", last)
 	}
 	if err := d.Close(); !errors.Is(err, change.ErrStopped) {
-		t.Errorf("close: %v", err)
+		t.Errorf("Close returned %v, want ErrStopped", err)
 	}
 }
 

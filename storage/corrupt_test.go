@@ -54,14 +54,14 @@ func TestUnreadableTableIsCorrupt(t *testing.T) {
 		case errors.Is(err, change.ErrCorrupt):
 			lost++
 		case err != nil || len(v) != 1000:
-			t.Errorf("message %d: %d bytes, %v", i, len(v), err)
+			t.Errorf("reading message %d returned %d bytes, error %v; want 1000 bytes", i, len(v), err)
 		}
 	}
 	if lost == 0 || lost > 3 {
 		t.Errorf("%d of %d messages are lost, want only one block's worth", lost, n/20)
 	}
 	if got := d.Metrics().Corruptions; got <= before {
-		t.Errorf("%d corruptions counted", got-before)
+		t.Errorf("%d corruptions counted, want at least 1", got-before)
 	}
 	if d.Err() != nil {
 		t.Errorf("a read failed the database: %v", d.Err())
@@ -118,7 +118,7 @@ func TestUnreadableRecordsAreCorrupt(t *testing.T) {
 	}
 }
 
-// Corruption that precedes synced data must not be mistaken for a torn tail.
+// Corruption in the middle of the synced WAL must not be mistaken for an incomplete last write.
 func TestDamagedLogIsRefused(t *testing.T) {
 	dir := t.TempDir()
 	d, _ := mustOpen(t, Options{Dir: dir})

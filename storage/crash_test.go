@@ -43,7 +43,7 @@ func TestCrashTestSeesLostCommits(t *testing.T) {
 				break
 			}
 			if seed == 10 {
-				t.Errorf("policy %d survived %d seeds", policy, seed)
+				t.Errorf("sync policy %d lost no commits in %d seeds, want the crash test to detect a loss", policy, seed)
 				break
 			}
 		}

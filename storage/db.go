@@ -39,7 +39,7 @@ type DB struct {
 	guard     *guardFS
 	lock      *pebble.Lock
 	openedAt  time.Time
-	drainWait time.Duration // closeDrainWait, except in tests
+	drainWait time.Duration // how long commits may stall at shutdown; closeDrainWait except in tests
 
 	pipe         pipeline
 	interval     intervalSync
@@ -250,9 +250,9 @@ func (d *DB) boot() (change.Boot, error) {
 func (d *DB) checkFormat() (fresh bool, err error) {
 	var version uint32
 	err = d.readMetadata(keyFormat, func(v []byte) (err error) {
-		// Decode only the number, because later versions may append fields.
+		// Decode only the format version number, because later versions may append fields.
 		if len(v) < 5 {
-			return fmt.Errorf("format record of %d bytes: %w", len(v), change.ErrCorrupt)
+			return fmt.Errorf("format record is too short (%d bytes): %w", len(v), change.ErrCorrupt)
 		}
 		version, err = decodeNumber(append([]byte{formatVersion}, v[1:5]...), "format record", formatVersion)
 		return err
@@ -305,7 +305,7 @@ func (d *DB) fail(err error) {
 	d.failOnce.Do(func() {
 		d.cause = err
 		d.failure = fmt.Errorf("storage: %w: %w", change.ErrStopped, err)
-		if d.guard.armed.Load() { // otherwise Open returns the error
+		if d.guard.armed.Load() { // during Open, the error is returned instead of logged
 			d.log.Error("storage has failed; rejecting all commits", "error", err.Error())
 		}
 		close(d.failed)

@@ -62,7 +62,7 @@ func TestDeletedMessagesStayGone(t *testing.T) {
 					}
 				}
 				if n := d.Metrics().MisusedDeletes; n != 0 {
-					t.Errorf("%d suspicious deletes", n)
+					t.Errorf("Pebble reported %d misused SINGLEDELs, want 0", n)
 				}
 			})
 		}
@@ -124,10 +124,10 @@ func TestExpiredDedupEntriesAreRemoved(t *testing.T) {
 		mustCommit(t, d, change.Edit{Kind: change.EditDropDedup, Minute: below})
 		minute, ok, err := d.DedupFrom()
 		if want := max(below, 1); ok != (below < 6) || ok && minute != want || err != nil {
-			t.Errorf("below %d: oldest minute %d, %v, %v", below, minute, ok, err)
+			t.Errorf("after dropping minutes below %d, DedupFrom = %d, %v, %v; want the oldest remaining minute, if any", below, minute, ok, err)
 		}
 	}
 	if v, err := d.Dedup(5, 1, [16]byte{}); v != nil || err != nil {
-		t.Errorf("entry of a dropped minute: %x, %v", v, err)
+		t.Errorf("Dedup for a dropped minute = %x, %v; want no entry", v, err)
 	}
 }

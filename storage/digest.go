@@ -20,7 +20,7 @@ const (
 	digestVersion    = 1         // version of the hash input format
 	digestSliceBytes = 256 << 10 // bytes hashed between pauses
 	maxDigestPause   = 10 * time.Millisecond
-	maxDigests       = 4 // concurrent digests; each snapshot keeps deleted data from being reclaimed
+	maxDigests       = 4 // limit on concurrent digests, whose snapshots keep deleted data on disk
 )
 
 var errTooManyDigests = fmt.Errorf("%d digests are already in progress", maxDigests)
@@ -106,7 +106,8 @@ func (d *DB) digestEnded() {
 	d.applied.digests.running--
 }
 
-// snapshotAt waits for b's snapshot. If b is nil or the wait times out, it takes one immediately.
+// snapshotAt returns the snapshot that Apply takes for the waiter. If the waiter is nil or the wait times
+// out, it returns a snapshot of the current state.
 func (d *DB) snapshotAt(ctx context.Context, b *digestWaiter, wait time.Duration) (*pebble.Snapshot, error) {
 	if b == nil {
 		return d.pebble.NewSnapshot(), nil
@@ -117,7 +118,7 @@ func (d *DB) snapshotAt(ctx context.Context, b *digestWaiter, wait time.Duration
 	w.waiting = slices.DeleteFunc(w.waiting, func(other *digestWaiter) bool { return other == b })
 	d.applied.mu.Unlock()
 	var snapshot *pebble.Snapshot
-	select { // b is unregistered, so nothing more can arrive
+	select { // the waiter is unregistered, so no snapshot can arrive after this check
 	case snapshot = <-b.got:
 	default:
 	}
@@ -132,8 +133,8 @@ func (d *DB) snapshotAt(ctx context.Context, b *digestWaiter, wait time.Duration
 	return snapshot, nil
 }
 
-// pauseDigest sleeps for wait or until got holds a snapshot. It returns an error if ctx is canceled or the
-// database stops.
+// pauseDigest sleeps for the given duration, or until a snapshot arrives on the channel. It returns an error
+// if ctx is canceled or the database stops.
 func (d *DB) pauseDigest(ctx context.Context, wait time.Duration, got chan *pebble.Snapshot) error {
 	t := time.NewTimer(wait)
 	defer t.Stop()

@@ -38,7 +38,7 @@ func TestDigestDependsOnlyOnState(t *testing.T) {
 			pa, a := mustDigest(t, one)
 			pb, b := mustDigest(t, many)
 			if pa != at(seq) || pb != pa || a != b {
-				t.Fatalf("at %d: digests of %+v and %+v are %x and %x", seq, pa, pb, a, b)
+				t.Fatalf("at %d: digests of %+v and %+v are %x and %x, want equal positions and digests", seq, pa, pb, a, b)
 			}
 			seen[a] = true
 		}
@@ -52,7 +52,7 @@ func TestDigestDependsOnlyOnState(t *testing.T) {
 	defer other.Close()
 	_, a := mustDigest(t, one)
 	if _, b := mustDigest(t, other); a != b || len(seen) < 5 {
-		t.Errorf("digest %x, after restarts %x; %d distinct digests", a, b, len(seen))
+		t.Errorf("digest is %x, and %x after restarts, with %d distinct digests; want a match and at least 5 distinct", a, b, len(seen))
 	}
 	mustApply(t, other, at(301), changeOf(put(ref(1<<40, 1), body(1))))
 	if _, b := mustDigest(t, other); a == b {
@@ -138,10 +138,10 @@ func TestDigestCancellationAndLimit(t *testing.T) {
 	gone, cancel := context.WithCancel(context.Background())
 	cancel()
 	if _, _, err := d.Digest(gone); !errors.Is(err, context.Canceled) {
-		t.Errorf("with a canceled context: %v", err)
+		t.Errorf("Digest with a canceled context returned %v, want context.Canceled", err)
 	}
 	if _, _, err := d.DigestAt(gone, 100, time.Hour); !errors.Is(err, context.Canceled) {
-		t.Errorf("canceled while waiting: %v", err)
+		t.Errorf("DigestAt with a canceled context returned %v, want context.Canceled", err)
 	}
 	done := make(chan error)
 	for range maxDigests {
@@ -152,18 +152,18 @@ func TestDigestCancellationAndLimit(t *testing.T) {
 	}
 	waitFor(t, func() bool { return waiting(d) == maxDigests })
 	if _, _, err := d.Digest(context.Background()); !errors.Is(err, errTooManyDigests) {
-		t.Errorf("with %d digests already running: %v", maxDigests, err)
+		t.Errorf("with %d digests already running: %v, want errTooManyDigests", maxDigests, err)
 	}
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
 	for range maxDigests {
 		if err := <-done; !errors.Is(err, change.ErrStopped) {
-			t.Errorf("closed while waiting: %v", err)
+			t.Errorf("a digest interrupted by Close returned %v, want ErrStopped", err)
 		}
 	}
 	if _, _, err := d.Digest(context.Background()); !errors.Is(err, change.ErrStopped) {
-		t.Errorf("after Close: %v", err)
+		t.Errorf("Digest after Close returned %v, want ErrStopped", err)
 	}
 }
 
@@ -175,9 +175,9 @@ func TestDigestReportsCorruption(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := d.Digest(context.Background()); !errors.Is(err, change.ErrCorrupt) {
-		t.Errorf("digest: %v", err)
+		t.Errorf("Digest returned %v, want ErrCorrupt", err)
 	}
 	if _, err := d.Checkpoint("copy"); !errors.Is(err, change.ErrCorrupt) {
-		t.Errorf("checkpoint: %v", err)
+		t.Errorf("Checkpoint returned %v, want ErrCorrupt", err)
 	}
 }

@@ -49,7 +49,7 @@ func TestLogWaitsForSpace(t *testing.T) {
 			a.all.Wait()
 			for i, err := range a.errs {
 				if err != nil {
-					t.Errorf("result %d: %v", i, err)
+					t.Errorf("commit %d failed: %v", i, err)
 				}
 			}
 			crashed := fs.CrashClone(vfs.CrashCloneCfg{})
@@ -112,7 +112,7 @@ func TestCloseDoesNotWaitForSpace(t *testing.T) {
 	var a commitResults
 	a.submit(d, changeOf(put(ref(1, 1), body(1))))
 	if err := d.Close(); !errors.Is(err, change.ErrStopped) || !errors.Is(err, syscall.ENOSPC) {
-		t.Errorf("close returned %v", err)
+		t.Errorf("close returned %v, want ErrStopped and ENOSPC", err)
 	}
 	a.all.Wait()
 	if !errors.Is(a.errs[0], change.ErrStopped) {
@@ -136,7 +136,7 @@ func TestCloseOfAStalledNodeIsBounded(t *testing.T) {
 		runtime.Gosched()
 	}
 	if err := d.Close(); !errors.Is(err, change.ErrStopped) || !strings.Contains(err.Error(), "stalled") {
-		t.Errorf("close returned %v", err)
+		t.Errorf("close returned %v, want ErrStopped caused by stalled commits", err)
 	}
 }
 
@@ -194,7 +194,7 @@ func TestWatermarkIsTheSmallerOfBytesAndFraction(t *testing.T) {
 	o := Options{}.withDefaults()
 	for _, c := range []struct{ total, want uint64 }{{1 << 40, 5 << 30}, {10 << 30, 512 << 20}, {1 << 30, 144 << 20}, {64 << 20, 16 << 20}} {
 		if got := o.watermark(c.total); got != c.want {
-			t.Errorf("disk of %d: %d, want %d", c.total, got, c.want)
+			t.Errorf("watermark for a disk of %d bytes = %d, want %d", c.total, got, c.want)
 		}
 	}
 }
@@ -225,7 +225,7 @@ func TestLiveLogIsBounded(t *testing.T) {
 func TestExplicitWatermarkIsUsed(t *testing.T) {
 	o := Options{MinFreeBytes: 1 << 20}.withDefaults()
 	if got := o.watermark(64 << 20); got != 1<<20 {
-		t.Errorf("%d, want 1 MiB", got)
+		t.Errorf("watermark = %d, want 1 MiB", got)
 	}
 }
 
@@ -324,7 +324,7 @@ func TestFullDiskFlushesEarly(t *testing.T) {
 			synctest.Wait()
 		}
 		if n := d.Metrics().LiveLogBytes; n > 1<<20+1<<19 {
-			t.Errorf("live log of %d bytes on a full disk", n)
+			t.Errorf("the WAL holds %d unflushed bytes on a full disk, want an early flush", n)
 		}
 		if err := d.Close(); err != nil {
 			t.Error(err)
@@ -409,7 +409,7 @@ func TestReclaimSpansAreBounded(t *testing.T) {
 		s.add(uint64(q), keySpan{key(q), key(q)})
 	}
 	if n := len(s.spans); n > maxReclaimSpans || n < maxReclaimSpans/4 {
-		t.Errorf("%d spans", n)
+		t.Errorf("tracking %d spans, want between maxReclaimSpans/4 and maxReclaimSpans", n)
 	}
 	for q := range queues {
 		span := s.spans[spanID{spaceMessage, uint64(q) >> s.shift}]

@@ -172,7 +172,7 @@ func (e *encoder) bodyEdit(edit *change.Edit) error {
 	return nil
 }
 
-// dropRange removes [key, end). An empty range writes nothing.
+// dropRange deletes the keys in [e.key, e.end). An empty range writes nothing.
 func (e *encoder) dropRange() error {
 	if string(e.key) >= string(e.end) {
 		return nil

@@ -142,10 +142,10 @@ func TestEveryKnownKindOfEditIsEncoded(t *testing.T) {
 		c := &change.Change{Edits: []change.Edit{{Kind: kind, Minute: 1, Key: make([]byte, 16), Value: []byte{1}}}}
 		b := new(pebble.Batch)
 		if err := Encode(c, b); err != nil {
-			t.Errorf("kind %d: %v", kind, err)
+			t.Errorf("encode an edit of kind %d: %v", kind, err)
 		}
 		if b.Empty() {
-			t.Errorf("kind %d writes nothing", kind)
+			t.Errorf("an edit of kind %d produced no writes", kind)
 		}
 	}
 }

@@ -32,12 +32,12 @@ type guardFS struct {
 	blocked   chan struct{} // closed when a goroutine may be blocked forever
 	once      sync.Once     // closes blocked
 
-	zeros    []byte // logAheadBytes zero bytes
+	zeros    []byte // a buffer of logAheadBytes zeros, used to extend WAL files
 	logSyncs atomic.Uint64
 	waits    atomic.Uint64 // writes that ran out of space
 
-	// Set after a failed flush or compaction to delay the next one, because Pebble would retry in a busy
-	// loop.
+	// These flags are set after a failed flush or compaction to delay the next attempt, because Pebble would
+	// otherwise retry in a busy loop.
 	pauseFlush, pauseCompaction atomic.Bool
 }
 
@@ -225,7 +225,7 @@ type guardedFile struct {
 	kind  fileKind
 	name  string
 
-	// Used only for WAL files, by the writing goroutine.
+	// offset and size are tracked only for WAL files, and only the writing goroutine uses them.
 	offset int64
 	size   int64
 }
@@ -286,8 +286,8 @@ func (f *guardedFile) SyncTo(length int64) (bool, error) {
 	return full, f.synced(err)
 }
 
-// synced never retries: after a failed fsync the kernel may have dropped the
-// pages, and a second one would report success for data that is gone.
+// synced handles the result of an fsync. It never retries: after a failed fsync the kernel may have dropped
+// the dirty pages, and a second fsync would report success for data that is lost.
 func (f *guardedFile) synced(err error) error {
 	if err == nil {
 		return nil

@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// The first byte of a key selects its key space. FORMAT.md lists these and the reserved ones. Never reassign
-// a value.
+// The first byte of a key selects its key space. FORMAT.md lists the key spaces that are in use or reserved.
+// Never reassign a value.
 const (
 	spaceMetadata = '!'
 	spaceRecord   = 'a'
@@ -45,7 +45,7 @@ const (
 
 var errKey = errors.New("malformed key")
 
-// placeNumberBytes returns the encoded width of Place.N, or -1 for an unknown kind.
+// placeNumberBytes returns the number of bytes that Place.N takes in a key, or -1 for an unknown place kind.
 func placeNumberBytes(k change.PlaceKind) int {
 	switch k {
 	case change.PlaceTail:
@@ -140,8 +140,8 @@ func appendPlaceNumber(b []byte, p change.Place) []byte {
 	return append(b, n[8-placeNumberBytes(p.Kind):]...)
 }
 
-// appendLanePrefix appends the common prefix of all message keys in a place. Delayed messages have their own
-// key space and omit the kind.
+// appendLanePrefix appends the prefix shared by all message keys of one lane or due time. Delayed messages
+// have their own key space, so their keys omit the place kind byte.
 func appendLanePrefix(b []byte, q change.QID, p change.Place) []byte {
 	if p.Kind == change.PlaceDelayed {
 		return appendPlaceNumber(appendQID(b, spaceDelayed, q), p)
@@ -177,8 +177,8 @@ func appendDedupKey(b []byte, minute uint32, q change.QID, hash []byte) []byte {
 	return append(appendNumberKey(appendDedupMinute(b, minute), uint64(q)), hash...)
 }
 
-// successor modifies prefix in place into the smallest key greater than all keys with that prefix. One always
-// exists, because no key starts with 0xff.
+// successor returns the smallest key that is greater than all keys with the given prefix, overwriting prefix.
+// Such a key always exists, because no key starts with 0xff.
 func successor(prefix []byte) []byte {
 	for i := len(prefix) - 1; ; i-- {
 		if prefix[i]++; prefix[i] != 0 {

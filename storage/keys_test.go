@@ -156,13 +156,13 @@ func FuzzParseKey(f *testing.F) {
 			}
 		}
 		if q, p, err := parseLane(key); err == nil && !bytes.Equal(appendLaneKey(nil, q, p), key) {
-			t.Errorf("%x decodes as lane %v of %d", key, p, q)
+			t.Errorf("key %x (lane %v of queue %d) does not survive a round trip", key, p, q)
 		}
 		if m, q, h, err := parseDedup(key); err == nil && !bytes.Equal(appendDedupKey(nil, m, q, h[:]), key) {
-			t.Errorf("%x decodes as entry %d %d %x", key, m, q, h)
+			t.Errorf("key %x (minute %d, queue %d, hash %x) does not survive a round trip", key, m, q, h)
 		}
 		if q, err := parseQID(key, spaceReap); err == nil && !bytes.Equal(appendQID(nil, spaceReap, q), key) {
-			t.Errorf("%x decodes as the removal marker of %d", key, q)
+			t.Errorf("key %x (removal marker of queue %d) does not survive a round trip", key, q)
 		}
 	})
 }

@@ -5,7 +5,7 @@ type Metrics struct {
 	Failed bool // see DB.Err
 
 	Commits        uint64 // changes applied
-	CommittedBytes uint64 // total size of their batches
+	CommittedBytes uint64 // total size of the applied batches
 	Syncs          uint64 // WAL fsyncs
 
 	// Bytes written to each kind of file. Their sum divided by CommittedBytes is the write amplification.
@@ -25,7 +25,7 @@ type Metrics struct {
 	CompactionDebtBytes uint64
 	ReadAmplification   int // tables that a read may have to check
 	Tables              int64
-	TombstoneCount      uint64 // an estimate
+	TombstoneCount      uint64 // estimated number of deletion markers in tables
 
 	DiskFreeBytes  uint64 // 0 if unknown
 	DiskTotalBytes uint64
@@ -60,7 +60,7 @@ func (d *DB) Metrics() Metrics {
 	p := d.pebble.Metrics()
 	total := p.Total()
 	m.LogBytesWritten = p.WAL.BytesWritten
-	for i := range p.Levels { // not total, which counts WAL bytes as flushed
+	for i := range p.Levels { // sum the levels, because Pebble's total counts WAL bytes as flushed
 		l := &p.Levels[i]
 		m.FlushBytesWritten += l.TableBytesFlushed + l.BlobBytesFlushed
 		m.CompactionBytesWritten += l.TableBytesCompacted + l.BlobBytesCompacted

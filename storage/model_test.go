@@ -21,7 +21,7 @@ type model struct {
 	queues   map[change.QID]string
 	counts   map[change.QID]string // queue states
 	names    map[string]change.QID
-	lanes    map[change.Ref]string // Seq is 0
+	lanes    map[change.Ref]string // lane records; the Seq of each key is 0
 	dedup    map[dedupID]string
 	reaps    map[change.QID]bool
 	records  map[string]string
@@ -458,7 +458,7 @@ func TestStoreMatchesModel(t *testing.T) {
 		}
 		w.model.check(t, d, metadataKeys)
 		if n := d.Metrics().MisusedDeletes; n != 0 {
-			t.Errorf("%d suspicious deletes", n)
+			t.Errorf("Pebble reported %d misused SINGLEDELs, want 0", n)
 		}
 	})
 }
@@ -484,7 +484,7 @@ func readRanges(t *rapid.T, d *DB, w *workload) {
 	err := d.Messages(q, lane, from, to, func(s change.Seq, v []byte) bool {
 		r := change.Ref{QID: q, Place: lane, Seq: s}
 		if string(v) != m.messages[r] {
-			t.Errorf("message %v is %q", r, v)
+			t.Errorf("message %v is %q, which differs from the model", r, v)
 		}
 		return visit(r)
 	})
@@ -505,7 +505,7 @@ func readRanges(t *rapid.T, d *DB, w *workload) {
 	start = change.Ref{QID: q, Place: lane, Seq: from}
 	err = d.States(start, func(r change.Ref, st change.MessageState) bool {
 		if st != m.states[r] {
-			t.Errorf("state of %v is %+v", r, st)
+			t.Errorf("state of %v is %+v, which differs from the model", r, st)
 		}
 		return visit(r)
 	})

@@ -50,7 +50,7 @@ func TestTermIsDurableWhenOpenReturns(t *testing.T) {
 	d, second := mustOpen(t, Options{FS: crashed})
 	defer d.Close()
 	if second.Term != first.Term+1 {
-		t.Errorf("term %d after a crash in term %d", second.Term, first.Term)
+		t.Errorf("term %d after a crash in term %d, want the next term", second.Term, first.Term)
 	}
 }
 
@@ -86,7 +86,7 @@ func TestOpenNeverHidesAFailure(t *testing.T) {
 				t.Errorf("%s, n=%d: term %d was reused", name, n, boot.Term)
 			}
 			if got := len(seqs(t, again, 1)); name == "used" && got != 50 {
-				t.Errorf("%s, n=%d: %d messages", name, n, got)
+				t.Errorf("%s, n=%d: found %d messages after reopening, want 50", name, n, got)
 			}
 			if err := again.Close(); err != nil {
 				t.Error(err)
@@ -96,7 +96,7 @@ func TestOpenNeverHidesAFailure(t *testing.T) {
 			}
 		}
 		if failures < 20 {
-			t.Errorf("%s: only %d opens failed", name, failures)
+			t.Errorf("%s: only %d opens failed, want at least 20", name, failures)
 		}
 	}
 	if err := d.Close(); err != nil {
@@ -114,7 +114,7 @@ func TestOpenFailsWhenTermsAreExhausted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := Open(Options{FS: fs, Dir: "data", Logger: quiet()}); err == nil || !strings.Contains(err.Error(), "terms are exhausted") {
-		t.Errorf("got %v", err)
+		t.Errorf("Open returned %v, want an error about exhausted terms", err)
 	}
 }
 
@@ -156,7 +156,7 @@ func TestPositionAndTimeSurviveReopen(t *testing.T) {
 	fs := vfs.NewMem()
 	d, boot := mustOpen(t, Options{FS: fs})
 	if boot.LastTime != 0 {
-		t.Errorf("last time %d of a new database", boot.LastTime)
+		t.Errorf("LastTime of a new database = %d, want 0", boot.LastTime)
 	}
 	for want := change.Pos(1); want <= 3; want++ {
 		pos, err := commit(d, &change.Change{Time: 1_700_000_000_000 + int64(want), Edits: []change.Edit{put(ref(1, change.Seq(want)), body(1))}})
@@ -170,7 +170,7 @@ func TestPositionAndTimeSurviveReopen(t *testing.T) {
 	d, boot = mustOpen(t, Options{FS: fs})
 	defer d.Close()
 	if boot.LastTime != 1_700_000_000_003 {
-		t.Errorf("last time %d", boot.LastTime)
+		t.Errorf("LastTime after reopening = %d, want the time of the last commit", boot.LastTime)
 	}
 	if pos := mustCommit(t, d); pos != 4 {
 		t.Errorf("position %d after a reopen, want 4", pos)
@@ -198,7 +198,7 @@ func TestUnknownFormatIsRefusedAndLeftAlone(t *testing.T) {
 		for range 2 {
 			_, _, err := Open(Options{FS: fs, Dir: "data", Logger: quiet()})
 			if !errors.Is(err, c.err) || !strings.Contains(err.Error(), c.wantText) {
-				t.Errorf("format %d: got %v", c.format, err)
+				t.Errorf("Open with format %d returned the wrong error: %v", c.format, err)
 			}
 		}
 	}
@@ -214,7 +214,7 @@ func TestForeignDatabaseIsRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := Open(Options{FS: fs, Dir: "data", Logger: quiet()}); !errors.Is(err, ErrForeign) {
-		t.Errorf("got %v", err)
+		t.Errorf("Open returned %v, want ErrForeign", err)
 	}
 }
 
@@ -278,7 +278,7 @@ func TestMemTablesFitASmallDisk(t *testing.T) {
 		p := DefaultProfile()
 		p.fitDisk(c.total)
 		if p.MemTableBytes != c.want {
-			t.Errorf("disk of %d: memtables of %d, want %d", c.total, p.MemTableBytes, c.want)
+			t.Errorf("memtable size for a disk of %d bytes = %d, want %d", c.total, p.MemTableBytes, c.want)
 		}
 	}
 	p := Profile{MemTableBytes: 64 << 10}
@@ -294,16 +294,16 @@ func TestReadsAfterCloseAreRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := d.Message(ref(1, 1)); !errors.Is(err, change.ErrStopped) {
-		t.Errorf("Message: %v", err)
+		t.Errorf("Message after Close returned %v, want ErrStopped", err)
 	}
 	if err := d.Names("", "", func(string, change.QID) bool { return true }); !errors.Is(err, change.ErrStopped) {
-		t.Errorf("Names: %v", err)
+		t.Errorf("Names after Close returned %v, want ErrStopped", err)
 	}
 	if _, err := d.Checkpoint("copy"); !errors.Is(err, change.ErrStopped) {
-		t.Errorf("Checkpoint: %v", err)
+		t.Errorf("Checkpoint after Close returned %v, want ErrStopped", err)
 	}
 	if _, err := commit(d, changeOf(put(ref(1, 1), nil))); !errors.Is(err, change.ErrStopped) {
-		t.Errorf("Submit: %v", err)
+		t.Errorf("Submit after Close returned %v, want ErrStopped", err)
 	}
 	_ = d.Metrics()
 }
@@ -316,7 +316,7 @@ func TestCloseWaitsForActiveReads(t *testing.T) {
 	err := d.Messages(1, change.Place{}, 0, change.MaxSeq, func(s change.Seq, record []byte) bool {
 		if n++; n == 1 {
 			go func() { closed <- d.Close() }()
-			// New reads fail only once Close is waiting for this one.
+			// Poll until new reads fail, which shows that Close is waiting for the current read.
 			for {
 				if _, err := d.Message(ref(1, 1)); errors.Is(err, change.ErrStopped) {
 					break
@@ -324,12 +324,12 @@ func TestCloseWaitsForActiveReads(t *testing.T) {
 			}
 		}
 		if string(record) != string(body(s)) {
-			t.Errorf("record of %d is %q", s, record)
+			t.Errorf("message %d has the wrong record %q", s, record)
 		}
 		return true
 	})
 	if n != 2 || err != nil {
-		t.Errorf("walked %d messages, %v", n, err)
+		t.Errorf("the scan visited %d messages with error %v, want 2 messages", n, err)
 	}
 	if err := <-closed; err != nil {
 		t.Error(err)

@@ -48,16 +48,16 @@ const (
 	// so waiting lets more of them be deleted first. For messages that live five seconds, write amplification
 	// is 3.2, versus 3.7 with four sublevels.
 	compactionL0Threshold = 16
-	// An idle backlog stays in L0, because Pebble prefers the key ranges of busy queues. Its table count must
-	// not trigger compactions, or a busy queue would be compacted after every flush. With a backlog of 5
-	// million messages, L5 write amplification is 1.3, versus 3.4 with Pebble's default of 500 tables of 2
-	// MiB.
+	// An idle queue's backlog stays in L0, because Pebble prefers to compact the key ranges of busy queues.
+	// The number of L0 tables must therefore not trigger compactions, or a busy queue would be compacted
+	// after every flush. With a backlog of 5 million messages, L5 write amplification is 1.3, versus 3.4 with
+	// Pebble's default of 500 tables of 2 MiB.
 	compactionL0Tables = 4000
 	tableBytesL0       = 8 << 20
 	tableBytesLBase    = 4 << 20
-	// A busy queue's tables always contain tombstones, so compact a table for that reason only if it holds
-	// little else. Pebble's defaults compact after every flush, which raises write amplification from 3.1 to
-	// 4.9 with a backlog of 2 million messages.
+	// A busy queue's tables always contain tombstones, so tombstones trigger a compaction only if a table
+	// holds little else. Pebble's defaults compact after every flush, which raises write amplification from
+	// 3.1 to 4.9 with a backlog of 2 million messages.
 	minTombstoneTables     = 0.5
 	tombstonesPerBlock     = 1000
 	rangeDeleteFlushDelay  = 10 * time.Second
@@ -82,27 +82,27 @@ const (
 	maxWatchBytes           = 16 << 20
 	watchDelay              = time.Second // maximum time between checks while writing
 	fullCheckDelay          = 500 * time.Millisecond
-	fullClearFactor         = 1.25            // the full state ends at this multiple of the watermark
+	fullClearFactor         = 1.25            // free space, in watermarks, that ends the disk-full state
 	noSpaceHold             = 2 * time.Second // how long the disk counts as full after ENOSPC
 	smallDiskReserve        = 64 << 20        // minimum watermark, excluding memtables
-	compactionDiskShare     = 4               // compactions pause below 1/4 of the watermark
+	compactionDiskShare     = 4               // compactions pause if free space is under watermark/4
 	compactionProbeDelay    = 5 * time.Second // while paused, one compaction is allowed this often
 	minFullLiveLogBytes     = 1 << 20
 	fullFlushDelay          = 5 * time.Second // flush interval while the disk is full
 	reclaimDelay            = 5 * time.Second // compaction interval while the disk is full
 	maxReclaimSpans         = 1000            // maximum key spans tracked by the reclaimer
-	maxLiveLogDiskShare     = 4               // when full, flush once the WAL is 1/4 of free space
-	rotateLogShare          = 4               // a manual flush needs 1/4 of the WAL's size free
+	maxLiveLogDiskShare     = 4               // on a full disk, flush when the WAL is 1/4 of free space
+	rotateLogShare          = 4               // a manual flush needs free space of 1/4 of the WAL size
 	rotateWait              = 3 * time.Second
 	rotatePollDelay         = 20 * time.Millisecond
 	spaceRetryDelay         = 100 * time.Millisecond
-	compactionRetryDelay    = 5 * time.Second // after a failure, unless a flush comes first
+	compactionRetryDelay    = 5 * time.Second // wait after a failed compaction; a flush ends it early
 	backgroundErrorLogDelay = time.Second
 	closeDrainWait          = 3 * time.Second
 	stallPollDelay          = 100 * time.Millisecond
 	closeShutdownWait       = 4 * time.Second // Close timeout after BeginShutdown
 	minFlushOnCloseBytes    = 1 << 20         // a smaller WAL is faster to replay than to flush
-	flushOnCloseWait        = 3 * time.Second // anything still unflushed is replayed on open
+	flushOnCloseWait        = 3 * time.Second // how long Close waits for the final flush
 )
 
 // Profile sets Pebble's memory and WAL sizes.

@@ -18,7 +18,7 @@ type reclaimer struct {
 	dropped keySpans
 
 	// Owned by the watcher goroutine.
-	ready       keySpans      // spans collected in the previous round, which have been applied by now
+	ready       keySpans      // spans from the previous round, whose deletes have been applied by now
 	collectedAt time.Duration // time of the previous round, relative to openedAt
 	done        chan struct{} // closed when the current compaction run ends; nil if there is none
 	cancel      context.CancelFunc

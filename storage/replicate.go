@@ -37,19 +37,19 @@ func (d *DB) checkMode(last position) error {
 	return nil
 }
 
-// Apply atomically applies changes and records the position at, which must be greater than the previous one.
-// With no changes, it only advances the position. It does not wait for fsync, does not retain changes, and
-// must not be called concurrently. Any error other than change.ErrInvalidArgument or ErrStandalone means that
-// the database has failed.
+// Apply atomically applies the changes and records their log position, which must be greater than the
+// previous position. With no changes, it only advances the position. It does not wait for fsync, does not
+// retain changes, and must not be called concurrently. Any error other than change.ErrInvalidArgument or
+// ErrStandalone means that the database has failed.
 func (d *DB) Apply(at change.LogPosition, changes []*change.Change) error {
 	if !d.opts.Replicated {
-		return fmt.Errorf("apply: %w", ErrStandalone)
+		return fmt.Errorf("apply log record: %w", ErrStandalone)
 	}
 	if err := d.Err(); err != nil {
 		return err
 	}
 	if last := d.Applied(); at.Generation < last.Generation || at.Generation == last.Generation && at.Seq <= last.Seq {
-		return fmt.Errorf("apply %d.%d: already at position %d.%d: %w", at.Generation, at.Seq, last.Generation, last.Seq, change.ErrInvalidArgument)
+		return fmt.Errorf("apply log record %d.%d: database is already at position %d.%d: %w", at.Generation, at.Seq, last.Generation, last.Seq, change.ErrInvalidArgument)
 	}
 	b, err := d.encodeAt(at, changes)
 	if err != nil {
@@ -118,7 +118,7 @@ func (d *DB) Durable() change.LogPosition {
 // the position.
 func (d *DB) SyncApplied() (change.LogPosition, error) {
 	if !d.opts.Replicated {
-		return change.LogPosition{}, fmt.Errorf("sync: %w", ErrStandalone)
+		return change.LogPosition{}, fmt.Errorf("sync applied log records: %w", ErrStandalone)
 	}
 	if !d.beginRead() {
 		return change.LogPosition{}, change.ErrStopped
@@ -160,25 +160,25 @@ func (d *DB) syncLog() error {
 	return nil
 }
 
-// Adopt durably converts a standalone database to a replicated one, effective at the next Open. It is placed
-// at generation 0, which no log uses, so a new log must be seeded from its state. Nothing may be committed
-// afterward.
+// Adopt durably converts a standalone database to a replicated one, effective at the next Open. The database
+// gets log generation 0, which no real log uses, so a new log must be seeded from the database's state.
+// Nothing may be committed afterward.
 func (d *DB) Adopt(term uint32) error {
 	if d.opts.Replicated {
-		return fmt.Errorf("adopt: %w", ErrReplicated)
+		return fmt.Errorf("convert to replicated: %w", ErrReplicated)
 	}
 	at, err := d.positionIn(d.pebble)
 	if err != nil {
-		return fmt.Errorf("adopt: %w", err)
+		return fmt.Errorf("convert to replicated: %w", err)
 	}
-	// Epochs continue from the last term, because both are embedded in sequence numbers.
+	// Cluster epochs continue from the last standalone term, because both prefix sequence numbers.
 	log := change.LogPosition{Epoch: term, Seq: max(at.Seq, 1), Time: at.Time}
 	if _, err := rand.Read(log.Hash[:]); err != nil {
-		return fmt.Errorf("adopt: %w", err)
+		return fmt.Errorf("convert to replicated: %w", err)
 	}
 	p := position{pos: change.Pos(log.Seq), time: log.Time, log: &log}
 	if err := d.pebble.Set([]byte(keyPosition), p.append(nil), d.syncOptions()); err != nil {
-		return fmt.Errorf("adopt: %w", err)
+		return fmt.Errorf("convert to replicated: %w", err)
 	}
 	return nil
 }
@@ -193,7 +193,7 @@ func (d *DB) MakeStandalone(term uint32) error {
 	at := d.Applied()
 	b := d.pebble.NewBatch()
 	err := errors.Join(
-		// Terms continue from the last epoch, because both are embedded in sequence numbers.
+		// Standalone terms continue from the last cluster epoch, because both prefix sequence numbers.
 		b.Set([]byte(keyTerm), appendNumber(nil, termVersion, max(term, at.Epoch)), nil),
 		b.Set([]byte(keyPosition), position{pos: change.Pos(max(at.Seq, 1)), time: at.Time}.append(nil), nil),
 	)

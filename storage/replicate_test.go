@@ -58,7 +58,7 @@ func TestRecordIsAppliedOnce(t *testing.T) {
 	older.Generation = 0
 	for _, p := range []change.LogPosition{at(5), at(4), older} {
 		if err := d.Apply(p, []*change.Change{changeOf(drop(ref(1, 1)))}); !errors.Is(err, change.ErrInvalidArgument) {
-			t.Errorf("applied %+v again: %v", p, err)
+			t.Errorf("Apply at the old position %+v returned %v, want ErrInvalidArgument", p, err)
 		}
 	}
 	if got := seqs(t, d, 1); len(got) != 1 {
@@ -74,21 +74,21 @@ func TestReplicatedAndStandaloneModesDoNotMix(t *testing.T) {
 	d, _ := mustOpen(t, o)
 	mustCommit(t, d, put(ref(1, 1), body(1)))
 	if err := d.Apply(at(9), nil); !errors.Is(err, ErrStandalone) {
-		t.Errorf("Apply on a standalone database: %v", err)
+		t.Errorf("Apply on a standalone database: %v, want ErrStandalone", err)
 	}
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
 	o.Dir, o.Logger = "data", quiet()
 	if _, _, err := Open(replicated(o)); !errors.Is(err, ErrStandalone) {
-		t.Errorf("opened as replicated: %v", err)
+		t.Errorf("Open in replicated mode returned %v, want ErrStandalone", err)
 	}
 
 	o = onMem()
 	d, _ = mustOpen(t, replicated(o))
 	mustApply(t, d, at(1))
 	if _, err := commit(d, changeOf(put(ref(1, 1), body(1)))); !errors.Is(err, ErrReplicated) {
-		t.Errorf("submit to a replicated database: %v", err)
+		t.Errorf("submit to a replicated database: %v, want ErrReplicated", err)
 	}
 	if got := seqs(t, d, 1); len(got) != 0 {
 		t.Errorf("a rejected change stored messages %v", got)
@@ -102,7 +102,7 @@ func TestReplicatedAndStandaloneModesDoNotMix(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := Open(o); !errors.Is(err, ErrReplicated) {
-		t.Errorf("opened as standalone: %v", err)
+		t.Errorf("Open in standalone mode returned %v, want ErrReplicated", err)
 	}
 }
 
@@ -117,14 +117,14 @@ func TestMakeStandalone(t *testing.T) {
 	d, boot = mustOpen(t, o)
 	defer d.Close()
 	if boot.Clean || boot.Term != at(7).Epoch+1 || boot.LastTime != at(7).Time || d.pos != 7 {
-		t.Errorf("it opens with %+v at position %d", boot, d.pos)
+		t.Errorf("the converted database opened with %+v at position %d, want an unclean start in a new term at position 7", boot, d.pos)
 	}
 	mustCommit(t, d, put(ref(1, 2), body(2)))
 	if got := seqs(t, d, 1); fmt.Sprint(got) != fmt.Sprint([]change.Seq{1, 2}) {
 		t.Errorf("unexpected messages: %v", got)
 	}
 	if err := d.MakeStandalone(boot.Term); !errors.Is(err, ErrStandalone) {
-		t.Errorf("MakeStandalone on a standalone database: %v", err)
+		t.Errorf("MakeStandalone on a standalone database: %v, want ErrStandalone", err)
 	}
 }
 
@@ -141,7 +141,7 @@ func TestCrashLeavesAPrefixOfTheLog(t *testing.T) {
 			if rng.IntN(20) == 0 {
 				p, err := d.SyncApplied()
 				if err != nil || p != at(seq) || d.Durable() != p {
-					t.Fatalf("seed %d: sync at %d: %+v, %v", seed, seq, p, err)
+					t.Fatalf("seed %d: SyncApplied after record %d = %+v, %v; want that record to be durable", seed, seq, p, err)
 				}
 				synced = seq
 			}
@@ -153,10 +153,10 @@ func TestCrashLeavesAPrefixOfTheLog(t *testing.T) {
 		d, _ = mustOpen(t, replicated(small(Options{FS: after})))
 		p := d.Applied()
 		if p.Seq < synced || p.Seq > n || p.Seq > 0 && p != at(p.Seq) {
-			t.Errorf("seed %d: position %+v, synced to %d of %d", seed, p, synced, n)
+			t.Errorf("seed %d: recovered position %+v, want one between %d (synced) and %d (applied)", seed, p, synced, n)
 		}
 		if got := seqs(t, d, 1); uint64(len(got)) != p.Seq {
-			t.Errorf("seed %d: %d messages at position %d", seed, len(got), p.Seq)
+			t.Errorf("seed %d: %d messages at position %d, want one message per position", seed, len(got), p.Seq)
 		}
 		if err := d.Close(); err != nil {
 			t.Fatal(err)

@@ -31,7 +31,7 @@ func (o *Options) reservePath() string { return o.FS.PathJoin(o.Dir, reserveName
 func (o *Options) freeReserve() (kept bool, err error) {
 	info, err := o.FS.Stat(o.reservePath())
 	if err != nil {
-		return false, nil // missing or unusable
+		return false, nil // the reserve file is missing or unusable
 	}
 	if usage, err := o.FS.GetDiskUsage(o.Dir); err == nil && usage.AvailBytes >= o.reserveBytes(usage.TotalBytes) {
 		return true, nil

@@ -93,7 +93,7 @@ func TestDroppedRangeIsFlushed(t *testing.T) {
 			mustCommit(t, d, change.Edit{Kind: change.EditReapQueue, Ref: ref(1, 0)})
 			time.Sleep(rangeDeleteFlushDelay + time.Second)
 			if d.Metrics().Flushes == before {
-				t.Error("no flush")
+				t.Error("the range deletion was not flushed")
 			}
 		}
 		if err := d.Close(); err != nil {
@@ -113,7 +113,7 @@ func TestWALIsNotRotatedOnFullDisk(t *testing.T) {
 		mustCommit(t, d, drop(ref(1, 1)))
 		time.Sleep(4 * fullFlushDelay)
 		if n := d.Metrics().Flushes; n > 0 {
-			t.Errorf("%d flushes without space", n)
+			t.Errorf("%d flushes ran on a full disk, want 0", n)
 		}
 		fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 1 << 20, TotalBytes: 1 << 30})
 		time.Sleep(2 * fullFlushDelay)
@@ -143,7 +143,7 @@ func TestCheckpointFailsOnFullDisk(t *testing.T) {
 				fill(fs, full)
 				began := time.Now()
 				if _, err := d.Checkpoint("copy"); !errors.Is(err, change.ErrDiskFull) || time.Since(began) > 2*time.Second {
-					t.Errorf("after %v: %v", time.Since(began), err)
+					t.Errorf("Checkpoint took %v and returned %v, want ErrDiskFull within 2s", time.Since(began), err)
 				}
 				mustCommit(t, d, drop(ref(1, 1)))
 				full.set(false)

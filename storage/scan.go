@@ -22,7 +22,8 @@ func (d *DB) scan() *scan {
 	return s
 }
 
-// within limits the scan to names in a key space that start with prefix and are greater than after.
+// within limits the scan to the names in a key space that have the given prefix and sort after the given
+// name.
 func (s *scan) within(space byte, prefix, after string) {
 	s.lower = append(append(s.lower, space), prefix...)
 	s.upper = successor(append(s.upper, s.lower...))

@@ -169,7 +169,7 @@ func (d *DB) Messages(q change.QID, lane change.Place, from, to change.Seq, visi
 	s.lower = appendSeq(s.lower, from)
 	s.upper = appendSeq(appendLanePrefix(s.upper, q, lane), to)
 	return s.walk("messages", func(key, v []byte) (bool, error) {
-		seq, err := parseSeq(key[prefix:]) // the bounds guarantee the prefix
+		seq, err := parseSeq(key[prefix:]) // the scan bounds guarantee that the key has this prefix
 		if err != nil {
 			return false, err
 		}
@@ -221,8 +221,8 @@ func (d *DB) States(from change.Ref, visit func(r change.Ref, st change.MessageS
 	})
 }
 
-// Lanes implements change.Store. If after is the zero Place, the scan includes every lane, even the zero
-// Place itself.
+// Lanes implements change.Store. If the after argument is the zero Place, the scan includes every lane, even
+// the lane at the zero Place.
 func (d *DB) Lanes(q change.QID, after change.Place, visit func(p change.Place, value []byte) bool) error {
 	if err := checkPlace(after); err != nil {
 		return err

@@ -77,7 +77,7 @@ func decodeName(v []byte) (change.QID, error) {
 	return q, f.end("name record", version, nameVersion)
 }
 
-// position is stored with each batch.
+// position identifies the last applied change. It is written with every batch.
 type position struct {
 	pos  change.Pos
 	time int64 // time of the change, in Unix milliseconds

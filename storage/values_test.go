@@ -39,11 +39,11 @@ func TestStateOfAReceivedMessageIsSmall(t *testing.T) {
 		Receives: 3, Failures: 3, Nonce: 1<<32 - 1, Flags: change.StateSession,
 	}
 	if got := len(appendState(nil, &s)); got > 18 {
-		t.Errorf("%d bytes, want at most 18", got)
+		t.Errorf("the state record takes %d bytes, want at most 18", got)
 	}
 	s.Receives, s.Failures = 1, 1
 	if got := len(appendState(nil, &s)); got > 15 {
-		t.Errorf("%d bytes when it was received once, want at most 15", got)
+		t.Errorf("the state record of a message received once takes %d bytes, want at most 15", got)
 	}
 }
 
@@ -61,7 +61,7 @@ func TestValuesOfOtherVersionsAndLengthsAreCorrupt(t *testing.T) {
 	}
 	for _, d := range decoders {
 		if err := d.decode(d.value); err != nil {
-			t.Errorf("%s: %v", d.name, err)
+			t.Errorf("decode a valid %s value: %v", d.name, err)
 		}
 		other := append([]byte{2}, d.value[1:]...)
 		for _, bad := range [][]byte{nil, other, d.value[:len(d.value)-1], append(d.value[:len(d.value):len(d.value)], 0)} {
@@ -95,13 +95,13 @@ func FuzzDecodeMetadata(f *testing.F) {
 	f.Add(appendNumber(nil, termVersion, 1))
 	f.Fuzz(func(t *testing.T, v []byte) {
 		if q, err := decodeName(v); err == nil && string(appendName(nil, q)) != string(v) {
-			t.Errorf("%x decodes as name of %d", v, q)
+			t.Errorf("value %x (name record of queue %d) does not survive a round trip", v, q)
 		}
 		if p, err := decodePosition(v); err == nil && string(p.append(nil)) != string(v) {
-			t.Errorf("%x decodes as position %+v", v, p)
+			t.Errorf("value %x (position %+v) does not survive a round trip", v, p)
 		}
 		if n, err := decodeNumber(v, "term", termVersion); err == nil && string(appendNumber(nil, termVersion, n)) != string(v) {
-			t.Errorf("%x decodes as term %d", v, n)
+			t.Errorf("value %x (term %d) does not survive a round trip", v, n)
 		}
 	})
 }

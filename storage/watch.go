@@ -14,7 +14,7 @@ type watcher struct {
 	done   chan struct{}
 
 	written    atomic.Int64 // bytes written since the last check
-	checkAfter atomic.Int64 // value of written that triggers the next check
+	checkAfter atomic.Int64 // the next check runs once this many bytes have been written
 	checkedAt  atomic.Int64 // time of the last check; all times here are relative to DB.openedAt
 
 	free, total atomic.Uint64
@@ -23,9 +23,9 @@ type watcher struct {
 	compactedAt atomic.Int64 // when a compaction was last allowed
 
 	rangeDropped atomic.Bool // a range was deleted since the last requested flush
-	rangeDue     atomic.Bool // that deletion is older than rangeDeleteFlushDelay
+	rangeDue     atomic.Bool // the range deletion is older than rangeDeleteFlushDelay
 
-	reserved bool // the reserve exists or could not be created; owned by run once it starts
+	reserved bool // the reserve file exists or could not be created; owned by the watcher goroutine
 
 	flushed   <-chan struct{} // closed when the requested flush completes; nil if there is none
 	flushedAt time.Duration   // when the last flush was requested

@@ -92,7 +92,7 @@ func TestTopicPermissions(t *testing.T) {
 		{"", "", Read, "clock", false},
 		{"guard", "", Read, "cameras/1", true},
 		{"owl", "", Read, "cameras/1", false},
-		// Substituted names must not widen a pattern.
+		// Wildcards in a substituted user name or client ID must not make a pattern match more.
 		{"+", "", Read, "devices/lamp/up", false},
 		{"#", "", Read, "devices/lamp", false},
 		{"lamp/up", "", Read, "devices/lamp/up/a", false},
@@ -184,7 +184,7 @@ func TestMalformedPoliciesAreRejected(t *testing.T) {
 		"topic " + strings.Repeat("a", maxLineBytes): "line 1: longer than",
 	} {
 		if _, err := Parse(strings.NewReader(text)); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%.40q: %v, want %q", text, err, want)
+			t.Errorf("Parse(%.40q) returned %v, want an error containing %q", text, err, want)
 		}
 	}
 }

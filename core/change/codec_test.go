@@ -129,7 +129,7 @@ func TestAppendBinaryAppends(t *testing.T) {
 	want := append([]byte("before"), mustAppend(t, everyEdit())...)
 	got, err := everyEdit().AppendBinary([]byte("before"))
 	if err != nil || !bytes.Equal(got, want) {
-		t.Errorf("got %x, %v, want %x", got, err, want)
+		t.Errorf("AppendBinary = %x, %v; want %x", got, err, want)
 	}
 }
 
@@ -169,7 +169,7 @@ func TestMalformedChangeIsRejected(t *testing.T) {
 	}
 	for n := range len(whole) {
 		if _, err := change.DecodeChange(whole[:n]); !errors.Is(err, change.ErrCorrupt) {
-			t.Errorf("cut at %d: got %v, want ErrCorrupt", n, err)
+			t.Errorf("decoding the first %d bytes returned %v, want ErrCorrupt", n, err)
 		}
 	}
 }
@@ -284,7 +284,7 @@ func TestForgedEditCountHasBoundedAllocation(t *testing.T) {
 	runtime.ReadMemStats(&after)
 	got := after.TotalAlloc - before.TotalAlloc
 	if limit := uint64(len(b)/16*maxEditBytes + 1<<16); got > limit {
-		t.Errorf("a false count of a million edits in %d bytes made it allocate %d, want at most %d", len(b), got, limit)
+		t.Errorf("decoding %d bytes with a forged count of a million edits allocated %d bytes, want at most %d", len(b), got, limit)
 	}
 }
 

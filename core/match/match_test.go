@@ -126,12 +126,12 @@ func TestTreeAgreesWithLinearScan(t *testing.T) {
 			}
 			if rng.IntN(3) > 0 {
 				if got := tree.Insert(p.filter, p.v); got == list[p] {
-					t.Fatalf("seed %d: insert %v: %t", seed, p, got)
+					t.Fatalf("seed %d: Insert(%v) = %t, want true only for a new entry", seed, p, got)
 				}
 				list[p] = true
 			} else {
 				if got := tree.Remove(p.filter, p.v); got != list[p] {
-					t.Fatalf("seed %d: remove %v: %t", seed, p, got)
+					t.Fatalf("seed %d: Remove(%v) = %t, want true only for an existing entry", seed, p, got)
 				}
 				delete(list, p)
 			}
@@ -169,13 +169,13 @@ func TestManyValuesOfOneFilter(t *testing.T) {
 	}
 	for i := 0; i < 1000; i += 2 {
 		if !tree.Remove("a/#", i) || tree.Remove("a/#", i) {
-			t.Fatalf("remove %d", i)
+			t.Fatalf("removing value %d twice did not return true and then false", i)
 		}
 	}
 	got := tree.Append(nil, "a/b")
 	slices.Sort(got)
 	if len(got) != 500 || got[0] != 1 || got[499] != 999 {
-		t.Errorf("%d values, %v ... %v", len(got), got[:1], got[len(got)-1:])
+		t.Errorf("matched %d values from %v to %v, want 500 from 1 to 999", len(got), got[:1], got[len(got)-1:])
 	}
 }
 
@@ -251,7 +251,7 @@ func BenchmarkMatch(b *testing.B) {
 	b.ResetTimer()
 	for i := 0; b.Loop(); i++ {
 		if buf = tree.Append(buf[:0], topics[i%len(topics)]); len(buf) != 3 {
-			b.Fatalf("%d matches", len(buf))
+			b.Fatalf("got %d matches, want 3", len(buf))
 		}
 	}
 }

@@ -66,10 +66,10 @@ func FuzzDecodeRecord(f *testing.F) {
 		}
 		attributes := attributesOf(&s)
 		if len(attributes) != s.AttributeCount() || len(attributes) > MaxAttributes {
-			t.Fatalf("%d attributes, count %d", len(attributes), s.AttributeCount())
+			t.Fatalf("decoded %d attributes and AttributeCount is %d, want equal counts within MaxAttributes", len(attributes), s.AttributeCount())
 		}
 		if n := len(s.Group) + len(s.DedupID) + len(s.ContentType) + len(s.TraceParent) + len(s.Body); n > len(rec) {
-			t.Fatalf("fields of %d bytes out of a record of %d", n, len(rec))
+			t.Fatalf("decoded fields total %d bytes, but the record has only %d", n, len(rec))
 		}
 		if s.DeadLetter.Reason == DeadLetterNone {
 			s.DeadLetter, s.PriorReceives = DeadLetter{}, 0 // dead-letter metadata without a reason is not re-encoded
@@ -82,7 +82,7 @@ func FuzzDecodeRecord(f *testing.F) {
 			t.Fatalf("decode after re-encoding: %v", err)
 		}
 		if got := attributesOf(&again); !reflect.DeepEqual(got, attributes) {
-			t.Fatalf("attributes %v, were %v", got, attributes)
+			t.Fatalf("attributes after a round trip = %v, want %v", got, attributes)
 		}
 		// Ignore non-minimal length encodings and the difference between empty and nil fields.
 		s.attributes, again.attributes = nil, nil
@@ -124,16 +124,16 @@ func FuzzMessageRecord(f *testing.F) {
 		case s.ID != id, s.EnqueuedAt != at, s.ExpiresAt != expires, s.Priority != priority,
 			string(s.Group) != group, string(s.DedupID) != dedup, string(s.ContentType) != contentType,
 			string(s.TraceParent) != name, !bytes.Equal(s.Body, body):
-			t.Errorf("read as %+v", s)
+			t.Errorf("decoded message %+v differs from the original", s)
 		}
 		same := func(a, b Attribute) bool {
 			return a.Kind == b.Kind && a.Name == b.Name && a.Type == b.Type && bytes.Equal(a.Value, b.Value)
 		}
 		if got := attributesOf(&s); !slices.EqualFunc(got, m.Attributes, same) {
-			t.Errorf("attributes read as %+v", got)
+			t.Errorf("decoded attributes %+v differ from the original", got)
 		}
 		if CountedBytes(rec) != int64(m.CountedBytes()) {
-			t.Errorf("counts %d bytes, want %d", CountedBytes(rec), m.CountedBytes())
+			t.Errorf("CountedBytes = %d, want %d", CountedBytes(rec), m.CountedBytes())
 		}
 	})
 }
@@ -201,12 +201,12 @@ func FuzzReceipt(f *testing.F) {
 		}
 		got, err := key.ParseHandle(string(h))
 		if err != nil || got != r {
-			t.Fatalf("read as %+v, %v, want %+v", got, err, r)
+			t.Fatalf("the handle parsed as %+v, %v; want %+v", got, err, r)
 		}
 		i := int(flip) % (8 * len(h))
 		h[i/8] ^= 1 << (i % 8)
 		if got, err := key.ParseHandle(string(h)); err == nil {
-			t.Fatalf("with bit %d changed it is accepted as %+v", i, got)
+			t.Fatalf("a handle with bit %d flipped was accepted as %+v", i, got)
 		}
 	})
 }

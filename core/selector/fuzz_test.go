@@ -21,7 +21,7 @@ func FuzzParse(f *testing.F) {
 		s, err := Parse(text)
 		if err != nil {
 			if !strings.HasPrefix(err.Error(), ErrSyntax.Error()) {
-				t.Errorf("%q: error %v", text, err)
+				t.Errorf("Parse(%q) returned %v, want a syntax error", text, err)
 			}
 			return
 		}
@@ -46,7 +46,7 @@ func FuzzParse(f *testing.F) {
 			}
 		}
 		if took := time.Since(began); took > time.Second {
-			t.Errorf("%q took %v", text, took)
+			t.Errorf("selector %q took %v, want at most 1s", text, took)
 		}
 	})
 }
@@ -65,7 +65,8 @@ func FuzzLike(f *testing.F) {
 	f.Add("_%_", "äö")
 	f.Add("x%b_d%__%z", "xabcdbbddyzz")
 	f.Add("%a__ä%", "aaaaäa")
-	// Segments that span several words of finder state, with text that almost matches at every position.
+	// These patterns need several machine words of search state, and the text almost matches at every
+	// position.
 	f.Add("%"+strings.Repeat("a_", 64)+"b%", strings.Repeat("a", 5000)+"b")
 	f.Add("%"+strings.Repeat("a_", 250)+"b%", strings.Repeat("a", 5000))
 	f.Fuzz(func(t *testing.T, text, s string) {
@@ -99,7 +100,7 @@ func FuzzLike(f *testing.F) {
 			return
 		}
 		if got := p.match(s); got != want {
-			t.Errorf("%q LIKE %q is %v", s, text, got)
+			t.Errorf("%q LIKE %q is %v, but the equivalent regular expression disagrees", s, text, got)
 		}
 	})
 }

@@ -37,14 +37,14 @@ func value(t *testing.T, text string) string {
 	match := func(text string) bool {
 		s, err := selector.Parse(text)
 		if err != nil {
-			t.Fatalf("%s: %v", text, err)
+			t.Fatalf("Parse(%s) failed: %v", text, err)
 		}
 		return s.Match(get(headers()))
 	}
 	yes, no := match(text), match("NOT ("+text+")")
 	switch {
 	case yes && no:
-		t.Errorf("%s is true and false", text)
+		t.Errorf("%s and its negation both match", text)
 	case yes:
 		return "true"
 	case no:
@@ -85,7 +85,8 @@ func TestValues(t *testing.T) {
 			continue
 		}
 		if strings.Contains(text, "_props:") || strings.Contains(text, "_expressions:") {
-			// A prefix must come first, so these selectors cannot be wrapped in NOT.
+			// An option prefix such as "hyphenated_props:" must come first, so these selectors cannot be
+			// wrapped in NOT.
 			s, err := selector.Parse(text)
 			if err != nil || s.Match(get(headers())) != (want == "true") {
 				t.Errorf("%s: %v, want %s", text, err, want)
@@ -102,12 +103,12 @@ func TestBlankSelectsAll(t *testing.T) {
 	for _, text := range []string{"", "  \t\n", "convert_string_expressions:", " hyphenated_props: "} {
 		s, err := selector.Parse(text)
 		if err != nil || s != nil || !s.Match(get(nil)) || s.Text() != "" {
-			t.Errorf("%q: %v, %v", text, s, err)
+			t.Errorf("Parse(%q) = %v, %v; want a nil selector that matches everything", text, s, err)
 		}
 	}
 	s, err := selector.Parse(" a = 1 ")
 	if err != nil || s.Text() != " a = 1 " {
-		t.Errorf("%v, %v", s, err)
+		t.Errorf("Parse = %v, %v; want a selector that keeps its original text", s, err)
 	}
 }
 
@@ -205,7 +206,7 @@ func TestMatchAllocatesNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		if n := testing.AllocsPerRun(100, func() { s.Match(g) }); n != 0 {
-			t.Errorf("%s: %v allocations", text, n)
+			t.Errorf("%s: %v allocations, want 0", text, n)
 		}
 	}
 }

@@ -31,7 +31,7 @@ func argonLine(name, password string) string {
 func TestVerify(t *testing.T) {
 	u, err := ParseUsers(strings.NewReader("# comment\n\n" + bcryptLine(t, "worker", "w-secret") + "\r\n" + argonLine("déjà vu", "päss:word") + "\n"))
 	if err != nil || u.Len() != 2 {
-		t.Fatalf("%v, %v", u, err)
+		t.Fatalf("ParseUsers = %v, %v; want 2 users", u, err)
 	}
 	for range 2 { // the second round uses the cache
 		for _, c := range []struct {
@@ -125,7 +125,7 @@ func TestMalformedFilesAreRejected(t *testing.T) {
 	} {
 		_, err := ParseUsers(strings.NewReader(text))
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%.40q: %v, want %q", text, err, want)
+			t.Errorf("parsing %.40q returned %v, want an error containing %q", text, err, want)
 		}
 		if err != nil && (strings.Contains(err.Error(), "$2") || strings.Contains(err.Error(), "plaintext")) {
 			t.Errorf("the error leaks file contents: %v", err)
