@@ -35,13 +35,14 @@ type ReceiveOptions struct {
 	// reuse the Watch until it has fired.
 	Watch *Watch
 	// Grant, if set, reports whether the caller has capacity for the next message (bytes is 0 if the size is
-	// unknown). Returning false ends the receive. The first message is delivered regardless, unless Owner is
-	// set, in which case the receive fails with context.Canceled. Grant runs with engine locks held.
+	// unknown). Returning false ends the receive. If Grant refuses the first message, a receive with an Owner
+	// fails with context.Canceled; any other receive still gets that message. Grant runs with engine locks
+	// held.
 	Grant func(bytes int64) bool
 	// AttemptID makes a FIFO receive idempotent: a retry within 5 minutes gets the same messages and
 	// receipts.
 	AttemptID string
-	// Owner, if set, makes the leases session leases, which have no deadline.
+	// Owner, if set, ties the leases to a session, so they have no visibility timeout.
 	Owner *Owner
 	// Selector, if set, restricts the receive to matching messages. A FIFO group is skipped while its first
 	// message does not match. More than 1,024 selectors in use on one queue cause ErrOverLimit.

@@ -16,7 +16,7 @@ type commitBatch struct {
 	segments  []segmentDelta
 	callbacks []func(error)
 	events    []Event // emitted after the commit
-	user      string  // the user whose operation holds the sequencer lock, for events
+	user      string  // user whose operation holds the sequencer lock; copied into events
 	done      *commit
 }
 
@@ -44,7 +44,7 @@ func wait(ctx context.Context, c *commit) error {
 	}
 }
 
-// commitListener is notified when batch n, which contains its delta, is durable.
+// commitListener is notified when a batch that affects its queue becomes durable.
 type commitListener interface {
 	onDurable(n uint64, delta *queueDelta)
 }
@@ -54,7 +54,7 @@ type queueDelta struct {
 	listener    commitListener
 	qid         QID
 	state       QueueState
-	stateEdit   int  // 1-based index of the edit that stores state; 0 if none
+	stateEdit   int  // 1-based index of the edit that stores the queue state; 0 if none
 	dropped     bool // the batch deletes or purges this incarnation
 	published   int
 	tail        Seq        // newest published message
@@ -77,7 +77,7 @@ func (batch *commitBatch) put(e change.Edit) {
 	batch.change.Edits = append(batch.change.Edits, e)
 }
 
-// onPublished registers async to be called with the publish results when the batch completes.
+// onPublished registers the async callback, which receives the publish results when the batch completes.
 func (batch *commitBatch) onPublished(async func([]Published, error), out func() []Published) {
 	batch.callbacks = append(batch.callbacks, func(err error) {
 		if err != nil {
@@ -97,7 +97,7 @@ func (batch *commitBatch) work() int {
 	return len(batch.change.Edits) + len(batch.queues) + len(batch.callbacks)
 }
 
-// seal appends the state of each touched queue and lane.
+// seal finishes the batch by storing the final state of each queue and lane that it modified.
 func (batch *commitBatch) seal(now int64) {
 	arena := make([]byte, 0, 64*len(batch.queues)+12*len(batch.lanes))
 	for i := range batch.lanes {

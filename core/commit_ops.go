@@ -16,8 +16,9 @@ type queueOps struct {
 	routed    bool // some pending messages arrived through Routes
 }
 
-// commitOps validates all parts and then writes them to one Change. Each part must have a different queue;
-// parts is sorted into lock order. extra, if set, may add to the batch.
+// commitOps validates operations on several queues and then writes them to one Change. Each element of parts
+// must refer to a different queue, and the slice is sorted into lock order. The optional extra callback may
+// add further edits to the batch.
 func (e *Engine) commitOps(user string, parts []queueOps, extra func(batch *commitBatch)) (*commit, error) {
 	slices.SortFunc(parts, func(a, b queueOps) int { return cmp.Compare(a.q.id, b.q.id) })
 	for i := range parts {
@@ -47,7 +48,7 @@ func (e *Engine) commitOps(user string, parts []queueOps, extra func(batch *comm
 	}
 	done := batch.done
 	if batch.empty() {
-		done = nil // an empty batch never commits
+		done = nil // there is nothing to wait for, because an empty batch is never committed
 	}
 	e.seq.end()
 	for i := range parts {
@@ -86,7 +87,7 @@ func checkOps(parts []queueOps) error {
 	return nil
 }
 
-// usable loads the queue. If it has been deleted, its copies and settlements are skipped without error.
+// usable loads the queue. If the queue was deleted, its copies and settlements are skipped without error.
 func (p *queueOps) usable() error {
 	err := p.q.usableLocked()
 	if err != ErrNoQueue || !p.onlyCopies() {
@@ -204,8 +205,8 @@ func (p *queueOps) decide(s *Settlement, decided map[Seq]int) error {
 	return nil
 }
 
-// rollback undoes check after a failure. Leases that check recreated from a receipt get a delivery record,
-// because the cursor will pass them.
+// rollback undoes the effects of p.check after a failure. If p.check recreated a lease from a receipt,
+// rollback writes a delivery record for it, because the lane's cursor will move past the message.
 func (p *queueOps) rollback() {
 	q := p.q
 	var unrecorded []int32

@@ -17,8 +17,8 @@ const (
 	largeOperationBytes = 4 << 10  // operations this large reserve space on admission
 	minPipelinedBytes   = 64 << 10 // minimum size for sealing a batch while another is in flight
 
-	maxIdleYields = 4                      // coalescing stops after this many consecutive yields add no work
-	maxYieldTime  = 100 * time.Microsecond // time limit for those yields
+	maxIdleYields = 4                      // coalesceLocked stops after this many yields in a row add no work
+	maxYieldTime  = 100 * time.Microsecond // maximum total time that coalesceLocked spends yielding
 
 	minBusyWork     = 32                     // CommitDelay applies only if the last two batches had this much work
 	commitDelayStep = 200 * time.Microsecond // roughly the time a client needs to send its next request
@@ -35,8 +35,8 @@ type sequencer struct {
 	commitDelay time.Duration      // Options.CommitDelay
 
 	mu            sync.Mutex
-	sealable      sync.Cond // signaled when open becomes non-empty, when a commit ends, and on close
-	capacity      sync.Cond // broadcast when open has been sealed
+	sealable      sync.Cond // signaled when the open batch becomes non-empty, when a commit ends, and on close
+	capacity      sync.Cond // broadcast when the open batch has been sealed
 	open          *commitBatch
 	sealed        []*commitBatch // in flight, oldest first, at most maxBatchesInFlight
 	completing    *commit        // commit of the batch whose callbacks are running
@@ -44,10 +44,10 @@ type sequencer struct {
 	err           error // once set, all operations fail with it
 	closed        bool
 	spare         []*commitBatch // completed batches kept for reuse
-	lastWork      int            // work in the last sealed batch
-	recentWork    int            // work in the last two sealed batches, since clients may alternate
+	lastWork      int            // commitBatch.work of the last sealed batch
+	recentWork    int            // total work of the last two sealed batches; clients may alternate between batches
 	blocked       int            // operations waiting in admit
-	admittedBytes int            // size of admitted operations not yet added to open
+	admittedBytes int            // size of admitted operations that are not in the open batch yet
 
 	durable atomic.Uint64 // number of the newest durable batch
 }
@@ -59,9 +59,9 @@ func newSequencer(life *lifecycle, clk *clock.Clock, events *eventBus, first Seq
 	return s
 }
 
-// admit blocks while the open batch is full. Admitted operations count toward its size, or all blocked ones
-// would enter the next batch together. Call admit before locking any queue, because commit callbacks need
-// those locks, and call releaseAdmission once the operation has been added or has failed.
+// admit blocks while the open batch is full. Admitted operations count toward the batch's size; otherwise all
+// blocked operations would enter the next batch together. Call admit before locking any queue, because commit
+// callbacks need those locks. Call releaseAdmission once the operation has been added or has failed.
 func (s *sequencer) admit(bytes int) {
 	s.mu.Lock()
 	for s.open.bytes+s.admittedBytes > targetBatchBytes && s.err == nil {
@@ -87,7 +87,7 @@ func (s *sequencer) releaseAdmission(bytes int) {
 	s.mu.Unlock()
 }
 
-// bytesOf returns the size of msgs for admit.
+// bytesOf returns the total size of msgs, which the caller passes to admit.
 func bytesOf(msgs []Message) (n int) {
 	for i := range msgs {
 		n += msgs[i].CountedBytes()
@@ -225,7 +225,7 @@ func (s *sequencer) run(committer Committer) {
 		}
 		batch.seal(s.clock.Now())
 		if alone && len(batch.change.Edits) == 0 {
-			s.committed(batch, nil) // nothing to store: only memory queues or duplicates
+			s.committed(batch, nil) // nothing to store: the batch has only memory queue operations or duplicates
 			continue
 		}
 		committer.Submit(&batch.change, func(pos change.Pos, err error) { s.committed(batch, err) })
@@ -237,7 +237,8 @@ func (s *sequencer) hasAsyncAcksLocked() bool {
 	return s.asyncCommit && len(s.open.callbacks) > 0 && s.err == nil
 }
 
-// sendAsyncAcksLocked runs the open batch's callbacks under AsyncCommit. It releases mu temporarily.
+// sendAsyncAcksLocked implements AsyncCommit by running the open batch's callbacks before the batch is
+// durable. It releases mu temporarily.
 func (s *sequencer) sendAsyncAcksLocked() {
 	for s.hasAsyncAcksLocked() {
 		acked := &commitBatch{callbacks: s.open.callbacks}
@@ -269,8 +270,8 @@ func (s *sequencer) sealableLocked() bool {
 }
 
 // coalesceLocked releases mu and yields, so that goroutines woken by the last commit can join the open batch.
-// This takes about a microsecond when idle. With CommitDelay it also sleeps while work keeps arriving;
-// otherwise remote clients split into two sets that commit alternately.
+// This takes about a microsecond when idle. With CommitDelay it also sleeps while work keeps arriving.
+// Without that sleep, remote clients tend to split into two groups whose writes land in alternating batches.
 func (s *sequencer) coalesceLocked() {
 	began := time.Now()
 	for idle := 0; idle < maxIdleYields && time.Since(began) < maxYieldTime; {
@@ -317,7 +318,7 @@ func (s *sequencer) committed(batch *commitBatch, err error) {
 	s.sealable.Signal()
 	s.mu.Unlock()
 	if err == nil {
-		s.events.emit(batch.events...) // before consumers can see the messages, to keep events in order
+		s.events.emit(batch.events...) // emit before consumers can see the messages, to keep events in order
 		for i := range batch.queues {
 			batch.queues[i].listener.onDurable(batch.n, &batch.queues[i])
 		}

@@ -52,7 +52,7 @@ type Options struct {
 // defaultWindowBytes is the default for Options.WindowBytes.
 const defaultWindowBytes = 64 << 20
 
-// receiptKeyRecord is the name of the record that holds the receipt key.
+// receiptKeyRecord names the record that holds the key used to authenticate receipt handles.
 const receiptKeyRecord = "receipt-key"
 
 // uncleanRecord names the record that holds the last term that ended in a crash.
@@ -195,11 +195,12 @@ func (e *Engine) Client(p Principal) *Client { return &Client{engine: e, princip
 // Now returns the engine's time in Unix milliseconds. It never goes backward.
 func (e *Engine) Now() int64 { return e.clock.Now() }
 
-// LastSeq returns a sequence number that separates the messages already published to a queue, which have at
-// most this number, from all later ones. The queue need not exist yet.
+// LastSeq returns an upper bound on the sequence numbers of the messages published to a queue so far. Every
+// later message gets a higher number. The queue need not exist yet.
 func (c *Client) LastSeq(queue string) Seq { return c.engine.seq.lastSeq() }
 
-// BlockProducers makes every publish fail with reason, until it is called with nil. Consumers are unaffected.
+// BlockProducers makes every publish fail with the given error; nil lifts the block. Consumers are
+// unaffected.
 func (e *Engine) BlockProducers(reason error) {
 	if reason == nil {
 		e.blockReason.Store(nil)
@@ -215,8 +216,9 @@ func (e *Engine) producersBlocked() error {
 	return nil
 }
 
-// Drain ends all long polls and stops later ones from waiting. Sessions get no more messages, so that those
-// released by a closing session are not redelivered to others that are about to close. Drain is idempotent.
+// Drain ends all long polls and stops later receives from waiting. Sessions get no more messages, so that a
+// message released by one closing session is not redelivered to another that is about to close. Drain is
+// idempotent.
 func (e *Engine) Drain() { e.life.drain() }
 
 // Failed returns a channel that is closed when a commit fails. The node must then stop, because the outcome
@@ -260,7 +262,7 @@ func (e *Engine) stopTimers() {
 	}
 }
 
-// AppendHandle appends the text form of a receipt, ReceiptHandleBytes long.
+// AppendHandle appends the text form of a receipt to dst. Its length is ReceiptHandleBytes.
 func (c *Client) AppendHandle(dst []byte, r Receipt) []byte {
 	return c.engine.receipts.AppendHandle(dst, r)
 }

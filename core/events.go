@@ -34,7 +34,7 @@ const (
 	EventExpired      = "expired"       // a message was discarded because its TTL or retention period ended
 	EventDiscarded    = "discarded"     // a durable queue overflowed, or a message failed with no dead-letter queue
 	EventQueueCreated = "queue-created" // a durable queue was created
-	EventQueuePurged  = "queue-purged"  // a durable queue was emptied; its messages have no events of their own
+	EventQueuePurged  = "queue-purged"  // a durable queue was emptied; no per-message events are emitted
 	EventQueueDeleted = "queue-deleted" // a durable queue was deleted, along with its messages
 )
 
@@ -48,7 +48,7 @@ type eventBus struct {
 	log             *slog.Logger
 	queues          []chan Event  // one per observer
 	closing, exited chan struct{} // exited receives one value per observer
-	abandoned       atomic.Bool   // close stopped waiting
+	abandoned       atomic.Bool   // set when close gives up waiting for the observers
 	dropped, panics atomic.Int64
 }
 
@@ -117,8 +117,8 @@ func (b *eventBus) close() {
 	}
 }
 
-// recordEvent adds an event that is emitted when g commits. rec is the message's record, or nil for an event
-// that concerns the whole queue. The caller holds the sequencer lock.
+// recordEvent adds an event that is emitted when the batch commits. rec is the message's record, or nil for
+// an event that concerns the whole queue. The caller holds the sequencer lock.
 func (e *Engine) recordEvent(g *commitBatch, kind, queue string, rec []byte) {
 	if e.events.enabled() {
 		g.events = append(g.events, Event{Kind: kind, Queue: queue, User: g.user, ID: message.RecordID(rec), At: e.clock.Now()})
@@ -133,7 +133,7 @@ func discardEvent(expired bool) string {
 	return EventDiscarded
 }
 
-// emitDelivered reports deliveries at once, because a receive does not always commit anything.
+// emitDelivered emits delivery events immediately, because a receive may have no commit to wait for.
 func (c *Client) emitDelivered(queue string, deliveries []Delivery) {
 	if e := c.engine; e.events.enabled() {
 		for i := range deliveries {

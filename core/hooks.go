@@ -72,8 +72,8 @@ func countAndSample(counter *atomic.Int64) bool {
 	return n&(n-1) == 0
 }
 
-// intercept runs the interceptors on a batch for a queue or, if queue is empty, for p.Topic. It returns edited
-// copies of the batch. If any target changed, it also returns one transaction operation per message.
+// intercept runs the interceptors on messages sent to the named queue, or to p.Topic if the name is empty. It
+// returns edited copies of the messages. If any target changed, it also returns one txOp per message.
 func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, batch []Message) ([]Message, []txOp, error) {
 	if len(c.engine.interceptors) == 0 || queue == "" && p.Topic == "" {
 		return batch, nil, nil
@@ -195,8 +195,8 @@ func (e *Engine) checkEdit(queue string, rerouted bool, original, edited *Messag
 	return nil
 }
 
-// interceptBatch is intercept for a publish outside a transaction. If any target changed, it returns a
-// transaction to commit instead, which keeps the batch atomic.
+// interceptBatch runs the interceptors for a publish outside a transaction. If any target changed, it returns
+// a transaction that the caller must commit instead of publishing, which keeps the batch atomic.
 func (c *Client) interceptBatch(ctx context.Context, queue string, p TopicPublish, batch []Message) ([]Message, *Tx, error) {
 	msgs, ops, err := c.intercept(ctx, queue, p, batch)
 	if ops == nil {
@@ -206,7 +206,7 @@ func (c *Client) interceptBatch(ctx context.Context, queue string, p TopicPublis
 	return nil, tx, tx.addRerouted(ops)
 }
 
-// addRerouted adds all of the operations that intercept returned, or none.
+// addRerouted adds the operations returned by intercept to the transaction. On error, it adds none of them.
 func (t *Tx) addRerouted(ops []txOp) error {
 	if t.done || t.size+len(ops) > MaxTxOps {
 		return ErrInvalidArgument

@@ -79,8 +79,8 @@ func isClosed(ch <-chan struct{}) bool {
 
 func (lc *lifecycle) isDraining() bool { return isClosed(lc.draining) }
 
-// fail stops the engine and returns the error to report to clients. The first call passes that error to
-// abort.
+// fail stops the engine and returns the error to report to clients. On the first failure only, it also calls
+// the abort callback with that error.
 func (lc *lifecycle) fail(err error, abort func(error)) error {
 	lc.failOnce.Do(func() {
 		if !errors.Is(err, ErrStopped) {

@@ -19,7 +19,7 @@ const (
 	moveBlockedPoll = time.Second // polling interval while producers are blocked
 	// unroutableHideTime is how long a skipped message is hidden so that the task can reach later ones.
 	unroutableHideTime = 30 * time.Second
-	maxUnroutable      = 10_000 // skips per unroutableHideTime before the task fails; bounds memory
+	maxUnroutable      = 10_000 // the task fails after this many skips per unroutableHideTime, to bound memory
 )
 
 // mover executes one move task in its own goroutine.
@@ -28,11 +28,11 @@ type mover struct {
 	engine *Engine
 	// targets lists the destination queues seen most recently. Each step locks all of them.
 	targets         []string
-	missing         string // latest original queue found to be missing or incompatible
+	missing         string // name of the last origin queue that turned out to be missing or incompatible
 	unroutable      int    // messages skipped since unroutableSince
 	unroutableSince int64
 	hidden          map[Seq]int64 // when each skipped message becomes visible again
-	flushed         bool          // the source was empty, and pending commits have completed since
+	flushed         bool          // the task found the source empty and has since waited for pending commits
 }
 
 // moveStep is the result of one step of a task.
@@ -97,7 +97,7 @@ func (r *mover) shouldContinue() bool {
 	return true
 }
 
-// finish stores the final state of the task. A pending cancellation overrides s and f.
+// finish stores the final state and failure reason of the task. A pending cancellation takes precedence.
 func (r *mover) finish(s MoveState, f MoveFailure) {
 	r.releaseUnroutable()
 	e := r.engine
@@ -140,8 +140,9 @@ func (r *mover) step(limit int) moveStep {
 	return s
 }
 
-// peek finds the next message, reading pages as needed, and returns its destination, or "" if it is expired
-// or unroutable. If source is nil and the task has not ended, the caller retries.
+// peek finds the next message, reading pages as needed, and returns the name of its destination queue. The
+// name is empty if the message is expired or unroutable. The caller retries if the returned source queue is
+// nil and the task has not ended.
 func (r *mover) peek() (source *queue, to string, s moveStep) {
 	e := r.engine
 	err := e.withQueue(r.Source, func(q *queue) error {
@@ -154,7 +155,7 @@ func (r *mover) peek() (source *queue, to string, s moveStep) {
 				return nil
 			}
 			now := e.clock.Now()
-			c, f := q.dispatch.nextInOrder(now, nil, quota{}) // move will find the same message
+			c, f := q.dispatch.nextInOrder(now, nil, quota{}) // not taken here; r.move finds it again
 			switch f {
 			case foundNone:
 				return nil
@@ -299,8 +300,8 @@ func (r *mover) move(q, dlq *queue, limit int64) (moveStep, []Seq) {
 	return moveStep{done: done, taken: len(picks)}, dead
 }
 
-// takeLocked takes messages in delivery order. It stops at one that is unreadable, or whose destination is
-// full or not in targets.
+// takeLocked takes messages in delivery order. It stops at the first message that is unreadable, or whose
+// destination queue is full or missing from the targets map.
 func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired bool, limit int64) (picks []movePick, records []pick, dead []Seq, f MoveFailure) {
 	now := r.engine.clock.Now()
 	size := int64(0)
@@ -379,7 +380,7 @@ func (r *mover) releaseUnroutable() {
 	if len(r.hidden) == 0 {
 		return
 	}
-	_ = r.engine.withQueue(r.Source, func(q *queue) error { // on failure, they reappear at their deadline
+	_ = r.engine.withQueue(r.Source, func(q *queue) error { // on failure, the messages reappear at their deadline
 		if q.usableLocked() != nil || q.journal.qid != r.incarnation {
 			return nil
 		}
@@ -405,7 +406,7 @@ func (r *mover) write(q *queue, picks []movePick, records []pick, dead int) (*co
 		q.journal.putDrop(batch, le)
 		q.leases.releaseCursor(le)
 		q.journal.touchLane(batch, le.lane)
-		q.lanes.blockGroup(le) // until the deletion is durable
+		q.lanes.blockGroup(le) // block the FIFO group until the deletion is durable
 		if p.to == nil {
 			continue
 		}

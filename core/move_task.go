@@ -30,7 +30,7 @@ const (
 	MoveFailureNone          MoveFailure = 0
 	MoveFailureNoDestination MoveFailure = 1 // the destination or a message's original queue does not exist
 	MoveFailureNoOrigin      MoveFailure = 2 // a message was not dead-lettered, and no destination was named
-	MoveFailureKind          MoveFailure = 3 // one of source and destination is FIFO, the other is not
+	MoveFailureKind          MoveFailure = 3 // the move is between a FIFO queue and a non-FIFO queue
 	MoveFailureFull          MoveFailure = 4 // the destination is full
 	MoveFailureUnreadable    MoveFailure = 5 // storage could not read a message
 	MoveFailureTime          MoveFailure = 6 // the task exceeded MaxMoveTime
@@ -117,7 +117,7 @@ func decodeMoveTask(b []byte) (*moveTask, error) {
 	t.ToMove, t.Moved, t.Expired = int64(r.Uvarint()), int64(r.Uvarint()), int64(r.Uvarint())
 	t.Source, t.Destination = string(r.Bytes()), string(r.Bytes())
 	if r.Failed || len(r.Rest) != 0 || t.State > MoveFailed || t.Failure > MoveFailureTime || t.Rate > MaxMoveRate {
-		return nil, fmt.Errorf("move task: %w", ErrCorrupt)
+		return nil, fmt.Errorf("decode move task: %w", ErrCorrupt)
 	}
 	return t, nil
 }
@@ -227,7 +227,8 @@ func (m *moveTable) list(source QID, limit int) []MoveTask {
 	return out[:min(max(limit, 0), len(out))]
 }
 
-// update applies edit to t and stores it. It returns false without storing if t was deleted or edit does.
+// update calls the edit function on the task and stores the result. If the task was deleted or edit returns
+// false, update stores nothing and returns false.
 func (m *moveTable) update(batch *commitBatch, t *moveTask, edit func(t *moveTask) bool) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

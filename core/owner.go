@@ -10,14 +10,15 @@ import (
 type Owner struct {
 	mu       sync.Mutex
 	leases   map[*queue]map[Seq]struct{}
-	queues   []*queue // memory queues
+	queues   []*queue // memory queues that are deleted when the session ends
 	released bool
 }
 
 // NewOwner returns an owner for one session.
 func (c *Client) NewOwner() *Owner { return &Owner{leases: make(map[*queue]map[Seq]struct{})} }
 
-// lock locks the owner so that leases can be added. It returns false, unlocked, if the owner was released.
+// lock locks the owner so that leases can be added. If the owner was already released, lock returns false
+// without holding the lock.
 func (o *Owner) lock() bool {
 	o.mu.Lock()
 	if o.released {
@@ -107,7 +108,7 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 		if le == nil || !selected(le) {
 			continue
 		}
-		q.journal.putState(batch, le, le.stateAt(now)) // before detaching, so that StateSession is set
+		q.journal.putState(batch, le, le.stateAt(now)) // write while the lease has its owner, so that StateSession is set
 		q.detachLocked(i)
 		q.returnLeaseLocked(i)
 		q.journal.touchLane(batch, le.lane)
@@ -119,8 +120,8 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 	return nil
 }
 
-// leaseToSessionLocked assigns lease i to o. Its delivery record is deferred, except in the delayed lane,
-// whose cursor cannot be held back.
+// leaseToSessionLocked assigns lease i to the session's owner. Writing the delivery record is deferred,
+// except for a delayed message, because the delayed lane's stored cursor cannot wait for deferred records.
 func (q *queue) leaseToSessionLocked(i int32, o *Owner, now int64, p *pick) {
 	le := &q.leases.slab[i]
 	le.owner = o

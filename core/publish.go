@@ -27,7 +27,7 @@ type pendingMessage struct {
 	skip         skipReason
 	allOrNothing bool  // a full queue fails the publish instead of skipping this copy
 	op           int32 // index of the caller's result; negative if there is none
-	sourceOp     int32 // for a route copy, 1 + the op of the original message
+	sourceOp     int32 // for a route copy, the original message's op field plus 1
 	size         int64 // for a copy, the size checked against QueueConfig.MaxMessageBytes
 	seq          Seq
 	share        *sharedBody     // set if the body is large enough to share between copies
@@ -112,8 +112,8 @@ func (d *pendingMessage) published() Published {
 	return Published{ID: d.id, Seq: d.seq}
 }
 
-// publish adds msgs to the open batch and returns the commit to wait for, or nil if all are duplicates of
-// durable messages. async, if set, is called when the commit completes.
+// publish adds msgs to the open batch and returns the commit to wait for. The commit is nil if every message
+// duplicates a durable message. The optional async callback runs when the commit completes.
 func (e *Engine) publish(user, name string, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
 	if err := e.producersBlocked(); err != nil {
 		return nil, nil, err
@@ -176,7 +176,7 @@ func (e *Engine) prepare(q *queue, msgs []Message) ([]pendingMessage, error) {
 	return pending, nil
 }
 
-// init fills d from m and appends the record to mem. d.counted must already be set.
+// init initializes the pending message from m and appends its record to mem. d.counted must already be set.
 func (d *pendingMessage) init(m *Message, cfg *QueueConfig, now int64, mem []byte) []byte {
 	d.id, d.at = m.ID, now
 	if d.id == (MessageID{}) {
@@ -315,7 +315,7 @@ func (q *queue) checkCapacityLocked(n int, size int64) error {
 		return nil
 	}
 	if c.InOrder && q.wouldExceedLocked(int64(n)+c.MaxMessages/8, size+c.MaxBytes/8) {
-		q.startExpiryLocked() // an offline session makes no receives that would remove expired messages
+		q.startExpiryLocked() // receives normally remove expired messages, but an offline session never receives
 	}
 	if q.wouldExceedLocked(int64(n), size) {
 		return ErrQueueFull
@@ -343,7 +343,8 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 			continue
 		}
 		if d.lane.Kind == PlaceDelayed {
-			// The due time was computed before locking, and the delayed lane may have been read past it.
+			// The due time was computed before the queue was locked, and the delayed lane may have been read
+			// past that time since then. Raise the due time so that the message is not skipped.
 			d.lane.N = max(d.lane.N, uint64(q.engine.clock.Now()))
 		}
 		d.seq = q.engine.seq.takeSeq()

@@ -13,7 +13,7 @@ type queue struct {
 	engine *Engine
 	name   string
 	id     QID                         // Queue.ID
-	shared atomic.Pointer[queueRecord] // rec, for readers that do not hold mu
+	shared atomic.Pointer[queueRecord] // same value as the rec field, for readers that do not hold mu
 	memory *memoryBuffer               // nil for a stored queue; the pointer never changes
 
 	mu      sync.Mutex
@@ -35,8 +35,8 @@ type queue struct {
 	timer   *time.Timer
 	timerAt int64 // when timer fires; 0 if it is not armed
 
-	redeliverBelow    Seq   // messages below it may have been delivered before a crash
-	headAt            int64 // enqueue time of the oldest lane head at the last sweep; 0 if unknown
+	redeliverBelow    Seq   // messages with a lower sequence number may have been delivered before a crash
+	headAt            int64 // earliest enqueue time among the lanes' first messages at the last sweep; 0 if unknown
 	trimming          bool  // a goroutine is removing expired or excess messages
 	expiryPausedUntil int64 // earliest time at which another expiry scan may start
 	expiryScanAt      int64 // when to scan for expired messages to dead-letter; 0 if not needed
@@ -103,12 +103,13 @@ func (q *queue) resetLocked() {
 	q.ages, q.attempts, q.journal.deferred, q.expiryScanAt, q.loaded = ageTracker{}, nil, nil, 0, false
 }
 
-// onDurable makes the messages published in batch n receivable and frees the leases of those it deleted.
+// onDurable runs when batch n becomes durable. It makes newly published messages receivable and frees the
+// leases of deleted messages.
 func (q *queue) onDurable(n uint64, delta *queueDelta) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if delta.dropped && q.deleted && delta.qid == q.journal.qid {
-		q.engine.queues.remove(q) // the QID check excludes a purge that preceded the deletion
+		q.engine.queues.remove(q) // the QID check ensures that this batch is the deletion, not an earlier purge
 	}
 	q.dedup.durable(n, delta.dedup)
 	if delta.qid != q.journal.qid || q.deleted {
@@ -161,7 +162,7 @@ func (q *queue) usableLocked() error {
 // config returns the current configuration, which must not be modified. It needs no lock.
 func (q *queue) config() *QueueConfig { return &q.shared.Load().Config }
 
-// isDeleted reports whether the queue has been deleted, durably or not.
+// isDeleted reports whether the queue has been deleted, even if the deletion is not durable yet.
 func (q *queue) isDeleted() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -180,7 +181,7 @@ func (q *queue) infoLocked() Queue {
 	}
 }
 
-// degradeLocked records a storage read error and logs the first one.
+// degradeLocked records a storage read error. Only the first error is logged.
 func (q *queue) degradeLocked(err error) {
 	if q.readErr == nil {
 		q.engine.life.logError("queue degraded by storage read error", err, "queue", q.name)

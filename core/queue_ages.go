@@ -10,7 +10,7 @@ import (
 
 // ageTracker counts the messages of a FIFO queue that are younger than the queue's delay. Such messages stay
 // in their group's lane, so the delayed lane cannot count them. New messages are counted as they arrive.
-// Messages that predate the load or the delay setting are scanned once, on demand.
+// Messages stored before the queue was loaded or its delay was set are scanned once, on demand.
 type ageTracker struct {
 	spans   []ageSpan // oldest first
 	n       int64     // messages in spans
@@ -18,8 +18,8 @@ type ageTracker struct {
 	scan    *ageScan  // scan in progress, or nil
 	from    Seq       // first message counted on arrival; 0 if none
 
-	// received holds messages within spans that are not counted because they were received before the delay
-	// was set.
+	// received lists the messages that fall within a span but do not count as delayed, because they were
+	// received before the delay was set.
 	received map[Seq]struct{}
 }
 
@@ -30,7 +30,8 @@ type ageSpan struct {
 	n                 int64
 }
 
-// maxAgeSpans is the approximate number of spans per delay. Counts lag by at most delay/maxAgeSpans.
+// maxAgeSpans is the approximate number of spans that cover one delay period. A message may still be counted
+// for up to delay/maxAgeSpans after its delay ends.
 const maxAgeSpans = 1024
 
 // add counts a message that is newer than all others.
@@ -126,8 +127,8 @@ func (q *queue) countFIFODelayedLocked() (int64, error) {
 	}
 }
 
-// scanAgesLocked counts the preexisting messages enqueued after the given time. It releases q.mu for I/O;
-// track and drop account for concurrent changes.
+// scanAgesLocked counts the preexisting messages enqueued after the given time. It releases q.mu for I/O.
+// Publishes and deletions during the scan are handled by ageTracker.track and ageTracker.drop.
 func (q *queue) scanAgesLocked(after, delay int64) error {
 	r := &ageScan{store: q.engine.store, qid: q.journal.qid, after: after, deleted: make(map[Seq]struct{})}
 	r.end = cmp.Or(q.ages.from, q.engine.seq.lastSeq()+1)
@@ -156,9 +157,9 @@ type ageScan struct {
 	store   Store
 	qid     QID
 	after   int64            // messages enqueued after this time are still delayed
-	end     Seq              // messages from here on are already counted
-	low     Seq              // messages below it are known to be past their delay
-	found   []agedMessage    // up to maxDelayedCount
+	end     Seq              // messages at or above this sequence number are already counted
+	low     Seq              // messages below this sequence number are no longer delayed
+	found   []agedMessage    // delayed messages found so far, at most maxDelayedCount
 	deleted map[Seq]struct{} // messages deleted during the scan; guarded by the queue lock
 }
 

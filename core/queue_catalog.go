@@ -11,8 +11,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// catalog maps names to loaded queues. It overlays storage: a queue whose creation or deletion is not yet
-// durable is always present.
+// catalog maps names to loaded queues and takes precedence over storage. A queue whose creation or deletion
+// is not durable yet always has an entry in the catalog.
 type catalog struct {
 	mu       sync.RWMutex
 	byName   map[string]*queue
@@ -38,7 +38,7 @@ func (c *catalog) all() []*queue {
 	return slices.Collect(maps.Values(c.byName))
 }
 
-// add inserts q and requests a trim if the catalog is over its limit.
+// add inserts q and requests eviction of idle queues if the catalog is over its limit.
 func (c *catalog) add(q *queue) {
 	c.mu.Lock()
 	c.byName[q.name] = q
@@ -61,7 +61,7 @@ func (c *catalog) remove(q *queue) {
 	}
 }
 
-// resetLimit lets the catalog grow by an eighth before the next trim.
+// resetLimit lets the catalog grow by an eighth before idle queues are evicted again.
 func (c *catalog) resetLimit() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -131,9 +131,9 @@ func (e *Engine) withQueue(name string, f func(q *queue) error) error {
 	}
 }
 
-// Declare creates a queue if it does not exist and reports whether it did. An existing queue is returned
-// unchanged, even if cfg differs. Creation fails with ErrDeadLetterQueue if the dead-letter queue disallows
-// it.
+// Declare creates a queue if it does not exist and reports whether it was created. An existing queue is
+// returned unchanged, even if cfg differs. Creation fails with ErrDeadLetterQueue if the configured
+// dead-letter queue does not allow this queue as a source.
 func (c *Client) Declare(ctx context.Context, name string, cfg QueueConfig) (Queue, bool, error) {
 	return c.DeclareBound(ctx, name, cfg)
 }
@@ -325,7 +325,7 @@ func (c *Client) Queue(ctx context.Context, name string) (Queue, error) {
 	}
 }
 
-// Queues returns up to max names of queues visible to c that have the prefix and sort after the given name.
+// Queues lists up to max queue names that the client may see, have the prefix, and sort after the given name.
 func (c *Client) Queues(ctx context.Context, prefix, after string, max int) ([]string, error) {
 	if err := c.engine.readBarrier(ctx); err != nil {
 		return nil, err

@@ -1,9 +1,10 @@
 package core
 
-// quota limits a receive to its fair share. Groups already assigned to its consumer are exempt.
+// quota limits one receive to its fair share of the ready messages. Message groups that are already assigned
+// to the receiving consumer do not count toward the quota.
 type quota struct {
 	groups int // unassigned groups that a sticky consumer may claim
-	rest   int // messages (only ungrouped ones for a sticky consumer), or groups on a FIFO queue
+	rest   int // messages (on a FIFO queue, groups) it may take; a sticky consumer counts only ungrouped messages
 }
 
 // popFirst removes the first element of a ring.
@@ -15,8 +16,8 @@ func popFirst[T any](ring []*T) []*T {
 	return ring[1:]
 }
 
-// next returns the next message to deliver. A poison message alternates with the messages behind it so that
-// it cannot starve them, except in a sticky group, which must stay in order.
+// next returns the next message to deliver. A poison (repeatedly redelivered) message takes turns with later
+// messages so that it cannot starve them. Sticky groups are exempt, because they must stay in order.
 func (dp *dispatcher) next(now int64, to *Consumer, left quota) (candidate, findResult) {
 	c, f := dp.nextInOrder(now, to, left)
 	if f != foundOne || !dp.lanes.isPoison(&c) || to != nil && c.l != nil && c.l != dp.lanes.tail {
@@ -30,8 +31,8 @@ func (dp *dispatcher) next(now int64, to *Consumer, left quota) (candidate, find
 	return c, f
 }
 
-// nextInOrder prefers returned messages, then delayed messages that are due, then new ones. On a standard
-// queue with groups, due messages alternate with the ring so that they cannot starve other tenants.
+// nextInOrder prefers requeued messages, then delayed messages that are due, then new messages. On a standard
+// queue with groups, due messages take turns with the other lanes so that they cannot starve any group.
 func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left quota) (candidate, findResult) {
 	if dp.lanes.multiLane() {
 		if to != nil && left.rest <= 0 {
@@ -57,8 +58,8 @@ func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left quota) (candidat
 	return tail, f
 }
 
-// nextBehind returns a message that may overtake the poison message at the head of l (nil for the delayed
-// lane).
+// nextBehind returns a message that may overtake the poison message at the head of lane l, or of the delayed
+// lane if l is nil.
 func (dp *dispatcher) nextBehind(l *lane, now int64, to *Consumer, left quota) (candidate, findResult) {
 	if l != nil && dp.lanes.multiLane() {
 		return dp.lanes.nextInWindow(l)
@@ -103,8 +104,8 @@ func (dp *dispatcher) nextInRing(now int64) (candidate, findResult) {
 	return candidate{}, foundNone
 }
 
-// rotate advances the round robin after c was taken. FIFO and priority lanes keep their turn until they are
-// exhausted. It reports whether the group was newly assigned to the consumer.
+// rotate advances the round robin after a message was taken. FIFO and priority lanes keep their turn until
+// they are exhausted. It reports whether the message's group was newly assigned to the consumer.
 func (dp *dispatcher) rotate(c *candidate, to *Consumer, delivered bool) (first bool) {
 	switch {
 	case c.cl != nil && !dp.lanes.fifo():

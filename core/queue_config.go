@@ -95,7 +95,7 @@ func DefaultQueueConfig(kind QueueKind) QueueConfig {
 // Queue describes a queue.
 type Queue struct {
 	Name       string
-	ID         QID         // first incarnation; stable across purges
+	ID         QID         // QID of the queue when it was created; unchanged by purges
 	QID        QID         // current incarnation
 	CreatedAt  int64       // Unix milliseconds
 	ModifiedAt int64       // Unix milliseconds
@@ -202,7 +202,8 @@ func (c *QueueConfig) pastRetention(enqueuedAt, now int64) bool {
 	return keep > 0 && enqueuedAt != 0 && enqueuedAt+keep <= now
 }
 
-// backoff returns the delay after n failures, or other if the policy sets no delay.
+// backoff returns the redelivery delay after n failures. If the policy sets no delay, it returns the duration
+// passed in.
 func (r *Redelivery) backoff(n int, other time.Duration) time.Duration {
 	d := r.InitialDelay
 	if d == 0 {
@@ -234,7 +235,7 @@ func (c *QueueConfig) expired(rec []byte, now int64) bool {
 // them even when this queue has no consumers; see queue.expiryScanAt.
 func (c *QueueConfig) deadLettersExpired() bool { return c.Kind != KindMemory && c.ExpiredToDLQ }
 
-// deadLetterAt returns when a message expires to the dead-letter queue, or 0 if it never does.
+// deadLetterAt returns the time at which a message expires and is dead-lettered, or 0 if that never happens.
 func (c *QueueConfig) deadLetterAt(rec []byte) int64 {
 	if !c.deadLettersExpired() {
 		return 0

@@ -19,7 +19,7 @@ func (e *Engine) deadLetterQueue(q *queue) *queue {
 		return nil
 	}
 	if dlq.isDeleted() || dlq.memory != nil {
-		return nil // it is being deleted or is not durable
+		return nil // the dead-letter queue is being deleted or is not durable
 	}
 	return dlq
 }
@@ -135,7 +135,8 @@ func expiredBefore(rec []byte) bool {
 }
 
 // deadLetterLocked atomically moves a message to dlq, or drops it if dlq is nil. The ID, body, attributes,
-// group and receive count are preserved. So is the enqueue time, for retention, unless dlq is FIFO.
+// group and receive count are preserved. Unless dlq is FIFO, retention still counts from the original enqueue
+// time.
 func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq *queue, reason DeadLetterReason) {
 	q.journal.putDrop(batch, le)
 	q.leases.releaseCursor(le)
@@ -160,8 +161,8 @@ func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq 
 	dlq.putMovedLocked(batch, &s, message.CountedBytes(rec), 0)
 }
 
-// putMovedLocked enqueues a message of size counted from another queue. A FIFO queue uses the message ID as
-// the deduplication ID and ignores delay.
+// putMovedLocked enqueues a message moved from another queue. The counted argument is its size in bytes. A
+// FIFO queue uses the message ID as the deduplication ID and ignores the delay.
 func (q *queue) putMovedLocked(batch *commitBatch, s *Stored, counted int64, delay time.Duration) {
 	d := pendingMessage{id: s.ID, counted: counted, at: s.EnqueuedAt}
 	switch q.rec.Config.Kind {

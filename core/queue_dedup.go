@@ -22,10 +22,11 @@ type pendingDedup struct {
 
 const (
 	minuteMS     = 60_000
-	dedupMinutes = int64(dedupWindow/time.Minute) + 1 // one-minute buckets that the window can overlap
+	dedupMinutes = int64(dedupWindow/time.Minute) + 1 // number of one-minute buckets that dedupWindow can overlap
 )
 
-// dedupHash hashes m's deduplication ID, with its group under DedupGroup. The storage key adds the queue.
+// dedupHash hashes the message's deduplication ID, and also its group if the scope is DedupGroup. The queue
+// is not hashed, because it is already part of the storage key.
 func dedupHash(cfg *QueueConfig, m *Message) dedupKey {
 	b := make([]byte, 0, len(m.Group)+1+len(m.DedupID))
 	if cfg.DedupScope == DedupGroup {
@@ -49,10 +50,11 @@ func (o dedupOverlay) durable(n uint64, keys []dedupKey) {
 }
 
 // findDuplicates marks messages that duplicate an earlier publish or another pending message. It returns the
-// number and size of the rest, and the batch that must be durable before the duplicates are acknowledged.
+// count and total size of the non-duplicates, and the number of the batch that must be durable before the
+// duplicates are acknowledged.
 func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMessage) (fresh int, size int64, waitFor uint64, err error) {
 	var batch map[dedupKey]*pendingMessage
-	now := x.clock.Now() // later than d.at, so that concurrent publishes are seen
+	now := x.clock.Now() // use the current time, not the enqueue time, so that concurrent publishes are found
 	for i := range pending {
 		d := &pending[i]
 		d.original, d.sameAs = nil, nil
@@ -82,7 +84,7 @@ func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMe
 	return fresh, size, waitFor, nil
 }
 
-// add stores the deduplication entry of d in the same batch as the message.
+// add stores a message's deduplication entry in the same batch as the message.
 func (o *dedupOverlay) add(x *dedupIndex, batch *commitBatch, qid QID, d *pendingMessage) {
 	entry := dedupEntry{seq: d.seq, id: d.id, sentAt: d.at}
 	if *o == nil {
@@ -201,7 +203,7 @@ func (x *dedupIndex) start() error {
 	return nil
 }
 
-// find returns the unexpired stored entry for k, or nil. The filter avoids most reads that would miss.
+// find returns the unexpired stored entry for k, or nil. The Bloom filter avoids most reads of absent keys.
 func (x *dedupIndex) find(qid QID, k dedupKey, now int64) (*dedupEntry, error) {
 	last := now / minuteMS
 	for m := last; m > last-dedupMinutes && m > 0; m-- {

@@ -5,12 +5,12 @@ import "slices"
 // delayedLane holds a queue's delayed messages in due-time order. They are delivered directly from this lane,
 // and only the earliest needs a timer.
 type delayedLane struct {
-	cursor position // every message before it has a delivery record or is deleted
+	cursor position // every message before this position has a delivery record or is deleted
 	count  int64    // live messages that have never been received
 
 	win window // due messages, in order
 
-	due    uint64 // with seq, the start of the next page
+	due    uint64 // due and seq are the position at which the next page read starts
 	seq    Seq
 	unread bool // storage may hold due messages that have not been loaded into the window
 
@@ -43,7 +43,7 @@ type delayedHead struct {
 
 func (s delayedHead) before(o delayedHead) bool { return s.at < o.at || s.at == o.at && s.seq < o.seq }
 
-// add counts a delayed message published in batch n.
+// add registers a delayed message that was published in batch n.
 func (d *delayedLane) add(n, due uint64) {
 	d.count++
 	if k := len(d.pending); k > 0 && d.pending[k-1].batch == n {
@@ -61,7 +61,8 @@ func (d *delayedLane) durable(n uint64) {
 	}
 }
 
-// end returns the exclusive due-time limit for a page read, which must not pass an uncommitted message.
+// end returns the due time before which a page read must stop, so that it never passes an uncommitted
+// message.
 func (d *delayedLane) end(now int64) uint64 {
 	end := uint64(now) + 1
 	for _, p := range d.pending {
@@ -70,7 +71,7 @@ func (d *delayedLane) end(now int64) uint64 {
 	return end
 }
 
-// trim removes leading holes from the window and advances the cursor past them.
+// trim removes already taken entries from the front of the window and advances the cursor past them.
 func (d *delayedLane) trim() {
 	for d.win.startsWithHole() {
 		e := d.win.pop()

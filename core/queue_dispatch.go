@@ -17,7 +17,7 @@ type dispatcher struct {
 	selectors  selectorSet
 	sticky     *stickyGroups // nil unless the queue has a sticky Consumer
 	skipPoison bool          // alternates between a repeatedly redelivered message and the messages behind it
-	emptied    int           // lanes that became empty in a ring since the last sweepRing
+	emptied    int           // number of lanes that became empty while in a ring, since sweepRing last ran
 }
 
 func (dp *dispatcher) init(lanes *laneSet, clk *clock.Clock) {
@@ -25,14 +25,14 @@ func (dp *dispatcher) init(lanes *laneSet, clk *clock.Clock) {
 	dp.selectors = selectorSet{lanes: lanes, waiters: &dp.waiters, clock: clk}
 }
 
-// reset discards all message state and restarts from st. Waiting receivers stay parked.
+// reset discards all message state and restarts from the cursors in st. Waiting receivers keep waiting.
 func (dp *dispatcher) reset(st *QueueState) {
 	dp.lanes.reset(st)
 	dp.selectors.reset()
 	dp.sticky.reset()
 }
 
-// add appends a new message to the lane at p and returns the lane. keep allows caching rec in memory.
+// add appends a new message to the lane at p and returns the lane. If keep is true, the record may be cached.
 func (dp *dispatcher) add(p Place, s Seq, rec []byte, keep bool) *lane {
 	l := dp.lanes.tail
 	if p.Kind != PlaceTail {
@@ -48,7 +48,8 @@ func (dp *dispatcher) add(p Place, s Seq, rec []byte, keep bool) *lane {
 	return l
 }
 
-// ensureLane returns the lane at p, creating it from ls if needed. fresh means it has no stored messages.
+// ensureLane returns the lane at p, creating it with state ls if needed. The caller sets fresh if the lane
+// has no messages in storage.
 func (dp *dispatcher) ensureLane(p Place, ls laneState, fresh bool) *lane {
 	if p.Kind == PlaceTail {
 		return dp.lanes.tail
@@ -70,7 +71,8 @@ func (dp *dispatcher) ensureLane(p Place, ls laneState, fresh bool) *lane {
 func (dp *dispatcher) restore(r Ref, ms MessageState, now int64) {
 	l := dp.lanes.get(r.Place)
 	ready := ms.VisibleAt <= now || ms.Flags&change.StateSession != 0
-	// Spill only below the cursor: beyond it, a page read would treat a message without a lease as new.
+	// A lease may be left in storage (spilled) only if its message is before the lane's cursor. After the
+	// cursor, a page read would mistake a message without a lease for a new message.
 	if ready && l != nil && r.Seq < l.pos && (l.spill != 0 || int64(l.numReturned) >= dp.lanes.budget.returnedMax.Load()) {
 		if l.spill == 0 {
 			l.spill = r.Seq
@@ -87,7 +89,8 @@ func (dp *dispatcher) restore(r Ref, ms MessageState, now int64) {
 	dp.lanes.leases.schedule(i, ms.VisibleAt)
 }
 
-// adopt creates a returned lease for a message that has none, from st if recorded and otherwise from r.
+// adopt creates a lease for a message that has none, and requeues the message. The receive counts come from
+// the delivery record st if one was stored, and otherwise from the receipt.
 func (dp *dispatcher) adopt(r *Receipt, l *lane, rec []byte, st MessageState, recorded bool) int32 {
 	i, le := dp.lanes.leases.add(r.Ref.Seq)
 	le.place, le.lane = r.Ref.Place, l
@@ -160,8 +163,8 @@ func (dp *dispatcher) forget(s Seq) bool {
 	return true
 }
 
-// schedule adds l to the rings if it has a ready message. The tail lane joins only on a standard queue that
-// also has group lanes.
+// schedule adds a lane to the round-robin rings if it has a ready message. The tail lane is added only on a
+// standard queue that also has group lanes.
 func (dp *dispatcher) schedule(l *lane) {
 	if l == dp.lanes.tail && (!dp.lanes.multiLane() || dp.lanes.cfg.Kind != KindStandard) {
 		return
@@ -176,13 +179,13 @@ func (dp *dispatcher) schedule(l *lane) {
 	}
 }
 
-// reschedule schedules l, or drops it if it became empty while it was delayed or being read.
+// reschedule schedules a lane again, or frees it if it became empty while it was delayed or being read.
 func (dp *dispatcher) reschedule(l *lane) {
 	dp.schedule(l)
 	dp.dropIfEmpty(l)
 }
 
-// dropIfEmpty frees a lane that has no messages and is not in use. Its recent window then holds only holes.
+// dropIfEmpty frees a lane that has no messages and is not in use. In such a lane, l.recent holds no records.
 func (dp *dispatcher) dropIfEmpty(l *lane) {
 	if (l.inRing && (len(dp.selectors.cursors) > 0 || dp.sticky != nil) || l.inStickyRing) && l.count == 0 {
 		dp.sweepRing()
@@ -213,8 +216,8 @@ func (dp *dispatcher) skipBlocked() {
 	}
 }
 
-// sweepRing removes exhausted lanes from the rings once they may make up half of them. Plain receives remove
-// such lanes as they go, but selector and sticky receives never traverse the main ring.
+// sweepRing removes exhausted lanes from the rings once half of the entries may be exhausted. Ordinary
+// receives remove such lanes as they go, but selector and sticky receives never traverse the main ring.
 func (dp *dispatcher) sweepRing() {
 	const minSweep = 64
 	if dp.emptied++; dp.emptied < minSweep+max(len(dp.lanes.ring), dp.sticky.scheduledLanes())/2 {
@@ -233,7 +236,8 @@ func (dp *dispatcher) sweepRing() {
 	}
 }
 
-// blockGroups blocks the FIFO groups of picks. It runs last so that one receive can take several per group.
+// blockGroups blocks further deliveries from the FIFO groups of the picked messages. It runs after all
+// messages are picked, so that one receive can take several messages from a group.
 func (dp *dispatcher) blockGroups(picks []pick) {
 	if !dp.lanes.fifo() {
 		return
@@ -268,7 +272,7 @@ func (dp *dispatcher) advance(now int64) bool {
 	return dp.resume(now) > 0 || found
 }
 
-// resume reschedules the FIFO lanes whose delay ends by now and returns their number.
+// resume reschedules the FIFO lanes whose delay has ended at the given time, and returns how many there were.
 func (dp *dispatcher) resume(now int64) (n int) {
 	for ; len(dp.lanes.sleeping) > 0 && dp.lanes.sleeping[0].at <= now; n++ {
 		l := dp.lanes.sleeping.pop(delayedHead.before).l

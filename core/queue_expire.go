@@ -9,10 +9,11 @@ import (
 // sweepInterval is how often queues are checked for retention and eviction.
 const sweepInterval = time.Minute
 
-// evictAfter is the number of sweeps or catalog trims after which an unused queue is evicted.
+// evictAfter is the number of eviction passes (Engine.sweep or Engine.trim) after which an unused queue is
+// unloaded.
 const evictAfter = 2
 
-// minCatalogLimit is the number of loaded queues that triggers the first catalog trim.
+// minCatalogLimit is the number of loaded queues above which idle queues are first evicted between sweeps.
 const minCatalogLimit = 16 << 10
 
 // expirePause is the minimum interval between on-demand expiry scans of a queue. A scan visits every lane, so
@@ -45,8 +46,9 @@ func (e *Engine) sweep() {
 	}
 }
 
-// sweepOnce sweeps all queues, one page of names at a time. heads holds each queue's headAt from the previous
-// sweep, so that it survives eviction. The result is the map for the next sweep.
+// sweepOnce sweeps all queues, one page of names at a time. The heads map holds each queue's oldest enqueue
+// time (queue.headAt) from the previous sweep, even for evicted queues. The result is the map for the next
+// sweep.
 func (e *Engine) sweepOnce(heads map[QID]int64) map[QID]int64 {
 	const pageNames = 1000
 	type named struct {
@@ -115,7 +117,7 @@ func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 	return err == nil && (rec.Config.ExpiredToDLQ || rec.Config.pastRetention(max(st.OldestAt, head), e.clock.Now()))
 }
 
-// evict unloads the queue if it is idle; remaining references then get errEvicted. It returns headAt.
+// evict unloads the queue if it is idle and returns q.headAt. Callers that still hold q then get errEvicted.
 func (q *queue) evict() int64 {
 	e := q.engine
 	q.mu.Lock()
@@ -179,7 +181,8 @@ func (q *queue) expiredQueue() *queue {
 	return q.engine.deadLetterQueue(q)
 }
 
-// scheduleExpiryLocked requests an expiry scan no later than at (0 is ignored). The caller arms the timer.
+// scheduleExpiryLocked requests an expiry scan by the given time, unless that is 0. The caller arms the
+// timer.
 func (q *queue) scheduleExpiryLocked(at int64) { q.expiryScanAt = earliest(q.expiryScanAt, at) }
 
 // scheduleExpiryNowLocked requests an immediate expiry scan if the queue dead-letters expired messages.
@@ -189,7 +192,8 @@ func (q *queue) scheduleExpiryNowLocked() {
 	}
 }
 
-// expireBatch drops up to dropBatch expired messages or, with setAside, reserves them for dead-lettering.
+// expireBatch drops up to dropBatch expired messages, or reserves them for dead-lettering if setAside is
+// true.
 func (q *queue) expireBatch(setAside bool) ([]Seq, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -233,8 +237,8 @@ func (q *queue) expireHeadsLocked(now int64) (picks []pick, oldest int64, err er
 	return picks, oldest, q.expireDueLocked(now, &picks)
 }
 
-// expireLaneLocked moves expired messages from the head of l to picks and returns the new head's enqueue
-// time.
+// expireLaneLocked takes the expired messages at the front of a lane and appends them to picks. It returns
+// the enqueue time of the first remaining message.
 func (q *queue) expireLaneLocked(l *lane, now int64, picks *[]pick) (int64, error) {
 	for len(*picks) < dropBatch && q.lanes.contains(l) {
 		c, f := q.nextToExpireLocked(l)
@@ -263,8 +267,8 @@ func (q *queue) expireLaneLocked(l *lane, now int64, picks *[]pick) (int64, erro
 	return 0, nil
 }
 
-// nextToExpireLocked returns the next expiry candidate in l. InOrder queues exempt possibly delivered
-// messages.
+// nextToExpireLocked returns the lane's next message to check for expiry. On an InOrder queue, messages that
+// may already have been delivered do not expire.
 func (q *queue) nextToExpireLocked(l *lane) (candidate, findResult) {
 	if !q.rec.Config.InOrder {
 		return q.lanes.nextInLane(l)
@@ -276,7 +280,7 @@ func (q *queue) nextToExpireLocked(l *lane) (candidate, findResult) {
 	return c, f
 }
 
-// expireDueLocked is expireLaneLocked for the delayed lane. Messages do not expire before they are due.
+// expireDueLocked is like expireLaneLocked for the delayed lane. Messages do not expire before they are due.
 func (q *queue) expireDueLocked(now int64, picks *[]pick) error {
 	for len(*picks) < dropBatch && !q.deleted && !q.evicted {
 		c, f := q.lanes.nextDue()
@@ -304,7 +308,8 @@ func (q *queue) expireDueLocked(now int64, picks *[]pick) error {
 
 // dropExpired drops or dead-letters messages that a receive leased and then found to be expired.
 func (q *queue) dropExpired(seqs []Seq) {
-	// Their FIFO groups unblock only when the deletion is durable, and the caller is about to retry.
+	// Wait for the commit, because the caller is about to retry and the FIFO groups of the expired messages
+	// stay blocked until the deletion is durable.
 	if q.config().Kind == KindFIFO {
 		defer q.engine.seq.flush()
 	}
@@ -320,7 +325,7 @@ func (q *queue) dropExpired(seqs []Seq) {
 	}
 }
 
-// dropLeased deletes newly leased messages or, with setAside, reserves them for dead-lettering.
+// dropLeased deletes newly leased messages, or reserves them for dead-lettering if setAside is true.
 func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -381,7 +386,8 @@ func (q *queue) startExpiryLocked() {
 	})
 }
 
-// trimBatch drops a batch of the oldest messages and reports whether to continue once that is durable.
+// trimBatch drops a batch of the oldest messages. It reports whether to call it again once the batch is
+// durable.
 func (q *queue) trimBatch() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -413,9 +419,10 @@ func (q *queue) trimBatch() bool {
 	return false
 }
 
-// needsTrimLocked reports whether the queue is over its limits after adding n messages and size bytes.
-// In-flight messages cannot be dropped, so counting them would drop the newest message instead of the oldest.
-// Their size is not tracked separately, so the byte limit always spares one waiting message.
+// needsTrimLocked reports whether the queue is over its limits after adding n messages of the given total
+// size. In-flight messages cannot be dropped, so they do not count toward MaxMessages; otherwise they could
+// force out the newest message. They do count toward MaxBytes, because their size is not tracked separately,
+// so that limit never drops the last waiting message.
 func (q *queue) needsTrimLocked(n, size int64) bool {
 	c := &q.rec.Config
 	waiting := q.journal.state.Messages - q.leases.held() + n

@@ -7,8 +7,9 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// journal turns the decisions of one queue into edits and keeps the stored counters and cursors consistent
-// with them. Methods that take a batch require the sequencer lock. Every operation ends with snapshot.
+// journal turns the operations on one queue into storage edits and keeps the stored counters and cursors
+// consistent with those edits. Methods that take a batch require the sequencer lock. Every operation must end
+// with a call to snapshot.
 type journal struct {
 	listener commitListener
 	lanes    *laneSet
@@ -16,13 +17,13 @@ type journal struct {
 	bodies   *bodyStore
 
 	qid       QID              // current incarnation
-	state     QueueState       // includes uncommitted operations; snapshot copies the cursors from the lanes
+	state     QueueState       // includes uncommitted operations; its cursors are updated by the snapshot method
 	deferred  []deferredRecord // oldest first
 	deletions int              // deletions since state.OldState was last recomputed
 
 	lastBatch      uint64 // newest batch that touched the queue
-	configBatch    uint64 // newest batch that created, configured, purged or deleted it
-	watermarkBatch uint64 // newest batch that raised the watermark
+	configBatch    uint64 // newest batch that created, configured, purged or deleted the queue
+	watermarkBatch uint64 // newest batch that raised state.Watermark
 	deltaBatch     uint64 // batch that deltaIndex refers to
 	deltaIndex     int
 }
@@ -30,11 +31,11 @@ type journal struct {
 // stored reports whether the queue is written to storage.
 func (j *journal) stored() bool { return j.lanes.cfg.Kind != KindMemory }
 
-// recordDeferMS is how long a delivery record is deferred. Most messages are settled sooner and never need
-// one.
+// recordDeferMS is how long the write of a delivery record is postponed. Most messages are settled sooner, so
+// their record is never written.
 const recordDeferMS = 100
 
-// watermarkStep is how far ahead of a delivery the watermark is raised.
+// watermarkStep is how many sequence numbers QueueState.Watermark is raised beyond a delivered message.
 const watermarkStep = 4096
 
 // deferredRecord identifies a lease whose delivery record has not been written yet.
@@ -44,7 +45,8 @@ type deferredRecord struct {
 	at    int64  // lease time in Unix milliseconds
 }
 
-// delta returns the queue's delta in batch, creating it if needed. It is valid until another delta is added.
+// delta returns the queue's delta in batch, creating it if needed. Adding another delta invalidates the
+// pointer.
 func (j *journal) delta(batch *commitBatch) *queueDelta {
 	if j.deltaBatch != batch.n {
 		j.deltaBatch, j.deltaIndex = batch.n, len(batch.queues)
@@ -78,7 +80,7 @@ func (j *journal) edit(batch *commitBatch, e change.Edit) {
 	}
 }
 
-// putMessage stores a new message and counts its reference to a shared body, if it has one.
+// putMessage stores a new message. If its body is shared, it also increments the segment's reference count.
 func (j *journal) putMessage(batch *commitBatch, d *pendingMessage) {
 	value := d.rec
 	if ref := message.RecordRef(d.rec); ref != nil {
@@ -94,7 +96,7 @@ func (j *journal) putMessage(batch *commitBatch, d *pendingMessage) {
 	j.state.Ordinal++
 }
 
-// putState writes the delivery record of le.
+// putState writes the delivery record of a lease.
 func (j *journal) putState(batch *commitBatch, le *lease, st MessageState) {
 	if !le.recorded {
 		le.recorded = true
@@ -148,7 +150,8 @@ func (j *journal) snapshot(batch *commitBatch) {
 	j.lastBatch = batch.n
 }
 
-// advanceOldState advances QueueState.OldState at amortized constant cost per deletion.
+// advanceOldState raises QueueState.OldState, the lower bound of the tail lane's delivery records. The
+// amortized cost per deletion is constant.
 func (j *journal) advanceOldState() {
 	if j.lanes.tail.spill != 0 {
 		return
@@ -168,19 +171,22 @@ func (j *journal) advanceOldState() {
 	j.state.OldState = oldest
 }
 
-// canDefer reports whether the delivery record of a timed lease may be deferred. Only the first record
-// qualifies: a recorded lease can spill, and storage must then have the current receive count.
+// canDefer reports whether writing the delivery record of a timed lease may be postponed. Only the first
+// write qualifies: once a record exists, the lease may be dropped from memory, so the stored receive count
+// must be current.
 func (j *journal) canDefer(le *lease) bool {
 	return j.lanes.cfg.Marks == MarksAsync && j.stored() && le.lane != nil && !le.recorded
 }
 
-// deferRecord postpones the delivery record of le. Until it is written, the stored cursor cannot pass le.
+// deferRecord postpones writing a lease's delivery record. Until the record is written, the lane's stored
+// cursor cannot advance past the message.
 func (j *journal) deferRecord(le *lease, now int64) {
 	j.deferred = append(j.deferred, deferredRecord{seq: le.seq, nonce: le.nonce, at: now})
 	if le.recorded {
 		return
 	}
-	// Selectors lease out of order, and a message that was returned unrecorded is already listed.
+	// Search before inserting: selectors lease messages out of order, and a message that was requeued before
+	// its record was written is already in the list.
 	if i, ok := slices.BinarySearch(le.lane.unrecorded, le.seq); !ok {
 		le.lane.unrecorded = slices.Insert(le.lane.unrecorded, i, le.seq)
 	}
@@ -215,9 +221,9 @@ func (j *journal) flushDeferred(seq *sequencer, now int64) {
 	j.deferred = slices.Delete(j.deferred, 0, n)
 }
 
-// raiseWatermark keeps the stored watermark above all unrecorded deliveries, so that crash recovery knows
-// which messages may have been delivered. It reports whether a session delivery must wait for batch because
-// the watermark is not durable yet.
+// raiseWatermark keeps QueueState.Watermark above every message delivered without a delivery record, so that
+// crash recovery knows which messages may have been delivered. It reports whether a delivery to a session
+// must wait for the batch to commit, which is the case while the new watermark is not durable.
 func (j *journal) raiseWatermark(batch *commitBatch, picks []pick, session bool, durable uint64) bool {
 	if !j.stored() {
 		return false
@@ -231,8 +237,8 @@ func (j *journal) raiseWatermark(batch *commitBatch, picks []pick, session bool,
 	return session && j.watermarkBatch > durable
 }
 
-// endIncarnation marks the current incarnation for removal. Lanes that batch has touched are still stored,
-// because the reaper needs them to find their messages.
+// endIncarnation marks the current incarnation for removal. The batch still writes the lanes that it
+// modified, because the reaper needs the lane records to find the messages.
 func (j *journal) endIncarnation(batch *commitBatch) {
 	j.delta(batch).dropped = true
 	batch.put(change.Edit{Kind: change.EditDropQueue, Ref: Ref{QID: j.qid}})

@@ -19,32 +19,33 @@ const (
 	maxReturned      = 64 << 10
 )
 
-// lane is an ordered sequence of messages within a queue. First deliveries come from win and redeliveries
-// from returned.
+// lane is an ordered sequence of messages within a queue. First deliveries come from its window (win), and
+// redeliveries come from its heap of requeued messages (returned).
 //
-// win caches consecutive unreceived messages starting at pos. If atTail is set, it extends to the newest
-// message and publishes append to it. Otherwise messages from next onward must be read from storage, and
-// recent caches the latest publishes so that reads can catch up without a gap.
+// The window caches consecutive unreceived messages, starting at lane.pos. If atTail is set, the window
+// extends to the newest message and new messages are appended to it. Otherwise messages from lane.next onward
+// must be read from storage, and a second window (recent) caches the latest publishes so that reads can catch
+// up.
 type lane struct {
 	place Place
 	count int64 // live messages; not maintained for the tail lane
 
 	win       window
-	unbounded bool // win has no size limit (memory queues)
+	unbounded bool // the window has no size limit; set for memory queues
 	atTail    bool
-	next      Seq // start of the next page, unless atTail
+	next      Seq // where the next page read starts; unused if atTail is set
 	recent    window
-	gapEnd    Seq // newest message in neither win nor recent, unless atTail
+	gapEnd    Seq // newest message that neither window caches; unused if atTail is set
 	newest    Seq // newest published message, if known
 
 	pos        Seq   // read cursor; all earlier messages have been taken
-	unrecorded []Seq // sorted leases without a delivery record, which hold back the stored cursor
+	unrecorded []Seq // leased messages with no delivery record yet, sorted; the stored cursor cannot pass them
 
 	returned    minHeap[Seq] // messages ready for redelivery; may contain stale entries
-	numReturned int          // valid entries in returned
-	spill       Seq          // returned messages from here on may be tracked only in storage; 0 if none
+	numReturned int          // number of entries in the heap above that are not stale
+	spill       Seq          // lowest requeued message whose lease may exist only in storage; 0 if none
 
-	inFlight []Seq // sorted messages that block the rest of a FIFO group
+	inFlight []Seq // in-flight messages that block the rest of a FIFO group, sorted
 
 	paging       bool  // a page read is in progress
 	deleted      []Seq // messages deleted during the read, which the page may still contain
@@ -57,7 +58,7 @@ type lane struct {
 	deltaIndex int
 
 	evaluated Seq // newest message reported to the selector cursors
-	offered   Seq // last FIFO head assigned to a waiter list
+	offered   Seq // last head of this FIFO lane that was offered to waiting receivers
 }
 
 // storedCursor returns the cursor to persist. It never passes a live message that has no delivery record.
@@ -138,7 +139,7 @@ func (w *window) countUpTo(s Seq) int {
 	return n
 }
 
-// remove replaces the entry at p with a hole.
+// remove clears the record of the entry at position p, leaving a hole in the window.
 func (w *window) remove(p position) {
 	if e := w.at(p); e != nil {
 		w.add(-len(e.rec))
@@ -150,7 +151,8 @@ func (w *window) remove(p position) {
 // startsWithHole reports whether the first entry is a hole.
 func (w *window) startsWithHole() bool { return w.len() > 0 && w.front().rec == nil }
 
-// trim advances the cursor past leading holes. Their messages have a delivery record or are in unrecorded.
+// trim advances the cursor past the holes at the front of the window. This is safe because each of those
+// messages has a delivery record or is listed in l.unrecorded.
 func (l *lane) trim() {
 	for l.win.startsWithHole() {
 		l.pos = max(l.pos, l.win.pop().seq+1)
@@ -184,8 +186,8 @@ func (l *lane) add(s Seq, rec []byte, keep bool) {
 	l.recent.push(entry{seq: s, rec: rec})
 }
 
-// mergePage appends a page read from [l.next, end), skipping messages for which known returns true. more
-// means that the read stopped before end.
+// mergePage appends a page read from the range [l.next, end), skipping messages for which the known callback
+// returns true. If more is true, the read stopped before the end of the range.
 func (l *lane) mergePage(page []entry, end Seq, more bool, known func(Seq) bool) {
 	for _, e := range page {
 		if e.seq >= l.next && !known(e.seq) {
@@ -209,7 +211,7 @@ func (l *lane) mergePage(page []entry, end Seq, more bool, known func(Seq) bool)
 	l.atTail = true
 }
 
-// block makes s block the later messages of a FIFO lane until unblock is called.
+// block holds back the messages after message s in a FIFO lane until unblock is called.
 func (l *lane) block(s Seq) {
 	i, ok := slices.BinarySearch(l.inFlight, s)
 	if !ok {
@@ -223,7 +225,8 @@ func (l *lane) unblock(s Seq) {
 	}
 }
 
-// spillAt records that the returned message s is now tracked only in storage.
+// spillAt records that the lease of requeued message s was dropped from memory and now exists only in
+// storage.
 func (l *lane) spillAt(s Seq) {
 	if l.spill == 0 || s < l.spill {
 		l.spill = s
@@ -231,7 +234,8 @@ func (l *lane) spillAt(s Seq) {
 	l.unblock(s)
 }
 
-// since returns the entries at or after from. all is false if some of them are not in memory.
+// since returns the cached entries at or after the given sequence number, and reports whether the cache holds
+// every such message.
 func (l *lane) since(from Seq) (entries []entry, all bool) {
 	w := &l.win
 	if !l.atTail {

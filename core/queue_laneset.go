@@ -38,7 +38,7 @@ type memoryBudget struct {
 	windowMax   int64
 	windowBytes atomic.Int64 // cached by stored queues
 	memoryBytes atomic.Int64 // held by memory queues
-	returnedMax atomic.Int64 // returned messages per lane before they spill to storage
+	returnedMax atomic.Int64 // number of requeued messages per lane whose leases are kept in memory
 }
 
 // hasCapacity reports whether more messages may be cached.
@@ -123,7 +123,7 @@ func (ls *laneSet) newLane(p Place, st laneState) *lane {
 	}
 }
 
-// ready reports whether l may have a deliverable message. It assumes so if that depends on unread storage.
+// ready reports whether a lane may have a deliverable message, including one not yet read from storage.
 func (ls *laneSet) ready(l *lane) bool {
 	s, ok := ls.head(l)
 	if !ok {
@@ -168,7 +168,7 @@ func (ls *laneSet) hasUngrouped() bool {
 
 // estimateReady estimates the number of ready messages, or of ready groups on a FIFO queue.
 func (ls *laneSet) estimateReady() int {
-	const maxLanes = 16 // further lanes count as one message each
+	const maxLanes = 16 // lanes beyond this number are estimated at one message each
 	if ls.fifo() {
 		return len(ls.ring)
 	}
@@ -187,8 +187,8 @@ func (ls *laneSet) estimateReady() int {
 	return n
 }
 
-// nextInLane returns the oldest ready message of l. Returned messages normally precede new ones, but not if a
-// selector took them out of order.
+// nextInLane returns the lane's oldest ready message. Requeued messages are normally older than unreceived
+// messages, but may be newer if a selector took them out of order.
 func (ls *laneSet) nextInLane(l *lane) (candidate, findResult) {
 	le := ls.leases.firstReturned(l)
 	switch {
@@ -244,7 +244,7 @@ func (ls *laneSet) nextDueFresh() (candidate, findResult) {
 	return candidate{}, foundNone
 }
 
-// isPoison reports whether c has been redelivered so often that later messages may overtake it.
+// isPoison reports whether a message has been redelivered so often that later messages may overtake it.
 func (ls *laneSet) isPoison(c *candidate) bool {
 	return c.index >= 0 && ls.cfg.Kind == KindStandard && !ls.cfg.InOrder && ls.leases.slab[c.index].receives > poisonThreshold
 }
@@ -281,7 +281,7 @@ func (ls *laneSet) blocked(l *lane, c *candidate, now int64) bool {
 	return false
 }
 
-// blockGroup makes le block the later messages of its group, if the queue is FIFO.
+// blockGroup makes a leased message block the later messages of its group, if the queue is FIFO.
 func (ls *laneSet) blockGroup(le *lease) {
 	if ls.fifo() && le.lane != nil {
 		le.lane.block(le.seq)
@@ -331,8 +331,8 @@ func (ls *laneSet) takeAt(c *candidate, p position) {
 	}
 }
 
-// unreturn counts one fewer returned message in l, or in the delayed lane if l is nil. The stale heap entry
-// is skipped when it reaches the top.
+// unreturn decrements the count of requeued messages in lane l, or in the delayed lane if l is nil. The
+// message's heap entry stays behind and is skipped when it reaches the top.
 func (ls *laneSet) unreturn(l *lane) {
 	if l != nil {
 		l.numReturned--

@@ -38,16 +38,17 @@ type lease struct {
 	segment       QID   // segment of the shared body; 0 if the body is inline
 
 	status   leaseStatus
-	sets     uint8 // writes of the delivery record; setsMany if several or unknown
+	sets     uint8 // number of times the delivery record was written; setsMany if several or unknown
 	recorded bool  // a delivery record is stored or being committed
-	// decided is set while the current settle call has an unwritten decision for this lease.
+	// decided is set while a settlement of this lease has been validated but not yet added to the batch.
 	decided bool
 
 	prev, next int32 // links in the deadline bucket or the free list
 	bucket     *bucket
 }
 
-// setsMany means that the delivery record cannot be removed with Pebble's SingleDelete.
+// setsMany marks a delivery record that may have been written more than once, which rules out Pebble's
+// SingleDelete.
 const setsMany = 2
 
 // setRecordInfo sets size and segment from the message record.
@@ -73,7 +74,8 @@ func (l *lease) state() MessageState { return l.stateAt(l.deadline) }
 
 func (l *lease) ref(qid QID) Ref { return Ref{QID: qid, Place: l.place, Seq: l.seq} }
 
-// held reports whether the lease is in flight at now. The status alone can lag the deadline by one tick.
+// held reports whether the lease is in flight at the given time. It checks the deadline too, because the
+// status may be updated up to one timer tick late.
 func (l *lease) held(now int64) bool {
 	return l.status == leaseInFlight && (l.deadline == 0 || now < l.deadline)
 }
@@ -167,7 +169,7 @@ func (t *leaseTable) schedule(i int32, deadline int64) {
 	b.n++
 }
 
-// unschedule clears the deadline of entry i. Empty buckets are removed lazily by due.
+// unschedule clears the deadline of entry i. Empty buckets are removed later, by leaseTable.due.
 func (t *leaseTable) unschedule(i int32) {
 	l := &t.slab[i]
 	b := l.bucket
@@ -226,7 +228,7 @@ func (t *leaseTable) restore(r Ref, l *lane, st MessageState) (int32, *lease) {
 // held returns the number of in-flight and hidden messages.
 func (t *leaseTable) held() int64 { return int64(t.inFlight + t.hidden) }
 
-// hold sets the status of le to leaseInFlight or leaseHidden and counts it.
+// hold sets a lease's status to leaseInFlight or leaseHidden and increments the matching counter.
 func (t *leaseTable) hold(le *lease, status leaseStatus) {
 	if le.status = status; status == leaseHidden {
 		t.hidden++
@@ -235,7 +237,8 @@ func (t *leaseTable) hold(le *lease, status leaseStatus) {
 	}
 }
 
-// unhold stops counting le as held and reports whether it was. The caller sets the new status.
+// unhold removes a lease from the in-flight or hidden count, and reports whether it was in either state. The
+// caller sets the new status.
 func (t *leaseTable) unhold(le *lease) bool {
 	switch le.status {
 	case leaseInFlight:
@@ -250,7 +253,8 @@ func (t *leaseTable) unhold(le *lease) bool {
 
 func (t *leaseTable) has(s Seq) bool { return t.bySeq.get(s) >= 0 }
 
-// firstReturned returns the oldest returned lease of l, or nil if there is none or an older one has spilled.
+// firstReturned returns the lease of the lane's oldest requeued message. It returns nil if there is none, or
+// if an older lease must first be restored from storage.
 func (t *leaseTable) firstReturned(l *lane) *lease {
 	for len(l.returned) > 0 {
 		if _, le := t.find(l.returned[0]); le != nil && le.status == leaseReturned && le.lane == l {
@@ -278,7 +282,8 @@ func (t *leaseTable) pushReturned(h *minHeap[Seq], s Seq, n int) {
 	})
 }
 
-// releaseCursor lets the lane's stored cursor advance after le has been recorded or deleted.
+// releaseCursor lets the lane's stored cursor advance past a message that now has a delivery record or is
+// deleted.
 func (t *leaseTable) releaseCursor(le *lease) {
 	l := le.lane
 	if l == nil {

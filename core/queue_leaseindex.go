@@ -8,9 +8,9 @@ const leaseRun = 8
 // leaseIndex maps sequence numbers to slab indexes. Messages are usually received and deleted in runs, so it
 // stores neighbors together: a run then costs one cache miss instead of one per message.
 type leaseIndex struct {
-	runs map[Seq]int32     // maps seq/leaseRun to an index in all
-	all  [][leaseRun]int32 // slab index + 1; 0 if absent
-	free []int32           // unused indexes in all
+	runs map[Seq]int32     // maps seq/leaseRun to the index of a block in the slice below
+	all  [][leaseRun]int32 // blocks; each entry is a slab index plus 1, or 0 if there is no lease
+	free []int32           // indexes of unused blocks
 	n    int
 
 	last  Seq // key of the most recently used run

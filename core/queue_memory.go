@@ -15,7 +15,7 @@ const (
 	DefaultMemoryMessages = 10_000    // default QueueConfig.MaxMessages
 	DefaultMemoryBytes    = 16 << 20  // default QueueConfig.MaxBytes
 	maxMemoryBytes        = 256 << 20 // total for all memory queues of a node
-	guaranteedMemoryBytes = 64 << 10  // per queue, even beyond the total, so that slow consumers cannot starve others
+	guaranteedMemoryBytes = 64 << 10  // each queue may use this much even beyond maxMemoryBytes, so that none is starved
 )
 
 // memoryBuffer enforces the limits of a memory queue and holds its leased messages. Unreceived messages are
@@ -75,7 +75,8 @@ func (m *memoryBuffer) dropLeased(s Seq) {
 	delete(m.leased, s)
 }
 
-// peek visits the leased messages starting at from, and then the messages of w in [from, last].
+// peek visits the leased messages with a sequence number >= from, and then the window's messages in [from,
+// last].
 func (m *memoryBuffer) peek(w *window, from, last Seq, visit func(s Seq, rec []byte) bool) {
 	for _, s := range slices.Sorted(maps.Keys(m.leased)) {
 		if s >= from && !visit(s, m.leased[s]) {
@@ -91,7 +92,7 @@ func (m *memoryBuffer) peek(w *window, from, last Seq, visit func(s Seq, rec []b
 
 // DeclareMemory creates a bounded queue that is never stored and is deleted when its owner is released. It
 // delivers in publish order and ignores delays, priorities and groups. With OverflowClose, the first overflow
-// calls closed in a new goroutine. DeclareMemory returns ErrQueueExists if the name is taken.
+// runs the closed callback in a new goroutine. DeclareMemory returns ErrQueueExists if the name is taken.
 func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed func()) (Queue, error) {
 	e := c.engine
 	if !validQueueName(name) {

@@ -18,7 +18,7 @@ type pager struct {
 	qid      QID
 	lanes    *laneSet
 	dispatch *dispatcher
-	paged    sync.Cond // broadcast when a read ends; L is the queue lock
+	paged    sync.Cond // broadcast when a page read ends; uses the queue lock
 }
 
 // arena copies the records of a page into shared chunks to reduce allocations.
@@ -102,7 +102,8 @@ func (pg *pager) readAhead(limit int, to *Consumer) error {
 	return nil
 }
 
-// fetch reads the next page of l. It stops at the durable tail, because storage exposes writes before fsync.
+// fetch reads a lane's next page. It stops at the newest durable message, since storage exposes unsynced
+// writes.
 func (pg *pager) fetch(l *lane) error {
 	if l.paging {
 		pg.paged.Wait()
@@ -142,7 +143,7 @@ func (pg *pager) fetch(l *lane) error {
 	return nil
 }
 
-// fetchReturned restores a page of spilled leases from their delivery records.
+// fetchReturned restores a page of spilled leases (those dropped from memory) from their delivery records.
 func (pg *pager) fetchReturned(l *lane) error {
 	l.paging = true
 	qid, from, end := pg.qid, l.spill, l.pos
@@ -166,7 +167,7 @@ func (pg *pager) fetchReturned(l *lane) error {
 	if err != nil || !pg.lanes.contains(l) || l.spill != from {
 		return err
 	}
-	// Spilled leases remain only if the page is full.
+	// Storage can hold more spilled leases only if this page is full.
 	l.spill = 0
 	if len(page) == pageEntries {
 		l.spill = page[len(page)-1].r.Seq + 1
@@ -233,7 +234,7 @@ func (pg *pager) fetchDue() error {
 	if len(page) < pageEntries {
 		d.unread = d.dueDuringRead
 		if d.next != 0 && d.next < end {
-			d.next, d.unread = 0, true // read again in case it became durable after this read
+			d.next, d.unread = 0, true // read again: a due message may have become durable after this read
 			pg.dispatch.selectors.onDue()
 		}
 		d.next = earliest(d.next, ahead)
@@ -293,7 +294,7 @@ func (pg *pager) leaseOf(r *Receipt, action SettleAction) (int32, error) {
 	case recorded:
 	case pg.lanes.fifo():
 		return -1, ErrReceiptExpired
-	case action > SettleExtend, action == SettleExtend && r.Receives == 0: // a receipt from Peek has no receives
+	case action > SettleExtend, action == SettleExtend && r.Receives == 0: // receipts from Peek have a receive count of 0
 		return -1, ErrNotInFlight
 	}
 	return pg.dispatch.adopt(r, l, rec, st, recorded), nil

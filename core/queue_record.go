@@ -29,18 +29,18 @@ type queueRecord struct {
 func encodeQueueRecord(r *queueRecord) []byte {
 	b, err := json.Marshal(r)
 	if err != nil {
-		panic(fmt.Sprintf("queue record %+v: %v", r, err)) // only NaN can fail, and check rejects it
+		panic(fmt.Sprintf("encode queue record %+v: %v", r, err)) // only NaN can fail, and validation rejects NaN
 	}
 	return append([]byte{queueRecordVersion}, b...)
 }
 
 func decodeQueueRecord(b []byte) (*queueRecord, error) {
 	if len(b) == 0 || b[0] != queueRecordVersion {
-		return nil, fmt.Errorf("queue record: %w", ErrCorrupt)
+		return nil, fmt.Errorf("decode queue record: %w", ErrCorrupt)
 	}
 	r := new(queueRecord)
 	if err := json.Unmarshal(b[1:], r); err != nil {
-		return nil, fmt.Errorf("queue record: %w: %w", ErrCorrupt, err)
+		return nil, fmt.Errorf("decode queue record: %w: %w", ErrCorrupt, err)
 	}
 	return r, nil
 }
@@ -51,12 +51,12 @@ type QueueState struct {
 	Bytes     int64
 	Received  int64  // messages with a delivery record
 	Delayed   int64  // messages in the delayed lane without a delivery record
-	Cursor    Seq    // tail-lane messages below it have a delivery record or are deleted
-	DueCursor uint64 // with DueSeq, the equivalent of Cursor for the delayed lane
+	Cursor    Seq    // all earlier messages in the tail lane have a delivery record or are deleted
+	DueCursor uint64 // DueCursor and DueSeq together form the cursor of the delayed lane
 	DueSeq    Seq
-	OldState  Seq    // lower bound of the tail lane's delivery records
+	OldState  Seq    // no delivery record in the tail lane has a lower sequence number
 	Ordinal   uint64 // total number of messages ever enqueued
-	Watermark Seq    // no message at or above it was delivered without a delivery record
+	Watermark Seq    // every message delivered without a delivery record has a lower sequence number
 	OldestAt  int64  // lower bound of the enqueue times in Unix milliseconds; 0 if empty
 	Shared    int64  // messages with a shared body
 }
@@ -118,7 +118,7 @@ func decodeQueueState(b []byte) (QueueState, error) {
 		}
 	}
 	if r.Failed || version != queueStateVersion || exists>>queueStateFields != 0 {
-		return QueueState{}, fmt.Errorf("queue state: %w", ErrCorrupt)
+		return QueueState{}, fmt.Errorf("decode queue state: %w", ErrCorrupt)
 	}
 	cursor := Seq(f[4])
 	return QueueState{
@@ -155,7 +155,7 @@ func decodeLaneState(b []byte) (laneState, error) {
 	v := r.Byte()
 	s := laneState{Cursor: Seq(r.Uvarint()), Count: int64(r.Uvarint())}
 	if r.Failed || v != laneStateVersion {
-		return laneState{}, fmt.Errorf("lane state: %w", ErrCorrupt)
+		return laneState{}, fmt.Errorf("decode lane state: %w", ErrCorrupt)
 	}
 	return s, nil
 }
@@ -180,7 +180,7 @@ func decodeDedup(b []byte) (dedupEntry, error) {
 	d := dedupEntry{seq: Seq(r.Uint64()), sentAt: int64(r.Uint64())}
 	copy(d.id[:], r.Take(16))
 	if r.Failed || v != dedupVersion {
-		return dedupEntry{}, fmt.Errorf("dedup entry: %w", ErrCorrupt)
+		return dedupEntry{}, fmt.Errorf("decode deduplication entry: %w", ErrCorrupt)
 	}
 	return d, nil
 }

@@ -12,13 +12,14 @@ import (
 // configures or deletes the source queue. The index is stored so that startup need not read every queue.
 // Records refer to the dead-letter queue by name, so they survive its deletion and re-creation.
 
-// sourceVersion is the entire value of a source record.
+// sourceVersion is the format version of a source record. The record's value contains nothing else.
 const sourceVersion = 1
 
 // sourceRecords is the name prefix of all source records.
 const sourceRecords = "source/"
 
-// sourcePrefix returns the record prefix for one dead-letter queue. The length makes the prefix unambiguous.
+// sourcePrefix returns the record prefix for one dead-letter queue. It includes the name's length to be
+// unambiguous.
 func sourcePrefix(deadLetter string) string {
 	return fmt.Sprintf(sourceRecords+"%03x/%s/", len(deadLetter), deadLetter)
 }
@@ -36,7 +37,8 @@ func (batch *commitBatch) putSource(name, before, now string) {
 	}
 }
 
-// Sources returns up to max queues visible to c that dead-letter to name, starting after the given queue.
+// Sources lists the queues that use the named queue as their dead-letter queue. It returns up to max names
+// that the client may see, starting after the given name.
 func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]string, error) {
 	if err := c.authorize(0, name); err != nil {
 		return nil, err

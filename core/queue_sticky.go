@@ -36,14 +36,14 @@ func (c *Consumer) Close() { c.update(func() { c.closed = true }) }
 // Stick enables or disables sticky groups for the consumer. They are enabled initially.
 func (c *Consumer) Stick(on bool) { c.update(func() { c.disabled = !on }) }
 
-// update applies a state change and removes c from its queue.
+// update applies a state change and removes the consumer from its queue.
 func (c *Consumer) update(apply func()) {
 	if q := c.detach(apply); q != nil {
 		q.removeConsumer(c)
 	}
 }
 
-// detach calls apply under c.mu, then clears and returns c.q, so that the next receive joins again.
+// detach calls apply with c.mu held, then clears and returns c.q. The consumer rejoins on its next receive.
 func (c *Consumer) detach(apply func()) *queue {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -81,8 +81,9 @@ func (c *Consumer) CloseGroup(r Receipt) {
 	}
 }
 
-// stickyGroups assigns the message groups of a queue to consumers. Each ready lane is in its holder's ring,
-// or in free if unassigned, as well as in the main ring. A receive therefore never searches for a lane.
+// stickyGroups assigns the message groups of a queue to consumers. Besides being in the main ring, each ready
+// lane is in its consumer's ring or, if unassigned, in the free ring. A receive therefore never searches for
+// a lane.
 type stickyGroups struct {
 	lanes   *laneSet
 	waiters *waitQueue
@@ -90,7 +91,7 @@ type stickyGroups struct {
 
 	consumers map[*Consumer]struct{}
 	free      []*lane
-	scheduled int // lanes in free and in the rings of consumers
+	scheduled int // total number of lanes in the free ring and in the consumers' rings
 
 	idle  map[Place]*list.Element // assignments of groups that have no messages
 	order list.List               // idleGroup values, oldest first
@@ -149,7 +150,8 @@ func (g *stickyGroups) forget(k *list.Element) {
 	delete(g.idle, k.Value.(idleGroup).place)
 }
 
-// stickyConsumerLocked joins o.Consumer to the queue and returns it, or nil if sticky groups do not apply.
+// stickyConsumerLocked registers o.Consumer with the queue and returns the consumer. It returns nil if sticky
+// groups do not apply.
 func (q *queue) stickyConsumerLocked(o *ReceiveOptions) *Consumer {
 	c := o.Consumer
 	if c == nil || o.Selector != nil || q.rec.Config.Kind != KindStandard {
@@ -177,7 +179,7 @@ func (g *stickyGroups) available(c *Consumer) bool {
 	return c != nil && len(c.ring) > 0 || len(g.free) > 0 || g.lanes.hasUngrouped()
 }
 
-// unassign takes the group at p away from c and reports whether its lane must be rescheduled.
+// unassign takes a message group away from consumer c and reports whether its lane must be rescheduled.
 func (g *stickyGroups) unassign(c *Consumer, p Place) bool {
 	if k := g.idle[p]; k != nil && k.Value.(idleGroup).by == c {
 		g.forget(k)
@@ -211,7 +213,7 @@ func (g *stickyGroups) reset() {
 	g.free, g.scheduled = nil, 0
 }
 
-// schedule adds a ready lane to its holder's ring, or to free, and wakes a consumer.
+// schedule adds a ready lane to its consumer's ring, or to the free ring if unassigned, and wakes a consumer.
 func (g *stickyGroups) schedule(l *lane) {
 	if g == nil || l == g.lanes.tail || l.inStickyRing || !g.lanes.ready(l) {
 		return
@@ -267,7 +269,8 @@ func (g *stickyGroups) next(c *Consumer, left quota) (candidate, findResult) {
 	return candidate{}, foundNone
 }
 
-// rotate ends the turn of l. If a message was delivered, an unassigned group goes to c and first is true.
+// rotate ends a lane's round-robin turn. If a message was delivered from an unassigned group, rotate assigns
+// the group to consumer c and returns true.
 func (g *stickyGroups) rotate(c *Consumer, l *lane, delivered bool) (first bool) {
 	if delivered {
 		c.turn++

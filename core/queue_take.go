@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// chooseLocked leases messages that are in memory. The selector cursor v and sticky consumer to may be nil.
-// It returns the picks, the messages to dead-letter, and the search result at which it stopped.
+// chooseLocked leases messages that are in memory. The selector cursor and the sticky consumer may be nil. It
+// returns the chosen messages, the messages to dead-letter, and the search result at which it stopped.
 func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to *Consumer, dlq *queue, picks []pick) ([]pick, []Seq, findResult, candidate) {
 	const maxDrops, maxDead = 512, 100
 	var dead []Seq
@@ -74,7 +74,8 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to
 	return picks, dead, foundNone, candidate{}
 }
 
-// shouldDeadLetterLocked reports whether c has reached MaxReceives, or has expired with ExpiredToDLQ set.
+// shouldDeadLetterLocked reports whether a message has reached MaxReceives, or has expired with ExpiredToDLQ
+// set.
 func (q *queue) shouldDeadLetterLocked(c *candidate, now int64) bool {
 	cfg := &q.rec.Config
 	if c.index < 0 {
@@ -103,7 +104,7 @@ func (q *queue) takeLocked(c *candidate) int32 {
 	return i
 }
 
-// leaseLocked leases c, or marks it for deletion if it has expired.
+// leaseLocked leases a candidate message, or marks it for deletion if it has expired.
 func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 	i := q.takeLocked(c)
 	le := &q.leases.slab[i]
@@ -137,7 +138,7 @@ func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 	until := now + visibility.Milliseconds()
 	p.state, p.setState = le.stateAt(until), true
 	if visibility == 0 {
-		p.zeroVisibility = true // requeued after choosing, so that one receive cannot return it twice
+		p.zeroVisibility = true // requeue the message later, so that one receive cannot return it twice
 		return p
 	}
 	q.leases.schedule(i, until)
@@ -148,11 +149,13 @@ func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 	return p
 }
 
-// maybeDeliveredLocked reports whether an unrecorded message may have been delivered before a crash.
+// maybeDeliveredLocked reports whether a message with no delivery record may have been delivered before a
+// crash.
 func (q *queue) maybeDeliveredLocked(s Seq) bool { return s < q.redeliverBelow }
 
-// reserveDeadLetterLocked sets lease i to leaseDead. If it has no delivery record, one is added to picks,
-// because the cursor passes the message before it is moved.
+// reserveDeadLetterLocked reserves lease i for dead-lettering. If the lease has no delivery record, it
+// appends a pick that writes the record, because the lane's cursor passes the message before the message is
+// moved.
 func (q *queue) reserveDeadLetterLocked(i int32, now int64, picks *[]pick) Seq {
 	le := &q.leases.slab[i]
 	le.status = leaseDead
@@ -185,7 +188,7 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 	}
 	for i := range picks {
 		if p := &picks[i]; p.drop && q.engine.events.enabled() {
-			p.rec, _ = q.readLocked(&q.leases.slab[p.index]) // an unreadable message is reported without an ID
+			p.rec, _ = q.readLocked(&q.leases.slab[p.index]) // if the read fails, the event has no message ID
 		}
 	}
 	batch, err := q.engine.seq.begin()

@@ -58,8 +58,8 @@ func (q *queue) returnLeaseLocked(i int32) {
 	le := &q.leases.slab[i]
 	le.owner = nil
 	l := le.lane
-	// Do not spill during a page read, which may have missed the delivery record, or beyond the cursor, where
-	// a page read would treat the message as new.
+	// Keep the lease in memory during a page read, because the read may have missed the delivery record. Also
+	// keep it if the message is beyond the lane's cursor, where a page read would treat the message as new.
 	if l != nil && q.memory == nil && int64(l.numReturned) >= q.lanes.budget.returnedMax.Load() && !l.paging &&
 		le.seq < l.pos && le.recorded && le.batch <= q.engine.seq.durableBatch() {
 		l.spillAt(le.seq)

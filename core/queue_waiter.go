@@ -1,10 +1,11 @@
 package core
 
-// maxExpected caps wakeups.expected.
+// maxExpected caps the number of receivers that are expected to come back for more messages
+// (wakeups.expected).
 const maxExpected = 16
 
-// waitQueue holds the parked receives of one queue and divides ready messages fairly among them. Receives
-// with a selector are parked in the list of their selector cursor.
+// waitQueue holds the parked (waiting) receives of one queue and divides ready messages fairly among them.
+// Receives with a selector are parked in the list of their selector cursor.
 type waitQueue struct {
 	plain   waiterList // receives that accept any message
 	sticky  waiterList // receives of sticky consumers
@@ -13,18 +14,19 @@ type waitQueue struct {
 
 // wakeups counts signaled receivers that have not run yet, to share messages fairly.
 type wakeups struct {
-	parkedAt uint64 // counter for waiter.parkedAt
+	parkedAt uint64 // last arrival number assigned to a waiter
 	waiters  int    // signaled waiters that have not run yet
 	reserved int    // messages reserved for those waiters
-	expected int    // receivers from the last round that are likely to return soon
-	// skipped is set if a waiter was passed over. It is woken if messages remain after the signaled ones run.
+	expected int    // number of receivers in the last wakeup round that are likely to receive again soon
+	// skipped is set if a waiter was passed over. That waiter is woken if messages remain after all signaled
+	// waiters have run.
 	skipped     bool
 	virtualTime uint64 // fair queuing clock; see waitQueue.assign
 
-	// Waiters with a selector run first, because others could take the few messages that match.
+	// Waiters with a selector run first, because other waiters could take the few messages that match.
 	withSelector   int // signaled waiters that have a selector
 	deferred       int // message wakeups postponed until withSelector is 0
-	deferredGroups int // wakeups for unassigned groups, postponed likewise
+	deferredGroups int // wakeups for unassigned groups, also postponed until withSelector is 0
 }
 
 // waiter is a parked receive. All fields except ch are guarded by the queue lock.
@@ -34,14 +36,14 @@ type waiter struct {
 	want       int           // maximum number of messages
 	options    *ReceiveOptions
 	woken      bool        // signaled and removed from its list
-	last       bool        // timed out; tries once more without parking again
-	reserved   int         // messages reserved until it runs
+	last       bool        // the wait timed out, so the next receive attempt is the last
+	reserved   int         // number of messages reserved for this waiter until it runs
 	parkedAt   uint64      // arrival order
 	list       *waiterList // current or most recent list
 	prev, next *waiter
 }
 
-// waiterList is a linked list of equivalent parked receives, oldest first.
+// waiterList is a linked list of waiting receives that compete for the same messages, oldest first.
 type waiterList struct {
 	first, last *waiter
 	n           int
@@ -103,8 +105,8 @@ func (wq *waitQueue) parkAgain(w *waiterList, x *waiter) {
 	w.n++
 }
 
-// signal wakes the oldest waiters of a and b (which may be nil) for n messages. The messages are divided
-// evenly among parked waiters and signaled ones that have not run yet.
+// signal wakes the oldest waiters in two lists to receive n messages. The second list may be nil. The
+// messages are divided evenly among the parked waiters and the signaled waiters that have not run yet.
 func (wq *waitQueue) signal(n int, a, b *waiterList) {
 	waiting := a.n
 	if b != nil {
@@ -161,8 +163,9 @@ func (wq *waitQueue) signalSticky(n int) {
 	}
 }
 
-// assign chooses which of the matching cursors gets a message of l; nil means the waiters without a selector.
-// It uses fair queuing weighted by list length, so that every waiter gets a similar share.
+// assign chooses which of the matching selector cursors gets a message from lane l. It returns nil if the
+// message goes to the waiters without a selector. It uses fair queuing weighted by the number of waiters in
+// each list, so that every waiter gets a similar share.
 func (wq *waitQueue) assign(cursors []*selectorCursor, l *lane) *selectorCursor {
 	if len(cursors) == 0 {
 		return nil
@@ -227,7 +230,8 @@ func (dp *dispatcher) parked() int {
 	return n
 }
 
-// wake wakes waiters without a selector for n messages. selectorSet wakes the others when it finds a match.
+// wake wakes waiters to receive n messages. It skips waiters with a selector, which selectorSet wakes on a
+// match.
 func (dp *dispatcher) wake(n int) {
 	if dp.lanes.fifo() {
 		n = min(n, len(dp.lanes.ring)) // one receiver per FIFO group
@@ -236,7 +240,7 @@ func (dp *dispatcher) wake(n int) {
 		dp.waiters.wakeups.deferred += n
 		return
 	}
-	var consumers *waiterList // only for ungrouped messages; stickyGroups.schedule handles groups
+	var consumers *waiterList // sticky consumers, woken here only for ungrouped messages (see stickyGroups.schedule)
 	if dp.waiters.sticky.n > 0 && dp.lanes.hasUngrouped() {
 		consumers = &dp.waiters.sticky
 	}
@@ -244,7 +248,7 @@ func (dp *dispatcher) wake(n int) {
 	dp.wakeSkipped()
 }
 
-// wakeList wakes the waiters of list and of competing lists for n messages.
+// wakeList wakes waiters in the given list, and in lists that compete with it, to receive n messages.
 func (dp *dispatcher) wakeList(list *waiterList, n int) {
 	switch {
 	case list == &dp.waiters.plain:
@@ -256,7 +260,8 @@ func (dp *dispatcher) wakeList(list *waiterList, n int) {
 	}
 }
 
-// wakeSkipped wakes passed-over waiters if all signaled ones have run and messages remain.
+// wakeSkipped wakes the waiters that were passed over, if messages remain after all signaled waiters have
+// run.
 func (dp *dispatcher) wakeSkipped() {
 	if !dp.waiters.wakeups.skipped || dp.waiters.wakeups.waiters > 0 {
 		return
@@ -272,7 +277,7 @@ func (dp *dispatcher) wakeSkipped() {
 		}
 	}
 	if dp.waiters.wakeups.waiters > 0 {
-		dp.waiters.wakeups.skipped = true // the remaining lists follow once these waiters have run
+		dp.waiters.wakeups.skipped = true // wake the remaining lists after these waiters have run
 		return
 	}
 	if dp.lanes.available() {
@@ -287,7 +292,7 @@ func (dp *dispatcher) wakeSkipped() {
 func (dp *dispatcher) wakeNext(o *ReceiveOptions, to *Consumer, w *waiter) {
 	list, available := dp.waitersOf(o, to)
 	if g := dp.sticky; g != nil && list == &dp.waiters.sticky {
-		available = g.available(nil) // other consumers cannot take this one's groups
+		available = g.available(nil) // ignore assigned groups, which other consumers cannot take
 	}
 	if available && list.n > 0 {
 		if dp.unreserved() > 0 {
@@ -308,7 +313,8 @@ func (dp *dispatcher) wakeAll() {
 	}
 }
 
-// forwardIfMoved returns w's wakeup to its old list if Consumer.Stick or Close has moved w to another.
+// forwardIfMoved passes a waiter's wakeup on to its previous list if Consumer.Stick or Consumer.Close has
+// moved the waiter to a different list.
 func (dp *dispatcher) forwardIfMoved(w *waiter, list *waiterList) {
 	if w != nil && w.woken && w.list != list {
 		dp.wakeList(w.list, 1)
@@ -329,7 +335,8 @@ func (dp *dispatcher) forward(w *waiter) {
 	dp.wakeSkipped()
 }
 
-// consumeWakeup ends the reservation of a waiter that is running or canceled, and returns its size.
+// consumeWakeup releases the messages reserved for a waiter that is running or canceled, and returns their
+// count.
 func (dp *dispatcher) consumeWakeup(x *waiter) (reserved int) {
 	if x == nil || x.reserved == 0 {
 		return 0
@@ -354,8 +361,8 @@ func (dp *dispatcher) consumeWakeup(x *waiter) (reserved int) {
 	return reserved
 }
 
-// fairShare returns how many messages a receive may take: its reservation plus a share of the unreserved
-// ones.
+// fairShare returns how many messages a receive may take: the messages reserved for it, plus an equal share
+// of the unreserved messages.
 func (dp *dispatcher) fairShare(o *ReceiveOptions, w *waiter) int {
 	own := dp.consumeWakeup(w)
 	c := &dp.waiters.wakeups

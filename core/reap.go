@@ -8,8 +8,8 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// maxPointDeletes is the largest backlog that is removed key by key. Larger ones need a range deletion, of
-// which storage can sustain only a few per second.
+// maxPointDeletes is the largest backlog that is removed key by key. A larger backlog needs a range deletion,
+// and storage can sustain only a few range deletions per second.
 const maxPointDeletes = 1000
 
 // reapRangeInterval is the minimum time between range deletions.
@@ -21,7 +21,7 @@ const reapRuns = 16
 // reapShared limits the messages with shared bodies removed per commit.
 const reapShared = 512
 
-// reapTask is an incarnation whose keys await removal.
+// reapTask describes a deleted or purged queue incarnation whose keys have yet to be removed.
 type reapTask struct {
 	qid    QID
 	small  bool
@@ -112,7 +112,7 @@ func (rp *reaper) run() {
 			return // the task is stored and resumes after a restart
 		}
 		if err := rp.reapOne(r); err != nil {
-			rp.life.logError("reap", err, "failed to remove data of deleted queue", uint64(r.qid))
+			rp.life.logError("failed to remove data of deleted queue", err, "qid", uint64(r.qid))
 		}
 	}
 }
@@ -189,7 +189,7 @@ func (rp *reaper) reapSharedOf(q QID) error {
 	})
 }
 
-// reapSharedIn removes, in batches, the messages with shared bodies that walk visits.
+// reapSharedIn iterates with the walk function and removes, in batches, every message that has a shared body.
 func (rp *reaper) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte) bool) error) error {
 	type found struct {
 		r       Ref

@@ -47,7 +47,7 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 			continue
 		}
 		if err == nil && len(out) > n {
-			err = c.engine.life.checkServing() // after a failover, the new primary may have delivered them
+			err = c.engine.life.checkServing() // after a failover, the new primary may have delivered these messages
 		}
 		if err == nil {
 			c.emitDelivered(name, out[n:])
@@ -112,7 +112,7 @@ func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Durat
 				return out, context.Canceled
 			}
 		}
-		w.last = over // a wakeup raced with the timeout
+		w.last = over // if a wakeup raced with the timeout, make one final attempt
 		out, err = q.receive(o, w, out)
 		if err != nil {
 			q.forwardWakeup(w)
@@ -124,8 +124,8 @@ func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Durat
 	}
 }
 
-// await blocks until w is woken. If over is true, the receive must end: w has been unparked, and w.woken
-// reports whether a wakeup arrived at the same time.
+// await blocks until the waiter is woken. It returns true if the receive must end instead. In that case the
+// waiter has been removed from its list, and w.woken reports whether a wakeup arrived at the same time.
 func (q *queue) await(ctx context.Context, w *waiter, timeout <-chan time.Time) (over bool, err error) {
 	select {
 	case <-w.ch:
@@ -266,7 +266,7 @@ func (q *queue) findLocked(o *ReceiveOptions, w *waiter, dlq *queue, picks []pic
 			o.Owner.mu.Unlock()
 		}
 		if limit < o.Max && len(picks) >= limit {
-			q.dispatch.waiters.wakeups.skipped = true // the fair share may have left messages behind
+			q.dispatch.waiters.wakeups.skipped = true // the fair-share limit may have left messages for other waiters
 			if v != nil {
 				v.waiters.skipped = true
 			}
@@ -289,7 +289,8 @@ func (q *queue) findLocked(o *ReceiveOptions, w *waiter, dlq *queue, picks []pic
 	}
 }
 
-// deliver decodes picks into out, reading storage as needed. Unreadable messages are logged and stay leased.
+// deliver decodes the picked messages and appends them to out, reading storage as needed. Unreadable messages
+// are logged and stay leased.
 func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 	var old []Seq
 	for i := range picks {

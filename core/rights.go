@@ -43,7 +43,8 @@ func (c *Client) rights() *access.Rights {
 	return held.rights
 }
 
-// AuthorizeQueue returns ErrForbidden unless c has every permission in v on the queue, or any if v is 0.
+// AuthorizeQueue returns ErrForbidden unless the client has every permission in v on the queue. If v is 0,
+// any one permission is enough.
 func (c *Client) AuthorizeQueue(v access.Verb, name string) error {
 	if r := c.rights(); r != nil && !r.Queue(v, name) {
 		return fmt.Errorf("%w: user %q, queue %q", ErrForbidden, c.principal.Name, name)
@@ -135,8 +136,8 @@ func coveringFilter(pattern string) string {
 	return strings.Join(all, "/")
 }
 
-// authorizeDeclare checks that c may create the queue. If not, it returns the queue if it exists and is
-// visible.
+// authorizeDeclare checks that the client may create the queue. If permission is denied but the queue already
+// exists and the client may see it, authorizeDeclare returns that queue instead of an error.
 func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *QueueConfig, bindings []Binding) (exists Queue, err error) {
 	if c.rights() == nil {
 		return Queue{}, nil

@@ -25,10 +25,11 @@ const (
 // Copies keep the message ID and use the message's delay, or else the destination's. FIFO destinations fill
 // in a missing group and deduplication ID; see [Client.PublishTopic].
 type Routes struct {
-	// CopyTo lists queues that get a copy. A queue is skipped if it is full or the message is too large for
-	// it.
+	// CopyTo lists queues that get a copy. A queue is skipped if it is full or the message exceeds its size
+	// limit.
 	CopyTo []string `json:"copy_to,omitzero"`
-	// MoveTo is a queue that gets the message instead of this one. If it is full, the publish fails.
+	// MoveTo names a queue that gets the message instead of this queue. If that queue is full, the publish
+	// fails.
 	MoveTo string `json:"move_to,omitzero"`
 	// PublishTopic is a topic that gets the message instead of this queue. Each {name} is replaced by that
 	// attribute's value; a missing attribute causes ErrRoute. See also AttributeQoS.
@@ -177,12 +178,13 @@ func (r *Routes) Check(name string) error {
 type router struct {
 	engine  *Engine
 	parts   *queueOpsList
-	fan     *fanout // holds only this message
+	fan     *fanout // creates the copies of this one message
 	op      int32
 	visited []*queue
 }
 
-// route adds the operations for publishing m to q to l, and returns the message ID.
+// route follows the routes for a message sent to q, adds the resulting operations to the list, and returns
+// the message ID.
 func (e *Engine) route(l *queueOpsList, q *queue, m *Message, op int32) (MessageID, error) {
 	if err := checkMessage(m, q.config()); err != nil {
 		return MessageID{}, fmt.Errorf("queue %q: %w", q.name, err)
@@ -192,7 +194,7 @@ func (e *Engine) route(l *queueOpsList, q *queue, m *Message, op int32) (Message
 	return f.msgs[0].ID, r.follow(q, true)
 }
 
-// follow applies the routes of q. main distinguishes the original message from a copy.
+// follow applies the routes of q. The main flag is true for the original message and false for a copy.
 func (r *router) follow(q *queue, main bool) error {
 	r.visited = append(r.visited, q)
 	cfg := q.config()
@@ -249,7 +251,7 @@ func (r *router) publish(routes *Routes) error {
 	return err
 }
 
-// noOp is the pendingMessage.op of copies whose results are not reported.
+// noOp is the result index (pendingMessage.op) of a copy whose result is not reported to the caller.
 const noOp = -1 << 20
 
 // put adds the message to q.
@@ -272,7 +274,7 @@ func (r *router) put(q *queue, cfg *QueueConfig, main bool) error {
 	return nil
 }
 
-// publishRouted is publish for a queue that has routes.
+// publishRouted is like Engine.publish, for a queue that has routes.
 func (e *Engine) publishRouted(user string, q *queue, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
 	if q.isDeleted() {
 		return nil, nil, ErrNoQueue

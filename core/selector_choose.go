@@ -21,8 +21,8 @@ func (v *selectorCursor) firstByPriority(i int) {
 // maxHeads limits the FIFO groups that a selector examines before it yields the queue lock.
 const maxHeads = 256
 
-// next is like dispatcher.next for the messages that match v. Within a lane, new and returned messages are
-// merged in sequence order.
+// next is like dispatcher.next, but considers only messages that match the cursor's selector. Within a lane,
+// new and requeued messages are merged in sequence order.
 func (ss *selectorSet) next(v *selectorCursor, now int64) (candidate, findResult) {
 	if ss.lanes.fifo() {
 		return ss.nextHead(v, now)
@@ -35,7 +35,7 @@ func (ss *selectorSet) next(v *selectorCursor, now int64) (candidate, findResult
 	return ss.nextInOrder(v, false)
 }
 
-// mayMatch reports whether a ready message may match v.
+// mayMatch reports whether a ready message may match the cursor's selector.
 func (ss *selectorSet) mayMatch(v *selectorCursor) bool {
 	if !v.started || ss.lanes.fifo() {
 		return v.available()
@@ -44,7 +44,7 @@ func (ss *selectorSet) mayMatch(v *selectorCursor) bool {
 	return f != foundNone
 }
 
-// nextInOrder mirrors dispatcher.nextInOrder. If fresh is set, it skips poison messages.
+// nextInOrder is the selector version of dispatcher.nextInOrder. If fresh is set, it skips poison messages.
 func (ss *selectorSet) nextInOrder(v *selectorCursor, fresh bool) (candidate, findResult) {
 	if ss.lanes.multiLane() {
 		due, f := ss.nextInLane(v.due, fresh)
@@ -58,7 +58,7 @@ func (ss *selectorSet) nextInOrder(v *selectorCursor, fresh bool) (candidate, fi
 		return due, foundOne
 	}
 	tail, f := ss.nextInRing(v, fresh)
-	// Returned messages precede due ones.
+	// Requeued messages are delivered before delayed messages that have become due.
 	if f == foundOne && tail.index >= 0 || f == needPage && tail.e.seq < ss.lanes.tail.pos {
 		return tail, f
 	}
@@ -84,7 +84,7 @@ func (ss *selectorSet) nextInRing(v *selectorCursor, fresh bool) (candidate, fin
 		case f != foundNone:
 			return c, f
 		case fresh && len(cl.poison) > 0:
-			i++ // keep the lane for its poison messages
+			i++ // keep the lane in the ring, because it still has poison messages
 		default:
 			v.leaveRing(i)
 		}
@@ -92,7 +92,8 @@ func (ss *selectorSet) nextInRing(v *selectorCursor, fresh bool) (candidate, fin
 	return candidate{}, foundNone
 }
 
-// nextInLane returns the next match in a lane. With needPage, the candidate holds the position to read from.
+// nextInLane returns the next matching message in a lane. If the result is needPage, the candidate holds the
+// position to read from.
 func (ss *selectorSet) nextInLane(cl *cursorLane, fresh bool) (candidate, findResult) {
 	for {
 		h := &cl.ready
@@ -113,7 +114,7 @@ func (ss *selectorSet) nextInLane(cl *cursorLane, fresh bool) (candidate, findRe
 				c.index = i
 				return c, foundOne
 			}
-			h.pop(position.before) // onReturned adds it again if it is requeued
+			h.pop(position.before) // onReturned adds the message again if it is requeued
 			continue
 		}
 		if !slices.Contains(ss.matches[p.seq], cl.cursor) {
@@ -131,7 +132,7 @@ func (ss *selectorSet) nextInLane(cl *cursorLane, fresh bool) (candidate, findRe
 // recordAt returns the cached record of an unleased message, or nil if storage must be read.
 func (ss *selectorSet) recordAt(cl *cursorLane, p position) []byte {
 	if cl.l != nil && p.seq < cl.l.pos {
-		return nil // the lease has spilled and must be restored
+		return nil // the lease was dropped from memory and must be restored from storage
 	}
 	if cl.headSeq == p.seq && cl.head != nil {
 		return cl.head
@@ -154,7 +155,8 @@ func (ss *selectorSet) recordAt(cl *cursorLane, p position) []byte {
 	return nil
 }
 
-// take removes a match from the cursor and from its lane, where it usually leaves a hole.
+// take removes a matching message from the cursor and from its lane. This usually leaves a hole in the
+// window.
 func (ss *selectorSet) take(c *candidate) {
 	cl := c.cl
 	p := position{seq: c.e.seq, due: c.e.due}
@@ -175,7 +177,7 @@ func (ss *selectorSet) take(c *candidate) {
 	ss.lanes.takeAt(c, p)
 }
 
-// rotate moves cl to the back of its cursor's ring.
+// rotate moves a lane to the back of its selector cursor's round-robin ring.
 func (ss *selectorSet) rotate(cl *cursorLane) {
 	v := cl.cursor
 	if cl.l == nil || ss.lanes.cfg.Kind != KindStandard || len(v.ring) < 2 {
@@ -194,11 +196,12 @@ func (ss *selectorSet) rotate(cl *cursorLane) {
 	}
 }
 
-// nextHead returns the next FIFO group head that matches v. Groups whose head does not match are skipped.
+// nextHead returns the first message of the next FIFO group, skipping groups whose first message does not
+// match.
 func (ss *selectorSet) nextHead(v *selectorCursor, now int64) (candidate, findResult) {
 	for n := 0; len(v.ring)+len(v.heads) > 0; n++ {
 		if n == maxHeads {
-			return candidate{cl: v.due}, needPage // readSelected yields the lock
+			return candidate{cl: v.due}, needPage // makes readSelected release the queue lock briefly
 		}
 		if len(v.ring) == 0 {
 			if l := v.heads[0]; ss.lanes.contains(l) {
@@ -228,7 +231,7 @@ func (ss *selectorSet) nextHead(v *selectorCursor, now int64) (candidate, findRe
 			ok, err := v.env.MatchRecord(v.sel, c.e.rec)
 			cl.headSeq, cl.headMatches = c.e.seq, ok && err == nil
 		}
-		// An expired head matches every selector, so that the receive drops it.
+		// Treat an expired message as matching every selector, so that the receive drops it.
 		if cl.headMatches || c.index < 0 && ss.lanes.cfg.expired(c.e.rec, now) {
 			return c, foundOne
 		}
@@ -260,8 +263,8 @@ func (pg *pager) readSelected(c *candidate) error {
 	return pg.readHead(cl, Ref{QID: pg.qid, Place: place, Seq: c.e.seq})
 }
 
-// readHead reads an uncached match. It drops the match if the message is deleted, and restores a spilled
-// lease.
+// readHead reads a matching message that is not cached. If the message was deleted, it drops the match. If
+// the message's lease exists only in storage, it restores the lease.
 func (pg *pager) readHead(cl *cursorLane, ref Ref) error {
 	rec, err := pg.store.Message(ref)
 	if err == nil && rec != nil {
@@ -367,8 +370,8 @@ func (pg *pager) evaluatePage(cl *cursorLane) error {
 	return nil
 }
 
-// noteDue arms the timer for the first future message that page found. queue.onDurable covers uncommitted
-// ones.
+// noteDue arms the timer for the first message that the page read found to be not yet due. Uncommitted
+// messages are handled by queue.onDurable.
 func (pg *pager) noteDue(page *selectorPage, now int64) {
 	d := pg.lanes.due
 	if ahead := page.ahead; int64(ahead) > now && (d.next == 0 || ahead < d.next) {
@@ -383,10 +386,10 @@ type selectorPage struct {
 	env    *message.SelectorEnv
 	place  Place
 	from   position
-	end    Seq    // exclusive limit in an ordinary lane
-	dueEnd uint64 // exclusive limit in the delayed lane
+	end    Seq    // sequence number before which the read stops, in an ordinary lane
+	dueEnd uint64 // due time before which the read stops, in the delayed lane
 	found  []entry
-	keep   int // remaining bytes of matching records to cache
+	keep   int // remaining byte budget for caching matching records
 	mem    arena
 	next   position // start of the next page
 	more   bool     // the page filled up before the limit

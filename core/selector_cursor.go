@@ -45,15 +45,15 @@ type selectorCursor struct {
 	env        *message.SelectorEnv // guarded by the queue lock
 	waiters    waiterList
 	usedAt     int64
-	evaluating bool // takes part in the current evaluateNew call
-	assigned   int  // messages assigned to its waiters in that call
+	evaluating bool // the cursor takes part in the current evaluateNew call
+	assigned   int  // number of messages that the current evaluateNew call assigned to this cursor's waiters
 	started    bool
 	skipPoison bool // the last delivery was a poison message
 
-	// lanes holds the lanes that have unevaluated messages or matches. Absent lanes have neither.
+	// lanes holds state only for the lanes that have unevaluated messages or matches.
 	lanes map[*lane]*cursorLane
 	ring  []*cursorLane // lanes that may have a match, in round-robin order
-	heads []*lane       // FIFO lanes that were ready at the start and are not examined yet
+	heads []*lane       // FIFO lanes that were ready when the cursor started and have not been examined yet
 	due   *cursorLane   // state for the delayed lane
 }
 
@@ -198,7 +198,7 @@ func (ss *selectorSet) cursorFor(sel *selector.Selector) (*selectorCursor, error
 	return v, nil
 }
 
-// start positions v before all live messages.
+// start positions the cursor before all live messages.
 func (ss *selectorSet) start(v *selectorCursor) {
 	v.started = true
 	v.lanes = make(map[*lane]*cursorLane)
@@ -234,7 +234,7 @@ func (ss *selectorSet) start(v *selectorCursor) {
 	}
 }
 
-// addMatch records a match, and queues it for delivery if le is nil or returned.
+// addMatch records a matching message, and queues it for delivery if it has no lease or has been requeued.
 func (ss *selectorSet) addMatch(cl *cursorLane, p position, le *lease) {
 	if le != nil && le.status == leaseDeleting {
 		return
@@ -272,8 +272,8 @@ func (ss *selectorSet) onReturned(le *lease) {
 	}
 }
 
-// onSpilled drops the matches of a spilled message, to bound memory, and rewinds the cursors to find it
-// again.
+// onSpilled runs when a lease is dropped from memory. It also drops the message's matches, to bound memory,
+// and rewinds the cursors so that they find the message again.
 func (ss *selectorSet) onSpilled(le *lease) {
 	for _, v := range ss.matches[le.seq] {
 		cl := v.laneOf(le.lane)
@@ -286,7 +286,8 @@ func (ss *selectorSet) onSpilled(le *lease) {
 	delete(ss.matches, le.seq)
 }
 
-// onDurable evaluates the newly durable messages after old, and returns how many it assigned to waiters.
+// onDurable evaluates the messages that have just become durable (sequence numbers > old). It returns the
+// number of messages that it assigned to waiters.
 func (ss *selectorSet) onDurable(lanes []*lane, old Seq) (reserved int) {
 	reserved = ss.onLaneDurable(ss.lanes.tail, old)
 	for _, l := range lanes {
@@ -399,7 +400,7 @@ func (ss *selectorSet) onNewHead(l *lane) {
 	}
 	head, _ := ss.lanes.head(l)
 	if l.offered == head {
-		ss.waiters.markSkipped(cursors, nil) // already assigned; these wake only if it is not taken
+		ss.waiters.markSkipped(cursors, nil) // the message is already assigned; wake these waiters only if it is not taken
 		return
 	}
 	l.offered = head

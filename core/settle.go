@@ -51,8 +51,8 @@ func (c *Client) SettleAsync(name string, settlements []Settlement, done func([]
 	return err
 }
 
-// settleIn settles in the named queue and returns the commit to wait for, or nil. That commit also calls
-// async.
+// settleIn applies settlements to the named queue and returns the commit to wait for, or nil. The async
+// callback runs when that commit completes.
 func (e *Engine) settleIn(user, name string, settlements []Settlement, errs []error, async func([]error, error)) ([]error, *commit, error) {
 	e.seq.admit(0)
 	for {
@@ -71,7 +71,7 @@ func (e *Engine) settleIn(user, name string, settlements []Settlement, errs []er
 	}
 }
 
-// settle applies settlements with q locked, and its dead-letter queue too if one may be needed.
+// settle applies settlements with q locked. It also locks the dead-letter queue if a message may move there.
 func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []error, async func([]error, error)) ([]error, *commit, error) {
 	var dlq *queue
 	for i := range settlements {
@@ -101,7 +101,7 @@ func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []
 	for i := range settlements {
 		d, err := q.decideLocked(&settlements[i], dlq)
 		if err == errDecided {
-			// The message appears twice, so write the earlier decision first.
+			// The message is settled twice in this call, so write the earlier settlement first.
 			if done, err = q.writeDecisionsLocked(user, decisions, dlq); err != nil {
 				return errs, nil, err
 			}
@@ -225,7 +225,7 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 	now := q.engine.clock.Now()
 	le := &q.leases.slab[i]
 	d := decision{index: i, action: s.Action, until: now + s.Delay.Milliseconds()}
-	// Leases do not hold the message ID, so observers require the record too.
+	// Also read the record if there are observers: events need the message ID, which leases do not hold.
 	if (le.size < 0 || q.engine.events.enabled()) && s.Action == SettleDelete || s.Action >= SettleReject {
 		var err error
 		if d.rec, err = q.readLocked(le); err != nil {
@@ -299,7 +299,7 @@ func (q *queue) applyLocked(batch *commitBatch, decisions []decision, dlq *queue
 		d := &decisions[i]
 		le := &q.leases.slab[d.index]
 		le.decided = false
-		l := le.lane // le may be spilled below
+		l := le.lane // save the lane, because the code below may free the lease
 		switch {
 		case d.action == SettleDelete:
 			q.markDeletingLocked(d.index)

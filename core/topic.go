@@ -163,7 +163,7 @@ type fanout struct {
 	msgs    []Message
 	base    []pendingMessage
 	shares  []sharedBody           // per message; set for bodies large enough to share
-	bytes   int                    // stored size of the copies; overestimated when small
+	bytes   int                    // stored size of the copies; an overestimate for small publishes
 	envs    []*message.SelectorEnv // per message; created on demand
 }
 

@@ -64,7 +64,7 @@ func (o *BindingOptions) accepts(p *TopicPublish) bool {
 	return true
 }
 
-// After returns the cursor that continues a Client.Bindings listing of all queues after b.
+// After returns the pagination cursor that makes Client.Bindings resume after b when it lists all queues.
 func (b *Binding) After() string { return b.record()[len(bindingPrefix):] }
 
 // binding is an immutable entry in the bindingTable.
@@ -131,7 +131,7 @@ func decodeBinding(name string, v []byte) (*binding, error) {
 		ok = err == nil
 	}
 	if !ok || match.CheckFilter(b.Filter) != nil {
-		return nil, fmt.Errorf("binding record %q: %w", name, ErrCorrupt)
+		return nil, fmt.Errorf("decode binding record %q: %w", name, ErrCorrupt)
 	}
 	return b, nil
 }
@@ -194,7 +194,8 @@ func (t *bindingTable) awaitLoaded() error {
 	return t.err
 }
 
-// put adds or replaces a binding. It inserts before removing, so that a concurrent publish always matches.
+// put adds or replaces a binding. It inserts the new binding before removing the old, so that a concurrent
+// publish always finds one of them.
 func (t *bindingTable) put(b *binding) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -332,8 +333,8 @@ func (c *Client) isBound(ctx context.Context, filter, queue string) bool {
 	return err == nil && slices.ContainsFunc(exists, func(b Binding) bool { return b.Filter == filter })
 }
 
-// awaitBindings waits for the stored bindings unless the queue is a memory queue. Publishes wait for them
-// too, so a memory queue that binds early misses no message.
+// awaitBindings waits until the stored bindings are loaded, unless the queue is a memory queue. Publishes
+// wait for the load too, so a memory queue that binds before the load ends misses no message.
 func (e *Engine) awaitBindings(name string) error {
 	q, err := e.queue(name)
 	if err != nil || q.memory != nil {

@@ -21,7 +21,7 @@ const (
 	minShareCopies  = 4
 	maxSegmentBytes = 4 << 20
 
-	segmentVersion = 1 // a segment record is this version and the reference count (uvarint)
+	segmentVersion = 1 // a segment record consists of this version byte and the reference count (uvarint)
 )
 
 // readBody loads the shared body of s if needed. found is false if the body was deleted concurrently.
@@ -42,13 +42,13 @@ func (e *Engine) readBody(s *Stored) (found bool, err error) {
 type sharedBody struct {
 	base   []byte // common record with the body inline
 	length int
-	copies int    // copies accepted by stored queues
-	rec    []byte // base converted by message.SharedRecord
+	copies int    // number of copies accepted by durable queues
+	rec    []byte // the base record with its body replaced by a reference; see message.SharedRecord
 	ref    message.BodyRef
 	placed bool // the body has been written and ref is valid
 }
 
-// shareBodies converts the accepted copies to shared bodies where there are enough of them.
+// shareBodies makes the accepted copies of a message share one stored body, if there are enough copies.
 func shareBodies(parts []queueOps) {
 	each := func(visit func(d *pendingMessage)) {
 		for i := range parts {
@@ -102,7 +102,7 @@ type bodyStore struct {
 	byID     map[QID]*bodySegment
 	order    []*bodySegment // sorted by ID
 	open     *bodySegment   // receives new bodies; created on demand
-	dead     int            // number of dead segments in order
+	dead     int            // number of segments that are marked dead and await removal
 	maxBytes int            // size at which a segment closes
 }
 
@@ -111,7 +111,7 @@ type bodySegment struct {
 	id    QID
 	live  int64 // reference count
 	bytes int   // bytes written since startup
-	dead  bool  // closed and durably unreferenced
+	dead  bool  // the segment is closed, and its reference count of zero is durable
 
 	deltaBatch uint64
 	deltaIndex int
@@ -172,8 +172,8 @@ func (batch *commitBatch) putSegments() {
 	}
 }
 
-// markDead marks the closed segments that a durable batch left unreferenced, unless a later batch touches
-// them. It reports whether any segment is dead.
+// markDead marks a closed segment as dead if the batch, now durable, left it unreferenced and no later batch
+// modifies it. It reports whether any segment is dead.
 func (t *bodyStore) markDead(batch *commitBatch) bool {
 	for i := range batch.segments {
 		if e := batch.segments[i].e; e.live == 0 && e != t.open && e.deltaBatch == batch.n && !e.dead {
@@ -214,7 +214,8 @@ func decodeSegment(b []byte) (live int64, err error) {
 	return live, nil
 }
 
-// takeDead removes dead segments and returns them as up to limit contiguous ranges, one range deletion each.
+// takeDead removes dead segments and returns at most limit contiguous ID ranges. Each needs one range
+// deletion.
 func (t *bodyStore) takeDead(limit int) (runs []Ref) {
 	left := t.order[:0]
 	inRun := false

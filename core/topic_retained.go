@@ -104,8 +104,8 @@ func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit 
 	return e.retained.walk(literal, after, show)
 }
 
-// IsRetained reports whether a topic's retained message has the given ID. It sees a replacement no later than
-// subscribers do.
+// IsRetained reports whether a topic's retained message has the given ID. Once a subscriber has received a
+// newer retained message, IsRetained sees that message too.
 func (c *Client) IsRetained(topic string, id MessageID) (bool, error) {
 	if err := c.engine.life.checkServing(); err != nil {
 		return false, err
@@ -183,7 +183,7 @@ func (t *retainedStore) sweep() {
 	}
 }
 
-// drop deletes a retained message, unless a batch later than durable may have replaced it.
+// drop deletes a retained message, unless a batch after the given batch number may have replaced it.
 func (t *retainedStore) drop(topic string, durable uint64) error {
 	batch, err := t.seq.begin()
 	if err != nil {

@@ -37,7 +37,7 @@ type txOp struct {
 // Begin starts a transaction.
 func (c *Client) Begin() *Tx { return &Tx{client: c} }
 
-// add appends an operation that counts n toward MaxTxOps.
+// add appends an operation, which counts as n operations toward MaxTxOps.
 func (t *Tx) add(op txOp, n int) error {
 	if t.done || t.size+n > MaxTxOps {
 		return ErrInvalidArgument
@@ -131,14 +131,15 @@ func (t *Tx) CommitAsync(done func([]Published, error)) error {
 	return err
 }
 
-// commit adds the transaction to the open batch and returns the commit, or nil. That commit also calls async.
+// commit adds the transaction to the open batch and returns the commit to wait for, or nil. The async
+// callback runs when that commit completes.
 func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error) {
 	if t.done {
 		return nil, nil, ErrInvalidArgument
 	}
 	t.done = true
 	if t.size == 0 {
-		return nil, nil, nil // an empty batch never commits
+		return nil, nil, nil // there is nothing to wait for, because an empty batch is never committed
 	}
 	e := t.client.engine
 	if t.sends+t.copies > 0 {
@@ -227,7 +228,8 @@ func (l *queueOpsList) of(q *queue) *queueOps {
 	return &l.parts[i]
 }
 
-// parts groups the operations by queue and lists the retained publishes. It sets routed messages' IDs in out.
+// parts groups the operations by queue and lists the publishes that have Retain set. It also stores the IDs
+// of routed messages in the out slice.
 func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 	e := t.client.engine
 	l := newQueueOpsList()
@@ -272,7 +274,7 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 			p.settle = append(p.settle, op.settle)
 			if op.settle.Action >= SettleReject && p.dlq == nil {
 				if p.dlq = e.deadLetterQueue(q); p.dlq != nil {
-					l.of(p.dlq) // ensures that it is locked too; invalidates p
+					l.of(p.dlq) // add the dead-letter queue so that it is locked too; this invalidates the pointer p
 				}
 			}
 			continue
@@ -291,7 +293,7 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 	return l.parts, l.retain, nil
 }
 
-// addCopies adds the copies of a topic publish to l, numbering their results from first.
+// addCopies adds the copies of a topic publish to the list. Their result indexes start at the given index.
 func (e *Engine) addCopies(l *queueOpsList, p *TopicPublish, first int32) (*fanout, error) {
 	f, err := e.topicFanout(p)
 	if err != nil {

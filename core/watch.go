@@ -6,9 +6,9 @@ type Watch struct {
 	q *queue // queue where the watch is parked or last fired
 }
 
-// NewWatch returns a Watch that calls ready at most once per empty receive, when a message may be available
-// or the queue is deleted. ready runs with engine locks held and must not block or call the engine. Do not
-// rely on it once the node is draining.
+// NewWatch returns a Watch that calls ready when a message may be available or the queue is deleted. The
+// callback runs at most once per receive that found no message. It runs with engine locks held and must not
+// block or call the engine. Do not rely on the callback once the node is draining.
 func NewWatch(ready func()) *Watch { return &Watch{w: waiter{ready: ready}} }
 
 // Cancel unregisters w and forwards any pending wakeup. It must not be called during a receive that uses w.

@@ -30,9 +30,9 @@ type Credentials struct {
 	Remote net.Addr
 }
 
-// Chain tries each authenticator in order. If all skip, a client that sent no user name is identified by the
-// common name of its certificate, and any other client is denied. An empty chain admits every client and
-// ignores user names.
+// Chain tries each authenticator in order. If all return [ErrSkip], a client that sent no user name is
+// identified by the common name of its certificate, and any other client is denied. An empty chain admits
+// every client and ignores user names.
 type Chain []Authenticator
 
 // Authenticate implements [Authenticator].

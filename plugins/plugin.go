@@ -16,7 +16,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Plugin is implemented by every plugin. A value serves one node.
+// Plugin is implemented by every plugin. A Plugin value must not be shared between nodes.
 type Plugin interface {
 	// Name identifies the plugin and its configuration section. It matches [a-z][a-z0-9_]*.
 	Name() string
@@ -50,7 +50,7 @@ type Host struct {
 	NewQueue func(name string, c *core.QueueConfig)
 }
 
-// Broker gives access to the queues for the duration of one primary term.
+// Broker gives access to the queues for one term, that is, until this node stops being the primary.
 type Broker interface {
 	// Client returns a handle whose operations are authorized as the principal.
 	Client(core.Principal) *core.Client
@@ -60,8 +60,8 @@ type Broker interface {
 
 // A Frontend serves a client protocol.
 type Frontend interface {
-	// Listeners lists the sockets for the node to bind, secure with TLS and relay from standbys. It may be
-	// called before Init.
+	// Listeners lists the frontend's sockets. The node binds them, handles TLS, and relays connections from
+	// standbys to the primary. Listeners may be called before Init.
 	Listeners() []Listener
 	// Serve runs once per primary term; calls never overlap. When ctx is canceled, it sends pending responses,
 	// closes its connections and returns nil. Returning earlier, or panicking, stops the node. The node closes
@@ -95,13 +95,13 @@ type ConnInfo struct {
 
 // A Runner performs background work on the primary.
 type Runner interface {
-	// Run is called once per primary term and must return when ctx is canceled. An earlier error or panic is
-	// logged, and Run is not called again until the next term.
+	// Run is called each time the node becomes primary, and must return when ctx is canceled. If Run fails or
+	// panics before then, the failure is logged and Run is not called again until the next promotion.
 	Run(ctx context.Context, b Broker) error
 }
 
 // A Reloader applies new settings on SIGHUP. It must reject settings that would turn authentication off,
-// because listener exposure is checked only at startup.
+// because the node checks only at startup that non-loopback listeners require authentication.
 type Reloader interface {
 	// Reload receives a new, validated value of the type that Config returns. It runs concurrently with the
 	// plugin's other methods. On error, the previous settings must remain in effect.
@@ -115,7 +115,7 @@ type Enabler interface {
 	Enabled() bool
 }
 
-// A FileChecker is a plugin whose settings name files.
+// A FileChecker is a plugin whose settings refer to files.
 type FileChecker interface {
 	// CheckFiles reports missing or invalid files, without side effects. "broker config check" calls it on
 	// enabled plugins, so it must not depend on Init.

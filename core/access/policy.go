@@ -42,7 +42,7 @@ type rule struct {
 func (u *rule) set(pattern string) {
 	u.pattern, u.prefix = pattern, pattern
 	if i := strings.IndexAny(pattern, "+#"); !u.queue && i >= 0 {
-		u.prefix = strings.TrimSuffix(pattern[:i], "/") // "a/#" matches "a"
+		u.prefix = strings.TrimSuffix(pattern[:i], "/") // drop the slash, because "a/#" also matches the topic "a"
 	} else if u.queue {
 		u.prefix, _, _ = strings.Cut(pattern, "*")
 	}
@@ -211,8 +211,8 @@ func (p *Policy) Of(user, client string) *Rights {
 	return r
 }
 
-// expand substitutes %u and %c and reports whether the rule applies. It does not if a substituted name is
-// empty or would widen the pattern with a wildcard, a level separator or a leading $.
+// expand substitutes %u and %c and reports whether the rule applies. The rule does not apply if a substituted
+// name is empty, or would widen the pattern with a wildcard, a level separator or a leading $.
 func (u *rule) expand(user, client string) bool {
 	special := "/+#"
 	if u.queue {
@@ -251,8 +251,8 @@ func (r *Rights) Topic(v Verb, filter string) bool {
 	return v == 0
 }
 
-// Queue reports whether all permissions in v are granted on the queue or, if v is 0, whether any permission
-// is.
+// Queue reports whether all permissions in v are granted on the queue. If v is 0, it reports whether at least
+// one permission is granted.
 func (r *Rights) Queue(v Verb, name string) bool {
 	allowed := Verb(0)
 	for _, rules := range r.rules {

@@ -33,8 +33,8 @@ const (
 // Edit is a deterministic mutation: applying it requires no read, clock or randomness.
 type Edit struct {
 	Kind EditKind
-	// Single, on EditDropState, means that this process wrote the record exactly once, allowing a
-	// SingleDelete.
+	// Single applies to EditDropState. It means that this process wrote the delivery record exactly once, so
+	// storage may remove the record with Pebble's SingleDelete.
 	Single bool
 	Ref
 	Minute uint32 // minutes since the Unix epoch
@@ -67,7 +67,8 @@ type MessageState struct {
 // StateFlags are the flags of a MessageState.
 type StateFlags uint8
 
-// StateSession marks a session lease. Its message is ready immediately after a restart.
+// StateSession marks a lease that lasts as long as a client's session. After a restart, the message is ready
+// for redelivery immediately.
 const StateSession StateFlags = 1 << 0
 
 // Pos is the position of a committed Change in the order of commits.
@@ -77,7 +78,7 @@ type Pos uint64
 type LogPosition struct {
 	Generation uint32   // log generation
 	Epoch      uint32   // epoch started by the newest valid epoch record
-	Seq        uint64   // newest record processed, valid or not
+	Seq        uint64   // sequence number of the last log record processed, even if it was invalid
 	Hash       [16]byte // hash of the newest valid record, which the next one must reference
 	Time       int64    // highest log time so far, in Unix milliseconds
 }

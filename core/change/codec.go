@@ -114,7 +114,7 @@ func (c *Change) AppendBinary(b []byte) ([]byte, error) {
 	for i := range c.Edits {
 		var err error
 		if b, err = c.Edits[i].appendBinary(b, &last, c.Time); err != nil {
-			return nil, fmt.Errorf("edit %d of kind %d: %w", i, c.Edits[i].Kind, err)
+			return nil, fmt.Errorf("encode edit %d (kind %d): %w", i, c.Edits[i].Kind, err)
 		}
 		b[at] = max(b[at], c.Edits[i].Kind.version())
 	}
@@ -135,11 +135,11 @@ func (e *Edit) appendBinary(b []byte, last *Ref, now int64) ([]byte, error) {
 	f := e.Kind.fields()
 	switch {
 	case f == 0:
-		return nil, fmt.Errorf("unknown kind: %w", ErrInvalidArgument)
+		return nil, fmt.Errorf("unknown edit kind: %w", ErrInvalidArgument)
 	case f&fieldPlace != 0 && !e.Place.valid():
-		return nil, fmt.Errorf("place %d.%x: %w", e.Place.Kind, e.Place.N, ErrInvalidArgument)
+		return nil, fmt.Errorf("invalid lane (kind %d, number %x): %w", e.Place.Kind, e.Place.N, ErrInvalidArgument)
 	case f&fieldHash != 0 && len(e.Key) != hashBytes:
-		return nil, fmt.Errorf("hash of %d bytes: %w", len(e.Key), ErrInvalidArgument)
+		return nil, fmt.Errorf("deduplication hash has %d bytes, want 16: %w", len(e.Key), ErrInvalidArgument)
 	}
 	b = append(b, byte(e.Kind))
 	if f&fieldQID != 0 {
@@ -219,7 +219,7 @@ func DecodeChange(b []byte) (*Change, error) {
 		c.Edits = append(c.Edits, Edit{})
 		e := &c.Edits[i]
 		if e.decodeBinary(&r, &last, c.Time); r.Failed || e.Kind.version() > version {
-			return nil, fmt.Errorf("edit %d of kind %d: %w", i, e.Kind, ErrCorrupt)
+			return nil, fmt.Errorf("decode edit %d (kind %d): %w", i, e.Kind, ErrCorrupt)
 		}
 	}
 	if len(r.Rest) != 0 {

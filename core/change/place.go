@@ -6,7 +6,7 @@ import "fmt"
 // never reused, because the term increases on every start.
 type Seq uint64
 
-// seqCounterBits is the width of the counter below the term.
+// seqCounterBits is the number of low bits of a Seq that hold the counter. The high bits hold the term.
 const seqCounterBits = 40
 
 // MaxSeq is greater than the sequence number of any message.

@@ -12,7 +12,8 @@ type Store interface {
 	State(r Ref) (MessageState, bool, error)
 	// Messages walks the records of one lane with from <= seq < to, in order.
 	Messages(q QID, lane Place, from, to Seq, visit func(s Seq, record []byte) bool) error
-	// Delayed walks the delayed messages in order, from (due, seq) up to but excluding due time dueEnd.
+	// Delayed walks the delayed messages in due-time order. It starts at the position (due, seq) and stops
+	// before the first message that is due at or after dueEnd.
 	Delayed(q QID, due uint64, seq Seq, dueEnd uint64, visit func(due uint64, s Seq, record []byte) bool) error
 	// States walks the delivery records of r.QID starting at r, ordered by place and sequence number.
 	States(r Ref, visit func(r Ref, st MessageState) bool) error
@@ -36,9 +37,9 @@ type Catalog interface {
 	QueueID(name string) (QID, error)
 	// QueueRecord returns a copy of the queue record of q, or nil.
 	QueueRecord(q QID) ([]byte, error)
-	// Names walks the queue names with prefix that sort after the given one.
+	// Names walks the queue names that have the prefix and sort after the given name.
 	Names(prefix, after string, visit func(name string, q QID) bool) error
-	// Reaps walks the incarnations that await removal.
+	// Reaps walks the deleted or purged queue incarnations whose data has not been removed yet.
 	Reaps(visit func(q QID) bool) error
 	// Dedup returns a copy of a deduplication entry, or nil.
 	Dedup(minute uint32, q QID, hash [16]byte) ([]byte, error)

@@ -2,7 +2,8 @@ package match
 
 import "strings"
 
-// Covers reports whether filter matches every topic that other matches. Both must be valid filters or topics.
+// Covers reports whether the first filter matches every topic that the second filter matches. Both must be
+// valid filters or topics.
 func Covers(filter, other string) bool {
 	if strings.HasPrefix(other, "$") && isWild(filter) {
 		return false

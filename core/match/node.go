@@ -11,7 +11,7 @@ const maxLinearChildren = 8
 // node is one level of the trie. Nodes without values or children are pruned.
 type node[V comparable] struct {
 	few   []edge[V]           // children, while there are at most maxLinearChildren
-	many  map[string]*node[V] // replaces few when there are more children
+	many  map[string]*node[V] // children by level, once there are more than maxLinearChildren
 	plus  *node[V]            // child for the '+' wildcard
 	here  set[V]              // values of filters that end at this node
 	below set[V]              // values of filters that continue with '#'

@@ -45,7 +45,7 @@ const (
 	OriginSTOMP
 	OriginMQTT
 	OriginAdmin
-	OriginPlugin Origin = 15 // any frontend that is not built in; the largest value that fits the stored 4 bits
+	OriginPlugin Origin = 15 // any frontend that is not built in; 15 is the largest value of the 4-bit stored field
 )
 
 // Message is a message to publish.
@@ -92,7 +92,7 @@ type Stored struct {
 	Priority      uint8
 	Origin        Origin
 	DeadLetter    DeadLetter
-	PriorReceives uint32 // receives in the queues that it was dead-lettered from
+	PriorReceives uint32 // number of times the message was received before it was dead-lettered
 
 	Group       []byte
 	DedupID     []byte

@@ -41,9 +41,9 @@ func (s *Stored) Style() MetadataStyle {
 	return StyleAttributes
 }
 
-// Normalize rewrites a, an attribute of s, as the standard property that it stands for, if any. A user
-// attribute that only controls a queue's topic route becomes a system attribute. Normalize lets a frontend
-// translate all attributes in a single pass.
+// Normalize rewrites one of the message's attributes as the equivalent standard property, if there is one. A
+// user attribute that only controls a queue's topic route becomes a system attribute. Normalize lets a
+// frontend translate all attributes in a single pass.
 func (s *Stored) Normalize(a *Attribute) {
 	user, property := a.Kind == AttributeUser, a.Kind == AttributeProperty
 	switch style := s.Style(); {

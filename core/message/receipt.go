@@ -13,7 +13,7 @@ import (
 // Receipt identifies one delivery of a message. It is self-contained and its text form is authenticated, so
 // it stays valid without a delivery record, after a restart, and on other nodes.
 type Receipt struct {
-	Queue    change.QID // Queue.ID: the first incarnation
+	Queue    change.QID // ID of the queue, which stays the same across purges
 	Ref      change.Ref
 	Receives uint32
 	Nonce    uint32

@@ -26,7 +26,7 @@ import (
 //	   recordAttributes: count (uvarint), then kind (1), name, type and value of each
 //	   body; with recordShared it is absent, but in memory the stored shared body may follow
 const (
-	recordVersion     = 5 // 1 to 4 were never released
+	recordVersion     = 5 // versions 1 to 4 were never released
 	recordHeaderBytes = 25
 	recordSizeBytes   = 4
 	recordTimeBytes   = 6
@@ -163,8 +163,9 @@ func AppendRecord(b []byte, m *Message, id ID, counted int, enqueuedAt, expiresA
 	return append(b, m.Body...)
 }
 
-// SharedRecord copies rec, replacing its body of the given length with a BodyRef for the caller to Set. The
-// stored form of the body follows the record.
+// SharedRecord returns a copy of rec in which the body, of the given length, is replaced by a BodyRef. The
+// caller fills in the reference with BodyRef.Set. In the result, the stored form of the body follows the
+// record.
 func SharedRecord(rec []byte, length int) []byte {
 	at, head := recordHeadBytes(rec[1]), len(rec)-length
 	b := make([]byte, 0, len(rec)+recordSizeBytes+BodyRefBytes+1)
@@ -332,7 +333,7 @@ func Decode(rec []byte, s *Stored) error {
 		count = r.Uvarint()
 	}
 	if count > MaxAttributes {
-		return fmt.Errorf("message record with %d attributes: %w", count, change.ErrCorrupt)
+		return fmt.Errorf("message record has too many attributes (%d): %w", count, change.ErrCorrupt)
 	}
 	s.attributeCount = int(count)
 	start := r.Rest
@@ -343,7 +344,7 @@ func Decode(rec []byte, s *Stored) error {
 		r.Bytes()
 	}
 	if r.Failed {
-		return fmt.Errorf("message record: %w", change.ErrCorrupt)
+		return fmt.Errorf("decode message record: %w", change.ErrCorrupt)
 	}
 	s.attributes = start[:len(start)-len(r.Rest)]
 	if s.ref != nil && len(r.Rest) > 0 {

@@ -156,8 +156,8 @@ func (p *parser) and() (*node, error) {
 	return p.chain(p.not, map[string]op{"AND": opAnd}, p.wantBool)
 }
 
-// chain parses left-associative binary operators of equal precedence. part parses an operand and want checks
-// its type.
+// chain parses left-associative binary operators of equal precedence. The part function parses one operand,
+// and the want function checks the operand's type.
 func (p *parser) chain(part func() (*node, error), operators map[string]op, want func(n *node, at int) error) (*node, error) {
 	at := p.token.at
 	n, err := part()

@@ -129,7 +129,7 @@ func (p *Plugin) Reload(config any) error {
 // BeforePublish implements [core.Interceptor].
 func (p *Plugin) BeforePublish(_ context.Context, _ core.Principal, to *core.Target, m *core.Message) error {
 	if to.Topic != "" && to.Retain && len(m.Body) == 0 {
-		return nil // this is the only way to clear a retained message
+		return nil // allow the empty body, which is the only way to clear a retained message
 	}
 	for _, r := range *p.rules.Load() {
 		if !r.matches(to) {

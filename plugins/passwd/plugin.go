@@ -13,7 +13,7 @@ import (
 
 // Config holds the plugin's settings.
 type Config struct {
-	UsersFile string `yaml:"users_file" root:"true" reload:"true" reload:"true" doc:"Password file for STOMP and MQTT clients, with one NAME:HASH line per user, as written by broker passwd, htpasswd -B or mosquitto_passwd. Reloaded on SIGHUP. If empty, passwords are not checked."`
+	UsersFile string `yaml:"users_file" root:"true" reload:"true" doc:"Password file for STOMP and MQTT clients, with one NAME:HASH line per user, as written by broker passwd, htpasswd -B or mosquitto_passwd. Reloaded on SIGHUP. If empty, passwords are not checked."`
 }
 
 // Plugin authenticates clients against a password file.
