@@ -41,7 +41,7 @@ type Step struct {
 	Time  int64
 }
 
-// NewChain returns a chain that continues after at, which must be on a batch boundary.
+// NewChain returns a chain that continues after the given log position, which must be on a batch boundary.
 func NewChain(at change.LogPosition) *Chain { return &Chain{at: at} }
 
 // At returns the current position.
@@ -55,7 +55,7 @@ func (c *Chain) Resumable() bool { return !c.partial && !c.skipped }
 // be used again.
 func (c *Chain) Step(seq uint64, data []byte) (Step, error) {
 	if seq != c.at.Seq+1 {
-		return Step{}, fmt.Errorf("record %d follows %d: %w", seq, c.at.Seq, ErrDiverged)
+		return Step{}, fmt.Errorf("record %d is out of sequence after record %d: %w", seq, c.at.Seq, ErrDiverged)
 	}
 	r, err := DecodeRecord(data)
 	if err != nil {
@@ -67,7 +67,7 @@ func (c *Chain) Step(seq uint64, data []byte) (Step, error) {
 // stepOwn is Step for a record that this process wrote, which need not be decoded or hashed again.
 func (c *Chain) stepOwn(seq uint64, r *Record, hash Hash) (Step, error) {
 	if seq != c.at.Seq+1 {
-		return Step{}, fmt.Errorf("record %d follows %d: %w", seq, c.at.Seq, ErrDiverged)
+		return Step{}, fmt.Errorf("record %d is out of sequence after record %d: %w", seq, c.at.Seq, ErrDiverged)
 	}
 	return c.evaluate(seq, r, func() Hash { return hash })
 }
@@ -139,7 +139,7 @@ func (c *Chain) addPart(body []byte) ([]byte, error) {
 		return nil, fmt.Errorf("batch exceeds %d bytes: %w", maxBatchBytes, ErrMalformed)
 	}
 	if free := cap(c.parts) - len(c.parts); free < len(body) {
-		c.parts = slices.Grow(c.parts, max(len(c.parts), 2*len(body))) // double it; append grows by only 25%
+		c.parts = slices.Grow(c.parts, max(len(c.parts), 2*len(body))) // double the buffer; append would add only 25%
 	}
 	c.parts, c.partial = append(c.parts, body...), true
 	if !last {

@@ -22,10 +22,10 @@ func newBootClock() func() time.Duration {
 // time takes system calls, and the lease is checked several times per message. It is therefore read only when
 // the wall clock has shifted relative to the monotonic clock, as it does after every suspension.
 func bootClock(read func() (run, wall time.Duration), suspended func() time.Duration) func() time.Duration {
-	// Smaller values are measurement error, because the clocks are not read at the same instant.
+	// A suspended time below noise is measurement error, because the clocks are not read at the same instant.
 	const noise = 50 * time.Millisecond
 	var (
-		mu    sync.Mutex // serializes updates, which write slept before ahead
+		mu    sync.Mutex // serializes updates of the two variables below, which are written in that order
 		slept atomic.Int64
 		ahead atomic.Int64 // wall time minus monotonic time when slept was last updated
 	)

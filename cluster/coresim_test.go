@@ -223,8 +223,8 @@ func (w *coreSim) run() {
 	for range 2 {
 		w.work.Go(w.consume)
 	}
-	// Let all nodes join the trim set first. Otherwise one might need a snapshot, which only
-	// clustertest.Simulate supports.
+	// Wait until the primary retains the log for every node. Otherwise a node might need a snapshot, which
+	// only clustertest.Simulate supports.
 	time.Sleep(coreLease)
 	for range 5 {
 		time.Sleep(w.upTo(2 * coreLease))
@@ -371,7 +371,7 @@ func (w *coreSim) shutdown() {
 		}
 	}
 	if equal == 0 {
-		w.t.Errorf("no two nodes are at the same position: %v", len(byPosition))
+		w.t.Errorf("cannot compare states: the nodes stopped at %v different log positions", len(byPosition))
 	}
 }
 

@@ -103,7 +103,7 @@ func (m *Member) recordActivity(s *Step) {
 		}
 	}
 	if at := int64(m.clock() + delay); at > m.failoverAt.Load() {
-		m.failoverAt.Store(at) // a later deadline does not need to wake the watcher
+		m.failoverAt.Store(at) // no need to wake watchFailoverDeadline for a later deadline
 		return
 	}
 	m.setFailoverDelay(delay)
@@ -165,7 +165,7 @@ func (m *Member) setFailoverDelay(delay time.Duration) {
 	}
 }
 
-// watchFailoverDeadline calls expired when m.failoverAt is reached, unless ended is closed first.
+// watchFailoverDeadline calls expired() when m.failoverAt is reached, unless the ended channel closes first.
 func (m *Member) watchFailoverDeadline(expired func(), ended <-chan struct{}) {
 	for {
 		left := time.Duration(m.failoverAt.Load()) - m.clock()

@@ -20,7 +20,7 @@ func (m *Member) lead(ctx context.Context, l *Lease) error {
 		m.o.OnFull(nil) // clear any backpressure left from an earlier lease
 	}
 	leading, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	// Trimming outlasts the leading context, because changes submitted during shutdown also need log space.
+	// Keep trimming after Lead is canceled, because changes submitted during shutdown also need log space.
 	submitting, cancelTrim := context.WithCancel(context.WithoutCancel(ctx))
 	returned := make(chan error, 1)
 	go func() { returned <- m.o.Lead(leading, l) }()
@@ -201,7 +201,7 @@ func (m *Member) endLease(l *Lease, returned <-chan error, h handover, err error
 		case leadErr := <-returned:
 			l.close()
 			if err == nil && leadErr != nil && !errors.Is(leadErr, change.ErrNotPrimary) {
-				err = fmt.Errorf("lead: %w", leadErr)
+				err = fmt.Errorf("run as primary: %w", leadErr)
 			}
 			return err
 		}
@@ -235,8 +235,8 @@ func (l *Lease) close() {
 	close(l.ended)
 }
 
-// resign gives up a lease that is still held after Lead has returned. It begins a vacant epoch, so that a
-// standby can be promoted without waiting for the lease to expire.
+// resign gives up a lease that is still held after Lead has returned. It begins a vacant epoch (an epoch
+// without a primary), so that a standby can be promoted without waiting for the lease to expire.
 func (m *Member) resign(l *Lease, h handover, leadErr error) error {
 	l.leave()
 	err := m.vacate(l, Epoch{Node: h.to, Instance: m.o.Instance, Vacant: true, Clean: leadErr == nil})
@@ -246,7 +246,7 @@ func (m *Member) resign(l *Lease, h handover, leadErr error) error {
 		h.ended <- err
 	}
 	if leadErr != nil {
-		return fmt.Errorf("lead: %w", leadErr)
+		return fmt.Errorf("run as primary: %w", leadErr)
 	}
 	if err != nil {
 		m.log.Warn("handover failed: standbys must wait for the lease to expire", "error", err)
@@ -254,7 +254,7 @@ func (m *Member) resign(l *Lease, h handover, leadErr error) error {
 	return fatal(err)
 }
 
-// vacate commits the records in flight, followed by the record of a vacant epoch.
+// vacate commits the records in flight, and then a record that begins an epoch without a primary.
 func (m *Member) vacate(l *Lease, body Epoch) error {
 	if l.epoch >= maxEpoch {
 		return errors.New("epoch numbers are exhausted")

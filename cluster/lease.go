@@ -34,10 +34,10 @@ type Lease struct {
 	sentAt     time.Duration
 	err        error    // why the lease ended; nil while it is held
 	leaving    bool     // only the final epoch record may still be sent
-	closed     bool     // the member's goroutine no longer processes queue
+	closed     bool     // the member's goroutine has stopped processing the queue
 	usage      logUsage // estimated size of the log
 
-	waiting    []*pending    // with SyncAll: committed, awaiting standbys; owned by the member's goroutine
+	waiting    []*pending    // committed changes that await standbys (SyncAll); owned by Member.Run
 	committed  atomic.Uint64 // highest committed sequence number
 	trimSet    atomic.Pointer[[]string]
 	trimNeeded chan struct{} // wakes the trimmer; capacity 1
@@ -57,16 +57,16 @@ type pending struct {
 	record    Record // decoded form of data
 	hash      Hash   // set for epoch and batch records
 	sentAt    time.Duration
-	appliedAt time.Duration  // when this node applied it
+	appliedAt time.Duration  // when this node applied the record
 	internal  bool           // submitted by the member itself; does not wait for standbys or log space
 	time      int64          // lower bound for the record's log time
-	change    *change.Change // set, with done, on the last record of a batch
+	change    *change.Change // change and done are set only on the last record of a batch
 	done      func(change.Pos, error)
 	acked     bool
 	err       error // append error, which ends the lease
 }
 
-// newLease returns the lease for the chain's current epoch. sent is when its epoch record was sent.
+// newLease returns the lease for the chain's current epoch, whose epoch record was sent at the given time.
 func newLease(m *Member, sent time.Duration, clean bool) (*Lease, error) {
 	record, err := m.o.Store.Record(TrimSetRecord)
 	if err != nil {
@@ -132,7 +132,7 @@ func (l *Lease) submit(p *pending) {
 		return
 	}
 	if !p.internal {
-		l.awaitCapacity(len(body)) // before locking sendMu, so that heartbeats continue
+		l.awaitCapacity(len(body)) // wait before locking sendMu, so that heartbeats can still be sent
 	}
 	l.sendMu.lock()
 	defer l.sendMu.unlock()
@@ -147,7 +147,7 @@ func newBody(bytes int) []byte {
 	return make([]byte, recordHeaderBytes+1, recordHeaderBytes+1+bytes+recordSumBytes)
 }
 
-// sendParts sends a batch, built in a buffer from newBody, as one or more records. p becomes the last one.
+// sendParts sends a batch, built in a buffer from newBody, as one or more records. p tracks the last record.
 func (l *Lease) sendParts(body []byte, p *pending) bool {
 	const head = recordHeaderBytes + 1
 	limit, flags := l.member.o.partBytes, byte(partFirst)
@@ -264,7 +264,7 @@ func (l *Lease) wakeTrimmer() {
 	}
 }
 
-// reject arranges for done to receive the lease's error, in submission order.
+// reject schedules the done callback to be called with the lease's error, in submission order.
 func (l *Lease) reject(done func(change.Pos, error)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -43,8 +43,8 @@ type Log interface {
 	// a record was trimmed, the error wraps ErrTrimmed, although a lagging replica may still serve it
 	// briefly.
 	Read(ctx context.Context, from, to uint64, visit func(Entry) error) error
-	// Tail calls visit for all existing and future records starting at from, in order, without gaps and on
-	// the caller's goroutine. It returns when ctx ends, visit returns an error or reading fails.
+	// Tail calls visit for all existing and future records from the given sequence number, in order, without
+	// gaps and on the caller's goroutine. It returns when ctx ends, visit returns an error or reading fails.
 	Tail(ctx context.Context, from uint64, visit func(Entry) error) error
 	// Trim removes all records up to and including seq.
 	Trim(ctx context.Context, seq uint64) error
@@ -64,7 +64,7 @@ type LeaderMover interface {
 var (
 	ErrRefused = errors.New("log refused the record")      // nothing was stored
 	ErrUnknown = errors.New("log did not respond in time") // the record may be stored, now or later
-	ErrTrimmed = errors.New("log has been trimmed beyond the position")
+	ErrTrimmed = errors.New("the requested log records have been trimmed")
 )
 
 // WrongLastError means that an append expected the wrong last sequence number. Last is the actual one. This
@@ -76,8 +76,8 @@ func (e *WrongLastError) Error() string { return fmt.Sprintf("last sequence of t
 
 // Store is the local state to which a member applies the log.
 type Store interface {
-	// Apply atomically writes changes and the position at, without waiting for an fsync. With no changes it
-	// only advances the position. An error stops the node.
+	// Apply atomically writes the changes and their log position, without waiting for an fsync. With no
+	// changes it only advances the position. An error stops the node.
 	Apply(at change.LogPosition, changes []*change.Change) error
 	// Applied returns the position of the newest batch.
 	Applied() change.LogPosition

@@ -46,8 +46,8 @@ const (
 	degradedDelayLeases = 2    // extra failover delay of a degraded node
 )
 
-// maxPositionRecords is the number of records without changes after which the position is stored anyway, to
-// limit how many a restart must reread.
+// maxPositionRecords limits how many log records a restart must reread. After this many records that contain
+// no changes, such as heartbeats, the log position is written to the store anyway.
 const maxPositionRecords = 64
 
 // Options configures a Member.
@@ -70,13 +70,14 @@ type Options struct {
 	TrimAfter time.Duration
 	// Broadcast, if set, delivers a report to HandleReport on all other brokers. It must not block.
 	Broadcast func(Report)
-	// Pinned returns this node's Report.Pinned. It is nil if the node never serves snapshots.
+	// Pinned returns the log position of the oldest snapshot that this node is serving; see Report.Pinned.
+	// The function is nil if the node never serves snapshots.
 	Pinned func() *uint64
 	// OnFull, if set, is called on the primary with an error when producers must be rejected, and with nil
 	// when the log has space again. It must not block.
 	OnFull func(reason error)
 	// Degraded, if set, reports whether this node is impaired, for example by a full disk. A degraded standby
-	// is promoted only if no other is, and a degraded primary hands over to a healthy standby.
+	// is promoted only as a last resort, and a degraded primary hands over to a healthy standby.
 	Degraded func() bool
 	// Instance distinguishes this process from earlier runs of the node. It defaults to a random value.
 	Instance [16]byte
@@ -129,8 +130,8 @@ type handover struct {
 	ended chan error
 }
 
-// New validates o and returns a member at the store's position. The error wraps ErrGeneration if the store
-// does not belong to the log's generation.
+// New validates o and returns a member that resumes after the last log record applied to the store. The error
+// wraps ErrGeneration if the store does not belong to the log's generation.
 func New(o Options) (*Member, error) {
 	o.Lease, o.Depth, o.partBytes = cmp.Or(o.Lease, DefaultLease), cmp.Or(o.Depth, DefaultDepth), cmp.Or(o.partBytes, maxPartBytes)
 	o.TrimAfter = cmp.Or(o.TrimAfter, DefaultTrimAfter)
@@ -141,12 +142,12 @@ func New(o Options) (*Member, error) {
 	case o.Rank < 0 || o.Rank > maxRank:
 		return nil, fmt.Errorf("invalid rank %d: use 0 to %d", o.Rank, maxRank)
 	case o.Depth < 1 || o.Depth > maxDepth:
-		// Promotion fences at most maxDepth records of the previous primary.
+		// A new primary can block at most maxDepth in-flight records of the previous primary.
 		return nil, fmt.Errorf("invalid depth %d: use 1 to %d", o.Depth, maxDepth)
 	case o.Lease < minLease:
 		return nil, fmt.Errorf("lease of %v is shorter than %v", o.Lease, minLease)
 	case o.Log == nil || o.Store == nil || o.Lead == nil:
-		return nil, errors.New("member needs Log, Store and Lead")
+		return nil, errors.New("member options Log, Store and Lead are required")
 	}
 	if o.Instance == (Epoch{}).Instance {
 		if _, err := rand.Read(o.Instance[:]); err != nil {
@@ -241,8 +242,8 @@ func (m *Member) run(ctx context.Context) error {
 }
 
 // Handover ends this node's lease gracefully. It cancels Lead, commits the submitted changes and lets the
-// named node (any standby if to is empty) become the primary immediately. It returns change.ErrNotPrimary if
-// this node holds no lease.
+// named node (or any standby, if the name is empty) become the primary immediately. It returns
+// change.ErrNotPrimary if this node holds no lease.
 func (m *Member) Handover(ctx context.Context, to string) error {
 	if len(to) > maxNodeNameBytes {
 		return fmt.Errorf("node name of %d bytes is too long: %w", len(to), change.ErrInvalidArgument)
@@ -272,7 +273,7 @@ func (m *Member) newFailoverDelay() time.Duration {
 	return m.o.Lease*time.Duration(m.o.failoverPerMille)/1000 + m.jitter()
 }
 
-// jitter returns a delay, based on rank and chance, that keeps standbys from competing for promotion.
+// jitter returns a randomized delay based on Options.Rank, which keeps standbys from competing for promotion.
 func (m *Member) jitter() time.Duration {
 	step := m.o.Lease / jitterDivisor
 	return time.Duration(m.o.Rank)*step + time.Duration(m.rand.Int64N(int64(step/2)+1))

@@ -56,7 +56,7 @@ func newTestCluster(t *testing.T, nodes int) *testCluster {
 		for _, n := range w.nodes {
 			n.stop()
 			if err := <-n.exited; err != nil {
-				t.Errorf("%s: %v", n.name, err)
+				t.Errorf("member %s stopped with an error: %v", n.name, err)
 			}
 		}
 	})
@@ -168,7 +168,7 @@ func TestStandbysApplyWhatThePrimaryCommits(t *testing.T) {
 			time.Sleep(testLease / 10)
 			for _, n := range w.nodes {
 				if got, _, _ := n.store.Read(key); got != value {
-					t.Errorf("%s has %d bytes of %s", n.name, len(got), key)
+					t.Errorf("%s has the wrong value (%d bytes) for key %s", n.name, len(got), key)
 				}
 			}
 		}
@@ -179,7 +179,7 @@ func TestFailoverAfterLeaseExpiry(t *testing.T) {
 	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		l, n := w.nextPrimary()
 		if l.Boot().Term != 1 || l.Boot().Clean {
-			t.Errorf("first boot %+v", l.Boot())
+			t.Errorf("first lease has Boot %+v, want term 1 and Clean unset", l.Boot())
 		}
 		if _, err := submit(l, putRecord("k", "v")); err != nil {
 			t.Fatal(err)
@@ -195,14 +195,14 @@ func TestFailoverAfterLeaseExpiry(t *testing.T) {
 			t.Error("lease is still valid after 0.9 of its duration")
 		}
 		if _, err := submit(l, putRecord("k", "w")); !errors.Is(err, change.ErrNotPrimary) {
-			t.Errorf("committed without the log: %v", err)
+			t.Errorf("Submit without access to the log returned %v, want ErrNotPrimary", err)
 		}
 		next, other := w.nextPrimary()
 		if gap := time.Since(silent); other == n || gap < testLease || gap > testLease*3/2 || next.Epoch() != 2 {
-			t.Errorf("%s leads in epoch %d after %v", other.name, next.Epoch(), gap)
+			t.Errorf("%s became primary in epoch %d after %v, want another node in epoch 2 after 1 to 1.5 lease durations", other.name, next.Epoch(), gap)
 		}
 		if value, _, _ := other.store.Read("k"); value != "v" {
-			t.Errorf("the next primary has %q", value)
+			t.Errorf("the new primary has value %q, want the committed value v", value)
 		}
 	})
 }
@@ -255,7 +255,7 @@ func TestHandoverDoesNotWaitForExpiry(t *testing.T) {
 			}
 		}
 		if err := to.member.Handover(t.Context(), ""); !errors.Is(err, change.ErrNotPrimary) {
-			t.Errorf("handover by a standby: %v", err)
+			t.Errorf("Handover on a standby returned %v, want ErrNotPrimary", err)
 		}
 		began := time.Now()
 		if err := n.member.Handover(t.Context(), to.name); err != nil {
@@ -263,13 +263,13 @@ func TestHandoverDoesNotWaitForExpiry(t *testing.T) {
 		}
 		l, now := w.nextPrimary()
 		if gap := time.Since(began); now != to || gap > testLease/4 || !l.Boot().Clean {
-			t.Errorf("%s leads after %v, boot %+v, want %s", now.name, gap, l.Boot(), to.name)
+			t.Errorf("%s became primary after %v with Boot %+v, want a prompt handover to %s", now.name, gap, l.Boot(), to.name)
 		}
 		// A graceful shutdown hands over to any standby.
 		began = time.Now()
 		to.stop()
 		if _, now = w.nextPrimary(); now == to || time.Since(began) > testLease/2 {
-			t.Errorf("%s leads after %v", now.name, time.Since(began))
+			t.Errorf("%s became primary after %v, want another node within half a lease duration", now.name, time.Since(began))
 		}
 	})
 }
@@ -302,10 +302,10 @@ func TestGracefulStopCommitsPendingChanges(t *testing.T) {
 		n.stop()
 		w.nextPrimary()
 		if err := errors.Join(errs...); err != nil || len(errs) != 20 {
-			t.Errorf("%d Changes, %v", len(errs), err)
+			t.Errorf("%d changes completed with error %v, want 20 successful commits", len(errs), err)
 		}
 		if _, err := submit(l, putRecord("k", "v")); !errors.Is(err, change.ErrNotPrimary) {
-			t.Errorf("committed after the handover: %v", err)
+			t.Errorf("Submit after the handover returned %v, want ErrNotPrimary", err)
 		}
 	})
 }
@@ -318,7 +318,7 @@ func TestLeadErrorStopsMember(t *testing.T) {
 		broken := errors.New("broken")
 		w.start(n, 0, func(context.Context, *cluster.Lease) error { return broken })
 		if err := <-n.exited; !errors.Is(err, broken) {
-			t.Errorf("ended with %v", err)
+			t.Errorf("Run returned %v, want the error from Lead", err)
 		}
 	})
 }
@@ -387,7 +387,7 @@ func TestLogLeaderMovesOnlyWhileIdle(t *testing.T) {
 				t.Error(err)
 			}
 			if n := log.moved.Load(); n != 1 {
-				t.Errorf("moved away from %s %d times, with %d records in flight", leader, n%100, n/100)
+				t.Errorf("the log leader moved away from %s %d times with %d records in flight, want one move with none in flight", leader, n%100, n/100)
 			}
 		})
 	}
@@ -462,7 +462,7 @@ func TestDegradedPrimaryHandsOver(t *testing.T) {
 		began := time.Now()
 		l, second := w.nextPrimary()
 		if d := time.Since(began); second == first || d > 3*testLease/2 {
-			t.Errorf("%s is the primary %v after %s became degraded", second.name, d, first.name)
+			t.Errorf("%s is the primary %v after %s became degraded, want a handover within 1.5 lease durations", second.name, d, first.name)
 		}
 		for _, n := range w.nodes {
 			n.degraded.Store(true)

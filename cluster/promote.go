@@ -70,8 +70,8 @@ func (m *Member) checkEnd(ctx context.Context) error {
 	return nil
 }
 
-// claim tries to begin an epoch directly after the last applied record. If the log ends elsewhere, it returns
-// that sequence number in last.
+// claim tries to begin an epoch directly after the last applied record. If that record is not the end of the
+// log, claim returns the log's actual last sequence number.
 func (m *Member) claim(ctx context.Context) (l *Lease, last uint64, err error) {
 	at := m.chain.At()
 	if at.Epoch >= maxEpoch {
@@ -102,8 +102,8 @@ func (m *Member) claim(ctx context.Context) (l *Lease, last uint64, err error) {
 	return l, 0, stop(err)
 }
 
-// epochRecords encodes the next epoch record and its pads. The pads occupy the sequence numbers that the
-// previous primary's in-flight records expect.
+// epochRecords encodes the next epoch record, followed by empty pad records. The pads occupy the sequence
+// numbers that the previous primary's in-flight records expect, so that the log rejects those records.
 func (m *Member) epochRecords(body Epoch, pads int) [][]byte {
 	at := m.chain.At()
 	r := Record{Kind: KindEpoch, Epoch: at.Epoch + 1, Time: m.logTime(), Prev: at.Hash, Body: body.append(nil)}
@@ -127,7 +127,7 @@ func (m *Member) pads() int {
 // logTime returns the timestamp for the next record. It never decreases.
 func (m *Member) logTime() int64 { return max(time.Now().UnixMilli(), m.chain.At().Time) }
 
-// catchUp applies the records up to last and reports whether they show that another primary is alive.
+// catchUp applies the log up to the given record and reports whether it shows that another primary is alive.
 func (m *Member) catchUp(ctx context.Context, last uint64) (alive bool, err error) {
 	err = m.o.Log.Read(ctx, m.chain.At().Seq+1, last, func(e Entry) error {
 		s, err := m.apply(e, nil)

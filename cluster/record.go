@@ -18,7 +18,7 @@ type Kind uint8
 // Record kinds.
 const (
 	KindEpoch     Kind = 1 // begins a lease, or ends one gracefully
-	KindPad       Kind = 2 // occupies a sequence number so that no stale record can
+	KindPad       Kind = 2 // fills a sequence number, so that a deposed primary cannot write there
 	KindHeartbeat Kind = 3 // renews the lease
 	KindBatch     Kind = 4 // holds a batch of changes, or one part of it
 )
@@ -62,7 +62,7 @@ const (
 	recordSumBytes    = 4
 	maxPartBytes      = 256 << 10 // batch bytes per record
 	maxNodeNameBytes  = 255
-	// maxEpoch is the last epoch that fits the term of a change.Seq.
+	// maxEpoch is the highest epoch number that fits in the term field of a change.Seq.
 	maxEpoch = 1<<24 - 1
 )
 
@@ -115,13 +115,13 @@ func DecodeRecord(b []byte) (Record, error) {
 	case KindEpoch, KindBatch:
 	case KindPad, KindHeartbeat:
 		if len(r.Body) != 0 {
-			return Record{}, fmt.Errorf("%s with a body: %w", r.Kind, ErrMalformed)
+			return Record{}, fmt.Errorf("unexpected body in %s record: %w", r.Kind, ErrMalformed)
 		}
 	default:
-		return Record{}, fmt.Errorf("%s: %w", r.Kind, ErrMalformed)
+		return Record{}, fmt.Errorf("unknown record %s: %w", r.Kind, ErrMalformed)
 	}
 	if r.Epoch == 0 || r.Epoch > maxEpoch || r.Time < 0 {
-		return Record{}, fmt.Errorf("epoch %d, time %d: %w", r.Epoch, r.Time, ErrMalformed)
+		return Record{}, fmt.Errorf("epoch %d or time %d is out of range: %w", r.Epoch, r.Time, ErrMalformed)
 	}
 	return r, nil
 }
@@ -158,7 +158,7 @@ func (e *Epoch) append(b []byte) []byte {
 
 func decodeEpoch(b []byte) (*Epoch, error) {
 	if len(b) < 1+len(Epoch{}.Instance) || b[0]&^(epochVacant|epochClean) != 0 {
-		return nil, fmt.Errorf("epoch: %w", ErrMalformed)
+		return nil, fmt.Errorf("decode epoch record: %w", ErrMalformed)
 	}
 	e := &Epoch{Vacant: b[0]&epochVacant != 0, Clean: b[0]&epochClean != 0}
 	name := b[1+copy(e.Instance[:], b[1:]):]
@@ -201,7 +201,7 @@ func decodeBatch(b []byte) ([]*change.Change, error) {
 	for len(b) > 0 {
 		n, w := binary.Uvarint(b)
 		if w <= 0 || n > uint64(len(b)-w) {
-			return nil, fmt.Errorf("batch: %w", ErrMalformed)
+			return nil, fmt.Errorf("invalid change length in batch: %w", ErrMalformed)
 		}
 		c, err := change.DecodeChange(b[w : w+int(n)])
 		if err != nil {

@@ -26,7 +26,7 @@ func TestRecordRoundTrip(t *testing.T) {
 		}
 	}
 	if got, err := decodeEpoch(epoch.append(nil)); err != nil || *got != epoch {
-		t.Errorf("epoch decoded as %+v, %v", got, err)
+		t.Errorf("epoch did not survive a round trip: got %+v, error %v", got, err)
 	}
 }
 
@@ -80,7 +80,7 @@ func TestBatchRoundTrip(t *testing.T) {
 	}
 	got, err := decodeBatch(b)
 	if err != nil || len(got) != 3 || got[2].Time != 2 || string(got[2].Edits[0].Key) != "k\x02" {
-		t.Errorf("%d Changes, %v", len(got), err)
+		t.Errorf("decodeBatch returned %d changes, error %v, want the 3 original changes", len(got), err)
 	}
 	for cut := range len(b) {
 		if got, err := decodeBatch(b[:cut]); err == nil && len(got) == 3 {
@@ -108,7 +108,7 @@ func (w *chainWriter) add(kind Kind, body string) Step {
 	data := w.record(kind, body)
 	s, err := w.chain.Step(w.chain.At().Seq+1, data)
 	if err != nil || !s.Valid {
-		w.t.Fatalf("%s at %d: valid %v, %v", kind, w.chain.At().Seq, s.Valid, err)
+		w.t.Fatalf("%s record at sequence %d: Valid = %v, error %v, want a valid record", kind, w.chain.At().Seq, s.Valid, err)
 	}
 	if kind == KindEpoch || kind == KindBatch {
 		w.prev = HashOf(data)
@@ -132,7 +132,7 @@ func (w *chainWriter) skip(data []byte) {
 	before := w.chain.At()
 	s, err := w.chain.Step(before.Seq+1, data)
 	if before.Seq++; err != nil || s.Valid || s.Batch != nil || w.chain.At() != before {
-		w.t.Fatalf("not skipped: %+v, %v, at %+v", s, err, w.chain.At())
+		w.t.Fatalf("record was not skipped: step %+v, error %v, chain position %+v", s, err, w.chain.At())
 	}
 }
 
@@ -156,12 +156,12 @@ func TestChainOfOnePrimary(t *testing.T) {
 	w.begin(1)
 	w.add(KindPad, "")
 	if s := w.add(KindBatch, whole+"x"); string(s.Batch) != "x" {
-		t.Errorf("batch %q", s.Batch)
+		t.Errorf("Step returned batch %q, want x", s.Batch)
 	}
 	w.add(KindHeartbeat, "")
 	w.add(KindBatch, whole+"y")
 	if at := w.chain.At(); at.Seq != 5 || !w.chain.Resumable() {
-		t.Errorf("at %+v, whole %v", at, w.chain.Resumable())
+		t.Errorf("chain is at %+v with Resumable = %v, want sequence 5 and true", at, w.chain.Resumable())
 	}
 }
 
@@ -204,7 +204,7 @@ func TestDivergenceStops(t *testing.T) {
 		w.diverge(name, r.Append(nil))
 	}
 	if _, err := w.chain.Step(w.chain.At().Seq+2, w.record(KindPad, "")); !errors.Is(err, ErrDiverged) {
-		t.Errorf("a gap: %v", err)
+		t.Errorf("Step after a sequence gap returned %v, want ErrDiverged", err)
 	}
 }
 
@@ -218,18 +218,18 @@ func TestBatchPartsAreReassembled(t *testing.T) {
 		t.Error("chain is resumable in the middle of a batch")
 	}
 	if s := w.add(KindBatch, "\x02cc"); string(s.Batch) != "aabbcc" || !w.chain.Resumable() {
-		t.Errorf("batch %q", s.Batch)
+		t.Errorf("reassembled batch is %q, want aabbcc and a resumable chain", s.Batch)
 	}
 	// An epoch record discards an incomplete batch.
 	w.add(KindBatch, "\x01dd")
 	w.begin(2)
 	if s := w.add(KindBatch, "\x03ee"); string(s.Batch) != "ee" {
-		t.Errorf("batch %q", s.Batch)
+		t.Errorf("batch after a new epoch is %q, want ee", s.Batch)
 	}
 	for name, body := range map[string]string{"a last part alone": "\x02", "no flags": "", "unknown flags": "\x07"} {
 		copied := *w.chain
 		if _, err := copied.Step(copied.at.Seq+1, w.record(KindBatch, body)); !errors.Is(err, ErrMalformed) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Step returned %v, want ErrMalformed", name, err)
 		}
 	}
 }

@@ -27,15 +27,15 @@ type Report struct {
 // peerReport is the latest report from another node. Times are on the member's clock.
 type peerReport struct {
 	Report
-	at     time.Duration // arrival time; for a stopping node, that of its first such report
+	at     time.Duration // when the report arrived; for a stopping node, when its first shutdown report arrived
 	last   time.Duration // arrival time of the latest report
-	target uint64        // commit position on arrival; reaching it by the next report means in sync
+	target uint64        // last committed record on arrival; the node is in sync if its next report reaches it
 	inSync bool          // SyncAll waits for this node
 }
 
 const (
 	reportsPerLease = 4       // reports that a broker sends per lease duration
-	maxNodes        = 64      // reports from additional nodes are ignored
+	maxNodes        = 64      // maximum number of peers tracked; reports from further nodes are ignored
 	maxUnsynced     = 1 << 20 // applied bytes that trigger an early sync
 )
 

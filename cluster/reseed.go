@@ -20,9 +20,9 @@ type NodePosition struct {
 }
 
 // Newest selects the state from which to reseed: the one with the highest generation, then epoch, then
-// sequence number. Changes that exist only on other nodes are lost, so all must include every node that the
-// operator has not given up. The error wraps ErrDiverged if two nodes at the highest position have different
-// histories, and change.ErrInvalidArgument if no node has state.
+// sequence number. Changes that exist only on other nodes are lost, so the list must include every node that
+// the operator has not abandoned. The error wraps ErrDiverged if two nodes at the highest position have
+// different histories, and change.ErrInvalidArgument if no node has state.
 func Newest(all []NodePosition) (NodePosition, error) {
 	var best NodePosition
 	for _, s := range all {
@@ -70,7 +70,7 @@ func Reseed(store Store, generation uint32) (change.LogPosition, error) {
 	return store.SyncApplied()
 }
 
-// seedHash returns the initial hash of a generation that continues from the position at.
+// seedHash returns the initial hash of a log generation that continues from the given position.
 func seedHash(at change.LogPosition, generation uint32) Hash {
 	b := append([]byte("generation"), at.Hash[:]...)
 	for _, n := range []uint64{uint64(at.Generation), uint64(at.Epoch), at.Seq, uint64(generation)} {

@@ -41,7 +41,7 @@ func TestNewestStateWins(t *testing.T) {
 			rand.Shuffle(len(c.all), func(i, j int) { c.all[i], c.all[j] = c.all[j], c.all[i] })
 			got, err := cluster.Newest(c.all)
 			if got.Node != c.want || !errors.Is(err, c.err) || (err == nil) != (c.err == nil) {
-				t.Errorf("%s: %q, %v, want %q, %v", name, got.Node, err, c.want, c.err)
+				t.Errorf("%s: Newest = %q, %v, want %q, %v", name, got.Node, err, c.want, c.err)
 			}
 		}
 	}
@@ -153,17 +153,17 @@ func TestReseedBeginsAGeneration(t *testing.T) {
 		w.newLog() // the old log is lost
 		for name, db := range map[string]*storage.DB{"from the previous generation": base, "that is empty": w.open(fs, "empty")} {
 			if _, err := w.member(db, 1, func(context.Context, *cluster.Lease) error { return nil }); !errors.Is(err, cluster.ErrGeneration) {
-				t.Errorf("a state %s: %v", name, err)
+				t.Errorf("creating a member with a state %s returned %v, want ErrGeneration", name, err)
 			}
 		}
 		newest, err := cluster.Newest([]cluster.NodePosition{{Node: "behind", At: behind.Applied()}, {Node: "base", At: base.Applied()}})
 		if err != nil || newest.Node != "base" {
-			t.Fatalf("the newest is %+v, %v", newest, err)
+			t.Fatalf("Newest = %+v, %v, want node base", newest, err)
 		}
 		before := w.digest(base)
 		at, err := cluster.Reseed(base, 2)
 		if err != nil || at.Generation != 2 || at.Seq != 0 || at.Epoch != newest.At.Epoch || at.Time != newest.At.Time || at.Hash == newest.At.Hash {
-			t.Fatalf("reseeded to %+v, %v, from %+v", at, err, newest.At)
+			t.Fatalf("Reseed = %+v, %v, want the start of generation 2 with a new hash and the epoch and time of %+v", at, err, newest.At)
 		}
 		if w.digest(base) != before {
 			t.Error("reseeding changed the state")
@@ -171,7 +171,7 @@ func TestReseedBeginsAGeneration(t *testing.T) {
 		fs = fs.CrashClone(vfs.CrashCloneCfg{}) // simulate a power failure
 		base = w.open(fs, "base")
 		if again, err := cluster.Reseed(base, 2); err != nil || again != at || base.Applied() != at {
-			t.Errorf("repeated Reseed after a crash: %+v, %v", again, err)
+			t.Errorf("repeated Reseed after a crash = %+v, %v, want an unchanged position", again, err)
 		}
 		if _, err := base.Checkpoint("copy"); err != nil {
 			t.Fatal(err)
@@ -184,17 +184,17 @@ func TestReseedBeginsAGeneration(t *testing.T) {
 			t.Errorf("epoch %d does not follow %d", base.Applied().Epoch, newest.At.Epoch)
 		}
 		if err := w.follow(other); !errors.Is(err, cluster.ErrDiverged) {
-			t.Errorf("node reseeded from a different state: %v", err)
+			t.Errorf("node reseeded from a different state stopped with %v, want ErrDiverged", err)
 		}
 		if err := w.follow(behind); !errors.Is(err, cluster.ErrGeneration) {
-			t.Errorf("node from the previous generation: %v", err)
+			t.Errorf("node from the previous generation stopped with %v, want ErrGeneration", err)
 		}
 		copied := w.open(fs, "copy")
 		if err := w.follow(copied); err != nil {
 			t.Fatal(err)
 		}
 		if w.digest(copied) != w.digest(base) || copied.Applied().Hash != base.Applied().Hash {
-			t.Errorf("the copy is at %+v, not at %+v", copied.Applied(), base.Applied())
+			t.Errorf("the copy (at %+v) differs from the original store (at %+v)", copied.Applied(), base.Applied())
 		}
 		for _, db := range w.dbs {
 			if err := db.Close(); err != nil {
@@ -209,14 +209,14 @@ func TestReseedIsRefused(t *testing.T) {
 	db := w.open(vfs.NewMem(), "data")
 	defer db.Close()
 	if _, err := cluster.Reseed(db, 2); !errors.Is(err, change.ErrInvalidArgument) {
-		t.Errorf("Reseed of an empty store: %v", err)
+		t.Errorf("Reseed of an empty store returned %v, want ErrInvalidArgument", err)
 	}
 	if err := db.Apply(change.LogPosition{Generation: 3, Epoch: 1, Seq: 7}, nil); err != nil {
 		t.Fatal(err)
 	}
 	for _, to := range []uint32{0, 2, 3} {
 		if at, err := cluster.Reseed(db, to); !errors.Is(err, change.ErrInvalidArgument) || db.Applied() != at {
-			t.Errorf("from generation 3 to %d: %+v, %v", to, at, err)
+			t.Errorf("Reseed from generation 3 to %d = %+v, %v, want ErrInvalidArgument", to, at, err)
 		}
 	}
 }

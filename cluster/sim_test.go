@@ -98,7 +98,7 @@ func TestStalePipelineIsFenced(t *testing.T) {
 	}
 	for _, what := range []string{"stale records refused", "stale records stored"} {
 		if s.Seen[what] == 0 {
-			t.Errorf("no %s: %v", what, s.Seen)
+			t.Errorf("the simulation never produced the event '%s'; event counts: %v", what, s.Seen)
 		}
 	}
 }
@@ -110,7 +110,7 @@ func TestLostRecordsAreDetected(t *testing.T) {
 		t.Fatalf("seed %d:\n%s", seed, strings.Join(bad, "\n"))
 	}
 	if s.Seen["divergences found"] == 0 {
-		t.Errorf("no divergences: %v", s.Seen)
+		t.Errorf("no node detected the lost records; event counts: %v", s.Seen)
 	}
 }
 

@@ -25,7 +25,7 @@ func DecodeTrimSet(b []byte) ([]string, error) {
 		return nil, nil
 	}
 	if b[0] != trimSetVersion {
-		return nil, fmt.Errorf("%w: trim set of version %d", ErrNewer, b[0])
+		return nil, fmt.Errorf("%w: unsupported trim set format version %d", ErrNewer, b[0])
 	}
 	var set []string
 	for b = b[1:]; len(b) > 0; {
@@ -57,8 +57,8 @@ type trimmer struct {
 
 // Intervals between trimming rounds.
 const (
-	trimLeases        = 2  // normally two lease durations
-	urgentTrimDivisor = 16 // Lease/16 while the log is at least half full
+	trimLeases        = 2  // the normal interval, in lease durations
+	urgentTrimDivisor = 16 // the interval is Lease/16 while the log is at least half full
 )
 
 // trimLoop trims the log until ctx ends.
@@ -86,7 +86,7 @@ func (m *Member) trimLoop(ctx context.Context, l *Lease) {
 	}
 }
 
-// round trims once and reports whether the next round is urgent, as it is when the log is half full.
+// round trims the log once and reports whether the next round is urgent, for example if the log is half full.
 func (t *trimmer) round(ctx context.Context) (urgent bool, err error) {
 	info, err := t.l.measure(ctx)
 	if err != nil {
@@ -177,7 +177,8 @@ func (t *trimmer) plan() (trimPlan, error) {
 	return p, nil
 }
 
-// evictionReason returns why the log is not retained for a broker, or "" if it is. The caller holds l.mu.
+// evictionReason returns why the log should not be retained for a broker, or "" to keep retaining it. The
+// caller holds l.mu.
 func (t *trimmer) evictionReason(name string, h *peerReport, now time.Duration) string {
 	m := t.m
 	in, silent := slices.Contains(t.set, name), now-max(h.at, t.began)

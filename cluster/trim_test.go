@@ -50,7 +50,7 @@ func TestLogIsTrimmedBelowTheSlowest(t *testing.T) {
 		time.Sleep(testLease)
 		for _, other := range w.nodes {
 			if got := other.trimSet(t); got != "n0 n1 n2" {
-				t.Errorf("%s has the trim set %q", other.name, got)
+				t.Errorf("%s has the trim set %q, want all three nodes", other.name, got)
 			}
 		}
 		slow := w.nodes[0]
@@ -73,7 +73,7 @@ func TestLogIsTrimmedBelowTheSlowest(t *testing.T) {
 		late.store = clustertest.NewStore(late.gate, func(change.LogPosition, uint64) {})
 		w.start(late, 5, nil)
 		if err := <-late.exited; !errors.Is(err, cluster.ErrTrimmed) {
-			t.Errorf("a node without state: %v", err)
+			t.Errorf("a node without state stopped with %v, want ErrTrimmed", err)
 		}
 	})
 }
@@ -102,7 +102,7 @@ func TestFrozenBrokerDoesNotFillTheLog(t *testing.T) {
 	})
 }
 
-// A snapshot pins the log, but the pin is ignored before the log fills up.
+// A snapshot being served prevents log trimming, but only until the log is in danger of filling up.
 func TestSnapshotPinsTheLog(t *testing.T) {
 	const size = 200 << 10
 	withCluster(t, 2, func(t *testing.T, w *testCluster) {
@@ -179,6 +179,6 @@ func TestDecodeTrimSet(t *testing.T) {
 		}
 	}
 	if set, err := cluster.DecodeTrimSet([]byte("\x01\x01a\x02bc")); err != nil || fmt.Sprint(set) != "[a bc]" {
-		t.Errorf("read %q, %v", set, err)
+		t.Errorf("DecodeTrimSet = %q, %v, want [a bc]", set, err)
 	}
 }

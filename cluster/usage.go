@@ -26,21 +26,21 @@ var errLogFull = fmt.Errorf("replicated log is nearly full: %w", change.ErrDiskF
 // logUsage is the primary's estimate of the log's size: the last measurement plus the bytes sent since. It
 // may count records that were in flight during the measurement twice, but it never underestimates.
 type logUsage struct {
-	queried        bool   // batches block until the first attempt to measure
+	queried        bool   // set after the first attempt to query the log's size; batches block until then
 	capacity       uint64 // in bytes; 0 means unlimited
 	measured       uint64 // size at the last measurement
-	sentInMeasured uint64 // the part of sent that the measurement certainly includes
+	sentInMeasured uint64 // bytes sent in this epoch that the last measurement is known to include
 	sent           uint64 // bytes sent in this epoch
 	acked          uint64
 	rejecting      bool           // producers are being rejected
 	samples        []offsetSample // oldest first
-	sentAtQuery    uint64         // value of sent at the last attempt to measure
+	sentAtQuery    uint64         // bytes sent in this epoch as of the last size query
 }
 
 // offsetSample records the total bytes sent up to a sequence number.
 type offsetSample struct{ seq, sent uint64 }
 
-// maxSamples is the number of samples per log capacity, which sets the precision of bytesAfter.
+// maxSamples is how many offset samples span a full log. It determines the precision of bytesAfter.
 const maxSamples = 128
 
 func (r *logUsage) used() uint64 { return r.measured + r.sent - r.sentInMeasured }
@@ -104,7 +104,7 @@ func (l *Lease) measure(ctx context.Context) (LogInfo, error) {
 		err = errors.New("log info is stale")
 	}
 	l.mu.Lock()
-	l.usage.queried = true // even after an error, so that writes do not depend on Info
+	l.usage.queried = true // set even after an error, so that a failing Log.Info does not block writes
 	if err == nil {
 		l.usage.capacity, l.usage.measured, l.usage.sentInMeasured = info.MaxBytes, info.Bytes, acked
 	}

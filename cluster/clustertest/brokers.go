@@ -81,8 +81,8 @@ func (w *simulation) trimSet(s *Store) []string {
 	return set
 }
 
-// checkSyncAll verifies that every broker in the trim set has applied an acknowledged record. by is the
-// primary's store. The check runs only with SyncAll and after a long period without faults.
+// checkSyncAll verifies that every broker in the trim set, as read from the given store of the primary, has
+// applied an acknowledged record. The check runs only with SyncAll and after a long period without faults.
 func (w *simulation) checkSyncAll(by *Store, seq uint64) {
 	if !w.stable.Load() {
 		return

@@ -101,7 +101,7 @@ func (c *conformance) competition() {
 			winner = 1
 		}
 		if results[winner].err != nil || results[winner].seq != c.last+1 {
-			c.Fatalf("round %d: %+v", i, results)
+			c.Fatalf("round %d: append results are %+v, want one writer to win the next sequence number", i, results)
 		}
 		c.last, c.all = c.last+1, append(c.all, data[winner])
 		c.refused(results[1-winner].err)
@@ -117,15 +117,15 @@ func (c *conformance) atomic() {
 	c.refused(err)
 	first, err := c.log.AppendAtomic(ctx, c.last, records)
 	if err != nil || first != c.last+1 {
-		c.Fatalf("batch is at %d, %v, want %d", first, err, c.last+1)
+		c.Fatalf("AppendAtomic returned sequence %d, error %v, want sequence %d", first, err, c.last+1)
 	}
 	c.last += 3
 	c.all = append(c.all, "first", "second", "third")
 	c.stored(send(c.log, c.last, "behind a batch"), "behind a batch")
 }
 
-// stalePipeline shows that expected sequence numbers alone let a deposed writer's pipelined records through,
-// and that pads fence them.
+// stalePipeline shows that checking the expected sequence number does not stop all of a deposed writer's
+// pipelined records, and that appending pad records does stop them.
 func (c *conformance) stalePipeline() {
 	inFlight := func() (errs []error) {
 		var got []<-chan appendResult
@@ -184,7 +184,7 @@ func (c *conformance) tail() {
 		return c.checkEntry(e)
 	})
 	if err != nil || next != c.last+1 {
-		c.Fatalf("read to %d: %v", next-1, err)
+		c.Fatalf("Read stopped after record %d with error %v, want all records", next-1, err)
 	}
 	from, more := c.last/2, 50
 	c.all = append(c.all, make([]string, more)...)
@@ -217,7 +217,7 @@ func (c *conformance) tail() {
 		c.last = s.seq
 	}
 	if err := <-tailing; !errors.Is(err, done) {
-		c.Fatalf("tail ended with %v", err)
+		c.Fatalf("Tail returned %v, want the error from its callback", err)
 	}
 }
 
@@ -254,7 +254,7 @@ func (c *conformance) trim() {
 	}
 	info, err := c.log.Info(ctx)
 	if err != nil || info.First != 11 || info.Last != c.last {
-		c.Errorf("info %+v, %v, want 11 to %d", info, err, c.last)
+		c.Errorf("Info after Trim = %+v, %v, want records 11 to %d", info, err, c.last)
 	}
 	c.stored(send(c.log, c.last, "behind a trim"), "behind a trim")
 }

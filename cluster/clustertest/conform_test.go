@@ -23,7 +23,7 @@ func TestLogInMemoryKeepsTheOrderOfRequests(t *testing.T) {
 		for i := range uint64(100) {
 			l.Append(i, []byte("x"), func(seq uint64, err error) {
 				if err == nil && seq != i+1 {
-					t.Errorf("record %d is at %d", i, seq)
+					t.Errorf("append number %d was stored out of order, at sequence %d", i, seq)
 				}
 				results <- err
 			})

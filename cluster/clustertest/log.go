@@ -31,7 +31,7 @@ type Server struct {
 	trimmed  uint64  // highest trimmed sequence number
 	conns    []*Conn
 	electing time.Time // the log has no leader until this time
-	fenced   int       // held requests that were rejected after a failover
+	fenced   int       // number of requests delayed by Hold and then rejected after a failover
 	maxBytes uint64    // capacity; 0 means unlimited
 	bytes    uint64
 	full     int // requests rejected because the log was full
@@ -70,7 +70,7 @@ func NewServer(rng *rand.Rand, timeout time.Duration) *Server {
 	return &Server{rng: rng, Timeout: timeout}
 }
 
-// Connect returns a connection for the process behind g.
+// Connect returns a connection for the simulated process that g controls.
 func (s *Server) Connect(g *Gate, f Faults) *Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -207,7 +207,8 @@ func (s *Server) SetMaxBytes(bytes uint64) {
 	s.maxBytes = bytes
 }
 
-// releaseLocked delivers the held requests of other connections after promoted has begun an epoch.
+// releaseLocked delivers the requests that Hold delayed on other connections, once the promoted connection
+// has begun an epoch.
 func (s *Server) releaseLocked(promoted *Conn) {
 	for _, c := range s.conns {
 		if c == promoted || !c.holding {
@@ -434,8 +435,8 @@ func (c *Conn) Read(ctx context.Context, from, to uint64, visit func(cluster.Ent
 	return nil
 }
 
-// at returns the record at seq and the time until it becomes visible. Its data is nil if it is not available
-// yet.
+// at returns the record at seq and the time until readers can see it. The entry's data is nil if the record
+// is not available yet.
 func (c *Conn) at(seq uint64) (e entry, wait time.Duration, err error) {
 	s := c.server
 	s.mu.Lock()

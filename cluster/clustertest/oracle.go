@@ -22,7 +22,7 @@ func batchOf(c *change.Change) []byte {
 type oracle struct {
 	state    State
 	sums     []uint64                // state checksum after each sequence number
-	changes  map[uint64]loggedChange // by the sequence of the last part
+	changes  map[uint64]loggedChange // keyed by the sequence number of the change's last record
 	stale    []uint64                // sequence numbers of skipped records
 	broken   string                  // describes a record that breaks the chain, if any
 	firstOf  map[uint32]uint64       // sequence number of each epoch's first record
@@ -55,7 +55,7 @@ func replay(records [][]byte) *oracle {
 		case r.Epoch < epoch:
 			o.stale, skipping = append(o.stale, seq), true
 		case skipping && r.Epoch == epoch && r.Prev != last:
-			// This record was pipelined after one that a stale record displaced.
+			// Skip this record: a stale record took the sequence number of an earlier record in its pipeline.
 		case r.Prev != last || (r.Kind == cluster.KindEpoch) != (r.Epoch > epoch):
 			o.broken = fmt.Sprint(seq, ": record does not continue the chain")
 		case r.Kind == cluster.KindEpoch:
@@ -159,14 +159,14 @@ func (w *simulation) checkEvents(o *oracle) {
 		if e.read {
 			w.count("reads")
 			if e.seq < newest {
-				w.report("stale read: %s read at %d in epoch %d after %d was acknowledged", e.node, e.seq, e.epoch, newest)
+				w.report("stale read: %s read the state at record %d in epoch %d after record %d was acknowledged", e.node, e.seq, e.epoch, newest)
 			}
 			continue
 		}
 		w.count("acknowledgements")
 		w.checkAck(o, e)
 		if e.seq <= last[e.epoch] {
-			w.report("single writer: acknowledgement of %d follows that of %d in epoch %d", e.seq, last[e.epoch], e.epoch)
+			w.report("single writer: record %d was acknowledged after record %d in epoch %d", e.seq, last[e.epoch], e.epoch)
 		}
 		last[e.epoch] = e.seq
 		if e.leaseValid {
@@ -176,7 +176,7 @@ func (w *simulation) checkEvents(o *oracle) {
 	for epoch, seq := range last {
 		for other, first := range o.firstOf {
 			if other > epoch && first < seq {
-				w.report("single writer: epoch %d acknowledged %d after epoch %d began at %d", epoch, seq, other, first)
+				w.report("single writer: the primary of epoch %d acknowledged record %d after epoch %d began at record %d", epoch, seq, other, first)
 			}
 		}
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Sim configures one simulated history.
+// Sim configures one simulation run, called a history.
 type Sim struct {
 	Seed uint64
 	Tune func(o *cluster.Options) // optionally adjusts each member's options
@@ -184,7 +184,7 @@ func (w *simulation) awaitRecovery() {
 	}
 }
 
-// acked reports whether a client got an acknowledgement at or after event index from.
+// acked reports whether any event, starting at the given index, is an acknowledgement to a client.
 func (w *simulation) acked(from int) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -221,7 +221,7 @@ func (w *simulation) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(w.rng.Int64N(int64(most-least)))
 }
 
-// start starts a process for node i with the store that disk returns.
+// start starts a process for node i. The disk callback supplies its store.
 func (w *simulation) start(i int, disk func(g *Gate) *Store) {
 	n, p := w.nodes[i], process{gate: &Gate{}}
 	p.store = disk(p.gate)
@@ -263,8 +263,8 @@ func (w *simulation) start(i int, disk func(g *Gate) *Store) {
 	go func() { exited <- w.runProcess(ctx, n, p, o) }()
 }
 
-// runProcess runs a member. Whenever the log is trimmed past its position, it restores a snapshot and starts
-// a new one.
+// runProcess runs a member. Whenever the log no longer has the records that the member needs, runProcess
+// restores a snapshot and starts a new member.
 func (w *simulation) runProcess(ctx context.Context, n *node, p process, o cluster.Options) error {
 	for {
 		m, err := cluster.New(o)

@@ -60,7 +60,8 @@ type batch struct {
 
 var _ cluster.Store = (*Store)(nil)
 
-// NewStore returns an empty store for the process behind g. It calls applied after each batch.
+// NewStore returns an empty store for the process that g controls. The callback runs after each applied
+// batch.
 func NewStore(g *Gate, applied func(at change.LogPosition, sum uint64)) *Store {
 	return &Store{gate: g, applied: applied, state: newState()}
 }

@@ -35,7 +35,7 @@ func (d *delegate) NotifyJoin(n *memberlist.Node) { d.g.updateMember(n) }
 // NotifyUpdate is called when a member's metadata changes.
 func (d *delegate) NotifyUpdate(n *memberlist.Node) { d.g.updateMember(n) }
 
-// NotifyLeave is called when a member leaves or fails. Its last metadata distinguishes the two.
+// NotifyLeave is called when a member leaves or fails. Node.Leaving distinguishes a departure from a failure.
 func (d *delegate) NotifyLeave(n *memberlist.Node) {
 	if m, ok := d.g.markGone(n.Name); ok && m.ID != d.g.o.ID {
 		d.g.log.Info("member is gone", "member", m.Node.Name, "id", m.ID, "state", m.State.String())
@@ -110,7 +110,7 @@ func (g *Gossip) notifyLocked() {
 	g.changed = make(chan struct{})
 }
 
-// pruneLocked removes the member that has been gone longest if more than maxGone are gone.
+// pruneLocked forgets the earliest departed member if the list holds more than maxGone departed members.
 func (g *Gossip) pruneLocked() {
 	gone, oldest := 0, Member{}
 	for _, m := range g.members {

@@ -78,7 +78,7 @@ func Start(o Options) (*Gossip, error) {
 	d := &delegate{g}
 	c.Delegate, c.Events, c.Conflict = d, d, d
 	if g.list, err = memberlist.Create(c); err != nil {
-		return nil, fmt.Errorf("gossip on %v: %w", o.Bind, err)
+		return nil, fmt.Errorf("start gossip on %v: %w", o.Bind, err)
 	}
 	g.loops.Go(g.join)
 	g.loops.Go(g.publishLoop)
@@ -138,16 +138,16 @@ func (g *Gossip) Update(edit func(*Node)) error {
 	return nil
 }
 
-// UseKeys rotates the keys: the first encrypts, and all decrypt. Nodes can switch to a new first key in any
-// order once they all have it in their list. Old keys still decrypt until a restart, because memberlist
-// cannot safely remove a key while packets arrive.
+// UseKeys rotates the encryption keys. The first key encrypts traffic, and every key can decrypt it. Once all
+// nodes list a new key, they can make it their first key in any order. Old keys still decrypt until a
+// restart, because memberlist cannot safely remove a key while packets arrive.
 func (g *Gossip) UseKeys(keys [][]byte) error {
 	if len(keys) == 0 || len(g.o.Keys) == 0 {
 		return errors.New("gossip encryption cannot be enabled or disabled without a restart")
 	}
 	for _, k := range keys {
 		if err := memberlist.ValidateKey(k); err != nil {
-			return fmt.Errorf("key of %d bytes: want 16, 24 or 32", len(k))
+			return fmt.Errorf("invalid gossip key of %d bytes: use 16, 24 or 32 bytes", len(k))
 		}
 	}
 	for _, k := range keys {
@@ -175,9 +175,9 @@ func (g *Gossip) Conflict() error {
 	return nil
 }
 
-// Bootstrap waits until n members with RoleLog are alive and returns them sorted by ID, so that each gets the
-// same list. It is only for the log's first start. Finding more than n is an error, because nodes might
-// choose different subsets. So are duplicate names and members that expect a different n.
+// Bootstrap waits until n members with RoleLog are alive and returns them sorted by ID, so that every node
+// gets the same list. It is only for the log's first start. It fails if it finds more than n members, because
+// nodes might choose different subsets. It also fails if two members share a name or expect different counts.
 func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]Member, error) {
 	if n < 1 {
 		return nil, fmt.Errorf("invalid number of log members %d", n)
@@ -309,7 +309,7 @@ func (g *Gossip) join() {
 	}
 }
 
-// joinOnce tries every address of every seed. It returns the number reached and the errors of the rest.
+// joinOnce tries every address of every seed. It returns how many addresses it reached, and any errors.
 func (g *Gossip) joinOnce() (reached int, err error) {
 	var errs []error
 	own := g.Self().Address

@@ -122,7 +122,7 @@ func TestJoinRetriesUntilSeedStarts(t *testing.T) {
 	}
 	b := start(t, options("b", "localhost:"+seed[strings.LastIndex(seed, ":")+1:]))
 	if n, err := b.joinOnce(); n != 0 || err == nil {
-		t.Fatalf("join through a stopped seed: %d reached, error %v", n, err)
+		t.Fatalf("joining through a stopped seed reached %d nodes with error %v, want no nodes and an error", n, err)
 	}
 	o := options("a")
 	o.Bind = netip.MustParseAddrPort(seed)
@@ -338,7 +338,7 @@ func TestGarbagePacketsAreIgnored(t *testing.T) {
 			for _, network := range []string{"udp", "tcp"} {
 				conn, err := net.Dial(network, address(all[0]))
 				if err != nil {
-					t.Fatalf("the port is closed after garbage: %v", err)
+					t.Fatalf("the gossip port is closed after receiving invalid packets: %v", err)
 				}
 				_, _ = conn.Write(packet)
 				_ = conn.Close()
@@ -421,7 +421,7 @@ func TestBootstrapWaitsForAll(t *testing.T) {
 			ids = append(ids, m.ID)
 		}
 		if want := []string{"id-a", "id-b", "id-c"}; !slices.Equal(ids, want) {
-			t.Errorf("bootstrap of %v, want %v", ids, want)
+			t.Errorf("Bootstrap returned members %v, want %v", ids, want)
 		}
 	}
 }
@@ -432,7 +432,7 @@ func TestBootstrapCancellation(t *testing.T) {
 	out := bootstrap(ctx, 3, a)
 	cancel()
 	if got := <-out; !errors.Is(got.err, context.Canceled) {
-		t.Errorf("canceled Bootstrap: error %v", got.err)
+		t.Errorf("canceled Bootstrap returned %v, want context.Canceled", got.err)
 	}
 	if _, err := a.Bootstrap(t.Context(), 0); err == nil {
 		t.Error("Bootstrap accepted zero members")
@@ -442,7 +442,7 @@ func TestBootstrapCancellation(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := <-out; !errors.Is(got.err, ErrClosed) {
-		t.Errorf("bootstrap of a closed gossip: error %v", got.err)
+		t.Errorf("Bootstrap on a closed Gossip returned %v, want ErrClosed", got.err)
 	}
 }
 

@@ -143,7 +143,7 @@ func FuzzDecode(f *testing.F) {
 			return // re-encoding can exceed the size limit
 		}
 		if m, err := decode(again); err != nil || m.Name != n.Name || m.Applied != n.Applied {
-			t.Errorf("%q is %+v, then %+v, error %v", b, n, m, err)
+			t.Errorf("metadata %q decoded as %+v, but a round trip gave %+v, error %v", b, n, m, err)
 		}
 	})
 }
@@ -162,7 +162,7 @@ func TestParseMemberlistLogLine(t *testing.T) {
 		"":                          {slog.LevelInfo, ""},
 	} {
 		if level, text := parseLine(line); level != want.level || text != want.text {
-			t.Errorf("%q is %v %q, want %v %q", line, level, text, want.level, want.text)
+			t.Errorf("parseLine(%q) = %v %q, want %v %q", line, level, text, want.level, want.text)
 		}
 	}
 }

@@ -34,8 +34,8 @@ type Options struct {
 	// Seeds are the hosts to join, each with an optional port. Names are resolved on every attempt. The list
 	// may include this node.
 	Seeds []string
-	// Keys are 16, 24 or 32 bytes long. The first encrypts, and all decrypt. A key is required unless Bind is
-	// a loopback address.
+	// Keys are the encryption keys, each 16, 24 or 32 bytes long. The first key encrypts traffic, and every
+	// key can decrypt it. A key is required unless Bind is a loopback address.
 	Keys [][]byte
 
 	Fast   bool         // for tests: detect failures in about 1 s instead of 7 s
@@ -84,7 +84,7 @@ func (o Options) check() error {
 	}
 	for _, k := range o.Keys {
 		if err := memberlist.ValidateKey(k); err != nil {
-			return fmt.Errorf("key of %d bytes: want 16, 24 or 32", len(k))
+			return fmt.Errorf("invalid gossip key of %d bytes: use 16, 24 or 32 bytes", len(k))
 		}
 	}
 	for _, s := range o.Seeds {

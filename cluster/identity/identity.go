@@ -90,7 +90,7 @@ func New(secret []byte, cluster, node string) (*Identity, error) {
 	}
 	id.password = hex.EncodeToString(password)
 	if err := id.issue(ed25519.NewKeyFromSeed(seed), cluster, node); err != nil {
-		return nil, fmt.Errorf("certificate of node %s: %w", node, err)
+		return nil, fmt.Errorf("issue certificate for node %s: %w", node, err)
 	}
 	return id, nil
 }

@@ -90,7 +90,7 @@ func TestWrongSecretOrClusterIsRejected(t *testing.T) {
 			t.Errorf("%s: accepted as a peer", name)
 		}
 		if bytes.Equal(a.GossipKey(), other.GossipKey()) || a.Password() == other.Password() {
-			t.Errorf("%s: has the same keys", name)
+			t.Errorf("%s: derived the same gossip key or password as the real cluster", name)
 		}
 	}
 	plain := a.Peers()
@@ -109,7 +109,7 @@ func TestSecretFile(t *testing.T) {
 	}
 	write(" " + secret + "\n")
 	if got, err := identity.ReadSecret(path); err != nil || string(got) != secret {
-		t.Errorf("secret is %q, %v", got, err)
+		t.Errorf("ReadSecret = %q, %v, want the secret without surrounding white space", got, err)
 	}
 	for _, bad := range []string{"", "short\n", strings.Repeat("x", identity.MaxSecretBytes+1)} {
 		write(bad)

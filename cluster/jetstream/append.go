@@ -19,7 +19,7 @@ const (
 	resendDivisor = 8                     // resend after AckTimeout/8 without a response
 	minResend     = 50 * time.Millisecond // initial backoff, which grows while there is no response
 	maxResend     = 200 * time.Millisecond
-	maxGapTries   = 3 // rejections for a missing acknowledged predecessor before it counts as lost
+	maxGapTries   = 3 // an append fails after this many responses that the log lacks the preceding record
 )
 
 // pendingAppend is an unacknowledged record sent by Append. Resending is safe because it can be stored at
@@ -34,7 +34,7 @@ type pendingAppend struct {
 
 	needsResend bool  // the record may not have reached a leader
 	conflict    error // set if its sequence number is occupied, by this record or another
-	gaps        int   // rejections because an acknowledged predecessor was missing
+	gaps        int   // number of responses that the log lacks the preceding, acknowledged record
 }
 
 // Append implements cluster.Log. If the log leader changes, unacknowledged records are resent to the new one.
@@ -115,7 +115,7 @@ func (l *Log) complete(r *pendingAppend, seq uint64, err error) {
 	}
 }
 
-// handleAck processes a response to a record. A resent record can get several.
+// handleAck processes the server's response to a record. A resent record can get several responses.
 func (l *Log) handleAck(r *pendingAppend, a *ack, err error) {
 	var wrong *cluster.WrongLastError
 	switch {
@@ -192,8 +192,8 @@ func (l *Log) resendPending() (needed bool) {
 	return needed
 }
 
-// resolveConflict reads the record stored at r's sequence number. r succeeds if it is that record and fails
-// with wrong otherwise. If the read fails, r stays pending and is resent.
+// resolveConflict reads the record stored at r's sequence number. If the stored record is r, the append
+// succeeds; otherwise it fails with the given error. If the read fails, r stays pending and is resent.
 func (l *Log) resolveConflict(r *pendingAppend, wrong error) {
 	ctx, cancel := context.WithTimeout(context.Background(), moveTryWait)
 	defer cancel()

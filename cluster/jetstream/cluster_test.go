@@ -200,18 +200,18 @@ func TestReturningServerIsVerified(t *testing.T) {
 	s.stop(2)
 	l := s.open(0)
 	if got := l.Durability(); got != Unverified {
-		t.Errorf("durability with one server offline: %v", got)
+		t.Errorf("durability with one server offline is %v, want Unverified", got)
 	}
 	s.start(2)
 	for ctx := testContext(t); l.Durability() != Synced; {
 		if _, err := l.State(ctx); ctx.Err() != nil {
-			t.Fatalf("with all servers: %v, %v", l.Durability(), err)
+			t.Fatalf("timed out waiting for all servers to be verified: durability %v, error %v", l.Durability(), err)
 		}
 	}
 }
 
-// The servers have space for only one generation. An earlier one can exist because a node without data
-// recreated it or because a reseed was interrupted.
+// The servers have space for only one log generation, so Open must delete an earlier generation. That can be
+// left over from an interrupted reseed, or be recreated by a node without data.
 func TestNewGenerationReplacesEarlierOne(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
@@ -239,7 +239,7 @@ func TestNewGenerationReplacesEarlierOne(t *testing.T) {
 	shortCtx, cancel := context.WithTimeout(testContext(t), 5*time.Second)
 	defer cancel()
 	if _, err := open(shortCtx, 3, false); err == nil || !strings.Contains(err.Error(), "to another cluster") {
-		t.Errorf("replace a non-empty generation without ReplaceEarlier: %v", err)
+		t.Errorf("replacing a non-empty generation without ReplaceEarlier returned %v, want a hint about another cluster", err)
 	}
 	if _, err := open(testContext(t), 3, true); err != nil {
 		t.Errorf("replace a non-empty generation with ReplaceEarlier: %v", err)
@@ -254,7 +254,7 @@ func TestLogConforms(t *testing.T) {
 		i++
 		l := s.open(i % replicas)
 		if l.Durability() != Synced {
-			t.Errorf("durability is %v", l.Durability())
+			t.Errorf("durability is %v, want Synced", l.Durability())
 		}
 		return l
 	})
@@ -276,12 +276,12 @@ func TestAppendSucceedsAfterMoveLeader(t *testing.T) {
 				t.Fatalf("timed out after %d moves: %v", n, err)
 			}
 			if err != nil || leader != l.o.Server.Name() || l.MoveLeader(ctx, leader) != nil {
-				continue // the others may not be up to date
+				continue // the other servers may not have caught up yet
 			}
 			got := make(chan error, 1)
 			l.Append(n, []byte("record"), func(_ uint64, err error) { got <- err })
 			if err := <-got; err != nil {
-				t.Fatalf("record %d, after a move away from s%d: %v", n+1, i, err)
+				t.Fatalf("append record %d after moving the leader away from s%d: %v", n+1, i, err)
 			}
 			n++
 		}

@@ -9,8 +9,8 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// Election timing. By default NATS takes 4 to 9 s to detect a lost leader, and a server that returns after a
-// longer absence leaves the group without a leader for as long again.
+// Election timing. By default NATS takes 4 to 9 s to detect a lost leader. A server that returns after a
+// longer absence leaves the Raft group without a leader for another 4 to 9 s.
 const (
 	electionPollInterval = 100 * time.Millisecond // time between leader checks
 	electGrace           = 100 * time.Millisecond // time for a planned leadership transfer to finish
@@ -51,7 +51,7 @@ func (l *Log) elect(group string) {
 		}
 		now := time.Now()
 		if now.Sub(lastPoll) > pauseThreshold {
-			quiet = now.Add(maxCampaignTime) // the others may have elected a leader during the pause
+			quiet = now.Add(maxCampaignTime) // the other servers may have elected a leader during the pause
 		}
 		lastPoll = now
 		if n := l.o.Server.server.NumRoutes(); n != routes || now.Sub(peersAt) > peersInterval {
@@ -128,8 +128,8 @@ type groupView struct {
 // leaderLost reports whether the group had a leader and now has none.
 func (e *election) leaderLost() bool { return !e.since.IsZero() }
 
-// shouldCampaign updates e and reports whether the server should campaign now. A server that is partitioned
-// or has just rejoined does not: it may lack records and would disrupt the current leader.
+// shouldCampaign updates e and reports whether the server should start an election now. A partitioned or
+// newly rejoined server must not campaign, because it may lack records and would disrupt the current leader.
 func (e *election) shouldCampaign(now time.Time, o groupView) (campaign bool) {
 	switch {
 	case o.leader != "" && (o.leader == o.self || !o.stalled && slices.Contains(o.peers, o.leader)):

@@ -53,10 +53,10 @@ func TestRaftLinknames(t *testing.T) {
 	for i, one := range s.running {
 		node := raftNode(one.server, group)
 		if node == nil || node.Group() != group || node.ID() != peerID(one.Name()) {
-			t.Fatalf("server %d has the node %v for %q", i, node, group)
+			t.Fatalf("server %d: raftNode returned %v, want this server's node in group %q", i, node, group)
 		}
 		if peers := one.peers(); len(peers) != replicas-1 || slices.Contains(peers, node.ID()) {
-			t.Errorf("server %d, which is %s, is connected to %v", i, node.ID(), peers)
+			t.Errorf("server %d (Raft ID %s) has peers %v, want exactly the other servers", i, node.ID(), peers)
 		}
 	}
 }
@@ -97,7 +97,7 @@ func TestAppendsSurviveLeaderChanges(t *testing.T) {
 				err = errors.New("stored at the wrong sequence number")
 			}
 			if err != nil {
-				err = fmt.Errorf("record %d: %d, %w", n+1, seq, err)
+				err = fmt.Errorf("append of record %d returned sequence %d: %w", n+1, seq, err)
 			}
 			errs <- err
 			<-slots
@@ -113,7 +113,7 @@ func TestAppendsSurviveLeaderChanges(t *testing.T) {
 	for n := range uint64(records) {
 		m, err := l.stream.GetMsg(testContext(t), n+1)
 		if err != nil || !slices.Equal(m.Data, fmt.Appendf(nil, "record %d", n+1)) {
-			t.Fatalf("record %d: %v, %v", n+1, m, err)
+			t.Fatalf("reading record %d returned %v, %v, want the appended data", n+1, m, err)
 		}
 	}
 }

@@ -31,7 +31,7 @@ type broker struct {
 type history struct {
 	mu     sync.Mutex
 	next   int
-	acked  map[string]uint32 // epoch by key
+	acked  map[string]uint32 // the epoch in which each key's write was acknowledged
 	epochs []uint32
 	events chan string // receives the name of each new primary
 
@@ -39,7 +39,7 @@ type history struct {
 	members   map[string]*cluster.Member // recipients of reports
 }
 
-// broadcast delivers a report to the other members, which keeps its sender in the trim set.
+// broadcast delivers a progress report to the other members, so that the log is retained for the sender.
 func (l *history) broadcast(r cluster.Report) {
 	l.membersMu.Lock()
 	defer l.membersMu.Unlock()
@@ -86,7 +86,7 @@ func (l *history) lead(node string) func(context.Context, *cluster.Lease) error 
 	}
 }
 
-// run starts a member. If before is not nil, it recovers that broker's state as after a crash.
+// run starts a member. If a previous broker is given, the member recovers its state as after a crash.
 func (l *history) run(t *testing.T, rank int, log cluster.Log, before *broker) *broker {
 	t.Helper()
 	b := &broker{node: fmt.Sprint("s", rank), exited: make(chan error, 1)}
@@ -116,7 +116,7 @@ func (b *broker) shutdown(t *testing.T) {
 	t.Helper()
 	b.stop()
 	if err := <-b.exited; err != nil {
-		t.Errorf("%s: %v", b.node, err)
+		t.Errorf("member %s stopped with an error: %v", b.node, err)
 	}
 }
 
@@ -286,7 +286,7 @@ func TestMembersOnExternalServers(t *testing.T) {
 		}
 		t.Cleanup(func() { _ = l.Close() }) // the connection may already be closed
 		if l.Durability() != Unverified {
-			t.Errorf("durability is %v without a system account", l.Durability())
+			t.Errorf("durability is %v without a system account, want Unverified", l.Durability())
 		}
 		logs = append(logs, l)
 		brokers = append(brokers, led.run(t, i, l, nil))
@@ -318,13 +318,13 @@ func TestUnsafeServerSettingsAreRejected(t *testing.T) {
 	nc, system := s.connect(0)
 	good := Options{Conn: nc, System: system, Name: "test", MaxBytes: 64 << 20, Logger: discardLogger()}
 	if _, err := Open(testContext(t), good); !errors.Is(err, ErrUnsynced) {
-		t.Errorf("with a server that does not fsync: %v", err)
+		t.Errorf("Open with a server that does not fsync returned %v, want ErrUnsynced", err)
 	}
 	allowed := good
 	allowed.AllowUnsynced = true
 	l, err := Open(testContext(t), allowed)
 	if err != nil || l.Durability() != Unsynced {
-		t.Fatalf("with AllowUnsynced: %v", err)
+		t.Fatalf("Open with AllowUnsynced returned error %v, want a log that reports Unsynced", err)
 	}
 	defer func() { _ = l.Close() }()
 	// Create streams that each have one wrong setting.
@@ -349,14 +349,14 @@ func TestUnsafeServerSettingsAreRejected(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := Open(testContext(t), o); !errors.Is(err, ErrSettings) {
-			t.Errorf("settings %d: %v", i, err)
+			t.Errorf("case %d: Open with a wrong stream setting returned %v, want ErrSettings", i, err)
 		}
 	}
 	if err := l.Close(); err != nil {
 		t.Error(err)
 	}
 	if _, err := l.AppendAtomic(testContext(t), 0, [][]byte{{1}}); !errors.Is(err, cluster.ErrRefused) {
-		t.Errorf("append to a closed log: %v", err)
+		t.Errorf("append to a closed log returned %v, want ErrRefused", err)
 	}
 }
 
@@ -377,7 +377,7 @@ func TestStandaloneServerIsRejected(t *testing.T) {
 	}
 	defer nc.Close()
 	if _, err := Open(testContext(t), Options{Conn: nc, Name: "test"}); !errors.Is(err, ErrStandalone) {
-		t.Errorf("a server without a cluster: %v", err)
+		t.Errorf("Open on a server without a cluster returned %v, want ErrStandalone", err)
 	}
 }
 
@@ -387,7 +387,7 @@ func TestVersionsAreChecked(t *testing.T) {
 		"2.14.9": false, "1.99.0": false, "": false, "x.y": false,
 	} {
 		if err := checkVersion(version); (err == nil) != ok || err != nil && !errors.Is(err, ErrOldServer) {
-			t.Errorf("version %q: %v", version, err)
+			t.Errorf("checkVersion(%q) returned the wrong result: %v", version, err)
 		}
 	}
 }
@@ -405,7 +405,7 @@ func TestOptionsAreChecked(t *testing.T) {
 	} {
 		if s, err := StartServer(o); err == nil {
 			s.Close()
-			t.Errorf("started with %+v", o)
+			t.Errorf("StartServer accepted invalid options %+v", o)
 		}
 	}
 }

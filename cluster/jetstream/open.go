@@ -288,7 +288,7 @@ func (l *Log) checkPeers(ctx context.Context, info *jetstream.StreamInfo) error 
 		peers = append(peers, p.Name)
 	}
 	if len(peers) < replicas {
-		return fmt.Errorf("%w: %d, want %d", ErrReplicas, len(peers), replicas)
+		return fmt.Errorf("%w: found %d, want %d", ErrReplicas, len(peers), replicas)
 	}
 	if l.o.System == nil {
 		l.o.Logger.Warn("cannot verify that the log servers fsync every write without a NATS system account")
@@ -375,8 +375,8 @@ func (l *Log) Leader(ctx context.Context) (string, error) {
 	return info.Cluster.Leader, nil
 }
 
-// MoveLeader implements cluster.LeaderMover. It chooses Options.Prefer if possible, then any other server,
-// and this node's server last.
+// MoveLeader implements cluster.LeaderMover. In order of preference, the new leader is Options.Prefer, any
+// other remote server, or this node's server.
 func (l *Log) MoveLeader(ctx context.Context, from string) error {
 	info, err := l.stream.Info(ctx)
 	if err != nil || info.Cluster == nil || info.Cluster.Leader != from {
@@ -411,8 +411,8 @@ func (l *Log) MoveLeader(ctx context.Context, from string) error {
 	return nil
 }
 
-// leaderMoved reports whether a server other than from leads the log and accepts records. The timeout is
-// short because requests get no response while there is no leader.
+// leaderMoved reports whether leadership has left the named server and the new leader accepts records. The
+// timeout is short because requests get no response while there is no leader.
 func (l *Log) leaderMoved(ctx context.Context, from string) bool {
 	ctx, cancel := context.WithTimeout(ctx, moveTryWait)
 	defer cancel()

@@ -35,11 +35,11 @@ const (
 	minAckTimeout     = 10 * time.Millisecond
 	duplicateWindow   = 100 * time.Millisecond // the minimum allowed; records have no message IDs
 
-	maxReadRecords   = 256     // per direct get
-	maxReadBytes     = 4 << 20 // per direct get
+	maxReadRecords   = 256     // record limit of one JetStream direct get request
+	maxReadBytes     = 4 << 20 // size limit of one JetStream direct get request
 	readWait         = time.Second
 	readRetry        = 20 * time.Millisecond
-	tailBacklog      = 4096        // buffered republished records; dropped ones are read directly
+	tailBacklog      = 4096        // records that Tail buffers; it reads any overflow from the stream
 	tailPoll         = time.Second // poll the log after this long without a record
 	peersWait        = 2 * time.Second
 	movePoll         = 5 * time.Millisecond

@@ -182,8 +182,8 @@ func (s serverLog) Noticef(format string, v ...any) { s.write(slog.LevelDebug, f
 // Warnf implements server.Logger.
 func (s serverLog) Warnf(format string, v ...any) {
 	switch text := fmt.Sprintf(format, v...); {
-	case strings.HasPrefix(text, "Plaintext passwords"): // they are generated and never written to a file
-	case strings.HasPrefix(text, "TLS certificate chain and hostname of solicited routes"): // VerifyConnection checks them
+	case strings.HasPrefix(text, "Plaintext passwords"): // the passwords are generated and never written to a file
+	case strings.HasPrefix(text, "TLS certificate chain and hostname of solicited routes"): // VerifyConnection checks the chain
 	default:
 		s.write(slog.LevelWarn, format, v)
 	}

@@ -40,7 +40,8 @@ func (l *Log) Read(ctx context.Context, from, to uint64, visit func(cluster.Entr
 	return nil
 }
 
-// get visits the consecutive records in the range that one replica returns, and returns their number.
+// get requests a range of records from one replica, calls visit for each consecutive record in the response,
+// and returns how many it visited.
 func (l *Log) get(ctx context.Context, from, to uint64, visit func(cluster.Entry) error) (n uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, readWait)
 	defer cancel()
@@ -95,7 +96,7 @@ func (l *Log) checkTrimmed(ctx context.Context, seq uint64) error {
 
 // Tail implements cluster.Log.
 func (l *Log) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) error) error {
-	republished := make(chan *nats.Msg, tailBacklog) // on overflow, records are dropped and read directly
+	republished := make(chan *nats.Msg, tailBacklog) // records dropped on overflow are read from the stream
 	sub, err := l.nc.ChanSubscribe(l.tail, republished)
 	if err != nil {
 		return err

@@ -1,9 +1,9 @@
 // Package loglimit rate-limits log messages that remote peers can trigger, such as a node with the wrong
 // secret or a port scanner.
 //
-// Messages that differ only in their digits are of the same kind. The first of each kind is logged
-// immediately. After that, one is logged per [Interval], with the number suppressed. Loggers derived from the
-// result of [New] share its counts and are safe for concurrent use.
+// Messages that differ only in their digits are of the same kind. The first message of each kind is logged
+// immediately. After that, one is logged per [Interval], with a count of the suppressed messages. Loggers
+// derived from the result of [New] share its counts and are safe for concurrent use.
 package loglimit
 
 import (
@@ -14,10 +14,11 @@ import (
 	"time"
 )
 
-// Interval is the minimum time between two messages of the same kind.
+// Interval is the minimum time between two log messages that are identical apart from their digits.
 const Interval = time.Minute
 
-// maxKinds limits the kinds tracked per Interval. Additional kinds share one limit.
+// maxKinds is the number of distinct messages tracked per Interval. All further messages share one rate
+// limit.
 const maxKinds = 100
 
 // New returns a rate-limited logger that writes to l.
@@ -63,7 +64,7 @@ type kind struct {
 	dropped int
 }
 
-// admit reports whether a message may be logged, and how many of its kind were suppressed before it.
+// admit reports whether a message may be logged, and how many similar messages were suppressed before it.
 func (l *limit) admit(text string, now time.Time) (dropped int, ok bool) {
 	name := strings.Map(func(r rune) rune {
 		if r >= '0' && r <= '9' {
@@ -94,7 +95,7 @@ func (l *limit) admit(text string, now time.Time) (dropped int, ok bool) {
 	return dropped, true
 }
 
-// evictExpired removes the kinds that were last logged at least Interval ago.
+// evictExpired stops tracking the messages that were last logged at least Interval ago.
 func (l *limit) evictExpired(now time.Time) {
 	for name, k := range l.kinds {
 		if now.Sub(k.logged) >= Interval {

@@ -39,8 +39,8 @@ type checkpointStore struct {
 	pins     []pin
 }
 
-// pin keeps the log pinned after a checkpoint is released, to give the node that fetched it time to start
-// following.
+// pin prevents log trimming for a while after a checkpoint is released, so that the node that fetched the
+// checkpoint has time to start following the log.
 type pin struct {
 	seq   uint64
 	until time.Time
@@ -89,7 +89,7 @@ func (s *checkpointStore) close() error {
 	return errors.Join(errs...)
 }
 
-// pinned returns the lowest position that another node may still restore, or nil.
+// pinned returns the log position of the oldest checkpoint that another node may still restore, or nil.
 func (s *checkpointStore) pinned() *uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -117,7 +117,7 @@ func (s *checkpointStore) pinned() *uint64 {
 // create creates and registers a checkpoint, and returns the encoded checkpointResponse.
 func (s *checkpointStore) create() ([]byte, error) {
 	if s.o.Checkpoint == nil {
-		return nil, fmt.Errorf("checkpoint: %w", errors.ErrUnsupported)
+		return nil, fmt.Errorf("create checkpoint: %w", errors.ErrUnsupported)
 	}
 	// The new checkpoint will be at or after the currently applied position.
 	st := s.o.Status()
@@ -139,7 +139,7 @@ func (s *checkpointStore) create() ([]byte, error) {
 		err = s.register(id, k)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("checkpoint: %w", err)
+		return nil, fmt.Errorf("create checkpoint: %w", err)
 	}
 	kept = true
 	return json.Marshal(checkpointResponse{ID: id, At: newPosition(k.at), Files: len(k.list), Bytes: k.bytes})
@@ -160,7 +160,7 @@ func (s *checkpointStore) register(id string, k *checkpoint) error {
 	return nil
 }
 
-// reserve claims a slot for a new checkpoint and pins the log at floor.
+// reserve claims a slot for a new checkpoint and prevents the log from being trimmed past *floor.
 func (s *checkpointStore) reserve(floor *uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -168,7 +168,7 @@ func (s *checkpointStore) reserve(floor *uint64) error {
 		return change.ErrStopped
 	}
 	if len(s.byID)+len(s.creating) >= maxCheckpoints { // a new checkpoint is briefly in both maps
-		return fmt.Errorf("checkpoint: %w: %d are being fetched", ErrBusy, maxCheckpoints)
+		return fmt.Errorf("create checkpoint: %w: %d checkpoints are already being fetched", ErrBusy, maxCheckpoints)
 	}
 	s.creating[floor] = struct{}{}
 	return nil
@@ -229,7 +229,7 @@ func (s *checkpointStore) find(id string) (*checkpoint, error) {
 	return k, nil
 }
 
-// release deletes a checkpoint. Its position stays pinned for pinAfterRelease.
+// release deletes a checkpoint. The log records that follow it are still retained for pinAfterRelease.
 func (s *checkpointStore) release(id string) error {
 	s.mu.Lock()
 	k := s.byID[id]
@@ -248,7 +248,7 @@ func (s *checkpointStore) release(id string) error {
 	}
 	s.pins = append(pins, pin{k.at.Seq, now.Add(pinAfterRelease)})
 	if len(s.pins) > maxPins {
-		s.pins = s.pins[1:] // drop the oldest pin, whose node has had the most time
+		s.pins = s.pins[1:] // drop the oldest pin, because its node has had the most time to catch up
 	}
 	s.mu.Unlock()
 	return os.RemoveAll(k.dir)
@@ -261,7 +261,7 @@ func (s *checkpointStore) files(r *request) ([]byte, error) {
 		return nil, err
 	}
 	if r.From < 0 || r.From >= len(k.list) {
-		return nil, fmt.Errorf("%w: file %d of %d", errRequest, r.From, len(k.list))
+		return nil, fmt.Errorf("%w: file index %d is out of range for %d files", errRequest, r.From, len(k.list))
 	}
 	return json.Marshal(k.list[r.From:min(r.From+maxFilesPage, len(k.list))])
 }
@@ -291,7 +291,7 @@ func (s *checkpointStore) chunk(r *request) ([]byte, error) {
 	}
 	defer f.Close()
 	if r.Bytes < 1 || r.Bytes > maxChunkBytes || r.Offset < 0 || r.Offset > size-int64(r.Bytes) {
-		return nil, fmt.Errorf("%w: %d bytes at %d of a file of %d", errRequest, r.Bytes, r.Offset, size)
+		return nil, fmt.Errorf("%w: cannot read %d bytes at offset %d from a file of %d bytes", errRequest, r.Bytes, r.Offset, size)
 	}
 	b := make([]byte, r.Bytes)
 	if _, err := f.ReadAt(b, r.Offset); err != nil {

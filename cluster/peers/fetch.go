@@ -119,7 +119,7 @@ func (f *fetch) begin(ctx context.Context) (at change.LogPosition, err error) {
 		f.id = a.ID
 	}
 	if f.id == "" || a.Files < 1 || a.Files > maxFiles || a.Bytes < 0 {
-		return at, fmt.Errorf("%w: checkpoint %.50q of %d files and %d bytes", ErrMalformed, a.ID, a.Files, a.Bytes)
+		return at, fmt.Errorf("%w: invalid checkpoint description (ID %.50q, %d files, %d bytes)", ErrMalformed, a.ID, a.Files, a.Bytes)
 	}
 	f.total = a.Bytes
 	if free, err := f.peers.free(f.dir); err == nil && free < uint64(a.Bytes)+diskReserve {
@@ -137,7 +137,7 @@ func (f *fetch) begin(ctx context.Context) (at change.LogPosition, err error) {
 		}
 		for _, file := range page {
 			if !isFile(file.Name) || names[file.Name] || file.Bytes < 0 || file.Bytes > left {
-				return at, fmt.Errorf("%w: file %.100q of %d bytes", ErrMalformed, file.Name, file.Bytes)
+				return at, fmt.Errorf("%w: invalid or duplicate file list entry %.100q (%d bytes)", ErrMalformed, file.Name, file.Bytes)
 			}
 			names[file.Name] = true
 			left -= file.Bytes
@@ -161,7 +161,7 @@ func (f *fetch) page(ctx context.Context) ([]fileInfo, error) {
 		return nil, fmt.Errorf("%w: %w", ErrMalformed, err)
 	}
 	if len(page) == 0 || len(page) > maxFilesPage {
-		return nil, fmt.Errorf("%w: page of %d files", ErrMalformed, len(page))
+		return nil, fmt.Errorf("%w: file list page has an invalid length of %d", ErrMalformed, len(page))
 	}
 	return page, nil
 }
@@ -250,7 +250,7 @@ func (f *fetch) write(ctx context.Context, file *fileInfo, chunks <-chan *chunkR
 			return w.Sync()
 		}
 		if len(a.data) != p.bytes {
-			return fmt.Errorf("%w: %d bytes at %d, want %d", ErrMalformed, len(a.data), p.offset, p.bytes)
+			return fmt.Errorf("%w: received %d bytes at offset %d, want %d bytes", ErrMalformed, len(a.data), p.offset, p.bytes)
 		}
 		if _, err := w.Write(a.data); err != nil {
 			return err

@@ -114,7 +114,8 @@ func eventually(t *testing.T, what string, cond func() bool) {
 	t.Errorf("timed out waiting for: %s", what)
 }
 
-// A snapshot taken during writes must be able to continue from its reported position.
+// A store restored from a snapshot taken during writes must be able to apply the log from the position that
+// Fetch returned.
 func TestFetchedSnapshotCanCatchUp(t *testing.T) {
 	w := newTestCluster(t)
 	origin := openState(t, t.TempDir())
@@ -138,7 +139,7 @@ func TestFetchedSnapshotCanCatchUp(t *testing.T) {
 	var done, total int64
 	at, err := w.peers.Fetch(testContext(t), "n1", dir, func(d, of int64) {
 		if d <= done || d > of {
-			t.Errorf("progress %d of %d after %d", d, of, done)
+			t.Errorf("progress reported %d of %d bytes after %d, want an increase within the total", d, of, done)
 		}
 		done, total = d, of
 	})
@@ -148,7 +149,7 @@ func TestFetchedSnapshotCanCatchUp(t *testing.T) {
 		t.Fatal(err)
 	}
 	if done != total || total < 1<<20 || at.Seq < 2000 || at.Seq > origin.last {
-		t.Errorf("fetched %d of %d bytes, at %+v; the origin is at %d", done, total, at, origin.last)
+		t.Errorf("fetched %d of %d bytes at position %+v, want a complete snapshot between records 2000 and %d", done, total, at, origin.last)
 	}
 	copied := openState(t, dir)
 	if got := copied.db.Applied(); got != at {
@@ -157,7 +158,7 @@ func TestFetchedSnapshotCanCatchUp(t *testing.T) {
 	origin.applyTo(origin.last + 100)
 	copied.applyTo(origin.last)
 	if a, b := origin.digest(), copied.digest(); a != b {
-		t.Errorf("in the end the digests are %+v and %+v", a, b)
+		t.Errorf("digests differ after catching up: origin %+v, copy %+v", a, b)
 	}
 	eventually(t, "the checkpoint is released", func() bool { return isEmpty(t, served) })
 	if !isEmpty(t, dir+partSuffix) {
@@ -167,7 +168,7 @@ func TestFetchedSnapshotCanCatchUp(t *testing.T) {
 		t.Errorf("pinned position is %v, want %d", pinned, at.Seq)
 	}
 	if _, err := w.peers.Fetch(testContext(t), "n1", dir, nil); !errors.Is(err, os.ErrExist) {
-		t.Errorf("fetch into an existing directory: %v", err)
+		t.Errorf("Fetch into an existing directory returned %v, want ErrExist", err)
 	}
 }
 
@@ -197,7 +198,7 @@ func TestAbortedFetchLeavesNothing(t *testing.T) {
 			continue
 		}
 		if !errors.Is(err, context.Canceled) && !errors.Is(err, ErrGone) || !isEmpty(t, parent) {
-			t.Errorf("aborted after %d pieces: %v", n, err)
+			t.Errorf("Fetch canceled after %d chunks returned %v, want Canceled or ErrGone and no leftover files", n, err)
 		}
 		eventually(t, "the checkpoint is released", func() bool { return isEmpty(t, served) })
 	}
@@ -211,7 +212,7 @@ func TestAbortedFetchLeavesNothing(t *testing.T) {
 		})
 	})
 	if !errors.Is(err, change.ErrStopped) && !errors.Is(err, ErrNoNode) && !errors.Is(err, ErrGone) || !isEmpty(t, parent) || !isEmpty(t, served) {
-		t.Errorf("fetch from a stopping node: %v", err)
+		t.Errorf("Fetch from a stopping node returned %v, want a shutdown error and no leftover files", err)
 	}
 	// Leftovers from a crash must not interfere.
 	if err := os.MkdirAll(filepath.Join(dir+partSuffix, "x"), 0o700); err != nil {
@@ -247,7 +248,7 @@ func TestCheckpointsAreBounded(t *testing.T) {
 	}
 	dir := filepath.Join(t.TempDir(), "store")
 	if _, err := w.peers.Fetch(testContext(t), "n1", dir, nil); !errors.Is(err, ErrBusy) || !isEmpty(t, filepath.Dir(dir)) {
-		t.Errorf("fetch beyond the checkpoint limit: %v", err)
+		t.Errorf("Fetch beyond the checkpoint limit returned %v, want ErrBusy and no leftover files", err)
 	}
 	if pinned := server.Pinned(); pinned == nil || *pinned != 10 {
 		t.Errorf("pinned position is %v, want 10", pinned)
@@ -267,7 +268,7 @@ func TestFetchChecksDiskSpace(t *testing.T) {
 	origin.serve(w, 1, Options{Dir: served})
 	w.peers.free = func(string) (uint64, error) { return diskReserve, nil }
 	if _, err := w.peers.Fetch(testContext(t), "n1", dir, nil); !errors.Is(err, change.ErrDiskFull) || !isEmpty(t, filepath.Dir(dir)) {
-		t.Errorf("fetch onto a full disk: %v", err)
+		t.Errorf("Fetch onto a full disk returned %v, want ErrDiskFull and no leftover files", err)
 	}
 	eventually(t, "the checkpoint is released", func() bool { return isEmpty(t, served) })
 }
@@ -321,12 +322,12 @@ func TestCheckpointRequestsAreChecked(t *testing.T) {
 	} {
 		r.Checkpoint = a.ID
 		if _, err := w.peers.call(testContext(t), "n1", &r, time.Minute); !errors.Is(err, errRequest) {
-			t.Errorf("%+v: %v", r, err)
+			t.Errorf("invalid request %+v returned %v, want errRequest", r, err)
 		}
 	}
 	for _, id := range []string{"", "..", "../" + a.ID, strings.ToLower(a.ID)} {
 		if _, err := w.peers.call(testContext(t), "n1", &request{Op: opChunk, Checkpoint: id, File: big.Name, Bytes: 1}, time.Minute); !errors.Is(err, ErrGone) {
-			t.Errorf("checkpoint %q: %v", id, err)
+			t.Errorf("reading unknown checkpoint %q returned %v, want ErrGone", id, err)
 		}
 	}
 }
@@ -417,9 +418,9 @@ func TestFetchValidatesResponses(t *testing.T) {
 		at, err := w.peers.Fetch(testContext(t), "n9", dir, nil)
 		switch {
 		case want == nil && (err != nil || at.Seq != 5):
-			t.Errorf("%s: %+v, %v", name, at, err)
+			t.Errorf("%s: Fetch = %+v, %v, want sequence 5", name, at, err)
 		case want != nil && (!errors.Is(err, want) || !isEmpty(t, parent) || at != change.LogPosition{}):
-			t.Errorf("%s: %v, want %v", name, err, want)
+			t.Errorf("%s: Fetch returned %v, want %v", name, err, want)
 		}
 	}
 	for name, files := range map[string]string{
@@ -463,7 +464,7 @@ func TestFetchValidatesResponses(t *testing.T) {
 	l.fail(opRelease, "internal no")
 	try("nothing", nil, nil)
 	if b, err := os.ReadFile(filepath.Join(dir, "f")); err != nil || string(b) != "abc" {
-		t.Errorf("fetched %q, %v", b, err)
+		t.Errorf("fetched file contains %q (error %v), want abc", b, err)
 	}
 	blocked := filepath.Join(dir, "f", "store")
 	if _, err := w.peers.Fetch(testContext(t), "n9", blocked, nil); err == nil {

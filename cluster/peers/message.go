@@ -96,7 +96,7 @@ func newPosition(at change.LogPosition) position {
 func (p *position) decode() (change.LogPosition, error) {
 	at := change.LogPosition{Generation: p.Generation, Epoch: p.Epoch, Seq: p.Seq, Time: p.TimeMS}
 	if !isHash(p.Hash, 2*len(at.Hash)) || p.TimeMS < 0 {
-		return change.LogPosition{}, fmt.Errorf("position: %w", ErrMalformed)
+		return change.LogPosition{}, fmt.Errorf("decode log position: %w", ErrMalformed)
 	}
 	b, err := hex.DecodeString(p.Hash)
 	copy(at.Hash[:], b)

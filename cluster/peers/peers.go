@@ -36,8 +36,8 @@ type Peers struct {
 // ClientOptions configures Peers.
 type ClientOptions struct {
 	Cluster string // cluster name, as in Options
-	// Nodes returns the nodes that All waits for. If it is nil or returns none, All stops waiting after
-	// Quiet.
+	// Nodes returns the names of the nodes that [Peers.All] waits for. If Nodes is nil or returns no names,
+	// Peers.All stops once no response has arrived for the Quiet period.
 	Nodes func() []string
 	Wait  time.Duration // timeout for a status or a checkpoint chunk; defaults to 2 s
 	Quiet time.Duration // how long All waits for one more response; defaults to 200 ms
@@ -148,8 +148,8 @@ func (p *Peers) Status(ctx context.Context, node string) (Status, error) {
 	return s, nil
 }
 
-// Handover asks node to hand over to the named node, or to any if to is empty; see cluster.Member.Handover.
-// It waits until ctx ends, for at most 30 minutes.
+// Handover asks the primary, node, to hand over to the named successor, or to any standby if that name is
+// empty; see cluster.Member.Handover. It waits until ctx ends, for at most 30 minutes.
 func (p *Peers) Handover(ctx context.Context, node, to string) error {
 	_, err := p.call(ctx, node, &request{Op: opHandover, To: to}, maxWait)
 	return err
@@ -162,9 +162,9 @@ type Digest struct {
 	Sum  [32]byte
 }
 
-// Digest returns the digest of node's state just after the first batch at or above sequence number at. If the
-// node is already past it or does not reach it within settle, the digest covers its current state. It waits
-// until ctx ends, for at most 30 minutes.
+// Digest returns the hash of a node's state just after the first batch at or above the given sequence number.
+// If the node is already past that point or does not reach it within the settle timeout, the hash covers its
+// current state. Digest waits until ctx ends, for at most 30 minutes.
 func (p *Peers) Digest(ctx context.Context, node string, at uint64, settle time.Duration) (Digest, error) {
 	data, err := p.call(ctx, node, &request{Op: opDigest, At: at, SettleMS: settle.Milliseconds()}, maxWait)
 	if err != nil {

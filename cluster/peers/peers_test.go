@@ -133,7 +133,7 @@ func (w *testCluster) serve(i int, o Options) *Server {
 			return s
 		}
 		if !errors.Is(err, ErrNoNode) {
-			return s // an error response also proves that it is reachable
+			return s // an error response also proves that the server is reachable
 		}
 		time.Sleep(10 * time.Millisecond) // wait for the subscription to propagate
 	}
@@ -157,17 +157,17 @@ func TestStatusOfAll(t *testing.T) {
 	}
 	want.SetApplied(change.LogPosition{Generation: 2, Epoch: 4, Seq: 8, Hash: [16]byte{1, 2}})
 	if all, err := w.peers.All(testContext(t)); err != nil || len(all) != 0 {
-		t.Errorf("without nodes: %v, %v", all, err)
+		t.Errorf("All without any nodes = %v, %v, want an empty list", all, err)
 	}
 	if _, err := w.peers.Status(testContext(t), "n0"); !errors.Is(err, ErrNoNode) {
-		t.Errorf("status of a missing node: %v", err)
+		t.Errorf("Status of a missing node returned %v, want ErrNoNode", err)
 	}
 	w.serve(0, Options{Status: func() Status { return want }})
 	w.serve(1, Options{})
 	last := w.serve(2, Options{})
 	all, err := w.peers.All(testContext(t))
 	if err != nil || fmt.Sprint(names(all)) != "[n0 n1 n2]" {
-		t.Fatalf("All returned %v, %v", names(all), err)
+		t.Fatalf("All = %v, %v, want [n0 n1 n2]", names(all), err)
 	}
 	want.Node = "n0"
 	if !reflect.DeepEqual(all[0], want) {
@@ -177,7 +177,7 @@ func TestStatusOfAll(t *testing.T) {
 		t.Errorf("status %+v, %v, want %+v", got, err, want)
 	}
 	if at := all[0].Position(); at != (change.LogPosition{Generation: 2, Epoch: 4, Seq: 8, Hash: [16]byte{1, 2}}) {
-		t.Errorf("position %+v", at)
+		t.Errorf("Position = %+v, want the position that the node reported", at)
 	}
 	// One of the expected nodes does not respond.
 	waiting := w.client(0, ClientOptions{Nodes: func() []string { return []string{"n0", "n1", "n2"} }, Wait: time.Second})
@@ -185,22 +185,22 @@ func TestStatusOfAll(t *testing.T) {
 		t.Fatal(err)
 	}
 	if all, err := waiting.All(testContext(t)); err != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
-		t.Errorf("without n2: %v, %v", names(all), err)
+		t.Errorf("All with n2 not responding = %v, %v, want [n0 n1]", names(all), err)
 	}
 	// All returns as soon as every expected node has responded.
 	exact := w.client(0, ClientOptions{Nodes: func() []string { return []string{"n0", "n1"} }, Wait: time.Hour, Quiet: time.Hour})
 	if all, err := exact.All(testContext(t)); err != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
-		t.Errorf("with n0 and n1: %v, %v", names(all), err)
+		t.Errorf("All expecting n0 and n1 = %v, %v, want [n0 n1]", names(all), err)
 	}
 	// Without expected nodes, All returns after the quiet period.
 	quick := w.client(0, ClientOptions{Wait: time.Hour, Quiet: 500 * time.Millisecond})
 	ctx := testContext(t)
 	if all, err := quick.All(ctx); err != nil || ctx.Err() != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
-		t.Errorf("without expected nodes: %v, %v", names(all), err)
+		t.Errorf("All without expected nodes = %v, %v, want [n0 n1] before the deadline", names(all), err)
 	}
 	w.conns[0].Close()
 	if _, err := w.peers.All(testContext(t)); err == nil {
-		t.Error("without a connection: no error")
+		t.Error("the request succeeded without a connection")
 	}
 }
 
@@ -289,7 +289,7 @@ func TestHandoverHonorsCallerDeadline(t *testing.T) {
 		return ctx.Err()
 	}})
 	if err := w.peers.Handover(within(t, 200*time.Millisecond), "n1", ""); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("hand over: %v", err)
+		t.Errorf("Handover returned %v, want DeadlineExceeded", err)
 	}
 	<-ended
 }
@@ -316,7 +316,7 @@ func TestInvalidRequestsGetErrors(t *testing.T) {
 	} {
 		m, err := w.conns[0].RequestWithContext(testContext(t), "lease.peer.test.node.n1", []byte(c.data))
 		if err != nil {
-			t.Fatalf("%.100s: %v", c.data, err)
+			t.Fatalf("send request %.100s: %v", c.data, err)
 		}
 		if kind, _, _ := strings.Cut(m.Header.Get(headerError), " "); kind != c.want {
 			t.Errorf("%.100s: error header %q, want %q", c.data, m.Header.Get(headerError), c.want)
@@ -367,16 +367,16 @@ func TestInvalidResponsesAreRejected(t *testing.T) {
 	} {
 		say(data, "")
 		if _, err := w.peers.Status(testContext(t), "n9"); !errors.Is(err, ErrMalformed) {
-			t.Errorf("status %.60q: %v", data, err)
+			t.Errorf("Status with response %.60q returned %v, want ErrMalformed", data, err)
 		}
 		all, err := w.peers.All(testContext(t))
 		if !errors.Is(err, ErrMalformed) || fmt.Sprint(names(all)) != "[n1]" {
-			t.Errorf("all, with %.60q: %v, %v", data, names(all), err)
+			t.Errorf("All with response %.60q = %v, %v, want [n1] and ErrMalformed", data, names(all), err)
 		}
 	}
 	say(`{"node":"n8","role":"standby"}`, "")
 	if _, err := w.peers.Status(testContext(t), "n9"); !errors.Is(err, ErrMalformed) {
-		t.Errorf("status with the wrong node name: %v", err)
+		t.Errorf("Status with the wrong node name in the response returned %v, want ErrMalformed", err)
 	}
 	say(with(`"later":{"a":[1]}`), "")
 	if _, err := w.peers.Status(testContext(t), "n9"); err != nil {
@@ -393,7 +393,7 @@ func TestInvalidResponsesAreRejected(t *testing.T) {
 	} {
 		say(data, "")
 		if _, err := w.peers.Digest(testContext(t), "n9", 0, 0); !errors.Is(err, ErrMalformed) {
-			t.Errorf("digest %q: %v", data, err)
+			t.Errorf("Digest with response %q returned %v, want ErrMalformed", data, err)
 		}
 	}
 }
@@ -404,7 +404,7 @@ func TestOwnStatusIsChecked(t *testing.T) {
 	for i, s := range []Status{{}, {Role: RoleStandby, Hash: "12"}, {Role: RoleStandby, Relay: "nowhere"}} {
 		server := w.serve(1, Options{Status: func() Status { return s }})
 		if _, err := w.peers.Status(testContext(t), "n1"); !errors.Is(err, errInternal) {
-			t.Errorf("status %d: %v", i, err)
+			t.Errorf("case %d: requesting an invalid status returned %v, want errInternal", i, err)
 		}
 		if err := server.Close(); err != nil {
 			t.Error(err)
@@ -422,7 +422,7 @@ func TestOwnStatusIsChecked(t *testing.T) {
 	}
 	panics := w.serve(2, Options{Status: func() Status { panic("a bug") }})
 	if _, err := w.peers.Status(testContext(t), "n2"); !errors.Is(err, errInternal) {
-		t.Errorf("a panic: %v", err)
+		t.Errorf("Status with a panicking handler returned %v, want errInternal", err)
 	}
 	_ = panics
 }
@@ -456,14 +456,14 @@ func TestOptionsAreChecked(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := w.peers.Status(testContext(t), "broker-1..example.com"); err != nil || got.Node != "broker-1..example.com" {
-		t.Errorf("a host name: %v, %v", got.Node, err)
+		t.Errorf("Status of a node with dots in its name returned node %v, error %v", got.Node, err)
 	}
 	if err := s.Close(); err != nil {
 		t.Error(err)
 	}
 	w.conns[1].Close()
 	if _, err := Serve(w.conns[1], Options{Cluster: "c", Node: "n", Status: status}); err == nil {
-		t.Error("served without a connection")
+		t.Error("Serve succeeded without a connection")
 	}
 }
 
@@ -473,7 +473,7 @@ func FuzzMessages(f *testing.F) {
 	f.Add([]byte(`{"id":"x","at":{"hash":"00000000000000000000000000000000"},"files":1,"bytes":2}`))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if r, err := decodeRequest(b); err == nil && (r.wait() <= 0 || r.wait() > maxWait) {
-			t.Errorf("wait of %v", r.wait())
+			t.Errorf("decoded request timeout %v is out of range", r.wait())
 		}
 		if s, err := decodeStatus(b); err == nil {
 			again, err := json.Marshal(&s)
@@ -482,7 +482,7 @@ func FuzzMessages(f *testing.F) {
 			}
 			back, err := decodeStatus(again)
 			if err != nil || len(again) <= maxStatusBytes && len(back.Clients) != len(s.Clients) {
-				t.Errorf("%s: %v", again, err)
+				t.Errorf("status %s did not survive a round trip: %v", again, err)
 			}
 		}
 		var d Digest

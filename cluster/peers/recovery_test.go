@@ -159,7 +159,7 @@ func (b *broker) verify(what string) {
 	b.t.Helper()
 	digests, err := b.w.peers.Verify(testContext(b.t), []string{"n0", "n1"})
 	if err != nil {
-		b.t.Fatalf("%s: %+v, %v", what, digests, err)
+		b.t.Fatalf("Verify %s: digests %+v, error %v", what, digests, err)
 	}
 }
 
@@ -214,7 +214,7 @@ func TestStandbyRecoversFromTrimAndReseed(t *testing.T) {
 	eventually(t, "the restored standby follows the log", func() bool { return b.db.Applied().Seq > at.Seq+50 })
 	a.verify("after restoring a snapshot")
 
-	for _, n := range []*broker{b, a} { // stop b first, so that a is ahead
+	for _, n := range []*broker{b, a} { // stop node b first, so that node a has the newer state
 		if err := n.shutdown(); err != nil {
 			t.Fatal(err)
 		}
@@ -223,7 +223,7 @@ func TestStandbyRecoversFromTrimAndReseed(t *testing.T) {
 	b.open()
 	newest, err := cluster.Newest([]cluster.NodePosition{{Node: "n0", At: a.db.Applied()}, {Node: "n1", At: b.db.Applied()}})
 	if err != nil || newest.Node != "n0" {
-		t.Fatalf("the newest is %+v, %v", newest, err)
+		t.Fatalf("Newest = %+v, %v, want node n0", newest, err)
 	}
 	if _, err := cluster.Reseed(a.db, 2); err != nil {
 		t.Fatal(err)
@@ -233,7 +233,7 @@ func TestStandbyRecoversFromTrimAndReseed(t *testing.T) {
 	}
 	start(a, 2)
 	if err := b.start(2); !errors.Is(err, cluster.ErrGeneration) {
-		t.Fatalf("start with state from the previous generation: %v", err)
+		t.Fatalf("starting with state from the previous generation returned %v, want ErrGeneration", err)
 	}
 	eventually(t, "the new generation is written", func() bool { return a.db.Applied().Seq > 100 })
 	b.restart("n0", 2)

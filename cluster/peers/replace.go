@@ -9,7 +9,7 @@ import (
 
 // Suffixes of the sibling directories that exist during a replacement.
 const (
-	nextSuffix = ".replacement" // the new contents; its existence commits the replacement
+	nextSuffix = ".replacement" // the new contents; once this directory exists, the replacement is committed
 	oldSuffix  = ".replaced"    // the old contents
 )
 

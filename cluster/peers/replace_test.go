@@ -136,14 +136,14 @@ func TestReplaceRejectsInvalidPaths(t *testing.T) {
 	}
 	for _, with := range []string{filepath.Join(parent, "nothing"), file, dir, dir + nextSuffix} {
 		if err := Replace(dir, with); err == nil || readLabel(t, dir) != "old" {
-			t.Errorf("replaced by %s: %v", with, err)
+			t.Errorf("Replace with invalid path %s returned %v, want an error and an unchanged directory", with, err)
 		}
 	}
 	if err := os.Rename(dir, dir+oldSuffix); err != nil {
 		t.Fatal(err)
 	}
 	if err := FinishReplace(dir); err == nil || readLabel(t, dir+oldSuffix) != "old" {
-		t.Errorf("FinishReplace after a manual move: %v", err)
+		t.Errorf("FinishReplace after a manual move returned %v, want an error and the old data kept", err)
 	}
 	if err := FinishReplace(filepath.Join(parent, "other")); err != nil {
 		t.Errorf("FinishReplace of a missing directory: %v", err)

@@ -26,13 +26,13 @@ type report struct {
 func decodeReport(b []byte) (cluster.Report, error) {
 	var r report
 	if len(b) > maxRequestBytes {
-		return cluster.Report{}, fmt.Errorf("report of %d bytes: %w", len(b), ErrMalformed)
+		return cluster.Report{}, fmt.Errorf("progress report is too large (%d bytes): %w", len(b), ErrMalformed)
 	}
 	if err := json.Unmarshal(b, &r); err != nil {
-		return cluster.Report{}, fmt.Errorf("report: %w: %w", ErrMalformed, err)
+		return cluster.Report{}, fmt.Errorf("decode progress report: %w: %w", ErrMalformed, err)
 	}
 	if !isNode(r.Node) || r.Durable > r.Applied {
-		return cluster.Report{}, fmt.Errorf("report: %w", ErrMalformed)
+		return cluster.Report{}, fmt.Errorf("progress report has an invalid node name or position: %w", ErrMalformed)
 	}
 	return cluster.Report(r), nil
 }

@@ -28,7 +28,7 @@ const (
 	maxBacklog         = 1024
 	maxBacklogBytes    = 8 << 20
 	DefaultIdleTimeout = 2 * time.Minute
-	pinAfterRelease    = time.Minute // how long a released checkpoint still pins the log
+	pinAfterRelease    = time.Minute // how long a released checkpoint still prevents log trimming
 	maxDrain           = 300 * time.Millisecond
 	subjectPrefix      = "lease.peer."
 	subjectAll         = ".all"
@@ -41,12 +41,12 @@ type Options struct {
 
 	// Status returns this node's status. It is required and must be fast.
 	Status func() Status
-	// Handover is cluster.Member.Handover.
+	// Handover gives up this node's primary role; see cluster.Member.Handover.
 	Handover func(ctx context.Context, to string) error
-	// Digest hashes the state just after the first batch at or above sequence number at, or once wait has
-	// passed. See storage.DB.DigestAt.
+	// Digest hashes the state just after the first batch at or above the given sequence number, or when the
+	// wait times out. See storage.DB.DigestAt.
 	Digest func(ctx context.Context, at uint64, wait time.Duration) (change.LogPosition, [32]byte, error)
-	// Checkpoint is cluster.Store.Checkpoint.
+	// Checkpoint writes a snapshot of the store to dir; see cluster.Store.Checkpoint.
 	Checkpoint func(dir string) (change.LogPosition, error)
 
 	// Dir is a dedicated directory for checkpoints, which Serve empties. It should be on the store's file
@@ -68,9 +68,9 @@ func (o Options) check() (Options, error) {
 	case !isNode(o.Node):
 		return o, fmt.Errorf("invalid node name %q: use 1 to %d letters, digits, dots, - or _", o.Node, maxNodeBytes)
 	case o.Status == nil:
-		return o, errors.New("peers need Status")
+		return o, errors.New("peer server requires Options.Status")
 	case o.Checkpoint != nil && o.Dir == "":
-		return o, errors.New("peers need Dir for checkpoints")
+		return o, errors.New("peer server requires Options.Dir to serve checkpoints")
 	case o.IdleTimeout < 0:
 		return o, fmt.Errorf("checkpoint idle timeout %v is negative", o.IdleTimeout)
 	}
@@ -121,12 +121,12 @@ func Serve(nc *nats.Conn, o Options) (*Server, error) {
 			err = sub.SetPendingLimits(maxBacklog, maxBacklogBytes)
 		}
 		if err != nil {
-			return nil, errors.Join(fmt.Errorf("subscribe: %w", err), s.Close())
+			return nil, errors.Join(fmt.Errorf("subscribe to peer requests: %w", err), s.Close())
 		}
 	}
 	// Make sure that the subscriptions are active before returning.
 	if err := nc.FlushTimeout(defaultWait); err != nil {
-		return nil, errors.Join(fmt.Errorf("subscribe: %w", err), s.Close())
+		return nil, errors.Join(fmt.Errorf("subscribe to peer requests: %w", err), s.Close())
 	}
 	return s, nil
 }
@@ -193,7 +193,7 @@ func (s *Server) dispatcher(all bool) nats.MsgHandler {
 	}
 }
 
-// begin runs a request in a new goroutine, or returns ErrBusy if slots is full.
+// begin runs a request in a new goroutine, or returns ErrBusy if the slots semaphore is exhausted.
 func (s *Server) begin(slots chan struct{}, m *nats.Msg, r *request) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -207,7 +207,7 @@ func (s *Server) begin(slots chan struct{}, m *nats.Msg, r *request) error {
 	}
 	s.running.Go(func() {
 		data, err := s.handle(r)
-		<-slots // release first, because the caller may send its next request immediately
+		<-slots // free the slot before responding, because the caller may send its next request immediately
 		if errors.Is(err, context.Canceled) && s.ctx.Err() != nil {
 			err = change.ErrStopped
 		}

@@ -55,7 +55,7 @@ const (
 	maxDegradedBytes = 1024
 )
 
-// SetApplied sets Generation, Epoch, Applied and Hash from at.
+// SetApplied sets Generation, Epoch, Applied and Hash from the given log position.
 func (s *Status) SetApplied(at change.LogPosition) {
 	s.Generation, s.Epoch, s.Applied, s.Hash = at.Generation, at.Epoch, at.Seq, hex.EncodeToString(at.Hash[:])
 }
@@ -69,7 +69,7 @@ func (s *Status) Position() change.LogPosition {
 	return at
 }
 
-// Opened reports whether the node's store is open, so that its position is known, even if it is empty.
+// Opened reports whether the node's store is open. If so, its log position is known, even for an empty store.
 func (s *Status) Opened() bool { return s.Hash != "" }
 
 // HasState reports whether the node has applied any records.
@@ -79,27 +79,27 @@ func (s *Status) HasState() bool { return s.Position().Hash != change.LogPositio
 func (s *Status) check() error {
 	switch {
 	case !isNode(s.Node):
-		return fmt.Errorf("node: %w", errField)
+		return fmt.Errorf("node field: %w", errField)
 	case s.Role == "" || !isWord(string(s.Role), maxRoleBytes):
-		return fmt.Errorf("role: %w", errField)
+		return fmt.Errorf("role field: %w", errField)
 	case s.Hash != "" && !isHash(s.Hash, 2*len(change.LogPosition{}.Hash)):
-		return fmt.Errorf("hash: %w", errField)
+		return fmt.Errorf("hash field: %w", errField)
 	case s.Durable > s.Applied:
 		return fmt.Errorf("durable position exceeds applied position: %w", errField)
 	case !isText(s.Version, maxVersionBytes):
-		return fmt.Errorf("version: %w", errField)
+		return fmt.Errorf("version field: %w", errField)
 	case s.Relay != "" && !isAddress(s.Relay):
-		return fmt.Errorf("relay: %w", errField)
+		return fmt.Errorf("relay field: %w", errField)
 	case len(s.Clients) > maxClients:
 		return fmt.Errorf("too many client addresses (%d): %w", len(s.Clients), errField)
 	case s.SinceRecordMS < 0 || s.TimeMS < 0:
-		return fmt.Errorf("time: %w", errField)
+		return fmt.Errorf("time_ms or heard_ms field is negative: %w", errField)
 	case !isText(s.Degraded, maxDegradedBytes):
-		return fmt.Errorf("degraded: %w", errField)
+		return fmt.Errorf("degraded field: %w", errField)
 	}
 	for name, address := range s.Clients {
 		if !isWord(name, maxClientBytes) || !isText(address, maxAddressBytes) {
-			return fmt.Errorf("clients: %w", errField)
+			return fmt.Errorf("clients field: %w", errField)
 		}
 	}
 	return nil
@@ -109,13 +109,13 @@ func (s *Status) check() error {
 func decodeStatus(b []byte) (Status, error) {
 	var s Status
 	if len(b) > maxStatusBytes {
-		return s, fmt.Errorf("status of %d bytes: %w", len(b), ErrMalformed)
+		return s, fmt.Errorf("node status is too large (%d bytes): %w", len(b), ErrMalformed)
 	}
 	if err := json.Unmarshal(b, &s); err != nil {
-		return Status{}, fmt.Errorf("status: %w: %w", ErrMalformed, err)
+		return Status{}, fmt.Errorf("decode node status: %w: %w", ErrMalformed, err)
 	}
 	if err := s.check(); err != nil {
-		return Status{}, fmt.Errorf("status: %w: %w", ErrMalformed, err)
+		return Status{}, fmt.Errorf("validate node status: %w: %w", ErrMalformed, err)
 	}
 	return s, nil
 }

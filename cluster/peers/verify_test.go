@@ -41,7 +41,7 @@ func TestVerifyUnderLoad(t *testing.T) {
 	for range 5 {
 		digests, err := w.peers.Verify(testContext(t), []string{"n1", "n2"})
 		if err != nil || digests[0].At != digests[1].At || digests[0].Sum != digests[1].Sum {
-			t.Errorf("digests %+v: %v", digests, err)
+			t.Errorf("Verify = %+v, %v, want equal digests", digests, err)
 		}
 	}
 }
@@ -66,12 +66,12 @@ func TestVerifyDetectsMismatch(t *testing.T) {
 	}
 	digests, err := w.peers.Verify(testContext(t), []string{"n0", "n1"})
 	if !errors.Is(err, ErrStateMismatch) || len(digests) != 2 || digests[0].Sum == digests[1].Sum {
-		t.Errorf("with one bit that differs: %+v, %v", digests, err)
+		t.Errorf("Verify of states that differ by one bit = %+v, %v, want ErrStateMismatch", digests, err)
 	}
 	// The third node has stalled, so there is no common position.
 	w.peers.settle = 20 * time.Millisecond
 	if _, err := w.peers.Verify(testContext(t), []string{"n0", "n2"}); !errors.Is(err, ErrNoCommonPosition) {
-		t.Errorf("with a lagging node: %v", err)
+		t.Errorf("Verify with a lagging node returned %v, want ErrNoCommonPosition", err)
 	}
 	// Heartbeats after the last change must not prevent a comparison.
 	at.Seq += 40
@@ -80,7 +80,7 @@ func TestVerifyDetectsMismatch(t *testing.T) {
 	}
 	behind.applyTo(21)
 	if _, err := w.peers.Verify(testContext(t), []string{"n0", "n2"}); err != nil {
-		t.Errorf("with records that change nothing: %v", err)
+		t.Errorf("Verify failed after log records that change no state: %v", err)
 	}
 	for _, nodes := range [][]string{nil, {"n0"}, make([]string, maxNodes+1), {"n0", "n 1"}} {
 		if _, err := w.peers.Verify(testContext(t), nodes); err == nil {
@@ -88,7 +88,7 @@ func TestVerifyDetectsMismatch(t *testing.T) {
 		}
 	}
 	if _, err := w.peers.Verify(testContext(t), []string{"n0", "n9"}); !errors.Is(err, ErrNoNode) {
-		t.Errorf("with a missing node: %v", err)
+		t.Errorf("Verify with a missing node returned %v, want ErrNoNode", err)
 	}
 	w.serve(0, Options{Dir: filepath.Join(t.TempDir(), "x")}) // with duplicate names, the first response wins
 }

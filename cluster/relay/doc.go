@@ -18,8 +18,8 @@
 //     twice.
 //   - Connections are closed when [Forwarder.SetPrimary] changes the primary or the epoch.
 //   - Each direction holds at most one buffer, so backpressure reaches the sender.
-//   - Half-closes are propagated. After the client's, the primary may keep writing indefinitely. After the
-//     primary's, the client has a limited time.
+//   - Half-closes are propagated. If the client half-closes, the primary may keep writing indefinitely. If the
+//     primary half-closes, the client has a limited time to finish writing.
 //
 // # Concurrency
 //

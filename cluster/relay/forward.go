@@ -24,7 +24,7 @@ const (
 )
 
 const (
-	bufferBytes = 16 << 10 // per direction; the maximum TLS record size
+	bufferBytes = 16 << 10 // copy buffer size per direction, equal to the maximum TLS record size
 	maxLinger   = 10 * time.Second
 	minRetry    = 20 * time.Millisecond
 )
@@ -45,7 +45,7 @@ type ForwarderOptions struct {
 	TLS              *tls.Config
 	Connections      int           // connection limit across all listeners; defaults to DefaultConnections
 	PrimaryWait      time.Duration // how long a client waits for a reachable primary; defaults to DefaultPrimaryWait
-	HandshakeTimeout time.Duration // per attempt to reach the primary; defaults to DefaultHandshakeTimeout
+	HandshakeTimeout time.Duration // timeout of one attempt to reach the primary; defaults to DefaultHandshakeTimeout
 	// StallTimeout is the write timeout for a client that stops reading. It defaults to DefaultStallTimeout,
 	// which is longer than the frontends' own timeout.
 	StallTimeout time.Duration
@@ -67,7 +67,7 @@ type Forwarder struct {
 	term *term
 }
 
-// term is a period with one primary, or with none. Ending it closes its connections.
+// term is a period during which the primary, if any, stays the same. Its connections are closed when it ends.
 type term struct {
 	primary Primary
 	ended   context.Context
@@ -290,8 +290,8 @@ func (p *pair) close() {
 	_ = p.link.NetConn().Close()
 }
 
-// relay copies data in both directions until both reach EOF or one fails. It returns the error of the
-// direction toward the client.
+// relay copies data in both directions until both reach EOF or one fails. It returns the error from copying
+// from the primary to the client.
 func (f *Forwarder) relay(p *pair) error {
 	up := make(chan struct{})
 	go func() {

@@ -27,7 +27,7 @@ const (
 
 // Size limits of a header.
 const (
-	maxHeaderBytes = 512 // after the fixed part
+	maxHeaderBytes = 512 // length of the addresses and TLVs that follow the fixed-size prefix
 	maxNameBytes   = 64  // length of a listener name
 )
 
@@ -75,7 +75,7 @@ func readHeader(r io.Reader) (header, error) {
 	case !bytes.HasPrefix(fixed[:], []byte(signature)):
 		return header{}, fmt.Errorf("%w: no signature", ErrHeader)
 	case rest[0] != versionCommand:
-		return header{}, fmt.Errorf("%w: version and command %#x", ErrHeader, rest[0])
+		return header{}, fmt.Errorf("%w: unsupported version and command byte %#x", ErrHeader, rest[0])
 	case length > maxHeaderBytes:
 		return header{}, fmt.Errorf("%w: %d bytes exceed the limit of %d", ErrHeader, length, maxHeaderBytes)
 	}
@@ -95,7 +95,7 @@ func parseHeader(family byte, body []byte) (header, error) {
 	case familyTCP6:
 		size = 16
 	default:
-		return header{}, fmt.Errorf("%w: family %#x", ErrHeader, family)
+		return header{}, fmt.Errorf("%w: unsupported address family %#x", ErrHeader, family)
 	}
 	if len(body) < 2*size+4 {
 		return header{}, fmt.Errorf("%w: truncated addresses", ErrHeader)

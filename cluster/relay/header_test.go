@@ -28,7 +28,7 @@ func TestHeaderRoundTrip(t *testing.T) {
 		r := bytes.NewReader(append(b, "next"...))
 		got, err := readHeader(r)
 		if err != nil || got != h {
-			t.Errorf("header %v came back as %v, %v", h, got, err)
+			t.Errorf("header %v did not survive a round trip: got %v, error %v", h, got, err)
 		}
 		if r.Len() != len("next") {
 			t.Errorf("%d bytes are left after the header, want %d", r.Len(), len("next"))
@@ -36,7 +36,7 @@ func TestHeaderRoundTrip(t *testing.T) {
 	}
 	h, b := sample(t, "[::ffff:192.0.2.7]:1", "192.0.2.8:2", "sqs")
 	if got, err := readHeader(bytes.NewReader(b)); err != nil || got.client.Addr() != h.client.Addr().Unmap() {
-		t.Errorf("a mapped address came back as %v, %v", got.client, err)
+		t.Errorf("IPv4-mapped address decoded as %v (error %v), want plain IPv4", got.client, err)
 	}
 }
 
@@ -52,7 +52,7 @@ func TestBadHeadersAreRefused(t *testing.T) {
 	_, good := sample(t, "192.0.2.7:51000", "198.51.100.1:61613", "stomp")
 	for i := range good {
 		if _, err := readHeader(bytes.NewReader(good[:i])); !errors.Is(err, ErrHeader) {
-			t.Errorf("a header cut off after %d bytes: %v", i, err)
+			t.Errorf("reading a header truncated to %d bytes returned %v, want ErrHeader", i, err)
 		}
 	}
 	edit := func(f func(b []byte) []byte) []byte { return f(bytes.Clone(good)) }
@@ -84,11 +84,11 @@ func TestBadHeadersAreRefused(t *testing.T) {
 		"a name too long": tlv("\xe0\x00\x41" + strings.Repeat("a", maxNameBytes+1)),
 	} {
 		if h, err := readHeader(bytes.NewReader(b)); !errors.Is(err, ErrHeader) {
-			t.Errorf("%s: header %v, %v", name, h, err)
+			t.Errorf("%s: readHeader = %v, %v, want ErrHeader", name, h, err)
 		}
 	}
 	if h, err := readHeader(bytes.NewReader(tlv("\x04\x00\x02..\xe0\x00\x03sqs\x30\x00\x00"))); err != nil || h.listener != "sqs" {
-		t.Errorf("a header with other TLVs: %v, %v", h, err)
+		t.Errorf("readHeader with unknown TLVs = %v, %v, want listener sqs", h, err)
 	}
 }
 
@@ -111,7 +111,7 @@ func FuzzHeader(f *testing.F) {
 		h, err := readHeader(bytes.NewReader(b))
 		if err != nil {
 			if !errors.Is(err, ErrHeader) {
-				t.Fatalf("error %v", err)
+				t.Fatalf("readHeader returned %v, want an error that wraps ErrHeader", err)
 			}
 			return
 		}
@@ -120,7 +120,7 @@ func FuzzHeader(f *testing.F) {
 			t.Fatalf("header %v was decoded but cannot be encoded: %v", h, err)
 		}
 		if back, err := readHeader(bytes.NewReader(again)); err != nil || back != h {
-			t.Fatalf("header %v came back as %v, %v", h, back, err)
+			t.Fatalf("header %v did not survive a round trip: got %v, error %v", h, back, err)
 		}
 	})
 }

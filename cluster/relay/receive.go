@@ -24,7 +24,7 @@ type ReceiverOptions struct {
 	TLS              *tls.Config
 	Connections      int           // connection limit across all listeners; defaults to DefaultConnections
 	Handshakes       int           // limit on concurrent handshakes; defaults to DefaultHandshakes
-	HandshakeTimeout time.Duration // to read the header, and again for Accept; defaults to DefaultHandshakeTimeout
+	HandshakeTimeout time.Duration // limits the handshake and, separately, the wait for Accept; defaults to DefaultHandshakeTimeout
 	Logger           *slog.Logger  // defaults to slog.Default()
 }
 
@@ -65,8 +65,8 @@ func NewReceiver(o ReceiverOptions) (*Receiver, error) {
 	return r, nil
 }
 
-// Listen returns a listener for connections relayed to name. Only one listener per name can be open, and only
-// the primary should open any.
+// Listen returns a listener for the connections relayed under the given name. Only one listener per name can
+// be open, and only the primary should call Listen.
 func (r *Receiver) Listen(name string) (net.Listener, error) {
 	if err := checkName(name); err != nil {
 		return nil, err

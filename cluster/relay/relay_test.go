@@ -177,7 +177,7 @@ func TestBytesPassBothWaysWithTheAddressOfTheClient(t *testing.T) {
 		t.Errorf("the frontend sees its own address as %s, want %s", got, p.address)
 	}
 	if c := p.forwarder.Counts(); c.Open != 1 || c.Relayed != 1 {
-		t.Errorf("counts of the standby are %+v", c)
+		t.Errorf("forwarder counts are %+v, want Open 1 and Relayed 1", c)
 	}
 	_, _ = client.Close(), server.Close()
 	eventually(t, "nothing stays open", func() bool {
@@ -194,12 +194,12 @@ func TestHalfCloseIsPropagated(t *testing.T) {
 			t.Fatal(err)
 		}
 		if b, err := io.ReadAll(server); err != nil || string(b) != "question" {
-			t.Fatalf("the frontend reads %q, %v", b, err)
+			t.Fatalf("the frontend read %q (error %v), want \"question\"", b, err)
 		}
 		send(t, server, "answer")
 		_ = server.Close()
 		if b, err := io.ReadAll(client); err != nil || string(b) != "answer" {
-			t.Fatalf("the client reads %q, %v", b, err)
+			t.Fatalf("the client read %q (error %v), want \"answer\"", b, err)
 		}
 	})
 	t.Run("primary first", func(t *testing.T) {
@@ -209,12 +209,12 @@ func TestHalfCloseIsPropagated(t *testing.T) {
 			t.Fatal(err)
 		}
 		if b, err := io.ReadAll(client); err != nil || string(b) != "ERROR" {
-			t.Fatalf("the client reads %q, %v", b, err)
+			t.Fatalf("the client read %q (error %v), want \"ERROR\"", b, err)
 		}
 		send(t, client, "more")
 		_ = client.Close()
 		if b, err := io.ReadAll(server); err != nil || string(b) != "more" {
-			t.Fatalf("the frontend reads %q, %v", b, err)
+			t.Fatalf("the frontend read %q (error %v), want \"more\"", b, err)
 		}
 	})
 	eventually(t, "both are closed", func() bool { return p.forwarder.Counts().Open == 0 })
@@ -348,7 +348,7 @@ func TestWithoutAPrimaryAClientWaitsAndIsClosed(t *testing.T) {
 	p.forwarder.SetPrimary(Primary{Node: "b", Address: "127.0.0.1:1", Epoch: 1})
 	awaitClosed(t, dial(t, p.address))
 	if c := p.forwarder.Counts(); c.Unserved != 2 || c.Relayed != 0 {
-		t.Errorf("counts are %+v", c)
+		t.Errorf("forwarder counts are %+v, want Unserved 2 and Relayed 0", c)
 	}
 }
 
@@ -376,7 +376,7 @@ func TestTooManyConnectionsAreClosed(t *testing.T) {
 		p.connect(t)
 		awaitClosed(t, dial(t, p.address))
 		if c := p.forwarder.Counts(); c.Refused != 1 {
-			t.Errorf("counts are %+v", c)
+			t.Errorf("forwarder counts are %+v, want Refused 1", c)
 		}
 	})
 	t.Run("primary", func(t *testing.T) {
@@ -403,7 +403,7 @@ func TestNodesWithoutAListenerRefuse(t *testing.T) {
 	_ = p.listener.Close()
 	awaitClosed(t, dial(t, p.address))
 	if _, err := p.listener.Accept(); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("accept of a closed listener: %v", err)
+		t.Errorf("Accept on a closed listener returned %v, want net.ErrClosed", err)
 	}
 	again, err := p.receiver.Listen("stomp")
 	if err != nil {
@@ -468,7 +468,7 @@ func TestStandbysRefuseAWrongPrimary(t *testing.T) {
 	p.forwarder.SetPrimary(p.primary)
 	awaitClosed(t, dial(t, p.address))
 	if c := p.forwarder.Counts(); c.Relayed != 0 || c.Unserved != 1 {
-		t.Errorf("counts are %+v", c)
+		t.Errorf("forwarder counts are %+v, want Unserved 1 and Relayed 0", c)
 	}
 }
 

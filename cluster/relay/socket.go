@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// Socket keeps a listening socket bound while its user changes: a frontend on the primary, or a [Forwarder] on
-// a standby. Connections that arrive between users wait in the accept queue.
+// Socket keeps a listening socket bound across role changes. A frontend accepts from it on the primary, and a
+// [Forwarder] accepts from it on a standby. Connections that arrive during a change wait in the accept queue.
 type Socket struct {
 	ln       net.Listener
 	accepted chan acceptResult
@@ -27,7 +27,8 @@ func NewSocket(ln net.Listener) *Socket {
 	return s
 }
 
-// accept passes on errors as well as connections: the socket's user decides which errors are temporary.
+// accept forwards both connections and errors, because the caller of Accept decides which errors are
+// temporary.
 func (s *Socket) accept() {
 	defer close(s.done)
 	for {
@@ -52,8 +53,8 @@ func (s *Socket) Close() {
 	})
 }
 
-// Listener returns a listener for the socket's connections, merged with those of extra unless it is nil.
-// Closing the listener closes extra but leaves the socket bound.
+// Listener returns a listener that accepts connections from the socket and from the optional extra listener.
+// Closing the result closes the extra listener but leaves the socket bound.
 func (s *Socket) Listener(extra net.Listener) net.Listener {
 	l := &socketListener{socket: s, extra: extra, merged: make(chan net.Conn), closed: make(chan struct{})}
 	if extra != nil {
@@ -88,7 +89,7 @@ func (l *socketListener) merge() {
 
 func (l *socketListener) Accept() (net.Conn, error) {
 	select {
-	case <-l.closed: // leave pending connections to the socket's next user
+	case <-l.closed: // leave pending connections for the socket's next listener
 		return nil, net.ErrClosed
 	default:
 	}

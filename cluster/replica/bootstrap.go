@@ -47,11 +47,12 @@ func (r *Replica) awaitBootstrap(ctx context.Context) error {
 	}
 }
 
-// checkBootstrap polls the peers and the log once. pending names those that have not responded. If it is
-// empty, the result is final: this node may follow the log unless err is set.
+// checkBootstrap polls the peers and the log once, and returns the names of any that did not respond. If all
+// responded, the result is final: this node may follow the log unless err is set.
 func (r *Replica) checkBootstrap(ctx context.Context) (pending string, err error) {
 	all, err := r.peers.Load().All(ctx)
-	// Query the log after the brokers, so that it includes every record they reported as applied.
+	// Query the log after the brokers, so that its response covers every record that they reported as
+	// applied.
 	info, logErr := r.log.current.Load().Info(ctx)
 	if logErr == nil && info.Last > 0 {
 		return "", nil

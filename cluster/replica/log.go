@@ -30,8 +30,8 @@ type logClient struct {
 	meta    *metadataFile
 	conn    *nats.Conn
 	system  *nats.Conn                       // system account; may be nil
-	server  atomic.Pointer[jetstream.Server] // nil until started, and with an external log
-	routes  []string                         // last given to server; owned by updateRoutes once server is set
+	server  atomic.Pointer[jetstream.Server] // nil until started; always nil with external NATS servers
+	routes  []string                         // the server's current peer addresses; owned by updateRoutes once server is set
 	current atomic.Pointer[jetstream.Log]    // nil until opened
 }
 
@@ -171,8 +171,8 @@ func (l *logClient) checkDiskSpace() {
 	}
 }
 
-// stepDown waits briefly for log leadership to leave this node, after calling request to ask the primary to
-// move it. If the log leader simply stopped, the election could cost the primary its lease.
+// stepDown calls request(), which asks the primary to move log leadership off this node, and waits briefly
+// for the move. If the log leader simply stopped, the resulting election could cost the primary its lease.
 func (l *logClient) stepDown(request func()) {
 	ctx, cancel := context.WithTimeout(context.Background(), stepDownTimeout)
 	defer cancel()

@@ -27,7 +27,7 @@ type membership struct {
 	meta    *metadataFile
 	holder  atomic.Pointer[leaseHolder]
 	leading atomic.Uint32 // epoch in which this node is the primary, or 0
-	changed chan struct{} // wakes watch; capacity 1
+	changed chan struct{} // wakes the watch loop; capacity 1
 }
 
 // leaseHolder is the primary of an epoch according to the log.
@@ -94,7 +94,7 @@ func (m *membership) watch(ctx context.Context, onChange func()) {
 	}
 }
 
-// notify wakes watch.
+// notify wakes the watch loop, which then calls its onChange callback.
 func (m *membership) notify() {
 	select {
 	case m.changed <- struct{}{}:
@@ -137,7 +137,7 @@ func (m *membership) observeEpoch(epoch uint32, e cluster.Epoch) {
 	m.notify()
 }
 
-// leaseHolder returns the last observed holder, ignoring one from an earlier log generation.
+// leaseHolder returns the last primary seen in the log, unless it belongs to an earlier log generation.
 func (m *membership) leaseHolder() leaseHolder {
 	if h := m.holder.Load(); h != nil && h.generation == m.meta.get().Generation {
 		return *h

@@ -33,7 +33,7 @@ type Options struct {
 	Lease, TrimAfter         time.Duration
 
 	Addrs   map[string]string        // client and admin addresses to announce, by listener name
-	Sockets map[string]*relay.Socket // client sockets to relay while a standby, by listener name
+	Sockets map[string]*relay.Socket // client sockets by listener name; a standby relays their connections
 	Host    Host
 	Storage Storage
 	Logger  *slog.Logger
@@ -59,7 +59,8 @@ type Term interface {
 	Start(relayed func(listener string) (net.Listener, error)) error
 	// Wait blocks until the term fails. It returns nil if the context is canceled first.
 	Wait(context.Context) error
-	// Stop ends the term, sending pending responses first if graceful. It returns cause joined with any new error.
+	// Stop ends the term. A graceful stop sends pending responses first. The result joins cause and any new
+	// error.
 	Stop(cause error, graceful bool) error
 }
 
@@ -80,7 +81,7 @@ type Store interface {
 	cluster.Store
 	// Durable returns the last position that has been synced to disk.
 	Durable() change.LogPosition
-	// DigestAt hashes the state at a log sequence number, waiting up to wait for it to be applied.
+	// DigestAt hashes the state at a log sequence number. It waits at most the given time for that record.
 	DigestAt(ctx context.Context, seq uint64, wait time.Duration) (change.LogPosition, [32]byte, error)
 	// Failed is closed when the store fails permanently; Err then returns the cause.
 	Failed() <-chan struct{}
@@ -89,7 +90,7 @@ type Store interface {
 
 func (o *Options) async() bool { return o.Sync == "async" }
 
-// advertised returns the address at which peers reach a socket bound to a.
+// advertised converts a socket's bound address to the address at which peers can reach it.
 func (o *Options) advertised(a netip.AddrPort) netip.AddrPort {
 	if ip, err := netip.ParseAddr(o.Advertise); err == nil {
 		return netip.AddrPortFrom(ip, a.Port())

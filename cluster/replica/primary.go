@@ -17,7 +17,7 @@ import (
 // fsyncs and wakes about twenty threads across three nodes.
 const commitDelay = 3 * time.Millisecond
 
-// lead serves one term as the primary. nodeCtx is canceled on shutdown; ctx also when the lease ends.
+// lead serves one term as the primary. Shutdown cancels both contexts; the end of the lease cancels only ctx.
 func (r *Replica) lead(nodeCtx, ctx context.Context, lease *cluster.Lease) error {
 	r.relay.stop()
 	err := r.serveTerm(ctx, lease)
@@ -69,7 +69,7 @@ func (r *Replica) serveTerm(ctx context.Context, lease *cluster.Lease) error {
 	return term.Stop(err, lease.Valid())
 }
 
-// Handover makes the named standby the primary, or any standby if to is empty. It may be called on any node.
+// Handover promotes the named standby, or any standby if the name is empty. It may be called on any node.
 func (r *Replica) Handover(ctx context.Context, to string) error {
 	all, err := r.peerStatuses(ctx)
 	if err != nil {

@@ -212,7 +212,7 @@ func (r *Replica) follow(ctx context.Context) error {
 	o, store, mode := r.opts, r.store(), cluster.SyncQuorum
 	if o.Sync == "all" {
 		mode = cluster.SyncAll
-	} else if o.async() { // implemented by the engine; the log still commits on a quorum
+	} else if o.async() { // the engine implements async mode; the log still commits on a quorum
 		r.logger.Warn(asyncWarning)
 	}
 	member, err := cluster.New(cluster.Options{
@@ -259,7 +259,8 @@ func (r *Replica) SubscribeReports(f func(cluster.Report)) (unsubscribe func() e
 	return client.SubscribeReports(f)
 }
 
-// peerStatuses returns the status of each node that responds, including this one. It fails only if none does.
+// peerStatuses returns the status of each responding node, including this one. It fails only if none
+// responds.
 func (r *Replica) peerStatuses(ctx context.Context) ([]peers.Status, error) {
 	client := r.peers.Load()
 	if client == nil {
@@ -296,7 +297,7 @@ func (r *Replica) leave() (err error) {
 	return err
 }
 
-// store returns nil on a witness, during startup and during a snapshot transfer.
+// store returns the open store. It returns nil on a witness, during startup and during a snapshot transfer.
 func (r *Replica) store() Store { return r.opts.Storage.Current() }
 
 // ignoreCanceled returns nil if err was caused by the cancellation of ctx.

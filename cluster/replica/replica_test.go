@@ -14,7 +14,7 @@ import (
 func TestMetadataPersistsAndGuardsTheDirectory(t *testing.T) {
 	dir := t.TempDir()
 	if err := CheckStandalone(dir); err != nil {
-		t.Errorf("empty directory: %v", err)
+		t.Errorf("CheckStandalone rejected an empty directory: %v", err)
 	}
 	f, err := openMetadata(dir, "c", "a")
 	if err != nil {
@@ -57,7 +57,7 @@ func TestReseedForgetsTheLeaseHolder(t *testing.T) {
 		t.Errorf("holder = %+v, want b in epoch 7", h)
 	}
 	if err := meta.update(func(md *metadata) { md.Generation++ }); err != nil || m.leaseHolder() != (leaseHolder{}) {
-		t.Errorf("holder in the next generation = %+v, error %v", m.leaseHolder(), err)
+		t.Errorf("lease holder in the next generation = %+v (error %v), want none", m.leaseHolder(), err)
 	}
 }
 

@@ -41,7 +41,8 @@ func (r *Replica) Reseed(ctx context.Context, confirm string) error {
 	}
 }
 
-// awaitReseed halts the node until it or a peer starts a new log generation. The status shows reason meanwhile.
+// awaitReseed halts the node until it or a peer starts a new log generation. Until then, the node's status
+// shows the given reason.
 func (r *Replica) awaitReseed(ctx context.Context, reason error) error {
 	r.activity.Store(reason.Error())
 	defer r.activity.Store("")

@@ -15,8 +15,8 @@ import (
 	"github.com/leasemq/broker/cluster/peers"
 )
 
-// statusTimeout is how long a node has to respond before Status reports it as unreachable. It is short because
-// operators ask during outages.
+// statusTimeout is how long a node has to respond before Status reports it as unreachable. It is short
+// because operators need the status quickly during an outage.
 const statusTimeout = time.Second
 
 const asyncWarning = "replication is asynchronous (cluster.sync async): acknowledged writes may be lost if the primary fails"
@@ -84,7 +84,7 @@ func (r *Replica) Status(ctx context.Context) Status {
 	if st.Primary == "" {
 		st.Problems = append(st.Problems, "no node is primary")
 	} else if self.Role == peers.RolePrimary && st.Primary != self.Node {
-		st.Role = string(peers.RoleStandby) // this node was replaced during the query
+		st.Role = string(peers.RoleStandby) // another node became the primary during the query
 	}
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		n := byName[name]
@@ -143,7 +143,7 @@ func (r *Replica) localStatus() peers.Status {
 		Relay: self.Relay, Clients: self.Clients, TimeMS: time.Now().UnixMilli(),
 	}
 	if store := r.store(); store != nil {
-		durable := store.Durable().Seq // read first, because it trails the applied position
+		durable := store.Durable().Seq // read before the applied position, so that it cannot exceed that position
 		s.SetApplied(store.Applied())
 		s.Durable = min(durable, s.Applied)
 		if err := store.Err(); err != nil {
@@ -180,7 +180,7 @@ func (r *Replica) logWarning() string {
 		" (replace a permanently lost node with an empty node of the same name)"
 }
 
-// durabilityWarning describes a guarantee that the node's settings or state weaken, or returns "".
+// durabilityWarning returns a warning if the node's settings or state weaken durability, and "" otherwise.
 func (r *Replica) durabilityWarning(role peers.Role) string {
 	switch store := r.store(); {
 	case store == nil:

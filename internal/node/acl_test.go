@@ -52,7 +52,7 @@ func TestACLAppliesToAccessKeysAndReloads(t *testing.T) {
 	got, err := billing.ReceiveMessage(t.Context(), &sqs.ReceiveMessageInput{QueueUrl: url})
 	want("receive", err, "")
 	if err == nil && len(got.Messages) != 1 {
-		t.Errorf("%d messages", len(got.Messages))
+		t.Errorf("received %d messages, want 1", len(got.Messages))
 	}
 
 	write("user billing\nqueue write orders\n")

@@ -34,7 +34,7 @@ type backups struct {
 
 	creating sync.Mutex // serializes Create
 
-	// removing serializes Delete, which must not wait for Create: it may free the space that Create needs.
+	// removing serializes Delete. It is a separate lock because a deletion may free space that Create needs.
 	removing sync.Mutex
 }
 
@@ -106,8 +106,8 @@ func (b *backups) Create(name string) (admin.Backup, error) {
 	return backup, err
 }
 
-// makeStandalone converts a checkpoint of a replicated store. It uses small caches, because the node's own
-// store is open at the same time.
+// makeStandalone converts a checkpoint of a replicated store into a standalone store. It uses small caches,
+// because the node's own store is open at the same time.
 func makeStandalone(dir string, log *slog.Logger) error {
 	db, boot, err := storage.Open(storage.Options{
 		Dir: dir, Replicated: true, Logger: log,
@@ -132,7 +132,7 @@ func (b *backups) List() ([]admin.Backup, error) {
 		}
 		backup, err := b.stat(e.Name())
 		if errors.Is(err, fs.ErrNotExist) {
-			continue // it is being deleted
+			continue // the backup is being deleted
 		}
 		if err != nil {
 			return nil, err

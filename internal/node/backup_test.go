@@ -93,7 +93,7 @@ func TestClusterBackupRunsStandalone(t *testing.T) {
 	c.send(0, "one")
 	got, err := c.nodes[c.primary()].Client().Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Visibility: -1}, nil)
 	if err != nil || len(got) != 1 {
-		t.Fatalf("%d messages, %v", len(got), err)
+		t.Fatalf("received %d messages (error %v), want 1", len(got), err)
 	}
 	receipt := string(c.nodes[c.primary()].Client().AppendHandle(nil, got[0].Receipt))
 	c.awaitStandby()
@@ -108,7 +108,7 @@ func TestClusterBackupRunsStandalone(t *testing.T) {
 			t.Errorf("node %d: delete with a receipt issued by the cluster: %v, %v", i, errs, err)
 		}
 		if st, err := standalone.Stats(t.Context(), "q"); err != nil || st.Messages != 1 {
-			t.Errorf("node %d: %d messages are left, %v", i, st.Messages, err)
+			t.Errorf("node %d: %d messages are left (error %v), want 1", i, st.Messages, err)
 		}
 	}
 }
@@ -133,7 +133,7 @@ func callAdmin(t *testing.T, n *broker.Node, method, path, body string) (int, st
 	return res.StatusCode, string(b)
 }
 
-// withDiskFaults passes each file system operation of the store to inject.
+// withDiskFaults calls inject for each file system operation of the store, so that a test can make it fail.
 func withDiskFaults(inject func(op errorfs.Op) error) broker.Option {
 	return internal.WithStorage(func(o *storage.Options) { o.FS = errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(inject)) })
 }
@@ -156,17 +156,17 @@ func TestDeleteBackupDuringCreate(t *testing.T) {
 	go func() {
 		defer close(made)
 		if status, body := callAdmin(t, n, "POST", "/api/v1/backups", `{"name":"new"}`); status != http.StatusCreated {
-			t.Errorf("create: %d %s", status, body)
+			t.Errorf("creating a backup returned %d %s, want 201", status, body)
 		}
 	}()
 	<-held
 	if status, body := callAdmin(t, n, "DELETE", "/api/v1/backups/old", ""); status != http.StatusNoContent {
-		t.Errorf("delete: %d %s", status, body)
+		t.Errorf("deleting a backup returned %d %s, want 204", status, body)
 	}
 	close(release)
 	<-made
 	if _, body := callAdmin(t, n, "GET", "/api/v1/backups", ""); strings.Contains(body, `"old"`) || !strings.Contains(body, `"new"`) {
-		t.Errorf("backups are %s", body)
+		t.Errorf("backup list is %s, want only the new backup", body)
 	}
 }
 
@@ -209,7 +209,7 @@ func TestNestedStoreWarns(t *testing.T) {
 			t.Fatal(err)
 		}
 		if logged := strings.Contains(log.String(), "folder="+filepath.Join(data, "monday")); logged != (dir == data) {
-			t.Errorf("start in %s: warned = %v\n%s", dir, logged, &log)
+			t.Errorf("start in %s: nested store warning logged = %v, want the opposite\n%s", dir, logged, &log)
 		}
 	}
 }
@@ -248,13 +248,13 @@ func TestStalledNodeIsUnreadyAndStops(t *testing.T) {
 			break
 		}
 		if time.Since(start) > 20*time.Second {
-			t.Fatalf("/readyz = %d %s", status, body)
+			t.Fatalf("/readyz = %d %s, want 503 for a stalled commit", status, body)
 		}
 	}
 	start := time.Now()
 	_ = n.Close() // returns an error about the stalled commits
 	if took := time.Since(start); took > 6*time.Second {
-		t.Errorf("shutdown took %v", took)
+		t.Errorf("shutdown took %v, want at most 6s", took)
 	}
 	if err := <-published; err == nil {
 		t.Error("an unstored message was acknowledged")

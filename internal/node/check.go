@@ -11,9 +11,9 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// Check validates a configuration as [Run] does, except for the files that it names, and joins all errors.
-// It stores the settings in the plugins, so they must not belong to a running node; [Node.Reload] does its own
-// validation.
+// Check validates a configuration as [Run] does and joins all errors, but does not read the files that the
+// configuration refers to. It overwrites the plugins' settings, so the plugins must not belong to a running
+// node; [Node.Reload] does its own validation.
 func Check(l *configs.Loaded, list []plugins.Plugin) error {
 	_, err := configure(l, list, slog.Default())
 	return err
@@ -64,7 +64,7 @@ func checkExposure(c configs.Config, s *pluginSet, ln plugins.Listener) error {
 	}
 	addr, err := c.Resolve(ln.Address)
 	if err != nil {
-		return nil // reported by the address check, or when binding
+		return nil // an invalid address is reported by the address check or when binding
 	}
 	if err = c.CheckExposure(addr); err == nil {
 		return nil

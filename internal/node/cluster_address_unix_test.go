@@ -28,7 +28,7 @@ func TestAddressesChangeDuringLogStartup(t *testing.T) {
 	for i := range c.nodes {
 		found, err := filepath.Glob(filepath.Join(c.dir, string(rune('a'+i)), "log", "jetstream", "*", "streams", "*", "msgs", "index.db"))
 		if err != nil || len(found) != 1 {
-			t.Fatalf("log index files: %v, %v", found, err)
+			t.Fatalf("found log index files %v (error %v), want exactly one", found, err)
 		}
 		if err := errors.Join(os.Remove(found[0]), syscall.Mkfifo(found[0], 0o600)); err != nil {
 			t.Fatal(err)

@@ -35,7 +35,7 @@ func TestClusterAdoptsStandaloneData(t *testing.T) {
 	}
 	got, err := client.ReceiveMessage(t.Context(), &sqs.ReceiveMessageInput{QueueUrl: q.QueueUrl, VisibilityTimeout: 3600})
 	if err != nil || len(got.Messages) != 1 {
-		t.Fatalf("%d messages, %v", len(got.Messages), err)
+		t.Fatalf("received %d messages (error %v), want 1", len(got.Messages), err)
 	}
 	if err := n.Close(); err != nil {
 		t.Fatal(err)
@@ -74,6 +74,6 @@ func TestClusterAdoptsStandaloneData(t *testing.T) {
 	}
 	c.expectMessages(1, "one", "two")
 	if _, err := os.Stat(filepath.Join(old, "LOCK")); err != nil {
-		t.Errorf("original data directory: %v", err)
+		t.Errorf("the original data directory is not intact: %v", err)
 	}
 }

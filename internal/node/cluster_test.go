@@ -101,7 +101,7 @@ func (c *testCluster) stop(i int) {
 		return
 	}
 	if err := c.nodes[i].Close(); err != nil {
-		c.t.Errorf("node %d: %v", i, err)
+		c.t.Errorf("close node %d: %v", i, err)
 	}
 	c.nodes[i] = nil
 }
@@ -222,7 +222,8 @@ func (c *testCluster) await(what string, is func(admin.ClusterStatus) bool) {
 	c.t.Fatalf("timed out waiting for %s; status %+v", what, st)
 }
 
-// On a busy machine the primary may lose its lease anyway, so the test fails only if that happens every time.
+// The primary must keep its lease when the log leader restarts. On a busy machine it may lose the lease
+// anyway, so the test fails only if that happens on every attempt.
 func TestPrimarySurvivesLogLeaderRestart(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -376,7 +377,7 @@ func TestReseedRecoversFromLogLoss(t *testing.T) {
 	// A confirmation that names the other node must be rejected.
 	statuses := []int{c.reseed(0, "b"), c.reseed(1, "a")}
 	if !slices.Contains(statuses, http.StatusBadRequest) || slices.Contains(statuses, http.StatusNoContent) {
-		t.Errorf("reseed statuses with the wrong confirmation: %d", statuses)
+		t.Errorf("reseeds with the wrong confirmation returned statuses %d, want a 400 and no success", statuses)
 	}
 	// Only the node with the newer store accepts. Retry, because the log servers may time out.
 	kept := 0

@@ -18,7 +18,8 @@ import (
 // ErrFile marks a missing or malformed file that the configuration refers to.
 var ErrFile = errors.New("unusable file")
 
-// files holds the contents of the files that the node's own settings name. A field is zero if its setting is.
+// files holds the contents of the files that the node's own settings refer to. A field is zero if its file is
+// not configured.
 type files struct {
 	certs   *certificates
 	aclPath string
@@ -28,8 +29,8 @@ type files struct {
 	natsUser, natsSystemUser replica.NATSUser
 }
 
-// CheckFiles reads the files that c names, as [Run] does, and returns the warnings that Run would log. c must
-// have passed [Check].
+// CheckFiles reads the files that the configuration refers to, as [Run] does, and returns the warnings that
+// Run would log. The configuration must have passed [Check].
 func CheckFiles(c configs.Config, list []plugins.Plugin) (warnings []string, err error) {
 	s, err := newPluginSet(c, list, slog.Default())
 	if err != nil {
@@ -109,7 +110,7 @@ func readNATSUser(path string) (replica.NATSUser, error) {
 	return replica.NATSUser{Name: name, Password: password}, err
 }
 
-// warnings reports file contents that can have no effect.
+// warnings returns a warning if the ACL has user rules that cannot apply because authentication is off.
 func (f *files) warnings(s *pluginSet) []string {
 	identified := len(s.auth) > 0
 	for _, p := range s.enabled {

@@ -81,7 +81,7 @@ func TestSignatureSettingsApply(t *testing.T) {
 func TestAccessKeysAllowPublicSQSListener(t *testing.T) {
 	node := run(t, broker.Configure(withKeys), broker.Set("sqs.listen", "0.0.0.0:0"))
 	if host, _, err := net.SplitHostPort(node.Addr("sqs")); err != nil || !net.ParseIP(host).IsUnspecified() {
-		t.Errorf("listens on %s", node.Addr("sqs"))
+		t.Errorf("SQS listens on %s, want a wildcard address", node.Addr("sqs"))
 	}
 	_ = startError(t, broker.Configure(withKeys), broker.Edit(func(c *configs.Config) { c.Admin.Listen = "0.0.0.0:0" }))
 }
@@ -133,6 +133,6 @@ func TestReloadAddsFirstAccessKeys(t *testing.T) {
 	}
 	_, err := sqsClient(node).ListQueues(t.Context(), &sqs.ListQueuesInput{})
 	if got := errorCode(err); got != "InvalidClientTokenId" {
-		t.Errorf("error code for an unknown key = %q", got)
+		t.Errorf("error code for an unknown key = %q, want InvalidClientTokenId", got)
 	}
 }

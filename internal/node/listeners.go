@@ -37,7 +37,7 @@ func (s sockets) close() {
 	}
 }
 
-// bind adds a socket for each listener to into and records its address.
+// bind opens a socket for each listener, adds the socket to the given map and records its address.
 func (n *Node) bind(ctx context.Context, list []plugins.Listener, into sockets) error {
 	for _, l := range list {
 		addr, err := n.config.Resolve(l.Address)
@@ -59,7 +59,7 @@ func (n *Node) bind(ctx context.Context, list []plugins.Listener, into sockets) 
 	return nil
 }
 
-// secure wraps ln in TLS if l asks for it.
+// secure wraps ln in TLS if the listener's configuration requires TLS.
 func (n *Node) secure(l plugins.Listener, ln net.Listener) net.Listener {
 	if !l.TLS {
 		return ln

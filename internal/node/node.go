@@ -21,7 +21,7 @@ import (
 // Node is a running node. It is safe for concurrent use.
 type Node struct {
 	opts    Options
-	config  configs.Config // as of startup
+	config  configs.Config // the configuration at startup
 	log     *slog.Logger
 	files   *files
 	plugins *pluginSet
@@ -35,7 +35,7 @@ type Node struct {
 	addrs                       map[string]string // by listener name
 
 	term    atomic.Pointer[term] // nil unless the node is serving clients
-	blocked atomic.Bool          // a term was abandoned; see term.awaitPlugins
+	blocked atomic.Bool          // set if a plugin did not stop in time; see term.awaitPlugins
 
 	ctx    context.Context // canceled when shutdown begins
 	cancel context.CancelFunc

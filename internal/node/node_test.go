@@ -77,7 +77,7 @@ func TestEveryListenerIsUpWhenRunReturns(t *testing.T) {
 	for _, name := range names {
 		c, err := net.Dial("tcp", node.Addr(name))
 		if err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("connect to listener %s: %v", name, err)
 			continue
 		}
 		c.Close()
@@ -108,7 +108,7 @@ func TestContextCancellationStopsNode(t *testing.T) {
 	}
 	if c, err := net.Dial("tcp", node.Addr("sqs")); err == nil {
 		c.Close()
-		t.Error("the listener still accepts")
+		t.Error("the listener still accepts connections after shutdown")
 	}
 }
 
@@ -194,7 +194,7 @@ func TestPerQueueMetricsCanBeDisabled(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, body := get(t, "http://"+node.Addr("admin")+"/metrics"); strings.Contains(body, `queue="q"`) {
-		t.Error("metrics show a queue")
+		t.Error("per-queue metrics are exported although they are disabled")
 	}
 }
 
@@ -333,7 +333,7 @@ func TestAFullDiskRefusesProducersOnly(t *testing.T) {
 	client = node.Client()
 	_, err := client.Publish(t.Context(), "q", []core.Message{{Body: []byte("b")}}, nil)
 	if !errors.Is(err, core.ErrDiskFull) {
-		t.Errorf("a send: %v, want %v", err, core.ErrDiskFull)
+		t.Errorf("sending on a full disk returned %v, want %v", err, core.ErrDiskFull)
 	}
 	got, err := client.Receive(t.Context(), "q", core.ReceiveOptions{Max: 2, Visibility: -1}, nil)
 	if err != nil || len(got) != 1 {
@@ -350,10 +350,10 @@ func TestFullLogRefusesProducers(t *testing.T) {
 	for _, want := range []error{nil, fmt.Errorf("log is full: %w", core.ErrDiskFull), nil} {
 		(*internal.Node)(node).SetLogFull(want)
 		if _, err := client.Publish(t.Context(), "q", []core.Message{{Body: []byte("a")}}, nil); !errors.Is(err, want) {
-			t.Errorf("a send: %v, want %v", err, want)
+			t.Errorf("sending returned %v, want %v", err, want)
 		}
 		if _, err := client.Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Visibility: -1}, nil); err != nil {
-			t.Errorf("a receive: %v", err)
+			t.Errorf("Receive failed: %v", err)
 		}
 	}
 }
@@ -408,7 +408,7 @@ func TestTheConsoleCanBeTurnedOff(t *testing.T) {
 		node := run(t, broker.Edit(func(c *configs.Config) { c.Admin.Console = on }))
 		base := "http://" + node.Addr("admin")
 		if status, _ := get(t, base+"/console/"); (status == http.StatusOK) != on {
-			t.Errorf("admin.console = %v: status %d", on, status)
+			t.Errorf("with admin.console = %v, GET /console/ returned unexpected status %d", on, status)
 		}
 		if status, body := get(t, base+"/api/v1/node"); status != http.StatusOK || !strings.Contains(body, node.Addr("sqs")) {
 			t.Errorf("/api/v1/node = %d %s, want the address %s", status, body, node.Addr("sqs"))

@@ -37,7 +37,7 @@ func (o *Options) config() (configs.Config, error) {
 		if err := edit(&c); err != nil {
 			return c, err
 		}
-		c = c.With(Sections(o.Plugins)...) // the edit may have replaced c with a value that its caller still uses
+		c = c.With(Sections(o.Plugins)...) // copy c, because the edit may have assigned a Config that the caller still uses
 	}
 	return c, nil
 }

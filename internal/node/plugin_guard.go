@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// plugin is a registered plugin. Its methods call into the implementation and contain any panic.
+// plugin is a registered plugin. Its methods call into the implementation and recover from any panic.
 type plugin struct {
 	impl      plugins.Plugin
 	name      string
@@ -34,7 +34,7 @@ func (p *plugin) call(hook string, f func() error) (err error) {
 	return f()
 }
 
-// do is like call for a hook that returns no error.
+// do is like plugin.call, but for a hook that returns no error.
 func (p *plugin) do(hook string, f func()) error {
 	return p.call(hook, func() error { f(); return nil })
 }
@@ -74,7 +74,8 @@ func (g guardedAuthenticator) Authenticate(ctx context.Context, c plugins.Creden
 	return principal, err
 }
 
-// queuePolicies combines the plugins that implement plugins.QueuePolicy. All must agree; a panic is a refusal.
+// queuePolicies combines the plugins that implement plugins.QueuePolicy. An operation is allowed only if
+// every plugin allows it, and a panic counts as a refusal.
 type queuePolicies []*plugin
 
 func (list queuePolicies) SetAttributes(c *core.QueueConfig, attributes map[string]string) error {
@@ -123,7 +124,7 @@ func (r pluginRegistry) MustRegister(list ...prometheus.Collector) {
 	}
 }
 
-// Gather needs its own guard because callbacks such as a GaugeFunc's run here, not in Collect.
+// Gather recovers from panics itself, because callbacks such as a GaugeFunc's run here and not in Collect.
 func (r pluginRegistry) Gather() (families []*dto.MetricFamily, err error) {
 	err = r.plugin.run("Metric.Write", func() (err error) {
 		families, err = r.registry.Gather()
@@ -132,7 +133,7 @@ func (r pluginRegistry) Gather() (families []*dto.MetricFamily, err error) {
 	return families, err
 }
 
-// guardedCollector contains panics in the goroutines that a registry starts.
+// guardedCollector recovers from a collector's panics in the goroutines that a Prometheus registry starts.
 type guardedCollector struct {
 	plugin *plugin
 	inner  prometheus.Collector
@@ -140,11 +141,12 @@ type guardedCollector struct {
 
 func (g guardedCollector) Describe(ch chan<- *prometheus.Desc) {
 	if err := g.plugin.do("Collector.Describe", func() { g.inner.Describe(ch) }); err != nil {
-		// The empty name fails the registration. NewInvalidDesc would crash the prefix wrapper.
+		// Send an empty metric name to make the registration fail. NewInvalidDesc would crash the prefix
+		// wrapper.
 		ch <- prometheus.NewDesc("", err.Error(), nil, nil)
 	}
 }
 
 func (g guardedCollector) Collect(ch chan<- prometheus.Metric) {
-	_ = g.plugin.do("Collector.Collect", func() { g.inner.Collect(ch) }) // already logged
+	_ = g.plugin.do("Collector.Collect", func() { g.inner.Collect(ch) }) // plugin.do has already logged any panic
 }

@@ -25,8 +25,8 @@ func Sections(list []plugins.Plugin) (sections []configs.Section) {
 	return sections
 }
 
-// ValidatePlugins reports errors in the plugins themselves, regardless of configuration. The other functions
-// of this package, except Run, require a list that has passed it.
+// ValidatePlugins reports errors in the plugins themselves, regardless of configuration. Call it before
+// passing the list to any other function of this package except Run.
 func ValidatePlugins(list []plugins.Plugin) error {
 	var errs []error
 	seen := map[string]bool{}

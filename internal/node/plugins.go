@@ -86,10 +86,12 @@ func (s *pluginSet) add(p *plugin, c configs.Config) error {
 	return nil
 }
 
-// policy includes disabled plugins: stored queue attributes apply whichever frontends are running.
+// policy returns the combined queue policy of all plugins. It includes disabled plugins, because stored queue
+// attributes apply regardless of which frontends are running.
 func (s *pluginSet) policy() plugins.QueuePolicy { return queuePolicies(s.all) }
 
-// init initializes the enabled plugins, completing host for each. It stops at the first failure.
+// init initializes the enabled plugins, giving each its own copy of host with the plugin-specific services
+// filled in. It stops at the first failure.
 func (s *pluginSet) init(host plugins.Host, conns *connRegistry) error {
 	host.Auth, host.AuthRequired = s.auth, len(s.auth) > 0
 	for _, p := range s.enabled {
@@ -104,7 +106,8 @@ func (s *pluginSet) init(host plugins.Host, conns *connRegistry) error {
 	return nil
 }
 
-// addHooks adds the plugins' hooks to the options of an engine, which contains their panics itself.
+// addHooks adds the plugins' hooks to the engine options. The engine itself recovers from panics in the
+// hooks.
 func (s *pluginSet) addHooks(o *core.Options) {
 	o.AllowDeadLetter, o.ReservedQueuePrefixes = s.policy().AllowDeadLetter, s.reserved
 	for _, hook := range implementing[core.Interceptor](s.enabled) {
@@ -119,7 +122,8 @@ func (s *pluginSet) addHooks(o *core.Options) {
 func (s *pluginSet) describe() (map[string]any, error) {
 	entries := map[string]any{}
 	for p, d := range implementing[plugins.Describer](s.all) {
-		// Encode under the guard, because the value may have its own marshaling methods.
+		// Encode inside p.run, which recovers from panics, because the value may have its own marshaling
+		// methods.
 		err := p.run("Describe", func() error {
 			b, err := json.Marshal(d.Describe(), json.Deterministic(true))
 			entries[p.name] = jsontext.Value(b)

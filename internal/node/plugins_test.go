@@ -22,7 +22,7 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// named implements plugins.Plugin and no role.
+// named implements only plugins.Plugin, without a role interface such as plugins.Frontend.
 type named string
 
 func (n named) Name() string          { return string(n) }
@@ -251,7 +251,7 @@ func TestOnlySelectedFrontendsStart(t *testing.T) {
 		}
 		n := run(t, broker.WithPlugins(a, b), broker.WithFrontends(selected...))
 		if got := slices.Sorted(maps.Keys(n.Addrs())); !slices.Equal(got, []string{"a", "admin"}) {
-			t.Errorf("listeners = %v", got)
+			t.Errorf("listeners = %v, want [a admin]", got)
 		}
 		if !n.Client().ReservedQueue("b/x") {
 			t.Error("a disabled frontend's prefix is not reserved")
@@ -402,7 +402,7 @@ func TestDrainTimeoutClosesTheEngine(t *testing.T) {
 	}
 	n := run(t, append(withQueues(t.TempDir(), new(logs), configs.Queue{Name: "q"}), broker.WithPlugins(a), broker.Set("drain.timeout", "1ms"))...)
 	if err := n.Close(); err != nil || !stopped {
-		t.Errorf("Close = %v; frontend saw ErrStopped: %t", err, stopped)
+		t.Errorf("Close = %v and frontend saw ErrStopped = %t, want nil and true", err, stopped)
 	}
 }
 
@@ -423,10 +423,10 @@ func TestPluginsInitOnceAndServeEachTerm(t *testing.T) {
 	c.stop(first)
 	count := func(hook string) int { return len(fakes[first].calls.lines("a." + hook)) }
 	if count("Init") != 1 || count("Serve") < 2 || count("Run") != count("Serve") || count("Close") != 1 {
-		t.Errorf("calls over two terms:\n%s", fakes[first].calls)
+		t.Errorf("want one Init, one Close, and a Serve and a Run per term; got these calls:\n%s", fakes[first].calls)
 	}
 	if calls := fakes[2].calls.String(); calls != "" {
-		t.Errorf("calls on the witness:\n%s", calls)
+		t.Errorf("want no plugin calls on the witness, got:\n%s", calls)
 	}
 }
 

@@ -73,7 +73,7 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 	if q := c.AutoCreateQueue; q != nil {
 		template := *q
 		template.FIFO, template.Priority = nil, nil
-		template.Name = "template.fifo" // a FIFO queue accepts every setting
+		template.Name = "template.fifo" // validate the template as a FIFO queue, which accepts every setting
 		cfg, err := queuesettings.Declared(template).NewConfig(template.Name, policy.SetAttributes)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("auto_create_queue.sqs_attributes: %w", err))

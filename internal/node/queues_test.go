@@ -180,7 +180,7 @@ func TestManyQueuesAreCreated(t *testing.T) {
 	node := run(t, broker.Edit(func(c *configs.Config) { c.Queues = queues }))
 	names, err := node.Client().Queues(t.Context(), "", "", count+1)
 	if err != nil || len(names) != count {
-		t.Errorf("%d queues, %v, want %d", len(names), err, count)
+		t.Errorf("listed %d queues (error %v), want %d", len(names), err, count)
 	}
 }
 

@@ -64,18 +64,18 @@ func TestRedriveAllowPolicyAppliesToAllAPIs(t *testing.T) {
 
 	c := node.Client()
 	if _, _, err := c.Declare(t.Context(), "x", deadLettersTo("none")); !errors.Is(err, core.ErrDeadLetterQueue) {
-		t.Errorf("declared: %v", err)
+		t.Errorf("Declare with a forbidden dead-letter queue returned %v, want ErrDeadLetterQueue", err)
 	}
 	toNone := func(cfg *core.QueueConfig) error { *cfg = deadLettersTo("none"); return nil }
 	if _, err := c.Configure(t.Context(), "plain", toNone); !errors.Is(err, core.ErrDeadLetterQueue) {
-		t.Errorf("configured: %v", err)
+		t.Errorf("Configure with a forbidden dead-letter queue returned %v, want ErrDeadLetterQueue", err)
 	}
 	if got := config(t, node, "plain").Redelivery.DeadLetterQueue; got != "" {
-		t.Errorf("plain got the dead-letter queue %q", got)
+		t.Errorf("a rejected update still set the dead-letter queue to %q", got)
 	}
 	_, err := sqsClient(node).GetQueueUrl(t.Context(), &sqs.GetQueueUrlInput{QueueName: new("fresh")})
 	if got := errorCode(err); got != "InvalidParameterValue" {
-		t.Errorf("created on first use: %v", err)
+		t.Errorf("automatic queue creation returned %v, want InvalidParameterValue", err)
 	}
 	// A queue that used the dead-letter queue before the policy changed can still be reconfigured.
 	if _, err := c.Configure(t.Context(), "some", func(cfg *core.QueueConfig) error {

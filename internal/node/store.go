@@ -29,7 +29,7 @@ type store struct {
 	stopping atomic.Bool
 
 	mu       sync.Mutex
-	engine   *core.Engine // nil between terms
+	engine   *core.Engine // nil while the node is not serving clients
 	diskFull error        // core.ErrDiskFull or nil
 	logFull  error
 }
@@ -149,7 +149,8 @@ func (s *store) DiskFull() bool {
 	return s.diskFull != nil
 }
 
-// checkSpace never fails readiness: consumers must still reach a full node in order to free space.
+// checkSpace reports whether producers are blocked. It never fails the readiness check, because consumers
+// must still reach a full node in order to free space.
 func (s *store) checkSpace() (string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -26,7 +26,7 @@ type term struct {
 	listeners []net.Listener
 	cancel    context.CancelFunc // stops the frontends and runners
 	running   sync.WaitGroup
-	failed    chan error // errors of frontends that stopped early; has capacity for all of them
+	failed    chan error // receives the errors of frontends that stop early; buffered for every frontend
 }
 
 // openTerm opens the engine and creates the configured queues. After an error nothing is left open.
@@ -139,7 +139,7 @@ func (t *term) drain(graceful bool) {
 // awaitPlugins waits until done is closed. After blockedTimeout, it stops the node instead: a blocked plugin
 // would prevent shutdown and handover, and a new term cannot start while the old one is still running.
 func (t *term) awaitPlugins(done <-chan struct{}) {
-	for range blockedTimeout / time.Second { // in steps, so that a pause of the process costs only one
+	for range blockedTimeout / time.Second { // wait in 1 s steps, so that a long process pause counts as only 1 s
 		select {
 		case <-done:
 			return
@@ -150,7 +150,7 @@ func (t *term) awaitPlugins(done <-chan struct{}) {
 	t.node.cancel()
 }
 
-// close closes the engine, waits for the admin requests that use it, and returns its error.
+// close closes the engine, waits for the admin requests that use it, and returns the error from closing.
 func (t *term) close() error {
 	t.node.term.CompareAndSwap(t, nil)
 	idle := t.node.admin.SetEngine(nil)

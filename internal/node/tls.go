@@ -40,7 +40,7 @@ type fileState struct {
 	changed time.Time
 }
 
-// openCertificates reads the files that c names.
+// openCertificates reads the configured certificate, key and client CA files.
 func openCertificates(c configs.TLS, log *slog.Logger) (*certificates, error) {
 	cs := &certificates{files: c, log: log, interval: certificateCheckInterval}
 	if err := cs.reload(); err != nil {

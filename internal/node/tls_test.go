@@ -85,7 +85,7 @@ func (a *authority) pem() []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.cert.Raw})
 }
 
-// client returns an HTTP client that trusts a and presents certs.
+// client returns an HTTP client that trusts this authority and presents the given certificates.
 func (a *authority) client(certs ...tls.Certificate) *http.Client {
 	pool := x509.NewCertPool()
 	pool.AddCert(a.cert)
@@ -148,7 +148,7 @@ func TestTLSListeners(t *testing.T) {
 	defer n.Close()
 	response, serial, err := createQueue(t, a.client(), n.Addr("sqs_tls"))
 	if want := `{"QueueUrl":"https://` + n.Addr("sqs_tls") + `/000000000000/q"}`; response != want || serial != 7 || err != nil {
-		t.Errorf("certificate %d, %v: %s, want %s", serial, err, response, want)
+		t.Errorf("CreateQueue over TLS: certificate serial %d, error %v, response %s, want %s", serial, err, response, want)
 	}
 	res, err := a.client().Get("https://" + n.Addr("admin_tls") + "/readyz")
 	if err != nil {
@@ -156,7 +156,7 @@ func TestTLSListeners(t *testing.T) {
 	}
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusOK {
-		t.Errorf("ready: %s", res.Status)
+		t.Errorf("readiness check returned %s, want 200", res.Status)
 	}
 	// A plaintext request fails the handshake.
 	if res, err := http.Get("http://" + n.Addr("sqs_tls") + "/health"); err == nil {
@@ -171,16 +171,16 @@ func TestTLSListeners(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, serial, err := createQueue(t, a.client(), n.Addr("sqs_tls")); serial != 8 || err != nil {
-		t.Errorf("after a reload certificate %d, %v", serial, err)
+		t.Errorf("certificate serial after a reload is %d (error %v), want 8", serial, err)
 	}
 	if err := os.WriteFile(files.KeyFile, []byte("no key"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := n.Reload(n.Config()); err == nil || !strings.Contains(err.Error(), files.KeyFile) {
-		t.Errorf("reload of a broken key: %v", err)
+		t.Errorf("Reload with an invalid key returned %v, want an error that names the key file", err)
 	}
 	if _, serial, err := createQueue(t, a.client(), n.Addr("sqs_tls")); serial != 8 || err != nil {
-		t.Errorf("after a failed reload certificate %d, %v", serial, err)
+		t.Errorf("certificate serial after a failed reload is %d (error %v), want 8", serial, err)
 	}
 }
 

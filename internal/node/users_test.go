@@ -59,9 +59,9 @@ func TestUsersLogInToSTOMP(t *testing.T) {
 		t.Helper()
 		switch got := login(t, address, name, password); {
 		case want && got != "":
-			t.Errorf("%s with %s: %s", name, password, got)
+			t.Errorf("login as %s with password %s failed: %s", name, password, got)
 		case !want && !strings.Contains(got, "Access refused"):
-			t.Errorf("%s with %s: %q", name, password, got)
+			t.Errorf("login as %s with password %s returned %q, want Access refused", name, password, got)
 		}
 	}
 	check("worker", "w-secret", true)
@@ -116,7 +116,7 @@ func TestRefusedLoginsAreLogged(t *testing.T) {
 	n := run(t, broker.WithLogger(slog.New(slog.NewTextHandler(&out, nil))), broker.WithFrontends("stomp", "mqtt"),
 		broker.Set("users_file", file))
 	if got := login(t, n.Addr("stomp"), "worker", "guess-1"); !strings.Contains(got, "Access refused") {
-		t.Errorf("STOMP: %q", got)
+		t.Errorf("STOMP login with a wrong password returned %q, want Access refused", got)
 	}
 	conn, err := net.Dial("tcp", n.Addr("mqtt"))
 	if err != nil {
@@ -128,7 +128,7 @@ func TestRefusedLoginsAreLogged(t *testing.T) {
 		t.Fatal(err)
 	}
 	if response, err := io.ReadAll(conn); err != nil || len(response) != 4 || response[3] == 0 {
-		t.Errorf("MQTT: %q, error %v", response, err)
+		t.Errorf("MQTT login with a wrong password returned %q (error %v), want a CONNACK that refuses it", response, err)
 	}
 	for _, frontend := range []string{"stomp", "mqtt"} {
 		if want := "frontend=" + frontend + " peer=127.0.0.1:"; strings.Count(out.String(), want) != 1 {
@@ -136,6 +136,6 @@ func TestRefusedLoginsAreLogged(t *testing.T) {
 		}
 	}
 	if strings.Count(out.String(), "user=worker") != 2 || strings.Contains(out.String(), "guess-") {
-		t.Errorf("logged:\n%s", out.String())
+		t.Errorf("want two failed logins and no password in the log, got:\n%s", out.String())
 	}
 }
