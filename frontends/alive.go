@@ -14,7 +14,7 @@ func PeerAlive(c net.Conn) bool {
 	}
 	raw, err := sc.SyscallConn()
 	if err != nil {
-		return false // already closed
+		return false // the connection is already closed
 	}
 	alive := true
 	// Use Control, because Read fails once the read deadline has passed.

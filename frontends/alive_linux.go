@@ -17,7 +17,7 @@ func socketAlive(fd int, isTLS bool) bool {
 	// The state is the first byte of struct tcp_info.
 	v, err := syscall.GetsockoptInt(fd, syscall.IPPROTO_TCP, syscall.TCP_INFO)
 	if err != nil {
-		return peekAlive(fd) // not TCP
+		return peekAlive(fd) // fd is not a TCP socket
 	}
 	var b [4]byte
 	binary.NativeEndian.PutUint32(b[:], uint32(v))

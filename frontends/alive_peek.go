@@ -10,7 +10,7 @@ func peekAlive(fd int) bool {
 	n, _, err := syscall.Recvfrom(fd, b[:], syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
 	switch err {
 	case nil:
-		return n > 0 // 0 is the end of the stream
+		return n > 0 // reading 0 bytes means that the peer closed the connection
 	case syscall.EAGAIN, syscall.EINTR:
 		return true
 	}

@@ -17,7 +17,7 @@ type Conn struct {
 	listener *Listener
 	address  netip.Addr
 	busy     atomic.Bool
-	linger   atomic.Int64 // nanoseconds
+	linger   atomic.Int64 // duration passed to SetLinger, in nanoseconds
 	unsent   atomic.Pointer[func()]
 	once     sync.Once
 	err      error // result of the first Close
@@ -73,7 +73,7 @@ func (c *Conn) drain(d time.Duration) {
 	if !ok || w.CloseWrite() != nil || c.SetReadDeadline(time.Now().Add(d)) != nil {
 		return
 	}
-	_, _ = io.Copy(io.Discard, c.Conn) // ends with the deadline at the latest
+	_, _ = io.Copy(io.Discard, c.Conn) // the deadline bounds this read
 }
 
 // Unwrap returns the innermost connection, removing TLS and any other wrapper with a NetConn method.

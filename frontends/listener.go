@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// MaxDrain is the time that a frontend may take to drain. It leaves one second of the five-second shutdown
-// for closing the store.
+// MaxDrain is the time that a frontend may take to drain. A node must shut down within five seconds, and the
+// remaining second is reserved for closing the store.
 const MaxDrain = 4 * time.Second
 
 // Bounds of the exponential backoff after a failed accept.
@@ -28,11 +28,11 @@ const refusalTimeout = 100 * time.Millisecond
 type Limits struct {
 	Connections int // maximum open connections
 	PerAddress  int // maximum open connections per IP address
-	// Replace closes an idle connection to admit a new one at the limit, so that silent clients cannot lock
-	// others out.
+	// Replace makes the Listener close an idle connection to admit a new one when the Connections limit is
+	// reached, so that idle clients cannot lock out other clients.
 	Replace bool
-	// Refusal is written to a connection that exceeds a limit, before closing it. It is skipped for TLS,
-	// where it would have to wait for the handshake.
+	// Refusal is the message written to a connection that exceeds a limit, just before the connection is
+	// closed. TLS connections do not get the message, because the write would have to wait for the handshake.
 	Refusal []byte
 }
 
@@ -119,7 +119,8 @@ func (l *Listener) pause(d time.Duration) bool {
 	}
 }
 
-// admit starts tracking inner, or refuses it and returns nil.
+// admit tracks a newly accepted connection. If a limit is reached or the Listener is closed, admit refuses
+// the connection and returns nil.
 func (l *Listener) admit(inner net.Conn) *Conn {
 	c := &Conn{Conn: inner, listener: l, address: addressOf(inner)}
 	l.mu.Lock()

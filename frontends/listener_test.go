@@ -60,14 +60,14 @@ func TestConnectionLimits(t *testing.T) {
 			third := dial(t, l)
 			accepted := make(chan *Conn)
 			go func() {
-				c, err := l.Accept() // refuses the third, waits for the fourth
+				c, err := l.Accept() // refuses the third connection, then waits for the fourth
 				if err == nil {
 					accepted <- c.(*Conn)
 				}
 				close(accepted)
 			}()
 			if b, err := io.ReadAll(third); err != nil || string(b) != "full" {
-				t.Errorf("third connection read %q, error %v", b, err)
+				t.Errorf("the third connection read %q, error %v; want the refusal message", b, err)
 			}
 			_ = first.Close()
 			dial(t, l)
@@ -99,7 +99,7 @@ func TestOnlyIdleConnectionsAreReplaced(t *testing.T) {
 	refused := dial(t, l)
 	go func() { _, _ = l.Accept() }()
 	if b, err := io.ReadAll(refused); err != nil || string(b) != "full" {
-		t.Errorf("with all connections busy, a new one read %q, error %v", b, err)
+		t.Errorf("with all connections busy, a new connection read %q, error %v; want the refusal message", b, err)
 	}
 	if open, _, _ := l.Counts(); open != 2 {
 		t.Errorf("%d connections are open, want 2", open)
@@ -120,16 +120,16 @@ func TestCloseIdleKeepsBusyConnections(t *testing.T) {
 		t.Errorf("idle connection: got %v, want EOF", err)
 	}
 	if open, _, _ := l.Counts(); open != 1 {
-		t.Errorf("%d connections are open, want the busy one", open)
+		t.Errorf("%d connections are open, want only the busy connection", open)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := l.Wait(ctx); !errors.Is(err, context.Canceled) {
-		t.Errorf("Wait with a connection open: %v", err)
+		t.Errorf("Wait with an open connection returned %v, want context.Canceled", err)
 	}
 	l.CloseConns()
 	if err := l.Wait(t.Context()); err != nil {
-		t.Errorf("Wait with no connections: %v", err)
+		t.Errorf("Wait with no connections returned %v, want nil", err)
 	}
 	if _, err := busy.Read(make([]byte, 1)); err == nil {
 		t.Error("the busy connection is still open")
@@ -147,10 +147,10 @@ func TestCloseEndsAccept(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := <-ended; !errors.Is(err, net.ErrClosed) {
-		t.Errorf("Accept: %v", err)
+		t.Errorf("Accept after Close returned %v, want net.ErrClosed", err)
 	}
 	if err := l.Close(); err != nil {
-		t.Errorf("a second Close: %v", err)
+		t.Errorf("the second Close returned %v, want nil", err)
 	}
 }
 
@@ -193,7 +193,7 @@ func TestAcceptRetriesTemporaryErrors(t *testing.T) {
 		}
 		_ = l.Close()
 		if err := <-ended; !errors.Is(err, net.ErrClosed) {
-			t.Errorf("Accept: %v", err)
+			t.Errorf("Accept after Close returned %v, want net.ErrClosed", err)
 		}
 	})
 }
@@ -202,11 +202,11 @@ func TestAcceptReturnsPermanentErrors(t *testing.T) {
 	broken := errors.New("broken")
 	fake := &fakeListener{errs: []error{broken}, calls: make(chan struct{}, 1), done: make(chan struct{})}
 	if _, err := NewListener(fake, Limits{}, quiet()).Accept(); !errors.Is(err, broken) {
-		t.Errorf("got %v", err)
+		t.Errorf("Accept returned %v, want the wrapped listener's permanent error", err)
 	}
 }
 
-// A peer that is still sending can read the last response.
+// With SetLinger, a peer that is still sending when the connection closes can read the last response.
 func TestLingerLetsThePeerRead(t *testing.T) {
 	l := listen(t, Limits{})
 	peer := dial(t, l)
@@ -230,14 +230,15 @@ func TestLingerLetsThePeerRead(t *testing.T) {
 	go func() { closed <- c.Close() }()
 	<-sent
 	if b, err := io.ReadAll(peer); err != nil || string(b) != "enough" {
-		t.Errorf("the peer read %q, error %v", b, err)
+		t.Errorf("the peer read %q, error %v; want the complete last response", b, err)
 	}
 	if err := <-closed; err != nil {
-		t.Errorf("close: %v", err)
+		t.Errorf("close lingering connection: %v", err)
 	}
 }
 
-// A failed write calls the current response's callback once, and not that of the previous response.
+// A failed write calls the current response's OnUnsent callback once. The previous response's callback is not
+// called.
 func TestOnUnsentReportsFailedWrite(t *testing.T) {
 	ours, peer := net.Pipe()
 	c := &Conn{Conn: ours}

@@ -18,7 +18,7 @@ func TestIsOwnName(t *testing.T) {
 			t.Errorf("IsOwnName(%q) on loopback = %t, want %t", host, got, want)
 		}
 		if !frontends.IsOwnName(host, &net.TCPAddr{IP: net.IPv4(10, 0, 0, 1), Port: 9324}) {
-			t.Errorf("IsOwnName(%q) on a public address = false", host)
+			t.Errorf("IsOwnName(%q) on a non-loopback address = false, want true", host)
 		}
 	}
 }

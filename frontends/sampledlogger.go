@@ -27,13 +27,14 @@ type SampledLogger struct {
 	n     int // warnings in the current interval
 }
 
-// NewSampledLogger returns a logger for one message, such as "login refused", of the named frontend.
+// NewSampledLogger returns a logger whose entries all have the given frontend name and log message, such as
+// "login refused".
 func NewSampledLogger(frontend, message string, log *slog.Logger) *SampledLogger {
 	return &SampledLogger{log: log, frontend: frontend, message: message}
 }
 
-// Warn logs the peer's address, its claimed name under a key such as "user", and any further attributes.
-// Never pass a password.
+// Warn logs the peer's address, the name that the peer claims to have, and any further attributes. The name
+// is logged in the field given by key, such as "user". Never pass a password.
 func (r *SampledLogger) Warn(peer net.Addr, key, name string, more ...any) {
 	r.mu.Lock()
 	now, suppressed := time.Now(), 0

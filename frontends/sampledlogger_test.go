@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// Only a few of many warnings are logged, followed by the number suppressed.
+// Only the first few warnings of a burst are logged. A later entry reports how many were suppressed.
 func TestSampledLoggerLimitsRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
@@ -24,13 +24,13 @@ func TestSampledLoggerLimitsRate(t *testing.T) {
 			t.Errorf("%d lines for 1000 refusals, want %d", n, maxSamples)
 		}
 		if line, _, _ := strings.Cut(out.String(), "\n"); !strings.Contains(line, "peer=192.0.2.7:4711") || len(line) > 250 {
-			t.Errorf("logged %q", line)
+			t.Errorf("the first log line is %q, want at most 250 bytes that include the peer's address", line)
 		}
 		out.Reset()
 		time.Sleep(sampleInterval)
 		r.Warn(peer, "user", "guest")
 		if got := out.String(); !strings.Contains(got, "more_before=990") || !strings.Contains(got, "user=guest") {
-			t.Errorf("logged later: %q", got)
+			t.Errorf("the next interval logged %q, want more_before=990 and user=guest", got)
 		}
 	})
 }

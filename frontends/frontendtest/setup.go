@@ -58,9 +58,9 @@ func WithPlugins(list ...any) func(*core.Options) {
 	}
 }
 
-// Serve runs one primary term of an initialized frontend, binding its enabled non-TLS listeners to free
-// loopback ports. It returns their addresses by name. The term ends with the test, or earlier with stop, which
-// waits for the frontend to drain.
+// Serve runs an initialized frontend as a primary node would, binding its enabled non-TLS listeners to free
+// loopback ports. It returns their addresses by listener name. The frontend runs until the test ends or stop
+// is called; stop waits for the frontend to drain.
 func Serve(t testing.TB, f plugins.Frontend, b plugins.Broker) (addresses map[string]string, stop func()) {
 	t.Helper()
 	addresses, listeners := map[string]string{}, map[string]net.Listener{}
@@ -79,7 +79,7 @@ func Serve(t testing.TB, f plugins.Frontend, b plugins.Broker) (addresses map[st
 	var serving sync.WaitGroup
 	serving.Go(func() {
 		if err := f.Serve(ctx, b, listeners); err != nil {
-			t.Errorf("serve: %v", err)
+			t.Errorf("the frontend's Serve method failed: %v", err)
 		}
 	})
 	stop = func() { cancel(); serving.Wait() }

@@ -50,12 +50,12 @@ type Message struct {
 	Queue       string
 	Body        []byte
 	Redelivered bool
-	Token       string // identifies the delivery to Ack
+	Token       string // protocol-specific delivery ID that Peer.Ack uses
 }
 
 const (
 	waitTimeout = 30 * time.Second // generous; only a hung test reaches it
-	queue       = "conformance"    // has a short visibility timeout, so timed leases expire quickly
+	queue       = "conformance"    // this queue has a short visibility timeout, so leases expire quickly
 	keptQueue   = "conformance-kept"
 )
 
@@ -97,7 +97,7 @@ func (r *fixture) startTerm() {
 	cfg := core.DefaultQueueConfig(core.KindStandard)
 	cfg.VisibilityTimeout = time.Second
 	if _, _, err := r.client.Declare(r.t.Context(), queue, cfg); err != nil {
-		r.t.Fatalf("declare: %v", err)
+		r.t.Fatalf("declare queue: %v", err)
 	}
 	addresses, stop := Serve(r.t, r.plugin, engine)
 	r.address, r.stop = addresses[r.plugin.Listeners()[0].Name], stop
@@ -121,7 +121,7 @@ func (r *fixture) receive(p Peer, want string) Message {
 	r.t.Helper()
 	m, ok, err := p.Receive(queue, waitTimeout)
 	if err != nil || !ok {
-		r.t.Fatalf("receive: got a message: %v, error %v; want %q", ok, err, want)
+		r.t.Fatalf("Receive returned ok=%v, error %v; want the message %q", ok, err, want)
 	}
 	if string(m.Body) != want {
 		r.t.Fatalf("received %q, want %q", m.Body, want)
@@ -133,7 +133,7 @@ func (r *fixture) stats(name string) core.QueueStats {
 	r.t.Helper()
 	st, err := r.client.Stats(r.t.Context(), name)
 	if err != nil {
-		r.t.Fatalf("stats: %v", err)
+		r.t.Fatalf("get queue statistics: %v", err)
 	}
 	return st
 }
@@ -164,7 +164,7 @@ func sendReceiveAck(t *testing.T, r *fixture) {
 			t.Errorf("first delivery of %.20q is marked as redelivered", body)
 		}
 		if err := p.Ack(m); err != nil {
-			t.Fatalf("ack: %v", err)
+			t.Fatalf("acknowledge message: %v", err)
 		}
 	}
 	if st := r.stats(queue); st.Messages != 0 || st.InFlight != 0 {
@@ -185,7 +185,7 @@ func redeliveryAfterHangUp(t *testing.T, r *fixture) {
 		t.Error("the second delivery is not marked as redelivered")
 	}
 	if err := second.Ack(m); err != nil {
-		t.Errorf("ack: %v", err)
+		t.Errorf("acknowledge redelivered message: %v", err)
 	}
 }
 
@@ -219,7 +219,7 @@ func garbage(t *testing.T, r *fixture) {
 		}
 		var timeout net.Error
 		if _, err := io.Copy(io.Discard, c); errors.As(err, &timeout) && timeout.Timeout() {
-			t.Errorf("the connection that sent %.10q stays open", b)
+			t.Errorf("the server did not close the connection after the malformed input %.10q", b)
 		}
 		_ = c.Close()
 	}
@@ -230,11 +230,11 @@ func garbage(t *testing.T, r *fixture) {
 // loses no acknowledged message.
 func drain(t *testing.T, r *fixture) {
 	if _, _, err := r.client.Declare(t.Context(), keptQueue, core.DefaultQueueConfig(core.KindStandard)); err != nil {
-		t.Fatalf("declare: %v", err)
+		t.Fatalf("declare queue: %v", err)
 	}
 	p, waiting := r.dial(), r.dial()
 	if err := p.Send(keptQueue, []byte("kept")); err != nil {
-		t.Fatalf("send: %v", err)
+		t.Fatalf("send before draining: %v", err)
 	}
 	done := make(chan bool, 1)
 	go func() {
@@ -245,7 +245,7 @@ func drain(t *testing.T, r *fixture) {
 	started := time.Now()
 	r.stop()
 	if took := time.Since(started); took > frontends.MaxDrain+time.Second {
-		t.Errorf("draining took %v", took)
+		t.Errorf("draining took %v, which exceeds frontends.MaxDrain", took)
 	}
 	if <-done {
 		t.Error("the waiting client received a message from an empty queue")
@@ -301,7 +301,7 @@ func interceptorFailure(t *testing.T, r *fixture) {
 	r.receive(p, "accepted")
 }
 
-// secondTerm checks that the plugin can serve again and no longer uses the previous term's engine.
+// secondTerm checks that a stopped plugin can serve a new engine and no longer uses the previous engine.
 func secondTerm(_ *testing.T, r *fixture) {
 	r.send(r.dial(), "first term")
 	r.stop()

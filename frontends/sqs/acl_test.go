@@ -13,8 +13,8 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-// Runs every action against queues with read, write, manage, all and no permissions. Any result other than
-// AccessDenied counts as allowed.
+// This test runs every action against five queues, on which the client has read, write, manage, all and no
+// permissions, respectively. Any result other than AccessDenied counts as allowed.
 func TestActionsRequirePermissions(t *testing.T) {
 	policy, err := access.Parse(strings.NewReader("queue read r\nqueue write w\nqueue manage m\nqueue all a\n"))
 	if err != nil {
@@ -63,7 +63,7 @@ func TestActionsRequirePermissions(t *testing.T) {
 		"ChangeMessageVisibility": reads, "ChangeMessageVisibilityBatch": reads, "DeleteMessage": reads, "DeleteMessageBatch": reads,
 		"ReceiveMessage": reads, "SendMessage": writes, "SendMessageBatch": writes, "GetQueueAttributes": any, "GetQueueUrl": any,
 		"ListDeadLetterSourceQueues": any, "ListMessageMoveTasks": any, "ListQueueTags": any, "CreateQueue": any,
-		"StartMessageMoveTask": "a m w", // none of these is a dead-letter queue
+		"StartMessageMoveTask": "a m w", // these queues are not dead-letter queues, so a different error is returned
 	}
 	for _, a := range actions() {
 		if a.name == "ListQueues" || a.name == "DeleteQueue" {
@@ -74,16 +74,16 @@ func TestActionsRequirePermissions(t *testing.T) {
 			w = manages
 		}
 		if got := may("POST", "/", a.name); got != w {
-			t.Errorf("%s is allowed with %q, want %q", a.name, got, w)
+			t.Errorf("%s is allowed on the queues %q, want %q", a.name, got, w)
 		}
 	}
 	if got := may("GET", peekPath+"/us-east-1/000000000000/NAME", ""); got != reads {
-		t.Errorf("a peek is allowed with %q, want %q", got, reads)
+		t.Errorf("peeking is allowed on the queues %q, want %q", got, reads)
 	}
 	if list := roundTrip("POST", "/", "ListQueues", "") + roundTrip("POST", "/", "ListDeadLetterSourceQueues", "r"); strings.Contains(list, "hidden") || strings.Count(list, "000000000000/a") != 2 {
-		t.Errorf("unexpected queue and source lists: %s", list)
+		t.Errorf("ListQueues and ListDeadLetterSourceQueues returned %s, want both to list queue a and omit the hidden queue", list)
 	}
 	if got := may("POST", "/", "DeleteQueue"); got != manages {
-		t.Errorf("DeleteQueue is allowed with %q, want %q", got, manages)
+		t.Errorf("DeleteQueue is allowed on the queues %q, want %q", got, manages)
 	}
 }

@@ -32,8 +32,8 @@ func (s *server) setKeys(keys []AccessKey, verifier *sigv4.Verifier) {
 	s.keys.Store(ring)
 }
 
-// authenticate reads the body, verifies the signature and sets req.client to the signer's client. On failure
-// it also returns the action label for metrics, if any.
+// authenticate reads the body, verifies the signature and sets req.client to the client for the signing
+// access key. If the signature is rejected, action is the label under which metrics count the request.
 func (req *request) authenticate() (action string, err error) {
 	keys := req.server.keys.Load()
 	if keys == nil {
@@ -50,7 +50,7 @@ func (req *request) authenticate() (action string, err error) {
 		Header: h,
 		TLS:    frontends.IsTLS(req.http.Conn()),
 	}
-	// Use the wall clock, not the core's: clients correct their skew from the Date response header.
+	// Use the wall clock, not the core's clock, because clients correct their skew from the Date header.
 	if err := keys.verifier.Open(&req.claim, signed, time.Now()); err != nil {
 		req.skipBody()
 		return unauthenticated, req.authFailure(err)
@@ -90,8 +90,8 @@ func (req *request) isOwnHost(host string) bool {
 	return frontends.IsOwnName(host, req.http.LocalAddr()) || strings.HasSuffix(req.server.config.URLBase, "://"+host)
 }
 
-// skipBody discards a short body so that the connection can be reused. For a long one, it closes the
-// connection.
+// skipBody discards a short request body so that the connection can be reused. If the body is long or cannot
+// be read, the connection is closed after the response.
 func (req *request) skipBody() {
 	length := req.http.Request.Header.ContentLength() // -1 if chunked
 	long := req.http.RequestBodyStream() != nil && (length < 0 || length > maxDiscardBytes)

@@ -240,7 +240,7 @@ func TestSignatureVerification(t *testing.T) {
 				}
 				// The connection remains usable.
 				if a, body := exchange(t, conn, br, start().signed(t, address)); a.StatusCode != 200 {
-					t.Errorf("the next request got %d %s", a.StatusCode, body)
+					t.Errorf("a valid request on the same connection returned %d %s, want 200", a.StatusCode, body)
 				}
 			})
 		}
@@ -262,7 +262,7 @@ func TestUnsignedActionIsRefused(t *testing.T) {
 	defer conn.Close()
 	a, body := exchange(t, conn, bufio.NewReader(conn), r)
 	if a.StatusCode != 403 || !strings.Contains(body, "'x-amz-target' must be a 'SignedHeader'") {
-		t.Errorf("got %d %s", a.StatusCode, body)
+		t.Errorf("got %d %s, want 403 because X-Amz-Target is not signed", a.StatusCode, body)
 	}
 }
 
@@ -330,7 +330,7 @@ func TestLargeUnauthenticatedBodyIsNotRead(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		// fasthttp calls the handler after 8 KiB of the body, or earlier if it is chunked.
+		// fasthttp calls the handler after reading 8 KiB of the body, or earlier if the body is chunked.
 		body := strings.Repeat("x", 9<<10)
 		if name == "chunked" {
 			body = "2000\r\n" + strings.Repeat("x", 0x2000) + "\r\n"
@@ -340,7 +340,7 @@ func TestLargeUnauthenticatedBodyIsNotRead(t *testing.T) {
 		}
 		a, response := readResponse(t, bufio.NewReader(conn))
 		if a.StatusCode != 403 || !a.Close || !strings.Contains(response, "<Code>AccessDenied</Code>") {
-			t.Errorf("%s: got %d closes=%v %s", name, a.StatusCode, a.Close, response)
+			t.Errorf("%s: got status %d, close=%v, body %s; want 403 AccessDenied and a closed connection", name, a.StatusCode, a.Close, response)
 		}
 	}
 }
@@ -354,7 +354,7 @@ func TestHealthNeedsNoSignature(t *testing.T) {
 	}
 	defer a.Body.Close()
 	if a.StatusCode != 200 {
-		t.Errorf("got %d", a.StatusCode)
+		t.Errorf("an unsigned health check returned %d, want 200", a.StatusCode)
 	}
 }
 
@@ -379,7 +379,7 @@ func TestSignatureSettings(t *testing.T) {
 		defer conn.Close()
 		a, body := exchange(t, conn, bufio.NewReader(conn), c.signed(t, address))
 		if got, _, _ := strings.Cut(a.Header.Get("x-amzn-query-error"), ";"); got != tc.code {
-			t.Errorf("%s: got %d %s", name, a.StatusCode, body)
+			t.Errorf("%s: got %d %s, want error code %q", name, a.StatusCode, body, tc.code)
 		}
 	}
 	o.SigningRegion = "us-east-1"
@@ -390,7 +390,7 @@ func TestSignatureSettings(t *testing.T) {
 	}
 	defer conn.Close()
 	if a, body := exchange(t, conn, bufio.NewReader(conn), callJSON().signed(t, address)); a.StatusCode != 403 || !strings.Contains(body, "valid region") {
-		t.Errorf("another region: got %d %s", a.StatusCode, body)
+		t.Errorf("a request signed for another region returned %d %s, want 403 with a region error", a.StatusCode, body)
 	}
 }
 
@@ -398,7 +398,7 @@ func TestSecretsAreNotPrinted(t *testing.T) {
 	key := AccessKey{ID: keyID, Secret: keySecret}
 	for _, form := range []string{"%v", "%+v", "%#v", "%s"} {
 		if got := fmt.Sprintf(form, []any{key, Config{AccessKeys: []AccessKey{key}}}); strings.Contains(got, keySecret) {
-			t.Errorf("%s shows the secret: %s", form, got)
+			t.Errorf("formatting with %s reveals the secret: %s", form, got)
 		}
 	}
 }
@@ -438,7 +438,7 @@ func TestSDKSigns(t *testing.T) {
 	}
 }
 
-// Any web page can send such a request, even without JavaScript.
+// Any web page can send a cross-site request, even without JavaScript.
 func TestCrossSiteRequestsAreRejected(t *testing.T) {
 	defer ranCases.note(t)
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{}))
@@ -485,7 +485,7 @@ func TestDNSRebindingIsRejected(t *testing.T) {
 		}
 		r.Header.Set(c.header, "en")
 		if a, body := exchange(t, conn, bufio.NewReader(conn), r); a.StatusCode != c.want {
-			t.Errorf("%s with %s: %d %s, want %d", c.host, c.header, a.StatusCode, body, c.want)
+			t.Errorf("request to host %s with header %s returned %d %s, want %d", c.host, c.header, a.StatusCode, body, c.want)
 		}
 	}
 }
@@ -508,6 +508,6 @@ func TestUnsignedBodyIsAcceptedOverTLS(t *testing.T) {
 	c := callJSON()
 	c.hash = "UNSIGNED-PAYLOAD"
 	if a, body := exchange(t, conn, bufio.NewReader(conn), c.signed(t, ln.Addr().String())); a.StatusCode != 200 {
-		t.Errorf("got %d %s", a.StatusCode, body)
+		t.Errorf("a request with an unsigned body returned %d %s over TLS, want 200", a.StatusCode, body)
 	}
 }

@@ -11,10 +11,10 @@ import (
 type backend struct {
 	*core.Client
 	user     string     // access key ID; empty if anonymous
-	messages messageOps // the same client, unless a test injects failures
+	messages messageOps // the core client; tests replace it to inject failures
 }
 
-// messageOps is the part of core.Client that moves messages.
+// messageOps is the part of core.Client that publishes, receives and settles messages.
 type messageOps interface {
 	Publish(ctx context.Context, name string, msgs []core.Message, out []core.Published) ([]core.Published, error)
 	Receive(ctx context.Context, name string, o core.ReceiveOptions, out []core.Delivery) ([]core.Delivery, error)

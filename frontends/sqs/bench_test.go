@@ -160,7 +160,7 @@ func BenchmarkHandler(b *testing.B) {
 				rc.Request.SetBodyStream(body, len(bc.body))
 				s.handle(context.Background(), &rc)
 				if rc.Response.StatusCode() != 200 {
-					b.Fatalf("%d %s", rc.Response.StatusCode(), rc.Response.Body())
+					b.Fatalf("the handler returned %d %s, want 200", rc.Response.StatusCode(), rc.Response.Body())
 				}
 			}
 		})

@@ -12,8 +12,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// An exhausted receive budget rejects large requests but not small ones. Completed requests release their
-// share.
+// When the memory budget for incoming requests is exhausted, large requests are rejected but small requests
+// still succeed. Completed requests release their share of the budget.
 func TestLargeRequestsUseReceiveBudget(t *testing.T) {
 	startServerDate()
 	synctest.Test(t, func(t *testing.T) {
@@ -25,7 +25,7 @@ func TestLargeRequestsUseReceiveBudget(t *testing.T) {
 		w.start()
 		defer func() {
 			w.stop()
-			time.Sleep(11 * time.Second) // see runTranscript
+			time.Sleep(11 * time.Second) // let fasthttp's worker pool exit; it checks for shutdown every 10 s
 		}()
 		send := func(size, want int) {
 			t.Helper()

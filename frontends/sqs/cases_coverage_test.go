@@ -24,11 +24,12 @@ func TestCasesCoverAllActionsAndErrors(t *testing.T) {
 	for _, a := range actions() {
 		for _, p := range []protocol{awsJSON, query} {
 			if !succeeds[string(p)+" "+a.name] {
-				t.Errorf("%s has no successful case in %s", a.name, p)
+				t.Errorf("action %s has no successful test case for the %s protocol", a.name, p)
 			}
 		}
 	}
-	// Errors that a protocol cannot produce for a whole request, with the reason.
+	// These errors need no test case in the given protocol. Each value explains why no request can fail that
+	// way.
 	alone := map[string]string{
 		"json EmptyValue":                "only reported per batch entry",
 		"query EmptyValue":               "only reported per batch entry",
@@ -50,7 +51,7 @@ func TestCasesCoverAllActionsAndErrors(t *testing.T) {
 		for _, p := range []protocol{awsJSON, query} {
 			key := string(p) + " " + w.code
 			if _, exempt := alone[key]; exempt == fails[key] {
-				t.Errorf("error %s in %s: covered=%v, exempt=%v; want exactly one", w.code, p, fails[key], exempt)
+				t.Errorf("error %s in protocol %s: covered=%v, exempt=%v; want it either covered by a case or exempt", w.code, p, fails[key], exempt)
 			}
 		}
 	}

@@ -25,7 +25,7 @@ func settingCases() []rawCase {
 	}
 	throughput := read("q.fifo", "FifoThroughputLimit", "perMessageGroupId", `CreateQueue {"QueueName":"q.fifo","Attributes":{"FifoQueue":"true","DeduplicationScope":"messageGroup","FifoThroughputLimit":"perMessageGroupId"}}`)
 	redrive := kept("RedrivePolicy", `{"deadLetterTargetArn":"`+arnDLQ+`","maxReceiveCount":3}`)
-	redrive.given[2] = strings.Replace(redrive.given[2], ":3}", `:\"3\" }`, 1) // sent as a string
+	redrive.given[2] = strings.Replace(redrive.given[2], ":3}", `:\"3\" }`, 1) // send maxReceiveCount as a string
 	reuse := kept("KmsDataKeyReusePeriodSeconds", "600")
 	created := read("q", "CreatedTimestamp", "946684800", makeQ, "advance 10s", `SetQueueAttributes {"QueueUrl":"q","Attributes":{"DelaySeconds":"1"}}`)
 	modified := read("q", "LastModifiedTimestamp", "946684810", created.given...)

@@ -112,7 +112,7 @@ func messageLimitCases() []rawCase {
 	const mib = 1 << 20
 	a := func(n int) string { return strings.Repeat("a", n) }
 	send := func(body string) string { return `{"QueueUrl":"q","MessageBody":"` + body + `"}` }
-	const attributed = `{"QueueUrl":"q","MessageBody":"%s","MessageAttributes":{"name":{"DataType":"String.x","StringValue":"value"}}}` // 4+8+5 bytes
+	const attributed = `{"QueueUrl":"q","MessageBody":"%s","MessageAttributes":{"name":{"DataType":"String.x","StringValue":"value"}}}` // the attribute's name, type and value add 4+8+5 bytes
 	const traced = `{"QueueUrl":"q","MessageBody":"%s","MessageSystemAttributes":{"AWSTraceHeader":{"DataType":"String","StringValue":"Root=1"}}}`
 	tooLong := "One or more parameters are invalid. Reason: Message must be shorter than 1048576 bytes."
 	batch := func(sizes ...int) string {

@@ -37,7 +37,7 @@ type rawCase struct {
 	given       []string // setup steps; see rawRun.step
 	action      string
 	in          string              // the input in AWS JSON; Query sends the same parameters
-	form        string              // overrides the Query form derived from in
+	form        string              // Query form to send instead of converting the JSON input
 	path        string              // path of the Query request
 	raw         map[protocol]string // overrides the entire HTTP request
 	only        protocol            // restricts the case to one protocol
@@ -139,8 +139,8 @@ type results struct {
 
 var ranCases = &results{passed: map[string]bool{}}
 
-// run runs a test as a subtest of t, unless it has run before, and reports whether
-// it has passed.
+// run runs f as a subtest of t, unless the named test already has a cached outcome. It reports whether the
+// test passed.
 func (r *results) run(t *testing.T, name, subtest string, f func(t *testing.T)) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -164,7 +164,7 @@ func (rc *rawCase) run(t *testing.T) {
 				w.engine, w.injectedErr = frontendtest.NewEngine(t), rc.injectedErr
 				defer func() {
 					w.stop()
-					time.Sleep(11 * time.Second) // see runTranscript
+					time.Sleep(11 * time.Second) // let fasthttp's worker pool exit; it checks for shutdown every 10 s
 				}()
 				w.start()
 				r := &rawRun{t: t, w: w}
@@ -184,7 +184,8 @@ func (rc *rawCase) run(t *testing.T) {
 	}
 }
 
-// note records the outcome of a top-level test. Tests cited by docs/sqs-reference.md defer it.
+// note records the outcome of a top-level test. Tests cited by docs/sqs-reference.md call note in a defer
+// statement.
 func (r *results) note(t *testing.T) {
 	if t.Skipped() || strings.Contains(t.Name(), "/") {
 		return
@@ -234,7 +235,7 @@ func (r *rawRun) step(s string) {
 	a, body := exchange(r.t, r.w.conn, r.w.reader, r.w.request("json", []string{verb}, in))
 	body = r.w.normalize(body)
 	if a.StatusCode != 200 || !strings.Contains(body, wanted) || unwanted != "" && strings.Contains(body, unwanted) {
-		r.t.Errorf("%.200s returned %d %.400s\nwant %q, not %q", s, a.StatusCode, body, wanted, unwanted)
+		r.t.Errorf("step %.200s returned %d %.400s\nwant a successful response that contains %q and does not contain %q", s, a.StatusCode, body, wanted, unwanted)
 	}
 }
 
@@ -270,7 +271,7 @@ func flatten(t *testing.T, form url.Values, action, prefix, object string) {
 	t.Helper()
 	var members map[string]json.RawMessage
 	if err := json.Unmarshal([]byte(object), &members); err != nil {
-		t.Fatalf("%v in %.200s", err, object)
+		t.Fatalf("decode the case's JSON input: %v; input: %.200s", err, object)
 	}
 	lists := map[string]string{
 		"TagKeys": "TagKey", "AttributeNames": "AttributeName", "MessageSystemAttributeNames": "MessageSystemAttributeName",
@@ -325,8 +326,8 @@ func flattenValue(t *testing.T, form url.Values, name string, value json.RawMess
 	}
 }
 
-// check verifies the response. plain is the original body; body has placeholders for values that vary between
-// runs.
+// check verifies the response. The plain argument is the original response body. The body argument is the
+// same text with placeholders for values that vary between runs.
 func (rc *rawCase) check(t *testing.T, p protocol, a *http.Response, body, plain string) {
 	t.Helper()
 	want := wireError{status: 200}
@@ -340,11 +341,11 @@ func (rc *rawCase) check(t *testing.T, p protocol, a *http.Response, body, plain
 		t.Fatalf("got %d %.600s\nwant %d", a.StatusCode, body, want.status)
 	}
 	if a.Close != rc.closes {
-		t.Errorf("the connection closes: %v, want %v", a.Close, rc.closes)
+		t.Errorf("the response closes the connection = %v, want %v", a.Close, rc.closes)
 	}
 	id := a.Header.Get("x-amzn-RequestId")
 	if uuids.FindString(id) != id || len(id) != 36 {
-		t.Errorf("x-amzn-RequestId is %q", id)
+		t.Errorf("x-amzn-RequestId is %q, want a UUID", id)
 	}
 	side := "Sender"
 	if want.receiver {
@@ -366,7 +367,7 @@ func (rc *rawCase) check(t *testing.T, p protocol, a *http.Response, body, plain
 		t.Errorf("Content-Type is %q, want %q", got, contentType)
 	}
 	if hint := a.Header.Get("Retry-After"); (hint != "") != (want.status == 503) {
-		t.Errorf("Retry-After is %q with status %d", hint, want.status)
+		t.Errorf("Retry-After is %q with status %d; want the header if and only if the status is 503", hint, want.status)
 	}
 	switch {
 	case rc.code != "" && p == awsJSON:
@@ -382,7 +383,7 @@ func (rc *rawCase) checkJSONError(t *testing.T, want wireError, body string) {
 	t.Helper()
 	var got map[string]string
 	if err := json.Unmarshal([]byte(body), &got); err != nil {
-		t.Fatalf("%v: %s", err, body)
+		t.Fatalf("decode JSON error response: %v; body: %s", err, body)
 	}
 	if members := map[string]string{"__type": want.shape, "message": rc.text}; !maps.Equal(got, members) {
 		t.Errorf("got  %v\nwant %v", got, members)
@@ -393,7 +394,7 @@ func (rc *rawCase) checkXMLError(t *testing.T, side, body string) {
 	t.Helper()
 	if rc.code == "UnknownOperationException" {
 		if body != "<UnknownOperationException/>\n" {
-			t.Errorf("got %s", body)
+			t.Errorf("got body %s, want only <UnknownOperationException/>", body)
 		}
 		return
 	}
@@ -402,7 +403,7 @@ func (rc *rawCase) checkXMLError(t *testing.T, side, body string) {
 		t.Fatalf("malformed error response: %s", body)
 	}
 	text := rc.text
-	if rc.code == "AWS.SimpleQueueService.NonExistentQueue" { // its message differs between the protocols
+	if rc.code == "AWS.SimpleQueueService.NonExistentQueue" { // this error has a different message in each protocol
 		text = "The specified queue does not exist for this wsdl version."
 	}
 	if m[1] != side || m[2] != rc.code || html.UnescapeString(m[3]) != text {
@@ -416,7 +417,7 @@ func (rc *rawCase) checkSuccess(t *testing.T, p protocol, body string) {
 	switch {
 	case rc.json == "" && rc.xml == "" && !rc.void:
 		if strings.Contains(body, "Failed") || strings.Contains(body, "BatchResultErrorEntry") {
-			t.Errorf("got %.600s", body)
+			t.Errorf("got %.600s, want no failed batch entries", body)
 		}
 		return
 	case p == query:

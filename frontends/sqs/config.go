@@ -42,7 +42,7 @@ const (
 	maxRegionBytes    = 64
 )
 
-// resolve returns a copy of c with URLBase normalized and the mode-dependent defaults filled in.
+// resolve returns a copy of c with URLBase normalized and with the defaults that depend on development mode.
 func (c Config) resolve(dev bool) Config {
 	limits, create := "strict", "never"
 	if dev {

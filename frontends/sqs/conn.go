@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// conn is a client connection that is listed in the node's registry.
+// conn is a client connection that is listed in the node's registry of open connections.
 type conn struct {
 	*frontends.Conn
 	signer  atomic.Pointer[backend] // user of the most recent signed request
@@ -23,7 +23,7 @@ type trackingListener struct {
 	track func(plugins.Conn) (untrack func())
 }
 
-// Accept returns a *conn.
+// Accept waits for the next connection, registers it and returns it as a *conn.
 func (l trackingListener) Accept() (net.Conn, error) {
 	inner, err := l.Listener.Accept()
 	if err != nil {
@@ -43,7 +43,8 @@ func connState(nc net.Conn, state fasthttp.ConnState) {
 	}
 }
 
-// connHandle implements [plugins.Conn], whose Close method conflicts with that of net.Conn.
+// connHandle adapts a conn to [plugins.Conn]. A separate type is needed because plugins.Conn and net.Conn
+// declare Close with different signatures.
 type connHandle struct{ conn *conn }
 
 // Info reports no unacknowledged messages, because SQS receipts are not tied to a connection.

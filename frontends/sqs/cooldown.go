@@ -5,10 +5,12 @@ import (
 	"time"
 )
 
-// maxCooldowns limits the size of a cooldowns set. Further queues are simply not rate-limited.
+// maxCooldowns limits the number of queues in a cooldowns set. While it is full, other queues get no
+// cooldown.
 const maxCooldowns = 10_000
 
-// cooldownMillis is the waiting period behind PurgeQueueInProgress and QueueDeletedRecently.
+// cooldownMillis is how long PurgeQueueInProgress is returned after a purge, and QueueDeletedRecently after a
+// deletion.
 const cooldownMillis = int64(time.Minute / time.Millisecond)
 
 // cooldowns tracks queues that were purged or deleted in the last minute. It is not persisted, because these
@@ -18,7 +20,7 @@ type cooldowns struct {
 	at map[string]int64 // start times, in Unix milliseconds
 }
 
-// start begins a cooldown for name. It returns false if one is already active.
+// start begins a cooldown for the named queue. It returns false if the queue is already in a cooldown.
 func (r *cooldowns) start(name string, now int64) (fresh bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -41,7 +43,7 @@ func (r *cooldowns) start(name string, now int64) (fresh bool) {
 	return true
 }
 
-// active reports whether name is in its cooldown period.
+// active reports whether the named queue is in its cooldown period.
 func (r *cooldowns) active(name string, now int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -53,7 +55,7 @@ func (r *cooldowns) activeLocked(name string, now int64) bool {
 	return ok && now-at < cooldownMillis
 }
 
-// forget ends the cooldown for name.
+// forget ends the cooldown for the named queue.
 func (r *cooldowns) forget(name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

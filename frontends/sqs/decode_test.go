@@ -23,7 +23,7 @@ func TestJSONGrammar(t *testing.T) {
 	}
 	for _, s := range good {
 		if err := decodeJSON([]byte(s), new(arena), new(params)); err != nil {
-			t.Errorf("%s: %v", s, err)
+			t.Errorf("valid JSON %s was rejected: %v", s, err)
 		}
 	}
 	bad := []string{
@@ -87,17 +87,17 @@ func TestJSONDecoderLimits(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(p.entries) != maxBatchEntries || p.entryCount != 100_000 {
-		t.Errorf("%d entries kept, %d counted", len(p.entries), p.entryCount)
+		t.Errorf("the decoder stored %d entries and counted %d, want maxBatchEntries and 100000", len(p.entries), p.entryCount)
 	}
 	if len(p.one.attributes) != maxMessageAttributes+1 || p.one.attributeCount != 100_000 {
-		t.Errorf("%d attributes kept, %d counted", len(p.one.attributes), p.one.attributeCount)
+		t.Errorf("the decoder stored %d attributes and counted %d, want maxMessageAttributes+1 and 100000", len(p.one.attributes), p.one.attributeCount)
 	}
 	if len(p.tags) != maxPairs || p.tagCount != 100_000 {
-		t.Errorf("%d tags kept, %d counted", len(p.tags), p.tagCount)
+		t.Errorf("the decoder stored %d tags and counted %d, want maxPairs and 100000", len(p.tags), p.tagCount)
 	}
 	for _, list := range []string{`"AttributeNames":[` + many(`""`) + `]`, `"Attributes":{` + many(`"a":""`) + `}`} {
 		if err := decodeJSON([]byte("{"+list+"}"), new(arena), &p); !errors.Is(err, errSyntax) {
-			t.Errorf("%.30s...: got %v", list, err)
+			t.Errorf("decodeJSON(%.30s...) returned %v, want errSyntax", list, err)
 		}
 	}
 }
@@ -137,12 +137,12 @@ func TestQueryParameters(t *testing.T) {
 func TestQueryDecoderLimits(t *testing.T) {
 	for _, form := range []string{strings.Repeat("a=b&", maxQueryPairs+1), strings.Repeat("AttributeName.1=x&", maxNames+1)} {
 		if _, err := decodeQuery([]byte(form), new(arena), new(params), nil); !errors.Is(err, errQueryPairs) {
-			t.Errorf("%.20s...: got %v", form, err)
+			t.Errorf("decodeQuery(%.20s...) returned %v, want errQueryPairs", form, err)
 		}
 	}
 	for _, form := range []string{"a=%", "a=%1", "a=%zz", "%g1=x"} {
 		if _, err := decodeQuery([]byte(form), new(arena), new(params), nil); !errors.Is(err, errQuerySyntax) {
-			t.Errorf("%s: got %v", form, err)
+			t.Errorf("decodeQuery(%s) returned %v, want errQuerySyntax", form, err)
 		}
 	}
 }
@@ -157,10 +157,10 @@ func TestValidText(t *testing.T) {
 		}
 		want := r == 9 || r == 0xA || r == 0xD || 0x20 <= r && r <= 0xD7FF || 0xE000 <= r && r <= 0xFFFD || 0x10000 <= r
 		if got := validText([]byte("12345678" + string(r) + "é")); got != want {
-			t.Fatalf("%U: got %v, want %v", r, got, want)
+			t.Fatalf("validText of text containing %U = %v, want %v", r, got, want)
 		}
 		if got := validText([]byte(string(r))); got != want {
-			t.Fatalf("%U alone: got %v, want %v", r, got, want)
+			t.Fatalf("validText of the single character %U = %v, want %v", r, got, want)
 		}
 	}
 	for _, s := range []string{"\xff", "12345678\xc0\x80", "\xed\xa0\x80", "é\xe2\x82"} {
@@ -187,7 +187,7 @@ func TestValidNumber(t *testing.T) {
 
 func TestDigestsMatchAWS(t *testing.T) {
 	defer ranCases.note(t)
-	// Recorded from AWS, and computed by its SDKs.
+	// The expected digests were recorded from AWS or computed by the AWS SDKs.
 	c := newRequest(&server{})
 	c.params.one.attributes = []attribute{
 		{name: text("test_attribute_name_2"), dataType: text("String"), str: text("test_attribute_value_2")},
@@ -196,7 +196,7 @@ func TestDigestsMatchAWS(t *testing.T) {
 	c.params.one.attributeCount = 2
 	d, err := c.addAttributes(&c.params.one)
 	if want := "d53f3b558fe951154770f25cb63dbba9"; err != nil || string(d[:]) != want {
-		t.Errorf("two attributes: got %s %v, want %s", d[:], err, want)
+		t.Errorf("digest of two attributes = %s, error %v; want %s", d[:], err, want)
 	}
 }
 
@@ -216,7 +216,7 @@ func FuzzDecodeJSON(f *testing.F) {
 		a := new(arena)
 		err := decodeJSON(body, a, &p)
 		if !bytes.Equal(sent, body) {
-			t.Fatal("the decoder wrote to the body")
+			t.Fatal("the decoder modified its input")
 		}
 		v := jsontext.Value(body)
 		valid := v.IsValid(jsontext.AllowDuplicateNames(true)) && v.Kind() == '{'
@@ -225,7 +225,7 @@ func FuzzDecodeJSON(f *testing.F) {
 		}
 		if err != nil {
 			if !errors.Is(err, errSyntax) {
-				t.Fatalf("error %v", err)
+				t.Fatalf("decodeJSON returned %v, want errSyntax", err)
 			}
 			return
 		}
@@ -265,7 +265,7 @@ func FuzzDecodeQuery(f *testing.F) {
 		action, err := decodeQuery(form, new(arena), &p, nil)
 		if err != nil {
 			if !errors.Is(err, errQueryPairs) && !errors.Is(err, errQuerySyntax) {
-				t.Fatalf("error %v", err)
+				t.Fatalf("decodeQuery returned %v, want errQueryPairs or errQuerySyntax", err)
 			}
 			return
 		}
@@ -301,7 +301,7 @@ func FuzzResponse(f *testing.F) {
 		j.close("Test", "id")
 		var fromJSON struct{ Body string }
 		if err := json.Unmarshal(j.b, &fromJSON); err != nil {
-			t.Fatalf("%s: %v", j.b, err)
+			t.Fatalf("decode JSON response %s: %v", j.b, err)
 		}
 		if want := string([]rune(string(value))); fromJSON.Body != want {
 			t.Fatalf("JSON: got %q, want %q", fromJSON.Body, want)
@@ -325,7 +325,7 @@ func FuzzResponse(f *testing.F) {
 			}
 		}
 		if err := json.Unmarshal(q.b, &wrapped); err != nil || len(wrapped.TestResponse.TestResult.Things) != 1 {
-			t.Fatalf("%s: %v", q.b, err)
+			t.Fatalf("decode wrapped JSON response %s: error %v; want no error and one list item", q.b, err)
 		}
 		if thing := wrapped.TestResponse.TestResult.Things[0]; thing.Name != fromJSON.Body || thing.Value.Body != fromJSON.Body {
 			t.Fatalf("Query in JSON: got %q, want %q", thing, fromJSON.Body)
@@ -338,7 +338,7 @@ func FuzzResponse(f *testing.F) {
 			Result struct{ Body string } `xml:"TestResult"`
 		}
 		if err := xml.Unmarshal(x.b, &fromXML); err != nil {
-			t.Fatalf("%s: %v", x.b, err)
+			t.Fatalf("decode XML response %s: %v", x.b, err)
 		}
 		if validText(value) && fromXML.Result.Body != string(value) {
 			t.Fatalf("XML: got %q, want %q", fromXML.Result.Body, value)

@@ -27,7 +27,7 @@ func (d *digest) set(b []byte) {
 	hex.Encode(d[:], sum[:])
 }
 
-// digestField writes d unless it is zero.
+// digestField writes a digest to the response as the named field. A zero digest is omitted.
 func (w *responseWriter) digestField(name string, d *digest) {
 	if d.isZero() {
 		return
@@ -37,14 +37,14 @@ func (w *responseWriter) digestField(name string, d *digest) {
 	w.endPlain(name)
 }
 
-// Transport type bytes in AWS's attribute digest algorithm.
+// AWS's attribute digest algorithm uses these bytes to mark a value as a string or as binary data.
 const (
 	transportString = 1 // also used for numbers
 	transportBinary = 2
 )
 
-// digestAttributes returns the digest of the attributes at the indexes in order. It sorts order by attribute
-// name.
+// digestAttributes returns the digest of a subset of the attributes. The order slice holds the indexes of
+// that subset and is sorted in place by attribute name.
 func (req *request) digestAttributes(attributes []core.Attribute, order []int) (d digest) {
 	if len(order) == 0 {
 		return d

@@ -15,7 +15,7 @@ func (req *request) peerAlive() bool {
 }
 
 // releaseIfUnsent makes received messages visible again if the client has disconnected or the response cannot
-// be written. It applies only where that is likely: after a long poll has waited, and for large responses.
+// be written. It acts only where a lost response is likely: after a long poll waited, or for large responses.
 func (req *request) releaseIfUnsent(queue string) {
 	if len(req.deliveries) == 0 || !req.waited && req.granted <= maxPooledBufferBytes {
 		return

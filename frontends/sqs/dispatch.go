@@ -13,7 +13,8 @@ type action struct {
 	name string
 	// run validates the parameters, performs the action and writes the response.
 	run func(req *request) error
-	// service marks actions that take no queue URL. The Query protocol rejects them at a queue's path.
+	// service marks actions that take no queue URL. A Query request for such an action is rejected if it is
+	// sent to a queue's URL path.
 	service bool
 }
 
@@ -29,7 +30,7 @@ func actions() []action {
 		{name: "DeleteMessageBatch", run: deleteMessageBatch},
 		{name: "DeleteQueue", run: deleteQueue},
 		{name: "GetQueueAttributes", run: getQueueAttributes},
-		{name: "GetQueueUrl", run: getQueueURL}, // AWS accepts it at any queue's path
+		{name: "GetQueueUrl", run: getQueueURL}, // not marked as service, because AWS accepts it at a queue's URL path
 		{name: "ListDeadLetterSourceQueues", run: listDeadLetterSourceQueues},
 		{name: "ListMessageMoveTasks", run: listMessageMoveTasks, service: true},
 		{name: "ListQueueTags", run: listQueueTags},
@@ -46,7 +47,7 @@ func actions() []action {
 	}
 }
 
-// dispatch reads the request and runs its action. It returns the action's name, or "" if it is unknown.
+// dispatch reads the request and runs its action. It returns the action's name, or "" for an unknown action.
 func (req *request) dispatch() (name string, err error) {
 	target := req.http.Request.Header.Peek("X-Amz-Target")
 	json := target != nil || bytes.HasPrefix(req.http.Request.Header.ContentType(), []byte("application/x-amz-json"))
@@ -78,7 +79,7 @@ func (req *request) dispatchJSON(target []byte) (string, error) {
 
 func (req *request) dispatchQuery() (string, error) {
 	if !req.http.IsPost() && !req.http.IsGet() {
-		// A HEAD request would receive messages without returning them.
+		// Reject other methods: a HEAD request, for example, would lease messages without returning them.
 		return "", req.noAction()
 	}
 	name, err := req.decodeQuery()

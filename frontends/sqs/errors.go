@@ -55,8 +55,8 @@ type faultInfo struct {
 	code     string // used in x-amzn-query-error, XML and batch results
 	shape    string // JSON __type, without the namespace
 	status   int    // HTTP status
-	general  bool   // the namespace is generalShapes instead of sqsShapes
-	receiver bool   // a server error, not a client error
+	general  bool   // whether the __type namespace is generalShapes instead of sqsShapes
+	receiver bool   // true for server errors, false for client errors
 }
 
 // Namespaces of the JSON __type field, and the prefix of legacy error codes.
@@ -101,7 +101,7 @@ func (f fault) info() faultInfo {
 	return f.requestInfo()
 }
 
-// requestInfo implements info for batch, HTTP and authentication errors.
+// requestInfo returns the protocol representation of batch, HTTP and authentication faults.
 func (f fault) requestInfo() faultInfo {
 	switch f {
 	case faultEmptyBatch:
@@ -193,7 +193,7 @@ func invalid(value text, parameter, reason string) *failure {
 	return fail(faultInvalidParameter, "Value %s for parameter %s is invalid. Reason: %s", value, parameter, reason)
 }
 
-// invalidParameter is like invalid, for errors in which AWS does not quote the value.
+// invalidParameter returns an InvalidParameterValue error for cases in which AWS does not quote the value.
 func invalidParameter(name, reason string) error {
 	return fail(faultInvalidParameter, "Value for parameter %s is invalid. Reason: %s", name, reason)
 }
@@ -209,8 +209,8 @@ type coreFault struct {
 // retrySeconds is the Retry-After value for temporary failures.
 const retrySeconds = 5
 
-// coreFaults maps every sentinel error of package core. settleFailure provides more specific messages for
-// receipt errors.
+// coreFaults returns the SQS error for every sentinel error of package core. For receipt handle errors,
+// settleFailure provides more specific messages.
 func coreFaults() []coreFault {
 	return []coreFault{
 		{err: core.ErrNoQueue, fault: faultNoQueue, message: noQueueJSON},
@@ -261,7 +261,7 @@ func asFailure(err error) *failure {
 		return &failure{fault: faultMalformed, message: err.Error(), cause: err}
 	}
 	if errors.Is(err, core.ErrInterceptorPanic) {
-		return fail(faultInternal, textInternal) // no cause: the core already logs panics, with sampling
+		return fail(faultInternal, textInternal) // omit the cause, because the core already logs panics
 	}
 	for _, c := range coreFaults() {
 		if !errors.Is(err, c.err) {
@@ -276,7 +276,7 @@ func asFailure(err error) *failure {
 	return &failure{fault: faultInternal, message: textInternal, cause: err}
 }
 
-// settleFailure is like asFailure for a failed delete or visibility change of entry e.
+// settleFailure converts the error from deleting a message or changing its visibility to an SQS error.
 func settleFailure(err error, e *entry) *failure {
 	handle := e.handle
 	switch {
@@ -287,7 +287,8 @@ func settleFailure(err error, e *entry) *failure {
 	case errors.Is(err, core.ErrNoMessage):
 		return invalid(handle, "ReceiptHandle", "Message does not exist or is not available for visibility timeout change.")
 	case errors.Is(err, core.ErrInvalidArgument) && e.visibility.isSet():
-		// The timeout's range was already validated, so the total must be too long.
+		// The requested timeout was already validated, so the message's total time in flight must be too
+		// long.
 		return invalid(e.visibility.raw, "VisibilityTimeout", "Total VisibilityTimeout for the message is beyond the limit [43200 seconds].")
 	}
 	return asFailure(err)

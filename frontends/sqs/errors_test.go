@@ -36,7 +36,7 @@ func sentinels(t *testing.T, path string) map[string]string {
 		}
 		call, ok := spec.Values[0].(*ast.CallExpr)
 		if !ok || len(call.Args) != 1 {
-			t.Fatalf("%s is not made by errors.New", spec.Names[0].Name)
+			t.Fatalf("sentinel error %s is not declared with errors.New", spec.Names[0].Name)
 		}
 		text, err := strconv.Unquote(call.Args[0].(*ast.BasicLit).Value)
 		if err != nil {
@@ -52,7 +52,7 @@ func TestEveryCoreErrorIsMapped(t *testing.T) {
 	mapped := map[string]bool{}
 	for _, c := range coreFaults() {
 		if mapped[c.err.Error()] {
-			t.Errorf("%q is mapped twice", c.err)
+			t.Errorf("coreFaults lists the error %q twice", c.err)
 		}
 		mapped[c.err.Error()] = true
 	}
@@ -62,7 +62,7 @@ func TestEveryCoreErrorIsMapped(t *testing.T) {
 	}
 	for name, text := range found {
 		if !mapped[text] {
-			t.Errorf("core.%s (%q) is not mapped", name, text)
+			t.Errorf("core.%s (%q) has no SQS error in coreFaults", name, text)
 		}
 	}
 }

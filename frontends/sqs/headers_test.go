@@ -16,7 +16,8 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-// Only header-style messages expose their content type as the content-type attribute.
+// Only messages published with message.StyleHeaders, as STOMP does, expose their content type as the
+// content-type attribute.
 func TestContentTypeAttribute(t *testing.T) {
 	e := frontendtest.NewEngine(t)
 	c := newSDKForEngine(t, e, Config{})
@@ -35,21 +36,21 @@ func TestContentTypeAttribute(t *testing.T) {
 			QueueUrl: url, MessageAttributeNames: []string{"All"},
 		}))
 		if len(got.Messages) != 1 {
-			t.Fatalf("%s: received %d messages", m.Body, len(got.Messages))
+			t.Fatalf("case %s: received %d messages, want 1", m.Body, len(got.Messages))
 		}
 		shown := got.Messages[0].MessageAttributes
 		if aws.ToString(shown["k"].StringValue) != "v" {
-			t.Errorf("%s: attributes %v", m.Body, shown)
+			t.Errorf("message %s has the attributes %v, want k=v", m.Body, shown)
 		}
 		v, there := shown["content-type"]
 		if want := string(m.Body) == "stomp"; there != want || want && aws.ToString(v.StringValue) != "text/plain" {
-			t.Errorf("%s: content-type = %q, present = %v", m.Body, aws.ToString(v.StringValue), there)
+			t.Errorf("message %s: content-type = %q, present = %v; want text/plain on the STOMP message only", m.Body, aws.ToString(v.StringValue), there)
 		}
 	}
 }
 
-// The digest must match a sanitized header name. Otherwise clients that verify it would fail on the message
-// forever.
+// The attribute digest must be computed from the sanitized names that the client receives. Otherwise clients
+// that verify the digest would reject the message on every delivery.
 func TestDigestUsesSanitizedNames(t *testing.T) {
 	e := frontendtest.NewEngine(t)
 	client := e.Client(core.Principal{})
@@ -79,7 +80,7 @@ func TestDigestUsesSanitizedNames(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, body := readResponse(t, bufio.NewReader(conn)); !strings.Contains(body, "a\uFFFD\uFFFD") || !strings.Contains(body, want) {
-			t.Errorf("%s\nlacks the attribute name or the digest %s", body, want)
+			t.Errorf("response %s\nlacks the sanitized attribute name or the digest %s", body, want)
 		}
 	}
 }

@@ -25,7 +25,7 @@ func (s *server) refuseLarge(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
 	return fasthttp.RequestConfig{}
 }
 
-// maxLinger is how long a client that is still sending gets to read the final response.
+// maxLinger is how long a close is delayed so that a client that is still sending can read the response.
 const maxLinger = 500 * time.Millisecond
 
 // closeAfter closes the connection after the response, without processing the rest of the request.
@@ -36,8 +36,8 @@ func closeAfter(rc *fasthttp.RequestCtx) {
 	}
 }
 
-// badHTTP responds to a request that fasthttp could not parse. The protocol is usually unknown, so it uses
-// XML, as AWS does.
+// badHTTP responds to a request that fasthttp could not parse. The client's protocol is usually unknown at
+// this point, so the response is XML, as on AWS.
 func (s *server) badHTTP(rc *fasthttp.RequestCtx, err error) {
 	var f *failure
 	var small *fasthttp.ErrSmallBuffer

@@ -33,7 +33,7 @@ import (
 // quiet returns a logger that discards its output.
 func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
-// serve runs s on ln until the test ends, and fails it if the drain fails.
+// serve runs the server on ln until the test ends. The test fails if the server returns an error.
 func serve(t testing.TB, s *server, ln net.Listener) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -42,7 +42,7 @@ func serve(t testing.TB, s *server, ln net.Listener) {
 	t.Cleanup(func() {
 		cancel()
 		if err := <-served; err != nil {
-			t.Errorf("serve: %v", err)
+			t.Errorf("the server stopped with an error: %v", err)
 		}
 	})
 }
@@ -99,18 +99,18 @@ func readResponse(t testing.TB, br *bufio.Reader) (*http.Response, string) {
 	}
 	body, err := io.ReadAll(a.Body)
 	if err != nil {
-		t.Fatalf("response %d: %v", a.StatusCode, err)
+		t.Fatalf("read the body of a response with status %d: %v", a.StatusCode, err)
 	}
 	return a, string(body)
 }
 
-// inBubble runs f against a server on pipes, in fake time.
+// inBubble runs f in a synctest bubble (fake time), against a server that listens on in-memory pipes.
 func inBubble(t *testing.T, o Config, f func(t *testing.T, dial func() net.Conn)) {
 	startServerDate()
 	synctest.Test(t, func(t *testing.T) {
 		s := newTestServer(t, frontendtest.NewEngine(t), o)
 		ln := frontendtest.NewPipeListener()
-		t.Cleanup(func() { time.Sleep(11 * time.Second) }) // see runTranscript; runs after the drain
+		t.Cleanup(func() { time.Sleep(11 * time.Second) }) // after the drain, let fasthttp's worker pool exit; it polls every 10 s
 		serve(t, s, ln)
 		var conns []net.Conn
 		f(t, func() net.Conn {
@@ -123,7 +123,7 @@ func inBubble(t *testing.T, o Config, f func(t *testing.T, dial func() net.Conn)
 	})
 }
 
-// Covers unusual but valid requests. See httpErrorCases for invalid ones.
+// This test covers unusual but valid requests. See httpErrorCases for invalid requests.
 func TestUnusualHTTPIsServed(t *testing.T) {
 	cases := []struct {
 		name, request string
@@ -157,10 +157,10 @@ func TestUnusualHTTPIsServed(t *testing.T) {
 					t.Errorf("got %d %s\nwant %d with %s", a.StatusCode, body, tc.status, tc.contains)
 				}
 				if a.Close != tc.closes {
-					t.Errorf("the connection closes: %v, want %v", a.Close, tc.closes)
+					t.Errorf("the response closes the connection = %v, want %v", a.Close, tc.closes)
 				}
 				if tc.status != 100 && a.Header.Get("x-amzn-RequestId") == "" {
-					t.Error("no request id")
+					t.Error("the response has no request ID")
 				}
 			})
 		})
@@ -170,7 +170,7 @@ func TestUnusualHTTPIsServed(t *testing.T) {
 func TestSlowPeersTimeOut(t *testing.T) {
 	cases := []struct {
 		name     string
-		sends    []string // sent one second apart; the last is repeated forever
+		sends    []string // request fragments, sent one second apart; the last fragment is repeated forever
 		after    time.Duration
 		contains string
 	}{
@@ -197,7 +197,7 @@ func TestSlowPeersTimeOut(t *testing.T) {
 					t.Errorf("timed out after %v, want %v", took, tc.after)
 				}
 				if a.StatusCode != 408 || !a.Close || !strings.Contains(body, tc.contains) {
-					t.Errorf("got %d closes=%v %s", a.StatusCode, a.Close, body)
+					t.Errorf("got status %d, close=%v, body %s; want 408 with %s and a closed connection", a.StatusCode, a.Close, body, tc.contains)
 				}
 			})
 		})
@@ -220,8 +220,8 @@ func TestIdleConnectionIsClosed(t *testing.T) {
 	})
 }
 
-// A response that fasthttp holds back for the next pipelined request must not
-// wait for a long poll.
+// fasthttp can hold back a response until the next pipelined request completes. That must not happen here,
+// because the next request may be a long poll.
 func TestPipelinedResponseDoesNotWaitForLongPoll(t *testing.T) {
 	defer ranCases.note(t)
 	inBubble(t, Config{AutoCreate: "messages"}, func(t *testing.T, dial func() net.Conn) {
@@ -234,19 +234,19 @@ func TestPipelinedResponseDoesNotWaitForLongPoll(t *testing.T) {
 				jsonRequest("ReceiveMessage", `{"QueueUrl":"a"}`))
 		}()
 		if _, body := readResponse(t, br); !strings.Contains(body, "MD5OfMessageBody") {
-			t.Errorf("first response: %s", body)
+			t.Errorf("the first response is %s, want a SendMessage result", body)
 		}
 		if took := time.Since(start); took > time.Second {
-			t.Errorf("the response to the send took %v", took)
+			t.Errorf("the SendMessage response took %v, want at most 1s", took)
 		}
 		if _, body := readResponse(t, br); body != "{}" {
-			t.Errorf("second response: %s", body)
+			t.Errorf("the second response is %s, want the long poll's empty result", body)
 		}
 		if took := time.Since(start); took != 20*time.Second {
-			t.Errorf("the long poll took %v", took)
+			t.Errorf("the long poll took %v, want 20s", took)
 		}
 		if _, body := readResponse(t, br); !strings.Contains(body, `"Body":"x"`) {
-			t.Errorf("third response: %s", body)
+			t.Errorf("the third response is %s, want the sent message", body)
 		}
 	})
 }
@@ -265,7 +265,7 @@ func TestContentLengthIsNotPreallocated(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		// fasthttp calls the handler after 8 KiB of the body.
+		// fasthttp calls the handler only after reading 8 KiB of the body, so send more than that.
 		if _, err := fmt.Fprintf(c, "POST / HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n%s", announced, strings.Repeat("x", 9<<10)); err != nil {
 			t.Fatal(err)
 		}
@@ -275,7 +275,7 @@ func TestContentLengthIsNotPreallocated(t *testing.T) {
 	for _, c := range conns {
 		_ = c.(*net.TCPConn).CloseWrite()
 		if a, body := readResponse(t, bufio.NewReader(c)); a.StatusCode != 400 {
-			t.Errorf("got %d %s", a.StatusCode, body)
+			t.Errorf("a request with a truncated body returned %d %s, want 400", a.StatusCode, body)
 		}
 	}
 	runtime.ReadMemStats(&after)
@@ -309,7 +309,7 @@ func TestLargestBatchFits(t *testing.T) {
 		return a.StatusCode, response
 	}
 	if status, body := send(maxMessageBytes); status != 200 || strings.Contains(body, "Failed") {
-		t.Errorf("batch at the limit: %d %.300s", status, body)
+		t.Errorf("a batch at the size limit returned %d %.300s, want 200 with no failed entries", status, body)
 	}
 	status, body := send(maxMessageBytes + 1)
 	if want := "Batch requests cannot be longer than 1048576 bytes. You have sent 1048577 bytes."; status != 400 || !strings.Contains(body, want) {
@@ -367,10 +367,10 @@ func testDisconnectedPoll(t *testing.T, overTLS, reset bool) {
 	if _, err := client.Publish(ctx, "q", []core.Message{{Body: []byte("x"), Delay: -1}}, nil); err != nil {
 		t.Fatal(err)
 	}
-	// The core finds the first waiter disconnected and delivers to the next one.
+	// The core detects that the first receiver has disconnected and delivers the message to this receiver.
 	got, err := client.Receive(ctx, "q", core.ReceiveOptions{Max: 1, Visibility: -1, Wait: 20 * time.Second}, nil)
 	if err != nil || len(got) != 1 {
-		t.Fatalf("another receive got %d messages, error %v", len(got), err)
+		t.Fatalf("the second receiver got %d messages, error %v; want 1 message", len(got), err)
 	}
 	if got[0].State.Receives != 1 {
 		t.Errorf("got %d earlier receives: the disconnected poll took the message", got[0].State.Receives-1)
@@ -404,10 +404,10 @@ func TestPipeliningIsNotADisconnect(t *testing.T) {
 	}
 	br := bufio.NewReader(conn)
 	if _, body := readResponse(t, br); !strings.Contains(body, `"Body":"x"`) {
-		t.Errorf("the poll got %s", body)
+		t.Errorf("the long poll returned %s, want the sent message", body)
 	}
 	if _, body := readResponse(t, br); !strings.Contains(body, "QueueUrls") {
-		t.Errorf("the pipelined request got %s", body)
+		t.Errorf("the pipelined request returned %s, want a list of queue URLs", body)
 	}
 }
 
@@ -493,7 +493,7 @@ func TestConnectionLimitReturns503(t *testing.T) {
 	defer third.Close()
 	a, body := readResponse(t, bufio.NewReader(third))
 	if a.StatusCode != 503 || a.Header.Get("Retry-After") == "" || !strings.Contains(body, "<Code>ServiceUnavailable</Code>") {
-		t.Errorf("the third connection got %d %s", a.StatusCode, body)
+		t.Errorf("the third connection got %d %s, want 503 ServiceUnavailable with Retry-After", a.StatusCode, body)
 	}
 	// Closing a connection frees a slot.
 	_ = conns[0].Close()
@@ -551,7 +551,7 @@ func TestDrainCompletesInFlightRequests(t *testing.T) {
 	close(release)
 	a, body := readResponse(t, bufio.NewReader(conn))
 	if a.StatusCode != 200 || !a.Close || !strings.Contains(body, "MessageId") {
-		t.Errorf("the send in flight got %d closes=%v %s", a.StatusCode, a.Close, body)
+		t.Errorf("the in-flight send got status %d, close=%v, body %s; want 200 with a MessageId and a closed connection", a.StatusCode, a.Close, body)
 	}
 	if err := <-served; err != nil {
 		t.Error(err)
@@ -576,7 +576,7 @@ func TestPanicIsAnInternalFailure(t *testing.T) {
 		}
 		a, body := readResponse(t, br)
 		if a.StatusCode != 500 || a.Header.Get("x-amzn-query-error") != "InternalFailure;Receiver" || !strings.Contains(body, "InternalFailure") {
-			t.Errorf("got %d %v %s", a.StatusCode, a.Header, body)
+			t.Errorf("got status %d, headers %v, body %s; want 500 InternalFailure", a.StatusCode, a.Header, body)
 		}
 	}
 	mu.Lock()
@@ -631,12 +631,12 @@ func TestMessagesFromOtherProtocols(t *testing.T) {
 		_, body := readResponse(t, bufio.NewReader(conn))
 		for _, want := range []string{"AP8=", "LeaseMQ.BodyEncoding", "base64", "second", "/w==", "Binary"} {
 			if !strings.Contains(body, want) {
-				t.Errorf("%s\ndoes not contain %s", body, want)
+				t.Errorf("response %s\ndoes not contain %s", body, want)
 			}
 		}
 		for _, unwanted := range []string{"first", "hidden"} {
 			if strings.Contains(body, unwanted) {
-				t.Errorf("%s\nhas %s", body, unwanted)
+				t.Errorf("response %s\nunexpectedly contains %s", body, unwanted)
 			}
 		}
 	}
@@ -656,7 +656,7 @@ func TestOversizedRequestReceivesError(t *testing.T) {
 	}()
 	a, body := readResponse(t, bufio.NewReader(conn))
 	if a.StatusCode != 413 || !strings.Contains(body, "RequestEntityTooLarge") {
-		t.Errorf("got %d %s", a.StatusCode, body)
+		t.Errorf("an oversized request returned %d %s, want 413 RequestEntityTooLarge", a.StatusCode, body)
 	}
 }
 
@@ -682,7 +682,7 @@ func TestChunkedBodyIsBounded(t *testing.T) {
 	}()
 	a, body := readResponse(t, bufio.NewReader(conn))
 	if a.StatusCode != 413 || !strings.Contains(body, "RequestEntityTooLargeException") {
-		t.Errorf("got %d %s", a.StatusCode, body)
+		t.Errorf("an oversized chunked request returned %d %s, want 413 RequestEntityTooLargeException", a.StatusCode, body)
 	}
 }
 
@@ -698,12 +698,12 @@ func TestLongValuesAreNotEchoed(t *testing.T) {
 		t.Fatal(err)
 	}
 	if a, body := readResponse(t, bufio.NewReader(conn)); a.StatusCode != 400 || len(body) > 4<<10 {
-		t.Errorf("got %d and %d bytes", a.StatusCode, len(body))
+		t.Errorf("got status %d and a body of %d bytes, want 400 and at most 4 KiB", a.StatusCode, len(body))
 	}
 }
 
-// Sends policies at AWS's size limit and one byte over. The limit matters because policies stay in memory
-// while the queue is in use.
+// This test sends policies that are exactly at AWS's size limit and one byte over it. The limit matters
+// because policies stay in memory while the queue is in use.
 func TestPoliciesAreBounded(t *testing.T) {
 	defer ranCases.note(t)
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{}))
@@ -727,15 +727,15 @@ func TestPoliciesAreBounded(t *testing.T) {
 		if name == attrRedriveAllow {
 			policy = `{\"redrivePermission\":\"allowAll\"}`
 		}
-		padded := func(n int) string { // whitespace is stored too
+		padded := func(n int) string { // pads the policy to n bytes with spaces, which count toward the limit
 			length := len(strings.ReplaceAll(policy, `\`, ""))
 			return fmt.Sprintf(`{"QueueUrl":"q","Attributes":{"%s":"%s%s"}}`, name, policy, strings.Repeat(" ", n-length))
 		}
 		if status, response := roundTrip("SetQueueAttributes", padded(maxPolicyBytes)); status != 200 {
-			t.Errorf("%s of %d bytes: %d %s", name, maxPolicyBytes, status, response)
+			t.Errorf("setting a %s of %d bytes returned %d %s, want 200", name, maxPolicyBytes, status, response)
 		}
 		if status, response := roundTrip("SetQueueAttributes", padded(maxPolicyBytes+1)); !strings.Contains(response, tooLong) {
-			t.Errorf("%s of %d bytes: %d %s, want %s", name, maxPolicyBytes+1, status, response, tooLong)
+			t.Errorf("setting a %s of %d bytes returned %d %s, want %s", name, maxPolicyBytes+1, status, response, tooLong)
 		}
 	}
 }

@@ -58,7 +58,7 @@ func (s *scanner) params(p *params) error {
 	})
 }
 
-// scalarParam decodes the value if key is a known string or number parameter, and reports whether it is.
+// scalarParam decodes the next value if key names a string or number parameter. Otherwise known is false.
 func (s *scanner) scalarParam(key string, p *params) (known bool, err error) {
 	switch key {
 	case "QueueUrl":
@@ -87,7 +87,7 @@ func (s *scanner) scalarParam(key string, p *params) (known bool, err error) {
 	return true, err
 }
 
-// entryMember decodes the value if key is a per-message parameter, and reports whether it is.
+// entryMember decodes the next value if key names a per-message parameter. Otherwise known is false.
 func (s *scanner) entryMember(key string, e *entry) (known bool, err error) {
 	switch key {
 	case "Id":
@@ -135,8 +135,8 @@ func (s *scanner) entries(p *params) error {
 	})
 }
 
-// attributes decodes a map of message attributes. It counts all of them but stores at most one more than the
-// limit.
+// attributes decodes a map of message attributes. It counts every attribute, but appends at most
+// maxMessageAttributes+1 of them to list.
 func (s *scanner) attributes(list *[]attribute, count *int) error {
 	return s.object(func(name text) error {
 		if *count++; *count > maxMessageAttributes+1 {
@@ -165,8 +165,8 @@ func (s *scanner) attributes(list *[]attribute, count *int) error {
 	})
 }
 
-// pairs decodes a map of strings. Entries beyond maxPairs are counted and dropped if count is not nil, and
-// are an error otherwise.
+// pairs decodes a map of strings. If count is not nil, entries beyond maxPairs are counted but not stored. If
+// count is nil, more than maxPairs entries are an error.
 func (s *scanner) pairs(list *[]pair, count *int) error {
 	return s.object(func(name text) error {
 		value, err := s.str()

@@ -5,14 +5,14 @@ import (
 	"sync/atomic"
 )
 
-// maxBufferedBytes limits the total size of large responses that have not been written yet. Above it,
-// receives return only one message. Otherwise, clients that request large batches and never read could
-// exhaust memory.
+// maxBufferedBytes limits the total size of large responses that have not been written yet. Above the limit,
+// a large receive returns only one message. Without the limit, clients that request large batches and never
+// read the responses could exhaust memory.
 const maxBufferedBytes = 128 << 20
 
-// grantBytes reports whether the response can include another message of n bytes, and accounts for it if so.
-// The first message is always granted so that consumers make progress. It is called with the queue locked and
-// must not block.
+// grantBytes reports whether the response can include another message of n bytes, and if so reserves those
+// bytes. The first message is always granted so that consumers make progress. The core calls grantBytes with
+// the queue locked, so it must not block.
 func (req *request) grantBytes(n int64) bool {
 	size, first := req.granted+n, req.granted == 0
 	if size <= maxPooledBufferBytes {
@@ -35,7 +35,7 @@ type largeResponse struct {
 	held     int64
 }
 
-// Close releases the buffer and subtracts it from the total.
+// Close releases the response buffer and subtracts its size from server.buffered.
 func (l *largeResponse) Close() error {
 	l.buffered.Add(-l.held)
 	l.held = 0
@@ -43,7 +43,7 @@ func (l *largeResponse) Close() error {
 	return nil
 }
 
-// hold adds n bytes to the buffered total on behalf of this request.
+// hold adds n bytes to server.buffered on behalf of this request.
 func (req *request) hold(n int64) {
 	req.held += n
 	req.server.buffered.Add(n)
@@ -56,11 +56,11 @@ func (req *request) largeBody() *largeResponse {
 	}
 	l := &largeResponse{buffered: &req.server.buffered, held: req.held}
 	l.Reset(req.response.b)
-	req.held = 0 // l now owns these bytes
+	req.held = 0 // largeResponse.Close will release these bytes
 	return l
 }
 
-// releaseHeld subtracts the bytes this request still holds from the buffered total.
+// releaseHeld subtracts this request's remaining share from server.buffered.
 func (req *request) releaseHeld() {
 	req.granted = 0
 	if req.held != 0 {

@@ -21,8 +21,8 @@ func waitUnbuffered(t *testing.T, s *server) {
 	}
 }
 
-// largeMessages serves a queue q with n messages of the given size. The returned function sends a request on
-// a new connection.
+// largeMessages starts a server whose queue "q" holds n messages of the given size. The returned function
+// sends a request on a new connection.
 func largeMessages(t *testing.T, n, size int) (s *server, roundTrip func(action, body string) string, address string) {
 	s = newTestServer(t, frontendtest.NewEngine(t), Config{})
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -44,7 +44,7 @@ func largeMessages(t *testing.T, n, size int) (s *server, roundTrip func(action,
 		}
 		a, got := readResponse(t, br)
 		if a.StatusCode != 200 {
-			t.Fatalf("%s: %d %s", action, a.StatusCode, got)
+			t.Fatalf("%s returned %d %s, want 200", action, a.StatusCode, got)
 		}
 		return got
 	}
@@ -73,7 +73,7 @@ func countMessages(response string) int { return strings.Count(response, `"Messa
 func TestBufferLimitShrinksReceives(t *testing.T) {
 	s, roundTrip, _ := largeMessages(t, 10, 100_000)
 	if n := countMessages(roundTrip("ReceiveMessage", receiveTen)); n != 10 {
-		t.Errorf("a receive gave %d messages, want 10", n)
+		t.Errorf("ReceiveMessage returned %d messages, want 10", n)
 	}
 	waitUnbuffered(t, s)
 	s.buffered.Add(maxBufferedBytes)
@@ -93,7 +93,7 @@ func TestSmallResponsesIgnoreBufferLimit(t *testing.T) {
 	s, roundTrip, _ := largeMessages(t, 10, 1000)
 	s.buffered.Add(maxBufferedBytes)
 	if n := countMessages(roundTrip("ReceiveMessage", receiveTen)); n != 10 {
-		t.Errorf("a receive of small messages gave %d, want 10", n)
+		t.Errorf("ReceiveMessage returned %d small messages, want 10", n)
 	}
 	s.buffered.Add(-maxBufferedBytes)
 	waitUnbuffered(t, s)
@@ -102,7 +102,8 @@ func TestSmallResponsesIgnoreBufferLimit(t *testing.T) {
 // Closing a connection releases its unread response.
 func TestUnreadResponsesAreFreed(t *testing.T) {
 	s, roundTrip, address := largeMessages(t, 10, 800_000)
-	// A first delivery is limited by the store's page size, but a redelivery is not.
+	// Repeat until one receive returns all ten messages. First deliveries are limited by how much the core
+	// reads from the store at once, but redeliveries have no such limit.
 	for tries := 0; countMessages(roundTrip("ReceiveMessage", receiveTen)) < 10; tries++ {
 		if tries == 100 {
 			t.Fatal("no receive returned all messages")
@@ -153,7 +154,7 @@ func TestInterruptedResponseReleasesMessages(t *testing.T) {
 	if err := conn.Close(); err != nil {
 		t.Fatal(err)
 	}
-	for range 5 { // each attempt is shorter than the visibility timeout
+	for range 5 { // each poll waits less than the visibility timeout, so it sees only released messages
 		if n := countMessages(roundTrip("ReceiveMessage", `{"QueueUrl":"q","WaitTimeSeconds":20}`)); n != 1 {
 			t.Fatal("the undelivered messages are still in flight")
 		}

@@ -25,8 +25,8 @@ func listDeadLetterSourceQueues(req *request) error {
 	})
 }
 
-// list writes one page of queue URLs. The names function returns up to maxList names that sort after the
-// given one.
+// list writes one page of queue URLs. The names callback must return up to maxList queue names that sort
+// after the name passed to it.
 func (req *request) list(action, member string, names func(ctx context.Context, after string) ([]string, error)) error {
 	limit, after, err := req.page()
 	if err != nil {
@@ -41,7 +41,7 @@ func (req *request) list(action, member string, names func(ctx context.Context, 
 	w.open(action)
 	if more := len(found) > limit; more {
 		found = found[:limit]
-		// Omit the token without MaxResults: it breaks clients that do not paginate.
+		// Return NextToken only if MaxResults is set, because the token breaks clients that do not paginate.
 		if req.params.maxResults.isSet() {
 			w.field("NextToken", bytesOf(base64.RawURLEncoding.EncodeToString(bytesOf(found[limit-1]))))
 		}
@@ -98,8 +98,8 @@ func listNames(after string, limit int, names func(ctx context.Context, after st
 		if len(page) < maxList {
 			return found, nil
 		}
-		// Names containing a slash are never valid, and many internal queues can share such a prefix. Skip
-		// past all of them: 0xFF sorts after every UTF-8 byte.
+		// Names with a slash are never valid in SQS, and many internal queues can share the prefix up to the
+		// slash. Skip all names with that prefix by appending 0xFF, which sorts after every UTF-8 byte.
 		if i := strings.IndexByte(after, '/'); i >= 0 {
 			after = after[:i+1] + "\xff"
 		}

@@ -22,7 +22,7 @@ type moveParams struct {
 	rate        integer // MaxNumberOfMessagesPerSecond
 }
 
-// moveParam decodes the value if key is a move task parameter, and reports whether it is.
+// moveParam decodes the next value if key names a move task parameter. Otherwise known is false.
 func (s *scanner) moveParam(key string, p *moveParams) (known bool, err error) {
 	switch key {
 	case "SourceArn":
@@ -95,7 +95,8 @@ func startMessageMoveTask(req *request) error {
 		return err
 	}
 	o := core.MoveOptions{Source: source.Name, Rate: int(p.rate.n)}
-	// Bypass the ACL, which may hide the source queues from this user. Only their existence is revealed.
+	// Bypass the ACL, which may hide the queues that use this dead-letter queue. The user learns only whether
+	// any such queue exists.
 	sources, err := req.server.broker.Client(core.Principal{Broker: true}).Sources(uncancelable(), source.Name, "", 1)
 	if err != nil {
 		return err
@@ -134,7 +135,7 @@ func checkMove(source, destination *core.Queue) error {
 	return nil
 }
 
-// moveHandle returns the TaskHandle for t: a base64-encoded JSON object, as on AWS.
+// moveHandle returns the TaskHandle of a move task: a base64-encoded JSON object, as on AWS.
 func (s *server) moveHandle(t *core.MoveTask) string {
 	b := append([]byte(nil), `{"taskId":"`+taskID(t.ID)+`","sourceArn":`...)
 	b = appendQuoted(b, bytesOf(s.config.arn(t.Source)))
@@ -146,7 +147,8 @@ func taskID(id core.Seq) string {
 	return fmt.Sprintf("%08x-0000-8000-8000-%012x", id>>48, id&(1<<48-1))
 }
 
-// parseTaskID is the inverse of taskID. For any other well-formed UUID it returns 0, which matches no task.
+// parseTaskID is the inverse of taskID. A well-formed UUID that taskID could not have produced yields 0,
+// which matches no task.
 func parseTaskID(s string) (id core.Seq, ok bool) {
 	b, err := hex.DecodeString(strings.ReplaceAll(s, "-", ""))
 	if err != nil || len(b) != 16 {
@@ -281,7 +283,7 @@ func moveStatus(s core.MoveState) string {
 	return "FAILED"
 }
 
-// moveFailureCode returns AWS's FailureReason for f, or the closest SQS error code.
+// moveFailureCode returns AWS's FailureReason for a failed move task, or else the closest SQS error code.
 func moveFailureCode(f core.MoveFailure) string {
 	switch f {
 	case core.MoveFailureNoDestination:

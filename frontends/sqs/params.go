@@ -1,12 +1,12 @@
 package sqs
 
-// Limits on decoded request data. Excess items are counted if the error message needs the count, and rejected
-// otherwise.
+// Limits on decoded request data. If the error message must report how many items were sent, the decoder
+// keeps counting past the limit. Otherwise it rejects the request immediately.
 const (
 	maxBatchEntries      = 10
 	maxMessageAttributes = 10
-	maxNames             = 1000 // names in one list parameter
-	maxPairs             = 64   // queue attributes or tags; more than any valid request has
+	maxNames             = 1000 // maximum names in one list parameter
+	maxPairs             = 64   // maximum queue attributes or tags; no valid request has this many
 )
 
 // integer is a numeric parameter. The zero value means absent.
@@ -28,7 +28,7 @@ type attribute struct {
 	name     text
 	dataType text
 	str      text
-	binary   text // base64
+	binary   text // BinaryValue, still base64-encoded
 	isList   bool // StringListValues or BinaryListValues were sent
 	index    int
 }
@@ -67,7 +67,7 @@ type params struct {
 	attributesSent bool
 	tags           []pair
 	tagCount       int
-	tagKeys        []text // nil if absent, as are accounts and grants
+	tagKeys        []text // tagKeys, accounts and grants are nil if the parameter is absent
 	accounts       []text // AWSAccountIds
 	grants         []text // Actions parameter of AddPermission
 	label          text
@@ -90,7 +90,7 @@ func (p *params) reset() {
 		entries[i].reset()
 	}
 	if cap(entries) > 2*maxBatchEntries {
-		entries = nil // the Query decoder also stores entries beyond the batch limit
+		entries = nil // drop the oversized slice; the Query decoder can grow it beyond the batch limit
 	}
 	*p = params{
 		attributes:   resetSlice(p.attributes, maxPairs),

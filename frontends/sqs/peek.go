@@ -49,7 +49,7 @@ func peekMessages(req *request) error {
 	}
 	req.params.messageNames = append(req.params.messageNames[:0], text("All"))
 	w := &req.response
-	w.single = true // matches LocalStack
+	w.single = true // use singular list names, as LocalStack does
 	w.open(peekedAction)
 	shown, size := 0, 0
 	var pos core.PeekPos
@@ -84,7 +84,7 @@ func peekMessages(req *request) error {
 	return nil
 }
 
-// peekIncludes reports whether p passes the peek request's filters.
+// peekIncludes reports whether a peeked message passes the request's filters.
 func (req *request) peekIncludes(q *core.Queue, p *core.Peeked) bool {
 	now := req.server.broker.Now()
 	expires := p.EnqueuedAt + q.Config.Retention.Milliseconds()

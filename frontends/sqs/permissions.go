@@ -78,7 +78,7 @@ func checkStatement(statement jsontext.Value) error {
 	return nil
 }
 
-// oneOrMore reads a string or an array of strings.
+// oneOrMore is a list that is decoded from either a JSON string or an array of strings.
 type oneOrMore []string
 
 // UnmarshalJSON implements json.Unmarshaler.
@@ -185,8 +185,8 @@ func badPrincipal(account string) error {
 	return invalid(text("["+account+"]"), "PrincipalId", "Unable to verify.")
 }
 
-// checkGrant returns an error unless the action can be granted to other accounts. Batch actions are covered
-// by their single-message forms and cannot be named.
+// checkGrant returns an error unless the action can be granted to other accounts. Batch actions cannot be
+// granted directly: granting SendMessage, for example, also covers SendMessageBatch.
 func (req *request) checkGrant(action string) error {
 	switch action {
 	case "*", "ChangeMessageVisibility", "DeleteMessage", "GetQueueAttributes", "GetQueueUrl",

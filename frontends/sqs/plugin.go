@@ -64,8 +64,9 @@ func (p *Plugin) Init(host plugins.Host) error {
 	return host.Metrics.Register(p.latency)
 }
 
-// Reload replaces the access keys for the current and all later terms. Requests that are already
-// authenticated are not affected. Removing the last key is an error, because it would disable authentication.
+// Reload replaces the access keys, whether or not this node is currently the primary. Requests that are
+// already authenticated are not affected. Removing the last key is an error, because that would disable
+// authentication.
 func (p *Plugin) Reload(config any) error {
 	keys := config.(*Config).AccessKeys
 	p.mu.Lock()
@@ -110,7 +111,7 @@ func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[stri
 	return group.Wait()
 }
 
-// setServer gives s the current access keys and makes it the target of later reloads.
+// setServer installs the current access keys in the server and records it so that Reload can update them.
 func (p *Plugin) setServer(s *server) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

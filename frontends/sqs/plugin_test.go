@@ -48,7 +48,7 @@ func TestValidate(t *testing.T) {
 		c := New().config
 		tc.edit(&c)
 		if got := fmt.Sprint(c.Validate()); !strings.Contains(got, tc.want) || strings.Contains(got, keySecret) {
-			t.Errorf("got %.200s, want %q and no secret", got, tc.want)
+			t.Errorf("got error %.200s, want it to contain %q and not reveal the secret", got, tc.want)
 		}
 	}
 }
@@ -87,7 +87,7 @@ func TestReloadAppliesAcrossTerms(t *testing.T) {
 	stop()
 
 	if p.Reload(&Config{}) == nil {
-		t.Error("removing all keys succeeded")
+		t.Error("Reload accepted the removal of all access keys, want an error")
 	}
 	addresses, _ = frontendtest.Serve(t, p, engine)
 	client = connect(t, addresses["sqs"])
@@ -117,7 +117,7 @@ func TestRequestMetrics(t *testing.T) {
 		t.Helper()
 		families, err := registry.Gather()
 		if err != nil || len(families) != 1 || families[0].GetName() != "request_seconds" {
-			t.Fatalf("Gather = %v, %v", families, err)
+			t.Fatalf("Gather = %v, %v; want only the request_seconds metric", families, err)
 		}
 		var got []string
 		for _, m := range families[0].Metric {
@@ -207,7 +207,8 @@ func TestInterceptorErrors(t *testing.T) {
 			t.Errorf("send %s: got %v, want %s", body, err, want)
 		}
 	}
-	// Empty bodies fail validation, so entry and message indexes differ.
+	// Entries with empty bodies never reach the core, so a message's index in the core's batch differs from
+	// its entry's index in the request.
 	for _, bodies := range [][]string{{"", "bad", "ok1", "bad", "bad", "", "ok2", "bad"}, {"bad", "bad"}} {
 		var entries []map[string]string
 		for i, body := range bodies {
@@ -225,11 +226,11 @@ func TestInterceptorErrors(t *testing.T) {
 			client.do("SendMessageBatch", map[string]any{"QueueUrl": "q", "Entries": entries}, &out),
 			client.do("ReceiveMessage", map[string]any{"QueueUrl": "q", "MaxNumberOfMessages": 10}, &out),
 		); err != nil || len(out.Successful)+len(out.Failed) != len(bodies) || len(out.Messages) != len(out.Successful) {
-			t.Fatalf("got %+v, %v", out, err)
+			t.Fatalf("got %+v, error %v; want one result per entry and one message per successful entry", out, err)
 		}
 		for i, e := range out.Successful {
 			if m := out.Messages[i]; m.MessageID != e.MessageID || m.Body != bodies[e.ID] || !strings.HasPrefix(m.Body, "ok") {
-				t.Errorf("entry %+v was stored as %+v", e, m)
+				t.Errorf("successful entry %+v does not match the received message %+v", e, m)
 			}
 		}
 		for _, e := range out.Failed {

@@ -22,9 +22,9 @@ const (
 	propertyUserList    = "mqtt.userProperties" // all user properties, in order: [{"name":"n","value":"v"}]
 )
 
-// encodeBody returns the body to send for d and whether it is base64-encoded. Bodies that are not valid SQS
-// text are always encoded. A property-style message is also encoded if the configuration requires it, or if
-// it is empty, so that consumers can distinguish an empty body from a missing one.
+// encodeBody returns the body to send for a delivery and whether it is base64-encoded. Bodies that are not
+// valid SQS text are always encoded. A [message.StyleProperties] (MQTT) body is also encoded if
+// sqs.mqtt_payload is base64, or if the body is empty, so that consumers can tell it from a missing body.
 func (s *server) encodeBody(d *core.Delivery) (body []byte, encoded bool) {
 	propertyStyle := d.Style() == message.StyleProperties
 	if validText(d.Body) && !(propertyStyle && (s.config.MQTTPayload == "base64" || len(d.Body) == 0)) {
@@ -33,9 +33,9 @@ func (s *server) encodeBody(d *core.Delivery) (body []byte, encoded bool) {
 	return base64.StdEncoding.AppendEncode(nil, d.Body), true
 }
 
-// loadProperties converts a property-style message's metadata into req.attributes: the standard properties,
-// one JSON attribute containing all user properties, and then individual user properties up to the SQS
-// attribute limit.
+// loadProperties converts the metadata of a [message.StyleProperties] (MQTT) message into req.attributes. It
+// adds the standard properties, one JSON attribute containing all user properties, and then individual user
+// properties up to the SQS attribute limit.
 func (req *request) loadProperties(d *core.Delivery, encoded bool) {
 	remaining := maxMessageAttributes
 	add := func(name, kind string, value []byte) {
@@ -83,7 +83,7 @@ func (req *request) canAddAttribute(a *core.Attribute) bool {
 		!slices.ContainsFunc(req.attributes, func(o core.Attribute) bool { return o.Kind == core.AttributeUser && o.Name == a.Name })
 }
 
-// appendUserProperty appends a to a JSON array. The caller adds the closing bracket.
+// appendUserProperty appends a user property to the JSON array in b. The caller adds the closing bracket.
 func appendUserProperty(b []byte, a *core.Attribute) []byte {
 	if b == nil {
 		b = append(b, '[')

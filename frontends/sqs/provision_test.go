@@ -16,8 +16,8 @@ const (
 	provisionedPolicy = `{"Statement":[{"Action":"sqs:SendMessage","Effect":"Allow","Principal":{"Service":"sns.amazonaws.com"},"Resource":"*"}],"Version":"2012-10-17"}`
 )
 
-// provisioned returns attributes as Terraform's aws_sqs_queue sends them: defaults included, JSON keys sorted
-// and numbers as strings. change holds the updates of a later apply.
+// provisioned returns queue attributes as Terraform's aws_sqs_queue sends them: with defaults included, JSON
+// keys sorted and numbers as strings. The change field holds the updates made by a later "terraform apply".
 func provisioned() map[string]struct{ create, change map[string]string } {
 	standard := map[string]string{
 		"DelaySeconds": "0", "MaximumMessageSize": "262144", "MessageRetentionPeriod": "345600",
@@ -79,7 +79,7 @@ func TestProvisioningIsIdempotent(t *testing.T) {
 			delete(set, "FifoQueue")
 			must[*sdk.SetQueueAttributesOutput](t)(c.SetQueueAttributes(t.Context(), &sdk.SetQueueAttributesInput{QueueUrl: url, Attributes: set}))
 			if second := readQueue(t, c, url); !maps.Equal(first, second) {
-				t.Errorf("attributes were %v, are %v", first, second)
+				t.Errorf("reapplying the same attributes changed them from %v to %v", first, second)
 			}
 			must[*sdk.SetQueueAttributesOutput](t)(c.SetQueueAttributes(t.Context(), &sdk.SetQueueAttributesInput{QueueUrl: url, Attributes: tc.change}))
 			wantEchoed(t, readQueue(t, c, url), tc.change)
@@ -97,8 +97,9 @@ func readQueue(t *testing.T, c *sdk.Client, url *string) map[string]string {
 	return got
 }
 
-// wantEchoed checks that each sent attribute is returned as the same text or equivalent JSON, or is absent if
-// it was empty. As on AWS, the default key reuse period is omitted when there is no KMS key.
+// wantEchoed checks that each sent attribute is returned as the same text or as equivalent JSON. Attributes
+// that were sent empty must be absent. As on AWS, the default KmsDataKeyReusePeriodSeconds is omitted when
+// there is no KMS key.
 func wantEchoed(t *testing.T, got, sent map[string]string) {
 	t.Helper()
 	for name, want := range sent {

@@ -82,7 +82,7 @@ func cutName(key text) (name string, rest text) {
 	return text(head).view(), text(tail)
 }
 
-// cutIndex splits off a leading list index. A missing index, as in boto2's plain AttributeName, is 0.
+// cutIndex splits off a leading list index, or returns 0 if there is none (boto2 omits it for AttributeName).
 func cutIndex(rest text) (index int, after text, ok bool) {
 	if len(rest) == 0 {
 		return 0, nil, true
@@ -161,7 +161,7 @@ func (p *params) setScalar(name string, value text) bool {
 		p.max = parseInteger(value)
 	case "WaitTimeSeconds":
 		p.wait = parseInteger(value)
-	case "DefaultVisibilityTimeout": // from the 2008 API; kombu still sends it
+	case "DefaultVisibilityTimeout": // from the 2008 SQS API; Celery's kombu library still sends it
 		p.attributes = append(p.attributes, pair{name: text("VisibilityTimeout"), value: value, index: -1})
 		p.attributesSent = true
 	default:

@@ -41,8 +41,8 @@ func (req *request) sendQueue() (core.Queue, error) {
 func (req *request) consumeQueue() (string, error) {
 	name, err := req.queueName()
 	if err == nil && req.server.config.AutoCreate != "never" {
-		// Create it up front instead of after a failure, so that a queue deleted during a long poll stays
-		// deleted.
+		// Create the queue before the operation instead of after a failure, so that a queue deleted during a
+		// long poll stays deleted.
 		_, err = req.queueNamed(name, true)
 	}
 	return name, err
@@ -57,8 +57,8 @@ func (req *request) queueNamed(name string, create bool) (core.Queue, error) {
 	return q, err
 }
 
-// autoCreate creates a queue on first use. DeleteQueue, peeks and actions that take an ARN never do this,
-// because they are pointless on a new queue.
+// autoCreate creates a queue on first use. DeleteQueue, peeks and actions that take an ARN never create a
+// queue, because those actions are pointless on a new queue.
 func (req *request) autoCreate(name string) (core.Queue, error) {
 	kind := core.KindStandard
 	if strings.HasSuffix(name, fifoSuffix) {
@@ -89,7 +89,7 @@ func createQueue(req *request) error {
 		}
 		var created bool
 		if q, created, err = req.client.Declare(uncancelable(), name, cfg); err == nil && !created {
-			err = req.compareConfig(&q, cfg) // lost a race with another creator
+			err = req.compareConfig(&q, cfg) // another client created the queue concurrently
 		}
 	case err == nil:
 		err = req.compareConfig(&q, cfg)
@@ -152,7 +152,7 @@ func (req *request) requestedKind(name string) (core.QueueKind, error) {
 }
 
 // compareConfig returns QueueAlreadyExists if the existing queue differs in any requested attribute or tag.
-// It also compares the kind, because the name of a queue created outside SQS need not match its kind.
+// It also compares the kind (FIFO or standard), because queues created outside SQS can ignore the .fifo rule.
 func (req *request) compareConfig(present *core.Queue, wanted core.QueueConfig) error {
 	const different = "A queue already exists with the same name and a different value for %s"
 	if (present.Config.Kind == core.KindFIFO) != (wanted.Kind == core.KindFIFO) {
@@ -180,8 +180,8 @@ func sameDocument(a, b string) bool {
 	return v != nil && reflect.DeepEqual(v, w)
 }
 
-// documentOf parses a JSON object for comparison, or returns nil if s is not one. Statement IDs are removed
-// because they do not affect a policy's meaning.
+// documentOf parses a JSON object for comparison, or returns nil if s is not a JSON object. Statement IDs are
+// removed because they do not affect a policy's meaning.
 func documentOf(s string) map[string]any {
 	var d map[string]any
 	if err := json.Unmarshal([]byte(s), &d); err != nil {
@@ -320,8 +320,8 @@ func setQueueAttributes(req *request) error {
 	case len(req.params.attributes) == 0:
 		return missing("Attribute.Name")
 	}
-	// Validate against a copy first: that looks up the dead-letter queue, which a Configure callback must not
-	// do.
+	// First validate the attributes on a copy of the configuration. Validation looks up the dead-letter
+	// queue, which is not allowed inside a Configure callback.
 	cfg := q.Config
 	if err := req.applyAttributes(&cfg, q.Name, false); err != nil {
 		return err
@@ -331,7 +331,7 @@ func setQueueAttributes(req *request) error {
 	})
 }
 
-// configure edits a queue's configuration and writes the empty response to action.
+// configure edits a queue's configuration and writes an empty response for the named action.
 func (req *request) configure(action, queue string, edit func(*core.QueueConfig) error) error {
 	if _, err := req.client.Configure(uncancelable(), queue, edit); err != nil {
 		return err

@@ -34,7 +34,7 @@ const (
 	attrThroughput        = "FifoThroughputLimit"
 	attrRedriveAllow      = "RedriveAllowPolicy"
 	attrManagedEncryption = "SqsManagedSseEnabled"
-	attrPublishTopic      = "PublishTopic" // extension to AWS; see core.Routes.PublishTopic
+	attrPublishTopic      = "PublishTopic" // LeaseMQ extension; see core.Routes.PublishTopic
 )
 
 // attributeList returns all queue attributes in API reference order, followed by extensions.
@@ -60,8 +60,8 @@ const (
 	defaultKMSReuse = "300"
 )
 
-// attribute returns an attribute's value for GetQueueAttributes and whether it is set. stats is needed only
-// for message counts.
+// attribute returns a queue attribute's value for GetQueueAttributes and whether the attribute is set. The
+// stats argument is needed only for message counts.
 func (s *server) attribute(q *core.Queue, stats *core.QueueStats, name string) (value string, ok bool) {
 	c := &q.Config
 	switch name {
@@ -111,7 +111,7 @@ func count(stats *core.QueueStats, name string) string {
 	return strconv.FormatInt(n, 10)
 }
 
-// fifoAttribute implements attribute for FIFO-only attributes; known is false for other names.
+// fifoAttribute returns a FIFO-only attribute and whether it is set. For other attributes, known is false.
 func fifoAttribute(c *core.QueueConfig, name string) (value string, ok, known bool) {
 	isFIFO := c.Kind == core.KindFIFO
 	switch name {
@@ -133,7 +133,8 @@ func fifoAttribute(c *core.QueueConfig, name string) (value string, ok, known bo
 	return "", false, false
 }
 
-// storedAttribute implements attribute for values stored verbatim in QueueConfig.Attributes.
+// storedAttribute returns an attribute that is stored verbatim in QueueConfig.Attributes, and whether it is
+// set.
 func storedAttribute(c *core.QueueConfig, name string) (value string, ok bool) {
 	value, ok = c.Attributes[name]
 	_, hasKey := c.Attributes[attrKMSKey]
@@ -204,7 +205,7 @@ func reconcile(cfg *core.QueueConfig, asked encryption) error {
 	case asked.kms && asked.managed:
 		return fail(faultInvalidAttributeName, "You can use one type of server-side encryption (SSE) at one time. You can either enable KMS SSE or SQS SSE.")
 	case asked.kms:
-		storeAttribute(cfg, attrManagedEncryption, "false") // stays false if the key is later removed
+		storeAttribute(cfg, attrManagedEncryption, "false") // SQS-managed encryption stays off if the KMS key is removed
 	case asked.managed:
 		delete(cfg.Attributes, attrKMSKey)
 		delete(cfg.Attributes, attrKMSReuse)
@@ -292,7 +293,7 @@ func setFIFOAttribute(cfg *core.QueueConfig, name, value string, create bool) er
 }
 
 // setStoredAttribute validates and stores an attribute that has no field in QueueConfig. An empty value
-// removes it.
+// removes the attribute.
 func setStoredAttribute(cfg *core.QueueConfig, name, value string) error {
 	ok := false
 	switch name {

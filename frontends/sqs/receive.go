@@ -57,13 +57,13 @@ func receiveMessage(req *request) error {
 	return nil
 }
 
-// growResponse preallocates the buffer for a large response and adds it to the buffered total.
+// growResponse preallocates the buffer for a large response and counts its size in server.buffered.
 func (req *request) growResponse() {
 	size := 0
 	for i := range req.deliveries {
 		size += len(req.deliveries[i].Body)
 	}
-	req.releaseHeld() // the core may have delivered less than was granted
+	req.releaseHeld() // the core may have delivered fewer bytes than grantBytes reserved
 	if size > maxPooledBufferBytes {
 		req.response.b = slices.Grow(req.response.b, size+size/8) // extra space for escapes and metadata
 		req.hold(int64(cap(req.response.b)))
@@ -185,10 +185,11 @@ func (req *request) writeMessage(d *core.Delivery, wanted systemName, isFIFO boo
 // not valid SQS text.
 const bodyEncoding = "LeaseMQ.BodyEncoding"
 
-// contentType is the attribute that exposes the content type of a header-style message.
+// contentType is the attribute that exposes the content type of a [message.StyleHeaders] (STOMP) message.
 const contentType = "content-type"
 
-// loadAttributes copies d's attributes to req.attributes, adding a marker if the body is base64-encoded.
+// loadAttributes copies a delivery's attributes to req.attributes, adding a marker if the body is
+// base64-encoded.
 func (req *request) loadAttributes(d *core.Delivery, encoded bool) {
 	if d.Style() == message.StyleProperties {
 		req.loadProperties(d, encoded)
@@ -206,7 +207,7 @@ func (req *request) loadAttributes(d *core.Delivery, encoded bool) {
 	})
 }
 
-// writeSystem writes the requested system attributes that are present on d.
+// writeSystem writes the requested system attributes, omitting those that the delivery does not have.
 func (req *request) writeSystem(d *core.Delivery, wanted systemName, isFIFO bool) {
 	w := &req.response
 	if wanted&nameSenderID != 0 {
@@ -293,8 +294,8 @@ func (req *request) writeAttributes() {
 	w.endMap(start)
 }
 
-// sanitizeName replaces forbidden characters with U+FFFD. This must precede the digest, which clients compute
-// from the names they receive.
+// sanitizeName replaces forbidden characters in an attribute name with U+FFFD. Call it before computing the
+// digest, because clients compute their digest from the names they receive.
 func sanitizeName(name string) string {
 	if validText(bytesOf(name)) {
 		return name
@@ -307,7 +308,7 @@ func sanitizeName(name string) string {
 	}, name)
 }
 
-// dropRepeated keeps the last of each run of equal names.
+// dropRepeated removes duplicates from a list of attribute indexes sorted by name. The last duplicate wins.
 func dropRepeated(order []int, attributes []core.Attribute) []int {
 	kept := order[:0]
 	for n, i := range order {

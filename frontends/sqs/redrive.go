@@ -78,8 +78,8 @@ func unquoted(v jsontext.Value) string {
 	return string(v)
 }
 
-// checkDeadLetterQueue verifies that cfg's dead-letter queue exists, has the same kind and allows the named
-// queue as a source.
+// checkDeadLetterQueue verifies that the dead-letter queue in cfg exists, is of the same kind (FIFO or
+// standard) as the named queue, and allows that queue as a source.
 func (req *request) checkDeadLetterQueue(cfg *core.QueueConfig, name string, value text) error {
 	dlq, err := req.client.Queue(uncancelable(), cfg.Redelivery.DeadLetterQueue)
 	switch {
@@ -127,7 +127,7 @@ type redriveAllow struct {
 }
 
 // setRedriveAllow validates a RedriveAllowPolicy and stores it in canonical form. If region is not empty, all
-// sources must be in it. An empty value removes the policy.
+// source queues must be in that region. An empty value removes the policy.
 func setRedriveAllow(cfg *core.QueueConfig, value, region string) error {
 	if value == "" {
 		delete(cfg.Attributes, attrRedriveAllow)

@@ -67,13 +67,13 @@ func TestGroupHasOneReceiverAtATime(t *testing.T) {
 				m, ok, err := p.Receive("q.fifo", time.Second)
 				if err != nil || !ok {
 					if err != nil {
-						t.Errorf("receive: %v", err)
+						t.Errorf("ReceiveMessage failed: %v", err)
 					}
 					return
 				}
 				mu.Lock()
 				if held = append(held, string(m.Body)); len(held) > 1 {
-					t.Errorf("messages in flight at the same time: %v", held)
+					t.Errorf("messages %v of one group are in flight at the same time, want at most one", held)
 				}
 				got = append(got, string(m.Body))
 				mu.Unlock()
@@ -82,7 +82,7 @@ func TestGroupHasOneReceiverAtATime(t *testing.T) {
 				held = held[:0]
 				mu.Unlock()
 				if err := p.Ack(m); err != nil {
-					t.Errorf("delete: %v", err)
+					t.Errorf("DeleteMessage failed: %v", err)
 				}
 			}
 		})
@@ -93,7 +93,7 @@ func TestGroupHasOneReceiverAtATime(t *testing.T) {
 	}
 	for i, body := range got {
 		if body != fmt.Sprintf("m%02d", i) {
-			t.Fatalf("the order is %v", got)
+			t.Fatalf("messages arrived in the order %v, want the order in which they were sent", got)
 		}
 	}
 }
@@ -121,7 +121,7 @@ func TestLongPollsDoNotBlockOtherRequests(t *testing.T) {
 			p.mustDo(t, "SendMessage", map[string]any{"QueueUrl": "other", "MessageBody": "x"}, nil)
 			m, ok, err := p.Receive("other", 0)
 			if err != nil || !ok {
-				t.Fatalf("received %v, %v", ok, err)
+				t.Fatalf("Receive returned ok=%v, error %v; want a message", ok, err)
 			}
 			if err := p.Ack(m); err != nil {
 				t.Fatal(err)
@@ -143,7 +143,7 @@ func TestQueueRecreationUnderLoad(t *testing.T) {
 	defer cancel()
 	allowed := func(what string, err error) {
 		if err != nil && !strings.Contains(err.Error(), "QueueDoesNotExist") {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s returned %v, want success or QueueDoesNotExist", what, err)
 		}
 	}
 	var users sync.WaitGroup
@@ -205,7 +205,7 @@ func TestLargeGroupBacklogIsNotScanned(t *testing.T) {
 		}
 		p.mustDo(t, "ReceiveMessage", map[string]any{"QueueUrl": "q.fifo", "MaxNumberOfMessages": 10}, &got)
 		if len(got.Messages) != 10 {
-			t.Fatalf("received %d messages", len(got.Messages))
+			t.Fatalf("received %d messages, want 10", len(got.Messages))
 		}
 		var entries []map[string]string
 		for i, m := range got.Messages {
@@ -214,7 +214,7 @@ func TestLargeGroupBacklogIsNotScanned(t *testing.T) {
 		p.mustDo(t, "DeleteMessageBatch", map[string]any{"QueueUrl": "q.fifo", "Entries": entries}, nil)
 	}
 	if took := time.Since(start); took > 10*time.Second {
-		t.Errorf("200 receives of %d messages took %v", backlog, took)
+		t.Errorf("200 receives from a backlog of %d messages took %v, want at most 10s", backlog, took)
 	}
 }
 
@@ -282,7 +282,7 @@ func TestRestartPreservesState(t *testing.T) {
 	for _, body := range []string{"kept", "deleted"} {
 		m, ok, err := p.Receive("dlq", 5*time.Second)
 		if err != nil || !ok || string(m.Body) != body {
-			t.Fatalf("received %q, %v, %v from the dead-letter queue", m.Body, ok, err)
+			t.Fatalf("Receive from the dead-letter queue returned %q, ok=%v, error %v; want %q", m.Body, ok, err, body)
 		}
 		if body == "deleted" {
 			if err := p.Ack(m); err != nil {
@@ -298,10 +298,10 @@ func TestRestartPreservesState(t *testing.T) {
 	defer func() { r.stop() }()
 	m, ok, err := p.Receive("dlq", 5*time.Second)
 	if err != nil || !ok || string(m.Body) != "kept" {
-		t.Fatalf("received %q, %v, %v", m.Body, ok, err)
+		t.Fatalf("Receive after the restart returned %q, ok=%v, error %v; want \"kept\"", m.Body, ok, err)
 	}
 	if m, ok, err := p.Receive("dlq", 0); err != nil || ok {
-		t.Errorf("deleted message %q reappeared, %v", m.Body, err)
+		t.Errorf("Receive returned %q, error %v; want no message, because the remaining dead letters were deleted", m.Body, err)
 	}
 	var got struct {
 		QueueURLs  []string          `json:"queueUrls"`
@@ -312,13 +312,13 @@ func TestRestartPreservesState(t *testing.T) {
 	p.mustDo(t, "ListQueueTags", map[string]any{"QueueUrl": "dlq"}, &got)
 	p.mustDo(t, "GetQueueAttributes", map[string]any{"QueueUrl": "q", "AttributeNames": []string{"All"}}, &got)
 	if len(got.QueueURLs) != 1 || !strings.HasSuffix(got.QueueURLs[0], "/q") {
-		t.Errorf("sources: %v", got.QueueURLs)
+		t.Errorf("dead-letter source queues after the restart = %v, want only q", got.QueueURLs)
 	}
 	if len(got.Tags) != 1 || got.Tags["b"] != "2" {
-		t.Errorf("tags: %v", got.Tags)
+		t.Errorf("tags after the restart = %v, want only b=2", got.Tags)
 	}
 	if !strings.Contains(got.Attributes["Policy"], `"Sid":"l"`) || got.Attributes["VisibilityTimeout"] != "0" {
-		t.Errorf("attributes: %v", got.Attributes)
+		t.Errorf("attributes after the restart = %v, want the added policy statement and VisibilityTimeout 0", got.Attributes)
 	}
 }
 
@@ -338,7 +338,7 @@ func TestProtocolsShareAConnection(t *testing.T) {
 			}
 			body, err := io.ReadAll(a.Body)
 			if err != nil || a.StatusCode != http.StatusOK || !strings.Contains(string(body), want) {
-				t.Errorf("got %d %s, %v", a.StatusCode, body, err)
+				t.Errorf("GetQueueUrl returned %d %s, error %v; want 200 with %s", a.StatusCode, body, err, want)
 			}
 		}
 	}
@@ -355,7 +355,7 @@ func TestHandlesSurviveRestart(t *testing.T) {
 	}
 	m, ok, err := p.Receive("q", 5*time.Second)
 	if err != nil || !ok {
-		t.Fatalf("received %v, %v", ok, err)
+		t.Fatalf("Receive returned ok=%v, error %v; want a message", ok, err)
 	}
 	r.stop()
 	p = r.start()
@@ -366,7 +366,7 @@ func TestHandlesSurviveRestart(t *testing.T) {
 	var got struct{ Attributes map[string]string }
 	p.mustDo(t, "GetQueueAttributes", map[string]any{"QueueUrl": "q", "AttributeNames": []string{"All"}}, &got)
 	if a := got.Attributes; a["ApproximateNumberOfMessages"] != "0" || a["ApproximateNumberOfMessagesNotVisible"] != "0" {
-		t.Errorf("the message is still there: %v", a)
+		t.Errorf("the queue still counts the deleted message: %v", a)
 	}
 }
 
@@ -392,22 +392,22 @@ func TestInFlightLimit(t *testing.T) {
 	for n := 0; n < core.MaxInFlight; {
 		got, err := client.Receive(t.Context(), "q", core.ReceiveOptions{Max: batch, Visibility: time.Hour, Wait: 5 * time.Second}, nil)
 		if err != nil || len(got) == 0 {
-			t.Fatalf("received %d messages after %d, %v", len(got), n, err)
+			t.Fatalf("Receive returned %d messages with %d already in flight, error %v; want at least one message", len(got), n, err)
 		}
 		n += len(got)
 		last = got[0].Receipt
 	}
 	p := dialer(t, newTestServer(t, engine, Config{}))()
 	if _, ok, err := p.Receive("q", 0); ok || err == nil || !strings.Contains(err.Error(), "403") || !strings.Contains(err.Error(), "OverLimit") {
-		t.Errorf("short poll: %v, %v", ok, err)
+		t.Errorf("a short poll at the in-flight limit returned ok=%v, error %v; want 403 OverLimit", ok, err)
 	}
 	if _, ok, err := p.Receive("q", time.Second); ok || err != nil {
-		t.Errorf("long poll: %v, %v", ok, err)
+		t.Errorf("a long poll at the in-flight limit returned ok=%v, error %v; want an empty response", ok, err)
 	}
 	if _, err := client.Settle(t.Context(), "q", []core.Settlement{{Receipt: last, Action: core.SettleDelete}}, nil); err != nil {
 		t.Fatal(err)
 	}
 	if _, ok, err := p.Receive("q", 0); !ok || err != nil {
-		t.Errorf("a receive after a delete: %v, %v", ok, err)
+		t.Errorf("Receive after a delete returned ok=%v, error %v; want a message", ok, err)
 	}
 }

@@ -23,19 +23,19 @@ type request struct {
 	client *backend
 	ctx    context.Context // canceled when the server drains
 	http   *fasthttp.RequestCtx
-	alive  func() bool      // peerAlive, cached to avoid an allocation
-	grant  func(int64) bool // grantBytes, cached to avoid an allocation
+	alive  func() bool      // the peerAlive method value, cached to avoid an allocation
+	grant  func(int64) bool // the grantBytes method value, cached to avoid an allocation
 
 	claim       sigv4.Claim
 	requestID   [36]byte
 	body        []byte
-	reservation plugins.Reservation // body's share of the receive budget
+	reservation plugins.Reservation // the body's share of the memory budget for incoming requests
 	arena       arena
 	params      params
 	response    responseWriter
 
 	attributes  []core.Attribute
-	order       []int // indexes into attributes, in digest order
+	order       []int // indexes into attributes, sorted by name for the MD5 digest
 	scratch     []byte
 	messages    []core.Message
 	published   []core.Published
@@ -43,7 +43,7 @@ type request struct {
 	settlements []core.Settlement
 	errs        []error
 	results     []result
-	waited      bool  // the receive had to wait
+	waited      bool  // whether ReceiveMessage had to wait for messages
 	granted     int64 // message bytes admitted by grantBytes
 	held        int64 // bytes counted in server.buffered
 }
@@ -97,7 +97,7 @@ func (s *server) handle(ctx context.Context, rc *fasthttp.RequestCtx) {
 	start := time.Now()
 	name, code := req.serve()
 	if ctx.Err() != nil {
-		rc.SetConnectionClose() // draining
+		rc.SetConnectionClose() // the server is draining
 	}
 	req.finish()
 	if name != "" {
@@ -190,13 +190,13 @@ func (req *request) finish() {
 	_ = req.http.SetWriteDeadline(time.Now().Add(writeTimeout))
 }
 
-// beginResponse generates the request ID, sets its header and takes over the connection's response buffer.
+// beginResponse generates the request ID, sets it as a header and borrows the connection's response buffer.
 func (req *request) beginResponse() {
 	var b [16]byte
 	binary.LittleEndian.PutUint64(b[:8], rand.Uint64())
 	binary.LittleEndian.PutUint64(b[8:], rand.Uint64())
-	b[6] = b[6]&0x0F | 0x40 // version 4
-	b[8] = b[8]&0x3F | 0x80 // RFC 9562 variant
+	b[6] = b[6]&0x0F | 0x40 // UUID version 4
+	b[8] = b[8]&0x3F | 0x80 // UUID variant defined by RFC 9562
 	id := req.requestID[:]
 	hex.Encode(id[0:8], b[0:4])
 	hex.Encode(id[9:13], b[4:6])

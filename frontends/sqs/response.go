@@ -27,12 +27,12 @@ const (
 type responseWriter struct {
 	b       []byte
 	xml     bool
-	wrapped bool // the Query protocol's JSON format
+	wrapped bool // whether to write "wrapped" JSON, the Query protocol's JSON format
 	single  bool // use singular names for lists and maps in wrapped JSON
 	start   int  // offset of the XML result element's content
 }
 
-// open starts the response to action.
+// open starts the response for the named action.
 func (w *responseWriter) open(action string) {
 	switch {
 	case w.wrapped:
@@ -140,7 +140,7 @@ func (w *responseWriter) collectionKey(name string) {
 	switch {
 	case w.wrapped && w.single:
 		name = strings.TrimSuffix(name, "s")
-	case w.wrapped && name == "Messages": // AWS starts these two names in lowercase
+	case w.wrapped && name == "Messages": // AWS lowercases the first letter of Messages and QueueUrls
 		name = "messages"
 	case w.wrapped && name == "QueueUrls":
 		name = "queueUrls"
@@ -148,7 +148,7 @@ func (w *responseWriter) collectionKey(name string) {
 	w.key(name, "")
 }
 
-// field writes a string field. Invalid UTF-8, and in XML any forbidden character, becomes U+FFFD.
+// field writes a string field. Invalid UTF-8 becomes U+FFFD, as do characters that an XML response forbids.
 func (w *responseWriter) field(name string, value []byte) {
 	if w.xml {
 		w.tag(name)
@@ -204,7 +204,7 @@ func (w *responseWriter) binaryField(name string, value []byte) {
 	w.endPlain(name)
 }
 
-// beginList starts a list. Add structures with beginItem and strings with element.
+// beginList starts a list. Call w.beginItem to add a structure and w.element to add a string.
 func (w *responseWriter) beginList(name string) {
 	if !w.xml {
 		w.collectionKey(name)
@@ -226,7 +226,7 @@ func (w *responseWriter) endList() {
 	}
 }
 
-// beginItem starts a structure in a list; element is its XML name.
+// beginItem starts a structured list item. In XML, the item's tag name is given by element.
 func (w *responseWriter) beginItem(element string) {
 	if w.xml {
 		w.tag(element)
@@ -256,8 +256,8 @@ func (w *responseWriter) element(element string, value []byte) {
 	w.b = appendQuoted(w.b, value)
 }
 
-// beginMap starts a map. Add strings with member and structures with beginEntry. Pass the returned offset to
-// endMap.
+// beginMap starts a map. Call w.member to add a string and w.beginEntry to add a structure. Pass the returned
+// offset to endMap.
 func (w *responseWriter) beginMap(name string) (start int) {
 	start = len(w.b)
 	switch {

@@ -13,7 +13,8 @@ import (
 // maxJSONDepth limits JSON nesting. The deepest SQS parameter is at depth 6.
 const maxJSONDepth = 64
 
-// scanner parses JSON. Strings without escapes alias b; others are decoded into the arena.
+// scanner parses JSON. Strings without escapes alias the input; strings with escapes are decoded into the
+// arena.
 type scanner struct {
 	b     []byte
 	i     int
@@ -48,7 +49,8 @@ func (s *scanner) peek() byte {
 	return 0
 }
 
-// object reads an object, or null, and calls member before each value.
+// object reads a JSON object or null. For each key it calls the member callback, which must consume the
+// value.
 func (s *scanner) object(member func(key text) error) error {
 	if s.peek() != '{' {
 		return s.null("an object")
@@ -69,7 +71,8 @@ func (s *scanner) object(member func(key text) error) error {
 	})
 }
 
-// array reads an array, or null, and calls element before each value.
+// array reads a JSON array or null. For each value it calls the element callback, which must consume the
+// value.
 func (s *scanner) array(element func() error) error {
 	if s.peek() != '[' {
 		return s.null("an array")
@@ -77,7 +80,7 @@ func (s *scanner) array(element func() error) error {
 	return s.list(']', element)
 }
 
-// list reads comma-separated items from the opening bracket at s.i to the closing bracket end.
+// list reads comma-separated items, starting at an opening bracket. The end argument is the closing bracket.
 func (s *scanner) list(end byte, item func() error) error {
 	if s.depth == maxJSONDepth {
 		return s.fail("the nesting is too deep")
@@ -114,7 +117,7 @@ func (s *scanner) str() (text, error) {
 	return s.quoted()
 }
 
-// quoted reads the string at i.
+// quoted reads the JSON string that starts at the current position.
 func (s *scanner) quoted() (text, error) {
 	start := s.i + 1
 	n, ascii := plainJSON(s.b[start:])
@@ -138,8 +141,8 @@ func (s *scanner) quoted() (text, error) {
 	return t, nil
 }
 
-// escaped reads a string containing escapes, from offset start. The decoded string is never longer than the
-// input.
+// escaped reads a JSON string that contains escapes and begins at the given offset. The decoded string is
+// never longer than the input.
 func (s *scanner) escaped(start int) (text, error) {
 	dst := s.arena.reserve(stringEnd(s.b[start:]))
 	for i := start; ; {
@@ -228,7 +231,7 @@ func hex4(b []byte) (rune, bool) {
 	return rune(d[0])<<8 | rune(d[1]), err == nil
 }
 
-// integer reads a number without a fraction or an exponent, or null.
+// integer reads a JSON integer or null. A number with a fraction or an exponent is an error.
 func (s *scanner) integer() (integer, error) {
 	if c := s.peek(); c != '-' && (c < '0' || c > '9') {
 		return integer{}, s.null("a number")

@@ -47,11 +47,11 @@ func TestSDKPermissions(t *testing.T) {
 		}
 	}
 	if err := json.Unmarshal([]byte(policyNow()), &p); err != nil || len(p.Statement) != 1 || p.Version == "" || p.ID == "" {
-		t.Fatalf("policy %s: %v", policyNow(), err)
+		t.Fatalf("got policy %s, decoding error %v; want a Version, an Id and one statement", policyNow(), err)
 	}
 	if s := p.Statement[0]; s.Sid != "l" || s.Effect != "Allow" || s.Action != "SQS:SendMessage" ||
 		s.Resource != "arn:aws:sqs:us-east-1:000000000000:q" || s.Principal.AWS != "arn:aws:iam::111122223333:root" {
-		t.Errorf("statement: %+v", s)
+		t.Errorf("policy statement %+v does not match the AddPermission request", s)
 	}
 	_, err := c.AddPermission(ctx, add)
 	wantCode(t, err, "InvalidParameterValue")
@@ -121,7 +121,7 @@ func TestSDKPeeks(t *testing.T) {
 	for range 2 {
 		got := must[*sdk.ReceiveMessageOutput](t)(c.ReceiveMessage(ctx, &sdk.ReceiveMessageInput{QueueUrl: url}, peeking)).Messages
 		if len(got) != 1 || *got[0].MessageId != *sent.MessageId || got[0].Attributes["ApproximateReceiveCount"] != "0" {
-			t.Fatalf("peeked %+v", got)
+			t.Fatalf("the peek returned %+v, want the sent message with a receive count of 0", got)
 		}
 	}
 	_, err := c.PurgeQueue(ctx, &sdk.PurgeQueueInput{QueueUrl: url}, peeking)

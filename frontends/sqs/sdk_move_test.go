@@ -14,13 +14,14 @@ import (
 
 const testARN = "arn:aws:sqs:us-east-1:000000000000:"
 
-// newestTask waits until the newest move task of source is in one of the states.
+// newestTask waits until the source queue's newest move task is in one of the given states, and returns the
+// task.
 func newestTask(t *testing.T, c *sdk.Client, source string, states ...string) types.ListMessageMoveTasksResultEntry {
 	t.Helper()
 	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(10 * time.Millisecond) {
 		out := must[*sdk.ListMessageMoveTasksOutput](t)(c.ListMessageMoveTasks(t.Context(), &sdk.ListMessageMoveTasksInput{SourceArn: &source}))
 		if len(out.Results) != 1 {
-			t.Fatalf("%d tasks, want the newest", len(out.Results))
+			t.Fatalf("ListMessageMoveTasks returned %d tasks, want only the newest", len(out.Results))
 		}
 		for _, s := range states {
 			if aws.ToString(out.Results[0].Status) == s {
@@ -28,7 +29,7 @@ func newestTask(t *testing.T, c *sdk.Client, source string, states ...string) ty
 			}
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("the task is %s", *out.Results[0].Status)
+			t.Fatalf("timed out with the move task in state %s, want one of %v", *out.Results[0].Status, states)
 		}
 	}
 }
@@ -54,7 +55,7 @@ func TestSDKMoveTasks(t *testing.T) {
 	running := newestTask(t, c, source, "RUNNING")
 	if *running.TaskHandle != *started.TaskHandle || *running.DestinationArn != testARN+"q" || *running.MaxNumberOfMessagesPerSecond != 1 ||
 		*running.ApproximateNumberOfMessagesToMove != 3 || time.Since(time.UnixMilli(running.StartedTimestamp)).Abs() > time.Minute {
-		t.Errorf("running: %+v", running)
+		t.Errorf("the running move task is listed as %+v, which does not match the task that was started", running)
 	}
 	if _, err := c.StartMessageMoveTask(ctx, slow); err == nil {
 		t.Error("a second task started for the same source")
@@ -62,17 +63,17 @@ func TestSDKMoveTasks(t *testing.T) {
 	must[*sdk.CancelMessageMoveTaskOutput](t)(c.CancelMessageMoveTask(ctx, &sdk.CancelMessageMoveTaskInput{TaskHandle: started.TaskHandle}))
 	cancelled := newestTask(t, c, source, "CANCELLED")
 	if cancelled.TaskHandle != nil || cancelled.ApproximateNumberOfMessagesMoved > 2 {
-		t.Errorf("cancelled: %+v", cancelled)
+		t.Errorf("the canceled move task is %+v, want no handle and at most 2 moved messages", cancelled)
 	}
 	_, err := c.CancelMessageMoveTask(ctx, &sdk.CancelMessageMoveTaskInput{TaskHandle: started.TaskHandle})
 	var none *types.ResourceNotFoundException
 	if !errors.As(err, &none) || none.ErrorMessage() != "Task does not exist." {
-		t.Errorf("cancelled again: %v", err)
+		t.Errorf("canceling the task again returned %v, want \"Task does not exist.\"", err)
 	}
 	must[*sdk.StartMessageMoveTaskOutput](t)(c.StartMessageMoveTask(ctx, &sdk.StartMessageMoveTaskInput{SourceArn: &source}))
 	done := newestTask(t, c, source, "COMPLETED", "FAILED")
 	if *done.Status != "COMPLETED" || done.DestinationArn != nil || cancelled.ApproximateNumberOfMessagesMoved+done.ApproximateNumberOfMessagesMoved != 3 {
-		t.Errorf("completed: %+v after %d", done, cancelled.ApproximateNumberOfMessagesMoved)
+		t.Errorf("the second task is %+v and the canceled task moved %d messages; want COMPLETED, no destination and 3 moved in total", done, cancelled.ApproximateNumberOfMessagesMoved)
 	}
 	for url, want := range map[*string]string{q: "3", dlq: "0"} {
 		got := must[*sdk.GetQueueAttributesOutput](t)(c.GetQueueAttributes(ctx, &sdk.GetQueueAttributesInput{
@@ -88,7 +89,7 @@ func TestTaskIDsAreUUIDs(t *testing.T) {
 	for _, want := range []core.Seq{1, 1<<48 - 1, 1 << 48, 1<<64 - 1} {
 		s := taskID(want)
 		if got, ok := parseTaskID(s); got != want || !ok || len(s) != 36 {
-			t.Errorf("task %d: formatted as %s, parsed as %d (ok=%t)", want, s, got, ok)
+			t.Errorf("task ID %d did not survive a round trip: formatted as %s, parsed as %d (ok=%t)", want, s, got, ok)
 		}
 	}
 }

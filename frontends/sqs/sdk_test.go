@@ -93,14 +93,14 @@ func TestSDKQueues(t *testing.T) {
 		QueueUrl: &urls[0], AttributeNames: []types.QueueAttributeName{types.QueueAttributeNameAll},
 	})).Attributes
 	if attributes["VisibilityTimeout"] != "7" || attributes["DelaySeconds"] != "3" || len(attributes) != 12 {
-		t.Errorf("attributes: %v", attributes)
+		t.Errorf("got queue attributes %v, want 12 including VisibilityTimeout=7 and DelaySeconds=3", attributes)
 	}
 	must[*sdk.PurgeQueueOutput](t)(c.PurgeQueue(ctx, &sdk.PurgeQueueInput{QueueUrl: &urls[0]}))
 	must[*sdk.DeleteQueueOutput](t)(c.DeleteQueue(ctx, &sdk.DeleteQueueInput{QueueUrl: &urls[0]}))
 	_, err := c.GetQueueUrl(ctx, &sdk.GetQueueUrlInput{QueueName: aws.String("q0")})
 	var gone *types.QueueDoesNotExist
 	if !errors.As(err, &gone) || gone.ErrorCode() != "AWS.SimpleQueueService.NonExistentQueue" {
-		t.Errorf("GetQueueUrl after the deletion: %v", err)
+		t.Errorf("GetQueueUrl for a deleted queue returned %v, want NonExistentQueue", err)
 	}
 }
 
@@ -124,13 +124,13 @@ func TestSDKMessages(t *testing.T) {
 		MessageSystemAttributeNames: []types.MessageSystemAttributeName{types.MessageSystemAttributeNameAll},
 	})).Messages[0]
 	if *m.MessageId != *sent.MessageId || *m.MD5OfMessageAttributes != *sent.MD5OfMessageAttributes || *m.MD5OfBody != *sent.MD5OfMessageBody {
-		t.Errorf("received %+v, sent %+v", m, sent)
+		t.Errorf("received %+v, want the message ID and digests of the send result %+v", m, sent)
 	}
 	if *m.Body != "hällo <&> \"x\" \\ 😀\r\n" || string(m.MessageAttributes["b"].BinaryValue) != "\x00\x01\xff" || *m.MessageAttributes["n"].DataType != "Number.int" {
-		t.Errorf("received %q %v", *m.Body, m.MessageAttributes)
+		t.Errorf("received body %q and attributes %v, want the values that were sent", *m.Body, m.MessageAttributes)
 	}
 	if m.Attributes["ApproximateReceiveCount"] != "1" || m.Attributes["AWSTraceHeader"] == "" {
-		t.Errorf("system attributes: %v", m.Attributes)
+		t.Errorf("got system attributes %v, want ApproximateReceiveCount=1 and an AWSTraceHeader", m.Attributes)
 	}
 	must[*sdk.ChangeMessageVisibilityOutput](t)(c.ChangeMessageVisibility(ctx, &sdk.ChangeMessageVisibilityInput{QueueUrl: url, ReceiptHandle: m.ReceiptHandle, VisibilityTimeout: 0}))
 	m = must[*sdk.ReceiveMessageOutput](t)(c.ReceiveMessage(ctx, &sdk.ReceiveMessageInput{QueueUrl: url, WaitTimeSeconds: 20})).Messages[0]
@@ -138,12 +138,12 @@ func TestSDKMessages(t *testing.T) {
 	_, err := c.DeleteMessage(ctx, &sdk.DeleteMessageInput{QueueUrl: url, ReceiptHandle: aws.String("garbage")})
 	var invalid *types.ReceiptHandleIsInvalid
 	if !errors.As(err, &invalid) {
-		t.Errorf("delete with a malformed handle: %v", err)
+		t.Errorf("DeleteMessage with a malformed handle returned %v, want ReceiptHandleIsInvalid", err)
 	}
 	_, err = c.SendMessage(ctx, &sdk.SendMessageInput{QueueUrl: url, MessageBody: aws.String(strings.Repeat("x", maxMessageBytes+1))})
 	var api smithy.APIError
 	if !errors.As(err, &api) || api.ErrorCode() != "InvalidParameterValue" {
-		t.Errorf("oversized send: %v", err)
+		t.Errorf("sending an oversized message returned %v, want InvalidParameterValue", err)
 	}
 }
 
@@ -157,29 +157,29 @@ func TestSDKBatches(t *testing.T) {
 	}
 	sent := must[*sdk.SendMessageBatchOutput](t)(c.SendMessageBatch(ctx, &sdk.SendMessageBatchInput{QueueUrl: url, Entries: entries}))
 	if len(sent.Successful) != 10 || len(sent.Failed) != 0 || sent.Successful[0].SequenceNumber == nil || *sent.Successful[0].SequenceNumber >= *sent.Successful[9].SequenceNumber {
-		t.Errorf("sent: %+v", sent)
+		t.Errorf("SendMessageBatch returned %+v, want 10 successful entries with increasing sequence numbers", sent)
 	}
 	messages := must[*sdk.ReceiveMessageOutput](t)(c.ReceiveMessage(ctx, &sdk.ReceiveMessageInput{QueueUrl: url, MaxNumberOfMessages: 10, WaitTimeSeconds: 20})).Messages
 	var extend []types.ChangeMessageVisibilityBatchRequestEntry
 	var remove []types.DeleteMessageBatchRequestEntry
 	for i, m := range messages {
 		if *m.Body != fmt.Sprint("m", i) {
-			t.Errorf("message %d is %s", i, *m.Body)
+			t.Errorf("message %d has the body %s, want m%d", i, *m.Body, i)
 		}
 		extend = append(extend, types.ChangeMessageVisibilityBatchRequestEntry{Id: aws.String(fmt.Sprint(i)), ReceiptHandle: m.ReceiptHandle, VisibilityTimeout: 60})
 		remove = append(remove, types.DeleteMessageBatchRequestEntry{Id: aws.String(fmt.Sprint(i)), ReceiptHandle: m.ReceiptHandle})
 	}
 	if len(messages) != 10 {
-		t.Fatalf("received %d messages", len(messages))
+		t.Fatalf("received %d messages, want 10", len(messages))
 	}
 	extended := must[*sdk.ChangeMessageVisibilityBatchOutput](t)(c.ChangeMessageVisibilityBatch(ctx, &sdk.ChangeMessageVisibilityBatchInput{QueueUrl: url, Entries: extend}))
 	if len(extended.Successful) != 10 || len(extended.Failed) != 0 {
-		t.Errorf("extended: %+v", extended)
+		t.Errorf("ChangeMessageVisibilityBatch returned %+v, want 10 successful entries", extended)
 	}
 	remove[9].ReceiptHandle = aws.String("garbage")
 	removed := must[*sdk.DeleteMessageBatchOutput](t)(c.DeleteMessageBatch(ctx, &sdk.DeleteMessageBatchInput{QueueUrl: url, Entries: remove}))
 	if len(removed.Successful) != 9 || len(removed.Failed) != 1 || *removed.Failed[0].Code != "ReceiptHandleIsInvalid" || !removed.Failed[0].SenderFault {
-		t.Errorf("removed: %+v", removed)
+		t.Errorf("DeleteMessageBatch returned %+v, want 9 successful entries and one ReceiptHandleIsInvalid", removed)
 	}
 }
 
@@ -190,23 +190,23 @@ func TestSDKTypedErrors(t *testing.T) {
 	_, err := c.SendMessageBatch(ctx, &sdk.SendMessageBatchInput{QueueUrl: url, Entries: []types.SendMessageBatchRequestEntry{}})
 	var empty *types.EmptyBatchRequest
 	if !errors.As(err, &empty) {
-		t.Errorf("an empty batch: %v", err)
+		t.Errorf("an empty batch returned %v, want EmptyBatchRequest", err)
 	}
 	_, err = c.CreateQueue(ctx, &sdk.CreateQueueInput{QueueName: aws.String("q"), Attributes: map[string]string{"DelaySeconds": "9"}})
 	var exists *types.QueueNameExists
 	if !errors.As(err, &exists) {
-		t.Errorf("a queue that exists: %v", err)
+		t.Errorf("creating a conflicting queue returned %v, want QueueNameExists", err)
 	}
 	_, err = c.SetQueueAttributes(ctx, &sdk.SetQueueAttributesInput{QueueUrl: url, Attributes: map[string]string{"Nope": "1"}})
 	var name *types.InvalidAttributeName
 	if !errors.As(err, &name) {
-		t.Errorf("an unknown attribute: %v", err)
+		t.Errorf("a request with an unknown attribute returned %v, want InvalidAttributeName", err)
 	}
 	must[*sdk.PurgeQueueOutput](t)(c.PurgeQueue(ctx, &sdk.PurgeQueueInput{QueueUrl: url}))
 	_, err = c.PurgeQueue(ctx, &sdk.PurgeQueueInput{QueueUrl: url})
 	var purging *types.PurgeQueueInProgress
 	if !errors.As(err, &purging) {
-		t.Errorf("a second purge: %v", err)
+		t.Errorf("the second PurgeQueue returned %v, want PurgeQueueInProgress", err)
 	}
 }
 

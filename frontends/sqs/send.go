@@ -71,7 +71,7 @@ func (req *request) writeSent(q *core.Queue, p *core.Published, d *digests) {
 	}
 }
 
-// appendSequence appends s zero-padded to 20 digits, so that sequence numbers sort as strings.
+// appendSequence appends a sequence number, zero-padded to 20 digits so that the numbers sort as strings.
 func appendSequence(dst []byte, s core.Seq) []byte {
 	var digits [20]byte
 	n := len(strconv.AppendUint(digits[:0], uint64(s), 10))
@@ -110,8 +110,8 @@ func sendMessageBatch(req *request) error {
 	return nil
 }
 
-// publishBatch publishes req.messages. If an interceptor rejects one, the core stores nothing, so publishBatch
-// marks that entry as failed and retries the rest.
+// publishBatch publishes req.messages. If an interceptor rejects a message, the core stores none of them, so
+// publishBatch marks that entry as failed and retries the rest.
 func (req *request) publishBatch(queue string) (err error) {
 	for len(req.messages) > 0 {
 		req.published, err = req.client.messages.Publish(uncancelable(), queue, req.messages, req.published[:0])
@@ -198,7 +198,7 @@ func base64Bytes(b text) int {
 	return n * 6 / 8
 }
 
-// addMessage validates e and appends it to req.messages.
+// addMessage validates a request entry, converts it to a message and appends the message to req.messages.
 func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
 	if !validText(e.body) {
 		return d, fail(faultInvalidMessageContents, textCharacter, firstInvalidChar(e.body), "the message body")

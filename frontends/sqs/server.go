@@ -38,7 +38,7 @@ const (
 	writeTimeout  = 30 * time.Second  // per response
 )
 
-// server handles the requests of one primary term, on any number of listeners.
+// server handles requests, on any number of listeners, during one period in which this node is the primary.
 type server struct {
 	config  Config
 	host    plugins.Host
@@ -78,7 +78,7 @@ func (s *server) serve(ctx context.Context, ln net.Listener) error {
 	go func() { served <- http.Serve(trackingListener{l, s.host.Track}) }()
 	select {
 	case err := <-served:
-		_ = l.Close() // the accept error is the one to report
+		_ = l.Close() // ignore this error and report the accept error instead
 		s.drain(http, l)
 		if err == nil {
 			err = net.ErrClosed // the listener was closed externally
@@ -99,8 +99,8 @@ func (s *server) serve(ctx context.Context, ln net.Listener) error {
 func (s *server) drain(http *fasthttp.Server, l *frontends.Listener) {
 	ctx, cancel := context.WithTimeout(context.Background(), frontends.MaxDrain)
 	defer cancel()
-	// Responses now carry Connection: close. fasthttp would wait several seconds for new connections that
-	// have not sent a request, so close those here.
+	// Busy connections close after their response, which now carries "Connection: close". Idle connections
+	// are closed here, because fasthttp would wait several seconds for any that have not yet sent a request.
 	stopped := make(chan error, 1)
 	go func() { stopped <- http.ShutdownWithContext(ctx) }()
 	l.CloseIdle()
@@ -111,14 +111,14 @@ func (s *server) drain(http *fasthttp.Server, l *frontends.Listener) {
 	l.CloseConns()
 }
 
-// newHTTP returns a fasthttp server whose long polls end with ctx.
+// newHTTP returns a fasthttp server whose long polls end when ctx is canceled.
 func (s *server) newHTTP(ctx context.Context) *fasthttp.Server {
 	return &fasthttp.Server{
 		Handler:            func(rc *fasthttp.RequestCtx) { s.handle(ctx, rc) },
 		ErrorHandler:       s.badHTTP,
 		HeaderReceived:     s.refuseLarge,
 		ConnState:          connState,
-		Concurrency:        s.config.maxConnections + 1, // lets the Listener reject first, with an SQS error
+		Concurrency:        s.config.maxConnections + 1, // above the Listener's limit, so clients get its SQS error
 		ReadBufferSize:     readBufferBytes,
 		WriteBufferSize:    writeBufferBytes,
 		ReadTimeout:        headerTimeout,
@@ -136,8 +136,8 @@ func (s *server) newHTTP(ctx context.Context) *fasthttp.Server {
 	}
 }
 
-// httpLog adapts fasthttp's logger. Its messages concern client disconnects and malformed requests, which
-// need no operator attention.
+// httpLog forwards fasthttp's log messages to slog. They concern client disconnects and malformed requests,
+// which need no operator attention.
 type httpLog struct{ log *slog.Logger }
 
 // Printf logs at debug level.

@@ -82,7 +82,7 @@ func (req *request) settleBatch(name string, do core.SettleAction) error {
 	return nil
 }
 
-// settlement validates e and converts it to a core.Settlement.
+// settlement validates a request entry and converts it to a core.Settlement.
 func settlement(e *entry, do core.SettleAction) (core.Settlement, error) {
 	s := core.Settlement{Handle: e.handle.view(), Action: do}
 	if do == core.SettleExtend {

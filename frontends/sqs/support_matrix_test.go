@@ -14,11 +14,11 @@ import (
 
 var update = flag.Bool("update", false, "write docs/sqs-reference.md")
 
-// docRow is a row of docs/sqs-reference.md. It claims support only if all its tests pass. A test is a rawCase name (a
-// trailing * matches any suffix), "transcript NAME" or a test function name.
+// docRow is a row of docs/sqs-reference.md. The row claims support only if all its tests pass. Each test is
+// identified by a rawCase name (a trailing * matches any suffix), "transcript NAME" or a test function name.
 type docRow struct {
 	feature, aws, elasticMQ string
-	ours                    string // empty means "yes"
+	ours                    string // text of the LeaseMQ column; empty means "yes"
 	tests                   []string
 }
 
@@ -157,7 +157,7 @@ func (d *docWriter) run(name string) bool {
 		}
 	}
 	if !found {
-		d.t.Errorf("no test is called %q", name)
+		d.t.Errorf("the reference page cites the unknown test %q", name)
 	}
 	return found && passed
 }
@@ -184,7 +184,7 @@ func TestReferencePageIsComplete(t *testing.T) {
 	}
 	for _, name := range slices.Concat(attributeList(), wanted) {
 		if !rows[name] {
-			t.Errorf("%s has no row", name)
+			t.Errorf("%s has no row in the reference page", name)
 		}
 	}
 	transcript, err := os.ReadFile("testdata/regressions.txt")
@@ -198,7 +198,7 @@ func TestReferencePageIsComplete(t *testing.T) {
 	for i, r := range regressions {
 		number := strconv.Itoa(i + 1)
 		if !strings.HasPrefix(r.feature, number+". ") {
-			t.Errorf("regression %s is %q", number, r.feature)
+			t.Errorf("regression row %s is titled %q, want the title to start with that number", number, r.feature)
 		}
 		numbered := regexp.MustCompile(`(?m)^# (\d+, )?` + number + `(, \d+)?: `).Match(transcript)
 		if slices.Contains(r.tests, "transcript regressions") && !numbered {

@@ -9,13 +9,13 @@ import (
 )
 
 // text is a parameter value. It aliases the request's buffers and is valid only until the request ends. A nil
-// text is absent, as opposed to empty.
+// value means that the parameter is absent, whereas an empty non-nil value was sent as an empty string.
 type text []byte
 
 // view returns t as a string without copying. The string has the same lifetime as t.
 func (t text) view() string { return unsafe.String(unsafe.SliceData(t), len(t)) }
 
-// arena allocates byte slices that stay valid until reset. They never overlap or move.
+// arena allocates byte slices that stay valid until the arena is reset. The slices never overlap or move.
 type arena struct{ b []byte }
 
 // The size of a new arena chunk, and the largest buffers retained for reuse.
@@ -25,8 +25,8 @@ const (
 	maxPooledBufferBytes = 64 << 10 // for buffers other than the arena
 )
 
-// reserve returns an empty slice with capacity for n bytes. Unless it is passed to commit, the next call
-// reuses the space.
+// reserve returns an empty slice with capacity for n bytes. Unless the slice is passed to commit, the next
+// call to reserve reuses the space.
 func (a *arena) reserve(n int) []byte {
 	if cap(a.b)-len(a.b) < n {
 		// Existing slices keep the old chunk alive.
@@ -65,7 +65,8 @@ func plainJSON(b []byte) (n int, ascii bool) {
 		w := binary.LittleEndian.Uint64(b[n:])
 		quote := zeroByte(w ^ '"'*ones)
 		slash := zeroByte(w ^ '\\'*ones)
-		// A borrow can affect the next byte only after a control character, which ends the loop anyway.
+		// Detect bytes below 0x20. The subtraction borrows from a neighboring byte only if there is such a
+		// byte, and then the loop ends anyway.
 		control := (w - 0x20*ones) &^ w & highs
 		if quote|slash|control != 0 {
 			break

@@ -111,7 +111,7 @@ func (w *fixture) stop() time.Duration {
 	start := time.Now()
 	w.cancel()
 	if err := <-w.served; err != nil {
-		w.t.Errorf("serve: %v", err)
+		w.t.Errorf("the server stopped with an error: %v", err)
 	}
 	if w.conn != nil {
 		_ = w.conn.Close()
@@ -177,7 +177,7 @@ func (w *fixture) run(t *testing.T, d *datadriven.TestData) string {
 		return ""
 	case "drain":
 		if took := w.stop(); took > time.Second {
-			t.Fatalf("draining took %v", took)
+			t.Fatalf("draining took %v, want at most 1s", took)
 		}
 		return ""
 	}
@@ -216,7 +216,7 @@ func (w *fixture) publish(d *datadriven.TestData) string {
 func unquote(t *testing.T, s string) []byte {
 	text, err := strconv.Unquote(`"` + strings.TrimSuffix(s, "\n") + `"`)
 	if err != nil {
-		t.Fatalf("%q: %v", s, err)
+		t.Fatalf("decode the escapes in %q: %v", s, err)
 	}
 	return []byte(text)
 }
@@ -336,7 +336,7 @@ var (
 	uuids      = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}`)
 	handleText = regexp.MustCompile(`AQ[A-Za-z0-9_-]{65,}`)
 	sequences  = regexp.MustCompile(`\b0\d{19}\b`)
-	taskText   = regexp.MustCompile(`eyJ0YXNrSWQi[A-Za-z0-9+/]{40,}=*`) // {"taskId"
+	taskText   = regexp.MustCompile(`eyJ0YXNrSWQi[A-Za-z0-9+/]{40,}=*`) // the prefix is the base64 encoding of {"taskId"
 )
 
 // normalize replaces values that vary between runs with placeholders.
@@ -348,7 +348,7 @@ func (w *fixture) normalize(s string) string {
 	return sequences.ReplaceAllString(s, "[sequence]")
 }
 
-// placeholders numbers values in order of first appearance.
+// placeholders assigns a number to each distinct value, in order of first appearance.
 type placeholders struct{ seen []string }
 
 func (n *placeholders) name(kind, value string) string {

@@ -61,8 +61,8 @@ func (c *Claim) parameter(name string) (value []byte, times int) {
 	return value, times
 }
 
-// appendCanonical appends the canonical request. normalize resolves dots and
-// repeated slashes in the path.
+// appendCanonical appends the SigV4 canonical request. If normalize is true, dot segments and repeated
+// slashes in the path are resolved first.
 func (c *Claim) appendCanonical(b []byte, normalize bool) []byte {
 	b = append(b, c.request.Method...)
 	b = append(b, '\n')

@@ -23,7 +23,7 @@ const (
 
 // Limits on retained memory.
 const (
-	maxRegionBytes       = 64       // region names are stored in the signer cache
+	maxRegionBytes       = 64       // limited because the signer cache retains region names
 	maxPooledBufferBytes = 64 << 10 // largest buffer size kept for reuse
 )
 
@@ -36,7 +36,7 @@ type Claim struct {
 	at        time.Time
 	expires   time.Duration // lifetime of a presigned URL
 
-	// These slices alias the request or the text field.
+	// These slices point into the request or into Claim.text.
 	id         []byte
 	scope      []byte // date/region/service/terminator
 	date       []byte
@@ -52,7 +52,7 @@ type Claim struct {
 	unsigned   bool                  // the body is not signed
 	computed   [sha256.Size]byte
 
-	query []pair // sorted
+	query []pair // query parameters, in canonical order
 	text  []byte // backing storage for query
 	buf   []byte
 }
@@ -60,7 +60,7 @@ type Claim struct {
 // view returns b as a string without a copy.
 func view(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
 
-// reset prepares c for r, reusing its buffers unless they are too large.
+// reset prepares the claim for a new request, reusing the claim's buffers unless they are too large.
 func (c *Claim) reset(r Request) {
 	text, buf, query := c.text[:0], c.buf[:0], c.query
 	if cap(text)+cap(buf) > maxPooledBufferBytes {

@@ -18,7 +18,7 @@ func FuzzAuthorization(f *testing.F) {
 		a, err := parseAuthorization(sent)
 		if err != nil {
 			if kindOf(t, err) != Incomplete {
-				t.Errorf("kind %d", kindOf(t, err))
+				t.Errorf("parseAuthorization returned error kind %d, want Incomplete", kindOf(t, err))
 			}
 			return
 		}
@@ -27,7 +27,7 @@ func FuzzAuthorization(f *testing.F) {
 		}, nil)
 		b, err := parseAuthorization(again)
 		if err != nil || !bytes.Equal(a.credential, b.credential) || !bytes.Equal(a.signed, b.signed) || !bytes.Equal(a.signature, b.signature) {
-			t.Errorf("%q parsed as %q, but after reformatting as %q, %v", sent, a, b, err)
+			t.Errorf("header %q parsed as %q, but its reformatted form parsed as %q, error %v; want the same result", sent, a, b, err)
 		}
 	})
 }
@@ -54,7 +54,7 @@ func FuzzRequest(f *testing.F) {
 			_, err = verifier.Verify(&c, nil)
 		}
 		if kindOf(t, err) == 0 {
-			t.Error("accepted without the secret")
+			t.Error("the verifier accepted a request that was not signed with its secret")
 		}
 	})
 }

@@ -149,7 +149,7 @@ func TestPublishedSignatures(t *testing.T) {
 				}
 				id, err := verifier.Verify(&c, []byte(v.body))
 				if err != nil || id != suiteID {
-					t.Errorf("got %q %v\ncanonical request:\n%s", id, err, c.appendCanonical(nil, false))
+					t.Errorf("Verify returned key ID %q, error %v; want the test suite's key ID\ncanonical request:\n%s", id, err, c.appendCanonical(nil, false))
 				}
 				if _, err := verifier.Verify(&c, []byte(v.body+"x")); err == nil {
 					t.Error("a modified body was accepted")

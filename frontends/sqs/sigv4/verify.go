@@ -120,8 +120,8 @@ func validID(id string) bool {
 	return id != ""
 }
 
-// Open parses r's signature into c, reusing c's buffers, and checks everything except the signature value.
-// Errors are of type *Error.
+// Open parses the request's signature into the claim, reusing the claim's buffers. It checks everything
+// except the signature value, which [Verifier.Verify] checks. Errors are of type *Error.
 func (v *Verifier) Open(c *Claim, r Request, now time.Time) error {
 	c.reset(r)
 	if err := c.read(); err != nil {
@@ -206,7 +206,7 @@ func (v *Verifier) Verify(c *Claim, body []byte) (id string, err error) {
 	}
 	ok := c.matches(s, false)
 	if !ok && hasDots(c.request.Path) {
-		// SDKs do not agree on whether a path is signed normalized.
+		// Some SDKs normalize the path before signing it, so try the normalized path too.
 		ok = c.matches(s, true)
 	}
 	if !ok {

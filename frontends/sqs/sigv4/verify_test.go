@@ -74,7 +74,7 @@ func check(v *Verifier, r Request, body string, now time.Time) (string, error) {
 	return v.Verify(&c, []byte(body))
 }
 
-// kindOf returns the kind of an error, 0 for none.
+// kindOf returns the Kind of a verification error, or 0 if err is nil.
 func kindOf(t testing.TB, err error) Kind {
 	t.Helper()
 	var e *Error
@@ -194,7 +194,7 @@ func TestAlteredRequests(t *testing.T) {
 }
 
 func TestDateHeaderFallback(t *testing.T) {
-	// The plain GET vector signs X-Amz-Date, so start by sending both headers.
+	// Replace the X-Amz-Date header of the plain GET test vector with a Date header in each supported format.
 	v := suiteVerifier(t)
 	for name, date := range map[string]string{"HTTP": "Sun, 30 Aug 2015 12:36:00 GMT", "basic": suiteStamp} {
 		r := vectors()[0].signedHeader()
@@ -202,9 +202,9 @@ func TestDateHeaderFallback(t *testing.T) {
 		h[1] = "Date:" + date
 		var c Claim
 		if err := v.Open(&c, r, suiteTime()); err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("Open with a Date header in %s format failed: %v", name, err)
 		} else if string(c.stamp[:]) != suiteStamp || !c.at.Equal(suiteTime()) {
-			t.Errorf("%s: %s was read as %s, %v", name, date, c.stamp, c.at)
+			t.Errorf("%s format: Date %s was parsed as %s (%v), want the test suite's signing time", name, date, c.stamp, c.at)
 		}
 	}
 }
@@ -258,7 +258,7 @@ func TestRefuseTokens(t *testing.T) {
 		for form, r := range map[string]Request{"header": vector.signedHeader(), "query": vector.presigned()} {
 			var c Claim
 			if got := kindOf(t, v.Open(&c, r, suiteTime())); (got == UnknownKey) != (vector.token != "") {
-				t.Errorf("%s, %s: kind %d", vector.name, form, got)
+				t.Errorf("%s, %s: got error kind %d, want UnknownKey if and only if the request has a session token", vector.name, form, got)
 			}
 		}
 	}
@@ -373,7 +373,7 @@ func TestVerifyAllocatesLittle(t *testing.T) {
 		})
 		// Normally there are no allocations, but sync.Pool drops items at random under the race detector.
 		if allocs > 8 {
-			t.Errorf("%s: %v allocations", name, allocs)
+			t.Errorf("%s: verification made %v allocations, want at most 8", name, allocs)
 		}
 	}
 }
