@@ -18,7 +18,7 @@ type Queue struct {
 	Delay             *time.Duration `yaml:"delay" min:"0s" max:"15m" doc:"Delivery delay for new messages (default 0s)."`
 	ReceiveWait       *time.Duration `yaml:"receive_wait" min:"0s" max:"20s" doc:"Long-poll wait time of a receive (default 0s)."`
 	Retention         *time.Duration `yaml:"retention" doc:"How long a message is kept (default 4d): at least 1m, or 0s for unlimited."`
-	MaxMessageSize    *int64         `yaml:"max_message_size" min:"1KiB" max:"1MiB" unit:"bytes" doc:"Maximum message size (default 1MiB)."`
+	MaxMessageSize    *int64         `yaml:"max_message_size" min:"1KiB" max:"1MiB" unit:"bytes" doc:"Maximum message size (default: the protocol's limit, which is 1MiB for SQS)."`
 	MaxMessages       *int64         `yaml:"max_messages" min:"0" max:"4611686018427387904" doc:"Maximum number of messages (default 0, unlimited)."`
 	MaxSize           *int64         `yaml:"max_size" min:"0" max:"4194304TiB" unit:"bytes" doc:"Maximum total size of all messages (default 0, unlimited)."`
 	Overflow          string         `yaml:"overflow" oneof:"reject|drop-oldest" doc:"Policy when max_messages or max_size is reached (default reject). With drop-oldest, in-flight messages are never dropped and do not count toward max_messages."`
