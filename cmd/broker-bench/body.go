@@ -9,17 +9,17 @@ import (
 )
 
 const (
-	stampBytes   = 32 // In hex: producer (16 bits), sequence number (48 bits) and due time (64 bits).
+	stampBytes   = 32 // Hex digits for the producer (16 bits), sequence number (48) and send time (64).
 	seqBits      = 48
 	maxProducers = 1 << (64 - seqBits)
 	maxBodyBytes = 16 << 20
 
-	// poolBits sizes the pool at 4 MiB, so that bodies in one storage block rarely overlap and compression
-	// finds no repetition.
+	// poolBits sets the size of the pool of random bytes to 4 MiB. At that size, the bodies in one storage
+	// block rarely share any bytes, so the server cannot compress them.
 	poolBits = 22
 )
 
-// stamp identifies a message. Every body starts with one.
+// stamp identifies a message. Every message body starts with an encoded stamp.
 type stamp struct {
 	producer int
 	seq      int64
@@ -33,7 +33,7 @@ type bodyPool struct {
 	random []byte
 }
 
-// newBodyPool returns a pool for bodies of size bytes. If text is set, they use only the base64url alphabet.
+// newBodyPool returns a pool for bodies of the given size. If text is set, bodies use only base64url digits.
 func newBodyPool(seed uint64, size int, text bool) *bodyPool {
 	const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 	var key [32]byte
@@ -48,7 +48,7 @@ func newBodyPool(seed uint64, size int, text bool) *bodyPool {
 	return &bodyPool{size: size, random: random}
 }
 
-// append appends the body for s to dst.
+// append generates the body of the message with stamp s and appends it to dst.
 func (p *bodyPool) append(dst []byte, s stamp) []byte {
 	var raw [stampBytes / 2]byte
 	id := uint64(s.producer)<<seqBits | uint64(s.seq)

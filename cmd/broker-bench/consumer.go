@@ -32,8 +32,9 @@ func (c *consumer) settle() {
 	c.unsettled = 0
 }
 
-// poll runs a receive and delete loop until stop is called. The receive function passes each body to deliver
-// and returns the number of messages, and remove deletes them. Calling cancel must end ctx and unblock both.
+// poll receives and deletes messages in a loop until stop is called. The receive function passes each body to
+// c.deliver and returns the number of messages. The remove function deletes those messages. Calling cancel
+// must end ctx and unblock both functions.
 func (c *consumer) poll(ctx context.Context, cancel func(), receive func() (int, error), remove func() error) (stop func()) {
 	r := c.run
 	cycle := func() error {

@@ -12,10 +12,10 @@ import (
 type step int
 
 const (
-	stepSend     step = iota // From the due time to the server's acknowledgement.
+	stepSend     step = iota // From the scheduled send time to the server's acknowledgement.
 	stepReceive              // A receive request that returned messages, including its wait.
 	stepDelete               // A delete request.
-	stepEndToEnd             // From the due time to the delivery.
+	stepEndToEnd             // From the scheduled send time to the delivery.
 	numSteps
 )
 

@@ -88,7 +88,7 @@ func benchmark(ctx context.Context, o *options, d driver) (res *result, err erro
 			return nil, err
 		}
 		defer func() {
-			// Ctrl-C also reaches the broker, so its exit status means nothing then.
+			// Ctrl-C also signals the spawned broker, so ignore its exit status after an interrupt.
 			if stopErr := b.stop(); ctx.Err() == nil {
 				err = errors.Join(err, stopErr)
 			}

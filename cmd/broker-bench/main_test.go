@@ -93,10 +93,10 @@ func TestReportsServerUsage(t *testing.T) {
 	for _, protocol := range []string{"stomp", "mqtt"} {
 		t.Run("idle "+protocol, func(t *testing.T) {
 			t.Parallel()
-			// Long enough for the broker to drop a connection that sends no heartbeats.
+			// The run lasts long enough that the broker would drop a connection that sent no heartbeats.
 			res, output := bench(t, exitOK, protocol+" --spawn --memory --idle 200 --subscribed --heart-beat 2s --warmup 0s --duration 5s")
 			if res.Idle.PerConnection <= 0 {
-				t.Errorf("no memory per connection: %s", output)
+				t.Errorf("the result does not report the memory per connection: %s", output)
 			}
 		})
 	}
@@ -134,7 +134,8 @@ func TestReportsUnavailableServer(t *testing.T) {
 	wantText(t, output, "did not start", "no-such-flag")
 }
 
-// The server also requires TLS and a signature made with the key from the environment.
+// Besides returning faulty responses, the fake server requires TLS and a signature made with the access key
+// from the environment.
 func TestFaultySQSServerFailsTheRun(t *testing.T) {
 	t.Setenv("AWS_ACCESS_KEY_ID", "ann")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "secret")

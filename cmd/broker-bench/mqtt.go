@@ -21,7 +21,7 @@ import (
 const sessionExpirySeconds = 3600
 
 // mqttDriver speaks MQTT 3.1.1 and 5. Messages and acknowledgements use the broker's allocation-free codec.
-// That codec lacks the client side of the handshake, which comes from mochi-mqtt.
+// The handshake uses mochi-mqtt, because the broker's codec implements only the server side of it.
 type mqttDriver struct {
 	Version    string `json:"version"`
 	QoS        uint8  `json:"qos"`
@@ -49,7 +49,7 @@ func mqttCommand(o *options) (*cobra.Command, driver) {
 	f.IntVar(&o.Destinations, "topics", 4, "number of topics")
 	f.StringVar(&d.Version, "mqtt-version", "5", "protocol version: 3.1.1 or 5")
 	f.Uint8Var(&d.QoS, "qos", 1, "quality of service: 0, 1 or 2")
-	f.BoolVar(&d.Persistent, "persistent", true, "give subscribers persistent sessions; with --idle, only if set explicitly")
+	f.BoolVar(&d.Persistent, "persistent", true, "give subscribers persistent sessions; with --idle, the default is false")
 	f.BoolVar(&d.Share, "share", false, "use one shared subscription per topic")
 	f.Uint16Var(&d.ReceiveMax, "receive-max", 100, "maximum unacknowledged messages per subscriber (MQTT 5)")
 	f.StringVar(&d.username, "username", "", "user name")
@@ -176,7 +176,7 @@ type mqttConn struct {
 	producer         *producer // Nil on a subscriber's connection.
 }
 
-// readPacket reads into c.packet. It replaces wire.Reader, which rejects packets that only servers send.
+// readPacket reads the next packet into c.packet. It avoids wire.Reader, which rejects server-only packets.
 func (c *mqttConn) readPacket() error {
 	header, err := c.reader.ReadByte()
 	if err != nil {

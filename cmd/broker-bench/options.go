@@ -162,7 +162,7 @@ func (o *options) validate() error {
 	if external {
 		_, _, err := net.SplitHostPort(o.address)
 		require(err == nil, "invalid --target %q: specify a host and a port", o.address)
-		o.Sync = "" // Unknown, so it must not appear in the result.
+		o.Sync = "" // An external server's fsync policy is unknown, so omit it from the result.
 	}
 	if o.Idle > 0 {
 		o.Producers, o.Consumers, o.Destinations = 0, o.Idle, o.Idle

@@ -9,13 +9,13 @@ import (
 	"time"
 )
 
-// maxWindow is the number of MQTT packet identifiers.
+// maxWindow is the largest --window. Each unacknowledged send needs its own 16-bit MQTT packet identifier.
 const maxWindow = math.MaxUint16
 
 // A sender is the protocol side of a producer.
 type sender interface {
-	// send sends or buffers a batch, which it must not retain. Once the server has acknowledged the batch,
-	// the driver passes slot to producer.ack, before send returns or later from another goroutine.
+	// send sends or buffers a batch and must not retain it. Once the server acknowledges the batch, the
+	// driver must call producer.ack(slot), either before send returns or later from another goroutine.
 	send(slot int, batch []message) error
 	// flush writes any buffered batches.
 	flush() error
@@ -33,7 +33,7 @@ type producer struct {
 	run    *runner
 	index  int
 	sender sender
-	window int // A driver may lower this in connect, to a limit set by the server.
+	window int // Maximum unacknowledged batches. driver.connect may lower it to the server's limit.
 	slots  []pendingBatch
 	free   chan int // Indexes of unused slots.
 }
@@ -90,7 +90,8 @@ func (p *producer) produce(ctx context.Context, begin time.Duration) error {
 	return p.sender.flush()
 }
 
-// acquire waits for the due time, credit for n messages and a free slot. It returns false if ctx ends first.
+// acquire waits until the scheduled send time has come, --ahead allows n more messages, and the window has a
+// free slot. It returns false if ctx ends first.
 func (p *producer) acquire(ctx context.Context, n int, due time.Duration) (slot int, ok bool) {
 	r := p.run
 	credit, weight := r.credit[p.index%len(r.credit)], int64(n*r.o.copies())
@@ -99,7 +100,7 @@ func (p *producer) acquire(ctx context.Context, n int, due time.Duration) (slot 
 	if !early && hasCredit && len(p.free) > 0 {
 		return <-p.free, true
 	}
-	// Buffered messages hold the credit and slots that this producer is about to wait for.
+	// Flush before waiting: buffered messages cannot release their credit and slots until they are sent.
 	if err := p.sender.flush(); err != nil {
 		r.fail(fmt.Errorf("send: %w", err))
 		return 0, false

@@ -15,7 +15,7 @@ type result struct {
 	Driver  any      `json:"protocol_options"`
 
 	Seconds      float64       `json:"seconds"`
-	Messages     int64         `json:"messages"` // Settled deliveries, or acknowledged sends without consumers.
+	Messages     int64         `json:"messages"` // Messages consumed or, if there are no consumers, sent.
 	PerSecond    float64       `json:"messages_per_second"`
 	Latency      []percentiles `json:"latency,omitempty"`
 	Cost         cost          `json:"cost"`
@@ -26,8 +26,8 @@ type result struct {
 
 // cost is the resource usage during the measured interval. Values that are unavailable are zero.
 type cost struct {
-	ProcessCPU         float64 `json:"process_cpu_us,omitzero"`      // Per message, in the load generator.
-	ServerCPU          float64 `json:"server_cpu_us,omitzero"`       // Per message.
+	ProcessCPU         float64 `json:"process_cpu_us,omitzero"`      // Load generator CPU time per message.
+	ServerCPU          float64 `json:"server_cpu_us,omitzero"`       // Server CPU time per message.
 	ServerCores        float64 `json:"server_cores,omitzero"`        // CPU seconds per second.
 	WriteAmplification float64 `json:"write_amplification,omitzero"` // Disk bytes written per body byte sent.
 }
@@ -95,7 +95,7 @@ func (r *result) table() []byte {
 			fmt.Fprintf(w, "%s\t%.1f%s\n", name, value, unit)
 		}
 	}
-	if r.Options.Protocol != "core" { // The core shares this process, so the server rows cover both.
+	if r.Options.Protocol != "core" { // With the core driver, "Server CPU" includes the load generator.
 		row("Load generator CPU", r.Cost.ProcessCPU, " µs per message")
 	}
 	row("Server CPU", r.Cost.ServerCPU, " µs per message")

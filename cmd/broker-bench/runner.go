@@ -50,7 +50,7 @@ type runner struct {
 	settled   atomic.Int64 // Distinct deliveries that consumers have acknowledged or deleted.
 
 	mu    sync.Mutex
-	stops []func() // One per open connection.
+	stops []func() // Each function closes one open connection.
 }
 
 // runWorkload runs the workload described by o. Failed verification is part of the result, not an error.
@@ -120,8 +120,8 @@ func (r *runner) startConsumers(ctx context.Context) error {
 	})
 }
 
-// connectProducers connects all producers. They send from the call of start until the call of stop, or
-// until they have sent --count messages.
+// connectProducers connects all producers. They begin sending when start is called, and continue until stop
+// is called or they have sent --count messages.
 func (r *runner) connectProducers(ctx context.Context) (start, stop func(), err error) {
 	sending, stop := context.WithCancel(ctx)
 	producers := make([]*producer, r.o.Producers)
@@ -178,7 +178,7 @@ func (r *runner) measureLoad(ctx context.Context, res *result) error {
 	return errors.Join(err, r.drain(ctx, o.copies()))
 }
 
-// measureIdle holds idle connections open and records the server's growth. A dropped connection fails the run.
+// measureIdle measures the server memory that idle connections use. A dropped connection fails the run.
 func (r *runner) measureIdle(ctx context.Context, res *result) error {
 	if err := sleep(ctx, r.o.Warmup); err != nil {
 		return err
@@ -195,8 +195,8 @@ func (r *runner) measureIdle(ctx context.Context, res *result) error {
 	return err
 }
 
-// measure records the throughput and resource usage during phase. Latency recording continues afterward, so
-// that the slowest messages, which complete last, are not left out.
+// measure calls phase and records the throughput and resource usage during the call. Latency recording
+// continues afterward, so that the slowest messages, which complete last, are not left out.
 func (r *runner) measure(res *result, phase func() error) error {
 	before, err := r.sample()
 	if err != nil {

@@ -152,6 +152,6 @@ func TestBodiesAreIncompressible(t *testing.T) {
 	}
 	w.Close()
 	if compressed.Len() < 98*4096 {
-		t.Errorf("%d bytes compress to %d", 100*4096, compressed.Len())
+		t.Errorf("%d bytes of bodies compressed to %d bytes, want them to be incompressible", 100*4096, compressed.Len())
 	}
 }

@@ -167,7 +167,7 @@ type sqsConn struct {
 	buffered *bufio.ReadWriter
 	request  fasthttp.Request
 	response fasthttp.Response
-	entries  []sqsRequest // Collected for submitEntries.
+	entries  []sqsRequest // The entries that the next submitEntries call sends.
 	result   sqsResult    // The result of the last call.
 }
 

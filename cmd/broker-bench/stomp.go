@@ -151,7 +151,7 @@ func (c *stompConn) appendFrame(b []byte, command string, headers ...string) []b
 	return frame.AppendEnd(b)
 }
 
-// expect reads the next frame, which must have the given command. It is valid until the next call.
+// expect reads the next frame, which must have the given command. The frame is valid until the next call.
 func (c *stompConn) expect(command string) (*frame.Frame, error) {
 	f, err := c.reader.Read()
 	switch {

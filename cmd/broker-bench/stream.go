@@ -34,14 +34,14 @@ type stream struct {
 	conn             net.Conn
 	out              []byte    // Output of the sending goroutine.
 	replies          []byte    // Output of the reading goroutine, written before its next read.
-	consumer         *consumer // Settled after replies are written; nil on a producer's connection.
+	consumer         *consumer // Notified when its acknowledgements are written; nil for a producer.
 	heartbeat        []byte    // The protocol's keep-alive frame.
 	disconnectFrames []byte    // The frames that ask the server to close the connection.
 	cancel           context.CancelFunc
 	wg               sync.WaitGroup
 }
 
-// Read writes the pending replies and then reads, so that one write acknowledges all messages of one read.
+// Read writes the pending replies before reading. This batches the acknowledgements for the previous read.
 func (s *stream) Read(p []byte) (int, error) {
 	if err := s.write(&s.replies); err != nil {
 		return 0, err
@@ -70,8 +70,8 @@ func (s *stream) flushIfFull() error {
 	return s.flush()
 }
 
-// start ends the handshake. In the background it sends heartbeats and calls handleNext for each incoming
-// frame. An error before close fails the run.
+// start is called after the handshake. It starts goroutines that send heartbeats and call handleNext for each
+// incoming frame. Any error that occurs before close is called fails the run.
 func (s *stream) start(ctx context.Context, r *runner, handleNext func() error) {
 	ctx, s.cancel = context.WithCancel(ctx)
 	err := s.conn.SetDeadline(time.Time{})

@@ -11,7 +11,7 @@ import (
 type verifier struct {
 	o         *options
 	sent      []atomic.Int64 // Indexed by producer.
-	histories []history      // One per producer and expected copy.
+	histories []history      // One per producer, or per producer and subscriber with fan-out.
 
 	totalSent, received, duplicated, corrupt, reordered atomic.Int64
 }
@@ -20,7 +20,7 @@ type verifier struct {
 type history struct {
 	mu     sync.Mutex
 	seen   []uint64      // Bit set of sequence numbers.
-	latest map[int]int64 // Highest sequence number per FIFO group, or else per consumer.
+	latest map[int]int64 // Highest sequence number seen per FIFO group, or per consumer without --fifo.
 }
 
 func newVerifier(o *options) *verifier {

@@ -11,7 +11,7 @@ import (
 // TestConsoleInABrowser drives the web console using names and bodies that contain markup. It fails on
 // accessibility violations and browser errors.
 func TestConsoleInABrowser(t *testing.T) {
-	t.Parallel() // mostly idle
+	t.Parallel() // This test spends most of its time waiting.
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
 	chromium := os.Getenv("LEASEMQ_CHROMIUM")
 	if chromium == "" {

@@ -21,7 +21,7 @@ func (s *sdk) url(name string) *string {
 	s.t.Helper()
 	out, err := s.GetQueueUrl(s.t.Context(), &sqs.GetQueueUrlInput{QueueName: &name})
 	if err != nil {
-		s.t.Fatalf("URL of %s: %v", name, err)
+		s.t.Fatalf("get the URL of queue %s: %v", name, err)
 	}
 	return out.QueueUrl
 }

@@ -54,8 +54,9 @@ func TestMQTTClientGo3(t *testing.T) {
 					}
 				}
 				if killed {
-					// After reconnecting, this client reports a message as acknowledged just before resending
-					// it, so the next message could overtake it inside the client.
+					// After reconnecting, Paho reports a message as acknowledged just before resending it.
+					// Wait for the delivery, or the next message could overtake the resent message inside the
+					// client.
 					for qos := 1; qos <= 2; qos++ {
 						all.AwaitOne(t, fmt.Sprintf("go/%d", qos), strconv.Itoa(i))
 					}
@@ -117,8 +118,8 @@ func newCrashingBroker(t *testing.T) *crashingBroker {
 	return k
 }
 
-// maybeKill kills and restarts the broker at three points in the run, and reports whether it did so for
-// message i.
+// maybeKill kills and restarts the broker if message number i is one of three fixed points in the run. It
+// reports whether the broker was killed.
 func (k *crashingBroker) maybeKill(i int) bool {
 	if i%100 != 50 {
 		return false

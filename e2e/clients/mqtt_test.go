@@ -21,7 +21,7 @@ func mqttEndpoints() endpoints {
 
 // TestMQTTClientPython drives the broker with paho-mqtt in each version of MQTT.
 func TestMQTTClientPython(t *testing.T) {
-	t.Parallel() // mostly idle
+	t.Parallel() // This test spends most of its time waiting.
 	python := harness.Program(t, "LEASEMQ_PYTHON_MQTT", "/usr/bin/python3")
 	harness.NeedModule(t, python, "paho.mqtt.client")
 	for _, version := range []string{"3.1", "3.1.1", "5"} {
@@ -172,6 +172,6 @@ func TestMQTTClientMosquittoRequestResponse(t *testing.T) {
 	}
 	m.publish("-t", "answer", "-q", "1", "-m", "42", "-D", "publish", "correlation-data", "c1")
 	if err := cmd.Wait(); err != nil || strings.TrimSpace(out.String()) != "42" {
-		t.Errorf("mosquitto_rr: %v, %q", err, out.String())
+		t.Errorf("mosquitto_rr returned error %v and output %q, want the response 42", err, out.String())
 	}
 }

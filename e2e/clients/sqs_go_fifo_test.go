@@ -42,7 +42,7 @@ func TestGoSDKFIFOKeepsOrderAndLocksGroups(t *testing.T) {
 	for i := range 5 {
 		out := s.sendTo(queue, "g", "", fmt.Sprintf("g%d", i))
 		if len(*out.SequenceNumber) != 20 || *out.SequenceNumber <= last {
-			t.Errorf("sequence number %s after %s", *out.SequenceNumber, last)
+			t.Errorf("got sequence number %s, want a 20-digit number greater than %s", *out.SequenceNumber, last)
 		}
 		last = *out.SequenceNumber
 	}
@@ -57,7 +57,7 @@ func TestGoSDKFIFOKeepsOrderAndLocksGroups(t *testing.T) {
 		t.Fatalf("got %v, want g0 and g1", got)
 	}
 	if a := first[0].Attributes; a["MessageGroupId"] != "g" || a["MessageDeduplicationId"] == "" || a["SequenceNumber"] == "" {
-		t.Errorf("attributes %v", a)
+		t.Errorf("got attributes %v, want group g, a deduplication ID and a sequence number", a)
 	}
 	if got := s.receive(queue, 0); len(got) > 0 {
 		t.Errorf("received %v from a locked group", bodiesOf(got))
@@ -86,7 +86,7 @@ func TestGoSDKFIFODeduplicates(t *testing.T) {
 	}
 	got := s.receive(queue, 2)
 	if len(got) != 1 || *got[0].Body != "one" {
-		t.Fatalf("got %v", bodiesOf(got))
+		t.Fatalf("received %v, want only the body \"one\"", bodiesOf(got))
 	}
 	s.deleteMessage(queue, got[0])
 	if third := s.sendTo(queue, "g", "d", "three"); *third.MessageId != *first.MessageId {
@@ -116,14 +116,14 @@ func TestGoSDKFIFOBatchKeepsOrder(t *testing.T) {
 		}
 		out, err := s.SendMessageBatch(t.Context(), &sqs.SendMessageBatchInput{QueueUrl: queue, Entries: entries})
 		if err != nil || len(out.Successful) != 10 {
-			t.Fatalf("send: %+v, %v", out, err)
+			t.Fatalf("SendMessageBatch = %+v, %v; want 10 successful entries", out, err)
 		}
 	}
 	var got []string
 	for len(got) < len(want) {
 		messages := s.receive(queue, 2)
 		if len(messages) == 0 {
-			t.Fatalf("got only %v", got)
+			t.Fatalf("received only %v, want the whole batch", got)
 		}
 		got = append(got, bodiesOf(messages)...)
 		for _, m := range messages {
@@ -163,7 +163,7 @@ func TestGoSDKDeadLetters(t *testing.T) {
 			for want := 1; want <= 2; want++ {
 				got := s.receive(queue, 2)
 				if len(got) != 1 || got[0].Attributes["ApproximateReceiveCount"] != fmt.Sprint(want) {
-					t.Fatalf("receive %d: %+v", want, got)
+					t.Fatalf("want one message with receive count %d, got %+v", want, got)
 				}
 			}
 			if got := s.receive(dead, 0); len(got) > 0 {
@@ -178,7 +178,7 @@ func TestGoSDKDeadLetters(t *testing.T) {
 			}
 			a := got[0].Attributes
 			if a["ApproximateReceiveCount"] != "3" || a["DeadLetterQueueSourceArn"] != "arn:aws:sqs:us-east-1:000000000000:q"+suffix {
-				t.Errorf("attributes of the dead letter: %v", a)
+				t.Errorf("the dead-lettered message has unexpected attributes: %v", a)
 			}
 		})
 	}

@@ -120,7 +120,7 @@ func (s *sdk) attributes(queue *string, names ...types.QueueAttributeName) map[s
 	s.t.Helper()
 	out, err := s.GetQueueAttributes(s.t.Context(), &sqs.GetQueueAttributesInput{QueueUrl: queue, AttributeNames: names})
 	if err != nil {
-		s.t.Fatalf("attributes: %v", err)
+		s.t.Fatalf("get queue attributes: %v", err)
 	}
 	return out.Attributes
 }
@@ -190,7 +190,7 @@ func TestGoSDKQueues(t *testing.T) {
 	}
 	got, err := s.GetQueueUrl(t.Context(), &sqs.GetQueueUrlInput{QueueName: aws.String("jobs")})
 	if err != nil || *got.QueueUrl != *url {
-		t.Errorf("queue URL: got %v, %v", got, err)
+		t.Errorf("GetQueueUrl = %v, %v; want the URL that CreateQueue returned", got, err)
 	}
 	_, err = s.GetQueueUrl(t.Context(), &sqs.GetQueueUrlInput{QueueName: aws.String("none")})
 	if gone := (*types.QueueDoesNotExist)(nil); !errors.As(err, &gone) {
@@ -246,7 +246,7 @@ func TestGoSDKListsQueuesInPages(t *testing.T) {
 	}
 	all, err := s.ListQueues(t.Context(), &sqs.ListQueuesInput{})
 	if err != nil || len(all.QueueUrls) != 26 || all.NextToken != nil {
-		t.Errorf("without a limit: %v, %v; want 26 queues and no token", all, err)
+		t.Errorf("ListQueues without a limit = %v, %v; want 26 queues and no NextToken", all, err)
 	}
 }
 
@@ -280,11 +280,11 @@ func TestGoSDKMessageRoundTrip(t *testing.T) {
 		t.Errorf("MD5 of the sent attributes %s, want %s", got, want)
 	}
 	if sent.MD5OfMessageSystemAttributes == nil || sent.SequenceNumber != nil {
-		t.Errorf("system MD5 %v, sequence number %v", sent.MD5OfMessageSystemAttributes, sent.SequenceNumber)
+		t.Errorf("SendMessage returned system attribute MD5 %v and sequence number %v, want only the MD5", sent.MD5OfMessageSystemAttributes, sent.SequenceNumber)
 	}
 	m := s.receiveAll(queue, 1)[0]
 	if *m.Body != body || *m.MessageId != *sent.MessageId || *m.MD5OfBody != *sent.MD5OfMessageBody {
-		t.Errorf("got %+v", m)
+		t.Errorf("got %+v, want the body, ID and MD5 of the sent message", m)
 	}
 	if got, want := *m.MD5OfMessageAttributes, *sent.MD5OfMessageAttributes; got != want || len(m.MessageAttributes) != len(attributes) {
 		t.Errorf("MD5 of the received attributes %s, want %s", got, want)
@@ -293,15 +293,15 @@ func TestGoSDKMessageRoundTrip(t *testing.T) {
 		got := m.MessageAttributes[name]
 		if aws.ToString(got.DataType) != *want.DataType || aws.ToString(got.StringValue) != aws.ToString(want.StringValue) ||
 			string(got.BinaryValue) != string(want.BinaryValue) {
-			t.Errorf("attribute %s: got %+v", name, got)
+			t.Errorf("attribute %s: got %+v, want the type and value that were sent", name, got)
 		}
 	}
 	sentAt, err := strconv.ParseInt(m.Attributes["SentTimestamp"], 10, 64)
 	if err != nil || sentAt < before.UnixMilli()-1000 || sentAt > time.Now().UnixMilli()+1000 {
-		t.Errorf("SentTimestamp %q, %v", m.Attributes["SentTimestamp"], err)
+		t.Errorf("SentTimestamp = %q (parse error %v), want the time of the send", m.Attributes["SentTimestamp"], err)
 	}
 	if m.Attributes["ApproximateReceiveCount"] != "1" || m.Attributes["AWSTraceHeader"] != trace || m.Attributes["SenderId"] == "" {
-		t.Errorf("system attributes %v", m.Attributes)
+		t.Errorf("got system attributes %v, want receive count 1, the trace header and a sender ID", m.Attributes)
 	}
 }
 
@@ -324,7 +324,7 @@ func TestGoSDKFiltersAttributes(t *testing.T) {
 	} {
 		out, err := s.ReceiveMessage(t.Context(), &sqs.ReceiveMessageInput{QueueUrl: queue, MessageAttributeNames: c.ask, WaitTimeSeconds: 2})
 		if err != nil || len(out.Messages) != 1 {
-			t.Fatalf("asking for %v: %v, %v", c.ask, out, err)
+			t.Fatalf("ReceiveMessage with attribute names %v = %v, %v; want one message", c.ask, out, err)
 		}
 		m := out.Messages[0]
 		if got := slices.Sorted(maps.Keys(m.MessageAttributes)); !slices.Equal(got, c.want) {
@@ -335,7 +335,7 @@ func TestGoSDKFiltersAttributes(t *testing.T) {
 				t.Errorf("requested %v: got an attribute MD5 without attributes", c.ask)
 			}
 		} else if got, want := aws.ToString(m.MD5OfMessageAttributes), md5OfAttributes(m.MessageAttributes); got != want {
-			t.Errorf("asking for %v: MD5 %s, want %s", c.ask, got, want)
+			t.Errorf("requested attributes %v: got MD5 %s, want %s", c.ask, got, want)
 		}
 	}
 }
@@ -353,7 +353,7 @@ func TestGoSDKBatches(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(sent.Successful) != 9 || len(sent.Failed) != 1 || *sent.Failed[0].Id != "e_3" || *sent.Failed[0].Code != "InvalidMessageContents" || !sent.Failed[0].SenderFault {
-		t.Errorf("got %d sent, failed %+v", len(sent.Successful), sent.Failed)
+		t.Errorf("SendMessageBatch had %d successes and failures %+v, want 9 and InvalidMessageContents for e_3", len(sent.Successful), sent.Failed)
 	}
 	got := s.receiveAll(queue, 9)
 	var change []types.ChangeMessageVisibilityBatchRequestEntry
@@ -367,7 +367,7 @@ func TestGoSDKBatches(t *testing.T) {
 	change = append(change, types.ChangeMessageVisibilityBatchRequestEntry{Id: aws.String("bad"), ReceiptHandle: aws.String("garbage"), VisibilityTimeout: 1})
 	changed, err := s.ChangeMessageVisibilityBatch(t.Context(), &sqs.ChangeMessageVisibilityBatchInput{QueueUrl: queue, Entries: change})
 	if err != nil || len(changed.Successful) != 9 || len(changed.Failed) != 1 || *changed.Failed[0].Code != "ReceiptHandleIsInvalid" {
-		t.Fatalf("change visibility: %+v, %v", changed, err)
+		t.Fatalf("ChangeMessageVisibilityBatch = %+v, %v; want 9 successes and one ReceiptHandleIsInvalid", changed, err)
 	}
 	again := s.receiveAll(queue, 1)
 	if *again[0].MessageId != *got[0].MessageId || again[0].Attributes["ApproximateReceiveCount"] != "2" {
@@ -376,11 +376,11 @@ func TestGoSDKBatches(t *testing.T) {
 	remove[0].ReceiptHandle = again[0].ReceiptHandle
 	removed, err := s.DeleteMessageBatch(t.Context(), &sqs.DeleteMessageBatchInput{QueueUrl: queue, Entries: remove})
 	if err != nil || len(removed.Successful) != 9 || len(removed.Failed) != 0 {
-		t.Errorf("delete: %+v, %v", removed, err)
+		t.Errorf("DeleteMessageBatch = %+v, %v; want 9 successes and no failures", removed, err)
 	}
 	a := s.attributes(queue, types.QueueAttributeNameAll)
 	if a["ApproximateNumberOfMessages"] != "0" || a["ApproximateNumberOfMessagesNotVisible"] != "0" {
-		t.Errorf("after all deletes: %v", a)
+		t.Errorf("queue is not empty after deleting all messages: %v", a)
 	}
 }
 
@@ -395,11 +395,11 @@ func TestGoSDKDelaysAndLongPolls(t *testing.T) {
 		t.Errorf("delayed message was delivered early: %+v", got)
 	}
 	if a := s.attributes(queue, types.QueueAttributeNameApproximateNumberOfMessagesDelayed); a["ApproximateNumberOfMessagesDelayed"] != "1" && time.Since(began) < time.Second {
-		t.Errorf("delayed messages: %v", a)
+		t.Errorf("got queue attributes %v, want one delayed message", a)
 	}
 	got := s.receive(queue, 20) // returns when the delay expires
 	if len(got) != 1 || *got[0].Body != "late" || time.Since(began) < time.Second {
-		t.Fatalf("after %v: %+v", time.Since(began), got)
+		t.Fatalf("long poll returned after %v with %+v, want the delayed message after at least 1s", time.Since(began), got)
 	}
 	s.deleteMessage(queue, got[0])
 
@@ -414,7 +414,7 @@ func TestGoSDKDelaysAndLongPolls(t *testing.T) {
 	}()
 	s.sendText(queue, "wake")
 	if got := <-woken; len(got) != 1 || *got[0].Body != "wake" {
-		t.Errorf("the long poll got %+v", got)
+		t.Errorf("the long poll got %+v, want one message with body \"wake\"", got)
 	}
 }
 
@@ -423,9 +423,9 @@ func TestGoSDKVisibility(t *testing.T) {
 	queue := s.create("q", map[string]string{"VisibilityTimeout": "1"})
 	s.sendText(queue, "x")
 	first := s.receiveAll(queue, 1)[0]
-	second := s.receiveAll(queue, 1)[0] // after its visibility timeout
+	second := s.receiveAll(queue, 1)[0] // The message is redelivered after its visibility timeout.
 	if *first.MessageId != *second.MessageId || *first.ReceiptHandle == *second.ReceiptHandle || second.Attributes["ApproximateReceiveCount"] != "2" {
-		t.Errorf("first %+v, second %+v", first, second)
+		t.Errorf("got deliveries %+v and %+v, want the same message with a new receipt handle and receive count 2", first, second)
 	}
 	if second.Attributes["ApproximateFirstReceiveTimestamp"] != first.Attributes["ApproximateFirstReceiveTimestamp"] {
 		t.Error("ApproximateFirstReceiveTimestamp changed on redelivery")
@@ -458,7 +458,7 @@ func TestGoSDKPurges(t *testing.T) {
 	}
 	a := s.attributes(queue, types.QueueAttributeNameAll)
 	if a["ApproximateNumberOfMessages"] != "0" || a["ApproximateNumberOfMessagesNotVisible"] != "0" {
-		t.Errorf("after the purge: %v", a)
+		t.Errorf("queue is not empty after the purge: %v", a)
 	}
 	_, err := s.PurgeQueue(t.Context(), &sqs.PurgeQueueInput{QueueUrl: queue})
 	if busy := (*types.PurgeQueueInProgress)(nil); !errors.As(err, &busy) {
@@ -466,6 +466,6 @@ func TestGoSDKPurges(t *testing.T) {
 	}
 	s.sendText(queue, "after")
 	if got := s.receiveAll(queue, 1); *got[0].Body != "after" {
-		t.Errorf("got %q", *got[0].Body)
+		t.Errorf("got %q, want the message sent after the purge", *got[0].Body)
 	}
 }

@@ -59,6 +59,6 @@ func TestSignedCommandLine(t *testing.T) {
 	c.run(nil, "create-queue", "--queue-name", "orders")
 	c.run(nil, "list-queues", "--region", "eu-west-3")
 	if _, stderr, err := c.try("list-queues", "--no-sign-request"); err == nil || !strings.Contains(string(stderr), "AccessDenied") {
-		t.Errorf("without a signature: %v, %s", err, stderr)
+		t.Errorf("unsigned request returned %v, want AccessDenied; stderr: %s", err, stderr)
 	}
 }

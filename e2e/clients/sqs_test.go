@@ -29,7 +29,7 @@ func TestNewBoto3(t *testing.T) {
 
 // TestOldCelery runs a Celery version that uses the Query protocol through pycurl and creates its own queue.
 func TestOldCelery(t *testing.T) {
-	t.Parallel() // mostly idle
+	t.Parallel() // This test spends most of its time waiting.
 	runCelery(t, harness.StartNode(t, "--memory"), oldCelery(t), "auto")
 }
 
@@ -122,18 +122,18 @@ func TestAWSCommandLine(t *testing.T) {
 	var listed struct{ QueueUrls []string }
 	c.run(&listed, "list-queues")
 	if len(listed.QueueUrls) != 1 || listed.QueueUrls[0] != queue.QueueUrl {
-		t.Errorf("listed %v", listed.QueueUrls)
+		t.Errorf("list-queues returned %v, want only the created queue", listed.QueueUrls)
 	}
 	var sent struct{ MessageId, MD5OfMessageBody, MD5OfMessageAttributes string }
 	c.run(&sent, "send-message", "--queue-url", queue.QueueUrl, "--message-body", "hello", "--message-attributes",
 		`{"city":{"DataType":"String","StringValue":"Zürich"}}`)
 	if sent.MD5OfMessageBody != md5Of([]byte("hello")) || sent.MD5OfMessageAttributes == "" {
-		t.Errorf("sent %+v", sent)
+		t.Errorf("send-message returned %+v, want MD5 digests of the body and attributes", sent)
 	}
 	var got struct{ Messages []harness.SQSMessage }
 	c.run(&got, "receive-message", "--queue-url", queue.QueueUrl, "--attribute-names", "All", "--message-attribute-names", "All", "--wait-time-seconds", "2")
 	if len(got.Messages) != 1 || got.Messages[0].Body != "hello" || got.Messages[0].MessageAttributes["city"].StringValue != "Zürich" {
-		t.Fatalf("received %+v", got.Messages)
+		t.Fatalf("received %+v, want one message with body hello and attribute city=Zürich", got.Messages)
 	}
 	m := got.Messages[0]
 	c.run(nil, "change-message-visibility", "--queue-url", queue.QueueUrl, "--receipt-handle", m.ReceiptHandle, "--visibility-timeout", "120")
@@ -141,10 +141,10 @@ func TestAWSCommandLine(t *testing.T) {
 	var a struct{ Attributes map[string]string }
 	c.run(&a, "get-queue-attributes", "--queue-url", queue.QueueUrl, "--attribute-names", "All")
 	if a.Attributes["ApproximateNumberOfMessages"] != "0" || a.Attributes["ApproximateNumberOfMessagesNotVisible"] != "0" || a.Attributes["VisibilityTimeout"] != "60" {
-		t.Errorf("attributes %v", a.Attributes)
+		t.Errorf("got queue attributes %v, want no messages and VisibilityTimeout 60", a.Attributes)
 	}
 	if _, stderr, err := c.try("get-queue-url", "--queue-name", "none"); err == nil || !strings.Contains(string(stderr), "NonExistentQueue") {
-		t.Errorf("URL of a missing queue: %v, %s", err, stderr)
+		t.Errorf("get-queue-url for a missing queue returned %v, want NonExistentQueue; stderr: %s", err, stderr)
 	}
 	c.run(nil, "purge-queue", "--queue-url", queue.QueueUrl)
 	c.run(nil, "delete-queue", "--queue-url", queue.QueueUrl)

@@ -19,7 +19,7 @@ import (
 
 // TestSTOMPClientPython drives the broker with stomp.py in each version of STOMP.
 func TestSTOMPClientPython(t *testing.T) {
-	t.Parallel() // mostly idle
+	t.Parallel() // This test spends most of its time waiting.
 	python := harness.Program(t, "LEASEMQ_PYTHON_STOMP", "/usr/bin/python3")
 	harness.NeedModule(t, python, "stomp")
 	for _, version := range []string{"1.0", "1.1", "1.2"} {
@@ -131,7 +131,7 @@ func runAcrossRestart(t *testing.T, w endpoints, name string, args ...string) {
 // relay is a TCP proxy that provides a stable address across broker restarts.
 type relay struct {
 	ln     net.Listener
-	target atomic.Value // string
+	target atomic.Value // holds the broker's current address as a string
 }
 
 func newRelay(t *testing.T, target string) *relay {

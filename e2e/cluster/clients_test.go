@@ -75,7 +75,7 @@ func TestStompJSSurvivesFailover(t *testing.T) {
 		t.Log(lines.Text())
 	}
 	if err := cmd.Wait(); err != nil || !killed {
-		t.Errorf("stompjs, killed %v: %v\n%s", killed, err, &failures)
+		t.Errorf("stompjs script did not complete a failover (primary killed: %v): %v\n%s", killed, err, &failures)
 	}
 }
 

@@ -164,7 +164,7 @@ func TestDemoSurvivesFailover(t *testing.T) {
 		t.Errorf("secret file: %v, %v; want mode 0600", info, err)
 	}
 	if code, out := clusterCommand(t, witness.Admin, "status"); code != 0 || !strings.Contains(out, "primary "+primary.Node+", ") {
-		t.Errorf("status exited with %d: %s", code, out)
+		t.Errorf("cluster status exited with code %d, want 0 and the primary's name: %s", code, out)
 	}
 
 	// Send through the standby and receive from the primary.
@@ -201,7 +201,7 @@ func TestDemoSurvivesFailover(t *testing.T) {
 	}
 	code, out := clusterCommand(t, standby.Admin, "status")
 	if code != 1 || !strings.Contains(out, "primary "+standby.Node+", ") || !strings.Contains(out, "degraded: "+primary.Node+" cannot be reached") {
-		t.Errorf("status exited with %d: %s", code, out)
+		t.Errorf("cluster status exited with code %d, want 1 and a report of the new primary and the unreachable node: %s", code, out)
 	}
 	checkDemoRestart(t, d, dir, queue)
 }
@@ -249,7 +249,7 @@ func checkDemoRestart(t *testing.T, d *demo, dir, queue string) {
 	drainThrough(t, again.nodes["standby"].SQS, queue, map[string]bool{"kept": true})
 	code, out := clusterCommand(t, again.nodes["standby"].Admin, "handover", "-o", "name")
 	if code != 0 || !strings.Contains(out, again.nodes["standby"].Node+"\n") {
-		t.Errorf("handover exited with %d: %s", code, out)
+		t.Errorf("handover exited with code %d, want 0 and the former standby's name: %s", code, out)
 	}
 }
 

@@ -93,7 +93,7 @@ func TestClusterSurvivesASlowDisk(t *testing.T) {
 	tc := startClusterAt(t, func(name string) placement { return placement{dir: disks[name]} }, "--cluster-log-size", diskLogSize)
 	t.Cleanup(func() { // thaw first: a frozen disk would block killing the nodes
 		for _, dir := range disks {
-			_ = thawDisk(dir) // it may not be frozen
+			_ = thawDisk(dir) // The error is ignored because the disk may not be frozen.
 		}
 	})
 	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
@@ -132,8 +132,8 @@ const (
 	corruptions   = 3 // number of times a node's log is corrupted
 )
 
-// TestClusterSurvivesAFullDisk fills the standby's disk with an unrelated file, then the primary's, which
-// causes a handover. Once space is freed, a restart must be enough to recover.
+// TestClusterSurvivesAFullDisk fills the standby's disk with an unrelated file. It then fills the primary's
+// disk, which causes a handover. Once space is freed, restarting the node must be enough to recover.
 func TestClusterSurvivesAFullDisk(t *testing.T) {
 	requireSoak(t)
 	t.Parallel()
@@ -225,7 +225,7 @@ func flipBytes(t *testing.T, r *rand.Rand, dir string) (flipped []string) {
 		return os.WriteFile(path, b, 0o600)
 	})
 	if err != nil || len(flipped) == 0 {
-		t.Fatalf("corrupted %d files, error %v", len(flipped), err)
+		t.Fatalf("corrupted %d log files (error %v), want at least one", len(flipped), err)
 	}
 	slices.Sort(flipped)
 	return flipped

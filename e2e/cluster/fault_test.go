@@ -35,9 +35,9 @@ func TestClusterSurvivesPrimaryKill(t *testing.T) {
 	tc.verifyReplicas(tc.a)
 }
 
-// TestClusterSurvivesLogLeaderKill kills the leader of the replicated log. The other nodes must elect a new
-// one before the primary's lease expires, so there is no failover. That requires them to trigger the
-// election, because the log's own timeout is longer.
+// TestClusterSurvivesLogLeaderKill kills the leader of the replication log. The other nodes must elect a new
+// leader before the primary's lease expires, so that no failover occurs. They have to trigger the election
+// themselves, because the log's own election timeout is longer than the lease.
 func TestClusterSurvivesLogLeaderKill(t *testing.T) {
 	t.Parallel()
 	tc := startCluster(t, "--cluster-lease", "6s")
@@ -81,8 +81,8 @@ func TestClusterSurvivesPrimaryPause(t *testing.T) {
 	tc.verifyReplicas(tc.a)
 }
 
-// TestClusterSurvivesStandbyKill kills and restarts the standby, then fails over to it. It must have caught
-// up on the changes it missed.
+// TestClusterSurvivesStandbyKill kills and restarts the standby, then forces a failover. The promoted standby
+// must have caught up on the changes that it missed while it was down.
 func TestClusterSurvivesStandbyKill(t *testing.T) {
 	t.Parallel()
 	tc := startCluster(t)
@@ -134,7 +134,7 @@ func TestFrozenStandbyDoesNotFillLog(t *testing.T) {
 	}
 	s, err := tc.status(primary)
 	if err != nil || s.Role != "primary" || s.Log.Bytes > s.Log.MaxBytes*95/100 {
-		t.Errorf("after %d MiB: %+v, %v", 2*size>>20, s, err)
+		t.Errorf("status after sending %d MiB = %+v, %v; want a primary whose log is at most 95 percent full", 2*size>>20, s, err)
 	}
 	standby.thaw()
 	tc.logEvent("thawed " + standby.name)
@@ -227,7 +227,7 @@ func TestClusterSurvivesRandomFaults(t *testing.T) {
 	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
 		var err error
 		if faults, err = strconv.Atoi(s); err != nil {
-			t.Fatalf("LEASEMQ_KILLS: %v", err)
+			t.Fatalf("invalid LEASEMQ_KILLS: %v", err)
 		}
 	}
 	r := harness.NewRand(t)

@@ -37,8 +37,8 @@ type outcome string
 
 const (
 	outcomeOK      outcome = "ok"
-	outcomeFailed  outcome = "failed"  // never takes effect
-	outcomeUnknown outcome = "unknown" // may take effect at any time, or never
+	outcomeFailed  outcome = "failed"  // the operation never takes effect
+	outcomeUnknown outcome = "unknown" // the operation may take effect at any time, or never
 )
 
 // op records a client request and its response. Times are nanoseconds on the recorder's monotonic clock.
@@ -60,7 +60,7 @@ type op struct {
 
 	Call   int64
 	Return int64
-	Wall   int64 `json:",omitempty"` // total wall clock adjustment from the start of recording to Return
+	Wall   int64 `json:",omitempty"` // how far the wall clock was adjusted between the start of recording and Return
 }
 
 // fifo reports whether the operation targets a FIFO queue.
@@ -150,7 +150,7 @@ func (j *recorder) verify(t *testing.T) {
 	found := violations(ops)
 	for i, v := range found {
 		if i == harness.MaxViolations {
-			t.Errorf("and %d more", len(found)-i)
+			t.Errorf("%d more violations are not shown", len(found)-i)
 			break
 		}
 		t.Error(v)
@@ -220,9 +220,10 @@ func (s *history) lastFaultEnd(before int64) int64 {
 	return last
 }
 
-// mustHaveDeleted reports whether delete d definitely took effect. On a FIFO queue every successful delete
-// does, because stale receipts are rejected. A standard queue accepts a stale receipt as a no-op, and if a
-// fault loses the delivery record, a receive whose response never arrived may have superseded the receipt.
+// mustHaveDeleted reports whether the delete operation d definitely took effect. On a FIFO queue, success is
+// proof, because stale receipts are rejected. A standard queue accepts a stale receipt as a no-op, so the
+// receipt must also be known to be current. After a fault it may not be: the lease may have been lost and the
+// message leased again by a receive whose response never arrived.
 func (s *history) mustHaveDeleted(d *op) bool {
 	if d.Outcome != outcomeOK {
 		return false

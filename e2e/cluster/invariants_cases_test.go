@@ -24,7 +24,7 @@ const (
 // historyBuilder builds a synthetic history. Each call and each return advances its clock by 100 ms.
 type historyBuilder struct {
 	now       int64
-	sequences map[string]uint64 // by message; assigned when a client first sees the number
+	sequences map[string]uint64 // FIFO sequence number of each message, assigned when a client first sees it
 	ops       []op
 }
 
@@ -102,7 +102,7 @@ func TestClusterChecksAcceptValidHistories(t *testing.T) {
 			h := new(historyBuilder)
 			build(h)
 			if v := violations(h.ops); len(v) > 0 {
-				t.Errorf("violations: %q", v)
+				t.Errorf("a valid history produced violations: %q", v)
 			}
 		})
 	}
@@ -338,7 +338,8 @@ func TestClusterChecksScale(t *testing.T) {
 	if v := violations(ops); len(v) > 0 {
 		t.Fatalf("%d violations in a valid history of %d operations; first: %s", len(v), len(ops), v[0])
 	}
-	// Removing a delete must look like message loss, and removing a send like a message that was never sent.
+	// Removing a delete from the history must be reported as message loss. Removing a send must be reported
+	// as the delivery of a message that was never sent.
 	for _, kind := range []opKind{opDelete, opSend} {
 		i := r.IntN(len(ops))
 		for ops[i].Kind != kind {

@@ -41,8 +41,8 @@ func (s *history) checkSends() (found []string) {
 	return found
 }
 
-// mayHaveDeleted reports whether delete d may have taken effect. A failed delete cannot, nor can one with a
-// superseded receipt, unless a fault made the broker forget the newer lease.
+// mayHaveDeleted reports whether the delete operation d may have taken effect. A failed delete has no effect.
+// A delete with a superseded receipt has an effect only if a fault made the broker forget the newer lease.
 func (s *history) mayHaveDeleted(d *op) bool {
 	r := s.receives[d.Receipt]
 	if d.Outcome == outcomeFailed || r == nil {
@@ -110,14 +110,15 @@ func (s *history) checkReceipts() (found []string) {
 	return found
 }
 
-// soleReceiver reports whether r is the only receive of its message that overlaps the period from r to d.
+// soleReceiver reports whether no other receive returned the same message in the period from receive r to
+// delete d.
 func (s *history) soleReceiver(r, d *op) bool {
 	return !slices.ContainsFunc(s.deliveries[d.ID], func(other *op) bool {
 		return other != r && other.Return > r.Call && other.Call < d.Return
 	})
 }
 
-// supersedes returns a receive of the same message that ran entirely between r and d, or nil.
+// supersedes returns a receive of the same message that ran entirely between receive r and delete d, or nil.
 func (s *history) supersedes(r, d *op) *op {
 	for _, other := range s.deliveries[d.ID] {
 		if other.Call > r.Return && other.Return < d.Call {
@@ -127,16 +128,17 @@ func (s *history) supersedes(r, d *op) *op {
 	return nil
 }
 
-// deletedBefore reports whether another receipt may have deleted d's message before d returned, in which case
-// d succeeds as a no-op.
+// deletedBefore reports whether the message may have been deleted with another receipt before the delete
+// operation d returned. In that case d succeeds as a no-op.
 func deletedBefore(deletes []*op, d *op) bool {
 	return slices.ContainsFunc(deletes, func(other *op) bool {
 		return other.Receipt != d.Receipt && other.Outcome != outcomeFailed && other.Call < d.Return
 	})
 }
 
-// checkIdentity verifies that every received message was sent and has a single message ID and sequence
-// number, so a deduplicated retry is stored once. A long poll may begin before the send.
+// checkIdentity verifies that every received message was sent, allowing for long polls that begin before the
+// send. Each message must also have a single message ID and sequence number, which shows that a deduplicated
+// retry was stored only once.
 func (s *history) checkIdentity() (found []string) {
 	sends := make(map[string]*op)
 	for i := range s.ops {

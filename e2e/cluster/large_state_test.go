@@ -57,7 +57,7 @@ func fillStore(t *testing.T, dir string) {
 			_, err = tx.Commit(ctx)
 		}
 		if err != nil {
-			t.Errorf("session %d: %v", i, err)
+			t.Errorf("create MQTT session %d: %v", i, err)
 		}
 	})
 	batch := make([]core.Message, stateBatch)
@@ -121,7 +121,7 @@ func TestFailoverWithLargeState(t *testing.T) {
 	client := harness.DialSQS(t, primary.process)
 	var got struct{ Messages []struct{ MessageId string } }
 	if err := client.Call("ReceiveMessage", map[string]any{"QueueUrl": "http://" + primary.sqs + "/000000000000/q3"}, &got); err != nil || len(got.Messages) != 1 {
-		t.Fatalf("%d messages, %v", len(got.Messages), err)
+		t.Fatalf("received %d messages after the failover (error %v), want 1", len(got.Messages), err)
 	}
 	received := time.Since(began)
 	p := harness.DialMQTT(t, primary.process.MQTT, harness.MQTTSession{ID: "device-7", Expiry: 3600})
@@ -130,9 +130,9 @@ func TestFailoverWithLargeState(t *testing.T) {
 	}
 	p.MustPublish(t, harness.Publication{Topic: "devices/7/x", Body: "x"})
 	if m := p.Next(t); string(m.Payload) != "x" {
-		t.Errorf("got %v", m)
+		t.Errorf("resumed MQTT session received %v, want payload x", m)
 	}
-	t.Logf("with %d messages and %d sessions: primary after %v, a message by SQS after %v, by MQTT after %v", stateMessages, stateSessions, ahead, received, time.Since(began))
+	t.Logf("failover with %d messages and %d sessions: new primary after %v, first SQS message after %v, first MQTT message after %v", stateMessages, stateSessions, ahead, received, time.Since(began))
 }
 
 // reseed seeds the cluster from this node's state.

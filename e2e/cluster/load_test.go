@@ -133,7 +133,7 @@ func (l *clusterLoad) drain() {
 	l.stop()
 	c := l.newClient(drainCallTimeout, 0)
 	defer c.close()
-	wait := int(loadVisibility/time.Second) + 1 // outlasts the leases of both queues
+	wait := int(loadVisibility/time.Second) + 1 // long enough for the leases in both queues to expire
 	for _, queue := range []string{loadStandard, loadFIFO} {
 		empty := 0
 		err := harness.Eventually(clusterTimeout, func() (bool, error) {
@@ -236,7 +236,7 @@ func (l *clusterLoad) receiveAndDelete(c *loadClient, queue string, limit, wait,
 	return len(took), true
 }
 
-// loadClient is an SQS client with at timeout one open connection.
+// loadClient is an SQS client with at most one open connection.
 type loadClient struct {
 	load     *clusterLoad
 	id       int
@@ -280,8 +280,8 @@ func (c *loadClient) nextAddress() {
 	time.Sleep(retryDelay)
 }
 
-// callOnce sends one request. A 4xx response is returned as the rejection. Any other error makes the outcome
-// unknown, unless the request was never sent.
+// callOnce sends one request without retrying. The rejection result describes a 4xx response. Any other error
+// makes the outcome unknown, unless the request was never sent.
 func (c *loadClient) callOnce(action string, in, out any) (o outcome, rejection string) {
 	c.lastAddr = c.load.addrs[c.current]
 	if c.conn == nil {

@@ -103,7 +103,7 @@ func TestMixedCheckerAcceptsValidHistories(t *testing.T) {
 			h := newMixedHistory()
 			build(h, &mixedHolder{name: "a"}, &mixedHolder{name: "b"})
 			if v := h.finish(); len(v) > 0 {
-				t.Errorf("violations: %q", v)
+				t.Errorf("a valid history produced violations: %q", v)
 			}
 		})
 	}

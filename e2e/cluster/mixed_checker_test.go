@@ -49,8 +49,8 @@ type mixedArrival struct {
 	id          string        // message ID; empty if the protocol has none
 	count       int           // receive count; 0 if the protocol has none
 	intact      bool          // body and attributes match the sent message
-	requestedAt time.Time     // zero for a pushed message, whose lease is still active
-	lease       time.Duration // 0 means until released
+	requestedAt time.Time     // when the receive was requested; zero for a pushed message, whose lease is still active
+	lease       time.Duration // lease duration; 0 means that the lease lasts until it is released
 	holder      *mixedHolder
 }
 
@@ -59,22 +59,23 @@ type mixedEntry struct {
 	key        mixedKey
 	id         string
 	sent       bool // the send was confirmed
-	aborted    bool // it was sent in a transaction that was aborted
+	aborted    bool // the message was sent in a transaction that was aborted
 	arrivals   int
 	counts     map[int]bool // receive counts seen in the source queue
 	failures   int          // lower bound on deliveries that count toward maxReceiveCount
 	rejected   bool         // a client requested dead-lettering
 	settling   bool         // a client requested deletion
 	deletedAt  time.Time    // when deletion was confirmed, or zero
-	purged     time.Time    // when a source queue purge that began after the send was confirmed, or zero
-	leftAt     time.Time    // time by which it must have left the source queue; zero if unknown
+	purged     time.Time    // when a purge of the source queue that covers this message was confirmed, or zero
+	leftAt     time.Time    // time by which the message must have left its source queue; zero if unknown
 	leftReason string       // event that set leftAt, for violation messages
 	leases     []*mixedLease
 	seen       map[*mixedHolder]bool
 }
 
 // mixedChecker records the responses and deliveries seen by clients of all protocols and detects violations.
-// Confirmed operations must take effect; unconfirmed ones may. It is safe for concurrent use.
+// A confirmed operation must take effect, while an unconfirmed operation may or may not. The checker is safe
+// for concurrent use.
 type mixedChecker struct {
 	now         func() time.Time
 	maxReceives map[string]int  // maxReceiveCount of each queue that has a dead-letter queue
@@ -188,7 +189,8 @@ func (b *mixedChecker) arrived(a mixedArrival) *mixedLease {
 	if !e.purged.IsZero() && a.queue == k.queue && a.requestedAt.After(e.purged) && !b.mayRedrive(k.queue) {
 		b.violateLocked("%s got %s after its queue was purged", a.holder.name, k)
 	}
-	// A message leased before t but read by the client after t is not a violation.
+	// after reports whether the lease definitely existed after time t. It is not enough that the client read
+	// the message after t, because the lease may have ended before then.
 	after := func(t time.Time) bool { return !t.IsZero() && (h.active(now) || a.requestedAt.After(t)) }
 	if after(e.deletedAt) || a.holder.auto && !e.deletedAt.IsZero() {
 		b.violateLocked("%s got %s from %s after its deletion was confirmed", a.holder.name, k, a.queue)
@@ -221,8 +223,9 @@ func (b *mixedChecker) checkContent(e *mixedEntry, a *mixedArrival) {
 	b.rememberID(e, a.id)
 }
 
-// checkOrder infers that e's predecessors in its group were deleted or dead-lettered. Those already delivered
-// to the same holder are exempt and may be redelivered to any consumer.
+// checkOrder checks FIFO order. The delivery of e implies that the earlier messages in its group were deleted
+// or dead-lettered. Earlier messages that were delivered to the same holder are exempt and may still be
+// redelivered to any consumer.
 func (b *mixedChecker) checkOrder(e *mixedEntry, holder *mixedHolder, now time.Time) {
 	groupKey := mixedKey{queue: e.key.queue, group: e.key.group}
 	kept := b.groups[groupKey][:0]
@@ -271,7 +274,7 @@ func (b *mixedChecker) mayRedrive(queue string) bool {
 
 func (b *mixedChecker) fail(e *mixedEntry, limit int, limited bool) {
 	if e.failures++; limited && e.failures > limit {
-		b.violateLocked("%s has failed %d times in its queue; the limit is %d", e.key, e.failures, limit)
+		b.violateLocked("delivery of %s failed %d times without dead-lettering; the limit is %d", e.key, e.failures, limit)
 	}
 }
 
@@ -293,8 +296,8 @@ func (b *mixedChecker) settling(leases ...*mixedLease) {
 	}
 }
 
-// settled records confirmed deletions. Only those with an active lease or auto-ack are certain to have taken
-// effect; it reports whether all were.
+// settled records confirmed deletions and reports whether all of them definitely took effect. That is certain
+// only if the lease was still active or the subscription uses auto-ack.
 func (b *mixedChecker) settled(leases ...*mixedLease) (definite bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -21,7 +21,7 @@ func TestFailoverWhileProtocolsShareQueues(t *testing.T) {
 	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
 		var err error
 		if failovers, err = strconv.Atoi(s); err != nil {
-			t.Fatalf("LEASEMQ_KILLS: %v", err)
+			t.Fatalf("invalid LEASEMQ_KILLS: %v", err)
 		}
 	}
 	r := harness.NewRand(t)

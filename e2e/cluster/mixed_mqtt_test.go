@@ -20,7 +20,7 @@ type mixedMQTT struct {
 	name       string
 	client     *harness.MQTTClient
 	persistent bool                    // the session survives a disconnect
-	next       int                     // number of its next message
+	next       int                     // number of the next message to publish
 	subs       map[string]*mixedHolder // by queue
 	unacked    []mixedPublish          // deliveries awaiting PUBACK
 
@@ -212,7 +212,7 @@ func (s *mixedMQTT) subscribe(queue string) error {
 	p := c.Content.(*packets.Subscribe)
 	id := slices.Index(s.from, queue) + 1
 	if id == 0 {
-		id = len(s.from) + 1 // mixedTransient
+		id = len(s.from) + 1 // The queue is mixedTransient, which is not in s.from.
 	}
 	p.PacketID, p.Properties.SubscriptionIdentifier = s.client.NextPacketID(), &id
 	p.Subscriptions = []packets.SubOptions{{Topic: "$queue/" + queue, QoS: 1}}
@@ -297,7 +297,7 @@ func (s *mixedMQTT) close(r *rand.Rand) (err error) {
 	case 0:
 		err = s.client.Write(packets.NewControlPacket(packets.DISCONNECT))
 	case 1:
-		err = s.client.Conn.(*net.TCPConn).SetLinger(0) // a RST instead of a FIN
+		err = s.client.Conn.(*net.TCPConn).SetLinger(0) // Make Close send a TCP RST instead of a FIN.
 	}
 	return errors.Join(err, s.client.Conn.Close())
 }

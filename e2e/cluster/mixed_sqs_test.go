@@ -17,7 +17,7 @@ type mixedSQS struct {
 	*mixedTest
 	name     string
 	client   *harness.SQSClient
-	next     int // number of its next message
+	next     int // number of the next message to send
 	receipts []mixedReceipt
 }
 

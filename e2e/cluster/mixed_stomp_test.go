@@ -23,15 +23,15 @@ type mixedSTOMP struct {
 	client *harness.STOMPClient
 	conns  int
 	lastID int // counter for subscription and transaction IDs
-	next   int // number of its next message
+	next   int // number of the next message to send
 	subs   []*mixedSub
 
 	auto bool // this connection has had an auto-ack subscription
 
 	// unconfirmed holds callbacks to run, in order, when the next RECEIPT arrives.
 	unconfirmed []func()
-	// Auto-ack deliveries, which the broker deletes before its next write. Each RECEIPT confirms those in
-	// written and moves writing to written.
+	// These fields hold auto-ack deliveries, which the broker deletes before its next write. Each RECEIPT
+	// confirms the deletion of the deliveries in s.written, after which s.writing becomes the new s.written.
 	written, writing []*mixedLease
 }
 
@@ -50,7 +50,7 @@ type mixedDelivery struct {
 	*mixedLease
 	ack      string
 	count    int
-	reserved bool // an open transaction contains its ACK or NACK
+	reserved bool // an open transaction contains an ACK or NACK for this delivery
 }
 
 // mixedTx is a transaction.
@@ -231,7 +231,7 @@ func (s *mixedSTOMP) subscribe(r *rand.Rand) error {
 	if s.deletes && chance(r, 10) {
 		queue = mixedTransient
 	}
-	mode := oneOf(r, []string{"client", "client-individual", "auto"}[:3-min(s.kills, 1)]) // no auto-ack with kills, which would lose messages
+	mode := oneOf(r, []string{"client", "client-individual", "auto"}[:3-min(s.kills, 1)]) // Exclude auto-ack if the broker will be killed, because it could lose messages.
 	prefetch := []string{"prefetch-count", strconv.Itoa(1 + r.IntN(20))}
 	switch n := r.IntN(20); {
 	case n < 4:
@@ -388,7 +388,7 @@ func (s *mixedSTOMP) close(r *rand.Rand) error {
 	s.ended(s.checker)
 	if !s.auto && chance(r, 50) {
 		if chance(r, 50) {
-			_ = s.client.Conn.(*net.TCPConn).SetLinger(0) // a RST instead of a FIN
+			_ = s.client.Conn.(*net.TCPConn).SetLinger(0) // Make Close send a TCP RST instead of a FIN.
 		}
 		return s.client.Conn.Close()
 	}

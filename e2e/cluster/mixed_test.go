@@ -34,7 +34,7 @@ type mixedTest struct {
 	t        *testing.T
 	n        *harness.Node
 	args     []string
-	kills    int // number of broker runs that end in a kill; one more run follows
+	kills    int // number of times the broker is killed and restarted before the final run
 	restarts int
 	checker  *mixedChecker
 	from     []string // the queues to receive from
@@ -74,7 +74,7 @@ func TestKillWhileProtocolsShareQueues(t *testing.T) {
 	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
 		var err error
 		if kills, err = strconv.Atoi(s); err != nil {
-			t.Fatalf("LEASEMQ_KILLS: %v", err)
+			t.Fatalf("invalid LEASEMQ_KILLS: %v", err)
 		}
 	}
 	m := &mixedTest{t: t, kills: kills}
@@ -126,7 +126,7 @@ func (m *mixedTest) run(r *rand.Rand) {
 	}
 	m.checkNoLeaks(client, before)
 	if code := m.n.Stop(); code != 0 {
-		m.t.Errorf("exit code %d\n%s", code, m.n.Log)
+		m.t.Errorf("broker exited with code %d after SIGTERM, want 0\n%s", code, m.n.Log)
 	}
 	for line := range strings.Lines(m.n.Log.String()) {
 		// A client may reconnect before the broker notices that it disconnected.
@@ -140,7 +140,8 @@ func (m *mixedTest) run(r *rand.Rand) {
 	m.checkEmpty(harness.DialSQS(m.t, m.n), "after a restart")
 }
 
-// runClients runs the workload for span, then calls end while the background consumers are still running.
+// runClients runs the workload for the given duration. It then calls the end function while the background
+// consumers are still running.
 func (m *mixedTest) runClients(r *rand.Rand, span time.Duration, end func()) {
 	m.stopping.Store(false)
 	m.killed.Store(false)
@@ -176,7 +177,7 @@ func (m *mixedTest) report() {
 	m.t.Helper()
 	for i, v := range m.checker.violations {
 		if i == harness.MaxViolations {
-			m.t.Errorf("and %d more", len(m.checker.violations)-i)
+			m.t.Errorf("%d more violations are not shown", len(m.checker.violations)-i)
 			return
 		}
 		m.t.Error(v)
@@ -233,7 +234,7 @@ func (m *mixedTest) createQueues(r *rand.Rand) {
 	m.checker.redrives, m.purges, m.deletes = chance(r, 30), chance(r, 30), m.kills == 0 && chance(r, 50)
 }
 
-// keysOf returns the keys, including copies, of a message sent directly to queues.
+// keysOf returns the checker keys of a message sent directly to the given queues, and the keys of its copies.
 func keysOf(group string, number int, queues ...string) (keys []mixedKey) {
 	for _, queue := range queues {
 		keys = append(keys, mixedKey{queue, group, number})
@@ -322,7 +323,7 @@ func (m *mixedTest) runConsumer(queue string, r *rand.Rand) {
 // drain waits until the background consumers have emptied all queues.
 func (m *mixedTest) drain(client *harness.SQSClient) {
 	m.t.Helper()
-	m.checker.purging(mixedTransient) // it has no background consumer
+	m.checker.purging(mixedTransient) // This queue has no background consumer to drain it.
 	err := harness.Eventually(maxMixedDrain, func() (bool, error) {
 		time.Sleep(10 * time.Millisecond)
 		empty := !slices.ContainsFunc(m.from, func(queue string) bool { return len(m.nonzeroCounts(client, queue)) > 0 })
@@ -347,7 +348,7 @@ func (m *mixedTest) checkEmpty(client *harness.SQSClient, when string) {
 	m.t.Helper()
 	for _, queue := range m.from {
 		if left := m.nonzeroCounts(client, queue); len(left) > 0 {
-			m.t.Errorf("%s, %s has %s", when, queue, left)
+			m.t.Errorf("%s, queue %s is not empty: %s", when, queue, left)
 		}
 	}
 }

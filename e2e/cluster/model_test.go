@@ -41,8 +41,8 @@ func (s *history) steps(ops []*op) []porcupine.Operation {
 	return out
 }
 
-// positions orders a group's messages by the sequence numbers the broker reported. Without it, the search
-// would try every order of overlapping sends before the first receive ruled any out.
+// positions orders a group's messages by the sequence numbers that the broker reported. Without this hint,
+// the linearizability search would try every order of overlapping sends until it reached the first receive.
 func positions(ops []*op) map[string]int {
 	sequences := make(map[string]uint64)
 	for _, o := range ops {
@@ -171,8 +171,8 @@ func groupModel() porcupine.Model {
 				if in.position == at.deleted && at.receipt == in.Receipt {
 					return true, groupState{sent: at.sent, deleted: at.deleted + 1}
 				}
-				// Deleting an already deleted message is a successful no-op. Only then is a stale receipt
-				// accepted, and a delete with an unknown outcome can always be linearized there.
+				// A stale receipt is accepted only if the message is already deleted, which makes the delete
+				// a no-op. A delete with an unknown outcome can always be linearized as such a no-op.
 				return in.position < at.deleted, at
 			}
 			return false, at

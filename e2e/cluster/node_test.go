@@ -146,7 +146,7 @@ type testCluster struct {
 
 	mu     sync.Mutex
 	epoch  uint64 // highest epoch claimed so far
-	leader string // node that claimed it
+	leader string // node that claimed to be the primary in that epoch
 	seen   int64  // recorder time of the last poll that confirmed the claim
 }
 
@@ -407,7 +407,7 @@ func (tc *testCluster) verifyReplicas(m *member) {
 		return last == nil, nil
 	})
 	if err != nil {
-		tc.t.Errorf("verify replicas: %v, %v", err, last)
+		tc.t.Errorf("verify replicas: %v; last error: %v", err, last)
 	} else if !v.Equal || len(v.Nodes) < 2 {
 		tc.t.Errorf("replica states differ: %+v", v)
 	}

@@ -22,7 +22,7 @@ func TestFromMQTTToSQS(t *testing.T) {
 	}})
 	got, err := sqs.Receive(queue, 1, 5)
 	if err != nil || len(got) != 1 || got[0].Body != "21.5" {
-		t.Fatalf("got %+v, %v", got, err)
+		t.Fatalf("SQS receive = %+v, %v; want one message with body 21.5", got, err)
 	}
 	shown := got[0].MessageAttributes
 	for name, want := range map[string]string{
@@ -34,11 +34,11 @@ func TestFromMQTTToSQS(t *testing.T) {
 		}
 	}
 	if !bytes.Equal(shown["mqtt.correlationData"].BinaryValue, []byte{0, 255}) {
-		t.Errorf("mqtt.correlationData is %v", shown["mqtt.correlationData"])
+		t.Errorf("mqtt.correlationData is %v, want the bytes 0 and 255", shown["mqtt.correlationData"])
 	}
 	var all []struct{ Name, Value string }
 	if err := json.Unmarshal([]byte(shown["mqtt.userProperties"].StringValue), &all); err != nil || len(all) != 3 || all[1].Value != "K" || all[2].Name != "städt" {
-		t.Errorf("mqtt.userProperties is %s: %v", shown["mqtt.userProperties"].StringValue, err)
+		t.Errorf("mqtt.userProperties is %s (decode error %v), want the three published properties in order", shown["mqtt.userProperties"].StringValue, err)
 	}
 	if err := sqs.Delete(queue, got[0].ReceiptHandle); err != nil {
 		t.Fatal(err)
@@ -46,7 +46,7 @@ func TestFromMQTTToSQS(t *testing.T) {
 	device.MustPublish(t, harness.Publication{Topic: "devices/7/up", Body: "\x00\xff"})
 	got, err = sqs.Receive(queue, 1, 5)
 	if err != nil || len(got) != 1 || got[0].Body != "AP8=" || got[0].MessageAttributes["mqtt.encoding"].StringValue != "base64" {
-		t.Errorf("binary payload: got %+v, %v", got, err)
+		t.Errorf("binary payload: got %+v, %v; want one base64-encoded message", got, err)
 	}
 }
 
@@ -75,18 +75,19 @@ func TestFromSQSToMQTT(t *testing.T) {
 		p.Buffered = append(p.Buffered, c.Content.(*packets.Publish))
 	}
 	bodies := map[string]bool{}
-	// Each client allows one message in flight. Read both before acknowledging, or one client could get both.
+	// Each client allows one message in flight. Read from both clients before acknowledging anything, or one
+	// client could receive both messages.
 	taken := []*packets.Publish{first.NextUnacked(t), second.NextUnacked(t)}
 	first.Acknowledge(t, taken[0])
 	second.Acknowledge(t, taken[1])
 	for _, m := range taken {
 		bodies[string(m.Payload)] = true
 		if len(m.Properties.User) != 1 || m.Properties.User[0] != (packets.User{Key: "city", Value: "Zürich"}) {
-			t.Errorf("user properties %v", m.Properties.User)
+			t.Errorf("got user properties %v, want only city=Zürich", m.Properties.User)
 		}
 	}
 	if len(bodies) != 2 {
-		t.Errorf("got %v, want both, each once", bodies)
+		t.Errorf("got bodies %v, want each of the two messages exactly once", bodies)
 	}
 	if err := harness.Eventually(harness.MQTTTimeout, func() (bool, error) {
 		a := sqs.Attributes(t, queue)

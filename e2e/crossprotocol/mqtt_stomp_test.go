@@ -29,7 +29,7 @@ func TestFromMQTTToSTOMPAndBack(t *testing.T) {
 	p := got.Properties
 	if got.Topic != "devices/v1.2/down" || string(got.Payload) != "answer" || got.QoS != 1 || p.ContentType != "text/plain" ||
 		string(p.CorrelationData) != "c-1" || p.ResponseTopic != "devices/v1.2/up" || p.MessageExpiry == nil || *p.MessageExpiry > 60 {
-		t.Errorf("got %v", got)
+		t.Errorf("MQTT client received %v, want the body and properties of the STOMP response", got)
 	}
 	own := false
 	for _, u := range p.User {

@@ -138,7 +138,7 @@ func (g *goClient) nackAndTransactions() {
 		}
 		m = <-m.Subscription.C
 		if string(m.Body) != "b" || m.Header.Get("redelivered") != "true" {
-			g.t.Errorf("after NACK: %q %v", m.Body, m.Header)
+			g.t.Errorf("got body %q with headers %v after NACK, want b with redelivered:true", m.Body, m.Header)
 		}
 		if err := conn.Ack(m); err != nil {
 			g.t.Fatal(err)
@@ -170,11 +170,11 @@ func TestFromSQSToSTOMP(t *testing.T) {
 		"redelivered": "false", "JMSXDeliveryCount": "1", "x-delivery-count": "0", "subscription": "plain",
 	})
 	if m.Body != "Zürich" || !strings.HasPrefix(m.Headers["message-id"], sent.MessageId) {
-		t.Errorf("got %+v, want the body, and the id %s", m, sent.MessageId)
+		t.Errorf("got %+v, want the body sent over SQS and message ID %s", m, sent.MessageId)
 	}
 	stomp.Must(t, "ACK", "", "id", m.Headers["ack"])
 	if a := sqs.Attributes(t, plain); a["ApproximateNumberOfMessages"] != "0" || a["ApproximateNumberOfMessagesNotVisible"] != "0" {
-		t.Errorf("after the ACK: %v", a)
+		t.Errorf("queue is not empty after the ACK: %v", a)
 	}
 	// Delays and message groups also apply to STOMP consumers.
 	began := time.Now()
@@ -182,7 +182,7 @@ func TestFromSQSToSTOMP(t *testing.T) {
 		t.Fatal(err)
 	}
 	if m = stomp.Next(t); m.Body != "late" || time.Since(began) < 900*time.Millisecond {
-		t.Errorf("%q was delivered after %v", m.Body, time.Since(began))
+		t.Errorf("%q was delivered after %v, want the delayed message after at least 900ms", m.Body, time.Since(began))
 	}
 	fifo := sqs.CreateQueue(t, "f.fifo", map[string]string{"FifoQueue": "true"})
 	for _, body := range []string{"1", "2"} {
@@ -195,7 +195,7 @@ func TestFromSQSToSTOMP(t *testing.T) {
 		m := stomp.Next(t)
 		wantHeaders(t, m, map[string]string{"JMSXGroupID": "g"})
 		if m.Body != body {
-			t.Errorf("got %q of the group, want %q", m.Body, body)
+			t.Errorf("next message in the group is %q, want %q", m.Body, body)
 		}
 		stomp.Must(t, "ACK", "", "id", m.Headers["ack"])
 	}
@@ -205,7 +205,7 @@ func wantHeaders(t *testing.T, m harness.STOMPFrame, want map[string]string) {
 	t.Helper()
 	for name, value := range want {
 		if got, there := m.Headers[name]; !there || got != value {
-			t.Errorf("header %s is %q, want %q, of %+v", name, got, value, m)
+			t.Errorf("header %s is %q, want %q; frame: %+v", name, got, value, m)
 		}
 	}
 }
@@ -219,7 +219,7 @@ func TestFromSTOMPToSQS(t *testing.T) {
 	got, err := sqs.Receive(queue, 10, 5)
 	if err != nil || len(got) != 1 || got[0].Body != "Zürich" || got[0].MessageAttributes["city"].StringValue != "a:b\nc\\" ||
 		got[0].Attributes["ApproximateReceiveCount"] != "1" {
-		t.Fatalf("got %+v, %v", got, err)
+		t.Fatalf("SQS receive = %+v, %v; want the STOMP message with receive count 1", got, err)
 	}
 	// A message in flight over SQS is hidden from STOMP until it is released.
 	stomp.Subscribe(t, "plain", "client-individual")
@@ -239,7 +239,7 @@ func TestFromSTOMPToSQS(t *testing.T) {
 	stomp.Must(t, "SEND", "late", "destination", "/queue/delayed", "AMQ_SCHEDULED_DELAY", "1000")
 	got, err = sqs.Receive(n.URL()+"/000000000000/delayed", 1, 5)
 	if err != nil || len(got) != 1 || time.Since(began) < 900*time.Millisecond {
-		t.Errorf("got %+v, %v after %v", got, err, time.Since(began))
+		t.Errorf("SQS receive = %+v, %v after %v; want the delayed message after at least 900ms", got, err, time.Since(began))
 	}
 	for _, body := range []string{"1", "2", "2"} { // the third is a duplicate
 		stomp.Must(t, "SEND", body, "destination", "/queue/g.fifo", "JMSXGroupID", "g", "_AMQ_DUPL_ID", body)
@@ -282,7 +282,7 @@ func TestDeadLettersCrossProtocols(t *testing.T) {
 	for range 2 {
 		got, err := sqs.Receive(dead, 1, 5)
 		if err != nil || len(got) != 1 {
-			t.Fatalf("dead letters: %+v, %v", got, err)
+			t.Fatalf("receive from the dead-letter queue = %+v, %v; want one message", got, err)
 		}
 		bodies = append(bodies, got[0].Body)
 		if err := sqs.Delete(dead, got[0].ReceiptHandle); err != nil {
@@ -290,20 +290,20 @@ func TestDeadLettersCrossProtocols(t *testing.T) {
 		}
 	}
 	if !slices.Equal(bodies, []string{"rejected", "failed"}) {
-		t.Errorf("dead letters %q", bodies)
+		t.Errorf("dead-letter queue held %q, want \"rejected\" and then \"failed\"", bodies)
 	}
 	stomp.Must(t, "SEND", "poison", "destination", "/queue/work", "own", "x")
 	for range 2 {
 		got, err := sqs.Receive(work, 1, 5)
 		if err != nil || len(got) != 1 {
-			t.Fatalf("got %+v, %v", got, err)
+			t.Fatalf("SQS receive = %+v, %v; want one message", got, err)
 		}
 		if err := sqs.SetVisibility(work, got[0].ReceiptHandle, 0); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if got, err := sqs.Receive(work, 1, 0); err != nil || len(got) != 0 {
-		t.Fatalf("received for the third time: %+v, %v", got, err)
+		t.Fatalf("third receive = %+v, %v; want no message, because it should be dead-lettered", got, err)
 	}
 	stomp.Subscribe(t, "dead", "auto")
 	m := stomp.Next(t)

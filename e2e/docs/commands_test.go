@@ -13,8 +13,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// prelude starts every script. Commands for make are dry runs, because the test starts the broker itself and
-// "make test" would recurse.
+// prelude is prepended to every script. It turns make commands into dry runs, because the test starts the
+// broker itself and "make test" would recurse.
 const prelude = `set -eo pipefail
 trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
 trap 'echo "failed: $BASH_COMMAND"' ERR
@@ -100,7 +100,7 @@ func runScript(t *testing.T, script string) string {
 	cmd.Env = append(harness.ClientEnv(n), "XDG_CONFIG_HOME="+dir, "BROKER_ADMIN=http://"+n.Admin, "REPOSITORY="+repository)
 	out, err := cmd.CombinedOutput()
 	if err != nil {
-		t.Fatalf("%v\n%s\nbroker: %s", err, out, n.Log)
+		t.Fatalf("the page's examples failed: %v\n%s\nbroker: %s", err, out, n.Log)
 	}
 	n.RequireAlive()
 	return string(out)

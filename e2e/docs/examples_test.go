@@ -20,7 +20,7 @@ func TestGoExamplesCompile(t *testing.T) {
 		}
 		file := writeFile(t, t.TempDir(), "example.go", b.code)
 		if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", os.DevNull, file).CombinedOutput(); err != nil {
-			t.Errorf("%s:%d: %v\n%s", b.page, b.line, err, out)
+			t.Errorf("%s:%d: example does not compile: %v\n%s", b.page, b.line, err, out)
 		}
 	}
 }
@@ -31,7 +31,8 @@ func TestYAMLExamplesAreValid(t *testing.T) {
 	secretFile := regexp.MustCompile(`secret_file: [^\s,}]+`)
 	for _, b := range findBlocks(t, "yaml") {
 		t.Run(fmt.Sprintf("%s:%d", b.page, b.line), func(t *testing.T) {
-			// The loader itself reads secret files, so point them at a real one.
+			// The configuration loader reads secret files, so point each secret_file setting at a file that
+			// exists.
 			dir := t.TempDir()
 			secret := writeFile(t, dir, "secret", "0123456789abcdef0123456789abcdef")
 			file := writeFile(t, dir, "broker.yaml", secretFile.ReplaceAllLiteralString(b.code, "secret_file: "+secret))

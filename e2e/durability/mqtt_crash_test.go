@@ -30,17 +30,17 @@ type mqttCrash struct {
 	hasSessions bool // both sessions have been created
 }
 
-// runBroker starts the broker and kills it right after acks publishes are acknowledged. If acks is 0, it runs
-// until all messages up to last are delivered.
+// runBroker starts the broker and kills it as soon as the number of acknowledged publishes reaches acks. If
+// acks is 0, the broker instead runs until all messages numbered up to last are delivered.
 func (c *mqttCrash) runBroker(last, acks int) {
 	n := harness.StartNode(c.t, c.args...)
 	publisher, err1 := harness.TryDialMQTT(c.t, n.MQTT, harness.MQTTSession{ID: "publisher", Expiry: 3600})
 	subscriber, err2 := harness.TryDialMQTT(c.t, n.MQTT, harness.MQTTSession{ID: "subscriber", Expiry: 3600, ReceiveMax: uint16(c.subscriber.window)})
 	if err1 != nil || err2 != nil {
-		c.t.Fatalf("connect: %v, %v\n%s", err1, err2, n.Log)
+		c.t.Fatalf("connect the two MQTT clients: errors %v and %v\n%s", err1, err2, n.Log)
 	}
 	if c.hasSessions && !(publisher.SessionPresent && subscriber.SessionPresent) {
-		c.subscriber.violate("a session is gone")
+		c.subscriber.violate("a persistent session did not survive the restart")
 	}
 	if !subscriber.SessionPresent {
 		subscriber.Subscribe(c.t, "k/#", 2)
@@ -124,7 +124,7 @@ func TestMQTTKillRightAfterAcks(t *testing.T) {
 	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
 		var err error
 		if kills, err = strconv.Atoi(s); err != nil {
-			t.Fatalf("LEASEMQ_KILLS: %v", err)
+			t.Fatalf("invalid LEASEMQ_KILLS: %v", err)
 		}
 	}
 	violations := killMQTT(t, kills)
@@ -181,7 +181,7 @@ func TestMQTTRandomAcksAndDisconnects(t *testing.T) {
 		}
 		_ = p.Conn.Close()
 		if p = harness.DialMQTT(t, n.MQTT, session); !p.SessionPresent {
-			t.Fatal("the session is gone")
+			t.Fatal("the persistent session was lost on reconnect")
 		}
 	}
 	publishing.Wait()
@@ -191,6 +191,6 @@ func TestMQTTRandomAcksAndDisconnects(t *testing.T) {
 	if len(k.counts) != last {
 		t.Errorf("received %d of %d messages", len(k.counts), last)
 	}
-	t.Logf("%d connections", reconnects+1)
+	t.Logf("the subscriber connected %d times", reconnects+1)
 	n.RequireAlive()
 }

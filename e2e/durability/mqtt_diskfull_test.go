@@ -42,7 +42,7 @@ func TestMQTTFullDisk(t *testing.T) {
 			t.Fatalf("message %d: unexpected reason code 0x%02X", sent, code)
 		}
 	}
-	t.Logf("%d messages fit", sent)
+	t.Logf("%d messages fit on the disk", sent)
 	for qos := range byte(2) {
 		if code := publish(publisher, "no", qos+1); code != 0x97 {
 			t.Errorf("QoS %d publish on a full disk: reason code 0x%02X, want 0x97", qos+1, code)

@@ -28,7 +28,7 @@ type mqttSubscriber struct {
 
 	// Per-connection state.
 	unacked    []mqttDelivery
-	pubrecSent map[uint16]bool // PUBREC sent, PUBCOMP not yet
+	pubrecSent map[uint16]bool // packet IDs for which PUBREC has been sent but PUBCOMP has not
 	resent     int             // last redelivered body
 	sawNew     bool            // a first-time delivery has arrived
 }
@@ -53,8 +53,8 @@ func (k *mqttSubscriber) resetConnection() {
 	k.unacked, k.pubrecSent, k.resent, k.sawNew = nil, map[uint16]bool{}, 0, false
 }
 
-// serve reads or acknowledges up to steps packets. It stops early once done returns true and no
-// acknowledgement is outstanding.
+// serve reads or acknowledges one packet per step, for the given number of steps. It stops early once the
+// done function returns true and no acknowledgement is outstanding.
 func (k *mqttSubscriber) serve(p *harness.MQTTClient, steps int, done func() bool) error {
 	k.resetConnection()
 	for range steps {
@@ -97,7 +97,7 @@ func (k *mqttSubscriber) ack(p *harness.MQTTClient) error {
 	o := k.unacked[i]
 	k.unacked = slices.Delete(k.unacked, i, i+1)
 	if o.qos == 1 {
-		delete(k.packetIDs, o.body) // it may now be redelivered with any packet ID
+		delete(k.packetIDs, o.body) // The message may now be redelivered with any packet ID.
 		return p.Write(harness.MQTTAck(packets.PUBACK, o.id))
 	}
 	k.pubrecSent[o.id] = true
@@ -164,7 +164,7 @@ func (k *mqttSubscriber) handlePublish(m *packets.Publish) {
 func (k *mqttSubscriber) checkRedelivery(m *packets.Publish, body int) {
 	id, open := k.packetIDs[body]
 	if !open {
-		return // QoS 1: its PUBACK got lost, or its publisher sent it twice
+		return // A QoS 1 duplicate is allowed: the PUBACK was lost, or the publisher sent the message twice.
 	}
 	switch {
 	case id != m.PacketID && m.QoS == 1 && k.allowDuplicates:
@@ -203,8 +203,8 @@ func (g *mqttPublisher) packet(m *mqttPublish, duplicate bool) *packets.ControlP
 	return harness.Publication{Topic: "k/x", Body: strconv.Itoa(m.body), QoS: m.qos, ID: m.id, Duplicate: duplicate}.Packet()
 }
 
-// serve retransmits in-flight packets, then publishes messages up to last. It returns after acks
-// acknowledgements or when all messages are complete.
+// serve retransmits in-flight packets, then publishes the messages numbered up to last. It returns when the
+// number of acknowledgements reaches acks or when all messages are complete.
 func (g *mqttPublisher) serve(p *harness.MQTTClient, last, acks int) error {
 	for i := range g.inflight {
 		if err := p.Write(g.packet(&g.inflight[i], true)); err != nil {

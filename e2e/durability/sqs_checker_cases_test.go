@@ -53,7 +53,7 @@ func TestCheckerAcceptsValidHistories(t *testing.T) {
 			h := newHistory()
 			build(h)
 			if v := h.finish(); len(v) > 0 {
-				t.Errorf("violations: %q", v)
+				t.Errorf("a valid history produced violations: %q", v)
 			}
 		})
 	}

@@ -50,13 +50,15 @@ type entry struct {
 	skippedSet  bool
 }
 
-// sqsChecker records the responses SQS clients receive and detects violations. Acknowledged operations must
-// take effect; unacknowledged ones may. It is safe for concurrent use. Clients take requestedAt before
-// sending and now after reading the response, so the two bracket the server's processing.
+// sqsChecker records the responses that SQS clients receive and detects violations. An acknowledged operation
+// must take effect, while an unacknowledged operation may or may not. The checker is safe for concurrent use.
+//
+// Callers record the requestedAt argument before sending a request and the now argument after reading the
+// response, so the server processed the request between those two times.
 type sqsChecker struct {
 	mu         sync.Mutex
 	visibility time.Duration
-	fifo       map[string]bool // by queue
+	fifo       map[string]bool // set of FIFO queue names
 	run        int             // current broker run; incremented on restart
 	entries    map[key]*entry
 	pending    map[groupKey][]key // FIFO messages sent but neither deleted nor skipped, in order
@@ -154,7 +156,7 @@ func (l *sqsChecker) checkLease(e *entry, a delivery, requestedAt, now time.Time
 	if e.deliveries == 0 {
 		return
 	}
-	// A standard queue may lose its latest delivery records in a crash. A FIFO queue must not.
+	// A standard queue may lose its latest delivery records in a crash, but a FIFO queue must keep them.
 	exact := e.run == l.run || l.fifo[a.key.queue]
 	if exact && a.count <= e.count {
 		l.violateLocked("%s arrived with receive count %d, after %d", a.key, a.count, e.count)
@@ -164,8 +166,8 @@ func (l *sqsChecker) checkLease(e *entry, a delivery, requestedAt, now time.Time
 	}
 }
 
-// checkOrder verifies that each predecessor of a in its group was deleted or appears earlier in the batch. An
-// unacknowledged send may be skipped, but must then never be delivered.
+// checkOrder verifies that each earlier message in the delivery's group was deleted or appears earlier in the
+// batch. A message whose send was not acknowledged may be skipped, but must then never be delivered.
 func (l *sqsChecker) checkOrder(e *entry, a delivery, before []delivery) {
 	if e.skippedSet {
 		l.violateLocked("%s arrived after %s of the same group", a.key, e.skippedBy)

@@ -290,13 +290,13 @@ func TestKillLosesAndRepeatsNothing(t *testing.T) {
 	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
 		var err error
 		if kills, err = strconv.Atoi(s); err != nil {
-			t.Fatalf("LEASEMQ_KILLS: %v", err)
+			t.Fatalf("invalid LEASEMQ_KILLS: %v", err)
 		}
 	}
 	violations := killSQS(t, kills)
 	for i, v := range violations {
 		if i == harness.MaxViolations {
-			t.Errorf("and %d more", len(violations)-i)
+			t.Errorf("%d more violations are not shown", len(violations)-i)
 			break
 		}
 		t.Error(v)

@@ -19,7 +19,7 @@ import (
 const (
 	diskSize           = "96m"
 	diskBodyBytes      = 50_000
-	maxDiskSends       = 20_000 // far more than fit
+	maxDiskSends       = 20_000 // far more messages than fit on the disk
 	diskVisibility     = "43200"
 	diskReclaimTimeout = 60 * time.Second
 	diskRejections     = 2000
@@ -86,7 +86,7 @@ func fillQueue(t *testing.T, client *harness.SQSClient, queue string, sent map[s
 	t.Fatalf("%d sends of %d bytes were accepted on %s", maxDiskSends, diskBodyBytes, diskSize)
 }
 
-// drainQueue receives and deletes messages and verifies that each one in sent arrives exactly once.
+// drainQueue receives and deletes messages and verifies that every sent message arrives exactly once.
 func drainQueue(t *testing.T, client *harness.SQSClient, queue string, sent map[string]bool) {
 	t.Helper()
 	missing := len(sent)
@@ -177,7 +177,7 @@ func TestDiskFilledByAnotherProcess(t *testing.T) {
 	for _, ids := range acked {
 		maps.Copy(sent, ids)
 	}
-	t.Logf("%d messages acknowledged, %d refused, %d consumed without space", len(sent), rejected.Load(), len(consumed))
+	t.Logf("%d messages acknowledged, %d rejected, %d consumed while the disk was full", len(sent), rejected.Load(), len(consumed))
 	for _, m := range consumed {
 		delete(sent, m.MessageId)
 	}

@@ -132,9 +132,9 @@ func (l *stompChecker) finish(left map[string]map[string]int) []string {
 		}
 		copies := left[stompFrom][body] + left[stompTo][body]
 		if e := l.entry(stompFrom, body); e.stored && copies != 1 || copies > 1 {
-			l.violateLocked("%s is in %s %d times, and in %s %d times", body, stompFrom, left[stompFrom][body], stompTo, left[stompTo][body])
+			l.violateLocked("message %s is in queue %q %d times and in queue %q %d times, want one copy in total", body, stompFrom, left[stompFrom][body], stompTo, left[stompTo][body])
 		} else if e.deleted && left[stompTo][body] == 0 {
-			l.violateLocked("%s was moved, and is not in %s", body, stompTo)
+			l.violateLocked("message %s was moved by a confirmed transaction but is not in queue %q", body, stompTo)
 		}
 		for _, queues := range [][]string{stompBatchQueues(), stompFanoutQueues()} {
 			parts := 0
@@ -142,7 +142,7 @@ func (l *stompChecker) finish(left map[string]map[string]int) []string {
 				parts += min(left[q][body], 1)
 			}
 			if parts != 0 && parts != len(queues) || parts == 0 && l.entry(queues[0], body).stored {
-				l.violateLocked("%s is not in all of %q, only in %d", body, queues, parts)
+				l.violateLocked("message %s is not in all of the queues %q; only %d of them have it", body, queues, parts)
 			}
 		}
 	}
@@ -198,7 +198,7 @@ func (c *stompLoad) runClient(role string, run func(p *harness.STOMPClient) erro
 	c.checkExit(role, err)
 }
 
-// produce sends windows of messages, each with a receipt.
+// produce repeatedly pipelines a batch of SEND frames and waits for a RECEIPT for each frame.
 func (c *stompLoad) produce(p *harness.STOMPClient, queue string) error {
 	for {
 		var bodies []string
@@ -289,8 +289,8 @@ func (c *stompLoad) move(p *harness.STOMPClient) error {
 	})
 }
 
-// serve subscribes to queue and sends the frames that respond returns for each message. A RECEIPT confirms
-// that the body named by its ID was deleted.
+// serve subscribes to queue. For each message, it calls respond and sends the returned frames. Receipt IDs
+// are message bodies, so each RECEIPT confirms that the message with that body was deleted.
 func (c *stompLoad) serve(p *harness.STOMPClient, session int, queue string, prefetch int, respond func(body, ack string) [][]byte) error {
 	err := p.Write(harness.EncodeSTOMP("SUBSCRIBE", "", "id", "s", "destination", "/queue/"+queue, "ack", "client-individual", "prefetch-count", strconv.Itoa(prefetch)))
 	for err == nil {
@@ -381,7 +381,7 @@ func TestSTOMPKillLosesAndRepeatsNothing(t *testing.T) {
 	if s := os.Getenv("LEASEMQ_KILLS"); s != "" {
 		var err error
 		if kills, err = strconv.Atoi(s); err != nil {
-			t.Fatalf("LEASEMQ_KILLS: %v", err)
+			t.Fatalf("invalid LEASEMQ_KILLS: %v", err)
 		}
 	}
 	violations := killSTOMP(t, kills)
@@ -389,7 +389,7 @@ func TestSTOMPKillLosesAndRepeatsNothing(t *testing.T) {
 		t.Error(v)
 	}
 	if more := len(violations) - harness.MaxViolations; more > 0 {
-		t.Errorf("and %d more", more)
+		t.Errorf("%d more violations are not shown", more)
 	}
 }
 

@@ -132,7 +132,7 @@ func (d *stompDisk) checkCommitRejected() {
 		p.Must(d.t, "SEND", d.body("in-transaction"), "destination", "/queue/"+queue, "transaction", "t")
 	}
 	if err := p.Do("COMMIT", "", "transaction", "t"); !isDiskFull(err) {
-		d.t.Errorf("COMMIT on a full disk: %v", err)
+		d.t.Errorf("COMMIT on a full disk returned %v, want a disk-full error", err)
 	}
 }
 
@@ -152,7 +152,7 @@ func (d *stompDisk) drain() {
 		case known && !left:
 			d.t.Errorf("message %s was delivered twice", number)
 		case !known:
-			missing++ // stored, but an earlier ERROR suppressed its RECEIPT
+			missing++ // The message was stored, but an earlier ERROR suppressed its RECEIPT.
 		case m.Body != d.body(number):
 			d.t.Errorf("message %s has an altered body", number)
 		}

@@ -35,7 +35,7 @@ func Spin(d time.Duration) {
 	}
 }
 
-// SoakOr returns long if LEASEMQ_SOAK is set, and short otherwise.
+// SoakOr returns its second argument if LEASEMQ_SOAK is set, and its first argument otherwise.
 func SoakOr(short, long int) int {
 	if os.Getenv("LEASEMQ_SOAK") != "" {
 		return long

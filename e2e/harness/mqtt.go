@@ -26,7 +26,7 @@ type MQTTClient struct {
 type MQTTSession struct {
 	ID         string
 	CleanStart bool   // discard any existing session
-	Expiry     uint32 // seconds; 0: the session ends with the connection
+	Expiry     uint32 // session expiry in seconds; 0 ends the session with the connection
 	ReceiveMax uint16 // Receive Maximum; 0 omits the property
 }
 
@@ -90,7 +90,7 @@ func (p *MQTTClient) Read() (*packets.ControlPacket, error) {
 	}
 	c, err := packets.ReadPacket(p.r)
 	if err == nil && c.Type == packets.DISCONNECT {
-		err = fmt.Errorf("%w with 0x%02x", ErrMQTTDisconnect, c.Content.(*packets.Disconnect).ReasonCode)
+		err = fmt.Errorf("received %w with reason code 0x%02x", ErrMQTTDisconnect, c.Content.(*packets.Disconnect).ReasonCode)
 	}
 	return c, err
 }
@@ -129,7 +129,7 @@ func (p *MQTTClient) Subscribe(t *testing.T, filter string, qos byte) {
 		c, err = p.Await(packets.SUBACK)
 	}
 	if err == nil && c.Content.(*packets.Suback).Reasons[0] != qos {
-		err = fmt.Errorf("SUBACK 0x%02x", c.Content.(*packets.Suback).Reasons[0])
+		err = fmt.Errorf("unexpected SUBACK reason code 0x%02x", c.Content.(*packets.Suback).Reasons[0])
 	}
 	if err != nil {
 		t.Fatalf("SUBSCRIBE %s: %v", filter, err)

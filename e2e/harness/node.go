@@ -217,7 +217,7 @@ func NewRand(t *testing.T) *rand.Rand {
 	if s := os.Getenv("LEASEMQ_SEED"); s != "" {
 		var err error
 		if seed, err = strconv.ParseUint(s, 10, 64); err != nil {
-			t.Fatalf("LEASEMQ_SEED: %v", err)
+			t.Fatalf("invalid LEASEMQ_SEED: %v", err)
 		}
 	}
 	t.Logf("LEASEMQ_SEED=%d", seed)

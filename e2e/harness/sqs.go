@@ -28,7 +28,7 @@ func DialSQS(t *testing.T, n *Node) *SQSClient {
 	return r
 }
 
-// TryDialSQS is like DialSQS but returns a connection error.
+// TryDialSQS is like DialSQS but returns an error instead of failing the test.
 func TryDialSQS(t *testing.T, addr string) (*SQSClient, error) {
 	r, err := NewSQSClient(addr, sqsTimeout)
 	if err == nil {
@@ -141,7 +141,8 @@ func (r *SQSClient) Send(in SQSSend) (SQSSendResult, error) {
 	return out, err
 }
 
-// Receive requests up to limit messages with all attributes, waiting up to wait seconds.
+// Receive calls ReceiveMessage and requests all attributes. The limit argument is MaxNumberOfMessages, and
+// the wait argument is WaitTimeSeconds.
 func (r *SQSClient) Receive(queue string, limit, wait int) ([]SQSMessage, error) {
 	var out struct{ Messages []SQSMessage }
 	err := r.Call("ReceiveMessage", ReceiveInput(queue, limit, wait), &out)
@@ -172,7 +173,7 @@ func (r *SQSClient) Attributes(t *testing.T, queue string) map[string]string {
 	t.Helper()
 	var out struct{ Attributes map[string]string }
 	if err := r.Call("GetQueueAttributes", map[string]any{"QueueUrl": queue, "AttributeNames": []string{"All"}}, &out); err != nil {
-		t.Fatalf("attributes of %s: %v", queue, err)
+		t.Fatalf("get the attributes of queue %s: %v", queue, err)
 	}
 	return out.Attributes
 }

@@ -57,7 +57,7 @@ func TestLongPollDisconnectRacesWithSend(t *testing.T) {
 			t.Errorf("%s: got %+v, %v; want the disconnected client's message with receive count 2", queue, got, err)
 		}
 	}
-	t.Logf("%d tries: %v", tries, v.count)
+	t.Logf("outcomes of %d attempts: %v", tries, v.count)
 }
 
 // disconnectTest holds the state shared by all attempts.

@@ -32,7 +32,7 @@ func TestAMessageWakesOnePoll(t *testing.T) {
 	if s := os.Getenv("LEASEMQ_POLLS"); s != "" {
 		var err error
 		if count, err = strconv.Atoi(s); err != nil {
-			t.Fatalf("LEASEMQ_POLLS: %v", err)
+			t.Fatalf("invalid LEASEMQ_POLLS: %v", err)
 		}
 	}
 	n := harness.StartNode(t, "--data", t.TempDir())
@@ -45,9 +45,9 @@ func TestAMessageWakesOnePoll(t *testing.T) {
 	w.startPolls()
 	w.awaitPending(wakePollsPerQueue)
 	if mem, err := harness.ProcessMemory(n.PID()); err == nil {
-		t.Logf("%d pending long polls on %d queues: %d MiB resident, %d before", count, len(w.queues), mem.RSS>>20, idle.RSS>>20)
+		t.Logf("%d pending long polls on %d queues: %d MiB resident, compared with %d MiB when idle", count, len(w.queues), mem.RSS>>20, idle.RSS>>20)
 		if mem.RSS > wakeRSSBytes {
-			t.Errorf("pending long polls keep %d MiB resident", mem.RSS>>20)
+			t.Errorf("pending long polls keep %d MiB resident, which exceeds the limit", mem.RSS>>20)
 		}
 	}
 	var took []time.Duration
@@ -105,7 +105,7 @@ func (w *wakeTest) awaitPending(count int) {
 	w.t.Helper()
 	for i := range w.queues {
 		if err := awaitWaiters(w.t, w.n, fmt.Sprint("q", i), count); err != nil {
-			w.t.Fatalf("queue %d: %v", i, err)
+			w.t.Fatalf("wait for pending polls on queue %d: %v", i, err)
 		}
 	}
 	if over := time.Since(w.parked); over > wakeWait*time.Second {

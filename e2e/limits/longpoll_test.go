@@ -32,11 +32,11 @@ func TestDisconnectedPollsLeaseNoMessages(t *testing.T) {
 			abandonedConns = append(abandonedConns, startRawPoll(t, n, queue))
 		}
 		if err := awaitWaiters(t, n, "q", len(abandonedConns)); err != nil {
-			t.Fatalf("try %d: %v", try, err)
+			t.Fatalf("try %d: wait for pending polls: %v", try, err)
 		}
 		for _, g := range abandonedConns {
 			if try%2 == 0 {
-				_ = g.(*net.TCPConn).SetLinger(0) // a RST instead of a FIN
+				_ = g.(*net.TCPConn).SetLinger(0) // Make Close send a TCP RST instead of a FIN.
 			}
 			_ = g.Close()
 		}
@@ -114,10 +114,10 @@ func TestIdleLongPollResourceUsage(t *testing.T) {
 	share := (after - before).Seconds() / idleWatch.Seconds()
 	t.Logf("%d pending long polls: %.2f %% of a core, %d MiB resident", parkedPolls, 100*share, mem.RSS>>20)
 	if share > maxIdleCPU {
-		t.Errorf("pending long polls cost %.1f %% of a core", 100*share)
+		t.Errorf("pending long polls use %.1f %% of a core, which exceeds the limit", 100*share)
 	}
 	if mem.RSS > idleRSSBytes {
-		t.Errorf("pending long polls keep %d MiB resident", mem.RSS>>20)
+		t.Errorf("pending long polls keep %d MiB resident, which exceeds the limit", mem.RSS>>20)
 	}
 	wakeEach(t, client, queue, polls)
 }
@@ -138,7 +138,7 @@ func wakeEach(t *testing.T, client *harness.SQSClient, queue string, polls []*ha
 	for i, p := range polls {
 		a, err := p.Conn.Read()
 		if err != nil || a.Status != http.StatusOK {
-			t.Fatalf("poll %d: status %d, %v", i, a.Status, err)
+			t.Fatalf("long poll %d returned status %d (error %v), want 200", i, a.Status, err)
 		}
 		var out struct{ Messages []harness.SQSMessage }
 		if err := json.Unmarshal(a.Body, &out); err != nil || len(out.Messages) != 1 {

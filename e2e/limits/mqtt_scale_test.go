@@ -34,11 +34,11 @@ func checkRSS(t *testing.T, n *harness.Node, what string, limit int64) {
 	t.Helper()
 	mem, err := harness.ProcessMemory(n.PID())
 	if err != nil {
-		return // there is no /proc
+		return // Memory usage is unavailable on systems without /proc.
 	}
 	t.Logf("%s: %d MiB resident", what, mem.RSS>>20)
 	if mem.RSS > limit {
-		t.Errorf("%s: %d MiB resident, over %d", what, mem.RSS>>20, limit>>20)
+		t.Errorf("%s: %d MiB resident, want at most %d MiB", what, mem.RSS>>20, limit>>20)
 	}
 }
 
@@ -51,7 +51,7 @@ func TestMQTTIdleConnections(t *testing.T) {
 	harness.Concurrently(count, func(i int) {
 		p, err := harness.TryDialMQTT(t, n.MQTT, harness.MQTTSession{ID: fmt.Sprint("idle-", i), Expiry: 60})
 		if err != nil {
-			t.Errorf("connection %d: %v", i, err)
+			t.Errorf("open connection %d: %v", i, err)
 			return
 		}
 		p.Subscribe(t, fmt.Sprint("idle/", i), 1)
@@ -76,7 +76,7 @@ func TestMQTTManyOfflineSessions(t *testing.T) {
 	harness.Concurrently(count, func(i int) {
 		p, err := harness.TryDialMQTT(t, n.MQTT, session(i))
 		if err != nil {
-			t.Errorf("session %d: %v", i, err)
+			t.Errorf("create session %d: %v", i, err)
 			return
 		}
 		p.Subscribe(t, fmt.Sprintf("away/%d/#", i/group), 1)

@@ -76,7 +76,7 @@ func TestMQTTTakeoverStorm(t *testing.T) {
 			}
 			got, err := strconv.Atoi(string(m.Payload))
 			if err != nil || got <= last {
-				t.Errorf("session %d got %s after %d", i, m.Payload, last)
+				t.Errorf("session %d got message %s after message %d, want increasing numbers", i, m.Payload, last)
 			}
 			last = got
 		}

@@ -53,7 +53,7 @@ func (a *abuseFixture) checkHealthy() {
 		a.t.Errorf("send after the abuse: %v", err)
 	}
 	if got, err := client.Receive(a.queue, 1, 1); err != nil || len(got) != 1 {
-		a.t.Errorf("receive after the abuse: %d messages, %v", len(got), err)
+		a.t.Errorf("received %d messages after the hostile traffic (error %v), want 1", len(got), err)
 	}
 	if mem, err := harness.ProcessMemory(a.n.PID()); err == nil && mem.Peak > a.before.RSS+abuseRSSGrowth {
 		a.t.Errorf("peak memory grew by %d MiB", (mem.Peak-a.before.RSS)>>20)
@@ -229,8 +229,7 @@ func TestSurvivesMutatedRequests(t *testing.T) {
 	a.checkHealthy()
 }
 
-// mutate makes one to four random edits to b. It avoids wait times such as "20", which would start a long
-// poll.
+// mutate makes one to four random edits to b. Each edit replaces, deletes or repeats bytes.
 func mutate(r *rand.Rand, b []byte) []byte {
 	for range 1 + r.IntN(4) {
 		i := r.IntN(len(b))

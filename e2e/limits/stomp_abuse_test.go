@@ -77,7 +77,7 @@ func (a *stompAbuseFixture) checkHealthy() {
 	p.Must(a.t, "SEND", "x", "destination", "/queue/well")
 	p.Subscribe(a.t, "well", "auto")
 	if m := p.Next(a.t); m.Body != "x" {
-		a.t.Errorf("got %+v after the abuse", m)
+		a.t.Errorf("got %+v after the hostile traffic, want a message with body x", m)
 	}
 	p.Must(a.t, "DISCONNECT", "")
 	a.abuseFixture.checkHealthy()
@@ -197,7 +197,7 @@ func TestSTOMPSlowWritersDoNotBlockOthers(t *testing.T) {
 			t.Fatalf("slow connection %d was not closed within %v", i, abuseTimeout)
 		}
 		if !strings.Contains(string(response), "ERROR") {
-			t.Errorf("slow connection %d received %q, %v", i, response, err)
+			t.Errorf("slow connection %d received %q, %v; want an ERROR frame", i, response, err)
 		}
 	}
 	a.checkHealthy()
@@ -223,7 +223,7 @@ func TestSTOMPRedeliversAfterDisconnect(t *testing.T) {
 		sender.Subscribe(t, queue, "client-individual")
 		conn := abandoned.Conn.(*net.TCPConn)
 		if try%2 == 0 {
-			_ = conn.SetLinger(0) // a RST instead of a FIN
+			_ = conn.SetLinger(0) // Make Close send a TCP RST instead of a FIN.
 		}
 		began := time.Now()
 		_ = conn.Close()
@@ -233,7 +233,7 @@ func TestSTOMPRedeliversAfterDisconnect(t *testing.T) {
 			}
 		}
 		if took := time.Since(began); took > maxSTOMPHandOver {
-			t.Errorf("try %d: the next consumer waited for %v", try, took)
+			t.Errorf("try %d: redelivery to the next consumer took %v, want it to be immediate", try, took)
 		}
 		_ = sender.Conn.Close()
 	}
@@ -261,10 +261,10 @@ func TestSTOMPIdleConnectionsAreCheap(t *testing.T) {
 	held := goroutinesOf(t, n) - goroutines
 	t.Logf("%d idle subscribers: %d KiB and %.1f goroutines each", stompIdleConns, (mem.RSS-before.RSS)>>10/stompIdleConns, float64(held)/stompIdleConns)
 	if mem.RSS > before.RSS+stompIdleConns*stompIdlePerConn {
-		t.Errorf("idle subscribers use %d MiB", (mem.RSS-before.RSS)>>20)
+		t.Errorf("idle subscribers use %d MiB, which exceeds the limit", (mem.RSS-before.RSS)>>20)
 	}
 	if held > stompIdleConns*maxSTOMPGoroutines+50 {
-		t.Errorf("idle subscribers use %d goroutines", held)
+		t.Errorf("idle subscribers use %d goroutines, which exceeds the limit", held)
 	}
 	for _, p := range conns {
 		_ = p.Conn.Close()

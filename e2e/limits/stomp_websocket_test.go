@@ -51,7 +51,7 @@ func upgradeRaw(t *testing.T, addr string) net.Conn {
 	var head []byte
 	for one := make([]byte, 1); !strings.HasSuffix(string(head), "\r\n\r\n"); head = append(head, one...) {
 		if _, err := io.ReadFull(conn, one); err != nil {
-			t.Fatalf("upgrade: %v after %q", err, head)
+			t.Fatalf("WebSocket handshake failed with %v after reading %q", err, head)
 		}
 	}
 	return conn
@@ -64,9 +64,9 @@ func TestSTOMPOverOddWebSocketFrames(t *testing.T) {
 	session := "CONNECT\naccept-version:1.2\nhost:x\n\n\x00SEND\ndestination:/queue/q\nreceipt:r\n\nhi\x00DISCONNECT\nreceipt:end\n\n\x00"
 	var pieces []byte
 	for i := range len(session) {
-		first := byte(0) // a continuation
+		first := byte(0) // opcode of a continuation frame
 		if i == 0 {
-			first = 1 // text
+			first = 1 // opcode of a text frame
 		}
 		if i == len(session)-1 {
 			first |= 0x80

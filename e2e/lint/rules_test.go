@@ -231,7 +231,7 @@ func (in *inspector) reportf(format string, args ...any) {
 // inspect returns the sorted rule violations in fsys.
 func inspect(fsys fs.FS) []string {
 	in := &inspector{documented: map[string]bool{}, methods: map[typeName]int{}}
-	gitignore, _ := fs.ReadFile(fsys, ".gitignore") // without it, nothing is ignored
+	gitignore, _ := fs.ReadFile(fsys, ".gitignore") // If the file is missing, no paths are ignored.
 	ignored := strings.Fields(string(gitignore))
 	err := fs.WalkDir(fsys, ".", func(p string, d fs.DirEntry, err error) error {
 		if err != nil {

@@ -171,7 +171,7 @@ func (s *spec) keepAlive() {
 	}()
 	c.expectClosed(mqKeepAliveTimeout)
 	if took := time.Since(begin); took < 1400*time.Millisecond || took > 4*time.Second {
-		s.Errorf("the connection ended after %v", took)
+		s.Errorf("the keep-alive timeout closed the connection after %v, want 1.4s to 4s", took)
 	}
 	watch.expect("gone") // a keep-alive timeout publishes the will, like a network failure
 	other.want(mqPINGRESP)
@@ -219,7 +219,7 @@ func (s *spec) noAliasesOfServer() {
 	for range 3 {
 		s.put(mqMessage{topic: s.topic("x")})
 		if m := c.receive(); m.topic != s.topic("x") || len(m.props.all(mqAlias)) > 0 {
-			s.Errorf("unexpected message %+v", m)
+			s.Errorf("got message %+v, want the full topic name and no topic alias", m)
 		}
 	}
 }
@@ -227,7 +227,7 @@ func (s *spec) noAliasesOfServer() {
 func (s *spec) responseInformation() {
 	for _, props := range [][]string{nil, {mqByte(mqRequestResponse, 0)}} {
 		if c := s.connect(specConnect{props: props}); len(c.props.all(mqResponseInfo)) > 0 {
-			s.Errorf("unexpected CONNACK properties %q", c.props)
+			s.Errorf("got CONNACK properties %q, want no Response Information", c.props)
 		}
 	}
 }
@@ -242,7 +242,7 @@ func (s *spec) problemInformation() {
 		}
 		props, _ := s.decodeProps(string(p.body[at:]))
 		if len(props.all(mqReasonString)) > 0 || len(props.all(mqUserProperty)) > 0 {
-			s.Errorf("packet %#x has %q", p.head, props)
+			s.Errorf("packet %#x has properties %q, want no reason string or user properties", p.head, props)
 		}
 	}
 	c.publish(mqMessage{topic: s.topic("nobody"), qos: 1})
@@ -257,7 +257,7 @@ func (s *spec) problemInformation() {
 	bare(c.want(mqSUBACK), 2)
 }
 
-// orderOfPayload uses every field of a CONNECT.
+// orderOfPayload sets every CONNECT field to check that the broker decodes the fields in the right order.
 func (s *spec) orderOfPayload() {
 	watch := s.subscriber(s.topic("will"), 1)
 	pairs := mqProps{mqPair("b", "1"), mqPair("a", "2"), mqPair("b", "3")}
@@ -269,14 +269,14 @@ func (s *spec) orderOfPayload() {
 	c.drop()
 	m := watch.receive()
 	if m.topic != s.topic("will") || m.payload != "bytes\x00\xff" || m.qos != 1 {
-		s.Errorf("the will is %+v", m)
+		s.Errorf("the will is %+v, want the topic, payload and QoS from CONNECT", m)
 	}
 	if s.v == 5 {
 		if got := m.props.all(mqUserProperty); strings.Join(got, "") != strings.Join(pairs, "") {
-			s.Errorf("the will has the user properties %q", got)
+			s.Errorf("the will has the user properties %q, want the properties from CONNECT in order", got)
 		}
 		if v, _ := m.props.value(mqContentType); v != mqString("text") {
-			s.Errorf("the will has the content type %q", v)
+			s.Errorf("the will has the content type %q, want \"text\"", v)
 		}
 	}
 	if c := s.connect(specConnect{id: id, user: "user", pass: "password", persistent: true}); !c.present {
@@ -319,7 +319,7 @@ func (s *spec) assignedClientID() {
 	}
 	first, ok := a.props.value(mqAssignedID)
 	if second, _ := b.props.value(mqAssignedID); !ok || len(first) < 3 || first == second {
-		s.Fatalf("the assigned client identifiers are %q and %q", first, second)
+		s.Fatalf("the assigned client identifiers are %q and %q, want two distinct, nonempty identifiers", first, second)
 	}
 	c := s.connect(specConnect{noID: true, persistent: true})
 	assigned, _ := c.props.value(mqAssignedID)
@@ -390,7 +390,7 @@ func (s *spec) brokenConnect() {
 		s.rawConnect(2, 0, s.block(mqShort(mqReceiveMax, 0))+id), s.rawConnect(2, 0, s.block(mqLong(mqMaxPacket, 0))+id),
 		s.rawConnect(2, 0, s.block(mqByte(mqRequestResponse, 2))+id), s.rawConnect(2, 0, s.block(mqByte(mqRequestProblem, 2))+id),
 		s.rawConnect(2, 0, s.block(mqText(mqContentType, "a"))+id), s.rawConnect(2, 0, s.block(mqShort(mqAlias, 1))+id),
-		s.rawConnect(2, 0, s.block(mqText(mqAuthData, "a"))+id), // without a method
+		s.rawConnect(2, 0, s.block(mqText(mqAuthData, "a"))+id), // authentication data without an authentication method
 		s.rawConnect(2, 0, "\x05"+id[:4]),
 	)
 }
@@ -402,7 +402,7 @@ func (s *spec) takeover() {
 	begin := time.Now()
 	second := s.connect(specConnect{id: id, persistent: true})
 	if took := time.Since(begin); took > 2*time.Second {
-		s.Errorf("the takeover took %v", took)
+		s.Errorf("the session takeover took %v, want at most 2s", took)
 	}
 	first.expectClosed(mqTakenOver)
 	second.ping()
@@ -437,14 +437,14 @@ func (s *spec) connackIsFirst() {
 	c.want(mqPINGRESP)
 	got := []string{c.receive().payload, c.receive().payload}
 	if strings.Join(got, "") != "ab" && strings.Join(got, "") != "ba" {
-		s.Errorf("unexpected messages %q", got)
+		s.Errorf("got messages %q, want payloads a and b in either order", got)
 	}
 }
 
 func (s *spec) plainConnack() {
 	c := s.connect(specConnect{})
 	if len(c.props.all(mqAuthMethod)) > 0 || c.present {
-		s.Errorf("unexpected CONNACK properties %q", c.props)
+		s.Errorf("got CONNACK properties %q, want no Authentication Method and no existing session", c.props)
 	}
 	c.expectSilence()
 }
@@ -452,7 +452,7 @@ func (s *spec) plainConnack() {
 func (s *spec) everythingIsSupported() {
 	c := s.connect(specConnect{will: &mqMessage{topic: s.topic("will"), qos: 2, retain: true}})
 	if len(c.props.all(mqMaximumQoS)) > 0 || c.props.number(mqRetainAvailable, 1) != 1 {
-		s.Errorf("unexpected CONNACK properties %q", c.props)
+		s.Errorf("got CONNACK properties %q, want support for QoS 2 and retained messages", c.props)
 	}
 	for qos := range byte(3) {
 		c.subscribe(s.topic("x"), qos)

@@ -75,24 +75,24 @@ func TestMQTTStatementsAreListed(t *testing.T) {
 		listed := statements(t, name, tested, version)
 		for n := range has[version] {
 			if !slices.Contains(listed, n) {
-				t.Errorf("%s: %s has a test and is not listed", name, n)
+				t.Errorf("%s: statement %s has a test, but the conformance page does not list it as tested", name, n)
 			}
 		}
 		for _, n := range listed {
 			if !has[version][n] {
-				t.Errorf("%s: %s is listed and has no test", name, n)
+				t.Errorf("%s: statement %s is listed as tested but has no test", name, n)
 			}
 		}
 		others := statements(t, name, untested, version)
 		for _, n := range others {
 			if has[version][n] {
-				t.Errorf("%s: %s is listed as not tested", name, n)
+				t.Errorf("%s: statement %s has a test but is listed as not tested", name, n)
 			}
 		}
 		all := numbersOf(t, specStatements()[version])
 		for _, n := range all {
 			if !slices.Contains(listed, n) && !slices.Contains(others, n) {
-				t.Errorf("%s: %s is not listed", name, n)
+				t.Errorf("%s: statement %s is missing from the conformance page", name, n)
 			}
 		}
 		if len(listed)+len(others) != len(all) {

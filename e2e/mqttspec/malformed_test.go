@@ -111,7 +111,7 @@ func (s *spec) byteOrderMarkStays() {
 	plain := s.subscriber(s.topic("x"), 0)
 	s.put(mqMessage{topic: mark + s.topic("x"), payload: mark})
 	if m := c.receive(); m.topic != mark+s.topic("x") || m.payload != mark {
-		s.Errorf("unexpected message %q on %q", m.payload, m.topic)
+		s.Errorf("got message %q on %q, want the byte order mark preserved in the payload and topic", m.payload, m.topic)
 	}
 	plain.expectSilence()
 }
@@ -174,7 +174,7 @@ func (s *spec) dupWithQoS0() {
 	c := s.subscriber(s.topic("x"), 2)
 	s.put(mqMessage{topic: s.topic("x"), payload: "a"})
 	if m := c.receive(); m.dup || m.qos != 0 {
-		s.Errorf("unexpected message %+v", m)
+		s.Errorf("got message %+v, want QoS 0 without DUP", m)
 	}
 }
 
@@ -305,11 +305,11 @@ func (s *spec) brokenPackets() {
 		"\x40\x01\x00",          // truncated packet identifier
 		"\x40\x00", "\x50\x00", "\x62\x00", "\x70\x00",
 		"\x82\x02\x00\x01", // a SUBSCRIBE without a filter
-		mqRaw(0x82, mq16(1), s.block(), mqString("a")),   // no options
+		mqRaw(0x82, mq16(1), s.block(), mqString("a")),   // a SUBSCRIBE without subscription options
 		mqRaw(0x82, mq16(1), s.block(), "\x00\x05a\x00"), // truncated SUBSCRIBE filter
 		mqRaw(0xa2, mq16(1), s.block(), "\x00\x05a"),     // truncated UNSUBSCRIBE filter
 		"\xc0\x01\x00",             // a PINGREQ with a body
-		"\xff\xff\xff\xff\xff\xff", // noise
+		"\xff\xff\xff\xff\xff\xff", // garbage bytes
 	}, mqMalformed, mqProtocolError, mqTooLarge, mqBadTopic)
 	if s.v == 5 {
 		return
@@ -337,13 +337,13 @@ func (s *spec) brokenProperties() {
 		mqRaw(mqDISCONNECT<<4, "\x00", s.block(mqLong(mqSessionExpiry, 1))), // not allowed if the expiry in CONNECT was zero
 		mqRaw(mqDISCONNECT<<4, "\x00", s.block(mqShort(mqReceiveMax, 1))),
 		mqRaw(mqPUBREL<<4|2, mq16(1), "\x00", s.block(mqText(mqReasonString, "a"), mqText(mqReasonString, "b"))),
-		mqRaw(mqPUBACK<<4, mq16(1), "\x55"), // no such reason
+		mqRaw(mqPUBACK<<4, mq16(1), "\x55"), // undefined reason code
 	)
 	s.refused(packets, mqMalformed, mqProtocolError, mqBadAlias)
 }
 
-// notConnected checks that the broker rejects a CONNECT and closes the connection. If it sends a CONNACK, the
-// code must be v3 in MQTT 3.1.1 or one of reasons in MQTT 5.
+// notConnected checks that the broker rejects a CONNECT and closes the connection. If the broker sends a
+// CONNACK, its code must equal the v3 argument in MQTT 3.1.1, or be among the given reasons in MQTT 5.
 func (s *spec) notConnected(c *specClient, v3 byte, reasons ...byte) {
 	s.Helper()
 	p, err := c.read(responseTimeout)

@@ -47,7 +47,7 @@ func (s *spec) qos0() {
 		c := s.subscriber(s.topic("x"), options)
 		s.put(mqMessage{topic: s.topic("x"), payload: "\x00\x01payload"})
 		if m := c.receive(); m.payload != "\x00\x01payload" || m.qos != 0 || m.dup || m.pid != 0 {
-			s.Errorf("unexpected message %+v", m)
+			s.Errorf("got message %+v, want the published payload at QoS 0 without DUP or a packet identifier", m)
 		}
 		c.expectSilence()
 	}
@@ -63,7 +63,7 @@ func (s *spec) serverPacketIDs() {
 	for i := range 20 {
 		m := c.message()
 		if m.pid == 0 || slices.Contains(seen, m.pid) || m.dup || m.qos != byte(1+i%2) {
-			s.Errorf("unexpected message %+v after %d", m, seen)
+			s.Errorf("got message %+v, want the published QoS, no DUP and a nonzero packet identifier that is not in %d", m, seen)
 		}
 		seen = append(seen, m.pid)
 	}
@@ -88,15 +88,15 @@ func (s *spec) noProperties() {
 	c := s.connect(specConnect{})
 	c.send(s.subscribe(1, "", mqFilter(s.topic("x"), 0)))
 	if p := c.want(mqSUBACK); len(p.body) != 4 || p.body[2] != 0 {
-		s.Errorf("SUBACK %x", p.body)
+		s.Errorf("SUBACK body is %x, want 4 bytes with a property length of 0", p.body)
 	}
 	s.put(mqMessage{topic: s.topic("x"), payload: "a"})
 	if m := c.receive(); len(m.props) > 0 || m.payload != "a" {
-		s.Errorf("unexpected message %+v", m)
+		s.Errorf("got message %+v, want payload \"a\" and no properties", m)
 	}
 	c.send(s.unsubscribe(2, s.topic("x")))
 	if p := c.want(mqUNSUBACK); len(p.body) != 4 || p.body[2] != 0 {
-		s.Errorf("UNSUBACK %x", p.body)
+		s.Errorf("UNSUBACK body is %x, want 4 bytes with a property length of 0", p.body)
 	}
 }
 
@@ -106,7 +106,7 @@ func (s *spec) dupIsNotPassedOn() {
 	for _, qos := range []byte{1, 2} {
 		p.publishSync(mqMessage{topic: s.topic("x"), qos: qos, dup: true, payload: "a"})
 		if m := c.receive(); m.dup || m.qos != qos {
-			s.Errorf("unexpected message %+v", m)
+			s.Errorf("got message %+v, want the published QoS without DUP", m)
 		}
 	}
 }
@@ -181,7 +181,7 @@ func (s *spec) aliasesOfClient() {
 			}
 			c.publishSync(m)
 			if m := watch.receive(); m.topic != s.topic(fmt.Sprint(alias)) || len(m.props) > 0 {
-				s.Errorf("unexpected message %+v of alias %d", m, alias)
+				s.Errorf("got message %+v, want the topic assigned to alias %d and no properties", m, alias)
 			}
 		}
 	}
@@ -205,7 +205,7 @@ func (s *spec) overlap() {
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 2})
 	m := c.receive()
 	if m.qos != 2 || m.payload != "a" {
-		s.Errorf("unexpected message %+v", m)
+		s.Errorf("got message %+v, want payload \"a\" at QoS 2", m)
 	}
 	want := []string{mqSubID(1), mqSubID(200), mqSubID(268435455)}
 	if got := slices.Sorted(slices.Values(m.props.all(mqSubscriptionID))); s.v == 5 && !slices.Equal(got, slices.Sorted(slices.Values(want))) {
@@ -214,7 +214,7 @@ func (s *spec) overlap() {
 	c.expectSilence()
 	s.put(mqMessage{topic: s.topic("x"), payload: "b"})
 	if m := c.receive(); m.qos != 0 || m.payload != "b" || s.v == 5 && len(m.props.all(mqSubscriptionID)) != 3 {
-		s.Errorf("unexpected message %+v", m)
+		s.Errorf("got message %+v, want payload \"b\" at QoS 0, with 3 subscription identifiers in MQTT 5", m)
 	}
 	c.expectSilence()
 }
@@ -232,18 +232,18 @@ func (s *spec) receiveMaximumOfClient() {
 	c.publishSync(mqMessage{topic: s.topic("z"), qos: 2})
 	s.put(mqMessage{topic: s.topic("y"), payload: "loose"})
 	if m := c.message(); m.payload != "loose" {
-		s.Errorf("unexpected message %+v", m)
+		s.Errorf("got message %+v, want payload \"loose\"", m)
 	}
 	c.send(mqAck(mqPUBACK, a.pid))
 	if m := c.message(); m.payload != "3" {
-		s.Errorf("unexpected message %+v", m)
+		s.Errorf("got message %+v, want payload 3", m)
 	}
 	c.send(mqAck(mqPUBREC, b.pid))
 	c.expectAck(mqPUBREL, b.pid)
-	c.expectSilence() // until PUBCOMP
+	c.expectSilence() // The QoS 2 message counts toward Receive Maximum until PUBCOMP.
 	c.send(mqAck(mqPUBCOMP, b.pid))
 	if m := c.message(); m.payload != "4" {
-		s.Errorf("unexpected message %+v", m)
+		s.Errorf("got message %+v, want payload 4", m)
 	}
 	c.expectSilence()
 }
@@ -260,14 +260,14 @@ func (s *spec) quotaIsRestored() {
 	a, b := c.message(), c.message()
 	c.send(mqAck(mqPUBACK, a.pid, 0x80), mqAck(mqPUBREC, b.pid, 0x80))
 	if c.message().payload+c.message().payload != "23" {
-		s.Error("received the wrong messages")
+		s.Error("the next two messages do not have the payloads 2 and 3")
 	}
 	c.expectSilence()
 	c.drop()
 	c = s.connect(specConnect{id: id, persistent: true, props: []string{mqShort(mqReceiveMax, 4)}})
 	for i := range 4 {
 		if m := c.message(); m.payload != fmt.Sprint(i+2) || m.dup != (i < 2) {
-			s.Errorf("unexpected message %+v", m)
+			s.Errorf("got message %+v, want payloads in order from 2, with DUP only on the first two", m)
 		}
 	}
 	c.expectSilence()
@@ -322,7 +322,7 @@ func (s *spec) retained() {
 		s.put(mqMessage{topic: topic, payload: "old", qos: qos, retain: true}, mqMessage{topic: topic, payload: "new", qos: qos, retain: true})
 		c := s.subscriber(topic, 2)
 		if m := c.receive(); m.payload != "new" || m.qos != qos || !m.retain || m.dup {
-			s.Errorf("unexpected message %+v", m)
+			s.Errorf("got message %+v, want the newest retained message with RETAIN, the expected QoS and no DUP", m)
 		}
 		c.expectSilence()
 	}
@@ -333,7 +333,7 @@ func (s *spec) retained() {
 		got = append(got, fmt.Sprint(m.topic[len(m.topic)-1:], m.qos))
 	}
 	if slices.Sort(got); strings.Join(got, " ") != "00 11 21" {
-		s.Errorf("topics and QoS: %q", got)
+		s.Errorf("got topic and QoS pairs %q, want 00, 11 and 21", got)
 	}
 	all.expectSilence()
 }
@@ -341,7 +341,7 @@ func (s *spec) retained() {
 func (s *spec) retainedByQoS0() {
 	s.put(mqMessage{topic: s.topic("x"), payload: "old", qos: 2, retain: true}, mqMessage{topic: s.topic("x"), payload: "new", retain: true})
 	if m := s.subscriber(s.topic("x"), 2).receive(); m.payload != "new" || m.qos != 0 || !m.retain {
-		s.Errorf("unexpected message %+v", m)
+		s.Errorf("got message %+v, want retained payload \"new\" at QoS 0", m)
 	}
 }
 
@@ -351,7 +351,7 @@ func (s *spec) retainedIsRemoved() {
 	c.expect("a")
 	s.put(mqMessage{topic: s.topic("x"), qos: 1, retain: true})
 	if m := c.receive(); m.payload != "" || m.retain {
-		s.Errorf("unexpected message %+v", m)
+		s.Errorf("got message %+v, want an empty payload without RETAIN", m)
 	}
 	s.subscriber(s.topic("x"), 1).expectSilence()
 	s.put(mqMessage{topic: s.topic("x"), qos: 1, retain: true}) // clearing again is a no-op
@@ -403,7 +403,7 @@ func (s *spec) retainFlagIsCleared() {
 		}
 		s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 2, retain: true})
 		if m := c.receive(); m.retain {
-			s.Errorf("unexpected message %+v", m)
+			s.Errorf("got message %+v, want the RETAIN flag cleared", m)
 		}
 	}
 }
@@ -414,10 +414,10 @@ func (s *spec) retainAsPublished() {
 		mqMessage{topic: s.topic("x"), payload: "c", retain: true})
 	for range 3 {
 		if m := c.receive(); m.retain == (m.payload == "b") {
-			s.Errorf("unexpected message %+v", m)
+			s.Errorf("got message %+v, want the RETAIN flag as published", m)
 		}
 	}
 	if m := s.subscriber(s.topic("x"), 8|1).receive(); !m.retain {
-		s.Errorf("unexpected message %+v", m)
+		s.Errorf("got message %+v, want the RETAIN flag set", m)
 	}
 }

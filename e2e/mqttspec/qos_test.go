@@ -40,7 +40,7 @@ func specTransport() []specCase {
 	}
 }
 
-// persistent connects a session that is subscribed to x with QoS 2.
+// persistent connects a client with a persistent session and subscribes it to topic "x" at QoS 2.
 func (s *spec) persistent(id string) *specClient {
 	s.Helper()
 	c := s.connect(specConnect{id: s.id(id), persistent: true})
@@ -142,8 +142,8 @@ func (s *spec) pubrelIsSentAgain() {
 	s.reconnect("same").expectSilence()
 }
 
-// sentDoesNotExpire lets the expiry of in-flight messages pass. After a reconnect, the broker may send PUBREL
-// for a message that it no longer stores.
+// sentDoesNotExpire checks that in-flight deliveries continue after their message expiry interval has passed.
+// After a reconnect, the broker may send PUBREL for a message that it no longer stores.
 func (s *spec) sentDoesNotExpire() {
 	c := s.persistent("same")
 	for _, payload := range []string{"a", "b"} {
@@ -160,7 +160,7 @@ func (s *spec) sentDoesNotExpire() {
 	p := c.packet()
 	if p.kind() == mqPUBLISH {
 		if m := s.decodeMessage(p); m.pid != b.pid || m.payload != "b" || !m.dup {
-			s.Errorf("unexpected message %+v", m)
+			s.Errorf("got message %+v, want payload \"b\" resent with DUP and its original packet identifier", m)
 		}
 		c.send(mqAck(mqPUBREC, b.pid))
 		p = c.packet()
@@ -221,7 +221,7 @@ func (s *spec) qos2TwiceAfterResume() {
 	c.expectAck(mqPUBCOMP, 3)
 	watch.expect("a")
 	m.payload = "b"
-	c.publishSync(m) // the identifier is free, whatever DUP says
+	c.publishSync(m) // The packet identifier is free again, so this is a new message regardless of DUP.
 	watch.expect("b")
 	watch.expectSilence()
 }
@@ -331,7 +331,8 @@ func (s *spec) messagesInOrder() {
 	}
 }
 
-// anySegments sends packets byte by byte, and many at once.
+// anySegments checks that TCP segmentation does not matter. It sends packets one byte at a time, and also
+// sends many packets in one write.
 func (s *spec) anySegments() {
 	c := s.dial()
 	all := s.connectPacket(specConnect{id: s.id("a")}) + s.subscribe(1, "", mqFilter(s.topic("x"), 0)) +
@@ -384,7 +385,7 @@ func (s *spec) textFrame() {
 		s.Fatal(err)
 	}
 	if err := ws.Write(s.Context(), websocket.MessageText, []byte("00")); err != nil {
-		s.Log(err) // it may be closed already
+		s.Log(err) // The broker may already have closed the connection.
 	}
 	if _, err := io.ReadAll(c.conn); err != nil && s.Context().Err() != nil {
 		s.Errorf("the connection was not closed: %v", err)
@@ -407,10 +408,10 @@ func (s *spec) subprotocol() {
 	if ws, err := s.web("other", "mqtt"); err != nil {
 		s.Error(err)
 	} else if ws.Subprotocol() != "mqtt" {
-		s.Errorf("the subprotocol is %q", ws.Subprotocol())
+		s.Errorf("the subprotocol is %q, want mqtt", ws.Subprotocol())
 	}
 	ws, err := s.web("other")
 	if err == nil && ws.Subprotocol() != "" {
-		s.Errorf("the subprotocol is %q", ws.Subprotocol())
+		s.Errorf("the subprotocol is %q, want none", ws.Subprotocol())
 	}
 }

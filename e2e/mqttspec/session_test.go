@@ -75,7 +75,7 @@ func (s *spec) resume() {
 		mqMessage{topic: s.topic("one"), payload: "c", qos: 1})
 	other := s.connect(specConnect{id: id + "2", persistent: true})
 	if other.present {
-		s.Error("another client has the session")
+		s.Error("a client with a different ID resumed the session")
 	}
 	c = s.connect(specConnect{id: id, persistent: true})
 	if !c.present {
@@ -206,7 +206,7 @@ func (s *spec) willAfterDelay() {
 	watch.expectSilence()
 	watch.expect("will")
 	if took := time.Since(begin); took < 900*time.Millisecond || took > 4*time.Second {
-		s.Errorf("the will arrived after %v", took)
+		s.Errorf("the delayed will arrived after %v, want 900ms to 4s", took)
 	}
 }
 
@@ -266,10 +266,10 @@ func (s *spec) willIsRetained() {
 	watch := s.subscriber(s.topic("will"), 1)
 	s.connectWithWill(specConnect{will: &mqMessage{topic: s.topic("will"), payload: "will", qos: 1, retain: true}}).drop()
 	if m := watch.receive(); m.retain {
-		s.Errorf("the will was delivered as %+v", m)
+		s.Errorf("the will was delivered as %+v, want the RETAIN flag cleared", m)
 	}
 	if m := s.subscriber(s.topic("will"), 1).receive(); m.payload != "will" || !m.retain {
-		s.Errorf("the retained will is %+v", m)
+		s.Errorf("the retained will is %+v, want payload \"will\" with RETAIN", m)
 	}
 }
 
@@ -336,7 +336,7 @@ func TestMQTTConformanceAuthentication(t *testing.T) {
 				c.expectClosed()
 			}
 			if c := s.connect(good); !c.present {
-				t.Error("a refused client ended the session")
+				t.Error("a failed login ended the existing session")
 			}
 		})
 	}

@@ -22,8 +22,8 @@ const targetVariable = "MQTT_TARGET"
 
 // Timeouts and limits of the conformance suite.
 const (
-	responseTimeout  = 5 * time.Second        // wait for an expected packet
-	specSilence      = 100 * time.Millisecond // wait to confirm that no packet arrives
+	responseTimeout  = 5 * time.Second        // how long to wait for an expected packet
+	specSilence      = 100 * time.Millisecond // how long to wait to confirm that no packet arrives
 	maxParallelCases = 24                     // maximum concurrent test cases
 )
 
@@ -100,7 +100,7 @@ func newSpecServer(t *testing.T, options ...broker.Option) specServer {
 // spec is one test in one version of the protocol.
 type spec struct {
 	*testing.T
-	v         byte // protocol version: 4 or 5
+	v         byte // protocol level: 4 for MQTT 3.1.1, or 5 for MQTT 5
 	server    specServer
 	prefix    string // unique prefix for this test's topics and client IDs
 	publisher *specClient
@@ -339,7 +339,7 @@ func (c *specClient) ping() {
 	c.s.Helper()
 	c.send(mqRaw(mqPINGREQ << 4))
 	if p := c.want(mqPINGRESP); p.head != mqPINGRESP<<4 || len(p.body) > 0 {
-		c.s.Errorf("PINGRESP is %#x %x", p.head, p.body)
+		c.s.Errorf("PINGRESP is %#x %x, want no flags and an empty body", p.head, p.body)
 	}
 }
 
@@ -442,8 +442,7 @@ func (c *specClient) codes(kind byte, pid uint16) string {
 	return codes
 }
 
-// unsubscribe unsubscribes from filters and returns the codes, none in MQTT
-// 3.1.1.
+// unsubscribe unsubscribes from filters and returns the UNSUBACK reason codes, which are empty in MQTT 3.1.1.
 func (c *specClient) unsubscribe(filters ...string) string {
 	c.s.Helper()
 	pid := c.next()

@@ -85,7 +85,7 @@ func (s *spec) subscriptionIsReplaced() {
 		s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 2})
 		m := c.receive()
 		if m.qos != granted {
-			s.Errorf("unexpected message %+v of a subscription with QoS %d", m, granted)
+			s.Errorf("got message %+v, want the subscription's QoS %d", m, granted)
 		}
 		if got := m.props.all(mqSubscriptionID); s.v == 5 && !slices.Equal(got, mqProps{mqSubID(int(granted) + 1)}) {
 			s.Errorf("unexpected subscription identifiers %q", got)
@@ -134,7 +134,7 @@ func (s *spec) manyFilters() {
 	for topic, qos := range map[string]byte{"a": 2, "b": 1, "c": 1, "d/e": 2} {
 		s.put(mqMessage{topic: s.topic(topic), payload: topic, qos: 2})
 		if m := c.receive(); m.payload != topic || m.qos != qos {
-			s.Errorf("unexpected message %+v", m)
+			s.Errorf("got message %+v, want the published payload at the QoS granted for its filter", m)
 		}
 	}
 	c.expectSilence()
@@ -146,7 +146,7 @@ func (s *spec) lowerQoS() {
 		for qos := range byte(3) {
 			s.put(mqMessage{topic: s.topic("x"), qos: qos})
 			if m := c.receive(); m.qos != min(qos, granted) {
-				s.Errorf("unexpected message %+v of QoS %d to a subscription with %d", m, qos, granted)
+				s.Errorf("got message %+v, want the lower of publish QoS %d and subscription QoS %d", m, qos, granted)
 			}
 		}
 		c.disconnect()
@@ -296,7 +296,7 @@ func (s *spec) sharedQoS() {
 		s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 2})
 		i, m := s.first(all)
 		if m.qos != qos || m.retain {
-			s.Errorf("unexpected message %+v with a granted QoS of %d", m, qos)
+			s.Errorf("got message %+v, want the granted QoS %d without RETAIN", m, qos)
 		}
 		all[1-i].expectSilence()
 		for _, c := range all {
@@ -305,13 +305,14 @@ func (s *spec) sharedQoS() {
 	}
 }
 
-// sharedCompletes drops the connection before and after PUBREC.
+// sharedCompletes checks that a QoS 2 delivery to a shared subscription completes even if the member's
+// connection drops before and after PUBREC.
 func (s *spec) sharedCompletes() {
 	all := s.members(2, specConnect{persistent: true}, 2)
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 2})
 	i, m := s.first(all)
 	if m.qos != 2 {
-		s.Fatalf("unexpected message %+v", m)
+		s.Fatalf("got message %+v, want QoS 2", m)
 	}
 	all[i].drop()
 	all[1-i].expectSilence()
@@ -329,13 +330,14 @@ func (s *spec) sharedCompletes() {
 	all[1-i].expectSilence()
 }
 
-// sharedIsNotMoved ends the session of a member in the middle of a delivery.
+// sharedIsNotMoved ends a member's session during a QoS 2 delivery. The message must not go to another member
+// of the shared subscription.
 func (s *spec) sharedIsNotMoved() {
 	all := s.members(2, specConnect{persistent: true}, 2)
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 2})
 	i, m := s.first(all)
 	if m.qos != 2 {
-		s.Fatalf("unexpected message %+v", m)
+		s.Fatalf("got message %+v, want QoS 2", m)
 	}
 	all[i].send(mqRaw(mqDISCONNECT<<4, "\x00", s.block(mqLong(mqSessionExpiry, 0))))
 	all[i].expectClosed()
@@ -404,7 +406,7 @@ func (s *spec) matching() {
 			got = append(got, m.payload)
 		}
 		if !slices.Equal(got, strings.Fields(want)) {
-			s.Errorf("%s matches %q, not %q", filter, got, strings.Fields(want))
+			s.Errorf("filter %s matched topics %q, want %q", filter, got, strings.Fields(want))
 		}
 		c.disconnect()
 	}
@@ -414,7 +416,7 @@ func (s *spec) matching() {
 func (s *spec) dollarTopics() {
 	exact := s.subscriber("$SYS/broker/version", 0)
 	if m := exact.receive(); m.topic != "$SYS/broker/version" || m.payload == "" {
-		s.Errorf("unexpected message %+v", m)
+		s.Errorf("got message %+v, want a nonempty payload on $SYS/broker/version", m)
 	}
 	s.subscriber("+/broker/version", 0).expectSilence()
 	s.subscriber("+/broker/#", 0).expectSilence()
@@ -426,7 +428,7 @@ func (s *spec) dollarTopics() {
 			break
 		}
 		if m := s.decodeMessage(p); strings.HasPrefix(m.topic, "$") {
-			s.Fatalf("# matches %s", m.topic)
+			s.Fatalf("a leading wildcard matched %s, but must not match topics that start with $", m.topic)
 		}
 	}
 	if s.v == 5 {

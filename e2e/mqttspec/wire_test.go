@@ -61,7 +61,7 @@ type mqPacket struct {
 
 func (p mqPacket) kind() byte { return p.head >> 4 }
 
-// pid returns the packet identifier of a packet that starts with it.
+// pid returns the packet identifier, for packet types whose body starts with that field.
 func (p mqPacket) pid() uint16 {
 	if len(p.body) < 2 {
 		return 0
@@ -69,8 +69,7 @@ func (p mqPacket) pid() uint16 {
 	return binary.BigEndian.Uint16(p.body)
 }
 
-// reason returns the reason code of an acknowledgement of a PUBLISH, or of a
-// DISCONNECT.
+// reason returns the reason code of a PUBACK, PUBREC, PUBREL, PUBCOMP or DISCONNECT.
 func (p mqPacket) reason() byte {
 	at := 2
 	if p.kind() == mqDISCONNECT || p.kind() == mqAUTH {
@@ -95,7 +94,7 @@ func (ps mqProps) value(id byte) (string, bool) {
 	return "", false
 }
 
-// number returns the value of a property of two or four bytes.
+// number returns the value of a two- or four-byte integer property, or the given default if it is absent.
 func (ps mqProps) number(id byte, missing int) int {
 	v, ok := ps.value(id)
 	if !ok {

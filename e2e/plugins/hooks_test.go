@@ -24,8 +24,8 @@ import (
 
 const validOrder = `{"id":1}`
 
-// probe is a plugin that panics on request and on every event. It appends the publisher's client ID to bodies
-// that start with "stamp".
+// probe is a test plugin. Its observer panics on every event, and its interceptor panics if the message body
+// asks for it. The interceptor also appends the publisher's client ID to bodies that start with "stamp".
 type probe struct{}
 
 func (probe) Name() string            { return "probe" }
@@ -43,7 +43,8 @@ func (probe) BeforePublish(_ context.Context, p core.Principal, _ *core.Target, 
 	return nil
 }
 
-// startNode starts a node whose queue "orders" is bound to the topic "orders". Both use the guide's schema.
+// startNode starts a node whose queue "orders" is bound to the topic "orders". The queue and the topic both
+// validate messages with the JSON schema from docs/plugins.md.
 func startNode(t *testing.T) *broker.Node {
 	t.Helper()
 	schema := writeFile(t, t.TempDir(), "order.json", snippets(t, "json")[0])
@@ -175,7 +176,7 @@ func TestRejectionsAndPanicsOnEveryProtocol(t *testing.T) {
 	const reason = "missing property 'id'"
 	cases := map[string]struct {
 		publish            publisher
-		rejected, panicked string // fragments of the errors
+		rejected, panicked string // expected substrings of the error after a rejection and after a panic
 	}{
 		"SQS":               {viaSQS, reason, "status 500"},
 		"STOMP queue":       {viaSTOMP("/queue/orders"), reason, "ERROR"},
@@ -208,7 +209,7 @@ func TestPanickingObserverIsCounted(t *testing.T) {
 	n := startNode(t)
 	check(t, viaSQS(t, n, validOrder))
 	expectOrders(t, n, validOrder)
-	awaitPage(t, n.Addr("admin"), "/metrics", "broker_plugin_observer_panics_total 3\n") // created, published, delivered
+	awaitPage(t, n.Addr("admin"), "/metrics", "broker_plugin_observer_panics_total 3\n") // one panic per event: created, published and delivered
 }
 
 func TestSQSBatchFailsOnlyBadEntries(t *testing.T) {
@@ -263,13 +264,13 @@ func TestReloadWarnsThatTheFirstRuleNeedsARestart(t *testing.T) {
 func TestRetainedAndSystemMessagesAreNotInterceptedOnReplay(t *testing.T) {
 	n := startNode(t)
 	c := harness.DialMQTT(t, n.Addr("mqtt"), harness.MQTTSession{ID: "device", Expiry: 60})
-	c.MustPublish(t, harness.Publication{Topic: "orders", Retain: true}) // clearing is exempt from the schema
+	c.MustPublish(t, harness.Publication{Topic: "orders", Retain: true}) // Clearing a retained message skips schema validation.
 	c.MustPublish(t, harness.Publication{Topic: "state", Body: "stamp", Retain: true})
 	c.Subscribe(t, "state", 1)
 	s := harness.DialSTOMP(t, n.Addr("stomp"))
 	s.Must(t, "SUBSCRIBE", "", "id", "1", "destination", "/topic/state")
 	if mqtt, stomp := string(c.Next(t).Payload), s.Next(t).Body; mqtt != "stamp+device" || stomp != mqtt {
-		t.Errorf("MQTT received %q and STOMP %q, want a single stamp", mqtt, stomp)
+		t.Errorf("MQTT received %q and STOMP received %q, want the client ID appended exactly once", mqtt, stomp)
 	}
 	c.Subscribe(t, "$SYS/broker/version", 0)
 	c.Next(t)

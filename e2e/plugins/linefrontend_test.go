@@ -17,8 +17,8 @@ import (
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
-// goInExample runs the go command in the example's module. In place of "go mod tidy", which needs the network,
-// it completes a temporary copy of the example's go.mod with the broker's Go version and requirements.
+// goInExample runs the go command in the example's module. Because "go mod tidy" needs the network, it
+// instead adds the broker's Go version and requirements to a temporary copy of the example's go.mod.
 func goInExample(t *testing.T, command string, args ...string) {
 	t.Helper()
 	if testing.Short() {
@@ -153,7 +153,7 @@ func TestExampleSurvivesFailover(t *testing.T) {
 		delete(unacked, m[3])
 	}
 	consume()
-	call("GET orders 30s", "MSG") // in flight during the failover
+	call("GET orders 30s", "MSG") // Leave this message unacknowledged during the failover.
 	awaitPage(t, primary.Admin, "/metrics", "broker_line_commands_total 19\n")
 	awaitPage(t, primary.Admin, "/api/v1/plugins/line/limits", "2048")
 	awaitPage(t, primary.Admin, "/api/v1/connections", `"ann"`)

@@ -113,7 +113,7 @@ const tests = {
     const m = await s.next();
     assert.equal(m.headers.redelivered, "true");
     assert.equal(m.headers.JMSXDeliveryCount, "2");
-    await s.nack(m, { requeue: "false" }); // there is no dead-letter queue
+    await s.nack(m, { requeue: "false" }); // discards the message, as there is no dead-letter queue
     await s.nothing();
     await s.close();
   },

@@ -125,7 +125,7 @@ const tests = {
     const m = await s.next();
     assert.equal(m.headers.redelivered, "true");
     assert.equal(m.headers.JMSXDeliveryCount, "2");
-    await s.receipt((r) => m.nack({ requeue: "false", ...r })); // there is no dead-letter queue
+    await s.receipt((r) => m.nack({ requeue: "false", ...r })); // discards the message, as there is no dead-letter queue
     await s.nothing();
     await s.close();
   },

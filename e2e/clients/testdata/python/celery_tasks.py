@@ -25,7 +25,7 @@ app.conf.update(broker_transport_options=options, task_default_queue="tasks", wo
 
 
 def note(*words):
-    """Appends a line; one write, so that lines of two workers do not mix."""
+    """Appends a line to the log in a single write, so that output from two workers does not interleave."""
     with open(LOG, "a") as f:
         f.write(" ".join(str(w) for w in words) + "\n")
 

@@ -62,7 +62,7 @@ def want_error(code, status, call, **kwargs):
 def receive(sqs, url, **kwargs):
     kwargs.setdefault("MaxNumberOfMessages", 10)
     kwargs.setdefault("WaitTimeSeconds", 2)
-    # AttributeNames is the older name: old and new boto3 both have it.
+    # Use the older parameter name, AttributeNames, because both old and new boto3 versions accept it.
     answer = sqs.receive_message(QueueUrl=url, AttributeNames=["All"], MessageAttributeNames=["All"], **kwargs)
     return answer.get("Messages", [])
 

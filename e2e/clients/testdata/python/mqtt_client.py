@@ -206,7 +206,7 @@ def five():
     p = b.take("v/p", "x", 1).properties
     assert p.ContentType == "text/plain" and p.ResponseTopic == "v/answer" and p.CorrelationData == b"\0\xff", p
     assert p.UserProperty == pairs and p.PayloadFormatIndicator == 1 and 0 < p.MessageExpiryInterval <= 60, p
-    # The No Local and Retain As Published options.
+    # Check the No Local and Retain As Published subscription options.
     a.subscribe("v/#", 1, noLocal=True, retainAsPublished=True)
     a.publish("v/local", "x", 1)
     b.take("v/local", "x", 1)

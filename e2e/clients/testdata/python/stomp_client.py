@@ -128,7 +128,7 @@ def test_nack():
     s.settle("nack", m)
     m = s.next()
     assert (m.body, m.headers["redelivered"], m.headers["JMSXDeliveryCount"]) == ("again", "true", "2")
-    s.settle("nack", m, requeue="false")  # there is no dead-letter queue
+    s.settle("nack", m, requeue="false")  # discards the message, as there is no dead-letter queue
     s.nothing()
     s.close()
 

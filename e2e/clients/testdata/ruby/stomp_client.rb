@@ -99,7 +99,7 @@ def test_nack
   s.client.nack(s.next)
   m = s.next
   check(m.headers["redelivered"] == "true" && m.headers["JMSXDeliveryCount"] == "2", m.headers)
-  s.client.nack(m, "requeue" => "false") # there is no dead-letter queue
+  s.client.nack(m, "requeue" => "false") # discards the message, as there is no dead-letter queue
   s.nothing
   s.close
 end
