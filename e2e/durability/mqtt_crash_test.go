@@ -40,7 +40,7 @@ func (c *mqttCrash) runBroker(last, acks int) {
 		c.t.Fatalf("connect the two MQTT clients: errors %v and %v\n%s", err1, err2, n.Log)
 	}
 	if c.hasSessions && !(publisher.SessionPresent && subscriber.SessionPresent) {
-		c.subscriber.violate("a persistent session did not survive the restart")
+		c.subscriber.violate("a persistent session is gone after the restart")
 	}
 	if !subscriber.SessionPresent {
 		subscriber.Subscribe(c.t, "k/#", 2)
