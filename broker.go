@@ -15,7 +15,7 @@ import (
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
-// ErrFile is wrapped by the error from [Run] if a configured file is missing or malformed.
+// ErrFile indicates that a file named in the configuration is missing or malformed. [Run] wraps it.
 var ErrFile = node.ErrFile
 
 // Standard returns new instances of the built-in plugins.
@@ -82,7 +82,8 @@ func WithFrontends(names ...string) Option {
 	return Edit(func(c *configs.Config) { c.Frontends = names })
 }
 
-// FromConfig replaces all settings, including the free ports. A plugin with no section in c gets its defaults.
+// FromConfig replaces all settings with c, so the listeners use the ports in c instead of picking free ones.
+// A plugin with no section in c gets its defaults.
 func FromConfig(c configs.Config) Option { return Edit(func(to *configs.Config) { *to = c }) }
 
 // Set sets a configuration key, like the --set flag: Set("mqtt.max_packet", "4MiB").

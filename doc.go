@@ -7,6 +7,6 @@
 //
 //	node, err := broker.Run(ctx, broker.Data(dir), broker.Set("sqs.region", "eu-west-1"))
 //
-// A failed commit stops the node, because its outcome is unknown; [Node.Wait] returns the error. A nearly
-// full disk does not: producers are refused until space is freed.
+// A failed commit stops the node, because the commit's outcome is unknown; [Node.Wait] returns the error. On a
+// nearly full disk, the node keeps running but rejects new messages until space is freed.
 package broker

@@ -21,9 +21,9 @@ func (k *checker) bindings(bindings []Binding, queues map[string]Queue) {
 	}
 	seen := make(map[Binding]bool, len(bindings))
 	for _, b := range bindings {
-		b.Selector = "" // not part of a binding's identity
+		b.Selector = "" // bindings that differ only in their selector count as duplicates
 		switch {
-		case b.Filter == "" || b.Queue == "": // already reported as required
+		case b.Filter == "" || b.Queue == "": // the check of required fields has already reported this
 		case seen[b]:
 			k.fail(key, "%s is bound to %s twice", b.Queue, b.Filter)
 		case strings.HasPrefix(b.Filter, "$share/") || strings.HasPrefix(b.Filter, "$queue/"):

@@ -22,7 +22,7 @@ func TestBindingsAreReadAndWritten(t *testing.T) {
 		t.Errorf("Check: %v", err)
 	}
 	if got := l.Origin("topics.bindings"); got != "file "+file+":4" {
-		t.Errorf("origin %q", got)
+		t.Errorf("origin of topics.bindings = %q, want line 4 of the file", got)
 	}
 	var b bytes.Buffer
 	if err := configs.Write(&b, l.Config, func(configs.Field) bool { return true }, nil); err != nil {
@@ -30,16 +30,16 @@ func TestBindingsAreReadAndWritten(t *testing.T) {
 	}
 	again := load(t, configs.Sources{File: write(t, "again.yaml", b.String())})
 	if diff := cmp.Diff(l.Config, again.Config, cmpopts.IgnoreUnexported(configs.Config{})); diff != "" {
-		t.Errorf("read again (-want +got):\n%s\nfrom\n%s", diff, b.String())
+		t.Errorf("bindings after writing and reloading (-want +got):\n%s\nwritten file:\n%s", diff, b.String())
 	}
 
 	other := load(t, configs.Sources{File: file, Environ: []string{"BROKER_TOPICS_BINDINGS=[{filter: y, queue: b}]"}})
 	if diff := cmp.Diff([]configs.Binding{{Filter: "y", Queue: "b"}}, other.Config.Topics.Bindings); diff != "" {
-		t.Errorf("a later source (-want +got):\n%s", diff)
+		t.Errorf("bindings overridden by the environment (-want +got):\n%s", diff)
 	}
 	none := load(t, configs.Sources{File: file, Set: []string{"topics.bindings=[]"}})
 	if got := none.Config.Topics.Bindings; len(got) > 0 {
-		t.Errorf("an empty list leaves %v", got)
+		t.Errorf("bindings after setting an empty list = %v, want none", got)
 	}
 }
 
@@ -60,7 +60,7 @@ func TestBindingErrorsIncludePosition(t *testing.T) {
 	for _, want := range []string{
 		file + ":3:9: unknown key topics.bindings[0].filtre; did you mean filter?",
 		":4:17: topics.bindings[1].filter: expected one value, not a list",
-		"topics.bindings[1].queue: expected a value, not keys",
+		"topics.bindings[1].queue: expected a value, not a mapping",
 		":5:7: topics.bindings[2] is a section",
 		":6:30: unknown key topics.bindings[3].selektor; did you mean selector?",
 		":7:3: unknown key topics.binding; did you mean topics.bindings?",

@@ -12,8 +12,8 @@ import (
 
 const maxHostnameBytes = 253
 
-// Check validates c for a node that has the named frontends and joins all errors. Whether a plugin's listener
-// may bind a public address depends on its authentication, so the node checks that with [Config.CheckExposure].
+// Check validates c for a node that has the named frontends and joins all errors. It does not check whether
+// plugins may listen on public addresses, which depends on their authentication; see [Config.CheckExposure].
 func (c Config) Check(frontends []string) error { return (&Loaded{Config: c}).Check(frontends) }
 
 // Check is like [Config.Check], but prefixes each error with the source of the invalid value.
@@ -47,8 +47,8 @@ func (k *checker) fail(key, format string, args ...any) {
 	k.add(fmt.Errorf("%s: %w", key, fmt.Errorf(format, args...)))
 }
 
-// add records errors of the form "key: problem", each prefixed with the source of the key or, if the key was
-// not set, of the nearest enclosing key.
+// add records errors of the form "key: problem" and prefixes each with the place where the key was set, such
+// as a file and line. If the key was not set, the nearest enclosing key is used.
 func (k *checker) add(err error) {
 	if err == nil {
 		return
@@ -107,7 +107,7 @@ func (k *checker) listeners(c Config, frontends []string) {
 			k.fail(key, "%w", err)
 			return
 		}
-		// The node's own listeners are those of the admin API, which only mutual TLS can protect.
+		// Only admin listeners are checked for public exposure here. Their only authentication is mutual TLS.
 		switch err := c.CheckExposure(addr); {
 		case err == nil || !strings.HasPrefix(key, "admin."):
 		case f.Address != "tls":
@@ -165,7 +165,7 @@ func (c Config) CheckExposure(addr string) error {
 	return fmt.Errorf("%s can be reached from other machines without authentication; listen on 127.0.0.1, or allow open access with dev (--dev)", addr)
 }
 
-// originPrefix formats an origin like the position in a syntax error.
+// originPrefix formats a value's origin as an error prefix: "file a.yaml:7" becomes "a.yaml:7".
 func originPrefix(origin string) string { return strings.TrimPrefix(origin, "file ") }
 
 func (k *checker) frontends(c Config, frontends []string) {

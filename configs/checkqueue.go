@@ -14,8 +14,8 @@ const (
 	maxQueueNameBytes   = 80
 	minRetention        = time.Minute
 	maxTags             = 50
-	maxTagKey           = 128 // characters
-	maxTagValue         = 256 // characters
+	maxTagKey           = 128 // maximum length of a tag name, in characters
+	maxTagValue         = 256 // maximum length of a tag value, in characters
 	maxSuggestionQueues = 100 // with more queues than this, errors omit spelling suggestions
 )
 
@@ -66,9 +66,9 @@ func (k *checker) kind(key string, q Queue) {
 	}
 	switch {
 	case q.FIFO != nil && *q.FIFO && !isFIFO:
-		k.fail(key+".fifo", "the name of a FIFO queue ends in %s", fifoSuffix)
+		k.fail(key+".fifo", "the name of a FIFO queue must end in %s", fifoSuffix)
 	case q.FIFO != nil && !*q.FIFO && isFIFO:
-		k.fail(key+".fifo", "only the name of a FIFO queue ends in %s", fifoSuffix)
+		k.fail(key+".fifo", "cannot be false for a queue whose name ends in %s", fifoSuffix)
 	case q.Priority != nil && *q.Priority && isFIFO:
 		k.fail(key+".priority", "a FIFO queue cannot have priorities")
 	}
@@ -159,7 +159,7 @@ func (k *checker) cycles(queues []Queue, byName map[string]Queue) {
 			switch _, declared := byName[to]; {
 			case !declared || state[to] == done:
 			case to == name:
-				// The core reports a queue that routes to itself.
+				// Skip a queue that routes to itself; the core reports that error.
 			case state[to] == visiting:
 				k.fail("queues."+name, "copy_to or move_to forms a cycle through %s", to)
 			default:

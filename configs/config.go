@@ -49,7 +49,7 @@ type Node struct {
 
 // Storage configures the store's durability and memory use.
 type Storage struct {
-	Sync         string        `yaml:"sync" flag:"sync" oneof:"commit|interval|never" doc:"When to fsync. commit acknowledges writes after fsync; interval and never acknowledge them before."`
+	Sync         string        `yaml:"sync" flag:"sync" oneof:"commit|interval|never" doc:"When to fsync. With 'commit', writes are acknowledged after fsync; with 'interval' or 'never', they are acknowledged without waiting for fsync."`
 	SyncInterval time.Duration `yaml:"sync_interval" min:"1ms" max:"10s" doc:"Maximum time between fsyncs when storage.sync is interval."`
 	Profile      string        `yaml:"profile" oneof:"small|large" doc:"Memory budget of the store: small uses up to about 300 MiB; large is for dedicated machines."`
 }
@@ -77,7 +77,7 @@ type Cluster struct {
 	NATSUserFile       string        `yaml:"nats_user_file" doc:"File containing USER:PASSWORD for cluster.nats. Empty: connect without credentials."`
 	NATSSystemUserFile string        `yaml:"nats_system_user_file" doc:"File containing USER:PASSWORD for the NATS system account, used to verify that the servers fsync every write. Empty: skip this check."`
 	AllowUnsyncedLog   bool          `yaml:"allow_unsynced_log" doc:"Allow NATS servers that do not fsync every write. A power failure can then lose acknowledged writes."`
-	Sync               string        `yaml:"sync" oneof:"quorum|any|all|async" doc:"When writes are acknowledged; identical on all nodes. quorum and any wait until a majority has the write on disk. all also waits until every in-sync broker has applied it. async does not wait, so a failover can lose acknowledged writes."`
+	Sync               string        `yaml:"sync" oneof:"quorum|any|all|async" doc:"When writes are acknowledged; identical on all nodes. 'quorum' and 'any' wait until a majority has the write on disk. 'all' also waits until every in-sync broker has applied it. 'async' does not wait, so a failover can lose acknowledged writes."`
 	LogSize            int64         `yaml:"log_size" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Maximum disk space for the replication log; identical on all nodes. The disk needs this much free space, and the log has to hold the writes that an offline standby misses."`
 	Lease              time.Duration `yaml:"lease" min:"300ms" max:"1m" doc:"How long the primary can be unresponsive before a failover; identical on all nodes."`
 	TrimAfter          time.Duration `yaml:"trim_after" min:"1s" max:"24h" doc:"How long the log is retained for an offline standby. A standby that returns later is restored from a snapshot."`

@@ -38,11 +38,11 @@ func TestShallowFilesAreNotTooDeep(t *testing.T) {
 		t.Fatal(err)
 	}
 	if l := load(t, configs.Sources{File: path}); len(l.Config.Queues) != 1 {
-		t.Errorf("%d queues", len(l.Config.Queues))
+		t.Errorf("loaded %d queues, want 1", len(l.Config.Queues))
 	}
 }
 
-// A device reports no size and never reaches the end of file.
+// The size limit must also apply to a device file, which reports no size and never reaches EOF.
 func TestEndlessFilesAreRefused(t *testing.T) {
 	const endless = "/dev/zero"
 	if _, err := os.Stat(endless); err != nil {

@@ -23,8 +23,8 @@ const (
 	kindSize     = "size"
 	kindList     = "list"
 	kindMap      = "map"
-	kindObject   = "object" // a struct that is set as a whole: an element, or the target of a pointer
-	kindQueues   = "queues" // a slice that is written as a map, to preserve its order
+	kindObject   = "object" // a struct that is set as a whole: a list or map element, or a pointer's target
+	kindQueues   = "queues" // the queues: a mapping in YAML, but a slice in Go to preserve their order
 )
 
 // Field describes one configuration key.
@@ -36,14 +36,14 @@ type Field struct {
 	Kind    string   // string, bool, integer, number, duration, size, list, map, object or queues
 	OneOf   []string // if not empty, the values allowed besides the default
 	Address string   // "plain" or "tls" for a listener address
-	Reload  bool     // tagged as taking effect on SIGHUP
+	Reload  bool     // whether a change takes effect on SIGHUP
 	Doc     string
-	Default string // as written in an environment variable
+	Default string // default value, in environment variable syntax
 
-	typ       reflect.Type  // for a pointer, the type it points to
-	index     []int         // path from the owning struct: the Config, a section or an object
-	fileIndex []int         // path to a secret's _file sibling
-	min, max  reflect.Value // invalid if unbounded
+	typ       reflect.Type  // Go type of the value, with any pointer removed
+	index     []int         // reflect field index within the owning Config, section or object
+	fileIndex []int         // for a secret with key x, the reflect field index of x_file
+	min, max  reflect.Value // inclusive bounds; the zero Value means unbounded
 	required  bool
 	secret    bool    // the value is or contains a Secret
 	elem      *Field  // element of a list or map

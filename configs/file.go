@@ -37,11 +37,11 @@ func (b *builder) file(path string) {
 // every value has a line number and one bad key does not hide the next.
 type decoder struct {
 	*builder
-	source string // file path, or the origin of a value that is written in YAML
+	source string // file path, or the environment variable or flag that supplied the YAML
 	isFile bool
 	mode   fs.FileMode
 	lines  []string
-	redact bool // the current value may contain a secret, even in the wrong place: errors must not quote it
+	redact bool // if true, errors must not quote the current value, which may contain a secret
 }
 
 // parse returns the only document in text, or nil if there is none.
@@ -99,8 +99,9 @@ func (d decoder) setting(f Field, n ast.Node) {
 	}
 }
 
-// mapping calls decode for each of fields that n sets. prefix is the path of n relative to fields, and parent
-// is the path of the struct that has the fields; each is empty or ends with a dot.
+// mapping calls decode for each field that the YAML mapping n sets. parent is the key path of the struct that
+// declares the fields, such as "queues.a.". prefix is the path from that struct to n, such as "dead_letter.".
+// Either may be empty.
 func (d decoder) mapping(fields []Field, parent, prefix string, n ast.Node, decode func(Field, ast.Node)) {
 	m, ok := n.(ast.MapNode)
 	if !ok {
@@ -137,7 +138,7 @@ func (d decoder) unknownKey(fields []Field, parent, key string, n ast.Node) {
 		if section != "" {
 			names = append(names, strings.TrimSuffix(section, "."))
 		}
-		// The key may be a misspelling of a secret's key.
+		// The unknown key may be a misspelled secret setting, so keep its value out of the error.
 		d.redact = d.redact || f.secret && f.isScalar() && strings.HasPrefix(key, section)
 	}
 	d.failAt(n, "unknown key %s%s%s", parent, key, didYouMean(key, names))
@@ -183,7 +184,7 @@ func (d decoder) value(f Field, key string, v reflect.Value, n ast.Node) {
 func (d decoder) entries(f Field, key string, v reflect.Value, n ast.Node) {
 	m, ok := n.(ast.MapNode)
 	if !ok {
-		d.failAt(n, "%s: expected names with values below them", key)
+		d.failAt(n, "%s: expected a mapping of names to values", key)
 		return
 	}
 	if f.Kind == kindMap {
@@ -223,10 +224,10 @@ func nodeText(n ast.Node) (string, error) {
 	case *ast.StringNode:
 		return n.Value, nil
 	case *ast.BoolNode, *ast.IntegerNode, *ast.FloatNode:
-		// As written: account 000000000000 stays twelve digits without quotes.
+		// Use the source text, so that an unquoted account ID such as 000000000000 keeps its leading zeros.
 		return n.GetToken().Value, nil
 	case *ast.MappingNode, *ast.MappingValueNode:
-		return "", fmt.Errorf("expected a value, not keys")
+		return "", fmt.Errorf("expected a value, not a mapping")
 	}
 	return "", fmt.Errorf("expected a plain value; anchors, aliases and tags are not supported")
 }

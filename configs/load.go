@@ -13,9 +13,9 @@ import (
 // Sources lists the inputs of [Load]. Later fields override earlier ones.
 type Sources struct {
 	Import  func(*Loaded) error // imports another server's configuration; may be nil
-	File    string              // path of a YAML file; empty: none
+	File    string              // path of a YAML file, or "" if there is none
 	Environ []string            // in the format of os.Environ
-	Set     []string            // key=value
+	Set     []string            // --set arguments, each of the form key=value
 	Flags   map[string]string   // flag values by configuration key
 }
 
@@ -166,7 +166,7 @@ func (b *builder) environ(environ []string) {
 		}
 	}
 	var names []string
-	byFlag := map[string]string{} // maps a variable mistakenly named after a flag to the correct name
+	byFlag := map[string]string{} // maps mistaken names such as BROKER_MEMORY (after --memory) to the real ones
 	for _, f := range b.fields {
 		env := f.Env
 		names = append(names, strings.TrimPrefix(env, EnvPrefix))
@@ -177,7 +177,7 @@ func (b *builder) environ(environ []string) {
 		path, file := vars[env+"_FILE"]
 		delete(vars, env)
 		if slices.ContainsFunc(b.fields, func(other Field) bool { return other.Env == env+"_FILE" }) {
-			file = false // the variable belongs to the key KEY_file
+			file = false // this _FILE variable sets a separate key whose name ends in _file
 		} else {
 			delete(vars, env+"_FILE")
 		}
@@ -210,8 +210,8 @@ func ReadFile(path string, limit int64) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = f.Close() }() // opened read-only
-	// Devices and pipes have no size to check in advance.
+	defer func() { _ = f.Close() }() // a close error is harmless for a read-only file
+	// Limit the read instead of checking the file size, because devices and pipes report no size.
 	data, err := io.ReadAll(io.LimitReader(f, limit+1))
 	if err == nil && int64(len(data)) > limit {
 		return nil, fmt.Errorf("%s: larger than %d bytes", path, limit)

@@ -44,7 +44,8 @@ func wantLoadError(t *testing.T, s configs.Sources, want string) error {
 	return err
 }
 
-// wantCheckError validates the defaults after edit. An empty want expects no error.
+// wantCheckError edits the default configuration and expects Check to return an error containing want. If
+// want is empty, Check must succeed.
 func wantCheckError(t *testing.T, edit func(*configs.Config), want string) {
 	t.Helper()
 	cfg := configs.Default(sections()...)
@@ -210,7 +211,7 @@ func TestFileVariable(t *testing.T) {
 
 func TestOnlyMisspelledVariablesWarn(t *testing.T) {
 	l := load(t, configs.Sources{Environ: []string{
-		"BROKER_SERVICE_HOST=10.0.0.1", "BROKER_PORT=tcp://10.0.0.1:9324", // as Kubernetes adds them
+		"BROKER_SERVICE_HOST=10.0.0.1", "BROKER_PORT=tcp://10.0.0.1:9324", // Kubernetes sets these for a service named broker
 		"BROKER_STORAGE_SNYC=never",
 		"BROKER_MEMORY=true", "BROKER_FOO=1",
 	}})
@@ -369,10 +370,10 @@ func TestExampleFilesAreValid(t *testing.T) {
 			err = l.Config.Check(frontends)
 		}
 		if err != nil {
-			t.Errorf("%s: %v", file, err)
+			t.Errorf("example file %s is invalid: %v", file, err)
 		}
 		if equal(l.Config, configs.Default(sections()...)) {
-			t.Errorf("%s sets nothing", file)
+			t.Errorf("example file %s does not change any default setting", file)
 		}
 	}
 }
@@ -388,7 +389,7 @@ func TestEveryFieldHasNamesAndDoc(t *testing.T) {
 		}
 		flags[f.Flag] = f.Key
 		if want := "BROKER_" + strings.ToUpper(strings.ReplaceAll(f.Key, ".", "_")); f.Env != want {
-			t.Errorf("%s: environment %s, want %s", f.Key, f.Env, want)
+			t.Errorf("%s: environment variable = %s, want %s", f.Key, f.Env, want)
 		}
 	}
 }

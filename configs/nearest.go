@@ -5,11 +5,13 @@ import (
 	"strings"
 )
 
-// shortWord is the length up to which two edits are likely to produce an unrelated word.
+// shortWord is the maximum length of a word that is matched strictly. Two edits to such a short word are
+// likely to produce an unrelated word.
 const shortWord = 4
 
-// Nearest returns the word most similar to s, or "" if none is close. It allows an edit distance of a third
-// of the length of s. If s is not short, it allows one more edit, or s may be a prefix of exactly one word.
+// Nearest returns the word most similar to s, or "" if none is close. It allows one edit per three bytes of
+// s. If s is longer than four bytes, Nearest allows one extra edit and also accepts s as an unambiguous
+// prefix.
 func Nearest(s string, words []string) string {
 	best, bestAt := "", max(1, len(s)/3)
 	if len(s) > shortWord {

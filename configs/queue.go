@@ -12,7 +12,7 @@ import (
 type Queue struct {
 	Name string `yaml:"-"`
 
-	FIFO              *bool          `yaml:"fifo" doc:"Deliver in order, with deduplication. Must match the name: a queue is FIFO exactly if its name ends in .fifo."`
+	FIFO              *bool          `yaml:"fifo" doc:"Deliver in order, with deduplication. Must match the name: a queue is FIFO if and only if its name ends in .fifo."`
 	Priority          *bool          `yaml:"priority" doc:"Deliver messages by priority, 0 to 9."`
 	VisibilityTimeout *time.Duration `yaml:"visibility_timeout" min:"0s" max:"12h" doc:"How long a received message is hidden from other consumers (default 30s)."`
 	Delay             *time.Duration `yaml:"delay" min:"0s" max:"15m" doc:"Delivery delay for new messages (default 0s)."`
@@ -27,7 +27,7 @@ type Queue struct {
 	Marks             string         `yaml:"marks" oneof:"async|sync" doc:"Whether a receive waits until its delivery record is on disk (default async). FIFO queues always wait."`
 	CopyTo            []string       `yaml:"copy_to" doc:"Up to 16 queues that receive a copy of each message sent to this queue."`
 	MoveTo            string         `yaml:"move_to" doc:"A queue that receives the messages instead of this queue."`
-	PublishTopic      string         `yaml:"publish_topic" doc:"Topic to publish messages to instead of storing them. {name} is replaced by that message attribute; a send without it fails."`
+	PublishTopic      string         `yaml:"publish_topic" doc:"Topic to publish messages to instead of storing them. A {name} placeholder is replaced by the message attribute with that name; the send fails if the attribute is missing."`
 	DeadLetter        DeadLetter     `yaml:"dead_letter"`
 	Redelivery        Redelivery     `yaml:"redelivery"`
 
@@ -39,7 +39,7 @@ type Queue struct {
 type DeadLetter struct {
 	Queue       string `yaml:"queue" doc:"Name of the dead-letter queue. Both queues or neither must be FIFO."`
 	MaxReceives *int   `yaml:"max_receives" min:"1" max:"1000" doc:"Number of failed deliveries before a message is dead-lettered. An SQS receive fails unless the message is deleted; a STOMP or MQTT delivery fails if it is rejected, times out or loses its connection."`
-	Expired     *bool  `yaml:"expired" doc:"Dead-letter expired messages instead of dropping them (default false). This takes about a second, or up to a minute after startup."`
+	Expired     *bool  `yaml:"expired" doc:"Dead-letter expired messages instead of dropping them (default false). Messages are moved about a second after they expire; just after startup, it can take up to a minute."`
 }
 
 // Redelivery configures the backoff for rejected messages.

@@ -13,7 +13,7 @@ import (
 	"github.com/leasemq/broker/configs/elasticmq"
 )
 
-// everything sets every key of a queue.
+// everything is a configuration file that sets every queue setting.
 const everything = `queues:
   jobs.fifo:
     fifo: true
@@ -92,7 +92,7 @@ func TestQueuesAreReadFromAFile(t *testing.T) {
 		}
 	}
 	if origin := l.Origin("queues"); !strings.HasSuffix(origin, "broker.yaml:2") {
-		t.Errorf("origin of queues is %q", origin)
+		t.Errorf("origin of queues = %q, want broker.yaml:2", origin)
 	}
 }
 
@@ -107,11 +107,11 @@ func TestWriteRoundTrips(t *testing.T) {
 		}
 		again := load(t, configs.Sources{File: write(t, "again.yaml", b.String())})
 		if diff := cmp.Diff(l.Config, again.Config, cmpopts.IgnoreUnexported(configs.Config{})); diff != "" {
-			t.Errorf("%s: read again (-want +got):\n%s\nfrom\n%s", name, diff, b.String())
+			t.Errorf("%s: configuration after writing and reloading (-want +got):\n%s\nwritten file:\n%s", name, diff, b.String())
 		}
 		var nothing bytes.Buffer
 		if err := configs.Write(&nothing, l.Config, func(configs.Field) bool { return false }, note); err != nil || nothing.Len() > 0 {
-			t.Errorf("%s: no keys selected, but wrote %q, %v", name, nothing.String(), err)
+			t.Errorf("%s: Write with no keys selected wrote %q (error: %v), want no output", name, nothing.String(), err)
 		}
 	}
 }
@@ -129,10 +129,10 @@ func TestLaterSourcesReplaceQueuesByName(t *testing.T) {
 		t.Errorf("queues (-want +got):\n%s", diff)
 	}
 	if got := l.Config.AutoCreateQueue; got == nil || got.Delay == nil || *got.Delay != 4*time.Second {
-		t.Errorf("auto_create_queue is %+v", got)
+		t.Errorf("auto_create_queue = %+v, want a delay of 4s", got)
 	}
 	if got := l.Origin("queues"); got != "--set" {
-		t.Errorf("origin of queues is %q", got)
+		t.Errorf("origin of queues = %q, want --set", got)
 	}
 }
 
@@ -164,7 +164,7 @@ func TestQueueErrorsIncludePosition(t *testing.T) {
 		`:4:12: queues.a.delay: "soon" is not a duration`,
 		":5:20: unknown key queues.a.dead_letter.queu; did you mean dead_letter.queue?",
 		":6:5: unknown key queues.a.dead_letters; did you mean dead_letter?",
-		":7:11: queues.a.tags: expected names with values",
+		":7:11: queues.a.tags: expected a mapping of names to values",
 		`:8:15: queues.a.overflow: "rejekt" is not one of reject, drop-oldest; did you mean reject?`,
 		":9:16: queues.a.retention: expected one value, not a list",
 		":10:6: queues.b is a section: expected keys below it",
@@ -173,7 +173,7 @@ func TestQueueErrorsIncludePosition(t *testing.T) {
 		`queues.c.max_messages: "many" is not a whole number`,
 		`queues.c.redelivery.multiplier: "x" is not a number`,
 		":12:20: auto_create_queue is a section",
-		"environment BROKER_QUEUES:1:1: queues: expected names with values below them",
+		"environment BROKER_QUEUES:1:1: queues: expected a mapping of names to values",
 		"environment BROKER_AUTO_CREATE_QUEUE:1:2: unknown key auto_create_queue.dealy; did you mean delay?",
 		`--set:1:12: queues.a.fifo: "perhaps" is not true or false`,
 	} {
@@ -205,8 +205,8 @@ func TestCheckQueues(t *testing.T) {
 		"too many receives":    {"a: {dead_letter: {queue: b, max_receives: 1001}}\n  b: {}", "1001 is not between 1 and 1000"},
 		"receives alone":       {"a: {dead_letter: {max_receives: 1}}", "requires dead_letter.queue"},
 		"expired alone":        {"a: {dead_letter: {expired: true}}", "requires dead_letter.queue"},
-		"fifo by name":         {"a.fifo: {fifo: false}", "queues.a.fifo.fifo: only the name of a FIFO queue ends in .fifo"},
-		"fifo without name":    {"a: {fifo: true}", "queues.a.fifo: the name of a FIFO queue ends in .fifo"},
+		"fifo by name":         {"a.fifo: {fifo: false}", "queues.a.fifo.fifo: cannot be false for a queue whose name ends in .fifo"},
+		"fifo without name":    {"a: {fifo: true}", "queues.a.fifo: the name of a FIFO queue must end in .fifo"},
 		"fifo and priority":    {"a.fifo: {priority: true}", "cannot have priorities"},
 		"dedup":                {"a: {content_dedup: true}", "only FIFO queues deduplicate"},
 		"scope":                {"a: {dedup_scope: queue}", "only FIFO queues deduplicate"},
@@ -263,7 +263,7 @@ func TestQueueErrorsIncludeOrigin(t *testing.T) {
 		yaml + ":3: queues.a.delay: 1h is not between 0s and 15m",
 		yaml + ":4: queues.b.dead_letter: needs max_receives",
 		"import " + conf + ":2: queues.c.delay",
-		"--set: queues.d.fifo: the name of a FIFO queue ends in .fifo",
+		"--set: queues.d.fifo: the name of a FIFO queue must end in .fifo",
 	} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("error lacks %q:\n%v", want, err)
@@ -287,7 +287,7 @@ func TestTagsRoundTrip(t *testing.T) {
 	}
 	l, err := tryLoad(configs.Sources{File: write(t, "broker.yaml", b.String())})
 	if err != nil {
-		t.Fatalf("%v\n%s", err, b.String())
+		t.Fatalf("load the written configuration: %v\n%s", err, b.String())
 	}
 	if diff := cmp.Diff(cfg.Queues, l.Config.Queues); diff != "" {
 		t.Errorf("queues (-want +got):\n%s\nfrom\n%s", diff, b.String())

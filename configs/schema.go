@@ -44,7 +44,7 @@ func objectSchema(fields []Field) schema {
 			continue
 		}
 		properties[f.Key] = f.schema()
-		if f.required && f.Env == "" && f.fileIndex == nil { // no other source can supply the value
+		if f.required && f.Env == "" && f.fileIndex == nil { // required in the file only if no variable or secret file can set it
 			required = append(required, f.Key)
 			s["type"], s["required"] = "object", required
 		}

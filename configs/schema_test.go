@@ -60,7 +60,7 @@ func TestSchemaAgreesWithLoader(t *testing.T) {
 	validate := compileSchema(t, sections()...)
 	examples, err := filepath.Glob("*.yaml")
 	if err != nil || len(examples) == 0 {
-		t.Fatalf("%d examples, %v", len(examples), err)
+		t.Fatalf("found %d example files (error: %v), want at least one", len(examples), err)
 	}
 	for _, path := range examples {
 		file, err := os.ReadFile(path)
@@ -68,7 +68,7 @@ func TestSchemaAgreesWithLoader(t *testing.T) {
 			err = validate(file)
 		}
 		if err != nil {
-			t.Errorf("%s: %v", path, err)
+			t.Errorf("validate %s against the schema: %v", path, err)
 		}
 	}
 	for text, good := range map[string]bool{
@@ -107,8 +107,8 @@ func TestSchemaAgreesWithLoader(t *testing.T) {
 	}
 }
 
-// The schema may reject a file only if the loader does too, except for the alternative spellings that
-// docs/configuration.md lists.
+// The schema must accept every file that the loader accepts, except for the alternative spellings listed in
+// docs/configuration.md.
 func TestSchemaAcceptsValidFiles(t *testing.T) {
 	validate := compileSchema(t, sections()...)
 	values := []string{
@@ -120,7 +120,7 @@ func TestSchemaAcceptsValidFiles(t *testing.T) {
 		}
 		file := before + nested(f.Key, value) + after
 		if err := validate([]byte(file)); err != nil && loadAndCheck(t, file) == nil {
-			t.Errorf("the schema rejects %q, and Load does not: %v", file, err)
+			t.Errorf("Load accepts %q, but the schema rejects it: %v", file, err)
 		}
 	}
 	for _, value := range values {

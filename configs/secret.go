@@ -12,9 +12,9 @@ import (
 // hidden is printed in place of a secret.
 const hidden = "HIDDEN"
 
-// Secret is a string that is never printed. A key that contains one has no flag and cannot be given a secret
-// with --set, because command lines are visible to other users. If a Secret with the key x has a string sibling
-// x_file, [Load] reads the secret from that file.
+// Secret is a string that is never printed. Secrets cannot be passed with a flag or --set, because command
+// lines are visible to other users. If a struct has a Secret with the key x and a string with the key x_file,
+// [Load] reads the secret from the file that x_file names.
 type Secret string
 
 // String hides the secret.
@@ -31,7 +31,7 @@ func (s Secret) GoString() string { return s.String() }
 // MarshalText hides the secret.
 func (s Secret) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
-// readSecretFiles fills in each secret whose _file sibling is set.
+// readSecretFiles reads each secret x from the file named by the matching x_file key, if that key is set.
 func (b *builder) readSecretFiles() {
 	k := checker{origins: b.out.origins}
 	b.out.Config.walk(walker{writes: true, visit: func(f Field, key string, v, owner reflect.Value) {
@@ -57,7 +57,8 @@ func (b *builder) readSecretFiles() {
 	b.errs = append(b.errs, k.errs...)
 }
 
-// secretFile returns the value of the secret's _file sibling in owner, or "" if there is none.
+// secretFile returns the path held by the secret's matching _file key in the owner struct, or "" if there is
+// none.
 func (f Field) secretFile(owner reflect.Value) string {
 	if f.fileIndex == nil {
 		return ""
@@ -95,7 +96,7 @@ func readSecret(path string) (string, error) {
 func (b *builder) warnIfWorldReadable(path string) {
 	info, err := os.Stat(path)
 	if err != nil {
-		return // the file was just read successfully
+		return // unlikely, because the file was just read; skip the warning
 	}
 	if mode := permissions(info); mode&0o007 != 0 {
 		b.warn("%s contains a secret and is world-readable (mode %04o)", path, mode)

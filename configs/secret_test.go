@@ -35,13 +35,13 @@ func TestAccessKeysAreReadFromEverySource(t *testing.T) {
 			l := load(t, s)
 			keys := sqsOf(l.Config).AccessKeys
 			if len(keys) != 1 || keys[0].ID != "orders-api" || string(keys[0].Secret) != secret {
-				t.Fatalf("got %d keys %v", len(keys), keys)
+				t.Fatalf("got %d access keys %v, want only orders-api with its secret", len(keys), keys)
 			}
 			if err := l.Config.Check(frontends); err != nil {
 				t.Error(err)
 			}
 			if len(l.Warnings) > 0 {
-				t.Errorf("warnings: %q", l.Warnings)
+				t.Errorf("warnings = %q, want none", l.Warnings)
 			}
 		})
 	}
@@ -51,7 +51,7 @@ func TestAccessKeysAreReadFromEverySource(t *testing.T) {
 		"empty text": {Environ: []string{"BROKER_SQS_ACCESS_KEYS="}},
 	} {
 		if keys := load(t, s).Config.Section("sqs").(*sqs.Config).AccessKeys; len(keys) != 0 {
-			t.Errorf("%s: %v", name, keys)
+			t.Errorf("%s: access keys = %v, want none", name, keys)
 		}
 	}
 }
@@ -86,7 +86,7 @@ func TestInvalidAccessKeys(t *testing.T) {
 
 func TestSecretFilePermissions(t *testing.T) {
 	if runtime.GOOS == "windows" {
-		t.Skip("no modes on Windows")
+		t.Skip("Windows has no file permission bits")
 	}
 	open := func(path string, mode os.FileMode) string {
 		if err := os.Chmod(path, mode); err != nil {
@@ -97,7 +97,7 @@ func TestSecretFilePermissions(t *testing.T) {
 	for _, mode := range []os.FileMode{0o644, 0o640, 0o604} {
 		path := open(write(t, "broker.yaml", inlineKeys), mode)
 		if _, err := tryLoad(configs.Sources{File: path}); err == nil || !strings.Contains(err.Error(), "chmod 600") {
-			t.Errorf("mode %o: %v", mode, err)
+			t.Errorf("Load of a file with secrets and mode %o = %v, want an error that suggests chmod 600", mode, err)
 		}
 	}
 	key := open(write(t, "key", secret), 0o644)
@@ -107,12 +107,12 @@ func TestSecretFilePermissions(t *testing.T) {
 		"environment file": {Environ: []string{"BROKER_SQS_ACCESS_KEYS_FILE=" + open(write(t, "keys", "[{id: a, secret: x}]"), 0o604)}},
 	} {
 		if l := load(t, s); len(l.Warnings) != 1 || !strings.Contains(l.Warnings[0], "world-readable") {
-			t.Errorf("%s: warnings are %q", name, l.Warnings)
+			t.Errorf("%s: warnings = %q, want one about a world-readable file", name, l.Warnings)
 		}
 	}
 	open(key, 0o640)
 	if l := load(t, configs.Sources{File: path}); len(l.Warnings) > 0 {
-		t.Errorf("warnings for a group-readable file: %q", l.Warnings)
+		t.Errorf("warnings for a group-readable file = %q, want none", l.Warnings)
 	}
 }
 
@@ -127,7 +127,7 @@ func TestSecretsAreNotShown(t *testing.T) {
 	for _, f := range configs.Default(sections()...).Fields() {
 		fmt.Fprint(&out, f.Text(l.Config), f.Value(l.Config))
 		if f.Key == "sqs.access_keys" && !strings.Contains(f.Text(l.Config), "secret_file: "+file) {
-			t.Errorf("%s is shown as %s", f.Key, f.Text(l.Config))
+			t.Errorf("%s is shown as %s, want it to include the secret_file path", f.Key, f.Text(l.Config))
 		}
 	}
 	asJSON, err := json.Marshal(sqsOf(l.Config))

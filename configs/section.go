@@ -40,7 +40,7 @@ type section struct {
 	err    error // problems with the struct's declaration
 }
 
-// With returns a deep copy of c that also holds the defaults of any given sections that c lacks.
+// With returns a deep copy of c. Each given section that is not yet in c is added with its defaults.
 func (c Config) With(sections ...Section) Config {
 	out := c
 	out.sections = slices.Clone(c.sections)
@@ -72,8 +72,8 @@ func newSection(name string, defaults any) section {
 	return section{name, defaults, fields, err}
 }
 
-// Section returns a pointer to the named plugin's settings, or nil. Assigning a Config shares its sections;
-// [Config.With] makes an independent copy.
+// Section returns a pointer to the named plugin's settings, or nil. Copies of a Config made by assignment
+// share these settings; [Config.With] makes an independent copy.
 func (c Config) Section(name string) any {
 	for _, s := range c.sections {
 		if s.name == name {

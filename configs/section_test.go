@@ -165,7 +165,7 @@ func TestDiffersDetectsARotatedSecret(t *testing.T) {
 	a, b := configs.Default(plugin{"p", &credentials{Password: "a"}}), configs.Default(plugin{"p", &credentials{Password: "b"}})
 	for _, f := range a.Fields() {
 		if f.Differs(a, a.With()) || f.Differs(a, b) != (f.Key == "p.password") {
-			t.Errorf("wrong result for %s", f.Key)
+			t.Errorf("Differs returned the wrong result for %s; only the changed p.password should differ", f.Key)
 		}
 	}
 }

@@ -5,8 +5,9 @@ import (
 	"slices"
 )
 
-// Instantiate returns the settings that the auto_create_queue template q gives the named queue. It omits FIFO
-// settings from a standard queue, a dead-letter queue of the wrong kind, and routes from the queue to itself.
+// Instantiate returns the settings for the named queue, using q as the auto_create_queue template. It drops
+// settings that would be invalid for that queue: FIFO settings on a standard queue, a dead-letter queue of
+// the wrong kind (FIFO or standard), and routes from the queue to itself.
 func (q Queue) Instantiate(name string) Queue {
 	q.Name = name
 	if !q.IsFIFO() {

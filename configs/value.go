@@ -19,11 +19,11 @@ func (f Field) owner(c *Config) reflect.Value {
 	return reflect.ValueOf(c.Section(f.Section)).Elem()
 }
 
-// in returns the key's value in c.
+// The in method returns the value that c holds for this field.
 func (f Field) in(c *Config) reflect.Value { return f.owner(c).FieldByIndex(f.index) }
 
-// Text returns the key's value in c as written in an environment variable, with secrets hidden. c must have
-// the key's section.
+// Text returns the key's value in c in environment variable syntax, with secrets hidden. If the key belongs
+// to a plugin, c must include that plugin's section.
 func (f Field) Text(c Config) string { return f.text(f.in(&c)) }
 
 // Differs reports whether the key has different values in a and b. Unlike Text, it takes secrets into account.
@@ -39,7 +39,7 @@ func (f Field) Value(c Config) any {
 	return f.export(f.in(&c))
 }
 
-// ValueOf returns the value of one of [QueueFields] in q, dereferenced, and whether it is set.
+// ValueOf returns the field's dereferenced value in q and whether it is set. f must come from [QueueFields].
 func (f Field) ValueOf(q Queue) (any, bool) {
 	v := reflect.ValueOf(q).FieldByIndex(f.index)
 	if v.IsZero() {
@@ -127,8 +127,8 @@ func (f Field) exportScalar(v reflect.Value) any {
 	return v.Interface()
 }
 
-// parse sets v, a scalar or a list of scalars, from text, and leaves it unchanged on error. Bounds are checked
-// later, once all sources have been read.
+// parse parses text into v, which must be a scalar or a list of scalars. On error, v is unchanged. Bounds are
+// checked later, once all sources have been read.
 func (f Field) parse(v reflect.Value, text string) error {
 	parsed := reflect.New(f.typ).Elem()
 	if f.isScalar() {
@@ -232,7 +232,7 @@ func (f Field) Readable(text string) string {
 
 // walker visits values and everything nested in them, parents first.
 type walker struct {
-	// visit receives a value, its full key and the struct that f.index is relative to.
+	// visit is called for each value with its full key. owner is the struct that contains the field.
 	visit  func(f Field, key string, v, owner reflect.Value)
 	writes bool // visit modifies values, so map elements must be stored back
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/goccy/go-yaml"
 )
 
-// Write prints the keys of c that include accepts as a YAML file that [Load] can read. If comment is not nil,
-// its result is appended to each key's line.
+// Write prints c as a YAML file that [Load] can read, omitting keys for which include returns false. If
+// comment is not nil, its result is appended to each key's line.
 func Write(w io.Writer, c Config, include func(Field) bool, comment func(Field) string) error {
 	var tree yaml.MapSlice
 	for _, f := range c.Fields() {
@@ -100,7 +100,7 @@ func flow(v any) string {
 	return fmt.Sprint(v) // numbers and booleans
 }
 
-// scalar formats a YAML string, quoting it unless no parser could read it as another type.
+// scalar formats a YAML string, quoting it if a parser could mistake it for another type.
 func scalar(s string) string {
 	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_"
 	words := []string{"true", "false", "null", "yes", "no", "on", "off", "y", "n", ".inf", "-.inf", ".nan"}

@@ -30,7 +30,7 @@ func TestBannerListsAllListeners(t *testing.T) {
 		"--tls-cert", cert, "--tls-key", key,
 	}, streams{strings.NewReader(""), io.Discard, out}, broker.Standard()...)
 	if code != 0 {
-		t.Fatalf("exit %d: %s", code, out.text.String())
+		t.Fatalf("broker exited with code %d, want 0; output: %s", code, out.text.String())
 	}
 	const at = `127\.0\.0\.1:\d+`
 	for _, want := range []string{
@@ -38,7 +38,7 @@ func TestBannerListsAllListeners(t *testing.T) {
 		`msg=ready .*admin=` + at + ` sqs=` + at + ` stomp=` + at + ` stomp_tls=` + at + ` stomp_ws=` + at + ` stomp_ws_tls=` + at,
 	} {
 		if !regexp.MustCompile(want).MatchString(out.text.String()) {
-			t.Errorf("no %s in\n%s", want, out.text.String())
+			t.Errorf("the startup output does not match %s:\n%s", want, out.text.String())
 		}
 	}
 }

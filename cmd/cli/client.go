@@ -26,7 +26,7 @@ const maxResponseBytes = 64 << 20
 // client calls the admin API of a running broker.
 type client struct {
 	base  string
-	stomp *stompConn // opened by pub if base is a STOMP address
+	stomp *stompConn // opened by the pub command if base is a STOMP address
 }
 
 func isSTOMP(address string) bool { return strings.HasPrefix(strings.ToLower(address), "stomp://") }
@@ -44,11 +44,12 @@ func addClient(cmd *cobra.Command) *client {
 		base = adminDefault
 	}
 	cmd.PersistentFlags().StringVar(&c.base, "admin", base, "`URL` of the broker's admin listener (environment: BROKER_ADMIN)")
-	cmd.Flag("admin").DefValue = c.redacted() // shown in the help
+	cmd.Flag("admin").DefValue = c.redacted() // keep credentials out of the default shown by --help
 	return c
 }
 
-// do sends in as JSON and decodes the response into out; either may be nil. Errors carry an exit code.
+// do calls the admin API. The in argument is sent as the JSON body, and the response is decoded into out;
+// either may be nil. Returned errors carry an exit code.
 func (c *client) do(ctx context.Context, method, path string, in, out any) error {
 	if isSTOMP(c.base) {
 		return failf(exitUsage, "only pub, sub and topic pub accept a stomp:// address; set --admin to a URL such as %s", adminDefault)

@@ -196,7 +196,7 @@ func newClusterVerifyCommand(std streams, c *client) *cobra.Command {
 		}
 		switch {
 		case len(without) > 0:
-			return failf(exitError, "not compared: %s", strings.Join(without, ", "))
+			return failf(exitError, "could not get a data hash from these nodes: %s", strings.Join(without, ", "))
 		case !v.Equal:
 			return failf(exitError, "the nodes differ at sequence %d of the log", v.Sequence)
 		}

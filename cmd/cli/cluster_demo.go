@@ -138,7 +138,7 @@ func (d *demo) prepare() error {
 	if err := makeDemoSecret(secret); err != nil {
 		return err
 	}
-	// Inherited settings are meant for a single node and would conflict among three.
+	// Drop inherited BROKER_* variables: they are meant for one node and would make the three nodes conflict.
 	d.env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "BROKER_") })
 	d.env = append(d.env, demoSecretVariable+"="+secret)
 	ports, err := demoPorts(filepath.Join(d.dir, "ports.json"), d.listeners)
@@ -220,7 +220,7 @@ func (d *demo) poll(ctx context.Context) (admin.ClusterStatus, string) {
 			return admin.ClusterStatus{}, "node " + n.name + " has not opened its listeners"
 		}
 		if err := json.Unmarshal(b, &n.addrs); err != nil {
-			return admin.ClusterStatus{}, fmt.Sprintf("the ports file of node %s: %v", n.name, err)
+			return admin.ClusterStatus{}, fmt.Sprintf("cannot parse the ports file of node %s: %v", n.name, err)
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, demoRequestTimeout)

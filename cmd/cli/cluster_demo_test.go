@@ -85,7 +85,7 @@ func TestDemoSecretIsReused(t *testing.T) {
 		t.Fatal(err)
 	}
 	if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 || len(bytes.TrimSpace(first)) != 64 {
-		t.Errorf("the secret has mode %v and %d bytes (%v)", info.Mode(), len(first), err)
+		t.Errorf("the secret file has mode %v and %d bytes (error: %v), want mode 0600 and a 64-character secret", info.Mode(), len(first), err)
 	}
 	if err := makeDemoSecret(file); err != nil {
 		t.Fatal(err)
@@ -103,10 +103,10 @@ func TestLastLinesOfALog(t *testing.T) {
 	}
 	got := lastLines(file)
 	if len(got) != maxLastLines || got[0] != "line" || got[maxLastLines-1] != "last" {
-		t.Errorf("the last lines are %q", got)
+		t.Errorf("lastLines = %q, want the final maxLastLines lines of the log", got)
 	}
 	if got := lastLines(filepath.Join(t.TempDir(), "none")); len(got) != 1 || !strings.Contains(got[0], "no such file") {
-		t.Errorf("lastLines of a missing file = %q", got)
+		t.Errorf("lastLines of a missing file = %q, want one line with the error", got)
 	}
 }
 
@@ -121,7 +121,7 @@ func TestShellWordsRoundTrip(t *testing.T) {
 		t.Fatal(err)
 	}
 	if want := strings.Join(words, "|") + "|"; string(out) != want {
-		t.Errorf("a shell reads %q, want %q", out, want)
+		t.Errorf("the shell parsed the quoted words as %q, want %q", out, want)
 	}
 	if w := shellWord("--data=/tmp/a.b"); strings.Contains(w, "'") {
 		t.Errorf("%s is quoted unnecessarily", w)
@@ -150,7 +150,7 @@ func startShell(t *testing.T, script string) *demoChild {
 		}
 		select {
 		case <-c.exited:
-			t.Fatalf("the script has ended: %s, %q", c.outcome(), lastLines(log))
+			t.Fatalf("the script exited before it was ready: %s; output: %q", c.outcome(), lastLines(log))
 		default:
 		}
 	}
@@ -163,12 +163,12 @@ func TestChildStopsOnSIGTERM(t *testing.T) {
 	}
 	c.terminate()
 	if err := c.await(t.Context()); err != nil || c.running() {
-		t.Errorf("await: %v; running: %t", err, c.running())
+		t.Errorf("after SIGTERM: await = %v, running = %t; want nil and false", err, c.running())
 	}
 	if got := lastLines(c.log); !reflect.DeepEqual(got, []string{"up", "bye"}) {
-		t.Errorf("the log is %q", got)
+		t.Errorf("the child's log is %q, want the lines up and bye", got)
 	}
-	c.terminate() // harmless after exit
+	c.terminate() // terminating a process that has already exited must be harmless
 }
 
 func TestChildIgnoringSIGTERMIsKilled(t *testing.T) {
@@ -177,7 +177,7 @@ func TestChildIgnoringSIGTERMIsKilled(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := c.await(ctx); err == nil || !strings.Contains(err.Error(), "was killed") {
-		t.Errorf("await: %v", err)
+		t.Errorf("await = %v, want an error saying that the child was killed", err)
 	}
 }
 
@@ -185,7 +185,7 @@ func TestChildFailureIsReported(t *testing.T) {
 	c := startShell(t, "trap 'exit 3' TERM; echo $WORD; while :; do read x </dev/null; done")
 	c.terminate()
 	if err := c.await(t.Context()); err == nil || !strings.Contains(err.Error(), "exit status 3") {
-		t.Errorf("await: %v", err)
+		t.Errorf("await = %v, want an error with exit status 3", err)
 	}
 	var out strings.Builder
 	d := &demo{dir: "/data", self: "/bin/broker", out: &out, listeners: standardListeners(t)}
@@ -197,7 +197,7 @@ func TestChildFailureIsReported(t *testing.T) {
 		"BROKER_CLUSTER_SECRET_FILE=/data/secret /bin/broker serve --node a --data /data/a", "--join 127.0.0.1:20001", "--sqs-listen 127.0.0.1:20002",
 	} {
 		if !strings.Contains(out.String(), want) {
-			t.Errorf("%s\nlacks %q", &out, want)
+			t.Errorf("the exit report\n%s\ndoes not contain %q", &out, want)
 		}
 	}
 }
@@ -242,7 +242,7 @@ func TestDemoAnnouncesAddresses(t *testing.T) {
 	}
 	for _, line := range []string{"pub orders hello --admin h:8\n", "sub orders --count 1 --admin h:4\n", "kill -9 "} {
 		if !strings.Contains(out.String(), line) {
-			t.Errorf("%s\nlacks %q", &out, line)
+			t.Errorf("the demo's output\n%s\ndoes not contain %q", &out, line)
 		}
 	}
 }

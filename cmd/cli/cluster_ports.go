@@ -21,7 +21,7 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// demoSecretVariable sets the path of the shared cluster secret.
+// demoSecretVariable is the environment variable that holds the path of the shared cluster secret.
 const demoSecretVariable = "BROKER_CLUSTER_SECRET_FILE"
 
 // demoWitness is the name of the witness node.
@@ -39,9 +39,9 @@ func demoNames() []string { return []string{"a", "b", demoWitness} }
 
 // demoListener is a listener that needs a different port on each node.
 type demoListener struct {
-	flag     string // sets the address
+	flag     string // command-line flag that sets the listener's address
 	portOnly bool   // the flag takes a port number instead of an address
-	plugin   string // empty for the node's own listeners, which the witness has too
+	plugin   string // owning plugin; empty for built-in listeners, which the witness also opens
 	name     string // key in the node's ports file
 }
 
@@ -168,8 +168,8 @@ func demoPorts(path string, listeners []demoListener) (map[string]map[string]int
 	return ports, writePorts(path, ports)
 }
 
-// freePort binds the loopback port want, or a random one if want is 0 or in use, and returns the port and its
-// sockets. If udp is true, it binds UDP as well as TCP.
+// freePort binds a loopback port and returns its number and sockets. It uses the requested port, or a random
+// port if want is 0 or already in use. If udp is true, it binds UDP as well as TCP.
 func freePort(want int, udp bool) (int, []io.Closer, error) {
 	var last error
 	for range demoPortTries {

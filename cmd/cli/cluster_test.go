@@ -31,7 +31,7 @@ func cluster(ts *testscript.TestScript, neg bool, args []string) {
 		stop()
 		serving.Wait()
 	})
-	c.mu.Lock() // the first node starts serving before the last has an address
+	c.mu.Lock() // lock because the first node starts serving while later nodes are still being set up
 	defer c.mu.Unlock()
 	for i := range c.status.Nodes {
 		n := &c.status.Nodes[i]
@@ -79,8 +79,8 @@ func (n fakeNode) Status(context.Context) (admin.ClusterStatus, error) {
 	return st, nil
 }
 
-// Handover swaps two roles. The target "other" promotes a different standby than requested, and "nobody"
-// re-elects the primary.
+// Handover swaps the roles of the primary and a standby. Two targets simulate failures: "other" promotes a
+// different standby than requested, and "nobody" re-elects the current primary.
 func (n fakeNode) Handover(_ context.Context, to string) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -107,7 +107,7 @@ func (n fakeNode) Verify(context.Context) (admin.ClusterVerify, error) { return 
 // Reseed checks the node name and always fails.
 func (n fakeNode) Reseed(_ context.Context, confirm string) error {
 	if confirm != n.name {
-		return fmt.Errorf("%w: confirm is %s, and the node is %s", core.ErrInvalidArgument, confirm, n.name)
+		return fmt.Errorf("%w: the confirmation names %s, but this node is %s", core.ErrInvalidArgument, confirm, n.name)
 	}
 	return fmt.Errorf("%w: the log has lost nothing", admin.ErrClusterState)
 }

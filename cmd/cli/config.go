@@ -158,9 +158,10 @@ func newConfigConvertCommand(std streams, list []plugins.Plugin) *cobra.Command 
 	cmd.Flags().StringVar(&from, "from", "elasticmq", "`SERVER` that the file was written for: elasticmq")
 	cmd.RunE = action(func(_ *cobra.Command, args []string) error {
 		if from != "elasticmq" {
-			return failf(exitUsage, "--from is %q, not elasticmq", from)
+			return failf(exitUsage, "unsupported --from value %q: only elasticmq is supported", from)
 		}
-		// The file may refer to variables, but this machine's BROKER_* settings must not affect the output.
+		// Keep the environment for substitutions in the file, but drop BROKER_* variables so that this
+		// machine's settings do not appear in the output.
 		environ := slices.DeleteFunc(os.Environ(), func(kv string) bool { return strings.HasPrefix(kv, configs.EnvPrefix) })
 		loaded, err := configs.Load(configs.Sources{Import: elasticmq.Importer(args[0], environ)}, node.Sections(list)...)
 		printWarnings(std.err, loaded)

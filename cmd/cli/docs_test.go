@@ -18,7 +18,7 @@ var update = flag.Bool("update", false, "regenerate docs/cli.md and docs/configu
 
 func TestCommandReference(t *testing.T) {
 	for _, name := range []string{"BROKER_ADMIN", "BROKER_CONFIG", "BROKER_IMPORT"} {
-		t.Setenv(name, "") // these change flag defaults
+		t.Setenv(name, "") // these variables would change the flag defaults shown in the help
 	}
 	var b strings.Builder
 	describe(&b, newRootCommand(streams{}, broker.Standard()))

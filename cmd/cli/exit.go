@@ -61,7 +61,7 @@ func report(w io.Writer, cmd *cobra.Command, err error) int {
 		return exitOK
 	}
 	text := err.Error()
-	if text == context.Canceled.Error() { // not joined with any other error
+	if text == context.Canceled.Error() { // cancellation is the only error; errors.Is would also match a joined error
 		text = "interrupted"
 	}
 	printEscaped(w, "%s: %s\n", cmd.CommandPath(), text)

@@ -45,7 +45,8 @@ func printUsage(cmd *cobra.Command) error {
 	return err
 }
 
-// flagHelp lists a command's flags by group. Only serve lists every setting; the root lists the common ones.
+// flagHelp lists a command's flags by group. Only "broker serve --help" lists every setting; "broker --help"
+// lists the common settings.
 func flagHelp(cmd *cobra.Command) string {
 	titles, groups := []string{"Flags"}, map[string]*pflag.FlagSet{"Flags": {SortFlags: true}}
 	footer := ""

@@ -18,7 +18,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// Limits of pub and sub.
+// Limits of the pub and sub commands.
 const (
 	pubBatch     = 100
 	pubBatchSize = 4 << 20 // total body bytes per request
@@ -160,7 +160,7 @@ func publish(ctx context.Context, c *client, out *output, queue string, batch []
 type messageSource interface {
 	// receive returns up to limit messages, or none if wait elapses first.
 	receive(ctx context.Context, limit int, wait time.Duration) ([]admin.Message, error)
-	// ack deletes the first n messages of the latest receive.
+	// ack deletes the first n messages returned by the latest call to receive.
 	ack(ctx context.Context, n int) error
 	// close releases all unacknowledged messages.
 	close(ctx context.Context) error
@@ -171,8 +171,8 @@ type subscriber struct {
 	source messageSource
 	out    *output
 	err    io.Writer
-	count  int           // 0: unlimited
-	wait   time.Duration // 0: unlimited
+	count  int           // exit after this many messages; 0 means no limit
+	wait   time.Duration // exit after this long without a message; 0 means no limit
 	keep   bool
 
 	interrupted <-chan struct{}
@@ -310,7 +310,7 @@ type adminSource struct {
 	client *client
 	queue  string
 	held   []string // receipts of the messages to release, oldest first
-	batch  []string // receipts of the latest receive
+	batch  []string // receipts of the messages returned by the latest call to receive
 }
 
 func (s *adminSource) receive(ctx context.Context, limit int, wait time.Duration) ([]admin.Message, error) {
@@ -337,7 +337,7 @@ func (s *adminSource) close(ctx context.Context) error {
 		from := max(0, len(s.held)-pubBatch)
 		err := s.settle(ctx, "release", s.held[from:])
 		if hasExitCode(err, exitNotPrimary) {
-			return err // the caller retries from this batch
+			return err // a retry of close resumes with this batch
 		}
 		errs, s.held = append(errs, err), s.held[:from]
 	}

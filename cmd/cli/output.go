@@ -32,14 +32,15 @@ func addOutput(cmd *cobra.Command, w io.Writer, defaultFormat string) *output {
 	cmd.Flags().StringVarP(&o.format, "output", "o", defaultFormat, "output `FORMAT`: table, json, yaml or name")
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		if formats := []string{"table", "json", "yaml", "name"}; !slices.Contains(formats, o.format) {
-			return fmt.Errorf("--output is %q, not one of %s", o.format, strings.Join(formats, ", "))
+			return fmt.Errorf("invalid --output format %q: use one of %s", o.format, strings.Join(formats, ", "))
 		}
 		return nil
 	}
 	return o
 }
 
-// show prints value (json, yaml), t (table) or names (name), depending on the format.
+// show prints a result in the selected format. The json and yaml formats print value, the table format prints
+// t, and the name format prints names.
 func (o *output) show(value any, t table, names ...string) error {
 	switch o.format {
 	case "json":
@@ -53,8 +54,8 @@ func (o *output) show(value any, t table, names ...string) error {
 			return err
 		}
 		if bytes.ContainsFunc(b, func(r rune) bool { return unicode.IsControl(r) && r != '\n' && r != '\t' }) {
-			// YAML requires control characters to be escaped, but the library does not do that. JSON is valid
-			// YAML.
+			// The YAML library does not escape control characters as YAML requires, so fall back to JSON,
+			// which is also valid YAML.
 			return o.json(value, jsontext.WithIndent("  "))
 		}
 		_, err = o.w.Write(b)

@@ -45,15 +45,15 @@ func TestControlCharactersAreEscaped(t *testing.T) {
 
 	out, _ := broker("queue", "ls")
 	if !strings.Contains(out, "\n"+escaped+" ") || strings.ContainsFunc(out, isControl) {
-		t.Errorf("the table is %q", out)
+		t.Errorf("queue ls printed %q, want control characters escaped", out)
 	}
 	for _, args := range [][]string{{"queue", "show", name}, {"queue", "rm", name}} {
 		if _, problems := broker(args...); !strings.Contains(problems, `e\x1b]0;owned\ax\u009b2J\x7f`) {
-			t.Errorf("%q: stderr is %q", args, problems)
+			t.Errorf("%q: stderr is %q, want it to contain the escaped queue name", args, problems)
 		}
 	}
 	if out, _ = broker("queue", "ls", "-o", "name"); out != name+"\n" {
-		t.Errorf("the name is %q", out)
+		t.Errorf("queue ls -o name printed %q, want the unescaped queue name", out)
 	}
 	for form, read := range map[string]func([]byte, any) error{
 		"json": json.Unmarshal, "yaml": func(b []byte, v any) error { return yaml.Unmarshal(b, v) },
@@ -61,7 +61,7 @@ func TestControlCharactersAreEscaped(t *testing.T) {
 		out, _ := broker("queue", "ls", "-o", form)
 		var got []struct{ Name string }
 		if err := read([]byte(out), &got); err != nil || !slices.Equal(got, []struct{ Name string }{{name}}) || strings.ContainsFunc(out, isControl) {
-			t.Errorf("%s is %q: %q, %v", form, out, got, err)
+			t.Errorf("%s output %q decodes to %q (error: %v); want escaped output that decodes to the original name", form, out, got, err)
 		}
 	}
 }

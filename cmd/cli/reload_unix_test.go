@@ -58,13 +58,13 @@ func TestSIGHUPReloadsConfiguration(t *testing.T) {
 	write("{id: a, secret: y}, {id: b, secret: z}")
 	hangup()
 	if got := next("configuration"); !strings.Contains(got, "configuration reloaded") {
-		t.Errorf("log after a valid change: %s", got)
+		t.Errorf("after a valid change, the node logged %s; want a successful reload", got)
 	}
 	write("{id: a, secret: y}", ", region: eu-west-1")
 	hangup()
 	next("configuration")
 	if got := next("configuration"); !strings.Contains(got, "need a restart") || !strings.Contains(got, "keys=sqs.region") {
-		t.Errorf("log after a change that needs a restart: %s", got)
+		t.Errorf("after changing sqs.region, the node logged %s; want a restart warning for that key", got)
 	}
 	// A key that is removed from the file returns to its default, not to its value at startup.
 	if err := os.WriteFile(file, []byte("sqs: { access_keys: [{id: a, secret: y}] }\nadmin: { listen: ':0' }"), 0o600); err != nil {
@@ -73,12 +73,12 @@ func TestSIGHUPReloadsConfiguration(t *testing.T) {
 	hangup()
 	next("configuration")
 	if got := next("configuration"); !strings.HasSuffix(got, "keys=sqs.listen") {
-		t.Errorf("log after removing keys: %s", got)
+		t.Errorf("after removing keys, the node logged %s; want a restart warning for sqs.listen only", got)
 	}
 	write("{id: a}")
 	hangup()
 	if got := next("configuration"); !strings.Contains(got, "reload failed") || !strings.Contains(got, "sqs.access_keys") {
-		t.Errorf("log after an invalid change: %s", got)
+		t.Errorf("after an invalid change, the node logged %s; want a reload failure that names sqs.access_keys", got)
 	}
 	// A reload that blocks on reading the file must not block shutdown.
 	if err := os.Remove(file); err != nil {
@@ -96,7 +96,7 @@ func TestSIGHUPReloadsConfiguration(t *testing.T) {
 	stop()
 	go func() { _, _ = io.Copy(io.Discard, r) }()
 	if code := <-ended; code != 0 {
-		t.Errorf("exit code %d", code)
+		t.Errorf("broker exited with code %d, want 0", code)
 	}
 }
 

@@ -57,9 +57,9 @@ func onlyCommands(cmd *cobra.Command, args []string) error {
 	return fmt.Errorf("%s; available commands: %s", problem, strings.Join(names, ", "))
 }
 
-// needSubcommand is the action of a command that only groups others.
+// needSubcommand reports a usage error when a command group, such as "queue", is run without a subcommand.
 func needSubcommand(cmd *cobra.Command, _ []string) error {
-	return failf(exitUsage, "needs one of the commands %s", strings.Join(commandNames(cmd), ", "))
+	return failf(exitUsage, "missing subcommand; use one of %s", strings.Join(commandNames(cmd), ", "))
 }
 
 // commandNames lists the commands below cmd that are not hidden.

@@ -27,16 +27,16 @@ func TestScripts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if testing.Short() { // every command starts a process
+	if testing.Short() { // scripts are slow because every command starts a process
 		files = []string{"testdata/script/serve.txtar", "testdata/script/stomp.txtar", "testdata/script/usage.txtar"}
 	}
 	testscript.Run(t, testscript.Params{
 		Files:               files,
 		RequireExplicitExec: true,
 		Setup: func(env *testscript.Env) error {
-			// Under -race a process sleeps for a second before it ends.
+			// Disable the race detector's one-second sleep at process exit.
 			env.Setenv("GORACE", "atexit_sleep_ms=0")
-			env.Setenv("BROKER_STOMP_LISTEN", ":0") // scripts run in parallel
+			env.Setenv("BROKER_STOMP_LISTEN", ":0") // use a free port, because scripts run in parallel
 			env.Setenv("BROKER_STOMP_WS_LISTEN", ":0")
 			env.Setenv("BROKER_MQTT_LISTEN", ":0")
 			env.Setenv("BROKER_MQTT_WS_LISTEN", ":0")

@@ -97,7 +97,7 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 	}
 	if portsFile != "" {
 		if err := writePorts(portsFile, node.Addrs()); err != nil {
-			_ = node.Close() // err is the failure to report
+			_ = node.Close() // report the original error rather than an error from Close
 			return err
 		}
 	}
@@ -127,7 +127,7 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 const reloadWait = time.Second
 
 // reload reloads the configuration on each signal until stopped is closed. An invalid configuration leaves
-// the current one in effect. Changes to the fixed fields are only logged.
+// the current one in effect. fixed lists the settings that need a restart; changing them only logs a warning.
 func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, stopped <-chan struct{}, load func() (configs.Config, error), log *slog.Logger) {
 	for {
 		select {
@@ -150,8 +150,8 @@ func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, 
 	}
 }
 
-// restartOnlyFields lists the settings that a reload does not apply, which include all those of a disabled
-// plugin. The plugins must already hold their settings from cfg.
+// restartOnlyFields lists the settings that need a restart to take effect, including every setting of a
+// disabled plugin. The plugins must already hold their settings from cfg.
 func restartOnlyFields(cfg configs.Config, list []plugins.Plugin) []configs.Field {
 	reloads := map[string]bool{}
 	for _, p := range list {

@@ -28,7 +28,8 @@ type settingFlags struct {
 	values     []*settingValue
 }
 
-// settingValue holds a flag's raw text. Package configs parses and validates it, as for every other source.
+// settingValue holds a flag's raw text. Package configs parses it like a value from a file or the
+// environment.
 type settingValue struct {
 	field configs.Field
 	text  string
@@ -46,7 +47,8 @@ func (v *settingValue) Set(s string) error {
 // Type names the argument in the help.
 func (v *settingValue) Type() string { return v.field.Kind }
 
-// checkPlugins validates the plugins, including that their settings leave the command line's own names free.
+// checkPlugins validates the plugins and rejects settings whose flag or environment variable the CLI
+// reserves.
 func checkPlugins(list []plugins.Plugin) error {
 	if err := node.ValidatePlugins(list); err != nil {
 		return err

@@ -35,7 +35,7 @@ type stompConn struct {
 }
 
 func dialSTOMP(ctx context.Context, address string) (*stompConn, error) {
-	u, err := url.Parse(address) // its error would quote the password
+	u, err := url.Parse(address) // do not print this error: it would include the password
 	if err != nil || u.Hostname() == "" || strings.Trim(u.Path, "/")+u.RawQuery+u.Fragment != "" {
 		return nil, failf(exitUsage, "--admin is not of the form stomp://[USER:PASSWORD@]HOST[:PORT]; percent-encode special characters")
 	}
@@ -111,7 +111,8 @@ func (c *stompConn) withExitCode(err error) error {
 	return failf(code, "%s: %s", e.Message, strings.TrimSpace(string(e.Frame.Body)))
 }
 
-// queueDestination converts a QUEUE argument. A plain name must exist, as with the admin API.
+// queueDestination converts a QUEUE argument to a STOMP destination. A plain queue name must refer to an
+// existing queue, as with the admin API.
 func queueDestination(queue string) string {
 	if strings.HasPrefix(queue, "/") {
 		return queue
@@ -124,7 +125,7 @@ func topicDestination(topic string) string {
 	return "/topic/" + strings.NewReplacer("%2F", ".", ".", "%2E").Replace(url.PathEscape(topic))
 }
 
-// isProtocolHeader reports whether the broker interprets or sets a header, which therefore is not an attribute.
+// isProtocolHeader reports whether the broker interprets or sets a header. Such headers are not attributes.
 func isProtocolHeader(name string) bool {
 	return strings.HasPrefix(name, "AMQ_SCHEDULED_") || strings.HasPrefix(name, "x-first-death-") || slices.Contains([]string{
 		"destination", "content-length", "content-type", "receipt", "transaction", "message-id", "ack", "subscription",
@@ -150,7 +151,7 @@ func sendHeaders(m admin.NewMessage, retain bool) (*frame.Header, error) {
 		h.Add("_AMQ_DUPL_ID", m.DedupID)
 	}
 	if m.Priority != nil {
-		if *m.Priority < 0 || *m.Priority > 9 { // the broker would clamp it
+		if *m.Priority < 0 || *m.Priority > 9 { // check here, because the broker would silently clamp the priority
 			return nil, failf(exitUsage, "--priority must be between 0 and 9, got %d", *m.Priority)
 		}
 		h.Add("priority", strconv.Itoa(*m.Priority))

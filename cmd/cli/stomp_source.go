@@ -20,7 +20,7 @@ import (
 type stompSource struct {
 	address, destination string
 	prefetch             int
-	remaining            int // acknowledgements left until --count is reached; never reaches 0 without --count
+	remaining            int // messages left to acknowledge for --count; goes negative if --count is not set
 
 	conn     *stompConn // nil until the first receive, and after a failure
 	sub      *stomp.Subscription
@@ -50,7 +50,8 @@ func (s *stompSource) subscribe(ctx context.Context) error {
 	if s.conn = conn; err != nil {
 		return conn.withExitCode(err)
 	}
-	// go-stomp stops reading receipts while sub.C is full, so buffer a whole window and a final error.
+	// go-stomp stops reading receipts while sub.C is full, so drain sub.C into a channel that can hold every
+	// prefetched message plus a final error.
 	incoming := make(chan *stomp.Message, s.prefetch+1)
 	go func() {
 		defer close(incoming)
@@ -83,7 +84,8 @@ func (s *stompSource) read(ctx context.Context, limit int, wait time.Duration) (
 			return nil, err
 		}
 	}
-	// Unlike a poll, a subscription cannot report an empty queue: allow time for a pending message or error.
+	// A subscription never reports that the queue is empty, so wait at least long enough for a pending
+	// message or error to arrive.
 	const minWait = 500 * time.Millisecond
 	timeout := time.After(max(wait, minWait))
 	for s.batch = nil; len(messages) == 0 || len(messages) < limit && len(s.incoming) > 0; {
@@ -112,8 +114,8 @@ func (s *stompSource) ack(ctx context.Context, n int) error {
 	last := s.remaining == 0
 	err := conn.call(ctx, func() error {
 		if last {
-			// Unsubscribe first, or the ACK would trigger another delivery. Unsubscribe itself can miss its
-			// wakeup, so wait for the channel to close instead.
+			// Unsubscribe first, or the ACK would trigger another delivery. go-stomp's Unsubscribe can miss
+			// the completion signal and block, so run it in the background and wait for the channel to close.
 			go func() { _ = sub.Unsubscribe() }()
 			for range incoming {
 			}

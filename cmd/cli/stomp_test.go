@@ -43,8 +43,9 @@ func TestSTOMPSubAcknowledgesOnlyPrintedMessages(t *testing.T) {
 	}
 }
 
-// fakeSTOMP serves connections one at a time, and resets the connection at each of the given commands in
-// turn. Each subscription gets one message, whose ID counts the remaining resets.
+// fakeSTOMP starts a STOMP server that serves one connection at a time. It resets the connection whenever it
+// receives the next command listed in resetAt. Each subscription gets one message, whose ID is the number of
+// resets remaining.
 func fakeSTOMP(t *testing.T, resetAt ...string) string {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -103,8 +103,8 @@ func origin(v *hocon.Value) string {
 	return fmt.Sprintf("import %s:%d", v.Pos().File, v.Pos().Line)
 }
 
-// include resolves paths relative to the including file. Nearly every file includes ElasticMQ's defaults from
-// the classpath; those are already applied.
+// include reads an included file, resolving its path relative to the including file. Classpath includes are
+// skipped: they usually load ElasticMQ's defaults, which the importer has already applied.
 func (m *importer) include(inc hocon.Include) ([]byte, string, error) {
 	switch inc.Kind {
 	case "classpath":
@@ -130,7 +130,7 @@ func (m *importer) include(inc hocon.Include) ([]byte, string, error) {
 // section imports one top-level key.
 func (m *importer) section(key string, v *hocon.Value) {
 	switch key {
-	case "node-address", "generate-node-address": // see nodeAddress
+	case "node-address", "generate-node-address": // handled by nodeAddress
 	case "queues":
 		m.readQueues(v)
 	case "rest-sqs":
@@ -195,8 +195,8 @@ func (m *importer) enabled(v *hocon.Value) bool {
 	return m.check("enabled", err) && b
 }
 
-// nodeAddress derives the base of queue URLs as ElasticMQ does. Without node-address, URLs use the host of
-// the request, which works for more clients.
+// nodeAddress derives the base of queue URLs as ElasticMQ does. If node-address is not set, queue URLs use
+// each request's host, which clients are more likely to reach than a fixed address.
 func (m *importer) nodeAddress(root *hocon.Value) {
 	if v := root.Get("generate-node-address"); v != nil {
 		if generate, err := v.Bool(); !m.check("generate-node-address", err) || generate {
@@ -243,7 +243,7 @@ func (m *importer) restSQS(v *hocon.Value) {
 			if on, err := v.Bool(); m.check("rest-sqs.enabled", err) && !on {
 				m.warn(v, "rest-sqs.enabled: ignored; the SQS listener is always started")
 			}
-		case "bind-port", "bind-hostname": // see below
+		case "bind-port", "bind-hostname": // handled by m.bind below
 		case "sqs-limits":
 			switch strings.ToLower(v.Text()) {
 			case "strict":
@@ -284,7 +284,7 @@ func (m *importer) restStats(v *hocon.Value) {
 			if on, err := v.Bool(); m.check("rest-stats.enabled", err) && !on {
 				m.warn(v, "rest-stats.enabled: ignored; the admin listener is always started")
 			}
-		case "bind-port", "bind-hostname": // see below
+		case "bind-port", "bind-hostname": // handled by m.bind below
 		default:
 			return false
 		}
@@ -324,7 +324,7 @@ func (m *importer) readQueues(v *hocon.Value) {
 		q := configs.Queue{Name: name}
 		m.queue(&q, "queues."+name, v)
 		if q.FIFO != nil && *q.FIFO && !q.IsFIFO() {
-			q.Name += fifoSuffix // as ElasticMQ does
+			q.Name += fifoSuffix // ElasticMQ also appends the missing suffix
 		}
 		m.sources[q.Name] = v
 		m.queues = append(m.queues, q)
@@ -414,8 +414,8 @@ func (m *importer) deadLetters(q *configs.Queue, parent string, v *hocon.Value) 
 	}
 }
 
-// finishQueues adds the queues once all are known. ElasticMQ starts despite invalid dead-letter queues, so
-// these cause warnings rather than errors.
+// finishQueues adds the queues to the configuration after all have been parsed. An invalid dead-letter queue
+// causes a warning rather than an error, because ElasticMQ tolerates it.
 func (m *importer) finishQueues() {
 	declared := map[string]bool{}
 	for _, q := range m.queues {
@@ -424,7 +424,7 @@ func (m *importer) finishQueues() {
 	for _, q := range m.queues {
 		source := m.sources[q.Name]
 		if q.IsFIFO() && q.FIFO == nil {
-			m.warn(source, "queues.%s: a queue whose name ends in %s is FIFO here", q.Name, fifoSuffix)
+			m.warn(source, "queues.%s: a queue whose name ends in %s is always FIFO in LeaseMQ", q.Name, fifoSuffix)
 		}
 		if !q.IsFIFO() && q.ContentDedup != nil {
 			m.warn(source, "queues.%s.contentBasedDeduplication: only FIFO queues deduplicate; ignored", q.Name)

@@ -20,7 +20,7 @@ import (
 func TestElasticMQFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.conf")
 	if err != nil || len(files) < 3 {
-		t.Fatalf("%d files, %v", len(files), err)
+		t.Fatalf("found %d .conf files in testdata (error: %v), want at least 3", len(files), err)
 	}
 	for _, file := range files {
 		t.Run(filepath.Base(file), func(t *testing.T) {
@@ -53,7 +53,7 @@ func TestElasticMQFiles(t *testing.T) {
 			again := load(t, configs.Sources{File: golden})
 			for _, f := range configs.Default(sections()...).Fields() {
 				if got, want := f.Text(again.Config), f.Text(l.Config); got != want {
-					t.Errorf("the file printed for %s has %s %s, want %s", file, f.Key, got, want)
+					t.Errorf("after converting %s to YAML and reloading it, %s = %s, want %s", file, f.Key, got, want)
 				}
 			}
 		})
@@ -99,13 +99,13 @@ func TestOtherSourcesWinOverAnImport(t *testing.T) {
 	})
 	c := l.Config
 	if sqsOf(c).Region != "b" || sqsOf(c).Account != "111111111111" || sqsOf(c).Listen != ":2" {
-		t.Errorf("settings are %+v", sqsOf(c))
+		t.Errorf("SQS settings = %+v, want region b, account 111111111111 and listen address :2", sqsOf(c))
 	}
 	if len(c.Queues) != 2 || c.Queues[0].Name != "a" || c.Queues[0].Delay.String() != "2s" || c.Queues[1].Name != "b" {
-		t.Errorf("queues are %+v", c.Queues)
+		t.Errorf("queues = %+v, want queue a with a 2s delay, then queue b", c.Queues)
 	}
 	if got := l.Origin("sqs.account"); !strings.HasPrefix(got, "import ") || !strings.HasSuffix(got, "x.conf:1") {
-		t.Errorf("origin of sqs.account is %q", got)
+		t.Errorf("origin of sqs.account = %q, want line 1 of the imported file", got)
 	}
 }
 
@@ -157,18 +157,18 @@ func FuzzElasticMQ(f *testing.F) {
 		}
 		again, err := tryLoad(configs.Sources{File: printed})
 		if err != nil {
-			t.Fatalf("%v\nof %q, printed as\n%s", err, text, b.Bytes())
+			t.Fatalf("load converted file: %v\ninput: %q\nconverted file:\n%s", err, text, b.Bytes())
 		}
 		for _, f := range configs.Default(sections()...).Fields() {
 			if got, want := f.Text(again.Config), f.Text(l.Config); got != want {
-				t.Errorf("%s is %s, printed and read again %s", f.Key, want, got)
+				t.Errorf("%s changed from %s to %s in a YAML round trip", f.Key, want, got)
 			}
 		}
 	})
 }
 
-// The queue fields must not be derived again for each queue, which takes seconds for 10,000 queues. The test
-// counts allocations because timing depends on the machine.
+// Repeating the reflection over configs.Queue for each queue would take seconds for 10,000 queues. The test
+// detects this by counting allocations, because timing depends on the machine.
 func TestManyQueuesAreConvertedCheaply(t *testing.T) {
 	const queues, maxAllocs = 300, 400 // allocations per queue
 	var b strings.Builder
@@ -187,7 +187,7 @@ func TestManyQueuesAreConvertedCheaply(t *testing.T) {
 		}
 	})
 	if got := allocated / queues; got > maxAllocs {
-		t.Errorf("%.0f allocations per queue, want %d at maxAllocs", got, maxAllocs)
+		t.Errorf("%.0f allocations per queue, want at most %d", got, maxAllocs)
 	}
 }
 

@@ -11,19 +11,19 @@ const (
 	nodeObject
 	nodeConcat
 	nodeSubst
-	nodeAppend // the += operator; its operand is the only part
+	nodeAppend // the += operator; parts[0] is the value to append
 )
 
 // node is an unresolved value in the syntax tree.
 type node struct {
 	kind       nodeKind
 	pos        Pos
-	text       string   // nodeText, nodeSpace
-	parts      []*node  // nodeArray, nodeConcat, nodeAppend
-	object     *object  // nodeObject
-	path       []string // nodeSubst
-	base       []string // nodeSubst: path at which the enclosing file was included
-	optional   bool     // nodeSubst
+	text       string   // set for nodeText and nodeSpace
+	parts      []*node  // set for nodeArray, nodeConcat and nodeAppend
+	object     *object  // set for nodeObject
+	path       []string // for nodeSubst, the key path to substitute
+	base       []string // for nodeSubst, the key path at which the enclosing file was included
+	optional   bool     // for nodeSubst, whether the form is ${?path}
 	unresolved bool     // depends on a substitution or on the field's previous value
 }
 

@@ -55,14 +55,14 @@ type session struct {
 	includes int
 }
 
-// read parses one file, which is included at the path base.
+// read parses one file. base is the key path of the object that includes the file.
 func (s *session) read(text []byte, name string, base []string, depth int) (*object, error) {
 	p := &parser{session: s, text: strings.TrimPrefix(string(text), "\ufeff"), file: name, line: 1, base: base, depth: depth}
 	if s.bytes += len(text); s.bytes > MaxTextBytes {
-		return nil, p.fail(p.here(), "more than %d bytes", MaxTextBytes)
+		return nil, p.fail(p.here(), "the input and its includes total more than %d bytes", MaxTextBytes)
 	}
 	if !utf8.ValidString(p.text) {
-		return nil, p.fail(p.here(), "not UTF-8")
+		return nil, p.fail(p.here(), "the file is not UTF-8")
 	}
 	p.skip(true)
 	var root *object
@@ -162,8 +162,8 @@ func (p *parser) skip(lines bool) (newline bool) {
 	return newline
 }
 
-// spaceAt returns the byte length of the first character of s if it is white space other than a newline, or
-// 0.
+// spaceAt returns the byte length of the white space character at the start of s, or 0 if there is none. A
+// newline does not count as white space.
 func spaceAt(s string) int {
 	r, n := utf8.DecodeRuneInString(s)
 	if r == ' ' || r == '\t' || r == '\r' || r == '\f' || r == '\v' || r == '\u00a0' || r == '\ufeff' || r == '\u2028' || r == '\u3000' {
@@ -172,8 +172,8 @@ func spaceAt(s string) int {
 	return 0
 }
 
-// fields parses an object's fields and consumes the terminator end (0: end of input). path is the object's
-// path, or nil inside a list.
+// fields parses an object's fields and consumes the closing byte given by end; 0 stands for the end of the
+// input. path is the object's key path, or nil inside a list.
 func (p *parser) fields(end byte, path []string) (*object, error) {
 	if p.depth++; p.depth > maxDepth {
 		return nil, p.fail(p.here(), "nested more than %d levels deep", maxDepth)
@@ -241,7 +241,7 @@ func (p *parser) field(o *object, path []string) error {
 	return nil
 }
 
-// path parses the segments of a key or substitution, up to a byte in end or the end of the line.
+// path parses a dotted key path. It stops at the end of the line or at any of the bytes listed in end.
 func (p *parser) path(end string) ([]string, error) {
 	var names []string
 	var name strings.Builder
@@ -267,7 +267,7 @@ func (p *parser) path(end string) ([]string, error) {
 				return nil, p.unexpected("a key")
 			}
 			if names = append(names, name.String()); len(names) > maxDepth {
-				return nil, p.fail(p.here(), "a path of more than %d names", maxDepth)
+				return nil, p.fail(p.here(), "key path has more than %d segments", maxDepth)
 			}
 			if c != '.' {
 				return names, nil
@@ -430,7 +430,7 @@ func (p *parser) quoted() (string, error) {
 			return "", p.fail(start, "unterminated string")
 		}
 		for p.at+end+3 < len(p.text) && p.text[p.at+end+3] == '"' {
-			end++ // further quotes belong to the string
+			end++ // only the last three quotes close the string; earlier ones are part of it
 		}
 		s := p.text[p.at : p.at+end]
 		p.advance(end + 3)

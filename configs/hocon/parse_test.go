@@ -144,7 +144,7 @@ func TestErrorsIncludePosition(t *testing.T) {
 		"after the root":        {"{}\nx = 1", "x.conf:2:1: 'x' where end of input was expected"},
 		"a list":                {"[1]", "x.conf:1:1: the root must be an object"},
 		"mixed":                 {"a = 1 {x=1}", "x.conf:1:7: an object cannot follow a value"},
-		"+= to a text":          {"a = 1\na += 2", "x.conf:2:6: += to a value"},
+		"+= to a text":          {"a = 1\na += 2", "x.conf:2:6: += requires a list, but the key holds a value"},
 		"undefined":             {"a = 1\nb = ${c.d}", "x.conf:2:5: undefined substitution c.d"},
 		"itself":                {"a = ${a}", "x.conf:1:5: undefined substitution a"},
 		"cycle":                 {"a = ${b}\nb = ${a}", "undefined substitution a"},
@@ -157,7 +157,7 @@ func TestErrorsIncludePosition(t *testing.T) {
 		"not UTF-8":             {"a = \xff", "not UTF-8"},
 		"deep":                  {strings.Repeat("a {", 100), "nested more than 64 levels deep"},
 		"deep lists":            {"a = " + strings.Repeat("[", 100), "nested more than 64 levels deep"},
-		"long path":             {strings.Repeat("a.", 100) + "b = 1", "a path of more than 64 names"},
+		"long path":             {strings.Repeat("a.", 100) + "b = 1", "key path has more than 64 segments"},
 		"too large":             {strings.Repeat("#", 1<<20+1), "more than 1048576 bytes"},
 		"doubling strings":      {doubled, "substitutions exceed the size limit"},
 		"doubling lists":        {lists, "substitutions exceed the size limit"},
@@ -196,13 +196,13 @@ func TestTypedAccessors(t *testing.T) {
 		}
 		for i, v := range items {
 			if got, err := read(v); err != nil || got != want[i] {
-				t.Errorf("%s %s is %v, %v, want %v", key, v.Text(), got, err, want[i])
+				t.Errorf("list %s: parsing %s = %v, %v; want %v", key, v.Text(), got, err, want[i])
 			}
 		}
 		for _, v := range root.Get("bad" + key).Items() {
 			_, err := read(v)
 			if e := (*hocon.Error)(nil); !errors.As(err, &e) || e.Pos.Line < 3 {
-				t.Errorf("bad%s %s: error is %v", key, show(v), err)
+				t.Errorf("list bad%s: parsing %s returned %v, want an error with the value's position", key, show(v), err)
 			}
 		}
 	}
@@ -231,10 +231,10 @@ func FuzzParse(f *testing.F) {
 			return
 		}
 		if err != nil || v.Kind() != hocon.Object {
-			t.Fatalf("Parse returns %v, %v", v, err)
+			t.Fatalf("Parse = %v, %v; want an object or a *hocon.Error", v, err)
 		}
 		if n := len(show(v)); n > 32<<20 {
-			t.Errorf("%d bytes became %d", len(text), n)
+			t.Errorf("%d bytes of input expanded to %d bytes, want at most 32 MiB", len(text), n)
 		}
 	})
 }

@@ -10,7 +10,7 @@ import (
 
 // Limits on the expansion of substitutions.
 const (
-	maxResolve      = 4 << 20 // total nodes and bytes; every visit counts
+	maxResolve      = 4 << 20 // total nodes and bytes resolved; a value counts each time it is used
 	maxResolveDepth = 2000    // nesting depth of substitutions
 )
 
@@ -18,7 +18,7 @@ const (
 type resolver struct {
 	root   *object
 	env    func(string) (string, bool)
-	active map[*field]int // fields being resolved, with the current index into their history
+	active map[*field]int // maps each field being resolved to the index of the assignment being evaluated
 	done   map[*field]*Value
 	budget int
 	depth  int
@@ -126,7 +126,7 @@ func (r *resolver) add(before *Value, n *node) (*Value, error) {
 		list.items, list.size = slices.Clone(before.items), before.size
 	case Null:
 	default:
-		return nil, &Error{Pos: n.pos, Message: "+= to " + before.kind.String()}
+		return nil, &Error{Pos: n.pos, Message: "+= requires a list, but the key holds " + before.kind.String()}
 	}
 	if item != nil {
 		list.items, list.size = append(list.items, item), list.size+item.size
@@ -134,7 +134,7 @@ func (r *resolver) add(before *Value, n *node) (*Value, error) {
 	return list, r.spend(list.size, n.pos)
 }
 
-// merge returns a copy of below with the fields of above merged over it.
+// merge returns a new object with the fields of both arguments. The second argument takes precedence.
 func (r *resolver) merge(below, above *Value) (*Value, error) {
 	if err := r.spend(1+len(below.keys)+len(above.keys), above.pos); err != nil {
 		return nil, err

@@ -121,7 +121,7 @@ func (v *Value) Int() (int64, error) {
 		if n, err := strconv.ParseInt(v.text, 10, 64); err == nil {
 			return n, nil
 		}
-		// 3.0 is a whole number too. Beyond 2^53 not every one has a float.
+		// Accept forms such as 3.0, but only below 2^53, where float64 represents every integer exactly.
 		if f, err := strconv.ParseFloat(v.text, 64); err == nil && f == float64(int64(f)) && f > -1<<53 && f < 1<<53 {
 			return int64(f), nil
 		}

@@ -94,7 +94,7 @@ func serve(t *testing.T, engine *core.Engine, edit ...func(*admin.Options)) *nod
 	return n
 }
 
-// call sends a request with the body in, and returns the response's status and body.
+// call sends a request with the given body and returns the response's status and body.
 func (n *node) call(method, path, in string) (int, string) {
 	n.t.Helper()
 	req, err := http.NewRequest(method, n.base+path, strings.NewReader(in))
@@ -132,7 +132,7 @@ func (n *node) want(status int, method, path, in string, out any) {
 		return
 	}
 	if err := json.Unmarshal([]byte(body), out, json.RejectUnknownMembers(true)); err != nil {
-		n.t.Fatalf("%s %s = %s: %v", method, path, body, err)
+		n.t.Fatalf("%s %s: decode response %s: %v", method, path, body, err)
 	}
 }
 
@@ -162,7 +162,7 @@ func TestMessageLifecycle(t *testing.T) {
 	n.want(200, "POST", path+"/messages",
 		`{"messages":[{"body":"a","attributes":[{"name":"k","value":"v"}],"group":"g","content_type":"text/plain"},{"body_base64":"/w=="}]}`, &sent)
 	if len(sent.Messages) != 2 || sent.Messages[0].ID == "" {
-		t.Fatalf("publish = %+v", sent)
+		t.Fatalf("publish response = %+v, want 2 messages with IDs", sent)
 	}
 
 	var got admin.MessageList
@@ -176,13 +176,13 @@ func TestMessageLifecycle(t *testing.T) {
 	}
 	first, second := byID[sent.Messages[0].ID], byID[sent.Messages[1].ID]
 	if first.Body != "a" || first.Group != "g" || first.ContentType != "text/plain" || first.Receives != 1 || first.Priority != 4 {
-		t.Errorf("first message = %+v", first)
+		t.Errorf("first message = %+v, want the published fields, receive count 1 and priority 4", first)
 	}
 	if len(first.Attributes) != 1 || first.Attributes[0].Name != "k" || first.Attributes[0].Value != "v" || first.Attributes[0].Type != "String" {
-		t.Errorf("attributes = %+v", first.Attributes)
+		t.Errorf("attributes = %+v, want one String attribute k=v", first.Attributes)
 	}
 	if !bytes.Equal(second.BodyBase64, []byte{0xff}) {
-		t.Errorf("binary body = %q", second.BodyBase64)
+		t.Errorf("binary body = %q, want the byte 0xff", second.BodyBase64)
 	}
 
 	var settled admin.SettleResponse
@@ -190,7 +190,7 @@ func TestMessageLifecycle(t *testing.T) {
 		`{"settlements":[{"receipt":%q,"action":"delete"},{"receipt":%q,"action":"release"},{"receipt":"x","action":"delete"}]}`,
 		first.Receipt, second.Receipt), &settled)
 	if r := settled.Results; len(r) != 3 || r[0].Error != nil || r[1].Error != nil || r[2].Error == nil || r[2].Error.Code != "bad_receipt" {
-		t.Fatalf("settle = %+v", settled)
+		t.Fatalf("settle response = %+v, want two successes and a bad_receipt error", settled)
 	}
 
 	var left admin.MessageList
@@ -202,7 +202,7 @@ func TestMessageLifecycle(t *testing.T) {
 	var q admin.Queue
 	n.want(200, "GET", path, "", &q)
 	if q.Stats.Messages != 0 {
-		t.Errorf("after a purge there are %d messages", q.Stats.Messages)
+		t.Errorf("the queue has %d messages after a purge, want 0", q.Stats.Messages)
 	}
 	n.want(204, "DELETE", path, "", nil)
 	n.wantError(404, "no_queue", "GET", path, "")
@@ -265,7 +265,7 @@ func TestForgedCursors(t *testing.T) {
 	for _, path := range paths {
 		for _, after := range cursors {
 			if status, body := n.call("GET", path+"&after="+url.QueryEscape(after), ""); status != 200 && status != 400 {
-				t.Errorf("%s after %.60q = %d %s", path, after, status, body)
+				t.Errorf("GET %s with cursor %.60q = %d %s, want status 200 or 400", path, after, status, body)
 				break // one failure per path is enough
 			}
 		}
@@ -299,12 +299,12 @@ func TestQueuesAreListedInPages(t *testing.T) {
 	var some admin.QueueList
 	n.want(200, "GET", "/api/v1/queues?prefix=b/", "", &some)
 	if len(some.Queues) != 2 {
-		t.Errorf("with a prefix: %+v", some)
+		t.Errorf("queues with prefix b/ = %+v, want 2 queues", some)
 	}
 	var one admin.Queue
 	n.want(200, "GET", admin.QueuePath("b/1"), "", &one)
 	if one.Name != "b/1" {
-		t.Errorf("a name with a slash gives queue %q", one.Name)
+		t.Errorf("GET of queue b/1 returned queue %q", one.Name)
 	}
 }
 
@@ -338,7 +338,7 @@ func TestSettingsRoundTrip(t *testing.T) {
 	if _, body := n.call("GET", admin.QueuePath("q.fifo"), ""); !strings.Contains(body, want) {
 		t.Errorf("GET = %s, want it to contain %s", body, want)
 	}
-	// A response is valid as a request.
+	// The settings in a GET response must be accepted as a PATCH request.
 	n.want(200, "PATCH", admin.QueuePath("q.fifo"), strings.TrimPrefix(want, `"settings":`), nil)
 	n.create("plain", "")
 	for _, name := range []string{"q.fifo", "plain"} {
@@ -354,7 +354,7 @@ func TestPatchChangesOnlyGivenFields(t *testing.T) {
 	var q admin.Queue
 	n.want(200, "PATCH", admin.QueuePath("q"), `{"visibility_timeout":"5s","tags":{"c":"3"}}`, &q)
 	if q.Settings["visibility_timeout"] != 5*time.Second || q.Settings["delay"] != 8*time.Second {
-		t.Errorf("settings are %+v", q.Settings)
+		t.Errorf("settings = %+v, want the new 5s visibility timeout and the unchanged 8s delay", q.Settings)
 	}
 	if got, want := fmt.Sprint(q.Settings["tags"], q.Settings["sqs_attributes"]), "map[c:3] map[x:y]"; got != want {
 		t.Errorf("tags and attributes = %s, want %s", got, want)
@@ -522,11 +522,11 @@ func TestReceiveWaitsForAMessage(t *testing.T) {
 	n.awaitWaiter("q")
 	n.want(200, "POST", path+"/messages", `{"messages":[{"body":"a"}]}`, nil)
 	if list := <-response; len(list.Messages) != 1 || list.Messages[0].Body != "a" {
-		t.Errorf("the waiting receive got %+v", list)
+		t.Errorf("the long poll returned %+v, want the published message", list)
 	}
 }
 
-// awaitWaiter returns when a receive is parked on the queue.
+// awaitWaiter blocks until a long poll is waiting on the queue.
 func (n *node) awaitWaiter(queue string) {
 	n.t.Helper()
 	client := n.engine.Client(core.Principal{})
@@ -554,7 +554,7 @@ func TestDrainEndsLongPolls(t *testing.T) {
 	n.engine.Drain()
 	n.stop()
 	if list := <-response; len(list.Messages) != 0 {
-		t.Errorf("the waiting receive got %+v", list)
+		t.Errorf("the long poll returned %+v during shutdown, want no messages", list)
 	}
 	if err := <-n.served; err != nil {
 		t.Errorf("Serve: %v", err)
@@ -562,7 +562,7 @@ func TestDrainEndsLongPolls(t *testing.T) {
 	n.served <- nil
 	if c, err := net.Dial("tcp", strings.TrimPrefix(n.base, "http://")); err == nil {
 		c.Close()
-		t.Error("the listener still accepts")
+		t.Error("the listener still accepts connections after shutdown")
 	}
 }
 
@@ -609,18 +609,18 @@ func TestHealth(t *testing.T) {
 	})
 	for _, path := range []string{"/livez", "/readyz", "/healthz", "/health"} {
 		if status, body := n.call("GET", path, ""); status != 200 || body != "ok\n" {
-			t.Errorf("%s = %d %q", path, status, body)
+			t.Errorf("GET %s = %d %q, want 200 ok", path, status, body)
 		}
 	}
 	if _, body := n.call("GET", "/readyz?verbose", ""); body != "[+] engine: no commit has failed\n[+] disk: enough free space\nok\n" {
-		t.Errorf("verbose form: %q", body)
+		t.Errorf("GET /readyz?verbose = %q, want a line for each passing check", body)
 	}
 	failure = fmt.Errorf("disk failed")
 	if status, body := n.call("GET", "/readyz", ""); status != 503 || body != "[-] disk: disk failed\nfailed\n" {
-		t.Errorf("/readyz = %d %q", status, body)
+		t.Errorf("GET /readyz = %d %q, want 503 with the failed disk check", status, body)
 	}
 	if status, _ := n.call("GET", "/livez", ""); status != 200 {
-		t.Errorf("/livez = %d on a node that is merely not ready", status)
+		t.Errorf("GET /livez = %d, want 200 even though the node is not ready", status)
 	}
 }
 
@@ -661,11 +661,11 @@ func TestMetricsShowQueuesUpToTheLimit(t *testing.T) {
 
 func TestProfilesAreOptIn(t *testing.T) {
 	if status, _ := start(t).call("GET", "/debug/pprof/", ""); status != 404 {
-		t.Errorf("profiles disabled: status %d", status)
+		t.Errorf("GET /debug/pprof/ with profiling disabled = %d, want 404", status)
 	}
 	n := start(t, func(o *admin.Options) { o.Profiles = true })
 	if status, _ := n.call("GET", "/debug/pprof/", ""); status != 200 {
-		t.Errorf("profiles enabled: status %d", status)
+		t.Errorf("GET /debug/pprof/ with profiling enabled = %d, want 200", status)
 	}
 }
 
@@ -684,7 +684,7 @@ func TestBlockedProducersGetRetryAfter(t *testing.T) {
 	}
 	defer res.Body.Close()
 	if res.StatusCode != 503 || res.Header.Get("Retry-After") == "" {
-		t.Errorf("response %d, Retry-After %q", res.StatusCode, res.Header.Get("Retry-After"))
+		t.Errorf("got status %d and Retry-After %q, want 503 with a Retry-After header", res.StatusCode, res.Header.Get("Retry-After"))
 	}
 }
 
@@ -706,7 +706,7 @@ func TestQueueMessageSizeLimit(t *testing.T) {
 	n := start(t)
 	n.create("q", `"max_message_bytes":20`)
 	path := admin.QueuePath("q") + "/messages"
-	attribute := `"attributes":[{"name":"name","value":"value"}]` // 15 bytes with its type
+	attribute := `"attributes":[{"name":"name","value":"value"}]` // counts as 15 bytes: the name, the value and the type "String"
 	n.want(200, "POST", path, `{"messages":[{"body":"`+strings.Repeat("a", 20)+`"},{"body":"aaaaa",`+attribute+`}]}`, nil)
 	for _, body := range []string{
 		`{"body":"` + strings.Repeat("a", 21) + `"}`,

@@ -19,9 +19,9 @@ import (
 
 // API limits.
 const (
-	maxSettingsBytes = 1 << 20  // request body, except for a publish
+	maxSettingsBytes = 1 << 20  // size of any request body other than a publish
 	maxPublishBytes  = 24 << 20 // publish request body: core.MaxBodyBytes in base64, plus overhead
-	maxResponseBytes = 16 << 20 // message bodies per response; the first message is always included
+	maxResponseBytes = 16 << 20 // total size of message bodies in a response; the first message may exceed it
 	maxQueues        = 1000     // queues per response
 	maxMessages      = 100      // messages per request or response
 	maxLargeBodies   = 8        // concurrent request bodies larger than maxSettingsBytes
@@ -42,8 +42,8 @@ var errBadRequest = errors.New("bad request")
 // handler serves one API request. body is nil for routes that take none.
 type handler func(a *backend, r *http.Request, body []byte) (status int, response any, err error)
 
-// api runs h on the node's engine, or relays the request if there is none. It first reads a body of up to
-// maxBody bytes (none if 0), so that a slow client cannot hold a reference to the engine.
+// api runs h on the node's engine, or relays the request to the primary if the node has no engine. The body
+// (up to maxBody bytes; not read if 0) is read first, so that a slow client cannot keep the engine in use.
 func (s *Server) api(maxBody int64, h handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if s.backend.Load() == nil {
@@ -67,7 +67,8 @@ func (s *Server) api(maxBody int64, h handler) http.Handler {
 	})
 }
 
-// reserveBody waits for a slot if r's body is large or of unknown size. The caller must call release.
+// reserveBody limits concurrent large uploads. If r's body is large or of unknown size, it waits for one of
+// the maxLargeBodies slots. The caller must call release.
 func (s *Server) reserveBody(r *http.Request) (release func(), err error) {
 	if r.ContentLength >= 0 && r.ContentLength <= maxSettingsBytes {
 		return func() {}, nil
@@ -92,7 +93,7 @@ func (s *Server) call(h handler, r *http.Request, body []byte) (int, any, error)
 	defer a.release()
 	status, response, err := h(a, r, body)
 	if isStop(err) && (s.clustered() || s.backend.Load() != a) {
-		// A retry will be served by the next primary.
+		// Report ErrNotPrimary so that the client retries and reaches the next primary.
 		err = fmt.Errorf("%w: its term has ended, and the request may or may not have been applied", core.ErrNotPrimary)
 	}
 	return status, response, err

@@ -17,7 +17,7 @@ type backend struct {
 	idle  chan struct{} // closed once the backend is detached and unused
 }
 
-// detachedFlag exceeds any possible number of calls.
+// detachedFlag is the bit in backend.calls that marks a detached backend. No real request count can reach it.
 const detachedFlag = 1 << 32
 
 // acquire takes a reference. It fails if the backend has been detached.

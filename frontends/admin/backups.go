@@ -14,7 +14,7 @@ var (
 
 var errNoStore = errors.New("this node stores no messages on disk")
 
-// backupTimeout allows for a flush, hard links to the tables, and a copy of the write-ahead log.
+// backupTimeout allows time to flush the store, hard-link its table files and copy its write-ahead log.
 const backupTimeout = 10 * time.Minute
 
 // Backups manages snapshots of the node's store. Its methods must be safe for concurrent use.

@@ -19,7 +19,7 @@ var errNoCluster = errors.New("this node is not a member of a cluster")
 const (
 	statusTimeout   = 10 * time.Second
 	handoverTimeout = time.Minute
-	verifyTimeout   = 10 * time.Minute // every broker reads its whole store
+	verifyTimeout   = 10 * time.Minute // long, because every broker reads its whole store
 	reseedTimeout   = 10 * time.Minute
 	responseTimeout = 10 * time.Second // extra time for sending the response
 )
@@ -29,7 +29,7 @@ const (
 type Cluster interface {
 	// Status describes the cluster. Unreachable nodes are listed and are not an error.
 	Status(ctx context.Context) (ClusterStatus, error)
-	// Handover makes the named node the primary, or any standby if to is empty. It returns once the current
+	// Handover promotes the named node, or any standby if the name is empty. It returns once the current
 	// primary has stepped down.
 	Handover(ctx context.Context, to string) error
 	// Verify compares the brokers' stores at one log position.
@@ -41,7 +41,7 @@ type Cluster interface {
 // ClusterStatus is one node's view of the cluster.
 type ClusterStatus struct {
 	Node       string        `json:"node"` // the reporting node
-	Role       string        `json:"role"` // its role: primary, standby, witness or starting
+	Role       string        `json:"role"` // the reporting node's role: primary, standby, witness or starting
 	Epoch      uint64        `json:"epoch"`
 	Generation uint64        `json:"generation"`        // log generation; increases with each reseed
 	Primary    string        `json:"primary,omitempty"` // empty if unknown
@@ -70,11 +70,11 @@ type ClusterNode struct {
 	Durable   uint64            `json:"durable"` // last applied record that is synced to disk
 	Lag       uint64            `json:"lag"`     // records behind the primary
 	Reachable bool              `json:"reachable"`
-	KeepsLog  bool              `json:"keeps_log"` // stores the log; writes need a majority of these nodes
+	KeepsLog  bool              `json:"keeps_log"` // whether the node stores the log; writes need a majority of such nodes
 	Version   string            `json:"version,omitempty"`
-	Addresses map[string]string `json:"addresses,omitempty"` // by listener name
+	Addresses map[string]string `json:"addresses,omitempty"` // listener addresses by listener name
 	Clients   map[string]int    `json:"clients,omitempty"`   // connection counts by listener name
-	Warning   string            `json:"warning,omitempty"`   // the node's timeout severe problem
+	Warning   string            `json:"warning,omitempty"`   // the node's most severe problem
 }
 
 // ClusterVerify is the result of comparing the brokers' stores.

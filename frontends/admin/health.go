@@ -17,8 +17,8 @@ type Check struct {
 	Run func() (detail string, err error)
 }
 
-// engineCheck fails after a failed commit. It passes on a standby and during a demotion, where another check
-// decides whether clients can be served.
+// engineCheck returns a check that fails once a commit has failed. The check passes on a standby and while
+// the primary steps down; in those states, another check decides whether clients can be served.
 func (s *Server) engineCheck() Check {
 	return Check{Name: "engine", Run: func() (string, error) {
 		a := s.backend.Load()

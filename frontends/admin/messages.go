@@ -119,14 +119,14 @@ func (m NewMessage) message() (core.Message, error) {
 
 // Attribute limits, the same as in SQS.
 const (
-	maxAttributeName  = 256 // bytes; also applies to the type
+	maxAttributeName  = 256 // maximum length in bytes of an attribute's name or type
 	maxNumberDigits   = 38
 	minNumberExponent = -128
 	maxNumberExponent = 126
 )
 
-// attribute validates and converts a. It applies the SQS rules, so that SQS clients never receive an
-// attribute that they could not have sent.
+// attribute validates the attribute and converts it to the core type. It applies the SQS rules, so that SQS
+// clients never receive an attribute that they could not have sent.
 func (a Attribute) attribute() (core.Attribute, error) {
 	out := core.Attribute{Name: a.Name, Type: cmp.Or(a.Type, "String"), Value: a.ValueBase64}
 	if out.Value == nil {

@@ -21,17 +21,17 @@ func TestMovesAreStartedListedAndCancelled(t *testing.T) {
 	var started admin.Move
 	n.want(201, "POST", moves, `{"destination":"to","rate":1}`, &started)
 	if started.ID == "" || started.Source != "from" || started.Destination != "to" || started.Rate != 1 || started.State != "running" || started.ToMove != 3 || started.StartedAt.IsZero() {
-		t.Errorf("the move is %+v", started)
+		t.Errorf("started move task = %+v, want a running task for 3 messages that matches the request", started)
 	}
 	n.wantError(409, "move_active", "POST", moves, `{"destination":"to"}`)
 	var cancelled admin.MoveCancelled
 	n.want(200, "DELETE", moves+"/"+started.ID, "", &cancelled)
 	if cancelled.Moved > 1 {
-		t.Errorf("moved %d messages at a rate of 1 per second", cancelled.Moved)
+		t.Errorf("moved %d messages before cancellation, want at most 1 at a rate of 1 per second", cancelled.Moved)
 	}
 	n.want(200, "GET", moves+"?limit=1", "", &list)
 	if len(list.Moves) != 1 || list.Moves[0].ID != started.ID || list.Moves[0].State != "cancelled" && list.Moves[0].State != "cancelling" {
-		t.Errorf("moves are %+v after the first was cancelled", list.Moves)
+		t.Errorf("move tasks = %+v, want only the canceled task", list.Moves)
 	}
 }
 
@@ -48,7 +48,7 @@ func TestInvalidMoveRequests(t *testing.T) {
 		{404, "no_queue", "POST", admin.QueuePath("none", "moves"), `{}`},
 		{404, "no_queue", "GET", admin.QueuePath("none", "moves"), ""},
 		{404, "no_queue", "DELETE", admin.QueuePath("none", "moves", "1"), ""},
-		{400, "invalid_argument", "POST", moves, `{}`}, // not a dead-letter queue
+		{400, "invalid_argument", "POST", moves, `{}`}, // a destination is required, because the source is not a dead-letter queue
 		{404, "no_move_target", "POST", moves, `{"destination":"none"}`},
 		{400, "invalid_argument", "POST", moves, `{"destination":"from"}`},
 		{400, "invalid_argument", "POST", moves, `{"destination":"to.fifo"}`},

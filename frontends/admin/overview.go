@@ -20,7 +20,8 @@ const (
 	maxDeadMessages = 100 // messages sampled per dead-letter queue
 )
 
-// Overview summarizes all queues. Only the largest have counts by state, because counting loads the queue.
+// Overview summarizes all queues. Ready, in-flight and delayed counts are given only for the listed queues,
+// because computing these counts loads a queue into memory.
 type Overview struct {
 	Queues   int         `json:"queues"`
 	Messages int64       `json:"messages"`
@@ -50,12 +51,12 @@ type DeadLetterQueue struct {
 	Stats       Stats        `json:"stats"`
 	Sources     []string     `json:"sources"`               // up to ten queues that dead-letter to it
 	MoreSources bool         `json:"more_sources,omitzero"` // Sources is truncated
-	Sampled     int          `json:"looked"`                // messages sampled from the head; 0 once the byte budget is spent
+	Sampled     int          `json:"looked"`                // messages examined for Reasons; 0 if earlier queues used up the read limit
 	Reasons     []DeadReason `json:"reasons"`               // the most frequent first
 }
 
-// DeadReason counts the sampled messages with one source and reason. Both are empty for messages sent
-// directly to the queue.
+// DeadReason counts the sampled messages that share a source queue and a dead-letter reason. Source and
+// Reason are empty for messages that were sent directly to the dead-letter queue.
 type DeadReason struct {
 	Source   string    `json:"source"`
 	Reason   string    `json:"reason"`
@@ -112,8 +113,8 @@ type totals struct {
 	arrived  uint64
 }
 
-// largest returns up to limit queues with the most messages, and the totals, without loading any queue. On
-// error, the result is partial.
+// largest returns the queues that hold the most messages (at most limit queues) and the totals over all
+// queues. It does not load any queue into memory. On error, the result is partial.
 func (a *backend) largest(ctx context.Context, limit int) (kept []core.Backlog, all totals, err error) {
 	bySize := func(x, y core.Backlog) int {
 		return cmp.Or(cmp.Compare(y.Messages, x.Messages), cmp.Compare(y.Arrived, x.Arrived), strings.Compare(x.Name, y.Name))

@@ -26,10 +26,10 @@ func TestOverviewListsLargestQueues(t *testing.T) {
 	var o admin.Overview
 	n.want(http.StatusOK, "GET", "/api/v1/overview?limit=2", "", &o)
 	if o.Queues != 4 || o.Messages != 6 || o.Others != 1 || len(o.Largest) != 2 || o.Largest[0].Name != "b" || o.Largest[1].Name != "c" {
-		t.Fatalf("overview is %+v", o)
+		t.Fatalf("overview = %+v, want 4 queues and 6 messages, with 1 message outside the largest queues b and c", o)
 	}
 	if st := o.Largest[0].Stats; st.Ready != 2 || st.Delayed != 1 || st.Arrived != 3 {
-		t.Errorf("b has %+v", st)
+		t.Errorf("stats of queue b = %+v, want 2 ready, 1 delayed and 3 arrived", st)
 	}
 	if len(o.DeadLetters) != 0 {
 		t.Errorf("dead-letter queues = %+v, want none", o.DeadLetters)
@@ -64,21 +64,21 @@ func TestDeadLettersAreGroupedByReason(t *testing.T) {
 	var list admin.DeadLetters
 	n.want(http.StatusOK, "GET", "/api/v1/dead-letters", "", &list)
 	if len(list.Queues) != 2 || list.Next != "" || !list.Queues[1].Missing || list.Queues[1].Name != "gone" {
-		t.Fatalf("dead letters are %+v", list)
+		t.Fatalf("dead-letter queues = %+v, want one page with 2 queues, the second marked as missing", list)
 	}
 	dead := list.Queues[0]
 	if dead.Name != "dead" || dead.Missing || dead.Stats.Ready != 3 || dead.Sampled != 3 || len(dead.Sources) != 2 || len(dead.Reasons) != 2 {
-		t.Fatalf("dead-letter queue = %+v", dead)
+		t.Fatalf("dead-letter queue = %+v, want 3 ready and sampled messages, 2 sources and 2 reasons", dead)
 	}
 	if r := dead.Reasons[0]; r.Source != "orders" || r.Reason != "rejected" || r.Messages != 2 || r.Last.IsZero() {
-		t.Errorf("first reason = %+v", r)
+		t.Errorf("first reason = %+v, want 2 rejected messages from orders", r)
 	}
 	if r := dead.Reasons[1]; r.Source != "" || r.Reason != "" || r.Messages != 1 {
-		t.Errorf("second reason = %+v", r)
+		t.Errorf("second reason = %+v, want 1 message with no source or reason", r)
 	}
 	n.want(http.StatusOK, "GET", "/api/v1/dead-letters?limit=1", "", &list)
 	if list.Next != "dead" {
-		t.Errorf("next = %q, want dead", list.Next)
+		t.Errorf("next page cursor = %q, want \"dead\"", list.Next)
 	}
 }
 
@@ -92,7 +92,7 @@ func TestPeekReportsVisibleAt(t *testing.T) {
 		n.want(http.StatusOK, "GET", admin.QueuePath("q", "messages"), "", &list)
 		for i, m := range list.Messages {
 			if m.State != states[i] || m.VisibleAt.IsZero() != (m.State == "ready") {
-				t.Errorf("%s is %s, visible at %v; want %s", m.Body, m.State, m.VisibleAt, states[i])
+				t.Errorf("message %s has state %s and becomes visible at %v; want state %s", m.Body, m.State, m.VisibleAt, states[i])
 			}
 		}
 	}
@@ -108,7 +108,7 @@ func TestInvalidUTF8IsEncodable(t *testing.T) {
 	for _, path := range []string{"/api/v1/queues/%ff", "/api/v1/queues/%ff/messages", "/api/v1/queues/%ff/moves", "/api/v1/%ff"} {
 		for _, method := range []string{"GET", "DELETE", "PATCH", "POST"} {
 			if status, body := n.call(method, path, "{}"); status < 400 || status > 499 || !strings.HasPrefix(body, `{"error":{"code":"`) {
-				t.Errorf("%s %s = %d %s", method, path, status, body)
+				t.Errorf("%s %s = %d %s, want a 4xx status with a JSON error", method, path, status, body)
 			}
 		}
 	}
@@ -121,7 +121,7 @@ func TestInvalidUTF8IsEncodable(t *testing.T) {
 	var list admin.MessageList
 	n.want(http.StatusOK, "GET", admin.QueuePath("q", "messages"), "", &list)
 	if len(list.Messages) != 1 || len(list.Messages[0].Attributes) != 2 || list.Messages[0].Attributes[0].Name != "Gr\ufffd\ufffde" {
-		t.Errorf("peek = %+v", list)
+		t.Errorf("peek = %+v, want 1 message with 2 attributes and invalid UTF-8 replaced", list)
 	}
 	n.want(http.StatusOK, "POST", admin.QueuePath("q", "receive"), "{}", &list)
 }
@@ -167,7 +167,7 @@ func TestConsoleIsOptIn(t *testing.T) {
 	}
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusOK || res.Request.URL.Path != "/console/" {
-		t.Errorf("/ redirects to %s with %s", res.Request.URL, res.Status)
+		t.Errorf("GET / ended at %s with status %s, want /console/ with 200", res.Request.URL, res.Status)
 	}
 	on.want(http.StatusNotFound, "GET", "/no/such", "", nil)
 }

@@ -75,7 +75,7 @@ func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	// An existing queue may refer to a dead-letter queue that has since been deleted.
+	// Check the dead-letter queue only when creating a queue. An existing queue may refer to a deleted one.
 	if _, err := a.client.Queue(r.Context(), req.Name); errors.Is(err, core.ErrNoQueue) {
 		if err := a.checkDeadLetterQueue(r, cfg); err != nil {
 			return 0, nil, err
@@ -103,7 +103,7 @@ func (a *backend) getQueue(r *http.Request) (int, any, error) {
 
 func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 	name := r.PathValue("queue")
-	if err := decode(b, new(jsontext.Value)); err != nil { // reports the position of a syntax error
+	if err := decode(b, new(jsontext.Value)); err != nil { // decode once just to report the position of any syntax error
 		return 0, nil, err
 	}
 	settings, err := parseSettings(b)
@@ -116,7 +116,7 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 		}
 		return checkKind(*c)
 	}
-	// Check the dead-letter queue now: Configure calls edit with this queue's lock held.
+	// Check the dead-letter queue before calling Configure, because edit runs with this queue's lock held.
 	q, err := a.client.Queue(r.Context(), name)
 	if err != nil {
 		return 0, nil, err
@@ -168,7 +168,7 @@ func (a *backend) purgeQueue(r *http.Request) (int, any, error) {
 func QueuePath(name string, more ...string) string {
 	escaped := url.PathEscape(name)
 	if name == "." || name == ".." {
-		escaped = strings.ReplaceAll(name, ".", "%2E") // otherwise path cleaning would remove them
+		escaped = strings.ReplaceAll(name, ".", "%2E") // URL path cleaning would remove an unescaped "." or ".."
 	}
 	return "/api/v1/queues/" + strings.Join(append([]string{escaped}, more...), "/")
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// relayedHeader marks a relayed request. It is never relayed again, because two nodes that each consider the
-// other the primary would loop.
+// relayedHeader marks a relayed request. Such a request is never relayed again; otherwise it would loop
+// between two nodes that each consider the other the primary.
 const relayedHeader = "Leasemq-Relayed"
 
 // Limits for relayed requests.
@@ -37,7 +37,7 @@ func (s *Server) relay(w http.ResponseWriter, r *http.Request) {
 	s.proxy.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), primaryKey{}, to)))
 }
 
-// primary returns where to relay r.
+// primary returns the URL of the primary to which r should be relayed.
 func (s *Server) primary(r *http.Request) (*url.URL, error) {
 	if r.Header.Get(relayedHeader) != "" {
 		return nil, fmt.Errorf("%w, but another node relayed the request here", core.ErrNotPrimary)

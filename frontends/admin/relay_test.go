@@ -35,19 +35,19 @@ func TestHealthWithoutEngine(t *testing.T) {
 	})
 	for _, path := range []string{"/livez", "/readyz", "/healthz"} {
 		if status, body := n.call("GET", path, ""); status != 200 || body != "ok\n" {
-			t.Errorf("%s = %d %q", path, status, body)
+			t.Errorf("GET %s = %d %q, want 200 ok", path, status, body)
 		}
 	}
 	failure = errors.New("no primary")
 	if status, body := n.call("GET", "/readyz", ""); status != 503 || body != "[-] relay: no primary\nfailed\n" {
-		t.Errorf("/readyz = %d %q", status, body)
+		t.Errorf("GET /readyz = %d %q, want 503 with the failed relay check", status, body)
 	}
 	if status, _ := n.call("GET", "/livez", ""); status != 200 {
-		t.Errorf("/livez = %d without a primary", status)
+		t.Errorf("GET /livez without a primary = %d, want 200", status)
 	}
 	status, body := n.call("GET", "/metrics", "")
 	if status != 200 || !strings.Contains(body, "\ngo_goroutines ") || strings.Contains(body, "broker_queues") {
-		t.Errorf("/metrics = %d %s", status, body)
+		t.Errorf("GET /metrics = %d %s, want 200 with Go runtime metrics but no queue metrics", status, body)
 	}
 }
 
@@ -72,7 +72,7 @@ func TestWithoutEngineAndPrimaryRequestsAreRefused(t *testing.T) {
 				t.Fatal(err)
 			}
 			if res.StatusCode != 503 || res.Header.Get("Retry-After") != "1" || !strings.Contains(string(b), `"code":"not_primary"`) {
-				t.Errorf("response %d, Retry-After %q, %s", res.StatusCode, res.Header.Get("Retry-After"), b)
+				t.Errorf("got status %d, Retry-After %q and body %s; want 503, 1 and not_primary", res.StatusCode, res.Header.Get("Retry-After"), b)
 			}
 			n.wantError(404, "no_route", "GET", "/api/v1/nothing", "")
 		})
@@ -89,17 +89,17 @@ func TestRequestsAreRelayedToThePrimary(t *testing.T) {
 		n.want(200, "POST", path+"/messages", `{"messages":[{"body":"a"},{"body":"b"}]}`, nil)
 		var got admin.MessageList
 		if n.want(200, "POST", path+"/receive", `{"max":2}`, &got); len(got.Messages) != 2 {
-			t.Fatalf("received %+v from %s", got, name)
+			t.Fatalf("received %+v from %s, want 2 messages", got, name)
 		}
 		n.want(200, "POST", path+"/settle", fmt.Sprintf(`{"settlements":[{"receipt":%q,"action":"delete"}]}`, got.Messages[0].Receipt), nil)
 		var q admin.Queue
 		if primary.want(200, "GET", path, "", &q); q.Name != name || q.Stats.Messages != 1 {
-			t.Errorf("the primary has %+v", q)
+			t.Errorf("queue on the primary = %+v, want the same name and 1 message", q)
 		}
 	}
 	var list admin.QueueList
 	if n.want(200, "GET", "/api/v1/queues?prefix=o&limit=1", "", &list); len(list.Queues) != 1 || list.Queues[0].Name != "orders" {
-		t.Errorf("queues are %+v", list)
+		t.Errorf("queues with prefix o = %+v, want only orders", list)
 	}
 	n.wantError(404, "no_queue", "GET", admin.QueuePath("none"), "")
 	n.wantError(400, "bad_request", "POST", "/api/v1/queues", "{")
@@ -188,7 +188,7 @@ func TestSetEngine(t *testing.T) {
 		t.Fatal(err)
 	}
 	if status, body := n.call("GET", "/readyz?verbose", ""); status != 200 {
-		t.Errorf("/readyz = %d %s", status, body)
+		t.Errorf("GET /readyz = %d %s, want 200", status, body)
 	}
 	n.server.SetEngine(openEngine(t)) // a different store, without the queue
 	n.wantError(404, "no_queue", "GET", admin.QueuePath("q"), "")
@@ -213,7 +213,7 @@ func TestEngineIsIdleAfterActiveRequests(t *testing.T) {
 	}
 	n.engine.Drain()
 	if list := <-response; len(list.Messages) != 0 {
-		t.Errorf("the receive got %+v", list)
+		t.Errorf("the long poll returned %+v after Drain, want no messages", list)
 	}
 	<-idle
 }
@@ -244,7 +244,7 @@ func TestStoppedEngineIsRetryableInACluster(t *testing.T) {
 	defer client.CloseIdleConnections()
 	defer res.Body.Close()
 	if b, _ := io.ReadAll(res.Body); res.StatusCode != 503 || !strings.Contains(string(b), "its term has ended") {
-		t.Errorf("response %d %s", res.StatusCode, b)
+		t.Errorf("response = %d %s, want 503 because the node is no longer the primary", res.StatusCode, b)
 	}
 	// The engine is still attached, but has stopped.
 	n.server.SetEngine(n.engine)
@@ -274,7 +274,7 @@ func TestEngineSwapUnderLoad(t *testing.T) {
 					method, path, in = "GET", "/metrics", ""
 				}
 				if status, body := n.call(method, path, in); status >= 300 && status != 503 {
-					t.Errorf("%s %s = %d %s", method, path, status, body)
+					t.Errorf("%s %s = %d %s, want success or 503", method, path, status, body)
 				}
 			}
 		})

@@ -47,8 +47,8 @@ type Options struct {
 	// process.
 	Profiles bool
 	// Primary returns the base URL of the primary's admin API, if the primary is known and is another node.
-	// Requests that need an engine are relayed there while this node has none. It must not block, and is nil
-	// on a standalone node.
+	// While this node has no engine, requests that need an engine are relayed to that URL. Primary must not
+	// block. It is nil on a standalone node.
 	Primary func() (url string, ok bool)
 	// DialPrimary connects to the host in Primary's URL. If nil, the host is dialed directly.
 	DialPrimary func(ctx context.Context, network, address string) (net.Conn, error)
@@ -58,7 +58,8 @@ type Options struct {
 	Backups Backups
 	// Node serves /api/v1/node. If nil, the response has only zero values.
 	Node func() (Node, error)
-	// Connections lists up to limit client connections with IDs greater than after. It may be nil.
+	// Connections returns a page of at most limit client connections, starting after the given ID. It may be
+	// nil.
 	Connections func(after uint64, limit int) (ConnectionList, error)
 	// Plugins maps plugin names to the handlers for /api/v1/plugins/NAME.
 	Plugins map[string]http.Handler

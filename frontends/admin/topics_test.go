@@ -50,18 +50,18 @@ func TestTopicReachesBoundQueues(t *testing.T) {
 		t.Errorf("bindings are %q, want %q", got, want)
 	}
 	if got, want := n.bindings("queue=a&limit=1"), []string{"+/new a", "orders/# a"}; !slices.Equal(got, want) {
-		t.Errorf("bindings of a are %q, want %q", got, want)
+		t.Errorf("bindings of queue a = %q, want %q", got, want)
 	}
 	var res admin.TopicResponse
 	n.want(200, "POST", topicsPath, `{"topic":"orders/new","messages":[{"body":"one"},{"body":"two"}]}`, &res)
 	if len(res.Messages) != 2 || res.Messages[0].Queues != 2 || res.Messages[1].Queues != 2 {
-		t.Fatalf("publish = %+v", res)
+		t.Fatalf("publish response = %+v, want 2 messages, each routed to 2 queues", res)
 	}
 	for _, queue := range []string{"a", "b/c"} {
 		var list admin.MessageList
 		n.want(200, "GET", admin.QueuePath(queue, "messages"), "", &list)
 		if len(list.Messages) != 2 || list.Messages[0].ID != res.Messages[0].ID || list.Messages[0].Topic != "orders/new" || list.Messages[1].Body != "two" {
-			t.Errorf("%s has %+v after %+v", queue, list, res)
+			t.Errorf("queue %s holds %+v, want the published messages %+v", queue, list, res)
 		}
 	}
 	unbind := bindingsPath + "?queue=a&filter=" + url.QueryEscape("+/new")
@@ -81,7 +81,7 @@ func TestFullQueuesAreCounted(t *testing.T) {
 	n.want(200, "POST", topicsPath, `{"topic":"t","messages":[{"body":"one"}]}`, &res)
 	n.want(200, "POST", topicsPath, `{"topic":"t","messages":[{"body":"two"}]}`, &res)
 	if got := res.Messages[0]; got.Queues != 0 || got.Full != 1 {
-		t.Errorf("publish to a full queue = %+v", got)
+		t.Errorf("publish to a full queue = %+v, want Queues 0 and Full 1", got)
 	}
 }
 
@@ -97,7 +97,7 @@ func TestRetainedValues(t *testing.T) {
 			n.want(200, "GET", retainedPath+"?limit=1&"+query+"&after="+url.QueryEscape(after), "", &list)
 			for _, v := range list.Retained {
 				if v.Message.Body != "of "+v.Topic || v.Message.Topic != v.Topic || len(v.Message.Attributes) != 1 {
-					t.Errorf("the value of %s is %+v", v.Topic, v.Message)
+					t.Errorf("retained message of topic %s = %+v, want the published body, topic and attribute", v.Topic, v.Message)
 				}
 				out = append(out, v.Topic)
 			}
@@ -123,7 +123,7 @@ func TestRetainedPageHasByteLimit(t *testing.T) {
 	var list admin.RetainedList
 	n.want(200, "GET", retainedPath, "", &list)
 	if len(list.Retained) != 1 || list.Next != "a" {
-		t.Errorf("got %d messages with next %q, want 1 with next a", len(list.Retained), list.Next)
+		t.Errorf("got %d messages and cursor %q, want 1 message and cursor \"a\"", len(list.Retained), list.Next)
 	}
 }
 

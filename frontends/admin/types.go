@@ -119,9 +119,9 @@ type Message struct {
 	FirstReceived time.Time   `json:"first_received,omitzero"`
 	DeadLetter    *DeadLetter `json:"dead_letter,omitempty"`
 
-	Receipt     string `json:"receipt,omitempty"`     // settles a delivery, or deletes a peeked message
-	Redelivered bool   `json:"redelivered,omitempty"` // receive only
-	State       string `json:"state,omitempty"`       // peek only: ready, in_flight or delayed
+	Receipt     string `json:"receipt,omitempty"`     // handle for settling a delivery or deleting a peeked message
+	Redelivered bool   `json:"redelivered,omitempty"` // set only in receive responses
+	State       string `json:"state,omitempty"`       // set only in peek responses: ready, in_flight or delayed
 	// VisibleAt is when a delayed or in-flight message becomes ready, unless it is settled first. Only peek
 	// sets it, and only if the message has a deadline.
 	VisibleAt time.Time `json:"visible_at,omitzero"`
@@ -144,7 +144,7 @@ type MessageList struct {
 type ReceiveRequest struct {
 	Max        int       `json:"max,omitzero"`         // 1 to 100; default 1
 	Visibility *Duration `json:"visibility,omitempty"` // defaults to the queue's visibility timeout
-	Wait       Duration  `json:"wait,omitzero"`        // up to 20s
+	Wait       Duration  `json:"wait,omitzero"`        // long-poll wait time, up to 20s
 	AttemptID  string    `json:"attempt_id,omitempty"`
 }
 
@@ -224,7 +224,7 @@ type BindingList struct {
 	Next     string    `json:"next,omitempty"` // "after" parameter for the next page; empty on the last page
 }
 
-// TopicRequest publishes messages to a topic: each bound queue gets all of them.
+// TopicRequest publishes messages to a topic. Each bound queue receives a copy of every message.
 type TopicRequest struct {
 	Topic    string       `json:"topic"`
 	Messages []NewMessage `json:"messages"`

@@ -28,7 +28,8 @@ func formerKeys() map[string]string {
 	}
 }
 
-// SetFormer sets key to a value that was given under a former name. It fails if key has a different value.
+// SetFormer stores a value that was given under the key's deprecated name. It fails if the key is already set
+// to a different value.
 func (s Settings) SetFormer(key, former string, value any) error {
 	if current, ok := s[key]; ok && !reflect.DeepEqual(current, value) {
 		return invalid("%s conflicts with its former name %s; set only one of them", key, former)
@@ -37,7 +38,7 @@ func (s Settings) SetFormer(key, former string, value any) error {
 	return nil
 }
 
-// SetKind sets fifo and priority from the former kind setting. An empty kind is ignored.
+// SetKind sets fifo and priority from the deprecated "kind" setting. An empty kind is ignored.
 func (s Settings) SetKind(kind string) error {
 	switch kind {
 	case "":
@@ -79,7 +80,7 @@ func (s *Settings) UnmarshalJSON(b []byte) error {
 	return err
 }
 
-// ParseRequest is like UnmarshalJSON, but rejects unknown keys and accepts the former kind setting.
+// ParseRequest is like UnmarshalJSON, but rejects unknown keys and accepts the deprecated "kind" setting.
 func ParseRequest(b []byte) (Settings, error) {
 	s := Settings{}
 	rest, err := s.decode(b)

@@ -29,8 +29,8 @@ type enum struct {
 	names []string // indexed by value
 }
 
-// engineFields maps each key to a pointer into c, or to an enum. It omits fifo and priority, which together
-// determine c.Kind.
+// engineFields maps each setting's key to a pointer to its field in c, wrapped in an enum if the values have
+// names. It omits fifo and priority, which together determine c.Kind.
 func engineFields(c *core.QueueConfig) map[string]any {
 	overflow := []string{"reject", "drop-oldest"}
 	if c.Kind == core.KindMemory {
@@ -82,7 +82,7 @@ func Of(c core.QueueConfig) Settings {
 			s[key] = reflect.ValueOf(field).Elem().Interface()
 		case int(*e.value) < len(e.names):
 			s[key] = e.names[*e.value]
-		default: // stored by a newer version
+		default: // an unknown enum value, stored by a newer version of the broker
 			s[key] = fmt.Sprint(*e.value)
 		}
 	}
@@ -90,7 +90,7 @@ func Of(c core.QueueConfig) Settings {
 }
 
 // NewConfig returns the configuration of a new queue: the defaults for its kind, overridden by s. The name
-// must match the kind, because SQS clients infer the kind from the suffix.
+// must end in .fifo if and only if the queue is FIFO, because SQS clients rely on that suffix.
 func (s Settings) NewConfig(name string, setAttributes AttributeSetter) (core.QueueConfig, error) {
 	c := core.DefaultQueueConfig(core.KindStandard)
 	switch isFIFO := (configs.Queue{Name: name}).IsFIFO(); {
@@ -115,7 +115,7 @@ func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) erro
 	old, fields := *c, engineFields(c)
 	for _, key := range slices.Sorted(maps.Keys(s)) {
 		switch field := fields[key].(type) {
-		case nil: // fifo or priority
+		case nil: // fifo and priority have no entry in engineFields
 			if s[key] != Of(old)[key] {
 				return invalid("%s cannot be changed after the queue is created", key)
 			}
@@ -136,8 +136,8 @@ func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) erro
 	return setAttributes(c, c.Attributes)
 }
 
-// Differences describes how have differs from want, considering only the keys in s. It compares configurations
-// rather than the values in s because applying attributes normalizes them.
+// Differences describes how a queue's current configuration (have) differs from the requested one (want), for
+// the keys in s. The values in s are not compared directly, because Apply normalizes attributes.
 func (s Settings) Differences(have, want core.QueueConfig) (out []string) {
 	haveValues, wantValues := Of(have), Of(want)
 	for _, f := range configs.QueueFields() {

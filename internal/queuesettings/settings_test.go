@@ -21,13 +21,13 @@ func TestEverySettingIsMapped(t *testing.T) {
 	for _, f := range configs.QueueFields() {
 		value, err := decodeValue(f, []byte(samples[f.Kind]))
 		if err != nil {
-			t.Fatalf("%s: %v", f.Key, err)
+			t.Fatalf("decode a sample value for %s: %v", f.Key, err)
 		}
 		if want[f.Key] = value; f.OneOf != nil {
 			want[f.Key] = f.OneOf[len(f.OneOf)-1]
 		}
 	}
-	want["fifo"] = false // excluded by priority
+	want["fifo"] = false // a priority queue cannot also be FIFO
 	c, err := want.NewConfig("q", nil)
 	if err != nil {
 		t.Fatal(err)

@@ -15,8 +15,8 @@
 # testdata/odd.conf:4:65: node-address.path: no equivalent setting; ignored
 # testdata/odd.conf:4:14: node-address.context-path: ignored when the host is *; set sqs.url_base
 # testdata/odd.conf:11:9: queues.plain.contentBasedDeduplication: only FIFO queues deduplicate; ignored
-# testdata/odd.conf:12:16: queues.named.fifo: a queue whose name ends in .fifo is FIFO here
-# testdata/odd.conf:13:17: queues.called.fifo: a queue whose name ends in .fifo is FIFO here
+# testdata/odd.conf:12:16: queues.named.fifo: a queue whose name ends in .fifo is always FIFO in LeaseMQ
+# testdata/odd.conf:13:17: queues.called.fifo: a queue whose name ends in .fifo is always FIFO in LeaseMQ
 # testdata/odd.conf:13:17: queues.called.fifo.deadLettersQueue: plain is ignored because SQS requires both queues or neither to be FIFO; messages are redelivered indefinitely
 # testdata/odd.conf:14:8: queues.self.deadLettersQueue: refers to the queue itself; ignored
 # testdata/odd.conf:15:10: queues.lonely.deadLettersQueue: gone is not declared in queues and will be created

@@ -31,7 +31,7 @@ func sources(t *testing.T) map[string]string {
 	folder := os.DirFS("static")
 	names, err := fs.Glob(folder, "*")
 	if err != nil || len(names) == 0 {
-		t.Fatalf("files: %q, %v", names, err)
+		t.Fatalf("static files = %q (error: %v), want at least one", names, err)
 	}
 	for _, name := range names {
 		b, err := fs.ReadFile(folder, name)
@@ -48,7 +48,7 @@ func TestServesFilesWithSecurityHeaders(t *testing.T) {
 	for name, want := range sources(t) {
 		w := get(t, name)
 		if w.Code != http.StatusOK || w.Body.String() != want {
-			t.Errorf("%s: %d, %d bytes, want %d", name, w.Code, w.Body.Len(), len(want))
+			t.Errorf("GET %s: got status %d and %d bytes, want 200 and %d bytes", name, w.Code, w.Body.Len(), len(want))
 		}
 		h := w.Header()
 		if kind := kinds[path.Ext(name)]; kind == "" || !strings.HasPrefix(h.Get("Content-Type"), kind) {
@@ -99,7 +99,7 @@ func TestFileReferences(t *testing.T) {
 		}
 		text = strings.ReplaceAll(text, "http://www.w3.org/2000/svg", "") // an XML namespace, never fetched
 		if found := regexp.MustCompile(`["'(]https?://[^$"']+`).FindString(text); found != "" && found != "'http://127.0.0.1:9325" {
-			t.Errorf("%s refers to %s", name, found)
+			t.Errorf("%s refers to external URL %s", name, found)
 		}
 	}
 	for name := range files {

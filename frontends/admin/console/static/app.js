@@ -32,7 +32,7 @@ const main = document.getElementById('main');
 const link = document.getElementById('link');
 const node = {}; // response of GET /node; empty until it has loaded
 let open = { end: new AbortController() };
-let due = false; // an immediate poll was requested since the last one started
+let due = false; // whether an immediate poll has been requested since the latest poll started
 let cancelPause = () => {};
 const wake = () => { due = true; cancelPause(); };
 
@@ -49,7 +49,7 @@ function show() {
   open.end.abort();
   open = { end: new AbortController() };
   document.getElementById('notice')?.remove();
-  document.querySelector('dialog')?.close(); // it belongs to the previous page
+  document.querySelector('dialog')?.close(); // any open dialog belongs to the previous page
   if (page) Object.assign(open, page.open(parts.slice(1), new URLSearchParams(query), { node, refresh: wake }));
   else Object.assign(open, { title: 'Page not found', node: el('p', {}, 'This page does not exist. ', el('a', { href: '#/' }, 'Go to the overview')) });
   document.title = `${open.title} – LeaseMQ`;

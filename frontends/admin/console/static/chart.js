@@ -2,7 +2,7 @@
 
 import { el, setText, set } from './dom.js';
 
-const maxWindow = 5 * 60_000; // milliseconds
+const maxWindow = 5 * 60_000; // longest time span that a chart shows, in milliseconds
 const minWindow = 60_000;
 const maxHistories = 20;
 const width = 600;
@@ -19,8 +19,8 @@ export function history(of) {
   return samples;
 }
 
-// sample records the current depth and the cumulative number of enqueued messages. The outgoing rate is
-// derived from the two.
+// sample records the current queue depth and the cumulative number of enqueued messages. The outgoing message
+// rate is derived from changes in these two numbers.
 export function sample(samples, messages, arrived) {
   const time = performance.now();
   const last = samples.at(-1);

@@ -16,7 +16,7 @@ export function bytes(n) {
   return `${i > 0 && n < 10 ? n.toFixed(1) : Math.round(n)} ${units[i]}`;
 }
 
-// age formats the time since an API timestamp; until formats the time remaining before one.
+// age formats the time since an API timestamp. The until function formats the time left before a timestamp.
 export const age = (time) => (time ? span(now() - Date.parse(time)) : '');
 export const until = (time) => span(Date.parse(time) - now());
 

@@ -7,7 +7,7 @@ import { link, queueLink, row, table } from './components.js';
 import { age, count, plural, rate } from './format.js';
 import { snippets } from './snippets.js';
 
-const maxSampled = 100; // message states are summed over this many of the largest queues
+const maxSampled = 100; // number of queues, largest first, included in the totals by message state
 const maxListed = 8;
 const maxNamed = 5; // dead-letter queues named in the warning
 

@@ -25,7 +25,7 @@ export function queuePage(name, at = '', query, app) {
   const lines = charts(count, rate);
   const about = el('p', { class: 'about' });
   const chosen = parts.find((p) => p.at === at) ?? parts[0];
-  const queue = { name, now: null }; // now is the latest poll result
+  const queue = { name, now: null }; // queue.now holds the result of the latest poll
   const part = chosen.open(name, app, queue, query);
   const tabs = el('nav', { class: 'tabs', 'aria-label': 'Queue tabs' }, parts.map((p) => el('a', { href: queueHash(name, p.at), 'aria-current': p === chosen ? 'page' : null }, p.name)));
 
@@ -88,7 +88,7 @@ const deleteQueue = (queue, { name } = queue) => dialog({
 function connectTab(name, { node }) {
   const list = el('div');
   return { node: el('section', {}, el('h2', { class: 'hidden' }, 'Connect'),
-    el('p', { class: 'about' }, 'Example commands. Receiving a message with them takes it away from other consumers.'), list), poll() {
+    el('p', { class: 'about' }, 'Example commands. Messages that these commands receive are not delivered to other consumers.'), list), poll() {
     if (!list.firstChild) fill(list, snippets(node, name));
   } };
 }

@@ -5,11 +5,11 @@ import { el } from './dom.js';
 import { dialog, field, pairs, text } from './components.js';
 import { cli, plural } from './format.js';
 
-// messageFields creates the form fields for a message, prefilled from copied, and functions that convert them
-// to an API request or CLI flags.
+// messageFields creates the form fields for a message, and functions that convert the fields to an API
+// request or CLI flags. The copied argument is an existing message that supplies the initial values.
 function messageFields(kind, copied = {}) {
   const body = el('textarea', { rows: 6, spellcheck: 'false' }, copied.body ?? '');
-  const initialBody = body.value; // the browser has normalized its line endings
+  const initialBody = body.value; // read the body back, because the browser normalizes line endings
   // Binary and multiline attributes cannot be edited here, so they are copied unchanged.
   const onLine = (a) => !a.value_base64 && !/[\r\n]/.test(a.value ?? '');
   const had = copied.attributes ?? [];
@@ -26,7 +26,7 @@ function messageFields(kind, copied = {}) {
   if (kind === 'fifo') fields.push(field('Deduplication ID', dedup, 'Messages with the same ID are dropped for five minutes. Defaults to a hash of the body if the queue has content_dedup.'));
   if (kind === 'priority') fields.push(field('Priority', priority));
   return {
-    fields, body, plain, // the CLI supports only string attributes
+    fields, body, plain, // plain is true if all attributes are simple strings, which the CLI can send
     flags: () => ({
       attribute: pairs(attributes.value).map((p) => p.join('=')), delay: delay.value, group: group.value, 'dedup-id': dedup.value,
       priority: priority.value === '4' ? '' : priority.value, 'content-type': copied.content_type ?? '',
