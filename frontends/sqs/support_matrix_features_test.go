@@ -36,7 +36,7 @@ func docSections() []docSection {
 func docActions() []docRow {
 	known := map[string]string{
 		"ChangeMessageVisibility": "yes", "ChangeMessageVisibilityBatch": "yes", "TagQueue": "yes", "UntagQueue": "yes", "ListQueueTags": "yes",
-		"StartMessageMoveTask": "yes, in memory", "CancelMessageMoveTask": "yes, in memory", "ListMessageMoveTasks": "yes, in memory", "ListQueues": "yes, without pages",
+		"StartMessageMoveTask": "yes, in memory", "CancelMessageMoveTask": "yes, in memory", "ListMessageMoveTasks": "yes, in memory", "ListQueues": "yes, without pagination",
 	}
 	var rows []docRow
 	for _, a := range actions() {
@@ -49,7 +49,7 @@ func docActions() []docRow {
 	return append(
 		rows,
 		docRow{"ListQueues and ListDeadLetterSourceQueues in pages", "a token only if MaxResults was given", "no", "", []string{"action/ListQueues in pages", "transcript dead_letter_sources"}},
-		docRow{"CreateQueue again", "200 if the attributes and tags given are equal", unknown, "", []string{"regression/created again with equal attributes", "error/name taken", "error/name taken with other tags", "error/name taken with another policy", "feature/policy with other labels is the same"}},
+		docRow{"CreateQueue for an existing queue", "200 if the attributes and tags given are equal", unknown, "", []string{"regression/created again with equal attributes", "error/name taken", "error/name taken with other tags", "error/name taken with another policy", "feature/policy with other labels is the same"}},
 		docRow{"messages removed by a purge", "visible, delayed and in flight", unknown, "", []string{"feature/purge removes all messages"}},
 	)
 }
@@ -59,7 +59,7 @@ func docAttributes() []docRow {
 		attrPolicy: "JSON, enforced", attrVisibility: "0 to 43,200 (30)", attrMaxMessageSize: "1,024 to 1,048,576 (1,048,576)", attrRetention: "60 to 1,209,600 (345,600)",
 		attrMessages: "read only, approximate", attrNotVisible: "read only, approximate", attrDelayed: "read only, approximate",
 		attrCreated: "read only, epoch seconds", attrModified: "read only, epoch seconds", attrARN: "read only", attrDelay: "0 to 900 (0)", attrWait: "0 to 20 (0)",
-		attrRedrive: "canonical JSON, count a number", attrFIFOQueue: "at creation, FIFO only", attrContentDedup: "FIFO only", attrKMSKey: "a KMS key",
+		attrRedrive: "canonical JSON, with maxReceiveCount as a number", attrFIFOQueue: "at creation, FIFO only", attrContentDedup: "FIFO only", attrKMSKey: "a KMS key",
 		attrKMSReuse: "60 to 86,400", attrDedupScope: "`queue` or `messageGroup`, FIFO only", attrThroughput: "`perQueue` or `perMessageGroupId`, FIFO only",
 		attrRedriveAllow: "allowAll, denyAll, byQueue", attrManagedEncryption: "true, or false with a KMS key",
 		attrPublishTopic: "no",
@@ -81,13 +81,13 @@ func docAttributes() []docRow {
 	}
 	return append(
 		rows,
-		docRow{"All on a new queue", "12 entries, FIFO 16", unknown, "", []string{"setting/All", "setting/All of FIFO"}},
+		docRow{"requesting `All` attributes of a new queue", "12 attributes, or 16 for a FIFO queue", unknown, "", []string{"setting/All", "setting/All of FIFO"}},
 		docRow{"attributes not requested or not set", "no Attributes", unknown, "", []string{"action/GetQueueAttributes without names", "setting/unset"}},
-		docRow{"the empty value", "removes Policy, RedrivePolicy, KmsMasterKeyId", unknown, "yes, and RedriveAllowPolicy", []string{"setting/removed"}},
-		docRow{"KMS key and managed encryption", "one of the two", unknown, "", []string{"error/two kinds of encryption", "setting/KMS key reads managed as false"}},
+		docRow{"setting an attribute to an empty value", "removes Policy, RedrivePolicy, KmsMasterKeyId", unknown, "yes, and RedriveAllowPolicy", []string{"setting/removed"}},
+		docRow{"KMS key and managed encryption", "mutually exclusive", unknown, "", []string{"error/two kinds of encryption", "setting/KMS key reads managed as false"}},
 		docRow{"KMS key removed", "leaves a queue without encryption", unknown, "", []string{"setting/KMS key removed"}},
 		docRow{"true and false", "case-insensitive", unknown, "", []string{"setting/true and false in any case"}},
-		docRow{"attributes of FIFO on standard", "InvalidAttributeName", unknown, "", []string{"error/FifoQueue on standard", "error/ContentBasedDeduplication on standard", "error/DeduplicationScope on standard"}},
+		docRow{"FIFO attributes on a standard queue", "InvalidAttributeName", unknown, "", []string{"error/FifoQueue on standard", "error/ContentBasedDeduplication on standard", "error/DeduplicationScope on standard"}},
 		docRow{"FifoQueue changed", "InvalidAttributeValue", unknown, "", []string{"error/FifoQueue set to false"}},
 		docRow{"Terraform finds no drift", "yes", unknown, "", []string{"TestProvisioningIsIdempotent"}},
 	)
@@ -118,9 +118,9 @@ func docMessages() []docRow {
 
 func docVisibility() []docRow {
 	return []docRow{
-		{"delete with the newest handle", "200, gone", unknown, "", []string{"action/DeleteMessage"}},
-		{"delete after the timeout, not received again (standard)", "200, gone", unknown, "", []string{"feature/delete after expiry"}},
-		{"delete with an older handle (standard)", "200, may leave the message", unknown, "200, leaves it", []string{"feature/delete by an older handle"}},
+		{"delete with the newest handle", "200; the message is deleted", unknown, "", []string{"action/DeleteMessage"}},
+		{"delete after the timeout, not received again (standard)", "200; the message is deleted", unknown, "", []string{"feature/delete after expiry"}},
+		{"delete with an older handle (standard)", "200; the message might not be deleted", unknown, "200; the message is not deleted", []string{"feature/delete by an older handle"}},
 		{"delete again", "200", unknown, "", []string{"feature/delete again*"}},
 		{"delete after the timeout (FIFO)", "InvalidParameterValue", unknown, "", []string{"error/expired handle on FIFO"}},
 		{"delete with an older handle (FIFO)", unknown, unknown, "InvalidParameterValue", []string{"feature/delete by an older handle on FIFO"}},
@@ -128,9 +128,9 @@ func docVisibility() []docRow {
 		{"change of visibility after the timeout (standard)", "200 and hidden again; some texts say MessageNotInflight", unknown, "200 and hidden again", []string{"feature/change after expiry hides again"}},
 		{"change of visibility with an older handle (standard)", "200, affects the current receiver", unknown, "InvalidParameterValue", []string{"feature/change by an older handle"}},
 		{"change of visibility of a deleted message", "InvalidParameterValue", unknown, "", []string{"error/change of a deleted message"}},
-		{"a change holds for one receive", "yes", unknown, "", []string{"feature/changed visibility holds for one receive"}},
-		{"change to 0", "visible at once", "yes", "", []string{"action/ChangeMessageVisibility"}},
-		{"invisible for 12 hours in total", "more is refused", unknown, "", []string{"limit/12 hours in total/*"}},
+		{"a visibility change applies only to the current receive", "yes", unknown, "", []string{"feature/changed visibility holds for one receive"}},
+		{"visibility timeout changed to 0", "visible at once", "yes", "", []string{"action/ChangeMessageVisibility"}},
+		{"invisible for 12 hours in total", "a longer total is rejected", unknown, "", []string{"limit/12 hours in total/*"}},
 		{"handle of another queue", "ReceiptHandleIsInvalid", unknown, "", []string{"error/handle of another queue"}},
 		{"handle of a queue deleted and created again", "NonExistentQueue", unknown, "ReceiptHandleIsInvalid", []string{"feature/handle of an earlier queue"}},
 		{"handle after a restart", unknown, unknown, "valid", []string{"TestHandlesSurviveRestart"}},
@@ -155,7 +155,7 @@ func docFIFO() []docRow {
 		{"a delayed message in a group", "sources disagree", unknown, "does not block visible messages", []string{"transcript regressions"}},
 		{"high throughput attributes", "yes", "refused", "kept; rates are not limited", []string{"setting/FifoThroughputLimit", "transcript queue_attributes"}},
 		{"group or deduplication id missing", "different codes for single and batch sends", unknown, "", []string{"error/MessageGroupId missing", "error/SendMessageBatch/group missing", "error/MessageDeduplicationId missing"}},
-		{"move of a dead letter frees the group", "yes", unknown, "", []string{"transcript regressions"}},
+		{"dead-lettering a message unlocks its group", "yes", unknown, "", []string{"transcript regressions"}},
 	}
 }
 
@@ -178,7 +178,7 @@ func docDeadLetters() []docRow {
 		{"a queue as its own dead-letter queue", "accepted", unknown, "", []string{"feature/own dead-letter queue"}},
 		{"RedriveAllowPolicy enforced", "when a source sets its policy", "no", "", []string{"feature/RedriveAllowPolicy is enforced", "transcript queue_attributes"}},
 		{"ListDeadLetterSourceQueues", "yes", unknown, "", []string{"transcript dead_letter_sources"}},
-		{"deletes from it are durable", "yes", reported, "", []string{"TestRestartPreservesState"}},
+		{"deletions from a dead-letter queue are durable", "yes", reported, "", []string{"TestRestartPreservesState"}},
 	}
 }
 
@@ -203,7 +203,7 @@ func docProtocols() []docRow {
 		{"Query with XML responses, by POST and GET", "yes", "yes", "", []string{"action/*", "url/as a GET"}},
 		{"Query with JSON responses (`Accept: application/json`)", "yes", unknown, "", []string{"transcript query_json"}},
 		{"`x-amzn-query-error`", "yes", "partly: wrong value", "", []string{"error/*"}},
-		{"both on one port and connection", "yes", unknown, "", []string{"TestProtocolsShareAConnection"}},
+		{"JSON and Query on the same port and connection", "yes", unknown, "", []string{"TestProtocolsShareAConnection"}},
 		{"unnumbered AttributeName (boto2)", "yes", unknown, "", []string{"feature/unnumbered AttributeName"}},
 		{"DefaultVisibilityTimeout (kombu)", unknown, unknown, "yes", []string{"feature/DefaultVisibilityTimeout"}},
 		{"pipelined requests", unknown, unknown, "a response does not wait for a long poll behind it", []string{"TestPipelinedResponseDoesNotWaitForLongPoll"}},

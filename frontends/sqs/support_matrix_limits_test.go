@@ -6,7 +6,7 @@ func docQueueLimits() []docRow {
 	}
 	return []docRow{
 		boundary("queue name", "1 to 80 of `[A-Za-z0-9_-]`", "queue name"),
-		boundary("FIFO queue name", "the same, `.fifo` counts", "FIFO queue name"),
+		boundary("FIFO queue name", "as for a standard queue; `.fifo` counts toward the length", "FIFO queue name"),
 		boundary("DelaySeconds of a queue", "0 to 900", "DelaySeconds"),
 		boundary("MessageRetentionPeriod, bounds", "60 to 1,209,600", "MessageRetentionPeriod"),
 		boundary("VisibilityTimeout of a queue", "0 to 43,200", "VisibilityTimeout"),
@@ -25,7 +25,7 @@ func docQueueLimits() []docRow {
 		boundary("MaxResults of ListMessageMoveTasks", "1 to 10", "ListMessageMoveTasks MaxResults"),
 		boundary("rate of a move task", "500", "rate of a move"),
 		boundary("active move tasks", "100", "active moves"),
-		{"messages in flight", "about 120,000: short poll OverLimit, long poll empty", "no limit", "120,000, the same", []string{"TestInFlightLimit", "error/too many in flight"}},
+		{"messages in flight", "about 120,000: short poll OverLimit, long poll empty", "no limit", "120,000, with the same responses as AWS", []string{"TestInFlightLimit", "error/too many in flight"}},
 	}
 }
 
@@ -46,7 +46,7 @@ func docMessageLimits() []docRow {
 		boundary("reserved names of attributes", "`AWS.`, `Amazon.`, case-insensitive", "reserved attribute name"),
 		boundary("dots in the name of an attribute", "not first, last or double", "dots in an attribute name"),
 		boundary("letters in the name of an attribute", "any Unicode letter", "characters in an attribute name"),
-		{"type of an attribute", "String, Number, Binary, with a label, 256", unknown, "", []string{"limit/attribute type/*", "limit/length of an attribute type/*"}},
+		{"type of an attribute", "String, Number or Binary, with an optional label; maximum length 256", unknown, "", []string{"limit/attribute type/*", "limit/length of an attribute type/*"}},
 		{"value of an attribute", "not empty", unknown, "", []string{"error/empty value of a message attribute"}},
 		boundary("value of a Number", "38 digits, to 10^126", "number"),
 		boundary("DelaySeconds of a message", "0 to 900", "DelaySeconds of a message"),
@@ -64,7 +64,7 @@ func docRelaxed() []docRow {
 	return []docRow{
 		{"60 s between purges, `sqs.limits: strict`", "yes", "no", "", []string{"error/second purge in 60 s"}},
 		{"60 s from deletion to creation, `sqs.limits: strict`", "yes", "no", "", []string{"error/deleted within 60 s"}},
-		{"both, `sqs.limits: relaxed`", "not applicable", "no waits", "no waits", []string{"limit/relaxed/*"}},
+		{"60 s waits after a purge or deletion, `sqs.limits: relaxed`", "not applicable", "no waits", "no waits", []string{"limit/relaxed/*"}},
 	}
 }
 
@@ -88,7 +88,7 @@ func docErrors() []docRow {
 		row(old+"TooManyEntriesInBatchRequest`", "400", "error/SendMessageBatch/11 entries", "error/DeleteMessageBatch/11 entries", "error/ChangeMessageVisibilityBatch/11 entries"),
 		row(old+"BatchEntryIdsNotDistinct`", "400", "error/SendMessageBatch/equal ids", "error/DeleteMessageBatch/equal ids", "error/ChangeMessageVisibilityBatch/equal ids"),
 		row(old+"InvalidBatchEntryId`", "400", "error/SendMessageBatch/bad id", "error/DeleteMessageBatch/bad id", "error/ChangeMessageVisibilityBatch/bad id"),
-		row("`EmptyValue`", "200: an entry of a batch, never a request", "error/SendMessageBatch/body missing"),
+		row("`EmptyValue`", "200: reported for a batch entry, never for the whole request", "error/SendMessageBatch/body missing"),
 		row(old+"BatchRequestTooLong`", "400", "limit/batch bytes/1 MiB and 1"),
 		row(old+"UnsupportedOperation`", "400", "error/StringListValues", "error/BinaryListValues"),
 		row("`ResourceNotFoundException`", "404", "error/unknown move source", "error/unknown move destination", "error/move task"),
