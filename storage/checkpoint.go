@@ -39,7 +39,7 @@ func (d *DB) Checkpoint(dir string) (change.LogPosition, error) {
 		}
 		return m.at, m.err
 	case <-d.failed:
-		// The failure may have blocked Pebble permanently.
+		// Stop waiting for the checkpoint goroutine. After a database failure, its call to Pebble may never return.
 		return change.LogPosition{}, d.failure
 	}
 }
@@ -53,7 +53,7 @@ func (d *DB) checkpoint(dir string) (change.LogPosition, error) {
 		return change.LogPosition{}, err
 	}
 	defer d.resumeWrites()
-	// Check for space once more. From here on, a full disk would block Pebble and therefore all commits.
+	// The flush used disk space, so check again. If the disk fills while writes are paused, all commits block.
 	if d.watch.isFull() {
 		return change.LogPosition{}, change.ErrDiskFull
 	}
@@ -107,8 +107,8 @@ func (d *DB) flush() error {
 	}
 }
 
-// pauseWrites acquires exclusive access to the WAL. It returns an error if the database fails, because the
-// current holder may then never release it.
+// pauseWrites locks the WAL against other writers until resumeWrites. If the database fails during the wait, it returns
+// an error, because the goroutine that holds the lock may be blocked forever.
 func (d *DB) pauseWrites() error {
 	select {
 	case d.writing <- struct{}{}:

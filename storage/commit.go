@@ -17,7 +17,7 @@ func (d *DB) Submit(c *change.Change, done func(pos change.Pos, err error)) {
 	item := pending{done: done, at: time.Now()}
 	switch {
 	case d.opts.Replicated:
-		// Submit bypasses the replicated log, so the change would exist only on this replica.
+		// A replicated database must use Apply. Submit bypasses the log, so other replicas would miss the change.
 		d.fail(fmt.Errorf("submit: %w", ErrReplicated))
 	case !d.pipe.isStopped():
 		var err error
@@ -62,7 +62,7 @@ type pipeline struct {
 	db      *DB
 	running sync.WaitGroup // tracks the applier and syncer goroutines
 
-	// callbackMu is held during each callback, so that rejectPending can take over only between callbacks.
+	// callbackMu is held while a Submit callback runs, so that complete and rejectPending never run two at once.
 	callbackMu sync.Mutex
 
 	mu        sync.Mutex
@@ -179,7 +179,7 @@ func (p *pipeline) runSyncer() {
 		if stopped {
 			return
 		}
-		// WAL errors are reported here, not by ApplyNoSyncWait.
+		// ApplyNoSyncWait returned before the WAL was synced, so this is where write and fsync errors surface.
 		if err := item.batch.SyncWait(); err != nil {
 			p.db.fail(err)
 			return
@@ -190,8 +190,8 @@ func (p *pipeline) runSyncer() {
 	}
 }
 
-// complete reports the oldest item as committed. If the pipeline has stopped, it returns false and leaves the
-// item to rejectPending.
+// complete runs the callback of the oldest pending change with a nil error. If the pipeline has stopped, complete
+// returns false instead, and rejectPending runs the callback with the error.
 func (p *pipeline) complete(item pending) bool {
 	p.callbackMu.Lock()
 	defer p.callbackMu.Unlock()
@@ -224,8 +224,8 @@ func (p *pipeline) rejectLocked() {
 	}
 }
 
-// rejectPending completes all pending items with p.err. Their batches are not reused, because a blocked
-// goroutine may still hold them.
+// rejectPending passes p.err to the callback of every pending change. It does not return their batches to Pebble's
+// pool, because a goroutine that is blocked inside Pebble may still be using them.
 func (p *pipeline) rejectPending() {
 	p.callbackMu.Lock()
 	defer p.callbackMu.Unlock()

@@ -27,7 +27,7 @@ var (
 	ErrStandalone  = errors.New("database belongs to a standalone node")
 )
 
-// maxTerm is the largest term that fits in the top 24 bits of a sequence number.
+// maxTerm limits the term, a number that each Open increments. It must fit in the top 24 bits of a sequence number.
 const maxTerm = 1<<24 - 1
 
 // DB stores one node's state. It implements change.Store and change.Committer. All methods except Submit,
@@ -48,7 +48,7 @@ type DB struct {
 	events       events
 	shuttingDown atomic.Bool  // see BeginShutdown
 	markedClean  atomic.Bool  // the clean-shutdown marker has been written
-	readers      sync.RWMutex // read-locked during reads; Close write-locks it permanently
+	readers      sync.RWMutex // read-locked during reads; Close takes the write lock and never releases it
 	scans        sync.Pool    // holds *scan values
 
 	// Owned by the goroutine that calls Submit or Apply.
@@ -179,7 +179,7 @@ func newDB(o Options, lock *pebble.Lock) *DB {
 	return d
 }
 
-// open opens Pebble, begins a term and starts the goroutines.
+// open opens Pebble, increments the stored term and starts the background goroutines.
 func (d *DB) open() (change.Boot, error) {
 	p := d.opts.pebbleOptions()
 	p.FS, p.Lock = d.guard, d.lock
@@ -202,7 +202,7 @@ func (d *DB) open() (change.Boot, error) {
 	return boot, nil
 }
 
-// boot checks the format, reads the last committed position and begins a new term.
+// boot checks the format, reads the last committed position and increments the term (the count of Opens).
 func (d *DB) boot() (change.Boot, error) {
 	fresh, err := d.checkFormat()
 	if err != nil {
@@ -327,8 +327,8 @@ func (d *DB) Err() error {
 	}
 }
 
-// beginRead keeps the database open until endRead. It returns false if the database is closing. It never
-// blocks, so reads can be nested in visitor callbacks.
+// beginRead prevents the database from closing until endRead. It returns false if the database is already closing. It
+// never blocks, so a scan callback can start another read without deadlocking with Close.
 func (d *DB) beginRead() bool { return d.readers.TryRLock() }
 
 func (d *DB) endRead() { d.readers.RUnlock() }

@@ -20,7 +20,7 @@ const (
 	digestVersion    = 1         // version of the hash input format
 	digestSliceBytes = 256 << 10 // bytes hashed between pauses
 	maxDigestPause   = 10 * time.Millisecond
-	maxDigests       = 4 // limit on concurrent digests, whose snapshots keep deleted data on disk
+	maxDigests       = 4 // limit on concurrent digests; each holds a snapshot, which keeps deleted data on disk
 )
 
 var errTooManyDigests = fmt.Errorf("%d digests are already in progress", maxDigests)
@@ -37,16 +37,16 @@ type digestWaiter struct {
 	got chan *pebble.Snapshot // receives a snapshot taken right after the batch; capacity 1
 }
 
-// Digest hashes all replicated keys and values and returns the last applied position. Databases that applied
-// the same records have the same digest, regardless of batching. It pauses about half the time to limit its
-// load.
+// Digest returns the last applied position and a hash of all replicated keys and values. Databases that applied the
+// same log records have the same hash, however the records were batched. To limit its load on the node, Digest sleeps
+// for about half of its running time.
 func (d *DB) Digest(ctx context.Context) (change.LogPosition, [sha256.Size]byte, error) {
 	return d.DigestAt(ctx, 0, 0)
 }
 
-// DigestAt is like Digest for the state right after the first batch at or above seq. If that batch was
-// already applied or does not arrive within wait, the current state is hashed instead, so callers must check
-// the returned position.
+// DigestAt is like Digest, but waits for the batch that advances the log position to seq or beyond, and hashes the
+// state right after it. If that batch was already applied or does not arrive within wait, DigestAt hashes the current
+// state instead. Callers must therefore check the returned position.
 func (d *DB) DigestAt(ctx context.Context, seq uint64, wait time.Duration) (change.LogPosition, [sha256.Size]byte, error) {
 	at, sum, err := d.digest(ctx, seq, wait)
 	if err != nil {
@@ -82,8 +82,8 @@ func (d *DB) digest(ctx context.Context, seq uint64, wait time.Duration) (at cha
 	return at, sum, nil
 }
 
-// awaitBatch registers a digest and arranges for Apply to take its snapshot. It returns nil if seq has
-// already been applied.
+// awaitBatch counts a new digest toward maxDigests and returns a waiter, to which Apply sends a snapshot when it
+// reaches seq. The waiter is nil if seq has already been applied.
 func (d *DB) awaitBatch(seq uint64) (*digestWaiter, error) {
 	d.applied.mu.Lock()
 	defer d.applied.mu.Unlock()
@@ -153,8 +153,8 @@ func (d *DB) pauseDigest(ctx context.Context, wait time.Duration, got chan *pebb
 	}
 }
 
-// snapshotForDigestsLocked takes a snapshot for each digest whose batch was just applied. Apply calls it, so
-// no other batch can intervene.
+// snapshotForDigestsLocked sends a snapshot to each digest that was waiting for the batch just applied. It runs inside
+// Apply, so the snapshot cannot include a later batch.
 func (d *DB) snapshotForDigestsLocked() {
 	w := &d.applied.digests
 	w.waiting = slices.DeleteFunc(w.waiting, func(b *digestWaiter) bool {

@@ -38,7 +38,7 @@ func (l pebbleLogger) Fatalf(format string, args ...any) {
 type events struct {
 	backgroundErrors atomic.Uint64
 	corruptions      atomic.Uint64 // corrupt blocks or records encountered
-	misusedDeletes   atomic.Uint64 // SINGLEDELs that did not match exactly one SET
+	misusedDeletes   atomic.Uint64 // SingleDelete calls whose key was not written exactly once
 	stalls           atomic.Uint64
 	flushing         atomic.Bool  // a flush is running or waiting to be retried
 	logged           atomic.Int64 // time of the last logged background error, relative to openedAt
@@ -59,13 +59,13 @@ func (d *DB) listener() *pebble.EventListener {
 			d.log.Debug("storage write stall", "reason", info.Reason)
 		},
 		PossibleAPIMisuse: func(info pebble.PossibleAPIMisuseInfo) {
-			// This can be a false alarm if a range deletion already removed the key.
+			// Pebble expects one Set per SingleDelete. This is a false alarm if a range deletion removed the key first.
 			d.events.misusedDeletes.Add(1)
 			d.log.Warn("storage delete did not match exactly one record", "kind", info.Kind, "key", fmt.Sprintf("%x", info.UserKey))
 		},
 		FlushBegin: func(pebble.FlushInfo) { d.events.flushing.Store(true) },
 		FlushEnd: func(info pebble.FlushInfo) {
-			d.events.flushing.Store(isExhausted(info.Err)) // an empty flush also reports an error, but is not retried
+			d.events.flushing.Store(isExhausted(info.Err)) // a flush that lacked space or descriptors is retried, so it is still pending
 			if info.Err == nil {
 				d.guard.flushed()
 			}

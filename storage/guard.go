@@ -24,8 +24,8 @@ type guardFS struct {
 	allowCompaction func() bool         // reports whether there is enough space for a compaction
 	onSync          func(time.Duration) // may be nil
 
-	// armed is set when Open completes. Before that, writes do not wait for space, and a flush that runs out
-	// of space fails Open because it is part of WAL replay.
+	// armed is set when Open completes. Until then, a write that runs out of space fails Open instead of waiting. That
+	// includes flushes, because Open must flush to finish replaying the WAL.
 	armed     atomic.Bool
 	closed    chan struct{} // closed by Close to end all waits for space
 	flushDone chan struct{} // capacity 1; holds a value if a flush succeeded since the last background error
@@ -77,7 +77,7 @@ func (g *guardFS) kind(name string, category vfs.DiskWriteCategory) fileKind {
 	return fileFlush
 }
 
-// errSpaceReserved denies a compaction the last free space, which the WAL and flushes need to commit deletes.
+// errSpaceReserved rejects a compaction on an almost full disk. The remaining space is needed to commit deletes.
 var errSpaceReserved = fmt.Errorf("remaining space is reserved for the WAL and flushes: %w", syscall.ENOSPC)
 
 // isExhausted reports whether err indicates a possibly temporary shortage of disk space or file descriptors.
@@ -110,8 +110,8 @@ func (g *guardFS) pause(delay time.Duration) bool {
 	}
 }
 
-// pauseUntilFlush waits for the next flush, up to limit. Until more deletes have been flushed, a compaction
-// that ran out of space would only fill the disk and fail again.
+// pauseUntilFlush waits until a flush succeeds, for at most limit. It delays the retry of a compaction that ran out of
+// space. Until more deletes have been flushed, the retry would write just as much and fail again.
 func (g *guardFS) pauseUntilFlush(limit time.Duration) {
 	t := time.NewTimer(limit)
 	defer t.Stop()
@@ -130,8 +130,8 @@ func (g *guardFS) flushed() {
 	}
 }
 
-// failed handles an error that will not be retried. It returns err if Pebble can recover from it, and blocks
-// otherwise.
+// failed handles a file error that guardFS will not retry. If Pebble can recover from the error, failed returns it.
+// Otherwise it marks the database as failed and blocks forever.
 func (g *guardFS) failed(kind fileKind, op, name string, err error) error {
 	switch {
 	case kind == fileOther:
@@ -151,7 +151,7 @@ func (g *guardFS) failAndBlock(err error) {
 	select {}
 }
 
-// abandon marks the database as failed and signals that a goroutine may never return.
+// abandon marks the database as failed and tells Open and Close not to wait for goroutines that may be stuck.
 func (g *guardFS) abandon(err error) {
 	g.once.Do(func() { close(g.blocked) })
 	g.fail(err)
@@ -162,7 +162,7 @@ func (g *guardFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File,
 	kind := g.kind(name, category)
 	switch {
 	case kind == fileFlush && g.pauseFlush.CompareAndSwap(true, false):
-		// Sleep even during Close, or Pebble would spin until it is closed itself.
+		// Pebble retries a failed flush immediately. Sleep, even during Close, to prevent a busy loop.
 		time.Sleep(spaceRetryDelay)
 	case kind == fileCompaction:
 		if g.pauseCompaction.CompareAndSwap(true, false) {
@@ -194,7 +194,7 @@ func (g *guardFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteC
 		}
 		return w, nil
 	}
-	// Do not retry, because the rename may have succeeded. A new file works just as well.
+	// Recycling renames the old file, and the rename may have succeeded. Create a new file instead of retrying.
 	g.log.Warn("failed to recycle WAL file", "file", oldname, "error", err.Error())
 	return g.Create(newname, category)
 }
@@ -233,9 +233,9 @@ type guardedFile struct {
 // logAheadBytes is the increment by which a new WAL file is extended.
 const logAheadBytes = 256 << 10
 
-// extend zero-fills a WAL file ahead of the next n bytes. Replay stops at zeros, as it does at stale records
-// in a recycled file. Most fsyncs then need no file system metadata update, which saves a third of their
-// time. Errors are ignored here and reported by the write that needs the space.
+// extend grows a WAL file with zeros until it has room for the next n bytes. Most writes then leave the file size
+// unchanged, so fsync has no metadata to update and takes a third less time. The zeros are harmless, because WAL replay
+// stops at them. Errors are ignored here: the write that needs the space reports them.
 func (f *guardedFile) extend(n int) {
 	for f.size < f.offset+int64(n) {
 		_, _ = f.File.WriteAt(f.guard.zeros, f.size)

@@ -35,11 +35,11 @@ const (
 )
 
 const (
-	queueStateMark = 0xff // replaces the place kind byte in a queue state key
+	queueStateMark = 0xff // marks a queue state key; message keys have their PlaceKind at this offset
 	dueBytes       = 6
 	maxDue         = 1<<(8*dueBytes) - 1
 	dedupHashBytes = 16
-	// maxKeyBytes is the maximum length of a state record key, reached in a group lane.
+	// maxKeyBytes is the length of the longest delivery state key, that of a message in a message group.
 	maxKeyBytes = 1 + maxNumberBytes + 1 + 8 + maxNumberBytes
 )
 
@@ -72,8 +72,8 @@ func checkPlace(p change.Place) error {
 // maxNumberBytes is the maximum length written by appendNumberKey. Most values take 2 to 6 bytes.
 const maxNumberBytes = 4 + 6
 
-// appendNumberKey appends a QID or Seq as a term followed by a counter. Both are usually small, so encoding
-// them separately keeps keys short.
+// appendNumberKey appends a QID or Seq. Each has a term in its high bits and a counter in its low bits. Both parts are
+// usually small, so encoding them as two variable-length numbers keeps keys short.
 func appendNumberKey(b []byte, n uint64) []byte {
 	term := change.Seq(n).Term()
 	return appendOrdered(appendOrdered(b, uint64(term)), n-uint64(change.MakeSeq(term)))
@@ -93,9 +93,9 @@ func takeNumber(b []byte) (n uint64, rest []byte, err error) {
 	return term*end + counter, b, nil
 }
 
-// appendOrdered appends v, which must be below 1<<42, in 1 to 6 bytes with 7 value bits per byte. The
-// encoding preserves order and is prefix-free: the leading one bits of the first byte count the bytes that
-// follow.
+// appendOrdered appends v, which must be below 1<<42, in 1 to 6 bytes with 7 value bits per byte. The number of leading
+// 1 bits in the first byte is the number of bytes that follow. Encoded values therefore sort in numeric order, and none
+// is a prefix of another.
 func appendOrdered(b []byte, v uint64) []byte {
 	more := max(bits.Len64(v)-1, 0) / 7
 	b = append(b, byte(uint16(0xff00)>>more)|byte(v>>(8*more)))
@@ -140,8 +140,8 @@ func appendPlaceNumber(b []byte, p change.Place) []byte {
 	return append(b, n[8-placeNumberBytes(p.Kind):]...)
 }
 
-// appendLanePrefix appends the prefix shared by all message keys of one lane or due time. Delayed messages
-// have their own key space, so their keys omit the place kind byte.
+// appendLanePrefix appends the key prefix shared by the messages in one lane (an ordered part of a queue) or with one
+// due time. Delayed messages have their own key space, so their keys omit the PlaceKind byte.
 func appendLanePrefix(b []byte, q change.QID, p change.Place) []byte {
 	if p.Kind == change.PlaceDelayed {
 		return appendPlaceNumber(appendQID(b, spaceDelayed, q), p)
@@ -149,8 +149,8 @@ func appendLanePrefix(b []byte, q change.QID, p change.Place) []byte {
 	return appendPlace(appendQID(b, spaceMessage, q), p)
 }
 
-// appendQueueStateKey appends the queue state key. It sorts right after the queue's messages, so a batch can
-// insert it into the memtable next to the newest message without another search.
+// appendQueueStateKey appends the key of a queue's state record. The key sorts right after the queue's messages. When a
+// batch writes a new message and then the state, Pebble needs only one memtable search for both.
 func appendQueueStateKey(b []byte, q change.QID) []byte {
 	return append(appendQID(b, spaceMessage, q), queueStateMark)
 }

@@ -29,13 +29,13 @@ type Metrics struct {
 
 	DiskFreeBytes  uint64 // 0 if unknown
 	DiskTotalBytes uint64
-	DiskFull       bool // free space is below the watermark
+	DiskFull       bool // free space is so low that publishes are rejected; see Options.MinFreeBytes
 
 	SpaceWaits       uint64 // writes that ran out of space
 	WriteStalls      uint64
 	BackgroundErrors uint64 // failed flush and compaction attempts
 	Corruptions      uint64 // corrupt blocks or records encountered
-	MisusedDeletes   uint64 // SINGLEDELs that Pebble reported as possible misuse; should stay 0
+	MisusedDeletes   uint64 // SingleDelete calls whose key may not have been written exactly once; should stay 0
 }
 
 // Metrics returns the current statistics. Pebble's own values are zero after a failure or Close.

@@ -44,14 +44,14 @@ const (
 	maxBaseLevelBytes      = 256 << 20
 	maxCompactions         = 4
 	compactionL0StopWrites = 1000
-	// Compact L0 at eight sublevels (Pebble doubles the count). Each compaction rewrites the live messages,
-	// so waiting lets more of them be deleted first. For messages that live five seconds, write amplification
-	// is 3.2, versus 3.7 with four sublevels.
+	// Compact L0 when it has eight sublevels (Pebble compares this threshold with twice the sublevel count). A
+	// compaction rewrites every message that still exists, so it pays to wait until more have been deleted. For
+	// messages that live five seconds, write amplification is 3.2, versus 3.7 with four sublevels.
 	compactionL0Threshold = 16
-	// An idle queue's backlog stays in L0, because Pebble prefers to compact the key ranges of busy queues.
-	// The number of L0 tables must therefore not trigger compactions, or a busy queue would be compacted
-	// after every flush. With a backlog of 5 million messages, L5 write amplification is 1.3, versus 3.4 with
-	// Pebble's default of 500 tables of 2 MiB.
+	// Pebble also compacts when L0 has this many tables. It prefers the key ranges of busy queues, so the tables of an
+	// idle backlog stay in L0 and keep the count high. With a low limit, busy queues would then be compacted after
+	// every flush. With a backlog of 5 million messages, L5 write amplification is 1.3, versus 3.4 with Pebble's
+	// default of 500 tables of 2 MiB.
 	compactionL0Tables = 4000
 	tableBytesL0       = 8 << 20
 	tableBytesLBase    = 4 << 20
@@ -82,11 +82,11 @@ const (
 	maxWatchBytes           = 16 << 20
 	watchDelay              = time.Second // maximum time between checks while writing
 	fullCheckDelay          = 500 * time.Millisecond
-	fullClearFactor         = 1.25            // free space, in watermarks, that ends the disk-full state
+	fullClearFactor         = 1.25            // a full disk recovers when free space reaches watermark * 1.25
 	noSpaceHold             = 2 * time.Second // how long the disk counts as full after ENOSPC
-	smallDiskReserve        = 64 << 20        // minimum watermark, excluding memtables
+	smallDiskReserve        = 64 << 20        // minimum free-space watermark, before adding room for memtables
 	compactionDiskShare     = 4               // compactions pause if free space is under watermark/4
-	compactionProbeDelay    = 5 * time.Second // while paused, one compaction is allowed this often
+	compactionProbeDelay    = 5 * time.Second // while compactions are paused, one may still run this often
 	minFullLiveLogBytes     = 1 << 20
 	fullFlushDelay          = 5 * time.Second // flush interval while the disk is full
 	reclaimDelay            = 5 * time.Second // compaction interval while the disk is full
@@ -109,7 +109,7 @@ const (
 type Profile struct {
 	MemTableBytes   int // maximum size of a memtable; they start at 256 KiB
 	MaxMemTables    int // writes stall when this many memtables are full
-	CacheBytes      int // block cache; memtables are charged to it
+	CacheBytes      int // size of the block cache; memtables count toward this limit
 	MaxLiveLogBytes int // WAL size that forces a flush, to keep replay under about a second
 }
 
@@ -145,8 +145,9 @@ type Options struct {
 	// OnDisk is called when free space falls below the watermark and when it recovers. Calls are serialized
 	// on a background goroutine and may start before Open returns. It must not call Close.
 	OnDisk func(full bool, freeBytes uint64)
-	// The free-space watermark is the smaller of MinFreeBytes and MinFreeFraction of the disk. With the
-	// defaults, it is raised on disks under about 2 GiB to leave enough space for flushes and compactions.
+	// The disk counts as full when free space is below the watermark: the smaller of MinFreeBytes and MinFreeFraction
+	// of the disk. The default watermark is raised on disks under about 2 GiB, to leave room for flushes and
+	// compactions.
 	MinFreeBytes    uint64
 	MinFreeFraction float64
 
@@ -227,7 +228,7 @@ func (o *Options) pebbleOptions() *pebble.Options {
 			return 1, min(max(1, runtime.GOMAXPROCS(0)/2), maxCompactions)
 		},
 	}
-	if o.Memory { // on disk, the watcher schedules this flush when it is safe
+	if o.Memory { // for a database on disk, watcher.droppedRange schedules the flush instead
 		p.FlushDelayDeleteRange = rangeDeleteFlushDelay
 	}
 	if o.Sync != SyncCommit {

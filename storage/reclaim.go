@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// reclaimer compacts the key ranges of deleted messages while the disk is full. Pebble would wait for new
-// tables first, but none are written while publishes are rejected.
+// reclaimer frees space on a full disk by compacting the key ranges of deleted messages. Pebble does not do this by
+// itself: it compacts only after new tables are written, and none are while publishes are rejected.
 type reclaimer struct {
 	db *DB
 
@@ -18,14 +18,14 @@ type reclaimer struct {
 	dropped keySpans
 
 	// Owned by the watcher goroutine.
-	ready       keySpans      // spans from the previous round, whose deletes have been applied by now
+	ready       keySpans      // spans to compact next; held back for one round so that their deletes are applied first
 	collectedAt time.Duration // time of the previous round, relative to openedAt
 	done        chan struct{} // closed when the current compaction run ends; nil if there is none
 	cancel      context.CancelFunc
 }
 
-// keySpans tracks deleted key ranges per queue or body segment. Above maxReclaimSpans, neighboring ranges are
-// merged.
+// keySpans tracks one range of deleted keys per queue or per segment of shared message bodies. If there are more than
+// maxReclaimSpans ranges, those with neighboring IDs are merged.
 type keySpans struct {
 	shift uint // IDs that differ only in this many low bits share a span
 	spans map[spanID]keySpan

@@ -160,9 +160,9 @@ func (d *DB) syncLog() error {
 	return nil
 }
 
-// Adopt durably converts a standalone database to a replicated one, effective at the next Open. The database
-// gets log generation 0, which no real log uses, so a new log must be seeded from the database's state.
-// Nothing may be committed afterward.
+// Adopt durably converts a standalone database to a replicated one, effective at the next Open. Nothing may be
+// committed afterward. The stored log generation is set to 0, which matches no real log. The database therefore cannot
+// follow an existing log: the cluster must start a new log from it (a reseed).
 func (d *DB) Adopt(term uint32) error {
 	if d.opts.Replicated {
 		return fmt.Errorf("convert to replicated: %w", ErrReplicated)
@@ -171,7 +171,7 @@ func (d *DB) Adopt(term uint32) error {
 	if err != nil {
 		return fmt.Errorf("convert to replicated: %w", err)
 	}
-	// Cluster epochs continue from the last standalone term, because both prefix sequence numbers.
+	// In a cluster, sequence numbers start with the epoch instead of the term. Carry it over so that they keep rising.
 	log := change.LogPosition{Epoch: term, Seq: max(at.Seq, 1), Time: at.Time}
 	if _, err := rand.Read(log.Hash[:]); err != nil {
 		return fmt.Errorf("convert to replicated: %w", err)
@@ -193,7 +193,8 @@ func (d *DB) MakeStandalone(term uint32) error {
 	at := d.Applied()
 	b := d.pebble.NewBatch()
 	err := errors.Join(
-		// Standalone terms continue from the last cluster epoch, because both prefix sequence numbers.
+		// Sequence numbers will start with the term instead of the epoch. Carry the epoch over so that they keep
+		// rising.
 		b.Set([]byte(keyTerm), appendNumber(nil, termVersion, max(term, at.Epoch)), nil),
 		b.Set([]byte(keyPosition), position{pos: change.Pos(max(at.Seq, 1)), time: at.Time}.append(nil), nil),
 	)

@@ -26,8 +26,8 @@ func (o *Options) reserveBytes(total uint64) uint64 {
 
 func (o *Options) reservePath() string { return o.FS.PathJoin(o.Dir, reserveName) }
 
-// freeReserve deletes the reserve if Open may need its space, and reports whether it still exists. The caller
-// holds the directory lock.
+// freeReserve deletes the reserve file if the disk may otherwise be too full to replay the WAL. It reports whether the
+// file still exists. The caller holds the directory lock.
 func (o *Options) freeReserve() (kept bool, err error) {
 	info, err := o.FS.Stat(o.reservePath())
 	if err != nil {
@@ -43,8 +43,8 @@ func (o *Options) freeReserve() (kept bool, err error) {
 	return false, nil
 }
 
-// keepReserve creates the reserve when the disk starts to fill, provided that free space stays above the
-// watermark. It returns the number of bytes used.
+// keepReserve creates the reserve file once free space is getting low, unless the file itself would bring free space
+// too close to mark, the disk-full threshold. It returns the number of bytes written.
 func (w *watcher) keepReserve(usage vfs.DiskUsage, mark uint64) uint64 {
 	o := &w.db.opts
 	size := o.reserveBytes(usage.TotalBytes)

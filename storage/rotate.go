@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// A manual flush or compaction rotates the memtable and the WAL. Unflushed memtables count toward
-// MaxMemTables, at which all commits stall, including deletes. Rotation is therefore avoided while a flush is
-// pending, which can last as long as the disk is full, and when there is no space for a new WAL.
+// Requesting a flush or compaction makes Pebble rotate: it starts a new memtable and a new WAL file. Once MaxMemTables
+// memtables are waiting to be flushed, all commits stall, including deletes. On a full disk a flush can stay pending
+// indefinitely, so this package avoids rotating while one is pending or there is no space for a new WAL file.
 
 // mayRotate reports whether it is safe to request a flush or compaction.
 func (d *DB) mayRotate() bool {
@@ -17,7 +17,7 @@ func (d *DB) mayRotate() bool {
 		return false
 	}
 	usage, err := d.opts.FS.GetDiskUsage(d.opts.Dir)
-	// The flushed tables are smaller than the WAL: they are compressed and omit deleted data.
+	// A flush needs only a fraction of the WAL's size, because tables are compressed and omit deleted data.
 	return err != nil || usage.AvailBytes >= logAheadBytes+d.pebble.Metrics().WAL.Size/rotateLogShare
 }
 

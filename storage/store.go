@@ -10,8 +10,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// readError wraps Pebble's corruption errors in change.ErrCorrupt, because errors.Is cannot detect Pebble's
-// marker.
+// readError wraps Pebble's corruption errors in change.ErrCorrupt, so that callers can detect them with errors.Is.
 func (d *DB) readError(err error) error {
 	switch {
 	case err == nil:
@@ -221,8 +220,8 @@ func (d *DB) States(from change.Ref, visit func(r change.Ref, st change.MessageS
 	})
 }
 
-// Lanes implements change.Store. If the after argument is the zero Place, the scan includes every lane, even
-// the lane at the zero Place.
+// Lanes implements change.Store. The scan normally excludes the lane given as after. The zero Place is an exception: it
+// means "from the beginning", so every lane is visited.
 func (d *DB) Lanes(q change.QID, after change.Place, visit func(p change.Place, value []byte) bool) error {
 	if err := checkPlace(after); err != nil {
 		return err
@@ -231,7 +230,7 @@ func (d *DB) Lanes(q change.QID, after change.Place, visit func(p change.Place, 
 	defer s.release()
 	s.lower = appendLaneKey(s.lower, q, after)
 	if after != (change.Place{}) {
-		s.lower = append(s.lower, 0) // skips exactly one key, because lane keys are prefix-free
+		s.lower = append(s.lower, 0) // start at the first possible key after this lane's key
 	}
 	s.upper = successor(appendQID(s.upper, spaceLane, q))
 	return s.walk("lanes", func(key, v []byte) (bool, error) {

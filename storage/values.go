@@ -18,7 +18,7 @@ const (
 // deduplication records.
 const (
 	stateVersion        = 1
-	stateVersionCompact = 2 // compact form that implies one receive and one failure
+	stateVersionCompact = 2 // omits Receives and Failures, which are both 1
 	nameVersion         = 1
 	reapVersion         = 1
 	formatVersion       = 1
@@ -130,7 +130,7 @@ type fieldReader struct {
 	bad bool
 }
 
-// end returns an error unless the value had the wanted version and was consumed exactly.
+// end finishes decoding. It returns an error if the value was truncated, has extra bytes or has the wrong version.
 func (f *fieldReader) end(what string, got, want byte) error {
 	switch {
 	case f.bad:

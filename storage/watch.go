@@ -23,7 +23,7 @@ type watcher struct {
 	compactedAt atomic.Int64 // when a compaction was last allowed
 
 	rangeDropped atomic.Bool // a range was deleted since the last requested flush
-	rangeDue     atomic.Bool // the range deletion is older than rangeDeleteFlushDelay
+	rangeDue     atomic.Bool // a flush is due, because a range was deleted rangeDeleteFlushDelay ago
 
 	reserved bool // the reserve file exists or could not be created; owned by the watcher goroutine
 
@@ -100,8 +100,8 @@ func (w *watcher) onExhausted(err error) {
 	w.wake()
 }
 
-// allowCompaction reports whether a compaction may start. The last free space is reserved for the WAL and
-// flushes, but an occasional compaction is still allowed because it might free space.
+// allowCompaction reports whether a compaction may start. On an almost full disk, the WAL and flushes need the
+// remaining space. One compaction per compactionProbeDelay is still allowed, because it might free space.
 func (w *watcher) allowCompaction() bool {
 	usage, err := w.db.opts.FS.GetDiskUsage(w.db.opts.Dir)
 	if err != nil {
@@ -151,8 +151,8 @@ func (w *watcher) checkDisk() int64 {
 	w.total.Store(usage.TotalBytes)
 	left := int64(usage.AvailBytes) - int64(mark)
 	full := w.full.Load()
-	// A recent ENOSPC overrides the measured free space, because the space released by a failed compaction is
-	// consumed again by its retry.
+	// If a write recently ran out of space, treat the disk as full even if it now has free space. A failed compaction
+	// deletes its output, but the retry will use that space again.
 	noSpaceAt := w.noSpaceAt.Load()
 	ranOut := noSpaceAt > 0 && w.checkedAt.Load()-noSpaceAt < int64(noSpaceHold)
 	switch {
@@ -172,9 +172,9 @@ func (w *watcher) checkDisk() int64 {
 	return left
 }
 
-// checkLog flushes when the live WAL is too large to replay quickly. While the disk is full it also flushes
-// small amounts periodically: deletes free space only after a flush and compaction, and with publishes
-// rejected the WAL may never grow.
+// checkLog flushes the memtables when the WAL has grown too large to replay quickly. While the disk is full, it also
+// flushes periodically, because deletes free space only after a flush and a compaction. Publishes are rejected in that
+// state, so the WAL might never reach the size limit.
 func (w *watcher) checkLog() {
 	if w.db.opts.Memory || w.db.Err() != nil {
 		return
@@ -200,7 +200,7 @@ func (w *watcher) checkLog() {
 	if w.db.pebble.Metrics().WAL.Size <= limit || !w.db.mayRotate() {
 		return
 	}
-	// Do not wait for the lock: its holder may be stalled.
+	// A commit that is stalled on a full disk may hold the write lock. Retry later instead of blocking the watcher.
 	select {
 	case w.db.writing <- struct{}{}:
 	default:
