@@ -26,14 +26,14 @@ func Adopt(dir string, write func(path string) error) error {
 	return peers.Replace(store, store+stagingSuffix)
 }
 
-// adoptedError reports that a node holds adopted data, from which the log must start.
+// adoptedError reports that a node has imported a standalone broker's data, so the log must be reseeded from it.
 type adoptedError struct{ node string }
 
 func (e adoptedError) Error() string {
 	return fmt.Sprintf("waiting for 'broker cluster reseed --confirm %s' on node %[1]s, which has data adopted from a standalone broker", e.node)
 }
 
-// awaitAdoption waits until the log has been seeded from the data that node adopted.
+// awaitAdoption waits for an operator to reseed the log from the standalone data imported on the given node.
 func (r *Replica) awaitAdoption(ctx context.Context, node string) error {
 	r.logger.Info("reseed required", "reason", adoptedError{node})
 	return r.awaitReseed(ctx, adoptedError{node})

@@ -11,8 +11,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// awaitBootstrap prevents an empty node from starting a new history while a peer still has data: an empty log
-// may be used only after every broker has confirmed that its store is empty. The error wraps
+// awaitBootstrap blocks a node with an empty store until it is safe to follow the log. An empty log can mean a new
+// cluster or a lost log, so in that case every broker must first confirm that its store is empty too. The error wraps
 // cluster.ErrDiverged if a peer has data, and cluster.ErrGeneration if this node needs a snapshot.
 func (r *Replica) awaitBootstrap(ctx context.Context) error {
 	if at := r.store().Applied(); at.Generation > 0 {
@@ -21,7 +21,7 @@ func (r *Replica) awaitBootstrap(ctx context.Context) error {
 		return r.awaitAdoption(ctx, r.opts.Node)
 	}
 	if generation := r.meta.get().Generation; generation > 1 {
-		// A reseeded log continues from an existing store, even if it has no records yet.
+		// The log was reseeded from some node's store. That data is not in the log, so this node needs a snapshot.
 		return fmt.Errorf("the store is empty, but the log is at generation %d: %w", generation, cluster.ErrGeneration)
 	}
 	defer r.activity.Store("")
@@ -51,8 +51,8 @@ func (r *Replica) awaitBootstrap(ctx context.Context) error {
 // responded, the result is final: this node may follow the log unless err is set.
 func (r *Replica) checkBootstrap(ctx context.Context) (pending string, err error) {
 	all, err := r.peers.Load().All(ctx)
-	// Query the log after the brokers, so that its response covers every record that they reported as
-	// applied.
+	// Query the log after the brokers. In the other order, a broker could apply the first record between the two
+	// queries, and the log would appear to have lost that record.
 	info, logErr := r.log.current.Load().Info(ctx)
 	if logErr == nil && info.Last > 0 {
 		return "", nil

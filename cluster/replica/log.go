@@ -35,7 +35,7 @@ type logClient struct {
 	current atomic.Pointer[jetstream.Log]    // nil until opened
 }
 
-// startServer starts the embedded server and connects to it. The log members must be known.
+// startServer starts the embedded NATS server and connects to it. The metadata must already list the log members.
 func (l *logClient) startServer(id *identity.Identity) error {
 	l.routes = l.meta.get().routes()
 	o := jetstream.ServerOptions{
@@ -104,8 +104,8 @@ func (l *logClient) superseded(ctx context.Context) bool {
 	return err == nil && newest > l.meta.get().Generation
 }
 
-// open replaces the current log with the newest generation. If storeGeneration is newer still, open creates
-// that generation: a reseed advances the store before the log.
+// open switches to the newest generation of the log. A reseed increments the store's generation first, so
+// storeGeneration may be newer than any existing log. In that case open creates the log for it.
 func (l *logClient) open(ctx context.Context, storeGeneration uint32) error {
 	newest, err := l.newestGeneration(ctx)
 	if err != nil {
@@ -171,8 +171,9 @@ func (l *logClient) checkDiskSpace() {
 	}
 }
 
-// stepDown calls request(), which asks the primary to move log leadership off this node, and waits briefly
-// for the move. If the log leader simply stopped, the resulting election could cost the primary its lease.
+// stepDown prepares for shutdown. If this node's NATS server leads the log, it calls request, which asks the primary to
+// move the leadership, and waits briefly. An unplanned election could last long enough for the primary's lease to
+// expire.
 func (l *logClient) stepDown(request func()) {
 	ctx, cancel := context.WithTimeout(context.Background(), stepDownTimeout)
 	defer cancel()

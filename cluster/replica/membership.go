@@ -33,7 +33,7 @@ type membership struct {
 // leaseHolder is the primary of an epoch according to the log.
 type leaseHolder struct {
 	generation, epoch uint32
-	node              string // empty if the lease is vacant or its holder unknown
+	node              string // the primary's name; empty if there is none or it is unknown
 }
 
 func startMembership(o *Options, id *identity.Identity, meta *metadataFile, relayAddr netip.AddrPort) (*membership, error) {
@@ -62,7 +62,7 @@ func startMembership(o *Options, id *identity.Identity, meta *metadataFile, rela
 
 func isBroker(m gossip.Member) bool { return slices.Contains(m.Node.Roles, roleBroker) }
 
-// bootstrap waits for all log members to appear and records them. It only has an effect on the first start.
+// bootstrap waits until gossip finds all nodes that store the log, and saves the list. Later starts skip this step.
 func (m *membership) bootstrap(ctx context.Context) error {
 	if len(m.meta.get().Log) > 0 {
 		return nil
@@ -102,7 +102,7 @@ func (m *membership) notify() {
 	}
 }
 
-// saveRoutes records the addresses of log members that have moved.
+// saveRoutes updates cluster.json when gossip reports a new address for a node that stores the log.
 func (m *membership) saveRoutes(members []gossip.Member) {
 	list, changed := slices.Clone(m.meta.get().Log), false
 	for i := range list {
@@ -119,7 +119,7 @@ func (m *membership) saveRoutes(members []gossip.Member) {
 	}
 }
 
-// setLeading announces that this node is the primary in an epoch; 0 withdraws the claim.
+// setLeading announces by gossip that this node is the primary in epoch. Epoch 0 means that it no longer is.
 func (m *membership) setLeading(epoch uint32) {
 	m.leading.Store(epoch)
 	if err := m.gossip.Update(func(n *gossip.Node) { n.PrimaryEpoch = epoch }); err != nil {
@@ -127,7 +127,7 @@ func (m *membership) setLeading(epoch uint32) {
 	}
 }
 
-// observeEpoch records an epoch read from the log.
+// observeEpoch remembers which node is the primary according to an epoch record read from the log.
 func (m *membership) observeEpoch(epoch uint32, e cluster.Epoch) {
 	h := &leaseHolder{generation: m.meta.get().Generation, epoch: epoch}
 	if !e.Vacant {
@@ -145,8 +145,8 @@ func (m *membership) leaseHolder() leaseHolder {
 	return leaseHolder{}
 }
 
-// primary returns the node to relay clients to: the lease holder according to the log, or a live node that
-// claims a later epoch by gossip. Just after startup, gossip is the only source.
+// primary returns the node to relay clients to. This is the primary named in the log, unless a live node announces a
+// later epoch by gossip. Just after startup the log has not been read yet, so only gossip is used.
 func (m *membership) primary() (p relay.Primary) {
 	members, _ := m.gossip.Watch()
 	holder := m.leaseHolder()

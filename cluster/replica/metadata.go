@@ -44,8 +44,9 @@ type logMember struct {
 	Witness bool   `json:"witness,omitempty"`
 }
 
-// rank returns this node's place in the failover order, which is by name. The first two brokers share rank 0,
-// because one of them is often the failed primary. If both are standbys, the log decides between them.
+// rank returns this node's place in the failover order: a lower rank tries to become the primary sooner. Brokers are
+// ranked by name. The first two share rank 0, because one of them is often the primary that failed. If both are
+// standbys, the first to append its epoch record wins.
 func (md *metadata) rank() int {
 	rank := -1
 	for _, l := range md.Log {

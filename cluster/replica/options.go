@@ -44,7 +44,7 @@ type NATSUser struct{ Name, Password string }
 
 // Host is the node that a replica runs in.
 type Host interface {
-	// OpenTerm opens the queue engine after a promotion. The options specify how it commits.
+	// OpenTerm opens the queue engine when this node becomes the primary. The options make it commit to the log.
 	OpenTerm(context.Context, core.Options) (Term, error)
 	// ServeAdmin serves admin requests relayed by standbys until the context is canceled.
 	ServeAdmin(context.Context, net.Listener) error
@@ -55,7 +55,8 @@ type Host interface {
 
 // Term is the host's engine and frontends during one period as the primary.
 type Term interface {
-	// Start begins serving. relayed returns the connections that standbys forward for a listener.
+	// Start begins serving clients. Given a listener name, relayed returns a listener for clients forwarded by
+	// standbys.
 	Start(relayed func(listener string) (net.Listener, error)) error
 	// Wait blocks until the term fails. It returns nil if the context is canceled first.
 	Wait(context.Context) error
@@ -72,7 +73,7 @@ type Storage interface {
 	Close() error
 	// DiskFull reports whether the disk is nearly full.
 	DiskFull() bool
-	// SetLogFull blocks producers with the given error; nil unblocks them.
+	// SetLogFull makes publishes fail with the given error while the log is full. A nil error allows them again.
 	SetLogFull(error)
 }
 

@@ -13,8 +13,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// commitDelay is how long a log record may wait to be batched with later changes. Each record costs three
-// fsyncs and wakes about twenty threads across three nodes.
+// commitDelay is how long a change may wait to share a log record with later changes. Batching matters because each
+// record costs three fsyncs and wakes about twenty threads across three nodes.
 const commitDelay = 3 * time.Millisecond
 
 // lead serves one term as the primary. Shutdown cancels both contexts; the end of the lease cancels only ctx.
@@ -25,7 +25,7 @@ func (r *Replica) lead(nodeCtx, ctx context.Context, lease *cluster.Lease) error
 		r.relay.start()
 	}
 	if errors.Is(err, core.ErrNotPrimary) {
-		return nil // the member already knows that the lease has ended
+		return nil // not a failure: the lease has ended, which cluster.Member detects by itself
 	}
 	return err
 }
@@ -41,7 +41,7 @@ func (r *Replica) serveTerm(ctx context.Context, lease *cluster.Lease) error {
 	if err != nil {
 		return ignoreCanceled(ctx, err)
 	}
-	// Relayed connections stay open until the term has drained.
+	// Relayed connections must outlive ctx, so that term.Stop can still send pending responses over them.
 	relayCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var receiving sync.WaitGroup
 	defer receiving.Wait()
@@ -97,7 +97,7 @@ func (r *Replica) Handover(ctx context.Context, to string) error {
 	return r.peers.Load().Handover(ctx, primary, to)
 }
 
-// handover gives up this node's lease.
+// handover transfers the primary role from this node to the named standby, or to any standby if to is empty.
 func (r *Replica) handover(ctx context.Context, to string) error {
 	member := r.member.Load()
 	if member == nil {

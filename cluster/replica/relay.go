@@ -15,8 +15,8 @@ import (
 // adminListener is the listener name under which admin requests are relayed.
 const adminListener = "admin"
 
-// clientRelay forwards client connections to the primary, and owns the socket on which this node receives
-// them when it is the primary.
+// clientRelay holds both ends of the relay. While another node is the primary, forwarder sends client connections to
+// it. While this node is the primary, connections forwarded by other nodes arrive on inbound.
 type clientRelay struct {
 	opts      *Options
 	forwarder *relay.Forwarder
@@ -61,7 +61,7 @@ func (c *clientRelay) start() {
 	}
 }
 
-// stop closes the forwarded connections and waits until the client sockets are free.
+// stop closes the forwarded connections and waits until the relay has stopped accepting on the client sockets.
 func (c *clientRelay) stop() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

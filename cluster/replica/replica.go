@@ -49,7 +49,7 @@ type Replica struct {
 	peers      atomic.Pointer[peers.Peers]    // nil until the log is open
 	member     atomic.Pointer[cluster.Member] // nil unless the node is following the log
 	activity   atomic.Value                   // string: why the node is not following the log
-	reseeds    chan reseedRequest             // received only while the node is halted
+	reseeds    chan reseedRequest             // carries Reseed calls to awaitReseed, the only receiver
 }
 
 // New binds the cluster sockets and starts gossip. The caller must call Run, which releases them.
@@ -151,7 +151,7 @@ func (r *Replica) openLog(ctx context.Context) error {
 	}
 }
 
-// runWitness tracks the log's generation until ctx is canceled.
+// runWitness reopens the log whenever a reseed starts a new generation, until ctx is canceled.
 func (r *Replica) runWitness(ctx context.Context) error {
 	r.logger.Info("running as a witness")
 	for sleep(ctx, generationPollInterval) {
@@ -273,8 +273,8 @@ func (r *Replica) peerStatuses(ctx context.Context) ([]peers.Status, error) {
 	return all, nil
 }
 
-// announceHalted tells peers that this node has stopped following the log, and at which position. They then
-// retain the log from there, and a broker with an older store will not become the primary.
+// announceHalted tells peers that this node has stopped following the log, and at which position. Peers then keep the
+// log records after that position. A broker whose store is older than this node's will not become the primary.
 func (r *Replica) announceHalted() {
 	report := cluster.Report{Node: r.opts.Node, Generation: r.meta.get().Generation, Stopping: true}
 	if store := r.store(); store != nil {

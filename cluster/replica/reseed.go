@@ -10,8 +10,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// haltedReportInterval is how often a halted node broadcasts its position. A peer that has just started must
-// receive several reports before it is eligible to become the primary.
+// haltedReportInterval is how often a node that is waiting for a reseed broadcasts its position. It is short so that a
+// newly started peer, which may have older data, receives several reports before it can become the primary.
 const haltedReportInterval = 200 * time.Millisecond
 
 type reseedRequest struct {
@@ -121,8 +121,9 @@ func checkReseed(self, confirm string, brokers []string, all []peers.Status) err
 	return nil
 }
 
-// resumeReseed finishes a reseed that was interrupted after it advanced the store's generation. If a peer has
-// since become the primary on the old log, that peer's data takes precedence.
+// resumeReseed finishes a reseed that was interrupted between updating the store and creating the new log. If a peer
+// has since become the primary on the old log, it returns cluster.ErrGeneration, so this node fetches a snapshot
+// instead.
 func (r *Replica) resumeReseed(ctx context.Context) error {
 	all, err := r.peerStatuses(ctx)
 	if err != nil {

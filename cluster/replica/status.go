@@ -143,7 +143,7 @@ func (r *Replica) localStatus() peers.Status {
 		Relay: self.Relay, Clients: self.Clients, TimeMS: time.Now().UnixMilli(),
 	}
 	if store := r.store(); store != nil {
-		durable := store.Durable().Seq // read before the applied position, so that it cannot exceed that position
+		durable := store.Durable().Seq // read first, so that a concurrent sync cannot make Durable exceed Applied
 		s.SetApplied(store.Applied())
 		s.Durable = min(durable, s.Applied)
 		if err := store.Err(); err != nil {
