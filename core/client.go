@@ -25,7 +25,7 @@ type Client struct {
 // ReceiveOptions controls which messages are received and how they are leased.
 type ReceiveOptions struct {
 	Max        int           // maximum number of messages; at least 1
-	MaxBytes   int64         // maximum total size, which the first message may exceed; 0 means no limit
+	MaxBytes   int64         // limit on total size, or 0 for none; the first message is exempt
 	Visibility time.Duration // visibility timeout; negative uses the queue's default
 	Wait       time.Duration // how long to wait for the first message; negative uses the queue's ReceiveWait
 	// Alive, if set, reports whether the peer is still connected. It is called after a wait, before leasing.
@@ -34,10 +34,9 @@ type ReceiveOptions struct {
 	// Watch, if set, makes an empty receive register a callback instead of blocking; Wait is ignored. Do not
 	// reuse the Watch until it has fired.
 	Watch *Watch
-	// Grant, if set, reports whether the caller has capacity for the next message (bytes is 0 if the size is
-	// unknown). Returning false ends the receive. If Grant refuses the first message, a receive with an Owner
-	// fails with context.Canceled; any other receive still gets that message. Grant runs with engine locks
-	// held.
+	// Grant, if set, reports whether the caller has capacity for the next message (bytes is 0 if the size is unknown).
+	// Returning false ends the receive. If Grant refuses the first message, a receive with an Owner fails with
+	// context.Canceled, while a receive without an Owner gets that message anyway. Grant runs with engine locks held.
 	Grant func(bytes int64) bool
 	// AttemptID makes a FIFO receive idempotent: a retry within 5 minutes gets the same messages and
 	// receipts.
@@ -47,7 +46,7 @@ type ReceiveOptions struct {
 	// Selector, if set, restricts the receive to matching messages. A FIFO group is skipped while its first
 	// message does not match. More than 1,024 selectors in use on one queue cause ErrOverLimit.
 	Selector *selector.Selector
-	// Consumer, if set, enables sticky message groups on a standard queue.
+	// Consumer, if set, makes a standard queue keep delivering each message group to the same consumer.
 	Consumer *Consumer
 }
 

@@ -32,9 +32,9 @@ type txRecord struct {
 	value []byte
 }
 
-// PutRecord creates or replaces an opaque key-value record, such as session state. Names are node-wide, so a
-// frontend prefixes them with its own name and '/'. The last operation on a name wins. The caller must not
-// modify value before Commit.
+// PutRecord creates or replaces an opaque key-value record, such as session state. All frontends share one namespace,
+// so each starts its record names with the frontend's name and '/'. If the transaction writes or drops a record more
+// than once, the last operation wins. The caller must not modify value before Commit.
 func (t *Tx) PutRecord(name string, value []byte) error {
 	if value == nil {
 		value = []byte{}

@@ -6,7 +6,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// commitBatch is a Change under construction, plus the work to do once it is durable.
+// commitBatch collects the storage edits of many operations into one Change, plus the work to do once it is durable.
 type commitBatch struct {
 	n         uint64 // batch number; consecutive
 	change    change.Change
@@ -20,7 +20,7 @@ type commitBatch struct {
 	done      *commit
 }
 
-// commit is the future result of a batch. It is a separate object because batches are recycled.
+// commit lets callers wait for the result of a batch. It is separate from commitBatch because batches are reused.
 type commit struct {
 	ch  chan struct{}
 	err error // set before ch is closed
@@ -55,7 +55,7 @@ type queueDelta struct {
 	qid         QID
 	state       QueueState
 	stateEdit   int  // 1-based index of the edit that stores the queue state; 0 if none
-	dropped     bool // the batch deletes or purges this incarnation
+	dropped     bool // the batch deletes or purges the queue, so qid is no longer in use
 	published   int
 	tail        Seq        // newest published message
 	hasDelayed  bool       // a delayed message was published
@@ -88,8 +88,8 @@ func (batch *commitBatch) onPublished(async func([]Published, error), out func()
 	})
 }
 
-// empty reports whether the batch has no edits, deltas or callbacks. A duplicate publish adds only a
-// callback.
+// empty reports whether the batch has no edits, queue deltas or callbacks. Callbacks count because a deduplicated
+// publish stores nothing but still needs its callback to run.
 func (batch *commitBatch) empty() bool { return batch.work() == 0 }
 
 // work returns the number of edits, deltas and callbacks.

@@ -9,7 +9,7 @@ import (
 // queueOps is one queue's part of an atomic multi-queue operation.
 type queueOps struct {
 	q         *queue
-	dlq       *queue // destination of rejected messages, locked through its own queueOps; may be nil
+	dlq       *queue // q's dead-letter queue, or nil; it has a queueOps of its own, so it is locked too
 	pending   []pendingMessage
 	settle    []Settlement
 	decisions []decision
@@ -87,7 +87,8 @@ func checkOps(parts []queueOps) error {
 	return nil
 }
 
-// usable loads the queue. If the queue was deleted, its copies and settlements are skipped without error.
+// usable loads the queue. A deleted queue is an error only if a message was published directly to it. Settlements and
+// copies from topics or routes are silently skipped.
 func (p *queueOps) usable() error {
 	err := p.q.usableLocked()
 	if err != ErrNoQueue || !p.onlyCopies() {
@@ -120,13 +121,14 @@ func (p *queueOps) check() error {
 	return nil
 }
 
-// onlyCopies reports whether every pending message is a topic or route copy.
+// onlyCopies reports whether every pending message came from a topic or route, rather than from a direct publish.
 func (p *queueOps) onlyCopies() bool {
 	return !slices.ContainsFunc(p.pending, func(d pendingMessage) bool { return !d.copy })
 }
 
-// checkSends fails if direct publishes exceed the queue's capacity. Copies that do not fit are skipped
-// instead, so that one queue cannot block a topic, unless the publish is AllOrNothing.
+// checkSends fails if the messages published directly to the queue exceed its capacity. A copy from a topic or route
+// that does not fit is skipped, so that one full queue cannot block a topic. With AllOrNothing, such a copy fails the
+// publish instead, unless the queue uses OverflowClose.
 func (p *queueOps) checkSends() error {
 	q := p.q
 	if q.lanes.fifo() {
@@ -166,8 +168,9 @@ func (p *queueOps) checkSends() error {
 	return nil
 }
 
-// decide validates one settlement. The last settlement of a message wins, but a delete is final. Releasing a
-// purged or expired message is a no-op, as is using a receipt from an earlier queue of the same name.
+// decide validates one settlement. If a message is settled more than once, the last settlement wins, except that
+// nothing overrides a delete. Two cases are ignored without error: releasing a purged or expired message, and using a
+// receipt from a deleted queue that had the same name.
 func (p *queueOps) decide(s *Settlement, decided map[Seq]int) error {
 	q := p.q
 	if s.Handle == "" && s.Receipt.Queue != q.id {
@@ -205,8 +208,9 @@ func (p *queueOps) decide(s *Settlement, decided map[Seq]int) error {
 	return nil
 }
 
-// rollback undoes the effects of p.check after a failure. If p.check recreated a lease from a receipt,
-// rollback writes a delivery record for it, because the lane's cursor will move past the message.
+// rollback undoes the effects of p.check after a failure. p.check may have rebuilt a lease from a receipt, and that
+// lease stays in memory. rollback stores a delivery record for it. Without the record, a restart would not find the
+// message once the lane's cursor had moved past it.
 func (p *queueOps) rollback() {
 	q := p.q
 	var unrecorded []int32

@@ -14,7 +14,7 @@ import (
 const (
 	targetBatchBytes    = 4 << 20  // new operations block while the open batch is larger
 	maxBatchesInFlight  = 2        // batches that are sealed but not yet durable
-	largeOperationBytes = 4 << 10  // operations this large reserve space on admission
+	largeOperationBytes = 4 << 10  // admit reserves batch space for operations of at least this size
 	minPipelinedBytes   = 64 << 10 // minimum size for sealing a batch while another is in flight
 
 	maxIdleYields = 4                      // coalesceLocked stops after this many yields in a row add no work
@@ -39,13 +39,13 @@ type sequencer struct {
 	capacity      sync.Cond // broadcast when the open batch has been sealed
 	open          *commitBatch
 	sealed        []*commitBatch // in flight, oldest first, at most maxBatchesInFlight
-	completing    *commit        // commit of the batch whose callbacks are running
+	completing    *commit        // result of the batch whose callbacks are running now, or nil
 	next          Seq
 	err           error // once set, all operations fail with it
 	closed        bool
 	spare         []*commitBatch // completed batches kept for reuse
 	lastWork      int            // commitBatch.work of the last sealed batch
-	recentWork    int            // total work of the last two sealed batches; clients may alternate between batches
+	recentWork    int            // commitBatch.work summed over the last two sealed batches; used to detect load
 	blocked       int            // operations waiting in admit
 	admittedBytes int            // size of admitted operations that are not in the open batch yet
 
@@ -59,9 +59,11 @@ func newSequencer(life *lifecycle, clk *clock.Clock, events *eventBus, first Seq
 	return s
 }
 
-// admit blocks while the open batch is full. Admitted operations count toward the batch's size; otherwise all
-// blocked operations would enter the next batch together. Call admit before locking any queue, because commit
-// callbacks need those locks. Call releaseAdmission once the operation has been added or has failed.
+// admit applies backpressure: it blocks while the open batch is full. It then reserves space for a large operation, so
+// that the blocked operations do not all enter the next batch at once and overfill it.
+//
+// Call admit before locking any queue, because commit callbacks need those locks. Call releaseAdmission once the
+// operation has been added to the batch or has failed.
 func (s *sequencer) admit(bytes int) {
 	s.mu.Lock()
 	for s.open.bytes+s.admittedBytes > targetBatchBytes && s.err == nil {
@@ -154,7 +156,8 @@ func (s *sequencer) lastSeq() Seq {
 	return s.next - 1
 }
 
-// commitOf returns the commit of batch n, or nil if it is durable. A failed batch yields a failed commit.
+// commitOf returns the commit to wait on for batch n, or nil if that batch is already durable. If the batch failed,
+// waiting returns the error.
 func (s *sequencer) commitOf(n uint64) *commit {
 	if n <= s.durable.Load() {
 		return nil // fast path that avoids the contended lock
@@ -257,8 +260,8 @@ func (s *sequencer) acknowledge(batch *commitBatch) {
 	batch.callbacks = nil
 }
 
-// sealableLocked reports whether to seal the open batch now. While another batch is in flight, a small one
-// stays open so that more operations share its fsync.
+// sealableLocked reports whether to close the open batch to new operations and submit it now. While an earlier batch is
+// being committed, a small batch stays open so that more operations share one fsync.
 func (s *sequencer) sealableLocked() bool {
 	switch len(s.sealed) {
 	case 0:
@@ -269,9 +272,10 @@ func (s *sequencer) sealableLocked() bool {
 	return s.open.bytes >= minPipelinedBytes
 }
 
-// coalesceLocked releases mu and yields, so that goroutines woken by the last commit can join the open batch.
-// This takes about a microsecond when idle. With CommitDelay it also sleeps while work keeps arriving.
-// Without that sleep, remote clients tend to split into two groups whose writes land in alternating batches.
+// coalesceLocked briefly delays sealing so that more operations join the open batch. It releases mu and yields to the
+// goroutines woken by the last commit, which takes about a microsecond when idle. With CommitDelay it also sleeps while
+// work keeps arriving. Without that sleep, remote clients tend to split into two groups whose writes land in
+// alternating batches.
 func (s *sequencer) coalesceLocked() {
 	began := time.Now()
 	for idle := 0; idle < maxIdleYields && time.Since(began) < maxYieldTime; {
@@ -318,7 +322,7 @@ func (s *sequencer) committed(batch *commitBatch, err error) {
 	s.sealable.Signal()
 	s.mu.Unlock()
 	if err == nil {
-		s.events.emit(batch.events...) // emit before consumers can see the messages, to keep events in order
+		s.events.emit(batch.events...) // before waking consumers, so that "published" precedes "delivered"
 		for i := range batch.queues {
 			batch.queues[i].listener.onDurable(batch.n, &batch.queues[i])
 		}
@@ -360,7 +364,8 @@ func (s *sequencer) recycle(batch *commitBatch) {
 	s.mu.Unlock()
 }
 
-// fail fails the open batch and all later operations. In-flight batches still complete through committed.
+// fail makes the open batch and all later operations return err. Batches that were already submitted still get their
+// results from the committer.
 func (s *sequencer) fail(err error) {
 	s.mu.Lock()
 	if s.err != nil {

@@ -32,8 +32,8 @@ type Options struct {
 	AllowDeadLetter func(deadLetter *QueueConfig, source string) bool
 	// Access returns the current ACL and must be cheap. A nil function or result allows everything.
 	Access func() *access.Policy
-	// LeaseValid reports whether this node is still the primary; nil means always. It is checked before every
-	// response that involves no commit, to prevent stale reads after a failover, and must be cheap.
+	// LeaseValid reports whether this node is still the cluster's primary; nil means always. The engine calls it before
+	// every response that needs no commit, so that a former primary cannot serve stale data. It must be cheap.
 	LeaseValid func() bool
 	// AsyncCommit acknowledges writes before they are durable; a crash can lose them. Reads see only durable
 	// data.
@@ -55,7 +55,7 @@ const defaultWindowBytes = 64 << 20
 // receiptKeyRecord names the record that holds the key used to authenticate receipt handles.
 const receiptKeyRecord = "receipt-key"
 
-// uncleanRecord names the record that holds the last term that ended in a crash.
+// uncleanRecord names the record that holds the number of the last term (run of the engine) that ended in a crash.
 const uncleanRecord = "unclean-term"
 
 // Engine manages the queues and topics of one node. Create it with Open and use it through a Client.
@@ -65,7 +65,7 @@ type Engine struct {
 	clock           *clock.Clock
 	seq             *sequencer
 	receipts        message.ReceiptKey
-	uncleanTerm     uint32 // last term that ended in a crash
+	uncleanTerm     uint32 // last term (run of the engine) that ended in a crash
 	refused         [refusedReasons]atomic.Int64
 	allowDeadLetter func(deadLetter *QueueConfig, source string) bool
 
@@ -167,8 +167,9 @@ func (e *Engine) loadReceiptKey() error {
 	return nil
 }
 
-// loadUnclean determines the last term that ended in a crash. The term is stored because its messages must be
-// flagged as possibly redelivered even after later clean restarts.
+// loadUnclean determines the last term (run of the engine) that ended in a crash. A crash can lose the record of a
+// delivery, so messages published up to that term are flagged as possibly redelivered. The term is stored so that the
+// flag survives later clean restarts.
 func (e *Engine) loadUnclean() error {
 	b, err := e.store.Record(uncleanRecord)
 	if err != nil {
@@ -184,7 +185,7 @@ func (e *Engine) loadUnclean() error {
 		return nil
 	}
 	e.uncleanTerm = e.boot.Term - 1
-	// No need to wait: only a crash can lose this write, and the next start then records a later term.
+	// Do not wait for the commit. Only another crash can lose this write, and the next start then stores a newer term.
 	_, err = e.seq.write(change.Edit{Kind: change.EditPutRecord, Key: []byte(uncleanRecord), Value: binary.BigEndian.AppendUint32([]byte{1}, e.uncleanTerm)})
 	return err
 }
@@ -256,7 +257,7 @@ func (e *Engine) stopTimers() {
 			q.timer.Stop()
 		}
 		if !q.deleted && !q.evicted {
-			q.journal.flushDeferred(q.engine.seq, math.MaxInt64) // a clean shutdown records every delivery
+			q.journal.flushDeferred(q.engine.seq, math.MaxInt64) // store the delivery records that were postponed
 		}
 		q.mu.Unlock()
 	}

@@ -129,7 +129,7 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 	m.Body, m.Attributes = slices.Clip(m.Body), slices.Clone(m.Attributes)
 	for _, interceptor := range e.interceptors {
 		if err := interceptor.BeforePublish(ctx, c.principal, to, m); err != nil {
-			// An interrupted call is not a rejection, which would tell the client not to retry.
+			// If shutdown or cancellation interrupted the call, report that. A rejection tells the client not to retry.
 			return cmp.Or(e.life.checkServing(), ctx.Err(), rejection(err))
 		}
 	}
@@ -140,14 +140,15 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 	if err == nil {
 		err = e.checkEdit(to.Queue, *to != from, &original, m)
 	}
-	if err != nil && e.life.checkServing() == nil { // a failover is not a rejection
+	if err != nil && e.life.checkServing() == nil { // if the node stopped serving, let the client retry
 		return rejection(fmt.Errorf("changed by a plugin: %w", err))
 	}
 	return err
 }
 
-// rejection returns an ErrRejected with text that every protocol can carry. It does not wrap the reason:
-// frontends would attribute an error such as ErrNoQueue to the destination that the client named.
+// rejection returns an ErrRejected whose text is short and printable, so that every protocol can carry it. The reason
+// is included as text but not wrapped. If it were wrapped, a frontend could mistake a plugin's ErrNoQueue, for example,
+// for an error about the queue that the client named.
 func rejection(reason error) error {
 	return fmt.Errorf("%w: %.400s", ErrRejected, strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {
@@ -172,8 +173,8 @@ func (c *Client) checkReroute(to Target) error {
 	return c.AuthorizeTopic(access.Write, to.Topic)
 }
 
-// checkEdit returns an error if interceptors made a message unacceptable to its queue ("" for a topic). Defects
-// that the original already had are left for the publish to report in the usual way.
+// checkEdit returns an error if interceptors made a message invalid for its queue ("" for a topic). If the message was
+// already invalid and its target is unchanged, checkEdit returns nil so that the publish reports the usual error.
 func (e *Engine) checkEdit(queue string, rerouted bool, original, edited *Message) error {
 	cfg := new(QueueConfig)
 	if queue != "" {
@@ -195,8 +196,8 @@ func (e *Engine) checkEdit(queue string, rerouted bool, original, edited *Messag
 	return nil
 }
 
-// interceptBatch runs the interceptors for a publish outside a transaction. If any target changed, it returns
-// a transaction that the caller must commit instead of publishing, which keeps the batch atomic.
+// interceptBatch runs the interceptors for a publish outside a transaction. If they change a target, the batch may span
+// several destinations. To keep it atomic, the caller must then commit the returned transaction instead.
 func (c *Client) interceptBatch(ctx context.Context, queue string, p TopicPublish, batch []Message) ([]Message, *Tx, error) {
 	msgs, ops, err := c.intercept(ctx, queue, p, batch)
 	if ops == nil {

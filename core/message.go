@@ -65,9 +65,9 @@ type (
 type (
 	// Seq is a node-wide sequence number.
 	Seq = change.Seq
-	// QID identifies one incarnation of a queue.
+	// QID identifies the key space that stores a queue's messages. A purge gives the queue a new QID.
 	QID = change.QID
-	// Place is the lane or due time of a message.
+	// Place says where a message is stored within its queue: in which lane or, if delayed, under which due time.
 	Place = change.Place
 	// PlaceKind is a type of lane.
 	PlaceKind = change.PlaceKind
@@ -108,5 +108,5 @@ const (
 // NewMessageID returns a random (version 4) UUID.
 func NewMessageID() MessageID { return message.NewID() }
 
-// MakeSeq returns the first sequence number of a term.
+// MakeSeq returns the first sequence number of a term, which is one run of the engine.
 func MakeSeq(term uint32) Seq { return change.MakeSeq(term) }

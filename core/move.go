@@ -46,7 +46,7 @@ func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error)
 			return MoveTask{}, err
 		}
 	}
-	var started MoveTask // copied before the mover can modify the task
+	var started MoveTask // a copy, because the task's goroutine modifies the original
 	var done *commit
 	err := e.withQueue(o.Source, func(q *queue) error {
 		if q.memory != nil {

@@ -19,7 +19,7 @@ const (
 	moveBlockedPoll = time.Second // polling interval while producers are blocked
 	// unroutableHideTime is how long a skipped message is hidden so that the task can reach later ones.
 	unroutableHideTime = 30 * time.Second
-	maxUnroutable      = 10_000 // the task fails after this many skips per unroutableHideTime, to bound memory
+	maxUnroutable      = 10_000 // most messages that a task may skip per unroutableHideTime; bounds memory
 )
 
 // mover executes one move task in its own goroutine.
@@ -71,7 +71,7 @@ func (e *Engine) runMove(t *moveTask) {
 	}
 }
 
-// batch returns the number of messages per step, which is one tick's worth if the task is rate limited.
+// batch returns how many messages to move per step. With a rate limit, that is the number allowed per moveTick.
 func (r *mover) batch() int {
 	if r.Rate == 0 {
 		return moveBatch
@@ -97,7 +97,7 @@ func (r *mover) shouldContinue() bool {
 	return true
 }
 
-// finish stores the final state and failure reason of the task. A pending cancellation takes precedence.
+// finish stores the task's final state and failure reason. If cancellation was requested, the task ends as canceled.
 func (r *mover) finish(s MoveState, f MoveFailure) {
 	r.releaseUnroutable()
 	e := r.engine
@@ -140,9 +140,9 @@ func (r *mover) step(limit int) moveStep {
 	return s
 }
 
-// peek finds the next message, reading pages as needed, and returns the name of its destination queue. The
-// name is empty if the message is expired or unroutable. The caller retries if the returned source queue is
-// nil and the task has not ended.
+// peek finds the next message to move, reading from storage if needed, and returns the name of its destination queue.
+// The name is empty if the message has expired or has no queue to return to. If source is nil and s.end is false, no
+// message was ready and the caller should try again.
 func (r *mover) peek() (source *queue, to string, s moveStep) {
 	e := r.engine
 	err := e.withQueue(r.Source, func(q *queue) error {
@@ -155,7 +155,7 @@ func (r *mover) peek() (source *queue, to string, s moveStep) {
 				return nil
 			}
 			now := e.clock.Now()
-			c, f := q.dispatch.nextInOrder(now, nil, quota{}) // not taken here; r.move finds it again
+			c, f := q.dispatch.nextInOrder(now, nil, quota{}) // only looks; r.move takes the message later
 			switch f {
 			case foundNone:
 				return nil
@@ -183,7 +183,8 @@ func (r *mover) peek() (source *queue, to string, s moveStep) {
 	case r.flushed:
 		s = moveEnds(MoveCompleted, MoveFailureNone)
 	default:
-		// A pending commit may unblock a FIFO group.
+		// No message is ready, but a FIFO group stays blocked until the deletion of its previous message is durable.
+		// Wait for pending commits and look once more before ending the task.
 		e.seq.flush()
 		r.flushed = true
 	}
@@ -296,7 +297,7 @@ func (r *mover) move(q, dlq *queue, limit int64) (moveStep, []Seq) {
 	if err != nil {
 		return moveStep{}, nil // the engine is stopping
 	}
-	q.armLocked() // skipped messages have new deadlines
+	q.armLocked() // set the timer that makes skipped messages visible again
 	return moveStep{done: done, taken: len(picks)}, dead
 }
 
@@ -330,7 +331,7 @@ func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired
 			if to == nil && r.canSkip() && (name == "" || name == r.missing) {
 				size += p.size
 				if now-r.unroutableSince >= unroutableHideTime.Milliseconds() {
-					r.unroutable, r.unroutableSince = 0, now // earlier skipped messages are visible again
+					r.unroutable, r.unroutableSince = 0, now // start a new period for the maxUnroutable limit
 					maps.DeleteFunc(r.hidden, func(_ Seq, until int64) bool { return until <= now })
 				}
 				record, seq := q.hideUnroutableLocked(&c, now)
@@ -360,7 +361,7 @@ func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired
 	return picks, records, dead, MoveFailureNone
 }
 
-// canSkip reports whether another unroutable message may be skipped.
+// canSkip reports whether the task may skip one more message that has no queue to return to.
 func (r *mover) canSkip() bool { return r.SkipUnroutable && r.unroutable < maxUnroutable }
 
 // hideUnroutableLocked hides a skipped message for unroutableHideTime, during which it blocks its FIFO group.

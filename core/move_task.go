@@ -70,7 +70,7 @@ const (
 type moveTask struct {
 	MoveTask
 	source      QID           // Queue.ID of the source
-	incarnation QID           // source incarnation at the start; a purge ends the task
+	incarnation QID           // the source's QID at the start; a purge changes the QID, which ends the task
 	forgotten   bool          // the record was deleted and must not be rewritten
 	stop        chan struct{} // closed on cancellation
 }

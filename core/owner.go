@@ -44,7 +44,7 @@ func (o *Owner) drop(q *queue, s Seq) {
 	delete(o.leases[q], s)
 }
 
-// forget removes a memory queue that was deleted explicitly.
+// forget removes the owner's references to a memory queue that Client.Delete has deleted.
 func (o *Owner) forget(q *queue) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -108,7 +108,7 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 		if le == nil || !selected(le) {
 			continue
 		}
-		q.journal.putState(batch, le, le.stateAt(now)) // write while the lease has its owner, so that StateSession is set
+		q.journal.putState(batch, le, le.stateAt(now)) // must precede detachLocked, to record that a session held the lease
 		q.detachLocked(i)
 		q.returnLeaseLocked(i)
 		q.journal.touchLane(batch, le.lane)
@@ -120,8 +120,9 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 	return nil
 }
 
-// leaseToSessionLocked assigns lease i to the session's owner. Writing the delivery record is deferred,
-// except for a delayed message, because the delayed lane's stored cursor cannot wait for deferred records.
+// leaseToSessionLocked gives lease i to the session o. Normally the delivery record is written later, and the lane's
+// stored cursor waits at the message until then. The cursor of the delayed lane cannot wait, so the record of a delayed
+// message is written immediately.
 func (q *queue) leaseToSessionLocked(i int32, o *Owner, now int64, p *pick) {
 	le := &q.leases.slab[i]
 	le.owner = o

@@ -10,8 +10,8 @@ import (
 // MaxPeekBytes limits the body bytes in one Peek result. The last message may exceed it.
 const MaxPeekBytes = 4 << 20
 
-// Peek returns up to limit durable messages without leasing them, lane by lane with delayed messages last. It
-// also returns the position of the next page, or the position passed in if there are no more messages.
+// Peek returns up to limit durable messages without leasing them, listed by group or priority with delayed messages
+// last. It also returns the position of the next page, which equals after if no messages remain.
 func (c *Client) Peek(_ context.Context, name string, after PeekPos, limit int) ([]Peeked, PeekPos, error) {
 	if err := c.authorize(access.Read, name); err != nil {
 		return nil, after, err

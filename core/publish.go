@@ -26,7 +26,7 @@ type pendingMessage struct {
 	copy         bool // created by a topic binding or a route
 	skip         skipReason
 	allOrNothing bool  // a full queue fails the publish instead of skipping this copy
-	op           int32 // index of the caller's result; negative if there is none
+	op           int32 // index of this message's entry in the caller's results; negative if it has none
 	sourceOp     int32 // for a route copy, the original message's op field plus 1
 	size         int64 // for a copy, the size checked against QueueConfig.MaxMessageBytes
 	seq          Seq
@@ -36,7 +36,7 @@ type pendingMessage struct {
 	sameAs       *pendingMessage // set if the message duplicates another in the same call
 }
 
-// skipReason is the reason a copy is not enqueued.
+// skipReason says why a copy made by a topic or route is not added to its queue.
 type skipReason uint8
 
 const (
@@ -112,8 +112,8 @@ func (d *pendingMessage) published() Published {
 	return Published{ID: d.id, Seq: d.seq}
 }
 
-// publish adds msgs to the open batch and returns the commit to wait for. The commit is nil if every message
-// duplicates a durable message. The optional async callback runs when the commit completes.
+// publish adds msgs to the open batch and returns the commit to wait for. The commit is nil if all of msgs are
+// duplicates of messages that are already durable. The optional async callback runs when the commit completes.
 func (e *Engine) publish(user, name string, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
 	if err := e.producersBlocked(); err != nil {
 		return nil, nil, err
@@ -233,8 +233,8 @@ func (d *pendingMessage) encode(m *Message, mem []byte) []byte {
 
 func ceilMS(d time.Duration) int64 { return int64((d + time.Millisecond - 1) / time.Millisecond) }
 
-// groupHash maps a message group to its lane. The key is fixed because the hash is stored. A collision merges
-// two groups, which preserves the order of both.
+// groupHash returns the number of the lane that holds a message group. The result is stored, so the SipHash key must
+// never change. Two groups with the same hash share a lane, which still keeps each group in order.
 func groupHash(group string) uint64 {
 	return siphash.Hash(0x6c656173656d7121, 0x67726f75702d6b31, []byte(group))
 }
@@ -315,7 +315,7 @@ func (q *queue) checkCapacityLocked(n int, size int64) error {
 		return nil
 	}
 	if c.InOrder && q.wouldExceedLocked(int64(n)+c.MaxMessages/8, size+c.MaxBytes/8) {
-		q.startExpiryLocked() // receives normally remove expired messages, but an offline session never receives
+		q.startExpiryLocked() // nearly full: remove expired messages, since an offline session has no receives to do it
 	}
 	if q.wouldExceedLocked(int64(n), size) {
 		return ErrQueueFull

@@ -35,12 +35,12 @@ type queue struct {
 	timer   *time.Timer
 	timerAt int64 // when timer fires; 0 if it is not armed
 
-	redeliverBelow    Seq   // messages with a lower sequence number may have been delivered before a crash
+	redeliverBelow    Seq   // messages below this sequence number may have been delivered before a crash
 	headAt            int64 // earliest enqueue time among the lanes' first messages at the last sweep; 0 if unknown
 	trimming          bool  // a goroutine is removing expired or excess messages
 	expiryPausedUntil int64 // earliest time at which another expiry scan may start
 	expiryScanAt      int64 // when to scan for expired messages to dead-letter; 0 if not needed
-	idleSweeps        int   // sweeps since the last use
+	idleSweeps        int   // eviction passes since the queue was last used; see evictAfter
 }
 
 // newQueue returns a queue with state st whose lanes and leases are not loaded yet.
@@ -109,13 +109,13 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if delta.dropped && q.deleted && delta.qid == q.journal.qid {
-		q.engine.queues.remove(q) // the QID check ensures that this batch is the deletion, not an earlier purge
+		q.engine.queues.remove(q) // purges also set delta.dropped; the QID check rules those out
 	}
 	q.dedup.durable(n, delta.dedup)
 	if delta.qid != q.journal.qid || q.deleted {
 		return
 	}
-	old, reserved := q.lanes.durableTail, 0 // reserved counts messages assigned to selector waiters
+	old, reserved := q.lanes.durableTail, 0 // reserved counts new messages set aside for receivers with selectors
 	q.lanes.durableTail = max(old, delta.tail)
 	for _, s := range delta.drops {
 		if q.dispatch.forget(s) && q.memory != nil {
@@ -136,7 +136,7 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 		q.dispatch.schedule(l)
 	}
 	if delta.published > 0 {
-		q.dispatch.schedule(q.lanes.tail) // this batch may have created the first group lane
+		q.dispatch.schedule(q.lanes.tail) // once a queue has groups, ungrouped messages need a turn too
 	}
 	if delta.published > 0 || len(delta.drops) > 0 && q.lanes.fifo() {
 		q.dispatch.wake(max(delta.published-reserved, len(q.lanes.ring)))

@@ -8,15 +8,16 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// ageTracker counts the messages of a FIFO queue that are younger than the queue's delay. Such messages stay
-// in their group's lane, so the delayed lane cannot count them. New messages are counted as they arrive.
-// Messages stored before the queue was loaded or its delay was set are scanned once, on demand.
+// ageTracker counts the messages of a FIFO queue that are still waiting out the queue's delay. Other queues keep
+// delayed messages in a separate lane with its own count, but a FIFO queue keeps them with their group to preserve
+// order. New messages are counted as they arrive. Messages stored before the queue was loaded, or before its delay was
+// set, are counted by one scan of storage when the count is first needed.
 type ageTracker struct {
 	spans   []ageSpan // oldest first
 	n       int64     // messages in spans
-	scanned bool      // spans include the preexisting messages
+	scanned bool      // the scan of storage has finished, and spans includes its result
 	scan    *ageScan  // scan in progress, or nil
-	from    Seq       // first message counted on arrival; 0 if none
+	from    Seq       // first message counted when published rather than by the scan; 0 if none
 
 	// received lists the messages that fall within a span but do not count as delayed, because they were
 	// received before the delay was set.
@@ -127,8 +128,8 @@ func (q *queue) countFIFODelayedLocked() (int64, error) {
 	}
 }
 
-// scanAgesLocked counts the preexisting messages enqueued after the given time. It releases q.mu for I/O.
-// Publishes and deletions during the scan are handled by ageTracker.track and ageTracker.drop.
+// scanAgesLocked scans storage for messages that were enqueued after the given time and are not counted yet. It
+// releases q.mu for I/O. ageTracker.track and ageTracker.drop account for publishes and deletions during the scan.
 func (q *queue) scanAgesLocked(after, delay int64) error {
 	r := &ageScan{store: q.engine.store, qid: q.journal.qid, after: after, deleted: make(map[Seq]struct{})}
 	r.end = cmp.Or(q.ages.from, q.engine.seq.lastSeq()+1)
@@ -170,10 +171,10 @@ type agedMessage struct {
 	at    int64
 }
 
-// maxLinearScan is the number of old messages read from a lane before switching to binary search.
+// maxLinearScan is how many messages past their delay a scan reads one by one before it switches to binary search.
 const maxLinearScan = 64
 
-// run reads all lanes.
+// run scans every message group and collects the still-delayed messages in r.found, oldest first.
 func (r *ageScan) run() error {
 	type laneFrom struct {
 		place Place

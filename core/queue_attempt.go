@@ -80,7 +80,8 @@ func (c attemptCache) find(leases *leaseTable, id string, now int64) *attempt {
 	return nil
 }
 
-// add caches deliveries under id, unless a purge or timeout ended a lease while the receive was committing.
+// add caches the result of a receive under its attempt ID. A purge or timeout may have ended one of the leases while
+// the receive waited for its commit. In that case nothing is cached.
 func (c *attemptCache) add(leases *leaseTable, id string, deliveries []Delivery, now int64) {
 	a := &attempt{id: id, at: now}
 	for i := range deliveries {

@@ -11,8 +11,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// catalog maps names to loaded queues and takes precedence over storage. A queue whose creation or deletion
-// is not durable yet always has an entry in the catalog.
+// catalog maps names to the queues that are loaded in memory. Lookups try it before storage. Storage may not reflect a
+// queue's creation or deletion until it is durable, so the queue always stays in the catalog until then.
 type catalog struct {
 	mu       sync.RWMutex
 	byName   map[string]*queue
@@ -220,9 +220,9 @@ func (e *Engine) create(user, name string, cfg QueueConfig, bound []*binding) (Q
 	return info, done, nil
 }
 
-// Configure calls edit with a copy of the queue's configuration and stores the result, unless edit fails.
-// edit runs under the queue lock and may be called more than once. The kind cannot change. If a new
-// dead-letter queue disallows this source, Configure returns ErrDeadLetterQueue.
+// Configure calls edit with a copy of the queue's configuration and stores the result, unless edit fails. edit runs
+// under the queue lock and may be called more than once. It must not change the queue's kind. If it sets a dead-letter
+// queue that does not accept messages from this queue, Configure returns ErrDeadLetterQueue.
 func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueConfig) error) (Queue, error) {
 	e := c.engine
 	if err := c.authorize(access.Manage, name); err != nil {
@@ -325,7 +325,8 @@ func (c *Client) Queue(ctx context.Context, name string) (Queue, error) {
 	}
 }
 
-// Queues lists up to max queue names that the client may see, have the prefix, and sort after the given name.
+// Queues lists up to max queue names that start with prefix and sort after the given name. It omits queues that the
+// client has no permission to see.
 func (c *Client) Queues(ctx context.Context, prefix, after string, max int) ([]string, error) {
 	if err := c.engine.readBarrier(ctx); err != nil {
 		return nil, err
@@ -347,7 +348,7 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	}
 	var done *commit
 	e := c.engine
-	<-e.bindings.ready // ignore load errors: unreadable bindings are inactive
+	<-e.bindings.ready // wait for bindings to load; if that failed, they route nothing, so go on
 	var memory *queue
 	err := e.withQueue(name, func(q *queue) error {
 		if memory = q; q.memory != nil {
@@ -383,8 +384,8 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	return wait(ctx, done)
 }
 
-// Purge deletes all messages and deduplication entries of a queue, including in-flight messages. It starts a
-// new incarnation, so its cost does not depend on the backlog.
+// Purge deletes all messages and deduplication entries of a queue, including in-flight messages. It switches the queue
+// to a new, empty key space and deletes the old one in the background, so a large backlog does not slow it.
 func (c *Client) Purge(ctx context.Context, name string) error {
 	if err := c.authorize(access.Manage, name); err != nil {
 		return err

@@ -4,7 +4,7 @@ package core
 // to the receiving consumer do not count toward the quota.
 type quota struct {
 	groups int // unassigned groups that a sticky consumer may claim
-	rest   int // messages (on a FIFO queue, groups) it may take; a sticky consumer counts only ungrouped messages
+	rest   int // messages the receive may take (groups, on a FIFO queue; ungrouped messages, for a sticky consumer)
 }
 
 // popFirst removes the first element of a ring.
@@ -16,8 +16,8 @@ func popFirst[T any](ring []*T) []*T {
 	return ring[1:]
 }
 
-// next returns the next message to deliver. A poison (repeatedly redelivered) message takes turns with later
-// messages so that it cannot starve them. Sticky groups are exempt, because they must stay in order.
+// next returns the next message to deliver. A poison (repeatedly redelivered) message takes turns with later messages
+// so that it cannot starve them. This does not apply within a sticky consumer's groups, which must stay in order.
 func (dp *dispatcher) next(now int64, to *Consumer, left quota) (candidate, findResult) {
 	c, f := dp.nextInOrder(now, to, left)
 	if f != foundOne || !dp.lanes.isPoison(&c) || to != nil && c.l != nil && c.l != dp.lanes.tail {
@@ -58,8 +58,8 @@ func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left quota) (candidat
 	return tail, f
 }
 
-// nextBehind returns a message that may overtake the poison message at the head of lane l, or of the delayed
-// lane if l is nil.
+// nextBehind returns a message to deliver instead of the poison (repeatedly redelivered) message at the front of lane
+// l. A nil l means the delayed lane.
 func (dp *dispatcher) nextBehind(l *lane, now int64, to *Consumer, left quota) (candidate, findResult) {
 	if l != nil && dp.lanes.multiLane() {
 		return dp.lanes.nextInWindow(l)
@@ -84,7 +84,7 @@ func (dp *dispatcher) nextInRings(now int64, to *Consumer, left quota) (candidat
 	return dp.nextInRing(now)
 }
 
-// nextInRing returns the head of the first lane in the ring, removing lanes that have nothing to deliver.
+// nextInRing returns the next message of the lane whose turn it is. Lanes with nothing to deliver leave the ring.
 func (dp *dispatcher) nextInRing(now int64) (candidate, findResult) {
 	for len(dp.lanes.ring) > 0 {
 		if dp.lanes.cfg.Kind == KindPriority {

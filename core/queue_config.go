@@ -21,7 +21,8 @@ const (
 	KindMemory   QueueKind = 3 // never stored; see Client.DeclareMemory
 )
 
-// Marks determines when the delivery record of a timed lease becomes durable. The values are persisted.
+// Marks determines whether a receive with a visibility timeout waits until its delivery record (receive count and
+// deadline) is durable. The values are persisted.
 type Marks uint8
 
 // Delivery record policies. FIFO queues always use MarksSync.
@@ -51,8 +52,8 @@ const (
 
 // QueueConfig holds the settings of a queue. See DefaultQueueConfig for the non-zero defaults.
 //
-// InOrder is for session queues, whose single consumer tracks its deliveries. Returned messages are always
-// redelivered first, regardless of their receive count and even if they have expired.
+// InOrder is for a queue that belongs to one session, whose client remembers which messages it was sent. Such a queue
+// always redelivers requeued messages first, regardless of their receive count and even if they have expired.
 type QueueConfig struct {
 	Kind              QueueKind         `json:"kind,omitzero"`
 	VisibilityTimeout time.Duration     `json:"visibility_timeout"` // 0 to MaxVisibility
@@ -96,7 +97,7 @@ func DefaultQueueConfig(kind QueueKind) QueueConfig {
 type Queue struct {
 	Name       string
 	ID         QID         // QID of the queue when it was created; unchanged by purges
-	QID        QID         // current incarnation
+	QID        QID         // key space that currently stores the messages; changed by every purge
 	CreatedAt  int64       // Unix milliseconds
 	ModifiedAt int64       // Unix milliseconds
 	Config     QueueConfig // its maps are shared and must not be modified
@@ -173,7 +174,7 @@ func (c *QueueConfig) check(name string) error {
 	if c.Kind == KindFIFO {
 		c.Marks = MarksSync
 	}
-	// Attributes and tags stay in memory while the queue is loaded.
+	// Attributes and tags stay in memory while the queue is loaded, so their size is limited.
 	if n := c.metadataBytes(); n > MaxConfigBytes {
 		return within("total size of attributes and tags", n, MaxConfigBytes)
 	}
@@ -202,8 +203,8 @@ func (c *QueueConfig) pastRetention(enqueuedAt, now int64) bool {
 	return keep > 0 && enqueuedAt != 0 && enqueuedAt+keep <= now
 }
 
-// backoff returns the redelivery delay after n failures. If the policy sets no delay, it returns the duration
-// passed in.
+// backoff returns the redelivery delay after n failures. If the policy has no InitialDelay, it returns the fallback
+// delay given in other, capped at MaxVisibility.
 func (r *Redelivery) backoff(n int, other time.Duration) time.Duration {
 	d := r.InitialDelay
 	if d == 0 {

@@ -19,7 +19,7 @@ func (e *Engine) deadLetterQueue(q *queue) *queue {
 		return nil
 	}
 	if dlq.isDeleted() || dlq.memory != nil {
-		return nil // the dead-letter queue is being deleted or is not durable
+		return nil // a deleted or memory queue would lose the dead letters
 	}
 	return dlq
 }
@@ -64,7 +64,7 @@ func unlockBoth(a, b *queue) {
 	}
 }
 
-// deadLetter moves messages in status leaseDead to dlq and waits until they are durable and visible there.
+// deadLetter moves messages that are reserved for dead-lettering (leaseDead) to dlq and waits for the commit.
 func (e *Engine) deadLetter(q, dlq *queue, seqs []Seq) error {
 	done, err := e.writeDeadLetters(q, dlq, seqs)
 	if done != nil {
@@ -87,7 +87,7 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 			continue // purged or settled concurrently
 		}
 		if dlq == nil && le.recorded {
-			q.returnLeaseLocked(i) // the caller retries
+			q.returnLeaseLocked(i) // the dead-letter queue is unusable; requeue for a later attempt
 			continue
 		}
 		rec, err := q.readLocked(le)
@@ -127,8 +127,8 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 	return batch.done, nil
 }
 
-// expiredBefore reports whether a message was already dead-lettered on expiry. It is dropped when it expires
-// again, so that it cannot loop forever through a cycle of dead-letter queues.
+// expiredBefore reports whether a message was dead-lettered because it expired. If such a message expires again,
+// callers drop it, so that it cannot loop forever between queues that dead-letter to each other.
 func expiredBefore(rec []byte) bool {
 	var s Stored
 	return message.Decode(rec, &s) == nil && s.DeadLetter.Reason == DeadLetterExpired

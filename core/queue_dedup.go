@@ -40,7 +40,7 @@ func dedupHash(cfg *QueueConfig, m *Message) dedupKey {
 // dedupOverlay holds the deduplication entries of one queue that are not durable yet.
 type dedupOverlay map[dedupKey]pendingDedup
 
-// durable drops the entries that batch n has stored.
+// durable removes the entries that batch n has stored, because lookups now find them in storage.
 func (o dedupOverlay) durable(n uint64, keys []dedupKey) {
 	for _, k := range keys {
 		if o[k].batch == n {
@@ -54,7 +54,7 @@ func (o dedupOverlay) durable(n uint64, keys []dedupKey) {
 // duplicates are acknowledged.
 func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMessage) (fresh int, size int64, waitFor uint64, err error) {
 	var batch map[dedupKey]*pendingMessage
-	now := x.clock.Now() // use the current time, not the enqueue time, so that concurrent publishes are found
+	now := x.clock.Now() // a concurrent publish may have stored the same ID after our messages were timestamped
 	for i := range pending {
 		d := &pending[i]
 		d.original, d.sameAs = nil, nil
@@ -98,8 +98,8 @@ func (o *dedupOverlay) add(x *dedupIndex, batch *commitBatch, qid QID, d *pendin
 	x.arm()
 }
 
-// dedupFilter keeps one Bloom filter per minute, at about 1.5 bytes per ID. Minutes from before the engine
-// started have no filter and always match.
+// dedupFilter avoids storage reads for deduplication IDs that were never seen. It keeps one Bloom filter per minute, at
+// about 1.5 bytes per ID. Minutes from before the engine started have no filter, so any ID may be in them.
 type dedupFilter struct {
 	mu      sync.Mutex
 	from    uint32 // first minute covered by the filters
@@ -185,7 +185,7 @@ type dedupIndex struct {
 
 // start initializes the filter and schedules expiry of any stored entries.
 func (x *dedupIndex) start() error {
-	// The current minute may have entries from before the restart.
+	// Storage may hold IDs from earlier in this minute that no filter has seen, so trust filters from the next minute.
 	x.filter.from = uint32(x.clock.Now()/minuteMS) + 1
 	x.filter.minutes = make(map[uint32]*bloom)
 	x.timer = time.AfterFunc(time.Hour, x.expire)
@@ -235,7 +235,7 @@ func (x *dedupIndex) arm() {
 	}
 }
 
-// expire removes the buckets older than the deduplication window with one range deletion.
+// expire deletes the filters and stored entries of all minutes that are older than the deduplication window.
 func (x *dedupIndex) expire() {
 	if x.life.stopped() {
 		return

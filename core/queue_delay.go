@@ -2,8 +2,8 @@ package core
 
 import "slices"
 
-// delayedLane holds a queue's delayed messages in due-time order. They are delivered directly from this lane,
-// and only the earliest needs a timer.
+// delayedLane holds a queue's delayed messages in due-time order. A message that becomes due is delivered from here
+// without moving to another lane. Only the earliest due time needs a timer.
 type delayedLane struct {
 	cursor position // every message before this position has a delivery record or is deleted
 	count  int64    // live messages that have never been received
@@ -28,7 +28,7 @@ type delayedLane struct {
 // maxDueTime is the largest due time that storage can encode.
 const maxDueTime = 1<<48 - 1
 
-// pendingDue is the earliest due time published in a batch.
+// pendingDue holds the earliest due time among the delayed messages of a batch that is not durable yet.
 type pendingDue struct {
 	batch uint64
 	due   uint64
@@ -53,7 +53,7 @@ func (d *delayedLane) add(n, due uint64) {
 	d.pending = append(d.pending, pendingDue{batch: n, due: due})
 }
 
-// durable schedules the messages published in batches up to n.
+// durable runs when batch n becomes durable. It updates d.next with the due times from that and earlier batches.
 func (d *delayedLane) durable(n uint64) {
 	for len(d.pending) > 0 && d.pending[0].batch <= n {
 		d.next = earliest(d.next, d.pending[0].due)
@@ -61,8 +61,8 @@ func (d *delayedLane) durable(n uint64) {
 	}
 }
 
-// end returns the due time before which a page read must stop, so that it never passes an uncommitted
-// message.
+// end returns the due time at which a read from storage must stop (exclusive). Reads only move forward, so one that
+// went past the due time of an uncommitted message would miss that message permanently.
 func (d *delayedLane) end(now int64) uint64 {
 	end := uint64(now) + 1
 	for _, p := range d.pending {

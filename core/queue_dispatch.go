@@ -16,7 +16,7 @@ type dispatcher struct {
 	waiters    waitQueue
 	selectors  selectorSet
 	sticky     *stickyGroups // nil unless the queue has a sticky Consumer
-	skipPoison bool          // alternates between a repeatedly redelivered message and the messages behind it
+	skipPoison bool          // toggled so that a repeatedly redelivered message gets only every other turn
 	emptied    int           // number of lanes that became empty while in a ring, since sweepRing last ran
 }
 
@@ -71,8 +71,8 @@ func (dp *dispatcher) ensureLane(p Place, ls laneState, fresh bool) *lane {
 func (dp *dispatcher) restore(r Ref, ms MessageState, now int64) {
 	l := dp.lanes.get(r.Place)
 	ready := ms.VisibleAt <= now || ms.Flags&change.StateSession != 0
-	// A lease may be left in storage (spilled) only if its message is before the lane's cursor. After the
-	// cursor, a page read would mistake a message without a lease for a new message.
+	// If the lane already has too many requeued messages in memory, leave this lease in storage to be read later. That
+	// is safe only before the lane's cursor. After it, a message with no lease in memory is taken to be new.
 	if ready && l != nil && r.Seq < l.pos && (l.spill != 0 || int64(l.numReturned) >= dp.lanes.budget.returnedMax.Load()) {
 		if l.spill == 0 {
 			l.spill = r.Seq
@@ -89,8 +89,8 @@ func (dp *dispatcher) restore(r Ref, ms MessageState, now int64) {
 	dp.lanes.leases.schedule(i, ms.VisibleAt)
 }
 
-// adopt creates a lease for a message that has none, and requeues the message. The receive counts come from
-// the delivery record st if one was stored, and otherwise from the receipt.
+// adopt rebuilds the lease for a receipt whose lease is not in memory, and marks the message as ready. The receive
+// counts come from the delivery record st if one was stored, and otherwise from the receipt.
 func (dp *dispatcher) adopt(r *Receipt, l *lane, rec []byte, st MessageState, recorded bool) int32 {
 	i, le := dp.lanes.leases.add(r.Ref.Seq)
 	le.place, le.lane = r.Ref.Place, l
@@ -99,7 +99,8 @@ func (dp *dispatcher) adopt(r *Receipt, l *lane, rec []byte, st MessageState, re
 		le.firstReceived, le.receives, le.failures, le.nonce = st.FirstReceived, st.Receives, st.Failures, st.Nonce
 		le.sets, le.recorded = setsMany, true
 	} else {
-		// The cursor has not passed the message, so remove it from the windows.
+		// With no delivery record, the message still looks new. Remove it from the caches of never-received messages so
+		// that it is not delivered twice.
 		le.receives, le.failures, le.nonce = r.Receives, r.Receives, r.Nonce
 		le.firstReceived = dp.clock.Now()
 		if l != nil {
@@ -163,8 +164,8 @@ func (dp *dispatcher) forget(s Seq) bool {
 	return true
 }
 
-// schedule adds a lane to the round-robin rings if it has a ready message. The tail lane is added only on a
-// standard queue that also has group lanes.
+// schedule gives a lane a turn in the round robin if it has a ready message. The tail lane (ungrouped messages) needs a
+// turn only when it competes with message groups on a standard queue.
 func (dp *dispatcher) schedule(l *lane) {
 	if l == dp.lanes.tail && (!dp.lanes.multiLane() || dp.lanes.cfg.Kind != KindStandard) {
 		return
@@ -185,7 +186,8 @@ func (dp *dispatcher) reschedule(l *lane) {
 	dp.dropIfEmpty(l)
 }
 
-// dropIfEmpty frees a lane that has no messages and is not in use. In such a lane, l.recent holds no records.
+// dropIfEmpty frees a group or priority lane that has no messages and is not in use. It need not check the l.recent
+// cache, which holds no records once the lane is empty.
 func (dp *dispatcher) dropIfEmpty(l *lane) {
 	if (l.inRing && (len(dp.selectors.cursors) > 0 || dp.sticky != nil) || l.inStickyRing) && l.count == 0 {
 		dp.sweepRing()
@@ -216,8 +218,9 @@ func (dp *dispatcher) skipBlocked() {
 	}
 }
 
-// sweepRing removes exhausted lanes from the rings once half of the entries may be exhausted. Ordinary
-// receives remove such lanes as they go, but selector and sticky receives never traverse the main ring.
+// sweepRing removes lanes with nothing to deliver from the round-robin rings. Ordinary receives remove such lanes as
+// they reach them, but selector and sticky receives bypass the main ring, so empty lanes would pile up there. To spread
+// the cost, sweepRing does nothing until about half of the lanes may be empty.
 func (dp *dispatcher) sweepRing() {
 	const minSweep = 64
 	if dp.emptied++; dp.emptied < minSweep+max(len(dp.lanes.ring), dp.sticky.scheduledLanes())/2 {
@@ -285,7 +288,7 @@ func (dp *dispatcher) resume(now int64) (n int) {
 // recheckDelays reschedules all delayed FIFO lanes after a configuration change.
 func (dp *dispatcher) recheckDelays() { dp.wake(dp.resume(math.MaxInt64)) }
 
-// joinGroups adds a sticky consumer. The first one creates the group state.
+// joinGroups registers a consumer for sticky message groups. It creates dp.sticky for the first such consumer.
 func (dp *dispatcher) joinGroups(c *Consumer) {
 	if dp.sticky == nil {
 		dp.sticky = newStickyGroups(dp.lanes, &dp.waiters, dp.dropIfEmpty)
@@ -293,7 +296,7 @@ func (dp *dispatcher) joinGroups(c *Consumer) {
 	dp.sticky.join(c)
 }
 
-// leaveGroups removes a sticky consumer. The last one to leave discards the group state.
+// leaveGroups unregisters a consumer from sticky message groups. It discards dp.sticky when none remain.
 func (dp *dispatcher) leaveGroups(c *Consumer) {
 	g := dp.sticky
 	if g == nil || !g.leave(c) {

@@ -13,7 +13,7 @@ const sweepInterval = time.Minute
 // unloaded.
 const evictAfter = 2
 
-// minCatalogLimit is the number of loaded queues above which idle queues are first evicted between sweeps.
+// minCatalogLimit is how many queues may be loaded before idle ones are unloaded without waiting for the next sweep.
 const minCatalogLimit = 16 << 10
 
 // expirePause is the minimum interval between on-demand expiry scans of a queue. A scan visits every lane, so
@@ -46,9 +46,9 @@ func (e *Engine) sweep() {
 	}
 }
 
-// sweepOnce sweeps all queues, one page of names at a time. The heads map holds each queue's oldest enqueue
-// time (queue.headAt) from the previous sweep, even for evicted queues. The result is the map for the next
-// sweep.
+// sweepOnce calls sweepQueue for every stored queue. heads holds the enqueue time of each queue's oldest message, as
+// found by the previous sweep. It avoids loading a queue in which nothing can have expired yet. sweepOnce returns the
+// updated map for the next sweep.
 func (e *Engine) sweepOnce(heads map[QID]int64) map[QID]int64 {
 	const pageNames = 1000
 	type named struct {
@@ -80,8 +80,8 @@ func (e *Engine) sweepOnce(heads map[QID]int64) map[QID]int64 {
 	return kept
 }
 
-// sweepQueue expires old messages and evicts the queue if it is idle. It loads the queue only if a message
-// may have expired. It returns the queue's headAt, or 0 if unknown.
+// sweepQueue expires a queue's old messages and unloads the queue if it is idle. It loads the queue only if a message
+// may have expired. It returns the enqueue time of the oldest message, or 0 if unknown.
 func (e *Engine) sweepQueue(name string, qid QID, head int64) int64 {
 	q := e.queues.get(name)
 	if q == nil {
@@ -247,7 +247,7 @@ func (q *queue) expireLaneLocked(l *lane, now int64, picks *[]pick) (int64, erro
 			return 0, nil
 		case needPage:
 			if len(*picks) > 0 {
-				return 0, nil // read the page in the next batch
+				return 0, nil // a read would release the queue lock, so write the current picks first
 			}
 			if err := q.pager.fetch(l); err != nil {
 				return 0, err
@@ -344,7 +344,7 @@ func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 		q.markDeletingLocked(i)
 		if setAside {
 			le.status = leaseDead
-			le.receives-- // the message was not delivered
+			le.receives-- // undo the count, because no consumer saw the message
 			continue
 		}
 		picks = append(picks, pick{ref: le.ref(q.journal.qid), index: i, drop: true})
@@ -419,10 +419,12 @@ func (q *queue) trimBatch() bool {
 	return false
 }
 
-// needsTrimLocked reports whether the queue is over its limits after adding n messages of the given total
-// size. In-flight messages cannot be dropped, so they do not count toward MaxMessages; otherwise they could
-// force out the newest message. They do count toward MaxBytes, because their size is not tracked separately,
-// so that limit never drops the last waiting message.
+// needsTrimLocked reports whether OverflowDropOldest must drop a message, after adjusting the queue's totals by n
+// messages and size bytes.
+//
+// In-flight messages cannot be dropped. If they filled the limit, each new message would be dropped on arrival, so they
+// do not count toward MaxMessages. They do count toward MaxBytes, because their size is not tracked separately. To
+// compensate, MaxBytes never drops the last waiting message.
 func (q *queue) needsTrimLocked(n, size int64) bool {
 	c := &q.rec.Config
 	waiting := q.journal.state.Messages - q.leases.held() + n

@@ -16,7 +16,7 @@ type journal struct {
 	ages     *ageTracker
 	bodies   *bodyStore
 
-	qid       QID              // current incarnation
+	qid       QID              // key space that currently stores the queue's messages
 	state     QueueState       // includes uncommitted operations; its cursors are updated by the snapshot method
 	deferred  []deferredRecord // oldest first
 	deletions int              // deletions since state.OldState was last recomputed
@@ -35,18 +35,18 @@ func (j *journal) stored() bool { return j.lanes.cfg.Kind != KindMemory }
 // their record is never written.
 const recordDeferMS = 100
 
-// watermarkStep is how many sequence numbers QueueState.Watermark is raised beyond a delivered message.
+// watermarkStep is how far QueueState.Watermark jumps ahead of a delivered message, so that it rarely has to change.
 const watermarkStep = 4096
 
 // deferredRecord identifies a lease whose delivery record has not been written yet.
 type deferredRecord struct {
 	seq   Seq
-	nonce uint32 // distinguishes this lease from later ones
+	nonce uint32 // distinguishes this delivery from later deliveries of the message
 	at    int64  // lease time in Unix milliseconds
 }
 
-// delta returns the queue's delta in batch, creating it if needed. Adding another delta invalidates the
-// pointer.
+// delta returns the summary of the batch's effects on this queue, creating it if needed. The result points into
+// batch.queues, so it is valid only until another queue is added to the batch.
 func (j *journal) delta(batch *commitBatch) *queueDelta {
 	if j.deltaBatch != batch.n {
 		j.deltaBatch, j.deltaIndex = batch.n, len(batch.queues)
@@ -143,15 +143,16 @@ func (j *journal) snapshot(batch *commitBatch) {
 	}
 	delta.state = j.state
 	if delta.stateEdit == 0 && j.stored() {
-		// Reserve the edit here because its key sorts after the queue's messages; see package storage.
+		// Append an empty edit for the queue state, which commitBatch.seal fills in. Its key sorts right after the
+		// queue's messages, so storage inserts it faster if it also follows them in the batch.
 		batch.change.Edits = append(batch.change.Edits, change.Edit{Kind: change.EditPutQueueState, Ref: Ref{QID: j.qid}})
 		delta.stateEdit = len(batch.change.Edits)
 	}
 	j.lastBatch = batch.n
 }
 
-// advanceOldState raises QueueState.OldState, the lower bound of the tail lane's delivery records. The
-// amortized cost per deletion is constant.
+// advanceOldState raises QueueState.OldState, the sequence number from which delivery records are read when the queue
+// loads. Finding it means scanning all leases, so the scan runs only after enough deletions to amortize its cost.
 func (j *journal) advanceOldState() {
 	if j.lanes.tail.spill != 0 {
 		return
@@ -185,8 +186,8 @@ func (j *journal) deferRecord(le *lease, now int64) {
 	if le.recorded {
 		return
 	}
-	// Search before inserting: selectors lease messages out of order, and a message that was requeued before
-	// its record was written is already in the list.
+	// Appending would not keep the list sorted and unique. Selectors lease messages out of order, and a message that
+	// was requeued before its record was written is already in the list.
 	if i, ok := slices.BinarySearch(le.lane.unrecorded, le.seq); !ok {
 		le.lane.unrecorded = slices.Insert(le.lane.unrecorded, i, le.seq)
 	}
@@ -221,9 +222,9 @@ func (j *journal) flushDeferred(seq *sequencer, now int64) {
 	j.deferred = slices.Delete(j.deferred, 0, n)
 }
 
-// raiseWatermark keeps QueueState.Watermark above every message delivered without a delivery record, so that
-// crash recovery knows which messages may have been delivered. It reports whether a delivery to a session
-// must wait for the batch to commit, which is the case while the new watermark is not durable.
+// raiseWatermark keeps QueueState.Watermark above every message delivered without a delivery record. After a crash,
+// messages below the watermark are flagged as possibly redelivered. The result reports whether the delivery must wait
+// for a commit, which is the case for a session while the latest watermark is not durable.
 func (j *journal) raiseWatermark(batch *commitBatch, picks []pick, session bool, durable uint64) bool {
 	if !j.stored() {
 		return false
@@ -237,8 +238,8 @@ func (j *journal) raiseWatermark(batch *commitBatch, picks []pick, session bool,
 	return session && j.watermarkBatch > durable
 }
 
-// endIncarnation marks the current incarnation for removal. The batch still writes the lanes that it
-// modified, because the reaper needs the lane records to find the messages.
+// endIncarnation marks the queue's current key space for background deletion, as part of a purge or queue deletion.
+// Lane updates already in the batch are still written, because the reaper uses them to find the messages.
 func (j *journal) endIncarnation(batch *commitBatch) {
 	j.delta(batch).dropped = true
 	batch.put(change.Edit{Kind: change.EditDropQueue, Ref: Ref{QID: j.qid}})
@@ -246,7 +247,7 @@ func (j *journal) endIncarnation(batch *commitBatch) {
 	j.deltaBatch, j.lastBatch, j.configBatch = 0, batch.n, batch.n
 }
 
-// reapTask returns the task that removes the current incarnation after the given commit.
+// reapTask returns a task that deletes the queue's current key space once the given commit is durable.
 func (j *journal) reapTask(after *commit) reapTask {
 	return reapTask{qid: j.qid, small: j.state.Messages <= maxPointDeletes, shared: j.state.Shared > 0, after: after}
 }

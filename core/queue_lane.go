@@ -19,13 +19,13 @@ const (
 	maxReturned      = 64 << 10
 )
 
-// lane is an ordered sequence of messages within a queue. First deliveries come from its window (win), and
-// redeliveries come from its heap of requeued messages (returned).
+// lane is an ordered sequence of messages within a queue. First deliveries come from an in-memory cache (win), and
+// redeliveries come from a heap of requeued messages (returned).
 //
-// The window caches consecutive unreceived messages, starting at lane.pos. If atTail is set, the window
-// extends to the newest message and new messages are appended to it. Otherwise messages from lane.next onward
-// must be read from storage, and a second window (recent) caches the latest publishes so that reads can catch
-// up.
+// win holds consecutive never-received messages, starting at pos. If atTail is set, win reaches the newest message and
+// publishes are appended to it. Otherwise the messages from next onward must be read from storage. Meanwhile a second
+// cache (recent) collects the latest publishes. When the reads reach those messages, recent is merged into win and
+// atTail is set again.
 type lane struct {
 	place Place
 	count int64 // live messages; not maintained for the tail lane
@@ -35,7 +35,7 @@ type lane struct {
 	atTail    bool
 	next      Seq // where the next page read starts; unused if atTail is set
 	recent    window
-	gapEnd    Seq // newest message that neither window caches; unused if atTail is set
+	gapEnd    Seq // newest message that is in neither win nor recent; unused if atTail is set
 	newest    Seq // newest published message, if known
 
 	pos        Seq   // read cursor; all earlier messages have been taken
@@ -50,18 +50,19 @@ type lane struct {
 	paging       bool  // a page read is in progress
 	deleted      []Seq // messages deleted during the read, which the page may still contain
 	inRing       bool
-	inStickyRing bool      // listed in stickyGroups.free or in the holder's ring
+	inStickyRing bool      // listed in stickyGroups.free or among the ready lanes of the assigned consumer
 	holder       *Consumer // sticky consumer assigned to this group
-	asleep       bool      // listed in laneSet.sleeping
+	asleep       bool      // waiting in laneSet.sleeping for the FIFO queue's delay to end
 
 	deltaBatch uint64
 	deltaIndex int
 
 	evaluated Seq // newest message reported to the selector cursors
-	offered   Seq // last head of this FIFO lane that was offered to waiting receivers
+	offered   Seq // message of this FIFO group that was most recently offered to waiting receivers
 }
 
-// storedCursor returns the cursor to persist. It never passes a live message that has no delivery record.
+// storedCursor returns the position from which to read the lane after a restart. Earlier messages are found only
+// through their delivery records, so the position stops at the first leased message that has no record yet.
 func (l *lane) storedCursor() Seq {
 	if len(l.unrecorded) > 0 {
 		return min(l.unrecorded[0], l.pos)
@@ -133,7 +134,7 @@ func (w *window) at(p position) *entry {
 	return &live[i]
 }
 
-// countUpTo returns the number of entries up to and including s, counting holes.
+// countUpTo returns the number of entries up to and including s, even those whose message was already taken.
 func (w *window) countUpTo(s Seq) int {
 	n, _ := slices.BinarySearchFunc(w.buf[w.head:], s+1, func(e entry, s Seq) int { return cmp.Compare(e.seq, s) })
 	return n
@@ -148,11 +149,11 @@ func (w *window) remove(p position) {
 	}
 }
 
-// startsWithHole reports whether the first entry is a hole.
+// startsWithHole reports whether the message of the first entry was already taken out of order.
 func (w *window) startsWithHole() bool { return w.len() > 0 && w.front().rec == nil }
 
-// trim advances the cursor past the holes at the front of the window. This is safe because each of those
-// messages has a delivery record or is listed in l.unrecorded.
+// trim advances the cursor past entries at the front of the window whose messages were taken out of order. A restart
+// still finds those messages: each has a delivery record, or is in l.unrecorded and so holds back storedCursor.
 func (l *lane) trim() {
 	for l.win.startsWithHole() {
 		l.pos = max(l.pos, l.win.pop().seq+1)
@@ -249,7 +250,7 @@ func (l *lane) since(from Seq) (entries []entry, all bool) {
 	return live[i:], true
 }
 
-// estimateReady estimates the number of ready, durable messages. An unread backlog counts as one page.
+// estimateReady estimates the number of ready, durable messages. Any backlog still in storage counts as pageEntries.
 func (l *lane) estimateReady(durableTail Seq) int {
 	n := l.numReturned + l.win.countUpTo(durableTail)
 	if l.spill != 0 || !l.atTail && l.next <= durableTail {

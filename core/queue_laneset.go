@@ -21,7 +21,7 @@ type laneSet struct {
 	due            *delayedLane
 	byPlace        map[Place]*lane      // group and priority lanes
 	ring           []*lane              // lanes that may have a ready message, in round-robin order
-	sleeping       minHeap[delayedHead] // FIFO lanes whose head is delayed
+	sleeping       minHeap[delayedHead] // FIFO lanes whose first message is waiting out the queue's delay
 	durableTail    Seq                  // newest durable message; later ones are invisible to receives
 	lastWasDelayed bool                 // the last message taken came from the delayed lane
 	closed         bool                 // the queue was deleted or evicted
@@ -58,7 +58,7 @@ func (ls *laneSet) reset(st *QueueState) {
 	ls.byPlace, ls.ring, ls.sleeping = nil, nil, nil
 }
 
-// release returns the memory of all windows to the budget.
+// release empties the message caches of all lanes and returns their bytes to the node's memory budget.
 func (ls *laneSet) release() {
 	ls.due.win.reset()
 	for _, l := range ls.all() {
@@ -107,7 +107,8 @@ func (ls *laneSet) get(p Place) *lane {
 	return ls.byPlace[p]
 }
 
-// contains reports whether l is still in use. A queue may be purged, deleted or evicted during a page read.
+// contains reports whether l still belongs to the queue. Callers check this after reading from storage without the
+// queue lock, because the queue may have been purged, deleted or evicted in the meantime.
 func (ls *laneSet) contains(l *lane) bool { return !ls.closed && ls.get(l.place) == l }
 
 // newLane returns a lane with empty windows, positioned at the stored cursor.

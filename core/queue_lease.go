@@ -25,7 +25,7 @@ type lease struct {
 	seq      Seq
 	place    Place
 	lane     *lane  // nil for a delayed message
-	owner    *Owner // nil for a timed lease
+	owner    *Owner // session that holds the lease; nil if the lease has a visibility timeout
 	deadline int64  // Unix milliseconds; 0 if none
 	batch    uint64 // batch that last changed the delivery record
 
@@ -47,8 +47,8 @@ type lease struct {
 	bucket     *bucket
 }
 
-// setsMany marks a delivery record that may have been written more than once, which rules out Pebble's
-// SingleDelete.
+// setsMany is the value of lease.sets for a delivery record that may have been written more than once. Such a record
+// needs a regular delete, because Pebble's cheaper SingleDelete is safe only for a key written exactly once.
 const setsMany = 2
 
 // setRecordInfo sets size and segment from the message record.
@@ -93,7 +93,7 @@ type leaseTable struct {
 	inFlight, hidden int // number of leases with each status
 }
 
-// leaseTickMS is the width of a deadline bucket. A lease expires at most this late.
+// leaseTickMS is the resolution of lease deadlines. Leases due in the same tick share a bucket and expire at its end.
 const leaseTickMS = 16
 
 type bucket struct {
@@ -188,7 +188,7 @@ func (t *leaseTable) unschedule(i int32) {
 	l.bucket, l.prev, l.next, l.deadline = nil, -1, -1, 0
 }
 
-// due returns the end time of the earliest non-empty bucket, or 0.
+// due returns the time at which the next bucket of leases expires, or 0 if no lease has a deadline.
 func (t *leaseTable) due() int64 {
 	for len(t.ticks) > 0 {
 		if b := t.buckets[t.ticks[0]]; b.n > 0 {
@@ -225,7 +225,7 @@ func (t *leaseTable) restore(r Ref, l *lane, st MessageState) (int32, *lease) {
 	return i, le
 }
 
-// held returns the number of in-flight and hidden messages.
+// held returns the number of messages that are in flight or waiting out a redelivery delay.
 func (t *leaseTable) held() int64 { return int64(t.inFlight + t.hidden) }
 
 // hold sets a lease's status to leaseInFlight or leaseHidden and increments the matching counter.
@@ -268,7 +268,8 @@ func (t *leaseTable) firstReturned(l *lane) *lease {
 	return nil
 }
 
-// pushReturned adds s to a heap that has n valid entries, and compacts the heap if most entries are stale.
+// pushReturned adds s to a heap of n requeued messages. The heap may also hold stale entries, for messages that have
+// since been leased again or deleted. pushReturned removes those once they make up most of the heap.
 func (t *leaseTable) pushReturned(h *minHeap[Seq], s Seq, n int) {
 	h.push(s, cmp.Less)
 	const maxStale = 256

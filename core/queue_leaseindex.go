@@ -5,19 +5,19 @@ import "iter"
 // leaseRun is the number of consecutive sequence numbers per leaseIndex block.
 const leaseRun = 8
 
-// leaseIndex maps sequence numbers to slab indexes. Messages are usually received and deleted in runs, so it
-// stores neighbors together: a run then costs one cache miss instead of one per message.
+// leaseIndex maps sequence numbers to indexes in leaseTable.slab. Consecutive messages are usually received and deleted
+// together, so it stores them in blocks. A block costs one CPU cache miss instead of one per message.
 type leaseIndex struct {
 	runs map[Seq]int32     // maps seq/leaseRun to the index of a block in the slice below
 	all  [][leaseRun]int32 // blocks; each entry is a slab index plus 1, or 0 if there is no lease
 	free []int32           // indexes of unused blocks
 	n    int
 
-	last  Seq // key of the most recently used run
+	last  Seq // key in runs of the most recently used block
 	lastI int32
 }
 
-// run returns the run that contains s, or nil.
+// run returns the block that covers sequence number s, or nil.
 func (x *leaseIndex) run(s Seq) *[leaseRun]int32 {
 	if x.n == 0 {
 		return nil

@@ -75,8 +75,8 @@ func (m *memoryBuffer) dropLeased(s Seq) {
 	delete(m.leased, s)
 }
 
-// peek visits the leased messages with a sequence number >= from, and then the window's messages in [from,
-// last].
+// peek visits the messages whose sequence number is at least from. Leased messages come first, followed by the
+// never-received messages in w up to and including last.
 func (m *memoryBuffer) peek(w *window, from, last Seq, visit func(s Seq, rec []byte) bool) {
 	for _, s := range slices.Sorted(maps.Keys(m.leased)) {
 		if s >= from && !visit(s, m.leased[s]) {
@@ -165,7 +165,7 @@ func (q *queue) clearMemoryLocked() {
 	q.resetLocked()
 }
 
-// purgeMemoryLocked purges a memory queue. The new incarnation invalidates earlier receipts.
+// purgeMemoryLocked purges a memory queue. It gives the queue a new QID, which invalidates earlier receipts.
 func (q *queue) purgeMemoryLocked() error {
 	e := q.engine
 	if _, err := e.seq.begin(); err != nil {

@@ -24,7 +24,7 @@ type pager struct {
 // arena copies the records of a page into shared chunks to reduce allocations.
 type arena struct{ b []byte }
 
-// arenaChunkBytes is small so that one retained record pins little memory.
+// arenaChunkBytes is the size of a chunk. It is small because one record in use keeps its whole chunk in memory.
 const arenaChunkBytes = 16 << 10
 
 func (a *arena) copy(rec []byte) []byte {
@@ -63,7 +63,7 @@ func (pg *pager) readPage(qid QID, place Place, from, end Seq) ([]entry, error) 
 	return page, cmp.Or(err, bad)
 }
 
-// readMore performs the read requested by a needPage result.
+// readMore reads from storage after a search for the next message returned needPage. c says which lane to read.
 func (pg *pager) readMore(c *candidate) error {
 	switch {
 	case c.cl != nil:
@@ -74,8 +74,8 @@ func (pg *pager) readMore(c *candidate) error {
 	return pg.fetch(c.l)
 }
 
-// readAhead loads the next lanes in the ring until they can supply limit messages, because a receive stops at
-// the first lane that needs a read.
+// readAhead loads the next lanes in round-robin order until they can supply limit messages. A receive that already has
+// a message returns rather than read storage, so without this it would return only one lane's messages.
 func (pg *pager) readAhead(limit int, to *Consumer) error {
 	ring := func() []*lane {
 		switch {
@@ -102,8 +102,8 @@ func (pg *pager) readAhead(limit int, to *Consumer) error {
 	return nil
 }
 
-// fetch reads a lane's next page. It stops at the newest durable message, since storage exposes unsynced
-// writes.
+// fetch reads a lane's next page of messages from storage. Storage also returns writes that are not synced yet and must
+// not be delivered, so the read stops at the newest durable message.
 func (pg *pager) fetch(l *lane) error {
 	if l.paging {
 		pg.paged.Wait()
@@ -167,7 +167,7 @@ func (pg *pager) fetchReturned(l *lane) error {
 	if err != nil || !pg.lanes.contains(l) || l.spill != from {
 		return err
 	}
-	// Storage can hold more spilled leases only if this page is full.
+	// A partial page means that every lease has been read. After a full page, continue from its end next time.
 	l.spill = 0
 	if len(page) == pageEntries {
 		l.spill = page[len(page)-1].r.Seq + 1
@@ -257,8 +257,8 @@ func (pg *pager) read(le *lease) ([]byte, error) {
 	return rec, nil
 }
 
-// leaseOf returns the lease index for a receipt, or -1 if the message no longer exists. If the lease was
-// spilled or lost in a crash, leaseOf confirms in storage that the message exists and recreates the lease.
+// leaseOf returns the lease index for a receipt, or -1 if the message no longer exists. The lease may have been dropped
+// to save memory or lost in a crash. In that case leaseOf rebuilds it if the message is still in storage.
 func (pg *pager) leaseOf(r *Receipt, action SettleAction) (int32, error) {
 	if r.Ref.QID != pg.qid {
 		return -1, nil // the queue was purged

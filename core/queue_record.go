@@ -57,8 +57,8 @@ type QueueState struct {
 	OldState  Seq    // no delivery record in the tail lane has a lower sequence number
 	Ordinal   uint64 // total number of messages ever enqueued
 	Watermark Seq    // every message delivered without a delivery record has a lower sequence number
-	OldestAt  int64  // lower bound of the enqueue times in Unix milliseconds; 0 if empty
-	Shared    int64  // messages with a shared body
+	OldestAt  int64  // no message was enqueued before this time (Unix milliseconds); 0 if the queue is empty
+	Shared    int64  // messages whose body is stored once for several queues
 }
 
 // fields returns the values to encode. Sequence numbers are relative to Cursor to keep them small.

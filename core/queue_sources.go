@@ -18,8 +18,8 @@ const sourceVersion = 1
 // sourceRecords is the name prefix of all source records.
 const sourceRecords = "source/"
 
-// sourcePrefix returns the record prefix for one dead-letter queue. It includes the name's length to be
-// unambiguous.
+// sourcePrefix returns the prefix of the records that list a dead-letter queue's source queues. Queue names may contain
+// '/', so the prefix includes the name's length to keep queues such as "a" and "a/b" apart.
 func sourcePrefix(deadLetter string) string {
 	return fmt.Sprintf(sourceRecords+"%03x/%s/", len(deadLetter), deadLetter)
 }
@@ -85,7 +85,8 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 	return names, nil
 }
 
-// afterSources returns a key after all records of a dead-letter queue. UTF-8 names never contain 0xff.
+// afterSources returns a key that sorts after all source records of a dead-letter queue. It ends in 0xff, which is
+// greater than any byte of a UTF-8 queue name.
 func afterSources(deadLetter string) string { return sourcePrefix(deadLetter) + "\xff" }
 
 // deadLetterOf extracts the dead-letter queue from a record name, or returns "" if the name is malformed.

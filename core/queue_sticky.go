@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// maxIdleGroups limits how many empty groups keep their consumer assignment. The oldest is evicted first.
+// maxIdleGroups limits how many empty message groups stay assigned to a consumer. The oldest is forgotten first.
 const maxIdleGroups = 4096
 
 // Consumer provides sticky message groups on a standard queue: once it receives a message of a group, no
@@ -22,15 +22,16 @@ type Consumer struct {
 
 	// Guarded by q.mu.
 	held   map[*lane]struct{}
-	ring   []*lane // held lanes that may have a ready message, in round-robin order
-	turn   int     // rotates between message sources; see stickyGroups.next
-	waiter *waiter // parked receive, or nil
+	ring   []*lane // this consumer's message groups that may have a ready message, in round-robin order
+	turn   int     // selects whether own groups, unassigned groups or ungrouped messages are tried first
+	waiter *waiter // the consumer's waiting receive, or nil
 }
 
-// NewConsumer returns a consumer that has no groups.
+// NewConsumer returns a consumer with no message groups assigned to it.
 func (c *Client) NewConsumer() *Consumer { return &Consumer{} }
 
-// Close frees the consumer's groups. Settle or release their in-flight messages first to preserve order.
+// Close makes the consumer's message groups available to other consumers. To keep each group in order, settle or
+// release the consumer's in-flight messages first.
 func (c *Consumer) Close() { c.update(func() { c.closed = true }) }
 
 // Stick enables or disables sticky groups for the consumer. They are enabled initially.
@@ -53,11 +54,11 @@ func (c *Consumer) detach(apply func()) *queue {
 	return q
 }
 
-// removeConsumer frees the groups of a detached consumer.
+// removeConsumer unassigns the message groups of c. The caller has already called c.detach.
 func (q *queue) removeConsumer(c *Consumer) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	// A concurrent receive may have rejoined the queue.
+	// Since c.detach, a concurrent receive may have registered c with this queue again. If so, c keeps its groups.
 	c.mu.Lock()
 	back := c.q == q
 	c.mu.Unlock()
@@ -81,9 +82,9 @@ func (c *Consumer) CloseGroup(r Receipt) {
 	}
 }
 
-// stickyGroups assigns the message groups of a queue to consumers. Besides being in the main ring, each ready
-// lane is in its consumer's ring or, if unassigned, in the free ring. A receive therefore never searches for
-// a lane.
+// stickyGroups assigns the message groups of a queue to consumers. Each group is a lane. A lane with a ready message is
+// listed in its consumer's round-robin ring or, if unassigned, in free, so a receive never has to search for one. The
+// lane also stays in laneSet.ring, which serves receives that have no Consumer.
 type stickyGroups struct {
 	lanes   *laneSet
 	waiters *waitQueue
@@ -113,7 +114,7 @@ func newStickyGroups(lanes *laneSet, wq *waitQueue, onIdle func(*lane)) *stickyG
 	return g
 }
 
-// join adds a consumer. A consumer that is still a member keeps its groups.
+// join registers a consumer. A consumer that is already registered keeps its message groups.
 func (g *stickyGroups) join(c *Consumer) {
 	if _, in := g.consumers[c]; !in {
 		c.held, c.ring, c.waiter = make(map[*lane]struct{}), nil, nil
@@ -298,7 +299,8 @@ func (g *stickyGroups) rotate(c *Consumer, l *lane, delivered bool) (first bool)
 	return first
 }
 
-// rememberHolder saves the assignment of an empty lane that is being freed.
+// rememberHolder runs when a message group becomes empty and its lane is freed. It remembers the group's consumer, so
+// that later messages of the group go to the same one.
 func (g *stickyGroups) rememberHolder(l *lane) {
 	if l.holder == nil || g == nil {
 		return
@@ -311,7 +313,7 @@ func (g *stickyGroups) rememberHolder(l *lane) {
 	l.holder = nil
 }
 
-// restoreHolder reassigns a re-created lane to its previous consumer.
+// restoreHolder runs when a group's lane is created. It assigns the group to its previous consumer, if still present.
 func (g *stickyGroups) restoreHolder(l *lane) {
 	if g == nil {
 		return

@@ -5,8 +5,9 @@ import (
 	"slices"
 )
 
-// chooseLocked leases messages that are in memory. The selector cursor and the sticky consumer may be nil. It
-// returns the chosen messages, the messages to dead-letter, and the search result at which it stopped.
+// chooseLocked leases messages for a receive without reading storage. v is nil without a selector, and to is nil
+// without a sticky consumer. It returns the chosen messages, the messages to dead-letter, the reason it stopped and, if
+// that reason is needPage, what to read.
 func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to *Consumer, dlq *queue, picks []pick) ([]pick, []Seq, findResult, candidate) {
 	const maxDrops, maxDead = 512, 100
 	var dead []Seq
@@ -138,7 +139,7 @@ func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 	until := now + visibility.Milliseconds()
 	p.state, p.setState = le.stateAt(until), true
 	if visibility == 0 {
-		p.zeroVisibility = true // requeue the message later, so that one receive cannot return it twice
+		p.zeroVisibility = true // writePicksLocked requeues it; doing so now would let this receive take it twice
 		return p
 	}
 	q.leases.schedule(i, until)
@@ -153,9 +154,9 @@ func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 // crash.
 func (q *queue) maybeDeliveredLocked(s Seq) bool { return s < q.redeliverBelow }
 
-// reserveDeadLetterLocked reserves lease i for dead-lettering. If the lease has no delivery record, it
-// appends a pick that writes the record, because the lane's cursor passes the message before the message is
-// moved.
+// reserveDeadLetterLocked sets lease i aside, so that no receive takes the message before it is dead-lettered. The
+// lane's cursor may be committed before the move is, and after a crash a message behind the cursor is found only
+// through its delivery record. If there is no such record yet, it appends a pick that writes one.
 func (q *queue) reserveDeadLetterLocked(i int32, now int64, picks *[]pick) Seq {
 	le := &q.leases.slab[i]
 	le.status = leaseDead
@@ -179,7 +180,7 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 	if !slices.ContainsFunc(picks, func(p pick) bool {
 		return p.drop || p.setState || p.ref.Seq >= q.journal.state.Watermark && q.memory == nil
 	}) {
-		// Nothing to write now: any delivery records are deferred.
+		// Nothing needs writing now. The timer writes the delivery records later if the messages are still unsettled.
 		q.armLocked()
 		if owner == nil {
 			return nil, nil

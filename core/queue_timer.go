@@ -9,7 +9,7 @@ func (q *queue) armLocked() {
 		at = earliest(at, q.journal.deferred[0].at+recordDeferMS)
 	}
 	if at == 0 || q.timerAt != 0 && q.timerAt <= at {
-		return // a pending timer is left to fire, and rearms itself if needed
+		return // nothing is scheduled, or the timer already fires early enough
 	}
 	q.timerAt = at
 	wait := time.Duration(max(at-q.engine.clock.Now(), 0)) * time.Millisecond
@@ -30,7 +30,7 @@ func (q *queue) tick() {
 	}
 	now := q.engine.clock.Now()
 	freed := 0
-	// Expired leases need no write: a restart finds the same deadline in the delivery record.
+	// Requeue messages whose lease has expired. This needs no write, because the stored deadline has passed too.
 	for i := q.leases.expire(now); i >= 0; i = q.leases.expire(now) {
 		if q.leases.unhold(&q.leases.slab[i]) {
 			q.returnLeaseLocked(i)
@@ -52,14 +52,14 @@ func (q *queue) tick() {
 	q.armLocked()
 }
 
-// returnLeaseLocked requeues lease i. If the lane has too many returned messages, the lease spills: it is
-// dropped from memory and later restored from its delivery record.
+// returnLeaseLocked makes the message of lease i ready again. If the lane already has too many requeued messages, the
+// lease is dropped from memory (spilled) and later restored from its delivery record.
 func (q *queue) returnLeaseLocked(i int32) {
 	le := &q.leases.slab[i]
 	le.owner = nil
 	l := le.lane
-	// Keep the lease in memory during a page read, because the read may have missed the delivery record. Also
-	// keep it if the message is beyond the lane's cursor, where a page read would treat the message as new.
+	// Drop the lease only if it is sure to be restored. A storage read already in progress may miss its delivery
+	// record, and a message beyond the lane's cursor would be read back as though it had never been received.
 	if l != nil && q.memory == nil && int64(l.numReturned) >= q.lanes.budget.returnedMax.Load() && !l.paging &&
 		le.seq < l.pos && le.recorded && le.batch <= q.engine.seq.durableBatch() {
 		l.spillAt(le.seq)

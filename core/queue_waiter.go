@@ -1,7 +1,6 @@
 package core
 
-// maxExpected caps the number of receivers that are expected to come back for more messages
-// (wakeups.expected).
+// maxExpected caps wakeups.expected, the number of recently active receivers for which a share of messages is left.
 const maxExpected = 16
 
 // waitQueue holds the parked (waiting) receives of one queue and divides ready messages fairly among them.
@@ -12,24 +11,24 @@ type waitQueue struct {
 	wakeups wakeups
 }
 
-// wakeups counts signaled receivers that have not run yet, to share messages fairly.
+// wakeups tracks receivers that have been woken but have not run yet, so that others leave messages for them.
 type wakeups struct {
-	parkedAt uint64 // last arrival number assigned to a waiter
+	parkedAt uint64 // counter that numbers waiters in arrival order
 	waiters  int    // signaled waiters that have not run yet
 	reserved int    // messages reserved for those waiters
 	expected int    // number of receivers in the last wakeup round that are likely to receive again soon
-	// skipped is set if a waiter was passed over. That waiter is woken if messages remain after all signaled
-	// waiters have run.
+	// skipped is set if a waiter could have taken a message but was not woken, because the message was meant for
+	// another waiter. The skipped waiter is woken if messages remain after all woken waiters have run.
 	skipped     bool
 	virtualTime uint64 // fair queuing clock; see waitQueue.assign
 
 	// Waiters with a selector run first, because other waiters could take the few messages that match.
 	withSelector   int // signaled waiters that have a selector
-	deferred       int // message wakeups postponed until withSelector is 0
-	deferredGroups int // wakeups for unassigned groups, also postponed until withSelector is 0
+	deferred       int // messages for which other waiters are woken once withSelector is 0
+	deferredGroups int // unassigned groups for which sticky consumers are woken once withSelector is 0
 }
 
-// waiter is a parked receive. All fields except ch are guarded by the queue lock.
+// waiter is a receive that is waiting for messages. All fields except ch are guarded by the queue lock.
 type waiter struct {
 	ch         chan struct{} // receives one signal per wakeup
 	ready      func()        // Watch callback, used instead of ch
@@ -88,7 +87,8 @@ func (wq *waitQueue) park(w *waiterList, x *waiter) {
 	w.n++
 }
 
-// parkAgain parks a waiter that found no message: at the front if it had been woken, otherwise at the back.
+// parkAgain puts a receive that found no message on the waiter list. A receive that had been woken goes to the front,
+// so that it does not lose its turn. Any other goes to the back.
 func (wq *waitQueue) parkAgain(w *waiterList, x *waiter) {
 	if !x.woken {
 		wq.park(w, x)
@@ -141,7 +141,7 @@ func (wq *waitQueue) signalOne(x *waiter, n int) {
 		wq.wakeups.withSelector++
 	}
 	if x.ready != nil {
-		x.ready() // the receiver may reuse x from here on
+		x.ready() // the callback may trigger a receive that reuses x, so do not touch x afterward
 		return
 	}
 	x.ch <- struct{}{}
@@ -163,9 +163,11 @@ func (wq *waitQueue) signalSticky(n int) {
 	}
 }
 
-// assign chooses which of the matching selector cursors gets a message from lane l. It returns nil if the
-// message goes to the waiters without a selector. It uses fair queuing weighted by the number of waiters in
-// each list, so that every waiter gets a similar share.
+// assign decides which waiters get a message from lane l that matches the selectors of the given cursors. It returns
+// the chosen cursor, or nil to leave the message to the waiters without a selector.
+//
+// The waiter list with the lowest virtual time wins, and its virtual time then advances. The step is smaller for a list
+// with more waiters, so that every waiter gets a similar share (weighted fair queuing).
 func (wq *waitQueue) assign(cursors []*selectorCursor, l *lane) *selectorCursor {
 	if len(cursors) == 0 {
 		return nil
@@ -196,7 +198,8 @@ func (wq *waitQueue) assign(cursors []*selectorCursor, l *lane) *selectorCursor 
 	return chosen
 }
 
-// markSkipped flags the waiter lists of the cursors that were not chosen.
+// markSkipped flags the selectors that matched a message but did not get it, so that wakeSkipped can wake their waiters
+// if nobody takes the message.
 func (wq *waitQueue) markSkipped(cursors []*selectorCursor, except *selectorCursor) {
 	for _, v := range cursors {
 		if v != except && v.waiters.n > 0 {
@@ -221,7 +224,7 @@ func (dp *dispatcher) waitersOf(o *ReceiveOptions, to *Consumer) (list *waiterLi
 	return &v.waiters, v.available()
 }
 
-// parked counts the waiters.
+// parked returns the number of receives that are waiting for messages.
 func (dp *dispatcher) parked() int {
 	n := dp.waiters.plain.n + dp.waiters.sticky.n
 	for _, v := range dp.selectors.cursors {
@@ -260,8 +263,8 @@ func (dp *dispatcher) wakeList(list *waiterList, n int) {
 	}
 }
 
-// wakeSkipped wakes the waiters that were passed over, if messages remain after all signaled waiters have
-// run.
+// wakeSkipped wakes waiters that were left waiting because the ready messages were meant for others. It does so only
+// once those others have all run, and only if messages remain.
 func (dp *dispatcher) wakeSkipped() {
 	if !dp.waiters.wakeups.skipped || dp.waiters.wakeups.waiters > 0 {
 		return
@@ -313,20 +316,20 @@ func (dp *dispatcher) wakeAll() {
 	}
 }
 
-// forwardIfMoved passes a waiter's wakeup on to its previous list if Consumer.Stick or Consumer.Close has
-// moved the waiter to a different list.
+// forwardIfMoved handles a woken waiter that now belongs to a different list because of Consumer.Stick or
+// Consumer.Close. That waiter may not take the message it was woken for, so another waiter in its old list is woken.
 func (dp *dispatcher) forwardIfMoved(w *waiter, list *waiterList) {
 	if w != nil && w.woken && w.list != list {
 		dp.wakeList(w.list, 1)
 	}
 }
 
-// forward passes the wakeup and reservation of a canceled waiter to the next one.
+// forward handles a waiter that was woken but will not receive. It wakes other waiters to take its messages.
 func (dp *dispatcher) forward(w *waiter) {
 	n := max(1, dp.consumeWakeup(w))
 	list := w.list
 	if w.options.Selector != nil {
-		list, _ = dp.waitersOf(w.options, nil) // the cursor may have been replaced
+		list, _ = dp.waitersOf(w.options, nil) // the selector's cursor, which owns the list, may have been re-created
 	}
 	dp.waiters.wakeups.skipped = true // waiters in other lists may take the messages too
 	if list != nil {
@@ -376,12 +379,13 @@ func (dp *dispatcher) fairShare(o *ReceiveOptions, w *waiter) int {
 	free := max(0, dp.lanes.estimateReady()-c.reserved-own)
 	share := own + (free+sharing-1)/sharing
 	if c.waiters == 0 {
-		share = max(share, 1) // no other waiter is about to run
+		share = max(share, 1) // no other waiter is awake to take a message, so always allow one
 	}
 	return min(share, o.Max)
 }
 
-// unreserved estimates the ready messages not reserved for a waiter. It assumes that at least one is ready.
+// unreserved estimates how many ready messages are not reserved for a woken waiter. Callers already know that a message
+// may be ready, so the result is at least 1 if no waiter is awake.
 func (dp *dispatcher) unreserved() int {
 	n := dp.lanes.estimateReady() - dp.waiters.wakeups.reserved
 	if dp.waiters.wakeups.waiters == 0 {

@@ -21,7 +21,7 @@ const reapRuns = 16
 // reapShared limits the messages with shared bodies removed per commit.
 const reapShared = 512
 
-// reapTask describes a deleted or purged queue incarnation whose keys have yet to be removed.
+// reapTask describes the stored keys that a queue deletion or purge left behind, to be removed in the background.
 type reapTask struct {
 	qid    QID
 	small  bool
@@ -49,7 +49,8 @@ func (rp *reaper) batchDurable(batch *commitBatch) {
 	}
 }
 
-// start resumes the stored tasks. If any body segment exists, each task is assumed to have shared bodies.
+// start resumes the deletions that were pending at shutdown. Storage does not say which of those queues had shared
+// bodies, so all of them are checked if the node stores any shared body.
 func (rp *reaper) start() error {
 	shared := len(rp.bodies.order) > 0
 	err := rp.store.Reaps(func(q QID) bool {
@@ -137,8 +138,8 @@ func (rp *reaper) reapSegments() (some bool, err error) {
 	return len(runs) > 0, nil
 }
 
-// reapOne atomically removes an incarnation's keys and its stored task. Messages with shared bodies are
-// removed first, so that segment reference counts stay exact.
+// reapOne atomically removes the keys of a deleted or purged queue and the stored task. Messages with shared bodies are
+// first removed one by one, because a bulk deletion would not decrement the bodies' reference counts.
 func (rp *reaper) reapOne(r reapTask) error {
 	if r.shared {
 		if err := rp.reapSharedOf(r.qid); err != nil {
@@ -162,7 +163,7 @@ func (rp *reaper) reapOne(r reapTask) error {
 	return err
 }
 
-// reapSharedOf removes an incarnation's messages that have shared bodies. It is safe to restart.
+// reapSharedOf removes the messages under q that have shared bodies. It can safely run again after an interruption.
 func (rp *reaper) reapSharedOf(q QID) error {
 	lanes := []Place{{}}
 	err := rp.store.Lanes(q, Place{}, func(p Place, _ []byte) bool {
@@ -236,7 +237,7 @@ func (rp *reaper) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte
 	return nil
 }
 
-// keysOf returns a delete edit for every key of an incarnation, or nil if there are too many.
+// keysOf returns a delete edit for every key stored under q, or nil if there are too many to delete one by one.
 func (rp *reaper) keysOf(q QID) ([]change.Edit, error) {
 	edits := make([]change.Edit, 0, 16)
 	drop := func(kind change.EditKind, p Place, s Seq) bool {

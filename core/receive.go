@@ -16,7 +16,7 @@ type pick struct {
 	redelivered    bool
 	index          int32
 	setState       bool // write the delivery record now
-	deferred       bool // timed lease with a deferred delivery record
+	deferred       bool // the lease has a visibility timeout, and its delivery record is written later
 	drop           bool // delete the message instead of delivering it
 	deadLetter     bool // dead-letter the message instead of delivering it
 	zeroVisibility bool // the message becomes ready again immediately
@@ -47,7 +47,7 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 			continue
 		}
 		if err == nil && len(out) > n {
-			err = c.engine.life.checkServing() // after a failover, the new primary may have delivered these messages
+			err = c.engine.life.checkServing() // a former primary must not deliver; its successor has the same messages
 		}
 		if err == nil {
 			c.emitDelivered(name, out[n:])
@@ -176,14 +176,14 @@ func (q *queue) unpark(w *waiter) bool {
 	return false
 }
 
-// forwardWakeup passes the wakeup of a canceled waiter to the next one.
+// forwardWakeup wakes another waiter in place of w, which was woken but will not take the messages.
 func (q *queue) forwardWakeup(w *waiter) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.dispatch.forward(w)
 }
 
-// receive takes the available messages. If there are none and w is not nil, it parks w.
+// receive takes the available messages. If there are none and w is not nil, it adds w to the list of waiters.
 func (q *queue) receive(o *ReceiveOptions, w *waiter, out []Delivery) ([]Delivery, error) {
 	n := len(out)
 	for {
@@ -345,7 +345,7 @@ func (q *queue) stillLeased(p *pick) bool {
 	return q.journal.qid == p.ref.QID && le != nil && le.nonce == p.state.Nonce && le.status == leaseInFlight
 }
 
-// prefetchLocked reads the next page of l in the background when its window runs low.
+// prefetchLocked reads the lane's next page from storage in the background when few of its messages remain cached.
 func (q *queue) prefetchLocked(l *lane) {
 	if l.atTail || l.paging || l.spill != 0 || l.next > q.lanes.durableTail || l.win.len() >= prefetchBelow {
 		return

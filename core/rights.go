@@ -69,8 +69,8 @@ func (c *Client) authorize(v access.Verb, name string) error {
 	return c.AuthorizeQueue(v, name)
 }
 
-// Automatic forwarding needs the same permissions as manual forwarding: read the source, write the
-// destination.
+// Bindings, routes and move tasks forward messages on a client's behalf. Setting one up therefore requires the
+// permissions needed to forward by hand: Read on the source and Write on the destination.
 
 // authorizeBind checks that c may bind the queue to filter.
 func (c *Client) authorizeBind(filter, name string) error {
@@ -120,7 +120,7 @@ func (c *Client) authorizeConfigure(name string, from, to *QueueConfig) error {
 	return err
 }
 
-// coveringFilter returns a filter that matches every expansion of a Routes.PublishTopic pattern.
+// coveringFilter returns a topic filter that matches every topic that a Routes.PublishTopic template can produce.
 func coveringFilter(pattern string) string {
 	const any = "\x00"
 	levels, err := expand(pattern, func(string) (string, error) { return any, nil })

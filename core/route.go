@@ -15,15 +15,16 @@ import (
 const (
 	MaxCopyTo            = 16   // entries in Routes.CopyTo
 	MaxPublishTopicBytes = 1024 // length of Routes.PublishTopic
-	maxRouteQueues       = 64   // queues that one message may visit; further ones are treated as missing
+	maxRouteQueues       = 64   // queues that one message may visit; routes to further queues are skipped
 )
 
-// Routes forward messages published to a queue, atomically with the publish, and are followed transitively. A
-// route to an already visited, missing or memory queue is skipped, and a message that cannot be moved stays
-// in place. Routes do not apply to messages that arrive by dead-lettering, a move task or a topic binding.
+// Routes forward the messages published to a queue, atomically with the publish. A destination's own routes are
+// followed too. A route is skipped if its destination is missing, is a memory queue or has already been visited by the
+// message. If MoveTo is skipped, the message stays in this queue. Routes do not apply to messages that arrive by
+// dead-lettering, a move task or a topic binding.
 //
-// Copies keep the message ID and use the message's delay, or else the destination's. FIFO destinations fill
-// in a missing group and deduplication ID; see [Client.PublishTopic].
+// Copies keep the message ID. They use the message's delay if it has one, and otherwise the destination's. FIFO
+// destinations fill in a missing group and deduplication ID; see [Client.PublishTopic].
 type Routes struct {
 	// CopyTo lists queues that get a copy. A queue is skipped if it is full or the message exceeds its size
 	// limit.
@@ -120,7 +121,8 @@ func expand(pattern string, value func(name string) (string, error)) (string, er
 	}
 }
 
-// attributeLevel returns an attribute's value, which must be valid within one topic level.
+// attributeLevel returns an attribute's value for insertion into a topic name. The value must be non-empty UTF-8 text
+// that contains no '/', wildcard or NUL.
 func attributeLevel(m *Message, name string) (string, error) {
 	for i := range m.Attributes {
 		a := &m.Attributes[i]
@@ -238,7 +240,7 @@ func (r *router) next(name string) (*queue, error) {
 	return nil, nil
 }
 
-// publish adds the copies for Routes.PublishTopic.
+// publish adds a copy of the message for each queue that is bound to the topic in Routes.PublishTopic.
 func (r *router) publish(routes *Routes) error {
 	p, err := routes.publish(&r.fan.msgs[0])
 	if err != nil {
@@ -308,7 +310,8 @@ func (e *Engine) publishRouted(user string, q *queue, msgs []Message, async func
 	return out, done, err
 }
 
-// skipDuplicateCopies skips the route copies of messages that were found to be duplicates.
+// skipDuplicateCopies ensures that when a FIFO queue discards a message as a duplicate, the copies that CopyTo routes
+// made of that message are discarded too.
 func skipDuplicateCopies(parts []queueOps) {
 	repeated := make(map[int32]bool)
 	each := func(visit func(d *pendingMessage)) {

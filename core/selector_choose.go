@@ -44,7 +44,7 @@ func (ss *selectorSet) mayMatch(v *selectorCursor) bool {
 	return f != foundNone
 }
 
-// nextInOrder is the selector version of dispatcher.nextInOrder. If fresh is set, it skips poison messages.
+// nextInOrder is dispatcher.nextInOrder for a selector. If fresh is set, it skips repeatedly redelivered messages.
 func (ss *selectorSet) nextInOrder(v *selectorCursor, fresh bool) (candidate, findResult) {
 	if ss.lanes.multiLane() {
 		due, f := ss.nextInLane(v.due, fresh)
@@ -84,7 +84,7 @@ func (ss *selectorSet) nextInRing(v *selectorCursor, fresh bool) (candidate, fin
 		case f != foundNone:
 			return c, f
 		case fresh && len(cl.poison) > 0:
-			i++ // keep the lane in the ring, because it still has poison messages
+			i++ // keep the lane in the ring for the repeatedly redelivered messages that this search skipped
 		default:
 			v.leaveRing(i)
 		}
@@ -114,7 +114,7 @@ func (ss *selectorSet) nextInLane(cl *cursorLane, fresh bool) (candidate, findRe
 				c.index = i
 				return c, foundOne
 			}
-			h.pop(position.before) // onReturned adds the message again if it is requeued
+			h.pop(position.before) // already taken; onReturned adds the message again if it is requeued
 			continue
 		}
 		if !slices.Contains(ss.matches[p.seq], cl.cursor) {
@@ -155,8 +155,7 @@ func (ss *selectorSet) recordAt(cl *cursorLane, p position) []byte {
 	return nil
 }
 
-// take removes a matching message from the cursor and from its lane. This usually leaves a hole in the
-// window.
+// take removes a matching message from the selector's cursor and from its lane, where it need not be the first.
 func (ss *selectorSet) take(c *candidate) {
 	cl := c.cl
 	p := position{seq: c.e.seq, due: c.e.due}
@@ -236,7 +235,7 @@ func (ss *selectorSet) nextHead(v *selectorCursor, now int64) (candidate, findRe
 			return c, foundOne
 		}
 		if c.index < 0 {
-			cl.headSeq = 0 // reevaluating is cheaper than keeping state for the lane
+			cl.headSeq = 0 // forget the result so that cl can be freed; a cached message is cheap to retest
 		}
 		v.leaveRing(0)
 	}
@@ -247,7 +246,7 @@ func (ss *selectorSet) nextHead(v *selectorCursor, now int64) (candidate, findRe
 func (pg *pager) readSelected(c *candidate) error {
 	cl := c.cl
 	switch {
-	case pg.lanes.fifo() && c.l == nil: // nextHead reached maxHeads
+	case pg.lanes.fifo() && c.l == nil: // nothing to read; nextHead only wants to let others take the lock
 		pg.paged.L.Unlock()
 		pg.paged.L.Lock()
 		return nil
@@ -283,7 +282,7 @@ func (pg *pager) readHead(cl *cursorLane, ref Ref) error {
 			pg.dispatch.adopt(&Receipt{Ref: ref}, l, rec, st, true)
 			return nil
 		}
-		rec = nil // deleted; storage can briefly lag a durable deletion
+		rec = nil // the message was deleted, although storage may still return it briefly
 	}
 	if rec == nil {
 		delete(pg.dispatch.selectors.matches, ref.Seq)
@@ -293,7 +292,7 @@ func (pg *pager) readHead(cl *cursorLane, ref Ref) error {
 	return nil
 }
 
-// evaluateHead evaluates the selector on the returned message at the head of a FIFO lane.
+// evaluateHead reads the requeued message at the front of a FIFO group from storage and tests the selector on it.
 func (pg *pager) evaluateHead(cl *cursorLane) error {
 	le := pg.lanes.leases.firstReturned(cl.l)
 	if le == nil {
@@ -315,7 +314,7 @@ func (pg *pager) evaluatePage(cl *cursorLane) error {
 		return nil
 	}
 	v, qid, from := cl.cursor, pg.qid, cl.pos
-	// Messages that are due for this selector must become due for other receivers too.
+	// This scan may find due messages before the queue's timer fires. Make them available to other receivers too.
 	if cl.l == nil && pg.dispatch.advance(pg.dispatch.clock.Now()) {
 		pg.dispatch.wake(1)
 	}
@@ -348,7 +347,7 @@ func (pg *pager) evaluatePage(cl *cursorLane) error {
 	cl.pos = page.next
 	if cl.l == nil {
 		now := pg.dispatch.clock.Now()
-		// The page lacks messages that became due during the read.
+		// Scan again if the page was full, or if more messages became due while it was being read.
 		cl.behind = page.more || cl.dueDuringRead || page.ahead != 0 && page.ahead < pg.lanes.due.end(now)
 		pg.noteDue(&page, now)
 	} else {
@@ -370,8 +369,8 @@ func (pg *pager) evaluatePage(cl *cursorLane) error {
 	return nil
 }
 
-// noteDue arms the timer for the first message that the page read found to be not yet due. Uncommitted
-// messages are handled by queue.onDurable.
+// noteDue sets the queue's timer for the first message that the scan found to be still delayed. The scan may miss
+// uncommitted messages; queue.onDurable sets the timer for those.
 func (pg *pager) noteDue(page *selectorPage, now int64) {
 	d := pg.lanes.due
 	if ahead := page.ahead; int64(ahead) > now && (d.next == 0 || ahead < d.next) {
@@ -392,7 +391,7 @@ type selectorPage struct {
 	keep   int // remaining byte budget for caching matching records
 	mem    arena
 	next   position // start of the next page
-	more   bool     // the page filled up before the limit
+	more   bool     // the page filled up, so more messages may follow
 	ahead  uint64   // first due time at or after dueEnd; 0 if none
 	bad    error
 }

@@ -15,7 +15,7 @@ const (
 	cursorPageBytes   = 64 << 10
 
 	maxSelectors     = 1024            // selectors in use per queue
-	maxCursorMatches = 4096            // pending matches per lane before evaluation pauses
+	maxCursorMatches = 4096            // undelivered matches per lane above which new messages are not tested yet
 	cursorActiveMS   = 10 * 1000       // an unused cursor stops evaluating new messages after this time
 	maxLeases        = 2 * MaxInFlight // leases per queue at which selector receives pause
 	cursorIdleMS     = minuteMS        // an unused cursor is dropped after this time
@@ -32,14 +32,15 @@ type selectorSet struct {
 	index   *selectorIndex             // built on demand
 	scans   int                        // page scans in progress
 	deleted map[Seq]struct{}           // messages deleted during those scans, which may still return them
-	limited bool                       // a receive stopped at a lease limit
+	limited bool                       // a selector receive stopped at MaxInFlight or maxLeases
 }
 
-// selectorCursor tracks the messages that match one selector, so that each is evaluated only once. It is
-// created by the first receive with that selector. Matches remain available to other receivers.
+// selectorCursor tracks the messages that match one selector, so that each message is tested only once. The first
+// receive with that selector creates it. A match is not a reservation: any receiver may still take the message.
 //
-// The cursor scans each lane from its oldest live message, including leased ones, so a requeued message needs
-// no new read. Once caught up, it evaluates messages as they become durable and wakes only its own waiters.
+// The cursor first scans each lane from its oldest message. The scan includes leased messages, so that they need not be
+// read again if they are requeued. After the scan, the cursor tests new messages as they become durable, and a match
+// wakes only the receives that use this selector.
 type selectorCursor struct {
 	sel        *selector.Selector
 	env        *message.SelectorEnv // guarded by the queue lock
@@ -48,7 +49,7 @@ type selectorCursor struct {
 	evaluating bool // the cursor takes part in the current evaluateNew call
 	assigned   int  // number of messages that the current evaluateNew call assigned to this cursor's waiters
 	started    bool
-	skipPoison bool // the last delivery was a poison message
+	skipPoison bool // the last delivery was a repeatedly redelivered message, so prefer a different one next
 
 	// lanes holds state only for the lanes that have unevaluated messages or matches.
 	lanes map[*lane]*cursorLane
@@ -63,7 +64,7 @@ type cursorLane struct {
 	l      *lane // nil for the delayed lane
 	inRing bool
 
-	behind        bool // stored messages from pos onward are unevaluated
+	behind        bool // the selector has not been tested on the stored messages from pos onward
 	dueDuringRead bool // a delayed message became due during the page read
 	paging        bool // a page read is in progress
 	pos           position
@@ -72,7 +73,7 @@ type cursorLane struct {
 	poison minHeap[position] // matches received more than poisonThreshold times
 	win    window            // matching records from the last page
 
-	// head caches the record of message headSeq. FIFO queues cache only the result, in headMatches.
+	// head caches the record of message headSeq. On a FIFO queue, headMatches instead caches whether it matches.
 	headSeq     Seq
 	head        []byte
 	headMatches bool
@@ -90,7 +91,7 @@ func (v *selectorCursor) laneOf(l *lane) *cursorLane {
 	return cl
 }
 
-// release returns the cursor's window memory to the budget.
+// release drops the cursor's cached messages and returns their bytes to the node's memory budget.
 func (v *selectorCursor) release() {
 	if !v.started {
 		return
@@ -136,7 +137,8 @@ func posOf(le *lease) position {
 	return position{seq: le.seq}
 }
 
-// selectorIndex narrows down the cursors that can match a message, using their equality conditions.
+// selectorIndex avoids testing every selector on every message. A selector that requires an exact value, such as color
+// = 'red', is tested only on messages that have that value.
 type selectorIndex struct {
 	env    *message.SelectorEnv
 	names  []cursorsByValue
@@ -188,7 +190,8 @@ func (ss *selectorSet) cursorFor(sel *selector.Selector) (*selectorCursor, error
 			ss.cursors = make(map[string]*selectorCursor)
 		}
 		ss.cursors[sel.Text()], ss.index = v, nil
-		// Without cursors, the timer may not have been armed for the next delayed message.
+		// A cursor relies on the timer to learn that a delayed message is due. While the queue had no cursors, the
+		// timer may have been left unset (see dispatcher.nextDueAt).
 		ss.lanes.timer.armLocked()
 	}
 	if !v.started {
@@ -224,7 +227,7 @@ func (ss *selectorSet) start(v *selectorCursor) {
 	}
 	for s, i := range ss.lanes.leases.bySeq.each() {
 		switch le := &ss.lanes.leases.slab[i]; {
-		case le.status == leaseDeleting: // its lane may already have been freed
+		case le.status == leaseDeleting: // skip a deleted message, whose lane may already have been freed
 		case le.lane != nil:
 			cl := v.lanes[le.lane]
 			cl.pos.seq = min(cl.pos.seq, s)
@@ -234,7 +237,8 @@ func (ss *selectorSet) start(v *selectorCursor) {
 	}
 }
 
-// addMatch records a matching message, and queues it for delivery if it has no lease or has been requeued.
+// addMatch records that the message at p matches the cursor's selector. If the message is ready, it also becomes a
+// candidate for the next receive with that selector. le is nil if the message has no lease.
 func (ss *selectorSet) addMatch(cl *cursorLane, p position, le *lease) {
 	if le != nil && le.status == leaseDeleting {
 		return
@@ -329,7 +333,8 @@ func (ss *selectorSet) onLaneDurable(l *lane, old Seq) (reserved int) {
 	return 0
 }
 
-// evaluateNew tests new messages against the caught-up cursors and wakes their waiters.
+// evaluateNew tests new messages against the selectors that have finished scanning the lane, and wakes receives for the
+// matches. It returns the number of messages that it assigned to those receives.
 func (ss *selectorSet) evaluateNew(l *lane, fresh []entry) (reserved int) {
 	if ss.index == nil {
 		ss.index = newSelectorIndex(ss.cursors)
@@ -481,7 +486,7 @@ func (ss *selectorSet) drop(v *selectorCursor) {
 	}
 }
 
-// liftLimit wakes selector receives that stopped at a lease limit.
+// liftLimit wakes the selector receives that stopped because the queue had too many leases, so that they try again.
 func (ss *selectorSet) liftLimit() {
 	if !ss.limited {
 		return

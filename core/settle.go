@@ -187,7 +187,8 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 		}
 		return none, ErrNoMessage
 	}
-	// A receipt with a higher receive count belongs to a delivery whose record was lost in a crash.
+	// Check that the receipt is from the latest delivery. Its receive count can be higher than the lease's if a crash
+	// lost the record of that delivery, and such a receipt is accepted too.
 	newest := r.Receives > le.receives || r.Receives == le.receives && r.Nonce == le.nonce
 	if q.lanes.fifo() && (!newest || !le.held(q.engine.clock.Now())) {
 		return none, ErrReceiptExpired
@@ -219,13 +220,14 @@ func (q *queue) receiptOf(s *Settlement) (Receipt, error) {
 	return r, nil
 }
 
-// decideLeaseLocked computes the outcome for a current lease. If the configured dead-letter queue is missing,
-// the message is requeued instead of dead-lettered.
+// decideLeaseLocked works out what a validated settlement does to lease i. If the message should be dead-lettered but
+// the configured dead-letter queue does not exist, it is requeued instead.
 func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision, error) {
 	now := q.engine.clock.Now()
 	le := &q.leases.slab[i]
 	d := decision{index: i, action: s.Action, until: now + s.Delay.Milliseconds()}
-	// Also read the record if there are observers: events need the message ID, which leases do not hold.
+	// Read the message if the lease does not hold enough. A delete needs its size and, for observers, its ID.
+	// Dead-lettering needs the whole message.
 	if (le.size < 0 || q.engine.events.enabled()) && s.Action == SettleDelete || s.Action >= SettleReject {
 		var err error
 		if d.rec, err = q.readLocked(le); err != nil {
@@ -235,7 +237,8 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 	policy := &q.rec.Config.Redelivery
 	switch s.Action {
 	case SettleExtend:
-		// Allow one extra minute so that a client can request the full 12 hours just after receiving.
+		// The 12-hour limit counts from the receive. One extra minute lets a client ask for all 12 hours right after
+		// it.
 		if le.receivedAt != 0 && d.until > le.receivedAt+MaxVisibility.Milliseconds()+minuteMS {
 			return decision{index: -1}, fmt.Errorf("%w: total visibility timeout exceeds %v", ErrInvalidArgument, MaxVisibility)
 		}
@@ -317,7 +320,8 @@ func (q *queue) applyLocked(batch *commitBatch, decisions []decision, dlq *queue
 	q.journal.snapshot(batch)
 }
 
-// applyReturnLocked extends, hides or requeues a lease.
+// applyReturnLocked applies a settlement that keeps the message in the queue. It either extends the visibility timeout
+// or requeues the message, possibly after a delay.
 func (q *queue) applyReturnLocked(batch *commitBatch, d *decision, le *lease) {
 	now := q.engine.clock.Now()
 	session := le.owner != nil

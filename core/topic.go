@@ -155,7 +155,8 @@ func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 	return targets, nil
 }
 
-// fanout copies messages to several queues. Copies share one encoded record, except in some FIFO queues.
+// fanout copies messages to several queues. The copies of a message share one encoded record, unless a FIFO queue has
+// to add a group or deduplication ID.
 type fanout struct {
 	engine  *Engine
 	publish *TopicPublish // nil for route copies
@@ -208,7 +209,7 @@ func (e *Engine) newFanout(msgs []Message, group string) *fanout {
 	return f
 }
 
-// prepareSharing marks the bodies that are large enough to share.
+// prepareSharing marks the bodies that are large enough to be stored once for all copies.
 func (f *fanout) prepareSharing() {
 	for i := range f.base {
 		if n := len(f.msgs[i].Body); n >= minShareBytes {
@@ -293,7 +294,7 @@ func (f *fanout) selects(bindings []target, i int) bool {
 	return false
 }
 
-// env returns the selector environment of message i.
+// env returns the values of message i that selectors can test, decoding them on first use.
 func (f *fanout) env(i int) *message.SelectorEnv {
 	if f.envs == nil {
 		f.envs = make([]*message.SelectorEnv, len(f.base))

@@ -299,9 +299,11 @@ func (batch *commitBatch) putBinding(b *binding, id QID) {
 	batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(b.record()), Value: b.append(nil)})
 }
 
-// Bind creates or replaces a binding for an existing queue and returns once it is durable. Bindings of memory
-// queues are not stored. A selector syntax error also wraps ErrInvalidArgument. If c may read the topics but
-// not manage the queue, Bind changes nothing and succeeds only if the binding exists.
+// Bind creates or replaces a binding for an existing queue and returns once it is durable. Bindings of memory queues
+// are not stored. An invalid selector yields an error that wraps both the syntax error and ErrInvalidArgument.
+//
+// A client may have permission to read the topics but not to manage the queue. For such a client, Bind changes nothing
+// and succeeds only if the binding already exists.
 func (c *Client) Bind(ctx context.Context, b Binding) error {
 	e := c.engine
 	if err := c.authorizeBind(b.Filter, b.Queue); err != nil {
@@ -333,8 +335,8 @@ func (c *Client) isBound(ctx context.Context, filter, queue string) bool {
 	return err == nil && slices.ContainsFunc(exists, func(b Binding) bool { return b.Filter == filter })
 }
 
-// awaitBindings waits until the stored bindings are loaded, unless the queue is a memory queue. Publishes
-// wait for the load too, so a memory queue that binds before the load ends misses no message.
+// awaitBindings waits until the stored bindings are loaded at startup. A memory queue has no stored bindings, so it
+// does not wait. It misses no messages by binding early, because topic publishes do wait for the load.
 func (e *Engine) awaitBindings(name string) error {
 	q, err := e.queue(name)
 	if err != nil || q.memory != nil {
@@ -410,8 +412,8 @@ func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 	return wait(ctx, done)
 }
 
-// Bindings returns up to limit durable bindings of a queue in filter order, starting after the given filter.
-// If name is empty, it lists all queues except memory queues, and after is a cursor from Binding.After.
+// Bindings returns up to limit durable bindings of a queue in filter order, starting after the given filter. If name is
+// empty, it lists the bindings of all queues except memory queues. Use Binding.After to get the next page of those.
 func (c *Client) Bindings(ctx context.Context, name, after string, limit int) ([]Binding, error) {
 	e := c.engine
 	if err := c.authorize(0, name); err != nil {
@@ -437,8 +439,8 @@ func (c *Client) Bindings(ctx context.Context, name, after string, limit int) ([
 	return e.readBindings(bindingPrefix, bindingPrefix+after, limit)
 }
 
-// storedBindings reads a queue's bindings directly while the table is loading, so that sessions can resume
-// right after startup. Stored bindings cannot change during the load.
+// storedBindings reads a queue's bindings from storage while bindingTable is still loading, so that sessions can resume
+// right after startup. The result is current, because changes to stored bindings wait for the load.
 func (e *Engine) storedBindings(name, after string, limit int) ([]Binding, error) {
 	q, err := e.queue(name)
 	if err != nil {

@@ -40,7 +40,7 @@ func (e *Engine) readBody(s *Stored) (found bool, err error) {
 
 // sharedBody is the body of a message that is being published to several queues.
 type sharedBody struct {
-	base   []byte // common record with the body inline
+	base   []byte // the encoded message, including its body, that the copies start from
 	length int
 	copies int    // number of copies accepted by durable queues
 	rec    []byte // the base record with its body replaced by a reference; see message.SharedRecord
@@ -111,7 +111,7 @@ type bodySegment struct {
 	id    QID
 	live  int64 // reference count
 	bytes int   // bytes written since startup
-	dead  bool  // the segment is closed, and its reference count of zero is durable
+	dead  bool  // ready for removal: the segment takes no new bodies, and its zero count is durable
 
 	deltaBatch uint64
 	deltaIndex int
@@ -128,7 +128,7 @@ func (t *bodyStore) add(batch *commitBatch, value []byte) (QID, Seq) {
 	s := t.seq.takeSeq()
 	if e := t.open; e != nil && e.bytes >= t.maxBytes {
 		t.open = nil
-		batch.touchSegment(e, 0) // makes markDead check the closed segment
+		batch.touchSegment(e, 0) // the full segment may already be unreferenced; have markDead check it
 	}
 	if t.open == nil {
 		t.open = &bodySegment{id: QID(s)}
@@ -172,8 +172,8 @@ func (batch *commitBatch) putSegments() {
 	}
 }
 
-// markDead marks a closed segment as dead if the batch, now durable, left it unreferenced and no later batch
-// modifies it. It reports whether any segment is dead.
+// markDead runs when a batch becomes durable. It marks a segment for removal if the batch left it with no references,
+// it takes no new bodies, and no later batch changes it. It reports whether any segment awaits removal.
 func (t *bodyStore) markDead(batch *commitBatch) bool {
 	for i := range batch.segments {
 		if e := batch.segments[i].e; e.live == 0 && e != t.open && e.deltaBatch == batch.n && !e.dead {
@@ -184,7 +184,7 @@ func (t *bodyStore) markDead(batch *commitBatch) bool {
 	return t.dead > 0
 }
 
-// load reads the stored reference counts. All loaded segments are closed.
+// load reads the stored segments and their reference counts. New bodies are never added to these segments.
 func (t *bodyStore) load(store change.Bodies) error {
 	var bad error
 	err := store.Segments(func(id QID, value []byte) bool {
@@ -214,8 +214,8 @@ func decodeSegment(b []byte) (live int64, err error) {
 	return live, nil
 }
 
-// takeDead removes dead segments and returns at most limit contiguous ID ranges. Each needs one range
-// deletion.
+// takeDead stops tracking segments that are marked for removal and returns their IDs, merged into at most limit ranges.
+// The caller deletes each range from storage.
 func (t *bodyStore) takeDead(limit int) (runs []Ref) {
 	left := t.order[:0]
 	inRun := false

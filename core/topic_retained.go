@@ -26,8 +26,8 @@ type retainedStore struct {
 	clock *clock.Clock
 	life  *lifecycle
 
-	wrote  [retainedSlots]uint64 // last batch to write each topic bucket; guarded by the sequencer lock
-	expiry atomic.Int64          // lower bound of all expiry times; 0 forces a sweep
+	wrote  [retainedSlots]uint64 // by topic hash, the last batch that wrote a message; uses the sequencer lock
+	expiry atomic.Int64          // no retained message expires before this time; 0 forces a sweep
 }
 
 // retain updates the topic's retained message if the publish requests it.
@@ -87,7 +87,8 @@ func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit 
 		name = strings.TrimSuffix(literal, "/")
 	}
 	if name > after && (!wild || name != literal) {
-		// Look up the exact topic. "a/#" also matches "a", which is outside the prefix "a/".
+		// Look up one topic directly. Either the filter has no wildcard, or it is like "a/#", which also matches the
+		// topic "a". The scan below would miss "a", because it covers only the prefix "a/".
 		rec, err := e.store.Record(retainedPrefix + name)
 		if err == nil && rec != nil {
 			if err = message.CheckRecord(rec); err == nil {
@@ -104,8 +105,8 @@ func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit 
 	return e.retained.walk(literal, after, show)
 }
 
-// IsRetained reports whether a topic's retained message has the given ID. Once a subscriber has received a
-// newer retained message, IsRetained sees that message too.
+// IsRetained reports whether a topic's retained message has the given ID. It does not wait for pending commits, but it
+// does see every retained message that has already been delivered to a subscriber.
 func (c *Client) IsRetained(topic string, id MessageID) (bool, error) {
 	if err := c.engine.life.checkServing(); err != nil {
 		return false, err
@@ -153,7 +154,7 @@ func (t *retainedStore) sweep() {
 	if _, err := t.seq.begin(); err != nil {
 		return
 	}
-	t.expiry.Store(message.MaxTime + 1) // later publishes lower it again
+	t.expiry.Store(message.MaxTime + 1) // reset to "never"; the scan and concurrent publishes lower it
 	t.seq.end()
 	t.seq.flush() // makes earlier publishes visible to the scan
 	next := int64(message.MaxTime + 1)
@@ -183,7 +184,8 @@ func (t *retainedStore) sweep() {
 	}
 }
 
-// drop deletes a retained message, unless a batch after the given batch number may have replaced it.
+// drop deletes a retained message that the sweep found to be expired. durable is the newest batch that the sweep is
+// sure to have seen. If a later batch may have replaced the message, drop does nothing, to protect the replacement.
 func (t *retainedStore) drop(topic string, durable uint64) error {
 	batch, err := t.seq.begin()
 	if err != nil {

@@ -176,7 +176,7 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 				out, t.topics = callerResults(t.ops, out, t.topics)
 			}
 			if async != nil {
-				out := out // capturing the reassigned variable would move it to the heap
+				out := out // capture a copy, so that synchronous commits do not allocate out on the heap
 				batch.onPublished(async, func() []Published { return out })
 			}
 		})
@@ -293,7 +293,8 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 	return l.parts, l.retain, nil
 }
 
-// addCopies adds the copies of a topic publish to the list. Their result indexes start at the given index.
+// addCopies adds to l the copies that a topic publish makes for the bound queues. first is the index of the first
+// message's entry in the caller's results.
 func (e *Engine) addCopies(l *queueOpsList, p *TopicPublish, first int32) (*fanout, error) {
 	f, err := e.topicFanout(p)
 	if err != nil {

@@ -3,7 +3,7 @@ package core
 // Watch waits for messages with a callback instead of a blocked goroutine. See ReceiveOptions.Watch.
 type Watch struct {
 	w waiter
-	q *queue // queue where the watch is parked or last fired
+	q *queue // queue on which the watch is waiting, or on which it last fired
 }
 
 // NewWatch returns a Watch that calls ready when a message may be available or the queue is deleted. The
@@ -11,7 +11,8 @@ type Watch struct {
 // block or call the engine. Do not rely on the callback once the node is draining.
 func NewWatch(ready func()) *Watch { return &Watch{w: waiter{ready: ready}} }
 
-// Cancel unregisters w and forwards any pending wakeup. It must not be called during a receive that uses w.
+// Cancel stops watching. If w has fired but no receive has followed, another waiter is woken to take the message.
+// Cancel must not be called during a receive that uses w.
 func (w *Watch) Cancel() {
 	if q := w.q; q != nil {
 		w.q = nil
@@ -22,7 +23,7 @@ func (w *Watch) Cancel() {
 	}
 }
 
-// receiveOrWatch takes the available messages, or parks o.Watch if there are none.
+// receiveOrWatch takes the available messages. If there are none, it registers o.Watch to fire when some arrive.
 func (q *queue) receiveOrWatch(o *ReceiveOptions, out []Delivery) ([]Delivery, error) {
 	w, n := o.Watch, len(out)
 	if w.q != nil && w.q != q {
