@@ -129,7 +129,7 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 	m.Body, m.Attributes = slices.Clip(m.Body), slices.Clone(m.Attributes)
 	for _, interceptor := range e.interceptors {
 		if err := interceptor.BeforePublish(ctx, c.principal, to, m); err != nil {
-			// If shutdown or cancellation interrupted the call, report that. A rejection tells the client not to retry.
+			// If shutdown or cancellation interrupted the call, report that. Clients do not retry after a rejection.
 			return cmp.Or(e.life.checkServing(), ctx.Err(), rejection(err))
 		}
 	}

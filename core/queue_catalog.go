@@ -348,7 +348,7 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	}
 	var done *commit
 	e := c.engine
-	<-e.bindings.ready // wait for bindings to load; if that failed, they route nothing, so go on
+	<-e.bindings.ready // wait for bindings to load; if that failed, they are inactive, so continue
 	var memory *queue
 	err := e.withQueue(name, func(q *queue) error {
 		if memory = q; q.memory != nil {

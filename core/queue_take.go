@@ -7,7 +7,7 @@ import (
 
 // chooseLocked leases messages for a receive without reading storage. v is nil without a selector, and to is nil
 // without a sticky consumer. It returns the chosen messages, the messages to dead-letter, the reason it stopped and, if
-// that reason is needPage, what to read.
+// that reason is needPage, the lane to read.
 func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to *Consumer, dlq *queue, picks []pick) ([]pick, []Seq, findResult, candidate) {
 	const maxDrops, maxDead = 512, 100
 	var dead []Seq

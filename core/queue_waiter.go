@@ -199,7 +199,7 @@ func (wq *waitQueue) assign(cursors []*selectorCursor, l *lane) *selectorCursor 
 }
 
 // markSkipped flags the selectors that matched a message but did not get it, so that wakeSkipped can wake their waiters
-// if nobody takes the message.
+// if the message is not taken.
 func (wq *waitQueue) markSkipped(cursors []*selectorCursor, except *selectorCursor) {
 	for _, v := range cursors {
 		if v != except && v.waiters.n > 0 {

@@ -220,7 +220,7 @@ func (q *queue) receiptOf(s *Settlement) (Receipt, error) {
 	return r, nil
 }
 
-// decideLeaseLocked works out what a validated settlement does to lease i. If the message should be dead-lettered but
+// decideLeaseLocked computes the effect of a valid settlement on lease i. If the message should be dead-lettered but
 // the configured dead-letter queue does not exist, it is requeued instead.
 func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision, error) {
 	now := q.engine.clock.Now()
