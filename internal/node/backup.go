@@ -16,7 +16,7 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// Backups are directories inside the data directory, so that their tables can be hard links.
+// Backups are kept inside the data directory, so that they can hard-link the database files instead of copying them.
 const (
 	backupsDir      = "backups"
 	backupPartial   = ".partial" // a backup being created
@@ -53,8 +53,8 @@ func removeIncompleteBackups(data string, log *slog.Logger) {
 	}
 }
 
-// warnOfNestedStore warns if only a subdirectory holds a store. That happens when a backup is restored with
-// cp -r and the target directory already exists.
+// warnOfNestedStore warns if the data directory has no store but one of its subdirectories does. That happens when a
+// backup is restored with cp -r and the target directory already exists.
 func warnOfNestedStore(data string, log *slog.Logger) {
 	if hasStore(data) {
 		return

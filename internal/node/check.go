@@ -24,7 +24,7 @@ func configure(l *configs.Loaded, list []plugins.Plugin, log *slog.Logger) (*plu
 	return s, errors.Join(err, l.Check(s.frontends), checkListeners(l, s), checkQueues(l.Config, s.policy()))
 }
 
-// checkListeners verifies that the frontends' listeners have unique names and may bind their addresses.
+// checkListeners verifies that listener names are unique and that each listener passes checkExposure.
 func checkListeners(l *configs.Loaded, s *pluginSet) error {
 	var errs []error
 	owners := map[string]string{adminListener: "the admin API", adminTLSListener: "the admin API"}
@@ -38,7 +38,7 @@ func checkListeners(l *configs.Loaded, s *pluginSet) error {
 			}
 			owners[ln.Name] = "plugin " + p.name
 
-			// Attribute an error to the setting that holds the address, if there is one.
+			// Find the setting that this listener's address came from, if any, so that an error can name it.
 			source := "listener " + ln.Name
 			if i := slices.IndexFunc(fields, func(f configs.Field) bool {
 				return f.Section == p.name && f.Address != "" && ln.TLS == (f.Address == "tls") && f.Text(l.Config) == ln.Address

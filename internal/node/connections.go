@@ -7,8 +7,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// connRegistry lists the open client connections, oldest first. It is an intrusive linked list because, unlike
-// a map, that needs no spare capacity and frees its memory after a spike. The zero value is empty.
+// connRegistry lists the open client connections, oldest first. It is a linked list because a map would allocate spare
+// capacity and keep its memory after a spike in connections. The zero value is an empty list.
 type connRegistry struct {
 	mu         sync.Mutex
 	head, tail *connEntry
@@ -69,7 +69,7 @@ func (r *connRegistry) list(after uint64, limit int) (admin.ConnectionList, erro
 			page = append(page, *e)
 		}
 	}
-	r.mu.Unlock() // Info may take a lock that the connection holds while it untracks itself
+	r.mu.Unlock() // avoid a deadlock: Info may need a lock that a closing connection holds while it calls untrack
 	for _, e := range page {
 		var info plugins.ConnInfo
 		if err := e.plugin.do("Conn.Info", func() { info = e.conn.Info() }); err != nil {

@@ -40,7 +40,7 @@ func CheckFiles(c configs.Config, list []plugins.Plugin) (warnings []string, err
 	return f.warnings(s), err
 }
 
-// openFiles reads the node's files and checks those of the plugins. It joins one ErrFile per failure.
+// openFiles reads the node's files and asks the plugins to check theirs. It reports every failure, wrapping ErrFile.
 func openFiles(c configs.Config, s *pluginSet, log *slog.Logger) (f *files, err error) {
 	f = &files{aclPath: c.ACLFile}
 	var errs []error

@@ -28,7 +28,7 @@ func withAddress(list []plugins.Listener) []plugins.Listener {
 	return slices.DeleteFunc(slices.Clone(list), func(l plugins.Listener) bool { return l.Address == "" })
 }
 
-// sockets maps listener names to sockets, which stay bound across terms.
+// sockets maps listener names to sockets. They stay bound when the node switches between primary and standby.
 type sockets map[string]*relay.Socket
 
 func (s sockets) close() {

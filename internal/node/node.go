@@ -83,7 +83,7 @@ func (n *Node) Addr(listener string) string { return n.addrs[listener] }
 // Addrs returns the addresses of all listeners by name.
 func (n *Node) Addrs() map[string]string { return maps.Clone(n.addrs) }
 
-// Client returns an unrestricted client for the current term, or nil if there is none.
+// Client returns a client that bypasses the ACL, or nil if the engine is not running, as on a standby.
 func (n *Node) Client() *core.Client {
 	t := n.term.Load()
 	if t == nil {
@@ -157,7 +157,7 @@ func (n *Node) openPlugins() error {
 		NewQueue: func(name string, c *core.QueueConfig) {
 			if template := n.config.AutoCreateQueue; template != nil {
 				settings := queuesettings.Declared(template.Instantiate(name))
-				_ = settings.Apply(c, n.plugins.policy().SetAttributes) // validated by checkQueues
+				_ = settings.Apply(c, n.plugins.policy().SetAttributes) // cannot fail: checkQueues validated the template
 			}
 		},
 	}, &n.conns)
@@ -197,8 +197,8 @@ func (n *Node) close() (err error) {
 	return err
 }
 
-// joinCloseError joins the cause of a shutdown with the error from closing, unless a failed engine is merely
-// repeating the cause.
+// joinCloseError joins the error that caused a shutdown with the error from closing. An engine that has failed reports
+// the same failure again when it is closed, so in that case only the cause is returned.
 func joinCloseError(cause, closeErr error) error {
 	if cause != nil && errors.Is(closeErr, core.ErrStopped) {
 		return cause

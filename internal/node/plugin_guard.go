@@ -22,8 +22,8 @@ type plugin struct {
 	listeners []plugins.Listener // only those with an address
 }
 
-// call runs one of the plugin's hooks. It logs a panic with its stack and returns it as an error that omits
-// the panic value, because the error may reach a client.
+// call runs one of the plugin's hooks. If the hook panics, call logs the panic with its stack and returns an error. The
+// error omits the panic value, because it may be sent to a client.
 func (p *plugin) call(hook string, f func() error) (err error) {
 	defer func() {
 		if v := recover(); v != nil {
@@ -102,7 +102,7 @@ func (list queuePolicies) AllowDeadLetter(dlq *core.QueueConfig, source string) 
 	return true
 }
 
-// pluginRegistry holds one plugin's metrics under its prefix. A panic during a scrape loses only these metrics.
+// pluginRegistry holds one plugin's metrics, named broker_<plugin>_*. If they panic, other metrics are unaffected.
 type pluginRegistry struct {
 	plugin   *plugin
 	registry *prometheus.Registry
@@ -124,7 +124,7 @@ func (r pluginRegistry) MustRegister(list ...prometheus.Collector) {
 	}
 }
 
-// Gather recovers from panics itself, because callbacks such as a GaugeFunc's run here and not in Collect.
+// Gather recovers from panics that guardedCollector misses: a GaugeFunc's callback, for example, runs after Collect.
 func (r pluginRegistry) Gather() (families []*dto.MetricFamily, err error) {
 	err = r.plugin.run("Metric.Write", func() (err error) {
 		families, err = r.registry.Gather()
@@ -133,7 +133,7 @@ func (r pluginRegistry) Gather() (families []*dto.MetricFamily, err error) {
 	return families, err
 }
 
-// guardedCollector recovers from a collector's panics in the goroutines that a Prometheus registry starts.
+// guardedCollector recovers from a collector's panics. Gather cannot, because collectors run on other goroutines.
 type guardedCollector struct {
 	plugin *plugin
 	inner  prometheus.Collector
@@ -141,8 +141,8 @@ type guardedCollector struct {
 
 func (g guardedCollector) Describe(ch chan<- *prometheus.Desc) {
 	if err := g.plugin.do("Collector.Describe", func() { g.inner.Describe(ch) }); err != nil {
-		// Send an empty metric name to make the registration fail. NewInvalidDesc would crash the prefix
-		// wrapper.
+		// Describe panicked, so make the registration fail by sending a metric with an empty name. The usual way,
+		// NewInvalidDesc, would crash WrapCollectorWithPrefix.
 		ch <- prometheus.NewDesc("", err.Error(), nil, nil)
 	}
 }

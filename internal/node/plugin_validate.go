@@ -65,8 +65,9 @@ func checkPluginName(name string) error {
 	return nil
 }
 
-// checkPluginMethods rejects a plugin that has no role or only nearly implements an interface. A failed type
-// assertion would otherwise disable the hook silently, which for an authenticator would admit every client.
+// checkPluginMethods rejects a plugin that implements none of the role interfaces, or that has a missing or mistyped
+// method of a plugin interface. Hooks are found by type assertion, so such a mistake would silently disable the hook.
+// For an authenticator, that would admit every client.
 func checkPluginMethods(p plugins.Plugin) error {
 	roles := []reflect.Type{
 		reflect.TypeFor[plugins.Frontend](), reflect.TypeFor[plugins.Authenticator](), reflect.TypeFor[plugins.Runner](),

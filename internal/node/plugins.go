@@ -23,7 +23,7 @@ import (
 // pluginSet manages the lifecycle of a node's plugins. All lists are in registration order.
 type pluginSet struct {
 	all       []*plugin
-	enabled   []*plugin // all, except those disabled by themselves or by the frontends setting
+	enabled   []*plugin // the plugins not turned off by their own settings or by the "frontends" setting
 	frontends []string  // names of all frontends, enabled or not
 	reserved  []string  // reserved queue name prefixes
 	auth      plugins.Chain
@@ -36,8 +36,8 @@ type pluginSet struct {
 	running []*plugin  // initialized and not yet closed
 }
 
-// newPluginSet stores c's settings in the plugins and determines which are enabled. The set is never nil, so
-// that validation can continue after an error.
+// newPluginSet copies each plugin's section of c into the plugin and determines which plugins are enabled. It returns a
+// set even on error, so that the caller can go on to report other configuration errors.
 func newPluginSet(c configs.Config, list []plugins.Plugin, log *slog.Logger) (*pluginSet, error) {
 	s := &pluginSet{routes: map[string]http.Handler{}}
 	c = c.With(Sections(list)...)
@@ -122,8 +122,7 @@ func (s *pluginSet) addHooks(o *core.Options) {
 func (s *pluginSet) describe() (map[string]any, error) {
 	entries := map[string]any{}
 	for p, d := range implementing[plugins.Describer](s.all) {
-		// Encode inside p.run, which recovers from panics, because the value may have its own marshaling
-		// methods.
+		// The value may have a MarshalJSON method that panics, so encode it inside p.run, which recovers.
 		err := p.run("Describe", func() error {
 			b, err := json.Marshal(d.Describe(), json.Deterministic(true))
 			entries[p.name] = jsontext.Value(b)
@@ -140,7 +139,7 @@ func (s *pluginSet) describe() (map[string]any, error) {
 func (s *pluginSet) reload(c configs.Config) (err error) {
 	s.mu.Lock()
 	running := slices.Clone(s.running)
-	s.mu.Unlock() // a reload that hangs on a file must not block shutdown
+	s.mu.Unlock() // unlock first, so that a plugin that hangs in Reload cannot block close
 	for p, r := range implementing[plugins.Reloader](s.all) {
 		if slices.Contains(running, p) {
 			err = errors.Join(err, p.run("Reload", func() error { return r.Reload(c.Section(p.name)) }))

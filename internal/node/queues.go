@@ -102,7 +102,8 @@ func (p provisioner) createQueue(ctx context.Context, q configs.Queue) error {
 	}
 	present, created, err := p.client.Declare(ctx, q.Name, cfg)
 	if errors.Is(err, core.ErrDeadLetterQueue) {
-		// A client may have set the conflicting policy, and clients must not be able to prevent startup.
+		// The dead-letter queue does not accept this queue as a source. A client may have changed its settings at run
+		// time, and clients must not be able to prevent startup, so only log the error.
 		p.log.Error("cannot create configured queue", "queue", q.Name, "error", err)
 		return nil
 	}
@@ -125,7 +126,7 @@ func (p provisioner) createBinding(ctx context.Context, b configs.Binding) error
 	})
 	switch {
 	case errors.Is(err, core.ErrNoQueue), errors.Is(err, core.ErrTooManyBindings):
-		// Clients can cause these errors, and must not be able to prevent startup.
+		// A client may have deleted the queue or used up the binding limit. That must not prevent startup.
 		p.log.Error("cannot create configured binding", "filter", b.Filter, "queue", b.Queue, "error", err)
 	case err != nil:
 		return fmt.Errorf("bind %s to %s: %w", b.Queue, b.Filter, err)

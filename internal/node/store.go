@@ -81,7 +81,7 @@ func (s *store) openStandalone() (core.Boot, error) {
 func (s *store) OpenReplicated(dir string) error {
 	o := s.options
 	o.Dir, o.Replicated = dir, true
-	o.SyncInterval = 0 // the replicated log provides durability
+	o.SyncInterval = 0 // use the longer default interval: unsynced writes can be recovered from the replicated log
 	_, err := s.open(o)
 	return err
 }
@@ -105,7 +105,7 @@ func (s *store) Current() replica.Store {
 	return nil
 }
 
-// beginShutdown keeps a full disk from delaying shutdown, even if the database is still being opened.
+// beginShutdown limits how long commits may wait for disk space. It also applies to a database opened later.
 func (s *store) beginShutdown() {
 	s.stopping.Store(true)
 	if db := s.db.Load(); db != nil {

@@ -26,7 +26,7 @@ type term struct {
 	listeners []net.Listener
 	cancel    context.CancelFunc // stops the frontends and runners
 	running   sync.WaitGroup
-	failed    chan error // receives the errors of frontends that stop early; buffered for every frontend
+	failed    chan error // errors of frontends that stop early; has room for one per frontend
 }
 
 // openTerm opens the engine and creates the configured queues. After an error nothing is left open.
@@ -46,7 +46,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	return t, nil
 }
 
-// Start runs the frontends and runners. relayed is nil on a standalone node, where Start cannot fail.
+// Start implements replica.Term. A standalone node passes nil for relayed, and Start then cannot fail.
 func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err error) {
 	n := t.node
 	ctx, cancel := context.WithCancel(context.Background())
@@ -96,8 +96,8 @@ func (t *term) Wait(ctx context.Context) error {
 	case <-db.Failed():
 		return db.Err()
 	case err := <-t.failed:
-		// The engine's error takes precedence: a frontend that gave up because the lease was lost must not
-		// stop the node.
+		// Losing the primary lease fails the engine, which can make a frontend fail too. Prefer the engine's error: it
+		// turns the node into a standby, whereas the frontend's error would stop the node.
 		return cmp.Or(t.engine.Err(), err)
 	}
 }
@@ -108,8 +108,8 @@ func (t *term) Stop(cause error, graceful bool) error {
 	return joinCloseError(cause, t.close())
 }
 
-// drain stops the frontends and runners and waits for them. If graceful, they have drain.timeout to send
-// pending responses. After that the engine is closed, which fails their remaining calls.
+// drain stops the frontends and runners and waits for them. If graceful is set, they may send pending responses until
+// the drain.timeout setting expires. If they are still running, drain closes the engine to fail their calls.
 func (t *term) drain(graceful bool) {
 	t.engine.Drain()
 	t.cancel()
@@ -158,7 +158,7 @@ func (t *term) close() error {
 	err := t.engine.Close()
 	select {
 	case <-idle:
-	case <-t.node.ctx.Done(): // give up only during shutdown, because a slow admin client must not stop the node
+	case <-t.node.ctx.Done(): // time out only during shutdown; otherwise a slow admin client could stop the node
 		t.awaitPlugins(idle)
 	}
 	return err

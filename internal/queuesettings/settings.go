@@ -15,8 +15,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Settings holds some or all of a queue's settings by key, such as "dead_letter.queue". A value has the type
-// of its field in [configs.Queue], without the pointer. Map and slice values are shared and must not be modified.
+// Settings holds some or all of a queue's settings by key, such as "dead_letter.queue". Each value has the type of its
+// field in [configs.Queue], or T if the field is a *T. Maps and slices are shared and must not be modified.
 type Settings map[string]any
 
 // AttributeSetter validates and replaces a queue's protocol-specific attributes. If it is nil, they are stored
@@ -129,7 +129,8 @@ func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) erro
 			reflect.ValueOf(field).Elem().Set(reflect.ValueOf(s[key]))
 		}
 	}
-	// Unchanged attributes are not validated again: a version or frontend with different rules may have stored them.
+	// Validate attributes only if they changed. Stored ones may have been accepted under another version's or
+	// frontend's rules, and must not block an update of other settings.
 	if setAttributes == nil || maps.Equal(c.Attributes, old.Attributes) {
 		return nil
 	}
