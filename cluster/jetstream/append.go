@@ -19,11 +19,11 @@ const (
 	resendDivisor = 8                     // resend after AckTimeout/8 without a response
 	minResend     = 50 * time.Millisecond // initial backoff, which grows while there is no response
 	maxResend     = 200 * time.Millisecond
-	maxGapTries   = 3 // an append fails after this many responses that the log lacks the preceding record
+	maxGapTries   = 3 // attempts before an append fails because the record before it is missing
 )
 
-// pendingAppend is an unacknowledged record sent by Append. Resending is safe because it can be stored at
-// only one sequence number.
+// pendingAppend is a record that Append has sent but the server has not acknowledged. Resending cannot create a
+// duplicate, because the server stores the record only at sequence number prev+1.
 type pendingAppend struct {
 	prev  uint64
 	reply uint64 // suffix of the reply subject
@@ -33,8 +33,8 @@ type pendingAppend struct {
 	timer *time.Timer
 
 	needsResend bool  // the record may not have reached a leader
-	conflict    error // set if its sequence number is occupied, by this record or another
-	gaps        int   // number of responses that the log lacks the preceding, acknowledged record
+	conflict    error // set if the log already has a record at prev+1, which may be an earlier send of this one
+	gaps        int   // how often the server reported that its log ends before prev, although prev was acknowledged
 }
 
 // Append implements cluster.Log. If the log leader changes, unacknowledged records are resent to the new one.
@@ -192,8 +192,9 @@ func (l *Log) resendPending() (needed bool) {
 	return needed
 }
 
-// resolveConflict reads the record stored at r's sequence number. If the stored record is r, the append
-// succeeds; otherwise it fails with the given error. If the read fails, r stays pending and is resent.
+// resolveConflict handles a response that r's sequence number is already taken. An earlier send of r may have taken it,
+// so the stored record is read and compared with r. The append succeeds if they match, and fails with the given error
+// if they differ. If the read fails, r stays pending and is resent.
 func (l *Log) resolveConflict(r *pendingAppend, wrong error) {
 	ctx, cancel := context.WithTimeout(context.Background(), moveTryWait)
 	defer cancel()

@@ -9,18 +9,18 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// Election timing. By default NATS takes 4 to 9 s to detect a lost leader. A server that returns after a
-// longer absence leaves the Raft group without a leader for another 4 to 9 s.
+// Timing of the elections that this package starts. On its own, NATS takes 4 to 9 s to detect a lost leader. When a
+// server rejoins after being down for longer, the Raft group has no leader for another 4 to 9 s.
 const (
 	electionPollInterval = 100 * time.Millisecond // time between leader checks
 	electGrace           = 100 * time.Millisecond // time for a planned leadership transfer to finish
-	electRetry           = time.Second            // time between campaigns, plus up to 50% jitter
-	maxCampaignTime      = 5 * time.Second        // after this, leave the election to NATS
+	electRetry           = time.Second            // time between election attempts, plus up to 50% jitter
+	maxCampaignTime      = 5 * time.Second        // stop starting elections after this long and rely on NATS's timers
 	stallDivisor         = 6                      // suspect the leader after AckTimeout/6 without a response
-	stallCooldown        = 10 * time.Second       // ignore stalls for this long after an election
+	stallCooldown        = 10 * time.Second       // after an election, slow appends start no new one for this long
 	pauseThreshold       = time.Second            // a longer gap between checks means this process was paused
 	peersInterval        = time.Second            // refresh the peer list at least this often
-	metaGroup            = "_meta_"               // the Raft group of all servers, which places streams
+	metaGroup            = "_meta_"               // the Raft group of all servers, which assigns streams to servers
 )
 
 // raftNode returns the server's node in a Raft group, or nil. NATS does not export this function.
@@ -33,9 +33,9 @@ func raftNode(s *server.Server, group string) server.RaftNode
 //go:linkname peerID github.com/nats-io/nats-server/v2/server.getHash
 func peerID(name string) string
 
-// elect makes the embedded server campaign as soon as the leader is lost or steps down, provided that a
-// majority is reachable. Campaigning is always safe, because Raft does not elect a server that lacks
-// committed records. It runs until the Log is closed.
+// elect watches the Raft leader until the Log is closed. If the leader is lost or steps down and a majority is
+// reachable, it makes the embedded server start an election right away. An extra election cannot lose data, because
+// Raft never elects a server that lacks committed records.
 func (l *Log) elect(group string) {
 	groups := map[string]*election{group: {}, metaGroup: {}}
 	ticker := time.NewTicker(electionPollInterval)
@@ -51,7 +51,7 @@ func (l *Log) elect(group string) {
 		}
 		now := time.Now()
 		if now.Sub(lastPoll) > pauseThreshold {
-			quiet = now.Add(maxCampaignTime) // the other servers may have elected a leader during the pause
+			quiet = now.Add(maxCampaignTime) // this process was paused and its view may be stale, so hold off elections
 		}
 		lastPoll = now
 		if n := l.o.Server.server.NumRoutes(); n != routes || now.Sub(peersAt) > peersInterval {

@@ -44,8 +44,8 @@ type Log struct {
 
 	mu      sync.Mutex
 	appends []*pendingAppend         // pending Append calls, oldest first
-	batches map[uint64]*pendingBatch // pending AppendAtomic calls, by reply number
-	last    uint64                   // last reply number used
+	batches map[uint64]*pendingBatch // pending AppendAtomic calls, by the number in their reply subject
+	last    uint64                   // number in the most recent reply subject
 	closed  bool
 
 	resend        chan struct{} // wakes resendLoop; capacity 1
@@ -125,7 +125,7 @@ func (l *Log) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (
 		}
 		if i < len(records)-1 {
 			if err := l.nc.PublishMsg(m); err != nil {
-				return 0, fmt.Errorf("%w: %w", cluster.ErrRefused, err) // an uncommitted batch is discarded
+				return 0, fmt.Errorf("%w: %w", cluster.ErrRefused, err) // nothing is stored without the batch's last message
 			}
 			continue
 		}
@@ -212,8 +212,8 @@ var (
 	errLeaderUnavailable = fmt.Errorf("%w: log has no leader", cluster.ErrRefused)
 )
 
-// decodeAck decodes a publish response. It returns ErrUnknown unless this very message was definitely
-// rejected or definitely appended.
+// decodeAck decodes the server's response to a publish. If the response does not prove that the message was either
+// appended or rejected, the error wraps cluster.ErrUnknown.
 func decodeAck(m *nats.Msg, stream string) (*ack, error) {
 	if len(m.Data) == 0 && m.Header.Get(headerStatus) == "503" {
 		return nil, errLeaderUnavailable
@@ -230,7 +230,7 @@ func decodeAck(m *nats.Msg, stream string) (*ack, error) {
 			}
 		}
 		kind := cluster.ErrUnknown
-		if e.Code == 400 { // rejected before the Raft proposal
+		if e.Code == 400 { // the server rejected the message before replicating it, so it was not stored
 			kind = cluster.ErrRefused
 		}
 		return nil, fmt.Errorf("%w: %s (%d)", kind, e.Description, e.ErrCode)

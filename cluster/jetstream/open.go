@@ -166,7 +166,7 @@ func (l *Log) openStream(ctx context.Context) (*jetstream.StreamInfo, error) {
 		case isPermanent(err):
 			return nil, err
 		}
-		if reason == nil || !errors.Is(err, context.DeadlineExceeded) { // keep the more informative error
+		if reason == nil || !errors.Is(err, context.DeadlineExceeded) { // a timeout must not replace a more specific error
 			reason = cmp.Or(err, errNoLeader)
 		}
 		if time.Now().After(nextWarning) {
@@ -200,7 +200,7 @@ func (l *Log) tryStream(ctx context.Context) (info *jetstream.StreamInfo, err er
 	defer cancel()
 	l.stream, err = l.js.Stream(ctx, l.name)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
-		// A later generation may have replaced the stream.
+		// The stream is missing. Before creating it, check that a reseed has not replaced it with a later generation.
 		var found []uint32
 		found, err = tryGenerations(ctx, l.js, streamPrefix(l.o.Name))
 		switch n := len(found); {
@@ -323,7 +323,7 @@ func (l *Log) checkPeers(ctx context.Context, info *jetstream.StreamInfo) error 
 	return nil
 }
 
-// serverInfo is a server's response to a JSZ request.
+// serverInfo is a NATS server's response to a JetStream status (JSZ) request.
 type serverInfo struct {
 	Server struct {
 		Name    string `json:"name"`
@@ -423,9 +423,9 @@ func (l *Log) leaderMoved(ctx context.Context, from string) bool {
 // probeSeq is a sequence number past the end of any log.
 const probeSeq = 1 << 62
 
-// leaderReachable reports whether appends reach the leader. A server can announce its leadership before the
-// local server has a route for appends to it. The probe is never stored, because it expects an impossible
-// sequence number.
+// leaderReachable reports whether appends reach the leader. A new leader can be announced before the local server is
+// able to route appends to it. The check sends an append that expects an impossible sequence number. Nothing is stored,
+// and a "wrong last sequence" error proves that the leader received it.
 func (l *Log) leaderReachable(ctx context.Context) bool {
 	got := make(chan error, 1)
 	l.Append(probeSeq, nil, func(_ uint64, err error) { got <- err })

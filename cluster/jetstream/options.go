@@ -33,13 +33,13 @@ const (
 	minLogBytes       = 16 << 20
 	DefaultAckTimeout = 2 * time.Second
 	minAckTimeout     = 10 * time.Millisecond
-	duplicateWindow   = 100 * time.Millisecond // the minimum allowed; records have no message IDs
+	duplicateWindow   = 100 * time.Millisecond // JetStream's minimum; the log does not use deduplication
 
 	maxReadRecords   = 256     // record limit of one JetStream direct get request
 	maxReadBytes     = 4 << 20 // size limit of one JetStream direct get request
 	readWait         = time.Second
 	readRetry        = 20 * time.Millisecond
-	tailBacklog      = 4096        // records that Tail buffers; it reads any overflow from the stream
+	tailBacklog      = 4096        // size of Tail's buffer, in records; if it overflows, Tail rereads the stream
 	tailPoll         = time.Second // poll the log after this long without a record
 	peersWait        = 2 * time.Second
 	movePoll         = 5 * time.Millisecond
@@ -99,7 +99,7 @@ func (o Options) check() (Options, error) {
 // Connect connects to a comma-separated list of NATS URLs with the options that a Log requires.
 func Connect(url string, more ...nats.Option) (*nats.Conn, error) {
 	return nats.Connect(url, append([]nats.Option{
-		nats.ReconnectBufSize(-1), // a record that failed to send must not be sent after reconnecting
+		nats.ReconnectBufSize(-1), // fail sends while disconnected, so that no stale record is sent after reconnecting
 		nats.MaxReconnects(-1),
 		nats.ReconnectWait(100 * time.Millisecond),
 		nats.ReconnectJitter(50*time.Millisecond, 50*time.Millisecond),

@@ -28,8 +28,8 @@ type ServerOptions struct {
 	Name    string // server name; must never change, because it identifies the replica
 	Cluster string // NATS cluster name
 	Dir     string
-	Listen  string   // route listener address; port 0 picks a free port
-	Routes  []string // route addresses, including this server's; the first start needs all three
+	Listen  string   // address on which other NATS servers connect; port 0 picks a free port
+	Routes  []string // addresses of the NATS servers, including this one; the first start needs all three
 	// Secret is the shared password for routes between servers. TLS protects it and the traffic from
 	// eavesdropping.
 	Secret string
@@ -44,9 +44,9 @@ type ServerOptions struct {
 	startWait time.Duration // overrides the constant startWait
 }
 
-// Server is an embedded NATS server that is dedicated to the log and fsyncs every write. NATS accepts routes
-// only if it also has a client listener, so it opens one on loopback, with a password that only this process
-// knows.
+// Server is an embedded NATS server that stores only the log and fsyncs every write. NATS accepts connections from
+// other servers (routes) only if it also listens for clients. Server therefore opens a client port on loopback,
+// protected by a password that only this process knows.
 type Server struct {
 	server        *server.Server
 	options       *server.Options
@@ -112,8 +112,8 @@ func StartServer(o ServerOptions) (*Server, error) {
 // DiskBytes returns the disk space that a log with the given size limit can use.
 func DiskBytes(maxBytes int64) int64 { return maxBytes + maxBytes/4 }
 
-// routeURLs returns the route URLs in sorted order. That avoids a race in NATS: a reload sorts the previous
-// list in place while the server searches it for the route being dialed.
+// routeURLs returns the URLs of the servers, sorted to avoid a data race in NATS. On reload, NATS sorts the previous
+// list in place while another goroutine may be reading it. Sorting a sorted list writes nothing.
 func (s *Server) routeURLs(addresses []string) []*url.URL {
 	var urls []*url.URL
 	for _, address := range slices.Sorted(slices.Values(addresses)) {

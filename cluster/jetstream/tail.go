@@ -96,7 +96,7 @@ func (l *Log) checkTrimmed(ctx context.Context, seq uint64) error {
 
 // Tail implements cluster.Log.
 func (l *Log) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) error) error {
-	republished := make(chan *nats.Msg, tailBacklog) // records dropped on overflow are read from the stream
+	republished := make(chan *nats.Msg, tailBacklog) // NATS drops records if this is full; l.Read below fills the gap
 	sub, err := l.nc.ChanSubscribe(l.tail, republished)
 	if err != nil {
 		return err
