@@ -15,15 +15,17 @@ const maxBatchBytes = change.MaxBytes
 // acknowledged records, or this node applied different ones. It stops the member.
 var ErrDiverged = errors.New("log and state have diverged")
 
-// Chain decides, one record at a time, which log records to apply. The primary, standbys and restarting nodes
-// all use it. It depends only on its starting position and the records' bytes, so nodes that have read the
-// same records have the same state.
+// Chain decides, one record at a time, which log records to apply. The primary, standbys and restarting nodes all use
+// it. It depends only on its starting position and the records' bytes, so nodes that have read the same records have
+// the same state.
 //
-// It relies on two rules for writers: a node applies all earlier records before it begins an epoch, and each
-// record carries the hash of the last valid epoch or batch record. A record from a lower epoch was in flight
-// when its writer was deposed, and is skipped. It may have displaced a record of the current primary. The
-// records pipelined after the displaced one then do not link to the chain and are skipped too. Any other
-// record that does not link means that log and state have diverged.
+// Writers follow two rules. A node applies all earlier records before it begins an epoch (its period as the primary).
+// Each record links to the last valid epoch or batch record by including that record's hash.
+//
+// A record with an outdated epoch is a late write from a former primary, and is skipped. It may have taken a sequence
+// number that the current primary was about to use, so that the log rejected the current primary's record. The records
+// already sent after the rejected one then link to a missing record, and are skipped too. Any other broken link means
+// that the log and this node's state have diverged.
 type Chain struct {
 	at        change.LogPosition
 	parts     []byte // parts of the current batch received so far

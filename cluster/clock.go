@@ -18,14 +18,14 @@ func newBootClock() func() time.Duration {
 	}, clock.Suspended)
 }
 
-// bootClock returns a clock that adds the time spent suspended to the monotonic time. Reading the suspended
-// time takes system calls, and the lease is checked several times per message. It is therefore read only when
-// the wall clock has shifted relative to the monotonic clock, as it does after every suspension.
+// bootClock returns a clock that adds the time the machine spent suspended to the monotonic time. The clock is read
+// several times per message, and calling suspended costs system calls, so the result is cached. It is refreshed when
+// the wall clock jumps relative to the monotonic clock, which happens after every suspension.
 func bootClock(read func() (run, wall time.Duration), suspended func() time.Duration) func() time.Duration {
-	// A suspended time below noise is measurement error, because the clocks are not read at the same instant.
+	// The clocks are not read at the same instant, so ignore an apparent suspension shorter than this.
 	const noise = 50 * time.Millisecond
 	var (
-		mu    sync.Mutex // serializes updates of the two variables below, which are written in that order
+		mu    sync.Mutex // serializes updates; slept must be stored before ahead
 		slept atomic.Int64
 		ahead atomic.Int64 // wall time minus monotonic time when slept was last updated
 	)

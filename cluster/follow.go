@@ -36,9 +36,10 @@ func fatal(err error) error {
 	return nil
 }
 
-// follow applies the log until the failover deadline passes or ctx ends. It returns nil in both cases.
+// follow applies the log as a standby. It returns nil when ctx ends, or when the primary has written nothing for so
+// long that this node should try to replace it (the failover deadline).
 func (m *Member) follow(ctx context.Context) error {
-	postponedAt := uint64(0) // position at which this node last postponed a failover because it was degraded
+	postponedAt := uint64(0) // log position at which this node, being degraded, last gave other standbys a head start
 	for ctx.Err() == nil {
 		if err := m.tail(ctx); err != nil {
 			return err
@@ -46,7 +47,7 @@ func (m *Member) follow(ctx context.Context) error {
 		at := m.chain.At().Seq
 		switch {
 		case int64(m.clock()) < m.failoverAt.Load():
-			// A record arrived just as the deadline passed, so its writer's lease is still valid.
+			// A record arrived at the last moment and extended the deadline. The primary is alive, so keep following.
 		case postponedAt != at && m.degraded():
 			postponedAt = at
 			m.setFailoverDelay(degradedDelayLeases * m.o.Lease)
@@ -74,7 +75,7 @@ func (m *Member) tail(ctx context.Context) error {
 				m.recordActivity(&s)
 			}
 			if s.Batch != nil && m.o.Sync == SyncAll {
-				m.report(false) // the primary is waiting for this report
+				m.report(false) // with SyncAll, the primary waits for this report before it acknowledges the batch
 			}
 			return nil
 		})
@@ -103,14 +104,14 @@ func (m *Member) recordActivity(s *Step) {
 		}
 	}
 	if at := int64(m.clock() + delay); at > m.failoverAt.Load() {
-		m.failoverAt.Store(at) // no need to wake watchFailoverDeadline for a later deadline
+		m.failoverAt.Store(at) // watchFailoverDeadline sees the later deadline when its timer fires
 		return
 	}
 	m.setFailoverDelay(delay)
 }
 
-// apply evaluates one record and applies it to the store. own is non-nil if this node wrote the record under
-// its current lease.
+// apply evaluates one record and applies it to the store. If this node wrote the record as the current primary, own is
+// its pending entry, which saves decoding the record. Otherwise own is nil.
 func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 	defer m.applied.Store(e.Seq)
 	if own != nil {

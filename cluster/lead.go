@@ -13,11 +13,11 @@ import (
 // moveLeaderInterval is how often the primary checks which node leads the log.
 const moveLeaderInterval = 10 * time.Second
 
-// lead maintains the lease until it is lost or handed over, and then waits for Lead to return. An error stops
-// the member.
+// lead runs Options.Lead and renews the lease until it is lost or handed over. It always waits for Options.Lead to
+// return. An error stops the member.
 func (m *Member) lead(ctx context.Context, l *Lease) error {
 	if m.o.OnFull != nil {
-		m.o.OnFull(nil) // clear any backpressure left from an earlier lease
+		m.o.OnFull(nil) // producers may still be blocked from the last time this node was the primary
 	}
 	leading, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	// Keep trimming after Lead is canceled, because changes submitted during shutdown also need log space.
@@ -63,9 +63,8 @@ func (m *Member) lead(ctx context.Context, l *Lease) error {
 	}
 }
 
-// advance commits acknowledged records in order and sends a heartbeat if one is due. It returns the maximum
-// time until its next call. The first record that was not stored at its expected sequence number ends the
-// lease.
+// advance commits acknowledged records in order and sends a heartbeat if one is due. It returns how soon it must be
+// called again. If a record was not stored at its expected sequence number, advance ends the lease.
 func (m *Member) advance(l *Lease) (next time.Duration, err error) {
 	for {
 		p, bad := l.popCompleted()
@@ -105,8 +104,8 @@ func (m *Member) advance(l *Lease) (next time.Duration, err error) {
 	return every, nil
 }
 
-// popCompleted removes and returns the oldest pending entry if it was acknowledged or rejected without being
-// sent. Otherwise it returns the first error of any pending record, which invalidates all later ones.
+// popCompleted removes and returns the oldest entry of l.queue if it is finished: either the log acknowledged it, or it
+// was rejected before being sent. Otherwise it returns the first append error in the queue, if there is one.
 func (l *Lease) popCompleted() (*pending, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -155,9 +154,9 @@ func (m *Member) commit(l *Lease, p *pending) error {
 	return nil
 }
 
-// ackReplicated implements SyncAll: it completes the changes that every in-sync broker has applied. It
-// returns the maximum time until its next call. A broker that lags this node by a lease duration is out of
-// sync, and is not waited for until it catches up.
+// ackReplicated implements SyncAll: it acknowledges the changes that every in-sync standby has applied. It returns how
+// soon it must be called again. A standby that holds up a change for a full lease duration is marked as out of sync,
+// and commits stop waiting for that standby until it catches up.
 func (m *Member) ackReplicated(l *Lease) (next time.Duration) {
 	if len(l.waiting) == 0 {
 		return m.o.Lease
@@ -189,7 +188,7 @@ func (m *Member) ackReplicated(l *Lease) (next time.Duration) {
 	return max(l.waiting[0].appliedAt+m.o.Lease-now, time.Millisecond)
 }
 
-// endLease fails all pending and new submissions until Lead has returned.
+// endLease cleans up after the lease is lost. It fails pending and newly submitted changes until Options.Lead returns.
 func (m *Member) endLease(l *Lease, returned <-chan error, h handover, err error) error {
 	if h.ended != nil {
 		h.ended <- fmt.Errorf("hand over: %w", l.failure())
@@ -208,7 +207,7 @@ func (m *Member) endLease(l *Lease, returned <-chan error, h handover, err error
 	}
 }
 
-// failPending completes every pending change with the lease's error. Their outcome is unknown.
+// failPending passes the lease's error to the callback of every pending change. The log may still store the changes.
 func (l *Lease) failPending() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -235,8 +234,8 @@ func (l *Lease) close() {
 	close(l.ended)
 }
 
-// resign gives up a lease that is still held after Lead has returned. It begins a vacant epoch (an epoch
-// without a primary), so that a standby can be promoted without waiting for the lease to expire.
+// resign gives up the lease when Options.Lead returns while this node is still the primary. It begins a vacant epoch
+// (an epoch without a primary), so that a standby can be promoted without waiting for the lease to expire.
 func (m *Member) resign(l *Lease, h handover, leadErr error) error {
 	l.leave()
 	err := m.vacate(l, Epoch{Node: h.to, Instance: m.o.Instance, Vacant: true, Clean: leadErr == nil})
@@ -312,8 +311,8 @@ func (m *Member) handOverIfDegraded(ctx context.Context) {
 	}
 }
 
-// relocateLogLeader periodically moves the log's leadership away from this node or from a node that is
-// shutting down. It runs until ctx ends.
+// relocateLogLeader periodically checks which node's log server is the leader. If it is this node or one that is
+// shutting down, the leadership is moved elsewhere; see LeaderMover for the reason. It runs until ctx ends.
 func (m *Member) relocateLogLeader(ctx context.Context, l *Lease) {
 	mover, ok := m.o.Log.(LeaderMover)
 	if !ok {
@@ -338,8 +337,8 @@ func (m *Member) relocateLogLeader(ctx context.Context, l *Lease) {
 	}
 }
 
-// moveLeader moves the log's leadership while no records are in flight, because a rejected record would end
-// the lease.
+// moveLeader pauses sending, waits for the records in flight and then moves the log's leadership. The log may reject a
+// record during the move, and any rejected record ends the lease.
 func (m *Member) moveLeader(ctx context.Context, l *Lease, mover LeaderMover, from string) error {
 	ctx, cancel := context.WithTimeout(ctx, m.o.Lease/moveLeaderDivisor)
 	defer cancel()

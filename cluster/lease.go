@@ -20,24 +20,24 @@ type Lease struct {
 	boot   change.Boot
 	epoch  uint32
 
-	// sendMu is held while a record is built and sent, so that records are chained and sent in the same
-	// order. It is acquired before mu.
+	// sendMu is held while a record is built and sent. Each record contains the hash of an earlier one, so records must
+	// be sent in the order in which they are built. It is acquired before mu.
 	sendMu chanMutex
 	prev   Hash
 	seq    uint64 // sequence number of the last record sent
 	time   int64
 
 	mu         sync.Mutex
-	spaceFreed sync.Cond  // signaled when pipeline or log space is freed, and when the lease ends
+	spaceFreed sync.Cond  // signaled when inFlight drops, log space is freed or the lease ends
 	queue      []*pending // oldest first
 	inFlight   int        // number of sent records in queue
 	sentAt     time.Duration
 	err        error    // why the lease ended; nil while it is held
-	leaving    bool     // only the final epoch record may still be sent
+	leaving    bool     // a handover has begun; only the epoch record that announces it may still be sent
 	closed     bool     // the member's goroutine has stopped processing the queue
 	usage      logUsage // estimated size of the log
 
-	waiting    []*pending    // committed changes that await standbys (SyncAll); owned by Member.Run
+	waiting    []*pending    // with SyncAll, changes that standbys have yet to apply; owned by Member.Run
 	committed  atomic.Uint64 // highest committed sequence number
 	trimSet    atomic.Pointer[[]string]
 	trimNeeded chan struct{} // wakes the trimmer; capacity 1
@@ -50,7 +50,8 @@ type Lease struct {
 	ended      chan struct{} // closed once the lease has shut down completely
 }
 
-// pending is a record in flight, or a rejected change waiting for its callback.
+// pending is a record awaiting the log's acknowledgement, or a change that was never sent and awaits its error
+// callback.
 type pending struct {
 	seq       uint64 // 0 if the change was rejected without being sent
 	data      []byte
@@ -58,8 +59,8 @@ type pending struct {
 	hash      Hash   // set for epoch and batch records
 	sentAt    time.Duration
 	appliedAt time.Duration  // when this node applied the record
-	internal  bool           // submitted by the member itself; does not wait for standbys or log space
-	time      int64          // lower bound for the record's log time
+	internal  bool           // a trim set update, which waits for neither standbys nor log space
+	time      int64          // the record's timestamp, unless the previous record has a later one
 	change    *change.Change // change and done are set only on the last record of a batch
 	done      func(change.Pos, error)
 	acked     bool
@@ -109,8 +110,8 @@ func (l *Lease) extend(sent time.Duration) {
 	}
 }
 
-// validity returns how long the lease is valid after an acknowledged record was sent. No standby is promoted
-// until a full lease duration after it received that record.
+// validity returns how long the primary may serve clients, counted from when it sent its last acknowledged record.
+// Standbys wait a full lease duration after receiving that record. validity is shorter, to allow for clock drift.
 func (m *Member) validity() time.Duration {
 	return m.o.Lease * time.Duration(m.o.validityPerMille) / 1000
 }
@@ -157,14 +158,14 @@ func (l *Lease) sendParts(body []byte, p *pending) bool {
 		if !l.send(KindBatch, part, &pending{time: p.time}) {
 			return false
 		}
-		body, flags = body[limit:], 0 // reuse bytes already sent as space for the header
+		body, flags = body[limit:], 0 // the end of the part just copied becomes space for the next header
 	}
 	body[head-1] = flags | partLast
 	return l.send(KindBatch, body, p)
 }
 
-// send waits for a free pipeline slot and sends one record. body must start with space for the header. It
-// returns false if the lease has ended. The caller holds sendMu.
+// send waits until fewer than Options.Depth records are in flight, and then sends one record. body must start with
+// space for the header. send returns false if the lease has ended. The caller holds sendMu.
 func (l *Lease) send(kind Kind, body []byte, p *pending) bool {
 	l.time = max(l.time, p.time)
 	p.record = Record{Kind: kind, Epoch: l.epoch, Time: l.time, Prev: l.prev}
@@ -203,7 +204,7 @@ func (l *Lease) send(kind Kind, body []byte, p *pending) bool {
 	return true
 }
 
-// leave invalidates the lease and rejects all further records except the final epoch record.
+// leave begins a handover. Valid becomes false, and only the epoch record that announces the handover may be sent.
 func (l *Lease) leave() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -218,7 +219,7 @@ func (l *Lease) heartbeat() {
 		return
 	}
 	defer l.sendMu.unlock()
-	if l.idle() { // otherwise send could wait for a slot that only this goroutine frees
+	if l.idle() { // with records in flight, send could deadlock: it waits for acknowledgements that this goroutine handles
 		l.send(KindHeartbeat, make([]byte, recordHeaderBytes), &pending{time: time.Now().UnixMilli()})
 	}
 }
@@ -295,8 +296,9 @@ func (l *Lease) failure() error {
 	return l.err
 }
 
-// chanMutex is a mutex that may be held for a long time, such as while the log leader moves. Unlike with
-// sync.Mutex, testing/synctest treats its waiters as durably blocked.
+// chanMutex is a mutex that may be held while waiting on a timer, such as while the log leader moves. A goroutine
+// waiting for a sync.Mutex would keep the fake clock of testing/synctest from advancing; one waiting on a channel does
+// not.
 type chanMutex chan struct{}
 
 func (l chanMutex) lock()   { l <- struct{}{} }

@@ -39,9 +39,8 @@ type Log interface {
 	// AppendAtomic stores either all records after prev or none, and returns the sequence number of the
 	// first. It has the same errors as Append.
 	AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (first uint64, err error)
-	// Read calls visit for each record in the inclusive range, in order, and returns any error from visit. If
-	// a record was trimmed, the error wraps ErrTrimmed, although a lagging replica may still serve it
-	// briefly.
+	// Read calls visit for each record in the inclusive range, in order, and returns any error from visit. If a record
+	// was trimmed, the error wraps ErrTrimmed. Shortly after a Trim, the read may still succeed on a lagging replica.
 	Read(ctx context.Context, from, to uint64, visit func(Entry) error) error
 	// Tail calls visit for all existing and future records from the given sequence number, in order, without
 	// gaps and on the caller's goroutine. It returns when ctx ends, visit returns an error or reading fails.
@@ -50,8 +49,8 @@ type Log interface {
 	Trim(ctx context.Context, seq uint64) error
 }
 
-// LeaderMover is a Log whose leadership can be moved. If one node is both the primary and the log leader, its
-// failure also requires a log election, which can be slow.
+// LeaderMover is a Log whose leader (the log server that orders appends) can be moved to another node. The leader is
+// kept off the primary's node, because losing both at once would make failover wait for a slow log election.
 type LeaderMover interface {
 	// Leader returns the node that leads the log, or "" if there is no leader or it is an external server.
 	Leader(ctx context.Context) (node string, err error)
@@ -67,8 +66,8 @@ var (
 	ErrTrimmed = errors.New("the requested log records have been trimmed")
 )
 
-// WrongLastError means that an append expected the wrong last sequence number. Last is the actual one. This
-// is the only linearizable way to read the end of the log.
+// WrongLastError means that an append was rejected because prev was not the log's last sequence number. Last is the
+// actual one. Unlike Log.Info, it is never stale: this error is the only linearizable way to read the end of the log.
 type WrongLastError struct{ Last uint64 }
 
 // Error implements the error interface.

@@ -22,7 +22,7 @@ type Sync uint8
 // Sync modes.
 const (
 	SyncQuorum Sync = iota // a majority of the log's replicas has stored the change
-	SyncAll                // in addition, every in-sync broker in the trim set has applied it
+	SyncAll                // a majority has stored the change, and every in-sync standby has applied it
 )
 
 // Defaults and bounds of Options.
@@ -56,10 +56,10 @@ type Options struct {
 	Rank  int    // failover priority, 0 to 64; the lowest rank is promoted first
 	Log   Log
 	Store Store
-	// Lead runs the node as the primary, in its own goroutine. Soon after ctx ends, it must stop all use of
-	// the Lease and the Store and return. No other writer's records are applied before then. Unless the lease
-	// was lost, submitted changes still commit during that time, and the member then hands over. An error
-	// stops the member.
+	// Lead runs the node as the primary, in its own goroutine. Soon after ctx ends, it must stop using the Lease and
+	// the Store, and return. Until it returns, the member applies no records from other nodes. If the lease is still
+	// held, submitted changes keep committing in the meantime, and the member hands over afterward. An error stops the
+	// member.
 	Lead func(ctx context.Context, l *Lease) error
 	// OnEpoch, if set, is called for each new epoch on the goroutine of Run. It must not block.
 	OnEpoch func(epoch uint32, e Epoch)
@@ -70,8 +70,8 @@ type Options struct {
 	TrimAfter time.Duration
 	// Broadcast, if set, delivers a report to HandleReport on all other brokers. It must not block.
 	Broadcast func(Report)
-	// Pinned returns the log position of the oldest snapshot that this node is serving; see Report.Pinned.
-	// The function is nil if the node never serves snapshots.
+	// Pinned returns the log position of the oldest snapshot that this node is sending to a peer, so that later records
+	// are not trimmed; see Report.Pinned. The function is nil if the node never serves snapshots.
 	Pinned func() *uint64
 	// OnFull, if set, is called on the primary with an error when producers must be rejected, and with nil
 	// when the log has space again. It must not block.
@@ -105,7 +105,7 @@ type Member struct {
 	chain         *Chain
 	unsyncedBytes int           // bytes applied since the last sync request
 	epoch         *Epoch        // latest epoch record; nil if none was seen since startup
-	ownsEpoch     bool          // this member began the current epoch as its primary
+	ownsEpoch     bool          // the latest epoch record made this process the primary
 	failoverDelay time.Duration // time from the last valid record to failover
 
 	failoverAt      atomic.Int64  // failover deadline on the member's clock
@@ -142,7 +142,8 @@ func New(o Options) (*Member, error) {
 	case o.Rank < 0 || o.Rank > maxRank:
 		return nil, fmt.Errorf("invalid rank %d: use 0 to %d", o.Rank, maxRank)
 	case o.Depth < 1 || o.Depth > maxDepth:
-		// A new primary can block at most maxDepth in-flight records of the previous primary.
+		// A promotion writes maxDepth pad records to block the old primary's writes. More in flight could get past
+		// them.
 		return nil, fmt.Errorf("invalid depth %d: use 1 to %d", o.Depth, maxDepth)
 	case o.Lease < minLease:
 		return nil, fmt.Errorf("lease of %v is shorter than %v", o.Lease, minLease)
@@ -190,16 +191,16 @@ func (m *Member) LeaseValid() bool {
 // primary or this node is partitioned.
 func (m *Member) SinceLastRecord() time.Duration { return m.clock() - time.Duration(m.validAt.Load()) }
 
-// Run follows the log and becomes the primary if there is none. When ctx ends, it hands over and returns. It
-// returns early with ErrDiverged, ErrTrimmed, ErrMalformed, ErrNewer or an error from the store or Lead. The
-// node must then stop or restore another node's checkpoint.
+// Run follows the log and makes this node the primary if there is none. When ctx ends, Run hands over the primary role,
+// if held, and returns. It returns early with ErrDiverged, ErrTrimmed, ErrMalformed, ErrNewer or an error from the
+// store or Lead. The node must then stop or restore another node's checkpoint.
 func (m *Member) Run(ctx context.Context) error {
 	m.failoverDelay = m.newFailoverDelay()
 	m.setFailoverDelay(m.failoverDelay)
 	if info, err := m.o.Log.Info(ctx); err == nil {
 		m.maxUnsyncedBytes = max(maxUnsynced, int(info.MaxBytes/maxSamples))
 		if info.Last == 0 && m.chain.At().Seq == 0 {
-			m.setFailoverDelay(m.jitter()) // the log is new, so there is no lease to wait for
+			m.setFailoverDelay(m.jitter()) // the log is new, so there is no earlier primary whose lease must expire
 		}
 	}
 	running, cancel := context.WithCancelCause(ctx)

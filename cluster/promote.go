@@ -50,8 +50,9 @@ func (m *Member) promote(ctx context.Context) (*Lease, error) {
 	}
 }
 
-// checkEnd prevents promotion if the log has lost records that another node applied, because that node has
-// newer state. It queries the log only if a peer has reported a higher position.
+// checkEnd verifies that the log reaches the highest position that any peer has reported as applied. If not, the log
+// has lost records, and promoting this node would discard the peer's newer data. The check is skipped if no peer is
+// ahead.
 func (m *Member) checkEnd(ctx context.Context) error {
 	node, seq := m.furthestPeer()
 	if node == "" {
@@ -70,8 +71,8 @@ func (m *Member) checkEnd(ctx context.Context) error {
 	return nil
 }
 
-// claim tries to begin an epoch directly after the last applied record. If that record is not the end of the
-// log, claim returns the log's actual last sequence number.
+// claim tries to make this node the primary by appending an epoch record right after the last record it applied. If the
+// log ends elsewhere, the append fails, and claim returns a nil lease and the log's last sequence number.
 func (m *Member) claim(ctx context.Context) (l *Lease, last uint64, err error) {
 	at := m.chain.At()
 	if at.Epoch >= maxEpoch {
@@ -115,8 +116,8 @@ func (m *Member) epochRecords(body Epoch, pads int) [][]byte {
 	return records
 }
 
-// pads returns the number of pad records for a promotion. The previous primary can have at most maxDepth
-// records in flight after its last stored one.
+// pads returns the number of pad records to write on promotion: one for each record that the previous primary could
+// still have in flight.
 func (m *Member) pads() int {
 	if m.o.noPads {
 		return 0
@@ -127,7 +128,7 @@ func (m *Member) pads() int {
 // logTime returns the timestamp for the next record. It never decreases.
 func (m *Member) logTime() int64 { return max(time.Now().UnixMilli(), m.chain.At().Time) }
 
-// catchUp applies the log up to the given record and reports whether it shows that another primary is alive.
+// catchUp applies the records up to last. It reports whether they show that another node is an active primary.
 func (m *Member) catchUp(ctx context.Context, last uint64) (alive bool, err error) {
 	err = m.o.Log.Read(ctx, m.chain.At().Seq+1, last, func(e Entry) error {
 		s, err := m.apply(e, nil)
@@ -135,7 +136,7 @@ func (m *Member) catchUp(ctx context.Context, last uint64) (alive bool, err erro
 			return stop(err)
 		}
 		if s.Epoch != nil {
-			// A new epoch overrides any earlier activity. A vacant epoch has no primary.
+			// Only the latest epoch matters. It has another primary unless this process began it or it is vacant.
 			alive = !m.ownsEpoch && !s.Epoch.Vacant
 		} else if s.Valid && s.Kind != KindPad && !m.ownsEpoch && !m.vacant() {
 			alive = true

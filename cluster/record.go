@@ -136,7 +136,7 @@ type Epoch struct {
 	Node     string   // the primary or, if Vacant, the preferred successor
 	Instance [16]byte // random ID of the process that wrote the record
 	Vacant   bool     // the writer stepped down, and this epoch has no primary
-	Clean    bool     // with Vacant: the previous primary shut down cleanly
+	Clean    bool     // the writer shut down its engine cleanly; only set together with Vacant
 }
 
 const (
@@ -169,7 +169,8 @@ func decodeEpoch(b []byte) (*Epoch, error) {
 	return e, nil
 }
 
-// Part flags. A batch occupies one record or several, with only heartbeats between them.
+// Flags that mark the first and last record of a batch. A large batch is split across several records, with only
+// heartbeats between them.
 const (
 	partFirst = 1 << 0
 	partLast  = 1 << 1

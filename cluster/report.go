@@ -17,8 +17,8 @@ type Report struct {
 	Epoch      uint32 // epoch of the applied state
 	Applied    uint64 // highest log sequence number applied or skipped
 	Durable    uint64 // highest sequence number on stable storage
-	// Pinned is the position of the oldest snapshot that the node is serving or recently served, or nil. A
-	// node that restores the snapshot needs all later records.
+	// Pinned is the log position of the oldest snapshot that the node is sending or recently sent to a peer, or nil.
+	// The primary keeps the records after it, because the peer needs them to catch up from the snapshot.
 	Pinned   *uint64
 	Stopping bool // the node is shutting down
 	Degraded bool // see Options.Degraded
@@ -29,7 +29,7 @@ type peerReport struct {
 	Report
 	at     time.Duration // when the report arrived; for a stopping node, when its first shutdown report arrived
 	last   time.Duration // arrival time of the latest report
-	target uint64        // last committed record on arrival; the node is in sync if its next report reaches it
+	target uint64        // our committed position when the report arrived; reaching it by the next report means in sync
 	inSync bool          // SyncAll waits for this node
 }
 
@@ -53,7 +53,7 @@ func (m *Member) HandleReport(r Report) {
 	m.reportsMu.Lock()
 	before, known := m.reports[r.Node]
 	if known && before.Stopping && r.Stopping {
-		h.at = before.at // repeated shutdown reports do not count as activity
+		h.at = before.at // keep the first arrival time, so that TrimAfter still expires for a halted node
 	}
 	if known || len(m.reports) < maxNodes {
 		steady := known && h.at-before.at <= m.o.Lease
@@ -111,7 +111,8 @@ func (m *Member) report(stopping bool) {
 		return
 	}
 	r := Report{Node: m.o.Node, Generation: m.o.Log.Generation(), Epoch: m.o.Store.Applied().Epoch, Durable: m.durable.Load(), Stopping: stopping}
-	// Durable is read before Pinned, so any snapshot created later is at or after the reported position.
+	// Read Durable before Pinned. A snapshot created too late to appear in Pinned is then at or after Durable, so the
+	// records that follow it are still protected from trimming.
 	r.Applied = max(m.applied.Load(), r.Durable)
 	if m.o.Pinned != nil {
 		r.Pinned = m.o.Pinned()

@@ -47,10 +47,10 @@ func comparePositions(a, b change.LogPosition) int {
 	return cmp.Or(cmp.Compare(a.Generation, b.Generation), cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Seq, b.Seq))
 }
 
-// Reseed makes the state in store the starting point of a later log generation, and returns its new position.
-// The sequence number restarts at 0, so the log must be empty. Epochs continue, because message sequence
-// numbers contain them. The position gets a unique hash, to which the first record links. A node with an
-// empty or different state therefore stops and must restore a checkpoint of this one.
+// Reseed makes the state in store the starting point of a new log generation, and returns its new position. Log
+// sequence numbers restart at 0, so the new log must be empty. The epoch does not restart, because it is part of every
+// message's sequence number. The new position has a unique hash, which the log's first record will refer to. A node
+// with any other state therefore cannot follow the log, and must restore a checkpoint of this store.
 //
 // The caller must have exclusive use of store. It is safe to call Reseed again after a crash.
 func Reseed(store Store, generation uint32) (change.LogPosition, error) {
@@ -79,8 +79,8 @@ func seedHash(at change.LogPosition, generation uint32) Hash {
 	return HashOf(b)
 }
 
-// checkGeneration returns an error unless a state can follow a log of the given generation. An empty state
-// can follow only the first generation, because later ones start from existing state.
+// checkGeneration returns an error unless a store at the given position can follow a log of the given generation. An
+// empty store can follow only the first generation, because later ones build on data that is not in the log.
 func checkGeneration(at change.LogPosition, generation uint32) error {
 	switch {
 	case at == change.LogPosition{} && generation > 1:

@@ -12,9 +12,9 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// TrimSetRecord names the state record that holds the trim set: the brokers for which the log is retained.
-// The primary does not trim past a broker's position until that broker's removal is committed. The next
-// primary therefore knows the set, and each broker knows whether its records are retained.
+// TrimSetRecord is the name under which the store holds the trim set: the brokers for which log records are kept.
+// Before the primary trims records that a broker still needs, it commits that broker's removal from the set. The set is
+// replicated, so the next primary knows it, and each broker can tell whether it is included.
 const TrimSetRecord = "trim-set"
 
 const trimSetVersion = 1
@@ -102,7 +102,7 @@ func (t *trimmer) round(ctx context.Context) (urgent bool, err error) {
 			return true, fmt.Errorf("update the list of brokers for which the log is retained: %w", err)
 		}
 	}
-	// Give brokers that started at the same time a chance to report first.
+	// Just after promotion, some brokers may not have reported their positions yet. Trim only if space is short.
 	early := t.m.clock()-t.began < trimLeases*t.m.o.Lease
 	if p.to <= t.trimmed || early && !p.urgent {
 		return p.urgent, nil
@@ -132,7 +132,7 @@ func (t *trimmer) plan() (trimPlan, error) {
 	if err != nil {
 		return trimPlan{}, err
 	}
-	// Any snapshot created from now on is at or after this position.
+	// Read this position before the snapshot positions. A snapshot created in between needs only later records.
 	to := at.Seq
 	var pinned []uint64
 	if m.o.Pinned != nil {
@@ -203,7 +203,7 @@ func (t *trimmer) commit(ctx context.Context, set []string) error {
 	done := make(chan error, 1)
 	t.l.submit(&pending{change: c, time: c.Time, internal: true, done: func(_ change.Pos, err error) {
 		if err == nil {
-			t.l.trimSet.Store(&set) // takes effect before any later change is acknowledged
+			t.l.trimSet.Store(&set) // store it here, so that SyncAll uses the new set for the very next change
 		}
 		done <- err
 	}})

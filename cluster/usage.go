@@ -10,7 +10,7 @@ import (
 
 // Thresholds, as percentages of the log's capacity.
 const (
-	evictPercent   = 50 // a standby that lags by this much is removed from the trim set
+	evictPercent   = 50 // the log stops keeping records for a standby that lags by this much
 	rejectPercent  = 70 // producers are rejected at this usage
 	resumePercent  = 60 // producers are accepted again below this usage
 	reservePercent = 5  // reserved for the records needed to recover: epochs, heartbeats and the trim set
@@ -23,8 +23,8 @@ const EntryOverhead = 200
 // report.
 var errLogFull = fmt.Errorf("replicated log is nearly full: %w", change.ErrDiskFull)
 
-// logUsage is the primary's estimate of the log's size: the last measurement plus the bytes sent since. It
-// may count records that were in flight during the measurement twice, but it never underestimates.
+// logUsage is the primary's estimate of the log's size: the last measurement plus the bytes sent since. Records that
+// were in flight during the measurement may be counted twice, so the estimate can be too high but never too low.
 type logUsage struct {
 	queried        bool   // set after the first attempt to query the log's size; batches block until then
 	capacity       uint64 // in bytes; 0 means unlimited
@@ -73,7 +73,8 @@ func (r *logUsage) exceeds(bytes uint64, percent uint64) bool {
 // due reports whether enough has been sent to measure the log again.
 func (r *logUsage) due() bool { return r.capacity > 0 && r.sent-r.sentAtQuery >= r.capacity/16 }
 
-// updateBackpressure reports whether producers must be rejected, with hysteresis.
+// updateBackpressure reports whether to reject producers. Rejection starts at rejectPercent and ends below
+// resumePercent.
 func (r *logUsage) updateBackpressure() bool {
 	switch used := r.used(); {
 	case r.exceeds(used, rejectPercent):
@@ -84,7 +85,7 @@ func (r *logUsage) updateBackpressure() bool {
 	return r.rejecting
 }
 
-// awaitCapacity blocks until a batch fits in the log without using the reserve, or the lease ends.
+// awaitCapacity blocks until a batch fits in the log with reservePercent left free, or until the lease ends.
 func (l *Lease) awaitCapacity(bytes int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

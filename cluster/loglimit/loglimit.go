@@ -17,8 +17,7 @@ import (
 // Interval is the minimum time between two log messages that are identical apart from their digits.
 const Interval = time.Minute
 
-// maxKinds is the number of distinct messages tracked per Interval. All further messages share one rate
-// limit.
+// maxKinds is the number of distinct messages tracked per Interval. All further messages share one rate limit.
 const maxKinds = 100
 
 // New returns a rate-limited logger that writes to l.
