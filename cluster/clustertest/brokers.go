@@ -54,7 +54,8 @@ func (w *simulation) restoreSnapshot(ctx context.Context, n *node, p process) bo
 	return false
 }
 
-// checkTrim verifies that the primary does not trim records that a broker in the trim set still needs.
+// checkTrim verifies that the primary trims no records still needed by a broker in the trim set (the brokers for which
+// the log is retained).
 func (w *simulation) checkTrim(by *Conn, to uint64) {
 	for _, n := range w.nodes {
 		p := w.processOf(n)
@@ -81,8 +82,8 @@ func (w *simulation) trimSet(s *Store) []string {
 	return set
 }
 
-// checkSyncAll verifies that every broker in the trim set, as read from the given store of the primary, has
-// applied an acknowledged record. The check runs only with SyncAll and after a long period without faults.
+// checkSyncAll runs when the record at seq is acknowledged. It verifies that every broker in the trim set has applied
+// the record. by is the primary's store. The check applies only with SyncAll, and only long after the last fault.
 func (w *simulation) checkSyncAll(by *Store, seq uint64) {
 	if !w.stable.Load() {
 		return
@@ -90,7 +91,7 @@ func (w *simulation) checkSyncAll(by *Store, seq uint64) {
 	w.count("SyncAll acknowledgements")
 	set := w.trimSet(by)
 	if !w.sim.SmallLog && len(set) < nodes {
-		// A small log is exempt, because one lost report can be enough to evict a broker.
+		// Not checked with a small log, where one lost progress report can get a broker removed from the set.
 		w.report("SyncAll: trim set %q is incomplete long after the last fault", set)
 	}
 	for _, n := range w.nodes {

@@ -52,7 +52,7 @@ func (c *client) read() {
 	}
 }
 
-// submit claims a random key if it is free, and releases it otherwise.
+// submit picks a random key and submits a change that creates (claims) it, or deletes (releases) it if it exists.
 func (c *client) submit() {
 	key := c.key()
 	c.mu.Lock()
@@ -107,8 +107,8 @@ func (w *simulation) recordEvent(e event) {
 	w.events = append(w.events, e)
 }
 
-// change returns the change that claims or releases the key. A claim stores the operation's ID as the owner,
-// and padding makes it span several log records.
+// change returns the change that creates or deletes o's key. The value is the operation's ID followed by padding bytes,
+// which can make the change span several log records.
 func (o op) change(began time.Time, padding int) *change.Change {
 	owner := fmt.Sprint("op", o.id) + strings.Repeat(".", padding)
 	c := &change.Change{Time: time.Since(began).Milliseconds()}

@@ -77,7 +77,7 @@ func (c *conformance) refused(err error) {
 	}
 }
 
-// chain checks pipelined appends.
+// chain checks that appends sent without waiting are stored in order, and that a wrong prev is rejected.
 func (c *conformance) chain() {
 	var inFlight []<-chan appendResult
 	for i := range 8 {
@@ -124,8 +124,9 @@ func (c *conformance) atomic() {
 	c.stored(send(c.log, c.last, "behind a batch"), "behind a batch")
 }
 
-// stalePipeline shows that checking the expected sequence number does not stop all of a deposed writer's
-// pipelined records, and that appending pad records does stop them.
+// stalePipeline shows why a promotion needs pad records. A former primary has several records in flight when an epoch
+// record is appended. The first is rejected, but the second expects exactly the new end of the log and is stored. With
+// pads after the epoch record, all of them are rejected.
 func (c *conformance) stalePipeline() {
 	inFlight := func() (errs []error) {
 		var got []<-chan appendResult

@@ -207,8 +207,8 @@ func (s *Server) SetMaxBytes(bytes uint64) {
 	s.maxBytes = bytes
 }
 
-// releaseLocked delivers the requests that Hold delayed on other connections, once the promoted connection
-// has begun an epoch.
+// releaseLocked runs when a node appends an epoch record. It delivers the requests that Hold delayed on all other
+// connections, so that they arrive right after the failover.
 func (s *Server) releaseLocked(promoted *Conn) {
 	for _, c := range s.conns {
 		if c == promoted || !c.holding {

@@ -80,7 +80,7 @@ func (w *simulation) kill(i int) {
 	n := w.nodes[i]
 	n.gate.Kill()
 	n.stop()
-	<-n.exited // a killed process has no result
+	<-n.exited // ignore the exit error of a killed process
 	w.server.Disconnect(n.conn)
 	time.Sleep(w.between(time.Millisecond, lease))
 	old := n.store
@@ -89,8 +89,8 @@ func (w *simulation) kill(i int) {
 	})
 }
 
-// stale makes a deposed primary's records arrive after its successor's epoch record. They are either real
-// requests that were held back or a forged record.
+// stale makes records of a former primary arrive after the new primary's epoch record. It either delays node i's real
+// requests until a failover, or forges such a record.
 func (w *simulation) stale(i int) {
 	n := w.nodes[i]
 	if w.intN(3) == 0 {

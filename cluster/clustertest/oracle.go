@@ -55,7 +55,7 @@ func replay(records [][]byte) *oracle {
 		case r.Epoch < epoch:
 			o.stale, skipping = append(o.stale, seq), true
 		case skipping && r.Epoch == epoch && r.Prev != last:
-			// Skip this record: a stale record took the sequence number of an earlier record in its pipeline.
+			// Skip this record. It links to one that the log rejected, because a former primary's write took its place.
 		case r.Prev != last || (r.Kind == cluster.KindEpoch) != (r.Epoch > epoch):
 			o.broken = fmt.Sprint(seq, ": record does not continue the chain")
 		case r.Kind == cluster.KindEpoch:
@@ -128,8 +128,8 @@ func (w *simulation) check() {
 	w.checkEvents(o)
 }
 
-// checkRegress compares the surviving nodes with each other, because a log that lost records cannot serve as
-// the reference. A survivor's state may include the lost records.
+// checkRegress checks a run in which the log lost records. The log cannot serve as the reference, because nodes may
+// have applied the lost records. The nodes that are still running are compared with each other instead.
 func (w *simulation) checkRegress(last uint64) {
 	alive := slices.DeleteFunc(slices.Clone(w.nodes[:]), func(n *node) bool { return n.failed != nil })
 	for _, n := range alive {

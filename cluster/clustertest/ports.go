@@ -15,8 +15,8 @@ const (
 	maxPort = 30000
 )
 
-// reservationHost is a second loopback address. Listening on it reserves a port number against other tests
-// while the node that uses the port is not running.
+// reservationHost is a second loopback address. FreeAddresses listens on it to mark a port number as taken. Other tests
+// then skip that port, even while the node that uses it on 127.0.0.1 is stopped.
 const reservationHost = "127.0.0.2"
 
 // FreeAddresses returns n loopback addresses that are free for TCP and UDP, and reserves them until the test

@@ -23,8 +23,8 @@ type Sim struct {
 	Tune func(o *cluster.Options) // optionally adjusts each member's options
 	// FaultCount is the number of consecutive faults. It defaults to 3.
 	FaultCount int
-	// Stale restricts the faults to stale records: those of a deposed primary that arrive just after the next
-	// epoch record, and forged ones.
+	// Stale injects only one kind of fault: records of a former primary, delayed or forged, that reach the log after
+	// the new primary's epoch record.
 	Stale bool
 	// Regress makes the log lose records. Acknowledged changes may then be lost and nodes may stop, but no
 	// node may keep running with a state that contradicts the log.
@@ -36,7 +36,7 @@ type Sim struct {
 	// SmallLog limits the log's capacity, so that a lagging broker can exhaust it.
 	SmallLog bool
 	Verbose  io.Writer // optionally receives a trace
-	// Seen, if set, counts events by name. It can be shared across histories.
+	// Seen, if set, counts events by name. Share it across runs to get totals.
 	Seen map[string]int
 }
 
@@ -51,7 +51,7 @@ const (
 	smallBytes = 32 << 10
 )
 
-// simulation is the state of one history.
+// simulation is the state of one run of Simulate.
 type simulation struct {
 	sim    Sim
 	server *Server
@@ -106,15 +106,15 @@ type event struct {
 	op         op
 }
 
-// op claims or releases one key.
+// op is a client operation that creates (claims) or deletes (releases) one key.
 type op struct {
 	id            uint64
 	key           string
 	claim         bool   // true to claim a free key, false to release it
-	previousOwner string // previous owner, for a release
+	previousOwner string // for a release, the value that the client read from the key
 }
 
-// Simulate runs one history and returns the invariant violations. It must run in a testing/synctest bubble.
+// Simulate runs one simulation and returns the invariant violations. It must run in a testing/synctest bubble.
 func Simulate(sim Sim) []string {
 	if sim.FaultCount == 0 {
 		sim.FaultCount = 3

@@ -110,7 +110,7 @@ func (g *Gossip) notifyLocked() {
 	g.changed = make(chan struct{})
 }
 
-// pruneLocked forgets the earliest departed member if the list holds more than maxGone departed members.
+// pruneLocked limits the list to maxGone dead or departed members by forgetting the one that has been gone longest.
 func (g *Gossip) pruneLocked() {
 	gone, oldest := 0, Member{}
 	for _, m := range g.members {

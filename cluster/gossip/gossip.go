@@ -119,8 +119,8 @@ func clone(n Node) Node {
 	return n
 }
 
-// Update applies edit, which must not call g, to this node's metadata. Changes propagate asynchronously, and
-// rapid ones are coalesced. On error the metadata is unchanged.
+// Update calls edit to change this node's metadata. edit must not call methods of g. Peers learn of the change
+// asynchronously, and several quick changes may be sent as one. On error the metadata is unchanged.
 func (g *Gossip) Update(edit func(*Node)) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -138,8 +138,8 @@ func (g *Gossip) Update(edit func(*Node)) error {
 	return nil
 }
 
-// UseKeys rotates the encryption keys. The first key encrypts traffic, and every key can decrypt it. Once all
-// nodes list a new key, they can make it their first key in any order. Old keys still decrypt until a
+// UseKeys sets the encryption keys. The first key encrypts traffic, and every key can decrypt it. To rotate, add the
+// new key on all nodes, and then move it to the front on each. A key that is no longer listed still decrypts until a
 // restart, because memberlist cannot safely remove a key while packets arrive.
 func (g *Gossip) UseKeys(keys [][]byte) error {
 	if len(keys) == 0 || len(g.o.Keys) == 0 {
@@ -175,9 +175,9 @@ func (g *Gossip) Conflict() error {
 	return nil
 }
 
-// Bootstrap waits until n members with RoleLog are alive and returns them sorted by ID, so that every node
-// gets the same list. It is only for the log's first start. It fails if it finds more than n members, because
-// nodes might choose different subsets. It also fails if two members share a name or expect different counts.
+// Bootstrap waits until n members with RoleLog are alive and returns them sorted by ID, so that every node gets the
+// same list. Use it only when the cluster first starts. It fails if it finds more than n members, because nodes might
+// choose different subsets. It also fails if two members share a name or were given different values of n.
 func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]Member, error) {
 	if n < 1 {
 		return nil, fmt.Errorf("invalid number of log members %d", n)
@@ -282,8 +282,8 @@ func (g *Gossip) publishLoop() {
 	}
 }
 
-// join contacts the seeds, with backoff after failures. It keeps rejoining at a slow rate after success,
-// because the two sides of a partition stop contacting members that they consider dead.
+// join contacts the seeds, with backoff after failures. After joining, it keeps contacting them at a slow rate. During
+// a network partition each side declares the other dead and stops gossiping with it, so only a new join reunites them.
 func (g *Gossip) join() {
 	if len(g.o.Seeds) == 0 {
 		return

@@ -23,13 +23,13 @@ const maxSeeds = 64
 
 // Options configures a Gossip.
 type Options struct {
-	ID      string // permanent ID of the node's data: 1 to 64 letters, digits, dots, - or _
+	ID      string // permanent ID of the node's data directory: 1 to 64 letters, digits, dots, - or _
 	Cluster string // cluster name, used as the packet label: 1 to 64 letters, digits, - or _
 	Node    Node   // initial metadata
 
 	Bind netip.AddrPort // UDP and TCP address; port 0 picks a free port
-	// Advertise is the address that other nodes connect to. It defaults to Bind, which must then not be a
-	// wildcard. Port 0 means the port of Bind.
+	// Advertise is the address that other nodes connect to. It defaults to Bind, and is required if Bind is a wildcard
+	// address. Port 0 means the port of Bind.
 	Advertise netip.AddrPort
 	// Seeds are the hosts to join, each with an optional port. Names are resolved on every attempt. The list
 	// may include this node.

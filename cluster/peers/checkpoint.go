@@ -34,13 +34,13 @@ type checkpointStore struct {
 
 	mu       sync.Mutex
 	closed   bool
-	creating map[*uint64]struct{}   // lower bounds on the positions of checkpoints being created
+	creating map[*uint64]struct{}   // for each checkpoint being created, the applied log position when it began
 	byID     map[string]*checkpoint // by checkpoint ID
 	pins     []pin
 }
 
-// pin prevents log trimming for a while after a checkpoint is released, so that the node that fetched the
-// checkpoint has time to start following the log.
+// pin keeps the log records after seq from being trimmed for a while after a checkpoint download has ended. The node
+// that downloaded the checkpoint needs those records, and needs time to start reading them.
 type pin struct {
 	seq   uint64
 	until time.Time
@@ -119,7 +119,7 @@ func (s *checkpointStore) create() ([]byte, error) {
 	if s.o.Checkpoint == nil {
 		return nil, fmt.Errorf("create checkpoint: %w", errors.ErrUnsupported)
 	}
-	// The new checkpoint will be at or after the currently applied position.
+	// The checkpoint's position is not known yet, but cannot be before the applied one. Retain the log from there.
 	st := s.o.Status()
 	if err := s.reserve(&st.Applied); err != nil {
 		return nil, err
@@ -131,7 +131,7 @@ func (s *checkpointStore) create() ([]byte, error) {
 		delete(s.creating, &st.Applied)
 		s.mu.Unlock()
 		if !kept {
-			_ = os.RemoveAll(filepath.Join(s.o.Dir, id)) // on failure, the next start removes it
+			_ = os.RemoveAll(filepath.Join(s.o.Dir, id)) // if this fails, Serve removes the directory at the next start
 		}
 	}()
 	k, err := s.write(filepath.Join(s.o.Dir, id))
@@ -160,14 +160,14 @@ func (s *checkpointStore) register(id string, k *checkpoint) error {
 	return nil
 }
 
-// reserve claims a slot for a new checkpoint and prevents the log from being trimmed past *floor.
+// reserve counts a new checkpoint toward maxCheckpoints and prevents the log from being trimmed past *floor.
 func (s *checkpointStore) reserve(floor *uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
 		return change.ErrStopped
 	}
-	if len(s.byID)+len(s.creating) >= maxCheckpoints { // a new checkpoint is briefly in both maps
+	if len(s.byID)+len(s.creating) >= maxCheckpoints { // may briefly count a just-created checkpoint twice
 		return fmt.Errorf("create checkpoint: %w: %d checkpoints are already being fetched", ErrBusy, maxCheckpoints)
 	}
 	s.creating[floor] = struct{}{}

@@ -22,7 +22,7 @@ const (
 	maxNodes     = 64                     // maximum responses that All collects
 	defaultWait  = 2 * time.Second        // request timeout
 	defaultQuiet = 200 * time.Millisecond // see ClientOptions.Quiet
-	waitGrace    = time.Second            // extra time to receive the node's own timeout error
+	waitGrace    = time.Second            // added to a request's timeout, so that the peer's own timeout error can arrive
 )
 
 // Peers is a client for requests to the nodes of a cluster.
@@ -148,8 +148,8 @@ func (p *Peers) Status(ctx context.Context, node string) (Status, error) {
 	return s, nil
 }
 
-// Handover asks the primary, node, to hand over to the named successor, or to any standby if that name is
-// empty; see cluster.Member.Handover. It waits until ctx ends, for at most 30 minutes.
+// Handover asks node, which must be the primary, to transfer that role to the standby named by to, or to any standby if
+// to is empty; see cluster.Member.Handover. It waits until ctx ends, for at most 30 minutes.
 func (p *Peers) Handover(ctx context.Context, node, to string) error {
 	_, err := p.call(ctx, node, &request{Op: opHandover, To: to}, maxWait)
 	return err
@@ -162,9 +162,9 @@ type Digest struct {
 	Sum  [32]byte
 }
 
-// Digest returns the hash of a node's state just after the first batch at or above the given sequence number.
-// If the node is already past that point or does not reach it within the settle timeout, the hash covers its
-// current state. Digest waits until ctx ends, for at most 30 minutes.
+// Digest asks node to hash its state as soon as it has applied the log up to the given sequence number. If the node is
+// already past that point or does not reach it within the settle timeout, it hashes its current state. Digest waits
+// until ctx ends, for at most 30 minutes.
 func (p *Peers) Digest(ctx context.Context, node string, at uint64, settle time.Duration) (Digest, error) {
 	data, err := p.call(ctx, node, &request{Op: opDigest, At: at, SettleMS: settle.Milliseconds()}, maxWait)
 	if err != nil {

@@ -13,9 +13,9 @@ const (
 	oldSuffix  = ".replaced"    // the old contents
 )
 
-// Replace replaces dir with a directory created by Fetch, and deletes the old contents. dir must not be in
-// use, and both must be on the same file system. After a crash, dir holds the old or the new state, or
-// [FinishReplace] installs the new one. Call FinishReplace on every start before opening dir.
+// Replace replaces dir with a directory created by Fetch, and deletes the old contents. dir must not be in use, and
+// both must be on the same file system. A crash can interrupt the replacement, so call [FinishReplace] on every start
+// before opening dir. After that, dir holds either all of the old state or all of the new.
 func Replace(dir, with string) error { return replace(dir, with, func(string) error { return nil }) }
 
 // FinishReplace completes an interrupted Replace of dir, if there is one.
@@ -33,14 +33,14 @@ func replace(dir, with string, step func(name string) error) error {
 	if err != nil {
 		return fmt.Errorf("replace %s with %s: %w", dir, with, err)
 	}
-	// Finish any replacement that is already committed, so that it is not lost.
+	// An earlier Replace may have been interrupted. Finish it first, so that its new contents are not lost.
 	if err := finishReplace(dir, step); err != nil {
 		return err
 	}
 	if err := step("begin"); err != nil {
 		return err
 	}
-	// This rename is the commit point.
+	// This rename is the commit point: after it, FinishReplace installs the new contents even if the process crashes.
 	if err := move(with, dir+nextSuffix); err != nil {
 		return fmt.Errorf("replace %s: %w", dir, err)
 	}
@@ -64,7 +64,7 @@ func finishReplace(dir string, step func(name string) error) error {
 	case err != nil:
 		return err
 	case !next && !here && old:
-		// A crash cannot cause this state, so the directories were moved by hand.
+		// Only the old contents remain. No crash can cause that, so someone moved the directories by hand.
 		return fmt.Errorf("%s is missing, but %s exists and holds obsolete state: move or remove it",
 			dir, dir+oldSuffix)
 	case next && here:

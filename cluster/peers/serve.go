@@ -43,8 +43,8 @@ type Options struct {
 	Status func() Status
 	// Handover gives up this node's primary role; see cluster.Member.Handover.
 	Handover func(ctx context.Context, to string) error
-	// Digest hashes the state just after the first batch at or above the given sequence number, or when the
-	// wait times out. See storage.DB.DigestAt.
+	// Digest waits until the log is applied up to the given sequence number, and then hashes the state. If the wait
+	// times out, it hashes the current state. See storage.DB.DigestAt.
 	Digest func(ctx context.Context, at uint64, wait time.Duration) (change.LogPosition, [32]byte, error)
 	// Checkpoint writes a snapshot of the store to dir; see cluster.Store.Checkpoint.
 	Checkpoint func(dir string) (change.LogPosition, error)
@@ -266,7 +266,7 @@ func (s *Server) handle(r *request) (data []byte, err error) {
 func (s *Server) status() ([]byte, error) {
 	st := s.o.Status()
 	st.Node = s.o.Node
-	// Sanitize free text instead of rejecting it, so that peers always learn that this node is degraded.
+	// Degraded can hold any error text. Sanitize it, or validation could fail and peers would get no status at all.
 	st.Version, st.Degraded = printable(st.Version, maxVersionBytes), printable(st.Degraded, maxDegradedBytes)
 	if err := st.check(); err != nil {
 		return nil, fmt.Errorf("status of this node: %w", err)

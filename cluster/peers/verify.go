@@ -17,7 +17,7 @@ var (
 // Limits of Verify.
 const (
 	verifyTries  = 5
-	verifyAhead  = 8 // distance to the target position in records; grows eightfold per attempt
+	verifyAhead  = 8 // compare this many records ahead of the furthest node; multiplied by 8 on each retry
 	verifySettle = 3 * time.Second
 )
 
@@ -50,8 +50,8 @@ func (p *Peers) Verify(ctx context.Context, nodes []string) ([]Digest, error) {
 	return digests, ErrNoCommonPosition
 }
 
-// targetPosition returns a sequence number that no node has reached yet, so that all can hash their state
-// there. It returns 0 on the first attempt if the nodes are already at the same position.
+// targetPosition returns a sequence number that no node has reached yet, so that all can hash their state there. On the
+// first attempt, if the nodes are already at the same position, it returns 0, which means "hash now".
 func (p *Peers) targetPosition(ctx context.Context, nodes []string, ahead uint64) (uint64, error) {
 	all, err := each(nodes, func(node string) (Status, error) { return p.Status(ctx, node) })
 	if err != nil {
@@ -67,9 +67,9 @@ func (p *Peers) targetPosition(ctx context.Context, nodes []string, ahead uint64
 	return last + ahead, nil
 }
 
-// samePosition reports whether all digests were taken at the same position. It compares record hashes instead
-// of sequence numbers, because heartbeats and pads change no state and nodes do not always store their
-// positions.
+// samePosition reports whether all digests cover the same changes. Nodes do not store their position after every
+// heartbeat or pad record, so equal states can have different sequence numbers. It therefore compares the record
+// hashes, which those records do not affect.
 func samePosition(digests []Digest) bool {
 	for _, d := range digests {
 		if d.At.Generation != digests[0].At.Generation || d.At.Hash != digests[0].At.Hash {

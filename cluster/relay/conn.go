@@ -25,7 +25,8 @@ func (c *conn) RemoteAddr() net.Addr { return c.client }
 // LocalAddr returns the standby address that the client connected to.
 func (c *conn) LocalAddr() net.Addr { return c.standby }
 
-// NetConn returns the socket below the inter-node TLS layer, which frontends must not mistake for client TLS.
+// NetConn returns the TCP socket. It skips the TLS layer between the nodes, so that a frontend that unwraps the
+// connection does not mistake that layer for the client's own TLS.
 func (c *conn) NetConn() net.Conn { return c.socket }
 
 // CloseWrite half-closes the connection, so that the client reads EOF.
@@ -67,8 +68,9 @@ func (s *socket) Close() error {
 // CloseWrite half-closes the connection.
 func (s *socket) CloseWrite() error { return closeWrite(s.Conn) }
 
-// SyscallConn exposes the socket for liveness checks. It fails if the peer has disconnected, because an
-// unread TLS close_notify alert would otherwise look like data from a live client.
+// SyscallConn exposes the socket, which frontends peek at to check whether a client is still connected. A closed relay
+// connection leaves an unread TLS close_notify alert, which would look like data from a live client. SyscallConn
+// therefore fails if the peer has disconnected.
 func (s *socket) SyscallConn() (syscall.RawConn, error) {
 	sc, ok := s.Conn.(syscall.Conn)
 	if !ok {

@@ -185,7 +185,7 @@ func (f *Forwarder) handle(ctx context.Context, listener string, client net.Conn
 	defer context.AfterFunc(e.ended, p.close)()
 	defer context.AfterFunc(ctx, p.close)()
 	err = f.relay(p)
-	// In TLS 1.3, a rejected client certificate is reported only after the handshake.
+	// In TLS 1.3, the handshake succeeds here even if the primary rejects our certificate. The first read then fails.
 	var refused *net.OpError
 	if errors.As(err, &refused) && refused.Op == "remote error" && f.warn.allow() {
 		f.log.Warn("primary rejected the relay connection", "primary", e.primary.Node, "error", err)
@@ -219,8 +219,8 @@ func (d *dialedConn) Close() error {
 	return d.Conn.Close()
 }
 
-// connect dials the primary and sends the PROXY header, retrying until ctx ends or PrimaryWait passes. It
-// also returns the connection's term, which may already have ended.
+// connect dials the primary and sends the PROXY header, retrying until ctx ends or PrimaryWait passes. It also returns
+// the term in which it dialed. The caller must close the connection when that term ends, which may already be the case.
 func (f *Forwarder) connect(ctx context.Context, proxyHeader []byte) (*tls.Conn, *term, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.o.PrimaryWait)
 	defer cancel()

@@ -81,8 +81,8 @@ func (r *Receiver) Listen(name string) (net.Listener, error) {
 	return l, nil
 }
 
-// Serve accepts connections from standbys on ln. When ctx ends, it closes ln and all connections and returns
-// nil, so drain the frontends first. It returns an error only if ln fails before that.
+// Serve accepts connections from standbys on ln. When ctx ends, it closes ln and all relayed connections and returns
+// nil. Drain the frontends before canceling ctx. Serve returns an error only if ln fails first.
 func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 	defer r.CloseConns()
 	return serve(ctx, ln, r.log, func(ctx context.Context, c net.Conn) {

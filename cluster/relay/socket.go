@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// Socket keeps a listening socket bound across role changes. A frontend accepts from it on the primary, and a
-// [Forwarder] accepts from it on a standby. Connections that arrive during a change wait in the accept queue.
+// Socket keeps a listening socket bound while the node switches between primary and standby. A frontend accepts from it
+// on the primary, and a [Forwarder] on a standby. Connections that arrive during a switch wait in the accept queue.
 type Socket struct {
 	ln       net.Listener
 	accepted chan acceptResult
@@ -27,8 +27,8 @@ func NewSocket(ln net.Listener) *Socket {
 	return s
 }
 
-// accept forwards both connections and errors, because the caller of Accept decides which errors are
-// temporary.
+// accept passes every result of ln.Accept to the current listener. That includes errors, because the listener's user
+// decides whether to retry.
 func (s *Socket) accept() {
 	defer close(s.done)
 	for {
@@ -89,7 +89,7 @@ func (l *socketListener) merge() {
 
 func (l *socketListener) Accept() (net.Conn, error) {
 	select {
-	case <-l.closed: // leave pending connections for the socket's next listener
+	case <-l.closed: // check first, so that a closed listener cannot take a connection meant for its successor
 		return nil, net.ErrClosed
 	default:
 	}

@@ -41,7 +41,7 @@ func serverTLS(c *tls.Config) (*tls.Config, error) {
 	c = c.Clone()
 	c.MinVersion, c.NextProtos = tls.VersionTLS13, []string{protocol}
 	c.ClientAuth = tls.RequireAndVerifyClientCert
-	// Sessions are never resumed, and a ticket would sit unread on the standby until the primary responds.
+	// Standbys never resume TLS sessions, so a session ticket would only be extra data for them to read.
 	c.SessionTicketsDisabled = true
 	return c, nil
 }
