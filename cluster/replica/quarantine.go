@@ -1,0 +1,42 @@
+package replica
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+)
+
+// quarantineDir holds data that the node no longer uses but that might be the only copy of some writes. Only
+// an operator deletes its contents.
+const quarantineDir = "quarantine"
+
+// quarantine durably renames dataDir/name, which must not be in use, to dataDir/quarantine/name-TIMESTAMP and
+// returns the new path.
+func quarantine(dataDir, name string) (path string, err error) {
+	parent := filepath.Join(dataDir, quarantineDir)
+	path = filepath.Join(parent, name+"-"+time.Now().UTC().Format("20060102T150405.000000Z"))
+	if err = os.MkdirAll(parent, 0o700); err == nil {
+		err = syncDir(dataDir)
+	}
+	if err == nil {
+		err = os.Rename(filepath.Join(dataDir, name), path)
+	}
+	if err == nil {
+		err = errors.Join(syncDir(parent), syncDir(dataDir))
+	}
+	if err != nil {
+		return "", fmt.Errorf("quarantine %s: %w", name, err)
+	}
+	return path, nil
+}
+
+// syncDir makes changes to the entries of dir durable.
+func syncDir(dir string) error {
+	d, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(d.Sync(), d.Close())
+}
