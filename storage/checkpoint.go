@@ -29,7 +29,16 @@ func (d *DB) Checkpoint(dir string) (change.LogPosition, error) {
 	done := make(chan result, 1)
 	go func() {
 		defer d.endRead()
+		synced := d.guard.tracker.snapshot()
 		at, err := d.checkpoint(dir)
+		if err == nil {
+			if err = d.readError(sealCheckpoint(d.opts.FS, dir, synced)); err != nil {
+				err = errors.Join(err, d.opts.FS.RemoveAll(dir))
+			}
+		}
+		if isNoSpace(err) {
+			err = fmt.Errorf("%w: %w", change.ErrDiskFull, err)
+		}
 		done <- result{at, err}
 	}()
 	select {
@@ -64,11 +73,7 @@ func (d *DB) checkpoint(dir string) (change.LogPosition, error) {
 	}
 	// Writes must stay paused while Pebble copies the WAL. A concurrent write could leave a partial block
 	// followed by complete ones, which would be reported as corruption when the copy is opened.
-	err = d.pebble.Checkpoint(dir, pebble.WithFlushedWAL())
-	switch {
-	case isNoSpace(err):
-		return change.LogPosition{}, fmt.Errorf("%w: %w", change.ErrDiskFull, err)
-	case err != nil:
+	if err := d.pebble.Checkpoint(dir, pebble.WithFlushedWAL()); err != nil {
 		return change.LogPosition{}, d.readError(err)
 	}
 	return at, nil

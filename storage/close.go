@@ -93,14 +93,14 @@ func (d *DB) finish() error {
 		if !d.unclean {
 			err = d.pebble.Set([]byte(keyClean), []byte{cleanVersion}, d.syncOptions())
 		}
-		if err != nil {
+		if err = errors.Join(err, d.guard.tracker.sync()); err != nil {
 			err = fmt.Errorf("mark database as closed: %w", err)
 		}
 		d.markedClean.Store(err == nil)
 		d.resumeWrites()
 	}
 	d.readers.Lock()
-	return errors.Join(err, d.pebble.Close(), d.lock.Close())
+	return errors.Join(err, d.pebble.Close(), d.guard.tracker.close(), d.lock.Close())
 }
 
 // flushForClose flushes the memtables, if that is quick, to shorten WAL replay at the next open.

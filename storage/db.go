@@ -13,6 +13,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/atomicfs"
 
 	"github.com/leasemq/broker/core/change"
 )
@@ -64,6 +65,7 @@ type DB struct {
 
 	commits        atomic.Uint64
 	committedBytes atomic.Uint64
+	discardedBytes uint64 // size of the incomplete WAL tail that Open discarded
 
 	failOnce sync.Once
 	failed   chan struct{}
@@ -121,6 +123,9 @@ func Open(o Options) (*DB, change.Boot, error) {
 		<-d.failed
 		r.err = d.cause
 	}
+	if errors.Is(r.err, change.ErrCorrupt) {
+		r.err = fmt.Errorf("%w; restore a backup, or copy the readable data with 'broker store salvage %s NEW_DIR'", r.err, o.Dir)
+	}
 	if r.err != nil {
 		return nil, change.Boot{}, fmt.Errorf("open storage in %s: %w", o.Dir, r.err)
 	}
@@ -140,15 +145,20 @@ func makeDir(fs vfs.FS, dir string) error {
 		return err
 	}
 	for _, at := range parents {
-		f, err := fs.OpenDir(at)
-		if err != nil {
-			return err
-		}
-		if err := errors.Join(f.Sync(), f.Close()); err != nil {
+		if err := syncDirectory(fs, at); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// syncDirectory makes the entries of dir durable.
+func syncDirectory(fs vfs.FS, dir string) error {
+	f, err := fs.OpenDir(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
 }
 
 // isLocked reports whether err means that the directory lock is already held.
@@ -185,14 +195,20 @@ func (d *DB) open() (change.Boot, error) {
 	p.FS, p.Lock = d.guard, d.lock
 	p.Logger = pebbleLogger{log: d.log, guard: d.guard}
 	p.EventListener = d.listener()
-	var err error
-	if d.watch.reserved, err = d.opts.freeReserve(); err != nil {
+	err := d.prepareFiles()
+	if err != nil {
 		return change.Boot{}, err
 	}
 	if d.pebble, err = pebble.Open(d.opts.Dir, p); err != nil {
-		return change.Boot{}, d.readError(err)
+		return change.Boot{}, openError(err)
+	}
+	if d.discardedBytes > 0 {
+		d.log.Warn("discarded the incomplete tail of the write-ahead log (WAL)", "dir", d.opts.Dir, "bytes", d.discardedBytes)
 	}
 	boot, err := d.boot()
+	if err == nil && !d.opts.Memory {
+		err = d.guard.tracker.open(d.opts.FS, d.opts.Dir)
+	}
 	if err != nil {
 		return change.Boot{}, errors.Join(err, d.pebble.Close())
 	}
@@ -200,6 +216,32 @@ func (d *DB) open() (change.Boot, error) {
 	d.pipe.start()
 	go d.watch.run()
 	return boot, nil
+}
+
+// prepareFiles checks the directory for damage and, if there is none, prepares it for Pebble.
+func (d *DB) prepareFiles() error {
+	if d.opts.Memory {
+		return nil
+	}
+	in, err := inspect(d.opts.FS, d.opts.Dir)
+	if err != nil {
+		return err
+	}
+	// Keep the recorded lengths. What the inspection found beyond them may be only in the page cache.
+	d.guard.tracker.lengths, d.discardedBytes = in.synced, uint64(in.discardedBytes)
+	if in.manifest != "" && in.synced[0].num == 0 {
+		d.log.Warn("SYNCED file is missing or damaged; the store was only partly checked", "dir", d.opts.Dir,
+			"hint", "this is expected once after an upgrade")
+	}
+	if d.watch.reserved, err = d.opts.freeReserve(); err != nil || in.manifest != "" {
+		return err
+	}
+	// Set the format of a new store in advance. Pebble would write the first WAL without sync offsets.
+	marker, _, err := atomicfs.LocateMarker(d.guard, d.opts.Dir, "format-version")
+	if err != nil {
+		return err
+	}
+	return errors.Join(marker.Move(formatMajorVersion.String()), marker.Close())
 }
 
 // boot checks the format, reads the last committed position and increments the term (the count of Opens).

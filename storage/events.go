@@ -71,9 +71,10 @@ func (d *DB) listener() *pebble.EventListener {
 			}
 			wake()
 		},
-		CompactionEnd: func(pebble.CompactionInfo) { wake() },
-		TableDeleted:  func(pebble.TableDeleteInfo) { wake() },
-		WALDeleted:    func(pebble.WALDeleteInfo) { wake() },
+		CompactionEnd:   func(pebble.CompactionInfo) { wake() },
+		TableDeleted:    func(pebble.TableDeleteInfo) { wake() },
+		ManifestCreated: func(pebble.ManifestCreateInfo) { d.guard.tracker.switchManifest() },
+		WALDeleted:      func(pebble.WALDeleteInfo) { wake() },
 	}
 }
 

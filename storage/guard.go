@@ -32,6 +32,7 @@ type guardFS struct {
 	blocked   chan struct{} // closed when a goroutine may be blocked forever
 	once      sync.Once     // closes blocked
 
+	tracker  syncTracker
 	zeros    []byte // a buffer of logAheadBytes zeros, used to extend WAL files
 	logSyncs atomic.Uint64
 	waits    atomic.Uint64 // writes that ran out of space
@@ -188,9 +189,9 @@ func (g *guardFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteC
 	kind := g.kind(newname, category)
 	f, err := g.FS.ReuseForWrite(oldname, newname, category)
 	if err == nil {
-		w := &guardedFile{File: f, guard: g, kind: kind, name: newname}
+		w := &guardedFile{File: f, guard: g, kind: kind, name: newname, num: fileNumber(g.PathBase(newname))}
 		if info, err := f.Stat(); err == nil {
-			w.size = info.Size()
+			w.size, w.recycled = info.Size(), info.Size()
 		}
 		return w, nil
 	}
@@ -215,7 +216,7 @@ func (g *guardFS) wrap(f vfs.File, kind fileKind, name string) vfs.File {
 	if kind == fileOther {
 		return f
 	}
-	return &guardedFile{File: f, guard: g, kind: kind, name: name}
+	return &guardedFile{File: f, guard: g, kind: kind, name: name, num: fileNumber(g.PathBase(name))}
 }
 
 // guardedFile applies guardFS's error handling to a writable file.
@@ -224,10 +225,12 @@ type guardedFile struct {
 	guard *guardFS
 	kind  fileKind
 	name  string
+	num   uint64 // Pebble's file number; 0 for a marker
 
-	// offset and size are tracked only for WAL files, and only the writing goroutine uses them.
-	offset int64
-	size   int64
+	// Only the writing goroutine uses these fields.
+	offset   int64
+	size     int64 // size of a WAL file, including zero fill
+	recycled int64 // initial size of a recycled WAL file
 }
 
 // logAheadBytes is the increment by which a new WAL file is extended.
@@ -247,8 +250,8 @@ func (f *guardedFile) extend(n int) {
 func (f *guardedFile) Write(p []byte) (int, error) {
 	if f.kind == fileLog {
 		f.extend(len(p))
-		f.offset += int64(len(p))
 	}
+	f.offset += int64(len(p))
 	n, err := f.File.Write(p)
 	for err != nil && f.guard.retry(f.kind, f.name, err) {
 		var m int
@@ -267,8 +270,8 @@ func (f *guardedFile) SyncData() error {
 		return f.synced(f.File.SyncData())
 	}
 	start := time.Now()
-	if err := f.File.SyncData(); err != nil {
-		return f.synced(err)
+	if err := f.synced(f.File.SyncData()); err != nil {
+		return err
 	}
 	f.guard.logSyncs.Add(1)
 	if f.guard.onSync != nil {
@@ -283,16 +286,22 @@ func (f *guardedFile) Sync() error { return f.synced(f.File.Sync()) }
 // SyncTo implements vfs.File.
 func (f *guardedFile) SyncTo(length int64) (bool, error) {
 	full, err := f.File.SyncTo(length)
-	return full, f.synced(err)
+	if err != nil { // success is not recorded, because SyncTo does not guarantee durability
+		err = f.synced(err)
+	}
+	return full, err
 }
 
 // synced handles the result of an fsync. It never retries: after a failed fsync the kernel may have dropped
 // the dirty pages, and a second fsync would report success for data that is lost.
 func (f *guardedFile) synced(err error) error {
-	if err == nil {
-		return nil
+	if err != nil {
+		return f.guard.failed(f.kind, "fsync", f.name, err)
 	}
-	return f.guard.failed(f.kind, "fsync", f.name, err)
+	if f.num != 0 && (f.kind == fileLog || f.kind == fileManifest) {
+		f.guard.tracker.record(f.kind, syncedLength{f.num, f.offset, f.recycled})
+	}
+	return nil
 }
 
 // Stat implements vfs.File.

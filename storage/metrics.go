@@ -36,22 +36,25 @@ type Metrics struct {
 	BackgroundErrors uint64 // failed flush and compaction attempts
 	Corruptions      uint64 // corrupt blocks or records encountered
 	MisusedDeletes   uint64 // SingleDelete calls whose key may not have been written exactly once; should stay 0
+
+	DiscardedLogBytes uint64 // size of the incomplete WAL tail that Open discarded
 }
 
 // Metrics returns the current statistics. Pebble's own values are zero after a failure or Close.
 func (d *DB) Metrics() Metrics {
 	m := Metrics{
-		Commits:          d.commits.Load(),
-		CommittedBytes:   d.committedBytes.Load(),
-		Syncs:            d.guard.logSyncs.Load(),
-		DiskFreeBytes:    d.watch.free.Load(),
-		DiskTotalBytes:   d.watch.total.Load(),
-		DiskFull:         d.watch.full.Load(),
-		SpaceWaits:       d.guard.waits.Load(),
-		WriteStalls:      d.events.stalls.Load(),
-		BackgroundErrors: d.events.backgroundErrors.Load(),
-		Corruptions:      d.events.corruptions.Load(),
-		MisusedDeletes:   d.events.misusedDeletes.Load(),
+		Commits:           d.commits.Load(),
+		CommittedBytes:    d.committedBytes.Load(),
+		Syncs:             d.guard.logSyncs.Load(),
+		DiskFreeBytes:     d.watch.free.Load(),
+		DiskTotalBytes:    d.watch.total.Load(),
+		DiskFull:          d.watch.full.Load(),
+		SpaceWaits:        d.guard.waits.Load(),
+		WriteStalls:       d.events.stalls.Load(),
+		BackgroundErrors:  d.events.backgroundErrors.Load(),
+		Corruptions:       d.events.corruptions.Load(),
+		DiscardedLogBytes: d.discardedBytes,
+		MisusedDeletes:    d.events.misusedDeletes.Load(),
 	}
 	if m.Failed = d.Err() != nil; m.Failed || !d.beginRead() {
 		return m

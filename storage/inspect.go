@@ -1,0 +1,221 @@
+package storage
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/batchrepr"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/leasemq/broker/core/change"
+)
+
+// firstPebbleSeq is the sequence number of the first key written to a Pebble database.
+const firstPebbleSeq = 10
+
+// inspection is the result of checking a closed store's markers, options, manifest and WALs.
+type inspection struct {
+	manifest       string        // name of the current manifest; empty if the directory holds no store
+	firstLiveWAL   uint64        // WALs with lower numbers have been flushed to tables
+	nextSeq        uint64        // the Pebble sequence number that follows the data checked so far
+	discardedBytes int64         // size of the incomplete WAL tail that replay will skip
+	synced, found  syncedLengths // the expected and the actual intact lengths
+}
+
+// inspect checks the store in dir without modifying it. It must run before Pebble opens the store, because
+// Pebble treats most damage as the end of a file and then deletes the files that seem unused. If there is
+// damage, the error wraps change.ErrCorrupt. Tables are not checked.
+func inspect(fs vfs.FS, dir string) (in inspection, err error) {
+	if in.synced, err = readSynced(fs, dir); err == nil {
+		err = in.check(fs, dir)
+	}
+	return in, err
+}
+
+// sealCheckpoint checks a new checkpoint against the lengths that its source had synced before it was taken,
+// and gives it a SYNCED file, so that it is protected like a cleanly closed store.
+func sealCheckpoint(fs vfs.FS, dir string, source syncedLengths) error {
+	in := inspection{synced: source}
+	if err := in.check(fs, dir); err != nil {
+		return err
+	}
+	return writeSynced(fs, dir, &in.found)
+}
+
+func (in *inspection) check(fs vfs.FS, dir string) error {
+	names, err := fs.List(dir)
+	if err != nil {
+		return err
+	}
+	desc, err := pebble.Peek(dir, fs)
+	if err != nil {
+		return openError(err)
+	}
+	// Pebble writes both markers before the options file, so an interrupted creation has no options or tables.
+	created := in.synced[0].num != 0 || desc.OptionsFilename != "" || len(fileNumbers(names, ".sst")) > 0
+	wals := fileNumbers(names, ".log")
+	switch {
+	case !desc.Exists && slices.Contains(names, "CURRENT"): // used by LevelDB and RocksDB
+		return ErrForeign
+	case !desc.Exists && (created || len(wals) > 0):
+		return corruptf("the file marker.manifest.* is missing")
+	case !desc.Exists:
+		return nil
+	}
+	in.manifest = fs.PathBase(desc.ManifestFilename)
+	if err := in.checkManifest(fs, desc.ManifestFilename); err != nil {
+		return err
+	}
+	if created && desc.FormatMajorVersion == pebble.FormatDefault {
+		return corruptf("the file marker.format-version.* is missing")
+	}
+	for _, wal := range in.synced[1:] {
+		wals = append(wals, wal.num)
+	}
+	wals = slices.DeleteFunc(wals, func(num uint64) bool { return num == 0 || num < in.firstLiveWAL })
+	// Each open creates a WAL before its options file, so that WAL is live unless there was a later flush.
+	if len(wals) == 0 && fileNumber(fs.PathBase(desc.OptionsFilename)) > in.firstLiveWAL {
+		return corruptf("the write-ahead log is missing")
+	}
+	slices.Sort(wals)
+	for _, num := range slices.Compact(wals) {
+		if err := in.checkWAL(fs, fs.PathJoin(dir, fmt.Sprintf("%06d.log", num)), num); err != nil {
+			return err
+		}
+	}
+	return checkOptionsFile(fs, desc.OptionsFilename)
+}
+
+func (in *inspection) checkManifest(fs vfs.FS, path string) error {
+	num := fileNumber(in.manifest)
+	if num < in.synced[0].num {
+		return corruptf("%s is outdated: the store last used MANIFEST-%06d", in.manifest, in.synced[0].num)
+	}
+	in.nextSeq = firstPebbleSeq
+	synced := max(in.synced.find(num).length, 1) // a manifest is fsynced before it becomes current
+	scan, err := scanRecords(fs, path, 0, func(r logRecord) {
+		synced = max(synced, r.offset) // each edit is fsynced before the next one is written
+		if !r.afterGap {
+			in.readVersionEdit(r.data)
+		}
+	})
+	in.found[0] = syncedLength{num: num, length: scan.intactEnd}
+	return checkLength(in.manifest, scan, synced, err)
+}
+
+// readVersionEdit updates firstLiveWAL and nextSeq from the leading fields of a manifest record.
+func (in *inspection) readVersionEdit(b []byte) {
+	next := func() uint64 {
+		v, n := binary.Uvarint(b)
+		b = b[max(n, 0):]
+		return v
+	}
+	for {
+		switch tag, v := next(), next(); tag {
+		case 1: // the comparer's name, v bytes long
+			b = b[min(v, uint64(len(b))):]
+		case 2:
+			in.firstLiveWAL = v
+		case 4:
+			in.nextSeq = max(in.nextSeq, v+1)
+		case 3, 9, 106: // the next file number, the previous WAL, or a removed backing table
+		case 105: // a new backing table, followed by its size
+			next()
+		default:
+			return
+		}
+	}
+}
+
+func (in *inspection) checkWAL(fs vfs.FS, path string, num uint64) error {
+	want, name := in.synced.find(num), fs.PathBase(path)
+	var lastSeq uint64
+	var skipped bool
+	scan, err := scanRecords(fs, path, num, func(r logRecord) {
+		batch, _ := batchrepr.ReadHeader(r.data)
+		if seq := uint64(batch.SeqNum); !r.afterGap {
+			skipped = skipped || seq > in.nextSeq
+			lastSeq, in.nextSeq = seq, max(in.nextSeq, seq+uint64(batch.Count))
+		} else if r.syncOffset <= r.offset && seq >= lastSeq && seq <= in.nextSeq+uint64(r.offset) {
+			// Only plausible records count as evidence, because a message body could contain a WAL record.
+			want.length = max(want.length, r.syncOffset)
+		}
+	})
+	if err := checkLength(name, scan, want.length, err); err != nil {
+		return err
+	}
+	if skipped {
+		return corruptf("changes before those in %s are missing: an earlier WAL or %s is damaged", name, in.manifest)
+	}
+	if want.num != 0 && scan.nonZeroEnd > want.recycled {
+		scan.writtenEnd = max(scan.writtenEnd, scan.nonZeroEnd)
+	}
+	in.discardedBytes += max(scan.writtenEnd-scan.replayEnd, 0)
+	in.found.setWAL(syncedLength{num: num, length: scan.intactEnd, recycled: scan.nonZeroEnd})
+	return nil
+}
+
+// checkLength checks the result of scanning a file whose first synced bytes are known to have been durable.
+func checkLength(name string, scan recordScan, synced int64, err error) error {
+	switch {
+	case errors.Is(err, os.ErrNotExist):
+		return corruptf("%s is missing", name)
+	case err == nil && scan.intactEnd < synced:
+		return corruptf("%s is damaged or truncated at byte %d of at least %d", name, scan.intactEnd, synced)
+	}
+	return err
+}
+
+// checkOptionsFile reports damage that would make Pebble reject the options file. Other damage is harmless,
+// because each open replaces the file.
+func checkOptionsFile(fs vfs.FS, path string) error {
+	if path == "" {
+		return nil
+	}
+	b, err := readWholeFile(fs, path)
+	if err != nil {
+		return err
+	}
+	o := pebble.Options{Comparer: pebble.DefaultComparer, Merger: pebble.DefaultMerger}
+	if err := o.CheckCompatibility(fs.PathDir(path), string(b)); err != nil {
+		return corruptf("%s is damaged (it holds no data and can safely be deleted): %w", fs.PathBase(path), err)
+	}
+	return nil
+}
+
+// openError wraps an error from pebble.Open in change.ErrCorrupt if damage caused it. Pebble does not mark
+// missing or truncated tables as corruption, although it rejects them before it modifies the store.
+func openError(err error) error {
+	if err != nil && (pebble.IsCorruptionError(err) || errors.Is(err, os.ErrNotExist) ||
+		errors.Is(err, pebble.ErrDBNotPristine) || strings.Contains(err.Error(), "object size mismatch")) {
+		return corruptf("%w", err)
+	}
+	return err
+}
+
+func corruptf(format string, args ...any) error {
+	return fmt.Errorf("%w: %w", change.ErrCorrupt, fmt.Errorf(format, args...))
+}
+
+// fileNumber returns the number in a name such as 000012.log or MANIFEST-000012, or 0 if there is none.
+func fileNumber(name string) uint64 {
+	name, _, _ = strings.Cut(strings.TrimPrefix(strings.TrimPrefix(name, "MANIFEST-"), "OPTIONS-"), ".")
+	num, _ := strconv.ParseUint(name, 10, 64)
+	return num
+}
+
+// fileNumbers returns the numbers of Pebble's files with the given extension.
+func fileNumbers(names []string, extension string) (nums []uint64) {
+	for _, name := range names {
+		if num := fileNumber(name); name == fmt.Sprintf("%06d%s", num, extension) {
+			nums = append(nums, num)
+		}
+	}
+	return nums
+}

@@ -1,0 +1,161 @@
+package storage
+
+import (
+	"bytes"
+	"encoding/binary"
+	"hash/crc32"
+	"io"
+	"math/bits"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// Pebble writes WALs and manifests as 32 KiB blocks of checksummed chunks. A record consists of one or more
+// chunks, and a chunk never spans blocks. Pebble's own reader cannot continue after a damaged chunk.
+const (
+	recordBlockBytes     = 32 << 10
+	manifestHeaderBytes  = 7  // chunk types 1-4: checksum (4), length (2), type (1)
+	legacyWALHeaderBytes = 11 // types 5-8 add the WAL number (4)
+	walHeaderBytes       = 19 // types 9-12 add the sync offset (8)
+)
+
+// logRecord is an intact record: a batch in a WAL, or a version edit in a manifest.
+type logRecord struct {
+	data       []byte // valid only until the visitor returns
+	offset     int64
+	syncOffset int64 // at least this much of the WAL had been fsynced when the record was written
+	afterGap   bool  // unreadable bytes precede the record, so Pebble would not replay it
+}
+
+// recordScan describes a WAL or manifest. All fields are file offsets.
+type recordScan struct {
+	replayEnd  int64 // end of the records that Pebble would replay
+	intactEnd  int64 // start of the first unreadable chunk, which may be in the middle of a record
+	writtenEnd int64 // end of the last chunk that belongs to the file, whether it is intact or not
+	nonZeroEnd int64 // end of the last non-zero byte, which may be stale data in a recycled WAL
+}
+
+// scanRecords calls visit for every intact record of a file, including those that follow damage. walNum is
+// the file number of a WAL, or 0 for a manifest. It returns only I/O errors.
+func scanRecords(fs vfs.FS, path string, walNum uint64, visit func(logRecord)) (recordScan, error) {
+	f, err := fs.Open(path, vfs.SequentialReadsOption)
+	if err != nil {
+		return recordScan{}, err
+	}
+	defer f.Close()
+	s := recordScanner{visit: visit}
+	if walNum != 0 {
+		s.walNum = binary.LittleEndian.AppendUint32(nil, uint32(walNum))
+		s.trailer = binary.LittleEndian.AppendUint32([]byte{0, 0, 0, 0, 0, 0, 5}, uint32(walNum+1))
+	}
+	block, zeros := make([]byte, recordBlockBytes), make([]byte, recordBlockBytes)
+	for offset := int64(0); ; offset += recordBlockBytes {
+		n, err := io.ReadFull(f, block)
+		switch {
+		case err == io.EOF:
+			return s.recordScan, nil
+		case err != nil && err != io.ErrUnexpectedEOF:
+			return s.recordScan, err
+		case bytes.Equal(block[:n], zeros[:n]):
+			s.gap, s.inRecord = true, false
+		default:
+			s.scanBlock(block[:n], offset)
+		}
+	}
+}
+
+// recordScanner assembles records from consecutive blocks.
+type recordScanner struct {
+	recordScan
+	visit   func(logRecord)
+	walNum  []byte // as encoded in chunk headers; nil for a manifest
+	trailer []byte // the chunk that ends a closed WAL
+
+	record   logRecord
+	inRecord bool // record holds the first chunks of an incomplete record
+	gap      bool // the intact prefix of the file has ended
+}
+
+// scanBlock scans the block b, which starts at offset.
+func (s *recordScanner) scanBlock(b []byte, offset int64) {
+	s.nonZeroEnd = offset + int64(len(bytes.TrimRight(b, "\x00")))
+	blockEnd, maxPadding := offset+recordBlockBytes, int64(walHeaderBytes-1)
+	if s.walNum == nil {
+		maxPadding = manifestHeaderBytes - 1
+	}
+	for len(b) > 0 {
+		n := s.readChunk(b, offset)
+		switch {
+		case n > 0:
+		case blockEnd-offset <= maxPadding && offset >= s.nonZeroEnd:
+			n = len(b) // no header fits, so the rest of the block is zero padding
+		case s.walNum != nil && bytes.HasPrefix(b, s.trailer):
+			n = len(s.trailer)
+		default:
+			s.gap, s.inRecord = true, false
+			n = s.nextCandidate(b)
+		}
+		b, offset = b[n:], offset+int64(n)
+		if !s.gap {
+			s.intactEnd = offset
+			if !s.inRecord {
+				s.replayEnd = offset
+			}
+		}
+	}
+}
+
+// nextCandidate returns the distance from an unreadable chunk to the next position where a chunk could start.
+// It ignores the chunk's length field, which may be the damaged part.
+func (s *recordScanner) nextCandidate(b []byte) int {
+	if len(b) > manifestHeaderBytes {
+		if i := bytes.Index(b[1+manifestHeaderBytes:], s.walNum); i >= 0 {
+			return 1 + i
+		}
+	}
+	return len(b)
+}
+
+// readChunk processes the chunk at the start of b and returns its size, or 0 if there is no intact chunk.
+func (s *recordScanner) readChunk(b []byte, offset int64) int {
+	if len(b) < manifestHeaderBytes || b[6] < 1 || b[6] > 12 || !bytes.HasPrefix(b[7:], s.walNum) {
+		return 0
+	}
+	// Each header format has four chunk types: a whole record, and the first, middle and last part of one.
+	const whole, first, last = 0, 1, 3
+	header := [...]int{manifestHeaderBytes, legacyWALHeaderBytes, walHeaderBytes}[(b[6]-1)/4]
+	part, size := (b[6]-1)%4, header+int(binary.LittleEndian.Uint16(b[4:]))
+	if (header == manifestHeaderBytes) != (s.walNum == nil) {
+		return 0
+	}
+	intact := size <= len(b) && binary.LittleEndian.Uint32(b) == maskedCRC(b[6:size])
+	if intact || !s.gap { // after a gap, stale data may resemble a header by chance
+		s.writtenEnd = max(s.writtenEnd, offset+int64(min(size, len(b))))
+	}
+	if !intact {
+		return 0
+	}
+	starts := part == whole || part == first
+	if starts == s.inRecord {
+		s.gap = true // a part of this record or of the previous one is missing
+	}
+	if starts {
+		s.record, s.inRecord = logRecord{data: s.record.data[:0], offset: offset, afterGap: s.gap}, true
+		if header == walHeaderBytes {
+			s.record.syncOffset = int64(binary.LittleEndian.Uint64(b[legacyWALHeaderBytes:]))
+		}
+	}
+	if s.inRecord {
+		s.record.data = append(s.record.data, b[header:size]...)
+		if part == whole || part == last {
+			s.inRecord = false
+			s.visit(s.record)
+		}
+	}
+	return size
+}
+
+// maskedCRC returns Pebble's variant of CRC-32C.
+func maskedCRC(b []byte) uint32 {
+	return bits.RotateLeft32(crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)), 17) + 0xa282ead8
+}

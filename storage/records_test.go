@@ -1,0 +1,70 @@
+package storage
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"slices"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/record"
+)
+
+// writeRecords encodes records with Pebble's writers: as a manifest for format 0, and otherwise as a WAL
+// without (1) or with (2) sync offsets.
+func writeRecords(t *testing.T, format uint8, records [][]byte) (file []byte, walNum uint64) {
+	var buf bytes.Buffer
+	var w interface {
+		io.Closer
+		WriteRecord([]byte) (int64, error)
+	} = record.NewWriter(&buf)
+	if format > 0 {
+		walNum = 6
+		w = record.NewLogWriter(&buf, 6, record.LogWriterConfig{WriteWALSyncOffsets: func() bool { return format == 2 }})
+	}
+	var err error
+	for _, r := range records {
+		_, writeErr := w.WriteRecord(r)
+		err = errors.Join(err, writeErr)
+	}
+	noError(t, errors.Join(err, w.Close()))
+	return buf.Bytes(), walNum
+}
+
+// The scanner must read everything that Pebble writes, notice any changed byte, and lose at most one record
+// to it.
+func FuzzScanRecords(f *testing.F) {
+	for format := range uint8(3) {
+		for left := range uint16(40) { // covers every amount of padding at the end of a block
+			f.Add(format, recordBlockBytes-left, uint32(recordBlockBytes-10+left), uint8(1))
+		}
+	}
+	f.Fuzz(func(t *testing.T, format uint8, size uint16, offset uint32, mask uint8) {
+		records := [][]byte{bytes.Repeat([]byte("a"), int(size)), []byte("b"), make([]byte, 70_000), []byte("d")}
+		file, walNum := writeRecords(t, format%3, records)
+		scan := func() (got [][]byte, intact bool) {
+			s, err := scanRecords(storeImage{"f": file}.options(t).FS, "data/f", walNum, func(r logRecord) {
+				got = append(got, slices.Clone(r.data))
+			})
+			noError(t, err)
+			return got, s.replayEnd == int64(len(file))
+		}
+		if got, intact := scan(); !intact || !slices.EqualFunc(got, records, bytes.Equal) {
+			t.Fatalf("undamaged file: read %d records, intact=%v; want the 4 that were written", len(got), intact)
+		}
+		file[offset%uint32(len(file))] ^= max(mask, 1)
+		if got, intact := scan(); intact || len(got) < 3 {
+			t.Errorf("damaged file: read %d records, intact=%v; want at least 3 and detected damage", len(got), intact)
+		}
+	})
+}
+
+func FuzzReadVersionEdit(f *testing.F) {
+	f.Add([]byte{1, 1, 'x', 2, 5, 3, 6, 105, 1, 1, 4, 20})
+	f.Fuzz(func(t *testing.T, b []byte) {
+		in := inspection{nextSeq: firstPebbleSeq}
+		if in.readVersionEdit(b); in.nextSeq < firstPebbleSeq {
+			t.Errorf("the sequence number decreased to %d", in.nextSeq)
+		}
+	})
+}

@@ -1,0 +1,185 @@
+package storage
+
+import (
+	"encoding/binary"
+	"errors"
+	"io"
+	"os"
+	"runtime/debug"
+	"sync"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// The SYNCED file records how much of the manifest and the WALs has been fsynced, which lets Open distinguish
+// damage from an interrupted write. Lengths are recorded only after their fsync, so every past version of the
+// file holds valid lower bounds, and updates need no fsync of their own. FORMAT.md describes the layout.
+const (
+	syncedName       = "SYNCED"
+	syncedVersion    = 1
+	syncedBytes      = 512 // one disk sector, so that a power failure does not tear it
+	syncedEntryBytes = 24
+)
+
+// syncedLength is the durable length of one file.
+type syncedLength struct {
+	num      uint64 // file number; 0 if the entry is unused
+	length   int64
+	recycled int64 // size of a recycled WAL when it was reused; up to here it may hold stale data
+}
+
+// syncedLengths holds the entry of the current manifest, followed by those of the latest WALs, newest first.
+type syncedLengths [21]syncedLength
+
+func (l *syncedLengths) setWAL(wal syncedLength) {
+	if l[1].num != wal.num {
+		copy(l[2:], l[1:])
+	}
+	l[1] = wal
+}
+
+// find returns the entry for a file number, or a zero entry.
+func (l *syncedLengths) find(num uint64) syncedLength {
+	for _, e := range l {
+		if e.num == num {
+			return e
+		}
+	}
+	return syncedLength{}
+}
+
+func (l *syncedLengths) encode(buf *[syncedBytes]byte) []byte {
+	le := binary.LittleEndian
+	b := le.AppendUint32(buf[:0], syncedVersion)
+	for _, e := range l {
+		b = le.AppendUint64(le.AppendUint64(le.AppendUint64(b, e.num), uint64(e.length)), uint64(e.recycled))
+	}
+	return le.AppendUint32(b, maskedCRC(b))
+}
+
+// readSynced reads the SYNCED file in dir. If the file is missing or damaged, all entries are zero.
+func readSynced(fs vfs.FS, dir string) (l syncedLengths, err error) {
+	b, err := readWholeFile(fs, fs.PathJoin(dir, syncedName))
+	if errors.Is(err, os.ErrNotExist) {
+		return l, nil
+	}
+	le := binary.LittleEndian
+	if len(b) != syncedBytes || le.Uint32(b) != syncedVersion || le.Uint32(b[len(b)-4:]) != maskedCRC(b[:len(b)-4]) {
+		return l, err
+	}
+	for i := range l {
+		e := b[4+i*syncedEntryBytes:]
+		l[i] = syncedLength{le.Uint64(e), int64(le.Uint64(e[8:])), int64(le.Uint64(e[16:]))}
+	}
+	return l, err
+}
+
+func readWholeFile(fs vfs.FS, path string) ([]byte, error) {
+	f, err := fs.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return io.ReadAll(f)
+}
+
+// writeSynced atomically and durably replaces the SYNCED file in dir.
+func writeSynced(fs vfs.FS, dir string, l *syncedLengths) error {
+	path := fs.PathJoin(dir, syncedName)
+	f, err := fs.Create(path+".tmp", vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(l.encode(new([syncedBytes]byte)))
+	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	if err := fs.Rename(path+".tmp", path); err != nil {
+		return err
+	}
+	return syncDirectory(fs, dir)
+}
+
+// syncTracker keeps the SYNCED file of an open database up to date.
+type syncTracker struct {
+	mu           sync.Mutex
+	lengths      syncedLengths
+	lastManifest syncedLength // the manifest that was fsynced last, which may not be current yet
+	file         vfs.File     // nil before open and after close
+	mapped       []byte       // the file's memory mapping; nil if the file system does not support one
+	buf          [syncedBytes]byte
+}
+
+// open starts recording in dir. It replaces the file, because the old one may be hard-linked to a backup.
+func (t *syncTracker) open(fs vfs.FS, dir string) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if err := writeSynced(fs, dir, &t.lengths); err != nil {
+		return err
+	}
+	f, err := fs.OpenReadWrite(fs.PathJoin(dir, syncedName), vfs.WriteCategoryUnspecified)
+	if err == nil {
+		t.file, t.mapped = f, mapFile(f, syncedBytes)
+	}
+	return err
+}
+
+// record notes a completed fsync of a WAL or manifest.
+func (t *syncTracker) record(kind fileKind, l syncedLength) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if kind == fileLog {
+		t.lengths.setWAL(l)
+	} else if t.lastManifest = l; l.num == t.lengths[0].num {
+		t.lengths[0] = l
+	}
+	t.writeLocked()
+}
+
+// switchManifest notes that a new manifest has become current. Until then, a crash may discard it.
+func (t *syncTracker) switchManifest() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.lengths[0] = t.lastManifest
+	t.writeLocked()
+}
+
+// writeLocked updates the file. It ignores failures, because the previous lengths remain valid.
+func (t *syncTracker) writeLocked() {
+	b := t.lengths.encode(&t.buf)
+	if t.mapped != nil {
+		// A mapping reports I/O errors, such as a full copy-on-write file system, as memory faults.
+		defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+		defer func() { _ = recover() }()
+		copy(t.mapped, b)
+	} else if t.file != nil {
+		_, _ = t.file.WriteAt(b, 0)
+	}
+}
+
+func (t *syncTracker) snapshot() syncedLengths {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.lengths
+}
+
+// sync makes the recorded lengths durable.
+func (t *syncTracker) sync() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.file == nil {
+		return nil
+	}
+	_, err := t.file.WriteAt(t.lengths.encode(&t.buf), 0)
+	return errors.Join(err, t.file.Sync())
+}
+
+// close syncs and closes the file. Pebble must already be closed.
+func (t *syncTracker) close() error {
+	if t.file == nil {
+		return nil
+	}
+	err := errors.Join(t.sync(), unmapFile(t.mapped), t.file.Close())
+	t.file, t.mapped = nil, nil
+	return err
+}
