@@ -1,9 +1,11 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -15,6 +17,8 @@ import (
 // the copy. Tables are hard-linked if dir is on the same file system. Commits are paused while the links are
 // created and the WAL is copied. The copy counts as not cleanly closed. If the disk is or becomes full, the
 // error wraps change.ErrDiskFull.
+//
+// Every checksum in the copy is verified. If the database is damaged, the error wraps change.ErrCorrupt.
 func (d *DB) Checkpoint(dir string) (change.LogPosition, error) {
 	if d.opts.Memory {
 		return change.LogPosition{}, fmt.Errorf("checkpoint: %w: the database is in memory", errors.ErrUnsupported)
@@ -29,13 +33,7 @@ func (d *DB) Checkpoint(dir string) (change.LogPosition, error) {
 	done := make(chan result, 1)
 	go func() {
 		defer d.endRead()
-		synced := d.guard.tracker.snapshot()
-		at, err := d.checkpoint(dir)
-		if err == nil {
-			if err = d.readError(sealCheckpoint(d.opts.FS, dir, synced)); err != nil {
-				err = errors.Join(err, d.opts.FS.RemoveAll(dir))
-			}
-		}
+		at, err := d.verifiedCheckpoint(dir)
 		if isNoSpace(err) {
 			err = fmt.Errorf("%w: %w", change.ErrDiskFull, err)
 		}
@@ -51,6 +49,36 @@ func (d *DB) Checkpoint(dir string) (change.LogPosition, error) {
 		// Stop waiting for the checkpoint goroutine. After a database failure, its call to Pebble may never return.
 		return change.LogPosition{}, d.failure
 	}
+}
+
+// verifiedCheckpoint creates a checkpoint, verifies it while commits continue, and removes it if it is damaged.
+func (d *DB) verifiedCheckpoint(dir string) (change.LogPosition, error) {
+	if err := d.Damage(); err != nil {
+		return change.LogPosition{}, err
+	}
+	untilClosed := func(int) error {
+		select {
+		case <-d.guard.closed:
+			return change.ErrStopped
+		default:
+			return nil
+		}
+	}
+	synced := d.guard.tracker.snapshot()
+	at, err := d.checkpoint(dir)
+	if errors.Is(err, os.ErrNotExist) { // find out whether a table is missing
+		err = cmp.Or(d.readError(verifyTables(d.pebble, d.opts.FS, d.opts.Dir, untilClosed)), err)
+	}
+	if err != nil {
+		return at, cmp.Or(d.Damage(), err)
+	}
+	if err = sealCheckpoint(d.opts.FS, dir, synced); err == nil {
+		_, err = verifyDir(d.opts.FS, dir, untilClosed)
+	}
+	if err = d.readError(err); err != nil {
+		return change.LogPosition{}, errors.Join(cmp.Or(d.Damage(), err), d.opts.FS.RemoveAll(dir))
+	}
+	return at, nil
 }
 
 func (d *DB) checkpoint(dir string) (change.LogPosition, error) {

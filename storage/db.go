@@ -47,6 +47,7 @@ type DB struct {
 	watch        *watcher
 	reclaim      reclaimer
 	events       events
+	damage       damage
 	shuttingDown atomic.Bool  // see BeginShutdown
 	markedClean  atomic.Bool  // the clean-shutdown marker has been written
 	readers      sync.RWMutex // read-locked during reads; Close takes the write lock and never releases it
@@ -174,6 +175,7 @@ func newDB(o Options, lock *pebble.Lock) *DB {
 	}
 	d.watch = newWatcher(d)
 	d.reclaim.db = d
+	d.damage.found = make(chan struct{})
 	d.guard = &guardFS{
 		FS: o.FS, dir: o.Dir, log: o.Logger,
 		fail: d.fail, onExhausted: d.watch.onExhausted, allowCompaction: d.watch.allowCompaction, onSync: o.OnSync,
@@ -215,6 +217,9 @@ func (d *DB) open() (change.Boot, error) {
 	d.guard.armed.Store(true)
 	d.pipe.start()
 	go d.watch.run()
+	if !d.opts.Memory {
+		go d.scrub()
+	}
 	return boot, nil
 }
 

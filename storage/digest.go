@@ -112,7 +112,7 @@ func (d *DB) snapshotAt(ctx context.Context, b *digestWaiter, wait time.Duration
 	if b == nil {
 		return d.pebble.NewSnapshot(), nil
 	}
-	err := d.pauseDigest(ctx, wait, b.got)
+	err := d.pause(ctx, wait, b.got)
 	d.applied.mu.Lock()
 	w := &d.applied.digests
 	w.waiting = slices.DeleteFunc(w.waiting, func(other *digestWaiter) bool { return other == b })
@@ -133,9 +133,9 @@ func (d *DB) snapshotAt(ctx context.Context, b *digestWaiter, wait time.Duration
 	return snapshot, nil
 }
 
-// pauseDigest sleeps for the given duration, or until a snapshot arrives on the channel. It returns an error
+// pause sleeps for the given duration, or until a snapshot arrives on the channel. It returns an error
 // if ctx is canceled or the database stops.
-func (d *DB) pauseDigest(ctx context.Context, wait time.Duration, got chan *pebble.Snapshot) error {
+func (d *DB) pause(ctx context.Context, wait time.Duration, got chan *pebble.Snapshot) error {
 	t := time.NewTimer(wait)
 	defer t.Stop()
 	select {
@@ -191,7 +191,7 @@ func (d *DB) hashAll(ctx context.Context, from pebble.Reader, h hash.Hash) (err 
 		if left -= len(k) + len(v); left > 0 {
 			continue
 		}
-		if err := d.pauseDigest(ctx, min(time.Since(start), maxDigestPause), nil); err != nil {
+		if err := d.pause(ctx, min(time.Since(start), maxDigestPause), nil); err != nil {
 			return err
 		}
 		start, left = time.Now(), digestSliceBytes

@@ -12,7 +12,7 @@
 //   - A replicated database accepts changes only through [DB.Apply], which does not wait for fsync. A crash
 //     leaves a prefix of the changes; the rest are recovered from the replicated log.
 //   - Every scan has lower and upper bounds, so it never iterates over unrelated tombstones.
-//   - An idle database does no background work, apart from Pebble's scheduler.
+//   - An idle database does no background work, apart from Pebble's scheduler and the periodic scrub.
 //
 // # Goroutines
 //

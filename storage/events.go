@@ -53,6 +53,7 @@ func (d *DB) listener() *pebble.EventListener {
 		DataCorruption: func(info pebble.DataCorruptionInfo) {
 			d.events.corruptions.Add(1)
 			d.log.Error("storage corruption detected", "path", info.Path, "error", info.Details.Error())
+			d.markDamaged(info.Details)
 		},
 		WriteStallBegin: func(info pebble.WriteStallBeginInfo) {
 			d.events.stalls.Add(1)
@@ -79,6 +80,9 @@ func (d *DB) listener() *pebble.EventListener {
 }
 
 func (d *DB) backgroundError(err error) {
+	if isCorruption(err) {
+		d.markDamaged(err)
+	}
 	d.guard.pauseFlush.Store(true)
 	select {
 	case <-d.guard.flushDone:

@@ -31,6 +31,10 @@ type Metrics struct {
 	DiskTotalBytes uint64
 	DiskFull       bool // free space is so low that publishes are rejected; see Options.MinFreeBytes
 
+	Damaged       bool // see DB.Damaged
+	ScrubbedBytes uint64
+	ScrubPasses   uint64 // completed passes that found no damage
+
 	SpaceWaits       uint64 // writes that ran out of space
 	WriteStalls      uint64
 	BackgroundErrors uint64 // failed flush and compaction attempts
@@ -49,6 +53,9 @@ func (d *DB) Metrics() Metrics {
 		DiskFreeBytes:     d.watch.free.Load(),
 		DiskTotalBytes:    d.watch.total.Load(),
 		DiskFull:          d.watch.full.Load(),
+		Damaged:           d.Damage() != nil,
+		ScrubbedBytes:     d.damage.scrubbedBytes.Load(),
+		ScrubPasses:       d.damage.scrubPasses.Load(),
 		SpaceWaits:        d.guard.waits.Load(),
 		WriteStalls:       d.events.stalls.Load(),
 		BackgroundErrors:  d.events.backgroundErrors.Load(),

@@ -156,6 +156,6 @@ func (s *recordScanner) readChunk(b []byte, offset int64) int {
 }
 
 // maskedCRC returns Pebble's variant of CRC-32C.
-func maskedCRC(b []byte) uint32 {
-	return bits.RotateLeft32(crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)), 17) + 0xa282ead8
-}
+func maskedCRC(b []byte) uint32 { return maskCRC(crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli))) }
+
+func maskCRC(sum uint32) uint32 { return bits.RotateLeft32(sum, 17) + 0xa282ead8 }

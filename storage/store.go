@@ -10,17 +10,20 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// readError wraps Pebble's corruption errors in change.ErrCorrupt, so that callers can detect them with errors.Is.
+// readError marks the database as damaged if err indicates damage. It wraps such errors in change.ErrCorrupt,
+// because errors.Is cannot detect Pebble's marker.
 func (d *DB) readError(err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, change.ErrCorrupt):
 		d.events.corruptions.Add(1)
+	case isCorruption(err):
+		err = corruptf("%w", err)
+	default:
 		return err
-	case pebble.IsCorruptionError(err):
-		return fmt.Errorf("%w: %w", change.ErrCorrupt, err)
 	}
+	d.markDamaged(err)
 	return err
 }
 

@@ -46,7 +46,10 @@ func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 }
 
 func collectStore(ch chan<- prometheus.Metric, m storage.Metrics) {
-	full := 0
+	full, damaged := 0, 0
+	if m.Damaged {
+		damaged = 1
+	}
 	if m.DiskFull {
 		full = 1
 	}
@@ -71,6 +74,9 @@ func collectStore(ch chan<- prometheus.Metric, m storage.Metrics) {
 	counter(ch, "broker_store_space_waits_total", "Writes that had to wait for disk space.", m.SpaceWaits)
 	counter(ch, "broker_store_background_errors_total", "Flushes and compactions that failed and were retried.", m.BackgroundErrors)
 	counter(ch, "broker_store_corruptions_total", "Corrupt blocks or records detected.", m.Corruptions)
+	gauge(ch, "broker_store_damaged", "1 once damage has been found in the open store.", damaged)
+	counter(ch, "broker_store_scrub_bytes_total", "Bytes verified by the background scrub.", m.ScrubbedBytes)
+	counter(ch, "broker_store_scrub_passes_total", "Completed scrub passes that found no damage.", m.ScrubPasses)
 	gauge(ch, "broker_disk_free_bytes", "Free space on the store's disk.", m.DiskFreeBytes)
 	gauge(ch, "broker_disk_total_bytes", "Capacity of the store's disk.", m.DiskTotalBytes)
 	gauge(ch, "broker_disk_full", "1 while producers are refused because disk space is low.", full)

@@ -73,7 +73,7 @@ func (s *store) openStandalone() (core.Boot, error) {
 	}
 	boot, err := s.open(o)
 	if errors.Is(err, storage.ErrReplicated) {
-		err = fmt.Errorf("%w: to run a cluster node's data standalone, start from a backup ('broker backup create')", err)
+		err = fmt.Errorf("%w: to run a cluster node's data standalone, start from a backup ('broker backup create') or a copy ('broker store salvage')", err)
 	}
 	return boot, err
 }
@@ -164,6 +164,9 @@ func (s *store) checkCommits() (string, error) {
 	db := s.db.Load()
 	if db == nil {
 		return "not open", nil
+	}
+	if err := db.Damage(); err != nil {
+		return "", fmt.Errorf("the store is damaged: %w", err)
 	}
 	if stalled := db.Stalled(); stalled > maxCommitWait {
 		return "", fmt.Errorf("a commit has been waiting for %v: check for a full disk", stalled.Round(time.Second))

@@ -1,0 +1,166 @@
+package storage
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"slices"
+	"syscall"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/record"
+	"github.com/cockroachdb/pebble/v2/sstable"
+	"github.com/cockroachdb/pebble/v2/sstable/block"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/leasemq/broker/core/change"
+)
+
+// Verify checks the manifest, the WAL and every table block of the closed database in dir, without modifying
+// it. The error wraps change.ErrCorrupt if the database is damaged, and ErrLocked if another process uses it.
+func Verify(ctx context.Context, dir string) error {
+	lock, err := LockForReading(dir)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	_, err = verifyDir(vfs.Default, dir, func(int) error { return ctx.Err() })
+	return err
+}
+
+// LockForReading keeps other processes from opening the database in dir, without writing to the directory.
+// The error wraps ErrLocked if one has it open. The database must not be open in the calling process.
+func LockForReading(dir string) (io.Closer, error) {
+	lock, err := lockShared(vfs.Default.PathJoin(dir, "LOCK"))
+	switch {
+	case errors.Is(err, os.ErrNotExist): // a checkpoint that was never opened has no lock file
+		return io.NopCloser(nil), nil
+	case err != nil && isLocked(err):
+		return nil, fmt.Errorf("%s: %w; stop the broker first", dir, ErrLocked)
+	}
+	return lock, err
+}
+
+// unlockedFS keeps Pebble from writing a lock file, which it does even in read-only mode.
+type unlockedFS struct{ vfs.FS }
+
+func (unlockedFS) Lock(string) (io.Closer, error) { return io.NopCloser(nil), nil }
+
+// verifyDir verifies a closed database and returns the names of its live tables.
+func verifyDir(fs vfs.FS, dir string, pace func(bytes int) error) ([]string, error) {
+	if _, err := inspect(fs, dir); err != nil {
+		return nil, err
+	}
+	o := Options{Profile: Profile{MemTableBytes: 4 << 20, MaxMemTables: 2, CacheBytes: 1 << 20}}
+	p := o.pebbleOptions()
+	p.ReadOnly, p.FS, p.Logger = true, unlockedFS{fs}, pebbleLogger{log: slog.New(slog.DiscardHandler)}
+	db, err := pebble.Open(dir, p)
+	if err != nil {
+		return nil, openError(err)
+	}
+	tables, err := liveTables(db)
+	return tables, errors.Join(err, verifyTables(db, fs, dir, pace), db.Close())
+}
+
+// liveTables returns the file names of the tables that db currently uses. There are no blob files, because
+// value separation is disabled.
+func liveTables(db *pebble.DB) (names []string, err error) {
+	levels, err := db.SSTables()
+	for _, t := range slices.Concat(levels...) {
+		names = append(names, t.BackingSSTNum.String()+".sst")
+	}
+	return names, err
+}
+
+// verifyTables checks all live tables, bypassing the block cache, and stops at the first error. It calls pace
+// after each block, which can delay or cancel the check.
+func verifyTables(db *pebble.DB, fs vfs.FS, dir string, pace func(bytes int) error) error {
+	names, err := liveTables(db)
+	for _, name := range names {
+		err := verifyTable(fs, fs.PathJoin(dir, name), pace)
+		if errors.Is(err, os.ErrNotExist) {
+			if now, _ := liveTables(db); !slices.Contains(now, name) {
+				continue // a compaction has replaced the table
+			}
+		}
+		if isUnreadable(err) {
+			err = corruptf("%w", err)
+		}
+		if err != nil {
+			return fmt.Errorf("table %s: %w", name, err)
+		}
+	}
+	return err
+}
+
+// isCorruption reports whether an error from Pebble means that a file is corrupt or truncated.
+func isCorruption(err error) bool {
+	return pebble.IsCorruptionError(err) || record.IsInvalidRecord(err) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+}
+
+// isUnreadable reports whether an error from reading a required file means that its data is lost.
+func isUnreadable(err error) bool {
+	return isCorruption(err) || errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.EIO)
+}
+
+// verifyTable checks the checksums of one table. Unlike Pebble's ValidateBlockChecksums, it includes value
+// blocks, can be paced, and does not spend time on decompression.
+func verifyTable(fs vfs.FS, path string, pace func(bytes int) error) error {
+	f, err := fs.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	_, layout, err := readLayout(f)
+	if err != nil {
+		return err
+	}
+	blocks := append(layout.ValueBlock, layout.RangeDel)
+	for _, b := range layout.Filter {
+		blocks = append(blocks, b.Handle)
+	}
+	for _, b := range layout.Data {
+		blocks = append(blocks, b.Handle)
+	}
+	var buf []byte
+	for _, h := range slices.DeleteFunc(blocks, func(h block.Handle) bool { return h.Length == 0 }) {
+		if buf, err = readBlock(f, h, buf); err != nil {
+			return err
+		}
+		if err := pace(len(buf)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readLayout reads and verifies a table's footer, properties and indexes. The reader owns nothing but f.
+func readLayout(f vfs.File) (*sstable.Reader, *sstable.Layout, error) {
+	readable, err := sstable.NewSimpleReadable(f)
+	if err != nil {
+		return nil, nil, err
+	}
+	r, err := sstable.NewReader(context.Background(), readable, sstable.ReaderOptions{})
+	if err != nil {
+		return nil, nil, err
+	}
+	layout, err := r.Layout()
+	return r, layout, err
+}
+
+// readBlock reads a table block into buf and verifies it. The last byte returned is the compression type.
+func readBlock(f vfs.File, h block.Handle, buf []byte) ([]byte, error) {
+	n := int(h.Length) + block.TrailerLen
+	buf = slices.Grow(buf[:0], n)[:n]
+	if _, err := f.ReadAt(buf, int64(h.Offset)); err != nil {
+		return nil, fmt.Errorf("block at offset %d: %w", h.Offset, err)
+	}
+	if maskedCRC(buf[:n-4]) != binary.LittleEndian.Uint32(buf[n-4:]) {
+		return nil, fmt.Errorf("checksum mismatch in the block of %d bytes at offset %d: %w", n, h.Offset, change.ErrCorrupt)
+	}
+	return buf[:n-4], nil
+}

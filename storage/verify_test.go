@@ -1,0 +1,99 @@
+package storage
+
+import (
+	"errors"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/leasemq/broker/core/change"
+)
+
+// openWithTable returns a database whose only table holds n messages of 1,000 bytes, and the table's path.
+func openWithTable(t *testing.T, n change.Seq) (*DB, string) {
+	t.Helper()
+	d, _ := mustOpen(t, Options{Dir: t.TempDir(), Sync: SyncNever})
+	noise := rand.NewChaCha8([32]byte{})
+	for i := range n {
+		record := make([]byte, 1000)
+		_, _ = noise.Read(record)
+		mustCommit(t, d, put(ref(1, i+1), record))
+	}
+	mustCommit(t, d, change.Edit{Kind: change.EditReapQueue, Ref: ref(2, 0)})
+	flush(t, d)
+	names, err := liveTables(d.pebble)
+	if err != nil || len(names) != 1 {
+		t.Fatal(names, err)
+	}
+	return d, filepath.Join(d.opts.Dir, names[0])
+}
+
+func TestVerifyCoversEveryByteOfATable(t *testing.T) {
+	d, table := openWithTable(t, 1)
+	info, err := os.Stat(table)
+	if err := errors.Join(err, d.Close(), Verify(t.Context(), d.opts.Dir)); err != nil {
+		t.Fatal(err)
+	}
+	for at := range int(info.Size()) {
+		if at%13 != 0 && os.Getenv("LEASEMQ_SOAK") == "" {
+			continue
+		}
+		flipByte(t, table, at)
+		if err := Verify(t.Context(), d.opts.Dir); !errors.Is(err, change.ErrCorrupt) {
+			t.Errorf("flip at %d of %d: got %v, want ErrCorrupt", at, info.Size(), err)
+		}
+		flipByte(t, table, at)
+	}
+}
+
+func TestScrubAndCheckpointFindDamageBehindTheCache(t *testing.T) {
+	for name, damage := range map[string]func(*testing.T, string) error{
+		"flip":     func(t *testing.T, table string) error { flipByte(t, table, 50_000); return nil },
+		"truncate": func(_ *testing.T, table string) error { return os.Truncate(table, 50_000) },
+		"delete":   func(_ *testing.T, table string) error { return os.Remove(table) },
+	} {
+		for _, finder := range []string{"scrub", "checkpoint"} {
+			t.Run(name+"/"+finder, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					d, table := openWithTable(t, 100)
+					defer d.Close()
+					seqs(t, d, 1) // fills the block cache
+					time.Sleep(2 * scrubStartDelay)
+					if m := d.Metrics(); m.ScrubPasses != 1 || m.Damaged {
+						t.Fatalf("intact store: %d scrub passes, damage %v", m.ScrubPasses, d.Damage())
+					}
+					if err := damage(t, table); err != nil {
+						t.Fatal(err)
+					}
+					if finder == "scrub" {
+						if time.Sleep(minScrubInterval); d.Damage() == nil {
+							t.Error("the scrub missed the damage")
+						}
+					}
+					dir := filepath.Join(t.TempDir(), "copy")
+					if _, err := d.Checkpoint(dir); !errors.Is(err, change.ErrCorrupt) {
+						t.Fatalf("checkpoint: got %v, want ErrCorrupt", err)
+					}
+					<-d.Damaged()
+					if _, err := os.Stat(dir); err == nil {
+						t.Error("the damaged checkpoint was kept")
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestScrubIsRateLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, _ := openWithTable(t, 3000)
+		defer d.Close()
+		time.Sleep(scrubStartDelay + 10*time.Millisecond)
+		if got := d.Metrics().ScrubbedBytes; got == 0 || got >= 2*scrubSliceBytes {
+			t.Errorf("scrubbed %d bytes in 10 ms, want about %d", got, scrubSliceBytes)
+		}
+	})
+}
