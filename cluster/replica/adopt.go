@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 
 	"github.com/leasemq/broker/cluster/peers"
 )
@@ -25,6 +26,9 @@ func Adopt(dir string, write func(path string) error) error {
 	}
 	return peers.Replace(store, store+stagingSuffix)
 }
+
+// Paths returns the locations of the store and of the embedded log server's data in a node's data directory.
+func Paths(dir string) (store, log string) { return storePath(dir), filepath.Join(dir, logDir) }
 
 // adoptedError reports that a node has imported a standalone broker's data, so the log must be reseeded from it.
 type adoptedError struct{ node string }

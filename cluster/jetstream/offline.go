@@ -1,0 +1,65 @@
+package jetstream
+
+import (
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"io/fs"
+	"iter"
+	"os"
+	"path"
+	"slices"
+
+	"github.com/leasemq/broker/cluster"
+)
+
+// StoredRecords reads the intact records of a log generation, with their sequence numbers, from the directory
+// of a stopped server. Generation 0 selects the newest generation. It does not start the server, which would
+// modify the files. Files that cannot be read appear as gaps in the sequence.
+func StoredRecords(dir string, generation uint32) iter.Seq2[uint64, []byte] {
+	root, suffix := os.DirFS(dir), "*"
+	if generation > 0 {
+		suffix = fmt.Sprint(generation)
+	}
+	files, _ := fs.Glob(root, "jetstream/*/streams/"+streamPrefix("*")+suffix+"/msgs/*.blk")
+	numeric := func(a, b string) int { return cmp.Or(cmp.Compare(len(a), len(b)), cmp.Compare(a, b)) }
+	slices.SortFunc(files, func(a, b string) int { return cmp.Or(numeric(path.Dir(a), path.Dir(b)), numeric(a, b)) })
+	return func(yield func(uint64, []byte) bool) {
+		for _, name := range files {
+			if path.Dir(name) != path.Dir(files[len(files)-1]) {
+				continue
+			}
+			for b, _ := fs.ReadFile(root, name); len(b) > 0; {
+				seq, record, size := parseStored(b)
+				if size > 0 && !yield(seq, record) {
+					return
+				}
+				b = b[max(size, 1):]
+			}
+		}
+	}
+}
+
+// parseStored decodes the NATS message at the start of b. The size is 0 unless it holds an intact log record.
+// The format is little-endian, and the top bit of the size indicates that the message has headers:
+//
+//	size (4) sequence (8) time (8) subject length (2) subject [header length (4) headers] payload hash (8)
+func parseStored(b []byte) (seq uint64, record []byte, size uint64) {
+	const fixedBytes, hashBytes, hasHeaders = 22, 8, 1 << 31
+	if len(b) < fixedBytes {
+		return 0, nil, 0
+	}
+	word := binary.LittleEndian.Uint32(b)
+	size, start := uint64(word&^hasHeaders), fixedBytes+uint64(binary.LittleEndian.Uint16(b[20:]))
+	if word&hasHeaders != 0 && start+4 <= uint64(len(b)) {
+		start += 4 + uint64(binary.LittleEndian.Uint32(b[start:]))
+	}
+	if size > uint64(len(b)) || start+hashBytes > size {
+		return 0, nil, 0
+	}
+	record = b[start : size-hashBytes]
+	if _, err := cluster.DecodeRecord(record); err != nil {
+		return 0, nil, 0
+	}
+	return binary.LittleEndian.Uint64(b[4:]), record, size
+}

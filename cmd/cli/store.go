@@ -1,0 +1,65 @@
+package cli
+
+import (
+	"fmt"
+	"log/slog"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/internal/node"
+)
+
+const storeDirHelp = "DIR is the data directory of a stopped broker (standalone or in a cluster), a backup or a quarantined\n" +
+	"store. It is not modified."
+
+func newStoreCommand(std streams) *cobra.Command {
+	cmd := &cobra.Command{Use: "store", Short: "Check or recover the data of a stopped broker", Args: onlyCommands, RunE: action(needSubcommand)}
+	cmd.AddCommand(newStoreSalvageCommand(std), &cobra.Command{
+		Use:   "verify DIR",
+		Short: "Check a store for damage",
+		Long:  storeDirHelp + " The exit code is 1 if the store is damaged or cannot be checked.",
+		Args:  cobra.ExactArgs(1),
+		RunE: action(func(cmd *cobra.Command, args []string) error {
+			err := node.VerifyStore(cmd.Context(), args[0])
+			if err == nil {
+				printEscaped(std.out, "no damage found in the store in %s\n", args[0])
+			}
+			return err
+		}),
+	})
+	return cmd
+}
+
+func newStoreSalvageCommand(std streams) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "salvage DIR OUT",
+		Short: "Copy all readable data from a damaged store",
+		Long: storeDirHelp + " OUT is created as the data directory of a standalone broker. Unreadable\n" +
+			"messages are lost, and deleted messages may reappear. The exit code is 0 if OUT was written.",
+		Args: cobra.ExactArgs(2),
+	}
+	out := addOutput(cmd, std.out, "table")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		report, err := node.Salvage(cmd.Context(), args[0], args[1], slog.New(slog.NewTextHandler(std.err, &slog.HandlerOptions{Level: slog.LevelWarn})))
+		if err != nil {
+			return err
+		}
+		for _, damage := range report.Damage {
+			printEscaped(std.err, "damage: %s\n", damage)
+		}
+		t := table{header: []string{"QUEUE", "RECOVERED", "EXPECTED", "MISSING", "SETTINGS LOST"}}
+		var names []string
+		for _, q := range report.Queues {
+			expected, missing := "-", "-"
+			if q.Expected != nil {
+				expected, missing = fmt.Sprint(*q.Expected), fmt.Sprint(max(*q.Expected-q.Messages, 0))
+			}
+			t.add(q.Name, fmt.Sprint(q.Messages), expected, missing, yesNo(q.SettingsLost))
+			names = append(names, q.Name)
+		}
+		err = out.show(report, t, names...)
+		printEscaped(std.err, "%sTo use the copy, run 'broker --data %s' or 'broker cluster adopt %[2]s NEW'.\n", lines(report.Notes), args[1])
+		return err
+	})
+	return cmd
+}

@@ -1,0 +1,244 @@
+package core
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
+)
+
+// repairBatchEdits is the number of edits that Repair commits at a time.
+const repairBatchEdits = 1024
+
+// SalvagedStore is a store in which any record may be missing or outdated. It has no lane or segment records.
+type SalvagedStore interface {
+	Store
+	// Scan visits, in key order, all records that edits of the given kind have written.
+	Scan(kind change.EditKind, visit func(r Ref, value []byte) error) error
+	Commit(edits []change.Edit) error
+}
+
+// RepairedQueue describes a queue after Repair.
+type RepairedQueue struct {
+	Name         string `json:"name"`
+	Messages     int64  `json:"messages"`
+	Expected     *int64 `json:"expected"` // the last readable message count; nil if there is none
+	SettingsLost bool   `json:"settings_lost"`
+}
+
+// repair holds the progress of Repair.
+type repair struct {
+	store    SalvagedStore
+	queues   map[QID]*queueRepair
+	current  map[string]QID // the newest incarnation of each queue name
+	segments map[QID]uint64 // reference counts of the body segments
+	edits    []change.Edit
+	err      error // the first commit error
+}
+
+// queueRepair collects what is left of one queue incarnation.
+type queueRepair struct {
+	name    string
+	rec     *queueRecord // nil if it was lost
+	kind    QueueKind    // inferred from the messages, in case rec was lost
+	removed bool         // the incarnation was deleted or purged
+	state   QueueState
+	lanes   map[Place]laneState
+	// stopped holds the lanes whose cursor has reached a message that was never received.
+	stopped map[Place]bool
+}
+
+// Repair makes a salvaged store consistent. It recomputes all counts, cursors and indexes from the messages,
+// removes records that refer to lost data, and recreates lost queues with default settings and unlimited
+// retention. No engine may be using the store. It returns the queues sorted by name.
+func Repair(store SalvagedStore) ([]RepairedQueue, error) {
+	rp := &repair{store: store, queues: map[QID]*queueRepair{}, current: map[string]QID{}, segments: map[QID]uint64{}}
+	err := errors.Join(
+		rp.loadQueues(),
+		store.Scan(change.EditPutBody, func(r Ref, _ []byte) error {
+			rp.segments[r.QID] = 0 // the reaper removes segments that stay unreferenced
+			return nil
+		}),
+		store.Scan(change.EditPutMessage, rp.countMessage),
+		store.Scan(change.EditPutState, func(r Ref, _ []byte) error {
+			rec, err := store.Message(r)
+			if rec == nil {
+				rp.put(change.Edit{Kind: change.EditDropState, Ref: r})
+			}
+			return err
+		}),
+		store.Records(sourceRecords, "", func(name string, _ []byte) bool { // writeQueue rebuilds this index
+			rp.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(name)})
+			return true
+		}),
+	)
+	for id, references := range rp.segments {
+		rp.put(change.Edit{Kind: change.EditPutSegment, Ref: Ref{QID: id}, Value: binary.AppendUvarint([]byte{segmentVersion}, references)})
+	}
+	var all []RepairedQueue
+	for _, qid := range slices.Sorted(maps.Keys(rp.queues)) {
+		if q := rp.queues[qid]; !q.removed {
+			all = append(all, rp.writeQueue(qid, q))
+			continue
+		}
+		for _, kind := range []change.EditKind{change.EditDropQueue, change.EditReapQueue, change.EditDropReap} {
+			rp.put(change.Edit{Kind: kind, Ref: Ref{QID: qid}})
+		}
+	}
+	slices.SortFunc(all, func(a, b RepairedQueue) int { return cmp.Compare(a.Name, b.Name) })
+	err = errors.Join(err, store.Records(bindingPrefix, "", rp.repairBinding))
+	return all, errors.Join(err, rp.err, store.Commit(rp.edits))
+}
+
+func (rp *repair) put(e change.Edit) {
+	if rp.edits = append(rp.edits, e); len(rp.edits) == repairBatchEdits {
+		rp.err, rp.edits = cmp.Or(rp.err, rp.store.Commit(rp.edits)), nil
+	}
+}
+
+func (rp *repair) queue(qid QID) *queueRepair {
+	if rp.queues[qid] == nil {
+		rp.queues[qid] = &queueRepair{lanes: map[Place]laneState{}, stopped: map[Place]bool{}}
+	}
+	return rp.queues[qid]
+}
+
+// loadQueues finds each queue by its record or by the name index, whichever has survived.
+func (rp *repair) loadQueues() error {
+	setName := func(name string, qid QID) {
+		if other := rp.current[name]; other != 0 && other != qid {
+			rp.queue(min(other, qid)).removed = true // a name is reused only after a deletion or purge
+		}
+		rp.queue(qid).name, rp.current[name] = name, max(qid, rp.current[name])
+	}
+	return errors.Join(
+		rp.store.Scan(change.EditPutQueue, func(r Ref, value []byte) error {
+			if rec, err := decodeQueueRecord(value); err == nil {
+				rp.queue(r.QID).rec = rec
+				setName(rec.Name, r.QID)
+			}
+			return nil
+		}),
+		rp.store.Names("", "", func(name string, qid QID) bool {
+			setName(name, qid)
+			rp.put(change.Edit{Kind: change.EditDropName, Key: []byte(name)}) // writeQueue rebuilds this index
+			return true
+		}),
+		rp.store.Reaps(func(qid QID) bool {
+			rp.queue(qid).removed = true
+			return true
+		}),
+	)
+}
+
+// countMessage adds a message to the counts of its queue, or deletes the message if its body is lost.
+func (rp *repair) countMessage(r Ref, rec []byte) error {
+	q := rp.queue(r.QID)
+	if q.removed {
+		return nil
+	}
+	var m Stored
+	readable := message.CheckRecord(rec) == nil && message.Decode(rec, &m) == nil
+	if ref := m.BodyRef(); readable && ref != nil {
+		body, err := rp.store.Body(ref.Segment(), ref.Seq())
+		if err != nil {
+			return err
+		}
+		if readable = body != nil; readable {
+			q.state.Shared++
+			rp.segments[ref.Segment()]++
+		}
+	}
+	if !readable {
+		rp.put(change.Edit{Kind: change.EditDropMessage, Ref: r})
+		rp.put(change.Edit{Kind: change.EditDropState, Ref: r})
+		return nil
+	}
+	_, received, err := rp.store.State(r)
+	q.add(r, received)
+	q.state.Bytes += message.CountedBytes(rec)
+	q.state.OldestAt = min(cmp.Or(q.state.OldestAt, m.EnqueuedAt), m.EnqueuedAt)
+	if r.Place.Kind == PlacePriority {
+		q.kind = KindPriority
+	} else if r.Place.Kind == PlaceGroup && len(m.DedupID) > 0 {
+		q.kind = KindFIFO
+	}
+	return err
+}
+
+// add counts the next message of a lane. The lane's cursor passes only its leading received messages.
+func (q *queueRepair) add(r Ref, received bool) {
+	q.state.Messages++
+	if received {
+		q.state.Received++
+	}
+	if r.Place.Kind == PlaceDelayed {
+		if !received {
+			q.state.Delayed++
+		} else if q.state.Delayed == 0 {
+			q.state.DueCursor, q.state.DueSeq = r.Place.N, r.Seq+1
+		}
+		return
+	}
+	lane := q.lanes[r.Place]
+	if !received {
+		q.stopped[r.Place] = true
+	} else if !q.stopped[r.Place] {
+		lane.Cursor = r.Seq + 1
+	}
+	lane.Count++
+	q.lanes[r.Place] = lane
+}
+
+// writeQueue writes the record, indexes, lanes and counts of a queue.
+func (rp *repair) writeQueue(qid QID, q *queueRepair) RepairedQueue {
+	if q.name == "" {
+		if q.name = fmt.Sprintf("salvaged-%x", uint64(qid)); q.kind == KindFIFO {
+			q.name += ".fifo" // SQS requires this suffix
+		}
+	}
+	result := RepairedQueue{Name: q.name, Messages: q.state.Messages, SettingsLost: q.rec == nil}
+	if q.rec == nil {
+		if q.state.Messages == 0 && strings.HasSuffix(q.name, ".fifo") {
+			q.kind = KindFIFO
+		}
+		q.rec = &queueRecord{Name: q.name, ID: qid, CreatedAt: q.state.OldestAt, ModifiedAt: q.state.OldestAt, Config: DefaultQueueConfig(q.kind)}
+		q.rec.Config.Retention = 0
+	}
+	old, err := readQueueState(rp.store, qid)
+	if err == nil && old != (QueueState{}) {
+		result.Expected = &old.Messages
+	}
+	q.state.Cursor, q.state.Watermark, q.state.Ordinal = q.lanes[Place{}].Cursor, old.Watermark, max(old.Ordinal, uint64(q.state.Messages))
+	delete(q.lanes, Place{})
+	for place, lane := range q.lanes {
+		rp.put(change.Edit{Kind: change.EditPutLane, Ref: Ref{QID: qid, Place: place}, Value: lane.append(nil)})
+	}
+	rp.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: qid}, Value: encodeQueueRecord(q.rec)})
+	rp.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: qid}, Key: []byte(q.name)})
+	rp.put(change.Edit{Kind: change.EditPutQueueState, Ref: Ref{QID: qid}, Value: q.state.append(nil)})
+	if deadLetter := q.rec.Config.Redelivery.DeadLetterQueue; deadLetter != "" {
+		rp.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(sourcePrefix(deadLetter) + q.name), Value: []byte{sourceVersion}})
+	}
+	return result
+}
+
+// repairBinding attaches a binding to the queue of its name, whose ID may have changed, or deletes the binding
+// if there is no such queue.
+func (rp *repair) repairBinding(name string, value []byte) bool {
+	edit := change.Edit{Kind: change.EditDropRecord, Key: []byte(name)}
+	if b, err := decodeBinding(name, value); err == nil {
+		if q := rp.queues[rp.current[b.Queue]]; q != nil && !q.removed {
+			b.id = q.rec.ID
+			edit.Kind, edit.Value = change.EditPutRecord, b.append(nil)
+		}
+	}
+	rp.put(edit)
+	return true
+}

@@ -1,0 +1,151 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+
+	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/jetstream"
+	"github.com/leasemq/broker/cluster/replica"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/storage"
+)
+
+// SalvageReport describes what Salvage recovered and what it could not read.
+type SalvageReport struct {
+	Queues []core.RepairedQueue `json:"queues"`
+	Damage []string             `json:"damage"` // empty if everything was readable
+	Notes  []string             `json:"notes"`
+}
+
+// withStoppedStore locks dir, which is a store or a cluster broker's data directory, and calls use with the
+// paths of the store and the replication log. The latter is empty if dir itself is the store.
+func withStoppedStore(dir string, use func(store, log string) error) error {
+	if _, err := os.ReadDir(dir); err != nil {
+		return err
+	}
+	lock, err := storage.LockForReading(dir)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	for _, pattern := range []string{"MANIFEST-*", "[0-9]*.sst", "[0-9]*.log"} { // any of them may be lost
+		if found, _ := fs.Glob(os.DirFS(dir), pattern); len(found) > 0 {
+			return use(dir, "")
+		}
+	}
+	store, log := replica.Paths(dir)
+	if _, err := os.Stat(store); err != nil {
+		return fmt.Errorf("%s contains no store; specify a broker's data directory, a backup or a quarantined store", dir)
+	}
+	return use(store, log)
+}
+
+// VerifyStore checks the store of a stopped broker, a backup or a quarantined store, without modifying it.
+func VerifyStore(ctx context.Context, dir string) error {
+	return withStoppedStore(dir, func(store, log string) error {
+		err := storage.Verify(ctx, store)
+		if !errors.Is(err, core.ErrCorrupt) {
+			return err
+		}
+		remedy := "Restore a backup"
+		if log != "" {
+			remedy = "Start this node so that it restores its store from an intact broker"
+		}
+		return fmt.Errorf("the store is damaged: %w\n%s, or copy the readable data with 'broker store salvage %s OUT'", err, remedy, dir)
+	})
+}
+
+// Salvage copies all readable data in dir to a new standalone store at out, which must be absent or empty. It
+// accepts the same directories as VerifyStore and does not modify them. The store appears at out only once it
+// is complete.
+func Salvage(ctx context.Context, dir, out string, logger *slog.Logger) (report SalvageReport, err error) {
+	err = withStoppedStore(dir, func(store, log string) error {
+		out, err := prepareOutput(dir, out)
+		if err != nil {
+			return err
+		}
+		partial, err := os.MkdirTemp(filepath.Dir(out), filepath.Base(out)+".partial-")
+		if err != nil {
+			return err
+		}
+		defer os.RemoveAll(partial)
+		ctx, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
+		db, _, err := storage.Open(storage.Options{Dir: partial, Sync: storage.SyncNever, Logger: logger, OnDisk: func(bool, uint64) {
+			cancel(fmt.Errorf("%w: choose an output directory on a disk with more free space", core.ErrDiskFull))
+		}})
+		if err != nil {
+			return err
+		}
+		if err := errors.Join(report.salvage(ctx, &storage.Salvage{DB: db}, store, log), db.Close()); err != nil {
+			return err
+		}
+		return errors.Join(os.Rename(partial, out), syncDir(filepath.Dir(out)))
+	})
+	return report, err
+}
+
+// prepareOutput checks that out is outside the source and removes it if it is an empty directory. It returns
+// the absolute path.
+func prepareOutput(source, out string) (string, error) {
+	out, err := filepath.Abs(out)
+	if err != nil {
+		return "", err
+	}
+	parent, err := filepath.EvalSymlinks(filepath.Dir(out))
+	if err != nil {
+		return "", fmt.Errorf("the parent of the output directory must exist: %w", err)
+	}
+	sourceInfo, _ := os.Stat(source) // the caller has just read the directory
+	for ; parent != filepath.Dir(parent); parent = filepath.Dir(parent) {
+		if info, err := os.Stat(parent); err == nil && os.SameFile(info, sourceInfo) {
+			return "", fmt.Errorf("%s is inside %s; choose an output directory elsewhere", out, source)
+		}
+	}
+	if info, err := os.Lstat(out); err == nil && (!info.IsDir() || os.Remove(out) != nil) {
+		return "", fmt.Errorf("%s already exists; choose a new output directory", out)
+	}
+	return out, nil
+}
+
+// salvage fills s from a store and, if log is not empty, from the replication log.
+func (r *SalvageReport) salvage(ctx context.Context, s *storage.Salvage, store, log string) (err error) {
+	if err := s.Read(ctx, store); err != nil {
+		return err
+	}
+	r.Damage = s.Damage
+	if at := s.Reached; log != "" && (at.Generation > 0 || at.Seq == 0) { // adopted data has no log yet
+		replayed, err := cluster.Salvage(jetstream.StoredRecords(log, at.Generation), at, func(c *change.Change) error {
+			return errors.Join(context.Cause(ctx), s.Replay(c))
+		})
+		if errors.Is(err, cluster.ErrDiverged) {
+			r.Damage = append(r.Damage, fmt.Sprintf("the replication log was not used: %v", err))
+		} else if err != nil {
+			return err
+		}
+		for _, seq := range replayed.Gaps {
+			r.Damage = append(r.Damage, fmt.Sprintf("replication log: records before record %d are missing or unreadable", seq))
+		}
+		r.Notes = append(r.Notes, fmt.Sprintf("The store ended at log record %d; with this node's replication log, the copy reaches record %d. "+
+			"Later acknowledged writes may exist on other nodes or in this node's Raft log, and are not included.", at.Seq, replayed.Last))
+	} else if at.Generation > 0 {
+		r.Notes = append(r.Notes, fmt.Sprintf("This cluster store ends at log record %d. "+
+			"Later acknowledged writes may exist in the replication log, and are not included.", at.Seq))
+	}
+	if len(r.Damage) > 0 {
+		r.Notes = append(r.Notes, "Data in the damaged parts may be lost, and deleted messages may reappear. The expected counts "+
+			"may be outdated too, so more messages may be missing than shown. Check queue settings and topic bindings.")
+	}
+	if err := s.Finish(); err != nil {
+		return err
+	}
+	r.Queues, err = core.Repair(s)
+	return err
+}

@@ -1,0 +1,221 @@
+package node_test
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/core"
+	internal "github.com/leasemq/broker/internal/node"
+)
+
+func noError(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// buildMixedStore returns a store with two tables and a WAL, and its message count. It has every kind of
+// queue, shared bodies, and delayed, received, deleted and purged messages.
+func buildMixedStore(t *testing.T) (dir string, messages int64) {
+	dir, ctx, noise := t.TempDir(), t.Context(), rand.NewChaCha8([32]byte{})
+	next := func() []core.Message {
+		m := core.Message{Body: make([]byte, 1000), Group: fmt.Sprint(noise.Uint64() % 3), DedupID: fmt.Sprint(noise.Uint64())}
+		_, _ = noise.Read(m.Body)
+		return []core.Message{m}
+	}
+	names := []string{"plain", "ordered.fifo", "priority", "purged"}
+	for range 3 {
+		n := run(t, broker.Data(dir))
+		c := n.Client()
+		for i, name := range names {
+			kind := core.QueueKind(i % 3)
+			_, _, err := c.DeclareBound(ctx, name, core.DefaultQueueConfig(kind), core.Binding{Filter: "all"})
+			noError(t, err)
+			for j := range 30 {
+				m := next()
+				if kind != core.KindFIFO {
+					m[0] = core.Message{Body: m[0].Body, Priority: uint8(j % 3), Delay: time.Duration(j%2) * time.Millisecond}
+				}
+				_, err := c.Publish(ctx, name, m, nil)
+				noError(t, err)
+			}
+			got, err := c.Receive(ctx, name, core.ReceiveOptions{Max: 6, Visibility: 3 * time.Second}, nil)
+			noError(t, err)
+			for j, d := range got {
+				action := []core.SettleAction{core.SettleDelete, core.SettleExtend}[j%2] // extending by 0 requeues
+				errs, err := c.Settle(ctx, name, []core.Settlement{{Receipt: d.Receipt, Action: action}}, nil)
+				noError(t, errors.Join(append(errs, err)...))
+			}
+		}
+		_, err := c.PublishTopic(ctx, core.TopicPublish{Topic: "all", Messages: next()}, nil)
+		noError(t, errors.Join(err, c.Purge(ctx, "purged")))
+		messages = 0
+		for _, name := range names {
+			st, err := c.Stats(ctx, name)
+			noError(t, err)
+			messages += st.Messages
+		}
+		noError(t, n.Close())
+	}
+	return dir, messages
+}
+
+// fingerprint describes the names, times and contents of all files below dir.
+func fingerprint(t *testing.T, dir string) (all string) {
+	noError(t, filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
+		content, _ := os.ReadFile(path)
+		all += fmt.Sprintln(path, info.ModTime(), sha256.Sum256(content))
+		return err
+	}))
+	return all
+}
+
+// salvageAndDrain salvages dir and checks that the source is unchanged and that the copy delivers exactly the
+// reported messages. It returns the report and the number of messages.
+func salvageAndDrain(t *testing.T, dir string) (report internal.SalvageReport, total int64) {
+	before, out, ctx := fingerprint(t, dir), t.TempDir(), t.Context()
+	damage := internal.VerifyStore(ctx, dir)
+	report, err := internal.Salvage(ctx, dir, out, slog.New(slog.DiscardHandler))
+	noError(t, errors.Join(err, internal.VerifyStore(ctx, out)))
+	if errors.Is(damage, core.ErrCorrupt) != (len(report.Damage) > 0) {
+		t.Errorf("verify returned %v, but salvage reported %q", damage, report.Damage)
+	}
+	if fingerprint(t, dir) != before {
+		t.Error("the source was modified")
+	}
+	n := run(t, broker.Data(out))
+	c := n.Client()
+	for _, q := range report.Queues {
+		for left := q.Messages; left > 0; {
+			got, err := c.Receive(ctx, q.Name, core.ReceiveOptions{Max: 100, Visibility: time.Minute, Wait: 5 * time.Second}, nil)
+			if err != nil || len(got) == 0 {
+				t.Fatalf("queue %s: %d of %d messages were not delivered; error %v", q.Name, left, q.Messages, err)
+			}
+			var deletes []core.Settlement
+			for _, d := range got {
+				deletes = append(deletes, core.Settlement{Receipt: d.Receipt, Action: core.SettleDelete})
+			}
+			errs, err := c.Settle(ctx, q.Name, deletes, nil)
+			noError(t, errors.Join(append(errs, err)...))
+			left -= int64(len(got))
+		}
+		if st, err := c.Stats(ctx, q.Name); err != nil || st != (core.QueueStats{Arrived: st.Arrived}) {
+			t.Errorf("queue %s after draining: %+v, %v", q.Name, st, err)
+		}
+		total += q.Messages
+	}
+	noError(t, n.Close())
+	return report, total
+}
+
+// damageFirst damages the first file that matches pattern, at a percentage of its used length.
+func damageFirst(t *testing.T, pattern, how string, percent int) {
+	files, err := filepath.Glob(pattern)
+	if len(files) == 0 {
+		t.Fatalf("no file matches %s; error %v", pattern, err)
+	}
+	b, err := os.ReadFile(files[0])
+	noError(t, errors.Join(err, os.Remove(files[0])))
+	switch at := (len(bytes.TrimRight(b, "\x00")) - 1) * percent / 100; how {
+	case "flip":
+		b[at] ^= 1
+		noError(t, os.WriteFile(files[0], b, 0o600))
+	case "truncate":
+		noError(t, os.WriteFile(files[0], b[:at], 0o600))
+	}
+}
+
+func TestSalvageCopiesAllReadableMessages(t *testing.T) {
+	t.Parallel()
+	source, want := buildMixedStore(t)
+	type fault struct {
+		files, how string
+		percent    int
+		tolerance  int64 // how many messages may be lost or reappear
+	}
+	const block, file = 36, 125
+	faults := []fault{
+		{"LOCK", "delete", 0, 0},
+		{"MANIFEST-*", "delete", 0, 0},
+		{"marker.manifest.*", "delete", 0, 0},
+		{"*.sst", "flip", 0, block},
+		{"*.sst", "flip", 98, block},
+		{"*.sst", "flip", 100, 0},
+		{"*.sst", "truncate", 80, 2 * block},
+		{"*.sst", "delete", 0, file},
+		{"*.log", "flip", 10, 1},
+		{"*.log", "delete", 0, file},
+	}
+	for percent := 1; percent < 100 && os.Getenv("LEASEMQ_SOAK") != ""; percent += 2 {
+		faults = append(faults, fault{"*.sst", "flip", percent, block}, fault{"*.sst", "truncate", percent, file},
+			fault{"*.log", "flip", percent, block}, fault{"*.log", "truncate", percent, file},
+			fault{"MANIFEST-*", "flip", percent, 0}, fault{"MANIFEST-*", "truncate", percent, 0})
+	}
+	manifests, _ := filepath.Glob(filepath.Join(source, "MANIFEST-*"))
+	for _, obsolete := range manifests[:len(manifests)-1] {
+		noError(t, os.Remove(obsolete))
+	}
+	for _, f := range faults {
+		t.Run(fmt.Sprint(f), func(t *testing.T) {
+			dir := t.TempDir()
+			noError(t, os.CopyFS(dir, os.DirFS(source)))
+			damageFirst(t, filepath.Join(dir, f.files), f.how, f.percent)
+			report, got := salvageAndDrain(t, dir)
+			if max(got-want, want-got) > f.tolerance || (len(report.Damage) == 0) != (f.files == "LOCK") {
+				t.Errorf("recovered %d of %d messages: %+v", got, want, report)
+			}
+		})
+	}
+}
+
+func TestDamagedStandaloneBrokerNamesTheRemedy(t *testing.T) {
+	t.Parallel()
+	dir, _ := buildMixedStore(t)
+	damageFirst(t, filepath.Join(dir, "*.sst"), "flip", 50)
+	url := "http://" + run(t, broker.Data(dir)).Addr("admin")
+	res, err := http.Post(url+"/api/v1/backups", "application/json", strings.NewReader(`{"name":"x"}`))
+	noError(t, err)
+	defer res.Body.Close()
+	if res.StatusCode != http.StatusInternalServerError {
+		t.Errorf("backup: status %d, want 500", res.StatusCode)
+	}
+	if status, body := get(t, url+"/readyz"); status != http.StatusServiceUnavailable || !strings.Contains(body, "broker store salvage") {
+		t.Errorf("/readyz: %d %s", status, body)
+	}
+	if _, body := get(t, url+"/metrics"); !strings.Contains(body, "\nbroker_store_damaged 1") {
+		t.Error("broker_store_damaged is not 1")
+	}
+}
+
+func TestSalvageReplaysTheReplicationLog(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	c := startClusterIn(t, dir)
+	c.awaitStandby()
+	c.send(0, "one")
+	c.send(0, "two")
+	c.awaitStandby()
+	standby := 1 - c.primary()
+	c.stop(standby)
+	dir = filepath.Join(dir, string(rune('a'+standby)))
+	if report, got := salvageAndDrain(t, filepath.Join(dir, "store")); got != 2 || len(report.Notes) != 1 {
+		t.Errorf("the store alone: recovered %d of 2 messages: %+v", got, report)
+	}
+	damageFirst(t, filepath.Join(dir, "store", "*.log"), "delete", 0)
+	if report, got := salvageAndDrain(t, dir); got != 2 {
+		t.Errorf("without the store's WAL: recovered %d of 2 messages: %+v", got, report)
+	}
+}

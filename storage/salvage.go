@@ -1,0 +1,174 @@
+package storage
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/leasemq/broker/core/change"
+)
+
+const (
+	// spaceSalvage exists only during a salvage. It maps each key to the Pebble sequence number of its newest
+	// version, so that files can be read in any order and without a manifest.
+	spaceSalvage = 0xfe
+	// salvageTermGap is the number of terms to skip, because the newest terms may have left no readable trace.
+	// Reusing one would let an old receipt handle refer to a new message.
+	salvageTermGap = 100
+)
+
+// Salvage fills a new standalone database with the readable records of a damaged one. Call Read, then Replay
+// for any changes from a replicated log, and then Finish. The records may contradict each other, so the core
+// must repair them before the database is used.
+type Salvage struct {
+	*DB                        // the new database, which must be empty
+	Damage  []string           // describes each part of the source that could not be read
+	Reached change.LogPosition // the newest position found in the source
+
+	term   uint32    // the highest term found
+	ranges []keySpan // deleted ranges, with exclusive ends; no key is ever written to such a range again
+}
+
+// Read copies the newest readable version of every key in dir, which the caller has locked.
+func (s *Salvage) Read(ctx context.Context, dir string) error {
+	names, err := vfs.Default.List(dir)
+	if err != nil {
+		return err
+	}
+	slices.Sort(names)
+	// Obsolete files are skipped only if the source is intact. Otherwise they may hold the last good copy.
+	found, _ := inspect(vfs.Default, dir) // verifyDir reports the error
+	live, damage := verifyDir(vfs.Default, dir, func(int) error { return ctx.Err() })
+	if damage != nil {
+		s.Damage = append(s.Damage, damage.Error())
+	}
+	for _, name := range names {
+		extension, number := filepath.Ext(name), fileNumber(name)
+		switch path := filepath.Join(dir, name); {
+		case extension == ".sst" && (damage != nil || slices.Contains(live, name)):
+			err = s.readTable(path)
+		case extension == ".log" && number > 0 && (damage != nil || number >= found.firstLiveWAL):
+			err = s.readWAL(path, number)
+		}
+		if err = errors.Join(err, context.Cause(ctx)); err != nil {
+			return err
+		}
+	}
+	if _, err := s.checkFormat(); err != nil {
+		return err
+	}
+	s.Reached, err = s.positionIn(s.pebble)
+	return err
+}
+
+// merge applies one write, unless a newer write of the same key has already been applied.
+func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, value []byte) error {
+	if kind == pebble.InternalKeyKindRangeDelete {
+		s.ranges = append(s.ranges, keySpan{slices.Clone(key), slices.Clone(value)})
+		return nil
+	}
+	if len(key) == 0 || key[0] == spaceSalvage || key[0] == spaceLane || key[0] == spaceSegment ||
+		key[0] == spaceMetadata && !slices.Contains([]string{keyFormat, keyTerm, keyPosition}, string(key)) {
+		return nil // the core recomputes lanes and segments, and other metadata describes only the source
+	}
+	index, seen, newer := append([]byte{spaceSalvage}, key...), false, false
+	err := s.readMetadata(string(index), func(v []byte) error {
+		seen, newer = true, binary.BigEndian.Uint64(v) > uint64(seq)
+		return nil
+	})
+	if err != nil || newer {
+		return err
+	}
+	b := s.pebble.NewBatch()
+	err = b.Set(index, binary.BigEndian.AppendUint64(nil, uint64(seq)), nil)
+	if seen { // also before a SET, because a later SINGLEDEL removes only one version
+		err = errors.Join(err, b.Delete(key, nil))
+	}
+	// Each of these decoders returns zero for other kinds of keys.
+	message, _ := parseRef(key)
+	queue, _ := parseQID(key, spaceQueue)
+	s.term = max(s.term, message.Seq.Term(), change.Seq(queue).Term())
+	if kind == pebble.InternalKeyKindSet || kind == pebble.InternalKeyKindSetWithDelete {
+		err = errors.Join(err, b.Set(key, value, nil))
+	} else if queue != 0 { // the queue was deleted or purged, even if the deletion of its messages is lost
+		s.ranges = append(s.ranges, wholeSpan(spaceMessage, queue, queue), wholeSpan(spaceDelayed, queue, queue))
+	}
+	return errors.Join(err, s.apply(b, false), b.Close())
+}
+
+// Replay applies a change on top of the records read. The source may already contain the change, provided
+// that all later changes in the source are replayed too.
+func (s *Salvage) Replay(c *change.Change) error {
+	var b pebble.Batch
+	if err := Encode(c, &b); err != nil {
+		return err
+	}
+	s.Reached.Time = max(s.Reached.Time, c.Time)
+	return s.mergeBatch(b.Reader(), math.MaxUint64, 0)
+}
+
+// Finish applies the range deletions and writes the metadata of a standalone database. The database counts as
+// not cleanly closed, because its messages may have been delivered before.
+func (s *Salvage) Finish() error {
+	err := s.readMetadata(keyTerm, func(v []byte) error {
+		term, err := decodeNumber(v, "term record", termVersion)
+		s.term = max(s.term, term, s.Reached.Epoch)
+		return err
+	})
+	b := s.pebble.NewBatch()
+	for _, r := range append(s.ranges, keySpan{[]byte{spaceSalvage}, []byte{spaceSalvage + 1}}) {
+		err = errors.Join(err, b.DeleteRange(r.first, r.last, nil))
+	}
+	s.pos, s.unclean = change.Pos(max(s.Reached.Seq, 1)), true
+	return errors.Join(err,
+		b.Set([]byte(keyTerm), appendNumber(nil, termVersion, s.term+salvageTermGap), nil),
+		b.Set([]byte(keyPosition), position{pos: s.pos, time: s.Reached.Time}.append(nil), nil),
+		s.apply(b, true), b.Close())
+}
+
+// Commit applies edits after Finish. They become durable when the database is closed.
+func (s *Salvage) Commit(edits []change.Edit) error {
+	done := make(chan error, 1)
+	s.Submit(&change.Change{Time: s.Reached.Time, Edits: edits}, func(_ change.Pos, err error) { done <- err })
+	return <-done
+}
+
+// Scan visits all records that edits of one kind have written: EditPutQueue, EditPutMessage or EditPutState.
+// For EditPutBody, it reports only each body's segment. Unlike other reads, it needs no index.
+func (s *Salvage) Scan(kind change.EditKind, visit func(r change.Ref, value []byte) error) error {
+	for _, space := range map[change.EditKind][]byte{
+		change.EditPutQueue: {spaceQueue}, change.EditPutMessage: {spaceDelayed, spaceMessage},
+		change.EditPutState: {spaceState}, change.EditPutBody: {spaceBody},
+	}[kind] {
+		all := scan{db: s.DB, lower: []byte{space}, upper: []byte{space + 1}}
+		err := all.walk("salvaged records", func(key, value []byte) (bool, error) {
+			r, err := parseRef(key)
+			if space == spaceQueue || space == spaceBody {
+				r.QID, _, err = takeQID(key, space)
+			}
+			if err != nil {
+				return true, nil // queue states share the key space of messages
+			}
+			return true, visit(r, value)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// skipped records that part of a file could not be read.
+func (s *Salvage) skipped(path string, reason error) {
+	if text := fmt.Sprintf("%s: %v", filepath.Base(path), reason); len(s.Damage) == 0 || !strings.HasSuffix(s.Damage[0], text) {
+		s.Damage = append(s.Damage, text)
+	}
+}
