@@ -32,6 +32,7 @@ const (
 	keyTerm     = "!t"
 	keyPosition = "!r"
 	keyClean    = "!c"
+	keyHistory  = "!h" // followed by a slot number
 )
 
 const (

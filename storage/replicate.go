@@ -48,10 +48,14 @@ func (d *DB) Apply(at change.LogPosition, changes []*change.Change) error {
 	if err := d.Err(); err != nil {
 		return err
 	}
-	if last := d.Applied(); at.Generation < last.Generation || at.Generation == last.Generation && at.Seq <= last.Seq {
+	last := d.Applied()
+	if at.Generation < last.Generation || at.Generation == last.Generation && at.Seq <= last.Seq {
 		return fmt.Errorf("apply log record %d.%d: database is already at position %d.%d: %w", at.Generation, at.Seq, last.Generation, last.Seq, change.ErrInvalidArgument)
 	}
 	b, err := d.encodeAt(at, changes)
+	if err == nil && (at.Epoch != last.Epoch || at.Generation != last.Generation) {
+		err = recordTransition(b, change.Transition{From: last, To: at})
+	}
 	if err != nil {
 		d.fail(fmt.Errorf("encode record %d: %w", at.Seq, err))
 		return d.Err()

@@ -83,6 +83,19 @@ type LogPosition struct {
 	Time       int64    // highest log time so far, in Unix milliseconds
 }
 
+// Transition is a store's step into a new epoch or log generation.
+type Transition struct {
+	From LogPosition // the last position stored in the previous epoch
+	To   LogPosition // the first position in the new one
+}
+
+// History describes how a replicated store reached its position.
+type History struct {
+	At LogPosition
+	// Transitions is unordered. It lacks old transitions and those applied by a version that recorded none.
+	Transitions []Transition
+}
+
 // Committer makes changes durable: in storage on a standalone node, or through the replicated log in a
 // cluster.
 type Committer interface {

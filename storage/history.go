@@ -1,0 +1,56 @@
+package storage
+
+import (
+	"encoding/binary"
+	"fmt"
+	"strings"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/leasemq/broker/core/change"
+)
+
+// historySlots is the number of epoch transitions that a database retains.
+const historySlots = 1024
+
+// recordTransition adds an epoch transition to the batch that causes it. The keys form a ring, because each
+// transition increments either the generation or the epoch.
+func recordTransition(b *pebble.Batch, t change.Transition) error {
+	key := binary.BigEndian.AppendUint16([]byte(keyHistory), uint16((t.To.Generation+t.To.Epoch)%historySlots))
+	var value []byte
+	for _, at := range []change.LogPosition{t.From, t.To} {
+		value = position{pos: change.Pos(at.Seq), time: at.Time, log: &at}.append(value)
+	}
+	return b.Set(key, value, nil)
+}
+
+// History returns the applied position of a replicated database and the epoch transitions that led to it.
+func (d *DB) History() (h change.History, err error) {
+	s := d.scan()
+	defer s.release()
+	s.within(spaceMetadata, "", "") // a single scan reads the position and the transitions consistently
+	err = s.walk("history", func(key, v []byte) (_ bool, err error) {
+		if string(key) == keyPosition {
+			h.At, err = decodeLogPosition(v)
+		} else if strings.HasPrefix(string(key), keyHistory) {
+			var t change.Transition
+			if t.From, err = decodeLogPosition(v[:len(v)/2]); err == nil {
+				t.To, err = decodeLogPosition(v[len(v)/2:])
+			}
+			h.Transitions = append(h.Transitions, t)
+		}
+		return true, err
+	})
+	return h, err
+}
+
+func decodeLogPosition(v []byte) (change.LogPosition, error) {
+	p, err := decodePosition(v)
+	switch {
+	case err != nil:
+		return change.LogPosition{}, err
+	case p.log == nil:
+		return change.LogPosition{}, fmt.Errorf("decode log position: %w", ErrStandalone)
+	}
+	return *p.log, nil
+}
