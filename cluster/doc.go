@@ -39,6 +39,7 @@
 //     then producers are rejected, then batches block. Space is reserved for the records needed to recover.
 //   - An abandoned log is replaced by one of the next generation, which continues from one node's state
 //     ([Reseed]). A node with an empty or different state cannot follow it.
+//   - A snapshot may overwrite a store only if [CompareHistories] proves that it contains the store's changes.
 //
 // # Concurrency
 //

@@ -44,7 +44,7 @@ func Newest(all []NodePosition) (NodePosition, error) {
 }
 
 func comparePositions(a, b change.LogPosition) int {
-	return cmp.Or(cmp.Compare(a.Generation, b.Generation), cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Seq, b.Seq))
+	return cmp.Or(compareEpochs(a, b), cmp.Compare(a.Seq, b.Seq))
 }
 
 // Reseed makes the state in store the starting point of a new log generation, and returns its new position. Log

@@ -112,6 +112,10 @@ func TestLostRecordsAreDetected(t *testing.T) {
 	if s.Seen["divergences found"] == 0 {
 		t.Errorf("no node detected the lost records; event counts: %v", s.Seen)
 	}
+	if s.Seen["forked histories"] == 0 {
+		t.Errorf("an older state never took over; event counts: %v", s.Seen)
+	}
+	t.Log(s.Seen)
 }
 
 // TestSimulationCanFail disables each fencing mechanism in turn and expects a violation.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/core/change"
 )
 
 // broadcast returns node i's Broadcast function. Reports are delayed, sometimes lost, and blocked by
@@ -36,8 +37,8 @@ func (c *Conn) isPartitioned() bool {
 }
 
 // restoreSnapshot replaces n's state with that of a node that is ahead. It returns false if the process ends
-// first.
-func (w *simulation) restoreSnapshot(ctx context.Context, n *node, p process) bool {
+// first, or with cluster.ErrDiverged if n has changes that the other node lacks.
+func (w *simulation) restoreSnapshot(ctx context.Context, n *node, p process) (bool, error) {
 	for sleep(ctx, w.between(lease/20, lease/2)) == nil && p.gate.Pass() == nil {
 		for _, other := range w.nodes {
 			from := w.processOf(other)
@@ -45,13 +46,38 @@ func (w *simulation) restoreSnapshot(ctx context.Context, n *node, p process) bo
 			if other == n || from.gate.killed() || at <= p.store.Applied().Seq {
 				continue
 			}
+			if !w.isPrefix(p.store, from.store) {
+				return false, cluster.ErrDiverged
+			}
 			other.pinned.Store(&at)
 			time.AfterFunc(lease, func() { other.pinned.CompareAndSwap(&at, nil) })
 			p.store.Replace(from.store)
-			return true
+			return true, nil
 		}
 	}
-	return false
+	return false, nil
+}
+
+// isPrefix reports whether other has passed through the current state of local. It also verifies that
+// cluster.CompareHistories agrees, and that missing transitions never make it give the opposite result.
+func (w *simulation) isPrefix(local, other *Store) bool {
+	ours, _ := local.lineage()
+	theirs, passed := other.lineage()
+	want := cluster.NotPrefix
+	if passed[ours.At.Hash] {
+		want = cluster.Prefix
+	}
+	if cluster.Forked(ours, theirs) {
+		w.count("forked histories")
+	}
+	for _, complete := range []bool{true, false} {
+		if got := cluster.CompareHistories(ours, theirs); got != want && (complete || got != cluster.Undecided) {
+			w.report("history: comparing %v with %v gave %d, want %d", ours, theirs, got, want)
+		}
+		forget := func(change.Transition) bool { return w.intN(2) == 0 }
+		ours.Transitions, theirs.Transitions = slices.DeleteFunc(ours.Transitions, forget), slices.DeleteFunc(theirs.Transitions, forget)
+	}
+	return want == cluster.Prefix
 }
 
 // checkTrim verifies that the primary trims no records still needed by a broker in the trim set (the brokers for which

@@ -18,11 +18,30 @@ func (w *simulation) injectFaults() {
 		case w.sim.Regress && w.intN(3) == 0:
 			w.log.Info("fault: the log loses records")
 			w.server.Regress(1 + w.intN(12))
+		case w.sim.Regress && w.intN(3) == 0:
+			w.fork(i)
 		default:
 			w.fault(i)
 		}
 		time.Sleep(w.between(lease/20, lease))
 	}
+}
+
+// fork lets an older state take over: the log loses the records that only node i has applied, and the other
+// nodes continue while node i is cut off.
+func (w *simulation) fork(i int) {
+	w.log.Info("fault: an older state takes over", "target", w.nodes[i].name)
+	for j, n := range w.nodes {
+		if j != i {
+			n.conn.Partition(lease)
+		}
+	}
+	time.Sleep(lease / 8)
+	shared := len(w.server.Records())
+	time.Sleep(lease / 2)
+	w.nodes[i].conn.Partition(w.between(2*lease, 8*lease))
+	w.server.Regress(len(w.server.Records()) - shared)
+	time.Sleep(3 * lease)
 }
 
 // victim picks a node for the next fault, usually the primary.

@@ -97,6 +97,12 @@ func (o *oracle) change(seq uint64, epoch uint32, batch []byte) {
 
 // check compares the observed history with the oracle.
 func (w *simulation) check() {
+	for i, n := range w.nodes {
+		next := w.nodes[(i+1)%nodes]
+		if behind, ahead := w.isPrefix(n.store, next.store), w.isPrefix(next.store, n.store); !behind && !ahead && !w.sim.Regress {
+			w.report("convergence: the histories of %s and %s have forked", n.name, next.name)
+		}
+	}
 	records := w.server.Records()
 	if w.sim.Regress {
 		w.checkRegress(uint64(len(records)))

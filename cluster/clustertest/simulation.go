@@ -276,8 +276,8 @@ func (w *simulation) runProcess(ctx context.Context, n *node, p process, o clust
 			return err
 		}
 		w.count("snapshots")
-		if !w.restoreSnapshot(ctx, n, p) {
-			return nil
+		if restored, err := w.restoreSnapshot(ctx, n, p); !restored {
+			return err
 		}
 		o.Instance[15]++
 	}

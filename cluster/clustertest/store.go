@@ -160,6 +160,20 @@ func (s *Store) Replace(from *Store) change.LogPosition {
 	return history[len(history)-1].at
 }
 
+// lineage returns the store's history as storage.DB records it, and the hashes of all its past positions.
+func (s *Store) lineage() (h change.History, passed map[cluster.Hash]bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	passed = map[cluster.Hash]bool{{}: true}
+	for _, b := range s.history {
+		if b.at.Epoch != h.At.Epoch {
+			h.Transitions = append(h.Transitions, change.Transition{From: h.At, To: b.at})
+		}
+		h.At, passed[b.at.Hash] = b.at, true
+	}
+	return h, passed
+}
+
 // Checkpoint implements cluster.Store.
 func (s *Store) Checkpoint(string) (change.LogPosition, error) {
 	return change.LogPosition{}, errors.ErrUnsupported

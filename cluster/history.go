@@ -1,0 +1,72 @@
+package cluster
+
+import (
+	"cmp"
+
+	"github.com/leasemq/broker/core/change"
+)
+
+// Relation is the result of comparing one store's history with another's.
+type Relation uint8
+
+// Results of CompareHistories.
+const (
+	Undecided Relation = iota // a store lacks the epoch transitions that the comparison needs
+	Prefix                    // the other store has applied every change that the local store has applied
+	NotPrefix                 // the local store has applied a record that the other store has not
+)
+
+// CompareHistories determines whether local is a prefix of other. It does not need the log.
+//
+// Epoch and sequence numbers prove nothing on their own, because both are reused after the log loses records.
+// The hash of an epoch record, however, identifies all earlier records and the epoch's only writer, which
+// never reuses a sequence number. If two stores began an epoch with the same record, the one that got further
+// in that epoch therefore contains the other.
+func CompareHistories(local, other change.History) Relation {
+	at := local.At
+	if t, ok := transitionInto(local, at); ok && at.Seq == 0 {
+		at = t.From // a reseed changes the position, but not the data
+	}
+	if at == (change.LogPosition{}) {
+		return Prefix
+	}
+	end, skipped := other.At, compareEpochs(other.At, at) < 0
+	for _, t := range other.Transitions {
+		if compareEpochs(t.From, at) == 0 {
+			end = t.From
+		}
+		skipped = skipped || compareEpochs(t.From, at) < 0 && compareEpochs(at, t.To) < 0
+	}
+	ours, oursKnown := transitionInto(local, at)
+	theirs, theirsKnown := transitionInto(other, at)
+	switch endKnown := compareEpochs(end, at) == 0; {
+	case endKnown && end.Hash == at.Hash: // heartbeats advance the sequence number, but not the hash
+		return Prefix
+	case endKnown && end.Seq <= at.Seq, !endKnown && skipped:
+		return NotPrefix
+	case oursKnown && theirsKnown && ours.To.Hash != theirs.To.Hash:
+		return NotPrefix
+	case oursKnown && theirsKnown && endKnown:
+		return Prefix
+	}
+	return Undecided
+}
+
+// Forked reports whether each of two stores has provably applied a record that the other has not.
+func Forked(a, b change.History) bool {
+	return CompareHistories(a, b) == NotPrefix && CompareHistories(b, a) == NotPrefix
+}
+
+// transitionInto returns the transition with which h entered the epoch of the given position.
+func transitionInto(h change.History, at change.LogPosition) (change.Transition, bool) {
+	for _, t := range h.Transitions {
+		if compareEpochs(t.To, at) == 0 {
+			return t, true
+		}
+	}
+	return change.Transition{}, false
+}
+
+func compareEpochs(a, b change.LogPosition) int {
+	return cmp.Or(cmp.Compare(a.Generation, b.Generation), cmp.Compare(a.Epoch, b.Epoch))
+}
