@@ -14,6 +14,7 @@
 //
 // # Invariants
 //
+//   - Versions can be mixed. Unknown JSON fields are ignored, and every other addition is a [Feature].
 //   - Input from peers is size-limited and validated before use. A panic in a handler becomes an error
 //     response.
 //   - A fetched snapshot exists only if it is complete, verified by each file's length and hash, and on

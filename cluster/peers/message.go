@@ -33,6 +33,7 @@ const (
 	opStatus     = "status"
 	opHandover   = "handover"
 	opDigest     = "digest"
+	opHistory    = "history" // requires FeatureHistory
 	opCheckpoint = "checkpoint"
 	opFiles      = "files"   // list a checkpoint's file names and sizes
 	opChunk      = "chunk"   // read part of a checkpoint file

@@ -46,6 +46,8 @@ type Options struct {
 	// Digest waits until the log is applied up to the given sequence number, and then hashes the state. If the wait
 	// times out, it hashes the current state. See storage.DB.DigestAt.
 	Digest func(ctx context.Context, at uint64, wait time.Duration) (change.LogPosition, [32]byte, error)
+	// History returns the history of the store; see storage.DB.History.
+	History func() (change.History, error)
 	// Checkpoint writes a snapshot of the store to dir; see cluster.Store.Checkpoint.
 	Checkpoint func(dir string) (change.LogPosition, error)
 
@@ -249,6 +251,8 @@ func (s *Server) handle(r *request) (data []byte, err error) {
 		return nil, s.handover(ctx, r)
 	case opDigest:
 		return s.digest(ctx, r)
+	case opHistory:
+		return s.history()
 	case opCheckpoint:
 		return s.checkpoints.create()
 	case opFiles:
@@ -265,7 +269,7 @@ func (s *Server) handle(r *request) (data []byte, err error) {
 
 func (s *Server) status() ([]byte, error) {
 	st := s.o.Status()
-	st.Node = s.o.Node
+	st.Node, st.Features = s.o.Node, features()
 	// Degraded can hold any error text. Sanitize it, or validation could fail and peers would get no status at all.
 	st.Version, st.Degraded = printable(st.Version, maxVersionBytes), printable(st.Degraded, maxDegradedBytes)
 	if err := st.check(); err != nil {

@@ -34,6 +34,8 @@ type Status struct {
 	Hash       string `json:"hash"`    // hash of the last valid record: 32 hex digits, or empty
 	Version    string `json:"version"`
 
+	Features []Feature `json:"features,omitempty"` // set by the Server; see Supported
+
 	Relay   string            `json:"relay,omitempty"`   // address for relayed connections, host:port
 	Clients map[string]string `json:"clients,omitempty"` // client addresses by listener name
 

@@ -1,0 +1,25 @@
+package peers
+
+import "slices"
+
+// Feature names a request type or log record format that earlier versions do not understand. Every node lists
+// the features of its binary in its [Status]. Names must never be reused.
+type Feature string
+
+// FeatureHistory is the request behind [Peers.History].
+const FeatureHistory Feature = "history"
+
+// features returns the features that this binary supports.
+func features() []Feature { return []Feature{FeatureHistory} }
+
+// Supported reports whether all the named nodes support f according to the given statuses. A node without a
+// status does not, because it may come back with an older binary. Name every node that would receive the new
+// format: the recipient of a request, or all members for a broadcast or a log record.
+func Supported(all []Status, f Feature, nodes ...string) bool {
+	for _, node := range nodes {
+		if !slices.ContainsFunc(all, func(s Status) bool { return s.Node == node && slices.Contains(s.Features, f) }) {
+			return false
+		}
+	}
+	return true
+}
