@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,7 +29,7 @@ func (r *Replica) awaitBootstrap(ctx context.Context) error {
 	for logged := ""; ; {
 		pending, err := r.checkBootstrap(ctx)
 		if adopted := (adoptedError{}); errors.As(err, &adopted) {
-			if err := r.awaitAdoption(ctx, adopted.node); err != nil {
+			if err := cmp.Or(r.awaitAdoption(ctx, adopted.node), r.store().Damage()); err != nil {
 				return err
 			}
 			return r.awaitBootstrap(ctx)

@@ -17,12 +17,13 @@ import (
 // Layout of a cluster node's data directory.
 const (
 	metadataName   = "cluster.json"
+	storeDir       = "store"
 	logDir         = "log"         // data of the embedded log server
 	checkpointsDir = "checkpoints" // snapshots being sent to peers
 	stagingSuffix  = ".new"        // marks a file or store that is still being written
 )
 
-func storePath(dir string) string { return filepath.Join(dir, "store") }
+func storePath(dir string) string { return filepath.Join(dir, storeDir) }
 
 // metadataVersion is the newest supported format of cluster.json.
 const metadataVersion = 1

@@ -71,6 +71,8 @@ type Storage interface {
 	// Current returns the open store, or nil.
 	Current() Store
 	Close() error
+	// Verify checks the closed store in dir for damage.
+	Verify(ctx context.Context, dir string) error
 	// DiskFull reports whether the disk is nearly full.
 	DiskFull() bool
 	// SetLogFull makes publishes fail with the given error while the log is full. A nil error allows them again.
@@ -84,6 +86,11 @@ type Store interface {
 	Durable() change.LogPosition
 	// DigestAt hashes the state at a log sequence number. It waits at most the given time for that record.
 	DigestAt(ctx context.Context, seq uint64, wait time.Duration) (change.LogPosition, [32]byte, error)
+	// History returns the applied position and the epoch transitions that led to it.
+	History() (change.History, error)
+	// Damaged is closed when the store finds damage in its files; Damage then describes it.
+	Damaged() <-chan struct{}
+	Damage() error
 	// Failed is closed when the store fails permanently; Err then returns the cause.
 	Failed() <-chan struct{}
 	Err() error

@@ -2,9 +2,10 @@
 //
 // A node discovers its peers by gossip and opens the replicated log. A witness does nothing more. A broker
 // applies the log to its store and relays clients to the primary, or serves them while it holds the lease.
-// If the log no longer has the records that the store needs, the broker fetches a snapshot from a peer. If log
-// and store have diverged, it halts until an operator reseeds the cluster, which starts a new log generation
-// from the newest store.
+// If the store is damaged, or the log no longer has the records that it needs, the broker fetches a snapshot
+// from a peer. The old store is deleted only if the snapshot provably contains its changes, and is quarantined
+// otherwise. If log and store have diverged, the broker keeps the store and halts until an operator reseeds the
+// cluster, which starts a new log generation from the newest store.
 //
 // The replication protocol itself is in package cluster. The store and the frontends are reached through
 // [Storage] and [Host].
@@ -49,7 +50,8 @@ type Replica struct {
 	peers      atomic.Pointer[peers.Peers]    // nil until the log is open
 	member     atomic.Pointer[cluster.Member] // nil unless the node is following the log
 	activity   atomic.Value                   // string: why the node is not following the log
-	reseeds    chan reseedRequest             // carries Reseed calls to awaitReseed, the only receiver
+	damage     atomic.Pointer[error]          // see storeDamage
+	reseeds    chan reseedRequest             // carries Reseed calls to halt, the only receiver
 }
 
 // New binds the cluster sockets and starts gossip. The caller must call Run, which releases them.
@@ -91,7 +93,10 @@ func (r *Replica) Run(ctx context.Context) error {
 			r.log.updateRoutes()
 		})
 	})
-	err := r.join(ctx)
+	err := r.openStore() // before joining, so that a broker without a quorum can be backed up
+	if err == nil {
+		err = r.join(ctx)
+	}
 	switch {
 	case err != nil:
 	case r.opts.Witness:
@@ -119,7 +124,8 @@ func (r *Replica) join(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := r.openLog(ctx); err != nil {
+	// Ignore the store's generation for now: resuming an interrupted reseed requires asking the peers first.
+	if err := r.openLogAt(ctx, 0); err != nil {
 		return err
 	}
 	client, err := peers.New(r.log.conn, peers.ClientOptions{Cluster: r.opts.Cluster, Nodes: r.members.alive})
@@ -128,7 +134,7 @@ func (r *Replica) join(ctx context.Context) error {
 	}
 	o := peers.Options{Cluster: r.opts.Cluster, Node: r.opts.Node, Status: r.localStatus, Logger: r.logger}
 	if !r.opts.Witness {
-		o.Handover, o.Digest, o.Checkpoint = r.handover, r.digest, r.checkpoint
+		o.Handover, o.Digest, o.History, o.Checkpoint = r.handover, r.digest, r.history, r.checkpoint
 		o.Dir = filepath.Join(r.opts.Dir, checkpointsDir)
 	}
 	if r.peerServer, err = peers.Serve(r.log.conn, o); err != nil {
@@ -144,6 +150,11 @@ func (r *Replica) openLog(ctx context.Context) error {
 	if store := r.store(); store != nil {
 		stored = store.Applied().Generation
 	}
+	return r.openLogAt(ctx, stored)
+}
+
+// openLogAt is openLog for a store of the given generation.
+func (r *Replica) openLogAt(ctx context.Context, stored uint32) error {
 	for {
 		if err := r.log.open(ctx, stored); !errors.Is(err, jetstream.ErrSuperseded) {
 			return err
@@ -166,9 +177,6 @@ func (r *Replica) runWitness(ctx context.Context) error {
 
 // runBroker follows the log, recovering where possible, until ctx is canceled or an error is fatal.
 func (r *Replica) runBroker(ctx context.Context) error {
-	if err := peers.FinishReplace(storePath(r.opts.Dir)); err != nil {
-		return err
-	}
 	for {
 		err := r.prepareStore(ctx)
 		if err == nil {
@@ -177,14 +185,17 @@ func (r *Replica) runBroker(ctx context.Context) error {
 		switch {
 		case ctx.Err() != nil:
 			return err
+		case r.closeIfDamaged() != nil:
+			err = r.restoreSnapshot(ctx)
 		case errors.Is(err, cluster.ErrTrimmed), errors.Is(err, cluster.ErrGeneration):
 			r.logger.Warn("cannot catch up from the log; fetching a snapshot", "reason", err)
 			err = r.restoreSnapshot(ctx)
-		case errors.Is(err, cluster.ErrDiverged):
-			r.logger.Error("log and store have diverged; halted until 'broker cluster reseed'", "error", err)
-			err = r.awaitReseed(ctx, err)
 		case err == nil:
 			err = errors.New("replication stopped unexpectedly")
+		}
+		if errors.Is(err, cluster.ErrDiverged) {
+			r.logger.Error("log and store have diverged; halted until 'broker cluster reseed'", "error", err, "remedy", divergenceRemedy)
+			err = r.awaitReseed(ctx, fmt.Errorf("%w; %s", err, divergenceRemedy))
 		}
 		if err != nil {
 			return err
@@ -194,17 +205,21 @@ func (r *Replica) runBroker(ctx context.Context) error {
 
 // prepareStore opens the store and waits until it is safe to apply the log to it.
 func (r *Replica) prepareStore(ctx context.Context) error {
-	if r.store() == nil {
-		if err := r.opts.Storage.OpenReplicated(storePath(r.opts.Dir)); err != nil {
-			return err
-		}
+	if err := r.openStore(); err != nil {
+		return err
+	}
+	if err := r.closeIfDamaged(); err != nil {
+		return err
 	}
 	if r.store().Applied().Generation > r.meta.get().Generation {
 		if err := r.resumeReseed(ctx); err != nil {
 			return err
 		}
 	}
-	return r.awaitBootstrap(ctx)
+	if err := r.awaitBootstrap(ctx); err != nil {
+		return err
+	}
+	return r.checkFork(ctx)
 }
 
 // follow runs the replication protocol until ctx is canceled, or the protocol or the store fails.
@@ -237,6 +252,8 @@ func (r *Replica) follow(ctx context.Context) error {
 		select {
 		case <-store.Failed():
 			cancel(store.Err())
+		case <-store.Damaged():
+			cancel(store.Damage()) // a primary hands over, as it does at shutdown
 		case <-runCtx.Done():
 		}
 	}()
@@ -297,7 +314,7 @@ func (r *Replica) leave() (err error) {
 	return err
 }
 
-// store returns the open store. It returns nil on a witness, during startup and during a snapshot transfer.
+// store returns the open store. It returns nil on a witness, and while the store is damaged or being opened.
 func (r *Replica) store() Store { return r.opts.Storage.Current() }
 
 // ignoreCanceled returns nil if err was caused by the cancellation of ctx.

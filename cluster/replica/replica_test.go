@@ -67,15 +67,18 @@ func peerAt(node string, role peers.Role, seq uint64) peers.Status {
 	return s
 }
 
-func TestSnapshotSource(t *testing.T) {
+func TestSnapshotSources(t *testing.T) {
 	all := []peers.Status{
-		peerAt("self", peers.RoleStandby, 9), peerAt("halted", peers.RoleStarting, 9), peerAt("b", peers.RoleStandby, 2),
-		peerAt("c", peers.RoleStandby, 4), peerAt("primary", peers.RolePrimary, 3), peerAt("d", peers.RoleStandby, 5),
+		peerAt("halted", peers.RoleStarting, 9), peerAt("behind the log", peers.RoleStandby, 1), peerAt("b", peers.RoleStandby, 2),
+		peerAt("primary", peers.RolePrimary, 3), peerAt("c", peers.RoleStandby, 5),
+		{Node: "empty", Role: peers.RoleStandby},
 	}
-	for i, want := range []string{"", "", "b", "c", "primary", "primary"} {
-		if got := snapshotSource(all[:i+1], "self"); got != want {
-			t.Errorf("source among the first %d nodes = %q, want %q", i+1, got, want)
-		}
+	var got []string
+	for _, s := range snapshotSources(all, 1, 3) {
+		got = append(got, s.Node)
+	}
+	if want := []string{"primary", "c", "b"}; !reflect.DeepEqual(got, want) {
+		t.Errorf("sources = %q, want %q", got, want)
 	}
 }
 

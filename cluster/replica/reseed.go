@@ -46,29 +46,47 @@ func (r *Replica) Reseed(ctx context.Context, confirm string) error {
 func (r *Replica) awaitReseed(ctx context.Context, reason error) error {
 	r.activity.Store(reason.Error())
 	defer r.activity.Store("")
+	_, err := r.halt(ctx, nil)
+	return err
+}
+
+// halt announces the node's position and handles reseed requests. It returns true when a new log generation
+// is open or the store turns out to be damaged, and false when the timeout channel, which may be nil, fires.
+func (r *Replica) halt(ctx context.Context, timeout <-chan time.Time) (resume bool, err error) {
+	var damaged <-chan struct{}
+	if store := r.store(); store != nil {
+		damaged = store.Damaged()
+	}
 	poll, report := time.Tick(generationPollInterval), time.Tick(haltedReportInterval)
 	for {
 		r.announceHalted()
 		select {
 		case <-ctx.Done():
-			return ctx.Err()
+			return false, ctx.Err()
+		case <-timeout:
+			return false, nil
+		case <-damaged:
+			return true, nil
 		case req := <-r.reseeds:
 			err := r.reseed(ctx, req.confirm)
 			req.done <- err
 			if err == nil {
-				return nil
+				return true, nil
 			}
 			r.logger.Error("reseed failed", "error", err)
 		case <-report:
 		case <-poll:
 			if r.log.superseded(ctx) {
-				return r.openLog(ctx)
+				return true, r.openLog(ctx)
 			}
 		}
 	}
 }
 
 func (r *Replica) reseed(ctx context.Context, confirm string) error {
+	if err := r.storeDamage(); err != nil {
+		return fmt.Errorf("%w: %w", ErrState, err)
+	}
 	all, err := r.peerStatuses(ctx)
 	if err != nil {
 		return err

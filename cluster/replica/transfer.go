@@ -1,12 +1,15 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
+	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/peers"
 	"github.com/leasemq/broker/core/change"
 )
@@ -17,77 +20,168 @@ const (
 	transferLogInterval = 5 * time.Second
 )
 
-var errStoreClosed = errors.New("this node's store is not open")
+var errNoSource = errors.New("no broker with an intact, current store is reachable; start one")
 
-// restoreSnapshot replaces the store with a peer's snapshot. It retries until ctx is canceled, because without
-// a store the node can only relay clients.
+// snapshot describes a peer's snapshot that has been downloaded to the staging directory and verified.
+type snapshot struct {
+	source string
+	at     change.LogPosition
+	keep   string // why the local store must be quarantined; empty if the snapshot contains all of its changes
+}
+
+// restoreSnapshot replaces an outdated or damaged store with a peer's snapshot. The store stays in place until
+// a verified snapshot has arrived. It retries until ctx is canceled or the cluster is reseeded. The error wraps
+// cluster.ErrDiverged if the store must not be replaced.
 func (r *Replica) restoreSnapshot(ctx context.Context) error {
-	if err := r.opts.Storage.Close(); err != nil {
-		return fmt.Errorf("close the outdated store: %w", err)
-	}
 	defer r.activity.Store("")
-	for backoff := minTransferBackoff; ; backoff = min(2*backoff, maxTransferBackoff) {
+	if r.storeDamage() == nil {
 		r.activity.Store("fetching a snapshot")
-		err := r.fetchSnapshot(ctx)
-		if err == nil || ctx.Err() != nil {
-			return errors.Join(err, ctx.Err())
+	}
+	for backoff, logged := minTransferBackoff, ""; ; backoff = min(2*backoff, maxTransferBackoff) {
+		s, err := r.fetchSnapshot(ctx)
+		switch {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case err == nil:
+			return r.installSnapshot(s)
+		case errors.Is(err, cluster.ErrDiverged):
+			return err
+		case errors.Is(err, errNoSource):
+			backoff = minTransferBackoff // unlike a transfer, looking for a source is cheap
 		}
-		r.logger.Warn("snapshot transfer failed; retrying", "error", err, "retry_in", backoff)
-		r.activity.Store("snapshot transfer failed: " + err.Error())
-		sleep(ctx, backoff)
+		reason := "snapshot transfer failed: " + err.Error()
+		if reason != logged {
+			r.logger.Warn("snapshot transfer failed; retrying", "error", err, "retry_in", backoff)
+			logged = reason
+		}
+		if damage := r.closeIfDamaged(); damage != nil {
+			reason = damage.Error() + "; " + reason
+		}
+		r.activity.Store(reason)
+		if resume, err := r.halt(ctx, time.After(backoff)); resume || err != nil {
+			return err
+		}
 	}
 }
 
-// snapshotSource picks the primary or, failing that, the most advanced standby. It returns "" if there is neither.
-func snapshotSource(all []peers.Status, self string) string {
-	var best peers.Status
+// snapshotSources returns the brokers whose stores can follow a log of the given generation and first retained
+// record: the primary, and then the standbys, starting with the most advanced.
+func snapshotSources(all []peers.Status, generation uint32, first uint64) []peers.Status {
+	var primaries, standbys []peers.Status
 	for _, s := range all {
-		if s.Node == self || !followsLog(s) {
-			continue
-		}
-		if best.Node == "" || s.Role == peers.RolePrimary || best.Role != peers.RolePrimary && s.Applied > best.Applied {
-			best = s
+		switch {
+		case s.Generation < generation, s.Generation == generation && s.Applied+1 < first:
+		case s.Role == peers.RolePrimary:
+			primaries = append(primaries, s)
+		case s.Role == peers.RoleStandby:
+			standbys = append(standbys, s)
 		}
 	}
-	return best.Node
+	slices.SortFunc(standbys, func(a, b peers.Status) int { return cmp.Compare(b.Applied, a.Applied) })
+	return append(primaries, standbys...)
 }
 
-func (r *Replica) fetchSnapshot(ctx context.Context) error {
-	all, err := r.peerStatuses(ctx)
-	if err != nil {
-		return err
+// fetchSnapshot tries each source in turn until one delivers an intact snapshot.
+func (r *Replica) fetchSnapshot(ctx context.Context) (snapshot, error) {
+	log := r.log.current.Load()
+	infoCtx, cancel := context.WithTimeout(ctx, statusTimeout)
+	info, _ := log.Info(infoCtx) // if the log is unavailable, no source is ruled out for being behind it
+	cancel()
+	all, failures := r.peerStatuses(ctx)
+	for _, source := range snapshotSources(all, log.Generation(), info.First) {
+		s, err := r.fetchFrom(ctx, source)
+		if err == nil {
+			if failures != nil {
+				r.logger.Warn("snapshot transfer failed; used another broker", "error", failures)
+			}
+			return s, nil
+		}
+		failures = errors.Join(failures, err, os.RemoveAll(storePath(r.opts.Dir)+stagingSuffix))
+		if errors.Is(err, cluster.ErrDiverged) {
+			return s, err
+		}
 	}
-	source := snapshotSource(all, r.opts.Node)
-	if source == "" {
-		return errors.New("no primary or standby is reachable")
+	return snapshot{}, cmp.Or(failures, errNoSource)
+}
+
+func (r *Replica) fetchFrom(ctx context.Context, source peers.Status) (s snapshot, err error) {
+	if _, err := r.checkReplace(ctx, source); err != nil {
+		return s, err
 	}
-	store := storePath(r.opts.Dir)
-	if err := os.RemoveAll(store + stagingSuffix); err != nil {
-		return err
+	staging := storePath(r.opts.Dir) + stagingSuffix
+	if err := os.RemoveAll(staging); err != nil {
+		return s, err
 	}
-	start, logged := time.Now(), time.Now()
-	at, err := r.peers.Load().Fetch(ctx, source, store+stagingSuffix, func(done, total int64) {
-		r.activity.Store(fmt.Sprintf("fetching a snapshot from %s: %d of %d MiB", source, done>>20, total>>20))
+	s.source = source.Node
+	logged := time.Now()
+	s.at, err = r.peers.Load().Fetch(ctx, s.source, staging, func(done, total int64) {
+		r.activity.Store(fmt.Sprintf("fetching a snapshot from %s: %d of %d MiB", s.source, done>>20, total>>20))
 		if time.Since(logged) >= transferLogInterval {
 			logged = time.Now()
-			r.logger.Info("snapshot transfer in progress", "from", source, "bytes", done, "total_bytes", total)
+			r.logger.Info("snapshot transfer in progress", "from", s.source, "bytes", done, "total_bytes", total)
 		}
 	})
 	if err != nil {
-		return err
+		return s, err
 	}
+	if err := r.opts.Storage.Verify(ctx, staging); err != nil {
+		return s, fmt.Errorf("verify the snapshot from node %s: %w", s.source, err)
+	}
+	// Check again, because the source's own store may have been replaced since the first check.
+	source.SetApplied(s.at)
+	s.keep, err = r.checkReplace(ctx, source)
+	return s, err
+}
+
+// checkReplace returns an error unless a snapshot of source may replace the store. The result is the value
+// for snapshot.keep.
+func (r *Replica) checkReplace(ctx context.Context, source peers.Status) (keep string, err error) {
+	local, err := r.history()
+	if r.closeIfDamaged() != nil {
+		return "it is damaged", nil
+	} else if err != nil {
+		return "", err
+	}
+	theirs, err := r.peers.Load().History(ctx, source)
+	if err != nil {
+		return "", err
+	}
+	return decideReplace(local, theirs, source)
+}
+
+// decideReplace implements checkReplace for an intact store.
+func decideReplace(local, theirs change.History, source peers.Status) (keep string, err error) {
+	switch relation := cluster.CompareHistories(local, theirs); {
+	case relation == cluster.Prefix:
+		return "", nil
+	case theirs.At.Generation > local.At.Generation: // only a confirmed reseed starts a generation
+		return "a reseed has overridden it, and it may have writes that the cluster lacks", nil
+	case relation == cluster.Undecided:
+		return "too little history is recorded to prove that the cluster has all of its writes", nil
+	case source.Role != peers.RolePrimary && !cluster.Forked(local, theirs):
+		return "", fmt.Errorf("standby %s is behind this node", source.Node)
+	}
+	return "", divergedFrom(source.Node, local.At)
+}
+
+// installSnapshot replaces the store with the staged snapshot. A crash just after the store was quarantined
+// leaves the node without a store, and it then recovers like a new node.
+func (r *Replica) installSnapshot(s snapshot) error {
+	if err := r.opts.Storage.Close(); err != nil {
+		return fmt.Errorf("close the outdated store: %w", err)
+	}
+	if s.keep != "" {
+		path, err := quarantine(r.opts.Dir, storeDir)
+		if err != nil {
+			return err
+		}
+		r.logger.Warn("moved the previous store to quarantine; delete it once you no longer need it", "path", path, "reason", s.keep)
+	}
+	store := storePath(r.opts.Dir)
 	if err := peers.Replace(store, store+stagingSuffix); err != nil {
 		return err
 	}
-	r.logger.Info("snapshot installed", "from", source, "seq", at.Seq, "duration", time.Since(start).Round(time.Millisecond))
+	r.damage.Store(nil)
+	r.logger.Info("snapshot installed", "from", s.source, "seq", s.at.Seq)
 	return nil
-}
-
-// checkpoint writes a snapshot for a peer to dir.
-func (r *Replica) checkpoint(dir string) (change.LogPosition, error) {
-	store := r.store()
-	if store == nil {
-		return change.LogPosition{}, errStoreClosed
-	}
-	return store.Checkpoint(dir)
 }

@@ -10,7 +10,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Verify compares the stores of all reachable brokers at one log position.
+// Verify compares the stores of all reachable brokers at one log position. It fails if one of them is not
+// following the log, for example because its store is damaged or has diverged.
 func (r *Replica) Verify(ctx context.Context) (digests []peers.Digest, equal bool, err error) {
 	all, err := r.peerStatuses(ctx)
 	if err != nil {
@@ -20,6 +21,8 @@ func (r *Replica) Verify(ctx context.Context) (digests []peers.Digest, equal boo
 	for _, s := range all {
 		if followsLog(s) {
 			nodes = append(nodes, s.Node)
+		} else if s.Role == peers.RoleStarting {
+			return nil, false, fmt.Errorf("%w: %s cannot be verified because it is not replicating: %s", ErrState, s.Node, s.Degraded)
 		}
 	}
 	if len(nodes) < 2 {

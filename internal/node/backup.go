@@ -12,6 +12,7 @@ import (
 	"sync"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/storage"
 )
@@ -80,7 +81,10 @@ func (b *backups) Create(name string) (admin.Backup, error) {
 	}
 	db := b.store.db.Load()
 	if db == nil {
-		return admin.Backup{}, fmt.Errorf("%w: this node's store is not open", admin.ErrClusterState)
+		return admin.Backup{}, fmt.Errorf("%w: this node's store is not open; 'broker cluster status' shows why", admin.ErrClusterState)
+	}
+	if b.replicated && db.Applied() == (change.LogPosition{}) {
+		return admin.Backup{}, fmt.Errorf("%w: this node has no data yet; back up another broker", admin.ErrClusterState)
 	}
 	b.creating.Lock()
 	defer b.creating.Unlock()

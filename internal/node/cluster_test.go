@@ -295,6 +295,9 @@ func TestLaggingStandbyFetchesSnapshot(t *testing.T) {
 	if err := json.NewDecoder(res.Body).Decode(&v); err != nil || !v.Equal || len(v.Nodes) != 2 {
 		t.Errorf("verify = %+v, %v; want two equal stores", v, err)
 	}
+	if c.quarantinedStores(second) != 0 {
+		t.Error("a store that was merely behind was quarantined")
+	}
 	c.stop(first)
 	c.expectMessages(second, "one", "two", "three")
 }

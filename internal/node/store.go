@@ -2,6 +2,7 @@ package node
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -118,8 +119,11 @@ func (s *store) Close() error {
 	if db == nil {
 		return nil
 	}
+	defer s.setDiskFull(false, 0) // the next database reports only changes, starting from "not full"
 	return db.Close()
 }
+
+func (s *store) Verify(ctx context.Context, dir string) error { return storage.Verify(ctx, dir) }
 
 // update applies edit under the lock, and then blocks or unblocks producers.
 func (s *store) update(edit func()) {

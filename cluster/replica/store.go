@@ -1,0 +1,110 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/core/change"
+)
+
+// Remedies that accompany the errors for which a broker stops following the log.
+const (
+	damageRemedy = "start a broker that has an intact store, and this node restores itself from it; " +
+		"if no such broker exists, stop this node and run 'broker store salvage' on its data directory"
+	divergenceRemedy = "this node's store is kept: to continue from it, stop any broker that is serving and run 'broker cluster reseed'; " +
+		"to give it up, stop this node, move its data aside and start it with an empty data directory"
+)
+
+var (
+	errStoreClosed  = errors.New("this node's store is not open")
+	errstoreDamaged = errors.New("the store is damaged")
+)
+
+// storeDamage returns the damage for which the store was closed, or nil. It is cleared when a peer's snapshot
+// has replaced the store.
+func (r *Replica) storeDamage() error {
+	if err := r.damage.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// openStore opens a broker's store unless it is open or known to be damaged. Damage is recorded for
+// storeDamage instead of being returned, because the node can recover from it.
+func (r *Replica) openStore() error {
+	if r.opts.Witness || r.store() != nil || r.storeDamage() != nil {
+		return nil
+	}
+	if err := peers.FinishReplace(storePath(r.opts.Dir)); err != nil {
+		return err
+	}
+	err := r.opts.Storage.OpenReplicated(storePath(r.opts.Dir))
+	if errors.Is(err, change.ErrCorrupt) {
+		r.markDamaged(err)
+		return nil
+	}
+	return err
+}
+
+// closeIfDamaged closes the store if it has found damage, so that it is neither served nor copied. It returns
+// the result of storeDamage.
+func (r *Replica) closeIfDamaged() error {
+	if store := r.store(); store != nil && store.Damage() != nil {
+		r.markDamaged(store.Damage())
+		if err := r.opts.Storage.Close(); err != nil {
+			r.logger.Warn("closing the damaged store failed", "error", err)
+		}
+	}
+	return r.storeDamage()
+}
+
+func (r *Replica) markDamaged(cause error) {
+	r.logger.Error("the store is damaged; waiting for a snapshot from another broker", "error", cause, "remedy", damageRemedy)
+	err := fmt.Errorf("%w (%s): %w", errstoreDamaged, damageRemedy, cause)
+	r.damage.Store(&err)
+	r.activity.Store(err.Error())
+}
+
+// checkFork returns an error that wraps cluster.ErrDiverged if the store's history conflicts with that of a
+// running primary. The log alone does not always reveal this in time: a store with a higher epoch would skip
+// the primary's records as stale and then depose it. If no primary responds, the check passes.
+func (r *Replica) checkFork(ctx context.Context) error {
+	local, err := r.history()
+	name, ok := r.RemotePrimary()
+	if err != nil || !ok {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	if s, err := r.peers.Load().Status(ctx, name); err == nil && s.Role == peers.RolePrimary && s.Generation == local.At.Generation {
+		if theirs, err := r.peers.Load().History(ctx, s); err == nil && cluster.Forked(local, theirs) {
+			return divergedFrom(name, local.At)
+		}
+	}
+	return nil
+}
+
+func divergedFrom(node string, at change.LogPosition) error {
+	return fmt.Errorf("%w: this store, at record %d of epoch %d, has writes that are missing on node %s", cluster.ErrDiverged, at.Seq, at.Epoch, node)
+}
+
+// history returns the history of this node's store.
+func (r *Replica) history() (change.History, error) {
+	store := r.store()
+	if store == nil {
+		return change.History{}, errStoreClosed
+	}
+	return store.History()
+}
+
+// checkpoint writes a snapshot for a peer to dir. It fails if the store is damaged.
+func (r *Replica) checkpoint(dir string) (change.LogPosition, error) {
+	store := r.store()
+	if store == nil {
+		return change.LogPosition{}, errStoreClosed
+	}
+	return store.Checkpoint(dir)
+}

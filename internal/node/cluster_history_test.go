@@ -1,0 +1,125 @@
+package node_test
+
+import (
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/frontends/admin"
+)
+
+// quarantinedStores returns the number of stores in node i's quarantine directory.
+func (c *testCluster) quarantinedStores(i int) int {
+	found, _ := filepath.Glob(filepath.Join(c.dir, string(rune('a'+i)), "quarantine", "store-*"))
+	return len(found)
+}
+
+// verifyStatus runs a cluster verification and returns the HTTP status.
+func (c *testCluster) verifyStatus() int {
+	c.t.Helper()
+	res, err := http.Post("http://"+c.nodes[2].Addr("admin")+"/api/v1/cluster/verify", "application/json", nil)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	defer res.Body.Close()
+	return res.StatusCode
+}
+
+// The log is rolled back, and the broker with the older store continues it until it is trimmed past the
+// position of the newer store. That store must survive, and a reseed from it must not delete the other one.
+func TestOlderStateDoesNotOverwriteNewerStore(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t)
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.send(c.primary(), "one")
+	c.awaitStandby()
+	for i := range c.nodes {
+		c.stop(i)
+	}
+	rolledBack := t.TempDir()
+	t.Cleanup(func() { c.stop(0); c.stop(1); c.stop(2) }) // before rolledBack is removed
+	must(os.CopyFS(rolledBack, os.DirFS(c.dir)))
+	c.start(0)
+	c.start(2)
+	c.send(c.primary(), "only on a")
+	var applied uint64
+	c.await("a's position", func(st admin.ClusterStatus) bool { applied = st.Nodes[0].Applied; return st.Primary == "a" })
+	c.stop(0)
+	c.stop(2)
+	must(os.RemoveAll(filepath.Join(rolledBack, "a", "store")))
+	must(os.Rename(filepath.Join(c.dir, "a", "store"), filepath.Join(rolledBack, "a", "store")))
+	c.dir = rolledBack
+	c.start(1)
+	c.start(2)
+	c.await("the log to be trimmed past a's position", func(st admin.ClusterStatus) bool {
+		c.send(c.primary(), "only on b")
+		return st.Log.First > applied+20
+	})
+	c.start(0)
+	c.await("a to report the divergence", func(st admin.ClusterStatus) bool {
+		return strings.Contains(strings.Join(st.Problems, " "), "has writes that are missing on node b")
+	})
+	if code := c.verifyStatus(); code != http.StatusConflict {
+		t.Errorf("verify status = %d, want 409", code)
+	}
+
+	c.stop(1)
+	reseeded := make(chan int, 1)
+	go func() { reseeded <- c.reseed(0, "a without b") }()
+	c.await("the reseed to begin", func(admin.ClusterStatus) bool {
+		_, metrics := get(t, "http://"+c.nodes[0].Addr("admin")+"/metrics")
+		return strings.Contains(metrics, "broker_cluster_applied_sequence 0\n")
+	})
+	c.start(1)
+	select {
+	case code := <-reseeded:
+		if code != http.StatusNoContent {
+			t.Fatalf("reseed status = %d, want 204", code)
+		}
+	case <-time.After(time.Minute):
+		t.Fatal("the reseed did not finish")
+	}
+	c.await("b to quarantine its store", func(admin.ClusterStatus) bool { return c.quarantinedStores(1) == 1 })
+	c.awaitStandby()
+	c.expectMessages(1, "one", "only on a")
+}
+
+func TestDamagedStoreStaysUntilAnIntactBrokerReturns(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t)
+	c.send(c.primary(), "one")
+	c.awaitStandby()
+	c.stop(0)
+	c.stop(1)
+	manifests, _ := filepath.Glob(filepath.Join(c.dir, "a", "store", "MANIFEST-*"))
+	for _, path := range manifests {
+		if err := os.Truncate(path, 10); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.start(0)
+	c.await("a to name the remedy", func(st admin.ClusterStatus) bool {
+		return strings.Contains(st.Nodes[0].Warning, "broker store salvage") && strings.Contains(st.Nodes[0].Warning, "no broker with an intact")
+	})
+	if code := c.reseed(0, "a without b"); code != http.StatusConflict {
+		t.Errorf("status of a reseed from the damaged store = %d, want 409", code)
+	}
+	if c.quarantinedStores(0) != 0 {
+		t.Error("the store was moved before a snapshot was available")
+	}
+	c.start(1)
+	c.awaitStandby()
+	if n := c.quarantinedStores(0); n != 1 {
+		t.Errorf("found %d quarantined stores, want 1", n)
+	}
+	c.stop(1)
+	c.expectMessages(0, "one")
+}
