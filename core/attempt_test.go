@@ -9,7 +9,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// A purge during a pending receive discards its attempt ID, so a retry counts as a new receive.
+// A receive with an attempt ID is still in progress when the queue is purged. The purge discards the attempt ID, so a
+// retry with the same ID counts as a new receive.
 func TestPurgeDiscardsPendingReceiveAttempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewCrashableMem()}

@@ -6,7 +6,8 @@ import (
 	"slices"
 )
 
-// SetMaxReturned limits the returned messages a lane keeps in memory. Call it before using the engine.
+// SetMaxReturned limits how many messages awaiting redelivery each lane keeps in memory. Call it before using the
+// engine.
 func SetMaxReturned(e *Engine, n int) { e.budget.returnedMax.Store(int64(n)) }
 
 // Trim evicts idle queues from memory.
@@ -176,7 +177,7 @@ func (q *queue) auditGroups(lanes []*lane) (errs []error) {
 	return errs
 }
 
-// Groups counts the sticky group assignments in all loaded queues.
+// Groups counts the message groups that are assigned to a consumer, across all loaded queues.
 func Groups(e *Engine) int {
 	e.queues.mu.RLock()
 	defer e.queues.mu.RUnlock()
@@ -214,7 +215,7 @@ func (q *queue) auditSelectors() (errs []error) {
 		for _, v := range cursors {
 			check(q.dispatch.selectors.cursors[v.sel.Text()] == v, "message %d matches evicted selector %q", s, v.sel.Text())
 		}
-		// An entry must be removed along with its last match.
+		// When no selector matches a message any more, the message's entry must be deleted, not left empty.
 		check(len(cursors) > 0, "message %d has an empty match list", s)
 	}
 	for text, v := range q.dispatch.selectors.cursors {

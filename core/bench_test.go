@@ -121,8 +121,7 @@ func benchCycle(b *testing.B, c *core.Client, batch int) {
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "msg/s")
 }
 
-// BenchmarkPublishPipelined is one producer with a window of 1,000 sends that
-// are not yet durable. One operation is one message.
+// BenchmarkPublishPipelined measures one producer that keeps up to 1,000 sends in flight. One operation is one message.
 func BenchmarkPublishPipelined(b *testing.B) {
 	c := openBench(b, storage.Options{})
 	if _, _, err := c.Declare(b.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
@@ -153,8 +152,8 @@ func BenchmarkPublishPipelined(b *testing.B) {
 // deepMessages is the queue depth at the start of each drain in BenchmarkFIFODeep.
 const deepMessages = 216_000
 
-// BenchmarkFIFODeep drains a deep FIFO queue in batches of ten. One operation is one message, so -benchtime
-// 216000x is one drain.
+// BenchmarkFIFODeep empties a FIFO queue with a large backlog, in batches of ten. One operation is one message, so
+// -benchtime 216000x empties the queue exactly once.
 func BenchmarkFIFODeep(b *testing.B) {
 	for _, d := range []deepQueue{
 		{name: "groups=1", groups: 1},

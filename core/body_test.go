@@ -17,7 +17,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// largeBody returns a body large enough to be shared between copies.
+// largeBody returns a body so large that a publish to several queues stores it once instead of once per queue.
 func largeBody(name string) []byte {
 	return append([]byte(name+" "), bytes.Repeat([]byte("x"), 1000)...)
 }
@@ -106,12 +106,12 @@ func TestLargeFanOutBodyIsStoredOnce(t *testing.T) {
 		if got := segmentCounts(t, n); !slices.Equal(got, []uint64{6}) {
 			t.Errorf("reference counts are %v, want 6", got)
 		}
-		takeBody(t, n, "q0", body, core.SettleDelete) // served from the in-memory window
+		takeBody(t, n, "q0", body, core.SettleDelete) // served from memory
 		takeBody(t, n, "q1", body, core.SettleRelease)
 		takeBody(t, n, "q1", body, core.SettleDelete) // reread from storage
 		n.close()
 		n.open()
-		takeBody(t, n, "q2", body, core.SettleDelete) // served by a page read
+		takeBody(t, n, "q2", body, core.SettleDelete) // read from storage after the restart
 		got, _, err := n.client.Peek(t.Context(), "q3", core.PeekPos{}, 10)
 		if err != nil || len(got) != 1 || !bytes.Equal(got[0].Body, body) {
 			t.Errorf("peek q3 = %v, %v; want one message with the published body", got, err)
@@ -367,8 +367,9 @@ func (l *delayedAcks) release() {
 	l.waiting = nil
 }
 
-// One Change drops a segment's last reference, and the next closes the segment before the first is
-// acknowledged.
+// A body segment is removed once it is closed to new bodies and no message refers to it. Here, one Change deletes the
+// last message that refers to a segment. A second Change closes the segment before the first is acknowledged. The
+// segment must be removed only once.
 func TestEmptySegmentIsRemovedOnce(t *testing.T) {
 	for range 10 {
 		synctest.Test(t, func(t *testing.T) {
@@ -409,7 +410,8 @@ func TestEmptySegmentIsRemovedOnce(t *testing.T) {
 	}
 }
 
-// Deleting a message releases its body reference even if its lease exists only in storage.
+// When too many messages await redelivery, the engine drops their leases from memory and keeps them only in storage.
+// Deleting such a message must still release its reference to the shared body.
 func TestDeletingSpilledLeaseReleasesBody(t *testing.T) {
 	n := &node{t: t, opened: func(e *core.Engine) { core.SetMaxReturned(e, 1) }}
 	openFanOut(t, n, "q0", "q1", "q2", "q3")

@@ -36,7 +36,8 @@ func TestConfigurationsAreBounded(t *testing.T) {
 	})
 }
 
-// A receive stops when Grant denies more bytes. It returns at least one message and leaves the rest ready.
+// A receive asks the Grant callback for permission to return more bytes. When Grant refuses, the receive stops and
+// leaves the remaining messages ready. It always returns at least one message.
 func TestGrantBoundsAReceive(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		hundred := text(strings.Repeat("x", 100))

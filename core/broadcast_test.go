@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// The fan-out size limit applies to the bytes actually stored, and an empty memory queue accepts a message
-// regardless of how much the other memory queues hold.
+// A large message must reach every bound queue. Its body is stored once, so it counts only once toward the size limit
+// of a publish. An empty memory queue accepts the message no matter how much the other memory queues hold.
 func TestLargeMessagesReachManyQueues(t *testing.T) {
 	const stored, inMemory = 70, 300
 	n := &node{t: t, fs: vfs.NewCrashableMem()}

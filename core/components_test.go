@@ -75,7 +75,7 @@ func TestAttemptCacheRejectsExpiredOrChangedAttempts(t *testing.T) {
 
 func TestDedupOverlayWaitsForOriginalBatch(t *testing.T) {
 	overlay := dedupOverlay{{1}: {batch: 7}}
-	overlay.durable(6, []dedupKey{{1}}) // an older batch must not drop the entry
+	overlay.durable(6, []dedupKey{{1}}) // the entry belongs to batch 7, so committing batch 6 must keep it
 	pending := []pendingMessage{{dedup: dedupKey{1}}, {dedup: dedupKey{2}}, {dedup: dedupKey{2}}}
 	fresh, _, batch, err := overlay.findDuplicates(&dedupIndex{clock: newTestSequencer().clock}, 1, pending)
 	if fresh != 1 || batch != 7 || err != nil {

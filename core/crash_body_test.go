@@ -12,17 +12,18 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// This file models shared bodies in the crash model's ledger. After every Change, a body segment's count must
-// equal the records that reference it, including those of deleted queues, and every referenced body must
-// exist.
+// This file adds shared bodies to the ledger, the crash model's reference copy of storage. A shared body is stored once
+// for several queues, in a reference-counted group of bodies called a segment. After every Change, a segment's count
+// must equal the number of message records that refer to it, including records of deleted queues. Every referenced body
+// must exist.
 //
-// The model was validated by injecting bugs into reference counting (deletes, dead-lettering, leases loaded
-// from storage, deleted queues, restarts), body reads and writes, segment removal (too early, too wide or
-// never), segment reuse after a restart, and the sharing thresholds. It found a leaked segment that closes
-// empty by seed 51, and the others within 20 seeds.
+// The model was validated by injecting bugs into reference counting (deletes, dead-lettering, leases loaded from
+// storage, deleted queues, restarts), body reads and writes, segment removal (too early, too wide or never), segment
+// reuse after a restart, and the sharing thresholds. One bug, leaking a segment that is already empty when it closes,
+// took 51 seeds to find. The others took at most 20.
 //
-// body_test.go covers the cases the model does not reach: removing a segment that a later commit batch
-// touches, a lease rebuilt from a receipt, and copies rejected by a full queue.
+// body_test.go covers the cases the model does not reach: removing a segment that a later commit batch touches, a lease
+// rebuilt from a receipt, and copies rejected by a full queue.
 
 // ledgerSegment models a body segment.
 type ledgerSegment struct {
@@ -159,7 +160,8 @@ func (l *ledger) withBodies(c *change.Change) (*change.Change, error) {
 	return shown, nil
 }
 
-// checkShared checks that the copies of a publish share one body exactly when both thresholds are met.
+// checkShared checks that a publish stores its body only once if, and only if, the body has at least minSharedBytes and
+// goes to at least minSharedCopies queues.
 func (b *history) checkShared(c *change.Change) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -249,7 +251,8 @@ func sameSegments(found, want map[core.QID]*ledgerSegment) bool {
 	})
 }
 
-// checkReaped checks that only the open body segment remains. All queues must be empty.
+// checkReaped checks that all body segments have been removed, except the one that still accepts new bodies. Call it
+// only when all queues are empty.
 func (w *crashDriver) checkReaped() {
 	w.tap.withLedgers(func(_, l *ledger) {
 		if len(l.segments) > 1 {

@@ -14,8 +14,8 @@ type failing struct{ err error }
 
 func (f failing) Submit(_ *change.Change, done func(change.Pos, error)) { go done(0, f.err) }
 
-// An operation that depends on an earlier commit batch, such as a duplicate send, must see the failure even
-// if it looks up the batch after it has failed.
+// Some operations wait for an earlier commit batch. For example, a duplicate send waits for the batch of the original
+// send. If that batch has already failed when the operation looks it up, the operation must fail too.
 func TestFailedBatchIsNeverReportedDurable(t *testing.T) {
 	life := newLifecycle(slog.New(slog.DiscardHandler), nil)
 	seq := newSequencer(life, clock.New(0, life.log), new(eventBus), MakeSeq(1))

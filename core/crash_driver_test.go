@@ -35,7 +35,7 @@ type crashDriver struct {
 	rng       *rand.Rand
 	latency   *latency
 	window    int64 // core.Options.WindowBytes
-	returned  int   // limit on returned messages in memory per lane; 0 means the default
+	returned  int   // passed to core.SetMaxReturned; 0 means the default
 	segment   int   // body segment size in bytes; 0 means the default
 	fs        *vfs.MemFS
 	db        *storage.DB
@@ -49,7 +49,7 @@ type crashDriver struct {
 	selectors []*selector.Selector
 	tasks     []*task
 	restarts  int
-	ranged    bool // a range deletion occurred, so SINGLEDEL misuse reports may be false positives
+	ranged    bool // a range deletion occurred, after which Pebble may wrongly report misuse of SingleDelete
 	txs       int
 
 	mu      sync.Mutex
@@ -186,7 +186,8 @@ func (w *crashDriver) note(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf("%s ", time.Now().Format("15:04:05.000"))+fmt.Sprintf(format, args...))
 }
 
-// open opens the node. Storage must hold the base ledger plus zero or more of the later Changes, in order.
+// open opens the node and checks the recovered data. base is the state known to be durable, and later lists the Changes
+// submitted after it. Storage must equal base plus a prefix of later, which may be empty.
 func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change) error {
 	term := uint32(w.restarts) + 1
 	quiet := slog.New(errorLogHandler{w.report})
@@ -226,8 +227,9 @@ func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change)
 	return nil
 }
 
-// recovered determines which unacknowledged Changes survived a crash: the first n did. The idle result counts
-// the Changes right after those that alter only the log position, so that their survival cannot be detected.
+// recovered determines how many of the unacknowledged Changes in later survived a crash. The first n certainly
+// survived. idle is the number of Changes after those that modify no stored data, so the test cannot tell whether they
+// survived.
 func (w *crashDriver) recovered(base *ledger, later []*change.Change, boot core.Boot) (found *ledger, n, idle int) {
 	var first error
 	for ; ; n++ {
@@ -367,8 +369,8 @@ func (w *crashDriver) afterOpen() {
 	})
 }
 
-// keepDedup drops deduplication IDs whose first send was lost, and adds those of unacknowledged sends that
-// survived. The caller holds b.mu.
+// keepDedup updates the expected deduplication IDs after a restart. It forgets an ID if the send that introduced it was
+// lost. It adds an ID if its send was stored but never acknowledged. The caller holds b.mu.
 func (y *driverQueue) keepDedup(b *history, l *ledger, qid core.QID) {
 	stored := map[core.MessageID]bool{}
 	for row, v := range l.dedup {

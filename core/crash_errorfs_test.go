@@ -31,7 +31,7 @@ const hangTimeout = 30 * time.Second
 type faultCase struct {
 	name     string
 	match    func(op errorfs.Op) bool
-	step     int // how far the failing operation's index advances between runs
+	step     int // amount by which n increases from one run to the next
 	minStops int // minimum number of runs that must stop the engine
 }
 

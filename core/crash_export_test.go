@@ -17,7 +17,7 @@ func DecodeStoredQueue(b []byte) (name string, id QID, cfg QueueConfig, err erro
 	return r.Name, r.ID, r.Config, nil
 }
 
-// DecodeStoredBinding reads the record of a binding. The QID is its Queue.ID.
+// DecodeStoredBinding decodes a stored binding. It also returns the Queue.ID of the bound queue.
 func DecodeStoredBinding(name string, v []byte) (Binding, QID, error) {
 	b, err := decodeBinding(name, v)
 	if err != nil {
@@ -26,8 +26,8 @@ func DecodeStoredBinding(name string, v []byte) (Binding, QID, error) {
 	return b.Binding, b.id, nil
 }
 
-// LeaseTickMS is the maximum delay of a lease's expiry.
+// LeaseTickMS is how long after its deadline a lease may still be active.
 const LeaseTickMS = leaseTickMS
 
-// RecordDeferMS is how long a session lease may go without a delivery record.
+// RecordDeferMS is how long the engine may wait before it stores the lease of a message delivered to a session.
 const RecordDeferMS = recordDeferMS

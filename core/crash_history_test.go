@@ -11,8 +11,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// history records the crash driver's operations, which must explain every edit the engine makes. The
-// Committer wrapper (see tap) reads the history concurrently with the driver.
+// history records the operations that the crash driver has requested. Every storage edit by the engine must be the
+// result of one of them. The tap type checks this concurrently with the driver.
 type history struct {
 	mu           sync.Mutex
 	messages     map[core.MessageID]*sentMessage // indexed by every ID the message has had
@@ -35,13 +35,13 @@ type sentMessage struct {
 	tx      int              // transaction number, or 0 for none
 	dropOK  bool             // a delete was requested
 	lost    bool             // rejected, duplicate, lost in a crash or deleted; must not be stored again
-	deleted core.Ref         // location at which its delete was acknowledged
+	deleted core.Ref         // where the message was stored when its delete was acknowledged
 
-	at          core.Ref     // location of the last delivery
-	minReceives uint32       // highest known receive count at that location
+	at          core.Ref     // where the message was stored when it was last delivered
+	minReceives uint32       // highest receive count seen since the message arrived in its current queue
 	leases      []*heldLease // deliveries, oldest first
-	superseded  bool         // a delivery the driver did not see may have followed the newest one
-	sessionRun  int          // 1 + the restart count when a session received the message there; 0 if none did
+	superseded  bool         // the message may have been redelivered without the driver seeing it
+	sessionRun  int          // run of the node (restarts + 1) in which a session received the message from its current queue, or 0
 }
 
 // heldLease is the driver's record of one delivery.
@@ -190,7 +190,7 @@ func (b *history) justifyPut(c *change.Change, i int, before *ledger, moved map[
 	case s.DeadLetter.Source != source.name || s.DeadLetter.Reason == core.DeadLetterNone || s.DeadLetter.FirstAt == 0:
 		return fmt.Errorf("wrong dead-letter metadata %+v", s.DeadLetter)
 	case s.PriorReceives < source.states[from.Ref].Receives && s.DeadLetter.Reason != core.DeadLetterExpired:
-		// A receive that finds the message expired does not deliver it and is not counted.
+		// Expired messages are exempt, because the receive that finds a message expired does not count as a delivery.
 		return fmt.Errorf("dead-lettered after %d receives, but PriorReceives is %d", source.states[from.Ref].Receives, s.PriorReceives)
 	}
 	return nil
@@ -201,7 +201,7 @@ func (b *history) justifyDrop(c *change.Change, i int, before *ledger, moved map
 	s := before.queue(e.QID)
 	m := s.bodies[e.Ref]
 	if m == nil || s.record == nil {
-		return nil // either a reaper deletion or an error that the ledger reports
+		return nil // either cleanup of a deleted or purged queue, or an error that the ledger reports
 	}
 	if m.copy {
 		return b.justifyLoss(m, c, i, s)

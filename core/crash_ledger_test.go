@@ -13,7 +13,7 @@ import (
 
 // ledger is the crash model's reference storage. It applies the edits of each Change to plain maps.
 type ledger struct {
-	queues   map[core.QID]*ledgerQueue // includes incarnations awaiting the reaper
+	queues   map[core.QID]*ledgerQueue // includes deleted and purged queues whose data has not been removed yet
 	names    map[string]core.QID
 	reaps    map[core.QID]bool
 	dedup    map[dedupRow][]byte
@@ -24,7 +24,7 @@ type ledger struct {
 	time     int64
 }
 
-// ledgerQueue holds the contents of one queue incarnation.
+// ledgerQueue holds the data stored under one QID. A queue gets a new QID when it is purged or recreated.
 type ledgerQueue struct {
 	record []byte // nil once the queue is purged or deleted
 	name   string
@@ -43,7 +43,7 @@ type ledgerMessage struct {
 	at      int64
 	expires int64
 	counted int64
-	copy    bool // a topic copy, whose ID may appear in several queues
+	copy    bool // published to a topic, so the same ID may appear in several queues
 
 	shares  bool   // the body is stored in a body segment
 	whole   []byte // the record with the body
@@ -51,7 +51,8 @@ type ledgerMessage struct {
 	body    core.Seq
 }
 
-// ledgerDelivery is a delivery record plus the write history needed to check the SingleDelete invariant.
+// ledgerDelivery is a delivery record and its write history. The history is needed because Pebble's SingleDelete may be
+// used only on a record that was written exactly once.
 type ledgerDelivery struct {
 	core.MessageState
 	sets int
@@ -325,7 +326,8 @@ func (s *ledgerQueue) checkCounts(st *core.QueueState) error {
 	return nil
 }
 
-// checkCursors checks that every message below a cursor has a delivery record.
+// checkCursors checks that every message before its lane's cursor has a delivery record. The cursor marks where the
+// undelivered messages start, so an earlier message without a record would never be delivered.
 func (s *ledgerQueue) checkCursors(st *core.QueueState) error {
 	for r := range s.bodies {
 		if _, ok := s.states[r]; ok {
@@ -406,8 +408,9 @@ func (l *ledger) delivered(c *change.Change) map[core.Ref]bool {
 	return delivered
 }
 
-// checkFIFOOrder checks that no delivered FIFO message skipped an earlier message of its group. Session
-// leases are exempt because their delivery records are written late.
+// checkFIFOOrder checks that no FIFO message was delivered ahead of an earlier message of its group. The check infers
+// delivery order from delivery records. It skips messages delivered to sessions, because their records are written
+// late.
 func (l *ledger) checkFIFOOrder(delivered map[core.Ref]bool, b *history) error {
 	for r := range delivered {
 		if b.wasInSession(r) {

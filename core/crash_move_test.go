@@ -37,7 +37,7 @@ func (w *crashDriver) move(awaited bool) {
 	var t core.MoveTask
 	var err error
 	w.note("move %+v awaited=%t", o, awaited)
-	w.tap.paced.Store(false) // StartMove counts delayed messages under the source's lock
+	w.tap.paced.Store(false) // StartMove reads storage under the source queue's lock, where a delay would hang synctest
 	defer w.tap.paced.Store(true)
 	w.launch(awaited, func() { t, err = c.StartMove(context.Background(), o) }, func() {
 		switch {
@@ -126,7 +126,8 @@ func movesOf(c *change.Change) (map[core.QID]*sourceMoves, error) {
 	return out, nil
 }
 
-// goesTo reports whether a task would move a message dead-lettered from origin to target.
+// goesTo reports whether one of the tasks would move a message to the queue target. origin is the queue from which the
+// message was dead-lettered.
 func (m *sourceMoves) goesTo(target, origin string) bool {
 	for _, t := range m.tasks {
 		if t.Destination == target || t.Destination == "" && origin == target {
@@ -155,8 +156,8 @@ func (m *sourceMoves) checkCount(before *ledger) error {
 	return nil
 }
 
-// justifyMoved checks that a message with a new ID matches one that the same Change removes from a task's
-// source. The caller holds b.mu.
+// justifyMoved checks a message that a move task stored under a new ID. The same Change must remove a matching message
+// from the task's source queue. The caller holds b.mu.
 func (b *history) justifyMoved(p *sentMessage, s *core.Stored, e, from *change.Edit, before *ledger, moves map[core.QID]*sourceMoves) error {
 	source, target := before.queue(from.QID), before.queue(e.QID)
 	m := moves[source.id]
@@ -177,7 +178,8 @@ func (b *history) justifyMoved(p *sentMessage, s *core.Stored, e, from *change.E
 	return nil
 }
 
-// byBody returns the sent message whose ID is the prefix of the stored body, or nil. The caller holds b.mu.
+// byBody identifies a stored message by its body, which starts with the message's original ID. It returns nil if the
+// driver sent no such message. The caller holds b.mu.
 func (b *history) byBody(s *core.Stored) *sentMessage {
 	const idText = 36
 	if len(s.Body) < idText {

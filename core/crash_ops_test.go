@@ -221,7 +221,8 @@ func isDurable(durable, head *ledger, id core.MessageID) error {
 	return nil
 }
 
-// churn passes enough messages through a queue to cause page reads and advance its scan hints.
+// churn sends, receives and settles many messages. This makes the queue read pages from storage and advance the stored
+// positions at which its scans start.
 func (w *crashDriver) churn(y *driverQueue) {
 	for range 20 {
 		w.send(y, 90, w.chance(50))
@@ -230,7 +231,8 @@ func (w *crashDriver) churn(y *driverQueue) {
 	}
 }
 
-// receive receives with timed leases, or with session leases if owner is set.
+// receive receives up to limit messages. If owner is set, their leases last as long as that session. Otherwise they end
+// after a visibility timeout.
 func (w *crashDriver) receive(y *driverQueue, limit int, awaited bool, owner *core.Owner) {
 	o := core.ReceiveOptions{Max: limit, Owner: owner}
 	o.Visibility = pick(w.rng, -1, -1, 200*time.Millisecond, 5*time.Second, 20*time.Second)
@@ -347,8 +349,8 @@ func (w *crashDriver) received(r *received, d *core.Delivery) error {
 	return nil
 }
 
-// checkLease checks that the state a delivery depends on is durable, and that no live session holds the
-// message or, on a FIFO queue, its group.
+// checkLease checks two things about a delivery. First, the message and any required delivery state were durable before
+// the delivery. Second, no live session still holds the message or, on a FIFO queue, its message group.
 func (w *crashDriver) checkLease(r *received, p *sentMessage, d *core.Delivery) (err error) {
 	ref, cfg := d.Receipt.Ref, &r.driverQueue.cfg
 	w.tap.withLedgers(func(durable, head *ledger) {

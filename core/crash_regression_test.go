@@ -46,7 +46,8 @@ func take(t *testing.T, n *node, o core.ReceiveOptions) []core.Delivery {
 	return ds
 }
 
-// An owner can still reference an evicted queue. Releasing the owner must not store that queue's stale state.
+// A session's Owner can still point to a queue object that has been evicted from memory. If the queue is then reloaded
+// and changed, releasing the Owner must not overwrite the stored state with that of the old object.
 func TestReleaseOwnerIgnoresEvictedQueue(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		publish(t, n, text("first"))
@@ -85,8 +86,9 @@ func TestRedeliveredFlagSurvivesCleanRestart(t *testing.T) {
 	})
 }
 
-// A second session delivery must wait until the first delivery's update of the queue's watermark is durable.
-// After a crash, messages below the watermark are flagged as redelivered.
+// Before a queue delivers to a session, it stores a watermark: a sequence number below which messages are flagged as
+// redelivered after a crash. Here, one receive raises the watermark, and that write is still pending. A second receive
+// relies on the same write, so it must wait too.
 func TestSessionsWaitForPendingWatermark(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		publish(t, n, text("a"), text("b"))
@@ -115,8 +117,9 @@ func TestSessionsWaitForPendingWatermark(t *testing.T) {
 	})
 }
 
-// The reaper finds messages through lane records, so a lane record must be written even for a lane that is
-// created in the same Change as a purge.
+// After a purge, the reaper deletes the old messages in the background. It finds a message group's messages through the
+// group's lane record. That record must therefore be written even if the group's first message and the purge commit in
+// the same Change.
 func TestPurgeReapsLaneCreatedInSameChange(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		var mu sync.Mutex
@@ -162,7 +165,7 @@ func TestPurgeReapsLaneCreatedInSameChange(t *testing.T) {
 	})
 }
 
-// slowPages is a Store with slow page reads of the delayed lane.
+// slowPages is a Store that is slow to read delayed messages.
 type slowPages struct {
 	core.Store
 	take time.Duration
@@ -175,8 +178,9 @@ func (s slowPages) Delayed(q core.QID, due uint64, seq core.Seq, dueEnd uint64, 
 	return err
 }
 
-// A message that becomes due while a page is being read from storage must still be delivered. The page does
-// not contain the message, and the queue's timer has already fired for a lease.
+// Delayed message b is sent and becomes due while a receive is reading a page of delayed messages from storage. The
+// page does not contain b, and the queue's timer has already fired for an expiring lease. The queue must still deliver
+// b.
 func TestMessageDueDuringPageReadIsDelivered(t *testing.T) {
 	slow := &node{tune: func(o *core.Options) { o.Store = slowPages{o.Store, 50 * time.Millisecond} }}
 	onNode(t, slow, func(t *testing.T, n *node) {
@@ -211,7 +215,8 @@ func TestMessageDueDuringPageReadIsDelivered(t *testing.T) {
 	})
 }
 
-// A selector must rescan for a message that becomes due during its page read; no other event would wake it.
+// A delayed message becomes due while a receive with a selector is reading a page from storage. The receive must scan
+// again, because no later event would wake it.
 func TestSelectorFindsMessageDueDuringPageRead(t *testing.T) {
 	slow := &node{tune: func(o *core.Options) { o.Store = slowPages{o.Store, 50 * time.Millisecond} }}
 	onNode(t, slow, func(t *testing.T, n *node) {
@@ -227,8 +232,10 @@ func TestSelectorFindsMessageDueDuringPageRead(t *testing.T) {
 	})
 }
 
-// After a crash, messages that follow a lease without a delivery record can have their own records and still
-// be beyond the cursor. Evicting their leases from memory would make them look undelivered.
+// Message a goes to a session, and the node crashes before a's delivery record is written. The queue's cursor, which
+// marks where undelivered messages start, therefore stays at a. Messages b, c and d come after the cursor but do have
+// delivery records. Their leases must stay in memory, or they would be read as new messages and lose their receive
+// counts.
 func TestReturnedBeyondTheCursorKeepsItsCount(t *testing.T) {
 	few := &node{opened: func(e *core.Engine) { core.SetMaxReturned(e, 1) }}
 	onNode(t, few, func(t *testing.T, n *node) {

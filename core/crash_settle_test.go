@@ -358,7 +358,7 @@ func (w *crashDriver) compare(y *driverQueue, st *core.QueueStats, seen map[core
 		}
 		_, recorded := s.states[h.receipt.Ref]
 		if h.owner == nil && (recorded || h.deadline <= now-toleranceMS) {
-			continue // counted by its state record, or not in flight
+			continue // already counted through its delivery record, or no longer in flight
 		}
 		maxLeased++
 		if p.superseded || h.owner == nil && h.deadline <= now {
@@ -400,7 +400,7 @@ func (w *crashDriver) drainAll() {
 		w.tap.withLedgers(func(_, l *ledger) { left = len(l.where) })
 		if left == 0 || w.failed() != nil {
 			w.drainSubs()
-			time.Sleep(2 * time.Minute) // range deletions are rate-limited
+			time.Sleep(2 * time.Minute) // wait for cleanup, whose range deletions are rate-limited
 			w.checkReaped()
 			w.checkIdle(w.queues...)
 			w.checkTopics()

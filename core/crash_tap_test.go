@@ -21,8 +21,8 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// tap is a Committer that intercepts every Change. It maintains ledgers of the submitted and the durable
-// state, and checks that each Change leaves a consistent state.
+// tap is a Committer that intercepts every Change and checks that it leaves storage consistent. It keeps two ledgers
+// (in-memory models of storage): one with all submitted Changes, and one with only the durable Changes.
 type tap struct {
 	db      *storage.DB
 	term    uint32
@@ -224,8 +224,9 @@ func (f *slowFile) around(sync func() error) error {
 func (f *slowFile) SyncData() error { return f.around(f.File.SyncData) }
 func (f *slowFile) Sync() error     { return f.around(f.File.Sync) }
 
-// latency generates random delays and is safe for concurrent use. It returns zero while Pebble may sync under
-// a contended lock, because a goroutine blocked on a mutex stops the synctest clock.
+// latency generates random delays and is safe for concurrent use. Pebble sometimes holds a mutex during an fsync. If
+// another goroutine blocks on that mutex, the synctest clock stops, and a delay in the fsync would never end. At those
+// times, the delay is zero.
 type latency struct {
 	max time.Duration
 
@@ -243,7 +244,7 @@ func (p *latency) rangeDeletes() {
 	p.flushes = append(p.flushes, time.Now().Add(flushDelay))
 }
 
-// flushing reports whether a range deletion flush may be imminent or running.
+// flushing reports whether Pebble may be running, or about to start, the memtable flush that follows a range deletion.
 func (p *latency) flushing() bool {
 	for len(p.flushes) > 0 {
 		early := time.Until(p.flushes[0])

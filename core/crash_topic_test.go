@@ -17,8 +17,8 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// The crash model uses separate queues for topics, because topic copies share an ID and the rest of the model
-// assumes that IDs are unique.
+// A publish to a topic stores a copy of the message in each bound queue, and all copies have the same ID. The rest of
+// the crash model assumes that IDs are unique, so topic tests use their own queues.
 
 // Record name prefixes.
 const (
@@ -184,7 +184,7 @@ func (w *crashDriver) unbind(y *driverQueue, awaited bool) {
 	})
 }
 
-// take receives copies, and deletes some of them.
+// take receives messages from a queue that is bound to topics, and deletes some of them.
 func (w *crashDriver) take(y *driverQueue, limit int) (n int) {
 	w.collectTasks()
 	got, err := w.client.Receive(context.Background(), y.name, core.ReceiveOptions{Max: limit, Visibility: -1}, nil)
@@ -236,7 +236,7 @@ func (w *crashDriver) drainSubs() {
 	for _, y := range w.subs {
 		for w.take(y, 100) > 0 && w.failed() == nil {
 		}
-		time.Sleep(time.Second) // let the last receive's deletions of expired messages commit
+		time.Sleep(time.Second) // the last receive may have deleted expired messages; wait for that commit
 		w.tap.withLedgers(func(_, l *ledger) {
 			if n := len(l.queue(l.names[y.name]).bodies); n > 0 {
 				w.failf("%d copies cannot be received from %s", n, y.name)
@@ -331,8 +331,8 @@ func (b *storedBinding) selects(p *topicMessage, unreliable bool) bool {
 		(b.Options.Accept == core.AcceptAll || (b.Options.Accept == core.AcceptUnreliable) == unreliable)
 }
 
-// justifyCopy checks that a copy matches a published message and, if it is a dead letter, that edits remove
-// it from its source. The caller holds b.mu.
+// justifyCopy checks that s is a copy of a message that was published to a topic. If s was dead-lettered, edits must
+// also remove it from its source queue. The caller holds b.mu.
 func (b *history) justifyCopy(s *core.Stored, edits []change.Edit, before *ledger) error {
 	p := b.publishes[s.ID]
 	if p == nil || p.topic != string(s.Topic) || !bytes.Equal(p.msg.Body, s.Body) {
@@ -368,13 +368,14 @@ func (b *history) justifyLoss(m *ledgerMessage, c *change.Change, i int, s *ledg
 	return fmt.Errorf("copy %v is dropped without a reason", m.id)
 }
 
-// checkFanOuts checks that one Change stores each publish in exactly the bound queues, along with its
-// retained message. The Change is the nth of its term and has not yet been applied to the given ledger.
+// checkFanOuts checks that every topic publish in c is atomic: c must store the message in all bound queues and no
+// others, and must include any update of the retained message. c is the nth Change since the node opened, and before is
+// the state before c.
 func (b *history) checkFanOuts(c *change.Change, before *ledger, n int, term uint32) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	bound, names := before.bindings(), maps.Clone(before.names)
-	ids := map[core.QID]core.QID{} // incarnation by Queue.ID
+	ids := map[core.QID]core.QID{} // maps Queue.ID to the queue's current QID
 	for _, qid := range names {
 		ids[before.queue(qid).id] = qid
 	}
@@ -443,8 +444,8 @@ func (b *history) checkFanOuts(c *change.Change, before *ledger, n int, term uin
 	return nil
 }
 
-// retainedCleared attributes Change n to every pending publish that clears the topic's retained message,
-// since any of them may have caused it.
+// retainedCleared records that Change n deleted the topic's retained message. A delete does not identify the publish
+// that caused it, so every pending publish that could have caused it is marked as stored by Change n.
 func (b *history) retainedCleared(topic string, n int, term uint32) {
 	for _, p := range b.publishes {
 		if p.topic == topic && p.retain && len(p.msg.Body) == 0 && p.change == 0 {

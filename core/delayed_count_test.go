@@ -28,8 +28,8 @@ func (s *watchedStore) Messages(q core.QID, lane core.Place, from, to core.Seq, 
 	})
 }
 
-// Counting delayed messages must not hold the queue lock or read the old backlog, and must stay exact while
-// messages are added and dropped.
+// Stats counts delayed messages by reading storage. It must not hold the queue lock while it reads, and must skip the
+// older messages whose delay has passed. The count must be exact even if messages are sent and dropped meanwhile.
 func TestDelayedCountDoesNotBlockQueue(t *testing.T) {
 	const lanes, old, young = 3, 1000, 7
 	store := new(watchedStore)
@@ -59,7 +59,7 @@ func TestDelayedCountDoesNotBlockQueue(t *testing.T) {
 		n.open()
 		store.records.Store(0)
 		var sent atomic.Int64
-		reading := func() { // also called when a send triggers overflow trimming
+		reading := func() { // also called when a full queue reads storage to drop its oldest messages
 			if i := sent.Add(1); i <= young { // this send would deadlock if the count held the queue lock
 				sendDelayed(t, n, 0, 2*old+int(i))
 			}
@@ -69,7 +69,7 @@ func TestDelayedCountDoesNotBlockQueue(t *testing.T) {
 			t.Error(err)
 		}
 		store.reading.Store(nil)
-		synctest.Wait() // wait for the sends made during trimming
+		synctest.Wait() // dropping the oldest messages may have triggered more sends; wait for them
 		st, err := n.client.Stats(t.Context(), "d")
 		if want := int64(lanes*young + young); err != nil || st.Delayed != want || sent.Load() < young {
 			t.Errorf("delayed count = %d (error %v), want %d, including %d messages sent during the count", st.Delayed, err, want, young)

@@ -54,7 +54,8 @@ func SetSegmentBytes(e *Engine, n int) {
 	e.bodies.maxBytes = n
 }
 
-// StickInHalves runs the first half of Stick and returns a function that runs the second.
+// StickInHalves splits Consumer.Stick into two steps, so that a test can act between them. It detaches c from its queue
+// immediately. The returned function then removes c from the queue's list of consumers.
 func StickInHalves(c *Consumer, on bool) (rest func()) {
 	q := c.detach(func() { c.disabled = !on })
 	return func() { q.removeConsumer(c) }

@@ -42,9 +42,9 @@ func receivesUntil(t testing.TB, c *core.Client, body string, batch int) int {
 	return 100
 }
 
-// On a standard queue, a quiet tenant's message waits for at most one receive, regardless of a noisy tenant's
-// backlog. The delayed lane gets every other turn, so the limit is three if the backlog has both delayed and
-// ordinary messages.
+// A standard queue serves message groups (tenants) in turn. However large a noisy tenant's backlog is, at most one
+// receive may pass before a quiet tenant's message is delivered. If the backlog has both delayed and ordinary messages,
+// the limit is three receives, because delayed messages get every other turn.
 func TestAQuietTenantIsNotDelayed(t *testing.T) {
 	noisy := 100_000
 	if raceEnabled || testing.Short() {

@@ -169,8 +169,8 @@ func TestWaitingWorkersShareGroups(t *testing.T) {
 	})
 }
 
-// Matching messages alternate between workers with and without the selector. The rest go to the worker
-// without it.
+// One worker has a selector and the other has none. They take turns receiving the messages that match the selector. All
+// other messages go to the worker without a selector.
 func TestSelectorSharesMatchesWithPlainReceivers(t *testing.T) {
 	for _, kind := range []string{"push", "watch", "poll"} {
 		for _, batch := range []int{1, 2, 20} {
@@ -191,7 +191,7 @@ func TestSelectorSharesMatchesWithPlainReceivers(t *testing.T) {
 	}
 }
 
-// Workers with and without a selector also take turns at the head of a FIFO group.
+// Workers with and without a selector also take turns receiving the messages of a single FIFO group.
 func TestSelectorSharesFIFOGroupWithPlainReceivers(t *testing.T) {
 	withWorkers(t, core.KindFIFO, []string{"color = 'red'", "watch", "poll"}, func(t *testing.T, c *workerPool) {
 		c.done = func(*core.Delivery) core.SettleAction { return core.SettleDelete }
@@ -207,8 +207,8 @@ func TestSelectorSharesFIFOGroupWithPlainReceivers(t *testing.T) {
 	})
 }
 
-// If a woken worker does not take a message, another must be woken. No lease expires in this test, so a lost
-// wake-up leaves a message behind.
+// If a worker is woken for a message but does not take it, the queue must wake another worker. No lease expires in this
+// test, so nothing else would wake the workers, and the message would stay undelivered.
 func TestWorkerWakeupsAreNotLost(t *testing.T) {
 	kinds := []string{"poll", "push", "watch", "color = 'red'", "color = 'blue'", "color <> 'green'"}
 	for seed := range uint64(runBudgetOf(t, 200).runs) {

@@ -14,7 +14,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// actions returns the possible steps. Numbered duplicates make an action more frequent.
+// actions returns the operations that the test chooses from at random. Some are listed several times ("send 2") so that
+// they are chosen more often.
 func (r *modelRun) actions() map[string]func(*rapid.T) {
 	return map[string]func(*rapid.T){
 		"send": r.opSend, "send 2": r.opSend, "send 3": r.opSend,
@@ -34,8 +35,8 @@ func (r *modelRun) actions() map[string]func(*rapid.T) {
 	}
 }
 
-// halves draws a whole number of seconds plus one half. The clock advances by whole seconds, so no lease
-// expires just as the model is verified.
+// halves returns a random duration such as 0.5s or 3.5s. The test advances the clock by whole seconds, so a lease of
+// this length never expires at the moment the model is verified.
 func halves(t *rapid.T, label string, limit int) time.Duration {
 	return time.Duration(rapid.IntRange(0, limit).Draw(t, label))*time.Second + 500*time.Millisecond
 }
@@ -440,8 +441,8 @@ func (r *modelRun) opAdvance(t *rapid.T) {
 	}
 }
 
-// opAdvanceFar advances the clock by minutes to trigger sweeps, deduplication expiry and queue eviction. It
-// runs only when there are no waiters.
+// opAdvanceFar advances the clock by minutes, so that the engine removes expired messages and deduplication IDs and
+// evicts idle queues. It does nothing while a receive is waiting.
 func (r *modelRun) opAdvanceFar(t *rapid.T) {
 	if len(r.waiters) > 0 || rapid.IntRange(0, 3).Draw(t, "really") != 0 {
 		return

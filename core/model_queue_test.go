@@ -16,8 +16,8 @@ type mQueue struct {
 	msgs   []*mMessage
 	dedup  map[string]mDedup
 	bound  map[string]*mSelector // selectors by topic filter; nil matches every message
-	lanes  bool                  // the queue may have group lanes
-	cold   bool                  // loaded from storage, so a receive may stop at a page boundary
+	lanes  bool                  // the queue may hold messages that have a group
+	cold   bool                  // the queue may have been reloaded from storage, so a receive may return a partial batch
 }
 
 func (q *mQueue) cfg() *core.QueueConfig { return &q.info.Config }
@@ -43,14 +43,14 @@ const (
 type mMessage struct {
 	q    *mQueue
 	id   core.MessageID
-	seq  core.Seq // 0 after dead-lettering, until the new sequence is observed
+	seq  core.Seq // 0 after dead-lettering, until the test sees the message's new sequence number
 	body string
 	size int64
 
 	group    string
 	dedupID  string
 	priority uint8
-	due      int64 // due time in the delayed lane; 0 in other lanes
+	due      int64 // when the message's own delay ends; 0 if it has none
 	sentAt   int64
 	expires  int64
 	prior    uint32
@@ -105,7 +105,7 @@ type mWaiter struct {
 	err     error
 }
 
-// leaseTickMS is the maximum delay of a lease's expiry.
+// leaseTickMS is how long after its deadline a lease may still be active.
 const leaseTickMS = 17
 
 // lane returns the name of the message's lane. Each lane is delivered in order.
@@ -121,7 +121,7 @@ func (m *mMessage) lane() string {
 	return "tail"
 }
 
-// before orders undelivered messages within a lane.
+// before reports whether m is delivered before n, if both are in the same lane and neither has been received.
 func (m *mMessage) before(n *mMessage) bool {
 	if m.due != n.due {
 		return m.due < n.due
@@ -219,7 +219,8 @@ func (r *modelRun) deliverable(q *mQueue, sel *mSelector, now int64) []*mMessage
 	return out
 }
 
-// heldBack reports whether an earlier message in m's group may be invisible or does not match sel.
+// heldBack reports whether m may have to wait for an earlier message of its FIFO group. That is the case if the earlier
+// message might not be ready, or if sel does not match the earlier message.
 func (r *modelRun) heldBack(m *mMessage, now int64, sel *mSelector) bool {
 	for _, n := range m.q.msgs {
 		if n.group == m.group && n.seq < m.seq && (!n.mustBeReady(now) || !sel.selects(n)) {

@@ -15,8 +15,9 @@ func (r *modelRun) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, go
 	}
 	sel := selectorOf(o)
 	due := r.deliverable(q, sel, now)
-	// A receive may return a partial batch in two cases: it needs another page from storage, as for due
-	// messages, or it starts with messages that were returned to the queue, which may have expired.
+	// Decide whether the receive had to return a full batch. It may stop early if it needs to read more from storage,
+	// which is the case for delayed messages. It may also stop early if it starts with redeliveries, because those
+	// messages may have expired.
 	whole := alone && sel == nil && !q.cold && !r.p.paged && !slices.ContainsFunc(q.msgs, func(m *mMessage) bool {
 		return m.mayBeReady(now) && (m.due != 0 || m.received)
 	})
@@ -111,8 +112,8 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 		if n.lane() != m.lane() {
 			continue
 		}
-		// The delayed lane serves returned messages first, by sequence. Selectors and all other lanes use a
-		// single order for returned and new messages.
+		// Among delayed messages, redeliveries come before first deliveries and are ordered by sequence number. In all
+		// other lanes, and with a selector, redeliveries and first deliveries share a single order.
 		mixed := sel != nil || m.due == 0
 		starves := q.starved(n.lane(), delivered, now) || sel != nil && n.state.Receives > 3
 		switch {
@@ -141,8 +142,8 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 	}
 }
 
-// starved reports whether the lane's first returned message has been redelivered so often that new messages
-// alternate with it.
+// starved reports whether the lane's first message awaiting redelivery has been received too often. The queue then
+// alternates between that message and new ones, so that the new ones are not starved.
 func (q *mQueue) starved(lane string, delivered []*mMessage, now int64) bool {
 	if q.cfg().Kind != core.KindStandard {
 		return false
@@ -155,8 +156,8 @@ func (q *mQueue) starved(lane string, delivered []*mMessage, now int64) bool {
 	return false
 }
 
-// rank returns the delivery precedence in an ungrouped standard queue: returned messages, then due ones, then
-// the tail lane.
+// rank returns m's delivery precedence in a standard queue without message groups. Lower ranks go first: redeliveries,
+// then delayed messages that are due, then all other messages.
 func (m *mMessage) rank() int {
 	switch {
 	case m.received && m.due == 0:
@@ -176,7 +177,7 @@ func (r *modelRun) checkRank(q *mQueue, sel *mSelector, m *mMessage, ready, deli
 			continue
 		}
 		if n.picked && n.due == 0 || sel != nil && n.state.Receives > 3 {
-			continue // other messages in its lane may precede it, and due messages precede those
+			continue // n may be waiting behind new messages in its lane, which in turn wait for due delayed messages
 		}
 		if n.received && !(m.received && m.state.Receives > 3) && q.starved(n.lane(), delivered, now) {
 			continue
@@ -201,8 +202,8 @@ func (r *modelRun) sameContent(m *mMessage, s *core.Stored) {
 	}
 }
 
-// movable finds the model message for a dead letter. Topic copies share an ID, so it also matches the source
-// queue.
+// movable returns the model's message for s, which was found in a dead-letter queue. The ID alone is not enough,
+// because a topic publish puts the same ID in several queues, so movable also compares the source queue.
 func (r *modelRun) movable(to *mQueue, s *core.Stored) *mMessage {
 	fits := []func(m *mMessage) bool{
 		func(m *mMessage) bool {
@@ -219,7 +220,8 @@ func (r *modelRun) movable(to *mQueue, s *core.Stored) *mMessage {
 		func(m *mMessage) bool { hop := r.dlqOf(m.q); return hop != nil && hop.name == s.DeadLetter.Source },
 		func(*mMessage) bool { return true },
 	}
-	// FirstAt must match an earlier dead-lettering, or else be no older than the last verify.
+	// If the model knows when m was first dead-lettered, FirstAt must equal that time. Otherwise the dead-lettering
+	// must have happened since the last verification.
 	known := func(m *mMessage) bool {
 		return m.dead.FirstAt == s.DeadLetter.FirstAt || m.dead.FirstAt == 0 && s.DeadLetter.FirstAt >= r.verifiedAt
 	}
@@ -280,7 +282,8 @@ func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *m
 	return m
 }
 
-// deadLetter moves m in the model; its sequence is not known yet.
+// deadLetter moves m to a dead-letter queue in the model. The message's new sequence number is filled in later, when
+// the test sees the message in that queue.
 func (r *modelRun) deadLetter(m *mMessage, to *mQueue, reason core.DeadLetterReason, now int64) {
 	r.forgetReceipts(m)
 	from := m.q
@@ -299,7 +302,8 @@ func (r *modelRun) deadLetter(m *mMessage, to *mQueue, reason core.DeadLetterRea
 	to.insert(m)
 }
 
-// forgetReceipts saves a removed message's receipts so that later steps can check that they have no effect.
+// forgetReceipts moves the receipts of a removed message to r.gone. Later steps check that settling with those receipts
+// has no effect.
 func (r *modelRun) forgetReceipts(m *mMessage) {
 	for _, receipt := range m.receipts {
 		r.gone = append(r.gone, mReceipt{r: receipt, q: m.q})

@@ -251,7 +251,7 @@ func (r *modelRun) opTx(t *rapid.T) {
 		}
 		err := r.settleResult(x, &s, r.now())
 		gone := x.r.Queue != x.q.info.ID || err == core.ErrNoMessage && s.Action >= core.SettleRelease
-		if err != nil && !gone { // settling a message of a deleted queue with the same name is a no-op
+		if err != nil && !gone { // a transaction ignores a receipt whose message or original queue is gone
 			want = err
 		}
 		done, settlements = append(done, x), append(settlements, s)
@@ -275,8 +275,9 @@ func (r *modelRun) opTx(t *rapid.T) {
 	}
 }
 
-// adopted models a side effect of a failed transaction: a lost delivery record may be rebuilt from its
-// receipt.
+// adopted models a side effect of a failed transaction. If a message's delivery record was lost in a restart, the
+// engine may rebuild it from the receipt while validating the transaction. The rebuilt record remains after the
+// failure.
 func (r *modelRun) adopted(done []mReceipt) {
 	for _, x := range done {
 		if x.m == nil || x.m.received {
@@ -360,7 +361,7 @@ func (r *modelRun) reopened() {
 		q.cold = true
 		for _, m := range q.msgs {
 			if m.status == mHidden {
-				m.status = mLeased // a delivery record does not distinguish hidden from leased
+				m.status = mLeased // in storage, a delayed release looks the same as a lease
 			}
 		}
 		for _, p := range r.peekAll(q) {

@@ -31,7 +31,7 @@ func TestModel(t *testing.T) {
 			budget := runBudgetOf(t, p.runs)
 			setRapid(t, "rapid.checks", max(budget.runs, 1))
 			if budget.time == 0 {
-				setRapid(t, "rapid.seed", 1) // only timed runs use random seeds
+				setRapid(t, "rapid.seed", 1) // use a fixed seed unless LEASEMQ_SEEDS is a duration
 			}
 			if raceEnabled {
 				p.steps /= 3 // verification gets slower with every step
@@ -54,11 +54,11 @@ type profile struct {
 	name        string
 	runs        int
 	steps       int
-	paged       bool // messages are read from storage, so a receive may stop at a page boundary
+	paged       bool // messages are read from storage one page at a time, so a receive may return a partial batch
 	pad         int  // padding bytes per message
 	verifyEvery int  // steps between full verifications; 0 means every step
 	tune        func(o *core.Options)
-	// maxReturned limits the returned messages in memory per lane; 0 means the default.
+	// maxReturned limits how many messages awaiting redelivery each lane keeps in memory; 0 means the default.
 	maxReturned int
 }
 
@@ -121,7 +121,7 @@ type modelRun struct {
 	verifiedAt int64 // when all messages were last compared
 	bodies     int
 	queues     []*mQueue
-	byID       map[core.MessageID][]*mMessage // topic copies share an ID
+	byID       map[core.MessageID][]*mMessage // a topic publish puts the same ID in several queues
 	retained   map[string]mRetained           // retained messages by topic
 	owners     []*mOwner
 	waiters    []*mWaiter

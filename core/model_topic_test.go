@@ -43,7 +43,8 @@ func (r *modelRun) opBind(t *rapid.T) {
 	q.bound[b.Filter] = sel
 }
 
-// opBindAll binds all queues, so that large bodies are shared.
+// opBindAll binds all queues to one filter. A publish then reaches enough queues for a large body to be stored only
+// once.
 func (r *modelRun) opBindAll(t *rapid.T) {
 	filter := r.filter(t)
 	for _, q := range r.queues {
@@ -154,7 +155,8 @@ func (r *modelRun) copies(q *mQueue, p *core.TopicPublish, count []core.TopicRes
 	return stored
 }
 
-// takeCopies adds q's copies to the model. It peeks for their sequences, which a publish does not return.
+// takeCopies adds to the model the messages that a topic publish stored in q. A publish does not return sequence
+// numbers, so takeCopies finds them with Peek.
 func (r *modelRun) takeCopies(q *mQueue, p *core.TopicPublish, stored []int, now int64) {
 	if len(stored) == 0 {
 		return

@@ -13,7 +13,7 @@ import (
 // another queue.
 func (r *modelRun) verify() {
 	for _, q := range r.queues {
-		_, _ = r.n.client.Stats(r.t.Context(), q.name) // loading a queue starts its check for dead letters
+		_, _ = r.n.client.Stats(r.t.Context(), q.name) // Stats loads the queue, which then looks for messages to dead-letter
 	}
 	synctest.Wait()
 	now := r.now()
@@ -165,7 +165,7 @@ func (r *modelRun) checkStats() {
 // recount compares stored data with the stored counters and the model, then audits the engine.
 func (r *modelRun) recount() {
 	r.verify()
-	time.Sleep(150 * time.Millisecond) // wait for the deferred delivery records of session leases
+	time.Sleep(150 * time.Millisecond) // leases held by sessions are stored after a short delay; wait for that
 	r.quiesce()
 	r.verify()
 	refs := make(map[core.QID]uint64)
@@ -185,8 +185,8 @@ func (r *modelRun) recount() {
 	}
 }
 
-// recountSegments compares segment counts with refs. A count may be higher while deleted queues await the
-// reaper.
+// recountSegments compares each body segment's stored reference count with refs, the references found in existing
+// queues. The stored count may be higher until the messages of deleted or purged queues have been removed.
 func (r *modelRun) recountSegments(refs map[core.QID]uint64) {
 	removed := false
 	err := r.n.db.Reaps(func(core.QID) bool {

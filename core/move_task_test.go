@@ -48,7 +48,7 @@ func TestInvalidMoveTasksAreRejected(t *testing.T) {
 	}
 }
 
-// The task keys of a source sort from oldest to newest, even across terms.
+// The storage keys of one queue's move tasks sort from oldest to newest, even if the node restarted between tasks.
 func TestMoveTaskKeysOrderByAge(t *testing.T) {
 	last := ""
 	for _, c := range []struct {

@@ -308,7 +308,7 @@ func TestActiveMoveTasksAreLimited(t *testing.T) {
 	})
 }
 
-// A rate-limited task commits nothing between moves.
+// A move task commits nothing while it waits for its rate limit.
 func TestAnIdleMoveTaskDoesNothing(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")

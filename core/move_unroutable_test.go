@@ -69,8 +69,8 @@ func readyIn(t *testing.T, n *node, queue string) []string {
 	}
 }
 
-// With SkipUnroutable, messages without a source queue are ready again once the task ends, even after a
-// crash.
+// A move task without a destination returns each message to the queue it was dead-lettered from. With SkipUnroutable,
+// the task skips messages that have no such queue. They can be received again once the task ends, even after a crash.
 func TestMoveSkipsUnroutableMessages(t *testing.T) {
 	for _, kind := range []core.QueueKind{core.KindStandard, core.KindFIFO} {
 		for _, crash := range []bool{false, true} {
@@ -97,7 +97,7 @@ func TestMoveSkipsUnroutableMessages(t *testing.T) {
 	}
 }
 
-// Without SkipUnroutable, a task fails at the first unroutable message.
+// Without SkipUnroutable, a move task fails at the first message that has no queue to return to.
 func TestMoveFailsOnUnroutableMessage(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		deadLetters(t, n, core.KindStandard)

@@ -75,7 +75,8 @@ func (n *node) close() {
 	}
 }
 
-// crash reopens the node with only the synced data. Changes held at the gate are lost.
+// crash simulates a power failure and reopens the node. Unsynced data is lost, and so are commits that n.gate is
+// blocking.
 func (n *node) crash() {
 	n.t.Helper()
 	after := n.fs.(*vfs.MemFS).CrashClone(vfs.CrashCloneCfg{})
@@ -104,7 +105,7 @@ func newGate() *gate {
 	return g
 }
 
-// again returns a new gate with the same observer, for use after a restart.
+// again returns a new gate with the same seen callback, for use after a restart.
 func (g *gate) again() *gate {
 	next := newGate()
 	next.seen = g.seen
@@ -151,7 +152,7 @@ func (g *gate) slow(by time.Duration) {
 	g.seen = func(*change.Change) { time.Sleep(by) }
 }
 
-// allow lets n Changes through a held gate.
+// allow lets n more Changes commit while the gate is blocking commits.
 func (g *gate) allow(n int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

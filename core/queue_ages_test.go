@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// The age tracker keeps a bounded number of spans, and its count lags by at most one span.
+// ageTracker counts recently sent messages in time buckets called spans. The number of spans must stay bounded, and the
+// count may be off by at most the messages of one span.
 func TestAgeTrackerIsBounded(t *testing.T) {
 	const every, messages = 3, 400_000 // one message every 3 ms, for longer than the delay
 	delay := (15 * time.Minute).Milliseconds()

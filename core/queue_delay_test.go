@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Waking many delayed groups must be fast in any order, because it holds the queue lock and so blocks the
-// commits of all queues.
+// When the delay of many message groups ends at once, making them ready must be fast, whatever their order. The work
+// runs under the queue lock. Commits need that lock too, so slow work would stall every queue.
 func TestManyGroupsWakeAtOnce(t *testing.T) {
 	const groups = 300_000
 	dp := newTestDispatcher(KindFIFO)

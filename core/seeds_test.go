@@ -40,7 +40,8 @@ func runBudgetOf(t *testing.T, n int) runBudget {
 	return runBudget{time: d}
 }
 
-// seeds yields consecutive seeds, starting at 1, or at a random value for a timed budget.
+// seeds yields consecutive seeds. They start at 1 if the budget is a number of runs, and at a random value if it is a
+// duration.
 func (a runBudget) seeds() iter.Seq[uint64] {
 	first := uint64(1)
 	if a.time > 0 {

@@ -125,7 +125,7 @@ func TestSelectorScansBacklogOnce(t *testing.T) {
 			t.Fatalf("got %q, want %q", got, want)
 		}
 	}
-	// Allow for one selector scan plus the window's page reads.
+	// The selector scans the backlog once. The extra 5000 allows for read-ahead by the receives without a selector.
 	if walked := s.walked.Load(); walked > backlog+5000 {
 		t.Errorf("scanned %d messages in a backlog of %d", walked, backlog)
 	}

@@ -56,7 +56,7 @@ func TestArrivedCountsEnqueuedMessages(t *testing.T) {
 	})
 }
 
-// DeadLetterQueues lists each dead-letter queue once, as long as it has a source.
+// DeadLetterQueues lists a queue if at least one queue dead-letters to it. Each name appears once.
 func TestDeadLetterQueuesAreListed(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "dead", "a/dead", "none")

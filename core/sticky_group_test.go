@@ -17,7 +17,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// groupFixture is a node with one standard queue, for sticky group tests.
+// groupFixture is a node with one standard queue, for testing sticky groups: message groups that stay assigned to one
+// consumer.
 type groupFixture struct {
 	t *testing.T
 	n *node
@@ -109,8 +110,8 @@ func (g *groupFixture) expect(got []core.Delivery, want string) []core.Delivery 
 	return got
 }
 
-// The consumer that receives a group's first message keeps the group until it closes, even if the group
-// becomes empty in between.
+// A message group is assigned to the consumer that receives its first message. The assignment lasts until the consumer
+// closes, even if the group runs out of messages in the meantime.
 func TestAGroupStaysWithItsConsumer(t *testing.T) {
 	withGroups(t, func(g *groupFixture) {
 		one, two := g.member(), g.member()
@@ -150,7 +151,8 @@ func TestAGroupStaysWithItsConsumer(t *testing.T) {
 	})
 }
 
-// A receive without a consumer ignores sticky assignments and serves groups round-robin.
+// A receive that does not set ReceiveOptions.Consumer takes messages from all message groups in turn, including groups
+// that are assigned to a consumer.
 func TestReceivesWithoutAConsumerTakeFromAllGroups(t *testing.T) {
 	withGroups(t, func(g *groupFixture) {
 		one := g.member()
@@ -243,7 +245,7 @@ func TestWaitingConsumersAreWoken(t *testing.T) {
 		one, two := g.member(), g.member()
 		g.send("a 1")
 		g.take(one, 1)
-		// The longest-waiting consumer does not own the group.
+		// Consumer two starts waiting first, but group a belongs to consumer one, so consumer one must get the message.
 		second, first := waits(two), waits(one)
 		began := time.Now()
 		g.send("a 2")
@@ -266,7 +268,7 @@ func TestWaitingConsumersAreWoken(t *testing.T) {
 		if took := time.Since(began); took != 0 {
 			t.Errorf("missed wake-up: a receive timed out after %v", took)
 		}
-		if got := first(); got != "" { // its session has ended
+		if got := first(); got != "" { // consumer one's session has ended
 			t.Errorf("the closed consumer got %q, want nothing", got)
 		}
 	})
@@ -322,7 +324,8 @@ func TestRedeliveryPreservesGroupOrder(t *testing.T) {
 	})
 }
 
-// Only the most recent assignments of empty groups are kept.
+// A message group stays assigned to its consumer after it runs out of messages. To bound memory, the queue keeps only
+// the most recent of these assignments.
 func TestGroupsInMemoryAreBounded(t *testing.T) {
 	withGroups(t, func(g *groupFixture) {
 		one := g.member()
@@ -358,10 +361,11 @@ type consumerPool struct {
 
 	mu      sync.Mutex
 	deleted map[string]bool
-	held    map[string]map[int]*member // current holder, by group and message number
+	held    map[string]map[int]*member // consumer that holds each in-flight message, by group and message number
 }
 
-// A consumer keeps its group if it receives again while it is being removed from the queue.
+// Stick(false) removes a consumer from its queue in two steps. Here, the consumer rejoins the queue by receiving again
+// between the steps. The second step must not take away the consumer's message group.
 func TestConsumerRejoinsDuringRemoval(t *testing.T) {
 	withGroups(t, func(g *groupFixture) {
 		g.send("a 1", "a 2", "a 3")

@@ -33,12 +33,14 @@ type stress struct {
 	next    map[string]int // next expected message number per FIFO group
 }
 
-// TestConcurrentUseLosesNothing runs concurrent senders and receivers on each kind of queue. Receivers
-// cancel, disconnect during wake-up and release messages. Every message must be deleted once, and FIFO groups
-// in order. A lost wake-up shows as a jump of the fake clock.
+// TestConcurrentUseLosesNothing runs concurrent senders and receivers on each kind of queue. Receivers cancel,
+// disconnect while being woken, and release messages. Every message must be deleted once, and each FIFO group must be
+// deleted in order. If the queue fails to wake a receiver, the fake clock jumps ahead to a timeout, which the test
+// detects.
 func TestConcurrentUseLosesNothing(t *testing.T) { concurrentUse(t) }
 
-// Every receiver uses a selector, so no plain receiver can mask a missed message.
+// Every receiver in this test uses a selector. A receiver without one would pick up any message that the selectors
+// missed, and so hide the bug.
 func TestConcurrentSelectorsLoseNothing(t *testing.T) {
 	concurrentUse(t, "JMSPriority < 3", "JMSPriority BETWEEN 3 AND 6", "JMSPriority > 6", "JMSTimestamp > 0")
 }
@@ -159,8 +161,9 @@ func (s *stress) receive(i int, rng *rand.Rand) {
 	}
 }
 
-// settle deletes most messages and returns the rest to the queue. It always releases if kept is false,
-// meaning that an earlier FIFO message was not deleted. It reports whether it deleted.
+// settle usually deletes the message, and otherwise returns it to the queue. It reports whether the message was
+// deleted. kept is false if an earlier FIFO message was not deleted; this message is then released too, to preserve
+// order.
 func (s *stress) settle(rng *rand.Rand, d *core.Delivery, kept bool) bool {
 	x := core.Settlement{Receipt: d.Receipt, Action: core.SettleDelete}
 	switch n := rng.IntN(8); {
@@ -202,7 +205,8 @@ func (s *stress) settle(rng *rand.Rand, d *core.Delivery, kept bool) bool {
 	return true
 }
 
-// stillStored reports whether a message survived its delete, which happens if it was redelivered first.
+// stillStored reports whether a message is still in the queue after a successful delete. That happens if the message
+// was redelivered before the delete, because a stale receipt has no effect.
 func (s *stress) stillStored(d *core.Delivery) bool {
 	var pos core.PeekPos
 	for {
@@ -256,7 +260,7 @@ func TestQueueChurn(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		time.Sleep(10 * time.Minute) // wait for the reaper
+		time.Sleep(10 * time.Minute) // wait until the data of deleted and purged queues has been removed
 		synctest.Wait()
 		if err := n.db.Reaps(func(q core.QID) bool {
 			t.Errorf("queue incarnation %d was not removed by the reaper", q)

@@ -12,8 +12,8 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// BenchmarkFanOut is one producer with a window of 100 publishes, to a topic that
-// 100 queues are bound to. One operation is one publish: 100 entries.
+// BenchmarkFanOut measures one producer that keeps up to 100 publishes in flight to a topic with 100 bound queues. One
+// operation is one publish, which stores 100 messages.
 func BenchmarkFanOut(b *testing.B) {
 	const queues = 100
 	for _, size := range []int{100, 1 << 10, 10 << 10} {

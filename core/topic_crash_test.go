@@ -110,7 +110,7 @@ func (w *fanOutDriver) open() {
 	w.pending = 0
 }
 
-// openMemory binds a memory queue to all topics. It must not survive a crash.
+// openMemory creates a memory queue and binds it to all topics. The queue must not survive a crash.
 func (w *fanOutDriver) openMemory() {
 	cfg := core.QueueConfig{Kind: core.KindMemory, MaxMessages: 5, Overflow: core.OverflowDropOldest}
 	if _, err := w.client.DeclareMemory("memory", cfg, w.owner, nil); err != nil {
@@ -260,7 +260,8 @@ func (w *fanOutDriver) crash() {
 	w.openMemory()
 }
 
-// check compares the queues with the publishes, and treats surviving publishes as acknowledged from then on.
+// check verifies the contents of the queues after a crash. A publish that survived is now durable, so check marks it as
+// acknowledged: it must survive later crashes too.
 func (w *fanOutDriver) check() {
 	found := make([][]string, len(w.sent))
 	for name := range fanQueues() {
@@ -273,7 +274,7 @@ func (w *fanOutDriver) check() {
 			}
 			for i := range got {
 				n := number(w.t, &got[i].Stored)
-				if name != "fifo" && n <= last { // the FIFO queue has one lane per topic
+				if name != "fifo" && n <= last { // the FIFO queue keeps order only within each topic
 					w.t.Errorf("queue %s is out of order: message %d follows message %d", name, n, last)
 				}
 				last = n

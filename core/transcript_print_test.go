@@ -16,7 +16,7 @@ type printer struct {
 	byID   map[core.MessageID]string
 	bySeq  map[core.Seq]string
 	queues map[core.QID]string
-	times  map[string]int // number of incarnations per queue name
+	times  map[string]int // how often each queue name has been created or purged
 	lines  []string
 }
 
@@ -208,7 +208,7 @@ func (s *script) deliveries(got []core.Delivery) string {
 	return strings.Join(out, ", ")
 }
 
-// counts prints the counts of a message unless they are those of a first receive.
+// counts formats a message's receive and failure counts. It omits the values that are normal for a first receive.
 func counts(st core.MessageState) string {
 	out := ""
 	if st.Receives > 1 {
@@ -283,7 +283,7 @@ func stored(c *call) string {
 	return strings.Join(out, "\n")
 }
 
-// walk visits all message records of an incarnation.
+// walk visits all message records stored under q.
 func walk(s core.Store, q core.QID, visit func(r core.Ref, rec []byte)) error {
 	places := []core.Place{{}}
 	if err := s.Lanes(q, core.Place{}, func(p core.Place, _ []byte) bool {

@@ -108,7 +108,7 @@ func (s *script) finish() {
 	for _, j := range s.jobs {
 		j.cancel()
 	}
-	time.Sleep(150 * time.Millisecond) // wait for the deferred delivery records of session leases
+	time.Sleep(150 * time.Millisecond) // leases held by sessions are stored after a short delay; wait for that
 	synctest.Wait()
 	if err := core.Audit(s.n.engine); err != nil && s.n.engine.Err() == nil {
 		s.t.Errorf("engine audit failed: %v; output so far:\n%s", err, strings.Join(s.out, "\n"))

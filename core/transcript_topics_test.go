@@ -156,7 +156,7 @@ func declareMemory(c *call) string {
 	return errorText(err)
 }
 
-// refused prints the counts of rejected copies by reason.
+// refused prints how many messages the destination queues have rejected, by reason.
 func refused(c *call) string {
 	n := c.s.n.engine.Refused()
 	return fmt.Sprintf("full=%d too-large=%d no-queue=%d", n.Full, n.TooLarge, n.NoQueue)

@@ -53,8 +53,8 @@ func sendOne(t *testing.T, c *core.Client) {
 	}
 }
 
-// A message notifies only the oldest waiting watch. Canceling a watch passes its notification on, and
-// deleting the queue notifies all watches.
+// A new message notifies only the watch that has waited longest. If that watch is canceled, the next watch is notified
+// instead. Deleting the queue notifies all watches.
 func TestWatchesAreNotifiedInOrder(t *testing.T) {
 	n := watchedQueue(t)
 	a, b := newWatcher(t, n.client), newWatcher(t, n.client)

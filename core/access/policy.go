@@ -36,7 +36,7 @@ type rule struct {
 	deny    bool
 	verbs   Verb
 	pattern string // topic filter, or queue name in which * matches any text
-	prefix  string // literal prefix of pattern, used to skip most rules cheaply
+	prefix  string // text before the first wildcard; comparing it first rejects most rules cheaply
 }
 
 func (u *rule) set(pattern string) {
@@ -72,10 +72,10 @@ type Policy struct {
 // Parse parses an ACL file. Errors include the line number.
 func Parse(r io.Reader) (*Policy, error) {
 	p := &Policy{users: make(map[string]*rules)}
-	groups, members := make(map[string]*rules), make(map[string]int) // members maps names to line numbers
+	groups, members := make(map[string]*rules), make(map[string]int) // members: user name to line number
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxLineBytes)
-	user, group, n := "", (*rules)(nil), 1 // rules belong to group if it is set, otherwise to user
+	user, group, n := "", (*rules)(nil), 1 // current section: group if set, otherwise user
 	for ; lines.Scan(); n++ {
 		line := strings.TrimSpace(lines.Text())
 		if line == "" || line[0] == '#' {
@@ -211,8 +211,8 @@ func (p *Policy) Of(user, client string) *Rights {
 	return r
 }
 
-// expand substitutes %u and %c and reports whether the rule applies. The rule does not apply if a substituted
-// name is empty, or would widen the pattern with a wildcard, a level separator or a leading $.
+// expand replaces %u with user and %c with client, and reports whether the rule applies. A name must not make the rule
+// match more, so the rule is ignored if a name it uses is empty or adds a wildcard, a topic level or a leading $.
 func (u *rule) expand(user, client string) bool {
 	special := "/+#"
 	if u.queue {
@@ -228,10 +228,10 @@ func (u *rule) expand(user, client string) bool {
 	return u.queue || strings.HasPrefix(u.pattern, "$") == strings.HasPrefix(before, "$")
 }
 
-// Rights holds one client's permissions. To keep it small, all rules except expanded templates are shared
-// with the policy.
+// Rights holds one client's permissions. To save memory, it shares the Policy's rules. Only rules that contain %u or %c
+// are copied, because they differ for each client.
 type Rights struct {
-	rules [][]rule // global, user and group rules, then expanded templates
+	rules [][]rule // global, user and group rules, then the rules in which %u and %c were replaced
 }
 
 // Topic reports whether all permissions in v are granted on every topic that filter matches. The filter may

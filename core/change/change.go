@@ -5,7 +5,10 @@ package change
 // EditKind is the operation that an Edit performs. The values are persisted and never reused.
 type EditKind uint8
 
-// Edit kinds. Each comment lists the fields of Edit that the kind uses. Values are opaque to storage.
+// Edit kinds. Each comment lists the fields of Edit that the kind uses. Storage does not interpret Value.
+//
+// A shared body is a message body that is stored once for several queues. Shared bodies are grouped into segments, and
+// a segment is deleted as a whole. Edits for shared bodies carry the segment ID in QID.
 const (
 	EditPutMessage    EditKind = 1  // Ref; Value: the message record
 	EditDropMessage   EditKind = 2  // Ref
@@ -19,9 +22,9 @@ const (
 	EditPutLane       EditKind = 10 // QID, Place; Value: lane cursor and count
 	EditDropLane      EditKind = 11 // QID, Place
 	EditPutDedup      EditKind = 12 // QID; Minute; Key: 16-byte hash; Value: deduplication entry
-	EditDropDedup     EditKind = 13 // Minute; deletes all earlier deduplication entries
-	EditPutReap       EditKind = 14 // QID; marks the incarnation for removal
-	EditDropReap      EditKind = 15 // QID; clears that marker
+	EditDropDedup     EditKind = 13 // Minute; deletes the deduplication entries of all earlier minutes
+	EditPutReap       EditKind = 14 // QID; marks the data of a deleted or purged queue for removal
+	EditDropReap      EditKind = 15 // QID; removes the marker written by EditPutReap
 	EditReapQueue     EditKind = 16 // QID; range-deletes all messages, delivery records and lanes
 	EditPutRecord     EditKind = 17 // Key: name of a node-wide record; Value
 	EditDropRecord    EditKind = 18 // Key
@@ -30,7 +33,7 @@ const (
 	EditReapSegments  EditKind = 21 // QID, Seq: first and last body segment to delete
 )
 
-// Edit is a deterministic mutation: applying it requires no read, clock or randomness.
+// Edit is one write to storage. It has the same effect on every node, because it needs no read, clock or randomness.
 type Edit struct {
 	Kind EditKind
 	// Single applies to EditDropState. It means that this process wrote the delivery record exactly once, so
@@ -49,18 +52,18 @@ const MaxBytes = 84 << 20
 // Change is a list of edits that storage applies atomically and in order. It may contain many operations, but
 // an operation never spans two changes. Keys and values must not be modified until the commit completes.
 type Change struct {
-	Time  int64 // when the Change was sealed, in Unix milliseconds
+	Time  int64 // when the Change stopped accepting edits, in Unix milliseconds
 	Edits []Edit
 }
 
-// MessageState is the delivery record of a received message. A message has none if it was never received, or
-// if the record is still deferred or was lost in a crash.
+// MessageState is a delivery record: the stored lease and counters of a message that has been received. The broker may
+// postpone writing the record, so a received message can lack one, especially after a crash.
 type MessageState struct {
 	VisibleAt     int64  // when the message is ready again, in Unix milliseconds
 	FirstReceived int64  // Unix milliseconds
 	Receives      uint32 // receive count reported to consumers
-	Failures      uint32 // drives the redelivery policy and the dead-letter queue
-	Nonce         uint32 // identifies the latest receipt
+	Failures      uint32 // failed deliveries; determines the redelivery delay and when to dead-letter
+	Nonce         uint32 // must equal the nonce in a receipt for that receipt to be the latest
 	Flags         StateFlags
 }
 
@@ -77,7 +80,7 @@ type Pos uint64
 // LogPosition is how far a node has applied the replicated log. The zero value precedes the first record.
 type LogPosition struct {
 	Generation uint32   // log generation
-	Epoch      uint32   // epoch started by the newest valid epoch record
+	Epoch      uint32   // current epoch (one primary's tenure), from the newest valid epoch record
 	Seq        uint64   // sequence number of the last log record processed, even if it was invalid
 	Hash       [16]byte // hash of the newest valid record, which the next one must reference
 	Time       int64    // highest log time so far, in Unix milliseconds

@@ -121,7 +121,7 @@ func (c *Change) AppendBinary(b []byte) ([]byte, error) {
 	return b, nil
 }
 
-// estimateBytes returns a size that usually slightly exceeds that of the encoding.
+// estimateBytes estimates the encoded size of c, for preallocation. The estimate is usually slightly too high.
 func (c *Change) estimateBytes() int {
 	const head, edit = 64, 20
 	n := head + edit*len(c.Edits)

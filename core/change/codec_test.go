@@ -273,7 +273,8 @@ func TestRoundTripPreservesStorageBatch(t *testing.T) {
 }
 
 func TestForgedEditCountHasBoundedAllocation(t *testing.T) {
-	// The claimed count fits the input at two bytes per edit, but there are no valid edits.
+	// The header claims about a million edits. The input is long enough to pass the length check (two bytes per edit),
+	// but it contains only zeros.
 	b := append([]byte{1, 0, 0x80, 0x80, 0x40}, make([]byte, 2<<20)...)
 	const maxEditBytes = 200
 	var before, after runtime.MemStats

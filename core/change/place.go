@@ -18,17 +18,18 @@ func MakeSeq(term uint32) Seq { return Seq(uint64(term) << seqCounterBits) }
 // Term returns the term in which s was assigned.
 func (s Seq) Term() uint32 { return uint32(s >> seqCounterBits) }
 
-// QID names one incarnation of a queue. A queue that is deleted and created
-// again, or purged, gets a new QID; a QID is never reused.
+// QID identifies an incarnation of a queue: its contents from creation or a purge until the next purge or deletion.
+// Purging or recreating a queue assigns a new QID. A QID is never reused.
 type QID uint64
 
-// PlaceKind identifies a type of lane within a queue.
+// PlaceKind identifies a type of lane. A lane is an ordered list of messages within a queue, such as the messages of
+// one priority or one message group.
 type PlaceKind uint8
 
 // Lane types. The values are persisted.
 const (
 	PlaceTail     PlaceKind = 0 // the default lane; N is 0
-	PlacePriority PlaceKind = 1 // N = 9 - priority, so that lane order is delivery order
+	PlacePriority PlaceKind = 1 // N = 9 - priority, so that higher priorities sort first
 	PlaceGroup    PlaceKind = 2 // N = 64-bit hash of the message group
 	PlaceDelayed  PlaceKind = 3 // N = due time in Unix milliseconds, below 1<<48
 )

@@ -1,8 +1,8 @@
 package change
 
-// Store is the read interface of storage and is safe for concurrent use. It may expose changes before they
-// are durable, so callers must bound their reads. Slices passed to a callback are valid only during the call,
-// and returning false ends the iteration. Errors for unreadable data wrap ErrCorrupt.
+// Store is the read interface of storage and is safe for concurrent use. Reads may see changes that are not durable
+// yet, so callers must limit reads to data they know is committed. Slices passed to a callback are valid only during
+// the call. A callback returns false to end the iteration. Errors for unreadable data wrap ErrCorrupt.
 type Store interface {
 	Catalog
 	Bodies
@@ -33,13 +33,13 @@ type Bodies interface {
 
 // Catalog is the part of a Store that finds queues and node-wide records.
 type Catalog interface {
-	// QueueID returns the current incarnation of the named queue, or 0.
+	// QueueID returns the current QID of the named queue, or 0 if there is no such queue.
 	QueueID(name string) (QID, error)
 	// QueueRecord returns a copy of the queue record of q, or nil.
 	QueueRecord(q QID) ([]byte, error)
 	// Names walks the queue names that have the prefix and sort after the given name.
 	Names(prefix, after string, visit func(name string, q QID) bool) error
-	// Reaps walks the deleted or purged queue incarnations whose data has not been removed yet.
+	// Reaps walks the QIDs of deleted or purged queues whose old data has not been removed yet.
 	Reaps(visit func(q QID) bool) error
 	// Dedup returns a copy of a deduplication entry, or nil.
 	Dedup(minute uint32, q QID, hash [16]byte) ([]byte, error)

@@ -7,18 +7,18 @@ import (
 	"time"
 )
 
-// Slewing parameters.
+// Parameters for slewing, which is the gradual correction of Clock toward the wall clock.
 const (
 	clockSlewPerMille = 10          // maximum correction rate (1%)
 	clockStepMS       = 1000        // a larger difference from the wall clock logs a warning
 	clockSample       = time.Second // minimum interval between corrections
 )
 
-// Clock is the time source for deadlines, retention and timestamps. It starts at the later of the wall clock
-// and the last stored time, advances monotonically, and slews toward the wall clock.
+// Clock is the time source for deadlines, retention and timestamps. It starts at the wall-clock time or the last stored
+// time, whichever is later, and never goes backward. If the wall clock jumps, Clock follows it gradually.
 type Clock struct {
 	log   *slog.Logger
-	start time.Time // carries the monotonic reading
+	start time.Time // when the Clock was created; used to measure monotonic elapsed time
 	base  int64     // Unix milliseconds at start
 
 	mu        sync.Mutex

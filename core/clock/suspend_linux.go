@@ -8,8 +8,8 @@ import (
 
 // Suspended returns the total time the system has been suspended since boot.
 func Suspended() time.Duration {
-	// Time that passes between the two readings lowers the result, so the largest sample is the most
-	// accurate.
+	// The result is CLOCK_BOOTTIME, which counts suspend time, minus CLOCK_MONOTONIC, which does not. A delay between
+	// reading the two clocks makes the difference too small, so take the largest of three samples.
 	var longest time.Duration
 	for range 3 {
 		var boot, mono unix.Timespec

@@ -4,5 +4,5 @@ package clock
 
 import "time"
 
-// Suspended returns 0 because suspend time is unavailable on this platform. Clock catches up by slewing.
+// Suspended returns 0 because this platform does not report suspend time. After a suspend, Clock catches up gradually.
 func Suspended() time.Duration { return 0 }

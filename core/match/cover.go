@@ -57,8 +57,8 @@ func isWild(filter string) bool {
 	return strings.HasPrefix(filter, "+") || strings.HasPrefix(filter, "#")
 }
 
-// normalize rewrites "#" and "/#" to make explicit that their "#" matches at least one level, since the empty
-// topic is invalid.
+// normalize rewrites the filters "#" and "/#" as "+/#" and "/+/#". A "#" can normally match zero levels, but in these
+// two filters that would leave the empty topic, which is invalid.
 func normalize(filter string) string {
 	switch filter {
 	case "#":

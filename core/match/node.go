@@ -14,7 +14,7 @@ type node[V comparable] struct {
 	many  map[string]*node[V] // children by level, once there are more than maxLinearChildren
 	plus  *node[V]            // child for the '+' wildcard
 	here  set[V]              // values of filters that end at this node
-	below set[V]              // values of filters that continue with '#'
+	below set[V]              // values of filters whose next and last level is '#'
 }
 
 type edge[V comparable] struct {
@@ -80,7 +80,7 @@ func (n *node[V]) match(dst []V, topic string, more bool) []V {
 	return dst
 }
 
-// remove removes v from the node at the remaining filter levels and prunes empty nodes.
+// remove removes v from n's subtree and prunes empty nodes. filter holds the levels that remain below n.
 func (n *node[V]) remove(filter string, more bool, v V) bool {
 	if !more {
 		return n.here.remove(v)
@@ -116,8 +116,8 @@ func (n *node[V]) empty() bool {
 	return len(n.few) == 0 && len(n.many) == 0 && n.plus == nil && n.here.len() == 0 && n.below.len() == 0
 }
 
-// set holds the values of one filter, in insertion order until one is removed. It is a single pointer because
-// most sets are empty or hold one value.
+// set holds the values of one filter. They are in insertion order until the first removal. Most sets are empty or hold
+// one value, so set is only a pointer, which keeps nodes small.
 type set[V comparable] struct{ items *values[V] }
 
 type values[V comparable] struct {

@@ -10,7 +10,8 @@ import (
 // bodyVersion is the first byte of a stored shared body.
 const bodyVersion = 1
 
-// BodyRef locates a shared body: segment (8 bytes), sequence number (8) and length (4), all big-endian.
+// BodyRef locates a shared body, which is a message body stored once for several queues. It holds the segment ID (8
+// bytes), sequence number (8) and body length (4), all big-endian.
 type BodyRef [BodyRefBytes]byte
 
 // BodyRefBytes is the size of a BodyRef.
@@ -30,7 +31,7 @@ func (r *BodyRef) Set(segment change.QID, s change.Seq) {
 	binary.BigEndian.PutUint64(r[8:], uint64(s))
 }
 
-// Body validates a stored value against r and returns the body it contains.
+// Body extracts the body from value, which was read from storage. It fails if the version or length is wrong.
 func (r *BodyRef) Body(value []byte) ([]byte, error) {
 	if len(value) != 1+r.length() || value[0] != bodyVersion {
 		return nil, fmt.Errorf("invalid body %d in segment %d (%d bytes): %w", r.Seq(), r.Segment(), len(value), change.ErrCorrupt)

@@ -52,7 +52,7 @@ func FuzzDecodeRecord(f *testing.F) {
 		f.Add(rec)
 		f.Add(rec[:len(rec)-5])
 		corrupt := bytes.Clone(rec)
-		copy(corrupt[min(recordHeaderBytes, len(corrupt)):], "\xff\xff\xff\xff") // corrupt the counted size, if present
+		copy(corrupt[min(recordHeaderBytes, len(corrupt)):], "\xff\xff\xff\xff") // corrupt the CountedBytes field, if the record has one
 		f.Add(corrupt)
 	}
 	f.Fuzz(func(t *testing.T, rec []byte) {

@@ -6,8 +6,8 @@ import (
 	"unicode/utf8"
 )
 
-// Names of the standard properties: attributes of kind AttributeProperty that mean the same in every protocol.
-// The names are stored, so they keep the prefix of the protocol that introduced them.
+// Names of the standard properties: attributes of kind AttributeProperty that mean the same in every protocol. The
+// names start with "mqtt." because MQTT used them first. They are persisted, so they cannot change.
 const (
 	PropertyQoS           = "mqtt.qos"             // "0" at most once, "1" at least once, "2" exactly once
 	PropertyRetain        = "mqtt.retain"          // "true" if published as the topic's retained message
@@ -23,8 +23,8 @@ type MetadataStyle uint8
 const (
 	// StyleAttributes has typed user attributes, none of which has a special meaning.
 	StyleAttributes MetadataStyle = iota
-	// StyleHeaders has JMS-like text headers, including the content type. The user attributes "reply-to" and
-	// "correlation-id" and the properties "persistent" and "retain" stand for standard properties.
+	// StyleHeaders has JMS-like text headers, including the content type. Normalize converts four of them to standard
+	// properties: the user attributes "reply-to" and "correlation-id", and the properties "persistent" and "retain".
 	StyleHeaders
 	// StyleProperties has a binary payload, standard properties, and user attributes whose names may repeat.
 	StyleProperties
@@ -41,9 +41,9 @@ func (s *Stored) Style() MetadataStyle {
 	return StyleAttributes
 }
 
-// Normalize rewrites one of the message's attributes as the equivalent standard property, if there is one. A
-// user attribute that only controls a queue's topic route becomes a system attribute. Normalize lets a
-// frontend translate all attributes in a single pass.
+// Normalize rewrites a as the equivalent standard property, if there is one, so that a frontend can translate all
+// attributes in one pass. Outside MQTT, the user attributes "mqtt.qos" and "mqtt.retain" only control how a queue
+// forwards the message to a topic, so Normalize turns them into system attributes.
 func (s *Stored) Normalize(a *Attribute) {
 	user, property := a.Kind == AttributeUser, a.Kind == AttributeProperty
 	switch style := s.Style(); {

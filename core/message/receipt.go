@@ -10,8 +10,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Receipt identifies one delivery of a message. It is self-contained and its text form is authenticated, so
-// it stays valid without a delivery record, after a restart, and on other nodes.
+// Receipt identifies one delivery of a message. It holds the message's location, and its text form (the receipt handle)
+// is signed. Verifying it therefore needs no stored delivery state, and works after a restart or on another node.
 type Receipt struct {
 	Queue    change.QID // ID of the queue, which stays the same across purges
 	Ref      change.Ref
@@ -58,7 +58,7 @@ func (k ReceiptKey) ParseHandle(s string) (Receipt, error) {
 	}
 	var text [ReceiptHandleBytes]byte
 	copy(text[:], s)
-	// Without Strict, the unused bits of the last character would allow several handles per receipt.
+	// The last base64 character has unused bits. Strict requires them to be zero, so each receipt has only one handle.
 	n, err := base64.RawURLEncoding.Strict().Decode(b[:], text[:])
 	if err != nil || n != receiptBytes || b[0] != receiptVersion {
 		return Receipt{}, ErrBadReceipt

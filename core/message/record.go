@@ -163,9 +163,9 @@ func AppendRecord(b []byte, m *Message, id ID, counted int, enqueuedAt, expiresA
 	return append(b, m.Body...)
 }
 
-// SharedRecord returns a copy of rec in which the body, of the given length, is replaced by a BodyRef. The
-// caller fills in the reference with BodyRef.Set. In the result, the stored form of the body follows the
-// record.
+// SharedRecord converts rec into a record whose body is stored separately. length is the size of the body. The result
+// is a new buffer with two parts: the record, which now holds a BodyRef, and then the body in its stored form. The
+// caller must fill in the body's location with BodyRef.Set.
 func SharedRecord(rec []byte, length int) []byte {
 	at, head := recordHeadBytes(rec[1]), len(rec)-length
 	b := make([]byte, 0, len(rec)+recordSizeBytes+BodyRefBytes+1)
@@ -194,7 +194,7 @@ func RecordRef(rec []byte) *BodyRef {
 	return (*BodyRef)(rec[at:])
 }
 
-// Reencode encodes s for a move to another queue. A shared body stays shared.
+// Reencode returns a record for s, for a move to another queue. If s has a shared body, only its BodyRef is copied.
 func Reencode(s *Stored, counted int) []byte {
 	names := len(s.Group) + len(s.DedupID) + len(s.ContentType) + len(s.TraceParent)
 	h := recordHead{

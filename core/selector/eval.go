@@ -55,7 +55,7 @@ func (n *node) applyNot(v Value) Value {
 }
 
 func (n *node) evalLogical(get func(name string) (Value, bool)) Value {
-	decides := n.op == opOr // the operand value that short-circuits
+	decides := n.op == opOr // the operand value that decides the result: true for OR, false for AND
 	a := condition(n.a.eval(get))
 	if !a.unknown() && a.isTrue() == decides {
 		return a

@@ -13,7 +13,7 @@ const finderWords = maxPatternBytes / 64
 // would take O(text length × segment length) on crafted input.
 type finder struct {
 	runes []rune                // distinct runes of the segment, sorted
-	masks [][finderWords]uint64 // segment positions that each rune matches; the last mask is for all other runes
+	masks [][finderWords]uint64 // masks[i] marks the positions that runes[i] matches; one extra mask covers other runes
 	last  int                   // bit index of the segment's last rune
 }
 

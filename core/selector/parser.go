@@ -490,7 +490,8 @@ func (p *parser) primary() (*node, error) {
 	return n, p.expect(")")
 }
 
-// checkName rejects headers that JMS excludes from selectors or that change between deliveries.
+// checkName rejects the four headers that JMS forbids in selectors. It also rejects JMSXDeliveryCount, which changes
+// between deliveries, because a selector's result for a message must never change.
 func checkName(t *token) error {
 	switch t.text {
 	case "JMSDestination", "JMSReplyTo", "JMSExpiration", "JMSRedelivered", "JMSXDeliveryCount":

@@ -70,8 +70,8 @@ func (s *Selector) Text() string {
 	return s.text
 }
 
-// Equality returns a condition name = 'text' that every selected message satisfies, which callers use to
-// index selectors. ok is false if the selector has no such condition.
+// Equality looks for a condition of the form name = 'text' that a message must satisfy to be selected. Callers use the
+// condition to index selectors by value. ok is false if the selector has no such condition.
 func (s *Selector) Equality() (name, text string, ok bool) {
 	if s == nil {
 		return "", "", false
@@ -94,7 +94,7 @@ func (n *node) equality() (name, text string, ok bool) {
 		if a.op != opName || b.op != opLiteral || b.value.kind != kindString {
 			return "", "", false
 		}
-		if _, isNumber := parseNumber(b.value.text); !isNumber { // a numeric string can also equal a number
+		if _, isNumber := parseNumber(b.value.text); !isNumber { // '7' also equals 7.0, so it cannot be indexed as text
 			return a.name, b.value.text, true
 		}
 	}
