@@ -115,7 +115,7 @@ func (g *Gossip) Watch() ([]Member, <-chan struct{}) {
 
 // clone returns a deep copy of n.
 func clone(n Node) Node {
-	n.Clients, n.Roles = maps.Clone(n.Clients), slices.Clone(n.Roles)
+	n.Clients, n.Roles, n.LogMembers = maps.Clone(n.Clients), slices.Clone(n.Roles), slices.Clone(n.LogMembers)
 	return n
 }
 
@@ -178,6 +178,9 @@ func (g *Gossip) Conflict() error {
 // Bootstrap waits until n members with RoleLog are alive and returns them sorted by ID, so that every node gets the
 // same list. Use it only when the cluster first starts. It fails if it finds more than n members, because nodes might
 // choose different subsets. It also fails if two members share a name or were given different values of n.
+//
+// If peers already publish the cluster's log members, Bootstrap waits for exactly those, and returns a
+// [NotMemberError] if this node is not among them.
 func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]Member, error) {
 	if n < 1 {
 		return nil, fmt.Errorf("invalid number of log members %d", n)
@@ -187,6 +190,12 @@ func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]Member, error) {
 	}
 	for {
 		members, changed := g.Watch()
+		if names, _ := PublishedLogMembers(members); names != nil {
+			if !slices.Contains(names, g.o.Node.Name) {
+				return nil, NotMemberError{g.o.Node.Name, names}
+			}
+			members = slices.DeleteFunc(members, func(m Member) bool { return !slices.Contains(names, m.Node.Name) })
+		}
 		if found, err := logMembers(members, n); err != nil || found != nil {
 			return found, err
 		}
@@ -198,6 +207,32 @@ func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]Member, error) {
 			return nil, ErrClosed
 		}
 	}
+}
+
+// NotMemberError reports that a node's name is not one of the cluster's log members.
+type NotMemberError struct {
+	Node       string
+	LogMembers []string
+}
+
+// Error describes the problem and its remedy.
+func (e NotMemberError) Error() string {
+	return fmt.Sprintf("node %s is not a member of this cluster, whose nodes are %s: to replace a lost node, use its name (--node) "+
+		"and an empty data directory; more than %d nodes require an external log (cluster.nats)", e.Node, strings.Join(e.LogMembers, ", "), len(e.LogMembers))
+}
+
+// PublishedLogMembers returns the list of log members that most live nodes publish, and the number of those
+// nodes. The list is nil if no node publishes one.
+func PublishedLogMembers(members []Member) (names []string, most int) {
+	votes := map[string]int{}
+	for _, m := range members {
+		if key := strings.Join(m.Node.LogMembers, ","); key != "" && m.State == Alive {
+			if votes[key]++; votes[key] > most {
+				names, most = m.Node.LogMembers, votes[key]
+			}
+		}
+	}
+	return names, most
 }
 
 // logMembers returns the live log members if there are n, or nil if there are fewer.

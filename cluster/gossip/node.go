@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/netip"
 	"regexp"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -28,14 +29,24 @@ type Node struct {
 	Applied      uint64            `json:"a,omitempty"` // recently applied sequence number
 	Expect       int               `json:"x,omitempty"` // expected number of log members; see Gossip.Bootstrap
 	Leaving      bool              `json:"l,omitempty"` // set by Gossip.Leave
+	LogMembers   []string          `json:"m,omitempty"` // sorted names of the log members; empty until the node knows them
+	Fault        string            `json:"w,omitempty"` // why the node cannot fill its role; peers may see it shortened
 }
 
-// encode validates and encodes n.
+// encode validates and encodes n. To stay within MaxNodeBytes, it drops Clients and then shortens Fault,
+// which peers only display.
 func (n Node) encode() ([]byte, error) {
 	if !validName(n.Name) {
 		return nil, fmt.Errorf("invalid node name %q: use 1 to 64 letters, digits, dots, - or _", n.Name)
 	}
 	b, err := json.Marshal(n)
+	for err == nil && len(b) > MaxNodeBytes && (n.Clients != nil || n.Fault != "") {
+		if n.Clients == nil {
+			n.Fault = n.Fault[:max(strings.LastIndexByte(n.Fault, ' '), 0)]
+		}
+		n.Clients = nil
+		b, err = json.Marshal(n)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -166,3 +166,15 @@ func TestParseMemberlistLogLine(t *testing.T) {
 		}
 	}
 }
+
+func TestLongFaultIsShortenedToFit(t *testing.T) {
+	name := strings.Repeat("n", 64)
+	n := Node{Name: name, LogMembers: []string{name, name, name}, Clients: map[string]string{"sqs": "h:1"}, Fault: strings.Repeat("a long reason ", 100)}
+	b, err := n.encode()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, err := decode(b); err != nil || len(got.LogMembers) != 3 || len(got.Fault) < 100 || !strings.HasPrefix(n.Fault, got.Fault) {
+		t.Errorf("decoded %+v (error %v), want all log members and the start of the fault", got, err)
+	}
+}

@@ -41,6 +41,7 @@ type Log struct {
 	synced  atomic.Uint32 // holds a Durability
 	inbox   string        // prefix of reply subjects
 	sub     *nats.Subscription
+	tracker replicaTracker
 
 	mu      sync.Mutex
 	appends []*pendingAppend         // pending Append calls, oldest first
@@ -272,6 +273,7 @@ func (l *Log) State(ctx context.Context) (State, error) {
 		return s, nil
 	}
 	s.Leader = info.Cluster.Leader
+	l.tracker.observe(time.Now(), s.Last, info.Cluster)
 	offline := slices.ContainsFunc(info.Cluster.Replicas, func(p *jetstream.PeerInfo) bool { return p.Offline })
 	if l.Durability() == Unverified && l.o.System != nil && s.Leader != "" && !offline {
 		if err := l.checkPeers(ctx, info); err != nil {

@@ -43,6 +43,11 @@ type Status struct {
 	SinceRecordMS int64  `json:"heard_ms,omitempty"` // time since the last valid record
 	TimeMS        int64  `json:"time_ms"`            // the node's clock, in Unix milliseconds
 	Degraded      string `json:"degraded,omitempty"` // why the node is degraded; empty if it is healthy
+
+	// Older versions do not report the following fields.
+	Faulty     bool   `json:"faulty,omitempty"`      // Degraded is more than a warning: the node cannot fill its role
+	RelayState string `json:"relay_state,omitempty"` // whether the node's relay reaches the primary
+	StoreState string `json:"store_state,omitempty"` // condition of the node's store
 }
 
 // Size limits of a Status.
@@ -96,6 +101,8 @@ func (s *Status) check() error {
 		return fmt.Errorf("too many client addresses (%d): %w", len(s.Clients), errField)
 	case s.SinceRecordMS < 0 || s.TimeMS < 0:
 		return fmt.Errorf("time_ms or heard_ms field is negative: %w", errField)
+	case !isWord(s.RelayState, maxRoleBytes) || !isWord(s.StoreState, maxRoleBytes):
+		return fmt.Errorf("relay_state or store_state field: %w", errField)
 	case !isText(s.Degraded, maxDegradedBytes):
 		return fmt.Errorf("degraded field: %w", errField)
 	}

@@ -43,7 +43,7 @@ func (l *logClient) startServer(id *identity.Identity) error {
 		Routes: l.routes, Secret: id.Password(), MaxBytes: l.opts.LogSize, Logger: l.opts.Logger,
 	}
 	if l.opts.Secret != nil {
-		o.TLS = id.Peers()
+		o.TLS = l.meta.get().restrictToLogMembers(id.Peers())
 	}
 	server, err := jetstream.StartServer(o)
 	if err != nil {

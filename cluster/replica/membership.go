@@ -3,6 +3,7 @@ package replica
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -37,7 +38,7 @@ type leaseHolder struct {
 }
 
 func startMembership(o *Options, id *identity.Identity, meta *metadataFile, relayAddr netip.AddrPort) (*membership, error) {
-	self := gossip.Node{Name: o.Node, Version: o.Version, Clients: map[string]string{}}
+	self := gossip.Node{Name: o.Node, Version: o.Version, Clients: map[string]string{}, LogMembers: meta.get().logMembers()}
 	for name, addr := range o.Addrs {
 		if a, err := netip.ParseAddrPort(addr); err == nil {
 			self.Clients[name] = o.advertised(a).String()
@@ -63,7 +64,9 @@ func startMembership(o *Options, id *identity.Identity, meta *metadataFile, rela
 func isBroker(m gossip.Member) bool { return slices.Contains(m.Node.Roles, roleBroker) }
 
 // bootstrap waits until gossip finds all nodes that store the log, and saves the list. Later starts skip this step.
-func (m *membership) bootstrap(ctx context.Context) error {
+// It rejects a new name in an existing cluster, because NATS would permanently count that node as a voter.
+// askPrimary returns the log members according to the primary.
+func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Context) ([]string, error)) error {
 	if len(m.meta.get().Log) > 0 {
 		return nil
 	}
@@ -72,12 +75,53 @@ func (m *membership) bootstrap(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// Older versions do not gossip the log members, but list them in the cluster status.
+	if m.primary().Node != "" && !slices.ContainsFunc(found, func(p gossip.Member) bool { return p.Node.LogMembers != nil }) {
+		if names, err := askPrimary(ctx); err != nil {
+			m.opts.Logger.Warn("cannot verify that this node's name belongs to the cluster", "error", err)
+		} else if !slices.Contains(names, m.opts.Node) {
+			return gossip.NotMemberError{Node: m.opts.Node, LogMembers: names}
+		}
+	}
 	var list []logMember
 	for _, peer := range found {
 		list = append(list, logMember{Node: peer.Node.Name, Route: peer.Node.Route, Witness: !isBroker(peer)})
 	}
 	slices.SortFunc(list, func(a, b logMember) int { return cmp.Compare(a.Node, b.Node) })
-	return m.meta.update(func(md *metadata) { md.Log = list })
+	if err := m.meta.update(func(md *metadata) { md.Log = list }); err != nil {
+		return err
+	}
+	return m.gossip.Update(func(n *gossip.Node) { n.LogMembers = m.meta.get().logMembers() })
+}
+
+// checkLogMembers returns an error if two peers agree on other log members than md lists. That happens if an
+// older version admitted this node under a new name, or if a metadata file without a checksum was damaged.
+func checkLogMembers(md *metadata, members []gossip.Member) error {
+	switch names, votes := gossip.PublishedLogMembers(members); {
+	case md.Log == nil || votes <= logMemberCount/2 || slices.Equal(names, md.logMembers()):
+		return nil
+	case !slices.Contains(names, md.Node):
+		return gossip.NotMemberError{Node: md.Node, LogMembers: names}
+	default:
+		return fmt.Errorf("this node lists the log members %v, but its peers list %v: remove %s and %s from the data directory and restart",
+			md.logMembers(), names, metadataName, metadataCopyName)
+	}
+}
+
+// nodes returns the gossip members, except for rejected ones: those that offer a log replica although they
+// are not log members.
+func (m *membership) nodes() []gossip.Member {
+	names := m.meta.get().logMembers()
+	return slices.DeleteFunc(m.gossip.Members(), func(p gossip.Member) bool {
+		return names != nil && slices.Contains(p.Node.Roles, gossip.RoleLog) && !slices.Contains(names, p.Node.Name)
+	})
+}
+
+// announceFault gossips this node's fault, so that peers can show it even while the log servers are down.
+func (m *membership) announceFault(fault string) {
+	if err := m.gossip.Update(func(n *gossip.Node) { n.Fault = fault }); err != nil {
+		m.opts.Logger.Warn("announcing the node's health failed", "error", err)
+	}
 }
 
 // watch calls onChange initially and whenever gossip or the primary changes, until ctx is canceled.
@@ -166,8 +210,7 @@ func (m *membership) primary() (p relay.Primary) {
 
 // alive returns the names of the nodes that gossip considers alive.
 func (m *membership) alive() (names []string) {
-	members, _ := m.gossip.Watch()
-	for _, peer := range members {
+	for _, peer := range m.nodes() {
 		if peer.State == gossip.Alive {
 			names = append(names, peer.Node.Name)
 		}
@@ -182,8 +225,7 @@ func (m *membership) brokers() (names []string) {
 			names = append(names, l.Node)
 		}
 	}
-	members, _ := m.gossip.Watch()
-	for _, peer := range members {
+	for _, peer := range m.nodes() {
 		if peer.State != gossip.Left && isBroker(peer) {
 			names = append(names, peer.Node.Name)
 		}
@@ -205,14 +247,16 @@ func (m *membership) fallbackStatuses() map[string]NodeStatus {
 	for _, l := range m.meta.get().Log {
 		byName[l.Node] = NodeStatus{Node: l.Node, Role: role(l.Witness), Warning: "unreachable"}
 	}
-	members, _ := m.gossip.Watch()
-	for _, peer := range members {
+	for _, peer := range m.nodes() {
 		n := peer.Node
 		s := NodeStatus{Node: n.Name, Role: role(!isBroker(peer)), Version: n.Version, Addresses: n.Clients, Warning: "not responding"}
 		if peer.State == gossip.Dead {
 			s.Warning = "unreachable"
+		} else if n.Fault != "" {
+			s.Warning, s.faulty = n.Fault, true
 		}
-		if peer.State != gossip.Left {
+		// A replaced node's old entry must not hide the fault of its replacement.
+		if peer.State != gossip.Left && !byName[n.Name].faulty {
 			byName[n.Name] = s
 		}
 	}

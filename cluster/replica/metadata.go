@@ -1,26 +1,35 @@
 package replica
 
 import (
+	"bytes"
 	"crypto/rand"
+	"crypto/tls"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/leasemq/broker/cluster/gossip"
+	"github.com/leasemq/broker/core/change"
 )
 
 // Layout of a cluster node's data directory.
 const (
-	metadataName   = "cluster.json"
-	storeDir       = "store"
-	logDir         = "log"         // data of the embedded log server
-	checkpointsDir = "checkpoints" // snapshots being sent to peers
-	stagingSuffix  = ".new"        // marks a file or store that is still being written
+	metadataName     = "cluster.json"
+	metadataCopyName = "cluster.json.copy" // identical to cluster.json; each repairs the other
+	storeDir         = "store"
+	logDir           = "log"         // data of the embedded log server
+	checkpointsDir   = "checkpoints" // snapshots being sent to peers
+	stagingSuffix    = ".new"        // marks a file or store that is still being written
 )
 
 func storePath(dir string) string { return filepath.Join(dir, storeDir) }
@@ -66,46 +75,118 @@ func (md *metadata) routes() (routes []string) {
 	return routes
 }
 
-// metadataFile owns cluster.json. Readers never wait for the disk.
+// logMembers returns the sorted names of the nodes that store the log.
+func (md *metadata) logMembers() (names []string) {
+	for _, l := range md.Log {
+		names = append(names, l.Node)
+	}
+	return names
+}
+
+// restrictToLogMembers makes c reject all peers but the log members, and returns it. This keeps out the log
+// servers of older versions, which do not check their own names.
+func (md *metadata) restrictToLogMembers(c *tls.Config) *tls.Config {
+	verifyChain, names := c.VerifyConnection, md.logMembers()
+	c.VerifyConnection = func(s tls.ConnectionState) error {
+		if err := verifyChain(s); err != nil {
+			return err
+		}
+		if name := s.PeerCertificates[0].Subject.CommonName; !slices.Contains(names, name) {
+			return gossip.NotMemberError{Node: name, LogMembers: names}
+		}
+		return nil
+	}
+	return c
+}
+
+// The first key of a metadata file is a CRC-32 of everything after that key's line. Older versions ignore the
+// key and write files without it.
+const (
+	checksumPrefix      = "{\n  \"checksum\": \""
+	checksumHeaderBytes = len(checksumPrefix + `00000000",`)
+)
+
+func withChecksum(rest []byte) []byte {
+	return fmt.Appendf(nil, `%s%08x",%s`, checksumPrefix, crc32.ChecksumIEEE(rest), rest)
+}
+
+// metadataFile owns cluster.json and its copy. Readers never wait for the disk.
 type metadataFile struct {
 	dir     string
 	mu      sync.Mutex // serializes updates
 	current atomic.Pointer[metadata]
 }
 
-// openMetadata loads or creates the file and verifies that it belongs to this node.
-func openMetadata(dir, cluster, node string) (*metadataFile, error) {
+// openMetadata loads, repairs or creates the files and verifies that they belong to this node.
+func openMetadata(dir, cluster, node string, logger *slog.Logger) (*metadataFile, error) {
 	f := &metadataFile{dir: dir}
-	md, err := readMetadata(dir)
+	md, err := readMetadata(dir, logger)
 	switch {
 	case err != nil:
 		return nil, err
 	case md == nil:
+		if hasLog(dir) {
+			logger.Warn("cluster metadata is missing; rebuilding it from the other nodes", "file", metadataName)
+		}
 		md = &metadata{Version: metadataVersion, Cluster: cluster, Node: node, ID: rand.Text(), Generation: 1}
 		err = f.write(md)
 	case md.Cluster != cluster || md.Node != node:
-		return nil, fmt.Errorf("data directory %s belongs to node %s of cluster %s, not node %s of cluster %s", dir, md.Node, md.Cluster, node, cluster)
+		return nil, fmt.Errorf("data directory %s belongs to node %s of cluster %s, not node %s of cluster %s; "+
+			"correct the names or use an empty data directory", dir, md.Node, md.Cluster, node, cluster)
+	default:
+		if err := f.write(md); err != nil { // one file is intact, so a full disk need not prevent the start
+			logger.Warn("rewriting the cluster metadata failed", "error", err)
+		}
 	}
 	f.current.Store(md)
 	return f, err
 }
 
-// readMetadata returns nil if dir has no metadata file.
-func readMetadata(dir string) (*metadata, error) {
-	path := filepath.Join(dir, metadataName)
-	b, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
+// hasLog reports whether an embedded log server has used the data directory.
+func hasLog(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, logDir, "jetstream"))
+	return err == nil
+}
+
+// readMetadata reads cluster.json or, if that is damaged or missing, its copy. It returns nil if neither exists.
+func readMetadata(dir string, logger *slog.Logger) (*metadata, error) {
+	md, err := readMetadataFile(filepath.Join(dir, metadataName))
+	spare, spareErr := readMetadataFile(filepath.Join(dir, metadataCopyName))
+	switch missing := errors.Is(err, fs.ErrNotExist); {
+	case !missing && !errors.Is(err, change.ErrCorrupt):
+		if errors.Is(spareErr, change.ErrCorrupt) {
+			logger.Warn("the copy of the cluster metadata is damaged; rewriting it", "error", spareErr)
+		}
+		return md, err
+	case spareErr == nil:
+		logger.Warn("cluster metadata is damaged or missing; restoring it from its copy", "error", err)
+		return spare, nil
+	case missing && errors.Is(spareErr, fs.ErrNotExist):
 		return nil, nil
 	}
+	return nil, fmt.Errorf("%w; %w; to rebuild these files from the other nodes, remove them and restart under the same node name, "+
+		"or replace the node by starting it with an empty data directory", err, spareErr)
+}
+
+// readMetadataFile reads one file. The error wraps change.ErrCorrupt if the file is damaged.
+func readMetadataFile(path string) (*metadata, error) {
+	b, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
-	var md metadata
-	if err := json.Unmarshal(b, &md); err != nil {
-		return nil, fmt.Errorf("%s: %w", path, err)
+	checksummed := bytes.HasPrefix(b, []byte(checksumPrefix))
+	if checksummed && !bytes.Equal(b, withChecksum(b[min(checksumHeaderBytes, len(b)):])) {
+		return nil, fmt.Errorf("%s: %w: checksum mismatch", path, change.ErrCorrupt)
 	}
-	if md.Version > metadataVersion {
+	// In a file without a checksum, unknown keys and implausible values are the only signs of damage.
+	var md metadata
+	switch err := json.Unmarshal(b, &md, json.RejectUnknownMembers(!checksummed)); {
+	case checksummed && md.Version > metadataVersion:
 		return nil, fmt.Errorf("%s has format version %d; this binary supports up to %d", path, md.Version, metadataVersion)
+	case err != nil:
+		return nil, fmt.Errorf("%s: %w: %w", path, change.ErrCorrupt, err)
+	case !checksummed && (md.Version != metadataVersion || md.Generation == 0 || md.Log != nil && !slices.Contains(md.logMembers(), md.Node)):
+		return nil, fmt.Errorf("%s: %w: invalid version, generation or log members", path, change.ErrCorrupt)
 	}
 	return &md, nil
 }
@@ -123,18 +204,30 @@ func (f *metadataFile) update(edit func(*metadata)) error {
 	return f.write(&md)
 }
 
-// write replaces the file atomically and durably.
+// write brings both files up to date. If it is interrupted between them, cluster.json takes precedence.
 func (f *metadataFile) write(md *metadata) error {
 	b, err := json.Marshal(md, jsontext.WithIndent("  "))
 	if err != nil {
 		return err
 	}
-	path := filepath.Join(f.dir, metadataName)
+	b = withChecksum(append(b[len("{"):], '\n'))
+	if err := f.replace(metadataName, b); err != nil {
+		return err
+	}
+	return f.replace(metadataCopyName, b)
+}
+
+// replace writes a file atomically and durably, unless it already has the given contents.
+func (f *metadataFile) replace(name string, b []byte) error {
+	path := filepath.Join(f.dir, name)
+	if old, err := os.ReadFile(path); err == nil && bytes.Equal(old, b) {
+		return nil
+	}
 	file, err := os.OpenFile(path+stagingSuffix, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = file.Write(append(b, '\n'))
+	_, err = file.Write(b)
 	if err = errors.Join(err, file.Sync(), file.Close()); err != nil {
 		return err
 	}
@@ -151,7 +244,10 @@ func (f *metadataFile) write(md *metadata) error {
 // CheckStandalone returns an error if dir belongs to a cluster node. A standalone node would overlook that
 // data and start empty.
 func CheckStandalone(dir string) error {
-	md, err := readMetadata(dir)
+	md, err := readMetadata(dir, slog.New(slog.DiscardHandler))
+	if md == nil && err == nil && hasLog(dir) {
+		return fmt.Errorf("data directory %s belongs to a cluster node; set cluster.node (--node)", dir)
+	}
 	if md != nil {
 		return fmt.Errorf("data directory %s belongs to node %s of cluster %s; set cluster.node (--node), "+
 			"or start from a copy of a backup ('broker backup create')", dir, md.Node, md.Cluster)

@@ -1,8 +1,6 @@
 package replica
 
 import (
-	"cmp"
-
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasemq/broker/cluster/jetstream"
@@ -14,22 +12,25 @@ func (r *Replica) Collect(ch chan<- prometheus.Metric) {
 	emit := func(name, help string, kind prometheus.ValueType, value float64) {
 		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), kind, value)
 	}
-	flag := func(name, help string, on bool) {
-		value := 0.0
-		if on {
-			value = 1
-		}
-		emit(name, help, gauge, value)
-	}
+	flag := func(name, help string, on bool) { emit(name, help, gauge, oneIf(on)) }
 	leading := r.members.leading.Load()
-	epoch := cmp.Or(leading, r.members.leaseHolder().epoch)
+	epoch := max(leading, r.members.leaseHolder().epoch, r.members.primary().Epoch)
+	if store := r.store(); store != nil {
+		at := store.Applied()
+		epoch = max(epoch, at.Epoch) // the epoch may have begun before a restart or within a snapshot
+		emit("broker_cluster_applied_sequence", "Last log record applied to this node's store.", gauge, float64(at.Seq))
+	}
 	flag("broker_cluster_primary", "1 while this node is the primary.", leading != 0)
-	emit("broker_cluster_epoch", "Latest epoch seen since this node started, or 0.", gauge, float64(epoch))
+	emit("broker_cluster_epoch", "Latest epoch known to this node, or 0.", gauge, float64(epoch))
 	if !r.opts.Witness {
 		flag("broker_cluster_async", "1 if writes are acknowledged before they are replicated and may be lost.", r.opts.async())
+		state, _ := r.relayState()
+		flag("broker_cluster_primary_reachable", "1 if this broker is the primary or its relay reaches the primary.", leading != 0 || state == relayOK)
 	}
-	if store := r.store(); store != nil {
-		emit("broker_cluster_applied_sequence", "Last log record applied to this node's store.", gauge, float64(store.Applied().Seq))
+	emit("broker_cluster_failures_tolerated", "Further node failures that the cluster can survive.", gauge, float64(r.tolerated.Load()))
+	current := prometheus.NewDesc("broker_cluster_log_replica_current", "1 if the log replica is known to be up to date.", []string{"replica"}, nil)
+	for _, l := range r.logReplicas() {
+		ch <- prometheus.MustNewConstMetric(current, gauge, oneIf(l.State == jetstream.ReplicaCurrent), l.Name)
 	}
 	if log := r.log.current.Load(); log != nil {
 		flag("broker_cluster_log_unsynced", "1 if a log server acknowledges writes before fsync.", log.Durability() == jetstream.Unsynced)
@@ -39,4 +40,11 @@ func (r *Replica) Collect(ch chan<- prometheus.Metric) {
 	emit("broker_cluster_relayed_total", "Client connections relayed to the primary.", counter, float64(c.Relayed))
 	emit("broker_cluster_relay_refused_total", "Connections refused at the relay's connection limit.", counter, float64(c.Refused))
 	emit("broker_cluster_relay_unserved_total", "Connections dropped because no primary was reachable.", counter, float64(c.Unserved))
+}
+
+func oneIf(on bool) float64 {
+	if on {
+		return 1
+	}
+	return 0
 }

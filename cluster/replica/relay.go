@@ -1,12 +1,18 @@
 package replica
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"net/netip"
 	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/go-json-experiment/json"
 
 	"github.com/leasemq/broker/cluster/identity"
 	"github.com/leasemq/broker/cluster/relay"
@@ -15,6 +21,24 @@ import (
 // adminListener is the listener name under which admin requests are relayed.
 const adminListener = "admin"
 
+// A standby notices within the sum of these durations that it can no longer reach the primary.
+const (
+	probeInterval = 2 * time.Second
+	probeTimeout  = 3 * time.Second
+)
+
+// Values of NodeStatus.Relay.
+const (
+	relayOK      = "ok"
+	relayFailing = "failing"
+)
+
+// probeResult is the outcome of an attempt to reach a primary through the relay.
+type probeResult struct {
+	primary relay.Primary
+	err     error
+}
+
 // clientRelay holds both ends of the relay. While another node is the primary, forwarder sends client connections to
 // it. While this node is the primary, connections forwarded by other nodes arrive on inbound.
 type clientRelay struct {
@@ -22,6 +46,8 @@ type clientRelay struct {
 	forwarder *relay.Forwarder
 	inbound   *relay.Socket  // nil on a witness
 	addr      netip.AddrPort // address of inbound
+	probed    atomic.Pointer[probeResult]
+	reprobe   chan struct{} // wakes the probe loop; capacity 1
 
 	mu      sync.Mutex // serializes start and stop
 	cancel  context.CancelFunc
@@ -33,7 +59,7 @@ func newClientRelay(ctx context.Context, o *Options, id *identity.Identity) (*cl
 	if err != nil {
 		return nil, err
 	}
-	c := &clientRelay{opts: o, forwarder: forwarder}
+	c := &clientRelay{opts: o, forwarder: forwarder, reprobe: make(chan struct{}, 1)}
 	if !o.Witness {
 		ln, err := new(net.ListenConfig).Listen(ctx, "tcp", o.RelayAddr.String())
 		if err != nil {
@@ -73,6 +99,89 @@ func (c *clientRelay) close() {
 	if c.inbound != nil {
 		c.inbound.Close()
 	}
+}
+
+// setPrimary sets the destination of relayed connections and triggers a probe.
+func (c *clientRelay) setPrimary(p relay.Primary) {
+	c.forwarder.SetPrimary(p)
+	select {
+	case c.reprobe <- struct{}{}:
+	default:
+	}
+}
+
+// probe periodically tests the relay until ctx is canceled. Each probe opens a new connection, as a client
+// would. It does nothing on a witness, which relays no clients.
+func (c *clientRelay) probe(ctx context.Context, primary func() relay.Primary) {
+	for ctx.Err() == nil && !c.opts.Witness {
+		pause := probeInterval
+		if p := primary(); p.Node != "" && p.Node != c.opts.Node {
+			err := c.get(ctx, "/livez", nil)
+			if err != nil {
+				pause = retryInterval
+			}
+			c.probed.Store(&probeResult{p, err})
+		}
+		select {
+		case <-time.After(pause):
+		case <-c.reprobe:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// get requests a path from the primary's admin API and decodes the JSON response into out, unless that is nil.
+func (c *clientRelay) get(ctx context.Context, path string, out any) error {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	conn, err := c.forwarder.Dial(ctx, adminListener)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
+	if _, err := fmt.Fprintf(conn, "GET %s HTTP/1.0\r\nHost: localhost\r\n\r\n", path); err != nil {
+		return err
+	}
+	response, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	switch {
+	case err != nil:
+		return err
+	case response.StatusCode != http.StatusOK:
+		return fmt.Errorf("GET %s returned status %d", path, response.StatusCode)
+	case out != nil:
+		return json.UnmarshalRead(response.Body, out)
+	}
+	return nil
+}
+
+// askLogMembers returns the log members that the primary lists in its cluster status.
+func (c *clientRelay) askLogMembers(ctx context.Context) (names []string, err error) {
+	var status struct {
+		Nodes []struct {
+			Node     string `json:"node"`
+			KeepsLog bool   `json:"keeps_log"`
+		} `json:"nodes"`
+	}
+	err = c.get(ctx, "/api/v1/cluster", &status)
+	for _, n := range status.Nodes {
+		if n.KeepsLog {
+			names = append(names, n.Node)
+		}
+	}
+	return names, err
+}
+
+// relayState returns relayOK, or relayFailing and the reason. It returns "" unless another node is the
+// primary and has been probed.
+func (r *Replica) relayState() (state, reason string) {
+	switch last := r.relay.probed.Load(); {
+	case last == nil || last.primary != r.members.primary() || r.members.leading.Load() != 0:
+		return "", ""
+	case last.err != nil:
+		return relayFailing, fmt.Sprintf("the relay cannot reach primary %s; check the network and its cluster.relay_listen port (%v)", last.primary.Node, last.err)
+	}
+	return relayOK, ""
 }
 
 // RemotePrimary returns the primary's name. ok is false if the primary is unknown or is this node.

@@ -46,6 +46,8 @@ type Replica struct {
 	log     *logClient
 	relay   *clientRelay
 
+	tolerated atomic.Int64 // FailuresTolerated of the latest Status
+
 	peerServer *peers.Server                  // used only by Run
 	peers      atomic.Pointer[peers.Peers]    // nil until the log is open
 	member     atomic.Pointer[cluster.Member] // nil unless the node is following the log
@@ -58,7 +60,7 @@ type Replica struct {
 func New(ctx context.Context, o Options) (_ *Replica, err error) {
 	r := &Replica{opts: &o, logger: o.Logger, reseeds: make(chan reseedRequest)}
 	r.activity.Store("")
-	if r.meta, err = openMetadata(o.Dir, o.Cluster, o.Node); err != nil {
+	if r.meta, err = openMetadata(o.Dir, o.Cluster, o.Node, o.Logger); err != nil {
 		return nil, err
 	}
 	secret := o.Secret
@@ -87,9 +89,12 @@ func (r *Replica) Run(ctx context.Context) error {
 	r.relay.start()
 	watchCtx, stopWatch := context.WithCancel(context.WithoutCancel(ctx))
 	var watcher sync.WaitGroup
+	var rejected error
+	watcher.Go(func() { rejected = r.monitor(watchCtx) })
+	watcher.Go(func() { r.relay.probe(watchCtx, r.members.primary) })
 	watcher.Go(func() {
 		r.members.watch(watchCtx, func() {
-			r.relay.forwarder.SetPrimary(r.members.primary())
+			r.relay.setPrimary(r.members.primary())
 			r.log.updateRoutes()
 		})
 	})
@@ -109,7 +114,7 @@ func (r *Replica) Run(ctx context.Context) error {
 	r.relay.stop()
 	stopWatch()
 	watcher.Wait()
-	return errors.Join(err, r.leave())
+	return errors.Join(err, rejected, r.leave())
 }
 
 // join opens the log and starts serving requests from peers.
@@ -117,7 +122,7 @@ func (r *Replica) join(ctx context.Context) error {
 	var err error
 	if r.opts.NATS != "" {
 		err = r.log.connectExternal(ctx)
-	} else if err = r.members.bootstrap(ctx); err == nil {
+	} else if err = r.members.bootstrap(ctx, r.relay.askLogMembers); err == nil {
 		err = r.log.startServer(r.id)
 		r.members.notify() // addresses may have changed while the server was starting
 	}

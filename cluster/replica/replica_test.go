@@ -2,6 +2,7 @@ package replica
 
 import (
 	"errors"
+	"log/slog"
 	"reflect"
 	"testing"
 
@@ -16,7 +17,7 @@ func TestMetadataPersistsAndGuardsTheDirectory(t *testing.T) {
 	if err := CheckStandalone(dir); err != nil {
 		t.Errorf("CheckStandalone rejected an empty directory: %v", err)
 	}
-	f, err := openMetadata(dir, "c", "a")
+	f, err := openMetadata(dir, "c", "a", slog.Default())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -27,11 +28,11 @@ func TestMetadataPersistsAndGuardsTheDirectory(t *testing.T) {
 	if before.Generation != 1 {
 		t.Error("update modified a value that a reader holds")
 	}
-	if reopened, err := openMetadata(dir, "c", "a"); err != nil || !reflect.DeepEqual(reopened.get(), f.get()) {
+	if reopened, err := openMetadata(dir, "c", "a", slog.Default()); err != nil || !reflect.DeepEqual(reopened.get(), f.get()) {
 		t.Errorf("metadata did not survive reopening (error %v)", err)
 	}
 	for _, names := range [][2]string{{"c", "b"}, {"other", "a"}} {
-		if _, err := openMetadata(dir, names[0], names[1]); err == nil {
+		if _, err := openMetadata(dir, names[0], names[1], slog.Default()); err == nil {
 			t.Errorf("%v opened another node's directory", names)
 		}
 	}
@@ -41,13 +42,13 @@ func TestMetadataPersistsAndGuardsTheDirectory(t *testing.T) {
 	if err := f.update(func(md *metadata) { md.Version++ }); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := openMetadata(dir, "c", "a"); err == nil {
+	if _, err := openMetadata(dir, "c", "a", slog.Default()); err == nil {
 		t.Error("opened a newer format version")
 	}
 }
 
 func TestReseedForgetsTheLeaseHolder(t *testing.T) {
-	meta, err := openMetadata(t.TempDir(), "c", "a")
+	meta, err := openMetadata(t.TempDir(), "c", "a", slog.Default())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/jetstream"
 	"github.com/leasemq/broker/cluster/peers"
 )
 
@@ -29,6 +30,7 @@ type Status struct {
 	Log               LogStatus
 	Nodes             []NodeStatus // sorted by name
 	Problems          []string     // empty if the cluster is healthy
+	FailuresTolerated int          // how many more nodes, whichever they are, can fail without ending service
 }
 
 // LogStatus describes the replicated log.
@@ -36,7 +38,11 @@ type LogStatus struct {
 	Leader, Durability string
 	First, Last        uint64 // sequence numbers of the retained records
 	Bytes, MaxBytes    int64
+	Replicas           []LogReplica // sorted by name
 }
+
+// LogReplica is one server's copy of the log. State is one of the Replica constants of package jetstream.
+type LogReplica struct{ Name, State string }
 
 // NodeStatus describes one node.
 type NodeStatus struct {
@@ -47,7 +53,10 @@ type NodeStatus struct {
 	Reachable, KeepsLog bool
 	Version             string
 	Addresses           map[string]string // by listener name
+	Relay               string            // "ok" or "failing"; empty if unknown or if the node does not relay
+	Store               string            // "ok", "damaged", "diverged" or "closed"; empty if unknown or on a witness
 	Warning             string
+	faulty              bool // Warning explains why the node cannot fill its role
 }
 
 func followsLog(s peers.Status) bool {
@@ -63,12 +72,14 @@ func (r *Replica) Status(ctx context.Context) Status {
 	var wg sync.WaitGroup
 	wg.Go(func() { st.Log = r.log.status(ctx) })
 	responses, err := r.peerStatuses(ctx)
-	if errors.Is(err, errNotJoined) {
-		responses = []peers.Status{self}
-	} else if err != nil {
+	if !slices.ContainsFunc(responses, func(s peers.Status) bool { return s.Node == self.Node }) {
+		responses = append(responses, self)
+	}
+	if err != nil && !errors.Is(err, errNotJoined) {
 		r.logger.Debug("peer status query failed", "error", err)
 	}
 	wg.Wait()
+	st.Log.Replicas = r.logReplicas()
 
 	byName := r.members.fallbackStatuses()
 	var primaryApplied uint64
@@ -76,13 +87,19 @@ func (r *Replica) Status(ctx context.Context) Status {
 		byName[s.Node] = NodeStatus{
 			Node: s.Node, Role: string(s.Role), Epoch: uint64(s.Epoch), Applied: s.Applied, Durable: s.Durable,
 			Reachable: true, Version: s.Version, Addresses: s.Clients, Warning: s.Degraded,
+			Relay: s.RelayState, Store: s.StoreState, faulty: s.Faulty,
 		}
 		if s.Role == peers.RolePrimary && uint64(s.Epoch) >= st.Epoch {
 			st.Primary, st.Epoch, primaryApplied = s.Node, uint64(s.Epoch), s.Applied
 		}
 	}
 	if st.Primary == "" {
-		st.Problems = append(st.Problems, "no node is primary")
+		// A primary that this node cannot reach is still serving if its records keep arriving through the log.
+		n, member := byName[r.members.primary().Node], r.member.Load()
+		if n.Node != "" && !n.Reachable && member != nil && member.SinceLastRecord() < min(r.opts.Lease/2, statusTimeout) {
+			n.Role = string(peers.RolePrimary)
+			st.Primary, byName[n.Node] = n.Node, n
+		}
 	} else if self.Role == peers.RolePrimary && st.Primary != self.Node {
 		st.Role = string(peers.RoleStandby) // another node became the primary during the query
 	}
@@ -93,34 +110,31 @@ func (r *Replica) Status(ctx context.Context) Status {
 		}
 		n.KeepsLog = slices.ContainsFunc(r.meta.get().Log, func(l logMember) bool { return l.Node == name })
 		st.Nodes = append(st.Nodes, n)
-		if !n.Reachable {
-			st.Problems = append(st.Problems, name+" cannot be reached")
-		} else if n.Role == string(peers.RoleStarting) {
-			st.Problems = append(st.Problems, name+" is not replicating: "+n.Warning)
-		}
+	}
+	st.assess()
+	if !errors.Is(ctx.Err(), context.Canceled) { // an abandoned query says nothing about the cluster
+		r.tolerated.Store(int64(st.FailuresTolerated))
 	}
 	return st
 }
 
-// Ready describes the node's role. It fails if a broker can neither serve nor relay clients, or if a witness
-// has not started its log server.
-func (r *Replica) Ready() (string, error) {
-	if epoch := r.members.leading.Load(); epoch != 0 {
-		return fmt.Sprintf("primary in epoch %d", epoch), nil
+// logReplicas returns the most recently observed state of each log replica, sorted by name.
+func (r *Replica) logReplicas() (list []LogReplica) {
+	var states map[string]string
+	if log := r.log.current.Load(); log != nil {
+		states = log.Replicas()
 	}
-	switch p, member := r.members.primary(), r.member.Load(); {
-	case r.opts.Witness && r.log.server.Load() == nil:
-		return "", errors.New("witness is waiting for the other nodes")
-	case r.opts.Witness:
-		return "witness", nil
-	case p.Node == "" || p.Node == r.opts.Node:
-		return "", errors.New("there is no primary")
-	case member != nil && member.SinceLastRecord() > r.opts.Lease:
-		return "", fmt.Errorf("no contact with primary %s (epoch %d) for %v: it is down, or this node is cut off from it",
-			p.Node, p.Epoch, member.SinceLastRecord().Round(time.Second))
-	default:
-		return fmt.Sprintf("standby of %s, primary in epoch %d", p.Node, p.Epoch), nil
+	// A leader does not know the name of a server that has been down since the leader started.
+	names, unlisted := r.meta.get().logMembers(), jetstream.ReplicaOffline
+	if states == nil {
+		unlisted = jetstream.ReplicaUnknown
+	} else if r.opts.NATS != "" {
+		names = slices.Sorted(maps.Keys(states))
 	}
+	for _, name := range names {
+		list = append(list, LogReplica{name, cmp.Or(states[name], unlisted)})
+	}
+	return list
 }
 
 func (r *Replica) role() peers.Role {
@@ -146,17 +160,16 @@ func (r *Replica) localStatus() peers.Status {
 		durable := store.Durable().Seq // read first, so that a concurrent sync cannot make Durable exceed Applied
 		s.SetApplied(store.Applied())
 		s.Durable = min(durable, s.Applied)
-		if err := store.Err(); err != nil {
-			s.Degraded = err.Error()
-		}
 	} else {
 		s.Generation = r.meta.get().Generation
 	}
-	s.Degraded = cmp.Or(s.Degraded, r.activity.Load().(string))
+	s.RelayState, _ = r.relayState()
+	s.Degraded = r.fault(s.Role)
+	s.Faulty = s.Degraded != ""
 	if err := r.members.gossip.Conflict(); err != nil && s.Degraded == "" {
 		s.Degraded = err.Error()
 	}
-	s.Degraded = cmp.Or(s.Degraded, r.logWarning(), r.durabilityWarning(s.Role))
+	s.Degraded = cmp.Or(s.Degraded, r.durabilityWarning(s.Role))
 	return s
 }
 
@@ -167,6 +180,10 @@ func (r *Replica) logWarning() string {
 		return ""
 	}
 	alive := r.members.alive()
+	if r.opts.NATS == "" && r.meta.get().Log == nil {
+		slices.Sort(alive)
+		return fmt.Sprintf("waiting for all %d nodes, which a node's first start requires; found %s", logMemberCount, strings.Join(alive, ", "))
+	}
 	var absent []string
 	for _, l := range r.meta.get().Log {
 		if l.Node != r.opts.Node && !slices.Contains(alive, l.Node) {

@@ -51,7 +51,8 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 		Use:   "status",
 		Short: "Show the cluster's nodes and replication log",
 		Long: "Shows the cluster as seen by the node at --admin. Reports the problem and exits with 1 if there is\n" +
-			"no primary, or if a node is unreachable or not replicating.",
+			"no primary, a node is unreachable or not replicating, a log replica is not current, a store is damaged,\n" +
+			"or a standby cannot reach the primary.",
 		Args: cobra.NoArgs,
 	}
 	out := addOutput(cmd, std.out, "table")
@@ -60,17 +61,25 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		t := table{header: []string{"NODE", "ROLE", "EPOCH", "APPLIED", "DURABLE", "LAG", "REACHABLE", "VERSION", "CLIENTS", "ADMIN", "WARNING"}}
+		t := table{header: []string{"NODE", "ROLE", "EPOCH", "APPLIED", "DURABLE", "LAG", "REACHABLE", "STORE", "RELAY", "VERSION", "CLIENTS", "ADMIN", "WARNING"}}
 		var names []string
 		for _, n := range st.Nodes {
 			names = append(names, n.Node)
 			t.add(n.Node, n.Role, decimal(n.Epoch), decimal(n.Applied), decimal(n.Durable), decimal(n.Lag), yesNo(n.Reachable),
-				dash(n.Version), dash(clientsText(n.Clients)), dash(n.Addresses["admin"]), dash(n.Warning))
+				dash(n.Store), dash(n.Relay), dash(n.Version), dash(clientsText(n.Clients)), dash(n.Addresses["admin"]), dash(n.Warning))
 		}
 		if out.format == "table" {
 			l := st.Log
-			printEscaped(std.out, "%s is %s; primary %s, epoch %d; log generation %d, led by %s, %s, records %d to %d, %s of %s\n\n", st.Node, st.Role,
+			printEscaped(std.out, "%s is %s; primary %s, epoch %d; log generation %d, led by %s, %s, records %d to %d, %s of %s\n", st.Node, st.Role,
 				dash(st.Primary), st.Epoch, st.Generation, dash(l.Leader), dash(l.Durability), l.First, l.Last, bytesText(l.Bytes), bytesText(l.MaxBytes))
+			var replicas []string
+			for _, r := range l.Replicas {
+				replicas = append(replicas, r.Name+" "+r.State)
+			}
+			if st.FailuresTolerated != nil {
+				printEscaped(std.out, "node failures tolerated: %d; log replicas: %s\n", *st.FailuresTolerated, dash(strings.Join(replicas, ", ")))
+			}
+			printEscaped(std.out, "\n")
 		}
 		if err := out.show(st, t, names...); err != nil {
 			return err

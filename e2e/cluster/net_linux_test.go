@@ -99,12 +99,13 @@ func (l *lan) cut(i int, address string) (heal func()) {
 	return func() { l.ip(fmt.Sprintf("-n %s neigh del %s dev eth0", l.names[i], address)) }
 }
 
-// TestClusterSurvivesPartitions isolates the primary from its peers. With LEASEMQ_SOAK it also tests one-way
-// partitions and a partition from the clients only.
+// TestClusterSurvivesPartitions separates the two brokers, and then isolates the primary from its peers. With
+// LEASEMQ_SOAK it also tests one-way partitions and a partition from the clients only.
 func TestClusterSurvivesPartitions(t *testing.T) {
 	t.Parallel()
 	l := newLAN(t, 3)
 	tc := startClusterOn(t, l)
+	checkPartitionBetweenBrokers(tc, l)
 	load := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
 	for _, c := range []struct {
 		name         string
@@ -153,6 +154,23 @@ func TestClusterSurvivesPartitions(t *testing.T) {
 	load.awaitProgress(loadStep)
 	load.finish()
 	tc.verifyReplicas(tc.a)
+}
+
+// checkPartitionBetweenBrokers separates the brokers while both still reach the witness. The standby keeps
+// following the log, but must notice without any client traffic that it cannot relay.
+func checkPartitionBetweenBrokers(tc *testCluster, l *lan) {
+	tc.awaitFullRedundancy()
+	healA, healB := l.cut(0, l.address(1)), l.cut(1, l.address(0))
+	tc.logEvent("separated the brokers")
+	tc.w.awaitAdminText("/api/v1/cluster", `"relay":"failing"`, `"failures_tolerated":0`, `"leader":"w"`, "the relay cannot reach primary")
+	primary, standby := tc.awaitPrimary("")
+	standby.awaitAdminText("/readyz", "503 Service", "the relay cannot reach primary "+primary.name)
+	standby.awaitAdminText("/metrics", "\nbroker_cluster_primary_reachable 0")
+	standby.awaitAdminText("/api/v1/cluster", `"primary":"`+primary.name+`"`, `"failures_tolerated":0`)
+	primary.awaitAdminText("/readyz", "200 OK")
+	healA()
+	healB()
+	tc.awaitFullRedundancy()
 }
 
 // startClusterOn starts a cluster with each node in its own network namespace.

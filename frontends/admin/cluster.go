@@ -49,6 +49,9 @@ type ClusterStatus struct {
 	Nodes      []ClusterNode `json:"nodes"` // sorted by name
 	// Problems lists current problems. It is empty if the cluster is healthy.
 	Problems []string `json:"troubles"`
+	// FailuresTolerated is how many more nodes, whichever they are, can fail without ending service. It is
+	// nil in the responses of older versions.
+	FailuresTolerated *int `json:"failures_tolerated,omitempty"`
 }
 
 // ClusterLog is the state of the replicated log.
@@ -59,6 +62,14 @@ type ClusterLog struct {
 	Last       uint64 `json:"last"`
 	Bytes      int64  `json:"bytes"`
 	MaxBytes   int64  `json:"max_bytes"`
+
+	Replicas []ClusterLogReplica `json:"replicas,omitempty"` // sorted by name
+}
+
+// ClusterLogReplica is one server's copy of the log.
+type ClusterLogReplica struct {
+	Name  string `json:"name"`  // name of the node or of the external NATS server
+	State string `json:"state"` // current, behind, offline or unknown
 }
 
 // ClusterNode is the status of one node.
@@ -74,6 +85,8 @@ type ClusterNode struct {
 	Version   string            `json:"version,omitempty"`
 	Addresses map[string]string `json:"addresses,omitempty"` // listener addresses by listener name
 	Clients   map[string]int    `json:"clients,omitempty"`   // connection counts by listener name
+	Relay     string            `json:"relay,omitempty"`     // whether a standby reaches the primary: ok or failing
+	Store     string            `json:"store,omitempty"`     // ok, damaged, diverged or closed
 	Warning   string            `json:"warning,omitempty"`   // the node's most severe problem
 }
 

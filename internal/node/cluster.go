@@ -92,11 +92,17 @@ func (a clusterAdmin) Status(ctx context.Context) (admin.ClusterStatus, error) {
 	s := a.node.replica.Status(ctx)
 	out := admin.ClusterStatus{
 		Node: s.Node, Role: s.Role, Epoch: s.Epoch, Generation: s.Generation, Primary: s.Primary,
-		Log: admin.ClusterLog(s.Log), Problems: s.Problems,
+		Problems: s.Problems, FailuresTolerated: &s.FailuresTolerated,
+		Log: admin.ClusterLog{
+			Leader: s.Log.Leader, Durability: s.Log.Durability, First: s.Log.First, Last: s.Log.Last, Bytes: s.Log.Bytes, MaxBytes: s.Log.MaxBytes,
+		},
+	}
+	for _, l := range s.Log.Replicas {
+		out.Log.Replicas = append(out.Log.Replicas, admin.ClusterLogReplica(l))
 	}
 	for _, n := range s.Nodes {
 		out.Nodes = append(out.Nodes, admin.ClusterNode{
-			Node: n.Node, Role: n.Role, Epoch: n.Epoch, Applied: n.Applied, Durable: n.Durable, Lag: n.Lag,
+			Node: n.Node, Role: n.Role, Epoch: n.Epoch, Applied: n.Applied, Durable: n.Durable, Lag: n.Lag, Relay: n.Relay, Store: n.Store,
 			Reachable: n.Reachable, KeepsLog: n.KeepsLog, Version: n.Version, Addresses: n.Addresses, Warning: n.Warning,
 		})
 	}

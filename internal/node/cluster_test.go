@@ -200,9 +200,7 @@ func TestClusterHandsOver(t *testing.T) {
 	}
 	c.expectMessages(first, "three")
 	c.start(second)
-	if status, body := get(t, "http://"+c.nodes[2].Addr("admin")+"/readyz"); status != 200 {
-		t.Errorf("witness: /readyz = %d %s", status, body)
-	}
+	awaitAdmin(t, c.nodes[2], "/readyz", 200, "")
 }
 
 // await polls the cluster status until it meets the condition.
@@ -393,6 +391,11 @@ func TestReseedRecoversFromLogLoss(t *testing.T) {
 	c.await("a standby on the new log", func(st admin.ClusterStatus) bool {
 		return st.Nodes[kept].Role == "primary" && st.Nodes[1-kept].Role == "standby" && st.Generation >= 2
 	})
+	for i, n := range c.nodes[:2] {
+		if _, body := get(t, "http://"+n.Addr("admin")+"/metrics"); strings.Contains(body, "\nbroker_cluster_epoch 0\n") {
+			t.Errorf("node %d exports epoch 0 after the reseed", i)
+		}
+	}
 	c.stop(kept)
 	c.expectMessages(1-kept, "one")
 }

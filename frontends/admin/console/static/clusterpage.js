@@ -5,11 +5,12 @@ import { el, fill, setText, set, sync } from './dom.js';
 import { button, code, dialog, empty, field, problem, row, table } from './components.js';
 import { bytes, cli, count } from './format.js';
 
-const columns = ['Node', 'Role', '#Lag', '#Applied', '#Clients', 'Version', 'Warning'];
+const columns = ['Node', 'Role', 'Log replica', 'Store', 'Relay', '#Lag', '#Applied', '#Clients', 'Version', 'Warning'];
 
 export function clusterPage(_, __, { node, refresh }) {
   const metrics = el('dl', { class: 'metrics' });
   const loss = el('p', { class: 'about' });
+  const troubles = el('div', { role: 'list', 'aria-label': 'Problems' });
   const list = table('Nodes', columns);
   const compared = el('div');
   const failed = problem();
@@ -29,7 +30,7 @@ export function clusterPage(_, __, { node, refresh }) {
   standalone.append(' ', el('code', {}, 'broker cluster demo'), ' to try one locally.');
   const rest = el('div', { class: 'stack', hidden: true },
     el('div', { class: 'tools' }, button('Hand over', () => handover(refresh)), verify), failed.node, compared,
-    metrics, loss, list.node, el('h2', {}, 'CLI equivalent'), code(`${cli('cluster status')}\n${cli('cluster verify')}`).node);
+    metrics, loss, troubles, list.node, el('h2', {}, 'CLI equivalent'), code(`${cli('cluster status')}\n${cli('cluster verify')}`).node);
   return {
     title: 'Cluster',
     node: el('div', {}, standalone, rest),
@@ -38,14 +39,18 @@ export function clusterPage(_, __, { node, refresh }) {
       rest.hidden = !node.name;
       if (!node.name) return;
       const st = await get('cluster', {}, signal);
+      const replicas = st.log.replicas ?? [];
       sync(metrics, [
-        ['Primary', st.primary || 'none'], ['This node', `${st.node}, ${st.role}`], ['Epoch', count(st.epoch)],
+        ['Primary', st.primary || 'none'], ['This node', `${st.node}, ${st.role}`], ['Failures tolerated', count(st.failures_tolerated)],
+        ['Current log replicas', replicas.length ? `${replicas.filter((l) => l.state === 'current').length} of ${replicas.length}` : '–'], ['Epoch', count(st.epoch)],
         ['Log leader', st.log.leader || 'none'], ['Log size', st.log.max_bytes ? `${bytes(st.log.bytes)} of ${bytes(st.log.max_bytes)}` : '–'],
       ], (f) => f[0], metric);
       const [how, what] = failoverRisk(st, node.sync);
       set(loss, 'class', how);
       setText(loss, what);
-      sync(list.body, st.nodes, (n) => n.node, nodeRow);
+      troubles.hidden = !st.troubles.length;
+      sync(troubles, st.troubles, (t) => t, (t) => ({ node: el('p', { class: 'warning', role: 'listitem' }, t), update() {} }));
+      sync(list.body, st.nodes.map((n) => ({ ...n, replica: replicas.find((l) => n.keeps_log && l.name === n.node)?.state })), (n) => n.node, nodeRow);
     },
   };
 }
@@ -57,16 +62,9 @@ function metric([label]) {
 
 // failoverRisk returns a CSS class and a description of the impact of losing the primary.
 function failoverRisk(st, syncMode) {
-  const standbys = st.nodes.filter((n) => n.role === 'standby' && n.reachable && !n.warning);
   if (!st.primary) return ['problem', 'No primary. The cluster is unavailable until one is elected.'];
   if (!st.log.leader) return ['problem', 'The replication log has no leader. The cluster is unavailable until a quorum is restored.'];
-  if (!standbys.length) return ['warning', 'No standby is ready for failover. If the primary fails, the cluster is unavailable until it recovers.'];
-  const logReplicas = st.nodes.filter((n) => n.keeps_log);
-  const others = logReplicas.filter((n) => n.reachable && n.node !== st.primary);
-  if (logReplicas.length && others.length <= logReplicas.length / 2) {
-    const gone = logReplicas.filter((n) => !n.reachable).map((n) => n.node).join(' and ');
-    return ['warning', `Unreachable log replicas: ${gone}. If the primary also fails, the cluster is unavailable until one of these nodes recovers.`];
-  }
+  if (!st.failures_tolerated) return ['problem', 'The cluster has no redundancy. One more node failure can make it unavailable.'];
   if (syncMode === 'async') return ['about', 'Replication is asynchronous (cluster.sync: async). Recently acknowledged writes may be lost if the primary fails.'];
   const kept = 'No acknowledged writes will be lost if the primary fails.';
   if (st.log.durability !== 'unsynced') return ['about', kept];
@@ -74,11 +72,12 @@ function failoverRisk(st, syncMode) {
 }
 
 function nodeRow(n) {
-  const r = row([el('code', {}, n.node), '', '', '', '', '', ''], columns);
+  const r = row([el('code', {}, n.node), ...columns.slice(1).map(() => '')], columns);
   return { node: r.node, update(next) {
     const clients = Object.values(next.clients ?? {}).reduce((a, b) => a + b, 0);
     const known = next.reachable && next.role !== 'witness'; // a witness stores the log but no queue state
-    [next.role, known ? count(next.lag) : '', known ? count(next.applied) : '', known ? count(clients) : '', next.version ?? '', next.reachable ? next.warning ?? '' : next.warning ?? 'unreachable']
+    [next.role, next.replica ?? '', next.store ?? '', next.relay ?? '',
+      known ? count(next.lag) : '', known ? count(next.applied) : '', known ? count(clients) : '', next.version ?? '', next.reachable ? next.warning ?? '' : next.warning ?? 'unreachable']
       .forEach((t, i) => r.setText(i + 1, t));
   } };
 }

@@ -1,0 +1,80 @@
+package jetstream
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+// States of a log replica, as the log's leader sees it.
+const (
+	ReplicaCurrent = "current" // stores new records as they are committed
+	ReplicaBehind  = "behind"  // responds, but has not caught up
+	ReplicaOffline = "offline" // does not respond to the leader, although its server may be running
+	ReplicaUnknown = "unknown" // no leader with a quorum has responded recently
+)
+
+const (
+	replicaGrace  = 3 * time.Second // how long a replica may be silent or lag; idle leaders send heartbeats up to 2 s apart
+	replicaExpiry = 5 * time.Second // how long the leader's last response stays valid
+	lagWindow     = time.Second     // a current replica may lack the records of the last one or two such periods
+)
+
+// replicaTracker derives stable replica states from stream information. JetStream's own "current" flag is
+// unsuitable, because it is false whenever a follower lacks the very last record, which is normal under load.
+type replicaTracker struct {
+	mu       sync.Mutex
+	states   map[string]string    // by server name
+	caughtUp map[string]time.Time // when each current replica was last seen within the allowed lag
+	observed time.Time
+
+	windowStart       time.Time
+	previous, current uint64 // end of the log at the start of the previous and the current lagWindow
+}
+
+// observe records the leader's view of the replicas. last is the sequence number at the end of the log.
+func (t *replicaTracker) observe(now time.Time, last uint64, info *jetstream.ClusterInfo) {
+	responds := func(p *jetstream.PeerInfo) bool { return !p.Offline && p.Active > 0 && p.Active <= replicaGrace }
+	if info.Leader == "" || !slices.ContainsFunc(info.Replicas, responds) {
+		return // an isolated leader keeps responding for many seconds, but may have been replaced
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if age := now.Sub(t.windowStart); age > replicaExpiry {
+		t.windowStart, t.previous, t.current = now, last, last
+	} else if age >= lagWindow {
+		t.windowStart, t.previous, t.current = now, t.current, last
+	}
+	states, caughtUp := map[string]string{info.Leader: ReplicaCurrent}, map[string]time.Time{info.Leader: now}
+	for _, p := range info.Replicas {
+		switch {
+		case p.Offline || p.Active > replicaGrace:
+			states[p.Name] = ReplicaOffline
+		case responds(p) && p.Lag <= last-min(last, t.previous):
+			states[p.Name], caughtUp[p.Name] = ReplicaCurrent, now
+		case now.Sub(t.caughtUp[p.Name]) < replicaGrace:
+			states[p.Name], caughtUp[p.Name] = ReplicaCurrent, t.caughtUp[p.Name]
+		case responds(p):
+			states[p.Name] = ReplicaBehind
+		default: // this leader has never had a response from the replica
+			states[p.Name] = ReplicaOffline
+		}
+	}
+	t.states, t.caughtUp, t.observed = states, caughtUp, now
+}
+
+func (t *replicaTracker) get(now time.Time) map[string]string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if now.Sub(t.observed) > replicaExpiry {
+		return nil
+	}
+	return maps.Clone(t.states)
+}
+
+// Replicas returns each replica's state by server name, or nil if the states are unknown. It does not block.
+// The states come from [Log.State], which must be called about once per second.
+func (l *Log) Replicas() map[string]string { return l.tracker.get(time.Now()) }

@@ -1,0 +1,123 @@
+package replica
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/leasemq/broker/cluster/jetstream"
+	"github.com/leasemq/broker/cluster/peers"
+)
+
+// monitorInterval is how often a node refreshes the status behind its readiness check and metrics.
+const monitorInterval = time.Second
+
+// monitor refreshes the status and gossips this node's fault until ctx is canceled. If the peers contradict
+// this node's list of log members, it shuts the node down and returns the reason.
+func (r *Replica) monitor(ctx context.Context) error {
+	for previous := ""; ; {
+		if err := checkLogMembers(r.meta.get(), r.members.gossip.Members()); err != nil {
+			r.opts.Host.Shutdown()
+			return err
+		}
+		start := time.Now()
+		r.Status(ctx)
+		fault := r.fault(r.role())
+		if fault == "" || previous != "" { // a fault that clears by the next check is not worth announcing
+			r.members.announceFault(fault)
+		}
+		previous = fault
+		if !sleep(ctx, monitorInterval-time.Since(start)) || ctx.Err() != nil {
+			return nil
+		}
+	}
+}
+
+// Ready describes the node's role and the cluster's redundancy, without blocking. It fails if the node has a
+// fault, or if a broker can neither serve nor relay clients. Standbys and witnesses also need a current log
+// replica, so that a rolling restart that waits for readiness preserves the quorum.
+func (r *Replica) Ready() (string, error) {
+	role, p := r.role(), r.members.primary()
+	if fault := r.fault(role); fault != "" {
+		return "", errors.New(fault)
+	}
+	detail := string(role)
+	switch relayState, _ := r.relayState(); {
+	case role == peers.RolePrimary:
+		detail = fmt.Sprintf("primary in epoch %d", r.members.leading.Load())
+	case role == peers.RoleWitness:
+	case p.Node == "" || p.Node == r.opts.Node:
+		return "", errors.New("there is no primary")
+	case relayState != relayOK:
+		return "", fmt.Errorf("the relay is connecting to primary %s", p.Node)
+	default:
+		detail = fmt.Sprintf("standby of %s, primary in epoch %d; the relay reaches it", p.Node, p.Epoch)
+	}
+	for _, l := range r.logReplicas() {
+		if l.Name == r.opts.Node && l.State != jetstream.ReplicaCurrent && role != peers.RolePrimary && r.opts.NATS == "" {
+			return "", fmt.Errorf("this node's log replica is not current (state: %s); see 'broker cluster status'", l.State)
+		}
+		detail += fmt.Sprintf("; log replica %s is %s", l.Name, l.State)
+	}
+	return fmt.Sprintf("%s; node failures tolerated: %d", detail, r.tolerated.Load()), nil
+}
+
+// fault returns the reason why this node cannot fill its role, or "" if it can.
+func (r *Replica) fault(role peers.Role) string {
+	if store := r.store(); store != nil && store.Err() != nil {
+		return store.Err().Error()
+	}
+	if reason := cmp.Or(r.activity.Load().(string), r.logWarning()); reason != "" {
+		return reason
+	}
+	switch member := r.member.Load(); {
+	case role == peers.RoleStarting:
+		return "opening the store"
+	case role == peers.RoleStandby && member != nil && member.SinceLastRecord() > r.opts.Lease:
+		return "no contact with a primary: it is down, the log has no quorum, or this node is cut off"
+	}
+	_, reason := r.relayState()
+	return reason
+}
+
+// assess derives st.Problems and st.FailuresTolerated from the other fields.
+func (st *Status) assess() {
+	if st.Primary == "" {
+		st.Problems = append(st.Problems, "no node is primary")
+	}
+	brokers, cutOff := 0, map[string]bool{}
+	for _, n := range st.Nodes {
+		cutOff[n.Node] = n.KeepsLog && (!n.Reachable || n.Relay == relayFailing)
+		switch role := peers.Role(n.Role); {
+		case !n.Reachable && n.faulty:
+			st.Problems = append(st.Problems, n.Node+" is running but does not respond: "+n.Warning)
+		case !n.Reachable:
+			st.Problems = append(st.Problems, n.Node+" cannot be reached")
+		case role == peers.RoleStarting:
+			st.Problems = append(st.Problems, n.Node+" is not replicating: "+n.Warning)
+		case n.faulty:
+			st.Problems = append(st.Problems, n.Node+" is not ready: "+n.Warning)
+		case role != peers.RoleWitness:
+			brokers++
+		}
+	}
+	replicas, known := 0, false
+	for _, l := range st.Log.Replicas {
+		known = known || l.State != jetstream.ReplicaUnknown
+		switch {
+		case cutOff[l.Name], l.State == jetstream.ReplicaUnknown: // reported separately
+		case l.State == jetstream.ReplicaCurrent:
+			replicas++
+		default:
+			st.Problems = append(st.Problems, fmt.Sprintf("the log replica on %s is %s", l.Name, l.State))
+		}
+	}
+	if !known {
+		st.Problems = append(st.Problems, "this node cannot reach a log leader that has a quorum")
+	}
+	if st.Primary != "" { // service needs one broker and a majority of the log replicas
+		st.FailuresTolerated = max(0, min(brokers-1, replicas-(logMemberCount/2+1)))
+	}
+}

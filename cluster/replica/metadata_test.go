@@ -1,0 +1,145 @@
+package replica
+
+import (
+	"bytes"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/go-json-experiment/json"
+
+	"github.com/leasemq/broker/cluster/gossip"
+	"github.com/leasemq/broker/cluster/identity"
+	"github.com/leasemq/broker/core/change"
+)
+
+// metadataWithoutChecksum is in the format of older versions.
+const metadataWithoutChecksum = `{"version":1,"cluster":"c","node":"a","id":"X","generation":2,
+"log":[{"node":"a","route":"h:1"},{"node":"b","route":"h:2"},{"node":"w","route":"h:3","witness":true}]}`
+
+// upgradedMetadata opens an older version's directory and returns it with the rewritten file's contents.
+func upgradedMetadata(t *testing.T) (dir string, md *metadata, contents []byte) {
+	t.Helper()
+	dir = t.TempDir()
+	setMetadataFile(t, dir, metadataName, []byte(metadataWithoutChecksum))
+	f, err := openMetadata(dir, "c", "a", slog.Default())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if contents, err = os.ReadFile(filepath.Join(dir, metadataName)); err != nil {
+		t.Fatal(err)
+	}
+	return dir, f.get(), contents
+}
+
+// setMetadataFile replaces a file, or deletes it if contents is nil.
+func setMetadataFile(t *testing.T, dir, name string, contents []byte) {
+	t.Helper()
+	err := os.RemoveAll(filepath.Join(dir, name))
+	if err == nil && contents != nil {
+		err = os.WriteFile(filepath.Join(dir, name), contents, 0o600)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestEveryMetadataFlipAndTruncationIsDetected(t *testing.T) {
+	dir, _, intact := upgradedMetadata(t)
+	for i := range intact {
+		variants := [][]byte{intact[:i]}
+		for bit := range 8 {
+			flipped := bytes.Clone(intact)
+			flipped[i] ^= 1 << bit
+			variants = append(variants, flipped)
+		}
+		for _, damaged := range variants {
+			setMetadataFile(t, dir, metadataName, damaged)
+			if _, err := readMetadataFile(filepath.Join(dir, metadataName)); !errors.Is(err, change.ErrCorrupt) {
+				t.Fatalf("reading %q returned %v, want ErrCorrupt", damaged, err)
+			}
+		}
+	}
+}
+
+func TestMetadataIsRepairedOrRefused(t *testing.T) {
+	dir, want, intact := upgradedMetadata(t)
+	quiet := slog.New(slog.DiscardHandler)
+	for _, name := range []string{metadataName, metadataCopyName} {
+		for _, damaged := range [][]byte{nil, {}, bytes.Replace(intact, []byte("h:2"), []byte("h:3"), 1)} {
+			setMetadataFile(t, dir, name, damaged)
+			if f, err := openMetadata(dir, "c", "a", quiet); err != nil || !reflect.DeepEqual(f.get(), want) {
+				t.Fatalf("%s = %q: the metadata was not recovered (error %v)", name, damaged, err)
+			}
+			if got, err := os.ReadFile(filepath.Join(dir, name)); !bytes.Equal(got, intact) {
+				t.Errorf("%s was not rewritten: %q, %v", name, got, err)
+			}
+		}
+	}
+	setMetadataFile(t, dir, metadataName, intact[:50])
+	setMetadataFile(t, dir, metadataCopyName, nil)
+	if _, err := openMetadata(dir, "c", "a", quiet); err == nil || !strings.Contains(err.Error(), "remove them and restart") {
+		t.Errorf("error without an intact file = %v, want a remedy", err)
+	}
+	setMetadataFile(t, dir, metadataName, nil)
+	if err := os.MkdirAll(filepath.Join(dir, logDir, "jetstream"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if CheckStandalone(dir) == nil {
+		t.Error("CheckStandalone accepted a cluster directory that has lost its metadata")
+	}
+	if _, err := openMetadata(dir, "c", "a", quiet); err != nil {
+		t.Errorf("the remedy failed: %v", err)
+	}
+}
+
+func TestMetadataSurvivesDowngrade(t *testing.T) {
+	dir, want, contents := upgradedMetadata(t)
+	var old metadata
+	if err := json.Unmarshal(contents, &old); err != nil || !reflect.DeepEqual(&old, want) || old.Version != 1 {
+		t.Errorf("an older version would read %+v (error %v), want %+v", old, err, want)
+	}
+	// An older version updates cluster.json but not the copy.
+	setMetadataFile(t, dir, metadataName, []byte(strings.Replace(metadataWithoutChecksum, `"generation":2`, `"generation":3`, 1)))
+	if md, err := readMetadata(dir, slog.Default()); err != nil || md.Generation != 3 {
+		t.Errorf("metadata = %+v (error %v), want generation 3", md, err)
+	}
+}
+
+func TestLogServerAcceptsOnlyLogMembers(t *testing.T) {
+	_, md, _ := upgradedMetadata(t)
+	for name, want := range map[string]bool{"b": true, "d": false} {
+		id, err := identity.New([]byte(loopbackSecret), "c", name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		certificates, err := x509.ParseCertificates(id.Client().Certificates[0].Certificate[0])
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := md.restrictToLogMembers(id.Peers()).VerifyConnection(tls.ConnectionState{PeerCertificates: certificates}); (err == nil) != want {
+			t.Errorf("node %s: error = %v, want acceptance %t", name, err, want)
+		}
+	}
+}
+
+func TestLogMembersAreComparedWithPeers(t *testing.T) {
+	_, md, _ := upgradedMetadata(t)
+	for lists, want := range map[string]string{
+		"a,b,w a,b,w a,b,d": "", "b,d,w": "", "b,d,w b,e,w": "", "b,c,w b,c,w": "is not a member", "a,c,w a,c,w": "remove cluster.json",
+	} {
+		var members []gossip.Member
+		for list := range strings.FieldsSeq(lists) {
+			members = append(members, gossip.Member{State: gossip.Alive, Node: gossip.Node{LogMembers: strings.Split(list, ",")}})
+		}
+		if err := checkLogMembers(md, members); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+			t.Errorf("peers publish %s: error = %v, want %q", lists, err, want)
+		}
+	}
+}
