@@ -46,6 +46,7 @@ type Status struct {
 
 	// Older versions do not report the following fields.
 	Faulty     bool   `json:"faulty,omitempty"`      // Degraded is more than a warning: the node cannot fill its role
+	LogFaulty  bool   `json:"log_faulty,omitempty"`  // the node's log replica cannot vote, even if it has every record
 	RelayState string `json:"relay_state,omitempty"` // whether the node's relay reaches the primary
 	StoreState string `json:"store_state,omitempty"` // condition of the node's store
 }

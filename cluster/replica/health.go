@@ -5,6 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/leasemq/broker/cluster/jetstream"
@@ -40,7 +44,8 @@ func (r *Replica) monitor(ctx context.Context) error {
 // replica, so that a rolling restart that waits for readiness preserves the quorum.
 func (r *Replica) Ready() (string, error) {
 	role, p := r.role(), r.members.primary()
-	if fault := r.fault(role); fault != "" {
+	// A primary can serve clients from the other two log replicas while its own is being repaired.
+	if fault := r.fault(role); fault != "" && (role != peers.RolePrimary || fault != r.logWarning()) {
 		return "", errors.New(fault)
 	}
 	detail := string(role)
@@ -55,22 +60,25 @@ func (r *Replica) Ready() (string, error) {
 	default:
 		detail = fmt.Sprintf("standby of %s, primary in epoch %d; the relay reaches it", p.Node, p.Epoch)
 	}
-	for _, l := range r.logReplicas() {
-		if l.Name == r.opts.Node && l.State != jetstream.ReplicaCurrent && role != peers.RolePrimary && r.opts.NATS == "" {
-			return "", fmt.Errorf("this node's log replica is not current (state: %s); see 'broker cluster status'", l.State)
-		}
+	st := r.latest.Load()
+	for _, l := range st.Log.Replicas {
 		detail += fmt.Sprintf("; log replica %s is %s", l.Name, l.State)
 	}
-	return fmt.Sprintf("%s; node failures tolerated: %d", detail, r.tolerated.Load()), nil
+	if role != peers.RolePrimary && r.opts.NATS == "" && !slices.Contains(st.Log.Replicas, LogReplica{r.opts.Node, jetstream.ReplicaCurrent}) {
+		return "", fmt.Errorf("this node's log replica is not current (%s)", detail)
+	}
+	return fmt.Sprintf("%s; node failures tolerated: %d", detail, st.FailuresTolerated), nil
 }
 
 // fault returns the reason why this node cannot fill its role, or "" if it can.
 func (r *Replica) fault(role peers.Role) string {
-	if store := r.store(); store != nil && store.Err() != nil {
-		return store.Err().Error()
+	if store := r.store(); store != nil {
+		if err := cmp.Or(store.Damage(), store.Err()); err != nil {
+			return err.Error()
+		}
 	}
-	if reason := cmp.Or(r.activity.Load().(string), r.logWarning()); reason != "" {
-		return reason
+	if activity, log := r.activity.Load().(string), r.logWarning(); activity != "" || log != "" {
+		return strings.Trim(activity+"; "+log, "; ")
 	}
 	switch member := r.member.Load(); {
 	case role == peers.RoleStarting:
@@ -80,6 +88,27 @@ func (r *Replica) fault(role peers.Role) string {
 	}
 	_, reason := r.relayState()
 	return reason
+}
+
+// storeState returns this node's value of NodeStatus.Store.
+func (r *Replica) storeState() string {
+	switch store := r.store(); {
+	case r.opts.Witness:
+		return ""
+	case r.storeDamage() != nil, store != nil && store.Damage() != nil:
+		return "damaged"
+	case r.diverged.Load():
+		return "diverged"
+	case store == nil:
+		return "closed"
+	}
+	return "ok"
+}
+
+// quarantined returns the number of stores and logs that were moved aside and that no operator has removed.
+func (r *Replica) quarantined() int {
+	entries, _ := os.ReadDir(filepath.Join(r.opts.Dir, quarantineDir)) // the directory usually does not exist
+	return len(entries)
 }
 
 // assess derives st.Problems and st.FailuresTolerated from the other fields.

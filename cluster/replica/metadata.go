@@ -250,7 +250,7 @@ func CheckStandalone(dir string) error {
 	}
 	if md != nil {
 		return fmt.Errorf("data directory %s belongs to node %s of cluster %s; set cluster.node (--node), "+
-			"or start from a copy of a backup ('broker backup create')", dir, md.Node, md.Cluster)
+			"start from a copy of a backup ('broker backup create'), or copy the data with 'broker store salvage'", dir, md.Node, md.Cluster)
 	}
 	return err
 }

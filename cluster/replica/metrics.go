@@ -24,12 +24,17 @@ func (r *Replica) Collect(ch chan<- prometheus.Metric) {
 	emit("broker_cluster_epoch", "Latest epoch known to this node, or 0.", gauge, float64(epoch))
 	if !r.opts.Witness {
 		flag("broker_cluster_async", "1 if writes are acknowledged before they are replicated and may be lost.", r.opts.async())
+		flag("broker_cluster_store_damaged", "1 until this node's damaged store has been replaced.", r.storeState() == "damaged")
+		flag("broker_cluster_store_diverged", "1 while this node is halted because its store conflicts with the log.", r.diverged.Load())
 		state, _ := r.relayState()
 		flag("broker_cluster_primary_reachable", "1 if this broker is the primary or its relay reaches the primary.", leading != 0 || state == relayOK)
 	}
-	emit("broker_cluster_failures_tolerated", "Further node failures that the cluster can survive.", gauge, float64(r.tolerated.Load()))
+	st := r.latest.Load()
+	emit("broker_cluster_problems", "Problems that 'broker cluster status' reports on this node.", gauge, float64(len(st.Problems)))
+	emit("broker_cluster_quarantined", "Stores and logs in this node's quarantine directory.", gauge, float64(r.quarantined()))
+	emit("broker_cluster_failures_tolerated", "Further node failures that the cluster can survive.", gauge, float64(st.FailuresTolerated))
 	current := prometheus.NewDesc("broker_cluster_log_replica_current", "1 if the log replica is known to be up to date.", []string{"replica"}, nil)
-	for _, l := range r.logReplicas() {
+	for _, l := range st.Log.Replicas {
 		ch <- prometheus.MustNewConstMetric(current, gauge, oneIf(l.State == jetstream.ReplicaCurrent), l.Name)
 	}
 	if log := r.log.current.Load(); log != nil {

@@ -46,7 +46,8 @@ type Replica struct {
 	log     *logClient
 	relay   *clientRelay
 
-	tolerated atomic.Int64 // FailuresTolerated of the latest Status
+	latest   atomic.Pointer[Status] // the most recent result of Status, for readiness and metrics
+	diverged atomic.Bool            // set while the node is halted because its store conflicts with the log
 
 	peerServer *peers.Server                  // used only by Run
 	peers      atomic.Pointer[peers.Peers]    // nil until the log is open
@@ -59,6 +60,7 @@ type Replica struct {
 // New binds the cluster sockets and starts gossip. The caller must call Run, which releases them.
 func New(ctx context.Context, o Options) (_ *Replica, err error) {
 	r := &Replica{opts: &o, logger: o.Logger, reseeds: make(chan reseedRequest)}
+	r.latest.Store(&Status{})
 	r.activity.Store("")
 	if r.meta, err = openMetadata(o.Dir, o.Cluster, o.Node, o.Logger); err != nil {
 		return nil, err
@@ -200,7 +202,9 @@ func (r *Replica) runBroker(ctx context.Context) error {
 		}
 		if errors.Is(err, cluster.ErrDiverged) {
 			r.logger.Error("log and store have diverged; halted until 'broker cluster reseed'", "error", err, "remedy", divergenceRemedy)
+			r.diverged.Store(true)
 			err = r.awaitReseed(ctx, fmt.Errorf("%w; %s", err, divergenceRemedy))
+			r.diverged.Store(false)
 		}
 		if err != nil {
 			return err

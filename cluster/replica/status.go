@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -89,6 +90,9 @@ func (r *Replica) Status(ctx context.Context) Status {
 			Reachable: true, Version: s.Version, Addresses: s.Clients, Warning: s.Degraded,
 			Relay: s.RelayState, Store: s.StoreState, faulty: s.Faulty,
 		}
+		if i := slices.Index(st.Log.Replicas, LogReplica{s.Node, jetstream.ReplicaCurrent}); i >= 0 && s.LogFaulty {
+			st.Log.Replicas[i].State = jetstream.ReplicaBehind
+		}
 		if s.Role == peers.RolePrimary && uint64(s.Epoch) >= st.Epoch {
 			st.Primary, st.Epoch, primaryApplied = s.Node, uint64(s.Epoch), s.Applied
 		}
@@ -113,7 +117,7 @@ func (r *Replica) Status(ctx context.Context) Status {
 	}
 	st.assess()
 	if !errors.Is(ctx.Err(), context.Canceled) { // an abandoned query says nothing about the cluster
-		r.tolerated.Store(int64(st.FailuresTolerated))
+		r.latest.Store(&st)
 	}
 	return st
 }
@@ -165,11 +169,15 @@ func (r *Replica) localStatus() peers.Status {
 	}
 	s.RelayState, _ = r.relayState()
 	s.Degraded = r.fault(s.Role)
-	s.Faulty = s.Degraded != ""
+	s.Faulty, s.StoreState = s.Degraded != "", r.storeState()
+	s.LogFaulty = r.opts.NATS == "" && r.logWarning() != ""
 	if err := r.members.gossip.Conflict(); err != nil && s.Degraded == "" {
 		s.Degraded = err.Error()
 	}
 	s.Degraded = cmp.Or(s.Degraded, r.durabilityWarning(s.Role))
+	if s.Degraded == "" && r.quarantined() > 0 {
+		s.Degraded = "damaged or replaced data is kept in " + filepath.Join(r.opts.Dir, quarantineDir) + "; delete it when it is no longer needed"
+	}
 	return s
 }
 

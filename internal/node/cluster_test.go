@@ -375,6 +375,9 @@ func TestReseedRecoversFromLogLoss(t *testing.T) {
 	c.await("both brokers to halt", func(st admin.ClusterStatus) bool {
 		return strings.Contains(st.Nodes[0].Warning, "diverged") && strings.Contains(st.Nodes[1].Warning, "diverged")
 	})
+	awaitAdmin(t, c.nodes[2], "/api/v1/cluster", 200, `"store":"diverged"`)
+	awaitAdmin(t, c.nodes[0], "/metrics", 200, "\nbroker_cluster_store_diverged 1")
+	awaitAdmin(t, c.nodes[0], "/readyz", 503, "diverged")
 	// A confirmation that names the other node must be rejected.
 	statuses := []int{c.reseed(0, "b"), c.reseed(1, "a")}
 	if !slices.Contains(statuses, http.StatusBadRequest) || slices.Contains(statuses, http.StatusNoContent) {
