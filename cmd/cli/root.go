@@ -52,7 +52,7 @@ func onlyCommands(cmd *cobra.Command, args []string) error {
 	names := commandNames(cmd)
 	problem := fmt.Sprintf("unknown command %q", args[0])
 	if near := configs.Nearest(args[0], names); near != "" {
-		return fmt.Errorf("%s; did you mean %s?", problem, near)
+		return fmt.Errorf("%s; did you mean %s? (available commands: %s)", problem, near, strings.Join(names, ", "))
 	}
 	return fmt.Errorf("%s; available commands: %s", problem, strings.Join(names, ", "))
 }
