@@ -20,6 +20,11 @@
 //
 // [Open] rejects servers and streams that do not meet these assumptions.
 //
+// # Damage
+//
+// [StartServer] checks the files before NATS reads them, and moves a damaged log aside. A replica that may have
+// lost entries is fenced: it stays out of elections until it has caught up. See ADR 14.
+//
 // # Concurrency
 //
 // A Log is safe for concurrent use. Append callbacks can run on any goroutine, including the caller's, and in

@@ -4,9 +4,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"time"
-	_ "unsafe" // for go:linkname
-
-	"github.com/nats-io/nats-server/v2/server"
 )
 
 // Timing of the elections that this package starts. On its own, NATS takes 4 to 9 s to detect a lost leader. When a
@@ -22,16 +19,6 @@ const (
 	peersInterval        = time.Second            // refresh the peer list at least this often
 	metaGroup            = "_meta_"               // the Raft group of all servers, which assigns streams to servers
 )
-
-// raftNode returns the server's node in a Raft group, or nil. NATS does not export this function.
-//
-//go:linkname raftNode github.com/nats-io/nats-server/v2/server.(*Server).lookupRaftNode
-func raftNode(s *server.Server, group string) server.RaftNode
-
-// peerID returns the Raft ID for a server name.
-//
-//go:linkname peerID github.com/nats-io/nats-server/v2/server.getHash
-func peerID(name string) string
 
 // elect watches the Raft leader until the Log is closed. If the leader is lost or steps down and a majority is
 // reachable, it makes the embedded server start an election right away. An extra election cannot lose data, because
@@ -54,12 +41,12 @@ func (l *Log) elect(group string) {
 			quiet = now.Add(maxCampaignTime) // this process was paused and its view may be stale, so hold off elections
 		}
 		lastPoll = now
-		if n := l.o.Server.server.NumRoutes(); n != routes || now.Sub(peersAt) > peersInterval {
+		if n := l.o.Server.nats().NumRoutes(); n != routes || now.Sub(peersAt) > peersInterval {
 			routes, peersAt, peers = n, now, l.o.Server.peers()
 		}
 		stalled := now.After(rest) && l.stalled(now)
 		for name, e := range groups {
-			node := raftNode(l.o.Server.server, name)
+			node := l.o.Server.raftNode(name)
 			if node == nil || now.Before(quiet) {
 				continue
 			}
@@ -96,13 +83,13 @@ func (l *Log) stalled(now time.Time) bool {
 
 // peers returns the Raft IDs of the connected servers.
 func (s *Server) peers() []string {
-	routes, err := s.server.Routez(nil)
+	routes, err := s.nats().Routez(nil)
 	if err != nil {
 		return nil
 	}
 	var all []string
 	for _, r := range routes.Routes {
-		if id := peerID(r.RemoteName); !slices.Contains(all, id) {
+		if id := s.peerID(r.RemoteName); !slices.Contains(all, id) {
 			all = append(all, id)
 		}
 	}

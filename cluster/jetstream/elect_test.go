@@ -51,8 +51,8 @@ func TestRaftLinknames(t *testing.T) {
 	}
 	group := info.Cluster.RaftGroup
 	for i, one := range s.running {
-		node := raftNode(one.server, group)
-		if node == nil || node.Group() != group || node.ID() != peerID(one.Name()) {
+		node := one.raftNode(group)
+		if node == nil || node.Group() != group || node.ID() != one.peerID(one.Name()) {
 			t.Fatalf("server %d: raftNode returned %v, want this server's node in group %q", i, node, group)
 		}
 		if peers := one.peers(); len(peers) != replicas-1 || slices.Contains(peers, node.ID()) {
@@ -82,7 +82,7 @@ func TestAppendsSurviveLeaderChanges(t *testing.T) {
 			case <-time.After(100 * time.Millisecond):
 			}
 			for _, one := range s.running {
-				if node := raftNode(one.server, info.Cluster.RaftGroup); node != nil && node.Leader() {
+				if node := one.raftNode(info.Cluster.RaftGroup); node != nil && node.Leader() {
 					_ = node.StepDown() // it may already have stepped down
 				}
 			}

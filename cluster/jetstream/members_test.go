@@ -275,7 +275,7 @@ func TestMembersOnExternalServers(t *testing.T) {
 	var brokers []*broker
 	var logs []*Log
 	for i := range replicas {
-		nc, err := Connect(s.running[i].server.ClientURL(), natsUser(s.running[i]))
+		nc, err := Connect(s.running[i].nats().ClientURL(), natsUser(s.running[i]))
 		if err != nil {
 			t.Fatal(err)
 		}

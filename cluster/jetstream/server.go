@@ -12,6 +12,8 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -37,21 +39,30 @@ type ServerOptions struct {
 	// MaxBytes is the size limit of the log. It defaults to DefaultMaxBytes.
 	MaxBytes int64
 	Logger   *slog.Logger // defaults to slog.Default()
+	// Quarantine moves a damaged Dir aside and returns its new path. If it is nil, damage is an error.
+	Quarantine func() (path string, err error)
 
 	// The remaining fields are for tests only.
 	listen    string // client listener address; defaults to a free loopback port
 	unsynced  bool
 	startWait time.Duration // overrides the constant startWait
+	stuckWait time.Duration // overrides the constant stuckWait
+	version   string        // overrides the NATS version
 }
 
 // Server is an embedded NATS server that stores only the log and fsyncs every write. NATS accepts connections from
 // other servers (routes) only if it also listens for clients. Server therefore opens a client port on loopback,
 // protected by a password that only this process knows.
 type Server struct {
-	server        *server.Server
-	options       *server.Options
-	secret        string // password for connections from this process
-	routePassword string // password for routes between servers
+	o       ServerOptions                 // only Routes changes, under mu
+	secret  string                        // password for connections from this process
+	server  atomic.Pointer[server.Server] // replaced by a restart
+	problem atomic.Value                  // string; see Problem
+	stop    context.CancelFunc
+	running sync.WaitGroup
+
+	mu      sync.Mutex // serializes starts and reloads
+	options *server.Options
 }
 
 const (
@@ -59,20 +70,48 @@ const (
 	userSystem = "system"
 )
 
-// StartServer starts a server, which joins the cluster once enough others are up. After a crash it first
-// reads the whole log, with no time limit.
+// StartServer starts a server, which joins the cluster once enough others are up. It first checks the whole
+// log, with no time limit. A damaged log is moved aside and rebuilt from the other servers.
 func StartServer(o ServerOptions) (*Server, error) {
-	host, port, err := splitAddress(o.Listen)
-	if err != nil {
-		return nil, fmt.Errorf("log listen address: %w", err)
-	}
 	if o.Name == "" || o.Cluster == "" || o.Dir == "" || o.Secret == "" {
 		return nil, errors.New("log server needs Name, Cluster, Dir and Secret")
 	}
-	if o.MaxBytes == 0 {
-		o.MaxBytes = DefaultMaxBytes
+	o.MaxBytes, o.Logger = cmp.Or(o.MaxBytes, DefaultMaxBytes), cmp.Or(o.Logger, slog.Default())
+	o.stuckWait, o.version = cmp.Or(o.stuckWait, stuckWait), cmp.Or(o.version, server.VERSION)
+	if o.version != testedVersion {
+		o.Logger.Warn("untested NATS version: early log elections are disabled, so failover can take 10 seconds", "version", o.version, "tested", testedVersion)
 	}
-	s := &Server{secret: rand.Text(), routePassword: o.Secret}
+	s := &Server{o: o, secret: rand.Text()}
+	v := &supervisor{s: s}
+	if err := v.start(""); err != nil {
+		if s.nats() != nil {
+			v.stop()
+		}
+		return nil, err
+	}
+	ctx, stop := context.WithCancel(context.Background())
+	s.stop = stop
+	s.running.Go(func() { v.run(ctx) })
+	return s, nil
+}
+
+// Problem returns why the replica cannot take part in elections, with the remedy, or "" if it can.
+func (s *Server) Problem() string { return s.problem.Load().(string) }
+
+func (s *Server) nats() *server.Server { return s.server.Load() }
+
+// InProcessConn implements nats.InProcessConnProvider. It lets connections reconnect after a restart.
+func (s *Server) InProcessConn() (net.Conn, error) { return s.nats().InProcessConn() }
+
+// start creates and starts the NATS server. A fenced server exchanges no vote requests with its peers.
+func (s *Server) start(fenced bool) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	o := s.o
+	host, port, err := splitAddress(o.Listen)
+	if err != nil {
+		return fmt.Errorf("log listen address: %w", err)
+	}
 	system := server.NewAccount("$SYS")
 	so := &server.Options{
 		ServerName: o.Name, NoSigs: true, NoLog: true, MaxPayload: 8 << 20,
@@ -91,22 +130,23 @@ func StartServer(o ServerOptions) (*Server, error) {
 		so.Cluster.TLSTimeout = startWait.Seconds()
 	}
 	if so.Host, so.Port, err = splitAddress(cmp.Or(o.listen, "127.0.0.1:0")); err != nil {
-		return nil, err
+		return err
+	}
+	if fenced {
+		so.Cluster.Permissions = denyVotes()
 	}
 	s.options, so.Routes = so, s.routeURLs(o.Routes)
-	if s.server, err = server.NewServer(so); err != nil {
-		return nil, fmt.Errorf("create log server: %w", err)
+	ns, err := server.NewServer(so)
+	if err != nil {
+		return fmt.Errorf("create log server: %w", err)
 	}
-	if o.Logger == nil {
-		o.Logger = slog.Default()
+	ns.SetLoggerV2(serverLog{loglimit.New(o.Logger)}, false, false, false)
+	ns.Start()
+	s.server.Store(ns)
+	if limit := cmp.Or(o.startWait, startWait); !ns.ReadyForConnections(limit) {
+		return fmt.Errorf("log server is not accepting connections after %v; if it has logged damage, move %s aside to rebuild the log from the other nodes", limit, o.Dir)
 	}
-	s.server.SetLoggerV2(serverLog{loglimit.New(o.Logger)}, false, false, false)
-	s.server.Start()
-	if limit := cmp.Or(o.startWait, startWait); !s.server.ReadyForConnections(limit) {
-		s.Close()
-		return nil, fmt.Errorf("log server is not accepting connections after %v", limit)
-	}
-	return s, nil
+	return nil
 }
 
 // DiskBytes returns the disk space that a log with the given size limit can use.
@@ -117,28 +157,34 @@ func DiskBytes(maxBytes int64) int64 { return maxBytes + maxBytes/4 }
 func (s *Server) routeURLs(addresses []string) []*url.URL {
 	var urls []*url.URL
 	for _, address := range slices.Sorted(slices.Values(addresses)) {
-		urls = append(urls, &url.URL{Scheme: "nats-route", Host: address, User: url.UserPassword(userLog, s.routePassword)})
+		urls = append(urls, &url.URL{Scheme: "nats-route", Host: address, User: url.UserPassword(userLog, s.o.Secret)})
 	}
 	return urls
 }
 
-// SetRoutes updates the addresses of the other servers. It does not change Raft membership. It is not safe
-// for concurrent use.
+// SetRoutes updates the addresses of the other servers. It does not change Raft membership.
 func (s *Server) SetRoutes(addresses []string) error {
+	return s.reload(func(o *server.Options) { s.o.Routes, o.Routes = addresses, s.routeURLs(addresses) })
+}
+
+// reload changes the options of the running server.
+func (s *Server) reload(edit func(*server.Options)) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	o := s.options.Clone()
-	o.Routes = s.routeURLs(addresses)
-	if err := s.server.ReloadOptions(o); err != nil {
-		return fmt.Errorf("update log server routes: %w", err)
+	edit(o)
+	if err := s.nats().ReloadOptions(o); err != nil {
+		return fmt.Errorf("reconfigure log server: %w", err)
 	}
 	s.options = o
 	return nil
 }
 
 // Name returns the server name.
-func (s *Server) Name() string { return s.options.ServerName }
+func (s *Server) Name() string { return s.o.Name }
 
 // RouteAddress returns the address on which the server accepts other servers.
-func (s *Server) RouteAddress() string { return s.server.ClusterAddr().String() }
+func (s *Server) RouteAddress() string { return s.nats().ClusterAddr().String() }
 
 func splitAddress(address string) (host string, port int, err error) {
 	tcp, err := net.ResolveTCPAddr("tcp", address)
@@ -153,18 +199,18 @@ func splitAddress(address string) (host string, port int, err error) {
 
 // Connect returns an in-process connection for Options.Conn.
 func (s *Server) Connect() (*nats.Conn, error) {
-	return Connect("", nats.InProcessServer(s.server), nats.UserInfo(userLog, s.secret))
+	return Connect("", nats.InProcessServer(s), nats.UserInfo(userLog, s.secret))
 }
 
 // System returns an in-process connection to the system account.
 func (s *Server) System() (*nats.Conn, error) {
-	return Connect("", nats.InProcessServer(s.server), nats.UserInfo(userSystem, s.secret))
+	return Connect("", nats.InProcessServer(s), nats.UserInfo(userSystem, s.secret))
 }
 
 // Close stops the server and waits for it to shut down.
 func (s *Server) Close() {
-	s.server.Shutdown()
-	s.server.WaitForShutdown()
+	s.stop()
+	s.running.Wait()
 }
 
 // serverLog adapts the NATS logger interface to slog.

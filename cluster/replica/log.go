@@ -24,7 +24,7 @@ const (
 )
 
 // logClient owns the NATS connections, the embedded log server and the open generation of the log.
-// Except for updateRoutes and status, its methods are called only by [Replica.Run]'s goroutine.
+// Except for updateRoutes, problem and status, its methods are called only by [Replica.Run]'s goroutine.
 type logClient struct {
 	opts    *Options
 	meta    *metadataFile
@@ -41,6 +41,7 @@ func (l *logClient) startServer(id *identity.Identity) error {
 	o := jetstream.ServerOptions{
 		Name: l.opts.Node, Cluster: l.opts.Cluster, Dir: filepath.Join(l.opts.Dir, logDir), Listen: l.opts.LogAddr.String(),
 		Routes: l.routes, Secret: id.Password(), MaxBytes: l.opts.LogSize, Logger: l.opts.Logger,
+		Quarantine: func() (string, error) { return quarantine(l.opts.Dir, logDir) },
 	}
 	if l.opts.Secret != nil {
 		o.TLS = l.meta.get().restrictToLogMembers(id.Peers())
@@ -54,6 +55,14 @@ func (l *logClient) startServer(id *identity.Identity) error {
 		l.system, err = server.System()
 	}
 	return err
+}
+
+// problem returns why this node's log replica cannot take part in elections, with the remedy, or "".
+func (l *logClient) problem() string {
+	if server := l.server.Load(); server != nil {
+		return server.Problem()
+	}
+	return ""
 }
 
 // connectExternal connects to the configured NATS cluster, retrying until ctx is canceled.

@@ -1,0 +1,284 @@
+package jetstream
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/minio/highwayhash"
+	"github.com/nats-io/nats-server/v2/server"
+)
+
+// The file formats of NATS; see its filestore.go and raft.go. Integers are little-endian.
+const (
+	formatVersion = "2.15." // releases that are known to use these formats
+	groupsDir     = "jetstream/$SYS/_js_"
+	streamsDir    = "jetstream/$G/streams"
+	termFile      = "tav.idx" // term (8 bytes) and an optional vote (8), without a checksum
+
+	checksumSize   = 8
+	recordHeader   = 22      // length (4), sequence number (8), time (8), subject length (2)
+	hasHeaders     = 1 << 31 // flag in a record's length
+	deletionFlags  = 3 << 62 // flags in a record's sequence number
+	entryHeader    = 42      // leader, term, commit, previous term, previous index (8 each), item count (2)
+	snapshotHeader = 20      // term (8), index (8), peer list length (4)
+
+	opMessage, opPurge, opCompressed, opBatch, opBatchCommit = 4, 5, 14, 16, 17
+
+	maxTermJump = 1 << 20 // more elections than can pass without a log entry or a progress update
+)
+
+// inspection is the result of checking a stopped server's files. NATS itself silently drops unreadable
+// records and then votes as if it had never acknowledged them.
+type inspection struct {
+	dir     string
+	damage  string   // the first finding that proves a loss
+	suspect bool     // a Raft log may have lost its tail, but a crash can leave the same traces
+	empty   bool     // the server has no state
+	reindex []string // index files that would hide unreadable records from NATS
+	err     error    // the first I/O error, which invalidates the findings
+}
+
+// raftLog summarizes the files of one Raft group.
+type raftLog struct {
+	position
+	snapshot    []byte // the stream's encoded state; nil if there is no snapshot
+	messages    uint64 // number of stream records that the entries after the snapshot can have stored
+	purgedBelow uint64 // those entries remove the stream records before this one
+}
+
+// inspect checks the files in dir against their checksums, each other and the recorded progress. It does not
+// modify them.
+func inspect(dir string, p progress) *inspection {
+	in := &inspection{dir: dir}
+	groups := slices.AppendSeq(append(in.list(groupsDir), metaGroup), maps.Keys(p.Groups))
+	slices.Sort(groups)
+	unchecked, hasEntries := in.list(streamsDir), false
+	for _, group := range slices.Compact(groups) {
+		log := in.checkGroup(group, p.Groups[group])
+		if group == metaGroup {
+			in.empty = log.PIndex == 0
+		} else if log.PIndex > 0 {
+			hasEntries = true
+			stream := in.checkConfig(filepath.Join(groupsDir, group))
+			unchecked = slices.DeleteFunc(unchecked, func(name string) bool { return name == stream })
+			if !p.Groups[group].Installing {
+				in.checkStream(stream, log)
+			}
+		}
+	}
+	for _, stream := range unchecked {
+		if !strings.HasPrefix(stream, ".") { // NATS adds a dot to the name of a stream that it is deleting
+			in.checkStream(stream, raftLog{})
+		}
+	}
+	if in.empty && hasEntries {
+		in.damaged(groupsDir, "the log of the meta group is missing")
+	}
+	return in
+}
+
+func (in *inspection) damaged(path, format string, args ...any) {
+	in.damage = cmp.Or(in.damage, path+": "+fmt.Sprintf(format, args...))
+}
+
+func (in *inspection) read(dir, name string) []byte {
+	b, err := readOptional(in.dir, dir, name)
+	in.err = cmp.Or(in.err, err)
+	return b
+}
+
+func (in *inspection) list(dir string) (names []string) {
+	entries, err := os.ReadDir(filepath.Join(in.dir, dir))
+	if !errors.Is(err, fs.ErrNotExist) {
+		in.err = cmp.Or(in.err, err)
+	}
+	for _, e := range entries {
+		names = append(names, e.Name())
+	}
+	return names
+}
+
+func (in *inspection) checkGroup(group string, known groupProgress) raftLog {
+	le, dir := binary.LittleEndian, filepath.Join(groupsDir, group)
+	log := in.checkSnapshot(group)
+	intact := in.scan(dir, func(index uint64, entry []byte) {
+		if index > log.PIndex+1 {
+			in.damaged(dir, "Raft entries %d to %d are missing", log.PIndex+1, index-1)
+		}
+		if index > log.PIndex && len(entry) >= entryHeader {
+			log.position = position{le.Uint64(entry[8:]), index}
+			log.addItems(entry)
+		}
+	})
+	if log.PIndex < known.Committed {
+		in.damaged(dir, "the Raft log ends at entry %d, but entry %d was committed", log.PIndex, known.Committed)
+	}
+	in.suspect = in.suspect || !intact || log.before(known.position)
+	if log.PIndex == 0 {
+		return log
+	}
+	if b := in.read(dir, termFile); len(b) != 8 && len(b) != 16 || le.Uint64(b) > max(known.Term, log.PTerm)+maxTermJump {
+		in.damaged(dir, "the term file is missing or invalid")
+	} else if le.Uint64(b) < known.Term {
+		in.suspect = true
+	}
+	// The snapshot and the log override the peer IDs in this file, so checking its structure is enough.
+	if b := in.read(dir, "peers.idx"); len(b) < 10 || le.Uint32(b) < 2 || int64(len(b)) != 10+8*int64(le.Uint32(b[4:])) {
+		in.damaged(dir, "the peer file is missing or invalid")
+	}
+	return log
+}
+
+// checkSnapshot returns the state of the group's newest snapshot. NATS writes snapshots atomically.
+func (in *inspection) checkSnapshot(group string) (log raftLog) {
+	dir, newest := filepath.Join(groupsDir, group, "snapshots"), ""
+	for _, name := range in.list(dir) {
+		var at position
+		if _, err := fmt.Sscanf(name+"\n", "snap.%d.%d\n", &at.PTerm, &at.PIndex); err == nil && log.before(at) {
+			log.position, newest = at, name
+		}
+	}
+	if newest == "" {
+		return log
+	}
+	b := in.read(dir, newest)
+	if end := len(b) - checksumSize; end < snapshotHeader || !bytes.Equal(b[end:], checksummer(group)(b[:end])) {
+		in.damaged(dir, "%s has a wrong checksum", newest)
+	} else {
+		log.snapshot = b[min(snapshotHeader+int(binary.LittleEndian.Uint32(b[16:])), end):end]
+	}
+	return log
+}
+
+// addItems accounts for the stream operations in a Raft entry. Each item has a length, a type and an opcode.
+func (log *raftLog) addItems(entry []byte) {
+	le, rest := binary.LittleEndian, entry[entryHeader:]
+	for range le.Uint16(entry[entryHeader-2:]) {
+		if len(rest) < 4 || uint64(le.Uint32(rest)) > uint64(len(rest)-4) {
+			return
+		}
+		item := rest[4 : 4+le.Uint32(rest)]
+		if rest = rest[4+len(item):]; len(item) < 2 || server.EntryType(item[0]) != server.EntryNormal {
+			continue
+		}
+		switch item[1] {
+		case opMessage, opCompressed, opBatch, opBatchCommit:
+			log.messages++
+		case opPurge:
+			var purge struct{ Request struct{ Seq uint64 } }
+			if json.Unmarshal(item[2:], &purge) == nil {
+				log.purgedBelow = max(log.purgedBelow, purge.Request.Seq)
+			}
+		}
+	}
+}
+
+// checkConfig verifies the configuration of a stream or Raft group. For a group, it returns the stream's name.
+// The checksum file is optional, because a crash can prevent its creation.
+func (in *inspection) checkConfig(dir string) (stream string) {
+	var config struct{ Metadata struct{ Stream string } }
+	b, sum := in.read(dir, server.JetStreamMetaFile), in.read(dir, server.JetStreamMetaFileSum)
+	if json.Unmarshal(b, &config) != nil || sum != nil && string(sum) != hex.EncodeToString(checksummer(filepath.Base(dir))(b)) {
+		in.damaged(dir, "%s is missing or has a wrong checksum", server.JetStreamMetaFile)
+	}
+	return config.Metadata.Stream
+}
+
+// checkStream requires every record that the Raft snapshot covers. Later records are not fsynced and may be
+// damaged, because NATS replays them from the Raft log. Each of them proves that its Raft entry existed.
+func (in *inspection) checkStream(stream string, log raftLog) {
+	dir := filepath.Join(streamsDir, stream)
+	state, err := server.DecodeStreamState(log.snapshot)
+	if err != nil {
+		state = &server.StreamReplicatedState{} // there is no snapshot
+	}
+	next, last := max(state.FirstSeq, log.purgedBelow, 1), uint64(0)
+	in.scan(dir, func(seq uint64, _ []byte) {
+		if last = max(last, seq); seq == next {
+			next++
+		}
+	})
+	switch {
+	case next <= state.LastSeq:
+		in.damaged(dir, "record %d is missing or unreadable", next)
+	case last > state.LastSeq+log.messages:
+		in.damaged(dir, "the Raft log has lost the entry for record %d", last)
+	case last > 0:
+		in.checkConfig(dir)
+	}
+}
+
+// scan visits the records of a stream or Raft log in order, and reports whether all were readable. Like NATS,
+// it skips the rest of a block after an unreadable record.
+func (in *inspection) scan(dir string, visit func(seq uint64, data []byte)) (intact bool) {
+	msgs := filepath.Join(dir, "msgs")
+	var blocks []int
+	for _, name := range in.list(msgs) {
+		if n, err := strconv.Atoi(strings.TrimSuffix(name, ".blk")); err == nil {
+			blocks = append(blocks, n)
+		}
+	}
+	slices.Sort(blocks)
+	intact = true
+	for _, n := range blocks {
+		if !scanRecords(in.read(msgs, fmt.Sprintf("%d.blk", n)), fmt.Sprintf("%s-%d", filepath.Base(dir), n), visit) {
+			intact, in.reindex = false, append(in.reindex, filepath.Join(in.dir, msgs, "index.db"))
+		}
+	}
+	return intact
+}
+
+// scanRecords visits a block's records up to the first unreadable one, and reports whether it reached the end.
+func scanRecords(b []byte, key string, visit func(seq uint64, data []byte)) bool {
+	le, checksum := binary.LittleEndian, checksummer(key)
+	for len(b) >= recordHeader {
+		size, start := int(le.Uint32(b)&^hasHeaders), recordHeader+int(le.Uint16(b[20:]))
+		if size > len(b) || size < start+checksumSize {
+			return false
+		}
+		data, headers := b[start:size-checksumSize], 0
+		if le.Uint32(b)&hasHeaders != 0 {
+			if len(data) < 4 {
+				return false
+			}
+			// The checksum does not cover the length of the headers, which end with an empty line.
+			if data, headers = data[4:], int(le.Uint32(data)); headers < 4 || bytes.Index(data, []byte("\r\n\r\n")) != headers-4 {
+				return false
+			}
+		}
+		if !bytes.Equal(b[size-checksumSize:size], checksum(b[4:20], b[recordHeader:start], data)) {
+			return false
+		}
+		if seq := le.Uint64(b[4:]); seq&deletionFlags == 0 {
+			visit(seq, data[headers:])
+		}
+		b = b[size:]
+	}
+	return len(b) == 0
+}
+
+// checksummer returns the checksum function that NATS uses for the named stream, group or block.
+func checksummer(name string) func(parts ...[]byte) []byte {
+	key := sha256.Sum256([]byte(name))
+	h, _ := highwayhash.New64(key[:]) // fails only for a key of another length
+	return func(parts ...[]byte) []byte {
+		h.Reset()
+		for _, p := range parts {
+			h.Write(p)
+		}
+		return h.Sum(nil)
+	}
+}

@@ -1,0 +1,332 @@
+package jetstream
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/cluster"
+)
+
+const (
+	raftBlock   = groupsDir + "/S-*/msgs/*.blk"
+	streamBlock = streamsDir + "/*/msgs/*.blk"
+)
+
+func noError(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// damageCluster is a cluster whose servers move damaged logs aside.
+type damageCluster struct {
+	*servers
+	last uint64 // last acknowledged record
+}
+
+func startDamageCluster(t *testing.T) *damageCluster {
+	skipIfShort(t)
+	t.Parallel()
+	c := &damageCluster{servers: startServers(t, func(_ int, o *ServerOptions) {
+		dir := filepath.Join(o.Dir, "log")
+		o.Dir, o.Quarantine = dir, func() (string, error) { return dir + ".damaged", os.Rename(dir, dir+".damaged") }
+	})}
+	c.append(5)
+	return c
+}
+
+func (c *damageCluster) quarantined(i int) bool {
+	_, err := os.Stat(c.options[i].Dir + ".damaged")
+	return err == nil
+}
+
+func (c *damageCluster) await(what string, done func() bool) {
+	c.t.Helper()
+	for ctx := testContext(c.t); !done(); {
+		if wait(ctx, 20*time.Millisecond) != nil {
+			c.t.Fatalf("timed out waiting for %s", what)
+		}
+	}
+}
+
+// group returns the name of the stream's Raft group on server i.
+func (c *damageCluster) group(i int) string {
+	for name := range c.running[i].groups() {
+		if name != metaGroup {
+			return name
+		}
+	}
+	return ""
+}
+
+// append adds n records through the last server, and waits until every running server has them.
+func (c *damageCluster) append(n uint64) {
+	c.t.Helper()
+	l, end := c.open(2), c.last+n
+	defer l.Close()
+	c.await("the appends", func() bool {
+		got := make(chan error, 1)
+		l.Append(c.last, fmt.Append(nil, "record ", c.last+1), func(_ uint64, err error) { got <- err })
+		if <-got == nil {
+			c.last++
+		}
+		return c.last == end
+	})
+	c.awaitCurrent()
+}
+
+func (c *damageCluster) awaitCurrent() {
+	c.t.Helper()
+	for i, s := range c.running {
+		c.await(fmt.Sprintf("server %d to have %d records and to vote", i, c.last), func() bool {
+			if s == nil {
+				return true
+			}
+			info, err := s.nats().Jsz(nil)
+			p, _ := readProgress(s.o.Dir)
+			g := p.Groups[c.group(i)]
+			return err == nil && info.Messages == c.last && s.Problem() == "" && !g.Installing && g.Committed == s.groups()[c.group(i)].PIndex
+		})
+	}
+}
+
+// kill stops an idle server and leaves its files as a crash would.
+func (c *damageCluster) kill(i int) {
+	dir := c.options[i].Dir
+	image := copyDir(c.t, dir)
+	c.stop(i)
+	noError(c.t, os.RemoveAll(dir))
+	noError(c.t, os.Rename(image, dir))
+}
+
+func copyDir(t *testing.T, dir string) string {
+	to := filepath.Join(t.TempDir(), "copy")
+	noError(t, os.CopyFS(to, os.DirFS(dir)))
+	return to
+}
+
+// editFile rewrites the last file that matches pattern, or deletes it if edit returns nil.
+func editFile(t *testing.T, dir, pattern string, edit func([]byte) []byte) {
+	t.Helper()
+	found, _ := filepath.Glob(filepath.Join(dir, pattern))
+	if len(found) == 0 {
+		t.Fatalf("no file matches %s", pattern)
+	}
+	path := found[len(found)-1]
+	b, err := os.ReadFile(path)
+	noError(t, err)
+	if b = edit(b); b == nil {
+		noError(t, os.Remove(path))
+	} else {
+		noError(t, os.WriteFile(path, b, 0o600))
+	}
+}
+
+func flipBit(b []byte) []byte    { b[len(b)/8+3] ^= 16; return b }
+func deleteFile([]byte) []byte   { return nil }
+func tornAppend(b []byte) []byte { return append(b, b[:recordHeader+1]...) }
+
+func dropLastRecord(b []byte) []byte {
+	for at := 0; ; {
+		next := at + int(binary.LittleEndian.Uint32(b[at:])&^hasHeaders)
+		if next == len(b) {
+			return b[:at]
+		}
+		at = next
+	}
+}
+
+func TestInspectTellsDamageFromCrashes(t *testing.T) {
+	c := startDamageCluster(t)
+	c.stop(0) // writes snapshots
+	stopped := copyDir(t, c.options[0].Dir)
+	c.start(0)
+	c.append(5)
+	killed := copyDir(t, c.options[0].Dir)
+	legacy := copyDir(t, killed)
+	editFile(t, legacy, progressName, deleteFile)
+	check := func(name, image, pattern string, edit func([]byte) []byte, want string) {
+		t.Helper()
+		dir := copyDir(t, image)
+		editFile(t, dir, pattern, edit)
+		p, err := readProgress(dir)
+		noError(t, err)
+		in, got := inspect(dir, p), "intact"
+		noError(t, in.err)
+		if in.damage != "" {
+			got = "damaged"
+		} else if in.suspect || in.empty || p.Fence != "" {
+			got = "fenced"
+		}
+		if got != want {
+			t.Errorf("%s, %s: the log is %s (%s), want %s", name, pattern, got, in.damage, want)
+		}
+	}
+	for state, image := range map[string]string{"stopped": stopped, "killed": killed, "no progress file": legacy} {
+		check(state, image, raftBlock, bytes.Clone, "intact")
+		check(state+", torn write", image, raftBlock, tornAppend, "fenced")
+		files := []string{streamBlock, streamsDir + "/*/meta.inf", groupsDir + "/S-*/meta.inf", groupsDir + "/*/peers.idx"}
+		for _, group := range []string{"/S-*/", "/_meta_/"} {
+			files = append(files, groupsDir+group+"snapshots/*", groupsDir+group+termFile)
+		}
+		if image != stopped {
+			files = append(files, raftBlock)
+			check(state+", last record lost", image, raftBlock, dropLastRecord, "damaged")
+			check(state+", last byte lost", image, raftBlock, func(b []byte) []byte { return b[:len(b)-1] }, "damaged")
+			check(state+", unsynced tail lost", image, streamBlock, func(b []byte) []byte { return b[:len(b)-1] }, "intact")
+		}
+		for _, file := range files {
+			check(state+", flipped", image, file, flipBit, "damaged")
+			check(state+", deleted", image, file, deleteFile, "damaged")
+			check(state+", emptied", image, file, func(b []byte) []byte { return b[:0] }, "damaged")
+			check(state+", truncated", image, file, func(b []byte) []byte { return b[:len(b)/3] }, "damaged")
+		}
+	}
+	check("last record lost", stopped, streamBlock, dropLastRecord, "damaged")
+	check("flipped", killed, progressName, flipBit, "fenced")
+
+	// The configuration and its checksum are separate files, so a crash during a change would look like damage.
+	var before []byte
+	editFile(t, stopped, streamsDir+"/*/meta.inf", func(b []byte) []byte { before = b; return b })
+	check("configuration from before the restart", killed, streamsDir+"/*/meta.inf", func([]byte) []byte { return before }, "intact")
+
+	noError(t, c.open(0).Trim(testContext(t), c.last))
+	c.last = 0
+	c.awaitCurrent()
+	check("trimmed", c.options[0].Dir, raftBlock, bytes.Clone, "intact")
+}
+
+// Server 0 is intact but down, server 1 is stale, and server 2 has lost acknowledged records.
+func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
+	for _, name := range []string{"flipped bit", "tail that looks torn", "partly rebuilt", "untested version"} {
+		t.Run(name, func(t *testing.T) {
+			c := startDamageCluster(t)
+			c.stop(1)
+			c.append(2)
+			dir := c.options[2].Dir
+			earlier := copyDir(t, dir)
+			c.append(3)
+			c.kill(2)
+			c.stop(0)
+			if name == "flipped bit" {
+				editFile(t, dir, raftBlock, flipBit)
+			} else {
+				noError(t, os.RemoveAll(dir))
+				noError(t, os.Rename(earlier, dir))
+				if name == "partly rebuilt" {
+					noError(t, progress{Fence: "is being rebuilt"}.write(dir, false))
+				} else {
+					editFile(t, dir, raftBlock, tornAppend)
+				}
+			}
+			if name == "untested version" {
+				c.options[2].version = formatVersion + "999" // only the route permissions prevent campaigns
+			}
+			c.start(1)
+			c.start(2)
+			c.await("the servers to connect", func() bool {
+				return len(c.running[2].systemRoutes()) == 1 && (c.quarantined(2) || c.group(2) != "")
+			})
+			c.stop(2) // NATS has repaired the files by now
+			c.start(2)
+			// A peer that was once fenced itself has wildcard subscriptions, which must not bypass the fence.
+			nc, system := c.connect(1)
+			noError(t, newFence().admitVotes(system, metaGroup))
+			ctx, cancel := context.WithTimeout(t.Context(), 4*maxElectionTimeout)
+			defer cancel()
+			if _, err := Generations(ctx, nc, "test"); err == nil {
+				t.Error("the meta group has a leader, so it could create a new log")
+			}
+			for group, g := range c.running[1].groups() {
+				if g.EverHadLeader {
+					t.Errorf("group %s elected a leader", group)
+				}
+			}
+			if problem := c.running[2].Problem(); !strings.Contains(problem, "start the other nodes") {
+				t.Errorf("Problem() = %q, want the remedy", problem)
+			}
+			if got, want := c.quarantined(2), name == "flipped bit"; got != want {
+				t.Errorf("quarantined = %v, want %v", got, want)
+			}
+			c.start(0)
+			c.awaitCurrent()
+			c.stop(0)
+			c.append(1) // needs the vote of the rebuilt replica
+		})
+	}
+}
+
+func TestSeveralFencedReplicasRecover(t *testing.T) {
+	for _, faults := range []string{"torn torn torn", "torn intact torn", "intact wiped wiped", "torn wiped wiped"} {
+		t.Run(faults, func(t *testing.T) {
+			c := startDamageCluster(t)
+			c.kill(1)
+			c.append(3)
+			c.kill(0)
+			c.kill(2)
+			for i, fault := range strings.Fields(faults) {
+				switch fault {
+				case "torn":
+					editFile(t, c.options[i].Dir, raftBlock, tornAppend)
+				case "wiped":
+					noError(t, os.RemoveAll(c.options[i].Dir))
+				}
+				c.start(i)
+			}
+			c.append(1)
+			if slices.ContainsFunc([]int{0, 1, 2}, c.quarantined) {
+				t.Error("a log was moved aside without damage")
+			}
+		})
+	}
+}
+
+func TestStuckReplicaIsRestartedAndRebuilt(t *testing.T) {
+	c := startDamageCluster(t)
+	c.stop(0)
+	c.options[0].stuckWait = 3 * time.Second
+	c.start(0)
+	c.awaitCurrent()
+	l := c.open(0)
+	editFile(t, c.options[0].Dir, groupsDir+"/S-*/snapshots/*", flipBit)
+	c.running[0].raftNode(c.group(0)).Stop() // as NATS does after an I/O error
+	c.await("the log to be moved aside", func() bool { return c.quarantined(0) })
+	c.append(1)
+	noError(t, l.Read(testContext(t), 1, c.last, func(cluster.Entry) error { return nil }))
+}
+
+func TestUntestedVersionDisablesLinknames(t *testing.T) {
+	var out bytes.Buffer
+	s, err := StartServer(ServerOptions{
+		Name: "a", Cluster: "test", Dir: t.TempDir(), Listen: "127.0.0.1:0", Routes: []string{"127.0.0.1:1"}, Secret: "secret",
+		MaxBytes: minLogBytes, Logger: slog.New(slog.NewTextHandler(&out, nil)), version: "2.99.0",
+	})
+	noError(t, err)
+	if s.raftNode(metaGroup) != nil || s.peerID("a") != "" {
+		t.Error("an unexported NATS function was called")
+	}
+	s.Close()
+	if !strings.Contains(out.String(), "early log elections are disabled") {
+		t.Errorf("no warning in %q", &out)
+	}
+}
+
+func FuzzLogFiles(f *testing.F) {
+	f.Add(append([]byte{40, 0, 0, 128}, make([]byte, 60)...))
+	f.Fuzz(func(_ *testing.T, b []byte) {
+		scanRecords(b, "key", func(uint64, []byte) {})
+		if len(b) >= entryHeader {
+			new(raftLog).addItems(b)
+		}
+	})
+}

@@ -1,0 +1,149 @@
+package jetstream
+
+import (
+	"encoding/json"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
+)
+
+const (
+	raftQueryWait = 500 * time.Millisecond
+	groupLoadWait = 30 * time.Second // time for a connected server to load its Raft groups
+)
+
+// denyVotes returns route permissions under which vote requests neither reach nor leave a server.
+func denyVotes() *server.RoutePermissions {
+	deny := &server.SubjectPermission{Deny: []string{"$NRG.V.*"}}
+	return &server.RoutePermissions{Import: deny, Export: deny}
+}
+
+// groupState is a server's state in one Raft group, as reported by a RAFTZ request.
+type groupState struct {
+	position
+	Term  uint64 `json:"term"`
+	State string `json:"state"`
+}
+
+func (g groupState) leads() bool { return g.State == server.Leader.String() }
+
+// peerState is the state of another log server.
+type peerState struct {
+	groups map[string]groupState
+	fenced bool
+}
+
+// systemRoutes returns the connections that carry Raft traffic, one for each connected peer.
+func (s *Server) systemRoutes() []*server.RouteInfo {
+	all, err := s.nats().Routez(nil)
+	if err != nil {
+		return nil
+	}
+	return slices.DeleteFunc(all.Routes, func(r *server.RouteInfo) bool { return r.Account != server.DEFAULT_SYSTEM_ACCOUNT })
+}
+
+// queryPeers returns the states of the peers that respond. NATS itself responds, even without a quorum.
+func (s *Server) queryPeers(system *nats.Conn) []peerState {
+	byName := map[string]peerState{}
+	for _, r := range s.systemRoutes() {
+		var response struct {
+			Data map[string]map[string]groupState
+		}
+		m, err := system.Request("$SYS.REQ.SERVER."+r.RemoteID+".RAFTZ", nil, raftQueryWait)
+		if err != nil || json.Unmarshal(m.Data, &response) != nil {
+			continue
+		}
+		p := peerState{response.Data[server.DEFAULT_SYSTEM_ACCOUNT], r.Export != nil}
+		if _, ok := p.groups[metaGroup]; !ok {
+			continue
+		}
+		m, err = system.Request("$SYS.REQ.SERVER."+r.RemoteID+".RAFTZ", []byte(`{"account":"$G"}`), raftQueryWait)
+		if err == nil && json.Unmarshal(m.Data, &response) == nil {
+			maps.Copy(p.groups, response.Data[server.DEFAULT_GLOBAL_ACCOUNT])
+			byName[r.RemoteName] = p
+		}
+	}
+	return slices.Collect(maps.Values(byName))
+}
+
+// fence keeps a replica that may have lost acknowledged entries out of elections, in which it could form a
+// majority with a stale replica. It still receives entries from a leader. See ADR 14.
+type fence struct {
+	targets  map[string]position           // by group: a log that reaches this position has every committed entry
+	votes    map[string]*nats.Subscription // by group: admits vote requests despite denyVotes
+	complete time.Time                     // since when all peers have been responding
+}
+
+func newFence() *fence {
+	return &fence{targets: map[string]position{}, votes: map[string]*nats.Subscription{}}
+}
+
+// decide reports whether the replica has caught up. If not, it returns the groups in which the replica may
+// vote nevertheless, because no stale replica can win. That resolves the case of several fenced replicas.
+func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerState) (caughtUp bool, vote []string) {
+	all := len(peers) >= replicas-1
+	if all {
+		vote = append(vote, metaGroup)
+	}
+	if !all || f.complete.IsZero() {
+		f.complete = now
+	}
+	groups := maps.Clone(own)
+	for _, p := range peers {
+		maps.Copy(groups, p.groups)
+	}
+	if delete(groups, metaGroup); len(groups) == 0 {
+		// Either the cluster is new, or a peer is still loading its streams.
+		return all && !slices.ContainsFunc(peers, func(p peerState) bool {
+			meta := p.groups[metaGroup]
+			return own[metaGroup].before(meta.position) || meta.PIndex > 0 && !p.fenced
+		}), vote
+	}
+	caughtUp = true
+	for name := range groups {
+		best, allKnown, hasLeader := position{}, all, false
+		for _, p := range peers {
+			g, loaded := p.groups[name]
+			allKnown = allKnown && (loaded || p.groups[metaGroup].PIndex == 0 || p.fenced && now.Sub(f.complete) > groupLoadWait)
+			hasLeader = hasLeader || g.leads() && g.Term >= own[name].Term
+			if best.before(g.position) {
+				best = g.position
+			}
+		}
+		target, ok := f.targets[name]
+		if (allKnown || hasLeader) && (!ok || best.before(target)) {
+			target, ok, f.targets[name] = best, true, best
+		}
+		caughtUp = caughtUp && ok && !own[name].before(target)
+		if allKnown && !slices.ContainsFunc(peers, func(p peerState) bool { return !p.fenced && p.groups[name].before(best) }) {
+			vote = append(vote, name)
+		}
+	}
+	return caughtUp, vote
+}
+
+// admitVotes lets vote requests for exactly the given groups reach the server; "*" stands for all groups.
+// denyVotes only hides the server's subscriptions from its peers, and does not match one that starts with a
+// wildcard. Reloading the permissions is no substitute, because NATS then updates only one of the peers.
+func (f *fence) admitVotes(system *nats.Conn, groups ...string) (err error) {
+	for _, name := range groups {
+		if f.votes[name] == nil {
+			sub, err := system.Subscribe("*.V."+name, func(*nats.Msg) {})
+			if err != nil {
+				return err
+			}
+			f.votes[name] = sub
+		}
+	}
+	for name, sub := range f.votes {
+		if !slices.Contains(groups, name) {
+			err = errors.Join(err, sub.Unsubscribe())
+			delete(f.votes, name)
+		}
+	}
+	return err
+}

@@ -1,0 +1,96 @@
+package jetstream
+
+import (
+	"bytes"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"hash/crc32"
+	"io/fs"
+	"os"
+	"path/filepath"
+)
+
+// The progress file holds a CRC-32 and a JSON document, padded to one disk sector. It is overwritten in place,
+// which is atomic and needs no free space.
+const (
+	progressName = "progress"
+	progressSize = 512
+)
+
+// position identifies the last entry of a Raft log.
+type position struct {
+	PTerm  uint64 `json:"pterm"`
+	PIndex uint64 `json:"pindex"`
+}
+
+// before reports whether a log that ends at p is less up to date than one that ends at q.
+func (p position) before(q position) bool {
+	return p.PTerm < q.PTerm || p.PTerm == q.PTerm && p.PIndex < q.PIndex
+}
+
+// progress is a lower bound on the state that NATS has fsynced. It reveals truncated and deleted files.
+type progress struct {
+	Fence  string                   `json:"fence,omitempty"` // why the replica must not vote; empty if it may
+	Groups map[string]groupProgress `json:"groups,omitempty"`
+}
+
+type groupProgress struct {
+	position
+	Term       uint64 `json:"term"`
+	Committed  uint64 `json:"committed"`
+	Installing bool   `json:"installing,omitempty"` // the stream may not yet have the records of the Raft snapshot
+}
+
+// readProgress loads the progress file. Earlier releases wrote none, so a missing file is not damage.
+func readProgress(dir string) (progress, error) {
+	p := progress{Groups: map[string]groupProgress{}}
+	b, err := readOptional(dir, progressName)
+	if b == nil || err != nil {
+		return p, err
+	}
+	if len(b) < progressSize || binary.LittleEndian.Uint32(b) != crc32.ChecksumIEEE(b[4:]) {
+		p.Fence = "has a damaged progress file"
+		return p, nil
+	}
+	err = json.Unmarshal(b[4:], &p)
+	return p, err
+}
+
+// write saves p. Without sync, a power failure can leave an earlier version, which is still a lower bound.
+func (p progress) write(dir string, sync bool) error {
+	text, err := json.Marshal(p)
+	if err != nil {
+		return err
+	}
+	f, err := os.OpenFile(filepath.Join(dir, progressName), os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	info, err := f.Stat()
+	if err == nil {
+		text = append(text, bytes.Repeat([]byte(" "), max(max(progressSize, int(info.Size()))-4-len(text), 0))...)
+		_, err = f.Write(append(binary.LittleEndian.AppendUint32(nil, crc32.ChecksumIEEE(text)), text...))
+	}
+	if err == nil && sync {
+		err = errors.Join(f.Sync(), syncDir(dir))
+	}
+	return errors.Join(err, f.Close())
+}
+
+func syncDir(dir string) error {
+	d, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(d.Sync(), d.Close())
+}
+
+// readOptional returns a file's contents, or nil if it does not exist.
+func readOptional(path ...string) ([]byte, error) {
+	b, err := os.ReadFile(filepath.Join(path...))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	return b, err
+}

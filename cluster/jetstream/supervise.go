@@ -1,0 +1,313 @@
+package jetstream
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
+
+	"github.com/leasemq/broker/cluster/loglimit"
+)
+
+const (
+	superviseInterval = 100 * time.Millisecond
+	stuckWait         = 30 * time.Second // an unhealthy replica is restarted after this long without progress
+	stuckChecks       = 15               // number of health checks within stuckWait
+	restartRetry      = 5 * time.Second
+)
+
+// supervisor checks the server's files before each start, records its progress, lifts its fence, and restarts
+// it if it stops replicating. Only one goroutine uses it.
+type supervisor struct {
+	s        *Server
+	system   *nats.Conn
+	progress progress
+	fence    *fence
+
+	liftedAt     time.Time           // when the route permissions were removed
+	liftedRoutes []*server.RouteInfo // the routes that were established by then
+
+	checkedAt time.Time // time of the last health check
+	activity  uint64    // changes whenever the replica stores or applies anything
+	failures  int       // consecutive failed health checks without activity
+	restarts  int       // restarts since the replica was last healthy
+}
+
+// start starts the server. damage is a reason to rebuild the log even if its files look intact, or "".
+func (v *supervisor) start(damage string) (err error) {
+	if err := v.prepare(damage); err != nil {
+		return fmt.Errorf("check the log in %s: %w", v.s.o.Dir, err)
+	}
+	v.fence, v.failures, v.liftedAt = newFence(), 0, time.Time{}
+	v.s.problem.Store("")
+	if v.progress.Fence != "" {
+		v.s.problem.Store("this node's log " + v.progress.Fence + ", so it does not vote until it has caught up; start the other nodes")
+		v.s.o.Logger.Info("log replica cannot vote", "reason", v.s.Problem())
+	}
+	if err = v.s.start(v.progress.Fence != ""); err == nil {
+		v.system, err = v.s.System()
+	}
+	return err
+}
+
+func (v *supervisor) stop() {
+	v.system.Close()
+	v.s.nats().Shutdown()
+	v.s.nats().WaitForShutdown()
+}
+
+// prepare moves a damaged log aside, and saves the fence before NATS can remove the evidence for it. A crash in
+// between leaves an empty log, which is fenced too.
+func (v *supervisor) prepare(damage string) error {
+	o := &v.s.o
+	p, err := readProgress(o.Dir)
+	in := &inspection{empty: len(p.Groups) == 0}
+	if strings.HasPrefix(o.version, formatVersion) {
+		in = inspect(o.Dir, p)
+	} else {
+		o.Logger.Warn("untested NATS version: the log files are not checked for damage", "version", o.version, "tested", testedVersion)
+	}
+	switch damage = cmp.Or(in.damage, damage); {
+	case err != nil || in.err != nil:
+		return errors.Join(err, in.err)
+	case damage != "" && o.Quarantine == nil:
+		return fmt.Errorf("%s; move the directory aside to rebuild the log from the other nodes", damage)
+	case damage != "":
+		path, err := o.Quarantine()
+		if err != nil {
+			return fmt.Errorf("%s; moving the log aside failed: %w", damage, err)
+		}
+		o.Logger.Error("log is damaged; moving it aside", "damage", damage, "path", path)
+		p.Fence = "was damaged and is being rebuilt"
+		for name, g := range p.Groups {
+			p.Groups[name] = groupProgress{Term: g.Term}
+		}
+	case in.suspect:
+		o.Logger.Warn("log ends in an incomplete write; confirming it with the other nodes")
+		p.Fence = cmp.Or(p.Fence, "may have lost its last records")
+	case in.empty:
+		p.Fence = cmp.Or(p.Fence, "started empty")
+	}
+	if err := errors.Join(os.MkdirAll(o.Dir, 0o700), p.write(o.Dir, true)); err != nil {
+		return err
+	}
+	v.progress = p
+	for _, path := range in.reindex {
+		err = errors.Join(err, os.RemoveAll(path))
+	}
+	for name, g := range p.Groups {
+		err = errors.Join(err, restoreTerm(filepath.Join(o.Dir, groupsDir, name), g.Term))
+	}
+	return err
+}
+
+// restoreTerm raises a group's stored term, so that a rebuilt replica does not follow a deposed leader.
+func restoreTerm(dir string, term uint64) error {
+	b, err := readOptional(dir, termFile)
+	if err != nil || term == 0 || len(b) >= 8 && binary.LittleEndian.Uint64(b) >= term {
+		return err
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	f, err := os.OpenFile(filepath.Join(dir, termFile), os.O_WRONLY|os.O_CREATE|os.O_SYNC, 0o600)
+	if err != nil {
+		return err
+	}
+	return errors.Join(binary.Write(f, binary.LittleEndian, term), f.Close())
+}
+
+// run supervises the server until ctx is canceled, and then stops it.
+func (v *supervisor) run(ctx context.Context) {
+	logger := loglimit.New(v.s.o.Logger)
+	for wait(ctx, superviseInterval) == nil {
+		groups := v.s.groups()
+		damage, err := v.record(groups)
+		if err == nil && damage == "" {
+			err = v.updateFence(groups)
+		}
+		if err != nil {
+			logger.Warn("supervising the log server failed", "error", err)
+		}
+		if damage != "" || v.stuck(groups) {
+			v.restart(ctx, damage)
+		}
+	}
+	v.stop()
+	// Record the exact end of each Raft log, so that any later truncation is detected.
+	in := &inspection{dir: v.s.o.Dir}
+	for _, name := range in.list(groupsDir) {
+		g := v.progress.Groups[name]
+		if log := in.checkGroup(name, g); in.damage == "" && in.err == nil && !log.before(g.position) {
+			g.position = log.position
+			v.progress.Groups[name] = g
+		}
+	}
+	if err := v.progress.write(v.s.o.Dir, true); err != nil {
+		logger.Warn("saving the log's progress failed", "error", err)
+	}
+}
+
+// groups returns the state of the server's running Raft groups.
+func (s *Server) groups() map[string]server.RaftzGroup {
+	groups := map[string]server.RaftzGroup{}
+	for _, account := range []string{server.DEFAULT_SYSTEM_ACCOUNT, server.DEFAULT_GLOBAL_ACCOUNT} {
+		maps.Copy(groups, (*s.nats().Raftz(&server.RaftzOptions{AccountFilter: account}))[account])
+	}
+	return groups
+}
+
+// record updates the progress file, with an fsync only when a group or term changes. It describes the damage
+// if NATS has discarded committed entries, which it does when it cannot read one.
+func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string, err error) {
+	next, sync := progress{v.progress.Fence, maps.Clone(v.progress.Groups)}, false
+	for name, g := range groups {
+		old := next.Groups[name]
+		if g.PIndex < old.Committed {
+			return fmt.Sprintf("Raft group %s has discarded committed entries", name), nil
+		}
+		next.Groups[name] = groupProgress{
+			position: position{g.PTerm, g.PIndex}, Term: g.Term, Committed: max(old.Committed, min(g.Committed, g.PIndex)),
+			Installing: name != metaGroup && (g.Paused || g.CatchingUp || old.Installing && g.Applied+1 < g.WAL.FirstSeq),
+		}
+		sync = sync || g.Term != old.Term
+	}
+	for name, g := range next.Groups {
+		if _, running := groups[name]; !running && name != metaGroup && v.deleted(name, g, len(groups) > 1) {
+			delete(next.Groups, name)
+			sync = true
+		}
+	}
+	if !maps.Equal(next.Groups, v.progress.Groups) {
+		v.progress, err = next, next.write(v.s.o.Dir, sync)
+	}
+	return "", err
+}
+
+// deleted reports whether a group that is not running belonged to a stream that a reseed has removed. replaced
+// is true if another stream's group is running.
+func (v *supervisor) deleted(name string, g groupProgress, replaced bool) bool {
+	_, err := os.Stat(filepath.Join(v.s.o.Dir, groupsDir, name))
+	streams, _ := os.ReadDir(filepath.Join(v.s.o.Dir, streamsDir)) // NATS removes the directory once it is empty
+	return replaced && g.PIndex == 0 || errors.Is(err, fs.ErrNotExist) && (replaced || len(streams) == 0)
+}
+
+// updateFence lets the replica take part in elections as far as that is safe.
+func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
+	if v.progress.Fence == "" {
+		// A route that was in its handshake when the fence was lifted still has the old permissions.
+		if time.Since(v.liftedAt) < 2*startWait && slices.ContainsFunc(v.s.systemRoutes(), func(r *server.RouteInfo) bool {
+			return r.Start.Before(v.liftedAt) && !slices.ContainsFunc(v.liftedRoutes, func(l *server.RouteInfo) bool { return l.Rid == r.Rid })
+		}) {
+			return errors.Join(v.s.reload(func(o *server.Options) { o.Cluster.Permissions = denyVotes() }), v.openRoutes())
+		}
+		return nil
+	}
+	own := map[string]groupState{}
+	for name, g := range groups {
+		own[name] = groupState{position: position{g.PTerm, g.PIndex}, Term: g.Term}
+		if node := v.s.raftNode(name); node != nil {
+			node.SetObserver(true) // futile campaigns would raise the term and later depose the leader
+		}
+	}
+	peers := v.s.queryPeers(v.system)
+	caughtUp, vote := v.fence.decide(time.Now(), own, peers)
+	if !caughtUp {
+		return v.fence.admitVotes(v.system, vote...)
+	}
+	if err := errors.Join(v.fence.admitVotes(v.system, "*"), v.openRoutes(), progress{Groups: v.progress.Groups}.write(v.s.o.Dir, true)); err != nil {
+		return err
+	}
+	for name := range groups {
+		if node := v.s.raftNode(name); node != nil {
+			node.SetObserver(false)
+			if node.Leaderless() && !hasLeader(peers, name) {
+				_ = node.Campaign() // fails only if the node is already the leader
+			}
+		}
+	}
+	v.progress.Fence = ""
+	v.s.problem.Store("")
+	v.s.o.Logger.Info("log replica has caught up")
+	return nil
+}
+
+func (v *supervisor) openRoutes() error {
+	v.liftedRoutes = v.s.systemRoutes()
+	err := v.s.reload(func(o *server.Options) { o.Cluster.Permissions = nil })
+	v.liftedAt = time.Now()
+	return err
+}
+
+func hasLeader(peers []peerState, group string) bool {
+	return slices.ContainsFunc(peers, func(p peerState) bool { return p.groups[group].leads() })
+}
+
+// stuck reports whether the replica has been unhealthy and inactive for stuckWait, for a reason other than a
+// missing quorum.
+func (v *supervisor) stuck(groups map[string]server.RaftzGroup) bool {
+	if time.Since(v.checkedAt) < v.s.o.stuckWait/stuckChecks {
+		return false
+	}
+	v.checkedAt = time.Now()
+	stopped := len(groups) < len(v.progress.Groups) && v.progress.Fence == ""
+	if !stopped && v.s.nats().Healthz(nil).Error == "" {
+		v.failures, v.restarts = 0, 0
+		return false
+	}
+	var activity uint64
+	if info, err := v.s.nats().Jsz(nil); err == nil {
+		activity = info.Store
+	}
+	for _, g := range groups {
+		activity += g.Applied
+	}
+	if v.failures++; activity != v.activity || !stopped && !v.peersHaveLog(1) {
+		v.activity, v.failures = activity, 0
+	}
+	return v.failures >= stuckChecks<<min(max(v.restarts-1, 0), 4) // back off, in case the disk is merely slow
+}
+
+// peersHaveLog reports whether a peer leads a stream and at least n peers, including it, have entries of its term.
+func (v *supervisor) peersHaveLog(n int) bool {
+	peers := v.s.queryPeers(v.system)
+	for _, leader := range peers {
+		for name, g := range leader.groups {
+			if name != metaGroup && g.leads() {
+				return len(slices.DeleteFunc(peers, func(p peerState) bool { return p.fenced || p.groups[name].PTerm != g.Term })) >= n
+			}
+		}
+	}
+	return false
+}
+
+// restart restarts the server, which checks its files. If one restart has not helped and both peers have the
+// log, it is rebuilt once. That would not help on a full disk, where NATS disables JetStream.
+func (v *supervisor) restart(ctx context.Context, damage string) {
+	if v.restarts++; v.restarts == 2 && v.s.nats().JetStreamEnabled() && v.peersHaveLog(replicas-1) {
+		damage = cmp.Or(damage, "the replica did not catch up after a restart")
+	}
+	v.s.problem.Store("this node's log server has stopped replicating and is being restarted")
+	v.s.o.Logger.Error("log server has stopped replicating; restarting it", "reason", cmp.Or(damage, v.s.nats().Healthz(nil).Error))
+	for ; ctx.Err() == nil; damage = "" {
+		v.stop()
+		err := v.start(damage)
+		if err == nil {
+			return
+		}
+		v.s.problem.Store("this node's log server cannot restart; check its disk: " + err.Error())
+		v.s.o.Logger.Error("restarting the log server failed; retrying", "error", err)
+		_ = wait(ctx, restartRetry) // the loop condition handles cancellation
+	}
+}
