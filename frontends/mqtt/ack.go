@@ -8,7 +8,7 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
-// maxAckBatch limits the settlements or QoS 2 transitions collected for one commit.
+// maxAckBatch is the maximum number of client acknowledgements that are collected for one commit.
 const maxAckBatch = 64
 
 // qos2Transition is a step of a QoS 2 flow that must be durable before the flow continues.
@@ -78,8 +78,8 @@ func deletion(r core.Receipt) core.Settlement {
 	return core.Settlement{Receipt: r, Action: core.SettleDelete}
 }
 
-// settleLater schedules a message for deletion by the next flushAcks. If a $queue subscriber sent a negative
-// acknowledgement, the message is rejected instead of deleted.
+// settleLater schedules an acknowledged message for deletion by the next flushAcks. If a $queue subscriber acknowledged
+// with a failure reason code, the message is rejected instead of deleted.
 func (c *conn) settleLater(d inFlight, r wire.Reason) {
 	s, settlement := d.source, deletion(d.receipt)
 	if r.Failed() && s.kind == sourceShared && !s.shared.isGroup() {
@@ -93,7 +93,7 @@ func (c *conn) settleLater(d inFlight, r wire.Reason) {
 	}
 }
 
-// settleQoS2 handles one PUBREC whose QoS 2 state need not be stored. It only deletes the message.
+// settleQoS2 handles one PUBREC for a non-persistent delivery. It deletes the message but stores no QoS 2 state.
 func (c *conn) settleQoS2(one []qos2Transition) {
 	d := &one[0].delivery
 	c.addCallbacks(1)
@@ -120,8 +120,8 @@ func (c *conn) storeTransitions(batch []qos2Transition) {
 	if len(batch) == 0 || c.commitTransitions(batch, true) == nil {
 		return
 	}
-	// A message in the batch no longer exists, but its QoS 2 flow must still complete. Retry each transition
-	// in its own transaction.
+	// The transaction was refused because one of its messages no longer exists. That message's QoS 2 flow must still
+	// complete, so retry the transitions one by one, without deleting the message if necessary.
 	for one := range slices.Chunk(batch, 1) {
 		if c.commitTransitions(one, true) == nil {
 			continue
@@ -157,7 +157,7 @@ func (c *conn) commitTransitions(batch []qos2Transition, settle bool) error {
 	return err
 }
 
-// transitionsCommitted is the commit callback that continues the QoS 2 flows.
+// transitionsCommitted runs once batch is stored. It sends the PUBREL and PUBCOMP packets that waited for the commit.
 func (c *conn) transitionsCommitted(batch []qos2Transition, err error) {
 	c.Lock()
 	defer c.Unlock()

@@ -78,7 +78,8 @@ func roundTrip(b *testing.B, qos string) {
 	}
 }
 
-// handleAcks completes the publisher's QoS flows and returns their packet IDs to slots.
+// handleAcks reads the broker's acknowledgements for a publisher. When a publish is complete, it sends the packet ID to
+// the slots channel for reuse.
 func handleAcks(p *peer, slots chan<- uint16) {
 	for {
 		pk, err := p.read(testTimeout)

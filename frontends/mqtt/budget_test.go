@@ -12,7 +12,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// An exhausted receive budget blocks only large packets, and closed connections return their reservations.
+// The receive budget is the node-wide memory limit for incoming data. When it is used up, large packets are blocked but
+// small packets still get through. Closing a connection returns its memory to the budget.
 func TestReceiveBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const capacity = 1 << 20

@@ -11,7 +11,7 @@ func TestEncoderAliasesAndSizeLimit(t *testing.T) {
 	e := newEncoder(&wire.Connect{Version: wire.V5, AliasMax: 1, MaxPacket: 12})
 	for _, c := range []struct{ topic, payload, want string }{
 		{"a", "1234567", ""},
-		{"a", "123456", "PUBLISH a p=123456"}, // fits only without an alias
+		{"a", "123456", "PUBLISH a p=123456"}, // adding a topic alias would exceed the maximum packet size
 		{"b", "1", "PUBLISH b p=1 alias=1"},
 		{"b", "2", "PUBLISH - p=2 alias=1"},
 		{"a", "3", "PUBLISH a p=3"},

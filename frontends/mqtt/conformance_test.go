@@ -19,8 +19,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// TestConformance runs the suite shared by all frontends. Each queue is bound to the topic of the same name
-// and consumed through $queue.
+// TestConformance runs the suite shared by all frontends. The suite uses queues, but MQTT publishes to topics, so each
+// queue is bound to the topic of the same name. The client receives by subscribing to $queue/NAME.
 func TestConformance(t *testing.T) {
 	frontendtest.Suite{
 		MaxMessageBytes: 1 << 20,

@@ -35,8 +35,8 @@ type conn struct {
 	reader                   *wire.Reader
 	keepAlive                keepAlive
 	decoder                  publishDecoder
-	claim                    *claim           // non-nil while the client ID is held
-	reliableQueue, qos0Queue string           // empty until the queue is needed
+	claim                    *claim           // lock on the client ID; nil if not acquired
+	reliableQueue, qos0Queue string           // queue names for QoS 1-2 and QoS 0; empty until needed
 	unsettled                []*source        // sources with acknowledgements that flushAcks has yet to submit
 	transitions              []qos2Transition // QoS 2 state changes that flushAcks has yet to submit
 	disconnect               *wire.Disconnect // the client's DISCONNECT, if any
@@ -191,8 +191,7 @@ func (c *conn) Close(reason error) {
 	c.closeLocked(fault)
 }
 
-// closeLocked stops the connection and sends DISCONNECT if the protocol allows. Only the first call has an
-// effect.
+// closeLocked stops the connection and sends DISCONNECT if the protocol allows. Only the first call has an effect.
 func (c *conn) closeLocked(fault *wire.Error) {
 	if !c.StoppedLocked() && !unavailable(fault.Reason) {
 		c.failure = fault
@@ -212,7 +211,7 @@ func (c *conn) evict() {
 
 // Finish implements [push.Handler].
 func (c *conn) Finish(err error) {
-	// Respond to the packets already read, except those whose result will never arrive.
+	// Wait for the responses to packets already read. Give up when no commit is left that could produce one.
 	c.Wait(func() bool { return c.inbound.pending() == 0 || c.callbacks == 0 })
 	c.reader.Close()
 	c.Lock()
@@ -256,7 +255,7 @@ func (c *conn) Finish(err error) {
 func (c *conn) closeSession(drained bool) {
 	if !c.session.persistent {
 		for _, d := range c.outbound.sentQoS2() {
-			if d.source.kind == sourceShared { // must not be redelivered to another member (MQTT-4.8.2-5)
+			if d.source.kind == sourceShared { // delete it, or another subscriber would get it too (MQTT-4.8.2-5)
 				c.settleLater(d, wire.Success)
 			}
 		}
@@ -268,8 +267,8 @@ func (c *conn) closeSession(drained bool) {
 			c.server.sessions.groups.leave(s.shared, c.session.key)
 		}
 	}
-	// On shutdown, the stored session stays marked as connected. The next primary treats the connection as
-	// lost.
+	// If the node is shutting down, leave the stored session marked as connected. The next primary then handles the
+	// session as if its client had lost the connection.
 	if !drained {
 		logError(c.server.log, "closing session failed", c.session.close(c.disconnect, c.reliableQueue != "", c.unconfirmed()))
 	}

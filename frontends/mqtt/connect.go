@@ -16,8 +16,8 @@ import (
 // maxAliases limits the topic aliases in each direction.
 const maxAliases = 64
 
-// maxWillUserProperties limits a will's user properties. The rest of the attribute limit is reserved for
-// properties that the broker adds.
+// maxWillUserProperties limits a will's user properties. Each becomes a message attribute, and 16 attributes are left
+// free for properties that the broker adds.
 const maxWillUserProperties = core.MaxAttributes - 16
 
 // connect handles the first packet.
@@ -103,7 +103,7 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	if ack.Present, err = c.session.open(principal.Name, in); err != nil {
 		store.registry.release(c.claim)
 		c.claim = nil
-		store.recheck(c.session.key, 0) // a will or expiry timer may have been skipped while the ID was held
+		store.recheck(c.session.key, 0) // our lock on the client ID may have made a will or expiry timer skip its work
 	}
 	return err
 }
@@ -163,8 +163,8 @@ func (c *conn) resumeQoS2() error {
 	return nil
 }
 
-// resumeSubscriptions restores the stored subscriptions. Delivery from the reliable (QoS 1 and 2) queue
-// starts last, because choosing a message's QoS requires all subscriptions to be known.
+// resumeSubscriptions restores the stored subscriptions. A message's QoS depends on every subscription that matches it,
+// so delivery from the session's QoS 1 and 2 queue starts only after all subscriptions are restored.
 func (c *conn) resumeSubscriptions() error {
 	ctx := c.Context()
 	subs, hasQueue, err := c.session.subscriptions(ctx)

@@ -31,7 +31,7 @@ func newPublishDecoder(clientID string, v wire.Version) publishDecoder {
 	return publishDecoder{clientID: clientID, from: publisherName(clientID), version: v}
 }
 
-// publisherName identifies a client in the core's No Local check.
+// publisherName returns the name that the core uses to keep a client's own messages from its No Local subscriptions.
 func publisherName(clientID string) string { return "mqtt:" + clientID }
 
 // topic returns the topic name of p, resolving or recording its alias.
@@ -42,7 +42,7 @@ func (d *publishDecoder) topic(p *wire.Publish) (string, error) {
 	if p.Alias > 0 && d.aliases == nil {
 		d.aliases = make([]string, maxAliases+1)
 	}
-	if len(p.Topic) == 0 { // ParsePublish guarantees an alias
+	if len(p.Topic) == 0 { // ParsePublish accepts an empty topic only together with an alias
 		if d.aliases[p.Alias] == "" {
 			return "", wire.Errorf(wire.ProtocolError, "unknown topic alias %d", p.Alias)
 		}
@@ -92,7 +92,7 @@ func (d *publishDecoder) message(topic string, p *wire.Publish) core.TopicPublis
 	}
 	return core.TopicPublish{
 		Topic: topic, Messages: d.msgs[:], Retain: p.Retain, From: d.from, Unreliable: p.QoS == 0,
-		AllOrNothing: p.QoS > 0 && d.version != wire.V5, // MQTT 3 cannot report a partial failure
+		AllOrNothing: p.QoS > 0 && d.version != wire.V5, // MQTT 3 cannot report that only some queues accepted it
 	}
 }
 

@@ -49,7 +49,7 @@ type outgoing struct {
 	wire.Outgoing
 	publishedRetain bool   // the publisher set RETAIN
 	moved           bool   // the message came from a shared subscription; see source.moveToSession
-	filter          string // if set, the message is for this subscription only
+	filter          string // if set, only the subscription with this topic filter gets the message
 }
 
 // apply applies a matching subscription's options to the packet and returns the subscription's QoS.
@@ -105,7 +105,7 @@ func (p *outgoing) addProperty(a *core.Attribute, v5 bool) {
 	}
 }
 
-// addUserProperty encodes a binary value as base64, and skips an attribute that MQTT cannot represent.
+// addUserProperty adds a user property, unless MQTT cannot represent it. Binary values are encoded as base64.
 func (p *outgoing) addUserProperty(name string, value []byte) {
 	if !utf8.Valid(value) {
 		value = base64.StdEncoding.AppendEncode(nil, value)

@@ -49,7 +49,8 @@ func connectSubscribers(t *testing.T, address string, connections int) (peers []
 	return peers
 }
 
-// Neither publishers nor subscribers may retain the buffers of a large message.
+// After a large message has been handled, the broker must free its buffers on both publisher and subscriber
+// connections.
 func TestLargeMessageBuffersAreFreed(t *testing.T) {
 	const connections, maxGrowth = 40, 10 << 20
 	address, _ := listenAndServe(t, "mqtt")
@@ -104,7 +105,8 @@ func largePublish(topic string, payload, users int) []byte {
 	return append(binary.AppendUvarint([]byte{packets.Publish << 4}, uint64(len(body))), body...)
 }
 
-// A client that resubscribes without acknowledging its retained messages must not accumulate goroutines.
+// A client stops acknowledging, so the broker cannot finish sending it retained messages. The client then subscribes
+// many more times. The broker must not start another goroutine for each SUBSCRIBE.
 func TestReplaysShareOneGoroutine(t *testing.T) {
 	const retained, subscriptions, slack = 4 * replayBatchMessages, 300, push.MaxIdleWorkers + 10
 	address, _ := listenAndServe(t, "mqtt")

@@ -2,14 +2,14 @@ package mqtt
 
 import "time"
 
-// progressBytes is how much of an incomplete packet must arrive to restart the keep-alive timer. A large
-// packet on a slow link may take longer than the keep-alive interval.
+// progressBytes is how many bytes of an incomplete packet restart the keep-alive timer. Without this rule, a client
+// that sends a large packet over a slow link would time out in the middle of the packet.
 const progressBytes = 16 << 10
 
 // keepAlive computes the read deadline of a logged-in client.
 type keepAlive struct {
 	timeout  time.Duration // 0 disables the deadline
-	due      time.Time     // zero until the first read after a restart
+	due      time.Time     // read deadline; cleared by restart and set by the next read
 	received int           // bytes read since the last restart
 }
 

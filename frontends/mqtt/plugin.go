@@ -24,7 +24,7 @@ func (*Plugin) Name() string { return "mqtt" }
 // Config returns a pointer to the plugin's [Config].
 func (p *Plugin) Config() any { return &p.config }
 
-// ReservedQueuePrefixes reserves the queues of sessions and shared subscriptions.
+// ReservedQueuePrefixes returns the name prefixes of the internal queues for sessions and shared subscriptions.
 func (*Plugin) ReservedQueuePrefixes() []string { return []string{"mqtt/", sharePrefix} }
 
 // Init implements [plugins.Plugin].

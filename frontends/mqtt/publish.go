@@ -14,8 +14,8 @@ import (
 
 var errReservedTopic = fmt.Errorf("%w: the name is reserved", core.ErrInvalidTopic)
 
-// reservedTopic reports whether clients must not publish to a topic. The connection state topic of Mosquitto
-// bridges is exempt.
+// reservedTopic reports whether clients are forbidden to publish to a topic. All of $SYS is reserved, except the topic
+// on which Mosquitto bridges report their connection state.
 func reservedTopic(topic string) bool {
 	first, _, _ := strings.Cut(topic, "/")
 	return first == "$share" || first == "$queue" || first == "$SYS" && !match.Matches("$SYS/broker/connection/+/state", topic)
@@ -52,7 +52,7 @@ func (c *conn) publish(pk *wire.Packet) error {
 	return nil
 }
 
-// publishQoS0 publishes without a response. Most failures only drop the message.
+// publishQoS0 publishes a message without acknowledging it. Most failures drop the message but keep the connection.
 func (c *conn) publishQoS0(m *core.TopicPublish) error {
 	if reservedTopic(m.Topic) {
 		if c.version != wire.V5 {
@@ -92,15 +92,15 @@ func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id
 func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.TopicResult, err error) {
 	switch {
 	case err == nil && len(results) > 0 && results[0].Full+results[0].TooLarge > 0 && c.version == wire.V5:
-		// Only MQTT 5 reports that some queues refused the message. In MQTT 3, a full queue has already
-		// failed the whole publish, and an oversized message must be acknowledged or the client would resend
-		// it forever.
+		// Some subscriber queues refused the message, which only MQTT 5 can report. With MQTT 3, a full queue fails the
+		// whole publish before this point. A message that is too large for a queue is acknowledged as a success,
+		// because an MQTT 3 client would otherwise resend it forever.
 		if qos == 1 || !c.session.persistent {
 			c.finishPublish(ticket, wire.QuotaExceeded, nil)
 			return
 		}
-		// A negative PUBREC frees the packet ID, so delete the ID's record first. Use a goroutine, because
-		// commit callbacks must not block.
+		// The client may reuse the packet ID as soon as it gets a failure PUBREC, so delete the stored ID first. Use a
+		// goroutine, because commit callbacks must not block.
 		name := state.WithID(c.session.inPrefix, id)
 		go func() { c.finishPublish(ticket, wire.QuotaExceeded, dropRecords(c.Context(), c.Client, name)) }()
 	case len(results) > 0 && results[0].Matched == 0:

@@ -10,7 +10,7 @@ type reply struct {
 	kind      wire.Type
 	id        uint16
 	reason    wire.Reason
-	freesSlot bool   // sending this reply frees one Receive Maximum slot
+	freesSlot bool   // once this reply is sent, its PUBLISH no longer counts toward Receive Maximum
 	raw       []byte // if non-nil, the encoded packet
 }
 
@@ -28,8 +28,8 @@ func (w *receiveWindow) pending() int { return w.replies.Len() }
 // add queues a completed response, which is sent after all earlier responses.
 func (w *receiveWindow) add(r reply) { w.replies.Complete(w.replies.Reserve(r)) }
 
-// begin reserves the response to a PUBLISH. For a duplicate, begin queues the acknowledgement itself, after
-// the original's; the caller must neither publish the message nor call complete.
+// begin reserves a place in the response order for a PUBLISH and returns a ticket to pass to complete. If the PUBLISH
+// is a QoS 2 duplicate, begin queues the PUBREC itself, and the caller must neither publish nor call complete.
 func (w *receiveWindow) begin(qos byte, id uint16) (ticket uint64, duplicate bool, err error) {
 	if _, held := w.held[id]; held && qos == 2 {
 		w.add(reply{kind: wire.PUBREC, id: id})
@@ -52,7 +52,7 @@ func responseType(qos byte) wire.Type {
 	return wire.PUBACK
 }
 
-// hold marks a QoS 2 packet ID as in use. IDs from earlier connections are not counted toward the limit.
+// hold marks a QoS 2 packet ID as in use. If counted is false (a restored ID), it is exempt from Receive Maximum.
 func (w *receiveWindow) hold(id uint16, counted bool) {
 	if w.held == nil {
 		w.held = make(map[uint16]bool)
@@ -60,7 +60,7 @@ func (w *receiveWindow) hold(id uint16, counted bool) {
 	w.held[id] = counted
 }
 
-// release applies a PUBREL, reserves its PUBCOMP and reports whether the packet ID was in use.
+// release frees a packet ID on PUBREL and reserves a place for the PUBCOMP. held reports whether the ID was in use.
 func (w *receiveWindow) release(id uint16) (ticket uint64, held bool) {
 	counted, held := w.held[id]
 	delete(w.held, id)

@@ -5,28 +5,29 @@ import (
 	"sync/atomic"
 )
 
-// registry grants each client ID to one holder at a time. The zero value is ready to use.
+// registry locks client IDs, so that only one connection or background task at a time works on a session. The zero
+// value is ready to use.
 type registry struct {
 	mu     sync.Mutex
 	claims map[string]*claim
 	online atomic.Int64 // client IDs held by a connection
 }
 
-// An evictable is a connection that can be closed, without blocking, for a session takeover.
+// An evictable is a connection that can be closed, without blocking, when another logs in with the same client ID.
 type evictable interface{ evict() }
 
 // claim is the lock on one client ID.
 type claim struct {
 	id      string
 	token   chan struct{} // semaphore that contains a value while the ID is held
-	refs    int           // reference count: the holder plus all waiters
-	tickets uint64        // counts login attempts; only the latest succeeds
+	refs    int           // number of goroutines that hold or wait for this lock
+	tickets uint64        // numbers the logins with this ID; if several wait, only the newest succeeds
 	holder  evictable     // nil unless a connection holds the ID
-	user    string        // the holder's user name
+	user    string        // user name of the connection that holds the ID
 }
 
-// claim acquires a client ID, evicting the current holder and waiting for it to release the ID. It fails if
-// the holder is a different user, or if a newer connection asks for the ID in the meantime.
+// claim locks a client ID for conn. If another connection has the ID, claim closes that connection and waits for the
+// lock. It fails if that connection belongs to a different user, or if a newer login asks for the ID during the wait.
 func (r *registry) claim(id, user string, conn evictable) (*claim, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -51,7 +52,7 @@ func (r *registry) claim(id, user string, conn evictable) (*claim, error) {
 	return c, nil
 }
 
-// tryClaim acquires a client ID for background work. It returns nil if the ID has a holder or waiters.
+// tryClaim locks a client ID for a background task. It returns nil if the ID is locked or a login is waiting for it.
 func (r *registry) tryClaim(id string) *claim {
 	r.mu.Lock()
 	defer r.mu.Unlock()

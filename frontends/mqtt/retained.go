@@ -23,15 +23,15 @@ const (
 	replayPollInterval  = 5 * time.Millisecond
 )
 
-// pendingRetained tracks an unfinished replay to a QoS 1 or 2 subscription of a persistent session. Its
-// record is stored before SUBACK and updated in the same transaction as each batch, so that a crash or
-// takeover neither loses nor repeats a retained message.
+// pendingRetained marks a QoS 1 or 2 subscription of a persistent session that has not yet been given all its retained
+// messages. A progress record is stored before SUBACK and updated in the same transaction as each batch of messages, so
+// that a crash or session takeover neither loses nor repeats a retained message.
 type pendingRetained struct {
 	passes int // number of replays still to run; each SUBSCRIBE adds one
 }
 
-// replayer copies retained messages into a session's queues, where normal flow control applies. It serves one
-// subscription at a time and has a goroutine only while there is work.
+// replayer sends retained messages to new subscriptions (a "replay"). It copies the messages into the session's queues,
+// so normal flow control applies. It serves one subscription at a time, and has no goroutine when idle.
 type replayer struct {
 	session *session
 	subs    *subscriptions
@@ -45,13 +45,13 @@ type replayer struct {
 	running bool
 }
 
-// replay is the progress of one subscription's replay.
+// replay tracks the copying of retained messages for one subscription.
 type replay struct {
 	sub            state.Sub
 	after          string // last topic read
 	reliable, qos0 replayBatch
 	bytes          int64            // body bytes in both batches
-	passes         int              // resubscribing repeats the replay (MQTT-3.8.4-3)
+	passes         int              // runs left; each repeated SUBSCRIBE adds one (MQTT-3.8.4-3)
 	pending        *pendingRetained // nil if progress is not stored
 }
 
@@ -60,7 +60,7 @@ type replayBatch struct {
 	messages []core.Message
 }
 
-// register stores a pendingRetained for each request that needs one.
+// register stores a progress record for each persistent QoS 1 or 2 subscription that has retained messages to receive.
 func (p *replayer) register(ctx context.Context, requests []subscribeRequest) error {
 	var filters []string
 	for i := range requests {
@@ -88,7 +88,7 @@ func (p *replayer) register(ctx context.Context, requests []subscribeRequest) er
 	})
 }
 
-// resume continues the replays that an earlier connection left unfinished.
+// resume continues sending the retained messages that the session's previous connection did not get to.
 func (p *replayer) resume(ctx context.Context, reliableQueue, qos0Queue string) (err error) {
 	var unfinished []state.Replay
 	p.mu.Lock()
@@ -163,8 +163,8 @@ func (p *replayer) start(ctx context.Context, sub state.Sub, after, reliableQueu
 	}
 }
 
-// cancel discards the scheduled replay and stored progress of a filter. A running replay stops once
-// the subscription is gone.
+// cancel stops sending retained messages for a filter: it discards the queued replay and the stored progress. A replay
+// that is already running stops by itself when it finds that the subscription is gone.
 func (p *replayer) cancel(ctx context.Context, filter string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -192,8 +192,7 @@ func (p *replayer) run(ctx context.Context) {
 	p.running = false
 }
 
-// limits returns the number of messages per batch, and the lowest message and byte limits among the session's
-// queues.
+// limits returns the replay batch size in messages, and the lowest message and byte limits of the session's queues.
 func (p *replayer) limits() (batch, messages, size int64) {
 	config := p.session.store.config
 	messages, size = int64(config.QueueMessages), config.QueueSize
@@ -258,7 +257,7 @@ func (p *replayer) flush(ctx context.Context, r *replay) error {
 		}
 		err := p.waitForCapacity(ctx, batch.queue)
 		switch {
-		case err != nil, p.subs.find(r.sub.Filter) == nil: // MQTT-3.10.4-2
+		case err != nil, p.subs.find(r.sub.Filter) == nil: // queue nothing after an UNSUBSCRIBE (MQTT-3.10.4-2)
 			return err
 		case batch == &r.reliable:
 			err = p.commitReliable(ctx, r)
@@ -273,7 +272,7 @@ func (p *replayer) flush(ctx context.Context, r *replay) error {
 	return nil
 }
 
-// commitReliable atomically publishes the reliable batch and stores the replay's progress.
+// commitReliable publishes the batch of QoS 1 and 2 messages and stores the replay's progress in one transaction.
 func (p *replayer) commitReliable(ctx context.Context, r *replay) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -299,8 +298,8 @@ func (p *replayer) waitForCapacity(ctx context.Context, queue string) error {
 	return ctx.Err()
 }
 
-// expireStale marks copies of retained messages as expired if the original has been replaced or removed.
-// Otherwise the client could receive the outdated copy after the newer message.
+// expireStale marks outdated copies of retained messages as expired. A topic's retained message can be replaced or
+// removed while its copy waits in the session's queue, and the client must not get the old value after the new one.
 func (p *replayer) expireStale(batch []core.Delivery) {
 	for i := range batch {
 		d := &batch[i]

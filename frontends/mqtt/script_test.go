@@ -122,11 +122,11 @@ type testNode struct {
 	vars         map[string]string
 }
 
-// gate is a committer that can block commits.
+// gate wraps a core.Committer so that a script can pause commits.
 type gate struct {
 	core.Committer
 	mu     sync.Mutex
-	passes int           // session writes to allow before blocking
+	passes int           // number of session record writes to let through before commits block
 	closed chan struct{} // closed by release; nil while commits pass freely
 }
 
@@ -146,7 +146,8 @@ func (g *gate) release() {
 	}
 }
 
-// storesSession reports whether e writes a session record. The number of other commits is nondeterministic.
+// storesSession reports whether e writes a session record. The gate counts only these writes, because the number of
+// other commits varies between runs.
 func storesSession(e change.Edit) bool {
 	return e.Kind == change.EditPutRecord && strings.Contains(string(e.Key), state.Prefix)
 }
@@ -513,7 +514,8 @@ func (w *testNode) expectAny(client, want string) error {
 	return fmt.Errorf("the expected packet is not among those received: %q", p.got)
 }
 
-// matches reports whether got matches want, and binds the variables in want.
+// matches reports whether the packet text got matches the pattern want. A $variable in want matches any value the first
+// time, and must match that same value afterward.
 func (w *testNode) matches(got, want string) bool {
 	gotWords, wantWords := strings.Fields(got), strings.Fields(want)
 	if len(gotWords) != len(wantWords) {

@@ -204,7 +204,7 @@ func (o packetOptions) connect(pk *packets.Packet, version byte) {
 	}
 }
 
-// formatPacket returns the first packet in b as text, and its size, which is 0 if it is incomplete.
+// formatPacket returns the first packet in b as text, along with its size. The size is 0 if the packet is incomplete.
 func formatPacket(b []byte, version byte) (string, int) {
 	if len(b) < 2 {
 		return "", 0

@@ -15,9 +15,9 @@ const (
 	firstSharedID = 32768
 )
 
-// termIDOffset shifts the packet IDs each time a node becomes the primary (a new term). The sequence counter
-// restarts in each term, so without the shift new messages would wait for IDs still in use from before a
-// crash. The value is coprime to maxDerivedID.
+// termIDOffset shifts packet IDs in each term (one node's time as the primary). Packet IDs derive from a sequence
+// counter that restarts in each term. Without the shift, new messages would get the same IDs as unacknowledged messages
+// from the previous term and would have to wait for them. The value is coprime to maxDerivedID.
 const termIDOffset = 20250
 
 // maxStoredUnconfirmed limits how many QoS 2 deliveries awaiting PUBREC are stored in state.Session.Sent. The
@@ -36,16 +36,16 @@ const (
 	stateSent      deliveryState = iota // awaiting PUBACK or PUBREC
 	stateReceived                       // PUBREC arrived; PUBREL is sent once that is committed
 	stateReleased                       // PUBREL sent; awaiting PUBCOMP
-	stateCompleted                      // PUBCOMP arrived; the commit frees the packet ID
+	stateCompleted                      // PUBCOMP arrived; the packet ID is freed once that is committed
 )
 
 // inFlight is an unfinished QoS 1 or 2 delivery.
 type inFlight struct {
-	source     *source // nil if restored from an earlier connection
+	source     *source // queue of the message; nil if the delivery began on an earlier connection
 	receipt    core.Receipt
 	qos        byte
 	state      deliveryState
-	persistent bool // QoS 2 transitions must be stored
+	persistent bool // each step of the QoS 2 flow must be stored on disk
 }
 
 // ackAction is the work that an acknowledgement requires of the connection.
@@ -54,7 +54,7 @@ type ackAction uint8
 const (
 	ackNone      ackAction = iota
 	ackDone                // the delivery is complete: wake the consumers to send more
-	ackSettle              // like ackDone, and settle the message in its queue
+	ackSettle              // delete or reject the message in its queue, and wake the consumers
 	ackCommit              // commit the QoS 2 transition, then call sendWindow.committed
 	ackResend              // send PUBREL again
 	ackUnknownID           // send PUBREL with Packet Identifier Not Found
@@ -65,9 +65,9 @@ const (
 type sendWindow struct {
 	limit      int
 	deliveries map[uint16]inFlight
-	inherited  map[core.Seq]bool // QoS 2 deliveries of earlier connections that lack a PUBREC and await resending
-	reserved   int               // window slots reserved for messages moved by source.moveToSession
-	blockedID  uint16            // packet ID that the next message in the session's queue is waiting for
+	inherited  map[core.Seq]bool // QoS 2 messages to resend, because an earlier connection got no PUBREC
+	reserved   int               // part of limit set aside for messages on their way from a shared queue
+	blockedID  uint16            // packet ID that the session's next message needs, but found in use
 	nextShared uint16
 }
 
@@ -164,8 +164,8 @@ func (w *sendWindow) acknowledge(t wire.Type, a wire.Ack) (inFlight, ackAction, 
 	case t == wire.PUBREC:
 		d.state = stateReceived
 	case d.persistent:
-		// The ID stays in use until its record is durably deleted. Otherwise PUBREL would be resent after a
-		// crash and release the next message with that ID.
+		// Keep the packet ID in use until its stored record is deleted. If the ID were reused earlier and the broker
+		// crashed, the old record would trigger a PUBREL that the client would apply to the new message.
 		d.state = stateCompleted
 	default:
 		delete(w.deliveries, a.ID)

@@ -20,7 +20,7 @@ const (
 	systemInterval = 10 * time.Second
 )
 
-// server holds the state that all connections share during one primary term.
+// server holds the state that all connections share. A new one is created each time this node becomes the primary.
 type server struct {
 	config       *Config
 	version      string

@@ -27,7 +27,7 @@ type session struct {
 	inPrefix   string       // see state.In
 	outPrefix  string       // see state.Out
 	openedAt   int64        // Unix milliseconds
-	persistent bool         // the reliable queue and QoS 2 state are on disk
+	persistent bool         // QoS 1 and 2 messages and QoS 2 state are stored on disk
 	record     state.Session
 }
 
@@ -36,8 +36,8 @@ func (s *sessionStore) newSession(client *core.Client, id string) *session {
 	return &session{store: s, client: client, id: id, key: key, inPrefix: state.In(key), outPrefix: state.Out(key)}
 }
 
-// open resumes or replaces the client's previous session. The caller must hold the client ID. A takeover
-// cannot cancel this call, because a half-opened session would look as if the broker had crashed.
+// open resumes or replaces the client's previous session. The caller must have locked the client ID. open always runs
+// to the end, even if a newer connection takes over, because a half-opened session looks like a broker crash.
 func (s *session) open(user string, in *wire.Connect) (resumed bool, err error) {
 	ctx := context.Background()
 	s.openedAt = s.store.now()
@@ -58,7 +58,7 @@ func (s *session) open(user string, in *wire.Connect) (resumed bool, err error) 
 	if in.Version != wire.V5 && !in.Clean {
 		s.setExpiry(math.MaxUint32)
 	}
-	// A session resumed with expiry 0 ends with this connection, but its queue is already on disk.
+	// A resumed session already has its queue on disk, so it counts as persistent even if its new expiry is 0.
 	s.persistent = s.record.Expiry > 0 || resumed
 	if resumed {
 		s.record.Subs, s.record.HasQueue = old.Subs, old.HasQueue
@@ -99,9 +99,9 @@ func (s *session) saveUnconfirmed(seqs []uint64) error {
 	return s.save()
 }
 
-// recoverUnconfirmed checks the QoS 2 deliveries that got no PUBREC on the previous connection. Messages that
-// are still queued stay in the record for redelivery. For each message that is gone, a PUBREL is scheduled.
-// Otherwise the client might keep the packet ID and discard the next message with that ID as a duplicate.
+// recoverUnconfirmed handles QoS 2 messages that were sent on the previous connection but got no PUBREC. Those still in
+// the queue will be resent. If one is gone, the client may still remember its packet ID and would discard the next
+// message with that ID as a duplicate. recoverUnconfirmed therefore schedules a PUBREL to free the ID.
 func (s *session) recoverUnconfirmed(ctx context.Context, old *state.Session) error {
 	if len(old.Sent) == 0 {
 		return nil
@@ -124,7 +124,7 @@ func (s *session) recoverUnconfirmed(ctx context.Context, old *state.Session) er
 		for _, n := range old.Sent {
 			if seq := core.Seq(n); queued[seq] {
 				s.record.Sent = append(s.record.Sent, n)
-			} else if !old.Connected { // after a crash the list is stale, and the flow may have completed
+			} else if !old.Connected { // skip after a crash: old.Sent may then list deliveries that completed
 				err = cmp.Or(err, s.putReleased(tx, packetID(seq), seq))
 			}
 		}
@@ -132,13 +132,12 @@ func (s *session) recoverUnconfirmed(ctx context.Context, old *state.Session) er
 	})
 }
 
-// putReleased records that a packet ID awaits PUBCOMP. The sequence number orders the resent PUBREL packets.
+// putReleased records that a packet ID awaits PUBCOMP. It stores seq so that PUBREL packets can be resent in order.
 func (s *session) putReleased(tx *core.Tx, id uint16, seq core.Seq) error {
 	return tx.PutRecord(state.WithID(s.outPrefix, id), binary.BigEndian.AppendUint64(nil, uint64(seq)))
 }
 
-// packetIDs returns the QoS 2 packet IDs stored under inPrefix or outPrefix. Outbound IDs are in delivery
-// order.
+// packetIDs returns the QoS 2 packet IDs stored under inPrefix or outPrefix. Outbound IDs are in delivery order.
 func (s *session) packetIDs(ctx context.Context, prefix string) (ids []uint16, err error) {
 	order := make(map[uint16]string)
 	err = s.client.Records(ctx, prefix, "", func(name string, value []byte) bool {
@@ -155,7 +154,7 @@ func (s *session) packetIDs(ctx context.Context, prefix string) (ids []uint16, e
 func (s *session) subscriptions(ctx context.Context) (subs []state.Sub, hasQueue bool, err error) {
 	bindings, err := s.client.Bindings(ctx, state.Queue(s.key), "", core.MaxQueueBindings)
 	for i := range bindings {
-		// Bindings that do not decode were not created by MQTT.
+		// MQTT stores the subscription options in the binding's data. Skip bindings that were created in other ways.
 		if sub, err := state.DecodeSub(bindings[i].Filter, bindings[i].Options.Data); err == nil {
 			subs = append(subs, sub)
 		}
@@ -181,7 +180,7 @@ func (s *session) reserveSub(filter string, reserved *int) bool {
 	return true
 }
 
-// saveSubs updates the record with the accepted requests.
+// saveSubs updates a persistent session's record with the successful subscriptions of a SUBSCRIBE packet.
 func (s *session) saveSubs(requests []subscribeRequest) error {
 	changed := false
 	for i := range requests {
@@ -267,7 +266,7 @@ func (s *session) close(d *wire.Disconnect, hasQueue bool, unconfirmed []uint64)
 	}
 	err := finish(context.Background(), rec)
 	if err != nil && rec.Will != nil && s.save() == nil {
-		// The disk may be full. Retry the will later; the session ends only after that.
+		// The will was not published, perhaps because the disk is full. Keep the session and try again later.
 		s.store.recheck(s.key, retryInterval)
 	}
 	return err

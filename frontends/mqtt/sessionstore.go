@@ -15,15 +15,15 @@ import (
 )
 
 const (
-	// willGrace is the minimum will delay after startup. It gives clients time to reconnect after a broker
-	// outage.
+	// willGrace is how long clients that were connected before a restart or failover have to reconnect before their
+	// wills are published.
 	willGrace = 30 * time.Second
 	// retryInterval is the delay before a failed will or session expiry is retried.
 	retryInterval = 10 * time.Second
 )
 
-// sessionStore manages offline sessions for one primary term: it publishes their wills and expires them.
-// A session's records may be modified only while holding its client ID in the registry.
+// sessionStore publishes the wills of offline sessions and deletes expired sessions while this node is the primary.
+// Before modifying a session's records, lock its client ID in the registry.
 type sessionStore struct {
 	config    *Config
 	broker    plugins.Broker
@@ -98,7 +98,7 @@ func (s *sessionStore) schedule(rec *state.Session) {
 	s.timers.add(timer{at: s.dueAt(rec), name: state.Key(rec.ClientID)})
 }
 
-// recheck schedules a check of the session after the delay.
+// recheck sets a timer to check, after delay, whether the session's will or expiry is due.
 func (s *sessionStore) recheck(key string, delay time.Duration) {
 	s.timers.add(timer{at: s.now() + delay.Milliseconds(), name: key})
 }
@@ -117,7 +117,7 @@ func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, cl
 	}
 	if !resume || !rec.Connected && rec.WillAt <= s.now() {
 		if err := s.publishWill(ctx, rec); reasonOf(err) == wire.QuotaExceeded {
-			// A full disk must not keep the client from consuming its backlog.
+			// There is no space for the will. Drop it and allow the login, so the client can consume its backlog.
 			s.log.Warn("will discarded", "client", rec.ClientID, "reason", err)
 			rec.Will = nil
 		} else if err != nil {
@@ -149,8 +149,8 @@ func (s *sessionStore) saveOffline(ctx context.Context, rec *state.Session) erro
 	return err
 }
 
-// addWill adds the will to tx. A will that is no longer authorized, or that fails in an interceptor, is
-// discarded.
+// addWill adds publishing the will to tx. It discards the will if the user may no longer publish to the will's topic,
+// or if an interceptor rejects the message or panics.
 func (s *sessionStore) addWill(tx *core.Tx, rec *state.Session) error {
 	user := s.broker.Client(core.Principal{Name: rec.Principal, ClientID: rec.ClientID})
 	err := tx.PublishTopicAs(user, willPublish(rec))
@@ -177,8 +177,8 @@ func (s *sessionStore) publishWill(ctx context.Context, rec *state.Session) erro
 	return err
 }
 
-// erase ends a session: it publishes the will, then deletes the queue and all records. The session record is
-// deleted last, so that an interrupted erase is repeated.
+// erase ends a session: it publishes the will, then deletes the queue and all records. The session record is deleted
+// last, so that if a crash interrupts erase, the session is found and erased again.
 func (s *sessionStore) erase(ctx context.Context, rec *state.Session) error {
 	key := state.Key(rec.ClientID)
 	if err := s.publishWill(ctx, rec); err != nil {
@@ -241,9 +241,9 @@ func (s *sessionStore) run(ctx context.Context) {
 	}
 }
 
-// scan rebuilds the timers and group memberships from the stored sessions.
+// scan reads the stored sessions to rebuild their will and expiry timers and their $share group memberships.
 func (s *sessionStore) scan(ctx context.Context) error {
-	// Let the core load its bindings before the scan starts, because publishers are blocked until they load.
+	// Publishers are blocked until the core has loaded its bindings. Wait for that, so this scan does not delay it.
 	if _, err := s.client.Bindings(ctx, "", "", 1); err != nil {
 		return err
 	}
@@ -275,10 +275,10 @@ func (s *sessionStore) check(ctx context.Context, key string) error {
 	}
 	claim := s.registry.tryClaim(rec.ClientID)
 	if claim == nil {
-		return nil // the connection schedules a new timer when it closes
+		return nil // the client is back online; its will and expiry are scheduled again when it disconnects
 	}
 	defer s.registry.release(claim)
-	// Reload the record, which may have changed before the client ID was claimed.
+	// A connection may have changed the record between the first load and tryClaim, so load it again.
 	if rec, err = s.load(ctx, key); rec == nil {
 		return err
 	}

@@ -64,7 +64,8 @@ func authorizeFilter(client *core.Client, filter string) error {
 	return client.AuthorizeTopic(access.Read, cmp.Or(q.filter, filter))
 }
 
-// groups tracks the members, online or offline, of shared subscription groups and deletes abandoned queues.
+// groups tracks which sessions, online or offline, belong to each $share group. It deletes the queues of groups that
+// have no members left.
 type groups struct {
 	client *core.Client // acts as the broker itself
 	now    func() int64
@@ -131,8 +132,8 @@ func (g *groups) checkAbandonedLocked(queue string) {
 	}
 }
 
-// sweep deletes an abandoned group's queue if it is empty or groupRetention has passed. Otherwise it
-// schedules another sweep.
+// sweep deletes the queue of a $share group that has no members, if the queue is empty or the last member left at least
+// groupRetention ago. Otherwise it schedules another sweep.
 func (g *groups) sweep(ctx context.Context, queue string) error {
 	g.lifecycle.Lock()
 	defer g.lifecycle.Unlock()
@@ -159,7 +160,7 @@ func (g *groups) sweep(ctx context.Context, queue string) error {
 	return nil
 }
 
-// scan runs at startup. It finds the stored groups that have no members and marks them as just abandoned.
+// scan finds the $share groups that have no members at startup, and treats them as if their last member just left.
 func (g *groups) scan(ctx context.Context) error {
 	const pageSize = 1000
 	for after := ""; ; {

@@ -31,13 +31,13 @@ type source struct {
 	kind     sourceKind
 	shared   sharedQueue       // sourceShared only
 	sub      state.Sub         // sourceShared only; guarded by the connection's lock
-	acked    []core.Settlement // used only by the reader; see conn.settleLater
+	acked    []core.Settlement // acknowledgements that await conn.flushAcks; used only by the reader
 	matches  matchCache
 
 	// Work that DeliverLocked leaves for AfterDeliver.
 	finished  []core.Settlement // deletions of messages that were sent with QoS 0 or discarded
-	abandoned []qos2Transition  // discarded QoS 2 redeliveries
-	moves     []core.Delivery   // see moveToSession
+	abandoned []qos2Transition  // QoS 2 messages that will not be resent but still need a PUBREL
+	moves     []core.Delivery   // QoS 2 messages that moveToSession must transfer
 }
 
 // consume starts delivering the source's messages to the client.
@@ -62,7 +62,7 @@ func (s *source) stop() {
 	s.consumer.StopLocked()
 }
 
-// CreditLocked applies the client's Receive Maximum, which does not cover QoS 0.
+// CreditLocked returns how much may be sent now. The client's Receive Maximum limits only QoS 1 and 2 messages.
 func (s *source) CreditLocked() (int, int64) {
 	if s.kind == sourceQoS0 {
 		return push.MaxBatch, push.HighWater
@@ -77,7 +77,7 @@ func (s *source) BeforeDeliver(batch []core.Delivery) {
 	}
 }
 
-// DeliverLocked writes messages until one has to wait for the send window.
+// DeliverLocked writes messages until the client's Receive Maximum is reached or a needed packet ID is in use.
 func (s *source) DeliverLocked(batch []core.Delivery) (taken int) {
 	b, now := s.conn.BufferLocked(), s.conn.server.broker.Now()
 	for taken < len(batch) && s.appendLocked(&b, &batch[taken], now) {
@@ -100,8 +100,9 @@ func (s *source) AfterDeliver([]core.Delivery) {
 	s.finished, s.abandoned, s.moves = s.finished[:0], nil, s.moves[:0]
 }
 
-// IdleLocked frees the send window slots reserved for moveToSession once the reliable queue is empty. By
-// then, every moved message has been delivered, has expired or has been purged.
+// IdleLocked is called when the queue is empty. Each message that moveToSession puts in the session's queue reserves
+// part of the client's Receive Maximum until it is sent. If the message expires or is purged first, its reservation is
+// left over, so IdleLocked frees all reservations.
 func (s *source) IdleLocked() {
 	if s.kind == sourceReliable {
 		s.conn.outbound.unreserve(math.MaxInt)
@@ -116,7 +117,7 @@ func (s *source) Done(err error) {
 	}
 }
 
-// appendLocked encodes, moves or discards one message. It returns false if the message must wait.
+// appendLocked sends one message, discards it or leaves it for moveToSession. It returns false to retry later.
 func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	c := s.conn
 	var p outgoing
@@ -131,7 +132,8 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 		return true
 	}
 	flow := inFlight{source: s, receipt: d.Receipt, qos: p.QoS, persistent: c.session.persistent && s.kind == sourceReliable}
-	// If the client received this QoS 2 message earlier, it keeps the packet ID until it gets a PUBREL.
+	// The client may remember the packet ID of a QoS 2 message from an earlier delivery. Only a PUBREL frees that ID,
+	// so one is needed even if the message is discarded below.
 	needsPubrel := p.QoS == 2 && d.Redelivered && flow.persistent
 	if send && p.QoS > 0 || needsPubrel {
 		if p.ID, p.Dup = c.outbound.assignID(d.Seq, s.kind == sourceShared), d.Redelivered; p.ID == 0 {
@@ -170,17 +172,17 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) bool {
 		p.QoS = min(p.QoS, p.apply(&s.sub))
 		return true
 	}
-	if p.filter != "" { // a copy made for a single subscription
+	if p.filter != "" { // copies of retained and $share messages name the one subscription that they are for
 		if shared := c.shared[p.filter]; shared != nil {
 			p.QoS = min(p.QoS, p.apply(&shared.sub))
 		} else if sub := c.subs.find(p.filter); sub != nil {
 			p.QoS = min(p.QoS, p.apply(sub))
 		}
 	} else if subs := c.subs.match(p.Topic, &s.matches); len(subs) > 0 {
-		granted := byte(1) // allow QoS 1 even if the subscription has since been downgraded to QoS 0
+		granted := byte(1) // a message queued before a downgrade to QoS 0 is still sent with QoS 1
 		for _, sub := range subs {
 			if s.kind == sourceQoS0 && p.QoS > 0 && sub.QoS > 0 && sub.ReliableSince <= uint64(d.Seq) {
-				return false // delivered from the reliable queue instead
+				return false // avoid a duplicate: the session's QoS 1 and 2 queue also has this message
 			}
 			granted = max(granted, p.apply(sub))
 		}
@@ -190,7 +192,7 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) bool {
 		p.QoS = 0
 		return true
 	}
-	// Access may have been revoked while the session was offline.
+	// The user may have lost access to the topic while offline, so authorize messages queued before this login.
 	return d.EnqueuedAt > c.session.openedAt || len(d.Topic) == 0 || c.Client.AuthorizeTopic(access.Read, string(d.Topic)) == nil
 }
 

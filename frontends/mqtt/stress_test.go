@@ -191,7 +191,7 @@ func (r *faultSimulation) subscribeStep() {
 	}
 	pk, err := r.sub.read(time.Millisecond)
 	if err != nil {
-		return // no packet yet; a broken connection fails a later step
+		return // no packet yet; if the connection is broken, a later step reports it
 	}
 	switch pk.FixedHeader.Type {
 	case packets.Publish:
@@ -219,7 +219,7 @@ func (r *faultSimulation) receive(pk *packets.Packet) {
 	r.unacked = append(r.unacked, *pk)
 	if pk.FixedHeader.Qos == 2 {
 		if r.ids[pk.PacketID] {
-			return // duplicate
+			return // a resent QoS 2 message, which the client must ignore
 		}
 		r.ids[pk.PacketID] = true
 	}
@@ -251,7 +251,8 @@ func TestSharedSubscriptionLimit(t *testing.T) {
 	}
 }
 
-// Subscriptions that would overflow the session record are refused without ending the session.
+// A persistent session stores its QoS 0 subscriptions in one record of limited size. A subscription that does not fit
+// is refused, and the session continues.
 func TestSessionRecordSizeLimit(t *testing.T) {
 	address, _ := listenAndServe(t, "mqtt")
 	p := dialPeer(t, address)

@@ -18,7 +18,7 @@ import (
 // commit.
 const maxConcurrentBinds = 32
 
-// errDenied is reported as an unspecified error, which does not reveal the deny list.
+// errDenied refuses a subscription. The client sees only "Unspecified error", so that the deny list stays private.
 var errDenied = errors.New("filter is listed in mqtt.deny_subscribe")
 
 // subscribeRequest tracks the processing of one filter of a SUBSCRIBE.
@@ -35,7 +35,7 @@ func (r *subscribeRequest) wantsRetained() bool {
 	return !r.code.Failed() && !r.shared && (r.retainHandling == 0 || r.retainHandling == 1 && !r.replaces)
 }
 
-// inRecord reports whether the subscription is stored in the session record instead of a queue binding.
+// inRecord reports whether the session record stores this subscription. Other subscriptions are stored as bindings.
 func (r *subscribeRequest) inRecord() bool { return r.shared || r.QoS == 0 }
 
 // check reports whether err is nil. If it is not, check stores the failure's reason code in the request.
@@ -105,7 +105,7 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 	return nil
 }
 
-// bindAll applies the requests and records each failure in the request's code.
+// bindAll subscribes to each requested filter. If one fails, it stores the reason in that request's code field.
 func (c *conn) bindAll(requests []subscribeRequest) {
 	var binds errgroup.Group // Wait always returns nil; failures are stored in the requests
 	binds.SetLimit(maxConcurrentBinds)
@@ -141,7 +141,7 @@ func (c *conn) bindAll(requests []subscribeRequest) {
 	_ = binds.Wait()
 }
 
-// addSubscription validates a non-shared request and applies its in-memory part.
+// addSubscription validates a non-shared subscription, adds it to c.subs and binds it to the session's QoS 0 queue.
 func (c *conn) addSubscription(r *subscribeRequest) error {
 	if match.CheckFilter(r.Filter) != nil || r.Filter == "$share" || r.Filter == "$queue" {
 		return core.ErrInvalidTopic
@@ -169,7 +169,7 @@ func (c *conn) addSubscription(r *subscribeRequest) error {
 		}
 	}
 	if r.replaces && r.previousQoS == 0 && r.QoS > 0 {
-		return nil // the QoS 0 queue must keep receiving everything until the reliable queue is bound
+		return nil // upgrade from QoS 0: keep the old binding until bindReliable has run, so no message is missed
 	}
 	err := c.bindQoS0(&r.Sub)
 	if err != nil {
@@ -178,7 +178,7 @@ func (c *conn) addSubscription(r *subscribeRequest) error {
 	return err
 }
 
-// bindReliable binds a filter to the reliable queue, or unbinds it after a downgrade to QoS 0.
+// bindReliable binds a filter to the session's QoS 1 and 2 queue, or unbinds it after a downgrade to QoS 0.
 func (c *conn) bindReliable(r *subscribeRequest) error {
 	if r.QoS == 0 {
 		return c.unbind(r.Filter, c.reliableQueue)
@@ -252,8 +252,8 @@ func (c *conn) declareMemory(prefix string, overflow core.Overflow) (string, err
 	return queue, err
 }
 
-// joinShared starts or updates a shared subscription. For QoS 2 in a persistent session it also creates the
-// reliable queue (see source.moveToSession), from which the caller must start delivery.
+// joinShared starts or updates a shared subscription. A persistent session receives shared QoS 2 messages through its
+// own queue (see source.moveToSession), so joinShared creates that queue. The caller must start delivery from it.
 func (c *conn) joinShared(sub *state.Sub) error {
 	q, _ := parseShared(sub.Filter)
 	if !q.valid(c.Client) {

@@ -10,14 +10,15 @@ import (
 // maxTimerSleep bounds each sleep, because the broker's clock may be adjusted in the meantime.
 const maxTimerSleep = time.Minute
 
-// timer schedules a check of a session or a group. It may be stale by the time it fires.
+// timer schedules a check for a due will, an expired session or an unused $share group. Timers are never canceled, so
+// the check may find nothing to do.
 type timer struct {
 	at    int64 // Unix milliseconds
 	group bool
 	name  string // session key, or the group's queue name
 }
 
-// timers is a priority queue in which only the earliest timer of each name fires.
+// timers is a priority queue of timers. If several have the same name, only the earliest fires.
 type timers struct {
 	wake chan struct{}
 

@@ -61,8 +61,9 @@ func TestWebSocketTextCloses(t *testing.T) {
 	}
 }
 
-// A session takeover must not wait for a WebSocket client that has stopped reading. The test times out
-// before the server's stall timeout could close that connection.
+// A WebSocket client stops reading, and a new connection logs in with the same client ID. The login must not wait for
+// the blocked write to the old client. The server's own write timeout is longer than the test's timeout, so it cannot
+// make the test pass.
 func TestTakeoverOfStalledWebSocket(t *testing.T) {
 	address, s := listenAndServe(t, "mqtt_ws")
 	connect := func(ws *websocket.Conn, id string) *peer {

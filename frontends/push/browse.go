@@ -6,10 +6,10 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// browseCursor is the position of a browsing consumer.
+// browseCursor is the position of a consumer that reads a queue without consuming it; see ConsumeOptions.Browse.
 type browseCursor struct {
 	pos      core.PeekPos
-	pageSize int // adapted to the message size, because Peek has no byte limit
+	pageSize int // messages per Peek; shrinks when messages are large, because Peek has no byte limit
 }
 
 // browse offers the Sink the next page of at most limit messages and reports whether it reached the end of

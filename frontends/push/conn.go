@@ -105,11 +105,11 @@ func (c *Conn) Context() context.Context { return c.ctx }
 // Draining reports whether the server is shutting down.
 func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
 
-// Login authenticates the client with the given credentials and its TLS certificate, if any. It logs
-// failures. The authenticators' context ends after the login timeout or when the server drains.
+// Login authenticates the client with the given credentials and its TLS certificate, if any. It logs failures.
+// Authentication is canceled after the login timeout or when the server shuts down.
 func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	o := &c.server.options
-	// Use the server's context: deriving from c.ctx would keep a map and a channel allocated per connection.
+	// Derive from the server's context. A child of c.ctx would make c.ctx allocate memory that it never frees.
 	ctx, cancel := context.WithTimeout(c.server.ctx, o.loginTimeout)
 	defer cancel()
 	p, err := o.Host.Auth.Authenticate(ctx, plugins.Credentials{
@@ -122,20 +122,20 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	return p, err
 }
 
-// BeginSession sets Client and Owner and lists the connection in the node's registry. Call it at most once,
-// without the lock.
+// BeginSession sets Client and Owner after login, and adds the connection to the node's list of connections. Call it at
+// most once, without the lock.
 func (c *Conn) BeginSession(client *core.Client) {
 	c.Client, c.Owner = client, client.NewOwner()
 	c.untrack = c.server.options.Host.Track(c.Handler)
 }
 
-// ResizeReadBuffer charges a read buffer of the given size to the node's receive budget. It may block; see
-// [plugins.Reservation.Resize]. The handler must resize to 0 when it finishes.
+// ResizeReadBuffer counts a read buffer of size bytes against the node-wide memory limit for incoming data. It may
+// block; see [plugins.Reservation.Resize]. The handler must resize to 0 when it finishes.
 func (c *Conn) ResizeReadBuffer(size int) error { return c.readBuffer.Resize(c.ctx, size) }
 
 // Read reads from the socket under the current deadline, which is initially the login timeout.
 func (c *Conn) Read(p []byte) (int, error) {
-	// A later deadline may have overwritten the deadline set by interrupt, so check the context too.
+	// interrupt stops reads by setting a past deadline, but ReadBy may overwrite that. Check the context too.
 	if err := c.ctx.Err(); err != nil {
 		return 0, err
 	}
@@ -163,7 +163,7 @@ func (c *Conn) ReadBy(p []byte, deadline time.Time) (int, error) {
 
 // interrupt ends reads and deliveries. Responses can still be written.
 func (c *Conn) interrupt() {
-	c.cancel() // cancel before setting the deadline, which the reader may overwrite; see Read
+	c.cancel() // cancel first, so that Read still fails if ReadBy overwrites the deadline set below
 	_ = c.Socket.SetReadDeadline(time.Unix(1, 0))
 }
 
@@ -210,7 +210,7 @@ func (c *Conn) SettleAsync(queue string, batch []core.Settlement, done func([]er
 	return c.Client.SettleAsync(queue, batch, done)
 }
 
-// Settle is SettleAsync for callers that do not need the result. A lost settlement only causes a redelivery.
+// Settle is SettleAsync for callers that do not need the result. If it fails, the messages are redelivered.
 func (c *Conn) Settle(queue string, batch []core.Settlement) {
 	if err := c.SettleAsync(queue, batch, func([]error, error) {}); err != nil && !errors.Is(err, core.ErrNoQueue) {
 		c.server.LogError("settling deliveries failed", err)

@@ -91,7 +91,8 @@ func TestStopFlushesButAbortDoesNotWait(t *testing.T) {
 	})
 }
 
-// An expired deadline simulates a process that was paused while the client's data arrived.
+// If the broker process is paused, a read deadline can pass even though the client's data arrived in time. ReadBy
+// therefore retries once per deadline. The test simulates the pause with deadlines in the past.
 func TestReadByRetriesEachDeadlineOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		socket, peer := net.Pipe()
@@ -154,7 +155,7 @@ func TestUnsafePanicIsNotRecovered(t *testing.T) {
 func TestRepliesPopInRequestOrder(t *testing.T) {
 	var r Replies[int]
 	next := 0
-	for size := 1; size < 40; size++ { // the ring grows at various offsets
+	for size := 1; size < 40; size++ { // make the ring buffer grow with its head at different positions
 		var tickets []uint64
 		for range size {
 			tickets = append(tickets, r.Reserve(next))

@@ -19,13 +19,13 @@ const (
 	// assumedMessageSize is the write buffer space reserved for a message whose size is unknown until the
 	// message is read from disk.
 	assumedMessageSize = HighWater / 16
-	// deadPeerPause is how long a consumer waits for the reader to notice that the client has disconnected.
+	// deadPeerPause is how long a consumer that finds the socket closed waits for the reader to end the connection.
 	deadPeerPause = 10 * time.Millisecond
 )
 
-// A Sink is the protocol's side of a [Consumer]. Its methods are never called concurrently. Methods whose
-// names end in Locked run under the connection's lock and must not call the core. A Sink must not retain a
-// batch.
+// A Sink receives messages from a [Consumer] and encodes them for the client. Each protocol implements it. Its methods
+// are never called concurrently. Methods whose names end in Locked run under the connection's lock and must not call
+// the core. A Sink must not retain a batch.
 type Sink interface {
 	// CreditLocked returns how many more messages and body bytes the client accepts. If either is zero or
 	// negative, the consumer blocks until it is woken. One message may exceed the byte credit.
@@ -39,18 +39,17 @@ type Sink interface {
 	AfterDeliver(taken []core.Delivery)
 	// IdleLocked signals that the queue has no more messages for now, or that browsing has reached the end.
 	IdleLocked()
-	// Done is called once, when the consumer ends. The error is nil if the consumer or its connection was
-	// stopped.
+	// Done is called once, when the consumer ends. The error is nil if the consumer or its connection was stopped.
 	Done(error)
 }
 
 // ConsumeOptions configures a [Consumer].
 type ConsumeOptions struct {
 	Selector *selector.Selector // see [core.ReceiveOptions]
-	Sticky   *core.Consumer     // owner of sticky message groups, or nil; the protocol closes it
+	Sticky   *core.Consumer     // if set, message groups stay with this consumer; the protocol closes it
 
-	// Ranked adds the consumer to its queue's ranking, which decides who may receive, until Unrank is called.
-	// Priority and Exclusive apply only among ranked consumers.
+	// Ranked makes the consumer subject to the Priority and Exclusive options, its own and those of the queue's other
+	// ranked consumers, until Unrank is called.
 	Ranked    bool
 	Exclusive bool // if a queue has exclusive consumers, only the oldest of them receives
 	// Shared means that other connections may consume the queue. The consumer then checks that the client is
@@ -60,10 +59,10 @@ type ConsumeOptions struct {
 	// Reserve claims write buffer space for each message before leasing it. This takes a lock per message,
 	// but keeps the buffer from growing far beyond HighWater when many consumers receive at once.
 	Reserve bool
-	// Browse delivers copies of the queue's messages once, without leasing them. Do not combine it with
-	// Shared.
+	// Browse delivers copies of the queue's messages once, without leasing them. Do not combine it with Shared.
 	Browse bool
-	// Priority makes this consumer wait as long as a higher-priority consumer without a selector can receive.
+	// Priority orders a queue's consumers. A consumer gets no messages while one with a higher priority is ready to
+	// receive. Consumers that have a selector do not hold back others.
 	Priority int
 }
 
@@ -71,8 +70,8 @@ type consumerState uint8
 
 const (
 	consumerIdle     consumerState = iota // not started, or waiting for messages on an empty queue
-	consumerBlocked                       // waiting for credit, buffer space or its turn in the ranking
-	consumerRunning                       // owned by a goroutine; also the state of a finished consumer
+	consumerBlocked                       // out of credit or buffer space, or another consumer has precedence
+	consumerRunning                       // a goroutine is running the consumer, or the consumer has finished
 	consumerSignaled                      // running, and must check the queue again before going idle
 )
 
@@ -83,7 +82,7 @@ type Consumer struct {
 	queue   string
 	sink    Sink
 	options ConsumeOptions
-	busy    atomic.Bool // out of credit or buffer space; read by the ranking
+	busy    atomic.Bool // out of credit or buffer space, so lower-priority consumers may receive
 
 	// Guarded by the connection's lock.
 	state    consumerState
@@ -129,8 +128,8 @@ func (c *Conn) WakeLocked() {
 	}
 }
 
-// WaitConsumers stops all consumers and waits for them to finish. Call it after StopLocked and before
-// releasing the Owner, which returns their undelivered messages.
+// WaitConsumers stops all consumers and waits for them to finish. Call it after StopLocked. Release the Owner only
+// afterward, to requeue the messages that the consumers leased but did not deliver.
 func (c *Conn) WaitConsumers() {
 	c.Lock()
 	defer c.Unlock()
@@ -239,8 +238,8 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 	}
 }
 
-// capacity returns the limits of the next receive. If there is no capacity and block is set, the consumer
-// becomes blocked, and the calling goroutine no longer owns it.
+// capacity returns how many messages and bytes the consumer may receive now. If that is none and block is set, it marks
+// the consumer as blocked. The caller must then stop using the consumer, which another goroutine may resume.
 func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	c := k.conn
 	c.Lock()
@@ -258,13 +257,13 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	if block {
 		k.state = consumerBlocked
 		if busy && !wasBusy {
-			k.scheduleLocked() // the consumer became busy after ranking.yield ran, so run that again
+			k.scheduleLocked() // became busy after ranking.yield; run again to wake lower-priority consumers
 		}
 	}
 	return 0, 0, nil
 }
 
-// goIdle marks the consumer idle and returns true, unless it was signaled during the last receive.
+// goIdle marks the consumer idle. It returns false instead if a wakeup arrived during the last receive.
 func (k *Consumer) goIdle() bool {
 	k.conn.Lock()
 	defer k.conn.Unlock()
@@ -312,7 +311,7 @@ func (k *Consumer) offer(batch []core.Delivery) {
 	}
 }
 
-// deliver calls DeliverLocked, unless the consumer has stopped, and frees the batch's reservation.
+// deliver calls DeliverLocked, unless the consumer has stopped, and frees the buffer space reserved for the batch.
 func (k *Consumer) deliver(batch []core.Delivery) (taken int, offered bool) {
 	c := k.conn
 	c.Lock()
@@ -337,8 +336,8 @@ func (k *Consumer) finish(err error) {
 	c.Lock()
 	stopped := k.stopped
 	c.Unlock()
-	// If the connection is ending, its Owner releases all leases at once. Releasing the undelivered messages
-	// here would let them overtake older, unacknowledged messages.
+	// Requeue the leased messages that were never sent, unless the connection is ending. In that case its Owner
+	// requeues all messages at once, which keeps the unsent ones behind older, unacknowledged ones.
 	if c.ctx.Err() == nil {
 		k.Release(k.held)
 	}

@@ -6,12 +6,12 @@ import (
 	"sync/atomic"
 )
 
-// consumerRanking orders each queue's exclusive and priority consumers.
+// consumerRanking decides which consumers of a queue may receive when some are exclusive or have a priority.
 type consumerRanking struct {
 	// membership serializes adding and removing consumers, including the resulting calls to setSticky. Lock
 	// it before any of the core's locks.
 	membership sync.Mutex
-	special    atomic.Int32 // number of exclusive or priority consumers; while it is 0, checks skip mu
+	special    atomic.Int32 // number of exclusive or priority consumers; if 0, admits and yield need not lock mu
 
 	mu     sync.Mutex // innermost lock: may be taken under a connection's lock
 	queues map[string]*queueConsumers
@@ -50,9 +50,9 @@ func (r *consumerRanking) add(k *Consumer) {
 	}
 }
 
-// Unrank removes a stopped consumer from the ranking, so that another consumer can take over. It reports
-// whether the queue has no ranked consumers left. Call it once, without the lock. When a connection ends,
-// release the Owner first, so that the successor receives the messages in order.
+// Unrank removes a stopped consumer from its queue's exclusive and priority order, so that another can take over. It
+// reports whether the queue has no ranked consumers left. Call it once, without the lock. When a connection ends, first
+// release the Owner to requeue unacknowledged messages, so that the next consumer receives them in order.
 func (k *Consumer) Unrank() (last bool) {
 	if !k.options.Ranked {
 		return false
@@ -79,8 +79,8 @@ func (k *Consumer) Unrank() (last bool) {
 	return len(q.all) == 0
 }
 
-// setSticky turns sticky message groups on or off. They are off while a queue has an exclusive or priority
-// consumer, because a group could otherwise be assigned to a consumer that is not allowed to receive.
+// setSticky sets whether each message group stays with one consumer. This is off while a queue has an exclusive or
+// priority consumer, because a message group could otherwise be stuck with a consumer that may not receive.
 func setSticky(on bool, consumers ...*Consumer) {
 	for _, k := range consumers {
 		if k.options.Sticky != nil {

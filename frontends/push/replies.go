@@ -17,7 +17,7 @@ func (r *Replies[T]) slot(ticket uint64) *replySlot[T] { return &r.ring[ticket&u
 // Len returns the number of replies that have not been popped.
 func (r *Replies[T]) Len() int { return int(r.tail - r.head) }
 
-// Reserve appends an incomplete reply and returns its ticket.
+// Reserve appends a reply whose result is not known yet. It returns a ticket to pass to Complete.
 func (r *Replies[T]) Reserve(reply T) (ticket uint64) {
 	if r.Len() == len(r.ring) {
 		old := *r

@@ -75,7 +75,7 @@ func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) {
 		ws.SetReadLimit(-1) // the protocol enforces its own limits
 		socket := &webSocket{ws: ws, conn: r.Context().Value(connKey{}).(net.Conn), binary: o.BinaryOnly}
 		socket.pipeReader, socket.pipeWriter = net.Pipe()
-		// Use a new goroutine, because net/http would recover panics that must be fatal; see recoverPanic.
+		// net/http recovers all panics on this goroutine, but some must crash the process (see recoverPanic).
 		s.handlers.Go(func() { s.newConn(socket).serve() })
 		s.handlers.Go(socket.receive)
 	}
@@ -93,13 +93,13 @@ func (o *Options) supportsAny(offered []string) bool {
 	return false
 }
 
-// allowsOrigin accepts a request if its Origin header is absent, names the broker's own host on any port, or
-// matches a configured origin. If authentication is disabled, a host name that DNS rebinding could forge does
-// not count as the broker's own host.
+// allowsOrigin accepts a request if its Origin header is absent, matches a configured origin, or names the same host as
+// the Host header, on any port. DNS rebinding lets an attacker's page pass that last test. If authentication is
+// disabled, the host must therefore also pass [frontends.IsOwnName].
 func (o *Options) allowsOrigin(r *http.Request) bool {
 	origin := r.Header.Get("Origin")
 	if origin == "" {
-		return true // browsers always send an Origin header
+		return true // not a browser: browsers always send an Origin header
 	}
 	u, err := url.Parse(origin)
 	if err != nil {
@@ -155,7 +155,7 @@ func (s *webSocket) receive() {
 			first = false
 		}
 		if _, err := io.Copy(s.pipeWriter, message); err != nil {
-			if s.pipeReader.SetReadDeadline(time.Time{}) == nil { // Close was not called, so the connection failed
+			if s.pipeReader.SetReadDeadline(time.Time{}) == nil { // the pipe is still open, so the socket failed
 				return
 			}
 			// Close is in progress: discard input until the client's close frame.
@@ -222,8 +222,7 @@ func (s *webSocket) SetDeadline(t time.Time) error {
 // SetReadDeadline sets the read deadline. The connection remains usable after it expires.
 func (s *webSocket) SetReadDeadline(t time.Time) error { return s.pipeReader.SetReadDeadline(t) }
 
-// SetWriteDeadline sets the deadline of current and future writes. A write that times out closes the
-// connection.
+// SetWriteDeadline sets the deadline of current and future writes. A write that times out closes the connection.
 func (s *webSocket) SetWriteDeadline(t time.Time) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

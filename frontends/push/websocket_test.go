@@ -61,7 +61,8 @@ func dial(t *testing.T, l net.Listener) net.Conn {
 	return c
 }
 
-// A request whose body never arrives times out, whatever its response status.
+// A client sends HTTP headers but never finishes the body. The server must close the connection, whether or not the
+// path is a WebSocket endpoint.
 func TestWebSocketRequestsThatNeverEndAreClosed(t *testing.T) {
 	l := serveWebSockets(t, 50*time.Millisecond, func(s net.Conn) { _ = s.Close() })
 	for _, path := range []string{"/ws", "/"} {

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// HighWater is the number of buffered bytes at which deliveries pause. Writes never block, so the protocol
-// must bound its other output by pausing its reader.
+// HighWater is the number of unsent bytes at which message deliveries pause. Responses are still buffered without
+// limit, so the protocol must stop reading requests when too much output is waiting.
 const HighWater = 256 << 10
 
 const (
@@ -24,10 +24,10 @@ type writeBuffer struct {
 	buf      *[]byte // borrowed from Server.buffers, or nil
 	queued   int64   // total bytes accepted by WriteLocked
 	flushed  int64   // total bytes written to the socket
-	reserved int64   // bytes reserved for receives in progress
+	reserved int64   // space set aside for messages that consumers are about to write
 	writing  bool    // a writer is running
 	closed   bool    // further writes are discarded
-	aborted  bool    // the socket failed or was abandoned
+	aborted  bool    // a write failed, or AbortLocked was called
 }
 
 func (w *writeBuffer) free() int64 { return HighWater - (w.queued - w.flushed) - w.reserved }
@@ -62,8 +62,7 @@ func (c *Conn) BufferedLocked() int64 { return c.out.queued - c.out.flushed }
 // FlushedLocked returns the total number of bytes written to the socket.
 func (c *Conn) FlushedLocked() int64 { return c.out.flushed }
 
-// WaitFlushedLocked releases the lock until all output is written and OnFlush has returned, or the socket
-// fails.
+// WaitFlushedLocked releases the lock until all output is written and OnFlush has returned, or the socket fails.
 func (c *Conn) WaitFlushedLocked() { c.WaitLocked(func() bool { return !c.out.writing }) }
 
 // AbortLocked stops waiting for a slow client: current and later writes time out almost at once, and the

@@ -150,8 +150,8 @@ func (c *conn) nackAction(f *frame.Frame) (core.SettleAction, *fault) {
 	return core.SettleReject, nil
 }
 
-// coveredLocked visits the unacknowledged deliveries that an ACK of delivery seq covers. The receiver may be
-// nil.
+// coveredLocked visits the unacknowledged deliveries that an ACK of seq applies to: only seq in client-individual mode,
+// and all earlier ones too in client mode. s may be nil.
 func (s *subscription) coveredLocked(seq uint64, visit func(d *delivery)) {
 	if s == nil || s.mode == ackAuto {
 		return
@@ -196,8 +196,8 @@ func (s *subscription) takeLocked(seq uint64, action core.SettleAction) (batch [
 	return batch, settled
 }
 
-// withholdCreditLocked keeps rejected messages counted against the prefetch limits until free is called.
-// Otherwise later messages would be sent first and overtake the redelivery.
+// withholdCreditLocked keeps NACKed messages counted against the prefetch limits. Call free once they are back in the
+// queue. If the credit were freed earlier, newer messages would be sent ahead of the redelivery.
 func (s *subscription) withholdCreditLocked(messages int, bytes int64) (free func()) {
 	s.usedMessages += messages
 	s.usedBytes += bytes

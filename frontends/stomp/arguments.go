@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// maxDeliveries is the default and maximum number of deliveries before dead-lettering. RabbitMQ has no limit,
-// but the core requires one.
+// maxDeliveries is the default and maximum number of deliveries before a message is dead-lettered. RabbitMQ allows
+// unlimited deliveries, but here a queue with a dead-letter queue must have a limit.
 const maxDeliveries = 1000
 
 // queueArguments holds the RabbitMQ queue arguments in a frame's headers. They apply only if the frame

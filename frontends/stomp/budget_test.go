@@ -12,7 +12,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// An exhausted receive budget refuses large frames but not small ones. Closed connections free their share.
+// The receive budget is the node-wide memory limit for incoming data. When it is used up, large frames are refused but
+// small frames still get through. Closing a connection returns its memory to the budget.
 func TestLargeFramesUseReceiveBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const capacity = 1 << 20
@@ -60,7 +61,7 @@ func TestLargeFramesUseReceiveBudget(t *testing.T) {
 	})
 }
 
-// Shutdown cancels a wait for the receive budget.
+// A connection that is waiting for memory to receive a large frame must not delay shutdown.
 func TestShutdownCancelsBudgetWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const capacity = 1 << 20

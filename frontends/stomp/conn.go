@@ -40,7 +40,7 @@ type conn struct {
 	reader       *frame.Reader
 	firstBytes   []byte                 // start of the input, used to detect other protocols
 	destinations map[string]destination // cache of parsed destination headers
-	temps        map[string]string      // maps temporary destinations to their tokens
+	temps        map[string]string      // maps temporary destination names to random IDs; see conn.token
 	attrs        []core.Attribute       // scratch space for SEND
 
 	// Guarded by the connection's lock.
@@ -48,9 +48,9 @@ type conn struct {
 	heartBeat   heartBeat
 	clean       bool                     // the session ended by DISCONNECT or shutdown
 	subs        map[string]*subscription // active subscriptions, by key
-	byNumber    map[uint64]*subscription // also includes ended subscriptions that still hold deliveries
+	byNumber    map[uint64]*subscription // by subscription.number; includes ended ones with unacknowledged messages
 	subCount    uint64                   // number of the latest subscription
-	autoPending int                      // auto-mode deliveries not yet written to the socket
+	autoPending int                      // ack:auto messages not yet written to the socket
 	txs         map[string]*transaction
 }
 
@@ -123,7 +123,7 @@ func (c *conn) Finish(err error) {
 	c.reader.Close()
 	c.WaitConsumers()
 	c.Lock()
-	c.WaitFlushedLocked() // auto-mode messages are deleted as they are written
+	c.WaitFlushedLocked() // let written ack:auto messages be deleted before release requeues the rest
 	c.heartBeat.stop()
 	c.Unlock()
 	c.background.Wait()
@@ -156,8 +156,8 @@ func (c *conn) release() {
 	if err := c.Client.ReleaseOwner(c.Owner, func(s core.Seq) bool { return failed[s] }); err != nil {
 		c.server.LogError("releasing a session failed", err)
 	}
-	// Give up message groups and exclusive queues only after releasing the messages, so that the next
-	// consumer receives those messages first.
+	// Let other consumers take over this connection's message groups and exclusive queues. This comes after requeuing
+	// the unacknowledged messages, so that those consumers receive the messages in order.
 	for _, s := range all {
 		if s.options.Sticky != nil {
 			s.options.Sticky.Close()
@@ -170,7 +170,7 @@ func (c *conn) release() {
 	}
 }
 
-// flushed runs after each write to the socket. It deletes the auto-mode messages that were written.
+// flushed runs after each write to the socket. It deletes the written messages of ack:auto subscriptions.
 func (c *conn) flushed() {
 	c.Lock()
 	c.replies.flushed(c.BufferedLocked())

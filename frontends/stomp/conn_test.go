@@ -56,7 +56,7 @@ func TestGoStomp(t *testing.T) {
 	for _, version := range []gostomp.Version{gostomp.V10, gostomp.V11, gostomp.V12} {
 		t.Run(version.String(), func(t *testing.T) {
 			address, core := listenAndServe(t)
-			// With a timeout, go-stomp can miss the receipt for UNSUBSCRIBE.
+			// Disable go-stomp's UNSUBSCRIBE timeout. When it is enabled, the library can miss the RECEIPT.
 			conn, err := gostomp.Dial("tcp", address, gostomp.ConnOpt.AcceptVersion(version), gostomp.ConnOpt.UnsubscribeReceiptTimeout(0),
 				gostomp.ConnOpt.HeartBeat(5*time.Second, 5*time.Second), gostomp.ConnOpt.Login("user", "p:w"))
 			if err != nil {
@@ -158,7 +158,8 @@ func TestReceiptsAfterHalfClose(t *testing.T) {
 	}
 }
 
-// A subscriber that stops reading leases little more than its socket buffers hold.
+// When a subscriber stops reading, the broker must stop taking messages from the queue for it soon after the socket
+// buffers fill, even if the prefetch limit allows more.
 func TestStalledSubscriberLeasesFewMessages(t *testing.T) {
 	address, client := listenAndServe(t, func(p *Plugin) { p.config.Prefetch, p.config.PrefetchSize = 100_000, 1<<40 })
 	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
@@ -220,7 +221,7 @@ func TestStalledSubscriberLeasesFewMessages(t *testing.T) {
 	}
 }
 
-// A high-priority consumer whose write buffer is full yields to consumers with a lower priority.
+// When a high-priority consumer stops reading and its write buffer fills, messages go to lower-priority consumers.
 func TestAFullConnectionYieldsItsPriority(t *testing.T) {
 	address, client := listenAndServe(t)
 	subscriber := func(subscriptions ...[]frame.Header) *peer {
@@ -313,7 +314,8 @@ func TestSubscriptionsShareWriteBufferLimit(t *testing.T) {
 	}
 }
 
-// Queue browsers respect the write buffer limit.
+// A client subscribes with browser:true and then reads nothing. The broker must pause when the write buffer is full,
+// instead of copying the whole queue into memory.
 func TestBrowsersRespectWriteBufferLimit(t *testing.T) {
 	e := newEngine(t)
 	plugin := newPlugin(t)
@@ -353,7 +355,7 @@ func TestBrowsersRespectWriteBufferLimit(t *testing.T) {
 	if waiting > 8<<20 {
 		t.Errorf("%d bytes are buffered for a client that reads nothing", waiting)
 	}
-	for range 4 * (count + 1) { // every message, plus one end marker per browser
+	for range 4 * (count + 1) { // each of the 4 subscriptions gets every message, then "browser:end"
 		if m, err := p.read(); err != nil || m.Command != frame.Message {
 			t.Fatalf("read frame %v, error %v; want a MESSAGE", m, err)
 		}

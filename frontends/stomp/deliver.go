@@ -44,8 +44,8 @@ func (s *subscription) DeliverLocked(batch []core.Delivery) int {
 	return len(batch)
 }
 
-// AfterDeliver unassigns a message group from this subscription once the group's final message has been
-// delivered; see endsGroup.
+// AfterDeliver looks for messages that close their message group (see endsGroup). A closed group is no longer tied to
+// this subscription, so its future messages may go to another consumer.
 func (s *subscription) AfterDeliver(batch []core.Delivery) {
 	if s.options.Sticky == nil {
 		return
@@ -110,7 +110,7 @@ type queueSettlements struct {
 	batch []core.Settlement
 }
 
-// takeAutoAckedLocked removes the auto-mode deliveries that have been written to the socket. It returns the
+// takeAutoAckedLocked stops tracking the ack:auto messages that have been written to the socket. It returns the
 // settlements that delete those messages from their queues.
 func (c *conn) takeAutoAckedLocked() (written []queueSettlements) {
 	if c.autoPending == 0 {
@@ -140,18 +140,17 @@ func (c *conn) takeAutoAckedLocked() (written []queueSettlements) {
 	return written
 }
 
-// settleLocked marks a delivery as settled and frees its credit. The caller must compact s.unacked
-// afterwards.
+// settleLocked marks a delivery as finished and frees its prefetch credit. Call s.unacked.compact afterward.
 func (s *subscription) settleLocked(d *delivery) {
-	if d.state != deliveryReserved { // an ACK in a transaction frees the credit when it reserves the delivery
+	if d.state != deliveryReserved { // an ACK inside a transaction has already freed the credit
 		s.usedMessages--
 		s.usedBytes -= d.size
 	}
 	s.unacked.settle(d)
 }
 
-// pruneLocked removes ended subscriptions that hold no more messages, and unassigns their message groups. If
-// the connection is ending, conn.release does this work instead.
+// pruneLocked forgets unsubscribed subscriptions that have no unacknowledged messages left, and frees their message
+// groups for other consumers. If the connection is ending, conn.release does this work instead.
 func (c *conn) pruneLocked() {
 	if len(c.byNumber) == len(c.subs) || c.Context().Err() != nil {
 		return
@@ -166,9 +165,9 @@ func (c *conn) pruneLocked() {
 	}
 }
 
-// checkAckTimeout closes the connection if a message has been unacknowledged for too long; an ACK in an open
-// transaction does not count. It also releases the messages of subscriptions whose unsubscribeGrace has
-// passed.
+// checkAckTimeout closes the connection if a message has been unacknowledged for too long. An ACK in a transaction
+// takes effect only on COMMIT. checkAckTimeout also requeues the unacknowledged messages of subscriptions that ended
+// more than unsubscribeGrace ago.
 func (c *conn) checkAckTimeout(now int64) {
 	c.Lock()
 	defer c.Unlock()
@@ -192,9 +191,9 @@ func (c *conn) checkAckTimeout(now int64) {
 	c.pruneLocked()
 }
 
-// releaseUnackedLocked requeues the deliveries that are not part of a transaction. It unlocks while calling
-// the core. The deliveries stay in s.unacked during that call, so that no message group is reassigned before
-// its messages are back in the queue.
+// releaseUnackedLocked requeues the unacknowledged messages that are not part of a transaction. It unlocks while
+// calling the core. The messages stay in s.unacked during that call. Otherwise pruneLocked could give their message
+// groups to another consumer before the messages are back in the queue.
 func (s *subscription) releaseUnackedLocked() {
 	c := s.conn
 	var seqs []uint64

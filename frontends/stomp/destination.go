@@ -18,7 +18,7 @@ const (
 	toTopic                     // a topic, or a filter in SUBSCRIBE
 	toTemp                      // this connection's temporary queue, by the client's name for it
 	toTempTopic                 // this connection's temporary topic, by the client's name for it
-	toReply                     // any connection's temporary queue, by its token
+	toReply                     // any connection's temporary queue, by its random ID (see conn.token)
 	toMany                      // a comma-separated composite destination
 )
 
@@ -28,7 +28,7 @@ type destination struct {
 	text      string          // as the client wrote it
 	queue     string          // name in the core
 	topic     string          // topic or filter in the core's syntax
-	canonical bool            // the text field already has the form that the broker would write
+	canonical bool            // text equals the /queue/ or /topic/ name that the broker would generate
 	wild      bool            // topic has wildcards
 	create    bool            // create the queue if it is missing
 	parts     []destination   // members of a composite destination
@@ -106,7 +106,7 @@ func parseDestination(client *core.Client, text string) (destination, *fault) {
 }
 
 func parseOne(client *core.Client, text string) (destination, *fault) {
-	// ActiveMQ accepts consumer options after the name, but ignores them for STOMP clients.
+	// Strip options such as "?consumer.prefetchSize=1". ActiveMQ also ignores them for STOMP clients.
 	named, _, _ := strings.Cut(text, "?consumer.")
 	d, bad := parseKind(client, named)
 	d.text = text
@@ -191,11 +191,11 @@ func queueDestination(client *core.Client, text, name string) (destination, *fau
 	return d, rejectQueueWildcards(text, name)
 }
 
-// rejectQueueWildcards rejects ActiveMQ's queue wildcards. If they were taken literally, the client would
-// wait on a queue that nobody sends to. The literal characters can be percent-encoded.
+// rejectQueueWildcards rejects queue names with ActiveMQ's wildcards, * and >, which are not supported. Treating them
+// as ordinary characters would leave the client waiting on a queue that nobody sends to. %2A and %3E are allowed.
 func rejectQueueWildcards(text, name string) *fault {
 	if len(virtualBindings(name)) > 0 {
-		return nil // the wildcards belong to the virtual topic
+		return nil // in Consumer.NAME.VirtualTopic.*, wildcards match topics, which is supported
 	}
 	for level := range strings.SplitSeq(name, ".") {
 		if level == "*" || level == ">" {
@@ -250,8 +250,8 @@ func unescapePath(name string) string {
 	return name
 }
 
-// authorizeDurable checks the ACL for destinations that name a durable subscription's queue, which may belong
-// to another user. The core authorizes all other destinations itself.
+// authorizeDurable checks the ACL for /dsub/ destinations. These address a durable subscription's queue directly, and
+// the subscription may belong to another user. The core authorizes all other destinations itself.
 func (c *conn) authorizeDurable(v access.Verb, d destination) error {
 	for _, part := range d.parts {
 		if err := c.authorizeDurable(v, part); err != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// groupChecker tracks the owner and progress of each message group.
+// groupChecker tracks, for each message group, which client receives it and how many messages are acknowledged.
 type groupChecker struct {
 	t    *testing.T
 	mu   sync.Mutex
@@ -57,8 +57,9 @@ func (b *groupChecker) delivered(s *groupSession, body string) (*groupEntry, int
 	return e, n
 }
 
-// Sessions with various prefetch limits acknowledge some messages and disconnect. Each group must have one
-// owner at a time, resume after its last acknowledged message, and eventually drain.
+// Clients with various prefetch limits repeatedly connect, acknowledge some messages and disconnect. Each message group
+// must go to one client at a time. The next client must continue after the group's last acknowledged message, and all
+// messages must eventually be consumed.
 func TestGroupsWhileSessionsComeAndGo(t *testing.T) {
 	address, _ := listenAndServe(t)
 	const groupsOf, each, sessions = 20, 60, 6
@@ -115,7 +116,7 @@ func (b *groupChecker) session(address string, rng *rand.Rand) {
 		b.mu.Unlock()
 		p.HangUp()
 	}()
-	p.subs["s"] = true // keep Receive from subscribing
+	p.subs["s"] = true // the test sends its own SUBSCRIBE, so Receive must not send one
 	subscribe := headers("id", "s", "destination", "/queue/q", "ack", "client-individual", "prefetch-count", strconv.Itoa(1+rng.IntN(30)))
 	if err := p.do(&frame.Frame{Command: frame.Subscribe, Headers: subscribe}); err != nil {
 		b.t.Error(err)

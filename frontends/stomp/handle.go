@@ -6,7 +6,7 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// handle executes one frame. A fault closes the connection.
+// handle executes one frame. If it returns a fault, the client gets an ERROR frame and is disconnected.
 func (c *conn) handle(f *frame.Frame) *fault {
 	if len(f.Body) > 0 && f.Command != frame.Send {
 		return fail("Malformed frame", "%.32s must not have a body.", f.Command)

@@ -25,7 +25,7 @@ func eventually(ok func() bool) bool {
 	return true
 }
 
-// Repeated SUBSCRIBE and UNSUBSCRIBE leaks neither waiters nor goroutines.
+// Repeated SUBSCRIBE and UNSUBSCRIBE must not leak goroutines or leave receivers waiting on the queue.
 func TestUnsubscribeLeavesNoWaiters(t *testing.T) {
 	address, client := listenAndServe(t)
 	p, err := dialPeer(address)
@@ -52,8 +52,8 @@ func TestUnsubscribeLeavesNoWaiters(t *testing.T) {
 	}
 }
 
-// Hundreds of selectors on one queue each receive their own message once. Exceeding the core's selector limit
-// is reported.
+// Hundreds of subscriptions consume one queue, each with a different selector. Each must receive its matching message
+// once. Exceeding the limit on distinct selectors per queue must produce an ERROR.
 func TestHundredsOfSelectors(t *testing.T) {
 	address, _ := listenAndServe(t)
 	const each = 400
@@ -100,7 +100,7 @@ func TestHundredsOfSelectors(t *testing.T) {
 			}
 		}
 		if err == nil && i < 5 {
-			continue // the newest subscriptions may not have started receiving yet
+			continue // a selector counts only once its subscription starts receiving, so the error may come late
 		}
 		if err == nil || !strings.Contains(err.Error(), "Too many selectors") {
 			t.Errorf("subscribing with over 1,024 selectors returned %v, want a 'Too many selectors' error", err)
@@ -200,7 +200,7 @@ func TestTransactionMemoryIsBounded(t *testing.T) {
 	if len(peers) != 11 {
 		t.Errorf("connection %d was refused, want the 11th", len(peers))
 	}
-	// COMMIT, ABORT and a disconnect each free enough for one more transaction.
+	// Ending a transaction by COMMIT, ABORT or disconnecting frees enough memory for a new transaction.
 	for i, command := range []string{frame.Commit, frame.Abort} {
 		if err := peers[i].do(&frame.Frame{Command: command, Headers: headers("transaction", "t")}); err != nil {
 			t.Fatal(err)
@@ -232,7 +232,8 @@ func TestTransactionMemoryIsBounded(t *testing.T) {
 	}
 }
 
-// The size limit applies to the sum of the copies for a composite destination.
+// A SEND that lists several destinations makes one copy of the message for each. The size limit applies to the total
+// size of the copies.
 func TestCompositeSendSizeIsBounded(t *testing.T) {
 	address, client := listenAndServe(t)
 	var many []string
@@ -283,7 +284,8 @@ func TestSlowReaderDoesNotBlockOthers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// The few messages that fit in the slow client's socket buffers count as delivered.
+	// With ack:auto, the messages that fit in the slow client's socket buffers have been deleted. The only messages
+	// left in the queue should be those still waiting to be written to that client.
 	if !eventually(func() bool {
 		st, err := client.Stats(t.Context(), "q")
 		return err == nil && st.Messages < count/2 && st.Messages == int64(st.InFlight)

@@ -42,7 +42,7 @@ func (c *conn) login(f *frame.Frame) error {
 	if err != nil {
 		return fail("Access refused", "Invalid login or passcode.")
 	}
-	principal.ClientID = "" // a STOMP client-id must not match the ACL's client ID patterns
+	principal.ClientID = "" // ACL rules that use the client ID do not apply to STOMP
 	c.user = principal.Name
 	sends, wants, err := parseHeartBeat(get("heart-beat"))
 	if err != nil {
@@ -129,8 +129,7 @@ type heartBeat struct {
 	timer    *time.Timer
 }
 
-// restart schedules the next heart-beat after a write. A connection's first heart-beat is sent after half the
-// interval.
+// restart schedules the next heart-beat after a write. The first heart-beat is sent after half the interval.
 func (h *heartBeat) restart(c *push.Conn) {
 	if h.timer != nil {
 		h.timer.Reset(h.interval)

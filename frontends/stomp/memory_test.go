@@ -43,7 +43,8 @@ func TestUnreadReceiptsPauseReading(t *testing.T) {
 	})
 }
 
-// The transaction budget counts the memory overhead of small headers copied to many destinations.
+// A SEND with many small headers and many destinations uses far more memory than its size on the wire. The memory limit
+// for open transactions must count that overhead.
 func TestSmallHeadersOfATransactionAreCounted(t *testing.T) {
 	address, _ := listenAndServe(t, func(p *Plugin) { p.config.maxTxMemory = 2 << 20 })
 	p, err := dialPeer(address)

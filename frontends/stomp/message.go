@@ -51,8 +51,8 @@ func (s *subscription) appendMessage(b []byte, d *core.Delivery, seq uint64) []b
 	return frame.AppendBody(b, d.Body)
 }
 
-// appendMessageID appends the message-id header. Before STOMP 1.2, clients acknowledge by message-id, so the
-// value includes the ack ID. This also applies in auto mode, because some clients send ACK regardless.
+// appendMessageID appends the message-id header. Before STOMP 1.2, clients acknowledge by message-id, so the value
+// includes the [ackID]. It does so even for ack:auto subscriptions, because some clients send ACK regardless.
 func (s *subscription) appendMessageID(b []byte, id core.MessageID, seq uint64) []byte {
 	b, _ = id.AppendText(append(b, "message-id:"...)) // never fails
 	if s.conn.version < frame.V12 {
@@ -149,7 +149,7 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 				return true
 			}
 		case "destination", frame.ContentLength, "message-id", "ack", "subscription", "redelivered", deliveryCountName, jmsCountName, groupFirstName:
-			return true // reserved name, set by a sender on another protocol
+			return true // the broker sets this header, so skip an SQS or MQTT attribute of the same name
 		case "":
 			return true // other protocols allow an empty name, but STOMP does not
 		}

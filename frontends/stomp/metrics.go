@@ -86,7 +86,7 @@ func (g *gauges) add(c *conn) {
 	}
 }
 
-// collect reports the metrics of the current primary term. On a standby they are all zero.
+// collect reports the metrics, counted since this node last became the primary. On a standby they are all zero.
 func (p *Plugin) collect(ch chan<- prometheus.Metric) {
 	var s push.Stats
 	var g gauges

@@ -27,7 +27,7 @@ func (*Plugin) Name() string { return "stomp" }
 // Config returns a pointer to the plugin's [Config].
 func (p *Plugin) Config() any { return &p.config }
 
-// ReservedQueuePrefixes reserves the queues of topic subscriptions and temporary destinations.
+// ReservedQueuePrefixes returns the prefixes of internal queues for topic subscriptions and temporary destinations.
 func (*Plugin) ReservedQueuePrefixes() []string { return []string{durablePrefix, temporaryPrefix} }
 
 // Init implements [plugins.Plugin].

@@ -9,8 +9,8 @@ import (
 const (
 	maxPendingReplies = 1024
 	maxPendingBytes   = 8 << 20 // sum of reply.size
-	// maxReceiptBytes limits the receipts in the write buffer. Unread MESSAGE frames do not pause the reader,
-	// because a client may legitimately finish sending before it reads them.
+	// maxReceiptBytes limits the unsent RECEIPT frames. Unsent MESSAGE frames do not count, because a client may send
+	// all its frames before it reads any messages, and pausing the reader would then deadlock.
 	maxReceiptBytes = 1 << 20
 )
 
@@ -29,9 +29,8 @@ type reply struct {
 type replyQueue struct {
 	push.Replies[reply]
 	pendingBytes int
-	// These fields count the bytes of RECEIPT frames in the write buffer. The old bytes were already buffered
-	// when the last flush ended, and the next flush writes them. The new bytes were added after the last
-	// flush.
+	// The sum of these fields is the size of the unsent RECEIPT frames. oldReceiptBytes were buffered before the last
+	// socket write ended, so the next write sends them. newReceiptBytes have been buffered since.
 	oldReceiptBytes, newReceiptBytes int64
 }
 
@@ -50,8 +49,7 @@ func (q *replyQueue) flushed(buffered int64) {
 	q.oldReceiptBytes, q.newReceiptBytes = min(q.newReceiptBytes, buffered), 0
 }
 
-// reserveReply reserves the current frame's position in the reply order and returns a ticket for
-// completeReply.
+// reserveReply reserves the current frame's position in the reply order and returns a ticket for completeReply.
 func (c *conn) reserveReply(r reply) uint64 {
 	c.Lock()
 	defer c.Unlock()
@@ -98,8 +96,7 @@ func (c *conn) flushRepliesLocked() {
 	}
 }
 
-// end stops the connection without waiting for pending replies. If f is not nil, it is sent as the last
-// frame.
+// end stops the connection without waiting for pending replies. If f is not nil, it is sent as an ERROR frame.
 func (c *conn) end(f *fault) {
 	c.Lock()
 	defer c.Unlock()

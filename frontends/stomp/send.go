@@ -49,8 +49,8 @@ func (c *conn) send(f *frame.Frame) *fault {
 	return nil
 }
 
-// isUndeliverableReply reports whether a reply's temporary queue is deleted or full. The reply is then
-// dropped, like a message to a topic without subscribers.
+// isUndeliverableReply reports whether a SEND to a temporary reply queue failed because the queue is deleted or full.
+// Such a message is dropped without an error, like a message to a topic without subscribers.
 func isUndeliverableReply(err error) bool { return isNoQueue(err) || errors.Is(err, core.ErrQueueFull) }
 
 // outgoing is a message from a SEND frame, with its destination.
@@ -172,7 +172,8 @@ func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
 	return o, nil
 }
 
-// appendSentDestination stores the destination's original spelling if it differs from the canonical one.
+// appendSentDestination adds the destination header as an attribute if the broker would spell it differently. This lets
+// consumers see the destination exactly as the sender wrote it.
 func appendSentDestination(attrs []core.Attribute, d destination) []core.Attribute {
 	if d.canonical || d.kind == toMany || d.kind == toReply {
 		return attrs
@@ -235,7 +236,7 @@ func setShort(to *string, h *frame.Header) *fault {
 	return nil
 }
 
-// setRetain parses the retain header, including Apollo's values. "remove" clears the retained message.
+// setRetain parses the retain header. As in ActiveMQ Apollo, "set" means true and "remove" clears the retained message.
 func (o *outgoing) setRetain(h *frame.Header) *fault {
 	switch strings.ToLower(h.Value) {
 	case "true", "set":
@@ -254,12 +255,12 @@ func setPriority(m *core.Message, h *frame.Header) *fault {
 	if err != nil || n < 0 {
 		return invalidHeader(h.Name, h.Value, "a number from 0 to 9")
 	}
-	m.Priority = uint8(min(n, core.MaxPriority)) // RabbitMQ allows priorities up to 255
+	m.Priority = uint8(min(n, core.MaxPriority)) // cap instead of failing: RabbitMQ clients may send up to 255
 	return nil
 }
 
-// setExpiry parses a time to live: relative milliseconds for RabbitMQ and Apollo, or an absolute time for
-// ActiveMQ ("expires"). Zero means no expiry, except for RabbitMQ's "expiration".
+// setExpiry sets the message's TTL from a header. "expiration" (RabbitMQ) and "ttl" (Apollo) are durations, and
+// "expires" (ActiveMQ) is a Unix time, all in milliseconds. Zero means no expiry, except in "expiration".
 func (c *conn) setExpiry(m *core.Message, h *frame.Header) *fault {
 	ms, err := strconv.ParseInt(h.Value, 10, 64)
 	if err != nil || ms < 0 {
@@ -272,7 +273,7 @@ func (c *conn) setExpiry(m *core.Message, h *frame.Header) *fault {
 		ms = max(ms-c.server.broker.Now(), 1)
 	}
 	if ms == 0 {
-		// RabbitMQ drops a message with expiration 0 unless a consumer is waiting. A minimal TTL is similar.
+		// RabbitMQ drops a message with expiration 0 unless a consumer is waiting. Approximate that with a 1 ms TTL.
 		if h.Name == "expiration" {
 			m.TTL = time.Millisecond
 		}

@@ -15,7 +15,7 @@ import (
 // sweepInterval is the interval between checks of the acknowledgement timeouts.
 const sweepInterval = time.Second
 
-// server holds the state that connections share during one primary term.
+// server holds the state that all connections share. A new one is created each time this node becomes the primary.
 type server struct {
 	*push.Server
 	config   *Config

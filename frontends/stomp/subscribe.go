@@ -49,7 +49,7 @@ type subscription struct {
 	topicSelector *selector.Selector // selector of the queue's binding
 	args          *queueArguments    // applied if the subscription creates its queue
 	private       bool               // RabbitMQ's 'exclusive' header; see makePrivate
-	noEndMarker   bool               // a browser gets no final "browser:end" message
+	noEndMarker   bool               // when browsing, omit the final "browser:end" message
 	noLocal       bool               // skip messages published by this client
 	implicit      bool               // created for a reply-to header instead of by SUBSCRIBE
 
@@ -82,7 +82,7 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 	case !ok && c.version != frame.V10:
 		return missingHeader(frame.Subscribe, "id")
 	case !ok:
-		s.key = "/" + text // unlikely to collide with an explicit ID
+		s.key = "/" + text // STOMP 1.0 allows omitting the ID, so identify the subscription by destination
 	case len(s.id) > maxIDBytes:
 		return invalidHeader("id", s.id, "at most 1024 bytes long")
 	}
@@ -121,7 +121,7 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 		if bad != nil {
 			return bad
 		}
-		return s.openTransient(c.server.client, d) // a private topic, exempt from the ACL
+		return s.openTransient(c.server.client, d) // the connection owns this topic, so bypass the ACL
 	case toTemp:
 		s.kind, s.destination = kindTemporary, d.text
 		var bad *fault
@@ -216,7 +216,7 @@ func (s *subscription) parseOptions(f *frame.Frame) *fault {
 		s.mode = ackAuto
 	}
 	if s.mode == ackAuto {
-		// Prefetch limits do not apply in auto mode, as in other brokers.
+		// With ack:auto, prefetch limits do not apply, as in other brokers.
 		s.maxMessages, s.maxBytes = core.MaxInFlight, 1<<62
 	}
 	return nil
@@ -304,7 +304,7 @@ func parseBool(to *bool, name, value string) *fault {
 	return nil
 }
 
-// Python clients send True and False, which both ActiveMQ and RabbitMQ accept.
+// isTrue and isFalse ignore case, as ActiveMQ and RabbitMQ do, because Python clients send "True" and "False".
 func isTrue(value string) bool  { return strings.EqualFold(value, "true") }
 func isFalse(value string) bool { return strings.EqualFold(value, "false") }
 

@@ -21,7 +21,7 @@ func isToken(s string) bool {
 	return err == nil && len(b) == tokenBytes
 }
 
-// token returns the broker-wide token for one of this connection's temporary destinations.
+// token returns the random ID by which other connections address one of this connection's temporary destinations.
 func (c *conn) token(text string) string {
 	if t, ok := c.temps[text]; ok {
 		return t
@@ -82,9 +82,9 @@ func (c *conn) sendTarget(d destination) (destination, *fault) {
 	return d, nil
 }
 
-// replyTo rewrites a temporary destination in a reply-to header to a name that other connections can send to.
-// If the client has not subscribed to a temporary queue, it gets an implicit subscription whose ID is the
-// destination, as RabbitMQ clients expect.
+// replyTo rewrites a temporary destination in a reply-to header to a name that other connections can send to. RabbitMQ
+// clients expect replies on a temporary queue without sending SUBSCRIBE. replyTo therefore subscribes the client if
+// necessary, using the destination as the subscription ID.
 func (c *conn) replyTo(h *frame.Header) *fault {
 	isQueue := strings.HasPrefix(h.Value, tempPrefix)
 	if !isQueue && !strings.HasPrefix(h.Value, "/temp-topic/") {
@@ -129,7 +129,7 @@ func (c *conn) subscribeImplicitly(d destination) *fault {
 	return nil
 }
 
-// dropImplicit ends the implicit subscription to queue, when the client subscribes explicitly.
+// dropImplicit ends the subscription that replyTo created for queue. The client's own SUBSCRIBE replaces it.
 func (c *conn) dropImplicit(queue string) {
 	c.Lock()
 	defer c.Unlock()

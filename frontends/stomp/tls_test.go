@@ -51,8 +51,8 @@ func serveTLS(t *testing.T, p *Plugin, e *core.Engine) (address string, client *
 	return ln.Addr().String(), &tls.Config{Certificates: certificates, RootCAs: roots}
 }
 
-// A client without a login is identified by its certificate's common name. Each user may write only to the
-// queue of the same name, which reveals the identity that the ACL sees.
+// A client that sends no login header is identified by its certificate's common name. The test's ACL lets each user
+// write only to the queue named after that user, so a successful SEND shows which identity the broker chose.
 func TestClientCertificateIdentity(t *testing.T) {
 	policy, err := access.Parse(strings.NewReader("user device\nqueue all device\nuser ann\nqueue all ann\n"))
 	if err != nil {

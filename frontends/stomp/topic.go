@@ -83,7 +83,7 @@ func virtualBindings(queue string) []core.Binding {
 	return []core.Binding{{Filter: filter, Queue: queue, Origin: core.OriginSTOMP}}
 }
 
-// bindVirtual binds an existing queue to its virtual topic.
+// bindVirtual binds a queue named Consumer.NAME.VirtualTopic.TOPIC to that topic. It ignores other queues.
 func (c *conn) bindVirtual(queue string) error {
 	for _, b := range virtualBindings(queue) {
 		if err := c.Client.Bind(c.Context(), b); err != nil {
@@ -100,7 +100,7 @@ func (c *conn) topicPublish(o *outgoing) core.TopicPublish {
 	}
 }
 
-// publisher identifies this client for no-local subscriptions.
+// publisher returns the name that the core uses to keep a client's own messages from its no-local subscriptions.
 func (c *conn) publisher() string {
 	if c.clientID != "" {
 		return "stomp:" + c.clientID

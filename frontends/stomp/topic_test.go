@@ -58,7 +58,8 @@ func TestTopicFilter(t *testing.T) {
 	}
 }
 
-// Every core topic round-trips through its STOMP name without becoming a filter.
+// Converting any valid topic to STOMP syntax and back must give the same topic. Characters such as * and > must not
+// turn into wildcards on the way.
 func FuzzTopicNames(f *testing.F) {
 	for _, s := range []string{"a/b", "a.b/c", "%/%2E", "*/>", "//", "$x"} {
 		f.Add(s)

@@ -99,8 +99,8 @@ func TestTopicsWhileSubscribersComeAndGo(t *testing.T) {
 	}
 }
 
-// If a crash interrupts the creation of a durable subscription, the next SUBSCRIBE replays the retained
-// messages, and UNSUBSCRIBE still deletes the queue.
+// The broker crashes after creating a durable subscription's queue, but before copying the retained messages into it.
+// The next SUBSCRIBE must deliver those messages, and removing the subscription must still delete the queue.
 func TestDurableSubscriptionIsCompleted(t *testing.T) {
 	address, client := listenAndServe(t)
 	retained := core.TopicPublish{Topic: "t", Retain: true, Messages: []core.Message{{Body: []byte("kept"), Delay: -1}}}
@@ -119,7 +119,7 @@ func TestDurableSubscriptionIsCompleted(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer p.HangUp()
-		p.subs["s"] = true // keep Receive from subscribing
+		p.subs["s"] = true // the test sends its own SUBSCRIBE, so Receive must not send one
 		subscribe := &frame.Frame{Command: frame.Subscribe, Headers: headers(append([]string{"id", "s", "destination", "/topic/t", "ack", "auto"}, pairs...)...)}
 		if err := p.do(subscribe); err != nil {
 			t.Fatal(err)

@@ -92,7 +92,7 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	}
 	s.topicSelector = s.options.Selector
 	if s.kind == kindDurable {
-		s.options.Selector = nil // the binding has already filtered the queue's messages
+		s.options.Selector = nil // the selector is applied as messages enter the queue, so the consumer needs none
 	}
 	s.filter = d.topic
 	if len(s.queue) > core.MaxQueueNameBytes {
@@ -148,8 +148,8 @@ func (c *conn) declareMemory(name, text string) error {
 	return err
 }
 
-// bindDurable creates and binds a durable subscription's queue, if necessary. Changing the topic or selector
-// of a named subscription recreates it, as JMS requires.
+// bindDurable creates and binds a durable subscription's queue, if necessary. If a client reuses a subscription name
+// with a different topic or selector, the queue is deleted and created again, as JMS requires.
 func (s *subscription) bindDurable(create bool) error {
 	c := s.conn
 	if create {
@@ -208,7 +208,8 @@ func (c *conn) authorizeResume(queue string) error {
 	return err
 }
 
-// initDurable replays retained messages to a new durable subscription, then marks it as complete.
+// initDurable copies retained messages into a new durable subscription's queue. It then records in the binding that the
+// copying is done, so that the next SUBSCRIBE does not repeat it.
 func (s *subscription) initDurable() error {
 	if err := s.replay(s.conn.Client); err != nil {
 		return err
@@ -219,7 +220,7 @@ func (s *subscription) initDurable() error {
 // These markers are stored in a binding's Data. Both mean that the subscription created the queue, so
 // removing the subscription also deletes the queue.
 const (
-	freshMark   = "fresh" // retained messages have not been replayed yet
+	freshMark   = "fresh" // retained messages have not been copied into the queue yet
 	createdMark = "created"
 )
 
@@ -299,8 +300,8 @@ func (s *subscription) cleanUp(f *frame.Frame, name string) *fault {
 	return nil
 }
 
-// unbind detaches an x-queue-name queue from the topic. The queue is deleted if it was created by a
-// subscription and has no other binding.
+// unbind detaches the queue named by the x-queue-name header from the topic. It deletes the queue if a SUBSCRIBE
+// created the queue and no other binding remains.
 func (s *subscription) unbind() error {
 	c := s.conn
 	bindings, err := c.Client.Bindings(c.Context(), s.queue, "", core.MaxQueueBindings)

@@ -162,8 +162,8 @@ func (c *conn) checkTxLimitsLocked(n, size int) *fault {
 	return nil
 }
 
-// reserveLocked adds an ACK or NACK to the transaction. It frees the credit immediately, so that one
-// transaction can acknowledge more messages than the prefetch limit.
+// reserveLocked adds an ACK or NACK to the transaction. The messages stop counting against the prefetch limit before
+// COMMIT. Otherwise a transaction could never acknowledge more messages than that limit.
 func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.SettleAction) *fault {
 	n := 0
 	s.coveredLocked(seq, func(*delivery) { n++ })
@@ -183,8 +183,8 @@ func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.Se
 	return nil
 }
 
-// abortLocked undoes the transaction's ACKs and NACKs, so its deliveries are unacknowledged again. It
-// restarts unsubscribeGrace for subscriptions that have ended in the meantime.
+// abortLocked undoes the transaction's ACKs and NACKs, so its messages are unacknowledged again. If the client has
+// unsubscribed in the meantime, it gets a new unsubscribeGrace period in which to acknowledge them.
 func (tx *transaction) abortLocked(now int64) {
 	for _, m := range tx.acks {
 		if d := m.sub.unacked.find(m.seq); d != nil {

@@ -84,7 +84,7 @@ type fixture struct {
 	served  chan error
 	clients map[string]*client
 	ids     []string
-	options []datadriven.CmdArg // arguments of the last server command
+	options []datadriven.CmdArg // arguments of the script's most recent "server" command
 }
 
 func (w *fixture) start(tune ...func(*Plugin)) {
@@ -332,7 +332,7 @@ func (w *fixture) resolve(s string) string {
 
 var (
 	sessions = regexp.MustCompile(`session:[0-9a-f-]{36}`)
-	// Transcripts omit the session prefix of ack IDs.
+	// An ack ID starts with part of the session ID, which differs between runs. Transcripts omit that part.
 	sessionsOfAcks = regexp.MustCompile(`(ack:|message-id:\S{36}-)[0-9a-f]{8}-`)
 	ackIDs         = regexp.MustCompile(`(?m)^(id:|message-id:\S{36}-)(\d+-\d+)$`)
 	timestamps     = regexp.MustCompile(`timestamp:\d{13}`)
@@ -362,7 +362,7 @@ type client struct {
 	got    []byte
 	err    error
 	closed bool
-	name   string // session prefix
+	name   string // start of the session ID, as used in ack IDs
 }
 
 // session returns the prefix of this connection's ack IDs.

@@ -12,7 +12,7 @@ type deliveryState uint8
 
 const (
 	deliveryOpen     deliveryState = iota // awaiting ACK or NACK
-	deliveryReserved                      // acknowledged in an open transaction, or being released
+	deliveryReserved                      // acknowledged in an uncommitted transaction, or being requeued
 	deliverySettled
 )
 
@@ -23,7 +23,7 @@ type delivery struct {
 	size    int64
 	at      int64  // delivery time in Unix milliseconds
 	failed  uint32 // number of earlier failed deliveries
-	end     int64  // offset of the frame's end in the output stream
+	end     int64  // the frame is fully sent once the connection has written this many bytes
 	state   deliveryState
 }
 
@@ -52,8 +52,8 @@ func nackDelay(failed uint32) time.Duration {
 	return min(minNackDelay<<min(failed-immediateRedeliveries, 10), maxNackDelay)
 }
 
-// unackedList holds a subscription's unsettled deliveries in sequence order. Entries settled out of order
-// remain until they reach the front or make up more than half of the list.
+// unackedList holds a subscription's unacknowledged deliveries in sequence order. Settling (ACK or NACK) only marks an
+// entry. compact removes marked entries once they reach the front or make up more than half of the list.
 type unackedList struct {
 	list    []delivery
 	head    int // index of the oldest unsettled entry

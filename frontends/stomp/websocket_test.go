@@ -28,7 +28,7 @@ func serveWebSocket(t *testing.T, p *Plugin) string {
 	return addresses["stomp_ws"]
 }
 
-// The liveness check sees the TCP socket beneath a WebSocket.
+// frontends.PeerAlive must detect a disconnected WebSocket client by checking the underlying TCP socket.
 func TestWebSocketPeerLiveness(t *testing.T) {
 	plugin := newPlugin(t)
 	address := serveWebSocket(t, plugin)
@@ -119,7 +119,8 @@ func TestWebSocket(t *testing.T) {
 		t.Errorf("read after ERROR returned %v, want a normal WebSocket closure", err)
 	}
 
-	// A text client receives a body that is not UTF-8 in a binary message.
+	// WebSocket text messages must be UTF-8. A body that is not is sent as a binary message, even to a client that uses
+	// text.
 	a.write(text, "SUBSCRIBE\nid:1\ndestination:/queue/q\n\n\x00")
 	for {
 		kind, m, err := a.conn.Read(a.ctx)
@@ -134,7 +135,7 @@ func TestWebSocket(t *testing.T) {
 		}
 		break
 	}
-	// This connection stays open to exercise draining.
+	// Leave this connection open, so that the test's cleanup shuts the server down with a client connected.
 }
 
 func TestWebSocketChecksPathAndOrigin(t *testing.T) {

@@ -98,9 +98,8 @@ type Session struct {
 	WillAt    int64 // time to publish the will, in Unix milliseconds; 0 while connected
 	Will      *Will
 	Subs      []Sub // QoS 0 and shared subscriptions; the others are stored as queue bindings
-	HasQueue  bool  // the session's queue was created; deleting it ends the session
-	// Sent lists the sequence numbers of the QoS 2 deliveries that awaited PUBREC when the record was
-	// written.
+	HasQueue  bool  // the session's queue was created; if it is later found missing, the session ends
+	// Sent lists the sequence numbers of the QoS 2 deliveries that awaited PUBREC when the record was written.
 	Sent []uint64
 }
 
@@ -134,8 +133,8 @@ type Sub struct {
 	RetainPublished bool
 	ID              uint32
 
-	// ReliableSince is the first sequence number that the subscription's binding routes to the session's
-	// reliable queue. It is not stored.
+	// ReliableSince tells when the subscription was bound to the session's QoS 1 and 2 queue. Only messages with this
+	// sequence number or a higher one were routed there. The field is not stored.
 	ReliableSince uint64
 }
 

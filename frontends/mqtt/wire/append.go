@@ -4,7 +4,7 @@ import "encoding/binary"
 
 // Outgoing is a PUBLISH to a client.
 type Outgoing struct {
-	Topic       []byte // empty if Alias is already established
+	Topic       []byte // empty if the client already knows which topic Alias stands for
 	Alias       uint16 // topic alias, or 0
 	ID          uint16
 	QoS         byte

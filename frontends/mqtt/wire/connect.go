@@ -55,8 +55,7 @@ const (
 // flagBridge is the bit that a Mosquitto bridge sets in the protocol version.
 const flagBridge = 0x80
 
-// ParseConnect decodes a CONNECT. Even on error the result is non-nil and holds the protocol version, if
-// known.
+// ParseConnect decodes a CONNECT. Even on error the result is non-nil and holds the protocol version, if known.
 func ParseConnect(pk *Packet) (*Connect, error) {
 	version, err := checkConnect(pk.Body)
 	c := &Connect{Version: version &^ flagBridge, Bridge: version&flagBridge != 0, ReceiveMax: 65535, ProblemInfo: true}

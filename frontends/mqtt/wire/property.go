@@ -110,7 +110,7 @@ func properties(b []byte, packetType Type) (scanner, []byte, error) {
 	return scanner{packetType: packetType, all: b[size : size+n]}, b[size+n:], nil
 }
 
-// checkProperties validates properties that must end the packet.
+// checkProperties validates the properties in b and checks that no bytes follow them.
 func checkProperties(b []byte, packetType Type) error {
 	s, rest, err := properties(b, packetType)
 	if err != nil {

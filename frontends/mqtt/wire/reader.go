@@ -114,7 +114,7 @@ func (r *Reader) Fill() error {
 		if err := r.resize(2 * len(r.buf)); err != nil {
 			return err
 		}
-		// Double the buffer instead of trusting the declared packet length.
+		// The packet does not fit. Only double the buffer, because a client can declare a length that it never sends.
 		r.buf = append(r.buf, make([]byte, len(r.buf))...)
 	default:
 		copy(r.buf, have)

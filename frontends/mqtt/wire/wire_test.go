@@ -69,7 +69,7 @@ func FuzzPackets(f *testing.F) {
 	})
 }
 
-// The larger sizes force the reader to grow its buffer.
+// An encoded PUBLISH decodes to the same values, including with payloads that force the reader to grow its buffer.
 func TestPublishRoundTrip(t *testing.T) {
 	for _, size := range []int{0, 1, 100, 130, 16 << 10, 70 << 10, 900 << 10} {
 		o := Outgoing{Topic: []byte("a/b"), ID: 7, QoS: 2, Dup: true, Retain: true, Payload: bytes.Repeat([]byte("x"), size), Alias: 3}

@@ -58,8 +58,8 @@ type Header struct {
 	Bytes []byte // same content as Value, aliasing the Reader's buffer
 }
 
-// Frame is a decoded frame. Headers, Header.Bytes and Body are valid only until the next Read. The strings
-// may be retained; each keeps at most 1 KiB of other data alive.
+// Frame is a decoded frame. Headers, Header.Bytes and Body are valid only until the next Read. The strings may be kept
+// longer. They can share an allocation, so one string may keep up to 1 KiB of other headers in memory.
 type Frame struct {
 	Command string
 	Headers []Header

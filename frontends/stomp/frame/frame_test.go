@@ -205,7 +205,8 @@ func TestAllocations(t *testing.T) {
 	}
 }
 
-// Retaining one header, such as a queue name, does not keep the frame's large headers alive.
+// A caller may keep one header value, such as a queue name, for a long time. That must not prevent the frame's other,
+// large headers from being garbage collected.
 func TestRetainedHeadersPinLittleMemory(t *testing.T) {
 	const count, size = 200, 60 << 10
 	source := &repeat{b: []byte("SEND\ndestination:/queue/q\nlarge:" + strings.Repeat("x", size) + "\n\n\x00")}

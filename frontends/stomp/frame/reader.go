@@ -24,8 +24,8 @@ type Limits struct {
 	BodyBytes    int
 }
 
-// maxSharedHead is the largest header block whose headers share one string allocation. A long-lived value,
-// such as a queue name, keeps the whole block alive.
+// maxSharedHead is the size up to which a frame's headers are all substrings of one allocated string. It is small
+// because keeping one value, such as a queue name, keeps that whole string in memory.
 const maxSharedHead = 1 << 10
 
 // span locates a header, as offsets from the start of its frame.
@@ -172,8 +172,7 @@ func (r *Reader) checkHead(head, line int) error {
 	return nil
 }
 
-// parseLine parses a non-empty command or header line. Headers are unescaped in place, which never lengthens
-// them.
+// parseLine parses a non-empty command or header line. Headers are unescaped in place, which never lengthens them.
 func (r *Reader) parseLine(b, line []byte) error {
 	if bytes.IndexByte(line, 0) >= 0 {
 		return fmt.Errorf("%w: NUL byte in the headers", ErrMalformed)
@@ -286,7 +285,7 @@ func (r *Reader) endHead(b []byte) error {
 	return nil
 }
 
-// parseLength parses decimal digits, saturating at a value above every limit.
+// parseLength parses a decimal number. To avoid overflow, it caps the result at a value above any body size limit.
 func parseLength(s string) (int, bool) {
 	const limit = 1 << 40
 	n := 0
@@ -369,7 +368,7 @@ func (r *Reader) fill() error {
 	r.end += n
 	switch {
 	case n > 0:
-		return nil // the next read reports any error again
+		return nil // use the data first; if err is set, the next read returns it again
 	case err == io.EOF && (r.lines > 0 || r.end > r.start):
 		return io.ErrUnexpectedEOF
 	}
