@@ -228,7 +228,10 @@ func (r *Replica) prepareStore(ctx context.Context) error {
 	if err := r.awaitBootstrap(ctx); err != nil {
 		return err
 	}
-	return r.checkFork(ctx)
+	if primary, ok := r.RemotePrimary(); ok {
+		return r.checkFork(ctx, primary)
+	}
+	return nil
 }
 
 // follow runs the replication protocol until ctx is canceled, or the protocol or the store fails.

@@ -68,13 +68,12 @@ func (r *Replica) markDamaged(cause error) {
 	r.activity.Store(err.Error())
 }
 
-// checkFork returns an error that wraps cluster.ErrDiverged if the store's history conflicts with that of a
-// running primary. The log alone does not always reveal this in time: a store with a higher epoch would skip
-// the primary's records as stale and then depose it. If no primary responds, the check passes.
-func (r *Replica) checkFork(ctx context.Context) error {
+// checkFork returns an error that wraps cluster.ErrDiverged if the store's history conflicts with that of the
+// named primary. The log alone does not always reveal this in time: a store with a higher epoch would skip
+// the primary's records as stale and then depose it. If the primary does not respond, the check passes.
+func (r *Replica) checkFork(ctx context.Context, name string) error {
 	local, err := r.history()
-	name, ok := r.RemotePrimary()
-	if err != nil || !ok {
+	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)

@@ -81,14 +81,23 @@ func snapshotSources(all []peers.Status, generation uint32, first uint64) []peer
 	return append(primaries, standbys...)
 }
 
-// fetchSnapshot tries each source in turn until one delivers an intact snapshot.
+// fetchSnapshot downloads a snapshot from which this node can follow the log.
 func (r *Replica) fetchSnapshot(ctx context.Context) (snapshot, error) {
 	log := r.log.current.Load()
 	infoCtx, cancel := context.WithTimeout(ctx, statusTimeout)
 	info, _ := log.Info(infoCtx) // if the log is unavailable, no source is ruled out for being behind it
 	cancel()
-	all, failures := r.peerStatuses(ctx)
-	for _, source := range snapshotSources(all, log.Generation(), info.First) {
+	all, err := r.peerStatuses(ctx)
+	if err != nil {
+		return snapshot{}, err
+	}
+	return r.fetchFromAny(ctx, snapshotSources(all, log.Generation(), info.First))
+}
+
+// fetchFromAny tries each source in turn until one delivers an intact snapshot.
+func (r *Replica) fetchFromAny(ctx context.Context, sources []peers.Status) (snapshot, error) {
+	var failures error
+	for _, source := range sources {
 		s, err := r.fetchFrom(ctx, source)
 		if err == nil {
 			if failures != nil {

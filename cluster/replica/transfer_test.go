@@ -1,9 +1,18 @@
 package replica
 
 import (
+	"context"
 	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
+	"testing/fstest"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/peers"
@@ -72,6 +81,92 @@ func TestStoreIsDeletedOnlyIfItIsAPrefix(t *testing.T) {
 		}
 		if got != c.want {
 			t.Errorf("%s: decision = %s, want %s", c.name, got, c.want)
+		}
+	}
+}
+
+// historyStore is an intact Store that has nothing but a history.
+type historyStore struct {
+	Store
+	steps string // see historyOf
+}
+
+func (s historyStore) History() (change.History, error) { return historyOf(s.steps), nil }
+func (historyStore) Damage() error                      { return nil }
+
+// markerStorage is a Storage that considers a snapshot damaged if it contains a file named "damaged".
+type markerStorage struct {
+	Storage
+	store historyStore
+}
+
+func (s markerStorage) Current() Store { return s.store }
+
+func (markerStorage) Verify(_ context.Context, dir string) error {
+	if _, err := os.Stat(filepath.Join(dir, "damaged")); err == nil {
+		return change.ErrCorrupt
+	}
+	return nil
+}
+
+// replicaWithPrimaries returns a replica with the local history, and the statuses of the named peers. Each peer
+// has the remote history and serves a snapshot that consists of one file named after the peer.
+func replicaWithPrimaries(t *testing.T, local, remote string, names ...string) (r *Replica, all []peers.Status) {
+	t.Helper()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	natsServer, err := server.NewServer(&server.Options{DontListen: true, NoSigs: true})
+	must(err)
+	natsServer.Start()
+	t.Cleanup(natsServer.Shutdown)
+	conn, err := nats.Connect("", nats.InProcessServer(natsServer), nats.Timeout(time.Minute))
+	must(err)
+	t.Cleanup(conn.Close)
+	client, err := peers.New(conn, peers.ClientOptions{Cluster: "c", Wait: time.Minute})
+	must(err)
+	status := peers.Status{Role: peers.RolePrimary}
+	status.SetApplied(historyOf(remote).At)
+	for _, name := range names {
+		peer, err := peers.Serve(conn, peers.Options{
+			Cluster: "c", Node: name, Dir: t.TempDir(), History: historyStore{steps: remote}.History,
+			Status: func() peers.Status { return status },
+			Checkpoint: func(dir string) (change.LogPosition, error) {
+				return status.Position(), os.CopyFS(dir, fstest.MapFS{name: {}})
+			},
+		})
+		must(err)
+		t.Cleanup(func() { must(peer.Close()) })
+		s, err := client.Status(t.Context(), name)
+		must(err)
+		all = append(all, s)
+	}
+	r = &Replica{opts: &Options{Dir: t.TempDir(), Storage: markerStorage{store: historyStore{steps: local}}}, logger: slog.New(slog.DiscardHandler)}
+	r.peers.Store(client)
+	return r, all
+}
+
+func TestDamagedSnapshotIsRejectedAndNextPeerIsTried(t *testing.T) {
+	r, sources := replicaWithPrimaries(t, "Aa", "Aabc", "damaged", "intact")
+	if _, err := r.fetchFromAny(t.Context(), sources[:1]); !errors.Is(err, change.ErrCorrupt) {
+		t.Errorf("fetching only a damaged snapshot returned %v, want ErrCorrupt", err)
+	}
+	if left, err := os.ReadDir(r.opts.Dir); err != nil || len(left) > 0 {
+		t.Errorf("the rejected snapshot left %v behind (error %v)", left, err)
+	}
+	if s, err := r.fetchFromAny(t.Context(), sources); err != nil || s.source != "intact" || s.keep != "" {
+		t.Errorf("fetchFromAny = %+v, %v; want the intact snapshot", s, err)
+	}
+}
+
+func TestForkedStoreDoesNotFollowThePrimary(t *testing.T) {
+	for local, want := range map[string]error{"": nil, "Aa": nil, "AaXxyz": nil, "AaXxYy": nil, "AaBbCc": cluster.ErrDiverged} {
+		r, _ := replicaWithPrimaries(t, local, "AaXx", "b")
+		if err := r.checkFork(t.Context(), "b"); !errors.Is(err, want) {
+			t.Errorf("checkFork with history %q = %v, want %v", local, err, want)
 		}
 	}
 }

@@ -33,12 +33,6 @@ func (c *testCluster) verifyStatus() int {
 func TestOlderStateDoesNotOverwriteNewerStore(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	c.send(c.primary(), "one")
 	c.awaitStandby()
 	for i := range c.nodes {
@@ -46,7 +40,7 @@ func TestOlderStateDoesNotOverwriteNewerStore(t *testing.T) {
 	}
 	rolledBack := t.TempDir()
 	t.Cleanup(func() { c.stop(0); c.stop(1); c.stop(2) }) // before rolledBack is removed
-	must(os.CopyFS(rolledBack, os.DirFS(c.dir)))
+	noError(t, os.CopyFS(rolledBack, os.DirFS(c.dir)))
 	c.start(0)
 	c.start(2)
 	c.send(c.primary(), "only on a")
@@ -54,8 +48,8 @@ func TestOlderStateDoesNotOverwriteNewerStore(t *testing.T) {
 	c.await("a's position", func(st admin.ClusterStatus) bool { applied = st.Nodes[0].Applied; return st.Primary == "a" })
 	c.stop(0)
 	c.stop(2)
-	must(os.RemoveAll(filepath.Join(rolledBack, "a", "store")))
-	must(os.Rename(filepath.Join(c.dir, "a", "store"), filepath.Join(rolledBack, "a", "store")))
+	noError(t, os.RemoveAll(filepath.Join(rolledBack, "a", "store")))
+	noError(t, os.Rename(filepath.Join(c.dir, "a", "store"), filepath.Join(rolledBack, "a", "store")))
 	c.dir = rolledBack
 	c.start(1)
 	c.start(2)
@@ -93,6 +87,9 @@ func TestOlderStateDoesNotOverwriteNewerStore(t *testing.T) {
 }
 
 func TestDamagedStoreStaysUntilAnIntactBrokerReturns(t *testing.T) {
+	if os.Getenv("LEASEMQ_SOAK") == "" {
+		t.Skip("set LEASEMQ_SOAK=1 to run this test")
+	}
 	t.Parallel()
 	c := startCluster(t)
 	c.send(c.primary(), "one")
