@@ -56,15 +56,16 @@ func discardLogger() *slog.Logger {
 
 // servers is a cluster of three embedded servers that accept clients on loopback.
 type servers struct {
-	t         *testing.T
-	options   [replicas]ServerOptions
-	running   [replicas]*Server
-	addresses [replicas]string // client listener addresses
+	ackTimeout time.Duration
+	t          *testing.T
+	options    [replicas]ServerOptions
+	running    [replicas]*Server
+	addresses  [replicas]string // client listener addresses
 }
 
 func startServers(t *testing.T, tune func(i int, o *ServerOptions)) *servers {
 	ports := clustertest.FreeAddresses(t, 2*replicas)
-	s := &servers{t: t}
+	s := &servers{t: t, ackTimeout: time.Second}
 	for i := range s.options {
 		s.options[i] = ServerOptions{
 			Name: fmt.Sprint("s", i), Cluster: "test", Dir: t.TempDir(), Listen: ports[i], Routes: ports[:replicas],
@@ -125,7 +126,7 @@ func (s *servers) open(i int) *Log {
 	s.t.Helper()
 	nc, system := s.connect(i)
 	l, err := Open(testContext(s.t), Options{
-		Conn: nc, System: system, Name: "test", MaxBytes: 64 << 20, Server: s.running[i], AckTimeout: time.Second, Logger: discardLogger(),
+		Conn: nc, System: system, Name: "test", MaxBytes: 64 << 20, Server: s.running[i], AckTimeout: s.ackTimeout, Logger: discardLogger(),
 	})
 	if err != nil {
 		s.t.Fatal(err)
@@ -249,6 +250,7 @@ func TestNewGenerationReplacesEarlierOne(t *testing.T) {
 func TestLogConforms(t *testing.T) {
 	t.Parallel()
 	s := startServers(t, nil)
+	s.ackTimeout = 20 * time.Second // no append may time out, even on a loaded machine
 	i := 0
 	clustertest.Conform(t, func() cluster.Log {
 		i++

@@ -283,9 +283,12 @@ func (l *Log) checkConfig(got *jetstream.StreamConfig) error {
 
 // checkPeers checks the servers that hold the stream.
 func (l *Log) checkPeers(ctx context.Context, info *jetstream.StreamInfo) error {
-	peers := []string{info.Cluster.Leader}
+	peers, online := []string{info.Cluster.Leader}, []string{info.Cluster.Leader}
 	for _, p := range info.Cluster.Replicas {
 		peers = append(peers, p.Name)
+		if !p.Offline && p.Active < peersWait {
+			online = append(online, p.Name)
+		}
 	}
 	if len(peers) < replicas {
 		return fmt.Errorf("%w: found %d, want %d", ErrReplicas, len(peers), replicas)
@@ -294,7 +297,7 @@ func (l *Log) checkPeers(ctx context.Context, info *jetstream.StreamInfo) error 
 		l.o.Logger.Warn("cannot verify that the log servers fsync every write without a NATS system account")
 		return nil
 	}
-	servers, err := l.queryServers(ctx)
+	servers, err := l.queryServers(ctx, online)
 	if err != nil {
 		return fmt.Errorf("query server settings: %w", err)
 	}
@@ -337,7 +340,8 @@ type serverInfo struct {
 }
 
 // queryServers returns the settings of all servers that respond in time, by server name.
-func (l *Log) queryServers(ctx context.Context) (map[string]serverInfo, error) {
+// It waits longer for the servers that are known to be online.
+func (l *Log) queryServers(ctx context.Context, online []string) (map[string]serverInfo, error) {
 	ctx, cancel := context.WithTimeout(ctx, peersWait)
 	defer cancel()
 	replies, err := l.o.System.SubscribeSync(l.o.System.NewInbox())
@@ -349,7 +353,11 @@ func (l *Log) queryServers(ctx context.Context) (map[string]serverInfo, error) {
 		return nil, err
 	}
 	servers := map[string]serverInfo{}
-	for quiet := peersWait; ; quiet = peersWait / 8 {
+	for {
+		quiet := peersWait / 8
+		if slices.ContainsFunc(online, func(name string) bool { return servers[name].Server.Name == "" }) {
+			quiet = peersWait
+		}
 		waiting, cancel := context.WithTimeout(ctx, quiet)
 		m, err := replies.NextMsgWithContext(waiting)
 		cancel()
