@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -26,6 +27,14 @@ func noError(t *testing.T, err error) {
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// soakCases returns all cases if LEASEMQ_SOAK is set, and the first two otherwise.
+func soakCases(names ...string) []string {
+	if os.Getenv("LEASEMQ_SOAK") == "" {
+		return names[:2]
+	}
+	return names
 }
 
 // damageCluster is a cluster whose servers move damaged logs aside.
@@ -77,8 +86,11 @@ func (c *damageCluster) append(n uint64) {
 	c.await("the appends", func() bool {
 		got := make(chan error, 1)
 		l.Append(c.last, fmt.Append(nil, "record ", c.last+1), func(_ uint64, err error) { got <- err })
-		if <-got == nil {
+		var wrong *cluster.WrongLastError
+		if err := <-got; err == nil {
 			c.last++
+		} else if errors.As(err, &wrong) && wrong.Last < c.last {
+			c.t.Fatalf("the log ends at record %d, but %d were acknowledged", wrong.Last, c.last)
 		}
 		return c.last == end
 	})
@@ -208,7 +220,8 @@ func TestInspectTellsDamageFromCrashes(t *testing.T) {
 
 // Server 0 is intact but down, server 1 is stale, and server 2 has lost acknowledged records.
 func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
-	for _, name := range []string{"flipped bit", "tail that looks torn", "partly rebuilt", "untested version"} {
+	t.Parallel()
+	for _, name := range soakCases("flipped bit", "tail that looks torn", "partly rebuilt", "untested version") {
 		t.Run(name, func(t *testing.T) {
 			c := startDamageCluster(t)
 			c.stop(1)
@@ -267,7 +280,8 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 }
 
 func TestSeveralFencedReplicasRecover(t *testing.T) {
-	for _, faults := range []string{"torn torn torn", "torn intact torn", "intact wiped wiped", "torn wiped wiped"} {
+	t.Parallel()
+	for _, faults := range soakCases("torn torn torn", "intact wiped wiped", "torn intact torn", "torn wiped wiped") {
 		t.Run(faults, func(t *testing.T) {
 			c := startDamageCluster(t)
 			c.kill(1)

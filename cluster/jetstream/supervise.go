@@ -52,7 +52,7 @@ func (v *supervisor) start(damage string) (err error) {
 	v.fence, v.failures, v.liftedAt = newFence(), 0, time.Time{}
 	v.s.problem.Store("")
 	if v.progress.Fence != "" {
-		v.s.problem.Store("this node's log " + v.progress.Fence + ", so it does not vote until it has caught up; start the other nodes")
+		v.s.problem.Store("this node's log " + v.progress.Fence + ", so it does not vote until it has caught up; start the other nodes with their data")
 		v.s.o.Logger.Info("log replica cannot vote", "reason", v.s.Problem())
 	}
 	if err = v.s.start(v.progress.Fence != ""); err == nil {
@@ -261,7 +261,8 @@ func (v *supervisor) stuck(groups map[string]server.RaftzGroup) bool {
 		return false
 	}
 	v.checkedAt = time.Now()
-	stopped := len(groups) < len(v.progress.Groups) && v.progress.Fence == ""
+	// NATS does not start the stream's group until it is connected to a peer.
+	stopped := len(groups) < len(v.progress.Groups) && v.progress.Fence == "" && v.s.nats().NumRoutes() > 0
 	if !stopped && v.s.nats().Healthz(nil).Error == "" {
 		v.failures, v.restarts = 0, 0
 		return false

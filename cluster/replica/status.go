@@ -181,11 +181,12 @@ func (r *Replica) localStatus() peers.Status {
 	return s
 }
 
-// logWarning returns "" once the log is open. Until then it names the unreachable log members, because
-// creating a log requires all of them.
+// logWarning returns "" if the log is open and this node's replica can vote. Until the log is open, it names the
+// unreachable log members, because creating or rebuilding a log requires all of them.
 func (r *Replica) logWarning() string {
+	problem := r.log.problem()
 	if r.log.current.Load() != nil {
-		return ""
+		return problem
 	}
 	alive := r.members.alive()
 	if r.opts.NATS == "" && r.meta.get().Log == nil {
@@ -198,10 +199,13 @@ func (r *Replica) logWarning() string {
 			absent = append(absent, l.Node)
 		}
 	}
-	if len(absent) == 0 {
-		return "waiting for the log"
+	if problem != "" {
+		problem = "; " + problem
 	}
-	return "waiting for the log; unreachable log members: " + strings.Join(absent, ", ") +
+	if len(absent) == 0 {
+		return "waiting for the log" + problem
+	}
+	return "waiting for the log; unreachable log members: " + strings.Join(absent, ", ") + problem +
 		" (replace a permanently lost node with an empty node of the same name)"
 }
 
