@@ -17,7 +17,7 @@ func PeerAlive(c net.Conn) bool {
 		return false // the connection is already closed
 	}
 	alive := true
-	// Use Control, because Read fails once the read deadline has passed.
+	// Use raw.Control to access the socket, because raw.Read fails once the connection's read deadline has passed.
 	err = raw.Control(func(fd uintptr) { alive = socketAlive(int(fd), IsTLS(c)) })
 	return alive && err == nil
 }

@@ -8,8 +8,8 @@ import (
 // tcpEstablished is TCP_ESTABLISHED from Linux's tcp_states.h.
 const tcpEstablished = 1
 
-// socketAlive reports whether the peer has neither closed nor reset fd. With TLS, pending input may just be a
-// close_notify alert, so the TCP state is checked instead.
+// socketAlive reports whether the peer has neither closed nor reset fd. A TLS peer sends a close_notify alert before
+// closing, which peekAlive would mistake for data from a live peer. For TLS, the TCP state is checked instead.
 func socketAlive(fd int, isTLS bool) bool {
 	if !isTLS {
 		return peekAlive(fd)

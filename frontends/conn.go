@@ -23,9 +23,9 @@ type Conn struct {
 	err      error // result of the first Close
 }
 
-// SetBusy marks whether a response is pending. A connection starts idle, and an idle connection may be closed
-// at any time during draining. Becoming busy clears the OnUnsent callback, because the previous response has
-// been sent.
+// SetBusy records whether the client is waiting for a response. A new connection is idle, and an idle connection may be
+// closed at any time during shutdown. SetBusy(true) starts a new request, so it also clears the OnUnsent callback that
+// was registered for the previous response.
 func (c *Conn) SetBusy(busy bool) {
 	if busy && c.unsent.Load() != nil {
 		c.unsent.Store(nil)
@@ -48,8 +48,8 @@ func (c *Conn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// SetLinger makes Close half-close the connection first and discard input for up to d. Closing with unread
-// input resets the connection, and the peer could miss the last response.
+// SetLinger makes Close first shut down the write side and then discard input for up to d. Without this, closing a
+// socket that has unread input sends a TCP reset, and the peer could miss the last response.
 func (c *Conn) SetLinger(d time.Duration) { c.linger.Store(int64(d)) }
 
 // NetConn returns the connection that c wraps.

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// MaxDrain is the time that a frontend may take to drain. A node must shut down within five seconds, and the
-// remaining second is reserved for closing the store.
+// MaxDrain is the time that a frontend has to finish its requests and close its connections at shutdown. A node must
+// stop within five seconds, and needs the remaining second to close the store.
 const MaxDrain = 4 * time.Second
 
 // Bounds of the exponential backoff after a failed accept.
@@ -21,7 +21,7 @@ const (
 	maxAcceptPause = time.Second
 )
 
-// refusalTimeout bounds the write of Limits.Refusal, which normally fits in the send buffer.
+// refusalTimeout limits the time spent writing Limits.Refusal to a rejected connection. The write rarely blocks.
 const refusalTimeout = 100 * time.Millisecond
 
 // Limits bounds the connections of one Listener. 0 means no limit.
@@ -196,8 +196,8 @@ func (l *Listener) Counts() (open int, accepted, refused uint64) {
 // CloseIdle closes the connections that are not busy; see Conn.SetBusy.
 func (l *Listener) CloseIdle() { l.closeConns(func(c *Conn) bool { return !c.busy.Load() }) }
 
-// CloseConns closes every open connection immediately. It bypasses TLS, whose close_notify alert could block
-// on a peer that is not reading.
+// CloseConns closes every open connection immediately. For TLS connections it closes the underlying socket, because a
+// TLS close writes an alert and could block if the peer is not reading.
 func (l *Listener) CloseConns() {
 	l.closeConns(func(c *Conn) bool {
 		_ = Unwrap(c).Close()

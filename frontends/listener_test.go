@@ -81,7 +81,8 @@ func TestConnectionLimits(t *testing.T) {
 	}
 }
 
-// At the limit, a new connection replaces an idle one but never a busy one.
+// When the connection limit is reached, the listener closes an idle connection to admit a new client. If every
+// connection is busy, the new client is refused.
 func TestOnlyIdleConnectionsAreReplaced(t *testing.T) {
 	l := listen(t, Limits{Connections: 2, Replace: true, Refusal: []byte("full")})
 	idle, busy := dial(t, l), dial(t, l)
@@ -206,7 +207,8 @@ func TestAcceptReturnsPermanentErrors(t *testing.T) {
 	}
 }
 
-// With SetLinger, a peer that is still sending when the connection closes can read the last response.
+// The server closes a connection while the peer is still sending, which normally causes a TCP reset. With SetLinger,
+// the peer can still read the last response.
 func TestLingerLetsThePeerRead(t *testing.T) {
 	l := listen(t, Limits{})
 	peer := dial(t, l)

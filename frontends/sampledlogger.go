@@ -14,9 +14,9 @@ const (
 	maxLoggedNameBytes = 64 // longer names are truncated
 )
 
-// SampledLogger logs warnings that clients can trigger, such as failed logins. It writes at most ten entries
-// per ten seconds and reports the number suppressed in the next entry, so password guessing is visible but
-// cannot fill the disk.
+// SampledLogger logs warnings that clients can trigger, such as failed logins. It writes at most ten entries every ten
+// seconds, so that password guessing is visible but cannot fill the disk. After warnings have been dropped, the next
+// entry reports how many.
 type SampledLogger struct {
 	log      *slog.Logger
 	frontend string

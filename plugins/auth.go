@@ -10,7 +10,7 @@ import (
 )
 
 var (
-	// ErrSkip is returned by an [Authenticator] to defer to the next one.
+	// ErrSkip means that an [Authenticator] does not recognize the credentials, so a [Chain] tries the next one.
 	ErrSkip = errors.New("credentials not recognized")
 	// ErrUnauthenticated reports invalid or missing credentials.
 	ErrUnauthenticated = errors.New("authentication failed")

@@ -10,7 +10,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// A large reservation waits until there is capacity, a timeout or cancellation. Small ones never wait.
+// When the memory budget is used up, a request for a large buffer waits until memory is freed, the wait times out or
+// its context is canceled. Requests for small buffers never wait.
 func TestReservationWaitsForCapacity(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		all := plugins.NewReceiveBudget(1 << 20)

@@ -20,9 +20,9 @@ import (
 type Plugin interface {
 	// Name identifies the plugin and its configuration section. It matches [a-z][a-z0-9_]*.
 	Name() string
-	// Config returns a pointer to the plugin's tagged settings struct, initialized with the defaults, or nil if
-	// there are no settings. It returns the same pointer on every call: the node stores the loaded settings
-	// there before it calls any other method. The struct may have a method Validate() error.
+	// Config returns a pointer to the plugin's settings struct, initialized with the defaults, or nil if there are no
+	// settings. Struct tags define the configuration keys. Config must always return the same pointer, because the node
+	// stores the loaded settings there before it calls any other method. The struct may have a Validate() error method.
 	Config() any
 	// Init is called once on every broker, standbys included, unless the plugin is disabled.
 	Init(Host) error
@@ -38,7 +38,7 @@ type Host struct {
 	// Admin registers a route below /api/v1/plugins/NAME, with an [http.ServeMux] pattern such as "GET /stats".
 	// It may only be called during Init. Requests are served locally, even on a standby.
 	Admin func(pattern string, h http.Handler)
-	// Auth is the configured [Chain].
+	// Auth authenticates clients. It is a [Chain] of the node's enabled authenticators.
 	Auth Authenticator
 	// AuthRequired reports whether an authenticator is configured. If not, Auth admits every client.
 	AuthRequired bool
@@ -63,9 +63,9 @@ type Frontend interface {
 	// Listeners lists the frontend's sockets. The node binds them, handles TLS, and relays connections from
 	// standbys to the primary. Listeners may be called before Init.
 	Listeners() []Listener
-	// Serve runs once per primary term; calls never overlap. When ctx is canceled, it sends pending responses,
-	// closes its connections and returns nil. Returning earlier, or panicking, stops the node. The node closes
-	// the listeners after it cancels ctx. Serve is not called if every listener is disabled.
+	// Serve is called each time the node becomes primary; calls never overlap. When ctx is canceled, Serve must send
+	// pending responses, close its connections and return nil. If Serve returns earlier or panics, the node stops. The
+	// node closes the listeners after it cancels ctx. Serve is not called if every listener is disabled.
 	Serve(ctx context.Context, b Broker, listeners map[string]net.Listener) error
 }
 
@@ -77,7 +77,7 @@ type Listener struct {
 	TLS      bool   // the node terminates TLS
 	UsesAuth bool   // clients authenticate through Host.Auth
 	OwnAuth  bool   // the frontend authenticates clients itself
-	AuthKey  string // configuration key that turns OwnAuth on, suggested in error messages
+	AuthKey  string // setting that enables the frontend's own authentication; named in error messages
 }
 
 // Conn is a client connection registered with Host.Track. Its methods must be safe for concurrent use.
@@ -122,8 +122,8 @@ type FileChecker interface {
 	CheckFiles() error
 }
 
-// A QueuePolicy interprets protocol-specific queue attributes. It applies even when its frontend is disabled,
-// so it must not depend on Init. If there are several policies, all must accept an operation.
+// A QueuePolicy interprets protocol-specific queue attributes. The node calls it even when the plugin is disabled, so
+// its methods must work without Init. If there are several policies, all must accept an operation.
 type QueuePolicy interface {
 	// SetAttributes validates the attributes and applies them to the queue's configuration.
 	SetAttributes(*core.QueueConfig, map[string]string) error
@@ -131,7 +131,7 @@ type QueuePolicy interface {
 	AllowDeadLetter(dlq *core.QueueConfig, source string) bool
 }
 
-// A QueueReserver keeps internal queues, such as those of persistent sessions.
+// A QueueReserver is a plugin that reserves queue names for internal use, for example to store persistent sessions.
 type QueueReserver interface {
 	// ReservedQueuePrefixes returns name prefixes, each ending in "/", that clients cannot address directly.
 	// They remain reserved when the frontend is disabled.
@@ -140,7 +140,7 @@ type QueueReserver interface {
 
 // A Describer publishes connection details for tools such as the web console.
 type Describer interface {
-	// Describe returns a JSON-encodable value without secrets, shown under the plugin's name at /api/v1/node.
-	// It is also called on a witness and on a disabled plugin, so it must not depend on Init.
+	// Describe returns a JSON-encodable value without secrets, shown under the plugin's name at /api/v1/node. It must
+	// work without Init, because it is also called on disabled plugins and on witness nodes, which run no broker.
 	Describe() any
 }

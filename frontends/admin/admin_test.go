@@ -243,7 +243,7 @@ func TestPeekPaginatesAndReportsStates(t *testing.T) {
 // A forged cursor must yield a page or status 400, never an internal error.
 func TestForgedCursors(t *testing.T) {
 	n := start(t)
-	var cursors []string // in the format of peek cursors
+	var cursors []string // peek cursors with a valid encoding but arbitrary field values
 	for _, kind := range []byte{0, 1, 2, 3, 4, 255} {
 		for _, number := range []uint64{0, 9, 10, 255, 256, 1<<48 - 1, 1 << 48, math.MaxUint64} {
 			for _, seq := range []uint64{0, 1, 1 << 40, math.MaxInt64, math.MaxUint64} {
@@ -379,7 +379,7 @@ func TestDeadLetterQueueMustExist(t *testing.T) {
 	}
 	n.create("q", policy("dead"))
 	n.want(200, "PATCH", admin.QueuePath("plain"), `{`+policy("dead")+`}`, nil)
-	// A queue can still be updated after its dead-letter queue is deleted.
+	// Once its dead-letter queue is deleted, a source queue can still be declared again and updated.
 	n.want(204, "DELETE", admin.QueuePath("dead"), "", nil)
 	n.want(200, "POST", "/api/v1/queues", `{"name":"q","settings":{`+policy("dead")+`}}`, nil)
 	n.want(200, "PATCH", admin.QueuePath("plain"), `{"delay":"1s"}`, nil)
@@ -649,7 +649,7 @@ func TestMetricsShowQueuesUpToTheLimit(t *testing.T) {
 	if strings.Contains(body, `queue="c"`) {
 		t.Error("metrics show a third queue")
 	}
-	// The limit drops the queues with the fewest messages.
+	// When there are more queues than MetricQueues allows, the metrics omit the queues with the fewest messages.
 	n.want(200, "POST", admin.QueuePath("c")+"/messages", `{"messages":[{"body":"x"},{"body":"y"},{"body":"z"}]}`, nil)
 	_, body = n.call("GET", "/metrics", "")
 	for queue, want := range map[string]bool{"a": true, "b": false, "c": true} {
@@ -721,7 +721,8 @@ func TestQueueMessageSizeLimit(t *testing.T) {
 	}
 }
 
-// The test parses the core's source, so that a new error cannot be forgotten.
+// Every core error needs an HTTP status and an API code. The test finds the errors by parsing core/errors.go, so it
+// fails if a new error has no entry in errorTable.
 func TestEveryCoreErrorIsMapped(t *testing.T) {
 	file, err := parser.ParseFile(token.NewFileSet(), "../../core/errors.go", nil, 0)
 	if err != nil {
@@ -756,7 +757,7 @@ type bodyInterceptor struct{}
 func (bodyInterceptor) BeforePublish(_ context.Context, _ core.Principal, _ *core.Target, m *core.Message) error {
 	switch string(m.Body) {
 	case "bad":
-		return fmt.Errorf("bad body: %w", core.ErrNoQueue) // the wrapped error must not determine the status
+		return fmt.Errorf("bad body: %w", core.ErrNoQueue) // must be reported as a rejection (422), not as a missing queue (404)
 	case "panic":
 		panic("boom")
 	}

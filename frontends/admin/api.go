@@ -26,7 +26,7 @@ const (
 	maxMessages      = 100      // messages per request or response
 	maxLargeBodies   = 8        // concurrent request bodies larger than maxSettingsBytes
 
-	largeBodyWait = 10 * time.Second // how long a large request waits for a slot
+	largeBodyWait = 10 * time.Second // how long a large request waits when maxLargeBodies is reached
 )
 
 // Compile-time check that the largest message body fits in a publish request as base64.
@@ -42,8 +42,9 @@ var errBadRequest = errors.New("bad request")
 // handler serves one API request. body is nil for routes that take none.
 type handler func(a *backend, r *http.Request, body []byte) (status int, response any, err error)
 
-// api runs h on the node's engine, or relays the request to the primary if the node has no engine. The body
-// (up to maxBody bytes; not read if 0) is read first, so that a slow client cannot keep the engine in use.
+// api runs h on the node's engine, or relays the request to the primary if the node has no engine. It reads the request
+// body before acquiring the engine, so that a slow upload cannot delay the engine's shutdown. The body may have up to
+// maxBody bytes, and is not read if maxBody is 0.
 func (s *Server) api(maxBody int64, h handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if s.backend.Load() == nil {
@@ -93,7 +94,7 @@ func (s *Server) call(h handler, r *http.Request, body []byte) (int, any, error)
 	defer a.release()
 	status, response, err := h(a, r, body)
 	if isStop(err) && (s.clustered() || s.backend.Load() != a) {
-		// Report ErrNotPrimary so that the client retries and reaches the next primary.
+		// The engine stopped during the request. ErrNotPrimary makes the client retry and reach the next primary.
 		err = fmt.Errorf("%w: its term has ended, and the request may or may not have been applied", core.ErrNotPrimary)
 	}
 	return status, response, err
@@ -107,7 +108,7 @@ func isStop(err error) bool {
 // clustered reports whether the node is a cluster member.
 func (s *Server) clustered() bool { return s.options.Primary != nil || s.options.Cluster != nil }
 
-// local adapts a handler that needs no engine and is never relayed.
+// local wraps a handler that needs no engine. Its requests are served by this node, never relayed to the primary.
 func (s *Server) local(h func(w http.ResponseWriter, r *http.Request) (int, any, error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		status, response, err := h(w, r)
@@ -135,7 +136,7 @@ func writeJSON(w http.ResponseWriter, status int, body any) {
 		w.WriteHeader(status)
 		return
 	}
-	// Names may contain arbitrary bytes, because STOMP 1.0 does not require UTF-8.
+	// Allow invalid UTF-8. Names may come from STOMP 1.0 clients, which can send arbitrary bytes.
 	b, err := json.Marshal(body, json.Deterministic(true), json.FormatNilSliceAsNull(false), jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
 	if err != nil {
 		panic(fmt.Sprintf("admin: cannot encode response of type %T: %v", body, err))
@@ -213,7 +214,7 @@ type errorMapping struct {
 	code   string
 }
 
-// errorTable covers every core error. The first match wins.
+// errorTable maps every core error to an HTTP status and API code. If several entries match, the first one is used.
 func errorTable() []errorMapping {
 	return []errorMapping{
 		{core.ErrRejected, http.StatusUnprocessableEntity, "rejected"},
@@ -229,7 +230,7 @@ func errorTable() []errorMapping {
 		{core.ErrMissingGroup, http.StatusBadRequest, "missing_group"},
 		{core.ErrMissingDedupID, http.StatusBadRequest, "missing_dedup_id"},
 		{core.ErrDiskFull, http.StatusServiceUnavailable, "disk_full"},
-		// ErrNotPrimary comes first, because an engine that lost its lease also reports ErrStopped.
+		// A deposed primary's error matches both of the next two entries. It must be reported as not_primary.
 		{core.ErrNotPrimary, http.StatusServiceUnavailable, "not_primary"},
 		{core.ErrStopped, http.StatusServiceUnavailable, "stopped"},
 		{errBusy, http.StatusServiceUnavailable, "busy"},

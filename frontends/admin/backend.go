@@ -12,9 +12,9 @@ type backend struct {
 	client        *core.Client
 	setAttributes func(cfg *core.QueueConfig, attributes map[string]string) error
 
-	// calls counts the requests that use the engine. detach adds detachedFlag to it.
+	// calls counts the requests that use the engine. Its detachedFlag bit is set once SetEngine replaces the engine.
 	calls atomic.Int64
-	idle  chan struct{} // closed once the backend is detached and unused
+	idle  chan struct{} // closed once the engine has been replaced and its last request has finished
 }
 
 // detachedFlag is the bit in backend.calls that marks a detached backend. No real request count can reach it.
@@ -78,6 +78,6 @@ func (s *Server) acquire() *backend {
 		if a == nil || a.acquire() {
 			return a
 		}
-		// The backend was replaced after the load; retry.
+		// SetEngine replaced the backend between Load and acquire. Retry with the new backend.
 	}
 }

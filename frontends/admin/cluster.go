@@ -34,7 +34,8 @@ type Cluster interface {
 	Handover(ctx context.Context, to string) error
 	// Verify compares the brokers' stores at one log position.
 	Verify(ctx context.Context) (ClusterVerify, error)
-	// Reseed starts a new log generation from this node's store. The operator confirms with the node's name.
+	// Reseed replaces the replicated log with a new one that starts from the data in this node's store. To prevent
+	// accidents, confirm must be this node's name.
 	Reseed(ctx context.Context, confirm string) error
 }
 
@@ -43,7 +44,7 @@ type ClusterStatus struct {
 	Node       string        `json:"node"` // the reporting node
 	Role       string        `json:"role"` // the reporting node's role: primary, standby, witness or starting
 	Epoch      uint64        `json:"epoch"`
-	Generation uint64        `json:"generation"`        // log generation; increases with each reseed
+	Generation uint64        `json:"generation"`        // increases each time Reseed replaces the log
 	Primary    string        `json:"primary,omitempty"` // empty if unknown
 	Log        ClusterLog    `json:"log"`
 	Nodes      []ClusterNode `json:"nodes"` // sorted by name
@@ -77,7 +78,7 @@ type ClusterNode struct {
 	Node      string            `json:"node"`
 	Role      string            `json:"role"`
 	Epoch     uint64            `json:"epoch"`
-	Applied   uint64            `json:"applied"` // last log record applied to its store
+	Applied   uint64            `json:"applied"` // last log record applied to the node's store
 	Durable   uint64            `json:"durable"` // last applied record that is synced to disk
 	Lag       uint64            `json:"lag"`     // records behind the primary
 	Reachable bool              `json:"reachable"`
@@ -110,7 +111,7 @@ type HandoverRequest struct {
 	To string `json:"to,omitempty"`
 }
 
-// ReseedRequest starts a new log generation. Confirm is the name of the node that receives the request.
+// ReseedRequest is the request body for [Cluster.Reseed]. Confirm must name the node that receives the request.
 type ReseedRequest struct {
 	Confirm string `json:"confirm"`
 }

@@ -11,8 +11,8 @@
 //
 // # Limits and security
 //
-// Headers, bodies, response sizes, waits and connections are all bounded. A slow client cannot delay the end
-// of a term: request bodies are read before the engine is used, and responses are sent afterward.
+// Headers, bodies, response sizes, waits and connections are all bounded. A slow client cannot keep the primary from
+// stepping down: request bodies are read before the engine is used, and responses are sent afterward.
 // Cross-origin writes are rejected, and a loopback listener checks the Host header to prevent DNS rebinding.
 // The API has no authentication of its own.
 package admin

@@ -12,8 +12,8 @@ import (
 // Check is a readiness check.
 type Check struct {
 	Name string
-	// Run returns an error if clients cannot be served, and otherwise a detail for verbose output. It must
-	// not block.
+	// Run returns an error if the node cannot serve clients. Otherwise it returns a short status text, which
+	// /readyz?verbose shows. Run must not block.
 	Run func() (detail string, err error)
 }
 

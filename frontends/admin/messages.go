@@ -182,7 +182,7 @@ func isNumber(s string) bool {
 	if err != nil || digits == "" {
 		return err == nil
 	}
-	exponent += len(digits) - len(parts[2]) - 1 // exponent of the leading digit
+	exponent += len(digits) - len(parts[2]) - 1 // the exponent that the number has in scientific notation
 	return len(digits) <= maxNumberDigits && minNumberExponent <= exponent && exponent <= maxNumberExponent
 }
 
@@ -305,7 +305,7 @@ func (a *backend) peek(r *http.Request) (int, any, error) {
 	return http.StatusOK, list, nil
 }
 
-// A cursor is the binary form of a core.PeekPos in base64.
+// cursorBytes is the size of a peek pagination cursor (a binary core.PeekPos) before base64 encoding.
 const cursorBytes = 1 + 8 + 8
 
 func formatCursor(p core.PeekPos) string {
@@ -331,7 +331,7 @@ func parseCursor(s string) (core.PeekPos, error) {
 	return core.PeekPos{Place: p, Seq: core.Seq(binary.BigEndian.Uint64(b[9:]))}, nil
 }
 
-// validPlace reports whether a message can be stored at p.
+// validPlace reports whether p, which comes from a client's cursor, is a possible position of a message in a queue.
 func validPlace(p core.Place) bool {
 	switch p.Kind {
 	case core.PlaceTail:

@@ -18,8 +18,8 @@ const maxScrapes = 4
 // scrapeWait limits the time that one scrape spends reading queues.
 const scrapeWait = 5 * time.Second
 
-// metrics returns the handler for /metrics. It uses a private registry, so that nodes in one process stay
-// separate.
+// metrics returns the handler for /metrics. It avoids the global Prometheus registry, so that several nodes in one
+// process do not share metrics.
 func (s *Server) metrics() (http.Handler, error) {
 	registry := prometheus.NewRegistry()
 	all := append([]prometheus.Collector{
@@ -86,7 +86,7 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	defer a.release()
 	ctx, cancel := context.WithTimeout(context.Background(), scrapeWait)
 	defer cancel()
-	// Only the reported queues are loaded into memory.
+	// Reading a queue's statistics loads the queue into memory, so first select the queues to report.
 	largest, all, err := a.largest(ctx, c.limit)
 	if err != nil {
 		c.log.Warn("listing queues for metrics failed", "error", err)

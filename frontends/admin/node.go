@@ -8,8 +8,8 @@ type Node struct {
 	Name      string            `json:"name,omitempty"` // name in the cluster; empty if standalone
 	Sync      string            `json:"sync,omitempty"` // the cluster.sync setting
 	Listeners map[string]string `json:"listeners"`      // addresses by listener name, as in the ports file
-	Users     bool              `json:"users"`          // an authenticator is configured
-	Plugins   map[string]any    `json:",embed"`         // connection details, by plugin name
+	Users     bool              `json:"users"`          // whether an authentication plugin is configured
+	Plugins   map[string]any    `json:",embed"`         // information that clients need to connect, by plugin name
 }
 
 func (s *Server) node(http.ResponseWriter, *http.Request) (int, any, error) {

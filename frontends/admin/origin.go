@@ -7,7 +7,7 @@ import (
 	"github.com/leasemq/broker/frontends"
 )
 
-// checkHost prevents DNS rebinding: it rejects requests whose Host header cannot name this machine.
+// checkHost prevents DNS rebinding: a loopback listener rejects Host names that a website could control.
 func checkHost(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if local, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr); !frontends.IsOwnName(r.Host, local) {

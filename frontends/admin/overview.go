@@ -28,7 +28,7 @@ type Overview struct {
 	Arrived  uint64      `json:"arrived"` // messages enqueued since the queues were created
 	Largest  []QueueLoad `json:"largest"` // ordered by message count, then by arrivals
 	Others   int64       `json:"others"`  // messages in queues not listed in Largest
-	// DeadLetters lists the non-empty queues among the first 100 dead-letter queues.
+	// DeadLetters lists the dead-letter queues that hold messages. At most 100 dead-letter queues are examined.
 	DeadLetters []QueueLoad `json:"dead_letters"`
 }
 
@@ -47,11 +47,11 @@ type DeadLetters struct {
 // DeadLetterQueue summarizes the contents of a dead-letter queue.
 type DeadLetterQueue struct {
 	Name        string       `json:"name"`
-	Missing     bool         `json:"missing,omitzero"` // the queue is referenced but does not exist
+	Missing     bool         `json:"missing,omitzero"` // configured as a dead-letter queue, but does not exist
 	Stats       Stats        `json:"stats"`
-	Sources     []string     `json:"sources"`               // up to ten queues that dead-letter to it
+	Sources     []string     `json:"sources"`               // up to ten queues that use this dead-letter queue
 	MoreSources bool         `json:"more_sources,omitzero"` // Sources is truncated
-	Sampled     int          `json:"looked"`                // messages examined for Reasons; 0 if earlier queues used up the read limit
+	Sampled     int          `json:"looked"`                // messages read to compute Reasons; 0 once the request has read 16 MiB
 	Reasons     []DeadReason `json:"reasons"`               // the most frequent first
 }
 
@@ -149,7 +149,7 @@ func (a *backend) deadLetters(r *http.Request) (int, any, error) {
 		return 0, nil, err
 	}
 	list := DeadLetters{Queues: make([]DeadLetterQueue, len(names))}
-	budget := maxResponseBytes // body bytes that sampling may still read
+	budget := maxResponseBytes // bytes of message bodies that this request may still read
 	for i, name := range names {
 		if list.Queues[i], err = a.deadLetterQueue(r.Context(), name, &budget); err != nil {
 			return 0, nil, err

@@ -43,7 +43,8 @@ func TestOverviewListsLargestQueues(t *testing.T) {
 	n.wantError(http.StatusBadRequest, "bad_request", "GET", "/api/v1/overview?limit=101", "")
 }
 
-// The list also includes dead-letter queues that have been deleted.
+// The dead-letter summary counts messages by source queue and reason. A deleted dead-letter queue is still listed,
+// marked as missing, if a source queue refers to it.
 func TestDeadLettersAreGroupedByReason(t *testing.T) {
 	n := start(t)
 	n.want(http.StatusCreated, "POST", "/api/v1/queues", `{"name":"dead"}`, nil)
@@ -101,8 +102,8 @@ func TestPeekReportsVisibleAt(t *testing.T) {
 	wantStates("in_flight", "delayed")
 }
 
-// Paths and STOMP 1.0 header names may contain invalid UTF-8. A response that cannot be encoded would crash
-// the process.
+// URL paths and STOMP 1.0 header names may contain invalid UTF-8, and responses repeat both. Encoding such a response
+// must succeed, because a JSON encoding error would crash the process.
 func TestInvalidUTF8IsEncodable(t *testing.T) {
 	n := start(t)
 	for _, path := range []string{"/api/v1/queues/%ff", "/api/v1/queues/%ff/messages", "/api/v1/queues/%ff/moves", "/api/v1/%ff"} {
@@ -126,7 +127,8 @@ func TestInvalidUTF8IsEncodable(t *testing.T) {
 	n.want(http.StatusOK, "POST", admin.QueuePath("q", "receive"), "{}", &list)
 }
 
-// Stalled large uploads do not block small requests, and free their slots when the client disconnects.
+// The server reads only a few large request bodies at a time. While stalled uploads use up that limit, small requests
+// must still succeed. A large request must succeed once the stalled clients disconnect.
 func TestStalledUploadsDoNotBlockOthers(t *testing.T) {
 	n := start(t)
 	n.create("q", "")

@@ -75,7 +75,8 @@ func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	// Check the dead-letter queue only when creating a queue. An existing queue may refer to a deleted one.
+	// Validate the dead-letter queue only for a new queue. Declaring an existing queue again must succeed even if its
+	// dead-letter queue has been deleted.
 	if _, err := a.client.Queue(r.Context(), req.Name); errors.Is(err, core.ErrNoQueue) {
 		if err := a.checkDeadLetterQueue(r, cfg); err != nil {
 			return 0, nil, err
@@ -116,7 +117,8 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 		}
 		return checkKind(*c)
 	}
-	// Check the dead-letter queue before calling Configure, because edit runs with this queue's lock held.
+	// Configure runs edit with this queue's lock held, so edit cannot look up the dead-letter queue. Apply edit to a
+	// copy of the configuration first, and validate the dead-letter queue here.
 	q, err := a.client.Queue(r.Context(), name)
 	if err != nil {
 		return 0, nil, err

@@ -20,7 +20,7 @@ const relayedHeader = "Leasemq-Relayed"
 // Limits for relayed requests.
 const (
 	relayDialWait     = 3 * time.Second
-	relayResponseWait = readWait // wait for response headers; longer than any long poll
+	relayResponseWait = readWait // timeout for the primary's response headers; longer than any long poll
 	maxRelayIdle      = 32       // idle connections to the primary
 )
 
@@ -78,7 +78,8 @@ func (s *Server) newProxy() http.Handler {
 			p.SetURL(p.In.Context().Value(primaryKey{}).(*url.URL))
 			p.SetXForwarded()
 			p.Out.Header.Set(relayedHeader, "1")
-			// The Host and origin headers refer to this node and have already been checked here.
+			// This node has already checked the Host and origin headers. They name this node, so the primary could
+			// reject them.
 			p.Out.Host = "localhost"
 			p.Out.Header.Del("Origin")
 			p.Out.Header.Del("Sec-Fetch-Site")

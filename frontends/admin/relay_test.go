@@ -82,7 +82,8 @@ func TestWithoutEngineAndPrimaryRequestsAreRefused(t *testing.T) {
 func TestRequestsAreRelayedToThePrimary(t *testing.T) {
 	primary := start(t)
 	n := serve(t, nil, follows(primary.base))
-	// The relay must preserve the escaping of these names.
+	// Most of these names must be escaped in a URL path. The escaping must survive when the request is relayed to the
+	// primary.
 	for _, name := range []string{"orders", "a/b", "..", "50% off?", "mqtt/é"} {
 		n.create(name, "")
 		path := admin.QueuePath(name)
@@ -221,7 +222,7 @@ func TestEngineIsIdleAfterActiveRequests(t *testing.T) {
 func TestStoppedEngineIsRetryableInACluster(t *testing.T) {
 	n := start(t, leaderless)
 	n.create("q", "")
-	// The node loses its engine while the body is being uploaded.
+	// First case: the node stops being the primary while the client is uploading the request body.
 	body, sent := io.Pipe()
 	awaited := &httptrace.ClientTrace{Got100Continue: func() {
 		go func() {
@@ -246,7 +247,7 @@ func TestStoppedEngineIsRetryableInACluster(t *testing.T) {
 	if b, _ := io.ReadAll(res.Body); res.StatusCode != 503 || !strings.Contains(string(b), "its term has ended") {
 		t.Errorf("response = %d %s, want 503 because the node is no longer the primary", res.StatusCode, b)
 	}
-	// The engine is still attached, but has stopped.
+	// Second case: the server still has an engine, but that engine has been closed.
 	n.server.SetEngine(n.engine)
 	if err := n.engine.Close(); err != nil {
 		t.Fatal(err)

@@ -38,7 +38,7 @@ type Options struct {
 	// Collectors and Gatherers add metrics to /metrics.
 	Collectors []prometheus.Collector
 	Gatherers  prometheus.Gatherers
-	// MetricQueues limits the number of queues with their own series. Zero means 200; negative means none.
+	// MetricQueues limits the number of queues that get per-queue metrics. Zero means 200; negative means none.
 	MetricQueues int
 	// SetAttributes validates and replaces a queue's protocol-specific attributes. If nil, they are stored
 	// without validation.
@@ -166,8 +166,8 @@ func (s *Server) apiRoutes(mux *http.ServeMux) {
 // Serve handles requests on ln until ctx is canceled. It then closes ln, lets active requests finish, and
 // returns nil.
 func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
-	// Request contexts outlive ctx, so that pending responses are still sent during shutdown. Engine.Drain
-	// ends long polls.
+	// Canceling ctx must not cancel active requests, because their responses should still be sent during shutdown. Long
+	// polls do not hold up the shutdown, because Engine.Drain ends them.
 	requests, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	srv := &http.Server{
@@ -194,7 +194,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 		return err
 	case <-ctx.Done():
 	}
-	// Shutdown alone would wait for connections that have not sent a request yet.
+	// Close idle connections first. Otherwise Shutdown would wait for connections that have never sent a request.
 	_ = limited.Close()
 	limited.CloseIdle()
 	wait, done := context.WithTimeout(context.WithoutCancel(ctx), frontends.MaxDrain)

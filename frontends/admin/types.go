@@ -119,11 +119,11 @@ type Message struct {
 	FirstReceived time.Time   `json:"first_received,omitzero"`
 	DeadLetter    *DeadLetter `json:"dead_letter,omitempty"`
 
-	Receipt     string `json:"receipt,omitempty"`     // handle for settling a delivery or deleting a peeked message
+	Receipt     string `json:"receipt,omitempty"`     // handle to pass in a Settlement; also lets a peeked message be deleted
 	Redelivered bool   `json:"redelivered,omitempty"` // set only in receive responses
 	State       string `json:"state,omitempty"`       // set only in peek responses: ready, in_flight or delayed
-	// VisibleAt is when a delayed or in-flight message becomes ready, unless it is settled first. Only peek
-	// sets it, and only if the message has a deadline.
+	// VisibleAt is when a delayed or in-flight message will become available to consumers. It is set only in peek
+	// responses, and only if the message has a pending delay or visibility timeout.
 	VisibleAt time.Time `json:"visible_at,omitzero"`
 }
 
@@ -148,13 +148,13 @@ type ReceiveRequest struct {
 	AttemptID  string    `json:"attempt_id,omitempty"`
 }
 
-// SettleRequest settles deliveries.
+// SettleRequest reports the outcome of processing received messages; see [Settlement].
 type SettleRequest struct {
 	Settlements []Settlement `json:"settlements"`
 }
 
-// Settlement settles one delivery: delete, extend, release, reject or
-// dead_letter.
+// Settlement says what to do with one received message. Action is "delete", "extend", "release", "reject" or
+// "dead_letter".
 type Settlement struct {
 	Receipt string   `json:"receipt"`
 	Action  string   `json:"action"`
@@ -171,14 +171,14 @@ type SettleResult struct {
 	Error *Error `json:"error,omitempty"`
 }
 
-// MoveRequest starts a move task. Without a destination, each message returns to the queue that it was
-// dead-lettered from, and messages without such a queue are skipped.
+// MoveRequest starts a task that moves messages out of a queue. If Destination is empty, each message returns to the
+// queue that it was dead-lettered from. Messages that have no queue to return to are skipped.
 type MoveRequest struct {
 	Destination string `json:"destination,omitempty"`
 	Rate        int    `json:"rate,omitzero"` // messages per second, up to 500; 0 means unlimited
 }
 
-// Move is a move task.
+// Move describes a background task that moves messages between queues, like an SQS message move task.
 type Move struct {
 	ID          string    `json:"id"`
 	Source      string    `json:"source"`
@@ -214,7 +214,7 @@ type Binding struct {
 	Filter   string `json:"filter"`
 	Queue    string `json:"queue"`
 	Origin   string `json:"origin"`             // creator: core, sqs, stomp, mqtt, admin or plugin
-	NoLocal  string `json:"no_local,omitempty"` // publisher whose own messages are skipped
+	NoLocal  string `json:"no_local,omitempty"` // messages from this publisher are not routed to the queue
 	Selector string `json:"selector,omitempty"`
 }
 
@@ -228,7 +228,7 @@ type BindingList struct {
 type TopicRequest struct {
 	Topic    string       `json:"topic"`
 	Messages []NewMessage `json:"messages"`
-	Retain   bool         `json:"retain,omitzero"` // retain the last message; an empty body clears the retained one
+	Retain   bool         `json:"retain,omitzero"` // store the last message as the topic's retained message; an empty body clears it
 }
 
 // TopicResponse has one entry for each message of the request.

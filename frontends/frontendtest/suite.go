@@ -226,8 +226,8 @@ func garbage(t *testing.T, r *fixture) {
 	r.receive(p, "before")
 }
 
-// drain checks that a stopping frontend closes its listener, ends pending receives, returns in time and
-// loses no acknowledged message.
+// drain checks graceful shutdown. The frontend must close its listener, end pending receives and return within
+// frontends.MaxDrain. A message whose send was confirmed must remain in its queue.
 func drain(t *testing.T, r *fixture) {
 	if _, _, err := r.client.Declare(t.Context(), keptQueue, core.DefaultQueueConfig(core.KindStandard)); err != nil {
 		t.Fatalf("declare queue: %v", err)
@@ -259,7 +259,7 @@ func drain(t *testing.T, r *fixture) {
 	}
 }
 
-// disconnectedWaiter checks that no message is leased to a client that disconnected while waiting.
+// disconnectedWaiter checks that a client that disconnects during a blocking receive is not given the next message.
 func disconnectedWaiter(t *testing.T, r *fixture) {
 	gone, other := r.dial(), r.dial()
 	done := make(chan struct{})

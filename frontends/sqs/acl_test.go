@@ -13,8 +13,8 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-// This test runs every action against five queues, on which the client has read, write, manage, all and no
-// permissions, respectively. Any result other than AccessDenied counts as allowed.
+// This test runs every action against five queues. The client may read queue "r", write to "w" and manage "m". It has
+// all permissions on "a" and none on "hidden". Any result other than AccessDenied counts as allowed.
 func TestActionsRequirePermissions(t *testing.T) {
 	policy, err := access.Parse(strings.NewReader("queue read r\nqueue write w\nqueue manage m\nqueue all a\n"))
 	if err != nil {
@@ -63,7 +63,7 @@ func TestActionsRequirePermissions(t *testing.T) {
 		"ChangeMessageVisibility": reads, "ChangeMessageVisibilityBatch": reads, "DeleteMessage": reads, "DeleteMessageBatch": reads,
 		"ReceiveMessage": reads, "SendMessage": writes, "SendMessageBatch": writes, "GetQueueAttributes": any, "GetQueueUrl": any,
 		"ListDeadLetterSourceQueues": any, "ListMessageMoveTasks": any, "ListQueueTags": any, "CreateQueue": any,
-		"StartMessageMoveTask": "a m w", // these queues are not dead-letter queues, so a different error is returned
+		"StartMessageMoveTask": "a m w", // these are not dead-letter queues, so the action fails with an error other than AccessDenied
 	}
 	for _, a := range actions() {
 		if a.name == "ListQueues" || a.name == "DeleteQueue" {

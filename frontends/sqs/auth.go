@@ -11,8 +11,8 @@ import (
 	"github.com/leasemq/broker/frontends/sqs/sigv4"
 )
 
-// maxDiscardBytes is the largest body that is read from an unauthenticated request to keep its connection
-// usable.
+// maxDiscardBytes is the largest request body that is read and discarded after authentication fails. Discarding the
+// body lets the client reuse the connection. If the body is larger, the connection is closed.
 const maxDiscardBytes = 64 << 10
 
 // unauthenticated is the action label in metrics for requests that fail authentication.
@@ -32,8 +32,8 @@ func (s *server) setKeys(keys []AccessKey, verifier *sigv4.Verifier) {
 	s.keys.Store(ring)
 }
 
-// authenticate reads the body, verifies the signature and sets req.client to the client for the signing
-// access key. If the signature is rejected, action is the label under which metrics count the request.
+// authenticate reads the body and verifies the signature. It sets req.client to the core client of the access key that
+// signed the request. If the signature is rejected, action is the metrics label for the request.
 func (req *request) authenticate() (action string, err error) {
 	keys := req.server.keys.Load()
 	if keys == nil {
@@ -50,7 +50,7 @@ func (req *request) authenticate() (action string, err error) {
 		Header: h,
 		TLS:    frontends.IsTLS(req.http.Conn()),
 	}
-	// Use the wall clock, not the core's clock, because clients correct their skew from the Date header.
+	// SDKs adjust their signing time to the response's Date header, so use the wall clock, not the core's clock.
 	if err := keys.verifier.Open(&req.claim, signed, time.Now()); err != nil {
 		req.skipBody()
 		return unauthenticated, req.authFailure(err)

@@ -44,7 +44,7 @@ type signedCall struct {
 	at                         time.Time
 }
 
-// callJSON and callQuery return the same request in each protocol.
+// callJSON and callQuery return the same SendMessage request, in the JSON and Query protocols respectively.
 func callJSON() signedCall {
 	return signedCall{
 		method: "POST", path: "/", contentType: contentJSON, target: "AmazonSQS.SendMessage", body: `{"QueueUrl":"q","MessageBody":"x"}`,
@@ -238,7 +238,7 @@ func TestSignatureVerification(t *testing.T) {
 				if strings.Contains(body, keySecret) {
 					t.Errorf("the response leaks a secret: %s", body)
 				}
-				// The connection remains usable.
+				// The connection remains usable, even after a rejected signature.
 				if a, body := exchange(t, conn, br, start().signed(t, address)); a.StatusCode != 200 {
 					t.Errorf("a valid request on the same connection returned %d %s, want 200", a.StatusCode, body)
 				}
@@ -330,7 +330,8 @@ func TestLargeUnauthenticatedBodyIsNotRead(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		// fasthttp calls the handler after reading 8 KiB of the body, or earlier if the body is chunked.
+		// Send just enough of the body for fasthttp to call the handler. fasthttp first reads 8 KiB, or less if the
+		// body is chunked.
 		body := strings.Repeat("x", 9<<10)
 		if name == "chunked" {
 			body = "2000\r\n" + strings.Repeat("x", 0x2000) + "\r\n"
@@ -438,7 +439,8 @@ func TestSDKSigns(t *testing.T) {
 	}
 }
 
-// Any web page can send a cross-site request, even without JavaScript.
+// Any web page can make a visitor's browser send a request to the broker, even without JavaScript. A broker that does
+// not require signatures must therefore reject requests that the browser marks as coming from another origin.
 func TestCrossSiteRequestsAreRejected(t *testing.T) {
 	defer ranCases.note(t)
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{}))
@@ -459,8 +461,9 @@ func TestCrossSiteRequestsAreRejected(t *testing.T) {
 	}
 }
 
-// DNS rebinding makes an attacker's page appear same-origin, so browsers must use a known host name. Other
-// clients may use any name.
+// In a DNS rebinding attack, the attacker's domain resolves to the broker's address, so the attacker's page passes the
+// same-origin check. The broker therefore rejects browser requests with an unknown Host header. Clients other than
+// browsers may use any host name.
 func TestDNSRebindingIsRejected(t *testing.T) {
 	defer ranCases.note(t)
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{URLBase: "http://queues.example.org"}))
@@ -490,7 +493,8 @@ func TestDNSRebindingIsRejected(t *testing.T) {
 	}
 }
 
-// TLS already protects the body from tampering.
+// A client may leave the body out of its signature (UNSIGNED-PAYLOAD) if it uses TLS, because TLS already protects the
+// body from tampering.
 func TestUnsignedBodyIsAcceptedOverTLS(t *testing.T) {
 	defer ranCases.note(t)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")

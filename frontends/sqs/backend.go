@@ -7,11 +7,11 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// backend is one user's handle to the core.
+// backend is a core client that acts with one user's permissions.
 type backend struct {
 	*core.Client
 	user     string     // access key ID; empty if anonymous
-	messages messageOps // the core client; tests replace it to inject failures
+	messages messageOps // normally the embedded Client; tests replace it to inject failures
 }
 
 // messageOps is the part of core.Client that publishes, receives and settles messages.

@@ -35,7 +35,7 @@ func validEntryID(id text) bool {
 	return true
 }
 
-// writeBatch writes req.results. It calls success to add the action-specific fields of each successful entry.
+// writeBatch writes a batch response from req.results. The success callback adds the fields of a successful entry.
 func (req *request) writeBatch(action string, success func(r *result)) {
 	w := &req.response
 	w.open(action)

@@ -2,7 +2,8 @@ package sqs
 
 import "testing"
 
-// Every action and error needs a case in each protocol that can produce it.
+// Every SQS action and every error must have a test case in both the JSON and the Query protocol. An error is exempt in
+// a protocol that cannot produce it.
 func TestCasesCoverAllActionsAndErrors(t *testing.T) {
 	succeeds, fails, names := map[string]bool{}, map[string]bool{}, map[string]bool{}
 	for _, rc := range rawCases() {
@@ -13,7 +14,7 @@ func TestCasesCoverAllActionsAndErrors(t *testing.T) {
 		for _, p := range rc.protocols() {
 			if rc.code != "" {
 				fails[string(p)+" "+rc.code] = true
-			} else if rc.json != "" || rc.xml != "" || rc.void { // the case checks the full response
+			} else if rc.json != "" || rc.xml != "" || rc.void { // count only cases that check the whole response
 				succeeds[string(p)+" "+rc.action] = true
 			}
 		}
@@ -28,8 +29,8 @@ func TestCasesCoverAllActionsAndErrors(t *testing.T) {
 			}
 		}
 	}
-	// These errors need no test case in the given protocol. Each value explains why no request can fail that
-	// way.
+	// These combinations of protocol and error need no test case, because no request can produce them. The map values
+	// give the reason.
 	alone := map[string]string{
 		"json EmptyValue":                "only reported per batch entry",
 		"query EmptyValue":               "only reported per batch entry",

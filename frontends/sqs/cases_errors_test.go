@@ -127,7 +127,7 @@ func batchErrorCases() []rawCase {
 	)
 }
 
-// parameterErrorCases covers invalid parameters, whose messages some clients match exactly.
+// parameterErrorCases covers invalid parameters. The error texts must be exact, because some clients compare them.
 func parameterErrorCases() []rawCase {
 	missing := func(name string) string { return "The request must contain the parameter " + name + "." }
 	cases := []rawCase{

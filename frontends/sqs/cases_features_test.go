@@ -248,8 +248,8 @@ func activeMoveCases() []rawCase {
 	}
 }
 
-// regressionCases covers bugs reported against other SQS implementations that no other case or transcript
-// covers.
+// regressionCases checks for bugs that were reported against other SQS implementations. Bugs that another case or a
+// script in testdata already covers are left out.
 func regressionCases() []rawCase {
 	return []rawCase{
 		{

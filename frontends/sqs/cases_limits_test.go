@@ -6,12 +6,13 @@ import (
 	"strings"
 )
 
-// boundary lists accepted and rejected values around a limit. Each value replaces $ in the input.
+// boundary describes the test of one limit. The in field is a request template. One case is generated for each accepted
+// (taken) and rejected (refused) value, by substituting the value for "$" in the template.
 type boundary struct {
 	name, action, in string
 	given            []string
 	taken, refused   []string
-	code, text       string // $ is replaced by the rejected value
+	code, text       string // expected error; "$" in text stands for the rejected value
 }
 
 func boundaryCases(list []boundary) []rawCase {

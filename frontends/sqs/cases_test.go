@@ -36,7 +36,7 @@ type rawCase struct {
 	injectedErr error    // error to inject into publish, receive and settle
 	given       []string // setup steps; see rawRun.step
 	action      string
-	in          string              // the input in AWS JSON; Query sends the same parameters
+	in          string              // request parameters as JSON; converted to a form for the Query protocol
 	form        string              // Query form to send instead of converting the JSON input
 	path        string              // path of the Query request
 	raw         map[protocol]string // overrides the entire HTTP request
@@ -47,8 +47,8 @@ type rawCase struct {
 	text   string // expected error message
 	json   string // expected JSON response; not checked if empty
 	xml    string // expected content of the XML result element
-	void   bool   // the action succeeds without a result
-	closes bool   // the server closes the connection
+	void   bool   // expect a successful response with no result fields
+	closes bool   // expect the server to close the connection
 }
 
 // wireError is the documented representation of an error.
@@ -131,7 +131,8 @@ func TestRequestCases(t *testing.T) {
 	}
 }
 
-// results caches test outcomes so that generating docs/sqs-reference.md does not rerun the tests.
+// results caches which tests passed. The generator of docs/sqs-reference.md needs the outcome of every test that the
+// page cites, and the cache saves it from running those tests again.
 type results struct {
 	mu     sync.Mutex
 	passed map[string]bool // keyed by test name
@@ -215,8 +216,9 @@ func (r *rawRun) dial() {
 	}
 }
 
-// step runs "advance DURATION" or "ACTION JSON", which must succeed. Text after " => " must appear in the
-// response, and text after " =/> " must not.
+// step runs one setup or follow-up step. "advance DURATION" moves the fake clock forward. "ACTION JSON" sends a
+// request, which must succeed. If the request is followed by " => TEXT", the response must contain TEXT. If it is
+// followed by " =/> TEXT", the response must not contain TEXT.
 func (r *rawRun) step(s string) {
 	r.t.Helper()
 	s, unwanted, _ := strings.Cut(s, " =/> ")
@@ -227,7 +229,7 @@ func (r *rawRun) step(s string) {
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		r.hangUp() // the server closes idle connections
+		r.hangUp() // reconnect afterward, because the server may close an idle connection during the sleep
 		time.Sleep(span)
 		return
 	}
@@ -244,7 +246,7 @@ func (r *rawRun) roundTrip(rc *rawCase, p protocol) (*http.Response, string) {
 	r.t.Helper()
 	r.dial()
 	if raw, ok := rc.raw[p]; ok {
-		go func() { _, _ = r.w.conn.Write([]byte(raw)) }() // the pipe is unbuffered and the server may stop reading
+		go func() { _, _ = r.w.conn.Write([]byte(raw)) }() // the write blocks if the server responds without reading the whole request
 		return readResponse(r.t, r.w.reader)
 	}
 	if p == awsJSON {

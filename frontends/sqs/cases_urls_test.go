@@ -44,7 +44,8 @@ func urlCases() []rawCase {
 	return cases
 }
 
-// urlPathCases covers queues named by the request path, and the prefix of returned URLs.
+// urlPathCases covers requests that identify the queue by their URL path instead of QueueUrl. It also checks the scheme
+// and host of the queue URLs that the server returns.
 func urlPathCases() []rawCase {
 	const arn = "<Attribute><Name>QueueArn</Name><Value>arn:aws:sqs:us-east-1:000000000000:q</Value></Attribute>"
 	cases := []rawCase{

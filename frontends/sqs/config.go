@@ -42,7 +42,7 @@ const (
 	maxRegionBytes    = 64
 )
 
-// resolve returns a copy of c with URLBase normalized and with the defaults that depend on development mode.
+// resolve returns a copy of c with URLBase normalized and with defaults for Limits and AutoCreate, which depend on dev.
 func (c Config) resolve(dev bool) Config {
 	limits, create := "strict", "never"
 	if dev {

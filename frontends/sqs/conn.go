@@ -17,7 +17,7 @@ type conn struct {
 	untrack func()
 }
 
-// trackingListener registers each accepted connection. connState unregisters it.
+// trackingListener adds each accepted connection to the node's connection registry. connState removes it on close.
 type trackingListener struct {
 	*frontends.Listener
 	track func(plugins.Conn) (untrack func())
@@ -47,7 +47,7 @@ func connState(nc net.Conn, state fasthttp.ConnState) {
 // declare Close with different signatures.
 type connHandle struct{ conn *conn }
 
-// Info reports no unacknowledged messages, because SQS receipts are not tied to a connection.
+// Info describes the connection. Unacked is always 0, because SQS receipt handles do not belong to a connection.
 func (h connHandle) Info() plugins.ConnInfo {
 	info := plugins.ConnInfo{Remote: h.conn.RemoteAddr().String()}
 	if signer := h.conn.signer.Load(); signer != nil {

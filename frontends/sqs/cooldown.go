@@ -5,16 +5,16 @@ import (
 	"time"
 )
 
-// maxCooldowns limits the number of queues in a cooldowns set. While it is full, other queues get no
-// cooldown.
+// maxCooldowns limits the number of queues that a cooldowns value tracks. Once the limit is reached, additional queues
+// can be purged again or recreated without the one-minute wait.
 const maxCooldowns = 10_000
 
 // cooldownMillis is how long PurgeQueueInProgress is returned after a purge, and QueueDeletedRecently after a
 // deletion.
 const cooldownMillis = int64(time.Minute / time.Millisecond)
 
-// cooldowns tracks queues that were purged or deleted in the last minute. It is not persisted, because these
-// limits exist only for compatibility with AWS.
+// cooldowns tracks the queues that were purged or deleted in the last minute. AWS makes clients wait that long before
+// purging again or recreating a queue. The wait only imitates AWS, so this state is not persisted.
 type cooldowns struct {
 	mu sync.Mutex
 	at map[string]int64 // start times, in Unix milliseconds

@@ -78,7 +78,7 @@ func TestJSONParameters(t *testing.T) {
 	check("huge number as sent", string(p.entries[0].visibility.raw), "-9223372036854775809")
 }
 
-// The decoder must store a bounded amount of data for any input.
+// However many batch entries, attributes or tags a request contains, the decoder keeps only a limited number in memory.
 func TestJSONDecoderLimits(t *testing.T) {
 	var p params
 	many := func(item string) string { return strings.TrimSuffix(strings.Repeat(item+",", 100_000), ",") }
@@ -153,7 +153,7 @@ func TestValidText(t *testing.T) {
 			continue
 		}
 		if 0x10000 < r && r < utf8.MaxRune {
-			r += 0x100 // a sample is enough outside the Basic Multilingual Plane
+			r += 0x100 // above U+FFFF, test only a sample of the characters
 		}
 		want := r == 9 || r == 0xA || r == 0xD || 0x20 <= r && r <= 0xD7FF || 0xE000 <= r && r <= 0xFFFD || 0x10000 <= r
 		if got := validText([]byte("12345678" + string(r) + "é")); got != want {
@@ -252,7 +252,8 @@ func checkText(t *testing.T, what string, got text, want *string) {
 	}
 }
 
-// FuzzDecodeQuery compares the decoder with net/url and checks its storage limits.
+// FuzzDecodeQuery compares the Query decoder with net/url. It also checks that the decoder keeps only a limited amount
+// of data in memory.
 func FuzzDecodeQuery(f *testing.F) {
 	for _, s := range []string{
 		"Action=SendMessage&QueueUrl=q&MessageBody=a+b%20c", "MessageAttribute.1.Name=a&MessageAttribute.1.Value.StringValue=b", "SendMessageBatchRequestEntry.1.MessageAttribute.2.Value.DataType=String",
@@ -289,7 +290,8 @@ func FuzzDecodeQuery(f *testing.F) {
 	})
 }
 
-// FuzzResponse checks that arbitrary text survives a round trip through JSON, wrapped JSON and XML responses.
+// FuzzResponse encodes arbitrary text in a response and checks that it can be decoded again. It covers AWS JSON, XML,
+// and the JSON format that Query clients can request with the Accept header.
 func FuzzResponse(f *testing.F) {
 	for _, s := range []string{"", "x", "<&>\"'", "a\tb\nc\rd", "é😀", "\x00\x1f\x7f", "\xff\xfe", "\xef\xbf\xbe\xef\xbf\xbf", "12345678\"", "12345678<", "]]>", "&#xD;", "\\u0000"} {
 		f.Add([]byte(s))

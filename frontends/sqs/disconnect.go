@@ -14,8 +14,8 @@ func (req *request) peerAlive() bool {
 	return frontends.PeerAlive(req.http.Conn())
 }
 
-// releaseIfUnsent makes received messages visible again if the client has disconnected or the response cannot
-// be written. It acts only where a lost response is likely: after a long poll waited, or for large responses.
+// releaseIfUnsent makes received messages visible again if the client has disconnected or the response cannot be
+// written. It checks only long polls that had to wait and large responses, which are the most likely to be lost.
 func (req *request) releaseIfUnsent(queue string) {
 	if len(req.deliveries) == 0 || !req.waited && req.granted <= maxPooledBufferBytes {
 		return
@@ -26,7 +26,7 @@ func (req *request) releaseIfUnsent(queue string) {
 		held[i] = core.Settlement{Receipt: req.deliveries[i].Receipt, Action: core.SettleRelease}
 	}
 	release := func() {
-		// On error, the messages reappear after their visibility timeout.
+		// Ignore errors. If the release fails, the messages still reappear after their visibility timeout.
 		_, _ = client.messages.Settle(context.Background(), queue, held, nil)
 	}
 	if !req.peerAlive() {

@@ -13,8 +13,8 @@ type action struct {
 	name string
 	// run validates the parameters, performs the action and writes the response.
 	run func(req *request) error
-	// service marks actions that take no queue URL. A Query request for such an action is rejected if it is
-	// sent to a queue's URL path.
+	// service is true for actions that take no queue URL, such as ListQueues. Query clients can send requests to a
+	// queue's URL, but these actions are rejected there.
 	service bool
 }
 
@@ -30,7 +30,7 @@ func actions() []action {
 		{name: "DeleteMessageBatch", run: deleteMessageBatch},
 		{name: "DeleteQueue", run: deleteQueue},
 		{name: "GetQueueAttributes", run: getQueueAttributes},
-		{name: "GetQueueUrl", run: getQueueURL}, // not marked as service, because AWS accepts it at a queue's URL path
+		{name: "GetQueueUrl", run: getQueueURL}, // takes no queue URL, but AWS accepts it at one, so service is false
 		{name: "ListDeadLetterSourceQueues", run: listDeadLetterSourceQueues},
 		{name: "ListMessageMoveTasks", run: listMessageMoveTasks, service: true},
 		{name: "ListQueueTags", run: listQueueTags},
@@ -79,7 +79,7 @@ func (req *request) dispatchJSON(target []byte) (string, error) {
 
 func (req *request) dispatchQuery() (string, error) {
 	if !req.http.IsPost() && !req.http.IsGet() {
-		// Reject other methods: a HEAD request, for example, would lease messages without returning them.
+		// Allow only GET and POST. A ReceiveMessage sent with HEAD would hide messages without returning them.
 		return "", req.noAction()
 	}
 	name, err := req.decodeQuery()

@@ -52,8 +52,8 @@ const (
 
 // faultInfo is the protocol representation of a fault.
 type faultInfo struct {
-	code     string // used in x-amzn-query-error, XML and batch results
-	shape    string // JSON __type, without the namespace
+	code     string // error code in the x-amzn-query-error header, XML errors and batch results
+	shape    string // error name in the JSON "__type" field, without the namespace
 	status   int    // HTTP status
 	general  bool   // whether the __type namespace is generalShapes instead of sqsShapes
 	receiver bool   // true for server errors, false for client errors
@@ -287,8 +287,8 @@ func settleFailure(err error, e *entry) *failure {
 	case errors.Is(err, core.ErrNoMessage):
 		return invalid(handle, "ReceiptHandle", "Message does not exist or is not available for visibility timeout change.")
 	case errors.Is(err, core.ErrInvalidArgument) && e.visibility.isSet():
-		// The requested timeout was already validated, so the message's total time in flight must be too
-		// long.
+		// The new timeout is known to be in range. The only other cause of this error is that the timeout would keep
+		// the message in flight for more than 12 hours in total.
 		return invalid(e.visibility.raw, "VisibilityTimeout", "Total VisibilityTimeout for the message is beyond the limit [43200 seconds].")
 	}
 	return asFailure(err)

@@ -11,8 +11,8 @@ import (
 	"testing"
 )
 
-// sentinels parses the names and messages of the sentinel errors in a source file, so that a new core error
-// cannot go unmapped.
+// sentinels parses a Go source file and returns the names and texts of its sentinel errors. Reading the source lets the
+// test notice a new core error that has no corresponding SQS error.
 func sentinels(t *testing.T, path string) map[string]string {
 	t.Helper()
 	f, err := parser.ParseFile(token.NewFileSet(), path, nil, 0)

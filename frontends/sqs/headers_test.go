@@ -16,8 +16,8 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-// Only messages published with message.StyleHeaders, as STOMP does, expose their content type as the
-// content-type attribute.
+// SQS has no content type field. For a STOMP message (message.StyleHeaders), SQS clients get the content type in an
+// attribute named "content-type". Messages from other protocols do not get that attribute.
 func TestContentTypeAttribute(t *testing.T) {
 	e := frontendtest.NewEngine(t)
 	c := newSDKForEngine(t, e, Config{})
@@ -49,8 +49,9 @@ func TestContentTypeAttribute(t *testing.T) {
 	}
 }
 
-// The attribute digest must be computed from the sanitized names that the client receives. Otherwise clients
-// that verify the digest would reject the message on every delivery.
+// A STOMP header name can contain characters that SQS forbids, so the server replaces them in the response. The MD5
+// digest of the attributes must be computed after that replacement. Otherwise clients that verify the digest would
+// reject the message on every delivery.
 func TestDigestUsesSanitizedNames(t *testing.T) {
 	e := frontendtest.NewEngine(t)
 	client := e.Client(core.Principal{})

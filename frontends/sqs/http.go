@@ -18,7 +18,7 @@ const tooLargeMark = "too:large"
 // wait for the first 8 KiB of the body.
 func (s *server) refuseLarge(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
 	if h.ContentLength() > s.config.maxBodyBytes {
-		h.Del("Expect") // suppress 100 Continue
+		h.Del("Expect") // do not send "100 Continue", which would invite the client to upload the body
 		h.SetContentLength(0)
 		h.SetCanonical([]byte(tooLargeMark), []byte{'1'})
 	}

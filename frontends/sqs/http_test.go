@@ -220,8 +220,8 @@ func TestIdleConnectionIsClosed(t *testing.T) {
 	})
 }
 
-// fasthttp can hold back a response until the next pipelined request completes. That must not happen here,
-// because the next request may be a long poll.
+// When requests are pipelined, fasthttp can buffer one response until the next request completes. The next request may
+// be a long poll, so the server must send each response immediately.
 func TestPipelinedResponseDoesNotWaitForLongPoll(t *testing.T) {
 	defer ranCases.note(t)
 	inBubble(t, Config{AutoCreate: "messages"}, func(t *testing.T, dial func() net.Conn) {
@@ -251,7 +251,8 @@ func TestPipelinedResponseDoesNotWaitForLongPoll(t *testing.T) {
 	})
 }
 
-// Memory use must depend on the bytes received, not on Content-Length.
+// A client can announce a large Content-Length and then send very little. The server must allocate memory only for the
+// bytes that actually arrive.
 func TestContentLengthIsNotPreallocated(t *testing.T) {
 	const connections, announced = 64, 8 << 20
 	s := newTestServer(t, frontendtest.NewEngine(t), Config{})
@@ -271,7 +272,8 @@ func TestContentLengthIsNotPreallocated(t *testing.T) {
 		}
 		conns = append(conns, c)
 	}
-	// Half-close each connection and read its response, to be sure that all were handled.
+	// Before measuring memory, make sure that the server has handled every request: close the write side of each
+	// connection and wait for the response.
 	for _, c := range conns {
 		_ = c.(*net.TCPConn).CloseWrite()
 		if a, body := readResponse(t, bufio.NewReader(c)); a.StatusCode != 400 {
@@ -377,7 +379,8 @@ func testDisconnectedPoll(t *testing.T, overTLS, reset bool) {
 	}
 }
 
-// Unread pipelined bytes must not be mistaken for a disconnect.
+// A client pipelines another request while its long poll is waiting. When the server checks whether the client is still
+// connected, it must not mistake those unread bytes for a disconnect.
 func TestPipeliningIsNotADisconnect(t *testing.T) {
 	engine := frontendtest.NewEngine(t)
 	client := engine.Client(core.Principal{})
@@ -495,7 +498,7 @@ func TestConnectionLimitReturns503(t *testing.T) {
 	if a.StatusCode != 503 || a.Header.Get("Retry-After") == "" || !strings.Contains(body, "<Code>ServiceUnavailable</Code>") {
 		t.Errorf("the third connection got %d %s, want 503 ServiceUnavailable with Retry-After", a.StatusCode, body)
 	}
-	// Closing a connection frees a slot.
+	// After one connection closes, the server is below its limit and accepts a new connection.
 	_ = conns[0].Close()
 	eventually(t, "a new connection is served", func() bool {
 		c, err := net.Dial("tcp", address)
@@ -544,7 +547,7 @@ func TestDrainCompletesInFlightRequests(t *testing.T) {
 	}
 	<-entered
 	cancel()
-	// The idle connection is closed first.
+	// Shutdown closes the idle connection right away, while the send on the other connection is still in progress.
 	if _, err := idleReader.ReadByte(); err == nil {
 		t.Error("got unexpected data on the idle connection")
 	}
@@ -570,7 +573,7 @@ func TestPanicIsAnInternalFailure(t *testing.T) {
 	}
 	defer conn.Close()
 	br := bufio.NewReader(conn)
-	for range 2 { // the connection survives the panic
+	for range 2 { // the second request checks that the connection is still usable after the panic
 		if _, err := io.WriteString(conn, jsonRequest("SendMessage", `{"QueueUrl":"q","MessageBody":"x"}`)); err != nil {
 			t.Fatal(err)
 		}

@@ -1,8 +1,8 @@
 package sqs
 
-// decodeJSON decodes the parameters of an AWS JSON 1.0 request. It enforces the grammar (RFC 8259, valid
-// UTF-8, no lone surrogates) and the types of known members. Unknown members are skipped, null means absent,
-// and the last duplicate wins.
+// decodeJSON decodes the parameters of an AWS JSON 1.0 request. It enforces the grammar (RFC 8259, valid UTF-8, no lone
+// surrogates) and the types of known fields. Unknown fields are skipped, and a null field counts as absent. If a field
+// appears more than once, its last value is used.
 func decodeJSON(body []byte, a *arena, p *params) error {
 	s := scanner{b: body, arena: a}
 	s.space()

@@ -5,9 +5,9 @@ import (
 	"sync/atomic"
 )
 
-// maxBufferedBytes limits the total size of large responses that have not been written yet. Above the limit,
-// a large receive returns only one message. Without the limit, clients that request large batches and never
-// read the responses could exhaust memory.
+// maxBufferedBytes limits the total size of large responses that are waiting to be written. At the limit,
+// ReceiveMessage stops adding messages to large responses, but still returns at least one. Without the limit, clients
+// that request large batches and never read the responses could exhaust memory.
 const maxBufferedBytes = 128 << 20
 
 // grantBytes reports whether the response can include another message of n bytes, and if so reserves those
@@ -49,7 +49,7 @@ func (req *request) hold(n int64) {
 	req.server.buffered.Add(n)
 }
 
-// largeBody converts the response to a largeResponse.
+// largeBody wraps the encoded response so that its memory counts toward maxBufferedBytes until it has been written.
 func (req *request) largeBody() *largeResponse {
 	if size := int64(cap(req.response.b)); size > req.held {
 		req.hold(size - req.held)
@@ -60,7 +60,7 @@ func (req *request) largeBody() *largeResponse {
 	return l
 }
 
-// releaseHeld subtracts this request's remaining share from server.buffered.
+// releaseHeld subtracts from server.buffered any bytes that this request added with hold and has not yet released.
 func (req *request) releaseHeld() {
 	req.granted = 0
 	if req.held != 0 {

@@ -11,7 +11,7 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-// waitUnbuffered waits until all large responses have been released.
+// waitUnbuffered waits until the server no longer holds any large response in memory.
 func waitUnbuffered(t *testing.T, s *server) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); s.buffered.Load() != 0; time.Sleep(time.Millisecond) {
@@ -99,11 +99,12 @@ func TestSmallResponsesIgnoreBufferLimit(t *testing.T) {
 	waitUnbuffered(t, s)
 }
 
-// Closing a connection releases its unread response.
+// Clients request large responses and never read them. When those clients disconnect, the server must free the buffered
+// responses.
 func TestUnreadResponsesAreFreed(t *testing.T) {
 	s, roundTrip, address := largeMessages(t, 10, 800_000)
-	// Repeat until one receive returns all ten messages. First deliveries are limited by how much the core
-	// reads from the store at once, but redeliveries have no such limit.
+	// The test needs responses that contain all ten messages. The core reads only a limited amount from the store for
+	// first deliveries, but has no such limit for redeliveries. Keep receiving until one response has all ten.
 	for tries := 0; countMessages(roundTrip("ReceiveMessage", receiveTen)) < 10; tries++ {
 		if tries == 100 {
 			t.Fatal("no receive returned all messages")
@@ -154,7 +155,7 @@ func TestInterruptedResponseReleasesMessages(t *testing.T) {
 	if err := conn.Close(); err != nil {
 		t.Fatal(err)
 	}
-	for range 5 { // each poll waits less than the visibility timeout, so it sees only released messages
+	for range 5 { // the wait is shorter than the visibility timeout, so a message arrives only if the server released it
 		if n := countMessages(roundTrip("ReceiveMessage", `{"QueueUrl":"q","WaitTimeSeconds":20}`)); n != 1 {
 			t.Fatal("the undelivered messages are still in flight")
 		}

@@ -98,8 +98,8 @@ func listNames(after string, limit int, names func(ctx context.Context, after st
 		if len(page) < maxList {
 			return found, nil
 		}
-		// Names with a slash are never valid in SQS, and many internal queues can share the prefix up to the
-		// slash. Skip all names with that prefix by appending 0xFF, which sorts after every UTF-8 byte.
+		// If the page ended on a name such as "mqtt/x", many more internal queues may start with "mqtt/". SQS names
+		// cannot contain a slash, so skip them all by resuming at "mqtt/\xff"; 0xFF sorts after every UTF-8 byte.
 		if i := strings.IndexByte(after, '/'); i >= 0 {
 			after = after[:i+1] + "\xff"
 		}

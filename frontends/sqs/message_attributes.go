@@ -48,8 +48,8 @@ func (req *request) addAttributes(e *entry) (d digest, err error) {
 	return req.digestAttributes(req.attributes, req.order), nil
 }
 
-// addSystemAttributes is like addAttributes for system attributes. A trace ID taken from the HTTP header is
-// stored too, but excluded from the digest because the client did not send it as an attribute.
+// addSystemAttributes is like addAttributes, but for system attributes. If e has none, the X-Amzn-Trace-Id HTTP header
+// is stored as AWSTraceHeader. That value gets no digest, because the client did not send it as an attribute.
 func (req *request) addSystemAttributes(e *entry) (d digest, err error) {
 	req.order = req.order[:0]
 	for i := range e.system {
@@ -193,6 +193,6 @@ func validNumber(b []byte) bool {
 	if significant == 0 {
 		return leading > 0
 	}
-	magnitude := exponent + len(whole) - 1 - leading // exponent of the first significant digit
+	magnitude := exponent + len(whole) - 1 - leading // the exponent that the number has in scientific notation
 	return significant <= maxNumberDigits && minNumberExponent <= magnitude && magnitude <= maxNumberExponent
 }

@@ -95,8 +95,8 @@ func startMessageMoveTask(req *request) error {
 		return err
 	}
 	o := core.MoveOptions{Source: source.Name, Rate: int(p.rate.n)}
-	// Bypass the ACL, which may hide the queues that use this dead-letter queue. The user learns only whether
-	// any such queue exists.
+	// The source must be some other queue's dead-letter queue. The user's ACL may hide that other queue, so look it up
+	// with the broker's own permissions. The user learns only whether such a queue exists.
 	sources, err := req.server.broker.Client(core.Principal{Broker: true}).Sources(uncancelable(), source.Name, "", 1)
 	if err != nil {
 		return err
@@ -124,7 +124,7 @@ func startMessageMoveTask(req *request) error {
 	return nil
 }
 
-// checkMove repeats the core's checks of the destination in order to return AWS's error messages.
+// checkMove validates a move's destination. The core makes the same checks, but does not use AWS's error messages.
 func checkMove(source, destination *core.Queue) error {
 	switch {
 	case source.Name == destination.Name:

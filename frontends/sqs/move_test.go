@@ -6,7 +6,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Each failure has a distinct code, and only internal errors are reported as InternalFailure.
+// Each reason that a move task can fail has its own FailureReason code. Only MoveFailureUnreadable is reported as
+// InternalFailure.
 func TestEveryMoveFailureHasACode(t *testing.T) {
 	seen := map[string]core.MoveFailure{}
 	for f := core.MoveFailureNoDestination; f <= core.MoveFailureTime; f++ {

@@ -1,7 +1,7 @@
 package sqs
 
-// Limits on decoded request data. If the error message must report how many items were sent, the decoder
-// keeps counting past the limit. Otherwise it rejects the request immediately.
+// Limits on the number of items that a decoder stores. Some AWS errors state how many items were sent, so for those
+// lists the decoder keeps counting past the limit. For other lists, it rejects the request immediately.
 const (
 	maxBatchEntries      = 10
 	maxMessageAttributes = 10
@@ -20,7 +20,7 @@ func (i integer) isSet() bool { return i.raw != nil }
 // pair is a queue attribute or a tag.
 type pair struct {
 	name, value text
-	index       int // position in a numbered Query list
+	index       int // the N in a Query parameter such as Attribute.N.Name
 }
 
 // attribute is a message attribute before validation.
@@ -76,7 +76,7 @@ type params struct {
 	names          []text // AttributeNames and MessageSystemAttributeNames
 	messageNames   []text // MessageAttributeNames
 
-	one        entry // the single entry of a non-batch action
+	one        entry // per-message parameters of a non-batch action such as SendMessage
 	entries    []entry
 	entryCount int
 }

@@ -49,7 +49,7 @@ func peekMessages(req *request) error {
 	}
 	req.params.messageNames = append(req.params.messageNames[:0], text("All"))
 	w := &req.response
-	w.single = true // use singular list names, as LocalStack does
+	w.single = true // name JSON lists in the singular ("Message" instead of "Messages"), as LocalStack does
 	w.open(peekedAction)
 	shown, size := 0, 0
 	var pos core.PeekPos

@@ -121,7 +121,7 @@ func addPermission(req *request) error {
 	})
 }
 
-// removePermission removes the statement with the given label, and the policy itself if it becomes empty.
+// removePermission removes the policy statement with the given label. If no statement remains, it deletes the policy.
 func removePermission(req *request) error {
 	q, err := req.queue()
 	if err != nil {

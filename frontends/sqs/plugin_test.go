@@ -207,8 +207,8 @@ func TestInterceptorErrors(t *testing.T) {
 			t.Errorf("send %s: got %v, want %s", body, err, want)
 		}
 	}
-	// Entries with empty bodies never reach the core, so a message's index in the core's batch differs from
-	// its entry's index in the request.
+	// The frontend rejects entries with empty bodies itself and passes only the rest to the core. The core's indexes
+	// therefore differ from the request's. Each result must still be reported for the correct entry.
 	for _, bodies := range [][]string{{"", "bad", "ok1", "bad", "bad", "", "ok2", "bad"}, {"bad", "bad"}} {
 		var entries []map[string]string
 		for i, body := range bodies {

@@ -10,11 +10,11 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// propertyPrefix is reserved for message attributes that expose standard message properties. User properties
-// with this prefix do not become individual attributes.
+// propertyPrefix starts the names of the SQS attributes that carry MQTT metadata, such as the topic. If an MQTT user
+// property has this prefix, it appears only in propertyUserList and not as an attribute of its own.
 const propertyPrefix = "mqtt."
 
-// Attribute names for messages published with [message.StyleProperties].
+// Names of the SQS attributes that carry the metadata of an MQTT ([message.StyleProperties]) message.
 const (
 	propertyTopic       = "mqtt.topic"
 	propertyContentType = "mqtt.contentType"
@@ -22,9 +22,9 @@ const (
 	propertyUserList    = "mqtt.userProperties" // all user properties, in order: [{"name":"n","value":"v"}]
 )
 
-// encodeBody returns the body to send for a delivery and whether it is base64-encoded. Bodies that are not
-// valid SQS text are always encoded. A [message.StyleProperties] (MQTT) body is also encoded if
-// sqs.mqtt_payload is base64, or if the body is empty, so that consumers can tell it from a missing body.
+// encodeBody returns the body to send for a delivery and whether it is base64-encoded. Bodies that are not valid SQS
+// text are always encoded. A [message.StyleProperties] (MQTT) body is also encoded if sqs.mqtt_payload is "base64". An
+// empty MQTT body is reported as encoded too, so that consumers can tell it from a missing body.
 func (s *server) encodeBody(d *core.Delivery) (body []byte, encoded bool) {
 	propertyStyle := d.Style() == message.StyleProperties
 	if validText(d.Body) && !(propertyStyle && (s.config.MQTTPayload == "base64" || len(d.Body) == 0)) {

@@ -82,7 +82,7 @@ func cutName(key text) (name string, rest text) {
 	return text(head).view(), text(tail)
 }
 
-// cutIndex splits off a leading list index, or returns 0 if there is none (boto2 omits it for AttributeName).
+// cutIndex splits "1.Name" into 1 and "Name". An empty input gives index 0: boto2 sends AttributeName without an index.
 func cutIndex(rest text) (index int, after text, ok bool) {
 	if len(rest) == 0 {
 		return 0, nil, true
@@ -235,7 +235,7 @@ func addName(list *[]text, value text) error {
 	return nil
 }
 
-// indexed is an element of a numbered list.
+// indexed is an element of a Query list. number points to its index, such as the 1 in "Attribute.1.Name".
 type indexed[T any] interface {
 	*T
 	number() *int
@@ -245,8 +245,8 @@ func (p *pair) number() *int      { return &p.index }
 func (a *attribute) number() *int { return &a.index }
 func (e *entry) number() *int     { return &e.index }
 
-// elementAt returns the element with the given index, appending it if necessary. It searches backward because
-// an element's parameters are usually adjacent.
+// elementAt returns the list element with the given Query index, appending it if necessary. It searches from the end,
+// because clients usually send an element's parameters (such as Tag.1.Key and Tag.1.Value) together.
 func elementAt[T any, E indexed[T]](list *[]T, index int) E {
 	for i := len(*list) - 1; i >= 0; i-- {
 		if e := E(&(*list)[i]); *e.number() == index {

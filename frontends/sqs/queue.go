@@ -35,14 +35,14 @@ func (req *request) sendQueue() (core.Queue, error) {
 	return req.queueNamed(name, req.server.config.AutoCreate != "never")
 }
 
-// consumeQueue returns the queue name for a receive, delete or visibility change, creating the queue if
-// auto-creation is enabled. A consumer whose queue has disappeared then gets only an invalid-handle error and
-// can continue.
+// consumeQueue returns the queue name for a receive, delete or visibility change. If auto-creation is enabled, it
+// creates a missing queue. A consumer that deletes a message after its queue has disappeared then gets
+// ReceiptHandleIsInvalid instead of QueueDoesNotExist, and can keep polling.
 func (req *request) consumeQueue() (string, error) {
 	name, err := req.queueName()
 	if err == nil && req.server.config.AutoCreate != "never" {
-		// Create the queue before the operation instead of after a failure, so that a queue deleted during a
-		// long poll stays deleted.
+		// Create a missing queue now instead of waiting for the operation to fail with ErrNoQueue. Deleting a queue
+		// fails its long polls with the same error, and those polls must not recreate the queue.
 		_, err = req.queueNamed(name, true)
 	}
 	return name, err
@@ -65,7 +65,7 @@ func (req *request) autoCreate(name string) (core.Queue, error) {
 		kind = core.KindFIFO
 	}
 	cfg := core.DefaultQueueConfig(kind)
-	// The producer had no chance to configure the queue, so do not require deduplication IDs.
+	// Enable content-based deduplication on an auto-created FIFO queue, so that sends need no deduplication ID.
 	cfg.ContentDedup = kind == core.KindFIFO
 	req.server.host.NewQueue(name, &cfg)
 	q, _, err := req.client.Declare(uncancelable(), name, cfg)
@@ -151,8 +151,8 @@ func (req *request) requestedKind(name string) (core.QueueKind, error) {
 	return core.KindStandard, nil
 }
 
-// compareConfig returns QueueAlreadyExists if the existing queue differs in any requested attribute or tag.
-// It also compares the kind (FIFO or standard), because queues created outside SQS can ignore the .fifo rule.
+// compareConfig returns QueueAlreadyExists if the existing queue differs in any requested attribute or tag. It also
+// compares the kind (FIFO or standard): for a queue created outside SQS, the ".fifo" suffix may not match the kind.
 func (req *request) compareConfig(present *core.Queue, wanted core.QueueConfig) error {
 	const different = "A queue already exists with the same name and a different value for %s"
 	if (present.Config.Kind == core.KindFIFO) != (wanted.Kind == core.KindFIFO) {

@@ -34,7 +34,7 @@ func receiveMessage(req *request) error {
 	req.deliveries, err = req.client.messages.Receive(req.ctx, name, o, req.deliveries[:0])
 	switch {
 	case errors.Is(err, context.Canceled):
-		// The server is draining or the client disconnected. An empty response is valid in both cases.
+		// The server is shutting down or the client disconnected. Return no messages instead of an error.
 		req.deliveries = req.deliveries[:0]
 		req.http.SetConnectionClose()
 	case err != nil:
@@ -63,7 +63,7 @@ func (req *request) growResponse() {
 	for i := range req.deliveries {
 		size += len(req.deliveries[i].Body)
 	}
-	req.releaseHeld() // the core may have delivered fewer bytes than grantBytes reserved
+	req.releaseHeld() // undo the estimate that grantBytes added; the actual size is added below
 	if size > maxPooledBufferBytes {
 		req.response.b = slices.Grow(req.response.b, size+size/8) // extra space for escapes and metadata
 		req.hold(int64(cap(req.response.b)))
@@ -181,8 +181,8 @@ func (req *request) writeMessage(d *core.Delivery, wanted systemName, isFIFO boo
 	w.endItem("Message")
 }
 
-// bodyEncoding is the attribute that marks a base64-encoded body. Other protocols can publish bodies that are
-// not valid SQS text.
+// bodyEncoding names the attribute that tells SQS clients that a body is base64-encoded. The server encodes a body if
+// it was published through another protocol and is not valid SQS text.
 const bodyEncoding = "LeaseMQ.BodyEncoding"
 
 // contentType is the attribute that exposes the content type of a [message.StyleHeaders] (STOMP) message.
@@ -270,7 +270,7 @@ func (req *request) writeAttributes() {
 			req.order = append(req.order, i)
 		}
 	}
-	// Other protocols allow duplicate names; the last one wins.
+	// Other protocols allow several attributes with the same name, but SQS does not. Keep only the last of them.
 	slices.SortStableFunc(req.order, func(i, j int) int { return strings.Compare(req.attributes[i].Name, req.attributes[j].Name) })
 	req.order = dropRepeated(req.order, req.attributes)
 	if len(req.order) == 0 {
@@ -308,7 +308,7 @@ func sanitizeName(name string) string {
 	}, name)
 }
 
-// dropRepeated removes duplicates from a list of attribute indexes sorted by name. The last duplicate wins.
+// dropRepeated keeps only the last attribute with each name. order holds indexes into attributes, sorted by name.
 func dropRepeated(order []int, attributes []core.Attribute) []int {
 	kept := order[:0]
 	for n, i := range order {

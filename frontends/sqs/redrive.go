@@ -13,7 +13,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// redrivePolicy returns the RedrivePolicy in AWS's canonical form, which Terraform compares with its state.
+// redrivePolicy returns the queue's RedrivePolicy, formatted exactly as AWS formats it. Terraform compares the value
+// with its saved state.
 func (s *server) redrivePolicy(c *core.QueueConfig) (string, bool) {
 	if c.Redelivery.DeadLetterQueue == "" {
 		return "", false
@@ -34,8 +35,8 @@ const (
 	maxReceiveCount = 1000
 )
 
-// setRedrivePolicy reads {"deadLetterTargetArn":"...","maxReceiveCount":3}; the
-// count may be a string. An empty value removes the policy.
+// setRedrivePolicy parses a policy such as {"deadLetterTargetArn":"...","maxReceiveCount":3} and stores it in cfg.
+// maxReceiveCount may also be a JSON string. An empty value removes the policy.
 func (req *request) setRedrivePolicy(cfg *core.QueueConfig, value string) error {
 	if value == "" {
 		cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives = "", 0

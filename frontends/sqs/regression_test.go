@@ -21,8 +21,8 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// These tests cover bugs reported against other SQS implementations that involve concurrency, restarts or
-// large backlogs. The rest are in testdata/regressions.txt.
+// These tests check for bugs that were reported against other SQS implementations. This file has the cases that need
+// concurrency, restarts or large backlogs. The other cases are in testdata/regressions.txt.
 
 // dialer serves s and returns a function that connects a new client.
 func dialer(t *testing.T, s *server) func() *peer {
@@ -47,7 +47,8 @@ func (p *peer) mustDo(t *testing.T, action string, in, out any) {
 	}
 }
 
-// Concurrent receivers never hold messages of the same group at once, and the group's order is preserved.
+// Several clients receive from a FIFO queue that has one message group. Only one client at a time may have messages in
+// flight, and the messages must arrive in order.
 func TestGroupHasOneReceiverAtATime(t *testing.T) {
 	defer ranCases.note(t)
 	const messages, receivers = 40, 8
@@ -135,7 +136,8 @@ func TestLongPollsDoNotBlockOtherRequests(t *testing.T) {
 	})
 }
 
-// Deleting, purging and recreating a queue in use causes only the expected client errors.
+// A queue is repeatedly purged, deleted and recreated while clients use it. The only errors that the clients may see
+// are QueueDoesNotExist and ReceiptHandleIsInvalid.
 func TestQueueRecreationUnderLoad(t *testing.T) {
 	defer ranCases.note(t)
 	dial := dialer(t, newTestServer(t, frontendtest.NewEngine(t), Config{Limits: "relaxed"}))
@@ -157,7 +159,7 @@ func TestQueueRecreationUnderLoad(t *testing.T) {
 				}
 				m, ok, err := p.Receive("q", time.Second)
 				if allowed("receive", err); ok {
-					// The queue may have been recreated since the receive.
+					// If the queue was recreated after the receive, the receipt handle is no longer valid.
 					if err := p.Ack(m); err != nil && !strings.Contains(err.Error(), "ReceiptHandleIsInvalid") {
 						allowed("delete", err)
 					}
@@ -179,7 +181,7 @@ func TestQueueRecreationUnderLoad(t *testing.T) {
 	users.Wait()
 }
 
-// Receiving from a group must not scan its entire backlog.
+// A FIFO message group has a large backlog. Receiving from it must not scan all of the group's messages.
 func TestLargeGroupBacklogIsNotScanned(t *testing.T) {
 	defer ranCases.note(t)
 	const backlog, batch = 20_000, 100
@@ -257,7 +259,8 @@ func (r *restartable) start() *peer {
 	return &peer{conn: conn, br: bufio.NewReader(conn)}
 }
 
-// Deletes from a dead-letter queue and configuration changes survive a restart.
+// After a restart, a message that was deleted from a dead-letter queue must stay deleted. Changes to queue
+// configuration must also persist.
 func TestRestartPreservesState(t *testing.T) {
 	defer ranCases.note(t)
 	r := &restartable{t: t, fs: vfs.NewMem()}
@@ -322,7 +325,7 @@ func TestRestartPreservesState(t *testing.T) {
 	}
 }
 
-// A client can alternate between the protocols on one connection.
+// A client can alternate between AWS JSON and Query requests on one connection.
 func TestProtocolsShareAConnection(t *testing.T) {
 	defer ranCases.note(t)
 	p := dialer(t, newTestServer(t, frontendtest.NewEngine(t), Config{}))()

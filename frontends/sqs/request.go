@@ -44,8 +44,8 @@ type request struct {
 	errs        []error
 	results     []result
 	waited      bool  // whether ReceiveMessage had to wait for messages
-	granted     int64 // message bytes admitted by grantBytes
-	held        int64 // bytes counted in server.buffered
+	granted     int64 // total size of the messages accepted into the response so far
+	held        int64 // bytes that this request has added to server.buffered
 }
 
 // result is the outcome of one batch entry.
@@ -127,7 +127,7 @@ func (req *request) serve() (name, code string) {
 	return name, ""
 }
 
-// health serves the health endpoints of ElasticMQ and LocalStack. It reports whether it handled the request.
+// health serves the same health check paths as ElasticMQ and LocalStack. It reports whether it handled the request.
 func (req *request) health() bool {
 	if !req.http.IsGet() && !req.http.IsHead() || len(req.http.URI().QueryString()) > 0 {
 		return false
@@ -179,7 +179,8 @@ func (req *request) finish() {
 			h.SetContentType(contentJSON)
 		}
 	}
-	// Stream large responses, because fasthttp would retain a body buffer for the life of the connection.
+	// fasthttp keeps a response's body buffer until the connection closes. Pass a large response as a stream instead,
+	// so that its memory is freed once it has been written.
 	if cap(req.response.b) > maxPooledBufferBytes {
 		req.http.Response.SetBodyStream(req.largeBody(), len(req.response.b))
 	} else {
@@ -251,11 +252,11 @@ func (req *request) readBody() error {
 	}
 }
 
-// growBody doubles the body buffer, so that its size stays proportional to the bytes received.
+// growBody doubles the body buffer. Growing only as data arrives keeps a false Content-Length from wasting memory.
 func (req *request) growBody(length int) error {
 	size := max(2*cap(req.body), arenaChunkBytes)
 	if length >= 0 {
-		// One spare byte allows detecting EOF without growing again.
+		// Leave one spare byte, so that the final read can report EOF without another call to growBody.
 		size = min(size, length+1)
 	}
 	if req.reservation.Resize(req.ctx, size) != nil {

@@ -29,7 +29,7 @@ type responseWriter struct {
 	xml     bool
 	wrapped bool // whether to write "wrapped" JSON, the Query protocol's JSON format
 	single  bool // use singular names for lists and maps in wrapped JSON
-	start   int  // offset of the XML result element's content
+	start   int  // offset in b just after the XML result's opening tag; detects an empty result
 }
 
 // open starts the response for the named action.
@@ -140,7 +140,7 @@ func (w *responseWriter) collectionKey(name string) {
 	switch {
 	case w.wrapped && w.single:
 		name = strings.TrimSuffix(name, "s")
-	case w.wrapped && name == "Messages": // AWS lowercases the first letter of Messages and QueueUrls
+	case w.wrapped && name == "Messages": // in this format, AWS writes "messages" and "queueUrls"
 		name = "messages"
 	case w.wrapped && name == "QueueUrls":
 		name = "queueUrls"
@@ -212,7 +212,7 @@ func (w *responseWriter) beginList(name string) {
 	}
 }
 
-// emptyList writes an empty list, which is null in wrapped JSON and omitted otherwise.
+// emptyList writes an empty list. The Query protocol's JSON format uses null; AWS JSON and XML omit the list.
 func (w *responseWriter) emptyList(name string) {
 	if w.wrapped {
 		w.collectionKey(name)
@@ -271,7 +271,7 @@ func (w *responseWriter) beginMap(name string) (start int) {
 	return start
 }
 
-// endMap finishes a map, removing it if it is empty because some clients fail on empty maps.
+// endMap finishes a map. An empty map is removed from the output, because some clients fail on empty maps.
 func (w *responseWriter) endMap(start int) {
 	switch {
 	case w.xml:

@@ -67,7 +67,8 @@ func TestSDKPermissions(t *testing.T) {
 	wantCode(t, err, "InvalidParameterValue")
 }
 
-// AddPermission fails once the policy reaches its limit.
+// Each AddPermission call adds a statement to the queue's policy. The call fails once the policy has the maximum number
+// of statements.
 func TestPermissionsAreBounded(t *testing.T) {
 	ctx := t.Context()
 	c := newSDK(t, Config{})
@@ -111,7 +112,8 @@ func TestSDKDeadLetterSources(t *testing.T) {
 	wantCode(t, err, "AWS.SimpleQueueService.NonExistentQueue")
 }
 
-// An SDK client can peek by using LocalStack's path as its endpoint.
+// If an SDK client's endpoint URL ends in LocalStack's peek path (/_aws/sqs/messages), ReceiveMessage returns messages
+// without hiding them or increasing their receive count.
 func TestSDKPeeks(t *testing.T) {
 	ctx := t.Context()
 	c := newSDK(t, Config{})

@@ -97,7 +97,7 @@ func sendMessageBatch(req *request) error {
 		r := result{index: len(req.messages)}
 		if r.digests, err = req.addEntry(&q, i); err != nil {
 			if q.Config.Kind == core.KindFIFO {
-				return err // skipping the entry would leave a gap in its message group
+				return err // fail the whole batch, because storing later entries without this one would break FIFO order
 			}
 			r.failure = asFailure(err)
 		}
@@ -110,8 +110,8 @@ func sendMessageBatch(req *request) error {
 	return nil
 }
 
-// publishBatch publishes req.messages. If an interceptor rejects a message, the core stores none of them, so
-// publishBatch marks that entry as failed and retries the rest.
+// publishBatch publishes req.messages. If an interceptor plugin rejects one message, the core stores nothing from the
+// batch. publishBatch then marks the rejected entry as failed and publishes the remaining messages again.
 func (req *request) publishBatch(queue string) (err error) {
 	for len(req.messages) > 0 {
 		req.published, err = req.client.messages.Publish(uncancelable(), queue, req.messages, req.published[:0])
@@ -227,7 +227,7 @@ func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
 		Origin:     core.OriginSQS,
 	}
 	if r := &q.Config.Routes; r.PublishTopic != "" {
-		if _, err := r.Topic(&m); err != nil { // checked here so that only this batch entry fails
+		if _, err := r.Topic(&m); err != nil { // check the topic now; an error from Publish would fail the whole batch
 			return d, err
 		}
 	}

@@ -38,7 +38,7 @@ const (
 	writeTimeout  = 30 * time.Second  // per response
 )
 
-// server handles requests, on any number of listeners, during one period in which this node is the primary.
+// server handles requests on all SQS listeners. A new server is created each time this node becomes the primary.
 type server struct {
 	config  Config
 	host    plugins.Host
@@ -99,8 +99,8 @@ func (s *server) serve(ctx context.Context, ln net.Listener) error {
 func (s *server) drain(http *fasthttp.Server, l *frontends.Listener) {
 	ctx, cancel := context.WithTimeout(context.Background(), frontends.MaxDrain)
 	defer cancel()
-	// Busy connections close after their response, which now carries "Connection: close". Idle connections
-	// are closed here, because fasthttp would wait several seconds for any that have not yet sent a request.
+	// A connection with a request in progress closes itself after sending the response. Idle connections must be closed
+	// here, because fasthttp would wait several seconds for those that have never sent a request.
 	stopped := make(chan error, 1)
 	go func() { stopped <- http.ShutdownWithContext(ctx) }()
 	l.CloseIdle()
@@ -118,7 +118,7 @@ func (s *server) newHTTP(ctx context.Context) *fasthttp.Server {
 		ErrorHandler:       s.badHTTP,
 		HeaderReceived:     s.refuseLarge,
 		ConnState:          connState,
-		Concurrency:        s.config.maxConnections + 1, // above the Listener's limit, so clients get its SQS error
+		Concurrency:        s.config.maxConnections + 1, // never reached: frontends.Listener refuses excess clients first
 		ReadBufferSize:     readBufferBytes,
 		WriteBufferSize:    writeBufferBytes,
 		ReadTimeout:        headerTimeout,

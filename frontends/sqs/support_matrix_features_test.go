@@ -12,7 +12,7 @@ The AWS and ElasticMQ columns are based on documentation, public recordings and 
 these sources do not say. "Bug reported" means that ElasticMQ users have reported different behavior in some version.
 `
 
-// docSections returns the page's tables.
+// docSections returns the tables of docs/sqs-reference.md.
 func docSections() []docSection {
 	return []docSection{
 		{"Actions", "ElasticMQ implements 21 of the 23 actions; the other two succeed without effect.", docActions()},

@@ -59,7 +59,7 @@ func docMessageLimits() []docRow {
 	}
 }
 
-// docRelaxed returns the limits controlled by sqs.limits.
+// docRelaxed returns the documentation rows for the 60-second waits that the sqs.limits setting turns on or off.
 func docRelaxed() []docRow {
 	return []docRow{
 		{"60 s between purges, `sqs.limits: strict`", "yes", "no", "", []string{"error/second purge in 60 s"}},

@@ -83,7 +83,7 @@ func TestReferencePage(t *testing.T) {
 	}
 }
 
-// docWriter writes the page.
+// docWriter generates docs/sqs-reference.md.
 type docWriter struct {
 	t     *testing.T
 	tests map[string]func(*testing.T)
@@ -162,7 +162,8 @@ func (d *docWriter) run(name string) bool {
 	return found && passed
 }
 
-// Every action, attribute and error needs a row, and regressions must be numbered consistently.
+// docs/sqs-reference.md must have a row for every action, attribute and error. Its list of bugs in other SQS
+// implementations must be numbered consistently.
 func TestReferencePageIsComplete(t *testing.T) {
 	rows := map[string]bool{}
 	for _, s := range docSections() {

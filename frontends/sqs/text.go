@@ -29,7 +29,7 @@ const (
 // call to reserve reuses the space.
 func (a *arena) reserve(n int) []byte {
 	if cap(a.b)-len(a.b) < n {
-		// Existing slices keep the old chunk alive.
+		// Start a new chunk. Slices returned earlier still point into the old chunk and remain valid.
 		a.b = make([]byte, 0, max(n, arenaChunkBytes))
 	}
 	return a.b[len(a.b):len(a.b):cap(a.b)]
@@ -65,8 +65,8 @@ func plainJSON(b []byte) (n int, ascii bool) {
 		w := binary.LittleEndian.Uint64(b[n:])
 		quote := zeroByte(w ^ '"'*ones)
 		slash := zeroByte(w ^ '\\'*ones)
-		// Detect bytes below 0x20. The subtraction borrows from a neighboring byte only if there is such a
-		// byte, and then the loop ends anyway.
+		// Detect control characters: subtracting 0x20 from a smaller byte sets its high bit. The borrow may also flag
+		// the next byte, which is harmless because only the presence of a control character matters.
 		control := (w - 0x20*ones) &^ w & highs
 		if quote|slash|control != 0 {
 			break

@@ -138,7 +138,7 @@ func (w *fixture) run(t *testing.T, d *datadriven.TestData) string {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if w.conn != nil { // the server closes idle connections
+		if w.conn != nil { // reconnect afterward, because the server may close an idle connection during the sleep
 			_ = w.conn.Close()
 			w.conn = nil
 		}
@@ -385,8 +385,8 @@ func kindOf(value string) string {
 	return "handle"
 }
 
-// startServerDate starts fasthttp's Date header goroutine. It never exits, so it must start outside any
-// synctest bubble.
+// startServerDate starts the goroutine that fasthttp uses to refresh the Date header. That goroutine never exits, and
+// synctest waits for every goroutine that a test starts. Call startServerDate before synctest.Test.
 func startServerDate() {
 	near, far := net.Pipe()
 	go func() {

@@ -49,8 +49,8 @@ func (req *request) queueName() (string, error) {
 	return string(name), nil
 }
 
-// matchesAccount reports whether account is nil or the configured account. It logs the first mismatch,
-// because a client that still uses its AWS queue URLs sees only QueueDoesNotExist.
+// matchesAccount reports whether account is nil or the configured account. A client that still uses its AWS queue URLs
+// has the wrong account, but sees only QueueDoesNotExist. The first mismatch is logged to reveal the cause.
 func (req *request) matchesAccount(account text) bool {
 	o := &req.server.config
 	if account == nil || account.view() == o.Account {
@@ -85,7 +85,7 @@ func splitQueueURL(u text) (name, account text) {
 	return name, account
 }
 
-// isQueuePath reports whether path ends in /ACCOUNT/NAME. Other paths are treated as a proxy's prefix.
+// isQueuePath reports whether path names a queue, that is, whether it ends in /ACCOUNT/NAME.
 func isQueuePath(path []byte) bool {
 	_, account := splitQueueURL(text(path))
 	return account != nil
@@ -105,7 +105,7 @@ func (req *request) urlBase() string {
 		scheme = "https://"
 	}
 	host := string(req.http.Host())
-	if host == "" { // HTTP/1.0
+	if host == "" { // HTTP/1.0 clients may omit the Host header
 		host = req.http.LocalAddr().String()
 	}
 	return scheme + host

@@ -120,7 +120,7 @@ func (p *Plugin) Reload(config any) error {
 		return err
 	}
 	for _, r := range rules {
-		p.rejected.WithLabelValues(r.SchemaFile) // export zero, so that rate() sees the first rejection
+		p.rejected.WithLabelValues(r.SchemaFile) // create the counter at 0, so that Prometheus sees its first increase
 	}
 	p.rules.Store(&rules)
 	return nil

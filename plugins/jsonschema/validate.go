@@ -11,8 +11,8 @@ import (
 	"github.com/santhosh-tekuri/jsonschema/v6"
 )
 
-// Limits on a body. The validator recurses, keeps an error for every failing value and compares numbers with
-// arbitrary precision, so a short input such as 1e999999 would otherwise be expensive.
+// Limits on the JSON in a message body. Without them, a small message could be expensive to validate: the validator
+// recurses, keeps an error for every failing value, and expands numbers such as 1e999999 to full precision.
 const (
 	maxDepth          = 64
 	maxValues         = 100_000
@@ -37,15 +37,15 @@ func (p *Plugin) validate(schema *jsonschema.Schema, body []byte) error {
 	if err := schema.Validate(document); !errors.As(err, &violation) {
 		return err
 	}
-	// The full error tree can be huge, and its root reveals the path of the schema file.
+	// Violations form a tree that can be huge, and whose root reveals the schema file's path. Report only one leaf.
 	for len(violation.Causes) > 0 {
 		violation = violation.Causes[0]
 	}
 	return fmt.Errorf("body does not match the JSON schema: %.300s", violation.Error())
 }
 
-// decoder decodes well-formed JSON within the limits. It also rejects duplicate keys, because a consumer might
-// use a different value than the one that was validated.
+// decoder decodes well-formed JSON, enforcing the limits above. It also rejects objects with duplicate keys. JSON
+// parsers disagree on which duplicate to use, so a consumer could read a value that was never validated.
 type decoder struct {
 	*json.Decoder
 	values int // decoded so far

@@ -72,8 +72,8 @@ func readUsers(path string) (*Users, error) {
 	return users, nil
 }
 
-// Authenticate implements [plugins.Authenticator]. It skips an unknown user only after hashing the password,
-// so that response times do not reveal which users exist.
+// Authenticate implements [plugins.Authenticator]. For an unknown user it returns [plugins.ErrSkip], but still hashes
+// the password first, so that response times do not reveal which users exist.
 func (p *Plugin) Authenticate(_ context.Context, c plugins.Credentials) (core.Principal, error) {
 	switch users := p.users.Load(); {
 	case c.User != "" && users.Verify(c.User, c.Password):

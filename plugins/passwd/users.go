@@ -43,9 +43,9 @@ const (
 // deliberately slow hash. It is safe for concurrent use.
 type Users struct {
 	hashes map[string]hash
-	decoy  hash          // checked for unknown users, so that they take as long as a wrong password
+	decoy  hash          // hash checked for unknown users, so that timing does not reveal which users exist
 	slots  chan struct{} // semaphore that limits concurrent hashing
-	key    [32]byte      // random HMAC key for the cached digests
+	key    [32]byte      // random HMAC key for the entries in verified
 
 	mu       sync.Mutex
 	verified map[string][sha256.Size]byte // digest of each user's verified password

@@ -33,7 +33,7 @@ func TestVerify(t *testing.T) {
 	if err != nil || u.Len() != 2 {
 		t.Fatalf("ParseUsers = %v, %v; want 2 users", u, err)
 	}
-	for range 2 { // the second round uses the cache
+	for range 2 { // in the second round, correct passwords are found in the cache instead of being hashed again
 		for _, c := range []struct {
 			name, password string
 			want           bool

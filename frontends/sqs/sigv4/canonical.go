@@ -84,7 +84,8 @@ func (c *Claim) appendCanonical(b []byte, normalize bool) []byte {
 	return append(b, c.hash[:]...)
 }
 
-// appendPath percent-encodes the already escaped path a second time, as all AWS services except S3 require.
+// appendPath appends the path, percent-encoded. The client already escaped the path once, but SigV4 requires a second
+// encoding for every AWS service except S3.
 func appendPath(b, path []byte) []byte {
 	if len(path) == 0 {
 		return append(b, '/')
@@ -99,7 +100,7 @@ func appendPath(b, path []byte) []byte {
 	return b
 }
 
-// hasDots reports whether normalization might change path.
+// hasDots reports whether path may contain ".", ".." or empty segments, which appendNormalized would remove.
 func hasDots(path []byte) bool {
 	return bytes.Contains(path, []byte("//")) || bytes.Contains(path, []byte("/."))
 }
@@ -143,8 +144,7 @@ func (c *Claim) appendQuery(b []byte) []byte {
 	return b
 }
 
-// appendHeaders appends the signed headers in the order in which they were
-// signed.
+// appendHeaders appends the signed headers, in the order in which the client listed them in SignedHeaders.
 func (c *Claim) appendHeaders(b []byte) []byte {
 	for rest := c.signed; len(rest) > 0; {
 		var name []byte

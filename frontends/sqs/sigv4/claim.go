@@ -23,7 +23,7 @@ const (
 
 // Limits on retained memory.
 const (
-	maxRegionBytes       = 64       // limited because the signer cache retains region names
+	maxRegionBytes       = 64       // bounds the signing key cache, which stores client-supplied region names
 	maxPooledBufferBytes = 64 << 10 // largest buffer size kept for reuse
 )
 
@@ -201,7 +201,7 @@ func (c *Claim) setDate(b []byte) error {
 	return nil
 }
 
-// setSignature decodes the hex signature. A malformed signature is later reported as a mismatch.
+// setSignature decodes the hex signature. If it is malformed, c.wellFormed stays false and Verify reports a mismatch.
 func (c *Claim) setSignature(b []byte) {
 	if len(b) == hex.EncodedLen(len(c.signature)) {
 		_, err := hex.Decode(c.signature[:], b)

@@ -33,7 +33,7 @@ func (s *signer) sign(dst, text []byte) {
 	s.macs.Put(h)
 }
 
-// maxSigners limits the cache, which has one entry per access key, day and region.
+// maxSigners limits the number of cached signing keys. There is one for each access key, day and region in use.
 const maxSigners = 1024
 
 // cache stores signers to avoid deriving a key for every request.
@@ -55,7 +55,7 @@ func (k *cache) put(c *Claim, s *signer) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.m == nil || len(k.m) >= maxSigners {
-		// Clearing the cache is rare and cheap: most entries are for past days.
+		// If the cache is full, discard every entry. Signing keys change daily, so most entries are obsolete anyway.
 		k.m = make(map[cacheKey]*signer)
 	}
 	k.m[cacheKey{c.key.id, strings.Clone(view(c.date)), strings.Clone(view(c.region))}] = s

@@ -44,8 +44,8 @@ const suiteToken = "AQoDYXdzEPT//////////wEXAMPLEtc764bNrC9SAPBSM22wDOk4x4HIZ8j4
 
 const unreserved = "-._~0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 
-// vector is an AWS test vector: a request with its header signature and the signature of a URL presigned for
-// one hour.
+// vector is one of AWS's published signing examples. It holds a request and two expected signatures: inHeader for the
+// Authorization header, and inQuery for a presigned URL that is valid for one hour.
 type vector struct {
 	name, method, path, query string
 	headers                   header // excluding Host
@@ -100,7 +100,7 @@ func vectors() []vector {
 	}
 }
 
-// order sorts names of signed headers.
+// order merges semicolon-separated lists of header names into one sorted SignedHeaders value.
 func order(names ...string) string {
 	var all []string
 	for _, n := range names {

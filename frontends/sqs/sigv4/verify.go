@@ -89,7 +89,7 @@ type Verifier struct {
 	signers cache
 }
 
-// accessKey is an entry of Options.Secrets. Unlike an ID parsed from a request, its id is safe to retain.
+// accessKey is an entry of Options.Secrets. Its id does not point into a request buffer, so it can outlive a request.
 type accessKey struct{ id, secret string }
 
 // New returns a Verifier.

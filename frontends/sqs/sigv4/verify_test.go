@@ -264,7 +264,8 @@ func TestRefuseTokens(t *testing.T) {
 	}
 }
 
-// UNSIGNED-PAYLOAD is accepted over TLS or with an empty body.
+// A client can leave the body out of the signature by sending UNSIGNED-PAYLOAD as the body hash. The verifier accepts
+// this only if the connection uses TLS or the body is empty.
 func TestUnsignedPayload(t *testing.T) {
 	now := time.Now()
 	for name, tc := range map[string]struct {
@@ -311,7 +312,8 @@ func TestNewChecksItsOptions(t *testing.T) {
 	}
 }
 
-// The cache is bounded and only stores keys after successful verification.
+// The verifier caches the signing keys that it derives. The cache must have a size limit, and a request with an invalid
+// signature must not add to it.
 func TestSigningKeysAreBounded(t *testing.T) {
 	v := sqsVerifier(t, nil)
 	now := time.Now()
@@ -371,7 +373,8 @@ func TestVerifyAllocatesLittle(t *testing.T) {
 				t.Fatal(err)
 			}
 		})
-		// Normally there are no allocations, but sync.Pool drops items at random under the race detector.
+		// Verification normally allocates nothing. Allow a few allocations, because sync.Pool drops items at random
+		// under the race detector.
 		if allocs > 8 {
 			t.Errorf("%s: verification made %v allocations, want at most 8", name, allocs)
 		}
