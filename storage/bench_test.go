@@ -41,7 +41,8 @@ func tenMessages(from change.Seq, body []byte) *change.Change {
 	return c
 }
 
-// BenchmarkSubmit keeps the pipeline full with changes of ten 200-byte messages.
+// BenchmarkSubmit submits changes without waiting for them to commit, so the commit pipeline stays full. Each change
+// holds ten 200-byte messages.
 func BenchmarkSubmit(b *testing.B) {
 	for name, o := range map[string]Options{
 		"commit": {Sync: SyncCommit},

@@ -89,7 +89,7 @@ func TestSubmitDoesNotRetainChange(t *testing.T) {
 	}
 }
 
-// Exercises Pebble's separate code path for large batches.
+// Pebble has a separate code path for batches that do not fit in a memtable. Such batches must also survive a crash.
 func TestChangeLargerThanAMemTable(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	d, _ := mustOpen(t, small(Options{FS: fs}))
@@ -190,7 +190,8 @@ func TestInvalidChangeFailsDatabase(t *testing.T) {
 	if got := d.Close(); !errors.Is(got, change.ErrStopped) {
 		t.Errorf("Close returned %v, want ErrStopped", got)
 	}
-	// No goroutine was blocked, so Close released the directory lock.
+	// Close reported the failure, but it still released the directory lock because no goroutine was stuck in Pebble.
+	// The database can therefore be reopened.
 	d, boot := mustOpen(t, d.opts)
 	defer d.Close()
 	if boot.Clean {
@@ -198,7 +199,8 @@ func TestInvalidChangeFailsDatabase(t *testing.T) {
 	}
 }
 
-// failNth, once armed, fails the nth matching write operation (counting from 1) and all later ones.
+// failNth injects file system errors. After set(true), it counts the write operations that match, starting from 1, and
+// fails the nth one and all later ones.
 type failNth struct {
 	match func(errorfs.Op) bool
 	n     int
@@ -248,8 +250,9 @@ func logOrManifest(op errorfs.Op) bool {
 		strings.Contains(op.Path, "marker.") || op.Path == "data"
 }
 
-// Fails each WAL and manifest operation in turn: create, write, fsync, close and rotate. With -short, it
-// tests a sample.
+// A change must not be reported as committed after a WAL or manifest operation has failed. Each run injects the error
+// one operation later, which covers create, write, fsync, close and rotate. With -short, only every fifth operation is
+// tested.
 func TestFailedLogNeverReportsACommit(t *testing.T) {
 	for name, c := range map[string]struct{ together, minFailures int }{
 		"one at a time": {1, 190},
@@ -258,7 +261,7 @@ func TestFailedLogNeverReportsACommit(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			failures, step := 0, 1
 			if testing.Short() {
-				step = 5 // odd, to hit both writes and fsyncs
+				step = 5 // writes and fsyncs alternate, so an odd step hits both
 			}
 			for n := 1; failsAt(t, n, c.together); n += step {
 				failures++

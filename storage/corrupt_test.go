@@ -12,7 +12,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// A bit flip in a table affects only the block that contains it.
+// One bit of a table file is flipped. Reading a message from the damaged block returns ErrCorrupt, but the messages in
+// other blocks remain readable.
 func TestUnreadableTableIsCorrupt(t *testing.T) {
 	dir := t.TempDir()
 	d, _ := mustOpen(t, Options{Dir: dir, Sync: SyncNever})
@@ -118,7 +119,8 @@ func TestUnreadableRecordsAreCorrupt(t *testing.T) {
 	}
 }
 
-// Corruption in the middle of the synced WAL must not be mistaken for an incomplete last write.
+// Recovery tolerates an incomplete record at the end of the WAL, because a crash can interrupt a write. Damage in the
+// middle of the WAL affects committed data, so Open must fail.
 func TestDamagedLogIsRefused(t *testing.T) {
 	dir := t.TempDir()
 	d, _ := mustOpen(t, Options{Dir: dir})

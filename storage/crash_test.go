@@ -18,8 +18,8 @@ var (
 	crashSeeds = flag.Int("crash.seeds", 50, "run this many seeds of the crash test (fewer with -race or -short)")
 )
 
-// Crashes at random points, keeping a random part of the unsynced data. The recovered state must be a prefix
-// of whole changes that includes every acknowledged one.
+// The test simulates crashes at random points, and each crash keeps a random part of the unsynced data. After recovery,
+// the database must hold exactly the first n submitted changes, for some n that covers every acknowledged change.
 func TestCommittedChangesSurviveACrash(t *testing.T) {
 	first, n := uint64(1), *crashSeeds
 	if *crashSeed != 0 {
@@ -35,7 +35,8 @@ func TestCommittedChangesSurviveACrash(t *testing.T) {
 	}
 }
 
-// Validates the crash test itself: without fsync, it must detect lost commits.
+// This test checks that the crash test can fail. When commits do not wait for fsync, a crash loses some of them, and
+// crashRun must notice.
 func TestCrashTestSeesLostCommits(t *testing.T) {
 	for _, policy := range []SyncPolicy{SyncNever, SyncInterval} {
 		for seed := uint64(1); ; seed++ {
@@ -57,7 +58,7 @@ func crashRun(t *testing.T, seed uint64, policy SyncPolicy) error {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	w := newWorkload(func(n int, _ string) int { return rng.IntN(n) })
 	fs := vfs.NewCrashableMem()
-	history := []*change.Change{nil} // indexed by position
+	history := []*change.Change{nil} // history[p] is the change at commit position p; positions start at 1
 	for range 4 {
 		o := small(Options{FS: fs, Sync: policy})
 		d, boot := mustOpen(t, o)
@@ -89,8 +90,8 @@ type crashNode struct {
 	history []*change.Change
 }
 
-// run submits changes and clones the file system at a random point. It returns the clone and the last
-// position acknowledged before cloning.
+// run submits changes and simulates a crash at a random point by cloning the file system. It returns the clone and the
+// position of the last change that was acknowledged before the crash.
 func (n *crashNode) run() (*vfs.MemFS, change.Pos) {
 	var committed atomic.Uint64
 	committed.Store(uint64(len(n.history) - 1))
@@ -103,7 +104,8 @@ func (n *crashNode) run() (*vfs.MemFS, change.Pos) {
 	var crashed, pending sync.WaitGroup
 	for i := range changes {
 		if i == crashAt {
-			// Clone concurrently with the following commits.
+			// Clone the file system in another goroutine, so that the simulated crash can happen in the middle of a
+			// commit.
 			crashed.Go(func() {
 				survivors = change.Pos(committed.Load())
 				clone = n.fs.CrashClone(vfs.CrashCloneCfg{
@@ -135,8 +137,8 @@ func (n *crashNode) run() (*vfs.MemFS, change.Pos) {
 	return clone, survivors
 }
 
-// recover opens the clone, checks it against the history up to its stored position, and returns that part of
-// the history.
+// recover opens the database on the crashed file system and reads its last commit position. It checks that the contents
+// match the changes submitted up to that position, and returns those changes.
 func (n *crashNode) recover(o Options, clone *vfs.MemFS, survivors change.Pos) ([]*change.Change, error) {
 	o.FS = clone
 	d, boot := mustOpen(n.t, o)
@@ -161,7 +163,7 @@ func (n *crashNode) recover(o Options, clone *vfs.MemFS, survivors change.Pos) (
 	}
 	own := metadataKeys
 	if d.pos == 0 {
-		own-- // the position key has not been written yet
+		own-- // the first commit creates the metadata key that holds the position
 	}
 	truth.check(n.t, d, own)
 	if d.pos > 0 && boot.LastTime != history[d.pos].Time {

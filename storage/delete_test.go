@@ -22,7 +22,8 @@ func compactAll(t tb, d *DB) {
 	}
 }
 
-// Separates each message's SET from its SINGLEDEL by every combination of flushes and compactions.
+// A message is written with a Pebble SET and deleted with a SINGLEDEL. The message must stay deleted whether each of
+// the two operations is still in the memtable, flushed or compacted.
 func TestDeletedMessagesStayGone(t *testing.T) {
 	settle := []struct {
 		name string
@@ -69,7 +70,8 @@ func TestDeletedMessagesStayGone(t *testing.T) {
 	}
 }
 
-// Shows why Edit.Single is only valid for a record written once: otherwise the older value reappears.
+// Edit.Single deletes with Pebble's SINGLEDEL, which cancels only the latest write of a key. If a record was written
+// twice, its older value reappears. Single is therefore valid only for records that were written once.
 func TestSingleDeleteOfARewrittenStateIsWrong(t *testing.T) {
 	for _, single := range []bool{false, true} {
 		d := openForTest(t, small(onMem()))

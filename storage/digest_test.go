@@ -19,7 +19,7 @@ func mustDigest(t tb, d *DB) (change.LogPosition, [32]byte) {
 	return p, sum
 }
 
-// The digest is independent of batching, flushes and restarts.
+// Databases that have applied the same changes have the same digest, regardless of batching, flushes and restarts.
 func TestDigestDependsOnlyOnState(t *testing.T) {
 	rng := rand.New(rand.NewPCG(5, 5))
 	w := newWorkload(func(n int, _ string) int { return rng.IntN(n) })
@@ -58,7 +58,7 @@ func TestDigestDependsOnlyOnState(t *testing.T) {
 	if _, b := mustDigest(t, other); a == b {
 		t.Error("adding a message did not change the digest")
 	}
-	mustApply(t, one, at(301)) // the position is not hashed
+	mustApply(t, one, at(301)) // advances the log position without changing any data
 	if _, b := mustDigest(t, one); a != b {
 		t.Error("the position alone changed the digest")
 	}
@@ -96,7 +96,7 @@ func TestDigestAtABatchUnderLoad(t *testing.T) {
 		}()
 	}
 	waitFor(t, func() bool { return waiting(a) == 1 && waiting(b) == 1 })
-	for seq := uint64(5); seq <= last; seq += 5 { // no batch ends at 202
+	for seq := uint64(5); seq <= last; seq += 5 { // batches end at multiples of 5, so DigestAt(202) must use 205
 		c := changeOf(put(ref(1, change.Seq(seq)), make([]byte, 3000)))
 		mustApply(t, a, at(seq), c)
 		mustApply(t, b, at(seq), c)

@@ -19,7 +19,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// fullDisk returns an injector that, while armed, fails operations on files with the given suffix.
+// fullDisk returns an error injector. After set(true), it fails write operations on files with the given suffix. If
+// kinds is not empty, only those kinds of operation fail.
 func fullDisk(err error, suffix string, kinds ...errorfs.OpKind) *failNth {
 	return newFailNth(1, err, func(op errorfs.Op) bool {
 		return strings.HasSuffix(op.Path, suffix) && (len(kinds) == 0 || slices.Contains(kinds, op.Kind))
@@ -67,7 +68,8 @@ func TestLogWaitsForSpace(t *testing.T) {
 	}
 }
 
-// Also covers WAL rotation while the flush is failing.
+// While flushes fail for lack of space, commits continue until all memtables are full, and then wait until space is
+// freed. Each new memtable starts a new WAL file, so this also tests WAL rotation during a failing flush.
 func TestFlushWithoutSpaceStallsAndResumes(t *testing.T) {
 	for _, kind := range []errorfs.OpKind{errorfs.OpCreate, errorfs.OpFileWrite, errorfs.OpFileSync} {
 		synctest.Test(t, func(t *testing.T) {
@@ -104,7 +106,7 @@ func TestFlushWithoutSpaceStallsAndResumes(t *testing.T) {
 	}
 }
 
-// Close fails commits that are still waiting for space.
+// If a commit is waiting for disk space when Close is called, the commit fails and Close returns.
 func TestCloseDoesNotWaitForSpace(t *testing.T) {
 	full := fullDisk(syscall.ENOSPC, ".log", errorfs.OpFileWrite)
 	d, _ := mustOpen(t, small(Options{FS: faulty(vfs.NewMem(), full)}))
@@ -229,7 +231,8 @@ func TestExplicitWatermarkIsUsed(t *testing.T) {
 	}
 }
 
-// Free space alone is unreliable, because failed compactions repeatedly release and consume it.
+// While writes fail with ENOSPC, the disk counts as full even if the file system reports free space. That report can
+// mislead, because a failing compaction repeatedly fills the disk and then deletes its output.
 func TestDiskIsFullWhileWritesFindNoSpace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
@@ -259,7 +262,8 @@ func TestDiskIsFullWhileWritesFindNoSpace(t *testing.T) {
 	})
 }
 
-// When space is low, compactions pause except for an occasional attempt.
+// When disk space is low, compactions run only occasionally. This leaves the remaining space for the WAL and for
+// flushes.
 func TestCompactionsLeaveSpaceForLogAndFlushes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
@@ -287,7 +291,7 @@ func TestCompactionsLeaveSpaceForLogAndFlushes(t *testing.T) {
 			t.Errorf("got %d flushes, want flushing to continue", d.Metrics().Flushes)
 		}
 		free(1 << 30)
-		for i := range change.Seq(500) { // create more work, in case the allowed compaction finished it all
+		for i := range change.Seq(500) { // write more, so that there is certainly something left to compact
 			mustCommit(t, d, put(ref(change.QID(i%7), 2001+i), make([]byte, 2000)))
 		}
 		time.Sleep(10 * time.Second)
@@ -302,7 +306,7 @@ func TestCompactionsLeaveSpaceForLogAndFlushes(t *testing.T) {
 	})
 }
 
-// countingFS reports each file creation.
+// countingFS calls create each time a file is created.
 type countingFS struct {
 	vfs.FS
 	create func(vfs.DiskWriteCategory)
@@ -313,7 +317,8 @@ func (f *countingFS) Create(name string, category vfs.DiskWriteCategory) (vfs.Fi
 	return f.FS.Create(name, category)
 }
 
-// Deletes free space only after they are flushed.
+// Deletes free disk space only after they are flushed. On a full disk, the database therefore flushes without waiting
+// for the memtable to fill.
 func TestFullDiskFlushesEarly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
@@ -332,7 +337,7 @@ func TestFullDiskFlushesEarly(t *testing.T) {
 	})
 }
 
-// The last deletes must be flushed even though no further writes arrive to trigger a flush.
+// Flushes are normally triggered by writes. On a full disk, deletes must be flushed even if no more writes follow.
 func TestFullDiskFlushesTheLastDeletes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
@@ -351,7 +356,8 @@ func TestFullDiskFlushesTheLastDeletes(t *testing.T) {
 	})
 }
 
-// Deleted data must be compacted even though no new tables arrive to trigger a compaction.
+// Compactions are normally triggered by new table files. On a full disk, the space of deleted data must be reclaimed
+// even if no more tables are written.
 func TestFullDiskReclaimsDeletedData(t *testing.T) {
 	record := make([]byte, 100<<10)
 	one := func(i int) change.Ref { return ref(change.QID(1+i%3), change.Seq(i+1)) }
@@ -400,7 +406,8 @@ func emptyOnFullDisk(t *testing.T, put, drop func(i int) change.Edit) {
 	}
 }
 
-// Neighboring spans are merged when there are too many.
+// keySpans remembers one range of deleted keys per queue, to be compacted later. When there are too many ranges, it
+// merges those of neighboring queues. Every key must still be covered.
 func TestReclaimSpansAreBounded(t *testing.T) {
 	const queues = 5 * maxReclaimSpans
 	var s keySpans
@@ -419,7 +426,8 @@ func TestReclaimSpansAreBounded(t *testing.T) {
 	}
 }
 
-// Zero-filling the WAL in advance lets fsync skip metadata updates.
+// The WAL file is filled with zeros ahead of the writes. A commit then does not change the file's size, so fsync has no
+// file metadata to write.
 func TestWALIsPreallocated(t *testing.T) {
 	fs := vfs.NewMem()
 	d, _ := mustOpen(t, Options{FS: fs})

@@ -114,7 +114,8 @@ func number(t *testing.T, td *datadriven.TestData, s string, base int) uint64 {
 	return n
 }
 
-// formatBatch lists b's operations, showing each key as its key space followed by hex.
+// formatBatch lists b's operations. It prints the first byte of each key, which identifies the key space, as a letter
+// and the rest in hex.
 func formatBatch(t *testing.T, b *pebble.Batch) string {
 	t.Helper()
 	var out strings.Builder

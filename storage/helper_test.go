@@ -23,7 +23,7 @@ type tb interface {
 	Fatal(args ...any)
 }
 
-// mustOpen opens a database that the test closes itself.
+// mustOpen opens a database. The caller must close it.
 func mustOpen(t tb, o Options) (*DB, change.Boot) {
 	t.Helper()
 	if o.Logger == nil {
@@ -93,7 +93,7 @@ func mustCommit(t tb, d *DB, edits ...change.Edit) change.Pos {
 	return pos
 }
 
-// seqs returns the sequences of the messages in the tail lane of q.
+// seqs returns the sequence numbers of the messages in queue q that have no priority, message group or delay.
 func seqs(t tb, d *DB, q change.QID) []change.Seq {
 	t.Helper()
 	var out []change.Seq
@@ -126,7 +126,7 @@ func (a *commitResults) submit(d *DB, c *change.Change) {
 	})
 }
 
-// faulty is like errorfs.Wrap but also injects errors into recycled files.
+// faulty is like errorfs.Wrap, but it also injects errors into old WAL files that Pebble reopens with ReuseForWrite.
 func faulty(fs vfs.FS, inject errorfs.Injector) vfs.FS {
 	return &faultyFS{FS: errorfs.Wrap(fs, inject), inject: inject}
 }

@@ -32,7 +32,8 @@ func noError(t testing.TB, err error) {
 // storeImage maps the names of a store's files to their contents.
 type storeImage map[string][]byte
 
-// imageOf reads a directory. For an idle open store, the result is what killing the process would leave.
+// imageOf reads the files in dir. If the store is open and idle, these are the files that would remain if the process
+// were killed.
 func imageOf(t testing.TB, fs vfs.FS, dir string) storeImage {
 	t.Helper()
 	names, err := fs.List(dir)
@@ -40,7 +41,7 @@ func imageOf(t testing.TB, fs vfs.FS, dir string) storeImage {
 	image := storeImage{}
 	for _, name := range names {
 		b, err := readWholeFile(fs, fs.PathJoin(dir, name))
-		if name != "LOCK" && !errors.Is(err, os.ErrNotExist) { // obsolete files are deleted in the background
+		if name != "LOCK" && !errors.Is(err, os.ErrNotExist) { // Pebble may have deleted an obsolete file since List
 			noError(t, err)
 			image[name] = b
 		}
@@ -63,10 +64,10 @@ func (m storeImage) flipped(name string, offset, bit int) storeImage {
 	return m.with(name, b)
 }
 
-// used returns the size of a file without its zero fill.
+// used returns the size of a file, not counting trailing zeros.
 func (m storeImage) used(name string) int { return len(bytes.TrimRight(m[name], "\x00")) }
 
-// newest returns the last file name that matches pattern.
+// newest returns the file name that sorts last among those that match pattern.
 func (m storeImage) newest(pattern string) (newest string) {
 	for name := range m {
 		if ok, _ := filepath.Match(pattern, name); ok {
@@ -76,7 +77,7 @@ func (m storeImage) newest(pattern string) (newest string) {
 	return newest
 }
 
-// options returns the options that open a new copy of the image.
+// options copies the image to a new in-memory file system and returns the Options for opening that copy.
 func (m storeImage) options(t testing.TB) Options {
 	fs := vfs.NewMem()
 	noError(t, fs.MkdirAll("data", 0o700))
@@ -116,10 +117,12 @@ func sweepSize(n int) int {
 	return max(n/slowdown, 1)
 }
 
-// Flips, truncates, zeroes and deletes each file of killed, closed and backed-up stores.
+// The test damages each file of a store by flipping a bit, truncating, zeroing or deleting it. The damage must either
+// be detected or lose no messages. This is repeated for the store of a killed process, a cleanly closed store and a
+// backup.
 func TestDamageIsRefusedOrHarmless(t *testing.T) {
 	for _, isReplicated := range []bool{false, true} {
-		// Use the real file system, on which SYNCED is memory-mapped.
+		// Use the real file system, because the SYNCED file is memory-mapped only there, as in production.
 		o := Options{Dir: t.TempDir(), Replicated: isReplicated}
 		sweep := func(state, dir string, messages int) {
 			t.Run(fmt.Sprintf("%s, replicated=%v", state, isReplicated), func(t *testing.T) {
@@ -168,7 +171,7 @@ func TestDamageIsRefusedInEveryUnflushedWAL(t *testing.T) {
 }
 
 func sweepImage(t *testing.T, image storeImage, isReplicated bool, messages int) {
-	// try reports whether the damage was detected.
+	// try opens a damaged copy of the store and reports whether the damage was detected.
 	try := func(what string, damaged storeImage, inTableBlock bool) bool {
 		o := damaged.options(t)
 		o.Replicated = isReplicated
@@ -210,7 +213,7 @@ func sweepImage(t *testing.T, image storeImage, isReplicated bool, messages int)
 		b, used, isTable := image[name], image.used(name), strings.HasSuffix(name, ".sst")
 		for i := range min(sweepSize(8), used) {
 			offset, bit := rng.IntN(used), rng.IntN(8)
-			if i%4 == 1 { // favor the last record or the table footer
+			if i%4 == 1 { // aim at the last 64 bytes, which hold the last record or the table footer
 				offset = used - 1 - offset%64
 			}
 			try(fmt.Sprintf("flip bit %d of %s at %d of %d", bit, name, offset, used), image.flipped(name, offset, bit), isTable)
@@ -227,8 +230,9 @@ func sweepImage(t *testing.T, image storeImage, isReplicated bool, messages int)
 	}
 }
 
-// SYNCED is outdated after a power failure, and older versions do not write it. Pebble's own files still
-// reveal most damage.
+// The SYNCED file records how much data has reached the disk, which helps Open to detect lost data. However, the file
+// can be outdated after a power failure, and older broker versions do not write it. Open must detect most damage from
+// Pebble's files alone.
 func TestDamageIsRefusedWithoutSyncedFile(t *testing.T) {
 	o := onMem()
 	d := openForTest(t, o)
@@ -297,7 +301,8 @@ func TestDiscardedTailIsLoggedAndCounted(t *testing.T) {
 	}
 }
 
-// A version that does not know the SYNCED file leaves it behind unchanged.
+// After a downgrade, an older broker version writes to the store without updating the SYNCED file. Open must not treat
+// the outdated file as damage.
 func TestOutdatedSyncedFileIsAccepted(t *testing.T) {
 	o := onMem()
 	var outdated []byte
@@ -315,7 +320,8 @@ func TestOutdatedSyncedFileIsAccepted(t *testing.T) {
 	}
 }
 
-// Writing to the mapping of a truncated file causes a memory fault.
+// The SYNCED file is memory-mapped, so writing to it after it has been truncated causes a memory fault. Commits must
+// succeed despite the fault.
 func TestCommitsSurviveAnUnwritableSyncedFile(t *testing.T) {
 	dir := t.TempDir()
 	d := openForTest(t, Options{Dir: dir})
@@ -323,8 +329,9 @@ func TestCommitsSurviveAnUnwritableSyncedFile(t *testing.T) {
 	addMessages(t, d, 3, 100)
 }
 
-// Simulates a power failure before every write of creation, recovery, commits, flushes and Close. Each round
-// continues from one of the previous round's crashes.
+// Open must accept any store that a power failure can leave behind. The test simulates a power failure before every
+// file system write during creation, recovery, commits, flushes and Close. Most rounds start from a store that crashed
+// in the previous round.
 func TestPowerFailureIsNeverMistakenForDamage(t *testing.T) {
 	type crash struct {
 		fs        *vfs.MemFS

@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// drawPlace draws a valid place, favoring boundary values.
+// drawPlace generates a random valid change.Place, favoring boundary values.
 func drawPlace(t *rapid.T, label string) change.Place {
 	kind := change.PlaceKind(rapid.IntRange(0, 3).Draw(t, label+" kind"))
 	limit := uint64(0)
@@ -28,7 +28,7 @@ func drawPlace(t *rapid.T, label string) change.Place {
 
 func drawUint64(t *rapid.T, label string) uint64 {
 	edge := rapid.Custom(func(t *rapid.T) uint64 {
-		// Values at which the encoding grows by one byte.
+		// Generate a power of two or one less. These include the values at which the encoding grows by one byte.
 		n := uint64(1) << rapid.IntRange(0, 63).Draw(t, "bit")
 		return n + rapid.SampledFrom([]uint64{0, 1<<64 - 1}).Draw(t, "off by")
 	})
@@ -99,8 +99,8 @@ func TestKeysRoundTrip(t *testing.T) {
 	})
 }
 
-// Keys stay short for the first 100 million messages of a term. Each message writes up to four keys to the
-// WAL.
+// Key length matters because each message writes up to four keys to the WAL. A message key must still be short after
+// 100 million messages in one term (one run of the broker).
 func TestStandardMessageKeyIsShort(t *testing.T) {
 	r := change.Ref{QID: change.QID(change.MakeSeq(1) + 7), Seq: change.MakeSeq(3) + 100_000_000}
 	if got := len(appendMessageKey(nil, r)); got != 9 {

@@ -25,7 +25,7 @@ type model struct {
 	dedup    map[dedupID]string
 	reaps    map[change.QID]bool
 	records  map[string]string
-	bodies   map[change.Ref]string // QID holds the segment ID
+	bodies   map[change.Ref]string // shared message bodies; the QID field of each key holds a segment ID
 	segments map[change.QID]string
 }
 
@@ -100,13 +100,14 @@ func (m *model) apply(c *change.Change) {
 	}
 }
 
-// size returns the expected number of keys, including the given number of metadata keys.
+// size returns the number of keys that the database should hold. own is the number of its metadata keys, which the
+// model does not track.
 func (m *model) size(own int) int {
 	return len(m.messages) + len(m.states) + len(m.queues) + len(m.counts) + len(m.names) + len(m.lanes) +
 		len(m.dedup) + len(m.reaps) + len(m.records) + len(m.bodies) + len(m.segments) + own
 }
 
-// incarnations returns the QIDs that have any record.
+// incarnations returns the IDs of the queues for which the model holds at least one record.
 func (m *model) incarnations() map[change.QID]bool {
 	out := map[change.QID]bool{}
 	for r := range m.messages {
@@ -139,14 +140,14 @@ func selectRefs[V any](refs map[change.Ref]V, keep func(change.Ref) bool) []chan
 	return out
 }
 
-// workload generates valid changes: each message is written once, and Single is set only for state records
-// written exactly once since the last restart.
+// workload generates random changes that follow the store's rules. Each message is written only once. A delete sets
+// Edit.Single only if the state record was written exactly once, and after the last restart.
 type workload struct {
 	pick    func(n int, what string) int // returns a random number in [0, n)
 	model   *model                       // expected state after all generated changes
 	seq     change.Seq
 	qid     change.QID
-	once    map[change.Ref]bool // states put exactly once by this process
+	once    map[change.Ref]bool // true if the message's state record was written only once, after the last restart
 	segment change.QID
 }
 
@@ -172,7 +173,7 @@ func (w *workload) place() change.Place {
 	return change.Place{}
 }
 
-// queue picks one of the incarnations that are not reaped.
+// queue picks one of the three newest queue IDs. Older IDs have been purged.
 func (w *workload) queue() change.QID { return w.qid - change.QID(w.pick(3, "queue")) }
 
 // one picks a random element of refs, or returns false if it is empty.
@@ -224,7 +225,8 @@ func (w *workload) operation() []change.Edit {
 	}
 }
 
-// bodyOperation adds a body to the latest or a new segment, or removes some of the oldest segments.
+// bodyOperation either stores a shared message body or deletes up to three consecutive segments (groups of bodies). A
+// body goes into the latest segment or a new one.
 func (w *workload) bodyOperation() []change.Edit {
 	w.seq++
 	k := w.pick(6, "body operation")
@@ -299,7 +301,8 @@ func (w *workload) dedupOperation() []change.Edit {
 	return []change.Edit{{Kind: change.EditPutDedup, Ref: change.Ref{QID: w.queue()}, Minute: minute, Key: hash[:], Value: fmt.Append(nil, w.seq)}}
 }
 
-// reapOperation purges the oldest incarnation, or removes one that was purged.
+// reapOperation performs one of the two steps of a purge. It either marks the oldest live queue ID for removal, or
+// deletes the records of an ID that was marked earlier.
 func (w *workload) reapOperation() []change.Edit {
 	if reaps := slices.Sorted(maps.Keys(w.model.reaps)); len(reaps) > 0 && w.pick(2, "reap now") == 0 {
 		return []change.Edit{{Kind: change.EditReapQueue, Ref: change.Ref{QID: reaps[0]}}, {Kind: change.EditDropReap, Ref: change.Ref{QID: reaps[0]}}}
@@ -313,7 +316,8 @@ func (m *model) check(t tb, d *DB, own int) {
 	t.Helper()
 	shown := newModel()
 	fill := &modelLoader{t: t, d: d, shown: shown}
-	// Unexpected queues are detected by the total key count.
+	// Read only the queues that the model knows. If the database holds any others, the check of the total key count
+	// fails.
 	for q := range m.incarnations() {
 		fill.queue(q)
 	}

@@ -54,7 +54,8 @@ func TestTermIsDurableWhenOpenReturns(t *testing.T) {
 	}
 }
 
-// Fails each write operation of Open in turn, both for a new database and for one with a WAL to replay.
+// Each run injects an error into a different write operation of Open. The next Open must succeed, lose no messages and
+// use a new term. The test covers both a new database and one with a WAL to replay.
 func TestOpenNeverHidesAFailure(t *testing.T) {
 	used := vfs.NewCrashableMem()
 	d, _ := mustOpen(t, small(Options{FS: used}))
@@ -76,7 +77,7 @@ func TestOpenNeverHidesAFailure(t *testing.T) {
 			} else if err := d.Close(); err != nil && !errors.Is(err, change.ErrStopped) {
 				t.Errorf("%s, n=%d: close: %v", name, n, err)
 			}
-			// A failed first Open may leave a partially created database.
+			// The failed Open may have left a partially created database. The next Open must still succeed.
 			again, next, openErr := Open(small(Options{FS: crashed, Dir: "data", Logger: quiet()}))
 			if openErr != nil {
 				t.Errorf("%s, n=%d: after %v the next open returned %v", name, n, err, openErr)
@@ -235,7 +236,7 @@ func TestDirectoryInUseIsRefused(t *testing.T) {
 	}
 }
 
-// The test re-executes itself as the second process.
+// The test opens a database and then runs its own binary as a second process, which tries to open the same directory.
 func TestDirectoryInUseByAnotherProcessIsRefused(t *testing.T) {
 	const variable = "STORAGE_TEST_LOCKED_DIR"
 	if dir := os.Getenv(variable); dir != "" {

@@ -2,6 +2,6 @@
 
 package storage
 
-// slowdown divides the number of random test runs. Race builds are much slower because they also enable
-// Pebble's invariant checks.
+// slowdown is the factor by which randomized tests reduce their number of runs. Race builds are much slower because
+// they also enable Pebble's invariant checks.
 const slowdown = 5

@@ -10,8 +10,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/record"
 )
 
-// writeRecords encodes records with Pebble's writers: as a manifest for format 0, and otherwise as a WAL
-// without (1) or with (2) sync offsets.
+// writeRecords encodes records with Pebble's writers. Format 0 produces a manifest, format 1 a WAL without sync
+// offsets, and format 2 a WAL with sync offsets.
 func writeRecords(t *testing.T, format uint8, records [][]byte) (file []byte, walNum uint64) {
 	var buf bytes.Buffer
 	var w interface {
@@ -31,8 +31,8 @@ func writeRecords(t *testing.T, format uint8, records [][]byte) (file []byte, wa
 	return buf.Bytes(), walNum
 }
 
-// The scanner must read everything that Pebble writes, notice any changed byte, and lose at most one record
-// to it.
+// scanRecords must read back every record that Pebble writes. If one byte of the file is changed, scanRecords must
+// report the damage and skip at most one record.
 func FuzzScanRecords(f *testing.F) {
 	for format := range uint8(3) {
 		for left := range uint16(40) { // covers every amount of padding at the end of a block

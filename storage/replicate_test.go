@@ -93,7 +93,7 @@ func TestReplicatedAndStandaloneModesDoNotMix(t *testing.T) {
 	if got := seqs(t, d, 1); len(got) != 0 {
 		t.Errorf("a rejected change stored messages %v", got)
 	}
-	_ = d.Close() // returns the expected failure
+	_ = d.Close() // Close repeats the error of the rejected commit
 	o.FS = o.FS.(*vfs.MemFS)
 	o.Dir, o.Logger = "other", quiet()
 	d, _ = mustOpen(t, replicated(o))
@@ -106,7 +106,8 @@ func TestReplicatedAndStandaloneModesDoNotMix(t *testing.T) {
 	}
 }
 
-// A converted database keeps its state, starts a term above the last epoch and counts as not cleanly closed.
+// MakeStandalone converts a replicated database to a standalone one. When reopened, the database has the same data,
+// reports an unclean shutdown, and uses a term greater than the cluster's last leader epoch.
 func TestMakeStandalone(t *testing.T) {
 	o := onMem()
 	d, boot := mustOpen(t, replicated(o))
@@ -128,8 +129,8 @@ func TestMakeStandalone(t *testing.T) {
 	}
 }
 
-// After a power failure at a random point, the data matches the stored position and includes everything
-// synced.
+// The test simulates a power failure at a random point. The recovered database must hold exactly the log records up to
+// the position that it reports, including every record applied before the last SyncApplied.
 func TestCrashLeavesAPrefixOfTheLog(t *testing.T) {
 	for seed := range uint64(20 / slowdown) {
 		rng := rand.New(rand.NewPCG(seed, 1))

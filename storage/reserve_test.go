@@ -132,8 +132,8 @@ func (f *smallDiskFile) WriteAt(p []byte, at int64) (int, error) {
 	return f.File.WriteAt(p, at)
 }
 
-// After a crash on a completely full disk, the database opens with all acknowledged messages, and deleting
-// them frees space.
+// The process crashes while the disk is completely full. The database must reopen with all acknowledged messages, and
+// deleting those messages must free disk space.
 func TestFullDiskOpensAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const total = 64 << 20
@@ -147,7 +147,7 @@ func TestFullDiskOpensAgain(t *testing.T) {
 			mustCommit(t, d, drop(ref(1, s)))
 		}
 		full := func() bool { return d.Metrics().DiskFull }
-		for s := change.Seq(1); full() && s < 500; s++ { // deletes free space only after a flush
+		for s := change.Seq(1); full() && s < 500; s++ { // keep writing to trigger the flush that frees the space
 			mustCommit(t, d, put(ref(2, s), make([]byte, 20_000)))
 			mustCommit(t, d, drop(ref(2, s)))
 			time.Sleep(time.Second)
@@ -161,8 +161,8 @@ func TestFullDiskOpensAgain(t *testing.T) {
 	})
 }
 
-// fillAndKill writes messages until commits stall. It returns the file system as after a kill, and the number
-// of acknowledged messages.
+// fillAndKill writes messages until the disk is full and commits stall. It returns a copy of the files that killing the
+// process would leave, and the number of acknowledged messages.
 func fillAndKill(t *testing.T, disk *smallDisk) (*vfs.MemFS, int) {
 	t.Helper()
 	d, _ := mustOpen(t, Options{FS: disk})

@@ -34,8 +34,8 @@ func openUnflushable(t *testing.T) (d *DB, freeSpace func()) {
 	}
 }
 
-// Deletes keep committing while flushes fail, because background work does not use up the remaining
-// memtables.
+// While flushes fail, commits can continue only until Pebble reaches its limit on memtables. Each flush request starts
+// a new memtable, so background work must not keep requesting flushes. Otherwise, message deletes would stall.
 func TestDeletesCommitWhileFlushesFail(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d, freeSpace := openUnflushable(t)
@@ -62,7 +62,8 @@ func TestDeletesCommitWhileFlushesFail(t *testing.T) {
 	})
 }
 
-// Purging queues while flushes fail must not stall writes.
+// Purging a queue writes a range deletion, which normally triggers a flush and starts a new memtable. While flushes
+// fail, repeated purges must not use up the memtables and stall writes.
 func TestRangeDeletionsDoNotStallWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d, freeSpace := openUnflushable(t)
@@ -102,7 +103,8 @@ func TestDroppedRangeIsFlushed(t *testing.T) {
 	})
 }
 
-// The WAL is not rotated while there is no space for a new one. Deletes are flushed once there is.
+// A flush starts a new WAL file. If the disk has no space for that file, the database must postpone flushing deletes
+// until space is freed.
 func TestWALIsNotRotatedOnFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
@@ -139,7 +141,7 @@ func TestCheckpointFailsOnFullDisk(t *testing.T) {
 				full := fullDisk(syscall.ENOSPC, ".sst")
 				d, _ := mustOpen(t, small(Options{FS: faulty(fs, full)}))
 				mustCommit(t, d, put(ref(1, 1), body(1)))
-				time.Sleep(time.Minute) // the idle watcher has not noticed the full disk
+				time.Sleep(time.Minute) // let the disk watcher go idle, so that it does not notice the disk filling up
 				fill(fs, full)
 				began := time.Now()
 				if _, err := d.Checkpoint("copy"); !errors.Is(err, change.ErrDiskFull) || time.Since(began) > 2*time.Second {

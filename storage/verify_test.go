@@ -60,7 +60,7 @@ func TestScrubAndCheckpointFindDamageBehindTheCache(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					d, table := openWithTable(t, 100)
 					defer d.Close()
-					seqs(t, d, 1) // fills the block cache
+					seqs(t, d, 1) // load the table into the block cache, which must not hide damage on disk
 					time.Sleep(2 * scrubStartDelay)
 					if m := d.Metrics(); m.ScrubPasses != 1 || m.Damaged {
 						t.Fatalf("intact store: %d scrub passes, damage %v", m.ScrubPasses, d.Damage())
