@@ -100,7 +100,7 @@ func (d *DB) finish() error {
 		d.resumeWrites()
 	}
 	d.readers.Lock()
-	return errors.Join(err, d.pebble.Close(), d.guard.tracker.close(), d.lock.Close())
+	return errors.Join(err, d.closePebble(), d.guard.tracker.close(), d.lock.Close())
 }
 
 // flushForClose flushes the memtables, if that is quick, to shorten WAL replay at the next open.

@@ -28,6 +28,8 @@ type damage struct {
 	found chan struct{}
 	err   error // set before found is closed
 
+	compactionBlocked chan struct{} // each blocked compaction waits to send on it; see blockDoomedCompaction
+
 	scrubbedBytes, scrubPasses atomic.Uint64
 }
 

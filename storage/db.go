@@ -175,7 +175,7 @@ func newDB(o Options, lock *pebble.Lock) *DB {
 	}
 	d.watch = newWatcher(d)
 	d.reclaim.db = d
-	d.damage.found = make(chan struct{})
+	d.damage.found, d.damage.compactionBlocked = make(chan struct{}), make(chan struct{})
 	d.guard = &guardFS{
 		FS: o.FS, dir: o.Dir, log: o.Logger,
 		fail: d.fail, onExhausted: d.watch.onExhausted, allowCompaction: d.watch.allowCompaction, onSync: o.OnSync,
@@ -212,7 +212,7 @@ func (d *DB) open() (change.Boot, error) {
 		err = d.guard.tracker.open(d.opts.FS, d.opts.Dir)
 	}
 	if err != nil {
-		return change.Boot{}, errors.Join(err, d.pebble.Close())
+		return change.Boot{}, errors.Join(err, d.closePebble())
 	}
 	d.guard.armed.Store(true)
 	d.pipe.start()

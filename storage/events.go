@@ -54,6 +54,7 @@ func (d *DB) listener() *pebble.EventListener {
 			d.events.corruptions.Add(1)
 			d.log.Error("storage corruption detected", "path", info.Path, "error", info.Details.Error())
 			d.markDamaged(info.Details)
+			d.blockDoomedCompaction()
 		},
 		WriteStallBegin: func(info pebble.WriteStallBeginInfo) {
 			d.events.stalls.Add(1)

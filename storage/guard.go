@@ -27,6 +27,7 @@ type guardFS struct {
 	// armed is set when Open completes. Until then, a write that runs out of space fails Open instead of waiting. That
 	// includes flushes, because Open must flush to finish replaying the WAL.
 	armed     atomic.Bool
+	detached  atomic.Bool   // see blockIfDetached
 	closed    chan struct{} // closed by Close to end all waits for space
 	flushDone chan struct{} // capacity 1; holds a value if a flush succeeded since the last background error
 	blocked   chan struct{} // closed when a goroutine may be blocked forever
@@ -174,6 +175,7 @@ func (g *guardFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File,
 		}
 	}
 	for {
+		g.blockIfDetached()
 		f, err := g.FS.Create(name, category)
 		if err == nil {
 			return g.wrap(f, kind, name), nil

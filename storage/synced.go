@@ -174,12 +174,15 @@ func (t *syncTracker) sync() error {
 	return errors.Join(err, t.file.Sync())
 }
 
-// close syncs and closes the file. Pebble must already be closed.
+// close syncs and closes the file. Later fsyncs are not recorded.
 func (t *syncTracker) close() error {
 	if t.file == nil {
 		return nil
 	}
-	err := errors.Join(t.sync(), unmapFile(t.mapped), t.file.Close())
+	err := t.sync()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	err = errors.Join(err, unmapFile(t.mapped), t.file.Close())
 	t.file, t.mapped = nil, nil
 	return err
 }

@@ -1,10 +1,12 @@
 package storage
 
 import (
+	"context"
 	"errors"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -96,4 +98,30 @@ func TestScrubIsRateLimited(t *testing.T) {
 			t.Errorf("scrubbed %d bytes in 10 ms, want about %d", got, scrubSliceBytes)
 		}
 	})
+}
+
+func TestCompactingDeletesOverDamageDoesNotPanic(t *testing.T) {
+	for _, truncate := range []bool{false, true} {
+		d, table := openWithTable(t, 100)
+		_, err := d.Message(ref(1, 1)) // opens the table while its index is intact
+		noError(t, err)
+		if flipByte(t, table, 50_000); truncate {
+			noError(t, os.Truncate(table, 50_000))
+		}
+		for i := range change.Seq(100) {
+			mustCommit(t, d, drop(ref(1, i+1)))
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		var compaction sync.WaitGroup
+		compaction.Go(func() { _ = d.pebble.Compact(ctx, []byte{0}, []byte{0xff}, false) })
+		<-d.Damaged()
+		cancel()
+		compaction.Wait()
+		mustCommit(t, d, put(ref(1, 101), body(101)))
+		noError(t, d.Close())
+
+		// A cluster node now replaces the store, so the path must be unlocked.
+		noError(t, os.RemoveAll(d.opts.Dir))
+		openForTest(t, Options{Dir: d.opts.Dir})
+	}
 }

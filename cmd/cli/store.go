@@ -54,6 +54,9 @@ func newStoreSalvageCommand(std streams) *cobra.Command {
 			if q.Expected != nil {
 				expected, missing = fmt.Sprint(*q.Expected), fmt.Sprint(max(*q.Expected-q.Messages, 0))
 			}
+			if len(report.Damage) > 0 && (missing == "0" || missing == "-") {
+				missing = "unknown" // the newest count may have been lost along with the messages
+			}
 			t.add(q.Name, fmt.Sprint(q.Messages), expected, missing, yesNo(q.SettingsLost))
 			names = append(names, q.Name)
 		}

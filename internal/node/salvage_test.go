@@ -159,6 +159,9 @@ func TestSalvageCopiesAllReadableMessages(t *testing.T) {
 		{"*.log", "flip", 10, 1},
 		{"*.log", "delete", 0, file},
 	}
+	if testing.Short() {
+		faults = faults[:4]
+	}
 	for percent := 1; percent < 100 && os.Getenv("LEASEMQ_SOAK") != ""; percent += 2 {
 		faults = append(faults, fault{"*.sst", "flip", percent, block}, fault{"*.sst", "truncate", percent, file},
 			fault{"*.log", "flip", percent, block}, fault{"*.log", "truncate", percent, file},
