@@ -76,14 +76,6 @@ func diskIoctl(dir string, request uint) error {
 	return unix.IoctlSetInt(int(d.Fd()), request, 0)
 }
 
-// requireSoak skips the test unless LEASEMQ_SOAK is set.
-func requireSoak(t *testing.T) {
-	t.Helper()
-	if os.Getenv("LEASEMQ_SOAK") == "" {
-		t.Skip("requires LEASEMQ_SOAK=1")
-	}
-}
-
 // TestClusterSurvivesASlowDisk slows the primary's disk, then freezes it for three lease periods. The standby
 // must be promoted, because keeping the lease requires disk writes.
 func TestClusterSurvivesASlowDisk(t *testing.T) {

@@ -9,3 +9,11 @@ import (
 )
 
 func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
+
+// requireSoak skips the test unless LEASEMQ_SOAK is set.
+func requireSoak(t *testing.T) {
+	t.Helper()
+	if os.Getenv("LEASEMQ_SOAK") == "" {
+		t.Skip("requires LEASEMQ_SOAK=1")
+	}
+}

@@ -31,15 +31,17 @@ const (
 
 // member is a cluster node. Its directory and addresses stay the same across process restarts.
 type member struct {
-	t       *testing.T
-	name    string
-	prefix  []string // wrapper command, such as "ip netns exec NAME"
-	args    []string
-	dir     string // parent of the data directory
-	ports   string // path of the ports file
-	sqs     string
-	admin   string
-	process *harness.Node
+	t             *testing.T
+	name          string
+	prefix        []string // wrapper command, such as "ip netns exec NAME"
+	binary        string   // overrides the binary under test
+	args          []string
+	dir           string // parent of the data directory
+	ports         string // path of the ports file
+	sqs           string
+	admin         string
+	process       *harness.Node
+	earlierOutput string // output of the processes before the current one
 }
 
 // start starts the process and waits for its listeners.
@@ -52,7 +54,23 @@ func (m *member) start() {
 func (m *member) launch() {
 	m.t.Helper()
 	_ = os.Remove(m.ports)
-	m.process = harness.SpawnWithPrefix(m.t, m.prefix, m.args...)
+	if m.process != nil {
+		m.earlierOutput += m.process.Log.String() + "--- restart ---\n"
+	}
+	binary := cmp.Or(m.binary, os.Getenv(harness.BrokerVariable))
+	m.process = harness.SpawnCommand(m.t, slices.Concat(m.prefix, []string{binary, "serve"}, m.args))
+}
+
+func (m *member) dataDir() string { return filepath.Join(m.dir, "data") }
+
+// exited reports whether the process has ended.
+func (m *member) exited() bool {
+	select {
+	case <-m.process.Exited:
+		return true
+	default:
+		return false
+	}
 }
 
 func (m *member) await() {
@@ -92,10 +110,15 @@ type memberStatus struct {
 	Log     struct {
 		Leader     string `json:"leader"`
 		Durability string `json:"durability"`
+		First      uint64 `json:"first"`
+		Last       uint64 `json:"last"`
 		Bytes      int64  `json:"bytes"`
 		MaxBytes   int64  `json:"max_bytes"`
 	} `json:"log"`
-	Nodes []memberNode `json:"nodes"`
+	Nodes    []memberNode `json:"nodes"`
+	Problems []string     `json:"troubles"`
+
+	FailuresTolerated *int `json:"failures_tolerated"` // nil in old versions
 }
 
 // memberNode is one node's entry in memberStatus.
@@ -160,12 +183,22 @@ func startCluster(t *testing.T, args ...string) *testCluster {
 type placement struct {
 	host   string
 	prefix []string // wrapper command for the process
+	binary string   // overrides the binary under test
 	dir    string
 	seed   bool // seed the cluster from the state in dir/data
 }
 
 // startClusterAt is like startCluster but with a placement for each node.
 func startClusterAt(t *testing.T, where func(name string) placement, args ...string) *testCluster {
+	t.Helper()
+	tc := launchCluster(t, where, args...)
+	tc.watch()
+	tc.awaitPrimary("")
+	return tc
+}
+
+// launchCluster starts three nodes and waits only for their listeners.
+func launchCluster(t *testing.T, where func(name string) placement, args ...string) *testCluster {
 	t.Helper()
 	tc := &testCluster{t: t, recorder: newRecorder()}
 	var join []string
@@ -185,9 +218,9 @@ func startClusterAt(t *testing.T, where func(name string) placement, args ...str
 		if at.dir == "" {
 			at.dir = t.TempDir()
 		}
-		m := &member{t: t, name: name, prefix: at.prefix, dir: at.dir, ports: filepath.Join(t.TempDir(), "ports.json"), sqs: free[0], admin: free[1]}
+		m := &member{t: t, name: name, prefix: at.prefix, binary: at.binary, dir: at.dir, ports: filepath.Join(t.TempDir(), "ports.json"), sqs: free[0], admin: free[1]}
 		m.args = append([]string{
-			"--node", name, "--listen", host, "--data", filepath.Join(m.dir, "data"), "--ports-file", m.ports, "--log-level", "info",
+			"--node", name, "--listen", host, "--data", m.dataDir(), "--ports-file", m.ports, "--log-level", "info",
 			"--cluster-listen", free[2], "--gossip-listen", join[i], "--join", strings.Join(join, ","),
 			"--admin-listen", m.admin,
 		}, args...)
@@ -207,8 +240,6 @@ func startClusterAt(t *testing.T, where func(name string) placement, args ...str
 			m.reseed()
 		}
 	}
-	tc.watch()
-	tc.awaitPrimary("")
 	return tc
 }
 
@@ -245,7 +276,7 @@ func (tc *testCluster) saveLogs() {
 		if m == nil || m.process == nil {
 			continue
 		}
-		if err := os.WriteFile(filepath.Join(tc.t.ArtifactDir(), m.name+".log"), []byte(m.process.Log.String()), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(tc.t.ArtifactDir(), m.name+".log"), []byte(m.earlierOutput+m.process.Log.String()), 0o600); err != nil {
 			tc.t.Log(err)
 		}
 	}

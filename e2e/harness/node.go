@@ -101,8 +101,13 @@ func spawn(t *testing.T, args ...string) *Node {
 // "ip netns exec NAME", that must exec the broker.
 func SpawnWithPrefix(t *testing.T, prefix []string, args ...string) *Node {
 	t.Helper()
+	return SpawnCommand(t, slices.Concat(prefix, []string{os.Getenv(BrokerVariable), "serve"}, args))
+}
+
+// SpawnCommand starts a broker from a complete command line, without waiting for it.
+func SpawnCommand(t *testing.T, command []string) *Node {
+	t.Helper()
 	n := &Node{T: t, Log: new(LogBuffer), Exited: make(chan struct{})}
-	command := slices.Concat(prefix, []string{os.Getenv(BrokerVariable), "serve"}, args)
 	n.Cmd = exec.Command(command[0], command[1:]...)
 	n.Cmd.Stdout, n.Cmd.Stderr = n.Log, n.Log
 	if err := n.Cmd.Start(); err != nil {
