@@ -1,0 +1,130 @@
+package cluster
+
+import (
+	"maps"
+	"os"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+// TestDamageScenarios replays faults that once caused data loss or an outage. The scenarios mostly wait, so
+// they all run at once.
+func TestDamageScenarios(t *testing.T) {
+	t.Parallel()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	run := func(name string, soakOnly bool, f func(*testing.T)) {
+		wg.Go(func() {
+			t.Run(name, func(t *testing.T) {
+				if soakOnly {
+					requireSoak(t)
+				}
+				f(t)
+			})
+		})
+	}
+	for _, damage := range []string{flip, truncate} {
+		for _, returns := range []string{afterTrim, beforeTrim, together} {
+			run("shortened-log/"+damage+"/"+returns, damage != flip || returns != afterTrim, func(t *testing.T) {
+				testShortenedLog(t, damage, returns)
+			})
+		}
+		for _, file := range []string{"raft-snapshot", "meta-snapshot"} {
+			run(file+"/"+damage, damage != flip, func(t *testing.T) { testDamagedSnapshot(t, file, damage) })
+		}
+	}
+	run("primary-table", false, testDamagedPrimaryTable)
+	run("last-survivor", false, testLastSurvivor)
+}
+
+// When the only intact, current node returns in testShortenedLog.
+const (
+	afterTrim  = "after-trim"  // after the others could have trimmed the log past its position
+	beforeTrim = "before-trim" // while the log is still retained for it
+	together   = "together"    // at the same time as the others
+)
+
+// testShortenedLog damages the witness's Raft log while the standby is behind. Those two must not form a
+// majority that discards the writes which only the primary still has.
+func testShortenedLog(t *testing.T, damage, returns string) {
+	trimAfter := time.Hour
+	if returns == afterTrim {
+		trimAfter = 8 * time.Second
+	}
+	c := startDamageCluster(t, harness.NewRand(t), "--cluster-trim-after", trimAfter.String())
+	c.makePrimary(c.a)
+	c.b.kill()
+	c.ledger.write(300)
+	c.a.kill()
+	c.w.kill()
+	damageLargestFile(t, c.w.dataDir(), nodeFiles["raft-log"], damage, 60)
+	c.w.launch()
+	c.b.launch()
+	if returns != together && c.writeDegraded(c.a, 320) && returns == afterTrim {
+		time.Sleep(2 * trimAfter)
+	}
+	c.a.launch()
+	c.requireRecovery(c.w)
+}
+
+// testDamagedSnapshot requires a witness with a damaged Raft snapshot to rebuild its log without an operator.
+func testDamagedSnapshot(t *testing.T, file, damage string) {
+	c := startDamageCluster(t, harness.NewRand(t))
+	c.w.stop()
+	damageLargestFile(t, c.w.dataDir(), nodeFiles[file], damage, 60)
+	c.w.launch()
+	c.requireRecovery(c.w)
+}
+
+// testDamagedPrimaryTable promotes a broker with a damaged table. Clients must get every message without a
+// manual handover, and the broker must keep the damaged store when it restores a snapshot.
+func testDamagedPrimaryTable(t *testing.T) {
+	c := startDamageCluster(t, harness.NewRand(t))
+	c.makePrimary(c.a)
+	c.ledger.write(1000)
+	c.restart(c.a)
+	c.a.stop()
+	damageLargestFile(t, c.a.storeDir(), storeFiles["table"], flip, 50)
+	c.a.start()
+	c.makePrimary(c.a)
+	c.ledger.requireNoLoss()
+	c.ledger.write(50)
+	c.requireRecovery(c.a)
+	if kept, _ := filepath.Glob(filepath.Join(c.a.dataDir(), "quarantine", "store-*")); len(kept) != 1 {
+		t.Errorf("quarantined stores: %q, want one", kept)
+	}
+}
+
+// testLastSurvivor restarts a broker without a quorum. Both a backup and a salvaged copy of its data directory
+// must hold every message.
+func testLastSurvivor(t *testing.T) {
+	c := startDamageCluster(t, harness.NewRand(t))
+	c.makePrimary(c.a)
+	c.awaitEqualStores()
+	c.a.kill()
+	c.w.kill()
+	c.b.stop()
+	c.b.start()
+	retry(t, "back up the survivor", func() error {
+		_, err := runBroker(t, "backup", "create", "last", "--admin", "http://"+c.b.admin)
+		return err
+	})
+	c.b.stop()
+	backup, salvaged := filepath.Join(t.TempDir(), "backup"), filepath.Join(t.TempDir(), "salvaged")
+	must(t, os.CopyFS(backup, os.DirFS(filepath.Join(c.b.dataDir(), "backups", "last"))))
+	for _, args := range [][]string{{"verify", backup}, {"verify", c.b.dataDir()}, {"salvage", c.b.dataDir(), salvaged}} {
+		_, err := inspectStore(t, args[0], args[1], args[2:]...)
+		must(t, err)
+	}
+	expected := c.ledger.expected
+	for _, dir := range []string{backup, salvaged} {
+		n := harness.StartNode(t, "--data", dir, "--sqs-listen", c.b.sqs)
+		c.ledger.expected = maps.Clone(expected)
+		c.ledger.requireNoLoss()
+		n.Kill()
+	}
+}

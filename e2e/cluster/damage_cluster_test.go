@@ -1,0 +1,197 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+// degradedWindow is how long two nodes get to form a majority while the third is down. It exceeds the longest
+// NATS election timeout (9 s) plus a lease.
+const degradedWindow = 14 * time.Second
+
+// replaceRemedy appears in the error of a cluster node that has to be replaced.
+const replaceRemedy = "empty data directory"
+
+// damageCluster is a cluster in which a test damages the files of one node.
+type damageCluster struct {
+	*testCluster
+	ledger      *ledger
+	replaceable *member // the node that may refuse to run, once, if it names the remedy
+}
+
+// startDamageCluster starts a healthy cluster that holds some messages.
+func startDamageCluster(t *testing.T, r *rand.Rand, args ...string) *damageCluster {
+	t.Helper()
+	args = append([]string{"--cluster-log-size", "64MiB"}, args...)
+	c := &damageCluster{testCluster: launchCluster(t, func(string) placement { return placement{} }, args...)}
+	c.ledger = newLedger(t, r, c.a.sqs, c.b.sqs)
+	c.ledger.write(100)
+	c.awaitHealthy()
+	return c
+}
+
+// runBroker runs a subcommand of the binary under test. An error includes the output.
+func runBroker(t *testing.T, args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(t.Context(), clusterTimeout)
+	defer cancel()
+	out, err := exec.CommandContext(ctx, os.Getenv(harness.BrokerVariable), args...).CombinedOutput()
+	if err != nil {
+		err = fmt.Errorf("broker %s: %w: %s", strings.Join(args, " "), err, out)
+	}
+	return string(out), err
+}
+
+func (m *member) storeDir() string { return filepath.Join(m.dataDir(), "store") }
+
+// outputTail returns the final lines of the process's output.
+func (m *member) outputTail() string {
+	lines := strings.Split(strings.TrimSpace(m.process.Log.String()), "\n")
+	return strings.Join(lines[max(0, len(lines)-3):], "\n")
+}
+
+// requireRefusal fails the test unless the process, which has exited, failed with an error naming the remedy.
+func (m *member) requireRefusal(remedy string) {
+	m.t.Helper()
+	if m.process.Err == nil || !strings.Contains(m.outputTail(), remedy) {
+		m.t.Fatalf("node %s exited (%v) without naming the remedy %q:\n%s", m.name, m.process.Err, remedy, m.outputTail())
+	}
+	m.t.Logf("node %s refused to run: %s", m.name, m.outputTail())
+}
+
+// makePrimary hands over to m unless it is the primary already.
+func (tc *testCluster) makePrimary(m *member) {
+	tc.t.Helper()
+	retry(tc.t, "hand over to "+m.name, func() error {
+		if s, err := tc.status(m); err != nil || s.Role == "primary" {
+			return err
+		}
+		_, err := runBroker(tc.t, "cluster", "handover", "--to", m.name, "--admin", "http://"+m.admin)
+		return fmt.Errorf("not the primary yet (handover error: %v)", err)
+	})
+}
+
+// health returns an error unless every node is ready and reports no problem.
+func (tc *testCluster) health() error {
+	for _, m := range tc.members() {
+		if err := m.adminRequest(http.MethodGet, "/readyz", statusTimeout, nil); err != nil {
+			return fmt.Errorf("node %s: %w", m.name, err)
+		}
+	}
+	for _, m := range tc.members() {
+		if s, err := m.status(); err != nil || s.Primary == "" || len(s.Problems) > 0 || s.FailuresTolerated != nil && *s.FailuresTolerated == 0 {
+			return fmt.Errorf("status of node %s: %+v, error %v", m.name, s, err)
+		}
+	}
+	return nil
+}
+
+// supervise acts as the operator of nodes that should be running. If the replaceable node has exited and
+// asks for an empty data directory, it gets one. Any other exit fails the test.
+func (c *damageCluster) supervise(running ...*member) {
+	c.t.Helper()
+	for _, m := range running {
+		if !m.exited() {
+			continue
+		}
+		if m != c.replaceable {
+			c.t.Fatalf("node %s exited (%v):\n%s", m.name, m.process.Err, m.outputTail())
+		}
+		m.requireRefusal(replaceRemedy)
+		c.replaceable = nil
+		must(c.t, os.RemoveAll(m.dataDir()))
+		m.launch()
+	}
+}
+
+func (c *damageCluster) awaitHealthy() {
+	c.t.Helper()
+	retry(c.t, "wait for a healthy cluster", func() error {
+		c.supervise(c.members()...)
+		return c.health()
+	})
+}
+
+// restart restarts m cleanly, which makes it write a table and Raft snapshots.
+func (c *damageCluster) restart(m *member) {
+	c.t.Helper()
+	m.stop()
+	m.start()
+	c.awaitHealthy()
+}
+
+// others returns the two nodes other than m, a broker first.
+func (c *damageCluster) others(m *member) []*member {
+	return slices.DeleteFunc(c.members(), func(other *member) bool { return other == m })
+}
+
+// writeDegraded tries to send n messages while one node is down, and reports whether any were acknowledged.
+// The other nodes may serve or wait. If they serve, their writes must survive; if they wait, they must say so.
+func (c *damageCluster) writeDegraded(down *member, n int) bool {
+	c.t.Helper()
+	sent := 0
+	for deadline := time.Now().Add(degradedWindow); sent < n && time.Now().Before(deadline); {
+		c.supervise(c.others(down)...)
+		if c.ledger.send() == nil {
+			sent, deadline = sent+ledgerBatch, time.Now().Add(degradedWindow)
+		} else {
+			time.Sleep(slowPollInterval)
+		}
+	}
+	c.logEvent(fmt.Sprintf("%d messages were acknowledged without node %s", sent, down.name))
+	if sent > 0 {
+		_, _ = c.ledger.consume() // The ledger records the outcome, and either one is acceptable.
+		return true
+	}
+	for _, m := range c.others(down) {
+		if s, err := m.status(); err == nil && len(s.Problems) == 0 {
+			c.t.Errorf("the cluster is not serving, but node %s reports no problem: %+v", m.name, s)
+		}
+	}
+	return false
+}
+
+// awaitEqualStores waits until both brokers can read their whole store, and requires the contents to be equal.
+func (c *damageCluster) awaitEqualStores() {
+	c.t.Helper()
+	var v struct {
+		Equal bool
+		Nodes []struct{ Node, SHA256, Error string }
+	}
+	retry(c.t, "compare the stores", func() error {
+		c.awaitHealthy()
+		v.Nodes = nil
+		err := c.a.adminRequest(http.MethodPost, "/api/v1/cluster/verify", statusTimeout, &v)
+		if err == nil && (len(v.Nodes) != 2 || v.Nodes[0].SHA256 == "" || v.Nodes[1].SHA256 == "") {
+			err = fmt.Errorf("a broker has no digest: %+v", v)
+		}
+		return err
+	})
+	if !v.Equal {
+		c.t.Fatalf("the stores differ: %+v", v)
+	}
+}
+
+// requireRecovery waits until the cluster reports full health, and then tests that claim by killing an intact
+// broker. From then on, every write needs the damaged node's log. If that node is a broker, every message also
+// comes from its store.
+func (c *damageCluster) requireRecovery(damaged *member) {
+	c.t.Helper()
+	c.awaitEqualStores()
+	c.awaitHealthy()
+	intact := c.others(damaged)[0]
+	intact.kill()
+	c.logEvent("the cluster reported full health; killed node " + intact.name)
+	c.ledger.write(ledgerBatch)
+	c.ledger.requireNoLoss()
+}

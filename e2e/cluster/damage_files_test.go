@@ -1,0 +1,119 @@
+package cluster
+
+import (
+	"bytes"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+// Directories of the embedded NATS server, as patterns relative to a node's data directory.
+const (
+	streamDir     = "log/jetstream/$G/streams/*/"
+	streamRaftDir = "log/jetstream/$SYS/_js_/S-*/"
+	metaRaftDir   = "log/jetstream/$SYS/_js_/_meta_/"
+)
+
+// storeFiles maps each type of file in a store to its patterns, relative to the store's directory.
+var storeFiles = map[string][]string{
+	"wal":        {"*.log"},
+	"table":      {"*.sst", "*.blob"},
+	"manifest":   {"MANIFEST-*"},
+	"store-meta": {"OPTIONS-*", "marker.*", "SYNCED"},
+}
+
+// nodeFiles maps the other file types of a cluster node to their patterns, relative to its data directory.
+var nodeFiles = map[string][]string{
+	"stream-block":  {streamDir + "msgs/*.blk"},
+	"stream-meta":   {streamDir + "meta.*", streamDir + "msgs/*.db"},
+	"raft-log":      {streamRaftDir + "msgs/*.blk"},
+	"raft-snapshot": {streamRaftDir + "snapshots/snap.*"},
+	"raft-state":    {streamRaftDir + "*.*", streamRaftDir + "msgs/*.db"},
+	"meta-log":      {metaRaftDir + "msgs/*.blk"},
+	"meta-snapshot": {metaRaftDir + "snapshots/snap.*"},
+	"meta-state":    {metaRaftDir + "*.*", metaRaftDir + "msgs/*.db"},
+	"node-meta":     {"*", "log/*"},
+}
+
+// Kinds of damage.
+const (
+	flip     = "flip"
+	truncate = "truncate"
+	remove   = "delete"
+)
+
+// target is a file that a test can damage.
+type target struct {
+	path string
+	used int // size without trailing zeros, which may be preallocated space
+}
+
+// findTargets returns the files that match a pattern and can take the damage. It fails the test if there are
+// none, so that a change in the directory layout cannot turn a test into a plain restart.
+func findTargets(t *testing.T, dir string, patterns []string, damage string) (found []target) {
+	t.Helper()
+	for _, pattern := range patterns {
+		paths, err := filepath.Glob(filepath.Join(dir, pattern))
+		must(t, err)
+		for _, path := range paths {
+			info, err := os.Stat(path)
+			must(t, err)
+			if info.IsDir() {
+				continue
+			}
+			content, err := os.ReadFile(path)
+			must(t, err)
+			if used := len(bytes.TrimRight(content, "\x00")); used > 0 || damage == remove {
+				found = append(found, target{path, used})
+			}
+		}
+	}
+	if len(found) == 0 {
+		t.Fatalf("no file to %s matches %q in %s", damage, patterns, dir)
+	}
+	return found
+}
+
+// damageRandomFile damages one of the matching files at a random offset.
+func damageRandomFile(t *testing.T, r *rand.Rand, dir string, patterns []string, damage string) {
+	t.Helper()
+	file := oneOf(r, findTargets(t, dir, patterns, damage))
+	offset := int(r.Float64() * float64(file.used))
+	file.damage(t, damage, offset)
+}
+
+// damageLargestFile damages the largest matching file at a percentage of its used size.
+func damageLargestFile(t *testing.T, dir string, patterns []string, damage string, percent int) {
+	t.Helper()
+	var largest target
+	for _, file := range findTargets(t, dir, patterns, damage) {
+		if file.used >= largest.used {
+			largest = file
+		}
+	}
+	largest.damage(t, damage, largest.used*percent/100)
+}
+
+func (f target) damage(t *testing.T, damage string, offset int) {
+	t.Helper()
+	t.Logf("%s %s at byte %d of %d", damage, f.path, offset, f.used)
+	switch damage {
+	case flip:
+		content, err := os.ReadFile(f.path)
+		must(t, err)
+		content[offset] ^= 1 << (offset % 8)
+		must(t, os.WriteFile(f.path, content, 0o600))
+	case truncate:
+		must(t, os.Truncate(f.path, int64(offset)))
+	case remove:
+		must(t, os.Remove(f.path))
+	}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

@@ -1,0 +1,177 @@
+package cluster
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+const (
+	ledgerQueue     = "ledger"
+	ledgerBatch     = 10
+	ledgerBodyBytes = 400 // 300 messages span several 32 KiB blocks of the store's WAL
+)
+
+// expectation says whether the queue must contain a message.
+type expectation int
+
+const (
+	mayExist     expectation = iota // the last send or delete got no response
+	mustExist                       // the send was acknowledged
+	mustNotExist                    // the delete was acknowledged
+)
+
+// ledger is a sequential SQS client that knows which messages its queue must contain. Unlike clusterLoad, it
+// leaves most messages in the queue and uses no CPU between calls.
+type ledger struct {
+	t        *testing.T
+	r        *rand.Rand
+	client   *loadClient
+	url      string
+	expected map[string]expectation // by message body
+	revived  int                    // messages received after their delete was acknowledged
+}
+
+func newLedger(t *testing.T, r *rand.Rand, addrs ...string) *ledger {
+	t.Helper()
+	l := &ledger{t: t, r: rand.New(rand.NewPCG(r.Uint64(), 0)), expected: make(map[string]expectation)}
+	l.client = (&clusterLoad{addrs: addrs}).newClient(callTimeout, r.Uint64())
+	t.Cleanup(l.client.close)
+	l.createQueue()
+	return l
+}
+
+func (l *ledger) createQueue() {
+	l.t.Helper()
+	in := map[string]any{"QueueName": ledgerQueue, "Attributes": map[string]string{"VisibilityTimeout": "2"}}
+	var out struct{ QueueUrl string }
+	retry(l.t, "create the queue", func() error { return l.call("CreateQueue", in, &out) })
+	l.url = out.QueueUrl
+}
+
+func (l *ledger) call(action string, in, out any) error {
+	if o, rejection := l.client.callOnce(action, in, out); o != outcomeOK {
+		return fmt.Errorf("%s failed on %s %s", action, l.client.lastAddr, rejection)
+	}
+	return nil
+}
+
+// batch runs a batch action whose entry IDs are indexes into bodies, and records the acknowledged entries.
+func (l *ledger) batch(action string, entries []map[string]string, bodies []string, acknowledged expectation) error {
+	for _, body := range bodies {
+		l.expected[body] = mayExist
+	}
+	var out struct {
+		Successful []struct {
+			Index int `json:"Id,string"`
+		}
+	}
+	if err := l.call(action, map[string]any{"QueueUrl": l.url, "Entries": entries}, &out); err != nil {
+		return err
+	}
+	for _, entry := range out.Successful {
+		l.expected[bodies[entry.Index]] = acknowledged
+	}
+	if len(out.Successful) < len(bodies) {
+		return fmt.Errorf("%s succeeded for only %d of %d entries", action, len(out.Successful), len(bodies))
+	}
+	return nil
+}
+
+// send sends one batch of new messages, without retrying.
+func (l *ledger) send() error {
+	var entries []map[string]string
+	var bodies []string
+	for i := range ledgerBatch {
+		bodies = append(bodies, harness.RandomText(l.r, ledgerBodyBytes))
+		entries = append(entries, map[string]string{"Id": strconv.Itoa(i), "MessageBody": bodies[i]})
+	}
+	return l.batch("SendMessageBatch", entries, bodies, mustExist)
+}
+
+// consume receives and deletes one batch, without retrying. It returns the number of messages received.
+func (l *ledger) consume() (int, error) {
+	var out struct{ Messages []harness.SQSMessage }
+	if err := l.call("ReceiveMessage", harness.ReceiveInput(l.url, ledgerBatch, 0), &out); err != nil || len(out.Messages) == 0 {
+		return 0, err
+	}
+	var entries []map[string]string
+	var bodies []string
+	for i, m := range out.Messages {
+		if expected, sent := l.expected[m.Body]; !sent {
+			l.t.Errorf("received a message that was never sent: %q", m.Body)
+		} else if expected == mustNotExist {
+			l.revived++
+		}
+		bodies = append(bodies, m.Body)
+		entries = append(entries, map[string]string{"Id": strconv.Itoa(i), "ReceiptHandle": m.ReceiptHandle})
+	}
+	return len(bodies), l.batch("DeleteMessageBatch", entries, bodies, mustNotExist)
+}
+
+// write sends n messages and then deletes one batch. It retries until all of that is acknowledged.
+func (l *ledger) write(n int) {
+	l.t.Helper()
+	for range n / ledgerBatch {
+		retry(l.t, "send", l.send)
+	}
+	retry(l.t, "receive and delete", func() error { _, err := l.consume(); return err })
+}
+
+// drain consumes all visible messages. It returns an error unless the queue is then empty.
+func (l *ledger) drain() error {
+	for {
+		if n, err := l.consume(); err != nil {
+			return err
+		} else if n == 0 {
+			break
+		}
+	}
+	var out struct{ Attributes map[string]string }
+	if err := l.call("GetQueueAttributes", map[string]any{"QueueUrl": l.url, "AttributeNames": []string{"All"}}, &out); err != nil {
+		return err
+	}
+	visible, hidden := out.Attributes["ApproximateNumberOfMessages"], out.Attributes["ApproximateNumberOfMessagesNotVisible"]
+	if visible != "0" || hidden != "0" {
+		return fmt.Errorf("the queue still counts %s visible and %s invisible messages", visible, hidden)
+	}
+	return nil
+}
+
+// missing returns the number of acknowledged messages that have not been received.
+func (l *ledger) missing() (n int) {
+	for _, expected := range l.expected {
+		if expected == mustExist {
+			n++
+		}
+	}
+	return n
+}
+
+// requireNoLoss drains the queue and fails the test if an acknowledged send or delete was lost.
+func (l *ledger) requireNoLoss() {
+	l.t.Helper()
+	retry(l.t, "drain the queue", l.drain)
+	if l.missing() > 0 || l.revived > 0 {
+		l.t.Fatalf("data loss: %d acknowledged messages are missing and %d deleted messages came back", l.missing(), l.revived)
+	}
+}
+
+// slowPollInterval keeps polling cheap when dozens of clusters run at once.
+const slowPollInterval = 250 * time.Millisecond
+
+// retry calls f until it succeeds. After clusterTimeout, it fails the test with the last error.
+func retry(t *testing.T, what string, f func() error) {
+	t.Helper()
+	for deadline := time.Now().Add(clusterTimeout); ; time.Sleep(slowPollInterval) {
+		if err := f(); err == nil {
+			return
+		} else if time.Now().After(deadline) {
+			t.Fatalf("%s: still failing after %v: %v", what, clusterTimeout, err)
+		}
+	}
+}

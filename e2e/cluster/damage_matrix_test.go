@@ -1,0 +1,156 @@
+package cluster
+
+import (
+	"cmp"
+	"hash/crc32"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path"
+	"slices"
+	"strconv"
+	"sync"
+	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+// Ways to shut down the node whose files are damaged.
+const (
+	clean  = "clean"
+	killed = "killed"
+)
+
+// States of the other two nodes when the damaged node restarts.
+const (
+	peersCurrent = "current" // both have kept running
+	peerBehind   = "behind"  // one has missed writes, and the only intact node that has them is down
+	peerDown     = "down"    // one is current and running, and the other is down
+)
+
+// combination is one cell of the fault matrix. A standalone broker has no role or peers.
+type combination struct{ role, file, damage, shutdown, peers string }
+
+func (c combination) name() string { return path.Join(c.role, c.file, c.damage, c.shutdown, c.peers) }
+
+// combinations returns every kind of damage and shutdown for the file types.
+func combinations(role, peers string, files map[string][]string) (all []combination) {
+	for _, file := range slices.Sorted(maps.Keys(files)) {
+		for _, damage := range []string{flip, truncate, remove} {
+			all = append(all, combination{role, file, damage, clean, peers}, combination{role, file, damage, killed, peers})
+		}
+	}
+	return all
+}
+
+func (m *member) shutDown(how string) {
+	m.t.Helper()
+	if how == clean {
+		m.stop()
+	} else {
+		m.kill()
+	}
+}
+
+// runMatrix runs up to limit of the combinations that -run selects, in random order. The runs mostly wait, so
+// their concurrency is independent of -parallel. A run's random choices depend only on the seed and its name.
+func runMatrix(t *testing.T, all []combination, limit, concurrency int, run func(*testing.T, *rand.Rand, combination)) {
+	r := harness.NewRand(t)
+	seed := r.Uint64()
+	slots := make(chan struct{}, concurrency)
+	var wg sync.WaitGroup
+	count := 0
+	for _, i := range r.Perm(len(all)) {
+		if count == limit {
+			break
+		}
+		slots <- struct{}{}
+		selected := make(chan bool, 1)
+		wg.Go(func() {
+			defer func() { close(selected); <-slots }()
+			t.Run(all[i].name(), func(t *testing.T) {
+				selected <- true
+				run(t, rand.New(rand.NewPCG(seed, uint64(crc32.ChecksumIEEE([]byte(all[i].name()))))), all[i])
+			})
+		})
+		if <-selected {
+			count++
+		}
+	}
+	wg.Wait()
+	t.Logf("ran %d of %d combinations", count, len(all))
+}
+
+func envInt(t *testing.T, name string, fallback int) int {
+	t.Helper()
+	n, err := strconv.Atoi(cmp.Or(os.Getenv(name), strconv.Itoa(fallback)))
+	if err != nil || n < 1 {
+		t.Fatalf("%s is %q, want a positive number", name, os.Getenv(name))
+	}
+	return n
+}
+
+// TestDamageMatrixCluster damages one file of one node and requires full recovery without data loss. It runs
+// a random sample of LEASEMQ_COMBINATIONS combinations, LEASEMQ_CLUSTERS of them at a time. Subtests are named
+// role/file/damage/shutdown/peers, and the sample is drawn from those that -run selects:
+//
+//	go test ./e2e/cluster -artifacts -run TestDamageMatrixCluster/witness/raft-log/flip/killed/behind
+func TestDamageMatrixCluster(t *testing.T) {
+	t.Parallel()
+	var all []combination
+	for _, peers := range []string{peersCurrent, peerBehind, peerDown} {
+		for _, role := range []string{"primary", "standby", "witness"} {
+			all = append(all, combinations(role, peers, nodeFiles)...)
+			if role != "witness" {
+				all = append(all, combinations(role, peers, storeFiles)...)
+			}
+		}
+	}
+	limit := envInt(t, "LEASEMQ_COMBINATIONS", harness.SoakOr(4, 240))
+	runMatrix(t, all, limit, envInt(t, "LEASEMQ_CLUSTERS", 16), runClusterDamage)
+}
+
+func runClusterDamage(t *testing.T, r *rand.Rand, combo combination) {
+	c := startDamageCluster(t, r)
+	victim := map[string]*member{"primary": c.a, "standby": c.b, "witness": c.w}[combo.role]
+	c.restart(victim)
+	c.makePrimary(c.a)
+	c.ledger.write(50)
+
+	// The absent peer is down when the victim restarts. Only the present one can fall behind, so for a standby
+	// that has to be the witness: killing the primary would promote the standby.
+	absent, present := c.others(victim)[0], c.others(victim)[1]
+	if r.IntN(2) == 0 && (victim != c.b || combo.peers != peerBehind) {
+		absent, present = present, absent
+	}
+	if combo.peers == peerBehind {
+		present.kill()
+		c.logEvent("killed node " + present.name + " so that it falls behind")
+	}
+	c.ledger.write(250)
+	victim.shutDown(combo.shutdown)
+	if combo.peers == peersCurrent {
+		c.ledger.write(20)
+	} else {
+		absent.kill()
+	}
+
+	if patterns, ok := storeFiles[combo.file]; ok {
+		damageRandomFile(t, r, victim.storeDir(), patterns, combo.damage)
+	} else {
+		damageRandomFile(t, r, victim.dataDir(), nodeFiles[combo.file], combo.damage)
+	}
+	if combo.file == "node-meta" { // A damaged log or store must be repaired without an operator.
+		c.replaceable = victim
+	}
+	victim.launch()
+	c.logEvent("started the damaged node " + victim.name)
+	if combo.peers == peerBehind {
+		present.start()
+	}
+	if combo.peers != peersCurrent {
+		c.writeDegraded(absent, 50)
+		absent.start()
+	}
+	c.requireRecovery(victim)
+}

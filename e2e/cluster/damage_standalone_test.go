@@ -1,0 +1,126 @@
+package cluster
+
+import (
+	"bytes"
+	"errors"
+	"io/fs"
+	"maps"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+// salvageRemedy appears in every report of a damaged standalone store.
+const salvageRemedy = "broker store salvage"
+
+// maxMessagesPerBlock bounds the ledger's messages in one 32 KiB block, including batches that straddle it.
+const maxMessagesPerBlock = 32<<10/ledgerBodyBytes + 2*ledgerBatch
+
+// TestDamageMatrixStandalone damages one file of a standalone broker. The broker must either deliver every
+// message or name the salvage command, whose output must then be a working store. Silent loss is never
+// accepted. Subtests are named file/damage/shutdown.
+func TestDamageMatrixStandalone(t *testing.T) {
+	t.Parallel()
+	all := combinations("", "", storeFiles)
+	runMatrix(t, all, harness.SoakOr(6, len(all)), 3, runStandaloneDamage)
+}
+
+func runStandaloneDamage(t *testing.T, r *rand.Rand, combo combination) {
+	ports := freePorts(t, 2)
+	m := &member{t: t, name: "standalone", dir: t.TempDir(), sqs: "127.0.0.1:" + ports[0], admin: "127.0.0.1:" + ports[1]}
+	m.ports = filepath.Join(m.dir, "ports.json")
+	m.args = []string{"--data", m.dataDir(), "--frontends", "sqs", "--sqs-listen", m.sqs, "--admin-listen", m.admin, "--ports-file", m.ports}
+	m.start()
+	l := newLedger(t, r, m.sqs)
+	l.write(100)
+	if combo.file == "table" || r.IntN(2) == 0 { // A store that was never reopened has no table.
+		m.stop()
+		m.start()
+	}
+	l.write(300)
+	m.shutDown(combo.shutdown)
+	damageRandomFile(t, r, m.dataDir(), storeFiles[combo.file], combo.damage)
+	_, verifyErr := inspectStore(t, "verify", m.dataDir())
+
+	m.launch()
+	if !drainOrRefuse(m, l) {
+		l.requireNoLoss()
+		return
+	}
+	m.kill()
+	if verifyErr == nil {
+		t.Error("'broker store verify' accepted a store that the broker reports as damaged")
+	}
+	damaged := filepath.Join(m.dir, "damaged")
+	must(t, os.Rename(m.dataDir(), damaged))
+	report, err := inspectStore(t, "salvage", damaged, m.dataDir())
+	must(t, err)
+	_, err = inspectStore(t, "verify", m.dataDir())
+	must(t, err)
+	m.start()
+	var queues struct{ QueueUrls []string } // Salvage invents a name for a queue whose settings were lost.
+	retry(t, "list the queues", func() error { return l.call("ListQueues", struct{}{}, &queues) })
+	for _, l.url = range queues.QueueUrls {
+		retry(t, "drain the salvaged queue", l.drain)
+	}
+	t.Logf("salvage lost %d messages and %d deletes:\n%s", l.missing(), l.revived, report)
+	switch lost := l.missing() + l.revived; {
+	case lost > 0 && !strings.Contains(report, "may be lost"):
+		t.Error("salvage did not report the loss")
+	case lost > 0 && combo.file != "wal" && combo.file != "table":
+		t.Error("salvage lost data although every WAL and table is intact")
+	case lost > maxMessagesPerBlock && combo.damage == flip:
+		t.Error("salvage lost more than the damaged block")
+	}
+	l.createQueue()
+	l.write(ledgerBatch)
+}
+
+// drainOrRefuse drains the queue, unless the broker refuses first by exiting or by failing its readiness
+// check. It reports whether the broker refused.
+func drainOrRefuse(m *member, l *ledger) (refused bool) {
+	m.t.Helper()
+	retry(m.t, "wait for recovery or a refusal", func() error {
+		if refused = m.exited(); refused {
+			m.requireRefusal(salvageRemedy)
+			return nil
+		}
+		drainErr := l.drain()
+		err := m.adminRequest(http.MethodGet, "/readyz", statusTimeout, nil)
+		if refused = err != nil && strings.Contains(err.Error(), salvageRemedy); refused {
+			m.t.Logf("the broker is not ready: %v", err)
+			return nil
+		}
+		return errors.Join(drainErr, err)
+	})
+	return refused
+}
+
+// inspectStore runs a "broker store" command on dir, and fails the test if the command modifies dir.
+func inspectStore(t *testing.T, command, dir string, args ...string) (string, error) {
+	t.Helper()
+	before := readTree(t, dir)
+	out, err := runBroker(t, append([]string{"store", command, dir}, args...)...)
+	if !maps.EqualFunc(before, readTree(t, dir), bytes.Equal) {
+		t.Errorf("'broker store %s' modified %s", command, dir)
+	}
+	return out, err
+}
+
+// readTree returns the contents of all files under dir, by path.
+func readTree(t *testing.T, dir string) map[string][]byte {
+	t.Helper()
+	files := make(map[string][]byte)
+	must(t, filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+		if err == nil && !d.IsDir() {
+			files[path], err = os.ReadFile(path)
+		}
+		return err
+	}))
+	return files
+}

@@ -1,0 +1,129 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+// oldRevision is the oldest revision from which a rolling upgrade is supported.
+const oldRevision = "fc4e5ae"
+
+// snapshotInstalled matches the message that either version logs after restoring a snapshot.
+var snapshotInstalled = regexp.MustCompile(`snapshot installed|state is copied`)
+
+// oldBroker returns the binary named by LEASEMQ_OLD_BROKER. Without that variable, it builds
+// LEASEMQ_OLD_REVISION or oldRevision from the Git history.
+func oldBroker(t *testing.T) string {
+	t.Helper()
+	if binary := os.Getenv("LEASEMQ_OLD_BROKER"); binary != "" {
+		return binary
+	}
+	dir := t.TempDir()
+	archive, binary := filepath.Join(dir, "source.tar"), filepath.Join(dir, "old-broker")
+	for _, command := range [][]string{
+		{"git", "-C", "../..", "archive", "-o", archive, cmp.Or(os.Getenv("LEASEMQ_OLD_REVISION"), oldRevision)},
+		{"tar", "-xf", archive, "-C", dir},
+		{"go", "build", "-C", dir, "-o", binary, "./cmd/broker"},
+	} {
+		cmd := exec.CommandContext(t.Context(), command[0], command[1:]...)
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%q: %v\n%s\nFetch the full Git history, or set LEASEMQ_OLD_BROKER.", command, err, out)
+		}
+	}
+	return binary
+}
+
+// TestRollingUpgrade upgrades a cluster node by node under load. While the brokers run different versions,
+// each one serves as the primary, sends snapshots to the other, and is killed.
+func TestRollingUpgrade(t *testing.T) {
+	requireSoak(t)
+	t.Parallel()
+	old := oldBroker(t)
+	t.Run("witness-first", func(t *testing.T) { testRollingUpgrade(t, old, true) })
+	t.Run("witness-last", func(t *testing.T) { testRollingUpgrade(t, old, false) })
+}
+
+func testRollingUpgrade(t *testing.T, old string, witnessFirst bool) {
+	t.Parallel()
+	tc := startClusterAt(t, func(string) placement { return placement{binary: old} }, "--cluster-trim-after", "3s")
+	backlog := newLedger(t, harness.NewRand(t), tc.a.sqs, tc.b.sqs) // messages that stay queued throughout
+	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
+	check := func(event string) {
+		t.Helper()
+		tc.logEvent(event)
+		retry(t, "wait for a healthy cluster", tc.health)
+		backlog.write(50)
+		l.awaitProgress(loadStep)
+		tc.verifyReplicas(tc.a)
+		tc.verifyReplicas(tc.b)
+	}
+	upgrade := func(m *member) {
+		t.Helper()
+		m.stop()
+		m.binary = ""
+		m.start()
+		check("upgraded node " + m.name)
+	}
+	exercise := func(primary, standby *member) {
+		t.Helper()
+		tc.makePrimary(primary)
+		for _, empty := range []bool{false, true} {
+			forceSnapshot(t, primary, standby, empty)
+			check(fmt.Sprintf("node %s restored a snapshot (empty data directory: %t)", standby.name, empty))
+		}
+		primary.kill()
+		l.awaitProgress(loadStep)
+		primary.start()
+		check("killed and restarted node " + primary.name)
+		tc.makePrimary(primary)
+	}
+
+	check("started the old version")
+	if witnessFirst {
+		upgrade(tc.w)
+	}
+	upgrade(tc.b)
+	exercise(tc.a, tc.b)
+	exercise(tc.b, tc.a)
+	upgrade(tc.a)
+	if !witnessFirst {
+		upgrade(tc.w)
+	}
+	exercise(tc.a, tc.b)
+	l.finish()
+	backlog.requireNoLoss()
+}
+
+// forceSnapshot stops the standby until the log is trimmed past its position, optionally erases its data, and
+// waits for it to restore a snapshot.
+func forceSnapshot(t *testing.T, primary, standby *member, empty bool) {
+	t.Helper()
+	standby.stop()
+	var last uint64
+	retry(t, "wait for the log to be trimmed", func() error {
+		s, err := primary.status()
+		if last = cmp.Or(last, s.Log.Last); err == nil && s.Log.First <= last+1 {
+			err = fmt.Errorf("the log starts at %d, want more than %d", s.Log.First, last+1)
+		}
+		return err
+	})
+	if empty {
+		must(t, os.RemoveAll(standby.dataDir()))
+	}
+	standby.start()
+	retry(t, "wait for a snapshot transfer", func() error {
+		standby.process.RequireAlive()
+		if !snapshotInstalled.MatchString(standby.process.Log.String()) {
+			return fmt.Errorf("node %s has not installed a snapshot:\n%s", standby.name, standby.outputTail())
+		}
+		return nil
+	})
+}
