@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// The clock must count suspended time and ignore steps of the wall clock.
+// bootClock must keep counting while the machine is suspended. Setting the wall clock must not affect it.
 func TestBootClockCountsSuspensions(t *testing.T) {
 	var run, wall, slept time.Duration
 	asked := 0

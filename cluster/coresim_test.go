@@ -25,9 +25,9 @@ import (
 
 const coreLease = time.Second
 
-// TestCoreOnThreeNodes runs the real core and storage on three members. An acknowledged send must never be
-// lost, and an acknowledged delete must never be undone. Every fourth history uses AsyncCommit, which may
-// lose acknowledged operations but must still keep the states equal.
+// TestCoreOnThreeNodes runs the real core and storage on three nodes under random faults. An acknowledged send must
+// never be lost, and an acknowledged delete must never be undone. Every fourth seed uses AsyncCommit. That mode may
+// lose acknowledged operations, but the nodes must still end up with the same data.
 func TestCoreOnThreeNodes(t *testing.T) {
 	acks, deletes := 0, 0
 	began, first := time.Now(), firstSeed()
@@ -45,19 +45,19 @@ func TestCoreOnThreeNodes(t *testing.T) {
 	}
 }
 
-// coreSim is the state of one simulated history.
+// coreSim is the state of one simulation run.
 type coreSim struct {
 	t           *testing.T
 	asyncCommit bool
 	rng         *rand.Rand
 	server      *clustertest.Server
 	nodes       [3]*coreNode
-	ctx         context.Context // stops the clients
+	ctx         context.Context // canceled to stop the producers and consumers
 	quit        context.CancelFunc
 	work        sync.WaitGroup
 
 	mu       sync.Mutex
-	now      int // logical clock
+	now      int // logical clock: a counter that orders client operations
 	sent     map[string]bool
 	deleting map[string]bool // messages whose delete was attempted
 	deleted  map[string]int  // logical time at which each delete was acknowledged
@@ -86,7 +86,8 @@ type coreFrontend struct {
 	client *core.Client
 }
 
-// acknowledged reports whether a success response would reach the client.
+// acknowledged reports whether a client would receive a success response for an operation that returned err. The
+// operation must have succeeded, and the node must still be alive and hold the primary's lease.
 func (f *coreFrontend) acknowledged(err error) bool {
 	return err == nil && f.gate.Pass() == nil && f.lease.Valid()
 }
@@ -157,7 +158,7 @@ func (n *coreNode) start() {
 	go func() { exited <- member.Run(ctx) }()
 }
 
-// broadcast returns a function that delivers the node's reports to all members.
+// broadcast returns a function that delivers the node's progress reports to all members.
 func (n *coreNode) broadcast(gate *clustertest.Gate) func(cluster.Report) {
 	return func(r cluster.Report) {
 		if gate.Pass() != nil {
@@ -173,12 +174,13 @@ func (n *coreNode) broadcast(gate *clustertest.Gate) func(cluster.Report) {
 	}
 }
 
-// lead returns the Lead function, which opens the core and exposes it to the clients.
+// lead returns the Options.Lead callback, which runs while the node is the primary. The callback opens the core and
+// makes it available to the simulated clients.
 func (n *coreNode) lead(gate *clustertest.Gate, db *storage.DB) func(context.Context, *cluster.Lease) error {
 	return func(ctx context.Context, l *cluster.Lease) error {
 		engine, err := core.Open(core.Options{Store: db, Committer: l, Boot: l.Boot(), LeaseValid: l.Valid, AsyncCommit: n.w.asyncCommit, Logger: slog.New(slog.DiscardHandler)})
 		if errors.Is(err, core.ErrStopped) {
-			return nil // the lease was lost meanwhile
+			return nil // the node stopped being the primary while the core was opening
 		}
 		if err != nil {
 			return err
@@ -186,7 +188,7 @@ func (n *coreNode) lead(gate *clustertest.Gate, db *storage.DB) func(context.Con
 		n.front.Store(&coreFrontend{gate, l, engine.Client(core.Principal{})})
 		<-ctx.Done()
 		n.front.Store(nil)
-		_ = engine.Close() // errors from a lost lease are expected
+		_ = engine.Close() // Close may fail if the node is no longer the primary
 		return nil
 	}
 }
@@ -223,8 +225,8 @@ func (w *coreSim) run() {
 	for range 2 {
 		w.work.Go(w.consume)
 	}
-	// Wait until the primary retains the log for every node. Otherwise a node might need a snapshot, which
-	// only clustertest.Simulate supports.
+	// Before injecting faults, give the primary time to hear from every node, so that it keeps the log records they
+	// need. A node that missed trimmed records would need a snapshot, and this test cannot transfer one.
 	time.Sleep(coreLease)
 	for range 5 {
 		time.Sleep(w.upTo(2 * coreLease))

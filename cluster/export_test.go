@@ -1,16 +1,19 @@
 package cluster
 
-// AcceptAll makes a member apply every record, even stale ones.
+// AcceptAll makes a member apply every log record, even those from a primary that has been replaced.
 func AcceptAll(o *Options) { o.acceptAll = true }
 
-// NoPads omits the pad records on promotion.
+// NoPads stops a new primary from writing pad records. These empty records occupy the sequence numbers that the old
+// primary's in-flight appends could otherwise use.
 func NoPads(o *Options) { o.noPads = true }
 
-// SmallParts splits batches into parts of n bytes.
+// SmallParts makes the primary split each batch of changes across log records, with at most n bytes of the batch in
+// each.
 func SmallParts(o *Options, n int) { o.partBytes = n }
 
 // EarlyFailover promotes a standby while the primary's lease is still valid.
 func EarlyFailover(o *Options) { o.failoverPerMille = 200 }
 
-// LateExpiry lets a primary keep responding after a standby may have been promoted.
+// LateExpiry makes a primary trust its lease for too long, so it may still serve clients after a standby has been
+// promoted.
 func LateExpiry(o *Options) { o.validityPerMille = 3000 }

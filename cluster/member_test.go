@@ -25,13 +25,13 @@ const testLease = time.Second
 type testCluster struct {
 	t      *testing.T
 	server *clustertest.Server
-	began  chan *cluster.Lease // receives each new lease
+	began  chan *cluster.Lease // receives the lease of each new primary
 	nodes  []*testNode
 	sync   cluster.Sync
-	full   atomic.Bool // producers are being rejected
+	full   atomic.Bool // true while the log is so full that producers must be rejected
 
 	mu      sync.Mutex
-	members map[*testNode]*cluster.Member // recipients of reports
+	members map[*testNode]*cluster.Member // members that receive progress reports
 }
 
 type testNode struct {
@@ -42,8 +42,8 @@ type testNode struct {
 	member *cluster.Member
 	stop   context.CancelFunc
 	exited chan error
-	pinned atomic.Pointer[uint64] // result of Options.Pinned
-	// degraded is the result of Options.Degraded.
+	pinned atomic.Pointer[uint64] // returned by the Options.Pinned callback
+	// degraded is returned by the Options.Degraded callback.
 	degraded atomic.Bool
 }
 
@@ -72,7 +72,7 @@ func (w *testCluster) add(i int) {
 	w.start(n, i, nil)
 }
 
-// broadcast returns a function that delivers n's reports to all members.
+// broadcast returns a function that delivers n's progress reports to all members.
 func (w *testCluster) broadcast(n *testNode) func(cluster.Report) {
 	return func(r cluster.Report) {
 		if n.gate.Pass() != nil {
@@ -119,7 +119,7 @@ func (w *testCluster) start(n *testNode, rank int, lead func(ctx context.Context
 	go func() { exited <- n.member.Run(ctx) }()
 }
 
-// nextPrimary waits for the next lease and returns it with its holder.
+// nextPrimary waits until a node becomes the primary, and returns the new lease and that node.
 func (w *testCluster) nextPrimary() (*cluster.Lease, *testNode) {
 	w.t.Helper()
 	select {
@@ -160,7 +160,7 @@ func withCluster(t *testing.T, nodes int, run func(t *testing.T, w *testCluster)
 func TestStandbysApplyWhatThePrimaryCommits(t *testing.T) {
 	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		l, _ := w.nextPrimary()
-		// One change fits in a record, and the other spans several.
+		// The small change fits in one log record. The large change is split across several.
 		for key, value := range map[string]string{"small": "x", "large": strings.Repeat("x", 1<<20)} {
 			if _, err := submit(l, putRecord(key, value)); err != nil {
 				t.Fatal(err)
@@ -207,8 +207,9 @@ func TestFailoverAfterLeaseExpiry(t *testing.T) {
 	})
 }
 
-// The log loses a record that only the primary has applied. The standby matches the shortened log, but must
-// not be promoted.
+// The log loses a committed record that only the primary has applied. The standby's data is consistent with the
+// shortened log, but the primary's progress report told it that the record existed. Both nodes must stop with
+// ErrDiverged, and the standby must not be promoted.
 func TestNoPromotionAfterLogLosesRecords(t *testing.T) {
 	withCluster(t, 2, func(t *testing.T, w *testCluster) {
 		l, primary := w.nextPrimary()
@@ -265,7 +266,7 @@ func TestHandoverDoesNotWaitForExpiry(t *testing.T) {
 		if gap := time.Since(began); now != to || gap > testLease/4 || !l.Boot().Clean {
 			t.Errorf("%s became primary after %v with Boot %+v, want a prompt handover to %s", now.name, gap, l.Boot(), to.name)
 		}
-		// A graceful shutdown hands over to any standby.
+		// A primary that shuts down gracefully hands over to a standby without waiting for its lease to expire.
 		began = time.Now()
 		to.stop()
 		if _, now = w.nextPrimary(); now == to || time.Since(began) > testLease/2 {
@@ -274,7 +275,8 @@ func TestHandoverDoesNotWaitForExpiry(t *testing.T) {
 	})
 }
 
-// During shutdown, the primary submits more data than the log can hold at once.
+// After shutdown has begun, the primary submits twice as much data as the log can hold. All of it must commit, so log
+// trimming must continue during shutdown.
 func TestGracefulStopCommitsPendingChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 100 << 10
@@ -323,7 +325,8 @@ func TestLeadErrorStopsMember(t *testing.T) {
 	})
 }
 
-// movingLog is a LeaderMover that counts moves and the appends in flight during them.
+// movingLog is a log that implements LeaderMover. Each MoveLeader call adds 1 to moved, plus 100 for each append that
+// it finds in flight.
 type movingLog struct {
 	cluster.Log
 	leader   string
@@ -356,7 +359,8 @@ func (l *movingLog) MoveLeader(_ context.Context, from string) error {
 	return nil
 }
 
-// The log leader is on the primary in one case, and on a stopping node in the other.
+// The primary moves the log's Raft leader away from its own node ("n") and from a node that is stopping ("m"). In both
+// cases, no append may be in flight during the move.
 func TestLogLeaderMovesOnlyWhileIdle(t *testing.T) {
 	for _, leader := range []string{"n", "m"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -393,7 +397,7 @@ func TestLogLeaderMovesOnlyWhileIdle(t *testing.T) {
 	}
 }
 
-// otherGeneration is a log that has been reseeded.
+// otherGeneration is a log that reports generation 2, as if it had replaced the cluster's original log.
 type otherGeneration struct{ cluster.Log }
 
 func (otherGeneration) Generation() uint32 { return 2 }
@@ -426,14 +430,15 @@ func TestOptionsAreChecked(t *testing.T) {
 	}
 }
 
-// Two primaries fail in turn, and only then is the degraded node promoted.
+// A degraded standby is promoted only if no healthy standby is left. The first failover must choose the healthy
+// standby. When that node fails too, the degraded one takes over.
 func TestDegradedNodeIsPromotedLast(t *testing.T) {
 	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		_, first := w.nextPrimary()
 		var degraded *testNode
 		for _, n := range w.nodes {
 			if n != first && degraded == nil {
-				degraded = n // the standby that would be promoted next
+				degraded = n // this standby would be promoted next if it were healthy
 			}
 		}
 		time.Sleep(testLease)
@@ -474,8 +479,8 @@ func TestDegradedPrimaryHandsOver(t *testing.T) {
 	})
 }
 
-// The first primary's wall clock is an hour ahead, and its successor's is correct. Lease timing must be
-// unaffected, and log time must not go backward.
+// The first primary's wall clock is an hour ahead, and the next primary's clock is correct. The difference must not
+// affect when the lease expires, and the timestamps in the log must never decrease.
 func TestClockStepsDoNotAffectLease(t *testing.T) {
 	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		l, first := w.nextPrimary()

@@ -126,7 +126,7 @@ func (w *chainWriter) begin(epoch uint32) {
 	w.add(KindEpoch, string(body.append(nil)))
 }
 
-// skip checks that data is skipped.
+// skip checks that the chain ignores the record in data and only advances its sequence number.
 func (w *chainWriter) skip(data []byte) {
 	w.t.Helper()
 	before := w.chain.At()
@@ -176,7 +176,8 @@ func TestStaleRecordsAreSkipped(t *testing.T) {
 	if w.chain.Resumable() {
 		t.Error("chain is resumable directly after a skipped record")
 	}
-	// The primary sent two records, and a stale record displaced the first.
+	// The primary sent two records, but a record from an old primary took the first one's sequence number. The second
+	// record refers to a predecessor that is not in the log, so it must be skipped too.
 	lost := w.record(KindBatch, whole+"lost")
 	prev := w.prev
 	w.prev = HashOf(lost)
@@ -220,7 +221,7 @@ func TestBatchPartsAreReassembled(t *testing.T) {
 	if s := w.add(KindBatch, "\x02cc"); string(s.Batch) != "aabbcc" || !w.chain.Resumable() {
 		t.Errorf("reassembled batch is %q, want aabbcc and a resumable chain", s.Batch)
 	}
-	// An epoch record discards an incomplete batch.
+	// If a new epoch begins before the last part of a batch arrives, the earlier parts are discarded.
 	w.add(KindBatch, "\x01dd")
 	w.begin(2)
 	if s := w.add(KindBatch, "\x03ee"); string(s.Batch) != "ee" {
@@ -302,7 +303,8 @@ func BenchmarkHashOf(b *testing.B) {
 	}
 }
 
-// BenchmarkOwnRecord encodes a change and evaluates its record, as a primary does.
+// BenchmarkOwnRecord measures the primary's work for each record that it writes: encoding the change, hashing the
+// record and adding it to the Chain.
 func BenchmarkOwnRecord(b *testing.B) {
 	c := &change.Change{Time: 1}
 	for i := range 16 {

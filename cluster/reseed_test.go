@@ -47,7 +47,7 @@ func TestNewestStateWins(t *testing.T) {
 	}
 }
 
-// generation overrides a log's generation.
+// generation wraps a log so that it reports n as its generation number.
 type generation struct {
 	cluster.Log
 	n uint32
@@ -88,7 +88,7 @@ func (w *reseedCluster) member(db *storage.DB, rank int, lead func(context.Conte
 	})
 }
 
-// write becomes the primary and commits n changes.
+// write runs a member on db until it has become the primary and committed n changes.
 func (w *reseedCluster) write(db *storage.DB, n int) {
 	w.t.Helper()
 	ctx, stop := context.WithCancel(w.t.Context())
@@ -134,7 +134,8 @@ func (w *reseedCluster) digest(db *storage.DB) [32]byte {
 	return sum
 }
 
-// The log is lost, and the cluster continues from the newest state.
+// After the log is lost, Reseed starts a new log generation from the node with the newest data. Nodes with different
+// data must not be able to follow the new log.
 func TestReseedBeginsAGeneration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &reseedCluster{t: t}
@@ -176,7 +177,7 @@ func TestReseedBeginsAGeneration(t *testing.T) {
 		if _, err := base.Checkpoint("copy"); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := cluster.Reseed(other, 2); err != nil { // operator error: this is not the newest state
+		if _, err := cluster.Reseed(other, 2); err != nil { // simulate an operator also reseeding from an outdated node
 			t.Fatal(err)
 		}
 		w.write(base, 10)

@@ -9,7 +9,8 @@ import (
 )
 
 func TestSalvageReplaysOnlyRecordsThatFitTheState(t *testing.T) {
-	// Record 1 begins an epoch. Each later record holds a change whose time is its sequence number.
+	// Record 1 begins an epoch. Each later record holds one change. To make the changes identifiable, their Time field
+	// is set to the record's sequence number.
 	log, at := make([][]byte, 7), make([]change.LogPosition, 7)
 	for seq := 1; seq < len(log); seq++ {
 		r := Record{Kind: KindEpoch, Epoch: 1, Prev: at[seq-1].Hash, Body: (&Epoch{Node: "a"}).append(nil)}

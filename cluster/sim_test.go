@@ -29,8 +29,9 @@ func firstSeed() uint64 {
 	return 1
 }
 
-// simulate runs n consecutive seeds starting at s.Seed, and continues until -sim.time has passed. It stops at
-// the first failing history and returns its violations and seed.
+// simulate runs one simulation for each of n consecutive seeds, starting at s.Seed. If -sim.time is set, it continues
+// with further seeds until that time has passed. It stops at the first failure and returns the violated invariants and
+// the seed.
 func simulate(t *testing.T, s clustertest.Sim, n int) (bad []string, seed uint64) {
 	t.Helper()
 	const seedsPerBubble = 50
@@ -59,7 +60,7 @@ func simulate(t *testing.T, s clustertest.Sim, n int) (bad []string, seed uint64
 
 func parts(o *cluster.Options) { cluster.SmallParts(o, 100) }
 
-// runs returns how many histories to simulate: n in a soak run, and a fraction of n otherwise.
+// runs returns how many simulations to run: n in a soak run, and a fraction of n otherwise.
 func runs(n int) int {
 	switch {
 	case *simSeeds > 0:
@@ -89,8 +90,9 @@ func TestSimulatedHistories(t *testing.T) {
 	t.Log(s.Seen)
 }
 
-// TestStalePipelineIsFenced delivers a deposed primary's records just after its successor's epoch record, and
-// forges stale records in the log.
+// TestStalePipelineIsFenced checks that records from a replaced primary are never applied. The simulation delays the
+// old primary's appends until just after the new primary's first record. It also inserts such stale records directly
+// into the log.
 func TestStalePipelineIsFenced(t *testing.T) {
 	s := clustertest.Sim{Seed: firstSeed(), Tune: parts, Stale: true, Seen: map[string]int{}}
 	if bad, seed := simulate(t, s, runs(1000)); len(bad) > 0 {
@@ -118,7 +120,8 @@ func TestLostRecordsAreDetected(t *testing.T) {
 	t.Log(s.Seen)
 }
 
-// TestSimulationCanFail disables each fencing mechanism in turn and expects a violation.
+// TestSimulationCanFail checks that the simulation can find bugs. Each case disables one of the safeguards against two
+// active primaries, and the simulation must report a violation.
 func TestSimulationCanFail(t *testing.T) {
 	for name, c := range map[string]struct {
 		tune func(o *cluster.Options)

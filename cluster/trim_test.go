@@ -13,7 +13,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// trimSet returns the trim set stored on n.
+// trimSet returns the trim set stored on n: the names of the nodes for which the primary retains log records.
 func (n *testNode) trimSet(t *testing.T) string {
 	t.Helper()
 	record, err := n.store.Record(cluster.TrimSetRecord)
@@ -27,8 +27,8 @@ func (n *testNode) trimSet(t *testing.T) string {
 	return strings.Join(set, " ")
 }
 
-// fill attempts to write the given number of bytes in 1 KiB changes. It returns how many it skipped because
-// of backpressure.
+// fill attempts to write the given number of bytes in 1 KiB changes. It skips changes while the log is too full to
+// accept producers, and returns the number skipped.
 func (w *testCluster) fill(l *cluster.Lease, bytes int) (refused int) {
 	w.t.Helper()
 	for ; bytes > 0; bytes -= 1 << 10 {
@@ -68,7 +68,8 @@ func TestLogIsTrimmedBelowTheSlowest(t *testing.T) {
 		if info, err := n.conn.Info(t.Context()); err != nil || info.First < at+40 {
 			t.Errorf("the log still has records %d to %d (error %v), which no node needs", info.First, info.Last, err)
 		}
-		// A new node without state needs records that have been trimmed.
+		// A new node with an empty store needs the log from its first record. That record has been trimmed, so the node
+		// must stop.
 		late := &testNode{name: "late", gate: &clustertest.Gate{}}
 		late.store = clustertest.NewStore(late.gate, func(change.LogPosition, uint64) {})
 		w.start(late, 5, nil)
@@ -78,7 +79,8 @@ func TestLogIsTrimmedBelowTheSlowest(t *testing.T) {
 	})
 }
 
-// A standby is paused while several times the log's capacity is written.
+// While a standby is paused, the primary writes five times the log's capacity. The primary must stop retaining records
+// for that standby. When the standby resumes, it stops with ErrTrimmed.
 func TestFrozenBrokerDoesNotFillTheLog(t *testing.T) {
 	const size = 200 << 10
 	withCluster(t, 3, func(t *testing.T, w *testCluster) {
@@ -102,7 +104,8 @@ func TestFrozenBrokerDoesNotFillTheLog(t *testing.T) {
 	})
 }
 
-// A snapshot being served prevents log trimming, but only until the log is in danger of filling up.
+// A node that downloads a snapshot also needs the log records that follow it. The primary retains those records while
+// the snapshot is being served, unless the log is about to fill up.
 func TestSnapshotPinsTheLog(t *testing.T) {
 	const size = 200 << 10
 	withCluster(t, 2, func(t *testing.T, w *testCluster) {
@@ -123,7 +126,8 @@ func TestSnapshotPinsTheLog(t *testing.T) {
 	})
 }
 
-// This measures commit latency while a standby is paused and resumed.
+// With SyncAll, a commit waits until every standby has applied it. A paused standby delays one commit by about one
+// lease duration. Later commits do not wait for that standby until it has caught up.
 func TestSyncAllWaitsForStandbys(t *testing.T) {
 	withCluster(t, 0, func(t *testing.T, w *testCluster) {
 		w.sync = cluster.SyncAll
@@ -160,7 +164,7 @@ func TestSyncAllWaitsForStandbys(t *testing.T) {
 		if d := took(); d > testLease/10 || w.nodes[i].store.Applied().Seq < n.store.Applied().Seq {
 			t.Errorf("commit took %v, with the resumed standby at %d of %d", d, w.nodes[i].store.Applied().Seq, n.store.Applied().Seq)
 		}
-		// The new primary does not wait for the failed one.
+		// After a failover, commits on the new primary do not wait for the failed primary.
 		n.gate.Pause()
 		l, n = w.nextPrimary()
 		if d := took(); d > testLease/4 {

@@ -131,7 +131,8 @@ func TestJoinRetriesUntilSeedStarts(t *testing.T) {
 	awaitState(t, b, "id-a", Alive)
 }
 
-// A node with the wrong key or cluster name cannot join through a seed that a legitimate node can use.
+// A node with the wrong key or cluster name cannot join. A correctly configured node then joins through the same seed,
+// to show that the seed works.
 func TestUnauthorizedNodesCannotJoin(t *testing.T) {
 	key, other := bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)
 	for name, c := range map[string]func(o *Options){
@@ -186,7 +187,7 @@ func TestKilledNodeIsMarkedDead(t *testing.T) {
 func TestLeavingNodeIsMarkedLeft(t *testing.T) {
 	all := startThree(t)
 	if err := all[2].Leave(); err != nil {
-		t.Log(err) // only the peers' view matters
+		t.Log(err) // not a failure, as long as the other nodes see c leave
 	}
 	if err := errors.Join(all[2].Leave(), all[2].Close()); err != nil {
 		t.Errorf("leave and close again: %v", err)
@@ -197,7 +198,7 @@ func TestLeavingNodeIsMarkedLeft(t *testing.T) {
 			t.Errorf("%s sees %+v, want state Left", g.o.ID, m)
 		}
 	}
-	c := start(t, options("c", address(all[0]))) // at another address
+	c := start(t, options("c", address(all[0]))) // c rejoins on a different port
 	awaitState(t, all[0], "id-c", Alive)
 	awaitState(t, all[1], "id-c", Alive)
 	if got := member(all[1].Members(), "id-c"); got.Address != c.Self().Address || got.Node.Leaving {
@@ -328,7 +329,7 @@ func TestGarbagePacketsAreIgnored(t *testing.T) {
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
 	all := startThree(t)
-	label := append([]byte{244, byte(len("test"))}, "test"...) // memberlist's packet label
+	label := append([]byte{244, byte(len("test"))}, "test"...) // the prefix that memberlist expects on this cluster's packets
 	for kind := range 256 {
 		garbage := []byte{byte(kind), 0xff, 0xff, 0xff, 0xff}
 		for range r.IntN(600) {

@@ -34,7 +34,7 @@ func handshake(server, client *tls.Config) error {
 		s := tls.Server(a, server)
 		err := s.Handshake()
 		if err == nil {
-			_, err = s.Write([]byte{1}) // in TLS 1.3 the client sees a rejection only on its first read
+			_, err = s.Write([]byte{1}) // give the client something to read; in TLS 1.3, only a read reveals a rejection
 		}
 		if err != nil {
 			a.Close()

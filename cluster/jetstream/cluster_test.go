@@ -135,8 +135,8 @@ func (s *servers) open(i int) *Log {
 	return l
 }
 
-// Open must retry while the servers cannot place the stream. Here they lack space, which gives the same error
-// as servers that have not found each other yet.
+// Open must retry while NATS finds no suitable servers for the stream. That happens at startup, before the servers have
+// found each other. The test provokes the same error by filling their storage quota with another stream.
 func TestOpenWaitsForSpace(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
@@ -171,7 +171,8 @@ func TestOpenWaitsForSpace(t *testing.T) {
 	}
 }
 
-// A node that still looks for a deleted generation must not recreate its stream.
+// Each generation of the log has its own stream. Once generation 2 exists, an outdated node that opens generation 1
+// must get an error instead of creating that stream again.
 func TestEarlierGenerationIsNotRecreated(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
@@ -192,7 +193,8 @@ func TestEarlierGenerationIsNotRecreated(t *testing.T) {
 	}
 }
 
-// A server that was offline during Open has its fsync setting verified when it returns.
+// Open checks that every server fsyncs its writes, but it cannot check a server that is offline. That server must be
+// checked when it comes back.
 func TestReturningServerIsVerified(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
@@ -211,8 +213,9 @@ func TestReturningServerIsVerified(t *testing.T) {
 	}
 }
 
-// The servers have space for only one log generation, so Open must delete an earlier generation. That can be
-// left over from an interrupted reseed, or be recreated by a node without data.
+// The servers have space for only one stream, so opening a new log generation must delete the stream of the earlier
+// one. Such a stream can be left by an interrupted reseed, or recreated by a node that has no data. If the stream holds
+// records, Open deletes it only when ReplaceEarlier is set.
 func TestNewGenerationReplacesEarlierOne(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
@@ -278,7 +281,7 @@ func TestAppendSucceedsAfterMoveLeader(t *testing.T) {
 				t.Fatalf("timed out after %d moves: %v", n, err)
 			}
 			if err != nil || leader != l.o.Server.Name() || l.MoveLeader(ctx, leader) != nil {
-				continue // the other servers may not have caught up yet
+				continue // not the leader, or no other server is ready to take over yet
 			}
 			got := make(chan error, 1)
 			l.Append(n, []byte("record"), func(_ uint64, err error) { got <- err })

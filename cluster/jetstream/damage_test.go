@@ -37,10 +37,10 @@ func soakCases(names ...string) []string {
 	return names
 }
 
-// damageCluster is a cluster whose servers move damaged logs aside.
+// damageCluster is a cluster whose servers quarantine a damaged log by adding ".damaged" to its directory name.
 type damageCluster struct {
 	*servers
-	last uint64 // last acknowledged record
+	last uint64 // sequence number of the last acknowledged record
 }
 
 func startDamageCluster(t *testing.T) *damageCluster {
@@ -160,7 +160,7 @@ func dropLastRecord(b []byte) []byte {
 
 func TestInspectTellsDamageFromCrashes(t *testing.T) {
 	c := startDamageCluster(t)
-	c.stop(0) // writes snapshots
+	c.stop(0) // a clean shutdown writes the Raft snapshot files
 	stopped := copyDir(t, c.options[0].Dir)
 	c.start(0)
 	c.append(5)
@@ -207,7 +207,9 @@ func TestInspectTellsDamageFromCrashes(t *testing.T) {
 	check("last record lost", stopped, streamBlock, dropLastRecord, "damaged")
 	check("flipped", killed, progressName, flipBit, "fenced")
 
-	// The configuration and its checksum are separate files, so a crash during a change would look like damage.
+	// NATS stores the stream configuration and its checksum in separate files, so a crash while rewriting them would
+	// look like damage. A restart must therefore leave the configuration unchanged: the old file must still match the
+	// checksum.
 	var before []byte
 	editFile(t, stopped, streamsDir+"/*/meta.inf", func(b []byte) []byte { before = b; return b })
 	check("configuration from before the restart", killed, streamsDir+"/*/meta.inf", func([]byte) []byte { return before }, "intact")
@@ -218,7 +220,9 @@ func TestInspectTellsDamageFromCrashes(t *testing.T) {
 	check("trimmed", c.options[0].Dir, raftBlock, bytes.Clone, "intact")
 }
 
-// Server 0 is intact but down, server 1 is stale, and server 2 has lost acknowledged records.
+// Only server 0 has all acknowledged records, and it is down. Server 1 was offline when the last records were written,
+// and server 2 has lost some of them. Servers 1 and 2 form a majority, but they must not elect a leader, because those
+// records would be lost permanently.
 func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 	t.Parallel()
 	for _, name := range soakCases("flipped bit", "tail that looks torn", "partly rebuilt", "untested version") {
@@ -243,16 +247,18 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 				}
 			}
 			if name == "untested version" {
-				c.options[2].version = formatVersion + "999" // only the route permissions prevent campaigns
+				c.options[2].version = formatVersion + "999" // disables access to NATS internals, so route permissions alone must block elections
 			}
 			c.start(1)
 			c.start(2)
 			c.await("the servers to connect", func() bool {
 				return len(c.running[2].systemRoutes()) == 1 && (c.quarantined(2) || c.group(2) != "")
 			})
-			c.stop(2) // NATS has repaired the files by now
+			c.stop(2) // NATS has repaired the files; the server must remember the damage after a restart
 			c.start(2)
-			// A peer that was once fenced itself has wildcard subscriptions, which must not bypass the fence.
+			// Server 2 is fenced, which means that it is kept out of elections. Give server 1 the wildcard
+			// subscriptions that it would have if it had been fenced earlier. They must not let server 2 take part in
+			// an election.
 			nc, system := c.connect(1)
 			noError(t, newFence().admitVotes(system, metaGroup))
 			ctx, cancel := context.WithTimeout(t.Context(), 4*maxElectionTimeout)
@@ -274,7 +280,7 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 			c.start(0)
 			c.awaitCurrent()
 			c.stop(0)
-			c.append(1) // needs the vote of the rebuilt replica
+			c.append(1) // with server 0 down, this succeeds only if server 2 can vote again
 		})
 	}
 }
@@ -313,7 +319,7 @@ func TestStuckReplicaIsRestartedAndRebuilt(t *testing.T) {
 	c.awaitCurrent()
 	l := c.open(0)
 	editFile(t, c.options[0].Dir, groupsDir+"/S-*/snapshots/*", flipBit)
-	c.running[0].raftNode(c.group(0)).Stop() // as NATS does after an I/O error
+	c.running[0].raftNode(c.group(0)).Stop() // NATS stops the Raft node like this after an I/O error
 	c.await("the log to be moved aside", func() bool { return c.quarantined(0) })
 	c.append(1)
 	noError(t, l.Read(testContext(t), 1, c.last, func(cluster.Entry) error { return nil }))

@@ -9,13 +9,14 @@ import (
 	"time"
 )
 
-// Each case polls repeatedly after the server's view of its group has changed.
+// In each case, the server's view of its Raft group changes from before to after. The test then calls shouldCampaign
+// once per poll interval and checks when the server first starts an election.
 func TestShouldCampaign(t *testing.T) {
 	both := []string{"b", "c"}
 	led := groupView{self: "a", leader: "b", peers: both, quorum: 2}
 	for name, c := range map[string]struct {
 		before, after groupView
-		first         int // poll at which the server first campaigns; 0 for never
+		first         int // number of the first poll that starts an election; 0 for never
 	}{
 		"healthy leader":                  {led, led, 0},
 		"is the leader":                   {groupView{self: "a", leader: "a", peers: both, quorum: 2}, groupView{self: "a", leader: "a", quorum: 2}, 0},
@@ -41,7 +42,8 @@ func TestShouldCampaign(t *testing.T) {
 	}
 }
 
-// This guards the go:linkname declarations, whose targets may change in a new NATS version.
+// The package calls unexported NATS functions through go:linkname. A NATS upgrade could change them without causing a
+// compile error, so this test checks that they still work.
 func TestRaftLinknames(t *testing.T) {
 	t.Parallel()
 	s := startServers(t, nil)
@@ -61,8 +63,8 @@ func TestRaftLinknames(t *testing.T) {
 	}
 }
 
-// The leader steps down repeatedly while records are in flight. Each must be stored exactly once, at its
-// expected sequence number.
+// The stream's Raft leader steps down repeatedly while appends are in flight. Each record must be stored exactly once,
+// at its expected sequence number.
 func TestAppendsSurviveLeaderChanges(t *testing.T) {
 	skipIfShort(t)
 	const records, window = 600, 8

@@ -36,10 +36,11 @@ type history struct {
 	events chan string // receives the name of each new primary
 
 	membersMu sync.Mutex
-	members   map[string]*cluster.Member // recipients of reports
+	members   map[string]*cluster.Member // members that receive progress reports, by node name
 }
 
-// broadcast delivers a progress report to the other members, so that the log is retained for the sender.
+// broadcast delivers a progress report to the other members. The primary needs these reports to avoid trimming records
+// that the sender has not stored yet.
 func (l *history) broadcast(r cluster.Report) {
 	l.membersMu.Lock()
 	defer l.membersMu.Unlock()
@@ -56,7 +57,8 @@ func (l *history) count() int {
 	return len(l.acked)
 }
 
-// lead returns a Lead function that pipelines numbered writes until the lease ends.
+// lead returns an Options.Lead callback. While the node is the primary, the callback submits numbered writes without
+// waiting for earlier ones to commit.
 func (l *history) lead(node string) func(context.Context, *cluster.Lease) error {
 	return func(ctx context.Context, lease *cluster.Lease) error {
 		l.mu.Lock()
@@ -86,7 +88,7 @@ func (l *history) lead(node string) func(context.Context, *cluster.Lease) error 
 	}
 }
 
-// run starts a member. If a previous broker is given, the member recovers its state as after a crash.
+// run starts a member. If before is not nil, the member starts with the data that would survive a crash of that broker.
 func (l *history) run(t *testing.T, rank int, log cluster.Log, before *broker) *broker {
 	t.Helper()
 	b := &broker{node: fmt.Sprint("s", rank), exited: make(chan error, 1)}
@@ -188,7 +190,8 @@ func awaitConvergence(t *testing.T, brokers []*broker) {
 	t.Error("stores did not converge")
 }
 
-// This restarts the log leader's server, then the primary's server, and then moves the log leader under load.
+// While the primary writes continuously, the test restarts the NATS server that leads the log's Raft group, and then
+// the primary's own server. Finally, it moves the Raft leader several times. No acknowledged write may be lost.
 func TestMembersSurviveServerRestarts(t *testing.T) {
 	skipIfShort(t)
 	s := startServers(t, nil)
@@ -227,7 +230,7 @@ func TestMembersSurviveServerRestarts(t *testing.T) {
 	t.Logf("%d acknowledged in epochs %v", led.count(), led.epochs)
 	for _, b := range brokers {
 		if b.member.LeaseValid() {
-			_ = b.member.Handover(testContext(t), "nobody") // an unknown successor pauses writes for one lease duration
+			_ = b.member.Handover(testContext(t), "nobody") // no such node exists, so writes pause and the stores can converge
 		}
 	}
 	awaitConvergence(t, brokers)
@@ -267,7 +270,8 @@ func leaderOf(ctx context.Context, l *Log) string {
 	return info.Cluster.Leader
 }
 
-// This connects over TCP, as to external servers, and then disconnects the primary.
+// The members connect to NATS over TCP, as they would to external servers. When the primary's connection closes,
+// another member must take over without losing acknowledged writes.
 func TestMembersOnExternalServers(t *testing.T) {
 	skipIfShort(t)
 	s := startServers(t, func(_ int, o *ServerOptions) { o.listen = "127.0.0.1:0" })
@@ -305,7 +309,7 @@ func TestMembersOnExternalServers(t *testing.T) {
 			continue
 		}
 		b.shutdown(t)
-		if b.node == second { // the standby may have stopped before the last write
+		if b.node == second { // check only the new primary; the standby may have missed the last write
 			defer led.check(t, []*broker{b})
 		}
 	}

@@ -11,7 +11,7 @@ func TestReplicaStates(t *testing.T) {
 	var tracker replicaTracker
 	now, last := time.Now(), uint64(0)
 	const recently = time.Millisecond
-	// The steps build on each other. The log grows by 1,000 records per second.
+	// All steps use the same tracker, so each depends on the earlier ones. The log grows by 1,000 records per second.
 	for _, step := range []struct {
 		name string
 		peer jetstream.PeerInfo

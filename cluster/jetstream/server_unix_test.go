@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// Reading the log at startup must not count toward the startup timeout. A named pipe simulates a slow disk.
+// The time spent reading the log at startup must not count toward the startup timeout. To simulate a slow disk, the
+// test replaces the stream's index file with a named pipe.
 func TestSlowLogRecoveryDoesNotTimeOut(t *testing.T) {
 	skipIfShort(t)
 	const limit = time.Second
@@ -26,7 +27,7 @@ func TestSlowLogRecoveryDoesNotTimeOut(t *testing.T) {
 		t.Fatal(err)
 	}
 	go func() {
-		w, err := os.OpenFile(index[0], os.O_WRONLY, 0) // returns when the server reads
+		w, err := os.OpenFile(index[0], os.O_WRONLY, 0) // blocks until the server opens the pipe for reading
 		time.Sleep(limit + limit/2)
 		if err = errors.Join(err, w.Close()); err != nil {
 			t.Error(err)

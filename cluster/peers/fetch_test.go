@@ -114,8 +114,8 @@ func eventually(t *testing.T, what string, cond func() bool) {
 	t.Errorf("timed out waiting for: %s", what)
 }
 
-// A store restored from a snapshot taken during writes must be able to apply the log from the position that
-// Fetch returned.
+// The test fetches a snapshot from a node that is still applying writes. A store opened from that snapshot must be able
+// to catch up by applying the log from the position that Fetch returned.
 func TestFetchedSnapshotCanCatchUp(t *testing.T) {
 	w := newTestCluster(t)
 	origin := openState(t, t.TempDir())
@@ -172,7 +172,7 @@ func TestFetchedSnapshotCanCatchUp(t *testing.T) {
 	}
 }
 
-// The fetch is canceled after different numbers of chunks.
+// Fetch is canceled at several points during the download. Neither node may be left with temporary files.
 func TestAbortedFetchLeavesNothing(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)
@@ -214,7 +214,8 @@ func TestAbortedFetchLeavesNothing(t *testing.T) {
 	if !errors.Is(err, change.ErrStopped) && !errors.Is(err, ErrNoNode) && !errors.Is(err, ErrGone) || !isEmpty(t, parent) || !isEmpty(t, served) {
 		t.Errorf("Fetch from a stopping node returned %v, want a shutdown error and no leftover files", err)
 	}
-	// Leftovers from a crash must not interfere.
+	// A crash can leave a partial download on one node and an old checkpoint on the other. Neither may affect the next
+	// fetch.
 	if err := os.MkdirAll(filepath.Join(dir+partSuffix, "x"), 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -233,7 +234,8 @@ func TestAbortedFetchLeavesNothing(t *testing.T) {
 	}
 }
 
-// Abandoned checkpoints count toward the limit until they expire.
+// A node serves at most maxCheckpoints checkpoints at once. A checkpoint that its client never releases counts toward
+// that limit until IdleTimeout has passed.
 func TestCheckpointsAreBounded(t *testing.T) {
 	w := newTestCluster(t)
 	origin := openState(t, t.TempDir())
@@ -259,7 +261,7 @@ func TestCheckpointsAreBounded(t *testing.T) {
 	}
 }
 
-// The destination disk is too small for the snapshot.
+// If the destination disk has no space for the snapshot, Fetch returns ErrDiskFull and releases the peer's checkpoint.
 func TestFetchChecksDiskSpace(t *testing.T) {
 	w := newTestCluster(t)
 	origin := openState(t, t.TempDir())
@@ -332,7 +334,8 @@ func TestCheckpointRequestsAreChecked(t *testing.T) {
 	}
 }
 
-// The store either fails or writes a checkpoint that cannot be transferred.
+// In each case, the serving node fails to create a checkpoint or creates one that cannot be transferred. Fetch must
+// fail and leave no files behind.
 func TestInvalidCheckpointsAreNotServed(t *testing.T) {
 	w := newTestCluster(t)
 	served := filepath.Join(t.TempDir(), "checkpoints")
@@ -370,7 +373,7 @@ func TestInvalidCheckpointsAreNotServed(t *testing.T) {
 // fakePeer sends scripted responses.
 type fakePeer struct {
 	mu        sync.Mutex
-	responses map[string]string // by operation
+	responses map[string]string // response body for each operation name
 	errors    map[string]string
 }
 
@@ -394,7 +397,7 @@ func (l *fakePeer) fail(op, header string) {
 	l.errors = map[string]string{op: header}
 }
 
-// The peer sends malformed or inconsistent responses.
+// When the peer sends a malformed or inconsistent response, Fetch must fail and leave no files behind.
 func TestFetchValidatesResponses(t *testing.T) {
 	w := newTestCluster(t)
 	l := &fakePeer{}

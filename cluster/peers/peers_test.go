@@ -15,7 +15,7 @@ import (
 	"time"
 	_ "unsafe" // for go:linkname
 
-	_ "github.com/nats-io/nats-server/v2/server" // defines the linked variables
+	_ "github.com/nats-io/nats-server/v2/server" // defines the variables that go:linkname refers to
 	"github.com/nats-io/nats.go"
 	"go.uber.org/goleak"
 
@@ -179,7 +179,7 @@ func TestStatusOfAll(t *testing.T) {
 	if at := all[0].Position(); at != (change.LogPosition{Generation: 2, Epoch: 4, Seq: 8, Hash: [16]byte{1, 2}}) {
 		t.Errorf("Position = %+v, want the position that the node reported", at)
 	}
-	// One of the expected nodes does not respond.
+	// If an expected node does not respond, Peers.All returns the statuses of the others.
 	waiting := w.client(0, ClientOptions{Nodes: func() []string { return []string{"n0", "n1", "n2"} }, Wait: time.Second})
 	if err := last.Close(); err != nil {
 		t.Fatal(err)
@@ -187,12 +187,13 @@ func TestStatusOfAll(t *testing.T) {
 	if all, err := waiting.All(testContext(t)); err != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
 		t.Errorf("All with n2 not responding = %v, %v, want [n0 n1]", names(all), err)
 	}
-	// All returns as soon as every expected node has responded.
+	// Peers.All returns as soon as every expected node has responded.
 	exact := w.client(0, ClientOptions{Nodes: func() []string { return []string{"n0", "n1"} }, Wait: time.Hour, Quiet: time.Hour})
 	if all, err := exact.All(testContext(t)); err != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
 		t.Errorf("All expecting n0 and n1 = %v, %v, want [n0 n1]", names(all), err)
 	}
-	// Without expected nodes, All returns after the quiet period.
+	// If the client has no list of expected nodes, Peers.All returns once no response has arrived for the Quiet
+	// duration.
 	quick := w.client(0, ClientOptions{Wait: time.Hour, Quiet: 500 * time.Millisecond})
 	ctx := testContext(t)
 	if all, err := quick.All(ctx); err != nil || ctx.Err() != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
@@ -240,7 +241,8 @@ func TestHandoverByAnotherNode(t *testing.T) {
 	}
 }
 
-// This covers concurrent handover requests, a panicking handler and Close.
+// A server runs one handover at a time and rejects a second with ErrBusy. A panic in the handler becomes an error
+// response, and Close cancels a running handler.
 func TestHandlersAreBounded(t *testing.T) {
 	w := newTestCluster(t)
 	entered, leave := make(chan struct{}), make(chan struct{})
@@ -279,7 +281,7 @@ func TestHandlersAreBounded(t *testing.T) {
 	}
 }
 
-// The caller's deadline also cancels the handler.
+// When the caller's deadline passes, the handler's context on the remote node is canceled too.
 func TestHandoverHonorsCallerDeadline(t *testing.T) {
 	w := newTestCluster(t)
 	ended := make(chan struct{})
@@ -328,7 +330,7 @@ func TestInvalidRequestsGetErrors(t *testing.T) {
 	}
 }
 
-// A fake node sends malformed responses.
+// The client must reject the malformed responses that a fake node sends.
 func TestInvalidResponsesAreRejected(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)

@@ -38,7 +38,7 @@ type broker struct {
 
 func (b *broker) name() string { return fmt.Sprint("n", b.i) }
 
-// open opens the store as a starting node does.
+// open finishes any interrupted replacement of the store and then opens it, as a real node does at startup.
 func (b *broker) open() {
 	b.t.Helper()
 	err := FinishReplace(b.dir)
@@ -96,7 +96,7 @@ func (b *broker) start(generation uint32) error {
 	return nil
 }
 
-// lead writes until the lease ends.
+// lead commits messages for as long as the node is the primary.
 func (b *broker) lead(ctx context.Context, l *cluster.Lease) error {
 	rng := rand.New(rand.NewPCG(uint64(l.Epoch()), 1))
 	for n := uint64(0); ctx.Err() == nil; n++ {
@@ -163,8 +163,8 @@ func (b *broker) verify(what string) {
 	}
 }
 
-// A standby stays offline until the log is trimmed past it, and recovers from a snapshot. Then the log is
-// lost and reseeded.
+// A standby must recover from a snapshot in two situations. First, it stays offline until records that it needs have
+// been trimmed from the log. Second, the log is lost, and a new one is started from the other node's data (a reseed).
 func TestStandbyRecoversFromTrimAndReseed(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for NATS elections in real time")

@@ -37,7 +37,8 @@ func readLabel(t *testing.T, path string) string {
 	return string(a)
 }
 
-// This simulates a crash at each step of the replacement, combined with a crash at each step of the recovery.
+// Replacing the store directory takes several steps, and so does finishing an interrupted replacement. The test tries
+// every combination of a crash during the replacement and a second crash during the recovery.
 func TestReplaceSurvivesCrashAtEachStep(t *testing.T) {
 	for _, old := range []bool{true, false} {
 		var steps []string

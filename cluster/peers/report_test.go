@@ -19,7 +19,7 @@ func TestReportsAreDelivered(t *testing.T) {
 	// Retry, because subscriptions take a moment to propagate between servers.
 	other := w.client(1, ClientOptions{})
 	eventually(t, "a report is received", func() bool {
-		other.Broadcast(cluster.Report{Node: "n1", Durable: 1}) // invalid: Durable exceeds Applied
+		other.Broadcast(cluster.Report{Node: "n1", Durable: 1}) // must be dropped as invalid, because Durable exceeds Applied
 		other.Broadcast(want)
 		select {
 		case r := <-got:

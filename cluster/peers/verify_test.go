@@ -12,7 +12,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Two nodes apply the same records continuously, at different paces.
+// Two nodes apply the same records continuously, at different speeds. Verify must still obtain their digests at the
+// same log position.
 func TestVerifyUnderLoad(t *testing.T) {
 	w := newTestCluster(t)
 	states := []*state{openState(t, t.TempDir()), openState(t, t.TempDir())}
@@ -68,12 +69,13 @@ func TestVerifyDetectsMismatch(t *testing.T) {
 	if !errors.Is(err, ErrStateMismatch) || len(digests) != 2 || digests[0].Sum == digests[1].Sum {
 		t.Errorf("Verify of states that differ by one bit = %+v, %v, want ErrStateMismatch", digests, err)
 	}
-	// The third node has stalled, so there is no common position.
+	// Node n2 has stopped applying records, so it never reaches a log position at which it can be compared with n0.
 	w.peers.settle = 20 * time.Millisecond
 	if _, err := w.peers.Verify(testContext(t), []string{"n0", "n2"}); !errors.Is(err, ErrNoCommonPosition) {
 		t.Errorf("Verify with a lagging node returned %v, want ErrNoCommonPosition", err)
 	}
-	// Heartbeats after the last change must not prevent a comparison.
+	// Heartbeat records advance the log position without changing any data. Verify must succeed if one node is ahead of
+	// the other only by heartbeats.
 	at.Seq += 40
 	if err := a.db.Apply(at, nil); err != nil {
 		t.Fatal(err)
@@ -90,5 +92,5 @@ func TestVerifyDetectsMismatch(t *testing.T) {
 	if _, err := w.peers.Verify(testContext(t), []string{"n0", "n9"}); !errors.Is(err, ErrNoNode) {
 		t.Errorf("Verify with a missing node returned %v, want ErrNoNode", err)
 	}
-	w.serve(0, Options{Dir: filepath.Join(t.TempDir(), "x")}) // with duplicate names, the first response wins
+	w.serve(0, Options{Dir: filepath.Join(t.TempDir(), "x")}) // a second server named n0 can start; clients use the first response
 }

@@ -23,8 +23,8 @@ type fixture struct {
 	authority *authority
 	forwarder *Forwarder
 	receiver  *Receiver
-	primary   Primary // not yet passed to SetPrimary
-	address   string  // the standby's client address
+	primary   Primary // the receiver's identity and address; pass it to SetPrimary to start relaying
+	address   string  // address at which clients connect to the standby
 	listener  net.Listener
 }
 
@@ -100,7 +100,7 @@ func dial(t testing.TB, address string) *net.TCPConn {
 	return c.(*net.TCPConn)
 }
 
-// accept waits for the connection that the primary's frontend sees.
+// accept waits for a relayed connection and returns the primary's end of it.
 func (p *fixture) accept(t testing.TB) net.Conn {
 	t.Helper()
 	return accept(t, p.listener)
@@ -233,7 +233,7 @@ func TestFrontendsUnderstandRelayedConnections(t *testing.T) {
 	if !frontends.PeerAlive(server) {
 		t.Error("PeerAlive is false for a connected client")
 	}
-	second := dial(t, p.address) // exceeds the per-address limit
+	second := dial(t, p.address) // a second connection exceeds the limit per client IP address
 	go func() { _, _ = ln.Accept() }()
 	awaitClosed(t, second)
 	_ = client.Close()
@@ -290,7 +290,7 @@ func TestBackpressureReachesSender(t *testing.T) {
 					break
 				}
 			}
-			// Each socket buffers a few megabytes.
+			// The kernel buffers a few megabytes per socket, so some writes succeed even though the peer does not read.
 			if sent >= total/2 {
 				t.Errorf("%d bytes were buffered for a peer that does not read", sent)
 			}
@@ -321,7 +321,7 @@ func TestStalledClientIsClosed(t *testing.T) {
 func TestNewEpochClosesConnections(t *testing.T) {
 	p := startRelaying(t)
 	client, server := p.connect(t)
-	p.forwarder.SetPrimary(p.primary) // unchanged, so the connection stays open
+	p.forwarder.SetPrimary(p.primary) // setting the same primary again must not close the connection
 	send(t, client, "x")
 	receive(t, server, "x")
 	next := p.primary
@@ -357,7 +357,8 @@ func TestWaitingClientReachesNewPrimary(t *testing.T) {
 	client := dial(t, p.address)
 	send(t, client, "early")
 	eventually(t, "the client is waiting", func() bool { return p.forwarder.Counts().Open == 1 })
-	// An unresponsive primary must not delay the switch to its successor.
+	// Point the forwarder at a primary that accepts connections but never responds. When a new primary is set, the
+	// waiting client must be relayed there without waiting for the first attempt to time out.
 	mute, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -394,7 +395,7 @@ func TestTooManyConnectionsAreClosed(t *testing.T) {
 		eventually(t, "the handshake slot is released", func() bool { return p.receiver.Counts().Open == 0 })
 		p.forwarder.SetPrimary(p.primary)
 		p.connect(t)
-		p.connect(t) // completed handshakes do not count toward the limit
+		p.connect(t) // the first connection has finished its handshake and freed the slot
 	})
 }
 
@@ -464,7 +465,7 @@ func TestOnlyNodesOfTheClusterMayRelay(t *testing.T) {
 
 func TestStandbysRefuseAWrongPrimary(t *testing.T) {
 	p := start(t, func(f *ForwarderOptions, _ *ReceiverOptions) { f.PrimaryWait = 100 * time.Millisecond })
-	p.primary.Node = "c" // the certificate is for b
+	p.primary.Node = "c" // the receiver's certificate names node b, so it does not match
 	p.forwarder.SetPrimary(p.primary)
 	awaitClosed(t, dial(t, p.address))
 	if c := p.forwarder.Counts(); c.Relayed != 0 || c.Unserved != 1 {
@@ -519,9 +520,9 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 func TestShutdownClosesOpenConnections(t *testing.T) {
 	p := start(t, nil)
 	p.forwarder.SetPrimary(p.primary)
-	p.connect(t)               // relayed
-	dial(t, p.address)         // not accepted by a frontend
-	dial(t, p.primary.Address) // still in the handshake
+	p.connect(t)               // a connection that is fully relayed
+	dial(t, p.address)         // a connection that no frontend has accepted yet
+	dial(t, p.primary.Address) // a connection that is still in the TLS handshake
 	eventually(t, "all connections are open", func() bool { return p.receiver.Counts().Open == 3 })
 }
 

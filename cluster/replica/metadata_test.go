@@ -19,11 +19,12 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// metadataWithoutChecksum is in the format of older versions.
+// metadataWithoutChecksum is a cluster.json file as older broker versions wrote it.
 const metadataWithoutChecksum = `{"version":1,"cluster":"c","node":"a","id":"X","generation":2,
 "log":[{"node":"a","route":"h:1"},{"node":"b","route":"h:2"},{"node":"w","route":"h:3","witness":true}]}`
 
-// upgradedMetadata opens an older version's directory and returns it with the rewritten file's contents.
+// upgradedMetadata creates a metadata file in the old format and opens it, which rewrites it in the current format. It
+// returns the directory, the metadata and the file's new contents.
 func upgradedMetadata(t *testing.T) (dir string, md *metadata, contents []byte) {
 	t.Helper()
 	dir = t.TempDir()
@@ -105,7 +106,8 @@ func TestMetadataSurvivesDowngrade(t *testing.T) {
 	if err := json.Unmarshal(contents, &old); err != nil || !reflect.DeepEqual(&old, want) || old.Version != 1 {
 		t.Errorf("an older version would read %+v (error %v), want %+v", old, err, want)
 	}
-	// An older version updates cluster.json but not the copy.
+	// After a downgrade, the older broker updates cluster.json but not its backup copy. The outdated copy must not
+	// override that update.
 	setMetadataFile(t, dir, metadataName, []byte(strings.Replace(metadataWithoutChecksum, `"generation":2`, `"generation":3`, 1)))
 	if md, err := readMetadata(dir, slog.Default()); err != nil || md.Generation != 3 {
 		t.Errorf("metadata = %+v (error %v), want generation 3", md, err)

@@ -19,9 +19,9 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// historyOf builds a history from one character per step. An uppercase letter is an epoch record, a lowercase
-// letter a batch, "." a heartbeat and "/" a reseed. "|" discards the transitions so far, as if an older version
-// had applied them.
+// historyOf builds a store's history from one character per step. An uppercase letter is an epoch record (a new
+// primary), a lowercase letter is a batch of changes, "." is a heartbeat and "/" is a reseed (a new log generation).
+// "|" erases the transitions recorded so far, to simulate an upgrade from a broker version that did not record them.
 func historyOf(steps string) (h change.History) {
 	for _, step := range steps {
 		at := h.At
@@ -85,10 +85,10 @@ func TestStoreIsDeletedOnlyIfItIsAPrefix(t *testing.T) {
 	}
 }
 
-// historyStore is an intact Store that has nothing but a history.
+// historyStore is a fake Store that reports a fixed history and no damage.
 type historyStore struct {
 	Store
-	steps string // see historyOf
+	steps string // the history, in the notation of historyOf
 }
 
 func (s historyStore) History() (change.History, error) { return historyOf(s.steps), nil }
@@ -109,8 +109,9 @@ func (markerStorage) Verify(_ context.Context, dir string) error {
 	return nil
 }
 
-// replicaWithPrimaries returns a replica with the local history, and the statuses of the named peers. Each peer
-// has the remote history and serves a snapshot that consists of one file named after the peer.
+// replicaWithPrimaries creates a replica and, for each name, a peer that claims to be the primary. It returns the
+// replica and the peers' statuses. local is the replica's history and remote is the peers' history, in the notation of
+// historyOf. Each peer serves a snapshot that consists of one file named after the peer.
 func replicaWithPrimaries(t *testing.T, local, remote string, names ...string) (r *Replica, all []peers.Status) {
 	t.Helper()
 	must := func(err error) {
