@@ -109,6 +109,8 @@ func TestDamagedStoreStaysUntilAnIntactBrokerReturns(t *testing.T) {
 	if code := c.reseed(0, "a without b"); code != http.StatusConflict {
 		t.Errorf("status of a reseed from the damaged store = %d, want 409", code)
 	}
+	awaitAdmin(t, c.nodes[2], "/api/v1/cluster", 200, `"store":"damaged"`)
+	awaitAdmin(t, c.nodes[0], "/metrics", 200, "\nbroker_cluster_store_damaged 1")
 	if c.quarantinedStores(0) != 0 {
 		t.Error("the store was moved before a snapshot was available")
 	}
@@ -117,6 +119,7 @@ func TestDamagedStoreStaysUntilAnIntactBrokerReturns(t *testing.T) {
 	if n := c.quarantinedStores(0); n != 1 {
 		t.Errorf("found %d quarantined stores, want 1", n)
 	}
+	awaitAdmin(t, c.nodes[0], "/metrics", 200, "\nbroker_cluster_quarantined 1")
 	c.stop(1)
 	c.expectMessages(0, "one")
 }
