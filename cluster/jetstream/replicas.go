@@ -76,5 +76,5 @@ func (t *replicaTracker) get(now time.Time) map[string]string {
 }
 
 // Replicas returns each replica's state by server name, or nil if the states are unknown. It does not block.
-// The states come from [Log.State], which must be called about once per second.
+// The states come from [Log.State], which must be called every one or two seconds.
 func (l *Log) Replicas() map[string]string { return l.tracker.get(time.Now()) }

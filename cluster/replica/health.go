@@ -15,7 +15,8 @@ import (
 	"github.com/leasemq/broker/cluster/peers"
 )
 
-// monitorInterval is how often a node refreshes the status behind its readiness check and metrics.
+// monitorInterval is how often a node refreshes the status behind its readiness check and metrics. The
+// interval doubles while the cluster is healthy.
 const monitorInterval = time.Second
 
 // monitor refreshes the status and gossips this node's fault until ctx is canceled. If the peers contradict
@@ -26,14 +27,16 @@ func (r *Replica) monitor(ctx context.Context) error {
 			r.opts.Host.Shutdown()
 			return err
 		}
-		start := time.Now()
-		r.Status(ctx)
+		next := time.Now().Add(monitorInterval)
+		if st := r.Status(ctx); len(st.Problems) == 0 && st.Log.Leader != "" {
+			next = next.Add(monitorInterval)
+		}
 		fault := r.fault(r.role())
 		if fault == "" || previous != "" { // a fault that clears by the next check is not worth announcing
 			r.members.announceFault(fault)
 		}
 		previous = fault
-		if !sleep(ctx, monitorInterval-time.Since(start)) || ctx.Err() != nil {
+		if !sleep(ctx, time.Until(next)) || ctx.Err() != nil {
 			return nil
 		}
 	}

@@ -10,7 +10,7 @@ const columns = ['Node', 'Role', 'Log replica', 'Store', 'Relay', '#Lag', '#Appl
 export function clusterPage(_, __, { node, refresh }) {
   const metrics = el('dl', { class: 'metrics' });
   const loss = el('p', { class: 'about' });
-  const troubles = el('div', { role: 'list', 'aria-label': 'Problems' });
+  const troubles = el('div', { class: 'stack', role: 'list', 'aria-label': 'Problems' });
   const list = table('Nodes', columns);
   const compared = el('div');
   const failed = problem();
@@ -50,7 +50,11 @@ export function clusterPage(_, __, { node, refresh }) {
       setText(loss, what);
       troubles.hidden = !st.troubles.length;
       sync(troubles, st.troubles, (t) => t, (t) => ({ node: el('p', { class: 'warning', role: 'listitem' }, t), update() {} }));
-      sync(list.body, st.nodes.map((n) => ({ ...n, replica: replicas.find((l) => n.keeps_log && l.name === n.node)?.state })), (n) => n.node, nodeRow);
+      sync(list.body, st.nodes.map((n) => ({
+        ...n,
+        replica: replicas.find((l) => n.keeps_log && l.name === n.node)?.state,
+        warning: st.troubles.some((t) => t.endsWith(`: ${n.warning}`)) ? 'see above' : n.warning,
+      })), (n) => n.node, nodeRow);
     },
   };
 }
@@ -77,7 +81,7 @@ function nodeRow(n) {
     const clients = Object.values(next.clients ?? {}).reduce((a, b) => a + b, 0);
     const known = next.reachable && next.role !== 'witness'; // a witness stores the log but no queue state
     [next.role, next.replica ?? '', next.store ?? '', next.relay ?? '',
-      known ? count(next.lag) : '', known ? count(next.applied) : '', known ? count(clients) : '', next.version ?? '', next.reachable ? next.warning ?? '' : next.warning ?? 'unreachable']
+      known ? count(next.lag) : '', known ? count(next.applied) : '', next.clients ? count(clients) : '', next.version ?? '', next.reachable ? next.warning ?? '' : next.warning ?? 'unreachable']
       .forEach((t, i) => r.setText(i + 1, t));
   } };
 }
