@@ -5,7 +5,7 @@ import "strings"
 // MaxBindings is the maximum number of bindings in a configuration.
 const MaxBindings = 10_000
 
-// Binding routes copies of messages from the topics that match a filter to a queue. It is created at startup.
+// Binding subscribes a queue to the topics that match Filter. The node creates configured bindings at startup.
 type Binding struct {
 	Filter   string `yaml:"filter" required:"true" doc:"Topic filter, with the wildcards + and #."`
 	Queue    string `yaml:"queue" required:"true" doc:"Destination queue, which must be declared in queues."`
@@ -23,7 +23,7 @@ func (k *checker) bindings(bindings []Binding, queues map[string]Queue) {
 	for _, b := range bindings {
 		b.Selector = "" // bindings that differ only in their selector count as duplicates
 		switch {
-		case b.Filter == "" || b.Queue == "": // the check of required fields has already reported this
+		case b.Filter == "" || b.Queue == "": // checker.tags reports the missing value
 		case seen[b]:
 			k.fail(key, "%s is bound to %s twice", b.Queue, b.Filter)
 		case strings.HasPrefix(b.Filter, "$share/") || strings.HasPrefix(b.Filter, "$queue/"):

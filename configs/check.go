@@ -81,7 +81,7 @@ func (k *checker) tags(f Field, key string, v, _ reflect.Value) {
 	if f.secret && v.String() == hidden {
 		k.fail(key, "%s is the placeholder that \"config show\" prints; set the real secret", hidden)
 	}
-	// Loading checks oneof too, but a Config can also be built in code.
+	// Check the oneof tag again, because a Config built in Go code has not been through the same check in Load.
 	if err := errors.Join(f.checkOneOf(f.text(v)), f.checkBounds(v)); err != nil {
 		k.fail(key, "%w", err)
 	}
@@ -107,7 +107,7 @@ func (k *checker) listeners(c Config, frontends []string) {
 			k.fail(key, "%w", err)
 			return
 		}
-		// Only admin listeners are checked for public exposure here. Their only authentication is mutual TLS.
+		// The admin API has no login, so a public admin address requires mutual TLS. Plugins are checked elsewhere.
 		switch err := c.CheckExposure(addr); {
 		case err == nil || !strings.HasPrefix(key, "admin."):
 		case f.Address != "tls":

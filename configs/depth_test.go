@@ -30,7 +30,7 @@ func TestDeepFilesAreRefused(t *testing.T) {
 	_ = wantLoadError(t, configs.Sources{Environ: []string{keys}}, "nested too deep")
 }
 
-// Sequential brackets and dashes must not count as nesting.
+// A file with many brackets and dashes must load as long as they are not nested inside each other.
 func TestShallowFilesAreNotTooDeep(t *testing.T) {
 	tags := strings.Repeat("# - [] {} ---\n", 200) + "queues:\n  a:\n    tags:\n      x: '" + strings.Repeat("[]{}- ", 30) + "'\n"
 	path := filepath.Join(t.TempDir(), "broker.yaml")

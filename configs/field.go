@@ -23,8 +23,8 @@ const (
 	kindSize     = "size"
 	kindList     = "list"
 	kindMap      = "map"
-	kindObject   = "object" // a struct that is set as a whole: a list or map element, or a pointer's target
-	kindQueues   = "queues" // the queues: a mapping in YAML, but a slice in Go to preserve their order
+	kindObject   = "object" // a struct inside a list or map, or behind a pointer; it is set as one value
+	kindQueues   = "queues" // the "queues" key: a mapping in YAML, but a slice in Go to preserve the order
 )
 
 // Field describes one configuration key.
@@ -34,7 +34,7 @@ type Field struct {
 	Env     string   // such as "BROKER_STORAGE_SYNC"; empty for keys inside an object
 	Flag    string   // flag name without the leading dashes; empty if there is no flag
 	Kind    string   // string, bool, integer, number, duration, size, list, map, object or queues
-	OneOf   []string // if not empty, the values allowed besides the default
+	OneOf   []string // allowed values in addition to the default; empty means unrestricted
 	Address string   // "plain" or "tls" for a listener address
 	Reload  bool     // whether a change takes effect on SIGHUP
 	Doc     string
@@ -42,7 +42,7 @@ type Field struct {
 
 	typ       reflect.Type  // Go type of the value, with any pointer removed
 	index     []int         // reflect field index within the owning Config, section or object
-	fileIndex []int         // for a secret with key x, the reflect field index of x_file
+	fileIndex []int         // for a secret, the reflect index of the companion KEY_file field that names its file
 	min, max  reflect.Value // inclusive bounds; the zero Value means unbounded
 	required  bool
 	secret    bool    // the value is or contains a Secret

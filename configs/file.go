@@ -33,8 +33,8 @@ func (b *builder) file(path string) {
 	}
 }
 
-// decoder stores one YAML document in a Config. It walks the syntax tree instead of unmarshaling, so that
-// every value has a line number and one bad key does not hide the next.
+// decoder decodes one YAML document into a Config. It walks the syntax tree instead of unmarshaling, so that it can
+// record each value's line number and report all invalid keys rather than only the first.
 type decoder struct {
 	*builder
 	source string // file path, or the environment variable or flag that supplied the YAML
@@ -157,7 +157,7 @@ func (d decoder) value(f Field, key string, v reflect.Value, n ast.Node) {
 		})
 	case f.Kind == kindMap || f.Kind == kindQueues:
 		d.entries(f, key, v, n)
-	// A []string is handled below, because its items may themselves be comma-separated lists.
+	// Exclude []string here. It is parsed as text below, so that an item such as "a,b" is split at the comma.
 	case f.Kind == kindList && isList && f.typ != reflect.TypeFor[[]string]():
 		v = allocate(v)
 		for i, item := range list.Values {

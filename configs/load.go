@@ -22,8 +22,8 @@ type Sources struct {
 // Loaded is a configuration with the origin of each value.
 type Loaded struct {
 	Config Config
-	// Warnings report world-readable secrets, unsupported imported settings, and variables that resemble a
-	// key. Unknown variables are not errors because container platforms define their own BROKER_* variables.
+	// Warnings lists world-readable secret files, unsupported imported settings and likely typos in BROKER_* variable
+	// names. An unknown variable is not an error, because container platforms define their own BROKER_* variables.
 	Warnings []string
 
 	origins    map[string]string
@@ -80,7 +80,7 @@ func (l *Loaded) Set(key, value, origin string) error {
 	return errors.Join(b.errs...)
 }
 
-// SetOrigin records the origin of a value that was assigned directly.
+// SetOrigin records where the value of key came from. Call it after modifying l.Config without [Loaded.Set].
 func (l *Loaded) SetOrigin(key, origin string) {
 	if l.origins == nil {
 		l.origins = map[string]string{}
@@ -166,7 +166,7 @@ func (b *builder) environ(environ []string) {
 		}
 	}
 	var names []string
-	byFlag := map[string]string{} // maps mistaken names such as BROKER_MEMORY (after --memory) to the real ones
+	byFlag := map[string]string{} // suggestions for names guessed from a flag: BROKER_MEMORY -> BROKER_NODE_MEMORY
 	for _, f := range b.fields {
 		env := f.Env
 		names = append(names, strings.TrimPrefix(env, EnvPrefix))
@@ -177,7 +177,7 @@ func (b *builder) environ(environ []string) {
 		path, file := vars[env+"_FILE"]
 		delete(vars, env)
 		if slices.ContainsFunc(b.fields, func(other Field) bool { return other.Env == env+"_FILE" }) {
-			file = false // this _FILE variable sets a separate key whose name ends in _file
+			file = false // the _FILE variable belongs to another setting, so do not read this value from it
 		} else {
 			delete(vars, env+"_FILE")
 		}

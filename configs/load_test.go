@@ -216,7 +216,7 @@ func TestOnlyMisspelledVariablesWarn(t *testing.T) {
 		"BROKER_MEMORY=true", "BROKER_FOO=1",
 	}})
 	want := []string{
-		"BROKER_MEMORY is not a setting; did you mean BROKER_NODE_MEMORY?", // the flag is --memory
+		"BROKER_MEMORY is not a setting; did you mean BROKER_NODE_MEMORY?", // a name wrongly guessed from the --memory flag
 		"BROKER_STORAGE_SNYC is not a setting; did you mean BROKER_STORAGE_SYNC?",
 	}
 	if !slices.Equal(l.Warnings, want) {

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// shortWord is the maximum length of a word that is matched strictly. Two edits to such a short word are
-// likely to produce an unrelated word.
+// shortWord is the length up to which Nearest tolerates only one typo. Two edits can easily turn such a short word into
+// an unrelated one.
 const shortWord = 4
 
 // Nearest returns the word most similar to s, or "" if none is close. It allows one edit per three bytes of

@@ -44,7 +44,7 @@ func objectSchema(fields []Field) schema {
 			continue
 		}
 		properties[f.Key] = f.schema()
-		if f.required && f.Env == "" && f.fileIndex == nil { // required in the file only if no variable or secret file can set it
+		if f.required && f.Env == "" && f.fileIndex == nil { // otherwise the value may come from outside the YAML file
 			required = append(required, f.Key)
 			s["type"], s["required"] = "object", required
 		}

@@ -102,7 +102,7 @@ func (c Config) mergeFields() ([]Field, error) {
 	}
 	fields, err := describe("", reflect.ValueOf(nodeDefaults()))
 	errs := []error{err}
-	// Plugins are listed before the admin section, next to the other settings that concern clients.
+	// Insert plugin keys before the admin section, so that listings keep the client-facing settings together.
 	at := slices.IndexFunc(fields, func(f Field) bool { return f.Key == "admin.listen" })
 	seen := map[string]bool{}
 	for _, s := range c.sections {
@@ -147,8 +147,8 @@ func (c Config) Sections() (sections []Section) {
 	return sections
 }
 
-// validate calls the settings' Validate method, if any. It recovers a panic, which during a reload would
-// crash a running node.
+// validate calls the settings struct's Validate method, if it has one. A panic in that method is returned as an error,
+// so that a configuration reload cannot crash a running node.
 func (s section) validate() (err error) {
 	defer func() {
 		if v := recover(); v != nil {

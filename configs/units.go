@@ -46,7 +46,7 @@ type sizeUnit struct {
 	bytes int64
 }
 
-// sizeUnits lists the units in order of preference. B is last because it is a suffix of the others.
+// sizeUnits lists the units in the order they are tried. "B" must be last, or it would match the end of "KiB".
 func sizeUnits() []sizeUnit {
 	return []sizeUnit{{"TiB", 1 << 40}, {"GiB", 1 << 30}, {"MiB", 1 << 20}, {"KiB", 1 << 10}, {"GB", 1e9}, {"MB", 1e6}, {"kB", 1e3}, {"B", 1}}
 }

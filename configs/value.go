@@ -113,7 +113,7 @@ func (f Field) exportScalar(v reflect.Value) any {
 	case isTextType(f.typ):
 		p := reflect.New(f.typ)
 		p.Elem().Set(v)
-		text, _ := p.Interface().(textValue).MarshalText() // a value without a text form is shown as empty
+		text, _ := p.Interface().(textValue).MarshalText() // if marshaling fails, show an empty value
 		return string(text)
 	case f.Kind == kindDuration:
 		return DurationText(time.Duration(v.Int()))
@@ -234,7 +234,7 @@ func (f Field) Readable(text string) string {
 type walker struct {
 	// visit is called for each value with its full key. owner is the struct that contains the field.
 	visit  func(f Field, key string, v, owner reflect.Value)
-	writes bool // visit modifies values, so map elements must be stored back
+	writes bool // set if visit modifies values; map elements are copies and must then be written back
 }
 
 func (c *Config) walk(w walker) {

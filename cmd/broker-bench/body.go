@@ -14,8 +14,8 @@ const (
 	maxProducers = 1 << (64 - seqBits)
 	maxBodyBytes = 16 << 20
 
-	// poolBits sets the size of the pool of random bytes to 4 MiB. At that size, the bodies in one storage
-	// block rarely share any bytes, so the server cannot compress them.
+	// poolBits sets the size of bodyPool's random data to 4 MiB. Bodies are slices of that data. At this size, bodies
+	// that the server stores together rarely overlap, so compression cannot shrink them.
 	poolBits = 22
 )
 
@@ -23,7 +23,7 @@ const (
 type stamp struct {
 	producer int
 	seq      int64
-	due      time.Duration // Scheduled send time, since the start of the run.
+	due      time.Duration // Scheduled send time, as an offset from the start of the run.
 }
 
 // bodyPool generates and verifies bodies. A body is a stamp followed by a slice of the random pool whose

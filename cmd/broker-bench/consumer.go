@@ -5,11 +5,11 @@ import (
 	"sync"
 )
 
-// consumer accounts for the messages that one connection receives. It is not safe for concurrent use.
+// consumer verifies and counts the messages that one connection receives. It is not safe for concurrent use.
 type consumer struct {
 	run       *runner
 	index     int
-	unsettled int64 // Distinct messages delivered since the last settle.
+	unsettled int64 // Messages received but not yet acknowledged or deleted, excluding duplicates.
 }
 
 // deliver verifies a received body, which it does not retain.

@@ -21,7 +21,7 @@ const (
 
 const (
 	maxLatency = time.Hour
-	// latencyShards limits lock contention without giving each of thousands of connections a histogram.
+	// latencyShards is the number of histograms per step. Workers are spread over them to reduce lock contention.
 	latencyShards = 16
 )
 

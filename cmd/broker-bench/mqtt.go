@@ -17,7 +17,7 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
-// sessionExpirySeconds bounds how long an MQTT 5 server keeps the sessions of a run that was killed.
+// sessionExpirySeconds is the MQTT 5 session expiry. If a run is killed before cleanup, its sessions still expire.
 const sessionExpirySeconds = 3600
 
 // mqttDriver speaks MQTT 3.1.1 and 5. Messages and acknowledgements use the broker's allocation-free codec.
@@ -176,7 +176,7 @@ type mqttConn struct {
 	producer         *producer // Nil on a subscriber's connection.
 }
 
-// readPacket reads the next packet into c.packet. It avoids wire.Reader, which rejects server-only packets.
+// readPacket reads the next packet into c.packet. It cannot use wire.Reader, which accepts only client packet types.
 func (c *mqttConn) readPacket() error {
 	header, err := c.reader.ReadByte()
 	if err != nil {

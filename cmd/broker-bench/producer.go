@@ -12,7 +12,7 @@ import (
 // maxWindow is the largest --window. Each unacknowledged send needs its own 16-bit MQTT packet identifier.
 const maxWindow = math.MaxUint16
 
-// A sender is the protocol side of a producer.
+// A sender transmits a producer's messages over one protocol.
 type sender interface {
 	// send sends or buffers a batch and must not retain it. Once the server acknowledges the batch, the
 	// driver must call producer.ack(slot), either before send returns or later from another goroutine.
@@ -100,7 +100,7 @@ func (p *producer) acquire(ctx context.Context, n int, due time.Duration) (slot 
 	if !early && hasCredit && len(p.free) > 0 {
 		return <-p.free, true
 	}
-	// Flush before waiting: buffered messages cannot release their credit and slots until they are sent.
+	// Flush before waiting. The wait may need earlier messages to be acknowledged, and those may still be buffered.
 	if err := p.sender.flush(); err != nil {
 		r.fail(fmt.Errorf("send: %w", err))
 		return 0, false

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// loopback is a driver for one producer and one consumer.
+// loopback is a fake driver that passes messages directly from one producer to one consumer.
 type loopback struct {
 	// route returns the bodies to deliver after each send, given all bodies sent so far.
 	route    func(sent [][]byte) [][]byte
@@ -110,7 +110,8 @@ func TestWindowLimitsUnacknowledgedSends(t *testing.T) {
 	}
 }
 
-// A 2 s stall in a 10 s run delays a fifth of the messages by 0 to 2 s, although only one send is slow.
+// One send blocks for 2 s of a 10 s run. A fifth of all messages are scheduled during that time and go out up to 2 s
+// late. The latency percentiles must include those delays, not just the one slow send.
 func TestFixedRateAvoidsCoordinatedOmission(t *testing.T) {
 	l := loopback{route: func(sent [][]byte) [][]byte {
 		if len(sent) == 800 {

@@ -41,7 +41,7 @@ type stream struct {
 	wg               sync.WaitGroup
 }
 
-// Read writes the pending replies before reading. This batches the acknowledgements for the previous read.
+// Read writes s.replies and then reads. All messages from one read are therefore acknowledged in a single write.
 func (s *stream) Read(p []byte) (int, error) {
 	if err := s.write(&s.replies); err != nil {
 		return 0, err
@@ -87,7 +87,7 @@ func (s *stream) start(ctx context.Context, r *runner, handleNext func() error) 
 		s.wg.Go(func() {
 			// The random first delay spreads the heartbeats of many connections over the interval.
 			for delay := rand.N(interval); sleep(ctx, delay) == nil; delay = interval {
-				_, _ = s.conn.Write(s.heartbeat) // The reader reports a broken connection.
+				_, _ = s.conn.Write(s.heartbeat) // Ignore the error: the reading goroutine detects a broken connection.
 			}
 		})
 	}

@@ -42,7 +42,7 @@ func readUsage(pids ...int) (usage, error) {
 		u.cpuSeconds += stat.CPUTime()
 		u.RSS += int64(status.VmRSS)
 		u.Peak += int64(status.VmHWM)
-		if io, err := p.IO(); err == nil { // Not readable for another user's process.
+		if io, err := p.IO(); err == nil { // Skip disk I/O if it is unreadable, as for another user's process.
 			u.diskBytes += int64(io.WriteBytes)
 		}
 	}

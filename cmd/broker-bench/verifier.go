@@ -11,7 +11,7 @@ import (
 type verifier struct {
 	o         *options
 	sent      []atomic.Int64 // Indexed by producer.
-	histories []history      // One per producer, or per producer and subscriber with fan-out.
+	histories []history      // One per producer. With fan-out, one per producer-subscriber pair.
 
 	totalSent, received, duplicated, corrupt, reordered atomic.Int64
 }
@@ -31,8 +31,8 @@ func newVerifier(o *options) *verifier {
 	return v
 }
 
-// recordSend registers a producer's next n messages. It must be called before they are sent, because a
-// delivery can overtake the acknowledgement.
+// recordSend registers a producer's next n messages as expected. Call it before sending them, because a consumer can
+// receive a message before the server has acknowledged the send.
 func (v *verifier) recordSend(producer, n int) {
 	v.sent[producer].Add(int64(n))
 	v.totalSent.Add(int64(n))

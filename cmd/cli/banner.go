@@ -32,7 +32,7 @@ func printBanner(w io.Writer, cfg configs.Config, list []plugins.Plugin, bound m
 	}
 	t.add("  Admin", strings.Join(urls, "  "))
 	t.add()
-	_ = t.write(w) // the node runs even if standard error is closed
+	_ = t.write(w) // ignore the error: failing to print the banner must not stop the node
 }
 
 // bannerLines returns a plugin's entry in the banner, or nil if it has no open listeners.

@@ -162,7 +162,7 @@ func handOver(ctx context.Context, c *client, st admin.ClusterStatus, to string)
 		if err != nil {
 			return none, err
 		}
-		// The node reports the old primary until it learns of the handover.
+		// The polled node may not know of the handover yet, so poll until it reports a new primary or epoch.
 		if now.Primary != "" && (now.Primary != st.Primary || now.Epoch != st.Epoch) {
 			took := time.Since(start).Round(time.Millisecond)
 			return handoverResult{Primary: now.Primary, Before: st.Primary, Epoch: now.Epoch, Took: admin.Duration(took)}, nil

@@ -31,7 +31,7 @@ func startDemoChild(program string, args, env []string, log string) (*demoChild,
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close() // the child has its own descriptor
+	defer f.Close() // safe to close, because the child process gets its own copy of the file descriptor
 	c := &demoChild{cmd: exec.Command(program, args...), log: log, exited: make(chan struct{})}
 	c.cmd.Env, c.cmd.Stdout, c.cmd.Stderr = env, f, f
 	c.cmd.SysProcAttr = childAttributes()

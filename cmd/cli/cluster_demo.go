@@ -76,8 +76,8 @@ func newClusterDemoCommand(std streams, list []plugins.Plugin) *cobra.Command {
 
 // run starts the nodes and monitors them until ctx is canceled or all have exited.
 func (d *demo) run(ctx context.Context) error {
-	// The nodes are killed when the thread that started them exits, so keep this thread until they have
-	// stopped.
+	// On Linux, the kernel kills the child processes when the OS thread that started them exits (see childAttributes).
+	// Lock this goroutine to its thread so that the thread outlives the children.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := d.prepare(); err != nil {
@@ -235,7 +235,7 @@ func (d *demo) poll(ctx context.Context) (admin.ClusterStatus, string) {
 	if len(st.Problems) > 0 {
 		return st, strings.Join(st.Problems, "; ")
 	}
-	// A new primary needs a moment to open its queues.
+	// A newly elected primary needs time to open its queues. The cluster is ready once the primary can list them.
 	for _, n := range d.nodes {
 		if n.name == st.Primary {
 			err = (&client{base: "http://" + n.addrs["admin"]}).do(ctx, http.MethodGet, "/api/v1/queues?limit=1", nil, nil)

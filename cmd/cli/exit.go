@@ -43,8 +43,8 @@ func failf(code int, format string, args ...any) error {
 	return fail(code, fmt.Errorf(format, args...))
 }
 
-// action wraps a command's RunE so that its errors default to exitError. Any error without a code therefore
-// comes from cobra and is a usage error.
+// action wraps a command's RunE and attaches exitError to any error that has no exit code yet. The only errors left
+// without a code then come from cobra's argument parsing, so report can treat them as usage errors.
 func action(f func(cmd *cobra.Command, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		err := f(cmd, args)
@@ -61,7 +61,7 @@ func report(w io.Writer, cmd *cobra.Command, err error) int {
 		return exitOK
 	}
 	text := err.Error()
-	if text == context.Canceled.Error() { // cancellation is the only error; errors.Is would also match a joined error
+	if text == context.Canceled.Error() { // compare the text: errors.Is would hide other errors joined to this one
 		text = "interrupted"
 	}
 	printEscaped(w, "%s: %s\n", cmd.CommandPath(), text)

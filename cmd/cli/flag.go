@@ -14,7 +14,7 @@ type durationFlag time.Duration
 
 // addDuration adds a flag that sets d.
 func addDuration(cmd *cobra.Command, d *time.Duration, name, usage string) {
-	cmd.Flags().VarPF((*durationFlag)(d), name, "", usage).DefValue = "" // the usage text states the default
+	cmd.Flags().VarPF((*durationFlag)(d), name, "", usage).DefValue = "" // hide pflag's default; usage already states it
 }
 
 // String implements pflag.Value.

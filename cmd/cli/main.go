@@ -12,8 +12,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// gcPercent is the default for GOGC. The heap is mostly block cache and memtables, which contain no pointers,
-// so frequent collections are cheap and save about 100 MiB.
+// gcPercent is the default for GOGC. This low value saves about 100 MiB. The extra garbage collections are cheap,
+// because most of the heap is storage caches and write buffers, which contain no pointers to scan.
 const gcPercent = 40
 
 // Main runs the command line with exactly the given plugins and exits. To extend the standard binary, call

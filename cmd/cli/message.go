@@ -156,7 +156,7 @@ func publish(ctx context.Context, c *client, out *output, queue string, batch []
 	return out.show(res.Messages, t, ids...)
 }
 
-// messageSource is the transport of a sub command.
+// messageSource supplies messages to the sub command, through either the admin API or STOMP.
 type messageSource interface {
 	// receive returns up to limit messages, or none if wait elapses first.
 	receive(ctx context.Context, limit int, wait time.Duration) ([]admin.Message, error)
@@ -261,8 +261,8 @@ func (s *subscriber) run(ctx context.Context) (err error) {
 	}
 }
 
-// retry repeats an operation while there is no primary. It is safe to receive or settle twice, whatever the
-// outcome of the first attempt.
+// retry repeats an operation while the cluster has no primary. A failed attempt may already have taken effect, but
+// receiving, deleting and releasing messages are all safe to repeat.
 func (s *subscriber) retry(operation func() error) error {
 	err := operation()
 	if hasExitCode(err, exitNotPrimary) {
@@ -309,7 +309,7 @@ func (s *subscriber) print(m admin.Message) error {
 type adminSource struct {
 	client *client
 	queue  string
-	held   []string // receipts of the messages to release, oldest first
+	held   []string // receipts of received messages that close must return to the queue, oldest first
 	batch  []string // receipts of the messages returned by the latest call to receive
 }
 
@@ -330,14 +330,14 @@ func (s *adminSource) ack(ctx context.Context, n int) error {
 	return s.settle(ctx, "delete", s.batch[:n])
 }
 
-// close releases the newest messages first, so that they are redelivered in their original order.
+// close returns the held messages to the queue. It starts with the newest batch to preserve the delivery order.
 func (s *adminSource) close(ctx context.Context) error {
 	var errs []error
 	for len(s.held) > 0 {
 		from := max(0, len(s.held)-pubBatch)
 		err := s.settle(ctx, "release", s.held[from:])
 		if hasExitCode(err, exitNotPrimary) {
-			return err // a retry of close resumes with this batch
+			return err // keep this batch in s.held so that the caller can retry close
 		}
 		errs, s.held = append(errs, err), s.held[:from]
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
-// formerQueueFlags maps queue settings to their former flags, which are hidden but still accepted.
+// formerQueueFlags maps queue settings to their old flag names, which still work but are not shown in the help.
 func formerQueueFlags() map[string]string {
 	return map[string]string{
 		"max_message_size":         "max-message-bytes",

@@ -19,7 +19,8 @@ import (
 	"github.com/leasemq/broker/internal/node"
 )
 
-// Valid settings are applied, invalid ones are logged, and the node keeps running in both cases.
+// On SIGHUP, the node applies a valid configuration file and logs an error for an invalid one. It keeps running in both
+// cases.
 func TestSIGHUPReloadsConfiguration(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "broker.yaml")
 	write := func(keys string, more ...string) {
@@ -80,7 +81,8 @@ func TestSIGHUPReloadsConfiguration(t *testing.T) {
 	if got := next("configuration"); !strings.Contains(got, "reload failed") || !strings.Contains(got, "sqs.access_keys") {
 		t.Errorf("after an invalid change, the node logged %s; want a reload failure that names sqs.access_keys", got)
 	}
-	// A reload that blocks on reading the file must not block shutdown.
+	// Replace the file with a named pipe so that the next reload blocks while reading it. The node must still be able
+	// to shut down.
 	if err := os.Remove(file); err != nil {
 		t.Fatal(err)
 	}

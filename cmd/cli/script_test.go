@@ -100,7 +100,7 @@ func ports(ts *testscript.TestScript, neg bool, args []string) {
 			ts.Fatalf("no broker came up")
 		}
 	}
-	// The file is written atomically, so it is complete.
+	// The broker writes the file atomically, so this read cannot have returned partial JSON.
 	var addrs map[string]string
 	ts.Check(json.Unmarshal(content, &addrs))
 	ts.Setenv("BROKER_ADMIN", "http://"+addrs["admin"])

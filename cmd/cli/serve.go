@@ -53,9 +53,9 @@ func newServeCommand(std streams, name string, settings *settingFlags) *cobra.Co
 	return cmd
 }
 
-// spareThreads raises GOMAXPROCS by two unless it is set explicitly. Otherwise a goroutine returning from
-// fsync queues behind other runnable goroutines and delays every client waiting for that commit. The cost is
-// that the runtime no longer tracks changes to a container's CPU limit.
+// spareThreads raises GOMAXPROCS by two, unless the environment sets it. Without spare threads, a goroutine that
+// returns from fsync must wait for its turn to run, which delays every client waiting for that commit. The drawback is
+// that the Go runtime stops adjusting GOMAXPROCS when a container's CPU limit changes.
 var spareThreads = sync.OnceFunc(func() {
 	const spare = 2
 	if os.Getenv("GOMAXPROCS") == "" {
@@ -63,11 +63,11 @@ var spareThreads = sync.OnceFunc(func() {
 	}
 })
 
-// gcPercentCluster replaces gcPercent on a node that stores the replication log. Replication copies each
-// record several times, which would otherwise cause about 16 collections per second under load.
+// gcPercentCluster is the default GOGC on a node that stores the replication log. Replication allocates several copies
+// of each record, so the lower gcPercent would cause about 16 garbage collections per second under load.
 const gcPercentCluster = 200
 
-// serve runs a node until ctx is canceled or the node fails. On SIGHUP, it applies the result of load.
+// serve runs a node until ctx is canceled or the node fails. On SIGHUP, it calls load to reload the configuration.
 func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load func() (configs.Config, error), portsFile string, stderr io.Writer) error {
 	log := newLogger(cfg.Log, stderr)
 	if cfg.Cluster.Node != "" && cfg.Cluster.NATS == "" && os.Getenv("GOGC") == "" {
@@ -174,7 +174,7 @@ func changedKeys(fields []configs.Field, running, next configs.Config) (keys []s
 
 func newLogger(cfg configs.Log, w io.Writer) *slog.Logger {
 	var level slog.Level
-	// The level has already been validated.
+	// Ignore the error: the level was validated when the configuration was loaded.
 	_ = level.UnmarshalText([]byte(cfg.Level))
 	options := &slog.HandlerOptions{Level: level}
 	if cfg.Format == "json" {

@@ -21,7 +21,7 @@ import (
 type settingFlags struct {
 	flags      *pflag.FlagSet
 	plugins    []plugins.Plugin
-	defaults   configs.Config // saved for reloads, because the node overwrites the defaults in the plugins
+	defaults   configs.Config // a copy for reloads; starting the node overwrites each plugin's own defaults
 	file       string
 	importFile string
 	set        []string
@@ -47,8 +47,8 @@ func (v *settingValue) Set(s string) error {
 // Type names the argument in the help.
 func (v *settingValue) Type() string { return v.field.Kind }
 
-// checkPlugins validates the plugins and rejects settings whose flag or environment variable the CLI
-// reserves.
+// checkPlugins validates the plugins. It rejects a plugin setting that would reuse one of the CLI's own flags or
+// environment variables, such as --config.
 func checkPlugins(list []plugins.Plugin) error {
 	if err := node.ValidatePlugins(list); err != nil {
 		return err

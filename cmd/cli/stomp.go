@@ -20,8 +20,8 @@ import (
 
 const (
 	stompDefaultPort = "61613"
-	stompTimeout     = 15 * time.Second // for connecting and for each receipt
-	stompHeartBeat   = 10 * time.Second // requested from the broker, to detect a dead connection
+	stompTimeout     = 15 * time.Second // time limit for connecting and for each RECEIPT frame
+	stompHeartBeat   = 10 * time.Second // heartbeat interval requested from the broker, to detect a dead connection
 )
 
 const stompHelp = "\n\nWith --admin stomp://[USER:PASSWORD@]HOST[:PORT], uses STOMP instead of the admin API. QUEUE must\n" +

@@ -50,8 +50,8 @@ func (s *stompSource) subscribe(ctx context.Context) error {
 	if s.conn = conn; err != nil {
 		return conn.withExitCode(err)
 	}
-	// go-stomp stops reading receipts while sub.C is full, so drain sub.C into a channel that can hold every
-	// prefetched message plus a final error.
+	// When sub.C is full, go-stomp stops reading from the socket, so a wait for a RECEIPT frame would hang. Keep sub.C
+	// empty by moving its contents to a channel with room for all prefetched messages and a final error.
 	incoming := make(chan *stomp.Message, s.prefetch+1)
 	go func() {
 		defer close(incoming)
@@ -70,7 +70,8 @@ func (s *stompSource) receive(ctx context.Context, limit int, wait time.Duration
 	}
 	s.conn.close(ctx)
 	s.conn = nil
-	// A standby drops relayed connections during a failover. Have the caller retry, unless the node is down.
+	// A standby node proxies clients to the primary and disconnects them during a failover. Report a lost connection as
+	// exitNotPrimary so that the caller retries, unless a dial error shows that the node is down.
 	op, ok := errors.AsType[*net.OpError](err)
 	if down := ok && op.Op == "dial"; s.sub != nil && !down && hasExitCode(err, exitCannotConnect) {
 		err = fail(exitNotPrimary, err)
@@ -107,15 +108,15 @@ func (s *stompSource) read(ctx context.Context, limit int, wait time.Duration) (
 	return messages, nil
 }
 
-// ack uses a transaction because go-stomp cannot request a receipt for a plain ACK.
+// ack acknowledges n messages. It uses a transaction because go-stomp can request a receipt for COMMIT but not ACK.
 func (s *stompSource) ack(ctx context.Context, n int) error {
 	conn, sub, incoming, batch := s.conn, s.sub, s.incoming, s.batch[:n]
 	s.remaining -= n
 	last := s.remaining == 0
 	err := conn.call(ctx, func() error {
 		if last {
-			// Unsubscribe first, or the ACK would trigger another delivery. go-stomp's Unsubscribe can miss
-			// the completion signal and block, so run it in the background and wait for the channel to close.
+			// These are the last messages that --count allows. Unsubscribe before the ACK so that the broker sends no
+			// more. go-stomp's Unsubscribe can hang, so call it in a goroutine and wait for incoming to close instead.
 			go func() { _ = sub.Unsubscribe() }()
 			for range incoming {
 			}
@@ -132,7 +133,7 @@ func (s *stompSource) ack(ctx context.Context, n int) error {
 	if last {
 		return failf(exitCannotConnect, "the last message was not acknowledged and may be redelivered: %w", err)
 	}
-	// The next receive reconnects, and the broker redelivers the batch.
+	// Ignore the failed ACK. The next receive reconnects, and the broker redelivers the batch.
 	s.conn = nil
 	return nil
 }

@@ -43,9 +43,9 @@ func TestSTOMPSubAcknowledgesOnlyPrintedMessages(t *testing.T) {
 	}
 }
 
-// fakeSTOMP starts a STOMP server that serves one connection at a time. It resets the connection whenever it
-// receives the next command listed in resetAt. Each subscription gets one message, whose ID is the number of
-// resets remaining.
+// fakeSTOMP starts a STOMP server that serves one connection at a time. resetAt is a sequence of STOMP commands. When
+// the server receives the first command in resetAt, it resets the connection and removes that entry. Each subscription
+// gets one message, whose ID is the number of entries left.
 func fakeSTOMP(t *testing.T, resetAt ...string) string {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -24,8 +24,8 @@ const (
 
 const fifoSuffix = ".fifo"
 
-// Importer returns a value for [configs.Sources.Import] that reads the file at path, or nil if path is empty.
-// Substitutions fall back to environ. Each unsupported setting produces a warning that names its key.
+// Importer returns a [configs.Sources.Import] function that reads the ElasticMQ file at path, or nil if path is empty.
+// A ${NAME} that the file does not define is looked up in environ. Each unsupported setting produces a warning.
 func Importer(path string, environ []string) func(*configs.Loaded) error {
 	if path == "" {
 		return nil
@@ -49,9 +49,9 @@ func (m *importer) run(environ []string) error {
 		return fmt.Errorf("import: %w", err)
 	}
 	for key, value := range map[string]string{
-		"frontends":       "sqs", // a drop-in replacement should not open other ports
+		"frontends":       "sqs", // ElasticMQ serves only SQS, so do not open ports for other protocols
 		"sqs.region":      defaultRegion,
-		"sqs.limits":      "relaxed", // ElasticMQ never enforces AWS's 60-second waits
+		"sqs.limits":      "relaxed", // like ElasticMQ, skip AWS's 60-second cooldowns, such as between purges
 		"sqs.auto_create": "never",
 	} {
 		m.errs = append(m.errs, m.out.Set(key, value, "import "+m.path))
@@ -85,7 +85,7 @@ type importer struct {
 	errs     []error
 	path     string
 	queues   []configs.Queue
-	sources  map[string]*hocon.Value // source of each queue, by name
+	sources  map[string]*hocon.Value // each queue's definition in the ElasticMQ file, by queue name
 	template *hocon.Value
 }
 
@@ -93,7 +93,7 @@ func (m *importer) warn(v *hocon.Value, format string, args ...any) {
 	m.out.Warnings = append(m.out.Warnings, fmt.Sprintf("%s: %s", v.Pos(), fmt.Sprintf(format, args...)))
 }
 
-// put sets a broker key and records v as its origin.
+// put sets a broker configuration key to text and records the file position of v as the value's origin.
 func (m *importer) put(key, text string, v *hocon.Value) {
 	m.errs = append(m.errs, m.out.Set(key, text, origin(v)))
 }
@@ -380,8 +380,8 @@ func (m *importer) queue(q *configs.Queue, parent string, v *hocon.Value) {
 	})
 }
 
-// seconds parses a duration and truncates it to whole seconds, as ElasticMQ does. A bare 10 means ten
-// milliseconds and so becomes zero.
+// seconds parses a duration and truncates it to whole seconds, as ElasticMQ does. A number without a unit is in
+// milliseconds, so "10" is truncated to zero.
 func (m *importer) seconds(key string, v *hocon.Value) *time.Duration {
 	d, err := v.Duration()
 	if !m.check(key, err) {
@@ -447,7 +447,7 @@ func (m *importer) finishQueues() {
 	}
 }
 
-// finishRoutes drops invalid routes with a warning, because ElasticMQ tolerates them.
+// finishRoutes drops invalid copyTo and moveTo targets. It only warns, because ElasticMQ accepts such files.
 func (m *importer) finishRoutes(q *configs.Queue, declared map[string]bool, key string, source *hocon.Value) {
 	usable := func(name, to string) string {
 		if !declared[to] && declared[to+fifoSuffix] {

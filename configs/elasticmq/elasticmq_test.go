@@ -167,8 +167,8 @@ func FuzzElasticMQ(f *testing.F) {
 	})
 }
 
-// Repeating the reflection over configs.Queue for each queue would take seconds for 10,000 queues. The test
-// detects this by counting allocations, because timing depends on the machine.
+// The importer must not repeat its reflection over configs.Queue for every queue, which would take seconds for 10,000
+// queues. The test counts allocations instead of measuring time, because timing depends on the machine.
 func TestManyQueuesAreConvertedCheaply(t *testing.T) {
 	const queues, maxAllocs = 300, 400 // allocations per queue
 	var b strings.Builder

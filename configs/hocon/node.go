@@ -24,7 +24,7 @@ type node struct {
 	path       []string // for nodeSubst, the key path to substitute
 	base       []string // for nodeSubst, the key path at which the enclosing file was included
 	optional   bool     // for nodeSubst, whether the form is ${?path}
-	unresolved bool     // depends on a substitution or on the field's previous value
+	unresolved bool     // whether the value depends on a ${...} substitution or on the key's previous value
 }
 
 // object holds an object's fields in source order.
@@ -33,8 +33,8 @@ type object struct {
 	fields map[string]*field
 }
 
-// field holds the values assigned to one key. Earlier values are kept as long as a later one may refer to
-// them or be merged with them.
+// field holds the values assigned to one key, oldest first. HOCON allows a key to be assigned repeatedly. An earlier
+// value is kept if a later assignment may refer to it or be merged with it.
 type field struct {
 	history []*node
 }

@@ -245,7 +245,7 @@ func (p *parser) field(o *object, path []string) error {
 func (p *parser) path(end string) ([]string, error) {
 	var names []string
 	var name strings.Builder
-	var space string // pending white space, kept only if the segment continues
+	var space string // white space just read; it becomes part of name only if more text follows
 	named := false
 	add := func(s string) {
 		if named {

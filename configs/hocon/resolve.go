@@ -18,7 +18,7 @@ const (
 type resolver struct {
 	root   *object
 	env    func(string) (string, bool)
-	active map[*field]int // maps each field being resolved to the index of the assignment being evaluated
+	active map[*field]int // for each field being resolved, the current index into its history
 	done   map[*field]*Value
 	budget int
 	depth  int
@@ -198,7 +198,7 @@ func (r *resolver) substitute(n *node) (*Value, error) {
 		}
 		if v != nil {
 			moved := *v
-			moved.pos = n.pos // report errors where the value is used
+			moved.pos = n.pos // point errors at the ${...} reference rather than at the value's definition
 			return &moved, r.spend(v.size, n.pos)
 		}
 	}
@@ -214,8 +214,8 @@ func (r *resolver) substitute(n *node) (*Value, error) {
 	return nil, &Error{Pos: n.pos, Message: fmt.Sprintf("undefined substitution %s: not found in the file or the environment", name)}
 }
 
-// lookup returns the value at path, or nil. It does not fully resolve the enclosing objects, because an
-// object may refer to its own fields.
+// lookup returns the value at path, or nil. It avoids resolving whole objects along the path, because a reference to a
+// sibling field, as in a { x = 1, y = ${a.x} }, would then be circular.
 func (r *resolver) lookup(path []string) (*Value, error) {
 	o := r.root
 	for i, key := range path {

@@ -26,7 +26,7 @@ func TestMQTTClientGo3(t *testing.T) {
 				o := mqtt3.NewClientOptions().AddBroker("tcp://" + w.relay.address()).SetClientID(id).SetCleanSession(false).
 					SetProtocolVersion(version).SetMaxReconnectInterval(100 * time.Millisecond).SetConnectRetryInterval(50 * time.Millisecond).
 					SetStore(mqtt3.NewMemoryStore()).SetDefaultPublishHandler(func(_ mqtt3.Client, m mqtt3.Message) {
-					// This client leaves QoS 2 deduplication to the application.
+					// Paho can pass a redelivered QoS 2 message to the handler twice, so drop such duplicates here.
 					if m.Qos() < 2 || !m.Duplicate() || !all.Has(m.Topic(), string(m.Payload())) {
 						received(m.Topic(), string(m.Payload()))
 					}
@@ -54,9 +54,9 @@ func TestMQTTClientGo3(t *testing.T) {
 					}
 				}
 				if killed {
-					// After reconnecting, Paho reports a message as acknowledged just before resending it.
-					// Wait for the delivery, or the next message could overtake the resent message inside the
-					// client.
+					// After a reconnect, Paho reports a pending publish as complete before it has resent the message. A
+					// new publish could then be sent first. To keep the order, wait until the subscriber has received
+					// the pending message.
 					for qos := 1; qos <= 2; qos++ {
 						all.AwaitOne(t, fmt.Sprintf("go/%d", qos), strconv.Itoa(i))
 					}
@@ -91,7 +91,7 @@ func TestMQTTClientGo5(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		time.Sleep(time.Millisecond) // spread the publishes out so that the kills interleave with them
+		time.Sleep(time.Millisecond) // publish slowly so that the broker is killed while messages are in flight
 	}
 	all.Check(t, []string{"go5/1", "go5/2"}, w.messages)
 	for _, cm := range []*autopaho.ConnectionManager{pub, sub} {

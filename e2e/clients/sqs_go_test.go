@@ -44,9 +44,10 @@ func newSDK(t *testing.T, n *harness.Node) *sdk {
 	return &sdk{client, t}
 }
 
-// bufferedTransport buffers request bodies to avoid a race in the SDK, which closes the request body as soon
-// as a response arrives. If the transport is still checking that body for EOF, it treats the connection as
-// broken and truncates responses over 4 KB. Only a local server responds fast enough to trigger this.
+// bufferedTransport copies each request body into memory to work around a race in the AWS SDK. The SDK closes the
+// request body as soon as a response arrives, but net/http may still be reading that body to check for EOF. net/http
+// then treats the connection as broken, which truncates responses over 4 KB. Only a local server responds fast enough
+// to trigger the race.
 type bufferedTransport struct{ http.RoundTripper }
 
 func (w bufferedTransport) RoundTrip(r *http.Request) (*http.Response, error) {

@@ -71,7 +71,7 @@ func TestSTOMPClientStompit(t *testing.T) {
 type endpoints struct {
 	name                string // environment variable prefix
 	tcp, ws             func(n *harness.Node) string
-	directPath, relayed string // WebSocket URL paths
+	directPath, relayed string // WebSocket URL paths for direct connections and for connections through the TCP proxy
 }
 
 func stompEndpoints() endpoints {
@@ -83,9 +83,11 @@ func runSTOMPScript(t *testing.T, name string, args ...string) {
 	runAcrossRestart(t, stompEndpoints(), name, args...)
 }
 
-// runAcrossRestart runs a client script and checks that it succeeds. When the script prints RESTART, it kills
-// and restarts the broker, then writes a newline to the script's stdin. NAME_PORT and NAME_WS address the
-// original broker process; NAME_RELAY_PORT and NAME_RELAY_WS always reach the current one.
+// runAcrossRestart runs a client script and checks that it succeeds. When the script prints RESTART, the test kills and
+// restarts the broker, then writes a newline to the script's stdin.
+//
+// The script gets its addresses from environment variables prefixed with w.name. NAME_PORT and NAME_WS point to the
+// first broker process. NAME_RELAY_PORT and NAME_RELAY_WS point to proxies that keep working after the restart.
 func runAcrossRestart(t *testing.T, w endpoints, name string, args ...string) {
 	t.Helper()
 	data := t.TempDir()
@@ -117,7 +119,7 @@ func runAcrossRestart(t *testing.T, w endpoints, name string, args ...string) {
 			n = harness.StartNode(t, "--data", data)
 			tcp.target.Store(w.tcp(n))
 			ws.target.Store(w.ws(n))
-			_, _ = io.WriteString(stdin, "\n") // the script may have exited
+			_, _ = io.WriteString(stdin, "\n") // ignore the error: the script may have exited, which Wait reports
 		}
 	}
 	err := cmd.Wait()

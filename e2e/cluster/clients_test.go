@@ -25,7 +25,8 @@ import (
 // clientFailoverTimeout bounds a client's whole workload, including the failover.
 const clientFailoverTimeout = 90 * time.Second
 
-// awaitStable waits for a primary and a standby, and for log leadership to move off the primary.
+// awaitStable waits until the cluster has a primary and a standby, and the replication log's leader is not on the
+// primary's node. The log elects its leader separately, and the cluster moves that role away from the primary.
 func (tc *testCluster) awaitStable() (primary, standby *member) {
 	tc.t.Helper()
 	tc.awaitStandby()
@@ -103,7 +104,7 @@ func TestPahoSurvivesFailover(t *testing.T) {
 	const messages = 300
 	for i := range messages {
 		for p, pub := range publishers {
-			for to := range publishers { // a trailing 2 in the topic makes Collector.Check reject duplicates
+			for to := range publishers { // Collector.Check rejects duplicates only on topics whose names end in "2"
 				topic := fmt.Sprintf("t%d/%d-qos2", to, p)
 				if i == 0 {
 					topics = append(topics, topic)
@@ -130,9 +131,9 @@ func TestPahoSurvivesFailover(t *testing.T) {
 	}
 }
 
-// TestAWSSDKSurvivesFailover uses aws-sdk-go-v2 with its default retries. Calls through the standby must not
-// fail; calls to the dead primary fail and move to the other node. FIFO messages must arrive exactly once, in
-// order.
+// TestAWSSDKSurvivesFailover kills the primary while aws-sdk-go-v2 clients run with their default retries. A client
+// that uses the standby must see no errors. A client that uses the primary sees errors and switches to the other node.
+// FIFO messages must arrive exactly once, in order.
 func TestAWSSDKSurvivesFailover(t *testing.T) {
 	t.Parallel()
 	tc := startCluster(t)
@@ -223,7 +224,7 @@ func (s *retryingSDK) call(what string, f func(c *sqs.Client) error) {
 		s.mu.Lock()
 		s.failed++
 		if s.current == at {
-			s.current++ // no other caller has switched endpoints yet
+			s.current++ // switch to the next endpoint, but only once if concurrent calls fail on the same one
 		}
 		s.mu.Unlock()
 	}

@@ -76,14 +76,15 @@ func diskIoctl(dir string, request uint) error {
 	return unix.IoctlSetInt(int(d.Fd()), request, 0)
 }
 
-// TestClusterSurvivesASlowDisk slows the primary's disk, then freezes it for three lease periods. The standby
-// must be promoted, because keeping the lease requires disk writes.
+// TestClusterSurvivesASlowDisk slows down the primary's disk, then blocks all writes to it for three times the duration
+// of the primary's leadership lease. The primary cannot keep that lease without writing to disk, so the standby must be
+// promoted.
 func TestClusterSurvivesASlowDisk(t *testing.T) {
 	requireSoak(t)
 	t.Parallel()
 	disks := mountDisks(t, "a", "b")
 	tc := startClusterAt(t, func(name string) placement { return placement{dir: disks[name]} }, "--cluster-log-size", diskLogSize)
-	t.Cleanup(func() { // thaw first: a frozen disk would block killing the nodes
+	t.Cleanup(func() { // runs before the nodes are killed; a process blocked on a frozen disk cannot exit
 		for _, dir := range disks {
 			_ = thawDisk(dir) // The error is ignored because the disk may not be frozen.
 		}

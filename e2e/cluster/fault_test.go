@@ -35,9 +35,9 @@ func TestClusterSurvivesPrimaryKill(t *testing.T) {
 	tc.verifyReplicas(tc.a)
 }
 
-// TestClusterSurvivesLogLeaderKill kills the leader of the replication log. The other nodes must elect a new
-// leader before the primary's lease expires, so that no failover occurs. They have to trigger the election
-// themselves, because the log's own election timeout is longer than the lease.
+// TestClusterSurvivesLogLeaderKill kills the node that leads the replication log, which is not the primary. The primary
+// needs a working log to renew its leadership lease, and the log's own election timeout is longer than that lease. The
+// surviving nodes must therefore trigger an early election, so that no failover occurs.
 func TestClusterSurvivesLogLeaderKill(t *testing.T) {
 	t.Parallel()
 	tc := startCluster(t, "--cluster-lease", "6s")
@@ -62,7 +62,8 @@ func TestClusterSurvivesLogLeaderKill(t *testing.T) {
 	tc.verifyReplicas(tc.a)
 }
 
-// TestClusterSurvivesPrimaryPause suspends the primary for three lease periods and resumes it after failover.
+// TestClusterSurvivesPrimaryPause suspends the primary's process until its leadership lease has long expired and the
+// standby has been promoted. When resumed, the old primary must rejoin as the standby.
 func TestClusterSurvivesPrimaryPause(t *testing.T) {
 	t.Parallel()
 	tc := startCluster(t)
@@ -174,8 +175,8 @@ func TestClusterRollingRestart(t *testing.T) {
 	tc.verifyReplicas(tc.a)
 }
 
-// TestStandbyServesClients connects clients only to the standby, which relays them to the primary until it is
-// promoted itself.
+// TestStandbyServesClients connects clients only to the standby, which proxies their connections to the primary. After
+// the primary is killed, the standby is promoted and must serve the clients directly.
 func TestStandbyServesClients(t *testing.T) {
 	t.Parallel()
 	tc := startCluster(t)
@@ -192,7 +193,8 @@ func TestStandbyServesClients(t *testing.T) {
 	tc.verifyReplicas(standby)
 }
 
-// TestStandbyWithoutQuorumIsNotReady kills the other two nodes. /readyz must fail until quorum is restored.
+// TestStandbyWithoutQuorumIsNotReady kills the primary and the witness. The standby's /readyz endpoint must fail until
+// a majority of the nodes is running again.
 func TestStandbyWithoutQuorumIsNotReady(t *testing.T) {
 	t.Parallel()
 	tc := startCluster(t)
@@ -270,8 +272,8 @@ func (tc *testCluster) injectFault(m *member, r *rand.Rand) {
 	}
 }
 
-// TestClusterChecksFindLoss shows that the checks can fail: killing a broker that acknowledges writes before
-// they are durable must produce violations.
+// TestClusterChecksFindLoss tests the consistency checks themselves. It kills a broker that runs without fsync, which
+// loses acknowledged writes, and expects the checks to report violations.
 func TestClusterChecksFindLoss(t *testing.T) {
 	t.Parallel()
 	j := newRecorder()

@@ -53,8 +53,9 @@ func (tc *testCluster) awaitFullRedundancy() {
 	}
 }
 
-// TestReplacementUnderNewNameIsRefused loses the witness and replaces it under a new name, first while both
-// brokers are up and then while a single broker has just restarted.
+// TestReplacementUnderNewNameIsRefused stops the witness, erases its data and starts a replacement with a different
+// node name. The replacement must exit with an error. The test covers two cases: both brokers are running, or only one
+// is running and has just restarted.
 func TestReplacementUnderNewNameIsRefused(t *testing.T) {
 	t.Parallel()
 	tc := startCluster(t)
@@ -91,7 +92,8 @@ func TestReplacementUnderNewNameIsRefused(t *testing.T) {
 	tc.a.start()
 	expectRefusal()
 
-	// The right name is accepted. Its reason for waiting is visible on other nodes before its log server runs.
+	// A replacement that uses the original name is accepted, but has to wait because broker b is still down. Both the
+	// witness and broker a must report why it is waiting, although the witness has not started its log server yet.
 	wipe()
 	tc.w.start()
 	tc.w.awaitAdminText("/readyz", "503 Service", "waiting for all 3 nodes")

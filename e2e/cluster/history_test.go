@@ -29,7 +29,7 @@ const (
 	opReceive opKind = "receive" // one operation per received message
 	opDelete  opKind = "delete"
 	opClaim   opKind = "claim" // a node reported that it is the primary
-	opFault   opKind = "fault" // lasts from the fault until the cluster serves again
+	opFault   opKind = "fault" // an outage, from the fault until the cluster serves clients again
 )
 
 // outcome is the result of an operation as far as the client knows.
@@ -74,11 +74,11 @@ func (o *op) setSequence(number string) {
 	}
 }
 
-// leaseExpiry returns the earliest time at which a receive's lease may expire. It includes wall clock
-// adjustments, because a new primary resumes from wall time.
+// leaseExpiry returns the earliest time at which the visibility timeout of receive o may expire. After a failover, the
+// new primary takes its time from the wall clock, so the result includes any wall clock adjustment (o.Wall).
 func (o *op) leaseExpiry() int64 { return o.Call + int64(o.Visibility) + o.Wall }
 
-// wallReturn returns o.Return on the clock that leaseExpiry uses.
+// wallReturn returns o.Return plus any wall clock adjustment, so that it can be compared with leaseExpiry.
 func (o *op) wallReturn() int64 { return o.Return + o.Wall }
 
 func (o *op) String() string {
@@ -220,10 +220,11 @@ func (s *history) lastFaultEnd(before int64) int64 {
 	return last
 }
 
-// mustHaveDeleted reports whether the delete operation d definitely took effect. On a FIFO queue, success is
-// proof, because stale receipts are rejected. A standard queue accepts a stale receipt as a no-op, so the
-// receipt must also be known to be current. After a fault it may not be: the lease may have been lost and the
-// message leased again by a receive whose response never arrived.
+// mustHaveDeleted reports whether the delete request d definitely removed its message.
+//
+// A FIFO queue rejects stale receipt handles, so a successful response is proof. A standard queue reports success for a
+// stale handle but deletes nothing, so the handle must also be known to be the newest. A fault makes that uncertain:
+// the broker may have forgotten the delivery and issued a newer handle in a response that was lost.
 func (s *history) mustHaveDeleted(d *op) bool {
 	if d.Outcome != outcomeOK {
 		return false

@@ -35,7 +35,7 @@ func (h *historyBuilder) tick() int64 {
 
 func (h *historyBuilder) advance(d time.Duration) { h.now += int64(d) }
 
-// do appends an operation that overlaps no other.
+// do appends an operation that starts after all earlier operations have returned.
 func (h *historyBuilder) do(o op) *historyBuilder {
 	o.Outcome = cmp.Or(o.Outcome, outcomeOK)
 	o.Call, o.Return = h.tick(), h.tick()
@@ -43,7 +43,8 @@ func (h *historyBuilder) do(o op) *historyBuilder {
 	return h
 }
 
-// during extends the last operation so that it overlaps the operations f adds.
+// during calls f to add operations, and makes the preceding operation return only after them. This simulates concurrent
+// requests.
 func (h *historyBuilder) during(f func()) {
 	i := len(h.ops) - 1
 	f()
@@ -62,7 +63,7 @@ func (h *historyBuilder) delete(id, receipt string, o ...outcome) *historyBuilde
 	return h.do(op{Kind: opDelete, Queue: plainQueue, ID: id, Receipt: receipt, Outcome: cmp.Or(o...)})
 }
 
-// fifo moves the last operation to a message group on the FIFO queue.
+// fifo changes the most recently added operation so that it targets message group "g" of the FIFO queue.
 func (h *historyBuilder) fifo() *historyBuilder {
 	o := &h.ops[len(h.ops)-1]
 	o.Queue = groupQueue
@@ -351,14 +352,14 @@ func TestClusterChecksScale(t *testing.T) {
 	}
 }
 
-// simulate generates the history of a correct FIFO queue with concurrent clients. Receives lag behind sends,
-// so timing alone leaves a group's order ambiguous for a long time.
+// simulate generates the history of a correct FIFO queue with concurrent clients. The history is deliberately hard to
+// check: sends overlap in time, and the receives that reveal their order come much later.
 func simulate(r *rand.Rand, groups, messages int) (ops []op) {
 	for g := range groups {
 		clock := int64(g)
 		at := func(o op) {
 			o.Outcome, o.Group, o.Queue = outcomeOK, "g"+strconv.Itoa(g), groupQueue
-			clock += 10 // linearization point
+			clock += 10 // the instant at which the operation takes effect; its call and return times surround it
 			o.Call, o.Return = clock-r.Int64N(30), clock+r.Int64N(30)
 			ops = append(ops, o)
 		}

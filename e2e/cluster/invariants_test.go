@@ -7,7 +7,8 @@ import (
 	"strings"
 )
 
-// expiredReceipt appears in the error for an expired or superseded receipt, the only permitted rejection.
+// expiredReceipt is part of the error for a receipt handle that has expired or been replaced by a newer one. The checks
+// treat every other rejected request as a violation.
 const expiredReceipt = "receipt handle has expired"
 
 // violations runs all checks on a history and returns their findings.
@@ -19,8 +20,8 @@ func violations(ops []op) []string {
 	)
 }
 
-// checkSends verifies that every acknowledged message was received and has a delete that may have taken
-// effect. The history must end by draining all queues.
+// checkSends detects lost messages. The test drains all queues before it ends, so every message whose send was
+// acknowledged must appear in a receive, and also in a delete request that could have removed it.
 func (s *history) checkSends() (found []string) {
 	deleted := make(map[string]bool)
 	for i := range s.ops {
@@ -41,8 +42,9 @@ func (s *history) checkSends() (found []string) {
 	return found
 }
 
-// mayHaveDeleted reports whether the delete operation d may have taken effect. A failed delete has no effect.
-// A delete with a superseded receipt has an effect only if a fault made the broker forget the newer lease.
+// mayHaveDeleted reports whether the delete request d could have removed its message. A failed request cannot have. If
+// the message was received again before d, then d's receipt handle is stale. A stale handle works only on a standard
+// queue, and only if a fault made the broker forget the newer delivery.
 func (s *history) mayHaveDeleted(d *op) bool {
 	r := s.receives[d.Receipt]
 	if d.Outcome == outcomeFailed || r == nil {
@@ -118,7 +120,8 @@ func (s *history) soleReceiver(r, d *op) bool {
 	})
 }
 
-// supersedes returns a receive of the same message that ran entirely between receive r and delete d, or nil.
+// supersedes returns a receive that made r's receipt handle stale before delete d used it, or nil. Such a receive
+// returned the same message, started after r returned, and returned before d started.
 func (s *history) supersedes(r, d *op) *op {
 	for _, other := range s.deliveries[d.ID] {
 		if other.Call > r.Return && other.Return < d.Call {
@@ -136,9 +139,9 @@ func deletedBefore(deletes []*op, d *op) bool {
 	})
 }
 
-// checkIdentity verifies that every received message was sent, allowing for long polls that begin before the
-// send. Each message must also have a single message ID and sequence number, which shows that a deduplicated
-// retry was stored only once.
+// checkIdentity verifies that every received message was sent. The receive may start before the send, because it can be
+// a long poll. checkIdentity also verifies that each message has only one message ID and sequence number. A second one
+// would mean that a retried send was stored twice instead of being deduplicated.
 func (s *history) checkIdentity() (found []string) {
 	sends := make(map[string]*op)
 	for i := range s.ops {
@@ -193,8 +196,9 @@ func (s *history) checkEpochs() (found []string) {
 	return found
 }
 
-// checkSequences verifies that acknowledged FIFO sends have unique sequence numbers that increase in
-// real-time order. The high bits hold the epoch, so this detects two nodes acknowledging concurrently.
+// checkSequences verifies that acknowledged FIFO sends have unique sequence numbers, and that a send which starts after
+// another has returned gets a higher number. The number's high bits hold the epoch, which increases with each new
+// primary. An old primary that still acknowledges sends after a failover therefore fails this check.
 func (s *history) checkSequences() (found []string) {
 	var called []*op
 	seen := make(map[uint64]*op)

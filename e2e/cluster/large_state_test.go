@@ -135,7 +135,7 @@ func TestFailoverWithLargeState(t *testing.T) {
 	t.Logf("failover with %d messages and %d sessions: new primary after %v, first SQS message after %v, first MQTT message after %v", stateMessages, stateSessions, ahead, received, time.Since(began))
 }
 
-// reseed seeds the cluster from this node's state.
+// reseed runs "broker cluster reseed", which initializes the cluster from the data stored on this node.
 func (m *member) reseed() {
 	m.t.Helper()
 	var last []byte

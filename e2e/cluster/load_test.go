@@ -22,9 +22,9 @@ const (
 	loadConsumers    = 3 // per queue
 	loadPause        = 6 * time.Millisecond
 	loadGroups       = 8   // concurrently active message groups
-	loadGroupSends   = 40  // sends before a group is replaced
+	loadGroupSends   = 40  // number of messages sent to a message group before a new group replaces it
 	loadSkipPercent  = 3   // percentage of received messages that are not deleted
-	loadMaxBacklog   = 500 // per queue; keeps the final drain short
+	loadMaxBacklog   = 500 // producers pause above this many messages per queue, to keep the final drain short
 	callTimeout      = 4 * time.Second
 	drainCallTimeout = 20 * time.Second
 	retryDelay       = 50 * time.Millisecond // delay after a failed request
@@ -51,7 +51,7 @@ type clusterLoad struct {
 // loadGroup is an active FIFO message group.
 type loadGroup struct {
 	name string
-	left int // sends remaining before it is replaced
+	left int // sends remaining before a new message group replaces this one
 }
 
 // startLoad creates the queues and starts the clients. Call finish to stop them and check the history.
@@ -84,7 +84,7 @@ func startLoad(t *testing.T, j *recorder, addrs ...string) *clusterLoad {
 	}
 	for range loadConsumers {
 		l.start(func(c *loadClient) { l.consume(c, loadStandard, 5) })
-		l.start(func(c *loadClient) { l.consume(c, loadFIFO, 1) }) // the FIFO model assumes single-message receives
+		l.start(func(c *loadClient) { l.consume(c, loadFIFO, 1) }) // receive one message at a time, as groupModel requires
 	}
 	t.Cleanup(l.stop)
 	return l
@@ -133,7 +133,7 @@ func (l *clusterLoad) drain() {
 	l.stop()
 	c := l.newClient(drainCallTimeout, 0)
 	defer c.close()
-	wait := int(loadVisibility/time.Second) + 1 // long enough for the leases in both queues to expire
+	wait := int(loadVisibility/time.Second) + 1 // poll until all in-flight messages are visible again
 	for _, queue := range []string{loadStandard, loadFIFO} {
 		empty := 0
 		err := harness.Eventually(clusterTimeout, func() (bool, error) {
@@ -280,8 +280,9 @@ func (c *loadClient) nextAddress() {
 	time.Sleep(retryDelay)
 }
 
-// callOnce sends one request without retrying. The rejection result describes a 4xx response. Any other error
-// makes the outcome unknown, unless the request was never sent.
+// callOnce sends one request without retrying. If the broker responds with a 4xx status, rejection describes the error.
+// If the request could not be sent, the outcome is outcomeFailed. After any other error the broker may have processed
+// the request, so the outcome is outcomeUnknown.
 func (c *loadClient) callOnce(action string, in, out any) (o outcome, rejection string) {
 	c.lastAddr = c.load.addrs[c.current]
 	if c.conn == nil {

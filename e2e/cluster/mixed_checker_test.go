@@ -19,24 +19,24 @@ type mixedKey struct {
 
 func (k mixedKey) String() string { return fmt.Sprintf("%s/%s/%d", k.queue, k.group, k.number) }
 
-// mixedHolder is a lease holder that receives messages in order: a subscription or a single SQS response. It
-// is guarded by mixedChecker.mu.
+// mixedHolder represents a recipient of messages: either one STOMP or MQTT subscription, or one SQS ReceiveMessage
+// call. It holds the lease on each message delivered to it. Its fields are guarded by mixedChecker.mu.
 type mixedHolder struct {
 	name  string
 	auto  bool      // auto-ack: messages are deleted on delivery
-	until time.Time // time from which all its leases may have expired; zero means no deadline
+	until time.Time // from this time on, the broker may redeliver this recipient's messages; zero means never
 }
 
-// mixedLease is the lease created by one delivery.
+// mixedLease records one delivery. While the lease is active, no other consumer may receive the message.
 type mixedLease struct {
 	entry    *mixedEntry
 	holder   *mixedHolder
 	queue    string    // queue that delivered the message
-	until    time.Time // earliest expiry; zero for an untimed lease
-	released bool      // the holder gave up the lease
+	until    time.Time // earliest end of the visibility timeout; zero if there is no timeout
+	released bool      // the client gave the message back, for example with a NACK
 }
 
-// active reports whether the lease is guaranteed to be exclusive at the given time.
+// active reports whether the message is certain to be hidden from other consumers at the given time.
 func (h *mixedLease) active(now time.Time) bool {
 	return !h.released && !h.holder.auto && (h.until.IsZero() || now.Before(h.until)) && (h.holder.until.IsZero() || now.Before(h.holder.until))
 }
@@ -49,7 +49,7 @@ type mixedArrival struct {
 	id          string        // message ID; empty if the protocol has none
 	count       int           // receive count; 0 if the protocol has none
 	intact      bool          // body and attributes match the sent message
-	requestedAt time.Time     // when the receive was requested; zero for a pushed message, whose lease is still active
+	requestedAt time.Time     // when the client sent its receive request; zero for a message pushed over STOMP or MQTT
 	lease       time.Duration // lease duration; 0 means that the lease lasts until it is released
 	holder      *mixedHolder
 }
@@ -66,7 +66,7 @@ type mixedEntry struct {
 	rejected   bool         // a client requested dead-lettering
 	settling   bool         // a client requested deletion
 	deletedAt  time.Time    // when deletion was confirmed, or zero
-	purged     time.Time    // when a purge of the source queue that covers this message was confirmed, or zero
+	purged     time.Time    // when the broker confirmed a purge that removed this message from its original queue, or zero
 	leftAt     time.Time    // time by which the message must have left its source queue; zero if unknown
 	leftReason string       // event that set leftAt, for violation messages
 	leases     []*mixedLease
@@ -79,7 +79,7 @@ type mixedEntry struct {
 type mixedChecker struct {
 	now         func() time.Time
 	maxReceives map[string]int  // maxReceiveCount of each queue that has a dead-letter queue
-	cleared     map[string]bool // purged or deleted queues, whose receipts may be rejected
+	cleared     map[string]bool // queues that were purged or deleted; the broker may reject their receipt handles
 	redrives    bool            // dead letters may be redriven to standard queues as new messages
 	mu          sync.Mutex
 	entries     map[mixedKey]*mixedEntry
@@ -189,8 +189,9 @@ func (b *mixedChecker) arrived(a mixedArrival) *mixedLease {
 	if !e.purged.IsZero() && a.queue == k.queue && a.requestedAt.After(e.purged) && !b.mayRedrive(k.queue) {
 		b.violateLocked("%s got %s after its queue was purged", a.holder.name, k)
 	}
-	// after reports whether the lease definitely existed after time t. It is not enough that the client read
-	// the message after t, because the lease may have ended before then.
+	// after reports whether this delivery proves that the broker still had the message after time t. The arrival time
+	// proves nothing, because the client may have read the message late. The lease must still be active, or the receive
+	// request must have been sent after t.
 	after := func(t time.Time) bool { return !t.IsZero() && (h.active(now) || a.requestedAt.After(t)) }
 	if after(e.deletedAt) || a.holder.auto && !e.deletedAt.IsZero() {
 		b.violateLocked("%s got %s from %s after its deletion was confirmed", a.holder.name, k, a.queue)
@@ -223,9 +224,11 @@ func (b *mixedChecker) checkContent(e *mixedEntry, a *mixedArrival) {
 	b.rememberID(e, a.id)
 }
 
-// checkOrder checks FIFO order. The delivery of e implies that the earlier messages in its group were deleted
-// or dead-lettered. Earlier messages that were delivered to the same holder are exempt and may still be
-// redelivered to any consumer.
+// checkOrder checks FIFO order when message e is delivered. Every earlier message in e's message group must already be
+// deleted or dead-lettered.
+//
+// The exception is an earlier message that went to the same subscription or SQS response as e. That message may still
+// be in flight, and may later be redelivered to any consumer.
 func (b *mixedChecker) checkOrder(e *mixedEntry, holder *mixedHolder, now time.Time) {
 	groupKey := mixedKey{queue: e.key.queue, group: e.key.group}
 	kept := b.groups[groupKey][:0]
@@ -251,7 +254,8 @@ func (b *mixedChecker) checkCounts(e *mixedEntry, a *mixedArrival) {
 	}
 	limit, limited := b.maxReceives[e.key.queue]
 	if a.queue != e.key.queue {
-		// Only SQS reports a receive count that includes receives from the source queue.
+		// The message came from a dead-letter queue, so check that it was not moved there too early. This works only
+		// for SQS deliveries (a.lease > 0), whose receive count includes the receives from the source queue.
 		if a.lease > 0 && a.count <= limit && !e.rejected {
 			b.violateLocked("%s is in %s after %d receives; the limit is %d", e.key, a.queue, a.count-1, limit)
 		}
@@ -313,7 +317,7 @@ func (b *mixedChecker) settled(leases ...*mixedLease) (definite bool) {
 	return definite
 }
 
-// receiptValid reports whether the broker must accept requests for the lease.
+// receiptValid reports whether the broker must still accept the receipt handle of delivery h.
 func (b *mixedChecker) receiptValid(h *mixedLease) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -352,7 +356,7 @@ func (b *mixedChecker) rejected(leases ...*mixedLease) {
 	}
 }
 
-// failed records confirmed delivery failures.
+// failed records that the broker confirmed these deliveries as failed, so they count toward maxReceiveCount.
 func (b *mixedChecker) failed(leases ...*mixedLease) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -364,7 +368,8 @@ func (b *mixedChecker) failed(leases ...*mixedLease) {
 	}
 }
 
-// ended records that holders receive no more messages and may lose their leases from the given time.
+// ended records that the given subscriptions are ending. From the time until onward, the broker may redeliver their
+// unacknowledged messages to other consumers.
 func (b *mixedChecker) ended(until time.Time, holders ...*mixedHolder) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -375,8 +380,8 @@ func (b *mixedChecker) ended(until time.Time, holders ...*mixedHolder) {
 	}
 }
 
-// purging records that a purge may remove any message in queue. It returns the confirmed sends, which the
-// caller passes to purged if the purge succeeds.
+// purging records that queue is about to be purged, so any of its messages may disappear. It returns the messages whose
+// sends are already confirmed, which the purge must remove. Pass them to purged if the purge succeeds.
 func (b *mixedChecker) purging(queue string) (queued []*mixedEntry) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -416,8 +421,9 @@ func (b *mixedChecker) browsed(a mixedArrival) {
 	}
 }
 
-// crashed records a broker kill, after all clients have stopped. Connection leases have ended, and timed
-// leases and receive counts may be lost.
+// crashed records that the broker was killed. Call it after all clients have stopped. It forgets all leases and receive
+// counts: STOMP and MQTT leases end with their connections, and the broker may have lost SQS leases and receive counts
+// in the crash.
 func (b *mixedChecker) crashed() {
 	b.mu.Lock()
 	defer b.mu.Unlock()

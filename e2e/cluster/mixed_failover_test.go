@@ -46,8 +46,8 @@ func TestFailoverWhileProtocolsShareQueues(t *testing.T) {
 	tc.verifyReplicas(tc.a)
 }
 
-// changeRoles forces a failover, a handover or a restart of both brokers, then restores the old primary's
-// process.
+// changeRoles randomly forces a failover, a handover or a restart of both brokers. If that leaves the old primary
+// stopped or suspended, changeRoles brings it back.
 func (tc *testCluster) changeRoles(r *rand.Rand) {
 	tc.t.Helper()
 	primary, standby := tc.awaitPrimary("")

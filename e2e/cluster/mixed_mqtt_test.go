@@ -21,10 +21,11 @@ type mixedMQTT struct {
 	client     *harness.MQTTClient
 	persistent bool                    // the session survives a disconnect
 	next       int                     // number of the next message to publish
-	subs       map[string]*mixedHolder // by queue
+	subs       map[string]*mixedHolder // active subscriptions, by queue name
 	unacked    []mixedPublish          // deliveries awaiting PUBACK
 
-	// unconfirmed holds callbacks to run once a later response confirms the acknowledgements sent so far.
+	// The broker does not respond to a PUBACK, so the client learns that one was processed only from a later PINGRESP.
+	// unconfirmed holds the callbacks that update the checker at that point.
 	unconfirmed []func()
 }
 
@@ -62,7 +63,7 @@ func (s *mixedMQTT) connect(cleanStart, keep bool) (err error) {
 	return nil
 }
 
-// trackSubscription registers a lease holder for messages from queue.
+// trackSubscription records a subscription to queue, so that the checker can attribute deliveries to it.
 func (s *mixedMQTT) trackSubscription(queue string) {
 	s.subs[queue] = &mixedHolder{name: s.name}
 	s.addHolder(s.checker, queue, s.subs[queue])
@@ -118,7 +119,7 @@ func (s *mixedMQTT) read(limit int) error {
 
 // consume slowly consumes queue until the test is done.
 func (s *mixedMQTT) consume(r *rand.Rand, queue string) error {
-	s.next = r.IntN(5) // connect derives Receive Maximum from next
+	s.next = r.IntN(5) // randomize the MQTT Receive Maximum, which connect computes from s.next
 	err := s.open()
 	if err == nil {
 		err = s.subscribe(queue)
@@ -240,7 +241,7 @@ func (s *mixedMQTT) unsubscribe(queue string) error {
 	return err
 }
 
-// ping uses a PINGREQ round trip to confirm earlier acknowledgements.
+// ping sends PINGREQ and waits for PINGRESP. The response shows that the broker has processed all earlier PUBACKs.
 func (s *mixedMQTT) ping() error {
 	if _, err := s.roundTrip(packets.NewControlPacket(packets.PINGREQ), packets.PINGRESP); err != nil {
 		return err
@@ -267,12 +268,13 @@ func (s *mixedMQTT) settle(r *rand.Rand) error {
 		s.checker.settling(m.mixedLease)
 		s.unconfirmed = append(s.unconfirmed, func() { s.checker.settled(m.mixedLease) })
 	default:
-		s.checker.settling(m.mixedLease) // no MQTT response confirms that a PUBACK is durable
+		s.checker.settling(m.mixedLease) // record only an attempted delete: MQTT never confirms that a PUBACK is on disk
 	}
 	return s.client.Write(c)
 }
 
-// handleQueueDeleted reads up to the DISCONNECT caused by a queue deletion, then reconnects.
+// handleQueueDeleted recovers after another client deleted a queue that this client was using. The broker sends
+// DISCONNECT in that case, so handleQueueDeleted reads until that packet arrives and then reconnects.
 func (s *mixedMQTT) handleQueueDeleted(err error) error {
 	for harness.IsDisconnect(err) {
 		_, e := s.client.Read()

@@ -30,8 +30,9 @@ type mixedSTOMP struct {
 
 	// unconfirmed holds callbacks to run, in order, when the next RECEIPT arrives.
 	unconfirmed []func()
-	// These fields hold auto-ack deliveries, which the broker deletes before its next write. Each RECEIPT
-	// confirms the deletion of the deliveries in s.written, after which s.writing becomes the new s.written.
+	// The broker deletes an auto-ack message after sending it, but before its next write to the connection. The first
+	// RECEIPT after the message may be part of the same write, so only the second RECEIPT proves the deletion. A
+	// delivery starts in writing, moves to written on the first RECEIPT, and is recorded as deleted on the second.
 	written, writing []*mixedLease
 }
 
@@ -64,10 +65,11 @@ type mixedTx struct {
 // Limits for mixedSTOMP.
 const (
 	maxMixedSubs = 3
-	// maxMixedNacks is the highest delivery count at which a message is still NACKed, because the redelivery
-	// backoff keeps growing.
+	// maxMixedNacks is the delivery count above which the client stops NACKing a message. Each NACK increases the
+	// redelivery delay, so more NACKs would slow down the test.
 	maxMixedNacks = 3
-	// mixedAckGrace is shorter than the period for which the broker accepts an ACK after UNSUBSCRIBE.
+	// mixedAckGrace is how long after UNSUBSCRIBE the test expects ACKs to keep working. It is shorter than the
+	// broker's actual grace period, to leave a safety margin.
 	mixedAckGrace = 4 * time.Second
 )
 
@@ -148,7 +150,7 @@ func (s *mixedSTOMP) recordDeliveries() error {
 		a.count, _ = strconv.Atoi(f.Headers["JMSXDeliveryCount"])
 		a.intact = a.intact && (sub.color == "" || sub.color == colorOf(a.number))
 		if !sub.browseStart.IsZero() {
-			if a.requestedAt = sub.browseStart; f.Headers["browser"] == "" { // a browser header marks the end of the queue
+			if a.requestedAt = sub.browseStart; f.Headers["browser"] == "" { // skip the end-of-queue marker, which has a "browser" header
 				s.checker.browsed(a)
 			}
 			continue
@@ -246,7 +248,7 @@ func (s *mixedSTOMP) subscribe(r *rand.Rand) error {
 	return s.addSubscription(queue, mode, "", prefetch...)
 }
 
-// browser is the mode of a subscription that reads messages without consuming them.
+// browser is the mixedSub.mode of a queue browser, a subscription that reads messages without consuming them.
 const browser = "browser"
 
 // addSubscription subscribes to a queue, with a selector if color is not empty.
@@ -265,7 +267,8 @@ func (s *mixedSTOMP) addSubscription(queue, mode, color string, headers ...strin
 	return s.do("SUBSCRIBE", "", append(headers, "id", sub.id, "destination", "/queue/"+queue, "ack", mode)...)
 }
 
-// consume slowly consumes queue until the test is done, using one subscription or one per color.
+// consume slowly consumes queue until the test is done. It uses either one plain subscription, or three subscriptions
+// whose selectors each match one value of the "color" attribute.
 func (s *mixedSTOMP) consume(r *rand.Rand, queue string) error {
 	err := s.open()
 	colors := []string{""}
@@ -301,7 +304,8 @@ func (s *mixedSTOMP) unsubscribe(r *rand.Rand) error {
 	return s.do("UNSUBSCRIBE", "", "id", sub.id)
 }
 
-// settle sends ACK or NACK for a random delivery. In client mode that also covers all earlier deliveries.
+// settle sends ACK or NACK for a random delivery. With ack mode "client", the frame also applies to all earlier
+// deliveries on the subscription.
 func (s *mixedSTOMP) settle(r *rand.Rand, tx *mixedTx) error {
 	if len(s.subs) == 0 {
 		return nil
@@ -335,7 +339,7 @@ func (s *mixedSTOMP) settle(r *rand.Rand, tx *mixedTx) error {
 		begin, done = func() { s.checker.releasing(leases...) }, func() { s.checker.failed(leases...) }
 	}
 	if sub.ended && command == "NACK" {
-		done = func() {} // the NACK may arrive after the grace period
+		done = func() {} // record nothing: the broker ignores a NACK that arrives too long after UNSUBSCRIBE
 	}
 	drop := func() {
 		sub.unacked = slices.DeleteFunc(sub.unacked, func(d *mixedDelivery) bool { return slices.Contains(covered, d) })
@@ -356,7 +360,8 @@ func (s *mixedSTOMP) settle(r *rand.Rand, tx *mixedTx) error {
 	return s.client.Write(harness.EncodeSTOMP(command, "", append(headers, "transaction", tx.name)...))
 }
 
-// handleQueueDeleted reads up to the ERROR caused by a queue deletion, then reconnects.
+// handleQueueDeleted recovers after another client deleted a queue that this client was using. The broker sends an
+// ERROR frame in that case, so handleQueueDeleted reads until that frame arrives and then reconnects.
 func (s *mixedSTOMP) handleQueueDeleted(err error) error {
 	rejected := new(harness.STOMPError)
 	for harness.IsDisconnect(err) {
@@ -383,7 +388,8 @@ func (s *mixedSTOMP) reconnect(r *rand.Rand) error {
 	return s.open()
 }
 
-// close closes the connection. It randomly omits DISCONNECT unless that could lose auto-ack messages.
+// close closes the connection, sometimes abruptly without a DISCONNECT frame. A connection that has used auto-ack
+// always sends DISCONNECT, because an abrupt close would lose the messages that it has not read yet.
 func (s *mixedSTOMP) close(r *rand.Rand) error {
 	s.ended(s.checker)
 	if !s.auto && chance(r, 50) {

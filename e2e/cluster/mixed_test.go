@@ -26,7 +26,7 @@ const (
 	mixedClients      = 4 // per protocol
 	maxMixedDrain     = time.Minute
 	maxIdleGoroutines = 40      // idle pooled goroutines allowed after clients disconnect
-	mixedTopic        = "mix/+" // all queues are bound to it
+	mixedTopic        = "mix/+" // topic filter that routes MQTT publishes to the queues
 )
 
 // mixedTest runs the mixed-protocol workload against one broker and checks the results.
@@ -40,8 +40,9 @@ type mixedTest struct {
 	from     []string // the queues to receive from
 	to       []string // the queues to send to
 	purges   bool
-	deletes  bool // clients use and delete mixedTransient
-	// maxPadding bounds the padding in message bodies. With large bodies most messages are only on disk.
+	deletes  bool // whether clients also use, and repeatedly delete, the queue named by mixedTransient
+	// maxPadding is the maximum number of filler bytes in a message body. Large bodies do not all fit in the broker's
+	// memory cache, which forces it to read messages from disk.
 	maxPadding int
 
 	stopping atomic.Bool // stops the random clients
@@ -82,8 +83,8 @@ func TestKillWhileProtocolsShareQueues(t *testing.T) {
 	m.report()
 }
 
-// TestKillWhileProtocolsShareQueuesFindsLoss shows that the checker can fail: it must catch a broker that
-// acknowledges writes before they are durable.
+// TestKillWhileProtocolsShareQueuesFindsLoss tests mixedChecker itself. It kills a broker that runs without fsync,
+// which loses acknowledged writes, and expects the checker to report violations.
 func TestKillWhileProtocolsShareQueuesFindsLoss(t *testing.T) {
 	m := &mixedTest{t: t, kills: harness.UnsyncedKills, args: []string{"--sync", "never"}, maxPadding: 100}
 	m.run(harness.NewRand(t))
@@ -100,7 +101,7 @@ func (m *mixedTest) run(r *rand.Rand) {
 	m.args = append(m.args, "--data", m.t.TempDir())
 	m.n = harness.StartNode(m.t, m.args...)
 	m.createQueues(r)
-	if m.kills > 0 { // a clean restart makes the queues durable even with --sync never
+	if m.kills > 0 { // restart gracefully to flush the new queues to disk, even with --sync never
 		m.n.Stop()
 		m.n = harness.StartNode(m.t, m.args...)
 	}
@@ -122,14 +123,15 @@ func (m *mixedTest) run(r *rand.Rand) {
 	m.checker.finish()
 	m.t.Log(m.checker.totals())
 	if m.checker.violationCount() > 0 {
-		return // further failures would only be side effects
+		return // skip the remaining checks, which would fail as a result of the same violation
 	}
 	m.checkNoLeaks(client, before)
 	if code := m.n.Stop(); code != 0 {
 		m.t.Errorf("broker exited with code %d after SIGTERM, want 0\n%s", code, m.n.Log)
 	}
 	for line := range strings.Lines(m.n.Log.String()) {
-		// A client may reconnect before the broker notices that it disconnected.
+		// Two warnings are expected. An MQTT client may reconnect before the broker notices that its old connection has
+		// closed, and a queue may be deleted while it has subscribers.
 		expected := strings.Contains(line, "another connection took over the client identifier") ||
 			m.deletes && strings.Contains(line, "cannot receive from the subscription's queue")
 		if strings.Contains(line, "level=") && !expected {
@@ -234,7 +236,8 @@ func (m *mixedTest) createQueues(r *rand.Rand) {
 	m.checker.redrives, m.purges, m.deletes = chance(r, 30), chance(r, 30), m.kills == 0 && chance(r, 50)
 }
 
-// keysOf returns the checker keys of a message sent directly to the given queues, and the keys of its copies.
+// keysOf returns a mixedKey for each queue that a message sent to the given queues should reach. This includes the
+// mixedCopies queue, which gets a copy of every message sent to mixedPlain.
 func keysOf(group string, number int, queues ...string) (keys []mixedKey) {
 	for _, queue := range queues {
 		keys = append(keys, mixedKey{queue, group, number})
@@ -254,13 +257,15 @@ type mixedClient interface {
 	close(r *rand.Rand) error
 }
 
-// mixedConn tracks the lease holders of one connection.
+// mixedConn tracks the subscriptions of one STOMP or MQTT connection. When the connection closes, mixedConn tells the
+// checker that their unacknowledged messages may be redelivered.
 type mixedConn struct {
 	holders  []*mixedHolder
-	mayClose bool // the broker may close the connection and release its leases at any time
+	mayClose bool // the connection uses a queue that may be deleted at any time, which makes the broker disconnect it
 }
 
-// addHolder registers a lease holder for queue. Deleting that queue closes the connection.
+// addHolder records that the connection has subscribed to queue. The broker disconnects the subscribers of a deleted
+// queue, so after a subscription to mixedTransient the connection may close at any time.
 func (c *mixedConn) addHolder(b *mixedChecker, queue string, holder *mixedHolder) {
 	c.holders = append(c.holders, holder)
 	c.uses(b, queue)
@@ -272,7 +277,7 @@ func (c *mixedConn) uses(b *mixedChecker, queue string) {
 	}
 }
 
-// ended records that the broker may have released the connection's leases.
+// ended tells the checker that from now on the broker may redeliver this connection's unacknowledged messages.
 func (c *mixedConn) ended(b *mixedChecker) { b.ended(time.Now(), c.holders...) }
 
 // drive runs random client operations until the round ends or a violation is found.
@@ -299,8 +304,8 @@ func (m *mixedTest) recordError(err error) {
 // url returns a queue's SQS URL.
 func (m *mixedTest) url(queue string) string { return m.n.URL() + "/000000000000/" + queue }
 
-// mixedConsumer is a background consumer that stays subscribed to one queue for a whole round, including the
-// drain. It never polls, so it depends on the broker's wakeups.
+// mixedConsumer is a background consumer that stays subscribed to one queue until the round ends and the queue is
+// empty. It never polls, so the test fails if the broker neglects to push an available message.
 type mixedConsumer interface {
 	consume(r *rand.Rand, queue string) error
 	close(r *rand.Rand) error
@@ -323,7 +328,7 @@ func (m *mixedTest) runConsumer(queue string, r *rand.Rand) {
 // drain waits until the background consumers have emptied all queues.
 func (m *mixedTest) drain(client *harness.SQSClient) {
 	m.t.Helper()
-	m.checker.purging(mixedTransient) // This queue has no background consumer to drain it.
+	m.checker.purging(mixedTransient) // No consumer drains this queue, so do not report its leftover messages as lost.
 	err := harness.Eventually(maxMixedDrain, func() (bool, error) {
 		time.Sleep(10 * time.Millisecond)
 		empty := !slices.ContainsFunc(m.from, func(queue string) bool { return len(m.nonzeroCounts(client, queue)) > 0 })
@@ -353,7 +358,8 @@ func (m *mixedTest) checkEmpty(client *harness.SQSClient, when string) {
 	}
 }
 
-// checkNoLeaks verifies that disconnected clients left no messages, waiters or goroutines behind.
+// checkNoLeaks verifies that no messages, blocked receives or extra goroutines remain in the broker after all clients
+// have disconnected.
 func (m *mixedTest) checkNoLeaks(client *harness.SQSClient, before int) {
 	m.t.Helper()
 	m.checkEmpty(client, "after the drain")

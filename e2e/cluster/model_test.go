@@ -13,20 +13,21 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// modelTimeout bounds the linearizability check of one partition. A timeout counts as a violation; the models
-// are constrained enough to finish well within it.
+// modelTimeout limits the linearizability check of one message or one FIFO message group. A check normally takes far
+// less time, so a timeout counts as a violation.
 const modelTimeout = 20 * time.Second
 
-// step is an operation annotated for the models.
+// step is the input to the linearizability models: an operation plus facts derived from the rest of the history.
 type step struct {
 	*op
 	definite bool  // the delete definitely took effect
-	faultEnd int64 // for a receive: leases granted before this time may have been lost
+	faultEnd int64 // for a receive, when the latest fault ended; the broker may have forgotten deliveries before then
 	position int   // zero-based position of the message in its group
 }
 
-// steps converts a partition's operations for Porcupine. It omits failed operations and unacknowledged sends
-// that were never received. Other operations with an unknown outcome may be linearized last.
+// steps converts the operations on one message or message group to input for Porcupine, the linearizability checker. It
+// omits failed operations, and unacknowledged sends whose message was never received. Any other operation with an
+// unknown outcome gets an infinite return time, so that Porcupine may order it after everything else.
 func (s *history) steps(ops []*op) []porcupine.Operation {
 	ops = slices.DeleteFunc(slices.Clone(ops), func(o *op) bool {
 		return o.Outcome == outcomeFailed ||
@@ -70,7 +71,8 @@ func (s *history) checkGroups() []string {
 	return s.check(groupModel(), func(o *op) string { return o.Group })
 }
 
-// check checks each partition against model. Operations with an empty partition key are ignored.
+// check groups the operations by the key that partition returns, and checks that each group is linearizable according
+// to model. Operations with an empty key are ignored.
 func (s *history) check(model porcupine.Model, partition func(*op) string) (found []string) {
 	parts := make(map[string][]*op)
 	for i := range s.ops {
@@ -109,8 +111,9 @@ type messageState struct {
 	until   int64  // earliest lease expiry
 }
 
-// messageModel models one message in a standard queue. A fault may lose a lease, because receives do not wait
-// for the delivery record to be durable.
+// messageModel defines the valid behavior of one message in a standard queue. The broker responds to a receive before
+// it has durably recorded the delivery. After a fault, the message may therefore be delivered again before its
+// visibility timeout expires.
 func messageModel() porcupine.Model {
 	m := porcupine.NondeterministicModel{
 		Init: func() []any { return []any{messageState{}} },
@@ -144,14 +147,16 @@ func messageModel() porcupine.Model {
 	return m.ToModel()
 }
 
-// groupState is the model state of a FIFO group. Messages are sent, received and deleted in position order.
+// groupState is the model state of a FIFO message group. Messages must be sent, received and deleted in sequence number
+// order, so two counters are enough to describe the group's contents.
 type groupState struct {
 	sent, deleted int
 	receipt       string // receipt of the first undeleted message
 	until         int64  // earliest lease expiry
 }
 
-// groupModel models a FIFO group that is received one message at a time. Leases survive faults.
+// groupModel defines the valid behavior of a FIFO message group whose messages are received one at a time. Unlike in a
+// standard queue, a received message must stay hidden for its whole visibility timeout, even across a fault.
 func groupModel() porcupine.Model {
 	return porcupine.Model{
 		Init: func() any { return groupState{} },
@@ -171,8 +176,8 @@ func groupModel() porcupine.Model {
 				if in.position == at.deleted && at.receipt == in.Receipt {
 					return true, groupState{sent: at.sent, deleted: at.deleted + 1}
 				}
-				// A stale receipt is accepted only if the message is already deleted, which makes the delete
-				// a no-op. A delete with an unknown outcome can always be linearized as such a no-op.
+				// This delete does not use the current receipt handle. It is valid only as a no-op on a message that is
+				// already deleted. A delete with an unknown outcome always passes, because Porcupine can order it last.
 				return in.position < at.deleted, at
 			}
 			return false, at

@@ -156,8 +156,9 @@ func TestClusterSurvivesPartitions(t *testing.T) {
 	tc.verifyReplicas(tc.a)
 }
 
-// checkPartitionBetweenBrokers separates the brokers while both still reach the witness. The standby keeps
-// following the log, but must notice without any client traffic that it cannot relay.
+// checkPartitionBetweenBrokers cuts the network between the two brokers, while both can still reach the witness. The
+// standby keeps replicating through the witness but can no longer proxy clients to the primary. It must detect and
+// report this even though no client is connected.
 func checkPartitionBetweenBrokers(tc *testCluster, l *lan) {
 	tc.awaitFullRedundancy()
 	healA, healB := l.cut(0, l.address(1)), l.cut(1, l.address(0))

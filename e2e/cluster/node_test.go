@@ -24,9 +24,9 @@ import (
 // Timeouts and polling interval for cluster tests.
 const (
 	clusterTimeout = 90 * time.Second // generous; only guards against hangs
-	statusTimeout  = 10 * time.Second // per status request, which also queries the node's peers
+	statusTimeout  = 10 * time.Second // time limit for one status request, during which the node queries its peers
 	pollInterval   = 50 * time.Millisecond
-	clusterLease   = 2 * time.Second // default primary lease duration
+	clusterLease   = 2 * time.Second // default duration of the primary's leadership lease
 )
 
 // member is a cluster node. Its directory and addresses stay the same across process restarts.
@@ -168,9 +168,9 @@ type testCluster struct {
 	recorder *recorder
 
 	mu     sync.Mutex
-	epoch  uint64 // highest epoch claimed so far
+	epoch  uint64 // highest epoch (leadership term) that any primary has reported
 	leader string // node that claimed to be the primary in that epoch
-	seen   int64  // recorder time of the last poll that confirmed the claim
+	seen   int64  // when that node last reported being the primary, on the recorder's clock
 }
 
 // startCluster starts a cluster and waits until it has a primary.
@@ -179,7 +179,7 @@ func startCluster(t *testing.T, args ...string) *testCluster {
 	return startClusterAt(t, func(string) placement { return placement{} }, args...)
 }
 
-// placement overrides a node's defaults, which are the loopback address and a temporary directory.
+// placement specifies where a node runs. By default, a node uses the loopback address and a temporary directory.
 type placement struct {
 	host   string
 	prefix []string // wrapper command for the process
@@ -250,7 +250,8 @@ func (tc *testCluster) index(m *member) int { return slices.Index(tc.members(), 
 // portsTaken holds the ports already assigned to tests in this process.
 var portsTaken sync.Map
 
-// freePorts returns free loopback ports, excluding those assigned to nodes that are temporarily down.
+// freePorts returns n free loopback ports. It never returns the same port twice, because a port that looks free may
+// belong to a stopped node that a test is about to restart.
 func freePorts(t *testing.T, n int) (ports []string) {
 	t.Helper()
 	for len(ports) < n {
@@ -282,8 +283,8 @@ func (tc *testCluster) saveLogs() {
 	}
 }
 
-// watch polls both brokers until the test ends and records their claims to be primary. Each new epoch is
-// recorded as a fault that began when the previous epoch was last observed.
+// watch polls both brokers until the test ends and records which one reports being the primary. A new epoch means that
+// a broker was promoted. watch records this as a fault that began when the previous primary was last seen.
 func (tc *testCluster) watch() {
 	stop := make(chan struct{})
 	var wg sync.WaitGroup

@@ -44,7 +44,7 @@ func (l linkTargets) verify(t *testing.T, source, target string) {
 
 func TestRelativeLinksResolve(t *testing.T) {
 	targets, checked := findTargets(t), 0
-	link := regexp.MustCompile(`\]\(([^):\s]+)\)`) // excluding colons skips absolute URLs
+	link := regexp.MustCompile(`\]\(([^):\s]+)\)`) // a target with a colon, such as https://..., does not match
 	for _, page := range findFiles(t, ".md") {
 		prose, _ := parsePage(t, page)
 		for _, m := range link.FindAllStringSubmatch(prose, -1) {

@@ -55,7 +55,7 @@ func (c *mqttCrash) runBroker(last, acks int) {
 		if acks > 0 {
 			return false
 		}
-		// Lost messages never arrive, so end the final run after a quiet period.
+		// If a message was lost, waiting for all messages would hang. Stop after five seconds without deliveries.
 		if len(c.subscriber.unacked) > 0 {
 			quiet = time.Now()
 		}

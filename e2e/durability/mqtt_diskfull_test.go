@@ -29,7 +29,8 @@ func TestMQTTFullDisk(t *testing.T) {
 	padding := harness.RandomText(harness.NewRand(t), mqttDiskBody)
 	publish := func(p *harness.MQTTClient, body string, qos byte) byte { return publishForReasonCode(t, p, body, qos) }
 	sent := 0
-	// Keep trying, because a flush may free space used by the write-ahead log.
+	// Publish until five messages in a row are rejected. One rejection does not prove that the disk stays full, because
+	// the store can free space by flushing and deleting its write-ahead log.
 	for rejected := 0; sent < maxDiskSends && rejected < 5; {
 		at := sent % mqttDiskBody
 		switch code := publish(publisher, strconv.Itoa(sent)+" "+padding[at:]+padding[:at], byte(1+sent%2)); code {

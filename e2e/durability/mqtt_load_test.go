@@ -16,21 +16,21 @@ import (
 // numbers.
 type mqttSubscriber struct {
 	r               *rand.Rand
-	window          int  // Receive Maximum
+	window          int  // maximum number of unacknowledged deliveries (MQTT Receive Maximum)
 	allowDuplicates bool // publishers may resend QoS 1 messages
 
-	newest     int // highest body received
+	newest     int // highest message number received so far
 	counts     map[int]int
 	packetIDs  map[int]uint16 // packet IDs of deliveries that the broker may resend, by body
 	firstIDs   map[int]uint16 // packet ID of each body's first delivery
-	unreleased map[uint16]int // QoS 2 bodies awaiting PUBREL, by packet ID
+	unreleased map[uint16]int // message numbers of QoS 2 deliveries that await PUBREL, by packet ID
 	violations []string
 
 	// Per-connection state.
 	unacked    []mqttDelivery
 	pubrecSent map[uint16]bool // packet IDs for which PUBREC has been sent but PUBCOMP has not
-	resent     int             // last redelivered body
-	sawNew     bool            // a first-time delivery has arrived
+	resent     int             // number of the most recently redelivered message
+	sawNew     bool            // whether this connection has received a message that was not a redelivery
 }
 
 // mqttDelivery is an unacknowledged delivery.
@@ -97,7 +97,7 @@ func (k *mqttSubscriber) ack(p *harness.MQTTClient) error {
 	o := k.unacked[i]
 	k.unacked = slices.Delete(k.unacked, i, i+1)
 	if o.qos == 1 {
-		delete(k.packetIDs, o.body) // The message may now be redelivered with any packet ID.
+		delete(k.packetIDs, o.body) // After PUBACK, a duplicate of this message need not reuse the packet ID.
 		return p.Write(harness.MQTTAck(packets.PUBACK, o.id))
 	}
 	k.pubrecSent[o.id] = true

@@ -183,7 +183,7 @@ func TestCheckerRejectsInvalidHistories(t *testing.T) {
 	}
 }
 
-// invalidContentHistories covers lost, altered and resurrected messages.
+// invalidContentHistories covers messages that are lost, altered, or delivered again after being deleted.
 func invalidContentHistories() map[string]invalidHistory {
 	s1, f1 := key{"s", 0, 1}, key{"f", 0, 1}
 	return map[string]invalidHistory{

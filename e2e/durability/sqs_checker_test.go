@@ -40,12 +40,12 @@ type entry struct {
 	acked       bool
 	deliveries  int
 	count       int       // receive count of the last delivery
-	run         int       // broker run that made the last delivery
+	run         int       // value of sqsChecker.run at the last delivery; shows whether the broker has restarted since
 	handle      string    // receipt handle of the last delivery
 	requestedAt time.Time // when the last delivery was requested
 	visible     time.Time // earliest lease expiry
 	deleting    bool      // a delete was sent
-	deletedAt   time.Time // when a delete that definitely took effect returned, or zero
+	deletedAt   time.Time // when the message was confirmed to be deleted; zero if that is not certain
 	skippedBy   key       // later FIFO message that was delivered ahead of this one
 	skippedSet  bool
 }
@@ -59,9 +59,9 @@ type sqsChecker struct {
 	mu         sync.Mutex
 	visibility time.Duration
 	fifo       map[string]bool // set of FIFO queue names
-	run        int             // current broker run; incremented on restart
+	run        int             // number of broker restarts so far
 	entries    map[key]*entry
-	pending    map[groupKey][]key // FIFO messages sent but neither deleted nor skipped, in order
+	pending    map[groupKey][]key // for each FIFO message group, the messages still expected, in send order
 	violations []string
 }
 
@@ -156,7 +156,8 @@ func (l *sqsChecker) checkLease(e *entry, a delivery, requestedAt, now time.Time
 	if e.deliveries == 0 {
 		return
 	}
-	// A standard queue may lose its latest delivery records in a crash, but a FIFO queue must keep them.
+	// After a crash, a standard queue may forget recent receive counts and visibility timeouts, but a FIFO queue must
+	// not. Check them only on a FIFO queue, or if the broker has not restarted since the last delivery.
 	exact := e.run == l.run || l.fifo[a.key.queue]
 	if exact && a.count <= e.count {
 		l.violateLocked("%s arrived with receive count %d, after %d", a.key, a.count, e.count)
@@ -196,8 +197,8 @@ func (l *sqsChecker) checkOrder(e *entry, a delivery, before []delivery) {
 	}
 }
 
-// released records an early lease release, after which any consumer may receive the message. It reports
-// whether handle's lease was still active.
+// released records that a consumer is making a message visible again before its visibility timeout ends. It reports
+// whether the receipt handle is still valid, in which case the broker must accept the request.
 func (l *sqsChecker) released(k key, handle string, now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -220,8 +221,9 @@ func (l *sqsChecker) deleting(k key) {
 	}
 }
 
-// deleted records a successful delete. It definitely took effect only if the handle was the newest and its
-// lease was active. Otherwise a receive whose response was lost may have superseded the handle.
+// deleted records a successful response to a delete. A delete with a stale receipt handle can succeed without removing
+// anything. The message therefore counts as deleted only if the handle is the newest one seen and its visibility
+// timeout has not expired. After the timeout, the broker may have issued a newer handle in a lost response.
 func (l *sqsChecker) deleted(k key, handle string, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -115,7 +115,8 @@ func (c *crashLoad) produce(addr string, queue string, producer int, r *rand.Ran
 		at := groupKey{queue, group}
 		c.mu.Lock()
 		n := c.next[at]
-		// An unacknowledged send is either retried with the same deduplication ID or abandoned.
+		// If the previous FIFO send got no response, retry it half of the time. Reusing its message number also reuses
+		// its deduplication ID.
 		if c.retry[at] && queue == fifoQueue && r.IntN(2) == 0 {
 			n--
 		}
@@ -139,8 +140,8 @@ func (c *crashLoad) produce(addr string, queue string, producer int, r *rand.Ran
 	}
 }
 
-// consume receives until the broker is killed. It deletes most messages; the rest are released, left to
-// expire or held across the crash.
+// consume receives until the broker is killed, and deletes most messages. For each of the others, it makes the message
+// visible again, lets the visibility timeout expire, or saves the receipt handle for use after the restart.
 func (c *crashLoad) consume(addr, queue string, r *rand.Rand, stop *atomic.Bool) {
 	client, err := harness.TryDialSQS(c.t, addr)
 	if err != nil {
@@ -260,7 +261,8 @@ func (c *crashLoad) run(n *harness.Node, r *rand.Rand) {
 
 // drain receives and deletes all remaining messages, waiting for old leases to expire.
 func (c *crashLoad) drain(client *harness.SQSClient) {
-	// The first empty long poll outlasts the leases in both queues.
+	// Poll for longer than the visibility timeout. Once such a poll comes back empty, the timeouts of all earlier
+	// deliveries have expired in both queues.
 	wait := int(crashVisibility/time.Second) + 1
 	for _, queue := range []string{standardQueue, fifoQueue} {
 		for empty := 0; empty < harness.CrashDrainPolls; {
@@ -344,7 +346,8 @@ func killSQS(t *testing.T, kills int, args ...string) []string {
 	return violations
 }
 
-// connect connects to a newly started broker, creates the queues if needed and deletes the held messages.
+// connect connects to a newly started broker and creates the queues if needed. It then deletes the messages whose
+// receipt handles the consumers saved before the crash.
 func (c *crashLoad) connect(n *harness.Node) *harness.SQSClient {
 	client := harness.DialSQS(c.t, n)
 	visibility := strconv.Itoa(int(crashVisibility / time.Second))

@@ -104,7 +104,7 @@ func drainQueue(t *testing.T, client *harness.SQSClient, queue string, sent map[
 				missing--
 			} else if known {
 				t.Errorf("message %s was delivered twice", m.MessageId)
-			} // other IDs are allowed: a rejected or unacknowledged send may have been stored
+			} // an unknown ID is not an error: the broker may have stored a message whose send failed
 			if err := client.Delete(queue, m.ReceiptHandle); err != nil {
 				t.Fatalf("delete on a full disk: %v", err)
 			}

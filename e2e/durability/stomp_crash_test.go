@@ -23,7 +23,7 @@ const (
 	stompPrefetch     = 50
 	stompMoverWindow  = 10
 	stompPlain        = "plain"
-	stompFrom         = "from" // transactions move its messages to stompTo
+	stompFrom         = "from" // queue whose messages a client moves to the stompTo queue in transactions
 	stompTo           = "to"
 	stompTopic        = "/topic/fan"
 )
@@ -39,7 +39,7 @@ type stompEntry struct {
 	stored  bool // a RECEIPT confirmed the SEND or its COMMIT
 	acking  bool // an ACK was sent, possibly in a transaction
 	deleted bool // a RECEIPT confirmed the ACK or its COMMIT
-	holder  int  // session that holds the lease, or 0
+	holder  int  // ID of the consumer connection that has the message in flight, or 0
 }
 
 // stompChecker records the frames STOMP clients receive and detects violations. Each body is sent only once,
@@ -101,7 +101,7 @@ func (l *stompChecker) arrived(session int, queue, body string) {
 	e.holder = session
 }
 
-// killed records that all sessions have ended.
+// killed records that the broker was killed. All connections are gone, so any in-flight message may be redelivered.
 func (l *stompChecker) killed() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -268,7 +268,7 @@ func (c *stompLoad) consume(p *harness.STOMPClient) error {
 		case count%11 == 0:
 			return nil
 		case count%7 == 0:
-			// The message may be redelivered from now on.
+			// Mark the message as released before sending NACK, because another consumer may receive it at once.
 			c.checker.update(stompPlain, body, func(e *stompEntry) { e.holder = 0 })
 			return [][]byte{harness.EncodeSTOMP("NACK", "", "id", ack)}
 		}
@@ -289,8 +289,8 @@ func (c *stompLoad) move(p *harness.STOMPClient) error {
 	})
 }
 
-// serve subscribes to queue. For each message, it calls respond and sends the returned frames. Receipt IDs
-// are message bodies, so each RECEIPT confirms that the message with that body was deleted.
+// serve subscribes to queue. For each message, it calls respond and sends the returned frames. respond must use the
+// message body as the receipt ID of its ACK or COMMIT. When that RECEIPT arrives, serve records the message as deleted.
 func (c *stompLoad) serve(p *harness.STOMPClient, session int, queue string, prefetch int, respond func(body, ack string) [][]byte) error {
 	err := p.Write(harness.EncodeSTOMP("SUBSCRIBE", "", "id", "s", "destination", "/queue/"+queue, "ack", "client-individual", "prefetch-count", strconv.Itoa(prefetch)))
 	for err == nil {

@@ -20,7 +20,7 @@ type stompDisk struct {
 	t       *testing.T
 	n       *harness.Node
 	padding string
-	stored  map[string]bool // confirmed message numbers; false once consumed
+	stored  map[string]bool // keyed by the number of each confirmed message; true until the message is consumed
 	next    int
 }
 
@@ -33,7 +33,8 @@ func TestFullDiskRefusesSTOMPProducersOnly(t *testing.T) {
 	for d.sendWindow() {
 	}
 	t.Logf("%d messages of %d bytes fit on %s", len(d.stored), diskBodyBytes, diskSize)
-	// Keep trying, because a flush may free space used by the write-ahead log.
+	// Send until five batches in a row are rejected. One rejection does not prove that the disk stays full, because the
+	// store can free space by flushing and deleting its write-ahead log.
 	for rejected := 0; rejected < 5; rejected++ {
 		time.Sleep(200 * time.Millisecond)
 		if d.sendWindow() {
@@ -152,7 +153,7 @@ func (d *stompDisk) drain() {
 		case known && !left:
 			d.t.Errorf("message %s was delivered twice", number)
 		case !known:
-			missing++ // The message was stored, but an earlier ERROR suppressed its RECEIPT.
+			missing++ // Do not count this message. It was stored, but an earlier SEND failed, so it got no RECEIPT.
 		case m.Body != d.body(number):
 			d.t.Errorf("message %s has an altered body", number)
 		}

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// NeedModule calls Missing unless the Python interpreter can import module.
+// NeedModule fails or skips the test (see Missing) if the Python interpreter cannot import module.
 func NeedModule(t *testing.T, python, module string) {
 	t.Helper()
 	if out, err := exec.CommandContext(t.Context(), python, "-c", "import "+module).CombinedOutput(); err != nil {
@@ -21,7 +21,7 @@ func NeedModule(t *testing.T, python, module string) {
 	}
 }
 
-// NeedPackage calls Missing unless the npm package is installed in e2e/node_modules.
+// NeedPackage fails or skips the test (see Missing) if the npm package is not installed in e2e/node_modules.
 func NeedPackage(t *testing.T, name string) {
 	t.Helper()
 	file := filepath.Join("..", "node_modules", filepath.FromSlash(name), "package.json")
@@ -30,8 +30,8 @@ func NeedPackage(t *testing.T, name string) {
 	}
 }
 
-// Program returns the absolute path of an external client, or calls Missing. The named environment variable
-// overrides the default path.
+// Program returns the absolute path of an external client program. The named environment variable overrides path. If
+// the program is not found, Program fails or skips the test (see Missing).
 func Program(t *testing.T, variable, path string) string {
 	t.Helper()
 	if p := os.Getenv(variable); p != "" {

@@ -18,8 +18,8 @@ const (
 	CrashDrainPolls = 3                      // consecutive empty receives that end the final drain
 	MaxViolations   = 20                     // violations printed per test
 
-	// LeaseSlack is how early a lease may expire. A restarted broker's clock need not resume exactly
-	// where the previous one stopped.
+	// LeaseSlack is how much earlier than expected the tests allow a visibility timeout to expire. The margin is needed
+	// because the broker's clock can jump slightly across a restart.
 	LeaseSlack = 200 * time.Millisecond
 )
 

@@ -95,7 +95,7 @@ func (p *MQTTClient) Read() (*packets.ControlPacket, error) {
 	return c, err
 }
 
-// Await reads until a packet of the given type arrives. It buffers earlier messages for Next.
+// Await reads until a packet of the given type arrives. PUBLISH packets that arrive first are saved in p.Buffered.
 func (p *MQTTClient) Await(kind byte) (*packets.ControlPacket, error) {
 	for {
 		c, err := p.Read()

@@ -104,7 +104,7 @@ type STOMPError struct{ Message, receipt, body string }
 // Error returns the frame's message header and body.
 func (e *STOMPError) Error() string { return fmt.Sprintf("ERROR %s: %s", e.Message, e.body) }
 
-// Do sends a frame and waits for its RECEIPT. It buffers earlier messages for Next.
+// Do sends a frame and waits for its RECEIPT. MESSAGE frames that arrive first are saved in p.Buffered.
 func (p *STOMPClient) Do(command, body string, pairs ...string) error {
 	p.count++
 	receipt := "r" + strconv.Itoa(p.count)

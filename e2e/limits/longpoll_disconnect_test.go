@@ -36,10 +36,11 @@ func disconnectModes() []disconnectMode {
 	}
 }
 
-// TestLongPollDisconnectRacesWithSend disconnects long-polling clients while a message is being sent. A client
-// that disconnected before the send must never lease the message. If the two race, the broker may respond
-// before it notices the disconnect; the message must then be redelivered when its visibility timeout expires,
-// at the latest. The test logs how often each outcome occurs.
+// TestLongPollDisconnectRacesWithSend disconnects a long-polling client at about the time a message is sent.
+//
+// If the client disconnects before the send, the broker must not deliver the message to it. If the two overlap, the
+// broker may deliver the message before it notices the disconnect. The message must then be available again by the end
+// of its visibility timeout. The test logs how often each outcome occurs.
 func TestLongPollDisconnectRacesWithSend(t *testing.T) {
 	tries := raceTries
 	if os.Getenv("LEASEMQ_SOAK") != "" {
@@ -67,7 +68,7 @@ type disconnectTest struct {
 	client, sender *harness.SQSClient
 	r              *rand.Rand
 	name, queue    string
-	stuck          []string       // queues whose message is leased to a disconnected client
+	stuck          []string       // queues whose message went to a disconnected client and is still invisible
 	count          map[string]int // number of attempts per outcome
 }
 
@@ -113,7 +114,7 @@ func (v *disconnectTest) settle(body string, how disconnectMode, goneFirst bool,
 	v.t.Helper()
 	wait := 1
 	if goneFirst {
-		wait = raceVisibility - 2 // shorter than the visibility timeout, so a leaked lease is detected
+		wait = raceVisibility - 2 // give up before a message wrongly delivered to the closed connection could reappear
 	}
 	got, err := v.client.Receive(v.queue, 1, wait)
 	if err != nil {

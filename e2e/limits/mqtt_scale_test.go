@@ -90,7 +90,7 @@ func TestMQTTManyOfflineSessions(t *testing.T) {
 			began := time.Now()
 			publisher.MustPublish(t, harness.Publication{Topic: fmt.Sprintf("away/%d/x", i), Body: strconv.Itoa(body)})
 			if took := time.Since(began); body == 0 {
-				first = append(first, took) // may include loading the queues from disk
+				first = append(first, took) // reported separately: the first publish may have to load queues from disk
 			} else {
 				later = append(later, took)
 			}
@@ -148,8 +148,9 @@ func publishRetained(t *testing.T, n *harness.Node, count int) {
 	}
 }
 
-// TestMQTTRetainedReplaySurvivesKills kills the broker right after SUBACK and again during the replay of many
-// retained messages. The resumed session must receive the rest.
+// TestMQTTRetainedReplaySurvivesKills subscribes to a filter that matches many retained messages. It kills the broker
+// right after SUBACK, and several more times while those messages are being delivered. After each restart, the resumed
+// session must continue to receive them until none is missing.
 func TestMQTTRetainedReplaySurvivesKills(t *testing.T) {
 	const count = 3 * mqttRetained
 	args := []string{"--data", t.TempDir()}

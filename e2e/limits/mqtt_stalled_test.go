@@ -20,11 +20,11 @@ const (
 	mqttLiveMessages = 50
 	mqttStuckBytes   = 24 << 20 // enough to fill the connection's buffers
 	maxMQTTLatency   = 2 * time.Second
-	maxMQTTTakeover  = time.Second // 100 ms suffices on an idle machine
+	maxMQTTTakeover  = time.Second // time limit for reconnecting with the stalled client's ID; 100 ms suffices when idle
 )
 
-// TestMQTTStalledClientDoesNotBlockOthers checks that a client that stops reading delays neither other
-// subscribers nor the takeover of its own session.
+// TestMQTTStalledClientDoesNotBlockOthers makes one subscriber stop reading from its socket. Other subscribers must
+// still receive messages promptly. A new connection with the stalled client's ID must also succeed promptly.
 func TestMQTTStalledClientDoesNotBlockOthers(t *testing.T) {
 	n := harness.StartNode(t, "--memory")
 	stuck := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "stuck", Expiry: 60})

@@ -19,9 +19,9 @@ const (
 	stormMessages = 500
 )
 
-// TestMQTTTakeoverStorm publishes while many clients compete for a few client IDs, disconnect abruptly and
-// send malformed packets. An unrelated session must receive every message in order, and the contested
-// sessions must still work afterward.
+// TestMQTTTakeoverStorm publishes while many clients connect with the same few client IDs, so that they keep
+// disconnecting each other. They also drop connections and send malformed packets. A subscriber with its own ID must
+// receive every message in order, and the sessions of the shared IDs must still work afterward.
 func TestMQTTTakeoverStorm(t *testing.T) {
 	n := harness.StartNode(t, "--data", t.TempDir())
 	witness := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "witness", Expiry: 60})
@@ -36,7 +36,7 @@ func TestMQTTTakeoverStorm(t *testing.T) {
 			for k := range stormLogins {
 				p, err := harness.TryDialMQTT(t, n.MQTT, session(i))
 				if err != nil {
-					continue // another client took over the session
+					continue // expected when another client connects with the same ID at the same time
 				}
 				logins.Add(1)
 				switch k % 4 {

@@ -216,7 +216,7 @@ func TestSurvivesMutatedRequests(t *testing.T) {
 		fmt.Appendf(nil, "POST / HTTP/1.1\r\nHost: x\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: %d\r\n\r\n%s", len(form), form),
 	}
 	for i := range seeds {
-		seeds[i] = bytes.Clone(seeds[i]) // post reuses its buffer
+		seeds[i] = bytes.Clone(seeds[i])
 	}
 	for range abuseMutations {
 		wire := mutate(r, bytes.Clone(seeds[r.IntN(len(seeds))]))

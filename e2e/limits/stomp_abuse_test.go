@@ -84,7 +84,7 @@ func (a *stompAbuseFixture) checkHealthy() {
 }
 
 func TestSTOMPGarbageIsRefused(t *testing.T) {
-	t.Parallel() // unterminated frames wait for a timeout
+	t.Parallel() // this test is slow: the broker rejects an unterminated frame only after a timeout
 	a := newSTOMPAbuseFixture(t)
 	t.Run("of", func(t *testing.T) { a.checkRejections(t) })
 	a.checkHealthy()
@@ -173,8 +173,9 @@ func TestSTOMPSurvivesMutatedFrames(t *testing.T) {
 	a.checkHealthy()
 }
 
-// TestSTOMPSlowWritersDoNotBlockOthers stalls connections in their first frame or in a large frame. The broker
-// must keep serving other clients, bound its memory use and time out the incomplete first frames.
+// TestSTOMPSlowWritersDoNotBlockOthers opens connections that stop writing partway through a CONNECT frame or a large
+// SEND frame. The broker must keep serving other clients, limit its memory use, and close the connections that never
+// finish their CONNECT.
 func TestSTOMPSlowWritersDoNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	a := newSTOMPAbuseFixture(t)
@@ -240,7 +241,8 @@ func TestSTOMPRedeliversAfterDisconnect(t *testing.T) {
 	n.RequireAlive()
 }
 
-// TestSTOMPIdleConnectionsAreCheap holds many subscribers with heart-beats.
+// TestSTOMPIdleConnectionsAreCheap opens many idle subscriber connections with heartbeats enabled, and checks how much
+// memory and how many goroutines each one uses.
 func TestSTOMPIdleConnectionsAreCheap(t *testing.T) {
 	n := harness.StartNode(t, "--memory")
 	before, err := harness.ProcessMemory(n.PID())

@@ -78,8 +78,8 @@ func importRules() []importRule {
 	}
 }
 
-// exceptions maps the prefix of each permitted finding to its justification. An unused exception fails the
-// test.
+// exceptions lists the rule violations that are allowed. Each key is the start of a violation message, and its value
+// gives the reason. An entry that matches no violation fails the test.
 func exceptions() map[string]string {
 	return map[string]string{
 		"cmd/cli/version.go: package-level var version":         "the linker sets it: -ldflags -X needs a variable",
@@ -172,7 +172,8 @@ func TestRulesAcceptValidRepository(t *testing.T) {
 	}
 }
 
-// validRepository returns a tree that passes all rules and exercises their exemptions and limits.
+// validRepository returns a fake repository that must pass all rules. It includes cases that are exempt from a rule or
+// exactly at a limit.
 func validRepository() fstest.MapFS {
 	file := func(s string) *fstest.MapFile { return &fstest.MapFile{Data: []byte(s)} }
 	repo := fstest.MapFS{
@@ -199,10 +200,11 @@ func validRepository() fstest.MapFS {
 		"core/match/with_blank_test.go":    file("package match\n"),
 		"frontends/frontendtest/x_test.go": file("package frontendtest\n"),
 	}
-	for i := range maxRootGoFiles - 1 { // doc.go also counts
+	for i := range maxRootGoFiles - 1 { // one less than the limit, because doc.go is already in the root
 		repo[fmt.Sprintf("file%d.go", i)] = file("package broker\n")
 	}
-	// Types with the same name in different packages are counted separately.
+	// Give two packages a type with the same name and the maximum number of methods. The method limit must apply to
+	// each type separately.
 	for _, pkg := range []string{"core", "storage"} {
 		source := "package " + pkg + "\ntype large[T any] struct{}\n"
 		for i := range maxTypeMethods {
@@ -326,7 +328,7 @@ func importRuleFor(folder string) (importRule, bool) {
 	for _, r := range importRules() {
 		base, below := r.folder, folder
 		if strings.HasSuffix(base, "/*") {
-			// Each direct child of base may also import its own subpackages.
+			// A rule for "base/*" applies to each subfolder of base, and also lets base/x import anything under base/x.
 			base = strings.TrimSuffix(base, "/*")
 			rest, ok := strings.CutPrefix(below, base+"/")
 			if !ok {
@@ -347,7 +349,7 @@ func (in *inspector) checkImports(p string, f *ast.File, test bool) {
 	r, _ := importRuleFor(path.Dir(p))
 	permitted := r.imports
 	if test {
-		// An external test package imports the package under test.
+		// Test files may also import their own folder, because package foo_test has to import foo.
 		permitted = slices.Concat(r.imports, r.tests, []string{path.Dir(p)})
 	}
 	for _, spec := range f.Imports {

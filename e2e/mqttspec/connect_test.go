@@ -85,7 +85,8 @@ func (s *spec) protocolVersion() {
 		c := s.dial()
 		c.send(mqRaw(mqCONNECT<<4, mqString("MQTT"), string([]byte{v, 2}), mq16(0), s.block(), mqString(s.id("a"))))
 		p := c.packet()
-		// The client's version is unknown, so the broker may respond in either format.
+		// The client asked for an unsupported protocol version, so accept a refusal in either MQTT 3.1.1 or MQTT 5
+		// format.
 		if p.kind() != mqCONNACK || len(p.body) < 2 || p.body[0] != 0 || p.body[1] != 1 && p.body[1] != mqBadVersion {
 			s.Errorf("version %d: unexpected response %#x %x", v, p.head, p.body)
 		}
@@ -177,7 +178,8 @@ func (s *spec) keepAlive() {
 	other.want(mqPINGRESP)
 }
 
-// maximumPacketSize checks that oversized messages are discarded and treated as delivered.
+// maximumPacketSize checks that the broker discards a message that exceeds the client's Maximum Packet Size. The
+// discarded message must count as delivered, so that it does not block later messages.
 func (s *spec) maximumPacketSize() {
 	c := s.connect(specConnect{props: []string{mqLong(mqMaxPacket, 100), mqShort(mqReceiveMax, 1)}})
 	c.max = 100
@@ -344,7 +346,7 @@ func (s *spec) refusedClientID() {
 	if err == nil && (p.kind() != mqCONNACK || len(p.body) < 2) {
 		s.Fatalf("unexpected packet %#x %x", p.head, p.body)
 	}
-	if err == nil && p.body[1] != 0 { // a broker may accept this client ID
+	if err == nil && p.body[1] != 0 { // check the code only on a refusal, because a broker may also accept this client ID
 		if p.body[1] != mqBadClientID && p.body[1] != mqTooLarge {
 			s.Errorf("unexpected CONNACK reason code %#x", p.body[1])
 		}
@@ -420,8 +422,9 @@ func (s *spec) nothingAfterRefusal() {
 	s.subscriber(s.topic("x"), 0).expectSilence()
 }
 
-// connackIsFirst checks that CONNACK precedes both a resumed session's queued message and the retained
-// message for a pipelined SUBSCRIBE.
+// connackIsFirst checks that CONNACK is the first packet, even if messages are ready to be sent. The client resumes a
+// session that has a queued message. Without waiting for CONNACK, it also subscribes to a topic with a retained
+// message.
 func (s *spec) connackIsFirst() {
 	id := s.id("same")
 	c := s.connect(specConnect{id: id, persistent: true})

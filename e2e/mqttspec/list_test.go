@@ -47,8 +47,8 @@ func numbersOf(t *testing.T, sections string) (all []string) {
 	return all
 }
 
-// TestMQTTStatementsAreListed checks that the conformance page lists every statement once, and lists it as
-// tested exactly when it has a test.
+// TestMQTTStatementsAreListed checks docs/mqtt-conformance.md. The page must list every numbered requirement of the
+// MQTT specifications once: as tested if a test case covers it, and under "Not tested" otherwise.
 func TestMQTTStatementsAreListed(t *testing.T) {
 	document, err := os.ReadFile(statementList)
 	if err != nil {

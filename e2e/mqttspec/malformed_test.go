@@ -232,8 +232,8 @@ func (s *spec) subscriptionIDOfClient() {
 	s.refused([]string{s.publish(mqMessage{topic: "a", props: mqProps{mqSubID(1)}})}, mqMalformed, mqProtocolError)
 }
 
-// receiveMaximumOfServer exceeds the broker's Receive Maximum by one. It sends no PUBREL, so every message
-// stays in flight.
+// receiveMaximumOfServer publishes one more QoS 2 message than the broker's Receive Maximum allows. It never sends
+// PUBREL, so all of the messages count toward that limit.
 func (s *spec) receiveMaximumOfServer() {
 	c := s.connect(specConnect{})
 	limit := c.props.number(mqReceiveMax, 65535)
@@ -334,7 +334,7 @@ func (s *spec) brokenProperties() {
 		s.subscribe(1, mqSubID(1)+mqSubID(2), mqFilter("a", 0)),
 		s.subscribe(1, mqByte(mqPayloadFormat, 0), mqFilter("a", 0)),
 		s.subscribe(1, "\x0b\xff\xff\xff\xff\x7f", mqFilter("a", 0)),
-		mqRaw(mqDISCONNECT<<4, "\x00", s.block(mqLong(mqSessionExpiry, 1))), // not allowed if the expiry in CONNECT was zero
+		mqRaw(mqDISCONNECT<<4, "\x00", s.block(mqLong(mqSessionExpiry, 1))), // sets a session expiry, which is invalid if CONNECT set none
 		mqRaw(mqDISCONNECT<<4, "\x00", s.block(mqShort(mqReceiveMax, 1))),
 		mqRaw(mqPUBREL<<4|2, mq16(1), "\x00", s.block(mqText(mqReasonString, "a"), mqText(mqReasonString, "b"))),
 		mqRaw(mqPUBACK<<4, mq16(1), "\x55"), // undefined reason code

@@ -248,8 +248,8 @@ func (s *spec) receiveMaximumOfClient() {
 	c.expectSilence()
 }
 
-// quotaIsRestored checks that negative acknowledgements restore the send quota, and that a new connection
-// starts with its own Receive Maximum.
+// quotaIsRestored checks that a message that the client rejects stops counting toward the client's Receive Maximum. It
+// also checks that after a reconnect, the broker applies the Receive Maximum of the new connection.
 func (s *spec) quotaIsRestored() {
 	id := s.id("same")
 	c := s.connect(specConnect{id: id, persistent: true, props: []string{mqShort(mqReceiveMax, 2)}})
@@ -354,7 +354,7 @@ func (s *spec) retainedIsRemoved() {
 		s.Errorf("got message %+v, want an empty payload without RETAIN", m)
 	}
 	s.subscriber(s.topic("x"), 1).expectSilence()
-	s.put(mqMessage{topic: s.topic("x"), qos: 1, retain: true}) // clearing again is a no-op
+	s.put(mqMessage{topic: s.topic("x"), qos: 1, retain: true}) // an empty payload deletes the retained message; there is none now
 	s.subscriber(s.topic("x"), 1).expectSilence()
 }
 

@@ -142,8 +142,8 @@ func (s *spec) pubrelIsSentAgain() {
 	s.reconnect("same").expectSilence()
 }
 
-// sentDoesNotExpire checks that in-flight deliveries continue after their message expiry interval has passed.
-// After a reconnect, the broker may send PUBREL for a message that it no longer stores.
+// sentDoesNotExpire lets two QoS 2 messages expire after the broker has sent them. Their acknowledgement handshakes
+// must still complete. After a reconnect, the broker may send PUBREL for a message that it no longer stores.
 func (s *spec) sentDoesNotExpire() {
 	c := s.persistent("same")
 	for _, payload := range []string{"a", "b"} {
@@ -393,7 +393,7 @@ func (s *spec) textFrame() {
 }
 
 func (s *spec) anyFrames() {
-	_, c := s.webClient() // each write is a frame
+	_, c := s.webClient() // each c.send call becomes one WebSocket frame
 	c.send(s.subscribe(1, "", mqFilter(s.topic("x"), 1)) + mqRaw(mqPINGREQ<<4) + "\x30")
 	c.suback(1)
 	c.want(mqPINGRESP)

@@ -300,7 +300,8 @@ func (s *spec) noWillAfterDisconnect() {
 	watch.expectSilence()
 }
 
-// specLogins returns the authentication statement numbers for MQTT 5 and MQTT 3.1.1.
+// specLogins returns the numbers of the specification requirements that TestMQTTConformanceAuthentication covers, first
+// for MQTT 5 and then for MQTT 3.1.1.
 func specLogins() [2]string { return [2]string{"3.1.4-2 3.2.2-6 3.2.2-7", "3.2.2-4 3.2.2-5"} }
 
 // TestMQTTConformanceAuthentication covers the statements about failed authentication.

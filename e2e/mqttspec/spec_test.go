@@ -29,7 +29,7 @@ const (
 
 // specCase maps a test to the normative statements it covers.
 type specCase struct {
-	v5, v3 string // space-separated statement numbers; empty skips that version
+	v5, v3 string // space-separated requirement numbers in MQTT 5 and 3.1.1; if empty, that version is skipped
 	run    func(*spec)
 }
 
@@ -97,7 +97,7 @@ func newSpecServer(t *testing.T, options ...broker.Option) specServer {
 	return specServer{addr: node.Addr("mqtt"), web: node.Addr("mqtt_ws"), embedded: true}
 }
 
-// spec is one test in one version of the protocol.
+// spec holds the state of one conformance test case while it runs with one MQTT version.
 type spec struct {
 	*testing.T
 	v         byte // protocol level: 4 for MQTT 3.1.1, or 5 for MQTT 5
@@ -121,7 +121,8 @@ func pick[T any](s *spec, v5, v3 T) T {
 	return v5
 }
 
-// specClient is a raw MQTT client with no automatic behavior. It is not safe for concurrent use.
+// specClient is a raw MQTT client that never acknowledges, pings or reconnects on its own. It is not safe for
+// concurrent use.
 type specClient struct {
 	s        *spec
 	conn     net.Conn

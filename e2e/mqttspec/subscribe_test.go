@@ -275,7 +275,8 @@ func (s *spec) members(n int, o specConnect, qos byte) []*specClient {
 	return all
 }
 
-// first waits for any member to receive a message and returns its index and the message.
+// first waits until one of the clients in a shared subscription receives a message. It returns that client's index and
+// the message.
 func (s *spec) first(members []*specClient) (int, mqMessage) {
 	s.Helper()
 	deadline := time.Now().Add(responseTimeout)
@@ -305,8 +306,8 @@ func (s *spec) sharedQoS() {
 	}
 }
 
-// sharedCompletes checks that a QoS 2 delivery to a shared subscription completes even if the member's
-// connection drops before and after PUBREC.
+// sharedCompletes checks that a QoS 2 delivery to a shared subscription completes although the receiving client loses
+// its connection twice: once before it sends PUBREC, and once after.
 func (s *spec) sharedCompletes() {
 	all := s.members(2, specConnect{persistent: true}, 2)
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 2})

@@ -119,7 +119,7 @@ func viaSTOMP(destination string) publisher {
 func viaSTOMPTransaction(t *testing.T, n *broker.Node, body string) error {
 	c := harness.DialSTOMP(t, n.Addr("stomp"))
 	c.Must(t, "BEGIN", "", "transaction", "tx")
-	if body != validOrder { // this message must be rolled back
+	if body != validOrder { // add a valid message, which must be rolled back when the invalid one fails the transaction
 		c.Must(t, "SEND", validOrder, "destination", "/topic/orders", "transaction", "tx")
 	}
 	c.Must(t, "SEND", body, "destination", "/queue/orders", "transaction", "tx")
@@ -240,7 +240,8 @@ func TestSchemaRulesReload(t *testing.T) {
 	config.Section("jsonschema").(*jsonschema.Config).Rules[1].Topic = "other"
 	check(t, n.Reload(config))
 	awaitPage(t, n.Addr("admin"), "/api/v1/plugins/jsonschema/rules", `"topic":"other"`)
-	// The remaining queue rule applies to direct sends, but not to copies made by the binding.
+	// After the reload, a schema rule still covers the queue "orders", but none covers the topic. A message sent
+	// directly to the queue is validated. A message that reaches the queue through the topic is not.
 	if _, err := n.Client().Publish(t.Context(), "orders", make([]core.Message, 1), nil); !errors.Is(err, core.ErrRejected) {
 		t.Errorf("direct send: error %v, want ErrRejected", err)
 	}
@@ -280,7 +281,8 @@ func TestWillsAreInterceptedAsTheirClient(t *testing.T) {
 	n := startNode(t)
 	watcher := harness.DialMQTT(t, n.Addr("mqtt"), harness.MQTTSession{ID: "watcher"})
 	watcher.Subscribe(t, "#", 1)
-	// Each connection takes over the session, which publishes the previous connection's will.
+	// All connections use the same client ID, so each one disconnects its predecessor and triggers that connection's
+	// will message. The interceptors must block the first two wills and modify the third.
 	for _, will := range [][2]string{{"orders", "{}"}, {"orders", "panic"}, {"state", "stamp"}, {"state", "last"}} {
 		dialMQTT311(t, n, paho.NewClientOptions().SetClientID("device").SetWill(will[0], will[1], 1, false))
 	}

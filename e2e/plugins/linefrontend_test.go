@@ -17,8 +17,9 @@ import (
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
-// goInExample runs the go command in the example's module. Because "go mod tidy" needs the network, it
-// instead adds the broker's Go version and requirements to a temporary copy of the example's go.mod.
+// goInExample runs the go command in the example plugin's module. The example's go.mod lacks the broker's dependencies,
+// and "go mod tidy" would need the network to add them. goInExample therefore uses a temporary go.mod that also has the
+// broker's Go version and requirements.
 func goInExample(t *testing.T, command string, args ...string) {
 	t.Helper()
 	if testing.Short() {

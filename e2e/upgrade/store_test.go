@@ -20,8 +20,9 @@ var (
 	durable       = []string{"id", "audit", "destination", "/topic/sensors.>", "activemq.subscriptionName", "audit"}
 )
 
-// writeFixture fills a data directory through all three protocols, with one clean restart. It ends with a kill,
-// so the last writes are only in the write-ahead log and the MQTT session has not started to expire.
+// writeFixture fills a data directory through all three protocols, restarting the broker gracefully once. It then kills
+// the broker, which has two effects. The last writes exist only in the write-ahead log. The MQTT client's disconnect is
+// never recorded, so its session does not expire while the fixture sits in the repository.
 func writeFixture(t *testing.T, dir string) {
 	n := harness.StartNode(t, "--data", dir, "--config", "testdata/broker.yaml")
 	sqs := harness.DialSQS(t, n)

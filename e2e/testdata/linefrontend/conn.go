@@ -33,7 +33,7 @@ func (c *conn) Close(error) { _ = c.socket.Close() }
 
 func (c *conn) serve(ctx context.Context) {
 	defer c.socket.Close()
-	// When the term ends, interrupt the read but let the current command send its response.
+	// When the node shuts down or stops being primary, stop reading but let the current command respond.
 	stop := context.AfterFunc(ctx, func() { _ = c.socket.SetReadDeadline(time.Now()) })
 	defer stop()
 	loginTimer := time.AfterFunc(time.Minute, func() { c.Close(nil) })
@@ -69,7 +69,7 @@ func (c *conn) execute(ctx context.Context, line string) (string, error) {
 		return "OK", c.login(ctx, name, arg)
 	case c.client == nil:
 		return "", errors.New("send LOGIN first")
-	case c.client.ReservedQueue(name): // another frontend's session queue, which the ACL does not cover
+	case c.client.ReservedQueue(name): // private to another protocol's session; the ACL does not protect it
 		return "", core.ErrForbidden
 	case command == "PUB":
 		return c.publish(context.WithoutCancel(ctx), name, arg)

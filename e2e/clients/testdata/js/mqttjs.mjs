@@ -94,7 +94,8 @@ async function sessions() {
   await new Promise((resolve) => createInterface(process.stdin).once("line", resolve));
   b = await new Session("js-device", { ...options, clean: false }).open();
   assert.equal(b.connack.sessionPresent, true);
-  // The client delivers a QoS 2 message on PUBREL, so later QoS 1 messages can overtake it.
+  // MQTT.js holds a QoS 2 message until PUBREL arrives, so later QoS 1 messages can overtake it. Check the order
+  // separately for each topic.
   const got = { "s/0": [], "s/1": [] };
   for (let n = 0; n < 40; n++) {
     const m = await b.next("message");

@@ -156,7 +156,7 @@ const tests = {
       assert.equal(m.headers.destination, "/queue/contents");
       for (const [name, value] of Object.entries(headers)) assert.equal(m.headers[name], value, name);
     }
-    await s.send("/queue/contents", "", { "content-length": undefined }); // ends at the first NUL
+    await s.send("/queue/contents", "", { "content-length": undefined }); // without content-length, the body ends at the first NUL
     assert.deepEqual(await s.bodies(1), [""]);
     await s.close();
   },

@@ -152,7 +152,8 @@ def sessions():
     assert sys.stdin.readline() == "\n"
     b = Session(name, kept=True, port=RELAY).open(clean=False)
     assert b.present or VERSION == "3.1", "the session was not resumed"
-    # The client delivers a QoS 2 message on PUBREL, so later QoS 1 messages can overtake it.
+    # Paho holds a QoS 2 message until PUBREL arrives, so later QoS 1 messages can overtake it. Check the order separately
+    # for each QoS.
     got = [[], []]
     for _ in range(40):
         m = b.messages.get(timeout=WAIT)

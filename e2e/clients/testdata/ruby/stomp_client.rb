@@ -113,7 +113,7 @@ def test_transactions
   s.send("/queue/out", "dropped", transaction: "t1")
   s.ack(m, transaction: "t1")
   s.client.abort("t1")
-  check(s.next.body == "a") # the gem replays the message locally
+  check(s.next.body == "a") # after ABORT, the gem itself passes the message to the subscriber again
   s.client.begin("t2")
   s.send("/queue/out", "kept", transaction: "t2")
   s.ack(m, transaction: "t2")
