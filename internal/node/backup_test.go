@@ -41,7 +41,8 @@ func backUp(t *testing.T, n *broker.Node, name string) admin.Backup {
 	return b
 }
 
-// The backup is taken under load and then used to start a second node.
+// A backup is taken while producers are publishing. A node started from that backup must have every message that was
+// acknowledged before the backup began.
 func TestBackupContainsAcknowledgedMessages(t *testing.T) {
 	t.Parallel()
 	n := run(t, broker.Data(t.TempDir()))
@@ -85,7 +86,8 @@ func TestBackupContainsAcknowledgedMessages(t *testing.T) {
 	}
 }
 
-// Backups of both the primary and the standby run standalone. Receipt handles stay valid, as after a crash.
+// A standalone broker can start from a backup of either the primary or the standby. Receipt handles that the cluster
+// issued before the backup remain valid on that broker.
 func TestClusterBackupRunsStandalone(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -138,7 +140,7 @@ func withDiskFaults(inject func(op errorfs.Op) error) broker.Option {
 	return internal.WithStorage(func(o *storage.Options) { o.FS = errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(inject)) })
 }
 
-// Deleting must not wait for a running backup, which may need the space.
+// Deleting an old backup must not wait until a new backup is finished, because the new one may need the disk space.
 func TestDeleteBackupDuringCreate(t *testing.T) {
 	t.Parallel()
 	var hold atomic.Bool
@@ -150,7 +152,7 @@ func TestDeleteBackupDuringCreate(t *testing.T) {
 		}
 		return nil
 	}))
-	backUp(t, n, "old") // flushes the memtable, so that the next backup has a table to link
+	backUp(t, n, "old") // writes a table file; the next backup blocks when it hard-links that file
 	hold.Store(true)
 	made := make(chan struct{})
 	go func() {
@@ -170,7 +172,8 @@ func TestDeleteBackupDuringCreate(t *testing.T) {
 	}
 }
 
-// A node that fails to lock the directory must leave incomplete backups alone.
+// At startup, a node removes backups that were only partly created or deleted. A second node that fails to lock the
+// data directory must not remove them, because the running node may still be working on them.
 func TestStartupRemovesIncompleteBackups(t *testing.T) {
 	t.Parallel()
 	data := t.TempDir()
@@ -194,7 +197,8 @@ func TestStartupRemovesIncompleteBackups(t *testing.T) {
 	}
 }
 
-// If the target directory exists, cp -r puts the backup inside it: a likely mistake during a restore.
+// An operator who restores a backup with cp -r into an existing data directory ends up with the backup in a
+// subdirectory. The node must warn about this mistake at startup.
 func TestNestedStoreWarns(t *testing.T) {
 	t.Parallel()
 	data := t.TempDir()
@@ -214,7 +218,8 @@ func TestNestedStoreWarns(t *testing.T) {
 	}
 }
 
-// The write-ahead log hits ENOSPC while a publish is waiting for its commit.
+// The disk fills up, so a publish cannot be written to the write-ahead log. The node must report that it is not ready,
+// shut down promptly when asked, and never acknowledge that publish.
 func TestStalledNodeIsUnreadyAndStops(t *testing.T) {
 	t.Parallel()
 	skipIfShort(t)
@@ -259,7 +264,7 @@ func TestStalledNodeIsUnreadyAndStops(t *testing.T) {
 	if err := <-published; err == nil {
 		t.Error("an unstored message was acknowledged")
 	}
-	copied := filepath.Join(t.TempDir(), "copy") // the store stays locked until the process ends
+	copied := filepath.Join(t.TempDir(), "copy") // restart from a copy, because the stalled store still locks its directory
 	if err := os.CopyFS(copied, os.DirFS(data)); err != nil {
 		t.Fatal(err)
 	}

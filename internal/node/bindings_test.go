@@ -26,7 +26,7 @@ func bindingsOf(t *testing.T, node *broker.Node) (all []string) {
 	return all
 }
 
-// Bindings that are removed from the configuration stay in the store.
+// A node creates the configured bindings at startup. Removing a binding from the configuration does not delete it.
 func TestConfiguredBindingsAreCreated(t *testing.T) {
 	dir, l := t.TempDir(), new(logs)
 	node := run(t, withBindings(dir, l, configs.Binding{Filter: "x/#", Queue: "a"}, configs.Binding{Filter: "x/+", Queue: "b"})...)
@@ -43,7 +43,7 @@ func TestConfiguredBindingsAreCreated(t *testing.T) {
 	}
 }
 
-// The configured selector replaces that of an existing binding.
+// If a binding already exists with a different selector, the selector in the configuration replaces it at startup.
 func TestBindingSelectors(t *testing.T) {
 	dir, l := t.TempDir(), new(logs)
 	color := func(value string) core.TopicPublish {

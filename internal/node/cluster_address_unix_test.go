@@ -13,7 +13,9 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// All nodes restart at new addresses, which they gossip while their log servers are still starting.
+// All nodes restart at new addresses. Each node learns the others' addresses through gossip while its embedded NATS
+// server is still starting, and must not miss that update. To hold up the servers, the test replaces their index files
+// with named pipes.
 func TestAddressesChangeDuringLogStartup(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -34,7 +36,7 @@ func TestAddressesChangeDuringLogStartup(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.start(i)
-		if disks[i], err = os.OpenFile(found[0], os.O_WRONLY, 0); err != nil { // blocks until the server opens the FIFO
+		if disks[i], err = os.OpenFile(found[0], os.O_WRONLY, 0); err != nil { // blocks until the server opens the pipe
 			t.Fatal(err)
 		}
 	}

@@ -17,7 +17,8 @@ import (
 	internal "github.com/leasemq/broker/internal/node"
 )
 
-// Both the messages and the receipt handles of the standalone broker must stay valid.
+// Adopt turns a standalone broker's data into the initial data of a cluster. The cluster must keep the messages and
+// accept the receipt handles that the standalone broker issued.
 func TestClusterAdoptsStandaloneData(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -58,7 +59,7 @@ func TestClusterAdoptsStandaloneData(t *testing.T) {
 	if b := backUp(t, c.nodes[0], "waiting"); internal.Adopt(b.Path, filepath.Join(dir, "again"), log) != nil {
 		t.Error("cannot adopt a backup taken before the reseed")
 	}
-	for tries := 0; c.reseed(0, "a") != http.StatusNoContent; tries++ { // the other broker may not be up
+	for tries := 0; c.reseed(0, "a") != http.StatusNoContent; tries++ { // retry until the other broker is ready
 		if tries == 60 {
 			t.Fatal("reseed failed")
 		}

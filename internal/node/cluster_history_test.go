@@ -28,8 +28,10 @@ func (c *testCluster) verifyStatus() int {
 	return res.StatusCode
 }
 
-// The log is rolled back, and the broker with the older store continues it until it is trimmed past the
-// position of the newer store. That store must survive, and a reseed from it must not delete the other one.
+// Everything except node a's store is restored from an older copy, so only node a has the latest writes. Node b becomes
+// the primary and writes until the log is trimmed past node a's position. Node a now seems to be merely behind, but it
+// must not replace its store with a snapshot from node b. A later reseed from node a must not delete node b's store
+// either, because each store has writes that the other lacks.
 func TestOlderStateDoesNotOverwriteNewerStore(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -39,7 +41,7 @@ func TestOlderStateDoesNotOverwriteNewerStore(t *testing.T) {
 		c.stop(i)
 	}
 	rolledBack := t.TempDir()
-	t.Cleanup(func() { c.stop(0); c.stop(1); c.stop(2) }) // before rolledBack is removed
+	t.Cleanup(func() { c.stop(0); c.stop(1); c.stop(2) }) // stop the nodes before the rolledBack directory is removed
 	noError(t, os.CopyFS(rolledBack, os.DirFS(c.dir)))
 	c.start(0)
 	c.start(2)

@@ -102,7 +102,8 @@ func TestFailoverWithExternalNATS(t *testing.T) {
 	c.expectMessages(1-first, "one")
 }
 
-// The NATS servers acknowledge writes before fsync.
+// The external NATS servers are configured to acknowledge writes before fsync. That could lose messages, so the node
+// must stop with an error.
 func TestUnsyncedLogIsRefused(t *testing.T) {
 	t.Parallel()
 	at, urls, user, system := clustertest.FreeAddresses(t, 2), startNATS(t, false), userFile(t, "broker"), userFile(t, "system")

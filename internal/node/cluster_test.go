@@ -32,7 +32,7 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// testCluster runs two brokers and a witness in this process.
+// testCluster runs three nodes in this process: two brokers and a witness, which only stores a replica of the log.
 type testCluster struct {
 	t       *testing.T
 	dir     string
@@ -169,7 +169,8 @@ func (c *testCluster) expectMessages(i int, want ...string) {
 	}
 }
 
-// Each broker in turn is stopped cleanly while primary. Messages sent through either node must survive.
+// The primary shuts down cleanly and the standby takes over. The test then repeats this in the other direction.
+// Messages sent through either node must survive.
 func TestClusterHandsOver(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -220,14 +221,15 @@ func (c *testCluster) await(what string, is func(admin.ClusterStatus) bool) {
 	c.t.Fatalf("timed out waiting for %s; status %+v", what, st)
 }
 
-// The primary must keep its lease when the log leader restarts. On a busy machine it may lose the lease
-// anyway, so the test fails only if that happens on every attempt.
+// Restarting the node that leads the log's Raft group must not make the primary lose its lease. On a busy machine the
+// lease may expire anyway, so the test fails only if that happens on every attempt.
 func TestPrimarySurvivesLogLeaderRestart(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
 	primary := c.primary()
 	c.send(primary, "one")
-	// A stopping broker must report its durable position, because the log is retained from there.
+	// The primary retains the log records after the position that each broker reports as durable. A broker must
+	// therefore report its real position, not 0, even while it is stopping.
 	var zeroReports atomic.Int32
 	unsubscribe, err := (*internal.Node)(c.nodes[primary]).Replica().SubscribeReports(func(r cluster.Report) {
 		if r.Stopping && r.Node != "c" && r.Durable == 0 {
@@ -271,7 +273,8 @@ func TestPrimarySurvivesLogLeaderRestart(t *testing.T) {
 	}
 }
 
-// The standby returns after the log was trimmed past its position, and must then survive a failover.
+// While the standby is offline, log records that it needs are trimmed. When it returns, it must fetch a snapshot. It
+// must then have every message when it takes over as the primary.
 func TestLaggingStandbyFetchesSnapshot(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -300,7 +303,8 @@ func TestLaggingStandbyFetchesSnapshot(t *testing.T) {
 	c.expectMessages(second, "one", "two", "three")
 }
 
-// restartWithoutLog stops all nodes, removes the log, and starts them.
+// restartWithoutLog stops all nodes, deletes their log directories and any other given directories, and starts the
+// nodes again.
 func (c *testCluster) restartWithoutLog(also ...string) {
 	c.t.Helper()
 	for i := range c.nodes {
@@ -338,7 +342,8 @@ func (c *testCluster) awaitStandby() {
 	})
 }
 
-// The log and one broker's store are lost. That broker must not start a new history while the other has data.
+// The log and one broker's store are lost. To that broker, the cluster looks new. It must not become the primary of an
+// empty cluster, because the other broker still has data.
 func TestEmptyBrokerDoesNotBootstrapOverData(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -378,12 +383,13 @@ func TestReseedRecoversFromLogLoss(t *testing.T) {
 	awaitAdmin(t, c.nodes[2], "/api/v1/cluster", 200, `"store":"diverged"`)
 	awaitAdmin(t, c.nodes[0], "/metrics", 200, "\nbroker_cluster_store_diverged 1")
 	awaitAdmin(t, c.nodes[0], "/readyz", 503, "diverged")
-	// A confirmation that names the other node must be rejected.
+	// The "confirm" field of a reseed request must name the node that receives the request.
 	statuses := []int{c.reseed(0, "b"), c.reseed(1, "a")}
 	if !slices.Contains(statuses, http.StatusBadRequest) || slices.Contains(statuses, http.StatusNoContent) {
 		t.Errorf("reseeds with the wrong confirmation returned statuses %d, want a 400 and no success", statuses)
 	}
-	// Only the node with the newer store accepts. Retry, because the log servers may time out.
+	// Only the broker with the newer store accepts a reseed, so try both in turn. Keep retrying, because requests to
+	// NATS may time out.
 	kept := 0
 	for tries := 0; c.reseed(kept, string(rune('a'+kept))) != http.StatusNoContent; tries++ {
 		if kept = 1 - kept; tries == 20 {
@@ -403,7 +409,8 @@ func TestReseedRecoversFromLogLoss(t *testing.T) {
 	c.expectMessages(1-kept, "one")
 }
 
-// Two nodes lose their log and start without the third.
+// Nodes b and c lose their copies of the log and restart while node a is down. The cluster status must say that node a
+// is unreachable, and a reseed must be refused.
 func TestStatusNamesMissingLogMembers(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -426,8 +433,9 @@ func TestStatusNamesMissingLogMembers(t *testing.T) {
 	}
 }
 
-// The up-to-date broker and the witness lose their logs. The remaining log belongs to a broker that was
-// offline, and is consistent with its stale store.
+// One broker is offline and misses a write. The other broker and the witness then lose their copies of the log. The
+// only remaining copy also lacks the write, so it matches the outdated broker's store. Even so, that broker must not
+// become the primary or accept a reseed.
 func TestStaleBrokerCannotLeadOrReseed(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -454,8 +462,9 @@ func TestStaleBrokerCannotLeadOrReseed(t *testing.T) {
 	c.expectMessages(older, "one", "two")
 }
 
-// Simulates a crash after a reseed has advanced the store's generation but before it has created the new log.
-// The previous generation still reserves all of the log's capacity.
+// A reseed first records a new log generation in the store and then creates the new log. The test simulates a crash
+// between these steps. After the restart, the node must finish the reseed, even if the previous generation's stream
+// reserves all of the log's capacity.
 func TestReseedResumesAfterCrash(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -483,7 +492,7 @@ func TestReseedResumesAfterCrash(t *testing.T) {
 	c.expectMessages(1-first, "one")
 }
 
-// The test assumes that the maximum log size exceeds the free disk space.
+// A node warns if the configured log size exceeds the free disk space. The test assumes that less than 1 TiB is free.
 func TestOversizedLogWarns(t *testing.T) {
 	for size, want := range map[int64]bool{64 << 20: false, 1 << 40: true} {
 		var logged bytes.Buffer
@@ -537,7 +546,8 @@ func TestForeignDataDirectoryIsRejected(t *testing.T) {
 	_ = startError(t, broker.Data(member), in("b"), quiet)
 }
 
-// Clients and peers use different addresses, as on a machine that serves only local clients.
+// If the relay address has no host, the relay must listen on the gossip host, where other nodes can reach it. The host
+// of the client listeners would be wrong, because it may be reachable only locally.
 func TestRelayDefaultsToGossipHost(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("requires multiple loopback addresses")

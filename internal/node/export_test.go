@@ -20,7 +20,8 @@ func (n *Node) SetLogFull(err error) { n.store.SetLogFull(err) }
 // Replica returns the node's cluster replica.
 func (n *Node) Replica() *replica.Replica { return n.replica }
 
-// WatchCertificates returns a function that checks the files on every call and returns the current configuration.
+// WatchCertificates returns a function that returns the current TLS configuration. Every call checks the certificate
+// files for changes.
 func WatchCertificates(c configs.TLS, log *slog.Logger) (func() *tls.Config, error) {
 	cs, err := openCertificates(c, log)
 	if err != nil {

@@ -77,7 +77,8 @@ func TestSignatureSettingsApply(t *testing.T) {
 	}
 }
 
-// Access keys allow a public address for the SQS listener only.
+// With access keys configured, the SQS listener may bind a public address. The keys do not protect the admin listener,
+// so it still may not.
 func TestAccessKeysAllowPublicSQSListener(t *testing.T) {
 	node := run(t, broker.Configure(withKeys), broker.Set("sqs.listen", "0.0.0.0:0"))
 	if host, _, err := net.SplitHostPort(node.Addr("sqs")); err != nil || !net.ParseIP(host).IsUnspecified() {
@@ -86,7 +87,8 @@ func TestAccessKeysAllowPublicSQSListener(t *testing.T) {
 	_ = startError(t, broker.Configure(withKeys), broker.Edit(func(c *configs.Config) { c.Admin.Listen = "0.0.0.0:0" }))
 }
 
-// Reloaded keys apply to the next request, even on open connections. Invalid keys change nothing.
+// Reloaded access keys apply to the next request, even on open connections. If the new list of keys is invalid, the
+// reload fails and the old keys stay in effect.
 func TestAccessKeysAreReloaded(t *testing.T) {
 	node := run(t, broker.Configure(withKeys))
 	settings := node.Config()

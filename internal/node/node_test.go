@@ -173,7 +173,7 @@ func TestFailedStartReleasesResources(t *testing.T) {
 		node.Close()
 		t.Fatal("Run bound a port that is taken")
 	}
-	run(t, broker.Data(dir)) // the directory must be unlocked
+	run(t, broker.Data(dir)) // the failed Run must have released the directory lock
 }
 
 func TestRunChecksItsSettings(t *testing.T) {
@@ -272,7 +272,8 @@ func TestStandardPluginMetrics(t *testing.T) {
 	}
 }
 
-// After a failed fsync the outcome of the write is unknown, so nothing more may be acknowledged.
+// After a failed fsync, it is unknown which data reached the disk. The node must stop without acknowledging any more
+// writes.
 func TestAFailedFsyncStopsTheNode(t *testing.T) {
 	var failing atomic.Bool
 	fs := errorfs.Wrap(vfs.NewCrashableMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -306,7 +307,7 @@ func TestAFailedFsyncStopsTheNode(t *testing.T) {
 	}
 }
 
-// The node starts on a disk that is already full.
+// A node that starts on a full disk rejects new messages but still delivers the stored ones.
 func TestAFullDiskRefusesProducersOnly(t *testing.T) {
 	dir := t.TempDir()
 	first := run(t, broker.Data(dir))
@@ -323,7 +324,7 @@ func TestAFullDiskRefusesProducersOnly(t *testing.T) {
 
 	full := internal.WithStorage(func(o *storage.Options) { o.MinFreeBytes, o.MinFreeFraction = 1<<62, 0.999999 })
 	node := run(t, broker.Data(dir), full)
-	for logged := false; !logged; { // the store checks free space asynchronously
+	for logged := false; !logged; { // poll until the background check notices the full disk
 		status, body := get(t, "http://"+node.Addr("admin")+"/readyz?verbose")
 		if status != 200 {
 			t.Fatalf("/readyz = %d %s", status, body)
@@ -372,8 +373,9 @@ func BenchmarkStart(b *testing.B) {
 	}
 }
 
-// In development mode, GetQueueUrl does not create a queue, so get-or-create code can apply its own
-// attributes, and a deleted queue's name is reusable at once. Explicit settings override these defaults.
+// In development mode, sending to a missing queue creates it. GetQueueUrl does not, so an application that falls back
+// to CreateQueue can still set its own attributes. A deleted queue's name can be reused immediately. Explicit settings
+// override these defaults.
 func TestDevModeDefaults(t *testing.T) {
 	node := run(t, broker.Edit(func(c *configs.Config) { c.Dev = true }))
 	client, name := sqsClient(node), new("orders")
@@ -402,7 +404,7 @@ func TestDevModeDefaults(t *testing.T) {
 	}
 }
 
-// The API remains available without the console.
+// Turning off the web console does not turn off the admin API.
 func TestTheConsoleCanBeTurnedOff(t *testing.T) {
 	for _, on := range []bool{true, false} {
 		node := run(t, broker.Edit(func(c *configs.Config) { c.Admin.Console = on }))

@@ -34,7 +34,8 @@ type fakeConfig struct {
 	Color  string `yaml:"color" oneof:"red|blue" doc:"An arbitrary setting."`
 }
 
-// fake is a plugin with nearly every hook. Each hook records its call and panics if it is named by panicIn.
+// fake is a plugin that implements nearly every hook. Each hook records that it was called. The hook named in panicIn
+// also panics.
 type fake struct {
 	named
 	config   fakeConfig
@@ -142,7 +143,7 @@ func (c fakeConn) Info() plugins.ConnInfo {
 	return plugins.ConnInfo{User: "ann", ClientID: "c", Remote: "host:1", Subscriptions: 2, Unacked: 3}
 }
 
-// Incomplete plugins.
+// Each of these plugins implements the plugin API incorrectly, so the node must reject it at startup.
 type (
 	noServe         struct{ named }
 	wrongSignature  struct{ *fake }
@@ -341,7 +342,7 @@ func provokePanic(t *testing.T, n *broker.Node, f *fake) {
 			t.Errorf("Publish = %v, want ErrInterceptorPanic", err)
 		}
 		awaitAdmin(t, n, "/metrics", 200, "broker_plugin_interceptor_panics_total 1")
-	case "Observe": // triggered by the creation of the queue
+	case "Observe": // creating the queue has already called this hook
 		awaitAdmin(t, n, "/metrics", 200, "broker_plugin_observer_panics_total 1")
 	}
 }

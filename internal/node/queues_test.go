@@ -132,7 +132,7 @@ func TestExistingQueueIsNotModified(t *testing.T) {
 		t.Errorf("want one queue creation in the log: %q", first.lines(""))
 	}
 	_, err = node.Client().Configure(t.Context(), "a", func(c *core.QueueConfig) error {
-		c.VisibilityTimeout = time.Hour // not set in the configuration
+		c.VisibilityTimeout = time.Hour // change a setting that the node's configuration does not specify
 		return nil
 	})
 	if err != nil {
@@ -142,7 +142,8 @@ func TestExistingQueueIsNotModified(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// An unchanged configuration causes no warning.
+	// Restart with the same configuration. It does not specify a visibility timeout, so the change above causes no
+	// warning.
 	node, err = broker.Run(t.Context(), withQueues(dir, &second, queue)...)
 	if err != nil {
 		t.Fatal(err)
@@ -154,7 +155,8 @@ func TestExistingQueueIsNotModified(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// A changed configuration causes a warning but does not modify the queue.
+	// Restart with settings that differ from those of the existing queue. The node logs a warning but does not modify
+	// the queue.
 	queue.Delay, queue.Priority, queue.Tags = new(5*time.Second), new(true), map[string]string{"k": "w"}
 	queue.DeadLetter = configs.DeadLetter{Queue: "dead", MaxReceives: new(3)}
 	node = run(t, withQueues(dir, &third, queue, configs.Queue{Name: "dead"})...)
@@ -209,7 +211,8 @@ func TestAutoCreatedQueueUsesTemplate(t *testing.T) {
 		}
 		want := core.DefaultQueueConfig(core.KindStandard)
 		if name == "new.fifo" {
-			// A FIFO queue cannot use a standard dead-letter queue.
+			// The configured dead-letter queue is a standard queue. A FIFO queue cannot use it and is created without
+			// one.
 			want = core.DefaultQueueConfig(core.KindFIFO)
 			want.DedupScope = core.DedupGroup
 		} else {

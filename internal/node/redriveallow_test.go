@@ -33,7 +33,8 @@ func source(name, deadLetter string) configs.Queue {
 	return configs.Queue{Name: name, DeadLetter: configs.DeadLetter{Queue: deadLetter, MaxReceives: new(3)}}
 }
 
-// The policy applies to the admin API, the in-process client and automatic creation alike.
+// A dead-letter queue's RedriveAllowPolicy restricts which queues may use it. Although it is an SQS attribute, it also
+// applies to the admin API, the in-process client and automatic queue creation.
 func TestRedriveAllowPolicyAppliesToAllAPIs(t *testing.T) {
 	node := run(t, broker.Set("sqs.auto_create", "always"), broker.Edit(func(c *configs.Config) {
 		c.Queues = []configs.Queue{dlqAllowing("none"), dlqAllowing("some", "in"), {Name: "plain"}}
@@ -77,7 +78,8 @@ func TestRedriveAllowPolicyAppliesToAllAPIs(t *testing.T) {
 	if got := errorCode(err); got != "InvalidParameterValue" {
 		t.Errorf("automatic queue creation returned %v, want InvalidParameterValue", err)
 	}
-	// A queue that used the dead-letter queue before the policy changed can still be reconfigured.
+	// Change the policy of "some" to deny all queues. Queue "in" already uses it as a dead-letter queue, and updates to
+	// the other settings of "in" must still succeed.
 	if _, err := c.Configure(t.Context(), "some", func(cfg *core.QueueConfig) error {
 		cfg.Attributes = config(t, node, "none").Attributes
 		return nil
@@ -87,8 +89,9 @@ func TestRedriveAllowPolicyAppliesToAllAPIs(t *testing.T) {
 	rest("PATCH", "/in", `{"delay":"2s"}`, http.StatusOK)
 }
 
-// A conflict within the configuration is a startup error. A conflict with a stored policy, which a client may
-// have set, only prevents that queue from being created.
+// A configured queue names a dead-letter queue whose RedriveAllowPolicy does not allow it. If that policy is also in
+// the configuration, startup fails. If the policy exists only in the store, a client may have set it. The node then
+// starts, logs an error and does not create the source queue.
 func TestRedriveAllowPolicyAtStartup(t *testing.T) {
 	err := startError(t, broker.Edit(func(c *configs.Config) {
 		c.Queues = []configs.Queue{source("a", "dead"), dlqAllowing("dead", "b"), source("b", "dead")}

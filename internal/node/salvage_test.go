@@ -27,8 +27,9 @@ func noError(t *testing.T, err error) {
 	}
 }
 
-// buildMixedStore returns a store with two tables and a WAL, and its message count. It has every kind of
-// queue, shared bodies, and delayed, received, deleted and purged messages.
+// buildMixedStore creates a store with two table files and a WAL, and returns its directory and message count. The
+// store has every kind of queue and message bodies that several queues share. Some messages have been delayed,
+// received, deleted or purged.
 func buildMixedStore(t *testing.T) (dir string, messages int64) {
 	dir, ctx, noise := t.TempDir(), t.Context(), rand.NewChaCha8([32]byte{})
 	next := func() []core.Message {
@@ -55,7 +56,7 @@ func buildMixedStore(t *testing.T) (dir string, messages int64) {
 			got, err := c.Receive(ctx, name, core.ReceiveOptions{Max: 6, Visibility: 3 * time.Second}, nil)
 			noError(t, err)
 			for j, d := range got {
-				action := []core.SettleAction{core.SettleDelete, core.SettleExtend}[j%2] // extending by 0 requeues
+				action := []core.SettleAction{core.SettleDelete, core.SettleExtend}[j%2] // SettleExtend with no duration requeues the message
 				errs, err := c.Settle(ctx, name, []core.Settlement{{Receipt: d.Receipt, Action: action}}, nil)
 				noError(t, errors.Join(append(errs, err)...))
 			}
@@ -83,8 +84,8 @@ func fingerprint(t *testing.T, dir string) (all string) {
 	return all
 }
 
-// salvageAndDrain salvages dir and checks that the source is unchanged and that the copy delivers exactly the
-// reported messages. It returns the report and the number of messages.
+// salvageAndDrain salvages the store in dir into a new directory. It checks that dir is unchanged and that the new
+// store delivers exactly as many messages as the salvage report lists. It returns the report and that number.
 func salvageAndDrain(t *testing.T, dir string) (report internal.SalvageReport, total int64) {
 	before, out, ctx := fingerprint(t, dir), t.TempDir(), t.Context()
 	damage := internal.VerifyStore(ctx, dir)
@@ -121,7 +122,8 @@ func salvageAndDrain(t *testing.T, dir string) (report internal.SalvageReport, t
 	return report, total
 }
 
-// damageFirst damages the first file that matches pattern, at a percentage of its used length.
+// damageFirst damages the first file that matches pattern. how is "flip", "truncate" or "delete". percent is the
+// position of the damage within the file, not counting trailing zeros.
 func damageFirst(t *testing.T, pattern, how string, percent int) {
 	files, err := filepath.Glob(pattern)
 	if len(files) == 0 {

@@ -41,7 +41,8 @@ func connectMQTT(t *testing.T, c net.Conn, id, user, password string) byte {
 	return response[3]
 }
 
-// A client certificate's common name identifies the user and owns the session, over TCP and WebSocket.
+// An MQTT client with a TLS certificate logs in as the user in the certificate's common name, and its session belongs
+// to that user. This applies to both TCP and WebSocket connections.
 func TestMQTTClientCertificateLogin(t *testing.T) {
 	a, clients := newAuthority(t, "ours"), newAuthority(t, "clients")
 	files := tlsFiles(t, a, 1)

@@ -220,7 +220,8 @@ func TestMutualTLSRequiresTrustedCertificate(t *testing.T) {
 	}
 }
 
-// Changed files are reloaded without a signal, and invalid ones are ignored.
+// Changed certificate files are reloaded automatically. If the new files are invalid, the previous certificate stays in
+// use.
 func TestChangedCertificatesAreReloaded(t *testing.T) {
 	a := newAuthority(t, "ours")
 	files := tlsFiles(t, a, 1)
@@ -235,7 +236,7 @@ func TestChangedCertificatesAreReloaded(t *testing.T) {
 	}
 	newer := time.Now()
 	change := func() {
-		newer = newer.Add(time.Second) // exceeds the file system's timestamp resolution
+		newer = newer.Add(time.Second) // a full second, so that even coarse file timestamps change
 		if err := os.Chtimes(files.CertFile, newer, newer); err != nil {
 			t.Fatal(err)
 		}
