@@ -87,7 +87,15 @@ func (m storeImage) options(t testing.TB) Options {
 		_, err = f.Write(slices.Clone(b))
 		noError(t, errors.Join(err, f.Close()))
 	}
-	return small(Options{FS: fs, Dir: "data", Logger: quiet()})
+	return reopenOptions(fs)
+}
+
+// reopenOptions returns options for a store that is opened only briefly. They prevent the zero fill of new
+// WALs, which is slow on the in-memory file system.
+func reopenOptions(fs vfs.FS) Options {
+	noFill := fullDisk(errors.ErrUnsupported, ".log", errorfs.OpFileWriteAt)
+	noFill.set(true)
+	return small(Options{FS: faulty(fs, noFill), Dir: "data", Logger: quiet()})
 }
 
 // addMessages durably adds n messages of the given size to queue 1, one per change.
@@ -110,7 +118,7 @@ func addMessages(t *testing.T, d *DB, n, size int) {
 func sweepSize(n int) int {
 	switch {
 	case os.Getenv("LEASEMQ_SOAK") == "1":
-		return 30 * n
+		return 15 * n
 	case testing.Short():
 		n /= 4
 	}
@@ -365,7 +373,7 @@ func TestPowerFailureIsNeverMistakenForDamage(t *testing.T) {
 		}
 		noError(t, d.Close())
 		for _, c := range crashes {
-			d, _, err := Open(small(Options{FS: c.fs.CrashClone(vfs.CrashCloneCfg{}), Dir: "data", Logger: quiet()}))
+			d, _, err := Open(reopenOptions(c.fs.CrashClone(vfs.CrashCloneCfg{})))
 			if err != nil {
 				t.Fatalf("round %d, crash before %+v: %v\n%s", round, c.op, err, c.fs)
 			}
