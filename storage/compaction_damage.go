@@ -44,12 +44,6 @@ func (g *guardFS) blockIfDetached() {
 	}
 }
 
-// Remove implements vfs.FS.
-func (g *guardFS) Remove(name string) error {
-	g.blockIfDetached()
-	return g.FS.Remove(name)
-}
-
 // Open implements vfs.FS.
 func (g *guardFS) Open(name string, options ...vfs.OpenOption) (vfs.File, error) {
 	g.blockIfDetached()

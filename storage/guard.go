@@ -176,7 +176,11 @@ func (g *guardFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File,
 	}
 	for {
 		g.blockIfDetached()
-		f, err := g.FS.Create(name, category)
+		var f vfs.File
+		err := g.syncBeforeMarker(name)
+		if err == nil {
+			f, err = g.FS.Create(name, category)
+		}
 		if err == nil {
 			return g.wrap(f, kind, name), nil
 		}
@@ -184,6 +188,25 @@ func (g *guardFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File,
 			return nil, g.failed(kind, "create", name, err)
 		}
 	}
+}
+
+// Remove implements vfs.FS.
+func (g *guardFS) Remove(name string) error {
+	g.blockIfDetached()
+	if err := g.syncBeforeMarker(name); err != nil {
+		return err
+	}
+	return g.FS.Remove(name)
+}
+
+// syncBeforeMarker syncs the directory if name is a manifest marker. Pebble creates a manifest, creates its
+// marker and removes the old marker before it syncs the directory. If the file system reordered these steps,
+// a power failure could leave a store without a manifest or a marker.
+func (g *guardFS) syncBeforeMarker(name string) error {
+	if !strings.HasPrefix(name, g.PathJoin(g.dir, "marker.manifest.")) {
+		return nil
+	}
+	return syncDirectory(g, g.dir)
 }
 
 // ReuseForWrite implements vfs.FS.

@@ -361,6 +361,12 @@ func TestPowerFailureIsNeverMistakenForDamage(t *testing.T) {
 			defer mu.Unlock()
 			if n := committed.Load(); op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
 				cfg := vfs.CrashCloneCfg{UnsyncedDataPercent: []int{0, 50, 80, 100}[rng.IntN(4)], RNG: rng}
+				if op.Kind == errorfs.OpRemove && strings.Contains(op.Path, "marker.manifest.") {
+					for range 10 { // try many subsets of the directory changes that switch to a new manifest
+						half := vfs.CrashCloneCfg{UnsyncedDataPercent: 50, RNG: rng}
+						crashes = append(crashes, crash{start.fs.CrashClone(half), op, n})
+					}
+				}
 				crashes = append(crashes, crash{start.fs.CrashClone(cfg), op, n})
 			}
 			return nil
