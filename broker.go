@@ -109,7 +109,7 @@ func withEdit(edit func(*configs.Config) error) Option {
 // Authenticators and interceptors run in the order given.
 func WithPlugins(list ...plugins.Plugin) Option { return func(o *node.Options) { o.Plugins = list } }
 
-// WithLogger logs to log instead of [slog.Default].
+// WithLogger makes the node use the given logger instead of [slog.Default].
 func WithLogger(log *slog.Logger) Option { return func(o *node.Options) { o.Logger = log } }
 
 // WithBuild sets the version and revision that the node reports, for example in broker_build_info.

@@ -19,8 +19,8 @@ func newBootClock() func() time.Duration {
 }
 
 // bootClock returns a clock that adds the time the machine spent suspended to the monotonic time. The clock is read
-// several times per message, and calling suspended costs system calls, so the result is cached. It is refreshed when
-// the wall clock jumps relative to the monotonic clock, which happens after every suspension.
+// several times per message, and measuring the suspended time costs system calls, so the result is cached. It is
+// refreshed when the wall clock jumps relative to the monotonic clock, which happens after every suspension.
 func bootClock(read func() (run, wall time.Duration), suspended func() time.Duration) func() time.Duration {
 	// The clocks are not read at the same instant, so ignore an apparent suspension shorter than this.
 	const noise = 50 * time.Millisecond

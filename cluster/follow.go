@@ -110,8 +110,8 @@ func (m *Member) recordActivity(s *Step) {
 	m.setFailoverDelay(delay)
 }
 
-// apply evaluates one record and applies it to the store. If this node wrote the record as the current primary, own is
-// its pending entry, which saves decoding the record. Otherwise own is nil.
+// apply evaluates one record and applies it to the store. If this node wrote the record as the current primary, the
+// "own" argument is the record's pending entry, which saves decoding it. Otherwise that argument is nil.
 func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 	defer m.applied.Store(e.Seq)
 	if own != nil {

@@ -16,7 +16,7 @@ const (
 	NotPrefix                 // the local store has applied a record that the other store has not
 )
 
-// CompareHistories determines whether local is a prefix of other. It does not need the log.
+// CompareHistories determines whether the local history is a prefix of the other one. It does not need the log.
 //
 // Epoch and sequence numbers prove nothing on their own, because both are reused after the log loses records.
 // The hash of an epoch record, however, identifies all earlier records and the epoch's only writer, which

@@ -111,12 +111,12 @@ func (l *Lease) extend(sent time.Duration) {
 }
 
 // validity returns how long the primary may serve clients, counted from when it sent its last acknowledged record.
-// Standbys wait a full lease duration after receiving that record. validity is shorter, to allow for clock drift.
+// Standbys wait a full lease duration after receiving that record. The result is shorter, to allow for clock drift.
 func (m *Member) validity() time.Duration {
 	return m.o.Lease * time.Duration(m.o.validityPerMille) / 1000
 }
 
-// Submit implements change.Committer. If done receives no error, the change is stored on a majority of the
+// Submit implements change.Committer. If the done callback receives no error, the change is stored on a majority of the
 // log's replicas and applied locally. Any error means that the outcome is unknown and the lease has ended.
 func (l *Lease) Submit(c *change.Change, done func(change.Pos, error)) {
 	l.submit(&pending{change: c, time: c.Time, done: done})
@@ -164,8 +164,8 @@ func (l *Lease) sendParts(body []byte, p *pending) bool {
 	return l.send(KindBatch, body, p)
 }
 
-// send waits until fewer than Options.Depth records are in flight, and then sends one record. body must start with
-// space for the header. send returns false if the lease has ended. The caller holds sendMu.
+// send waits until fewer than Options.Depth records are in flight, and then sends one record. The body must start with
+// space for the header. The result is false if the lease has ended. The caller holds sendMu.
 func (l *Lease) send(kind Kind, body []byte, p *pending) bool {
 	l.time = max(l.time, p.time)
 	p.record = Record{Kind: kind, Epoch: l.epoch, Time: l.time, Prev: l.prev}

@@ -30,11 +30,11 @@ type Log interface {
 	Generation() uint32
 	// Info returns the log's bounds and size, which may be stale.
 	Info(ctx context.Context) (LogInfo, error)
-	// Append stores data at prev+1 if prev is the last sequence number, and calls done once a majority has it
-	// on stable storage. Records from one caller are sent in call order. Append does not block. done is
-	// called at least once, from any goroutine and in any order; only the first call counts. A
-	// *WrongLastError or an error wrapping ErrRefused means that nothing was stored. After any other error
-	// the outcome is unknown, and the record may still be stored later.
+	// Append stores data at prev+1 if prev is the last sequence number, and calls the done callback when a majority has
+	// the record on stable storage. Records from one caller are sent in call order. Append does not block. The callback
+	// runs at least once, from any goroutine and in any order; only the first call counts. A *WrongLastError or an
+	// error wrapping ErrRefused means that nothing was stored. After any other error the outcome is unknown, and the
+	// record may still be stored later.
 	Append(prev uint64, data []byte, done func(seq uint64, err error))
 	// AppendAtomic stores either all records after prev or none, and returns the sequence number of the
 	// first. It has the same errors as Append.

@@ -128,7 +128,8 @@ func (m *Member) pads() int {
 // logTime returns the timestamp for the next record. It never decreases.
 func (m *Member) logTime() int64 { return max(time.Now().UnixMilli(), m.chain.At().Time) }
 
-// catchUp applies the records up to last. It reports whether they show that another node is an active primary.
+// catchUp applies the records up to the given sequence number. It reports whether they show that another node is an
+// active primary.
 func (m *Member) catchUp(ctx context.Context, last uint64) (alive bool, err error) {
 	err = m.o.Log.Read(ctx, m.chain.At().Seq+1, last, func(e Entry) error {
 		s, err := m.apply(e, nil)

@@ -81,8 +81,8 @@ func (r *Record) Append(b []byte) []byte {
 	return append(b[:from], sealed.seal(b[from:])...)
 }
 
-// seal encodes r in place. b holds space for the header, followed by the body. seal fills in the header and
-// appends the checksum.
+// seal encodes r in place. It fills in the header and appends the checksum. The buffer b must hold space for the
+// header, followed by the body.
 func (r *Record) seal(b []byte) []byte {
 	b[0], b[1] = recordVersion, byte(r.Kind)
 	binary.BigEndian.PutUint32(b[2:], r.Epoch)

@@ -77,7 +77,7 @@ func (m *Member) HandleReport(r Report) {
 	}
 }
 
-// isStopping reports whether node recently announced that it is shutting down.
+// isStopping reports whether the given node recently announced that it is shutting down.
 func (m *Member) isStopping(node string) bool {
 	m.reportsMu.Lock()
 	defer m.reportsMu.Unlock()
@@ -92,8 +92,8 @@ func (m *Member) peerReports() map[string]peerReport {
 	return maps.Clone(m.reports)
 }
 
-// furthestPeer returns the node that has reported the highest applied position, and that position. node is
-// empty if no peer is ahead of this one.
+// furthestPeer returns the node that has reported the highest applied position, and that position. The name is empty if
+// no peer is ahead of this one.
 func (m *Member) furthestPeer() (node string, seq uint64) {
 	at := m.chain.At()
 	seq = at.Seq

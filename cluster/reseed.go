@@ -47,12 +47,12 @@ func comparePositions(a, b change.LogPosition) int {
 	return cmp.Or(compareEpochs(a, b), cmp.Compare(a.Seq, b.Seq))
 }
 
-// Reseed makes the state in store the starting point of a new log generation, and returns its new position. Log
-// sequence numbers restart at 0, so the new log must be empty. The epoch does not restart, because it is part of every
-// message's sequence number. The new position has a unique hash, which the log's first record will refer to. A node
-// with any other state therefore cannot follow the log, and must restore a checkpoint of this store.
+// Reseed makes the store's state the starting point of a new log generation, and returns its new position. Log sequence
+// numbers restart at 0, so the new log must be empty. The epoch does not restart, because it is part of every message's
+// sequence number. The new position has a unique hash, which the log's first record will refer to. A node with any
+// other state therefore cannot follow the log, and must restore a checkpoint of this store.
 //
-// The caller must have exclusive use of store. It is safe to call Reseed again after a crash.
+// The caller must have exclusive use of the store. It is safe to call Reseed again after a crash.
 func Reseed(store Store, generation uint32) (change.LogPosition, error) {
 	at := store.Applied()
 	switch {

@@ -14,10 +14,10 @@ type Salvaged struct {
 	Gaps []uint64 // the records at which replay resumed after missing or unreadable ones
 }
 
-// Salvage replays what is left of a log onto a possibly damaged state at the given position. If the hash chain
-// proves that older records lead to that state, they are replayed as well, which restores data that the state
-// has lost; apply must therefore tolerate changes that were applied before. If the log contradicts the state,
-// nothing is applied and the error wraps ErrDiverged. The records are read twice.
+// Salvage replays what is left of a log onto a possibly damaged state at the given position. If the hash chain proves
+// that older records lead to that state, they are replayed as well, which restores data that the state has lost. The
+// apply function must therefore tolerate changes that were applied before. If the log contradicts the state, nothing is
+// applied and the error wraps ErrDiverged. The records are read twice.
 func Salvage(records iter.Seq2[uint64, []byte], at change.LogPosition, apply func(*change.Change) error) (Salvaged, error) {
 	result, from, unbrokenFrom := Salvaged{Last: at.Seq}, at.Seq+1, uint64(0)
 	err := walkDamaged(records, at, func(now change.LogPosition, _ Step, resumed bool) error {

@@ -65,7 +65,7 @@ func (r *logUsage) bytesAfter(seq uint64) uint64 {
 	return r.used()
 }
 
-// exceeds reports whether bytes reaches the given percentage of the capacity.
+// exceeds reports whether a size in bytes reaches the given percentage of the capacity.
 func (r *logUsage) exceeds(bytes uint64, percent uint64) bool {
 	return r.capacity > 0 && bytes >= r.capacity/100*percent
 }

@@ -44,7 +44,7 @@ type decoder struct {
 	redact bool // if true, errors must not quote the current value, which may contain a secret
 }
 
-// parse returns the only document in text, or nil if there is none.
+// parse returns the only document in the YAML text, or nil if there is none.
 func (d *decoder) parse(text string) (body ast.Node) {
 	if err := checkNesting([]byte(text)); err != nil {
 		d.fail("%s: %w", d.source, err)
@@ -99,9 +99,9 @@ func (d decoder) setting(f Field, n ast.Node) {
 	}
 }
 
-// mapping calls decode for each field that the YAML mapping n sets. parent is the key path of the struct that
-// declares the fields, such as "queues.a.". prefix is the path from that struct to n, such as "dead_letter.".
-// Either may be empty.
+// mapping calls decode for each field that the YAML mapping n sets. The parent argument is the key path of the struct
+// that declares the fields, such as "queues.a.". The prefix argument is the path from that struct to n, such as
+// "dead_letter.". Either may be empty.
 func (d decoder) mapping(fields []Field, parent, prefix string, n ast.Node, decode func(Field, ast.Node)) {
 	m, ok := n.(ast.MapNode)
 	if !ok {

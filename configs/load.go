@@ -204,7 +204,7 @@ func (b *builder) environ(environ []string) {
 // maxSecretBytes is the size limit of a secret file or a file named by a *_FILE variable.
 const maxSecretBytes = 64 << 10
 
-// ReadFile reads the file at path and fails if it is larger than limit bytes.
+// ReadFile reads the file at path and fails if it is larger than the given limit in bytes.
 func ReadFile(path string, limit int64) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {

@@ -34,7 +34,7 @@ func load(t *testing.T, s configs.Sources) *configs.Loaded {
 	return l
 }
 
-// wantLoadError checks that loading fails with an error containing want, and returns the error.
+// wantLoadError checks that loading fails with an error containing the given text, and returns the error.
 func wantLoadError(t *testing.T, s configs.Sources, want string) error {
 	t.Helper()
 	_, err := tryLoad(s)
@@ -44,8 +44,8 @@ func wantLoadError(t *testing.T, s configs.Sources, want string) error {
 	return err
 }
 
-// wantCheckError edits the default configuration and expects Check to return an error containing want. If
-// want is empty, Check must succeed.
+// wantCheckError edits the default configuration and expects Check to return an error containing the given text. If
+// that text is empty, Check must succeed.
 func wantCheckError(t *testing.T, edit func(*configs.Config), want string) {
 	t.Helper()
 	cfg := configs.Default(sections()...)

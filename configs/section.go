@@ -83,7 +83,8 @@ func (c Config) Section(name string) any {
 	return nil
 }
 
-// Fields lists the keys of the node and of its sections, omitting those that [Config.CheckSections] rejects.
+// Fields lists the built-in keys and the keys of every plugin section. It omits plugin keys that are declared
+// incorrectly; [Config.CheckSections] reports the errors.
 func (c Config) Fields() []Field {
 	fields, _ := c.mergeFields()
 	return slices.Clone(fields)

@@ -232,7 +232,7 @@ func (f Field) Readable(text string) string {
 
 // walker visits values and everything nested in them, parents first.
 type walker struct {
-	// visit is called for each value with its full key. owner is the struct that contains the field.
+	// visit is called for each value with its full key and the struct that contains the field.
 	visit  func(f Field, key string, v, owner reflect.Value)
 	writes bool // set if visit modifies values; map elements are copies and must then be written back
 }

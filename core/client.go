@@ -34,7 +34,7 @@ type ReceiveOptions struct {
 	// Watch, if set, makes an empty receive register a callback instead of blocking; Wait is ignored. Do not
 	// reuse the Watch until it has fired.
 	Watch *Watch
-	// Grant, if set, reports whether the caller has capacity for the next message (bytes is 0 if the size is unknown).
+	// Grant, if set, reports whether the caller has capacity for the next message (its size is passed as 0 if unknown).
 	// Returning false ends the receive. If Grant refuses the first message, a receive with an Owner fails with
 	// context.Canceled, while a receive without an Owner gets that message anyway. Grant runs with engine locks held.
 	Grant func(bytes int64) bool

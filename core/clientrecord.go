@@ -34,7 +34,7 @@ type txRecord struct {
 
 // PutRecord creates or replaces an opaque key-value record, such as session state. All frontends share one namespace,
 // so each starts its record names with the frontend's name and '/'. If the transaction writes or drops a record more
-// than once, the last operation wins. The caller must not modify value before Commit.
+// than once, the last operation wins. The caller must not modify the value before Commit.
 func (t *Tx) PutRecord(name string, value []byte) error {
 	if value == nil {
 		value = []byte{}
@@ -78,9 +78,9 @@ func (c *Client) Record(ctx context.Context, name string) ([]byte, error) {
 	return recordValue(v)
 }
 
-// Records calls visit, in name order and until it returns false, for each record that has the prefix and
-// sorts after the given name. It sees all earlier commits and may see concurrent ones. visit runs without
-// locks and may retain the value.
+// Records calls visit, in name order and until it returns false, for each record that has the prefix and sorts after
+// the given name. It sees all earlier commits and may see concurrent ones. The callback runs without locks and may
+// retain the value.
 func (c *Client) Records(ctx context.Context, prefix, after string, visit func(name string, value []byte) bool) error {
 	if err := c.engine.readBarrier(ctx); err != nil {
 		return err
@@ -117,7 +117,7 @@ func (e *Engine) readBarrier(ctx context.Context) error {
 	return wait(ctx, e.seq.barrier())
 }
 
-// walkRecords is like store.Records, but copies a page at a time so that no iterator is open during visit.
+// walkRecords is like store.Records, but copies a page at a time so that no iterator is open while the callback runs.
 func walkRecords(store change.Catalog, prefix, after string, visit func(name string, value []byte) bool) error {
 	type record struct {
 		name  string

@@ -16,9 +16,9 @@ type queueOps struct {
 	routed    bool // some pending messages arrived through Routes
 }
 
-// commitOps validates operations on several queues and then writes them to one Change. Each element of parts
-// must refer to a different queue, and the slice is sorted into lock order. The optional extra callback may
-// add further edits to the batch.
+// commitOps validates operations on several queues and then writes them to one Change. Each part must refer to a
+// different queue, and the slice is sorted into lock order. The optional extra callback may add further edits to the
+// batch.
 func (e *Engine) commitOps(user string, parts []queueOps, extra func(batch *commitBatch)) (*commit, error) {
 	slices.SortFunc(parts, func(a, b queueOps) int { return cmp.Compare(a.q.id, b.q.id) })
 	for i := range parts {
@@ -209,8 +209,8 @@ func (p *queueOps) decide(s *Settlement, decided map[Seq]int) error {
 }
 
 // rollback undoes the effects of p.check after a failure. p.check may have rebuilt a lease from a receipt, and that
-// lease stays in memory. rollback stores a delivery record for it. Without the record, a restart would not find the
-// message once the lane's cursor had moved past it.
+// lease stays in memory. This function stores a delivery record for that lease. Without the record, a restart would not
+// find the message once the lane's cursor had moved past it.
 func (p *queueOps) rollback() {
 	q := p.q
 	var unrecorded []int32

@@ -100,7 +100,7 @@ func bytesOf(msgs []Message) (n int) {
 // begin locks the sequencer and returns the open batch. On success, the caller must call end.
 func (s *sequencer) begin() (*commitBatch, error) { return s.beginAs("") }
 
-// beginAs is like begin, and attributes the events of the operation to user.
+// beginAs is like begin, and attributes the events of the operation to the given user.
 func (s *sequencer) beginAs(user string) (*commitBatch, error) {
 	s.mu.Lock()
 	if s.err != nil {

@@ -217,7 +217,7 @@ func (b *history) checkShared(c *change.Change) error {
 	return nil
 }
 
-// readSegments reads the stored body segments and the bodies listed in known.
+// readSegments reads the stored body segments and the bodies listed in the "known" argument.
 func readSegments(db *storage.DB, known *ledger) (map[core.QID]*ledgerSegment, error) {
 	found := map[core.QID]*ledgerSegment{}
 	var bad error

@@ -186,8 +186,8 @@ func (w *crashDriver) note(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf("%s ", time.Now().Format("15:04:05.000"))+fmt.Sprintf(format, args...))
 }
 
-// open opens the node and checks the recovered data. base is the state known to be durable, and later lists the Changes
-// submitted after it. Storage must equal base plus a prefix of later, which may be empty.
+// open opens the node and checks the recovered data. The arguments give the state known to be durable and the Changes
+// submitted after it. Storage must equal that state plus a prefix of those Changes, which may be empty.
 func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change) error {
 	term := uint32(w.restarts) + 1
 	quiet := slog.New(errorLogHandler{w.report})
@@ -227,8 +227,8 @@ func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change)
 	return nil
 }
 
-// recovered determines how many of the unacknowledged Changes in later survived a crash. The first n certainly
-// survived. idle is the number of Changes after those that modify no stored data, so the test cannot tell whether they
+// recovered determines how many of the given unacknowledged Changes survived a crash. The first n certainly survived.
+// The idle result is the number of Changes after those that modify no stored data, so the test cannot tell whether they
 // survived.
 func (w *crashDriver) recovered(base *ledger, later []*change.Change, boot core.Boot) (found *ledger, n, idle int) {
 	var first error
@@ -422,8 +422,9 @@ func (p *sentMessage) afterOpen(l *ledger) {
 	}
 }
 
-// launch calls run in the background, and then finish on the driver's goroutine. If awaited is set, launch
-// waits for both; otherwise a later collectTasks calls finish. Operations take effect in launch order.
+// launch calls the run function in the background, and then the finish function on the driver's goroutine. If the
+// awaited flag is set, launch waits for both; otherwise a later collectTasks calls finish. Operations take effect in
+// launch order.
 func (w *crashDriver) launch(awaited bool, run, finish func()) {
 	t := &task{done: make(chan struct{}), finish: finish}
 	go func() {

@@ -352,8 +352,8 @@ func (s *ledgerQueue) difference(found *ledgerQueue) error {
 	return nil
 }
 
-// readLedger builds a ledger from db. It reads all named queues, plus the queues and deduplication entries
-// listed in known.
+// readLedger builds a ledger from db. It reads all named queues, plus the queues and deduplication entries listed in
+// the "known" argument.
 func readLedger(db *storage.DB, known *ledger) (*ledger, error) {
 	l := newLedger()
 	err := errors.Join(

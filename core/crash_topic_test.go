@@ -331,8 +331,8 @@ func (b *storedBinding) selects(p *topicMessage, unreliable bool) bool {
 		(b.Options.Accept == core.AcceptAll || (b.Options.Accept == core.AcceptUnreliable) == unreliable)
 }
 
-// justifyCopy checks that s is a copy of a message that was published to a topic. If s was dead-lettered, edits must
-// also remove it from its source queue. The caller holds b.mu.
+// justifyCopy checks that s is a copy of a message that was published to a topic. If s was dead-lettered, the given
+// edits must also remove it from its source queue. The caller holds b.mu.
 func (b *history) justifyCopy(s *core.Stored, edits []change.Edit, before *ledger) error {
 	p := b.publishes[s.ID]
 	if p == nil || p.topic != string(s.Topic) || !bytes.Equal(p.msg.Body, s.Body) {
@@ -369,8 +369,8 @@ func (b *history) justifyLoss(m *ledgerMessage, c *change.Change, i int, s *ledg
 }
 
 // checkFanOuts checks that every topic publish in c is atomic: c must store the message in all bound queues and no
-// others, and must include any update of the retained message. c is the nth Change since the node opened, and before is
-// the state before c.
+// others, and must include any update of the retained message. Change c is the nth since the node opened, and the
+// "before" argument is the state that preceded it.
 func (b *history) checkFanOuts(c *change.Change, before *ledger, n int, term uint32) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()

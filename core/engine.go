@@ -27,7 +27,7 @@ type Options struct {
 	Logger    *slog.Logger // defaults to slog.Default()
 	// WindowBytes limits the total size of the messages that queues cache in memory. The default is 64 MiB.
 	WindowBytes int64
-	// AllowDeadLetter reports whether source may use a queue with the given configuration as its dead-letter
+	// AllowDeadLetter reports whether the source queue may use a queue with the given configuration as its dead-letter
 	// queue; nil allows all. It runs without queue locks and must not call the engine.
 	AllowDeadLetter func(deadLetter *QueueConfig, source string) bool
 	// Access returns the current ACL and must be cheap. A nil function or result allows everything.

@@ -117,8 +117,8 @@ func (b *eventBus) close() {
 	}
 }
 
-// recordEvent adds an event that is emitted when the batch commits. rec is the encoded message, or nil for an event
-// that concerns the whole queue. The caller holds the sequencer lock.
+// recordEvent adds an event that is emitted when the batch commits. The rec argument is the encoded message, or nil for
+// an event that concerns the whole queue. The caller holds the sequencer lock.
 func (e *Engine) recordEvent(g *commitBatch, kind, queue string, rec []byte) {
 	if e.events.enabled() {
 		g.events = append(g.events, Event{Kind: kind, Queue: queue, User: g.user, ID: message.RecordID(rec), At: e.clock.Now()})

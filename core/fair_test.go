@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// floodTenant sends n messages with tenant as their group, which may be empty.
+// floodTenant sends n messages with the tenant's name as their group, which may be empty.
 func floodTenant(t testing.TB, c *core.Client, tenant string, n int, delay time.Duration) {
 	t.Helper()
 	batch := make([]core.Message, 0, 1000)
@@ -25,7 +25,7 @@ func floodTenant(t testing.TB, c *core.Client, tenant string, n int, delay time.
 	}
 }
 
-// receivesUntil returns the number of receives before the one that delivers body.
+// receivesUntil returns the number of receives before the one that delivers the given body.
 func receivesUntil(t testing.TB, c *core.Client, body string, batch int) int {
 	t.Helper()
 	for n := range 100 {

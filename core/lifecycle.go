@@ -54,7 +54,7 @@ func (lc *lifecycle) close() bool {
 	return true
 }
 
-// sleep waits for d, or until cancel is closed or the engine stops.
+// sleep waits for d, or until the cancel channel is closed or the engine stops.
 func (lc *lifecycle) sleep(d time.Duration, cancel <-chan struct{}) {
 	if d <= 0 {
 		return

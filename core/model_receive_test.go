@@ -7,8 +7,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// received checks the result of a receive and applies it to the model. inOrder is false if concurrent
-// receives make the order unknown. alone means that no other operation ran at the same time.
+// received checks the result of a receive and applies it to the model. The inOrder argument is false if concurrent
+// receives make the order unknown. The "alone" argument is true if no other operation ran at the same time.
 func (r *modelRun) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, got []core.Delivery, now int64, inOrder, alone bool) {
 	if len(got) > o.Max {
 		r.failf("receive with Max=%d from %s delivered %d messages", o.Max, q.name, len(got))

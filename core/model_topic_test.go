@@ -128,7 +128,7 @@ func (r *modelRun) opPublish(t *rapid.T) {
 	}
 }
 
-// copies returns the indexes of the messages q should store, and adds the expected results to count.
+// copies returns the indexes of the messages q should store, and adds the expected results to the count argument.
 func (r *modelRun) copies(q *mQueue, p *core.TopicPublish, count []core.TopicResult) (stored []int) {
 	seen := make(map[string]bool)
 	for i := range p.Messages {

@@ -141,8 +141,8 @@ func (r *mover) step(limit int) moveStep {
 }
 
 // peek finds the next message to move, reading from storage if needed, and returns the name of its destination queue.
-// The name is empty if the message has expired or has no queue to return to. If source is nil and s.end is false, no
-// message was ready and the caller should try again.
+// The name is empty if the message has expired or has no queue to return to. If the returned source queue is nil and
+// s.end is false, no message was ready and the caller should try again.
 func (r *mover) peek() (source *queue, to string, s moveStep) {
 	e := r.engine
 	err := e.withQueue(r.Source, func(q *queue) error {

@@ -182,7 +182,7 @@ func (m *moveTable) findLocked(source QID, id Seq) *moveTask {
 	return nil
 }
 
-// trimLocked deletes all but the newest MoveTasksKept tasks of source.
+// trimLocked deletes all but the newest MoveTasksKept tasks of a source queue.
 func (m *moveTable) trimLocked(batch *commitBatch, source QID) {
 	tasks := m.bySource[source]
 	for len(tasks) > MoveTasksKept {
@@ -215,7 +215,7 @@ func (t *moveTask) stopLocked() {
 	}
 }
 
-// list returns up to limit tasks of source, newest first.
+// list returns up to limit tasks of a source queue, newest first.
 func (m *moveTable) list(source QID, limit int) []MoveTask {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -227,7 +227,7 @@ func (m *moveTable) list(source QID, limit int) []MoveTask {
 	return out[:min(max(limit, 0), len(out))]
 }
 
-// update calls the edit function on the task and stores the result. If the task was deleted or edit returns
+// update calls the edit function on the task and stores the result. If the task was deleted or that function returns
 // false, update stores nothing and returns false.
 func (m *moveTable) update(batch *commitBatch, t *moveTask, edit func(t *moveTask) bool) bool {
 	m.mu.Lock()

@@ -54,7 +54,7 @@ func newestMove(t *testing.T, n *node, source string) core.MoveTask {
 	return tasks[0]
 }
 
-// count tallies a queue's message bodies in seen and returns the number of messages.
+// count tallies a queue's message bodies in the given map and returns the number of messages.
 func count(t *testing.T, n *node, queue string, seen map[string]int) (messages int) {
 	t.Helper()
 	var pos core.PeekPos
@@ -116,7 +116,7 @@ func crashKeeping(t *testing.T, n *node, percent int) {
 	n.open()
 }
 
-// checkMoved checks the queues and the task's outcome after a crash. If durable is set, the task must exist.
+// checkMoved checks the queues and the task's outcome after a crash. If the durable flag is set, the task must exist.
 func checkMoved(t *testing.T, n *node, total int, durable bool) {
 	t.Helper()
 	time.Sleep(time.Minute)

@@ -52,8 +52,8 @@ func (o *Owner) forget(q *queue) {
 	delete(o.leases, q)
 }
 
-// ReleaseOwner ends a session: it requeues the leased messages at their original positions and deletes the
-// session's memory queues. failed, if not nil, selects the messages that count as failed deliveries.
+// ReleaseOwner ends a session: it requeues the leased messages at their original positions and deletes the session's
+// memory queues. The optional "failed" callback selects the messages that count as failed deliveries.
 func (c *Client) ReleaseOwner(o *Owner, failed func(Seq) bool) error {
 	o.mu.Lock()
 	leases, queues := o.leases, o.queues

@@ -11,7 +11,7 @@ import (
 const MaxPeekBytes = 4 << 20
 
 // Peek returns up to limit durable messages without leasing them, listed by group or priority with delayed messages
-// last. It also returns the position of the next page, which equals after if no messages remain.
+// last. It also returns the position of the next page, or the starting position if no messages remain.
 func (c *Client) Peek(_ context.Context, name string, after PeekPos, limit int) ([]Peeked, PeekPos, error) {
 	if err := c.authorize(access.Read, name); err != nil {
 		return nil, after, err

@@ -52,8 +52,8 @@ func (d *pendingMessage) tooLarge(cfg *QueueConfig) bool {
 	return cfg.MaxMessageBytes > 0 && d.size > cfg.MaxMessageBytes
 }
 
-// Publish atomically adds messages to a queue, applying its Routes, and returns once they are durable. It
-// appends one result per message to out. Published.Seq is zero for a message routed to a topic.
+// Publish atomically adds messages to a queue, applying its Routes, and returns once they are durable. It appends one
+// result per message to the out slice. Published.Seq is zero for a message routed to a topic.
 func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out []Published) ([]Published, error) {
 	if err := c.authorize(access.Write, name); err != nil {
 		return out, err
@@ -78,8 +78,8 @@ func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out [
 	return appendPublished(out, pending), nil
 }
 
-// PublishAsync is like Publish but does not wait. Unless it returns an error, it calls done once, in commit
-// order, when the messages are durable or the node has failed. done must not block.
+// PublishAsync is like Publish but does not wait. Unless it returns an error, it calls the done callback once, in
+// commit order, when the messages are durable or the node has failed. The callback must not block.
 func (c *Client) PublishAsync(name string, msgs []Message, done func([]Published, error)) error {
 	if err := c.authorize(access.Write, name); err != nil {
 		return err
@@ -323,7 +323,7 @@ func (q *queue) checkCapacityLocked(n int, size int64) error {
 	return nil
 }
 
-// putLocked assigns sequence numbers and adds the messages to batch and to their lanes.
+// putLocked assigns sequence numbers and adds the messages to the batch and to their lanes.
 func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 	if len(pending) == 0 {
 		return

@@ -220,9 +220,9 @@ func (e *Engine) create(user, name string, cfg QueueConfig, bound []*binding) (Q
 	return info, done, nil
 }
 
-// Configure calls edit with a copy of the queue's configuration and stores the result, unless edit fails. edit runs
-// under the queue lock and may be called more than once. It must not change the queue's kind. If it sets a dead-letter
-// queue that does not accept messages from this queue, Configure returns ErrDeadLetterQueue.
+// Configure passes a copy of the queue's configuration to the edit callback and stores the result, unless the callback
+// fails. The callback runs under the queue lock and may be called more than once. It must not change the queue's kind.
+// If it sets a dead-letter queue that does not accept messages from this queue, Configure returns ErrDeadLetterQueue.
 func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueConfig) error) (Queue, error) {
 	e := c.engine
 	if err := c.authorize(access.Manage, name); err != nil {

@@ -84,7 +84,7 @@ type Redelivery struct {
 	MaxDelay        time.Duration `json:"max_delay,omitzero"`
 }
 
-// DefaultQueueConfig returns the defaults for kind: a 30-second visibility timeout and 4 days of retention.
+// DefaultQueueConfig returns the defaults for a queue kind: a 30-second visibility timeout and 4 days of retention.
 func DefaultQueueConfig(kind QueueKind) QueueConfig {
 	c := QueueConfig{Kind: kind, VisibilityTimeout: 30 * time.Second, Retention: DefaultRetention}
 	if kind == KindFIFO {
@@ -203,8 +203,8 @@ func (c *QueueConfig) pastRetention(enqueuedAt, now int64) bool {
 	return keep > 0 && enqueuedAt != 0 && enqueuedAt+keep <= now
 }
 
-// backoff returns the redelivery delay after n failures. If the policy has no InitialDelay, it returns the fallback
-// delay given in other, capped at MaxVisibility.
+// backoff returns the redelivery delay after n failures. If the policy has no InitialDelay, it returns the given
+// fallback delay, capped at MaxVisibility.
 func (r *Redelivery) backoff(n int, other time.Duration) time.Duration {
 	d := r.InitialDelay
 	if d == 0 {

@@ -24,7 +24,7 @@ func (e *Engine) deadLetterQueue(q *queue) *queue {
 	return dlq
 }
 
-// checkDeadLetter checks that source may use the named dead-letter queue, which need not exist yet. The
+// checkDeadLetter checks that the source queue may use the named dead-letter queue, which need not exist yet. The
 // caller holds e.loadMu.
 func (e *Engine) checkDeadLetter(source, name string) error {
 	if e.allowDeadLetter == nil || name == "" || name == source {

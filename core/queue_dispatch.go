@@ -32,7 +32,7 @@ func (dp *dispatcher) reset(st *QueueState) {
 	dp.sticky.reset()
 }
 
-// add appends a new message to the lane at p and returns the lane. If keep is true, the record may be cached.
+// add appends a new message to the lane at p and returns the lane. The keep flag allows the record to be cached.
 func (dp *dispatcher) add(p Place, s Seq, rec []byte, keep bool) *lane {
 	l := dp.lanes.tail
 	if p.Kind != PlaceTail {
@@ -48,8 +48,8 @@ func (dp *dispatcher) add(p Place, s Seq, rec []byte, keep bool) *lane {
 	return l
 }
 
-// ensureLane returns the lane at p, creating it with state ls if needed. The caller sets fresh if the lane
-// has no messages in storage.
+// ensureLane returns the lane at p, creating it with state ls if needed. The caller sets the fresh flag if the lane has
+// no messages in storage.
 func (dp *dispatcher) ensureLane(p Place, ls laneState, fresh bool) *lane {
 	if p.Kind == PlaceTail {
 		return dp.lanes.tail
@@ -265,7 +265,7 @@ func (dp *dispatcher) nextDueAt() int64 {
 	return at
 }
 
-// advance activates the delayed messages that are due at now and reports whether there were any.
+// advance activates the delayed messages that are due at the given time and reports whether there were any.
 func (dp *dispatcher) advance(now int64) bool {
 	found := false
 	if d := dp.lanes.due; d.next != 0 && int64(d.next) <= now {

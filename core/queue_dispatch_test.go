@@ -45,8 +45,8 @@ func addDurable(dp *dispatcher, groups ...string) {
 	}
 }
 
-// wantTaken takes every message available to the consumer and compares the sequence numbers with want. groups limits
-// how many unassigned message groups the consumer may claim.
+// wantTaken takes every message available to the consumer and compares the sequence numbers with want. The groups
+// argument limits how many unassigned message groups the consumer may claim.
 func wantTaken(t *testing.T, dp *dispatcher, to *Consumer, groups int, want ...Seq) {
 	t.Helper()
 	var got []Seq

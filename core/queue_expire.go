@@ -46,9 +46,9 @@ func (e *Engine) sweep() {
 	}
 }
 
-// sweepOnce calls sweepQueue for every stored queue. heads holds the enqueue time of each queue's oldest message, as
-// found by the previous sweep. It avoids loading a queue in which nothing can have expired yet. sweepOnce returns the
-// updated map for the next sweep.
+// sweepOnce calls sweepQueue for every stored queue. The heads map holds the enqueue time of each queue's oldest
+// message, as found by the previous sweep. It avoids loading a queue in which nothing can have expired yet. sweepOnce
+// returns the updated map for the next sweep.
 func (e *Engine) sweepOnce(heads map[QID]int64) map[QID]int64 {
 	const pageNames = 1000
 	type named struct {
@@ -225,7 +225,7 @@ func (q *queue) expireBatch(setAside bool) ([]Seq, error) {
 	return seqs, err
 }
 
-// expireHeadsLocked takes expired messages from all lanes. oldest is the earliest remaining enqueue time.
+// expireHeadsLocked takes expired messages from all lanes. It also returns the earliest remaining enqueue time.
 func (q *queue) expireHeadsLocked(now int64) (picks []pick, oldest int64, err error) {
 	for _, l := range q.lanes.all() {
 		var head int64
@@ -237,7 +237,7 @@ func (q *queue) expireHeadsLocked(now int64) (picks []pick, oldest int64, err er
 	return picks, oldest, q.expireDueLocked(now, &picks)
 }
 
-// expireLaneLocked takes the expired messages at the front of a lane and appends them to picks. It returns
+// expireLaneLocked takes the expired messages at the front of a lane and appends them to the picks slice. It returns
 // the enqueue time of the first remaining message.
 func (q *queue) expireLaneLocked(l *lane, now int64, picks *[]pick) (int64, error) {
 	for len(*picks) < dropBatch && q.lanes.contains(l) {
@@ -420,7 +420,7 @@ func (q *queue) trimBatch() bool {
 }
 
 // needsTrimLocked reports whether OverflowDropOldest must drop a message, after adjusting the queue's totals by n
-// messages and size bytes.
+// messages of the given total size.
 //
 // In-flight messages cannot be dropped. If they filled the limit, each new message would be dropped on arrival, so they
 // do not count toward MaxMessages. They do count toward MaxBytes, because their size is not tracked separately. To
@@ -431,7 +431,7 @@ func (q *queue) needsTrimLocked(n, size int64) bool {
 	return c.MaxMessages > 0 && waiting > c.MaxMessages || c.MaxBytes > 0 && waiting > 1 && q.journal.state.Bytes+size > c.MaxBytes
 }
 
-// wouldExceedLocked reports whether adding n messages and size bytes would exceed the queue's limits.
+// wouldExceedLocked reports whether adding n messages of the given total size would exceed the queue's limits.
 func (q *queue) wouldExceedLocked(n, size int64) bool {
 	return q.rec.Config.exceeded(q.journal.state.Messages+n, q.journal.state.Bytes+size)
 }

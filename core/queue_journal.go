@@ -61,7 +61,7 @@ func (j *journal) delta(batch *commitBatch) *queueDelta {
 	return &batch.queues[j.deltaIndex]
 }
 
-// touchLane records the current state of a group or priority lane in batch. It ignores other lanes and nil.
+// touchLane records the current state of a group or priority lane in the batch. It ignores other lanes and nil.
 func (j *journal) touchLane(batch *commitBatch, l *lane) {
 	if l == nil || l.place.Kind == PlaceTail {
 		return
@@ -132,7 +132,7 @@ func (j *journal) putDrop(batch *commitBatch, le *lease) {
 	j.deletions++
 }
 
-// snapshot records the queue's current state in batch.
+// snapshot records the queue's current state in the batch.
 func (j *journal) snapshot(batch *commitBatch) {
 	delta := j.delta(batch)
 	j.state.DueCursor, j.state.DueSeq, j.state.Delayed = j.lanes.due.cursor.due, j.lanes.due.cursor.seq, j.lanes.due.count

@@ -22,10 +22,10 @@ const (
 // lane is an ordered sequence of messages within a queue. First deliveries come from an in-memory cache (win), and
 // redeliveries come from a heap of requeued messages (returned).
 //
-// win holds consecutive never-received messages, starting at pos. If atTail is set, win reaches the newest message and
-// publishes are appended to it. Otherwise the messages from next onward must be read from storage. Meanwhile a second
-// cache (recent) collects the latest publishes. When the reads reach those messages, recent is merged into win and
-// atTail is set again.
+// The win cache holds consecutive never-received messages, starting at pos. If atTail is set, win reaches the newest
+// message and publishes are appended to it. Otherwise the messages from lane.next onward must be read from storage.
+// Meanwhile a second cache (recent) collects the latest publishes. When the reads reach those messages, the second
+// cache is merged into win and atTail is set again.
 type lane struct {
 	place Place
 	count int64 // live messages; not maintained for the tail lane
@@ -165,7 +165,7 @@ func (w *window) reset() {
 	*w = window{budget: w.budget}
 }
 
-// add appends a new message. If keep is false, the record is not cached.
+// add appends a new message. If the keep argument is false, the record is not cached.
 func (l *lane) add(s Seq, rec []byte, keep bool) {
 	prior := l.newest
 	l.newest = s
@@ -187,8 +187,8 @@ func (l *lane) add(s Seq, rec []byte, keep bool) {
 	l.recent.push(entry{seq: s, rec: rec})
 }
 
-// mergePage appends a page read from the range [l.next, end), skipping messages for which the known callback
-// returns true. If more is true, the read stopped before the end of the range.
+// mergePage appends a page read from the range [l.next, end), skipping messages for which the "known" callback returns
+// true. The "more" argument is true if the read stopped before the end of the range.
 func (l *lane) mergePage(page []entry, end Seq, more bool, known func(Seq) bool) {
 	for _, e := range page {
 		if e.seq >= l.next && !known(e.seq) {
@@ -259,7 +259,7 @@ func (l *lane) estimateReady(durableTail Seq) int {
 	return n
 }
 
-// position orders the messages of a lane. due is 0 outside the delayed lane.
+// position orders the messages of a lane. Its due time is 0 outside the delayed lane.
 type position struct {
 	due uint64
 	seq Seq

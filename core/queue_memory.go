@@ -18,8 +18,8 @@ const (
 	guaranteedMemoryBytes = 64 << 10  // each queue may use this much even beyond maxMemoryBytes, so that none is starved
 )
 
-// memoryBuffer enforces the limits of a memory queue and holds its leased messages. Unreceived messages are
-// in the tail lane's window.
+// memoryBuffer enforces the limits of a memory queue and holds its leased messages, which cannot be reread from
+// storage. Messages that were never received are kept separately, in the queue's message cache (lane.win).
 type memoryBuffer struct {
 	bytes      *atomic.Int64 // total size of all memory queues of the node
 	owner      *Owner
@@ -75,8 +75,8 @@ func (m *memoryBuffer) dropLeased(s Seq) {
 	delete(m.leased, s)
 }
 
-// peek visits the messages whose sequence number is at least from. Leased messages come first, followed by the
-// never-received messages in w up to and including last.
+// peek visits the messages starting at the sequence number "from". Leased messages come first, followed by the
+// never-received messages in w up to and including the sequence number "last".
 func (m *memoryBuffer) peek(w *window, from, last Seq, visit func(s Seq, rec []byte) bool) {
 	for _, s := range slices.Sorted(maps.Keys(m.leased)) {
 		if s >= from && !visit(s, m.leased[s]) {

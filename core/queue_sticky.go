@@ -44,7 +44,7 @@ func (c *Consumer) update(apply func()) {
 	}
 }
 
-// detach calls apply with c.mu held, then clears and returns c.q. The consumer rejoins on its next receive.
+// detach runs the callback under c.mu, then clears and returns c.q. The consumer rejoins on its next receive.
 func (c *Consumer) detach(apply func()) *queue {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -232,7 +232,7 @@ func (g *stickyGroups) schedule(l *lane) {
 	g.waiters.signalSticky(1)
 }
 
-// unschedule removes the first lane from ring.
+// unschedule removes the first lane from the given ring.
 func (g *stickyGroups) unschedule(ring *[]*lane) {
 	l := (*ring)[0]
 	*ring = popFirst(*ring)

@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// chooseLocked leases messages for a receive without reading storage. v is nil without a selector, and to is nil
-// without a sticky consumer. It returns the chosen messages, the messages to dead-letter, the reason it stopped and, if
-// that reason is needPage, the lane to read.
+// chooseLocked leases messages for a receive without reading storage. The arguments v (the selector cursor) and "to"
+// (the sticky consumer) may each be nil. It returns the chosen messages, the messages to dead-letter, the reason it
+// stopped and, if that reason is needPage, the lane to read.
 func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to *Consumer, dlq *queue, picks []pick) ([]pick, []Seq, findResult, candidate) {
 	const maxDrops, maxDead = 512, 100
 	var dead []Seq
@@ -175,7 +175,8 @@ func (q *queue) dropPickLocked(i int32) pick {
 	return pick{ref: le.ref(q.journal.qid), index: i, drop: true}
 }
 
-// writePicksLocked adds picks to the open batch. It returns the commit that the response must await, or nil.
+// writePicksLocked adds the chosen messages to the open batch. It returns the commit that the response must await, or
+// nil.
 func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 	if !slices.ContainsFunc(picks, func(p pick) bool {
 		return p.drop || p.setState || p.ref.Seq >= q.journal.state.Watermark && q.memory == nil

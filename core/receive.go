@@ -23,9 +23,8 @@ type pick struct {
 	first          bool // see Delivery.FirstOfGroup
 }
 
-// Receive leases up to o.Max messages and appends them to out. It returns as soon as any are available,
-// taking only a fair share if other receivers are waiting. Otherwise it blocks until o.Wait elapses or ctx is
-// done.
+// Receive leases up to o.Max messages and appends them to the out slice. It returns as soon as any are available,
+// taking only a fair share if other receivers are waiting. Otherwise it blocks until o.Wait elapses or ctx is done.
 func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out []Delivery) ([]Delivery, error) {
 	if o.Max < 1 || o.Visibility > MaxVisibility {
 		return out, ErrInvalidArgument
@@ -289,7 +288,7 @@ func (q *queue) findLocked(o *ReceiveOptions, w *waiter, dlq *queue, picks []pic
 	}
 }
 
-// deliver decodes the picked messages and appends them to out, reading storage as needed. Unreadable messages
+// deliver decodes the picked messages and appends them to the out slice, reading storage as needed. Unreadable messages
 // are logged and stay leased.
 func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 	var old []Seq

@@ -52,7 +52,7 @@ func (c *Client) AuthorizeQueue(v access.Verb, name string) error {
 	return nil
 }
 
-// AuthorizeTopic returns ErrForbidden unless c has every permission in v on every topic that filter matches.
+// AuthorizeTopic returns ErrForbidden unless c has every permission in v on every topic that the filter matches.
 func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
 	reply := v == access.Write && strings.HasPrefix(filter, reservedTopics)
 	if r := c.rights(); r != nil && !reply && !r.Topic(v, filter) {
@@ -72,7 +72,7 @@ func (c *Client) authorize(v access.Verb, name string) error {
 // Bindings, routes and move tasks forward messages on a client's behalf. Setting one up therefore requires the
 // permissions needed to forward by hand: Read on the source and Write on the destination.
 
-// authorizeBind checks that c may bind the queue to filter.
+// authorizeBind checks that c may bind the queue to the given topic filter.
 func (c *Client) authorizeBind(filter, name string) error {
 	if err := c.authorize(access.Manage|access.Write, name); err != nil {
 		return err

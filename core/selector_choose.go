@@ -44,7 +44,7 @@ func (ss *selectorSet) mayMatch(v *selectorCursor) bool {
 	return f != foundNone
 }
 
-// nextInOrder is dispatcher.nextInOrder for a selector. If fresh is set, it skips repeatedly redelivered messages.
+// nextInOrder is dispatcher.nextInOrder for a selector. The fresh flag makes it skip repeatedly redelivered messages.
 func (ss *selectorSet) nextInOrder(v *selectorCursor, fresh bool) (candidate, findResult) {
 	if ss.lanes.multiLane() {
 		due, f := ss.nextInLane(v.due, fresh)

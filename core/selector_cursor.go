@@ -238,7 +238,7 @@ func (ss *selectorSet) start(v *selectorCursor) {
 }
 
 // addMatch records that the message at p matches the cursor's selector. If the message is ready, it also becomes a
-// candidate for the next receive with that selector. le is nil if the message has no lease.
+// candidate for the next receive with that selector. The le argument is the message's lease, or nil if it has none.
 func (ss *selectorSet) addMatch(cl *cursorLane, p position, le *lease) {
 	if le != nil && le.status == leaseDeleting {
 		return
@@ -290,8 +290,8 @@ func (ss *selectorSet) onSpilled(le *lease) {
 	delete(ss.matches, le.seq)
 }
 
-// onDurable evaluates the messages that have just become durable (sequence numbers > old). It returns the
-// number of messages that it assigned to waiters.
+// onDurable evaluates the messages that have just become durable (those after the given sequence number). It returns
+// the number of messages that it assigned to waiters.
 func (ss *selectorSet) onDurable(lanes []*lane, old Seq) (reserved int) {
 	reserved = ss.onLaneDurable(ss.lanes.tail, old)
 	for _, l := range lanes {

@@ -37,9 +37,9 @@ func (c *Client) Settle(ctx context.Context, name string, settlements []Settleme
 	return errs, err
 }
 
-// SettleAsync is like Settle but does not wait. Unless it returns an error, it calls done once, in commit
-// order, when the result is durable or the node has failed. If there is nothing to commit, it calls done
-// before returning. done must not block.
+// SettleAsync is like Settle but does not wait. Unless it returns an error, it calls the done callback once, in commit
+// order, when the result is durable or the node has failed. If there is nothing to commit, the callback runs before
+// SettleAsync returns. The callback must not block.
 func (c *Client) SettleAsync(name string, settlements []Settlement, done func([]error, error)) error {
 	if err := c.authorize(access.Read, name); err != nil {
 		return err
@@ -296,7 +296,7 @@ func (q *queue) detachLocked(i int32) {
 	}
 }
 
-// applyLocked writes decisions to batch and updates their leases.
+// applyLocked writes the decisions to the batch and updates their leases.
 func (q *queue) applyLocked(batch *commitBatch, decisions []decision, dlq *queue) {
 	for i := range decisions {
 		d := &decisions[i]

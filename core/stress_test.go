@@ -162,8 +162,8 @@ func (s *stress) receive(i int, rng *rand.Rand) {
 }
 
 // settle usually deletes the message, and otherwise returns it to the queue. It reports whether the message was
-// deleted. kept is false if an earlier FIFO message was not deleted; this message is then released too, to preserve
-// order.
+// deleted. The caller passes false for the "kept" argument if an earlier FIFO message of the same receive was not
+// deleted. This message is then released too, to preserve order.
 func (s *stress) settle(rng *rand.Rand, d *core.Delivery, kept bool) bool {
 	x := core.Settlement{Receipt: d.Receipt, Action: core.SettleDelete}
 	switch n := rng.IntN(8); {

@@ -37,9 +37,9 @@ type TopicResult struct {
 	TooLarge int // queues skipped because of their MaxMessageBytes
 }
 
-// PublishTopic atomically copies messages to all bound queues and returns once they are durable. It appends
-// one result per message to out. Having no subscribers is not an error. A queue is skipped if the message is
-// too large for it, or if it is full and AllOrNothing is not set.
+// PublishTopic atomically copies messages to all bound queues and returns once they are durable. It appends one result
+// per message to the out slice. Having no subscribers is not an error. A queue is skipped if the message is too large
+// for it, or if it is full and AllOrNothing is not set.
 //
 // In FIFO queues, a message without a group uses the topic as its group. One without a deduplication ID is
 // treated as unique, unless the queue uses content-based deduplication.
@@ -70,7 +70,7 @@ func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicRe
 	return append(out, results...), nil
 }
 
-// PublishTopicAsync is like PublishTopic but does not wait. It calls done as [Client.PublishAsync] does.
+// PublishTopicAsync is like PublishTopic but does not wait. It calls the done callback as [Client.PublishAsync] does.
 func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, error)) error {
 	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
 		return err

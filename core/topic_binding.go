@@ -260,7 +260,7 @@ func (t *bindingTable) page(id QID, after string, limit int) (out []Binding) {
 	return out
 }
 
-// removeQueue deletes all bindings of a queue. batch is nil for a memory queue.
+// removeQueue deletes all bindings of a queue. The batch is nil for a memory queue.
 func (t *bindingTable) removeQueue(batch *commitBatch, id QID) {
 	for _, b := range t.list(id) {
 		if batch != nil {

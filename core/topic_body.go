@@ -24,7 +24,7 @@ const (
 	segmentVersion = 1 // a segment record consists of this version byte and the reference count (uvarint)
 )
 
-// readBody loads the shared body of s if needed. found is false if the body was deleted concurrently.
+// readBody loads the shared body of s if needed. It returns false if the body was deleted concurrently.
 func (e *Engine) readBody(s *Stored) (found bool, err error) {
 	ref := s.BodyRef()
 	if ref == nil || s.Body != nil {
@@ -214,8 +214,8 @@ func decodeSegment(b []byte) (live int64, err error) {
 	return live, nil
 }
 
-// takeDead stops tracking segments that are marked for removal and returns their IDs, merged into at most limit ranges.
-// The caller deletes each range from storage.
+// takeDead stops tracking segments that are marked for removal and returns their IDs, merged into at most the given
+// number of ranges. The caller deletes each range from storage.
 func (t *bodyStore) takeDead(limit int) (runs []Ref) {
 	left := t.order[:0]
 	inRun := false

@@ -184,8 +184,8 @@ func (t *retainedStore) sweep() {
 	}
 }
 
-// drop deletes a retained message that the sweep found to be expired. durable is the newest batch that the sweep is
-// sure to have seen. If a later batch may have replaced the message, drop does nothing, to protect the replacement.
+// drop deletes a retained message that the sweep found to be expired. The durable argument is the number of the last
+// batch committed before the scan. If a later batch may have replaced the message, drop does nothing.
 func (t *retainedStore) drop(topic string, durable uint64) error {
 	batch, err := t.seq.begin()
 	if err != nil {

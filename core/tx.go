@@ -121,8 +121,8 @@ func (t *Tx) Commit(ctx context.Context) ([]Published, error) {
 	return out, nil
 }
 
-// CommitAsync is like Commit but does not wait. It calls done as [Client.PublishAsync] does, or immediately
-// if the transaction is empty. If it returns an error, nothing was applied.
+// CommitAsync is like Commit but does not wait. It calls the done callback as [Client.PublishAsync] does, or
+// immediately if the transaction is empty. If it returns an error, nothing was applied.
 func (t *Tx) CommitAsync(done func([]Published, error)) error {
 	_, pending, err := t.commit(done)
 	if err == nil && pending == nil {
@@ -293,8 +293,8 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 	return l.parts, l.retain, nil
 }
 
-// addCopies adds to l the copies that a topic publish makes for the bound queues. first is the index of the first
-// message's entry in the caller's results.
+// addCopies adds to l the copies that a topic publish makes for the bound queues. The argument named "first" is the
+// index of the first message's entry in the caller's results.
 func (e *Engine) addCopies(l *queueOpsList, p *TopicPublish, first int32) (*fanout, error) {
 	f, err := e.topicFanout(p)
 	if err != nil {

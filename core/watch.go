@@ -6,9 +6,9 @@ type Watch struct {
 	q *queue // queue on which the watch is waiting, or on which it last fired
 }
 
-// NewWatch returns a Watch that calls ready when a message may be available or the queue is deleted. The
-// callback runs at most once per receive that found no message. It runs with engine locks held and must not
-// block or call the engine. Do not rely on the callback once the node is draining.
+// NewWatch returns a Watch that calls the ready callback when a message may be available or the queue is deleted. The
+// callback runs at most once per receive that found no message. It runs with engine locks held and must not block or
+// call the engine. Do not rely on the callback once the node is draining.
 func NewWatch(ready func()) *Watch { return &Watch{w: waiter{ready: ready}} }
 
 // Cancel stops watching. If w has fired but no receive has followed, another waiter is woken to take the message.

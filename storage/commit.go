@@ -10,9 +10,9 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Submit implements change.Committer. It must not be called concurrently. It blocks while pipelineDepth
-// changes are pending and does not retain c. The change is visible to readers before done is called. After a
-// failure or Close, done receives an error that wraps change.ErrStopped.
+// Submit implements change.Committer. It must not be called concurrently. It blocks while pipelineDepth changes are
+// pending and does not retain c. The change is visible to readers before the done callback runs. After a failure or
+// Close, the callback receives an error that wraps change.ErrStopped.
 func (d *DB) Submit(c *change.Change, done func(pos change.Pos, err error)) {
 	item := pending{done: done, at: time.Now()}
 	switch {

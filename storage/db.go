@@ -326,7 +326,7 @@ func (d *DB) checkFormat() (fresh bool, err error) {
 	return true, nil
 }
 
-// readMetadata calls read with the value of a metadata key, if it exists.
+// readMetadata calls the given function with the value of a metadata key, if it exists.
 func (d *DB) readMetadata(key string, read func(v []byte) error) error {
 	v, closer, err := d.pebble.Get([]byte(key))
 	if errors.Is(err, pebble.ErrNotFound) {

@@ -45,8 +45,8 @@ func (d *DB) Digest(ctx context.Context) (change.LogPosition, [sha256.Size]byte,
 }
 
 // DigestAt is like Digest, but waits for the batch that advances the log position to seq or beyond, and hashes the
-// state right after it. If that batch was already applied or does not arrive within wait, DigestAt hashes the current
-// state instead. Callers must therefore check the returned position.
+// state right after it. If that batch was already applied or does not arrive within the wait time, DigestAt hashes the
+// current state instead. Callers must therefore check the returned position.
 func (d *DB) DigestAt(ctx context.Context, seq uint64, wait time.Duration) (change.LogPosition, [sha256.Size]byte, error) {
 	at, sum, err := d.digest(ctx, seq, wait)
 	if err != nil {

@@ -100,7 +100,7 @@ func (g *guardFS) retry(kind fileKind, name string, err error) bool {
 	return g.pause(spaceRetryDelay)
 }
 
-// pause sleeps for delay. It returns false early if the database is closed.
+// pause sleeps for the given delay. It returns false early if the database is closed.
 func (g *guardFS) pause(delay time.Duration) bool {
 	t := time.NewTimer(delay)
 	defer t.Stop()
@@ -112,8 +112,8 @@ func (g *guardFS) pause(delay time.Duration) bool {
 	}
 }
 
-// pauseUntilFlush waits until a flush succeeds, for at most limit. It delays the retry of a compaction that ran out of
-// space. Until more deletes have been flushed, the retry would write just as much and fail again.
+// pauseUntilFlush waits until a flush succeeds or the time limit expires. It delays the retry of a compaction that ran
+// out of space. Until more deletes have been flushed, the retry would write just as much and fail again.
 func (g *guardFS) pauseUntilFlush(limit time.Duration) {
 	t := time.NewTimer(limit)
 	defer t.Stop()

@@ -36,7 +36,9 @@ const (
 )
 
 const (
-	queueStateMark = 0xff // marks a queue state key; message keys have their PlaceKind at this offset
+	// queueStateMark follows the queue ID in the key that stores a queue's state. Message keys start with the same
+	// prefix but continue with a PlaceKind, which is smaller, so the state sorts after the queue's messages.
+	queueStateMark = 0xff
 	dueBytes       = 6
 	maxDue         = 1<<(8*dueBytes) - 1
 	dedupHashBytes = 16

@@ -100,8 +100,8 @@ func (m *model) apply(c *change.Change) {
 	}
 }
 
-// size returns the number of keys that the database should hold. own is the number of its metadata keys, which the
-// model does not track.
+// size returns the number of keys that the database should hold. The argument is the number of its metadata keys, which
+// the model does not track.
 func (m *model) size(own int) int {
 	return len(m.messages) + len(m.states) + len(m.queues) + len(m.counts) + len(m.names) + len(m.lanes) +
 		len(m.dedup) + len(m.reaps) + len(m.records) + len(m.bodies) + len(m.segments) + own
@@ -128,7 +128,7 @@ func (m *model) incarnations() map[change.QID]bool {
 	return out
 }
 
-// selectRefs returns the sorted keys of refs for which keep is true.
+// selectRefs returns the sorted keys of refs for which the keep function returns true.
 func selectRefs[V any](refs map[change.Ref]V, keep func(change.Ref) bool) []change.Ref {
 	var out []change.Ref
 	for r := range refs {

@@ -76,7 +76,7 @@ type recordScanner struct {
 	gap      bool // the intact prefix of the file has ended
 }
 
-// scanBlock scans the block b, which starts at offset.
+// scanBlock scans the block b, which starts at the given file offset.
 func (s *recordScanner) scanBlock(b []byte, offset int64) {
 	s.nonZeroEnd = offset + int64(len(bytes.TrimRight(b, "\x00")))
 	blockEnd, maxPadding := offset+recordBlockBytes, int64(walHeaderBytes-1)

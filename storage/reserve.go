@@ -19,7 +19,7 @@ const (
 	reserveThreshold = 4
 )
 
-// reserveBytes returns the size of the reserve on a disk of total bytes.
+// reserveBytes returns the size of the reserve on a disk of the given total size.
 func (o *Options) reserveBytes(total uint64) uint64 {
 	return min(uint64(o.Profile.MaxMemTables)*uint64(o.Profile.MemTableBytes)+reserveSlack, total/reserveDiskShare)
 }
@@ -44,7 +44,7 @@ func (o *Options) freeReserve() (kept bool, err error) {
 }
 
 // keepReserve creates the reserve file once free space is getting low, unless the file itself would bring free space
-// too close to mark, the disk-full threshold. It returns the number of bytes written.
+// too close to the given disk-full threshold. It returns the number of bytes written.
 func (w *watcher) keepReserve(usage vfs.DiskUsage, mark uint64) uint64 {
 	o := &w.db.opts
 	size := o.reserveBytes(usage.TotalBytes)

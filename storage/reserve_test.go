@@ -103,7 +103,7 @@ type smallDiskFile struct {
 	at, size int64
 }
 
-// grow allocates space up to offset end.
+// grow allocates space up to the given offset.
 func (f *smallDiskFile) grow(end int64) error {
 	f.disk.mu.Lock()
 	defer f.disk.mu.Unlock()

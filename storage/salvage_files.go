@@ -42,7 +42,7 @@ func (s *Salvage) readWAL(path string, number uint64) (err error) {
 	return err
 }
 
-// mergeBatch merges the writes of a batch, whose sequence numbers start at seq and increase by step.
+// mergeBatch merges the writes of a batch, whose sequence numbers start at seq and increase by the given step.
 func (s *Salvage) mergeBatch(r batchrepr.Reader, seq, step pebble.SeqNum) error {
 	for ; ; seq += step {
 		kind, key, value, ok, err := r.Next()

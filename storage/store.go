@@ -27,7 +27,7 @@ func (d *DB) readError(err error) error {
 	return err
 }
 
-// get calls use with the value of the key s.lower, if it exists.
+// get calls the given function with the value of the key s.lower, if it exists.
 func (s *scan) get(use func(v []byte) error) (found bool, err error) {
 	d := s.db
 	if !d.beginRead() {
@@ -223,8 +223,8 @@ func (d *DB) States(from change.Ref, visit func(r change.Ref, st change.MessageS
 	})
 }
 
-// Lanes implements change.Store. The scan normally excludes the lane given as after. The zero Place is an exception: it
-// means "from the beginning", so every lane is visited.
+// Lanes implements change.Store. The scan normally excludes the given lane. The zero Place is an exception: it means
+// "from the beginning", so every lane is visited.
 func (d *DB) Lanes(q change.QID, after change.Place, visit func(p change.Place, value []byte) bool) error {
 	if err := checkPlace(after); err != nil {
 		return err

@@ -81,7 +81,7 @@ func decodeName(v []byte) (change.QID, error) {
 type position struct {
 	pos  change.Pos
 	time int64 // time of the change, in Unix milliseconds
-	// log is set for batches from the replicated log. pos and time then equal log.Seq and log.Time.
+	// log is set for batches from the replicated log. The pos and time fields then equal log.Seq and log.Time.
 	log *change.LogPosition
 }
 

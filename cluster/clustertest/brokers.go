@@ -58,7 +58,7 @@ func (w *simulation) restoreSnapshot(ctx context.Context, n *node, p process) (b
 	return false, nil
 }
 
-// isPrefix reports whether other has passed through the current state of local. It also verifies that
+// isPrefix reports whether the other store has passed through the local store's current state. It also verifies that
 // cluster.CompareHistories agrees, and that missing transitions never make it give the opposite result.
 func (w *simulation) isPrefix(local, other *Store) bool {
 	ours, _ := local.lineage()
@@ -109,7 +109,8 @@ func (w *simulation) trimSet(s *Store) []string {
 }
 
 // checkSyncAll runs when the record at seq is acknowledged. It verifies that every broker in the trim set has applied
-// the record. by is the primary's store. The check applies only with SyncAll, and only long after the last fault.
+// the record. The "by" argument is the primary's store. The check applies only with SyncAll, and only long after the
+// last fault.
 func (w *simulation) checkSyncAll(by *Store, seq uint64) {
 	if !w.stable.Load() {
 		return

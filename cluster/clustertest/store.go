@@ -66,7 +66,7 @@ func NewStore(g *Gate, applied func(at change.LogPosition, sum uint64)) *Store {
 	return &Store{gate: g, applied: applied, state: newState()}
 }
 
-// Crash returns the store as a restarted process would find it. keep chooses how many of the n unsynced
+// Crash returns the store as a restarted process would find it. The keep function chooses how many of the n unsynced
 // batches survive.
 func (s *Store) Crash(g *Gate, keep func(n int) int) *Store {
 	s.mu.Lock()

@@ -96,7 +96,7 @@ func (g *Gossip) markGone(id string) (Member, bool) {
 	return m, true
 }
 
-// recordConflict records that the node at address claims this node's ID.
+// recordConflict records that the node at the given address claims this node's ID.
 func (g *Gossip) recordConflict(address string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

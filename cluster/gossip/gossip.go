@@ -119,8 +119,8 @@ func clone(n Node) Node {
 	return n
 }
 
-// Update calls edit to change this node's metadata. edit must not call methods of g. Peers learn of the change
-// asynchronously, and several quick changes may be sent as one. On error the metadata is unchanged.
+// Update changes this node's metadata with the edit function, which must not call methods of g. Peers learn of the
+// change asynchronously, and several quick changes may be sent as one. On error the metadata is unchanged.
 func (g *Gossip) Update(edit func(*Node)) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -148,7 +148,7 @@ func (l *Log) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (
 	}
 }
 
-// publish sends m and calls done once, with the response or a timeout error.
+// publish sends m and calls the done callback once, with the response or a timeout error.
 func (l *Log) publish(m *nats.Msg, done func(a *ack, err error)) {
 	l.mu.Lock()
 	if l.closed {

@@ -88,7 +88,8 @@ func (l *history) lead(node string) func(context.Context, *cluster.Lease) error 
 	}
 }
 
-// run starts a member. If before is not nil, the member starts with the data that would survive a crash of that broker.
+// run starts a member. If an earlier broker is given, the member starts with the data that would survive a crash of
+// that broker.
 func (l *history) run(t *testing.T, rank int, log cluster.Log, before *broker) *broker {
 	t.Helper()
 	b := &broker{node: fmt.Sprint("s", rank), exited: make(chan error, 1)}

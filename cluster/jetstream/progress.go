@@ -57,7 +57,7 @@ func readProgress(dir string) (progress, error) {
 	return p, err
 }
 
-// write saves p. Without sync, a power failure can leave an earlier version, which is still a lower bound.
+// write saves p. Without an fsync, a power failure can leave an earlier version, which is still a lower bound.
 func (p progress) write(dir string, sync bool) error {
 	text, err := json.Marshal(p)
 	if err != nil {

@@ -35,7 +35,7 @@ type replicaTracker struct {
 	previous, current uint64 // end of the log at the start of the previous and the current lagWindow
 }
 
-// observe records the leader's view of the replicas. last is the sequence number at the end of the log.
+// observe records the leader's view of the replicas, given the sequence number at the end of the log.
 func (t *replicaTracker) observe(now time.Time, last uint64, info *jetstream.ClusterInfo) {
 	responds := func(p *jetstream.PeerInfo) bool { return !p.Offline && p.Active > 0 && p.Active <= replicaGrace }
 	if info.Leader == "" || !slices.ContainsFunc(info.Replicas, responds) {

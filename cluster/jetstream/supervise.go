@@ -44,7 +44,7 @@ type supervisor struct {
 	restarts  int       // restarts since the replica was last healthy
 }
 
-// start starts the server. damage is a reason to rebuild the log even if its files look intact, or "".
+// start starts the server. A non-empty damage argument is a reason to rebuild the log even if its files look intact.
 func (v *supervisor) start(damage string) (err error) {
 	if err := v.prepare(damage); err != nil {
 		return fmt.Errorf("check the log in %s: %w", v.s.o.Dir, err)
@@ -195,8 +195,8 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 	return "", err
 }
 
-// deleted reports whether a group that is not running belonged to a stream that a reseed has removed. replaced
-// is true if another stream's group is running.
+// deleted reports whether a group that is not running belonged to a stream that a reseed has removed. The "replaced"
+// argument is true if another stream's group is running.
 func (v *supervisor) deleted(name string, g groupProgress, replaced bool) bool {
 	_, err := os.Stat(filepath.Join(v.s.o.Dir, groupsDir, name))
 	streams, _ := os.ReadDir(filepath.Join(v.s.o.Dir, streamsDir)) // NATS removes the directory once it is empty

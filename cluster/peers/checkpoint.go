@@ -319,7 +319,7 @@ func (s *checkpointStore) sum(ctx context.Context, r *request) ([]byte, error) {
 	return json.Marshal(sumResponse{hex.EncodeToString(h.Sum(nil))})
 }
 
-// hashFile writes size bytes of f to h. It stops early if ctx ends.
+// hashFile writes the given number of bytes from f to h. It stops early if ctx ends.
 func hashFile(ctx context.Context, f io.Reader, size int64, h hash.Hash) error {
 	for size > 0 {
 		n := min(size, sumSliceBytes)

@@ -27,11 +27,11 @@ const (
 	diskReserve    = 64 << 20 // disk space that must remain free after the download
 )
 
-// Fetch asks node for a checkpoint, downloads it into dir, which must not exist, and returns its position.
-// dir appears only once it is complete and on stable storage. A partial download, in dir + ".part", is
-// removed on error or, after a crash, by the next Fetch. progress, if not nil, is called as data arrives.
+// Fetch asks a node for a checkpoint, downloads it into dir, which must not exist, and returns its position. The
+// directory appears only once it is complete and on stable storage. A partial download, in dir + ".part", is removed on
+// error or, after a crash, by the next Fetch. The optional progress callback runs as data arrives.
 //
-// The error wraps ErrNoNode if node does not respond, ErrBusy if it is serving too many checkpoints, and
+// The error wraps ErrNoNode if the node does not respond, ErrBusy if it is serving too many checkpoints, and
 // change.ErrDiskFull if the checkpoint does not fit on the disk.
 func (p *Peers) Fetch(ctx context.Context, node, dir string, progress func(done, total int64)) (at change.LogPosition, err error) {
 	dir = filepath.Clean(dir)

@@ -148,8 +148,8 @@ func (p *Peers) Status(ctx context.Context, node string) (Status, error) {
 	return s, nil
 }
 
-// Handover asks node, which must be the primary, to transfer that role to the standby named by to, or to any standby if
-// to is empty; see cluster.Member.Handover. It waits until ctx ends, for at most 30 minutes.
+// Handover asks a node, which must be the primary, to transfer that role to the named standby, or to any standby if the
+// name is empty; see cluster.Member.Handover. It waits until ctx ends, for at most 30 minutes.
 func (p *Peers) Handover(ctx context.Context, node, to string) error {
 	_, err := p.call(ctx, node, &request{Op: opHandover, To: to}, maxWait)
 	return err
@@ -162,8 +162,8 @@ type Digest struct {
 	Sum  [32]byte
 }
 
-// Digest asks node to hash its state as soon as it has applied the log up to the given sequence number. If the node is
-// already past that point or does not reach it within the settle timeout, it hashes its current state. Digest waits
+// Digest asks a node to hash its state as soon as it has applied the log up to the given sequence number. If the node
+// is already past that point or does not reach it within the settle timeout, it hashes its current state. Digest waits
 // until ctx ends, for at most 30 minutes.
 func (p *Peers) Digest(ctx context.Context, node string, at uint64, settle time.Duration) (Digest, error) {
 	data, err := p.call(ctx, node, &request{Op: opDigest, At: at, SettleMS: settle.Milliseconds()}, maxWait)
@@ -200,7 +200,7 @@ func decodeSum(s string) (sum [32]byte, err error) {
 	return sum, err
 }
 
-// call sends a request to one node, with wait as its timeout.
+// call sends a request to one node, with the given timeout.
 func (p *Peers) call(ctx context.Context, node string, r *request, wait time.Duration) ([]byte, error) {
 	if !isNode(node) {
 		return nil, fmt.Errorf("invalid node name %.200q: %w", node, change.ErrInvalidArgument)

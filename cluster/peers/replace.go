@@ -23,7 +23,7 @@ func FinishReplace(dir string) error {
 	return finishReplace(filepath.Clean(dir), func(string) error { return nil })
 }
 
-// replace implements Replace. It calls step between operations, so that tests can simulate a crash.
+// replace implements Replace. It runs the callback between operations, so that tests can simulate a crash.
 func replace(dir, with string, step func(name string) error) error {
 	dir, with = filepath.Clean(dir), filepath.Clean(with)
 	info, err := os.Stat(with)

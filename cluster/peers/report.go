@@ -46,8 +46,8 @@ func (p *Peers) Broadcast(r cluster.Report) {
 	}
 }
 
-// SubscribeReports calls handle with each report from any node, one at a time, until stop is called. Invalid
-// reports are dropped.
+// SubscribeReports passes each report from any node to the handler, one at a time, until the returned stop function is
+// called. Invalid reports are dropped.
 func (p *Peers) SubscribeReports(handle func(cluster.Report)) (stop func() error, err error) {
 	sub, err := p.nc.Subscribe(subjectPrefix+p.o.Cluster+subjectReports, func(m *nats.Msg) {
 		if r, err := decodeReport(m.Data); err == nil {

@@ -169,7 +169,7 @@ func (s *Server) drain() {
 // is for cluster.Options.Pinned.
 func (s *Server) Pinned() *uint64 { return s.checkpoints.pinned() }
 
-// dispatcher returns the message handler for the node's subject or, if all is set, the broadcast subject.
+// dispatcher returns the message handler for the node's subject or, if "all" is true, for the broadcast subject.
 func (s *Server) dispatcher(all bool) nats.MsgHandler {
 	return func(m *nats.Msg) {
 		r, err := decodeRequest(m.Data)

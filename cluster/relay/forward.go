@@ -320,7 +320,7 @@ func (f *Forwarder) relay(p *pair) error {
 	return err
 }
 
-// copy copies until EOF, which is not an error. stall is the timeout per write, or 0 for none.
+// copy copies until EOF, which is not an error. The stall argument is the timeout per write, or 0 for none.
 func (f *Forwarder) copy(to, from net.Conn, stall time.Duration) error {
 	buffer := f.buffers.Get().(*[bufferBytes]byte)
 	defer f.buffers.Put(buffer)

@@ -54,7 +54,7 @@ func run(t testing.TB, serve func(context.Context, net.Listener) error) string {
 	return ln.Addr().String()
 }
 
-// start starts a fixture. edit, if not nil, adjusts the options.
+// start starts a fixture. The optional edit function adjusts the options.
 func start(t testing.TB, edit func(*ForwarderOptions, *ReceiverOptions)) *fixture {
 	t.Helper()
 	p := &fixture{authority: newAuthority(t)}

@@ -180,7 +180,7 @@ func (l *logClient) checkDiskSpace() {
 	}
 }
 
-// stepDown prepares for shutdown. If this node's NATS server leads the log, it calls request, which asks the primary to
+// stepDown prepares for shutdown. If this node's NATS server leads the log, it uses the callback to ask the primary to
 // move the leadership, and waits briefly. An unplanned election could last long enough for the primary's lease to
 // expire.
 func (l *logClient) stepDown(request func()) {

@@ -163,7 +163,7 @@ func (m *membership) saveRoutes(members []gossip.Member) {
 	}
 }
 
-// setLeading announces by gossip that this node is the primary in epoch. Epoch 0 means that it no longer is.
+// setLeading announces by gossip that this node is the primary in the given epoch, or no longer primary if that is 0.
 func (m *membership) setLeading(epoch uint32) {
 	m.leading.Store(epoch)
 	if err := m.gossip.Update(func(n *gossip.Node) { n.PrimaryEpoch = epoch }); err != nil {

@@ -55,13 +55,12 @@ type Host interface {
 
 // Term is the host's engine and frontends during one period as the primary.
 type Term interface {
-	// Start begins serving clients. Given a listener name, relayed returns a listener for clients forwarded by
+	// Start begins serving clients. The "relayed" function maps a listener name to a listener for clients forwarded by
 	// standbys.
 	Start(relayed func(listener string) (net.Listener, error)) error
 	// Wait blocks until the term fails. It returns nil if the context is canceled first.
 	Wait(context.Context) error
-	// Stop ends the term. A graceful stop sends pending responses first. The result joins cause and any new
-	// error.
+	// Stop ends the term. A graceful stop sends pending responses first. The result joins the cause and any new error.
 	Stop(cause error, graceful bool) error
 }
 

@@ -97,7 +97,7 @@ func (r *Replica) Handover(ctx context.Context, to string) error {
 	return r.peers.Load().Handover(ctx, primary, to)
 }
 
-// handover transfers the primary role from this node to the named standby, or to any standby if to is empty.
+// handover transfers the primary role from this node to the named standby, or to any standby if none is named.
 func (r *Replica) handover(ctx context.Context, to string) error {
 	member := r.member.Load()
 	if member == nil {

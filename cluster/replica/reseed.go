@@ -19,8 +19,8 @@ type reseedRequest struct {
 	done    chan error
 }
 
-// Reseed starts a new log generation from this node's store. The node must be halted and have the newest
-// store. confirm must be its name, followed by " without NAME" for each unreachable broker.
+// Reseed starts a new log generation from this node's store. The node must be halted and have the newest store. The
+// confirm argument must be the node's name, followed by " without NAME" for each unreachable broker.
 func (r *Replica) Reseed(ctx context.Context, confirm string) error {
 	req := reseedRequest{confirm: confirm, done: make(chan error, 1)}
 	select {
@@ -107,8 +107,8 @@ func (r *Replica) reseed(ctx context.Context, confirm string) error {
 	return r.openLog(ctx)
 }
 
-// checkReseed allows a reseed from self only if no broker is following the log, no reachable broker has newer
-// data, and confirm names every unreachable broker.
+// checkReseed allows a reseed from this node only if no broker is following the log, no reachable broker has newer
+// data, and the confirmation text names every unreachable broker.
 func checkReseed(self, confirm string, brokers []string, all []peers.Status) error {
 	responded := map[string]bool{}
 	var positions []cluster.NodePosition

@@ -142,7 +142,7 @@ func (r *Replica) fetchFrom(ctx context.Context, source peers.Status) (s snapsho
 	return s, err
 }
 
-// checkReplace returns an error unless a snapshot of source may replace the store. The result is the value
+// checkReplace returns an error unless a snapshot of the source broker may replace the store. The result is the value
 // for snapshot.keep.
 func (r *Replica) checkReplace(ctx context.Context, source peers.Status) (keep string, err error) {
 	local, err := r.history()

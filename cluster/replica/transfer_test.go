@@ -110,8 +110,8 @@ func (markerStorage) Verify(_ context.Context, dir string) error {
 }
 
 // replicaWithPrimaries creates a replica and, for each name, a peer that claims to be the primary. It returns the
-// replica and the peers' statuses. local is the replica's history and remote is the peers' history, in the notation of
-// historyOf. Each peer serves a snapshot that consists of one file named after the peer.
+// replica and the peers' statuses. The local and remote arguments give the replica's history and the peers' history, in
+// the notation of historyOf. Each peer serves a snapshot that consists of one file named after the peer.
 func replicaWithPrimaries(t *testing.T, local, remote string, names ...string) (r *Replica, all []peers.Status) {
 	t.Helper()
 	must := func(err error) {

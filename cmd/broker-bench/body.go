@@ -33,7 +33,7 @@ type bodyPool struct {
 	random []byte
 }
 
-// newBodyPool returns a pool for bodies of the given size. If text is set, bodies use only base64url digits.
+// newBodyPool returns a pool for bodies of the given size. If the text flag is set, bodies use only base64url digits.
 func newBodyPool(seed uint64, size int, text bool) *bodyPool {
 	const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 	var key [32]byte

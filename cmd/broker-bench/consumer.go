@@ -32,8 +32,8 @@ func (c *consumer) settle() {
 	c.unsettled = 0
 }
 
-// poll receives and deletes messages in a loop until stop is called. The receive function passes each body to
-// c.deliver and returns the number of messages. The remove function deletes those messages. Calling cancel
+// poll receives and deletes messages in a loop until the returned stop function is called. The receive function passes
+// each body to c.deliver and returns the number of messages. The remove function deletes those messages. Calling cancel
 // must end ctx and unblock both functions.
 func (c *consumer) poll(ctx context.Context, cancel func(), receive func() (int, error), remove func() error) (stop func()) {
 	r := c.run

@@ -194,7 +194,7 @@ func (c *mqttConn) readPacket() error {
 	return err
 }
 
-// request sends a handshake packet and decodes the response, which must be of type want.
+// request sends a handshake packet and decodes the response, which must have the expected packet type.
 func (c *mqttConn) request(encode func(*bytes.Buffer) error, want byte, decode func(*packets.Packet, []byte) error) (*packets.Packet, error) {
 	var b bytes.Buffer
 	if err := encode(&b); err != nil {

@@ -116,7 +116,7 @@ func (p *producer) acquire(ctx context.Context, n int, due time.Duration) (slot 
 	}
 }
 
-// ack records that the server acknowledged the batch in slot. It never blocks.
+// ack records that the server acknowledged the batch in the given window slot. It never blocks.
 func (p *producer) ack(slot int) error {
 	var size int64
 	if slot >= 0 && slot < len(p.slots) {

@@ -94,7 +94,7 @@ func runWorkload(ctx context.Context, o *options, d driver) (res *result, err er
 // now returns the monotonic time since the start of the run.
 func (r *runner) now() time.Duration { return time.Since(r.epoch) }
 
-// openAll calls open for indexes 0 to n-1 and arranges for the connections to be stopped after the run.
+// openAll calls the open function for indexes 0 to n-1 and arranges for the connections to be stopped after the run.
 func (r *runner) openAll(ctx context.Context, n int, open func(index int) (stop func(), err error)) error {
 	var g errgroup.Group
 	g.SetLimit(concurrentDials)
@@ -195,7 +195,7 @@ func (r *runner) measureIdle(ctx context.Context, res *result) error {
 	return err
 }
 
-// measure calls phase and records the throughput and resource usage during the call. Latency recording
+// measure calls the phase function and records the throughput and resource usage during the call. Latency recording
 // continues afterward, so that the slowest messages, which complete last, are not left out.
 func (r *runner) measure(res *result, phase func() error) error {
 	before, err := r.sample()

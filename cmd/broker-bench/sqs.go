@@ -200,7 +200,7 @@ func (c *sqsConn) send(slot int, batch []message) error {
 	return c.producer.ack(slot)
 }
 
-// submitEntries sends and clears c.entries, using the batch form of action unless --batch is 1.
+// submitEntries sends and clears c.entries, using the batch form of the action unless --batch is 1.
 func (c *sqsConn) submitEntries(action string) error {
 	entries := c.entries
 	c.entries = entries[:0]

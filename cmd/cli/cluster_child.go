@@ -24,8 +24,8 @@ type demoChild struct {
 	exited chan struct{}
 }
 
-// startDemoChild starts a program and appends its output to the file log. On Linux, the process is killed
-// when the calling thread exits.
+// startDemoChild starts a program and appends its output to the named log file. On Linux, the process is killed when
+// the calling thread exits.
 func startDemoChild(program string, args, env []string, log string) (*demoChild, error) {
 	f, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {

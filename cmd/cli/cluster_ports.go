@@ -168,8 +168,8 @@ func demoPorts(path string, listeners []demoListener) (map[string]map[string]int
 	return ports, writePorts(path, ports)
 }
 
-// freePort binds a loopback port and returns its number and sockets. It uses the requested port, or a random
-// port if want is 0 or already in use. If udp is true, it binds UDP as well as TCP.
+// freePort binds a loopback port and returns its number and sockets. It uses the requested port, or a random port if
+// that one is 0 or already in use. If udp is true, it binds UDP as well as TCP.
 func freePort(want int, udp bool) (int, []io.Closer, error) {
 	var last error
 	for range demoPortTries {

@@ -56,7 +56,8 @@ func newPubCommand(std streams) *cobra.Command {
 	return cmd
 }
 
-// addPub adds the message flags to cmd and makes it call send with its first argument as the destination.
+// addPub adds the message flags to cmd and makes it call the send function. The command's first argument is the
+// destination.
 func addPub(cmd *cobra.Command, std streams, c *client, send func(ctx context.Context, to string, batch []admin.NewMessage) error) {
 	var p pubFlags
 	f := cmd.Flags()
@@ -158,7 +159,7 @@ func publish(ctx context.Context, c *client, out *output, queue string, batch []
 
 // messageSource supplies messages to the sub command, through either the admin API or STOMP.
 type messageSource interface {
-	// receive returns up to limit messages, or none if wait elapses first.
+	// receive returns up to limit messages, or none if the wait time elapses first.
 	receive(ctx context.Context, limit int, wait time.Duration) ([]admin.Message, error)
 	// ack deletes the first n messages returned by the latest call to receive.
 	ack(ctx context.Context, n int) error

@@ -39,8 +39,8 @@ func addOutput(cmd *cobra.Command, w io.Writer, defaultFormat string) *output {
 	return o
 }
 
-// show prints a result in the selected format. The json and yaml formats print value, the table format prints
-// t, and the name format prints names.
+// show prints a result in the selected format. The json and yaml formats print the value argument, the table format
+// prints the table t, and the name format prints the list of names.
 func (o *output) show(value any, t table, names ...string) error {
 	switch o.format {
 	case "json":
@@ -113,7 +113,7 @@ func printEscaped(w io.Writer, format string, args ...any) {
 	_, _ = io.WriteString(w, printable(fmt.Sprintf(format, args...), "\n\t")) // there is nowhere to report a failure
 }
 
-// printable escapes invalid UTF-8 and unprintable characters in s, except those in keep.
+// printable escapes invalid UTF-8 and unprintable characters in s, except those listed in the keep argument.
 func printable(s, keep string) string {
 	var b strings.Builder
 	for len(s) > 0 {

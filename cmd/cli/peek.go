@@ -19,8 +19,8 @@ import (
 // peekPage is the maximum number of messages per request.
 const peekPage = 100
 
-// peek yields pages of a queue's messages in order. The after argument is the cursor to resume from.
-// Iteration stops at the first error or after maxCount messages (0 means no limit).
+// peek yields pages of a queue's messages in order. The "after" argument is the cursor to resume from. Iteration stops
+// at the first error or after maxCount messages (0 means no limit).
 func peek(ctx context.Context, c *client, queue, after string, maxCount int) iter.Seq2[admin.MessageList, error] {
 	return func(yield func(admin.MessageList, error) bool) {
 		for got := 0; maxCount == 0 || got < maxCount; {

@@ -126,8 +126,8 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 // reloadWait bounds how long shutdown waits for a reload, which can hang on an unresponsive file system.
 const reloadWait = time.Second
 
-// reload reloads the configuration on each signal until stopped is closed. An invalid configuration leaves
-// the current one in effect. fixed lists the settings that need a restart; changing them only logs a warning.
+// reload reloads the configuration on each signal until the stopped channel is closed. An invalid configuration leaves
+// the current one in effect. Settings listed in the fixed argument need a restart; changing one only logs a warning.
 func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, stopped <-chan struct{}, load func() (configs.Config, error), log *slog.Logger) {
 	for {
 		select {

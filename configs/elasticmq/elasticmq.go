@@ -93,7 +93,7 @@ func (m *importer) warn(v *hocon.Value, format string, args ...any) {
 	m.out.Warnings = append(m.out.Warnings, fmt.Sprintf("%s: %s", v.Pos(), fmt.Sprintf(format, args...)))
 }
 
-// put sets a broker configuration key to text and records the file position of v as the value's origin.
+// put assigns the given text to a broker configuration key and records the file position of v as its origin.
 func (m *importer) put(key, text string, v *hocon.Value) {
 	m.errs = append(m.errs, m.out.Set(key, text, origin(v)))
 }
@@ -164,7 +164,7 @@ func (m *importer) section(key string, v *hocon.Value) {
 	}
 }
 
-// each calls read for every key of an object, and warns about the keys for which read returns false.
+// each passes every key of an object to the read function, and warns about keys for which it returns false.
 func (m *importer) each(v *hocon.Value, parent string, read func(name string, v *hocon.Value) bool) {
 	if v.Kind() != hocon.Object {
 		m.fail("import: %s: %s: expected keys with values", v.Pos(), parent)

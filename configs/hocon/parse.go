@@ -55,7 +55,7 @@ type session struct {
 	includes int
 }
 
-// read parses one file. base is the key path of the object that includes the file.
+// read parses one file. The base argument is the key path of the object that includes the file.
 func (s *session) read(text []byte, name string, base []string, depth int) (*object, error) {
 	p := &parser{session: s, text: strings.TrimPrefix(string(text), "\ufeff"), file: name, line: 1, base: base, depth: depth}
 	if s.bytes += len(text); s.bytes > MaxTextBytes {
@@ -136,7 +136,7 @@ func (p *parser) advance(n int) {
 	}
 }
 
-// skip consumes white space, comments and, if lines is true, newlines. It reports whether it consumed a
+// skip consumes white space, comments and, if the lines flag is set, newlines. It reports whether it consumed a
 // newline.
 func (p *parser) skip(lines bool) (newline bool) {
 	for p.at < len(p.text) {
@@ -172,8 +172,8 @@ func spaceAt(s string) int {
 	return 0
 }
 
-// fields parses an object's fields and consumes the closing byte given by end; 0 stands for the end of the
-// input. path is the object's key path, or nil inside a list.
+// fields parses an object's fields and consumes the given closing byte; 0 stands for the end of the input. The path
+// argument is the object's key path, or nil inside a list.
 func (p *parser) fields(end byte, path []string) (*object, error) {
 	if p.depth++; p.depth > maxDepth {
 		return nil, p.fail(p.here(), "nested more than %d levels deep", maxDepth)
@@ -241,7 +241,7 @@ func (p *parser) field(o *object, path []string) error {
 	return nil
 }
 
-// path parses a dotted key path. It stops at the end of the line or at any of the bytes listed in end.
+// path parses a dotted key path. It stops at the end of the line or at any of the given terminator bytes.
 func (p *parser) path(end string) ([]string, error) {
 	var names []string
 	var name strings.Builder

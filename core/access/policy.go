@@ -211,8 +211,9 @@ func (p *Policy) Of(user, client string) *Rights {
 	return r
 }
 
-// expand replaces %u with user and %c with client, and reports whether the rule applies. A name must not make the rule
-// match more, so the rule is ignored if a name it uses is empty or adds a wildcard, a topic level or a leading $.
+// expand replaces %u with the user name and %c with the client ID, and reports whether the rule applies. A name must
+// not make the rule match more, so the rule is ignored if a name it uses is empty or adds a wildcard, a topic level or
+// a leading $.
 func (u *rule) expand(user, client string) bool {
 	special := "/+#"
 	if u.queue {
@@ -234,8 +235,8 @@ type Rights struct {
 	rules [][]rule // global, user and group rules, then the rules in which %u and %c were replaced
 }
 
-// Topic reports whether all permissions in v are granted on every topic that filter matches. The filter may
-// be a plain topic.
+// Topic reports whether all permissions in v are granted on every topic that the filter matches. The filter may be a
+// plain topic.
 func (r *Rights) Topic(v Verb, filter string) bool {
 	for _, rules := range r.rules {
 		for i := range rules {

@@ -102,8 +102,8 @@ type History struct {
 // Committer makes changes durable: in storage on a standalone node, or through the replicated log in a
 // cluster.
 type Committer interface {
-	// Submit commits c and may block for backpressure. It calls done exactly once, in submission order and
-	// from another goroutine, with a nil error once c is durable. After an error the outcome is unknown and
-	// the node must stop. There is no context because a commit cannot be canceled.
+	// Submit commits c and may block for backpressure. It calls the done callback exactly once, in submission order and
+	// from another goroutine, with a nil error once c is durable. After an error the outcome is unknown and the node
+	// must stop. There is no context because a commit cannot be canceled.
 	Submit(c *Change, done func(pos Pos, err error))
 }

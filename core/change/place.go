@@ -12,7 +12,7 @@ const seqCounterBits = 40
 // MaxSeq is greater than the sequence number of any message.
 const MaxSeq = Seq(1<<64 - 1)
 
-// MakeSeq returns the first sequence of term. Terms run from 1 to 1<<24-1.
+// MakeSeq returns the first sequence number of the given term. Terms run from 1 to 1<<24-1.
 func MakeSeq(term uint32) Seq { return Seq(uint64(term) << seqCounterBits) }
 
 // Term returns the term in which s was assigned.

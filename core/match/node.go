@@ -63,7 +63,7 @@ func (n *node[V]) ensureChild(level string) *node[V] {
 	return c
 }
 
-// match appends the values in n's subtree that match the remaining levels in topic. If more is false, no
+// match appends the values in n's subtree that match the remaining levels in topic. If the "more" argument is false, no
 // levels remain.
 func (n *node[V]) match(dst []V, topic string, more bool) []V {
 	dst = n.below.append(dst)
@@ -80,7 +80,7 @@ func (n *node[V]) match(dst []V, topic string, more bool) []V {
 	return dst
 }
 
-// remove removes v from n's subtree and prunes empty nodes. filter holds the levels that remain below n.
+// remove removes v from n's subtree and prunes empty nodes. The filter consists of the levels that remain below n.
 func (n *node[V]) remove(filter string, more bool, v V) bool {
 	if !more {
 		return n.here.remove(v)

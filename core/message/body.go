@@ -31,7 +31,7 @@ func (r *BodyRef) Set(segment change.QID, s change.Seq) {
 	binary.BigEndian.PutUint64(r[8:], uint64(s))
 }
 
-// Body extracts the body from value, which was read from storage. It fails if the version or length is wrong.
+// Body extracts the body from a value that was read from storage. It fails if the version or length is wrong.
 func (r *BodyRef) Body(value []byte) ([]byte, error) {
 	if len(value) != 1+r.length() || value[0] != bodyVersion {
 		return nil, fmt.Errorf("invalid body %d in segment %d (%d bytes): %w", r.Seq(), r.Segment(), len(value), change.ErrCorrupt)

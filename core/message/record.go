@@ -111,7 +111,7 @@ type recordHead struct {
 	counted               int
 }
 
-// flagIf returns flag if the field exists, and otherwise 0.
+// flagIf returns the given flag if the field exists, and otherwise 0.
 func flagIf(exists bool, flag byte) byte {
 	if exists {
 		return flag
@@ -163,9 +163,9 @@ func AppendRecord(b []byte, m *Message, id ID, counted int, enqueuedAt, expiresA
 	return append(b, m.Body...)
 }
 
-// SharedRecord converts rec into a record whose body is stored separately. length is the size of the body. The result
-// is a new buffer with two parts: the record, which now holds a BodyRef, and then the body in its stored form. The
-// caller must fill in the body's location with BodyRef.Set.
+// SharedRecord converts rec into a record whose body is stored separately. The length argument is the size of the body.
+// The result is a new buffer with two parts: the record, which now holds a BodyRef, and then the body in its stored
+// form. The caller must fill in the body's location with BodyRef.Set.
 func SharedRecord(rec []byte, length int) []byte {
 	at, head := recordHeadBytes(rec[1]), len(rec)-length
 	b := make([]byte, 0, len(rec)+recordSizeBytes+BodyRefBytes+1)

@@ -151,7 +151,7 @@ func ordered[T int64 | float64](o op, a, b T) bool {
 	return a >= b
 }
 
-// equal compares two known values. compatible is false if they cannot be converted to a common type.
+// equal compares two known values. The second result is false if they cannot be converted to a common type.
 func equal(a, b Value) (same, compatible bool) {
 	switch {
 	case a.kind == kindString && b.kind == kindString:

@@ -16,8 +16,8 @@ type segment struct {
 	finder *finder // nil if the segment has no wildcard
 }
 
-// newPattern compiles a LIKE pattern. escape is the ESCAPE character, or -1 if there is none. newPattern returns false
-// if the pattern ends in the middle of an escape sequence.
+// newPattern compiles a LIKE pattern. The escape argument is the ESCAPE character, or -1 if there is none. newPattern
+// returns false if the pattern ends in the middle of an escape sequence.
 func newPattern(text string, escape rune) (pattern, bool) {
 	var p pattern
 	var one segment

@@ -448,7 +448,7 @@ func (p *parser) signed() (*node, error) {
 	return &node{op: o, a: n}, p.wantNumber(n, at)
 }
 
-// literal parses a number. minus indicates that it follows a minus sign.
+// literal parses a number. The minus argument is true if the number follows a minus sign.
 func (p *parser) literal(minus bool) (*node, error) {
 	t := p.token
 	if t.minInt && !minus {

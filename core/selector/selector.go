@@ -101,8 +101,8 @@ func (n *node) equality() (name, text string, ok bool) {
 	return "", "", false
 }
 
-// Match reports whether a message is selected. get looks up a header or property of the message and returns
-// false if it is missing. Repeated lookups must return the same result.
+// Match reports whether a message is selected. The get function looks up a header or property of the message and
+// returns false if it is missing. Repeated lookups must return the same result.
 func (s *Selector) Match(get func(name string) (Value, bool)) bool {
 	return s == nil || condition(s.root.eval(get)).isTrue()
 }

@@ -96,7 +96,7 @@ func (s *sdk) receive(queue *string, wait int32) []types.Message {
 	return out.Messages
 }
 
-// receiveAll receives until it has count messages.
+// receiveAll receives until it has the given number of messages.
 func (s *sdk) receiveAll(queue *string, count int) []types.Message {
 	s.t.Helper()
 	var all []types.Message

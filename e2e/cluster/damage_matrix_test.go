@@ -52,7 +52,7 @@ func (m *member) shutDown(how string) {
 	}
 }
 
-// runMatrix runs up to limit of the combinations that -run selects, in random order. The runs mostly wait, so
+// runMatrix runs the combinations that -run selects, in random order, up to the given limit. The runs mostly wait, so
 // their concurrency is independent of -parallel. A run's random choices depend only on the seed and its name.
 func runMatrix(t *testing.T, all []combination, limit, concurrency int, run func(*testing.T, *rand.Rand, combination)) {
 	r := harness.NewRand(t)

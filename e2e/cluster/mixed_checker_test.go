@@ -158,7 +158,7 @@ func (b *mixedChecker) aborting(keys ...mixedKey) {
 	}
 }
 
-// deadLetterQueue returns the name of queue's dead-letter queue.
+// deadLetterQueue returns the name of a queue's dead-letter queue.
 func deadLetterQueue(queue string) string {
 	if name, fifo := strings.CutSuffix(queue, ".fifo"); fifo {
 		return name + "-dead.fifo"
@@ -270,7 +270,7 @@ func (b *mixedChecker) checkCounts(e *mixedEntry, a *mixedArrival) {
 	}
 }
 
-// mayRedrive reports whether dead letters may return to queue as new messages.
+// mayRedrive reports whether dead letters may return to the given queue as new messages.
 func (b *mixedChecker) mayRedrive(queue string) bool {
 	_, limited := b.maxReceives[queue]
 	return b.redrives && limited && !isFIFO(queue)
@@ -368,7 +368,7 @@ func (b *mixedChecker) failed(leases ...*mixedLease) {
 	}
 }
 
-// ended records that the given subscriptions are ending. From the time until onward, the broker may redeliver their
+// ended records that the given subscriptions are ending. From the given time onward, the broker may redeliver their
 // unacknowledged messages to other consumers.
 func (b *mixedChecker) ended(until time.Time, holders ...*mixedHolder) {
 	b.mu.Lock()
@@ -380,8 +380,8 @@ func (b *mixedChecker) ended(until time.Time, holders ...*mixedHolder) {
 	}
 }
 
-// purging records that queue is about to be purged, so any of its messages may disappear. It returns the messages whose
-// sends are already confirmed, which the purge must remove. Pass them to purged if the purge succeeds.
+// purging records that a queue is about to be purged, so any of its messages may disappear. It returns the messages
+// whose sends are already confirmed, which the purge must remove. Pass them to b.purged if the purge succeeds.
 func (b *mixedChecker) purging(queue string) (queued []*mixedEntry) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -25,7 +25,7 @@ type mixedMQTT struct {
 	unacked    []mixedPublish          // deliveries awaiting PUBACK
 
 	// The broker does not respond to a PUBACK, so the client learns that one was processed only from a later PINGRESP.
-	// unconfirmed holds the callbacks that update the checker at that point.
+	// This field holds the callbacks that update the checker at that point.
 	unconfirmed []func()
 }
 
@@ -63,7 +63,7 @@ func (s *mixedMQTT) connect(cleanStart, keep bool) (err error) {
 	return nil
 }
 
-// trackSubscription records a subscription to queue, so that the checker can attribute deliveries to it.
+// trackSubscription records a subscription to a queue, so that the checker can attribute deliveries to it.
 func (s *mixedMQTT) trackSubscription(queue string) {
 	s.subs[queue] = &mixedHolder{name: s.name}
 	s.addHolder(s.checker, queue, s.subs[queue])
@@ -117,7 +117,7 @@ func (s *mixedMQTT) read(limit int) error {
 	return nil
 }
 
-// consume slowly consumes queue until the test is done.
+// consume slowly consumes a queue until the test is done.
 func (s *mixedMQTT) consume(r *rand.Rand, queue string) error {
 	s.next = r.IntN(5) // randomize the MQTT Receive Maximum, which connect computes from s.next
 	err := s.open()

@@ -267,7 +267,7 @@ func (s *mixedSTOMP) addSubscription(queue, mode, color string, headers ...strin
 	return s.do("SUBSCRIBE", "", append(headers, "id", sub.id, "destination", "/queue/"+queue, "ack", mode)...)
 }
 
-// consume slowly consumes queue until the test is done. It uses either one plain subscription, or three subscriptions
+// consume slowly consumes a queue until the test is done. It uses either one plain subscription, or three subscriptions
 // whose selectors each match one value of the "color" attribute.
 func (s *mixedSTOMP) consume(r *rand.Rand, queue string) error {
 	err := s.open()

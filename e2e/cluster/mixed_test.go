@@ -264,7 +264,7 @@ type mixedConn struct {
 	mayClose bool // the connection uses a queue that may be deleted at any time, which makes the broker disconnect it
 }
 
-// addHolder records that the connection has subscribed to queue. The broker disconnects the subscribers of a deleted
+// addHolder records that the connection has subscribed to a queue. The broker disconnects the subscribers of a deleted
 // queue, so after a subscription to mixedTransient the connection may close at any time.
 func (c *mixedConn) addHolder(b *mixedChecker, queue string, holder *mixedHolder) {
 	c.holders = append(c.holders, holder)
@@ -311,7 +311,7 @@ type mixedConsumer interface {
 	close(r *rand.Rand) error
 }
 
-// runConsumer runs a background consumer on queue until the round is done.
+// runConsumer runs a background consumer on a queue until the round is done.
 func (m *mixedTest) runConsumer(queue string, r *rand.Rand) {
 	name := fmt.Sprint(queue, ".", m.restarts)
 	var s mixedConsumer = &mixedSTOMP{mixedTest: m, name: "stomp-" + name}

@@ -71,8 +71,8 @@ func (s *history) checkGroups() []string {
 	return s.check(groupModel(), func(o *op) string { return o.Group })
 }
 
-// check groups the operations by the key that partition returns, and checks that each group is linearizable according
-// to model. Operations with an empty key are ignored.
+// check groups the operations by the key that the partition function returns, and checks that each group is
+// linearizable according to the model. Operations with an empty key are ignored.
 func (s *history) check(model porcupine.Model, partition func(*op) string) (found []string) {
 	parts := make(map[string][]*op)
 	for i := range s.ops {

@@ -92,7 +92,7 @@ func (l *lan) ip(args string) {
 // blackholeMAC is a MAC address that no interface uses.
 const blackholeMAC = "02:00:00:00:00:01"
 
-// cut silently drops all packets from node i to address until heal is called.
+// cut silently drops all packets from node i to the given address until the returned function is called.
 func (l *lan) cut(i int, address string) (heal func()) {
 	l.t.Helper()
 	l.ip(fmt.Sprintf("-n %s neigh replace %s lladdr %s dev eth0 nud permanent", l.names[i], address, blackholeMAC))

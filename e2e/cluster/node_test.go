@@ -284,7 +284,7 @@ func (tc *testCluster) saveLogs() {
 }
 
 // watch polls both brokers until the test ends and records which one reports being the primary. A new epoch means that
-// a broker was promoted. watch records this as a fault that began when the previous primary was last seen.
+// a broker was promoted. The promotion is recorded as a fault that began when the previous primary was last seen.
 func (tc *testCluster) watch() {
 	stop := make(chan struct{})
 	var wg sync.WaitGroup

@@ -30,8 +30,8 @@ type mqttCrash struct {
 	hasSessions bool // both sessions have been created
 }
 
-// runBroker starts the broker and kills it as soon as the number of acknowledged publishes reaches acks. If
-// acks is 0, the broker instead runs until all messages numbered up to last are delivered.
+// runBroker starts the broker and kills it as soon as the number of acknowledged publishes reaches the acks argument.
+// If that argument is 0, the broker instead runs until all messages numbered up to the "last" argument are delivered.
 func (c *mqttCrash) runBroker(last, acks int) {
 	n := harness.StartNode(c.t, c.args...)
 	publisher, err1 := harness.TryDialMQTT(c.t, n.MQTT, harness.MQTTSession{ID: "publisher", Expiry: 3600})

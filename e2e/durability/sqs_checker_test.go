@@ -65,7 +65,8 @@ type sqsChecker struct {
 	violations []string
 }
 
-// newSQSChecker returns a checker for queues with the given visibility timeout. fifo names the FIFO queues.
+// newSQSChecker returns a checker for queues with the given visibility timeout. The fifo argument names the FIFO
+// queues.
 func newSQSChecker(visibility time.Duration, fifo ...string) *sqsChecker {
 	l := &sqsChecker{
 		visibility: visibility, fifo: make(map[string]bool),

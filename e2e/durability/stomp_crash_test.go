@@ -80,7 +80,7 @@ func (l *stompChecker) session() int {
 	return l.sessions
 }
 
-// update applies change to a message's entry under the lock.
+// update applies the given function to a message's entry under the lock.
 func (l *stompChecker) update(queue, body string, change func(e *stompEntry)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -242,8 +242,8 @@ func (c *stompLoad) publish(p *harness.STOMPClient) error {
 	})
 }
 
-// sendLoop repeatedly writes the frames for a new body, waits for the RECEIPT and records the body as stored
-// in queue.
+// sendLoop repeatedly writes the frames for a new body, waits for the RECEIPT and records the body as stored in the
+// given queue.
 func (c *stompLoad) sendLoop(p *harness.STOMPClient, queue string, frames func(body string) [][]byte) error {
 	for {
 		body := c.checker.nextBody()
@@ -289,8 +289,9 @@ func (c *stompLoad) move(p *harness.STOMPClient) error {
 	})
 }
 
-// serve subscribes to queue. For each message, it calls respond and sends the returned frames. respond must use the
-// message body as the receipt ID of its ACK or COMMIT. When that RECEIPT arrives, serve records the message as deleted.
+// serve subscribes to a queue. For each message, it calls the respond callback and sends the returned frames. The
+// callback must use the message body as the receipt ID of its ACK or COMMIT. When that RECEIPT arrives, serve records
+// the message as deleted.
 func (c *stompLoad) serve(p *harness.STOMPClient, session int, queue string, prefetch int, respond func(body, ack string) [][]byte) error {
 	err := p.Write(harness.EncodeSTOMP("SUBSCRIBE", "", "id", "s", "destination", "/queue/"+queue, "ack", "client-individual", "prefetch-count", strconv.Itoa(prefetch)))
 	for err == nil {

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// NeedModule fails or skips the test (see Missing) if the Python interpreter cannot import module.
+// NeedModule fails or skips the test (see Missing) if the Python interpreter cannot import the module.
 func NeedModule(t *testing.T, python, module string) {
 	t.Helper()
 	if out, err := exec.CommandContext(t.Context(), python, "-c", "import "+module).CombinedOutput(); err != nil {
@@ -30,8 +30,8 @@ func NeedPackage(t *testing.T, name string) {
 	}
 }
 
-// Program returns the absolute path of an external client program. The named environment variable overrides path. If
-// the program is not found, Program fails or skips the test (see Missing).
+// Program returns the absolute path of an external client program. The named environment variable overrides the path
+// argument. If the program is not found, Program fails or skips the test (see Missing).
 func Program(t *testing.T, variable, path string) string {
 	t.Helper()
 	if p := os.Getenv(variable); p != "" {

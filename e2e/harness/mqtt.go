@@ -118,7 +118,7 @@ func (p *MQTTClient) NextPacketID() uint16 {
 	return p.lastID
 }
 
-// Subscribe subscribes to filter and fails the test unless the requested QoS is granted.
+// Subscribe subscribes to a topic filter and fails the test unless the requested QoS is granted.
 func (p *MQTTClient) Subscribe(t *testing.T, filter string, qos byte) {
 	t.Helper()
 	c := packets.NewControlPacket(packets.SUBSCRIBE)

@@ -31,14 +31,14 @@ func (a *Collector) Add(topic, body string) {
 	a.got[topic] = append(a.got[topic], body)
 }
 
-// Has reports whether body was received on topic.
+// Has reports whether the given body was received on the topic.
 func (a *Collector) Has(topic, body string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return slices.Contains(a.got[topic], body)
 }
 
-// AwaitOne waits until body is received on topic.
+// AwaitOne waits until the given body is received on the topic.
 func (a *Collector) AwaitOne(t *testing.T, topic, body string) {
 	t.Helper()
 	if err := Eventually(MQTTTimeout, func() (bool, error) { return a.Has(topic, body), nil }); err != nil {

@@ -186,7 +186,7 @@ func (r *SQSClient) post(t *testing.T, action string, in any) {
 	}
 }
 
-// StartLongPolls starts count long polls on separate connections without reading their responses.
+// StartLongPolls starts the given number of long polls on separate connections without reading their responses.
 func StartLongPolls(t *testing.T, n *Node, queue string, count int) []*SQSClient {
 	t.Helper()
 	polls := make([]*SQSClient, count)

@@ -100,7 +100,7 @@ func readPollResult(queue int, conn net.Conn) pollResult {
 	return pollResult{queue: queue, at: time.Now(), response: b[:n], err: err}
 }
 
-// awaitPending waits until each queue has count pending polls.
+// awaitPending waits until each queue has the given number of pending polls.
 func (w *wakeTest) awaitPending(count int) {
 	w.t.Helper()
 	for i := range w.queues {

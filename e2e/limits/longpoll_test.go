@@ -72,7 +72,7 @@ func startRawPoll(t *testing.T, n *harness.Node, queue string) net.Conn {
 	return conn
 }
 
-// awaitWaiters waits until the queue has at least count pending receives.
+// awaitWaiters waits until the queue has at least the given number of pending receives.
 func awaitWaiters(t *testing.T, n *harness.Node, queue string, count int) error {
 	t.Helper()
 	var seen int

@@ -128,7 +128,7 @@ func TestMQTTManyOfflineSessions(t *testing.T) {
 	n.RequireAlive()
 }
 
-// publishRetained publishes count retained messages under kept/, numbered from 0.
+// publishRetained publishes the given number of retained messages under kept/, numbered from 0.
 func publishRetained(t *testing.T, n *harness.Node, count int) {
 	t.Helper()
 	p := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "keeper"})

@@ -144,7 +144,7 @@ func (a *stompAbuseFixture) checkRejections(t *testing.T) {
 	}
 }
 
-// numbered formats frame with each number from 1 to n and concatenates the results.
+// numbered formats the frame template with each number from 1 to n and concatenates the results.
 func numbered(n int, frame string) string {
 	var b strings.Builder
 	for i := range n {

@@ -451,7 +451,7 @@ func (c *specClient) unsubscribe(filters ...string) string {
 	return c.codes(mqUNSUBACK, pid)
 }
 
-// subscriber returns a new client subscribed to filter.
+// subscriber returns a new client subscribed to the given filter.
 func (s *spec) subscriber(filter string, options byte, props ...string) *specClient {
 	s.Helper()
 	c := s.connect(specConnect{})

@@ -89,7 +89,7 @@ func post(admin, path, body string) error {
 	return err
 }
 
-// awaitPage polls an admin page until it contains want.
+// awaitPage polls an admin page until it contains the given text.
 func awaitPage(t *testing.T, admin, path, want string) {
 	t.Helper()
 	var body []byte

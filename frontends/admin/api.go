@@ -39,7 +39,7 @@ var errBusy = errors.New("too many large requests in progress; try again")
 // errBadRequest marks a malformed request.
 var errBadRequest = errors.New("bad request")
 
-// handler serves one API request. body is nil for routes that take none.
+// handler serves one API request. The body is nil for routes that take none.
 type handler func(a *backend, r *http.Request, body []byte) (status int, response any, err error)
 
 // api runs h on the node's engine, or relays the request to the primary if the node has no engine. It reads the request
@@ -68,8 +68,8 @@ func (s *Server) api(maxBody int64, h handler) http.Handler {
 	})
 }
 
-// reserveBody limits concurrent large uploads. If r's body is large or of unknown size, it waits for one of
-// the maxLargeBodies slots. The caller must call release.
+// reserveBody limits concurrent large uploads. If r's body is large or of unknown size, it waits for one of the
+// maxLargeBodies slots. The caller must call the returned function to free the slot.
 func (s *Server) reserveBody(r *http.Request) (release func(), err error) {
 	if r.ContentLength >= 0 && r.ContentLength <= maxSettingsBytes {
 		return func() {}, nil
@@ -194,7 +194,7 @@ func badJSON(err error) error {
 	return fmt.Errorf("%w: %w%s", errBadRequest, semantic.Err, where)
 }
 
-// queryInt parses a query parameter in the range 1 to limit. It returns fallback if the parameter is absent.
+// queryInt parses a query parameter between 1 and the given limit. It returns the fallback if the parameter is absent.
 func queryInt(r *http.Request, name string, fallback, limit int) (int, error) {
 	text := r.URL.Query().Get(name)
 	if text == "" {

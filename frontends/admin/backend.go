@@ -47,8 +47,8 @@ func (a *backend) detach() {
 	}
 }
 
-// SetEngine directs new requests to engine, or to the primary if engine is nil; see Options.Primary. Active
-// requests keep the previous engine, and the returned channel is closed when they have finished.
+// SetEngine directs new requests to the given engine, or to the primary if the engine is nil; see Options.Primary.
+// Active requests keep the previous engine, and the returned channel is closed when they have finished.
 //
 // SetEngine does not block and is safe for concurrent use.
 func (s *Server) SetEngine(engine *core.Engine) <-chan struct{} {

@@ -35,7 +35,7 @@ type Cluster interface {
 	// Verify compares the brokers' stores at one log position.
 	Verify(ctx context.Context) (ClusterVerify, error)
 	// Reseed replaces the replicated log with a new one that starts from the data in this node's store. To prevent
-	// accidents, confirm must be this node's name.
+	// accidents, the confirm argument must be this node's name.
 	Reseed(ctx context.Context, confirm string) error
 }
 

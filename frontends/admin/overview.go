@@ -113,8 +113,8 @@ type totals struct {
 	arrived  uint64
 }
 
-// largest returns the queues that hold the most messages (at most limit queues) and the totals over all
-// queues. It does not load any queue into memory. On error, the result is partial.
+// largest returns the queues that hold the most messages (up to the given limit) and the totals over all queues. It
+// does not load any queue into memory. On error, the result is partial.
 func (a *backend) largest(ctx context.Context, limit int) (kept []core.Backlog, all totals, err error) {
 	bySize := func(x, y core.Backlog) int {
 		return cmp.Or(cmp.Compare(y.Messages, x.Messages), cmp.Compare(y.Arrived, x.Arrived), strings.Compare(x.Name, y.Name))
@@ -183,7 +183,7 @@ func (a *backend) deadLetterQueue(ctx context.Context, name string, budget *int)
 	return out, err
 }
 
-// countReasons groups dead letters by source and reason, and subtracts their body sizes from budget.
+// countReasons groups dead letters by source and reason, and subtracts their body sizes from the budget.
 func countReasons(letters []core.Peeked, budget *int) []DeadReason {
 	out := []DeadReason{}
 	for i := range letters {

@@ -20,7 +20,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// follows makes a node treat the server at base as its primary.
+// follows makes a node treat the server at the given base URL as its primary.
 func follows(base string) func(*admin.Options) {
 	return func(o *admin.Options) { o.Primary = func() (string, bool) { return base, true } }
 }

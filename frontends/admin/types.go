@@ -282,7 +282,7 @@ func enumName[T ~uint8](n T, names []string) string {
 	return fmt.Sprint(uint8(n))
 }
 
-// parseEnum returns the value named s. key identifies the field in the error.
+// parseEnum returns the value named s. The key argument identifies the field in the error.
 func parseEnum[T ~uint8](key, s string, names []string) (T, error) {
 	for i, name := range names {
 		if s == name {

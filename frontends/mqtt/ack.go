@@ -133,7 +133,7 @@ func (c *conn) storeTransitions(batch []qos2Transition) {
 	}
 }
 
-// commitTransitions submits one transaction. If settle is set, it also deletes the message of each PUBREC.
+// commitTransitions submits one transaction. If the settle flag is set, it also deletes the message of each PUBREC.
 func (c *conn) commitTransitions(batch []qos2Transition, settle bool) error {
 	tx := c.Client.Begin()
 	for i := range batch { // these operations are far below the transaction's limits and cannot fail
@@ -157,7 +157,7 @@ func (c *conn) commitTransitions(batch []qos2Transition, settle bool) error {
 	return err
 }
 
-// transitionsCommitted runs once batch is stored. It sends the PUBREL and PUBCOMP packets that waited for the commit.
+// transitionsCommitted runs once the batch is stored. It sends the PUBREL and PUBCOMP packets that waited for it.
 func (c *conn) transitionsCommitted(batch []qos2Transition, err error) {
 	c.Lock()
 	defer c.Unlock()

@@ -28,8 +28,9 @@ func (w *receiveWindow) pending() int { return w.replies.Len() }
 // add queues a completed response, which is sent after all earlier responses.
 func (w *receiveWindow) add(r reply) { w.replies.Complete(w.replies.Reserve(r)) }
 
-// begin reserves a place in the response order for a PUBLISH and returns a ticket to pass to complete. If the PUBLISH
-// is a QoS 2 duplicate, begin queues the PUBREC itself, and the caller must neither publish nor call complete.
+// begin reserves a place in the response order for a PUBLISH and returns a ticket to pass to the complete method. If
+// the PUBLISH is a QoS 2 duplicate, begin queues the PUBREC itself, and the caller must neither publish nor call
+// complete.
 func (w *receiveWindow) begin(qos byte, id uint16) (ticket uint64, duplicate bool, err error) {
 	if _, held := w.held[id]; held && qos == 2 {
 		w.add(reply{kind: wire.PUBREC, id: id})
@@ -52,7 +53,8 @@ func responseType(qos byte) wire.Type {
 	return wire.PUBACK
 }
 
-// hold marks a QoS 2 packet ID as in use. If counted is false (a restored ID), it is exempt from Receive Maximum.
+// hold marks a QoS 2 packet ID as in use. The counted argument is false for a restored ID, which is exempt from Receive
+// Maximum.
 func (w *receiveWindow) hold(id uint16, counted bool) {
 	if w.held == nil {
 		w.held = make(map[uint16]bool)
@@ -60,14 +62,14 @@ func (w *receiveWindow) hold(id uint16, counted bool) {
 	w.held[id] = counted
 }
 
-// release frees a packet ID on PUBREL and reserves a place for the PUBCOMP. held reports whether the ID was in use.
+// release frees a packet ID on PUBREL and reserves a place for the PUBCOMP. It reports whether the ID was in use.
 func (w *receiveWindow) release(id uint16) (ticket uint64, held bool) {
 	counted, held := w.held[id]
 	delete(w.held, id)
 	return w.replies.Reserve(reply{kind: wire.PUBCOMP, id: id, freesSlot: counted}), held
 }
 
-// complete sets the result of a reserved response. raw, if non-nil, replaces the default encoding.
+// complete sets the result of a reserved response. A non-nil raw argument replaces the default encoding.
 func (w *receiveWindow) complete(ticket uint64, reason wire.Reason, raw []byte) {
 	r := w.replies.Complete(ticket)
 	r.reason, r.raw = reason, raw

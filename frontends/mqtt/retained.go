@@ -145,7 +145,7 @@ func (p *replayer) dropPendingLocked(ctx context.Context, filter string) error {
 	return dropRecords(ctx, p.session.client, state.ReplayName(p.session.key, filter))
 }
 
-// start schedules a replay of retained messages. It skips topics up to and including the one named by after.
+// start schedules a replay of retained messages. It skips topics up to and including the given topic.
 func (p *replayer) start(ctx context.Context, sub state.Sub, after, reliableQueue, qos0Queue string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

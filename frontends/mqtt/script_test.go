@@ -482,7 +482,7 @@ func (w *testNode) expect(client, want string) error {
 	return nil
 }
 
-// next returns the index of the packet to compare with want. PUBLISH packets arrive in order, and so do
+// next returns the index of the packet to compare with the expected one. PUBLISH packets arrive in order, and so do
 // acknowledgements, but the two sequences may interleave freely.
 func (p *scriptPeer) next(want string) int {
 	delivery := func(packet string) bool { return strings.HasPrefix(packet, "PUBLISH ") }
@@ -514,8 +514,8 @@ func (w *testNode) expectAny(client, want string) error {
 	return fmt.Errorf("the expected packet is not among those received: %q", p.got)
 }
 
-// matches reports whether the packet text got matches the pattern want. A $variable in want matches any value the first
-// time, and must match that same value afterward.
+// matches reports whether the text of a received packet matches the expected pattern. A $variable in the pattern
+// matches any value the first time, and must match that same value afterward.
 func (w *testNode) matches(got, want string) bool {
 	gotWords, wantWords := strings.Fields(got), strings.Fields(want)
 	if len(gotWords) != len(wantWords) {

@@ -82,7 +82,7 @@ func newSendWindow(limit int, unconfirmed []uint64) sendWindow {
 	return w
 }
 
-// credit returns how many more messages may be sent from a shared queue or, if shared is false, from the
+// credit returns how many more messages may be sent from a shared queue or, if the shared argument is false, from the
 // session's own queue.
 func (w *sendWindow) credit(shared bool) int {
 	if shared {

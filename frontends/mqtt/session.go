@@ -36,8 +36,8 @@ func (s *sessionStore) newSession(client *core.Client, id string) *session {
 	return &session{store: s, client: client, id: id, key: key, inPrefix: state.In(key), outPrefix: state.Out(key)}
 }
 
-// open resumes or replaces the client's previous session. The caller must have locked the client ID. open always runs
-// to the end, even if a newer connection takes over, because a half-opened session looks like a broker crash.
+// open resumes or replaces the client's previous session. The caller must have locked the client ID. This method always
+// runs to the end, even if a newer connection takes over, because a half-opened session looks like a broker crash.
 func (s *session) open(user string, in *wire.Connect) (resumed bool, err error) {
 	ctx := context.Background()
 	s.openedAt = s.store.now()
@@ -162,8 +162,8 @@ func (s *session) subscriptions(ctx context.Context) (subs []state.Sub, hasQueue
 	return append(subs, s.record.Subs...), err == nil, ignore(err, core.ErrNoQueue)
 }
 
-// reserveSub reports whether the session record has space for a subscription. *reserved is the running total
-// of bytes claimed by the current SUBSCRIBE packet.
+// reserveSub reports whether the session record has space for a subscription. The reserved argument points to the
+// running total of bytes claimed by the current SUBSCRIBE packet.
 func (s *session) reserveSub(filter string, reserved *int) bool {
 	const overhead = 8 // encoded bytes per subscription, excluding the filter
 	total := *reserved + len(filter) + overhead

@@ -45,7 +45,7 @@ func newSessionStore(b plugins.Broker, config *Config, log *slog.Logger) *sessio
 
 func (s *sessionStore) now() int64 { return s.broker.Now() }
 
-// transact begins a transaction, calls build to add operations to it, and commits it.
+// transact begins a transaction, calls the build function to add operations to it, and commits it.
 func transact(ctx context.Context, client *core.Client, build func(*core.Tx) error) error {
 	tx := client.Begin()
 	err := build(tx)
@@ -98,7 +98,7 @@ func (s *sessionStore) schedule(rec *state.Session) {
 	s.timers.add(timer{at: s.dueAt(rec), name: state.Key(rec.ClientID)})
 }
 
-// recheck sets a timer to check, after delay, whether the session's will or expiry is due.
+// recheck sets a timer to check, after the given delay, whether the session's will or expiry is due.
 func (s *sessionStore) recheck(key string, delay time.Duration) {
 	s.timers.add(timer{at: s.now() + delay.Milliseconds(), name: key})
 }

@@ -285,7 +285,7 @@ func (c *conn) joinShared(sub *state.Sub) error {
 	return err
 }
 
-// unsubscribe removes subscriptions and fills in codes. Messages that are already queued are still delivered.
+// unsubscribe removes subscriptions and fills in their reason codes. Messages already queued are still delivered.
 func (c *conn) unsubscribe(in *wire.Subscribe, codes []byte) (err error) {
 	var unbinds errgroup.Group
 	unbinds.SetLimit(maxConcurrentBinds)

@@ -129,7 +129,7 @@ func (c *Conn) BeginSession(client *core.Client) {
 	c.untrack = c.server.options.Host.Track(c.Handler)
 }
 
-// ResizeReadBuffer counts a read buffer of size bytes against the node-wide memory limit for incoming data. It may
+// ResizeReadBuffer counts a read buffer of the given size against the node-wide memory limit for incoming data. It may
 // block; see [plugins.Reservation.Resize]. The handler must resize to 0 when it finishes.
 func (c *Conn) ResizeReadBuffer(size int) error { return c.readBuffer.Resize(c.ctx, size) }
 
@@ -180,8 +180,8 @@ func (c *Conn) StopLocked() {
 // StoppedLocked reports whether the connection has been stopped.
 func (c *Conn) StoppedLocked() bool { return c.out.closed }
 
-// WaitLocked releases the lock until done returns true. It calls done with the lock held, and again after
-// every flush, StopLocked and NotifyLocked.
+// WaitLocked releases the lock until the done callback returns true. The callback runs with the lock held, and again
+// after every flush, StopLocked and NotifyLocked.
 func (c *Conn) WaitLocked(done func() bool) {
 	for !done() {
 		c.changed.Wait()

@@ -238,8 +238,8 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 	}
 }
 
-// capacity returns how many messages and bytes the consumer may receive now. If that is none and block is set, it marks
-// the consumer as blocked. The caller must then stop using the consumer, which another goroutine may resume.
+// capacity returns how many messages and bytes the consumer may receive now. If that is none and the block flag is set,
+// it marks the consumer as blocked. The caller must then stop using the consumer, which another goroutine may resume.
 func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	c := k.conn
 	c.Lock()

@@ -33,7 +33,7 @@ func (s *server) setKeys(keys []AccessKey, verifier *sigv4.Verifier) {
 }
 
 // authenticate reads the body and verifies the signature. It sets req.client to the core client of the access key that
-// signed the request. If the signature is rejected, action is the metrics label for the request.
+// signed the request. If the signature is rejected, the action result is the metrics label for the request.
 func (req *request) authenticate() (action string, err error) {
 	keys := req.server.keys.Load()
 	if keys == nil {

@@ -268,7 +268,7 @@ func (r *rawRun) roundTrip(rc *rawCase, p protocol) (*http.Response, string) {
 	return exchange(r.t, r.w.conn, r.w.reader, r.w.request("post", []string{path, "Content-Type=application/x-www-form-urlencoded"}, form))
 }
 
-// flatten converts a JSON object to Query parameters and adds them to form.
+// flatten converts a JSON object to Query parameters and adds them to the form.
 func flatten(t *testing.T, form url.Values, action, prefix, object string) {
 	t.Helper()
 	var members map[string]json.RawMessage

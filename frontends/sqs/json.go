@@ -58,7 +58,7 @@ func (s *scanner) params(p *params) error {
 	})
 }
 
-// scalarParam decodes the next value if key names a string or number parameter. Otherwise known is false.
+// scalarParam decodes the next value if the key names a string or number parameter, and otherwise returns false.
 func (s *scanner) scalarParam(key string, p *params) (known bool, err error) {
 	switch key {
 	case "QueueUrl":
@@ -87,7 +87,7 @@ func (s *scanner) scalarParam(key string, p *params) (known bool, err error) {
 	return true, err
 }
 
-// entryMember decodes the next value if key names a per-message parameter. Otherwise known is false.
+// entryMember decodes the next value if the key names a per-message parameter, and otherwise returns false.
 func (s *scanner) entryMember(key string, e *entry) (known bool, err error) {
 	switch key {
 	case "Id":
@@ -135,8 +135,8 @@ func (s *scanner) entries(p *params) error {
 	})
 }
 
-// attributes decodes a map of message attributes. It counts every attribute, but appends at most
-// maxMessageAttributes+1 of them to list.
+// attributes decodes a map of message attributes. It counts every attribute, but appends at most maxMessageAttributes+1
+// of them to the list.
 func (s *scanner) attributes(list *[]attribute, count *int) error {
 	return s.object(func(name text) error {
 		if *count++; *count > maxMessageAttributes+1 {

@@ -22,7 +22,7 @@ type moveParams struct {
 	rate        integer // MaxNumberOfMessagesPerSecond
 }
 
-// moveParam decodes the next value if key names a move task parameter. Otherwise known is false.
+// moveParam decodes the next value if the key names a move task parameter, and otherwise returns false.
 func (s *scanner) moveParam(key string, p *moveParams) (known bool, err error) {
 	switch key {
 	case "SourceArn":

@@ -109,7 +109,7 @@ func (e *entry) reset() {
 	}
 }
 
-// resetSlice zeroes and truncates s, or returns nil if its capacity exceeds keep.
+// resetSlice zeroes and truncates s, or returns nil if its capacity exceeds the given limit.
 func resetSlice[T any](s []T, keep int) []T {
 	if cap(s) > keep {
 		return nil

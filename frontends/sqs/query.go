@@ -235,7 +235,7 @@ func addName(list *[]text, value text) error {
 	return nil
 }
 
-// indexed is an element of a Query list. number points to its index, such as the 1 in "Attribute.1.Name".
+// indexed is an element of a Query list. Its number method points to its index, such as the 1 in "Attribute.1.Name".
 type indexed[T any] interface {
 	*T
 	number() *int

@@ -48,7 +48,7 @@ func (req *request) consumeQueue() (string, error) {
 	return name, err
 }
 
-// queueNamed looks up a queue, creating it if it is missing and create is set.
+// queueNamed looks up a queue, creating it if it is missing and the create flag is set.
 func (req *request) queueNamed(name string, create bool) (core.Queue, error) {
 	q, err := req.client.Queue(uncancelable(), name)
 	if errors.Is(err, core.ErrNoQueue) && create && validQueueName(name) {

@@ -111,7 +111,7 @@ func count(stats *core.QueueStats, name string) string {
 	return strconv.FormatInt(n, 10)
 }
 
-// fifoAttribute returns a FIFO-only attribute and whether it is set. For other attributes, known is false.
+// fifoAttribute returns a FIFO-only attribute and whether it is set. The "known" result is false for other attributes.
 func fifoAttribute(c *core.QueueConfig, name string) (value string, ok, known bool) {
 	isFIFO := c.Kind == core.KindFIFO
 	switch name {

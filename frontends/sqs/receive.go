@@ -308,7 +308,7 @@ func sanitizeName(name string) string {
 	}, name)
 }
 
-// dropRepeated keeps only the last attribute with each name. order holds indexes into attributes, sorted by name.
+// dropRepeated keeps only the last attribute with each name. The order slice holds attribute indexes sorted by name.
 func dropRepeated(order []int, attributes []core.Attribute) []int {
 	kept := order[:0]
 	for n, i := range order {

@@ -226,7 +226,7 @@ func (w *responseWriter) endList() {
 	}
 }
 
-// beginItem starts a structured list item. In XML, the item's tag name is given by element.
+// beginItem starts a structured list item. In XML, the element argument is the item's tag name.
 func (w *responseWriter) beginItem(element string) {
 	if w.xml {
 		w.tag(element)

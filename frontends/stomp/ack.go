@@ -196,8 +196,8 @@ func (s *subscription) takeLocked(seq uint64, action core.SettleAction) (batch [
 	return batch, settled
 }
 
-// withholdCreditLocked keeps NACKed messages counted against the prefetch limits. Call free once they are back in the
-// queue. If the credit were freed earlier, newer messages would be sent ahead of the redelivery.
+// withholdCreditLocked keeps NACKed messages counted against the prefetch limits. Call the returned function once they
+// are back in the queue. If the credit were freed earlier, newer messages would be sent ahead of the redelivery.
 func (s *subscription) withholdCreditLocked(messages int, bytes int64) (free func()) {
 	s.usedMessages += messages
 	s.usedBytes += bytes
@@ -210,8 +210,8 @@ func (s *subscription) withholdCreditLocked(messages int, bytes int64) (free fun
 	}
 }
 
-// settleFor settles a batch. Whether or not that succeeds, it then calls settled and completes the reply with
-// ticket n. Messages that were purged or expired in the meantime are not an error.
+// settleFor settles a batch. Whether or not that succeeds, it then calls the "settled" callback and completes the reply
+// with ticket n. Messages that were purged or expired in the meantime are not an error.
 func (c *conn) settleFor(n uint64, queue string, batch []core.Settlement, settled func()) {
 	err := c.SettleAsync(queue, batch, func(_ []error, err error) {
 		settled()

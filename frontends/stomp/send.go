@@ -61,7 +61,7 @@ type outgoing struct {
 	transient bool // non-persistent: subscribers may receive it at QoS 0
 }
 
-// publish publishes the message, creating its queue if necessary. Unless publish returns an error, done is
+// publish publishes the message, creating its queue if necessary. Unless publish returns an error, the done callback is
 // called later with the result.
 func (c *conn) publish(o *outgoing, done func(error)) error {
 	switch o.to.kind {

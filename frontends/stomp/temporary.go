@@ -129,7 +129,7 @@ func (c *conn) subscribeImplicitly(d destination) *fault {
 	return nil
 }
 
-// dropImplicit ends the subscription that replyTo created for queue. The client's own SUBSCRIBE replaces it.
+// dropImplicit ends the subscription that replyTo created for the queue. The client's own SUBSCRIBE replaces it.
 func (c *conn) dropImplicit(queue string) {
 	c.Lock()
 	defer c.Unlock()

@@ -250,8 +250,8 @@ func (s *subscription) replay(client *core.Client) error {
 	return err
 }
 
-// copyRetained converts a retained message for publishing to queue. For a FIFO queue, it fills in a missing
-// group and deduplication ID.
+// copyRetained converts a retained message for publishing to a queue. For a FIFO queue, it fills in a missing group and
+// deduplication ID.
 func copyRetained(queue, topic string, m *core.Stored, now int64) core.Message {
 	out := core.Message{
 		Body: slices.Clone(m.Body), Topic: topic, Delay: -1, Priority: m.Priority, Origin: m.Origin, Internal: true,

@@ -150,7 +150,7 @@ func cloneMessage(m core.Message) (core.Message, int) {
 	return m, size
 }
 
-// checkTxLimitsLocked fails if n more operations and size more bytes would exceed the connection's limits.
+// checkTxLimitsLocked fails if n more operations of the given total size would exceed the connection's limits.
 func (c *conn) checkTxLimitsLocked(n, size int) *fault {
 	for _, t := range c.txs {
 		n += len(t.sends) + len(t.acks)

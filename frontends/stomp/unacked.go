@@ -53,7 +53,7 @@ func nackDelay(failed uint32) time.Duration {
 }
 
 // unackedList holds a subscription's unacknowledged deliveries in sequence order. Settling (ACK or NACK) only marks an
-// entry. compact removes marked entries once they reach the front or make up more than half of the list.
+// entry. The compact method removes marked entries once they reach the front or make up more than half of the list.
 type unackedList struct {
 	list    []delivery
 	head    int // index of the oldest unsettled entry

@@ -55,8 +55,8 @@ func (n *Node) openAdmin() (err error) {
 	return n.bind(n.ctx, adminListeners(c.Admin), n.adminSockets)
 }
 
-// serveAdmin serves the admin listeners until stop is called. A listener failure shuts the node down and is
-// returned by stop.
+// serveAdmin serves the admin listeners until the returned stop function is called. A listener failure shuts the node
+// down, and the stop function returns that error.
 func (n *Node) serveAdmin() (stop func() error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	listeners := adminListeners(n.config.Admin)

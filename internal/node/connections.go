@@ -23,7 +23,7 @@ type connEntry struct {
 	conn       plugins.Conn // nil once removed
 }
 
-// track implements plugins.Host.Track. Calling untrack more than once has no further effect.
+// track implements plugins.Host.Track. Calling the returned function more than once has no further effect.
 func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

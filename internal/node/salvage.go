@@ -24,8 +24,8 @@ type SalvageReport struct {
 	Notes  []string             `json:"notes"`
 }
 
-// withStoppedStore locks dir, which is a store or a cluster broker's data directory, and calls use with the
-// paths of the store and the replication log. The latter is empty if dir itself is the store.
+// withStoppedStore locks dir, which is a store or a cluster broker's data directory, and calls the given function with
+// the paths of the store and the replication log. The latter is empty if dir itself is the store.
 func withStoppedStore(dir string, use func(store, log string) error) error {
 	if _, err := os.ReadDir(dir); err != nil {
 		return err
@@ -62,8 +62,8 @@ func VerifyStore(ctx context.Context, dir string) error {
 	})
 }
 
-// Salvage copies all readable data in dir to a new standalone store at out, which must be absent or empty. It
-// accepts the same directories as VerifyStore and does not modify them. The store appears at out only once it
+// Salvage copies all readable data in dir to a new standalone store in the output directory, which must be absent or
+// empty. It accepts the same directories as VerifyStore and does not modify them. The store appears there only once it
 // is complete.
 func Salvage(ctx context.Context, dir, out string, logger *slog.Logger) (report SalvageReport, err error) {
 	err = withStoppedStore(dir, func(store, log string) error {
@@ -92,8 +92,8 @@ func Salvage(ctx context.Context, dir, out string, logger *slog.Logger) (report 
 	return report, err
 }
 
-// prepareOutput checks that out is outside the source and removes it if it is an empty directory. It returns
-// the absolute path.
+// prepareOutput checks that the output path is outside the source and removes it if it is an empty directory. It
+// returns the absolute path.
 func prepareOutput(source, out string) (string, error) {
 	out, err := filepath.Abs(out)
 	if err != nil {
@@ -115,7 +115,7 @@ func prepareOutput(source, out string) (string, error) {
 	return out, nil
 }
 
-// salvage fills s from a store and, if log is not empty, from the replication log.
+// salvage fills s from a store and, if a log path is given, from the replication log.
 func (r *SalvageReport) salvage(ctx context.Context, s *storage.Salvage, store, log string) (err error) {
 	if err := s.Read(ctx, store); err != nil {
 		return err

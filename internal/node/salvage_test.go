@@ -122,8 +122,8 @@ func salvageAndDrain(t *testing.T, dir string) (report internal.SalvageReport, t
 	return report, total
 }
 
-// damageFirst damages the first file that matches pattern. how is "flip", "truncate" or "delete". percent is the
-// position of the damage within the file, not counting trailing zeros.
+// damageFirst damages the first file that matches the pattern. The "how" argument is "flip", "truncate" or "delete".
+// The percentage gives the position of the damage within the file, not counting trailing zeros.
 func damageFirst(t *testing.T, pattern, how string, percent int) {
 	files, err := filepath.Glob(pattern)
 	if len(files) == 0 {

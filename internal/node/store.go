@@ -125,7 +125,7 @@ func (s *store) Close() error {
 
 func (s *store) Verify(ctx context.Context, dir string) error { return storage.Verify(ctx, dir) }
 
-// update applies edit under the lock, and then blocks or unblocks producers.
+// update runs the edit function under the lock, and then blocks or unblocks producers.
 func (s *store) update(edit func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -46,7 +46,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	return t, nil
 }
 
-// Start implements replica.Term. A standalone node passes nil for relayed, and Start then cannot fail.
+// Start implements replica.Term. A standalone node passes a nil "relayed" function, and Start then cannot fail.
 func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err error) {
 	n := t.node
 	ctx, cancel := context.WithCancel(context.Background())
@@ -108,7 +108,7 @@ func (t *term) Stop(cause error, graceful bool) error {
 	return joinCloseError(cause, t.close())
 }
 
-// drain stops the frontends and runners and waits for them. If graceful is set, they may send pending responses until
+// drain stops the frontends and runners and waits for them. In a graceful stop, they may send pending responses until
 // the drain.timeout setting expires. If they are still running, drain closes the engine to fail their calls.
 func (t *term) drain(graceful bool) {
 	t.engine.Drain()
@@ -136,7 +136,7 @@ func (t *term) drain(graceful bool) {
 	t.awaitPlugins(drained)
 }
 
-// awaitPlugins waits until done is closed. After blockedTimeout, it stops the node instead: a blocked plugin
+// awaitPlugins waits until the channel is closed. After blockedTimeout, it stops the node instead: a blocked plugin
 // would prevent shutdown and handover, and a new term cannot start while the old one is still running.
 func (t *term) awaitPlugins(done <-chan struct{}) {
 	for range blockedTimeout / time.Second { // wait in 1 s steps, so that a long process pause counts as only 1 s

@@ -69,7 +69,7 @@ func (r *Reader) Next() (pk Packet, ok bool, err error) {
 	return pk, true, nil
 }
 
-// length decodes the Remaining Length field. short reports that the field is incomplete.
+// length decodes the Remaining Length field. The "short" result is true if the field is incomplete.
 func (r *Reader) length(b []byte) (n, size int, short bool, err error) {
 	for i, c := range b[:min(4, len(b))] {
 		if c < 0x80 {
