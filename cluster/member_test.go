@@ -497,7 +497,7 @@ func TestClockStepsDoNotAffectLease(t *testing.T) {
 		first.gate.Pause()
 		l, _ = w.nextPrimary()
 		if d := time.Since(began); d < testLease/2 || d > 2*testLease {
-			t.Errorf("failover took %v with a lease of %v", d, testLease)
+			t.Errorf("failover took %v with a lease of %v, want between half and twice the lease", d, testLease)
 		}
 		if got := l.Boot().LastTime; got < ahead.Time {
 			t.Errorf("the new primary starts at time %d, want at least %d", got, ahead.Time)

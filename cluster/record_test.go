@@ -249,12 +249,12 @@ func FuzzRecord(f *testing.F) {
 			return
 		}
 		if again := r.Append(nil); !bytes.Equal(again, data) {
-			t.Errorf("%x re-encoded as %x", data, again)
+			t.Errorf("record %x was re-encoded as %x, want the same bytes", data, again)
 		}
 		switch r.Kind {
 		case KindEpoch:
 			if e, err := decodeEpoch(r.Body); err == nil && !bytes.Equal(e.append(nil), r.Body) {
-				t.Errorf("epoch %x re-encoded as %x", r.Body, e.append(nil))
+				t.Errorf("epoch %x re-encoded as %x, want the same bytes", r.Body, e.append(nil))
 			}
 		case KindBatch:
 			if len(r.Body) > 0 {
@@ -289,7 +289,8 @@ func FuzzChain(f *testing.F) {
 			}
 			at := c.At()
 			if at.Seq != before.Seq+1 || at.Epoch < before.Epoch || !s.Valid && (at.Hash != before.Hash || s.Batch != nil) {
-				t.Fatalf("step %+v moved the chain from %+v to %+v", s, before, at)
+				t.Fatalf("step %+v moved the chain from %+v to %+v; want Seq+1, no lower epoch, and no new hash or batch if skipped",
+					s, before, at)
 			}
 		}
 	})

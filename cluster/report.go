@@ -29,7 +29,7 @@ type peerReport struct {
 	Report
 	at     time.Duration // when the report arrived; for a stopping node, when its first shutdown report arrived
 	last   time.Duration // arrival time of the latest report
-	target uint64        // our committed position when the report arrived; reaching it by the next report means in sync
+	target uint64        // committed position when the report arrived; the peer is in sync if its next report reaches it
 	inSync bool          // SyncAll waits for this node
 }
 

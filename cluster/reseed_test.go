@@ -182,7 +182,7 @@ func TestReseedBeginsAGeneration(t *testing.T) {
 		}
 		w.write(base, 10)
 		if base.Applied().Epoch <= newest.At.Epoch {
-			t.Errorf("epoch %d does not follow %d", base.Applied().Epoch, newest.At.Epoch)
+			t.Errorf("epoch after the reseed = %d, want more than %d", base.Applied().Epoch, newest.At.Epoch)
 		}
 		if err := w.follow(other); !errors.Is(err, cluster.ErrDiverged) {
 			t.Errorf("node reseeded from a different state stopped with %v, want ErrDiverged", err)

@@ -85,7 +85,7 @@ func TestSimulatedHistories(t *testing.T) {
 		n, s.Seed, s.Verbose = 1, *simSeed, os.Stderr
 	}
 	if bad, seed := simulate(t, s, n); len(bad) > 0 {
-		t.Fatalf("-sim.seed=%d:\n%s", seed, strings.Join(bad, "\n"))
+		t.Fatalf("the simulation violated invariants (rerun with -sim.seed=%d):\n%s", seed, strings.Join(bad, "\n"))
 	}
 	t.Log(s.Seen)
 }
@@ -96,7 +96,7 @@ func TestSimulatedHistories(t *testing.T) {
 func TestStalePipelineIsFenced(t *testing.T) {
 	s := clustertest.Sim{Seed: firstSeed(), Tune: parts, Stale: true, Seen: map[string]int{}}
 	if bad, seed := simulate(t, s, runs(1000)); len(bad) > 0 {
-		t.Fatalf("seed %d:\n%s", seed, strings.Join(bad, "\n"))
+		t.Fatalf("the simulation with seed %d violated invariants:\n%s", seed, strings.Join(bad, "\n"))
 	}
 	for _, what := range []string{"stale records refused", "stale records stored"} {
 		if s.Seen[what] == 0 {
@@ -109,7 +109,7 @@ func TestStalePipelineIsFenced(t *testing.T) {
 func TestLostRecordsAreDetected(t *testing.T) {
 	s := clustertest.Sim{Seed: firstSeed(), Tune: parts, Regress: true, Seen: map[string]int{}}
 	if bad, seed := simulate(t, s, runs(1000)); len(bad) > 0 {
-		t.Fatalf("seed %d:\n%s", seed, strings.Join(bad, "\n"))
+		t.Fatalf("the simulation with seed %d violated invariants:\n%s", seed, strings.Join(bad, "\n"))
 	}
 	if s.Seen["divergences found"] == 0 {
 		t.Errorf("no node detected the lost records; event counts: %v", s.Seen)

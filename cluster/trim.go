@@ -50,7 +50,7 @@ func encodeTrimSet(set []string) []byte {
 type trimmer struct {
 	m       *Member
 	l       *Lease
-	set     []string // the committed trim set
+	set     []string // committed trim set: the brokers for which log records are kept
 	trimmed uint64   // highest sequence number known to be trimmed
 	began   time.Duration
 }

@@ -144,7 +144,7 @@ func TestSyncAllWaitsForStandbys(t *testing.T) {
 			return time.Since(began)
 		}
 		if d := took(); d > testLease/10 {
-			t.Errorf("commit took %v with all standbys healthy", d)
+			t.Errorf("commit took %v with all standbys healthy, want at most %v", d, testLease/10)
 		}
 		for _, other := range w.nodes {
 			if at := other.store.Applied().Seq; at < n.store.Applied().Seq {
@@ -154,21 +154,22 @@ func TestSyncAllWaitsForStandbys(t *testing.T) {
 		i := slices.IndexFunc(w.nodes, func(other *testNode) bool { return other != n })
 		w.nodes[i].gate.Pause()
 		if d := took(); d < testLease/2 || d > 3*testLease/2 {
-			t.Errorf("commit took %v just after a standby was paused", d)
+			t.Errorf("commit took %v just after a standby was paused, want about one lease (%v)", d, testLease)
 		}
 		if d := took(); d > testLease/10 {
-			t.Errorf("commit took %v with the standby already out of sync", d)
+			t.Errorf("commit took %v with the standby already out of sync, want at most %v", d, testLease/10)
 		}
 		w.nodes[i].gate.Resume()
 		time.Sleep(2 * testLease)
 		if d := took(); d > testLease/10 || w.nodes[i].store.Applied().Seq < n.store.Applied().Seq {
-			t.Errorf("commit took %v, with the resumed standby at %d of %d", d, w.nodes[i].store.Applied().Seq, n.store.Applied().Seq)
+			t.Errorf("commit took %v and the resumed standby applied record %d; want at most a tenth of a lease and record %d",
+				d, w.nodes[i].store.Applied().Seq, n.store.Applied().Seq)
 		}
 		// After a failover, commits on the new primary do not wait for the failed primary.
 		n.gate.Pause()
 		l, n = w.nextPrimary()
 		if d := took(); d > testLease/4 {
-			t.Errorf("commit took %v after failover to %s", d, n.name)
+			t.Errorf("commit took %v after failover to %s, want at most %v", d, n.name, testLease/4)
 		}
 		for _, other := range w.nodes {
 			other.gate.Resume()
@@ -179,7 +180,7 @@ func TestSyncAllWaitsForStandbys(t *testing.T) {
 func TestDecodeTrimSet(t *testing.T) {
 	for _, bad := range []string{"\x02", "\x01\x00", "\x01\x05abc", "\x01\xff"} {
 		if set, err := cluster.DecodeTrimSet([]byte(bad)); err == nil {
-			t.Errorf("%q was accepted as %q", bad, set)
+			t.Errorf("invalid trim set %q was decoded as %q, want an error", bad, set)
 		}
 	}
 	if set, err := cluster.DecodeTrimSet([]byte("\x01\x01a\x02bc")); err != nil || fmt.Sprint(set) != "[a bc]" {

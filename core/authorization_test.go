@@ -65,7 +65,7 @@ topic read t/a
 	}
 	names, err := n.engine.Client(core.Principal{Name: "owner"}).Sources(ctx, "dlq", "", 10)
 	if err != nil || !slices.Equal(names, []string{"q"}) {
-		t.Errorf("sources visible to owner = %q, %v", names, err)
+		t.Errorf("sources visible to owner = %q, %v; want only q", names, err)
 	}
 	seen := map[string]bool{}
 	for _, user := range []string{"manager", "reader"} {
@@ -78,7 +78,7 @@ topic read t/a
 		}
 	}
 	if got := slices.Sorted(maps.Keys(seen)); !slices.Equal(got, []string{"manager dlq", "manager q", "reader q"}) {
-		t.Errorf("visible queues = %q", got)
+		t.Errorf("visible (user, queue) pairs = %q, want manager dlq, manager q and reader q", got)
 	}
 }
 

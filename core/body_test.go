@@ -72,7 +72,7 @@ func takeBody(t *testing.T, n *node, queue string, want []byte, action core.Sett
 	}
 	errs, err := n.client.Settle(t.Context(), queue, []core.Settlement{{Receipt: got[0].Receipt, Action: action}}, nil)
 	if err != nil || errs[0] != nil {
-		t.Fatalf("settle in %s: %v, %v", queue, errs, err)
+		t.Fatalf("settle in queue %s: entry errors %v, call error %v; want none", queue, errs, err)
 	}
 }
 
@@ -180,14 +180,14 @@ func TestOnlyStoredCopiesShareBodies(t *testing.T) {
 		t.Errorf("publish result = %+v, want 4 matched queues and 1 full queue", got)
 	}
 	if got := puts.bodies.Load(); got != 0 {
-		t.Errorf("%d bodies are shared by three stored queues", got)
+		t.Errorf("a publish to three durable queues stored %d shared bodies, want 0", got)
 	}
 	if err := n.client.Purge(t.Context(), "full"); err != nil {
 		t.Fatal(err)
 	}
 	publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: body}}})
 	if got := puts.bodies.Load(); got != 1 {
-		t.Errorf("%d bodies are shared by four stored queues", got)
+		t.Errorf("a publish to four durable queues stored %d shared bodies, want 1", got)
 	}
 	for range 2 {
 		takeBody(t, n, "memory", body, core.SettleDelete)
@@ -432,7 +432,7 @@ func TestDeletingSpilledLeaseReleasesBody(t *testing.T) {
 	for i := range got {
 		errs, err := n.client.Settle(t.Context(), "q0", []core.Settlement{{Receipt: got[i].Receipt}}, nil)
 		if err != nil || errs[0] != nil {
-			t.Fatalf("delete: %v, %v", errs, err)
+			t.Fatalf("delete: entry errors %v, call error %v; want none", errs, err)
 		}
 	}
 	if got := segmentCounts(t, n); !slices.Equal(got, []uint64{15}) {

@@ -47,7 +47,7 @@ func TestLargeMessagesReachManyQueues(t *testing.T) {
 	for range 10 {
 		got, err := n.client.PublishTopic(ctx, core.TopicPublish{Topic: "t", Messages: []core.Message{{Body: []byte("small")}}}, nil)
 		if err != nil || got[0].Full != inMemory || got[0].Matched != stored+1 {
-			t.Errorf("publish with full memory queues: %+v, %v", got, err)
+			t.Errorf("publish with full memory queues = %+v, %v; want Full %d and Matched %d", got, err, inMemory, stored+1)
 		}
 	}
 	tx := n.client.Begin()

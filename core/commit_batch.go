@@ -57,7 +57,7 @@ type queueDelta struct {
 	stateEdit   int  // 1-based index of the edit that stores the queue state; 0 if none
 	dropped     bool // the batch deletes or purges the queue, so qid is no longer in use
 	published   int
-	tail        Seq        // newest published message
+	tail        Seq        // newest message that the batch publishes to the queue
 	hasDelayed  bool       // a delayed message was published
 	firstExpiry int64      // earliest time a published message expires to the dead-letter queue; 0 if never
 	drops       []Seq      // deleted messages

@@ -15,7 +15,7 @@ const (
 	targetBatchBytes    = 4 << 20  // new operations block while the open batch is larger
 	maxBatchesInFlight  = 2        // batches that are sealed but not yet durable
 	largeOperationBytes = 4 << 10  // admit reserves batch space for operations of at least this size
-	minPipelinedBytes   = 64 << 10 // minimum size for sealing a batch while another is in flight
+	minPipelinedBytes   = 64 << 10 // a smaller batch stays open until the previous commit ends
 
 	maxIdleYields = 4                      // coalesceLocked stops after this many yields in a row add no work
 	maxYieldTime  = 100 * time.Microsecond // maximum total time that coalesceLocked spends yielding

@@ -89,7 +89,7 @@ func TestMemoryBufferStaysClosedAfterOverflow(t *testing.T) {
 	cfg := &QueueConfig{MaxMessages: 2, Overflow: OverflowClose}
 	for i, n := range []int{2, 3, 1} {
 		if got := m.rejects(cfg, &QueueState{}, n, 0); got != (i > 0) || notified != min(i, 1) {
-			t.Errorf("publish %d: rejected = %v after %d notifications", i, got, notified)
+			t.Errorf("publish %d: rejected = %v after %d notifications, want %v after %d", i, got, notified, i > 0, min(i, 1))
 		}
 	}
 }

@@ -386,7 +386,7 @@ func (y *driverQueue) keepDedup(b *history, l *ledger, qid core.QID) {
 		}
 	}
 	y.dedup = kept
-	for id := range stored { // unacknowledged sends
+	for id := range stored { // the store may also hold IDs of sends that were never acknowledged
 		p := b.messages[id]
 		y.dedup = append(y.dedup, dedupSend{key: y.dedupKey(&p.msg), id: id, at: p.sentAt})
 	}

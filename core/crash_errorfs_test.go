@@ -191,7 +191,7 @@ func failsAt(t *testing.T, f faultCase, n int) bool {
 	default:
 	}
 	if l.unexpected != nil {
-		t.Errorf("%s, n=%d: %v", f.name, n, l.unexpected)
+		t.Errorf("%s, n=%d: unexpected client error: %v", f.name, n, l.unexpected)
 	}
 	if stopped {
 		within(t, "a later operation", func() { l.checkStopped(t, n, e) })
@@ -205,7 +205,8 @@ func failsAt(t *testing.T, f faultCase, n int) bool {
 	})
 	checkNoLeaks(t)
 	if l.called != l.accepted {
-		t.Errorf("%s, n=%d: %d asynchronous sends were accepted, %d completed", f.name, n, l.accepted, l.called)
+		t.Errorf("%s, n=%d: %d asynchronous sends were accepted, %d completed; want all to complete",
+			f.name, n, l.accepted, l.called)
 	}
 	l.checkRecovery(t, n, crashed, quiet)
 	return stopped
@@ -469,11 +470,11 @@ func (l *load) checkRecovery(t *testing.T, n int, fs vfs.FS, quiet *slog.Logger)
 		gone, asked := l.deleted[id]
 		switch {
 		case acked && !asked && found[id] != 1:
-			t.Errorf("n=%d: acknowledged message %s is stored %d times", n, id, found[id])
+			t.Errorf("n=%d: acknowledged message %s is stored %d times, want once", n, id, found[id])
 		case gone && found[id] != 0:
 			t.Errorf("n=%d: deleted message %s is still stored", n, id)
 		case found[id] > 1:
-			t.Errorf("n=%d: message %s is stored %d times", n, id, found[id])
+			t.Errorf("n=%d: message %s is stored %d times, want at most once", n, id, found[id])
 		}
 	}
 	if err := errors.Join(e.Close(), db.Close()); err != nil {

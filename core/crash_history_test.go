@@ -30,7 +30,7 @@ type history struct {
 type sentMessage struct {
 	msg     core.Message
 	ids     []core.MessageID // new IDs assigned by move tasks
-	sentAt  int64            // milliseconds
+	sentAt  int64            // send time in milliseconds
 	queue   string           // original destination
 	tx      int              // transaction number, or 0 for none
 	dropOK  bool             // a delete was requested

@@ -33,7 +33,7 @@ func TestCrashModelFindsMissingFsyncs(t *testing.T) {
 	const seeds = 5
 	for seed := range uint64(seeds) {
 		if err := inBubble(t, crashOptions{seed: seed + 1, ops: 450, trace: 1, sync: storage.SyncNever, keep: []int{0}}); err == nil {
-			t.Errorf("seed %d finds nothing wrong in a store that never fsyncs", seed+1)
+			t.Errorf("seed %d: a store that never fsyncs passed the crash checks, want data loss to be detected", seed+1)
 		}
 	}
 }

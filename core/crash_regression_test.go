@@ -109,7 +109,7 @@ func TestSessionsWaitForPendingWatermark(t *testing.T) {
 		}
 		mu.Lock()
 		if acked > 0 {
-			t.Errorf("%d deliveries before the watermark was durable", acked)
+			t.Errorf("%d deliveries before the watermark was durable, want 0", acked)
 		}
 		mu.Unlock()
 		n.gate.release()
@@ -267,7 +267,7 @@ func TestReturnedBeyondTheCursorKeepsItsCount(t *testing.T) {
 			}
 		}
 		if len(want) > 0 {
-			t.Errorf("not delivered: %v", want)
+			t.Errorf("expected messages were not delivered: %v", want)
 		}
 	})
 }

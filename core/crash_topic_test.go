@@ -302,7 +302,7 @@ func (w *crashDriver) checkTopics() {
 // storedBinding is a decoded binding record.
 type storedBinding struct {
 	core.Binding
-	id core.QID // Queue.ID
+	id core.QID // permanent ID of the bound queue (Queue.ID)
 }
 
 // bindings returns the stored bindings, keyed by record name without the prefix.

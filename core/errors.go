@@ -13,7 +13,7 @@ var (
 	ErrQueueExists     = errors.New("queue already exists with different attributes")
 	ErrNoMessage       = errors.New("message does not exist")
 	ErrBadReceipt      = message.ErrBadReceipt                          // malformed or forged
-	ErrForeignReceipt  = errors.New("receipt belongs to another queue") // or to a deleted queue of the same name
+	ErrForeignReceipt  = errors.New("receipt belongs to another queue") // a re-created queue counts as another queue
 	ErrReceiptExpired  = errors.New("receipt has expired")              // the lease ended or was superseded
 	ErrNotInFlight     = errors.New("message is not in flight")
 	ErrOverLimit       = errors.New("too many messages in flight")  // also returned for too many selectors

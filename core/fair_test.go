@@ -90,7 +90,7 @@ func TestAQuietTenantIsNotDelayed(t *testing.T) {
 						publish(t, n, m)
 						synctest.Wait()
 						if waited := receivesUntil(t, n.client, body, batch); waited > max(c.limit, 1) {
-							t.Fatalf("message %d waited for %d receives", i, waited)
+							t.Fatalf("message %d waited for %d receives, want at most %d", i, waited, max(c.limit, 1))
 						}
 					}
 				})

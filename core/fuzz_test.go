@@ -29,35 +29,35 @@ func FuzzStoredValues(f *testing.F) {
 		if m, err := decodeMoveTask(b); err == nil {
 			again, err := decodeMoveTask(m.append(nil))
 			if err != nil || again.MoveTask != m.MoveTask || again.source != m.source || again.incarnation != m.incarnation {
-				t.Errorf("move task %+v decodes as %+v, %v", m, again, err)
+				t.Errorf("move task %+v decodes as %+v, %v; want the original value", m, again, err)
 			}
 		} else if !errors.Is(err, ErrCorrupt) {
 			t.Errorf("decoding a move task returned %v, want ErrCorrupt", err)
 		}
 		if s, err := decodeQueueState(b); err == nil {
 			if again, err := decodeQueueState(s.append(nil)); err != nil || again != s {
-				t.Errorf("queue state %+v decodes as %+v, %v", s, again, err)
+				t.Errorf("queue state %+v decodes as %+v, %v; want the original value", s, again, err)
 			}
 		} else if !errors.Is(err, ErrCorrupt) {
 			t.Errorf("decoding a queue state returned %v, want ErrCorrupt", err)
 		}
 		if s, err := decodeLaneState(b); err == nil {
 			if again, err := decodeLaneState(s.append(nil)); err != nil || again != s {
-				t.Errorf("lane state %+v decodes as %+v, %v", s, again, err)
+				t.Errorf("lane state %+v decodes as %+v, %v; want the original value", s, again, err)
 			}
 		} else if !errors.Is(err, ErrCorrupt) {
 			t.Errorf("decoding a lane state returned %v, want ErrCorrupt", err)
 		}
 		if d, err := decodeDedup(b); err == nil {
 			if again, err := decodeDedup(d.append(nil)); err != nil || again != d {
-				t.Errorf("dedup entry %+v decodes as %+v, %v", d, again, err)
+				t.Errorf("dedup entry %+v decodes as %+v, %v; want the original value", d, again, err)
 			}
 		} else if !errors.Is(err, ErrCorrupt) {
 			t.Errorf("decoding a deduplication entry returned %v, want ErrCorrupt", err)
 		}
 		if r, err := decodeQueueRecord(b); err == nil {
 			if again, err := decodeQueueRecord(encodeQueueRecord(r)); err != nil || !reflect.DeepEqual(again, r) {
-				t.Errorf("queue record %+v decodes as %+v, %v", r, again, err)
+				t.Errorf("queue record %+v decodes as %+v, %v; want the original value", r, again, err)
 			}
 		} else if !errors.Is(err, ErrCorrupt) {
 			t.Errorf("decoding a queue record returned %v, want ErrCorrupt", err)

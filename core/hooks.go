@@ -79,7 +79,7 @@ func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, ba
 		return batch, nil, nil
 	}
 	if hooks := c.engine.life.hooks; ctx == context.Background() {
-		ctx = hooks // avoids allocations for asynchronous publishes
+		ctx = hooks // use the engine's context directly, so that asynchronous publishes allocate none
 	} else {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithCancel(ctx)

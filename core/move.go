@@ -21,7 +21,7 @@ type moveTable struct {
 type MoveOptions struct {
 	Source      string
 	Destination string
-	Rate        int // 0 to MaxMoveRate
+	Rate        int // messages per second, up to MaxMoveRate; 0 means no limit
 	// SkipUnroutable skips messages that cannot return to their original queue, instead of failing the task.
 	// It applies only if Destination is empty.
 	SkipUnroutable bool

@@ -274,7 +274,7 @@ func (r *mover) move(q, dlq *queue, limit int64) (moveStep, []Seq) {
 		defer l.mu.Unlock()
 	}
 	if q.usableLocked() != nil || q.journal.qid != r.incarnation {
-		return moveStep{}, nil // retry
+		return moveStep{}, nil // an empty step makes the caller try again
 	}
 	targets := make(map[string]*moveTarget, len(locked))
 	for _, to := range locked {

@@ -21,7 +21,7 @@ func TestMoveTaskRoundTrip(t *testing.T) {
 		b := want.append(nil)
 		got, err := decodeMoveTask(b)
 		if err != nil || got.MoveTask != want.MoveTask || got.source != want.source || got.incarnation != want.incarnation {
-			t.Errorf("%+v decodes as %+v, %v", want, got, err)
+			t.Errorf("%+v decodes as %+v, %v; want the original task", want, got, err)
 		}
 		for n := range b {
 			if _, err := decodeMoveTask(b[:n]); !errors.Is(err, ErrCorrupt) {

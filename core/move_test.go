@@ -194,7 +194,7 @@ func TestMoveWithConcurrentProducersAndConsumers(t *testing.T) {
 		work.Wait()
 		for body, times := range seen {
 			if times != 1 {
-				t.Errorf("message %s was consumed %d times", body, times)
+				t.Errorf("message %s was consumed %d times, want once", body, times)
 			}
 		}
 		if len(seen) != total {
@@ -262,7 +262,8 @@ func TestMoveTaskTimesOut(t *testing.T) {
 		}
 		seen := map[string]int{}
 		if left, moved := count(t, n, "q", seen), count(t, n, "to", seen); left == 0 || int64(moved) != got.Moved || len(seen) != 10 {
-			t.Errorf("%d messages are left and %d moved, the task says %d", left, moved, got.Moved)
+			t.Errorf("%d messages remain and %d moved; want some to remain, %d moved as the task reports, and 10 in total",
+				left, moved, got.Moved)
 		}
 	})
 }
@@ -358,7 +359,7 @@ func TestMoveResetsMessageMetadata(t *testing.T) {
 		}
 		if string(d.Body) != "body" || string(d.Group) != "g" || d.Priority != 7 || d.ExpiresAt != b.ExpiresAt || string(d.ContentType) != "text/plain" ||
 			string(d.TraceParent) != "trace" || d.Origin != core.OriginSTOMP || d.AttributeCount() != 1 {
-			t.Errorf("moved message = %+v, original = %+v", d.Stored, b)
+			t.Errorf("moved message = %+v, want the body and properties of the original %+v", d.Stored, b)
 		}
 	})
 }

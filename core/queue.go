@@ -12,7 +12,7 @@ import (
 type queue struct {
 	engine *Engine
 	name   string
-	id     QID                         // Queue.ID
+	id     QID                         // permanent ID of the queue, unchanged by purges
 	shared atomic.Pointer[queueRecord] // same value as the rec field, for readers that do not hold mu
 	memory *memoryBuffer               // nil for a stored queue; the pointer never changes
 

@@ -14,7 +14,7 @@ import (
 // set, are counted by one scan of storage when the count is first needed.
 type ageTracker struct {
 	spans   []ageSpan // oldest first
-	n       int64     // messages in spans
+	n       int64     // total number of messages in all spans
 	scanned bool      // the scan of storage has finished, and spans includes its result
 	scan    *ageScan  // scan in progress, or nil
 	from    Seq       // first message counted when published rather than by the scan; 0 if none

@@ -24,7 +24,7 @@ func TestAgeTrackerIsBounded(t *testing.T) {
 		a.prune(now+passed.Milliseconds(), delay)
 		exact := max(0, (delay-passed.Milliseconds())/every)
 		if late := a.n - exact; late < 0 || late > delay/maxAgeSpans/every+1 {
-			t.Errorf("after %v: counted %d delayed messages, exact count is %d", passed, a.n, exact)
+			t.Errorf("after %v: counted %d delayed messages, want %d or slightly more", passed, a.n, exact)
 		}
 	}
 	if len(a.spans) != 0 || a.n != 0 {

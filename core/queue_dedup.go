@@ -109,7 +109,7 @@ type dedupFilter struct {
 // bloom is a growable Bloom filter made of blocks that hold bloomKeys keys each.
 type bloom struct {
 	blocks []*[bloomWords]uint64
-	n      int // keys in the last block
+	n      int // number of keys added to the newest block
 }
 
 const (

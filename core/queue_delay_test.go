@@ -24,6 +24,6 @@ func TestManyGroupsWakeAtOnce(t *testing.T) {
 		t.Fatal("the groups are still being woken")
 	}
 	if n := len(dp.lanes.sleeping); n != 0 {
-		t.Errorf("%d groups are still sleeping", n)
+		t.Errorf("%d message groups are still waiting for their delay to end, want 0", n)
 	}
 }

@@ -42,7 +42,7 @@ const watermarkStep = 4096
 type deferredRecord struct {
 	seq   Seq
 	nonce uint32 // distinguishes this delivery from later deliveries of the message
-	at    int64  // lease time in Unix milliseconds
+	at    int64  // when the message was leased, in Unix milliseconds
 }
 
 // delta returns the summary of the batch's effects on this queue, creating it if needed. The result points into

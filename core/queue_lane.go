@@ -15,7 +15,7 @@ const (
 	pageEntries      = 512
 	pageBytes        = 1 << 20
 	readAheadLanes   = 10  // lanes that one receive may read ahead
-	prefetchBelow    = 256 // window length below which the next page is prefetched
+	prefetchBelow    = 256 // the next page is prefetched when fewer messages than this are cached
 	maxReturned      = 64 << 10
 )
 
@@ -28,7 +28,7 @@ const (
 // cache is merged into win and atTail is set again.
 type lane struct {
 	place Place
-	count int64 // live messages; not maintained for the tail lane
+	count int64 // number of undeleted messages; not maintained for the queue's default (tail) lane
 
 	win       window
 	unbounded bool // the window has no size limit; set for memory queues

@@ -12,9 +12,9 @@ import (
 type leaseStatus uint8
 
 const (
-	leaseFree     leaseStatus = iota // an unused entry of the slab
+	leaseFree     leaseStatus = iota // the entry in leaseTable.slab is unused
 	leaseInFlight                    // held by a consumer
-	leaseHidden                      // released with a delay
+	leaseHidden                      // released by its consumer, but invisible until a delay ends
 	leaseReturned                    // ready for redelivery
 	leaseDead                        // reserved for a move to the dead-letter queue
 	leaseDeleting                    // deleted, but not yet durably
@@ -88,7 +88,7 @@ type leaseTable struct {
 	bySeq   leaseIndex
 	buckets map[int64]*bucket
 	ticks   minHeap[int64] // bucket keys, possibly including empty buckets
-	last    *bucket        // most recently used
+	last    *bucket        // caches the most recently used deadline bucket
 
 	inFlight, hidden int // number of leases with each status
 }

@@ -46,7 +46,7 @@ type waiter struct {
 type waiterList struct {
 	first, last *waiter
 	n           int
-	virtualTime uint64 // see waitQueue.assign
+	virtualTime uint64 // this list's fair queuing clock; see waitQueue.assign
 	skipped     bool   // a message matching this list's selector was assigned to another list
 }
 

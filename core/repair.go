@@ -36,7 +36,7 @@ type RepairedQueue struct {
 type repair struct {
 	store    SalvagedStore
 	queues   map[QID]*queueRepair
-	current  map[string]QID // the newest incarnation of each queue name
+	current  map[string]QID // newest QID found for each queue name
 	segments map[QID]uint64 // reference counts of the body segments
 	edits    []change.Edit
 	err      error // the first commit error
@@ -45,9 +45,9 @@ type repair struct {
 // queueRepair collects what is left of one queue incarnation.
 type queueRepair struct {
 	name    string
-	rec     *queueRecord // nil if it was lost
+	rec     *queueRecord // the queue's configuration record; nil if it was lost
 	kind    QueueKind    // inferred from the messages, in case rec was lost
-	removed bool         // the incarnation was deleted or purged
+	removed bool         // this QID belongs to a deleted queue or was replaced by a purge
 	state   QueueState
 	lanes   map[Place]laneState
 	// stopped holds the lanes whose cursor has reached a message that was never received.

@@ -30,7 +30,7 @@ func TestRetainedPagingSkipsEarlierTopics(t *testing.T) {
 		return true
 	})
 	if err != nil || fmt.Sprint(got) != "[a/998 a/999]" {
-		t.Errorf("topics after a/997 = %q, %v", got, err)
+		t.Errorf("topics after a/997 = %q, %v; want a/998 and a/999", got, err)
 	}
 	if n := s.records.Load(); n != 2 {
 		t.Errorf("read %d records, want 2", n)

@@ -15,7 +15,7 @@ const (
 	cursorPageBytes   = 64 << 10
 
 	maxSelectors     = 1024            // selectors in use per queue
-	maxCursorMatches = 4096            // undelivered matches per lane above which new messages are not tested yet
+	maxCursorMatches = 4096            // a lane's new messages are not tested while more matches await delivery
 	cursorActiveMS   = 10 * 1000       // an unused cursor stops evaluating new messages after this time
 	maxLeases        = 2 * MaxInFlight // leases per queue at which selector receives pause
 	cursorIdleMS     = minuteMS        // an unused cursor is dropped after this time

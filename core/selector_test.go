@@ -127,7 +127,7 @@ func TestSelectorScansBacklogOnce(t *testing.T) {
 	}
 	// The selector scans the backlog once. The extra 5000 allows for read-ahead by the receives without a selector.
 	if walked := s.walked.Load(); walked > backlog+5000 {
-		t.Errorf("scanned %d messages in a backlog of %d", walked, backlog)
+		t.Errorf("scanned %d messages in a backlog of %d, want at most %d", walked, backlog, backlog+5000)
 	}
 	if read := s.read.Load(); read > 20 {
 		t.Errorf("%d messages were read one by one, want at most 20", read)
@@ -159,7 +159,7 @@ func TestSelectorWakesOnlyForMatches(t *testing.T) {
 		}
 		time.Sleep(time.Minute) // the leases expire
 		if woken != 0 || len(got) != 0 {
-			t.Errorf("%d spurious wake-ups", woken)
+			t.Errorf("got %d wake-ups and %d deliveries without a matching message, want none", woken, len(got))
 		}
 		sendAll(t, n.client, "q", colored(1, "blue")...)
 		if body := <-got; body != "blue0" || woken != 1 {
@@ -305,7 +305,7 @@ func TestMessageWakesMatchingSelector(t *testing.T) {
 				}
 			default:
 				if c.want != "" {
-					t.Errorf("%s: not delivered", c.color)
+					t.Errorf("color %s: nothing was delivered, want %q", c.color, c.want)
 				}
 			}
 		}

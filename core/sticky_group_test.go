@@ -139,7 +139,7 @@ func TestAGroupStaysWithItsConsumer(t *testing.T) {
 		for range 2 {
 			for _, d := range g.take(one, 10) {
 				if first := string(d.Body) == "b 1" || string(d.Body) == "c 1"; d.FirstOfGroup != first {
-					t.Errorf("%s: FirstOfGroup = %v", d.Body, d.FirstOfGroup)
+					t.Errorf("message %q: FirstOfGroup = %v, want %v", d.Body, d.FirstOfGroup, first)
 				}
 				rest = append(rest, string(d.Body))
 			}
@@ -263,7 +263,7 @@ func TestWaitingConsumersAreWoken(t *testing.T) {
 		}
 		one.Close()
 		if got := second(); got != "a 1, a 2" {
-			t.Errorf("after the holder closed, the other consumer got %q", got)
+			t.Errorf("after the group's consumer closed, the other consumer got %q, want \"a 1, a 2\"", got)
 		}
 		if took := time.Since(began); took != 0 {
 			t.Errorf("missed wake-up: a receive timed out after %v", took)
@@ -346,7 +346,7 @@ func TestGroupsInMemoryAreBounded(t *testing.T) {
 		}
 		one.Close()
 		if n := core.Groups(g.n.engine); n != 0 {
-			t.Errorf("%d groups are in memory when the consumer has gone", n)
+			t.Errorf("%d message groups remain in memory after the consumer left, want 0", n)
 		}
 	})
 }
@@ -413,7 +413,7 @@ func TestConsumerChurn(t *testing.T) {
 					t.Errorf("missed wake-up: the run took %v", took)
 				}
 				if n := core.Groups(g.n.engine); n != 0 {
-					t.Errorf("%d groups are left", n)
+					t.Errorf("%d message groups remain in memory, want 0", n)
 				}
 			})
 		})

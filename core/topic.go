@@ -163,9 +163,9 @@ type fanout struct {
 	group   string        // default message group for FIFO queues
 	msgs    []Message
 	base    []pendingMessage
-	shares  []sharedBody           // per message; set for bodies large enough to share
+	shares  []sharedBody           // one entry per message, set if its body is large enough to share
 	bytes   int                    // stored size of the copies; an overestimate for small publishes
-	envs    []*message.SelectorEnv // per message; created on demand
+	envs    []*message.SelectorEnv // selector inputs, one per message; created on demand
 }
 
 func (e *Engine) topicFanout(p *TopicPublish) (*fanout, error) {

@@ -25,7 +25,7 @@ const (
 // Binding subscribes a queue to the topics that match a filter. The queue gets one copy of a message even if
 // several of its bindings match. Bindings survive a purge and are deleted with the queue.
 type Binding struct {
-	Filter  string // see package match
+	Filter  string // topic filter; package match describes the syntax
 	Queue   string
 	Origin  Origin
 	Options BindingOptions
@@ -70,7 +70,7 @@ func (b *Binding) After() string { return b.record()[len(bindingPrefix):] }
 // binding is an immutable entry in the bindingTable.
 type binding struct {
 	Binding
-	id    QID    // Queue.ID
+	id    QID    // permanent ID of the bound queue (Queue.ID)
 	batch uint64 // batch that stores the binding
 	sel   *selector.Selector
 }

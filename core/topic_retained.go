@@ -26,7 +26,7 @@ type retainedStore struct {
 	clock *clock.Clock
 	life  *lifecycle
 
-	wrote  [retainedSlots]uint64 // by topic hash, the last batch that wrote a message; uses the sequencer lock
+	wrote  [retainedSlots]uint64 // last batch that wrote to each topic hash slot; guarded by the sequencer lock
 	expiry atomic.Int64          // no retained message expires before this time; 0 forces a sweep
 }
 

@@ -42,7 +42,7 @@ func TestReservationWaitsForCapacity(t *testing.T) {
 		resize(second, 64<<10)
 		time.AfterFunc(time.Second, func() { resize(first, 0) })
 		if took := resize(second, 1<<20); took != time.Second {
-			t.Errorf("waited %v for capacity that was released after 1s", took)
+			t.Errorf("waited %v for capacity that was released after 1s, want exactly 1s", took)
 		}
 	})
 }

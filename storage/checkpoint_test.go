@@ -79,7 +79,8 @@ func TestCheckpointDuringCommitsHoldsAPrefix(t *testing.T) {
 		copied, _ := mustOpen(t, small(Options{FS: fs, Dir: name}))
 		got := seqs(t, copied, 1)
 		if len(got) < committed || len(got) != int(copied.pos) || at.Seq != uint64(copied.pos) {
-			t.Errorf("checkpoint %s at %d: has %d messages at position %d, %d were committed", name, at.Seq, len(got), copied.pos, committed)
+			t.Errorf("checkpoint %s: log position %d, %d messages, commit position %d; want all equal and at least %d",
+				name, at.Seq, len(got), copied.pos, committed)
 		}
 		if err := copied.Close(); err != nil {
 			t.Error(err)

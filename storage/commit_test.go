@@ -129,7 +129,7 @@ func TestSubmitBlocksWhenThePipelineIsFull(t *testing.T) {
 		close(hold)
 		synctest.Wait()
 		if submitted != 2*pipelineDepth || completed != submitted {
-			t.Errorf("%d changes submitted, %d completed", submitted, completed)
+			t.Errorf("%d changes submitted, %d completed; want %d of each", submitted, completed, 2*pipelineDepth)
 		}
 		if err := d.Close(); err != nil {
 			t.Error(err)
@@ -144,7 +144,7 @@ func TestIntervalSyncRunsOnlyAfterWrites(t *testing.T) {
 		before := d.Metrics().Syncs
 		time.Sleep(time.Hour)
 		if got := d.Metrics().Syncs; got != before {
-			t.Errorf("%d fsyncs while nothing was committed", got-before)
+			t.Errorf("%d fsyncs while nothing was committed, want 0", got-before)
 		}
 		mustCommit(t, d, put(ref(1, 1), body(1)))
 		mustCommit(t, d, put(ref(1, 2), body(2)))
@@ -323,11 +323,11 @@ func checkSurvivors(t *testing.T, n int, fs vfs.FS, committed int) {
 	defer d.Close()
 	got := seqs(t, d, 1)
 	if len(got) < committed {
-		t.Errorf("n=%d: %d messages after the crash, %d were committed", n, len(got), committed)
+		t.Errorf("n=%d: %d messages survived the crash, want at least the %d committed", n, len(got), committed)
 	}
 	for i, s := range got {
 		if s != change.Seq(i+1) {
-			t.Errorf("n=%d: gap in the sequence: message %d is %d", n, i, s)
+			t.Errorf("n=%d: the message at index %d has sequence number %d, want %d", n, i, s, i+1)
 			return
 		}
 	}

@@ -63,7 +63,7 @@ func crashRun(t *testing.T, seed uint64, policy SyncPolicy) error {
 		o := small(Options{FS: fs, Sync: policy})
 		d, boot := mustOpen(t, o)
 		if int(d.pos) != len(history)-1 {
-			t.Errorf("seed %d: position %d after a close at %d", seed, d.pos, len(history)-1)
+			t.Errorf("seed %d: commit position after closing and reopening = %d, want %d", seed, d.pos, len(history)-1)
 		}
 		w.restart(w.model, boot.Term)
 		node := &crashNode{t: t, rng: rng, d: d, w: w, fs: fs, history: history}

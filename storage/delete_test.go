@@ -59,7 +59,7 @@ func TestDeletedMessagesStayGone(t *testing.T) {
 				}
 				if first.name == "compact" && second.name == "compact" {
 					if n := d.pebble.Metrics().Keys.TombstoneCount; n != 0 {
-						t.Errorf("%d tombstones are left", n)
+						t.Errorf("%d tombstones are left, want 0", n)
 					}
 				}
 				if n := d.Metrics().MisusedDeletes; n != 0 {
@@ -83,7 +83,8 @@ func TestSingleDeleteOfARewrittenStateIsWrong(t *testing.T) {
 		mustCommit(t, d, change.Edit{Kind: change.EditDropState, Ref: ref(1, 1), Single: single})
 		flush(t, d)
 		if _, there, err := d.State(ref(1, 1)); there != single || err != nil {
-			t.Errorf("single=%v: old record present=%v, err=%v", single, there, err)
+			t.Errorf("Single=%v: old record present = %v, error %v; want it present only after a SingleDelete",
+				single, there, err)
 		}
 	}
 }
@@ -112,7 +113,7 @@ func TestReapRemovesOneIncarnationAndNoOther(t *testing.T) {
 	}
 	for r := range w.messages {
 		if v, err := d.Message(r); v == nil || err != nil {
-			t.Errorf("message %v is gone, %v", r, err)
+			t.Errorf("message %v is missing (error %v), want it to remain stored", r, err)
 		}
 	}
 }

@@ -106,10 +106,10 @@ func TestDigestAtABatchUnderLoad(t *testing.T) {
 		t.Errorf("digests %+v and %+v, want equal ones at 205", x, y)
 	}
 	if p, sum, err := a.DigestAt(context.Background(), 100, time.Hour); err != nil || p != at(last) || sum == x.sum {
-		t.Errorf("digest at a past position: %+v, %v", p, err)
+		t.Errorf("digest at a past position: %+v, %v; want the current position and digest", p, err)
 	}
 	if p, _, err := a.DigestAt(context.Background(), 1000, time.Millisecond); err != nil || p != at(last) || waiting(a) != 0 {
-		t.Errorf("digest at a position that is never reached: %+v, %v", p, err)
+		t.Errorf("digest at a position that is never reached: %+v, %v; want the current position and no remaining waiter", p, err)
 	}
 }
 

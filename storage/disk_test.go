@@ -41,7 +41,8 @@ func TestLogWaitsForSpace(t *testing.T) {
 			}
 			time.Sleep(10 * time.Second)
 			if len(a.pos) != 0 || d.Err() != nil {
-				t.Errorf("%d commits completed on a full disk, err=%v", len(a.pos), d.Err())
+				t.Errorf("%d commits completed on a full disk, err=%v; want commits to wait without an error",
+					len(a.pos), d.Err())
 			}
 			if n := d.Metrics().SpaceWaits; n < 90 || n > 110 {
 				t.Errorf("%d retries in 10 s, want about 100", n)
@@ -213,7 +214,7 @@ func TestLiveLogIsBounded(t *testing.T) {
 			limit = max(limit, d.Metrics().LiveLogBytes)
 		}
 		if limit > 1<<20+1<<19 {
-			t.Errorf("the live WAL grew to %d bytes", limit)
+			t.Errorf("the live WAL grew to %d bytes, want at most 1.5 MiB", limit)
 		}
 		if d.Metrics().Flushes == 0 {
 			t.Error("nothing was flushed")
@@ -283,7 +284,7 @@ func TestCompactionsLeaveSpaceForLogAndFlushes(t *testing.T) {
 		}
 		mu.Lock()
 		if outputs > 2 {
-			t.Errorf("compactions wrote %d tables despite low disk space", outputs)
+			t.Errorf("compactions wrote %d tables despite low disk space, want at most 2", outputs)
 		}
 		before := outputs
 		mu.Unlock()
@@ -348,7 +349,7 @@ func TestFullDiskFlushesTheLastDeletes(t *testing.T) {
 		time.Sleep(2 * fullFlushDelay)
 		synctest.Wait()
 		if n := d.Metrics().LiveLogBytes; n > 0 {
-			t.Errorf("%d bytes are not flushed", n)
+			t.Errorf("%d WAL bytes are not flushed, want 0", n)
 		}
 		if err := d.Close(); err != nil {
 			t.Error(err)
@@ -399,7 +400,8 @@ func emptyOnFullDisk(t *testing.T, put, drop func(i int) change.Edit) {
 	time.Sleep(4 * reclaimDelay)
 	synctest.Wait()
 	if m := d.Metrics(); m.TombstoneCount > 0 || m.Compactions == 0 {
-		t.Errorf("after %d compactions, %d tombstones remain", m.Compactions, m.TombstoneCount)
+		t.Errorf("after %d compactions, %d tombstones remain; want at least one compaction and no tombstones",
+			m.Compactions, m.TombstoneCount)
 	}
 	if err := d.Close(); err != nil {
 		t.Error(err)
@@ -421,7 +423,7 @@ func TestReclaimSpansAreBounded(t *testing.T) {
 	for q := range queues {
 		span := s.spans[spanID{spaceMessage, uint64(q) >> s.shift}]
 		if bytes.Compare(span.first, key(q)) > 0 || bytes.Compare(key(q), span.last) > 0 {
-			t.Fatalf("queue %d is not in its span", q)
+			t.Fatalf("the key of queue %d is outside the key range recorded for that queue", q)
 		}
 	}
 }

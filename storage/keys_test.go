@@ -79,13 +79,13 @@ func TestKeysRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r := drawRef(t, "ref")
 		if got, err := parseRef(appendMessageKey(nil, r)); got != r || err != nil {
-			t.Errorf("message key of %v decodes as %v, %v", r, got, err)
+			t.Errorf("message key of %v decodes as %v, %v; want the original reference", r, got, err)
 		}
 		if got, err := parseRef(appendStateKey(nil, r)); got != r || err != nil {
-			t.Errorf("state key of %v decodes as %v, %v", r, got, err)
+			t.Errorf("state key of %v decodes as %v, %v; want the original reference", r, got, err)
 		}
 		if q, p, err := parseLane(appendLaneKey(nil, r.QID, r.Place)); q != r.QID || p != r.Place || err != nil {
-			t.Errorf("lane key of %v decodes as %v %v, %v", r, q, p, err)
+			t.Errorf("lane key of %v decodes as %v %v, %v; want the original queue and lane", r, q, p, err)
 		}
 		if len(appendStateKey(nil, r)) > maxKeyBytes {
 			t.Errorf("state key of %v is longer than maxKeyBytes", r)
@@ -94,7 +94,7 @@ func TestKeysRoundTrip(t *testing.T) {
 		hash := [16]byte(rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, "hash"))
 		m, q, h, err := parseDedup(appendDedupKey(nil, minute, r.QID, hash[:]))
 		if m != minute || q != r.QID || h != hash || err != nil {
-			t.Errorf("deduplication key decodes as %d %d %x, %v", m, q, h, err)
+			t.Errorf("deduplication key decodes as %d %d %x, %v; want %d %d %x", m, q, h, err, minute, r.QID, hash)
 		}
 	})
 }
@@ -152,7 +152,7 @@ func FuzzParseKey(f *testing.F) {
 				made = appendStateKey(nil, r)
 			}
 			if !bytes.Equal(made, key) {
-				t.Errorf("%x decodes as %v, whose key is %x", key, r, made)
+				t.Errorf("key %x decodes as %v and re-encodes as %x, want the same bytes", key, r, made)
 			}
 		}
 		if q, p, err := parseLane(key); err == nil && !bytes.Equal(appendLaneKey(nil, q, p), key) {

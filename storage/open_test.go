@@ -80,7 +80,8 @@ func TestOpenNeverHidesAFailure(t *testing.T) {
 			// The failed Open may have left a partially created database. The next Open must still succeed.
 			again, next, openErr := Open(small(Options{FS: crashed, Dir: "data", Logger: quiet()}))
 			if openErr != nil {
-				t.Errorf("%s, n=%d: after %v the next open returned %v", name, n, err, openErr)
+				t.Errorf("%s, n=%d: the first Open returned %v and the second %v; want the second to succeed",
+					name, n, err, openErr)
 				continue
 			}
 			if err == nil && next.Term <= boot.Term {
@@ -251,7 +252,7 @@ func TestDirectoryInUseByAnotherProcessIsRefused(t *testing.T) {
 	cmd.Env = append(os.Environ(), variable+"="+dir)
 	out, err := cmd.CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "--- PASS: "+t.Name()) {
-		t.Errorf("%v\n%s", err, out)
+		t.Errorf("the test subprocess did not pass: %v\n%s", err, out)
 	}
 }
 
@@ -285,7 +286,7 @@ func TestMemTablesFitASmallDisk(t *testing.T) {
 	p := Profile{MemTableBytes: 64 << 10}
 	p.fitDisk(1 << 20)
 	if p.MemTableBytes != 64<<10 {
-		t.Errorf("memtables grew to %d", p.MemTableBytes)
+		t.Errorf("MemTableBytes after fitDisk = %d, want it unchanged at 64 KiB", p.MemTableBytes)
 	}
 }
 

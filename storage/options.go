@@ -82,7 +82,7 @@ const (
 	maxWatchBytes           = 16 << 20
 	watchDelay              = time.Second // maximum time between checks while writing
 	fullCheckDelay          = 500 * time.Millisecond
-	fullClearFactor         = 1.25            // a full disk recovers when free space reaches watermark * 1.25
+	fullClearFactor         = 1.25            // the disk stops counting as full at 1.25 times the disk-full threshold
 	noSpaceHold             = 2 * time.Second // how long the disk counts as full after ENOSPC
 	smallDiskReserve        = 64 << 20        // minimum free-space watermark, before adding room for memtables
 	compactionDiskShare     = 4               // compactions pause if free space is under watermark/4

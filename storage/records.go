@@ -73,7 +73,7 @@ type recordScanner struct {
 
 	record   logRecord
 	inRecord bool // record holds the first chunks of an incomplete record
-	gap      bool // the intact prefix of the file has ended
+	gap      bool // the scan has passed unreadable or missing data
 }
 
 // scanBlock scans the block b, which starts at the given file offset.

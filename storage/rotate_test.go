@@ -47,14 +47,14 @@ func TestDeletesCommitWhileFlushesFail(t *testing.T) {
 			completed := len(a.errs)
 			a.mu.Unlock()
 			if completed == 0 {
-				t.Errorf("delete %d waits for space", i+1)
+				t.Errorf("delete %d is waiting for disk space, want it to commit", i+1)
 				break
 			}
 		}
 		freeSpace()
 		time.Sleep(10 * time.Second)
 		if n := len(seqs(t, d, 1)); n > 0 {
-			t.Errorf("%d messages are left", n)
+			t.Errorf("%d messages are left, want 0", n)
 		}
 		if err := d.Close(); err != nil {
 			t.Error(err)
@@ -72,7 +72,7 @@ func TestRangeDeletionsDoNotStallWrites(t *testing.T) {
 			a.submit(d, changeOf(change.Edit{Kind: change.EditReapQueue, Ref: ref(2+i, 0)}))
 			time.Sleep(2 * rangeDeleteFlushDelay)
 			if n := d.Metrics().WriteStalls; n > 0 {
-				t.Errorf("writes are stalled after %d queues", i+1)
+				t.Errorf("writes stalled after removing %d queues, want no stalls", i+1)
 				break
 			}
 		}

@@ -89,7 +89,7 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 	}
 	b := s.pebble.NewBatch()
 	err = b.Set(index, binary.BigEndian.AppendUint64(nil, uint64(seq)), nil)
-	if seen { // also before a SET, because a later SINGLEDEL removes only one version
+	if seen { // delete the old version even before a SET, because a later SINGLEDEL removes only one version
 		err = errors.Join(err, b.Delete(key, nil))
 	}
 	// Each of these decoders returns zero for other kinds of keys.

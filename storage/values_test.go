@@ -25,7 +25,7 @@ func TestStateRoundTrips(t *testing.T) {
 		want := drawState(t)
 		v := appendState(nil, &want)
 		if got, err := decodeState(v); got != want || err != nil {
-			t.Errorf("%+v decodes as %+v, %v", want, got, err)
+			t.Errorf("%+v decodes as %+v, %v; want the original value", want, got, err)
 		}
 		if len(v) > maxStateBytes {
 			t.Errorf("%+v takes %d bytes, more than maxStateBytes", want, len(v))
@@ -84,7 +84,7 @@ func FuzzDecodeState(f *testing.F) {
 			return
 		}
 		if got, err := decodeState(appendState(nil, &s)); got != s || err != nil {
-			t.Errorf("%+v decodes as %+v, %v", s, got, err)
+			t.Errorf("%+v decodes as %+v, %v; want the original value", s, got, err)
 		}
 	})
 }

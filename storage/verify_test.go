@@ -65,7 +65,7 @@ func TestScrubAndCheckpointFindDamageBehindTheCache(t *testing.T) {
 					seqs(t, d, 1) // load the table into the block cache, which must not hide damage on disk
 					time.Sleep(2 * scrubStartDelay)
 					if m := d.Metrics(); m.ScrubPasses != 1 || m.Damaged {
-						t.Fatalf("intact store: %d scrub passes, damage %v", m.ScrubPasses, d.Damage())
+						t.Fatalf("intact store: %d scrub passes, damage %v; want 1 pass and no damage", m.ScrubPasses, d.Damage())
 					}
 					if err := damage(t, table); err != nil {
 						t.Fatal(err)

@@ -9,7 +9,7 @@ import (
 // watcher checks free disk space and the size of the live WAL whenever it is woken.
 type watcher struct {
 	db     *DB
-	wakeup chan struct{} // capacity 1
+	wakeup chan struct{} // wakes the watcher goroutine; capacity 1
 	stop   chan struct{}
 	done   chan struct{}
 

@@ -362,7 +362,7 @@ func TestDepartedMembersArePruned(t *testing.T) {
 		m := Member{ID: fmt.Sprintf("gone-%03d", i), State: Alive, Since: time.Now()}
 		a.markAlive(m)
 		if _, ok := a.markGone(m.ID); !ok {
-			t.Fatalf("%s was not kept", m.ID)
+			t.Fatalf("markGone(%s) = false, want true for a live member", m.ID)
 		}
 	}
 	members := a.Members()

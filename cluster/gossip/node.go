@@ -20,7 +20,7 @@ const RoleLog = "log"
 // Node is the metadata that a member publishes. It is self-reported and only a hint.
 type Node struct {
 	Name         string            `json:"n"`           // 1 to 64 letters, digits and . _ -; unique in the cluster
-	Route        string            `json:"r,omitempty"` // host:port at which other log servers connect to this node's
+	Route        string            `json:"r,omitempty"` // host:port on which this node's log server accepts its peers
 	Clients      map[string]string `json:"c,omitempty"` // client addresses by listener name, such as "stomp"
 	Relay        string            `json:"y,omitempty"` // host and port of the relay
 	Roles        []string          `json:"o,omitempty"`

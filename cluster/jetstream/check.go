@@ -37,14 +37,14 @@ const (
 
 	opMessage, opPurge, opCompressed, opBatch, opBatchCommit = 4, 5, 14, 16, 17
 
-	maxTermJump = 1 << 20 // more elections than can pass without a log entry or a progress update
+	maxTermJump = 1 << 20 // a larger increase of the Raft term is too large to come from elections
 )
 
 // inspection is the result of checking a stopped server's files. NATS itself silently drops unreadable
 // records and then votes as if it had never acknowledged them.
 type inspection struct {
 	dir     string
-	damage  string   // the first finding that proves a loss
+	damage  string   // describes the first proof of data loss; empty if there is none
 	suspect bool     // a Raft log may have lost its tail, but a crash can leave the same traces
 	empty   bool     // the server has no state
 	reindex []string // index files that would hide unreadable records from NATS
@@ -56,7 +56,7 @@ type raftLog struct {
 	position
 	snapshot    []byte // the stream's encoded state; nil if there is no snapshot
 	messages    uint64 // number of stream records that the entries after the snapshot can have stored
-	purgedBelow uint64 // those entries remove the stream records before this one
+	purgedBelow uint64 // the entries after the snapshot purge stream records below this sequence number
 }
 
 // inspect checks the files in dir against their checksums, each other and the recorded progress. It does not

@@ -268,7 +268,7 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 			}
 			for group, g := range c.running[1].groups() {
 				if g.EverHadLeader {
-					t.Errorf("group %s elected a leader", group)
+					t.Errorf("group %s elected a leader, want no election among damaged and stale replicas", group)
 				}
 			}
 			if problem := c.running[2].Problem(); !strings.Contains(problem, "start the other nodes") {
@@ -337,7 +337,7 @@ func TestUntestedVersionDisablesLinknames(t *testing.T) {
 	}
 	s.Close()
 	if !strings.Contains(out.String(), "early log elections are disabled") {
-		t.Errorf("no warning in %q", &out)
+		t.Errorf("log output = %q, want a warning that early log elections are disabled", &out)
 	}
 }
 

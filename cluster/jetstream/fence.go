@@ -73,9 +73,9 @@ func (s *Server) queryPeers(system *nats.Conn) []peerState {
 // fence keeps a replica that may have lost acknowledged entries out of elections, in which it could form a
 // majority with a stale replica. It still receives entries from a leader. See ADR 14.
 type fence struct {
-	targets  map[string]position           // by group: a log that reaches this position has every committed entry
-	votes    map[string]*nats.Subscription // by group: admits vote requests despite denyVotes
-	complete time.Time                     // since when all peers have been responding
+	targets  map[string]position           // per Raft group, the position at which a log has every committed entry
+	votes    map[string]*nats.Subscription // per Raft group, a subscription that lets vote requests bypass denyVotes
+	complete time.Time                     // start of the period in which all peers have been responding
 }
 
 func newFence() *fence {

@@ -20,7 +20,7 @@ const (
 const (
 	replicaGrace  = 3 * time.Second // how long a replica may be silent or lag; idle leaders send heartbeats up to 2 s apart
 	replicaExpiry = 5 * time.Second // how long the leader's last response stays valid
-	lagWindow     = time.Second     // a current replica may lack the records of the last one or two such periods
+	lagWindow     = time.Second     // a replica counts as current if it lags by at most one to two such periods
 )
 
 // replicaTracker derives stable replica states from stream information. JetStream's own "current" flag is

@@ -21,7 +21,7 @@ func TestSlowLogRecoveryDoesNotTimeOut(t *testing.T) {
 	s.stop(0)
 	index, err := filepath.Glob(filepath.Join(s.options[0].Dir, "jetstream", "*", "streams", "*", "msgs", "index.db"))
 	if err != nil || len(index) != 1 {
-		t.Fatalf("find index file: %v, %v", index, err)
+		t.Fatalf("found index files %v, error %v; want exactly one file", index, err)
 	}
 	if err := errors.Join(os.Remove(index[0]), syscall.Mkfifo(index[0], 0o600)); err != nil {
 		t.Fatal(err)

@@ -35,8 +35,8 @@ type supervisor struct {
 	progress progress
 	fence    *fence
 
-	liftedAt     time.Time           // when the route permissions were removed
-	liftedRoutes []*server.RouteInfo // the routes that were established by then
+	liftedAt     time.Time           // when the route permissions that block voting were removed
+	liftedRoutes []*server.RouteInfo // connections to peers that already existed at liftedAt
 
 	checkedAt time.Time // time of the last health check
 	activity  uint64    // changes whenever the replica stores or applies anything
@@ -218,7 +218,7 @@ func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 	for name, g := range groups {
 		own[name] = groupState{position: position{g.PTerm, g.PIndex}, Term: g.Term}
 		if node := v.s.raftNode(name); node != nil {
-			node.SetObserver(true) // futile campaigns would raise the term and later depose the leader
+			node.SetObserver(true) // start no elections: they cannot be won, and would later depose the leader
 		}
 	}
 	peers := v.s.queryPeers(v.system)

@@ -42,7 +42,7 @@ func TestExcessKindsShareOneLimit(t *testing.T) {
 			log.Warn("garbage " + strings.Repeat("x", i))
 		}
 		if n := strings.Count(out.String(), "\n"); n > 110 {
-			t.Errorf("1000 distinct messages produced %d lines", n)
+			t.Errorf("1000 distinct messages produced %d lines, want at most 110", n)
 		}
 		time.Sleep(loglimit.Interval)
 		out.Reset()

@@ -52,7 +52,7 @@ func FuzzDecodeHistory(f *testing.F) {
 			t.Fatal(err)
 		}
 		if again, err := decodeHistory(data); err != nil || !reflect.DeepEqual(again, h) {
-			t.Errorf("round trip of %+v = %+v, %v", h, again, err)
+			t.Errorf("round trip of %+v = %+v, %v; want the original history", h, again, err)
 		}
 	})
 }

@@ -29,7 +29,7 @@ const (
 type Peers struct {
 	nc     *nats.Conn
 	o      ClientOptions
-	settle time.Duration // verifySettle, except in tests
+	settle time.Duration // how long a peer may take to reach a digest's position; verifySettle except in tests
 	free   func(dir string) (uint64, error)
 }
 

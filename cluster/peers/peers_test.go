@@ -326,7 +326,7 @@ func TestInvalidRequestsGetErrors(t *testing.T) {
 	}
 	m, err := w.conns[0].RequestWithContext(testContext(t), "lease.peer.test.all", []byte(`{"op":"checkpoint"}`))
 	if err != nil || !strings.HasPrefix(m.Header.Get(headerError), "request ") {
-		t.Errorf("checkpoint request on the broadcast subject: %v, %v", m, err)
+		t.Errorf("a broadcast checkpoint request returned %v, error %v; want a response that rejects it", m, err)
 	}
 }
 
@@ -458,7 +458,7 @@ func TestOptionsAreChecked(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := w.peers.Status(testContext(t), "broker-1..example.com"); err != nil || got.Node != "broker-1..example.com" {
-		t.Errorf("Status of a node with dots in its name returned node %v, error %v", got.Node, err)
+		t.Errorf("Status of a node with dots in its name returned node %v, error %v; want broker-1..example.com", got.Node, err)
 	}
 	if err := s.Close(); err != nil {
 		t.Error(err)

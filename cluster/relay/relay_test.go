@@ -149,7 +149,7 @@ func awaitClosed(t testing.TB, c net.Conn) {
 	n, err := io.Copy(io.Discard, c)
 	var timeout net.Error
 	if errors.As(err, &timeout) && timeout.Timeout() {
-		t.Fatalf("connection is open after %d bytes", n)
+		t.Fatalf("the connection is still open after reading %d bytes, want it closed", n)
 	}
 }
 
@@ -292,7 +292,7 @@ func TestBackpressureReachesSender(t *testing.T) {
 			}
 			// The kernel buffers a few megabytes per socket, so some writes succeed even though the peer does not read.
 			if sent >= total/2 {
-				t.Errorf("%d bytes were buffered for a peer that does not read", sent)
+				t.Errorf("%d bytes were buffered for a peer that does not read, want fewer than %d", sent, total/2)
 			}
 			_ = to.Close()
 			_ = from.Close()

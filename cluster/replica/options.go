@@ -28,7 +28,7 @@ type Options struct {
 	NATS                     string // URLs of an external NATS cluster; empty embeds a log server
 	NATSUser, NATSSystemUser NATSUser
 	AllowUnsyncedLog         bool
-	LogSize                  int64  // bytes
+	LogSize                  int64  // capacity of the replication log in bytes
 	Sync                     string // "quorum", "any", "all" or "async"
 	Lease, TrimAfter         time.Duration
 

@@ -265,7 +265,7 @@ func (r *Replica) follow(ctx context.Context) error {
 		case <-store.Failed():
 			cancel(store.Err())
 		case <-store.Damaged():
-			cancel(store.Damage()) // a primary hands over, as it does at shutdown
+			cancel(store.Damage()) // stop following the log; a primary hands over first, as at shutdown
 		case <-runCtx.Done():
 		}
 	}()

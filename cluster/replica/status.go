@@ -57,7 +57,7 @@ type NodeStatus struct {
 	Relay               string            // "ok" or "failing"; empty if unknown or if the node does not relay
 	Store               string            // "ok", "damaged", "diverged" or "closed"; empty if unknown or on a witness
 	Warning             string
-	faulty              bool // Warning explains why the node cannot fill its role
+	faulty              bool // the node cannot fill its role; Warning gives the reason
 }
 
 func followsLog(s peers.Status) bool {

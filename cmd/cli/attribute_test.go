@@ -39,7 +39,7 @@ func TestAdminAttributeRulesMatchSQS(t *testing.T) {
 		}
 		_ = res.Body.Close()
 		if res.StatusCode != 200 && res.StatusCode != 400 {
-			t.Fatalf("%s returned %s", url, res.Status)
+			t.Fatalf("%s returned %s, want status 200 or 400", url, res.Status)
 		}
 		return res.StatusCode == 200
 	}

@@ -102,7 +102,7 @@ func TestTopicPermissions(t *testing.T) {
 		{"", "", Read, "devices//up", false},
 	} {
 		if got := p.Of(c.user, c.client).Topic(c.verb, c.filter); got != c.want {
-			t.Errorf("user %q, client %q: Topic(%d, %q) = %t", c.user, c.client, c.verb, c.filter, got)
+			t.Errorf("user %q, client %q: Topic(%d, %q) = %t, want %t", c.user, c.client, c.verb, c.filter, got, c.want)
 		}
 	}
 }
@@ -143,7 +143,7 @@ func TestQueuePermissions(t *testing.T) {
 		{"lamp", Read, "alarms", false},
 	} {
 		if got := p.Of(c.user, "").Queue(c.verb, c.name); got != c.want {
-			t.Errorf("user %q: Queue(%d, %q) = %t", c.user, c.verb, c.name, got)
+			t.Errorf("user %q: Queue(%d, %q) = %t, want %t", c.user, c.verb, c.name, got, c.want)
 		}
 	}
 }
@@ -160,7 +160,7 @@ func TestNamesWithWildcards(t *testing.T) {
 	} {
 		for name, want := range names {
 			if got := match.Glob(pattern, name); got != want {
-				t.Errorf("name %q matches pattern %q = %t", name, pattern, got)
+				t.Errorf("name %q, pattern %q: Glob = %t, want %t", name, pattern, got, want)
 			}
 		}
 	}

@@ -10,27 +10,27 @@ type EditKind uint8
 // A shared body is a message body that is stored once for several queues. Shared bodies are grouped into segments, and
 // a segment is deleted as a whole. Edits for shared bodies carry the segment ID in QID.
 const (
-	EditPutMessage    EditKind = 1  // Ref; Value: the message record
-	EditDropMessage   EditKind = 2  // Ref
-	EditPutState      EditKind = 3  // Ref; State
-	EditDropState     EditKind = 4  // Ref; Single
-	EditPutQueue      EditKind = 5  // QID; Value: the queue's configuration
-	EditDropQueue     EditKind = 6  // QID; deletes the queue record and queue state
-	EditPutName       EditKind = 7  // QID; Key: the queue's name
-	EditDropName      EditKind = 8  // Key
-	EditPutQueueState EditKind = 9  // QID; Value: counters and cursors
-	EditPutLane       EditKind = 10 // QID, Place; Value: lane cursor and count
-	EditDropLane      EditKind = 11 // QID, Place
-	EditPutDedup      EditKind = 12 // QID; Minute; Key: 16-byte hash; Value: deduplication entry
-	EditDropDedup     EditKind = 13 // Minute; deletes the deduplication entries of all earlier minutes
-	EditPutReap       EditKind = 14 // QID; marks the data of a deleted or purged queue for removal
-	EditDropReap      EditKind = 15 // QID; removes the marker written by EditPutReap
-	EditReapQueue     EditKind = 16 // QID; range-deletes all messages, delivery records and lanes
-	EditPutRecord     EditKind = 17 // Key: name of a node-wide record; Value
-	EditDropRecord    EditKind = 18 // Key
-	EditPutBody       EditKind = 19 // QID: body segment; Seq; Value: shared body
-	EditPutSegment    EditKind = 20 // QID: body segment; Value: reference count
-	EditReapSegments  EditKind = 21 // QID, Seq: first and last body segment to delete
+	EditPutMessage    EditKind = 1  // stores the message record Value at Ref
+	EditDropMessage   EditKind = 2  // deletes the message at Ref
+	EditPutState      EditKind = 3  // stores State as the delivery record of the message at Ref
+	EditDropState     EditKind = 4  // deletes the delivery record of the message at Ref; see Edit.Single
+	EditPutQueue      EditKind = 5  // stores Value as the configuration of queue QID
+	EditDropQueue     EditKind = 6  // deletes the configuration and state of queue QID
+	EditPutName       EditKind = 7  // maps the queue name Key to QID
+	EditDropName      EditKind = 8  // deletes the queue name Key
+	EditPutQueueState EditKind = 9  // stores Value as the counters and cursors of queue QID
+	EditPutLane       EditKind = 10 // stores Value as the cursor and message count of lane Place in queue QID
+	EditDropLane      EditKind = 11 // deletes the record of lane Place in queue QID
+	EditPutDedup      EditKind = 12 // stores the deduplication entry Value under Minute, QID and the 16-byte hash Key
+	EditDropDedup     EditKind = 13 // deletes all deduplication entries from before Minute
+	EditPutReap       EditKind = 14 // marks the data of the deleted or purged queue QID for removal
+	EditDropReap      EditKind = 15 // removes the marker that EditPutReap wrote for QID
+	EditReapQueue     EditKind = 16 // deletes all messages, delivery records and lanes of queue QID
+	EditPutRecord     EditKind = 17 // stores Value as the node-wide record named Key
+	EditDropRecord    EditKind = 18 // deletes the node-wide record named Key
+	EditPutBody       EditKind = 19 // stores Value as shared body number Seq in body segment QID
+	EditPutSegment    EditKind = 20 // stores Value as the reference count of body segment QID
+	EditReapSegments  EditKind = 21 // deletes a range of body segments; QID holds the first ID and Seq the last
 )
 
 // Edit is one write to storage. It has the same effect on every node, because it needs no read, clock or randomness.
@@ -63,7 +63,7 @@ type MessageState struct {
 	FirstReceived int64  // Unix milliseconds
 	Receives      uint32 // receive count reported to consumers
 	Failures      uint32 // failed deliveries; determines the redelivery delay and when to dead-letter
-	Nonce         uint32 // must equal the nonce in a receipt for that receipt to be the latest
+	Nonce         uint32 // identifies the latest delivery; a receipt with another nonce is stale
 	Flags         StateFlags
 }
 

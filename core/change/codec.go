@@ -31,15 +31,15 @@ func (k EditKind) version() byte {
 type editFields uint16
 
 const (
-	fieldQID    editFields = 1 << iota // varint delta
+	fieldQID    editFields = 1 << iota // QID, delta-encoded as a varint
 	fieldPlace                         // kind byte, then N: omitted for PlaceTail, 8 bytes for groups, otherwise uvarint
-	fieldSeq                           // varint delta
-	fieldSingle                        // byte, 0 or 1
-	fieldMinute                        // uvarint
-	fieldHash                          // Key, 16 bytes
-	fieldKey                           // Key, uvarint length
-	fieldValue                         // Value, uvarint length
-	fieldState                         // flags, times, receives, failures, nonce
+	fieldSeq                           // Seq, delta-encoded as a varint
+	fieldSingle                        // Single, as one byte: 0 or 1
+	fieldMinute                        // Minute, as a uvarint
+	fieldHash                          // Key, as exactly 16 bytes
+	fieldKey                           // Key, preceded by its length as a uvarint
+	fieldValue                         // Value, preceded by its length as a uvarint
+	fieldState                         // State: flags, times, receive count, failure count and nonce
 )
 
 // hashBytes is the length of an EditPutDedup's Key.

@@ -244,7 +244,7 @@ func checkSameBatch(t *testing.T, a, b *change.Change) {
 		t.Fatalf("storage.Encode: %v, %v", errA, errB)
 	}
 	if !bytes.Equal(x.Repr(), y.Repr()) {
-		t.Errorf("batch before the round trip:\n%x\nafter:\n%x", x.Repr(), y.Repr())
+		t.Errorf("a round trip changed the storage batch; before:\n%x\nafter:\n%x", x.Repr(), y.Repr())
 	}
 }
 

@@ -40,10 +40,10 @@ func TestCoversAndOverlapFollowFromMatches(t *testing.T) {
 				overlap = overlap || matched[i][k] && matched[j][k]
 			}
 			if got := match.Covers(a, b); got != covers {
-				t.Errorf("Covers(%q, %q) = %t", a, b, got)
+				t.Errorf("Covers(%q, %q) = %t, want %t", a, b, got, covers)
 			}
 			if got := match.Overlap(a, b); got != overlap {
-				t.Errorf("Overlap(%q, %q) = %t", a, b, got)
+				t.Errorf("Overlap(%q, %q) = %t, want %t", a, b, got, overlap)
 			}
 		}
 	}

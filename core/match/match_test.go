@@ -53,12 +53,12 @@ func TestMatches(t *testing.T) {
 		{"é/+", "é/ö", true},
 	} {
 		if got := match.Matches(c.filter, c.topic); got != c.want {
-			t.Errorf("Matches(%q, %q) = %t", c.filter, c.topic, got)
+			t.Errorf("Matches(%q, %q) = %t, want %t", c.filter, c.topic, got, c.want)
 		}
 		var tree match.Tree[int]
 		tree.Insert(c.filter, 1)
 		if got := len(tree.Append(nil, c.topic)) == 1; got != c.want {
-			t.Errorf("the tree matches %q with %q: %t", c.filter, c.topic, got)
+			t.Errorf("tree with filter %q: topic %q matched = %t, want %t", c.filter, c.topic, got, c.want)
 		}
 	}
 }
@@ -93,10 +93,10 @@ func TestChecks(t *testing.T) {
 		{deep + "/", false, false},
 	} {
 		if err := match.CheckTopic(c.name); (err == nil) != c.topic {
-			t.Errorf("CheckTopic(%.20q) = %v", c.name, err)
+			t.Errorf("CheckTopic(%.20q) = %v, want valid = %t", c.name, err, c.topic)
 		}
 		if err := match.CheckFilter(c.name); (err == nil) != c.filter {
-			t.Errorf("CheckFilter(%.20q) = %v", c.name, err)
+			t.Errorf("CheckFilter(%.20q) = %v, want valid = %t", c.name, err, c.filter)
 		}
 	}
 }
@@ -218,10 +218,10 @@ func FuzzMatches(f *testing.F) {
 		var tree match.Tree[int]
 		tree.Insert(filter, 1)
 		if got, want := len(tree.Append(nil, topic)) == 1, match.Matches(filter, topic); got != want {
-			t.Errorf("filter %q, topic %q: tree = %t, Matches = %t", filter, topic, got, want)
+			t.Errorf("filter %q, topic %q: tree matched = %t, want %t as Matches reports", filter, topic, got, want)
 		}
 		if !tree.Remove(filter, 1) || !tree.Empty() {
-			t.Errorf("%q is not removed", filter)
+			t.Errorf("removing the only filter, %q, failed or left the tree non-empty", filter)
 		}
 	})
 }

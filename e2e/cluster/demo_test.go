@@ -175,7 +175,7 @@ func TestDemoSurvivesFailover(t *testing.T) {
 	}
 	got, err := viaPrimary.Receive(queue, 1, 10)
 	if err != nil || len(got) != 1 || got[0].Body != "first" {
-		t.Fatalf("receive from the primary: got %+v, error %v", got, err)
+		t.Fatalf("receive from the primary: got %+v, error %v; want one message with body \"first\"", got, err)
 	}
 	if err := viaStandby.Delete(queue, got[0].ReceiptHandle); err != nil {
 		t.Fatal(err)
@@ -218,7 +218,7 @@ func checkDemoRestart(t *testing.T, d *demo, dir, queue string) {
 		t.Fatal(err)
 	}
 	if code := d.stop(); code != 0 {
-		t.Errorf("the demo exited with %d\n%s", code, d.log)
+		t.Errorf("the demo exited with code %d, want 0\n%s", code, d.log)
 	}
 	for _, n := range d.nodes {
 		awaitPortClosed(t, n.Admin)

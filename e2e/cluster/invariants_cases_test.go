@@ -347,7 +347,7 @@ func TestClusterChecksScale(t *testing.T) {
 			i = (i + 1) % len(ops)
 		}
 		if v := violations(slices.Delete(slices.Clone(ops), i, i+1)); len(v) == 0 {
-			t.Errorf("the history without %v passed the checks", &ops[i])
+			t.Errorf("the history without %v passed the checks, want a violation", &ops[i])
 		}
 	}
 }

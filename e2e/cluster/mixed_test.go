@@ -89,7 +89,7 @@ func TestKillWhileProtocolsShareQueuesFindsLoss(t *testing.T) {
 	m := &mixedTest{t: t, kills: harness.UnsyncedKills, args: []string{"--sync", "never"}, maxPadding: 100}
 	m.run(harness.NewRand(t))
 	if len(m.checker.violations) == 0 {
-		t.Errorf("%d kills without fsync caused no detected loss", m.kills)
+		t.Errorf("%d kills without fsync caused no detected loss, want the checker to report lost messages", m.kills)
 	}
 }
 

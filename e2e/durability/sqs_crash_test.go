@@ -309,7 +309,8 @@ func TestKillLosesAndRepeatsNothing(t *testing.T) {
 func TestKillFindsLossWithoutSync(t *testing.T) {
 	violations := killSQS(t, harness.UnsyncedKills, "--sync", "never")
 	if len(violations) == 0 {
-		t.Errorf("%d kills without fsync caused no detected loss", harness.UnsyncedKills)
+		t.Errorf("%d kills without fsync caused no detected loss, want the checker to report lost messages",
+			harness.UnsyncedKills)
 	} else {
 		t.Logf("%d violations, the first: %s", len(violations), violations[0])
 	}

@@ -83,7 +83,8 @@ func fillQueue(t *testing.T, client *harness.SQSClient, queue string, sent map[s
 		}
 		return
 	}
-	t.Fatalf("%d sends of %d bytes were accepted on %s", maxDiskSends, diskBodyBytes, diskSize)
+	t.Fatalf("%d sends of %d bytes were accepted on a disk of size %s, want a disk-full error",
+		maxDiskSends, diskBodyBytes, diskSize)
 }
 
 // drainQueue receives and deletes messages and verifies that every sent message arrives exactly once.

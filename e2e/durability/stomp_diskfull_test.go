@@ -77,7 +77,8 @@ func isDiskFull(err error) bool {
 func (d *stompDisk) sendWindow() bool {
 	d.t.Helper()
 	if d.next > maxDiskSends {
-		d.t.Fatalf("%d sends of %d bytes were accepted on %s", d.next, diskBodyBytes, diskSize)
+		d.t.Fatalf("%d sends of %d bytes were accepted on a disk of size %s, want a disk-full error",
+			d.next, diskBodyBytes, diskSize)
 	}
 	p := harness.DialSTOMP(d.t, d.n.STOMP)
 	defer p.Conn.Close()

@@ -57,7 +57,7 @@ func TestAMessageWakesOnePoll(t *testing.T) {
 	w.awaitPending(wakePollsPerQueue - 1)
 	select {
 	case a := <-w.arrivals:
-		t.Errorf("a second poll on queue %d returned: %q, %v", a.queue, a.response, a.err)
+		t.Errorf("a second poll on queue %d returned: %q, %v; want it to keep waiting", a.queue, a.response, a.err)
 	default:
 	}
 	slices.Sort(took)

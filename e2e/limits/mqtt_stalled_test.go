@@ -77,7 +77,8 @@ func TestMQTTStalledClientDoesNotBlockOthers(t *testing.T) {
 	asked := time.Now()
 	next := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "stuck", Expiry: 60})
 	if took := time.Since(asked); took > maxMQTTTakeover || !next.SessionPresent {
-		t.Errorf("session takeover took %v, session present: %v", took, next.SessionPresent)
+		t.Errorf("session takeover took %v, session present: %v; want at most %v and true",
+			took, next.SessionPresent, maxMQTTTakeover)
 	} else {
 		t.Logf("session takeover took %v", took)
 	}

@@ -56,7 +56,7 @@ func (a *abuseFixture) checkHealthy() {
 		a.t.Errorf("received %d messages after the hostile traffic (error %v), want 1", len(got), err)
 	}
 	if mem, err := harness.ProcessMemory(a.n.PID()); err == nil && mem.Peak > a.before.RSS+abuseRSSGrowth {
-		a.t.Errorf("peak memory grew by %d MiB", (mem.Peak-a.before.RSS)>>20)
+		a.t.Errorf("peak memory grew by %d MiB, want at most %d MiB", (mem.Peak-a.before.RSS)>>20, abuseRSSGrowth>>20)
 	}
 	if log := a.n.Log.String(); strings.Contains(log, "panic") || strings.Contains(log, "goroutine ") {
 		a.t.Errorf("the log shows a panic:\n%s", log)
@@ -157,11 +157,11 @@ func TestTruncatedRequestsAreClosed(t *testing.T) {
 	whole := a.post("SendMessage", `{"QueueUrl":"`+a.queue+`","MessageBody":"cut"}`)
 	for cut := 1; cut < len(whole); cut += 7 {
 		if status, body := a.exchange(whole[:cut], true); status == 200 {
-			t.Errorf("request truncated at %d of %d bytes returned 200 %s", cut, len(whole), body)
+			t.Errorf("request truncated at %d of %d bytes returned 200 %s, want a rejection", cut, len(whole), body)
 		}
 	}
 	if got, err := a.client.Receive(a.queue, 10, 0); err != nil || len(got) > 0 {
-		t.Errorf("truncated requests enqueued %d messages, error %v", len(got), err)
+		t.Errorf("truncated requests enqueued %d messages, error %v; want none", len(got), err)
 	}
 	a.checkHealthy()
 }

@@ -185,7 +185,7 @@ func (s *spec) will() {
 		watch.expectSilence()
 		c.drop()
 		if m := watch.receive(); m.payload != "will" || m.qos != qos || m.retain {
-			s.Errorf("the will with QoS %d was delivered as %+v", qos, m)
+			s.Errorf("the will with QoS %d was delivered as %+v, want payload \"will\", the same QoS and no retain flag", qos, m)
 		}
 	}
 }

@@ -437,7 +437,7 @@ func (c *specClient) codes(kind byte, pid uint16) string {
 	c.s.Helper()
 	p := c.want(kind)
 	if p.pid() != pid || p.head&15 != 0 {
-		c.s.Fatalf("packet %#x %x is not for identifier %d", p.head, p.body, pid)
+		c.s.Fatalf("got packet %#x %x, want packet identifier %d and no flags", p.head, p.body, pid)
 	}
 	_, codes := c.s.decodeProps(string(p.body[2:]))
 	return codes

@@ -69,7 +69,7 @@ func TestTopicReachesBoundQueues(t *testing.T) {
 	n.wantError(404, "no_binding", "DELETE", unbind, "")
 	n.want(200, "POST", topicsPath, `{"topic":"x/new","messages":[{"body":"lost"}]}`, &res)
 	if res.Messages[0].Queues != 0 {
-		t.Errorf("an unbound topic matched %d queues", res.Messages[0].Queues)
+		t.Errorf("an unbound topic matched %d queues, want 0", res.Messages[0].Queues)
 	}
 }
 

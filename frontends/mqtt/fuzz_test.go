@@ -115,6 +115,6 @@ func TestDeclaredLengthIsNotPreallocated(t *testing.T) {
 	}
 	runtime.ReadMemStats(&after)
 	if got := (after.TotalAlloc - before.TotalAlloc) / runs; got > 256<<10 {
-		t.Errorf("allocated %d bytes for %d bytes of input", got, len(stream))
+		t.Errorf("allocated %d bytes for %d bytes of input, want at most 256 KiB", got, len(stream))
 	}
 }

@@ -18,7 +18,7 @@ func TestPacketIDs(t *testing.T) {
 	for before := range uint32(30) {
 		was, is := int(packetID(core.MakeSeq(1))), int(packetID(core.MakeSeq(before+2)))
 		if apart := min((is-was+maxDerivedID)%maxDerivedID, (was-is+maxDerivedID)%maxDerivedID); apart < 200 {
-			t.Errorf("term %d starts only %d IDs away from term 1", before+2, apart)
+			t.Errorf("the first packet IDs of terms 1 and %d are %d apart, want at least 200", before+2, apart)
 		}
 	}
 }

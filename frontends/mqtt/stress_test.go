@@ -98,7 +98,7 @@ func (r *faultSimulation) run() {
 	r.drop(&r.sub)
 	for n := range r.total {
 		if got := r.seen[n]; got == 0 || got > 1 && qosOf(n) == 2 {
-			r.t.Errorf("message %d with QoS %d arrived %d times", n, qosOf(n), got)
+			r.t.Errorf("message %d with QoS %d arrived %d times, want at least once (exactly once for QoS 2)", n, qosOf(n), got)
 		}
 	}
 }
@@ -225,7 +225,7 @@ func (r *faultSimulation) receive(pk *packets.Packet) {
 	}
 	if r.seen[n] == 0 {
 		if last := r.newest[pk.FixedHeader.Qos]; n < last {
-			r.t.Errorf("message %d arrived after %d", n, last)
+			r.t.Errorf("message %d arrived after message %d, want publish order", n, last)
 		}
 		r.newest[pk.FixedHeader.Qos] = n
 	}

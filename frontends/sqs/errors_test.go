@@ -58,7 +58,7 @@ func TestEveryCoreErrorIsMapped(t *testing.T) {
 	}
 	found := sentinels(t, "../../core/errors.go")
 	if len(found) < 10 {
-		t.Fatalf("found only %d errors in core/errors.go", len(found))
+		t.Fatalf("found only %d errors in core/errors.go, want at least 10", len(found))
 	}
 	for name, text := range found {
 		if !mapped[text] {
@@ -72,7 +72,7 @@ func TestEveryFaultHasACode(t *testing.T) {
 	for f := faultUnavailable; f < faultEnd; f++ {
 		w := f.info()
 		if w == internal {
-			t.Errorf("fault %d falls back to InternalFailure", f)
+			t.Errorf("fault %d falls back to InternalFailure, want a specific SQS error", f)
 		}
 		if w.code == "" || w.shape == "" || w.status < 400 {
 			t.Errorf("fault %d is incomplete: %+v", f, w)

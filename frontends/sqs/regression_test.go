@@ -130,7 +130,7 @@ func TestLongPollsDoNotBlockOtherRequests(t *testing.T) {
 			p.mustDo(t, "GetQueueAttributes", map[string]any{"QueueUrl": "polled", "AttributeNames": []string{"All"}}, nil)
 		}
 		if took := time.Since(start); took > time.Second {
-			t.Errorf("requests took %v while long polls were waiting", took)
+			t.Errorf("requests took %v while long polls were waiting, want at most 1s", took)
 		}
 		polls.Wait()
 	})

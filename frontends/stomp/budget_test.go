@@ -81,7 +81,7 @@ func TestShutdownCancelsBudgetWait(t *testing.T) {
 		}()
 		synctest.Wait()
 		if took := w.stop(); took > frontends.MaxDrain {
-			t.Errorf("the server took %v to stop", took)
+			t.Errorf("the server took %v to stop, want at most %v", took, frontends.MaxDrain)
 		}
 	})
 }

@@ -197,7 +197,7 @@ func TestStalledSubscriberLeasesFewMessages(t *testing.T) {
 		before = st.InFlight
 	}
 	if before >= count {
-		t.Errorf("%d messages of 10 kB are leased to a client that reads nothing", before)
+		t.Errorf("%d messages of 10 kB are leased to a client that reads nothing, want fewer than %d", before, count)
 	}
 	p.HangUp()
 	other, err := dialPeer(address)
@@ -305,7 +305,7 @@ func TestSubscriptionsShareWriteBufferLimit(t *testing.T) {
 		time.Sleep(200 * time.Millisecond)
 	}
 	if before > count/3 {
-		t.Errorf("%d messages of 1 MiB are leased to a client that reads nothing", before)
+		t.Errorf("%d messages of 1 MiB are leased to a client that reads nothing, want at most %d", before, count/3)
 	}
 	for range count { // delivery resumes when the client reads
 		if m, err := p.read(); err != nil || m.Command != frame.Message {
@@ -353,7 +353,7 @@ func TestBrowsersRespectWriteBufferLimit(t *testing.T) {
 		time.Sleep(200 * time.Millisecond)
 	}
 	if waiting > 8<<20 {
-		t.Errorf("%d bytes are buffered for a client that reads nothing", waiting)
+		t.Errorf("%d bytes are buffered for a client that reads nothing, want at most 8 MiB", waiting)
 	}
 	for range 4 * (count + 1) { // each of the 4 subscriptions gets every message, then "browser:end"
 		if m, err := p.read(); err != nil || m.Command != frame.Message {

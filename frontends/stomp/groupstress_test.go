@@ -47,7 +47,7 @@ func (b *groupChecker) delivered(s *groupSession, body string) (*groupEntry, int
 	}
 	switch {
 	case e.owner == s && n != e.last+1:
-		b.t.Errorf("%q followed message %d on the same session", body, e.last)
+		b.t.Errorf("%q followed message %d on the same session, want consecutive messages", body, e.last)
 	case e.owner != s && e.owner != nil && !e.owner.gone:
 		b.t.Errorf("%q went to a new session while the owner of message %d is still connected", body, e.last)
 	case e.owner != s && n != e.acked:

@@ -80,7 +80,8 @@ func TestHundredsOfSelectors(t *testing.T) {
 			t.Fatal(err)
 		}
 		if body := string(m.Body); body != m.Get("subscription") || seen[body] {
-			t.Errorf("message %s went to subscription %s; duplicate: %v", body, m.Get("subscription"), seen[body])
+			t.Errorf("message %s went to subscription %s (duplicate: %v), want one delivery to the subscription it names",
+				body, m.Get("subscription"), seen[body])
 		}
 		seen[string(m.Body)] = true
 	}

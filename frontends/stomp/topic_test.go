@@ -71,7 +71,8 @@ func FuzzTopicNames(f *testing.F) {
 		text := string(appendTopic(nil, topic))
 		got, wild, ok := topicFilter(text)
 		if got != topic || wild || !ok {
-			t.Errorf("%q encodes as %q, which decodes as %q, wild %v, ok %v", topic, text, got, wild, ok)
+			t.Errorf("topic %q encodes as %q and decodes as %q (wildcard %v, ok %v), want the original without wildcards",
+				topic, text, got, wild, ok)
 		}
 	})
 }

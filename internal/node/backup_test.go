@@ -36,7 +36,7 @@ func backUp(t *testing.T, n *broker.Node, name string) admin.Backup {
 	defer res.Body.Close()
 	var b admin.Backup
 	if err := json.NewDecoder(res.Body).Decode(&b); err != nil || res.StatusCode != http.StatusCreated {
-		t.Fatalf("backup %s: status %d, %v", name, res.StatusCode, err)
+		t.Fatalf("backup %s: status %d, %v; want 201", name, res.StatusCode, err)
 	}
 	return b
 }
@@ -107,7 +107,7 @@ func TestClusterBackupRunsStandalone(t *testing.T) {
 		}
 		errs, err := standalone.Settle(t.Context(), "q", []core.Settlement{{Handle: receipt, Action: core.SettleDelete}}, nil)
 		if fmt.Sprint(errs, err) != "[<nil>] <nil>" {
-			t.Errorf("node %d: delete with a receipt issued by the cluster: %v, %v", i, errs, err)
+			t.Errorf("node %d: delete with a receipt issued by the cluster: %v, %v; want no errors", i, errs, err)
 		}
 		if st, err := standalone.Stats(t.Context(), "q"); err != nil || st.Messages != 1 {
 			t.Errorf("node %d: %d messages are left (error %v), want 1", i, st.Messages, err)

@@ -402,7 +402,7 @@ func TestReseedRecoversFromLogLoss(t *testing.T) {
 	})
 	for i, n := range c.nodes[:2] {
 		if _, body := get(t, "http://"+n.Addr("admin")+"/metrics"); strings.Contains(body, "\nbroker_cluster_epoch 0\n") {
-			t.Errorf("node %d exports epoch 0 after the reseed", i)
+			t.Errorf("node %d exports epoch 0 after the reseed, want a positive epoch", i)
 		}
 	}
 	c.stop(kept)

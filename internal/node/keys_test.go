@@ -112,7 +112,7 @@ func TestAccessKeysAreReloaded(t *testing.T) {
 	} {
 		settings.Section("sqs").(*sqsplugin.Config).AccessKeys = keys
 		if err := node.Reload(settings); err == nil {
-			t.Errorf("%s: Reload succeeded", name)
+			t.Errorf("%s: Reload succeeded, want an error", name)
 		}
 	}
 	want("after failed reloads", "", mismatch, unknown)

@@ -86,7 +86,7 @@ func TestEveryListenerIsUpWhenRunReturns(t *testing.T) {
 		t.Errorf("listeners are %v, want %v", addrs, names)
 	}
 	if status, body := get(t, "http://"+node.Addr("admin")+"/readyz"); status != 200 {
-		t.Errorf("/readyz = %d %s", status, body)
+		t.Errorf("/readyz = %d %s, want 200", status, body)
 	}
 	if node.Addr("mqtt_tls") != "" {
 		t.Error("a listener that was not started has an address")
@@ -327,7 +327,7 @@ func TestAFullDiskRefusesProducersOnly(t *testing.T) {
 	for logged := false; !logged; { // poll until the background check notices the full disk
 		status, body := get(t, "http://"+node.Addr("admin")+"/readyz?verbose")
 		if status != 200 {
-			t.Fatalf("/readyz = %d %s", status, body)
+			t.Fatalf("/readyz = %d %s, want 200", status, body)
 		}
 		logged = strings.Contains(body, "[+] disk: producers are refused")
 	}

@@ -227,7 +227,7 @@ func TestHostServices(t *testing.T) {
 	awaitAdmin(t, n, "/metrics", 200, "\nbroker_b_level 7")
 	awaitAdmin(t, n, "/api/v1/node", 200, `"users":true,"a":"red","b":"blue"}`)
 	if p, err := a.host.Auth.Authenticate(t.Context(), plugins.Credentials{User: "b"}); err != nil || p.Name != "b" || !a.host.AuthRequired {
-		t.Errorf("login through the second authenticator = %+v, %v", p, err)
+		t.Errorf("login through the second authenticator = %+v, %v; want user b, with AuthRequired set", p, err)
 	}
 
 	cfg := n.Config()
@@ -258,7 +258,7 @@ func TestOnlySelectedFrontendsStart(t *testing.T) {
 			t.Error("a disabled frontend's prefix is not reserved")
 		}
 		if err := errors.Join(n.Reload(n.Config()), n.Close()); err != nil || b.calls.String() != "" {
-			t.Errorf("error %v; calls to the disabled plugin: %s", err, b.calls)
+			t.Errorf("error %v; calls to the disabled plugin: %s; want no error and no calls", err, b.calls)
 		}
 	}
 }
@@ -415,7 +415,7 @@ func TestPluginsInitOnceAndServeEachTerm(t *testing.T) {
 	for _, to := range []int{1 - first, first} {
 		c.awaitStandby()
 		if status, body := callAdmin(t, c.nodes[to], "POST", "/api/v1/cluster/handover", "{}"); status != http.StatusNoContent {
-			t.Fatalf("handover = %d %s", status, body)
+			t.Fatalf("handover = %d %s, want 204", status, body)
 		}
 		c.await("the handover", func(st admin.ClusterStatus) bool { return st.Nodes[to].Role == "primary" })
 	}

@@ -114,7 +114,7 @@ func salvageAndDrain(t *testing.T, dir string) (report internal.SalvageReport, t
 			left -= int64(len(got))
 		}
 		if st, err := c.Stats(ctx, q.Name); err != nil || st != (core.QueueStats{Arrived: st.Arrived}) {
-			t.Errorf("queue %s after draining: %+v, %v", q.Name, st, err)
+			t.Errorf("queue %s after draining: %+v, %v; want an empty queue", q.Name, st, err)
 		}
 		total += q.Messages
 	}
@@ -198,7 +198,7 @@ func TestDamagedStandaloneBrokerNamesTheRemedy(t *testing.T) {
 		t.Errorf("backup: status %d, want 500", res.StatusCode)
 	}
 	if status, body := get(t, url+"/readyz"); status != http.StatusServiceUnavailable || !strings.Contains(body, "broker store salvage") {
-		t.Errorf("/readyz: %d %s", status, body)
+		t.Errorf("/readyz = %d %s, want 503 with advice to run broker store salvage", status, body)
 	}
 	if _, body := get(t, url+"/metrics"); !strings.Contains(body, "\nbroker_store_damaged 1") {
 		t.Error("broker_store_damaged is not 1")
@@ -217,7 +217,7 @@ func TestSalvageReplaysTheReplicationLog(t *testing.T) {
 	c.stop(standby)
 	dir = filepath.Join(dir, string(rune('a'+standby)))
 	if report, got := salvageAndDrain(t, filepath.Join(dir, "store")); got != 2 || len(report.Notes) != 1 {
-		t.Errorf("the store alone: recovered %d of 2 messages: %+v", got, report)
+		t.Errorf("salvaging only the store recovered %d messages, want 2 and one note; report: %+v", got, report)
 	}
 	damageFirst(t, filepath.Join(dir, "store", "*.log"), "delete", 0)
 	if report, got := salvageAndDrain(t, dir); got != 2 {

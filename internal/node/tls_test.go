@@ -215,7 +215,7 @@ func TestMutualTLSRequiresTrustedCertificate(t *testing.T) {
 		}
 		response, _, err := createQueue(t, a.client(certs...), "127.0.0.1:"+port)
 		if got := err == nil && strings.Contains(response, "QueueUrl"); got != c.want {
-			t.Errorf("certificate %s: accepted = %t, %v", name, got, err)
+			t.Errorf("certificate %s: accepted = %t (error %v), want %t", name, got, err, c.want)
 		}
 	}
 }

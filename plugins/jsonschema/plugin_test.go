@@ -104,7 +104,7 @@ func TestReloadRereadsReferencesAndKeepsRulesOnError(t *testing.T) {
 	}{{`{"type": "string"}`, true}, {`{"type": 5}`, false}} {
 		write(t, other, c.schema)
 		if err := p.Reload(&p.config); (err == nil) != c.valid {
-			t.Fatalf("reload with %s: error %v", c.schema, err)
+			t.Fatalf("reload with %s: error %v, want success = %t", c.schema, err, c.valid)
 		}
 		if to := (core.Target{Queue: "q"}); publish(t, p, to, "1") == nil || publish(t, p, to, `"a"`) != nil {
 			t.Errorf("after a reload with %s, the string schema is not in effect", c.schema)
@@ -115,7 +115,7 @@ func TestReloadRereadsReferencesAndKeepsRulesOnError(t *testing.T) {
 func TestInvalidRules(t *testing.T) {
 	for _, r := range []Rule{{}, {Queue: "q", Topic: "t"}, {Topic: "a/#/b"}} {
 		if (&Config{Rules: []Rule{r}}).Validate() == nil {
-			t.Errorf("rule %+v was accepted", r)
+			t.Errorf("invalid rule %+v was accepted", r)
 		}
 	}
 	remote := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
@@ -125,7 +125,7 @@ func TestInvalidRules(t *testing.T) {
 	for _, path := range []string{"missing.json", schemaFile(t, "{"), schemaFile(t, `{"$ref": "`+remote.URL+`"}`), remote.URL} {
 		p := &Plugin{config: Config{Rules: []Rule{{Queue: "q", SchemaFile: path}}}}
 		if p.CheckFiles() == nil {
-			t.Errorf("schema %s was accepted", path)
+			t.Errorf("CheckFiles accepted schema %s, want an error", path)
 		}
 	}
 }

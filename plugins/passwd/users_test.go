@@ -50,7 +50,7 @@ func TestVerify(t *testing.T) {
 			{"worke", "rw-secret", false},
 		} {
 			if got := u.Verify(c.name, c.password); got != c.want {
-				t.Errorf("Verify(%q, %q) = %t", c.name, c.password, got)
+				t.Errorf("Verify(%q, %q) = %t, want %t", c.name, c.password, got, c.want)
 			}
 		}
 	}

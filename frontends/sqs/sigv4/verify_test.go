@@ -322,7 +322,7 @@ func TestSigningKeysAreBounded(t *testing.T) {
 		t.Fatal("a wrong body was accepted")
 	}
 	if n := len(v.signers.m); n != 0 {
-		t.Errorf("%d keys are cached after an invalid signature", n)
+		t.Errorf("%d keys are cached after an invalid signature, want 0", n)
 	}
 	for i := range maxSigners + 10 {
 		if _, err := check(v, sendSDK(t, "{}", "sqs", fmt.Sprint("region-", i), now), "{}", now); err != nil {
