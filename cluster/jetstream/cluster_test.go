@@ -296,3 +296,12 @@ func TestAppendSucceedsAfterMoveLeader(t *testing.T) {
 func natsUser(s *Server) nats.Option { return nats.UserInfo(userLog, s.secret) }
 
 func natsInProcess(s *server.Server) nats.Option { return nats.InProcessServer(s) }
+
+func TestClientListenerRequiresThePassword(t *testing.T) {
+	s := startServers(t, nil)
+	nc, err := nats.Connect(s.addresses[0])
+	nc.Close()
+	if !errors.Is(err, nats.ErrAuthorization) {
+		t.Errorf("connecting without a password returned %v, want an authorization error", err)
+	}
+}

@@ -66,8 +66,9 @@ type Server struct {
 }
 
 const (
-	userLog    = "log"
-	userSystem = "system"
+	userLog       = "log"
+	userSystem    = "system"
+	userAnonymous = "anonymous"
 )
 
 // StartServer starts a server, which joins the cluster once enough others are up. It first checks the whole
@@ -124,7 +125,9 @@ func (s *Server) start(fenced bool) error {
 		Users: []*server.User{
 			{Username: userLog, Password: s.secret},
 			{Username: userSystem, Password: s.secret, Account: system},
+			{Username: userAnonymous, Password: s.secret, AllowedConnectionTypes: map[string]struct{}{"IN_PROCESS": {}}},
 		},
+		NoAuthUser: userAnonymous, // otherwise NATS adds an anonymous user with full access to the log
 	}
 	if o.TLS != nil {
 		so.Cluster.TLSTimeout = startWait.Seconds()
