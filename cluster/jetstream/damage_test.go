@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/leasemq/broker/cluster"
 )
 
@@ -349,4 +351,22 @@ func FuzzLogFiles(f *testing.F) {
 			new(raftLog).addItems(b)
 		}
 	})
+}
+
+// Every server starts fenced. A leftover filter on a single route can prevent elections.
+func TestLiftedFenceBlocksNoVoteRequests(t *testing.T) {
+	c := startDamageCluster(t)
+	for to := range replicas {
+		_, receiver := c.connect(to)
+		subject := fmt.Sprint("$NRG.V.probe", to)
+		_, err := receiver.Subscribe(subject, func(m *nats.Msg) { _ = m.Respond(nil) })
+		noError(t, err)
+		for from := range replicas {
+			_, sender := c.connect(from)
+			c.await(fmt.Sprintf("a vote request from server %d to reach server %d", from, to), func() bool {
+				_, err := sender.Request(subject, nil, time.Second)
+				return err == nil
+			})
+		}
+	}
 }

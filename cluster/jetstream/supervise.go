@@ -245,7 +245,8 @@ func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 
 func (v *supervisor) openRoutes() error {
 	v.liftedRoutes = v.s.systemRoutes()
-	err := v.s.reload(func(o *server.Options) { o.Cluster.Permissions = nil })
+	// With nil instead of empty permissions, NATS would keep applying the old deny list to wildcard subscriptions.
+	err := v.s.reload(func(o *server.Options) { o.Cluster.Permissions = &server.RoutePermissions{} })
 	v.liftedAt = time.Now()
 	return err
 }
