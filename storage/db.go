@@ -232,7 +232,7 @@ func (d *DB) prepareFiles() error {
 	if err != nil {
 		return err
 	}
-	// Keep the recorded lengths. What the inspection found beyond them may be only in the page cache.
+	// Keep the recorded lengths. Intact data beyond them may not have been fsynced yet.
 	d.guard.tracker.lengths, d.discardedBytes = in.synced, uint64(in.discardedBytes)
 	if in.manifest != "" && in.synced[0].num == 0 {
 		d.log.Warn("SYNCED file is missing or damaged; the store was only partly checked", "dir", d.opts.Dir,

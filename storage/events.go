@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"runtime/debug"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -52,8 +54,7 @@ func (d *DB) listener() *pebble.EventListener {
 		BackgroundError: d.backgroundError,
 		DataCorruption: func(info pebble.DataCorruptionInfo) {
 			d.events.corruptions.Add(1)
-			d.log.Error("storage corruption detected", "path", info.Path, "error", info.Details.Error())
-			d.markDamaged(info.Details)
+			d.markDamaged(fmt.Errorf("%s: %w", info.Path, info.Details))
 			d.blockDoomedCompaction()
 		},
 		WriteStallBegin: func(info pebble.WriteStallBeginInfo) {
@@ -94,5 +95,9 @@ func (d *DB) backgroundError(err error) {
 	now, last := int64(time.Since(d.openedAt)), d.events.logged.Load()
 	if (last == 0 || now-last >= int64(backgroundErrorLogDelay)) && d.events.logged.CompareAndSwap(last, now) {
 		d.log.Error("storage flush or compaction failed; retrying", "error", err.Error())
+	}
+	// Pebble's statistics collector retries an unreadable table in a busy loop. It holds no lock, so it can wait.
+	if strings.Contains(string(debug.Stack()), ".scanReadStateTableStats") {
+		d.guard.pause(spaceRetryDelay)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -389,5 +390,21 @@ func TestPowerFailureIsNeverMistakenForDamage(t *testing.T) {
 			noError(t, d.Close())
 		}
 		start = crashes[rng.IntN(len(crashes))]
+	}
+}
+
+func TestUnreadableTableIsNotRetriedInABusyLoop(t *testing.T) {
+	o := onMem()
+	d, _ := mustOpen(t, o)
+	flush(t, d)
+	noError(t, d.pebble.Set([]byte("n"), nil, nil)) // goes into a table that Open does not read
+	flush(t, d)
+	noError(t, d.Close())
+	image := imageOf(t, o.FS, "data")
+	table, began := image.newest("*.sst"), time.Now()
+	d = openForTest(t, image.flipped(table, len(image[table])-3, 0).options(t))
+	waitFor(t, func() bool { return d.Metrics().BackgroundErrors >= 4 })
+	if took := time.Since(began); took < 2*spaceRetryDelay {
+		t.Errorf("4 attempts took %v, want pauses of %v between them", took, spaceRetryDelay)
 	}
 }
