@@ -14,7 +14,7 @@ const (
 	maxBudgetWait      = 10 * time.Second // longest wait for capacity
 )
 
-// ErrBudgetExhausted reports that a large message timed out waiting for the receive budget.
+// ErrBudgetExhausted means that a connection timed out waiting for memory in which to read a large message.
 var ErrBudgetExhausted = errors.New("too many large messages are arriving: try again")
 
 // ReceiveBudget bounds the total memory that all connections use for partially received large messages.
@@ -31,8 +31,9 @@ type Reservation struct {
 	reserved int64
 }
 
-// Resize must be called before the connection's read buffer is resized. Growing waits up to 10 seconds for
-// capacity, and fails with ErrBudgetExhausted or the context's error. Shrinking always succeeds.
+// Resize reserves memory for a read buffer of the given size. Call it before resizing the connection's buffer. If the
+// budget has too little memory left, Resize waits up to 10 seconds and then returns ErrBudgetExhausted. If ctx ends
+// first, it returns the context's error. Shrinking always succeeds.
 func (a *Reservation) Resize(ctx context.Context, size int) error {
 	if a.Budget == nil {
 		return nil

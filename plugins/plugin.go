@@ -42,7 +42,7 @@ type Host struct {
 	Auth Authenticator
 	// AuthRequired reports whether an authenticator is configured. If not, Auth admits every client.
 	AuthRequired bool
-	// Track lists a connection at /api/v1/connections until untrack is called.
+	// Track adds a connection to the list shown at /api/v1/connections. Call the returned function to remove it.
 	Track func(Conn) (untrack func())
 	// Budget bounds the memory of partially received messages across all frontends.
 	Budget *ReceiveBudget
@@ -52,7 +52,7 @@ type Host struct {
 
 // Broker gives access to the queues for one term, that is, until this node stops being the primary.
 type Broker interface {
-	// Client returns a handle whose operations are authorized as the principal.
+	// Client returns a core client that acts with the given principal's permissions.
 	Client(core.Principal) *core.Client
 	// Now returns the broker's clock in milliseconds since the Unix epoch.
 	Now() int64
@@ -72,12 +72,12 @@ type Frontend interface {
 // Listener describes one TCP socket of a [Frontend]. A listener may bind an address other than loopback only
 // if its clients are authenticated or the node is in development mode.
 type Listener struct {
-	Name     string // unique on the node; the key in Serve's map and in the ports file
+	Name     string // unique on the node; identifies the listener in Frontend.Serve and in the ports file
 	Address  string // HOST:PORT, or :PORT on the node's default host; empty disables the listener
 	TLS      bool   // the node terminates TLS
 	UsesAuth bool   // clients authenticate through Host.Auth
 	OwnAuth  bool   // the frontend authenticates clients itself
-	AuthKey  string // setting that enables the frontend's own authentication; named in error messages
+	AuthKey  string // configuration key that turns on the frontend's own authentication; shown in error messages
 }
 
 // Conn is a client connection registered with Host.Track. Its methods must be safe for concurrent use.
@@ -100,8 +100,8 @@ type Runner interface {
 	Run(ctx context.Context, b Broker) error
 }
 
-// A Reloader applies new settings on SIGHUP. It must reject settings that would turn authentication off,
-// because the node checks only at startup that non-loopback listeners require authentication.
+// A Reloader applies new settings on SIGHUP. It must reject settings that would turn authentication off. Listeners on
+// non-loopback addresses require authentication, and the node checks that rule only at startup.
 type Reloader interface {
 	// Reload receives a new, validated value of the type that Config returns. It runs concurrently with the
 	// plugin's other methods. On error, the previous settings must remain in effect.
@@ -117,8 +117,8 @@ type Enabler interface {
 
 // A FileChecker is a plugin whose settings refer to files.
 type FileChecker interface {
-	// CheckFiles reports missing or invalid files, without side effects. "broker config check" calls it on
-	// enabled plugins, so it must not depend on Init.
+	// CheckFiles reports missing or invalid files, without side effects. The "broker config check" command calls it on
+	// each enabled plugin without calling Init first.
 	CheckFiles() error
 }
 
@@ -133,8 +133,8 @@ type QueuePolicy interface {
 
 // A QueueReserver is a plugin that reserves queue names for internal use, for example to store persistent sessions.
 type QueueReserver interface {
-	// ReservedQueuePrefixes returns name prefixes, each ending in "/", that clients cannot address directly.
-	// They remain reserved when the frontend is disabled.
+	// ReservedQueuePrefixes returns queue name prefixes, each ending in "/". Clients cannot directly use a queue whose
+	// name has such a prefix. The prefixes remain reserved when the frontend is disabled.
 	ReservedQueuePrefixes() []string
 }
 

@@ -270,7 +270,8 @@ func TestForgedCursors(t *testing.T) {
 			}
 		}
 	}
-	// Cursors with an out-of-range due time and an out-of-range priority.
+	// These two cursors must be rejected. The first encodes an out-of-range due time, and the second an out-of-range
+	// priority.
 	n.wantError(400, "bad_request", "GET", admin.QueuePath("standard")+"/messages?after=AwABAAAAAAAAAAAAAAAAAAA", "")
 	n.wantError(400, "bad_request", "GET", admin.QueuePath("priority")+"/messages?after=AQAAAAAAAAAKAAAAAAAAAAA", "")
 }

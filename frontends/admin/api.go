@@ -42,9 +42,9 @@ var errBadRequest = errors.New("bad request")
 // handler serves one API request. The body is nil for routes that take none.
 type handler func(a *backend, r *http.Request, body []byte) (status int, response any, err error)
 
-// api runs h on the node's engine, or relays the request to the primary if the node has no engine. It reads the request
-// body before acquiring the engine, so that a slow upload cannot delay the engine's shutdown. The body may have up to
-// maxBody bytes, and is not read if maxBody is 0.
+// api wraps a handler that needs the engine. If this node has no engine, the request is relayed to the primary. The
+// request body is read before the engine is acquired, so that a slow upload cannot delay the engine's shutdown. maxBody
+// limits the body's size in bytes; if it is 0, the body is not read.
 func (s *Server) api(maxBody int64, h handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if s.backend.Load() == nil {
@@ -153,8 +153,8 @@ func writeError(w http.ResponseWriter, status int, e Error) {
 	writeJSON(w, status, ErrorResponse{Error: e})
 }
 
-// readBody reads a request body of at most limit bytes. Requiring the JSON content type forces a CORS
-// preflight for cross-site requests.
+// readBody reads a request body, up to the given size limit. The content type must be JSON. This guards against
+// cross-site requests, because browsers send that type to another site only after a CORS preflight.
 func readBody(r *http.Request, limit int64) ([]byte, error) {
 	if t, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || t != "application/json" {
 		return nil, fmt.Errorf("%w: Content-Type must be application/json", errBadRequest)
@@ -194,7 +194,8 @@ func badJSON(err error) error {
 	return fmt.Errorf("%w: %w%s", errBadRequest, semantic.Err, where)
 }
 
-// queryInt parses a query parameter between 1 and the given limit. It returns the fallback if the parameter is absent.
+// queryInt parses an integer query parameter, which must be between 1 and the given limit. It returns the fallback if
+// the parameter is absent.
 func queryInt(r *http.Request, name string, fallback, limit int) (int, error) {
 	text := r.URL.Query().Get(name)
 	if text == "" {

@@ -17,10 +17,11 @@ type backend struct {
 	idle  chan struct{} // closed once the engine has been replaced and its last request has finished
 }
 
-// detachedFlag is the bit in backend.calls that marks a detached backend. No real request count can reach it.
+// detachedFlag is the bit that is set in backend.calls when SetEngine replaces the backend. The request count in the
+// lower bits never grows this large.
 const detachedFlag = 1 << 32
 
-// acquire takes a reference. It fails if the backend has been detached.
+// acquire registers a request that uses the engine. It returns false if SetEngine has replaced this backend.
 func (a *backend) acquire() (ok bool) {
 	for {
 		n := a.calls.Load()
@@ -47,8 +48,9 @@ func (a *backend) detach() {
 	}
 }
 
-// SetEngine directs new requests to the given engine, or to the primary if the engine is nil; see Options.Primary.
-// Active requests keep the previous engine, and the returned channel is closed when they have finished.
+// SetEngine sets the engine that handles new requests. If the engine is nil, they are relayed to the primary; see
+// Options.Primary. Requests in progress keep using the previous engine. The returned channel is closed when those
+// requests have finished.
 //
 // SetEngine does not block and is safe for concurrent use.
 func (s *Server) SetEngine(engine *core.Engine) <-chan struct{} {

@@ -50,8 +50,8 @@ type ClusterStatus struct {
 	Nodes      []ClusterNode `json:"nodes"` // sorted by name
 	// Problems lists current problems. It is empty if the cluster is healthy.
 	Problems []string `json:"troubles"`
-	// FailuresTolerated is how many more nodes, whichever they are, can fail without ending service. It is
-	// nil in the responses of older versions.
+	// FailuresTolerated is the number of additional node failures that the cluster can survive in the worst case. It is
+	// nil if the response comes from an older version of the broker.
 	FailuresTolerated *int `json:"failures_tolerated,omitempty"`
 }
 
@@ -106,7 +106,7 @@ type ClusterDigest struct {
 	Error    string `json:"error,omitempty"`  // set if the hash could not be computed
 }
 
-// HandoverRequest names the next primary. An empty To allows any standby.
+// HandoverRequest names the node that should become the primary. If the name is empty, any standby may be chosen.
 type HandoverRequest struct {
 	To string `json:"to,omitempty"`
 }
@@ -151,7 +151,8 @@ func (s *Server) clusterReseed(w http.ResponseWriter, r *http.Request) (int, any
 	})
 }
 
-// callCluster runs a cluster operation with a timeout, after decoding the body into req unless req is nil.
+// callCluster runs a cluster operation with a timeout. If req is not nil, it first decodes the JSON request body into
+// req.
 func (s *Server) callCluster(w http.ResponseWriter, r *http.Request, timeout time.Duration, req any, op func(context.Context, Cluster) error) error {
 	if s.options.Cluster == nil {
 		return errNoCluster

@@ -17,8 +17,8 @@ type Check struct {
 	Run func() (detail string, err error)
 }
 
-// engineCheck returns a check that fails once a commit has failed. The check passes on a standby and while
-// the primary steps down; in those states, another check decides whether clients can be served.
+// engineCheck returns a health check that fails after the engine has failed to commit a write. It passes on a standby
+// and while the primary steps down. In those states, the checks in Options.Checks decide whether the node is ready.
 func (s *Server) engineCheck() Check {
 	return Check{Name: "engine", Run: func() (string, error) {
 		a := s.backend.Load()
@@ -43,7 +43,8 @@ func (s *Server) readyz(w http.ResponseWriter, r *http.Request) {
 	writeChecks(w, r, append([]Check{s.engineCheck()}, s.options.Checks...))
 }
 
-// writeChecks writes a line for each failed check, or for every check with ?verbose, followed by the outcome.
+// writeChecks runs the health checks. It writes one line per failed check, then the overall result. With ?verbose in
+// the URL, it also lists the checks that passed.
 func writeChecks(w http.ResponseWriter, r *http.Request, checks []Check) {
 	verbose := r.URL.Query().Has("verbose")
 	status, outcome := http.StatusOK, "ok"

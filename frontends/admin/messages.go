@@ -305,7 +305,8 @@ func (a *backend) peek(r *http.Request) (int, any, error) {
 	return http.StatusOK, list, nil
 }
 
-// cursorBytes is the size of a peek pagination cursor (a binary core.PeekPos) before base64 encoding.
+// cursorBytes is the size of the pagination cursor in a peek response, before base64 encoding. The cursor holds a
+// core.PeekPos.
 const cursorBytes = 1 + 8 + 8
 
 func formatCursor(p core.PeekPos) string {

@@ -7,7 +7,7 @@ type Node struct {
 	Version   string            `json:"version"`
 	Name      string            `json:"name,omitempty"` // name in the cluster; empty if standalone
 	Sync      string            `json:"sync,omitempty"` // the cluster.sync setting
-	Listeners map[string]string `json:"listeners"`      // addresses by listener name, as in the ports file
+	Listeners map[string]string `json:"listeners"`      // address of each listener, keyed by listener name
 	Users     bool              `json:"users"`          // whether an authentication plugin is configured
 	Plugins   map[string]any    `json:",embed"`         // information that clients need to connect, by plugin name
 }

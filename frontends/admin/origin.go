@@ -7,7 +7,8 @@ import (
 	"github.com/leasemq/broker/frontends"
 )
 
-// checkHost prevents DNS rebinding: a loopback listener rejects Host names that a website could control.
+// checkHost prevents DNS rebinding attacks. On a loopback listener, it rejects requests whose Host header is a domain
+// name that an attacker could own, such as example.com.
 func checkHost(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if local, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr); !frontends.IsOwnName(r.Host, local) {

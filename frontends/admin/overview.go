@@ -20,13 +20,13 @@ const (
 	maxDeadMessages = 100 // messages sampled per dead-letter queue
 )
 
-// Overview summarizes all queues. Ready, in-flight and delayed counts are given only for the listed queues,
-// because computing these counts loads a queue into memory.
+// Overview summarizes all queues. Only the queues in Largest and DeadLetters have separate counts of ready, in-flight
+// and delayed messages, because computing those counts loads a queue into memory.
 type Overview struct {
 	Queues   int         `json:"queues"`
 	Messages int64       `json:"messages"`
 	Arrived  uint64      `json:"arrived"` // messages enqueued since the queues were created
-	Largest  []QueueLoad `json:"largest"` // ordered by message count, then by arrivals
+	Largest  []QueueLoad `json:"largest"` // the queues with the most messages; ties are ordered by total messages enqueued
 	Others   int64       `json:"others"`  // messages in queues not listed in Largest
 	// DeadLetters lists the dead-letter queues that hold messages. At most 100 dead-letter queues are examined.
 	DeadLetters []QueueLoad `json:"dead_letters"`
@@ -51,7 +51,7 @@ type DeadLetterQueue struct {
 	Stats       Stats        `json:"stats"`
 	Sources     []string     `json:"sources"`               // up to ten queues that use this dead-letter queue
 	MoreSources bool         `json:"more_sources,omitzero"` // Sources is truncated
-	Sampled     int          `json:"looked"`                // messages read to compute Reasons; 0 once the request has read 16 MiB
+	Sampled     int          `json:"looked"`                // number of messages counted in Reasons; 0 if earlier queues used up the 16 MiB read limit
 	Reasons     []DeadReason `json:"reasons"`               // the most frequent first
 }
 
@@ -183,7 +183,8 @@ func (a *backend) deadLetterQueue(ctx context.Context, name string, budget *int)
 	return out, err
 }
 
-// countReasons groups dead letters by source and reason, and subtracts their body sizes from the budget.
+// countReasons counts dead-lettered messages by source queue and reason. It subtracts their body sizes from *budget,
+// which is the number of bytes that the request may still read.
 func countReasons(letters []core.Peeked, budget *int) []DeadReason {
 	out := []DeadReason{}
 	for i := range letters {

@@ -12,8 +12,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// createRequest is the body of POST /api/v1/queues. It embeds Queue so that a GET response is a valid request;
-// only the name and the settings are used.
+// createRequest is the body of POST /api/v1/queues. It embeds Queue so that a client can GET a queue and POST the same
+// JSON to create one. Only the name and the settings are used.
 type createRequest struct {
 	Queue
 	Settings jsontext.Value `json:"settings"`
@@ -117,8 +117,8 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 		}
 		return checkKind(*c)
 	}
-	// Configure runs edit with this queue's lock held, so edit cannot look up the dead-letter queue. Apply edit to a
-	// copy of the configuration first, and validate the dead-letter queue here.
+	// Configure holds this queue's lock while it calls the edit function, so that function cannot look up another
+	// queue. To validate the new dead-letter queue, first try the edit on a copy of the configuration.
 	q, err := a.client.Queue(r.Context(), name)
 	if err != nil {
 		return 0, nil, err

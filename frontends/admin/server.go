@@ -40,17 +40,18 @@ type Options struct {
 	Gatherers  prometheus.Gatherers
 	// MetricQueues limits the number of queues that get per-queue metrics. Zero means 200; negative means none.
 	MetricQueues int
-	// SetAttributes validates and replaces a queue's protocol-specific attributes. If nil, they are stored
-	// without validation.
+	// SetAttributes validates and replaces a queue's protocol-specific attributes. If the function is nil, attributes
+	// are stored without validation.
 	SetAttributes func(cfg *core.QueueConfig, attributes map[string]string) error
 	// Profiles enables /debug/pprof. It is meant for development: profiling exposes internals and slows the
 	// process.
 	Profiles bool
-	// Primary returns the base URL of the primary's admin API, if the primary is known and is another node.
-	// While this node has no engine, requests that need an engine are relayed to that URL. Primary must not
-	// block. It is nil on a standalone node.
+	// Primary returns the base URL of the primary's admin API. It returns false if the primary is unknown or is this
+	// node. While this node has no engine, requests that need one are relayed to that URL. The function must not block.
+	// It is nil on a standalone node.
 	Primary func() (url string, ok bool)
-	// DialPrimary connects to the host in Primary's URL. If nil, the host is dialed directly.
+	// DialPrimary opens the connections for requests that are relayed to the primary. If it is nil, the host in the
+	// primary's URL is dialed directly.
 	DialPrimary func(ctx context.Context, network, address string) (net.Conn, error)
 	// Cluster serves /api/v1/cluster. It is nil on a standalone node.
 	Cluster Cluster
@@ -58,8 +59,8 @@ type Options struct {
 	Backups Backups
 	// Node serves /api/v1/node. If nil, the response has only zero values.
 	Node func() (Node, error)
-	// Connections returns a page of at most limit client connections, starting after the given ID. It may be
-	// nil.
+	// Connections returns one page of client connections, starting after the given connection ID. The limit argument is
+	// the page size. The function may be nil.
 	Connections func(after uint64, limit int) (ConnectionList, error)
 	// Plugins maps plugin names to the handlers for /api/v1/plugins/NAME.
 	Plugins map[string]http.Handler

@@ -35,7 +35,8 @@ func parseSettings(b []byte) (Settings, error) {
 	return s, err
 }
 
-// checkKind rejects configurations that the engine accepts but the API does not allow for the queue's kind.
+// checkKind enforces two rules of the admin API that the engine does not: memory queues cannot be configured, and only
+// FIFO queues may have deduplication settings.
 func checkKind(c core.QueueConfig) error {
 	switch {
 	case c.Kind == core.KindMemory:

@@ -53,8 +53,8 @@ type Stats struct {
 	Arrived  uint64    `json:"arrived"` // messages enqueued since the queue was created
 }
 
-// Settings holds queue settings by their configuration keys, such as "dead_letter.queue". A response has all of
-// them; a request includes only those to change.
+// Settings maps configuration keys, such as "dead_letter.queue", to a queue's values for them. A response includes
+// every setting. A request includes only the settings to change.
 type Settings = queuesettings.Settings
 
 // QueueList is a page of queues.
@@ -119,7 +119,7 @@ type Message struct {
 	FirstReceived time.Time   `json:"first_received,omitzero"`
 	DeadLetter    *DeadLetter `json:"dead_letter,omitempty"`
 
-	Receipt     string `json:"receipt,omitempty"`     // handle to pass in a Settlement; also lets a peeked message be deleted
+	Receipt     string `json:"receipt,omitempty"`     // receipt handle for a Settlement; one from a peek can be used to delete the message
 	Redelivered bool   `json:"redelivered,omitempty"` // set only in receive responses
 	State       string `json:"state,omitempty"`       // set only in peek responses: ready, in_flight or delayed
 	// VisibleAt is when a delayed or in-flight message will become available to consumers. It is set only in peek
@@ -140,7 +140,7 @@ type MessageList struct {
 	Next     string    `json:"next,omitempty"` // "after" parameter for the next page; empty on the last page
 }
 
-// ReceiveRequest receives messages and hides them for a visibility timeout.
+// ReceiveRequest is a request to receive messages and hide them for a visibility timeout.
 type ReceiveRequest struct {
 	Max        int       `json:"max,omitzero"`         // 1 to 100; default 1
 	Visibility *Duration `json:"visibility,omitempty"` // defaults to the queue's visibility timeout
@@ -187,7 +187,7 @@ type Move struct {
 	State       string    `json:"state"`             // running, completed, cancelling, cancelled or failed
 	Failure     string    `json:"failure,omitempty"` // reason, if the state is failed
 	StartedAt   time.Time `json:"started_at"`
-	ToMove      int64     `json:"to_move"` // ready messages when the task started
+	ToMove      int64     `json:"to_move"` // number of ready messages in the source queue when the task started
 	Moved       int64     `json:"moved"`
 	Expired     int64     `json:"expired,omitzero"` // messages that expired instead of being moved
 }
@@ -209,11 +209,11 @@ type BindRequest struct {
 	Selector string `json:"selector,omitempty"` // JMS selector that messages must also match
 }
 
-// Binding routes the topics that match a filter to a queue.
+// Binding is a rule that copies messages to a queue if their topic matches a filter.
 type Binding struct {
 	Filter   string `json:"filter"`
 	Queue    string `json:"queue"`
-	Origin   string `json:"origin"`             // creator: core, sqs, stomp, mqtt, admin or plugin
+	Origin   string `json:"origin"`             // what created the binding: core, sqs, stomp, mqtt, admin or plugin
 	NoLocal  string `json:"no_local,omitempty"` // messages from this publisher are not routed to the queue
 	Selector string `json:"selector,omitempty"`
 }
@@ -282,7 +282,8 @@ func enumName[T ~uint8](n T, names []string) string {
 	return fmt.Sprint(uint8(n))
 }
 
-// parseEnum returns the value named s. The key argument identifies the field in the error.
+// parseEnum converts the name s to an enum value, which is its index in the list of names. The key argument is the
+// field name to show in the error message.
 func parseEnum[T ~uint8](key, s string, names []string) (T, error) {
 	for i, name := range names {
 		if s == name {

@@ -32,8 +32,8 @@ func (s *server) setKeys(keys []AccessKey, verifier *sigv4.Verifier) {
 	s.keys.Store(ring)
 }
 
-// authenticate reads the body and verifies the signature. It sets req.client to the core client of the access key that
-// signed the request. If the signature is rejected, the action result is the metrics label for the request.
+// authenticate reads the body and verifies the signature. It sets req.client to a core client with the signer's
+// permissions. If the signature is rejected, it returns the action name "Unauthenticated" for use in metrics.
 func (req *request) authenticate() (action string, err error) {
 	keys := req.server.keys.Load()
 	if keys == nil {
@@ -50,7 +50,8 @@ func (req *request) authenticate() (action string, err error) {
 		Header: h,
 		TLS:    frontends.IsTLS(req.http.Conn()),
 	}
-	// SDKs adjust their signing time to the response's Date header, so use the wall clock, not the core's clock.
+	// Use the wall clock, not the core's clock. SDKs correct their clock skew from the Date header of responses, and
+	// that header shows the wall clock.
 	if err := keys.verifier.Open(&req.claim, signed, time.Now()); err != nil {
 		req.skipBody()
 		return unauthenticated, req.authFailure(err)
@@ -69,8 +70,8 @@ func (req *request) authenticate() (action string, err error) {
 	return "", nil
 }
 
-// checkSameSite rejects cross-site browser requests. Without this check, any web page could purge the queues
-// of a visitor's unauthenticated broker.
+// checkSameSite rejects cross-site browser requests. It protects brokers that do not require signatures. Without it,
+// any web page could make a visitor's browser purge the queues of such a broker.
 func (req *request) checkSameSite() error {
 	h := &req.http.Request.Header
 	site := string(h.Peek("Sec-Fetch-Site"))

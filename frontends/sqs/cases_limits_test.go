@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// boundary describes the test of one limit. The in field is a request template. One case is generated for each accepted
-// (taken) and rejected (refused) value, by substituting the value for "$" in the template.
+// boundary describes the test of one limit. The field "in" is a request template in which "$" stands for the value
+// under test. The server must accept each value in "taken" and reject each value in "refused".
 type boundary struct {
 	name, action, in string
 	given            []string

@@ -42,7 +42,8 @@ const (
 	maxRegionBytes    = 64
 )
 
-// resolve returns a copy of c with URLBase normalized and with defaults for Limits and AutoCreate, which depend on dev.
+// resolve returns a copy of c with URLBase normalized and with defaults filled in for Limits and AutoCreate.
+// Development mode has different defaults.
 func (c Config) resolve(dev bool) Config {
 	limits, create := "strict", "never"
 	if dev {

@@ -56,5 +56,5 @@ func (h connHandle) Info() plugins.ConnInfo {
 	return info
 }
 
-// Close closes the underlying socket, because a TLS shutdown could block.
+// Close closes the underlying socket directly. Closing the TLS connection instead could block.
 func (h connHandle) Close(error) { _ = frontends.Unwrap(h.conn).Close() }

@@ -5,12 +5,12 @@ import (
 	"time"
 )
 
-// maxCooldowns limits the number of queues that a cooldowns value tracks. Once the limit is reached, additional queues
-// can be purged again or recreated without the one-minute wait.
+// maxCooldowns limits how many recently purged queues are remembered, and likewise for deleted queues. Beyond the
+// limit, a queue can be purged again or recreated without the one-minute wait.
 const maxCooldowns = 10_000
 
-// cooldownMillis is how long PurgeQueueInProgress is returned after a purge, and QueueDeletedRecently after a
-// deletion.
+// cooldownMillis is how long clients must wait before purging a queue again or recreating a deleted queue. Earlier
+// attempts fail with PurgeQueueInProgress or QueueDeletedRecently.
 const cooldownMillis = int64(time.Minute / time.Millisecond)
 
 // cooldowns tracks the queues that were purged or deleted in the last minute. AWS makes clients wait that long before

@@ -14,8 +14,9 @@ func (req *request) peerAlive() bool {
 	return frontends.PeerAlive(req.http.Conn())
 }
 
-// releaseIfUnsent makes received messages visible again if the client has disconnected or the response cannot be
-// written. It checks only long polls that had to wait and large responses, which are the most likely to be lost.
+// releaseIfUnsent makes the messages of a ReceiveMessage response visible again if the client has disconnected or the
+// write fails. It does so only if the response is large or the request had to wait for messages. Those responses are
+// the most likely to be lost.
 func (req *request) releaseIfUnsent(queue string) {
 	if len(req.deliveries) == 0 || !req.waited && req.granted <= maxPooledBufferBytes {
 		return

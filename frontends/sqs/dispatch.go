@@ -13,8 +13,8 @@ type action struct {
 	name string
 	// run validates the parameters, performs the action and writes the response.
 	run func(req *request) error
-	// service is true for actions that take no queue URL, such as ListQueues. Query clients can send requests to a
-	// queue's URL, but these actions are rejected there.
+	// service is true for actions that apply to the whole service, such as ListQueues. A Query request for such an
+	// action is rejected if its HTTP path is that of a queue (/ACCOUNT/NAME).
 	service bool
 }
 
@@ -30,7 +30,7 @@ func actions() []action {
 		{name: "DeleteMessageBatch", run: deleteMessageBatch},
 		{name: "DeleteQueue", run: deleteQueue},
 		{name: "GetQueueAttributes", run: getQueueAttributes},
-		{name: "GetQueueUrl", run: getQueueURL}, // takes no queue URL, but AWS accepts it at one, so service is false
+		{name: "GetQueueUrl", run: getQueueURL}, // service is false because AWS also accepts this action at /ACCOUNT/NAME
 		{name: "ListDeadLetterSourceQueues", run: listDeadLetterSourceQueues},
 		{name: "ListMessageMoveTasks", run: listMessageMoveTasks, service: true},
 		{name: "ListQueueTags", run: listQueueTags},
@@ -110,7 +110,7 @@ func (req *request) dispatchQuery() (string, error) {
 	return a.name, a.run(req)
 }
 
-// prefersJSON reports whether an Accept header lists JSON before any type that matches XML.
+// prefersJSON reports whether an Accept header lists JSON before XML. A wildcard such as */* counts as XML.
 func prefersJSON(accept []byte) bool {
 	for kind := range bytes.SplitSeq(accept, []byte{','}) {
 		kind, _, _ = bytes.Cut(kind, []byte{';'})
@@ -140,8 +140,8 @@ func (req *request) decodeQuery() (text, error) {
 	return name, nil
 }
 
-// noAction returns the error for a request without an action. For a GET, such as a queue URL opened in a
-// browser, AWS returns 404 with a bare XML element regardless of Accept.
+// noAction returns the error for a request without an action. A GET without an action is typically a queue URL opened
+// in a browser. Like AWS, the server answers it with status 404 and XML, ignoring the Accept header.
 func (req *request) noAction() error {
 	if req.http.IsPost() {
 		return fail(faultMissingAction, "The request is missing an action or a required parameter.")

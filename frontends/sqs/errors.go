@@ -55,7 +55,7 @@ type faultInfo struct {
 	code     string // error code in the x-amzn-query-error header, XML errors and batch results
 	shape    string // error name in the JSON "__type" field, without the namespace
 	status   int    // HTTP status
-	general  bool   // whether the __type namespace is generalShapes instead of sqsShapes
+	general  bool   // true if __type starts with "com.amazon.coral.service#" instead of "com.amazonaws.sqs#"
 	receiver bool   // true for server errors, false for client errors
 }
 
@@ -101,7 +101,7 @@ func (f fault) info() faultInfo {
 	return f.requestInfo()
 }
 
-// requestInfo returns the protocol representation of batch, HTTP and authentication faults.
+// requestInfo returns the error code, error name and HTTP status of a batch, HTTP or authentication error.
 func (f fault) requestInfo() faultInfo {
 	switch f {
 	case faultEmptyBatch:

@@ -25,7 +25,8 @@ func (s *server) refuseLarge(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
 	return fasthttp.RequestConfig{}
 }
 
-// maxLinger is how long a close is delayed so that a client that is still sending can read the response.
+// maxLinger is how long the server may wait before closing a connection after an error response. The wait lets a client
+// that is still uploading read the response.
 const maxLinger = 500 * time.Millisecond
 
 // closeAfter closes the connection after the response, without processing the rest of the request.

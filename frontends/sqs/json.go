@@ -58,7 +58,8 @@ func (s *scanner) params(p *params) error {
 	})
 }
 
-// scalarParam decodes the next value if the key names a string or number parameter, and otherwise returns false.
+// scalarParam decodes a string or number parameter, such as QueueUrl, into p. It returns false if the JSON key is not
+// such a parameter.
 func (s *scanner) scalarParam(key string, p *params) (known bool, err error) {
 	switch key {
 	case "QueueUrl":
@@ -87,7 +88,8 @@ func (s *scanner) scalarParam(key string, p *params) (known bool, err error) {
 	return true, err
 }
 
-// entryMember decodes the next value if the key names a per-message parameter, and otherwise returns false.
+// entryMember decodes a per-message parameter, such as MessageBody, into e. It returns false if the JSON key is not
+// such a parameter.
 func (s *scanner) entryMember(key string, e *entry) (known bool, err error) {
 	switch key {
 	case "Id":
@@ -165,8 +167,8 @@ func (s *scanner) attributes(list *[]attribute, count *int) error {
 	})
 }
 
-// pairs decodes a map of strings. If count is not nil, entries beyond maxPairs are counted but not stored. If
-// count is nil, more than maxPairs entries are an error.
+// pairs decodes a JSON object with string values, such as a queue's tags. It stores at most maxPairs entries. Further
+// entries are an error if the count pointer is nil; otherwise they are only counted.
 func (s *scanner) pairs(list *[]pair, count *int) error {
 	return s.object(func(name text) error {
 		value, err := s.str()

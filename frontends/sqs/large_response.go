@@ -60,7 +60,7 @@ func (req *request) largeBody() *largeResponse {
 	return l
 }
 
-// releaseHeld subtracts from server.buffered any bytes that this request added with hold and has not yet released.
+// releaseHeld undoes this request's calls to req.hold, so that the request no longer counts toward maxBufferedBytes.
 func (req *request) releaseHeld() {
 	req.granted = 0
 	if req.held != 0 {

@@ -55,7 +55,8 @@ func largeMessages(t *testing.T, n, size int) (s *server, roundTrip func(action,
 	return s, roundTrip, address
 }
 
-// unbuffered shrinks the kernel's send buffers, so that writes block when the client does not read.
+// unbuffered is a listener whose connections have small kernel send buffers, so that writes block when the client does
+// not read.
 type unbuffered struct{ net.Listener }
 
 func (l unbuffered) Accept() (net.Conn, error) {

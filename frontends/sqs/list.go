@@ -25,8 +25,8 @@ func listDeadLetterSourceQueues(req *request) error {
 	})
 }
 
-// list writes one page of queue URLs. The names callback must return up to maxList queue names that sort
-// after the name passed to it.
+// list writes one page of queue URLs. The caller supplies the queues through the names callback: names(ctx, "a") must
+// return the next maxList queue names that sort after "a", or fewer at the end of the list.
 func (req *request) list(action, member string, names func(ctx context.Context, after string) ([]string, error)) error {
 	limit, after, err := req.page()
 	if err != nil {
@@ -60,7 +60,7 @@ func (req *request) list(action, member string, names func(ctx context.Context, 
 	return nil
 }
 
-// page returns the requested page size and the name to resume after.
+// page parses the pagination parameters. It returns the page size and the last queue name of the previous page.
 func (req *request) page() (limit int, after string, err error) {
 	p := &req.params
 	limit = maxList
@@ -80,7 +80,8 @@ func (req *request) page() (limit int, after string, err error) {
 	return limit, after, nil
 }
 
-// listNames returns up to limit names, skipping those that are not valid in SQS.
+// listNames calls the names callback repeatedly, until it has collected the requested number of queue names or none are
+// left. It skips names that are invalid in SQS.
 func listNames(after string, limit int, names func(ctx context.Context, after string) ([]string, error)) ([]string, error) {
 	var found []string
 	for {

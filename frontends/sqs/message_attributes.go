@@ -48,8 +48,9 @@ func (req *request) addAttributes(e *entry) (d digest, err error) {
 	return req.digestAttributes(req.attributes, req.order), nil
 }
 
-// addSystemAttributes is like addAttributes, but for system attributes. If e has none, the X-Amzn-Trace-Id HTTP header
-// is stored as AWSTraceHeader. That value gets no digest, because the client did not send it as an attribute.
+// addSystemAttributes validates e's system attributes, appends them to req.attributes and returns their digest. If e
+// has none, the X-Amzn-Trace-Id HTTP header is stored as the AWSTraceHeader attribute. No digest is returned in that
+// case, because the client sent no attribute to verify.
 func (req *request) addSystemAttributes(e *entry) (d digest, err error) {
 	req.order = req.order[:0]
 	for i := range e.system {

@@ -22,7 +22,8 @@ type moveParams struct {
 	rate        integer // MaxNumberOfMessagesPerSecond
 }
 
-// moveParam decodes the next value if the key names a move task parameter, and otherwise returns false.
+// moveParam decodes a parameter of a move task action, such as SourceArn, into p. It returns false if the JSON key is
+// not such a parameter.
 func (s *scanner) moveParam(key string, p *moveParams) (known bool, err error) {
 	switch key {
 	case "SourceArn":
@@ -283,7 +284,8 @@ func moveStatus(s core.MoveState) string {
 	return "FAILED"
 }
 
-// moveFailureCode returns AWS's FailureReason for a failed move task, or else the closest SQS error code.
+// moveFailureCode returns the FailureReason of a failed move task. If AWS defines no reason for the failure, it returns
+// the closest SQS error code.
 func moveFailureCode(f core.MoveFailure) string {
 	switch f {
 	case core.MoveFailureNoDestination:

@@ -111,7 +111,7 @@ func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[stri
 	return group.Wait()
 }
 
-// setServer installs the current access keys in the server and records it so that Reload can update them.
+// setServer gives s the current access keys. It also stores s in the plugin, so that Reload can give it new keys later.
 func (p *Plugin) setServer(s *server) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -10,8 +10,9 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// propertyPrefix starts the names of the SQS attributes that carry MQTT metadata, such as the topic. If an MQTT user
-// property has this prefix, it appears only in propertyUserList and not as an attribute of its own.
+// propertyPrefix is reserved for the names of SQS attributes that carry MQTT metadata, such as "mqtt.topic". An MQTT
+// user property whose name has this prefix does not become a separate SQS attribute. It is still listed in the
+// "mqtt.userProperties" attribute.
 const propertyPrefix = "mqtt."
 
 // Names of the SQS attributes that carry the metadata of an MQTT ([message.StyleProperties]) message.
@@ -33,9 +34,10 @@ func (s *server) encodeBody(d *core.Delivery) (body []byte, encoded bool) {
 	return base64.StdEncoding.AppendEncode(nil, d.Body), true
 }
 
-// loadProperties converts the metadata of a [message.StyleProperties] (MQTT) message into req.attributes. It
-// adds the standard properties, one JSON attribute containing all user properties, and then individual user
-// properties up to the SQS attribute limit.
+// loadProperties converts the metadata of an MQTT ([message.StyleProperties]) message to SQS attributes and appends
+// them to req.attributes. Standard metadata, such as the topic and QoS, comes first. Next comes one attribute that
+// lists all MQTT user properties as JSON. Finally, user properties are repeated as separate attributes until the SQS
+// limit of ten is reached.
 func (req *request) loadProperties(d *core.Delivery, encoded bool) {
 	remaining := maxMessageAttributes
 	add := func(name, kind string, value []byte) {
@@ -77,7 +79,8 @@ func (req *request) loadProperties(d *core.Delivery, encoded bool) {
 	})
 }
 
-// canAddAttribute reports whether a user property is a valid SQS attribute whose name is not yet in use.
+// canAddAttribute reports whether an MQTT user property can become a separate SQS attribute. Its name and value must be
+// valid in SQS, and its name must be neither reserved nor already in use.
 func (req *request) canAddAttribute(a *core.Attribute) bool {
 	return !strings.HasPrefix(a.Name, propertyPrefix) && checkAttributeName(bytesOf(a.Name)) == nil && validText(a.Value) &&
 		!slices.ContainsFunc(req.attributes, func(o core.Attribute) bool { return o.Kind == core.AttributeUser && o.Name == a.Name })

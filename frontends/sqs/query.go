@@ -134,7 +134,7 @@ func (p *params) set(key, value text) error {
 	return nil
 }
 
-// setScalar stores an unindexed parameter and reports whether the name is known.
+// setScalar stores a parameter that has a single value, such as QueueUrl. It returns false if the name is unknown.
 func (p *params) setScalar(name string, value text) bool {
 	switch name {
 	case "QueueUrl":
@@ -235,7 +235,8 @@ func addName(list *[]text, value text) error {
 	return nil
 }
 
-// indexed is an element of a Query list. Its number method points to its index, such as the 1 in "Attribute.1.Name".
+// indexed is a pointer to a list element in a Query request. The number method returns a pointer to the element's
+// index, such as the 1 in "Attribute.1.Name".
 type indexed[T any] interface {
 	*T
 	number() *int

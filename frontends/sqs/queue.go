@@ -13,8 +13,8 @@ import (
 
 const textQueueName = "Can only include alphanumeric characters, hyphens, or underscores. 1 to 80 in length"
 
-// uncancelable returns the context for core operations that must run to completion even if the client
-// disconnects or the server drains. They still return when the commit finishes or the engine stops.
+// uncancelable returns a context that is never canceled. Use it for core operations that must complete even if the
+// client disconnects or the server shuts down. Such an operation returns when its commit finishes or the engine stops.
 func uncancelable() context.Context { return context.Background() }
 
 // queue looks up the queue named by QueueUrl.
@@ -35,14 +35,14 @@ func (req *request) sendQueue() (core.Queue, error) {
 	return req.queueNamed(name, req.server.config.AutoCreate != "never")
 }
 
-// consumeQueue returns the queue name for a receive, delete or visibility change. If auto-creation is enabled, it
-// creates a missing queue. A consumer that deletes a message after its queue has disappeared then gets
-// ReceiptHandleIsInvalid instead of QueueDoesNotExist, and can keep polling.
+// consumeQueue returns the name of the queue that a receive, delete or visibility change applies to. It creates the
+// queue if it is missing and auto-creation is enabled. This helps a consumer whose queue has just been deleted: its
+// DeleteMessage fails with ReceiptHandleIsInvalid instead of QueueDoesNotExist, so it can keep polling.
 func (req *request) consumeQueue() (string, error) {
 	name, err := req.queueName()
 	if err == nil && req.server.config.AutoCreate != "never" {
-		// Create a missing queue now instead of waiting for the operation to fail with ErrNoQueue. Deleting a queue
-		// fails its long polls with the same error, and those polls must not recreate the queue.
+		// Create a missing queue before the operation starts. Creating it in response to ErrNoQueue would be wrong:
+		// DeleteQueue makes waiting long polls fail with ErrNoQueue, and they would then recreate the deleted queue.
 		_, err = req.queueNamed(name, true)
 	}
 	return name, err
@@ -57,8 +57,8 @@ func (req *request) queueNamed(name string, create bool) (core.Queue, error) {
 	return q, err
 }
 
-// autoCreate creates a queue on first use. DeleteQueue, peeks and actions that take an ARN never create a
-// queue, because those actions are pointless on a new queue.
+// autoCreate creates a queue on first use. It is never called for DeleteQueue, for peeks, or for actions that take an
+// ARN, because those are pointless on a new queue.
 func (req *request) autoCreate(name string) (core.Queue, error) {
 	kind := core.KindStandard
 	if strings.HasSuffix(name, fifoSuffix) {

@@ -111,7 +111,8 @@ func count(stats *core.QueueStats, name string) string {
 	return strconv.FormatInt(n, 10)
 }
 
-// fifoAttribute returns a FIFO-only attribute and whether it is set. The "known" result is false for other attributes.
+// fifoAttribute returns the value of an attribute that only FIFO queues have. The ok result reports whether the queue
+// is a FIFO queue. The known result reports whether the name is one of these attributes.
 func fifoAttribute(c *core.QueueConfig, name string) (value string, ok, known bool) {
 	isFIFO := c.Kind == core.KindFIFO
 	switch name {
@@ -205,7 +206,7 @@ func reconcile(cfg *core.QueueConfig, asked encryption) error {
 	case asked.kms && asked.managed:
 		return fail(faultInvalidAttributeName, "You can use one type of server-side encryption (SSE) at one time. You can either enable KMS SSE or SQS SSE.")
 	case asked.kms:
-		storeAttribute(cfg, attrManagedEncryption, "false") // SQS-managed encryption stays off if the KMS key is removed
+		storeAttribute(cfg, attrManagedEncryption, "false") // an explicit "false" keeps SQS-managed encryption off if the KMS key is removed later
 	case asked.managed:
 		delete(cfg.Attributes, attrKMSKey)
 		delete(cfg.Attributes, attrKMSReuse)

@@ -13,10 +13,10 @@ func (p *Plugin) AllowDeadLetter(dlq *core.QueueConfig, source string) bool {
 	return allowsDeadLetter(dlq, p.config.arn(source))
 }
 
-// SetAttributes implements [plugins.QueuePolicy]. It replaces the SQS-specific attributes in cfg, validating
-// them as SetQueueAttributes does: Policy, RedriveAllowPolicy, KmsMasterKeyId, KmsDataKeyReusePeriodSeconds,
-// SqsManagedSseEnabled and, for FIFO queues, FifoThroughputLimit. Errors wrap [core.ErrInvalidConfig] and
-// leave cfg unchanged.
+// SetAttributes implements [plugins.QueuePolicy]. It replaces the SQS-specific attributes in cfg: Policy,
+// RedriveAllowPolicy, KmsMasterKeyId, KmsDataKeyReusePeriodSeconds, SqsManagedSseEnabled and, for FIFO queues,
+// FifoThroughputLimit. It validates them like the SetQueueAttributes action. On failure, cfg is unchanged and the error
+// wraps [core.ErrInvalidConfig].
 func (*Plugin) SetAttributes(cfg *core.QueueConfig, attributes map[string]string) error {
 	next := *cfg
 	next.Attributes = nil

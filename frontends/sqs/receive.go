@@ -188,8 +188,8 @@ const bodyEncoding = "LeaseMQ.BodyEncoding"
 // contentType is the attribute that exposes the content type of a [message.StyleHeaders] (STOMP) message.
 const contentType = "content-type"
 
-// loadAttributes copies a delivery's attributes to req.attributes, adding a marker if the body is
-// base64-encoded.
+// loadAttributes copies a delivery's attributes to req.attributes. If the body is base64-encoded, it adds an attribute
+// that tells the client so.
 func (req *request) loadAttributes(d *core.Delivery, encoded bool) {
 	if d.Style() == message.StyleProperties {
 		req.loadProperties(d, encoded)

@@ -24,7 +24,7 @@ import (
 // These tests check for bugs that were reported against other SQS implementations. This file has the cases that need
 // concurrency, restarts or large backlogs. The other cases are in testdata/regressions.txt.
 
-// dialer serves s and returns a function that connects a new client.
+// dialer starts the server and returns a function that connects a new client to it.
 func dialer(t *testing.T, s *server) func() *peer {
 	address := listen(t, s)
 	return func() *peer {

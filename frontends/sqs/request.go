@@ -23,8 +23,8 @@ type request struct {
 	client *backend
 	ctx    context.Context // canceled when the server drains
 	http   *fasthttp.RequestCtx
-	alive  func() bool      // the peerAlive method value, cached to avoid an allocation
-	grant  func(int64) bool // the grantBytes method value, cached to avoid an allocation
+	alive  func() bool      // req.peerAlive, stored once so that passing it as a callback does not allocate
+	grant  func(int64) bool // req.grantBytes, stored for the same reason
 
 	claim       sigv4.Claim
 	requestID   [36]byte
@@ -252,7 +252,8 @@ func (req *request) readBody() error {
 	}
 }
 
-// growBody doubles the body buffer. Growing only as data arrives keeps a false Content-Length from wasting memory.
+// growBody doubles the buffer for the request body. The buffer grows only as data arrives, so a client cannot waste
+// memory by announcing a large Content-Length and sending little.
 func (req *request) growBody(length int) error {
 	size := max(2*cap(req.body), arenaChunkBytes)
 	if length >= 0 {

@@ -29,7 +29,7 @@ type responseWriter struct {
 	xml     bool
 	wrapped bool // whether to write "wrapped" JSON, the Query protocol's JSON format
 	single  bool // use singular names for lists and maps in wrapped JSON
-	start   int  // offset in b just after the XML result's opening tag; detects an empty result
+	start   int  // offset in b where the XML result's content begins; used to detect an empty result
 }
 
 // open starts the response for the named action.
@@ -140,7 +140,7 @@ func (w *responseWriter) collectionKey(name string) {
 	switch {
 	case w.wrapped && w.single:
 		name = strings.TrimSuffix(name, "s")
-	case w.wrapped && name == "Messages": // in this format, AWS writes "messages" and "queueUrls"
+	case w.wrapped && name == "Messages": // in wrapped JSON, AWS starts these two names with a lowercase letter
 		name = "messages"
 	case w.wrapped && name == "QueueUrls":
 		name = "queueUrls"
@@ -148,7 +148,8 @@ func (w *responseWriter) collectionKey(name string) {
 	w.key(name, "")
 }
 
-// field writes a string field. Invalid UTF-8 becomes U+FFFD, as do characters that an XML response forbids.
+// field writes a string field. It replaces invalid UTF-8 with U+FFFD. In an XML response, it also replaces the
+// characters that XML forbids.
 func (w *responseWriter) field(name string, value []byte) {
 	if w.xml {
 		w.tag(name)
@@ -226,7 +227,7 @@ func (w *responseWriter) endList() {
 	}
 }
 
-// beginItem starts a structured list item. In XML, the element argument is the item's tag name.
+// beginItem starts a list item that has fields of its own. In XML, the element argument is the item's tag name.
 func (w *responseWriter) beginItem(element string) {
 	if w.xml {
 		w.tag(element)

@@ -183,8 +183,8 @@ func stringEnd(b []byte) int {
 	return len(b)
 }
 
-// appendUnescaped decodes the escape sequence at the start of b and returns its length, or 0 if it is
-// invalid.
+// appendUnescaped decodes the escape sequence at the start of b and appends the character to dst. It also returns the
+// number of input bytes consumed, or 0 if the sequence is invalid.
 func appendUnescaped(dst, b []byte) ([]byte, int) {
 	if len(b) < 2 {
 		return dst, 0
@@ -294,7 +294,7 @@ func (s *scanner) digits() bool {
 	return s.i > start
 }
 
-// null consumes a null literal, or returns an error naming the expected type.
+// null reads a JSON null. For any other value, it returns an error such as "expected an array".
 func (s *scanner) null(want string) error {
 	if !s.literal("null") {
 		return s.fail("expected " + want)

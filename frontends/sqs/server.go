@@ -16,8 +16,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// Per-connection buffer sizes. The read buffer must hold the whole header, including the URL of a Query GET
-// and a session token.
+// Per-connection buffer sizes. The read buffer must hold the request line and all headers. These can be long: a GET
+// request carries its parameters in the URL, and a header may contain an AWS session token.
 const (
 	readBufferBytes  = 16 << 10
 	writeBufferBytes = 4 << 10
@@ -66,8 +66,8 @@ func (p *Plugin) newServer(b plugins.Broker) *server {
 	return s
 }
 
-// serve handles requests on ln until ctx is canceled, then drains. Long polls end when ctx is canceled or the
-// engine drains.
+// serve handles requests on ln until ctx is canceled, then waits for active requests to finish. Long polls end early
+// when ctx is canceled or the engine starts to shut down.
 func (s *server) serve(ctx context.Context, ln net.Listener) error {
 	l := frontends.NewListener(ln, frontends.Limits{
 		Connections: s.config.maxConnections,

@@ -25,8 +25,8 @@ const (
 	maxPooledBufferBytes = 64 << 10 // for buffers other than the arena
 )
 
-// reserve returns an empty slice with capacity for n bytes. Unless the slice is passed to commit, the next
-// call to reserve reuses the space.
+// reserve returns an empty slice with capacity for n bytes. To keep what it appends, the caller must pass the slice to
+// arena.commit. Otherwise the next call to reserve reuses the space.
 func (a *arena) reserve(n int) []byte {
 	if cap(a.b)-len(a.b) < n {
 		// Start a new chunk. Slices returned earlier still point into the old chunk and remain valid.
@@ -35,7 +35,7 @@ func (a *arena) reserve(n int) []byte {
 	return a.b[len(a.b):len(a.b):cap(a.b)]
 }
 
-// commit marks b, which must come from the last call to reserve, as allocated.
+// commit keeps the arena from reusing the bytes of b. The slice must come from the most recent call to reserve.
 func (a *arena) commit(b []byte) text {
 	a.b = a.b[:len(a.b)+len(b)]
 	return text(b[:len(b):len(b)])

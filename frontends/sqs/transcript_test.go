@@ -247,8 +247,8 @@ func (w *fixture) setOption(t *testing.T, a datadriven.CmdArg) {
 	}
 }
 
-// request builds a request: "json Action", "query Action [path]", "get path" or
-// "post path".
+// request builds the HTTP request for a script's json, query, get or post command. TestTranscripts describes the
+// commands.
 func (w *fixture) request(kind string, args []string, input string) *http.Request {
 	input = w.tasks.resolve(w.handles.resolve(w.ids.resolve(input)))
 	method, path, body, header := "POST", "/", input, http.Header{}

@@ -49,8 +49,9 @@ func (req *request) queueName() (string, error) {
 	return string(name), nil
 }
 
-// matchesAccount reports whether account is nil or the configured account. A client that still uses its AWS queue URLs
-// has the wrong account, but sees only QueueDoesNotExist. The first mismatch is logged to reveal the cause.
+// matchesAccount reports whether the account ID in a request is absent or equals the sqs.account setting. A mismatch is
+// typical of a client that still uses its queue URLs from AWS. That client sees only QueueDoesNotExist, so the first
+// mismatch is logged to show the operator the cause.
 func (req *request) matchesAccount(account text) bool {
 	o := &req.server.config
 	if account == nil || account.view() == o.Account {

@@ -37,7 +37,8 @@ func (p *Plugin) validate(schema *jsonschema.Schema, body []byte) error {
 	if err := schema.Validate(document); !errors.As(err, &violation) {
 		return err
 	}
-	// Violations form a tree that can be huge, and whose root reveals the schema file's path. Report only one leaf.
+	// The validator returns a tree of errors. Report only one leaf, because the tree can be huge and its root error
+	// contains the path of the schema file.
 	for len(violation.Causes) > 0 {
 		violation = violation.Causes[0]
 	}

@@ -45,10 +45,10 @@ type Users struct {
 	hashes map[string]hash
 	decoy  hash          // hash checked for unknown users, so that timing does not reveal which users exist
 	slots  chan struct{} // semaphore that limits concurrent hashing
-	key    [32]byte      // random HMAC key for the entries in verified
+	key    [32]byte      // random key for the HMACs in the cache below
 
 	mu       sync.Mutex
-	verified map[string][sha256.Size]byte // digest of each user's verified password
+	verified map[string][sha256.Size]byte // cache of successful logins: user name to HMAC of the name and password
 }
 
 // hash is the stored form of a password.

@@ -199,7 +199,8 @@ func appendUnescaped(b, sent []byte) []byte {
 	return b
 }
 
-// unescape decodes the first byte of a query component and returns the number of bytes consumed.
+// unescape decodes the start of a URL-encoded string. It returns one decoded byte and the number of input bytes
+// consumed. For example, "%41b" gives 'A' and 3.
 func unescape(b []byte) (c byte, n int) {
 	switch {
 	case b[0] == '+':

@@ -23,11 +23,12 @@ const (
 
 // Limits on retained memory.
 const (
-	maxRegionBytes       = 64       // bounds the signing key cache, which stores client-supplied region names
+	maxRegionBytes       = 64       // longest region name; limited because the signing key cache stores these names
 	maxPooledBufferBytes = 64 << 10 // largest buffer size kept for reuse
 )
 
-// Claim is a request's parsed signature. The zero value is ready for [Verifier.Open].
+// Claim is a request's signature after parsing and before verification. Pass a zero Claim to [Verifier.Open] to fill it
+// in.
 type Claim struct {
 	request   Request
 	key       accessKey

@@ -24,7 +24,8 @@ func newSigner(secret string, date, region, service []byte) *signer {
 	return &signer{macs: sync.Pool{New: func() any { return hmac.New(sha256.New, key) }}}
 }
 
-// sign writes the signature of text into the spare capacity of dst.
+// sign computes the HMAC of the text and writes it to dst's backing array, starting at len(dst). The array must have
+// room for the HMAC.
 func (s *signer) sign(dst, text []byte) {
 	h := s.macs.Get().(hash.Hash)
 	h.Reset()

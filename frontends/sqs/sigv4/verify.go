@@ -28,7 +28,7 @@ const (
 	NoCredentials Kind = iota + 1 // the request is not signed
 	UnknownKey                    // unknown access key or disallowed session token
 	Mismatch                      // wrong signature, scope or time
-	Incomplete                    // a component is missing, malformed or unsupported
+	Incomplete                    // part of the signature is missing, malformed or unsupported
 )
 
 // Error is a verification failure. Text matches AWS's message where one exists, and may quote the request.
@@ -89,7 +89,8 @@ type Verifier struct {
 	signers cache
 }
 
-// accessKey is an entry of Options.Secrets. Its id does not point into a request buffer, so it can outlive a request.
+// accessKey is a configured access key. Its id field comes from Options.Secrets and not from a request's buffer, so it
+// is safe to keep after the request ends.
 type accessKey struct{ id, secret string }
 
 // New returns a Verifier.
