@@ -115,13 +115,13 @@ func (c *conn) flushAcks() {
 	c.unsettled, c.transitions = c.unsettled[:0], nil
 }
 
-// storeTransitions commits a batch asynchronously and takes ownership of it.
+// storeTransitions stores QoS 2 state changes asynchronously. The caller must not reuse the batch.
 func (c *conn) storeTransitions(batch []qos2Transition) {
 	if len(batch) == 0 || c.commitTransitions(batch, true) == nil {
 		return
 	}
-	// The transaction was refused because one of its messages no longer exists. That message's QoS 2 flow must still
-	// complete, so retry the transitions one by one, without deleting the message if necessary.
+	// The transaction was refused because it deletes a message that no longer exists. That message's QoS 2 flow must
+	// still complete. Retry each transition on its own. If one is refused again, store it without the deletion.
 	for one := range slices.Chunk(batch, 1) {
 		if c.commitTransitions(one, true) == nil {
 			continue
@@ -133,7 +133,8 @@ func (c *conn) storeTransitions(batch []qos2Transition) {
 	}
 }
 
-// commitTransitions submits one transaction. If the settle flag is set, it also deletes the message of each PUBREC.
+// commitTransitions submits QoS 2 state changes as one transaction. If the settle argument is true, the transaction
+// also deletes the messages that the client acknowledged with PUBREC.
 func (c *conn) commitTransitions(batch []qos2Transition, settle bool) error {
 	tx := c.Client.Begin()
 	for i := range batch { // these operations are far below the transaction's limits and cannot fail

@@ -41,7 +41,8 @@ type conn struct {
 	transitions              []qos2Transition // QoS 2 state changes that flushAcks has yet to submit
 	disconnect               *wire.Disconnect // the client's DISCONNECT, if any
 
-	// Guarded by the lock. Only the reader changes loggedIn and shared, so it may read them without the lock.
+	// The fields below are guarded by the connection's lock. Only the reader goroutine writes c.loggedIn and c.shared,
+	// so it may read those two without the lock.
 	loggedIn  bool
 	shared    map[string]*source // shared subscriptions by filter
 	encoder   encoder
@@ -71,7 +72,7 @@ func (c *conn) Serve() error {
 	}
 }
 
-// handleBuffered handles all complete packets in the read buffer, then waits until more may be read.
+// handleBuffered handles all complete packets in the read buffer. It then blocks while too much output is unsent.
 func (c *conn) handleBuffered() error {
 	pk, ok, err := c.reader.Next()
 	for ; ok; pk, ok, err = c.reader.Next() {
@@ -211,7 +212,7 @@ func (c *conn) evict() {
 
 // Finish implements [push.Handler].
 func (c *conn) Finish(err error) {
-	// Wait for the responses to packets already read. Give up when no commit is left that could produce one.
+	// Wait until the packets already read have been answered, or until no commit is pending that could answer one.
 	c.Wait(func() bool { return c.inbound.pending() == 0 || c.callbacks == 0 })
 	c.reader.Close()
 	c.Lock()

@@ -103,7 +103,8 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	if ack.Present, err = c.session.open(principal.Name, in); err != nil {
 		store.registry.release(c.claim)
 		c.claim = nil
-		store.recheck(c.session.key, 0) // our lock on the client ID may have made a will or expiry timer skip its work
+		// Will and expiry timers do nothing while the client ID is locked. Check again in case one fired.
+		store.recheck(c.session.key, 0)
 	}
 	return err
 }
@@ -175,7 +176,7 @@ func (c *conn) resumeSubscriptions() error {
 		} else if shared {
 			err = c.joinShared(sub)
 			hasQueue = hasQueue || err == nil && sub.QoS == 2
-			err = ignore(err, core.ErrNoQueue, core.ErrInvalidTopic) // the queue was deleted or is now reserved
+			err = ignore(err, core.ErrNoQueue, core.ErrInvalidTopic) // skip a queue that is gone or has a reserved name
 		} else {
 			c.subs.put(*sub)
 			err = c.bindQoS0(sub)

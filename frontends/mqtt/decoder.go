@@ -31,7 +31,8 @@ func newPublishDecoder(clientID string, v wire.Version) publishDecoder {
 	return publishDecoder{clientID: clientID, from: publisherName(clientID), version: v}
 }
 
-// publisherName returns the name that the core uses to keep a client's own messages from its No Local subscriptions.
+// publisherName returns the name that identifies a client as a publisher. The core uses it for No Local subscriptions,
+// which must not receive the client's own messages.
 func publisherName(clientID string) string { return "mqtt:" + clientID }
 
 // topic returns the topic name of p, resolving or recording its alias.
@@ -105,7 +106,7 @@ func (d *publishDecoder) release() {
 	clear(d.attrs[:cap(d.attrs)])
 }
 
-// willPublish converts a session's will as if an MQTT 5 client had published it.
+// willPublish converts a session's will to a core publish request, as if an MQTT 5 client had published it.
 func willPublish(rec *state.Session) core.TopicPublish {
 	w := rec.Will
 	d := newPublishDecoder(rec.ClientID, wire.V5)

@@ -2,8 +2,8 @@ package mqtt
 
 import "time"
 
-// progressBytes is how many bytes of an incomplete packet restart the keep-alive timer. Without this rule, a client
-// that sends a large packet over a slow link would time out in the middle of the packet.
+// progressBytes keeps a client on a slow link from timing out in the middle of a large packet. The keep-alive timer
+// restarts each time this many bytes arrive, even if the packet is incomplete.
 const progressBytes = 16 << 10
 
 // keepAlive computes the read deadline of a logged-in client.

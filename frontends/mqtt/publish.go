@@ -92,9 +92,11 @@ func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id
 func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.TopicResult, err error) {
 	switch {
 	case err == nil && len(results) > 0 && results[0].Full+results[0].TooLarge > 0 && c.version == wire.V5:
-		// Some subscriber queues refused the message, which only MQTT 5 can report. With MQTT 3, a full queue fails the
-		// whole publish before this point. A message that is too large for a queue is acknowledged as a success,
-		// because an MQTT 3 client would otherwise resend it forever.
+		// Some subscriber queues refused the message because they are full or it is too large. Only MQTT 5 can report
+		// this partial failure.
+		//
+		// For an MQTT 3 client, a full queue has already failed the whole publish. An oversized message is acknowledged
+		// as a success, because that client would otherwise resend it forever.
 		if qos == 1 || !c.session.persistent {
 			c.finishPublish(ticket, wire.QuotaExceeded, nil)
 			return

@@ -53,8 +53,8 @@ func responseType(qos byte) wire.Type {
 	return wire.PUBACK
 }
 
-// hold marks a QoS 2 packet ID as in use. The counted argument is false for a restored ID, which is exempt from Receive
-// Maximum.
+// hold marks a QoS 2 packet ID as in use. The counted argument tells whether the ID counts toward Receive Maximum. IDs
+// restored from an earlier connection do not count.
 func (w *receiveWindow) hold(id uint16, counted bool) {
 	if w.held == nil {
 		w.held = make(map[uint16]bool)
@@ -69,7 +69,7 @@ func (w *receiveWindow) release(id uint16) (ticket uint64, held bool) {
 	return w.replies.Reserve(reply{kind: wire.PUBCOMP, id: id, freesSlot: counted}), held
 }
 
-// complete sets the result of a reserved response. A non-nil raw argument replaces the default encoding.
+// complete sets the result of a reserved response. If raw is not nil, those bytes are sent as the response packet.
 func (w *receiveWindow) complete(ticket uint64, reason wire.Reason, raw []byte) {
 	r := w.replies.Complete(ticket)
 	r.reason, r.raw = reason, raw

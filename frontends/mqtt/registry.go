@@ -21,7 +21,7 @@ type claim struct {
 	id      string
 	token   chan struct{} // semaphore that contains a value while the ID is held
 	refs    int           // number of goroutines that hold or wait for this lock
-	tickets uint64        // numbers the logins with this ID; if several wait, only the newest succeeds
+	tickets uint64        // count of login attempts with this ID; if several wait, only the newest succeeds
 	holder  evictable     // nil unless a connection holds the ID
 	user    string        // user name of the connection that holds the ID
 }

@@ -19,13 +19,15 @@ import (
 const (
 	replayBatchMessages = 256       // per commit
 	replayBatchBytes    = 256 << 10 // body bytes per commit
-	replayBacklogBytes  = 4 << 20   // pause while a session queue holds this many bytes or two batches of messages
+	replayBacklogBytes  = 4 << 20   // the replay pauses while a queue holds this many bytes; see waitForCapacity
 	replayPollInterval  = 5 * time.Millisecond
 )
 
-// pendingRetained marks a QoS 1 or 2 subscription of a persistent session that has not yet been given all its retained
-// messages. A progress record is stored before SUBACK and updated in the same transaction as each batch of messages, so
-// that a crash or session takeover neither loses nor repeats a retained message.
+// pendingRetained marks a subscription that has not yet been given all its retained messages. It is used only for QoS 1
+// and 2 subscriptions of persistent sessions.
+//
+// A progress record is stored before SUBACK. Each batch of messages updates that record in the same transaction, so a
+// crash or session takeover neither loses nor repeats a retained message.
 type pendingRetained struct {
 	passes int // number of replays still to run; each SUBSCRIBE adds one
 }
@@ -51,7 +53,7 @@ type replay struct {
 	after          string // last topic read
 	reliable, qos0 replayBatch
 	bytes          int64            // body bytes in both batches
-	passes         int              // runs left; each repeated SUBSCRIBE adds one (MQTT-3.8.4-3)
+	passes         int              // number of replays still to run; each SUBSCRIBE adds one (MQTT-3.8.4-3)
 	pending        *pendingRetained // nil if progress is not stored
 }
 
@@ -145,7 +147,8 @@ func (p *replayer) dropPendingLocked(ctx context.Context, filter string) error {
 	return dropRecords(ctx, p.session.client, state.ReplayName(p.session.key, filter))
 }
 
-// start schedules a replay of retained messages. It skips topics up to and including the given topic.
+// start schedules the sending of retained messages to a subscription. To resume an interrupted replay, pass the last
+// topic that it copied as the "after" argument.
 func (p *replayer) start(ctx context.Context, sub state.Sub, after, reliableQueue, qos0Queue string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -192,7 +195,8 @@ func (p *replayer) run(ctx context.Context) {
 	p.running = false
 }
 
-// limits returns the replay batch size in messages, and the lowest message and byte limits of the session's queues.
+// limits returns how many retained messages to copy per batch, and how many messages and bytes a session queue can
+// hold. If the session's two queues have different limits, the lower ones apply.
 func (p *replayer) limits() (batch, messages, size int64) {
 	config := p.session.store.config
 	messages, size = int64(config.QueueMessages), config.QueueSize
@@ -247,7 +251,7 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 	return err
 }
 
-// flush publishes the replay's QoS 0 batch and its QoS 1 and 2 batch as soon as their queues have capacity.
+// flush publishes the retained messages collected so far to the session's queues. It waits for space in each queue.
 func (p *replayer) flush(ctx context.Context, r *replay) error {
 	r.bytes = 0
 	p.copied.Store(true)

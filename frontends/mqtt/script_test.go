@@ -146,8 +146,8 @@ func (g *gate) release() {
 	}
 }
 
-// storesSession reports whether e writes a session record. The gate counts only these writes, because the number of
-// other commits varies between runs.
+// storesSession reports whether e writes a session record. The script command "hold N" counts only these writes,
+// because the number of other commits varies between runs.
 func storesSession(e change.Edit) bool {
 	return e.Kind == change.EditPutRecord && strings.Contains(string(e.Key), state.Prefix)
 }

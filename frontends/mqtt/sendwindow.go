@@ -15,9 +15,9 @@ const (
 	firstSharedID = 32768
 )
 
-// termIDOffset shifts packet IDs in each term (one node's time as the primary). Packet IDs derive from a sequence
-// counter that restarts in each term. Without the shift, new messages would get the same IDs as unacknowledged messages
-// from the previous term and would have to wait for them. The value is coprime to maxDerivedID.
+// termIDOffset is how far packet IDs shift with each new term, that is, after each restart or failover. Packet IDs
+// derive from a counter that restarts in each term. Without the shift, a new message could need the ID of an older,
+// unacknowledged message and would have to wait. The value is coprime to maxDerivedID.
 const termIDOffset = 20250
 
 // maxStoredUnconfirmed limits how many QoS 2 deliveries awaiting PUBREC are stored in state.Session.Sent. The
@@ -41,14 +41,14 @@ const (
 
 // inFlight is an unfinished QoS 1 or 2 delivery.
 type inFlight struct {
-	source     *source // queue of the message; nil if the delivery began on an earlier connection
+	source     *source // where the message came from; nil if the delivery began on an earlier connection
 	receipt    core.Receipt
 	qos        byte
 	state      deliveryState
 	persistent bool // each step of the QoS 2 flow must be stored on disk
 }
 
-// ackAction is the work that an acknowledgement requires of the connection.
+// ackAction tells the connection what to do after it receives an acknowledgement.
 type ackAction uint8
 
 const (
@@ -66,8 +66,8 @@ type sendWindow struct {
 	limit      int
 	deliveries map[uint16]inFlight
 	inherited  map[core.Seq]bool // QoS 2 messages to resend, because an earlier connection got no PUBREC
-	reserved   int               // part of limit set aside for messages on their way from a shared queue
-	blockedID  uint16            // packet ID that the session's next message needs, but found in use
+	reserved   int               // in-flight slots kept for messages that source.moveToSession is transferring
+	blockedID  uint16            // if nonzero, the session's next message is waiting for this packet ID
 	nextShared uint16
 }
 
@@ -175,7 +175,7 @@ func (w *sendWindow) acknowledge(t wire.Type, a wire.Ack) (inFlight, ackAction, 
 	return d, ackCommit, nil
 }
 
-// committed advances a delivery whose PUBREC or PUBCOMP is now durable.
+// committed is called once a PUBREC or PUBCOMP has been stored. It moves the delivery to its next state.
 func (w *sendWindow) committed(id uint16) {
 	if d := w.deliveries[id]; d.state == stateReceived {
 		d.state = stateReleased

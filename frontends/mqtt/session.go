@@ -17,8 +17,8 @@ import (
 // the will and the list of QoS 2 deliveries that await PUBREC.
 const maxRecordSubBytes = 80 << 10
 
-// session manages the stored state of a connected client. Only the connection's reader modifies record; the
-// other fields are constant after open.
+// session manages the stored state of a connected client. Only the connection's reader goroutine modifies the record
+// field. The other fields do not change after session.open.
 type session struct {
 	store      *sessionStore
 	client     *core.Client // acts as the logged-in user
@@ -36,8 +36,10 @@ func (s *sessionStore) newSession(client *core.Client, id string) *session {
 	return &session{store: s, client: client, id: id, key: key, inPrefix: state.In(key), outPrefix: state.Out(key)}
 }
 
-// open resumes or replaces the client's previous session. The caller must have locked the client ID. This method always
-// runs to the end, even if a newer connection takes over, because a half-opened session looks like a broker crash.
+// open resumes or replaces the client's previous session. The caller must have locked the client ID.
+//
+// open cannot be canceled, even if a newer connection takes over. Stopping halfway would leave the stored session
+// looking as if the broker had crashed.
 func (s *session) open(user string, in *wire.Connect) (resumed bool, err error) {
 	ctx := context.Background()
 	s.openedAt = s.store.now()
@@ -124,7 +126,7 @@ func (s *session) recoverUnconfirmed(ctx context.Context, old *state.Session) er
 		for _, n := range old.Sent {
 			if seq := core.Seq(n); queued[seq] {
 				s.record.Sent = append(s.record.Sent, n)
-			} else if !old.Connected { // skip after a crash: old.Sent may then list deliveries that completed
+			} else if !old.Connected { // old.Sent is accurate only if the previous connection saved it on closing
 				err = cmp.Or(err, s.putReleased(tx, packetID(seq), seq))
 			}
 		}
@@ -162,8 +164,8 @@ func (s *session) subscriptions(ctx context.Context) (subs []state.Sub, hasQueue
 	return append(subs, s.record.Subs...), err == nil, ignore(err, core.ErrNoQueue)
 }
 
-// reserveSub reports whether the session record has space for a subscription. The reserved argument points to the
-// running total of bytes claimed by the current SUBSCRIBE packet.
+// reserveSub reports whether the session record has space for a subscription. *reserved counts the bytes taken by
+// earlier filters of the same SUBSCRIBE packet. If a new filter fits, its size is added to *reserved.
 func (s *session) reserveSub(filter string, reserved *int) bool {
 	const overhead = 8 // encoded bytes per subscription, excluding the filter
 	total := *reserved + len(filter) + overhead
@@ -242,8 +244,8 @@ func (s *session) updateQueue(ctx context.Context) error {
 	return err
 }
 
-// close takes the session offline. It also publishes the will and ends the session if either is due
-// immediately. The argument d is the client's DISCONNECT packet, or nil if there was none.
+// close takes the session offline. A will that has no delay is published now. A session whose expiry interval is 0 is
+// deleted. The argument d is the client's DISCONNECT packet, or nil if there was none.
 func (s *session) close(d *wire.Disconnect, hasQueue bool, unconfirmed []uint64) error {
 	if !s.hasRecord() {
 		return nil

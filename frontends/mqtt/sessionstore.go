@@ -149,8 +149,8 @@ func (s *sessionStore) saveOffline(ctx context.Context, rec *state.Session) erro
 	return err
 }
 
-// addWill adds publishing the will to tx. It discards the will if the user may no longer publish to the will's topic,
-// or if an interceptor rejects the message or panics.
+// addWill publishes the session's will as part of tx. It discards the will if the user may no longer publish to the
+// will's topic, or if an interceptor rejects the message or panics.
 func (s *sessionStore) addWill(tx *core.Tx, rec *state.Session) error {
 	user := s.broker.Client(core.Principal{Name: rec.Principal, ClientID: rec.ClientID})
 	err := tx.PublishTopicAs(user, willPublish(rec))
@@ -243,7 +243,8 @@ func (s *sessionStore) run(ctx context.Context) {
 
 // scan reads the stored sessions to rebuild their will and expiry timers and their $share group memberships.
 func (s *sessionStore) scan(ctx context.Context) error {
-	// Publishers are blocked until the core has loaded its bindings. Wait for that, so this scan does not delay it.
+	// This call returns once the core has loaded its bindings. Publishers are blocked until then, so the scan must not
+	// compete with that loading.
 	if _, err := s.client.Bindings(ctx, "", "", 1); err != nil {
 		return err
 	}
@@ -267,7 +268,7 @@ func (s *sessionStore) scan(ctx context.Context) error {
 	return s.groups.scan(ctx)
 }
 
-// check publishes the will of an offline session or expires it, if either is due.
+// check publishes an offline session's will if the will is due, and deletes the session if it has expired.
 func (s *sessionStore) check(ctx context.Context, key string) error {
 	rec, err := s.load(ctx, key)
 	if rec == nil {

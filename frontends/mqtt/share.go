@@ -132,8 +132,8 @@ func (g *groups) checkAbandonedLocked(queue string) {
 	}
 }
 
-// sweep deletes the queue of a $share group that has no members, if the queue is empty or the last member left at least
-// groupRetention ago. Otherwise it schedules another sweep.
+// sweep cleans up a $share group that has no members. An empty queue is deleted at once. A queue with messages is
+// deleted once groupRetention has passed since the last member left; until then, sweep reschedules itself.
 func (g *groups) sweep(ctx context.Context, queue string) error {
 	g.lifecycle.Lock()
 	defer g.lifecycle.Unlock()

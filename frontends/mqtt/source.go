@@ -30,7 +30,7 @@ type source struct {
 	queue    string
 	kind     sourceKind
 	shared   sharedQueue       // sourceShared only
-	sub      state.Sub         // sourceShared only; guarded by the connection's lock
+	sub      state.Sub         // the subscription, if kind is sourceShared; guarded by the connection's lock
 	acked    []core.Settlement // acknowledgements that await conn.flushAcks; used only by the reader
 	matches  matchCache
 
@@ -87,7 +87,8 @@ func (s *source) DeliverLocked(batch []core.Delivery) (taken int) {
 	return taken
 }
 
-// AfterDeliver makes the core calls that DeliverLocked could not make under the lock.
+// AfterDeliver deletes or moves the messages that DeliverLocked has finished with. DeliverLocked cannot do this itself,
+// because the core must not be called under the connection's lock.
 func (s *source) AfterDeliver([]core.Delivery) {
 	if len(s.finished) > 0 {
 		s.conn.Settle(s.queue, s.finished)
@@ -100,9 +101,9 @@ func (s *source) AfterDeliver([]core.Delivery) {
 	s.finished, s.abandoned, s.moves = s.finished[:0], nil, s.moves[:0]
 }
 
-// IdleLocked is called when the queue is empty. Each message that moveToSession puts in the session's queue reserves
-// part of the client's Receive Maximum until it is sent. If the message expires or is purged first, its reservation is
-// left over, so IdleLocked frees all reservations.
+// IdleLocked is called when the queue is empty, and frees leftover reservations. Each message that moveToSession
+// transfers reserves one slot of the client's Receive Maximum until the message is sent. A message that expires or is
+// purged is never sent, so its slot would otherwise stay reserved.
 func (s *source) IdleLocked() {
 	if s.kind == sourceReliable {
 		s.conn.outbound.unreserve(math.MaxInt)
@@ -117,7 +118,8 @@ func (s *source) Done(err error) {
 	}
 }
 
-// appendLocked sends one message, discards it or leaves it for moveToSession. It returns false to retry later.
+// appendLocked handles one message: it appends a PUBLISH to b, discards the message, or sets it aside for
+// moveToSession. It returns false if the message must wait because no packet ID is available.
 func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	c := s.conn
 	var p outgoing
@@ -172,7 +174,7 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) bool {
 		p.QoS = min(p.QoS, p.apply(&s.sub))
 		return true
 	}
-	if p.filter != "" { // copies of retained and $share messages name the one subscription that they are for
+	if p.filter != "" { // a copy of a retained or $share message, meant only for the subscription with this filter
 		if shared := c.shared[p.filter]; shared != nil {
 			p.QoS = min(p.QoS, p.apply(&shared.sub))
 		} else if sub := c.subs.find(p.filter); sub != nil {

@@ -18,7 +18,8 @@ type timer struct {
 	name  string // session key, or the group's queue name
 }
 
-// timers is a priority queue of timers. If several have the same name, only the earliest fires.
+// timers holds the scheduled checks, earliest first. If several are for the same session or group, only the earliest
+// runs.
 type timers struct {
 	wake chan struct{}
 

@@ -30,7 +30,7 @@ func (c *Config) Listeners(name string) []plugins.Listener {
 	}
 }
 
-// Check validates the origin patterns. Errors name the key within the given configuration section.
+// Check validates the patterns in WSOrigins. The section name, such as "mqtt", is used in error messages.
 func (c *Config) Check(section string) error {
 	var errs []error
 	for _, origin := range c.WSOrigins {

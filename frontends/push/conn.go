@@ -109,7 +109,8 @@ func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
 // Authentication is canceled after the login timeout or when the server shuts down.
 func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	o := &c.server.options
-	// Derive from the server's context. A child of c.ctx would make c.ctx allocate memory that it never frees.
+	// Use the server's context as the parent, to keep idle connections small. A context allocates memory to track its
+	// first child, and c.ctx would keep that memory for the life of the connection.
 	ctx, cancel := context.WithTimeout(c.server.ctx, o.loginTimeout)
 	defer cancel()
 	p, err := o.Host.Auth.Authenticate(ctx, plugins.Credentials{
@@ -135,7 +136,8 @@ func (c *Conn) ResizeReadBuffer(size int) error { return c.readBuffer.Resize(c.c
 
 // Read reads from the socket under the current deadline, which is initially the login timeout.
 func (c *Conn) Read(p []byte) (int, error) {
-	// interrupt stops reads by setting a past deadline, but ReadBy may overwrite that. Check the context too.
+	// Check the context as well as the deadline. Conn.interrupt stops reads by setting a deadline in the past, but
+	// ReadBy may have overwritten that deadline.
 	if err := c.ctx.Err(); err != nil {
 		return 0, err
 	}
@@ -180,8 +182,8 @@ func (c *Conn) StopLocked() {
 // StoppedLocked reports whether the connection has been stopped.
 func (c *Conn) StoppedLocked() bool { return c.out.closed }
 
-// WaitLocked releases the lock until the done callback returns true. The callback runs with the lock held, and again
-// after every flush, StopLocked and NotifyLocked.
+// WaitLocked blocks until the done callback returns true, and releases the lock while it waits. The callback runs with
+// the lock held: once at the start, then after every flush, StopLocked and NotifyLocked.
 func (c *Conn) WaitLocked(done func() bool) {
 	for !done() {
 		c.changed.Wait()

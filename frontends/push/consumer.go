@@ -19,7 +19,8 @@ const (
 	// assumedMessageSize is the write buffer space reserved for a message whose size is unknown until the
 	// message is read from disk.
 	assumedMessageSize = HighWater / 16
-	// deadPeerPause is how long a consumer that finds the socket closed waits for the reader to end the connection.
+	// deadPeerPause is how long a consumer sleeps after finding that its client has disconnected. The pause gives the
+	// reader goroutine time to notice too and end the connection.
 	deadPeerPause = 10 * time.Millisecond
 )
 
@@ -46,10 +47,10 @@ type Sink interface {
 // ConsumeOptions configures a [Consumer].
 type ConsumeOptions struct {
 	Selector *selector.Selector // see [core.ReceiveOptions]
-	Sticky   *core.Consumer     // if set, message groups stay with this consumer; the protocol closes it
+	Sticky   *core.Consumer     // if set, message groups stay with this consumer; the caller must close Sticky
 
-	// Ranked makes the consumer subject to the Priority and Exclusive options, its own and those of the queue's other
-	// ranked consumers, until Unrank is called.
+	// Ranked enables the Priority and Exclusive options. They decide which of a queue's ranked consumers may receive.
+	// The consumer stays ranked until Unrank is called.
 	Ranked    bool
 	Exclusive bool // if a queue has exclusive consumers, only the oldest of them receives
 	// Shared means that other connections may consume the queue. The consumer then checks that the client is
@@ -238,8 +239,9 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 	}
 }
 
-// capacity returns how many messages and bytes the consumer may receive now. If that is none and the block flag is set,
-// it marks the consumer as blocked. The caller must then stop using the consumer, which another goroutine may resume.
+// capacity returns how many messages and bytes the consumer may receive now. If it may receive nothing and the block
+// argument is true, the consumer is marked as blocked. Another goroutine may then resume the consumer at any time, so
+// the caller must stop using it.
 func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	c := k.conn
 	c.Lock()
@@ -257,7 +259,9 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	if block {
 		k.state = consumerBlocked
 		if busy && !wasBusy {
-			k.scheduleLocked() // became busy after ranking.yield; run again to wake lower-priority consumers
+			// The consumer had capacity when it last called ranking.yield, so that call woke nobody.
+			// Run once more to wake the lower-priority consumers.
+			k.scheduleLocked()
 		}
 	}
 	return 0, 0, nil
@@ -336,8 +340,8 @@ func (k *Consumer) finish(err error) {
 	c.Lock()
 	stopped := k.stopped
 	c.Unlock()
-	// Requeue the leased messages that were never sent, unless the connection is ending. In that case its Owner
-	// requeues all messages at once, which keeps the unsent ones behind older, unacknowledged ones.
+	// Requeue the messages that were leased but never sent. Skip this if the connection is ending, because they could
+	// overtake older messages that are still unacknowledged. Releasing the Owner then requeues both kinds together.
 	if c.ctx.Err() == nil {
 		k.Release(k.held)
 	}

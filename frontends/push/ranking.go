@@ -11,14 +11,14 @@ type consumerRanking struct {
 	// membership serializes adding and removing consumers, including the resulting calls to setSticky. Lock
 	// it before any of the core's locks.
 	membership sync.Mutex
-	special    atomic.Int32 // number of exclusive or priority consumers; if 0, admits and yield need not lock mu
+	special    atomic.Int32 // number of exclusive or priority consumers; if 0, deliveries skip the ranking
 
 	mu     sync.Mutex // innermost lock: may be taken under a connection's lock
 	queues map[string]*queueConsumers
 }
 
 type queueConsumers struct {
-	all     []*Consumer // oldest first; changes require both consumerRanking locks
+	all     []*Consumer // oldest first; to modify, hold consumerRanking.membership and consumerRanking.mu
 	special int32       // number of exclusive or priority consumers
 }
 
@@ -50,9 +50,11 @@ func (r *consumerRanking) add(k *Consumer) {
 	}
 }
 
-// Unrank removes a stopped consumer from its queue's exclusive and priority order, so that another can take over. It
-// reports whether the queue has no ranked consumers left. Call it once, without the lock. When a connection ends, first
-// release the Owner to requeue unacknowledged messages, so that the next consumer receives them in order.
+// Unrank removes a stopped consumer from the ranking (see ConsumeOptions.Ranked), so that the consumers it held back
+// can receive. It reports whether the queue has no ranked consumers left. Call it once, without the connection's lock.
+//
+// When a connection ends, release its Owner before calling Unrank. That requeues the unacknowledged messages first, so
+// the next consumer receives them in order.
 func (k *Consumer) Unrank() (last bool) {
 	if !k.options.Ranked {
 		return false

@@ -53,7 +53,7 @@ func (s *Server) addHandler() bool {
 	return true
 }
 
-// upgrade turns an HTTP request into a WebSocket connection and serves it until it ends.
+// upgrade turns an HTTP request into a WebSocket connection and starts the goroutines that serve the connection.
 func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) {
 	o := &s.options
 	switch offered := r.Header.Values("Sec-WebSocket-Protocol"); {
@@ -75,7 +75,8 @@ func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) {
 		ws.SetReadLimit(-1) // the protocol enforces its own limits
 		socket := &webSocket{ws: ws, conn: r.Context().Value(connKey{}).(net.Conn), binary: o.BinaryOnly}
 		socket.pipeReader, socket.pipeWriter = net.Pipe()
-		// net/http recovers all panics on this goroutine, but some must crash the process (see recoverPanic).
+		// Serve the connection on a new goroutine. On the current one, net/http would recover every panic, but some
+		// panics must crash the process (see recoverPanic).
 		s.handlers.Go(func() { s.newConn(socket).serve() })
 		s.handlers.Go(socket.receive)
 	}
@@ -93,9 +94,11 @@ func (o *Options) supportsAny(offered []string) bool {
 	return false
 }
 
-// allowsOrigin accepts a request if its Origin header is absent, matches a configured origin, or names the same host as
-// the Host header, on any port. DNS rebinding lets an attacker's page pass that last test. If authentication is
-// disabled, the host must therefore also pass [frontends.IsOwnName].
+// allowsOrigin reports whether a request may open a WebSocket. The Origin header must be absent, match a configured
+// origin, or name the same host as the Host header (on any port).
+//
+// With DNS rebinding, an attacker's page can make Origin and Host match. If authentication is disabled, such a match
+// counts only if the host also passes [frontends.IsOwnName].
 func (o *Options) allowsOrigin(r *http.Request) bool {
 	origin := r.Header.Get("Origin")
 	if origin == "" {

@@ -13,8 +13,8 @@ const HighWater = 256 << 10
 
 const (
 	maxPooledBuffer = 64 << 10 // larger buffers are left to the garbage collector
-	// writeChunk is the number of bytes written under one deadline, so a slow client is not mistaken for a
-	// stalled one.
+	// writeChunk is the size of the pieces in which output is written. Each piece gets a new deadline, so a client that
+	// reads slowly but steadily does not time out.
 	writeChunk   = 64 << 10
 	abortTimeout = 20 * time.Millisecond // write timeout after AbortLocked
 )
@@ -40,7 +40,7 @@ func (c *Conn) BufferLocked() []byte {
 	return *c.out.buf
 }
 
-// WriteLocked queues the bytes appended to the result of BufferLocked.
+// WriteLocked queues output for sending. b must be the slice from BufferLocked with the new bytes appended.
 func (c *Conn) WriteLocked(b []byte) {
 	w := &c.out
 	if !w.closed {
@@ -62,7 +62,8 @@ func (c *Conn) BufferedLocked() int64 { return c.out.queued - c.out.flushed }
 // FlushedLocked returns the total number of bytes written to the socket.
 func (c *Conn) FlushedLocked() int64 { return c.out.flushed }
 
-// WaitFlushedLocked releases the lock until all output is written and OnFlush has returned, or the socket fails.
+// WaitFlushedLocked blocks until all output is written and OnFlush has returned, or until the socket fails. It releases
+// the lock while it waits.
 func (c *Conn) WaitFlushedLocked() { c.WaitLocked(func() bool { return !c.out.writing }) }
 
 // AbortLocked stops waiting for a slow client: current and later writes time out almost at once, and the

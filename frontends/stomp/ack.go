@@ -150,8 +150,8 @@ func (c *conn) nackAction(f *frame.Frame) (core.SettleAction, *fault) {
 	return core.SettleReject, nil
 }
 
-// coveredLocked visits the unacknowledged deliveries that an ACK of seq applies to: only seq in client-individual mode,
-// and all earlier ones too in client mode. s may be nil.
+// coveredLocked calls visit for each unacknowledged delivery that an ACK applies to. With ack:client-individual, that
+// is the delivery numbered seq. With ack:client, it is that delivery and all earlier ones. s may be nil.
 func (s *subscription) coveredLocked(seq uint64, visit func(d *delivery)) {
 	if s == nil || s.mode == ackAuto {
 		return
@@ -173,8 +173,8 @@ func (s *subscription) coveredLocked(seq uint64, visit func(d *delivery)) {
 	})
 }
 
-// takeLocked removes the deliveries that an ACK or NACK of seq covers. It returns their settlements and a
-// function to call once the core has applied them.
+// takeLocked stops tracking the deliveries that an ACK or NACK applies to (see coveredLocked). The caller must pass the
+// returned batch to the core, and call the returned function once the core has applied the batch.
 func (s *subscription) takeLocked(seq uint64, action core.SettleAction) (batch []core.Settlement, settled func()) {
 	settled = func() {}
 	if s == nil {
@@ -210,8 +210,9 @@ func (s *subscription) withholdCreditLocked(messages int, bytes int64) (free fun
 	}
 }
 
-// settleFor settles a batch. Whether or not that succeeds, it then calls the "settled" callback and completes the reply
-// with ticket n. Messages that were purged or expired in the meantime are not an error.
+// settleFor applies the settlements of an ACK or NACK frame. Afterward, even on failure, it runs the callback and
+// completes the frame's reply; n is that reply's ticket. Messages that were purged or expired in the meantime are not
+// an error.
 func (c *conn) settleFor(n uint64, queue string, batch []core.Settlement, settled func()) {
 	err := c.SettleAsync(queue, batch, func(_ []error, err error) {
 		settled()

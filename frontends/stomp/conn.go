@@ -123,7 +123,8 @@ func (c *conn) Finish(err error) {
 	c.reader.Close()
 	c.WaitConsumers()
 	c.Lock()
-	c.WaitFlushedLocked() // let written ack:auto messages be deleted before release requeues the rest
+	// Wait until the ack:auto messages in the write buffer are sent and deleted. Otherwise they would be requeued.
+	c.WaitFlushedLocked()
 	c.heartBeat.stop()
 	c.Unlock()
 	c.background.Wait()
@@ -170,7 +171,8 @@ func (c *conn) release() {
 	}
 }
 
-// flushed runs after each write to the socket. It deletes the written messages of ack:auto subscriptions.
+// flushed runs after each write to the socket. With ack:auto, a message counts as acknowledged once it is written, so
+// flushed deletes those messages from their queues.
 func (c *conn) flushed() {
 	c.Lock()
 	c.replies.flushed(c.BufferedLocked())

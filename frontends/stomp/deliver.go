@@ -165,9 +165,10 @@ func (c *conn) pruneLocked() {
 	}
 }
 
-// checkAckTimeout closes the connection if a message has been unacknowledged for too long. An ACK in a transaction
-// takes effect only on COMMIT. checkAckTimeout also requeues the unacknowledged messages of subscriptions that ended
-// more than unsubscribeGrace ago.
+// checkAckTimeout closes the connection if a message has been unacknowledged for too long. A message that was
+// acknowledged inside a transaction can still time out until COMMIT.
+//
+// It also requeues a subscription's unacknowledged messages once the grace period after UNSUBSCRIBE has passed.
 func (c *conn) checkAckTimeout(now int64) {
 	c.Lock()
 	defer c.Unlock()

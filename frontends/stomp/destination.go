@@ -16,8 +16,8 @@ type destinationKind uint8
 const (
 	toQueue     destinationKind = iota
 	toTopic                     // a topic, or a filter in SUBSCRIBE
-	toTemp                      // this connection's temporary queue, by the client's name for it
-	toTempTopic                 // this connection's temporary topic, by the client's name for it
+	toTemp                      // /temp-queue/NAME: a temporary queue of this connection
+	toTempTopic                 // /temp-topic/NAME: a temporary topic of this connection
 	toReply                     // any connection's temporary queue, by its random ID (see conn.token)
 	toMany                      // a comma-separated composite destination
 )
@@ -28,7 +28,7 @@ type destination struct {
 	text      string          // as the client wrote it
 	queue     string          // name in the core
 	topic     string          // topic or filter in the core's syntax
-	canonical bool            // text equals the /queue/ or /topic/ name that the broker would generate
+	canonical bool            // the client spelled the destination exactly as the broker would
 	wild      bool            // topic has wildcards
 	create    bool            // create the queue if it is missing
 	parts     []destination   // members of a composite destination
@@ -192,7 +192,8 @@ func queueDestination(client *core.Client, text, name string) (destination, *fau
 }
 
 // rejectQueueWildcards rejects queue names with ActiveMQ's wildcards, * and >, which are not supported. Treating them
-// as ordinary characters would leave the client waiting on a queue that nobody sends to. %2A and %3E are allowed.
+// as ordinary characters would leave the client waiting on a queue that nobody sends to. A client that wants the
+// literal characters can write %2A and %3E.
 func rejectQueueWildcards(text, name string) *fault {
 	if len(virtualBindings(name)) > 0 {
 		return nil // in Consumer.NAME.VirtualTopic.*, wildcards match topics, which is supported

@@ -67,8 +67,8 @@ func appendNumber(b []byte, name string, n int64) []byte {
 	return append(strconv.AppendInt(b, n, 10), '\n')
 }
 
-// appendDestination appends the destination that the sender used. For a dead letter, it appends the current
-// queue and headers that identify the source queue.
+// appendDestination appends the destination header, which normally repeats the destination that the sender used. For a
+// dead-lettered message, the header names the dead-letter queue, and extra headers name the original queue.
 func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Delivery) []byte {
 	if s.destination != "" {
 		return frame.AppendHeader(b, v, "destination", s.destination)
@@ -80,7 +80,7 @@ func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Deli
 			if a.Kind == core.AttributeProperty && a.Name == destinationName {
 				sent = a.Value
 			}
-			return false // a stored destination is always the first attribute
+			return false // stop here: if the destination was stored, it is the first attribute
 		})
 	}
 	if sent != nil {

@@ -19,7 +19,7 @@ const (
 type reply struct {
 	receipt string
 	fault   *fault
-	size    int           // bytes held until the reply is sent: the frame's body and receipt ID
+	size    int           // size of the client frame's body and receipt ID; counts toward maxPendingBytes
 	starts  *subscription // subscription to start once this reply is sent
 	last    bool          // the connection closes after this reply
 	clean   bool          // the reply confirms a DISCONNECT
@@ -29,8 +29,9 @@ type reply struct {
 type replyQueue struct {
 	push.Replies[reply]
 	pendingBytes int
-	// The sum of these fields is the size of the unsent RECEIPT frames. oldReceiptBytes were buffered before the last
-	// socket write ended, so the next write sends them. newReceiptBytes have been buffered since.
+	// These fields add up to the size of the RECEIPT frames that are still in the write buffer. A RECEIPT is first
+	// counted in newReceiptBytes. When a socket write ends, the count moves to oldReceiptBytes. The following write
+	// sends those frames, and they stop counting.
 	oldReceiptBytes, newReceiptBytes int64
 }
 
@@ -44,12 +45,14 @@ func (q *replyQueue) add(r reply) (ticket uint64) {
 	return q.Reserve(r)
 }
 
-// flushed records a flush that left the given number of bytes in the write buffer.
+// flushed updates the count of unsent RECEIPT bytes after a socket write. Its argument is the number of bytes still in
+// the write buffer.
 func (q *replyQueue) flushed(buffered int64) {
 	q.oldReceiptBytes, q.newReceiptBytes = min(q.newReceiptBytes, buffered), 0
 }
 
-// reserveReply reserves the current frame's position in the reply order and returns a ticket for completeReply.
+// reserveReply queues a reply whose result is not known yet, so that replies keep the order of the client's frames.
+// Pass the returned ticket to completeReply.
 func (c *conn) reserveReply(r reply) uint64 {
 	c.Lock()
 	defer c.Unlock()

@@ -53,12 +53,12 @@ type subscription struct {
 	noLocal       bool               // skip messages published by this client
 	implicit      bool               // created for a reply-to header instead of by SUBSCRIBE
 
-	batchTime int64 // time of the batch being delivered, in Unix milliseconds
+	batchTime int64 // when delivery of the current batch began, in Unix milliseconds
 
 	// Guarded by the connection's lock.
 	unsubscribed bool
 	done         bool  // the consumer has finished
-	graceStart   int64 // start of unsubscribeGrace, in Unix milliseconds
+	graceStart   int64 // when the grace period for ACKs after UNSUBSCRIBE began, in Unix milliseconds
 	unacked      unackedList
 	lastSeq      uint64 // sequence number of the latest delivery
 	usedMessages int    // part of maxMessages in use

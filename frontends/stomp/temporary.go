@@ -129,7 +129,8 @@ func (c *conn) subscribeImplicitly(d destination) *fault {
 	return nil
 }
 
-// dropImplicit ends the subscription that replyTo created for the queue. The client's own SUBSCRIBE replaces it.
+// dropImplicit ends the automatic subscription that a reply-to header created on a temporary queue. It is called when
+// the client sends its own SUBSCRIBE for that queue.
 func (c *conn) dropImplicit(queue string) {
 	c.Lock()
 	defer c.Unlock()

@@ -66,7 +66,8 @@ func appendTopic(b []byte, filter string) []byte {
 // receives the topic's messages.
 const virtualPrefix = "VirtualTopic."
 
-// virtualBindings returns the virtual topic binding implied by a queue's name, if any.
+// virtualBindings returns the binding that a virtual topic's consumer queue needs. For example, the queue
+// Consumer.A.VirtualTopic.orders is bound to the topic VirtualTopic.orders. For other queues it returns nil.
 func virtualBindings(queue string) []core.Binding {
 	rest, ok := strings.CutPrefix(queue, "Consumer.")
 	if !ok {
@@ -100,7 +101,8 @@ func (c *conn) topicPublish(o *outgoing) core.TopicPublish {
 	}
 }
 
-// publisher returns the name that the core uses to keep a client's own messages from its no-local subscriptions.
+// publisher returns the name that identifies this client as a publisher. The core uses it for no-local subscriptions,
+// which must not receive the client's own messages.
 func (c *conn) publisher() string {
 	if c.clientID != "" {
 		return "stomp:" + c.clientID

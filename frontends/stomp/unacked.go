@@ -36,8 +36,8 @@ func (d *delivery) settlement(action core.SettleAction) core.Settlement {
 	return s
 }
 
-// Unless its queue has a redelivery delay, a rejected message is redelivered immediately at first, then with
-// exponential backoff. This keeps a client from spinning on a poison message.
+// Backoff for NACKed messages, which keeps a client from spinning on a poison message. The first few redeliveries are
+// immediate, and then the delay grows exponentially. A queue's own redelivery delay takes precedence.
 const (
 	immediateRedeliveries = 3
 	minNackDelay          = time.Second
@@ -71,7 +71,7 @@ func (l *unackedList) add(d delivery) { l.list = append(l.list, d) }
 // len returns the number of unsettled deliveries.
 func (l *unackedList) len() int { return len(l.list) - l.head - l.settled }
 
-// oldest returns the oldest unsettled delivery, or nil. After settling entries, call compact first.
+// oldest returns the oldest unsettled delivery, or nil. If entries were settled, call compact before calling oldest.
 func (l *unackedList) oldest() *delivery {
 	if l.len() == 0 {
 		return nil

@@ -119,8 +119,8 @@ func TestWebSocket(t *testing.T) {
 		t.Errorf("read after ERROR returned %v, want a normal WebSocket closure", err)
 	}
 
-	// WebSocket text messages must be UTF-8. A body that is not is sent as a binary message, even to a client that uses
-	// text.
+	// WebSocket text messages must be valid UTF-8. The broker therefore sends any other body as a binary message, even
+	// to a client that uses text.
 	a.write(text, "SUBSCRIBE\nid:1\ndestination:/queue/q\n\n\x00")
 	for {
 		kind, m, err := a.conn.Read(a.ctx)

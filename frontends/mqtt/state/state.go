@@ -73,7 +73,7 @@ func ReplayName(key, filter string) string {
 	return Replays(key) + hex.EncodeToString(sum[:16])
 }
 
-// WithID returns the record name of a packet ID under a prefix returned by [In] or [Out].
+// WithID builds a record name by appending a packet ID, as four hex digits, to a prefix from [In] or [Out].
 func WithID(prefix string, id uint16) string {
 	const digits = "0123456789abcdef"
 	return prefix + string([]byte{digits[id>>12], digits[id>>8&15], digits[id>>4&15], digits[id&15]})

@@ -23,7 +23,8 @@ type Reader struct {
 	resize func(size int) error
 }
 
-// NewReader returns a Reader that accepts only a CONNECT of at most maxBytes until SetMax is called.
+// NewReader returns a Reader for a new connection. At first it accepts only CONNECT packets, up to the given size. Call
+// SetMax after CONNECT to accept the other packet types.
 func NewReader(src io.Reader, maxBytes int) *Reader {
 	return &Reader{src: src, max: maxBytes, first: true, resize: func(int) error { return nil }}
 }
@@ -114,7 +115,8 @@ func (r *Reader) Fill() error {
 		if err := r.resize(2 * len(r.buf)); err != nil {
 			return err
 		}
-		// The packet does not fit. Only double the buffer, because a client can declare a length that it never sends.
+		// The packet does not fit. Double the buffer instead of allocating the packet's declared length, because a
+		// client can declare a huge length and never send the data.
 		r.buf = append(r.buf, make([]byte, len(r.buf))...)
 	default:
 		copy(r.buf, have)

@@ -24,8 +24,8 @@ type Limits struct {
 	BodyBytes    int
 }
 
-// maxSharedHead is the size up to which a frame's headers are all substrings of one allocated string. It is small
-// because keeping one value, such as a queue name, keeps that whole string in memory.
+// maxSharedHead is the largest header section that is allocated as a single string, with each header a substring of it.
+// The limit is small because keeping one value, such as a queue name, keeps that whole string in memory.
 const maxSharedHead = 1 << 10
 
 // span locates a header, as offsets from the start of its frame.
@@ -42,7 +42,7 @@ type Reader struct {
 	start, end int // buf[start:end] is unconsumed input
 	smallReads int // number of consecutive small reads
 
-	// State of the current frame. Offsets are relative to start.
+	// State of the frame being parsed. Offsets count from the frame's first byte.
 	line      int // start of the current line
 	scanned   int // where the search for the next newline or NUL resumes
 	bodyStart int // start of the body; 0 while reading headers
