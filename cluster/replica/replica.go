@@ -54,6 +54,7 @@ type Replica struct {
 	member     atomic.Pointer[cluster.Member] // nil unless the node is following the log
 	activity   atomic.Value                   // string: why the node is not following the log
 	damage     atomic.Pointer[error]          // see storeDamage
+	repairs    int                            // number of damaged stores replaced; used only by Run
 	reseeds    chan reseedRequest             // carries Reseed calls to halt, the only receiver
 }
 

@@ -20,7 +20,7 @@ const (
 
 var (
 	errStoreClosed  = errors.New("this node's store is not open")
-	errstoreDamaged = errors.New("the store is damaged")
+	errStoreDamaged = errors.New("the store is damaged")
 )
 
 // storeDamage returns the damage for which the store was closed, or nil. It is cleared when a peer's snapshot
@@ -63,7 +63,7 @@ func (r *Replica) closeIfDamaged() error {
 
 func (r *Replica) markDamaged(cause error) {
 	r.logger.Error("the store is damaged; waiting for a snapshot from another broker", "error", cause, "remedy", damageRemedy)
-	err := fmt.Errorf("%w (%s): %w", errstoreDamaged, damageRemedy, cause)
+	err := fmt.Errorf("%w (%s): %w", errStoreDamaged, damageRemedy, cause)
 	r.damage.Store(&err)
 	r.activity.Store(err.Error())
 }

@@ -18,6 +18,10 @@ const (
 	minTransferBackoff  = time.Second
 	maxTransferBackoff  = 30 * time.Second
 	transferLogInterval = 5 * time.Second
+
+	// maxRepairs limits how many damaged stores one process replaces. A failing disk would otherwise fill up with
+	// quarantined stores, which would also stop this node's log replica.
+	maxRepairs = 3
 )
 
 var errNoSource = errors.New("no broker with an intact, current store is reachable; start one")
@@ -36,6 +40,13 @@ func (r *Replica) restoreSnapshot(ctx context.Context) error {
 	defer r.activity.Store("")
 	if r.storeDamage() == nil {
 		r.activity.Store("fetching a snapshot")
+	} else if r.repairs >= maxRepairs {
+		err := fmt.Errorf("%w again after %d restores; replace the disk and start this node with an empty data directory, "+
+			"or restart it to try again", errStoreDamaged, r.repairs)
+		r.logger.Error("giving up on restoring the store", "error", err)
+		r.activity.Store(err.Error())
+		<-ctx.Done()
+		return ctx.Err()
 	}
 	for backoff, logged := minTransferBackoff, ""; ; backoff = min(2*backoff, maxTransferBackoff) {
 		s, err := r.fetchSnapshot(ctx)
@@ -48,6 +59,9 @@ func (r *Replica) restoreSnapshot(ctx context.Context) error {
 			return err
 		case errors.Is(err, errNoSource):
 			backoff = minTransferBackoff // unlike a transfer, looking for a source is cheap
+		case errors.Is(err, change.ErrDiskFull):
+			err = fmt.Errorf("%w; free some space, for example by moving the %s directory to another disk; "+
+				"if this node's disk cannot hold two stores, stop it and move its %s directory too", err, quarantineDir, storeDir)
 		}
 		reason := "snapshot transfer failed: " + err.Error()
 		if reason != logged {
@@ -55,7 +69,7 @@ func (r *Replica) restoreSnapshot(ctx context.Context) error {
 			logged = reason
 		}
 		if damage := r.closeIfDamaged(); damage != nil {
-			reason = damage.Error() + "; " + reason
+			reason += "; " + damage.Error()
 		}
 		r.activity.Store(reason)
 		if resume, err := r.halt(ctx, time.After(backoff)); resume || err != nil {
@@ -190,7 +204,9 @@ func (r *Replica) installSnapshot(s snapshot) error {
 	if err := peers.Replace(store, store+stagingSuffix); err != nil {
 		return err
 	}
-	r.damage.Store(nil)
+	if r.damage.Swap(nil) != nil {
+		r.repairs++
+	}
 	r.logger.Info("snapshot installed", "from", s.source, "seq", s.at.Seq)
 	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 	"testing/fstest"
+	"testing/synctest"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -101,6 +102,7 @@ type markerStorage struct {
 }
 
 func (s markerStorage) Current() Store { return s.store }
+func (markerStorage) Close() error     { return nil }
 
 func (markerStorage) Verify(_ context.Context, dir string) error {
 	if _, err := os.Stat(filepath.Join(dir, "damaged")); err == nil {
@@ -170,4 +172,24 @@ func TestForkedStoreDoesNotFollowThePrimary(t *testing.T) {
 			t.Errorf("checkFork with history %q = %v, want %v", local, err, want)
 		}
 	}
+}
+
+func TestRepeatedDamageStopsRestores(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := &Replica{opts: &Options{Dir: t.TempDir(), Storage: markerStorage{}}, logger: slog.New(slog.DiscardHandler)}
+		for range maxRepairs {
+			r.markDamaged(change.ErrCorrupt)
+			store := storePath(r.opts.Dir)
+			if err := errors.Join(os.MkdirAll(store, 0o700), os.Mkdir(store+stagingSuffix, 0o700), r.installSnapshot(snapshot{keep: "damaged"})); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Second) // quarantined stores are named by time
+		}
+		r.markDamaged(change.ErrCorrupt)
+		go func() { _ = r.restoreSnapshot(t.Context()) }()
+		synctest.Wait()
+		if got := r.activity.Load().(string); !strings.Contains(got, "replace the disk") {
+			t.Errorf("status = %q, want advice to replace the disk", got)
+		}
+	})
 }
