@@ -14,6 +14,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
@@ -171,6 +172,9 @@ func readMetadata(dir string, logger *slog.Logger) (*metadata, error) {
 // readMetadataFile reads one file. The error wraps change.ErrCorrupt if the file is damaged.
 func readMetadataFile(path string) (*metadata, error) {
 	b, err := os.ReadFile(path)
+	if errors.Is(err, syscall.EIO) { // a bad sector
+		err = fmt.Errorf("%w: %w", change.ErrCorrupt, err)
+	}
 	if err != nil {
 		return nil, err
 	}
