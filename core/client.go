@@ -84,7 +84,7 @@ type Peeked struct {
 	State    MessageState // zero if never received
 	Place    Place
 	InFlight bool // leased, or released with a delay that has not elapsed
-	// Receipt can delete the message without receiving it (on FIFO queues, only while it is in flight). It is
-	// zero for memory queues.
+	// Receipt lets the caller delete the message without receiving it. On a FIFO queue, this works only while the
+	// message is in flight. Receipt is zero for memory queues.
 	Receipt Receipt
 }

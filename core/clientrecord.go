@@ -78,9 +78,9 @@ func (c *Client) Record(ctx context.Context, name string) ([]byte, error) {
 	return recordValue(v)
 }
 
-// Records calls visit, in name order and until it returns false, for each record that has the prefix and sorts after
-// the given name. It sees all earlier commits and may see concurrent ones. The callback runs without locks and may
-// retain the value.
+// Records calls visit for each record whose name has the prefix and sorts after the given name. It goes in name order
+// and stops when visit returns false. It sees all earlier commits and may see concurrent ones. The callback runs
+// without locks and may retain the value.
 func (c *Client) Records(ctx context.Context, prefix, after string, visit func(name string, value []byte) bool) error {
 	if err := c.engine.readBarrier(ctx); err != nil {
 		return err

@@ -59,7 +59,7 @@ type queueDelta struct {
 	published   int
 	tail        Seq        // newest message that the batch publishes to the queue
 	hasDelayed  bool       // a delayed message was published
-	firstExpiry int64      // earliest time a published message expires to the dead-letter queue; 0 if never
+	firstExpiry int64      // earliest time at which a new message expires and is dead-lettered; 0 if never
 	drops       []Seq      // deleted messages
 	lanes       []*lane    // lanes with new messages
 	dedup       []dedupKey // deduplication entries stored by the batch

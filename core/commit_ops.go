@@ -87,8 +87,8 @@ func checkOps(parts []queueOps) error {
 	return nil
 }
 
-// usable loads the queue. A deleted queue is an error only if a message was published directly to it. Settlements and
-// copies from topics or routes are silently skipped.
+// usable loads the queue. If the queue was deleted, a direct publish to it fails with ErrNoQueue. Settlements for a
+// deleted queue, and copies from topics or routes, are silently skipped.
 func (p *queueOps) usable() error {
 	err := p.q.usableLocked()
 	if err != ErrNoQueue || !p.onlyCopies() {

@@ -14,13 +14,13 @@ import (
 const (
 	targetBatchBytes    = 4 << 20  // new operations block while the open batch is larger
 	maxBatchesInFlight  = 2        // batches that are sealed but not yet durable
-	largeOperationBytes = 4 << 10  // admit reserves batch space for operations of at least this size
+	largeOperationBytes = 4 << 10  // sequencer.admit reserves batch space for operations of at least this size
 	minPipelinedBytes   = 64 << 10 // a smaller batch stays open until the previous commit ends
 
-	maxIdleYields = 4                      // coalesceLocked stops after this many yields in a row add no work
+	maxIdleYields = 4                      // coalesceLocked stops once the batch has not grown for this many yields
 	maxYieldTime  = 100 * time.Microsecond // maximum total time that coalesceLocked spends yielding
 
-	minBusyWork     = 32                     // CommitDelay applies only if the last two batches had this much work
+	minBusyWork     = 32                     // CommitDelay applies only if sequencer.recentWork is at least this high
 	commitDelayStep = 200 * time.Microsecond // roughly the time a client needs to send its next request
 )
 
@@ -30,7 +30,7 @@ type sequencer struct {
 	life        *lifecycle
 	clock       *clock.Clock
 	events      *eventBus
-	onDurable   func(*commitBatch) // called with mu held; may be nil
+	onDurable   func(*commitBatch) // optional callback for each batch that becomes durable; runs with mu held
 	asyncCommit bool               // Options.AsyncCommit
 	commitDelay time.Duration      // Options.CommitDelay
 
@@ -197,7 +197,7 @@ func (s *sequencer) barrier() *commit {
 // flush waits until all accepted operations are durable.
 func (s *sequencer) flush() {
 	if c := s.barrier(); c != nil {
-		_ = c.wait() // the operations in the batch report the error
+		_ = c.wait() // each operation in the batch reports the error to its own caller
 	}
 }
 

@@ -38,7 +38,8 @@
 //
 //   - Only durable data is delivered or, without AsyncCommit, acknowledged. Storage exposes writes before
 //     fsync, so reads stop at laneSet.durableTail.
-//   - A lane's stored cursor passes a message only if the same or an earlier Change records or deletes it.
+//   - A lane's stored cursor passes a message only if the same or an earlier Change deletes the message or
+//     stores its delivery record.
 //   - The lease of a deleted message stays in memory until the deletion is durable.
 //   - SingleDelete is used only for a delivery record written exactly once, by this process.
 //   - In every Change, a body segment's count equals the stored records that reference it, including those of

@@ -79,7 +79,7 @@ func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, ba
 		return batch, nil, nil
 	}
 	if hooks := c.engine.life.hooks; ctx == context.Background() {
-		ctx = hooks // use the engine's context directly, so that asynchronous publishes allocate none
+		ctx = hooks // deriving a context would cost every asynchronous publish an allocation
 	} else {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithCancel(ctx)
@@ -140,7 +140,8 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 	if err == nil {
 		err = e.checkEdit(to.Queue, *to != from, &original, m)
 	}
-	if err != nil && e.life.checkServing() == nil { // if the node stopped serving, let the client retry
+	// A client does not retry after a rejection, so report one only while the node is still serving.
+	if err != nil && e.life.checkServing() == nil {
 		return rejection(fmt.Errorf("changed by a plugin: %w", err))
 	}
 	return err
@@ -223,8 +224,8 @@ func (t *Tx) addRerouted(ops []txOp) error {
 	return nil
 }
 
-// callerResults rearranges the results of ops so that each message has the kind of result its publisher
-// expects, even if it was rerouted from a queue to a topic or the reverse.
+// callerResults converts the results of rerouted messages to the type that the publisher expects. For example, a
+// message sent to a queue gets a Published result even if an interceptor rerouted it to a topic.
 func callerResults(ops []txOp, queued []Published, copied []TopicResult) (sends []Published, topics []TopicResult) {
 	for i := range ops {
 		switch op := &ops[i]; {

@@ -108,7 +108,7 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 		if le == nil || !selected(le) {
 			continue
 		}
-		q.journal.putState(batch, le, le.stateAt(now)) // must precede detachLocked, to record that a session held the lease
+		q.journal.putState(batch, le, le.stateAt(now)) // call before detachLocked clears le.owner, to set StateSession
 		q.detachLocked(i)
 		q.returnLeaseLocked(i)
 		q.journal.touchLane(batch, le.lane)
@@ -120,8 +120,10 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 	return nil
 }
 
-// leaseToSessionLocked gives lease i to the session o. Normally the delivery record is written later, and the lane's
-// stored cursor waits at the message until then. The cursor of the delayed lane cannot wait, so the record of a delayed
+// leaseToSessionLocked gives lease i to the session o.
+//
+// Normally the delivery record is written later. Until then, the lane's stored cursor does not advance past the
+// message, so a restart still finds it. The delayed lane cannot hold back its cursor, so the record of a delayed
 // message is written immediately.
 func (q *queue) leaseToSessionLocked(i int32, o *Owner, now int64, p *pick) {
 	le := &q.leases.slab[i]

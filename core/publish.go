@@ -27,7 +27,7 @@ type pendingMessage struct {
 	skip         skipReason
 	allOrNothing bool  // a full queue fails the publish instead of skipping this copy
 	op           int32 // index of this message's entry in the caller's results; negative if it has none
-	sourceOp     int32 // for a route copy, the original message's op field plus 1
+	sourceOp     int32 // for a copy made by a route, the 1-based result index of the original message
 	size         int64 // for a copy, the size checked against QueueConfig.MaxMessageBytes
 	seq          Seq
 	share        *sharedBody     // set if the body is large enough to share between copies
@@ -315,7 +315,7 @@ func (q *queue) checkCapacityLocked(n int, size int64) error {
 		return nil
 	}
 	if c.InOrder && q.wouldExceedLocked(int64(n)+c.MaxMessages/8, size+c.MaxBytes/8) {
-		q.startExpiryLocked() // nearly full: remove expired messages, since an offline session has no receives to do it
+		q.startExpiryLocked() // nearly full: receives normally drop expired messages, but the client may be offline
 	}
 	if q.wouldExceedLocked(int64(n), size) {
 		return ErrQueueFull

@@ -18,7 +18,7 @@ type queue struct {
 
 	mu      sync.Mutex
 	rec     *queueRecord // immutable; replaced when the configuration changes
-	deleted bool         // the queue stays in the catalog until its deletion is durable
+	deleted bool         // the queue was deleted; it stays in the catalog until the deletion is durable
 	evicted bool         // no longer in the catalog; callers must look the name up again
 	loaded  bool         // leases and lanes have been read from storage
 	readErr error        // most recent storage read error
@@ -109,7 +109,7 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if delta.dropped && q.deleted && delta.qid == q.journal.qid {
-		q.engine.queues.remove(q) // purges also set delta.dropped; the QID check rules those out
+		q.engine.queues.remove(q) // this batch deleted the queue; an earlier purge would have an older QID
 	}
 	q.dedup.durable(n, delta.dedup)
 	if delta.qid != q.journal.qid || q.deleted {

@@ -17,7 +17,7 @@ type ageTracker struct {
 	n       int64     // total number of messages in all spans
 	scanned bool      // the scan of storage has finished, and spans includes its result
 	scan    *ageScan  // scan in progress, or nil
-	from    Seq       // first message counted when published rather than by the scan; 0 if none
+	from    Seq       // messages from this one on are counted on arrival, so the scan stops here; 0 if none
 
 	// received lists the messages that fall within a span but do not count as delayed, because they were
 	// received before the delay was set.
@@ -31,8 +31,8 @@ type ageSpan struct {
 	n                 int64
 }
 
-// maxAgeSpans is the approximate number of spans that cover one delay period. A message may still be counted
-// for up to delay/maxAgeSpans after its delay ends.
+// maxAgeSpans is roughly how many ageSpans the queue's delay is divided into. This sets the precision: a message may
+// still be counted as delayed for up to delay/maxAgeSpans after it becomes ready.
 const maxAgeSpans = 1024
 
 // add counts a message that is newer than all others.
@@ -171,7 +171,8 @@ type agedMessage struct {
 	at    int64
 }
 
-// maxLinearScan is how many messages past their delay a scan reads one by one before it switches to binary search.
+// maxLinearScan is how many messages a scan skips one by one while looking for the first that is still delayed. After
+// that, it switches to binary search.
 const maxLinearScan = 64
 
 // run scans every message group and collects the still-delayed messages in r.found, oldest first.

@@ -348,7 +348,8 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	}
 	var done *commit
 	e := c.engine
-	<-e.bindings.ready // wait for bindings to load; if that failed, they are inactive, so continue
+	// Wait for the stored bindings to load. A load error disables them, so it need not prevent the deletion.
+	<-e.bindings.ready
 	var memory *queue
 	err := e.withQueue(name, func(q *queue) error {
 		if memory = q; q.memory != nil {

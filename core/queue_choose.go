@@ -4,7 +4,9 @@ package core
 // to the receiving consumer do not count toward the quota.
 type quota struct {
 	groups int // unassigned groups that a sticky consumer may claim
-	rest   int // messages the receive may take (groups, on a FIFO queue; ungrouped messages, for a sticky consumer)
+	// rest is the number of messages that the receive may take. On a FIFO queue, it counts groups instead. For a
+	// sticky consumer, it counts only ungrouped messages.
+	rest int
 }
 
 // popFirst removes the first element of a ring.
@@ -104,8 +106,8 @@ func (dp *dispatcher) nextInRing(now int64) (candidate, findResult) {
 	return candidate{}, foundNone
 }
 
-// rotate advances the round robin after a message was taken. FIFO and priority lanes keep their turn until
-// they are exhausted. It reports whether the message's group was newly assigned to the consumer.
+// rotate gives the next lane its turn after a message was taken. FIFO and priority lanes keep their turn while they
+// have ready messages. The result is true if this delivery assigned the message's group to the sticky consumer.
 func (dp *dispatcher) rotate(c *candidate, to *Consumer, delivered bool) (first bool) {
 	switch {
 	case c.cl != nil && !dp.lanes.fifo():

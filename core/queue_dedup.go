@@ -54,7 +54,9 @@ func (o dedupOverlay) durable(n uint64, keys []dedupKey) {
 // duplicates are acknowledged.
 func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMessage) (fresh int, size int64, waitFor uint64, err error) {
 	var batch map[dedupKey]*pendingMessage
-	now := x.clock.Now() // a concurrent publish may have stored the same ID after our messages were timestamped
+	// Search up to the current time. A concurrent publish may have stored the same ID after these messages were
+	// timestamped.
+	now := x.clock.Now()
 	for i := range pending {
 		d := &pending[i]
 		d.original, d.sameAs = nil, nil
@@ -185,7 +187,8 @@ type dedupIndex struct {
 
 // start initializes the filter and schedules expiry of any stored entries.
 func (x *dedupIndex) start() error {
-	// Storage may hold IDs from earlier in this minute that no filter has seen, so trust filters from the next minute.
+	// The Bloom filters start empty, but storage may hold IDs from earlier in this minute. The filters are therefore
+	// reliable only from the next minute on.
 	x.filter.from = uint32(x.clock.Now()/minuteMS) + 1
 	x.filter.minutes = make(map[uint32]*bloom)
 	x.timer = time.AfterFunc(time.Hour, x.expire)

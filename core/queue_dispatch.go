@@ -32,7 +32,7 @@ func (dp *dispatcher) reset(st *QueueState) {
 	dp.sticky.reset()
 }
 
-// add appends a new message to the lane at p and returns the lane. The keep flag allows the record to be cached.
+// add appends a new message to the lane at p and returns the lane. If keep is false, the message is not cached.
 func (dp *dispatcher) add(p Place, s Seq, rec []byte, keep bool) *lane {
 	l := dp.lanes.tail
 	if p.Kind != PlaceTail {
@@ -72,7 +72,8 @@ func (dp *dispatcher) restore(r Ref, ms MessageState, now int64) {
 	l := dp.lanes.get(r.Place)
 	ready := ms.VisibleAt <= now || ms.Flags&change.StateSession != 0
 	// If the lane already has too many requeued messages in memory, leave this lease in storage to be read later. That
-	// is safe only before the lane's cursor. After it, a message with no lease in memory is taken to be new.
+	// is safe only for a message that the lane's cursor has passed. Any other message would look new without a lease in
+	// memory.
 	if ready && l != nil && r.Seq < l.pos && (l.spill != 0 || int64(l.numReturned) >= dp.lanes.budget.returnedMax.Load()) {
 		if l.spill == 0 {
 			l.spill = r.Seq

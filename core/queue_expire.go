@@ -117,7 +117,8 @@ func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 	return err == nil && (rec.Config.ExpiredToDLQ || rec.Config.pastRetention(max(st.OldestAt, head), e.clock.Now()))
 }
 
-// evict unloads the queue if it is idle and returns q.headAt. Callers that still hold q then get errEvicted.
+// evict unloads the queue if it is idle. Callers that still hold q then get errEvicted. The result is the enqueue time
+// of the oldest message as of the last sweep, or 0 if unknown.
 func (q *queue) evict() int64 {
 	e := q.engine
 	q.mu.Lock()
@@ -181,8 +182,8 @@ func (q *queue) expiredQueue() *queue {
 	return q.engine.deadLetterQueue(q)
 }
 
-// scheduleExpiryLocked requests an expiry scan by the given time, unless that is 0. The caller arms the
-// timer.
+// scheduleExpiryLocked requests an expiry scan no later than the given time. A time of 0 does nothing. The caller arms
+// the timer.
 func (q *queue) scheduleExpiryLocked(at int64) { q.expiryScanAt = earliest(q.expiryScanAt, at) }
 
 // scheduleExpiryNowLocked requests an immediate expiry scan if the queue dead-letters expired messages.

@@ -17,7 +17,7 @@ type journal struct {
 	bodies   *bodyStore
 
 	qid       QID              // key space that currently stores the queue's messages
-	state     QueueState       // includes uncommitted operations; its cursors are updated by the snapshot method
+	state     QueueState       // counters, including uncommitted operations; journal.snapshot updates the cursors
 	deferred  []deferredRecord // oldest first
 	deletions int              // deletions since state.OldState was last recomputed
 
@@ -223,8 +223,9 @@ func (j *journal) flushDeferred(seq *sequencer, now int64) {
 }
 
 // raiseWatermark keeps QueueState.Watermark above every message delivered without a delivery record. After a crash,
-// messages below the watermark are flagged as possibly redelivered. The result reports whether the delivery must wait
-// for a commit, which is the case for a session while the latest watermark is not durable.
+// messages below the watermark are flagged as possibly redelivered.
+//
+// It returns true if the delivery must wait for the new watermark to become durable. Only deliveries to a session wait.
 func (j *journal) raiseWatermark(batch *commitBatch, picks []pick, session bool, durable uint64) bool {
 	if !j.stored() {
 		return false

@@ -43,7 +43,7 @@ type lane struct {
 
 	returned    minHeap[Seq] // messages ready for redelivery; may contain stale entries
 	numReturned int          // number of entries in the heap above that are not stale
-	spill       Seq          // lowest requeued message whose lease may exist only in storage; 0 if none
+	spill       Seq          // sequence number from which to reload leases that were dropped from memory; 0 if none
 
 	inFlight []Seq // in-flight messages that block the rest of a FIFO group, sorted
 
@@ -152,8 +152,8 @@ func (w *window) remove(p position) {
 // startsWithHole reports whether the message of the first entry was already taken out of order.
 func (w *window) startsWithHole() bool { return w.len() > 0 && w.front().rec == nil }
 
-// trim advances the cursor past entries at the front of the window whose messages were taken out of order. A restart
-// still finds those messages: each has a delivery record, or is in l.unrecorded and so holds back storedCursor.
+// trim removes already taken messages from the front of the window and advances the cursor past them. A restart still
+// finds such a message. Either it has a delivery record, or it is in l.unrecorded, which storedCursor never passes.
 func (l *lane) trim() {
 	for l.win.startsWithHole() {
 		l.pos = max(l.pos, l.win.pop().seq+1)

@@ -38,7 +38,7 @@ type memoryBudget struct {
 	windowMax   int64
 	windowBytes atomic.Int64 // cached by stored queues
 	memoryBytes atomic.Int64 // held by memory queues
-	returnedMax atomic.Int64 // number of requeued messages per lane whose leases are kept in memory
+	returnedMax atomic.Int64 // limit on the leases of requeued messages that one lane keeps in memory
 }
 
 // hasCapacity reports whether more messages may be cached.
@@ -81,7 +81,7 @@ const (
 type candidate struct {
 	l     *lane       // nil for the delayed lane
 	index int32       // lease index, or -1 if the message has no lease
-	e     entry       // set if the message has no lease
+	e     entry       // the message itself; set only if it has no lease
 	cl    *cursorLane // set if a selector found the message
 }
 
@@ -133,7 +133,8 @@ func (ls *laneSet) ready(l *lane) bool {
 	return !ls.fifo() || len(l.inFlight) == 0 || s < l.inFlight[0]
 }
 
-// head returns the next message of l, or the start of the next page if that message is not in memory.
+// head returns the sequence number of the lane's next message. If that message is not in memory, it returns the number
+// at which the next storage read starts. The second result is false if the lane has nothing to deliver.
 func (ls *laneSet) head(l *lane) (Seq, bool) {
 	if le := ls.leases.firstReturned(l); le != nil {
 		return le.seq, true

@@ -93,7 +93,8 @@ type leaseTable struct {
 	inFlight, hidden int // number of leases with each status
 }
 
-// leaseTickMS is the resolution of lease deadlines. Leases due in the same tick share a bucket and expire at its end.
+// leaseTickMS is the resolution of lease deadlines. Leases whose deadlines fall in the same tick share a bucket, and
+// all expire at the end of that tick.
 const leaseTickMS = 16
 
 type bucket struct {

@@ -13,7 +13,7 @@ type leaseIndex struct {
 	free []int32           // indexes of unused blocks
 	n    int
 
-	last  Seq // key in runs of the most recently used block
+	last  Seq // most recently used key of the runs map
 	lastI int32
 }
 

@@ -74,9 +74,10 @@ func (pg *pager) readMore(c *candidate) error {
 	return pg.fetch(c.l)
 }
 
-// readAhead loads the next lanes in round-robin order until they can supply the given number of messages. A receive
-// that already has a message returns rather than read storage, so without this it would return only one lane's
-// messages.
+// readAhead loads the next lanes in round-robin order until they can supply the given number of messages.
+//
+// A receive stops reading storage as soon as it has one message. Without readAhead, it would return messages from only
+// one lane.
 func (pg *pager) readAhead(limit int, to *Consumer) error {
 	ring := func() []*lane {
 		switch {

@@ -54,7 +54,7 @@ type QueueState struct {
 	Cursor    Seq    // all earlier messages in the tail lane have a delivery record or are deleted
 	DueCursor uint64 // DueCursor and DueSeq together form the cursor of the delayed lane
 	DueSeq    Seq
-	OldState  Seq    // no delivery record in the tail lane has a lower sequence number
+	OldState  Seq    // lower bound on the sequence numbers of the tail lane's delivery records
 	Ordinal   uint64 // total number of messages ever enqueued
 	Watermark Seq    // every message delivered without a delivery record has a lower sequence number
 	OldestAt  int64  // no message was enqueued before this time (Unix milliseconds); 0 if the queue is empty

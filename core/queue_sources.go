@@ -89,7 +89,7 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 // greater than any byte of a UTF-8 queue name.
 func afterSources(deadLetter string) string { return sourcePrefix(deadLetter) + "\xff" }
 
-// deadLetterOf extracts the dead-letter queue from a record name, or returns "" if the name is malformed.
+// deadLetterOf returns the dead-letter queue's name from the key of a source record, or "" if the key is malformed.
 func deadLetterOf(record string) string {
 	const digits = 3
 	rest := record[len(sourceRecords):]

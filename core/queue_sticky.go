@@ -6,7 +6,8 @@ import (
 	"sync"
 )
 
-// maxIdleGroups limits how many empty message groups stay assigned to a consumer. The oldest is forgotten first.
+// maxIdleGroups is the number of empty message groups per queue that keep their consumer. Beyond that, the group that
+// has been empty longest loses its assignment.
 const maxIdleGroups = 4096
 
 // Consumer provides sticky message groups on a standard queue: once it receives a message of a group, no
@@ -37,7 +38,7 @@ func (c *Consumer) Close() { c.update(func() { c.closed = true }) }
 // Stick enables or disables sticky groups for the consumer. They are enabled initially.
 func (c *Consumer) Stick(on bool) { c.update(func() { c.disabled = !on }) }
 
-// update applies a state change and removes the consumer from its queue.
+// update calls the apply function to change the consumer's settings, and then unassigns its message groups.
 func (c *Consumer) update(apply func()) {
 	if q := c.detach(apply); q != nil {
 		q.removeConsumer(c)
@@ -82,9 +83,11 @@ func (c *Consumer) CloseGroup(r Receipt) {
 	}
 }
 
-// stickyGroups assigns the message groups of a queue to consumers. Each group is a lane. A lane with a ready message is
-// listed in its consumer's round-robin ring or, if unassigned, in free, so a receive never has to search for one. The
-// lane also stays in laneSet.ring, which serves receives that have no Consumer.
+// stickyGroups assigns the message groups of a queue to consumers. Each group is a lane.
+//
+// Lanes with a ready message are kept in round-robin lists (rings), so a receive never has to search for one. An
+// assigned lane is in Consumer.ring, and an unassigned lane is in stickyGroups.free. Both also stay in laneSet.ring,
+// which serves receives that have no Consumer.
 type stickyGroups struct {
 	lanes   *laneSet
 	waiters *waitQueue
@@ -92,9 +95,9 @@ type stickyGroups struct {
 
 	consumers map[*Consumer]struct{}
 	free      []*lane
-	scheduled int // total number of lanes in the free ring and in the consumers' rings
+	scheduled int // total number of lanes in stickyGroups.free and in every Consumer.ring
 
-	idle  map[Place]*list.Element // assignments of groups that have no messages
+	idle  map[Place]*list.Element // remembers the consumer of each group that is currently empty
 	order list.List               // idleGroup values, oldest first
 }
 
@@ -214,7 +217,8 @@ func (g *stickyGroups) reset() {
 	g.free, g.scheduled = nil, 0
 }
 
-// schedule adds a ready lane to its consumer's ring, or to the free ring if unassigned, and wakes a consumer.
+// schedule queues a ready lane for its consumer and wakes that consumer. An unassigned lane is added to g.free instead,
+// and any sticky consumer may be woken for it.
 func (g *stickyGroups) schedule(l *lane) {
 	if g == nil || l == g.lanes.tail || l.inStickyRing || !g.lanes.ready(l) {
 		return
@@ -357,7 +361,7 @@ func (g *stickyGroups) sweepRing(ring []*lane) (kept []*lane) {
 		l.inStickyRing = false
 		g.scheduled--
 		if !l.inRing {
-			g.onIdle(l) // dispatcher.sweepRing handles lanes in the main ring
+			g.onIdle(l) // a lane that is still in laneSet.ring is freed by dispatcher.sweepRing instead
 		}
 	}
 	return kept

@@ -154,9 +154,10 @@ func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 // crash.
 func (q *queue) maybeDeliveredLocked(s Seq) bool { return s < q.redeliverBelow }
 
-// reserveDeadLetterLocked sets lease i aside, so that no receive takes the message before it is dead-lettered. The
-// lane's cursor may be committed before the move is, and after a crash a message behind the cursor is found only
-// through its delivery record. If there is no such record yet, it appends a pick that writes one.
+// reserveDeadLetterLocked sets lease i aside, so that no receive takes the message before it is dead-lettered.
+//
+// If the message has no delivery record, it appends a pick that writes one. The lane's stored cursor may pass the
+// message before the move is committed. After a crash at that point, only the delivery record leads to the message.
 func (q *queue) reserveDeadLetterLocked(i int32, now int64, picks *[]pick) Seq {
 	le := &q.leases.slab[i]
 	le.status = leaseDead
@@ -168,15 +169,15 @@ func (q *queue) reserveDeadLetterLocked(i int32, now int64, picks *[]pick) Seq {
 	return le.seq
 }
 
-// dropPickLocked marks lease i as deleted and returns the pick that writes the deletion.
+// dropPickLocked marks lease i as deleted. The returned pick tells writePicksLocked to delete the message from storage.
 func (q *queue) dropPickLocked(i int32) pick {
 	le := &q.leases.slab[i]
 	le.status = leaseDeleting
 	return pick{ref: le.ref(q.journal.qid), index: i, drop: true}
 }
 
-// writePicksLocked adds the chosen messages to the open batch. It returns the commit that the response must await, or
-// nil.
+// writePicksLocked adds the delivery records and deletions of the chosen messages to the open batch. It returns the
+// commit that the response must wait for, or nil.
 func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 	if !slices.ContainsFunc(picks, func(p pick) bool {
 		return p.drop || p.setState || p.ref.Seq >= q.journal.state.Watermark && q.memory == nil

@@ -2,7 +2,8 @@ package core
 
 import "time"
 
-// armLocked sets the timer to the earliest lease deadline, due time, deferred delivery record or expiry scan.
+// armLocked sets the queue's timer for the next of these events: a lease expires, a delayed message becomes due, a
+// postponed delivery record must be written, or an expiry scan must start.
 func (q *queue) armLocked() {
 	at := earliest(earliest(q.leases.due(), q.dispatch.nextDueAt()), q.expiryScanAt)
 	if len(q.journal.deferred) > 0 {

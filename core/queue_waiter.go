@@ -1,6 +1,6 @@
 package core
 
-// maxExpected caps wakeups.expected, the number of recently active receivers for which a share of messages is left.
+// maxExpected is the upper limit of wakeups.expected.
 const maxExpected = 16
 
 // waitQueue holds the parked (waiting) receives of one queue and divides ready messages fairly among them.
@@ -16,16 +16,19 @@ type wakeups struct {
 	parkedAt uint64 // counter that numbers waiters in arrival order
 	waiters  int    // signaled waiters that have not run yet
 	reserved int    // messages reserved for those waiters
-	expected int    // number of receivers in the last wakeup round that are likely to receive again soon
+	// expected estimates how many receivers will soon ask for more messages. dispatcher.fairShare leaves a share for
+	// each of them. It starts as the number of waiters at the last wakeup.
+	expected int
 	// skipped is set if a waiter could have taken a message but was not woken, because the message was meant for
 	// another waiter. The skipped waiter is woken if messages remain after all woken waiters have run.
 	skipped     bool
 	virtualTime uint64 // fair queuing clock; see waitQueue.assign
 
-	// Waiters with a selector run first, because other waiters could take the few messages that match.
-	withSelector   int // signaled waiters that have a selector
-	deferred       int // messages for which other waiters are woken once withSelector is 0
-	deferredGroups int // unassigned groups for which sticky consumers are woken once withSelector is 0
+	// Waiters with a selector run first, because other waiters could take the few messages that match. Wakeups of the
+	// other waiters are postponed until then.
+	withSelector   int // number of woken waiters with a selector that have not run yet
+	deferred       int // number of ready messages whose wakeup is postponed
+	deferredGroups int // number of unassigned sticky groups whose wakeup is postponed
 }
 
 // waiter is a receive that is waiting for messages. All fields except ch are guarded by the queue lock.
@@ -105,8 +108,9 @@ func (wq *waitQueue) parkAgain(w *waiterList, x *waiter) {
 	w.n++
 }
 
-// signal wakes the oldest waiters in two lists to receive n messages. The second list may be nil. The
-// messages are divided evenly among the parked waiters and the signaled waiters that have not run yet.
+// signal wakes waiters from lists a and b, oldest first, to receive n messages. List b may be nil. Each waiter gets an
+// equal share of the messages. Waiters that were woken earlier and have not run yet also count when the shares are
+// computed.
 func (wq *waitQueue) signal(n int, a, b *waiterList) {
 	waiting := a.n
 	if b != nil {
@@ -172,7 +176,7 @@ func (wq *waitQueue) assign(cursors []*selectorCursor, l *lane) *selectorCursor 
 	if len(cursors) == 0 {
 		return nil
 	}
-	const turn = 1 << 20 // virtual cost of one message, divided among a list's waiters
+	const turn = 1 << 20 // one message advances a list's virtual time by this much, divided by its number of waiters
 	var chosen *selectorCursor
 	var list *waiterList
 	n := wq.plain.n
@@ -208,8 +212,8 @@ func (wq *waitQueue) markSkipped(cursors []*selectorCursor, except *selectorCurs
 	}
 }
 
-// waitersOf returns the list in which a receive parks and whether a message may be available for it. The list
-// is nil if the receive's selector cursor has been dropped.
+// waitersOf returns the waiter list for a receive with the given options. It also reports whether a message may be
+// available for that receive. The list is nil if the cursor for the receive's selector has been dropped.
 func (dp *dispatcher) waitersOf(o *ReceiveOptions, to *Consumer) (list *waiterList, available bool) {
 	if to != nil {
 		return &dp.waiters.sticky, dp.sticky.available(to)
@@ -263,8 +267,8 @@ func (dp *dispatcher) wakeList(list *waiterList, n int) {
 	}
 }
 
-// wakeSkipped wakes waiters that were left waiting because the ready messages were meant for others. It does so only
-// once those others have all run, and only if messages remain.
+// wakeSkipped gives a second chance to waiters that were passed over when messages were assigned. It wakes them if
+// every woken waiter has run and messages still remain.
 func (dp *dispatcher) wakeSkipped() {
 	if !dp.waiters.wakeups.skipped || dp.waiters.wakeups.waiters > 0 {
 		return
@@ -316,8 +320,8 @@ func (dp *dispatcher) wakeAll() {
 	}
 }
 
-// forwardIfMoved handles a woken waiter that now belongs to a different list because of Consumer.Stick or
-// Consumer.Close. That waiter may not take the message it was woken for, so another waiter in its old list is woken.
+// forwardIfMoved passes a wakeup on if Consumer.Stick or Consumer.Close has moved the woken waiter to a different list.
+// The moved waiter might no longer take the message, so another waiter in its old list is woken.
 func (dp *dispatcher) forwardIfMoved(w *waiter, list *waiterList) {
 	if w != nil && w.woken && w.list != list {
 		dp.wakeList(w.list, 1)
@@ -338,8 +342,8 @@ func (dp *dispatcher) forward(w *waiter) {
 	dp.wakeSkipped()
 }
 
-// consumeWakeup releases the messages reserved for a waiter that is running or canceled, and returns their
-// count.
+// consumeWakeup is called when a woken waiter runs or is canceled. It ends the waiter's reservation and returns the
+// number of messages that were reserved.
 func (dp *dispatcher) consumeWakeup(x *waiter) (reserved int) {
 	if x == nil || x.reserved == 0 {
 		return 0

@@ -138,8 +138,9 @@ func (rp *reaper) reapSegments() (some bool, err error) {
 	return len(runs) > 0, nil
 }
 
-// reapOne atomically removes the keys of a deleted or purged queue and the stored task. Messages with shared bodies are
-// first removed one by one, because a bulk deletion would not decrement the bodies' reference counts.
+// reapOne removes the data of one deleted or purged queue. The same commit removes the marker that scheduled this work.
+// Messages with shared bodies are first removed one by one, because a bulk deletion would not decrement the bodies'
+// reference counts.
 func (rp *reaper) reapOne(r reapTask) error {
 	if r.shared {
 		if err := rp.reapSharedOf(r.qid); err != nil {
@@ -163,7 +164,7 @@ func (rp *reaper) reapOne(r reapTask) error {
 	return err
 }
 
-// reapSharedOf removes the messages under q that have shared bodies. It can safely run again after an interruption.
+// reapSharedOf removes every message of queue q that has a shared body. It can safely run again after an interruption.
 func (rp *reaper) reapSharedOf(q QID) error {
 	lanes := []Place{{}}
 	err := rp.store.Lanes(q, Place{}, func(p Place, _ []byte) bool {

@@ -28,7 +28,7 @@ type SalvagedStore interface {
 type RepairedQueue struct {
 	Name         string `json:"name"`
 	Messages     int64  `json:"messages"`
-	Expected     *int64 `json:"expected"` // the last readable message count; nil if there is none
+	Expected     *int64 `json:"expected"` // message count stored before the repair; nil if it was lost
 	SettingsLost bool   `json:"settings_lost"`
 }
 
@@ -113,7 +113,7 @@ func (rp *repair) queue(qid QID) *queueRepair {
 func (rp *repair) loadQueues() error {
 	setName := func(name string, qid QID) {
 		if other := rp.current[name]; other != 0 && other != qid {
-			rp.queue(min(other, qid)).removed = true // a name is reused only after a deletion or purge
+			rp.queue(min(other, qid)).removed = true // the lower QID is left over from before a deletion or purge
 		}
 		rp.queue(qid).name, rp.current[name] = name, max(qid, rp.current[name])
 	}
@@ -172,7 +172,7 @@ func (rp *repair) countMessage(r Ref, rec []byte) error {
 	return err
 }
 
-// add counts the next message of a lane. The lane's cursor passes only its leading received messages.
+// add counts the next message of a lane. It advances the lane's cursor until the first message that was never received.
 func (q *queueRepair) add(r Ref, received bool) {
 	q.state.Messages++
 	if received {
@@ -229,8 +229,8 @@ func (rp *repair) writeQueue(qid QID, q *queueRepair) RepairedQueue {
 	return result
 }
 
-// repairBinding attaches a binding to the queue of its name, whose ID may have changed, or deletes the binding
-// if there is no such queue.
+// repairBinding updates the queue ID in a stored binding, because the repair may have changed that ID. It finds the
+// queue by name, and deletes the binding if the queue no longer exists.
 func (rp *repair) repairBinding(name string, value []byte) bool {
 	edit := change.Edit{Kind: change.EditDropRecord, Key: []byte(name)}
 	if b, err := decodeBinding(name, value); err == nil {

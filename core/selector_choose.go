@@ -44,7 +44,8 @@ func (ss *selectorSet) mayMatch(v *selectorCursor) bool {
 	return f != foundNone
 }
 
-// nextInOrder is dispatcher.nextInOrder for a selector. The fresh flag makes it skip repeatedly redelivered messages.
+// nextInOrder is like dispatcher.nextInOrder, but considers only messages that match the selector. If the fresh
+// argument is true, it skips messages that have been redelivered repeatedly.
 func (ss *selectorSet) nextInOrder(v *selectorCursor, fresh bool) (candidate, findResult) {
 	if ss.lanes.multiLane() {
 		due, f := ss.nextInLane(v.due, fresh)
@@ -155,7 +156,8 @@ func (ss *selectorSet) recordAt(cl *cursorLane, p position) []byte {
 	return nil
 }
 
-// take removes a matching message from the selector's cursor and from its lane, where it need not be the first.
+// take removes a matching message from the selector's cursor and from its lane. The message may be anywhere in the
+// lane.
 func (ss *selectorSet) take(c *candidate) {
 	cl := c.cl
 	p := position{seq: c.e.seq, due: c.e.due}

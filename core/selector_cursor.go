@@ -15,9 +15,9 @@ const (
 	cursorPageBytes   = 64 << 10
 
 	maxSelectors     = 1024            // selectors in use per queue
-	maxCursorMatches = 4096            // a lane's new messages are not tested while more matches await delivery
+	maxCursorMatches = 4096            // a cursor with more undelivered matches in a lane stops testing new messages
 	cursorActiveMS   = 10 * 1000       // an unused cursor stops evaluating new messages after this time
-	maxLeases        = 2 * MaxInFlight // leases per queue at which selector receives pause
+	maxLeases        = 2 * MaxInFlight // receives with a selector pause while the queue has this many leases
 	cursorIdleMS     = minuteMS        // an unused cursor is dropped after this time
 )
 
@@ -32,7 +32,7 @@ type selectorSet struct {
 	index   *selectorIndex             // built on demand
 	scans   int                        // page scans in progress
 	deleted map[Seq]struct{}           // messages deleted during those scans, which may still return them
-	limited bool                       // a selector receive stopped at MaxInFlight or maxLeases
+	limited bool                       // a receive with a selector hit the MaxInFlight or maxLeases limit
 }
 
 // selectorCursor tracks the messages that match one selector, so that each message is tested only once. The first
@@ -73,7 +73,8 @@ type cursorLane struct {
 	poison minHeap[position] // matches received more than poisonThreshold times
 	win    window            // matching records from the last page
 
-	// head caches the record of message headSeq. On a FIFO queue, headMatches instead caches whether it matches.
+	// These fields cache the lane's next message. headSeq is its sequence number, and head is its encoded form. A FIFO
+	// queue caches only headMatches, which says whether the message matches the selector.
 	headSeq     Seq
 	head        []byte
 	headMatches bool
@@ -110,7 +111,8 @@ func (v *selectorCursor) enqueue(cl *cursorLane) {
 	}
 }
 
-// leaveRing removes ring[i], and drops the lane's state if it is empty.
+// leaveRing removes lane i from the cursor's round-robin list. It also frees the cursorLane if that has no matches,
+// nothing cached and nothing left to scan.
 func (v *selectorCursor) leaveRing(i int) {
 	cl := v.ring[i]
 	cl.inRing = false
@@ -137,8 +139,8 @@ func posOf(le *lease) position {
 	return position{seq: le.seq}
 }
 
-// selectorIndex avoids testing every selector on every message. A selector that requires an exact value, such as color
-// = 'red', is tested only on messages that have that value.
+// selectorIndex avoids testing every selector on every message. For example, the selector color = 'red' requires an
+// exact value, so it is tested only on messages that have that value.
 type selectorIndex struct {
 	env    *message.SelectorEnv
 	names  []cursorsByValue
@@ -290,8 +292,8 @@ func (ss *selectorSet) onSpilled(le *lease) {
 	delete(ss.matches, le.seq)
 }
 
-// onDurable evaluates the messages that have just become durable (those after the given sequence number). It returns
-// the number of messages that it assigned to waiters.
+// onDurable tests the selectors on the messages that have just become durable. The old argument is the newest sequence
+// number that was durable before. The result is the number of messages assigned to waiters.
 func (ss *selectorSet) onDurable(lanes []*lane, old Seq) (reserved int) {
 	reserved = ss.onLaneDurable(ss.lanes.tail, old)
 	for _, l := range lanes {

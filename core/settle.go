@@ -146,7 +146,7 @@ func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []
 	})
 }
 
-// writeDecisionsLocked adds decisions for distinct messages to the open batch.
+// writeDecisionsLocked adds validated settlements to the open batch. Each must refer to a different message.
 func (q *queue) writeDecisionsLocked(user string, decisions []decision, dlq *queue) (*commit, error) {
 	g, err := q.engine.seq.beginAs(user)
 	if err != nil {
@@ -226,8 +226,8 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 	now := q.engine.clock.Now()
 	le := &q.leases.slab[i]
 	d := decision{index: i, action: s.Action, until: now + s.Delay.Milliseconds()}
-	// Read the message if the lease does not hold enough. A delete needs its size and, for observers, its ID.
-	// Dead-lettering needs the whole message.
+	// Read the message from storage if the settlement needs data that the lease lacks. A delete needs the message's
+	// size and, for observers, its ID. Dead-lettering needs the whole message.
 	if (le.size < 0 || q.engine.events.enabled()) && s.Action == SettleDelete || s.Action >= SettleReject {
 		var err error
 		if d.rec, err = q.readLocked(le); err != nil {
@@ -237,8 +237,8 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 	policy := &q.rec.Config.Redelivery
 	switch s.Action {
 	case SettleExtend:
-		// The 12-hour limit counts from the receive. One extra minute lets a client ask for all 12 hours right after
-		// it.
+		// A message may stay invisible for at most 12 hours after it was received. Allow one extra minute, so that a
+		// client can request the full 12 hours just after receiving it.
 		if le.receivedAt != 0 && d.until > le.receivedAt+MaxVisibility.Milliseconds()+minuteMS {
 			return decision{index: -1}, fmt.Errorf("%w: total visibility timeout exceeds %v", ErrInvalidArgument, MaxVisibility)
 		}

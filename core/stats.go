@@ -28,7 +28,7 @@ func (c *Client) Stats(_ context.Context, name string) (QueueStats, error) {
 	return st, err
 }
 
-// Refused counts the topic and route copies that were not enqueued, by reason.
+// Refused counts, by reason, the messages that a topic or route could not copy to a queue.
 type Refused struct {
 	Full     int64 // the queue was full
 	TooLarge int64 // the message exceeded QueueConfig.MaxMessageBytes
@@ -70,7 +70,8 @@ type Backlog struct {
 	Arrived  uint64 // see QueueStats.Arrived
 }
 
-// Backlogs returns up to max backlogs in name order, starting after the given name. It loads no queues.
+// Backlogs returns the message counts of up to max queues in name order, starting after the given name. It does not
+// load the queues into memory.
 func (c *Client) Backlogs(ctx context.Context, after string, max int) ([]Backlog, error) {
 	e := c.engine
 	if err := e.life.checkServing(); err != nil {

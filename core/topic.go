@@ -15,8 +15,8 @@ import (
 // maxFanoutBytes limits the total stored size of the copies made by one publish.
 const maxFanoutBytes = 64 << 20
 
-// TopicPublish is a publish request. Every queue with a matching binding gets copies that keep the message
-// IDs.
+// TopicPublish is a request to publish messages to a topic. Every queue with a matching binding gets a copy of each
+// message, with the same message ID.
 type TopicPublish struct {
 	Topic    string // levels joined by '/', see package match
 	Messages []Message
@@ -24,7 +24,7 @@ type TopicPublish struct {
 	Retain bool
 	// From identifies the publisher. Bindings whose NoLocal equals From are skipped.
 	From string
-	// Unreliable marks the messages as QoS 0 for BindingOptions.Accept.
+	// Unreliable marks the messages as at-most-once (QoS 0). A binding can filter on this with BindingOptions.Accept.
 	Unreliable bool
 	// AllOrNothing makes the whole publish fail with ErrQueueFull instead of skipping a full queue.
 	AllOrNothing bool

@@ -33,7 +33,7 @@ type Binding struct {
 
 // BindingOptions holds additional filters and frontend data for a binding.
 type BindingOptions struct {
-	NoLocal string // if set, publishes with this TopicPublish.From are skipped
+	NoLocal string // a publisher ID; the binding skips messages whose TopicPublish.From equals it
 	Accept  Accept
 	// Selector, if set, filters messages at publish time. See package selector for the syntax.
 	Selector string
@@ -335,8 +335,8 @@ func (c *Client) isBound(ctx context.Context, filter, queue string) bool {
 	return err == nil && slices.ContainsFunc(exists, func(b Binding) bool { return b.Filter == filter })
 }
 
-// awaitBindings waits until the stored bindings are loaded at startup. A memory queue has no stored bindings, so it
-// does not wait. It misses no messages by binding early, because topic publishes do wait for the load.
+// awaitBindings blocks until the stored bindings have been loaded at startup. It returns at once for a memory queue,
+// which has no stored bindings. That queue misses no messages, because topic publishes wait for the load.
 func (e *Engine) awaitBindings(name string) error {
 	q, err := e.queue(name)
 	if err != nil || q.memory != nil {

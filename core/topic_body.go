@@ -83,7 +83,8 @@ func (s *sharedBody) record(rec []byte) []byte {
 	return s.rec
 }
 
-// place stores the body on its first call, sets the reference in rec, and returns rec without the body.
+// place fills in the location of the shared body in rec, and returns rec without the body. The first call also stores
+// the body.
 func (s *sharedBody) place(batch *commitBatch, t *bodyStore, rec []byte) []byte {
 	stored := rec[:len(rec)-s.length-1]
 	if !s.placed {
@@ -111,7 +112,7 @@ type bodySegment struct {
 	id    QID
 	live  int64 // reference count
 	bytes int   // bytes written since startup
-	dead  bool  // ready for removal: the segment takes no new bodies, and its zero count is durable
+	dead  bool  // ready for removal: it takes no new bodies, and a reference count of 0 is durable
 
 	deltaBatch uint64
 	deltaIndex int
@@ -172,8 +173,12 @@ func (batch *commitBatch) putSegments() {
 	}
 }
 
-// markDead runs when a batch becomes durable. It marks a segment for removal if the batch left it with no references,
-// it takes no new bodies, and no later batch changes it. It reports whether any segment awaits removal.
+// markDead runs when a batch becomes durable. It marks a segment for removal if all of these are true:
+//   - The batch left the segment with no references.
+//   - The segment takes no new bodies.
+//   - No later batch changes the segment.
+//
+// It reports whether any segment awaits removal.
 func (t *bodyStore) markDead(batch *commitBatch) bool {
 	for i := range batch.segments {
 		if e := batch.segments[i].e; e.live == 0 && e != t.open && e.deltaBatch == batch.n && !e.dead {

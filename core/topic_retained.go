@@ -26,7 +26,7 @@ type retainedStore struct {
 	clock *clock.Clock
 	life  *lifecycle
 
-	wrote  [retainedSlots]uint64 // last batch that wrote to each topic hash slot; guarded by the sequencer lock
+	wrote  [retainedSlots]uint64 // newest batch that wrote a topic, indexed by topic hash; guarded by the sequencer lock
 	expiry atomic.Int64          // no retained message expires before this time; 0 forces a sweep
 }
 
@@ -51,8 +51,8 @@ func (t *retainedStore) put(batch *commitBatch, topic string, rec []byte, remove
 	}
 }
 
-// Retained calls visit, without locks and until it returns false, with the retained message of each topic
-// that matches filter. It sees all earlier publishes and may see concurrent ones.
+// Retained calls visit with the retained message of each topic that matches filter, until visit returns false. The
+// callback runs without locks. Retained sees all earlier publishes and may see concurrent ones.
 func (c *Client) Retained(ctx context.Context, filter string, visit func(topic string, m *Stored) bool) error {
 	return c.RetainedAfter(ctx, filter, "", visit)
 }

@@ -211,9 +211,9 @@ func (p *Policy) Of(user, client string) *Rights {
 	return r
 }
 
-// expand replaces %u with the user name and %c with the client ID, and reports whether the rule applies. A name must
-// not make the rule match more, so the rule is ignored if a name it uses is empty or adds a wildcard, a topic level or
-// a leading $.
+// expand replaces %u with the user name and %c with the client ID, and reports whether the rule applies. The rule is
+// ignored if a substituted value is empty or adds a wildcard, a topic level or a leading $. Otherwise a client could
+// widen its own access, for example with the client ID "#".
 func (u *rule) expand(user, client string) bool {
 	special := "/+#"
 	if u.queue {

@@ -86,7 +86,7 @@ type LogPosition struct {
 	Time       int64    // highest log time so far, in Unix milliseconds
 }
 
-// Transition is a store's step into a new epoch or log generation.
+// Transition records the point at which a store entered a new epoch or log generation.
 type Transition struct {
 	From LogPosition // the last position stored in the previous epoch
 	To   LogPosition // the first position in the new one
@@ -95,7 +95,8 @@ type Transition struct {
 // History describes how a replicated store reached its position.
 type History struct {
 	At LogPosition
-	// Transitions is unordered. It lacks old transitions and those applied by a version that recorded none.
+	// Transitions lists the recent changes of epoch or generation, in no particular order. It omits any that happened
+	// under a broker version that did not record them.
 	Transitions []Transition
 }
 

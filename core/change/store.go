@@ -35,7 +35,7 @@ type Bodies interface {
 type Catalog interface {
 	// QueueID returns the current QID of the named queue, or 0 if there is no such queue.
 	QueueID(name string) (QID, error)
-	// QueueRecord returns a copy of the queue record of q, or nil.
+	// QueueRecord returns a copy of the stored configuration of queue q, or nil.
 	QueueRecord(q QID) ([]byte, error)
 	// Names walks the queue names that have the prefix and sort after the given name.
 	Names(prefix, after string, visit func(name string, q QID) bool) error

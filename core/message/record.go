@@ -252,7 +252,7 @@ func recordTime(b []byte) int64 {
 // EnqueuedAt returns the enqueue time of a record that has passed CheckRecord.
 func EnqueuedAt(rec []byte) int64 { return recordTime(rec[3:]) }
 
-// CountedBytes returns the Message.CountedBytes of a valid record.
+// CountedBytes returns the size that a valid record adds to its queue: the body plus the attributes.
 func CountedBytes(rec []byte) int64 {
 	switch rec[1] {
 	case 0:
