@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	stampBytes   = 32 // Hex digits for the producer (16 bits), sequence number (48) and send time (64).
+	stampBytes   = 32 // Length of an encoded stamp: 4 hex digits for the producer, 12 for the sequence number, 16 for the time.
 	seqBits      = 48
 	maxProducers = 1 << (64 - seqBits)
 	maxBodyBytes = 16 << 20
@@ -26,8 +26,9 @@ type stamp struct {
 	due      time.Duration // Scheduled send time, as an offset from the start of the run.
 }
 
-// bodyPool generates and verifies bodies. A body is a stamp followed by a slice of the random pool whose
-// offset depends on the stamp, so a consumer can check every byte. It is safe for concurrent use.
+// bodyPool generates and verifies message bodies. A body is an encoded stamp followed by a slice of the pool's random
+// bytes. The stamp determines where that slice starts, so a consumer can check every byte. A bodyPool is safe for
+// concurrent use.
 type bodyPool struct {
 	size   int
 	random []byte

@@ -25,7 +25,7 @@ const (
 	latencyShards = 16
 )
 
-// latencies collects a histogram per step. It is safe for concurrent use.
+// latencies records a latency histogram for each step, such as sending or deleting. It is safe for concurrent use.
 type latencies struct {
 	enabled atomic.Bool // False during the warmup.
 	shards  [numSteps][latencyShards]struct {

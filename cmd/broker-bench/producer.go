@@ -28,7 +28,7 @@ type message struct {
 	group, dedupID string
 }
 
-// producer sends numbered messages to one destination, with a window of unacknowledged batches.
+// producer sends numbered messages to one destination. It limits how many batches can be unacknowledged at once.
 type producer struct {
 	run    *runner
 	index  int
@@ -90,8 +90,9 @@ func (p *producer) produce(ctx context.Context, begin time.Duration) error {
 	return p.sender.flush()
 }
 
-// acquire waits until the scheduled send time has come, --ahead allows n more messages, and the window has a
-// free slot. It returns false if ctx ends first.
+// acquire waits until the producer may send a batch of n messages, and returns a free index in p.slots. It waits for
+// the scheduled send time, and for room under the limits on unconsumed messages (--ahead) and unacknowledged batches
+// (--window). It returns false if ctx ends first.
 func (p *producer) acquire(ctx context.Context, n int, due time.Duration) (slot int, ok bool) {
 	r := p.run
 	credit, weight := r.credit[p.index%len(r.credit)], int64(n*r.o.copies())

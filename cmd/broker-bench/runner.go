@@ -43,7 +43,7 @@ type runner struct {
 	bodies    *bodyPool
 	verifier  *verifier
 	latencies latencies
-	credit    []*semaphore.Weighted // Enforces --ahead per destination; nil entries are unlimited.
+	credit    []*semaphore.Weighted // One per destination, to limit its unconsumed messages (--ahead). Nil means no limit.
 
 	producing atomic.Int64 // Producers that have not finished.
 	acked     atomic.Int64 // Messages that the server has acknowledged.
@@ -146,7 +146,8 @@ func (r *runner) connectProducers(ctx context.Context) (start, stop func(), err 
 	}, stop, err
 }
 
-// measureLoad sends and consumes messages, measures, and waits for the outstanding messages.
+// measureLoad runs the producers and consumers and stores the measurements in res. It then waits for the outstanding
+// messages.
 func (r *runner) measureLoad(ctx context.Context, res *result) error {
 	o := r.o
 	if !o.Backlog {
@@ -211,9 +212,11 @@ func (r *runner) measure(res *result, phase func() error) error {
 	return err
 }
 
-// drain waits until the producers have finished and each message has been acknowledged and then consumed
-// the given number of times. It gives up after --drain without progress. Missing acknowledgements are then an
-// error; missing deliveries are left for the verifier to report.
+// drain waits until the producers have finished and all messages are acknowledged and consumed. The copies argument is
+// the number of deliveries expected per message.
+//
+// drain gives up if nothing progresses for the duration set by --drain. It then returns an error if any send is
+// unacknowledged. It leaves missing deliveries for the verifier to report.
 func (r *runner) drain(ctx context.Context, copies int) error {
 	progress, progressAt := int64(0), r.now()
 	for {

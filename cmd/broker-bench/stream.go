@@ -33,7 +33,7 @@ func dial(ctx context.Context, o *options) (net.Conn, error) {
 type stream struct {
 	conn             net.Conn
 	out              []byte    // Output of the sending goroutine.
-	replies          []byte    // Output of the reading goroutine, written before its next read.
+	replies          []byte    // Buffered frames, such as ACKs, that the reading goroutine sends before its next read.
 	consumer         *consumer // Notified when its acknowledgements are written; nil for a producer.
 	heartbeat        []byte    // The protocol's keep-alive frame.
 	disconnectFrames []byte    // The frames that ask the server to close the connection.

@@ -43,7 +43,7 @@ func TestBannerListsAllListeners(t *testing.T) {
 	}
 }
 
-// stopAt records its output and calls stop when a write contains word.
+// stopAt is an io.Writer that saves all text. It calls its stop function when a write contains the given word.
 type stopAt struct {
 	text strings.Builder
 	word string

@@ -4,6 +4,6 @@ package cli
 
 import "syscall"
 
-// childAttributes shields the child from terminal signals with a separate process group, so that the parent
-// controls the shutdown order.
+// childAttributes puts the child in its own process group. Ctrl-C then reaches only the parent, which controls the
+// shutdown order.
 func childAttributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }

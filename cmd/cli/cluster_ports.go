@@ -76,8 +76,9 @@ func demoListeners(list []plugins.Plugin) (listeners []demoListener, err error) 
 	return append(listeners, demoListener{flag: "admin-listen", name: "admin"}, demoListener{flag: "cluster-listen"}, demoListener{flag: "gossip-listen"}), nil
 }
 
-// findAddressFlag finds the flag that sets the port of the named listener. A plugin need not tag its address settings,
-// so findAddressFlag changes each setting in turn and checks whether the listener's address changes.
+// findAddressFlag finds the flag that sets the port of the named listener. It cannot rely on the "address" struct tag,
+// which is optional. Instead, it changes each of the plugin's settings in turn and checks whether the listener's
+// address changes.
 func findAddressFlag(p plugins.Plugin, frontend plugins.Frontend, name string) (demoListener, bool) {
 	if p.Config() == nil {
 		return demoListener{}, false

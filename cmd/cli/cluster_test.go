@@ -15,9 +15,11 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// cluster implements the script command "cluster FILE", which serves the admin API of each node of a fake
-// cluster. FILE holds the cluster status, and the optional FILE.verify the result of verification. It sets
-// BROKER_ADMIN to the node that reports the status, and ADMIN_name for the others.
+// cluster implements the script command "cluster FILE", which serves the admin API of each node of a fake cluster. FILE
+// holds the cluster status. The optional FILE.verify holds the response to a verify request.
+//
+// The command stores each reachable node's address in a variable, such as ADMIN_a for node a. BROKER_ADMIN points to
+// the node named by the Node field of the status.
 func cluster(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 1 {
 		ts.Fatalf("usage: cluster FILE")

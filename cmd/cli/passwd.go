@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
-// maxPasswordBytes limits how much of standard input is read. Package passwd enforces a lower limit.
+// maxPasswordBytes limits how much of standard input is read. Package passwd has its own, smaller maximum length.
 const maxPasswordBytes = 1 << 10
 
 func newPasswdCommand(std streams) *cobra.Command {

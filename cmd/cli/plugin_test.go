@@ -13,7 +13,7 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// acme is a third-party frontend whose address settings have no address tags.
+// acme is a third-party frontend whose settings omit the optional "address" struct tag.
 type acme struct {
 	config struct {
 		Upstream string `yaml:"upstream"`

@@ -56,7 +56,7 @@ func addQueueFlags(cmd *cobra.Command) func() (queuesettings.Settings, error) {
 	}
 }
 
-// queueFlag is a flag that stores one queue setting in settings.
+// queueFlag is the command-line flag for one queue setting. It stores its parsed value in the settings field.
 type queueFlag struct {
 	field    configs.Field
 	settings queuesettings.Settings
@@ -68,7 +68,7 @@ func (q queueFlag) String() string { return q.field.Format(q.settings[q.field.Ke
 // Type names the argument in the help.
 func (q queueFlag) Type() string { return cmp.Or(strings.Join(q.field.OneOf, "|"), q.field.Kind) }
 
-// Set implements pflag.Value. Repeating the flag of a list or map adds to it.
+// Set implements pflag.Value. If the setting is a list or a map, each use of the flag adds entries.
 func (q queueFlag) Set(text string) (err error) {
 	var value any
 	switch {

@@ -21,7 +21,7 @@ import (
 type settingFlags struct {
 	flags      *pflag.FlagSet
 	plugins    []plugins.Plugin
-	defaults   configs.Config // a copy for reloads; starting the node overwrites each plugin's own defaults
+	defaults   configs.Config // default settings, saved for reloads because starting the node overwrites them in the plugins
 	file       string
 	importFile string
 	set        []string
@@ -69,7 +69,7 @@ func checkPlugins(list []plugins.Plugin) error {
 	return errors.Join(errs...)
 }
 
-// settingGroup returns the heading under which the help and the reference list a key.
+// settingGroup returns the heading under which a setting appears in --help and in the generated documentation.
 func settingGroup(f configs.Field) string {
 	if f.Section != "" {
 		return "Plugin " + f.Section
@@ -99,7 +99,7 @@ func settingHelp(f configs.Field) string {
 	return f.Help()
 }
 
-// newSettingFlags defines --config, --import, --set and a flag for each key that has one.
+// newSettingFlags defines --config, --import and --set, and the flags for individual settings, such as --data.
 func newSettingFlags(list []plugins.Plugin) *settingFlags {
 	flags := pflag.NewFlagSet("settings", pflag.ContinueOnError)
 	s := &settingFlags{flags: flags, plugins: list, defaults: configs.Default(node.Sections(list)...)}

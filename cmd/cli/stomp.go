@@ -111,8 +111,8 @@ func (c *stompConn) withExitCode(err error) error {
 	return failf(code, "%s: %s", e.Message, strings.TrimSpace(string(e.Frame.Body)))
 }
 
-// queueDestination converts a QUEUE argument to a STOMP destination. A plain queue name must refer to an
-// existing queue, as with the admin API.
+// queueDestination converts a QUEUE argument to a STOMP destination. A plain name gets the prefix /amq/queue/. With
+// that prefix, a missing queue is an error, as it is in the admin API.
 func queueDestination(queue string) string {
 	if strings.HasPrefix(queue, "/") {
 		return queue

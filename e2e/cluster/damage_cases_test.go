@@ -41,15 +41,16 @@ func TestDamageScenarios(t *testing.T) {
 	run("last-survivor", false, testLastSurvivor)
 }
 
-// When the only intact, current node returns in testShortenedLog.
+// These values select when testShortenedLog restarts the old primary, the only node that still has every write.
 const (
-	afterTrim  = "after-trim"  // after the others could have trimmed the log past its position
-	beforeTrim = "before-trim" // while the log is still retained for it
-	together   = "together"    // at the same time as the others
+	afterTrim  = "after-trim"  // after the other nodes may have deleted log records that it has not applied
+	beforeTrim = "before-trim" // after the other nodes restart, but before they may delete those records
+	together   = "together"    // at the same time as the other nodes
 )
 
-// testShortenedLog damages the witness's Raft log while the standby is behind. Those two must not form a
-// majority that discards the writes which only the primary still has.
+// testShortenedLog writes messages while the standby is down. It then kills the other nodes and damages the witness's
+// Raft log, so that only the primary still has those messages. The standby and the witness are a majority when they
+// restart, but they must not cause the messages to be discarded.
 func testShortenedLog(t *testing.T, damage, returns string) {
 	trimAfter := time.Hour
 	if returns == afterTrim {
@@ -71,7 +72,7 @@ func testShortenedLog(t *testing.T, damage, returns string) {
 	c.requireRecovery(c.w)
 }
 
-// testDamagedSnapshot requires a witness with a damaged Raft snapshot to rebuild its log without an operator.
+// testDamagedSnapshot damages a Raft snapshot on the witness. The witness must rebuild its log automatically.
 func testDamagedSnapshot(t *testing.T, file, damage string) {
 	c := startDamageCluster(t, harness.NewRand(t))
 	c.w.stop()
@@ -80,8 +81,9 @@ func testDamagedSnapshot(t *testing.T, file, damage string) {
 	c.requireRecovery(c.w)
 }
 
-// testDamagedPrimaryTable promotes a broker with a damaged table. Clients must get every message without a
-// manual handover, and the broker must keep the damaged store when it restores a snapshot.
+// testDamagedPrimaryTable corrupts a Pebble table file on one broker and makes that broker the primary. Clients must
+// get every message without an operator's help. The broker must restore its data from a snapshot and keep the damaged
+// store in its quarantine directory.
 func testDamagedPrimaryTable(t *testing.T) {
 	c := startDamageCluster(t, harness.NewRand(t))
 	c.makePrimary(c.a)
@@ -99,8 +101,8 @@ func testDamagedPrimaryTable(t *testing.T) {
 	}
 }
 
-// testLastSurvivor restarts a broker without a quorum. Both a backup and a salvaged copy of its data directory
-// must hold every message.
+// testLastSurvivor restarts one broker while the other two nodes are down. An operator must be able to recover every
+// message in two ways: by taking a backup, and by salvaging the broker's data directory.
 func testLastSurvivor(t *testing.T) {
 	c := startDamageCluster(t, harness.NewRand(t))
 	c.makePrimary(c.a)

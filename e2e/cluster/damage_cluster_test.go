@@ -16,18 +16,18 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// degradedWindow is how long two nodes get to form a majority while the third is down. It exceeds the longest
-// NATS election timeout (9 s) plus a lease.
+// degradedWindow is how long a test waits for two nodes to accept writes while the third is down. It allows for the
+// longest NATS election timeout (9 s), plus the time for the old primary's lease to expire.
 const degradedWindow = 14 * time.Second
 
-// replaceRemedy appears in the error of a cluster node that has to be replaced.
+// replaceRemedy is part of the error message that tells the operator to restart a node without its data.
 const replaceRemedy = "empty data directory"
 
 // damageCluster is a cluster in which a test damages the files of one node.
 type damageCluster struct {
 	*testCluster
 	ledger      *ledger
-	replaceable *member // the node that may refuse to run, once, if it names the remedy
+	replaceable *member // the node that is allowed to exit once and ask for an empty data directory; may be nil
 }
 
 // startDamageCluster starts a healthy cluster that holds some messages.
@@ -60,7 +60,8 @@ func (m *member) outputTail() string {
 	return strings.Join(lines[max(0, len(lines)-3):], "\n")
 }
 
-// requireRefusal fails the test unless the process, which has exited, failed with an error naming the remedy.
+// requireRefusal checks that m's process exited with an error and told the operator what to do: its last lines of
+// output must contain the given text. Call it only after the process has exited.
 func (m *member) requireRefusal(remedy string) {
 	m.t.Helper()
 	if m.process.Err == nil || !strings.Contains(m.outputTail(), remedy) {
@@ -96,8 +97,9 @@ func (tc *testCluster) health() error {
 	return nil
 }
 
-// supervise acts as the operator of nodes that should be running. If the replaceable node has exited and
-// asks for an empty data directory, it gets one. Any other exit fails the test.
+// supervise fails the test if one of the given nodes has exited. The exception is c.replaceable, which may exit once
+// with an error that asks for an empty data directory. supervise then erases that node's data and restarts the node, as
+// an operator would.
 func (c *damageCluster) supervise(running ...*member) {
 	c.t.Helper()
 	for _, m := range running {
@@ -122,7 +124,8 @@ func (c *damageCluster) awaitHealthy() {
 	})
 }
 
-// restart restarts m cleanly, which makes it write a table and Raft snapshots.
+// restart stops m gracefully and starts it again. This creates files that a test can damage: Raft snapshots and, on a
+// broker, a Pebble table file.
 func (c *damageCluster) restart(m *member) {
 	c.t.Helper()
 	m.stop()
@@ -130,13 +133,14 @@ func (c *damageCluster) restart(m *member) {
 	c.awaitHealthy()
 }
 
-// others returns the two nodes other than m, a broker first.
+// others returns the two nodes other than m. The first of them is always a broker.
 func (c *damageCluster) others(m *member) []*member {
 	return slices.DeleteFunc(c.members(), func(other *member) bool { return other == m })
 }
 
 // writeDegraded tries to send n messages while one node is down, and reports whether any were acknowledged.
-// The other nodes may serve or wait. If they serve, their writes must survive; if they wait, they must say so.
+// Acknowledged messages must not be lost later. The two running nodes may also accept no messages at all, but their
+// status must then report a problem.
 func (c *damageCluster) writeDegraded(down *member, n int) bool {
 	c.t.Helper()
 	sent := 0
@@ -182,9 +186,9 @@ func (c *damageCluster) awaitEqualStores() {
 	}
 }
 
-// requireRecovery waits until the cluster reports full health, and then tests that claim by killing an intact
-// broker. From then on, every write needs the damaged node's log. If that node is a broker, every message also
-// comes from its store.
+// requireRecovery checks that the damaged node has been repaired. It waits until the cluster reports full health, and
+// then kills an undamaged broker. The cluster now needs the repaired node for a quorum. If that node is a broker, it
+// must also serve every message from its own store.
 func (c *damageCluster) requireRecovery(damaged *member) {
 	c.t.Helper()
 	c.awaitEqualStores()

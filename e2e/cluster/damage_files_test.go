@@ -15,7 +15,8 @@ const (
 	metaRaftDir   = "log/jetstream/$SYS/_js_/_meta_/"
 )
 
-// storeFiles maps each type of file in a store to its patterns, relative to the store's directory.
+// storeFiles lists the glob patterns for each type of file in a store. The patterns are relative to the store's
+// directory.
 var storeFiles = map[string][]string{
 	"wal":        {"*.log"},
 	"table":      {"*.sst", "*.blob"},
@@ -23,7 +24,8 @@ var storeFiles = map[string][]string{
 	"store-meta": {"OPTIONS-*", "marker.*", "SYNCED"},
 }
 
-// nodeFiles maps the other file types of a cluster node to their patterns, relative to its data directory.
+// nodeFiles lists the glob patterns for each type of file that a cluster node keeps outside its store. The patterns are
+// relative to the node's data directory.
 var nodeFiles = map[string][]string{
 	"stream-block":  {streamDir + "msgs/*.blk"},
 	"stream-meta":   {streamDir + "meta.*", streamDir + "msgs/*.db"},
@@ -49,8 +51,9 @@ type target struct {
 	used int // size without trailing zeros, which may be preallocated space
 }
 
-// findTargets returns the files that match a pattern and can take the damage. It fails the test if there are
-// none, so that a change in the directory layout cannot turn a test into a plain restart.
+// findTargets returns the files in dir that match one of the patterns. It skips files that are empty or all zeros,
+// unless the test is going to remove the file. It fails the test if it finds nothing. Otherwise, a renamed directory
+// could let a test pass without damaging any file.
 func findTargets(t *testing.T, dir string, patterns []string, damage string) (found []target) {
 	t.Helper()
 	for _, pattern := range patterns {
@@ -83,7 +86,8 @@ func damageRandomFile(t *testing.T, r *rand.Rand, dir string, patterns []string,
 	file.damage(t, damage, offset)
 }
 
-// damageLargestFile damages the largest matching file at a percentage of its used size.
+// damageLargestFile damages the largest matching file. The percent argument gives the position: 50 means the middle of
+// the file, not counting trailing zeros.
 func damageLargestFile(t *testing.T, dir string, patterns []string, damage string, percent int) {
 	t.Helper()
 	var largest target

@@ -13,7 +13,7 @@ import (
 const (
 	ledgerQueue     = "ledger"
 	ledgerBatch     = 10
-	ledgerBodyBytes = 400 // 300 messages span several 32 KiB blocks of the store's WAL
+	ledgerBodyBytes = 400 // large enough that 300 messages span several 32 KiB blocks of the write-ahead log
 )
 
 // expectation says whether the queue must contain a message.
@@ -25,8 +25,8 @@ const (
 	mustNotExist                    // the delete was acknowledged
 )
 
-// ledger is a sequential SQS client that knows which messages its queue must contain. Unlike clusterLoad, it
-// leaves most messages in the queue and uses no CPU between calls.
+// ledger is an SQS client that records which messages its queue must contain. It makes one request at a time. Unlike
+// clusterLoad, it leaves most messages in the queue and does nothing in the background.
 type ledger struct {
 	t        *testing.T
 	r        *rand.Rand
@@ -60,7 +60,9 @@ func (l *ledger) call(action string, in, out any) error {
 	return nil
 }
 
-// batch runs a batch action whose entry IDs are indexes into bodies, and records the acknowledged entries.
+// batch sends one SQS batch request and updates l.expected. The Id of each entry must be the index of its message in
+// bodies. The last argument is the expectation to record for each entry that succeeds. Other entries are recorded as
+// mayExist.
 func (l *ledger) batch(action string, entries []map[string]string, bodies []string, acknowledged expectation) error {
 	for _, body := range bodies {
 		l.expected[body] = mayExist

@@ -24,16 +24,17 @@ const (
 // States of the other two nodes when the damaged node restarts.
 const (
 	peersCurrent = "current" // both have kept running
-	peerBehind   = "behind"  // one has missed writes, and the only intact node that has them is down
-	peerDown     = "down"    // one is current and running, and the other is down
+	peerBehind   = "behind"  // one has missed some writes, and the other has them but is down
+	peerDown     = "down"    // one is running and has every write, and the other is down
 )
 
-// combination is one cell of the fault matrix. A standalone broker has no role or peers.
+// combination is one test case: which node and file to damage, how, and under what conditions. The role and peers
+// fields are empty for a standalone broker.
 type combination struct{ role, file, damage, shutdown, peers string }
 
 func (c combination) name() string { return path.Join(c.role, c.file, c.damage, c.shutdown, c.peers) }
 
-// combinations returns every kind of damage and shutdown for the file types.
+// combinations returns one test case for each choice of file type, kind of damage and kind of shutdown.
 func combinations(role, peers string, files map[string][]string) (all []combination) {
 	for _, file := range slices.Sorted(maps.Keys(files)) {
 		for _, damage := range []string{flip, truncate, remove} {
@@ -52,8 +53,9 @@ func (m *member) shutDown(how string) {
 	}
 }
 
-// runMatrix runs the combinations that -run selects, in random order, up to the given limit. The runs mostly wait, so
-// their concurrency is independent of -parallel. A run's random choices depend only on the seed and its name.
+// runMatrix runs the combinations as subtests, in random order. The limit argument caps the number of subtests, not
+// counting those that the -run flag excludes. The subtests spend most of their time waiting, so runMatrix uses the
+// concurrency argument instead of the -parallel flag. A subtest's random choices depend only on its name and the seed.
 func runMatrix(t *testing.T, all []combination, limit, concurrency int, run func(*testing.T, *rand.Rand, combination)) {
 	r := harness.NewRand(t)
 	seed := r.Uint64()
@@ -117,8 +119,9 @@ func runClusterDamage(t *testing.T, r *rand.Rand, combo combination) {
 	c.makePrimary(c.a)
 	c.ledger.write(50)
 
-	// The absent peer is down when the victim restarts. Only the present one can fall behind, so for a standby
-	// that has to be the witness: killing the primary would promote the standby.
+	// Give the two undamaged nodes their parts. Except with peersCurrent, the "absent" node is down when the victim
+	// restarts. With peerBehind, the "present" node is first killed so that it misses some writes. If the victim is the
+	// standby, the witness must play that part, because killing the primary would promote the victim.
 	absent, present := c.others(victim)[0], c.others(victim)[1]
 	if r.IntN(2) == 0 && (victim != c.b || combo.peers != peerBehind) {
 		absent, present = present, absent
@@ -140,7 +143,7 @@ func runClusterDamage(t *testing.T, r *rand.Rand, combo combination) {
 	} else {
 		damageRandomFile(t, r, victim.dataDir(), nodeFiles[combo.file], combo.damage)
 	}
-	if combo.file == "node-meta" { // A damaged log or store must be repaired without an operator.
+	if combo.file == "node-meta" { // With any other damaged file, the node must repair itself.
 		c.replaceable = victim
 	}
 	victim.launch()

@@ -15,15 +15,16 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// salvageRemedy appears in every report of a damaged standalone store.
+// salvageRemedy is the command that a standalone broker must suggest when it finds that its store is damaged.
 const salvageRemedy = "broker store salvage"
 
-// maxMessagesPerBlock bounds the ledger's messages in one 32 KiB block, including batches that straddle it.
+// maxMessagesPerBlock is the most test messages that can be lost when one 32 KiB block of a file is damaged. It
+// includes one extra batch at each end, because a batch can cross a block boundary.
 const maxMessagesPerBlock = 32<<10/ledgerBodyBytes + 2*ledgerBatch
 
-// TestDamageMatrixStandalone damages one file of a standalone broker. The broker must either deliver every
-// message or name the salvage command, whose output must then be a working store. Silent loss is never
-// accepted. Subtests are named file/damage/shutdown.
+// TestDamageMatrixStandalone damages one file of a standalone broker. The broker must never lose messages silently. It
+// must either deliver every message or tell the operator to run "broker store salvage". That command must then produce
+// a working store. Subtests are named file/damage/shutdown.
 func TestDamageMatrixStandalone(t *testing.T) {
 	t.Parallel()
 	all := combinations("", "", storeFiles)
@@ -38,7 +39,7 @@ func runStandaloneDamage(t *testing.T, r *rand.Rand, combo combination) {
 	m.start()
 	l := newLedger(t, r, m.sqs)
 	l.write(100)
-	if combo.file == "table" || r.IntN(2) == 0 { // A store that was never reopened has no table.
+	if combo.file == "table" || r.IntN(2) == 0 { // Restart so that Pebble writes its first table file.
 		m.stop()
 		m.start()
 	}
@@ -81,8 +82,8 @@ func runStandaloneDamage(t *testing.T, r *rand.Rand, combo combination) {
 	l.write(ledgerBatch)
 }
 
-// drainOrRefuse drains the queue, unless the broker refuses first by exiting or by failing its readiness
-// check. It reports whether the broker refused.
+// drainOrRefuse drains the queue and returns false. If the broker asks for its store to be salvaged, drainOrRefuse
+// returns true instead. The broker may ask in its exit message or in a /readyz error.
 func drainOrRefuse(m *member, l *ledger) (refused bool) {
 	m.t.Helper()
 	retry(m.t, "wait for recovery or a refusal", func() error {

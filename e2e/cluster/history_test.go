@@ -254,7 +254,8 @@ func (s *history) mustHaveDeleted(d *op) bool {
 	return true
 }
 
-// latestEffect returns the latest time at which o can take effect, which is unbounded for an unknown outcome.
+// latestEffect returns the latest time at which o can take effect. An operation with an unknown outcome can take effect
+// at any later time, so its result is math.MaxInt64.
 func (o *op) latestEffect() int64 {
 	if o.Outcome == outcomeUnknown {
 		return math.MaxInt64

@@ -120,8 +120,8 @@ func (s *history) soleReceiver(r, d *op) bool {
 	})
 }
 
-// supersedes returns a receive that made r's receipt handle stale before delete d used it, or nil. Such a receive
-// returned the same message, started after r returned, and returned before d started.
+// supersedes looks for a redelivery between receive r and delete d, which would have made r's receipt handle stale. It
+// returns a receive of the same message that ran entirely after r and before d, or nil if there is none.
 func (s *history) supersedes(r, d *op) *op {
 	for _, other := range s.deliveries[d.ID] {
 		if other.Call > r.Return && other.Return < d.Call {

@@ -26,8 +26,8 @@ const (
 	stateBatch    = 100
 )
 
-// fillStore creates a standalone data directory with messages and offline MQTT sessions that have one
-// subscription each.
+// fillStore creates the data directory of a standalone broker and fills it with messages and offline MQTT sessions.
+// Each session has one subscription.
 func fillStore(t *testing.T, dir string) {
 	t.Helper()
 	quiet := slog.New(slog.DiscardHandler)

@@ -62,7 +62,7 @@ type mixedEntry struct {
 	aborted    bool // the message was sent in a transaction that was aborted
 	arrivals   int
 	counts     map[int]bool // receive counts seen in the source queue
-	failures   int          // lower bound on deliveries that count toward maxReceiveCount
+	failures   int          // at least this many deliveries have counted toward maxReceiveCount
 	rejected   bool         // a client requested dead-lettering
 	settling   bool         // a client requested deletion
 	deletedAt  time.Time    // when deletion was confirmed, or zero
@@ -126,7 +126,8 @@ func (b *mixedChecker) sending(keys ...mixedKey) {
 
 func isFIFO(queue string) bool { return strings.HasSuffix(queue, ".fifo") }
 
-// sent records a confirmed send. id is the first message's ID, or empty if the protocol has none.
+// sent records that the broker confirmed a send. There is one key for each queue that the message should reach. id is
+// the message ID in the first of those queues, or empty if the protocol has no IDs.
 func (b *mixedChecker) sent(id string, keys ...mixedKey) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

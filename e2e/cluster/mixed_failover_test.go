@@ -13,8 +13,9 @@ import (
 // defaultFailovers is the number of failovers unless LEASEMQ_KILLS is set.
 const defaultFailovers = 3
 
-// TestFailoverWhileProtocolsShareQueues runs the mixed-protocol workload against either broker through
-// repeated failovers and handovers. Clients get the same guarantees as when a standalone broker is killed.
+// TestFailoverWhileProtocolsShareQueues runs the mixed-protocol workload during repeated failovers and handovers.
+// Clients may connect to the primary or the standby. They must get the same guarantees as when a standalone broker is
+// killed.
 func TestFailoverWhileProtocolsShareQueues(t *testing.T) {
 	t.Parallel()
 	failovers := defaultFailovers

@@ -30,9 +30,10 @@ type mixedSTOMP struct {
 
 	// unconfirmed holds callbacks to run, in order, when the next RECEIPT arrives.
 	unconfirmed []func()
-	// The broker deletes an auto-ack message after sending it, but before its next write to the connection. The first
-	// RECEIPT after the message may be part of the same write, so only the second RECEIPT proves the deletion. A
-	// delivery starts in writing, moves to written on the first RECEIPT, and is recorded as deleted on the second.
+	// These lists hold auto-ack deliveries that the broker may not have deleted yet. The broker deletes such a message
+	// after sending it, but before its next write to the connection. The first RECEIPT after the message may be part of
+	// the same write, so only the second RECEIPT proves the deletion. A delivery starts in s.writing, moves to
+	// s.written on the first RECEIPT, and is recorded as deleted on the second.
 	written, writing []*mixedLease
 }
 
@@ -42,7 +43,7 @@ type mixedSub struct {
 	id, queue, mode string
 	color           string // value matched by the selector; empty for no selector
 	ended           bool
-	browseStart     time.Time        // zero unless the subscription is a queue browser
+	browseStart     time.Time        // when browsing started; zero unless the subscription is a queue browser
 	unacked         []*mixedDelivery // in delivery order
 }
 

@@ -405,7 +405,8 @@ func (m *mixedTest) body(group string, number int) string {
 // colorOf returns the attribute value that selectors match on.
 func colorOf(number int) string { return []string{"red", "green", "blue"}[number%3] }
 
-// parseMessage decodes a received body and checks it against the name and color attributes.
+// parseMessage reads the group and number from a received body. It marks the message as intact if the body and the
+// "name" and "color" attributes all have the values that were sent.
 func (m *mixedTest) parseMessage(queue, body, name, color string) mixedArrival {
 	a := mixedArrival{queue: queue}
 	group, rest, _ := strings.Cut(body, " ")

@@ -42,8 +42,8 @@ func (s *history) steps(ops []*op) []porcupine.Operation {
 	return out
 }
 
-// positions orders a group's messages by the sequence numbers that the broker reported. Without this hint,
-// the linearizability search would try every order of overlapping sends until it reached the first receive.
+// positions returns each message's index in its FIFO group, according to the sequence numbers that the broker reported.
+// This speeds up the linearizability check, which would otherwise try every order of concurrent sends.
 func positions(ops []*op) map[string]int {
 	sequences := make(map[string]uint64)
 	for _, o := range ops {

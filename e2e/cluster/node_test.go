@@ -188,7 +188,7 @@ type placement struct {
 	seed   bool // seed the cluster from the state in dir/data
 }
 
-// startClusterAt is like startCluster but with a placement for each node.
+// startClusterAt is like startCluster, but calls the given function to choose where each node runs.
 func startClusterAt(t *testing.T, where func(name string) placement, args ...string) *testCluster {
 	t.Helper()
 	tc := launchCluster(t, where, args...)

@@ -102,8 +102,9 @@ func testRollingUpgrade(t *testing.T, old string, witnessFirst bool) {
 	backlog.requireNoLoss()
 }
 
-// forceSnapshot stops the standby until the log is trimmed past its position, optionally erases its data, and
-// waits for it to restore a snapshot.
+// forceSnapshot makes the standby restore a snapshot. It stops the standby until the cluster has deleted log records
+// that the standby needs. It then restarts the standby and waits for the restore. If empty is true, it erases the
+// standby's data before the restart.
 func forceSnapshot(t *testing.T, primary, standby *member, empty bool) {
 	t.Helper()
 	standby.stop()

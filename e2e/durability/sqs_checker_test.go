@@ -234,7 +234,7 @@ func (l *sqsChecker) deleted(k key, handle string, now time.Time) {
 	}
 }
 
-// deleteRejected records a rejected delete, which is a violation if the handle's lease is active.
+// deleteRejected records that the broker rejected a delete. That is a violation if the receipt handle was still valid.
 func (l *sqsChecker) deleteRejected(k key, handle string, now time.Time, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -110,7 +110,8 @@ func (l *stompChecker) killed() {
 	}
 }
 
-// finish checks the final queue contents, given as counts by queue and body, and returns all violations.
+// finish checks the final queue contents and returns all violations. left[queue][body] is the number of copies of a
+// message that remained in a queue.
 func (l *stompChecker) finish(left map[string]map[string]int) []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -242,8 +243,9 @@ func (c *stompLoad) publish(p *harness.STOMPClient) error {
 	})
 }
 
-// sendLoop repeatedly writes the frames for a new body, waits for the RECEIPT and records the body as stored in the
-// given queue.
+// sendLoop sends messages one at a time until an error occurs. The frames callback encodes the frames that send one
+// message, and must use the body as the receipt ID. When the RECEIPT arrives, sendLoop records the message as stored in
+// the given queue.
 func (c *stompLoad) sendLoop(p *harness.STOMPClient, queue string, frames func(body string) [][]byte) error {
 	for {
 		body := c.checker.nextBody()

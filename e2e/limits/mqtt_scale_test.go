@@ -29,7 +29,7 @@ const (
 	mqttScaleWindow   = 500
 )
 
-// checkRSS logs the node's resident memory and, in soak runs, checks it against the limit.
+// checkRSS logs the node's resident memory and fails the test if it exceeds the limit.
 func checkRSS(t *testing.T, n *harness.Node, what string, limit int64) {
 	t.Helper()
 	mem, err := harness.ProcessMemory(n.PID())

@@ -20,7 +20,7 @@ const (
 	mqttLiveMessages = 50
 	mqttStuckBytes   = 24 << 20 // enough to fill the connection's buffers
 	maxMQTTLatency   = 2 * time.Second
-	maxMQTTTakeover  = time.Second // time limit for reconnecting with the stalled client's ID; 100 ms suffices when idle
+	maxMQTTTakeover  = time.Second // time limit for reconnecting with the stalled client's ID; an idle machine needs 100 ms
 )
 
 // TestMQTTStalledClientDoesNotBlockOthers makes one subscriber stop reading from its socket. Other subscribers must

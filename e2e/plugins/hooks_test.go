@@ -24,8 +24,8 @@ import (
 
 const validOrder = `{"id":1}`
 
-// probe is a test plugin. Its observer panics on every event, and its interceptor panics if the message body
-// asks for it. The interceptor also appends the publisher's client ID to bodies that start with "stamp".
+// probe is a test plugin. Its observer panics on every event, and its interceptor panics if the message body is
+// "panic". The interceptor also appends the publisher's client ID to bodies that start with "stamp".
 type probe struct{}
 
 func (probe) Name() string            { return "probe" }

@@ -69,7 +69,7 @@ func (c *conn) execute(ctx context.Context, line string) (string, error) {
 		return "OK", c.login(ctx, name, arg)
 	case c.client == nil:
 		return "", errors.New("send LOGIN first")
-	case c.client.ReservedQueue(name): // private to another protocol's session; the ACL does not protect it
+	case c.client.ReservedQueue(name): // a frontend's internal queue; reject it here, because the ACL does not apply
 		return "", core.ErrForbidden
 	case command == "PUB":
 		return c.publish(context.WithoutCancel(ctx), name, arg)
