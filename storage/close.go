@@ -40,10 +40,13 @@ func (d *DB) failOnStall() {
 	}
 }
 
-// Close waits for submitted changes, marks the database as cleanly closed and closes it. Call it once, after
-// the last Submit. It returns an error if the database has failed or commits stall for closeDrainWait; the
-// directory may then stay locked until the process exits. After BeginShutdown, Close does not wait for slow
-// compactions: it returns nil and likewise leaves the directory locked.
+// Close waits for submitted changes, marks the database as cleanly closed and closes it. Call it once, after the last
+// Submit.
+//
+// Close returns an error if the database has failed or if commits stall for longer than closeDrainWait. The directory
+// may then stay locked until the process exits.
+//
+// After BeginShutdown, Close does not wait for a slow compaction. It returns nil and leaves the directory locked.
 func (d *DB) Close() error {
 	close(d.guard.closed)
 	drained, done := make(chan struct{}), make(chan error, 1)

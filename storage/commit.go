@@ -62,7 +62,7 @@ type pipeline struct {
 	db      *DB
 	running sync.WaitGroup // tracks the applier and syncer goroutines
 
-	// callbackMu is held while a Submit callback runs, so that complete and rejectPending never run two at once.
+	// callbackMu is held while a Submit callback runs, so that callbacks never overlap.
 	callbackMu sync.Mutex
 
 	mu        sync.Mutex
@@ -70,7 +70,7 @@ type pipeline struct {
 	submit    sync.Cond // signaled when an item is submitted or err is set
 	apply     sync.Cond // signaled when an item is applied or err is set
 	ring      [pipelineDepth]pending
-	submitted uint64 // submitted, applied and completed count items since Open
+	submitted uint64 // number of changes submitted since Open; the next two fields count the later stages
 	applied   uint64
 	completed uint64
 	err       error // set once the pipeline has stopped

@@ -10,12 +10,15 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Pebble v2.1 panics if a compaction fails to read a block while it is dropping a SINGLEDEL, which is how every
-// message is deleted. The same compaction runs after each restart, so the node could never recover. Pebble
-// reports corruption just before the panic, without holding a lock, so the compaction is blocked there forever.
-// The database stays usable, but its memory and open files are not released until the process exits.
+// This file works around a panic in Pebble v2.1. Messages are deleted with SINGLEDEL markers. If a compaction cannot
+// read a block while it is removing such a marker, Pebble panics. The same compaction runs after each restart, so the
+// node could never recover.
+//
+// Just before the panic, Pebble calls the DataCorruption handler without holding a lock. The handler prevents the panic
+// by never returning. The database stays usable, but its memory and open files are not released until the process
+// exits.
 
-// blockDoomedCompaction never returns if the calling goroutine would panic on a read error.
+// blockDoomedCompaction blocks forever if it is called from a compaction that is about to panic.
 func (d *DB) blockDoomedCompaction() {
 	if bytes.Contains(debug.Stack(), []byte(".skipDueToSingleDeleteElision(")) {
 		d.damage.compactionBlocked <- struct{}{}
@@ -23,7 +26,8 @@ func (d *DB) blockDoomedCompaction() {
 	}
 }
 
-// closePebble closes Pebble or, if that would wait for a blocked compaction, cuts it off from the directory.
+// closePebble closes Pebble. If a compaction is blocked, Pebble cannot finish closing. In that case, closePebble
+// detaches Pebble from the directory (see blockIfDetached) and stops waiting.
 func (d *DB) closePebble() error {
 	done := make(chan error, 1)
 	go func() { done <- d.pebble.Close() }()
@@ -36,8 +40,8 @@ func (d *DB) closePebble() error {
 	}
 }
 
-// blockIfDetached stops the remaining work of an abandoned Pebble instance, because another store may now be
-// at the same path.
+// blockIfDetached blocks forever if closePebble has given up on this Pebble instance. The instance must stop using the
+// directory, because another store may now be at the same path.
 func (g *guardFS) blockIfDetached() {
 	if g.detached.Load() {
 		select {}

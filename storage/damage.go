@@ -28,7 +28,7 @@ type damage struct {
 	found chan struct{}
 	err   error // set before found is closed
 
-	compactionBlocked chan struct{} // each blocked compaction waits to send on it; see blockDoomedCompaction
+	compactionBlocked chan struct{} // tells closePebble that a compaction is blocked; see blockDoomedCompaction
 
 	scrubbedBytes, scrubPasses atomic.Uint64
 }
@@ -53,7 +53,7 @@ func (d *DB) markDamaged(err error) {
 		if !errors.Is(err, change.ErrCorrupt) {
 			err = corruptf("%w", err)
 		}
-		if !d.opts.Replicated { // a cluster node restores its store from a peer
+		if !d.opts.Replicated { // a cluster node needs no advice, because it restores its store from a peer
 			err = fmt.Errorf("%w; stop the broker, then restore a backup or run 'broker store salvage %s OUT'", err, d.opts.Dir)
 		}
 		d.log.Error("store is damaged", "error", err.Error())

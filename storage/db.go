@@ -70,7 +70,7 @@ type DB struct {
 
 	failOnce sync.Once
 	failed   chan struct{}
-	failure  error // failure and cause are set before failed is closed
+	failure  error // wraps change.ErrStopped and d.cause; both fields are set before d.failed is closed
 	cause    error
 }
 
@@ -232,7 +232,8 @@ func (d *DB) prepareFiles() error {
 	if err != nil {
 		return err
 	}
-	// Keep the recorded lengths. Intact data beyond them may not have been fsynced yet.
+	// Start from the lengths in the SYNCED file. The files may hold more intact data than that, but the extra data may
+	// not have been fsynced.
 	d.guard.tracker.lengths, d.discardedBytes = in.synced, uint64(in.discardedBytes)
 	if in.manifest != "" && in.synced[0].num == 0 {
 		d.log.Warn("SYNCED file is missing or damaged; the store was only partly checked", "dir", d.opts.Dir,
@@ -241,7 +242,8 @@ func (d *DB) prepareFiles() error {
 	if d.watch.reserved, err = d.opts.freeReserve(); err != nil || in.manifest != "" {
 		return err
 	}
-	// Set the format of a new store in advance. Pebble would write the first WAL without sync offsets.
+	// Set a new store's format version before Pebble opens it. Otherwise, Pebble writes the first WAL in an older
+	// format. That format lacks the sync offsets that help to detect damage.
 	marker, _, err := atomicfs.LocateMarker(d.guard, d.opts.Dir, "format-version")
 	if err != nil {
 		return err

@@ -82,8 +82,8 @@ func (d *DB) digest(ctx context.Context, seq uint64, wait time.Duration) (at cha
 	return at, sum, nil
 }
 
-// awaitBatch counts a new digest toward maxDigests and returns a waiter, to which Apply sends a snapshot when it
-// reaches seq. The waiter is nil if seq has already been applied.
+// awaitBatch registers a new digest, which counts toward the maxDigests limit. It returns a waiter that receives a
+// snapshot when Apply reaches seq. The waiter is nil if seq has already been applied.
 func (d *DB) awaitBatch(seq uint64) (*digestWaiter, error) {
 	d.applied.mu.Lock()
 	defer d.applied.mu.Unlock()
@@ -106,8 +106,8 @@ func (d *DB) digestEnded() {
 	d.applied.digests.running--
 }
 
-// snapshotAt returns the snapshot that Apply takes for the waiter. If the waiter is nil or the wait times
-// out, it returns a snapshot of the current state.
+// snapshotAt waits until Apply reaches log position b.seq, and returns the snapshot taken at that point. If b is nil or
+// the wait times out, it returns a snapshot of the current state.
 func (d *DB) snapshotAt(ctx context.Context, b *digestWaiter, wait time.Duration) (*pebble.Snapshot, error) {
 	if b == nil {
 		return d.pebble.NewSnapshot(), nil

@@ -96,7 +96,8 @@ func (d *DB) backgroundError(err error) {
 	if (last == 0 || now-last >= int64(backgroundErrorLogDelay)) && d.events.logged.CompareAndSwap(last, now) {
 		d.log.Error("storage flush or compaction failed; retrying", "error", err.Error())
 	}
-	// Pebble's statistics collector retries an unreadable table in a busy loop. It holds no lock, so it can wait.
+	// Pebble's statistics collector retries an unreadable table in a busy loop, so slow it down. Sleeping is safe here,
+	// because the collector holds no lock.
 	if strings.Contains(string(debug.Stack()), ".scanReadStateTableStats") {
 		d.guard.pause(spaceRetryDelay)
 	}

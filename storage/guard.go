@@ -49,7 +49,7 @@ type fileKind uint8
 const (
 	fileOther      fileKind = iota
 	fileLog                 // the write-ahead log
-	fileManifest            // a manifest, or the marker that names it
+	fileManifest            // a manifest, or the marker file that names the current manifest
 	fileFlush               // flush output
 	fileCompaction          // compaction output
 	fileDir                 // the directory itself
@@ -199,9 +199,9 @@ func (g *guardFS) Remove(name string) error {
 	return g.FS.Remove(name)
 }
 
-// syncBeforeMarker syncs the directory if name is a manifest marker. Pebble creates a manifest, creates its
-// marker and removes the old marker before it syncs the directory. If the file system reordered these steps,
-// a power failure could leave a store without a manifest or a marker.
+// syncBeforeMarker syncs the directory if the named file is a marker, which identifies the current manifest. To switch
+// manifests, Pebble creates the new manifest, creates its marker and removes the old marker. Only then does it sync the
+// directory. If the file system reordered those steps, a power failure could leave no manifest or no marker.
 func (g *guardFS) syncBeforeMarker(name string) error {
 	if !strings.HasPrefix(name, g.PathJoin(g.dir, "marker.manifest.")) {
 		return nil

@@ -10,11 +10,11 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// historySlots is the number of epoch transitions that a database retains.
+// historySlots is the number of transitions (changes of epoch or generation) that a database remembers.
 const historySlots = 1024
 
-// recordTransition adds an epoch transition to the batch that causes it. The keys form a ring, because each
-// transition increments either the generation or the epoch.
+// recordTransition stores t in the batch that changes the epoch or generation. Its key is the sum of those two numbers,
+// modulo historySlots. Each transition increments one of them, so the keys form a ring buffer.
 func recordTransition(b *pebble.Batch, t change.Transition) error {
 	key := binary.BigEndian.AppendUint16([]byte(keyHistory), uint16((t.To.Generation+t.To.Epoch)%historySlots))
 	var value []byte

@@ -25,7 +25,7 @@ type inspection struct {
 	firstLiveWAL   uint64        // WALs with lower numbers have been flushed to tables
 	nextSeq        uint64        // the Pebble sequence number that follows the data checked so far
 	discardedBytes int64         // size of the incomplete WAL tail that replay will skip
-	synced, found  syncedLengths // the expected and the actual intact lengths
+	synced, found  syncedLengths // file lengths listed in the SYNCED file, and lengths found to be intact
 }
 
 // inspect checks the store in dir without modifying it. It must run before Pebble opens the store, because
@@ -38,8 +38,8 @@ func inspect(fs vfs.FS, dir string) (in inspection, err error) {
 	return in, err
 }
 
-// sealCheckpoint checks a new checkpoint against the lengths that its source had synced before it was taken,
-// and gives it a SYNCED file, so that it is protected like a cleanly closed store.
+// sealCheckpoint checks that a new checkpoint has all the data that the source database had fsynced before the copy
+// began. It then writes the checkpoint's SYNCED file, so that later damage is detected as in a cleanly closed store.
 func sealCheckpoint(fs vfs.FS, dir string, source syncedLengths) error {
 	in := inspection{synced: source}
 	if err := in.check(fs, dir); err != nil {
@@ -57,7 +57,8 @@ func (in *inspection) check(fs vfs.FS, dir string) error {
 	if err != nil {
 		return openError(err)
 	}
-	// Pebble writes both markers before the options file, so an interrupted creation has no options or tables.
+	// Find out whether the store was fully created. Pebble writes the marker.manifest.* and marker.format-version.*
+	// files before any options file or table. If an options file or table exists, a missing marker means damage.
 	created := in.synced[0].num != 0 || desc.OptionsFilename != "" || len(fileNumbers(names, ".sst")) > 0
 	wals := fileNumbers(names, ".log")
 	switch {
@@ -79,7 +80,8 @@ func (in *inspection) check(fs vfs.FS, dir string) error {
 		wals = append(wals, wal.num)
 	}
 	wals = slices.DeleteFunc(wals, func(num uint64) bool { return num == 0 || num < in.firstLiveWAL })
-	// Each open creates a WAL before its options file, so that WAL is live unless there was a later flush.
+	// Pebble numbers its files in creation order. Each open creates a WAL and then an options file. That WAL must still
+	// exist, unless a later flush has moved firstLiveWAL past the options file's number.
 	if len(wals) == 0 && fileNumber(fs.PathBase(desc.OptionsFilename)) > in.firstLiveWAL {
 		return corruptf("the write-ahead log is missing")
 	}
@@ -100,7 +102,7 @@ func (in *inspection) checkManifest(fs vfs.FS, path string) error {
 	in.nextSeq = firstPebbleSeq
 	synced := max(in.synced.find(num).length, 1) // a manifest is fsynced before it becomes current
 	scan, err := scanRecords(fs, path, 0, func(r logRecord) {
-		synced = max(synced, r.offset) // each edit is fsynced before the next one is written
+		synced = max(synced, r.offset) // Pebble fsyncs each manifest record before it writes the next
 		if !r.afterGap {
 			in.readVersionEdit(r.data)
 		}
@@ -143,7 +145,8 @@ func (in *inspection) checkWAL(fs vfs.FS, path string, num uint64) error {
 			skipped = skipped || seq > in.nextSeq
 			lastSeq, in.nextSeq = seq, max(in.nextSeq, seq+uint64(batch.Count))
 		} else if r.syncOffset <= r.offset && seq >= lastSeq && seq <= in.nextSeq+uint64(r.offset) {
-			// Only plausible records count as evidence, because a message body could contain a WAL record.
+			// This record follows unreadable data. Its sync offset can prove that the unreadable data had been fsynced.
+			// The checks above reject implausible records, because a message body could look like one.
 			want.length = max(want.length, r.syncOffset)
 		}
 	})
@@ -161,7 +164,8 @@ func (in *inspection) checkWAL(fs vfs.FS, path string, num uint64) error {
 	return nil
 }
 
-// checkLength checks the result of scanning a file whose first synced bytes are known to have been durable.
+// checkLength reports corruption if a scanned file is missing, or if its intact part is shorter than the length that is
+// known to have been fsynced.
 func checkLength(name string, scan recordScan, synced int64, err error) error {
 	switch {
 	case errors.Is(err, os.ErrNotExist):

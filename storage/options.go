@@ -70,7 +70,7 @@ const (
 const (
 	pipelineDepth        = 4       // maximum pending changes
 	maxPooledBatchBytes  = 5 << 20 // largest pooled batch buffer; the core's batches hold up to 4 MiB
-	batchOverhead        = 64      // used with batchOverheadPerEdit to estimate a batch's size
+	batchOverhead        = 64      // estimated bytes in a batch, not counting its edits
 	batchOverheadPerEdit = 48
 )
 
@@ -82,7 +82,7 @@ const (
 	maxWatchBytes           = 16 << 20
 	watchDelay              = time.Second // maximum time between checks while writing
 	fullCheckDelay          = 500 * time.Millisecond
-	fullClearFactor         = 1.25            // the disk stops counting as full at 1.25 times the disk-full threshold
+	fullClearFactor         = 1.25            // a full disk recovers once free space is 1.25 times the watermark
 	noSpaceHold             = 2 * time.Second // how long the disk counts as full after ENOSPC
 	smallDiskReserve        = 64 << 20        // minimum free-space watermark, before adding room for memtables
 	compactionDiskShare     = 4               // compactions pause if free space is under watermark/4
@@ -107,7 +107,7 @@ const (
 
 // Profile sets Pebble's memory and WAL sizes.
 type Profile struct {
-	MemTableBytes   int // maximum size of a memtable; they start at 256 KiB
+	MemTableBytes   int // maximum size of a memtable (Pebble's write buffer); the first one is 256 KiB
 	MaxMemTables    int // writes stall when this many memtables are full
 	CacheBytes      int // size of the block cache; memtables count toward this limit
 	MaxLiveLogBytes int // WAL size that forces a flush, to keep replay under about a second
@@ -127,7 +127,7 @@ func LargeProfile() Profile {
 // Options configures Open. Zero fields select the defaults.
 type Options struct {
 	Dir    string // created with mode 0700 if absent
-	FS     vfs.FS // defaults to the operating system's, or to an in-memory one with Memory
+	FS     vfs.FS // defaults to the real file system, or to an in-memory one if Memory is set
 	Memory bool   // disables the WAL; all data is lost when the process exits
 
 	Sync         SyncPolicy
@@ -151,8 +151,8 @@ type Options struct {
 	MinFreeBytes    uint64
 	MinFreeFraction float64
 
-	// OnLock, if set, is called after Open locks the directory and before WAL replay, which may need free
-	// space.
+	// OnLock, if set, is called after Open locks the directory and before it replays the WAL. The callback can delete
+	// files to free disk space for the replay.
 	OnLock func()
 
 	// OnSync, if set, receives the duration of each WAL fsync. It runs on the syncing goroutine and must be

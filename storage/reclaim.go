@@ -18,8 +18,8 @@ type reclaimer struct {
 	dropped keySpans
 
 	// Owned by the watcher goroutine.
-	ready       keySpans      // spans to compact next; held back for one round so that their deletes are applied first
-	collectedAt time.Duration // time of the previous round, relative to openedAt
+	ready       keySpans      // spans to compact next; they wait one interval so that their deletes are applied first
+	collectedAt time.Duration // when r.dropped was last moved to r.ready, relative to DB.openedAt
 	done        chan struct{} // closed when the current compaction run ends; nil if there is none
 	cancel      context.CancelFunc
 }

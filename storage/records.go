@@ -27,7 +27,7 @@ type logRecord struct {
 	afterGap   bool  // unreadable bytes precede the record, so Pebble would not replay it
 }
 
-// recordScan describes a WAL or manifest. All fields are file offsets.
+// recordScan is the result of scanning a WAL or manifest. All fields are file offsets.
 type recordScan struct {
 	replayEnd  int64 // end of the records that Pebble would replay
 	intactEnd  int64 // start of the first unreadable chunk, which may be in the middle of a record
@@ -68,11 +68,11 @@ func scanRecords(fs vfs.FS, path string, walNum uint64, visit func(logRecord)) (
 type recordScanner struct {
 	recordScan
 	visit   func(logRecord)
-	walNum  []byte // as encoded in chunk headers; nil for a manifest
+	walNum  []byte // the WAL's file number, as encoded in chunk headers; nil for a manifest
 	trailer []byte // the chunk that ends a closed WAL
 
 	record   logRecord
-	inRecord bool // record holds the first chunks of an incomplete record
+	inRecord bool // the scan has read the first chunk of a record, but not its last
 	gap      bool // the scan has passed unreadable or missing data
 }
 

@@ -175,7 +175,8 @@ func (d *DB) Adopt(term uint32) error {
 	if err != nil {
 		return fmt.Errorf("convert to replicated: %w", err)
 	}
-	// In a cluster, sequence numbers start with the epoch instead of the term. Carry it over so that they keep rising.
+	// The high bits of a message's Seq hold the term on a standalone node, and the epoch in a cluster. Start the epoch
+	// at the current term, so that Seq values keep rising.
 	log := change.LogPosition{Epoch: term, Seq: max(at.Seq, 1), Time: at.Time}
 	if _, err := rand.Read(log.Hash[:]); err != nil {
 		return fmt.Errorf("convert to replicated: %w", err)
@@ -197,8 +198,8 @@ func (d *DB) MakeStandalone(term uint32) error {
 	at := d.Applied()
 	b := d.pebble.NewBatch()
 	err := errors.Join(
-		// Sequence numbers will start with the term instead of the epoch. Carry the epoch over so that they keep
-		// rising.
+		// The high bits of a message's Seq hold the epoch in a cluster, and the term on a standalone node. Raise the
+		// term to at least the epoch, so that Seq values keep rising.
 		b.Set([]byte(keyTerm), appendNumber(nil, termVersion, max(term, at.Epoch)), nil),
 		b.Set([]byte(keyPosition), position{pos: change.Pos(max(at.Seq, 1)), time: at.Time}.append(nil), nil),
 	)

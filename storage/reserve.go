@@ -14,8 +14,7 @@ const (
 	reserveName      = "RESERVE"
 	reserveSlack     = 8 << 20 // extra space for one large batch, a manifest and a new WAL
 	reserveDiskShare = 6       // the reserve uses at most 1/6 of the disk
-	// The reserve is created once free space drops below reserveThreshold times the watermark or the
-	// reserve's size, whichever is larger.
+	// The reserve file is created once free space drops below reserveThreshold * max(watermark, reserve size).
 	reserveThreshold = 4
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// smallDisk is a file system with a capacity of total bytes.
+// smallDisk is a file system with limited space. Its "total" field is the capacity in bytes.
 type smallDisk struct {
 	vfs.FS
 	total atomic.Int64

@@ -17,11 +17,11 @@ import (
 )
 
 const (
-	// spaceSalvage exists only during a salvage. It maps each key to the Pebble sequence number of its newest
-	// version, so that files can be read in any order and without a manifest.
+	// spaceSalvage is a key space that exists only during a salvage. For each copied key, it stores the Pebble sequence
+	// number of the newest version seen. Files can therefore be read in any order and without a manifest.
 	spaceSalvage = 0xfe
-	// salvageTermGap is the number of terms to skip, because the newest terms may have left no readable trace.
-	// Reusing one would let an old receipt handle refer to a new message.
+	// salvageTermGap is added to the highest term found, because the unreadable data may contain higher terms. Reusing
+	// a term would let an old receipt handle refer to a new message.
 	salvageTermGap = 100
 )
 
@@ -98,14 +98,14 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 	s.term = max(s.term, message.Seq.Term(), change.Seq(queue).Term())
 	if kind == pebble.InternalKeyKindSet || kind == pebble.InternalKeyKindSetWithDelete {
 		err = errors.Join(err, b.Set(key, value, nil))
-	} else if queue != 0 { // the queue was deleted or purged, even if the deletion of its messages is lost
+	} else if queue != 0 { // the queue was deleted or purged; delete its messages in case those deletes were lost
 		s.ranges = append(s.ranges, wholeSpan(spaceMessage, queue, queue), wholeSpan(spaceDelayed, queue, queue))
 	}
 	return errors.Join(err, s.apply(b, false), b.Close())
 }
 
-// Replay applies a change on top of the records read. The source may already contain the change, provided
-// that all later changes in the source are replayed too.
+// Replay applies a change from the replication log on top of the data that Read copied. It is safe to replay a change
+// that the damaged store had already applied, as long as all of that store's later changes are replayed too.
 func (s *Salvage) Replay(c *change.Change) error {
 	var b pebble.Batch
 	if err := Encode(c, &b); err != nil {
@@ -141,8 +141,9 @@ func (s *Salvage) Commit(edits []change.Edit) error {
 	return <-done
 }
 
-// Scan visits all records that edits of one kind have written: EditPutQueue, EditPutMessage or EditPutState.
-// For EditPutBody, it reports only each body's segment. Unlike other reads, it needs no index.
+// Scan visits every stored record of one kind, which must be EditPutQueue, EditPutMessage, EditPutState or EditPutBody.
+// For a body, the Ref holds only the segment ID. Unlike other reads, Scan does not need to know which queues or lanes
+// exist.
 func (s *Salvage) Scan(kind change.EditKind, visit func(r change.Ref, value []byte) error) error {
 	for _, space := range map[change.EditKind][]byte{
 		change.EditPutQueue: {spaceQueue}, change.EditPutMessage: {spaceDelayed, spaceMessage},
@@ -155,7 +156,7 @@ func (s *Salvage) Scan(kind change.EditKind, visit func(r change.Ref, value []by
 				r.QID, _, err = takeQID(key, space)
 			}
 			if err != nil {
-				return true, nil // queue states share the key space of messages
+				return true, nil // skip queue state records, which are in the same key space as messages
 			}
 			return true, visit(r, value)
 		})
@@ -166,7 +167,7 @@ func (s *Salvage) Scan(kind change.EditKind, visit func(r change.Ref, value []by
 	return nil
 }
 
-// skipped records that part of a file could not be read.
+// skipped adds an entry to s.Damage for a part of a file that could not be read.
 func (s *Salvage) skipped(path string, reason error) {
 	if text := fmt.Sprintf("%s: %v", filepath.Base(path), reason); len(s.Damage) == 0 || !strings.HasSuffix(s.Damage[0], text) {
 		s.Damage = append(s.Damage, text)

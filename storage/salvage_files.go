@@ -91,8 +91,9 @@ func (s *Salvage) readTable(path string) error {
 	return nil
 }
 
-// findBlocks locates a table's blocks without its index, up to the first damaged block. Blocks are contiguous,
-// and each ends with a compression type and a checksum of the bytes so far.
+// findBlocks locates a table's blocks without using its index. Blocks are contiguous, and each ends with a compression
+// type and a checksum. The function tries each possible end of a block until the checksum matches. It finds nothing
+// beyond the first damaged block.
 func findBlocks(f vfs.File) *sstable.Layout {
 	b, _ := io.ReadAll(f) // after an error, use the part that was read
 	layout, table := new(sstable.Layout), crc32.MakeTable(crc32.Castagnoli)
@@ -126,7 +127,7 @@ func (s *Salvage) mergeBlock(stored []byte) error {
 	var it colblk.DataBlockIter
 	decoder.Init(&schema, data)
 	it.InitOnce(&schema, pebble.DefaultComparer, nil)
-	// Hide superseded versions of a key. They are the only ones whose values are stored in other blocks.
+	// Skip superseded versions of each key. All remaining values are stored in this block, so no other block is needed.
 	err = it.Init(&decoder, block.IterTransforms{HideObsoletePoints: true})
 	for kv := it.First(); kv != nil && err == nil; kv = it.Next() {
 		err = s.merge(kv.Kind(), kv.SeqNum(), kv.K.UserKey, kv.InPlaceValue())

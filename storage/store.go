@@ -10,8 +10,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// readError marks the database as damaged if err indicates damage. It wraps such errors in change.ErrCorrupt,
-// because errors.Is cannot detect Pebble's marker.
+// readError checks whether err indicates corruption. If so, it marks the database as damaged and returns an error that
+// wraps change.ErrCorrupt. Callers need this because errors.Is cannot recognize Pebble's own corruption errors.
 func (d *DB) readError(err error) error {
 	switch {
 	case err == nil:

@@ -25,10 +25,11 @@ const (
 type syncedLength struct {
 	num      uint64 // file number; 0 if the entry is unused
 	length   int64
-	recycled int64 // size of a recycled WAL when it was reused; up to here it may hold stale data
+	recycled int64 // for a reused WAL file, its size at reuse; bytes before this offset may be old data
 }
 
-// syncedLengths holds the entry of the current manifest, followed by those of the latest WALs, newest first.
+// syncedLengths is the content of the SYNCED file. Entry 0 describes the current manifest. The other entries describe
+// the latest WALs, newest first.
 type syncedLengths [21]syncedLength
 
 func (l *syncedLengths) setWAL(wal syncedLength) {
@@ -105,12 +106,13 @@ type syncTracker struct {
 	mu           sync.Mutex
 	lengths      syncedLengths
 	lastManifest syncedLength // the manifest that was fsynced last, which may not be current yet
-	file         vfs.File     // nil before open and after close
+	file         vfs.File     // the SYNCED file; nil while the tracker is closed
 	mapped       []byte       // the file's memory mapping; nil if the file system does not support one
 	buf          [syncedBytes]byte
 }
 
-// open starts recording in dir. It replaces the file, because the old one may be hard-linked to a backup.
+// open writes a new SYNCED file in dir and keeps it open for updates. It does not reuse the old file, which may be
+// hard-linked to a backup.
 func (t *syncTracker) open(fs vfs.FS, dir string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -136,7 +138,8 @@ func (t *syncTracker) record(kind fileKind, l syncedLength) {
 	t.writeLocked()
 }
 
-// switchManifest notes that a new manifest has become current. Until then, a crash may discard it.
+// switchManifest records that Pebble has switched to a new manifest. The manifest must not be recorded earlier, because
+// a crash before the switch may discard it.
 func (t *syncTracker) switchManifest() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -148,7 +151,8 @@ func (t *syncTracker) switchManifest() {
 func (t *syncTracker) writeLocked() {
 	b := t.lengths.encode(&t.buf)
 	if t.mapped != nil {
-		// A mapping reports I/O errors, such as a full copy-on-write file system, as memory faults.
+		// An I/O error on a memory-mapped file causes a memory fault, so recover from it. This happens, for example,
+		// when a copy-on-write file system is full.
 		defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 		defer func() { _ = recover() }()
 		copy(t.mapped, b)

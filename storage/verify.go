@@ -32,8 +32,8 @@ func Verify(ctx context.Context, dir string) error {
 	return err
 }
 
-// LockForReading keeps other processes from opening the database in dir, without writing to the directory.
-// The error wraps ErrLocked if one has it open. The database must not be open in the calling process.
+// LockForReading keeps other processes from opening the database in dir. It does not write to the directory. If another
+// process has the database open, the error wraps ErrLocked. The calling process must not have it open.
 func LockForReading(dir string) (io.Closer, error) {
 	lock, err := lockShared(vfs.Default.PathJoin(dir, "LOCK"))
 	switch {
@@ -138,7 +138,8 @@ func verifyTable(fs vfs.FS, path string, pace func(bytes int) error) error {
 	return nil
 }
 
-// readLayout reads and verifies a table's footer, properties and indexes. The reader owns nothing but f.
+// readLayout reads and verifies a table's footer, properties and indexes. Closing f is enough to release the returned
+// reader.
 func readLayout(f vfs.File) (*sstable.Reader, *sstable.Layout, error) {
 	readable, err := sstable.NewSimpleReadable(f)
 	if err != nil {

@@ -45,7 +45,7 @@ func (n *Node) openAdmin() (err error) {
 		o.Cluster = clusterAdmin{n}
 		o.Primary = func() (string, bool) {
 			name, ok := n.replica.RemotePrimary()
-			return "http://" + name, ok // DialPrimary ignores the host; it only gives each primary its own connection pool
+			return "http://" + name, ok // the host name is never dialed, but gives each primary its own connection pool
 		}
 		o.DialPrimary = func(ctx context.Context, _, _ string) (net.Conn, error) { return n.replica.DialAdmin(ctx) }
 	}

@@ -77,8 +77,8 @@ func TestSignatureSettingsApply(t *testing.T) {
 	}
 }
 
-// With access keys configured, the SQS listener may bind a public address. The keys do not protect the admin listener,
-// so it still may not.
+// With access keys configured, the SQS listener may bind a public address. The admin listener may not, because the keys
+// do not protect it.
 func TestAccessKeysAllowPublicSQSListener(t *testing.T) {
 	node := run(t, broker.Configure(withKeys), broker.Set("sqs.listen", "0.0.0.0:0"))
 	if host, _, err := net.SplitHostPort(node.Addr("sqs")); err != nil || !net.ParseIP(host).IsUnspecified() {

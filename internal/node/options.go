@@ -14,7 +14,8 @@ import (
 // Options configures [Run].
 type Options struct {
 	Plugins []plugins.Plugin
-	// Edits are applied in order to the defaults of an embedded node: in memory, on free loopback ports.
+	// Edits modify the configuration, in order. The initial configuration keeps data in memory and listens on free
+	// loopback ports.
 	Edits             []func(*configs.Config) error
 	Logger            *slog.Logger
 	Version, Revision string

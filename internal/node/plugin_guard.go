@@ -102,7 +102,8 @@ func (list queuePolicies) AllowDeadLetter(dlq *core.QueueConfig, source string) 
 	return true
 }
 
-// pluginRegistry holds one plugin's metrics, named broker_<plugin>_*. If they panic, other metrics are unaffected.
+// pluginRegistry holds one plugin's metrics, named broker_<plugin>_*. A panic while collecting them does not affect
+// other metrics.
 type pluginRegistry struct {
 	plugin   *plugin
 	registry *prometheus.Registry
@@ -133,7 +134,8 @@ func (r pluginRegistry) Gather() (families []*dto.MetricFamily, err error) {
 	return families, err
 }
 
-// guardedCollector recovers from a collector's panics. Gather cannot, because collectors run on other goroutines.
+// guardedCollector recovers from a collector's panics. Prometheus runs collectors on separate goroutines, so
+// pluginRegistry.Gather cannot recover from them.
 type guardedCollector struct {
 	plugin *plugin
 	inner  prometheus.Collector

@@ -25,8 +25,8 @@ func Sections(list []plugins.Plugin) (sections []configs.Section) {
 	return sections
 }
 
-// ValidatePlugins reports errors in the plugins themselves, regardless of configuration. Call it before
-// passing the list to any other function of this package except Run.
+// ValidatePlugins reports errors in the plugins themselves, regardless of configuration. Run calls it automatically.
+// The other functions of this package expect a list that has already been validated.
 func ValidatePlugins(list []plugins.Plugin) error {
 	var errs []error
 	seen := map[string]bool{}
@@ -55,7 +55,7 @@ func checkPluginName(name string) error {
 		return errors.New("invalid name: use lowercase letters, digits and underscores, starting with a letter")
 	}
 	reserved := []string{
-		"admin", "cluster", "node", "storage", // components; package configs rejects clashes with other keys
+		"admin", "cluster", "node", "storage", // parts of the broker; package configs checks the other configuration keys
 		"version", "name", "sync", "listeners", "users", // keys of /api/v1/node
 		"build", "copies", "disk", "fsync", "plugin", "queue", "series", "store", // prefixes of the node's metrics
 	}
@@ -92,7 +92,8 @@ func checkPluginMethods(p plugins.Plugin) error {
 	return nil
 }
 
-// checkComplete fails if t has a method named in iface but does not implement iface.
+// checkComplete detects a partly implemented interface. It fails if t shares a method name with iface but does not
+// implement iface.
 func checkComplete(t, iface reflect.Type) error {
 	if t.Implements(iface) {
 		return nil

@@ -24,8 +24,8 @@ type SalvageReport struct {
 	Notes  []string             `json:"notes"`
 }
 
-// withStoppedStore locks dir, which is a store or a cluster broker's data directory, and calls the given function with
-// the paths of the store and the replication log. The latter is empty if dir itself is the store.
+// withStoppedStore locks dir and calls the given function with the paths of the store and the replication log. The
+// directory is either a cluster broker's data directory or a store. For a store, the log path is empty.
 func withStoppedStore(dir string, use func(store, log string) error) error {
 	if _, err := os.ReadDir(dir); err != nil {
 		return err
@@ -35,7 +35,7 @@ func withStoppedStore(dir string, use func(store, log string) error) error {
 		return err
 	}
 	defer lock.Close()
-	for _, pattern := range []string{"MANIFEST-*", "[0-9]*.sst", "[0-9]*.log"} { // any of them may be lost
+	for _, pattern := range []string{"MANIFEST-*", "[0-9]*.sst", "[0-9]*.log"} { // a damaged store may have only some of these
 		if found, _ := fs.Glob(os.DirFS(dir), pattern); len(found) > 0 {
 			return use(dir, "")
 		}
@@ -62,9 +62,9 @@ func VerifyStore(ctx context.Context, dir string) error {
 	})
 }
 
-// Salvage copies all readable data in dir to a new standalone store in the output directory, which must be absent or
-// empty. It accepts the same directories as VerifyStore and does not modify them. The store appears there only once it
-// is complete.
+// Salvage copies all readable data in dir to a new standalone store. It accepts the same source directories as
+// VerifyStore and does not modify them. The output directory must be absent or empty. The new store is moved there only
+// once it is complete.
 func Salvage(ctx context.Context, dir, out string, logger *slog.Logger) (report SalvageReport, err error) {
 	err = withStoppedStore(dir, func(store, log string) error {
 		out, err := prepareOutput(dir, out)
@@ -121,7 +121,7 @@ func (r *SalvageReport) salvage(ctx context.Context, s *storage.Salvage, store, 
 		return err
 	}
 	r.Damage = s.Damage
-	if at := s.Reached; log != "" && (at.Generation > 0 || at.Seq == 0) { // adopted data has no log yet
+	if at := s.Reached; log != "" && (at.Generation > 0 || at.Seq == 0) { // skip a store just created by Adopt: it has no log yet
 		replayed, err := cluster.Salvage(jetstream.StoredRecords(log, at.Generation), at, func(c *change.Change) error {
 			return errors.Join(context.Cause(ctx), s.Replay(c))
 		})

@@ -119,7 +119,7 @@ func (s *store) Close() error {
 	if db == nil {
 		return nil
 	}
-	defer s.setDiskFull(false, 0) // the next database reports only changes, starting from "not full"
+	defer s.setDiskFull(false, 0) // reset, because the next database reports nothing until the disk is full
 	return db.Close()
 }
 

@@ -46,7 +46,8 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	return t, nil
 }
 
-// Start implements replica.Term. A standalone node passes a nil "relayed" function, and Start then cannot fail.
+// Start implements replica.Term. Its argument provides listeners for the connections that standbys relay to this node.
+// A standalone node passes nil, and Start then cannot fail.
 func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err error) {
 	n := t.node
 	ctx, cancel := context.WithCancel(context.Background())
@@ -136,8 +137,9 @@ func (t *term) drain(graceful bool) {
 	t.awaitPlugins(drained)
 }
 
-// awaitPlugins waits until the channel is closed. After blockedTimeout, it stops the node instead: a blocked plugin
-// would prevent shutdown and handover, and a new term cannot start while the old one is still running.
+// awaitPlugins waits until the channel is closed. If that takes longer than blockedTimeout, it stops the node. A
+// blocked plugin would otherwise prevent shutdown and handover, and a new term cannot start while the old one is still
+// running.
 func (t *term) awaitPlugins(done <-chan struct{}) {
 	for range blockedTimeout / time.Second { // wait in 1 s steps, so that a long process pause counts as only 1 s
 		select {

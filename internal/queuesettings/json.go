@@ -125,7 +125,8 @@ func (s Settings) decode(b []byte) (map[string]jsontext.Value, error) {
 	return members, nil
 }
 
-// flatten returns the members of a JSON object, replacing sections such as dead_letter with dotted keys.
+// flatten returns the members of a JSON object. The members of a nested section get dotted keys, such as
+// "dead_letter.queue".
 func flatten(b []byte, fields []configs.Field) (members map[string]jsontext.Value, _ error) {
 	if len(b) > 0 && json.Unmarshal(b, &members) != nil {
 		return nil, errors.New("settings: expected an object")

@@ -23,14 +23,14 @@ type Settings map[string]any
 // without validation.
 type AttributeSetter func(*core.QueueConfig, map[string]string) error
 
-// enum is an engine field whose values have names.
+// enum points to a numeric field of core.QueueConfig that users set by name, such as "drop-oldest".
 type enum struct {
 	value *uint8
 	names []string // indexed by value
 }
 
-// engineFields maps each setting's key to a pointer to its field in c, wrapped in an enum if the values have
-// names. It omits fifo and priority, which together determine c.Kind.
+// engineFields returns pointers to the fields of c, indexed by setting key. Fields with named values are wrapped in an
+// enum. The "fifo" and "priority" settings have no entry, because together they determine c.Kind.
 func engineFields(c *core.QueueConfig) map[string]any {
 	overflow := []string{"reject", "drop-oldest"}
 	if c.Kind == core.KindMemory {
