@@ -23,13 +23,16 @@ const (
 	// salvageTermGap is added to the highest term found, because the unreadable data may contain higher terms. Reusing
 	// a term would let an old receipt handle refer to a new message.
 	salvageTermGap = 100
+	// liveRank is added to the sequence numbers in tables and live WALs, so that a flushed WAL only fills gaps.
+	// Its outdated values would otherwise win, because compactions reset sequence numbers to zero.
+	liveRank pebble.SeqNum = 1 << 56
 )
 
 // Salvage fills a new standalone database with the readable records of a damaged one. Call Read, then Replay
 // for any changes from a replicated log, and then Finish. The records may contradict each other, so the core
 // must repair them before the database is used.
 type Salvage struct {
-	*DB                        // the new database, which must be empty
+	*DB                        // the new database, which must be empty and use SyncNever
 	Damage  []string           // describes each part of the source that could not be read
 	Reached change.LogPosition // the newest position found in the source
 
@@ -44,19 +47,29 @@ func (s *Salvage) Read(ctx context.Context, dir string) error {
 		return err
 	}
 	slices.Sort(names)
-	// Obsolete files are skipped only if the source is intact. Otherwise they may hold the last good copy.
-	found, _ := inspect(vfs.Default, dir) // verifyDir reports the error
+	found, walOrManifestDamage := inspect(vfs.Default, dir) // verifyDir reports the error
 	live, damage := verifyDir(vfs.Default, dir, func(int) error { return ctx.Err() })
 	if damage != nil {
 		s.Damage = append(s.Damage, damage.Error())
 	}
+	flushedBelow := found.firstLiveWAL
+	for _, wal := range found.synced[1:] { // if the manifest is incomplete, a deleted WAL is evidence of a flush
+		if found.found[0].length < found.synced[0].length && !slices.Contains(fileNumbers(names, ".log"), wal.num) {
+			flushedBelow = max(flushedBelow, wal.num)
+		}
+	}
+	// Obsolete files bring back deleted messages, so they are read only if they may hold the last good copy.
+	tableDamage := damage != nil && walOrManifestDamage == nil
 	for _, name := range names {
 		extension, number := filepath.Ext(name), fileNumber(name)
 		switch path := filepath.Join(dir, name); {
 		case extension == ".sst" && (damage != nil || slices.Contains(live, name)):
 			err = s.readTable(path)
-		case extension == ".log" && number > 0 && (damage != nil || number >= found.firstLiveWAL):
-			err = s.readWAL(path, number)
+		case extension != ".log" || number == 0:
+		case number >= flushedBelow:
+			err = s.readWAL(path, number, liveRank)
+		case number >= found.firstLiveWAL || tableDamage:
+			err = s.readWAL(path, number, 0)
 		}
 		if err = errors.Join(err, context.Cause(ctx)); err != nil {
 			return err

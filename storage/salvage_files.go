@@ -22,8 +22,9 @@ const (
 	dataBlockColumns      = 7
 )
 
-// readWAL merges every intact record of a WAL file, including those that follow damage.
-func (s *Salvage) readWAL(path string, number uint64) (err error) {
+// readWAL merges every intact record of a WAL file, including those that follow damage. The rank is
+// added to their sequence numbers.
+func (s *Salvage) readWAL(path string, number uint64, rank pebble.SeqNum) (err error) {
 	var next pebble.SeqNum
 	_, readErr := scanRecords(vfs.Default, path, number, func(r logRecord) {
 		header, _ := batchrepr.ReadHeader(r.data)
@@ -31,7 +32,7 @@ func (s *Salvage) readWAL(path string, number uint64) (err error) {
 			s.skipped(path, fmt.Errorf("unreadable records before offset %d", r.offset))
 		}
 		if next = header.SeqNum + pebble.SeqNum(header.Count); header.Count > 0 && err == nil {
-			err = s.mergeBatch(batchrepr.Read(r.data), header.SeqNum, 1)
+			err = s.mergeBatch(batchrepr.Read(r.data), rank+header.SeqNum, 1)
 		}
 	})
 	if isUnreadable(readErr) {
@@ -130,7 +131,7 @@ func (s *Salvage) mergeBlock(stored []byte) error {
 	// Skip superseded versions of each key. All remaining values are stored in this block, so no other block is needed.
 	err = it.Init(&decoder, block.IterTransforms{HideObsoletePoints: true})
 	for kv := it.First(); kv != nil && err == nil; kv = it.Next() {
-		err = s.merge(kv.Kind(), kv.SeqNum(), kv.K.UserKey, kv.InPlaceValue())
+		err = s.merge(kv.Kind(), liveRank+kv.SeqNum(), kv.K.UserKey, kv.InPlaceValue())
 	}
 	return err
 }

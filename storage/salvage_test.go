@@ -1,0 +1,61 @@
+package storage
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/leasemq/broker/core/change"
+)
+
+// Pebble keeps a few flushed WALs for reuse, and they need not be the newest ones.
+func TestSalvageDoesNotRevertToAFlushedWAL(t *testing.T) {
+	for _, damaged := range []string{"table", "WAL", "manifest"} {
+		t.Run(damaged, func(t *testing.T) {
+			d, _ := mustOpen(t, Options{Dir: t.TempDir()})
+			newestWAL := func() string {
+				return filepath.Join(d.opts.Dir, fmt.Sprintf("%06d.log", d.guard.tracker.snapshot()[1].num))
+			}
+			settings := func(value string) change.Edit {
+				return change.Edit{Kind: change.EditPutQueue, Ref: ref(1, 0), Value: []byte(value)}
+			}
+			mustCommit(t, d, settings("old"), put(ref(1, 1), body(1)))
+			stalePath := newestWAL()
+			stale, err := os.ReadFile(stalePath)
+			noError(t, err)
+			flush(t, d)
+			mustCommit(t, d, settings("new"), drop(ref(1, 1)))
+			noError(t, d.pebble.Compact(t.Context(), []byte{0}, []byte{0xff}, false)) // resets the sequence numbers
+			mustCommit(t, d, put(ref(1, 2), body(2)))
+			flush(t, d)
+			tables, err := liveTables(d.pebble)
+			noError(t, err)
+			noError(t, d.Close())
+
+			wals, _ := filepath.Glob(filepath.Join(d.opts.Dir, "*.log"))
+			for _, path := range wals[:len(wals)-1] {
+				noError(t, os.Remove(path))
+			}
+			noError(t, os.WriteFile(stalePath, stale, 0o600))
+			flipByte(t, map[string]string{
+				"table": filepath.Join(d.opts.Dir, slices.Max(tables)), "WAL": newestWAL(), "manifest": filepath.Join(d.opts.Dir, "MANIFEST-000001"),
+			}[damaged], 20)
+
+			out, _ := mustOpen(t, Options{Dir: t.TempDir(), Sync: SyncNever})
+			defer out.Close()
+			s := &Salvage{DB: out}
+			noError(t, s.Read(t.Context(), d.opts.Dir))
+			var got string
+			noError(t, s.Scan(change.EditPutQueue, func(_ change.Ref, value []byte) error { got = string(value); return nil }))
+			if got != "new" || len(s.Damage) == 0 {
+				t.Errorf("got settings %q and damage %q, want the new settings and some damage", got, s.Damage)
+			}
+			// The flushed WAL might have the last copy of a message unless the tables and the manifest are intact.
+			if m, err := s.Message(ref(1, 1)); err != nil || (m != nil) != (damaged != "WAL") {
+				t.Errorf("message that is only in the flushed WAL: got %q, %v", m, err)
+			}
+		})
+	}
+}
