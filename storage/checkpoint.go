@@ -66,19 +66,22 @@ func (d *DB) verifiedCheckpoint(dir string) (change.LogPosition, error) {
 	}
 	synced := d.guard.tracker.snapshot()
 	at, err := d.checkpoint(dir)
-	if errors.Is(err, os.ErrNotExist) { // find out whether a table is missing
-		err = cmp.Or(d.readError(verifyTables(d.pebble, d.opts.FS, d.opts.Dir, untilClosed)), err)
+	suspect := errors.Is(err, os.ErrNotExist)
+	if err == nil {
+		if err = d.readError(sealCheckpoint(d.opts.FS, dir, synced)); err == nil {
+			_, err = verifyDir(d.opts.FS, dir, untilClosed)
+		}
+		if err == nil {
+			return at, nil
+		}
+		suspect, err = errors.Is(err, change.ErrCorrupt), errors.Join(err, d.opts.FS.RemoveAll(dir))
 	}
-	if err != nil {
-		return at, cmp.Or(d.Damage(), err)
+	// A bad table in the copy proves nothing about the original: the copy may be on another disk or being deleted.
+	if suspect && d.Damage() == nil {
+		err = cmp.Or(d.readError(verifyTables(d.pebble, d.opts.FS, d.opts.Dir, untilClosed)),
+			fmt.Errorf("the copy in %s is unusable, but the store's tables are intact; check that disk and try again: %v", dir, err))
 	}
-	if err = sealCheckpoint(d.opts.FS, dir, synced); err == nil {
-		_, err = verifyDir(d.opts.FS, dir, untilClosed)
-	}
-	if err = d.readError(err); err != nil {
-		return change.LogPosition{}, errors.Join(cmp.Or(d.Damage(), err), d.opts.FS.RemoveAll(dir))
-	}
-	return at, nil
+	return change.LogPosition{}, cmp.Or(d.Damage(), err)
 }
 
 func (d *DB) checkpoint(dir string) (change.LogPosition, error) {

@@ -11,6 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/leasemq/broker/core/change"
 )
 
@@ -125,3 +127,18 @@ func TestCompactingDeletesOverDamageDoesNotPanic(t *testing.T) {
 		openForTest(t, Options{Dir: d.opts.Dir})
 	}
 }
+
+func TestDamageToACheckpointAloneDoesNotMarkTheSource(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "copy")
+	d, _ := mustOpen(t, Options{Dir: t.TempDir(), FS: badLinkFS{vfs.Default}})
+	defer d.Close()
+	mustCommit(t, d, put(ref(1, 1), body(1)))
+	if _, err := d.Checkpoint(dir); err == nil || errors.Is(err, change.ErrCorrupt) || d.Damage() != nil {
+		t.Fatalf("got error %v and damage %v, want a failed checkpoint of an intact store", err, d.Damage())
+	}
+}
+
+// badLinkFS simulates a faulty backup disk by writing an empty file instead of each hard link.
+type badLinkFS struct{ vfs.FS }
+
+func (badLinkFS) Link(_, name string) error { return os.WriteFile(name, nil, 0o600) }
