@@ -41,23 +41,23 @@ func StoredRecords(dir string, generation uint32) iter.Seq2[uint64, []byte] {
 }
 
 // parseStored decodes the NATS message at the start of b. The size is 0 unless it holds an intact log record.
+// Unlike scanRecords, it relies on the record's own checksum, so it tolerates damage to the NATS headers.
 // The format is little-endian, and the top bit of the size indicates that the message has headers:
 //
 //	size (4) sequence (8) time (8) subject length (2) subject [header length (4) headers] payload hash (8)
 func parseStored(b []byte) (seq uint64, record []byte, size uint64) {
-	const fixedBytes, hashBytes, hasHeaders = 22, 8, 1 << 31
-	if len(b) < fixedBytes {
+	if len(b) < recordHeader {
 		return 0, nil, 0
 	}
 	word := binary.LittleEndian.Uint32(b)
-	size, start := uint64(word&^hasHeaders), fixedBytes+uint64(binary.LittleEndian.Uint16(b[20:]))
+	size, start := uint64(word&^hasHeaders), recordHeader+uint64(binary.LittleEndian.Uint16(b[20:]))
 	if word&hasHeaders != 0 && start+4 <= uint64(len(b)) {
 		start += 4 + uint64(binary.LittleEndian.Uint32(b[start:]))
 	}
-	if size > uint64(len(b)) || start+hashBytes > size {
+	if size > uint64(len(b)) || start+checksumSize > size {
 		return 0, nil, 0
 	}
-	record = b[start : size-hashBytes]
+	record = b[start : size-checksumSize]
 	if _, err := cluster.DecodeRecord(record); err != nil {
 		return 0, nil, 0
 	}

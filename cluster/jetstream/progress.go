@@ -9,6 +9,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"github.com/leasemq/broker/internal/fsync"
 )
 
 // The progress file holds a CRC-32 and a JSON document, padded to one disk sector. It is overwritten in place,
@@ -73,17 +75,9 @@ func (p progress) write(dir string, sync bool) error {
 		_, err = f.Write(append(binary.LittleEndian.AppendUint32(nil, crc32.ChecksumIEEE(text)), text...))
 	}
 	if err == nil && sync {
-		err = errors.Join(f.Sync(), syncDir(dir))
+		err = errors.Join(f.Sync(), fsync.Dir(dir))
 	}
 	return errors.Join(err, f.Close())
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }
 
 // readOptional returns a file's contents, or nil if it does not exist.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/fsync"
 )
 
 // Limits and timeouts of Fetch.
@@ -47,7 +48,7 @@ func (p *Peers) Fetch(ctx context.Context, node, dir string, progress func(done,
 	}
 	f := &fetch{peers: p, node: node, dir: part, progress: progress}
 	if at, err = f.run(ctx); err == nil {
-		err = syncDir(part)
+		err = fsync.Dir(part)
 	}
 	if err == nil {
 		err = move(part, dir)
@@ -277,15 +278,6 @@ func checkSum(data, written []byte) error {
 		return fmt.Errorf("checksum mismatch in the downloaded file: %w", change.ErrCorrupt)
 	}
 	return nil
-}
-
-// syncDir makes changes to the entries of dir durable.
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }
 
 // pause sleeps for d or until ctx ends.

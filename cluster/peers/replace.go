@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+
+	"github.com/leasemq/broker/internal/fsync"
 )
 
 // Suffixes of the sibling directories that exist during a replacement.
@@ -105,7 +107,7 @@ func move(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return err
 	}
-	return errors.Join(syncDir(filepath.Dir(to)), syncDir(filepath.Dir(from)))
+	return errors.Join(fsync.Dir(filepath.Dir(to)), fsync.Dir(filepath.Dir(from)))
 }
 
 func exists(path string) (bool, error) {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/gossip"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/fsync"
 )
 
 // Layout of a cluster node's data directory.
@@ -238,11 +239,7 @@ func (f *metadataFile) replace(name string, b []byte) error {
 	if err := os.Rename(path+stagingSuffix, path); err != nil {
 		return err
 	}
-	dir, err := os.Open(f.dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return fsync.Dir(f.dir)
 }
 
 // CheckStandalone returns an error if dir belongs to a cluster node. A standalone node would overlook that

@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/leasemq/broker/internal/fsync"
 )
 
 // quarantineDir holds data that the node no longer uses but that might be the only copy of some writes. Only
@@ -18,25 +20,16 @@ func quarantine(dataDir, name string) (path string, err error) {
 	parent := filepath.Join(dataDir, quarantineDir)
 	path = filepath.Join(parent, name+"-"+time.Now().UTC().Format("20060102T150405.000000Z"))
 	if err = os.MkdirAll(parent, 0o700); err == nil {
-		err = syncDir(dataDir)
+		err = fsync.Dir(dataDir)
 	}
 	if err == nil {
 		err = os.Rename(filepath.Join(dataDir, name), path)
 	}
 	if err == nil {
-		err = errors.Join(syncDir(parent), syncDir(dataDir))
+		err = errors.Join(fsync.Dir(parent), fsync.Dir(dataDir))
 	}
 	if err != nil {
 		return "", fmt.Errorf("quarantine %s: %w", name, err)
 	}
 	return path, nil
-}
-
-// syncDir makes changes to the entries of dir durable.
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }

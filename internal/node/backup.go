@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/fsync"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -100,7 +101,7 @@ func (b *backups) Create(name string) (admin.Backup, error) {
 		err = makeStandalone(partial, b.log)
 	}
 	if err == nil {
-		err = errors.Join(os.Rename(partial, dir), syncDir(b.dir))
+		err = errors.Join(os.Rename(partial, dir), fsync.Dir(b.dir))
 	}
 	if err != nil {
 		return admin.Backup{}, errors.Join(err, os.RemoveAll(partial))
@@ -192,13 +193,4 @@ func checkBackupName(name string) error {
 		return fmt.Errorf(`%w: invalid backup name %q: use 1-%d letters, digits, ".", "-" or "_", not starting with "."`, core.ErrInvalidArgument, name, maxBackupName)
 	}
 	return nil
-}
-
-// syncDir makes a directory's entries durable.
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }

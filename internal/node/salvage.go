@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/fsync"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -87,7 +88,7 @@ func Salvage(ctx context.Context, dir, out string, logger *slog.Logger) (report 
 		if err := errors.Join(report.salvage(ctx, &storage.Salvage{DB: db}, store, log), db.Close()); err != nil {
 			return err
 		}
-		return errors.Join(os.Rename(partial, out), syncDir(filepath.Dir(out)))
+		return errors.Join(os.Rename(partial, out), fsync.Dir(filepath.Dir(out)))
 	})
 	return report, err
 }
