@@ -12,8 +12,11 @@ import (
 
 const maxHostnameBytes = 253
 
-// Check validates c for a node that has the named frontends and joins all errors. It does not check whether
-// plugins may listen on public addresses, which depends on their authentication; see [Config.CheckExposure].
+// Check validates c and returns all the errors it finds, joined. The argument names the frontends available to the
+// node.
+//
+// Check does not decide whether a plugin may listen on a public address, because that depends on the plugin's
+// authentication. See [Config.CheckExposure].
 func (c Config) Check(frontends []string) error { return (&Loaded{Config: c}).Check(frontends) }
 
 // Check is like [Config.Check], but prefixes each error with the source of the invalid value.
@@ -81,7 +84,7 @@ func (k *checker) tags(f Field, key string, v, _ reflect.Value) {
 	if f.secret && v.String() == hidden {
 		k.fail(key, "%s is the placeholder that \"config show\" prints; set the real secret", hidden)
 	}
-	// Check the oneof tag again, because a Config built in Go code has not been through the same check in Load.
+	// Load already checks the oneof tag, but a Config built in Go code bypasses Load.
 	if err := errors.Join(f.checkOneOf(f.text(v)), f.checkBounds(v)); err != nil {
 		k.fail(key, "%w", err)
 	}
@@ -122,7 +125,7 @@ func (k *checker) listeners(c Config, frontends []string) {
 	}})
 }
 
-// Enabled returns c.Frontends or, if that is empty, all the given frontends.
+// Enabled returns the names of the frontends to run. If the configuration lists none, all the given frontends run.
 func (c Config) Enabled(frontends []string) []string {
 	if len(c.Frontends) == 0 {
 		return frontends
@@ -152,8 +155,8 @@ func (c Config) Resolve(addr string) (string, error) {
 	return net.JoinHostPort(host, port), nil
 }
 
-// CheckExposure validates the resolved address of a listener without authentication: it must be loopback,
-// except in development mode.
+// CheckExposure returns an error if addr is not a loopback address, except in development mode. Call it for listeners
+// that have no authentication, with the result of [Config.Resolve].
 func (c Config) CheckExposure(addr string) error {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {

@@ -54,7 +54,7 @@ type Storage struct {
 	Profile      string        `yaml:"profile" oneof:"small|large" doc:"Memory budget of the store: small uses up to about 300 MiB; large is for dedicated machines."`
 }
 
-// TLS names the certificate files of all TLS listeners. They are reloaded when they change.
+// TLS names the certificate files that all TLS listeners use. The files are reloaded when they change.
 type TLS struct {
 	CertFile     string `yaml:"cert_file" flag:"tls-cert" doc:"PEM certificate chain for the TLS listeners. Reloaded when the file changes."`
 	KeyFile      string `yaml:"key_file" flag:"tls-key" doc:"PEM private key for tls.cert_file."`

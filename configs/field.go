@@ -31,11 +31,11 @@ const (
 type Field struct {
 	Key     string   // such as "storage.sync"
 	Section string   // name of the plugin that declares the key; empty for the node's own keys
-	Env     string   // such as "BROKER_STORAGE_SYNC"; empty for keys inside an object
+	Env     string   // environment variable, such as "BROKER_STORAGE_SYNC"; empty for keys inside an object
 	Flag    string   // flag name without the leading dashes; empty if there is no flag
 	Kind    string   // string, bool, integer, number, duration, size, list, map, object or queues
 	OneOf   []string // allowed values in addition to the default; empty means unrestricted
-	Address string   // "plain" or "tls" for a listener address
+	Address string   // "plain" or "tls" if the value is a listener address; otherwise empty
 	Reload  bool     // whether a change takes effect on SIGHUP
 	Doc     string
 	Default string // default value, in environment variable syntax
@@ -46,7 +46,7 @@ type Field struct {
 	min, max  reflect.Value // inclusive bounds; the zero Value means unbounded
 	required  bool
 	secret    bool    // the value is or contains a Secret
-	elem      *Field  // element of a list or map
+	elem      *Field  // describes the elements, if the value is a list or map
 	fields    []Field // keys of an object
 }
 

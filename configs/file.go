@@ -180,7 +180,8 @@ func (d decoder) value(f Field, key string, v reflect.Value, n ast.Node) {
 	}
 }
 
-// entries decodes a mapping with user-defined names. A map is replaced as a whole; queues are merged by name.
+// entries decodes a YAML mapping whose keys the user chooses, such as tags or queues. A map field loses all its earlier
+// entries. In the list of queues, a new queue replaces only the queue with the same name.
 func (d decoder) entries(f Field, key string, v reflect.Value, n ast.Node) {
 	m, ok := n.(ast.MapNode)
 	if !ok {

@@ -65,7 +65,8 @@ func Load(s Sources, sections ...Section) (*Loaded, error) {
 	return b.out, errors.Join(b.errs...)
 }
 
-// Set assigns a value, written as in an environment variable, to key. It does not read secret files.
+// Set changes one setting. The value is written as it would be in an environment variable. Set does not read secret
+// files.
 func (c *Config) Set(key, value string) error {
 	l := Loaded{Config: *c}
 	err := l.Set(key, value, "set")
@@ -166,7 +167,7 @@ func (b *builder) environ(environ []string) {
 		}
 	}
 	var names []string
-	byFlag := map[string]string{} // suggestions for names guessed from a flag: BROKER_MEMORY -> BROKER_NODE_MEMORY
+	byFlag := map[string]string{} // corrects variables named after a flag: BROKER_MEMORY -> BROKER_NODE_MEMORY
 	for _, f := range b.fields {
 		env := f.Env
 		names = append(names, strings.TrimPrefix(env, EnvPrefix))
@@ -219,7 +220,7 @@ func ReadFile(path string, limit int64) ([]byte, error) {
 	return data, err
 }
 
-// setFromFile sets a key to the contents of the file that its _FILE variable names.
+// setFromFile reads the value of f from a file. The path comes from the environment variable f.Env + "_FILE".
 func (b *builder) setFromFile(f Field, path string) {
 	origin := "environment " + f.Env + "_FILE"
 	value, err := readSecret(path)

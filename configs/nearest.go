@@ -9,9 +9,9 @@ import (
 // an unrelated one.
 const shortWord = 4
 
-// Nearest returns the word most similar to s, or "" if none is close. It allows one edit per three bytes of
-// s. If s is longer than four bytes, Nearest allows one extra edit and also accepts s as an unambiguous
-// prefix.
+// Nearest returns the word most similar to s, or "" if none is close. It tolerates one typo per three bytes of s. If s
+// is longer than four bytes, one more typo is tolerated, and a word also matches if it is the only one that starts with
+// s.
 func Nearest(s string, words []string) string {
 	best, bestAt := "", max(1, len(s)/3)
 	if len(s) > shortWord {

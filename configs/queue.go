@@ -6,9 +6,10 @@ import (
 	"time"
 )
 
-// Queue declares a queue to create at startup. A nil or empty field is unspecified: a new queue gets the
-// default, and an existing queue may have any value. The REST API and the CLI derive their queue settings
-// from these fields.
+// Queue declares a queue to create at startup. A field that is nil or empty is unspecified. A new queue gets the
+// default for that setting, and an existing queue may have any value for it.
+//
+// The REST API and the CLI derive their queue settings from these fields.
 type Queue struct {
 	Name string `yaml:"-"`
 
@@ -52,7 +53,7 @@ type Redelivery struct {
 // fifoSuffix is the name suffix that identifies a FIFO queue.
 const fifoSuffix = ".fifo"
 
-// IsFIFO reports whether q is a FIFO queue, which its name determines.
+// IsFIFO reports whether q is a FIFO queue, that is, whether its name ends in ".fifo".
 func (q Queue) IsFIFO() bool { return strings.HasSuffix(q.Name, fifoSuffix) }
 
 // QueueFields lists the keys below queues.NAME in declaration order.

@@ -19,8 +19,9 @@ const queueSchema = "#/definitions/queue"
 // schema is a part of a JSON Schema.
 type schema map[string]any
 
-// Schema returns the JSON Schema (draft 7) of a configuration file, for completion and validation in editors.
-// It covers the bounds of plain numbers; [Config.Check] enforces all other rules.
+// Schema returns the JSON Schema (draft 7) of a configuration file, for completion and validation in editors. The
+// schema can check the range of a plain number, but not of a value with a unit, such as 4MiB or 5s. [Config.Check]
+// enforces the rules that the schema leaves out.
 func Schema(sections ...Section) ([]byte, error) {
 	c := Default(sections...)
 	if err := c.CheckSections(); err != nil {
@@ -44,7 +45,7 @@ func objectSchema(fields []Field) schema {
 			continue
 		}
 		properties[f.Key] = f.schema()
-		if f.required && f.Env == "" && f.fileIndex == nil { // otherwise the value may come from outside the YAML file
+		if f.required && f.Env == "" && f.fileIndex == nil { // the YAML file is the only place to set this key
 			required = append(required, f.Key)
 			s["type"], s["required"] = "object", required
 		}
@@ -55,8 +56,8 @@ func objectSchema(fields []Field) schema {
 	return s
 }
 
-// schema describes one value. A string key also accepts numbers and booleans, such as an unquoted account ID,
-// and null leaves any key at its default.
+// schema returns the JSON Schema for the value of f. Where a string is expected, numbers and booleans are accepted too,
+// so that an account ID needs no quotes. Null is always accepted and keeps the default.
 func (f Field) schema() schema {
 	text := []string{"string", "number", "boolean"}
 	s := schema{"type": append(text, "null")}

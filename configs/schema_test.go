@@ -133,7 +133,7 @@ func TestSchemaAcceptsValidFiles(t *testing.T) {
 	}
 }
 
-// nested returns a YAML mapping that sets one dotted key.
+// nested returns YAML that sets one key. For example, nested("a.b", "1") returns "{a: {b: 1}}".
 func nested(key, value string) string {
 	return "{" + strings.ReplaceAll(key, ".", ": {") + ": " + value + strings.Repeat("}", strings.Count(key, ".")+1)
 }

@@ -12,9 +12,11 @@ import (
 // hidden is printed in place of a secret.
 const hidden = "HIDDEN"
 
-// Secret is a string that is never printed. Secrets cannot be passed with a flag or --set, because command
-// lines are visible to other users. If a struct has a Secret with the key x and a string with the key x_file,
-// [Load] reads the secret from the file that x_file names.
+// Secret is a string that is never printed. Secrets cannot be passed with a flag or --set, because command lines are
+// visible to other users.
+//
+// A secret can also come from a file. For example, if a struct has a Secret with the key "password" and a string with
+// the key "password_file", [Load] reads the secret from the path in "password_file".
 type Secret string
 
 // String hides the secret.
@@ -31,7 +33,8 @@ func (s Secret) GoString() string { return s.String() }
 // MarshalText hides the secret.
 func (s Secret) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
-// readSecretFiles reads each secret x from the file named by the matching x_file key, if that key is set.
+// readSecretFiles loads the secrets that are given as files. For example, if "password_file" is set, the contents of
+// that file become the value of "password".
 func (b *builder) readSecretFiles() {
 	k := checker{origins: b.out.origins}
 	b.out.Config.walk(walker{writes: true, visit: func(f Field, key string, v, owner reflect.Value) {
@@ -57,8 +60,8 @@ func (b *builder) readSecretFiles() {
 	b.errs = append(b.errs, k.errs...)
 }
 
-// secretFile returns the path held by the secret's matching _file key in the owner struct, or "" if there is
-// none.
+// secretFile returns the path of the file that holds the secret f, or "" if there is none. For the key "password", that
+// is the value of "password_file" in the given struct.
 func (f Field) secretFile(owner reflect.Value) string {
 	if f.fileIndex == nil {
 		return ""

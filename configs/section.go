@@ -140,7 +140,8 @@ func checkConflicts(f Field, others []Field) error {
 	return nil
 }
 
-// Sections returns the sections of c, with their current values as the defaults.
+// Sections returns the plugin sections of c. The Config method of each returns the values in c, not the plugin's
+// defaults.
 func (c Config) Sections() (sections []Section) {
 	for _, s := range c.sections {
 		sections = append(sections, s)

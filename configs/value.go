@@ -22,8 +22,8 @@ func (f Field) owner(c *Config) reflect.Value {
 // The in method returns the value that c holds for this field.
 func (f Field) in(c *Config) reflect.Value { return f.owner(c).FieldByIndex(f.index) }
 
-// Text returns the key's value in c in environment variable syntax, with secrets hidden. If the key belongs
-// to a plugin, c must include that plugin's section.
+// Text returns the value that c has for this key, written as it would be in an environment variable. Secrets are
+// hidden. If the key belongs to a plugin, c must include that plugin's section.
 func (f Field) Text(c Config) string { return f.text(f.in(&c)) }
 
 // Differs reports whether the key has different values in a and b. Unlike Text, it takes secrets into account.
@@ -39,7 +39,8 @@ func (f Field) Value(c Config) any {
 	return f.export(f.in(&c))
 }
 
-// ValueOf returns the field's dereferenced value in q and whether it is set. f must come from [QueueFields].
+// ValueOf returns the value of the setting f in q, and whether q sets it. Pointers are dereferenced. The field must
+// come from [QueueFields].
 func (f Field) ValueOf(q Queue) (any, bool) {
 	v := reflect.ValueOf(q).FieldByIndex(f.index)
 	if v.IsZero() {
@@ -234,7 +235,7 @@ func (f Field) Readable(text string) string {
 type walker struct {
 	// visit is called for each value with its full key and the struct that contains the field.
 	visit  func(f Field, key string, v, owner reflect.Value)
-	writes bool // set if visit modifies values; map elements are copies and must then be written back
+	writes bool // visit modifies values, so the walker must store each visited map element back in its map
 }
 
 func (c *Config) walk(w walker) {

@@ -183,11 +183,11 @@ func BenchmarkFIFODeep(b *testing.B) {
 	}
 }
 
-// deepQueue is the FIFO queue "q" that is filled and drained.
+// deepQueue is one case of BenchmarkFIFODeep. It fills and drains a FIFO queue named "q".
 type deepQueue struct {
 	name    string
 	groups  int
-	held    int  // messages kept in flight until no others are ready
+	held    int  // number of messages to keep in flight until no others are ready
 	restart bool // restart the engine before draining
 
 	b      *testing.B

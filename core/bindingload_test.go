@@ -8,7 +8,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// slowBindings is a Store that blocks a scan of all bindings until gate is closed.
+// slowBindings is a Store that blocks a scan of all bindings until the test closes the gate channel.
 type slowBindings struct {
 	core.Store
 	gate chan struct{}

@@ -12,7 +12,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// slowCommitter accepts Changes immediately but buffers them while it is held.
+// slowCommitter is a Committer that a test can pause. While paused, it accepts Changes without blocking but does not
+// commit them.
 type slowCommitter struct {
 	to      core.Committer
 	mu      sync.Mutex

@@ -31,8 +31,8 @@ func (c *latencyCommitter) Submit(ch *change.Change, done func(change.Pos, error
 	c.Committer.Submit(ch, done)
 }
 
-// With CommitDelay, clients that send again soon after each acknowledgement share a commit, and a single
-// client is not delayed.
+// CommitDelay lets busy clients share a commit. Here, each client sends again soon after every acknowledgement. A
+// client that is alone must not be delayed.
 func TestBusyClientsShareCommits(t *testing.T) {
 	const (
 		clients, rounds = 50, 20

@@ -94,7 +94,8 @@ func (l *ledger) bodyEdit(e *change.Edit) (err error) {
 	return err
 }
 
-// updateRefs updates the reference count for a message that is added or removed.
+// updateRefs records that m was added or removed. If m has a shared body, that changes the number of references to the
+// body's segment.
 func (l *ledger) updateRefs(m *ledgerMessage, added bool) error {
 	if !m.shares {
 		return nil
@@ -160,8 +161,8 @@ func (l *ledger) withBodies(c *change.Change) (*change.Change, error) {
 	return shown, nil
 }
 
-// checkShared checks that a publish stores its body only once if, and only if, the body has at least minSharedBytes and
-// goes to at least minSharedCopies queues.
+// checkShared checks which publishes share their body between queues. A body must be shared if it has at least
+// minSharedBytes bytes and goes to at least minSharedCopies queues. Otherwise, it must not be shared.
 func (b *history) checkShared(c *change.Change) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -26,7 +26,7 @@ type crashOptions struct {
 	ops   int
 	sync  storage.SyncPolicy
 	trace int   // number of recent operations printed on failure
-	keep  []int // percentages of unsynced data that survive; each crash picks one
+	keep  []int // each crash keeps one of these percentages of the unsynced data
 }
 
 // crashDriver runs random operations on a node that it repeatedly crashes and reopens.
@@ -186,8 +186,9 @@ func (w *crashDriver) note(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf("%s ", time.Now().Format("15:04:05.000"))+fmt.Sprintf(format, args...))
 }
 
-// open opens the node and checks the recovered data. The arguments give the state known to be durable and the Changes
-// submitted after it. Storage must equal that state plus a prefix of those Changes, which may be empty.
+// open opens the node and checks the recovered data. The "base" argument is the state known to be durable, and "later"
+// lists the Changes submitted after it. Storage must equal that state with the first k of those Changes applied, for
+// some k >= 0.
 func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change) error {
 	term := uint32(w.restarts) + 1
 	quiet := slog.New(errorLogHandler{w.report})
@@ -228,8 +229,8 @@ func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change)
 }
 
 // recovered determines how many of the given unacknowledged Changes survived a crash. The first n certainly survived.
-// The idle result is the number of Changes after those that modify no stored data, so the test cannot tell whether they
-// survived.
+// The next few Changes may modify no stored data, so the test cannot tell whether they survived. The "idle" result
+// counts those Changes.
 func (w *crashDriver) recovered(base *ledger, later []*change.Change, boot core.Boot) (found *ledger, n, idle int) {
 	var first error
 	for ; ; n++ {
@@ -346,7 +347,7 @@ func (w *crashDriver) startPendingOps() {
 	}
 }
 
-// afterOpen resolves the outcome of unacknowledged operations from the recovered state.
+// afterOpen examines the recovered data to learn which unacknowledged operations took effect.
 func (w *crashDriver) afterOpen() {
 	w.tap.withLedgers(func(l, _ *ledger) {
 		w.history.mu.Lock()
@@ -358,7 +359,7 @@ func (w *crashDriver) afterOpen() {
 			if ok {
 				y.cfg = l.queue(qid).cfg
 			}
-			if !slices.Contains(w.subs, y) { // topic copies get generated deduplication IDs
+			if !slices.Contains(w.subs, y) { // skip subscriber queues, whose deduplication IDs the engine generates
 				y.keepDedup(w.history, l, qid)
 			}
 		}
@@ -422,9 +423,9 @@ func (p *sentMessage) afterOpen(l *ledger) {
 	}
 }
 
-// launch calls the run function in the background, and then the finish function on the driver's goroutine. If the
-// awaited flag is set, launch waits for both; otherwise a later collectTasks calls finish. Operations take effect in
-// launch order.
+// launch starts an operation. It calls run() in the background, and afterwards finish() runs on the driver's goroutine.
+// If the "awaited" argument is true, launch waits for both. Otherwise, collectTasks calls finish() later. Operations
+// take effect in the order they are launched.
 func (w *crashDriver) launch(awaited bool, run, finish func()) {
 	t := &task{done: make(chan struct{}), finish: finish}
 	go func() {

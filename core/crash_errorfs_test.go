@@ -27,7 +27,8 @@ const faultsVariable = "CORE_TEST_FAULTS"
 // hangTimeout is how long an operation may take before it counts as hung.
 const hangTimeout = 30 * time.Second
 
-// faultCase fails the nth matching file operation and all later ones.
+// faultCase selects the file operations that a test makes fail. In each run, the nth matching operation and all later
+// ones fail.
 type faultCase struct {
 	name     string
 	match    func(op errorfs.Op) bool
@@ -126,7 +127,7 @@ func (i *injector) set(on bool) {
 	i.on = on
 }
 
-// faulty extends errorfs.Wrap to recycled log files, which errorfs does not wrap.
+// faulty is an errorfs.FS that also injects errors into the WAL files that Pebble reuses. A plain errorfs.FS does not.
 type faulty struct {
 	*errorfs.FS
 	inject errorfs.Injector
@@ -149,8 +150,8 @@ type load struct {
 	failed <-chan struct{}
 
 	mu         sync.Mutex
-	sent       map[string]bool // by body: whether the send was acknowledged
-	deleted    map[string]bool // by body: whether the delete was acknowledged
+	sent       map[string]bool // whether each send was acknowledged, by message body
+	deleted    map[string]bool // whether each delete was acknowledged, by message body
 	accepted   int             // asynchronous sends accepted
 	called     int             // asynchronous send callbacks invoked
 	unexpected error           // first unexpected error
@@ -159,7 +160,8 @@ type load struct {
 	dedup      core.Message    // a FIFO send that failed
 }
 
-// failsAt runs a node whose nth matching operation fails, and reports whether the engine stopped.
+// failsAt runs a node and injects an error at the nth file operation that f matches. It reports whether the engine
+// stopped.
 func failsAt(t *testing.T, f faultCase, n int) bool {
 	fs := vfs.NewCrashableMem()
 	inject := &injector{faultCase: f, n: n}
@@ -212,7 +214,7 @@ func failsAt(t *testing.T, f faultCase, n int) bool {
 	return stopped
 }
 
-// within runs f. If f hangs, it dumps all stacks and exits.
+// within runs f with a timeout. On timeout, it prints all goroutine stacks and exits the process.
 func within(t *testing.T, what string, f func()) {
 	t.Helper()
 	done := make(chan struct{})
@@ -438,7 +440,7 @@ func (l *load) checkStopped(t *testing.T, n int, e *core.Engine) {
 	}
 }
 
-// checkRecovery reopens the crashed files and checks that every acknowledged operation survived.
+// checkRecovery opens the store left by a crash and checks that every acknowledged operation survived.
 func (l *load) checkRecovery(t *testing.T, n int, fs vfs.FS, quiet *slog.Logger) {
 	t.Helper()
 	db, boot, err := storage.Open(storage.Options{Dir: "data", FS: fs, Logger: quiet})

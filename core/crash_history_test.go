@@ -11,8 +11,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// history records the operations that the crash driver has requested. Every storage edit by the engine must be the
-// result of one of them. The tap type checks this concurrently with the driver.
+// history records the operations that the crash driver has requested. Every storage edit by the engine must result from
+// one of them. The test's Committer (see tap) checks this for each Change, while the driver keeps running.
 type history struct {
 	mu           sync.Mutex
 	messages     map[core.MessageID]*sentMessage // indexed by every ID the message has had
@@ -23,7 +23,7 @@ type history struct {
 
 	publishes  map[core.MessageID]*topicMessage // messages published to topics
 	unreliable map[core.MessageID]bool
-	shared     int // publishes whose body was stored once
+	shared     int // number of publishes whose body is shared between queues
 }
 
 // sentMessage tracks a message sent by the driver.
@@ -34,14 +34,14 @@ type sentMessage struct {
 	queue   string           // original destination
 	tx      int              // transaction number, or 0 for none
 	dropOK  bool             // a delete was requested
-	lost    bool             // rejected, duplicate, lost in a crash or deleted; must not be stored again
+	lost    bool             // the message must not be stored again: it was rejected, deduplicated, deleted or lost in a crash
 	deleted core.Ref         // where the message was stored when its delete was acknowledged
 
 	at          core.Ref     // where the message was stored when it was last delivered
 	minReceives uint32       // highest receive count seen since the message arrived in its current queue
 	leases      []*heldLease // deliveries, oldest first
 	superseded  bool         // the message may have been redelivered without the driver seeing it
-	sessionRun  int          // run of the node (restarts + 1) in which a session received the message from its current queue, or 0
+	sessionRun  int          // term in which a session received the message from its current queue, or 0
 }
 
 // heldLease is the driver's record of one delivery.

@@ -26,7 +26,7 @@ type ledger struct {
 
 // ledgerQueue holds the data stored under one QID. A queue gets a new QID when it is purged or recreated.
 type ledgerQueue struct {
-	record []byte // nil once the queue is purged or deleted
+	record []byte // the encoded queue record; nil once the queue is purged or deleted
 	name   string
 	id     core.QID
 	cfg    core.QueueConfig
@@ -51,12 +51,12 @@ type ledgerMessage struct {
 	body    core.Seq
 }
 
-// ledgerDelivery is a delivery record and its write history. The history is needed because Pebble's SingleDelete may be
-// used only on a record that was written exactly once.
+// ledgerDelivery is a delivery record and the number of times it was written. That number matters because Pebble's
+// SingleDelete may be used only on a record that was written exactly once.
 type ledgerDelivery struct {
 	core.MessageState
 	sets int
-	term uint32 // term of the process that first wrote the record
+	term uint32 // term in which the record was first written
 }
 
 type dedupRow struct {
@@ -240,8 +240,8 @@ func (l *ledger) catalogEdit(s *ledgerQueue, e *change.Edit) (err error) {
 	return err
 }
 
-// check verifies the invariants of every queue that c touches. They must hold after every Change, because a
-// crash can follow any of them.
+// check verifies the invariants of every queue that c touches. The invariants must hold after every Change, because the
+// node can crash between any two Changes.
 func (l *ledger) check(c *change.Change) error {
 	touched := map[core.QID]bool{}
 	for i := range c.Edits {

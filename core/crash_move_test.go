@@ -17,8 +17,7 @@ import (
 // movesPrefix is the name prefix of move task records.
 const movesPrefix = "move/"
 
-// move starts a move task, most often out of a dead-letter queue, or cancels the
-// newest one.
+// move either starts a move task or cancels a queue's newest task. The source is usually a dead-letter queue.
 func (w *crashDriver) move(awaited bool) {
 	y := w.anyQueue()
 	if w.chance(70) {
@@ -137,7 +136,7 @@ func (m *sourceMoves) goesTo(target, origin string) bool {
 	return false
 }
 
-// checkCount checks that task progress is updated in the Change that moves the messages.
+// checkCount checks that a Change that moves messages also adds them to the Moved counters of its tasks.
 func (m *sourceMoves) checkCount(before *ledger) error {
 	counted := int64(0)
 	for name, t := range m.tasks {

@@ -70,7 +70,8 @@ func TestReleaseOwnerIgnoresEvictedQueue(t *testing.T) {
 	})
 }
 
-// A message delivered to a session before a crash stays flagged as redelivered across a later clean restart.
+// A session receives a message and the node crashes, so the message is flagged as redelivered. The flag must survive a
+// later clean restart.
 func TestRedeliveredFlagSurvivesCleanRestart(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		publish(t, n, text("a"))
@@ -138,7 +139,7 @@ func TestPurgeReapsLaneCreatedInSameChange(t *testing.T) {
 		grouped := text("b")
 		grouped.Group = "g"
 		n.gate.hold()
-		for _, m := range []core.Message{text("a"), grouped} { // the second send is batched while the first commits
+		for _, m := range []core.Message{text("a"), grouped} { // the second send waits for the first to commit
 			if err := n.client.PublishAsync("q", []core.Message{m}, func([]core.Published, error) {}); err != nil {
 				t.Fatal(err)
 			}
@@ -178,9 +179,9 @@ func (s slowPages) Delayed(q core.QID, due uint64, seq core.Seq, dueEnd uint64, 
 	return err
 }
 
-// Delayed message b is sent and becomes due while a receive is reading a page of delayed messages from storage. The
-// page does not contain b, and the queue's timer has already fired for an expiring lease. The queue must still deliver
-// b.
+// A receive is reading a page of delayed messages from storage. During that read, message "b" is sent and becomes due,
+// so the page does not contain it. The queue's timer has already fired, for an expiring lease. The queue must still
+// deliver "b".
 func TestMessageDueDuringPageReadIsDelivered(t *testing.T) {
 	slow := &node{tune: func(o *core.Options) { o.Store = slowPages{o.Store, 50 * time.Millisecond} }}
 	onNode(t, slow, func(t *testing.T, n *node) {
@@ -232,10 +233,10 @@ func TestSelectorFindsMessageDueDuringPageRead(t *testing.T) {
 	})
 }
 
-// Message a goes to a session, and the node crashes before a's delivery record is written. The queue's cursor, which
-// marks where undelivered messages start, therefore stays at a. Messages b, c and d come after the cursor but do have
-// delivery records. Their leases must stay in memory, or they would be read as new messages and lose their receive
-// counts.
+// Message "a" goes to a session, and the node crashes before that delivery is recorded. The queue's cursor, which marks
+// where undelivered messages start, therefore stays at "a". Messages "b", "c" and "d" come after the cursor but do have
+// delivery records. Their leases must stay in memory. Otherwise, the queue would read the three messages as new and
+// lose their receive counts.
 func TestReturnedBeyondTheCursorKeepsItsCount(t *testing.T) {
 	few := &node{opened: func(e *core.Engine) { core.SetMaxReturned(e, 1) }}
 	onNode(t, few, func(t *testing.T, n *node) {

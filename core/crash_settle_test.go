@@ -21,7 +21,7 @@ type settling struct {
 	toDead bool // the dead-letter queue exists
 }
 
-// choose picks up to n deliveries from the queue. Most have active leases, and a few have ended.
+// choose picks up to n deliveries from the queue. About nine in ten still have an active lease.
 func (w *crashDriver) choose(y *driverQueue, n int) []*heldLease {
 	var live, old []*heldLease
 	for _, p := range w.history.order {
@@ -54,7 +54,7 @@ func (w *crashDriver) choose(y *driverQueue, n int) []*heldLease {
 func (w *crashDriver) settlement(y *driverQueue, h *heldLease, actions ...core.SettleAction) (*settling, core.Settlement) {
 	s := &settling{h: h, action: pick(w.rng, actions...)}
 	if h.owner != nil && s.action == core.SettleExtend {
-		s.action = core.SettleDelete // sessions have no deadline to extend
+		s.action = core.SettleDelete // a session lease has no deadline to extend
 	}
 	switch s.action {
 	case core.SettleExtend:
@@ -143,7 +143,7 @@ func (w *crashDriver) settled(y *driverQueue, s *settling, err error, at int64) 
 // checkSettled checks that an acknowledged settlement is durable.
 func (w *crashDriver) checkSettled(y *driverQueue, s *settling, at int64, durable *ledger) error {
 	if !s.newest {
-		s.h.sentMessage.superseded = true // the outcome depends on later deliveries
+		s.h.sentMessage.superseded = true // the receipt is stale, so the result cannot be checked
 		return nil
 	}
 	h, ref := s.h, s.h.receipt.Ref

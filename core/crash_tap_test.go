@@ -30,8 +30,8 @@ type tap struct {
 	report  func(error)
 	latency *latency // source of page read delays
 
-	// paced enables page read delays. It must be off while the engine reads under a queue lock, because a
-	// goroutine blocked on a mutex stops the synctest clock.
+	// paced makes page reads sleep for a random time. It must be off while the engine reads under a queue lock, because
+	// a goroutine blocked on a mutex stops the synctest clock.
 	paced atomic.Bool
 
 	mu       sync.Mutex
@@ -135,14 +135,15 @@ func (t *tap) submitted() int {
 	return len(t.log)
 }
 
-// withLedgers calls verify with the durable and submitted ledgers while holding t.mu.
+// withLedgers calls the function while holding t.mu. The first ledger reflects only the durable Changes, and the second
+// reflects all submitted Changes.
 func (t *tap) withLedgers(verify func(durable, head *ledger)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	verify(t.durable, t.head)
 }
 
-// snapshot returns the durable ledger and how many Changes it has.
+// snapshot returns a copy of the durable ledger and the number of Changes acknowledged since the node opened.
 func (t *tap) snapshot() (*ledger, int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -156,7 +157,8 @@ func (t *tap) since(n int) []*change.Change {
 	return t.log[n:len(t.log):len(t.log)]
 }
 
-// pages is a Store that delays page reads, so that other operations run between a read and its use.
+// pages is a Store that is slow to read pages of messages. Other operations can then change a queue before the engine
+// uses the page it read.
 type pages struct {
 	*storage.DB
 	tap *tap
@@ -224,9 +226,10 @@ func (f *slowFile) around(sync func() error) error {
 func (f *slowFile) SyncData() error { return f.around(f.File.SyncData) }
 func (f *slowFile) Sync() error     { return f.around(f.File.Sync) }
 
-// latency generates random delays and is safe for concurrent use. Pebble sometimes holds a mutex during an fsync. If
-// another goroutine blocks on that mutex, the synctest clock stops, and a delay in the fsync would never end. At those
-// times, the delay is zero.
+// latency generates random delays and is safe for concurrent use.
+//
+// The delay is zero whenever Pebble may hold a mutex during an fsync. The synctest clock stops while a goroutine waits
+// for a mutex, so a sleep inside that fsync might never end.
 type latency struct {
 	max time.Duration
 
@@ -352,8 +355,8 @@ func (s *ledgerQueue) difference(found *ledgerQueue) error {
 	return nil
 }
 
-// readLedger builds a ledger from db. It reads all named queues, plus the queues and deduplication entries listed in
-// the "known" argument.
+// readLedger builds a ledger from db. It reads every queue that has a name in db. It also looks up the queues and
+// deduplication entries that appear in the given ledger.
 func readLedger(db *storage.DB, known *ledger) (*ledger, error) {
 	l := newLedger()
 	err := errors.Join(

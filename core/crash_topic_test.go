@@ -32,7 +32,7 @@ type topicMessage struct {
 	topic   string
 	retain  bool
 	queues  []core.QID
-	change  int // 1-based index of the Change that stored it, or 0
+	change  int // 1-based index of the Change that stored the message, or 0
 	term    uint32
 	dropped map[core.Ref]bool // copies for which a delete was requested
 	deleted map[core.Ref]bool // copies whose delete was acknowledged
@@ -69,7 +69,7 @@ func (w *crashDriver) operateTopics(awaited bool) {
 		w.bind(y, awaited)
 	case n < 66:
 		w.unbind(y, awaited)
-	case n < 72: // delete all ready copies to release shared bodies
+	case n < 72: // drain the subscriber queues, so that shared bodies can be freed
 		for _, y := range w.subs {
 			w.take(y, 100)
 		}
@@ -353,8 +353,8 @@ func (b *history) justifyCopy(s *core.Stored, edits []change.Edit, before *ledge
 	return fmt.Errorf("dead-lettered copy %v was not removed from its source", s.ID)
 }
 
-// justifyLoss checks that edit i of c has a valid reason to delete or dead-letter a copy. The caller holds
-// b.mu.
+// justifyLoss checks that c.Edits[i] has a valid reason to delete or dead-letter m, which is one queue's copy of a
+// topic message. The caller holds b.mu.
 func (b *history) justifyLoss(m *ledgerMessage, c *change.Change, i int, s *ledgerQueue) error {
 	now, keep := c.Time, s.cfg.Retention.Milliseconds()
 	if b.publishes[m.id].dropped[c.Edits[i].Ref] || m.expires != 0 && m.expires <= now || keep > 0 && m.at+keep <= now {
@@ -368,9 +368,10 @@ func (b *history) justifyLoss(m *ledgerMessage, c *change.Change, i int, s *ledg
 	return fmt.Errorf("copy %v is dropped without a reason", m.id)
 }
 
-// checkFanOuts checks that every topic publish in c is atomic: c must store the message in all bound queues and no
-// others, and must include any update of the retained message. Change c is the nth since the node opened, and the
-// "before" argument is the state that preceded it.
+// checkFanOuts checks that every topic publish in c is atomic. The Change must store the message in all bound queues
+// and no others. It must also include any update of the retained message.
+//
+// The "before" argument is the state that c applies to, and n counts the Changes since the node opened.
 func (b *history) checkFanOuts(c *change.Change, before *ledger, n int, term uint32) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -444,8 +445,9 @@ func (b *history) checkFanOuts(c *change.Change, before *ledger, n int, term uin
 	return nil
 }
 
-// retainedCleared records that Change n deleted the topic's retained message. A delete does not identify the publish
-// that caused it, so every pending publish that could have caused it is marked as stored by Change n.
+// retainedCleared records that Change n deleted the topic's retained message. A retained publish with an empty body
+// causes such a delete, but the Change does not say which publish it was. All pending publishes of that kind to the
+// topic are therefore attributed to Change n.
 func (b *history) retainedCleared(topic string, n int, term uint32) {
 	for _, p := range b.publishes {
 		if p.topic == topic && p.retain && len(p.msg.Body) == 0 && p.change == 0 {

@@ -59,8 +59,8 @@ func TestDelayedCountDoesNotBlockQueue(t *testing.T) {
 		n.open()
 		store.records.Store(0)
 		var sent atomic.Int64
-		reading := func() { // also called when a full queue reads storage to drop its oldest messages
-			if i := sent.Add(1); i <= young { // this send would deadlock if the count held the queue lock
+		reading := func() { // runs during storage reads, whether they count messages or drop the oldest ones
+			if i := sent.Add(1); i <= young { // this send would deadlock if Stats held the queue lock while reading
 				sendDelayed(t, n, 0, 2*old+int(i))
 			}
 		}

@@ -54,10 +54,11 @@ func SetSegmentBytes(e *Engine, n int) {
 	e.bodies.maxBytes = n
 }
 
-// StickInHalves performs Consumer.Stick, which turns the assignment of message groups to a consumer on or off, in two
-// steps so that a test can act between them. The first step runs immediately: it applies the setting and clears the
-// consumer's pointer to its queue. The returned function is the second step: it unregisters the consumer from that
-// queue.
+// StickInHalves splits Consumer.Stick into two steps so that a test can act between them. Stick controls whether
+// message groups are assigned to the consumer.
+//
+// The first step runs immediately: it applies the setting and clears the consumer's pointer to its queue. The returned
+// function is the second step: it unregisters the consumer from that queue.
 func StickInHalves(c *Consumer, on bool) (rest func()) {
 	q := c.detach(func() { c.disabled = !on })
 	return func() { q.removeConsumer(c) }

@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// floodTenant sends n messages with the tenant's name as their group, which may be empty.
+// floodTenant sends n messages and uses the tenant's name as their group. An empty name means no group.
 func floodTenant(t testing.TB, c *core.Client, tenant string, n int, delay time.Duration) {
 	t.Helper()
 	batch := make([]core.Message, 0, 1000)
@@ -42,9 +42,9 @@ func receivesUntil(t testing.TB, c *core.Client, body string, batch int) int {
 	return 100
 }
 
-// A standard queue serves message groups (tenants) in turn. However large a noisy tenant's backlog is, at most one
-// receive may pass before a quiet tenant's message is delivered. If the backlog has both delayed and ordinary messages,
-// the limit is three receives, because delayed messages get every other turn.
+// A standard queue serves message groups (tenants) in turn. Here, a noisy tenant has a large backlog. A quiet tenant's
+// message must wait for at most one other receive. If the backlog has both delayed and ordinary messages, it may wait
+// for three, because delayed messages get every other turn.
 func TestAQuietTenantIsNotDelayed(t *testing.T) {
 	noisy := 100_000
 	if raceEnabled || testing.Short() {
@@ -99,8 +99,8 @@ func TestAQuietTenantIsNotDelayed(t *testing.T) {
 	}
 }
 
-// BenchmarkFairQueue measures a quiet tenant's send and receive, with fsync, while a noisy tenant has a
-// backlog.
+// BenchmarkFairQueue measures a send and a receive for one message group while another group has a backlog. Commits use
+// fsync.
 func BenchmarkFairQueue(b *testing.B) {
 	for _, noisy := range []int{0, 100_000} {
 		b.Run(fmt.Sprint("noisy=", noisy), func(b *testing.B) {

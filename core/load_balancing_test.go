@@ -25,9 +25,11 @@ type workerPool struct {
 	done func(d *core.Delivery) core.SettleAction // chooses the settlement; if nil, messages stay in flight
 }
 
-// withWorkers starts one worker on queue "q" per entry. "poll" receives up to 10 messages, like SQS; "push"
-// receives up to 64 with sticky groups, like STOMP; "watch" receives up to 64 through a Watch, like MQTT. Any
-// other entry is a selector.
+// withWorkers starts workers on queue "q". Each string in the list describes one worker:
+//   - "poll" receives up to 10 messages, like SQS.
+//   - "push" receives up to 64 with sticky groups, like STOMP.
+//   - "watch" receives up to 64 through a Watch, like MQTT.
+//   - Any other string is the selector that the worker receives with.
 func withWorkers(t *testing.T, kind core.QueueKind, workers []string, do func(t *testing.T, c *workerPool)) {
 	t.Helper()
 	onNode(t, new(node), func(t *testing.T, n *node) {
@@ -105,7 +107,7 @@ func (c *workerPool) settle(got []core.Delivery) {
 	}
 }
 
-// counts returns the number of bodies with the prefix that each worker has received.
+// counts returns how many messages each worker has received. Only bodies with the given prefix are counted.
 func (c *workerPool) counts(prefix string) (n []int) {
 	synctest.Wait()
 	c.mu.Lock()
@@ -155,7 +157,7 @@ func TestWaitingWorkersSharePriorityQueue(t *testing.T) {
 	})
 }
 
-// On a FIFO queue, waiting workers get equal numbers of whole groups.
+// A FIFO queue gives each waiting worker the same number of message groups and never splits a group.
 func TestWaitingWorkersShareGroups(t *testing.T) {
 	withWorkers(t, core.KindFIFO, []string{"watch", "watch", "watch", "watch"}, func(t *testing.T, c *workerPool) {
 		var msgs []core.Message

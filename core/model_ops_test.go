@@ -225,7 +225,7 @@ func dedupKeyOf(q *mQueue, m *core.Message) string {
 	return "queue " + id
 }
 
-// sendResult returns which messages are not duplicates, and the expected error of the send.
+// sendResult predicts the result of a send: which messages pass deduplication, and which error is returned.
 func (r *modelRun) sendResult(q *mQueue, msgs []core.Message) (fresh []bool, err error) {
 	if !q.exists {
 		return nil, core.ErrNoQueue
@@ -359,7 +359,7 @@ func (r *modelRun) opWait(t *rapid.T) {
 	}
 	o, owner := r.options(t)
 	if o.Visibility == 0 {
-		o.Visibility = -1 // otherwise waiters woken together would receive the same message
+		o.Visibility = -1 // use the queue's timeout; with 0, several waiters could receive the same message
 	}
 	o.Wait = rapid.SampledFrom([]time.Duration{250 * time.Millisecond, 3 * time.Second, 20 * time.Second}).Draw(t, "wait")
 	ctx, cancel := context.WithCancel(context.Background())
@@ -383,8 +383,8 @@ func (r *modelRun) opCancel(t *rapid.T) {
 	w.cancel()
 }
 
-// endWaits checks the results of finished long polls, and that none is still waiting while a message is
-// available.
+// endWaits checks the results of finished long polls. It also checks that no long poll is still waiting while a message
+// is available.
 func (r *modelRun) endWaits() {
 	var ended []*mWaiter
 	r.waiters = slices.DeleteFunc(r.waiters, func(w *mWaiter) bool {

@@ -15,7 +15,7 @@ type mQueue struct {
 	info   core.Queue
 	msgs   []*mMessage
 	dedup  map[string]mDedup
-	bound  map[string]*mSelector // selectors by topic filter; nil matches every message
+	bound  map[string]*mSelector // the selector of each binding, by topic filter; a nil selector matches every message
 	lanes  bool                  // the queue may hold messages that have a group
 	cold   bool                  // the queue may have been reloaded from storage, so a receive may return a partial batch
 }
@@ -134,8 +134,8 @@ func (m *mMessage) expired(now int64) bool {
 	return m.expires != 0 && m.expires <= now || keep > 0 && m.sentAt+keep <= now
 }
 
-// mayBeReady reports whether the message could be ready. It differs from mustBeReady only during the
-// leaseTickMS after a lease's deadline, when the engine may not have expired the lease yet.
+// mayBeReady reports whether the message could be ready. The engine may end a lease up to leaseTickMS milliseconds
+// after its deadline. Only during that time does the result differ from mustBeReady.
 func (m *mMessage) mayBeReady(now int64) bool  { return m.isReady(now, 0) }
 func (m *mMessage) mustBeReady(now int64) bool { return m.isReady(now, leaseTickMS) }
 
@@ -153,7 +153,8 @@ func (m *mMessage) isReady(now, grain int64) bool {
 	return m.due <= now
 }
 
-// unsure reports whether the lease is past its deadline but may not have been expired yet.
+// unsure reports whether the model cannot tell if m is ready. That happens just after a lease's deadline, when the
+// engine may not have ended the lease yet.
 func (m *mMessage) unsure(now int64) bool { return m.mayBeReady(now) != m.mustBeReady(now) }
 
 // exhausted reports whether the next receive would dead-letter m.
@@ -175,8 +176,8 @@ func (r *modelRun) dlqOf(q *mQueue) *mQueue {
 	return nil
 }
 
-// blocked reports whether an earlier message blocks this message's FIFO group. Messages already delivered by
-// the same receive do not count.
+// blocked reports whether m must wait for an earlier message of its FIFO group. Messages already delivered by the same
+// receive do not block m.
 func (m *mMessage) blocked(delivered []*mMessage, now int64) bool {
 	if !m.q.fifo() {
 		return false

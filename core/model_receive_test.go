@@ -261,7 +261,7 @@ func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *m
 	} else if s.DeadLetter.Reason == core.DeadLetterExpired && m.dead.Reason != core.DeadLetterExpired && r.dlqOf(to) == to {
 		r.deadLetter(m, to, core.DeadLetterExpired, now) // expired on arrival and was dead-lettered again
 	}
-	// The model knows only the step in which the move happened, not the exact time.
+	// The model does not know exactly when the message was dead-lettered. Accept any time since the last verification.
 	at := s.DeadLetter.FirstAt
 	if m.dead.FirstAt == 0 {
 		m.dead.FirstAt = at

@@ -9,7 +9,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// receipt draws a receipt of an existing or removed message.
+// receipt picks a random receipt. Its message may already have been removed.
 func (r *modelRun) receipt(t *rapid.T) (mReceipt, bool) {
 	var all []mReceipt
 	for _, q := range r.queues {
@@ -350,8 +350,8 @@ func (r *modelRun) opRestart(t *rapid.T) {
 	r.reopened()
 }
 
-// reopened checks that messages held by sessions are ready after a restart, with their last stored receive
-// count.
+// reopened checks the messages that sessions held before a restart. They must now be ready and have the receive count
+// that was last stored.
 func (r *modelRun) reopened() {
 	now := r.now()
 	for _, q := range r.queues {

@@ -118,10 +118,10 @@ type modelRun struct {
 	start      time.Time
 	steps      int
 	passing    bool  // the current step only advances the clock
-	verifiedAt int64 // when all messages were last compared
+	verifiedAt int64 // when the queues were last compared with the model
 	bodies     int
 	queues     []*mQueue
-	byID       map[core.MessageID][]*mMessage // a topic publish puts the same ID in several queues
+	byID       map[core.MessageID][]*mMessage // all copies of a message; a topic publish stores one per bound queue
 	retained   map[string]mRetained           // retained messages by topic
 	owners     []*mOwner
 	waiters    []*mWaiter

@@ -43,8 +43,8 @@ func (r *modelRun) opBind(t *rapid.T) {
 	q.bound[b.Filter] = sel
 }
 
-// opBindAll binds all queues to one filter. A publish then reaches enough queues for a large body to be stored only
-// once.
+// opBindAll binds all queues to one filter. This exercises shared bodies: the engine stores a large body only once if
+// the publish reaches enough queues.
 func (r *modelRun) opBindAll(t *rapid.T) {
 	filter := r.filter(t)
 	for _, q := range r.queues {
@@ -128,7 +128,8 @@ func (r *modelRun) opPublish(t *rapid.T) {
 	}
 }
 
-// copies returns the indexes of the messages q should store, and adds the expected results to the count argument.
+// copies returns the indexes of the published messages that q should store. It also adds q's outcome for message i to
+// the expected totals in count[i].
 func (r *modelRun) copies(q *mQueue, p *core.TopicPublish, count []core.TopicResult) (stored []int) {
 	seen := make(map[string]bool)
 	for i := range p.Messages {

@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// verify compares Peek with the model. Expired messages may be missing, and dead-lettered ones appear in
-// another queue.
+// verify peeks at every queue and compares its messages with the model. It allows for messages that have expired or
+// have moved to a dead-letter queue.
 func (r *modelRun) verify() {
 	for _, q := range r.queues {
 		_, _ = r.n.client.Stats(r.t.Context(), q.name) // Stats loads the queue, which then looks for messages to dead-letter
@@ -162,7 +162,8 @@ func (r *modelRun) checkStats() {
 	}
 }
 
-// recount compares stored data with the stored counters and the model, then audits the engine.
+// recount counts the data in storage and checks that both the stored counters and the model agree with the result. It
+// then runs core.Audit.
 func (r *modelRun) recount() {
 	r.verify()
 	time.Sleep(150 * time.Millisecond) // leases held by sessions are stored after a short delay; wait for that

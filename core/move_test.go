@@ -73,8 +73,8 @@ func count(t *testing.T, n *node, queue string, seen map[string]int) (messages i
 	}
 }
 
-// Wherever a crash interrupts a move, and however much unsynced data survives, each message is in exactly one
-// queue, and the task finishes with the right count after the restart.
+// This test crashes a move task at different points and keeps different amounts of unsynced data. Each message must end
+// up in exactly one queue. After the restart, the task must finish and report the right count.
 func TestMoveSurvivesACrashAfterEachChange(t *testing.T) {
 	const total = 300
 	for _, rate := range []int{0, core.MaxMoveRate} {
@@ -203,7 +203,7 @@ func TestMoveWithConcurrentProducersAndConsumers(t *testing.T) {
 	})
 }
 
-// A task stored as MoveCancelling is canceled after a restart instead of resuming.
+// The node crashes while a move task is being canceled. After the restart, the task must end as canceled, not resume.
 func TestMoveCancellationSurvivesCrash(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")

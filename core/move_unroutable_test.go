@@ -10,8 +10,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// deadLetters puts four messages in queue "dead": a and c from queue "from", b from a deleted queue, and
-// "stray", which is sent directly.
+// deadLetters puts four messages in queue "dead". Messages "a" and "c" are dead-lettered from queue "from". Message "b"
+// is dead-lettered from a queue that is then deleted. Message "stray" is sent directly.
 func deadLetters(t *testing.T, n *node, kind core.QueueKind) {
 	t.Helper()
 	send := func(queue, body string) {
@@ -70,7 +70,8 @@ func readyIn(t *testing.T, n *node, queue string) []string {
 }
 
 // A move task without a destination returns each message to the queue it was dead-lettered from. With SkipUnroutable,
-// the task skips messages that have no such queue. They can be received again once the task ends, even after a crash.
+// the task skips messages that have no queue to return to. The skipped messages can be received again once the task
+// ends, even after a crash.
 func TestMoveSkipsUnroutableMessages(t *testing.T) {
 	for _, kind := range []core.QueueKind{core.KindStandard, core.KindFIFO} {
 		for _, crash := range []bool{false, true} {
@@ -109,8 +110,8 @@ func TestMoveFailsOnUnroutableMessage(t *testing.T) {
 	})
 }
 
-// Skipped messages are held in memory, so a task fails if it skips too many. Skipping the same messages
-// repeatedly does not fail the task.
+// A move task holds the messages it skips in memory, so it fails if it skips too many. Skipping the same messages again
+// does not count toward that limit.
 func TestMoveLimitsSkippedMessages(t *testing.T) {
 	for _, c := range []struct {
 		unroutable, letters, rate int

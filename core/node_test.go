@@ -92,7 +92,7 @@ type gate struct {
 	cond    sync.Cond
 	to      core.Committer
 	held    bool
-	allowed int // number of Changes that may pass while held
+	allowed int // how many more Changes may commit while the gate is blocking commits
 	err     error
 	seen    func(c *change.Change)
 }
@@ -105,7 +105,7 @@ func newGate() *gate {
 	return g
 }
 
-// again returns a new gate with the same seen callback, for use after a restart.
+// again returns a new gate for use after a restart. Only the g.seen callback is carried over.
 func (g *gate) again() *gate {
 	next := newGate()
 	next.seen = g.seen
@@ -174,5 +174,6 @@ func (g *gate) fail() {
 	g.err = errNoDisk
 }
 
-// allFailed returns a ReleaseOwner callback that counts either all or none of the leases as failed.
+// allFailed returns a callback for ReleaseOwner. If the argument is true, every delivery counts as failed. Otherwise,
+// none does.
 func allFailed(is bool) func(core.Seq) bool { return func(core.Seq) bool { return is } }

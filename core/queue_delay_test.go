@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// When the delay of many message groups ends at once, making them ready must be fast, whatever their order. The work
-// runs under the queue lock. Commits need that lock too, so slow work would stall every queue.
+// Many delayed message groups can become ready at once. The queue must handle them quickly, in whatever order they
+// come. It holds its lock meanwhile, and commits need that lock too, so one slow queue would stall all the others.
 func TestManyGroupsWakeAtOnce(t *testing.T) {
 	const groups = 300_000
 	dp := newTestDispatcher(KindFIFO)

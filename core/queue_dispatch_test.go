@@ -110,7 +110,7 @@ func TestStickyGroupMovesOnlyWhenItsConsumerLeaves(t *testing.T) {
 	wantTaken(t, dp, second, 10, 3)
 }
 
-// laneStore serves an empty message for every sequence number up to last.
+// laneStore is a fake Store that holds empty messages with sequence numbers from 1 to laneStore.last.
 type laneStore struct {
 	Store
 	last       Seq

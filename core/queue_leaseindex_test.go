@@ -7,7 +7,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// leaseIndex must behave like a map for both adjacent and sparse sequences.
+// leaseIndex must behave like a map, whether the sequence numbers are consecutive or far apart.
 func TestLeaseIndexMatchesMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var x leaseIndex

@@ -17,7 +17,7 @@ func retain(t *testing.T, n *node, topics ...string) {
 	}
 }
 
-// RetainedAfter seeks to its start position, so paging reads each message once.
+// RetainedAfter seeks directly to the requested topic, so listing retained messages page by page reads each only once.
 func TestRetainedPagingSkipsEarlierTopics(t *testing.T) {
 	n, s := openCounted(t)
 	for i := range 1000 {

@@ -186,7 +186,7 @@ func TestSelectorsInUseAreBounded(t *testing.T) {
 			}
 			return err
 		}
-		// Selectors without waiters are evicted when the limit is reached.
+		// At its selector limit, the queue evicts selectors that no receive is waiting on.
 		for i := range 3000 {
 			if err := receive(i, 0); err != nil {
 				t.Fatal(err)
@@ -348,8 +348,8 @@ func BenchmarkManySelectors(b *testing.B) {
 	waiting.Wait()
 }
 
-// BenchmarkSelectiveReceive compares receiving a match behind 100,000 non-matching messages with a plain
-// receive.
+// BenchmarkSelectiveReceive compares receives with and without a selector. The selector has to skip 100,000 messages
+// that do not match.
 func BenchmarkSelectiveReceive(b *testing.B) {
 	for name, text := range map[string]string{"selective": "color = 'blue'", "plain": ""} {
 		b.Run(name, func(b *testing.B) {
@@ -379,8 +379,8 @@ func BenchmarkSelectiveReceive(b *testing.B) {
 	}
 }
 
-// BenchmarkSendDuringSelectorScan reports the maximum send latency while a new selector scans the heads of
-// 100,000 non-matching groups.
+// BenchmarkSendDuringSelectorScan reports the maximum send latency while a new selector scans a queue. The scan tests
+// the first message of each of 100,000 groups, and none of them match.
 func BenchmarkSendDuringSelectorScan(b *testing.B) {
 	c := openBench(b, storage.Options{Memory: true})
 	if _, _, err := c.Declare(b.Context(), "q", core.DefaultQueueConfig(core.KindFIFO)); err != nil {

@@ -33,7 +33,7 @@ func TestBacklogsIncludeUnloadedQueues(t *testing.T) {
 	})
 }
 
-// Arrived counts every enqueued message and survives purges and restarts.
+// The Arrived statistic counts every enqueued message. Purges and restarts do not reset it.
 func TestArrivedCountsEnqueuedMessages(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		want := func(when string, want uint64) {
@@ -56,7 +56,7 @@ func TestArrivedCountsEnqueuedMessages(t *testing.T) {
 	})
 }
 
-// DeadLetterQueues lists a queue if at least one queue dead-letters to it. Each name appears once.
+// DeadLetterQueues returns the names that queues have configured as their dead-letter queue. Each name appears once.
 func TestDeadLetterQueuesAreListed(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "dead", "a/dead", "none")

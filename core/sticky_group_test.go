@@ -52,7 +52,7 @@ func (g *groupFixture) member() *member {
 	return &member{Consumer: g.n.client.NewConsumer(), owner: g.n.client.NewOwner()}
 }
 
-// send publishes the bodies. A body of the form "group number" is sent in that group.
+// send publishes one message per body. A body such as "a 1" is sent in message group "a".
 func (g *groupFixture) send(bodies ...string) {
 	g.t.Helper()
 	var batch []core.Message
@@ -203,7 +203,7 @@ func TestCloseGroupReleasesGroup(t *testing.T) {
 	})
 }
 
-// After Stick(false), a consumer releases its groups and receives from any group.
+// After Stick(false), a consumer gives up the message groups assigned to it and can receive from any group.
 func TestNonStickyConsumerOwnsNoGroups(t *testing.T) {
 	withGroups(t, func(g *groupFixture) {
 		one, two := g.member(), g.member()
@@ -245,7 +245,8 @@ func TestWaitingConsumersAreWoken(t *testing.T) {
 		one, two := g.member(), g.member()
 		g.send("a 1")
 		g.take(one, 1)
-		// Consumer two starts waiting first, but group a belongs to consumer one, so consumer one must get the message.
+		// Consumer "two" starts waiting first. But group "a" belongs to consumer "one", which must therefore get the
+		// message.
 		second, first := waits(two), waits(one)
 		began := time.Now()
 		g.send("a 2")
@@ -274,7 +275,7 @@ func TestWaitingConsumersAreWoken(t *testing.T) {
 	})
 }
 
-// Every way of releasing a group wakes other waiting consumers.
+// When a consumer gives up a message group, by any means, the other waiting consumers are woken.
 func TestReleasedGroupWakesConsumers(t *testing.T) {
 	for name, leave := range map[string]func(one *member, r core.Receipt){
 		"closed":     func(one *member, r core.Receipt) { one.CloseGroup(r) },
@@ -324,8 +325,8 @@ func TestRedeliveryPreservesGroupOrder(t *testing.T) {
 	})
 }
 
-// A message group stays assigned to its consumer after it runs out of messages. To bound memory, the queue keeps only
-// the most recent of these assignments.
+// An empty message group stays assigned to its consumer. To bound memory, the queue keeps only the most recent of these
+// assignments.
 func TestGroupsInMemoryAreBounded(t *testing.T) {
 	withGroups(t, func(g *groupFixture) {
 		one := g.member()
@@ -354,7 +355,7 @@ func TestGroupsInMemoryAreBounded(t *testing.T) {
 // consumerPool runs many short-lived consumers on a queue with message groups.
 type consumerPool struct {
 	*groupFixture
-	plain bool // some workers receive without a consumer
+	plain bool // some workers receive without a core.Consumer
 	want  int
 	ctx   context.Context
 	done  context.CancelFunc
@@ -386,8 +387,9 @@ func TestConsumerRejoinsDuringRemoval(t *testing.T) {
 	})
 }
 
-// Consumers randomly receive, settle, release, disconnect and toggle stickiness. Each group must be delivered
-// in order to one consumer at a time, each message deleted once, and no wake-up lost.
+// Consumers randomly receive, settle, release, disconnect and call Stick. Each group must be delivered in order, to one
+// consumer at a time. Each message must be deleted once. No consumer may keep waiting while a message is available to
+// it.
 func TestConsumerChurn(t *testing.T) {
 	for name, plain := range map[string]bool{"sticky only": false, "with plain receivers": true} {
 		t.Run(name, func(t *testing.T) {
@@ -489,7 +491,8 @@ func (c *consumerPool) number(d *core.Delivery) (group string, n int) {
 	return group, n
 }
 
-// checkDelivery checks that a delivery is exclusive and in order.
+// checkDelivery checks that no consumer holds or has deleted the delivered message. Unless c.plain is set, the
+// message's group must also be delivered in order, to one consumer at a time.
 func (c *consumerPool) checkDelivery(m *member, d *core.Delivery) {
 	group, n := c.number(d)
 	c.mu.Lock()

@@ -29,7 +29,7 @@ type stress struct {
 	done context.CancelFunc
 
 	mu      sync.Mutex
-	deleted map[string]int // deletion order, by body
+	deleted map[string]int // for each deleted body, how many messages were deleted before it
 	next    map[string]int // next expected message number per FIFO group
 }
 

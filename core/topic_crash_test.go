@@ -21,9 +21,9 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// TestFanOutIsAllOrNothing crashes a node at random while publishing to topics. After recovery, each publish
-// must be in all of its queues or none, and in all if it was acknowledged. Queues keep publish order, and
-// each topic retains the last surviving retained message.
+// TestFanOutIsAllOrNothing crashes a node at random while publishing to topics. After recovery, each message must be in
+// all of its queues or in none. An acknowledged message must be in all of them. Queues must keep messages in the order
+// published. A topic's retained message must be the latest one that survived the crash.
 func TestFanOutIsAllOrNothing(t *testing.T) {
 	for seed := range runBudgetOf(t, 40).seeds() {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
@@ -32,7 +32,7 @@ func TestFanOutIsAllOrNothing(t *testing.T) {
 	}
 }
 
-// fanOutDriver holds one run, with a fixed set of topics and queues.
+// fanOutDriver holds the state of one run of TestFanOutIsAllOrNothing. Every run uses the same topics and queues.
 type fanOutDriver struct {
 	t       *testing.T
 	rng     *rand.Rand
@@ -46,7 +46,7 @@ type fanOutDriver struct {
 	pending int // publishes started since the node opened
 }
 
-// fanSent records a publish. Its body starts with its index.
+// fanSent records a publish. The message body starts with the number of the publish.
 type fanSent struct {
 	topic   string
 	also    string // a queue that the same transaction sends to
@@ -196,7 +196,7 @@ func (w *fanOutDriver) publish() {
 	}
 }
 
-// send sends to a queue with routes, sometimes in a transaction.
+// send sends m to a queue that forwards its messages. Half of the sends use a transaction.
 func (w *fanOutDriver) send(queue string, m core.Message, ack func(error)) {
 	done := func(_ []core.Published, err error) { ack(err) }
 	if w.rng.IntN(2) == 0 {

@@ -11,7 +11,7 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// commands returns the transcript commands. Plain success produces no output.
+// commands returns the commands that a transcript can run. A command that succeeds without a result prints nothing.
 func commands() map[string]func(*call) string {
 	return map[string]func(*call) string{
 		"declare": declare, "declare-memory": declareMemory, "configure": configure, "drop": drop, "purge": purge, "queues": queues, "queue": describe, "sources": sources,
@@ -324,8 +324,10 @@ func stats(c *call) string {
 	return out
 }
 
-// settler returns a command that settles messages. "a" means the newest receipt of message a, "a#1" its first
-// receipt, and "a!" the newest with one character corrupted.
+// settler returns a command that settles messages. Its arguments name receipts:
+//   - "a" is the newest receipt of message "a".
+//   - "a#1" is the first receipt of that message.
+//   - "a!" is the newest receipt with one character corrupted.
 func settler(action core.SettleAction) func(*call) string {
 	return func(c *call) string {
 		var batch []core.Settlement
@@ -451,8 +453,11 @@ func endSession(c *call) string {
 	return errorText(c.s.n.client.ReleaseOwner(c.s.owner(c.arg(0)), allFailed(abnormal)))
 }
 
-// tx adds to a transaction: "tx t send q a", "tx t settle q delete:a", "tx t put-record
-// name value".
+// tx adds an operation to a named transaction. For example:
+//
+//	tx t send q a
+//	tx t settle q delete:a
+//	tx t put-record name value
 func tx(c *call) string {
 	s := c.s
 	t := s.txs[c.arg(0)]
@@ -560,7 +565,7 @@ func hold(c *call) string {
 	return ""
 }
 
-// resume unblocks all commits, or the given number: "go 1".
+// resume implements "go", which unblocks all commits. "go 2" lets only two commits through.
 func resume(c *call) string {
 	if len(c.args) == 0 {
 		c.s.n.gate.release()

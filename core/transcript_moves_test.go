@@ -48,7 +48,7 @@ func moveTask(t *core.MoveTask) string {
 	return out
 }
 
-// cancelMove cancels a task of a queue: the newest, or the n-th newest.
+// cancelMove cancels a queue's newest move task. With nth=2, it cancels the second newest, and so on.
 func cancelMove(c *call) string {
 	tasks, err := c.s.n.client.MoveTasks(c.ctx, c.arg(0), 10)
 	if err != nil {

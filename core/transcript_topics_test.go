@@ -147,8 +147,8 @@ func (s *script) closed(name string) {
 	s.closedQueues = append(s.closedQueues, name)
 }
 
-// declareMemory implements "declare-memory q session", with the settings of declare. If an overflow closes
-// the queue, that is printed under the queue's name.
+// declareMemory implements "declare-memory q session", which accepts the same settings as the "declare" command. If the
+// queue overflows and is closed, the transcript reports that under the queue's name.
 func declareMemory(c *call) string {
 	cfg := core.QueueConfig{Kind: core.KindMemory, VisibilityTimeout: 30 * time.Second}
 	c.configure(&cfg)

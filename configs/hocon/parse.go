@@ -12,7 +12,7 @@ import (
 // Input limits.
 const (
 	MaxTextBytes = 1 << 20 // total size of the input and its includes
-	maxDepth     = 64      // nesting depth, and segments in a path
+	maxDepth     = 64      // levels of nesting; also the number of parts in a key such as a.b.c
 	maxIncludes  = 32      // number of included files
 )
 

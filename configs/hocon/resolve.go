@@ -18,7 +18,7 @@ const (
 type resolver struct {
 	root   *object
 	env    func(string) (string, bool)
-	active map[*field]int // for each field being resolved, the current index into its history
+	active map[*field]int // for each field being resolved, the index of the assignment being evaluated
 	done   map[*field]*Value
 	budget int
 	depth  int
@@ -59,8 +59,8 @@ func (v *Value) set(key string, child *Value) {
 	v.size += child.size
 }
 
-// field resolves f. It returns nil if an optional substitution left f without a value. A self-reference
-// resolves to the field's previous value.
+// field resolves f. If f refers to itself, as in a = ${a}, the reference yields f's previous value. The result is nil
+// if f has no value, as in a = ${?undefined}.
 func (r *resolver) field(f *field) (*Value, error) {
 	if at, ok := r.active[f]; ok {
 		return r.valueAt(f, at-1)
@@ -114,7 +114,7 @@ func (r *resolver) valueAt(f *field, i int) (*Value, error) {
 	return r.merge(before, v)
 }
 
-// add applies the += node n to the previous value.
+// add implements the += operator. It appends the value of n to the key's previous value.
 func (r *resolver) add(before *Value, n *node) (*Value, error) {
 	item, err := r.node(n.parts[0])
 	if err != nil {
@@ -182,7 +182,7 @@ func (r *resolver) node(n *node) (*Value, error) {
 	return &Value{kind: Text, pos: n.pos, text: n.text, size: 1 + len(n.text)}, nil
 }
 
-// substitute looks up a path in the document, then in the environment.
+// substitute resolves a ${path} reference. It looks in the document first and then in the environment.
 func (r *resolver) substitute(n *node) (*Value, error) {
 	paths := [][]string{n.path}
 	if len(n.base) > 0 {
@@ -214,8 +214,8 @@ func (r *resolver) substitute(n *node) (*Value, error) {
 	return nil, &Error{Pos: n.pos, Message: fmt.Sprintf("undefined substitution %s: not found in the file or the environment", name)}
 }
 
-// lookup returns the value at path, or nil. It avoids resolving whole objects along the path, because a reference to a
-// sibling field, as in a { x = 1, y = ${a.x} }, would then be circular.
+// lookup returns the value at path, or nil. It avoids resolving whole objects along the path. In a { x = 1, y = ${a.x}
+// }, for example, resolving all of "a" to find a.x would require y, which in turn requires a.x.
 func (r *resolver) lookup(path []string) (*Value, error) {
 	o := r.root
 	for i, key := range path {

@@ -42,8 +42,8 @@ type Error struct {
 // Error returns the position and the message.
 func (e *Error) Error() string { return e.Pos.String() + ": " + e.Message }
 
-// Value is a resolved value with its position. A nil *Value represents an absent value: it is Null and has no
-// keys.
+// Value is a piece of a parsed document, with all substitutions applied. It records its source position. A nil *Value
+// stands for a missing value: its kind is Null, and it has no keys.
 type Value struct {
 	kind   Kind
 	pos    Pos
@@ -51,7 +51,7 @@ type Value struct {
 	keys   []string // an object's keys in source order
 	fields map[string]*Value
 	items  []*Value
-	size   int // nodes and bytes in this subtree
+	size   int // number of nodes plus bytes of text in this subtree
 }
 
 // Kind returns the type of v.

@@ -92,7 +92,8 @@ func TestTopicPermissions(t *testing.T) {
 		{"", "", Read, "clock", false},
 		{"guard", "", Read, "cameras/1", true},
 		{"owl", "", Read, "cameras/1", false},
-		// Wildcards in a substituted user name or client ID must not make a pattern match more.
+		// A user name or client ID may contain wildcards. They must not grant extra access when substituted into a
+		// pattern.
 		{"+", "", Read, "devices/lamp/up", false},
 		{"#", "", Read, "devices/lamp", false},
 		{"lamp/up", "", Read, "devices/lamp/up/a", false},

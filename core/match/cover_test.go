@@ -7,7 +7,7 @@ import (
 	"github.com/leasemq/broker/core/match"
 )
 
-// names returns every sequence of up to maxDepth levels, joined by '/'.
+// names returns every topic name or filter that can be built from the given levels, up to maxDepth levels deep.
 func names(levels []string, maxDepth int) []string {
 	out := slices.Clone(levels)
 	for last := out; maxDepth > 1; maxDepth-- {

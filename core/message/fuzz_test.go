@@ -154,8 +154,8 @@ func sampleReceipt() Receipt {
 	}
 }
 
-// FuzzParseHandle checks that handles cannot be forged: only the seed handles signed with the key are
-// accepted.
+// FuzzParseHandle checks that receipt handles cannot be forged. A handle may be accepted only if the test itself signed
+// it with the right key.
 func FuzzParseHandle(f *testing.F) {
 	key := ReceiptKey{K0: 0x0123456789abcdef, K1: 0xfedcba9876543210}
 	other := ReceiptKey{K0: 0x0123456789abcdef, K1: 0xfedcba9876543211}

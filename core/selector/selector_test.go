@@ -227,7 +227,7 @@ func TestEquality(t *testing.T) {
 		"size > 5 AND (color = 'red')":       "color=red",
 		"color = 'red' AND shape = 'round'":  "color=red",
 		"a = 1 AND b = '2' AND c = '' AND d": "c=",
-		"color = '1e3'":                      "", // could also equal a numeric property
+		"color = '1e3'":                      "", // not a plain string comparison: it could also match the number 1000
 		"color = 'true'":                     "color=true",
 		"color = 'red' OR size > 5":          "",
 		"NOT color = 'red'":                  "",
